@@ -19,11 +19,11 @@ type Stats struct {
 	Entries    int64  `json:"entries"`
 	Bytes      int64  `json:"bytes"`      // accounted: see Map.Bytes
 	FileBytes  int64  `json:"file_bytes"` // on the disk; 0 in a Table
-	UsedBytes  int64  `json:"used_bytes"` // of them in use
-	Digest     string `json:"digest"`     // of this state, in hexadecimal: by it people can accept it as the newest
+	UsedBytes  int64  `json:"used_bytes"` // the part of FileBytes that is in use
+	Digest     string `json:"digest"`     // in hexadecimal; identifies this state when signers accept it as the newest
 
-	// AcceptedFrom is 0 unless people have accepted this state. Then it is the version that the register had when the state was written.
-	// It is 0 again after the next commit.
+	// AcceptedFrom is 0 unless signers have accepted this state as the newest, for example after a restore. It is then the
+	// version that the register had when the state was written. The next commit resets it to 0.
 	AcceptedFrom uint64 `json:"-"`
 
 	// Versions of the key; see KeyVersions. They are 0 for a store that was never rotated and was opened with Options.Key.
@@ -34,29 +34,29 @@ type Stats struct {
 
 // Stats returns the size of the newest confirmed state.
 func (m *Map) Stats() (Stats, error) {
-	v, err := m.newest()
+	v, err := m.currentVersion()
 	if err != nil {
 		return Stats{}, err
 	}
 	return Stats{
 		Version: v.version, Registered: v.registered, Entries: int64(v.entries), Bytes: int64(v.bytes),
-		FileBytes: int64(v.room.end) * pageSize, UsedBytes: int64(v.room.used) * pageSize,
+		FileBytes: int64(v.alloc.end) * pageSize, UsedBytes: int64(v.alloc.used) * pageSize,
 		Digest: hex.EncodeToString(v.digest[:]), AcceptedFrom: v.writtenAs,
 
 		KeyVersion: v.seal.version, FirstKeyVersion: v.seal.first, OlderPages: len(v.seal.older) > 0,
 	}, nil
 }
 
-// Check reads every page of the newest confirmed state and returns an error that is ErrCorrupt if one is not as it was written, or if a
-// later transaction could take it for free. It may run beside transactions.
+// Check reads every page of the newest confirmed state. It returns ErrCorrupt if a page was modified, or if it is
+// marked free, so that a later transaction could overwrite it. Check may run concurrently with transactions.
 func (m *Map) Check(ctx context.Context) error {
-	v, done, err := m.reader(ctx)
+	v, done, err := m.refreshAndPin(ctx)
 	if err != nil {
 		return err
 	}
 	defer done()
 	var seen space.Census
-	found, err := m.at(v).Walk(ctx, func(r *tree.Ref) bool { seen.Add(runOf(r)); return ctx.Err() == nil })
+	found, err := m.treeAt(v).Walk(ctx, func(r *tree.Ref) bool { seen.Add(runOf(r)); return ctx.Err() == nil })
 	if err := errors.Join(err, ctx.Err()); err != nil {
 		if errors.Is(err, tree.ErrNode) {
 			err = fmt.Errorf("%w: %w", ErrCorrupt, err)
@@ -70,37 +70,37 @@ func (m *Map) Check(ctx context.Context) error {
 	if !v.inFile() {
 		return nil
 	}
-	return m.files.checkUse(ctx, v, &seen)
+	return m.files.checkAllocation(ctx, v, &seen)
 }
 
 func runOf(r *tree.Ref) space.Run { return space.Run{At: r.At, Pages: uint64(r.Pages)} }
 
-// checkUse finds out whether a later version could write over pages that this one needs.
-func (p *onFiles) checkUse(ctx context.Context, v *version, seen *space.Census) error {
-	free, _, err := p.compare(ctx, v, seen)
+// checkAllocation finds out whether a later version could write over pages that this one needs.
+func (p *fileBackend) checkAllocation(ctx context.Context, v *version, seen *space.Census) error {
+	free, _, err := p.compareWithBitmap(ctx, v, seen)
 	if err == nil && free+seen.Twice > 0 {
 		err = fmt.Errorf("%w: %d pages that it needs count as free, and %d are needed twice", ErrCorrupt, free, seen.Twice)
 	}
 	return err
 }
 
-func (p *onFiles) compare(ctx context.Context, v *version, seen *space.Census) (free, idle uint64, err error) {
-	seen.Add(space.Run{Pages: firstPages})
-	bitmap := tree.Open(filePages{p, v.seal}, p.cache, v.room.bitmap)
+func (p *fileBackend) compareWithBitmap(ctx context.Context, v *version, seen *space.Census) (free, idle uint64, err error) {
+	seen.Add(space.Run{Pages: reservedPages})
+	bitmap := tree.Open(filePages{p, v.seal}, p.cache, v.alloc.bitmap)
 	if _, err := bitmap.Walk(ctx, func(r *tree.Ref) bool { seen.Add(runOf(r)); return true }); err != nil {
 		return 0, 0, err
 	}
-	s, err := space.New(chunksOf(bitmap), v.room.end, v.room.changes)
+	s, err := space.New(chunksOf(bitmap), v.alloc.end, v.alloc.changes)
 	if err != nil {
 		return 0, 0, fmt.Errorf("%w: %w", ErrCorrupt, err)
 	}
 	return seen.Compare(s)
 }
 
-// memory is a file that ends with the process: a store of the first format that is only read is moved there.
-type memory struct{ data []byte }
+// memoryFile is an in-memory File. A store in the v1 format that is opened read-only is converted into one.
+type memoryFile struct{ data []byte }
 
-func (f *memory) ReadAt(p []byte, at int64) (int, error) {
+func (f *memoryFile) ReadAt(p []byte, at int64) (int, error) {
 	if at >= int64(len(f.data)) {
 		return 0, io.EOF
 	}
@@ -111,26 +111,26 @@ func (f *memory) ReadAt(p []byte, at int64) (int, error) {
 	return n, nil
 }
 
-func (f *memory) WriteAt(p []byte, at int64) (int, error) {
+func (f *memoryFile) WriteAt(p []byte, at int64) (int, error) {
 	if more := at + int64(len(p)) - int64(len(f.data)); more > 0 {
 		f.data = append(f.data, make([]byte, more)...)
 	}
 	return copy(f.data[at:], p), nil
 }
 
-func (f *memory) Truncate(size int64) error { f.data = f.data[:size]; return nil }
-func (f *memory) Sync() error               { return nil }
-func (f *memory) Size() (int64, error)      { return int64(len(f.data)), nil }
-func (f *memory) Close() error              { return nil }
+func (f *memoryFile) Truncate(size int64) error { f.data = f.data[:size]; return nil }
+func (f *memoryFile) Sync() error               { return nil }
+func (f *memoryFile) Size() (int64, error)      { return int64(len(f.data)), nil }
+func (f *memoryFile) Close() error              { return nil }
 
-// showV1 reads a store of the first format without changing it.
-func (m *Map) showV1(ctx context.Context, opts *Options, first head, old *v1.State) error {
-	m.files = newOnFiles(opts, new(memory), first.seal)
-	v, err := m.files.found(measure(first, old), fill(ctx, old))
+// openV1ReadOnly opens a store in the v1 format without changing its files.
+func (m *Map) openV1ReadOnly(ctx context.Context, opts *Options, first head, old *v1.State) error {
+	m.files = newFileBackend(opts, new(memoryFile), first.seal)
+	v, err := m.files.writeFirstVersion(withV1Totals(first, old), fillFromV1(ctx, old))
 	if err != nil {
 		return err
 	}
-	v.digest = first.prev // of what the files hold
-	m.publish(v)
+	v.digest = first.prev // report the digest of the v1 files, not that of the converted copy
+	m.publishVersion(v)
 	return nil
 }

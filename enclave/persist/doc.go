@@ -13,21 +13,22 @@
 // The encryption key usually comes from the key service. Then the store opens on every machine whose enclave may have this key.
 // A store is in a file that one process has open, or in a [Table] that several hosts use at the same time.
 //
-// # What it guarantees
+// # Guarantees
 //
 //   - The host sees neither keys, values, nor their number. It sees the size of the file, and when and where 4,096-byte pages
 //     are written.
 //   - Changed, mixed, moved or renamed data is refused with [ErrCorrupt], and a wrong key with [ErrWrongKey].
 //   - A confirmed transaction survives a crash at any moment. A crash can only drop a transaction that was not confirmed.
 //
-// # Old copies
+// # Rollback protection
 //
-// Encryption does not show whether data is the newest. The host can put back an older, genuine copy. Only a [Register] reveals
-// this ([ErrRolledBack]). It is a small value outside the host's reach, which changes by compare-and-swap. A Map without a
-// register must set [Options.NoFreshnessUnsafe].
+// Encryption does not show whether data is current: the host can restore an older, authentic copy. Only a rollback
+// [Register] detects this ([ErrRolledBack]). It is a small value outside the host's control that changes by
+// compare-and-swap. A version is "confirmed" once the register holds its digest. A Map without a register must set
+// [Options.NoFreshnessUnsafe].
 //
-// A file lock prevents two writers by mistake on one machine. If a host lies about the lock, only the Register tells two
-// writers apart ([ErrConflict]).
+// A file lock prevents two writers from opening a store by accident on one machine. If the host does not honour the
+// lock, only the Register detects the second writer ([ErrConflict]).
 //
 // DESIGN.md states the formats and their reasons. The package uses pread, pwrite, fsync, truncate, rename and flock only.
 package persist

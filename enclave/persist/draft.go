@@ -6,45 +6,46 @@ import (
 	"time"
 )
 
-// errDraft: a transaction without the turn to write has tried to.
+// errDraft means that a transaction tried to commit without holding the write lock.
 var errDraft = fmt.Errorf("%w: the transaction is a draft", ErrReadOnly)
 
-// Draft starts a transaction for callers who take their time. It has the turn to write if that is free within the given patience; zero does not
-// ask for it. Without the turn it is a draft: it reads one state of the store and may change its copy of that, beside any number of others, and
-// Commit refuses it. Do the same again in a transaction from Begin to write it. The caller must end it with Commit or Rollback.
-func (m *Map) Draft(ctx context.Context, patience time.Duration) (*Tx, error) {
+// Draft starts a transaction for a caller that may be slow. It takes the write lock if that becomes free within the
+// timeout; with a zero timeout it does not try. Without the lock, the transaction is a draft. A draft reads one state
+// of the store and may change its private copy, concurrently with other transactions, but Commit rejects it. To write
+// the changes, repeat them in a transaction from Begin. The caller must end the transaction with Commit or Rollback.
+func (m *Map) Draft(ctx context.Context, timeout time.Duration) (*Tx, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
 	if m.readOnly {
 		return nil, ErrReadOnly
 	}
-	if patience > 0 {
-		timer := time.NewTimer(patience)
+	if timeout > 0 {
+		timer := time.NewTimer(timeout)
 		defer timer.Stop()
 		select {
-		case <-m.write:
-			return m.begin(ctx)
+		case <-m.writeLock:
+			return m.beginLocked(ctx)
 		case <-timer.C:
 		case <-ctx.Done():
 			return nil, ctx.Err()
 		}
 	}
-	tx, err := m.start(ctx, false)
+	tx, err := m.startRefreshed(ctx, false)
 	if err == nil {
 		tx.draft = true
 	}
 	return tx, err
 }
 
-// Yield gives the turn to write to others. The transaction goes on as a draft; see [Map.Draft]. With a [Partner] it keeps the turn, because that
-// one has to hear of the outcome first.
+// Yield releases the write lock, and the transaction continues as a draft; see [Map.Draft]. A transaction with a
+// [Partner] keeps the lock, because the partner must learn the outcome before the next writer starts.
 func (tx *Tx) Yield() {
 	if tx.done || !tx.write || tx.draft || len(tx.partners) > 0 {
 		return
 	}
 	tx.draft = true
-	tx.m.pass(tx.turn)
+	tx.m.releaseWriteLocks(tx.unlockTable)
 }
 
 // Drafted reports whether the transaction is a draft.

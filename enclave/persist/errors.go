@@ -17,14 +17,13 @@ var (
 	// ErrCorrupt: the files are not what this package wrote under this name and
 	// key. Restore them; nothing of them was used.
 	ErrCorrupt = v1.ErrCorrupt
-	// ErrRolledBack: the files are genuine but not the newest state, or a fork of
-	// it, by the word of the Register. The text names the digest of what was found: when nothing newer is left, people can let
-	// the register take it.
+	// ErrRolledBack: the data is authentic, but the Register shows that it is outdated or forked. The message includes the
+	// digest of the state that was found. If nothing newer exists, signers can accept that state as the newest.
 	ErrRolledBack = errors.New("persist: the store is not the newest state that the register knows")
-	// ErrUnconfirmed: the Register comes from an earlier state of its cluster and may
-	// have been further. Whoever may confirm it has to look; see Prover.
+	// ErrUnconfirmed: the Register's cluster was recovered from an earlier state, so the register may be out of date. A
+	// receipt or its signers must confirm it; see Prover.
 	ErrUnconfirmed = register.ErrUnconfirmed
-	// ErrRemoved: the Register was removed for good. Data that belongs to it is old.
+	// ErrRemoved: the Register was removed permanently. Any data that belongs to it is outdated.
 	ErrRemoved = register.ErrRemoved
 	// ErrWrongKey: the store was made under another key.
 	ErrWrongKey = v1.ErrWrongKey
@@ -39,14 +38,14 @@ var (
 	ErrConflict = register.ErrConflict
 	// ErrAborted: a grouped transaction has read changes whose commit has failed. The transaction has not happened, and can be done again.
 	ErrAborted = errors.New("persist: the commit of an earlier transaction has failed")
-	// ErrOutcome: the Table or the register did not answer. Whether the last transaction happened shows the next one, which may
-	// go on at once.
+	// ErrOutcome: the Table or the register did not respond. The next transaction can start at once, and shows whether
+	// this one was committed.
 	ErrOutcome = errors.New("persist: it is not known whether the transaction happened")
 	// ErrRegister: the register could not be read or set. The text has its reason.
 	ErrRegister = errors.New("persist: the freshness register has failed")
-	// ErrNoRoom: the Table has no room for changes. It is asked again after some seconds, and until then nothing is written.
+	// ErrNoRoom: the Table is out of space. The Map rejects writes for a few seconds, and then tries the Table again.
 	ErrNoRoom = errors.New("persist: the table has no room")
-	// ErrGone: a transaction in a Table took longer than old pages are kept. Do it again.
+	// ErrGone: a transaction ran for longer than the Table keeps old pages. Retry it.
 	ErrGone = errors.New("persist: the state that was read is no longer kept")
 	// ErrTooLarge: a key, value, transaction or the store exceeds its limit.
 	ErrTooLarge = errors.New("persist: size limit exceeded")
@@ -63,10 +62,13 @@ var (
 	ErrOptions = errors.New("persist: bad options")
 )
 
-// taken is a version that somebody else has confirmed, or one that followed it. The register's answer may have come late: then the transaction
-// may have happened, and others went on from it, with a copy of the files. So it is ErrFailed, too.
-type taken uint64
+// versionTakenError means that another writer has confirmed this version number or a later one. If the register's reply was
+// delayed, the transaction may have been committed, and another writer may have continued from a copy of the files. The
+// outcome is unknown, so the error matches ErrFailed as well as ErrConflict.
+type versionTakenError uint64
 
-func (v taken) Error() string { return fmt.Sprintf("%v: version %d is taken", ErrConflict, uint64(v)) }
+func (v versionTakenError) Error() string {
+	return fmt.Sprintf("%v: version %d is taken", ErrConflict, uint64(v))
+}
 
-func (v taken) Unwrap() []error { return []error{ErrConflict, ErrFailed} }
+func (v versionTakenError) Unwrap() []error { return []error{ErrConflict, ErrFailed} }

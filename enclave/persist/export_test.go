@@ -13,21 +13,21 @@ func Whole(ctx context.Context, m *Map) error {
 	if err := m.Check(ctx); err != nil {
 		return err
 	}
-	v, done, err := m.reader(ctx)
+	v, done, err := m.refreshAndPin(ctx)
 	if err != nil {
 		return err
 	}
 	defer done()
 	var seen space.Census
-	if _, err := m.at(v).Walk(ctx, func(r *tree.Ref) bool { seen.Add(runOf(r)); return true }); err != nil {
+	if _, err := m.treeAt(v).Walk(ctx, func(r *tree.Ref) bool { seen.Add(runOf(r)); return true }); err != nil {
 		return err
 	}
-	free, idle, err := m.files.compare(ctx, v, &seen)
+	free, idle, err := m.files.compareWithBitmap(ctx, v, &seen)
 	if err != nil || free+idle > 0 {
 		return fmt.Errorf("%d pages are needed and free, %d are in use for nothing (%w)", free, idle, err)
 	}
-	if seen.Pages != v.room.used {
-		return fmt.Errorf("%d pages are in use, and its head says %d", seen.Pages, v.room.used)
+	if seen.Pages != v.alloc.used {
+		return fmt.Errorf("%d pages are in use, and its head says %d", seen.Pages, v.alloc.used)
 	}
 	return nil
 }
@@ -43,14 +43,14 @@ func Forge(ctx context.Context, m *Map, registered uint64, prev [32]byte, key, v
 	if err := tx.Put([]byte(key), []byte(value)); err != nil {
 		return err
 	}
-	next := tx.base.next(false)
+	next := tx.base.nextHead(false)
 	next.registered, next.prev = registered, prev
-	return m.commit(ctx, tx.base, next, tx.tree)
+	return m.commitVersion(ctx, tx.base, next, tx.tree)
 }
 
 // ClaimKeyVersion makes the next head of a store name a version of the key that it is not under.
 func ClaimKeyVersion(m *Map, version uint64) {
-	seal := *m.now.seal
+	seal := *m.current.seal
 	seal.labelled, seal.version = true, version
-	m.now.seal = &seal
+	m.current.seal = &seal
 }

@@ -39,10 +39,8 @@ type File interface {
 	Size() (int64, error)
 }
 
-// Dir returns the file layer over a directory of the host's. It asks nothing of
-// the file system that a library operating system inside an enclave may refuse:
-// no memory mapping, no directory listing, no links. All stores of a process share
-// a small number of threads that wait for the disk.
+// Dir returns the file layer for a host directory. It avoids what an enclave's library OS may not support: memory
+// mapping, directory listing and links. All stores of a process share a small number of threads for blocking disk I/O.
 func Dir(path string) Files { return dirFiles(path) }
 
 type dirFiles string
@@ -52,7 +50,7 @@ func (d dirFiles) Directory() string { return string(d) }
 
 type osFile struct{ *os.File }
 
-// ReadsAtAnyTime implements ConcurrentFile: pread needs no place in the file.
+// ReadsAtAnyTime implements ConcurrentFile. pread does not use the file offset.
 func (f osFile) ReadsAtAnyTime() bool { return true }
 
 func (f osFile) ReadAt(b []byte, at int64) (int, error) {
@@ -84,13 +82,13 @@ func (f osFile) Size() (int64, error) {
 
 func (d dirFiles) path(name string) string { return filepath.Join(string(d), name) }
 
-func (d dirFiles) Open(name string) (File, error) { return d.open(name, os.O_RDWR) }
+func (d dirFiles) Open(name string) (File, error) { return d.openWithFlags(name, os.O_RDWR) }
 
 func (d dirFiles) Create(name string) (File, error) {
-	return d.open(name, os.O_RDWR|os.O_CREATE|os.O_TRUNC)
+	return d.openWithFlags(name, os.O_RDWR|os.O_CREATE|os.O_TRUNC)
 }
 
-func (d dirFiles) open(name string, how int) (File, error) {
+func (d dirFiles) openWithFlags(name string, how int) (File, error) {
 	f, err := threads.Hold(func() (*os.File, error) { return openRenamable(d.path(name), how) })
 	if err != nil {
 		return nil, err
@@ -107,15 +105,15 @@ func (d dirFiles) Sync() error {
 }
 
 func (d dirFiles) Lock(name string) (func() error, error) {
-	return threads.Hold(func() (func() error, error) { return d.lock(name) })
+	return threads.Hold(func() (func() error, error) { return d.lockExclusive(name) })
 }
 
-func (d dirFiles) lock(name string) (func() error, error) {
+func (d dirFiles) lockExclusive(name string) (func() error, error) {
 	f, err := os.OpenFile(d.path(name), os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
 		return nil, err
 	}
-	if err := flock(f, false); err != nil {
+	if err := lockFile(f, false); err != nil {
 		return nil, errors.Join(err, f.Close())
 	}
 	return f.Close, nil

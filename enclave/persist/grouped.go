@@ -12,16 +12,17 @@ import (
 	"github.com/claviger/claviger/enclave/persist/internal/tree"
 )
 
-// Grouped transactions share commits. Each runs on the changes of those before it, while a commit of these changes is under way.
-// DESIGN.md has the rules.
+// Group commit lets several transactions share one commit. Each transaction sees the changes of the earlier ones, even
+// while those are still being committed. DESIGN.md has the rules.
 
 const (
 	// groupBytes is the size of changes, or of the pages that they touch, from which a group takes no more transactions.
 	groupBytes = 4 << 20
-	// trustTime is how long after a confirmation a transaction begins without a look at the Table. Correctness does not depend on it.
-	// A look finds an outage before anything is sent, so callers get a refusal and not an unknown outcome.
+	// trustTime is how long after a confirmation a transaction may begin without a refresh. Correctness does not depend on
+	// it. A refresh detects an outage before anything is sent, so that callers get a definite failure instead of an
+	// unknown outcome.
 	trustTime = time.Second
-	// lingerTime bounds the wait of a group for more transactions. See commitQueue.linger.
+	// lingerTime bounds the wait of a group for more transactions. See commitQueue.lingerForWriters.
 	lingerTime = 10 * time.Millisecond
 )
 
@@ -30,14 +31,14 @@ type change []byte
 
 // commitGroup is a list of transactions that share one commit.
 type commitGroup struct {
-	follows       uint64 // the version before the group
+	baseVersion   uint64 // the version before the group
 	changes       map[string]change
 	count         int    // of transactions
-	awaited       bool   // something else than its transactions waits for the group
+	awaited       bool   // something other than its own transactions is waiting for the group
 	size          int    // see groupBytes
 	entries, live uint64 // of the store after the group
 
-	// The state after the group, on top of a confirmed version. Only the holder of the turn uses it.
+	// The state after the group, built on the confirmed version treeBase. Only the holder of the write lock uses these fields.
 	tree     *tree.Tree
 	treeBase *version
 
@@ -46,7 +47,7 @@ type commitGroup struct {
 	err   error
 }
 
-// commitQueue has the groups that are not confirmed: one that is being written, and one that still takes transactions.
+// commitQueue holds the unconfirmed groups: one that is being written, and one that still accepts transactions.
 type commitQueue struct {
 	mu        sync.Mutex
 	groups    []*commitGroup // the oldest first; up to two
@@ -54,7 +55,7 @@ type commitQueue struct {
 	writing   bool           // the first group is being written
 	confirmed time.Time      // when the Map last knew that it has the newest state; zero after a failure
 
-	changed chan struct{} // ends a wait of linger; nil if there is none
+	changed chan struct{} // closed to wake lingerForWriters; nil unless it is waiting
 
 	// Only commitGroups uses these.
 	writers int // how many transactions were in the groups when the last commit ended
@@ -62,15 +63,15 @@ type commitQueue struct {
 	yielded time.Time // when other hosts last had a chance to commit
 }
 
-// pending returns the groups that are not confirmed.
-func (q *commitQueue) pending() []*commitGroup {
+// pendingGroups returns the groups that are not confirmed.
+func (q *commitQueue) pendingGroups() []*commitGroup {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	return slices.Clone(q.groups)
 }
 
-// upcoming returns the group that will be added next. The caller holds q.mu.
-func (q *commitQueue) upcoming() *commitGroup {
+// nextGroup returns the group that will be added next. The caller holds q.mu.
+func (q *commitQueue) nextGroup() *commitGroup {
 	if q.next == nil {
 		q.next = &commitGroup{changes: map[string]change{}, done: make(chan struct{})}
 	}
@@ -80,31 +81,32 @@ func (q *commitQueue) upcoming() *commitGroup {
 // builtOn reports whether this Map has committed the group right after a version. It waits for the outcome.
 func (q *commitQueue) builtOn(ctx context.Context, g *commitGroup, version uint64) bool {
 	q.mu.Lock()
-	added := g != q.next && g.follows == version
+	added := g != q.next && g.baseVersion == version
 	q.mu.Unlock()
-	return added && q.await(ctx, g) == nil && g.err == nil
+	return added && q.awaitGroup(ctx, g) == nil && g.err == nil
 }
 
-// drain waits until all groups have ended. The caller has the turn, so no new ones come.
-func (q *commitQueue) drain(ctx context.Context) error {
-	if groups := q.pending(); len(groups) > 0 {
-		return q.await(ctx, groups[len(groups)-1])
+// awaitAll waits until all groups have finished. The caller holds the write lock, so no group is added meanwhile.
+func (q *commitQueue) awaitAll(ctx context.Context) error {
+	if groups := q.pendingGroups(); len(groups) > 0 {
+		return q.awaitGroup(ctx, groups[len(groups)-1])
 	}
 	return nil
 }
 
-// await is commitGroup.wait for anything but the group's own transactions. The group does not linger then.
-func (q *commitQueue) await(ctx context.Context, g *commitGroup) error {
+// awaitGroup waits for g on behalf of a caller that is not one of its transactions. It stops the group from lingering.
+func (q *commitQueue) awaitGroup(ctx context.Context, g *commitGroup) error {
 	q.mu.Lock()
 	g.awaited = true
-	q.wake()
+	q.wakeLingerer()
 	q.mu.Unlock()
-	return g.wait(ctx)
+	return g.waitDone(ctx)
 }
 
-// linger waits for the writers of the last commit, who may be about to write again. Without it they would miss this commit by a moment, and
-// need one more. The wait ends when the time of a commit has passed since the last one. The caller holds q.mu.
-func (q *commitQueue) linger(g *commitGroup) {
+// lingerForWriters delays a commit for the writers of the previous one, which may be about to write again. They would otherwise
+// just miss this commit and need another. The delay is at most the duration of the previous commit, counted from its
+// end. The caller holds q.mu.
+func (q *commitQueue) lingerForWriters(g *commitGroup) {
 	until := q.last.ended.Add(min(q.last.took, lingerTime))
 	for g.count < q.writers && g.size < groupBytes && !g.awaited && time.Now().Before(until) {
 		changed := make(chan struct{})
@@ -118,8 +120,8 @@ func (q *commitQueue) linger(g *commitGroup) {
 	}
 }
 
-// wake lets linger look at its group again. The caller holds q.mu.
-func (q *commitQueue) wake() {
+// wakeLingerer makes lingerForWriters check its group again. The caller holds q.mu.
+func (q *commitQueue) wakeLingerer() {
 	if q.changed != nil {
 		close(q.changed)
 		q.changed = nil
@@ -132,14 +134,14 @@ func (q *commitQueue) noteConfirmed(at time.Time) {
 	q.confirmed = at
 }
 
-func (q *commitQueue) confirmedLately() bool {
+func (q *commitQueue) confirmedRecently() bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	return !q.confirmed.IsZero() && time.Since(q.confirmed) < trustTime
 }
 
-// wait waits until the group has ended. An error is that of ctx.
-func (g *commitGroup) wait(ctx context.Context) error {
+// waitDone waits until the group has finished. It fails only if ctx ends.
+func (g *commitGroup) waitDone(ctx context.Context) error {
 	select {
 	case <-g.done:
 		return nil
@@ -153,48 +155,49 @@ func (g *commitGroup) wait(ctx context.Context) error {
 	}
 }
 
-// grouping is what a grouped transaction has beside the rest of a Tx.
-type grouping struct {
+// groupedTxState is the additional state of a grouped transaction.
+type groupedTxState struct {
 	after   *commitGroup // the last group whose changes the transaction sees, or nil
 	next    *commitGroup // the first group that is added after the transaction began
-	version uint64       // that the state will have which the transaction has begun on
-	since   Instant      // the transaction must see all commits from before
-	fresh   bool         // it does, if the group after succeeds
+	version uint64       // the version that the transaction's starting state will have once it is committed
+	since   Instant      // the transaction must see all commits before this instant
+	fresh   bool         // it does see them, provided that the group in the field after commits
 	changes map[string]change
 }
 
-// BeginGrouped is Begin for many small transactions. The transaction begins on the changes of the grouped transactions before it, and does not
-// wait for their commit. Its own Commit passes the turn on at once, and returns when the commit of its group is confirmed.
+// BeginGrouped is like Begin, but uses group commit, which suits many small transactions. The transaction sees the
+// changes of earlier grouped transactions without waiting for their commit. Its own Commit releases the write lock
+// immediately, and returns when its group is confirmed.
 //
-// So the transaction can read a state that never comes to be. Show nothing of it to anybody until Commit or [Tx.Confirm] has returned nil.
-// After ErrAborted, or ErrConflict in a Table, nothing has happened: do the transaction again. If its context ends while
-// Commit waits for the group, the error is ErrOutcome.
+// The transaction can therefore read a state that is never committed. Do not reveal anything that it read until Commit
+// or [Tx.Confirm] has returned nil. After ErrAborted, or ErrConflict in a Table, nothing was committed, and the
+// transaction can be retried. If the context ends while Commit waits for the group, the error is ErrOutcome.
 func (m *Map) BeginGrouped(ctx context.Context) (*Tx, error) {
-	if err := m.takeTurn(ctx); err != nil {
+	if err := m.acquireWriteLock(ctx); err != nil {
 		return nil, err
 	}
 	tx, err := m.beginGrouped(ctx)
 	if err != nil {
-		m.write <- struct{}{}
+		m.writeLock <- struct{}{}
 	}
 	return tx, err
 }
 
-// beginGrouped needs the turn.
+// beginGrouped implements BeginGrouped. The caller holds the write lock.
 func (m *Map) beginGrouped(ctx context.Context) (*Tx, error) {
-	m.kept.release()
-	g := &grouping{since: sinceOf(ctx), changes: map[string]change{}}
+	m.retained.release()
+	g := &groupedTxState{since: sinceOf(ctx), changes: map[string]change{}}
 	m.queue.mu.Lock()
-	g.next = m.queue.upcoming()
+	g.next = m.queue.nextGroup()
 	m.queue.mu.Unlock()
 	for {
-		groups := m.queue.pending()
-		if t := m.table(); t != nil && len(groups) == 0 && (t.rivals() || !m.queue.confirmedLately()) {
-			if _, err := m.looks.Call(ctx, true); err != nil {
+		groups := m.queue.pendingGroups()
+		if t := m.table(); t != nil && len(groups) == 0 && (t.isContended() || !m.queue.confirmedRecently()) {
+			if _, err := m.refreshes.Call(ctx, true); err != nil {
 				return nil, err
 			}
 		}
-		g.fresh = m.table() == nil || m.lookedAfter(g.since)
+		g.fresh = m.table() == nil || m.refreshedAfter(g.since)
 		tx, err := m.startKnown(ctx)
 		if err != nil {
 			return nil, err
@@ -204,17 +207,17 @@ func (m *Map) beginGrouped(ctx context.Context) (*Tx, error) {
 			return tx, nil
 		}
 		g.after = groups[len(groups)-1]
-		if tx.base.version == groups[0].follows && g.after.size < groupBytes {
+		if tx.base.version == groups[0].baseVersion && g.after.size < groupBytes {
 			if err := tx.buildOn(groups); err != nil {
-				tx.end()
+				tx.unpin()
 				return nil, err
 			}
 			return tx, nil
 		}
 		// The first group has ended meanwhile, or another host was first, or the last group is full.
-		tx.end()
+		tx.unpin()
 		g.after = nil
-		if err := m.queue.await(ctx, groups[0]); err != nil {
+		if err := m.queue.awaitGroup(ctx, groups[0]); err != nil {
 			return nil, err
 		}
 	}
@@ -225,7 +228,7 @@ func (tx *Tx) buildOn(groups []*commitGroup) error {
 	last := groups[len(groups)-1]
 	if last.treeBase != tx.base {
 		for _, g := range groups {
-			if err := apply(tx.ctx, tx.tree, g.changes); err != nil {
+			if err := applyChanges(tx.ctx, tx.tree, g.changes); err != nil {
 				return err
 			}
 		}
@@ -235,8 +238,8 @@ func (tx *Tx) buildOn(groups []*commitGroup) error {
 	return nil
 }
 
-// apply makes changes in the order of their keys, which leaves full nodes where keys are appended.
-func apply(ctx context.Context, t *tree.Tree, changes map[string]change) (err error) {
+// applyChanges applies the changes in key order, so that appended keys fill their nodes completely.
+func applyChanges(ctx context.Context, t *tree.Tree, changes map[string]change) (err error) {
 	for _, key := range slices.Sorted(maps.Keys(changes)) {
 		if value := changes[key]; value != nil {
 			err = t.Put(ctx, []byte(key), value)
@@ -256,30 +259,30 @@ func apply(ctx context.Context, t *tree.Tree, changes map[string]change) (err er
 func (m *Map) UpdateGrouped(ctx context.Context, fn func(*Tx) error) error {
 	asked := Since(ctx, sinceOf(ctx))
 	for try := 1; ; try++ {
-		if t := m.table(); t != nil && t.rivals() { // hosts that write at the same time must take turns
+		if t := m.table(); t != nil && t.isContended() { // hosts that write at the same time must take turns
 			return m.Update(ctx, fn)
 		}
 		tx, err := m.BeginGrouped(asked)
 		if err != nil {
 			return err
 		}
-		err = tx.run(ctx, fn)
-		if !errors.Is(err, ErrAborted) && !errors.Is(err, errOvertaken) || try == maxTries {
+		err = tx.runAndCommit(ctx, fn)
+		if !errors.Is(err, ErrAborted) && !errors.Is(err, errLostRace) || try == maxTries {
 			return err
 		}
 	}
 }
 
-// Confirm waits until the state is confirmed that a grouped transaction has begun on, and makes sure that it was the newest. Errors are those of
-// BeginGrouped. Call it before the transaction has an effect outside, or after Rollback before you tell why. Other transactions read a confirmed
-// state anyway.
+// Confirm waits until the starting state of a grouped transaction is confirmed, and checks that it was the newest.
+// BeginGrouped describes the errors. Call it before the transaction has an external effect, or after Rollback before
+// you reveal the reason. Other transactions always read a confirmed state, so for them it does nothing.
 func (tx *Tx) Confirm(ctx context.Context) error {
 	g := tx.grouped
 	if g == nil {
 		return nil
 	}
 	if g.after != nil {
-		if err := tx.m.queue.await(ctx, g.after); err != nil {
+		if err := tx.m.queue.awaitGroup(ctx, g.after); err != nil {
 			return err
 		}
 		if g.after.err != nil {
@@ -290,12 +293,12 @@ func (tx *Tx) Confirm(ctx context.Context) error {
 	if g.fresh {
 		return nil
 	}
-	if err := tx.m.refresh(Since(ctx, g.since), false); err != nil {
+	if err := tx.m.refreshIfNeeded(Since(ctx, g.since), false); err != nil {
 		return err
 	}
-	now, err := tx.m.newest()
+	now, err := tx.m.currentVersion()
 	if err == nil && now.version != g.version && !tx.m.queue.builtOn(ctx, g.next, g.version) { // a later commit on the same state proves it, too
-		err = errOvertaken
+		err = errLostRace
 	}
 	g.fresh = err == nil
 	return err
@@ -311,17 +314,17 @@ func (tx *Tx) leaveGroup() error {
 		return err
 	}
 	if g.after != nil {
-		base, done, err := tx.m.known()
+		base, done, err := tx.m.pinCurrent()
 		if err != nil {
 			return err
 		}
-		before := tx.end // a loop may still read the old base
-		tx.end = func() { before(); done() }
+		before := tx.unpin // an iterator may still be reading the old base
+		tx.unpin = func() { before(); done() }
 		if base.version != g.version {
-			return errOvertaken
+			return errLostRace
 		}
-		tx.base, tx.tree = base, tx.m.at(base)
-		if err := apply(tx.ctx, tx.tree, g.changes); err != nil {
+		tx.base, tx.tree = base, tx.m.treeAt(base)
+		if err := applyChanges(tx.ctx, tx.tree, g.changes); err != nil {
 			return err
 		}
 	}
@@ -335,19 +338,19 @@ func (tx *Tx) commitGrouped(ctx context.Context) error {
 		tx.Rollback()
 		return tx.Confirm(ctx)
 	}
-	group := tx.m.enqueue(tx)
+	group := tx.m.enqueueTx(tx)
 	tx.Rollback()
 	if group == nil {
 		return ErrAborted
 	}
-	if err := group.wait(ctx); err != nil {
+	if err := group.waitDone(ctx); err != nil {
 		return fmt.Errorf("%w: %w", ErrOutcome, err)
 	}
 	return group.err
 }
 
-// enqueue returns the group that has taken the changes of tx. It returns nil if tx has read changes whose commit has failed.
-func (m *Map) enqueue(tx *Tx) *commitGroup {
+// enqueueTx returns the group that has taken the changes of tx. It returns nil if tx has read changes whose commit has failed.
+func (m *Map) enqueueTx(tx *Tx) *commitGroup {
 	q, g := &m.queue, tx.grouped
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -358,7 +361,7 @@ func (m *Map) enqueue(tx *Tx) *commitGroup {
 		go m.commitGroups()
 	}
 	if len(q.groups) == 0 || len(q.groups) == 1 && q.writing {
-		q.upcoming().follows = g.version
+		q.nextGroup().baseVersion = g.version
 		q.groups, q.next = append(q.groups, q.next), nil
 	}
 	open := q.groups[len(q.groups)-1]
@@ -366,18 +369,18 @@ func (m *Map) enqueue(tx *Tx) *commitGroup {
 	open.count++
 	open.size += max(tx.size, tx.tree.Held())
 	open.entries, open.live, open.tree, open.treeBase = tx.entries, tx.live, tx.tree, tx.base
-	q.wake()
+	q.wakeLingerer()
 	return open
 }
 
-// commitGroups commits one group after the other, until none is left. A group that fails takes the next one along.
+// commitGroups commits groups in order until none is left. If a group fails, the one that builds on it is aborted.
 func (m *Map) commitGroups() {
 	q := &m.queue
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	for len(q.groups) > 0 {
 		group, ready := q.groups[0], time.Now()
-		q.linger(group)
+		q.lingerForWriters(group)
 		q.writing, group.began = true, Now()
 		q.mu.Unlock()
 		m.yieldIfBusy(ready)
@@ -403,38 +406,38 @@ func (m *Map) commitGroups() {
 	}
 }
 
-// yieldIfBusy lets other hosts commit from time to time. They would always lose against groups that follow each other without a gap.
-// The gap ends when the group is ready. Its lingering is too short and too irregular to count.
+// yieldIfBusy periodically lets other hosts commit, since they would always lose against back-to-back groups. The gap
+// between two groups is measured up to the time ready. Lingering is too short and irregular to count as a gap.
 func (m *Map) yieldIfBusy(ready time.Time) {
 	q, t := &m.queue, m.table()
 	if t != nil && q.last.leavesNoGap(ready) {
 		if time.Since(q.yielded) < yieldTime {
 			return
 		}
-		t.yield(q.last)
+		t.yieldToOtherHosts(q.last)
 	}
 	q.yielded = time.Now()
 }
 
 func (m *Map) commitGroup(g *commitGroup) error {
-	ctx, cancel := context.WithTimeout(context.Background(), tableTime) // no single caller may end what others wait for
+	ctx, cancel := context.WithTimeout(context.Background(), tableTimeout) // one caller's cancellation must not abort a shared commit
 	defer cancel()
 	tx, err := m.startKnown(ctx)
 	if err != nil {
 		return ErrAborted // nothing is written, whatever has stopped the Map
 	}
-	defer func() { tx.end() }()
-	if tx.base.version != g.follows { // only in a Table
-		m.table().lost.Store(time.Now().UnixNano())
-		return errOvertaken
+	defer func() { tx.unpin() }()
+	if tx.base.version != g.baseVersion { // only in a Table
+		m.table().lostRaceAt.Store(time.Now().UnixNano())
+		return errLostRace
 	}
-	if err := apply(ctx, tx.tree, g.changes); err != nil {
+	if err := applyChanges(ctx, tx.tree, g.changes); err != nil {
 		return err
 	}
 	tx.entries, tx.live = g.entries, g.live
-	if err := tx.commit(ctx); err != nil {
+	if err := tx.commitChanges(ctx); err != nil {
 		return err
 	}
-	m.noteLook(g.began) // the register has taken this version, so no other host had a later one
+	m.recordRefresh(g.began) // the register accepted this version, so no other host had a later one
 	return nil
 }

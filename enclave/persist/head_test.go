@@ -12,7 +12,7 @@ import (
 )
 
 // oneFile is a file layer with a single small file.
-type oneFile struct{ memory }
+type oneFile struct{ memoryFile }
 
 var errSmall = errors.New("the disk is full")
 
@@ -20,14 +20,14 @@ func (f *oneFile) WriteAt(p []byte, at int64) (int, error) {
 	if at+int64(len(p)) > 1<<22 {
 		return 0, errSmall
 	}
-	return f.memory.WriteAt(p, at)
+	return f.memoryFile.WriteAt(p, at)
 }
 
 func (f *oneFile) Truncate(size int64) error {
 	if size > int64(len(f.data)) {
 		return errSmall
 	}
-	return f.memory.Truncate(size)
+	return f.memoryFile.Truncate(size)
 }
 
 func (f *oneFile) Open(name string) (File, error) {
@@ -64,16 +64,16 @@ func FuzzAuthenticHead(f *testing.F) {
 		if err != nil {
 			f.Fatal(err)
 		}
-		f.Add(m.now.encode())
+		f.Add(m.current.encode())
 	}
-	huge := m.now.head
-	huge.room.end, huge.room.used, huge.root.Pages = 1<<28, 1<<62, 65535
+	huge := m.current.head
+	huge.alloc.end, huge.alloc.used, huge.root.Pages = 1<<28, 1<<62, 65535
 	f.Add(huge.encode())
-	huge.room.end, huge.room.settled = 1<<63, true
+	huge.alloc.end, huge.alloc.pagesSynced = 1<<63, true
 	f.Add(huge.encode())
-	huge.room.end = 0 // as in a table
+	huge.alloc.end = 0 // as in a table
 	f.Add(huge.encode())
-	store, seal, version := bytes.Clone(disk.data), m.files.seal, m.now.version+1
+	store, seal, version := bytes.Clone(disk.data), m.files.seal, m.current.version+1
 	f.Fuzz(func(t *testing.T, plain []byte) {
 		h, again := head{version: version}, head{version: version}
 		if h.decode(plain) != nil || len(plain) > 3000 {
@@ -82,11 +82,11 @@ func FuzzAuthenticHead(f *testing.F) {
 		if err := again.decode(h.encode()); err != nil || !reflect.DeepEqual(h, again) {
 			t.Fatalf("%+v is written as %+v (%v)", h, again, err)
 		}
-		raw, err := seal.sealed(headLabel, version, plain, pageSize)
+		raw, err := seal.sealRecord(headLabel, version, plain, pageSize)
 		if err != nil {
 			t.Fatal(err)
 		}
-		disk := &oneFile{memory{bytes.Clone(store)}}
+		disk := &oneFile{memoryFile{bytes.Clone(store)}}
 		copy(disk.data[(1+version%2)*pageSize:], raw)
 		m, err := Open(ctx, disk.options(key))
 		if err != nil {

@@ -12,42 +12,44 @@ import (
 	"github.com/claviger/claviger/enclave/persist/internal/tree"
 )
 
-// inTable keeps a store in a table, beside other hosts that do the same. Who commits first wins, and the register has the last
-// word. A version that its host did not confirm is confirmed by whoever finds it: the table took it, so nobody else's can follow
-// the one before.
-type inTable struct {
-	table    Table
-	name     string
-	keys     *storeKeys
-	cache    *tree.Cache
-	register Register
-	readOnly bool
-	ended    atomic.Bool
-	lost     atomic.Int64 // Unix nanoseconds when another host was first, last time
-	written  atomic.Int64 // bytes of pages
-	full     atomic.Int64 // Unix nanoseconds when the table had no room, last time
+// tableBackend keeps a store in a Table that other hosts write to as well. The first commit of a version wins, and the
+// register is the final authority. If a host fails to confirm its version, any host that finds it confirms it. That is
+// safe because the Table accepted it, so no other version can have the same predecessor.
+type tableBackend struct {
+	table      Table
+	name       string
+	keys       *storeKeys
+	cache      *tree.Cache
+	register   Register
+	readOnly   bool
+	closed     atomic.Bool
+	lostRaceAt atomic.Int64 // when this host last lost a commit race, in Unix nanoseconds
+	written    atomic.Int64 // bytes of pages
+	fullAt     atomic.Int64 // when the Table was last out of space, in Unix nanoseconds
 }
 
-// errOvertaken is the ErrConflict of a transaction that another host was faster than. It can be done again.
-var errOvertaken = fmt.Errorf("%w: another host was first", ErrConflict)
+// errLostRace is the ErrConflict of a transaction that lost against another host's commit. The transaction can be retried.
+var errLostRace = fmt.Errorf("%w: another host was first", ErrConflict)
 
 const (
-	maxTries  = 1000 // of one Update, against other hosts
-	maxRounds = 100  // of reading, while others commit
-	maxPast   = 1000 // versions to look back for one's own
-	unit      = 512  // bytes: sizes in a table are multiples of it
-	tableTime = time.Minute
+	maxTries        = 1000 // attempts of one Update that conflicts with other hosts
+	maxRounds       = 100  // attempts to find the newest version while other hosts commit
+	maxHistoryDepth = 1000 // how many versions a writer searches for its own commit
+	rowUnit         = 512  // bytes: sizes in a table are multiples of it
+	tableTimeout    = time.Minute
 
-	rivalry   = 10 * time.Second // after a defeat writers queue for so long, where the Table lets them
-	fullPause = 5 * time.Second  // after the table had no room, for which nothing is sent to it
-	helpAfter = 5                // rounds in which a host that has not confirmed its version is waited for
+	contentionWindow   = 10 * time.Second // after a lost race, writers use the table lock for this long, if there is one
+	fullBackoff        = 5 * time.Second  // after ErrNoRoom, no writes are sent for this long
+	confirmAfterRounds = 5                // rounds to wait for a host to confirm its own version
 )
 
-// rivals reports whether other hosts write as well.
-func (p *inTable) rivals() bool { return time.Since(time.Unix(0, p.lost.Load())) < rivalry }
+// isContended reports whether this host has recently lost a commit race.
+func (p *tableBackend) isContended() bool {
+	return time.Since(time.Unix(0, p.lostRaceAt.Load())) < contentionWindow
+}
 
-// pause waits for a moment, longer after each try, and not as long as others wait.
-func (p *inTable) pause(ctx context.Context, try int) error {
+// backOff waits before a retry, with exponential backoff and jitter.
+func (p *tableBackend) backOff(ctx context.Context, try int) error {
 	most := min(time.Millisecond<<min(try, 6), 50*time.Millisecond)
 	timer := time.NewTimer(rand.N(most))
 	defer timer.Stop()
@@ -59,20 +61,20 @@ func (p *inTable) pause(ctx context.Context, try int) error {
 	}
 }
 
-// rowsOf are the pages of one version.
-type rowsOf struct {
-	*inTable
+// tablePages reads the pages of one version from the Table.
+type tablePages struct {
+	*tableBackend
 	of *version
 }
 
 // Read implements tree.Pages.
-func (p rowsOf) Read(ctx context.Context, r *tree.Ref) ([]byte, error) {
-	if p.ended.Load() {
+func (p tablePages) Read(ctx context.Context, r *tree.Ref) ([]byte, error) {
+	if p.closed.Load() {
 		return nil, ErrClosed
 	}
-	page, err := p.page(ctx, r.ID)
+	page, err := p.fetchPage(ctx, r.ID)
 	if err == nil && page == nil {
-		page, err = p.missing(ctx, r.ID)
+		page, err = p.resolveMissingPage(ctx, r.ID)
 	}
 	if err != nil {
 		return nil, err
@@ -83,8 +85,8 @@ func (p rowsOf) Read(ctx context.Context, r *tree.Ref) ([]byte, error) {
 	return p.of.seal.openPage(r, append(make([]byte, 0, len(page)+tagSize), page...))
 }
 
-// page returns nil if the table does not have it.
-func (p *inTable) page(ctx context.Context, id PageID) ([]byte, error) {
+// fetchPage returns nil if the table does not have it.
+func (p *tableBackend) fetchPage(ctx context.Context, id PageID) ([]byte, error) {
 	rows, err := p.table.Pages(ctx, p.name, []PageID{id})
 	if err != nil {
 		return nil, fmt.Errorf("persist: reading: %w", err)
@@ -95,19 +97,20 @@ func (p *inTable) page(ctx context.Context, id PageID) ([]byte, error) {
 	return rows[0], nil
 }
 
-// missing says why a page is not there: it was needed no more, it came after the state that somebody has put back, or it is lost. If only a
-// replaced primary lacks the page, missing returns it.
-func (p rowsOf) missing(ctx context.Context, id PageID) ([]byte, error) {
+// resolveMissingPage finds out why the Table lacks a page. The page may have been garbage-collected (ErrGone), the Table may have
+// been rolled back (ErrRolledBack), or the page is lost (ErrCorrupt). If only a replaced primary lacked the page, it is
+// returned.
+func (p tablePages) resolveMissingPage(ctx context.Context, id PageID) ([]byte, error) {
 	h, err := p.table.Head(ctx, p.name, 0)
 	if err != nil {
 		return nil, fmt.Errorf("persist: reading: %w", err)
 	}
 	shown := h.Sealed
 	if h.Version <= p.of.version && p.mayBeReplaced() {
-		if h, err = p.ofPrimary(ctx); err != nil {
+		if h, err = p.readPrimaryHead(ctx); err != nil {
 			return nil, err
 		}
-		if page, err := p.page(ctx, id); err != nil || page != nil {
+		if page, err := p.fetchPage(ctx, id); err != nil || page != nil {
 			return page, err
 		}
 	}
@@ -117,15 +120,15 @@ func (p rowsOf) missing(ctx context.Context, id PageID) ([]byte, error) {
 	case h.Version == p.of.version:
 		return nil, fmt.Errorf("%w: a page of its newest version is missing", ErrCorrupt)
 	}
-	v, err := p.parse(ctx, h)
+	v, err := p.openHead(ctx, h)
 	if err != nil {
 		return nil, err
 	}
-	n, _, err := p.registered(ctx)
+	n, _, err := p.readRegister(ctx)
 	if err != nil {
 		return nil, err
 	}
-	return nil, p.rolledBack(v, n)
+	return nil, p.refuseRollback(v, n)
 }
 
 // rowWriter gathers the pages of one commit.
@@ -136,7 +139,7 @@ type rowWriter struct {
 
 // Write implements tree.Writer.
 func (w *rowWriter) Write(content []byte) (tree.Ref, error) {
-	size := (len(content) + unit - 1) / unit * unit
+	size := (len(content) + rowUnit - 1) / rowUnit * rowUnit
 	page := append(make([]byte, 0, size+tagSize), content...)[:size]
 	ref, err := w.seal.sealPage(page)
 	ref.Pages = uint16((size + pageSize - 1) / pageSize)
@@ -144,8 +147,8 @@ func (w *rowWriter) Write(content []byte) (tree.Ref, error) {
 	return ref, err
 }
 
-// parse opens a row's head, which begins with the store's header.
-func (p *inTable) parse(ctx context.Context, h Head) (*version, error) {
+// openHead opens a row's head, which begins with the store's header.
+func (p *tableBackend) openHead(ctx context.Context, h Head) (*version, error) {
 	if len(h.Sealed) < headerSize || len(h.Sealed) > MaxHead {
 		return nil, fmt.Errorf("%w: a head of %d bytes", ErrCorrupt, len(h.Sealed))
 	}
@@ -162,11 +165,11 @@ func (p *inTable) parse(ctx context.Context, h Head) (*version, error) {
 	return v, nil
 }
 
-func (p *inTable) write(ctx context.Context, next *head, rows []Page, unused []PageID, along ...StoreCommit) (*version, error) {
-	if time.Since(time.Unix(0, p.full.Load())) < fullPause {
-		return nil, ErrNoRoom // what was never sent has not happened, whoever keeps the table
+func (p *tableBackend) writeVersion(ctx context.Context, next *head, rows []Page, unused []PageID, jointCommits ...StoreCommit) (*version, error) {
+	if time.Since(time.Unix(0, p.fullAt.Load())) < fullBackoff {
+		return nil, ErrNoRoom // nothing was sent, so this failure is definite even with a hostile Table
 	}
-	v, raw, err := next.sealed(unit)
+	v, raw, err := next.sealVersion(rowUnit)
 	if err != nil {
 		return nil, err
 	}
@@ -174,43 +177,43 @@ func (p *inTable) write(ctx context.Context, next *head, rows []Page, unused []P
 	for _, row := range rows {
 		p.written.Add(int64(len(row.Data)))
 	}
-	err = p.take(ctx, v, &Commit{Head: Head{next.version, raw}, Pages: rows, Unused: unused}, along)
+	err = p.sendCommit(ctx, v, &Commit{Head: Head{next.version, raw}, Pages: rows, Unused: unused}, jointCommits)
 	if err == nil || errors.Is(err, ErrConflict) {
 		return v, err
 	}
 	if errors.Is(err, ErrNoRoom) {
-		p.full.Store(time.Now().UnixNano())
+		p.fullAt.Store(time.Now().UnixNano())
 	}
-	// Lost on the way: the table knows whether it took the version.
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), tableTime)
+	// The request or its reply was lost. Ask the Table whether it stored the version.
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), tableTimeout)
 	defer cancel()
-	there, herr := p.lasting(ctx, next.version)
+	there, herr := p.readDurableHead(ctx, next.version)
 	switch {
 	case herr != nil:
 		return nil, fmt.Errorf("%w: %w", ErrOutcome, errors.Join(err, herr))
 	case string(there.Sealed) == string(raw):
 		return v, nil
 	case there.Version != 0:
-		return v, errOvertaken
+		return v, errLostRace
 	}
-	// The table may still be working on it. If it comes, it comes as a version that somebody confirms.
+	// The Table may still be processing the commit. If the version appears later, some host will confirm it.
 	return nil, fmt.Errorf("%w: %w", ErrOutcome, err)
 }
 
-// take brings a version into the table: with others in one step, or with its register.
-func (p *inTable) take(ctx context.Context, v *version, c *Commit, along []StoreCommit) (err error) {
-	if len(along) > 0 {
-		return p.table.(Joint).CommitAll(ctx, append([]StoreCommit{{p.name, c}}, along...))
+// sendCommit writes a version to the Table: together with other stores' commits, together with its entry in Heads, or alone.
+func (p *tableBackend) sendCommit(ctx context.Context, v *version, c *Commit, jointCommits []StoreCommit) (err error) {
+	if len(jointCommits) > 0 {
+		return p.table.(Joint).CommitAll(ctx, append([]StoreCommit{{p.name, c}}, jointCommits...))
 	}
-	if r, ok := p.register.(*gathered); ok && v.registered > 0 {
-		v.confirmed, err = r.commit(ctx, p.table, p.name, c, v)
+	if r, ok := p.register.(*headsRegister); ok && v.registered > 0 {
+		v.confirmed, err = r.commitJointly(ctx, p.table, p.name, c, v)
 		return err
 	}
 	return p.table.Commit(ctx, p.name, c)
 }
 
-// lasting reads a version that somebody will be told of.
-func (p *inTable) lasting(ctx context.Context, version uint64) (Head, error) {
+// readDurableHead reads a head that will be acknowledged, and must therefore survive a database failover.
+func (p *tableBackend) readDurableHead(ctx context.Context, version uint64) (Head, error) {
 	if t, ok := p.table.(Replicated); ok {
 		return t.Lasting(ctx, p.name, version)
 	}
@@ -222,21 +225,21 @@ func (m *Map) createInTable(ctx context.Context, opts *Options) error {
 	if err != nil {
 		return err
 	}
-	p := &inTable{table: opts.Table, name: opts.Name, keys: keysOf(seal, opts.Keys), cache: m.cache, register: m.register}
+	p := &tableBackend{table: opts.Table, name: opts.Name, keys: keysOf(seal, opts.Keys), cache: m.cache, register: m.register}
 	first := head{version: 1, seal: seal}
 	if m.register != nil {
 		first.registered = 1
 	}
-	v, err := p.write(ctx, &first, nil, nil)
+	v, err := p.writeVersion(ctx, &first, nil, nil)
 	if errors.Is(err, ErrConflict) {
 		return ErrExists
 	}
 	if err != nil {
 		return fmt.Errorf("persist: creating: %w", err)
 	}
-	if err := confirm(ctx, m.register, v.registered, v.digest); errors.Is(err, ErrConflict) {
-		// Somebody who opened it may have confirmed it, and gone on.
-		if _, err := p.settled(ctx, v); err != nil {
+	if err := advanceRegister(ctx, m.register, v.registered, v.digest); errors.Is(err, ErrConflict) {
+		// Another host may have opened the store, confirmed this version, and committed further ones.
+		if _, err := p.checkConfirmed(ctx, v); err != nil {
 			return err
 		}
 	} else if err != nil {
@@ -244,18 +247,18 @@ func (m *Map) createInTable(ctx context.Context, opts *Options) error {
 	}
 	m.keys = p.keys
 	m.shared.Store(p)
-	m.publish(v)
+	m.publishVersion(v)
 	return nil
 }
 
 func (m *Map) openInTable(ctx context.Context, opts *Options) error {
-	p := &inTable{table: opts.Table, name: opts.Name, cache: m.cache, register: m.register, readOnly: opts.ReadOnly}
+	p := &tableBackend{table: opts.Table, name: opts.Name, cache: m.cache, register: m.register, readOnly: opts.ReadOnly}
 	h, err := opts.Table.Head(ctx, opts.Name, 0)
 	if err != nil {
 		return fmt.Errorf("persist: opening: %w", err)
 	}
-	if h.Version == 0 && p.mayBeReplaced() && !p.neverMade(ctx) {
-		if h, err = p.ofPrimary(ctx); err != nil {
+	if h.Version == 0 && p.mayBeReplaced() && !p.neverCreated(ctx) {
+		if h, err = p.readPrimaryHead(ctx); err != nil {
 			return err
 		}
 	}
@@ -265,29 +268,29 @@ func (m *Map) openInTable(ctx context.Context, opts *Options) error {
 	if p.keys, err = readHeader(h.Sealed, opts); err != nil {
 		return err
 	}
-	if _, err := p.parse(ctx, h); errors.Is(err, ErrWrongKey) || isKeyFailure(err) { // whatever the register says
+	if _, err := p.openHead(ctx, h); errors.Is(err, ErrWrongKey) || isKeyFailure(err) { // whatever the register says
 		return err
 	}
-	v, err := p.newest(ctx, new(version), wanted{least: 1, adopt: opts.AdoptRegister})
+	v, err := p.newestConfirmed(ctx, new(version), versionQuery{minVersion: 1, adopt: opts.AdoptRegister})
 	if err != nil {
 		return err
 	}
 	m.keys = p.keys
 	m.shared.Store(p)
-	m.publish(v)
+	m.publishVersion(v)
 	return nil
 }
 
-// wanted says which version does for the caller of newest.
-type wanted struct {
-	least uint64 // the table has said that it has a version from this one on, and has to show it: that one may wait for somebody who confirms it
-	adopt bool   // see Options.AdoptRegister
-	reads bool   // nobody writes on it, so it does not matter that the next one is under way
+// versionQuery says which versions the caller of newestConfirmed accepts.
+type versionQuery struct {
+	minVersion uint64 // the Table claimed to have this version or a later one, and must produce it; it may be unconfirmed
+	adopt      bool   // see Options.AdoptRegister
+	readOnly   bool   // the caller will not write, so a commit in progress does not matter
 }
 
-// newest returns the newest confirmed version, which is known or later.
-func (p *inTable) newest(ctx context.Context, known *version, want wanted) (*version, error) {
-	own := *known // against may change it, and others read it
+// newestConfirmed returns the newest confirmed version, which is the argument known or a later one.
+func (p *tableBackend) newestConfirmed(ctx context.Context, known *version, want versionQuery) (*version, error) {
+	own := *known // copy it: compareToRegister may modify it, and other goroutines read it
 	known = &own
 	var v *version
 	var n uint64
@@ -295,39 +298,40 @@ func (p *inTable) newest(ctx context.Context, known *version, want wanted) (*ver
 		var digest [32]byte
 		var err error
 		before := n
-		n, digest, err = p.registered(ctx)
+		n, digest, err = p.readRegister(ctx)
 		behind := errors.Is(err, ErrUnconfirmed) && !p.readOnly
 		switch {
 		case err != nil && !behind:
 			return nil, err
-		case err == nil && p.register != nil && known.version > 0 && known.version >= want.least && known.against(n, digest) == newest:
+		case err == nil && p.register != nil && known.version > 0 && known.version >= want.minVersion && known.compareToRegister(n, digest) == versionCurrent:
 			return known, nil
-		case err == nil && want.reads && round == 0 && known.registered > 0 && n > known.registered:
-			if held := p.held(ctx, known.version+n-known.registered, n, digest); held != nil {
+		case err == nil && want.readOnly && round == 0 && known.registered > 0 && n > known.registered:
+			if held := p.registeredVersion(ctx, known.version+n-known.registered, n, digest); held != nil {
 				return held, nil
 			}
 		}
-		if v, err = p.after(ctx, known, n, digest); err != nil {
+		if v, err = p.newestSince(ctx, known, n, digest); err != nil {
 			return nil, err
 		}
-		if behind { // a receipt of an earlier version would make the register believe in less than was confirmed
-			if n, digest, err = read(ctx, p.register, v.receipt, receiptOf(p.register)); err != nil {
+		if behind { // only now: the receipt of an earlier version could confirm the register at too low a version
+			if n, digest, err = readRegister(ctx, p.register, v.receipt, receiptOf(p.register)); err != nil {
 				return nil, err
 			}
 		}
-		if p.register != nil && round < helpAfter && v.against(n, digest) == pending {
-			if err := p.pause(ctx, round); err != nil { // its host is about to confirm it
+		if p.register != nil && round < confirmAfterRounds && v.compareToRegister(n, digest) == versionPending {
+			if err := p.backOff(ctx, round); err != nil { // its host is about to confirm it
 				return nil, err
 			}
 			continue
 		}
-		// Others commit faster than this host asks, so the table may never show what the register has held.
+		// If other hosts commit faster than this one reads, the Table's newest version may never match the register value.
+		// Fetch the version that the register named.
 		if round > 0 && n > before && v.registered > n && v.registered-n < v.version {
-			if held := p.held(ctx, v.version-(v.registered-n), n, digest); held != nil && held.version >= max(want.least, known.version) {
+			if held := p.registeredVersion(ctx, v.version-(v.registered-n), n, digest); held != nil && held.version >= max(want.minVersion, known.version) {
 				return held, nil
 			}
 		}
-		done, err := p.judge(ctx, v, n, digest, want.adopt)
+		done, err := p.reconcileWithRegister(ctx, v, n, digest, want.adopt)
 		if err != nil {
 			return nil, err
 		}
@@ -335,45 +339,45 @@ func (p *inTable) newest(ctx context.Context, known *version, want wanted) (*ver
 			return v, nil
 		}
 	}
-	return nil, p.rolledBack(v, n) // the register does not follow
+	return nil, p.refuseRollback(v, n) // the register never caught up with the Table
 }
 
-// held returns a version if the register has held it, and the table shows it. Otherwise it returns nil.
-func (p *inTable) held(ctx context.Context, number, n uint64, digest [32]byte) *version {
+// registeredVersion reads the version with the given number, and returns it if it matches the register value. Otherwise it returns nil.
+func (p *tableBackend) registeredVersion(ctx context.Context, number, n uint64, digest [32]byte) *version {
 	h, err := p.table.Head(ctx, p.name, number)
 	if err != nil {
 		return nil
 	}
-	v, err := p.parse(ctx, h)
-	if err != nil || v.version != number || v.against(n, digest) != newest {
+	v, err := p.openHead(ctx, h)
+	if err != nil || v.version != number || v.compareToRegister(n, digest) != versionCurrent {
 		return nil
 	}
 	return v
 }
 
-// rolledBack is the error of a state that people can accept, with the command for that.
-func (p *inTable) rolledBack(v *version, n uint64) error {
-	return advised(p.register, rolledBack(v, n))
+// refuseRollback returns the ErrRolledBack for v, including the command that accepts that state.
+func (p *tableBackend) refuseRollback(v *version, n uint64) error {
+	return withAcceptAdvice(p.register, newRollbackError(v, n))
 }
 
-// registered is what the register holds, if there is one.
-func (p *inTable) registered(ctx context.Context) (n uint64, digest [32]byte, err error) {
+// readRegister returns the register's value, or zeros if the store has no register.
+func (p *tableBackend) readRegister(ctx context.Context) (n uint64, digest [32]byte, err error) {
 	if p.register == nil {
 		return 0, digest, nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, registerTimeout)
 	defer cancel()
-	return read(ctx, p.register)
+	return readRegister(ctx, p.register)
 }
 
-// after returns the newest version of the table, which cannot be before one that is known.
-func (p *inTable) after(ctx context.Context, known *version, n uint64, digest [32]byte) (*version, error) {
+// newestSince returns the Table's newest version, and rejects it as a rollback if it is older than known.
+func (p *tableBackend) newestSince(ctx context.Context, known *version, n uint64, digest [32]byte) (*version, error) {
 	v, err := p.newestHead(ctx, known, n, digest)
 	if err != nil {
 		return nil, err
 	}
-	if !v.follows(known) {
-		return nil, p.rolledBack(v, known.registered)
+	if !v.isAtLeast(known) {
+		return nil, p.refuseRollback(v, known.registered)
 	}
 	if p.register == nil && known.version > 0 && known.registered == 0 && v.registered > 0 {
 		return nil, fmt.Errorf("%w: it has got a register, and is open without one here", ErrRolledBack)
@@ -381,52 +385,53 @@ func (p *inTable) after(ctx context.Context, known *version, n uint64, digest [3
 	return v, nil
 }
 
-// judge compares the newest version of the table with the register, and reports whether they agree now. Otherwise others have
-// gone on meanwhile.
-func (p *inTable) judge(ctx context.Context, v *version, n uint64, digest [32]byte, adopt bool) (agree bool, err error) {
+// reconcileWithRegister compares the Table's newest version with the register, and confirms it if it is pending. It reports whether
+// they now agree. False without an error means that the state has changed, and the caller must read again.
+func (p *tableBackend) reconcileWithRegister(ctx context.Context, v *version, n uint64, digest [32]byte, adopt bool) (agree bool, err error) {
 	if p.register == nil {
 		return true, nil
 	}
-	switch v.against(n, digest) {
-	case newest:
+	switch v.compareToRegister(n, digest) {
+	case versionCurrent:
 		return true, nil
-	case pending:
+	case versionPending:
 		if err := p.checkFollows(ctx, v, n); err != nil {
 			return false, err
 		}
 		if p.readOnly {
 			return true, nil
 		}
-		// Its host has not confirmed it, maybe because the table has not either. A register that is ahead of the table would refuse the store.
-		if h, err := p.lasting(ctx, v.version); err != nil {
+		// The writer may have left this version unconfirmed because it is not durable yet. Wait until it is: if a failover
+		// lost it, the register would be ahead of the Table and the store would be refused.
+		if h, err := p.readDurableHead(ctx, v.version); err != nil {
 			return false, fmt.Errorf("persist: reading: %w", err)
-		} else if same, err := p.parse(ctx, h); err != nil || same.digest != v.digest {
+		} else if same, err := p.openHead(ctx, h); err != nil || same.digest != v.digest {
 			return false, nil
 		}
-		err := confirm(ctx, p.register, v.registered, v.digest)
+		err := advanceRegister(ctx, p.register, v.registered, v.digest)
 		if errors.Is(err, ErrConflict) {
 			return false, nil
 		}
 		return err == nil, err
-	case beyond:
+	case versionAhead:
 		return false, nil
-	case unknown:
+	case versionUnregistered:
 		if p.readOnly || !adopt && v.version > 1 {
-			return false, p.rolledBack(v, n)
+			return false, p.refuseRollback(v, n)
 		}
-		next := v.next(true)
+		next := v.nextHead(true)
 		next.root = v.root
-		_, err := p.write(ctx, &next, nil, nil)
-		if errors.Is(err, ErrConflict) { // by who adopted it as well
+		_, err := p.writeVersion(ctx, &next, nil, nil)
+		if errors.Is(err, ErrConflict) { // another host is adopting the register too
 			err = nil
 		}
 		return false, err
 	}
-	return false, p.rolledBack(v, n)
+	return false, p.refuseRollback(v, n)
 }
 
-// checkFollows refuses an unconfirmed version that the holder of an old key may have made up.
-func (p *inTable) checkFollows(ctx context.Context, v *version, n uint64) error {
+// checkFollows rejects an unconfirmed version that may have been forged with an old key.
+func (p *tableBackend) checkFollows(ctx context.Context, v *version, n uint64) error {
 	var before Head
 	if p.keys.versions != nil && v.version > 1 {
 		var err error
@@ -436,31 +441,31 @@ func (p *inTable) checkFollows(ctx context.Context, v *version, n uint64) error 
 	}
 	ok, err := p.keys.mayFollow(ctx, v, before.Sealed[min(headerSize, len(before.Sealed)):])
 	if err == nil && !ok {
-		err = p.rolledBack(v, n)
+		err = p.refuseRollback(v, n)
 	}
 	return err
 }
 
-// slow is how long a transaction lasts before it looks whether it is too late, ahead of writing.
-const slow = time.Second
+// slowTxThreshold is the age at which a transaction refreshes before it writes, to see whether it has already lost.
+const slowTxThreshold = time.Second
 
-// late refuses a transaction when this host knows that another one was first. Nothing is written then.
-func (p *inTable) late(ctx context.Context, tx *Tx) error {
-	if time.Since(tx.began) > slow {
-		if err := tx.m.refresh(ctx, true); err != nil {
+// checkNotSuperseded fails a transaction before anything is written, if this host knows that another one has committed first.
+func (p *tableBackend) checkNotSuperseded(ctx context.Context, tx *Tx) error {
+	if time.Since(tx.began) > slowTxThreshold {
+		if err := tx.m.refreshIfNeeded(ctx, true); err != nil {
 			return err
 		}
 	}
-	now, err := tx.m.newest()
+	now, err := tx.m.currentVersion()
 	if err == nil && now.version > tx.base.version {
-		p.lost.Store(time.Now().UnixNano())
-		err = errOvertaken
+		p.lostRaceAt.Store(time.Now().UnixNano())
+		err = errLostRace
 	}
 	return err
 }
 
-// commit makes the changes of t the version next after v.
-func (p *inTable) commit(ctx context.Context, v *version, next head, t *tree.Tree, along []StoreCommit) (*version, error) {
+// commitTree commits the changes in t as the version after v.
+func (p *tableBackend) commitTree(ctx context.Context, v *version, next head, t *tree.Tree, jointCommits []StoreCommit) (*version, error) {
 	w := &rowWriter{seal: next.seal}
 	var err error
 	if next.root, err = t.Flush(w); err != nil {
@@ -470,13 +475,13 @@ func (p *inTable) commit(ctx context.Context, v *version, next head, t *tree.Tre
 	for i, r := range t.Freed() {
 		unused[i] = r.ID
 	}
-	made, err := p.write(ctx, &next, w.rows, unused, along...)
+	made, err := p.writeVersion(ctx, &next, w.rows, unused, jointCommits...)
 	if refused, ok := errors.AsType[*Refused](err); ok && !slices.Contains(refused.Stores, p.name) {
 		return nil, err
 	}
 	if errors.Is(err, ErrConflict) {
-		p.lost.Store(time.Now().UnixNano())
-		return p.overtaken(ctx, v, made)
+		p.lostRaceAt.Store(time.Now().UnixNano())
+		return p.resolveTableConflict(ctx, v, made)
 	}
 	if err != nil {
 		return nil, err
@@ -484,30 +489,31 @@ func (p *inTable) commit(ctx context.Context, v *version, next head, t *tree.Tre
 	if made.confirmed {
 		return made, nil
 	}
-	switch err := confirm(ctx, p.register, made.registered, made.digest); {
+	switch err := advanceRegister(ctx, p.register, made.registered, made.digest); {
 	case errors.Is(err, ErrConflict):
-		return p.settled(ctx, made)
+		return p.checkConfirmed(ctx, made)
 	case err != nil:
-		return nil, fmt.Errorf("%w: confirming version %d: %w", ErrOutcome, made.registered, ofRegister{err})
+		return nil, fmt.Errorf("%w: confirming version %d: %w", ErrOutcome, made.registered, registerError{err})
 	}
 	return made, nil
 }
 
-// overtaken finds out what has come of made, which follows v, when the table says that another host was first. The table may have taken it all
-// the same, to show it when the transaction is done again. So the history behind the register decides.
-func (p *inTable) overtaken(ctx context.Context, v, made *version) (*version, error) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), tableTime)
+// resolveTableConflict finds the real outcome of made, the successor of v, after the Table reported a conflict. A hostile Table
+// could store the version anyway, and reveal it when the transaction is retried. The history that the register confirms
+// therefore decides.
+func (p *tableBackend) resolveTableConflict(ctx context.Context, v, made *version) (*version, error) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), tableTimeout)
 	defer cancel()
-	now, err := p.newest(ctx, v, wanted{least: made.version})
+	now, err := p.newestConfirmed(ctx, v, versionQuery{minVersion: made.version})
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrOutcome, err)
 	}
 	if now.version < made.version {
 		return nil, fmt.Errorf("%w: the table refuses version %d, and has no other", ErrOutcome, made.version)
 	}
-	there, err := p.includes(ctx, now, made)
+	there, err := p.historyIncludes(ctx, now, made)
 	if err == nil && !there {
-		err = errOvertaken
+		err = errLostRace
 	}
 	if err != nil {
 		return nil, err
@@ -515,16 +521,16 @@ func (p *inTable) overtaken(ctx context.Context, v, made *version) (*version, er
 	return now, nil
 }
 
-// settled finds out whether v, which the table took, is part of what the register has confirmed meanwhile. It returns the newest
-// version.
-func (p *inTable) settled(ctx context.Context, v *version) (*version, error) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), tableTime)
+// checkConfirmed checks that v, which the Table accepted, is part of the history that the register has confirmed. It returns
+// the newest version.
+func (p *tableBackend) checkConfirmed(ctx context.Context, v *version) (*version, error) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), tableTimeout)
 	defer cancel()
-	now, err := p.newest(ctx, v, wanted{least: v.version})
+	now, err := p.newestConfirmed(ctx, v, versionQuery{minVersion: v.version})
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrOutcome, err)
 	}
-	there, err := p.includes(ctx, now, v)
+	there, err := p.historyIncludes(ctx, now, v)
 	if err == nil && !there {
 		err = fmt.Errorf("%w: the table took version %d, and shows another history", ErrRolledBack, v.version)
 	}
@@ -534,9 +540,9 @@ func (p *inTable) settled(ctx context.Context, v *version) (*version, error) {
 	return now, nil
 }
 
-// includes reports whether v is now or a version before it.
-func (p *inTable) includes(ctx context.Context, now, v *version) (bool, error) {
-	for at, steps := now, 0; steps < maxPast; steps++ {
+// historyIncludes reports whether v is the version now or one of its ancestors.
+func (p *tableBackend) historyIncludes(ctx context.Context, now, v *version) (bool, error) {
+	for at, steps := now, 0; steps < maxHistoryDepth; steps++ {
 		if at.version <= v.version {
 			return at.version == v.version && at.digest == v.digest, nil
 		}
@@ -547,7 +553,7 @@ func (p *inTable) includes(ctx context.Context, now, v *version) (bool, error) {
 		if err != nil {
 			return false, fmt.Errorf("%w: %w", ErrOutcome, err)
 		}
-		before, err := p.parse(ctx, h)
+		before, err := p.openHead(ctx, h)
 		if err != nil || before.digest != at.prev {
 			return false, fmt.Errorf("%w: version %d is not kept", ErrOutcome, at.version-1)
 		}

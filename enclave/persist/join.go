@@ -2,27 +2,28 @@ package persist
 
 import "errors"
 
-// Partner is a store beside the Map that takes part in one of its transactions, such as a file system. Its changes happen if the
-// transaction does, and else not.
+// Partner is another store, such as a file system, that takes part in a Map's transaction by two-phase commit. Its
+// changes take effect if and only if the transaction commits.
 type Partner interface {
-	// Prepare runs when all else in the transaction has succeeded, and can still change the Map. After it, the partner must be able to
-	// do what it has promised, also after a crash. An error ends the transaction.
+	// Prepare runs after everything else in the transaction has succeeded, and may still change the Map. Once it returns,
+	// the partner must be able to commit, even after a crash. An error aborts the transaction.
 	Prepare() error
-	// Done is called once, before the next transaction begins, whether Prepare was or not. The outcome is nil if the transaction has
-	// happened. If it is ErrFailed or ErrOutcome, nobody knows. With any other error nothing has happened.
+	// Done is called exactly once, before the next transaction begins, even if Prepare was not called. The outcome is nil
+	// if the transaction committed. After ErrFailed or ErrOutcome the result is unknown. After any other error nothing was
+	// committed.
 	Done(outcome error)
 }
 
-var errRolledBack = errors.New("persist: the transaction was not committed")
+var errTxRolledBack = errors.New("persist: the transaction was not committed")
 
 // Map returns the Map that the transaction belongs to.
 func (tx *Tx) Map() *Map { return tx.m }
 
-// Join lets a partner take part in the transaction, which must be a writing one and no draft. The key stands for the partner: where it takes part
-// already, begin is not called, and the result is what begin returned then. The partner that joined last is prepared first, and hears last
-// of the outcome.
+// Join adds a partner to the transaction, which must be writable and not a draft. The key identifies the partner: if it
+// has already joined, Join returns it without calling begin. The partner that joined last is prepared first and
+// notified last.
 func (tx *Tx) Join(key any, begin func(tx *Tx) (Partner, error)) (Partner, error) {
-	if err := tx.writable(); err != nil {
+	if err := tx.checkWritable(); err != nil {
 		return nil, err
 	}
 	if tx.draft {
@@ -32,7 +33,7 @@ func (tx *Tx) Join(key any, begin func(tx *Tx) (Partner, error)) (Partner, error
 		return p, nil
 	}
 	if err := tx.leaveGroup(); err != nil { // a partner hears of the outcome before the next transaction begins
-		return nil, tx.note(err)
+		return nil, tx.recordError(err)
 	}
 	p, err := begin(tx)
 	if err != nil {
@@ -45,8 +46,8 @@ func (tx *Tx) Join(key any, begin func(tx *Tx) (Partner, error)) (Partner, error
 	return p, nil
 }
 
-// prepare asks the partners whether the transaction can happen.
-func (tx *Tx) prepare() error {
+// preparePartners prepares the partners, in reverse order of joining.
+func (tx *Tx) preparePartners() error {
 	for i := len(tx.partners) - 1; i >= 0; i-- {
 		if err := tx.partners[i].Prepare(); err != nil {
 			return err
@@ -55,8 +56,8 @@ func (tx *Tx) prepare() error {
 	return tx.err
 }
 
-// tell tells the partners the outcome, if they do not know it.
-func (tx *Tx) tell(outcome error) {
+// notifyPartners reports the outcome to the partners, unless that has been done already.
+func (tx *Tx) notifyPartners(outcome error) {
 	partners := tx.partners
 	tx.partners, tx.joined = nil, nil
 	for _, p := range partners {

@@ -22,7 +22,7 @@ type KeyVersions interface {
 	Key(ctx context.Context, version uint64) (secret.Key, error)
 }
 
-// keyFailure says that a key could not be got. It says nothing about the store.
+// keyFailure means that a key could not be obtained. It says nothing about the store.
 type keyFailure struct{ error }
 
 func (e keyFailure) Unwrap() error { return e.error }
@@ -130,12 +130,12 @@ func readHeader(raw []byte, o *Options) (*storeKeys, error) {
 	if o.Keys != nil {
 		return k, nil
 	}
-	_, err := k.derive(o.Key, 0)
+	_, err := k.deriveSealer(o.Key, 0)
 	return k, err
 }
 
-// derive returns the sealer of a key, and keeps it.
-func (k *storeKeys) derive(key secret.Key, version uint64) (*sealer, error) {
+// deriveSealer returns the sealer of a key, and keeps it.
+func (k *storeKeys) deriveSealer(key secret.Key, version uint64) (*sealer, error) {
 	s, err := newSealer(key, version, k.name, [32]byte(k.header[len(magic):]))
 	if err != nil {
 		return nil, err
@@ -147,7 +147,7 @@ func (k *storeKeys) derive(key secret.Key, version uint64) (*sealer, error) {
 	return s, nil
 }
 
-func (k *storeKeys) find(id keyID) *sealer {
+func (k *storeKeys) cachedSealer(id keyID) *sealer {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return k.known[id]
@@ -159,12 +159,12 @@ func (k *storeKeys) openHead(ctx context.Context, raw []byte) (*version, error) 
 	if !labelled {
 		label.id = keyID(k.header[len(magic)+32:])
 	}
-	s := k.find(label.id)
+	s := k.cachedSealer(label.id)
 	if s == nil {
-		if err := k.fetch(ctx, label); err != nil {
+		if err := k.fetchKey(ctx, label); err != nil {
 			return nil, err
 		}
-		s = k.find(label.id)
+		s = k.cachedSealer(label.id)
 	}
 	if !labelled && !s.madeHeader {
 		return nil, fmt.Errorf("%w: the header is not that of %q", ErrCorrupt, k.name)
@@ -175,10 +175,10 @@ func (k *storeKeys) openHead(ctx context.Context, raw []byte) (*version, error) 
 	return s.openHead(raw)
 }
 
-// fetch gets the key of a label. Its version is 0 if the store does not say it.
-func (k *storeKeys) fetch(ctx context.Context, label keyLabel) error {
+// fetchKey obtains the key that a label identifies. The label's version is 0 if the store does not record it.
+func (k *storeKeys) fetchKey(ctx context.Context, label keyLabel) error {
 	fits := func(key secret.Key, version uint64) error {
-		s, err := k.derive(key, version)
+		s, err := k.deriveSealer(key, version)
 		if err == nil && s.keyID != label.id {
 			err = ErrWrongKey
 		}
@@ -209,33 +209,36 @@ func (k *storeKeys) fetch(ctx context.Context, label keyLabel) error {
 	return withKey(ctx, k.versions, label.version, fits)
 }
 
-// forCommit returns the sealer of the version after one under s: that of the newest key, which carries the keys of the older pages.
+// forCommit returns the sealer for the next commit, given the current sealer s. It uses the newest key version, and
+// carries the keys of older pages.
 func (k *storeKeys) forCommit(ctx context.Context, s *sealer) (next *sealer, err error) {
 	if k.versions == nil {
 		return s, nil
 	}
 	_, newest := k.versions.Known()
-	if newest <= s.version || len(s.older) == maxOlderKeys { // Rekey makes room
+	if newest <= s.version || len(s.older) == maxOlderKeys { // Rekey empties the list of older keys
 		return s, nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, registerTimeout)
 	defer cancel()
 	err = withKey(ctx, k.versions, newest, func(key secret.Key, version uint64) error {
-		fresh, err := k.derive(key, version)
+		fresh, err := k.deriveSealer(key, version)
 		if err == nil {
-			next = fresh.after(s)
+			next = fresh.rotatedFrom(s)
 		}
 		return err
 	})
 	return next, err
 }
 
-// mayFollow reports whether a version that nobody has confirmed was written by somebody who could read the one before, whose sealed head the host
-// shows. A build that was shut out keeps its old key. With that key it could make up the next version of a store that has moved on to a newer one.
+// mayFollow reports whether the writer of an unconfirmed version could read its predecessor, whose encrypted head the
+// host supplies as before. A revoked build still has its old key. Without this check, it could forge the next version
+// of a store that has rotated to a newer key.
 //
-// Some versions follow a head that is gone: the first one after a migration or a move. These count only under the newest key.
+// The first version after a format conversion or a migration to a Table has no preceding head. It is accepted only
+// under the newest key.
 func (k *storeKeys) mayFollow(ctx context.Context, v *version, before []byte) (bool, error) {
-	if k.versions == nil || v.registered == 1 || digestOf(before) == v.prev && v.seal.opens(before) {
+	if k.versions == nil || v.registered == 1 || digestOf(before) == v.prev && v.seal.canOpenHead(before) {
 		return true, nil
 	}
 	_, newest, err := askVersions(ctx, k.versions)

@@ -4,15 +4,15 @@ import "fmt"
 
 // Hard limits, which are also the defaults of [Limits].
 const (
-	MaxKey   = 1<<10 + 64 // bytes in a key, at least one: 1 KiB and a prefix of the user's own
-	MaxValue = 1 << 20    // bytes in a value; none is fine
+	MaxKey   = 1<<10 + 64 // bytes in a key: 1 KiB plus space for the caller's prefix; keys must not be empty
+	MaxValue = 1 << 20    // bytes in a value; values may be empty
 	MaxTxn   = 16 << 20   // encoded bytes in one transaction
 	MaxData  = 64 << 30   // accounted bytes in one store
 	maxName  = 128        // characters in a store's name
 
-	entryCost = 96 // accounted per entry beside its key and value
+	entryCost = 96 // accounted overhead per entry, in addition to its key and value
 
-	maxHeld = 256 << 20 // bytes of pages that one transaction changes in memory, about
+	maxHeld = 256 << 20 // approximate bytes of modified pages that one transaction keeps in memory
 )
 
 // MaxStore was the hard limit of stores that had to fit into memory.
@@ -29,14 +29,14 @@ type Limits struct {
 
 func (l Limits) withDefaults() Limits {
 	return Limits{
-		Key:   lower(l.Key, MaxKey),
-		Value: lower(l.Value, MaxValue),
-		Txn:   lower(l.Txn, MaxTxn),
-		Store: lower(l.Store, MaxData),
+		Key:   clampLimit(l.Key, MaxKey),
+		Value: clampLimit(l.Value, MaxValue),
+		Txn:   clampLimit(l.Txn, MaxTxn),
+		Store: clampLimit(l.Store, MaxData),
 	}
 }
 
-func lower[T int | int64](asked, hard T) T {
+func clampLimit[T int | int64](asked, hard T) T {
 	if asked <= 0 {
 		return hard
 	}

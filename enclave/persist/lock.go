@@ -7,8 +7,8 @@ import (
 	"github.com/claviger/claviger/internal/durable"
 )
 
-// flock is durable.Lock with the error of this package.
-func flock(f *os.File, shared bool) error {
+// lockFile is durable.Lock with the error of this package.
+func lockFile(f *os.File, shared bool) error {
 	err := durable.Lock(f, shared)
 	if errors.Is(err, durable.ErrLocked) {
 		return ErrLocked

@@ -12,8 +12,7 @@ import (
 	"github.com/claviger/claviger/internal/batch"
 )
 
-// Map is an open store. It is safe for concurrent use: readers never wait,
-// writers take turns.
+// Map is an open store. It is safe for concurrent use: readers never block, and writers run one at a time.
 type Map struct {
 	name     string
 	register Register
@@ -22,23 +21,23 @@ type Map struct {
 	readOnly bool
 	stopped  func(error) // may be nil
 	unlock   func() error
-	group    *Group                  // may be nil
-	files    *onFiles                // nil for a store that was opened in a Table
-	shared   atomic.Pointer[inTable] // see table
+	group    *Group                       // may be nil
+	files    *fileBackend                 // nil for a store that was opened in a Table
+	shared   atomic.Pointer[tableBackend] // see table
 	keys     *storeKeys
 
-	looks   batch.Group[bool, struct{}] // see refresh
-	commits atomic.Uint64
-	queue   commitQueue
+	refreshes batch.Group[bool, struct{}] // see refreshIfNeeded
+	commits   atomic.Uint64
+	queue     commitQueue
 
-	write chan struct{} // holds one token: whoever took it is the writer
-	kept  keptTurn
+	writeLock chan struct{} // holds one token; receive it to lock, and send it back to unlock
+	retained  retainedLock
 
-	mu      sync.Mutex
-	now     *version       // the newest confirmed state; guarded by mu
-	looked  Instant        // now has all commits from before it; guarded by mu
-	readers map[uint64]int // Views by the version that they read; guarded by mu
-	down    error          // why the Map no longer serves: ErrFailed, ErrConflict or ErrClosed; guarded by mu
+	mu          sync.Mutex
+	current     *version       // the newest confirmed state; guarded by mu
+	refreshedAt Instant        // current includes all commits before this instant; guarded by mu
+	readers     map[uint64]int // the number of readers that pin each version; guarded by mu
+	stopErr     error          // why the Map no longer serves: ErrFailed, ErrConflict or ErrClosed; guarded by mu
 }
 
 // Create makes an empty store and opens it. It returns ErrExists when the files
@@ -48,10 +47,10 @@ func Create(ctx context.Context, opts Options) (*Map, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := m.create(ctx, &opts); err != nil {
-		return nil, errors.Join(err, m.release())
+	if err := m.createStore(ctx, &opts); err != nil {
+		return nil, errors.Join(err, m.releaseResources())
 	}
-	m.group.join(m, true)
+	m.group.addMap(m, true)
 	return m, nil
 }
 
@@ -71,12 +70,12 @@ func OpenOrCreate(ctx context.Context, opts Options) (*Map, error) {
 	return m, err
 }
 
-// Open opens an existing store and drops a last version that a crash cut short. What it does not
-// need yet it does not read: damage elsewhere is an error of whoever reads there. It never
-// initialises: no store is ErrNotFound.
+// Open opens an existing store, and discards a last version that a crash left incomplete. Pages are read on demand, so
+// damage elsewhere is reported by the transaction that reads it. Open never creates a store; a missing one is
+// ErrNotFound.
 //
-// A store in the format of the first release is read as a whole and written anew in the present one, which earlier programs
-// refuse. A crash leaves either.
+// A store in the v1 format of the first release is read completely and rewritten in the current format, which earlier
+// programs refuse. A crash leaves it intact in one of the two formats.
 func Open(ctx context.Context, opts Options) (*Map, error) {
 	m, err := lockStore(ctx, &opts)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -85,24 +84,24 @@ func Open(ctx context.Context, opts Options) (*Map, error) {
 	if err != nil {
 		return nil, err
 	}
-	err = m.open(ctx, &opts)
-	if r, ok := m.register.(*gathered); ok && err != nil && !m.readOnly {
-		if again, aerr := r.accept(ctx, err); again {
-			err = m.open(ctx, &opts)
+	err = m.openStore(ctx, &opts)
+	if r, ok := m.register.(*headsRegister); ok && err != nil && !m.readOnly {
+		if again, aerr := r.applyAcceptance(ctx, err); again {
+			err = m.openStore(ctx, &opts)
 		} else {
 			err = errors.Join(err, aerr)
 		}
 	}
 	if err != nil {
-		m.group.leave(m, false)
-		return nil, errors.Join(advised(m.register, err), m.release())
+		m.group.removeMap(m, false)
+		return nil, errors.Join(withAcceptAdvice(m.register, err), m.releaseResources())
 	}
-	m.group.join(m, false)
+	m.group.addMap(m, false)
 	return m, nil
 }
 
-// Exists reports whether the file layer shows files of such a store. The host
-// decides the answer: it saves a futile Open and proves nothing.
+// Exists reports whether the file layer has files of the named store. The host controls the answer, so it proves
+// nothing. Use it only to avoid a futile Open.
 func Exists(files Files, name string) (bool, error) {
 	_, found, err := Size(files, name)
 	return found, err
@@ -117,10 +116,10 @@ func lockStore(ctx context.Context, opts *Options) (*Map, error) {
 	}
 	m := &Map{
 		name: opts.Name, readOnly: opts.ReadOnly, register: opts.Register, limits: opts.Limits, cache: opts.Cache.pages, stopped: opts.Stopped, group: opts.Group,
-		write: make(chan struct{}, 1), readers: map[uint64]int{},
+		writeLock: make(chan struct{}, 1), readers: map[uint64]int{},
 	}
-	m.write <- struct{}{}
-	m.looks.Do, m.looks.Most, m.looks.Width = m.look, maxLooks, 2
+	m.writeLock <- struct{}{}
+	m.refreshes.Do, m.refreshes.Most, m.refreshes.Width = m.refreshBatch, maxRefreshBatch, 2
 	if opts.Table != nil {
 		return m, nil
 	}
@@ -132,14 +131,14 @@ func lockStore(ctx context.Context, opts *Options) (*Map, error) {
 	return m, nil
 }
 
-// release ends all reading and gives up the lock.
-func (m *Map) release() error {
+// releaseResources closes the backend, so that further reads fail, and releases the file lock.
+func (m *Map) releaseResources() error {
 	var errs []error
 	if m.files != nil {
 		errs = append(errs, m.files.close())
 	}
 	if m.table() != nil {
-		m.table().ended.Store(true)
+		m.table().closed.Store(true)
 	}
 	if m.unlock != nil {
 		errs = append(errs, m.unlock())
@@ -147,12 +146,12 @@ func (m *Map) release() error {
 	return errors.Join(errs...)
 }
 
-func (m *Map) create(ctx context.Context, opts *Options) error {
+func (m *Map) createStore(ctx context.Context, opts *Options) error {
 	if opts.ReadOnly {
 		return fmt.Errorf("%w: a new store cannot be ReadOnly", ErrOptions)
 	}
 	if m.register != nil {
-		n, _, err := read(ctx, m.register)
+		n, _, err := readRegister(ctx, m.register)
 		if err != nil {
 			return err
 		}
@@ -166,13 +165,13 @@ func (m *Map) create(ctx context.Context, opts *Options) error {
 	return m.createFile(ctx, opts)
 }
 
-func (m *Map) open(ctx context.Context, opts *Options) (err error) {
+func (m *Map) openStore(ctx context.Context, opts *Options) (err error) {
 	if opts.Table != nil {
 		return m.openInTable(ctx, opts)
 	}
 	err = m.openFile(ctx, opts)
 	if errors.Is(err, ErrNotFound) && m.register != nil {
-		n, _, rerr := read(ctx, m.register)
+		n, _, rerr := readRegister(ctx, m.register)
 		if rerr != nil {
 			return rerr
 		}
@@ -184,7 +183,7 @@ func (m *Map) open(ctx context.Context, opts *Options) (err error) {
 }
 
 // table is nil while the store is in files.
-func (m *Map) table() *inTable { return m.shared.Load() }
+func (m *Map) table() *tableBackend { return m.shared.Load() }
 
 // Shared reports whether other processes can have the store open at the same time, because it is in a Table.
 func (m *Map) Shared() bool { return m.table() != nil }
@@ -200,34 +199,34 @@ func (m *Map) Written() int64 {
 	return 0
 }
 
-// Close waits for the running writer, closes the files and gives up the lock.
-// Transactions begun later return ErrClosed, and so does what Views read later.
+// Close waits for the current writer, closes the files and releases the lock. Later transactions return ErrClosed, as
+// do later reads in Views that are still running.
 func (m *Map) Close() error {
-	<-m.write
-	defer func() { m.write <- struct{}{} }()
-	m.kept.release()
-	_ = m.queue.drain(context.Background()) // fails only with its context
+	<-m.writeLock
+	defer func() { m.writeLock <- struct{}{} }()
+	m.retained.release()
+	_ = m.queue.awaitAll(context.Background()) // fails only with its context
 	m.mu.Lock()
-	was := m.down
-	m.down = ErrClosed
-	now := m.now
+	was := m.stopErr
+	m.stopErr = ErrClosed
+	now := m.current
 	m.mu.Unlock()
 	if errors.Is(was, ErrClosed) {
 		return nil
 	}
 	if was == nil && now.inFile() && !m.readOnly {
-		m.files.leaveNote(now)
+		m.files.writeCloseMarker(now)
 	}
-	m.group.leave(m, was == nil)
-	return m.release()
+	m.group.removeMap(m, was == nil)
+	return m.releaseResources()
 }
 
-// fail stops the Map: its memory and its files may now disagree.
-func (m *Map) fail(err error) error {
+// markFailed stops the Map: its memory and its files may now disagree.
+func (m *Map) markFailed(err error) error {
 	m.mu.Lock()
-	first := m.down == nil
+	first := m.stopErr == nil
 	if first {
-		m.down = err
+		m.stopErr = err
 	}
 	m.mu.Unlock()
 	if first && m.stopped != nil {
@@ -236,29 +235,29 @@ func (m *Map) fail(err error) error {
 	return err
 }
 
-// newest returns the newest confirmed state.
-func (m *Map) newest() (*version, error) {
+// currentVersion returns the newest confirmed state.
+func (m *Map) currentVersion() (*version, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return m.now, m.down
+	return m.current, m.stopErr
 }
 
-// reader returns the newest confirmed state for one that reads it until done.
-func (m *Map) reader(ctx context.Context) (v *version, done func(), err error) {
-	if err := m.refresh(ctx, false); err != nil {
+// refreshAndPin returns the newest confirmed version, and keeps its pages from being reused until done is called.
+func (m *Map) refreshAndPin(ctx context.Context) (v *version, done func(), err error) {
+	if err := m.refreshIfNeeded(ctx, false); err != nil {
 		return nil, nil, err
 	}
-	return m.known()
+	return m.pinCurrent()
 }
 
-// known is reader for the newest state that this process knows. Other hosts may have gone on.
-func (m *Map) known() (v *version, done func(), err error) {
+// pinCurrent is like refreshAndPin without the refresh, so other hosts may have committed later versions.
+func (m *Map) pinCurrent() (v *version, done func(), err error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.down != nil {
-		return nil, nil, m.down
+	if m.stopErr != nil {
+		return nil, nil, m.stopErr
 	}
-	v = m.now
+	v = m.current
 	m.readers[v.version]++
 	return v, func() {
 		m.mu.Lock()
@@ -269,24 +268,24 @@ func (m *Map) known() (v *version, done func(), err error) {
 	}, nil
 }
 
-// publish makes a confirmed state the newest and returns the oldest that is read.
-func (m *Map) publish(v *version) (oldest uint64) {
+// publishVersion makes a confirmed version visible, and returns the oldest version that is still being read.
+func (m *Map) publishVersion(v *version) (oldest uint64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.now == nil || v.version > m.now.version { // another host may have come further
-		m.now = v
+	if m.current == nil || v.version > m.current.version { // a refresh may already have found a later version
+		m.current = v
 	}
-	oldest = m.now.version
+	oldest = m.current.version
 	for n := range m.readers {
 		oldest = min(oldest, n)
 	}
 	return oldest
 }
 
-// at returns the contents of a version.
-func (m *Map) at(v *version) *tree.Tree {
+// treeAt returns the contents of a version.
+func (m *Map) treeAt(v *version) *tree.Tree {
 	if v.inFile() || m.table() == nil {
 		return tree.Open(filePages{m.files, v.seal}, m.cache, v.root)
 	}
-	return tree.Open(rowsOf{m.table(), v}, m.cache, v.root)
+	return tree.Open(tablePages{m.table(), v}, m.cache, v.root)
 }

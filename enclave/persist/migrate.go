@@ -10,9 +10,9 @@ import (
 	"github.com/claviger/claviger/enclave/secret"
 )
 
-// openV1 opens a store in the format of the first release and moves it into the present one. The new file replaces the first one in
-// one step, as the version after the newest of the old: a crash before leaves the old store, one after it a version that the
-// register has not confirmed yet.
+// openV1 opens a store in the v1 format of the first release, and converts it to the current format. The new file
+// atomically replaces the first of the old files, as the successor of their newest version. A crash before the rename
+// leaves the old store. A crash after it leaves a version that the register has not confirmed yet.
 func (m *Map) openV1(ctx context.Context, opts *Options, files [2]File) error {
 	a, err := sizeOf(files[0])
 	if err != nil {
@@ -44,39 +44,39 @@ func (m *Map) openV1(ctx context.Context, opts *Options, files [2]File) error {
 	if err != nil {
 		return err
 	}
-	first, err := m.acceptV1(ctx, opts, old)
+	first, err := m.reconcileV1(ctx, opts, old)
 	if err != nil {
 		return err
 	}
 	if first.seal = seal; opts.ReadOnly {
-		return m.showV1(ctx, opts, first, old)
+		return m.openV1ReadOnly(ctx, opts, first, old)
 	}
-	v, err := m.found(opts, measure(first, old), fill(ctx, old))
+	v, err := m.writeNewFile(opts, withV1Totals(first, old), fillFromV1(ctx, old))
 	if err != nil {
 		return err
 	}
-	if err := confirm(ctx, m.register, v.registered, v.digest); err != nil {
+	if err := advanceRegister(ctx, m.register, v.registered, v.digest); err != nil {
 		return fmt.Errorf("persist: the store was moved to the present format but not confirmed: %w", err)
 	}
-	// Else the first release, if somebody goes back to it, takes what is left for the store.
-	if err := truncate(files[1], 0); err != nil {
+	// Empty the second file. After a downgrade, the first release would otherwise mistake its contents for the store.
+	if err := truncateAndSync(files[1], 0); err != nil {
 		return fmt.Errorf("persist: the store was moved to the present format, and its old file stays: %w", err)
 	}
-	m.publish(v)
+	m.publishVersion(v)
 	return nil
 }
 
-// measure says in a head how much there is.
-func measure(h head, old *v1.State) head {
+// withV1Totals returns h with the entry count and accounted size of the old store.
+func withV1Totals(h head, old *v1.State) head {
 	old.Ascend(func(key string, value []byte) bool {
-		h.entries, h.bytes = h.entries+1, h.bytes+cost(len(key), len(value))
+		h.entries, h.bytes = h.entries+1, h.bytes+accountedSize(len(key), len(value))
 		return true
 	})
 	return h
 }
 
-// fill puts all that there is into a tree.
-func fill(ctx context.Context, old *v1.State) func(*tree.Tree) error {
+// fillFromV1 returns a function that copies all entries of the old store into a tree.
+func fillFromV1(ctx context.Context, old *v1.State) func(*tree.Tree) error {
 	return func(t *tree.Tree) (err error) {
 		old.Ascend(func(key string, value []byte) bool {
 			err = t.Put(ctx, []byte(key), value)
@@ -86,21 +86,20 @@ func fill(ctx context.Context, old *v1.State) func(*tree.Tree) error {
 	}
 }
 
-// acceptV1 compares a store of the first format with the register, by the rules of that format, and returns the head of what follows
-// it.
-func (m *Map) acceptV1(ctx context.Context, opts *Options, old *v1.State) (first head, err error) {
+// reconcileV1 compares a v1 store with the register by the rules of that format, and returns the head of the next version.
+func (m *Map) reconcileV1(ctx context.Context, opts *Options, old *v1.State) (first head, err error) {
 	seq, hash, before := old.Head()
 	first = head{version: seq + 1, prev: hash}
 	if m.register == nil {
 		return first, nil
 	}
 	first.registered = seq + 1
-	n, digest, err := read(ctx, m.register)
+	n, digest, err := readRegister(ctx, m.register)
 	switch {
 	case err != nil:
 		return first, err
 	case digest == hash:
-		if first.registered = n + 1; n != seq { // people have accepted this state
+		if first.registered = n + 1; n != seq { // signers have accepted this state
 			first.writtenAs = seq
 		}
 		return first, nil
@@ -108,7 +107,7 @@ func (m *Map) acceptV1(ctx context.Context, opts *Options, old *v1.State) (first
 		if opts.ReadOnly {
 			return first, nil
 		}
-		err := confirm(ctx, m.register, seq, hash)
+		err := advanceRegister(ctx, m.register, seq, hash)
 		if errors.Is(err, ErrConflict) {
 			return first, fmt.Errorf("%w: another writer took version %d", ErrRolledBack, seq)
 		}
@@ -117,5 +116,5 @@ func (m *Map) acceptV1(ctx context.Context, opts *Options, old *v1.State) (first
 		first.registered = 1
 		return first, nil
 	}
-	return first, rolledBack(&version{head: head{registered: seq}, digest: hash}, n)
+	return first, newRollbackError(&version{head: head{registered: seq}, digest: hash}, n)
 }

@@ -10,32 +10,33 @@ import (
 	"github.com/claviger/claviger/enclave/secret"
 )
 
-// copyStep is about how many bytes one commit moves.
+// copyStep is roughly how many bytes one commit of a migration copies.
 const copyStep = 4 << 20
 
-// MoveTo moves a store from files into a Table, where it goes on under the same name, key and register. Reading goes on meanwhile, and
-// writers wait. Afterwards the Map is ErrFailed: close it, and open the store in the Table. The files are an old copy then. A store with
-// Options.Keys gets the newest version, and needs no key here.
+// MoveTo migrates a store from files to a Table, where it keeps its name, key and register. Reads continue during the
+// migration, and writers wait. Afterwards the Map returns ErrFailed: close it, and open the store in the Table. The
+// files are then an outdated copy. A store with Options.Keys uses the newest key version, and ignores key.
 //
-// The register decides in one step where the store is. After an error open the one in the files: if that is ErrRolledBack, the store has
-// moved. What a failed attempt has left in the Table is ErrExists; Remove it there, if the store in the files opens.
+// One register swap decides where the store is. After an error, open the store in the files. If that returns
+// ErrRolledBack, the migration succeeded. If it opens, Remove the partial copy from the Table, or the next attempt
+// returns ErrExists.
 func (m *Map) MoveTo(ctx context.Context, key secret.Key, to Table) error {
-	return m.moveTo(ctx, key, to, func(*inTable, *version) { _ = m.fail(fmt.Errorf("%w: it has moved", ErrFailed)) })
+	return m.moveTo(ctx, key, to, func(*tableBackend, *version) { _ = m.markFailed(fmt.Errorf("%w: it has moved", ErrFailed)) })
 }
 
-// ContinueIn is MoveTo for a store with Options.Keys, after which the Map goes on in the Table. From then on it is Shared.
+// ContinueIn is like MoveTo, but the Map stays open and uses the Table from then on; see Shared. It requires Options.Keys.
 func (m *Map) ContinueIn(ctx context.Context, to Table) error {
-	return m.moveTo(ctx, secret.Key{}, to, func(p *inTable, v *version) {
-		m.group.leave(m, true)
+	return m.moveTo(ctx, secret.Key{}, to, func(p *tableBackend, v *version) {
+		m.group.removeMap(m, true)
 		m.mu.Lock()
 		defer m.mu.Unlock()
-		m.keys, m.now = p.keys, v
+		m.keys, m.current = p.keys, v
 		m.shared.Store(p)
 	})
 }
 
-// moveTo calls moved when the register has taken the copy, before the next writer begins.
-func (m *Map) moveTo(ctx context.Context, key secret.Key, to Table, moved func(*inTable, *version)) error {
+// moveTo calls moved after the register has confirmed the copy, and before the next writer begins.
+func (m *Map) moveTo(ctx context.Context, key secret.Key, to Table, moved func(*tableBackend, *version)) error {
 	errPlace := fmt.Errorf("%w: a store moves out of files, and needs a Register", ErrOptions)
 	if m.files == nil || m.register == nil || m.readOnly {
 		return errPlace
@@ -55,29 +56,31 @@ func (m *Map) moveTo(ctx context.Context, key secret.Key, to Table, moved func(*
 	seal.version = cmp.Or(seal.version, tx.base.seal.version)
 	seal.first = tx.base.seal.first
 	seal.labelled = seal.first != seal.version
-	p := &inTable{table: to, name: m.name, keys: keysOf(seal, m.keys.versions), cache: m.cache, register: m.register}
-	// All versions of the copy say that the store has a register, or a program without one could be shown any of them.
+	p := &tableBackend{table: to, name: m.name, keys: keysOf(seal, m.keys.versions), cache: m.cache, register: m.register}
+	// Every version of the copy records that the store has a register. Otherwise the host could present a partial copy to
+	// a program that uses none.
 	first := head{version: 1, registered: tx.base.registered, seal: seal}
-	v, err := p.write(ctx, &first, nil, nil)
+	v, err := p.writeVersion(ctx, &first, nil, nil)
 	if errors.Is(err, ErrConflict) {
 		return ErrExists
 	}
 	if err != nil {
 		return err
 	}
-	if v, err = p.copy(ctx, v, tx); err != nil {
+	if v, err = p.copyEntries(ctx, v, tx); err != nil {
 		return fmt.Errorf("persist: moving: %w", err)
 	}
-	if err := confirm(ctx, m.register, v.registered, v.digest); err != nil {
-		return m.fail(fmt.Errorf("%w: moving it was not confirmed: %w", ErrFailed, err))
+	if err := advanceRegister(ctx, m.register, v.registered, v.digest); err != nil {
+		return m.markFailed(fmt.Errorf("%w: moving it was not confirmed: %w", ErrFailed, err))
 	}
 	moved(p, v)
 	return nil
 }
 
-// copy writes all that tx reads behind v. Only the last version follows that of tx: nobody takes an earlier one for a store.
-func (p *inTable) copy(ctx context.Context, v *version, tx *Tx) (*version, error) {
-	t, size := tree.Open(rowsOf{p, v}, p.cache, v.root), 0
+// copyEntries copies the contents of tx into versions after v. Only the last one is a successor of tx's version, so a partial
+// copy is never accepted as the store.
+func (p *tableBackend) copyEntries(ctx context.Context, v *version, tx *Tx) (*version, error) {
+	t, size := tree.Open(tablePages{p, v}, p.cache, v.root), 0
 	step := func(next head) (err error) {
 		w := &rowWriter{seal: next.seal}
 		if next.root, err = t.Flush(w); err != nil {
@@ -87,10 +90,10 @@ func (p *inTable) copy(ctx context.Context, v *version, tx *Tx) (*version, error
 		for i, r := range t.Freed() {
 			unused[i] = r.ID
 		}
-		if v, err = p.write(ctx, &next, w.rows, unused); err != nil {
+		if v, err = p.writeVersion(ctx, &next, w.rows, unused); err != nil {
 			return err
 		}
-		t, size = tree.Open(rowsOf{p, v}, p.cache, v.root), 0
+		t, size = tree.Open(tablePages{p, v}, p.cache, v.root), 0
 		return nil
 	}
 	for key, value := range tx.Scan(nil, nil) {
@@ -100,7 +103,7 @@ func (p *inTable) copy(ctx context.Context, v *version, tx *Tx) (*version, error
 		if size += len(key) + len(value); size < copyStep {
 			continue
 		}
-		part := v.next(false)
+		part := v.nextHead(false)
 		part.registered = v.registered
 		if err := step(part); err != nil {
 			return nil, err
@@ -109,7 +112,7 @@ func (p *inTable) copy(ctx context.Context, v *version, tx *Tx) (*version, error
 	if tx.err != nil {
 		return nil, tx.err
 	}
-	last := tx.base.next(true)
+	last := tx.base.nextHead(true)
 	last.version, last.receipt, last.seal = v.version+1, receiptOf(p.register), v.seal
 	err := step(last)
 	return v, err

@@ -17,73 +17,73 @@ import (
 )
 
 const (
-	pageSize   = tree.PageSize
-	firstPages = 4 // header, two heads in turn, the note of the last closing
+	pageSize      = tree.PageSize
+	reservedPages = 4 // the header, two alternating heads, and the close marker
 
-	maxChanges = 1500 // bytes of a head about the use of the file, before the bitmap is written anew
-	maxFresh   = 32   // runs of new pages that a head names; more become durable before it
-	flushAt    = 1 << 20
-	keptBuffer = 64 << 10 // bytes
+	maxChanges      = 1500 // bytes of allocation changes in a head before the bitmap is rewritten
+	maxUnsyncedRuns = 32   // runs of new pages that a head can list; with more, the pages are synced first
+	flushAt         = 1 << 20
+	keptBuffer      = 64 << 10 // bytes
 
-	// A file with more than twice the pages that are in use, and slackPages, is sparse: each commit moves up to moveStep pages
-	// from its end.
+	// A file is sparse if it has more than twice the pages in use, plus slackPages. Each commit then moves up to moveStep
+	// pages away from its end.
 	slackPages = 1024
 	moveStep   = 16
 )
 
-// onFiles keeps a store in one file, of which it is the only writer.
-type onFiles struct {
-	file  File
-	once  sync.Mutex // held by each call of file, where the file layer asks for it
-	many  bool
-	ended atomic.Bool
+// fileBackend keeps a store in one file, of which it is the only writer.
+type fileBackend struct {
+	file       File
+	fileMu     sync.Mutex // serialises calls of file, unless concurrent is set
+	concurrent bool
+	closed     atomic.Bool
 
 	cache    *tree.Cache
 	register Register
 
-	// The writer's own.
-	seal   *sealer
-	space  *space.Space
-	bitmap *tree.Tree // base of space
-	base   tree.Ref   // its root
-	moved  bool       // pages of it have to move
-	moving []byte     // key from which on pages are moved next, in a sparse file
-	size   uint64     // pages that the file has on the disk, at most
-	solid  uint64     // and that are known to have room there
-	buf    []byte     // for the pages of the next commit
+	// Only the writer uses these fields.
+	seal        *sealer
+	space       *space.Space
+	bitmap      *tree.Tree // the base bitmap of space
+	bitmapRoot  tree.Ref   // its root
+	bitmapMoved bool       // some pages of the bitmap must be rewritten
+	compactFrom []byte     // the key at which compaction of a sparse file continues
+	size        uint64     // upper bound on the file's size, in pages
+	allocated   uint64     // pages that are known to have disk space
+	buf         []byte     // for the pages of the next commit
 }
 
 // ConcurrentFile is a File that may be read while other calls run. Others are called by one goroutine at a time.
 type ConcurrentFile interface {
 	File
-	// ReadsAtAnyTime reports whether it is so.
+	// ReadsAtAnyTime reports whether concurrent reads are safe.
 	ReadsAtAnyTime() bool
 }
 
-func newOnFiles(o *Options, f File, seal *sealer) *onFiles {
-	p := &onFiles{file: f, seal: seal, cache: o.Cache.pages, register: o.Register}
+func newFileBackend(o *Options, f File, seal *sealer) *fileBackend {
+	p := &fileBackend{file: f, seal: seal, cache: o.Cache.pages, register: o.Register}
 	if c, ok := f.(ConcurrentFile); ok {
-		p.many = c.ReadsAtAnyTime()
+		p.concurrent = c.ReadsAtAnyTime()
 	}
 	return p
 }
 
-func (p *onFiles) exclusively() func() {
-	if p.many {
+func (p *fileBackend) lockIfSerial() func() {
+	if p.concurrent {
 		return func() {}
 	}
-	p.once.Lock()
-	return p.once.Unlock
+	p.fileMu.Lock()
+	return p.fileMu.Unlock
 }
 
 // Read implements tree.Pages for the writer.
-func (p *onFiles) Read(ctx context.Context, r *tree.Ref) ([]byte, error) {
+func (p *fileBackend) Read(ctx context.Context, r *tree.Ref) ([]byte, error) {
 	return filePages{p, p.seal}.Read(ctx, r)
 }
 
 // filePages are the pages of one version.
 type filePages struct {
-	*onFiles
+	*fileBackend
 	seal *sealer
 }
 
@@ -100,9 +100,9 @@ func (p filePages) Read(_ context.Context, r *tree.Ref) ([]byte, error) {
 	return p.seal.openPage(r, buf)
 }
 
-func (p *onFiles) readAt(buf []byte, page uint64) error {
-	defer p.exclusively()()
-	if p.ended.Load() {
+func (p *fileBackend) readAt(buf []byte, page uint64) error {
+	defer p.lockIfSerial()()
+	if p.closed.Load() {
 		return ErrClosed
 	}
 	n, err := p.file.ReadAt(buf, int64(page)*pageSize)
@@ -120,31 +120,31 @@ func (p *onFiles) readAt(buf []byte, page uint64) error {
 	return nil
 }
 
-func (p *onFiles) writeAt(buf []byte, page uint64) error {
-	defer p.exclusively()()
+func (p *fileBackend) writeAt(buf []byte, page uint64) error {
+	defer p.lockIfSerial()()
 	_, err := p.file.WriteAt(buf, int64(page)*pageSize)
 	end := page + uint64(len(buf)+pageSize-1)/pageSize
 	p.size = max(p.size, end)
 	if err == nil {
-		p.solid = max(p.solid, end)
+		p.allocated = max(p.allocated, end)
 	}
 	return err
 }
 
-func (p *onFiles) sync() error {
-	defer p.exclusively()()
+func (p *fileBackend) sync() error {
+	defer p.lockIfSerial()()
 	return p.file.Sync()
 }
 
-// at makes p ready to write what follows v.
-func (p *onFiles) at(v *version) (err error) {
+// resetTo prepares p to write the version after v.
+func (p *fileBackend) resetTo(v *version) (err error) {
 	p.seal = cmp.Or(v.seal, p.seal) // a new file has no version yet
-	p.bitmap, p.base, p.moved = tree.Open(p, p.cache, v.room.bitmap), v.room.bitmap, false
-	p.space, err = space.New(func(chunk uint64) ([]byte, error) { return chunksOf(p.bitmap)(chunk) }, v.room.end, v.room.changes)
+	p.bitmap, p.bitmapRoot, p.bitmapMoved = tree.Open(p, p.cache, v.alloc.bitmap), v.alloc.bitmap, false
+	p.space, err = space.New(func(chunk uint64) ([]byte, error) { return chunksOf(p.bitmap)(chunk) }, v.alloc.end, v.alloc.changes)
 	return err
 }
 
-// chunksOf reads the base of a space.
+// chunksOf returns a function that loads chunks of the base bitmap.
 func chunksOf(bitmap *tree.Tree) space.Load {
 	return func(chunk uint64) ([]byte, error) {
 		value, found, err := bitmap.Get(context.Background(), binary.BigEndian.AppendUint64(nil, chunk))
@@ -155,57 +155,57 @@ func chunksOf(bitmap *tree.Tree) space.Load {
 	}
 }
 
-// again makes p as it was before a commit that failed without a trace.
-func (p *onFiles) again(v *version) error {
+// undoFailedCommit restores p's state after a commit that failed without leaving a head on disk.
+func (p *fileBackend) undoFailedCommit(v *version) error {
 	held := p.space.Held()
 	for len(held) > 0 && held[len(held)-1].Version > v.version {
 		held = held[:len(held)-1]
 	}
-	if err := p.at(v); err != nil {
+	if err := p.resetTo(v); err != nil {
 		return err
 	}
 	p.space.Hold(held)
 	return nil
 }
 
-// pageWriter gives pages of one commit their places.
+// pageWriter allocates and writes the pages of one commit.
 type pageWriter struct {
-	p     *onFiles
-	buf   []byte // pages that follow each other, not written yet
-	at    uint64 // of the first of them
-	runs  []space.Run
-	pages uint64
-	room  space.Run // taken for what comes next
+	p        *fileBackend
+	buf      []byte // consecutive pages that are not written yet
+	at       uint64 // page number of the start of buf
+	runs     []space.Run
+	pages    uint64
+	reserved space.Run // allocated in advance for the next node
 }
 
-// take returns where the next pages go. Inner nodes are mostly written with the one above them, and both are free again after the next
-// commit. So they have their place together, which takes one write.
-func (w *pageWriter) take(content []byte) (at, pages uint64, err error) {
+// allocatePages returns the location for content. An inner node is usually written together with its parent, and the next commit
+// frees both. They are therefore allocated next to each other, so that one write covers them.
+func (w *pageWriter) allocatePages(content []byte) (at, pages uint64, err error) {
 	pages = uint64(len(content)+pageSize-1) / pageSize
-	if w.room.Pages < pages {
-		w.giveBack()
+	if w.reserved.Pages < pages {
+		w.releaseReserved()
 		more := pages
 		if tree.IsInner(content) {
 			more += tree.MaxNodePages
 		}
-		if w.room.At, err = w.p.space.Take(more); err != nil {
+		if w.reserved.At, err = w.p.space.Take(more); err != nil {
 			return 0, 0, err
 		}
-		w.room.Pages = more
+		w.reserved.Pages = more
 	}
-	at = w.room.At
-	w.room = space.Run{At: at + pages, Pages: w.room.Pages - pages}
+	at = w.reserved.At
+	w.reserved = space.Run{At: at + pages, Pages: w.reserved.Pages - pages}
 	return at, pages, nil
 }
 
-func (w *pageWriter) giveBack() {
-	w.p.space.GiveBack(w.room)
-	w.room.Pages = 0
+func (w *pageWriter) releaseReserved() {
+	w.p.space.GiveBack(w.reserved)
+	w.reserved.Pages = 0
 }
 
 // Write implements tree.Writer.
 func (w *pageWriter) Write(content []byte) (tree.Ref, error) {
-	at, pages, err := w.take(content)
+	at, pages, err := w.allocatePages(content)
 	if err != nil {
 		return tree.Ref{}, err
 	}
@@ -240,8 +240,8 @@ func (w *pageWriter) flush() error {
 	return err
 }
 
-// commit makes the changes of t the version next after v. Errors that are ErrFailed or ErrConflict are final.
-func (p *onFiles) commit(ctx context.Context, v *version, next head, t *tree.Tree) (*version, error) {
+// commitTree commits the changes in t as the version after v. After ErrFailed or ErrConflict, the Map must stop.
+func (p *fileBackend) commitTree(ctx context.Context, v *version, next head, t *tree.Tree) (*version, error) {
 	raw, made, err := p.writePages(ctx, v, next, t)
 	if err == nil {
 		err = p.writeHead(made, raw)
@@ -250,14 +250,14 @@ func (p *onFiles) commit(ctx context.Context, v *version, next head, t *tree.Tre
 		return nil, err
 	}
 	if err != nil {
-		if aerr := p.again(v); aerr != nil {
+		if aerr := p.undoFailedCommit(v); aerr != nil {
 			return nil, fmt.Errorf("%w: %w", ErrFailed, errors.Join(err, aerr))
 		}
 		return nil, fmt.Errorf("persist: the transaction was not written: %w", err)
 	}
-	if err := confirm(ctx, p.register, made.registered, made.digest); err != nil {
+	if err := advanceRegister(ctx, p.register, made.registered, made.digest); err != nil {
 		if errors.Is(err, ErrConflict) {
-			return nil, p.conflict(ctx, made)
+			return nil, p.classifyConflict(ctx, made)
 		}
 		return nil, fmt.Errorf("%w: confirming version %d: %w", ErrFailed, made.registered, err)
 	}
@@ -265,39 +265,40 @@ func (p *onFiles) commit(ctx context.Context, v *version, next head, t *tree.Tre
 	return made, nil
 }
 
-// conflict says what has become of a version that the register refuses. If it holds another one in its place, this one did not happen. Else
-// others went on, maybe from this one.
-func (p *onFiles) conflict(ctx context.Context, v *version) error {
+// classifyConflict returns the error for a version that the register refused. If the register holds another digest for the same
+// number, this version was definitely not committed. Otherwise another writer has continued, possibly from this
+// version.
+func (p *fileBackend) classifyConflict(ctx context.Context, v *version) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), registerTimeout)
 	defer cancel()
-	if n, digest, err := read(ctx, p.register); err == nil && n == v.registered && digest != v.digest {
+	if n, digest, err := readRegister(ctx, p.register); err == nil && n == v.registered && digest != v.digest {
 		return fmt.Errorf("%w: version %d is another one", ErrConflict, n)
 	}
-	return taken(v.registered)
+	return versionTakenError(v.registered)
 }
 
 // writePages writes all of a version but its head.
-func (p *onFiles) writePages(ctx context.Context, v *version, next head, t *tree.Tree) (raw []byte, made *version, err error) {
+func (p *fileBackend) writePages(ctx context.Context, v *version, next head, t *tree.Tree) (raw []byte, made *version, err error) {
 	next.seal = cmp.Or(next.seal, p.seal)
 	p.seal = next.seal
 	w := &pageWriter{p: p, buf: p.buf[:0]}
-	p.moveSome(ctx, v, t)
+	p.compactIfSparse(ctx, v, t)
 	if next.root, err = t.Flush(w); err != nil {
 		return nil, nil, err
 	}
-	w.giveBack()
-	freed, err := p.free(next.version, t)
+	w.releaseReserved()
+	freed, err := p.freePages(next.version, t)
 	if err != nil {
 		return nil, nil, err
 	}
 	for round := 0; ; round++ {
-		if next.room.changes = p.space.State(); len(next.room.changes) <= maxChanges && !p.moved {
+		if next.alloc.changes = p.space.State(); len(next.alloc.changes) <= maxChanges && !p.bitmapMoved {
 			break
 		}
 		if round > 3 {
 			return nil, nil, fmt.Errorf("%w: the file is in too many pieces", ErrTooLarge)
 		}
-		n, err := p.rebase(ctx, next.version, w)
+		n, err := p.rebaseBitmap(ctx, next.version, w)
 		if err != nil {
 			return nil, nil, err
 		}
@@ -309,40 +310,40 @@ func (p *onFiles) writePages(ctx context.Context, v *version, next head, t *tree
 	if cap(w.buf) <= keptBuffer {
 		p.buf = w.buf
 	}
-	if next.room.settled = len(w.runs) > maxFresh; next.room.settled {
+	if next.alloc.pagesSynced = len(w.runs) > maxUnsyncedRuns; next.alloc.pagesSynced {
 		if err := p.sync(); err != nil {
 			return nil, nil, fmt.Errorf("%w: %w", ErrFailed, err)
 		}
 	} else {
 		for _, r := range w.runs {
-			next.room.fresh = binary.AppendUvarint(binary.AppendUvarint(next.room.fresh, r.At), r.Pages)
+			next.alloc.unsyncedRuns = binary.AppendUvarint(binary.AppendUvarint(next.alloc.unsyncedRuns, r.At), r.Pages)
 		}
 	}
-	next.room.bitmap, next.room.used, next.room.end = p.base, v.room.used+w.pages-freed, p.space.End()
+	next.alloc.bitmap, next.alloc.used, next.alloc.end = p.bitmapRoot, v.alloc.used+w.pages-freed, p.space.End()
 	if next.bytes > v.bytes {
-		if err := p.keepRoom(next.room.used); err != nil {
+		if err := p.ensureReserve(next.alloc.used); err != nil {
 			return nil, nil, err
 		}
 	}
-	made, raw, err = next.sealed(pageSize)
+	made, raw, err = next.sealVersion(pageSize)
 	return raw, made, err
 }
 
-// spare is how many pages of a file are kept free, for who has to delete something while the disk is full: that writes, too.
-func spare(used uint64) uint64 { return min(4+used/16, 1024) }
+// reserveSize returns how many free pages a file keeps, so that entries can be deleted on a full disk. A deletion writes pages too.
+func reserveSize(used uint64) uint64 { return min(4+used/16, 1024) }
 
-// keepRoom lets a store grow only as long as there is room for later deletions.
-func (p *onFiles) keepRoom(used uint64) error {
-	need := used + spare(used)
-	if p.solid >= need {
+// ensureReserve allocates disk space for the reserve, so that a store grows only while later deletions remain possible.
+func (p *fileBackend) ensureReserve(used uint64) error {
+	need := used + reserveSize(used)
+	if p.allocated >= need {
 		return nil
 	}
-	n := min(need-p.solid, spare(used))
+	n := min(need-p.allocated, reserveSize(used))
 	return p.writeAt(make([]byte, n*pageSize), need-n)
 }
 
-// free gives up what t no longer needs.
-func (p *onFiles) free(version uint64, t *tree.Tree) (pages uint64, err error) {
+// freePages frees the pages that t no longer uses.
+func (p *fileBackend) freePages(version uint64, t *tree.Tree) (pages uint64, err error) {
 	for _, r := range t.Freed() {
 		pages += uint64(r.Pages)
 		if err := p.space.Free(version, space.Run{At: r.At, Pages: uint64(r.Pages)}); err != nil {
@@ -352,26 +353,28 @@ func (p *onFiles) free(version uint64, t *tree.Tree) (pages uint64, err error) {
 	return pages, nil
 }
 
-// rebase writes the bitmap anew where it has changed. Pages that the bitmap itself takes and frees are changes since.
-func (p *onFiles) rebase(ctx context.Context, version uint64, w *pageWriter) (freed uint64, err error) {
+// rebaseBitmap rewrites the changed chunks of the base bitmap. The pages that this itself allocates and frees become changes
+// to the new base.
+func (p *fileBackend) rebaseBitmap(ctx context.Context, version uint64, w *pageWriter) (freed uint64, err error) {
 	err = p.space.Rebase(func(chunk uint64, raw []byte) error {
 		return p.bitmap.Put(ctx, binary.BigEndian.AppendUint64(nil, chunk), raw)
 	})
 	if err != nil {
 		return 0, err
 	}
-	if p.base, err = p.bitmap.Flush(w); err != nil {
+	if p.bitmapRoot, err = p.bitmap.Flush(w); err != nil {
 		return 0, err
 	}
-	w.giveBack()
-	freed, err = p.free(version, p.bitmap)
-	p.bitmap, p.moved = tree.Open(p, p.cache, p.base), false
+	w.releaseReserved()
+	freed, err = p.freePages(version, p.bitmap)
+	p.bitmap, p.bitmapMoved = tree.Open(p, p.cache, p.bitmapRoot), false
 	return freed, err
 }
 
-// writeHead writes a head in place of the one before the newest. A write that failed is undone, so that a full disk refuses a
-// transaction without ending the Map. A failed fsync is final: the kernel may have dropped the data and forgotten that it did.
-func (p *onFiles) writeHead(v *version, raw []byte) error {
+// writeHead overwrites the older of the two heads. A failed write is undone, so that a full disk fails the transaction
+// without stopping the Map. A failed fsync is fatal, because the kernel may have dropped the data and cleared the
+// error.
+func (p *fileBackend) writeHead(v *version, raw []byte) error {
 	page := 1 + v.version%2
 	if err := p.writeAt(raw, page); err != nil {
 		if undo := errors.Join(p.writeAt(make([]byte, pageSize), page), p.sync()); undo != nil {
@@ -385,10 +388,11 @@ func (p *onFiles) writeHead(v *version, raw []byte) error {
 	return nil
 }
 
-// secure makes the newest version durable after a process ended without closing the store. It may have ended before its fsync, or
-// after one that failed, and then the kernel takes for written what is not. So what the version has written is written once more.
-func (p *onFiles) secure(v *version) error {
-	runs, err := space.Runs(v.room.fresh)
+// makeDurable rewrites and syncs the newest version after an unclean shutdown. The process may have ended before its fsync,
+// or after a failed one. In the second case the kernel treats unwritten pages as clean, so a new fsync alone would not
+// be enough.
+func (p *fileBackend) makeDurable(v *version) error {
+	runs, err := space.Runs(v.alloc.unsyncedRuns)
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrCorrupt, err)
 	}
@@ -411,80 +415,80 @@ func (p *onFiles) secure(v *version) error {
 	return nil
 }
 
-// release says that nobody reads a version before this one any more.
-func (p *onFiles) release(version uint64) {
+// reclaimPages is called when no version before the given one has readers. It makes their pages reusable, and may shrink the file.
+func (p *fileBackend) reclaimPages(version uint64) {
 	p.space.Release(version)
 	end := p.space.Trim()
 	if p.size > end+slackPages/4 && p.size > end+end/8 {
-		defer p.exclusively()()
-		end += spare(end)
-		if p.file.Truncate(int64(end)*pageSize) == nil { // or another time
-			p.size, p.solid = end, min(p.solid, end)
+		defer p.lockIfSerial()()
+		end += reserveSize(end)
+		if p.file.Truncate(int64(end)*pageSize) == nil { // on failure, a later commit tries again
+			p.size, p.allocated = end, min(p.allocated, end)
 		}
 	}
 }
 
-// moveSome moves pages from the end of a sparse file towards its beginning, some with each commit. It is housekeeping: a page that
-// cannot be read stays, and whoever needs it is told.
-func (p *onFiles) moveSome(ctx context.Context, v *version, t *tree.Tree) {
-	if v.room.end <= 2*v.room.used+slackPages {
-		p.moving = nil
+// compactIfSparse moves a few pages from the end of a sparse file towards its start. Errors are ignored: an unreadable page
+// stays in place, and the transaction that needs it gets the error.
+func (p *fileBackend) compactIfSparse(ctx context.Context, v *version, t *tree.Tree) {
+	if v.alloc.end <= 2*v.alloc.used+slackPages {
+		p.compactFrom = nil
 		return
 	}
-	p.moving, _ = p.move(ctx, v, t, p.moving, moveStep)
+	p.compactFrom, _ = p.compactPages(ctx, v, t, p.compactFrom, moveStep)
 }
 
-func (p *onFiles) move(ctx context.Context, v *version, t *tree.Tree, from []byte, budget int) (next []byte, err error) {
-	limit := v.room.used + v.room.used/8 + slackPages/8
-	return p.rewrite(ctx, t, from, budget, func(r *tree.Ref) bool { return r.At+uint64(r.Pages) > limit })
+func (p *fileBackend) compactPages(ctx context.Context, v *version, t *tree.Tree, from []byte, budget int) (next []byte, err error) {
+	limit := v.alloc.used + v.alloc.used/8 + slackPages/8
+	return p.rewritePages(ctx, t, from, budget, func(r *tree.Ref) bool { return r.At+uint64(r.Pages) > limit })
 }
 
-// rewrite is tree.Move. The bitmap's turn comes after the last key.
-func (p *onFiles) rewrite(ctx context.Context, t *tree.Tree, from []byte, budget int, away func(*tree.Ref) bool) (next []byte, err error) {
-	if next, err = t.Move(ctx, from, budget, away); next != nil {
+// rewritePages calls tree.Move on t, and after the last key also on the bitmap.
+func (p *fileBackend) rewritePages(ctx context.Context, t *tree.Tree, from []byte, budget int, shouldMove func(*tree.Ref) bool) (next []byte, err error) {
+	if next, err = t.Move(ctx, from, budget, shouldMove); next != nil {
 		return next, err
 	}
-	_, berr := p.bitmap.Move(ctx, nil, 1<<30, away)
-	p.moved = p.bitmap.Held() > 0
+	_, berr := p.bitmap.Move(ctx, nil, 1<<30, shouldMove)
+	p.bitmapMoved = p.bitmap.Held() > 0
 	return nil, errors.Join(err, berr)
 }
 
-// note is what a closed store leaves in its file: all of this version is on the disk, and what the register has signed of it.
-type note struct {
+// closeMarker is written by a clean Close. It says that the version is completely on disk, and holds the register's receipt for it.
+type closeMarker struct {
 	version uint64
 	digest  [32]byte
 	receipt []byte
 }
 
 const (
-	noteLabel = "claviger/persist/closed/v2"
-	notePage  = 3
+	closeMarkerLabel = "claviger/persist/closed/v2"
+	closeMarkerPage  = 3
 )
 
-// leaveNote may fail, and the note may be lost: it only helps.
-func (p *onFiles) leaveNote(v *version) {
-	raw, err := v.seal.sealed(noteLabel, v.version, append(v.digest[:], framing.Fields("", receiptOf(p.register))...), pageSize)
+// writeCloseMarker ignores errors, because a store can be opened without the marker.
+func (p *fileBackend) writeCloseMarker(v *version) {
+	raw, err := v.seal.sealRecord(closeMarkerLabel, v.version, append(v.digest[:], framing.Fields("", receiptOf(p.register))...), pageSize)
 	if err == nil {
-		_ = p.writeAt(raw, notePage)
+		_ = p.writeAt(raw, closeMarkerPage)
 	}
 }
 
-func (p *onFiles) readNote(seal *sealer) (n note) {
+func (p *fileBackend) readCloseMarker(seal *sealer) (n closeMarker) {
 	raw := make([]byte, pageSize)
-	if p.readAt(raw, notePage) != nil {
-		return note{}
+	if p.readAt(raw, closeMarkerPage) != nil {
+		return closeMarker{}
 	}
-	version, plain, err := seal.unsealed(noteLabel, raw)
+	version, plain, err := seal.openRecord(closeMarkerLabel, raw)
 	const head = 32 + 4 + 4 // digest, empty label, size
 	if err != nil || len(plain) < head {
-		return note{}
+		return closeMarker{}
 	}
 	size := min(int(binary.BigEndian.Uint32(plain[head-4:])), len(plain)-head)
-	return note{version, [32]byte(plain), plain[head:][:size]}
+	return closeMarker{version, [32]byte(plain), plain[head:][:size]}
 }
 
-func (p *onFiles) close() error {
-	p.ended.Store(true)
-	defer p.exclusively()()
+func (p *fileBackend) close() error {
+	p.closed.Store(true)
+	defer p.lockIfSerial()()
 	return p.file.Close()
 }

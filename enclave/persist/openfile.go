@@ -12,8 +12,8 @@ import (
 	"github.com/claviger/claviger/enclave/persist/internal/tree"
 )
 
-// createFile writes an empty store beside its final name and renames it into place,
-// so that a crash leaves either no store or a whole one.
+// createFile writes an empty store under a temporary name and renames it, so that a crash leaves either no store or a
+// complete one.
 func (m *Map) createFile(ctx context.Context, opts *Options) error {
 	both, err := openFiles(opts)
 	if err != nil {
@@ -36,51 +36,51 @@ func (m *Map) createFile(ctx context.Context, opts *Options) error {
 	if first.seal, err = opts.freshSealer(ctx); err != nil {
 		return err
 	}
-	v, err := m.found(opts, first, func(*tree.Tree) error { return nil })
+	v, err := m.writeNewFile(opts, first, func(*tree.Tree) error { return nil })
 	if err != nil {
 		return err
 	}
-	if err := confirm(ctx, m.register, v.registered, v.digest); err != nil {
+	if err := advanceRegister(ctx, m.register, v.registered, v.digest); err != nil {
 		return fmt.Errorf("persist: the store was made but not confirmed: %w", err)
 	}
-	m.publish(v)
+	m.publishVersion(v)
 	return nil
 }
 
-// fresh ends the name of a file that is not whole yet.
-const fresh = ".new"
+// tempSuffix marks a file that is not complete yet.
+const tempSuffix = ".new"
 
-// found writes a whole new file with what fill puts into it.
-func (m *Map) found(opts *Options, first head, fill func(*tree.Tree) error) (*version, error) {
-	f, err := opts.Files.Create(opts.Name + fresh)
+// writeNewFile atomically creates the store's file, with the entries that fill adds.
+func (m *Map) writeNewFile(opts *Options, first head, fill func(*tree.Tree) error) (*version, error) {
+	f, err := opts.Files.Create(opts.Name + tempSuffix)
 	if err != nil {
 		return nil, fmt.Errorf("persist: creating: %w", err)
 	}
-	m.files, m.keys = newOnFiles(opts, f, first.seal), keysOf(first.seal, opts.Keys)
-	v, err := m.files.found(first, fill)
+	m.files, m.keys = newFileBackend(opts, f, first.seal), keysOf(first.seal, opts.Keys)
+	v, err := m.files.writeFirstVersion(first, fill)
 	if err != nil {
 		_ = f.Truncate(0) // the disk may be full
 		return nil, fmt.Errorf("persist: creating: %w", err)
 	}
-	if err := opts.Files.Rename(opts.Name+fresh, opts.fileName(0)); err != nil {
+	if err := opts.Files.Rename(opts.Name+tempSuffix, opts.fileName(0)); err != nil {
 		return nil, fmt.Errorf("persist: creating: %w", err)
 	}
-	// A file layer that cannot sync names makes the rename durable with the file.
+	// Sync the file too. On a file layer that cannot sync directories, that makes the rename durable.
 	if err := errors.Join(opts.Files.Sync(), m.files.sync()); err != nil {
 		return nil, fmt.Errorf("persist: creating: %w", err)
 	}
 	return v, nil
 }
 
-// found writes the first version of a file.
-func (p *onFiles) found(first head, fill func(*tree.Tree) error) (*version, error) {
-	if err := p.at(new(version)); err != nil {
+// writeFirstVersion writes the first version of a file.
+func (p *fileBackend) writeFirstVersion(first head, fill func(*tree.Tree) error) (*version, error) {
+	if err := p.resetTo(new(version)); err != nil {
 		return nil, err
 	}
-	if _, err := p.space.Take(firstPages); err != nil {
+	if _, err := p.space.Take(reservedPages); err != nil {
 		return nil, err
 	}
-	if err := p.writeAt(append(p.seal.header, make([]byte, firstPages*pageSize-headerSize)...), 0); err != nil {
+	if err := p.writeAt(append(p.seal.header, make([]byte, reservedPages*pageSize-headerSize)...), 0); err != nil {
 		return nil, err
 	}
 	t := tree.Open(p, p.cache, tree.Ref{})
@@ -88,7 +88,7 @@ func (p *onFiles) found(first head, fill func(*tree.Tree) error) (*version, erro
 		return nil, err
 	}
 	before := new(version)
-	before.room.used = firstPages
+	before.alloc.used = reservedPages
 	raw, v, err := p.writePages(context.Background(), before, first, t)
 	if err != nil {
 		return nil, err
@@ -96,7 +96,7 @@ func (p *onFiles) found(first head, fill func(*tree.Tree) error) (*version, erro
 	return v, errors.Join(p.writeAt(raw, 1+v.version%2), p.sync())
 }
 
-// openFile opens what the files hold, and moves a store of the first format into the present one.
+// openFile opens a store in files, and converts it if it has the v1 format.
 func (m *Map) openFile(ctx context.Context, opts *Options) error {
 	both, err := openFiles(opts)
 	if err != nil {
@@ -120,8 +120,8 @@ func (m *Map) openFile(ctx context.Context, opts *Options) error {
 	if other == nil {
 		return err
 	}
-	if err == nil && !opts.ReadOnly { // what is left of the first format
-		err = truncate(other, 0)
+	if err == nil && !opts.ReadOnly { // remove the remains of the v1 format
+		err = truncateAndSync(other, 0)
 	}
 	return errors.Join(err, other.Close())
 }
@@ -131,39 +131,40 @@ func (m *Map) openPages(ctx context.Context, opts *Options, f File, header []byt
 	if err != nil {
 		return err
 	}
-	m.files, m.keys = newOnFiles(opts, f, nil), keys
+	m.files, m.keys = newFileBackend(opts, f, nil), keys
 	size, err := f.Size()
 	if err != nil {
 		return err
 	}
 	m.files.size = uint64(size) / pageSize
-	m.files.solid = m.files.size
-	v, lost, err := m.files.newest(ctx, keys)
+	m.files.allocated = m.files.size
+	v, lost, err := m.files.newestIntactVersion(ctx, keys)
 	if err != nil {
 		return err
 	}
-	closed := m.files.readNote(cmp.Or(lost, v).seal)
+	closed := m.files.readCloseMarker(cmp.Or(lost, v).seal)
 	if closed.version > v.version {
 		return fmt.Errorf("%w: its newest version does not authenticate", ErrCorrupt)
 	}
-	if err := m.files.at(v); err != nil {
+	if err := m.files.resetTo(v); err != nil {
 		return fmt.Errorf("%w: %w", ErrCorrupt, err)
 	}
-	m.group.returns(m, v)
-	return m.accept(ctx, opts, v, lost, &closed)
+	m.group.repinOnReopen(m, v)
+	return m.reconcileWithRegister(ctx, opts, v, lost, &closed)
 }
 
-// newest returns the newest whole version of a file. A later one that a crash cut short is lost: nobody was told of it.
-func (p *onFiles) newest(ctx context.Context, keys *storeKeys) (v, lost *version, err error) {
+// newestIntactVersion returns the newest complete version in the file. A later version that a crash left incomplete, and that was
+// therefore never acknowledged, is returned as lost.
+func (p *fileBackend) newestIntactVersion(ctx context.Context, keys *storeKeys) (v, lost *version, err error) {
 	heads, err := p.sealedHeads()
 	if err != nil {
 		return nil, nil, err
 	}
 	var refused error
-	for _, raw := range heads { // the key of the older one is asked for only if it is needed: it may be retired
+	for _, raw := range heads { // request the older head's key only if needed, because it may be retired
 		h, err := keys.openHead(ctx, raw)
 		if err == nil {
-			if err = p.whole(ctx, h); err == nil {
+			if err = p.checkIntact(ctx, h); err == nil {
 				return h, lost, nil
 			}
 			lost = cmp.Or(lost, h)
@@ -181,8 +182,8 @@ func (p *onFiles) newest(ctx context.Context, keys *storeKeys) (v, lost *version
 	return nil, nil, cmp.Or(refused, fmt.Errorf("%w: no version of it is whole", ErrCorrupt))
 }
 
-// sealedHeads reads what looks like heads, the one that claims to be newer first.
-func (p *onFiles) sealedHeads() (heads [][]byte, err error) {
+// sealedHeads reads the candidate heads without authenticating them, and puts the one that claims to be newer first.
+func (p *fileBackend) sealedHeads() (heads [][]byte, err error) {
 	claims := func(raw []byte) uint64 {
 		_, rest := splitLabel(raw)
 		return binary.BigEndian.Uint64(rest)
@@ -190,14 +191,15 @@ func (p *onFiles) sealedHeads() (heads [][]byte, err error) {
 	for page := uint64(1); page <= 2; page++ {
 		raw := make([]byte, pageSize)
 		switch err := p.readAt(raw, page); {
-		case errors.Is(err, ErrCorrupt): // cut
+		case errors.Is(err, ErrCorrupt): // the file is truncated
 		case err != nil:
 			return nil, err
 		case claims(raw) > 0 && 1+claims(raw)%2 == page:
 			heads = append(heads, raw)
 		}
 	}
-	// A head without a label never follows one with a label. It may be torn, and then it would ask for a key that the store has left.
+	// A head without a key label never follows one with a label, so it sorts last. It may be torn, and would then request
+	// a key that the store no longer uses.
 	labelLength := func(raw []byte) int {
 		label, _ := splitLabel(raw)
 		return len(label)
@@ -208,12 +210,12 @@ func (p *onFiles) sealedHeads() (heads [][]byte, err error) {
 	return heads, nil
 }
 
-// whole finds out whether all pages of a version reached the disk before a crash. Those of earlier versions did.
-func (p *onFiles) whole(ctx context.Context, v *version) error {
-	if v.room.settled {
+// checkIntact checks that all new pages of a version reached the disk before a crash. Pages of earlier versions are already durable.
+func (p *fileBackend) checkIntact(ctx context.Context, v *version) error {
+	if v.alloc.pagesSynced {
 		return nil
 	}
-	runs, err := space.Runs(v.room.fresh)
+	runs, err := space.Runs(v.alloc.unsyncedRuns)
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrCorrupt, err)
 	}
@@ -225,7 +227,7 @@ func (p *onFiles) whole(ctx context.Context, v *version) error {
 		}
 		return false
 	}
-	for _, root := range []tree.Ref{v.root, v.room.bitmap} {
+	for _, root := range []tree.Ref{v.root, v.alloc.bitmap} {
 		if _, err := tree.Open(filePages{p, v.seal}, p.cache, root).Walk(ctx, fresh); err != nil {
 			if errors.Is(err, tree.ErrNode) {
 				err = fmt.Errorf("%w: %w", ErrCorrupt, err)
@@ -236,73 +238,73 @@ func (p *onFiles) whole(ctx context.Context, v *version) error {
 	return nil
 }
 
-// accept compares the newest version of a file with the register. The one permitted difference is a version that was written
-// and never confirmed: nobody was told that it happened, so it is confirmed now.
-func (m *Map) accept(ctx context.Context, opts *Options, v, lost *version, closed *note) error {
-	found, n, err := m.freshness(ctx, v, lost, closed)
+// reconcileWithRegister compares the file's newest version with the register, and refuses a rollback. The file may be exactly one
+// version ahead. That version was written but never confirmed or acknowledged, so it is confirmed now.
+func (m *Map) reconcileWithRegister(ctx context.Context, opts *Options, v, lost *version, closed *closeMarker) error {
+	found, n, err := m.checkFreshness(ctx, v, lost, closed)
 	if err != nil {
 		return err
 	}
 	switch {
-	case found == newest, found == pending:
-	case found == unknown && !opts.ReadOnly && (opts.AdoptRegister || v.version == 1):
+	case found == versionCurrent, found == versionPending:
+	case found == versionUnregistered && !opts.ReadOnly && (opts.AdoptRegister || v.version == 1):
 	default:
-		return rolledBack(v, n)
+		return newRollbackError(v, n)
 	}
 	if opts.ReadOnly {
-		m.publish(v)
+		m.publishVersion(v)
 		return nil
 	}
-	// A note is written after an fsync, and so is a register.
-	if closed.digest != v.digest && (m.register == nil || found != newest) {
-		if err := m.files.secure(v); err != nil {
+	// The close marker and the register are both written after an fsync, so either proves that v is durable.
+	if closed.digest != v.digest && (m.register == nil || found != versionCurrent) {
+		if err := m.files.makeDurable(v); err != nil {
 			return err
 		}
 	}
-	if found == pending {
-		if err := confirm(ctx, m.register, v.registered, v.digest); errors.Is(err, ErrConflict) {
+	if found == versionPending {
+		if err := advanceRegister(ctx, m.register, v.registered, v.digest); errors.Is(err, ErrConflict) {
 			return fmt.Errorf("%w: another writer took version %d", ErrRolledBack, v.registered)
 		} else if err != nil {
 			return err
 		}
 	}
-	m.publish(v)
-	if found == unknown {
-		return m.commit(ctx, v, v.next(true), m.at(v))
+	m.publishVersion(v)
+	if found == versionUnregistered {
+		return m.commitVersion(ctx, v, v.nextHead(true), m.treeAt(v))
 	}
 	return nil
 }
 
-// freshness asks the register, if there is one, which holds version n.
-func (m *Map) freshness(ctx context.Context, v, lost *version, closed *note) (f freshness, n uint64, err error) {
+// checkFreshness compares v with the register, if there is one. It also returns the register's version n.
+func (m *Map) checkFreshness(ctx context.Context, v, lost *version, closed *closeMarker) (f freshness, n uint64, err error) {
 	if m.register == nil {
-		return newest, 0, nil
+		return versionCurrent, 0, nil
 	}
 	receipts := [][]byte{v.receipt}
 	if closed.digest == v.digest {
 		receipts = [][]byte{closed.receipt, v.receipt}
 	}
-	if m.readOnly { // a register that believes a receipt has changed
+	if m.readOnly { // presenting a receipt could change the register
 		receipts = nil
 	}
-	n, digest, err := read(ctx, m.register, receipts...)
+	n, digest, err := readRegister(ctx, m.register, receipts...)
 	if err != nil {
-		return stale, n, err
+		return versionStale, n, err
 	}
-	if lost != nil && lost.against(n, digest) == newest { // no crash: it was confirmed, and so it was whole
-		return stale, n, fmt.Errorf("%w: pages of its newest version do not authenticate", ErrCorrupt)
+	if lost != nil && lost.compareToRegister(n, digest) == versionCurrent { // a confirmed version was complete, so no crash caused this
+		return versionStale, n, fmt.Errorf("%w: pages of its newest version do not authenticate", ErrCorrupt)
 	}
-	if f = v.against(n, digest); f != pending {
+	if f = v.compareToRegister(n, digest); f != versionPending {
 		return f, n, nil
 	}
 	before := make([]byte, pageSize)
 	if err := m.files.readAt(before, 1+(v.version+1)%2); err != nil && !errors.Is(err, ErrCorrupt) {
-		return stale, n, err
+		return versionStale, n, err
 	}
 	if ok, err := m.keys.mayFollow(ctx, v, before); !ok {
-		return stale, n, err
+		return versionStale, n, err
 	}
-	return pending, n, nil
+	return versionPending, n, nil
 }
 
 func openFiles(opts *Options) (both [2]File, err error) {
@@ -331,8 +333,8 @@ func sizeOf(f File) (int64, error) {
 	return f.Size()
 }
 
-// truncate cuts a file durably, if it needs cutting.
-func truncate(f File, size int64) error {
+// truncateAndSync cuts a file durably, if it needs cutting.
+func truncateAndSync(f File, size int64) error {
 	n, err := sizeOf(f)
 	if err != nil || n <= size {
 		return err

@@ -11,7 +11,7 @@ import (
 type Options struct {
 	// Files is the untrusted file layer, usually Dir(path).
 	Files Files
-	// Table is where the store is instead of Files, if several hosts work on it at a time.
+	// Table replaces Files for a store that several hosts use at the same time.
 	Table Table
 	// Name is the store's name, 1 to 128 of a-z, 0-9, - and _. It names the files
 	// and is bound into every version: a store does not open under another name.
@@ -21,15 +21,14 @@ type Options struct {
 	Key secret.Key
 	// Keys is set instead of Key for a store whose key can be rotated. The Map keeps it.
 	Keys KeyVersions
-	// Register is the store's freshness. Each store needs its own.
+	// Register provides rollback protection. Each store needs its own.
 	Register Register
-	// NoFreshnessUnsafe must be set when Register is nil. It accepts that the
-	// host can put back an older state of the whole store unnoticed.
+	// NoFreshnessUnsafe must be set if Register is nil. It accepts that the host can roll back the whole store undetected.
 	NoFreshnessUnsafe bool
-	// AdoptRegister lets a store that was kept without a register so far begin with Register, which must never have been used.
-	// What the host shows at this moment counts as the newest state.
+	// AdoptRegister lets a store that had no register start using Register, which must be unused. Whatever state the host
+	// presents at that moment is accepted as the newest.
 	AdoptRegister bool
-	// ReadOnly opens a store without changing anything, neither there nor in the register.
+	// ReadOnly opens a store without changing it or its register.
 	ReadOnly bool
 	// Stopped, if set, is told once why the Map stopped serving before Close: an error that is ErrFailed or ErrConflict. It must not use
 	// the Map.
@@ -45,10 +44,10 @@ type Options struct {
 // DefaultCache is the size in bytes of the cache of a store that shares none.
 const DefaultCache = 32 << 20
 
-// Cache keeps pages of open stores in memory, in the clear: those that were used last.
+// Cache keeps the most recently used pages of open stores in memory, decrypted.
 type Cache struct{ pages *tree.Cache }
 
-// NewCache returns a cache that holds up to about so many bytes.
+// NewCache returns a cache of roughly the given size.
 func NewCache(bytes int) *Cache { return &Cache{tree.NewCache(bytes)} }
 
 func (o *Options) check() error {
@@ -68,7 +67,7 @@ func (o *Options) check() error {
 		return fmt.Errorf("%w: set Register, or NoFreshnessUnsafe to do without", ErrOptions)
 	}
 	if d, ok := o.Files.(dirFiles); ok && o.ReadOnly {
-		o.Files = lookedAt{d}
+		o.Files = readOnlyDir{d}
 	}
 	if o.Cache == nil || o.Cache.pages == nil {
 		o.Cache = NewCache(DefaultCache)

@@ -54,10 +54,10 @@ func TestFileInPieces(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		p := newOnFiles(&o, &holes{map[int64][]byte{}}, seal)
+		p := newFileBackend(&o, &holes{map[int64][]byte{}}, seal)
 		v := new(version)
-		v.room.end, v.room.used = chunks*space.ChunkSize*8, chunks*(space.ChunkSize*8-2)
-		if err := p.at(v); err != nil {
+		v.alloc.end, v.alloc.used = chunks*space.ChunkSize*8, chunks*(space.ChunkSize*8-2)
+		if err := p.resetTo(v); err != nil {
 			t.Fatal(err)
 		}
 		rng := rand.New(rand.NewPCG(1, 2))
@@ -68,21 +68,21 @@ func TestFileInPieces(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		root, err := p.bitmap.Flush(&pageWriter{p: &onFiles{space: scratch(t), seal: seal, file: p.file, cache: p.cache}})
+		root, err := p.bitmap.Flush(&pageWriter{p: &fileBackend{space: scratch(t), seal: seal, file: p.file, cache: p.cache}})
 		if err != nil {
 			t.Fatal(err)
 		}
-		v.room.bitmap = root
-		if err := p.at(v); err != nil {
+		v.alloc.bitmap = root
+		if err := p.resetTo(v); err != nil {
 			t.Fatal(err)
 		}
 		for i := range 6 {
 			for range []int{500, 5000, 3}[i%3] {
-				if err := p.space.Free(v.version+1, space.Run{At: rng.Uint64N(v.room.end), Pages: 1}); err != nil {
+				if err := p.space.Free(v.version+1, space.Run{At: rng.Uint64N(v.alloc.end), Pages: 1}); err != nil {
 					t.Fatal(err)
 				}
 			}
-			next := v.next(false)
+			next := v.nextHead(false)
 			_, made, err := p.writePages(t.Context(), v, next, tree.Open(p, p.cache, tree.Ref{}))
 			if err != nil {
 				t.Fatalf("%s, commit %d: %v", name, i, err)

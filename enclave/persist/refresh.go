@@ -8,12 +8,13 @@ import (
 	"time"
 )
 
-// Other hosts change a store in a Table. So a transaction begins with a look: a question to the register, and to the Table if there is news.
+// Other hosts can change a store in a Table, so a transaction begins with a refresh. A refresh reads the register, and
+// also the Table if the register has changed.
 
-// maxLooks is how many transactions share one look.
-const maxLooks = 1 << 12
+// maxRefreshBatch is how many transactions can share one refresh.
+const maxRefreshBatch = 1 << 12
 
-// Instant is a point in the life of this process. It is counted, because the host sets the clocks.
+// Instant is a point in this process's logical time. It is a counter, because the host controls the clocks.
 type Instant struct{ n uint64 }
 
 var instants atomic.Uint64
@@ -23,23 +24,23 @@ func Now() Instant { return Instant{instants.Add(1)} }
 
 type sinceKey struct{}
 
-// Since returns a context for transactions that must see all commits from before an Instant, and need no later ones. Such a transaction
-// saves a question to the register if its Map has asked after that Instant. The zero Instant saves nothing.
+// Since returns a context for transactions that must see all commits before t, but need no later ones. Such a
+// transaction skips the register read if its Map has made one after t. The zero Instant never skips it.
 //
-// Use it for one try only: a transaction that begins again with this context may find the same state.
+// Use the context for one attempt only, because a retry with it may see the same state again.
 func Since(ctx context.Context, t Instant) context.Context {
 	return context.WithValue(ctx, sinceKey{}, t)
 }
 
-// refresh takes over what other hosts have committed before. Transactions that begin at the same time share one look.
-func (m *Map) refresh(ctx context.Context, writes bool) error {
+// refreshIfNeeded picks up the commits of other hosts. Transactions that begin at the same time share one refresh.
+func (m *Map) refreshIfNeeded(ctx context.Context, writes bool) error {
 	if m.table() == nil {
 		return nil
 	}
-	if m.lookedAfter(sinceOf(ctx)) && !(writes && m.table().rivals()) { // a writer that has waited for another host knows that there is news
+	if m.refreshedAfter(sinceOf(ctx)) && !(writes && m.table().isContended()) { // a writer that waited for another host knows that its state is outdated
 		return nil
 	}
-	_, err := m.looks.Call(ctx, writes)
+	_, err := m.refreshes.Call(ctx, writes)
 	return err
 }
 
@@ -51,76 +52,77 @@ func sinceOf(ctx context.Context) Instant {
 	return Now()
 }
 
-// lookedAfter reports whether the newest known state has all commits from before an Instant.
-func (m *Map) lookedAfter(t Instant) bool {
+// refreshedAfter reports whether the newest known state has all commits from before an Instant.
+func (m *Map) refreshedAfter(t Instant) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return m.looked.n > t.n
+	return m.refreshedAt.n > t.n
 }
 
-func (m *Map) noteLook(began Instant) {
+func (m *Map) recordRefresh(began Instant) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.looked.n = max(m.looked.n, began.n)
+	m.refreshedAt.n = max(m.refreshedAt.n, began.n)
 }
 
-// look is one look for several transactions, of which some may write.
-func (m *Map) look(ctx context.Context, writes []bool) ([]struct{}, error) {
+// refreshBatch performs one refresh for several transactions. The argument writes says which of them may write.
+func (m *Map) refreshBatch(ctx context.Context, writes []bool) ([]struct{}, error) {
 	began := Now()
-	known, err := m.newest()
+	known, err := m.currentVersion()
 	if err != nil {
 		return nil, err
 	}
-	want := wanted{least: known.version, reads: !slices.Contains(writes, true)}
-	v, err := m.table().newest(ctx, known, want)
+	want := versionQuery{minVersion: known.version, readOnly: !slices.Contains(writes, true)}
+	v, err := m.table().newestConfirmed(ctx, known, want)
 	if err != nil {
 		m.queue.noteConfirmed(time.Time{})
 		return nil, err
 	}
 	m.queue.noteConfirmed(time.Now())
-	if r, ok := m.register.(*gathered); ok && !m.readOnly {
-		r.move(ctx, v)
+	if r, ok := m.register.(*headsRegister); ok && !m.readOnly {
+		r.migrateToHeads(ctx, v)
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if v.version > m.now.version || v.version == m.now.version && v.registered > m.now.registered { // another reader may have come further
-		m.now = v
+	if v.version > m.current.version || v.version == m.current.version && v.registered > m.current.registered { // a concurrent refresh may have found a later version
+		m.current = v
 	}
-	m.looked.n = max(m.looked.n, began.n)
+	m.refreshedAt.n = max(m.refreshedAt.n, began.n)
 	return make([]struct{}, len(writes)), nil
 }
 
-// Confirm asks the register whether the open store is still the newest. A store in files does not ask that for transactions that only read. So it
-// does not notice by itself that a copy of its files has gone on elsewhere. If one has, the Map stops with ErrConflict.
+// Confirm asks the register whether the open store is still the newest. A store in files does not check this for
+// read-only transactions, so it would not notice that a copy of its files has been written to elsewhere. If that has
+// happened, the Map stops with ErrConflict.
 func (m *Map) Confirm(ctx context.Context) error {
 	if m.register == nil {
 		return fmt.Errorf("%w: the store has no Register", ErrOptions)
 	}
-	if m.table() != nil { // each transaction asks
+	if m.table() != nil { // every transaction already checks
 		return nil
 	}
 	same := func() (bool, error) {
-		v, err := m.newest()
+		v, err := m.currentVersion()
 		if err != nil {
 			return false, err
 		}
-		_, digest, err := read(ctx, m.register, receiptOf(m.register))
+		_, digest, err := readRegister(ctx, m.register, receiptOf(m.register))
 		return digest == v.digest, err
 	}
 	if ok, err := same(); ok || err != nil {
 		return err
 	}
-	select { // a commit of this Map may have come between
-	case <-m.write:
-		defer func() { m.write <- struct{}{} }()
+	select { // the mismatch may come from a concurrent commit of this Map, so check again under the lock
+	case <-m.writeLock:
+		defer func() { m.writeLock <- struct{}{} }()
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	if err := m.queue.drain(ctx); err != nil {
+	if err := m.queue.awaitAll(ctx); err != nil {
 		return err
 	}
 	if ok, err := same(); ok || err != nil || m.table() != nil {
 		return err
 	}
-	return m.fail(fmt.Errorf("%w: the register holds another state", ErrConflict))
+	return m.markFailed(fmt.Errorf("%w: the register holds another state", ErrConflict))
 }

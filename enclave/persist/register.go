@@ -10,9 +10,8 @@ import (
 	"github.com/claviger/claviger/internal/register"
 )
 
-// Register is the freshness of one store: a cell outside the host's reach that
-// holds the newest version number and the digest of the state at it. A register
-// never used holds version 0 and a zero digest.
+// Register is the rollback register of one store: a cell outside the host's control that holds the number and digest of
+// the newest version. An unused register holds version 0 and a zero digest.
 type Register interface {
 	// Read returns the cell.
 	Read(ctx context.Context) (version uint64, digest [32]byte, err error)
@@ -23,43 +22,41 @@ type Register interface {
 	Swap(ctx context.Context, version uint64, digest [32]byte) error
 }
 
-// Prover is a Register that signs what it holds and can fall behind: a cluster that was recovered from an earlier state of
-// its own knows its registers as they were then. Such a register is unconfirmed: Read returns what it knows, which may be old,
-// with an error that is ErrUnconfirmed, and Swap returns that error and changes nothing. A newer receipt confirms it, or the
-// word of people who may give it.
+// Prover is a Register that issues signed receipts, and that can fall behind when its cluster is recovered from an
+// earlier state. It is then unconfirmed: Read returns the possibly outdated value together with ErrUnconfirmed, and
+// Swap returns that error and changes nothing. A newer receipt, or a statement by its signers, confirms it.
 type Prover interface {
 	Register
-	// Receipt returns the register's signed word on the newest version that this Prover has read or swapped in, of up to
-	// MaxReceipt bytes; nil if it has none. The store keeps it beside its data.
+	// Receipt returns the signed receipt for the newest version that this Prover has read or swapped in, or nil. It has at
+	// most MaxReceipt bytes. The store keeps it with its data.
 	Receipt() []byte
-	// Prove shows an unconfirmed register a receipt. If that is newer than what the register holds, the register takes it over
-	// and is confirmed. Otherwise Prove returns an error that is ErrUnconfirmed. A confirmed register changes nothing.
+	// Prove presents a receipt to an unconfirmed register. If the receipt is newer than the register's value, the register
+	// adopts it and is confirmed. Otherwise Prove returns ErrUnconfirmed. A confirmed register does not change.
 	Prove(ctx context.Context, receipt []byte) error
 }
 
-// Acceptor is a Register that people can let take an earlier state of the store, such as a restored backup, by its digest.
+// Acceptor is a Register whose signers can accept an earlier state of the store, such as a restored backup, by its digest.
 type Acceptor interface {
 	Register
-	// HowToAccept says who can do so for a state, and with which command.
+	// HowToAccept explains who can accept the state, and with which command.
 	HowToAccept(state [32]byte) string
 }
 
-// RemovableRegister is a Register that can end for good, with the store that it belongs to.
+// RemovableRegister is a Register that can be removed permanently, together with its store.
 type RemovableRegister interface {
 	Register
-	// Remove removes the register if it holds exactly this. From then on everything that is asked of it fails with an error that is ErrRemoved.
+	// Remove removes the register if it holds exactly this version and digest. All later calls fail with ErrRemoved.
 	Remove(ctx context.Context, version uint64, digest [32]byte) error
 }
 
 // MaxReceipt bounds a receipt in bytes.
 const MaxReceipt = register.MaxReceipt
 
-// registerTimeout bounds each call that decides a written transaction. The
-// caller's cancellation does not: giving up there would only leave the outcome
-// unknown.
+// registerTimeout limits each register call that decides a written transaction. Such calls ignore the caller's
+// cancellation, which would only leave the outcome unknown.
 const registerTimeout = 15 * time.Second
 
-// receiptOf returns what a register has signed last.
+// receiptOf returns the register's latest receipt, or nil.
 func receiptOf(r Register) []byte {
 	if p, ok := r.(Prover); ok {
 		if receipt := p.Receipt(); len(receipt) <= MaxReceipt {
@@ -69,17 +66,17 @@ func receiptOf(r Register) []byte {
 	return nil
 }
 
-// ofRegister is an ErrRegister with its reason.
-type ofRegister struct{ error }
+// registerError is an ErrRegister with its reason.
+type registerError struct{ error }
 
 // Is matches ErrRegister.
-func (e ofRegister) Is(target error) bool { return target == ErrRegister }
+func (e registerError) Is(target error) bool { return target == ErrRegister }
 
-func (e ofRegister) Unwrap() error { return e.error }
+func (e registerError) Unwrap() error { return e.error }
 
-// read reads the register, and confirms it with a receipt if it has fallen behind.
-func read(ctx context.Context, r Register, receipts ...[]byte) (uint64, [32]byte, error) {
-	ctx = Since(ctx, Instant{}) // the register may be in a Map as well, and later transactions rely on its answer
+// readRegister reads the register, and confirms it with a receipt if it has fallen behind.
+func readRegister(ctx context.Context, r Register, receipts ...[]byte) (uint64, [32]byte, error) {
+	ctx = Since(ctx, Instant{}) // force a current read: the register may be in a Map too, and later transactions rely on the result
 	n, digest, err := r.Read(ctx)
 	if p, ok := r.(Prover); ok && errors.Is(err, ErrUnconfirmed) {
 		for _, receipt := range receipts {
@@ -90,77 +87,77 @@ func read(ctx context.Context, r Register, receipts ...[]byte) (uint64, [32]byte
 		}
 	}
 	if err != nil {
-		return n, digest, ofRegister{fmt.Errorf("persist: reading the freshness register: %w", err)}
+		return n, digest, registerError{fmt.Errorf("persist: reading the freshness register: %w", err)}
 	}
 	return n, digest, nil
 }
 
-// freshness says whether a version is the one that a register holds.
+// freshness is the result of comparing a version with the register.
 type freshness int
 
 const (
-	stale   freshness = iota // of another time or history
-	newest                   // the register's own
-	pending                  // the next: written, and nobody was told
-	unknown                  // the store had no register yet, nor had the register a store
-	beyond                   // later than the next: others went on meanwhile, or the register is another
+	versionStale        freshness = iota // older than the register, or from another history
+	versionCurrent                       // the version that the register holds
+	versionPending                       // its direct successor: written, but not confirmed or acknowledged
+	versionUnregistered                  // the store has had no register, and the register is unused
+	versionAhead                         // further ahead: other hosts committed meanwhile, or this is the wrong register
 )
 
-// against compares a version with the register. One that the register holds takes over its number, which is another one after
-// people have accepted an earlier state. For pending the number counts: what followed that state once does not follow it now.
-func (v *version) against(n uint64, digest [32]byte) freshness {
+// compareToRegister classifies v against the register value (n, digest). If the digests match, it sets v.registered to n, which
+// differs after signers have accepted an earlier state. A pending version must also have the right number, so that the
+// former successors of an accepted state are not taken for its next version.
+func (v *version) compareToRegister(n uint64, digest [32]byte) freshness {
 	switch {
 	case v.digest == digest:
 		if v.registered != n {
 			v.writtenAs = cmp.Or(v.writtenAs, v.registered)
 		}
 		v.registered = n
-		return newest
+		return versionCurrent
 	case v.registered == 0 && n == 0 && digest == [32]byte{}:
-		return unknown
+		return versionUnregistered
 	case v.registered == 0:
-		return stale
+		return versionStale
 	case v.registered == n+1 && (n == 0 || v.prev == digest):
-		return pending
+		return versionPending
 	case v.registered > n+1:
-		return beyond
+		return versionAhead
 	}
-	return stale
+	return versionStale
 }
 
-// oldState is the ErrRolledBack of a state that people can accept.
-type oldState struct {
+// rollbackError is the ErrRolledBack for a state that signers can accept.
+type rollbackError struct {
 	version, register uint64
 	digest            [32]byte
-	how               string // with the digest
+	advice            string // how to accept the state, including its digest
 }
 
-func rolledBack(v *version, n uint64) error {
-	return &oldState{version: v.registered, register: n, digest: v.digest}
+func newRollbackError(v *version, n uint64) error {
+	return &rollbackError{version: v.registered, register: n, digest: v.digest}
 }
 
-func (e *oldState) Error() string {
+func (e *rollbackError) Error() string {
 	text := fmt.Sprintf("%v: it holds version %d, the register version %d with another digest; ", ErrRolledBack, e.version, e.register)
-	if e.how != "" {
-		return text + e.how
+	if e.advice != "" {
+		return text + e.advice
 	}
 	return text + fmt.Sprintf("the digest of its state is %x", e.digest)
 }
 
-func (e *oldState) Unwrap() error { return ErrRolledBack }
+func (e *rollbackError) Unwrap() error { return ErrRolledBack }
 
-// advised adds to the refusal of an old state who can accept it.
-func advised(r Register, err error) error {
-	old, refused := errors.AsType[*oldState](err)
-	if a, ok := r.(Acceptor); ok && refused && old.how == "" && !isOfHeads(err) {
-		old.how = a.HowToAccept(old.digest)
+// withAcceptAdvice adds instructions for accepting the state to a rollbackError.
+func withAcceptAdvice(r Register, err error) error {
+	old, refused := errors.AsType[*rollbackError](err)
+	if a, ok := r.(Acceptor); ok && refused && old.advice == "" && !isHeadsError(err) {
+		old.advice = a.HowToAccept(old.digest)
 	}
 	return err
 }
 
-// confirm advances the register to a version that is already durable. A lost
-// answer is settled by asking again: Swap is idempotent.
-func confirm(ctx context.Context, r Register, version uint64, digest [32]byte) error {
+// advanceRegister confirms a version that is already durable. Swap is idempotent, so it is retried once if the outcome is unknown.
+func advanceRegister(ctx context.Context, r Register, version uint64, digest [32]byte) error {
 	if r == nil {
 		return nil
 	}

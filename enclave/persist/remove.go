@@ -17,14 +17,14 @@ type Remover interface {
 	Remove(name string) error
 }
 
-// ErrNoRemover: the file layer is no Remover.
+// ErrNoRemover: the file layer does not implement Remover.
 var ErrNoRemover = errors.New("persist: this file layer cannot remove files")
 
-// Remove removes the files of a store that nobody has open; ErrLocked says that somebody has. No store is no error. What a
-// crash leaves of it opens as before or can be removed again. An empty lock file stays: another process may be waiting
-// for it.
+// Remove deletes the files of a store. It returns ErrLocked if the store is open, and nil if it does not exist. After a
+// crash, the store either opens as before or can be removed again. The empty lock file is kept, because another process
+// may be waiting for it.
 //
-// A store with a freshness register cannot be made again under its name.
+// A store with a rollback register cannot be created again under the same name.
 func Remove(files Files, name string) error {
 	r, ok := files.(Remover)
 	if !ok {
@@ -37,7 +37,7 @@ func Remove(files Files, name string) error {
 	if err != nil {
 		return err
 	}
-	unfinished, err := openOrNil(files, name+fresh)
+	unfinished, err := openOrNil(files, name+tempSuffix)
 	if unfinished != nil {
 		found, err = true, unfinished.Close()
 	}
@@ -48,14 +48,14 @@ func Remove(files Files, name string) error {
 	if err != nil {
 		return fmt.Errorf("persist: locking %q: %w", name, err)
 	}
-	err = r.Remove(name + fresh)
+	err = r.Remove(name + tempSuffix)
 	if err == nil || errors.Is(err, fs.ErrNotExist) {
 		err = removeFiles(files, r, name)
 	}
 	return errors.Join(err, unlock())
 }
 
-// removeFiles begins with the smaller one: an empty file without the other would be a damaged store.
+// removeFiles removes the smaller file first, because an empty file without the other would look like a damaged store.
 func removeFiles(files Files, r Remover, name string) error {
 	type file struct {
 		name string

@@ -5,49 +5,51 @@ import (
 	"fmt"
 )
 
-// A primary that was frozen or cut off answers reads for a while after a failover, with an old state. That looks like a backup which somebody has
-// put back, and people would be asked to accept it. But no standby follows such a server, so it never answers Lasting. What looks old or lost
-// in a Replicated table is therefore read again in that way.
+// After a failover, a frozen or partitioned primary can serve stale reads for a while. That looks like a restored
+// backup, and signers would be asked to accept it. But no standby follows such a server, so it never answers Lasting.
+// Whatever looks outdated or missing in a Replicated table is therefore read again with Lasting.
 
-// mayBeReplaced reports whether an answer of the table can be checked so. Lasting may have to write.
-func (p *inTable) mayBeReplaced() bool {
+// mayBeReplaced reports whether a stale answer can be checked with Lasting. A read-only store cannot do that, because
+// Lasting may write.
+func (p *tableBackend) mayBeReplaced() bool {
 	_, replicated := p.table.(Replicated)
 	return replicated && !p.readOnly
 }
 
-// ofPrimary reads the newest head from a server that proves to be the primary. A restored database cannot prove that while it is read-only or
+// readPrimaryHead reads the newest head from a server that proves to be the primary. A restored database cannot prove that while it is read-only or
 // has no standby, so the error says what was seen.
-func (p *inTable) ofPrimary(ctx context.Context) (Head, error) {
-	h, err := p.lasting(ctx, 0)
+func (p *tableBackend) readPrimaryHead(ctx context.Context) (Head, error) {
+	h, err := p.readDurableHead(ctx, 0)
 	if err != nil {
 		return h, fmt.Errorf("persist: the database shows an old state or lacks data, and confirms no write: it may be a replaced primary, or a restored backup: %w", err)
 	}
 	return h, nil
 }
 
-// neverMade reports whether the register says that no such store was ever confirmed.
-func (p *inTable) neverMade(ctx context.Context) bool {
-	n, _, err := p.registered(ctx)
+// neverCreated reports whether the register says that no such store was ever confirmed.
+func (p *tableBackend) neverCreated(ctx context.Context) bool {
+	n, _, err := p.readRegister(ctx)
 	return p.register != nil && err == nil && n == 0
 }
 
-// newestHead reads the newest head of the table, which should be neither before known nor before what the register holds.
-func (p *inTable) newestHead(ctx context.Context, known *version, n uint64, digest [32]byte) (*version, error) {
+// newestHead reads the Table's newest head. If that is older than known or than the register value, it asks the proven
+// primary again.
+func (p *tableBackend) newestHead(ctx context.Context, known *version, n uint64, digest [32]byte) (*version, error) {
 	h, err := p.table.Head(ctx, p.name, 0)
 	if err != nil {
 		return nil, fmt.Errorf("persist: reading: %w", err)
 	}
-	v, err := p.parse(ctx, h)
-	if !p.mayBeReplaced() || err == nil && v.follows(known) && (p.register == nil || new(*v).against(n, digest) != stale) {
+	v, err := p.openHead(ctx, h)
+	if !p.mayBeReplaced() || err == nil && v.isAtLeast(known) && (p.register == nil || new(*v).compareToRegister(n, digest) != versionStale) {
 		return v, err
 	}
-	if h, err = p.ofPrimary(ctx); err != nil {
+	if h, err = p.readPrimaryHead(ctx); err != nil {
 		return nil, err
 	}
-	return p.parse(ctx, h)
+	return p.openHead(ctx, h)
 }
 
-// follows reports whether v may be known or a later version.
-func (v *version) follows(known *version) bool {
+// isAtLeast reports whether v equals known or has a higher version number.
+func (v *version) isAtLeast(known *version) bool {
 	return v.version > known.version || v.version == known.version && v.digest == known.digest
 }

@@ -17,26 +17,27 @@ import (
 	"github.com/claviger/claviger/internal/framing"
 )
 
-// sealer seals and opens the pages and heads of one version of a store. Its keys are derived from the caller's key and the random id of the
-// store, so nothing of two stores opens under each other even when the caller uses one key for both. A sealer never changes.
+// sealer encrypts and decrypts the pages and heads of one version of a store. Its keys are derived from the caller's
+// key and the store's random id, so two stores cannot decrypt each other's data even if the caller uses one key for
+// both. A sealer is immutable.
 type sealer struct {
 	name       string
 	storeID    [32]byte
-	header     []byte // the store's, which its first key has made
-	madeHeader bool   // this is that key
+	header     []byte // the store's header, authenticated with its first key
+	madeHeader bool   // this sealer's key is that first key
 
 	keyID   keyID
-	version uint64 // of the caller's key; 0 if the caller does not count
+	version uint64 // key version; 0 if the caller's key has no versions
 	pageKey
 
-	// A store whose key was rotated has labelled heads, with these.
+	// After a key rotation, heads carry a key label and the following fields.
 	labelled bool
-	first    uint64    // the version that the store began with
+	first    uint64    // the key version that the store was created with
 	era      uint8     // marks the pages under this key
-	older    []pageKey // of the eras before, the last one first, while pages of them are left
+	older    []pageKey // keys of earlier eras, newest first, while pages of those eras remain
 }
 
-// keyID tells a wrong key from damage.
+// keyID distinguishes a wrong key from corrupt data.
 type keyID [16]byte
 
 // pageKey seals pages and heads.
@@ -93,7 +94,7 @@ func newSealer(key secret.Key, version uint64, name string, storeID [32]byte) (*
 	return s, err
 }
 
-// freshSealer is that of a new store.
+// freshSealer returns the sealer for a new store, with a random store id.
 func freshSealer(key secret.Key, version uint64, name string) (*sealer, error) {
 	var id [32]byte
 	if _, err := rand.Read(id[:]); err != nil {
@@ -102,8 +103,8 @@ func freshSealer(key secret.Key, version uint64, name string) (*sealer, error) {
 	return newSealer(key, version, name, id)
 }
 
-// after returns s as the sealer that follows one with an older key.
-func (s *sealer) after(old *sealer) *sealer {
+// rotatedFrom returns a copy of s that succeeds old: it starts the next era, and carries old's keys.
+func (s *sealer) rotatedFrom(old *sealer) *sealer {
 	next := *s
 	next.labelled, next.first, next.era = true, old.first, (old.era+1)%tree.Eras
 	next.older = append([]pageKey{old.pageKey}, old.older...)
@@ -117,10 +118,10 @@ func (s *sealer) withoutOlder() *sealer {
 	return &next
 }
 
-// outdated reports whether a page is under an older key.
-func (s *sealer) outdated(r *tree.Ref) bool { return r.Era != s.era }
+// usesOlderKey reports whether a page is under an older key.
+func (s *sealer) usesOlderKey(r *tree.Ref) bool { return r.Era != s.era }
 
-// sealPage seals a page in place. The tag goes behind it, where room must be.
+// sealPage encrypts a page in place. The slice must have spare capacity for the tag.
 func (s *sealer) sealPage(page []byte) (r tree.Ref, err error) {
 	if _, err := rand.Read(r.ID[:]); err != nil {
 		return r, err
@@ -136,7 +137,7 @@ func pageNonce(r *tree.Ref) []byte {
 	return append(append(make([]byte, 0, chacha20poly1305.NonceSizeX), r.ID[:]...), make([]byte, 8)...)
 }
 
-// openPage opens a page in place. Room for the tag must be behind it.
+// openPage decrypts a page in place. The slice must have spare capacity for the tag.
 func (s *sealer) openPage(r *tree.Ref, sealed []byte) ([]byte, error) {
 	aead := s.aead
 	if back := int((s.era - r.Era) % tree.Eras); back > len(s.older) {
@@ -151,14 +152,14 @@ func (s *sealer) openPage(r *tree.Ref, sealed []byte) ([]byte, error) {
 	return page, nil
 }
 
-// keyLabel stands before a head in the clear, and names its key.
+// keyLabel is the plaintext prefix of a head that identifies its key.
 type keyLabel struct {
 	version uint64
 	id      keyID
 }
 
 const (
-	labelMagic = "CLVPRST3" // no store has so many versions that an unlabelled head begins like this
+	labelMagic = "CLVPRST3" // an unlabelled head starts with its version number, which never gets this large
 	labelSize  = len(labelMagic) + 8 + len(keyID{})
 	sealedHead = 8 + chacha20poly1305.NonceSizeX // version, nonce
 )
@@ -178,8 +179,9 @@ func splitLabel(raw []byte) (label, rest []byte) {
 	return nil, raw
 }
 
-// sealed returns plain with its version before it and zeros behind it, so that it takes a multiple of unit, sealed for a purpose.
-func (s *sealer) sealed(purpose string, version uint64, plain []byte, unit int) ([]byte, error) {
+// sealRecord encrypts plain for the given purpose, and prefixes the version. It pads with zeros so that the result is a
+// multiple of unit.
+func (s *sealer) sealRecord(purpose string, version uint64, plain []byte, unit int) ([]byte, error) {
 	var label []byte
 	if s.labelled {
 		label = append(binary.BigEndian.AppendUint64([]byte(labelMagic), s.version), s.keyID[:]...)
@@ -192,11 +194,12 @@ func (s *sealer) sealed(purpose string, version uint64, plain []byte, unit int) 
 		return nil, err
 	}
 	text := append(plain, make([]byte, size-head-len(plain)-tagSize)...)
-	return s.aead.Seal(b[:head], nonce, text, s.bind(purpose, version, label)), nil
+	return s.aead.Seal(b[:head], nonce, text, s.associatedData(purpose, version, label)), nil
 }
 
-// bind is the associated data. A later key cannot verify the header's own tag, so a labelled head covers the header.
-func (s *sealer) bind(purpose string, version uint64, label []byte) []byte {
+// associatedData returns the AEAD's associated data. A later key cannot verify the header's own tag, so a labelled head also
+// covers the header.
+func (s *sealer) associatedData(purpose string, version uint64, label []byte) []byte {
 	fields := [][]byte{[]byte(s.name), s.storeID[:], binary.BigEndian.AppendUint64(nil, version)}
 	if label != nil {
 		fields = append(fields, label, s.header)
@@ -204,33 +207,33 @@ func (s *sealer) bind(purpose string, version uint64, label []byte) []byte {
 	return framing.Fields(purpose, fields...)
 }
 
-// unsealed is the inverse of sealed.
-func (s *sealer) unsealed(purpose string, raw []byte) (version uint64, plain []byte, err error) {
-	return s.unsealedBy(s.aead, purpose, raw)
+// openRecord is the inverse of sealRecord.
+func (s *sealer) openRecord(purpose string, raw []byte) (version uint64, plain []byte, err error) {
+	return s.openRecordWith(s.aead, purpose, raw)
 }
 
-func (s *sealer) unsealedBy(aead cipher.AEAD, purpose string, raw []byte) (version uint64, plain []byte, err error) {
+func (s *sealer) openRecordWith(aead cipher.AEAD, purpose string, raw []byte) (version uint64, plain []byte, err error) {
 	label, raw := splitLabel(raw)
 	if len(raw) < sealedHead+tagSize {
 		return 0, nil, fmt.Errorf("%w: cut short", ErrCorrupt)
 	}
 	version = binary.BigEndian.Uint64(raw)
-	plain, err = aead.Open(nil, raw[8:sealedHead], raw[sealedHead:], s.bind(purpose, version, label))
+	plain, err = aead.Open(nil, raw[8:sealedHead], raw[sealedHead:], s.associatedData(purpose, version, label))
 	if err != nil {
 		return 0, nil, fmt.Errorf("%w: a head does not authenticate", ErrCorrupt)
 	}
 	return version, plain, nil
 }
 
-// opens reports whether one of the sealer's keys opens a head.
-func (s *sealer) opens(raw []byte) bool {
+// canOpenHead reports whether one of the sealer's keys opens a head.
+func (s *sealer) canOpenHead(raw []byte) bool {
 	return slices.ContainsFunc(append([]pageKey{s.pageKey}, s.older...), func(k pageKey) bool {
-		_, _, err := s.unsealedBy(k.aead, headLabel, raw)
+		_, _, err := s.openRecordWith(k.aead, headLabel, raw)
 		return err == nil
 	})
 }
 
-// appendKeys encodes what a labelled head says about keys, before everything else.
+// appendKeys encodes the key information with which a labelled head's plaintext begins.
 func (s *sealer) appendKeys(b []byte) []byte {
 	if !s.labelled {
 		return b

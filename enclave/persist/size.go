@@ -1,7 +1,6 @@
 package persist
 
-// Size returns the bytes of a store's files, and whether there are any, as the file layer says: the host decides the
-// answer.
+// Size returns the total size of a store's files, and whether there are any. The host controls the answer.
 func Size(files Files, name string) (bytes int64, found bool, err error) {
 	if err := checkName(name); err != nil {
 		return 0, false, err
@@ -32,11 +31,11 @@ func Size(files Files, name string) (bytes int64, found bool, err error) {
 func (m *Map) Bytes() int64 {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return int64(m.now.bytes)
+	return int64(m.current.bytes)
 }
 
 // Bytes is what Map.Bytes returns once the transaction is committed.
 func (tx *Tx) Bytes() int64 { return int64(tx.live) }
 
 // Exceed lets the transaction make the store up to n bytes larger than Limits.Store. It is for records that a full store must still take.
-func (tx *Tx) Exceed(n uint32) { tx.beyond = uint64(n) }
+func (tx *Tx) Exceed(n uint32) { tx.extraQuota = uint64(n) }

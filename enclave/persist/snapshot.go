@@ -15,64 +15,64 @@ import (
 	"github.com/claviger/claviger/enclave/persist/internal/tree"
 )
 
-// Group lets stores in files be copied as they are at one moment, while transactions go on. All stores belong to it that name it in
-// Options.Group.
+// Group allows a consistent point-in-time copy of several stores in files, while transactions continue. A store joins
+// through Options.Group.
 type Group struct {
-	mu     sync.Mutex // guards all, and the Moment; a Map's own lock comes after it
+	mu     sync.Mutex // guards the Group and its Moment; take it before Map.mu
 	open   map[*Map]struct{}
-	moment *Moment // that is being copied; nil without
+	moment *Moment // the copy in progress, or nil
 }
 
 // ErrCopying: the stores of the Group are being copied already.
 var ErrCopying = errors.New("persist: another copy of these stores is being made")
 
-// Moment has the states of all stores of a Group at one moment. Stores that were closed then take part, too: they are kept as they are when they
-// are opened next, because nobody can have changed them. End it when all that is needed has been copied: until then no pages of these states are
-// used again, and the files grow.
+// Moment is a point-in-time snapshot of all stores of a Group. A store that was closed at that time is included when it
+// is next opened, because it cannot have changed meanwhile. Call End after copying. Until then the snapshot's pages are
+// not reused, so the files grow.
 type Moment struct {
 	Time time.Time
 
-	group *Group
-	kept  map[string]*kept // by the name of the store
-	past  map[string]bool  // stores that were made later, or have been copied
+	group    *Group
+	pinned   map[string]*pinnedState // by the name of the store
+	excluded map[string]bool         // stores that were made later, or have been copied
 }
 
-// kept is the state of a store at the moment.
-type kept struct {
+// pinnedState is the state of one store in a Moment.
+type pinnedState struct {
 	v    *version
 	head []byte // sealed
-	lost error  // why there is no copy
+	err  error  // why the store cannot be copied
 
-	in   *Map         // that keeps the pages; nil while the store is closed
-	last [32]byte     // newest version when it was closed
-	held []space.Held // and what nobody may use until the store is copied
+	owner *Map         // the Map that pins the pages; nil while the store is closed
+	last  [32]byte     // digest of the newest version when the store was closed
+	held  []space.Held // freed pages that must not be reused until the store is copied
 }
 
-// Moment remembers the states that the open stores have now. No commit begins meanwhile. One that is under way may be part of the moment or not,
-// but whoever has waited for its end begins the next one after the moment.
+// Moment pins the current states of the open stores. No commit begins while it runs. A commit in progress may or may
+// not be included, but a commit that waited for that one to finish is not.
 func (g *Group) Moment() (*Moment, error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.moment != nil {
 		return nil, ErrCopying
 	}
-	g.moment = &Moment{Time: time.Now(), group: g, kept: map[string]*kept{}, past: map[string]bool{}}
+	g.moment = &Moment{Time: time.Now(), group: g, pinned: map[string]*pinnedState{}, excluded: map[string]bool{}}
 	for m := range g.open {
-		g.moment.keep(m)
+		g.moment.pinStore(m)
 	}
 	return g.moment, nil
 }
 
-// begin lets a commit begin.
-func (g *Group) begin() {
+// waitForMoment delays the start of a commit while Moment is pinning the stores.
+func (g *Group) waitForMoment() {
 	if g != nil {
 		g.mu.Lock()
 		defer g.mu.Unlock()
 	}
 }
 
-// join adds a Map that was opened, or made.
-func (g *Group) join(m *Map, fresh bool) {
+// addMap adds a Map that was just opened, or created if fresh is set.
+func (g *Group) addMap(m *Map, fresh bool) {
 	if g == nil || m.files == nil {
 		return
 	}
@@ -84,18 +84,18 @@ func (g *Group) join(m *Map, fresh bool) {
 	g.open[m] = struct{}{}
 	switch mo := g.moment; {
 	case mo == nil:
-	case fresh: // one that had its name at the moment is gone
-		mo.forget(m.name)
-	case !mo.past[m.name] && mo.kept[m.name] == nil:
-		mo.keep(m)
+	case fresh: // any store that had this name at the time of the Moment is gone
+		mo.unpinStore(m.name)
+	case !mo.excluded[m.name] && mo.pinned[m.name] == nil:
+		mo.pinStore(m)
 	}
 }
 
-// keep keeps the newest state of an open store. The caller holds g.mu. A Map that has failed is like a closed one: opening it again decides what
-// its newest state is.
-func (mo *Moment) keep(m *Map) {
+// pinStore pins the newest state of an open store. The caller holds the Group's mu. A failed Map is treated as closed,
+// because only reopening it decides which state is the newest.
+func (mo *Moment) pinStore(m *Map) {
 	m.mu.Lock()
-	v, down := m.now, m.down
+	v, down := m.current, m.stopErr
 	if down == nil {
 		m.readers[v.version]++
 	}
@@ -104,15 +104,16 @@ func (mo *Moment) keep(m *Map) {
 		return
 	}
 	// The next commit writes the other head, and the one after it has not begun.
-	k := &kept{v: v, head: make([]byte, pageSize), in: m}
-	if k.lost = m.files.readAt(k.head, 1+v.version%2); k.lost == nil && digestOf(k.head) != v.digest {
-		k.lost = fmt.Errorf("%w: the head of its newest version is not as it was written", ErrCorrupt)
+	k := &pinnedState{v: v, head: make([]byte, pageSize), owner: m}
+	if k.err = m.files.readAt(k.head, 1+v.version%2); k.err == nil && digestOf(k.head) != v.digest {
+		k.err = fmt.Errorf("%w: the head of its newest version is not as it was written", ErrCorrupt)
 	}
-	mo.kept[m.name] = k
+	mo.pinned[m.name] = k
 }
 
-// leave takes away a Map that ends. Its pages stay as they are, also if the store is opened again. The caller is the writer.
-func (g *Group) leave(m *Map, clean bool) {
+// removeMap removes a Map that is closing. Its pinned pages stay pinned, even if the store is reopened. The caller holds
+// the write lock.
+func (g *Group) removeMap(m *Map, clean bool) {
 	if g == nil {
 		return
 	}
@@ -122,25 +123,25 @@ func (g *Group) leave(m *Map, clean bool) {
 	if g.moment == nil {
 		return
 	}
-	k := g.moment.kept[m.name]
-	if k == nil || k.in != m {
+	k := g.moment.pinned[m.name]
+	if k == nil || k.owner != m {
 		return
 	}
-	k.in = nil
+	k.owner = nil
 	m.mu.Lock()
-	now := m.now
+	now := m.current
 	m.mu.Unlock()
 	switch {
 	case now == nil: // it did not open, and has written nothing
 	case clean:
 		k.last, k.held = now.digest, slices.Clone(m.files.space.Held())
 	default:
-		k.lost = fmt.Errorf("%w: that was while it was copied; try again", ErrFailed)
+		k.err = fmt.Errorf("%w: that was while it was copied; try again", ErrFailed)
 	}
 }
 
-// returns makes a store that is opened again keep the pages of the moment. It is called before anything is written.
-func (g *Group) returns(m *Map, v *version) {
+// repinOnReopen makes a reopened store preserve the pages of the current Moment. It must be called before anything is written.
+func (g *Group) repinOnReopen(m *Map, v *version) {
 	if g == nil {
 		return
 	}
@@ -149,15 +150,15 @@ func (g *Group) returns(m *Map, v *version) {
 	if g.moment == nil {
 		return
 	}
-	k := g.moment.kept[m.name]
-	if k == nil || k.in != nil || k.lost != nil {
+	k := g.moment.pinned[m.name]
+	if k == nil || k.owner != nil || k.err != nil {
 		return
 	}
 	if k.last != v.digest {
-		k.lost = fmt.Errorf("%w: its files were exchanged while it was copied", ErrCorrupt)
+		k.err = fmt.Errorf("%w: its files were exchanged while it was copied", ErrCorrupt)
 		return
 	}
-	k.in = m
+	k.owner = m
 	m.files.space.Hold(k.held)
 	m.readers[k.v.version]++ // nobody else has the Map yet
 }
@@ -166,33 +167,33 @@ func (g *Group) returns(m *Map, v *version) {
 func (mo *Moment) Has(name string) bool {
 	mo.group.mu.Lock()
 	defer mo.group.mu.Unlock()
-	return mo.kept[name] != nil
+	return mo.pinned[name] != nil
 }
 
-// End lets go of all states that were not copied.
+// End releases all states that have not been copied.
 func (mo *Moment) End() {
 	mo.group.mu.Lock()
 	defer mo.group.mu.Unlock()
-	for name := range maps.Clone(mo.kept) {
-		mo.forget(name)
+	for name := range maps.Clone(mo.pinned) {
+		mo.unpinStore(name)
 	}
 	if mo.group.moment == mo {
 		mo.group.moment = nil
 	}
 }
 
-// forget lets go of one. The caller holds g.mu.
-func (mo *Moment) forget(name string) {
-	k := mo.kept[name]
-	delete(mo.kept, name)
-	mo.past[name] = true
-	if k == nil || k.in == nil {
+// unpinStore releases the state of one store. The caller holds the Group's mu.
+func (mo *Moment) unpinStore(name string) {
+	k := mo.pinned[name]
+	delete(mo.pinned, name)
+	mo.excluded[name] = true
+	if k == nil || k.owner == nil {
 		return
 	}
-	k.in.mu.Lock()
-	defer k.in.mu.Unlock()
-	if k.in.readers[k.v.version]--; k.in.readers[k.v.version] == 0 {
-		delete(k.in.readers, k.v.version)
+	k.owner.mu.Lock()
+	defer k.owner.mu.Unlock()
+	if k.owner.readers[k.v.version]--; k.owner.readers[k.v.version] == 0 {
+		delete(k.owner.readers, k.v.version)
 	}
 }
 
@@ -200,49 +201,50 @@ func (mo *Moment) forget(name string) {
 type Copied struct {
 	Registered uint64 // 0 for a store without a register
 	Digest     [32]byte
-	KeyVersion uint64 // that opens the copy, as in Stats
+	KeyVersion uint64 // the key version that opens the copy, as in Stats
 }
 
-// Copy writes a store as it was at the moment, for [Restore], and lets go of it. Files are where it lies. The store must have been open at the
-// moment or since, and may be closed by now; otherwise the error is ErrNotFound. Every page is proved to be authentic before Copy succeeds.
+// Copy writes a store's state at the Moment in the format of [Restore], and releases that state. The store is read from
+// files. It must have been open at the Moment or since, or the error is ErrNotFound, but it may be closed by now. Copy
+// succeeds only if every page is authentic.
 func (mo *Moment) Copy(ctx context.Context, files Files, name string, to io.Writer) (Copied, error) {
 	g := mo.group
 	g.mu.Lock()
-	k, err := mo.kept[name], ErrNotFound
+	k, err := mo.pinned[name], ErrNotFound
 	if k != nil {
-		err = k.lost
+		err = k.err
 	}
 	g.mu.Unlock()
 	if k == nil {
 		return Copied{}, fmt.Errorf("%w: %q was not open", err, name)
 	}
 	if err == nil {
-		err = k.copy(ctx, files, name, to)
+		err = k.writeCopy(ctx, files, name, to)
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if err != nil && k.lost != nil {
-		err = k.lost
+	if err != nil && k.err != nil {
+		err = k.err
 	}
-	mo.forget(name)
+	mo.unpinStore(name)
 	return Copied{k.v.registered, k.v.digest, k.v.seal.version}, err
 }
 
-func (k *kept) copy(ctx context.Context, files Files, name string, to io.Writer) error {
+func (k *pinnedState) writeCopy(ctx context.Context, files Files, name string, to io.Writer) error {
 	f, err := files.Open((&Options{Name: name}).fileName(0))
 	if err != nil {
 		return err
 	}
 	defer f.Close()
-	c := &copier{onFiles: onFiles{file: f, seal: k.v.seal}, to: to}
-	if _, err := to.Write(binary.BigEndian.AppendUint64(nil, k.v.room.end)); err != nil {
+	c := &copier{fileBackend: fileBackend{file: f, seal: k.v.seal}, to: to}
+	if _, err := to.Write(binary.BigEndian.AppendUint64(nil, k.v.alloc.end)); err != nil {
 		return err
 	}
 	first := append(k.v.seal.header, make([]byte, pageSize-headerSize)...)
-	if err := errors.Join(c.put(0, first), c.put(1+k.v.version%2, k.head)); err != nil {
+	if err := errors.Join(c.writeRun(0, first), c.writeRun(1+k.v.version%2, k.head)); err != nil {
 		return err
 	}
-	for _, root := range []tree.Ref{k.v.root, k.v.room.bitmap} {
+	for _, root := range []tree.Ref{k.v.root, k.v.alloc.bitmap} {
 		_, err := tree.Open(c, nil, root).Walk(ctx, func(*tree.Ref) bool { return true })
 		if errors.Is(err, tree.ErrNode) {
 			err = fmt.Errorf("%w: %w", ErrCorrupt, err)
@@ -251,12 +253,12 @@ func (k *kept) copy(ctx context.Context, files Files, name string, to io.Writer)
 			return err
 		}
 	}
-	return c.put(0, nil)
+	return c.writeRun(0, nil)
 }
 
-// copier gives the pages of a store, and writes each that it has given.
+// copier reads the pages of a store, and writes each page that it reads to the copy.
 type copier struct {
-	onFiles
+	fileBackend
 	to io.Writer
 }
 
@@ -270,16 +272,16 @@ func (c *copier) Read(ctx context.Context, r *tree.Ref) ([]byte, error) {
 	if err := errors.Join(ctx.Err(), c.readAt(sealed, r.At)); err != nil {
 		return nil, err
 	}
-	if err := c.put(r.At, sealed); err != nil {
+	if err := c.writeRun(r.At, sealed); err != nil {
 		return nil, err
 	}
 	return c.seal.openPage(r, sealed)
 }
 
-// runHead is what a copy has before pages that follow each other: where they begin, and how many they are.
-const runHead = 8 + 2
+// runHeaderSize is the size of the header before each run of consecutive pages in a copy: the first page number and the count.
+const runHeaderSize = 8 + 2
 
-func (c *copier) put(at uint64, pages []byte) error {
+func (c *copier) writeRun(at uint64, pages []byte) error {
 	head := binary.BigEndian.AppendUint16(binary.BigEndian.AppendUint64(nil, at), uint16(len(pages)/pageSize))
 	if _, err := c.to.Write(head); err != nil {
 		return err
@@ -288,7 +290,8 @@ func (c *copier) put(at uint64, pages []byte) error {
 	return err
 }
 
-// Restore makes the files of a store from what Copy has written. It needs no key, so it proves nothing. A store of that name must not exist.
+// Restore creates a store's files from the output of Copy. It needs no key, so it does not authenticate the data. The
+// store must not exist.
 func Restore(files Files, name string, from io.Reader) (err error) {
 	if err := checkName(name); err != nil {
 		return err
@@ -296,24 +299,24 @@ func Restore(files Files, name string, from io.Reader) (err error) {
 	if _, found, err := Size(files, name); err != nil || found {
 		return errors.Join(ErrExists, err)
 	}
-	f, err := files.Create(name + fresh)
+	f, err := files.Create(name + tempSuffix)
 	if err != nil {
 		return err
 	}
 	if err := errors.Join(fillFrom(from, f), f.Close()); err != nil {
 		return err
 	}
-	return errors.Join(files.Rename(name+fresh, (&Options{Name: name}).fileName(0)), files.Sync())
+	return errors.Join(files.Rename(name+tempSuffix, (&Options{Name: name}).fileName(0)), files.Sync())
 }
 
 func fillFrom(from io.Reader, f File) error {
 	cut := func(err error) error { return fmt.Errorf("%w: the copy is no whole store: %w", ErrCorrupt, err) }
-	head := make([]byte, runHead)
+	head := make([]byte, runHeaderSize)
 	if _, err := io.ReadFull(from, head[:8]); err != nil {
 		return cut(err)
 	}
 	end := binary.BigEndian.Uint64(head)
-	if end < firstPages || end > space.MaxPages {
+	if end < reservedPages || end > space.MaxPages {
 		return cut(space.ErrState)
 	}
 	taken, used := make([]uint64, end/64+1), uint64(0) // a bit for each page
@@ -340,8 +343,8 @@ func fillFrom(from io.Reader, f File) error {
 		}
 		used += pages
 	}
-	// The rest is a hole, but for the room in which entries can be deleted on a full disk.
-	for at, room := uint64(0), spare(used); at < end && room > 0; at++ {
+	// Unused pages stay holes in the file, except for the reserve that allows deletions on a full disk.
+	for at, room := uint64(0), reserveSize(used); at < end && room > 0; at++ {
 		if taken[at/64]&(1<<(at%64)) != 0 {
 			continue
 		}

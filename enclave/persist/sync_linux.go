@@ -6,8 +6,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// syncData makes what was written durable, and of the file's attributes only what is needed to read it: without the time of the
-// change, which costs as much again.
+// syncData uses fdatasync, which skips metadata that is not needed to read the file. Syncing the modification time
+// would double the cost.
 func syncData(f *os.File) error {
 	for {
 		if err := unix.Fdatasync(int(f.Fd())); err != unix.EINTR {

@@ -5,11 +5,11 @@ import (
 	"fmt"
 )
 
-// Table keeps the pages of stores where several hosts reach them, as a database does. Like [Files] it belongs to the host,
-// who may attack it: pages and heads are sealed, and a Table interprets neither. It is safe for concurrent use.
+// Table keeps the pages of stores where several hosts can reach them, typically in a database. Like [Files] it is
+// untrusted: pages and heads are encrypted, and a Table does not interpret them. It is safe for concurrent use.
 type Table interface {
-	// Head returns a version of a store with its head, which the Table keeps for at least as long as the pages of that
-	// version. Version 0 asks for the newest. What is not there is the zero Head and no error.
+	// Head returns the head of a version, or of the newest if version is 0. The Table keeps a head at least as long as
+	// that version's pages. A missing version yields the zero Head and no error.
 	Head(ctx context.Context, store string, version uint64) (Head, error)
 	// Pages returns pages in the order of their ids, nil for one that is not there.
 	Pages(ctx context.Context, store string, ids []PageID) ([][]byte, error)
@@ -17,31 +17,32 @@ type Table interface {
 	// ErrConflict, and has changed nothing, unless c.Head.Version is one more than the newest version, which is 0 before the
 	// first. After any other error the outcome is unknown. ErrNoRoom says that further changes will be refused, too.
 	Commit(ctx context.Context, store string, c *Commit) error
-	// Remove removes a store with all that belongs to it. No store is no error.
+	// Remove deletes a store and all its data. A missing store is not an error.
 	Remove(ctx context.Context, store string) error
 }
 
-// Queue is a Table where writers can wait for their turn. That spares them work in vain where many write to one store; who has
-// no turn may write as well, so a host who lets in everybody breaks nothing.
+// Queue is a Table with an advisory write lock for each store, which avoids wasted work when many hosts write to one
+// store. Writers may commit without the lock, so a Table that grants it to everyone does not affect correctness.
 type Queue interface {
 	Table
-	// Turn waits until nobody else has the turn to write to a store, or for a while. Calling done gives it on. An error is that of ctx.
+	// Turn waits for the store's lock, but may give up after a while and return without it. Calling done releases the
+	// lock. Turn fails only if ctx ends.
 	Turn(ctx context.Context, store string) (done func(), err error)
 }
 
-// Replicated is a Table that may show a version which a failover would take away, because its host has stopped waiting for the
-// other servers.
+// Replicated is a Table that may return a version which a failover would lose, because its writer stopped waiting for
+// the standbys.
 type Replicated interface {
 	Table
-	// Lasting is Head for what must stay: it waits until the head that it returns is as durable as an acknowledged commit.
+	// Lasting is like Head, but waits until the returned head is as durable as an acknowledged commit.
 	Lasting(ctx context.Context, store string, version uint64) (Head, error)
 }
 
-// Joint is a Table that takes versions of several stores in one step.
+// Joint is a Table that can commit versions of several stores atomically.
 type Joint interface {
 	Table
-	// CommitAll does for several stores what Commit does for one: all of it, durably, or nothing. Each store comes once. An error that is
-	// ErrConflict is a *Refused.
+	// CommitAll is like Commit for several stores: it commits all of them durably, or none. Each store appears at most
+	// once. A conflict is reported as a *Refused.
 	CommitAll(ctx context.Context, all []StoreCommit) error
 }
 
@@ -51,7 +52,7 @@ type StoreCommit struct {
 	Commit *Commit
 }
 
-// Refused is the ErrConflict of a Joint: it names the stores whose newest version is another one.
+// Refused is the ErrConflict of a Joint. It lists the stores whose commits conflicted.
 type Refused struct{ Stores []string }
 
 func (e *Refused) Error() string {
@@ -69,7 +70,7 @@ type Page struct {
 	Data []byte
 }
 
-// Head is the sealed beginning of one version of a store, of up to MaxHead bytes.
+// Head is the encrypted root record of one version of a store, of at most MaxHead bytes.
 type Head struct {
 	Version uint64 // from 1
 	Sealed  []byte
@@ -79,8 +80,8 @@ type Head struct {
 type Commit struct {
 	Head  Head
 	Pages []Page
-	// Unused are pages that this version needs no more. Who reads an earlier version, on whatever host, may still ask for
-	// them: a Table keeps them for some minutes before it removes them.
+	// Unused lists the pages that this version no longer needs. Readers of earlier versions on any host may still request
+	// them, so a Table keeps them for some minutes before it deletes them.
 	Unused []PageID
 }
 

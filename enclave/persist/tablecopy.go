@@ -14,39 +14,41 @@ import (
 	"github.com/claviger/claviger/enclave/persist/internal/tree"
 )
 
-// A copy of a Table is a row of records. Each has a kind (1 byte), the size of its body (4 bytes), and the body. Pages of many stores are mixed,
-// because they are read together. A store is whole when its head has come. Pages of a store without a head are waste.
+// A copy of a Table is a sequence of records. Each has a kind (1 byte), the size of its body (4 bytes), and the body.
+// Pages of different stores are interleaved, because they are read together. A store's head comes last and marks it as
+// complete. Pages of a store without a head are garbage.
 const (
 	recordStore = 'S' // the name of the store that the next records belong to
 	recordPage  = 'P' // id, sealed page
 	recordHead  = 'H' // version (8 bytes), sealed head
-	recordEnd   = 'E' // nothing
+	recordEnd   = 'E' // empty body
 
-	pagesAtOne = 1024 // in one question to a Snapshot, or fewer if they have copyStep bytes
+	pagesPerQuery = 1024 // fewer if they add up to copyStep bytes
 )
 
-// CopiedStore says what has become of a store in a copy of a Table. Registered is 0 unless the store has a register of its own.
+// CopiedStore is the result of copying one store of a Table. Registered is 0 unless the store has its own register.
 type CopiedStore struct {
 	Name string
 	Copied
 	Err error // why the store is not in the copy
 }
 
-// Copy writes the stores as they are at one moment, for [RestoreRows], while all hosts go on. Each has a version that was confirmed, and was the newest
-// when Copy began or later. Stores under the Heads in Common have exactly the versions that these name at the moment. Every page is proved to be
-// authentic. A store for which any of this fails is left out, and the result says why.
+// Copy writes a point-in-time copy of the stores for [RestoreRows], while all hosts keep working. Each store is copied
+// in a confirmed version that was the newest when Copy began, or is later. Stores under the Heads in Common have
+// exactly the versions that their entries name in the snapshot. Every page is authenticated. A store that fails any of
+// these checks is omitted, and the result says why.
 //
-// Stores that still have a register of their own move to the Heads before the moment.
+// Stores that still have their own register migrate to the Heads before the snapshot is taken.
 func (c *TableCopy) Copy(ctx context.Context, to io.Writer) (moment time.Time, stores []CopiedStore, err error) {
-	t := &tableMoment{TableCopy: c, before: map[string]*witness{}}
-	if err := t.find(ctx); err != nil {
+	t := &tableSnapshot{TableCopy: c, baselines: map[string]*baseline{}}
+	if err := t.findVersions(ctx); err != nil {
 		return time.Time{}, nil, err
 	}
 	defer t.snapshot.Close()
-	w := &recorder{to: bufio.NewWriterSize(to, 64<<10)}
+	w := &recordWriter{to: bufio.NewWriterSize(to, 64<<10)}
 	stores = make([]CopiedStore, 0, len(t.states))
-	for part := range slices.Chunk(t.states, storesAtOne) {
-		if err := t.copy(ctx, slices.DeleteFunc(slices.Clone(part), func(s *state) bool { return s.Err != nil }), w); err != nil {
+	for part := range slices.Chunk(t.states, storesPerQuery) {
+		if err := t.copyStores(ctx, slices.DeleteFunc(slices.Clone(part), func(s *copyState) bool { return s.Err != nil }), w); err != nil {
 			return time.Time{}, nil, err
 		}
 		for _, s := range part {
@@ -56,45 +58,46 @@ func (c *TableCopy) Copy(ctx context.Context, to io.Writer) (moment time.Time, s
 			stores, s.keys, s.seal, s.head = append(stores, s.CopiedStore), nil, nil, nil
 		}
 	}
-	if err := errors.Join(w.record(recordEnd, nil, nil), w.to.Flush()); err != nil {
+	if err := errors.Join(w.writeRecord(recordEnd, nil, nil), w.to.Flush()); err != nil {
 		return time.Time{}, nil, err
 	}
 	return t.time, stores, nil
 }
 
-// uncopied is a page that has to be copied.
-type uncopied struct {
+// pendingPage is a page that has to be copied.
+type pendingPage struct {
 	tree.Below
-	of *state
+	of *copyState
 }
 
-// copy writes some stores. It reads the pages of all of them together, so the questions grow with the bytes and not with the stores.
-func (t *tableMoment) copy(ctx context.Context, stores []*state, w *recorder) error {
-	todo, err := t.roots(ctx, stores)
+// copyStores writes a batch of stores. It reads their pages together, so the number of queries depends on their size and not
+// on their number.
+func (t *tableSnapshot) copyStores(ctx context.Context, stores []*copyState, w *recordWriter) error {
+	todo, err := t.rootPages(ctx, stores)
 	for err == nil && len(todo) > 0 {
-		from := len(todo) // the last ones first: else the list would have a whole level of a tree
-		for size := 0; from > 0 && len(todo)-from < pagesAtOne && size < copyStep; size += int(todo[from].Ref.Pages) * pageSize {
+		from := len(todo) // depth first, or the list would grow to a whole level of a tree
+		for size := 0; from > 0 && len(todo)-from < pagesPerQuery && size < copyStep; size += int(todo[from].Ref.Pages) * pageSize {
 			from--
 		}
-		var below []uncopied
+		var below []pendingPage
 		below, err = t.copyPages(ctx, todo[from:], w)
 		todo = append(todo[:from], below...)
 	}
 	for _, s := range stores {
 		if err == nil && s.Err == nil {
-			err = w.of(s.Name, recordHead, binary.BigEndian.AppendUint64(nil, s.version), s.head)
+			err = w.writeStoreRecord(s.Name, recordHead, binary.BigEndian.AppendUint64(nil, s.version), s.head)
 		}
 	}
 	return err
 }
 
-// roots opens the heads of stores, and returns the pages that they lead to.
-func (t *tableMoment) roots(ctx context.Context, stores []*state) (roots []uncopied, err error) {
+// rootPages opens the heads of stores, and returns the pages that they lead to.
+func (t *tableSnapshot) rootPages(ctx context.Context, stores []*copyState) (roots []pendingPage, err error) {
 	asked := make([]StoreVersion, len(stores))
 	for i, s := range stores {
 		asked[i] = StoreVersion{s.Name, s.version}
 	}
-	heads, err := t.heads(ctx, asked...)
+	heads, err := t.readHeads(ctx, asked...)
 	if err != nil {
 		return nil, err
 	}
@@ -108,16 +111,17 @@ func (t *tableMoment) roots(ctx context.Context, stores []*state) (roots []uncop
 	}
 	for i, v := range opened {
 		if v != nil && !v.root.IsZero() {
-			roots = append(roots, uncopied{tree.Below{Ref: v.root}, stores[i]})
+			roots = append(roots, pendingPage{tree.Below{Ref: v.root}, stores[i]})
 		}
 	}
 	return roots, nil
 }
 
-// openHead proves that a head is the one to be copied. If it is not, the store gets the reason, and the version is nil. An error concerns all stores.
-func (t *tableMoment) openHead(ctx context.Context, s *state, h Head) (*version, error) {
+// openHead authenticates h and checks that it is the version to be copied. If not, it sets s.Err and returns a nil
+// version. A returned error affects all stores.
+func (t *tableSnapshot) openHead(ctx context.Context, s *copyState, h Head) (*version, error) {
 	if s.keys == nil {
-		o, err := t.options(ctx, s.Name)
+		o, err := t.storeOptions(ctx, s.Name)
 		if err != nil {
 			return nil, err
 		}
@@ -126,7 +130,7 @@ func (t *tableMoment) openHead(ctx context.Context, s *state, h Head) (*version,
 			return nil, nil
 		}
 	}
-	v, err := (&inTable{keys: s.keys}).parse(ctx, h)
+	v, err := (&tableBackend{keys: s.keys}).openHead(ctx, h)
 	if isKeyFailure(err) {
 		return nil, err
 	}
@@ -140,8 +144,8 @@ func (t *tableMoment) openHead(ctx context.Context, s *state, h Head) (*version,
 	return v, nil
 }
 
-// copyPages writes pages, and returns those that they lead to. A page that is not as it was written ends its store.
-func (t *tableMoment) copyPages(ctx context.Context, pages []uncopied, w *recorder) (below []uncopied, err error) {
+// copyPages writes pages, and returns their children. A page that fails authentication excludes its store from the copy.
+func (t *tableSnapshot) copyPages(ctx context.Context, pages []pendingPage, w *recordWriter) (below []pendingPage, err error) {
 	asked := make([]StorePage, len(pages))
 	for i := range pages {
 		asked[i] = StorePage{pages[i].of.Name, pages[i].Ref.ID}
@@ -166,9 +170,9 @@ func (t *tableMoment) copyPages(ctx context.Context, pages []uncopied, w *record
 			continue
 		}
 		for _, b := range more {
-			below = append(below, uncopied{b, s})
+			below = append(below, pendingPage{b, s})
 		}
-		if err := w.of(s.Name, recordPage, p.Ref.ID[:], rows[i]); err != nil {
+		if err := w.writeStoreRecord(s.Name, recordPage, p.Ref.ID[:], rows[i]); err != nil {
 			return nil, err
 		}
 	}
@@ -206,31 +210,33 @@ func (p snapshotPages) Read(ctx context.Context, r *tree.Ref) ([]byte, error) {
 	return p.seal.openRow(r, rows[0])
 }
 
-// recorder writes records.
-type recorder struct {
+// recordWriter writes records.
+type recordWriter struct {
 	to    *bufio.Writer // keeps its first error
 	store string        // of the last record
 }
 
-// of writes a record of a store.
-func (w *recorder) of(store string, kind byte, first, rest []byte) error {
+// writeStoreRecord writes a record of a store.
+func (w *recordWriter) writeStoreRecord(store string, kind byte, first, rest []byte) error {
 	if store != w.store {
 		w.store = store
-		_ = w.record(recordStore, []byte(store), nil)
+		_ = w.writeRecord(recordStore, []byte(store), nil)
 	}
-	return w.record(kind, first, rest)
+	return w.writeRecord(kind, first, rest)
 }
 
-func (w *recorder) record(kind byte, first, rest []byte) error {
+func (w *recordWriter) writeRecord(kind byte, first, rest []byte) error {
 	_, _ = w.to.Write(append(binary.BigEndian.AppendUint32([]byte{kind}, uint32(len(first)+len(rest))), first...))
 	_, err := w.to.Write(rest)
 	return err
 }
 
-// RestoreRows reads what [TableCopy.Copy] has written, and returns the number of stores in it. It needs no key, so it proves nothing.
+// RestoreRows reads the output of [TableCopy.Copy], and returns the number of stores in it. It needs no key, so it does
+// not authenticate the data.
 //
-// Put gets the rows in parts of some megabytes. A store comes once in a part, and may come in several parts. Its last one has its head, and the others
-// have version 0. A store that never gets a head was left out: its pages are waste.
+// It calls put with batches of a few megabytes. A store appears at most once per batch, but may span several. Its last
+// batch has its head, and the earlier ones have version 0. A store that never gets a head was omitted from the copy,
+// and its pages are garbage.
 func RestoreRows(from io.Reader, put func([]StoreCommit) error) (stores int, err error) {
 	in := bufio.NewReaderSize(from, 64<<10)
 	var part []StoreCommit
@@ -240,7 +246,7 @@ func RestoreRows(from io.Reader, put func([]StoreCommit) error) (stores int, err
 		if err != nil {
 			return 0, err
 		}
-		if kind == recordEnd || size >= copyStep || len(part) >= storesAtOne {
+		if kind == recordEnd || size >= copyStep || len(part) >= storesPerQuery {
 			if err := put(part); err != nil {
 				return 0, err
 			}
@@ -261,10 +267,10 @@ func RestoreRows(from io.Reader, put func([]StoreCommit) error) (stores int, err
 			c = new(Commit)
 			part, commits[name] = append(part, StoreCommit{name, c}), c
 		}
-		if name == "" || !c.add(kind, body) {
+		if name == "" || !c.addRecord(kind, body) {
 			return 0, fmt.Errorf("%w: the copy has a record of another format", ErrCorrupt)
 		}
-		if size += max(len(body), unit); kind == recordHead {
+		if size += max(len(body), rowUnit); kind == recordHead {
 			stores++
 		}
 	}
@@ -286,8 +292,8 @@ func readRecord(in io.Reader) (kind byte, body []byte, err error) {
 	return head[0], body, err
 }
 
-// add takes a page or the head, and reports whether the record is one.
-func (c *Commit) add(kind byte, body []byte) bool {
+// addRecord adds a page or the head to c, and reports whether the record was valid.
+func (c *Commit) addRecord(kind byte, body []byte) bool {
 	switch id := len(PageID{}); {
 	case c.Head.Version != 0:
 		return false

@@ -5,17 +5,19 @@ import (
 	"time"
 )
 
-// Hosts that write to one store take turns in the Table, if it is a Queue. Turns are for fairness only: the Table and the register decide.
+// If the Table is a Queue, hosts that write to the same store take its advisory lock, called the table lock here and a
+// turn in the Queue interface. The lock only provides fairness. The Table's version check and the register provide
+// correctness.
 
 const (
-	// keepTime is the longest that a host keeps its turn between transactions.
-	keepTime = 100 * time.Millisecond
+	// maxLockRetention is the longest that a host retains the table lock between transactions.
+	maxLockRetention = 100 * time.Millisecond
 	// yieldTime is how long groups are committed without a break, and the longest that the break waits for other hosts.
 	yieldTime = 250 * time.Millisecond
 )
 
-// hasTurns reports whether the Table makes writers wait. A Queue can say that it does not, for example behind a connection pooler.
-func (p *inTable) hasTurns() bool {
+// hasWriteLock reports whether the Table's lock works. A Queue can say that it does not, for example behind a connection pooler.
+func (p *tableBackend) hasWriteLock() bool {
 	if q, ok := p.table.(interface{ HasTurns() bool }); ok {
 		return q.HasTurns()
 	}
@@ -23,13 +25,13 @@ func (p *inTable) hasTurns() bool {
 	return ok
 }
 
-// turn returns the turn that this host has kept. Otherwise it waits for one, if always is set or other hosts write as well.
-// Done is nil without a turn. The caller holds m.write.
-func (m *Map) turn(ctx context.Context, always bool) (done func(), err error) {
-	if done := m.kept.take(); done != nil {
+// acquireTableLock returns the table lock that this host has retained. Otherwise it waits for the lock, if always is set or the
+// store is contended. The result done is nil if no lock was taken. The caller holds m.writeLock.
+func (m *Map) acquireTableLock(ctx context.Context, always bool) (done func(), err error) {
+	if done := m.retained.takeOver(); done != nil {
 		return done, nil
 	}
-	if t := m.table(); t != nil && (always || t.rivals()) {
+	if t := m.table(); t != nil && (always || t.isContended()) {
 		if q, ok := t.table.(Queue); ok {
 			return q.Turn(ctx, m.name)
 		}
@@ -37,42 +39,42 @@ func (m *Map) turn(ctx context.Context, always bool) (done func(), err error) {
 	return nil, nil
 }
 
-// keptTurn is a turn in the Table that waits for the next transaction of this host. Map.write guards it.
-type keptTurn struct {
-	done  func() // nil without a turn
-	until time.Time
-	timer *time.Timer
+// retainedLock is a table lock that is held for this host's next transaction. Map.writeLock guards it.
+type retainedLock struct {
+	unlock func() // nil if no lock is retained
+	until  time.Time
+	timer  *time.Timer
 }
 
-// keepTurn takes the turn from a transaction, so that its end does not give the turn on.
-func (tx *Tx) keepTurn(d time.Duration) {
-	if tx.turn == nil {
+// retainTableLock keeps the transaction's table lock for up to d, instead of releasing it when the transaction ends.
+func (tx *Tx) retainTableLock(d time.Duration) {
+	if tx.unlockTable == nil {
 		return
 	}
 	m := tx.m
-	m.kept = keptTurn{done: tx.turn, until: time.Now().Add(d), timer: time.AfterFunc(d, func() {
-		<-m.write
-		m.kept.expire()
-		m.write <- struct{}{}
+	m.retained = retainedLock{unlock: tx.unlockTable, until: time.Now().Add(d), timer: time.AfterFunc(d, func() {
+		<-m.writeLock
+		m.retained.releaseIfExpired()
+		m.writeLock <- struct{}{}
 	})}
-	tx.turn = nil
+	tx.unlockTable = nil
 }
 
-func (k *keptTurn) take() (done func()) {
-	if done = k.done; done != nil {
+func (k *retainedLock) takeOver() (done func()) {
+	if done = k.unlock; done != nil {
 		k.timer.Stop()
-		k.done = nil
+		k.unlock = nil
 	}
 	return done
 }
 
-func (k *keptTurn) release() {
-	if done := k.take(); done != nil {
+func (k *retainedLock) release() {
+	if done := k.takeOver(); done != nil {
 		done()
 	}
 }
 
-func (k *keptTurn) expire() {
+func (k *retainedLock) releaseIfExpired() {
 	if !time.Now().Before(k.until) {
 		k.release()
 	}
@@ -89,11 +91,11 @@ func commitSince(began time.Time) lastCommit { return lastCommit{time.Now(), tim
 // leavesNoGap reports whether the next commit follows so soon that another host cannot commit in between.
 func (c lastCommit) leavesNoGap(next time.Time) bool { return next.Sub(c.ended) < c.took }
 
-// yield lets other hosts commit. A host that has lost keeps its turn for the next try, so waiting for the turn is enough.
-// Without turns, yield leaves a gap of two commits.
-func (p *inTable) yield(last lastCommit) {
+// yieldToOtherHosts lets other hosts commit. A host that lost a race retains the table lock for its retry, so waiting for the lock
+// is enough. Without a lock, it pauses for the duration of two commits.
+func (p *tableBackend) yieldToOtherHosts(last lastCommit) {
 	q, ok := p.table.(Queue)
-	if !ok || !p.hasTurns() {
+	if !ok || !p.hasWriteLock() {
 		time.Sleep(min(2*last.took, yieldTime))
 		return
 	}

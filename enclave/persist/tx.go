@@ -16,29 +16,29 @@ import (
 // Tx is one transaction. It is used by one goroutine and ends with the function
 // it was given to, or with Commit or Rollback.
 type Tx struct {
-	m       *Map
-	ctx     context.Context // of reading
-	base    *version
-	tree    *tree.Tree
-	write   bool
-	draft   bool // it has no turn; see Map.Draft
-	managed bool // Update commits it
-	done    bool
-	end     func()
-	turn    func() // gives on the turn in the Table; nil without one
-	began   time.Time
-	err     error // of reading, which ends the transaction
+	m           *Map
+	ctx         context.Context // for reads
+	base        *version
+	tree        *tree.Tree
+	write       bool
+	draft       bool // it does not hold the write lock; see Map.Draft
+	managed     bool // Update commits it
+	done        bool
+	unpin       func()
+	unlockTable func() // releases the table lock; nil if it is not held
+	began       time.Time
+	err         error // the first read error, which aborts the transaction
 
 	entries, live uint64
-	beyond        uint64         // see Exceed
+	extraQuota    uint64         // see Exceed
 	size          int            // encoded bytes of changes
-	changes       map[string]int // and of each
-	along         []StoreCommit  // what the Table has to take in the same step; see Heads
+	changes       map[string]int // encoded bytes of each change, by key
+	jointCommits  []StoreCommit  // commits of other stores that must be atomic with this one; see Heads
 
 	joined   map[any]Partner
-	partners []Partner // the same in their order
+	partners []Partner // the values of joined, in order of joining
 
-	grouped *grouping // nil unless the transaction is from BeginGrouped
+	grouped *groupedTxState // nil unless the transaction is from BeginGrouped
 }
 
 // View runs fn on the newest confirmed state, which does not change meanwhile.
@@ -47,17 +47,17 @@ func (m *Map) View(ctx context.Context, fn func(*Tx) error) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	v, done, err := m.reader(ctx)
+	v, done, err := m.refreshAndPin(ctx)
 	if err != nil {
 		return err
 	}
-	tx := &Tx{m: m, ctx: ctx, base: v, tree: m.at(v), entries: v.entries, end: done}
+	tx := &Tx{m: m, ctx: ctx, base: v, tree: m.treeAt(v), entries: v.entries, unpin: done}
 	defer tx.Rollback()
-	return tx.outcome(fn(tx))
+	return tx.withReadError(fn(tx))
 }
 
-// outcome is what a function returned, as it is, or why it could not read.
-func (tx *Tx) outcome(err error) error {
+// withReadError combines a callback's error with the transaction's read error. Without a read error it returns err unchanged.
+func (tx *Tx) withReadError(err error) error {
 	switch {
 	case err == nil:
 		return tx.err
@@ -67,40 +67,38 @@ func (tx *Tx) outcome(err error) error {
 	return errors.Join(err, tx.err)
 }
 
-// Update runs fn as the only writer and commits its changes: all of them are
-// durable and confirmed when Update returns nil, none happened when fn returns an
-// error or panics. After ErrFailed the outcome is unknown until the store is
-// opened again. Update inside Update waits for itself for ever.
+// Update runs fn as the only writer and commits its changes. If Update returns nil, all of them are durable and
+// confirmed. If fn returns an error or panics, none are committed. After ErrFailed the outcome is unknown until the
+// store is reopened. Calling Update inside Update deadlocks.
 //
-// Where several hosts work on a store in a Table, fn runs again, on the newer state, when another host was first: it must have no
-// other effects.
+// For a store in a Table, fn runs again on the newer state if another host commits first, so it must have no side effects.
 func (m *Map) Update(ctx context.Context, fn func(*Tx) error) error {
 	for try := 1; ; try++ {
-		err := m.update(ctx, fn)
-		if m.table() == nil || !errors.Is(err, errOvertaken) || try >= maxTries {
+		err := m.updateOnce(ctx, fn)
+		if m.table() == nil || !errors.Is(err, errLostRace) || try >= maxTries {
 			return err
 		}
-		if err := m.table().pause(ctx, try); err != nil {
+		if err := m.table().backOff(ctx, try); err != nil {
 			return err
 		}
 	}
 }
 
-func (m *Map) update(ctx context.Context, fn func(*Tx) error) error {
+func (m *Map) updateOnce(ctx context.Context, fn func(*Tx) error) error {
 	tx, err := m.Begin(ctx)
 	if err != nil {
 		return err
 	}
-	return tx.run(ctx, fn)
+	return tx.runAndCommit(ctx, fn)
 }
 
-// run gives a writing transaction to fn, and commits it unless fn fails.
-func (tx *Tx) run(ctx context.Context, fn func(*Tx) error) error {
+// runAndCommit gives a writing transaction to fn, and commits it unless fn fails.
+func (tx *Tx) runAndCommit(ctx context.Context, fn func(*Tx) error) error {
 	defer tx.Rollback()
 	tx.managed, tx.ctx = true, ctx
-	if err := tx.outcome(fn(tx)); err != nil {
+	if err := tx.withReadError(fn(tx)); err != nil {
 		tx.Rollback()
-		return cmp.Or(tx.Confirm(ctx), err) // the error may tell what fn has read
+		return cmp.Or(tx.Confirm(ctx), err) // the error may reveal what fn read
 	}
 	tx.managed = false
 	if tx.grouped != nil && len(tx.changes) > 0 && ctx.Err() == nil {
@@ -113,14 +111,14 @@ func (tx *Tx) run(ctx context.Context, fn func(*Tx) error) error {
 // for the writer before it or for ctx. The caller must end it with Commit or
 // Rollback: until then no other writer starts and Close waits.
 func (m *Map) Begin(ctx context.Context) (*Tx, error) {
-	if err := m.takeTurn(ctx); err != nil {
+	if err := m.acquireWriteLock(ctx); err != nil {
 		return nil, err
 	}
-	return m.begin(ctx)
+	return m.beginLocked(ctx)
 }
 
-// takeTurn takes m.write.
-func (m *Map) takeTurn(ctx context.Context) error {
+// acquireWriteLock takes m.writeLock.
+func (m *Map) acquireWriteLock(ctx context.Context) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
@@ -128,41 +126,41 @@ func (m *Map) takeTurn(ctx context.Context) error {
 		return ErrReadOnly
 	}
 	select {
-	case <-m.write:
+	case <-m.writeLock:
 		return nil
 	case <-ctx.Done():
 		return ctx.Err()
 	}
 }
 
-// begin starts the transaction of the writer. The caller has taken m.write.
-func (m *Map) begin(ctx context.Context) (*Tx, error) {
-	return m.beginInTurn(ctx, false, func() (*Tx, error) { return m.start(ctx, true) })
+// beginLocked starts a writing transaction. The caller holds m.writeLock.
+func (m *Map) beginLocked(ctx context.Context) (*Tx, error) {
+	return m.beginWithTableLock(ctx, false, func() (*Tx, error) { return m.startRefreshed(ctx, true) })
 }
 
-// beginInTurn calls start after all groups have ended, and with a turn in the Table as Map.turn gives it. After an error it gives back m.write.
-func (m *Map) beginInTurn(ctx context.Context, always bool, start func() (*Tx, error)) (*Tx, error) {
-	var turn func()
-	err := m.queue.drain(ctx)
+// beginWithTableLock waits for all groups, calls acquireTableLock, and then start. On error it releases m.writeLock.
+func (m *Map) beginWithTableLock(ctx context.Context, always bool, start func() (*Tx, error)) (*Tx, error) {
+	var unlockTable func()
+	err := m.queue.awaitAll(ctx)
 	if err == nil {
-		turn, err = m.turn(ctx, always)
+		unlockTable, err = m.acquireTableLock(ctx, always)
 	}
 	if err != nil {
-		m.write <- struct{}{}
+		m.writeLock <- struct{}{}
 		return nil, err
 	}
 	tx, err := start()
 	if err != nil {
-		m.pass(turn)
+		m.releaseWriteLocks(unlockTable)
 		return nil, err
 	}
-	tx.turn = turn
+	tx.unlockTable = unlockTable
 	return tx, nil
 }
 
-// start starts a transaction on the newest state.
-func (m *Map) start(ctx context.Context, writes bool) (*Tx, error) {
-	if err := m.refresh(ctx, writes); err != nil {
+// startRefreshed starts a transaction on the newest state.
+func (m *Map) startRefreshed(ctx context.Context, writes bool) (*Tx, error) {
+	if err := m.refreshIfNeeded(ctx, writes); err != nil {
 		return nil, err
 	}
 	return m.startKnown(ctx)
@@ -170,29 +168,29 @@ func (m *Map) start(ctx context.Context, writes bool) (*Tx, error) {
 
 // startKnown starts a transaction on the newest state that this process knows.
 func (m *Map) startKnown(ctx context.Context) (*Tx, error) {
-	v, done, err := m.known()
+	v, done, err := m.pinCurrent()
 	if err != nil {
 		return nil, err
 	}
 	return &Tx{
-		m: m, ctx: context.WithoutCancel(ctx), base: v, tree: m.at(v), write: true, end: done, began: time.Now(),
+		m: m, ctx: context.WithoutCancel(ctx), base: v, tree: m.treeAt(v), write: true, unpin: done, began: time.Now(),
 		entries: v.entries, live: v.bytes, changes: map[string]int{},
 	}, nil
 }
 
-// pass lets the next writer begin.
-func (m *Map) pass(turn func()) {
-	if turn != nil {
-		turn()
+// releaseWriteLocks releases the table lock, if any, and m.writeLock.
+func (m *Map) releaseWriteLocks(unlockTable func()) {
+	if unlockTable != nil {
+		unlockTable()
 	}
-	m.write <- struct{}{}
+	m.writeLock <- struct{}{}
 }
 
 // Commit makes the changes of a transaction from Begin durable, as Update does,
 // and ends it. Cancelling ctx stops it only before anything is written.
 //
-// Where several hosts work on a store in a Table, an error that is ErrConflict says that another one was first: nothing has
-// happened, and the transaction can be done again.
+// For a store in a Table, ErrConflict means that another host committed first. Nothing was committed, and the
+// transaction can be retried.
 func (tx *Tx) Commit(ctx context.Context) error {
 	if tx.done || tx.managed || !tx.write {
 		return ErrTxDone
@@ -203,7 +201,7 @@ func (tx *Tx) Commit(ctx context.Context) error {
 	}
 	err := errors.Join(ctx.Err(), tx.err)
 	if err == nil {
-		err = tx.prepare()
+		err = tx.preparePartners()
 	}
 	if err != nil {
 		return err
@@ -212,35 +210,36 @@ func (tx *Tx) Commit(ctx context.Context) error {
 		return tx.commitGrouped(ctx)
 	}
 	if len(tx.changes) > 0 {
-		err = tx.commit(ctx)
+		err = tx.commitChanges(ctx)
 	}
-	if errors.Is(err, errOvertaken) { // the winner writes without turns; see inTable.yield
-		tx.keepTurn(keepTime)
+	if errors.Is(err, errLostRace) { // the winner writes without the table lock; see tableBackend.yieldToOtherHosts
+		tx.retainTableLock(maxLockRetention)
 	}
-	tx.tell(err)
+	tx.notifyPartners(err)
 	return err
 }
 
-func (tx *Tx) commit(ctx context.Context) (err error) {
+func (tx *Tx) commitChanges(ctx context.Context) (err error) {
 	if t := tx.m.table(); t != nil {
-		if err := t.late(ctx, tx); err != nil {
+		if err := t.checkNotSuperseded(ctx, tx); err != nil {
 			return err
 		}
 	}
-	next := tx.base.next(tx.m.register != nil)
+	next := tx.base.nextHead(tx.m.register != nil)
 	next.entries, next.bytes = tx.entries, tx.live
 	if next.seal, err = tx.m.keys.forCommit(ctx, next.seal); err != nil {
 		return err
 	}
-	tx.leave()
+	tx.unpinBase()
 	tx.m.commits.Add(1)
-	return tx.m.commit(ctx, tx.base, next, tx.tree, tx.along...)
+	return tx.m.commitVersion(ctx, tx.base, next, tx.tree, tx.jointCommits...)
 }
 
-// leave says that the transaction reads no more of its state than what nobody frees.
-func (tx *Tx) leave() {
-	tx.end()
-	tx.end = func() {}
+// unpinBase releases the transaction's pin on its base version early. Afterwards it must read only pages that no other
+// commit can free.
+func (tx *Tx) unpinBase() {
+	tx.unpin()
+	tx.unpin = func() {}
 }
 
 // Rollback ends a transaction; what it changed is dropped unless it was
@@ -249,20 +248,20 @@ func (tx *Tx) Rollback() {
 	if tx.done {
 		return
 	}
-	tx.tell(errRolledBack)
+	tx.notifyPartners(errTxRolledBack)
 	tx.done, tx.tree, tx.changes = true, nil, nil
-	tx.end()
+	tx.unpin()
 	if tx.write && !tx.draft {
-		tx.m.pass(tx.turn)
+		tx.m.releaseWriteLocks(tx.unlockTable)
 	}
 }
 
-// Err returns the error of reading that ended a loop over Scan, Prefix, Keys or KeysAfter too early, or nil. View, Update and
+// Err returns the read error that cut short a loop over Scan, Prefix, Keys or KeysAfter, or nil. View, Update and
 // Commit return it as well.
 func (tx *Tx) Err() error { return tx.err }
 
-// note keeps the first error of reading.
-func (tx *Tx) note(err error) error {
+// recordError remembers the first read error, and returns err.
+func (tx *Tx) recordError(err error) error {
 	if err != nil && tx.err == nil {
 		tx.err = err
 	}
@@ -276,11 +275,11 @@ func (tx *Tx) Get(key []byte) (value []byte, ok bool, err error) {
 	}
 	v, ok, err := tx.tree.Get(tx.ctx, key)
 	if err != nil || !ok {
-		return nil, false, tx.note(err)
+		return nil, false, tx.recordError(err)
 	}
 	data, err := v.Bytes(tx.ctx)
 	if err != nil {
-		return nil, false, tx.note(err)
+		return nil, false, tx.recordError(err)
 	}
 	return append(make([]byte, 0, len(data)), data...), true, nil
 }
@@ -291,11 +290,11 @@ func (tx *Tx) Has(key []byte) (bool, error) {
 		return false, ErrTxDone
 	}
 	_, ok, err := tx.tree.Get(tx.ctx, key)
-	return ok, tx.note(err)
+	return ok, tx.recordError(err)
 }
 
-// Version is that of the state which the transaction reads: it grows with each commit, whoever makes it. A move into a Table
-// begins the count anew. A grouped transaction counts the commits that it builds on, although they are not confirmed.
+// Version returns the version number of the state that the transaction reads. It grows with each commit by any host,
+// and restarts after a migration to a Table. A grouped transaction includes the unconfirmed commits that it builds on.
 func (tx *Tx) Version() uint64 {
 	if tx.grouped != nil {
 		return tx.grouped.version
@@ -315,7 +314,7 @@ func (tx *Tx) Len() (int, error) {
 // MaxValue bytes, nil being empty. A size over a limit is ErrTooLarge and changes
 // nothing.
 func (tx *Tx) Put(key, value []byte) error {
-	if err := tx.writable(); err != nil {
+	if err := tx.checkWritable(); err != nil {
 		return err
 	}
 	l := tx.m.limits
@@ -325,55 +324,55 @@ func (tx *Tx) Put(key, value []byte) error {
 	if len(value) > l.Value {
 		return fmt.Errorf("%w: a value has up to %d bytes, not %d", ErrTooLarge, l.Value, len(value))
 	}
-	size, err := tx.grow(key, len(value))
+	size, err := tx.checkChangeSize(key, len(value))
 	if err != nil {
 		return err
 	}
 	old, found, err := tx.tree.Get(tx.ctx, key)
 	if err != nil {
-		return tx.note(err)
+		return tx.recordError(err)
 	}
-	entries, live := tx.entries, tx.live+cost(len(key), len(value))
+	entries, live := tx.entries, tx.live+accountedSize(len(key), len(value))
 	if found {
-		live -= cost(len(key), old.Len())
+		live -= accountedSize(len(key), old.Len())
 	} else {
 		entries++
 	}
-	if live > uint64(l.Store)+tx.beyond && live > tx.live {
+	if live > uint64(l.Store)+tx.extraQuota && live > tx.live {
 		return fmt.Errorf("%w: the store holds up to %d bytes", ErrTooLarge, l.Store)
 	}
 	value = append(make([]byte, 0, len(value)), value...)
 	if err := tx.tree.Put(tx.ctx, bytes.Clone(key), value); err != nil {
-		return tx.note(err)
+		return tx.recordError(err)
 	}
-	tx.changed(key, value, size)
+	tx.recordChange(key, value, size)
 	tx.entries, tx.live = entries, live
 	return nil
 }
 
 // Delete removes key; a key that is not there is fine.
 func (tx *Tx) Delete(key []byte) error {
-	if err := tx.writable(); err != nil {
+	if err := tx.checkWritable(); err != nil {
 		return err
 	}
 	old, found, err := tx.tree.Get(tx.ctx, key)
 	if err != nil || !found {
-		return tx.note(err)
+		return tx.recordError(err)
 	}
-	size, err := tx.grow(key, 0)
+	size, err := tx.checkChangeSize(key, 0)
 	if err != nil {
 		return err
 	}
-	freed := cost(len(key), old.Len())
+	freed := accountedSize(len(key), old.Len())
 	if _, err := tx.tree.Delete(tx.ctx, key); err != nil {
-		return tx.note(err)
+		return tx.recordError(err)
 	}
-	tx.changed(key, nil, size)
+	tx.recordChange(key, nil, size)
 	tx.entries, tx.live = tx.entries-1, tx.live-freed
 	return nil
 }
 
-func (tx *Tx) writable() error {
+func (tx *Tx) checkWritable() error {
 	switch {
 	case tx.done:
 		return ErrTxDone
@@ -383,12 +382,12 @@ func (tx *Tx) writable() error {
 	return tx.err
 }
 
-// changeHead is what a change counts for Limits.Txn beside its key and value.
-const changeHead = 7
+// changeOverhead is what each change counts towards Limits.Txn in addition to its key and value.
+const changeOverhead = 7
 
-// grow returns the size of a change, if there is room for it.
-func (tx *Tx) grow(key []byte, value int) (size int, err error) {
-	size = changeHead + len(key) + value
+// checkChangeSize returns the size of a change, or ErrTooLarge if the transaction would exceed its limits.
+func (tx *Tx) checkChangeSize(key []byte, value int) (size int, err error) {
+	size = changeOverhead + len(key) + value
 	if tx.size+size-tx.changes[string(key)] > tx.m.limits.Txn {
 		return 0, fmt.Errorf("%w: a transaction has up to %d bytes", ErrTooLarge, tx.m.limits.Txn)
 	}
@@ -398,7 +397,7 @@ func (tx *Tx) grow(key []byte, value int) (size int, err error) {
 	return size, nil
 }
 
-func (tx *Tx) changed(key []byte, value change, size int) {
+func (tx *Tx) recordChange(key []byte, value change, size int) {
 	if tx.grouped != nil {
 		tx.grouped.changes[string(key)] = value
 	}
@@ -406,20 +405,19 @@ func (tx *Tx) changed(key []byte, value change, size int) {
 	tx.changes[string(key)] = size
 }
 
-func cost(key, value int) uint64 { return uint64(key) + uint64(value) + entryCost }
+func accountedSize(key, value int) uint64 { return uint64(key) + uint64(value) + entryCost }
 
-// Scan yields copies of the entries with from ≤ key < to in ascending order; a
-// nil to has no end. The loop sees the transaction as it was when the loop began
-// and may change it. A transaction that has ended yields nothing. What cannot be read ends the loop and, with the same error,
-// the transaction; see Err.
+// Scan yields copies of the entries with from ≤ key < to in ascending order. A nil to means no upper bound. The loop
+// sees the transaction as it was when the loop began, and may modify it. A finished transaction yields nothing. A read
+// error ends the loop and fails the transaction; see Err.
 func (tx *Tx) Scan(from, to []byte) iter.Seq2[[]byte, []byte] {
 	return func(yield func(key, value []byte) bool) {
-		tx.ascend(from, func(key []byte, v tree.Value) bool {
+		tx.ascendFrom(from, func(key []byte, v tree.Value) bool {
 			if to != nil && bytes.Compare(key, to) >= 0 {
 				return false
 			}
 			data, err := v.Bytes(tx.ctx)
-			if tx.note(err) != nil {
+			if tx.recordError(err) != nil {
 				return false
 			}
 			return yield(bytes.Clone(key), append(make([]byte, 0, len(data)), data...))
@@ -427,7 +425,7 @@ func (tx *Tx) Scan(from, to []byte) iter.Seq2[[]byte, []byte] {
 	}
 }
 
-func (tx *Tx) ascend(from []byte, yield func([]byte, tree.Value) bool) {
+func (tx *Tx) ascendFrom(from []byte, yield func([]byte, tree.Value) bool) {
 	if tx.done || tx.err != nil {
 		return
 	}
@@ -435,8 +433,8 @@ func (tx *Tx) ascend(from []byte, yield func([]byte, tree.Value) bool) {
 	if tx.write {
 		t = t.Snapshot() // the loop's body may change tx.tree
 	}
-	_ = tx.note(t.Ascend(tx.ctx, from, func(key []byte, v tree.Value) bool {
-		return yield(key, v) && !tx.done // then others may take the pages that the loop has to read
+	_ = tx.recordError(t.Ascend(tx.ctx, from, func(key []byte, v tree.Value) bool {
+		return yield(key, v) && !tx.done // once the transaction has ended, its pages may be reused
 	}))
 }
 
@@ -457,7 +455,7 @@ func (tx *Tx) KeysAfter(prefix, after []byte) iter.Seq[[]byte] {
 		if bytes.Compare(after, prefix) > 0 {
 			from = after
 		}
-		tx.ascend(from, func(key []byte, _ tree.Value) bool {
+		tx.ascendFrom(from, func(key []byte, _ tree.Value) bool {
 			if len(after) > 0 && bytes.Equal(key, after) {
 				return true
 			}
