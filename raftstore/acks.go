@@ -6,53 +6,52 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// acks counts which servers have answered AppendEntries requests, heartbeats
-// included, that were sent after a round began: of reads, or of a change of the
-// voters. It sits in the transport because raft's own count (VerifyLeader) takes
-// answers to requests sent before the read, and those of nonvoters.
-type acks struct {
+// ackTracker records which servers have acknowledged AppendEntries requests, including heartbeats, that were sent after a
+// round began. Reads and changes of the voters use such rounds. It is part of the transport because raft's own
+// VerifyLeader also counts replies to earlier requests, and replies from nonvoters.
+type ackTracker struct {
 	mu     sync.Mutex
-	stamp  uint64 // of the newest round; every request carries the stamp of when it was sent
+	stamp  uint64 // number of the newest round; each request records its value when it is sent
 	rounds map[*ackRound]bool
 }
 
-// ackRound is one count.
+// ackRound collects the acknowledgements of one round.
 type ackRound struct {
-	acks  *acks
+	acks  *ackTracker
 	stamp uint64
-	term  uint64 // of the leader the round proves
+	term  uint64 // the term whose leadership the round proves
 	from  map[raft.ServerID]bool
-	news  chan struct{} // holds one token when from has grown
+	acked chan struct{} // holds one token when from has grown
 }
 
-func newAcks() *acks { return &acks{rounds: map[*ackRound]bool{}} }
+func newAckTracker() *ackTracker { return &ackTracker{rounds: map[*ackRound]bool{}} }
 
-// sent stamps a request that is about to be sent.
-func (a *acks) sent() uint64 {
+// currentStamp returns the stamp for a request that is about to be sent.
+func (a *ackTracker) currentStamp() uint64 {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.stamp
 }
 
-// begin starts a round: only requests of term stamped from here on count.
-func (a *acks) begin(term uint64) *ackRound {
+// beginRound starts a round that counts only requests of term that are sent from now on.
+func (a *ackTracker) beginRound(term uint64) *ackRound {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.stamp++
-	r := &ackRound{acks: a, stamp: a.stamp, term: term, from: map[raft.ServerID]bool{}, news: make(chan struct{}, 1)}
+	r := &ackRound{acks: a, stamp: a.stamp, term: term, from: map[raft.ServerID]bool{}, acked: make(chan struct{}, 1)}
 	a.rounds[r] = true
 	return r
 }
 
-// end stops counting.
-func (r *ackRound) end() {
+// stopCounting ends the round.
+func (r *ackRound) stopCounting() {
 	r.acks.mu.Lock()
 	defer r.acks.mu.Unlock()
 	delete(r.acks.rounds, r)
 }
 
-// note takes a successful answer of peer, in term, to a request stamped stamp.
-func (a *acks) note(peer raft.ServerID, term, stamp uint64) {
+// recordAck records peer's successful reply, in term, to a request with the given stamp.
+func (a *ackTracker) recordAck(peer raft.ServerID, term, stamp uint64) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for r := range a.rounds {
@@ -61,23 +60,22 @@ func (a *acks) note(peer raft.ServerID, term, stamp uint64) {
 		}
 		r.from[peer] = true
 		select {
-		case r.news <- struct{}{}:
+		case r.acked <- struct{}{}:
 		default:
 		}
 	}
 }
 
-// answered reports whether peer has.
-func (r *ackRound) answered(peer raft.ServerID) bool {
+// hasAckFrom reports whether peer has acknowledged a request of this round.
+func (r *ackRound) hasAckFrom(peer raft.ServerID) bool {
 	r.acks.mu.Lock()
 	defer r.acks.mu.Unlock()
 	return r.from[peer]
 }
 
-// majority reports whether self and those who answered are most of the voters
-// of c. Self counts if it is a voter there, and only then: a leader that is
-// being removed needs a majority of the others.
-func (r *ackRound) majority(c raft.Configuration, self raft.ServerID) bool {
+// hasQuorum reports whether self and the servers that acknowledged form a quorum of c's voters. Self counts only if it
+// is a voter in c, so a leader that is being removed needs a quorum of the others.
+func (r *ackRound) hasQuorum(c raft.Configuration, self raft.ServerID) bool {
 	r.acks.mu.Lock()
 	defer r.acks.mu.Unlock()
 	voters, have := 0, 0

@@ -9,40 +9,39 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// ahead is how far the log in the memory of a leader is ahead of its disk. The
-// library replicates an entry when its log store returns, and counts the leader
-// for it then. So the store returns when the archive has the entry, and the disk
-// works while the followers do. What keeps that from being told too early is in
-// fence.settled.
-type ahead struct {
-	written atomic.Uint64             // counts the writes that were not waited for
-	durable atomic.Uint64             // so many of them are
-	since   atomic.Pointer[time.Time] // when the first one that is not was written; nil: all are
+// unsyncedWrites tracks the leader's log writes that are not durable yet. Raft replicates an entry, and counts the leader
+// towards its quorum, as soon as the log store returns. The store can return before the fsync, so that the leader's
+// disk works in parallel with the followers. fence.awaitDurable keeps such an entry from committing before that fsync has
+// finished.
+type unsyncedWrites struct {
+	written atomic.Uint64             // number of asynchronous writes
+	durable atomic.Uint64             // how many of them are durable
+	since   atomic.Pointer[time.Time] // time of the oldest unsynced write; nil if there is none
 
-	mu   sync.Mutex
-	news chan struct{} // closed when durable grows; nil while nobody waits
+	mu      sync.Mutex
+	changed chan struct{} // closed when durable grows; nil while nobody waits
 }
 
-// wrote counts a write; the journal's lock is held.
-func (a *ahead) wrote() {
+// recordWrite counts a write; the journal's lock is held.
+func (a *unsyncedWrites) recordWrite() {
 	a.since.CompareAndSwap(nil, new(time.Now()))
 	a.written.Add(1)
 }
 
-// synced says that the disk has all that was written; the journal's lock is held.
-func (a *ahead) synced() {
+// recordSync says that the disk has all that was written; the journal's lock is held.
+func (a *unsyncedWrites) recordSync() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.durable.Store(a.written.Load())
 	a.since.Store(nil)
-	if a.news != nil {
-		close(a.news)
-		a.news = nil
+	if a.changed != nil {
+		close(a.changed)
+		a.changed = nil
 	}
 }
 
-// look returns what is closed at the next news, nil if the first n writes are durable.
-func (a *ahead) look(n uint64) <-chan struct{} {
+// watchUnlessDurable returns nil if the first n writes are durable, and otherwise a channel that is closed after the next sync.
+func (a *unsyncedWrites) watchUnlessDurable(n uint64) <-chan struct{} {
 	if a.durable.Load() >= n {
 		return nil
 	}
@@ -51,21 +50,21 @@ func (a *ahead) look(n uint64) <-chan struct{} {
 	if a.durable.Load() >= n {
 		return nil
 	}
-	if a.news == nil {
-		a.news = make(chan struct{})
+	if a.changed == nil {
+		a.changed = make(chan struct{})
 	}
-	return a.news
+	return a.changed
 }
 
-// settled waits until the first n writes of ahead are durable, and returns the
-// reason if the fence is up. Each answer of a follower to entries waits for what
-// was written before they were sent: an entry is committed only when the leader
-// has it on its disk, too. What this server itself acknowledges needs no such
-// look. It does that for a leader of a later term only, and has written that term
-// behind its own entries, and waited for the disk, before it answers.
-func (f *fence) settled(ctx context.Context, n uint64) error {
+// awaitDurable waits until the first n asynchronous writes are durable, and fails if the fence has tripped. A follower's
+// reply to entries is held back until everything written before the request is durable, so an entry commits only when
+// it is on the leader's disk too.
+//
+// This server's own acknowledgements need no such wait. It acknowledges only to a leader of a later term, and before it
+// replies it has written and synced that term after its own entries.
+func (f *fence) awaitDurable(ctx context.Context, n uint64) error {
 	for {
-		news := f.ahead.look(n)
+		news := f.unsynced.watchUnlessDurable(n)
 		if news == nil {
 			return f.check()
 		}
@@ -79,15 +78,14 @@ func (f *fence) settled(ctx context.Context, n uint64) error {
 	}
 }
 
-// goesAhead reports whether the disk may still be at work when raft has stored
-// these entries. It may if they need the answer of another server to be committed:
-// an entry that changes the configuration may be the one that leaves this server
-// alone. It is asked on raft's main loop, where that cannot change meanwhile.
+// canSyncInBackground reports whether StoreLogs may return before these entries are durable. That is safe only if they cannot
+// commit without another server's reply. A configuration entry does not qualify, because it may make this server the
+// only voter. The call runs on raft's main loop, so the answer cannot change meanwhile.
 //
-// And it does for a lone proposal only. While raft waits for the disk the next
-// ones gather; otherwise they would go out, and be synced, one by one.
-func (s *Store) goesAhead(logs []*raft.Log) bool {
-	if s.raft == nil || s.raft.State() != raft.Leader || logs[0].Type != raft.LogCommand || !s.lone(logs) {
+// It is also limited to a single outstanding proposal. Under load, proposals are batched while raft waits for the disk.
+// Without that wait they would be sent and synced one by one.
+func (s *Store) canSyncInBackground(logs []*raft.Log) bool {
+	if s.raft == nil || s.raft.State() != raft.Leader || logs[0].Type != raft.LogCommand || !s.isOnlyProposal(logs) {
 		return false
 	}
 	return len(s.otherVoters()) > 0

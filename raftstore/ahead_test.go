@@ -125,7 +125,7 @@ func TestOnlyVoterWaitsForItsDisk(t *testing.T) {
 		done := submitting(t.Context(), a, "x")
 		time.Sleep(time.Second)
 		unanswered(t, done, "the only disk that counts does not have the entry")
-		if len(b.machine.list()) != 1 || a.logs.last() != a.raft.CommitIndex() {
+		if len(b.machine.list()) != 1 || a.logs.lastIndexLocked() != a.raft.CommitIndex() {
 			t.Error("the entry is known before it is on a disk")
 		}
 		answer()
@@ -148,7 +148,7 @@ func TestLeaderOfThePastAcknowledgesWhatIsOnItsDisk(t *testing.T) {
 		done := submitting(t.Context(), a, "x")
 		unanswered(t, done, "the leader's disk does not have the entry")
 		var before, x raft.Log
-		last := a.logs.last()
+		last := a.logs.lastIndexLocked()
 		if err := errors.Join(a.logs.GetLog(last-1, &before), a.logs.GetLog(last, &x)); err != nil || string(x.Data) != "x" {
 			t.Fatalf("%q is the last entry: %v", x.Data, err)
 		}
@@ -160,7 +160,7 @@ func TestLeaderOfThePastAcknowledgesWhatIsOnItsDisk(t *testing.T) {
 			ft, reply, err := c.send(t, frameAppend, mustMarshal(t, &wireAppend{Header: header(next, "next:1"), Term: a.Term() + 1,
 				PrevIndex: before.Index, PrevTerm: before.Term, Entries: []wireEntry{{Index: x.Index, Term: x.Term, Type: uint8(x.Type), Data: x.Data}}}))
 			var rep wireReply
-			if err == nil && (ft != frameReply || unmarshal(reply, &rep) != nil || !rep.OK) {
+			if err == nil && (ft != frameReply || decodeCBOR(reply, &rep) != nil || !rep.OK) {
 				err = errors.New("it does not have the entry")
 			}
 			answer <- err

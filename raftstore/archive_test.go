@@ -179,7 +179,7 @@ func TestForkedChainsDoNotMix(t *testing.T) {
 			t.Fatal(err)
 		}
 		for j := range 3 {
-			forks[i] = append(forks[i], s.seal(mustMarshal(t, &Record{Kind: RecordTerm, Term: uint64(10*i + j)})))
+			forks[i] = append(forks[i], s.sealNext(mustMarshal(t, &Record{Kind: RecordTerm, Term: uint64(10*i + j)})))
 		}
 	}
 	o, err := NewOpener(key, chain)
@@ -209,14 +209,14 @@ func TestOlderConfigurationExpelsNobody(t *testing.T) {
 		}
 		return c
 	}
-	m.update(1, conf(1))
-	m.update(5, conf(1, 2))
-	m.update(3, conf(1))
-	if len(gone) != 0 || m.removed(ServerID{2}) {
+	m.applyConfiguration(1, conf(1))
+	m.applyConfiguration(5, conf(1, 2))
+	m.applyConfiguration(3, conf(1))
+	if len(gone) != 0 || m.wasRemoved(ServerID{2}) {
 		t.Fatalf("an older configuration removed %v", gone)
 	}
-	m.update(6, conf(2))
-	if !slices.Equal(gone, []ServerID{{1}}) || !m.removed(ServerID{1}) || m.removed(ServerID{3}) {
+	m.applyConfiguration(6, conf(2))
+	if !slices.Equal(gone, []ServerID{{1}}) || !m.wasRemoved(ServerID{1}) || m.wasRemoved(ServerID{3}) {
 		t.Fatalf("gone: %v", gone)
 	}
 }

@@ -11,28 +11,27 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Read returns once a read of the machine here is linearizable, on any server
-// of the configuration: everything committed before the call has been applied
-// here. The leader does a SafeRead; another server asks the leader, which runs
-// the same round for it and names the index that must be applied. All that wait
-// here share one question, and all questions share the leader's rounds. It
-// writes nothing. It tries again while leaders change, for as long as
-// Submit does; then it says ErrNoQuorum, or *NotLeaderError where a
-// leader is known that cannot be reached from here.
+// Read returns once a read of the local state machine is linearizable: everything committed before the call has been
+// applied here. It works on any member, and writes nothing. The leader calls SafeRead. Any other server requests a read
+// index from the leader, which runs the same quorum round. Concurrent callers share one request, and requests share the
+// leader's rounds.
+//
+// Read retries across leader changes for as long as Submit does. It then returns ErrNoQuorum, or a *NotLeaderError if a
+// leader is known but unreachable from here.
 func (s *Store) Read(ctx context.Context) error {
-	search := &search{s: s}
+	search := &leaderRetry{s: s}
 	for {
-		if err := s.usable(ctx); err != nil {
+		if err := s.checkRunning(ctx); err != nil {
 			return err
 		}
 		err := s.readOnce(ctx)
 		switch _, elsewhere := errors.AsType[*NotLeaderError](err); {
 		case err == nil:
-			return s.usable(ctx)
-		case errors.Is(err, ErrRefusedByPeer), !elsewhere && !errors.Is(err, ErrNoQuorum) && !errors.Is(err, errNotTaken):
+			return s.checkRunning(ctx)
+		case errors.Is(err, ErrRefusedByPeer), !elsewhere && !errors.Is(err, ErrNoQuorum) && !errors.Is(err, errNotAppended):
 			return err
 		}
-		if err := search.again(ctx); err != nil {
+		if err := search.waitForRetry(ctx); err != nil {
 			return err
 		}
 	}
@@ -42,9 +41,9 @@ func (s *Store) readOnce(ctx context.Context) error {
 	if s.raft.State() == raft.Leader {
 		return s.SafeRead(ctx)
 	}
-	r := s.asks.join()
+	r := s.followerReads.joinNextRound()
 	if r == nil {
-		return s.translate(raft.ErrRaftShutdown)
+		return s.translateError(raft.ErrRaftShutdown)
 	}
 	select {
 	case <-r.done:
@@ -54,147 +53,145 @@ func (s *Store) readOnce(ctx context.Context) error {
 	if r.err != nil {
 		return r.err
 	}
-	limit, cancel := context.WithTimeout(ctx, roundLimit)
+	limit, cancel := context.WithTimeout(ctx, readRoundTimeout)
 	defer cancel()
-	err := s.reach(limit, r.index)
+	err := s.awaitApplied(limit, r.index)
 	if err != nil && ctx.Err() == nil && limit.Err() != nil {
-		return ErrNoQuorum // cut off, or out of the configuration
+		return ErrNoQuorum // this server is partitioned, or was removed
 	}
 	return err
 }
 
-// askLeader asks the leader for a read index, for as long as it is the leader
-// known here. Nothing it hears is believed beyond the index: an index that is
-// too low can only come from a server that answers for a term it does not lead,
-// which none does whose round has not succeeded after the question arrived.
-func (s *Store) askLeader(r *round) error {
+// fetchReadIndex requests a read index, and gives up if the known leader changes. Only the index in the reply is trusted. It
+// could be too low only if the peer answered for a term that it no longer leads. That cannot happen, because a server
+// answers only after a quorum round that began after the request arrived.
+func (s *Store) fetchReadIndex(r *readRound) error {
 	id, addr, ok := s.Leader()
 	if !ok || id == s.cfg.ID {
-		return errNotTaken
+		return errNotAppended
 	}
 	ctx, cancel := s.whileLeader(s.trans.ctx, id)
 	defer cancel()
-	answer, err := s.trans.ask(ctx, id, addr)
+	answer, err := s.trans.requestReadIndex(ctx, id, addr)
 	switch {
 	case errors.Is(err, ErrRefusedByPeer):
 		return fmt.Errorf("%w: %w", ErrNoQuorum, err)
 	case err != nil, answer.Code != outcomeDone:
-		return errNotTaken
+		return errNotAppended
 	}
 	r.index, r.term = answer.Index, answer.LeaderTerm
-	s.hints.give(hint{leader: id, addr: addr, leaderTerm: answer.LeaderTerm, index: answer.Index, term: answer.EntryTerm})
+	s.hints.offerHint(commitHint{leader: id, addr: addr, leaderTerm: answer.LeaderTerm, index: answer.Index, term: answer.EntryTerm})
 	return nil
 }
 
-// ask sends one question. A question may arrive twice.
-func (t *transport) ask(ctx context.Context, id ServerID, addr string) (wireIndex, error) {
-	peer, addr, err := t.target(id.raftID(), raftAddress(id, addr))
+// requestReadIndex sends one request. It is retried if a pooled connection fails, so it may arrive twice.
+func (t *transport) requestReadIndex(ctx context.Context, id ServerID, addr string) (wireReadIndexReply, error) {
+	peer, addr, err := t.resolveTarget(id.raftID(), raftAddress(id, addr))
 	if err != nil {
-		return wireIndex{}, err
+		return wireReadIndexReply{}, err
 	}
-	payload, err := codec.Marshal(&wireAsk{Header: t.header()})
+	payload, err := codec.Marshal(&wireReadIndexRequest{Header: t.ownHeader()})
 	if err != nil {
-		return wireIndex{}, err
+		return wireReadIndexReply{}, err
 	}
-	if c := t.pooled(peer); c != nil {
-		answer, err := t.askOn(ctx, c, payload)
+	if c := t.takeIdleConn(peer); c != nil {
+		answer, err := t.requestReadIndexOn(ctx, c, payload)
 		if err == nil || ctx.Err() != nil || isRefusal(err) {
 			return answer, err
 		}
 	}
-	c, err := t.dialFor(ctx, peer, addr)
+	c, err := t.dialPeerContext(ctx, peer, addr)
 	if err != nil {
-		return wireIndex{}, err
+		return wireReadIndexReply{}, err
 	}
-	return t.askOn(ctx, c, payload)
+	return t.requestReadIndexOn(ctx, c, payload)
 }
 
-// askOn gives the connection up when ctx ends: an answer may still be on its way.
-func (t *transport) askOn(ctx context.Context, c *peerConn, payload []byte) (wireIndex, error) {
+// requestReadIndexOn closes the connection if ctx ends, because a reply may still arrive on it.
+func (t *transport) requestReadIndexOn(ctx context.Context, c *peerConn, payload []byte) (wireReadIndexReply, error) {
 	stop := context.AfterFunc(ctx, func() { c.Close() })
-	answer, err := t.askFor(c, payload)
+	answer, err := t.exchangeReadIndex(c, payload)
 	if !stop() || err != nil {
-		t.release(c)
-		return wireIndex{}, errors.Join(err, ctx.Err())
+		t.closeConn(c)
+		return wireReadIndexReply{}, errors.Join(err, ctx.Err())
 	}
-	t.put(c)
+	t.putIdleConn(c)
 	return answer, nil
 }
 
-func (t *transport) askFor(c *peerConn, payload []byte) (wireIndex, error) {
-	c.SetDeadline(t.deadline(len(payload)))
-	if err := writeFrame(c.w, frameAsk, payload); err != nil {
-		return wireIndex{}, err
+func (t *transport) exchangeReadIndex(c *peerConn, payload []byte) (wireReadIndexReply, error) {
+	c.SetDeadline(t.deadlineFor(len(payload)))
+	if err := writeFrame(c.w, frameReadIndex, payload); err != nil {
+		return wireReadIndexReply{}, err
 	}
 	if err := c.w.Flush(); err != nil {
-		return wireIndex{}, err
+		return wireReadIndexReply{}, err
 	}
 	ft, answer, err := readFrame(c.r, nil)
 	switch {
 	case err != nil:
-		return wireIndex{}, err
+		return wireReadIndexReply{}, err
 	case ft == frameRefusal && len(answer) == 1 && answer[0] == refusedPeer:
-		return wireIndex{}, ErrRefusedByPeer
-	case ft != frameIndex:
-		return wireIndex{}, fmt.Errorf("%w: a frame of type %d for a read index", ErrPeer, ft)
+		return wireReadIndexReply{}, ErrRefusedByPeer
+	case ft != frameReadIndexReply:
+		return wireReadIndexReply{}, fmt.Errorf("%w: a frame of type %d for a read index", ErrPeer, ft)
 	}
-	return decodeIndex(answer)
+	return decodeReadIndexReply(answer)
 }
 
-// answerAsk runs a round of reads for another server and reports whether the
-// connection may go on.
-func (t *transport) answerAsk(conn net.Conn, w *bufio.Writer, peer ServerID, payload []byte) bool {
-	answer, err := t.takeAsk(peer, payload)
+// serveReadIndex answers another server's read index request, and reports whether the connection is still usable.
+func (t *transport) serveReadIndex(conn net.Conn, w *bufio.Writer, peer ServerID, payload []byte) bool {
+	answer, err := t.handleReadIndex(peer, payload)
 	if t.fence.check() != nil || t.ctx.Err() != nil {
 		return false
 	}
-	conn.SetDeadline(t.deadline(0))
+	conn.SetDeadline(t.deadlineFor(0))
 	if err != nil {
-		t.refuse(peer, err)
+		t.logRefusal(peer, err)
 		if writeFrame(w, frameRefusal, []byte{refusedPeer}) == nil {
 			w.Flush()
 		}
 		return false
 	}
 	out, err := codec.Marshal(&answer)
-	return err == nil && writeFrame(w, frameIndex, out) == nil && w.Flush() == nil
+	return err == nil && writeFrame(w, frameReadIndexReply, out) == nil && w.Flush() == nil
 }
 
-func (t *transport) takeAsk(peer ServerID, payload []byte) (wireIndex, error) {
-	if t.members.removed(peer) {
-		return wireIndex{}, fmt.Errorf("%w: server %s was removed", ErrPeer, peer.short())
+func (t *transport) handleReadIndex(peer ServerID, payload []byte) (wireReadIndexReply, error) {
+	if t.members.wasRemoved(peer) {
+		return wireReadIndexReply{}, fmt.Errorf("%w: server %s was removed", ErrPeer, peer.short())
 	}
-	if err := decodeAsk(payload, peer); err != nil {
-		return wireIndex{}, err
+	if err := decodeReadIndexRequest(payload, peer); err != nil {
+		return wireReadIndexReply{}, err
 	}
-	return t.host.readIndexFor(peer)
+	return t.store.readIndexFor(peer)
 }
 
-// readIndexFor joins the round of reads that begins next.
-func (s *Store) readIndexFor(peer ServerID) (wireIndex, error) {
+// readIndexFor obtains a read index for peer from the next read round.
+func (s *Store) readIndexFor(peer ServerID) (wireReadIndexReply, error) {
 	if code := s.cannotLead(); code != 0 {
-		return wireIndex{Code: code}, nil
+		return wireReadIndexReply{Code: code}, nil
 	}
 	if !s.hasMember(peer) {
-		return wireIndex{}, fmt.Errorf("%w: server %s is not in the configuration", ErrPeer, peer.short())
+		return wireReadIndexReply{}, fmt.Errorf("%w: server %s is not in the configuration", ErrPeer, peer.short())
 	}
-	limit := time.NewTimer(s.cfg.Timeouts.RPC) // the asker waits no longer
+	limit := time.NewTimer(s.cfg.Timeouts.RPC) // the requester's own timeout
 	defer limit.Stop()
-	r := s.reads.join()
+	r := s.reads.joinNextRound()
 	if r == nil {
-		return wireIndex{Code: outcomeNotLeader}, nil
+		return wireReadIndexReply{Code: outcomeNotLeader}, nil
 	}
 	select {
 	case <-r.done:
 	case <-limit.C:
-		return wireIndex{Code: outcomeNotLeader}, nil
+		return wireReadIndexReply{Code: outcomeNotLeader}, nil
 	case <-s.trans.ctx.Done():
-		return wireIndex{Code: outcomeNotLeader}, nil
+		return wireReadIndexReply{Code: outcomeNotLeader}, nil
 	}
 	if r.err != nil {
-		return wireIndex{Code: outcomeNotLeader}, nil
+		return wireReadIndexReply{Code: outcomeNotLeader}, nil
 	}
-	answer := wireIndex{Code: outcomeDone, LeaderTerm: r.term, Index: r.index}
+	answer := wireReadIndexReply{Code: outcomeDone, LeaderTerm: r.term, Index: r.index}
 	var entry raft.Log
 	if s.logs.GetLog(r.index, &entry) == nil && entry.Term <= r.term {
 		answer.EntryTerm = entry.Term

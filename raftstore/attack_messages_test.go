@@ -112,7 +112,7 @@ func TestOursRedirected(t *testing.T) {
 		if _, _, err := a.Propose(t.Context(), []byte("left")); err == nil {
 			t.Fatal("two of five acknowledged a write")
 		}
-		if _, err := a.trans.call(rest[0].id.raftID(), raftAddress(c.id, c.addr), frameVote, nil); !errors.Is(err, ErrPeer) {
+		if _, err := a.trans.callPeer(rest[0].id.raftID(), raftAddress(c.id, c.addr), frameVote, nil); !errors.Is(err, ErrPeer) {
 			t.Fatalf("an address that names another server: %v", err)
 		}
 		propose(t, leaderOf(t, rest...), "right")
@@ -175,7 +175,7 @@ func TestOursLateConfiguration(t *testing.T) {
 			propose(t, a, "by five")
 			eventually(t, "b has it", func() bool { return slices.Contains(b.machine.list(), "by five") })
 		})
-		if got := len(b.configuration().Servers); got != 5 {
+		if got := len(b.latestConfiguration().Servers); got != 5 {
 			t.Fatalf("b goes by a configuration of %d", got)
 		}
 		net.split(b.id, c.id)

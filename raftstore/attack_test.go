@@ -50,7 +50,7 @@ func (c *wireClient) send(t *testing.T, ft frameType, payload []byte, chunks ...
 func ask(t *testing.T, c *wireClient, ft frameType, request any, chunks ...[]byte) (rep wireReply) {
 	t.Helper()
 	rt, payload, err := c.send(t, ft, mustMarshal(t, request), chunks...)
-	if err != nil || rt != frameReply || unmarshal(payload, &rep) != nil {
+	if err != nil || rt != frameReply || decodeCBOR(payload, &rep) != nil {
 		t.Fatalf("frame %d %x, %v", rt, payload, err)
 	}
 	return rep
@@ -338,9 +338,9 @@ func FuzzDecode(f *testing.F) {
 	add(&wireSnapshot{Header: h, Term: 2, LastIndex: 1, LastTerm: 1, Config: raft.EncodeConfiguration(raft.Configuration{
 		Servers: []raft.Server{{ID: peer.raftID(), Address: raftAddress(peer, "a:1")}}}), ConfigIndex: 1})
 	add(&wireForward{Header: h, Seq: 1, Entries: [][]byte{[]byte("x"), []byte("y")}})
-	add(&wireAsk{Header: h})
+	add(&wireReadIndexRequest{Header: h})
 	add(&wireOutcomes{Seq: 1, Outcomes: []wireOutcome{{Code: outcomeDone, Index: 1, Term: 1}, {Code: outcomeBusy}}})
-	add(&wireIndex{Code: outcomeDone, LeaderTerm: 2, Index: 3, EntryTerm: 1})
+	add(&wireReadIndexReply{Code: outcomeDone, LeaderTerm: 2, Index: 3, EntryTerm: 1})
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if list, err := decodeForward(b, peer, 1); err == nil {
 			size := 0
@@ -360,10 +360,10 @@ func FuzzDecode(f *testing.F) {
 				}
 			}
 		}
-		if i, err := decodeIndex(b); err == nil && (i.Code == outcomeDone) != (i.Index > 0 && i.LeaderTerm > 0) {
+		if i, err := decodeReadIndexReply(b); err == nil && (i.Code == outcomeDone) != (i.Index > 0 && i.LeaderTerm > 0) {
 			t.Fatal("a read index without a leader passed")
 		}
-		_ = decodeAsk(b, peer)
+		_ = decodeReadIndexRequest(b, peer)
 		if a, err := decodeAppend(b, peer); err == nil {
 			if a.LeaderCommitIndex > a.PrevLogEntry+uint64(len(a.Entries)) || string(a.ID) != peer.String() {
 				t.Fatal("an unclamped or foreign request passed")

@@ -7,26 +7,24 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// backlog bounds what a leader holds that is not committed. The host decides
-// when acknowledgements arrive, if it lets heartbeats pass it decides without
-// costing the leader its leadership, and who proposes may give up and propose
-// again: entries that are in the log stay there. What is counted is the log
-// itself, that of earlier terms too, and what waits for raft to take it.
+// backlog bounds a leader's uncommitted entries. The host can delay acknowledgements while it lets heartbeats through,
+// so the leader stays in office. Clients then time out and propose again, while their earlier entries stay in the log.
+// The limit covers the uncommitted log, including entries of earlier terms, and the proposals that are queued for raft.
 type backlog struct {
 	mu             sync.Mutex
-	entries, bytes int // with raft.Apply, and not in the log yet
+	entries, bytes int // passed to raft.Apply, but not in the log yet
 }
 
-// apply gives entry to raft, or refuses it: with ErrBusy, or as raft would itself
-// where leadership is being handed over. Raft gathers up to maxAppendEntries
-// entries before it stores them: so many may be too many.
-func (s *Store) apply(entry []byte, timeout time.Duration) (raft.ApplyFuture, error) {
-	if s.handing.Load() {
+// applyIfCapacity passes entry to raft. It returns ErrBusy if the backlog is full, and raft's own error during a leadership
+// transfer. Raft batches up to maxAppendEntries entries before it stores them, so the limit can be exceeded by that
+// many.
+func (s *Store) applyIfCapacity(entry []byte, timeout time.Duration) (raft.ApplyFuture, error) {
+	if s.transferring.Load() {
 		return nil, raft.ErrLeadershipTransferInProgress
 	}
 	b := &s.backlog
 	b.mu.Lock()
-	entries, bytes := s.logs.behind(s.raft.CommitIndex())
+	entries, bytes := s.logs.sizeAfter(s.raft.CommitIndex())
 	if b.entries+entries >= maxUncommitted || b.bytes+bytes+len(entry) > maxUncommittedBytes || s.logFull(b.bytes+len(entry)) {
 		b.mu.Unlock()
 		return nil, ErrBusy
@@ -42,10 +40,9 @@ func (s *Store) apply(entry []byte, timeout time.Duration) (raft.ApplyFuture, er
 	return f, nil
 }
 
-// lone reports whether nothing else is under way: neither waiting for raft, nor in
-// the log without being committed.
-func (s *Store) lone(logs []*raft.Log) bool {
-	entries, _ := s.logs.behind(s.raft.CommitIndex())
+// isOnlyProposal reports whether logs is a single entry, and no other entry is queued or uncommitted.
+func (s *Store) isOnlyProposal(logs []*raft.Log) bool {
+	entries, _ := s.logs.sizeAfter(s.raft.CommitIndex())
 	s.backlog.mu.Lock()
 	defer s.backlog.mu.Unlock()
 	return len(logs) == 1 && entries == 0 && s.backlog.entries <= 1

@@ -64,7 +64,7 @@ func TestUncommittedLogIsBounded(t *testing.T) {
 				if _, _, err := b.Submit(t.Context(), entry); !errors.Is(err, ErrBusy) {
 					t.Errorf("through a follower: %v", err)
 				}
-				if entries, size := a.logs.behind(begin); entries != taken || size != taken*c.size {
+				if entries, size := a.logs.sizeAfter(begin); entries != taken || size != taken*c.size {
 					t.Errorf("%d entries of %d bytes are counted", entries, size)
 				}
 				release()

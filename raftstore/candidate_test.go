@@ -68,7 +68,7 @@ func (p *puppet) leadsWithTwo(release chan struct{}) {
 	p.t.Helper()
 	close(release)
 	synctest.Wait()
-	voters := len(p.n.configuration().Servers)
+	voters := len(p.n.latestConfiguration().Servers)
 	if p.n.raft.State() == raft.Leader && voters > 3 {
 		p.t.Fatalf("it leads term %d, elected by 2 of %d", p.n.Term(), voters)
 	}
@@ -103,7 +103,7 @@ func TestEntriesChangeNoElection(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				p, release := heldBack(t)
 				// It was let through when boss was the leader known here, an instant before the timer ended.
-				if _, err := p.n.trans.dispatch(&raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: 3}}, nil); err != nil {
+				if _, err := p.n.trans.dispatchToRaft(&raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: 3}}, nil); err != nil {
 					t.Fatal(err)
 				}
 				list := entries(p)

@@ -8,15 +8,12 @@ import (
 
 const chainLabel = "claviger/chain/v1"
 
-// ExtendChain is the running hash after the command data, which the log has at
-// index in term, when it was h before; it begins as zero. The term of the log
-// is part of it, so that two servers with one hash have one log, and not only
-// one sequence of commands:
+// ExtendChain extends the running hash h with the command data at the given log index and term. The hash starts as
+// zero. It includes the term, so equal hashes imply equal logs and not merely equal sequences of commands:
 //
 //	SHA-256("claviger/chain/v1" ‖ 0 ‖ h ‖ index ‖ term ‖ SHA-256(data))
 //
-// Commands alone are in it, the entries that reach Machine.Apply; numbers are
-// eight bytes, big endian.
+// It covers only commands, the entries that reach Machine.Apply. Numbers are eight bytes, big endian.
 func ExtendChain(h [32]byte, index, term uint64, data []byte) [32]byte {
 	return extendChain(h, index, term, sha256.Sum256(data))
 }
@@ -44,9 +41,8 @@ var snapshotMagic = [8]byte{'c', 'l', 'v', 's', 'n', 'a', 'p', '2'}
 // and the running hash at it.
 const SnapshotHeaderSize = len(snapshotMagic) + 8 + 32
 
-// ParseSnapshotHeader reads the header that a snapshot begins with: what
-// Store.Chain said when it was taken. Bytes behind the header are not looked
-// at. A snapshot of another format is an ErrPeer.
+// ParseSnapshotHeader parses the header of a snapshot, which holds the values of Store.Chain when the snapshot was
+// taken. It ignores any further bytes. An unknown format is an ErrPeer.
 func ParseSnapshotHeader(b []byte) (applied uint64, chain [32]byte, err error) {
 	if len(b) < SnapshotHeaderSize {
 		return 0, chain, fmt.Errorf("%w: a snapshot of %d bytes has no header", ErrPeer, len(b))

@@ -81,7 +81,7 @@ func (b *boot) appendedAfter(index uint64) (list [][]Member) {
 			continue
 		}
 		m := newMembers(func(ServerID) {})
-		m.update(l.Index, raft.DecodeConfiguration(l.Data))
+		m.applyConfiguration(l.Index, raft.DecodeConfiguration(l.Data))
 		list = append(list, m.current)
 	}
 	return list

@@ -128,7 +128,7 @@ func (w *world) open(b *boot) {
 			Lease: scale(150*time.Millisecond, lead), Commit: scale(40*time.Millisecond, 1), RPC: scale(400*time.Millisecond, votes), Dial: scale(300*time.Millisecond, 1)},
 		Compaction: Compaction{Threshold: uint64(5 + w.dice.n(40)), Trailing: max(trailing, 1), Interval: scale(500*time.Millisecond, 1)}}
 	var err error
-	if b.Store, err = open(cfg, w.mutation.between(w, b)); err != nil {
+	if b.Store, err = openWithTransport(cfg, w.mutation.between(w, b)); err != nil {
 		w.t.Fatal(err)
 	}
 	if w.mutation == votesOverASnapshot {

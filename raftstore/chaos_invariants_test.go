@@ -35,7 +35,7 @@ func (w *world) leads(b *boot, term uint64) {
 		w.violateLocked("boot %d campaigns without having been admitted", b.number)
 	}
 	for _, a := range w.acks {
-		if a.term < term && !b.holds(a.index, a.term) {
+		if a.term < term && !b.hasLogUpTo(a.index, a.term) {
 			w.violateLocked("boot %d leads term %d without %q of index %d and term %d, which was acknowledged", b.number, term, a.text, a.index, a.term)
 			return
 		}

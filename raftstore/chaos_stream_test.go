@@ -126,7 +126,7 @@ func messageSize(b []byte) int {
 		return n
 	}
 	var w wireSnapshot
-	if unmarshal(b[5:n], &w) != nil {
+	if decodeCBOR(b[5:n], &w) != nil {
 		return n
 	}
 	for left := int(w.Size); left > 0; {

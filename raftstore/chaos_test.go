@@ -275,7 +275,7 @@ func (m mutation) safeRead(b *boot) func(context.Context) error {
 	if m != readsByVerifyLeader {
 		return b.SafeRead
 	}
-	return func(ctx context.Context) error { return b.await(ctx, b.raft.VerifyLeader()) }
+	return func(ctx context.Context) error { return b.awaitFuture(ctx, b.raft.VerifyLeader()) }
 }
 
 // between is what stands between raft and the transport of b.
@@ -284,8 +284,8 @@ func (m mutation) between(w *world, b *boot) func(*transport) raft.Transport {
 		switch m {
 		case heartbeatFastPath, commitUnclamped, votesOverASnapshot:
 			f := &mutant{transport: t, b: b, m: m, out: make(chan raft.RPC)}
-			t.growing.Lock() // so that it has a token to look at
-			t.growing.Unlock()
+			t.appendLock.Lock() // so that it has a token to look at
+			t.appendLock.Unlock()
 			w.work.Go(f.forward)
 			return f
 		case answersTooEarly:
@@ -341,7 +341,7 @@ func (f *mutant) pass(rpc raft.RPC) {
 		go fast(rpc)
 		return
 	}
-	if heartbeat && f.m == votesOverASnapshot && len(f.growing.token) == 1 && f.b.raft.State() == raft.Candidate {
+	if heartbeat && f.m == votesOverASnapshot && len(f.appendLock.token) == 1 && f.b.raft.State() == raft.Candidate {
 		rpc.Respond(&raft.AppendEntriesResponse{Term: a.Term, Success: true}, nil) // the one before a snapshot: see installSnapshot
 		return
 	}

@@ -63,11 +63,11 @@ func (w *world) holdVotes() func() {
 	ctx, cancel := context.WithTimeout(w.ctx, time.Second)
 	defer cancel()
 	leader.Compact(ctx)
-	at := leader.snaps.newest()
-	if w.until(2*time.Second, func() bool { return victim.snaps.newest() >= at }) && grown {
+	at := leader.snaps.newestIndex()
+	if w.until(2*time.Second, func() bool { return victim.snaps.newestIndex() >= at }) && grown {
 		w.stats.count("snapshot of more voters for a candidate")
 	}
-	w.note("boot %d, %v, has the snapshot of %d; boot %d, %v, votes; more voters: %v", victim.number, victim.raft.State(), victim.snaps.newest(), voter.number, voter.raft.State(), grown)
+	w.note("boot %d, %v, has the snapshot of %d; boot %d, %v, votes; more voters: %v", victim.number, victim.raft.State(), victim.snaps.newestIndex(), voter.number, voter.raft.State(), grown)
 	time.Sleep(w.ms(50, 300)) // the others go on
 	answers()
 	return undo

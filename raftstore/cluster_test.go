@@ -32,7 +32,7 @@ func TestReplicateAndFailOver(t *testing.T) {
 		start := time.Now()
 		a.Shutdown()
 		next := leaderOf(t, nodes[1], nodes[2])
-		if d := time.Since(start); d > next.patience() { // longer, and calls that wait would fail
+		if d := time.Since(start); d > next.leaderWaitTimeout() { // longer, and calls that wait would fail
 			t.Errorf("failover took %v of the bubble's time", d)
 		}
 		propose(t, next, "after")

@@ -2,9 +2,8 @@ package raftstore
 
 import "github.com/hashicorp/raft"
 
-// ParseConfiguration reads a configuration as the log and snapshots hold it:
-// the servers that count, and the nonvoters. For recovery; a running store
-// knows its own, see Members.
+// ParseConfiguration parses the voters and nonvoters of a configuration, as it is encoded in the log and in snapshots.
+// It is for recovery; a running store has Members.
 func ParseConfiguration(raw []byte) ([]Member, error) {
 	c, err := decodeConfiguration(raw)
 	if err != nil {

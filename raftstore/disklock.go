@@ -2,12 +2,9 @@ package raftstore
 
 import "sync"
 
-// diskLock is a mutex for what is held while the archive is written. Waiting for
-// a mutex that is held across I/O is waiting for the disk, which the host may
-// stop for as long as it likes; those who wait for this one wait on a channel,
-// as they would for the disk itself, so that tests in which a disk is slow by
-// the clock of a synctest bubble see them blocked and the clock move on. Its
-// zero value is unlocked.
+// diskLock is a mutex that may be held across archive I/O, which the host can stall indefinitely. It uses a channel
+// because testing/synctest does not consider a goroutine that waits for a sync.Mutex to be blocked. In tests with a
+// slow disk, fake time would never advance. The zero value is unlocked.
 type diskLock struct {
 	once  sync.Once
 	token chan struct{} // full while locked
@@ -19,5 +16,5 @@ func (l *diskLock) Lock() {
 	l.token <- struct{}{}
 }
 
-// Unlock lets the next one in; only who holds the lock may call it.
+// Unlock releases the lock. Only its holder may call it.
 func (l *diskLock) Unlock() { <-l.token }

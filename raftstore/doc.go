@@ -1,17 +1,14 @@
-// Package raftstore (for Claviger's own daemons) replicates an opaque deterministic machine
-// over hashicorp/raft under an adversary who owns the disk, the network and the clock. It owns
-// replication and never meaning: entries are bytes, members are key hashes, and what either of
-// them is for belongs to the caller.
+// Package raftstore replicates a deterministic state machine with hashicorp/raft, against an adversary who controls the
+// disk, the network and the clock. It is meant for Claviger's own daemons. It handles only replication: entries are
+// opaque bytes, members are key hashes, and the caller gives both their meaning.
 //
-// # One boot, one server
+// # Each boot is a new server
 //
-// A Store begins with no consensus state and never reads any from disk: its
-// term, vote, log and snapshots are those of this boot, in memory. The identity
-// is a key of this boot ([ServerID] is the SHA-256 of its public key), so a
-// restarted machine is a different server that must be admitted again, and an
-// old disk or a clone has nothing to act on. Every record is also written
-// through, sealed and hash-chained, to an [Archive] that is write-only while
-// the store runs; it serves recovery after a majority is lost and nothing else.
+// A Store starts without consensus state and never reads any from disk. Its term, vote, log and snapshots are in
+// memory. Its identity is a key generated during this boot ([ServerID] is the SHA-256 of the public key). A restarted
+// machine is therefore a different server that must be admitted again, and a rolled-back or cloned disk has no effect.
+// Every change is also written, encrypted and hash-chained, to an [Archive]. A running store never reads the archive.
+// It is used only for recovery after the quorum is lost.
 //
 // # Use
 //
@@ -23,10 +20,10 @@
 //
 // # Guarantees and their conditions
 //
-// The caller authenticates channels: a [Dialer] returns a channel to exactly
-// the identity asked for, and Serve is given one already authenticated as peer.
-// The store checks every message against that identity. An archive that cannot
-// be written stops the store, for good, before anything that depended on the
-// write leaves it: see Err and Done; the process should live on, for what its
-// memory holds. See DESIGN.md beside this file for the rules and their reasons.
+// The caller authenticates channels: a [Dialer] must connect to exactly the requested identity, and Serve must be given
+// a channel that is already authenticated as peer. The store checks every message against that identity.
+//
+// If an archive write fails, the store stops permanently, before it sends anything that depends on that write; see Err
+// and Done. The process should keep running, because a recovery may need the secrets in its memory. DESIGN.md explains
+// the rules and their reasons.
 package raftstore

@@ -20,7 +20,7 @@ func epochMark(key secret.Key, chain Chain, nonce []byte) []byte {
 	raw := key.Reveal()
 	defer clear(raw)
 	mac := hmac.New(sha256.New, raw)
-	mac.Write((&sealer{chain: chain}).whose(markLabel))
+	mac.Write((&sealer{chain: chain}).chainPrefix(markLabel))
 	mac.Write(nonce[:markRandom])
 	return mac.Sum(nil)[:chacha20poly1305.NonceSizeX-markRandom]
 }

@@ -21,8 +21,8 @@ func TestRecordsThatBeginAnArchiveAreMarked(t *testing.T) {
 		t.Fatal(err)
 	}
 	s.markKey = random()
-	first, second := s.seal(nil), s.seal(nil)
-	checkpoint := s.sealFor(nil, s.whose(checkpointLabel))
+	first, second := s.sealNext(nil), s.sealNext(nil)
+	checkpoint := s.sealFor(nil, s.chainPrefix(checkpointLabel))
 	if !MarkedFor(s.markKey, chain, first) || !MarkedFor(s.markKey, chain, checkpoint) || MarkedFor(s.markKey, chain, second) {
 		t.Error("only the first record and a checkpoint have the mark")
 	}

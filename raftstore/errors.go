@@ -6,18 +6,15 @@ import (
 )
 
 var (
-	// ErrNoQuorum says that no leader with a majority can be reached; nothing was
-	// decided, or it is wrapped by ErrOutcomeUnknown. Retry, on another node if there is one.
+	// ErrNoQuorum means that no leader with a quorum is reachable. Nothing was committed, unless the error is also an
+	// ErrOutcomeUnknown. Retry, on another node if possible.
 	ErrNoQuorum = errors.New("raftstore: no leader with a majority is known; retry when a majority of the voters is up")
-	// ErrOutcomeUnknown says that an entry was on its way when leadership, or the
-	// connection to the leader, was lost, when the store stopped or the machine
-	// halted: it may or may not commit later, or it did and what came of it is not
-	// known here. It is also an ErrNoQuorum, and an ErrStopped or an ErrHalted
-	// where that is the reason.
+	// ErrOutcomeUnknown means that an entry was in flight when leadership or the connection to the leader was lost, the
+	// store stopped, or the state machine halted. The entry may commit later, or it has committed and its result is not
+	// known here. The error also matches ErrNoQuorum, and ErrStopped or ErrHalted if that was the cause.
 	ErrOutcomeUnknown = fmt.Errorf("raftstore: what came of the entry is not known; see whether it is there before you repeat it: %w", ErrNoQuorum)
-	// ErrBusy refuses a proposal because as many as this server or the leader
-	// takes at once are under way, or because raft was too busy to take it; nothing
-	// was appended. Retry later.
+	// ErrBusy means that this server or the leader has too many proposals in progress, or that raft did not accept the
+	// proposal in time. Nothing was appended. Retry later.
 	ErrBusy = errors.New("raftstore: too many proposals are under way; retry in a moment")
 	// ErrStopped says that the store has been shut down.
 	ErrStopped = errors.New("raftstore: the store has stopped")
@@ -29,12 +26,11 @@ var (
 	ErrNotFresh = errors.New("raftstore: genesis is done once, on a store without any history")
 	// ErrConfig wraps every fault of a Config.
 	ErrConfig = errors.New("raftstore: configuration")
-	// ErrHalted says that the machine panicked on an entry, or halted by itself
-	// (Halter): the store neither applies nor serves any more and hands over
-	// leadership, while it goes on voting and the process and its memory live on.
+	// ErrHalted means that the state machine panicked on an entry, or halted itself (see Halter). The store stops applying
+	// and serving, and transfers leadership. It keeps voting, and the process keeps running.
 	ErrHalted = errors.New("raftstore: the machine has halted and applies no more entries")
 
-	// ErrTermFell and ErrSecondVote are broken rules of the stable store; a store that meets one stops.
+	// ErrTermFell and ErrSecondVote report violated invariants of the stable store. Either one stops the store.
 	ErrTermFell   = errors.New("raftstore: a term must never fall")
 	ErrSecondVote = errors.New("raftstore: a second vote in one term is refused")
 
@@ -48,7 +44,7 @@ var (
 	errNotFound   = errors.New("not found") // the text hashicorp/raft expects of a stable store
 )
 
-// NotLeaderError refuses what only the leader may do and names the leader known here.
+// NotLeaderError is returned by a follower for an operation that needs the leader. It names the leader that this server knows.
 type NotLeaderError struct {
 	Leader  ServerID
 	Address string

@@ -1,21 +1,20 @@
 package raftstore
 
-// Export is the log and the newest snapshot as this server holds them in its
-// memory, in the records that a fresh archive would begin with: what
-// raftstore/history rebuilds a History from. Like an archive it holds entries
-// that may not be committed. While the store runs it is of some instant of the
-// call; after Shutdown it does not change any more, and it still works then, and
-// after a failure of the archive. The records share their data with the store:
-// they must not be changed. They hold what the machine's state and entries hold.
+// Export returns the in-memory log and the newest snapshot, as the records with which a new archive would begin.
+// raftstore/history can rebuild a History from them. Like an archive, they may include uncommitted entries. While the
+// store runs, they reflect some instant during the call. Export also works after Shutdown, when its result no longer
+// changes, and after an archive failure.
+//
+// The records share memory with the store and must not be modified. They contain the state and the entries in plaintext.
 func (s *Store) Export() []Record {
-	// The log first: a snapshot that comes in between covers it, or replaces it,
-	// and a log read after the snapshot might begin behind it.
-	recs := s.logs.export()
-	return append(recs, s.snaps.export()...)
+	// Read the log first. A snapshot taken in between then covers or replaces it. In the other order, there could be a gap
+	// between the snapshot and the log.
+	recs := s.logs.exportRecords()
+	return append(recs, s.snaps.exportRecords()...)
 }
 
-// export is the log as the archive writes it. It waits for no disk.
-func (s *logStore) export() []Record {
+// exportRecords returns the log as archive records. It never waits for the disk.
+func (s *logStore) exportRecords() []Record {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	if s.stale {
@@ -28,8 +27,8 @@ func (s *logStore) export() []Record {
 	return recs
 }
 
-// export is the newest snapshot as the archive writes it; nil without one.
-func (s *snapshotStore) export() []Record {
+// exportRecords returns the newest snapshot as archive records, or nil if there is none.
+func (s *snapshotStore) exportRecords() []Record {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.meta == nil {

@@ -2,16 +2,15 @@ package raftstore
 
 import "sync"
 
-// fence is the one way a store stops because something is broken. Once tripped,
-// the transport lets nothing out: no vote, no acknowledgement, no request.
-// hashicorp/raft panics when a term cannot be stored, which inside an enclave
-// kills the process without running a defer; behind the fence the term may be
-// kept in memory instead, since nobody will ever hear of it.
+// fence stops a store after a fatal error. Once it has tripped, the transport sends no vote, acknowledgement or
+// request. hashicorp/raft panics if it cannot store a term, which in an enclave kills the process without running
+// deferred calls. After the fence has tripped, the term can safely stay in memory only, because no peer will ever learn
+// of it.
 type fence struct {
-	once  sync.Once
-	done  chan struct{}
-	err   error // written before done is closed
-	ahead ahead // what may not be told yet
+	once     sync.Once
+	done     chan struct{}
+	err      error          // written before done is closed
+	unsynced unsyncedWrites // writes that must not be acknowledged yet
 }
 
 func newFence() *fence { return &fence{done: make(chan struct{})} }
@@ -23,7 +22,7 @@ func (f *fence) trip(err error) {
 	})
 }
 
-// check returns the reason once the fence is up.
+// check returns the cause if the fence has tripped, and otherwise nil.
 func (f *fence) check() error {
 	select {
 	case <-f.done:

@@ -14,40 +14,36 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// forwardLimit bounds the wait for the outcome of a proposal that is with the
-// leader, and then for its result here.
-const forwardLimit = 10 * time.Second
+// forwardTimeout limits the wait for the leader's reply to a proposal, and separately the wait for its local result.
+const forwardTimeout = 10 * time.Second
 
-// errNotTaken says that a proposal was certainly not appended: another try is safe.
-var errNotTaken = errors.New("raftstore: the proposal was not taken")
+// errNotAppended says that a proposal was certainly not appended: another try is safe.
+var errNotAppended = errors.New("raftstore: the proposal was not taken")
 
-// Submit commits entry through whichever server leads, waits until it is
-// applied here and returns its index and what Apply returned for it here. Any
-// server of the configuration can. Errors are those of Propose, and mean the same.
+// Submit commits entry through the current leader, waits until it is applied locally, and returns its index and the
+// local result of Apply. It works on any member. Its errors are those of Propose.
 //
-// A proposal that no leader has taken is tried again, with the next leader, for
-// as long as two failovers take at most; then Submit says ErrNoQuorum, or
-// *NotLeaderError where a leader is known that cannot be reached from here. One
-// that may have been taken is never sent again: where another leader, or the
-// connection to it, was lost before its outcome was known, Submit says
-// ErrOutcomeUnknown. It says so, too, where the entry is known to be committed
-// and its result is not known here: when this server caught up past it by a
-// snapshot. A leader that is deposed on the way waits for the next one, and sees
-// what came of the entry.
+// A proposal that no leader accepted is retried for up to the duration of two failovers. Submit then returns
+// ErrNoQuorum, or a *NotLeaderError if a leader is known but unreachable from here.
+//
+// A proposal that may have been accepted is never sent again. Submit returns ErrOutcomeUnknown if a remote leader or
+// the connection to it is lost before the reply. It does so too if the entry committed but has no local result, because
+// this server skipped it by installing a snapshot. If this server was the leader and is deposed, it waits for the next
+// leader to learn the outcome.
 func (s *Store) Submit(ctx context.Context, entry []byte) (uint64, any, error) {
 	if err := checkEntrySize(entry); err != nil {
 		return 0, nil, err
 	}
-	search := &search{s: s}
+	search := &leaderRetry{s: s}
 	for {
-		if err := s.usable(ctx); err != nil {
+		if err := s.checkRunning(ctx); err != nil {
 			return 0, nil, err
 		}
 		index, result, err := s.submitOnce(ctx, entry)
-		if !errors.Is(err, errNotTaken) {
+		if !errors.Is(err, errNotAppended) {
 			return index, result, err
 		}
-		if err := search.again(ctx); err != nil {
+		if err := search.waitForRetry(ctx); err != nil {
 			return 0, nil, err
 		}
 	}
@@ -55,13 +51,13 @@ func (s *Store) Submit(ctx context.Context, entry []byte) (uint64, any, error) {
 
 func (s *Store) submitOnce(ctx context.Context, entry []byte) (uint64, any, error) {
 	if s.raft.State() != raft.Leader {
-		return s.forwards.submit(ctx, entry)
+		return s.forwards.submitToLeader(ctx, entry)
 	}
-	return s.submitHere(ctx, entry)
+	return s.submitAsLeader(ctx, entry)
 }
 
-// usable refuses what this server must not answer, whoever leads.
-func (s *Store) usable(ctx context.Context) error {
+// checkRunning fails if ctx has ended, the state machine has halted, or the store has stopped.
+func (s *Store) checkRunning(ctx context.Context) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
@@ -69,66 +65,65 @@ func (s *Store) usable(ctx context.Context) error {
 		return ErrHalted
 	}
 	if s.fence.check() != nil || s.isStopped() {
-		return s.translate(raft.ErrRaftShutdown)
+		return s.translateError(raft.ErrRaftShutdown)
 	}
 	return nil
 }
 
 // proposal is an entry on its way to the leader.
 type proposal struct {
-	ctx   context.Context // of the submitter; not sent once it has ended
+	ctx   context.Context // the submitter's context; the entry is not sent after it has ended
 	entry []byte
 	done  chan struct{}
 
 	index, term uint64 // where the leader has committed it; written before done is closed
-	err         error  // as index
+	err         error  // written before done is closed
 }
 
-// forwarder sends the proposals of this server to the leader, gathered into
-// frames, of which several are in flight. One goroutine sends while there is
-// something to send.
+// forwarder sends this server's proposals to the leader in batches, with several frames in flight. One goroutine sends,
+// and exits when the queue is empty.
 type forwarder struct {
 	s     *Store
 	slots chan struct{} // one token for each frame in flight
 
 	mu      sync.Mutex
 	queue   []*proposal
-	pending int // taken from submitters and not given back
+	pending int // proposals whose submitters are still waiting
 	bytes   int // of those pending
 	running bool
 	closed  bool
 	total   uint64
 	work    sync.WaitGroup
 
-	stream *forwardStream // of the sending goroutine alone
+	stream *forwardStream // used only by sendLoop
 }
 
 func newForwarder(s *Store) *forwarder {
 	return &forwarder{s: s, slots: make(chan struct{}, maxForwardsInFlight)}
 }
 
-// submit sends entry to the leader and waits for its result here.
-func (f *forwarder) submit(ctx context.Context, entry []byte) (uint64, any, error) {
+// submitToLeader sends entry to the leader and waits for its result here.
+func (f *forwarder) submitToLeader(ctx context.Context, entry []byte) (uint64, any, error) {
 	hash := sha256.Sum256(entry)
-	enough := f.s.fsm.results.want(hash) // before it is sent: it may be applied before the leader's answer is here
-	defer enough()
+	unwatch := f.s.fsm.results.watchHash(hash) // before sending, because the entry may be applied before the leader's reply arrives
+	defer unwatch()
 	p := &proposal{ctx: ctx, entry: bytes.Clone(entry), done: make(chan struct{})}
-	if err := f.take(p); err != nil {
+	if err := f.enqueueProposal(p); err != nil {
 		return 0, nil, err
 	}
-	defer f.give(p)
+	defer f.releaseProposal(p)
 	start := time.Now()
 	select {
 	case <-p.done:
 	case <-ctx.Done():
 		return 0, nil, ctx.Err()
 	case <-f.s.fsm.haltedCh:
-		return 0, nil, f.s.unknown(ctx, ErrHalted)
+		return 0, nil, f.s.unknownOutcome(ctx, ErrHalted)
 	}
 	if p.err != nil {
 		return 0, nil, p.err
 	}
-	result, err := f.s.resultOf(ctx, hash, p.index, p.term)
+	result, err := f.s.awaitResult(ctx, hash, p.index, p.term)
 	if err != nil {
 		return 0, nil, err
 	}
@@ -136,12 +131,12 @@ func (f *forwarder) submit(ctx context.Context, entry []byte) (uint64, any, erro
 	return p.index, result, nil
 }
 
-func (f *forwarder) take(p *proposal) error {
+func (f *forwarder) enqueueProposal(p *proposal) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	switch {
 	case f.closed:
-		return f.s.translate(raft.ErrRaftShutdown)
+		return f.s.translateError(raft.ErrRaftShutdown)
 	case f.pending >= maxPending || f.bytes+len(p.entry) > maxPendingBytes:
 		return ErrBusy
 	}
@@ -150,14 +145,14 @@ func (f *forwarder) take(p *proposal) error {
 	f.queue = append(f.queue, p)
 	if !f.running {
 		f.running = true
-		f.work.Go(f.run)
+		f.work.Go(f.sendLoop)
 	}
 	return nil
 }
 
-// give ends a submitter's wait. What was not sent yet goes with it: the bounds of
-// take are those of the queue, too.
-func (f *forwarder) give(p *proposal) {
+// releaseProposal is called when a submitter stops waiting. It drops the proposal if it is still queued, so that the limits of
+// enqueueProposal also bound the queue.
+func (f *forwarder) releaseProposal(p *proposal) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.pending--
@@ -171,15 +166,14 @@ func (f *forwarder) give(p *proposal) {
 	}
 }
 
-// counts are the proposals waiting to be sent, the frames in flight and the
-// proposals sent so far.
-func (f *forwarder) counts() (queued, frames int, total uint64) {
+// queueStats returns the number of queued proposals, of frames in flight, and of proposals sent so far.
+func (f *forwarder) queueStats() (queued, frames int, total uint64) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return len(f.queue), len(f.slots), f.total
 }
 
-// close ends all that is in flight; the transport has been closed before.
+// close rejects new proposals and waits for the goroutines. The transport must already be closed.
 func (f *forwarder) close() {
 	f.mu.Lock()
 	f.closed = true
@@ -187,26 +181,26 @@ func (f *forwarder) close() {
 	f.work.Wait()
 }
 
-func (f *forwarder) run() {
+func (f *forwarder) sendLoop() {
 	for {
-		runtime.Gosched() // submitters that were just answered may have more: fuller frames
+		runtime.Gosched() // let submitters that just finished queue their next proposal, for larger batches
 		select {
 		case f.slots <- struct{}{}:
 		case <-f.s.trans.ctx.Done():
-			f.abandon()
+			f.failQueued()
 			return
 		}
-		batch := f.next()
+		batch := f.nextBatch()
 		if batch == nil {
 			<-f.slots
 			return
 		}
-		f.send(batch)
+		f.sendBatch(batch)
 	}
 }
 
-// next takes a frame's worth of proposals; nil ends the sending goroutine.
-func (f *forwarder) next() []*proposal {
+// nextBatch takes a frame's worth of proposals; nil ends the sending goroutine.
+func (f *forwarder) nextBatch() []*proposal {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	var batch []*proposal
@@ -230,14 +224,14 @@ func (f *forwarder) next() []*proposal {
 	return batch
 }
 
-// abandon answers what was never sent when the store stops.
-func (f *forwarder) abandon() {
+// failQueued fails the unsent proposals when the store stops.
+func (f *forwarder) failQueued() {
 	f.mu.Lock()
 	queue := f.queue
 	f.queue, f.running = nil, false
 	f.mu.Unlock()
 	for _, p := range queue {
-		p.finish(f.s.translate(raft.ErrRaftShutdown))
+		p.finish(f.s.translateError(raft.ErrRaftShutdown))
 	}
 }
 
@@ -252,40 +246,38 @@ func finishAll(batch []*proposal, err error) {
 	}
 }
 
-// send gives a frame to the stream to the present leader. The stream gives back
-// the slot when the frame is answered.
-func (f *forwarder) send(batch []*proposal) {
+// sendBatch sends a frame on the stream to the current leader. The stream releases the slot when the frame is answered.
+func (f *forwarder) sendBatch(batch []*proposal) {
 	id, addr, ok := f.s.Leader()
 	if !ok || id == f.s.cfg.ID {
-		finishAll(batch, errNotTaken)
+		finishAll(batch, errNotAppended)
 		<-f.slots
 		return
 	}
 	if f.stream != nil && f.stream.peer == id && time.Since(f.stream.begun) > maxStreamAge {
-		f.drain()
+		f.drainStream()
 	}
-	if f.stream == nil || f.stream.peer != id || f.stream.ended() {
-		st, err := f.s.openForwards(id, addr, f.slots)
+	if f.stream == nil || f.stream.peer != id || f.stream.isBroken() {
+		st, err := f.s.openForwardStream(id, addr, f.slots)
 		if err != nil {
-			finishAll(batch, errNotTaken) // nothing was sent
+			finishAll(batch, errNotAppended) // nothing was sent
 			<-f.slots
 			return
 		}
 		f.stream = st
-		f.work.Go(st.receive)
-		f.work.Go(st.watch)
+		f.work.Go(st.receiveLoop)
+		f.work.Go(st.watchLeader)
 	}
-	f.stream.send(batch)
+	f.stream.sendBatch(batch)
 }
 
-// maxStreamAge is when a stream to a leader is replaced, between two frames. The
-// caller's channels have an age, too, and one that ends in the middle of a frame
-// leaves its outcome unknown.
+// maxStreamAge is the age at which a stream to the leader is replaced, between two frames. The caller's channels have a
+// maximum age too, and one that expired in the middle of a frame would leave its outcome unknown.
 const maxStreamAge = 5 * time.Minute
 
-// drain waits until nothing is in flight and ends the stream. The sender has one
+// drainStream waits until nothing is in flight and ends the stream. The sender has one
 // slot already; when it has all, every frame has been answered.
-func (f *forwarder) drain() {
+func (f *forwarder) drainStream() {
 	taken := 0
 	for ; taken < maxForwardsInFlight-1; taken++ {
 		select {
@@ -298,31 +290,30 @@ func (f *forwarder) drain() {
 	for range taken {
 		<-f.slots
 	}
-	f.stream.fail(errStreamAge)
+	f.stream.closeWithError(errStreamAge)
 	f.stream = nil
 }
 
 var errStreamAge = errors.New("raftstore: the stream is replaced because of its age")
 
-// resultOf waits until index is applied here and gives the result of the entry
-// with this hash that is there, if it is this one: with the leader's term, and
-// with its bytes. A leader that says otherwise is not believed. It is committed,
-// so every error is one of unknown.
-func (s *Store) resultOf(ctx context.Context, hash [32]byte, index, term uint64) (any, error) {
-	limit, cancel := context.WithTimeout(ctx, forwardLimit)
+// awaitResult waits until index is applied locally, and returns the entry's result. It does not trust the leader's reply:
+// the entry at index must have the given hash and term. The leader reported a commit, so every failure is an unknown
+// outcome.
+func (s *Store) awaitResult(ctx context.Context, hash [32]byte, index, term uint64) (any, error) {
+	limit, cancel := context.WithTimeout(ctx, forwardTimeout)
 	defer cancel()
-	if err := s.reach(limit, index); err != nil {
-		if limit.Err() != nil { // cut off, or out of the configuration
+	if err := s.awaitApplied(limit, index); err != nil {
+		if limit.Err() != nil { // this server is partitioned, or was removed
 			err = ErrOutcomeUnknown
 		}
-		return nil, s.unknown(ctx, err)
+		return nil, s.unknownOutcome(ctx, err)
 	}
-	result, ok := s.fsm.results.take(hash, index, term)
+	result, ok := s.fsm.results.takeResult(hash, index, term)
 	if !ok {
 		return nil, fmt.Errorf("%w: what is at index %d was not applied here, or is another entry", ErrOutcomeUnknown, index)
 	}
 	if err := s.fence.check(); err != nil {
-		return nil, s.unknown(ctx, err)
+		return nil, s.unknownOutcome(ctx, err)
 	}
 	return result, nil
 }

@@ -27,8 +27,8 @@ func TestOnlyMembersForwardAndAsk(t *testing.T) {
 		strange := ServerID{77}
 		for name, who := range map[string]ServerID{"never seen": strange, "removed": d.id} {
 			for ft, payload := range map[frameType][]byte{
-				frameForward: mustMarshal(t, &wireForward{Header: header(who, "x:1"), Seq: 1, Entries: [][]byte{[]byte("intruder")}}),
-				frameAsk:     mustMarshal(t, &wireAsk{Header: header(who, "x:1")}),
+				frameForward:   mustMarshal(t, &wireForward{Header: header(who, "x:1"), Seq: 1, Entries: [][]byte{[]byte("intruder")}}),
+				frameReadIndex: mustMarshal(t, &wireReadIndexRequest{Header: header(who, "x:1")}),
 			} {
 				conn, peer := net.Pipe()
 				go a.Serve(peer, who)
@@ -137,7 +137,7 @@ func (s *scripted) append(term, commit uint64, list ...wireEntry) {
 	}
 	rt, payload, err := s.raft.send(s.t, frameAppend, mustMarshal(s.t, &w))
 	var rep wireReply
-	if err != nil || rt != frameReply || unmarshal(payload, &rep) != nil || !rep.OK {
+	if err != nil || rt != frameReply || decodeCBOR(payload, &rep) != nil || !rep.OK {
 		s.t.Fatalf("append: frame %d %x, %v", rt, payload, err)
 	}
 }
@@ -190,7 +190,7 @@ func TestLyingLeaderIsNotBelieved(t *testing.T) {
 		"an unknown code":          &wireOutcomes{Seq: 1, Outcomes: []wireOutcome{{Code: 9}}},
 		"done without a place":     &wireOutcomes{Seq: 1, Outcomes: []wireOutcome{{Code: outcomeDone}}},
 		"a place for nothing":      &wireOutcomes{Seq: 1, Outcomes: []wireOutcome{{Code: outcomeNotLeader, Index: 4, Term: 5}}},
-		"a read index":             &wireIndex{Code: outcomeDone, LeaderTerm: 5, Index: 4, EntryTerm: 5},
+		"a read index":             &wireReadIndexReply{Code: outcomeDone, LeaderTerm: 5, Index: 4, EntryTerm: 5},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

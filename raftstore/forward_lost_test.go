@@ -45,13 +45,13 @@ func TestLeaderChangeMidwayIsUnknown(t *testing.T) {
 
 // cutting is a leader whose host cuts the connection once what it carried is committed.
 type cutting struct {
-	host
+	localStore
 	t *transport
 }
 
-func (c cutting) proposeFor(peer ServerID, entries [][]byte, fr *forwarded) error {
-	real := &forwarded{done: make(chan struct{})}
-	if err := c.host.proposeFor(peer, entries, real); err != nil {
+func (c cutting) proposeFor(peer ServerID, entries [][]byte, fr *forwardedBatch) error {
+	real := &forwardedBatch{done: make(chan struct{})}
+	if err := c.localStore.proposeFor(peer, entries, real); err != nil {
 		return err
 	}
 	fr.outcomes = make([]wireOutcome, len(entries))
@@ -72,7 +72,7 @@ func TestAnswerCutOffIsUnknown(t *testing.T) {
 		nodes := newTestNet().cluster(t, "a", "b", "c")
 		a, b := nodes[0], nodes[1]
 		follows(t, b, a)
-		a.take(cutting{host: a.Store, t: a.trans})
+		a.take(cutting{localStore: a.Store, t: a.trans})
 		for _, e := range entries("once", 5) {
 			if got := <-submitting(t.Context(), b, e); !errors.Is(got.err, ErrOutcomeUnknown) {
 				t.Fatalf("%+v", got)
@@ -179,7 +179,7 @@ func TestFollowerWithoutALeaderGivesUpSoon(t *testing.T) {
 			if !errors.Is(err, ErrNoQuorum) || errors.Is(err, ErrOutcomeUnknown) {
 				t.Errorf("%s: %v", name, err)
 			}
-			if d := time.Since(start); d > b.patience() {
+			if d := time.Since(start); d > b.leaderWaitTimeout() {
 				t.Errorf("%s took %v", name, d)
 			}
 		}
@@ -250,13 +250,13 @@ func TestBrokenServersRefuseSubmitAndRead(t *testing.T) {
 }
 
 // mute is a leader that takes proposals and says nothing of them any more.
-type mute struct{ host }
+type mute struct{ localStore }
 
-func (m mute) proposeFor(peer ServerID, entries [][]byte, fr *forwarded) error {
+func (m mute) proposeFor(peer ServerID, entries [][]byte, fr *forwardedBatch) error {
 	taken := *fr
 	taken.done = make(chan struct{})
 	fr.outcomes = make([]wireOutcome, len(entries))
-	return m.host.proposeFor(peer, entries, &taken)
+	return m.localStore.proposeFor(peer, entries, &taken)
 }
 
 // A leader that has lost its power closes no connection. What is with it is given up soon after the next leader is
@@ -301,13 +301,13 @@ func TestSilenceOfADeadLeaderEndsWithTheNextOne(t *testing.T) {
 
 // late is a leader that answers proposals once its gate is closed.
 type late struct {
-	host
+	localStore
 	gate chan struct{}
 }
 
-func (l late) proposeFor(peer ServerID, entries [][]byte, fr *forwarded) error {
-	taken := &forwarded{done: make(chan struct{})}
-	err := l.host.proposeFor(peer, entries, taken)
+func (l late) proposeFor(peer ServerID, entries [][]byte, fr *forwardedBatch) error {
+	taken := &forwardedBatch{done: make(chan struct{})}
+	err := l.localStore.proposeFor(peer, entries, taken)
 	go func() {
 		<-taken.done
 		<-l.gate

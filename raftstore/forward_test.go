@@ -113,7 +113,7 @@ func TestSubmitsShareFrames(t *testing.T) {
 			if len(b) > 4 && frameType(b[4]) == frameForward && from == nodes[1].id {
 				frames.Add(1)
 			}
-			if _, n, _ := nodes[1].forwards.counts(); n > maxForwardsInFlight {
+			if _, n, _ := nodes[1].forwards.queueStats(); n > maxForwardsInFlight {
 				tooMany.Add(1)
 			} else {
 				inflight.Store(max(inflight.Load(), int64(n)))
@@ -193,7 +193,7 @@ func TestReadsOfAFollowerShareAQuestion(t *testing.T) {
 		nodes := net.cluster(t, "a", "b", "c")
 		a, b := nodes[0], nodes[1]
 		follows(t, b, a)
-		asked, rounds := b.asks.count(), a.reads.count()
+		asked, rounds := b.followerReads.roundCount(), a.reads.roundCount()
 		release := net.hold(t, b.id)
 		var readers sync.WaitGroup
 		for range 200 {
@@ -206,7 +206,7 @@ func TestReadsOfAFollowerShareAQuestion(t *testing.T) {
 		synctest.Wait()
 		release()
 		readers.Wait()
-		if q, r := b.asks.count()-asked, a.reads.count()-rounds; q > 2 || r > 2 {
+		if q, r := b.followerReads.roundCount()-asked, a.reads.roundCount()-rounds; q > 2 || r > 2 {
 			t.Fatalf("200 reads took %d questions and %d rounds", q, r)
 		}
 	})

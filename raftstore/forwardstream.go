@@ -17,34 +17,34 @@ type forwardStream struct {
 	conn  *peerConn
 	slots <-chan struct{}
 	begun time.Time
-	over  chan struct{} // closed by the receiving goroutine at its end
+	done  chan struct{} // closed when receiveLoop returns
 
 	mu       sync.Mutex
 	seq      uint64 // of the frame sent last
-	inflight []flight
+	inflight []inflightFrame
 	broken   error     // set once: nothing more is sent
-	retired  time.Time // no answer is waited for any longer; zero while peer leads
+	retired  time.Time // deadline for outstanding replies; zero while peer is the leader
 }
 
-type flight struct {
+type inflightFrame struct {
 	seq   uint64
 	batch []*proposal
 	until time.Time
 }
 
-// openForwards dials the leader, for as long as it is the leader known here.
-func (s *Store) openForwards(id ServerID, addr string, slots <-chan struct{}) (*forwardStream, error) {
-	peer, addr, err := s.trans.target(id.raftID(), raftAddress(id, addr))
+// openForwardStream dials the leader, and gives up if the known leader changes.
+func (s *Store) openForwardStream(id ServerID, addr string, slots <-chan struct{}) (*forwardStream, error) {
+	peer, addr, err := s.trans.resolveTarget(id.raftID(), raftAddress(id, addr))
 	if err != nil {
 		return nil, err
 	}
 	ctx, cancel := s.whileLeader(s.trans.ctx, id)
 	defer cancel()
-	conn, err := s.trans.dialFor(ctx, peer, addr)
+	conn, err := s.trans.dialPeerContext(ctx, peer, addr)
 	if err != nil {
 		return nil, err
 	}
-	return &forwardStream{s: s, peer: peer, addr: addr, conn: conn, begun: time.Now(), slots: slots, over: make(chan struct{})}, nil
+	return &forwardStream{s: s, peer: peer, addr: addr, conn: conn, begun: time.Now(), slots: slots, done: make(chan struct{})}, nil
 }
 
 // whileLeader is a context that ends when id is no longer the leader known here.
@@ -52,7 +52,7 @@ func (s *Store) whileLeader(ctx context.Context, id ServerID) (context.Context, 
 	ctx, cancel := context.WithCancel(ctx)
 	go func() {
 		for {
-			news := s.leaders.news()
+			news := s.leaders.nextChange()
 			if now, _, ok := s.Leader(); !ok || now != id {
 				cancel()
 				return
@@ -67,54 +67,54 @@ func (s *Store) whileLeader(ctx context.Context, id ServerID) (context.Context, 
 	return ctx, cancel
 }
 
-// ended reports whether another stream must be opened. One that is retired may go
-// on: its peer would forget for another one what it has to answer.
-func (st *forwardStream) ended() bool {
+// isBroken reports whether a new stream is needed. A retired stream is not replaced yet, because a new stream would make
+// the peer drop the replies that it still owes on this one.
+func (st *forwardStream) isBroken() bool {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	return st.broken != nil
 }
 
-// send writes one frame. The forwarder's one goroutine calls it, and it takes
+// sendBatch writes one frame. The forwarder's one goroutine calls it, and it takes
 // no lock while it writes.
-func (st *forwardStream) send(batch []*proposal) {
-	w := wireForward{Header: st.s.trans.header()}
+func (st *forwardStream) sendBatch(batch []*proposal) {
+	w := wireForward{Header: st.s.trans.ownHeader()}
 	for _, p := range batch {
 		w.Entries = append(w.Entries, p.entry)
 	}
-	if seq, ok := st.begin(batch); ok {
+	if seq, ok := st.trackFrame(batch); ok {
 		w.Seq = seq
 	} else {
-		finishAll(batch, errNotTaken)
+		finishAll(batch, errNotAppended)
 		<-st.slots
 		return
 	}
 	payload, err := codec.Marshal(&w)
 	if err == nil {
-		st.conn.SetWriteDeadline(st.s.trans.deadline(len(payload)))
+		st.conn.SetWriteDeadline(st.s.trans.deadlineFor(len(payload)))
 		if err = writeFrame(st.conn.w, frameForward, payload); err == nil {
 			err = st.conn.w.Flush()
 		}
 	}
 	if err != nil {
-		st.fail(err) // the receiving goroutine answers what is in flight
+		st.closeWithError(err) // receiveLoop fails the frames in flight
 	}
 }
 
-// begin notes a frame as in flight, before a byte of it is sent.
-func (st *forwardStream) begin(batch []*proposal) (seq uint64, ok bool) {
+// trackFrame records a frame as in flight. It must be called before any of the frame is sent.
+func (st *forwardStream) trackFrame(batch []*proposal) (seq uint64, ok bool) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	if st.broken != nil || !st.retired.IsZero() {
 		return 0, false
 	}
 	st.seq++
-	st.inflight = append(st.inflight, flight{seq: st.seq, batch: batch, until: time.Now().Add(forwardLimit)})
+	st.inflight = append(st.inflight, inflightFrame{seq: st.seq, batch: batch, until: time.Now().Add(forwardTimeout)})
 	st.setDeadline()
 	return st.seq, true
 }
 
-// setDeadline is the instant until which an answer is waited for; it needs mu.
+// setDeadline sets the read deadline for the next reply. The caller holds mu.
 func (st *forwardStream) setDeadline() {
 	var until time.Time
 	if len(st.inflight) > 0 {
@@ -126,47 +126,46 @@ func (st *forwardStream) setDeadline() {
 	st.conn.SetReadDeadline(until)
 }
 
-// fail ends the stream.
-func (st *forwardStream) fail(err error) {
+// closeWithError ends the stream.
+func (st *forwardStream) closeWithError(err error) {
 	st.mu.Lock()
 	if st.broken == nil {
 		st.broken = err
 	}
 	st.mu.Unlock()
-	st.s.trans.release(st.conn)
+	st.s.trans.closeConn(st.conn)
 }
 
-// watch retires the stream while its peer is not the leader known here. What is in
+// watchLeader retires the stream while its peer is not the leader known here. What is in
 // flight when that takes too long has an unknown outcome.
-func (st *forwardStream) watch() {
+func (st *forwardStream) watchLeader() {
 	for {
-		news := st.s.leaders.news()
+		news := st.s.leaders.nextChange()
 		switch now, _, known := st.s.Leader(); {
 		case !known:
-			st.retire(st.s.patience()) // it may be heard again
+			st.retireWithin(st.s.leaderWaitTimeout()) // the same leader may come back
 		case now != st.peer:
-			st.retire(st.s.cfg.Timeouts.Heartbeat / 2)
+			st.retireWithin(st.s.cfg.Timeouts.Heartbeat / 2)
 		default:
-			st.resume()
+			st.cancelRetirement()
 		}
 		select {
 		case <-news:
-		case <-st.over:
+		case <-st.done:
 			return
 		}
 	}
 }
 
-// retire sends nothing more, and gives an answer that is on its way this time to
-// arrive. Of two calls the earlier end counts: a leader that has lost its power
-// says nothing, and one that has lost its leadership has heard of the next one
-// by the time that this server has.
-func (st *forwardStream) retire(patience time.Duration) {
+// retireWithin stops sending, and gives outstanding replies the given time to arrive. If it is called twice, the earlier
+// deadline applies. Waiting longer would not help: a crashed leader never replies, and a deposed one learns of its
+// successor about when this server does.
+func (st *forwardStream) retireWithin(timeout time.Duration) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	until := time.Now()
 	if len(st.inflight) > 0 {
-		until = until.Add(patience)
+		until = until.Add(timeout)
 	}
 	if st.retired.IsZero() || until.Before(st.retired) {
 		st.retired = until
@@ -174,9 +173,8 @@ func (st *forwardStream) retire(patience time.Duration) {
 	}
 }
 
-// resume goes on where the leader was not heard for a moment. It is too late where
-// the end has come.
-func (st *forwardStream) resume() {
+// cancelRetirement resumes a stream whose leader was only briefly out of contact. It has no effect once the deadline has passed.
+func (st *forwardStream) cancelRetirement() {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	if time.Now().Before(st.retired) {
@@ -185,15 +183,15 @@ func (st *forwardStream) resume() {
 	}
 }
 
-// receive takes the answers until the stream ends.
-func (st *forwardStream) receive() {
-	defer close(st.over)
+// receiveLoop takes the answers until the stream ends.
+func (st *forwardStream) receiveLoop() {
+	defer close(st.done)
 	for {
 		err := st.receiveOne()
 		if err == nil {
 			continue
 		}
-		st.fail(err)
+		st.closeWithError(err)
 		break
 	}
 	st.mu.Lock()
@@ -201,8 +199,7 @@ func (st *forwardStream) receive() {
 	st.inflight = nil
 	err := ErrOutcomeUnknown
 	if isRefusal(st.broken) {
-		// Frames are taken in order, and a refusal ends the connection: no frame
-		// from the refused one on was taken.
+		// The leader handles frames in order and closes the connection after a refusal, so it accepted none of the remaining frames.
 		err = fmt.Errorf("%w: %w", ErrNoQuorum, st.broken)
 	}
 	st.mu.Unlock()
@@ -238,13 +235,13 @@ func (st *forwardStream) receiveOne() error {
 	st.inflight = st.inflight[1:]
 	st.setDeadline()
 	st.mu.Unlock()
-	st.settle(fl.batch, outcomes)
+	st.deliverOutcomes(fl.batch, outcomes)
 	<-st.slots
 	return nil
 }
 
-// settle gives each proposal its outcome.
-func (st *forwardStream) settle(batch []*proposal, outcomes []wireOutcome) {
+// deliverOutcomes gives each proposal its outcome.
+func (st *forwardStream) deliverOutcomes(batch []*proposal, outcomes []wireOutcome) {
 	var newest wireOutcome
 	for i, o := range outcomes {
 		p := batch[i]
@@ -256,7 +253,7 @@ func (st *forwardStream) settle(batch []*proposal, outcomes []wireOutcome) {
 			}
 			p.finish(nil)
 		case outcomeNotLeader, outcomeHalted:
-			p.finish(errNotTaken)
+			p.finish(errNotAppended)
 		case outcomeBusy:
 			p.finish(ErrBusy)
 		default:
@@ -264,6 +261,6 @@ func (st *forwardStream) settle(batch []*proposal, outcomes []wireOutcome) {
 		}
 	}
 	if newest.Index > 0 {
-		st.s.hints.give(hint{leader: st.peer, addr: st.addr, leaderTerm: newest.Term, index: newest.Index, term: newest.Term})
+		st.s.hints.offerHint(commitHint{leader: st.peer, addr: st.addr, leaderTerm: newest.Term, index: newest.Index, term: newest.Term})
 	}
 }

@@ -11,21 +11,21 @@ type wireForward struct {
 	Entries [][]byte
 }
 
-// wireAsk asks the leader for a read index.
-type wireAsk struct {
+// wireReadIndexRequest asks the leader for a read index.
+type wireReadIndexRequest struct {
 	_      struct{} `cbor:",toarray"`
 	Header wireHeader
 }
 
-// outcomeCode says what became of a forwarded proposal or a question.
+// outcomeCode is the result of a forwarded proposal or a read index request.
 type outcomeCode uint8
 
-// Zero is none of them: what nobody has filled in says nothing.
+// Zero is not a valid code, so an unset field is never mistaken for a result.
 const (
 	outcomeDone      outcomeCode = 1 // committed at Index in Term; or the read index
 	outcomeNotLeader outcomeCode = 2 // this server does not lead: nothing was appended
 	outcomeUnknown   outcomeCode = 3 // appended, and leadership was lost
-	outcomeBusy      outcomeCode = 4 // the leader takes no more: nothing was appended
+	outcomeBusy      outcomeCode = 4 // the leader's backlog is full: nothing was appended
 	outcomeHalted    outcomeCode = 5 // the leader's machine has halted: nothing was appended
 )
 
@@ -37,8 +37,8 @@ type wireOutcome struct {
 	Term  uint64
 }
 
-// check refuses what no leader says.
-func (o wireOutcome) check() error {
+// checkWellFormed rejects an outcome that no correct leader sends.
+func (o wireOutcome) checkWellFormed() error {
 	switch {
 	case o.Code < outcomeDone || o.Code > outcomeHalted:
 		return fmt.Errorf("%w: outcome %d", ErrPeer, o.Code)
@@ -57,10 +57,9 @@ type wireOutcomes struct {
 	Outcomes []wireOutcome
 }
 
-// wireIndex answers a wireAsk: with outcomeDone, what is applied up to Index is
-// all that was committed before the question, in LeaderTerm. EntryTerm is the
-// term of the entry at Index, 0 where the leader no longer has it.
-type wireIndex struct {
+// wireReadIndexReply answers a wireReadIndexRequest. With outcomeDone, Index covers everything committed before the request, as proved in
+// LeaderTerm. EntryTerm is the term of the entry at Index, or 0 if the leader has compacted it.
+type wireReadIndexReply struct {
 	_          struct{} `cbor:",toarray"`
 	Code       outcomeCode
 	LeaderTerm uint64
@@ -70,10 +69,10 @@ type wireIndex struct {
 
 func decodeForward(payload []byte, peer ServerID, seq uint64) ([][]byte, error) {
 	var w wireForward
-	if err := unmarshal(payload, &w); err != nil {
+	if err := decodeCBOR(payload, &w); err != nil {
 		return nil, fmt.Errorf("%w: forwarded proposals: %w", ErrPeer, err)
 	}
-	if _, err := w.Header.check(peer); err != nil {
+	if _, err := w.Header.checkSender(peer); err != nil {
 		return nil, err
 	}
 	if w.Seq != seq {
@@ -97,42 +96,42 @@ func decodeForward(payload []byte, peer ServerID, seq uint64) ([][]byte, error) 
 
 func decodeOutcomes(payload []byte, seq uint64, entries int) ([]wireOutcome, error) {
 	var w wireOutcomes
-	if err := unmarshal(payload, &w); err != nil {
+	if err := decodeCBOR(payload, &w); err != nil {
 		return nil, fmt.Errorf("%w: outcomes: %w", ErrPeer, err)
 	}
 	if w.Seq != seq || len(w.Outcomes) != entries {
 		return nil, fmt.Errorf("%w: outcomes of another frame", ErrPeer)
 	}
 	for _, o := range w.Outcomes {
-		if err := o.check(); err != nil {
+		if err := o.checkWellFormed(); err != nil {
 			return nil, err
 		}
 	}
 	return w.Outcomes, nil
 }
 
-func decodeAsk(payload []byte, peer ServerID) error {
-	var w wireAsk
-	if err := unmarshal(payload, &w); err != nil {
+func decodeReadIndexRequest(payload []byte, peer ServerID) error {
+	var w wireReadIndexRequest
+	if err := decodeCBOR(payload, &w); err != nil {
 		return fmt.Errorf("%w: question: %w", ErrPeer, err)
 	}
-	_, err := w.Header.check(peer)
+	_, err := w.Header.checkSender(peer)
 	return err
 }
 
-func decodeIndex(payload []byte) (wireIndex, error) {
-	var w wireIndex
-	if err := unmarshal(payload, &w); err != nil {
-		return wireIndex{}, fmt.Errorf("%w: read index: %w", ErrPeer, err)
+func decodeReadIndexReply(payload []byte) (wireReadIndexReply, error) {
+	var w wireReadIndexReply
+	if err := decodeCBOR(payload, &w); err != nil {
+		return wireReadIndexReply{}, fmt.Errorf("%w: read index: %w", ErrPeer, err)
 	}
 	zero := w.LeaderTerm == 0 && w.Index == 0 && w.EntryTerm == 0
 	switch {
 	case w.Code < outcomeDone || w.Code > outcomeHalted, w.Code == outcomeBusy, w.Code == outcomeUnknown:
-		return wireIndex{}, fmt.Errorf("%w: answer %d to a question", ErrPeer, w.Code)
+		return wireReadIndexReply{}, fmt.Errorf("%w: answer %d to a question", ErrPeer, w.Code)
 	case w.Code == outcomeDone && (w.LeaderTerm == 0 || w.Index == 0 || w.EntryTerm > w.LeaderTerm):
-		return wireIndex{}, fmt.Errorf("%w: a read index without a place in the log", ErrPeer)
+		return wireReadIndexReply{}, fmt.Errorf("%w: a read index without a place in the log", ErrPeer)
 	case w.Code != outcomeDone && !zero:
-		return wireIndex{}, fmt.Errorf("%w: a read index of a server that does not lead", ErrPeer)
+		return wireReadIndexReply{}, fmt.Errorf("%w: a read index of a server that does not lead", ErrPeer)
 	}
 	return w, nil
 }

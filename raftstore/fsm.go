@@ -29,12 +29,12 @@ type fsm struct {
 	members *members
 	log     *slog.Logger
 
-	results  results
-	restored atomic.Uint64 // counts snapshots that were installed
-	progress progress
-	halt     sync.Once
-	haltedCh chan struct{} // closed when the machine has halted
-	settling diskLock      // held from the storing of a snapshot of ours until raft knows of it: see Persist
+	results      resultTracker
+	restored     atomic.Uint64 // counts snapshots that were installed
+	progress     progress
+	haltOnce     sync.Once
+	haltedCh     chan struct{} // closed when the machine has halted
+	snapshotLock diskLock      // held from storing a local snapshot until raft has recorded it; see Persist
 }
 
 // progress is the index of the last entry or configuration applied, and the
@@ -43,7 +43,7 @@ type progress struct {
 	mu      sync.Mutex
 	applied uint64
 	chain   [32]byte
-	changed chan struct{} // closed at the next change; nil while nobody looks
+	changed chan struct{} // closed at the next change; nil while nobody waits
 }
 
 func (p *progress) set(index uint64, chain [32]byte) {
@@ -62,8 +62,8 @@ func (p *progress) get() (index uint64, chain [32]byte) {
 	return p.applied, p.chain
 }
 
-// look returns the index and a channel that is closed when it changes.
-func (p *progress) look() (uint64, <-chan struct{}) {
+// watchApplied returns the index and a channel that is closed when it changes.
+func (p *progress) watchApplied() (uint64, <-chan struct{}) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.changed == nil {
@@ -90,20 +90,20 @@ func (f *fsm) isHalted() bool {
 	}
 }
 
-func (f *fsm) stop(why string, attrs ...any) {
-	f.halt.Do(func() {
+func (f *fsm) haltMachine(why string, attrs ...any) {
+	f.haltOnce.Do(func() {
 		f.log.Error("the machine is halted: this server applies and serves nothing any more; "+why, attrs...)
 		close(f.haltedCh)
 	})
 }
 
-// stopped asks a Halter.
-func (f *fsm) stopped(index uint64) bool {
+// checkHalter halts the fsm and returns true if the machine is a Halter that has halted.
+func (f *fsm) checkHalter(index uint64) bool {
 	h, ok := f.machine.(Halter)
 	if !ok || !h.Halted() {
 		return false
 	}
-	f.stop("it does not understand an entry", "index", index)
+	f.haltMachine("it does not understand an entry", "index", index)
 	return true
 }
 
@@ -112,49 +112,47 @@ var (
 	_ raft.ConfigurationStore = (*fsm)(nil)
 )
 
-// applied is what an entry came to: the term it has in the log, and what the
-// machine returned for it.
-type applied struct {
+// applyResult is the term of an applied entry, and what the machine returned for it.
+type applyResult struct {
 	term   uint64
 	result any
 	halted bool // the machine has halted, at this entry or before
 }
 
-// Apply hands a command to the machine and returns an applied.
+// Apply passes a command to the machine and returns an applyResult.
 func (f *fsm) Apply(l *raft.Log) (out any) {
 	if f.isHalted() {
-		return applied{term: l.Term, halted: true}
+		return applyResult{term: l.Term, halted: true}
 	}
 	defer func() {
 		if r := recover(); r != nil {
 			// The value is not logged: it may hold a piece of the entry.
-			f.stop("it panicked on an entry", "index", l.Index, "panic_type", fmt.Sprintf("%T", r))
-			out = applied{term: l.Term, halted: true}
+			f.haltMachine("it panicked on an entry", "index", l.Index, "panic_type", fmt.Sprintf("%T", r))
+			out = applyResult{term: l.Term, halted: true}
 		}
 	}()
 	result := f.machine.Apply(l.Index, l.Data)
-	if f.stopped(l.Index) {
-		return applied{term: l.Term, halted: true}
+	if f.checkHalter(l.Index) {
+		return applyResult{term: l.Term, halted: true}
 	}
 	_, chain := f.progress.get() // nobody else sets it
 	sum := sha256.Sum256(l.Data)
-	f.results.applied(sum, l.Index, l.Term, result)
+	f.results.recordResult(sum, l.Index, l.Term, result)
 	f.progress.set(l.Index, extendChain(chain, l.Index, l.Term, sum))
-	return applied{term: l.Term, result: result}
+	return applyResult{term: l.Term, result: result}
 }
 
 // StoreConfiguration follows committed configurations.
 func (f *fsm) StoreConfiguration(index uint64, c raft.Configuration) {
-	f.members.update(index, c)
+	f.members.applyConfiguration(index, c)
 	if !f.isHalted() {
 		_, chain := f.progress.get()
 		f.progress.set(index, chain)
 	}
 }
 
-// survive makes an error of a panic of the machine, which would end the process
-// and with it the secrets it holds.
-func survive(doing string, err *error) {
+// recoverMachinePanic turns a panic of the machine into an error. A panic would end the process and lose the secrets in its memory.
+func recoverMachinePanic(doing string, err *error) {
 	if r := recover(); r != nil {
 		*err = fmt.Errorf("raftstore: the machine panicked while %s (%T)", doing, r)
 	}
@@ -166,17 +164,17 @@ func (f *fsm) Snapshot() (out raft.FSMSnapshot, err error) {
 	if f.isHalted() {
 		return nil, ErrHalted
 	}
-	defer survive("capturing its state", &err)
+	defer recoverMachinePanic("capturing its state", &err)
 	w, err := f.machine.Snapshot()
 	if err != nil {
 		return nil, err
 	}
 	applied, chain := f.progress.get()
-	return &fsmSnapshot{applied: applied, chain: chain, state: w, settling: &f.settling}, nil
+	return &fsmSnapshot{applied: applied, chain: chain, state: w, snapshotLock: &f.snapshotLock}, nil
 }
 
-// Restore replaces the machine's state. A halted machine keeps the one it has,
-// and raft the snapshot, so that this server goes on storing entries and voting.
+// Restore replaces the machine's state. A halted machine keeps its state, but raft still stores the snapshot, so that
+// this server can continue to store entries and vote.
 func (f *fsm) Restore(rc io.ReadCloser) error {
 	defer rc.Close()
 	if f.isHalted() {
@@ -190,60 +188,59 @@ func (f *fsm) Restore(rc io.ReadCloser) error {
 	if err != nil {
 		return err
 	}
-	if now, _ := f.progress.get(); applied < now { // see installSnapshot, which does not let it come to this
+	if now, _ := f.progress.get(); applied < now { // installSnapshot already prevents this
 		return fmt.Errorf("%w: a snapshot of %d where %d is applied", ErrPeer, applied, now)
 	}
 	f.restored.Add(1)
-	if err := f.restore(rc, applied); err != nil {
+	if err := f.restoreMachine(rc, applied); err != nil {
 		return err
 	}
 	f.progress.set(applied, chain)
 	return nil
 }
 
-// restore hands the state to the machine, which a panic leaves in no state at all.
-func (f *fsm) restore(state io.Reader, applied uint64) (err error) {
+// restoreMachine passes the state to the machine. A panic leaves the machine in an undefined state, so it is halted.
+func (f *fsm) restoreMachine(state io.Reader, applied uint64) (err error) {
 	defer func() {
 		if r := recover(); r != nil {
-			f.stop("it panicked on a snapshot", "index", applied, "panic_type", fmt.Sprintf("%T", r))
+			f.haltMachine("it panicked on a snapshot", "index", applied, "panic_type", fmt.Sprintf("%T", r))
 			err = ErrHalted
 		}
 	}()
 	if err := f.machine.Restore(state); err != nil {
 		return fmt.Errorf("raftstore: restoring the machine: %w", err)
 	}
-	if f.stopped(applied) {
+	if f.checkHalter(applied) {
 		return ErrHalted
 	}
 	return nil
 }
 
 type fsmSnapshot struct {
-	applied  uint64
-	chain    [32]byte
-	state    io.WriterTo
-	settling *diskLock
-	held     bool // settling is, by this snapshot
+	applied      uint64
+	chain        [32]byte
+	state        io.WriterTo
+	snapshotLock *diskLock
+	locked       bool // this snapshot holds snapshotLock
 }
 
-// Persist writes the state to the sink and closes it, or cancels it. From then
-// until Release no snapshot of a leader is installed. Raft says in between, in a
-// goroutine that the host may stop there, which snapshot is its last: if a newer
-// one were installed meanwhile, raft would take the older one for the last. As a
-// leader it would find nothing in its log that lies between the two, and send its
-// snapshot for ever to whoever needs that.
+// Persist writes the state to the sink and closes it, or cancels it on error. From then until Release, it blocks the
+// installation of a leader's snapshot. In that interval raft records this snapshot as its latest, in a goroutine that
+// the host can pause. If a newer snapshot were installed meanwhile, raft would record the older one as the latest. As
+// leader it would then not find the entries between the two, and would resend its snapshot forever to any follower that
+// needs them.
 func (s *fsmSnapshot) Persist(sink raft.SnapshotSink) error {
-	if err := s.write(sink); err != nil {
+	if err := s.writeState(sink); err != nil {
 		sink.Cancel()
 		return err
 	}
-	s.settling.Lock()
-	s.held = true
+	s.snapshotLock.Lock()
+	s.locked = true
 	return sink.Close()
 }
 
-func (s *fsmSnapshot) write(w io.Writer) (err error) {
-	defer survive("writing its state", &err)
+func (s *fsmSnapshot) writeState(w io.Writer) (err error) {
+	defer recoverMachinePanic("writing its state", &err)
 	if _, err := w.Write(snapshotHeader(s.applied, s.chain)); err != nil {
 		return err
 	}
@@ -251,10 +248,10 @@ func (s *fsmSnapshot) write(w io.Writer) (err error) {
 	return err
 }
 
-// Release is the last that raft does with a snapshot. The view is ordinary memory.
+// Release is raft's last call on a snapshot. The state itself needs no cleanup.
 func (s *fsmSnapshot) Release() {
-	if s.held {
-		s.held = false
-		s.settling.Unlock()
+	if s.locked {
+		s.locked = false
+		s.snapshotLock.Unlock()
 	}
 }

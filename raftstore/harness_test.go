@@ -151,19 +151,19 @@ type testNode struct {
 
 // taker is what a server's peers ask of it, where a test may change what becomes of their proposals.
 type taker struct {
-	host
-	instead atomic.Pointer[host]
+	localStore
+	instead atomic.Pointer[localStore]
 }
 
-func (k *taker) proposeFor(peer ServerID, entries [][]byte, fr *forwarded) error {
+func (k *taker) proposeFor(peer ServerID, entries [][]byte, fr *forwardedBatch) error {
 	if h := k.instead.Load(); h != nil {
 		return (*h).proposeFor(peer, entries, fr)
 	}
-	return k.host.proposeFor(peer, entries, fr)
+	return k.localStore.proposeFor(peer, entries, fr)
 }
 
 // take lets h take the proposals of the server's peers from now on.
-func (n *testNode) take(h host) { n.taker.instead.Store(&h) }
+func (n *testNode) take(h localStore) { n.taker.instead.Store(&h) }
 
 type testDialer struct {
 	net  *testNet
@@ -245,8 +245,8 @@ func (n *testNet) open(t *testing.T, id ServerID, addr string, key secret.Key, c
 		Archive: node.archive, ArchiveKey: key, Logger: testLogger()}
 	change(&cfg)
 	var err error
-	if node.Store, err = open(cfg, func(t *transport) raft.Transport {
-		node.taker.host, t.host = t.host, &node.taker
+	if node.Store, err = openWithTransport(cfg, func(t *transport) raft.Transport {
+		node.taker.localStore, t.store = t.store, &node.taker
 		return t
 	}); err != nil {
 		t.Fatal(err)

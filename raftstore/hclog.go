@@ -16,25 +16,25 @@ import (
 // indexes and terms, never the content of an entry. Its levels are lowered by
 // one: what it calls an error is mostly a peer that is down.
 type hclogAdapter struct {
-	log     *slog.Logger
-	name    string
-	implied []any
-	once    *onceIn
+	log      *slog.Logger
+	name     string
+	implied  []any
+	throttle *logThrottle
 }
 
 // repeatEvery is how often one warning of raft's is shown: it repeats them with
 // every attempt to reach a peer that is down.
 const repeatEvery = 10 * time.Second
 
-type onceIn struct {
+type logThrottle struct {
 	mu   sync.Mutex
 	last map[string]time.Time // by message, of which raft has a few dozen, or by peer
 }
 
-// maxRemembered bounds last; beyond it everything is news again.
+// maxRemembered bounds logThrottle.last. At the limit, the throttle forgets all messages.
 const maxRemembered = 1024
 
-func (o *onceIn) again(msg string, now time.Time) bool {
+func (o *logThrottle) isRepeat(msg string, now time.Time) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if now.Sub(o.last[msg]) < repeatEvery {
@@ -48,7 +48,7 @@ func (o *onceIn) again(msg string, now time.Time) bool {
 }
 
 func newHclog(log *slog.Logger) *hclogAdapter {
-	return &hclogAdapter{log: log, name: "raft", once: &onceIn{last: map[string]time.Time{}}}
+	return &hclogAdapter{log: log, name: "raft", throttle: &logThrottle{last: map[string]time.Time{}}}
 }
 
 var _ hclog.Logger = (*hclogAdapter)(nil)
@@ -63,13 +63,13 @@ func slogLevel(l hclog.Level) slog.Level {
 	return slog.LevelDebug
 }
 
-func (h *hclogAdapter) enabled(l hclog.Level) bool {
+func (h *hclogAdapter) isEnabled(l hclog.Level) bool {
 	return h.log.Enabled(context.Background(), slogLevel(l))
 }
 
 // Log passes one message on; hclog.Format values are rendered first.
 func (h *hclogAdapter) Log(l hclog.Level, msg string, args ...any) {
-	if l == hclog.Off || !h.enabled(l) {
+	if l == hclog.Off || !h.isEnabled(l) {
 		return
 	}
 	out := make([]any, 0, len(args)+1)
@@ -86,7 +86,7 @@ func (h *hclogAdapter) Log(l hclog.Level, msg string, args ...any) {
 		out = append(out, a)
 	}
 	level := slogLevel(l)
-	if level >= slog.LevelWarn && h.once.again(msg, time.Now()) {
+	if level >= slog.LevelWarn && h.throttle.isRepeat(msg, time.Now()) {
 		level = slog.LevelDebug
 	}
 	h.log.Log(context.Background(), level, msg, out...)
@@ -107,17 +107,17 @@ func (h *hclogAdapter) Info(msg string, args ...any)  { h.Log(hclog.Info, msg, a
 func (h *hclogAdapter) Warn(msg string, args ...any)  { h.Log(hclog.Warn, msg, args...) }
 func (h *hclogAdapter) Error(msg string, args ...any) { h.Log(hclog.Error, msg, args...) }
 
-func (h *hclogAdapter) IsTrace() bool { return h.enabled(hclog.Trace) }
-func (h *hclogAdapter) IsDebug() bool { return h.enabled(hclog.Debug) }
-func (h *hclogAdapter) IsInfo() bool  { return h.enabled(hclog.Info) }
-func (h *hclogAdapter) IsWarn() bool  { return h.enabled(hclog.Warn) }
-func (h *hclogAdapter) IsError() bool { return h.enabled(hclog.Error) }
+func (h *hclogAdapter) IsTrace() bool { return h.isEnabled(hclog.Trace) }
+func (h *hclogAdapter) IsDebug() bool { return h.isEnabled(hclog.Debug) }
+func (h *hclogAdapter) IsInfo() bool  { return h.isEnabled(hclog.Info) }
+func (h *hclogAdapter) IsWarn() bool  { return h.isEnabled(hclog.Warn) }
+func (h *hclogAdapter) IsError() bool { return h.isEnabled(hclog.Error) }
 
 func (h *hclogAdapter) ImpliedArgs() []any { return h.implied }
 
 func (h *hclogAdapter) With(args ...any) hclog.Logger {
 	all := append(append([]any(nil), h.implied...), args...)
-	return &hclogAdapter{log: h.log.With(args...), name: h.name, implied: all, once: h.once}
+	return &hclogAdapter{log: h.log.With(args...), name: h.name, implied: all, throttle: h.throttle}
 }
 
 func (h *hclogAdapter) Name() string { return h.name }
@@ -125,7 +125,7 @@ func (h *hclogAdapter) Name() string { return h.name }
 func (h *hclogAdapter) Named(name string) hclog.Logger { return h.ResetNamed(h.name + name) }
 
 func (h *hclogAdapter) ResetNamed(name string) hclog.Logger {
-	return &hclogAdapter{log: h.log, name: name, implied: h.implied, once: h.once}
+	return &hclogAdapter{log: h.log, name: name, implied: h.implied, throttle: h.throttle}
 }
 
 // SetLevel does nothing: the slog handler decides.
@@ -133,7 +133,7 @@ func (h *hclogAdapter) SetLevel(hclog.Level) {}
 
 func (h *hclogAdapter) GetLevel() hclog.Level {
 	for _, l := range []hclog.Level{hclog.Debug, hclog.Warn} {
-		if h.enabled(l) {
+		if h.isEnabled(l) {
 			return l
 		}
 	}

@@ -6,33 +6,31 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// hint is what the answer of a leader says of its commit index: the entry at
-// index, of term, is committed, and leaderTerm is the term it leads. It is what
-// the leader's next AppendEntries request, up to two commit intervals later,
-// would say, and is given to raft in that very form: raft checks the term, that
-// this server has the entry and that its term is the same, and commits up to it.
-// So an answer speaks with no more authority than the request that follows it.
-type hint struct {
+// commitHint is what a leader's reply reveals about its commit index: the entry at (index, term) is committed, according to
+// the leader of leaderTerm. The leader's next AppendEntries request would say the same up to two commit intervals
+// later, and the hint is passed to raft as such a request. Raft checks the leader's term and that it has the matching
+// entry before it commits. A hint therefore has no more authority than that request.
+type commitHint struct {
 	leader      ServerID
 	addr        string
 	leaderTerm  uint64
 	index, term uint64
 }
 
-// hints passes on the newest one once this server has the entry, so that a
-// client of a follower waits for the commit and not for the next request.
-type hints struct {
+// commitHints delivers the newest hint as soon as this server has the entry, so that a follower's client need not wait for
+// the leader's next request.
+type commitHints struct {
 	s *Store
 
 	mu      sync.Mutex
-	next    hint // zero: none
+	next    commitHint // zero: none
 	running bool
 	closed  bool
 	work    sync.WaitGroup
 }
 
-// give never blocks; an older hint is replaced.
-func (h *hints) give(n hint) {
+// offerHint replaces any older hint with n. It never blocks.
+func (h *commitHints) offerHint(n commitHint) {
 	if n.index == 0 || n.term == 0 || h.s.raft.CommitIndex() >= n.index {
 		return
 	}
@@ -44,44 +42,44 @@ func (h *hints) give(n hint) {
 	h.next = n
 	if !h.running {
 		h.running = true
-		h.work.Go(h.run)
+		h.work.Go(h.deliverLoop)
 	}
 }
 
-func (h *hints) close() {
+func (h *commitHints) close() {
 	h.mu.Lock()
 	h.closed = true
 	h.mu.Unlock()
 	h.work.Wait()
 }
 
-func (h *hints) take() (n hint, ok bool) {
+func (h *commitHints) takeHint() (n commitHint, ok bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	n, h.next = h.next, hint{}
+	n, h.next = h.next, commitHint{}
 	if n.index == 0 {
 		h.running = false
 	}
 	return n, n.index != 0
 }
 
-func (h *hints) run() {
+func (h *commitHints) deliverLoop() {
 	for {
-		n, ok := h.take()
+		n, ok := h.takeHint()
 		if !ok {
 			return
 		}
-		if h.await(n) {
+		if h.awaitEntry(n) {
 			h.s.trans.commitUpTo(n)
 		}
 	}
 }
 
-// await waits until the entry is in the log here, as long as it is of use.
-func (h *hints) await(n hint) bool {
+// awaitEntry waits until the hinted entry is in the local log. It returns false if the hint becomes obsolete.
+func (h *commitHints) awaitEntry(n commitHint) bool {
 	for {
-		last, grown := h.s.logs.look()
-		news := h.s.leaders.news()
+		last, grown := h.s.logs.watchLastIndex()
+		news := h.s.leaders.nextChange()
 		if h.s.raft.CommitIndex() >= n.index || h.s.raft.CurrentTerm() != n.leaderTerm {
 			return false
 		}
@@ -98,10 +96,10 @@ func (h *hints) await(n hint) bool {
 }
 
 // commitUpTo hands the hint to raft's main loop as the request it stands for.
-func (t *transport) commitUpTo(n hint) {
+func (t *transport) commitUpTo(n commitHint) {
 	addr := raftAddress(n.leader, n.addr)
 	h := raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(n.leader.String()), Addr: []byte(addr)}
-	// What raft answers goes to nobody: no acknowledgement comes of it.
-	_, _ = t.dispatch(&raft.AppendEntriesRequest{RPCHeader: h, Term: n.leaderTerm, Leader: h.Addr,
+	// Raft's reply is discarded, so a hint never produces an acknowledgement.
+	_, _ = t.dispatchToRaft(&raft.AppendEntriesRequest{RPCHeader: h, Term: n.leaderTerm, Leader: h.Addr,
 		PrevLogEntry: n.index, PrevLogTerm: n.term, LeaderCommitIndex: n.index}, nil)
 }

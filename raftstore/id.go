@@ -15,14 +15,14 @@ type ServerID [32]byte
 // String is 64 lower-case hexadecimal digits.
 func (id ServerID) String() string { return hex.EncodeToString(id[:]) }
 
-// IsZero reports whether id names nobody.
+// IsZero reports whether id is the zero value, which is invalid.
 func (id ServerID) IsZero() bool { return id == ServerID{} }
 
 func (id ServerID) short() string { return hex.EncodeToString(id[:6]) }
 
 func (id ServerID) raftID() raft.ServerID { return raft.ServerID(id.String()) }
 
-// ParseServerID reads the form of String, and only that.
+// ParseServerID parses exactly the format that String produces.
 func ParseServerID(s string) (ServerID, error) {
 	var id ServerID
 	if len(s) != 64 || s != strings.ToLower(s) {

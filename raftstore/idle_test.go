@@ -30,7 +30,7 @@ func TestIdleClusterOutlivesItsChannels(t *testing.T) {
 		time.Sleep(2 * idleAfter)
 		net.handshake.Store(int64(time.Second))
 		a, b := nodes[0], nodes[1]
-		term, news := a.Term(), b.leaders.news()
+		term, news := a.Term(), b.leaders.nextChange()
 		time.Sleep(2 * maxIdleAge)
 		select {
 		case <-news:
@@ -168,7 +168,7 @@ func TestIdleLeaderOutlivesItsHeartbeats(t *testing.T) {
 				return false
 			}
 			args, err := decodeAppend(b[5:], a.id)
-			if err != nil || !onlyBeats(args) {
+			if err != nil || !isHeartbeat(args) {
 				return false
 			}
 			lost.Add(1)

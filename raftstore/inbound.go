@@ -14,55 +14,55 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// serve answers the requests of one inbound channel until it ends. Requests of
+// serveConn answers the requests of one inbound channel until it ends. Requests of
 // one connection are handled one at a time, which is the back-pressure on a peer.
-func (t *transport) serve(raw net.Conn, peer ServerID) {
-	conn := &inboundConn{Conn: raw, clock: &t.uses}
+func (t *transport) serveConn(raw net.Conn, peer ServerID) {
+	conn := &inboundConn{Conn: raw, clock: &t.readClock}
 	defer conn.Close()
-	idle, err := t.admit(conn, peer)
+	idle, err := t.registerInbound(conn, peer)
 	if err != nil {
-		t.refuse(peer, err)
+		t.logRefusal(peer, err)
 		return
 	}
 	if idle != nil {
 		idle.Close()
 	}
 	defer t.serving.Done()
-	defer t.forget(conn, peer)
+	defer t.unregisterInbound(conn, peer)
 	r, w := bufio.NewReaderSize(conn, 16<<10), bufio.NewWriterSize(conn, 16<<10)
 	for {
 		conn.SetDeadline(time.Time{}) // between requests a peer may be silent for as long as it likes
-		ft, payload, err := readFrame(r, func(n int) { conn.SetDeadline(t.deadline(n)) })
+		ft, payload, err := readFrame(r, func(n int) { conn.SetDeadline(t.deadlineFor(n)) })
 		if err != nil {
 			if errors.Is(err, ErrPeer) {
-				t.refuse(peer, err)
+				t.logRefusal(peer, err)
 			}
 			return
 		}
-		if !t.occupy(conn, peer) {
+		if !t.markBusy(conn, peer) {
 			return
 		}
 		switch ft {
 		case frameForward:
 			t.serveForwards(conn, r, w, peer, payload)
 			return
-		case frameAsk:
-			if !t.answerAsk(conn, w, peer, payload) {
+		case frameReadIndex:
+			if !t.serveReadIndex(conn, w, peer, payload) {
 				return
 			}
 		default:
-			if !t.answer(conn, r, w, peer, ft, payload) {
+			if !t.serveRequest(conn, r, w, peer, ft, payload) {
 				return
 			}
 		}
-		t.vacate(conn)
+		t.markIdle(conn)
 	}
 }
 
-// inboundConn remembers when it last brought something.
+// inboundConn records when a connection was last read from.
 type inboundConn struct {
 	net.Conn
-	clock *atomic.Uint64 // counts what all of them bring
+	clock *atomic.Uint64 // logical clock that counts the reads of all inbound connections
 	used  atomic.Uint64
 	busy  bool // a request of it is being handled; guarded by the transport's mu
 }
@@ -74,15 +74,13 @@ func (c *inboundConn) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// admit registers a connection. A peer has maxInboundPerPeer of them at most;
-// one more takes the place of the one that has been silent for longest, which
-// the caller closes: the network may keep the end of a connection from us for
-// as long as it likes, and a peer whose connections have all been lost that way
-// must be heard again. One whose request is being handled keeps its place: what
-// waits for raft goes on waiting without its connection, and while the host lets
-// raft wait for the disk a peer that gives up and dials again would fill the
-// memory.
-func (t *transport) admit(conn *inboundConn, peer ServerID) (idle *inboundConn, err error) {
+// registerInbound adds a connection. If the peer already has maxInboundPerPeer, the new one replaces the one that has been idle
+// longest, which the caller must close. The network can hide a disconnect indefinitely, and a peer that lost all its
+// connections that way must be able to reconnect.
+//
+// A connection with a request in progress is never replaced, because the request would keep waiting for raft. While the
+// host stalls raft's disk, a peer that times out and redials could otherwise exhaust memory.
+func (t *transport) registerInbound(conn *inboundConn, peer ServerID) (idle *inboundConn, err error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	switch {
@@ -90,10 +88,10 @@ func (t *transport) admit(conn *inboundConn, peer ServerID) (idle *inboundConn, 
 		return nil, ErrStopped
 	case peer.IsZero() || peer == t.self:
 		return nil, fmt.Errorf("%w: the channel is nobody's or our own", ErrPeer)
-	case t.members.removed(peer):
+	case t.members.wasRemoved(peer):
 		return nil, fmt.Errorf("%w: server %s was removed", ErrPeer, peer.short())
 	}
-	conn.used.Store(t.uses.Add(1))
+	conn.used.Store(t.readClock.Add(1))
 	if len(t.inbound[peer]) >= maxInboundPerPeer {
 		for c := range t.inbound[peer] {
 			if !c.busy && (idle == nil || c.used.Load() < idle.used.Load()) {
@@ -113,22 +111,22 @@ func (t *transport) admit(conn *inboundConn, peer ServerID) (idle *inboundConn, 
 	return idle, nil
 }
 
-// occupy says that a request of conn is being handled, unless it has lost its place.
-func (t *transport) occupy(conn *inboundConn, peer ServerID) bool {
+// markBusy records that conn has a request in progress. It returns false if conn has been replaced.
+func (t *transport) markBusy(conn *inboundConn, peer ServerID) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	conn.busy = t.inbound[peer][conn]
 	return conn.busy
 }
 
-// vacate says that conn waits for its next request.
-func (t *transport) vacate(conn *inboundConn) {
+// markIdle says that conn waits for its next request.
+func (t *transport) markIdle(conn *inboundConn) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	conn.busy = false
 }
 
-func (t *transport) forget(conn *inboundConn, peer ServerID) {
+func (t *transport) unregisterInbound(conn *inboundConn, peer ServerID) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	delete(t.inbound[peer], conn)
@@ -140,34 +138,33 @@ func (t *transport) forget(conn *inboundConn, peer ServerID) {
 	}
 }
 
-func (t *transport) refuse(peer ServerID, err error) {
+func (t *transport) logRefusal(peer ServerID, err error) {
 	t.refused.Add(1)
 	level := slog.LevelWarn
-	if t.warned.again(peer.short(), time.Now()) { // it may try again as often as it likes
+	if t.warned.isRepeat(peer.short(), time.Now()) { // a refused peer can retry without limit
 		level = slog.LevelDebug
 	}
 	t.log.Log(context.Background(), level, "refused a raft peer", "peer", peer.short(), "reason", err)
 }
 
-// answer handles one request and reports whether the connection may go on.
-func (t *transport) answer(conn net.Conn, r *bufio.Reader, w *bufio.Writer, peer ServerID, ft frameType, payload []byte) bool {
-	rep, err := t.handle(conn, r, peer, ft, payload)
-	// The fence is looked at after raft has answered: a write that failed while
-	// it did must not be acknowledged.
+// serveRequest handles one request, and reports whether the connection is still usable.
+func (t *transport) serveRequest(conn net.Conn, r *bufio.Reader, w *bufio.Writer, peer ServerID, ft frameType, payload []byte) bool {
+	rep, err := t.handleRequest(conn, r, peer, ft, payload)
+	// Check the fence after raft has replied, so that a write that failed during the request is not acknowledged.
 	if t.fence.check() != nil || t.ctx.Err() != nil {
 		return false
 	}
-	conn.SetDeadline(t.deadline(0))
+	conn.SetDeadline(t.deadlineFor(0))
 	if err != nil {
 		code := refusedFailed
 		if errors.Is(err, ErrPeer) {
 			code = refusedPeer
-			t.refuse(peer, err)
+			t.logRefusal(peer, err)
 		}
 		if writeFrame(w, frameRefusal, []byte{code}) == nil {
 			w.Flush()
 		}
-		return code != refusedPeer && ft != frameSnapshot // what follows of a snapshot is no request
+		return code != refusedPeer && ft != frameSnapshot // the remaining snapshot chunks must not be read as requests
 	}
 	out, err := codec.Marshal(&rep)
 	if err != nil || writeFrame(w, frameReply, out) != nil {
@@ -176,8 +173,8 @@ func (t *transport) answer(conn net.Conn, r *bufio.Reader, w *bufio.Writer, peer
 	return w.Flush() == nil
 }
 
-func (t *transport) handle(conn net.Conn, r *bufio.Reader, peer ServerID, ft frameType, payload []byte) (wireReply, error) {
-	if t.members.removed(peer) {
+func (t *transport) handleRequest(conn net.Conn, r *bufio.Reader, peer ServerID, ft frameType, payload []byte) (wireReply, error) {
+	if t.members.wasRemoved(peer) {
 		return wireReply{}, fmt.Errorf("%w: server %s was removed", ErrPeer, peer.short())
 	}
 	switch ft {
@@ -195,16 +192,17 @@ func (t *transport) handle(conn net.Conn, r *bufio.Reader, peer ServerID, ft fra
 	return wireReply{}, fmt.Errorf("%w: frame type %d is not a request", ErrPeer, ft)
 }
 
-// asVoter is the id under which raft is asked for a pre-vote: that of some voter
-// of its configuration. Raft refuses candidates that are no voters there; but a
-// candidate may have been made one by an entry that the one who is asked has not
-// got yet. Where a leader commits a voter with that voter's help and dies, the
-// voter would have the only log that may win, and never a vote: a majority that
-// is up would have no leader for ever. The Raft paper (§4.1) gives votes without
-// regard to configurations; who campaigns is a voter by its own log, and those
-// who were removed are refused before this. A vote has no id at all and raft
-// skips the question; the candidate is the address, which is checked.
-func asVoter(c raft.Configuration) []byte {
+// anyVoterID returns the id of some voter in c. Pre-vote requests are passed to raft under this id.
+//
+// Raft rejects a candidate that is not a voter in the local configuration, but the entry that promoted the candidate
+// may not have arrived here yet. Suppose a leader commits a promotion with the new voter's help, and then dies. The new
+// voter may have the only log that can win, yet would never get a vote, so a live quorum would stay leaderless. Raft as
+// specified (Ongaro, §4.1) grants votes regardless of the configuration. A candidate is a voter according to its own
+// log, and removed servers are rejected before this point.
+//
+// A real vote request is passed without an id, which makes raft skip the check. Its candidate is identified by the
+// address, which the transport has verified.
+func anyVoterID(c raft.Configuration) []byte {
 	for _, s := range c.Servers {
 		if s.Suffrage == raft.Voter {
 			return []byte(s.ID)
@@ -218,46 +216,46 @@ func (t *transport) handleVote(peer ServerID, ft frameType, payload []byte) (wir
 	if err != nil {
 		return wireReply{}, err
 	}
-	last, electing := t.host.electing()
+	last, electing := t.store.candidateState()
 	switch ft {
 	case frameVote:
-		h.ID = nil // raft then does not ask its own configuration: see asVoter
-		return t.dispatch(&raft.RequestVoteRequest{RPCHeader: h, Term: w.Term, Candidate: h.Addr,
+		h.ID = nil // makes raft skip its configuration check; see anyVoterID
+		return t.dispatchToRaft(&raft.RequestVoteRequest{RPCHeader: h, Term: w.Term, Candidate: h.Addr,
 			LastLogIndex: w.LastIndex, LastLogTerm: w.LastTerm, LeadershipTransfer: w.Transfer || electing}, nil)
 	case framePreVote:
-		h.ID = asVoter(t.host.configuration())
+		h.ID = anyVoterID(t.store.latestConfiguration())
 		if electing && last != "" {
 			h.Addr = []byte(last)
 		}
-		rep, err := t.dispatch(&raft.RequestPreVoteRequest{RPCHeader: h, Term: w.Term, LastLogIndex: w.LastIndex, LastLogTerm: w.LastTerm}, nil)
-		if t.pulse(peer.raftID()).campaigns.isHasty(time.Now(), t.timeouts.Election) && t.host.holds(w.LastIndex, w.LastTerm) {
-			rep.OK = false // this server's log is as good, so it can campaign itself
+		rep, err := t.dispatchToRaft(&raft.RequestPreVoteRequest{RPCHeader: h, Term: w.Term, LastLogIndex: w.LastIndex, LastLogTerm: w.LastTerm}, nil)
+		if t.heartbeatStateOf(peer.raftID()).campaigns.isHasty(time.Now(), t.timeouts.Election) && t.store.hasLogUpTo(w.LastIndex, w.LastTerm) {
+			rep.OK = false // this server's log is at least as current, so it can campaign itself
 		}
 		if rep.OK && peer.raftID() < t.self.raftID() {
-			t.gaveWay.Add(1)
+			t.preVotesToLowerID.Add(1)
 		}
 		return rep, err
 	}
-	// Raft campaigns on any TimeoutNow, past pre-vote and past a healthy leader.
+	// Raft starts an election on any TimeoutNow, without a pre-vote and despite a healthy leader. Accept it only from the leader.
 	if leader := t.leader.Load(); leader == nil || (*leader)() != peer.raftID() {
 		return wireReply{}, fmt.Errorf("%w: TimeoutNow from a server that is not the leader", ErrPeer)
 	}
-	return t.dispatch(&raft.TimeoutNowRequest{RPCHeader: h}, nil)
+	return t.dispatchToRaft(&raft.TimeoutNowRequest{RPCHeader: h}, nil)
 }
 
-// handleSnapshot takes the whole snapshot before raft sees the request: raft
-// reads it on its main loop, and heartbeats would wait behind a slow stream.
+// handleSnapshot receives the whole snapshot before it passes the request to raft. Raft reads snapshots on its main
+// loop, so a slow stream would block heartbeats.
 func (t *transport) handleSnapshot(conn net.Conn, r *bufio.Reader, peer ServerID, payload []byte) (wireReply, error) {
 	req, err := decodeSnapshot(payload, peer)
 	if err != nil {
 		return wireReply{}, err
 	}
-	if !t.reception.begin(conn) {
+	if !t.receiver.beginReceiving(conn) {
 		return wireReply{}, errPeerFailed
 	}
-	defer t.reception.end(conn)
-	conn.SetDeadline(t.deadline(int(req.Size)))
-	var data pieces // the chunks as they come: a slice that grows would be copied again and again
+	defer t.receiver.endReceiving(conn)
+	conn.SetDeadline(t.deadlineFor(int(req.Size)))
+	var data snapshotChunks // kept in chunks, because a growing slice would be copied repeatedly
 	for left := req.Size; left > 0; {
 		ft, chunk, err := readFrame(r, nil)
 		if err != nil {
@@ -269,14 +267,14 @@ func (t *transport) handleSnapshot(conn net.Conn, r *bufio.Reader, peer ServerID
 		data = append(data, chunk)
 		left -= int64(len(chunk))
 	}
-	if !t.reception.complete(conn) {
+	if !t.receiver.markComplete(conn) {
 		return wireReply{}, errPeerFailed
 	}
-	return t.installSnapshot(req, data.reader())
+	return t.installSnapshot(req, data.newReader())
 }
 
-// dispatch gives the request to raft's main loop and waits for its answer.
-func (t *transport) dispatch(cmd any, body io.Reader) (wireReply, error) {
+// dispatchToRaft gives the request to raft's main loop and waits for its answer.
+func (t *transport) dispatchToRaft(cmd any, body io.Reader) (wireReply, error) {
 	if err := t.fence.check(); err != nil {
 		return wireReply{}, err
 	}

@@ -21,16 +21,13 @@ import (
 // ArchiveKeySize is the length of an archive key in bytes.
 const ArchiveKeySize = chacha20poly1305.KeySize
 
-// Archive takes the sealed records of one boot, in order. It is never read
-// while the store runs. Append may buffer; Sync returns once every record
-// appended before it is durable. A failed call stops the store. The record is
-// valid only during the call. Calls come from one goroutine at a time.
+// Archive stores the encrypted records of one boot, in order. A running store never reads it. Append may buffer, and
+// must not retain the record. Sync returns once all records appended so far are durable. A failed call stops the store.
+// Calls are never concurrent.
 //
-// An archive is trimmed from the front: Cut is called between two records, and
-// Drop, later, removes all that was appended before the last Cut. The store
-// drops only when what it has appended and synced since is enough to recover
-// from. A failed Drop leaves too much behind and stops nothing, unless the next
-// call fails, too.
+// An archive is trimmed from the front. Cut marks a position between two records, and a later Drop removes everything
+// before the last Cut. The store calls Drop only when the records synced since that Cut suffice for a recovery. A
+// failed Drop only wastes space, and does not by itself stop the store.
 type Archive interface {
 	Append(record []byte) error
 	Sync() error
@@ -52,12 +49,10 @@ const (
 	sealOverhead    = chacha20poly1305.NonceSizeX + chacha20poly1305.Overhead
 )
 
-// sealer is the position in a hash chain of sealed records: each record's
-// associated data is (label, cluster, epoch, server, sequence, hash of the
-// sealed record before it), so that a record opens at its own place only.
-// A checkpoint is the exception: its associated data leaves out sequence and
-// hash, which are its content instead, so that it opens with nothing before it
-// and tells where in the chain it stands.
+// sealer encrypts records and tracks the position in their hash chain. A record's associated data is (label, cluster,
+// epoch, server, sequence number, hash of the previous encrypted record), so it decrypts only at its own position. A
+// checkpoint is the exception. It carries the sequence number and hash as content instead, so it can be decrypted
+// without its predecessors and gives its position in the chain.
 type sealer struct {
 	aead  cipher.AEAD
 	chain Chain
@@ -78,19 +73,19 @@ func newSealer(key secret.Key, chain Chain) (*sealer, error) {
 		return nil, fmt.Errorf("%w: archive key: %w", ErrConfig, err)
 	}
 	s := &sealer{aead: aead, chain: chain, seq: 1}
-	s.prev = sha256.Sum256(s.associated())
+	s.prev = sha256.Sum256(s.associatedData())
 	return s, nil
 }
 
-// associated is fixed-width after the label, so no two positions share it.
-func (s *sealer) associated() []byte {
-	b := s.whose(journalLabel)
+// associatedData is fixed-width after the label, so no two positions share it.
+func (s *sealer) associatedData() []byte {
+	b := s.chainPrefix(journalLabel)
 	b = binary.BigEndian.AppendUint64(b, s.seq)
 	return append(b, s.prev[:]...)
 }
 
-// whose says what belongs to this chain, wherever in it.
-func (s *sealer) whose(label string) []byte {
+// chainPrefix returns the part of the associated data that identifies the chain, independent of the position.
+func (s *sealer) chainPrefix(label string) []byte {
 	b := make([]byte, 0, len(label)+1+32+8+32+8+32)
 	b = append(b, label...)
 	b = append(b, 0)
@@ -99,15 +94,15 @@ func (s *sealer) whose(label string) []byte {
 	return append(b, s.chain.Server[:]...)
 }
 
-func (s *sealer) advance(sealed []byte) {
+func (s *sealer) advanceChain(sealed []byte) {
 	s.prev = sha256.Sum256(sealed)
 	s.seq++
 }
 
-func (s *sealer) seal(plain []byte) []byte { return s.sealFor(plain, s.associated()) }
+func (s *sealer) sealNext(plain []byte) []byte { return s.sealFor(plain, s.associatedData()) }
 
-// checkpoint is where the chain stands now.
-func (s *sealer) checkpoint() Record {
+// checkpointRecord returns a record of the current position in the chain.
+func (s *sealer) checkpointRecord() Record {
 	return Record{Kind: RecordCheckpoint, Index: s.seq, Data: bytes.Clone(s.prev[:])}
 }
 
@@ -118,7 +113,7 @@ func (s *sealer) sealFor(plain, associated []byte) []byte {
 		copy(out[markRandom:], epochMark(s.markKey, s.chain, out))
 	}
 	out = s.aead.Seal(out, out, plain, associated)
-	s.advance(out)
+	s.advanceChain(out)
 	return out
 }
 
@@ -133,18 +128,17 @@ const (
 	RecordVote     RecordKind = 4 // in Term the vote went to the server address in Data
 	RecordSnapshot RecordKind = 5 // a snapshot up to Index and Term begins, End bytes long; Data is its configuration
 	RecordChunk    RecordKind = 6 // the next bytes of the snapshot that began last; other records may lie in between
-	// RecordCheckpoint is the record of sequence number Index after one with the
-	// hash Data. What an archive needs to be recovered from follows it: term, vote,
-	// the log behind the snapshot, the snapshot. The first record of a trimmed
-	// archive is one. It proves that this server wrote it and nothing more.
+	// RecordCheckpoint has sequence number Index, and follows a record with the hash Data. It is followed by everything
+	// that a recovery needs: the term, the vote, the log after the snapshot, and the snapshot. A trimmed archive begins
+	// with a checkpoint. It proves only that this server wrote it.
 	RecordCheckpoint RecordKind = 7
 )
 
-// RecordLog may tell of an index again. With the same term it is the same entry,
-// which a checkpoint repeats, and changes nothing: the archive may end before all
-// behind it has been repeated. With another term it replaces that entry and all behind it.
+// An index can appear in several RecordLog records. With the same term, it is the same entry repeated after a
+// checkpoint. It must then change nothing, because the archive may end before the later entries are repeated. With a
+// different term, it replaces that entry and all later ones.
 
-// Record is one opened journal record; which fields count is said at the kinds.
+// Record is a decrypted journal record. Each RecordKind documents the fields that it uses.
 type Record struct {
 	_     struct{} `cbor:",toarray"`
 	Kind  RecordKind
@@ -158,26 +152,26 @@ type Record struct {
 // journal writes records through to the archive. The first failure is final:
 // it trips the fence and every later call fails.
 type journal struct {
-	mu      diskLock // guards all below; held across archive calls to keep the chain's order
-	seal    *sealer
-	archive Archive
-	fence   *fence
-	relaxed bool
-	took    func(time.Duration) // is told how long each write took; may be nil
-	due     bool                // a goroutine of work is about to sync
-	work    sync.WaitGroup
+	mu            diskLock // guards all below; held across archive calls to keep the chain's order
+	seal          *sealer
+	archive       Archive
+	fence         *fence
+	noFsync       bool
+	observeWrite  func(time.Duration) // receives the duration of each write; may be nil
+	syncScheduled bool                // a call of syncPending has been started
+	work          sync.WaitGroup
 
-	records, bytes atomic.Uint64 // written; read without mu, behind which the disk may be
+	records, bytes atomic.Uint64 // totals; atomic because mu may be held during a disk stall
 }
 
-func (j *journal) fail(op string, err error) error {
+func (j *journal) tripFence(op string, err error) error {
 	e := &ArchiveError{Op: op, Err: err}
 	j.fence.trip(e)
 	return e
 }
 
-// write appends recs in order and makes them durable before it returns.
-func (j *journal) write(recs ...Record) error {
+// writeAndSync appends recs in order and makes them durable before it returns.
+func (j *journal) writeAndSync(recs ...Record) error {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	start := time.Now()
@@ -187,122 +181,122 @@ func (j *journal) write(recs ...Record) error {
 	return j.syncSince(start)
 }
 
-// begin appends recs in order, and has them made durable while the caller goes on:
-// see ahead. It waits for the sync before, so that entries gather as long.
-func (j *journal) begin(recs ...Record) error {
-	if j.relaxed {
-		return j.write(recs...)
+// writeAsync appends recs in order, and syncs them in the background; see unsyncedWrites. It waits for the previous sync,
+// which gives further entries time to form a batch.
+func (j *journal) writeAsync(recs ...Record) error {
+	if j.noFsync {
+		return j.writeAndSync(recs...)
 	}
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	if err := j.appendAll(recs); err != nil {
 		return err
 	}
-	j.fence.ahead.wrote()
-	if !j.due {
-		j.due = true
-		j.work.Go(j.settle)
+	j.fence.unsynced.recordWrite()
+	if !j.syncScheduled {
+		j.syncScheduled = true
+		j.work.Go(j.syncPending)
 	}
 	return nil
 }
 
-// settle makes durable what begin has appended, if nobody else has done so meanwhile.
-func (j *journal) settle() {
+// syncPending syncs the records of writeAsync, unless another write has done so meanwhile.
+func (j *journal) syncPending() {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	j.due = false
-	if since := j.fence.ahead.since.Load(); since != nil && j.fence.check() == nil {
-		_ = j.syncSince(*since) // the fence has the error
+	j.syncScheduled = false
+	if since := j.fence.unsynced.since.Load(); since != nil && j.fence.check() == nil {
+		_ = j.syncSince(*since) // a failure trips the fence
 	}
 }
 
-// appendAll needs mu.
+// appendAll appends recs without syncing. The caller holds mu.
 func (j *journal) appendAll(recs []Record) error {
 	if err := j.fence.check(); err != nil {
 		return err
 	}
 	for i := range recs {
-		if err := j.appendRecord(&recs[i], j.seal.associated()); err != nil {
+		if err := j.appendRecord(&recs[i], j.seal.associatedData()); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// syncSince ends a write that began at start; it needs mu.
+// syncSince syncs and records the duration of a write that began at start. The caller holds mu.
 func (j *journal) syncSince(start time.Time) error {
-	err := j.sync(j.relaxed)
-	if j.took != nil {
-		j.took(time.Since(start))
+	err := j.syncArchive(j.noFsync)
+	if j.observeWrite != nil {
+		j.observeWrite(time.Since(start))
 	}
 	return err
 }
 
-// appendRecord needs mu.
+// appendRecord encrypts and appends one record. The caller holds mu.
 func (j *journal) appendRecord(r *Record, associated []byte) error {
 	plain, err := codec.Marshal(r)
 	if err != nil {
-		return j.fail("append", err)
+		return j.tripFence("append", err)
 	}
 	sealed := j.seal.sealFor(plain, associated)
 	clear(plain)
 	if err := j.archive.Append(sealed); err != nil {
-		return j.fail("append", err)
+		return j.tripFence("append", err)
 	}
 	j.records.Add(1)
 	j.bytes.Add(uint64(len(sealed)))
 	return nil
 }
 
-// sync needs mu.
-func (j *journal) sync(skip bool) error {
+// syncArchive makes all appended records durable, unless skip is set. The caller holds mu.
+func (j *journal) syncArchive(skip bool) error {
 	if skip {
 		return nil
 	}
 	if err := j.archive.Sync(); err != nil {
-		return j.fail("sync", err)
+		return j.tripFence("sync", err)
 	}
-	j.fence.ahead.synced()
+	j.fence.unsynced.recordSync()
 	return nil
 }
 
-// checkpoint cuts the archive and begins the new part with a checkpoint and recs.
-func (j *journal) checkpoint(recs ...Record) error {
+// writeCheckpoint cuts the archive and begins the new part with a checkpoint and recs.
+func (j *journal) writeCheckpoint(recs ...Record) error {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	if err := j.fence.check(); err != nil {
 		return err
 	}
 	if err := j.archive.Cut(); err != nil {
-		return j.fail("cut", err)
+		return j.tripFence("cut", err)
 	}
-	mark := j.seal.checkpoint()
-	if err := j.appendRecord(&mark, j.seal.whose(checkpointLabel)); err != nil {
+	mark := j.seal.checkpointRecord()
+	if err := j.appendRecord(&mark, j.seal.chainPrefix(checkpointLabel)); err != nil {
 		return err
 	}
 	for i := range recs {
-		if err := j.appendRecord(&recs[i], j.seal.associated()); err != nil {
+		if err := j.appendRecord(&recs[i], j.seal.associatedData()); err != nil {
 			return err
 		}
 	}
-	return j.sync(j.relaxed)
+	return j.syncArchive(j.noFsync)
 }
 
-// drop makes everything durable, in the relaxed mode too, and then lets go of
-// what lies before the last checkpoint. Only the first can fail the store.
-func (j *journal) drop() (kept, err error) {
+// trimArchive syncs, even with noFsync, and then drops everything before the last checkpoint. A failed sync (err) stops the
+// store. A failed drop (trimErr) does not.
+func (j *journal) trimArchive() (trimErr, err error) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	if err := j.fence.check(); err != nil {
 		return nil, err
 	}
-	if err := j.sync(false); err != nil {
+	if err := j.syncArchive(false); err != nil {
 		return nil, err
 	}
 	return j.archive.Drop(), nil
 }
 
-// close comes after the last write.
+// close syncs and closes the archive. No write may follow.
 func (j *journal) close() error {
 	j.work.Wait()
 	j.mu.Lock()
@@ -337,19 +331,19 @@ func (o *Opener) Open(sealed []byte) (Record, error) {
 	if len(sealed) < sealOverhead {
 		return Record{}, ErrRecord
 	}
-	r, err := o.openAs(sealed, o.seal.associated())
+	r, err := o.openAs(sealed, o.seal.associatedData())
 	switch {
 	case err != nil:
-		if r, err = o.checkpoint(sealed); err != nil {
+		if r, err = o.openCheckpoint(sealed); err != nil {
 			return Record{}, err
 		}
 	case r.Kind == RecordCheckpoint:
-		return Record{}, ErrRecord // a checkpoint is sealed as one
+		return Record{}, ErrRecord // a checkpoint must use the checkpoint's associated data
 	}
 	if o.begin == 0 {
 		o.begin = o.seal.seq
 	}
-	o.seal.advance(sealed)
+	o.seal.advanceChain(sealed)
 	return r, nil
 }
 
@@ -359,16 +353,16 @@ func (o *Opener) openAs(sealed, associated []byte) (Record, error) {
 		return Record{}, ErrRecord
 	}
 	var r Record
-	if err := unmarshal(plain, &r); err != nil {
+	if err := decodeCBOR(plain, &r); err != nil {
 		return Record{}, fmt.Errorf("%w: %w", ErrRecord, err)
 	}
 	return r, nil
 }
 
-// checkpoint opens a checkpoint: as the very first record it says where the
-// chain stands, after others it must stand where they lead.
-func (o *Opener) checkpoint(sealed []byte) (Record, error) {
-	r, err := o.openAs(sealed, o.seal.whose(checkpointLabel))
+// openCheckpoint decrypts a checkpoint. As the first record, it sets the position in the chain. Later, it must match the
+// current position.
+func (o *Opener) openCheckpoint(sealed []byte) (Record, error) {
+	r, err := o.openAs(sealed, o.seal.chainPrefix(checkpointLabel))
 	if err != nil {
 		return Record{}, err
 	}
@@ -393,5 +387,5 @@ func (o *Opener) Head() (sequence uint64, hash [32]byte) { return o.seal.seq - 1
 
 var codec = canonical.NewWithNull(1024)
 
-// unmarshal decodes what its sender or its seal vouches for.
-func unmarshal(b []byte, v any) error { return codec.UnmarshalAny(b, v) }
+// decodeCBOR decodes data that the channel or the AEAD has already authenticated.
+func decodeCBOR(b []byte, v any) error { return codec.UnmarshalAny(b, v) }

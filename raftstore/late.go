@@ -7,53 +7,53 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// A snapshot may arrive long after it was sent: the network kept it, and its sender gave up and sent another. Raft
-// installs whatever comes in the present term. The machine would go back, the log would be emptied with entries in it
-// that this server has acknowledged, and the configuration would be that of the snapshot's time again, in which fewer
-// voters may have been a majority. So a snapshot is installed only if it tells something new, as in the Raft paper
-// (§7, step 6: a log that has the last entry is retained).
+// A snapshot can arrive long after it was sent, when its sender has already timed out and sent another. Raft installs
+// any snapshot of the current term. That would roll back the state machine, discard entries that this server has
+// acknowledged, and restore an old configuration with a possibly smaller quorum. A snapshot is therefore installed only
+// if it contains something new, as in the Raft paper (§7, step 6: a log that has the snapshot's last entry is
+// retained).
 
-// installSnapshot gives raft a heartbeat of the same leader, and then the snapshot. Where its last entry is here already
-// the answer to the heartbeat is as good: this server has everything up to that entry. No entries come in between the
-// look and the installation. The heartbeat ends the campaign of a candidate, which a snapshot does not: one that becomes
-// a candidate again before the snapshot refuses it (errCampaigning), and its sender tries again.
+// installSnapshot passes raft a heartbeat from the snapshot's leader, and then the snapshot. If this server already has
+// the snapshot's last entry, it has everything before it too, and the heartbeat's reply is returned instead. No entries
+// are appended between that check and the installation.
+//
+// The heartbeat makes a candidate step down, which a snapshot does not. If the server becomes a candidate again in
+// between, it rejects the snapshot with errCampaigning, and the sender retries.
 func (t *transport) installSnapshot(req *raft.InstallSnapshotRequest, data io.Reader) (wireReply, error) {
-	t.settling.Lock() // before growing: entries do not wait while a snapshot of ours is archived
-	defer t.settling.Unlock()
-	t.growing.Lock()
-	defer t.growing.Unlock()
-	held := t.host.holds(req.LastLogIndex, req.LastLogTerm)
-	beat, err := t.dispatch(&raft.AppendEntriesRequest{RPCHeader: req.RPCHeader, Term: req.Term, Leader: req.Leader}, nil)
+	t.snapshotLock.Lock() // before appendLock, so that entries are not blocked while a local snapshot is archived
+	defer t.snapshotLock.Unlock()
+	t.appendLock.Lock()
+	defer t.appendLock.Unlock()
+	held := t.store.hasLogUpTo(req.LastLogIndex, req.LastLogTerm)
+	beat, err := t.dispatchToRaft(&raft.AppendEntriesRequest{RPCHeader: req.RPCHeader, Term: req.Term, Leader: req.Leader}, nil)
 	if held || err != nil || !beat.OK {
 		return beat, err
 	}
-	rep, err := t.dispatch(req, data)
+	rep, err := t.dispatchToRaft(req, data)
 	if err == nil && rep.OK {
 		t.snapshotsIn.Add(1)
 	}
 	return rep, err
 }
 
-// appendEntries gives raft entries or a heartbeat; only the first can make the log grow.
+// appendEntries passes entries or a heartbeat to raft. A heartbeat cannot grow the log, so it needs no lock.
 func (t *transport) appendEntries(a *raft.AppendEntriesRequest) (wireReply, error) {
 	if len(a.Entries) != 0 {
-		t.growing.Lock()
-		defer t.growing.Unlock()
+		t.appendLock.Lock()
+		defer t.appendLock.Unlock()
 	}
-	if applied, gone := t.host.compacted(a.PrevLogEntry); gone {
-		// Raft refuses a request that goes on from an entry which it has
-		// compacted, or which a snapshot has brought; a leader whose own log begins
-		// no earlier would send its snapshot, which is held, and the same request
-		// again, for ever and without a pause. What is applied here is committed:
-		// the leader has the same up to there. Raft skips the question for 0.
+	if applied, gone := t.store.isCompacted(a.PrevLogEntry); gone {
+		// Raft rejects a request whose previous entry was compacted or arrived in a snapshot. A leader with no earlier
+		// entries would then send its snapshot, which installSnapshot skips, and repeat the request in an endless busy loop.
+		// Applied entries are committed, so they match the leader's. A previous index of 0 makes raft skip the check.
 		a.PrevLogEntry, a.PrevLogTerm = 0, 0
 		a.Entries = slices.DeleteFunc(a.Entries, func(l *raft.Log) bool { return l.Index <= applied })
 	}
-	return t.dispatch(a, nil)
+	return t.dispatchToRaft(a, nil)
 }
 
-// holds reports whether this server has everything that is committed up to the entry at index, which has that term:
-// it has applied it, or has the entry in its log.
-func (s *Store) holds(index, term uint64) bool {
-	return index <= s.raft.AppliedIndex() || s.logs.has(index, term)
+// hasLogUpTo reports whether this server has applied index, or has the entry (index, term) in its log. Either way it has all
+// committed entries up to there.
+func (s *Store) hasLogUpTo(index, term uint64) bool {
+	return index <= s.raft.AppliedIndex() || s.logs.hasEntry(index, term)
 }

@@ -8,15 +8,14 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// leaderWatch tells whoever waits that the leader known here, or raft's state,
-// may have changed, and counts and logs leaders.
+// leaderWatch notifies waiters when the known leader or raft's state may have changed, and counts leader changes.
 type leaderWatch struct {
 	seen chan raft.Observation
 
 	mu      sync.Mutex
 	changed chan struct{} // closed and replaced at every change
 	last    raft.ServerID // the leader known last; never empty once there was one
-	count   uint64        // how often it became another one
+	count   uint64        // number of leader changes
 	lostAt  time.Time     // since when no leader is known; zero while one is, and before the first
 }
 
@@ -24,20 +23,20 @@ func newLeaderWatch() *leaderWatch {
 	return &leaderWatch{seen: make(chan raft.Observation, 64), changed: make(chan struct{})}
 }
 
-func (w *leaderWatch) news() <-chan struct{} {
+func (w *leaderWatch) nextChange() <-chan struct{} {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.changed
 }
 
-func (w *leaderWatch) changes() uint64 {
+func (w *leaderWatch) changeCount() uint64 {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.count
 }
 
-// leaderless is for how long no leader has been known.
-func (w *leaderWatch) leaderless() time.Duration {
+// leaderlessFor returns how long no leader has been known.
+func (w *leaderWatch) leaderlessFor() time.Duration {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.lostAt.IsZero() {
@@ -46,9 +45,8 @@ func (w *leaderWatch) leaderless() time.Duration {
 	return time.Since(w.lostAt)
 }
 
-// observe takes in that id leads, empty if nobody is known to, and reports
-// whether it is another leader than the last one.
-func (w *leaderWatch) observe(id raft.ServerID) (another bool) {
+// observeLeader records the current leader, or none if id is empty. It reports whether the leader differs from the previous one.
+func (w *leaderWatch) observeLeader(id raft.ServerID) (another bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	close(w.changed)
@@ -65,9 +63,8 @@ func (w *leaderWatch) observe(id raft.ServerID) (another bool) {
 	return another
 }
 
-// watchLeader follows raft's observations until the store stops. One that is
-// dropped because many come at once is followed by one that is not: what is
-// looked at is the present state.
+// watchLeader follows raft's observations until the store stops. Observations that are dropped in a burst do no harm,
+// because others are still queued, and each one makes it read the current state.
 func (s *Store) watchLeader() {
 	s.raft.RegisterObserver(raft.NewObserver(s.leaders.seen, false, func(o *raft.Observation) bool {
 		switch o.Data.(type) {
@@ -81,7 +78,7 @@ func (s *Store) watchLeader() {
 			select {
 			case <-s.leaders.seen:
 				addr, id := s.raft.LeaderWithID()
-				if !s.leaders.observe(id) {
+				if !s.leaders.observeLeader(id) {
 					continue
 				}
 				if leader, _, err := parseRaftAddress(addr); err == nil {
@@ -94,40 +91,40 @@ func (s *Store) watchLeader() {
 	}()
 }
 
-// search is the patience of one call with a cluster that may be electing.
-type search struct {
+// leaderRetry paces the retries of one call while the cluster may be electing a leader.
+type leaderRetry struct {
 	s     *Store
 	until time.Time // zero before the first failure
 }
 
-// patience is how long a call waits for a leader: twice the time of a failover, so 7 s by default. Followers notice the loss of a leader
+// leaderWaitTimeout is how long a call waits for a leader: twice the time of a failover, so 7 s by default. Followers notice the loss of a leader
 // after up to three heartbeat timeouts, and one round of an election takes up to two election timeouts.
 //
-// After a few such times without a leader, this is an outage. Then callers with short deadlines shall learn the reason.
-func (s *Store) patience() time.Duration {
+// After several such periods without a leader, the cluster is considered down. The timeout is then shorter, so that
+// callers with short deadlines get the real cause.
+func (s *Store) leaderWaitTimeout() time.Duration {
 	election := max(s.cfg.Timeouts.Election, s.cfg.Timeouts.Heartbeat)
-	patience := 2 * (3*s.cfg.Timeouts.Heartbeat + 2*election)
-	if s.leaders.leaderless() > 3*patience {
+	timeout := 2 * (3*s.cfg.Timeouts.Heartbeat + 2*election)
+	if s.leaders.leaderlessFor() > 3*timeout {
 		return election
 	}
-	return patience
+	return timeout
 }
 
-// again waits until it may be worth another try, and says no when the patience
-// or ctx has ended.
-func (q *search) again(ctx context.Context) error {
+// waitForRetry waits until another attempt may succeed. It fails once leaderWaitTimeout has passed or ctx has ended.
+func (q *leaderRetry) waitForRetry(ctx context.Context) error {
 	now := time.Now()
 	if q.until.IsZero() {
-		q.until = now.Add(q.s.patience())
+		q.until = now.Add(q.s.leaderWaitTimeout())
 	}
 	left := q.until.Sub(now)
 	if left <= 0 {
-		return q.gaveUp()
+		return q.timeoutError()
 	}
-	news := q.s.leaders.news()
+	news := q.s.leaders.nextChange()
 	pause := left
 	if _, _, known := q.s.Leader(); known {
-		pause = min(left, searchPause) // it may be about to lead, or about to be reached
+		pause = min(left, leaderRetryInterval) // the leader may be about to take office, or to become reachable
 	}
 	timer := time.NewTimer(pause)
 	defer timer.Stop()
@@ -137,18 +134,17 @@ func (q *search) again(ctx context.Context) error {
 	case <-timer.C:
 		return nil
 	case <-q.s.trans.ctx.Done():
-		return q.s.translate(raft.ErrRaftShutdown)
+		return q.s.translateError(raft.ErrRaftShutdown)
 	case <-ctx.Done():
 		return ctx.Err()
 	}
 }
 
-// searchPause is the time between two tries at a leader that is known and does not answer as one.
-const searchPause = 20 * time.Millisecond
+// leaderRetryInterval is the delay between attempts if a leader is known but does not accept the request.
+const leaderRetryInterval = 20 * time.Millisecond
 
-// gaveUp is the error of a search without success: another server may reach the
-// leader that this one knows and cannot reach.
-func (q *search) gaveUp() error {
+// timeoutError returns the error after the last attempt. It names a known leader, which the client may be able to reach another way.
+func (q *leaderRetry) timeoutError() error {
 	if id, addr, ok := q.s.Leader(); ok && id != q.s.cfg.ID {
 		return &NotLeaderError{Leader: id, Address: addr}
 	}

@@ -9,96 +9,91 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// The library lets a leader step down that has had no answer from a majority for
-// Timeouts.Lease. On machines with far more work than processors answers take
-// longer than that, although nothing is wrong, and the next leader fares no
-// better. So the lease follows what answers take: while one is late, the last one
-// stands for it, for a few times as long as answers have taken of late.
+// Raft makes a leader step down if no quorum has replied within Timeouts.Lease. On overloaded machines replies take
+// longer than that although nothing is broken, and the next leader does no better. The lease therefore adapts to the
+// observed latency: while a heartbeat's reply is late, the transport reports success to raft, for up to a few times the
+// recent peak latency.
 //
-// Nothing but this patience depends on it. Reads, and changes of the voters, count
-// answers themselves (see acks), and only those that were given.
+// This affects only when a leader steps down. Reads and changes of the voters count real acknowledgements; see ackTracker.
 const (
-	leaseRounds = 8               // answers that may be missing
-	maxLease    = 3 * time.Second // a leader that is cut off gives up after this, however slow things were
-	leaseMemory = 0.98            // of the slowest answer, from one heartbeat to the next
+	leaseRounds  = 8               // the lease, as a multiple of the peak latency
+	maxLease     = 3 * time.Second // a partitioned leader gives up after this time, whatever the latency was
+	latencyDecay = 0.98            // factor by which the peak latency decays with each heartbeat
 
-	beatsPerTimeout = 5               // see fresh
-	idleAfter       = 5 * time.Second // without entries a cluster has no work
+	beatsPerTimeout = 5               // see hasRecentAck
+	idleAfter       = 5 * time.Second // time without entries after which a cluster is idle
 )
 
-// pulse is what a leader knows of the heartbeats to one peer. It must be made with newPulse.
-type pulse struct {
-	busy      chan struct{} // holds a token while a heartbeat is on its way
-	long      atomic.Int64  // round trips in a row that were too long
+// heartbeatState tracks a leader's heartbeats to one peer. Create it with newHeartbeatState.
+type heartbeatState struct {
+	inflight  chan struct{} // holds a token while a heartbeat is on its way
+	slowTrips atomic.Int64  // round trips in a row that were too long
 	campaigns campaignPace
 
-	mu    sync.Mutex
-	sent  time.Time     // the newest heartbeat that was answered
-	term  uint64        // of it
-	stamp uint64        // of the round of reads before it was sent
-	took  time.Duration // the slowest answer of late
-	wrong bool          // the newest answer says that the peer does not follow
+	mu          sync.Mutex
+	sent        time.Time     // when the newest acknowledged heartbeat was sent
+	term        uint64        // its term
+	stamp       uint64        // its stamp; see ackTracker
+	peakLatency time.Duration // the slowest recent round trip
+	rejected    bool          // the peer rejected the newest heartbeat
 }
 
-func newPulse() *pulse { return &pulse{busy: make(chan struct{}, 1)} }
+func newHeartbeatState() *heartbeatState { return &heartbeatState{inflight: make(chan struct{}, 1)} }
 
-// answered notes an answer to a heartbeat.
-func (p *pulse) answered(sent time.Time, term, stamp uint64) {
+// recordAck records a successful reply to a heartbeat.
+func (p *heartbeatState) recordAck(sent time.Time, term, stamp uint64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.sent, p.term, p.stamp, p.wrong = sent, term, stamp, false
-	p.took = max(time.Since(sent), time.Duration(leaseMemory*float64(p.took)))
+	p.sent, p.term, p.stamp, p.rejected = sent, term, stamp, false
+	p.peakLatency = max(time.Since(sent), time.Duration(latencyDecay*float64(p.peakLatency)))
 }
 
-// refused notes an answer that is none to a leader.
-func (p *pulse) refused() {
+// recordRejection records that the peer does not accept this server as leader.
+func (p *heartbeatState) recordRejection() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.wrong = true
+	p.rejected = true
 }
 
-// calm reports whether the peer follows, and has answered promptly of late: where
-// machines have more work than processors, each answer may be the one that keeps
-// a leader.
-func (p *pulse) calm(timeout time.Duration) bool {
+// isResponsive reports whether the peer follows this leader and has recently replied quickly. On overloaded machines no message
+// may be skipped, because any reply could be the one that keeps the lease.
+func (p *heartbeatState) isResponsive(timeout time.Duration) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return !p.wrong && p.took < timeout/8 && time.Since(p.sent) < timeout/2
+	return !p.rejected && p.peakLatency < timeout/8 && time.Since(p.sent) < timeout/2
 }
 
-// stands reports whether the last answer may stand for one that is late.
-func (p *pulse) stands(term uint64) bool {
+// coversLateReply reports whether the last acknowledgement is recent enough to substitute for a late one.
+func (p *heartbeatState) coversLateReply(term uint64) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return term == p.term && time.Since(p.sent) < min(leaseRounds*p.took, maxLease)
+	return term == p.term && time.Since(p.sent) < min(leaseRounds*p.peakLatency, maxLease)
 }
 
-// fresh reports whether the last answer makes another heartbeat needless. The
-// library sends one every tenth to fifth of the timeout, which costs an idle
-// cluster most of its work. No answer is fresh to a round that began after its
-// heartbeat was sent.
-func (p *pulse) fresh(term, stamp uint64, timeout time.Duration) bool {
+// hasRecentAck reports whether the next heartbeat can be skipped. Raft sends one every tenth to fifth of the timeout, which is
+// most of an idle cluster's work. A heartbeat is never skipped if an ackRound has begun since the last one was sent.
+func (p *heartbeatState) hasRecentAck(term, stamp uint64, timeout time.Duration) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return term == p.term && stamp == p.stamp && time.Since(p.sent) < timeout/beatsPerTimeout
 }
 
-// quiet reports whether requests to a peer that say nothing new may be left out.
-func (t *transport) quiet(p *pulse) bool {
-	busy := t.busy.Load()
-	return (busy == nil || time.Since(*busy) > idleAfter) && p.calm(t.timeouts.Heartbeat)
+// canSkipRepeats reports whether redundant requests to a peer may be skipped: the cluster is idle, and the peer is responsive.
+func (t *transport) canSkipRepeats(p *heartbeatState) bool {
+	busy := t.lastEntriesAt.Load()
+	return (busy == nil || time.Since(*busy) > idleAfter) && p.isResponsive(t.timeouts.Heartbeat)
 }
 
-// onlyBeats reports whether raft sends args only to be heard.
-func onlyBeats(args *raft.AppendEntriesRequest) bool {
+// isHeartbeat reports whether args is a pure heartbeat.
+func isHeartbeat(args *raft.AppendEntriesRequest) bool {
 	return len(args.Entries) == 0 && args.PrevLogEntry == 0 && args.LeaderCommitIndex == 0
 }
 
-// heartbeat sends one heartbeat at a time to a peer. It returns with the answer, or before, when the answer is late and the
-// last one stands for it. It sends none while nothing happens and the last answer is fresh.
-func (t *transport) heartbeat(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
-	p := t.pulse(id)
-	if t.quiet(p) && p.fresh(args.Term, t.acks.sent(), t.timeouts.Heartbeat) {
+// sendHeartbeat keeps at most one heartbeat in flight to a peer. It returns the reply, or an early success if the reply is
+// late and coversLateReply allows it. In an idle cluster it sends nothing while the last acknowledgement is recent.
+func (t *transport) sendHeartbeat(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+	p := t.heartbeatStateOf(id)
+	if t.canSkipRepeats(p) && p.hasRecentAck(args.Term, t.acks.currentStamp(), t.timeouts.Heartbeat) {
 		*resp = raft.AppendEntriesResponse{Term: args.Term, Success: true}
 		return nil
 	}
@@ -107,15 +102,15 @@ func (t *transport) heartbeat(id raft.ServerID, target raft.ServerAddress, args 
 	again := *args
 	stands := func() bool {
 		*resp = raft.AppendEntriesResponse{Term: again.Term, Success: true}
-		return p.stands(again.Term)
+		return p.coversLateReply(again.Term)
 	}
 	select {
-	case p.busy <- struct{}{}:
+	case p.inflight <- struct{}{}:
 	case <-late.C:
 		if stands() {
 			return nil
 		}
-		p.busy <- struct{}{} // the one before ends with its deadline
+		p.inflight <- struct{}{} // the previous heartbeat ends at its deadline at the latest
 	}
 	type answer struct {
 		resp raft.AppendEntriesResponse
@@ -123,16 +118,16 @@ func (t *transport) heartbeat(id raft.ServerID, target raft.ServerAddress, args 
 	}
 	got := make(chan answer, 1)
 	go func() {
-		defer func() { <-p.busy }()
-		sent, stamp := time.Now(), t.acks.sent()
+		defer func() { <-p.inflight }()
+		sent, stamp := time.Now(), t.acks.currentStamp()
 		var a answer
 		switch a.err = t.sendEntries(id, target, &again, &a.resp); {
 		case a.err != nil:
 		case a.resp.Success && a.resp.Term == again.Term:
-			p.answered(sent, again.Term, stamp)
+			p.recordAck(sent, again.Term, stamp)
 			t.noteRoundTrip(id, sent)
 		default:
-			p.refused()
+			p.recordRejection()
 		}
 		got <- a
 	}()
@@ -150,28 +145,28 @@ func (t *transport) heartbeat(id raft.ServerID, target raft.ServerAddress, args 
 	return a.err
 }
 
-// longTrips in a row are no hiccup.
-const longTrips = 8
+// slowTripsToWarn is how many consecutive slow round trips cause a warning.
+const slowTripsToWarn = 8
 
 // noteRoundTrip warns of a peer that is too far away for the timeouts. One heartbeat is under way at a time, and the next follows up to a
 // fifth of the timeout later. So the peer begins to miss its leader at about three quarters of the timeout.
 func (t *transport) noteRoundTrip(id raft.ServerID, sent time.Time) {
-	p, took, limit := t.pulse(id), time.Since(sent), t.timeouts.Heartbeat*3/4
+	p, took, limit := t.heartbeatStateOf(id), time.Since(sent), t.timeouts.Heartbeat*3/4
 	if took <= limit {
-		p.long.Store(0)
-	} else if p.long.Add(1) >= longTrips && !t.warned.again("round trips", time.Now()) {
+		p.slowTrips.Store(0)
+	} else if p.slowTrips.Add(1) >= slowTripsToWarn && !t.warned.isRepeat("round trips", time.Now()) {
 		t.log.Warn("round trips are too long for the timeouts, so elections can fail; raise timeout_scale on all nodes",
 			"peer", fmt.Sprintf("%.12s", id), "took", took.Round(time.Millisecond), "limit", limit)
 	}
 }
 
-func (t *transport) pulse(id raft.ServerID) *pulse {
+func (t *transport) heartbeatStateOf(id raft.ServerID) *heartbeatState {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	p := t.pulses[id]
+	p := t.heartbeats[id]
 	if p == nil {
-		p = newPulse()
-		t.pulses[id] = p
+		p = newHeartbeatState()
+		t.heartbeats[id] = p
 	}
 	return p
 }

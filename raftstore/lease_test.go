@@ -28,7 +28,7 @@ func TestLeaseFollowsAnswers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
 		a := net.cluster(t, "a", "b", "c")[0]
-		term, _ := a.leading()
+		term, _ := a.leaderTerm()
 		by := net.slowed()
 		for ms := range 300 {
 			by.Store(int64(time.Duration(ms) * time.Millisecond))
@@ -104,7 +104,7 @@ func TestRefusedHeartbeatEndsALeader(t *testing.T) {
 			time.Sleep(2 * idleAfter)
 			old := a.id // a request may still be under way when a is another one
 			net.dropping(func(_, to ServerID, _ []byte) bool { return to == old })
-			if _, err := b.trans.dispatch(&raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: 3}}, nil); err != nil {
+			if _, err := b.trans.dispatchToRaft(&raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: 3}}, nil); err != nil {
 				t.Fatal(err)
 			}
 			eventually(t, "the next leader", b.IsLeader)

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// Every bound of the package, in bytes unless the name says otherwise.
+// Limits, in bytes unless noted otherwise.
 const (
 	// MaxEntry bounds one proposed entry.
 	MaxEntry = 256 << 10
@@ -35,10 +35,10 @@ const (
 	maxForwardBytes     = 1 << 20 // and their bytes
 	maxForwardFrame     = maxForwardBytes + maxForwardEntries*16 + maxSmallFrame
 	maxForwardsInFlight = 8        // frames that await their outcome
-	maxPending          = 4096     // proposals that a follower has taken and not answered
+	maxPending          = 4096     // unanswered proposals on a follower
 	maxPendingBytes     = 32 << 20 // and their bytes
 
-	maxUncommitted      = 1 << 14  // entries of a leader that are not committed; up to maxAppendEntries more are in raft's hands
+	maxUncommitted      = 1 << 14  // uncommitted entries on a leader; raft may be batching up to maxAppendEntries more
 	maxUncommittedBytes = 64 << 20 // and their bytes
 
 	maxIdlePerPeer    = 4  // pooled outbound connections to one peer
@@ -49,16 +49,16 @@ const (
 // it is installed, so that heartbeats are answered while it streams.
 func SnapshotLimit() int { return snapshotLimit }
 
-// Timeouts are the times of replication. A zero field takes its default. The defaults serve servers that are up to 150 ms apart, each way.
-// No safety decision depends on any of them.
+// Timeouts configures the timing of replication. A zero field takes its default. The defaults suit a one-way latency of
+// up to 150 ms. Safety does not depend on any of them.
 type Timeouts struct {
-	Heartbeat time.Duration // follower without contact before it campaigns; default 500 ms
-	Election  time.Duration // candidate before it campaigns again; default 1 s
-	Lease     time.Duration // leader without a majority before it steps down, longer where answers are slow; default 500 ms
+	Heartbeat time.Duration // time without contact before a follower campaigns; default 500 ms
+	Election  time.Duration // time before a candidate campaigns again; default 1 s
+	Lease     time.Duration // time without a quorum before a leader steps down, extended if replies are slow; default 500 ms
 	Commit    time.Duration // idle time before followers are told the commit index; default 20 ms
 	RPC       time.Duration // one request and its reply, dialling excluded; default 2 s, plus 1 s per MiB sent
 	Dial      time.Duration // an outbound channel, attestation included; default 3 s
-	Disk      time.Duration // leader's one write of entries before it falls silent and another one is elected; default 3 s
+	Disk      time.Duration // duration of a write after which a leader stops sending, so that another is elected; default 3 s
 
 	Scale uint8 // multiplies all defaults but that of Commit, for slower networks; default 1
 }
@@ -79,11 +79,11 @@ func (t Timeouts) withDefaults() Timeouts {
 	return t
 }
 
-// Compaction says when the log in memory is cut. A zero field takes its default.
+// Compaction configures when the in-memory log is compacted. A zero field takes its default.
 type Compaction struct {
 	Threshold uint64        // entries since the last snapshot; default 8192
 	Trailing  uint64        // entries kept behind a snapshot for slow followers; default 4096
-	Interval  time.Duration // between looks at the threshold; default 10 s
+	Interval  time.Duration // how often the threshold is checked; default 10 s
 }
 
 func (c Compaction) withDefaults() Compaction {

@@ -39,7 +39,7 @@ func TestTheLogIsBoundedInBytes(t *testing.T) {
 			}
 		}
 		time.Sleep(10 * time.Minute)
-		if n, kept := a.logs.behind(0); kept > most {
+		if n, kept := a.logs.sizeAfter(0); kept > most {
 			t.Errorf("ten minutes after the last entry, a state of 5 bytes has a log of %d entries and %d MiB in memory", n, kept>>20)
 		}
 	})
@@ -59,7 +59,7 @@ func TestTheLogIsBoundedWhileItGrows(t *testing.T) {
 				t.Fatal(err)
 			}
 			time.Sleep(time.Second * size / perSecond)
-			_, kept := a.logs.behind(0)
+			_, kept := a.logs.sizeAfter(0)
 			peak = max(peak, uint64(kept))
 		}
 		if peak > most {
@@ -79,7 +79,7 @@ func TestAFullLogRefusesUntilItIsCut(t *testing.T) {
 		for n := 0; err == nil && n < 2000; n++ {
 			_, _, err = a.Propose(t.Context(), entry)
 		}
-		if _, kept := a.logs.behind(0); !errors.Is(err, ErrBusy) || kept > 2*largeLog {
+		if _, kept := a.logs.sizeAfter(0); !errors.Is(err, ErrBusy) || kept > 2*largeLog {
 			t.Fatalf("with a log of %d MiB: %v", kept>>20, err)
 		}
 		time.Sleep(time.Second)

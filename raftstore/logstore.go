@@ -10,30 +10,32 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// logStore keeps the log of this boot in memory and writes it through. Reads
-// never touch the archive. Indexes are dense: a gap is refused.
+// logStore keeps this boot's log in memory, and writes every change to the archive. Reads never touch the archive.
+// Indexes must be contiguous.
 type logStore struct {
-	journal *journal
-	writing diskLock     // one change at a time, held while the archive is written; readers do not wait for it
-	mu      sync.RWMutex // guards all below, which changes under writing and mu only
-	first   uint64       // index of entries[0] when there is one
-	entries []logEntry
-	term    uint64        // of the entry stored last
-	begin   uint64        // index of the first entry stored in a row with that term
-	grown   chan struct{} // closed when entries are stored; nil while nobody looks
+	journal   *journal
+	writeLock diskLock     // one change at a time, held while the archive is written; readers do not wait for it
+	mu        sync.RWMutex // guards the fields below; changing them requires both writeLock and mu
+	first     uint64       // index of entries[0] when there is one
+	entries   []logEntry
+	term      uint64        // of the entry stored last
+	termStart uint64        // index at which the entries of that term begin
+	grown     chan struct{} // closed when entries are stored; nil while nobody waits
 
-	storing atomic.Pointer[time.Time] // when the StoreLogs under way began; nil while there is none
+	storingSince atomic.Pointer[time.Time] // when the StoreLogs under way began; nil while there is none
 
-	covered uint64 // index of the newest snapshot; guarded as all above
-	// campaigns says whether this server is a candidate: see errCampaigning. It is
-	// asked on raft's main loop, where that cannot change meanwhile; nil: never.
+	snapshotIndex uint64 // index of the newest snapshot; guarded by mu and writeLock
+	// campaigns reports whether this server is a candidate; see errCampaigning. It is called on raft's main loop, so the
+	// answer cannot change meanwhile. Nil means never.
 	campaigns func() bool
-	// ahead says whether entries need not be durable yet when they are stored; asked as campaigns. nil: never.
-	ahead func([]*raft.Log) bool
-	stale bool // the entries are what a snapshot has overtaken: see DeleteRange
+	// syncInBackground reports whether StoreLogs may return before the entries are durable. It is also called on raft's main loop.
+	// Nil means never.
+	syncInBackground func([]*raft.Log) bool
+	stale            bool // a snapshot has superseded the entries; see DeleteRange
 }
 
-// logEntry is an entry and how many bytes of data the log has had up to its end; only differences mean something.
+// logEntry is an entry with the cumulative size of the log's data up to its end. Only differences between two such
+// sizes are meaningful.
 type logEntry struct {
 	raft.Log
 	end uint64
@@ -44,15 +46,13 @@ var (
 	_ raft.MonotonicLogStore = (*logStore)(nil)
 )
 
-// errCampaigning refuses what would change the configuration of a candidate. Raft
-// counts how many votes are needed when a candidate begins to ask for pre-votes,
-// and asks the voters of whatever is its configuration when it has got them. A
-// snapshot does not end its campaign, and neither do entries where it was told to
-// campaign while it did: it could be elected by what was a majority once, beside a
-// leader whom a majority follows.
+// errCampaigning rejects anything that could change a candidate's configuration. Raft computes the quorum size when a
+// candidate starts its pre-vote, but requests the real votes from whatever configuration it has afterwards. A snapshot
+// does not end the campaign. Neither do entries, if the candidate received a TimeoutNow while campaigning. It could
+// thus be elected by an outdated quorum while the real quorum follows another leader.
 var errCampaigning = errors.New("raftstore: a candidate takes neither entries nor snapshots")
 
-func (s *logStore) campaigning() bool { return s.campaigns != nil && s.campaigns() }
+func (s *logStore) isCandidate() bool { return s.campaigns != nil && s.campaigns() }
 
 // IsMonotonic makes raft clear the log after a snapshot instead of leaving a gap.
 func (s *logStore) IsMonotonic() bool { return true }
@@ -67,25 +67,25 @@ func (s *logStore) FirstIndex() (uint64, error) {
 	return s.first, nil
 }
 
-// LastIndex is that of the newest snapshot where the log is empty, 0 without one:
-// raft subtracts its last snapshot from it to see whether another one is due.
+// LastIndex returns the index of the newest snapshot if the log is empty, or 0 if there is none. Raft subtracts its
+// last snapshot index from the result to decide whether another snapshot is due.
 func (s *logStore) LastIndex() (uint64, error) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	if len(s.entries) == 0 {
-		return s.covered, nil
+		return s.snapshotIndex, nil
 	}
-	return s.last(), nil
+	return s.lastIndexLocked(), nil
 }
 
-// cover notes that there is a snapshot up to index; it needs writing.
-func (s *logStore) cover(index uint64) {
+// recordSnapshot records that a snapshot covers the log up to index. The caller holds writeLock.
+func (s *logStore) recordSnapshot(index uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.covered = max(s.covered, index)
+	s.snapshotIndex = max(s.snapshotIndex, index)
 }
 
-func (s *logStore) last() uint64 {
+func (s *logStore) lastIndexLocked() uint64 {
 	if len(s.entries) == 0 {
 		return 0
 	}
@@ -96,56 +96,56 @@ func (s *logStore) last() uint64 {
 func (s *logStore) GetLog(index uint64, l *raft.Log) error {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	if !s.within(index) {
+	if !s.hasIndexLocked(index) {
 		return raft.ErrLogNotFound
 	}
 	*l = s.entries[index-s.first].Log
 	return nil
 }
 
-// has says whether the entry at index is here and of term.
-func (s *logStore) has(index, term uint64) bool {
+// hasEntry reports whether the log has an entry with this index and term.
+func (s *logStore) hasEntry(index, term uint64) bool {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	return !s.stale && s.within(index) && s.entries[index-s.first].Term == term
+	return !s.stale && s.hasIndexLocked(index) && s.entries[index-s.first].Term == term
 }
 
-// contains says whether there is an entry at index.
-func (s *logStore) contains(index uint64) bool {
+// hasIndex says whether there is an entry at index.
+func (s *logStore) hasIndex(index uint64) bool {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	return s.within(index)
+	return s.hasIndexLocked(index)
 }
 
-// within needs mu.
-func (s *logStore) within(index uint64) bool {
-	return len(s.entries) > 0 && index >= s.first && index <= s.last()
+// hasIndexLocked is like hasIndex. The caller holds mu or writeLock.
+func (s *logStore) hasIndexLocked(index uint64) bool {
+	return len(s.entries) > 0 && index >= s.first && index <= s.lastIndexLocked()
 }
 
 // StoreLog stores one entry.
 func (s *logStore) StoreLog(l *raft.Log) error { return s.StoreLogs([]*raft.Log{l}) }
 
-// StoreLogs archives the entries and only then shows them to readers. They are
-// durable when it returns, or when others may be told of them: see ahead.
+// StoreLogs archives the entries before it makes them visible to readers. They are durable when it returns, or at least
+// before they can commit; see unsyncedWrites.
 func (s *logStore) StoreLogs(logs []*raft.Log) error {
 	if len(logs) == 0 {
 		return nil
 	}
 	begun := time.Now()
-	s.storing.Store(&begun)
-	defer s.storing.Store(nil)
-	s.writing.Lock()
-	defer s.writing.Unlock()
-	if s.campaigning() {
+	s.storingSince.Store(&begun)
+	defer s.storingSince.Store(nil)
+	s.writeLock.Lock()
+	defer s.writeLock.Unlock()
+	if s.isCandidate() {
 		return errCampaigning
 	}
 	if s.stale {
 		return fmt.Errorf("raftstore: log index %d behind entries that a snapshot has overtaken", logs[0].Index)
 	}
-	next := s.last() + 1
+	next := s.lastIndexLocked() + 1
 	switch {
-	case len(s.entries) == 0 && s.covered > 0:
-		next = s.covered + 1
+	case len(s.entries) == 0 && s.snapshotIndex > 0:
+		next = s.snapshotIndex + 1
 	case len(s.entries) == 0:
 		next = logs[0].Index
 	}
@@ -156,9 +156,9 @@ func (s *logStore) StoreLogs(logs []*raft.Log) error {
 		}
 		recs[i] = logRecord(l)
 	}
-	write := s.journal.write
-	if s.ahead != nil && s.ahead(logs) {
-		write = s.journal.begin
+	write := s.journal.writeAndSync
+	if s.syncInBackground != nil && s.syncInBackground(logs) {
+		write = s.journal.writeAsync
 	}
 	if err := write(recs...); err != nil {
 		return err
@@ -175,7 +175,7 @@ func (s *logStore) StoreLogs(logs []*raft.Log) error {
 		}
 		s.entries = append(s.entries, logEntry{*l, end})
 		if l.Term != s.term {
-			s.term, s.begin = l.Term, l.Index
+			s.term, s.termStart = l.Term, l.Index
 		}
 	}
 	if s.grown != nil {
@@ -185,25 +185,24 @@ func (s *logStore) StoreLogs(logs []*raft.Log) error {
 	return nil
 }
 
-// look returns the last index and a channel that is closed when entries are stored.
-func (s *logStore) look() (uint64, <-chan struct{}) {
+// watchLastIndex returns the last index and a channel that is closed when entries are stored.
+func (s *logStore) watchLastIndex() (uint64, <-chan struct{}) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.grown == nil {
 		s.grown = make(chan struct{})
 	}
-	return s.last(), s.grown
+	return s.lastIndexLocked(), s.grown
 }
 
 func logRecord(l *raft.Log) Record {
 	return Record{Kind: RecordLog, Index: l.Index, Term: l.Term, Type: uint8(l.Type), Data: l.Data}
 }
 
-// recordsAfter is the log behind a snapshot up to index and term as the archive
-// writes it; it needs writing. Nothing of a log that the snapshot overrules
-// follows it, although raft has not dropped that yet.
+// recordsAfter returns the entries after a snapshot at (index, term) as archive records. It returns none if the log
+// conflicts with the snapshot, even though raft has not deleted them yet. The caller holds writeLock.
 func (s *logStore) recordsAfter(index, term uint64) []Record {
-	if s.stale || s.within(index) && s.entries[index-s.first].Term != term {
+	if s.stale || s.hasIndexLocked(index) && s.entries[index-s.first].Term != term {
 		return nil
 	}
 	var recs []Record
@@ -215,11 +214,11 @@ func (s *logStore) recordsAfter(index, term uint64) []Record {
 	return recs
 }
 
-// behind counts the entries after index, and the bytes of their data.
-func (s *logStore) behind(index uint64) (entries, bytes int) {
+// sizeAfter counts the entries after index, and the bytes of their data.
+func (s *logStore) sizeAfter(index uint64) (entries, bytes int) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	last := s.last()
+	last := s.lastIndexLocked()
 	if last <= index {
 		return 0, 0
 	}
@@ -230,14 +229,12 @@ func (s *logStore) behind(index uint64) (entries, bytes int) {
 	return int(last - max(index, s.first-1)), int(s.entries[len(s.entries)-1].end - from)
 }
 
-// firstOf is the index of the first entry of term, for a term this server
-// leads: its leader alone makes entries of a term, so the first one of it that
-// is stored here is the first there is. It does not depend on what has been
-// compacted since.
-func (s *logStore) firstOf(term uint64) (uint64, bool) {
+// firstIndexOfTerm returns the index of the first entry of a term that this server leads. Only a term's leader creates its
+// entries, so the first one stored here is the first overall. Compaction does not affect the result.
+func (s *logStore) firstIndexOfTerm(term uint64) (uint64, bool) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	return s.begin, s.begin != 0 && s.term == term
+	return s.termStart, s.termStart != 0 && s.term == term
 }
 
 // lastApplicable is the index of the last entry up to index that reaches the
@@ -246,7 +243,7 @@ func (s *logStore) firstOf(term uint64) (uint64, bool) {
 func (s *logStore) lastApplicable(index uint64) uint64 {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	for i := min(index, s.last()); len(s.entries) > 0 && i >= s.first; i-- {
+	for i := min(index, s.lastIndexLocked()); len(s.entries) > 0 && i >= s.first; i-- {
 		switch s.entries[i-s.first].Type {
 		case raft.LogCommand, raft.LogConfiguration:
 			return i
@@ -258,21 +255,20 @@ func (s *logStore) lastApplicable(index uint64) uint64 {
 // DeleteRange drops entries from one end of the log: the front when raft
 // compacts it, the back when a new leader overwrites it.
 //
-// Once it has installed a leader's snapshot raft drops everything, and goes on
-// believing in the last entry it had. Where that lies behind the snapshot, the
-// entries in between are of another history, since the snapshot would have been
-// held otherwise. They stay in memory, and only there, for raft to find that
-// they are of another term and to drop them itself: an entry that it believes in
-// and does not find makes it refuse the leader for ever. Nothing can be appended
-// to them, and their server cannot be elected with them: a majority has an entry
-// of a later term, by which what the snapshot holds was committed.
+// After it installs a leader's snapshot, raft deletes the whole log but keeps its cached last entry. If that entry is
+// beyond the snapshot, the entries in between belong to a divergent history; otherwise installSnapshot would have
+// skipped the snapshot. They are kept as stale entries, in memory only, so that raft finds the term conflict and
+// deletes them itself. If raft could not find its cached entry, it would reject the leader forever.
+//
+// Stale entries are harmless. Nothing can be appended to them, and they cannot win an election, because a quorum has
+// the entry of a later term that committed the snapshot's contents.
 func (s *logStore) DeleteRange(lo, hi uint64) error {
-	s.writing.Lock()
-	defer s.writing.Unlock()
+	s.writeLock.Lock()
+	defer s.writeLock.Unlock()
 	if len(s.entries) == 0 || lo > hi {
 		return nil
 	}
-	last := s.last()
+	last := s.lastIndexLocked()
 	lo, hi = max(lo, s.first), min(hi, last)
 	if lo > hi {
 		return nil
@@ -280,17 +276,17 @@ func (s *logStore) DeleteRange(lo, hi uint64) error {
 	if lo != s.first && hi != last {
 		return fmt.Errorf("raftstore: deleting %d to %d would leave a gap in %d to %d", lo, hi, s.first, last)
 	}
-	if hi > s.covered && s.campaigning() {
-		return errCampaigning // before anything is cut, since what follows would be refused
+	if hi > s.snapshotIndex && s.isCandidate() {
+		return errCampaigning // fail before deleting, because the replacement entries would be rejected
 	}
-	if !s.stale { // otherwise the archive does not have them any more
-		if err := s.journal.write(Record{Kind: RecordDelete, Index: lo, End: hi}); err != nil {
+	if !s.stale { // stale entries are already deleted from the archive
+		if err := s.journal.writeAndSync(Record{Kind: RecordDelete, Index: lo, End: hi}); err != nil {
 			return err
 		}
 	}
-	overtaken := lo <= s.covered && hi > s.covered
+	overtaken := lo <= s.snapshotIndex && hi > s.snapshotIndex
 	if overtaken {
-		hi = s.covered
+		hi = s.snapshotIndex
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()

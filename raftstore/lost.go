@@ -12,30 +12,30 @@ type lostEntry struct {
 	error
 }
 
-// Unwrap gives what callers are told.
+// Unwrap returns the error that callers see.
 func (e *lostEntry) Unwrap() error { return e.error }
 
-// submitHere is commit for Submit. When leadership is lost on the way, a read tells what came of the entry. The read proves that an entry
-// of a later term is committed, and all before it is applied here. Terms never fall in the log. So a lost entry that has not been applied
-// by then never will be, and may be sent again.
-func (s *Store) submitHere(ctx context.Context, entry []byte) (uint64, any, error) {
+// submitAsLeader commits an entry for Submit. If leadership is lost meanwhile, a linearizable read determines the outcome.
+// The read proves that an entry of a later term is committed, and that everything before it is applied here. Terms
+// never decrease in the log, so an entry that is not applied by then never will be, and can be retried.
+func (s *Store) submitAsLeader(ctx context.Context, entry []byte) (uint64, any, error) {
 	hash := sha256.Sum256(entry)
-	enough := s.fsm.results.want(hash)
-	defer enough()
+	unwatch := s.fsm.results.watchHash(hash)
+	defer unwatch()
 	restored := s.fsm.restored.Load()
-	index, result, err := s.commit(ctx, entry)
+	index, result, err := s.commitEntry(ctx, entry)
 	lost, ok := errors.AsType[*lostEntry](err)
 	if !ok {
 		return index, result, err
 	}
 	if s.Read(ctx) != nil {
-		return 0, nil, s.unknown(ctx, lost.error)
+		return 0, nil, s.unknownOutcome(ctx, lost.error)
 	}
-	if result, ok := s.fsm.results.take(hash, lost.index, lost.term); ok {
+	if result, ok := s.fsm.results.takeResult(hash, lost.index, lost.term); ok {
 		return lost.index, result, nil
 	}
-	if s.fsm.restored.Load() != restored || !s.fsm.results.complete(hash) { // it may be in a snapshot, or one of very many that are equal
+	if s.fsm.restored.Load() != restored || !s.fsm.results.hasAllResults(hash) { // it may be in a snapshot, or its result was evicted
 		return 0, nil, lost.error
 	}
-	return 0, nil, errNotTaken
+	return 0, nil, errNotAppended
 }

@@ -17,7 +17,7 @@ func TestSubmitOutlivesItsOwnLeadership(t *testing.T) {
 		equal             int
 		want              error
 	}{
-		"many are equal to it":   {reaches: true, equal: maxCandidates, want: ErrOutcomeUnknown},
+		"many are equal to it":   {reaches: true, equal: maxResultsPerHash, want: ErrOutcomeUnknown},
 		"nobody else has it":     {},
 		"the next leader has it": {reaches: true},
 		"a snapshot may have it": {reaches: true, compacts: true, want: ErrOutcomeUnknown},

@@ -16,11 +16,9 @@ type Member struct {
 	Voter   bool
 }
 
-// members is the committed configuration and who has ever been in one. An
-// identity lives one boot and never comes back, so one that was seen and is
-// gone is refused for ever. One never seen is not refused here: a lagging
-// member must hear from a leader that was added after its last entry, and the
-// caller has already seen that leader's membership statement.
+// members holds the committed configuration, and every server that has been in one. An identity lasts for one boot, so
+// a removed server is rejected forever. An unknown server is not rejected here: a lagging member must accept a leader
+// that was added after its last entry, and the caller has already verified that leader's membership statement.
 type members struct {
 	mu      sync.Mutex
 	index   uint64
@@ -36,8 +34,8 @@ func newMembers(onGone func(ServerID)) *members {
 	return &members{seen: map[ServerID]bool{}, changed: make(chan struct{}), onGone: onGone}
 }
 
-func (m *members) update(index uint64, c raft.Configuration) {
-	list, gone := m.replace(index, c)
+func (m *members) applyConfiguration(index uint64, c raft.Configuration) {
+	list, gone := m.replaceIfNewer(index, c)
 	for _, id := range gone {
 		m.onGone(id)
 	}
@@ -51,11 +49,11 @@ func (m *members) update(index uint64, c raft.Configuration) {
 	if !joined { // a new server replays the changes from before its time
 		level, message = slog.LevelDebug, "replayed: "+message
 	}
-	m.log.Log(context.Background(), level, message, "index", index, "members", describe(list), "gone", describeIDs(gone))
+	m.log.Log(context.Background(), level, message, "index", index, "members", describeMembers(list), "gone", describeIDs(gone))
 }
 
-// describe names members for the log: v for a voter, n for a nonvoter.
-func describe(list []Member) []string {
+// describeMembers names members for the log: v for a voter, n for a nonvoter.
+func describeMembers(list []Member) []string {
 	var out []string
 	for _, m := range list {
 		kind := "n:"
@@ -75,9 +73,9 @@ func describeIDs(list []ServerID) []string {
 	return out
 }
 
-// replace ignores an older configuration: a snapshot may be finished after its
+// replaceIfNewer ignores an older configuration: a snapshot may be finished after its
 // configuration has been superseded.
-func (m *members) replace(index uint64, c raft.Configuration) (list []Member, gone []ServerID) {
+func (m *members) replaceIfNewer(index uint64, c raft.Configuration) (list []Member, gone []ServerID) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if index <= m.index {
@@ -107,7 +105,7 @@ func (m *members) replace(index uint64, c raft.Configuration) (list []Member, go
 	return slices.Clone(m.current), gone
 }
 
-func (m *members) removed(id ServerID) bool {
+func (m *members) wasRemoved(id ServerID) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	in, seen := m.seen[id]

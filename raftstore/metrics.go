@@ -8,12 +8,12 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// metrics are the store's; none carries an address, a key or a piece of an
-// entry. A peer is named by the first twelve digits of its server id.
+// metrics holds the store's Prometheus collectors. None exposes an address, a key or entry data. Peers are labelled
+// with the first twelve digits of their server id.
 type metrics struct {
 	registerer prometheus.Registerer
 	collectors []prometheus.Collector
-	registered []prometheus.Collector // of those
+	registered []prometheus.Collector // the collectors that the registerer accepted
 
 	commits, submits, batches, archived prometheus.Histogram
 	taken                               prometheus.Counter
@@ -23,29 +23,29 @@ type metrics struct {
 func newMetrics(s *Store, r prometheus.Registerer) *metrics {
 	m := &metrics{registerer: r}
 	seconds := prometheus.ExponentialBuckets(0.0005, 2, 14)
-	m.commits = m.histogram("commit_seconds", "Time from proposal to applied result on the leader.", seconds)
-	m.submits = m.histogram("submit_seconds", "Time from proposal to applied result on a server that does not lead.", seconds)
-	m.batches = m.histogram("append_entries", "Entries in one AppendEntries request that has any.", prometheus.ExponentialBuckets(1, 2, 7)) // to maxAppendEntries
-	m.archived = m.histogram("archive_write_seconds", "Time until the records of one change were written, and durable if they must be.", seconds)
+	m.commits = m.addHistogram("commit_seconds", "Time from proposal to applied result on the leader.", seconds)
+	m.submits = m.addHistogram("submit_seconds", "Time from proposal to applied result on a server that does not lead.", seconds)
+	m.batches = m.addHistogram("append_entries", "Entries in one AppendEntries request that has any.", prometheus.ExponentialBuckets(1, 2, 7)) // to maxAppendEntries
+	m.archived = m.addHistogram("archive_write_seconds", "Time until the records of one change were written, and durable if they must be.", seconds)
 	m.taken = prometheus.NewCounter(prometheus.CounterOpts{Name: "claviger_raft_forwarded_taken_total", Help: "Proposals of other servers taken by this leader."})
 	m.proposing = prometheus.NewGauge(prometheus.GaugeOpts{Name: "claviger_raft_proposals", Help: "Proposals with raft here that have no outcome yet."})
-	m.collectors = append(m.collectors, m.taken, m.proposing, lags{s})
-	m.raft(s)
-	m.traffic(s)
+	m.collectors = append(m.collectors, m.taken, m.proposing, lagCollector{s})
+	m.addRaftMetrics(s)
+	m.addTrafficMetrics(s)
 	return m
 }
 
-func (m *metrics) histogram(name, help string, buckets []float64) prometheus.Histogram {
+func (m *metrics) addHistogram(name, help string, buckets []float64) prometheus.Histogram {
 	h := prometheus.NewHistogram(prometheus.HistogramOpts{Name: "claviger_raft_" + name, Help: help, Buckets: buckets})
 	m.collectors = append(m.collectors, h)
 	return h
 }
 
-func (m *metrics) gauge(name, help string, f func() float64) {
+func (m *metrics) addGauge(name, help string, f func() float64) {
 	m.collectors = append(m.collectors, prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "claviger_raft_" + name, Help: help}, f))
 }
 
-func (m *metrics) counter(name, help string, f func() float64) {
+func (m *metrics) addCounter(name, help string, f func() float64) {
 	m.collectors = append(m.collectors, prometheus.NewCounterFunc(prometheus.CounterOpts{Name: "claviger_raft_" + name, Help: help}, f))
 }
 
@@ -56,44 +56,44 @@ func oneIf(b bool) float64 {
 	return 0
 }
 
-// raft are the numbers of the consensus.
-func (m *metrics) raft(s *Store) {
-	m.gauge("term", "Current term.", func() float64 { return float64(s.raft.CurrentTerm()) })
-	m.gauge("leader", "1 on the leader.", func() float64 { return oneIf(s.raft.State() == raft.Leader) })
-	m.gauge("failed", "1 once the store has stopped by itself: see Err.", func() float64 { return oneIf(s.Err() != nil) })
-	m.gauge("halted", "1 once the machine has halted.", func() float64 { return oneIf(s.Halted()) })
-	m.gauge("commit_index", "Highest index known to be committed.", func() float64 { return float64(s.raft.CommitIndex()) })
-	m.gauge("applied_index", "Last entry the machine has applied.", func() float64 { return float64(s.AppliedIndex()) })
-	m.gauge("snapshot_index", "Index up to which the newest snapshot here reaches; 0 without one.", func() float64 { return float64(s.snaps.newest()) })
-	m.gauge("snapshot_bytes", "Size of the newest snapshot here; 0 without one.", func() float64 { _, n := s.snaps.last(); return float64(n) })
-	m.gauge("members", "Servers in the configuration.", func() float64 { l, _ := s.Members(); return float64(len(l)) })
-	m.counter("leader_changes_total", "How often this server has seen another leader.", func() float64 { return float64(s.leaders.changes()) })
-	m.counter("read_rounds_total", "Rounds of acknowledgements that answered reads.", func() float64 { return float64(s.reads.count()) })
-	m.counter("read_questions_total", "Questions for a read index sent to a leader.", func() float64 { return float64(s.asks.count()) })
+// addRaftMetrics adds the metrics of the consensus state.
+func (m *metrics) addRaftMetrics(s *Store) {
+	m.addGauge("term", "Current term.", func() float64 { return float64(s.raft.CurrentTerm()) })
+	m.addGauge("leader", "1 on the leader.", func() float64 { return oneIf(s.raft.State() == raft.Leader) })
+	m.addGauge("failed", "1 once the store has stopped by itself: see Err.", func() float64 { return oneIf(s.Err() != nil) })
+	m.addGauge("halted", "1 once the machine has halted.", func() float64 { return oneIf(s.Halted()) })
+	m.addGauge("commit_index", "Highest index known to be committed.", func() float64 { return float64(s.raft.CommitIndex()) })
+	m.addGauge("applied_index", "Last entry the machine has applied.", func() float64 { return float64(s.AppliedIndex()) })
+	m.addGauge("snapshot_index", "Index up to which the newest snapshot here reaches; 0 without one.", func() float64 { return float64(s.snaps.newestIndex()) })
+	m.addGauge("snapshot_bytes", "Size of the newest snapshot here; 0 without one.", func() float64 { _, n := s.snaps.newestIndexAndSize(); return float64(n) })
+	m.addGauge("members", "Servers in the configuration.", func() float64 { l, _ := s.Members(); return float64(len(l)) })
+	m.addCounter("leader_changes_total", "How often this server has seen another leader.", func() float64 { return float64(s.leaders.changeCount()) })
+	m.addCounter("read_rounds_total", "Rounds of acknowledgements that answered reads.", func() float64 { return float64(s.reads.roundCount()) })
+	m.addCounter("read_questions_total", "Questions for a read index sent to a leader.", func() float64 { return float64(s.followerReads.roundCount()) })
 }
 
-// traffic are the numbers of what comes, goes and is written.
-func (m *metrics) traffic(s *Store) {
-	m.counter("forwarded_total", "Proposals sent to a leader.", func() float64 { _, _, n := s.forwards.counts(); return float64(n) })
-	m.gauge("forward_queue", "Proposals waiting to be sent to a leader.", func() float64 { n, _, _ := s.forwards.counts(); return float64(n) })
-	m.gauge("forward_frames", "Frames of proposals whose outcome is awaited.", func() float64 { _, n, _ := s.forwards.counts(); return float64(n) })
-	m.counter("snapshots_sent_total", "Snapshots that another server has installed from here.", func() float64 { return float64(s.trans.snapshotsOut.Load()) })
-	m.counter("snapshots_received_total", "Snapshots installed here from a leader.", func() float64 { return float64(s.trans.snapshotsIn.Load()) })
-	m.counter("refused_peers_total", "Connections and messages of peers refused.", func() float64 { return float64(s.trans.refused.Load()) })
-	m.counter("archive_records_total", "Sealed records written.", func() float64 { n, _ := s.journal.totals(); return float64(n) })
-	m.counter("archive_bytes_total", "Sealed bytes written.", func() float64 { _, n := s.journal.totals(); return float64(n) })
+// addTrafficMetrics adds the metrics of network traffic and archive writes.
+func (m *metrics) addTrafficMetrics(s *Store) {
+	m.addCounter("forwarded_total", "Proposals sent to a leader.", func() float64 { _, _, n := s.forwards.queueStats(); return float64(n) })
+	m.addGauge("forward_queue", "Proposals waiting to be sent to a leader.", func() float64 { n, _, _ := s.forwards.queueStats(); return float64(n) })
+	m.addGauge("forward_frames", "Frames of proposals whose outcome is awaited.", func() float64 { _, n, _ := s.forwards.queueStats(); return float64(n) })
+	m.addCounter("snapshots_sent_total", "Snapshots that another server has installed from here.", func() float64 { return float64(s.trans.snapshotsOut.Load()) })
+	m.addCounter("snapshots_received_total", "Snapshots installed here from a leader.", func() float64 { return float64(s.trans.snapshotsIn.Load()) })
+	m.addCounter("refused_peers_total", "Connections and messages of peers refused.", func() float64 { return float64(s.trans.refused.Load()) })
+	m.addCounter("archive_records_total", "Sealed records written.", func() float64 { n, _ := s.journal.totals(); return float64(n) })
+	m.addCounter("archive_bytes_total", "Sealed bytes written.", func() float64 { _, n := s.journal.totals(); return float64(n) })
 }
 
-// lags is, on the leader, how many entries each other server is behind by what it has told.
-type lags struct{ s *Store }
+// lagCollector reports, on the leader, how many entries each peer has not acknowledged yet.
+type lagCollector struct{ s *Store }
 
 var lagDesc = prometheus.NewDesc("claviger_raft_peer_lag", "Entries that the peer has not yet told to have; on the leader.", []string{"peer"}, nil)
 
 // Describe sends the one description.
-func (l lags) Describe(out chan<- *prometheus.Desc) { out <- lagDesc }
+func (l lagCollector) Describe(out chan<- *prometheus.Desc) { out <- lagDesc }
 
 // Collect sends a gauge for each other server of the configuration.
-func (l lags) Collect(out chan<- prometheus.Metric) {
+func (l lagCollector) Collect(out chan<- prometheus.Metric) {
 	if !l.s.IsLeader() {
 		return
 	}
@@ -106,10 +106,10 @@ func (l lags) Collect(out chan<- prometheus.Metric) {
 	}
 }
 
-func (m *metrics) committed(d time.Duration) { m.commits.Observe(d.Seconds()) }
+func (m *metrics) observeCommit(d time.Duration) { m.commits.Observe(d.Seconds()) }
 
-// register shows the numbers, once all they look at is there. A second store in
-// one process keeps its numbers to itself.
+// register publishes the metrics. The store must be fully initialised. If another store has registered the same names,
+// this one's metrics stay unpublished.
 func (m *metrics) register() {
 	if m.registerer == nil {
 		return
@@ -122,7 +122,7 @@ func (m *metrics) register() {
 }
 
 func (m *metrics) unregister() {
-	for _, c := range m.registered { // a registry takes out another store's that has the same name, too
+	for _, c := range m.registered { // Unregister matches by name, and would remove another store's collectors too
 		m.registerer.Unregister(c)
 	}
 }

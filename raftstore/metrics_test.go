@@ -158,7 +158,7 @@ func TestReplayedConfigurationsAreNoNews(t *testing.T) {
 	log, m := &lines{}, newMembers(func(ServerID) {})
 	m.log, m.self = slog.New(slog.NewTextHandler(log, nil)), ServerID{2}
 	for _, id := range []ServerID{{1}, {2}, {3}} { // before its time, with it, and after its removal
-		m.update(uint64(id[0]), raft.Configuration{Servers: []raft.Server{{ID: id.raftID(), Address: raftAddress(id, "a")}}})
+		m.applyConfiguration(uint64(id[0]), raft.Configuration{Servers: []raft.Server{{ID: id.raftID(), Address: raftAddress(id, "a")}}})
 	}
 	if log.with("index=1") != 0 || log.with("the configuration has changed") != 2 {
 		t.Errorf("the log says:\n%s", log.buf.String())

@@ -57,7 +57,7 @@ func TestFollowersErrorsSayWhetherTheEntryMayBeThere(t *testing.T) {
 		also error
 	}{
 		"stops": {func(n *testNode) { n.Shutdown() }, ErrNoQuorum},
-		"halts": {func(n *testNode) { n.fsm.stop("the test says so") }, ErrHalted},
+		"halts": {func(n *testNode) { n.fsm.haltMachine("the test says so") }, ErrHalted},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

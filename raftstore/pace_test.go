@@ -71,10 +71,10 @@ func (n *testNet) startFar(t *testing.T, name string, way time.Duration, pipelin
 		c.Dialer, c.Archive = farDialer{testDialer{n, c.ID}, way}, disk
 	})
 	if !pipelined {
-		never := brokenPipe{until: time.Now().Add(1000 * time.Hour)}
-		node.trans.pipes.broken = map[ServerID]brokenPipe{}
+		never := peerBackoff{until: time.Now().Add(1000 * time.Hour)}
+		node.trans.backoff.broken = map[ServerID]peerBackoff{}
 		for _, peer := range []string{"a", "b", "c"} {
-			node.trans.pipes.broken[sha256.Sum256([]byte(peer))] = never
+			node.trans.backoff.broken[sha256.Sum256([]byte(peer))] = never
 		}
 	}
 	return node

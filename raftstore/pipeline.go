@@ -14,90 +14,83 @@ const maxPipelined = 8
 
 var errPipelineClosed = errors.New("raftstore: the pipeline is closed")
 
-// AppendEntriesPipeline opens a connection of its own on which requests follow
-// each other without waiting for answers. Raft asks for one after a success, and
-// goes back to single requests when it breaks; where one broke a moment ago it
-// is told to go on with those.
+// AppendEntriesPipeline opens a dedicated connection on which requests are sent without waiting for replies. Raft
+// requests a pipeline after a successful append, and falls back to single requests when it breaks. Shortly after a
+// failure, raft is told to stay with single requests.
 func (t *transport) AppendEntriesPipeline(id raft.ServerID, target raft.ServerAddress) (raft.AppendPipeline, error) {
-	peer, addr, err := t.target(id, target)
+	peer, addr, err := t.resolveTarget(id, target)
 	if err != nil {
 		return nil, err
 	}
-	if !t.pipes.may(peer, time.Now()) {
+	if !t.backoff.mayOpen(peer, time.Now()) {
 		return nil, raft.ErrPipelineReplicationNotSupported
 	}
-	c, err := t.dial(peer, addr)
+	c, err := t.dialPeer(peer, addr)
 	if err != nil {
-		t.pipes.ended(peer, time.Now(), time.Now())
+		t.backoff.recordFailure(peer, time.Now(), time.Now())
 		return nil, err
 	}
-	p := &pipeline{t: t, id: id, conn: c, begun: time.Now(), pulse: t.pulse(id), slots: make(chan struct{}, maxPipelined),
-		answered: make(chan raft.AppendFuture), over: make(chan struct{})}
-	go p.receive()
+	p := &pipeline{t: t, id: id, conn: c, begun: time.Now(), heartbeats: t.heartbeatStateOf(id), slots: make(chan struct{}, maxPipelined),
+		answered: make(chan raft.AppendFuture), done: make(chan struct{})}
+	go p.receiveLoop()
 	return p, nil
 }
 
-// pipeline is one such connection. Answers come in the order of the requests,
-// because the peer handles one after the other. Raft's replication to one peer
-// is one goroutine, which alone calls AppendEntries and Close.
+// pipeline implements raft.AppendPipeline. Replies arrive in order, because the peer handles requests sequentially.
+// Only raft's replication goroutine for that peer calls AppendEntries and Close.
 //
-// Raft looks at an answer's term and success and never at an error of its
-// future; it even counts a failed one as a contact with the peer. So no failed
-// future is ever given to it: the next request fails, raft goes back to single
-// requests, from the last index that was answered, and what was in flight is
-// sent again. To store entries twice changes nothing; what was not answered is
-// not counted.
+// Raft ignores a future's error, and even counts a failed future as contact with the peer. It is therefore never given
+// one. Instead the next request fails, and raft falls back to single requests from the last acknowledged index.
+// Resending the entries in flight is safe, because storing them twice changes nothing and they were never counted.
 type pipeline struct {
-	t        *transport
-	id       raft.ServerID
-	conn     *peerConn
-	begun    time.Time
-	pulse    *pulse        // of the heartbeats beside it
-	said     said          // of the caller of AppendEntries alone
-	slots    chan struct{} // one token for each request in flight
-	answered chan raft.AppendFuture
-	over     chan struct{} // closed at the end
+	t          *transport
+	id         raft.ServerID
+	conn       *peerConn
+	begun      time.Time
+	heartbeats *heartbeatState // of the same peer
+	last       lastAppend      // used only by AppendEntries
+	slots      chan struct{}   // one token for each request in flight
+	answered   chan raft.AppendFuture
+	done       chan struct{} // closed when the pipeline ends
 
 	mu       sync.Mutex
-	inflight []*pipelined
-	err      error // why it is over; set once
+	inflight []*pipelinedRequest
+	err      error // why it ended; set once
 }
 
-// pipelined is a request in flight, and raft's view of its answer.
-type pipelined struct {
+// pipelinedRequest is a request in flight. It implements raft.AppendFuture.
+type pipelinedRequest struct {
 	start   time.Time
 	size    int    // in bytes
-	stamp   uint64 // of the round of reads when it was sent
-	written uint64 // what must be durable before its answer counts
+	stamp   uint64 // see ackTracker
+	written uint64 // number of asynchronous writes that must be durable before the reply is delivered
 	args    *raft.AppendEntriesRequest
 	resp    *raft.AppendEntriesResponse
 }
 
-// Error is nil: only answers become futures that raft sees.
-func (f *pipelined) Error() error { return nil }
+// Error returns nil, because raft receives only futures that have a reply.
+func (f *pipelinedRequest) Error() error { return nil }
 
 // Start is when the request was sent.
-func (f *pipelined) Start() time.Time { return f.start }
+func (f *pipelinedRequest) Start() time.Time { return f.start }
 
 // Request is what was sent.
-func (f *pipelined) Request() *raft.AppendEntriesRequest { return f.args }
+func (f *pipelinedRequest) Request() *raft.AppendEntriesRequest { return f.args }
 
 // Response is the answer.
-func (f *pipelined) Response() *raft.AppendEntriesResponse { return f.resp }
+func (f *pipelinedRequest) Response() *raft.AppendEntriesResponse { return f.resp }
 
-// said is what the last request on a pipeline has told the peer.
-type said struct {
+// lastAppend records the last index and commit index that a pipeline has sent.
+type lastAppend struct {
 	at           time.Time
 	last, commit uint64
 }
 
-// again reports whether args tell the same once more. The library does that
-// every 20 to 40 ms while nothing happens. Now and then it is sent all the same:
-// a connection that the network has dropped is found before entries need it.
-// And so it is after a heartbeat that was refused, because the library looks for
-// a later term in these answers only.
-func (s *said) again(args *raft.AppendEntriesRequest, every time.Duration) bool {
-	now := said{time.Now(), args.PrevLogEntry + uint64(len(args.Entries)), args.LeaderCommitIndex}
+// isRepeat reports whether args only repeats the previous request, which an idle raft does every 20 to 40 ms. One repeat
+// per interval is still sent, so that a dead connection is found before entries need it. The caller also sends repeats
+// after a rejected heartbeat, because raft looks for a later term only in these replies.
+func (s *lastAppend) isRepeat(args *raft.AppendEntriesRequest, every time.Duration) bool {
+	now := lastAppend{time.Now(), args.PrevLogEntry + uint64(len(args.Entries)), args.LeaderCommitIndex}
 	if len(args.Entries) == 0 && now.last == s.last && now.commit == s.commit && now.at.Sub(s.at) < every {
 		return true
 	}
@@ -105,15 +98,15 @@ func (s *said) again(args *raft.AppendEntriesRequest, every time.Duration) bool 
 	return false
 }
 
-// AppendEntries sends a request; it waits while as many as may be are in flight.
-// What tells the peer nothing new gets no answer, and raft waits for none.
+// AppendEntries sends a request, and blocks while maxPipelined are in flight. A redundant request may be skipped. It
+// then gets no reply, and raft does not wait for one.
 func (p *pipeline) AppendEntries(args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) (raft.AppendFuture, error) {
-	if err := errors.Join(p.t.mayLead(), p.t.mayTalkTo(p.conn.peer)); err != nil {
-		p.end(err)
+	if err := errors.Join(p.t.checkDiskResponsive(), p.t.checkCanSend(p.conn.peer)); err != nil {
+		p.closeWithError(err)
 		return nil, err
 	}
-	if p.t.quiet(p.pulse) && p.said.again(args, p.t.timeouts.Heartbeat) {
-		return &pipelined{start: p.said.at, args: args, resp: resp}, p.reason()
+	if p.t.canSkipRepeats(p.heartbeats) && p.last.isRepeat(args, p.t.timeouts.Heartbeat) {
+		return &pipelinedRequest{start: p.last.at, args: args, resp: resp}, p.closeReason()
 	}
 	payload, err := encodeAppend(args)
 	if err != nil {
@@ -121,11 +114,11 @@ func (p *pipeline) AppendEntries(args *raft.AppendEntriesRequest, resp *raft.App
 	}
 	select {
 	case p.slots <- struct{}{}:
-	case <-p.over:
-		return nil, p.reason()
+	case <-p.done:
+		return nil, p.closeReason()
 	}
-	f := &pipelined{start: time.Now(), size: len(payload), stamp: p.t.acks.sent(), written: p.t.fence.ahead.written.Load(), args: args, resp: resp}
-	until, err := p.begin(f)
+	f := &pipelinedRequest{start: time.Now(), size: len(payload), stamp: p.t.acks.currentStamp(), written: p.t.fence.unsynced.written.Load(), args: args, resp: resp}
+	until, err := p.trackRequest(f)
 	if err != nil {
 		return nil, err
 	}
@@ -135,26 +128,26 @@ func (p *pipeline) AppendEntries(args *raft.AppendEntriesRequest, resp *raft.App
 		err = p.conn.w.Flush()
 	}
 	if err != nil {
-		p.end(err)
+		p.closeWithError(err)
 		return nil, err
 	}
-	p.t.sentEntries(len(args.Entries))
+	p.t.recordEntriesSent(len(args.Entries))
 	return f, nil
 }
 
 // Consumer gives the answers, in order.
 func (p *pipeline) Consumer() <-chan raft.AppendFuture { return p.answered }
 
-// Close ends it; nothing that is in flight counts any more.
+// Close ends the pipeline. Replies to requests in flight are discarded.
 func (p *pipeline) Close() error {
-	p.end(errPipelineClosed)
+	p.closeWithError(errPipelineClosed)
 	return nil
 }
 
-// begin enters a request, and says until when it must be written: the peer may do those before it first. An answer is due
-// in the time for one request, which begins when it is the first that has none. Were it counted from the sending and added
-// up, requests that never cease would put it off for ever, and with it the end of a connection that has died.
-func (p *pipeline) begin(f *pipelined) (time.Time, error) {
+// trackRequest records a request as in flight and returns its write deadline, which allows for the requests ahead of it. The
+// read deadline covers only the oldest unanswered request. If every new request extended it, steady traffic would keep
+// a dead connection open forever.
+func (p *pipeline) trackRequest(f *pipelinedRequest) (time.Time, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.err != nil {
@@ -162,71 +155,71 @@ func (p *pipeline) begin(f *pipelined) (time.Time, error) {
 	}
 	p.inflight = append(p.inflight, f)
 	if len(p.inflight) == 1 {
-		p.conn.SetReadDeadline(p.t.deadline(f.size))
+		p.conn.SetReadDeadline(p.t.deadlineFor(f.size))
 	}
 	until := time.Now()
 	for _, f := range p.inflight {
-		until = until.Add(time.Until(p.t.deadline(f.size)))
+		until = until.Add(time.Until(p.t.deadlineFor(f.size)))
 	}
 	return until, nil
 }
 
-func (p *pipeline) end(err error) {
+func (p *pipeline) closeWithError(err error) {
 	p.mu.Lock()
 	first := p.err == nil
 	if first {
 		p.err = err
-		close(p.over)
+		close(p.done)
 	}
 	p.mu.Unlock()
 	if first {
-		p.t.release(p.conn)
+		p.t.closeConn(p.conn)
 		if !errors.Is(err, errPipelineClosed) {
-			p.t.pipes.ended(p.conn.peer, p.begun, time.Now())
+			p.t.backoff.recordFailure(p.conn.peer, p.begun, time.Now())
 		}
 	}
 }
 
-func (p *pipeline) reason() error {
+func (p *pipeline) closeReason() error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.err
 }
 
-func (p *pipeline) receive() {
+func (p *pipeline) receiveLoop() {
 	for {
-		f, err := p.next()
+		f, err := p.readNextReply()
 		if err != nil {
-			p.end(err)
+			p.closeWithError(err)
 			return
 		}
-		if !p.offer(f) {
+		if !p.deliverReply(f) {
 			return
 		}
 		<-p.slots
 	}
 }
 
-// offer gives raft an answer. Raft stops looking at the first one that ends the
-// pipeline, and sees that it has only between two requests: one that waits for a
-// place would wait for ever, and with it replication to this peer and Shutdown.
-func (p *pipeline) offer(f *pipelined) bool {
+// deliverReply passes a reply to raft, with a timeout. Raft stops consuming after the first unsuccessful reply, but its sender
+// notices that only between requests. Without the timeout, a request that waits for a slot would block forever, and so
+// would replication to this peer and Shutdown.
+func (p *pipeline) deliverReply(f *pipelinedRequest) bool {
 	limit := time.NewTimer(p.t.timeouts.RPC)
 	defer limit.Stop()
 	select {
 	case p.answered <- f:
 		return true
-	case <-p.over:
+	case <-p.done:
 	case <-limit.C:
-		p.end(errPipelineClosed)
+		p.closeWithError(errPipelineClosed)
 	case <-p.t.ctx.Done():
-		p.end(ErrStopped)
+		p.closeWithError(ErrStopped)
 	}
 	return false
 }
 
-// next reads one answer and checks it as AppendEntries does.
-func (p *pipeline) next() (*pipelined, error) {
+// readNextReply reads one answer and checks it as AppendEntries does.
+func (p *pipeline) readNextReply() (*pipelinedRequest, error) {
 	rep, err := p.t.readReply(p.conn)
 	if err != nil {
 		return nil, err
@@ -238,62 +231,61 @@ func (p *pipeline) next() (*pipelined, error) {
 	}
 	f := p.inflight[0]
 	p.mu.Unlock()
-	if err := p.t.counts(f.args, rep, f.written); err != nil {
+	if err := p.t.awaitLocalSync(f.args, rep, f.written); err != nil {
 		return nil, err
 	}
 	p.mu.Lock()
 	p.inflight = p.inflight[1:]
 	until := time.Time{}
 	if len(p.inflight) > 0 {
-		until = p.t.deadline(p.inflight[0].size)
+		until = p.t.deadlineFor(p.inflight[0].size)
 	}
 	p.conn.SetReadDeadline(until)
 	p.mu.Unlock()
-	p.t.told(p.id, f.args, rep, f.stamp)
+	p.t.recordAppendReply(p.id, f.args, rep, f.stamp)
 	*f.resp = raft.AppendEntriesResponse{Term: rep.Term, LastLog: rep.LastLog, Success: rep.OK, NoRetryBackoff: rep.NoRetryBackoff}
 	return f, nil
 }
 
-// pipes remembers the pipelines that broke, so that one that breaks as soon as
-// it is open does not cost a handshake for every success between.
-type pipes struct {
+// pipelineBackoff delays new pipelines after a failure. Otherwise a pipeline that always breaks immediately would cost a
+// handshake after every successful append.
+type pipelineBackoff struct {
 	mu     sync.Mutex
-	broken map[ServerID]brokenPipe
+	broken map[ServerID]peerBackoff
 }
 
-type brokenPipe struct {
+type peerBackoff struct {
 	pause time.Duration
 	until time.Time
 }
 
 const (
-	minPipePause = 100 * time.Millisecond
-	maxPipePause = 5 * time.Second
+	minPipelineBackoff = 100 * time.Millisecond
+	maxPipelineBackoff = 5 * time.Second
 )
 
-func (b *pipes) may(peer ServerID, now time.Time) bool {
+func (b *pipelineBackoff) mayOpen(peer ServerID, now time.Time) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return !now.Before(b.broken[peer].until)
 }
 
-// ended doubles the pause before the next pipeline to peer, unless this one has
-// lived longer than the longest.
-func (b *pipes) ended(peer ServerID, begun, now time.Time) {
+// recordFailure doubles the backoff for peer, or resets it if the pipeline lasted longer than the maximum backoff.
+func (b *pipelineBackoff) recordFailure(peer ServerID, begun, now time.Time) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	pause := minPipePause
-	if old, ok := b.broken[peer]; ok && now.Sub(begun) < maxPipePause {
-		pause = min(2*old.pause, maxPipePause)
+	pause := minPipelineBackoff
+	if old, ok := b.broken[peer]; ok && now.Sub(begun) < maxPipelineBackoff {
+		pause = min(2*old.pause, maxPipelineBackoff)
 	}
 	if b.broken == nil {
-		b.broken = map[ServerID]brokenPipe{}
+		b.broken = map[ServerID]peerBackoff{}
 	}
-	b.broken[peer] = brokenPipe{pause: pause, until: now.Add(pause)}
+	b.broken[peer] = peerBackoff{pause: pause, until: now.Add(pause)}
 }
 
-// forget drops what is known of a peer that left.
-func (b *pipes) forget(peer ServerID) {
+// forgetPeer drops what is known of a peer that left.
+func (b *pipelineBackoff) forgetPeer(peer ServerID) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	delete(b.broken, peer)

@@ -29,7 +29,7 @@ func openPiped(t *testing.T) *piped {
 	t.Helper()
 	conns := make(chan net.Conn, 8)
 	tr := newTransport(ServerID{1}, "a:1", scriptedDialer(conns), Timeouts{}.withDefaults(), newFence(), slog.New(slog.DiscardHandler))
-	tr.host = &Store{logs: &logStore{}, fence: tr.fence} // of which a pipeline wants to know that no disk hangs
+	tr.store = &Store{logs: &logStore{}, fence: tr.fence} // of which a pipeline wants to know that no disk hangs
 	t.Cleanup(func() { tr.Close() })
 	x := &piped{t: t, tr: tr, peer: ServerID{2}}
 	var err error
@@ -93,10 +93,10 @@ func TestPipelinedAnswersOfOlderRequestsDoNotCount(t *testing.T) {
 		x := openPiped(t)
 		conf := raft.Configuration{Servers: []raft.Server{{ID: x.tr.self.raftID()}, {ID: x.peer.raftID()}, {ID: "third"}}}
 		var round *ackRound
-		counted := func() bool { return round.majority(conf, x.tr.self.raftID()) }
+		counted := func() bool { return round.hasQuorum(conf, x.tr.self.raftID()) }
 		x.send(3, 1)
 		x.send(4, 1)
-		round = x.tr.acks.begin(5)
+		round = x.tr.acks.beginRound(5)
 		for i := range 2 {
 			x.answer(frameReply, &wireReply{Term: 5, LastLog: 5, OK: true})
 			if f := x.delivered(); f == nil || !f.Response().Success || f.Request().PrevLogEntry != uint64(3+i) {
@@ -119,7 +119,7 @@ func TestPipelinedAnswersOfOlderRequestsDoNotCount(t *testing.T) {
 		if x.delivered(); !counted() {
 			t.Fatal("an answer to a request of the round does not count")
 		}
-		if got := x.tr.matched.in(5)[x.peer]; got != 5 {
+		if got := x.tr.matched.indexesInTerm(5)[x.peer]; got != 5 {
 			t.Errorf("the peer is known to have %d", got)
 		}
 	})
@@ -129,10 +129,12 @@ func TestPipelinedAnswersOfOlderRequestsDoNotCount(t *testing.T) {
 // next request, never as an answer: raft counts one as a contact.
 func TestPipelineFaultsAreNeverAnswers(t *testing.T) {
 	for name, fault := range map[string]func(x *piped){
-		"closed":                func(x *piped) { x.conn.Close() },
-		"refused":               func(x *piped) { x.answer(frameRefusal, refusedPeer) },
-		"another kind of frame": func(x *piped) { x.answer(frameIndex, &wireIndex{Code: outcomeDone, LeaderTerm: 5, Index: 5}) },
-		"not a reply":           func(x *piped) { x.answer(frameReply, "x") },
+		"closed":  func(x *piped) { x.conn.Close() },
+		"refused": func(x *piped) { x.answer(frameRefusal, refusedPeer) },
+		"another kind of frame": func(x *piped) {
+			x.answer(frameReadIndexReply, &wireReadIndexReply{Code: outcomeDone, LeaderTerm: 5, Index: 5})
+		},
+		"not a reply": func(x *piped) { x.answer(frameReply, "x") },
 		"an answer to nothing": func(x *piped) {
 			x.answer(frameReply, &wireReply{Term: 5, OK: true})
 			x.delivered()
@@ -142,8 +144,8 @@ func TestPipelineFaultsAreNeverAnswers(t *testing.T) {
 		"the fence": func(x *piped) { x.tr.fence.trip(errDisk); x.answer(frameReply, &wireReply{Term: 5, OK: true}) },
 		"removed from the members": func(x *piped) {
 			both := raft.Configuration{Servers: []raft.Server{{ID: x.tr.self.raftID(), Address: x.tr.addr}, {ID: x.peer.raftID(), Address: raftAddress(x.peer, "b:1")}}}
-			x.tr.members.update(1, both)
-			x.tr.members.update(2, raft.Configuration{Servers: both.Servers[:1]})
+			x.tr.members.applyConfiguration(1, both)
+			x.tr.members.applyConfiguration(2, raft.Configuration{Servers: both.Servers[:1]})
 		},
 		"the end of the transport": func(x *piped) { x.tr.Close() },
 		"raft's close":             func(x *piped) { x.p.Close() },
@@ -352,7 +354,7 @@ func TestDeadPipelineIsNoticed(t *testing.T) {
 			}
 		}
 		dead := time.Now()
-		<-x.p.(*pipeline).over
+		<-x.p.(*pipeline).done
 		if took := time.Since(dead); took > 2*x.tr.timeouts.RPC {
 			t.Errorf("noticed after %v; one request has %v", took, x.tr.timeouts.RPC)
 		}

@@ -8,18 +8,17 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// matched is how far the log of each peer is known to be this leader's, from
-// the answers to its requests in one term.
-type matched struct {
+// matchTracker tracks each peer's match index in one term: how far its log is known to equal the leader's.
+type matchTracker struct {
 	mu   sync.Mutex
 	term uint64
 	last map[ServerID]uint64
 
-	heard map[ServerID]time.Time // the last answer of each, whatever it says
+	heard map[ServerID]time.Time // time of each peer's last reply, successful or not
 }
 
-// hear notes that peer has answered.
-func (m *matched) hear(peer ServerID) {
+// recordContact notes that peer has answered.
+func (m *matchTracker) recordContact(peer ServerID) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.heard == nil {
@@ -28,8 +27,8 @@ func (m *matched) hear(peer ServerID) {
 	m.heard[peer] = time.Now()
 }
 
-// note takes in that peer has this leader's log up to index, in term.
-func (m *matched) note(peer ServerID, term, index uint64) {
+// recordMatch records that peer's log matches the leader's up to index, in term.
+func (m *matchTracker) recordMatch(peer ServerID, term, index uint64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if term < m.term || index == 0 {
@@ -41,14 +40,14 @@ func (m *matched) note(peer ServerID, term, index uint64) {
 	m.last[peer] = max(m.last[peer], index)
 }
 
-func (m *matched) forget(peer ServerID) {
+func (m *matchTracker) forgetPeer(peer ServerID) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	delete(m.last, peer)
 	delete(m.heard, peer)
 }
 
-func (m *matched) in(term uint64) map[ServerID]uint64 {
+func (m *matchTracker) indexesInTerm(term uint64) map[ServerID]uint64 {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if term != m.term || m.last == nil {
@@ -57,41 +56,38 @@ func (m *matched) in(term uint64) map[ServerID]uint64 {
 	return maps.Clone(m.last)
 }
 
-// told takes in an answer to an AppendEntries request that was stamped stamp
-// when it was sent: as an acknowledgement for reads, and for what it says of the
-// peer's log. Only one that is successful, and in the request's term, says anything.
-func (t *transport) told(id raft.ServerID, args *raft.AppendEntriesRequest, rep wireReply, stamp uint64) {
+// recordAppendReply processes the reply to an AppendEntries request with the given stamp. Only a successful reply in the request's
+// term advances the match index and counts as an acknowledgement.
+func (t *transport) recordAppendReply(id raft.ServerID, args *raft.AppendEntriesRequest, rep wireReply, stamp uint64) {
 	peer, err := ParseServerID(string(id))
 	if err == nil {
-		t.matched.hear(peer)
+		t.matched.recordContact(peer)
 	}
 	if !rep.OK || rep.Term != args.Term {
 		return
 	}
 	if err == nil {
-		t.matched.note(peer, args.Term, args.PrevLogEntry+uint64(len(args.Entries)))
+		t.matched.recordMatch(peer, args.Term, args.PrevLogEntry+uint64(len(args.Entries)))
 	}
-	t.acks.note(id, args.Term, stamp) // last: who waits for it looks at both
+	t.acks.recordAck(id, args.Term, stamp) // last, because the waiters that this wakes also read the match index
 }
 
-// Progress is, on the leader, the last log index up to which each of the other
-// servers has told in this term to have the leader's log; one that has told
-// nothing yet is missing. It is empty elsewhere. It decides nothing: it is for
-// showing who lags.
+// Progress returns, on the leader, the match index of each other server that has acknowledged entries in this term. On
+// other servers it is empty. It is only for monitoring.
 func (s *Store) Progress() map[ServerID]uint64 {
-	term, ok := s.leading()
+	term, ok := s.leaderTerm()
 	if !ok {
 		return map[ServerID]uint64{}
 	}
-	list := s.trans.matched.in(term)
+	list := s.trans.matched.indexesInTerm(term)
 	maps.DeleteFunc(list, func(id ServerID, _ uint64) bool { return !s.hasMember(id) })
 	return list
 }
 
-// Answering is, on the leader, which of the other servers of the configuration have answered it within a time. It is nil elsewhere. Like
-// Progress it decides nothing.
+// Answering returns, on the leader, the other members that have replied within the given time. On other servers it is
+// nil. It is only for monitoring.
 func (s *Store) Answering(within time.Duration) map[ServerID]bool {
-	if _, ok := s.leading(); !ok {
+	if _, ok := s.leaderTerm(); !ok {
 		return nil
 	}
 	m, answers := &s.trans.matched, map[ServerID]bool{}

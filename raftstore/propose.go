@@ -11,28 +11,26 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// enqueueTimeout bounds the wait for raft's main loop to take a proposal; with
-// it a stalled disk becomes an error instead of a queue without end.
+// enqueueTimeout limits the wait for raft's main loop to accept a proposal, so that a stalled disk causes errors
+// instead of an unbounded queue.
 const enqueueTimeout = 5 * time.Second
 
-// Propose commits entry and returns its index and what the machine's Apply
-// returned for it here. Only the leader can: others get a *NotLeaderError, or
-// ErrNoQuorum when no leader is known. Entries have 1 to MaxEntry bytes; beyond
-// what a leader holds at once there is ErrBusy.
+// Propose commits entry, and returns its index and the local result of Machine.Apply. It works only on the leader.
+// Other servers return a *NotLeaderError, or ErrNoQuorum if no leader is known. An entry has 1 to MaxEntry bytes. If
+// the leader's backlog is full, the error is ErrBusy.
 //
-// After an ErrOutcomeUnknown, be it for ErrStopped, ErrHalted or another reason,
-// and after the end of ctx, the entry may have been committed, or may be later.
-// After every other error it was not appended and never will be.
+// After ErrOutcomeUnknown, whatever its cause, and after ctx has ended, the entry may have committed or may commit
+// later. After any other error it was not appended and never will be.
 func (s *Store) Propose(ctx context.Context, entry []byte) (uint64, any, error) {
 	if err := checkEntrySize(entry); err != nil {
 		return 0, nil, err
 	}
-	if err := s.servable(ctx); err != nil {
+	if err := s.checkLeader(ctx); err != nil {
 		return 0, nil, err
 	}
-	index, result, err := s.commit(ctx, entry)
-	if errors.Is(err, errNotTaken) {
-		err = s.translate(raft.ErrNotLeader)
+	index, result, err := s.commitEntry(ctx, entry)
+	if errors.Is(err, errNotAppended) {
+		err = s.translateError(raft.ErrNotLeader)
 	}
 	return index, result, err
 }
@@ -47,15 +45,15 @@ func checkEntrySize(entry []byte) error {
 	return nil
 }
 
-// commit proposes entry to raft here. Its errors are those of Propose, and
-// errNotTaken where this server does not lead or is handing over.
-func (s *Store) commit(ctx context.Context, entry []byte) (uint64, any, error) {
+// commitEntry proposes entry to the local raft. It returns the errors of Propose, or errNotAppended if this server is not the
+// leader or is transferring leadership.
+func (s *Store) commitEntry(ctx context.Context, entry []byte) (uint64, any, error) {
 	start := time.Now()
 	s.metrics.proposing.Inc()
 	defer s.metrics.proposing.Dec()
 	term := s.raft.CurrentTerm()
-	f, err := s.apply(bytes.Clone(entry), wait(ctx))
-	inTerm := s.raft.CurrentTerm() == term // apply returns when raft's main loop has the entry, so it is of this term
+	f, err := s.applyIfCapacity(bytes.Clone(entry), enqueueTimeoutFor(ctx))
+	inTerm := s.raft.CurrentTerm() == term // raft's main loop has the entry by now, so an unchanged term is the entry's term
 	if err == nil {
 		err = s.awaitRaft(ctx, f)
 	}
@@ -63,50 +61,49 @@ func (s *Store) commit(ctx context.Context, entry []byte) (uint64, any, error) {
 		if refused := s.notAppended(err); refused != nil {
 			return 0, nil, refused
 		}
-		unknown := s.unknown(ctx, err)
+		unknown := s.unknownOutcome(ctx, err)
 		// After the stop of the store, raft may still write to the future.
 		if inTerm && errors.Is(err, raft.ErrLeadershipLost) && !s.isStopped() && f.Index() > 0 {
 			unknown = &lostEntry{f.Index(), term, unknown}
 		}
 		return 0, nil, unknown
 	}
-	done, ok := f.Response().(applied)
+	done, ok := f.Response().(applyResult)
 	if !ok || done.halted {
-		return 0, nil, s.unknown(ctx, ErrHalted)
+		return 0, nil, s.unknownOutcome(ctx, ErrHalted)
 	}
-	s.metrics.committed(time.Since(start))
+	s.metrics.observeCommit(time.Since(start))
 	return f.Index(), done.result, nil
 }
 
-// notAppended gives the error for a proposal that raft has not taken, by what
-// apply says or by raft's answer as outcome gives it, and nil where that leaves
-// it open: an entry that could not be stored may be in the archive, too.
+// notAppended translates an error of applyIfCapacity or futureError that proves that the entry was not appended. For
+// any other error it returns nil: even an entry whose write failed may be in the archive.
 func (s *Store) notAppended(err error) error {
 	switch {
 	case errors.Is(err, raft.ErrNotLeader), errors.Is(err, raft.ErrLeadershipTransferInProgress):
-		return errNotTaken
+		return errNotAppended
 	case errors.Is(err, raft.ErrEnqueueTimeout), errors.Is(err, ErrBusy):
 		return ErrBusy
 	case errors.Is(err, raft.ErrRaftShutdown):
-		return s.translate(err)
+		return s.translateError(err)
 	}
 	return nil
 }
 
-// unknown is the error for an entry that was on its way when err came: that of
-// ctx if it has ended, and an ErrOutcomeUnknown otherwise.
-func (s *Store) unknown(ctx context.Context, err error) error {
+// unknownOutcome returns the error for an entry that was in flight when err occurred: ctx's error if it has ended, and
+// otherwise an ErrOutcomeUnknown.
+func (s *Store) unknownOutcome(ctx context.Context, err error) error {
 	if ended := ctx.Err(); ended != nil {
 		return ended
 	}
-	if err = s.translate(err); errors.Is(err, ErrOutcomeUnknown) {
+	if err = s.translateError(err); errors.Is(err, ErrOutcomeUnknown) {
 		return err
 	}
 	return fmt.Errorf("%w: %w", ErrOutcomeUnknown, err)
 }
 
-// servable refuses without touching raft's main loop what cannot succeed.
-func (s *Store) servable(ctx context.Context) error {
+// checkLeader fails early, without involving raft's main loop, unless this server is a leader that has not halted.
+func (s *Store) checkLeader(ctx context.Context) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
@@ -114,49 +111,48 @@ func (s *Store) servable(ctx context.Context) error {
 		return ErrHalted
 	}
 	if s.raft.State() != raft.Leader {
-		return s.translate(raft.ErrNotLeader)
+		return s.translateError(raft.ErrNotLeader)
 	}
 	return nil
 }
 
-func wait(ctx context.Context) time.Duration {
+func enqueueTimeoutFor(ctx context.Context) time.Duration {
 	if d, ok := ctx.Deadline(); ok {
 		return max(min(time.Until(d), enqueueTimeout), time.Millisecond)
 	}
 	return enqueueTimeout
 }
 
-// await waits for a future or for ctx.
-func (s *Store) await(ctx context.Context, f raft.Future) error {
-	return s.translate(s.awaitRaft(ctx, f))
+// awaitFuture waits for a future or for ctx.
+func (s *Store) awaitFuture(ctx context.Context, f raft.Future) error {
+	return s.translateError(s.awaitRaft(ctx, f))
 }
 
-// awaitRaft gives raft's own error. The goroutine it leaves behind ends when
-// raft answers, at the latest when the store has stopped.
+// awaitRaft is like awaitFuture, but does not translate the error. Its goroutine ends when raft replies or the store stops.
 func (s *Store) awaitRaft(ctx context.Context, f raft.Future) error {
 	done := make(chan error, 1)
-	go func() { done <- s.outcome(f) }()
+	go func() { done <- s.futureError(f) }()
 	select {
 	case err := <-done:
 		return err
 	case <-ctx.Done():
 		return ctx.Err()
-	case <-s.stopped: // raft forgets what its machine had not taken when it stopped
+	case <-s.stopped: // raft never completes the futures of entries that were unapplied at shutdown
 		return raft.ErrLeadershipLost
 	}
 }
 
-// outcome waits for raft's answer, at the latest until the store has stopped:
-// raft never answers for what was in its queues then. Its futures have a field
-// for that, which it sets for some of them.
-func (s *Store) outcome(f raft.Future) error {
+// futureError waits for a future, but no longer than until the store has stopped. Raft never completes futures that are
+// queued at shutdown. They have a ShutdownCh field for this purpose, but raft sets it only on some, so it is set here
+// by reflection.
+func (s *Store) futureError(f raft.Future) error {
 	v := reflect.Indirect(reflect.ValueOf(f))
 	if v.Kind() != reflect.Struct {
 		return f.Error()
 	}
 	end := v.FieldByName("ShutdownCh")
 	if !end.IsValid() || !end.CanSet() || end.Type() != reflect.TypeFor[chan struct{}]() {
-		return f.Error() // one that has its answer already
+		return f.Error() // such a future is already complete
 	}
 	if end.IsNil() {
 		end.Set(reflect.ValueOf(s.stopped))
@@ -164,11 +160,11 @@ func (s *Store) outcome(f raft.Future) error {
 	if err := f.Error(); !errors.Is(err, raft.ErrRaftShutdown) {
 		return err
 	}
-	return raft.ErrLeadershipLost // it had been taken
+	return raft.ErrLeadershipLost // raft had accepted the request, so its outcome is unknown
 }
 
-// translate turns raft's errors into this package's.
-func (s *Store) translate(err error) error {
+// translateError turns raft's errors into this package's.
+func (s *Store) translateError(err error) error {
 	if err == nil {
 		return nil
 	}
@@ -213,8 +209,8 @@ func (s *Store) Leader() (id ServerID, addr string, ok bool) {
 	return id, addr, err == nil
 }
 
-// IsLeader reports whether this server believes to be the leader. It is a hint,
-// not a permission: only a committed Propose or a SafeRead proves it.
+// IsLeader reports whether this server believes that it is the leader. This is only a hint: only a committed Propose or
+// a SafeRead proves it.
 func (s *Store) IsLeader() bool { return s.raft.State() == raft.Leader }
 
 // LeaderChanges gives true when this server becomes leader and false when it
@@ -237,7 +233,7 @@ func (s *Store) Term() uint64 { return s.raft.CurrentTerm() }
 
 // Compact takes a snapshot and cuts the log in memory, outside the usual interval.
 func (s *Store) Compact(ctx context.Context) error {
-	err := s.await(ctx, s.raft.Snapshot())
+	err := s.awaitFuture(ctx, s.raft.Snapshot())
 	if errors.Is(err, raft.ErrNothingNewToSnapshot) {
 		return nil
 	}

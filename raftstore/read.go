@@ -11,34 +11,32 @@ import (
 )
 
 const (
-	// roundLimit ends a round that neither a majority nor a loss of leadership ends.
-	roundLimit = 5 * time.Second
-	// commitPoll is how often a new leader looks whether it has committed in its
-	// term: raft tells nobody when its commit index moves.
+	// readRoundTimeout ends a round that neither reaches a quorum nor loses leadership.
+	readRoundTimeout = 5 * time.Second
+	// commitPoll is how often a new leader checks whether it has committed in its term. Raft has no notification for that.
 	commitPoll = time.Millisecond
 )
 
 // SafeRead returns once a read of the machine is linearizable: everything
 // committed before the call has been applied here. It writes nothing.
 //
-// It is a read index (Ongaro, §6.4) with these conditions. This server leads a
-// term T and has committed an entry of T, so that its commit index covers all
-// that earlier terms committed. The commit index is taken after the read began.
-// Then a majority of the voters of the latest appended configuration answer, in
-// term T, requests that were sent after the read began: none of them can have
-// helped a leader of a later term to commit anything before it. At last the
-// machine has applied the index. No clock is trusted.
+// It implements a read index (Ongaro, §6.4), and trusts no clock:
 //
-// Reads are batched: all that wait share one round, and one that arrives during
-// a round waits for the next. Errors are those of Propose, but nothing is ever
-// in doubt.
+//   - This server leads term T and has committed an entry of T, so its commit index covers all earlier terms.
+//   - The commit index is taken after the read began.
+//   - A quorum of the latest appended configuration acknowledges, in term T, requests sent after the read began. None
+//     of these voters can have helped a later leader to commit before the read.
+//   - The state machine has applied that index.
+//
+// Reads are batched: all waiting reads share one round, and a read that arrives during a round waits for the next. The
+// errors are those of Propose, except that no outcome is ever unknown.
 func (s *Store) SafeRead(ctx context.Context) error {
-	if err := s.servable(ctx); err != nil {
+	if err := s.checkLeader(ctx); err != nil {
 		return err
 	}
-	r := s.reads.join()
+	r := s.reads.joinNextRound()
 	if r == nil {
-		return s.translate(raft.ErrRaftShutdown)
+		return s.translateError(raft.ErrRaftShutdown)
 	}
 	select {
 	case <-r.done:
@@ -48,16 +46,16 @@ func (s *Store) SafeRead(ctx context.Context) error {
 	if r.err != nil {
 		return r.err
 	}
-	return s.reach(ctx, r.index)
+	return s.awaitApplied(ctx, r.index)
 }
 
-// reach waits until the machine has applied index.
-func (s *Store) reach(ctx context.Context, index uint64) error {
+// awaitApplied waits until the machine has applied index.
+func (s *Store) awaitApplied(ctx context.Context, index uint64) error {
 	for {
 		if s.Halted() {
 			return ErrHalted
 		}
-		applied, changed := s.fsm.progress.look()
+		applied, changed := s.fsm.progress.watchApplied()
 		if applied >= index {
 			return nil
 		}
@@ -65,64 +63,63 @@ func (s *Store) reach(ctx context.Context, index uint64) error {
 		case <-changed:
 		case <-s.fsm.haltedCh:
 		case <-s.trans.ctx.Done():
-			return s.translate(raft.ErrRaftShutdown)
+			return s.translateError(raft.ErrRaftShutdown)
 		case <-ctx.Done():
 			return ctx.Err()
 		}
 	}
 }
 
-// reads gathers readers into rounds. One goroutine runs the rounds, one after
-// the other, and ends when nobody waits.
-type reads struct {
-	prove func(*round) error // fills in what is to be applied
+// readBatcher batches readers into rounds. One goroutine runs the rounds sequentially, and exits when no reader is waiting.
+type readBatcher struct {
+	prove func(*readRound) error // runs a round, and sets its index and term
 
-	mu        sync.Mutex
-	gathering *round // readers of the next round; nil when nobody waits
-	running   bool
-	closed    bool // no round begins any more
-	rounds    uint64
-	work      sync.WaitGroup
+	mu      sync.Mutex
+	next    *readRound // readers of the next round; nil when nobody waits
+	running bool
+	closed  bool // no round begins any more
+	rounds  uint64
+	work    sync.WaitGroup
 }
 
 // close lets no further round begin and waits for the one under way.
-func (b *reads) close() {
+func (b *readBatcher) close() {
 	b.mu.Lock()
 	b.closed = true
 	b.mu.Unlock()
 	b.work.Wait()
 }
 
-type round struct {
+type readRound struct {
 	done  chan struct{}
-	index uint64 // to be applied; written before done is closed
-	term  uint64 // in which leadership was proved; as index
-	err   error  // as index
+	index uint64 // the read index; written before done is closed, like the fields below
+	term  uint64 // the term in which leadership was proved
+	err   error  // why the round failed
 }
 
-// join returns the round that begins after this call, nil after close.
-func (b *reads) join() *round {
+// joinNextRound returns the round that begins after this call, nil after close.
+func (b *readBatcher) joinNextRound() *readRound {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.closed {
 		return nil
 	}
-	if b.gathering == nil {
-		b.gathering = &round{done: make(chan struct{})}
+	if b.next == nil {
+		b.next = &readRound{done: make(chan struct{})}
 	}
 	if !b.running {
 		b.running = true
-		b.work.Go(b.run)
+		b.work.Go(b.runRounds)
 	}
-	return b.gathering
+	return b.next
 }
 
-func (b *reads) run() {
+func (b *readBatcher) runRounds() {
 	for {
-		runtime.Gosched() // those whom the last round has just answered may ask again: one more round saved
+		runtime.Gosched() // let the readers of the last round join the next one, which saves a round
 		b.mu.Lock()
-		r := b.gathering
-		b.gathering = nil
+		r := b.next
+		b.next = nil
 		if r == nil {
 			b.running = false
 			b.mu.Unlock()
@@ -135,117 +132,112 @@ func (b *reads) run() {
 	}
 }
 
-func (b *reads) count() uint64 {
+func (b *readBatcher) roundCount() uint64 {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.rounds
 }
 
-// leading returns the term this server leads. Raft leaves the state Leader
-// before its term rises and enters it in the term it was elected for, so the
-// state belongs to a term that is the same on both sides of the look at it.
-func (s *Store) leading() (term uint64, ok bool) {
+// leaderTerm returns the term that this server leads. Raft leaves the Leader state before its term increases, and enters
+// it in the term of its election. If the term is the same before and after reading the state, the state therefore
+// belongs to that term.
+func (s *Store) leaderTerm() (term uint64, ok bool) {
 	term = s.raft.CurrentTerm()
 	ok = s.raft.State() == raft.Leader
 	return term, ok && s.raft.CurrentTerm() == term
 }
 
 func (s *Store) stillLeads(term uint64) bool {
-	now, ok := s.leading()
+	now, ok := s.leaderTerm()
 	return ok && now == term
 }
 
 // proveLeadership runs one round.
-func (s *Store) proveLeadership(r *round) error {
-	term, ok := s.leading()
+func (s *Store) proveLeadership(r *readRound) error {
+	term, ok := s.leaderTerm()
 	if !ok {
-		return s.translate(raft.ErrNotLeader)
+		return s.translateError(raft.ErrNotLeader)
 	}
-	limit := time.NewTimer(roundLimit)
+	limit := time.NewTimer(readRoundTimeout)
 	defer limit.Stop()
 	if err := s.awaitCommitIn(term, limit.C); err != nil {
 		return err
 	}
 	index := s.logs.lastApplicable(s.raft.CommitIndex())
-	if index == 0 { // compacted, so applied here; for others it needs its number
+	if index == 0 { // compacted, and thus applied here; followers still need an index to wait for
 		index = s.AppliedIndex()
 	}
-	start := s.configuration()
-	if err := s.heardFrom(term, limit.C, func() raft.Configuration { return start }, s.configuration); err != nil {
+	start := s.latestConfiguration()
+	if err := s.awaitQuorumAcks(term, limit.C, func() raft.Configuration { return start }, s.latestConfiguration); err != nil {
 		return err
 	}
-	// Our own vote: it has gone to nobody of a later term yet.
+	// This server counted itself, so check that it has not voted in a later term.
 	if !s.stillLeads(term) {
-		return s.translate(raft.ErrNotLeader)
+		return s.translateError(raft.ErrNotLeader)
 	}
 	r.index, r.term = index, term
 	return nil
 }
 
-// configuration is the latest appended one, committed or not.
-func (s *Store) configuration() raft.Configuration {
+// latestConfiguration returns the latest appended configuration, committed or not.
+func (s *Store) latestConfiguration() raft.Configuration {
 	f := s.raft.GetConfiguration() // answered from memory, without the main loop
 	return f.Configuration()
 }
 
-// heardFrom waits until a majority of the voters of every one of the
-// configurations has answered requests of term that were sent after this call.
-func (s *Store) heardFrom(term uint64, limit <-chan time.Time, configurations ...func() raft.Configuration) error {
-	self, count := s.cfg.ID.raftID(), s.trans.acks.begin(term)
-	defer count.end()
+// awaitQuorumAcks waits until a quorum of each configuration has acknowledged requests of term that were sent after this call.
+func (s *Store) awaitQuorumAcks(term uint64, limit <-chan time.Time, configurations ...func() raft.Configuration) error {
+	self, count := s.cfg.ID.raftID(), s.trans.acks.beginRound(term)
+	defer count.stopCounting()
 	missing := func() bool {
-		return slices.ContainsFunc(configurations, func(c func() raft.Configuration) bool { return !count.majority(c(), self) })
+		return slices.ContainsFunc(configurations, func(c func() raft.Configuration) bool { return !count.hasQuorum(c(), self) })
 	}
 	if missing() {
-		s.beat()
+		s.triggerHeartbeats()
 	}
 	for missing() {
-		if err := pauseOn(s, term, count.news, limit); err != nil {
+		if err := waitWhileLeader(s, term, count.acked, limit); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// beat makes raft send heartbeats now. The call waits for raft's main loop, which
-// the host may keep waiting for the disk while heartbeats go on and prove
-// leadership: nobody waits with it, and where maxBeats wait already no more do.
-// One waits until it has raft's answer, and not only until raft has taken it:
-// raft's queue for these calls is also that of the votes which answer them, and
-// where it is full the goroutines that send heartbeats wait for a place in it,
-// and after a Shutdown for ever.
-func (s *Store) beat() {
+// triggerHeartbeats makes raft send heartbeats now, by calling VerifyLeader. The call runs in the background, because the host can
+// stall raft's main loop on the disk while regular heartbeats still prove leadership.
+//
+// At most maxHeartbeatTriggers calls are outstanding, and each keeps its slot until raft has replied. Raft uses one queue for these
+// calls and for their results. If that queue filled up, the heartbeat goroutines would block on it, and after Shutdown
+// they would block forever.
+func (s *Store) triggerHeartbeats() {
 	select {
-	case s.beats <- struct{}{}:
+	case s.heartbeatTriggers <- struct{}{}:
 	default:
 		return
 	}
 	go func() { // ends with the store at the latest
-		_ = s.outcome(s.raft.VerifyLeader()) // what it answers is not used
-		<-s.beats
+		_ = s.futureError(s.raft.VerifyLeader()) // the result is not trusted; see ackTracker
+		<-s.heartbeatTriggers
 	}()
 }
 
-// maxBeats is more than there are rounds at one time, and far less than the 64
-// that raft's queue holds.
-const maxBeats = 8
+// maxHeartbeatTriggers is above the number of concurrent rounds, and far below the capacity of raft's queue, which is 64.
+const maxHeartbeatTriggers = 8
 
-// electing says that this server is a candidate, and whom raft takes for the
-// leader all the same. A candidate has no leader; but raft remembers as one who
-// sends a candidate a snapshot, or entries to one that was told to campaign, and
-// where that one is gone it refuses all others for ever because of it. Then only
-// what asks about the leader is left out of a request: that raft does for a vote
-// that follows a transfer, and for a pre-vote of the leader itself.
-func (s *Store) electing() (last raft.ServerAddress, ok bool) {
+// candidateState reports whether this server is a candidate, and which leader raft nevertheless remembers. A candidate should
+// have no leader. But raft records the sender of a snapshot as leader, and also the sender of entries after a
+// TimeoutNow. If that server then dies, raft rejects all other candidates forever. handleVote therefore bypasses only
+// the check for a current leader, which raft skips for a vote after a leadership transfer and for a pre-vote from the
+// leader itself.
+func (s *Store) candidateState() (last raft.ServerAddress, ok bool) {
 	last, _ = s.raft.LeaderWithID()
 	return last, s.raft.State() == raft.Candidate
 }
 
-// compacted says whether the entry at index is applied here and not in the log
-// any more, and up to where everything is applied.
-func (s *Store) compacted(index uint64) (applied uint64, gone bool) {
+// isCompacted returns the applied index, and reports whether the entry at index is applied and no longer in the log.
+func (s *Store) isCompacted(index uint64) (applied uint64, gone bool) {
 	applied = s.raft.AppliedIndex()
-	return applied, index > 0 && index <= applied && !s.logs.contains(index)
+	return applied, index > 0 && index <= applied && !s.logs.hasIndex(index)
 }
 
 // awaitCommitIn waits until an entry of term is committed: raft appends one as
@@ -253,7 +245,7 @@ func (s *Store) compacted(index uint64) (applied uint64, gone bool) {
 // leader has acknowledged.
 func (s *Store) awaitCommitIn(term uint64, limit <-chan time.Time) error {
 	committed := func() bool {
-		first, ok := s.logs.firstOf(term)
+		first, ok := s.logs.firstIndexOfTerm(term)
 		return ok && s.raft.CommitIndex() >= first
 	}
 	if committed() {
@@ -262,19 +254,19 @@ func (s *Store) awaitCommitIn(term uint64, limit <-chan time.Time) error {
 	tick := time.NewTicker(commitPoll)
 	defer tick.Stop()
 	for !committed() {
-		if err := pauseOn(s, term, tick.C, limit); err != nil {
+		if err := waitWhileLeader(s, term, tick.C, limit); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// pauseOn waits for news, or fails when leadership of term, the store or the
-// limit has ended. All who wait hear of a change of leader, and look for themselves.
-func pauseOn[T any](s *Store, term uint64, news <-chan T, limit <-chan time.Time) error {
-	changed := s.leaders.news() // of what happens after the look
+// waitWhileLeader waits for a value on news, or for a possible leader change, after which the caller checks its condition
+// again. It fails if this server no longer leads term, the store stops, or limit fires.
+func waitWhileLeader[T any](s *Store, term uint64, news <-chan T, limit <-chan time.Time) error {
+	changed := s.leaders.nextChange() // subscribe first, so that no change after the check is missed
 	if !s.stillLeads(term) {
-		return s.translate(raft.ErrNotLeader)
+		return s.translateError(raft.ErrNotLeader)
 	}
 	select {
 	case <-news:
@@ -282,7 +274,7 @@ func pauseOn[T any](s *Store, term uint64, news <-chan T, limit <-chan time.Time
 	case <-changed:
 		return nil
 	case <-s.trans.ctx.Done():
-		return s.translate(raft.ErrRaftShutdown)
+		return s.translateError(raft.ErrRaftShutdown)
 	case <-limit:
 		return ErrNoQuorum
 	}

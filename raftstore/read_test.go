@@ -58,7 +58,7 @@ func TestReadsShareARound(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
 		a := net.cluster(t, "a", "b", "c")[0]
-		before := a.reads.count()
+		before := a.reads.roundCount()
 		release := net.hold(t, a.id)
 		var readers sync.WaitGroup
 		for range 200 {
@@ -69,12 +69,12 @@ func TestReadsShareARound(t *testing.T) {
 			})
 		}
 		synctest.Wait()
-		if got := a.reads.count() - before; got != 1 {
+		if got := a.reads.roundCount() - before; got != 1 {
 			t.Fatalf("%d rounds run at once", got)
 		}
 		release()
 		readers.Wait()
-		if got := a.reads.count() - before; got > 2 {
+		if got := a.reads.roundCount() - before; got > 2 {
 			t.Fatalf("200 reads took %d rounds: those of the first and those that came during it make 2", got)
 		}
 	})
@@ -161,7 +161,7 @@ func TestLeaderBeingRemovedDoesNotCountItself(t *testing.T) {
 		release := net.hold(t, a.id)
 		f := a.raft.RemoveServer(a.id.raftID(), prev, 0)
 		synctest.Wait()
-		if got := len(a.configuration().Servers); got != 2 {
+		if got := len(a.latestConfiguration().Servers); got != 2 {
 			t.Fatalf("the change is not appended: %d servers", got)
 		}
 		release()
@@ -208,7 +208,7 @@ func TestNewLeaderCommitsBeforeItReads(t *testing.T) {
 		var got atomic.Bool
 		net.dropping(func(from, to ServerID, request []byte) bool {
 			var w wireAppend
-			entries := len(request) > 5 && request[4] == byte(frameAppend) && unmarshal(request[5:], &w) == nil && len(w.Entries) > 0
+			entries := len(request) > 5 && request[4] == byte(frameAppend) && decodeCBOR(request[5:], &w) == nil && len(w.Entries) > 0
 			first := entries && to == b.id && got.CompareAndSwap(false, true)
 			return from == a.id && !first
 		})
@@ -217,7 +217,7 @@ func TestNewLeaderCommitsBeforeItReads(t *testing.T) {
 		// Now only requests without entries pass: votes and heartbeats.
 		net.dropping(func(from, to ServerID, request []byte) bool {
 			var w wireAppend
-			return len(request) > 5 && request[4] == byte(frameAppend) && (unmarshal(request[5:], &w) != nil || len(w.Entries) > 0)
+			return len(request) > 5 && request[4] == byte(frameAppend) && (decodeCBOR(request[5:], &w) != nil || len(w.Entries) > 0)
 		})
 		eventually(t, "b leads", b.IsLeader)
 		read := reading(t, b)
@@ -270,11 +270,11 @@ func TestLossOfLeadershipEndsEveryRound(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
 		a := net.cluster(t, "a", "b", "c")[0]
-		term, _ := a.leading()
+		term, _ := a.leaderTerm()
 		net.split(a.id)
 		begun, ended := time.Now(), make(chan error)
 		for range 8 {
-			go func() { ended <- a.heardFrom(term, time.After(time.Hour), a.configuration) }()
+			go func() { ended <- a.awaitQuorumAcks(term, time.After(time.Hour), a.latestConfiguration) }()
 		}
 		for i := range 8 {
 			if err := <-ended; !refused(err) || a.stillLeads(term) {
@@ -338,21 +338,21 @@ func TestAcks(t *testing.T) {
 		"we are out, all others here": {conf("bc", ""), []ack{{'b', 7, false}, {'c', 7, false}}, true},
 		"no voters":                   {conf("", "ab"), []ack{{'b', 7, false}}, false},
 	} {
-		a := newAcks()
-		before := a.sent()
-		r := a.begin(7)
+		a := newAckTracker()
+		before := a.currentStamp()
+		r := a.beginRound(7)
 		for _, k := range c.acks {
-			stamp := a.sent()
+			stamp := a.currentStamp()
 			if k.old {
 				stamp = before
 			}
-			a.note(id(k.peer), k.term, stamp)
+			a.recordAck(id(k.peer), k.term, stamp)
 		}
-		if got := r.majority(c.conf, id('a')); got != c.want {
+		if got := r.hasQuorum(c.conf, id('a')); got != c.want {
 			t.Errorf("%s: majority %v", name, got)
 		}
-		r.end()
-		if next := a.begin(7); len(next.from) != 0 || len(a.rounds) != 1 {
+		r.stopCounting()
+		if next := a.beginRound(7); len(next.from) != 0 || len(a.rounds) != 1 {
 			t.Errorf("%s: a round begins with the answers of the last", name)
 		}
 	}

@@ -5,20 +5,19 @@ import (
 	"sync"
 )
 
-// reception is the snapshot that is being received. There is one at a time: each
-// is in memory whole, up to snapshotLimit, and a leader whose connection the host
-// cuts sends it again on another one while we still wait on the first.
-type reception struct {
-	mu    sync.Mutex
-	conn  net.Conn // that brings it; nil while there is none
-	whole bool     // it is with raft, or waits for it
+// snapshotReceiver allows one incoming snapshot at a time. Each is held in memory, up to snapshotLimit. If the host cuts a
+// connection, the leader resends the snapshot on another while this server is still waiting on the first.
+type snapshotReceiver struct {
+	mu       sync.Mutex
+	conn     net.Conn // the connection that carries the snapshot, or nil
+	complete bool     // the snapshot has arrived, and raft is installing it or about to
 }
 
-// begin ends what comes on another connection. It says no while a whole
-// snapshot waits for raft: the sender will try again.
-func (r *reception) begin(conn net.Conn) bool {
+// beginReceiving makes conn the current transfer, and aborts an incomplete transfer on another connection. It returns false
+// while a complete snapshot is waiting for raft; the sender will retry.
+func (r *snapshotReceiver) beginReceiving(conn net.Conn) bool {
 	r.mu.Lock()
-	if r.whole {
+	if r.complete {
 		r.mu.Unlock()
 		return false
 	}
@@ -31,20 +30,20 @@ func (r *reception) begin(conn net.Conn) bool {
 	return true
 }
 
-// complete says that the snapshot is here, unless another one has taken its place.
-func (r *reception) complete(conn net.Conn) bool {
+// markComplete records that the snapshot has arrived. It returns false if another transfer has replaced it.
+func (r *snapshotReceiver) markComplete(conn net.Conn) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.conn == conn {
-		r.whole = true
+		r.complete = true
 	}
 	return r.conn == conn
 }
 
-func (r *reception) end(conn net.Conn) {
+func (r *snapshotReceiver) endReceiving(conn net.Conn) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.conn == conn {
-		r.conn, r.whole = nil, false
+		r.conn, r.complete = nil, false
 	}
 }

@@ -6,85 +6,83 @@ import (
 	"sync"
 )
 
-// maxCandidates bounds the results kept for one content that was submitted
-// here. More than one exists only where equal entries are in the log, from here
-// or from elsewhere; as many as may wait here are never too many.
-const maxCandidates = maxPending
+// maxResultsPerHash bounds the results kept for one entry hash. There are several only if identical entries are in the log,
+// from this or other servers. The limit is enough for all submitters that can be waiting here.
+const maxResultsPerHash = maxPending
 
-// results keeps what Apply returned for entries that are being submitted here,
-// until their submitters have it. The leader says where an entry was committed;
-// whether it is this entry, with these bytes, is looked up here.
-type results struct {
-	mu     sync.Mutex
-	wanted map[[32]byte]*wanted // by the SHA-256 of the entry
+// resultTracker keeps the results of Apply for locally submitted entries until their submitters collect them. The leader
+// reports an entry's position, and the tracker verifies that the entry applied there has the submitted bytes.
+type resultTracker struct {
+	mu      sync.Mutex
+	watches map[[32]byte]*resultWatch // by the SHA-256 of the entry
 }
 
-type wanted struct {
+type resultWatch struct {
 	submitters int
-	found      []found // by index, until their submitters have taken them
-	dropped    bool    // there were more
+	found      []indexedResult // by index, until their submitters have taken them
+	dropped    bool            // some results were evicted
 }
 
-type found struct {
+type indexedResult struct {
 	index, term uint64
 	result      any
 }
 
-// want keeps results of entries with this hash from now on, until the returned
+// watchHash keeps results of entries with this hash from now on, until the returned
 // function has been called.
-func (r *results) want(hash [32]byte) (enough func()) {
+func (r *resultTracker) watchHash(hash [32]byte) (unwatch func()) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.wanted == nil {
-		r.wanted = map[[32]byte]*wanted{}
+	if r.watches == nil {
+		r.watches = map[[32]byte]*resultWatch{}
 	}
-	w := r.wanted[hash]
+	w := r.watches[hash]
 	if w == nil {
-		w = &wanted{}
-		r.wanted[hash] = w
+		w = &resultWatch{}
+		r.watches[hash] = w
 	}
 	w.submitters++
 	return func() {
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		if w.submitters--; w.submitters == 0 {
-			delete(r.wanted, hash)
+			delete(r.watches, hash)
 		}
 	}
 }
 
-// applied notes a result, if anybody wants it.
-func (r *results) applied(hash [32]byte, index, term uint64, result any) {
+// recordResult stores a result if its hash is being watched.
+func (r *resultTracker) recordResult(hash [32]byte, index, term uint64, result any) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	w := r.wanted[hash]
+	w := r.watches[hash]
 	if w == nil {
 		return
 	}
-	if len(w.found) == maxCandidates {
-		w.found, w.dropped = slices.Delete(w.found, 0, 1), true // of a submitter that has gone, or of another server's entry
+	if len(w.found) == maxResultsPerHash {
+		w.found, w.dropped = slices.Delete(w.found, 0, 1), true // evict the oldest, whose submitter has left or is on another server
 	}
-	w.found = append(w.found, found{index, term, result})
+	w.found = append(w.found, indexedResult{index, term, result})
 }
 
-// complete reports whether take knows every entry with this hash that was applied.
-func (r *results) complete(hash [32]byte) bool {
+// hasAllResults reports whether no result for this hash has been evicted.
+func (r *resultTracker) hasAllResults(hash [32]byte) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	w := r.wanted[hash]
+	w := r.watches[hash]
 	return w != nil && !w.dropped
 }
 
-// take is the result of the entry with this hash at index, if it has this term.
-// It is there for one submitter only: no two have one entry.
-func (r *results) take(hash [32]byte, index, term uint64) (any, bool) {
+// takeResult removes and returns the result of the entry with this hash, index and term. Two submitters can therefore never
+// claim the same entry.
+func (r *resultTracker) takeResult(hash [32]byte, index, term uint64) (any, bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	w := r.wanted[hash]
+	w := r.watches[hash]
 	if w == nil {
 		return nil, false
 	}
-	i, ok := slices.BinarySearchFunc(w.found, index, func(f found, index uint64) int { return cmp.Compare(f.index, index) })
+	i, ok := slices.BinarySearchFunc(w.found, index, func(f indexedResult, index uint64) int { return cmp.Compare(f.index, index) })
 	if !ok || w.found[i].term != term {
 		return nil, false
 	}

@@ -8,16 +8,17 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// ResumeUnsafe is Genesis for a simulator. The fresh store becomes the only voter, and goes on behind the last entry of another
-// server's log, which has this index, term and running hash. State is the machine's snapshot there.
+// ResumeUnsafe replaces Genesis in a simulator. The new store becomes the only voter, and continues after the last
+// entry of another server's log, which has the given index, term and running hash. The argument state is the machine's
+// snapshot at that entry.
 //
-// Nothing proves that this log is the newest, or that its servers are gone. So a host could roll the machine back, or fork it.
-// This is a function and no method, so that the linker leaves it out of programs that do not call it.
+// Nothing proves that this log is the newest, or that its servers are gone, so a host could roll back or fork the
+// state. This is a function rather than a method so that the linker omits it from programs that do not call it.
 func ResumeUnsafe(s *Store, index, term uint64, chain [32]byte, state []byte) error {
 	if s.raft.LastIndex() > 0 {
 		return ErrNotFresh
 	}
-	index, term = index+1, term+1 // the new configuration takes a place of its own
+	index, term = index+1, term+1 // the new configuration needs its own index
 	alone := raft.Configuration{Servers: []raft.Server{{Suffrage: raft.Voter, ID: s.cfg.ID.raftID(), Address: s.trans.addr}}}
 	snapshot := append(snapshotHeader(index, chain), state...)
 	reply, err := s.trans.installSnapshot(&raft.InstallSnapshotRequest{
@@ -27,5 +28,5 @@ func ResumeUnsafe(s *Store, index, term uint64, chain [32]byte, state []byte) er
 	if err != nil || !reply.OK {
 		return fmt.Errorf("raftstore: the state was not taken: %w", cmp.Or(s.Err(), err, ErrStopped))
 	}
-	return s.campaign()
+	return s.campaignNow()
 }

@@ -11,8 +11,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// forwarded is a frame of proposals of another server, with the leader.
-type forwarded struct {
+// forwardedBatch is the leader's state for one frame of another server's proposals.
+type forwardedBatch struct {
 	seq      uint64
 	refused  bool          // the peer may not forward; ends the connection
 	done     chan struct{} // closed when outcomes are complete
@@ -20,23 +20,22 @@ type forwarded struct {
 	entries  int
 }
 
-// serveForwards takes the proposals of one peer, frame by frame from the first
-// one, which has been read. Frames are answered in their order, each once every
-// entry of it has an outcome. More than maxForwardsInFlight are not read: that
-// is the back-pressure.
+// serveForwards handles a peer's stream of proposals, starting with the frame in payload. Frames are answered in order,
+// each when all its entries have an outcome. Reading pauses while maxForwardsInFlight frames are queued, which provides
+// back-pressure.
 func (t *transport) serveForwards(conn net.Conn, r *bufio.Reader, w *bufio.Writer, peer ServerID, payload []byte) {
-	t.onlyStream(conn, peer)
-	frames := make(chan *forwarded, maxForwardsInFlight)
+	t.replaceForwardStream(conn, peer)
+	frames := make(chan *forwardedBatch, maxForwardsInFlight)
 	var answering sync.WaitGroup
 	answering.Go(func() { t.answerForwards(conn, w, frames) })
 	defer answering.Wait()
 	defer close(frames)
 	conn.SetDeadline(time.Time{})
 	for seq := uint64(1); ; seq++ {
-		fr, err := t.takeForwards(peer, payload, seq)
+		fr, err := t.handleForwards(peer, payload, seq)
 		if err != nil {
-			t.refuse(peer, err)
-			fr = &forwarded{seq: seq, refused: true}
+			t.logRefusal(peer, err)
+			fr = &forwardedBatch{seq: seq, refused: true}
 		}
 		select {
 		case frames <- fr:
@@ -48,13 +47,13 @@ func (t *transport) serveForwards(conn net.Conn, r *bufio.Reader, w *bufio.Write
 		}
 		conn.SetReadDeadline(time.Time{})
 		var ft frameType
-		ft, payload, err = readFrame(r, func(n int) { conn.SetReadDeadline(t.deadline(n)) })
+		ft, payload, err = readFrame(r, func(n int) { conn.SetReadDeadline(t.deadlineFor(n)) })
 		if err == nil && ft != frameForward {
 			err = fmt.Errorf("%w: frame type %d among proposals", ErrPeer, ft)
 		}
 		if err != nil {
 			if errors.Is(err, ErrPeer) {
-				t.refuse(peer, err)
+				t.logRefusal(peer, err)
 			}
 			conn.Close()
 			return
@@ -62,9 +61,8 @@ func (t *transport) serveForwards(conn net.Conn, r *bufio.Reader, w *bufio.Write
 	}
 }
 
-// onlyStream ends the stream that peer had before: it opens a new one only
-// after the old one broke.
-func (t *transport) onlyStream(conn net.Conn, peer ServerID) {
+// replaceForwardStream closes the peer's previous stream. A peer opens a new stream only after its old one has failed.
+func (t *transport) replaceForwardStream(conn net.Conn, peer ServerID) {
 	t.mu.Lock()
 	old := t.streams[peer]
 	t.streams[peer] = conn
@@ -74,8 +72,8 @@ func (t *transport) onlyStream(conn net.Conn, peer ServerID) {
 	}
 }
 
-func (t *transport) takeForwards(peer ServerID, payload []byte, seq uint64) (*forwarded, error) {
-	if t.members.removed(peer) {
+func (t *transport) handleForwards(peer ServerID, payload []byte, seq uint64) (*forwardedBatch, error) {
+	if t.members.wasRemoved(peer) {
 		return nil, fmt.Errorf("%w: server %s was removed", ErrPeer, peer.short())
 	}
 	entries, err := decodeForward(payload, peer, seq)
@@ -85,13 +83,13 @@ func (t *transport) takeForwards(peer ServerID, payload []byte, seq uint64) (*fo
 	if err := t.fence.check(); err != nil {
 		return nil, err
 	}
-	fr := &forwarded{seq: seq, done: make(chan struct{}), entries: len(entries)}
-	return fr, t.host.proposeFor(peer, entries, fr)
+	fr := &forwardedBatch{seq: seq, done: make(chan struct{}), entries: len(entries)}
+	return fr, t.store.proposeFor(peer, entries, fr)
 }
 
 // answerForwards writes the answers. After a fault it goes on taking frames,
 // without answering them, so that the reader never waits for it.
-func (t *transport) answerForwards(conn net.Conn, w *bufio.Writer, frames <-chan *forwarded) {
+func (t *transport) answerForwards(conn net.Conn, w *bufio.Writer, frames <-chan *forwardedBatch) {
 	broken := false
 	for fr := range frames {
 		if broken {
@@ -104,12 +102,12 @@ func (t *transport) answerForwards(conn net.Conn, w *bufio.Writer, frames <-chan
 	}
 }
 
-func (t *transport) answerForward(conn net.Conn, w *bufio.Writer, fr *forwarded) error {
+func (t *transport) answerForward(conn net.Conn, w *bufio.Writer, fr *forwardedBatch) error {
 	if fr.refused {
-		conn.SetWriteDeadline(t.deadline(0))
+		conn.SetWriteDeadline(t.deadlineFor(0))
 		return errors.Join(writeFrame(w, frameRefusal, []byte{refusedPeer}), w.Flush(), ErrRefusedByPeer)
 	}
-	limit := time.NewTimer(forwardLimit)
+	limit := time.NewTimer(forwardTimeout)
 	defer limit.Stop()
 	answer := wireOutcomes{Seq: fr.seq}
 	select {
@@ -122,7 +120,7 @@ func (t *transport) answerForward(conn net.Conn, w *bufio.Writer, fr *forwarded)
 	case <-t.ctx.Done():
 		return ErrStopped
 	}
-	// Looked at after raft has answered, as for every reply.
+	// As for every reply, check the fence after raft has answered.
 	if err := t.fence.check(); err != nil {
 		return err
 	}
@@ -130,14 +128,13 @@ func (t *transport) answerForward(conn net.Conn, w *bufio.Writer, fr *forwarded)
 	if err != nil {
 		return err
 	}
-	conn.SetWriteDeadline(t.deadline(len(payload)))
+	conn.SetWriteDeadline(t.deadlineFor(len(payload)))
 	return errors.Join(writeFrame(w, frameOutcome, payload), w.Flush())
 }
 
-// proposeFor proposes the entries of another server. Each goes to raft by
-// itself and at once, as if its submitter were here; raft gathers them. The
-// goroutines end when raft answers, at the latest when the store has stopped.
-func (s *Store) proposeFor(peer ServerID, entries [][]byte, fr *forwarded) error {
+// proposeFor proposes another server's entries. They are passed to raft concurrently, like local proposals, and raft
+// batches them. The goroutines end when raft replies or the store stops.
+func (s *Store) proposeFor(peer ServerID, entries [][]byte, fr *forwardedBatch) error {
 	fr.outcomes = make([]wireOutcome, len(entries))
 	if code := s.cannotLead(); code != 0 {
 		for i := range fr.outcomes {
@@ -161,7 +158,7 @@ func (s *Store) proposeFor(peer ServerID, entries [][]byte, fr *forwarded) error
 	return nil
 }
 
-// cannotLead is why this server proposes nothing for others; 0 when it may.
+// cannotLead returns why this server cannot act as leader for its peers, or 0 if it can.
 func (s *Store) cannotLead() outcomeCode {
 	switch {
 	case s.raft.State() != raft.Leader:
@@ -174,7 +171,7 @@ func (s *Store) cannotLead() outcomeCode {
 
 // hasMember reports whether the latest configuration, committed or not, has id.
 func (s *Store) hasMember(id ServerID) bool {
-	for _, m := range s.configuration().Servers {
+	for _, m := range s.latestConfiguration().Servers {
 		if m.ID == id.raftID() {
 			return true
 		}
@@ -186,23 +183,23 @@ func (s *Store) proposeOne(entry []byte) wireOutcome {
 	start := time.Now()
 	s.metrics.proposing.Inc()
 	defer s.metrics.proposing.Dec()
-	f, err := s.apply(entry, enqueueTimeout)
+	f, err := s.applyIfCapacity(entry, enqueueTimeout)
 	if err == nil {
-		err = s.outcome(f)
+		err = s.futureError(f)
 	}
 	if err != nil {
 		switch refused := s.notAppended(err); {
-		case errors.Is(refused, errNotTaken):
+		case errors.Is(refused, errNotAppended):
 			return wireOutcome{Code: outcomeNotLeader}
 		case errors.Is(refused, ErrBusy):
 			return wireOutcome{Code: outcomeBusy}
 		}
 		return wireOutcome{Code: outcomeUnknown}
 	}
-	done, ok := f.Response().(applied)
+	done, ok := f.Response().(applyResult)
 	if !ok {
 		return wireOutcome{Code: outcomeUnknown}
 	}
-	s.metrics.committed(time.Since(start))
+	s.metrics.observeCommit(time.Since(start))
 	return wireOutcome{Code: outcomeDone, Index: f.Index(), Term: done.term}
 }

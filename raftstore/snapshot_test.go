@@ -86,7 +86,7 @@ func TestLateSnapshotUndoesNothing(t *testing.T) {
 					}
 				}
 				for i := uint64(6); i <= 8; i++ {
-					if !p.n.logs.has(i, 3) {
+					if !p.n.logs.hasEntry(i, 3) {
 						t.Fatalf("the acknowledged entry %d is gone", i)
 					}
 				}
@@ -200,7 +200,7 @@ func TestSnapshotOfALeaderWaitsUntilRaftKnowsOfOurs(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		sink, err := p.n.snaps.Create(1, 6, 1, p.n.configuration(), 1, nil)
+		sink, err := p.n.snaps.Create(1, 6, 1, p.n.latestConfiguration(), 1, nil)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -214,8 +214,8 @@ func TestSnapshotOfALeaderWaitsUntilRaftKnowsOfOurs(t *testing.T) {
 			t.Error("entries wait with the snapshot")
 		}
 		ours.Release()
-		if rep := <-done; !rep.OK || p.n.snaps.newest() != 20 || p.n.raft.Stats()["last_snapshot_index"] != "20" {
-			t.Fatalf("%+v; the newest snapshot is of %d, and raft's of %s", rep, p.n.snaps.newest(), p.n.raft.Stats()["last_snapshot_index"])
+		if rep := <-done; !rep.OK || p.n.snaps.newestIndex() != 20 || p.n.raft.Stats()["last_snapshot_index"] != "20" {
+			t.Fatalf("%+v; the newest snapshot is of %d, and raft's of %s", rep, p.n.snaps.newestIndex(), p.n.raft.Stats()["last_snapshot_index"])
 		}
 	})
 }

@@ -13,9 +13,8 @@ import (
 
 var errSnapshotGone = errors.New("raftstore: a newer snapshot has replaced this one")
 
-// snapshotStore keeps the newest snapshot made or received in this boot, in
-// memory, and writes it through. Unlike the library's own memory store it shows
-// a snapshot only once it is complete, and never an older one after a newer.
+// snapshotStore keeps the newest snapshot of this boot in memory, and writes it to the archive. Unlike raft's in-memory
+// store, it exposes only complete snapshots, and never an older one after a newer one.
 type snapshotStore struct {
 	journal *journal
 	members *members
@@ -23,10 +22,10 @@ type snapshotStore struct {
 	stable  *stableStore
 	warn    func(msg string, attrs ...any)
 
-	publishing diskLock // one snapshot goes to the archive at a time
-	mu         sync.Mutex
-	meta       *raft.SnapshotMeta
-	data       pieces
+	publishLock diskLock // one snapshot goes to the archive at a time
+	mu          sync.Mutex
+	meta        *raft.SnapshotMeta
+	data        snapshotChunks
 }
 
 var _ raft.SnapshotStore = (*snapshotStore)(nil)
@@ -37,7 +36,7 @@ func (s *snapshotStore) Create(version raft.SnapshotVersion, index, term uint64,
 	if version != 1 {
 		return nil, fmt.Errorf("raftstore: unsupported snapshot version %d", version)
 	}
-	if s.logs.campaigning() {
+	if s.logs.isCandidate() {
 		return nil, errCampaigning
 	}
 	return &snapshotSink{store: s, meta: raft.SnapshotMeta{
@@ -65,48 +64,47 @@ func (s *snapshotStore) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, erro
 		return nil, nil, errSnapshotGone
 	}
 	meta := *s.meta
-	return &meta, io.NopCloser(s.data.reader()), nil
+	return &meta, io.NopCloser(s.data.newReader()), nil
 }
 
-// publish archives a complete snapshot and then shows it. The archive begins a
-// new part for it, which holds all that a recovery needs; once that is durable,
-// everything before it is let go, so that the archive is bounded as the log is.
-func (s *snapshotStore) publish(meta raft.SnapshotMeta, data pieces) error {
-	s.publishing.Lock()
-	defer s.publishing.Unlock()
-	if s.newest() > meta.Index {
-		// One that was received meanwhile has replaced it. Raft must not take this
-		// one for the last: as a leader it would look in its log for what lies
-		// between the two, find nothing, and send its snapshot for ever.
+// publishSnapshot archives a complete snapshot and then makes it visible. The snapshot starts a new part of the archive, with
+// everything that a recovery needs. Once that is durable, earlier parts are dropped, so the archive is bounded like the
+// log.
+func (s *snapshotStore) publishSnapshot(meta raft.SnapshotMeta, data snapshotChunks) error {
+	s.publishLock.Lock()
+	defer s.publishLock.Unlock()
+	if s.newestIndex() > meta.Index {
+		// A newer snapshot was received meanwhile. Raft must not record this one as its latest: as leader it would not find
+		// the entries between the two, and would resend its snapshot forever.
 		return errSnapshotGone
 	}
-	if err := s.checkpoint(meta.Index, meta.Term); err != nil {
+	if err := s.writeCheckpoint(meta.Index, meta.Term); err != nil {
 		return err
 	}
-	if err := s.archive(meta, data); err != nil {
+	if err := s.archiveSnapshot(meta, data); err != nil {
 		return err
 	}
-	kept, err := s.journal.drop()
+	trimErr, err := s.journal.trimArchive()
 	if err != nil {
 		return err
 	}
-	if kept != nil {
-		s.warn("the archive was not trimmed and goes on growing", "reason", kept)
+	if trimErr != nil {
+		s.warn("the archive was not trimmed and goes on growing", "reason", trimErr)
 	}
 	s.mu.Lock()
 	s.meta, s.data = &meta, data
 	s.mu.Unlock()
-	s.members.update(meta.ConfigurationIndex, meta.Configuration)
+	s.members.applyConfiguration(meta.ConfigurationIndex, meta.Configuration)
 	return nil
 }
 
-func (s *snapshotStore) newest() uint64 {
-	index, _ := s.last()
+func (s *snapshotStore) newestIndex() uint64 {
+	index, _ := s.newestIndexAndSize()
 	return index
 }
 
-// last returns the index and the size of the newest snapshot; zero without one.
-func (s *snapshotStore) last() (index uint64, size int64) {
+// newestIndexAndSize returns the index and the size of the newest snapshot; zero without one.
+func (s *snapshotStore) newestIndexAndSize() (index uint64, size int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.meta == nil {
@@ -115,30 +113,30 @@ func (s *snapshotStore) last() (index uint64, size int64) {
 	return s.meta.Index, s.meta.Size
 }
 
-// checkpoint begins the new part of the archive with the term, the vote and the
-// log behind the snapshot as they are now: neither store may change in between.
-func (s *snapshotStore) checkpoint(index, term uint64) error {
+// writeCheckpoint starts a new part of the archive with the current term, vote, and log after the snapshot. It locks both
+// stores so that these are consistent.
+func (s *snapshotStore) writeCheckpoint(index, term uint64) error {
 	s.stable.mu.Lock()
 	defer s.stable.mu.Unlock()
-	s.logs.writing.Lock()
-	defer s.logs.writing.Unlock()
-	s.logs.cover(index)
-	return s.journal.checkpoint(append(s.stable.records(), s.logs.recordsAfter(index, term)...)...)
+	s.logs.writeLock.Lock()
+	defer s.logs.writeLock.Unlock()
+	s.logs.recordSnapshot(index)
+	return s.journal.writeCheckpoint(append(s.stable.checkpointRecords(), s.logs.recordsAfter(index, term)...)...)
 }
 
-// archive writes the snapshot piece by piece, so that a large one does not keep
+// archiveSnapshot writes the snapshot piece by piece, so that a large one does not keep
 // the log waiting; other records may fall between the chunks.
-func (s *snapshotStore) archive(meta raft.SnapshotMeta, data pieces) error {
+func (s *snapshotStore) archiveSnapshot(meta raft.SnapshotMeta, data snapshotChunks) error {
 	const chunksAtOnce = 4 // a commit waits for one such write at most
 	for part := range slices.Chunk(snapshotRecords(&meta, data), chunksAtOnce) {
-		if err := s.journal.write(part...); err != nil {
+		if err := s.journal.writeAndSync(part...); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func snapshotRecords(meta *raft.SnapshotMeta, data pieces) []Record {
+func snapshotRecords(meta *raft.SnapshotMeta, data snapshotChunks) []Record {
 	recs := []Record{{Kind: RecordSnapshot, Index: meta.Index, Term: meta.Term, End: uint64(meta.Size),
 		Data: raft.EncodeConfiguration(meta.Configuration)}}
 	for _, piece := range data {
@@ -147,12 +145,11 @@ func snapshotRecords(meta *raft.SnapshotMeta, data pieces) []Record {
 	return recs
 }
 
-// pieces is a snapshot in memory, in chunks of chunkSize of which the last may be
-// shorter: a slice that grows would be copied again and again, and be there twice
-// each time.
-type pieces [][]byte
+// snapshotChunks is an in-memory snapshot, in chunks of chunkSize of which the last may be shorter. A single growing slice
+// would be copied repeatedly, and need twice the memory each time.
+type snapshotChunks [][]byte
 
-func (p *pieces) write(b []byte) {
+func (p *snapshotChunks) appendBytes(b []byte) {
 	for len(b) > 0 {
 		last := len(*p) - 1
 		if last < 0 || len((*p)[last]) == chunkSize {
@@ -165,7 +162,7 @@ func (p *pieces) write(b []byte) {
 	}
 }
 
-func (p pieces) reader() io.Reader {
+func (p snapshotChunks) newReader() io.Reader {
 	readers := make([]io.Reader, len(p))
 	for i, piece := range p {
 		readers[i] = bytes.NewReader(piece)
@@ -176,7 +173,7 @@ func (p pieces) reader() io.Reader {
 type snapshotSink struct {
 	store  *snapshotStore
 	meta   raft.SnapshotMeta
-	data   pieces
+	data   snapshotChunks
 	closed bool
 }
 
@@ -187,7 +184,7 @@ func (s *snapshotSink) Write(p []byte) (int, error) {
 	if s.meta.Size+int64(len(p)) > snapshotLimit {
 		return 0, fmt.Errorf("raftstore: the snapshot is larger than %d bytes", snapshotLimit)
 	}
-	s.data.write(p)
+	s.data.appendBytes(p)
 	s.meta.Size += int64(len(p))
 	return len(p), nil
 }
@@ -200,10 +197,10 @@ func (s *snapshotSink) Close() error {
 		return nil
 	}
 	s.closed = true
-	return s.store.publish(s.meta, s.data)
+	return s.store.publishSnapshot(s.meta, s.data)
 }
 
-// Cancel forgets it.
+// Cancel discards the snapshot.
 func (s *snapshotSink) Cancel() error {
 	s.closed, s.data = true, nil
 	return nil

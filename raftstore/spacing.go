@@ -7,41 +7,41 @@ import (
 	"time"
 )
 
-// largeState is the size from which on a snapshot waits until the log has grown by
-// as much: one of 100 MB for every few thousand small entries would keep disk and
-// processors busy with nothing else. What is smaller costs less than the log that it
-// lets go.
+// largeState is the snapshot size from which the next snapshot waits until the log has grown by that snapshot's size.
+// Writing 100 MB after every few thousand small entries would saturate the disk and CPU. Smaller snapshots cost less
+// than the log that they free.
 const largeState = 16 << 20
 
-// The log is in memory, so its bytes count beside its entries.
+// The log is in memory, so it is limited in bytes as well as in entries.
 const (
-	largeLog      = 64 << 20 // a longer log is cut at once, however few its entries are; see logLimits
-	trailingBytes = 32 << 20 // stay behind a snapshot at most
+	largeLog      = 64 << 20 // a larger log is compacted at once, however few entries it has; see logLimits
+	trailingBytes = 32 << 20 // the most that is kept for slow followers after a snapshot
 )
 
-// sizeEvery is the time between two looks at the size of the log. Raft's own looks are too rare for a fast writer.
-const sizeEvery = 250 * time.Millisecond
+// sizeCheckInterval is how often the log's size is checked. Raft's own checks are too rare for a fast writer.
+const sizeCheckInterval = 250 * time.Millisecond
 
-// logLimits returns the bytes above which the log is cut at once, and above which a leader takes no entries until that cut.
+// logLimits returns the log size that forces a compaction, and the size at which a leader rejects entries until that
+// compaction.
 func (s *Store) logLimits() (cut, full int) {
-	_, size := s.snaps.last()
+	_, size := s.snaps.newestIndexAndSize()
 	cut = max(largeLog, int(size)+trailingBytes)
 	return cut, cut + largeLog
 }
 
-// logFull reports whether the log has no room for n more bytes.
+// logFull reports whether n more bytes would exceed the log's limit.
 func (s *Store) logFull(n int) bool {
-	_, bytes := s.logs.behind(0)
-	if bytes+n <= largeLog { // the usual case takes no lock of the snapshots
+	_, bytes := s.logs.sizeAfter(0)
+	if bytes+n <= largeLog { // the common case avoids the snapshot store's lock
 		return false
 	}
 	_, full := s.logLimits()
 	return bytes+n > full
 }
 
-// space says from time to time whether another snapshot is due. It ends with the store.
-func (s *Store) space() {
-	tick := time.NewTicker(min(s.cfg.Compaction.Interval, sizeEvery))
+// scheduleSnapshots periodically adjusts raft's snapshot settings, and compacts an oversized log. It returns when the store stops.
+func (s *Store) scheduleSnapshots() {
+	tick := time.NewTicker(min(s.cfg.Compaction.Interval, sizeCheckInterval))
 	defer tick.Stop()
 	for trailing := s.cfg.Compaction.Trailing; ; {
 		select {
@@ -54,32 +54,32 @@ func (s *Store) space() {
 		if next.SnapshotThreshold = s.cfg.Compaction.Threshold; !s.snapshotDue() {
 			next.SnapshotThreshold = math.MaxInt64
 		}
-		if fits := s.logs.trailing(s.cfg.Compaction.Trailing, trailingBytes); fits != trailing { // tests shorten the trail in raft itself
+		if fits := s.logs.trailingEntries(s.cfg.Compaction.Trailing, trailingBytes); fits != trailing { // only on a change, because tests set TrailingLogs directly
 			next.TrailingLogs, trailing = fits, fits
 		}
 		if next != now {
-			if err := s.raft.ReloadConfig(next); err != nil { // cannot happen: raft took the rest before
+			if err := s.raft.ReloadConfig(next); err != nil { // cannot happen: raft has already accepted the other settings
 				s.log.Error("the distance of snapshots cannot be changed", "error", err)
 			}
 		}
-		_, bytes := s.logs.behind(0)
-		// No snapshot cuts entries that are not applied. So a second one at the same index needs a shorter trail.
-		if cut, _ := s.logLimits(); bytes > cut && !s.Halted() && (next != now || s.AppliedIndex() > s.snaps.newest()) {
-			_ = s.Compact(context.Background()) // raft logs a failure, and the next look tries again
+		_, bytes := s.logs.sizeAfter(0)
+		// A snapshot never removes unapplied entries, so a second one at the same index helps only if TrailingLogs has shrunk.
+		if cut, _ := s.logLimits(); bytes > cut && !s.Halted() && (next != now || s.AppliedIndex() > s.snaps.newestIndex()) {
+			_ = s.Compact(context.Background()) // raft logs a failure, and the next tick retries
 		}
 	}
 }
 
-// snapshotDue reports whether the log has grown by as much as the newest snapshot
-// has, where that is large.
+// snapshotDue reports whether the newest snapshot is small, or the log has since grown by its size.
 func (s *Store) snapshotDue() bool {
-	index, size := s.snaps.last()
-	_, grown := s.logs.behind(index)
+	index, size := s.snaps.newestIndexAndSize()
+	_, grown := s.logs.sizeAfter(index)
 	return size < largeState || int64(grown) >= size
 }
 
-// trailing returns most, or the number of the newest entries that fit into so many bytes, if there are more and that is less.
-func (s *logStore) trailing(most, bytes uint64) uint64 {
+// trailingEntries returns how many entries to keep after a snapshot: the argument most, or fewer if the newest entries would
+// exceed bytes.
+func (s *logStore) trailingEntries(most, bytes uint64) uint64 {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	n := len(s.entries)

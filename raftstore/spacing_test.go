@@ -24,21 +24,21 @@ func TestSnapshotsOfALargeStateKeepTheirDistance(t *testing.T) {
 		}
 		const many = 9000 // more than Compaction.Threshold
 		grow(many, 1)
-		small := a.snaps.newest()
+		small := a.snaps.newestIndex()
 		if small == 0 {
 			t.Fatal("no snapshot of a small state")
 		}
 		grow(many, largeState/many+1)
-		large, size := a.snaps.last()
+		large, size := a.snaps.newestIndexAndSize()
 		if large == small || size < largeState {
 			t.Fatalf("a snapshot at %d with %d bytes, after one at %d", large, size, small)
 		}
 		grow(many, 1)
-		if now := a.snaps.newest(); now != large {
+		if now := a.snaps.newestIndex(); now != large {
 			t.Errorf("another snapshot at %d, after that at %d", now, large)
 		}
 		grow(200, largeState/100)
-		if now := a.snaps.newest(); now == large {
+		if now := a.snaps.newestIndex(); now == large {
 			t.Error("no snapshot, although the log has grown by more than the state")
 		}
 	})

@@ -7,37 +7,36 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// The keys hashicorp/raft uses; any other is refused, so that a new version of
-// it cannot keep a promise here that nobody checks.
+// The keys that hashicorp/raft uses. Other keys are rejected, so that a new version of the library cannot store state
+// whose invariants are not checked here.
 const (
 	keyCurrentTerm  = "CurrentTerm"
 	keyLastVoteTerm = "LastVoteTerm"
 	keyLastVoteCand = "LastVoteCand"
 )
 
-// stableStore keeps term and vote of this boot in memory and writes them
-// through. It refuses a falling term and a second vote in one term whatever
-// the library above it believes.
+// stableStore keeps this boot's term and vote in memory, and writes them to the archive. Independently of raft, it
+// rejects a decreasing term and a second vote in one term.
 type stableStore struct {
 	journal *journal
 	fence   *fence
 	mu      diskLock // held while the archive is written
 	term    uint64
 	vote    uint64 // the term of the last vote
-	cand    []byte // whom it went to; nil while the vote of that term is still free
+	cand    []byte // the candidate voted for; nil if no vote was cast in that term yet
 }
 
 var _ raft.StableStore = (*stableStore)(nil)
 
-// SetUint64 stores the current term, or opens the vote of a term.
+// SetUint64 stores the current term, or the term of the vote that Set records next.
 func (s *stableStore) SetUint64(key []byte, val uint64) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch string(key) {
 	case keyCurrentTerm:
 		if err := s.setTerm(val); err != nil {
-			// raft panics when this call fails, and a panic would take the roots in
-			// this process with it. The fence is up: nothing of this term gets out.
+			// Raft panics if this call fails, which would lose the root secrets in this process. Trip the fence instead, so that
+			// no message of this term is sent.
 			s.fence.trip(err)
 		}
 		return nil
@@ -55,7 +54,7 @@ func (s *stableStore) setTerm(term uint64) error {
 		return nil
 	}
 	s.term = term
-	return s.journal.write(Record{Kind: RecordTerm, Term: term})
+	return s.journal.writeAndSync(Record{Kind: RecordTerm, Term: term})
 }
 
 func (s *stableStore) openVote(term uint64) error {
@@ -70,7 +69,7 @@ func (s *stableStore) openVote(term uint64) error {
 	return nil
 }
 
-// Set records whom the vote of the term opened last goes to.
+// Set records the candidate of the vote whose term SetUint64 stored last.
 func (s *stableStore) Set(key, val []byte) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -89,11 +88,11 @@ func (s *stableStore) Set(key, val []byte) error {
 		return err
 	}
 	s.cand = bytes.Clone(val)
-	return s.journal.write(Record{Kind: RecordVote, Term: s.vote, Data: s.cand})
+	return s.journal.writeAndSync(Record{Kind: RecordVote, Term: s.vote, Data: s.cand})
 }
 
-// records is what the archive must know of the present; it needs mu.
-func (s *stableStore) records() []Record {
+// checkpointRecords returns the current term and vote as archive records. The caller holds mu.
+func (s *stableStore) checkpointRecords() []Record {
 	var recs []Record
 	if s.term > 0 {
 		recs = append(recs, Record{Kind: RecordTerm, Term: s.term})

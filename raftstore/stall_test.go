@@ -87,7 +87,7 @@ func TestReadsDoNotWaitForTheDisk(t *testing.T) {
 			if err := a.SafeRead(t.Context()); err != nil {
 				t.Fatalf("read %d: %v", i, err)
 			}
-			if d := time.Since(start); d > roundLimit {
+			if d := time.Since(start); d > readRoundTimeout {
 				t.Fatalf("read %d took %v", i, d)
 			}
 		}
@@ -132,7 +132,7 @@ func TestReadsOnASlowDiskKeepTheLeader(t *testing.T) {
 		if ctx.Err() == nil {
 			t.Errorf("term %d has become %d, leads: %v", term, a.Term(), a.IsLeader())
 		}
-		if longest == 0 || longest > maxBeats {
+		if longest == 0 || longest > maxHeartbeatTriggers {
 			t.Errorf("%d calls were in raft's queue", longest)
 		}
 		cancel()

@@ -31,8 +31,8 @@ type Config struct {
 	ArchiveKey secret.Key
 	// MarkKey is optional. It lets a reader without ArchiveKey find the archive's epoch: see MarkedFor.
 	MarkKey secret.Key
-	// NoFsyncUnsafe acknowledges before the archive is durable: after a loss of
-	// a majority's power, recovery may then miss acknowledged entries.
+	// NoFsyncUnsafe acknowledges entries before they are durable. If a quorum then loses power, a recovery may miss
+	// acknowledged entries.
 	NoFsyncUnsafe bool
 
 	Timeouts   Timeouts
@@ -61,27 +61,27 @@ func (c *Config) check() error {
 
 // Store is one server of a replicated machine, for one boot.
 type Store struct {
-	cfg      Config
-	log      *slog.Logger
-	raft     *raft.Raft
-	trans    *transport
-	journal  *journal
-	logs     *logStore
-	stable   *stableStore
-	snaps    *snapshotStore
-	fsm      *fsm
-	reads    reads // rounds of acknowledgements, on the leader
-	asks     reads // questions to the leader, elsewhere
-	forwards *forwarder
-	hints    hints
-	handing  atomic.Bool // leadership is being handed over: no entry is taken
-	backlog  backlog
-	beats    chan struct{} // a token for each call of beat that waits for raft
-	leaders  *leaderWatch
-	fence    *fence
-	metrics  *metrics
+	cfg               Config
+	log               *slog.Logger
+	raft              *raft.Raft
+	trans             *transport
+	journal           *journal
+	logs              *logStore
+	stable            *stableStore
+	snaps             *snapshotStore
+	fsm               *fsm
+	reads             readBatcher // rounds of acknowledgements, on the leader
+	followerReads     readBatcher // read index requests to the leader
+	forwards          *forwarder
+	hints             commitHints
+	transferring      atomic.Bool // a leadership transfer is in progress, so proposals are rejected
+	backlog           backlog
+	heartbeatTriggers chan struct{} // one token for each outstanding call of triggerHeartbeats
+	leaders           *leaderWatch
+	fence             *fence
+	metrics           *metrics
 
-	stopping atomic.Bool // who sets it stops the store; the others wait for stopped
+	stopping atomic.Bool // the caller that sets it stops the store; others wait for stopped
 	stopErr  error
 	stopped  chan struct{}
 }
@@ -90,11 +90,11 @@ type Store struct {
 // nothing until Genesis, or until a leader adds it. On error the archive is
 // left open for the caller.
 func Open(cfg Config) (*Store, error) {
-	return open(cfg, func(t *transport) raft.Transport { return t })
+	return openWithTransport(cfg, func(t *transport) raft.Transport { return t })
 }
 
-// open lets a test put something between raft and the transport; nothing else does.
-func open(cfg Config, between func(*transport) raft.Transport) (*Store, error) {
+// openWithTransport implements Open. Only tests use between to wrap the transport.
+func openWithTransport(cfg Config, between func(*transport) raft.Transport) (*Store, error) {
 	if err := cfg.check(); err != nil {
 		return nil, err
 	}
@@ -108,19 +108,19 @@ func open(cfg Config, between func(*transport) raft.Transport) (*Store, error) {
 		return nil, err
 	}
 	seal.markKey = cfg.MarkKey
-	s := &Store{cfg: cfg, log: log, fence: newFence(), stopped: make(chan struct{}), beats: make(chan struct{}, maxBeats)}
-	s.journal = &journal{seal: seal, archive: cfg.Archive, fence: s.fence, relaxed: cfg.NoFsyncUnsafe}
+	s := &Store{cfg: cfg, log: log, fence: newFence(), stopped: make(chan struct{}), heartbeatTriggers: make(chan struct{}, maxHeartbeatTriggers)}
+	s.journal = &journal{seal: seal, archive: cfg.Archive, fence: s.fence, noFsync: cfg.NoFsyncUnsafe}
 	s.trans = newTransport(cfg.ID, cfg.Address, cfg.Dialer, cfg.Timeouts, s.fence, log)
 	s.fsm = newFSM(cfg.Machine, s.trans.members, log)
-	s.trans.settling = &s.fsm.settling
+	s.trans.snapshotLock = &s.fsm.snapshotLock
 	s.logs = &logStore{journal: s.journal, campaigns: func() bool { return s.raft != nil && s.raft.State() == raft.Candidate },
-		ahead: s.goesAhead}
-	s.reads.prove, s.asks.prove = s.proveLeadership, s.askLeader
+		syncInBackground: s.canSyncInBackground}
+	s.reads.prove, s.followerReads.prove = s.proveLeadership, s.fetchReadIndex
 	s.forwards, s.leaders, s.hints.s = newForwarder(s), newLeaderWatch(), s
-	s.trans.host = s
+	s.trans.store = s
 	s.metrics = newMetrics(s, cfg.Registerer)
 	s.trans.batches = func(n int) { s.metrics.batches.Observe(float64(n)) }
-	s.journal.took = func(d time.Duration) { s.metrics.archived.Observe(d.Seconds()) }
+	s.journal.observeWrite = func(d time.Duration) { s.metrics.archived.Observe(d.Seconds()) }
 	s.stable = &stableStore{journal: s.journal, fence: s.fence}
 	s.snaps = &snapshotStore{journal: s.journal, members: s.trans.members, logs: s.logs, stable: s.stable, warn: log.Warn}
 	s.raft, err = raft.NewRaft(s.raftConfig(), s.fsm, s.logs, s.stable, s.snaps, between(s.trans))
@@ -132,12 +132,12 @@ func open(cfg Config, between func(*transport) raft.Transport) (*Store, error) {
 	s.trans.leader.Store(&leader)
 	s.watchLeader()
 	s.metrics.register()
-	if a, ok := cfg.Archive.(patientArchive); ok {
+	if a, ok := cfg.Archive.(waitingArchive); ok {
 		a.WaitWhile(s.trans.ctx) // ends at the beginning of Shutdown
 	}
-	go s.guard()
-	go s.space()
-	go (&warmer{t: s.trans}).run()
+	go s.watchFailures()
+	go s.scheduleSnapshots()
+	go (&connWarmer{t: s.trans}).run()
 	return s, nil
 }
 
@@ -149,16 +149,16 @@ func (s *Store) raftConfig() *raft.Config {
 	rc.LeaderLeaseTimeout, rc.CommitTimeout = min(t.Lease, t.Heartbeat), t.Commit
 	rc.MaxAppendEntries = maxAppendEntries
 	rc.SnapshotThreshold, rc.TrailingLogs, rc.SnapshotInterval = c.Threshold, c.Trailing, c.Interval
-	// Only Shutdown ends raft: a removed leader becomes a follower that nobody
-	// hears and that, outside its own configuration, never campaigns.
+	// Only Shutdown stops raft. A removed leader becomes a follower that all peers reject, and it never campaigns because
+	// it is not in its own configuration.
 	rc.ShutdownOnRemove = false
 	rc.NoLegacyTelemetry = true
 	rc.Logger = newHclog(s.log)
 	return rc
 }
 
-// guard stops the store when the fence goes up, and keeps a halted one from leading.
-func (s *Store) guard() {
+// watchFailures stops the store when the fence trips, and makes a halted server give up leadership.
+func (s *Store) watchFailures() {
 	halted, wait := s.fsm.haltedCh, s.cfg.Timeouts.Election
 	var look <-chan time.Time
 	for {
@@ -174,8 +174,8 @@ func (s *Store) guard() {
 		case <-look:
 		}
 		if s.IsLeader() {
-			// Backing off: where every voter is halted, leadership would go in circles and fill the log.
-			s.abdicate()
+			// Back off, because if every voter has halted, endless transfers would fill the log.
+			s.stepDownHalted()
 			wait = min(2*wait, maxHaltedLead)
 		}
 		look = time.After(wait)
@@ -185,45 +185,44 @@ func (s *Store) guard() {
 // maxHaltedLead bounds how long a halted server leads before it tries again to hand over.
 const maxHaltedLead = 10 * time.Second
 
-// abdicate hands leadership to a server that may be able to apply and serve.
-func (s *Store) abdicate() {
-	if err := s.yield(s.trans.ctx, func(raft.Server) bool { return true }); err != nil {
+// stepDownHalted hands leadership to a server that may be able to apply and serve.
+func (s *Store) stepDownHalted() {
+	if err := s.transferLeadership(s.trans.ctx, func(raft.Server) bool { return true }); err != nil {
 		s.log.Warn("halted, and leadership was not handed over", "reason", err)
 	}
 }
 
-// Genesis makes this server the only voter of a new cluster, once; it becomes
-// leader at once. It is the caller who answers for there
-// being one genesis per cluster id.
+// Genesis bootstraps a new cluster with this server as its only voter, which becomes leader immediately. The caller
+// must ensure that this happens only once per cluster id.
 func (s *Store) Genesis() error {
 	f := s.raft.BootstrapCluster(raft.Configuration{Servers: []raft.Server{{
 		Suffrage: raft.Voter, ID: s.cfg.ID.raftID(), Address: s.trans.addr,
 	}}})
 	switch err := f.Error(); {
 	case err == nil:
-		return s.campaign()
+		return s.campaignNow()
 	case errors.Is(err, raft.ErrCantBootstrap):
 		return ErrNotFresh
 	default:
-		return s.translate(err)
+		return s.translateError(err)
 	}
 }
 
-// campaign makes the only voter a leader now, and not after its timeout.
-func (s *Store) campaign() error {
-	_, _ = s.trans.dispatch(&raft.TimeoutNowRequest{RPCHeader: s.trans.rpcHeader()}, nil)
+// campaignNow makes the only voter elect itself without waiting for its timeout.
+func (s *Store) campaignNow() error {
+	_, _ = s.trans.dispatchToRaft(&raft.TimeoutNowRequest{RPCHeader: s.trans.rpcHeader()}, nil)
 	return s.fence.check()
 }
 
 // Serve answers raft requests on an inbound channel that the caller has
 // authenticated as peer, until it ends. It closes conn.
-func (s *Store) Serve(conn net.Conn, peer ServerID) { s.trans.serve(conn, peer) }
+func (s *Store) Serve(conn net.Conn, peer ServerID) { s.trans.serveConn(conn, peer) }
 
 // Done is closed when the store has stopped, by Shutdown or by a failure.
 func (s *Store) Done() <-chan struct{} { return s.stopped }
 
-// Err is why the store stopped by itself: an *ArchiveError or a broken rule of
-// the stable store; nil while it runs and after an ordinary Shutdown.
+// Err returns why the store failed: an *ArchiveError, or a violated invariant of the stable store. It is nil while the
+// store runs, and after an ordinary Shutdown.
 func (s *Store) Err() error { return s.fence.check() }
 
 // Halted reports whether the machine panicked or said that it has halted: see ErrHalted.
@@ -236,10 +235,10 @@ func (s *Store) Shutdown() error {
 		s.trans.Close() // first: raft waits for its requests in flight
 		s.raft.Shutdown().Error()
 		s.reads.close()
-		s.asks.close()
+		s.followerReads.close()
 		s.forwards.close()
 		s.hints.close()
-		if s.Err() == nil { // a store that failed by itself goes on saying so
+		if s.Err() == nil { // a failed store keeps its metrics, which report the failure
 			s.metrics.unregister()
 		}
 		s.stopErr = s.journal.close()

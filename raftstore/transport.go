@@ -26,43 +26,43 @@ type Dialer interface {
 // transport is the raft.Transport of the store. Every message is bound to the
 // identity of the channel it came through; see DESIGN.md for the rules.
 type transport struct {
-	self     ServerID
-	addr     raft.ServerAddress
-	dialer   Dialer
-	timeouts Timeouts
-	fence    *fence
-	log      *slog.Logger
-	consumer chan raft.RPC
-	members  *members
-	acks     *acks
-	matched  matched
-	pipes    pipes
-	batches  func(n int)               // is told how many entries each request carries; may be nil
-	busy     atomic.Pointer[time.Time] // when entries were sent last
-	warned   onceIn
+	self          ServerID
+	addr          raft.ServerAddress
+	dialer        Dialer
+	timeouts      Timeouts
+	fence         *fence
+	log           *slog.Logger
+	consumer      chan raft.RPC
+	members       *members
+	acks          *ackTracker
+	matched       matchTracker
+	backoff       pipelineBackoff
+	batches       func(n int)               // is told how many entries each request carries; may be nil
+	lastEntriesAt atomic.Pointer[time.Time] // when entries were sent last
+	warned        logThrottle
 
 	snapshotsOut, snapshotsIn atomic.Uint64
 	leader                    atomic.Pointer[func() raft.ServerID]
-	host                      host // what peers ask of this server beside raft; set before anybody is served
+	store                     localStore // set before any connection is served
 	refused                   atomic.Uint64
-	gaveWay                   atomic.Uint64             // pre-votes that were given to servers with a lower id
+	preVotesToLowerID         atomic.Uint64             // pre-votes that were given to servers with a lower id
 	yieldedAt                 atomic.Pointer[time.Time] // when this server last gave up a round of pre-votes
-	uses                      atomic.Uint64             // see inboundConn
-	growing                   diskLock                  // held while raft takes entries or a snapshot
-	settling                  *diskLock                 // held while a snapshot is installed: see fsmSnapshot.Persist; set before anybody is served
-	reception                 reception
+	readClock                 atomic.Uint64             // see inboundConn
+	appendLock                diskLock                  // held while raft takes entries or a snapshot
+	snapshotLock              *diskLock                 // held while a snapshot is installed (see fsmSnapshot.Persist); set before any connection is served
+	receiver                  snapshotReceiver
 
 	ctx    context.Context // ends when the transport closes
 	cancel context.CancelFunc
 
-	mu      sync.Mutex
-	closed  bool
-	idle    map[ServerID][]*peerConn
-	open    map[ServerID]map[*peerConn]bool // all outbound connections, in use or idle
-	inbound map[ServerID]map[*inboundConn]bool
-	streams map[ServerID]net.Conn // of inbound, the one that carries proposals
-	pulses  map[raft.ServerID]*pulse
-	serving sync.WaitGroup
+	mu         sync.Mutex
+	closed     bool
+	idle       map[ServerID][]*peerConn
+	open       map[ServerID]map[*peerConn]bool // all outbound connections, in use or idle
+	inbound    map[ServerID]map[*inboundConn]bool
+	streams    map[ServerID]net.Conn // each peer's inbound connection for forwarded proposals
+	heartbeats map[raft.ServerID]*heartbeatState
+	serving    sync.WaitGroup
 }
 
 var (
@@ -71,22 +71,22 @@ var (
 	_ raft.WithClose   = (*transport)(nil)
 )
 
-// host is the store as its peers see it beside raft.
-type host interface {
-	compacted(index uint64) (applied uint64, gone bool)
-	electing() (last raft.ServerAddress, ok bool)
-	proposeFor(peer ServerID, entries [][]byte, fr *forwarded) error
-	readIndexFor(peer ServerID) (wireIndex, error)
-	configuration() raft.Configuration // the latest appended one
-	holds(index, term uint64) bool
-	storingFor() time.Duration
+// localStore is the part of Store that the transport uses.
+type localStore interface {
+	isCompacted(index uint64) (applied uint64, gone bool)
+	candidateState() (last raft.ServerAddress, ok bool)
+	proposeFor(peer ServerID, entries [][]byte, fr *forwardedBatch) error
+	readIndexFor(peer ServerID) (wireReadIndexReply, error)
+	latestConfiguration() raft.Configuration // the latest appended one
+	hasLogUpTo(index, term uint64) bool
+	pendingWriteAge() time.Duration
 }
 
 type peerConn struct {
 	net.Conn
 	peer   ServerID
 	begun  time.Time // when it was dialled
-	shared bool      // it has been idle, for any request; guarded by the transport's mu
+	shared bool      // it belongs to the pool that any request can use; guarded by the transport's mu
 	r      *bufio.Reader
 	w      *bufio.Writer
 }
@@ -94,10 +94,10 @@ type peerConn struct {
 func newTransport(self ServerID, addr string, d Dialer, t Timeouts, f *fence, log *slog.Logger) *transport {
 	ctx, cancel := context.WithCancel(context.Background())
 	tr := &transport{self: self, addr: raftAddress(self, addr), dialer: d, timeouts: t, fence: f, log: log,
-		consumer: make(chan raft.RPC), acks: newAcks(), ctx: ctx, cancel: cancel,
+		consumer: make(chan raft.RPC), acks: newAckTracker(), ctx: ctx, cancel: cancel,
 		idle: map[ServerID][]*peerConn{}, open: map[ServerID]map[*peerConn]bool{}, inbound: map[ServerID]map[*inboundConn]bool{},
-		streams: map[ServerID]net.Conn{}, pulses: map[raft.ServerID]*pulse{}, warned: onceIn{last: map[string]time.Time{}}}
-	tr.members = newMembers(tr.drop)
+		streams: map[ServerID]net.Conn{}, heartbeats: map[raft.ServerID]*heartbeatState{}, warned: logThrottle{last: map[string]time.Time{}}}
+	tr.members = newMembers(tr.dropPeer)
 	tr.members.log, tr.members.self = log, self
 	return tr
 }
@@ -114,17 +114,17 @@ func (t *transport) EncodePeer(_ raft.ServerID, a raft.ServerAddress) []byte { r
 // DecodePeer is the inverse of EncodePeer.
 func (t *transport) DecodePeer(b []byte) raft.ServerAddress { return raft.ServerAddress(b) }
 
-// SetHeartbeatHandler ignores the handler: it would run beside raft's main
-// loop, where a heartbeat can race a vote and cast two votes in one term.
+// SetHeartbeatHandler ignores the handler. It would run concurrently with raft's main loop, where a heartbeat could
+// race with a vote and cause two votes in one term.
 func (t *transport) SetHeartbeatHandler(func(raft.RPC)) {}
 
 // AppendEntries sends entries or a heartbeat.
 func (t *transport) AppendEntries(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
-	if err := t.mayLead(); err != nil {
+	if err := t.checkDiskResponsive(); err != nil {
 		return err
 	}
-	if onlyBeats(args) {
-		return t.heartbeat(id, target, args, resp)
+	if isHeartbeat(args) {
+		return t.sendHeartbeat(id, target, args, resp)
 	}
 	return t.sendEntries(id, target, args, resp)
 }
@@ -134,26 +134,26 @@ func (t *transport) sendEntries(id raft.ServerID, target raft.ServerAddress, arg
 	if err != nil {
 		return err
 	}
-	stamp, written := t.acks.sent(), t.fence.ahead.written.Load()
-	rep, err := t.call(id, target, frameAppend, payload)
+	stamp, written := t.acks.currentStamp(), t.fence.unsynced.written.Load()
+	rep, err := t.callPeer(id, target, frameAppend, payload)
 	if err != nil {
 		return err
 	}
-	if err := t.counts(args, rep, written); err != nil {
+	if err := t.awaitLocalSync(args, rep, written); err != nil {
 		return err
 	}
-	t.sentEntries(len(args.Entries))
-	t.told(id, args, rep, stamp)
+	t.recordEntriesSent(len(args.Entries))
+	t.recordAppendReply(id, args, rep, stamp)
 	*resp = raft.AppendEntriesResponse{Term: rep.Term, LastLog: rep.LastLog, Success: rep.OK, NoRetryBackoff: rep.NoRetryBackoff}
 	return nil
 }
 
-// counts waits until an answer to entries may count: see fence.settled.
-func (t *transport) counts(args *raft.AppendEntriesRequest, rep wireReply, written uint64) error {
+// awaitLocalSync holds back a successful reply to entries until they are durable locally; see fence.awaitDurable.
+func (t *transport) awaitLocalSync(args *raft.AppendEntriesRequest, rep wireReply, written uint64) error {
 	if !rep.OK || len(args.Entries) == 0 {
 		return t.fence.check()
 	}
-	return t.fence.settled(t.ctx, written)
+	return t.fence.awaitDurable(t.ctx, written)
 }
 
 // RequestVote asks for a vote.
@@ -170,14 +170,14 @@ func (t *transport) RequestVote(id raft.ServerID, target raft.ServerAddress, arg
 // RequestPreVote asks whether a vote would be given. Of two servers that ask each other at once, the one with the higher id gives way.
 // Otherwise both would vote for themselves, and between regions every third election would fail.
 func (t *transport) RequestPreVote(id raft.ServerID, target raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
-	sent, gaveWay := time.Now(), t.gaveWay.Load()
+	sent, gaveWay := time.Now(), t.preVotesToLowerID.Load()
 	rep, err := t.callVote(id, target, framePreVote, wireVote{Header: toWireHeader(args.RPCHeader), Term: args.Term,
 		LastIndex: args.LastLogIndex, LastTerm: args.LastLogTerm})
 	if err != nil {
 		return err
 	}
 	t.noteRoundTrip(id, sent) // a cluster that is too slow to elect has no heartbeats
-	*resp = raft.RequestPreVoteResponse{Term: rep.Term, Granted: rep.OK && (t.gaveWay.Load() == gaveWay || !t.yieldRound(sent))}
+	*resp = raft.RequestPreVoteResponse{Term: rep.Term, Granted: rep.OK && (t.preVotesToLowerID.Load() == gaveWay || !t.yieldRound(sent))}
 	return nil
 }
 
@@ -192,7 +192,7 @@ func (t *transport) callVote(id raft.ServerID, target raft.ServerAddress, ft fra
 	if err != nil {
 		return wireReply{}, err
 	}
-	return t.call(id, target, ft, payload)
+	return t.callPeer(id, target, ft, payload)
 }
 
 // InstallSnapshot streams a snapshot over a connection of its own.
@@ -202,29 +202,29 @@ func (t *transport) InstallSnapshot(id raft.ServerID, target raft.ServerAddress,
 	if err != nil {
 		return err
 	}
-	peer, addr, err := t.target(id, target)
+	peer, addr, err := t.resolveTarget(id, target)
 	if err != nil {
 		return err
 	}
-	c, err := t.dial(peer, addr)
+	c, err := t.dialPeer(peer, addr)
 	if err != nil {
 		return err
 	}
-	defer t.release(c)
-	c.SetDeadline(t.deadline(int(args.Size)))
+	defer t.closeConn(c)
+	c.SetDeadline(t.deadlineFor(int(args.Size)))
 	if err := writeFrame(c.w, frameSnapshot, payload); err != nil {
 		return err
 	}
 	if err := sendChunks(c.w, data, args.Size); err != nil {
 		return err
 	}
-	rep, err := t.reply(c)
+	rep, err := t.flushAndReadReply(c)
 	if err != nil {
 		return err
 	}
 	if rep.OK && rep.Term == args.Term {
 		t.snapshotsOut.Add(1)
-		t.matched.note(peer, args.Term, args.LastLogIndex)
+		t.matched.recordMatch(peer, args.Term, args.LastLogIndex)
 	}
 	*resp = raft.InstallSnapshotResponse{Term: rep.Term, Success: rep.OK}
 	return nil
@@ -245,42 +245,42 @@ func sendChunks(w *bufio.Writer, data io.Reader, size int64) error {
 	return nil
 }
 
-// call sends one request and waits for its reply. A pooled connection that the
+// callPeer sends one request and waits for its reply. A pooled connection that the
 // peer has closed meanwhile is replaced once; raft's requests may arrive twice.
-func (t *transport) call(id raft.ServerID, target raft.ServerAddress, ft frameType, payload []byte) (wireReply, error) {
-	peer, addr, err := t.target(id, target)
+func (t *transport) callPeer(id raft.ServerID, target raft.ServerAddress, ft frameType, payload []byte) (wireReply, error) {
+	peer, addr, err := t.resolveTarget(id, target)
 	if err != nil {
 		return wireReply{}, err
 	}
-	if c := t.pooled(peer); c != nil {
-		rep, err := t.exchange(c, ft, payload)
+	if c := t.takeIdleConn(peer); c != nil {
+		rep, err := t.roundTrip(c, ft, payload)
 		if err == nil || errors.Is(err, os.ErrDeadlineExceeded) || isRefusal(err) {
 			return rep, err
 		}
 	}
-	c, err := t.dial(peer, addr)
+	c, err := t.dialPeer(peer, addr)
 	if err != nil {
 		return wireReply{}, err
 	}
-	return t.exchange(c, ft, payload)
+	return t.roundTrip(c, ft, payload)
 }
 
 func isRefusal(err error) bool {
 	return errors.Is(err, ErrRefusedByPeer) || errors.Is(err, errPeerFailed)
 }
 
-// header is how this server names itself.
-func (t *transport) header() wireHeader {
+// ownHeader returns the header that identifies this server.
+func (t *transport) ownHeader() wireHeader {
 	return wireHeader{Version: uint8(raft.ProtocolVersionMax), ID: []byte(t.self.String()), Addr: []byte(t.addr)}
 }
 
-// rpcHeader is the same for raft.
+// rpcHeader is ownHeader in raft's type.
 func (t *transport) rpcHeader() raft.RPCHeader {
 	return raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(t.self.String()), Addr: []byte(t.addr)}
 }
 
-// target checks that the address raft uses belongs to the id it names.
-func (t *transport) target(id raft.ServerID, target raft.ServerAddress) (ServerID, string, error) {
+// resolveTarget checks that the address raft uses belongs to the id it names.
+func (t *transport) resolveTarget(id raft.ServerID, target raft.ServerAddress) (ServerID, string, error) {
 	peer, addr, err := parseRaftAddress(target)
 	if err != nil {
 		return ServerID{}, "", err
@@ -288,39 +288,39 @@ func (t *transport) target(id raft.ServerID, target raft.ServerAddress) (ServerI
 	if peer.raftID() != id {
 		return ServerID{}, "", fmt.Errorf("%w: the address is another server's", ErrPeer)
 	}
-	if err := t.mayTalkTo(peer); err != nil {
+	if err := t.checkCanSend(peer); err != nil {
 		return ServerID{}, "", err
 	}
 	return peer, addr, nil
 }
 
-// mayTalkTo is what must hold before anything is sent.
-func (t *transport) mayTalkTo(peer ServerID) error {
+// checkCanSend fails if the fence has tripped or peer was removed. It must be called before anything is sent.
+func (t *transport) checkCanSend(peer ServerID) error {
 	if err := t.fence.check(); err != nil {
 		return err
 	}
-	if t.members.removed(peer) {
+	if t.members.wasRemoved(peer) {
 		return fmt.Errorf("%w: server %s was removed", ErrPeer, peer.short())
 	}
 	return nil
 }
 
-func (t *transport) exchange(c *peerConn, ft frameType, payload []byte) (wireReply, error) {
-	c.SetDeadline(t.deadline(len(payload)))
+func (t *transport) roundTrip(c *peerConn, ft frameType, payload []byte) (wireReply, error) {
+	c.SetDeadline(t.deadlineFor(len(payload)))
 	if err := writeFrame(c.w, ft, payload); err != nil {
-		t.release(c)
+		t.closeConn(c)
 		return wireReply{}, err
 	}
-	rep, err := t.reply(c)
+	rep, err := t.flushAndReadReply(c)
 	if err != nil {
-		t.release(c)
+		t.closeConn(c)
 		return wireReply{}, err
 	}
-	t.put(c)
+	t.putIdleConn(c)
 	return rep, nil
 }
 
-func (t *transport) reply(c *peerConn) (wireReply, error) {
+func (t *transport) flushAndReadReply(c *peerConn) (wireReply, error) {
 	if err := c.w.Flush(); err != nil {
 		return wireReply{}, err
 	}
@@ -340,17 +340,17 @@ func (t *transport) readReply(c *peerConn) (wireReply, error) {
 	case ft != frameReply:
 		return rep, fmt.Errorf("%w: a frame of type %d for a reply", ErrPeer, ft)
 	}
-	if err := unmarshal(payload, &rep); err != nil {
+	if err := decodeCBOR(payload, &rep); err != nil {
 		return wireReply{}, fmt.Errorf("%w: reply: %w", ErrPeer, err)
 	}
 	return rep, nil
 }
 
-func (t *transport) deadline(n int) time.Time {
+func (t *transport) deadlineFor(n int) time.Time {
 	return time.Now().Add(t.timeouts.RPC + time.Duration(n>>20)*time.Second)
 }
 
-func (t *transport) pooled(peer ServerID) *peerConn {
+func (t *transport) takeIdleConn(peer ServerID) *peerConn {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	list := t.idle[peer]
@@ -362,11 +362,11 @@ func (t *transport) pooled(peer ServerID) *peerConn {
 	return c
 }
 
-func (t *transport) dial(peer ServerID, addr string) (*peerConn, error) {
-	return t.dialFor(t.ctx, peer, addr)
+func (t *transport) dialPeer(peer ServerID, addr string) (*peerConn, error) {
+	return t.dialPeerContext(t.ctx, peer, addr)
 }
 
-func (t *transport) dialFor(ctx context.Context, peer ServerID, addr string) (*peerConn, error) {
+func (t *transport) dialPeerContext(ctx context.Context, peer ServerID, addr string) (*peerConn, error) {
 	ctx, cancel := context.WithTimeout(ctx, t.timeouts.Dial)
 	defer cancel()
 	conn, err := t.dialer.Dial(ctx, peer, addr)
@@ -374,17 +374,17 @@ func (t *transport) dialFor(ctx context.Context, peer ServerID, addr string) (*p
 		return nil, err
 	}
 	c := &peerConn{Conn: conn, peer: peer, begun: time.Now(), r: bufio.NewReaderSize(conn, 16<<10), w: bufio.NewWriterSize(conn, 16<<10)}
-	if !t.opened(c) {
+	if !t.registerOutbound(c) {
 		conn.Close()
 		return nil, ErrStopped
 	}
 	return c, nil
 }
 
-func (t *transport) opened(c *peerConn) bool {
+func (t *transport) registerOutbound(c *peerConn) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.closed || t.members.removed(c.peer) {
+	if t.closed || t.members.wasRemoved(c.peer) {
 		return false
 	}
 	if t.open[c.peer] == nil {
@@ -394,7 +394,7 @@ func (t *transport) opened(c *peerConn) bool {
 	return true
 }
 
-func (t *transport) release(c *peerConn) {
+func (t *transport) closeConn(c *peerConn) {
 	c.Close()
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -404,7 +404,7 @@ func (t *transport) release(c *peerConn) {
 	}
 }
 
-func (t *transport) put(c *peerConn) {
+func (t *transport) putIdleConn(c *peerConn) {
 	t.mu.Lock()
 	keep := !t.closed && t.open[c.peer][c] && len(t.idle[c.peer]) < maxIdlePerPeer
 	if keep {
@@ -413,39 +413,39 @@ func (t *transport) put(c *peerConn) {
 	}
 	t.mu.Unlock()
 	if !keep {
-		t.release(c)
+		t.closeConn(c)
 	}
 }
 
-func (t *transport) sentEntries(n int) {
+func (t *transport) recordEntriesSent(n int) {
 	if n == 0 {
 		return
 	}
-	t.busy.Store(new(time.Now()))
+	t.lastEntriesAt.Store(new(time.Now()))
 	if t.batches != nil {
 		t.batches(n)
 	}
 }
 
-// drop closes every connection with a server that left the configuration.
-func (t *transport) drop(peer ServerID) {
-	t.matched.forget(peer)
-	t.pipes.forget(peer)
+// dropPeer closes every connection with a server that left the configuration.
+func (t *transport) dropPeer(peer ServerID) {
+	t.matched.forgetPeer(peer)
+	t.backoff.forgetPeer(peer)
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.closed {
 		return // Close does it
 	}
-	list := conns(nil, t.open[peer], t.inbound[peer])
+	list := appendConns(nil, t.open[peer], t.inbound[peer])
 	delete(t.open, peer)
 	delete(t.idle, peer)
 	delete(t.inbound, peer)
 	delete(t.streams, peer)
-	delete(t.pulses, peer.raftID())
+	delete(t.heartbeats, peer.raftID())
 	t.serving.Go(func() { closeAll(list) })
 }
 
-func conns(list []net.Conn, out map[*peerConn]bool, in map[*inboundConn]bool) []net.Conn {
+func appendConns(list []net.Conn, out map[*peerConn]bool, in map[*inboundConn]bool) []net.Conn {
 	for c := range out {
 		list = append(list, c)
 	}
@@ -455,9 +455,9 @@ func conns(list []net.Conn, out map[*peerConn]bool, in map[*inboundConn]bool) []
 	return list
 }
 
-// closeAll closes them all at once. The end of a channel is a message of TLS,
-// which a host that takes nothing more keeps waiting for seconds: no lock may be
-// held meanwhile, and the machine, whose goroutine says who has left, must not wait.
+// closeAll closes the connections concurrently. Closing TLS sends an alert, which can block for seconds if the host
+// stops reading. The caller must therefore hold no lock, and must not be the state machine's goroutine, which reports
+// removed members.
 func closeAll(list []net.Conn) {
 	var closing sync.WaitGroup
 	for _, c := range list {
@@ -466,17 +466,17 @@ func closeAll(list []net.Conn) {
 	closing.Wait()
 }
 
-// Close ends all connections and waits until nobody is served any more.
+// Close closes all connections and waits for their handlers.
 func (t *transport) Close() error {
 	t.cancel()
 	t.mu.Lock()
 	t.closed = true
 	var list []net.Conn
 	for _, set := range t.open {
-		list = conns(list, set, nil)
+		list = appendConns(list, set, nil)
 	}
 	for _, set := range t.inbound {
-		list = conns(list, nil, set)
+		list = appendConns(list, nil, set)
 	}
 	t.idle = map[ServerID][]*peerConn{}
 	t.mu.Unlock()

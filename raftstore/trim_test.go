@@ -296,7 +296,7 @@ func TestOlderSnapshotIsNotArchived(t *testing.T) {
 		before := len(a.archive.copy())
 		snaps := &snapshotStore{journal: a.journal, members: a.trans.members, logs: a.logs, stable: a.stable,
 			meta: &raft.SnapshotMeta{Index: 9, ID: "newer"}}
-		sink, err := snaps.Create(1, 5, 1, a.configuration(), 1, nil)
+		sink, err := snaps.Create(1, 5, 1, a.latestConfiguration(), 1, nil)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -46,7 +46,7 @@ func TestServerUnknownToAnotherIsElected(t *testing.T) {
 		a, b, c := nodes[0], nodes[1], nodes[2]
 		net.cut(b.id)
 		d := net.join(t, a, "d") // by a, c and, in the end, d
-		if got := len(b.configuration().Servers); got != 3 {
+		if got := len(b.latestConfiguration().Servers); got != 3 {
 			t.Fatalf("b knows %d servers", got)
 		}
 		_, prev := a.Members()
@@ -62,7 +62,7 @@ func TestServerUnknownToAnotherIsElected(t *testing.T) {
 }
 
 func hasVoter(n, who *testNode) bool {
-	for _, s := range n.configuration().Servers {
+	for _, s := range n.latestConfiguration().Servers {
 		if s.ID == who.id.raftID() {
 			return s.Suffrage == raft.Voter
 		}

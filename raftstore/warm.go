@@ -7,22 +7,21 @@ import (
 )
 
 const (
-	warmEvery    = time.Second // between looks at what is missing, up to half as much again
+	warmEvery    = time.Second // between checks for missing connections, plus up to 50% jitter
 	warmAtOnce   = 4           // dials at a time
-	warmPerPeer  = 2           // a new leader sends heartbeats beside entries, and its lease is shorter than a handshake
+	warmPerPeer  = 2           // a new leader sends heartbeats and entries in parallel, and its lease is shorter than a handshake
 	minWarmPause = 500 * time.Millisecond
 	maxWarmPause = 30 * time.Second // to a peer that cannot be reached
-	// maxIdleAge is when an idle connection is replaced: the caller's channels
-	// have an age, and nobody sees that one has ended before it is used.
+	// maxIdleAge is the age at which an idle connection is replaced. The caller's channels have a maximum age, and an
+	// expired one is not noticed until it is used.
 	maxIdleAge = 5 * time.Minute
 )
 
-// warmer keeps connections open from each server of the configuration to each
-// other one. Followers do not talk to each other until a leader is lost; an
-// election would begin with handshakes, which attest and take longer than it.
-type warmer struct {
+// connWarmer keeps connections open to every other member. Followers do not talk to each other until the leader fails, so
+// an election would otherwise begin with attested handshakes, which take longer than the election itself.
+type connWarmer struct {
 	t    *transport
-	cold map[ServerID]coldPeer // those that could not be reached
+	cold map[ServerID]coldPeer // backoff for unreachable peers
 }
 
 type coldPeer struct {
@@ -30,13 +29,13 @@ type coldPeer struct {
 	until time.Time
 }
 
-// run ends with the transport.
-func (w *warmer) run() {
+// run returns when the transport closes.
+func (w *connWarmer) run() {
 	w.cold = map[ServerID]coldPeer{}
 	for {
 		list, _, changed := w.t.members.list()
-		w.dial(w.missing(list, time.Now()))
-		w.t.prune(time.Now().Add(-maxIdleAge)) // last: a heartbeat must not wait for a handshake
+		w.dialPeers(w.peersToDial(list, time.Now()))
+		w.t.closeIdleBefore(time.Now().Add(-maxIdleAge)) // after dialling, so that a heartbeat never waits for a handshake
 		timer := time.NewTimer(warmEvery + rand.N(warmEvery/2))
 		select {
 		case <-changed:
@@ -49,9 +48,9 @@ func (w *warmer) run() {
 	}
 }
 
-// missing are the members with too few connections, if this server is one, and
-// forgets those who are none.
-func (w *warmer) missing(list []Member, now time.Time) (want []Member) {
+// peersToDial returns the members that have too few connections, or none if this server is not a member. It also forgets
+// former members.
+func (w *connWarmer) peersToDial(list []Member, now time.Time) (want []Member) {
 	member, known := false, map[ServerID]bool{}
 	for _, m := range list {
 		known[m.ID] = true
@@ -59,7 +58,7 @@ func (w *warmer) missing(list []Member, now time.Time) (want []Member) {
 			member = true
 			continue
 		}
-		if !now.Before(w.cold[m.ID].until) && !w.t.connected(m.ID) {
+		if !now.Before(w.cold[m.ID].until) && !w.t.hasWarmConns(m.ID) {
 			want = append(want, m)
 		}
 	}
@@ -74,8 +73,8 @@ func (w *warmer) missing(list []Member, now time.Time) (want []Member) {
 	return want
 }
 
-// dial opens what is missing, a few at a time, and waits for it.
-func (w *warmer) dial(want []Member) {
+// dialPeers opens one connection to each peer, a few at a time, and waits for all of them.
+func (w *connWarmer) dialPeers(want []Member) {
 	var mu sync.Mutex
 	var dialling sync.WaitGroup
 	slots := make(chan struct{}, warmAtOnce)
@@ -83,18 +82,18 @@ func (w *warmer) dial(want []Member) {
 		slots <- struct{}{}
 		dialling.Go(func() {
 			defer func() { <-slots }()
-			err := w.t.warm(m)
+			err := w.t.openIdleConn(m)
 			mu.Lock()
 			defer mu.Unlock()
-			w.note(m.ID, err, time.Now())
+			w.recordDial(m.ID, err, time.Now())
 		})
 	}
 	dialling.Wait()
 }
 
-// note doubles the pause after a failure, up to a bound, with a jitter that
-// keeps servers that lost each other at one instant from meeting again.
-func (w *warmer) note(id ServerID, err error, now time.Time) {
+// recordDial doubles the backoff after a failure, up to a limit. Jitter keeps servers that were disconnected together from
+// retrying in lockstep.
+func (w *connWarmer) recordDial(id ServerID, err error, now time.Time) {
 	if err == nil {
 		delete(w.cold, id)
 		return
@@ -103,22 +102,22 @@ func (w *warmer) note(id ServerID, err error, now time.Time) {
 	w.cold[id] = coldPeer{pause: pause, until: now.Add(pause/2 + rand.N(pause/2))}
 }
 
-// warm opens one connection and leaves it idle.
-func (t *transport) warm(m Member) error {
-	if err := t.mayTalkTo(m.ID); err != nil {
+// openIdleConn opens one connection and leaves it idle.
+func (t *transport) openIdleConn(m Member) error {
+	if err := t.checkCanSend(m.ID); err != nil {
 		return err
 	}
-	c, err := t.dial(m.ID, m.Address)
+	c, err := t.dialPeer(m.ID, m.Address)
 	if err != nil {
 		return err
 	}
-	t.put(c)
+	t.putIdleConn(c)
 	return nil
 }
 
-// connected reports whether warmPerPeer connections to peer are open, in use or idle, that any request may use and that are not about to be
+// hasWarmConns reports whether warmPerPeer connections to peer are open, in use or idle, that any request may use and that are not about to be
 // replaced. Pipelines and streams do not count: when one of them ends, heartbeats must go on at once.
-func (t *transport) connected(peer ServerID) bool {
+func (t *transport) hasWarmConns(peer ServerID) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	usable := 0
@@ -130,8 +129,8 @@ func (t *transport) connected(peer ServerID) bool {
 	return usable >= warmPerPeer
 }
 
-// prune closes idle connections dialled before old.
-func (t *transport) prune(old time.Time) {
+// closeIdleBefore closes idle connections dialled before old.
+func (t *transport) closeIdleBefore(old time.Time) {
 	var aged []*peerConn
 	t.mu.Lock()
 	for peer, list := range t.idle {
@@ -147,6 +146,6 @@ func (t *transport) prune(old time.Time) {
 	}
 	t.mu.Unlock()
 	for _, c := range aged {
-		t.release(c)
+		t.closeConn(c)
 	}
 }

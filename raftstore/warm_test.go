@@ -22,7 +22,7 @@ func TestFailoverFindsConnectionsOpen(t *testing.T) {
 		net := newTestNet()
 		nodes := net.cluster(t, "a", "b", "c")
 		a, b, c := nodes[0], nodes[1], nodes[2]
-		eventually(t, "the followers are connected", func() bool { return b.trans.connected(c.id) && c.trans.connected(b.id) })
+		eventually(t, "the followers are connected", func() bool { return b.trans.hasWarmConns(c.id) && c.trans.hasWarmConns(b.id) })
 		dialled := net.between(b, c) + net.between(c, b)
 		a.Shutdown()
 		start := time.Now()
@@ -72,12 +72,12 @@ func TestColdPeersAreNotStormed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := countingDialer{new(atomic.Int64), new(atomic.Int64), new(atomic.Int64), errors.New("no route")}
 		tr := newTransport(ServerID{1}, "self:1", d, Timeouts{}.withDefaults(), newFence(), slog.New(slog.DiscardHandler))
-		go (&warmer{t: tr}).run()
+		go (&connWarmer{t: tr}).run()
 		time.Sleep(10 * time.Second)
 		if d.dials.Load() != 0 {
 			t.Error("a server outside any configuration dials")
 		}
-		tr.members.update(1, members20(tr.self))
+		tr.members.applyConfiguration(1, members20(tr.self))
 		time.Sleep(10 * time.Minute)
 		if n := d.dials.Load() / 20; n < 15 || n > 60 {
 			t.Errorf("each peer was dialled %d times in ten minutes", n)
@@ -86,7 +86,7 @@ func TestColdPeersAreNotStormed(t *testing.T) {
 			t.Errorf("%d dials at once", d.most.Load())
 		}
 		before := d.dials.Load()
-		tr.members.update(2, raft.Configuration{Servers: members20(ServerID{200}).Servers[1:]}) // without self
+		tr.members.applyConfiguration(2, raft.Configuration{Servers: members20(ServerID{200}).Servers[1:]}) // without self
 		time.Sleep(time.Minute)
 		if d.dials.Load() != before {
 			t.Error("a server that is out of the configuration dials")
@@ -101,9 +101,9 @@ func TestIdleConnectionsAreReplacedAndClosed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := countingDialer{new(atomic.Int64), new(atomic.Int64), new(atomic.Int64), nil}
 		tr := newTransport(ServerID{1}, "self:1", d, Timeouts{}.withDefaults(), newFence(), slog.New(slog.DiscardHandler))
-		go (&warmer{t: tr}).run()
+		go (&connWarmer{t: tr}).run()
 		all := members20(tr.self)
-		tr.members.update(1, all)
+		tr.members.applyConfiguration(1, all)
 		time.Sleep(time.Minute)
 		if got := d.dials.Load(); got != 20*warmPerPeer {
 			t.Errorf("%d dials for 20 peers", got)
@@ -113,9 +113,9 @@ func TestIdleConnectionsAreReplacedAndClosed(t *testing.T) {
 			t.Errorf("%d dials in an hour", got)
 		}
 		gone := ServerID{100}
-		tr.members.update(2, raft.Configuration{Servers: append(all.Servers[:1:1], all.Servers[2:]...)})
+		tr.members.applyConfiguration(2, raft.Configuration{Servers: append(all.Servers[:1:1], all.Servers[2:]...)})
 		time.Sleep(time.Minute)
-		if tr.connected(gone) || !tr.connected(ServerID{101}) {
+		if tr.hasWarmConns(gone) || !tr.hasWarmConns(ServerID{101}) {
 			t.Error("the connection of the server that left is open, or others are not")
 		}
 		tr.Close()

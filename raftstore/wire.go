@@ -15,21 +15,21 @@ import (
 type frameType uint8
 
 const (
-	frameAppend     frameType = 1
-	frameVote       frameType = 2
-	framePreVote    frameType = 3
-	frameSnapshot   frameType = 4
-	frameTimeoutNow frameType = 5
-	frameChunk      frameType = 6
-	frameForward    frameType = 7    // proposals for the leader; a connection that carries one carries nothing else
-	frameAsk        frameType = 8    // the read index is asked for
-	frameReply      frameType = 0x40 // Term, LastLog, Success, NoRetryBackoff or Granted
-	frameRefusal    frameType = 0x41 // one byte: why
-	frameOutcome    frameType = 0x42 // answers frameForward
-	frameIndex      frameType = 0x43 // answers frameAsk
+	frameAppend         frameType = 1
+	frameVote           frameType = 2
+	framePreVote        frameType = 3
+	frameSnapshot       frameType = 4
+	frameTimeoutNow     frameType = 5
+	frameChunk          frameType = 6
+	frameForward        frameType = 7    // proposals for the leader; a connection that carries one carries nothing else
+	frameReadIndex      frameType = 8    // requests a read index
+	frameReply          frameType = 0x40 // Term, LastLog, Success, NoRetryBackoff or Granted
+	frameRefusal        frameType = 0x41 // one byte: why
+	frameOutcome        frameType = 0x42 // answers frameForward
+	frameReadIndexReply frameType = 0x43 // answers frameReadIndex
 )
 
-// Refusals are codes: raft gives meaning to some error texts, so no text of a peer may reach it.
+// Refusals are numeric codes. Raft interprets some error strings, so a peer's text must never reach it.
 const (
 	refusedPeer   byte = 1
 	refusedFailed byte = 2
@@ -45,7 +45,7 @@ func maxPayload(t frameType) int {
 		return chunkSize
 	case frameForward:
 		return maxForwardFrame
-	case frameVote, framePreVote, frameTimeoutNow, frameAsk, frameReply, frameRefusal, frameOutcome, frameIndex:
+	case frameVote, framePreVote, frameTimeoutNow, frameReadIndex, frameReply, frameRefusal, frameOutcome, frameReadIndexReply:
 		return maxSmallFrame
 	}
 	return -1
@@ -146,8 +146,8 @@ func toWireHeader(h raft.RPCHeader) wireHeader {
 	return wireHeader{Version: uint8(h.ProtocolVersion), ID: h.ID, Addr: h.Addr}
 }
 
-// check is the rule that a message's header must be the channel's identity.
-func (h wireHeader) check(peer ServerID) (raft.RPCHeader, error) {
+// checkSender checks that the header names the channel's authenticated peer.
+func (h wireHeader) checkSender(peer ServerID) (raft.RPCHeader, error) {
 	if h.Version != uint8(raft.ProtocolVersionMax) {
 		return raft.RPCHeader{}, fmt.Errorf("%w: raft protocol version %d", ErrPeer, h.Version)
 	}
@@ -169,15 +169,14 @@ func encodeAppend(a *raft.AppendEntriesRequest) ([]byte, error) {
 	return codec.Marshal(&w)
 }
 
-// decodeAppend refuses what raft would panic on or store unchecked, and clamps
-// the commit index to what this very request vouches for: a follower must not
-// commit entries it holds beyond the ones the leader has just matched.
+// decodeAppend rejects requests that raft would panic on or store unchecked. It also clamps the commit index to the
+// last entry that this request matches, because a follower's later entries may differ from the leader's.
 func decodeAppend(payload []byte, peer ServerID) (*raft.AppendEntriesRequest, error) {
 	var w wireAppend
-	if err := unmarshal(payload, &w); err != nil {
+	if err := decodeCBOR(payload, &w); err != nil {
 		return nil, fmt.Errorf("%w: append entries: %w", ErrPeer, err)
 	}
-	h, err := w.Header.check(peer)
+	h, err := w.Header.checkSender(peer)
 	if err != nil {
 		return nil, err
 	}
@@ -219,7 +218,7 @@ func checkEntry(e wireEntry) error {
 	return fmt.Errorf("%w: entry %d has the unknown type %d", ErrPeer, e.Index, e.Type)
 }
 
-// decodeConfiguration is raft's decoder without its panic, followed by the rules of ours.
+// decodeConfiguration decodes a configuration, recovers from the panics of raft's decoder, and validates the result.
 func decodeConfiguration(data []byte) (c raft.Configuration, err error) {
 	if len(data) == 0 || len(data) > maxConfigSize {
 		return c, fmt.Errorf("%w: a configuration of %d bytes", ErrPeer, len(data))
@@ -252,19 +251,19 @@ func decodeConfiguration(data []byte) (c raft.Configuration, err error) {
 
 func decodeVote(payload []byte, peer ServerID) (raft.RPCHeader, wireVote, error) {
 	var w wireVote
-	if err := unmarshal(payload, &w); err != nil {
+	if err := decodeCBOR(payload, &w); err != nil {
 		return raft.RPCHeader{}, w, fmt.Errorf("%w: vote: %w", ErrPeer, err)
 	}
-	h, err := w.Header.check(peer)
+	h, err := w.Header.checkSender(peer)
 	return h, w, err
 }
 
 func decodeSnapshot(payload []byte, peer ServerID) (*raft.InstallSnapshotRequest, error) {
 	var w wireSnapshot
-	if err := unmarshal(payload, &w); err != nil {
+	if err := decodeCBOR(payload, &w); err != nil {
 		return nil, fmt.Errorf("%w: install snapshot: %w", ErrPeer, err)
 	}
-	h, err := w.Header.check(peer)
+	h, err := w.Header.checkSender(peer)
 	if err != nil {
 		return nil, err
 	}
