@@ -40,7 +40,7 @@ func (b binding) reportData() [64]byte {
 func exporterOf(cs tls.ConnectionState) ([exporterSize]byte, error) {
 	out, err := cs.ExportKeyingMaterial(exporterLabel, nil, exporterSize)
 	if err != nil {
-		return [exporterSize]byte{}, fmt.Errorf("%w: no exporter: %w", ErrTLS, err)
+		return [exporterSize]byte{}, fmt.Errorf("%w: exporting keying material: %w", ErrTLS, err)
 	}
 	return [exporterSize]byte(out), nil
 }

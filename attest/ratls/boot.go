@@ -181,7 +181,7 @@ func (b *Boot) renewEvidence(ctx context.Context) (*bootEvidence, error) {
 	made := b.now().Truncate(time.Second)
 	ev, err := b.Attest(ctx, bootReportData(key, uint64(made.Unix())))
 	if err == nil && len(ev.Quote) == 0 {
-		err = errors.New("ratls: evidence of a boot without a quote")
+		err = errors.New("ratls: boot evidence has no quote")
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -211,14 +211,14 @@ func (b *Boot) publicKey() (ed25519.PublicKey, error) {
 // report data that the quote must carry. The date is only the enclave's own claim.
 func (f *evidenceFrame2) checkBoot(digest [64]byte, now time.Time) ([64]byte, error) {
 	if len(f.Key) != ed25519.PublicKeySize || f.Made > 1<<40 {
-		return [64]byte{}, fmt.Errorf("%w: key or date of a boot", ErrFrame)
+		return [64]byte{}, fmt.Errorf("%w: invalid key or date in boot evidence", ErrFrame)
 	}
 	if !ed25519.Verify(f.Key, digest[:], f.Signature) {
-		return [64]byte{}, fmt.Errorf("%w: its boot's key has signed for another connection, key, role, protocol, cluster or epoch", ErrUnbound)
+		return [64]byte{}, fmt.Errorf("%w: its boot key signed for another connection, key, role, protocol, cluster or epoch", ErrUnbound)
 	}
 	made := time.Unix(int64(f.Made), 0)
 	if age := now.Sub(made); age > MaxBootAge || age < -BootSkew {
-		return [64]byte{}, fmt.Errorf("%w: it was made at %s, and it is %s", ErrStale, made.UTC().Format(time.RFC3339), now.UTC().Format(time.RFC3339))
+		return [64]byte{}, fmt.Errorf("%w: it is dated %s, but the verifier's time is %s; check both clocks", ErrStale, made.UTC().Format(time.RFC3339), now.UTC().Format(time.RFC3339))
 	}
 	return bootReportData(f.Key, f.Made), nil
 }

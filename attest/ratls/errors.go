@@ -22,7 +22,7 @@ var (
 	// ErrSameKey says that both ends use the same key, as happens when a connection is reflected to its initiator.
 	ErrSameKey = errors.New("ratls: both sides present the same key")
 	// ErrPeerKey says that the peer's key is not the one that was asked for.
-	ErrPeerKey = errors.New("ratls: peer has another key than expected")
+	ErrPeerKey = errors.New("ratls: peer's key is not the expected one")
 	// ErrProtocol says that the client asked for a protocol that this server does not offer.
 	ErrProtocol = errors.New("ratls: protocol not offered")
 	// ErrClusterID says that the server belongs to another cluster than the pinned one.
@@ -36,17 +36,17 @@ var (
 	// ErrUnbound says that evidence, genuine or not, belongs to another connection, role, key or cluster: relayed or replayed.
 	ErrUnbound = errors.New("ratls: peer's evidence is not bound to this connection")
 	// ErrStale says that the quote of a peer's boot is too old, or dated in the future.
-	ErrStale = errors.New("ratls: peer's evidence is not of this time")
+	ErrStale = errors.New("ratls: peer's evidence is too old or dated in the future")
 	// ErrFrame says that a frame is not what the protocol allows at this point.
 	ErrFrame = errors.New("ratls: malformed frame")
 	// ErrFrameSize says that a frame is larger than its bound.
 	ErrFrameSize = errors.New("ratls: frame too large")
 	// ErrTimeout says that the peer did not finish the handshake in time, or that the caller's context ended.
-	ErrTimeout = errors.New("ratls: handshake not finished in time")
+	ErrTimeout = errors.New("ratls: handshake timed out")
 	// ErrCrowded says that a listener has too many pending handshakes, from the peer's address or in total.
-	ErrCrowded = errors.New("ratls: too many connections in their handshake")
+	ErrCrowded = errors.New("ratls: too many pending handshakes")
 	// ErrBusy is returned by Config.Attest if too many callers are waiting for evidence. The peer is told to retry.
-	ErrBusy = errors.New("ratls: too many connections wait for evidence")
+	ErrBusy = errors.New("ratls: too many connections are waiting for evidence")
 	// ErrAttest says that this side could not produce its own evidence.
 	ErrAttest = errors.New("ratls: cannot produce evidence")
 )
@@ -115,7 +115,7 @@ func refusalFor(err error) RefusedError {
 		}
 	}
 	if errors.Is(err, ErrBusy) {
-		return RefusedError{Code: CodeInternal, Message: "busy: too many connections wait for a quote of this enclave; try again in a moment"}
+		return RefusedError{Code: CodeInternal, Message: "busy: too many connections are waiting for a quote from this enclave; try again in a moment"}
 	}
 	return RefusedError{Code: CodeInternal, Message: "the peer could not complete the handshake; try again"}
 }

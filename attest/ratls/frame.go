@@ -155,7 +155,7 @@ func readFrame(r io.Reader, k frameKind, v any) error {
 	}
 	got, n := frameKind(head[0]), binary.BigEndian.Uint32(head[1:])
 	if got != k && got != kindRefuse {
-		return fmt.Errorf("%w: kind %d where %d belongs", ErrFrame, got, k)
+		return fmt.Errorf("%w: got kind %d, expected %d", ErrFrame, got, k)
 	}
 	if n > frameBounds[got] {
 		return fmt.Errorf("%w: %d bytes, at most %d", ErrFrameSize, n, frameBounds[got])

@@ -190,7 +190,7 @@ func (h *handshake) runClient(ctx context.Context) (Peer, error) {
 		return Peer{}, fmt.Errorf("%w: want %x, got %x", ErrClusterID, h.cfg.ClusterID, server.ClusterID)
 	}
 	if server.Epoch < h.cfg.Epoch {
-		return Peer{}, fmt.Errorf("%w: the cluster was recovered into epoch %d, and this server is still of epoch %d, which has ended", ErrEpoch, h.cfg.Epoch, server.Epoch)
+		return Peer{}, fmt.Errorf("%w: the cluster was recovered into epoch %d, but this server is still in epoch %d, which has ended", ErrEpoch, h.cfg.Epoch, server.Epoch)
 	}
 	h.setPeerHello(RoleServer, protocol, server.Epoch)
 	peer, err := h.verifyPeerEvidence(ctx, server.Evidence, h.cfg.Verify != nil, true)
@@ -219,7 +219,7 @@ func (h *handshake) runServer(ctx context.Context) (Peer, error) {
 		return Peer{}, fmt.Errorf("%w: asked for %q, offered: %q", ErrProtocol, sanitizeText(client.Protocol, MaxProtocol), h.cfg.Protocols)
 	}
 	if h.isV2 && slices.Contains(h.cfg.Fresh, client.Protocol) {
-		return Peer{}, fmt.Errorf("%w: %q wants evidence for the channel itself, over %s", ErrProtocol, client.Protocol, alpn)
+		return Peer{}, fmt.Errorf("%w: %q requires a per-connection quote, over %s", ErrProtocol, client.Protocol, alpn)
 	}
 	h.peerClock = time.Unix(client.Clock, 0)
 	h.setPeerHello(RoleClient, client.Protocol, h.cfg.Epoch)
@@ -306,7 +306,7 @@ func (h *handshake) verifyPeerEvidence(ctx context.Context, f evidenceFrame2, as
 	}
 	dated := len(f.Key) != 0 || f.Made != 0 || len(f.Signature) != 0
 	if dated && len(ev.Quote) == 0 {
-		return Peer{}, fmt.Errorf("%w: a boot's signature without a quote", ErrFrame)
+		return Peer{}, fmt.Errorf("%w: boot signature without a quote", ErrFrame)
 	}
 	if len(ev.Quote) == 0 {
 		if asked && required {
@@ -315,7 +315,7 @@ func (h *handshake) verifyPeerEvidence(ctx context.Context, f evidenceFrame2, as
 		return peer, nil
 	}
 	if !asked {
-		return Peer{}, fmt.Errorf("%w: evidence that nobody asked for", ErrFrame)
+		return Peer{}, fmt.Errorf("%w: the peer sent evidence that was not requested", ErrFrame)
 	}
 	if dated { // the boot key signs for the channel, and the quote covers the boot key
 		if h.hello.ReportData, err = f.checkBoot(h.hello.ReportData, h.cfg.now()); err != nil {
@@ -327,7 +327,7 @@ func (h *handshake) verifyPeerEvidence(ctx context.Context, f evidenceFrame2, as
 		return Peer{}, fmt.Errorf("%w: %w", ErrEvidence, err)
 	}
 	if verified == nil {
-		return Peer{}, fmt.Errorf("%w: no proof", ErrEvidence)
+		return Peer{}, fmt.Errorf("%w: Verify returned no result", ErrEvidence)
 	}
 	claims := verified.Claims()
 	if claims.Nitro != nil && len(claims.Nitro.UserData) != len(claims.ReportData) {

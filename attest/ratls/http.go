@@ -84,7 +84,7 @@ func http2Config() *http.HTTP2Config {
 func RequireChannelBound(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if peer, ok := FromContext(r.Context()); !ok || peer.Verified == nil {
-			httpserver.Refuse(w, http.StatusForbidden, "evidence_missing", "this needs evidence that is bound to the connection: use channel-bound attested TLS (ALPN claviger/1)")
+			httpserver.Refuse(w, http.StatusForbidden, "evidence_missing", "this endpoint requires evidence that is bound to the connection: use channel-bound attested TLS (ALPN claviger/1)")
 			return
 		}
 		h.ServeHTTP(w, r)

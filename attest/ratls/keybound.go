@@ -97,7 +97,7 @@ func (c *KeyBoundConfig) checkForRole(role Role) error {
 	}
 	for _, channel := range []string{alpn, alpn2} {
 		if slices.Contains(c.NextProtos, channel) {
-			return fmt.Errorf("%w: ALPN %q names the channel-bound protocol, which this is not", ErrConfig, channel)
+			return fmt.Errorf("%w: ALPN %q is reserved for the channel-bound protocol", ErrConfig, channel)
 		}
 	}
 	if f := c.keyFormat(); f != FormatEGo && f != FormatOpenEnclave {

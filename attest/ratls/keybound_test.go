@@ -296,7 +296,7 @@ func TestKeyBoundDates(t *testing.T) {
 	addr, _, _ := keyServe(t, &KeyBoundConfig{Attest: b.keyQuote("node")})
 	for _, year := range []int{2019, 2050} {
 		cfg := &KeyBoundConfig{Verify: b.keyVerify, Time: func() time.Time { return time.Date(year, 6, 1, 0, 0, 0, 0, time.UTC) }}
-		if _, err := keyDial(t, cfg, addr); !errors.Is(err, ErrLeaf) || !strings.Contains(err.Error(), "by its own dates") {
+		if _, err := keyDial(t, cfg, addr); !errors.Is(err, ErrLeaf) || !strings.Contains(err.Error(), "but the local time is") {
 			t.Errorf("%d: %v", year, err)
 		}
 	}

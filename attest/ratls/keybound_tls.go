@@ -33,7 +33,7 @@ func newKeyBound(ctx context.Context, cfg *KeyBoundConfig, role Role) (*keyBound
 	if key == nil {
 		var err error
 		if key, err = NewKey(); err != nil {
-			return nil, fmt.Errorf("ratls: making a leaf key: %w", err)
+			return nil, fmt.Errorf("ratls: generating a certificate key: %w", err)
 		}
 	}
 	if cfg.Attest == nil {
@@ -120,7 +120,7 @@ func (k *keyBound) verifyConnection(ctx context.Context, cs tls.ConnectionState)
 	}
 	cert := cs.PeerCertificates[0]
 	if now := k.cfg.now(); now.Before(cert.NotBefore) || now.After(cert.NotAfter) {
-		return KeyBoundPeer{}, fmt.Errorf("%w: valid from %s to %s by its own dates, and the clock here says %s: one of them is wrong, "+
+		return KeyBoundPeer{}, fmt.Errorf("%w: it is valid from %s to %s, but the local time is %s: either a clock is wrong, "+
 			"or the peer needs a new certificate", ErrLeaf, formatTime(cert.NotBefore), formatTime(cert.NotAfter), formatTime(now))
 	}
 	return k.verifyPeerEvidence(ctx, key, cert)
@@ -157,7 +157,7 @@ func (k *keyBound) verifyPeerEvidence(ctx context.Context, key [32]byte, cert *x
 		return KeyBoundPeer{}, fmt.Errorf("%w: %w", ErrEvidence, err)
 	}
 	if verified == nil {
-		return KeyBoundPeer{}, fmt.Errorf("%w: no proof", ErrEvidence)
+		return KeyBoundPeer{}, fmt.Errorf("%w: Verify returned no result", ErrEvidence)
 	}
 	// Check again with the verified claims, because the report data above came from a quote that was not yet verified.
 	if err := checkBound(verified.Claims().ReportData, hello.ReportData); err != nil {
@@ -178,7 +178,7 @@ func parseReportQuote(report []byte, pub any) (*attest.Quote, KeyFormat, error) 
 		return nil, "", fmt.Errorf("%w: %w", ErrOEReport, err)
 	}
 	if quote.TEE() != attest.SGX {
-		return nil, "", fmt.Errorf("%w: a quote of %s under a header for SGX", ErrOEReport, quote.TEE())
+		return nil, "", fmt.Errorf("%w: the SGX report contains a %s quote", ErrOEReport, quote.TEE())
 	}
 	format, err := formatOf(quote.ReportData(), pub)
 	if err != nil {

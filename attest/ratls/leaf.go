@@ -106,7 +106,7 @@ func makeLeaf(key *ecdsa.PrivateKey, extensions []pkix.Extension, signed bool) (
 	if !given {
 		var err error
 		if key, err = NewKey(); err != nil {
-			return nil, fmt.Errorf("ratls: making a leaf key: %w", err)
+			return nil, fmt.Errorf("ratls: generating a certificate key: %w", err)
 		}
 	}
 	spki, err := marshalKey(key.Public())
@@ -118,7 +118,7 @@ func makeLeaf(key *ecdsa.PrivateKey, extensions []pkix.Extension, signed bool) (
 	}
 	der, err := encodeLeaf(key, spki, extensions, signed)
 	if err != nil {
-		return nil, fmt.Errorf("ratls: making a leaf: %w", err)
+		return nil, fmt.Errorf("ratls: creating a certificate: %w", err)
 	}
 	return &leaf{cert: tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}, hash: sha256.Sum256(spki)}, nil
 }
