@@ -73,9 +73,9 @@ func (b *deadlineBody) Read(p []byte) (int, error) {
 // Errors of ReadBody.
 var (
 	ErrTooLarge = errors.New("the body is too large")
-	ErrSlow     = errors.New("the body came too slowly")
+	ErrSlow     = errors.New("the body arrived too slowly")
 	ErrCut      = errors.New("the body could not be read to its end; send it again")
-	ErrNoRoom   = errors.New("the bodies of other requests take the room")
+	ErrNoRoom   = errors.New("other requests are using all the memory for request bodies")
 )
 
 // Own is how many bytes of a body ReadBody reads without reserving memory.
@@ -90,7 +90,7 @@ func ReadBody(w http.ResponseWriter, r *http.Request, limit int64, reserve func(
 // ReadBounded is like ReadBody, for a reader that ends where the body ends. A negative length means that the length is unknown.
 func ReadBounded(from io.Reader, length, limit int64, reserve func(more int64) bool) ([]byte, error) {
 	if length > limit {
-		return nil, fmt.Errorf("%w: it has %d bytes of %d", ErrTooLarge, length, limit)
+		return nil, fmt.Errorf("%w: it has %d bytes, and the limit is %d", ErrTooLarge, length, limit)
 	}
 	expected := limit
 	if length >= 0 {

@@ -128,7 +128,7 @@ func (l *limitedListener) logRefusal(from netip.Addr) {
 	defer l.mu.Unlock()
 	l.refused++
 	if now := time.Now(); now.Sub(l.loggedAt) >= logInterval {
-		l.log.Warn("connections are refused: there are too many", "refused", l.refused, "open", l.open, "last_from", from.String(), "open_from_there", l.sources[from])
+		l.log.Warn("connections are refused: a connection or rate limit was reached", "refused", l.refused, "open", l.open, "last_from", from.String(), "open_from_there", l.sources[from])
 		l.logged, l.refused, l.loggedAt = l.logged+l.refused, 0, now
 	}
 }

@@ -160,7 +160,7 @@ func (w *meteredWriter) Write(b []byte) (int, error) {
 	return n, err
 }
 
-var errEvicted = fmt.Errorf("%w: the room is full", net.ErrClosed)
+var errEvicted = fmt.Errorf("%w: evicted because the server is at capacity", net.ErrClosed)
 
 // writeMetered counts b against the memory limit until it has been written.
 func (g *Guest) writeMetered(w io.Writer, b []byte) (int, error) {

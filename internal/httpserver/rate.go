@@ -44,7 +44,7 @@ func (p *sourceRateLimiter) limitRequests(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if !p.allowSource(sourceOf(r.RemoteAddr)) {
 			w.Header().Set("Retry-After", strconv.Itoa(max(p.bounds.Burst/p.bounds.Rate, 1)))
-			Refuse(w, http.StatusTooManyRequests, "busy", "too many requests from your address; ask again in some seconds")
+			Refuse(w, http.StatusTooManyRequests, "busy", "too many requests from your address; try again in a few seconds")
 			return
 		}
 		h.ServeHTTP(w, r)

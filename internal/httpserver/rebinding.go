@@ -19,7 +19,7 @@ func RefuseRebinding(next http.Handler, open ...string) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if isPlainHTTPBrowser(r.Header) && isPublicName(r.Host) && !slices.Contains(open, r.URL.Path) {
 			Write(w, http.StatusMisdirectedRequest, "text/plain; charset=utf-8",
-				[]byte("in a browser, open this page by the server's IP address: a public name could be that of a hostile page\n"))
+				[]byte("in a browser, open this page by the server's IP address: public host names are refused to prevent DNS rebinding\n"))
 			return
 		}
 		next.ServeHTTP(w, r)

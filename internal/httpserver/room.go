@@ -110,7 +110,7 @@ func (r *Room) evictHeaviest(weight func(*Guest) int64) {
 	r.evicted = append(r.evicted, worst.conn)
 	r.closed++
 	if now := time.Now(); now.Sub(r.loggedAt) >= logInterval {
-		r.Log.Warn("connections are closed: their room is full", "of", r.Name, "closed", r.closed, "last_from", worst.source.String())
+		r.Log.Warn("connections are closed: the connection or memory limit was reached", "of", r.Name, "closed", r.closed, "last_from", worst.source.String())
 		r.closed, r.loggedAt = 0, now
 	}
 }

@@ -18,7 +18,7 @@ func InTurns(h http.Handler) http.Handler {
 		select {
 		case taken <- struct{}{}:
 		case <-r.Context().Done():
-			Refuse(w, http.StatusServiceUnavailable, "busy", "the request ended before its turn")
+			Refuse(w, http.StatusServiceUnavailable, "busy", "the request was cancelled while it was queued")
 			return
 		}
 		answer := &bufferedResponse{header: w.Header()}
