@@ -190,7 +190,7 @@ func TestYearReleaseBeforeFirmwareArrives(t *testing.T) {
 }
 
 // otherKey matches what users say when their image has other keys than their data.
-var otherKey = regexp.MustCompile(`sealed under another key|signed for another runtime|belongs to exactly one image|has got another key|identity did not match`)
+var otherKey = regexp.MustCompile(`(?:sealed under|encrypted with) another key|signed for another runtime|belongs to exactly one image|has got another key|identity did not match`)
 
 // TestYearWithoutPolicy measures the second table of integration/year.md.
 func TestYearWithoutPolicy(t *testing.T) {

@@ -64,7 +64,7 @@ func (m *Map) Check(ctx context.Context) error {
 		return err
 	}
 	if uint64(found.Entries) != v.entries || uint64(found.Bytes)+v.entries*entryCost != v.bytes {
-		return fmt.Errorf("%w: %d entries with %d bytes, and its head says %d with %d", ErrCorrupt,
+		return fmt.Errorf("%w: found %d entries with %d bytes, but its head records %d with %d", ErrCorrupt,
 			found.Entries, found.Bytes, v.entries, v.bytes-v.entries*entryCost)
 	}
 	if !v.inFile() {
@@ -79,7 +79,7 @@ func runOf(r *tree.Ref) space.Run { return space.Run{At: r.At, Pages: uint64(r.P
 func (p *fileBackend) checkAllocation(ctx context.Context, v *version, seen *space.Census) error {
 	free, _, err := p.compareWithBitmap(ctx, v, seen)
 	if err == nil && free+seen.Twice > 0 {
-		err = fmt.Errorf("%w: %d pages that it needs count as free, and %d are needed twice", ErrCorrupt, free, seen.Twice)
+		err = fmt.Errorf("%w: %d pages in use are marked free, and %d are referenced twice", ErrCorrupt, free, seen.Twice)
 	}
 	return err
 }

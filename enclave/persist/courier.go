@@ -93,7 +93,7 @@ func (h *Heads) submitStep(ctx context.Context, s headStep) error {
 		case answers[0] == stepCommitted:
 			return nil
 		case answers[0] == stepConflict:
-			return fmt.Errorf("%w: version %d was to come, and another one was first", ErrConflict, s.version)
+			return fmt.Errorf("%w: version %d was already committed", ErrConflict, s.version)
 		}
 	}
 	answers, err := h.commitLocally(ctx, s)
@@ -103,7 +103,7 @@ func (h *Heads) submitStep(ctx context.Context, s headStep) error {
 	return answers[0]
 }
 
-var errNoCourier = errors.New("persist: no other process makes the commits")
+var errNoCourier = errors.New("persist: there is no process to forward commits to")
 
 // forwardSteps sends a batch of steps to the committing process.
 func (h *Heads) forwardSteps(ctx context.Context, steps []forwardedStep) ([]byte, error) {
@@ -126,7 +126,7 @@ func (h *Heads) Serve(ctx context.Context, message []byte) (answer []byte, err e
 	}
 	var handed []forwardedStep
 	if err := stepCodec.UnmarshalAny(message, &handed); err != nil { // reject unknown fields, which could change a step's meaning
-		return nil, fmt.Errorf("persist: the commits of another process: %w", err)
+		return nil, fmt.Errorf("persist: decoding forwarded commits: %w", err)
 	}
 	if len(handed) > maxForwardedSteps {
 		return nil, fmt.Errorf("%w: %d commits in one message", ErrTooLarge, len(handed))

@@ -11,7 +11,7 @@ import (
 // Errors of this package; match them with errors.Is.
 var (
 	// ErrExists: Create found a store, or its register knows one. Open it.
-	ErrExists = errors.New("persist: the store exists already")
+	ErrExists = errors.New("persist: the store already exists")
 	// ErrNotFound: Open found no store. Create makes one; Open never does.
 	ErrNotFound = errors.New("persist: no such store")
 	// ErrCorrupt: the files are not what this package wrote under this name and
@@ -19,7 +19,7 @@ var (
 	ErrCorrupt = v1.ErrCorrupt
 	// ErrRolledBack: the data is authentic, but the Register shows that it is outdated or forked. The message includes the
 	// digest of the state that was found. If nothing newer exists, signers can accept that state as the newest.
-	ErrRolledBack = errors.New("persist: the store is not the newest state that the register knows")
+	ErrRolledBack = errors.New("persist: rollback detected: the store is not the newest state that its register confirmed")
 	// ErrUnconfirmed: the Register's cluster was recovered from an earlier state, so the register may be out of date. A
 	// receipt or its signers must confirm it; see Prover.
 	ErrUnconfirmed = register.ErrUnconfirmed
@@ -28,7 +28,7 @@ var (
 	// ErrWrongKey: the store was made under another key.
 	ErrWrongKey = v1.ErrWrongKey
 	// ErrRetired comes with ErrWrongKey if the store may be under a version of its key that [KeyVersions] no longer gives.
-	ErrRetired = errors.New("the version of its key is retired")
+	ErrRetired = errors.New("its key version is retired")
 	// ErrLostRotation comes with ErrWrongKey if the store is under a later version of its key than [KeyVersions] has.
 	ErrLostRotation = errors.New("a recovery may have lost a rotation")
 	// ErrLocked: another Map on this machine has the store open.
@@ -40,13 +40,13 @@ var (
 	ErrAborted = errors.New("persist: the commit of an earlier transaction has failed")
 	// ErrOutcome: the Table or the register did not respond. The next transaction can start at once, and shows whether
 	// this one was committed.
-	ErrOutcome = errors.New("persist: it is not known whether the transaction happened")
+	ErrOutcome = errors.New("persist: it is not known whether the transaction was committed")
 	// ErrRegister: the register could not be read or set. The text has its reason.
-	ErrRegister = errors.New("persist: the freshness register has failed")
+	ErrRegister = errors.New("persist: the rollback register could not be read or updated")
 	// ErrNoRoom: the Table is out of space. The Map rejects writes for a few seconds, and then tries the Table again.
-	ErrNoRoom = errors.New("persist: the table has no room")
+	ErrNoRoom = errors.New("persist: the database is full")
 	// ErrGone: a transaction ran for longer than the Table keeps old pages. Retry it.
-	ErrGone = errors.New("persist: the state that was read is no longer kept")
+	ErrGone = errors.New("persist: the transaction ran too long, and the version that it read is no longer kept; retry it")
 	// ErrTooLarge: a key, value, transaction or the store exceeds its limit.
 	ErrTooLarge = errors.New("persist: size limit exceeded")
 	// ErrFailed: a write, sync or register call failed midway. Whether the last
@@ -68,7 +68,7 @@ var (
 type versionTakenError uint64
 
 func (v versionTakenError) Error() string {
-	return fmt.Sprintf("%v: version %d is taken", ErrConflict, uint64(v))
+	return fmt.Sprintf("%v: version %d was already confirmed", ErrConflict, uint64(v))
 }
 
 func (v versionTakenError) Unwrap() []error { return []error{ErrConflict, ErrFailed} }

@@ -70,7 +70,7 @@ func (h *head) encode() []byte {
 
 const fixedHeadSize = 8 + 32 + 2*tree.RefSize + 4*8 + 1
 
-var errHeadFormat = fmt.Errorf("%w: a head of another format", ErrCorrupt)
+var errHeadFormat = fmt.Errorf("%w: a head has an unknown format", ErrCorrupt)
 
 func (h *head) decode(b []byte) error {
 	if len(b) < fixedHeadSize {

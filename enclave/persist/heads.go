@@ -47,13 +47,13 @@ const (
 // that use them support Heads.
 func NewHeads(store *Map, prefix string, may func() bool) (*Heads, error) {
 	if store.table() == nil || store.readOnly {
-		return nil, fmt.Errorf("%w: heads are in a store that is in a Table", ErrOptions)
+		return nil, fmt.Errorf("%w: the heads store must be writable and in a Table", ErrOptions)
 	}
 	if store.register == nil {
-		return nil, fmt.Errorf("%w: heads without a Register could be put back, and all stores with them", ErrOptions)
+		return nil, fmt.Errorf("%w: the heads store needs a Register, or the host could roll back all stores", ErrOptions)
 	}
 	if _, ok := store.table().table.(Joint); !ok {
-		return nil, fmt.Errorf("%w: heads need a Table that is a Joint", ErrOptions)
+		return nil, fmt.Errorf("%w: the heads store needs a Table that implements Joint", ErrOptions)
 	}
 	h := &Heads{store: store, prefix: prefix, mayMigrate: may}
 	h.steps.Do, h.steps.Most, h.steps.Width = h.commitSteps, maxStepsPerCommit, 1
@@ -122,7 +122,7 @@ func readEntry(tx *Tx, key []byte) (e headEntry, err error) {
 		return e, err
 	}
 	if len(b) != entrySize && len(b) != entrySize+8 || b[0] != entryMigrating && b[0] != entryActive {
-		return e, fmt.Errorf("%w: a head has %d bytes", ErrCorrupt, len(b))
+		return e, fmt.Errorf("%w: invalid entry of %d bytes in the heads store", ErrCorrupt, len(b))
 	}
 	e = headEntry{state: b[0], version: binary.BigEndian.Uint64(b[1:]), digest: [32]byte(b[9:])}
 	if len(b) > entrySize {
@@ -155,7 +155,7 @@ func (h *Heads) wrapError(err error) error {
 	if err == nil {
 		return nil
 	}
-	return fmt.Errorf("persist: the store %q, which knows the newest versions: %w", h.store.name, headsError{err})
+	return fmt.Errorf("persist: the store %q, which tracks the newest versions of the other stores: %w", h.store.name, headsError{err})
 }
 
 // headStep is one update of an entry: it records a version as a store's newest, and writes it to the Table if necessary.
@@ -169,7 +169,7 @@ type headStep struct {
 }
 
 // errNeedsRefresh means that a step cannot be decided on this process's cached state.
-var errNeedsRefresh = errors.New("persist: not without a look at the newest state")
+var errNeedsRefresh = errors.New("persist: the cached state must be refreshed")
 
 // commitLocally commits steps in this process, and returns the outcome of each.
 func (h *Heads) commitLocally(ctx context.Context, steps ...headStep) ([]error, error) {
@@ -230,18 +230,18 @@ func (h *Heads) applySteps(tx *Tx, steps []headStep, out []error, refreshed bool
 		case !next && !refreshed:
 			return errNeedsRefresh
 		case s.migratesFrom != nil && e != *s.migratesFrom:
-			out[i] = fmt.Errorf("%w: the store is on its way already", ErrConflict)
+			out[i] = fmt.Errorf("%w: the store is already migrating to the shared register", ErrConflict)
 			continue
 		case s.migratesFrom != nil:
 			e = headEntry{entryMigrating, s.version, s.digest, leadOf(tx)}
 		case next:
 			if e = e.nextEntry(tx, s.digest); e.version != s.version { // the writer must read the new number, because its next version builds on it
-				out[i] = fmt.Errorf("%w: version %d has become version %d after a restore", ErrConflict, s.version, e.version)
+				out[i] = fmt.Errorf("%w: version %d was renumbered to %d after a restore", ErrConflict, s.version, e.version)
 			}
 		case e.version == s.version && e.digest == s.digest:
 			continue
 		default:
-			out[i] = fmt.Errorf("%w: version %d is the newest, and %d was to come", ErrConflict, e.version, s.version)
+			out[i] = fmt.Errorf("%w: the newest version is %d, so version %d cannot be committed", ErrConflict, e.version, s.version)
 			continue
 		}
 		if err := tx.Put(s.key, e.encode()); err != nil {

@@ -29,7 +29,7 @@ type tableBackend struct {
 }
 
 // errLostRace is the ErrConflict of a transaction that lost against another host's commit. The transaction can be retried.
-var errLostRace = fmt.Errorf("%w: another host was first", ErrConflict)
+var errLostRace = fmt.Errorf("%w: another host committed first", ErrConflict)
 
 const (
 	maxTries        = 1000 // attempts of one Update that conflicts with other hosts
@@ -80,7 +80,7 @@ func (p tablePages) Read(ctx context.Context, r *tree.Ref) ([]byte, error) {
 		return nil, err
 	}
 	if len(page) > MaxPage {
-		return nil, fmt.Errorf("%w: a page of %d bytes", ErrCorrupt, len(page))
+		return nil, fmt.Errorf("%w: a page of %d bytes is too large", ErrCorrupt, len(page))
 	}
 	return p.of.seal.openPage(r, append(make([]byte, 0, len(page)+tagSize), page...))
 }
@@ -150,17 +150,17 @@ func (w *rowWriter) Write(content []byte) (tree.Ref, error) {
 // openHead opens a row's head, which begins with the store's header.
 func (p *tableBackend) openHead(ctx context.Context, h Head) (*version, error) {
 	if len(h.Sealed) < headerSize || len(h.Sealed) > MaxHead {
-		return nil, fmt.Errorf("%w: a head of %d bytes", ErrCorrupt, len(h.Sealed))
+		return nil, fmt.Errorf("%w: a head has an invalid size of %d bytes", ErrCorrupt, len(h.Sealed))
 	}
 	if string(h.Sealed[:headerSize]) != string(p.keys.header) {
-		return nil, fmt.Errorf("%w: another store has taken its place", ErrRolledBack)
+		return nil, fmt.Errorf("%w: it was replaced by a different store", ErrRolledBack)
 	}
 	v, err := p.keys.openHead(ctx, h.Sealed[headerSize:])
 	if err != nil {
 		return nil, err
 	}
 	if v.version != h.Version {
-		return nil, fmt.Errorf("%w: version %d in place of %d", ErrCorrupt, v.version, h.Version)
+		return nil, fmt.Errorf("%w: found version %d, expected %d", ErrCorrupt, v.version, h.Version)
 	}
 	return v, nil
 }
@@ -243,7 +243,7 @@ func (m *Map) createInTable(ctx context.Context, opts *Options) error {
 			return err
 		}
 	} else if err != nil {
-		return fmt.Errorf("persist: the store was made but not confirmed: %w", err)
+		return fmt.Errorf("persist: the store was created, but its register did not confirm it: %w", err)
 	}
 	m.keys = p.keys
 	m.shared.Store(p)
@@ -380,7 +380,7 @@ func (p *tableBackend) newestSince(ctx context.Context, known *version, n uint64
 		return nil, p.refuseRollback(v, known.registered)
 	}
 	if p.register == nil && known.version > 0 && known.registered == 0 && v.registered > 0 {
-		return nil, fmt.Errorf("%w: it has got a register, and is open without one here", ErrRolledBack)
+		return nil, fmt.Errorf("%w: it now has a rollback register, but was opened here without one", ErrRolledBack)
 	}
 	return v, nil
 }
@@ -509,7 +509,7 @@ func (p *tableBackend) resolveTableConflict(ctx context.Context, v, made *versio
 		return nil, fmt.Errorf("%w: %w", ErrOutcome, err)
 	}
 	if now.version < made.version {
-		return nil, fmt.Errorf("%w: the table refuses version %d, and has no other", ErrOutcome, made.version)
+		return nil, fmt.Errorf("%w: the database rejected version %d, but has no conflicting version", ErrOutcome, made.version)
 	}
 	there, err := p.historyIncludes(ctx, now, made)
 	if err == nil && !there {
@@ -532,7 +532,7 @@ func (p *tableBackend) checkConfirmed(ctx context.Context, v *version) (*version
 	}
 	there, err := p.historyIncludes(ctx, now, v)
 	if err == nil && !there {
-		err = fmt.Errorf("%w: the table took version %d, and shows another history", ErrRolledBack, v.version)
+		err = fmt.Errorf("%w: the database accepted version %d, but now returns a history without it", ErrRolledBack, v.version)
 	}
 	if err != nil {
 		return nil, err
@@ -555,7 +555,7 @@ func (p *tableBackend) historyIncludes(ctx context.Context, now, v *version) (bo
 		}
 		before, err := p.openHead(ctx, h)
 		if err != nil || before.digest != at.prev {
-			return false, fmt.Errorf("%w: version %d is not kept", ErrOutcome, at.version-1)
+			return false, fmt.Errorf("%w: version %d is no longer available", ErrOutcome, at.version-1)
 		}
 		at = before
 	}

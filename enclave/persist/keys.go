@@ -34,7 +34,7 @@ func isKeyFailure(err error) bool {
 
 func askVersions(ctx context.Context, keys KeyVersions) (oldest, newest uint64, err error) {
 	if oldest, newest, err = keys.Ask(ctx); err != nil {
-		err = keyFailure{fmt.Errorf("persist: asking for the versions of the store's key: %w", err)}
+		err = keyFailure{fmt.Errorf("persist: fetching the store's key versions: %w", err)}
 	}
 	return oldest, newest, err
 }
@@ -101,7 +101,7 @@ func (o *Options) tryKeys(ctx context.Context, use func(secret.Key, uint64) erro
 		return refused
 	}
 	if oldest > 1 {
-		return fmt.Errorf("%w, or %w: versions up to %d are", ErrWrongKey, ErrRetired, oldest-1)
+		return fmt.Errorf("%w, or %w: versions up to %d are retired", ErrWrongKey, ErrRetired, oldest-1)
 	}
 	return ErrWrongKey
 }
@@ -167,10 +167,10 @@ func (k *storeKeys) openHead(ctx context.Context, raw []byte) (*version, error) 
 		s = k.cachedSealer(label.id)
 	}
 	if !labelled && !s.madeHeader {
-		return nil, fmt.Errorf("%w: the header is not that of %q", ErrCorrupt, k.name)
+		return nil, fmt.Errorf("%w: the header does not belong to store %q", ErrCorrupt, k.name)
 	}
 	if labelled && s.version != 0 && s.version != label.version { // the holder of an old key could pass it off as the newest
-		return nil, fmt.Errorf("%w: a head under version %d of the key names version %d", ErrCorrupt, s.version, label.version)
+		return nil, fmt.Errorf("%w: a head encrypted with key version %d claims version %d", ErrCorrupt, s.version, label.version)
 	}
 	return s.openHead(raw)
 }

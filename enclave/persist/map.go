@@ -176,7 +176,7 @@ func (m *Map) openStore(ctx context.Context, opts *Options) (err error) {
 			return rerr
 		}
 		if n != 0 {
-			return fmt.Errorf("%w: there are no files, the register holds version %d", ErrRolledBack, n)
+			return fmt.Errorf("%w: its files are missing, but the register holds version %d", ErrRolledBack, n)
 		}
 	}
 	return err

@@ -56,11 +56,11 @@ func (m *Map) openV1(ctx context.Context, opts *Options, files [2]File) error {
 		return err
 	}
 	if err := advanceRegister(ctx, m.register, v.registered, v.digest); err != nil {
-		return fmt.Errorf("persist: the store was moved to the present format but not confirmed: %w", err)
+		return fmt.Errorf("persist: the store was converted to the current format, but its register did not confirm it: %w", err)
 	}
 	// Empty the second file. After a downgrade, the first release would otherwise mistake its contents for the store.
 	if err := truncateAndSync(files[1], 0); err != nil {
-		return fmt.Errorf("persist: the store was moved to the present format, and its old file stays: %w", err)
+		return fmt.Errorf("persist: the store was converted to the current format, but its old file could not be emptied: %w", err)
 	}
 	m.publishVersion(v)
 	return nil
@@ -109,7 +109,7 @@ func (m *Map) reconcileV1(ctx context.Context, opts *Options, old *v1.State) (fi
 		}
 		err := advanceRegister(ctx, m.register, seq, hash)
 		if errors.Is(err, ErrConflict) {
-			return first, fmt.Errorf("%w: another writer took version %d", ErrRolledBack, seq)
+			return first, fmt.Errorf("%w: another writer committed version %d", ErrRolledBack, seq)
 		}
 		return first, err
 	case n == 0 && opts.AdoptRegister:

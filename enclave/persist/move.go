@@ -21,7 +21,9 @@ const copyStep = 4 << 20
 // ErrRolledBack, the migration succeeded. If it opens, Remove the partial copy from the Table, or the next attempt
 // returns ErrExists.
 func (m *Map) MoveTo(ctx context.Context, key secret.Key, to Table) error {
-	return m.moveTo(ctx, key, to, func(*tableBackend, *version) { _ = m.markFailed(fmt.Errorf("%w: it has moved", ErrFailed)) })
+	return m.moveTo(ctx, key, to, func(*tableBackend, *version) {
+		_ = m.markFailed(fmt.Errorf("%w: it was migrated to a database", ErrFailed))
+	})
 }
 
 // ContinueIn is like MoveTo, but the Map stays open and uses the Table from then on; see Shared. It requires Options.Keys.
@@ -37,7 +39,7 @@ func (m *Map) ContinueIn(ctx context.Context, to Table) error {
 
 // moveTo calls moved after the register has confirmed the copy, and before the next writer begins.
 func (m *Map) moveTo(ctx context.Context, key secret.Key, to Table, moved func(*tableBackend, *version)) error {
-	errPlace := fmt.Errorf("%w: a store moves out of files, and needs a Register", ErrOptions)
+	errPlace := fmt.Errorf("%w: only a writable store in files with a Register can be migrated", ErrOptions)
 	if m.files == nil || m.register == nil || m.readOnly {
 		return errPlace
 	}
@@ -68,10 +70,10 @@ func (m *Map) moveTo(ctx context.Context, key secret.Key, to Table, moved func(*
 		return err
 	}
 	if v, err = p.copyEntries(ctx, v, tx); err != nil {
-		return fmt.Errorf("persist: moving: %w", err)
+		return fmt.Errorf("persist: migrating: %w", err)
 	}
 	if err := advanceRegister(ctx, m.register, v.registered, v.digest); err != nil {
-		return m.markFailed(fmt.Errorf("%w: moving it was not confirmed: %w", ErrFailed, err))
+		return m.markFailed(fmt.Errorf("%w: the register did not confirm the migration: %w", ErrFailed, err))
 	}
 	moved(p, v)
 	return nil

@@ -91,7 +91,7 @@ type filePages struct {
 func (p filePages) Read(_ context.Context, r *tree.Ref) ([]byte, error) {
 	size := int(r.Pages) * pageSize
 	if size > MaxPage {
-		return nil, fmt.Errorf("%w: a page of %d bytes", ErrCorrupt, size)
+		return nil, fmt.Errorf("%w: a page of %d bytes is too large", ErrCorrupt, size)
 	}
 	buf := make([]byte, size, size+tagSize)
 	if err := p.readAt(buf, r.At); err != nil {
@@ -110,7 +110,7 @@ func (p *fileBackend) readAt(buf []byte, page uint64) error {
 	case n == len(buf): // an io.ReaderAt may add io.EOF
 		return nil
 	case errors.Is(err, io.EOF):
-		return fmt.Errorf("%w: the file ends too early", ErrCorrupt)
+		return fmt.Errorf("%w: the file is truncated", ErrCorrupt)
 	case errors.Is(err, fs.ErrClosed):
 		return ErrClosed
 	}
@@ -272,7 +272,7 @@ func (p *fileBackend) classifyConflict(ctx context.Context, v *version) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), registerTimeout)
 	defer cancel()
 	if n, digest, err := readRegister(ctx, p.register); err == nil && n == v.registered && digest != v.digest {
-		return fmt.Errorf("%w: version %d is another one", ErrConflict, n)
+		return fmt.Errorf("%w: the register holds a different state for version %d", ErrConflict, n)
 	}
 	return versionTakenError(v.registered)
 }
@@ -296,7 +296,7 @@ func (p *fileBackend) writePages(ctx context.Context, v *version, next head, t *
 			break
 		}
 		if round > 3 {
-			return nil, nil, fmt.Errorf("%w: the file is in too many pieces", ErrTooLarge)
+			return nil, nil, fmt.Errorf("%w: the file is too fragmented", ErrTooLarge)
 		}
 		n, err := p.rebaseBitmap(ctx, next.version, w)
 		if err != nil {

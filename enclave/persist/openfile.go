@@ -41,7 +41,7 @@ func (m *Map) createFile(ctx context.Context, opts *Options) error {
 		return err
 	}
 	if err := advanceRegister(ctx, m.register, v.registered, v.digest); err != nil {
-		return fmt.Errorf("persist: the store was made but not confirmed: %w", err)
+		return fmt.Errorf("persist: the store was created, but its register did not confirm it: %w", err)
 	}
 	m.publishVersion(v)
 	return nil
@@ -176,10 +176,10 @@ func (p *fileBackend) newestIntactVersion(ctx context.Context, keys *storeKeys) 
 		case !errors.Is(err, ErrCorrupt):
 			return nil, nil, err
 		case refused == nil:
-			refused = fmt.Errorf("no version of it is whole: %w", err)
+			refused = fmt.Errorf("it has no intact version: %w", err)
 		}
 	}
-	return nil, nil, cmp.Or(refused, fmt.Errorf("%w: no version of it is whole", ErrCorrupt))
+	return nil, nil, cmp.Or(refused, fmt.Errorf("%w: it has no intact version", ErrCorrupt))
 }
 
 // sealedHeads reads the candidate heads without authenticating them, and puts the one that claims to be newer first.
@@ -263,7 +263,7 @@ func (m *Map) reconcileWithRegister(ctx context.Context, opts *Options, v, lost 
 	}
 	if found == versionPending {
 		if err := advanceRegister(ctx, m.register, v.registered, v.digest); errors.Is(err, ErrConflict) {
-			return fmt.Errorf("%w: another writer took version %d", ErrRolledBack, v.registered)
+			return fmt.Errorf("%w: another writer committed version %d", ErrRolledBack, v.registered)
 		} else if err != nil {
 			return err
 		}

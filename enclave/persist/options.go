@@ -52,7 +52,7 @@ func NewCache(bytes int) *Cache { return &Cache{tree.NewCache(bytes)} }
 
 func (o *Options) check() error {
 	if (o.Files == nil) == (o.Table == nil) {
-		return fmt.Errorf("%w: set Files, or Table", ErrOptions)
+		return fmt.Errorf("%w: set exactly one of Files and Table", ErrOptions)
 	}
 	if err := checkName(o.Name); err != nil {
 		return err
@@ -64,7 +64,7 @@ func (o *Options) check() error {
 		return fmt.Errorf("%w: Key needs at least 32 bytes", ErrOptions)
 	}
 	if (o.Register == nil) != o.NoFreshnessUnsafe {
-		return fmt.Errorf("%w: set Register, or NoFreshnessUnsafe to do without", ErrOptions)
+		return fmt.Errorf("%w: set either Register, or NoFreshnessUnsafe to disable rollback protection", ErrOptions)
 	}
 	if d, ok := o.Files.(dirFiles); ok && o.ReadOnly {
 		o.Files = readOnlyDir{d}

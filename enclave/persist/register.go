@@ -87,7 +87,7 @@ func readRegister(ctx context.Context, r Register, receipts ...[]byte) (uint64, 
 		}
 	}
 	if err != nil {
-		return n, digest, registerError{fmt.Errorf("persist: reading the freshness register: %w", err)}
+		return n, digest, registerError{fmt.Errorf("persist: reading the rollback register: %w", err)}
 	}
 	return n, digest, nil
 }
@@ -138,7 +138,7 @@ func newRollbackError(v *version, n uint64) error {
 }
 
 func (e *rollbackError) Error() string {
-	text := fmt.Sprintf("%v: it holds version %d, the register version %d with another digest; ", ErrRolledBack, e.version, e.register)
+	text := fmt.Sprintf("%v: it holds version %d, but the register holds version %d with another digest; ", ErrRolledBack, e.version, e.register)
 	if e.advice != "" {
 		return text + e.advice
 	}

@@ -21,7 +21,7 @@ func (p *tableBackend) mayBeReplaced() bool {
 func (p *tableBackend) readPrimaryHead(ctx context.Context) (Head, error) {
 	h, err := p.readDurableHead(ctx, 0)
 	if err != nil {
-		return h, fmt.Errorf("persist: the database shows an old state or lacks data, and confirms no write: it may be a replaced primary, or a restored backup: %w", err)
+		return h, fmt.Errorf("persist: the database returned outdated or incomplete data and cannot confirm a write; it may be a replaced primary, or a restored backup: %w", err)
 	}
 	return h, nil
 }

@@ -58,7 +58,7 @@ func TestReplacedPrimaryIsNoRollback(t *testing.T) {
 	table.old.Store(before)
 	table.stays.Store(true)
 	if err := reader.View(t.Context(), func(*persist.Tx) error { return nil }); !errors.Is(err, errAway) || errors.Is(err, persist.ErrRolledBack) ||
-		!strings.Contains(err.Error(), "old state") {
+		!strings.Contains(err.Error(), "outdated or incomplete data") {
 		t.Errorf("while only the old primary answers: %v", err)
 	}
 	table.stays.Store(false)

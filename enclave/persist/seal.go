@@ -141,7 +141,7 @@ func pageNonce(r *tree.Ref) []byte {
 func (s *sealer) openPage(r *tree.Ref, sealed []byte) ([]byte, error) {
 	aead := s.aead
 	if back := int((s.era - r.Era) % tree.Eras); back > len(s.older) {
-		return nil, fmt.Errorf("%w: a page is under a key that the store does not have", ErrCorrupt)
+		return nil, fmt.Errorf("%w: a page is encrypted with a key that the store does not have", ErrCorrupt)
 	} else if back > 0 {
 		aead = s.older[back-1].aead
 	}
@@ -215,7 +215,7 @@ func (s *sealer) openRecord(purpose string, raw []byte) (version uint64, plain [
 func (s *sealer) openRecordWith(aead cipher.AEAD, purpose string, raw []byte) (version uint64, plain []byte, err error) {
 	label, raw := splitLabel(raw)
 	if len(raw) < sealedHead+tagSize {
-		return 0, nil, fmt.Errorf("%w: cut short", ErrCorrupt)
+		return 0, nil, fmt.Errorf("%w: a head is truncated", ErrCorrupt)
 	}
 	version = binary.BigEndian.Uint64(raw)
 	plain, err = aead.Open(nil, raw[8:sealedHead], raw[sealedHead:], s.associatedData(purpose, version, label))

@@ -106,7 +106,7 @@ func (mo *Moment) pinStore(m *Map) {
 	// The next commit writes the other head, and the one after it has not begun.
 	k := &pinnedState{v: v, head: make([]byte, pageSize), owner: m}
 	if k.err = m.files.readAt(k.head, 1+v.version%2); k.err == nil && digestOf(k.head) != v.digest {
-		k.err = fmt.Errorf("%w: the head of its newest version is not as it was written", ErrCorrupt)
+		k.err = fmt.Errorf("%w: the head of its newest version was modified", ErrCorrupt)
 	}
 	mo.pinned[m.name] = k
 }
@@ -136,7 +136,7 @@ func (g *Group) removeMap(m *Map, clean bool) {
 	case clean:
 		k.last, k.held = now.digest, slices.Clone(m.files.space.Held())
 	default:
-		k.err = fmt.Errorf("%w: that was while it was copied; try again", ErrFailed)
+		k.err = fmt.Errorf("%w: it failed while it was being copied; try again", ErrFailed)
 	}
 }
 
@@ -155,7 +155,7 @@ func (g *Group) repinOnReopen(m *Map, v *version) {
 		return
 	}
 	if k.last != v.digest {
-		k.err = fmt.Errorf("%w: its files were exchanged while it was copied", ErrCorrupt)
+		k.err = fmt.Errorf("%w: its files were replaced while it was being copied", ErrCorrupt)
 		return
 	}
 	k.owner = m
@@ -266,7 +266,7 @@ type copier struct {
 func (c *copier) Read(ctx context.Context, r *tree.Ref) ([]byte, error) {
 	size := int(r.Pages) * pageSize
 	if size > MaxPage {
-		return nil, fmt.Errorf("%w: a page of %d bytes", ErrCorrupt, size)
+		return nil, fmt.Errorf("%w: a page of %d bytes is too large", ErrCorrupt, size)
 	}
 	sealed := make([]byte, size, size+tagSize)
 	if err := errors.Join(ctx.Err(), c.readAt(sealed, r.At)); err != nil {
@@ -310,7 +310,9 @@ func Restore(files Files, name string, from io.Reader) (err error) {
 }
 
 func fillFrom(from io.Reader, f File) error {
-	cut := func(err error) error { return fmt.Errorf("%w: the copy is no whole store: %w", ErrCorrupt, err) }
+	cut := func(err error) error {
+		return fmt.Errorf("%w: the copy is incomplete or malformed: %w", ErrCorrupt, err)
+	}
 	head := make([]byte, runHeaderSize)
 	if _, err := io.ReadFull(from, head[:8]); err != nil {
 		return cut(err)

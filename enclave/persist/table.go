@@ -56,7 +56,7 @@ type StoreCommit struct {
 type Refused struct{ Stores []string }
 
 func (e *Refused) Error() string {
-	return fmt.Sprintf("%v: other versions of %q are the newest", ErrConflict, e.Stores)
+	return fmt.Sprintf("%v: version conflict in the stores %q", ErrConflict, e.Stores)
 }
 
 func (e *Refused) Unwrap() error { return ErrConflict }

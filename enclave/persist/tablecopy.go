@@ -53,7 +53,7 @@ func (c *TableCopy) Copy(ctx context.Context, to io.Writer) (moment time.Time, s
 		}
 		for _, s := range part {
 			if s.Err != nil && c.Common != nil && s.Name == c.Common.name { // the others cannot be opened without it
-				return time.Time{}, nil, fmt.Errorf("persist: the store %q, which knows the newest versions: %w", s.Name, s.Err)
+				return time.Time{}, nil, fmt.Errorf("persist: the store %q, which tracks the newest versions of the other stores: %w", s.Name, s.Err)
 			}
 			stores, s.keys, s.seal, s.head = append(stores, s.CopiedStore), nil, nil, nil
 		}
@@ -135,7 +135,7 @@ func (t *tableSnapshot) openHead(ctx context.Context, s *copyState, h Head) (*ve
 		return nil, err
 	}
 	if err == nil && (v.digest != s.Digest || v.version != s.version) {
-		err = fmt.Errorf("%w: the database shows another head than a moment ago", ErrCorrupt)
+		err = fmt.Errorf("%w: the database returned two different heads for one version", ErrCorrupt)
 	}
 	if s.Err = err; err != nil {
 		return nil, nil
@@ -182,7 +182,7 @@ func (t *tableSnapshot) copyPages(ctx context.Context, pages []pendingPage, w *r
 func readRows(ctx context.Context, from Snapshot, asked ...StorePage) ([][]byte, error) {
 	rows, err := from.Pages(ctx, asked)
 	if err == nil && len(rows) != len(asked) {
-		err = fmt.Errorf("%w: the table answers about %d pages of %d", ErrCorrupt, len(rows), len(asked))
+		err = fmt.Errorf("%w: the database returned %d of %d requested pages", ErrCorrupt, len(rows), len(asked))
 	}
 	return rows, err
 }
@@ -255,7 +255,7 @@ func RestoreRows(from io.Reader, put func([]StoreCommit) error) (stores int, err
 		switch {
 		case kind == recordEnd && len(body) == 0:
 			if _, err := in.ReadByte(); err != io.EOF {
-				return 0, cmp.Or(err, fmt.Errorf("%w: the copy goes on behind its end", ErrCorrupt))
+				return 0, cmp.Or(err, fmt.Errorf("%w: the copy has data after its end marker", ErrCorrupt))
 			}
 			return stores, nil
 		case kind == recordStore && checkName(string(body)) == nil:
@@ -268,7 +268,7 @@ func RestoreRows(from io.Reader, put func([]StoreCommit) error) (stores int, err
 			part, commits[name] = append(part, StoreCommit{name, c}), c
 		}
 		if name == "" || !c.addRecord(kind, body) {
-			return 0, fmt.Errorf("%w: the copy has a record of another format", ErrCorrupt)
+			return 0, fmt.Errorf("%w: the copy has an invalid record", ErrCorrupt)
 		}
 		if size += max(len(body), rowUnit); kind == recordHead {
 			stores++
@@ -281,7 +281,7 @@ func readRecord(in io.Reader) (kind byte, body []byte, err error) {
 	if _, err = io.ReadFull(in, head[:]); err == nil {
 		size := binary.BigEndian.Uint32(head[1:])
 		if size > uint32(len(PageID{})+MaxPage) {
-			return 0, nil, fmt.Errorf("%w: the copy has a record of %d bytes", ErrCorrupt, size)
+			return 0, nil, fmt.Errorf("%w: the copy has an oversized record of %d bytes", ErrCorrupt, size)
 		}
 		body = make([]byte, size)
 		_, err = io.ReadFull(in, body)

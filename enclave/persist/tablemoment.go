@@ -83,7 +83,7 @@ const (
 
 var (
 	errAbsent            = fmt.Errorf("%w: it is missing in the database", ErrNotFound)
-	errCreatedDuringCopy = errors.New("persist: it was made while the copy began: try again")
+	errCreatedDuringCopy = errors.New("persist: the store was created while the copy was starting: try again")
 )
 
 // tableSnapshot finds the confirmed version of each store at one point in time, without trusting the Table. It accepts a
@@ -121,7 +121,7 @@ type copyState struct {
 func (t *tableSnapshot) findVersions(ctx context.Context) error {
 	table, ok := t.Table.(Snapshotter)
 	if !ok {
-		return fmt.Errorf("%w: this Table cannot show its stores at one moment: it is no Snapshotter", ErrOptions)
+		return fmt.Errorf("%w: this Table cannot take snapshots: it does not implement Snapshotter", ErrOptions)
 	}
 	for round := 1; ; round++ {
 		if err := t.takeSnapshot(ctx, table); err != nil {
@@ -170,7 +170,7 @@ func (t *tableSnapshot) selectVersions(ctx context.Context, common *baseline) (e
 	var tx *Tx
 	if common != nil {
 		if tx, err = t.readCommon(ctx, common); err != nil {
-			return fmt.Errorf("persist: the store %q, which knows the newest versions: %w", t.Common.name, err)
+			return fmt.Errorf("persist: the store %q, which tracks the newest versions of the other stores: %w", t.Common.name, err)
 		}
 	}
 	names, err := t.storeNames(ctx, tx)
@@ -196,7 +196,7 @@ func (t *tableSnapshot) selectVersions(ctx context.Context, common *baseline) (e
 func (t *tableSnapshot) readHeads(ctx context.Context, asked ...StoreVersion) ([]Head, error) {
 	heads, err := t.snapshot.Heads(ctx, asked)
 	if err == nil && len(heads) != len(asked) {
-		err = fmt.Errorf("%w: the table answers about %d stores of %d", ErrCorrupt, len(heads), len(asked))
+		err = fmt.Errorf("%w: the database returned %d of %d requested stores", ErrCorrupt, len(heads), len(asked))
 	}
 	return heads, err
 }
@@ -402,7 +402,7 @@ func openForBaseline(ctx context.Context, o Options) *baseline {
 // baselineOf asks for the newest confirmed state of an open store.
 func baselineOf(ctx context.Context, m *Map) (*baseline, error) {
 	if m.table() == nil {
-		return nil, fmt.Errorf("%w: %q is in no Table", ErrOptions, m.name)
+		return nil, fmt.Errorf("%w: %q is not stored in a Table", ErrOptions, m.name)
 	}
 	v, done, err := m.refreshAndPin(ctx)
 	if err != nil {
@@ -422,10 +422,10 @@ func (w *baseline) verifyHead(ctx context.Context, h Head) (*version, error) {
 	case v.digest == w.newest.digest:
 		return w.newest, nil // with the number that the register has for it
 	case v.version <= w.newest.version:
-		return nil, fmt.Errorf("%w: the database shows version %d, and version %d was confirmed before", ErrRolledBack, v.version, w.newest.version)
+		return nil, fmt.Errorf("%w: the database returned version %d, but version %d was already confirmed", ErrRolledBack, v.version, w.newest.version)
 	}
 	if _, err := w.backend.checkConfirmed(ctx, v); err != nil {
-		return nil, fmt.Errorf("persist: nobody has confirmed version %d, which the database shows: %w", v.version, err)
+		return nil, fmt.Errorf("persist: the database returned version %d, which the register has not confirmed: %w", v.version, err)
 	}
 	return v, nil
 }

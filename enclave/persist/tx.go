@@ -319,10 +319,10 @@ func (tx *Tx) Put(key, value []byte) error {
 	}
 	l := tx.m.limits
 	if len(key) == 0 || len(key) > l.Key {
-		return fmt.Errorf("%w: a key has 1 to %d bytes, not %d", ErrTooLarge, l.Key, len(key))
+		return fmt.Errorf("%w: a key must have 1 to %d bytes, not %d", ErrTooLarge, l.Key, len(key))
 	}
 	if len(value) > l.Value {
-		return fmt.Errorf("%w: a value has up to %d bytes, not %d", ErrTooLarge, l.Value, len(value))
+		return fmt.Errorf("%w: a value may have at most %d bytes, not %d", ErrTooLarge, l.Value, len(value))
 	}
 	size, err := tx.checkChangeSize(key, len(value))
 	if err != nil {
@@ -339,7 +339,7 @@ func (tx *Tx) Put(key, value []byte) error {
 		entries++
 	}
 	if live > uint64(l.Store)+tx.extraQuota && live > tx.live {
-		return fmt.Errorf("%w: the store holds up to %d bytes", ErrTooLarge, l.Store)
+		return fmt.Errorf("%w: the store may hold at most %d bytes", ErrTooLarge, l.Store)
 	}
 	value = append(make([]byte, 0, len(value)), value...)
 	if err := tx.tree.Put(tx.ctx, bytes.Clone(key), value); err != nil {
@@ -389,10 +389,10 @@ const changeOverhead = 7
 func (tx *Tx) checkChangeSize(key []byte, value int) (size int, err error) {
 	size = changeOverhead + len(key) + value
 	if tx.size+size-tx.changes[string(key)] > tx.m.limits.Txn {
-		return 0, fmt.Errorf("%w: a transaction has up to %d bytes", ErrTooLarge, tx.m.limits.Txn)
+		return 0, fmt.Errorf("%w: a transaction may change at most %d bytes", ErrTooLarge, tx.m.limits.Txn)
 	}
 	if tx.tree.Held() > maxHeld {
-		return 0, fmt.Errorf("%w: a transaction touches up to %d bytes of pages; do it in several", ErrTooLarge, maxHeld)
+		return 0, fmt.Errorf("%w: a transaction may touch at most %d bytes of pages; split it into several", ErrTooLarge, maxHeld)
 	}
 	return size, nil
 }

@@ -65,7 +65,7 @@ func (c Config) withDefaults() (Config, error) {
 	case c.Timeout < 0 || c.Timeout > math.MaxInt32*time.Millisecond:
 		return c, fmt.Errorf("%w: Timeout must be positive, and less than 24 days", ErrConfig)
 	case c.Keep < leastKeep+2*c.Timeout:
-		return c, fmt.Errorf("%w: Keep must be %s at least, a minute and two Timeouts", ErrConfig, leastKeep+2*c.Timeout)
+		return c, fmt.Errorf("%w: Keep must be at least %s (one minute plus twice the Timeout)", ErrConfig, leastKeep+2*c.Timeout)
 	}
 	return c, nil
 }

@@ -20,7 +20,7 @@ var (
 	// committed then, and a failover would take it away.
 	errAlone = fmt.Errorf("%w: the server committed without its standby", ErrUnavailable)
 	// errUnanswered: the server has answered all of a transaction but its commit.
-	errUnanswered = errors.New("no answer to a commit: look whether the server waits for a standby in synchronous_standby_names")
+	errUnanswered = errors.New("the commit timed out: check whether the server is waiting for a standby in synchronous_standby_names")
 )
 
 // warned marks a connection on which the server has given a warning.

@@ -18,7 +18,7 @@ import (
 var (
 	// ErrUnknown: the answer to a commit got lost, or its synchronous standby did not confirm it, and the server could not be asked
 	// again in time. [Table.Lasting] tells.
-	ErrUnknown = errors.New("postgres: nobody knows whether the commit happened; read the newest head to find out")
+	ErrUnknown = errors.New("postgres: the outcome of the commit is unknown; read the newest head to find out")
 	// ErrUnavailable: in the time that a call has, the server did not answer, was starting or stopping, or had no connection left.
 	ErrUnavailable = errors.New("postgres: the database is not available")
 	// ErrReadOnly: the server takes no changes, or is a standby, which may not know the newest version.
@@ -116,13 +116,13 @@ var errPooler = fmt.Errorf("%w: behind a pooler that shares connections, as PgBo
 
 var (
 	errParameter = fmt.Errorf("%w: the server refuses a parameter of the URL", ErrConfig)
-	errLogin     = fmt.Errorf("%w: the role lacks the right to connect to this database, or to set a parameter of the URL", ErrConfig)
+	errLogin     = fmt.Errorf("%w: the role has no permission to connect to this database, or to set a parameter of the URL", ErrConfig)
 )
 
 // rightsError is ErrSchema where the schema itself is not at fault.
 type rightsError struct{}
 
-func (rightsError) Error() string { return "postgres: the role lacks a right" }
+func (rightsError) Error() string { return "postgres: the role lacks a required privilege" }
 func (rightsError) Unwrap() error { return ErrSchema }
 
 // withGrants adds to a missing right what the database's administrator can do.
@@ -130,7 +130,7 @@ func withGrants(err error, schema, role string) error {
 	if !errors.Is(err, rightsError{}) {
 		return err
 	}
-	return fmt.Errorf("%w. The role must own the schema %s and its tables, or have all rights on them. If the schema is missing, an administrator types: create schema %s authorization %s",
+	return fmt.Errorf("%w. The role must own the schema %s and its tables, or have all privileges on them. If the schema is missing, ask an administrator to run: create schema %s authorization %s",
 		err, schema, pgx.Identifier{schema}.Sanitize(), pgx.Identifier{role}.Sanitize())
 }
 

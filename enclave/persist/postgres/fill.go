@@ -47,7 +47,7 @@ func (l *long) free(ctx context.Context, inTheWay func(store string) bool) error
 		return err
 	}
 	if !alone {
-		return fmt.Errorf("%w: another restore fills schema %q at this moment: wait for its end", ErrUnavailable, l.t.sql.schema)
+		return fmt.Errorf("%w: another restore is writing to schema %q: wait until it has finished", ErrUnavailable, l.t.sql.schema)
 	}
 	for after := ""; ; {
 		names, err := l.Stores(ctx, after, listStores)
@@ -56,7 +56,7 @@ func (l *long) free(ctx context.Context, inTheWay func(store string) bool) error
 		}
 		for _, name := range names {
 			if inTheWay(name) {
-				return fmt.Errorf("%w: schema %q has %.128q", persist.ErrExists, l.t.sql.schema, name)
+				return fmt.Errorf("%w: schema %q contains %.128q", persist.ErrExists, l.t.sql.schema, name)
 			}
 			if name <= after {
 				return fmt.Errorf("%w: the server lists stores out of order", persist.ErrCorrupt)

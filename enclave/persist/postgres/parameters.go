@@ -10,7 +10,7 @@ import (
 // fifteen, and reports those that change.
 const maxParameters = 1 << 20
 
-var errParameters = errors.New("postgres: the server reports settings without end")
+var errParameters = errors.New("postgres: the server sent too many parameter status messages")
 
 // parameters is what a server says, up to the first message that has too much of its settings.
 type parameters struct {

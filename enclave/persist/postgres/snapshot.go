@@ -78,7 +78,7 @@ func (l *long) query(ctx context.Context, sql string, args []any, most int, into
 		b.Queue(inSchema(l.t.sql.schema, sql), args...).Query(func(rows pgx.Rows) error {
 			_, err := pgx.ForEachRow(rows, into, func() error {
 				if most--; most < 0 {
-					return fmt.Errorf("%w: the server answers with more than it was asked for", persist.ErrCorrupt)
+					return fmt.Errorf("%w: the server returned more data than requested", persist.ErrCorrupt)
 				}
 				each()
 				return nil
@@ -173,7 +173,7 @@ func (l *long) Pages(ctx context.Context, asked []persist.StorePage) ([][]byte, 
 			}
 		})
 	if err == nil && size > maxAnswer {
-		err = fmt.Errorf("%w: the server answers with %d bytes of pages, and the limit is %d", persist.ErrCorrupt, size, maxAnswer)
+		err = fmt.Errorf("%w: the server returned %d bytes of pages, but the limit is %d", persist.ErrCorrupt, size, maxAnswer)
 	}
 	if err != nil {
 		return nil, err

@@ -119,7 +119,7 @@ func (t *Table) sweepStep(ctx context.Context, c *pgx.Conn) (more bool, err erro
 			var d due
 			_, err := pgx.ForEachRow(r, []any{&d.store, &d.version, &d.part, &d.pages}, func() error {
 				if len(rows) == sweepRows || len(d.pages) > unusedPages {
-					return fmt.Errorf("%w: the server answers with more than it was asked for", persist.ErrCorrupt)
+					return fmt.Errorf("%w: the server returned more data than requested", persist.ErrCorrupt)
 				}
 				rows, d.pages = append(rows, d), nil
 				return nil

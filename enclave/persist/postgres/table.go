@@ -42,7 +42,7 @@ func (t *Table) readHead(ctx context.Context, c *pgx.Conn, store string, version
 	case standby:
 		return persist.Head{}, errStandby
 	case len(sealed) > persist.MaxHead, at < 0, version == 0 && at != newest, version != 0 && at != 0 && at != version:
-		return persist.Head{}, fmt.Errorf("%w: the head of version %d is missing, another one, or too long", persist.ErrCorrupt, cmp.Or(version, newest))
+		return persist.Head{}, fmt.Errorf("%w: the head of version %d is missing, has the wrong version, or is too long", persist.ErrCorrupt, cmp.Or(version, newest))
 	}
 	return persist.Head{Version: uint64(at), Sealed: sealed}, nil
 }
@@ -86,13 +86,13 @@ func (t *Table) readPages(ctx context.Context, c *pgx.Conn, store string, ids []
 		case standby:
 			return errStandby // what it lacks may be there
 		case n < 1 || n > len(missing) || len(data) > persist.MaxPage:
-			return fmt.Errorf("%w: the server answers with a page that is too long or was not asked for", persist.ErrCorrupt)
+			return fmt.Errorf("%w: the server returned a page that is too long or was not requested", persist.ErrCorrupt)
 		}
 		pages[missing[n-1]], answered[missing[n-1]] = data, true
 		return nil
 	})
 	if err == nil && len(answered) != len(missing) {
-		err = fmt.Errorf("%w: the server answers about %d pages of %d", persist.ErrCorrupt, len(answered), len(missing))
+		err = fmt.Errorf("%w: the server returned %d of %d requested pages", persist.ErrCorrupt, len(answered), len(missing))
 	}
 	return answered, err
 }

@@ -65,7 +65,7 @@ func (t *Table) Turn(ctx context.Context, store string) (done func(), err error)
 	}
 	if err != nil { // a writer without a turn may lose, and no more
 		if v := judge(err, c.Conn().IsClosed()); v.is != ErrUnavailable { // not because of who came before
-			t.log.Warn("postgres: writers cannot wait for their turn, and disturb each other", "error", v.explain(err))
+			t.log.Warn("postgres: the advisory write lock is unavailable, so concurrent writers will conflict and retry", "error", v.explain(err))
 		}
 	}
 	if err != nil || !direct {

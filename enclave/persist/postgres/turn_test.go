@@ -50,7 +50,7 @@ func TestWritersQueue(t *testing.T) {
 	} else {
 		none()
 	}
-	if !strings.Contains(log.String(), "cannot wait for their turn") {
+	if !strings.Contains(log.String(), "advisory write lock is unavailable") {
 		t.Errorf("a server refuses turns, and the log says %q", log.String())
 	}
 }

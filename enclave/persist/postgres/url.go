@@ -88,7 +88,7 @@ func hideParameter(text string, err error) error {
 	if quoted := strings.Split(server.Message, `"`); len(quoted) > 2 && !strings.Contains(text[at[1]:], quoted[1]) {
 		return err
 	}
-	return fmt.Errorf("%w. It stands behind the password, so it is not shown. In a password, write %%26 for &", errParameter)
+	return fmt.Errorf("%w. It is not shown, because it follows the password and may be part of it. In a password, write %%26 for &", errParameter)
 }
 
 // unsupported lists libpq's parameters that pgx lacks, with the values that ask for nothing.

@@ -158,7 +158,7 @@ func (s *Space) Take(pages uint64) (at uint64, err error) {
 	}
 	at = s.end
 	if pages > MaxPages-at {
-		return 0, errors.New("space: the file has as many pages as it may")
+		return 0, errors.New("space: the file has reached its maximum number of pages")
 	}
 	s.end += pages
 	return at, s.mark(Run{at, pages})

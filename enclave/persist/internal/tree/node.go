@@ -129,7 +129,7 @@ func (v *value) append(b, key []byte) []byte {
 
 // ErrNode says that a page's content is no node. Authentic pages are written by this package, so another
 // version wrote it, or a fault.
-var ErrNode = errors.New("tree: a page that is no node")
+var ErrNode = errors.New("tree: the page is not a valid node")
 
 // decode reads a node. It shares raw's memory.
 func decode(raw []byte) (*node, error) {

@@ -68,7 +68,7 @@ func parseHeader(raw []byte) (header, error) {
 		return h, fmt.Errorf("%w: no header", ErrCorrupt)
 	}
 	if !allZero(raw[headerSize:]) {
-		return h, fmt.Errorf("%w: header padding", ErrCorrupt)
+		return h, fmt.Errorf("%w: invalid header padding", ErrCorrupt)
 	}
 	rest := raw[len(magic):headerSize]
 	copy(h.storeID[:], rest)

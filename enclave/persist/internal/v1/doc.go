@@ -14,7 +14,7 @@ import (
 // Errors of reading. Package persist gives them to its users.
 var (
 	ErrCorrupt  = errors.New("persist: the store is damaged or was tampered with")
-	ErrWrongKey = errors.New("persist: the store was sealed under another key")
+	ErrWrongKey = errors.New("persist: the store was encrypted with another key")
 )
 
 // File is one of the two files.

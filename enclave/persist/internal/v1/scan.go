@@ -197,7 +197,7 @@ func (s *scanner) readCheckpoint(head *header) error {
 		}
 		for _, c := range changes {
 			if c.value == nil || c.key <= last {
-				return fmt.Errorf("%w: checkpoint order", ErrCorrupt)
+				return fmt.Errorf("%w: checkpoint records are out of order", ErrCorrupt)
 			}
 			last = c.key
 			s.apply(c)
@@ -225,7 +225,7 @@ func (s *scanner) atEnd(p *place) (bool, error) {
 func (s *scanner) finish(changes []change) error {
 	e, err := parseCheckpointEnd(changes)
 	if err != nil || e.count != uint64(s.tree.Len()) {
-		return fmt.Errorf("%w: checkpoint end", ErrCorrupt)
+		return fmt.Errorf("%w: invalid end of a checkpoint", ErrCorrupt)
 	}
 	s.seq, s.hash, s.checkpoint = e.seq, e.hash, s.end
 	if e.seq > 1 {

@@ -69,7 +69,7 @@ func (s *sealer) check(h *header) error {
 		return ErrWrongKey
 	}
 	if !hmac.Equal(h.tag[:], s.headerTag(h)) {
-		return fmt.Errorf("%w: the header is not that of %q", ErrCorrupt, s.name)
+		return fmt.Errorf("%w: the header does not belong to store %q", ErrCorrupt, s.name)
 	}
 	return nil
 }
