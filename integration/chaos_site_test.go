@@ -291,7 +291,7 @@ func (b *boot) line(text string, log io.Writer) {
 		s.clones.Add(1)
 	case b.seat.mustNotJoin.Load() && strings.Contains(text, "admission refused"):
 		s.shown.Add(1)
-	case strings.Contains(text, `msg="the store stops"`):
+	case strings.Contains(text, `msg="the Raft store is stopping after a fatal error"`):
 		if s.filled.Add(1); !strings.Contains(text, syscall.ENOSPC.Error()) {
 			s.broken.add("boot %d of %s: %s", b.n, b.seat.name, text)
 		}

@@ -134,7 +134,7 @@ func (t *transport) exchangeReadIndex(c *peerConn, payload []byte) (wireReadInde
 	case ft == frameRefusal && len(answer) == 1 && answer[0] == refusedPeer:
 		return wireReadIndexReply{}, ErrRefusedByPeer
 	case ft != frameReadIndexReply:
-		return wireReadIndexReply{}, fmt.Errorf("%w: a frame of type %d for a read index", ErrPeer, ft)
+		return wireReadIndexReply{}, fmt.Errorf("%w: unexpected frame type %d in reply to a read index request", ErrPeer, ft)
 	}
 	return decodeReadIndexReply(answer)
 }

@@ -48,7 +48,7 @@ func ParseSnapshotHeader(b []byte) (applied uint64, chain [32]byte, err error) {
 		return 0, chain, fmt.Errorf("%w: a snapshot of %d bytes has no header", ErrPeer, len(b))
 	}
 	if [8]byte(b[:8]) != snapshotMagic {
-		return 0, chain, fmt.Errorf("%w: the snapshot is of another format", ErrPeer)
+		return 0, chain, fmt.Errorf("%w: the snapshot has an unknown format", ErrPeer)
 	}
 	return binary.BigEndian.Uint64(b[8:16]), [32]byte(b[16:SnapshotHeaderSize]), nil
 }

@@ -8,14 +8,14 @@ import (
 var (
 	// ErrNoQuorum means that no leader with a quorum is reachable. Nothing was committed, unless the error is also an
 	// ErrOutcomeUnknown. Retry, on another node if possible.
-	ErrNoQuorum = errors.New("raftstore: no leader with a majority is known; retry when a majority of the voters is up")
+	ErrNoQuorum = errors.New("raftstore: no leader with a quorum is known; retry when a majority of the voters is up")
 	// ErrOutcomeUnknown means that an entry was in flight when leadership or the connection to the leader was lost, the
 	// store stopped, or the state machine halted. The entry may commit later, or it has committed and its result is not
 	// known here. The error also matches ErrNoQuorum, and ErrStopped or ErrHalted if that was the cause.
-	ErrOutcomeUnknown = fmt.Errorf("raftstore: what came of the entry is not known; see whether it is there before you repeat it: %w", ErrNoQuorum)
+	ErrOutcomeUnknown = fmt.Errorf("raftstore: the outcome of the entry is not known; check whether it was committed before you retry: %w", ErrNoQuorum)
 	// ErrBusy means that this server or the leader has too many proposals in progress, or that raft did not accept the
 	// proposal in time. Nothing was appended. Retry later.
-	ErrBusy = errors.New("raftstore: too many proposals are under way; retry in a moment")
+	ErrBusy = errors.New("raftstore: too many proposals are in progress; retry in a moment")
 	// ErrStopped says that the store has been shut down.
 	ErrStopped = errors.New("raftstore: the store has stopped")
 	// ErrEntryTooLarge refuses an entry above MaxEntry.
@@ -23,15 +23,15 @@ var (
 	// ErrEmptyEntry refuses an entry without content.
 	ErrEmptyEntry = errors.New("raftstore: the entry is empty")
 	// ErrNotFresh refuses a Genesis on a store that already has a log or a configuration.
-	ErrNotFresh = errors.New("raftstore: genesis is done once, on a store without any history")
+	ErrNotFresh = errors.New("raftstore: cannot bootstrap a store that already has a log or configuration")
 	// ErrConfig wraps every fault of a Config.
-	ErrConfig = errors.New("raftstore: configuration")
+	ErrConfig = errors.New("raftstore: invalid configuration")
 	// ErrHalted means that the state machine panicked on an entry, or halted itself (see Halter). The store stops applying
 	// and serving, and transfers leadership. It keeps voting, and the process keeps running.
-	ErrHalted = errors.New("raftstore: the machine has halted and applies no more entries")
+	ErrHalted = errors.New("raftstore: the state machine has halted and applies no more entries")
 
 	// ErrTermFell and ErrSecondVote report violated invariants of the stable store. Either one stops the store.
-	ErrTermFell   = errors.New("raftstore: a term must never fall")
+	ErrTermFell   = errors.New("raftstore: the term must never decrease")
 	ErrSecondVote = errors.New("raftstore: a second vote in one term is refused")
 
 	// ErrPeer wraps every fault of a peer: a header that is not the channel's
@@ -61,7 +61,7 @@ type ArchiveError struct {
 }
 
 func (e *ArchiveError) Error() string {
-	return fmt.Sprintf("raftstore: archive %s failed, the store stops: %v", e.Op, e.Err)
+	return fmt.Sprintf("raftstore: archive %s failed, so the store is stopping: %v", e.Op, e.Err)
 }
 
 // Unwrap gives the archive's own error.

@@ -18,7 +18,7 @@ import (
 const forwardTimeout = 10 * time.Second
 
 // errNotAppended says that a proposal was certainly not appended: another try is safe.
-var errNotAppended = errors.New("raftstore: the proposal was not taken")
+var errNotAppended = errors.New("raftstore: the proposal was not appended")
 
 // Submit commits entry through the current leader, waits until it is applied locally, and returns its index and the
 // local result of Apply. It works on any member. Its errors are those of Propose.
@@ -294,7 +294,7 @@ func (f *forwarder) drainStream() {
 	f.stream = nil
 }
 
-var errStreamAge = errors.New("raftstore: the stream is replaced because of its age")
+var errStreamAge = errors.New("raftstore: the stream has reached its maximum age")
 
 // awaitResult waits until index is applied locally, and returns the entry's result. It does not trust the leader's reply:
 // the entry at index must have the given hash and term. The leader reported a commit, so every failure is an unknown
@@ -310,7 +310,7 @@ func (s *Store) awaitResult(ctx context.Context, hash [32]byte, index, term uint
 	}
 	result, ok := s.fsm.results.takeResult(hash, index, term)
 	if !ok {
-		return nil, fmt.Errorf("%w: what is at index %d was not applied here, or is another entry", ErrOutcomeUnknown, index)
+		return nil, fmt.Errorf("%w: index %d was not applied on this server, or holds a different entry", ErrOutcomeUnknown, index)
 	}
 	if err := s.fence.check(); err != nil {
 		return nil, s.unknownOutcome(ctx, err)

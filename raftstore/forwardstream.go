@@ -217,7 +217,7 @@ func (st *forwardStream) receiveOne() error {
 	st.mu.Lock()
 	if len(st.inflight) == 0 {
 		st.mu.Unlock()
-		return fmt.Errorf("%w: an answer to nothing", ErrPeer)
+		return fmt.Errorf("%w: reply without a request", ErrPeer)
 	}
 	fl := st.inflight[0]
 	st.mu.Unlock()
@@ -225,7 +225,7 @@ func (st *forwardStream) receiveOne() error {
 	case ft == frameRefusal && len(payload) == 1 && payload[0] == refusedPeer:
 		return ErrRefusedByPeer
 	case ft != frameOutcome:
-		return fmt.Errorf("%w: a frame of type %d for outcomes", ErrPeer, ft)
+		return fmt.Errorf("%w: unexpected frame type %d in reply to proposals", ErrPeer, ft)
 	}
 	outcomes, err := decodeOutcomes(payload, fl.seq, len(fl.batch))
 	if err != nil {

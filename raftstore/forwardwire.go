@@ -43,9 +43,9 @@ func (o wireOutcome) checkWellFormed() error {
 	case o.Code < outcomeDone || o.Code > outcomeHalted:
 		return fmt.Errorf("%w: outcome %d", ErrPeer, o.Code)
 	case o.Code == outcomeDone && (o.Index == 0 || o.Term == 0):
-		return fmt.Errorf("%w: an outcome without a place in the log", ErrPeer)
+		return fmt.Errorf("%w: a committed outcome has no index or term", ErrPeer)
 	case o.Code != outcomeDone && (o.Index != 0 || o.Term != 0):
-		return fmt.Errorf("%w: a place in the log for what is not there", ErrPeer)
+		return fmt.Errorf("%w: an uncommitted outcome has an index or term", ErrPeer)
 	}
 	return nil
 }
@@ -76,7 +76,7 @@ func decodeForward(payload []byte, peer ServerID, seq uint64) ([][]byte, error) 
 		return nil, err
 	}
 	if w.Seq != seq {
-		return nil, fmt.Errorf("%w: frame %d where %d is next", ErrPeer, w.Seq, seq)
+		return nil, fmt.Errorf("%w: got frame %d, expected %d", ErrPeer, w.Seq, seq)
 	}
 	if len(w.Entries) == 0 || len(w.Entries) > maxForwardEntries {
 		return nil, fmt.Errorf("%w: %d proposals in one frame", ErrPeer, len(w.Entries))
@@ -100,7 +100,7 @@ func decodeOutcomes(payload []byte, seq uint64, entries int) ([]wireOutcome, err
 		return nil, fmt.Errorf("%w: outcomes: %w", ErrPeer, err)
 	}
 	if w.Seq != seq || len(w.Outcomes) != entries {
-		return nil, fmt.Errorf("%w: outcomes of another frame", ErrPeer)
+		return nil, fmt.Errorf("%w: the outcomes do not match the frame that was sent", ErrPeer)
 	}
 	for _, o := range w.Outcomes {
 		if err := o.checkWellFormed(); err != nil {
@@ -113,7 +113,7 @@ func decodeOutcomes(payload []byte, seq uint64, entries int) ([]wireOutcome, err
 func decodeReadIndexRequest(payload []byte, peer ServerID) error {
 	var w wireReadIndexRequest
 	if err := decodeCBOR(payload, &w); err != nil {
-		return fmt.Errorf("%w: question: %w", ErrPeer, err)
+		return fmt.Errorf("%w: read index request: %w", ErrPeer, err)
 	}
 	_, err := w.Header.checkSender(peer)
 	return err
@@ -127,11 +127,11 @@ func decodeReadIndexReply(payload []byte) (wireReadIndexReply, error) {
 	zero := w.LeaderTerm == 0 && w.Index == 0 && w.EntryTerm == 0
 	switch {
 	case w.Code < outcomeDone || w.Code > outcomeHalted, w.Code == outcomeBusy, w.Code == outcomeUnknown:
-		return wireReadIndexReply{}, fmt.Errorf("%w: answer %d to a question", ErrPeer, w.Code)
+		return wireReadIndexReply{}, fmt.Errorf("%w: invalid code %d in a read index reply", ErrPeer, w.Code)
 	case w.Code == outcomeDone && (w.LeaderTerm == 0 || w.Index == 0 || w.EntryTerm > w.LeaderTerm):
-		return wireReadIndexReply{}, fmt.Errorf("%w: a read index without a place in the log", ErrPeer)
+		return wireReadIndexReply{}, fmt.Errorf("%w: a read index reply has an invalid index or term", ErrPeer)
 	case w.Code != outcomeDone && !zero:
-		return wireReadIndexReply{}, fmt.Errorf("%w: a read index of a server that does not lead", ErrPeer)
+		return wireReadIndexReply{}, fmt.Errorf("%w: a read index from a server that is not the leader", ErrPeer)
 	}
 	return w, nil
 }

@@ -92,7 +92,7 @@ func (f *fsm) isHalted() bool {
 
 func (f *fsm) haltMachine(why string, attrs ...any) {
 	f.haltOnce.Do(func() {
-		f.log.Error("the machine is halted: this server applies and serves nothing any more; "+why, attrs...)
+		f.log.Error("the state machine is halted, so this server no longer applies entries or serves requests: "+why, attrs...)
 		close(f.haltedCh)
 	})
 }
@@ -154,7 +154,7 @@ func (f *fsm) StoreConfiguration(index uint64, c raft.Configuration) {
 // recoverMachinePanic turns a panic of the machine into an error. A panic would end the process and lose the secrets in its memory.
 func recoverMachinePanic(doing string, err *error) {
 	if r := recover(); r != nil {
-		*err = fmt.Errorf("raftstore: the machine panicked while %s (%T)", doing, r)
+		*err = fmt.Errorf("raftstore: the state machine panicked while %s (%T)", doing, r)
 	}
 }
 
@@ -189,7 +189,7 @@ func (f *fsm) Restore(rc io.ReadCloser) error {
 		return err
 	}
 	if now, _ := f.progress.get(); applied < now { // installSnapshot already prevents this
-		return fmt.Errorf("%w: a snapshot of %d where %d is applied", ErrPeer, applied, now)
+		return fmt.Errorf("%w: the snapshot at index %d is older than the applied index %d", ErrPeer, applied, now)
 	}
 	f.restored.Add(1)
 	if err := f.restoreMachine(rc, applied); err != nil {
@@ -208,7 +208,7 @@ func (f *fsm) restoreMachine(state io.Reader, applied uint64) (err error) {
 		}
 	}()
 	if err := f.machine.Restore(state); err != nil {
-		return fmt.Errorf("raftstore: restoring the machine: %w", err)
+		return fmt.Errorf("raftstore: restoring the state machine: %w", err)
 	}
 	if f.checkHalter(applied) {
 		return ErrHalted

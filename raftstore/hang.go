@@ -11,7 +11,7 @@ import (
 type waitingArchive interface{ WaitWhile(context.Context) }
 
 // errDiskHangs is returned instead of sending a request while the leader's disk is stalled.
-var errDiskHangs = errors.New("raftstore: entries have been on their way to the archive for too long; look at the disk")
+var errDiskHangs = errors.New("raftstore: an archive write has stalled; check the disk")
 
 // checkDiskResponsive stops a leader from sending while its disk is stalled. Raft keeps sending heartbeats while its main loop
 // waits for the disk, so nothing would commit and no other server would be elected. To the other servers, this one now
@@ -22,7 +22,7 @@ func (t *transport) checkDiskResponsive() error {
 		return nil
 	}
 	if !t.warned.isRepeat("disk", time.Now()) {
-		t.log.Error("the disk hangs; this leader is silent, so that another one is elected", "seconds", d.Seconds())
+		t.log.Error("the disk has stalled; this leader has stopped sending heartbeats so that another can be elected", "seconds", d.Seconds())
 	}
 	return errDiskHangs
 }

@@ -32,7 +32,7 @@ func ParseServerID(s string) (ServerID, error) {
 		return ServerID{}, fmt.Errorf("%w: a server id is 64 lower-case hexadecimal digits", ErrPeer)
 	}
 	if id.IsZero() {
-		return ServerID{}, fmt.Errorf("%w: the zero server id", ErrPeer)
+		return ServerID{}, fmt.Errorf("%w: the server id is zero", ErrPeer)
 	}
 	return id, nil
 }

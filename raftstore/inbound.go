@@ -87,7 +87,7 @@ func (t *transport) registerInbound(conn *inboundConn, peer ServerID) (idle *inb
 	case t.closed:
 		return nil, ErrStopped
 	case peer.IsZero() || peer == t.self:
-		return nil, fmt.Errorf("%w: the channel is nobody's or our own", ErrPeer)
+		return nil, fmt.Errorf("%w: the peer's id is zero or this server's own", ErrPeer)
 	case t.members.wasRemoved(peer):
 		return nil, fmt.Errorf("%w: server %s was removed", ErrPeer, peer.short())
 	}
@@ -99,7 +99,7 @@ func (t *transport) registerInbound(conn *inboundConn, peer ServerID) (idle *inb
 			}
 		}
 		if idle == nil {
-			return nil, errors.New("raftstore: requests of the peer wait on all the connections that it may have")
+			return nil, errors.New("raftstore: the peer has reached its connection limit, and all its connections are busy")
 		}
 		delete(t.inbound[peer], idle)
 	}
@@ -262,7 +262,7 @@ func (t *transport) handleSnapshot(conn net.Conn, r *bufio.Reader, peer ServerID
 			return wireReply{}, fmt.Errorf("%w: snapshot stream: %w", ErrPeer, err)
 		}
 		if want := min(left, chunkSize); ft != frameChunk || int64(len(chunk)) != want {
-			return wireReply{}, fmt.Errorf("%w: snapshot chunk of %d bytes where %d are due", ErrPeer, len(chunk), want)
+			return wireReply{}, fmt.Errorf("%w: snapshot chunk has %d bytes, expected %d", ErrPeer, len(chunk), want)
 		}
 		data = append(data, chunk)
 		left -= int64(len(chunk))

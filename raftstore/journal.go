@@ -307,7 +307,7 @@ func (j *journal) close() error {
 func (j *journal) totals() (records, bytes uint64) { return j.records.Load(), j.bytes.Load() }
 
 // ErrRecord says that a sealed record is not the next one of its chain.
-var ErrRecord = errors.New("raftstore: the record is not the next of this chain: changed, reordered, missing or of another server")
+var ErrRecord = errors.New("raftstore: the record does not continue the hash chain: records were changed, reordered or removed, or belong to another server")
 
 // Opener opens the records of one archive in order, for recovery and tests. A
 // running store never uses it. It proves integrity and order, never freshness:

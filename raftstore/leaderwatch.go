@@ -82,7 +82,7 @@ func (s *Store) watchLeader() {
 					continue
 				}
 				if leader, _, err := parseRaftAddress(addr); err == nil {
-					s.log.Info("another leader", "leader", leader.short(), "term", s.raft.CurrentTerm(), "self", leader == s.cfg.ID)
+					s.log.Info("leader changed", "leader", leader.short(), "term", s.raft.CurrentTerm(), "self", leader == s.cfg.ID)
 				}
 			case <-s.trans.ctx.Done():
 				return

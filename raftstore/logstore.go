@@ -50,7 +50,7 @@ var (
 // candidate starts its pre-vote, but requests the real votes from whatever configuration it has afterwards. A snapshot
 // does not end the campaign. Neither do entries, if the candidate received a TimeoutNow while campaigning. It could
 // thus be elected by an outdated quorum while the real quorum follows another leader.
-var errCampaigning = errors.New("raftstore: a candidate takes neither entries nor snapshots")
+var errCampaigning = errors.New("raftstore: a candidate does not accept entries or snapshots")
 
 func (s *logStore) isCandidate() bool { return s.campaigns != nil && s.campaigns() }
 
@@ -140,7 +140,7 @@ func (s *logStore) StoreLogs(logs []*raft.Log) error {
 		return errCampaigning
 	}
 	if s.stale {
-		return fmt.Errorf("raftstore: log index %d behind entries that a snapshot has overtaken", logs[0].Index)
+		return fmt.Errorf("raftstore: cannot append index %d to entries that a snapshot has superseded", logs[0].Index)
 	}
 	next := s.lastIndexLocked() + 1
 	switch {
@@ -152,7 +152,7 @@ func (s *logStore) StoreLogs(logs []*raft.Log) error {
 	recs := make([]Record, len(logs))
 	for i, l := range logs {
 		if l.Index == 0 || l.Index != next+uint64(i) {
-			return fmt.Errorf("raftstore: log index %d where %d is next", l.Index, next+uint64(i))
+			return fmt.Errorf("raftstore: got log index %d, expected %d", l.Index, next+uint64(i))
 		}
 		recs[i] = logRecord(l)
 	}

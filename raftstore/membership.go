@@ -56,13 +56,13 @@ func (s *Store) changeMembership(ctx context.Context, op string, id ServerID, ad
 	fail := func(err error) (uint64, error) { return 0, &MembershipError{Op: op, Server: id, Err: err} }
 	switch {
 	case id.IsZero():
-		return fail(fmt.Errorf("%w: the zero server id", ErrPeer))
+		return fail(fmt.Errorf("%w: the server id is zero", ErrPeer))
 	case addr == "" || len(addr) > MaxAddress:
-		return fail(fmt.Errorf("%w: an address has 1 to %d bytes", ErrPeer, MaxAddress))
+		return fail(fmt.Errorf("%w: an address must have 1 to %d bytes", ErrPeer, MaxAddress))
 	case prevIndex == 0:
 		return fail(fmt.Errorf("%w: a change needs the index of the configuration it is based on", ErrPeer))
 	case op != opRemove && s.trans.members.wasRemoved(id):
-		return fail(fmt.Errorf("%w: the server was removed before and its identity cannot return", ErrPeer))
+		return fail(fmt.Errorf("%w: the server was removed, and its id cannot be added again", ErrPeer))
 	}
 	list, _ := s.Members()
 	if there := slices.ContainsFunc(list, func(m Member) bool { return m.ID == id }); op != opRemove && !there && len(list) >= MaxServers {

@@ -24,11 +24,11 @@ func newMetrics(s *Store, r prometheus.Registerer) *metrics {
 	m := &metrics{registerer: r}
 	seconds := prometheus.ExponentialBuckets(0.0005, 2, 14)
 	m.commits = m.addHistogram("commit_seconds", "Time from proposal to applied result on the leader.", seconds)
-	m.submits = m.addHistogram("submit_seconds", "Time from proposal to applied result on a server that does not lead.", seconds)
-	m.batches = m.addHistogram("append_entries", "Entries in one AppendEntries request that has any.", prometheus.ExponentialBuckets(1, 2, 7)) // to maxAppendEntries
-	m.archived = m.addHistogram("archive_write_seconds", "Time until the records of one change were written, and durable if they must be.", seconds)
-	m.taken = prometheus.NewCounter(prometheus.CounterOpts{Name: "claviger_raft_forwarded_taken_total", Help: "Proposals of other servers taken by this leader."})
-	m.proposing = prometheus.NewGauge(prometheus.GaugeOpts{Name: "claviger_raft_proposals", Help: "Proposals with raft here that have no outcome yet."})
+	m.submits = m.addHistogram("submit_seconds", "Time from proposal to applied result on a follower.", seconds)
+	m.batches = m.addHistogram("append_entries", "Entries per non-empty AppendEntries request.", prometheus.ExponentialBuckets(1, 2, 7)) // to maxAppendEntries
+	m.archived = m.addHistogram("archive_write_seconds", "Time to write one change to the archive, including fsync if enabled.", seconds)
+	m.taken = prometheus.NewCounter(prometheus.CounterOpts{Name: "claviger_raft_forwarded_taken_total", Help: "Forwarded proposals accepted by this leader."})
+	m.proposing = prometheus.NewGauge(prometheus.GaugeOpts{Name: "claviger_raft_proposals", Help: "Proposals in progress in the local Raft instance."})
 	m.collectors = append(m.collectors, m.taken, m.proposing, lagCollector{s})
 	m.addRaftMetrics(s)
 	m.addTrafficMetrics(s)
@@ -60,34 +60,34 @@ func oneIf(b bool) float64 {
 func (m *metrics) addRaftMetrics(s *Store) {
 	m.addGauge("term", "Current term.", func() float64 { return float64(s.raft.CurrentTerm()) })
 	m.addGauge("leader", "1 on the leader.", func() float64 { return oneIf(s.raft.State() == raft.Leader) })
-	m.addGauge("failed", "1 once the store has stopped by itself: see Err.", func() float64 { return oneIf(s.Err() != nil) })
-	m.addGauge("halted", "1 once the machine has halted.", func() float64 { return oneIf(s.Halted()) })
+	m.addGauge("failed", "1 if the Raft store has stopped after a fatal error.", func() float64 { return oneIf(s.Err() != nil) })
+	m.addGauge("halted", "1 if the state machine has halted.", func() float64 { return oneIf(s.Halted()) })
 	m.addGauge("commit_index", "Highest index known to be committed.", func() float64 { return float64(s.raft.CommitIndex()) })
-	m.addGauge("applied_index", "Last entry the machine has applied.", func() float64 { return float64(s.AppliedIndex()) })
-	m.addGauge("snapshot_index", "Index up to which the newest snapshot here reaches; 0 without one.", func() float64 { return float64(s.snaps.newestIndex()) })
-	m.addGauge("snapshot_bytes", "Size of the newest snapshot here; 0 without one.", func() float64 { _, n := s.snaps.newestIndexAndSize(); return float64(n) })
+	m.addGauge("applied_index", "Index of the last entry applied to the state machine.", func() float64 { return float64(s.AppliedIndex()) })
+	m.addGauge("snapshot_index", "Last index covered by the newest local snapshot; 0 if there is none.", func() float64 { return float64(s.snaps.newestIndex()) })
+	m.addGauge("snapshot_bytes", "Size of the newest local snapshot; 0 if there is none.", func() float64 { _, n := s.snaps.newestIndexAndSize(); return float64(n) })
 	m.addGauge("members", "Servers in the configuration.", func() float64 { l, _ := s.Members(); return float64(len(l)) })
-	m.addCounter("leader_changes_total", "How often this server has seen another leader.", func() float64 { return float64(s.leaders.changeCount()) })
-	m.addCounter("read_rounds_total", "Rounds of acknowledgements that answered reads.", func() float64 { return float64(s.reads.roundCount()) })
-	m.addCounter("read_questions_total", "Questions for a read index sent to a leader.", func() float64 { return float64(s.followerReads.roundCount()) })
+	m.addCounter("leader_changes_total", "Leader changes seen by this server.", func() float64 { return float64(s.leaders.changeCount()) })
+	m.addCounter("read_rounds_total", "Quorum rounds run for linearizable reads.", func() float64 { return float64(s.reads.roundCount()) })
+	m.addCounter("read_questions_total", "Read index requests sent to a leader.", func() float64 { return float64(s.followerReads.roundCount()) })
 }
 
 // addTrafficMetrics adds the metrics of network traffic and archive writes.
 func (m *metrics) addTrafficMetrics(s *Store) {
 	m.addCounter("forwarded_total", "Proposals sent to a leader.", func() float64 { _, _, n := s.forwards.queueStats(); return float64(n) })
 	m.addGauge("forward_queue", "Proposals waiting to be sent to a leader.", func() float64 { n, _, _ := s.forwards.queueStats(); return float64(n) })
-	m.addGauge("forward_frames", "Frames of proposals whose outcome is awaited.", func() float64 { _, n, _ := s.forwards.queueStats(); return float64(n) })
-	m.addCounter("snapshots_sent_total", "Snapshots that another server has installed from here.", func() float64 { return float64(s.trans.snapshotsOut.Load()) })
+	m.addGauge("forward_frames", "Batches of forwarded proposals awaiting a reply.", func() float64 { _, n, _ := s.forwards.queueStats(); return float64(n) })
+	m.addCounter("snapshots_sent_total", "Snapshots sent to and installed by other servers.", func() float64 { return float64(s.trans.snapshotsOut.Load()) })
 	m.addCounter("snapshots_received_total", "Snapshots installed here from a leader.", func() float64 { return float64(s.trans.snapshotsIn.Load()) })
 	m.addCounter("refused_peers_total", "Connections and messages of peers refused.", func() float64 { return float64(s.trans.refused.Load()) })
-	m.addCounter("archive_records_total", "Sealed records written.", func() float64 { n, _ := s.journal.totals(); return float64(n) })
-	m.addCounter("archive_bytes_total", "Sealed bytes written.", func() float64 { _, n := s.journal.totals(); return float64(n) })
+	m.addCounter("archive_records_total", "Encrypted records written to the archive.", func() float64 { n, _ := s.journal.totals(); return float64(n) })
+	m.addCounter("archive_bytes_total", "Encrypted bytes written to the archive.", func() float64 { _, n := s.journal.totals(); return float64(n) })
 }
 
 // lagCollector reports, on the leader, how many entries each peer has not acknowledged yet.
 type lagCollector struct{ s *Store }
 
-var lagDesc = prometheus.NewDesc("claviger_raft_peer_lag", "Entries that the peer has not yet told to have; on the leader.", []string{"peer"}, nil)
+var lagDesc = prometheus.NewDesc("claviger_raft_peer_lag", "Entries that the peer has not yet acknowledged. Reported by the leader.", []string{"peer"}, nil)
 
 // Describe sends the one description.
 func (l lagCollector) Describe(out chan<- *prometheus.Desc) { out <- lagDesc }

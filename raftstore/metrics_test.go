@@ -124,7 +124,7 @@ func TestLogs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := &lines{}
 		s := playLogged(t, slog.New(slog.NewTextHandler(log, nil)))
-		if log.with("level=INFO", "another leader", "leader="+s.boss.short(), "term=5") != 1 {
+		if log.with("level=INFO", "leader changed", "leader="+s.boss.short(), "term=5") != 1 {
 			t.Errorf("the leader is not in the log:\n%s", log.buf.String())
 		}
 		if log.with("level=INFO", "the configuration has changed", "index=1", "v:"+s.boss.short(), "v:"+s.id.short()) != 1 {

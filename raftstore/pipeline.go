@@ -227,7 +227,7 @@ func (p *pipeline) readNextReply() (*pipelinedRequest, error) {
 	p.mu.Lock()
 	if len(p.inflight) == 0 {
 		p.mu.Unlock()
-		return nil, fmt.Errorf("%w: an answer to nothing", ErrPeer)
+		return nil, fmt.Errorf("%w: reply without a request", ErrPeer)
 	}
 	f := p.inflight[0]
 	p.mu.Unlock()

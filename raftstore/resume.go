@@ -26,7 +26,7 @@ func ResumeUnsafe(s *Store, index, term uint64, chain [32]byte, state []byte) er
 		Configuration: raft.EncodeConfiguration(alone), ConfigurationIndex: index, Size: int64(len(snapshot)),
 	}, bytes.NewReader(snapshot))
 	if err != nil || !reply.OK {
-		return fmt.Errorf("raftstore: the state was not taken: %w", cmp.Or(s.Err(), err, ErrStopped))
+		return fmt.Errorf("raftstore: installing the state to resume from: %w", cmp.Or(s.Err(), err, ErrStopped))
 	}
 	return s.campaignNow()
 }

@@ -89,7 +89,7 @@ func (s *snapshotStore) publishSnapshot(meta raft.SnapshotMeta, data snapshotChu
 		return err
 	}
 	if trimErr != nil {
-		s.warn("the archive was not trimmed and goes on growing", "reason", trimErr)
+		s.warn("the archive could not be trimmed and will keep growing", "reason", trimErr)
 	}
 	s.mu.Lock()
 	s.meta, s.data = &meta, data

@@ -59,7 +59,7 @@ func (s *Store) scheduleSnapshots() {
 		}
 		if next != now {
 			if err := s.raft.ReloadConfig(next); err != nil { // cannot happen: raft has already accepted the other settings
-				s.log.Error("the distance of snapshots cannot be changed", "error", err)
+				s.log.Error("could not update the snapshot settings", "error", err)
 			}
 		}
 		_, bytes := s.logs.sizeAfter(0)

@@ -77,7 +77,7 @@ func (s *stableStore) Set(key, val []byte) error {
 		return fmt.Errorf("raftstore: unknown stable key %q", key)
 	}
 	if len(val) == 0 {
-		return fmt.Errorf("raftstore: a vote for nobody")
+		return fmt.Errorf("raftstore: the vote names no candidate")
 	}
 	if s.cand != nil {
 		if bytes.Equal(s.cand, val) {

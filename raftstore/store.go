@@ -164,7 +164,7 @@ func (s *Store) watchFailures() {
 	for {
 		select {
 		case <-s.fence.done:
-			s.log.Error("the store stops", "reason", s.fence.err)
+			s.log.Error("the Raft store is stopping after a fatal error", "reason", s.fence.err)
 			s.Shutdown()
 			return
 		case <-s.stopped:
@@ -188,7 +188,7 @@ const maxHaltedLead = 10 * time.Second
 // stepDownHalted hands leadership to a server that may be able to apply and serve.
 func (s *Store) stepDownHalted() {
 	if err := s.transferLeadership(s.trans.ctx, func(raft.Server) bool { return true }); err != nil {
-		s.log.Warn("halted, and leadership was not handed over", "reason", err)
+		s.log.Warn("the state machine has halted, and the leadership transfer failed", "reason", err)
 	}
 }
 

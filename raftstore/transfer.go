@@ -16,7 +16,7 @@ import (
 // to be in progress. Raft also stops accepting entries without checking that the target is alive.
 
 // errTransferInProgress refuses a second transfer at the same time.
-var errTransferInProgress = errors.New("raftstore: leadership is being handed over already; wait for the outcome")
+var errTransferInProgress = errors.New("raftstore: a leadership transfer is already in progress; wait for it to finish")
 
 // TransferLeadership transfers leadership to the first voter that responds and has the whole log. The election takes a
 // few round trips. If no voter qualifies within the election timeout, the error is ErrNoQuorum.

@@ -286,7 +286,7 @@ func (t *transport) resolveTarget(id raft.ServerID, target raft.ServerAddress) (
 		return ServerID{}, "", err
 	}
 	if peer.raftID() != id {
-		return ServerID{}, "", fmt.Errorf("%w: the address is another server's", ErrPeer)
+		return ServerID{}, "", fmt.Errorf("%w: the address belongs to another server", ErrPeer)
 	}
 	if err := t.checkCanSend(peer); err != nil {
 		return ServerID{}, "", err
@@ -338,7 +338,7 @@ func (t *transport) readReply(c *peerConn) (wireReply, error) {
 	case ft == frameRefusal:
 		return rep, errPeerFailed
 	case ft != frameReply:
-		return rep, fmt.Errorf("%w: a frame of type %d for a reply", ErrPeer, ft)
+		return rep, fmt.Errorf("%w: unexpected frame type %d in a reply", ErrPeer, ft)
 	}
 	if err := decodeCBOR(payload, &rep); err != nil {
 		return wireReply{}, fmt.Errorf("%w: reply: %w", ErrPeer, err)

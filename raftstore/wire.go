@@ -152,10 +152,10 @@ func (h wireHeader) checkSender(peer ServerID) (raft.RPCHeader, error) {
 		return raft.RPCHeader{}, fmt.Errorf("%w: raft protocol version %d", ErrPeer, h.Version)
 	}
 	if string(h.ID) != peer.String() {
-		return raft.RPCHeader{}, fmt.Errorf("%w: the header names another server than the channel", ErrPeer)
+		return raft.RPCHeader{}, fmt.Errorf("%w: the header names another server than the authenticated peer", ErrPeer)
 	}
 	if id, _, err := parseRaftAddress(raft.ServerAddress(h.Addr)); err != nil || id != peer {
-		return raft.RPCHeader{}, fmt.Errorf("%w: the header's address belongs to another server than the channel", ErrPeer)
+		return raft.RPCHeader{}, fmt.Errorf("%w: the header's address does not belong to the authenticated peer", ErrPeer)
 	}
 	return raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: h.ID, Addr: h.Addr}, nil
 }
@@ -271,7 +271,7 @@ func decodeSnapshot(payload []byte, peer ServerID) (*raft.InstallSnapshotRequest
 		return nil, fmt.Errorf("%w: a snapshot of %d bytes", ErrPeer, w.Size)
 	}
 	if w.LastTerm > w.Term || w.ConfigIndex > w.LastIndex || w.LastIndex == 0 {
-		return nil, fmt.Errorf("%w: a snapshot from the future", ErrPeer)
+		return nil, fmt.Errorf("%w: the snapshot has an inconsistent index or term", ErrPeer)
 	}
 	if _, err := decodeConfiguration(w.Config); err != nil {
 		return nil, err

@@ -25,15 +25,15 @@ const (
 var (
 	// ErrEmpty says that not one record of an archive opened: it is empty, of
 	// another server, epoch or cluster, or sealed with another key.
-	ErrEmpty = errors.New("history: no record of the archive opens")
+	ErrEmpty = errors.New("history: no record of the archive could be decrypted")
 	// ErrRecords ends a history at records that no store writes in this order.
-	ErrRecords = errors.New("history: the records make no sense")
+	ErrRecords = errors.New("history: the records are inconsistent")
 	// ErrIncomplete says that the beginning is missing: a log that begins behind
 	// the snapshot, or without one. The archive was trimmed, and then cut before
 	// the snapshot that made the trimming right.
-	ErrIncomplete = errors.New("history: the archive ends before it holds a whole state")
+	ErrIncomplete = errors.New("history: the archive ends before it contains a complete state")
 	// ErrHalted says that the machine does not understand an entry, or panicked.
-	ErrHalted = errors.New("history: the machine halted at an entry; recover with the build that wrote it, or a newer one")
+	ErrHalted = errors.New("history: the state machine halted at an entry; recover with the build that wrote it, or a newer one")
 )
 
 // Entry is one entry of the log.
@@ -111,7 +111,7 @@ func (h *History) Servers() (list []raftstore.Member, index uint64, err error) {
 		}
 	}
 	if h.Snapshot == nil {
-		return nil, 0, fmt.Errorf("%w: there is no configuration in it", ErrIncomplete)
+		return nil, 0, fmt.Errorf("%w: it contains no Raft configuration", ErrIncomplete)
 	}
 	list, err = raftstore.ParseConfiguration(h.Snapshot.Configuration)
 	return list, 0, err

@@ -94,7 +94,7 @@ func (b *builder) add(r *raftstore.Record) error {
 		return b.remove(r.Index, r.End)
 	case raftstore.RecordTerm:
 		if r.Term < b.h.Term {
-			return fmt.Errorf("%w: the term falls from %d to %d", ErrRecords, b.h.Term, r.Term)
+			return fmt.Errorf("%w: the term decreases from %d to %d", ErrRecords, b.h.Term, r.Term)
 		}
 		b.h.Term = r.Term
 		return nil
@@ -122,12 +122,12 @@ func (b *builder) entry(r *raftstore.Record) error {
 	if n := uint64(len(list)); n > 0 {
 		first := list[0].Index
 		if r.Index < first || r.Index-first > n {
-			return fmt.Errorf("%w: entry %d, where the log has %d to %d", ErrRecords, r.Index, first, first+n-1)
+			return fmt.Errorf("%w: entry %d is not contiguous with the log, which has entries %d to %d", ErrRecords, r.Index, first, first+n-1)
 		}
 		keep = r.Index - first
 		if keep < n && list[keep].Term == r.Term {
 			if e := &list[keep]; e.Type != r.Type || !bytes.Equal(e.Data, r.Data) {
-				return fmt.Errorf("%w: entry %d of term %d is told again as another one", ErrRecords, r.Index, r.Term)
+				return fmt.Errorf("%w: entry %d of term %d is repeated with different content", ErrRecords, r.Index, r.Term)
 			}
 			return nil
 		}
@@ -137,7 +137,7 @@ func (b *builder) entry(r *raftstore.Record) error {
 	}
 	switch {
 	case r.Index == 0 || r.Index == 1<<64-1 || r.Term == 0:
-		return fmt.Errorf("%w: entry %d of term %d", ErrRecords, r.Index, r.Term)
+		return fmt.Errorf("%w: invalid entry %d of term %d", ErrRecords, r.Index, r.Term)
 	case keep > 0 && list[keep-1].Term > r.Term:
 		return fmt.Errorf("%w: entry %d of term %d follows one of term %d", ErrRecords, r.Index, r.Term, list[keep-1].Term)
 	case keep >= MaxEntries || size+len(r.Data) > MaxLog:
@@ -153,7 +153,7 @@ func (b *builder) entry(r *raftstore.Record) error {
 // deletion of entries that were before its beginning.
 func (b *builder) remove(lo, hi uint64) error {
 	if lo == 0 || lo > hi {
-		return fmt.Errorf("%w: entries %d to %d are deleted", ErrRecords, lo, hi)
+		return fmt.Errorf("%w: invalid deletion of entries %d to %d", ErrRecords, lo, hi)
 	}
 	list := b.h.Entries
 	if len(list) == 0 {
@@ -165,7 +165,7 @@ func (b *builder) remove(lo, hi uint64) error {
 		return nil
 	}
 	if lo != first && hi != last {
-		return fmt.Errorf("%w: entries %d to %d are deleted from %d to %d", ErrRecords, lo, hi, first, last)
+		return fmt.Errorf("%w: deleting entries %d to %d would leave a gap in %d to %d", ErrRecords, lo, hi, first, last)
 	}
 	for _, e := range list[lo-first : hi-first+1] {
 		b.size -= len(e.Data)
@@ -182,7 +182,7 @@ func (b *builder) remove(lo, hi uint64) error {
 // begin starts a snapshot; one that was not complete is forgotten.
 func (b *builder) begin(r *raftstore.Record) error {
 	if r.Index == 0 || r.Term == 0 || r.End < uint64(raftstore.SnapshotHeaderSize) || r.End > uint64(raftstore.SnapshotLimit()) {
-		return fmt.Errorf("%w: a snapshot up to %d of term %d with %d bytes", ErrRecords, r.Index, r.Term, r.End)
+		return fmt.Errorf("%w: invalid snapshot at index %d of term %d with %d bytes", ErrRecords, r.Index, r.Term, r.End)
 	}
 	// Its server says how long it is, and a slice that grows would be there twice, or more, until it is collected.
 	b.making, b.want = &Snapshot{Index: r.Index, Term: r.Term, Configuration: r.Data, Data: make([]byte, 0, r.End)}, r.End
@@ -200,10 +200,10 @@ func (b *builder) chunk(data []byte) error {
 	b.making = nil
 	var err error
 	if s.applied, s.chain, err = raftstore.ParseSnapshotHeader(s.Data); err != nil || s.applied > s.Index {
-		return fmt.Errorf("%w: the header of the snapshot up to %d", ErrRecords, s.Index)
+		return fmt.Errorf("%w: invalid header in the snapshot at index %d", ErrRecords, s.Index)
 	}
 	if old := b.h.Snapshot; old != nil && old.Index > s.Index {
-		return fmt.Errorf("%w: a snapshot up to %d after one up to %d", ErrRecords, s.Index, old.Index)
+		return fmt.Errorf("%w: a snapshot at index %d follows one at index %d", ErrRecords, s.Index, old.Index)
 	}
 	b.h.Snapshot = s
 	return nil

@@ -24,16 +24,16 @@ func (h *History) Replay(m raftstore.Machine) (r Replayed, err error) {
 	}
 	defer func() {
 		if p := recover(); p != nil {
-			r, err = Replayed{}, fmt.Errorf("%w: it panicked (%T) behind index %d", ErrHalted, p, r.Applied)
+			r, err = Replayed{}, fmt.Errorf("%w: it panicked (%T) after index %d", ErrHalted, p, r.Applied)
 		}
 	}()
 	after := uint64(0)
 	if s := h.Snapshot; s != nil {
 		if err := m.Restore(bytes.NewReader(s.State())); err != nil {
-			return Replayed{}, fmt.Errorf("history: the snapshot up to %d: %w", s.Index, err)
+			return Replayed{}, fmt.Errorf("history: restoring the snapshot at index %d: %w", s.Index, err)
 		}
 		if halted(m) {
-			return Replayed{}, fmt.Errorf("%w: in the snapshot up to %d", ErrHalted, s.Index)
+			return Replayed{}, fmt.Errorf("%w: in the snapshot at index %d", ErrHalted, s.Index)
 		}
 		after, r.Applied, r.Chain = s.Index, s.applied, s.chain
 	}

@@ -28,9 +28,9 @@ const (
 
 var (
 	// ErrExists says that this server id already has an archive: it belongs to another boot. It is an fs.ErrExist.
-	ErrExists = fmt.Errorf("archive/bolt: the directory of this server id is there already (%w); an identity lives one boot", fs.ErrExist)
+	ErrExists = fmt.Errorf("archive/bolt: the directory for this server id already exists (%w); each boot needs a new id", fs.ErrExist)
 	// ErrRecordSize refuses an empty or oversized record.
-	ErrRecordSize = fmt.Errorf("archive/bolt: a record has 1 to %d bytes", MaxRecord)
+	ErrRecordSize = fmt.Errorf("archive/bolt: a record must have 1 to %d bytes", MaxRecord)
 	// ErrClosed says that the archive is closed or has failed before.
 	ErrClosed = errors.New("archive/bolt: closed")
 )

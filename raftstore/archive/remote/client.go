@@ -150,7 +150,7 @@ func (a *Archive) WaitWhile(ctx context.Context) {
 
 func (a *Archive) fail(err error) error {
 	if a.err == nil {
-		a.err = fmt.Errorf("archive/remote: the archive is given up: %w", err)
+		a.err = fmt.Errorf("archive/remote: the archive has failed permanently: %w", err)
 	}
 	return a.err
 }
@@ -165,7 +165,7 @@ func (a *Archive) exchange(frames []byte) error {
 		return a.fail(err)
 	}
 	if held := count(payload); held != a.count {
-		return a.fail(fmt.Errorf("%w: it says it holds %d records, %d were sent", ErrProtocol, held, a.count))
+		return a.fail(fmt.Errorf("%w: the server reports %d records, but %d were sent", ErrProtocol, held, a.count))
 	}
 	return nil
 }
@@ -265,7 +265,7 @@ func Records(ctx context.Context, address string, name Name, o Options) iter.Seq
 		for n := uint64(0); ; {
 			t, payload, err := l.answer(frameBatch, frameEnd)
 			if err == nil && t == frameEnd && count(payload) != n {
-				err = fmt.Errorf("%w: %d records came, it says %d", ErrProtocol, n, count(payload))
+				err = fmt.Errorf("%w: received %d records, but the server reports %d", ErrProtocol, n, count(payload))
 			}
 			if err != nil {
 				fail(errors.Join(err, ctx.Err()))
@@ -320,7 +320,7 @@ func List(ctx context.Context, address string, o Options) ([]Name, error) {
 		}
 		if t == frameEnd {
 			if count(payload) != uint64(len(names)) {
-				return nil, fmt.Errorf("%w: %d names came, it says %d", ErrProtocol, len(names), count(payload))
+				return nil, fmt.Errorf("%w: received %d names, but the server reports %d", ErrProtocol, len(names), count(payload))
 			}
 			return names, nil
 		}

@@ -10,13 +10,13 @@ import (
 
 var (
 	// ErrExists says that this name already has an archive: it belongs to another boot. It is an fs.ErrExist.
-	ErrExists = fmt.Errorf("archive/remote: the server has an archive of this server id (%w); an identity lives one boot", fs.ErrExist)
+	ErrExists = fmt.Errorf("archive/remote: the server already has an archive for this server id (%w); each boot needs a new id", fs.ErrExist)
 	// ErrMissing says that the server has no such archive.
 	ErrMissing = errors.New("archive/remote: the server has no archive of this server id")
 	// ErrBusy says that the archive is being written, so it cannot be read, or that the server has too many connections.
 	ErrBusy = errors.New("archive/remote: the archive is in use, or the server has too many connections")
 	// ErrRecordSize refuses an empty or oversized record.
-	ErrRecordSize = fmt.Errorf("archive/remote: a record has 1 to %d bytes", MaxRecord)
+	ErrRecordSize = fmt.Errorf("archive/remote: a record must have 1 to %d bytes", MaxRecord)
 	// ErrClosed says that the archive is closed.
 	ErrClosed = errors.New("archive/remote: closed")
 )

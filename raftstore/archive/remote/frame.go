@@ -31,7 +31,7 @@ const (
 
 // ErrProtocol says that the other side broke the protocol: a malformed, oversized
 // or unexpected frame, or a count that is not what was sent.
-var ErrProtocol = errors.New("archive/remote: the other side does not keep to the protocol")
+var ErrProtocol = errors.New("archive/remote: the peer violated the protocol")
 
 type frameType uint8
 
@@ -100,10 +100,10 @@ func readFrame(r io.Reader, begun func(), allowed ...frameType) (frameType, []by
 	}
 	t, n := frameType(head[4]), int64(binary.BigEndian.Uint32(head[:4]))
 	if !slices.Contains(allowed, t) {
-		return 0, nil, fmt.Errorf("%w: a frame of type %d here", ErrProtocol, t)
+		return 0, nil, fmt.Errorf("%w: unexpected frame type %d", ErrProtocol, t)
 	}
 	if least, most := bounds(t); n < int64(least) || n > int64(most) {
-		return 0, nil, fmt.Errorf("%w: a frame of type %d with %d bytes; it has %d to %d", ErrProtocol, t, n, least, most)
+		return 0, nil, fmt.Errorf("%w: a frame of type %d has %d bytes, expected %d to %d", ErrProtocol, t, n, least, most)
 	}
 	payload, err := framing.ReadN(r, int(n))
 	return t, payload, err
@@ -150,7 +150,7 @@ func (n Name) String() string {
 
 func (n Name) check() error {
 	if n.Attempt == 0 || n.Server.IsZero() {
-		return fmt.Errorf("%w: attempts count from 1 and the zero server id has no archive", ErrProtocol)
+		return fmt.Errorf("%w: the attempt number and the server id must not be zero", ErrProtocol)
 	}
 	return nil
 }

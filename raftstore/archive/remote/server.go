@@ -58,7 +58,7 @@ func NewServer(b Backend, log *slog.Logger) *Server {
 	if log == nil {
 		log = slog.New(slog.DiscardHandler)
 	}
-	room := &httpserver.Room{Name: "clients that write no archive", Conns: roomConns, Bytes: roomBytes, Log: log}
+	room := &httpserver.Room{Name: "clients that are not writing an archive", Conns: roomConns, Bytes: roomBytes, Log: log}
 	return &Server{backend: b, log: log, room: room, conns: map[net.Conn]bool{}, inUse: map[Name]bool{}}
 }
 
@@ -124,7 +124,7 @@ func (s *Server) interrupt() {
 	defer s.mu.Unlock()
 	s.ended = true
 	if n := len(s.inUse); n > 0 {
-		s.log.Warn("stopping while stores write here: they stop for good", "archives", n)
+		s.log.Warn("shutting down while nodes are writing archives; their Raft stores will stop permanently", "archives", n)
 	}
 	for conn := range s.conns {
 		conn.SetReadDeadline(time.Now())
@@ -203,7 +203,7 @@ func (s *Server) serve(ctx context.Context, conn net.Conn, guest *httpserver.Gue
 	log := s.log.With("from", conn.RemoteAddr().String())
 	t, payload, err := s.next(conn, conn, firstTime, frameCreate, frameRecords, frameList)
 	if err != nil {
-		log.Debug("a connection without a request", "reason", err)
+		log.Debug("connection sent no valid request", "reason", err)
 		return
 	}
 	name, err := parseHello(payload)
@@ -226,7 +226,7 @@ func (s *Server) serve(ctx context.Context, conn net.Conn, guest *httpserver.Gue
 		err = errStopping
 	}
 	if err != nil {
-		log.Warn("the connection ends", "reason", err)
+		log.Warn("closing the connection", "reason", err)
 		refuse(conn, err)
 	}
 }
@@ -241,7 +241,7 @@ func (s *Server) take(name Name) error {
 		return ErrExists
 	}
 	if len(s.inUse) >= maxWriters {
-		return fmt.Errorf("the archive server writes %d archives, and takes no more at a time", maxWriters)
+		return fmt.Errorf("the archive server has reached its limit of %d open archives", maxWriters)
 	}
 	s.inUse[name] = true
 	return nil
@@ -266,7 +266,7 @@ func (s *Server) keep(conn net.Conn, r io.Reader, name Name, log *slog.Logger) e
 		return err
 	}
 	if !closed {
-		log.Info("the client is gone", "records", held)
+		log.Info("the client disconnected without closing its archive", "records", held)
 		return nil
 	}
 	log.Info("the archive is closed", "records", held)
@@ -282,7 +282,7 @@ func (s *Server) receive(conn net.Conn, r io.Reader, name Name, log *slog.Logger
 	if err != nil {
 		return 0, false, err
 	}
-	log.Info("a new archive")
+	log.Info("created an archive")
 	if err := write(conn, appendCount(nil, frameDone, 0)); err != nil {
 		return 0, false, errors.Join(err, archive.Close())
 	}
@@ -311,7 +311,7 @@ func (s *Server) follow(conn net.Conn, r io.Reader, archive raftstore.Archive, l
 			continue
 		}
 		if count(payload) != held {
-			return held, false, fmt.Errorf("%w: the client has sent %d records, %d are here", ErrProtocol, count(payload), held)
+			return held, false, fmt.Errorf("%w: the client reports %d records, but %d were received", ErrProtocol, count(payload), held)
 		}
 		if t == frameClose {
 			return held, true, nil
@@ -351,7 +351,7 @@ func (s *Server) do(archive raftstore.Archive, t frameType, log *slog.Logger) er
 		return archive.Cut()
 	case frameDrop:
 		if err := archive.Drop(); err != nil {
-			log.Warn("the archive was not trimmed and goes on growing", "reason", err)
+			log.Warn("the archive could not be trimmed and will keep growing", "reason", err)
 			return &keptError{ServerError{Text: err.Error()}}
 		}
 	}
