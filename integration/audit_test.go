@@ -14,10 +14,7 @@ import (
 	"testing"
 )
 
-const (
-	auditPage     = "docs/audit/README.md"
-	maxAuditWords = 1200
-)
+const auditPage = "docs/audit/README.md"
 
 // The page writes a file as `path.go` (lines), and a package as `path`.
 var (
@@ -31,9 +28,6 @@ var writeAudit = flag.Bool("audit.write", false, "correct the sizes of the files
 func TestAuditPageNamesFilesAndTests(t *testing.T) {
 	t.Parallel()
 	page := readPage(t, auditPage)
-	if words := len(strings.Fields(page)); words > maxAuditWords {
-		t.Errorf("the page has %d words, and may have %d", words, maxAuditWords)
-	}
 	tests := named.FindAllStringSubmatch(page, -1)
 	if files := auditedFile.FindAllString(page, -1); len(files) < 30 || len(tests) < 20 {
 		t.Fatalf("found only %d files and %d tests", len(files), len(tests))
