@@ -104,6 +104,7 @@ type openFlags struct {
 
 func diskOpenCommand(s *cli.Streams, source Source) *cobra.Command {
 	var f openFlags
+	var retry bool
 	cmd := &cobra.Command{
 		Use: "open DEVICE NAME", Short: "Make an encrypted disk available as /dev/mapper/NAME",
 		Long: `Gets the disk's key from the cluster, which gives it to this guest's code on any machine, and opens the disk. So a disk opens
@@ -117,13 +118,40 @@ An empty disk is formatted with --format-if-empty, and one that holds anything a
 If the approvers have disabled the disk's version, the command waits until they enable it. With a --timeout below 15m it fails at once.`,
 		Example: "  claviger disk open /dev/vdb data --format-if-empty --mkfs ext4\n  mount /dev/mapper/data /srv",
 		Args:    cobra.ExactArgs(2),
-		RunE:    func(cmd *cobra.Command, args []string) error { return f.run(cmd.Context(), args[0], args[1]) },
+		RunE: func(cmd *cobra.Command, args []string) error {
+			open := func() error { return f.run(cmd.Context(), args[0], args[1]) }
+			if retry {
+				return retryUntilReleased(cmd.Context(), s.Err, open)
+			}
+			return open()
+		},
 	}
 	f.register(s, source, cmd, startTimeout)
 	f.form.register(cmd)
 	cmd.Flags().BoolVar(&f.format, "format-if-empty", false, "make a new encrypted disk if there are only zeros on it")
 	cmd.Flags().BoolVar(&f.discard, "allow-discards", false, "tell the disk which blocks are free: spares space, and the host learns which are used")
+	cmd.Flags().BoolVar(&retry, "retry", false, "keep trying while the cluster is unreachable or refuses the key")
 	return cmd
+}
+
+// errNoDiskKey marks failures that a change in the cluster or the network can resolve.
+var errNoDiskKey = errors.New("no key for this disk")
+
+// retryUntilReleased repeats open until the cluster releases the key. Nobody can log in to a guest to restart a failed unit.
+func retryUntilReleased(ctx context.Context, log io.Writer, open func() error) error {
+	const pause = 30 * time.Second
+	for {
+		err := open()
+		if ctx.Err() != nil || !errors.Is(err, errNoDiskKey) && !errors.Is(err, context.DeadlineExceeded) {
+			return err
+		}
+		fmt.Fprintf(log, "claviger: %s\nclaviger: trying again in %s\n", cli.Plain(err.Error()), pause)
+		select {
+		case <-ctx.Done():
+			return err
+		case <-time.After(pause):
+		}
+	}
 }
 
 func (f *openFlags) run(ctx context.Context, device, mapped string) error {
@@ -260,7 +288,7 @@ func (k *session) unlock(ctx context.Context, v *luks.Volume, device, name strin
 		}
 		key, err := k.slotKey(ctx, v, &s.Binding, device)
 		if err != nil {
-			return fmt.Errorf("%s: no key for this disk: %w", device, err)
+			return fmt.Errorf("%s: %w: %w", device, errNoDiskKey, err)
 		}
 		defer key.Destroy()
 		return use(s, key)

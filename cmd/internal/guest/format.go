@@ -114,7 +114,7 @@ func (f *formatFlags) format(ctx context.Context, s *cli.Streams, k *session, de
 	}
 	key, reply, err := k.newDiskKey(ctx, name)
 	if err != nil {
-		return fmt.Errorf("%s: no key for this disk: %w", device, err)
+		return fmt.Errorf("%s: %w: %w", device, errNoDiskKey, err)
 	}
 	defer key.Destroy()
 	h, err := luks.Format(ctx, device, bindingOf(&reply), key, f.integrity)

@@ -9,9 +9,11 @@ import (
 	"fmt"
 	"io/fs"
 	"path/filepath"
+	"runtime"
 	"time"
 
 	"github.com/spf13/cobra"
+	"golang.org/x/sys/cpu"
 
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/cmd/internal/cli"
@@ -67,6 +69,10 @@ func (h *Hardware) Register(cmd *cobra.Command) {
 
 // Open implements Source.
 func (h *Hardware) Open(context.Context) (*platform.Place, string, error) {
+	// The host chooses the CPU model. Without any one of these features, Go falls back to lookup tables for AES or GCM.
+	if x := &cpu.X86; runtime.GOARCH == "amd64" && !(x.HasAES && x.HasPCLMULQDQ && x.HasSSE41 && x.HasSSSE3) {
+		return nil, "", errors.New("the processor has no AES instructions, so keys could leak to the host through its caches: choose a CPU model with AES-NI, PCLMULQDQ, SSSE3 and SSE4.1")
+	}
 	c, _, err := config.Load[Config](h.config)
 	if err != nil && (h.config != configFile || !errors.Is(err, fs.ErrNotExist)) {
 		return nil, "", &cli.UsageError{Err: err}

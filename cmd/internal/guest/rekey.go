@@ -19,6 +19,7 @@ import (
 func diskRekeyCommand(s *cli.Streams, source Source) *cobra.Command {
 	var f diskFlags
 	var from string
+	var samePolicy bool
 	cmd := &cobra.Command{
 		Use: "rekey DEVICE NAME", Short: "Have the newest version of its key open a disk, and no older one",
 		Long: `Adds the newest version of the key, sees that it opens the disk, and removes all older ones. Whenever this is interrupted, the disk
@@ -36,7 +37,7 @@ disable' or 'claviger key retire' ends the old key. Run the command for each clo
 				return err
 			}
 			return f.open(cmd.Context(), func(ctx context.Context, k *session) error {
-				k.rekeying = true
+				k.rekeying = !samePolicy
 				if from != "" {
 					c, err := policy.ReadConstraint(from)
 					if err != nil {
@@ -55,6 +56,8 @@ disable' or 'claviger key retire' ends the old key. Run the command for each clo
 	}
 	f.register(s, source, cmd, time.Minute)
 	cmd.Flags().StringVar(&from, "from", "", "`POLICY:<id>` that the disk belongs to so far, if it is another one of yours")
+	cmd.Flags().BoolVar(&samePolicy, "same-policy", false, "refuse a disk that is not already bound to this guest's policy; use it whenever the command runs unattended")
+	cmd.MarkFlagsMutuallyExclusive("from", "same-policy")
 	return cmd
 }
 

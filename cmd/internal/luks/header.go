@@ -3,6 +3,7 @@
 package luks
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -120,6 +121,19 @@ func (h *Header) store(order parts) error {
 		}
 	}
 	return f.Close()
+}
+
+// metadataIsStored reports whether the disk durably has both copies of the metadata as they are in memory.
+func (h *Header) metadataIsStored() bool {
+	f, err := os.Open(h.device)
+	if err != nil {
+		return false
+	}
+	defer f.Close()
+	stored, wanted := make([]byte, 2*metadataSize), make([]byte, 2*metadataSize)
+	_, diskErr := f.ReadAt(stored, 0)
+	_, copyErr := h.copy.ReadAt(wanted, 0)
+	return errors.Join(diskErr, copyErr, f.Sync()) == nil && bytes.Equal(stored, wanted)
 }
 
 // opens reports whether a key opens a slot of the copy.

@@ -137,6 +137,10 @@ func (v *Volume) Keep(ctx context.Context, stays Slot, key secret.Key) error {
 			return err
 		}
 	}
+	// A timer calls this daily. One slot is not enough to skip the write: an interrupted run may have left an old copy of the metadata.
+	if len(v.Slots) == 1 && v.header.metadataIsStored() {
+		return nil
+	}
 	return v.header.store(keysLast)
 }
 

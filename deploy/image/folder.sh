@@ -1,0 +1,94 @@
+# The part of deploy/image/build that builds a guest from a user's folder. docs/reference/guest.md describes the folder.
+# shellcheck shell=bash disable=SC2154
+declare -A settings
+
+# read_settings reads image.conf. The values of a repeated setting become separate lines.
+read_settings() {
+  local file=$folder/image.conf number=0 line key value word words pattern expected
+  [ -f "$file" ] || fail "$file is missing. Create it with a line such as 'packages = nginx'"
+  [ "$(wc -c <"$file")" -le 65536 ] || fail "$file is larger than 64 KiB"
+  ! grep -qaP '\x00' "$file" || fail "$file contains NUL bytes, as UTF-16 does. Save it as UTF-8"
+  while read -r line || [ -n "$line" ]; do
+    number=$((number + 1))
+    [ -n "$line" ] || continue
+    [[ $line =~ ^([a-z_]+)[[:space:]]*=[[:space:]]*(.+)$ ]] || fail "$file:$number: expected 'setting = value', found ${line@Q}"
+    key=${BASH_REMATCH[1]} value=${BASH_REMATCH[2]}
+    case $key in
+      packages) pattern='[a-z0-9][a-zA-Z0-9.+:~=-]+' expected='names of Debian packages, separated by spaces' ;;
+      persist | ephemeral) pattern='/(var|opt|home)(/\.?[a-zA-Z0-9_][a-zA-Z0-9_.@+-]*)+/?' expected='directories below /var, /opt or /home' ;;
+      remove | disk) pattern='(/\.?[^/.,][^/,]*)+/?' expected='an absolute path' ;;
+      console_logs) pattern='all|system' expected='all or system' ;;
+      time_servers) pattern='[a-zA-Z0-9.:-]+' expected='host names or addresses, separated by spaces' ;;
+      allow | keep | disk_options | measure) pattern="[^\"']+" expected='words without quotes' ;;
+      *) fail "$file:$number: unknown setting '$key'. docs/reference/guest.md lists the settings" ;;
+    esac
+    read -ra words <<<"$value"
+    for word in "${words[@]}"; do
+      [[ $word =~ ^($pattern)$ ]] || fail "$file:$number: $key takes $expected, not ${word@Q}"
+    done
+    settings[$key]+=${words[*]%/}$'\n'
+    [[ ! $key =~ ^(disk|console_logs)$ || $(values "$key" | wc -l) = 1 ]] || fail "$file:$number: $key takes only one value"
+  done < <(LC_ALL=C sed '1s/^\xef\xbb\xbf//; s/\r$//; s/\r/\n/g' "$file" | LC_ALL=C sed 's/#.*//')
+}
+
+# values SETTING [SEPARATOR] prints the words of a setting, by default one on each line.
+values() { printf %s "${settings[$1]-}" | tr ' \n' "${2:-\n}"; }
+
+check_folder() {
+  local name
+  read_settings
+  for name in etc usr var opt; do
+    [ ! -e "$folder/$name" ] || fail "$folder/$name would not be part of the image. Move it to $folder/files/$name"
+  done
+  [ -x "$programs/claviger" ] || fail "$programs/claviger is missing. Use --programs to name the folder with Claviger's binaries"
+  [ -z "$dev" ] || return 0
+  [ -x "$programs/claviger-guest" ] || fail "$programs/claviger-guest is missing. Install it beside claviger, or use --programs"
+  grep -qsE '^[^#]*POLICY:[0-9a-f]{64}' "$folder/files/etc/claviger/guest.yaml" ||
+    fail "a production image needs 'policy: POLICY:<id>' in $folder/files/etc/claviger/guest.yaml, and cluster.json beside it. To try the image without them, add --dev"
+}
+
+# stage_folder turns the folder into a tree of files and options for mkosi.
+stage_folder() {
+  local tree=$work/deploy/image/folder key
+  local ours=$tree/usr/lib/claviger disk=$tree/usr/lib/systemd/system/claviger-disk@data.service.d/image.conf
+  mkdir -p "$ours/settings" "${disk%/*}" "$tree/usr/lib/systemd/timesyncd.conf.d"
+  for key in persist ephemeral allow keep; do values $key >"$ours/settings/$key"; done
+  echo '[Service]' >"$disk"
+  [ -z "${settings[disk_options]-}" ] || echo "Environment=\"OPTIONS=$(values disk_options ' ')\"" >>"$disk"
+  [ -z "${settings[packages]-}" ] || options+=("--package=$(values packages | paste -sd,)")
+  [ -z "${settings[remove]-}" ] || options+=("--remove-files=$(values remove | paste -sd,)")
+  if [ -n "$dev" ]; then
+    cp -R "$work/deploy/image/dev/." "$tree"
+    cp "$programs/claviger" "$ours/claviger-sim"
+    mv "$ours/simulate" "$work/dist/linux-amd64/claviger-guest"
+    removed+=(systemd.import_credentials=no)
+    # The drivers for TDX and SEV-SNP are modules. Those for a TPM are built into the kernel.
+    options+=('--remove-files=/usr/lib/modules/*/kernel/drivers/virt/coco')
+    options+=('--kernel-command-line=initcall_blacklist=tpm_init,init_tis,crb_acpi_driver_init norandmaps')
+  else
+    install "$programs/claviger-guest" "$work/dist/linux-amd64"
+    [ -z "${settings[disk]-}" ] || echo "Environment=DEVICE=$(values disk)" >>"$disk"
+    [ -z "${settings[time_servers]-}" ] || printf '[Time]\nNTP=%s\n' "$(values time_servers ' ')" >"$tree/usr/lib/systemd/timesyncd.conf.d/image.conf"
+    [ "$(values console_logs)" = all ] || removed+=(systemd.journald.forward_to_console=yes)
+  fi
+  [ ! -e "$folder/files" ] || cp -R "$folder/files/." "$tree"
+  chmod -R u=rwX,go=rX,a-s "$tree" # the measurements must not depend on the user's umask
+  options+=("--extra-tree=$inside/deploy/image/folder")
+}
+
+# print_next_steps prints the boot command of a development image, or the measurements and policy lines of a production image.
+print_next_steps() {
+  local flags
+  if [ -n "$dev" ]; then
+    printf '\nThis development image has a root shell and protects nothing. While "claviger dev" runs, boot it with:\n\n  %q %q\n' "${0%build}boot" "$folder"
+    return
+  fi
+  [ -n "${settings[time_servers]-}" ] || echo "warning: image.conf has no time_servers, so the guest's clock will drift" >&2
+  "$programs/claviger-guest" --check "$folder/files/etc/claviger/guest.yaml" >&2 || echo "warning: the guest cannot obtain keys with this guest.yaml" >&2
+  [ -n "${settings[measure]-}" ] || echo "image.conf has no 'measure' setting, so these measurements are for AWS."
+  out=$(realpath "$out") programs=$(realpath "$programs")
+  while read -ra flags; do
+    printf '\nMeasurements for %s:\n' "${flags[*]}"
+    (cd "$folder" && "$programs/claviger" measure "$out/claviger.efi" "${flags[@]/#claviger.raw/"$out/claviger.raw"}")
+  done < <(grep . <<<"${settings[measure]:---kind nitro-tpm}")
+}
