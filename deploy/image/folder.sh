@@ -76,6 +76,14 @@ stage_folder() {
   options+=("--extra-tree=$inside/deploy/image/folder")
 }
 
+# logged runs a command with its output in build.log, so that thousands of lines do not bury the warnings.
+logged() {
+  echo "Building $out/claviger.raw. The log is $out/build.log."
+  ! "$@" >"$out/build.log" 2>&1 </dev/null || return 0
+  grep '^error: ' "$out/build.log" >&2 || tail -n 15 "$out/build.log" | cut -c-200 >&2
+  fail "the build failed; see $out/build.log"
+}
+
 # print_next_steps prints the boot command of a development image, or the measurements and policy lines of a production image.
 print_next_steps() {
   local flags

@@ -11,6 +11,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -136,4 +138,38 @@ func TestGuestThatAsksForIntegrityRefusesADiskWithout(t *testing.T) {
 			t.Errorf("disk %s: exit code %d:\n%s", verb, code, out)
 		}
 	}
+}
+
+// The timer's command must not bind a disk of the bare image to the policy, and must not write to a disk that is up to date.
+func TestUnattendedRekey(t *testing.T) {
+	atlength.Only(t)
+	s := newDiskSite(t)
+	guest := s.launch("honest")
+	if code, out := s.command(guest, "", "format", s.disk, "data"); code != 0 {
+		t.Fatal(out)
+	}
+	written := must(os.Stat(s.disk))(t).ModTime()
+	other := strings.Replace(sim.Image{Kind: enclave.TDX, Name: "shop"}.Constraint(), "SEC:STALE", "SEC:SECURE", 1)
+	if code, out := s.command(guest, other, "rekey", "--same-policy", s.disk, "data"); code != 1 || !strings.Contains(out, "bound only to this image") {
+		t.Errorf("exit code %d:\n%s", code, out)
+	}
+	if code, out := s.command(guest, "", "rekey", "--same-policy", s.disk, "data"); code != 0 || !must(os.Stat(s.disk))(t).ModTime().Equal(written) {
+		t.Errorf("exit code %d, or the header was written:\n%s", code, out)
+	}
+}
+
+func TestRetryOutlastsAnHourButNotAForeignDisk(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var log strings.Builder
+		began, k := time.Now(), &session{timeout: startTimeout, endpoints: []string{"kds.example:7201"}, warn: func(string) {}}
+		err := retryUntilReleased(t.Context(), &log, func() error {
+			if time.Since(began) > time.Hour {
+				return errOtherCluster
+			}
+			return k.within(t.Context(), func(ctx context.Context) error { <-ctx.Done(); return ctx.Err() })
+		})
+		if err != errOtherCluster || strings.Count(log.String(), "did not answer at kds.example:7201") != 4 {
+			t.Errorf("%v\n%s", err, &log)
+		}
+	})
 }

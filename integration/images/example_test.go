@@ -1,0 +1,169 @@
+//go:build linux
+
+package images
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/claviger/claviger/internal/testing/atlength"
+)
+
+const (
+	guestGuide  = "how-to/guests.md"
+	exampleNote = "The safe is behind the painting"
+	onDev       = "unset CLAVIGER_SIM\n" // the commands find 'claviger dev' by themselves
+	devApprover = " --key claviger-dev/dev-approver"
+)
+
+// fakeTimeServer answers with the client's own time.
+const fakeTimeServer = `exec perl -MIO::Socket -e '$s = IO::Socket::INET->new(LocalAddr => "127.0.0.1:123", Proto => "udp") or die;
+	$s->send(pack("C4 x12", 0x24, 1, 6, 236) . substr($q, 40, 8) x 4) while $s->recv($q, 48)'`
+
+// buildExample builds a copy of examples/postgres, after a script has changed it. It returns what the build has printed.
+func (s *site) buildExample(name, change, options string) string {
+	program(s.t, "claviger-guest")
+	return output(s.t, exec.Command("bash", "-ec", fmt.Sprintf(`cd %s; mkdir -p "$0/files/etc/claviger"; cp -RT examples/postgres "$0"; (cd "$0"; %s)
+		deploy/image/build --programs "$1" --tools "$2" %s "$0"`, checkout, change, options),
+		filepath.Join(s.dir, name), filepath.Dir(program(s.t, "claviger")), toolsFolder(s.t)))
+}
+
+func (s *site) bootExample(occasion, qemu string) *machine {
+	boot, err := filepath.Abs(checkout + "/deploy/image/boot")
+	check(s.t, err)
+	cmd := s.command("bash", "-c", onDev+`exec "$0" notes --port 8443:443 -- `+qemu, boot)
+	keyboard, err := cmd.StdinPipe()
+	check(s.t, err)
+	s.transcribe("# %s", occasion)
+	return &machine{site: s, keyboard: keyboard, process: start(s.t, cmd, filepath.Join(s.logs(), occasion+".log"))}
+}
+
+// request runs a curl command of the guide. Command 0 inserts the note, and command 1 reads it.
+func (m *machine) request(command int) {
+	m.waitFor(`Started postgresql`)
+	m.waitFor(`Started nginx`)
+	find(m.t, m.site.run(commandsOf(m.t, guestGuide, "4. Store a note")[command]), "^("+exampleNote+")\n$")
+}
+
+// TestExampleGuest follows the guide, and reads a row back after a reboot, an image update and a rotation.
+func TestExampleGuest(t *testing.T) {
+	atlength.Release(t)
+	s := newSite(t)
+	t.Parallel()
+	s.background(fakeTimeServer)
+	s.background(onDev + "exec claviger dev").waitFor(`Interrupt to stop`)
+	policy := find(t, s.runAfter(onDev, strings.Join(commandsOf(t, guestGuide, "2. Start a development cluster"), "\n")), `(POLICY:[0-9a-f]{64})`)
+	if out := s.buildExample("notes", ":", "--dev"); strings.Contains(out, "Measurements") || strings.Contains(out, "image.conf") {
+		t.Errorf("the development build has printed measurements or warnings:\n%s", out)
+	}
+	s.bootDevelopmentImage()
+
+	// The update is a production image, with the simulator added as one of the user's files.
+	s.buildExample("update", `echo 'time_servers = 10.0.2.2' >>image.conf; cd files
+		echo policy: `+policy+` >etc/claviger/guest.yaml
+		cp "$1/claviger" ../../claviger-dev/world.json etc/claviger
+		sed s/127.0.0.1/10.0.2.2/g ../../claviger-dev/cluster.json >etc/claviger/cluster.json
+		printf '#!/bin/sh\nexec /etc/claviger/claviger "$@" --sim /etc/claviger/world.json --machine vm --image notes --image-version 2 --policy `+policy+`' |
+			install /dev/stdin usr/local/bin/claviger
+		printf '[Service]\nExecStart=cat /private-log\n[Install]\nWantedBy=multi-user.target\n' >etc/systemd/system/broken.service`, "--with norandmaps")
+	s.mustTry("mv update/out/claviger.raw notes/out-dev")
+	s.runAfter(onDev, "claviger key rotate dev/notes"+devApprover)
+	m := s.bootExample("update", "")
+	s.runAfter(onDev, m.waitFor(`(claviger policy allow .*) --key KEY`)[1]+devApprover)
+	m.request(1)
+	m.waitFor(`Contacted time server 10.0.2.2`)
+	m.waitFor(`broken.service: Main process exited, code=exited, status=1`)
+	m.waitFor(`Finished claviger-disk-rekey@data`)
+	m.cutPower()
+	if strings.Contains(m.console(), "private-log") {
+		t.Error("a service's log is on the console of a production image")
+	}
+
+	s.runAfter(onDev, "claviger key disable dev/notes --counter 1"+devApprover)
+	m = s.bootExample("rotation", "")
+	m.request(1)
+	m.cutPower()
+	s.run(fmt.Sprintf("grep -rlF %q . %q/*.log && exit 1; [ $? = 1 ]", exampleNote, s.logs()))
+}
+
+// bootDevelopmentImage inserts the note, and uses the shell to look at the guest.
+func (s *site) bootDevelopmentImage() {
+	m := s.bootExample("first", "-chardev socket,id=tpm,path="+startTPM(s.t, s.private, "sha256").socket+
+		" -tpmdev emulator,id=tpm,chardev=tpm -device tpm-crb,tpmdev=tpm -blockdev null-co,node-name=a -device nvme,drive=a,serial=vol01"+
+		" -blockdev null-co,node-name=g -device virtio-scsi -device scsi-hd,drive=g,vendor=Google,serial=logs")
+	m.request(0)
+	find(s.t, s.run("curl -si --cacert ca.pem --user notes:wrong https://localhost:8443"), `(403 Forbidden)`)
+	m.typeIn("fallocate -l 1G /srv/full; systemctl restart claviger-space\n")
+	m.waitFor(`/srv is 100% full`)
+	m.typeIn("rm /srv/full; echo drivers=$(find /dev /usr/lib/modules -name 'tpm*[0-9]' -o -name '???-guest.ko*' | wc -l) " +
+		"$(findmnt -no OPTIONS /var/lib/postgresql) /dev/disk/by-id/* | systemd-cat; poweroff\n")
+	m.waitFor(`drivers=0 \S*noexec.*/google-logs .*/nvme-Amazon_Elastic_Block_Store_vol01 `)
+	m.waitFor(`reboot: Power down`)
+	m.cutPower()
+
+	s.run("truncate --size 2G notes/out-dev/data.raw")
+	m = s.bootExample("reboot", "")
+	m.request(1)
+	// The next image must cope with files whose owner has another number.
+	m.typeIn("df -h /srv | systemd-cat; systemctl stop postgresql; chown -R 4242:4242 /var/lib/postgresql; poweroff\n")
+	m.waitFor(`/dev/mapper/data +2.0G`)
+	m.waitFor(`reboot: Power down`)
+	m.cutPower()
+}
+
+// TestProductionExample builds the example twice, searches it for the simulator and a login, and boots it on unsuitable machines.
+func TestProductionExample(t *testing.T) {
+	atlength.Release(t)
+	s := newSite(t)
+	t.Parallel()
+	const configure = "printf 'policy: POLICY:%064d\n' 1 >files/etc/claviger/guest.yaml"
+	s.transcribe("%s", find(t, s.buildExample("one", configure, ""), `(?s)(\w+  claviger.raw\n.*NITROTPM:.*allow:.*)`))
+	s.buildExample("two", configure+`; chmod -R go= .; sed -i '1s/^/\xef\xbb\xbf/; s/$/ \r/' image.conf`, "")
+	s.run("diff -rs --exclude build.log one/out two/out")
+
+	raw := filepath.Join(s.dir, "one/out/claviger.raw")
+	s.mustTry(fmt.Sprintf("tail -c +%d %s >root.erofs; fsck.erofs --extract=root root.erofs", partitionStart(t, raw, 1)+1, raw))
+	if found := s.run(`grep -qF claviger/enclave/sim. "$(command -v claviger)" # the search can succeed
+		cmp root/usr/bin/claviger "$(command -v claviger-guest)"
+		grep -rlF claviger/enclave/sim. root || true
+		grep -rlE '^StandardInput=tty|^ExecStart=.*(getty|sulogin)' root/{etc,usr/lib}/systemd || true
+		grep -v '^[^:]*:[*!]' root/etc/shadow || true
+		find root -name sshd -o -name 'claviger-dev*' -o -name '*getty-generator' -o -name '*debug-generator'`); found != "" {
+		t.Errorf("the production image has a simulator or a login:\n%s", found)
+	}
+	for cpu, message := range map[string]string{"Nehalem": "the processor has no AES", "Westmere": "waiting for the disk /dev/disk/by-id/virtio-data"} {
+		m := s.boot(hardware{name: "notes", image: raw, args: []string{"-cpu", cpu + ",+rdrand"}})
+		s.transcribe("# %s", m.waitFor(message + `.*\n`)[0])
+		m.cutPower()
+	}
+}
+
+// TestGuestContents runs the build's check on small trees, without and with the setting that its message suggests.
+func TestGuestContents(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	for _, c := range []struct{ file, text, setting, value string }{
+		{"etc/tls.key", "-----BEGIN EC PRIVATE KEY-----\r\n", "allow", "/etc/tls.key"},
+		{"etc/account.json", `"-----BEGIN PRIVATE KEY-----\n` + strings.Repeat("A", 64), "allow", "/etc/account.json"},
+		{"usr/sbin/sshd", "#!", "allow", "sshd"},
+		{"usr/bin/cloud-init", "#!", "allow", "cloud-init"},
+		{"var/lib/redis/dump", "", "persist", "/var/lib/redis"},
+		{"etc/systemd/system/a.service", "DynamicUser=yes\nStateDirectory=a\n", "ephemeral", "/var/lib/private/a"},
+	} {
+		root := t.TempDir()
+		writeFile(t, filepath.Join(root, c.file), c.text)
+		for _, accepted := range []bool{false, true} {
+			cmd := exec.Command("sh", "-ec", checkout+`/deploy/image/guest.check; find "$OUTPUTDIR" -type f -exec cat {} +`)
+			cmd.Env = append(os.Environ(), "BUILDROOT="+root, "OUTPUTDIR="+t.TempDir())
+			out, err := cmd.CombinedOutput()
+			if strings.Contains(string(out), c.setting+" = "+c.value+"'") == accepted || (err == nil) != (accepted || c.setting != "allow") {
+				t.Errorf("%s, accepted %v: %v\n%s", c.file, accepted, err, out)
+			}
+			writeFile(t, filepath.Join(root, "usr/lib/claviger/settings", c.setting), c.value+"\n")
+		}
+	}
+}
