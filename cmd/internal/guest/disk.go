@@ -24,7 +24,7 @@ const diskPurpose = "raw/32"
 
 // DiskCommand opens encrypted disks with keys of a cluster.
 func DiskCommand(s *cli.Streams, source func() Source) *cobra.Command {
-	return cli.Group("disk", "Open an encrypted disk with a key that only this guest's code gets",
+	return cli.Group("disk", "Manage a guest's encrypted disks",
 		diskOpenCommand(s, source()), diskFormatCommand(s, source()), diskTestCommand(s, source()), diskRekeyCommand(s, source()), diskStatusCommand(s), diskCloseCommand(s))
 }
 
@@ -42,7 +42,7 @@ func (f *diskFlags) register(s *cli.Streams, source Source, cmd *cobra.Command, 
 // keyName returns the name of the key for a disk that is called name.
 func (f *diskFlags) keyName(name string) (string, error) {
 	if strings.ContainsAny(name, "/ ") || strings.HasPrefix(name, "-") || len(name) > 100 {
-		return "", cli.Usagef("%q cannot be the name of a disk: it will be /dev/mapper/NAME", name)
+		return "", cli.Usagef("%q cannot be the name of a disk: use up to 100 characters, without slashes, spaces or a leading dash", name)
 	}
 	if f.key != "" {
 		return f.key, nil
@@ -82,9 +82,9 @@ func printDisk(s *cli.Streams, v *luks.Volume, device, done string, formatted bo
 		row("key", "%s, version %d.%d, of cluster %s", b.Name, b.Version.Generation, b.Version.Counter, b.ClusterID)
 		row("bound to", "%s", b.Constraint)
 		if out.Integrity {
-			row("integrity", "changed data are noticed; an older copy of the disk is not")
+			row("integrity", "modified data is detected; a rollback is not")
 		} else {
-			row("integrity", "none: the host can damage data without a sign")
+			row("integrity", "none: the host can corrupt data undetected")
 		}
 		if out.Others > 0 {
 			row("attention", "%d more key slots open it without the cluster", out.Others)
@@ -107,15 +107,15 @@ func diskOpenCommand(s *cli.Streams, source Source) *cobra.Command {
 	var retry bool
 	cmd := &cobra.Command{
 		Use: "open DEVICE NAME", Short: "Make an encrypted disk available as /dev/mapper/NAME",
-		Long: `Gets the disk's key from the cluster, which gives it to this guest's code on any machine, and opens the disk. So a disk opens
-wherever it is moved to or restored, and to nobody else. The disk says itself which version of which key it needs.
+		Long: `Requests the key version that the disk's header names from the cluster, and opens the disk. The key does not depend on the
+machine, so you can move or restore the disk to another one.
 
 The host could attach a disk whose key it knows. Therefore the command opens only disks of the policy that the configuration or --policy
 names. Without a policy, it opens only disks of exactly this image. With --integrity, it refuses a disk that has no checksums.
 
-An empty disk is formatted with --format-if-empty, and one that holds anything at all never.
+--format-if-empty formats an empty disk. A disk that contains data is never formatted.
 
-If the approvers have disabled the disk's version, the command waits until they enable it. With a --timeout below 15m it fails at once.`,
+If the disk's key version is disabled, the command waits until the approvers enable it. With a --timeout below 15m it fails at once.`,
 		Example: "  claviger disk open /dev/vdb data --format-if-empty --mkfs ext4\n  mount /dev/mapper/data /srv",
 		Args:    cobra.ExactArgs(2),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -128,8 +128,8 @@ If the approvers have disabled the disk's version, the command waits until they 
 	}
 	f.register(s, source, cmd, startTimeout)
 	f.form.register(cmd)
-	cmd.Flags().BoolVar(&f.format, "format-if-empty", false, "make a new encrypted disk if there are only zeros on it")
-	cmd.Flags().BoolVar(&f.discard, "allow-discards", false, "tell the disk which blocks are free: spares space, and the host learns which are used")
+	cmd.Flags().BoolVar(&f.format, "format-if-empty", false, "format the disk if it contains only zeros")
+	cmd.Flags().BoolVar(&f.discard, "allow-discards", false, "pass discards (TRIM) to the disk; this saves space, but shows the host which blocks are in use")
 	cmd.Flags().BoolVar(&retry, "retry", false, "keep trying while the cluster is unreachable or refuses the key")
 	return cmd
 }
@@ -205,16 +205,16 @@ func (f *openFlags) reportOpenDisk(k *session, v *luks.Volume, device, name stri
 	if err := errors.Join(err, requireIntegrity(f.form.integrity, v, device)); err != nil {
 		return err
 	}
-	return printDisk(f.s, v, device, "it was open", false)
+	return printDisk(f.s, v, device, "already open", false)
 }
 
 func diskTestCommand(s *cli.Streams, source Source) *cobra.Command {
 	var f diskFlags
 	var integrity bool
 	cmd := &cobra.Command{
-		Use: "test DEVICE NAME", Short: "See whether this guest can open a disk, without changing it",
-		Long: `Gets the disk's key and tries it on the disk's header. Nothing is opened: this also works while the disk is in use, and with a
-file that holds a copy of a disk. The cluster learns which version the disk needs.`,
+		Use: "test DEVICE NAME", Short: "Check that this guest can open a disk, without changing it",
+		Long: `Requests the disk's key and tests it against the header, without opening the disk. This also works on a disk that is in use, and on
+a disk image file. The cluster records which key version the disk needs.`,
 		Example: "  claviger disk test /dev/vdb data", Args: cobra.ExactArgs(2),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			name, err := f.keyName(args[1])
@@ -241,19 +241,19 @@ file that holds a copy of a disk. The cluster learns which version the disk need
 
 func diskStatusCommand(s *cli.Streams) *cobra.Command {
 	return &cobra.Command{
-		Use: "status DEVICE", Short: "Show whose key opens a disk, and where it is open",
-		Long:    "Reads the disk's header. This needs neither the cluster nor a TDX guest.",
+		Use: "status DEVICE", Short: "Show a disk's key, policy and device mappings",
+		Long:    "Reads the disk's header. This needs neither the cluster nor a TEE.",
 		Example: "  claviger disk status /dev/vdb", Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return withVolume(cmd.Context(), args[0], func(v *luks.Volume) error { return printDisk(s, v, args[0], "a volume of Claviger", false) })
+			return withVolume(cmd.Context(), args[0], func(v *luks.Volume) error { return printDisk(s, v, args[0], "a Claviger volume", false) })
 		},
 	}
 }
 
 func diskCloseCommand(s *cli.Streams) *cobra.Command {
 	return &cobra.Command{
-		Use: "close NAME", Short: "Take /dev/mapper/NAME away",
-		Long:    "Closes a disk that is not mounted any more. Its key leaves the kernel's memory.",
+		Use: "close NAME", Short: "Close an encrypted disk and remove /dev/mapper/NAME",
+		Long:    "Closes a disk and erases its key from the kernel's memory. Unmount the disk first.",
 		Example: "  umount /srv && claviger disk close data", Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if err := luks.Close(cmd.Context(), args[0]); err != nil {

@@ -51,12 +51,12 @@ func diskFormatCommand(s *cli.Streams, source Source) *cobra.Command {
 	var f diskFlags
 	var form formatFlags
 	cmd := &cobra.Command{
-		Use: "format DEVICE NAME", Short: "Make an empty disk one that only this guest's code opens",
-		Long: `Formats a disk with LUKS2 and a key of the cluster. A disk that holds anything but zeros is refused, and there is no flag to do it all
-the same: erase it yourself.
+		Use: "format DEVICE NAME", Short: "Format an empty disk with a key from the cluster",
+		Long: `Formats a disk with LUKS2 and a key from the cluster. The command refuses a disk that contains data, and no flag overrides this.
+To reuse a disk, erase it first.
 
---integrity keeps a checksum of each sector that only the guest can make. Then the host cannot damage data without a read error. It can
-still put back an older copy of sectors or of the whole disk.`,
+--integrity stores an authenticated checksum for each sector, so that a change by the host causes a read error. The host can
+still roll back single sectors or the whole disk.`,
 		Example: "  claviger disk format /dev/vdb data", Args: cobra.ExactArgs(2),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			name, err := f.keyName(args[1])
@@ -187,7 +187,7 @@ func zero(ctx context.Context, s *cli.Streams, device string) error {
 		at += int64(n)
 		if part := at * 10 / size; part > said && !s.JSON {
 			said = part
-			fmt.Fprintf(s.Err, "%s: %d %% has its first checksums\n", device, 10*part)
+			fmt.Fprintf(s.Err, "%s: initializing checksums, %d%% done\n", device, 10*part)
 		}
 	}
 	return f.Sync()

@@ -51,7 +51,7 @@ type flags struct {
 func (f *flags) register(s *cli.Streams, source Source, cmd *cobra.Command, timeout time.Duration) {
 	f.s, f.source = s, source
 	source.Register(cmd)
-	cmd.Flags().StringVar(&f.policy, "policy", "", "what keys are bound to, such as `POLICY:<id>`; default that of the configuration, or exactly this image")
+	cmd.Flags().StringVar(&f.policy, "policy", "", "constraint that keys are bound to, such as `POLICY:<id>`; defaults to the configured policy, or else to exactly this image")
 	cmd.Flags().BoolVar(&f.requirePolicy, "require-policy", false, "refuse to work without a policy, because a new image or new firmware would lose the data")
 	cmd.Flags().DurationVar(&f.timeout, "timeout", timeout, "how long to try to reach the cluster")
 }
@@ -98,7 +98,7 @@ func (f *flags) open(ctx context.Context, use func(context.Context, *session) er
 	}
 	if f.requirePolicy && !strings.HasPrefix(s.policy, "POLICY:") {
 		return cli.Usagef("this guest has no policy, so a new image or new firmware would lose its data: write 'policy: POLICY:<id>' into %s. "+
-			"--require-policy=false goes on without one", configFile)
+			"To continue without a policy, pass --require-policy=false", configFile)
 	}
 	if s.client, err = holder.Client(place, 0); err != nil {
 		return err
@@ -114,9 +114,9 @@ func explained(err error, endpoints []string) error {
 	if !errors.Is(err, context.DeadlineExceeded) {
 		return err
 	}
-	do := "see whether its nodes run, and whether this machine has a network"
+	do := "check that its nodes are running, and that this machine can reach them"
 	if errors.Is(err, syscall.ECONNREFUSED) {
-		do = "nothing listens there: see whether its nodes run, and whether the cluster file has their addresses"
+		do = "nothing listens there: check that its nodes are running, and that the cluster file has their addresses"
 	}
 	return fmt.Errorf("no keys: the cluster did not answer at %s: %w; %s", strings.Join(endpoints, ", "), err, do)
 }

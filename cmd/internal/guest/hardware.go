@@ -64,7 +64,7 @@ type Hardware struct {
 // Register implements Source.
 func (h *Hardware) Register(cmd *cobra.Command) {
 	h.cmd = cmd
-	cmd.Flags().StringVar(&h.config, "config", configFile, "configuration `file`; without one cluster.json beside it counts")
+	cmd.Flags().StringVar(&h.config, "config", configFile, "configuration `file`; if the default file is missing, cluster.json in its directory is used")
 }
 
 // Open implements Source.
@@ -127,7 +127,7 @@ func (h *Hardware) cluster(c *Config) (*clusterfile.File, error) {
 	}
 	file, err := clusterfile.ReadPinned(name, pinned)
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, cli.Usagef("%w: put the cluster file of your operators there, it says where keys come from", err)
+		return nil, cli.Usagef("%w: get the cluster file from the cluster's operators, and put it there", err)
 	}
 	if err != nil {
 		return nil, &cli.UsageError{Err: err}

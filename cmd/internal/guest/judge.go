@@ -60,7 +60,7 @@ func differences(want, got string) string {
 		}
 	}
 	if len(out) == 0 {
-		return "it wants " + want
+		return "it requires " + want
 	}
 	return strings.Join(out, ", ")
 }
@@ -68,18 +68,18 @@ func differences(want, got string) string {
 var (
 	errOtherCluster = errors.New("the disk's key belongs to another cluster")
 	errOtherDisk    = errors.New("this is another disk")
-	errUnfinished   = errors.New("formatting this disk was interrupted, and nothing is on it yet: do it again, with --format-if-empty")
+	errUnfinished   = errors.New("formatting this disk was interrupted, so it has no data yet: run 'claviger disk open --format-if-empty' to format it again")
 )
 
 // judge refuses a disk whose key the host may have, too, or that is not the one that was asked for.
 func (k *session) judge(b *luks.Binding, device, name string) error {
 	switch {
 	case b.ClusterID != k.id:
-		return fmt.Errorf("%s: %w: it is of %s, and this guest's cluster is %s", device, errOtherCluster, b.ClusterID, k.id)
+		return fmt.Errorf("%s: %w: the disk's cluster is %s, but this guest's cluster is %s", device, errOtherCluster, b.ClusterID, k.id)
 	case !k.trusts(b.Constraint):
 		return &OtherPolicyError{Device: device, Disk: b.Constraint, Guest: k.policy, Image: k.image}
 	case b.Name != name:
-		return fmt.Errorf("%s: %w: its key is %s, and %s was asked for. The host may have exchanged two disks; if not, open it with --key %s", device, errOtherDisk, b.Name, name, remedy.Word(b.Name))
+		return fmt.Errorf("%s: %w: its key is %s, but %s was expected. The host may have swapped two disks; if not, open it with --key %s", device, errOtherDisk, b.Name, name, remedy.Word(b.Name))
 	case b.Unfinished:
 		return fmt.Errorf("%s: %w", device, errUnfinished)
 	case b.Purpose != diskPurpose || b.Version == api.Version{}:

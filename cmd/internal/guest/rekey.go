@@ -21,14 +21,14 @@ func diskRekeyCommand(s *cli.Streams, source Source) *cobra.Command {
 	var from string
 	var samePolicy bool
 	cmd := &cobra.Command{
-		Use: "rekey DEVICE NAME", Short: "Have the newest version of its key open a disk, and no older one",
-		Long: `Adds the newest version of the key, sees that it opens the disk, and removes all older ones. Whenever this is interrupted, the disk
-opens, and the same command goes on. It works while the disk is in use. With another --policy than the disk's, the disk changes to that
-policy. The host can forge a disk that is bound only to an image, so copy the data of such a disk instead, as SECURITY.md describes.
+		Use: "rekey DEVICE NAME", Short: "Switch a disk to the newest key version",
+		Long: `Adds a key slot for the newest key version, tests it, and removes the older slots. The command works while the disk is in use, and
+is safe to interrupt and repeat. If --policy differs from the disk's policy, the disk is bound to the new policy.
+The host can forge a disk that is bound only to an image, so copy the data of such a disk instead, as SECURITY.md describes.
 
-This does not shut a build out of the disk, because the data is not encrypted again. A build that could open the disk reads later writes
-too. To end that, format a new disk after the rotation, and copy the data. The host can put the old header back, until 'claviger key
-disable' or 'claviger key retire' ends the old key. Run the command for each clone of the disk.`,
+The data is not re-encrypted, so a build that could once open the disk can also read later writes. To revoke that access, format a
+new disk after the rotation, and copy the data. The host can restore the old header until you disable or retire the old key version.
+Run the command for each clone of the disk.`,
 		Example: "  claviger key rotate acme/orders --key ~/.ssh/id_ed25519    # by an approver\n  claviger disk rekey /dev/vdb data",
 		Args:    cobra.ExactArgs(2),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -48,14 +48,14 @@ disable' or 'claviger key retire' ends the old key. Run the command for each clo
 				if err := k.rekey(ctx, args[0], name); err != nil {
 					return err
 				}
-				k.warn(args[0] + ": the data is not encrypted again, so a build that could open this disk reads all of it, also later writes; " +
-					"to shut such a build out, copy the data to a new disk")
+				k.warn(args[0] + ": the data is not re-encrypted, so a build that could once open this disk can still read it, including later writes; " +
+					"to revoke that access, copy the data to a new disk")
 				return withVolume(ctx, args[0], func(v *luks.Volume) error { return printDisk(s, v, args[0], "only its newest key opens it", false) })
 			})
 		},
 	}
 	f.register(s, source, cmd, time.Minute)
-	cmd.Flags().StringVar(&from, "from", "", "`POLICY:<id>` that the disk belongs to so far, if it is another one of yours")
+	cmd.Flags().StringVar(&from, "from", "", "`POLICY:<id>` of the disk's current policy, to migrate the disk from another of your policies")
 	cmd.Flags().BoolVar(&samePolicy, "same-policy", false, "refuse a disk that is not already bound to this guest's policy; use it whenever the command runs unattended")
 	cmd.MarkFlagsMutuallyExclusive("from", "same-policy")
 	return cmd
@@ -93,7 +93,7 @@ func (k *session) rekey(ctx context.Context, device, name string) error {
 			return err
 		}
 	}
-	return fmt.Errorf("%s has not kept the new key: the old one still opens it", device)
+	return fmt.Errorf("%s did not store the new key slot, so the old key still opens it; check the disk, and run the command again", device)
 }
 
 // keepOnly removes all other keys of clusters from a disk, and moves its hold to the key that stays.

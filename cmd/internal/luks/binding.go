@@ -21,10 +21,10 @@ const tokenType = "claviger"
 const tokenFormat = 1
 
 // ErrNoBinding says that a volume was made by somebody else: no token says which of the cluster's keys opens it.
-var ErrNoBinding = errors.New("this LUKS2 volume has no key of a cluster: it was not made by 'claviger disk'")
+var ErrNoBinding = errors.New("this LUKS2 volume has no Claviger key slot: it was not formatted by 'claviger disk'")
 
 // ErrLater says that a later release has made a volume.
-var ErrLater = errors.New("this disk was made by a later release of Claviger: update this one")
+var ErrLater = errors.New("this disk was made by a later release of Claviger: update this program")
 
 // Binding says which key opens a volume. The host can write it.
 type Binding struct {

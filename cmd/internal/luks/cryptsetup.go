@@ -16,7 +16,7 @@ import (
 )
 
 // ErrMissing says that there is no cryptsetup.
-var ErrMissing = errors.New("the program cryptsetup is not installed: it opens the disk; get the package of that name")
+var ErrMissing = errors.New("the program cryptsetup is not installed: install the cryptsetup package to use encrypted disks")
 
 // maxOutput bounds what is read of cryptsetup, in bytes. The metadata of a header have at most 4 MiB.
 const maxOutput = 5 << 20
@@ -34,7 +34,7 @@ func (e *Error) Error() string {
 	}
 	switch {
 	case strings.Contains(e.Said, "Cannot initialize device-mapper"):
-		return "this kernel has no device mapper, or gives it to root only: load the module dm_crypt, as root"
+		return "this kernel has no device mapper, or access was denied: load the module dm_crypt, and run the command as root"
 	case strings.Contains(e.Said, "reload ioctl"):
 		return "the kernel refuses the volume; it may lack the modules dm_crypt and xts, or dm_integrity and authenc with --integrity: 'dmesg' says which: " + e.Said
 	}

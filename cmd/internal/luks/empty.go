@@ -60,7 +60,7 @@ func empty(ctx context.Context, device string, from int64) error {
 		return err
 	}
 	if size <= HeaderSize {
-		return fmt.Errorf("%s has %d bytes: a volume needs more than the %d of its header", device, size, HeaderSize)
+		return fmt.Errorf("%s has %d bytes: a volume must be larger than its header of %d bytes", device, size, HeaderSize)
 	}
 	for _, p := range places(size) {
 		skip := max(0, min(from-p[0], p[1]))
@@ -69,7 +69,7 @@ func empty(ctx context.Context, device string, from int64) error {
 			return err
 		}
 		if at >= 0 {
-			return fmt.Errorf("%s: %w: %s. If nobody needs that, erase it with 'blkdiscard --zeroout %s'", device, ErrNotEmpty, content(ctx, device, at), remedy.Path(device))
+			return fmt.Errorf("%s: %w: %s. If you do not need that data, erase it with 'blkdiscard --zeroout %s'", device, ErrNotEmpty, content(ctx, device, at), remedy.Path(device))
 		}
 	}
 	return nil
@@ -114,7 +114,7 @@ func content(ctx context.Context, device string, at int64) string {
 			}
 		}
 	}
-	return fmt.Sprintf("there are data from byte %d on, of a kind that nothing names", at)
+	return fmt.Sprintf("it contains unrecognized data at byte %d", at)
 }
 
 // Mapped returns the names below /dev/mapper that a device is open as.

@@ -69,7 +69,7 @@ func Read(device string) (*Header, error) {
 func blank(device string) (*Header, error) {
 	fd, err := unix.MemfdCreate("luks-header", unix.MFD_CLOEXEC)
 	if err != nil {
-		return nil, fmt.Errorf("memory for the header: %w", err)
+		return nil, fmt.Errorf("allocating memory for the LUKS2 header: %w", err)
 	}
 	h := &Header{device, os.NewFile(uintptr(fd), "luks-header")}
 	if err := h.copy.Truncate(HeaderSize); err != nil {

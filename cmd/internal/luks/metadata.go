@@ -15,7 +15,7 @@ import (
 )
 
 // ErrHeader says that a header describes something else than this package makes. The host may have written it.
-var ErrHeader = errors.New("the disk's LUKS2 header is not as Claviger makes them, so it was not opened; the host may have changed it")
+var ErrHeader = errors.New("the disk's LUKS2 header has unexpected settings, so the disk was not opened; the host may have changed it")
 
 // The one way in which volumes are encrypted, and the two in which they are protected against changes.
 const (
@@ -144,7 +144,7 @@ func (k keyslot) check(size int) error {
 	case k.Type != "luks2" || k.KeySize != size:
 		return fmt.Errorf("it is of type %.20q with %d bytes, want luks2 with %d", k.Type, k.KeySize, size)
 	case k.AF.Type != "luks1" || k.AF.Stripes != 4000 || k.AF.Hash != hash:
-		return errors.New("the key is split in another way")
+		return errors.New("it has unexpected anti-forensic splitter settings")
 	case k.Area.Type != "raw" || k.Area.Encryption != cipher || k.Area.KeySize != cipherKey:
 		return fmt.Errorf("it is encrypted with %.40q, want %s", k.Area.Encryption, cipher)
 	}
@@ -171,7 +171,7 @@ func (k kdf) quick() error {
 func (d digest) check() error {
 	sum, err := base64.StdEncoding.DecodeString(d.Digest)
 	if err != nil || len(sum) != 32 || d.Type != "pbkdf2" || d.Hash != hash || d.Iterations < leastRounds || d.Iterations > mostRounds {
-		return errors.New("the digest of the volume's key is of another kind")
+		return errors.New("the volume key's digest has an unexpected type")
 	}
 	return salted(d.Salt)
 }

@@ -127,7 +127,7 @@ func (v *Volume) Add(ctx context.Context, key secret.Key, b Binding, next secret
 // Keep takes all other keys of clusters from the volume, if the one that stays does open it. Slots of people's passphrases stay.
 func (v *Volume) Keep(ctx context.Context, stays Slot, key secret.Key) error {
 	if err := v.Test(ctx, stays, key); err != nil {
-		return fmt.Errorf("the disk does not open with its newest key, so the others stay: %w", err)
+		return fmt.Errorf("the disk does not open with its newest key, so the older key slots were kept: %w", err)
 	}
 	for _, s := range v.Slots {
 		if s.slot == stays.slot {
