@@ -62,8 +62,8 @@ stage_folder() {
     cp "$programs/claviger" "$ours/claviger-sim"
     mv "$ours/simulate" "$work/dist/linux-amd64/claviger-guest"
     removed+=(systemd.import_credentials=no)
-    # The drivers for TDX and SEV-SNP are modules. Those for a TPM are built into the kernel.
-    options+=('--remove-files=/usr/lib/modules/*/kernel/drivers/virt/coco')
+    # The drivers for TDX, SEV-SNP and Nitro Enclaves are modules. Those for a TPM are built into the kernel.
+    options+=('--remove-files=/usr/lib/modules/*/kernel/drivers/virt/coco,/usr/lib/modules/*/kernel/drivers/misc/nsm.ko*')
     options+=('--kernel-command-line=initcall_blacklist=tpm_init,init_tis,crb_acpi_driver_init norandmaps')
   else
     install "$programs/claviger-guest" "$work/dist/linux-amd64"

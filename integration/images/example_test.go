@@ -99,7 +99,7 @@ func (s *site) bootDevelopmentImage() {
 	find(s.t, s.run("curl -si --cacert ca.pem --user notes:wrong https://localhost:8443"), `(403 Forbidden)`)
 	m.typeIn("fallocate -l 1G /srv/full; systemctl restart claviger-space\n")
 	m.waitFor(`/srv is 100% full`)
-	m.typeIn("rm /srv/full; echo drivers=$(find /dev /usr/lib/modules -name 'tpm*[0-9]' -o -name '???-guest.ko*' | wc -l) " +
+	m.typeIn("rm /srv/full; echo drivers=$(find /dev /usr/lib/modules -name 'tpm*[0-9]' -o -name '???-guest.ko*' -o -name 'nsm.ko*' | wc -l) " +
 		"$(findmnt -no OPTIONS /var/lib/postgresql) /dev/disk/by-id/* | systemd-cat; poweroff\n")
 	m.waitFor(`drivers=0 \S*noexec.*/google-logs .*/nvme-Amazon_Elastic_Block_Store_vol01 `)
 	m.waitFor(`reboot: Power down`)
