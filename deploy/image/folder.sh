@@ -80,7 +80,7 @@ stage_folder() {
 logged() {
   echo "Building $out/claviger.raw. The log is $out/build.log."
   ! "$@" >"$out/build.log" 2>&1 </dev/null || return 0
-  grep '^error: ' "$out/build.log" >&2 || tail -n 15 "$out/build.log" | cut -c-200 >&2
+  grep -E '^(error|E): ' "$out/build.log" >&2 || tail -n 15 "$out/build.log" | cut -c-200 >&2
   fail "the build failed; see $out/build.log"
 }
 
