@@ -9,6 +9,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"runtime"
 	"slices"
 	"strings"
 	"testing"
@@ -68,7 +69,7 @@ func TestGuestUnitsStart(t *testing.T) {
 	atlength.Only(t)
 	t.Parallel()
 	units, err := filepath.Glob("../deploy/systemd/guest/*.service")
-	if err != nil || len(units) != 3 {
+	if err != nil || len(units) != 4 {
 		t.Fatalf("%d units, %v", len(units), err)
 	}
 	for _, unit := range units {
@@ -88,15 +89,20 @@ func TestGuestUnitsStart(t *testing.T) {
 				t.Errorf("%s: %s %s: %v\n%s", unit, name, line, err, out)
 			}
 		}
+		withoutAES := exec.Command(binary(t, "claviger-guest"), strings.Fields(line)...)
+		withoutAES.Env = append(os.Environ(), "GODEBUG=cpu.aes=off")
+		if out, _ := withoutAES.CombinedOutput(); runtime.GOARCH == "amd64" && !strings.Contains(string(out), "no AES instructions") {
+			t.Errorf("%s without AES instructions:\n%s", unit, out)
+		}
 	}
 }
 
 // guestConfig writes the configuration of the guide, with a cluster file.
 func guestConfig(t *testing.T) string {
 	t.Helper()
-	shown := configurations(t, "docs/how-to/guests.md")
+	shown := configurations(t, "docs/reference/guest.md")
 	if len(shown) != 1 {
-		t.Fatalf("docs/how-to/guests.md has %d configurations", len(shown))
+		t.Fatalf("docs/reference/guest.md has %d configurations", len(shown))
 	}
 	m := api.Manifest{Version: api.ManifestVersion, Name: "test", Root: api.RootOfTrust{ID: [32]byte{1}}, NodePolicy: []string{"C:aa"}, Nonce: [32]byte{2},
 		Operators: api.Operators{Threshold: 1, Keys: [][]byte{bytes.Repeat([]byte{3}, 32)}}}
@@ -178,7 +184,7 @@ func TestImagesTakeWhatThereIs(t *testing.T) {
 			}
 		}
 	}
-	if len(built) != 9 || files != 5 {
+	if len(built) != 9 || files != 7 {
 		t.Fatalf("found the commands %q and %d files", built, files)
 	}
 	for _, name := range built {

@@ -113,14 +113,14 @@ func checkTour(t *testing.T, out string) {
 	}
 }
 
-// TestGuestsPage runs the commands of docs/how-to/guests.md that need no TDX guest and no device mapper.
+// TestGuestsPage runs the commands of docs/reference/guest.md that need no TDX guest and no device mapper.
 func TestGuestsPage(t *testing.T) {
 	atlength.Only(t)
 	t.Parallel()
 	if _, err := exec.LookPath("cryptsetup"); err != nil || runtime.GOOS != "linux" {
 		t.Skip("SKIPPED: cryptsetup is not installed")
 	}
-	script := shellOf(readPage(t, "docs/how-to/guests.md"))
+	script := shellOf(readPage(t, "docs/reference/guest.md"))
 	script = "claviger dev --functions " + address(t) + " 2>&1 >dev.log &\nuntil [ -e claviger-dev/cluster.json ]; do sleep 0.1; done\n" + script + "kill %1\nwait\n"
 	out := runShell(t, t.TempDir(), script)
 	for _, want := range []string{"formatted", "its key opens it", "RTMR2", "refused: another image", "/db.key"} {

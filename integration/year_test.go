@@ -412,7 +412,7 @@ func (c *column) secondProject() *column {
 }
 
 // adopt is for a program that got a new key from the earlier release at each rotation and recovery. Its name now has the newest version, which
-// does not open the first entry. docs/how-to/guests.md has the two ways to it: keep= gives the first key, and version=all gives every key.
+// does not open the first entry. docs/reference/guest.md has the two ways to it: keep= gives the first key, and version=all gives every key.
 func (p *programUser) adopt(first string) error {
 	if _, err := p.read(); !errors.Is(err, errOtherKey) {
 		return fmt.Errorf("the newest key on the first entry: %v", err)
