@@ -187,7 +187,7 @@ func TestDocumentOfAWSIsReplicatedOnceADay(t *testing.T) {
 	// The host sets the clock back, to a time at which a stolen document was valid.
 	w.clock = start
 	ev, req := w.onAWS(attest.NitroTPM, "instance", 0)
-	isRefused(t, "an old document", w.refused("an old document", ev, req, api.CodeEvidenceRefused), "new AWS attestation document")
+	isRefused(t, "an old document", w.refused("an old document", ev, req, api.CodeEvidenceRefused), "new document")
 }
 
 func TestDocumentOfAWSAndTheClock(t *testing.T) {

@@ -149,7 +149,7 @@ func TestKindsNeverMix(t *testing.T) {
 			err := mustParse(t, text).check(claims, now, false)
 			if (err == nil) != (kind == tee) {
 				t.Errorf("%s evidence, constraint for %s: %v", tee, kind, err)
-			} else if err != nil && (kind.OnAWS() || tee.OnAWS()) && !strings.Contains(err.Error(), fmt.Sprintf("got %s evidence (%s", tee, hintKind)) {
+			} else if err != nil && (kind.OnAWS() || tee.OnAWS()) && (!strings.Contains(err.Error(), fmt.Sprintf("got %s evidence", tee)) || !strings.Contains(err.Error(), hintKind)) {
 				t.Errorf("%s evidence, constraint for %s, without the reason: %v", tee, kind, err)
 			}
 		}

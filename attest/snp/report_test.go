@@ -151,7 +151,7 @@ func TestTCB(t *testing.T) {
 		t.Errorf("equal firmware is older: %s", below)
 	}
 	least.SNP++ // a higher version elsewhere does not make up for it
-	if c.Microcode = 0xFF; c.Below(least) != "snp 4, least is 5" {
+	if c.Microcode = 0xFF; c.Below(least) != "snp 4, minimum is 5" {
 		t.Errorf("%q", c.Below(least))
 	}
 	for _, cpu := range []struct {

@@ -92,9 +92,9 @@ func TestDifferences(t *testing.T) {
 		want   []string
 	}{
 		"nothing":     {func(*govern.Document) {}, nil},
-		"a threshold": {func(d *govern.Document) { d.Approvers.Threshold = 2 }, []string{"changes   need 2 of 2 approvers, before 1 of 2"}},
+		"a threshold": {func(d *govern.Document) { d.Approvers.Threshold = 2 }, []string{"changes   need 2 of 2 approvers, previously 1 of 2"}},
 		"an approver": {func(d *govern.Document) { d.Approvers.Keys = d.Approvers.Keys[:1] },
-			[]string{"no longer an approver: " + bob.Text(), "changes   need 1 of 1 approvers, before 1 of 2"}},
+			[]string{"no longer an approver: " + bob.Text(), "changes   need 1 of 1 approvers, previously 1 of 2"}},
 		"nobody": {func(d *govern.Document) { d.Allow = nil }, []string{"revokes   " + old.Allow[0].String(), "allows no builds"}},
 		"keys": {func(d *govern.Document) {
 			d.Keys = []govern.KeyRule{{Name: "db", Purposes: []string{"age"}}, {Name: "x"}}

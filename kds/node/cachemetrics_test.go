@@ -17,7 +17,7 @@ func TestCacheMetrics(t *testing.T) {
 		return attest.Stats{QE: attest.CacheStats{Hits: 7, Misses: 2, Evictions: 1, Entries: 3}}
 	})
 	want := `
-# HELP claviger_verifier_cache_entries Entries held now.
+# HELP claviger_verifier_cache_entries Entries currently in the cache.
 # TYPE claviger_verifier_cache_entries gauge
 claviger_verifier_cache_entries{cache="chains"} 0
 claviger_verifier_cache_entries{cache="collateral"} 0

@@ -56,7 +56,7 @@ func TestLackOf(t *testing.T) {
 		want string
 	}{
 		{fmt.Errorf("beat: %w", persist.ErrRegister), "not ready: cluster: calls are refused as busy until the cluster answers"},
-		{fmt.Errorf("beat: %w", persist.ErrNoRoom), "not ready: database: calls that write data are refused until the database has room"},
+		{fmt.Errorf("beat: %w", persist.ErrNoRoom), "not ready: database: calls that write data are refused until the database has free space"},
 		{fmt.Errorf("beat: %w", persist.ErrRolledBack), "not ready: operators: the database was rolled back to an older state"},
 		{errors.New("refused"), "not ready: database: calls are refused as busy until the database answers"},
 		{functions.ErrLeaving, "functions: this host is shutting down"},

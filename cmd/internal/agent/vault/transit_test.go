@@ -77,7 +77,7 @@ func TestBadTransitRequests(t *testing.T) {
 			`encrypt/k {"plaintext":"","nonce":"YQ=="}`: "nonce", `encrypt/k {"plaintext":"","convergent_encryption":true}`: "convergent_encryption",
 			`encrypt/k {"plaintext":"","key_version":2}`: "too new", `encrypt/k {"batch_input":[]}`: "batch_input", `encrypt/ec {"plaintext":""}`: "encryption",
 			`encrypt/caf%C3%A9 {}`: "name", `encrypt/a/b {}`: "does not support", `hmac/k {}`: "transit/hmac", `datakey/plaintext/k {"bits":7}`: "bits",
-			`decrypt/k {"ciphertext":"x"}`: "vault:v", `decrypt/k {"ciphertext":"vault:v1:YQ=="}`: "cut", `sign/k {"input":""}`: "--vault-key k=",
+			`decrypt/k {"ciphertext":"x"}`: "vault:v", `decrypt/k {"ciphertext":"vault:v1:YQ=="}`: "truncated", `sign/k {"input":""}`: "--vault-key k=",
 			`sign/ec {"input":"","prehashed":true}`: "20 to 64 bytes", `sign/ec/sha1 {"input":""}`: "hash_algorithm", `sign/ec {"input":"","context":"YQ=="}`: "context",
 			`keys/k {"type":"rsa-2048"}`: "--vault-key", `keys/k {"exportable":true}`: "exportable", `keys/k/config {"deletion_allowed":true}`: "deletion_allowed",
 		} {

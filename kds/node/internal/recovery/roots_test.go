@@ -27,7 +27,7 @@ func TestMissingRootsAreNamed(t *testing.T) {
 		bring     string
 	}{{ids, wrapped.File(2, ids[1])}, {ids[:1], wrapped.Pattern}, {nil, wrapped.Pattern}} {
 		view := state.View{Generation: 2, GenerationIDs: c.committed}
-		if err := checkRootsFit(first, view); !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "bring "+c.bring) {
+		if err := checkRootsFit(first, view); !errors.Is(err, ErrRefused) || !strings.Contains(err.Error(), "copy "+c.bring) {
 			t.Errorf("generation 1 where 2 is needed, %d ids: %v", len(c.committed), err)
 		}
 		if err := checkRootsFit(second, view); err != nil {
