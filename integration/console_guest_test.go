@@ -98,7 +98,8 @@ func lookAtGuests(t *testing.T, url string, width int) error {
 	if err == nil {
 		err = b.eval(`({
 			counted: ['releases', 'refusals'].map((kind) => Number(document.querySelector('.' + kind + ' .figure').textContent)),
-			listed: [':not(:has(.bad))', ':has(.bad)'].map((kind) => document.querySelectorAll('#recent li' + kind).length),
+			listed: [':not(:has(.bad))', ':has(.bad)'].map((kind) => [...document.querySelectorAll('#recent li' + kind)]
+				.reduce((n, row) => n + Number(/\((\d+) times\)/.exec(row.textContent)?.[1] ?? 1), 0)),
 			marks: [...document.querySelectorAll('.waiting mark')].map((e) => e.textContent),
 		})`, &shown)
 	}

@@ -162,7 +162,7 @@ func killedWhileItMoves(t *testing.T) {
 	}()
 	s.await(t, "the long call runs", func() bool { return strings.Contains(s.ask("fn-0", "/status"), `"function":"spin"`) })
 
-	command := s.start("the host has the database", "claviger", "store", "move", "data/fn-0", database, "--without-policy")
+	command := s.start("the host now uses the database", "claviger", "store", "move", "data/fn-0", database, "--without-policy")
 	s.await(t, "all other projects have moved", func() bool { return len(s.filesOf("project-*.a")) == 1 })
 	s.awaitCalls(t, &told)
 	s.set("fn-0", "")

@@ -153,7 +153,7 @@ func TestOneStatementAcceptsAllStores(t *testing.T) {
 	}
 
 	d.signsBackup(sim.App("orders").Constraint(), 2000)
-	says(0, "claviger cluster registers --accept-all backup.json --key alice.key --out signed.json", "in all, 2000 stores")
+	says(0, "claviger cluster registers --accept-all backup.json --key alice.key --out signed.json", "in total, 2000 stores")
 	says(0, "claviger cluster registers --accept-all backup.json --key bob.key --with signed.json", "The cluster has accepted it")
 	says(2, "claviger cluster registers --accept-all backup.json", "nothing to accept")
 

@@ -108,7 +108,7 @@ func TestStatusOfALostMajority(t *testing.T) {
 	if out := comesToSay(t, env, 0, "QUORUM LOST: only a answers", "cluster", "status"); !strings.Contains(out, "docs/how-to/recovery.md") {
 		t.Error(out)
 	}
-	if out := comesToSay(t, env, 1, "docs/how-to/recovery.md", "key", "public", "--timeout", "4s", "--name", "x", "--age", "--constraint", "C:"+strings.Repeat("ab", 32)); !strings.Contains(out, "waiting for the cluster to answer; giving up after 4s") {
+	if out := comesToSay(t, env, 1, "docs/how-to/recovery.md", "key", "public", "--timeout", "4s", "--name", "x", "--age", "--constraint", "C:"+strings.Repeat("ab", 32)); !strings.Contains(out, "waiting for the cluster to answer, for at most 4s") {
 		t.Error(out)
 	}
 	comesToSay(t, env, 1, "3 of 4 nodes vote", "cluster", "status", "--wait", "4", "--timeout", "4s")

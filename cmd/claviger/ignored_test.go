@@ -52,8 +52,8 @@ func TestNoArgumentIsSilentlyIgnored(t *testing.T) {
 	for pending := []*cobra.Command{tree(&cli.Streams{})}; len(pending) > 0; pending = pending[1:] {
 		cmd := pending[0]
 		pending = append(pending, cmd.Commands()...)
-		// Commands for secrets count their arguments later, so that no error quotes a value. 'policy allow' joins them.
-		if path := cmd.CommandPath(); strings.Contains(cmd.Use, "...") || strings.Contains(path, " secret ") || path == "claviger policy allow" {
+		// Commands for secrets count their arguments later, so that no error quotes a value. 'policy allow' and 'revoke' join them.
+		if path := cmd.CommandPath(); strings.Contains(cmd.Use, "...") || strings.Contains(path, " secret ") || path == "claviger policy allow" || path == "claviger policy revoke" {
 			continue
 		}
 		if tooMany := strings.Fields(cmd.Use); !cmd.Runnable() || cmd.ValidateArgs(tooMany) == nil {

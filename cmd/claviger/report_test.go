@@ -170,7 +170,7 @@ func TestReportRefusesWrongUsage(t *testing.T) {
 	clitest.Write(t, empty, `{"registers":[]}`)
 	for want, args := range map[string][]string{
 		"names no registers": {"--node", node, "--expected", empty},
-		"is no address":      {"--node", "127.0.0.1:port"},
+		"is not an address":  {"--node", "127.0.0.1:port"},
 		"above zero":         {"--node", node, "--timeout", "0s"},
 		"does not exist":     {"--cluster", empty + ".gone"},
 	} {

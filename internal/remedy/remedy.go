@@ -25,8 +25,8 @@ func Path(name string) string {
 }
 
 // verbs begin a remedy.
-const verbs = `add|ask|begin|bring|build|call|check|choose|compare|copy|correct|create|delete|deploy|end|fetch|get|give|go on|install|keep|leave|let|look|` +
-	`make|mend|mount|move|name|pass|propose|put|remove|rename|renew|repair|replace|restart|restore|run|save|say|see|send|set|sign|start|stop|take|try|update|use|wait|write`
+const verbs = `add|ask|begin|bring|build|call|check|choose|compare|continue|copy|correct|create|delete|deploy|end|fetch|fix|get|give|go on|install|keep|leave|let|look|` +
+	`make|mend|mount|move|name|pass|propose|put|remove|rename|renew|repair|repeat|replace|restart|restore|run|save|say|see|send|set|sign|specify|start|stop|take|try|update|use|wait|write`
 
 var (
 	// remedyStart matches the punctuation before a remedy, and its first word.

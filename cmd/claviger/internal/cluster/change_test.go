@@ -172,7 +172,7 @@ func (g *governed) led(flags ...string) string {
 	var out string
 	for limit := time.Now().Add(clitest.Patience); time.Now().Before(limit); {
 		out, _ = g.cluster(0, append([]string{"status"}, flags...)...)
-		if strings.Contains(out, `"leader":true`) || len(flags) == 0 && !strings.Contains(out, "nobody leads") {
+		if strings.Contains(out, `"leader":true`) || len(flags) == 0 && !strings.Contains(out, "currently no leader") {
 			return out
 		}
 	}

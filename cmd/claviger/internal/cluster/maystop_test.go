@@ -84,7 +84,7 @@ func TestMayStop(t *testing.T) {
 		"collateral is a day old":                   {3, aged(1), "b", 1, stopFine, ""},
 		"one node has recent collateral":            {3, func(c *View) { aged(7)(c); c.Health[2].Issued = new(time.Now()) }, "b", 1, stopFine, ""},
 		"old collateral, and it is away already":    {3, func(c *View) { aged(7)(c); silent(1)(c) }, "b", 1, stopFine, ""},
-		"the epoch has ended":                       {3, func(c *View) { c.Ended = true }, "b", 1, stopEnded, "roots"},
+		"the epoch has ended":                       {3, func(c *View) { c.Ended = true }, "b", 1, stopEnded, "root secrets"},
 	} {
 		v := seen(c.nodes)
 		if c.as != nil {

@@ -106,7 +106,7 @@ func movesChange(c api.Cluster, m *api.Manifest, a api.MovesAllowance) (says []s
 
 func (f *movesFlags) show(cmd *cobra.Command, s *cli.Streams) error {
 	if len(f.keys)+len(f.with) > 0 || f.out != "" {
-		return cli.Usagef("--key, --with and --out require --by and --allow, or with --withdraw")
+		return cli.Usagef("--key, --with and --out require --by and --allow, or --withdraw")
 	}
 	return f.cluster.Look(cmd.Context(), func(ctx context.Context, v *connect.View) error {
 		moves := v.FromLeader(ctx).Moves

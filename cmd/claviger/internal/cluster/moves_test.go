@@ -17,13 +17,13 @@ func TestOperatorsAllowMoves(t *testing.T) {
 		t.Fatal(err)
 	}
 	for words, args := range map[string][]string{
-		"1 to 100":             {"--by", key},
-		"--allow: say":         {"--by", key, "--allow", "101"},
-		"64 hex digits":        {"--allow", "3"},
-		"is an operator's key": {"--by", g.keys[0], "--allow", "3"},
-		"without --by":         {"--withdraw", "--by", key},
-		"has no join key":      {"--withdraw"},
-		"go with --by":         {"--key", g.key(0)},
+		"1 to 100":                     {"--by", key},
+		"--allow: say":                 {"--by", key, "--allow", "101"},
+		"64 hex digits":                {"--allow", "3"},
+		"is an operator's key":         {"--by", g.keys[0], "--allow", "3"},
+		"cannot be combined with --by": {"--withdraw", "--by", key},
+		"has no join key":              {"--withdraw"},
+		"require --by":                 {"--key", g.key(0)},
 	} {
 		_, text := g.cluster(2, append([]string{"moves"}, args...)...)
 		g.wants(text, words)
@@ -80,7 +80,7 @@ func TestTermsOfARecovery(t *testing.T) {
 		"--no-moves cannot be combined with":               {noMoves: true, movesAllow: 1},
 		"is an operator's key":                             {movesBy: platform.String(), movesAllow: 1},
 		"--moves-allow: say":                               {movesBy: key.String()},
-		"write the slot":                                   {noMoves: true, machines: []string{"b"}},
+		"use the slot":                                     {noMoves: true, machines: []string{"b"}},
 		"each platform once":                               {noMoves: true, machines: []string{"b=" + key.String(), "c=" + key.String()}},
 	} {
 		if _, err := f.terms(st, source, operators); err == nil || !strings.Contains(err.Error(), words) {

@@ -68,7 +68,7 @@ func TestJudgeArchives(t *testing.T) {
 		t.Errorf("it says:\n%s", &out)
 	}
 	foreign := &pruning{Directory: "data", Archives: p.Archives[2:]}
-	if err := foreign.judge(members, now); err == nil || !strings.Contains(err.Error(), "another one") {
+	if err := foreign.judge(members, now); err == nil || !strings.Contains(err.Error(), "belongs to this cluster") {
 		t.Errorf("a directory of nobody here: %v", err)
 	}
 }

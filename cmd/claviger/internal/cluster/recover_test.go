@@ -68,7 +68,7 @@ func TestEpochMemory(t *testing.T) {
 	if err := os.WriteFile(memoryFile(key), []byte(`{"clusters":[`), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := readMemory(s, key); err == nil || !strings.Contains(err.Error(), "restore it") {
+	if _, err := readMemory(s, key); err == nil || !strings.Contains(err.Error(), "restore the file") {
 		t.Errorf("a broken memory: %v", err)
 	}
 	if err := os.Remove(memoryFile(key)); err != nil {

@@ -103,7 +103,7 @@ func TestOneStatementForAllStores(t *testing.T) {
 	short := accepts(state.LevelQuotas, api.MaxAcceptedStates, "From level 11 on, after an update of all nodes")
 	long := accepts(state.LevelLongLists, 3000, "6000 changes are permanently lost", api.ID{9})
 	accepts(state.LevelLongLists, api.MaxAcceptedStates, "2488 stores are left", short)
-	accepts(state.LevelLongLists, 3000, "in all, 3000 stores", short, long)
+	accepts(state.LevelLongLists, 3000, "in total, 3000 stores", short, long)
 	if api.MaxLongList < state.MaxRegistersOf {
 		t.Errorf("a policy has up to %d registers, and a list %d", state.MaxRegistersOf, api.MaxLongList)
 	}

@@ -15,7 +15,7 @@ func TestFirmwareRiskSaysWhatItMisses(t *testing.T) {
 	since := time.Date(2027, 2, 13, 0, 0, 0, 0, time.UTC)
 	older := MemberHealth{Slot: "a", Answers: true}
 	for want, health := range map[string][]MemberHealth{
-		"not known":                     {older},
+		"unknown":                       {older},
 		"releases by a are not counted": {older, {Slot: "b", firmware: api.FirmwareReport{Since: since}}},
 		"ARE NOT COUNTED":               {{firmware: api.FirmwareReport{Since: since, Incomplete: true}}, {firmware: api.FirmwareReport{Since: since}}},
 		"released since 2027-02-14":     {{firmware: api.FirmwareReport{Since: since.AddDate(0, 0, 1)}}, {firmware: api.FirmwareReport{Since: since}}},

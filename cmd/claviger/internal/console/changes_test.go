@@ -44,7 +44,7 @@ func TestChangesOf(t *testing.T) {
 	if len(got) != 1 || got[0].needs != 2 || !slices.Equal(got[0].missing, []string{"bob", prints[3]}) {
 		t.Fatalf("%+v", got)
 	}
-	if w := got[0].wait(); !strings.Contains(w.What, "acme/orders waits for 2 more signatures") || !strings.Contains(w.Command, "--proposal 9f") {
+	if w := got[0].wait(); !strings.Contains(w.What, "acme/orders needs 2 more signatures") || !strings.Contains(w.Command, "--proposal 9f") {
 		t.Errorf("%+v", w)
 	}
 	// The cluster takes a signature for a backup only with the list of its stores.

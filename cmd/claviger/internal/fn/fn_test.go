@@ -30,7 +30,7 @@ func (d slowHost) RoundTrip(*http.Request) (*http.Response, error) {
 func TestWaitingForAFunction(t *testing.T) {
 	for took, want := range map[time.Duration]string{
 		time.Second:     "",
-		5 * time.Second: "waiting for the answer of the function host at fn.example:7401; giving up after 30s\n",
+		5 * time.Second: "waiting for the answer of the function host at fn.example:7401, for at most 30s\n",
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			var errs strings.Builder

@@ -167,7 +167,7 @@ func TestCallsNoticeOldData(t *testing.T) {
 	if err := os.WriteFile(seen, []byte("{"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if _, errs := list(1); !strings.Contains(errs, "restore it") {
+	if _, errs := list(1); !strings.Contains(errs, "restore the file") {
 		t.Errorf("a damaged file: %s", errs)
 	}
 }

@@ -41,7 +41,7 @@ func TestProjectSettings(t *testing.T) {
 		"logs: owner":              "",
 		"logs: all":                `project.yaml: logs is "all": write owner`,
 		"schedules: [{every: 15 m, call: f, with: [a]}, {cron: 0 3 * * *, call: f}]":                        "",
-		"schedules: [{every: 15, call: f}]":                                                                 `schedules[1]: every: "15" is no interval`,
+		"schedules: [{every: 15, call: f}]":                                                                 `schedules[1]: every: "15" is not a valid interval`,
 		"schedules: [{every: 1h, call: f, with: 5}]":                                                        "want the list of arguments",
 		"schedules: [{every: 1h, call: f, with: [&a 5]}]":                                                   "anchors",
 		"schedules: [{call: f}]":                                                                            "either an interval or a cron expression",

@@ -85,7 +85,7 @@ func TestOtherMakers(t *testing.T) {
 		{"collateral fetch --tee snp --ca Genoa --fmspc 50806f000000 --dir net --amd-url " + service.URL, 2, "no other selection"},
 		{"collateral fetch --tee snp --ca Genoa --dir net --pccs " + service.URL + " --amd-url " + service.URL, 2, "--url has no effect for AMD machines"},
 		{"collateral fetch --quote azure-snp.bin --dir net --api-key-file key --amd-url " + service.URL, 2, "--api-key-file has no effect"},
-		{"collateral fetch --tee tdx --fmspc 50806f000000 --dir net --url " + service.URL + " --amd-url " + service.URL, 2, "--amd-url has no effect for Intel's"},
+		{"collateral fetch --tee tdx --fmspc 50806f000000 --dir net --url " + service.URL + " --amd-url " + service.URL, 2, "--amd-url has no effect for Intel machines"},
 		{"collateral fetch --tee snp --ca Genoa --root root.pem --dir net --amd-url " + service.URL, 0, "CRL number"},
 		{"collateral fetch --quote azure-snp.bin --root root.pem --dir net --amd-url " + service.URL, 0, "snp-000000000000-Genoa"},
 		{"collateral show --root root.pem --dir net", 0, "valid until"},

@@ -82,7 +82,7 @@ func TestRetirementIsRepeatedOnlyOnRequest(t *testing.T) {
 		if p := s.inCluster(); p.Disabled != 1 || p.Retired != 0 || len(r.Questions) != 1 {
 			s.t.Fatalf("disabled %d, retired %d: %+v", p.Disabled, p.Retired, r)
 		}
-		s.run("repair acme/shop --repeat "+r.Questions[0].ID.String()+both, "build:lost is gone")
+		s.run("repair acme/shop --repeat "+r.Questions[0].ID.String()+both, "build:lost no longer exists")
 		if s.inCluster().Retired != 1 {
 			s.t.Error("the version is not retired")
 		}
