@@ -49,7 +49,7 @@ export interface Verified { info: TCBInfo; identity: QEIdentity; rootList: List;
 export async function verifyEvidence(raw: Bytes, collateral: AnyCollateral | undefined, root: string, clock: Clock, amd: AMDRoots = amdRoots, aws = awsRoot): Promise<Claims> {
 	requireWebCrypto();
 	if (isNitro(raw)) return verifyNitro(await step('parse', () => parseNitro(raw)), root, aws, clock);
-	if (collateral === undefined) throw new AttestationError('malformed', 'parse', 'the collateral is missing');
+	if (collateral === undefined) throw new AttestationError('malformed', 'parse', 'there is no collateral');
 	const { quote, guest, vm } = await step('parse', () => {
 		for (const [part, { length }] of Object.entries(collateral) as [keyof typeof limits, Bytes][]) {
 			if (length === 0 || length > limits[part]) throw new Fault('malformed', `the collateral’s ${part} has ${length} bytes; the limit is ${limits[part]}`);
