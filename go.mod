@@ -11,6 +11,7 @@ require (
 	filippo.io/age v1.3.2
 	filippo.io/keygen v1.0.0
 	filippo.io/torchwood v0.6.1
+	github.com/BurntSushi/toml v1.5.0
 	github.com/anishathalye/porcupine v1.3.0
 	github.com/aperturerobotics/go-quickjs-wasi-reactor v0.15.1
 	github.com/cloudflare/circl v1.6.5

@@ -51,7 +51,7 @@ var groups = []string{
 
 // group is the rule for a group of commands, which may use others by name.
 func group(others ...string) rule {
-	return rule{may: append([]string{"*", "cmd/internal/cli", "cmd/internal/config", "cmd/internal/typed", "cmd/claviger/internal/connect", "cmd/claviger/internal/files", "cmd/claviger/internal/journal", "cmd/claviger/internal/lines"}, others...), sim: true}
+	return rule{may: append([]string{"*", "cmd/internal/cli", "cmd/internal/config", "cmd/internal/typed", "cmd/claviger/internal/connect", "cmd/claviger/internal/files", "cmd/claviger/internal/initdata", "cmd/claviger/internal/journal", "cmd/claviger/internal/lines"}, others...), sim: true}
 }
 
 // house is the import table. Arrows point from the line's package to those in `may`.
@@ -89,6 +89,8 @@ var house = map[string]rule{
 	"internal/httpserver":               {},
 	"internal/testing/atlength":         {},
 	"internal/testing/atlength/tier":    {may: []string{"internal/testing/atlength"}},
+	"internal/testing/fakepod":          {may: []string{"enclave"}},
+	"internal/testing/fakegramine":      {may: []string{"enclave"}},
 	"internal/testing/fakenitro":        {may: []string{"enclave"}},
 	"internal/testing/faulttest":        {},
 	"internal/testing/egotest":          {may: []string{"attest", "attest/oereport"}, sim: true},
@@ -106,6 +108,8 @@ var house = map[string]rule{
 	"internal/platform": {may: []string{"attest/snp", "enclave/awsnitro", "enclave/azurevm", "enclave/snpguest", "internal/platform/addressbook", "internal/platform/clusterfile", "attest", "attest/paste", "attest/pcs", "attest/ratls", "kds/api",
 		"enclave", "enclave/ego", "enclave/secret", "enclave/tdxguest"}},
 	"internal/vsock":                {may: []string{"enclave", "internal/platform", "internal/platform/clusterfile"}},
+	"internal/platform/pod":         {may: []string{"attest", "attest/snp", "enclave", "enclave/secret", "enclave/snpguest"}},
+	"internal/platform/gramine":     {may: []string{"attest", "attest/sgx", "enclave", "enclave/secret"}},
 	"internal/platform/addressbook": {may: []string{"kds/api"}},
 	"internal/refusal":              {may: []string{"attest", "attest/pck", "attest/snp", "kds/api"}},
 	"internal/life/outage":          {may: []string{"kds/api", "kds/client", "internal/readiness"}},
@@ -290,6 +294,7 @@ var house = map[string]rule{
 	"cmd/claviger/internal/log":      group(),
 	"cmd/claviger/internal/measure":  group("cmd/claviger/internal/policy"),
 	"cmd/claviger/internal/fn":       group("cmd/claviger/internal/dotenv", "cmd/internal/story", "cmd/claviger/internal/proxy"),
+	"cmd/claviger/internal/initdata": {may: []string{"cmd/internal/cli"}},
 	"cmd/claviger/internal/proxy":    {may: []string{"cmd/internal/cli", "enclave/functions/client"}},
 	"cmd/claviger/internal/dev":      group("cmd/claviger/internal/gcefirmware", "cmd/claviger/internal/collateral", "cmd/claviger/internal/cluster", "cmd/claviger/internal/policy", "cmd/claviger/internal/fn", "cmd/internal/daemon", "cmd/internal/story"),
 	"cmd/claviger/internal/app":      group("cmd/claviger/internal/policy", "cmd/claviger/internal/dev"),

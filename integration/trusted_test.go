@@ -29,7 +29,7 @@ var (
 			"cmd/internal/door", "cmd/internal/fnd", "cmd/internal/manage", "cmd/internal/timeservers", "enclave/functions", "enclave/functions/", "enclave/mail", "enclave/persist", "enclave/persist/internal/", "enclave/persist/postgres",
 			"internal/backup", "internal/life/outage", "internal/python", "internal/readiness", "internal/life/stores", "enclave/internal/turns",
 		}, trustedByHolders...),
-		"cmd/claviger-guest": append([]string{"cmd/internal/agent", "cmd/internal/agent/", "cmd/internal/guest", "cmd/internal/luks", "cmd/internal/typed", "internal/vsock"}, trustedByHolders...),
+		"cmd/claviger-guest": append([]string{"cmd/internal/agent", "cmd/internal/agent/", "cmd/internal/guest", "cmd/internal/luks", "cmd/internal/typed", "internal/platform/gramine", "internal/platform/pod", "internal/vsock"}, trustedByHolders...),
 	}
 )
 

@@ -25,6 +25,7 @@ func Of(q *attest.Quote, kernelHashes bool) (Constraint, error) {
 
 // Recommended is [Of] for a new policy or node policy. On AMD's machines it also names the processor. On Azure it names PCR2, and leaves out
 // PCR7, which changes with the lists of Secure Boot. It demands STATELESS_TPM and BOUND_REPORT if the evidence satisfies them.
+// It names a TD's MRCONFIGID unless that is zero, because nothing else distinguishes pods that share a guest image.
 // Later releases may name more, so never bind a key to this text.
 func Recommended(q *attest.Quote, kernelHashes bool) (Constraint, error) {
 	var more string
@@ -34,6 +35,9 @@ func Recommended(q *attest.Quote, kernelHashes bool) (Constraint, error) {
 			return Constraint{}, err
 		}
 		more = " " + cpuToken + ":" + strings.ToLower(string(platform.Product))
+	}
+	if td := q.TDX(); td != nil && td.Body.MRConfigID != [48]byte{} {
+		more = fmt.Sprintf(" MRCONFIGID:%x", td.Body.MRConfigID)
 	}
 	stateless, bound := q.AzureAssurances()
 	if stateless {

@@ -36,6 +36,8 @@ type Image struct {
 	// Firmware counts the provider's updates of the firmware below a VM. Machine.Launch sets it to the machine's: see
 	// World.UpdateVMFirmware. Set it yourself to compute the measurements of a later firmware. Enclaves have none.
 	Firmware uint16
+	// InitData is the hash of a pod's init data. It is MRCONFIGID on TDX, and its first 32 bytes are HOST_DATA on SEV-SNP.
+	InitData [48]byte
 }
 
 // App returns the image that the command line plays under a name alone, as in
@@ -96,6 +98,9 @@ func (i Image) Constraint() string {
 		m, r1, r2 := i.MRTD(), i.RTMR(1), i.RTMR(2)
 		tokens = append(tokens, "TD:"+hex.EncodeToString(m[:]), "RTMR1:"+hex.EncodeToString(r1[:]),
 			"RTMR2:"+hex.EncodeToString(r2[:]))
+		if i.InitData != [48]byte{} {
+			tokens = append(tokens, fmt.Sprintf("MRCONFIGID:%x", i.InitData))
+		}
 	case enclave.Nitro, enclave.NitroTPM:
 		return strings.Join(append(i.awsTokens(), "SEC:STALE"), " ")
 	default:
@@ -158,7 +163,7 @@ const (
 
 // body returns the TD report body of the image.
 func (i Image) body(reportData [enclave.ReportDataSize]byte) tdx.Body {
-	b := tdx.Body{MRTD: i.MRTD(), ReportData: reportData}
+	b := tdx.Body{MRTD: i.MRTD(), MRConfigID: i.InitData, ReportData: reportData}
 	for n := range b.RTMR {
 		b.RTMR[n] = i.RTMR(n)
 	}

@@ -42,6 +42,9 @@ func (i Image) otherMakers() []string {
 	launch := "SNP:" + hex.EncodeToString(hardware[:])
 	switch i.Kind {
 	case enclave.SNP:
+		if i.InitData != [48]byte{} {
+			return []string{launch, "KERNEL_HASHES", fmt.Sprintf("HOSTDATA:%x", i.InitData[:32])}
+		}
 		return []string{launch, "KERNEL_HASHES"}
 	case enclave.AzureTDX:
 		launch = "TD:" + hex.EncodeToString(hardware[:])
@@ -58,7 +61,7 @@ func (i Image) otherMakers() []string {
 
 // guest returns the SEV-SNP report of the image.
 func (i Image) guest(reportData [enclave.ReportDataSize]byte) snp.Report {
-	r := snp.Report{Measurement: i.Measurement(), ReportData: reportData, PlatformInfo: snp.PlatformECC | snp.PlatformAliasCheck}
+	r := snp.Report{Measurement: i.Measurement(), HostData: [32]byte(i.InitData[:]), ReportData: reportData, PlatformInfo: snp.PlatformECC | snp.PlatformAliasCheck}
 	if i.Kind == enclave.AzureSNP { // one key signs the id blocks of all paravisors, and their version never falls
 		r.IDKeyDigest, r.GuestSVN = sha512.Sum384(measured("ID_KEY_DIGEST", "paravisor")), uint32(i.Firmware)+1
 	}

@@ -8,22 +8,22 @@ import (
 	"github.com/claviger/claviger/internal/tsm"
 )
 
-// certificates returns the certificate of the key that signed a report, and its issuer's. The host's table comes first.
-func (t *TEE) certificates(ctx context.Context, r *snp.Report, table []byte) (leaf, issuer []byte, err error) {
-	leaf, issuer = snp.ParseTable(table, r.SigningKey)
-	if r.SigningKey == snp.VCEK && t.config.Endorse != nil && !r.SignedBy(leaf) {
+// CompleteChain returns the certificate of the key that signed a report, and that of its issuer. It starts from the certificates that the host
+// supplied, which may be nil, and fetches those that are missing or outdated. It does not verify the chain.
+func (c Config) CompleteChain(ctx context.Context, r *snp.Report, leaf, issuer []byte) (_, _ []byte, err error) {
+	if r.SigningKey == snp.VCEK && c.Endorse != nil && !r.SignedBy(leaf) {
 		leaf = nil // hosts can keep the certificate of their earlier firmware
 	}
 	providerAlone := r.SigningKey == snp.VLEK && leaf != nil && issuer == nil
 	switch {
 	case leaf != nil && issuer != nil:
 		return leaf, issuer, nil
-	case providerAlone && t.config.Issuer != nil:
-		issuer, err = t.config.Issuer(ctx, r, leaf)
+	case providerAlone && c.Issuer != nil:
+		issuer, err = c.Issuer(ctx, r, leaf)
 	case providerAlone:
 		return nil, nil, noCertificate("the issuer of the VLEK")
-	case t.config.Endorse != nil:
-		leaf, issuer, err = t.config.Endorse(ctx, r)
+	case c.Endorse != nil:
+		leaf, issuer, err = c.Endorse(ctx, r)
 	default:
 		return nil, nil, noCertificate("the " + r.SigningKey.String())
 	}

@@ -86,7 +86,8 @@ func (t *TEE) Quote(ctx context.Context, reportData [enclave.ReportDataSize]byte
 	case r.ReportData != reportData:
 		return nil, fmt.Errorf("%w: it binds other report data than was asked for", ErrReport)
 	}
-	leaf, issuer, err := t.certificates(ctx, r, answer.table)
+	leaf, issuer := snp.ParseTable(answer.table, r.SigningKey)
+	leaf, issuer, err = t.config.CompleteChain(ctx, r, leaf, issuer)
 	if err != nil {
 		return nil, err
 	}

@@ -180,8 +180,8 @@ func (c *Collateral) AuthoritiesEnd() time.Time {
 	return until
 }
 
-// endorse lets a guest get the certificates of AMD's that its host does not give. Nothing is opened before it is asked.
-func (c *Collateral) endorse(root attest.Root, guest *snpguest.Config) {
+// Endorse lets a guest get the certificates of AMD's that its host does not give. Nothing is opened before it is asked.
+func (c *Collateral) Endorse(root attest.Root, guest *snpguest.Config) {
 	made := sync.OnceValues(func() (*pcs.Endorser, error) {
 		config := pcs.EndorserConfig{Dir: c.Dir}
 		if err := durable.MkdirAll(c.Dir, 0o700); err != nil || c.Offline {

@@ -111,7 +111,7 @@ func (r *Report) Ready() bool { return r.Quote != nil }
 
 // Look finds out what this machine offers of every kind, and tries a quote over reportData where there is a TEE.
 func Look(ctx context.Context, o Options, reportData [enclave.ReportDataSize]byte) []Report {
-	o.defaults()
+	o.SetDefaults()
 	o.looking = true
 	var out []Report
 	for _, kind := range kinds {

@@ -53,7 +53,7 @@ type Options struct {
 	Collateral *Collateral
 	// Kernel is that of this process if it is nil.
 	Kernel tsm.Kernel
-	// Services reaches the local services of Azure's host; nil is the network.
+	// Services reaches the local services of Azure's host, or a pod's attestation agent; nil is the network.
 	Services http.RoundTripper
 	// Log may be read by the host; nil drops it.
 	Log *slog.Logger
@@ -68,7 +68,7 @@ var ErrNodeInEnclave = fmt.Errorf("%w: a node does not run in a Nitro Enclave, w
 
 // Open returns the place that this process is in, on real hardware. Without a TEE the error is a [MissingError]. The caller closes the place.
 func Open(o Options) (*Place, error) {
-	o.defaults()
+	o.SetDefaults()
 	tee, err := openTEE(kinds, &o)
 	if err != nil {
 		return nil, err
@@ -86,7 +86,8 @@ func Open(o Options) (*Place, error) {
 	return p, nil
 }
 
-func (o *Options) defaults() {
+// SetDefaults fills in the root of trust, the kernel and the log if they are not set.
+func (o *Options) SetDefaults() {
 	if o.Root.Key == nil {
 		o.Root = attest.IntelRoot()
 	}

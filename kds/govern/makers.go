@@ -137,7 +137,7 @@ func AlternativeOf(c policy.Constraint) (a Alternative, err error) {
 	case values["C"] != "":
 		a.SGX = &SGX{Enclave: values["C"]}
 	case values["TD"] != "":
-		a.TDX = &TDX{MRTD: values["TD"], RTMR1: values["RTMR1"], RTMR2: values["RTMR2"]}
+		a.TDX = &TDX{MRTD: values["TD"], RTMR0: values["RTMR0"], RTMR1: values["RTMR1"], RTMR2: values["RTMR2"], ConfigID: values["MRCONFIGID"]}
 	case values["SNPKEY"] != "" && len(pcrs) > 0:
 		least, _ := strconv.ParseUint(values["GUESTSVN"], 10, 16) // 0 if there is none
 		a.SNP = &SNP{IDKey: values["SNPKEY"], MinGuestSVN: uint16(least)}

@@ -69,6 +69,7 @@ that a shut-out build is served by --vault. A certificate serves until its end, 
 		},
 	}
 	f.register(s, source(), cmd, startTimeout)
+	f.sandbox.registerFlags(cmd)
 	cmd.Flags().DurationVar(&offline, "offline", agent.DefaultOffline, "how long to serve from memory while the cluster does not answer")
 	for _, door := range doors {
 		door.Register(cmd.Flags())

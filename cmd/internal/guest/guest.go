@@ -42,6 +42,7 @@ const silentWait = 30 * time.Second
 type flags struct {
 	s       *cli.Streams
 	source  Source
+	sandbox *Sandbox
 	policy  string
 	timeout time.Duration
 
@@ -49,7 +50,7 @@ type flags struct {
 }
 
 func (f *flags) register(s *cli.Streams, source Source, cmd *cobra.Command, timeout time.Duration) {
-	f.s, f.source = s, source
+	f.s, f.source, f.sandbox = s, source, sandboxOf(source)
 	source.Register(cmd)
 	cmd.Flags().StringVar(&f.policy, "policy", "", "constraint that keys are bound to, such as `POLICY:<id>`; defaults to the configured policy, or else to exactly this image")
 	cmd.Flags().BoolVar(&f.requirePolicy, "require-policy", false, "refuse to work without a policy, because a new image or new firmware would lose the data")
@@ -69,6 +70,7 @@ type session struct {
 	policy string // what new keys are bound to
 	from   string // what else a disk may be bound to that gets a new key; usually nothing
 
+	pod      bool // the evidence may be that of another guest, so image is empty
 	rekeying bool // the user has asked to bind a disk to policy, so the disk may still be bound to image
 }
 
@@ -77,15 +79,24 @@ func (f *flags) open(ctx context.Context, use func(context.Context, *session) er
 	if f.timeout <= 0 {
 		return cli.Usagef("--timeout %s: write a duration above zero, such as 1m", f.timeout)
 	}
+	if err := f.sandbox.checkFlags(f.policy); err != nil {
+		return err
+	}
 	place, bound, err := f.source.Open(ctx)
 	if err != nil {
 		return err
 	}
 	defer place.Close()
+	if err := f.sandbox.checkCluster(place.Cluster.ClusterID); err != nil {
+		return err
+	}
 	bound = cmp.Or(f.policy, bound)
-	s := &session{id: place.Cluster.ClusterID, endpoints: place.Cluster.Endpoints, timeout: f.timeout}
+	s := &session{id: place.Cluster.ClusterID, endpoints: place.Cluster.Endpoints, timeout: f.timeout, pod: f.sandbox.Pod != ""}
+	if !s.pod {
+		s.image, err = holder.Constraint(ctx, place)
+	}
 	// An SEV-SNP guest cannot name its own image, and needs no such name with a policy.
-	if s.image, err = holder.Constraint(ctx, place); err != nil && (bound == "" || !errors.Is(err, policy.ErrUnknownKernel)) {
+	if err != nil && (bound == "" || !errors.Is(err, policy.ErrUnknownKernel)) {
 		return err
 	}
 	s.policy = s.image
@@ -106,6 +117,11 @@ func (f *flags) open(ctx context.Context, use func(context.Context, *session) er
 	defer s.client.Close()
 	s.keys = keylife.New(s.client, s.policy)
 	s.warn = func(text string) { fmt.Fprintf(f.s.Err, "claviger: %s\n", cli.Plain(text)) }
+	if s.pod {
+		if err := s.checkPod(ctx, place.TEE); err != nil {
+			return err
+		}
+	}
 	return use(ctx, s)
 }
 
@@ -153,6 +169,9 @@ func (s *session) within(ctx context.Context, call func(context.Context) error) 
 func (s *session) withAdmission(err error) error {
 	id, governed := strings.CutPrefix(s.policy, "POLICY:")
 	p, refused := errors.AsType[*api.Problem](err)
+	if s.pod && refused && slices.ContainsFunc(p.Failures, identifiesPod) {
+		return fmt.Errorf("%w. %s", err, podRemedy)
+	}
 	if !governed || !refused || !namesOtherImages(p.Failures) {
 		return err
 	}

@@ -51,6 +51,7 @@ func (*Config) RestrictingKeys() []string { return []string{"cluster_id"} }
 
 // Hardware is the source of a binary for real guests.
 type Hardware struct {
+	Sandbox
 	Pinned string // a cluster id in the measured binary, or empty
 	// Machine is zero in every released binary. Tests put a fake machine there.
 	Machine platform.Options
@@ -73,7 +74,11 @@ func (h *Hardware) Open(context.Context) (*platform.Place, string, error) {
 	if x := &cpu.X86; runtime.GOARCH == "amd64" && !(x.HasAES && x.HasPCLMULQDQ && x.HasSSE41 && x.HasSSSE3) {
 		return nil, "", errors.New("the processor has no AES instructions, so keys could leak to the host through its caches: choose a CPU model with AES-NI, PCLMULQDQ, SSSE3 and SSE4.1")
 	}
-	c, _, err := config.Load[Config](h.config)
+	var c Config
+	var err error
+	if !h.selected() || h.cmd.Flags().Changed("config") { // the host could add a guest.yaml to the volume that has the cluster file
+		c, _, err = config.Load[Config](h.config)
+	}
 	if err != nil && (h.config != configFile || !errors.Is(err, fs.ErrNotExist)) {
 		return nil, "", &cli.UsageError{Err: err}
 	}
@@ -91,7 +96,7 @@ func (h *Hardware) Open(context.Context) (*platform.Place, string, error) {
 	}
 	machine := h.Machine
 	machine.Collateral = c.Collateral
-	place, err := platform.Open(machine)
+	place, err := h.openPlatform(machine)
 	if errors.Is(err, platform.ErrConfig) {
 		return nil, "", cli.Usagef("%s: %w", h.config, err)
 	}

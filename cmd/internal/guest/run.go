@@ -16,6 +16,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/internal/platform/gramine"
 )
 
 // KeysVariable tells a program where its keys are. CREDENTIALS_DIRECTORY does too, unless systemd has given the program others.
@@ -27,7 +28,7 @@ const (
 // runFlags say which program to run, with which keys.
 type runFlags struct {
 	flags
-	files, variables             []string
+	files, variables, mounts     []string
 	secretFiles, secretVariables []string
 	certificate                  bool
 	user                         string
@@ -54,7 +55,10 @@ cluster. Nothing is renewed while the program runs: 'claviger agent --files' doe
 	}
 	cmd.Flags().SetInterspersed(false) // what follows the program is the program's
 	f.register(s, source(), cmd, startTimeout)
+	f.sandbox.registerFlags(cmd)
 	flags := cmd.Flags()
+	flags.BoolVar(&f.sandbox.Gramine, "gramine", false, "run as the entry point of a Gramine enclave; requires --cluster-id and --policy")
+	flags.StringArrayVar(&f.mounts, "mount-key", nil, "`NAME=KEY_NAME`: use the key NAME for the encrypted Gramine mounts with this key_name. Accepts ',version=', ',keep=' and ',record='; may be repeated")
 	flags.StringArrayVar(&f.files, "key", nil, "`NAME=FILE`: a file with a key. "+wantedHelp+"; may be repeated")
 	flags.StringArrayVar(&f.variables, "env-unsafe", nil, "`NAME=VARIABLE`: a key in the environment, which every child process inherits and error reports often contain")
 	flags.StringArrayVar(&f.secretFiles, "secret", nil, "`NAME=FILE`: a file with a stored secret. "+secretHelp)
@@ -75,8 +79,9 @@ type delivery struct {
 
 // order is what the flags ask for.
 type order struct {
-	files, variables             []wanted
+	files, variables, mounts     []wanted
 	secretFiles, secretVariables []wantedSecret
+	enclave                      gramine.Enclave // has the mounts
 	certificate                  bool
 }
 
@@ -85,16 +90,17 @@ func (o *order) needsPolicy() bool {
 }
 
 func (f *runFlags) parse() (*order, error) {
-	o := &order{certificate: f.certificate}
-	var errs [4]error
+	o := &order{certificate: f.certificate, enclave: f.sandbox.Enclave}
+	var errs [5]error
 	o.files, errs[0] = parseWanted("--key", "raw", f.files)
 	o.variables, errs[1] = parseWanted("--env-unsafe", "hex", f.variables)
 	o.secretFiles, errs[2] = parseSecrets("--secret", f.secretFiles, false)
 	o.secretVariables, errs[3] = parseSecrets("--secret-env-unsafe", f.secretVariables, true)
+	o.mounts, errs[4] = parseMountKeys(f.mounts)
 	if err := errors.Join(errs[:]...); err != nil {
 		return nil, err
 	}
-	if len(o.files)+len(o.variables) == 0 && !o.needsPolicy() {
+	if len(o.files)+len(o.variables)+len(o.mounts) == 0 && !o.needsPolicy() {
 		return nil, cli.Usagef("which keys? Name one with --key, as in --key db=db.key, or give --secret or --certificate")
 	}
 	files := placesOf(o.files, o.secretFiles)
@@ -107,7 +113,7 @@ func (f *runFlags) parse() (*order, error) {
 		}
 	}
 	return o, errors.Join(fileName("--key", placesOf(o.files, nil)), fileName("--secret", placesOf(nil, o.secretFiles)), distinct("--secret", files),
-		distinct("--secret-env-unsafe", placesOf(o.variables, o.secretVariables)), oneEach("--env-unsafe", o.variables), relate(o.files, o.variables))
+		distinct("--secret-env-unsafe", placesOf(o.variables, o.secretVariables)), oneEach("--env-unsafe", o.variables), relate(o.files, o.variables, o.mounts), f.checkGramine(o))
 }
 
 func (f *runFlags) run(ctx context.Context, args []string) error {
@@ -133,6 +139,9 @@ func (f *runFlags) run(ctx context.Context, args []string) error {
 	if inProcess, ok := f.source.(program); ok {
 		return inProcess.Start(d.files)
 	}
+	if f.sandbox.Gramine {
+		return d.execInGramine(o.enclave)
+	}
 	return d.start()
 }
 
@@ -144,6 +153,9 @@ type program interface {
 // deliver gets all that a program shall have.
 func (k *session) deliver(ctx context.Context, d *delivery, o *order) error {
 	if err := k.needPolicy(); err != nil && o.needsPolicy() {
+		return err
+	}
+	if err := k.unlockMounts(ctx, o.enclave, o.mounts); err != nil { // first, because the records of other keys may be on these mounts
 		return err
 	}
 	if err := k.fill(ctx, d, o.files, o.variables); err != nil {

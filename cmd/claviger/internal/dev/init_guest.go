@@ -13,6 +13,7 @@ import (
 	"golang.org/x/crypto/ssh"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/claviger/internal/initdata"
 	"github.com/claviger/claviger/cmd/claviger/internal/policy"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/typed"
@@ -27,11 +28,11 @@ import (
 const devDomain = "localhost"
 
 // guestKinds begins with the default of 'claviger run'.
-var guestKinds = []string{string(enclave.TDX), string(enclave.NitroTPM), string(enclave.Nitro)}
+var guestKinds = []string{string(enclave.TDX), string(enclave.NitroTPM), string(enclave.Nitro), string(enclave.SGX)}
 
 func initGuestCommand(s *cli.Streams) *cobra.Command {
 	var f connect.Flags
-	var kind string
+	var kind, initData string
 	cmd := &cobra.Command{
 		Use: "guest NAME", Short: "Create a policy for a simulated guest on 'claviger dev'",
 		Long: `Creates the policy dev/NAME on 'claviger dev'. It allows the simulated guest image NAME and issues certificates for localhost. A
@@ -45,8 +46,16 @@ key next to the cluster file approves changes and writes secrets. For other clus
 			if !slices.Contains(guestKinds, kind) {
 				return cli.Usagef("--kind is %.40q; write %s", kind, strings.Join(guestKinds, ", "))
 			}
+			if initData != "" && kind != string(enclave.TDX) {
+				return cli.Usagef("--init-data requires --kind tdx")
+			}
+			digest, err := initdata.Digest(s, initData)
+			if err != nil {
+				return err
+			}
 			dir := filepath.Dir(f.ClusterFile())
 			g := &newGuest{kind: enclave.Kind(kind), Name: DevPolicy(args[0]), Image: args[0], Approver: filepath.Join(dir, policy.DevApprover), operator: filepath.Join(dir, devOperator)}
+			g.initData, g.initDataFile = digest, initData
 			if err := f.Believe(cmd.Context(), func(ctx context.Context, v *connect.View) error { return connect.Unreached(g.govern(ctx, s, v)) }); err != nil {
 				return err
 			}
@@ -54,7 +63,8 @@ key next to the cluster file approves changes and writes secrets. For other clus
 		},
 	}
 	f.Register(s, cmd.Flags())
-	cmd.Flags().StringVar(&kind, "kind", guestKinds[0], "`kind` of the simulated guest: tdx, or nitro-tpm or nitro with 'claviger dev --aws'")
+	cmd.Flags().StringVar(&kind, "kind", guestKinds[0], "`kind` of the simulated guest: tdx, sgx for Gramine, or nitro-tpm or nitro with 'claviger dev --aws'")
+	cmd.Flags().StringVar(&initData, "init-data", "", initdata.Help+"; allows only that pod")
 	cli.Choices(cmd, "kind", guestKinds...)
 	return cmd
 }
@@ -67,6 +77,10 @@ type newGuest struct {
 
 	kind     enclave.Kind
 	operator string // file
+
+	clusterID    api.ID
+	initData     [48]byte // its hash; zero unless the guest is a pod
+	initDataFile string
 }
 
 func (g *newGuest) govern(ctx context.Context, s *cli.Streams, v *connect.View) error {
@@ -92,12 +106,12 @@ func (g *newGuest) govern(ctx context.Context, s *cli.Streams, v *connect.View) 
 	if err == nil && id != govern.Hash(text) {
 		return cli.Usagef("the policy %s already exists for a different workload: choose another name", g.Name)
 	}
-	g.Policy = "POLICY:" + id.String()
+	g.Policy, g.clusterID = "POLICY:"+id.String(), v.Now.ClusterID
 	return err
 }
 
 func (g *newGuest) document(approver ssh.Signer) (*govern.Document, error) {
-	image := sim.Image{Kind: g.kind, Name: g.Image, Version: "1"}
+	image := sim.Image{Kind: g.kind, Name: g.Image, Version: "1", InitData: g.initData}
 	c, err := typed.ParseConstraint("the image", strings.TrimSuffix(image.Constraint(), " SEC:STALE"))
 	if err != nil {
 		return nil, err
@@ -131,6 +145,8 @@ func (g *newGuest) write(w io.Writer) {
 	kind := ""
 	if g.kind != enclave.TDX {
 		kind = " --kind " + string(g.kind)
+	} else if g.initDataFile != "" {
+		kind = fmt.Sprintf(" --pod tdx --init-data %s --cluster-id %s", remedy.Path(g.initDataFile), g.clusterID)
 	}
 	fmt.Fprintf(w, `The policy %s allows the simulated image %s. Store a secret, and start a program with it and a certificate for %s:
 

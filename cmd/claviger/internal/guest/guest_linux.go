@@ -2,6 +2,7 @@ package guest
 
 import (
 	"context"
+	"errors"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -12,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/claviger/internal/initdata"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/guest"
 	"github.com/claviger/claviger/internal/platform"
@@ -51,28 +53,55 @@ func Become(args, env []string) {
 
 // simGuest is a simulated confidential VM.
 type simGuest struct {
+	guest.Sandbox
 	s       *cli.Streams
 	cluster connect.Flags
 	image   connect.ImageFlags
+
+	initData string
+	cmd      *cobra.Command
 }
 
 // Register implements guest.Source.
 func (g *simGuest) Register(cmd *cobra.Command) {
-	g.cluster.Streams = g.s
+	g.cluster.Streams, g.cmd = g.s, cmd
 	flags := cmd.Flags()
 	flags.StringVar(&g.cluster.Sim, "sim", "", connect.WorldHelp+", if --machine is given; without both "+guestProgram+" handles the command, for a real TDX guest")
 	flags.StringVar(&g.cluster.Cluster, "cluster", "", connect.ClusterHelp)
 	flags.StringVar(&g.image.Machine, "machine", "", "`name` of the simulated machine that the guest runs on")
-	flags.StringVar(&g.image.Kind, "kind", "tdx", "`kind` of the simulated guest: tdx, snp, azure-snp, azure-tdx, nitro-tpm or nitro")
+	flags.StringVar(&g.image.Kind, "kind", "tdx", "`kind` of the simulated guest: tdx, snp, sgx, azure-snp, azure-tdx, nitro-tpm or nitro")
 	flags.StringVar(&g.image.Image.Name, "image", "", "`name` of the guest's image")
 	flags.StringVar(&g.image.Image.Version, "image-version", "1", "`version` of the image; each version has a different measurement")
 	flags.BoolVar(&g.image.OutOfDate, "out-of-date-tcb", false, "simulate a machine with outdated firmware")
+	if cmd.Name() == "run" || cmd.Name() == "agent" {
+		flags.StringVar(&g.initData, "init-data", "", initdata.Help+"; for a simulated --pod")
+	}
+	if cmd.Name() == "run" {
+		flags.StringVar(&g.Enclave.Root, "gramine-root", "", "`directory` that stands in for the file system of a simulated enclave, to try --gramine without Gramine")
+	}
+}
+
+// applySandbox turns the simulated guest into a pod or an enclave, if the flags ask for one.
+func (g *simGuest) applySandbox() (err error) {
+	switch {
+	case g.Pod != "":
+		g.image.Kind = g.Pod
+		g.image.Image.InitData, err = initdata.Digest(g.s, g.initData)
+		return errors.Join(err, cli.Unused(g.cmd, "with --pod", "kind", "gramine-root"))
+	case g.Gramine:
+		g.image.Kind = "sgx"
+		return cli.Unused(g.cmd, "with --gramine", "kind", "init-data")
+	}
+	return cli.Unused(g.cmd, "without --pod or --gramine", "init-data", "gramine-root")
 }
 
 // Open implements guest.Source.
 func (g *simGuest) Open(context.Context) (*platform.Place, string, error) {
 	if connect.WorldFile(g.s, g.cluster.Sim) == "" && g.image.Machine == "" {
 		return nil, "", cli.Usagef("in a real guest, install %s next to this program to run this command; elsewhere, simulate a guest with --sim, --machine and --image", guestProgram)
+	}
+	if err := g.applySandbox(); err != nil {
+		return nil, "", err
 	}
 	t, err := g.cluster.Open()
 	if err != nil {

@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/attest/measure"
+	"github.com/claviger/claviger/cmd/claviger/internal/initdata"
 	"github.com/claviger/claviger/cmd/internal/cli"
 )
 
@@ -69,6 +70,7 @@ type flags struct {
 	machineLog    string
 	machineMemory uint64 // MiB
 	acpi          string
+	initData      string
 
 	partitions []string // NAME=DIRECTORY
 	known      []string // QUESTION=ANSWER about a boot by GRUB
@@ -120,6 +122,7 @@ Exit code 0 means that no register differs.`,
 	set := cmd.Flags()
 	set.StringVar(&f.kind, "kind", "", "`kind` of machine: tdx, snp, azure or nitro-tpm")
 	set.StringVar(&f.firmware, "firmware", "", "`file` with the firmware: OVMF as the host starts it, code and variables in one")
+	set.StringVar(&f.initData, "init-data", "", initdata.Help)
 	set.StringVar(&f.initrd, "initrd", "", "`file` with the initial file system of a kernel alone")
 	set.StringVar(&f.cmdline, "cmdline", "", "command `line` of a kernel alone, or one that the host gives to a unified kernel image")
 	set.StringVar(&f.disk, "disk", "", "`file` with the raw disk that the firmware starts the image from; its partition table is measured")
@@ -152,6 +155,8 @@ func (f *flags) run(s *cli.Streams, image string) error {
 	answer := f.compute
 	if f.log != "" {
 		answer = f.replay
+	} else if f.initData != "" {
+		answer = f.computePod
 	}
 	v, err := answer(s, image)
 	if err != nil {

@@ -26,6 +26,7 @@ func (f *flags) check(cmd *cobra.Command, image string) (err error) {
 		return cli.Usagef("give either an image or --partition")
 	case f.log == "" && (f.goodLog != "" || f.constraint != "" || f.evidence != "" && f.kind != azure):
 		return cli.Usagef("--log is missing: the event log of the machine that differs")
+	case f.initData != "" && !f.files(image) && f.firmware == "" && f.machineLog == "": // the hash alone needs no kind
 	case f.log == "" && !f.files(image) && f.firmware == "":
 		return cli.Usagef("name an image, --firmware or --log")
 	case f.log == "" && f.kind == "":
@@ -48,7 +49,7 @@ type use struct {
 
 // uses lists the flags that only some command lines use.
 func (f *flags) uses(image string) map[string]use {
-	computes := func(kind string) bool { return f.log == "" && f.kind == kind }
+	computes := func(kind string) bool { return f.log == "" && f.kind == kind && (f.files(image) || f.firmware != "") }
 	boots := f.files(image) && f.kind != snp
 	rtmr0 := computes(tdx) && f.machineLog != ""
 	kernel := use{image != "", "IMAGE; with --partition, GRUB's configuration decides"}
@@ -57,6 +58,7 @@ func (f *flags) uses(image string) map[string]use {
 	machine := use{rtmr0, "--machine-log and --kind tdx, without --log"}
 	return map[string]use{
 		"firmware":       {computes(tdx) || computes(snp), "--kind tdx or snp, without --log"},
+		"init-data":      {f.log == "" && f.kind != azure && f.kind != nitro, "--kind tdx or snp, without --log"},
 		"initrd":         kernel,
 		"cmdline":        kernel,
 		"memory":         {boots && image != "" && f.kind != nitro, "IMAGE, for tdx and azure"},

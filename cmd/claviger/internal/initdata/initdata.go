@@ -1,0 +1,106 @@
+// Package initdata hashes the init data of a Confidential Containers pod. Init data is a TOML document that contains the Kata agent's policy.
+// The host puts its hash into MRCONFIGID (TDX) or HOST_DATA (SEV-SNP), and the guest compares the two at boot.
+package initdata
+
+import (
+	"bytes"
+	"compress/gzip"
+	"crypto/sha256"
+	"crypto/sha512"
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"hash"
+	"io"
+	"regexp"
+
+	"github.com/BurntSushi/toml"
+
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/internal/textfile"
+)
+
+// Help describes the flag --init-data.
+const Help = "`file` with a pod's init data: the TOML document, or a manifest with the annotation cc_init_data"
+
+const maxSize = 4 << 20 // bytes, before and after decompression
+
+var (
+	algorithms = map[string]func() hash.Hash{"sha256": sha256.New, "sha384": sha512.New384, "sha512": sha512.New}
+	annotation = regexp.MustCompile(`(?m)^[^#\n]*io\.katacontainers\.config\.hypervisor\.cc_init_data["']?:[\s"'|>-]*([\w+/=]*)`)
+	unsafeRule = regexp.MustCompile(`(?m)^\s*default\s+(ExecProcessRequest|CreateContainerRequest|SetPolicyRequest|AllowRequestsFailingPolicy)\s*:?=\s*true`)
+)
+
+type document struct {
+	Version, Algorithm string
+	Data               map[string]string
+}
+
+// Digest returns the value of MRCONFIGID for the init data in a file. HOST_DATA is the first 32 bytes of it. An empty name gives zeros.
+func Digest(s *cli.Streams, name string) (digest [48]byte, err error) {
+	if name == "" {
+		return digest, nil
+	}
+	raw, err := s.ReadFile(name, maxSize)
+	if err != nil {
+		return digest, err
+	}
+	d, raw, err := parseFile(raw)
+	if err != nil {
+		return digest, cli.Usagef("--init-data %s: %w", name, err)
+	}
+	if rules := d.Data["policy.rego"]; rules == "" {
+		s.Notice("warning: the init data has no policy.rego, so the guest's default agent policy applies. It usually lets the host read the pod's keys; generate a policy with genpolicy")
+	} else if rule := unsafeRule.FindStringSubmatch(rules); rule != nil {
+		s.Notice("warning: the agent policy sets " + rule[1] + " to true, so the host can read the pod's keys; generate a policy with genpolicy")
+	}
+	if bytes.Contains(raw, []byte("\r\n")) {
+		s.Notice("warning: the init data has CRLF line endings, which are part of the hash; the pod's annotation must contain exactly the same bytes")
+	}
+	h := algorithms[d.Algorithm]()
+	h.Write(raw)
+	copy(digest[:], h.Sum(nil)) // truncates, or pads with zeros
+	return digest, nil
+}
+
+// parseFile returns the init data in a file, with the exact bytes that the guest hashes.
+func parseFile(raw []byte) (d document, _ []byte, _ error) {
+	text, err := textfile.Text(raw)
+	if err != nil {
+		return d, nil, err
+	}
+	// TOML comes first, because an agent policy may mention the annotation.
+	err = toml.Unmarshal(text, &d)
+	switch found := annotation.FindAllSubmatch(text, 2); {
+	case err == nil && !bytes.Equal(text, raw):
+		return d, nil, errors.New("the hash covers the file's exact bytes; save it as plain UTF-8 with LF line endings, without a byte order mark or a Markdown fence")
+	case err != nil && len(found) > 1:
+		return d, nil, errors.New("the manifest has several cc_init_data annotations; put each pod in its own file")
+	case err != nil && len(found) == 1:
+		if raw, err = decodeAnnotation(found[0][1]); err != nil {
+			return d, nil, fmt.Errorf("cannot decode the cc_init_data annotation: %w; create its value with 'gzip <initdata.toml | base64 -w0'", err)
+		}
+		err = toml.Unmarshal(raw, &d)
+	}
+	switch {
+	case err != nil:
+		err = fmt.Errorf("expected init data in TOML, or a manifest with a cc_init_data annotation: %w", err)
+	case algorithms[d.Algorithm] == nil:
+		err = fmt.Errorf(`unknown algorithm %.40q; set algorithm to "sha256", "sha384" or "sha512", above [data]`, d.Algorithm)
+	case d.Version != "0.1.0":
+		err = fmt.Errorf(`unknown version %.40q; set version to "0.1.0", above [data]`, d.Version)
+	}
+	return d, raw, err
+}
+
+func decodeAnnotation(value []byte) ([]byte, error) {
+	r, err := gzip.NewReader(base64.NewDecoder(base64.StdEncoding, bytes.NewReader(value)))
+	if err != nil {
+		return nil, err
+	}
+	raw, err := io.ReadAll(io.LimitReader(r, maxSize+1))
+	if len(raw) > maxSize {
+		return nil, fmt.Errorf("it expands to more than %d bytes", maxSize)
+	}
+	return raw, err
+}

@@ -1,0 +1,97 @@
+package measure
+
+import (
+	"bytes"
+	"compress/gzip"
+	"crypto/sha256"
+	"crypto/sha512"
+	"encoding/base64"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/internal/testing/firmwaretest"
+)
+
+func savedFile(t *testing.T, content string) string {
+	t.Helper()
+	name := filepath.Join(t.TempDir(), "file")
+	if err := os.WriteFile(name, []byte(content), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	return name
+}
+
+func initDataWith(algorithm string) string {
+	return "version = '0.1.0'\nalgorithm = '" + algorithm + "'\n[data]\n'policy.rego' = '''\nalgorithm = 'md5'\ndefault ExecProcessRequest := false\n'''\n"
+}
+
+func manifestWith(initData string) string {
+	var packed bytes.Buffer
+	w := gzip.NewWriter(&packed)
+	fmt.Fprint(w, initData)
+	w.Close()
+	return "annotations:\r\n  io.katacontainers.config.hypervisor.cc_init_data: \"" + base64.StdEncoding.EncodeToString(packed.Bytes()) + "\"\r\n"
+}
+
+func TestInitDataHash(t *testing.T) {
+	t.Parallel()
+	for algorithm, want := range map[string]string{
+		"sha256": fmt.Sprintf("%x%032d", sha256.Sum256([]byte(initDataWith("sha256"))), 0),
+		"sha384": fmt.Sprintf("%x", sha512.Sum384([]byte(initDataWith("sha384")))),
+		"sha512": fmt.Sprintf("%x", sha512.Sum512([]byte(initDataWith("sha512"))))[:96],
+	} {
+		for _, content := range []string{initDataWith(algorithm), "\ufeff" + manifestWith(initDataWith(algorithm))} {
+			v, _, problem, _ := run(t, "--json", "--init-data", savedFile(t, content))
+			if problem != "" || len(v.Registers) != 2 || v.Registers[0].Value != want || v.Registers[1].Value != want[:64] || v.Constraint+v.Policy != "" {
+				t.Errorf("%s: %s %+v", algorithm, problem, v)
+			}
+		}
+	}
+}
+
+func TestPodEntryPinsInitData(t *testing.T) {
+	t.Parallel()
+	firmware, initData := savedFile(t, string(firmwaretest.Image(true))), savedFile(t, initDataWith("sha384"))
+	hash := fmt.Sprintf("%x", sha512.Sum384([]byte(initDataWith("sha384"))))[:64]
+	for kind, field := range map[string]string{tdx: "mrconfigid: ", snp: "host_data: "} {
+		v, _, problem, _ := run(t, "--json", recorded("boot/app.efi"), "--kind", kind, "--firmware", firmware, "--cmdline", "quiet", "--init-data", initData)
+		if !strings.Contains(v.Constraint, hash) || !strings.Contains(v.Policy, field+hash) {
+			t.Errorf("%s: %s %+v", kind, problem, v)
+		}
+	}
+}
+
+func TestBadInitData(t *testing.T) {
+	t.Parallel()
+	good := initDataWith("sha256")
+	for want, content := range map[string]string{
+		`unknown algorithm "sha1"; set`:        initDataWith("sha1"),
+		`unknown algorithm ""`:                 "",
+		"unknown version":                      strings.Replace(good, "0.1.0", "2", 1),
+		"byte order mark":                      "\ufeff" + good,
+		"expected init data in TOML":           "kind: Pod\n",
+		"several":                              manifestWith(good) + manifestWith(good),
+		"base64 -w0":                           strings.Replace(manifestWith(good), "H4sI", "AAAA", 1),
+		"expands to more":                      manifestWith(strings.Repeat(" ", 5<<20)),
+		"warning: the init data has CRLF":      strings.ReplaceAll(good, "\n", "\r\n"),
+		"warning: the init data has no policy": strings.Replace(good, "policy.rego", "aa.toml", 1),
+		"warning: the agent policy sets Exec":  strings.Replace(good, "false", "true", 1),
+	} {
+		_, _, problem, code := run(t, "--init-data", savedFile(t, content))
+		if !strings.Contains(problem, want) || (code == cli.ExitDone) != strings.HasPrefix(want, "warning") {
+			t.Errorf("want %q, got exit code %d: %s", want, code, problem)
+		}
+	}
+}
+
+func TestExampleManifestHasTheExampleInitData(t *testing.T) {
+	t.Parallel()
+	_, want, warnings, _ := run(t, "--init-data", "../../../../deploy/kubernetes/initdata.toml")
+	if _, got, problem, _ := run(t, "--init-data", "../../../../deploy/kubernetes/pod.yaml"); got != want || warnings+problem != "" {
+		t.Errorf("update the annotation with 'gzip -n <initdata.toml | base64 -w0': %s%s", warnings, problem)
+	}
+}

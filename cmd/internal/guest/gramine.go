@@ -1,0 +1,73 @@
+//go:build linux
+
+package guest
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"strings"
+	"syscall"
+
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/internal/platform/gramine"
+	"github.com/claviger/claviger/kds/derive"
+)
+
+// mountPurpose gives the key size of Gramine's encrypted files. Stored data depends on it.
+const mountPurpose = "raw/16"
+
+// parseMountKeys reads the values of --mount-key.
+func parseMountKeys(values []string) ([]wanted, error) {
+	mounts, err := parseWanted("--mount-key", "raw", values)
+	for i, w := range mounts {
+		switch {
+		case strings.Contains(values[i], ",purpose=") || strings.Contains(values[i], ",format="):
+			return nil, cli.Usagef("--mount-key %q: a mount key is always 16 raw bytes; remove purpose= and format=", values[i])
+		case w.place[0] == '_' || !variableName.MatchString(w.place): // Gramine reserves the underscore for sealing keys
+			return nil, cli.Usagef("--mount-key %q: expected the mount's key_name after '='. It must start with a letter, and contain only letters, digits, '_', '.' and '-'", values[i])
+		}
+		mounts[i].purpose, err = derive.ParsePurpose(mountPurpose)
+	}
+	return mounts, errors.Join(err, oneEach("--mount-key", mounts))
+}
+
+// checkGramine compares the flags with the enclave's manifest, before any key is requested.
+func (f *runFlags) checkGramine(o *order) error {
+	switch {
+	case !f.sandbox.Gramine && len(o.mounts) > 0:
+		return cli.Usagef("--mount-key requires --gramine")
+	case !f.sandbox.Gramine:
+		return nil
+	case f.user != "":
+		return cli.Usagef("--user is not supported with --gramine; set loader.uid and loader.gid in the Gramine manifest")
+	}
+	// Gramine does not report the type of a file system, so we can only check that the directory exists.
+	if _, err := os.Stat(f.sandbox.Enclave.Root + keysDir); err != nil && (o.certificate || len(o.files)+len(o.secretFiles) > 0) {
+		return cli.Usagef(`the directory for keys and secrets is missing: %w; add { type = "tmpfs", path = %q } to fs.mounts in the Gramine manifest`, err, keysDir)
+	}
+	return f.sandbox.Enclave.CheckMounts(placesOf(o.mounts, nil))
+}
+
+// unlockMounts sets the keys of encrypted mounts.
+func (k *session) unlockMounts(ctx context.Context, e gramine.Enclave, mounts []wanted) error {
+	for _, w := range mounts {
+		key, err := k.get(ctx, w)
+		if err == nil {
+			err = e.SetKey(w.place, key)
+		}
+		if clear(key); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// execInGramine replaces this process with the program. A child process would be a new enclave, which does not inherit a tmpfs.
+func (d *delivery) execInGramine(e gramine.Enclave) error {
+	if err := d.write(e.Root + keysDir); err != nil {
+		return err
+	}
+	return fmt.Errorf("cannot start %s: %w; check that the Gramine manifest mounts it and lists it in sgx.trusted_files", d.program, syscall.Exec(d.program, d.args, d.env))
+}

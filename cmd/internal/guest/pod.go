@@ -1,0 +1,61 @@
+//go:build linux
+
+package guest
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/claviger/claviger/attest"
+	"github.com/claviger/claviger/enclave"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/govern"
+)
+
+// podRemedy follows a policy's refusal of a pod. It suggests no measurements, because the evidence may be that of the host's own pod.
+const podRemedy = "To allow this pod, compute the hash of its init data with 'claviger measure --init-data FILE', and follow docs/how-to/kubernetes.md. " +
+	"Do not copy measurements from this message, because the host can substitute a pod's evidence"
+
+// identifiesPod reports whether a failed clause is about a pod's guest image or init data.
+func identifiesPod(f api.Failure) bool {
+	return f.Clause == "MRCONFIGID" || f.Clause == "HOSTDATA" || measurementClause.MatchString(f.Clause)
+}
+
+// checkPod detects the mistakes that would give a pod's keys to other pods, before the pod encrypts anything with them.
+func (k *session) checkPod(ctx context.Context, tee enclave.TEE) error {
+	probe, cancel := context.WithTimeout(ctx, k.timeout)
+	defer cancel()
+	evidence, err := tee.Quote(probe, [enclave.ReportDataSize]byte{})
+	if err != nil {
+		return err
+	}
+	q, err := attest.ParseEvidence(evidence)
+	if err != nil {
+		return err
+	}
+	if q.TDX() != nil && q.TDX().Body.MRConfigID == [48]byte{} || q.SNP() != nil && q.SNP().HostData == [32]byte{} {
+		return errors.New("this pod has no init data, so its evidence does not identify its containers; set the annotation " +
+			"io.katacontainers.config.hypervisor.cc_init_data (on the simulator, pass --init-data)")
+	}
+	return k.within(ctx, k.checkInitDataPinned)
+}
+
+// checkInitDataPinned checks every entry of the policy, because a pod cannot know which entry describes its guest.
+func (k *session) checkInitDataPinned(ctx context.Context) error {
+	p, err := k.client.Policy(ctx, k.policy)
+	if err != nil {
+		return err
+	}
+	events, err := govern.Trace(&p)
+	if err != nil {
+		return err
+	}
+	for i, a := range govern.InForce(events).Allow {
+		if a.PCRs == nil && (a.TDX != nil && a.TDX.ConfigID == "" || a.SNP != nil && a.SNP.HostData == "") {
+			return fmt.Errorf("entry %d of 'allow' in the policy %s does not pin init data, so any pod with that guest image can obtain the keys. "+
+				"Add mrconfigid or host_data from 'claviger measure --init-data FILE', and then rotate the policy's keys and secrets", i+1, p.Name)
+		}
+	}
+	return nil
+}

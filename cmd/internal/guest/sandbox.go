@@ -1,0 +1,103 @@
+//go:build linux
+
+package guest
+
+import (
+	"cmp"
+	"errors"
+	"os"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/cmd/internal/typed"
+	"github.com/claviger/claviger/enclave"
+	"github.com/claviger/claviger/internal/platform"
+	"github.com/claviger/claviger/internal/platform/gramine"
+	"github.com/claviger/claviger/internal/platform/pod"
+	"github.com/claviger/claviger/kds/api"
+)
+
+// Sandbox has the flags of a command that runs in a pod or in a Gramine enclave. A Source embeds it to support them.
+//
+// In both, the command line is measured, while the host can supply or hide files. So flags select the kind of TEE, the cluster and the policy.
+type Sandbox struct {
+	Pod     string // tdx or snp; empty outside a pod
+	Gramine bool
+	Enclave gramine.Enclave
+
+	clusterID string
+}
+
+func (b *Sandbox) sandbox() *Sandbox { return b }
+
+// sandboxOf returns the Sandbox that a source embeds, or an unused one.
+func sandboxOf(source Source) *Sandbox {
+	if embeds, ok := source.(interface{ sandbox() *Sandbox }); ok {
+		return embeds.sandbox()
+	}
+	return new(Sandbox)
+}
+
+func (b *Sandbox) selected() bool { return b.Pod != "" || b.Gramine }
+
+// registerFlags adds the flags that 'run' and 'agent' share.
+func (b *Sandbox) registerFlags(cmd *cobra.Command) {
+	cmd.Flags().StringVar(&b.Pod, "pod", "", "run in a Confidential Containers pod on this `kind` of TEE: tdx or snp; requires --cluster-id and --policy")
+	cmd.Flags().StringVar(&b.clusterID, "cluster-id", "", "trust only the cluster with this `id`, whatever the cluster file says")
+	cli.Choices(cmd, "pod", string(enclave.TDX), string(enclave.SNP))
+}
+
+// checkFlags checks the flags together with the value of --policy.
+func (b *Sandbox) checkFlags(policy string) error {
+	switch kind := enclave.Kind(b.Pod); {
+	case !b.selected():
+		return nil
+	case b.Pod != "" && b.Gramine:
+		return cli.Usagef("--pod and --gramine cannot be combined")
+	case !b.Gramine && kind != enclave.TDX && kind != enclave.SNP:
+		return cli.Usagef("--pod %.40q is not supported; use tdx or snp", b.Pod)
+	case b.clusterID == "" || policy == "":
+		return cli.Usagef("a pod or a Gramine enclave needs both --cluster-id and --policy POLICY:<id> on its command line, because the host controls its files")
+	}
+	// A pod cannot identify its own code. An enclave with a fixed command line could never hand its keys over to the next build.
+	c, err := typed.ParseConstraint("--policy", policy)
+	if err == nil && !strings.HasPrefix(c.String(), "POLICY:") {
+		return cli.Usagef("a pod or a Gramine enclave cannot use an inline constraint; create a policy with 'claviger policy new', and pass --policy POLICY:<id>")
+	}
+	return err
+}
+
+// checkCluster compares the id in the cluster file with --cluster-id.
+func (b *Sandbox) checkCluster(found api.ID) error {
+	pinned, err := api.ParseID(cmp.Or(b.clusterID, found.String()))
+	if err != nil {
+		return cli.Usagef("--cluster-id: %w; copy cluster_id from your cluster.json", err)
+	}
+	if pinned != found {
+		return cli.Usagef("the cluster file belongs to cluster %.16s…, but --cluster-id is %.16s…; supply the cluster.json of your own cluster", found.String(), pinned.String())
+	}
+	return nil
+}
+
+// openPlatform opens the TEE that the flags select. Without them, it detects the kind of VM. Pods and enclaves send no collateral,
+// so the cluster verifies their evidence with its own.
+func (b *Sandbox) openPlatform(o platform.Options) (*platform.Place, error) {
+	if !b.selected() {
+		// The host of an enclave could imitate the devices of a VM.
+		if _, err := os.Stat(b.Enclave.Root + gramine.Dir); err == nil {
+			return nil, errors.New("this process runs under Gramine, where only 'run --gramine' is supported")
+		}
+		return platform.Open(o)
+	}
+	o.SetDefaults()
+	if b.Gramine {
+		return &platform.Place{TEE: b.Enclave, Root: o.Root}, nil
+	}
+	tee := &pod.TEE{Hardware: enclave.Kind(b.Pod), Transport: o.Services}
+	if o.Collateral != nil {
+		o.Collateral.Endorse(o.Root, &tee.Certificates)
+	}
+	return &platform.Place{TEE: tee, Root: o.Root}, nil
+}

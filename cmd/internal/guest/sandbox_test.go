@@ -1,0 +1,169 @@
+//go:build linux
+
+package guest
+
+import (
+	"bytes"
+	"context"
+	"io"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync/atomic"
+	"testing"
+
+	"github.com/claviger/claviger/attest"
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/enclave"
+	"github.com/claviger/claviger/enclave/sim"
+	"github.com/claviger/claviger/internal/sim/simcluster"
+	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/fakegramine"
+	"github.com/claviger/claviger/internal/testing/fakepod"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/client"
+	"github.com/claviger/claviger/kds/govern"
+	"github.com/claviger/claviger/kds/govern/governtest"
+	"github.com/claviger/claviger/policy"
+)
+
+// sandboxSite runs the code for real hardware against a simulated cluster.
+type sandboxSite struct {
+	t       *testing.T
+	cluster *simcluster.Cluster
+	admin   *client.Client
+	dir     string
+}
+
+var sandboxApprover = governtest.New(1)
+
+func newSandboxSite(t *testing.T) *sandboxSite {
+	s := &sandboxSite{t: t, dir: t.TempDir()}
+	s.cluster = must(simcluster.Start(t.Context(), sim.NewWorld([32]byte{1}, nil), t.TempDir(), simcluster.Slots[:1], slog.New(slog.DiscardHandler)))(t)
+	s.admin = must(s.cluster.Client(nil))(t)
+	t.Cleanup(func() { s.admin.Close(); s.cluster.Close() })
+	now := must(s.admin.Cluster(t.Context()))(t)
+	team := must(api.NewAdmin(now.ClusterID, now.Epoch, now.AdminSequence+1, &api.Team{Name: "acme", Keys: [][]byte{sandboxApprover.Wire()}, Policies: 8}))(t)
+	must(s.admin.Operate(t.Context(), api.AdminRequest{Statement: team, Approvals: api.Approve(team, s.cluster.Operator)}))(t)
+	must(0, s.cluster.File().Create(filepath.Join(s.dir, "cluster.json")))(t)
+	must(0, os.WriteFile(filepath.Join(s.dir, "guest.yaml"), []byte("cluster: cluster.json\n"), 0o600))(t)
+	return s
+}
+
+func (s *sandboxSite) launch(machine string, image sim.Image) enclave.TEE {
+	return must(must(s.cluster.World.Machine(machine))(s.t).Launch(image))(s.t)
+}
+
+// createPolicy allows the images as 'claviger policy new --from-quote' does, and returns the flags that select the policy.
+func (s *sandboxSite) createPolicy(name string, images ...sim.Image) []string {
+	t := s.t
+	d := &govern.Document{Policy: "acme/" + name, Approvers: govern.Approvers{Threshold: 1, Keys: []string{sandboxApprover.Text()}}}
+	for _, image := range images {
+		q := must(attest.ParseEvidence(must(s.launch("a", image).Quote(t.Context(), [64]byte{}))(t)))(t)
+		d.Allow = append(d.Allow, must(govern.AlternativeOf(must(policy.Recommended(q, true))(t)))(t))
+	}
+	id := s.cluster.Pins.ClusterID
+	text := must((&govern.Statement{Claviger: govern.Label, Kind: govern.Create, Cluster: id, Document: must(d.Normal())(t)}).Marshal())(t)
+	reply := must(s.admin.Govern(t.Context(), api.StatementRequest{Statement: string(text), Signatures: governtest.Signatures(text, sandboxApprover)}))(t)
+	return []string{"--cluster-id", id.String(), "--policy", "POLICY:" + reply.Policy.String()}
+}
+
+// recordedRun is a Source that also stands in for the program.
+type recordedRun struct {
+	Hardware
+	files  map[string][]byte // nil if the program was not started
+	stderr bytes.Buffer
+}
+
+func (r *recordedRun) Start(files map[string][]byte) error { r.files = files; return nil }
+
+func (r *recordedRun) wantRefusal(t *testing.T, text string) {
+	t.Helper()
+	if r.files != nil || !strings.Contains(r.stderr.String(), text) {
+		t.Errorf("started: %t; want a refusal with %q, got %s", r.files != nil, text, &r.stderr)
+	}
+}
+
+func (s *sandboxSite) run(r *recordedRun, args []string) *recordedRun {
+	r.Machine.Root = s.cluster.World.Root()
+	streams := &cli.Streams{Out: io.Discard, Err: &r.stderr}
+	cli.Run(s.t.Context(), RunCommand(streams, func() Source { return r }), streams, append(args, "--config", filepath.Join(s.dir, "guest.yaml"), "--timeout", "2m", "sh"))
+	return r
+}
+
+// swappingHost passes the first quote on, and substitutes all later ones.
+type swappingHost struct {
+	enclave.TEE
+	other enclave.TEE
+	asked atomic.Bool
+}
+
+func (h *swappingHost) Quote(ctx context.Context, data [64]byte) ([]byte, error) {
+	if h.asked.Swap(true) {
+		return h.other.Quote(ctx, data)
+	}
+	return h.TEE.Quote(ctx, data)
+}
+
+func TestPodGetsOnlyTheKeyOfItsPolicy(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	s := newSandboxSite(t)
+	for _, kind := range []string{"tdx", "snp"} {
+		image := func(initData byte) sim.Image {
+			return sim.Image{Kind: enclave.Kind(kind), Name: "kata", InitData: [48]byte{initData}}
+		}
+		run := func(guest enclave.TEE, flags ...string) *recordedRun {
+			r := new(recordedRun)
+			r.Machine.Services = fakepod.Agent{Guest: guest}
+			return s.run(r, append([]string{"--pod", kind, "--key", "db=k"}, flags...))
+		}
+		flags, own, hosts := s.createPolicy(kind, image(1)), s.launch("a", image(1)), s.launch("a", image(2))
+		first, rescheduled := run(own, flags...), run(s.launch("b", image(1)), flags...)
+		if key := first.files["k"]; len(key) != 32 || !bytes.Equal(key, rescheduled.files["k"]) {
+			t.Fatalf("%s: the key is missing or has changed: %s %s", kind, &first.stderr, &rescheduled.stderr)
+		}
+
+		otherImage := image(1)
+		otherImage.Version = "2"
+		for _, guest := range []enclave.TEE{hosts, &swappingHost{TEE: own, other: hosts}, s.launch("a", otherImage)} {
+			r := run(guest, flags...)
+			if r.wantRefusal(t, podRemedy); strings.Contains(r.stderr.String(), "claviger policy allow") {
+				t.Errorf("the refusal suggests allowing the host's evidence: %s", &r.stderr)
+			}
+		}
+		// With a swapped quote, the pod's "own" constraint would give it the key of the host's pod.
+		run(hosts, flags[:2]...).wantRefusal(t, "needs both --cluster-id and --policy")
+		run(hosts, "--cluster-id", flags[1], "--policy", image(2).Constraint()).wantRefusal(t, "inline constraint")
+
+		run(own, flags[2:]...).wantRefusal(t, "needs both --cluster-id and --policy")
+		run(own, "--cluster-id", api.ID{1}.String(), "--policy", flags[3]).wantRefusal(t, "the cluster file belongs to cluster")
+		run(s.launch("a", image(0)), flags...).wantRefusal(t, "has no init data")
+		run(own, s.createPolicy("loose-"+kind, image(1), image(0))...).wantRefusal(t, "does not pin init data")
+	}
+}
+
+func TestGramineSetsTheMountKey(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	s := newSandboxSite(t)
+	flags := s.createPolicy("ledger", sim.App("ledger"))
+	run := func(own, quoted enclave.TEE) (*recordedRun, []byte) {
+		r, device := new(recordedRun), &fakegramine.Device{Enclave: own, Quoted: quoted, Keys: map[string][]byte{"data": nil}}
+		r.Enclave.Kernel = device
+		s.run(r, append([]string{"--gramine", "--mount-key", "db=data"}, flags...))
+		return r, device.Keys["data"]
+	}
+	a, b, other := s.launch("a", sim.App("ledger")), s.launch("b", sim.App("ledger")), s.launch("a", sim.App("other"))
+	r, first := run(a, a)
+	if _, second := run(b, b); r.files == nil || len(first) != 16 || !bytes.Equal(first, second) {
+		t.Fatalf("the key is missing or has changed: %s", &r.stderr)
+	}
+	for want, own := range map[string]enclave.TEE{"claviger policy allow": other, "quote of another enclave": a} {
+		r, key := run(own, other)
+		if r.wantRefusal(t, want); key != nil {
+			t.Errorf("%s: the mount got a key", want)
+		}
+	}
+}

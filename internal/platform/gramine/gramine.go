@@ -1,0 +1,130 @@
+// Package gramine uses the pseudo-files in Gramine's /dev/attestation to get SGX quotes and to set the keys of encrypted mounts.
+package gramine
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"slices"
+	"sync"
+
+	"github.com/claviger/claviger/attest"
+	"github.com/claviger/claviger/attest/sgx"
+	"github.com/claviger/claviger/enclave"
+	"github.com/claviger/claviger/enclave/secret"
+	"github.com/claviger/claviger/internal/tsm"
+)
+
+// Dir exists in every Gramine process, with or without SGX.
+const Dir = "/dev/attestation"
+
+const (
+	keySize    = 16
+	defaultKey = "default" // of a mount without key_name
+)
+
+// ErrOtherEnclave means that the host has substituted a quote. Gramine passes the host's response on without checking it.
+var ErrOtherEnclave = errors.New("the host returned a quote of another enclave; do not trust this host, and run the enclave on another machine")
+
+// quoteLock guards the report data, which Gramine keeps in one buffer for all threads of a process.
+var quoteLock sync.Mutex
+
+// Enclave is the Gramine instance of this process. It is safe for concurrent use.
+type Enclave struct {
+	Kernel tsm.Kernel // nil is the kernel of this process
+	Root   string     // a directory that stands in for "/" on the simulator; otherwise empty
+}
+
+func (e Enclave) kernel() tsm.Kernel {
+	if e.Kernel == nil {
+		return tsm.Linux{}
+	}
+	return e.Kernel
+}
+
+func (e Enclave) readFile(name string, limit int) ([]byte, error) {
+	return e.kernel().Read(e.Root+Dir+"/"+name, limit)
+}
+
+func (e Enclave) writeFile(name string, data []byte) error {
+	return e.kernel().Write(e.Root+Dir+"/"+name, data)
+}
+
+// Kind implements enclave.TEE.
+func (Enclave) Kind() enclave.Kind { return enclave.SGX }
+
+// SealingKey implements enclave.TEE. It always fails, because all keys come from the cluster.
+func (Enclave) SealingKey(context.Context, string) (secret.Key, error) {
+	return secret.Key{}, enclave.ErrUnsupported
+}
+
+// Quote implements enclave.TEE. Gramine cannot be interrupted, so ctx is checked only before the request.
+func (e Enclave) Quote(ctx context.Context, reportData [enclave.ReportDataSize]byte) ([]byte, error) {
+	quoteLock.Lock()
+	defer quoteLock.Unlock()
+	if err := ctx.Err(); err != nil {
+		return nil, err
+	}
+	own, err := e.ownReport(reportData)
+	if err != nil {
+		return nil, fmt.Errorf("cannot get the enclave's SGX report: %w; start the manifest with gramine-sgx, or use 'claviger run --machine' to simulate an enclave", err)
+	}
+	raw, err := e.readFile("quote", attest.MaxQuote)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, errors.New(`remote attestation is disabled in this enclave; set sgx.remote_attestation = "dcap" in the Gramine manifest`)
+	}
+	var q *attest.Quote
+	if err == nil {
+		q, err = attest.Parse(attest.Unpadded(raw))
+	}
+	if err != nil {
+		return nil, fmt.Errorf("the host did not return a valid quote: %w; check that aesmd is running and can reach its PCCS", err)
+	}
+	if q.SGX() == nil {
+		return nil, ErrOtherEnclave
+	}
+	if q.ReportData() != reportData {
+		return nil, errors.New("the host returned a quote with other report data than requested; restart aesmd, or run the enclave on another machine")
+	}
+	own.CPUSVN = q.SGX().Report.CPUSVN // describes the platform, and not the enclave
+	if *own != q.SGX().Report {
+		return nil, ErrOtherEnclave
+	}
+	return q.Raw(), nil
+}
+
+// ownReport sets the report data, and returns the report that the processor creates without the host.
+func (e Enclave) ownReport(reportData [enclave.ReportDataSize]byte) (*sgx.Report, error) {
+	if err := e.writeFile("user_report_data", reportData[:]); err != nil {
+		return nil, err
+	}
+	body, err := e.readFile("report", sgx.ReportSize) // a key id and a MAC follow
+	if err != nil {
+		return nil, err
+	}
+	return sgx.ParseReport(body)
+}
+
+// CheckMounts checks that the manifest has a mount for each key name, and that no mount without a key name would stay locked.
+func (e Enclave) CheckMounts(keyNames []string) error {
+	for _, name := range keyNames {
+		key, err := e.readFile("keys/"+name, keySize)
+		if clear(key); err != nil {
+			return fmt.Errorf(`no encrypted mount uses the key %q: %w; run under Gramine, with a mount that has type = "encrypted" and key_name = %[1]q`, name, err)
+		}
+	}
+	key, err := e.readFile("keys/"+defaultKey, keySize)
+	if clear(key); err == nil && len(key) == 0 && !slices.Contains(keyNames, defaultKey) {
+		return errors.New("an encrypted mount names no key, so the program could not open its files; set its key_name in the Gramine manifest, and pass that name to --mount-key")
+	}
+	return nil
+}
+
+// SetKey sets the 16-byte key of the encrypted mounts that have this key name.
+func (e Enclave) SetKey(name string, key []byte) error {
+	if err := e.writeFile("keys/"+name, key); err != nil {
+		return fmt.Errorf("cannot set the mount key %q: %w", name, err)
+	}
+	return nil
+}
