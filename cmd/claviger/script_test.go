@@ -53,6 +53,7 @@ func TestScripts(t *testing.T) {
 		Setup: func(env *testscript.Env) error {
 			env.Setenv("XDG_CACHE_HOME", cache)
 			env.Setenv(download.MirrorVariable, "off")
+			env.Setenv("REPOSITORY", filepath.Dir(docs))
 			env.Values["t"] = env.T()
 			return nil
 		},
