@@ -61,7 +61,7 @@ func TestFirstRunOnAWSHasTenCommands(t *testing.T) {
 const playedShop = `
 ssh() {
   [ "${*:1:4}" = 'ubuntu@198.51.100.4 sudo claviger-guest run' ] && cluster=$(cat) &&
-    [[ $(claviger-guest --check guest.yaml 2>&1 <<<"$cluster") = *'another root of trust'* ]] &&
+    [[ $(claviger-guest --check guest.yaml 2>&1 <<<"$cluster") = *'different roots of trust'* ]] &&
     shift 4 && set -- "${@/\/run\/claviger\/keys\//}" &&
     claviger run --machine shop --image ubuntu --kind nitro-tpm --cluster /dev/fd/3 "${@:1:3}" sh -c 'cd "$CLAVIGER_KEYS" && "$@"' - "${@:4}" 3<<<"$cluster"
 }

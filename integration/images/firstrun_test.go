@@ -64,7 +64,7 @@ gcloud() {
 }
 sudo() {
   [ "${*:1:4}" = './claviger-guest run --config guest.yaml' ] &&
-    [[ $(./claviger-guest --check guest.yaml 2>&1) = *'another root of trust'*'here it is intel' ]] &&
+    [[ $(./claviger-guest --check guest.yaml 2>&1) = *'different roots of trust'*'here it is intel' ]] &&
     claviger run --machine shop --image ubuntu --cluster cluster.json "${@:5}"
 }`
 

@@ -58,7 +58,7 @@ func (c *Collateral) setting() string { return cmp.Or(c.Setting, "collateral.url
 // Resolve checks the section and makes its path absolute.
 func (c *Collateral) Resolve(dir string) error {
 	if c.Offline && (c.URL != "" || c.AMDURL != "" || c.CAFile != "" || c.PlainHTTPUnsafe) {
-		return fmt.Errorf("%w: collateral.offline goes without collateral.url and what belongs to it", ErrConfig)
+		return fmt.Errorf("%w: collateral.offline cannot be combined with url, amd_url, ca_file or plain_http_unsafe", ErrConfig)
 	}
 	if c.Update != "" && c.Update != pcs.Early && c.Update != pcs.Standard {
 		return fmt.Errorf("%w: collateral.update is %q; use %s or %s", ErrConfig, c.Update, pcs.Standard, pcs.Early)
@@ -242,8 +242,8 @@ func reminding(source Source, file string, until time.Time, log *slog.Logger) So
 	return func(ctx context.Context, quote []byte) (*attest.Collateral, error) {
 		now := time.Now()
 		if day := now.Unix() / 86400; !until.IsZero() && until.Sub(now) < caEndsSoon && told.Swap(day) != day {
-			log.WarnContext(ctx, "THE CERTIFICATE OF THE PCCS ENDS: then no newer collateral comes, and 30 days later nobody gets keys. "+
-				"Renew it, name the new one or its CA, and restart the nodes one by one", "collateral.ca_file", file, "until", until)
+			log.WarnContext(ctx, "THE PCCS CERTIFICATE IS EXPIRING: after that, collateral cannot be refreshed, and key releases stop within 30 days. "+
+				"Renew it, configure the new certificate or its CA, and restart the nodes one by one", "collateral.ca_file", file, "until", until)
 		}
 		return source(ctx, quote)
 	}
@@ -280,7 +280,7 @@ func recent(s *pcs.Source, update pcs.Update, age time.Duration, log *slog.Logge
 			if err == nil {
 				return fresh.Collateral, nil
 			}
-			log.WarnContext(ctx, "collateral could not be renewed; what is kept serves", "request", r.String(), "error", err)
+			log.WarnContext(ctx, "collateral could not be renewed; using the cached copy", "request", r.String(), "error", err)
 		}
 		return set.Collateral, nil
 	}

@@ -188,7 +188,7 @@ func TestCertificateOfAPCCSEnds(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			if got := strings.Count(log.String(), "THE CERTIFICATE OF THE PCCS ENDS"); got != want {
+			if got := strings.Count(log.String(), "THE PCCS CERTIFICATE IS EXPIRING"); got != want {
 				t.Errorf("day %d: said %d times, want %d", day, got, want)
 			}
 			time.Sleep(24 * time.Hour)

@@ -35,7 +35,7 @@ func guestNeeds(guest, device string) []need {
 	return []need{
 		{tsm.NeedGuest, guest},
 		{tsm.NeedConfigfs, "the kernel's interface for reports"},
-		{tsm.NeedRights, "the right to use it"},
+		{tsm.NeedRights, "permission to use it"},
 		{tsm.NeedDriver, "the driver"},
 		{tsm.NeedDevice, device},
 		{tsm.NeedQuote, "a quote"},
@@ -56,26 +56,26 @@ var kinds = []kind{
 		name: "nitro-tpm", title: "EC2 instance with NitroTPM", built: !ego.Built, open: openNitroTPM,
 		needs: []need{
 			{tsm.NeedGuest, "an EC2 instance"}, {tsm.NeedUEFI, "a boot with UEFI"}, {tsm.NeedDevice, "a NitroTPM"},
-			{tsm.NeedRights, "the right to use it"}, {tsm.NeedRoom, "room for a document in the TPM"}, {tsm.NeedQuote, "a document"},
+			{tsm.NeedRights, "permission to use it"}, {tsm.NeedRoom, "space for an attestation document in the TPM"}, {tsm.NeedQuote, "a document"},
 		},
 	},
 	{
 		name: "snp", title: "AMD SEV-SNP guest", built: !ego.Built, open: openSNP,
 		needs: []need{
 			{tsm.NeedGuest, "an AMD SEV-SNP guest"}, {tsm.NeedConfigfs, "the kernel's interface for reports"},
-			{tsm.NeedRights, "the right to use it"}, {tsm.NeedDriver, "the driver"}, {tsm.NeedQuote, "a report with its certificates"},
+			{tsm.NeedRights, "permission to use it"}, {tsm.NeedDriver, "the driver"}, {tsm.NeedQuote, "a report with its certificates"},
 		},
 	},
 	{
 		name: "azure", title: "confidential VM on Azure", built: !ego.Built, open: openAzure,
 		needs: []need{
-			{tsm.NeedGuest, "a confidential VM on Azure"}, {tsm.NeedRights, "the right to use " + azurevm.Device},
+			{tsm.NeedGuest, "a confidential VM on Azure"}, {tsm.NeedRights, "permission to use " + azurevm.Device},
 			{azurevm.NeedService, "the host's local service"}, {tsm.NeedQuote, "a quote by the virtual TPM"},
 		},
 	},
 	{
 		name: "nitro", title: "AWS Nitro Enclave", built: !ego.Built, open: openNitro,
-		needs: []need{{tsm.NeedGuest, "a Nitro Enclave"}, {tsm.NeedRights, "the right to use /dev/nsm"}, {tsm.NeedQuote, "a document"}},
+		needs: []need{{tsm.NeedGuest, "a Nitro Enclave"}, {tsm.NeedRights, "permission to use /dev/nsm"}, {tsm.NeedQuote, "a document"}},
 	},
 }
 
@@ -165,7 +165,7 @@ func openSGX(o *Options) (enclave.TEE, error) {
 		return nil, &tsm.Fault{Need: needEnclave, Remedy: "no enclave", Err: err}
 	}
 	if _, missing := o.Kernel.Read(sgxDevice, 0); errors.Is(missing, fs.ErrNotExist) {
-		return nil, &tsm.Fault{Need: needMachine, Remedy: "there is no " + sgxDevice + "; rent a machine with SGX, or switch it on in the firmware", Err: err}
+		return nil, &tsm.Fault{Need: needMachine, Remedy: "there is no " + sgxDevice + "; use a machine with SGX, or enable it in the firmware", Err: err}
 	}
 	return nil, &tsm.Fault{Need: needProgram, Remedy: "this machine has SGX; build the program with EGo to use it", Err: err}
 }

@@ -92,7 +92,7 @@ func openTEE(list []kind, o *Options) (enclave.TEE, error) {
 		return nil, enclave.ErrUnsupported // this program was built for no kind of TEE
 	}
 	if met == 0 && len(unlike) > 1 {
-		closest.err = fmt.Errorf("%w: this machine is no %s", enclave.ErrUnsupported, strings.Join(unlike, ", and no "))
+		closest.err = fmt.Errorf("%w: no TEE was found (tried: %s)", enclave.ErrUnsupported, strings.Join(unlike, ", "))
 	}
 	return nil, closest
 }

@@ -108,7 +108,7 @@ func (p *Place) Close() error {
 }
 
 // ErrOtherRoot says that a cluster has another root of trust than this place: one of them is simulated, or they are of two simulations.
-var ErrOtherRoot = errors.New("the cluster has another root of trust than this machine")
+var ErrOtherRoot = errors.New("the cluster and this machine have different roots of trust")
 
 // Join makes a process part of the cluster in a file.
 func (p *Place) Join(f *clusterfile.File) error {
@@ -137,7 +137,7 @@ func (p *Place) Evidence(ctx context.Context, reportData [64]byte) (ratls.Eviden
 		defer cancel()
 		collateral, err := p.Collateral(ctx, quote)
 		if err != nil && p.Log != nil {
-			p.Log.Warn("no collateral for the quote of this machine: the cluster judges it by its own", "error", err, "source", p.setting)
+			p.Log.Warn("no collateral for this machine's quote; the cluster will verify it with its own collateral", "error", err, "source", p.setting)
 		}
 		if err != nil {
 			return nil, nil

@@ -22,12 +22,12 @@ func AgentCommand(s *cli.Streams, source func() Source) *cobra.Command {
 	doors := agentDoors()
 	cmd := &cobra.Command{
 		Use: "agent", Short: "Serve secrets, keys and certificates to programs in any language",
-		Long: `The agent proves the guest's code to the cluster, and serves the programs of the guest. The cluster decides what it gets: the secrets,
-keys and certificates of the guest's policy. See docs/tutorials/existing-service.md.
+		Long: `The agent attests to the cluster, and serves the secrets, keys and certificates of its policy to the programs in the same VM or pod.
+See docs/tutorials/existing-service.md, and docs/how-to/kubernetes.md for --pod.
 
-The agent keeps answers in memory. It asks the cluster every 5 seconds whether this build is still let in, and a refusal empties its memory.
-While the cluster does not answer, it goes on for the time of --offline. The host can cut the network, so that is also the longest time
-that a shut-out build is served by --vault. A certificate serves until its end, and the secrets of --files stay until the cluster answers.`,
+The agent caches responses in memory. Every 5 seconds it checks that the policy still allows this build, and clears the cache if not.
+While the cluster is unreachable, --vault serves from the cache for the duration of --offline. A host that cuts the network can therefore
+delay a revocation by that long. Certificates stay valid until they expire, and the secrets of --files remain until the cluster responds.`,
 		Example: `  claviger agent --vault 127.0.0.1:8200 --vault-token-file /run/claviger-agent/vault-token
   claviger agent --files /run/claviger-agent/files --files-signal HUP:/run/nginx.pid
   claviger agent --spiffe /run/claviger-agent/spiffe.sock`,
@@ -41,7 +41,7 @@ that a shut-out build is served by --vault. A certificate serves until its end, 
 				return cli.Usagef("--offline needs --vault: it does not limit certificates, or the secrets of --files")
 			}
 			if offline < agent.MinOffline {
-				return cli.Usagef("--offline %s: write at least %s", offline, agent.MinOffline)
+				return cli.Usagef("--offline %s is too short: use at least %s", offline, agent.MinOffline)
 			}
 			defer s.QueueLog()()
 			log, err := daemon.Log{}.Logger(s)
@@ -70,7 +70,7 @@ that a shut-out build is served by --vault. A certificate serves until its end, 
 	}
 	f.register(s, source(), cmd, startTimeout)
 	f.sandbox.registerFlags(cmd)
-	cmd.Flags().DurationVar(&offline, "offline", agent.DefaultOffline, "how long to serve from memory while the cluster does not answer")
+	cmd.Flags().DurationVar(&offline, "offline", agent.DefaultOffline, "how long to serve from the cache while the cluster is unreachable")
 	for _, door := range doors {
 		door.Register(cmd.Flags())
 	}
@@ -89,7 +89,7 @@ func wantedDoors(doors []agent.Door) (wanted []agent.Door, _ error) {
 		}
 	}
 	if len(wanted) == 0 {
-		return nil, cli.Usagef("what shall the agent serve? For example: --vault 127.0.0.1:8200 --vault-token-file FILE; see the help")
+		return nil, cli.Usagef("nothing to serve; pass --vault, --files or --spiffe, as in --vault 127.0.0.1:8200 --vault-token-file FILE")
 	}
 	return wanted, nil
 }

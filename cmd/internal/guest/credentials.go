@@ -28,9 +28,9 @@ func CredentialsCommand(s *cli.Streams, source func() Source) *cobra.Command {
 	var keys, stored []string
 	var socket string
 	cmd := &cobra.Command{
-		Use: "credentials", Short: "Give keys and secrets to services of systemd that ask for them with LoadCredential=",
-		Long: `Answers on a Unix socket, as LoadCredential= in a service expects it: systemd connects, and the service finds the key as a file in
-$CREDENTIALS_DIRECTORY. Each key or secret is asked for when a service starts, and not kept. The service needs no change and no rights.
+		Use: "credentials", Short: "Serve keys and secrets to systemd services through LoadCredential=",
+		Long: `Listens on a Unix socket that a unit can name in LoadCredential=. The service finds the key as a file in $CREDENTIALS_DIRECTORY, and needs
+no code changes or privileges. Each key or secret is requested from the cluster when the service starts, and is not cached.
 
 Under systemd the socket comes from claviger-credentials.socket; see docs/how-to/guests.md. Only root may connect.` + versionsHelp,
 		Example: "  claviger credentials --key db=db.key\n\n  # in the service\n  LoadCredential=db.key:/run/claviger/credentials",
@@ -45,7 +45,7 @@ Under systemd the socket comes from claviger-credentials.socket; see docs/how-to
 				return err
 			}
 			if len(given)+len(secrets) == 0 {
-				return cli.Usagef("which keys? Name one with --key, as in --key db=db.key, or give --secret")
+				return cli.Usagef("nothing to deliver; pass --key (as in --key db=db.key) or --secret")
 			}
 			defer s.QueueLog()()
 			log, err := daemon.Log{}.Logger(s)
@@ -75,9 +75,9 @@ Under systemd the socket comes from claviger-credentials.socket; see docs/how-to
 		},
 	}
 	f.register(s, source(), cmd, startTimeout)
-	cmd.Flags().StringArrayVar(&keys, "key", nil, "`NAME=ID`: a key, and the credential that it is. "+wantedHelp+"; may be repeated")
-	cmd.Flags().StringArrayVar(&stored, "secret", nil, "`NAME=ID`: a stored secret, and the credential that it is. "+secretHelp)
-	cmd.Flags().StringVar(&socket, "socket", "/run/claviger/credentials", "`file` of the socket, if systemd gives none")
+	cmd.Flags().StringArrayVar(&keys, "key", nil, "`NAME=ID`: serve a key as the credential ID. "+wantedHelp+"; may be repeated")
+	cmd.Flags().StringArrayVar(&stored, "secret", nil, "`NAME=ID`: serve a stored secret as the credential ID. "+secretHelp)
+	cmd.Flags().StringVar(&socket, "socket", "/run/claviger/credentials", "`file` to listen on without socket activation")
 	return cmd
 }
 
@@ -112,7 +112,7 @@ func (c *credentials) serve(ctx context.Context, l *net.UnixListener) error {
 	}
 }
 
-var errKilled = errors.New("the process that was asked has been killed: start the service again")
+var errKilled = errors.New("the credentials server was killed during the request: restart the service")
 
 // handle sees to it that a connection ends with a key or with a refusal.
 func (c *credentials) handle(conn *net.UnixConn, answer func(id string) error) {
@@ -151,7 +151,7 @@ func (c *credentials) refuseAll(ctx context.Context, l *net.UnixListener, why er
 func requested(from net.Addr) (unit, id string, err error) {
 	parts := strings.Split(from.String(), "/")
 	if len(parts) != 4 || !strings.HasPrefix(parts[0], "@") || parts[1] != "unit" {
-		return "", "", errors.New("this is not systemd asking for a service: use LoadCredential= with the path of the socket")
+		return "", "", errors.New("the connection is not a credential request from systemd: use LoadCredential= with the path of the socket")
 	}
 	return parts[2], parts[3], nil
 }
@@ -177,5 +177,5 @@ func (c *credentials) content(ctx context.Context, id string) ([]byte, error) {
 			return c.getSecret(ctx, w)
 		}
 	}
-	return nil, errors.New("no --key has this id, and no --secret")
+	return nil, errors.New("unknown credential ID: add a --key or --secret for it")
 }

@@ -170,13 +170,13 @@ func (s *session) withAdmission(err error) error {
 	id, governed := strings.CutPrefix(s.policy, "POLICY:")
 	p, refused := errors.AsType[*api.Problem](err)
 	if s.pod && refused && slices.ContainsFunc(p.Failures, identifiesPod) {
-		return fmt.Errorf("%w. %s", err, podRemedy)
+		return fmt.Errorf("%w; %s", err, podRemedy)
 	}
 	if !governed || !refused || !namesOtherImages(p.Failures) {
 		return err
 	}
 	build, _, _ := strings.Cut(cmp.Or(s.image, "MEASUREMENTS-OF-THE-IMAGE"), " SEC:")
-	return fmt.Errorf("%w; if it is this image that the policy does not name, its approvers let it in: claviger policy allow %s %s --key KEY", err, id, build)
+	return fmt.Errorf("%w; if this image should have access, the policy's approvers can allow it: claviger policy allow %s %s --key KEY", err, id, build)
 }
 
 var measurementClause = regexp.MustCompile(`^(allow|TEE|C|S|TD|SNP|SNPKEY|RTMR\d|PCR\d+|NITRO(TPM)?(_PCR\d+)?)$`)

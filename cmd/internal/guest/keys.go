@@ -46,20 +46,20 @@ const defaultPurpose = "raw/32"
 // versionsHelp ends the help of the commands that give keys to programs.
 const versionsHelp = `
 
-A name gets the newest version of its key when a program first asks for it. It keeps that version after every rotation and recovery. These
-settings of --key choose another one. A version is GENERATION.COUNTER:
+A key name is pinned to the newest version when a program first requests it, and keeps that version through rotations and recoveries.
+These settings of --key select a different one. In a version such as 1.2, the first number counts root keys and the second counts rotations.
 
-  version=1.2     this version; the name keeps its own
-  version=newest  the newest version, which changes
-  version=all     for files of 'run': also FILE.1.1, FILE.1.2 and so on, one for each version that is not retired
-  keep=1.2        this version, and the name has it from now on: the program has moved its data. It is refused after a later move
+  version=1.2     deliver this version, without changing the pinned one
+  version=newest  deliver the newest version, which changes with each rotation
+  version=all     for files of 'run': also write FILE.1.1, FILE.1.2 and so on, for each version that is not retired
+  keep=1.2        deliver and pin this version, after the program has re-encrypted its data; refused once the name has moved past it
 
-A file of purpose=age has the identities of all versions, the chosen one first.
+A file with purpose=age contains the identities of all versions, starting with the selected one.
 
 The setting record=PATH keeps a key record in that file. Put it beside the program's data, and back it up with the data. If the data or the
 cluster is later restored to another time, the command refuses to start the program with a different key. The file contains no secret.`
 
-const wantedHelp = "NAME is that of the key, and more can follow it: ',purpose=' as in 'claviger key' (default raw/32), ',format=' raw, hex, base64 or pem, ',version=', ',keep=' or ',record='"
+const wantedHelp = "NAME is the key's name. Optional settings: ',purpose=' as in 'claviger key' (default raw/32), ',format=' raw, hex, base64 or pem, ',version=', ',keep=' or ',record='"
 
 // formats of keys. PEM is PKCS #8, for purposes that have one.
 var formats = []string{"raw", "hex", "base64", "pem"}
@@ -67,7 +67,7 @@ var formats = []string{"raw", "hex", "base64", "pem"}
 // parseWanted reads the values of a flag.
 func parseWanted(flag, format string, values []string) ([]wanted, error) {
 	if len(values) > maxKeys {
-		return nil, cli.Usagef("%s: %d keys; one command gives up to %d", flag, len(values), maxKeys)
+		return nil, cli.Usagef("%s: %d keys requested, but the limit is %d", flag, len(values), maxKeys)
 	}
 	var all []wanted
 	for _, value := range values {
@@ -76,7 +76,7 @@ func parseWanted(flag, format string, values []string) ([]wanted, error) {
 			return nil, cli.Usagef("%s %q: %w", flag, value, err)
 		}
 		if slices.ContainsFunc(all, func(other wanted) bool { return other.place == w.place }) {
-			return nil, cli.Usagef("%s %q: %s is there twice", flag, value, w.place)
+			return nil, cli.Usagef("%s %q: %s is used twice", flag, value, w.place)
 		}
 		all = append(all, w)
 	}
@@ -87,7 +87,7 @@ func parseOne(value, format string) (w wanted, err error) {
 	parts := strings.Split(value, ",")
 	name, place, found := strings.Cut(parts[0], "=")
 	if !found || name == "" || place == "" {
-		return w, fmt.Errorf("write NAME=FILE, as in db=db.key")
+		return w, fmt.Errorf("expected NAME=FILE, as in db=db.key")
 	}
 	purpose := defaultPurpose
 	w = wanted{name: name, place: place, format: format}
@@ -106,11 +106,11 @@ func parseOne(value, format string) (w wanted, err error) {
 				return w, err
 			}
 		default:
-			return w, fmt.Errorf("there is no setting %q; use purpose=, format=, version=, keep= or record=", part)
+			return w, fmt.Errorf("unknown setting %q; use purpose=, format=, version=, keep= or record=", part)
 		}
 	}
 	if !slices.Contains(formats, w.format) {
-		return w, fmt.Errorf("there is no format %q; use one of %s", w.format, strings.Join(formats, ", "))
+		return w, fmt.Errorf("unknown format %q; use one of %s", w.format, strings.Join(formats, ", "))
 	}
 	w.purpose, err = derive.ParsePurpose(purpose)
 	if err == nil && w.format == "pem" && w.purpose != derive.X25519 && w.purpose != derive.Ed25519 && w.purpose != derive.P256 {
@@ -123,7 +123,7 @@ func parseOne(value, format string) (w wanted, err error) {
 func fileName(flag string, places []string) error {
 	for _, place := range places {
 		if place != filepath.Base(place) || place == "." || place == ".." || place == "/" || len(place) > 255 {
-			return cli.Usagef("%s: %q is not a plain file name: all keys are in one directory, see the help", flag, place)
+			return cli.Usagef("%s: %q is not a plain file name: all files go into $CLAVIGER_KEYS, so omit the directory", flag, place)
 		}
 	}
 	return nil
@@ -133,7 +133,7 @@ func fileName(flag string, places []string) error {
 func oneEach(flag string, all []wanted) error {
 	for _, w := range all {
 		if w.selection == allVersions {
-			return cli.Usagef("%s: version=all makes several files, so it is for 'claviger run --key'; name each version that %s needs", flag, w.place)
+			return cli.Usagef("%s: version=all writes several files, so only 'claviger run --key' supports it; list each version that %s needs", flag, w.place)
 		}
 	}
 	return nil

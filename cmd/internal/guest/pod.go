@@ -14,7 +14,7 @@ import (
 )
 
 // podRemedy follows a policy's refusal of a pod. It suggests no measurements, because the evidence may be that of the host's own pod.
-const podRemedy = "To allow this pod, compute the hash of its init data with 'claviger measure --init-data FILE', and follow docs/how-to/kubernetes.md. " +
+const podRemedy = "to allow this pod, compute the hash of its init data with 'claviger measure --init-data FILE', and follow docs/how-to/kubernetes.md. " +
 	"Do not copy measurements from this message, because the host can substitute a pod's evidence"
 
 // identifiesPod reports whether a failed clause is about a pod's guest image or init data.

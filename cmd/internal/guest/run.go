@@ -38,15 +38,16 @@ type runFlags struct {
 func RunCommand(s *cli.Streams, source func() Source) *cobra.Command {
 	var f runFlags
 	cmd := &cobra.Command{
-		Use: "run PROGRAM...", Short: "Start a program with keys, secrets and a certificate that only this guest's code gets",
-		Long: `Gets keys from the cluster, writes each to a file that is in memory only, and becomes the program. Root's program finds the files in
-` + keysDir + `, which nobody else sees, and which is gone when the program and all that it has started have ended. In any case $` + KeysVariable + `
-names the directory, and so does $` + credentialsVariable + `, as systemd does.
+		Use: "run PROGRAM...", Short: "Start a program with keys, secrets and a certificate from the cluster",
+		Long: `Attests to the cluster, writes the requested keys and secrets to an in-memory directory, and starts the program. $` + KeysVariable + ` names
+the directory, and so does $` + credentialsVariable + ` unless it is already set. If the command may mount file systems, the directory is
+` + keysDir + `: it is private to the program and its children, and disappears when they exit.
 
-Only root asks for keys in a TDX guest; --user names the user that the program runs as.
+In a confidential VM, run this command as root, and use --user to drop privileges. For --pod, see docs/how-to/kubernetes.md.
+For --gramine, see docs/how-to/gramine.md.
 
---secret gives the newest version of a secret of the guest's policy. --certificate gives a new key for TLS with a certificate of the
-cluster. Nothing is renewed while the program runs: 'claviger agent --files' does that.` + versionsHelp,
+--secret delivers the newest version of one of the policy's secrets. --certificate creates a TLS key with a certificate from the
+cluster. Neither is renewed while the program runs; use 'claviger agent --files' for that.` + versionsHelp,
 		Example: `  claviger run --key db=db.key -- /usr/bin/app --key-file ` + keysDir + `/db.key
   claviger run --user www-data --secret payments=payments.txt --certificate -- app
   claviger run --secret-env-unsafe env,fields=DB_USER,DB_PASSWORD -- app`,
@@ -59,10 +60,10 @@ cluster. Nothing is renewed while the program runs: 'claviger agent --files' doe
 	flags := cmd.Flags()
 	flags.BoolVar(&f.sandbox.Gramine, "gramine", false, "run as the entry point of a Gramine enclave; requires --cluster-id and --policy")
 	flags.StringArrayVar(&f.mounts, "mount-key", nil, "`NAME=KEY_NAME`: use the key NAME for the encrypted Gramine mounts with this key_name. Accepts ',version=', ',keep=' and ',record='; may be repeated")
-	flags.StringArrayVar(&f.files, "key", nil, "`NAME=FILE`: a file with a key. "+wantedHelp+"; may be repeated")
-	flags.StringArrayVar(&f.variables, "env-unsafe", nil, "`NAME=VARIABLE`: a key in the environment, which every child process inherits and error reports often contain")
-	flags.StringArrayVar(&f.secretFiles, "secret", nil, "`NAME=FILE`: a file with a stored secret. "+secretHelp)
-	flags.StringArrayVar(&f.secretVariables, "secret-env-unsafe", nil, "`NAME=VARIABLE`: a stored secret in the environment; NAME,fields=A,B sets the variables A and B from a .env file. "+secretHelp)
+	flags.StringArrayVar(&f.files, "key", nil, "`NAME=FILE`: write a key to a file. "+wantedHelp+"; may be repeated")
+	flags.StringArrayVar(&f.variables, "env-unsafe", nil, "`NAME=VARIABLE`: put a key in an environment variable. Child processes inherit it, and crash reports often include it")
+	flags.StringArrayVar(&f.secretFiles, "secret", nil, "`NAME=FILE`: write a stored secret to a file. "+secretHelp)
+	flags.StringArrayVar(&f.secretVariables, "secret-env-unsafe", nil, "`NAME=VARIABLE`: put a stored secret in an environment variable; NAME,fields=A,B sets the variables A and B from a .env file. "+secretHelp)
 	flags.BoolVar(&f.certificate, "certificate", false, "write tls/key.pem, tls/cert.pem and tls/bundle.pem; they are not renewed")
 	flags.StringVar(&f.user, "user", "", "run the program as this `user`, or USER:GROUP; each is a name or a number")
 	return cmd
@@ -101,7 +102,7 @@ func (f *runFlags) parse() (*order, error) {
 		return nil, err
 	}
 	if len(o.files)+len(o.variables)+len(o.mounts) == 0 && !o.needsPolicy() {
-		return nil, cli.Usagef("which keys? Name one with --key, as in --key db=db.key, or give --secret or --certificate")
+		return nil, cli.Usagef("nothing to deliver; pass --key (as in --key db=db.key), --secret or --certificate")
 	}
 	files := placesOf(o.files, o.secretFiles)
 	if o.certificate && slices.Contains(files, certificateDir) {
@@ -109,7 +110,7 @@ func (f *runFlags) parse() (*order, error) {
 	}
 	for _, name := range placesOf(nil, o.secretVariables) {
 		if !variableName.MatchString(name) {
-			return nil, cli.Usagef("--secret-env-unsafe: %q is no name for a variable", name)
+			return nil, cli.Usagef("--secret-env-unsafe: %q is not a valid variable name", name)
 		}
 	}
 	return o, errors.Join(fileName("--key", placesOf(o.files, nil)), fileName("--secret", placesOf(nil, o.secretFiles)), distinct("--secret", files),
@@ -123,7 +124,7 @@ func (f *runFlags) run(ctx context.Context, args []string) error {
 	}
 	d := &delivery{args: args, env: f.s.Env, files: map[string][]byte{}}
 	if d.program, err = exec.LookPath(args[0]); err != nil {
-		return cli.Usagef("%s cannot be run, so no keys were asked for: %w", args[0], err)
+		return cli.Usagef("%s cannot be run, so no keys were requested: %w", args[0], err)
 	}
 	if d.user, err = lookUp(f.user); err != nil {
 		return err
@@ -198,7 +199,7 @@ func (k *session) fill(ctx context.Context, d *delivery, files, variables []want
 // add gives the program a file.
 func (d *delivery) add(name string, content []byte) error {
 	if _, twice := d.files[name]; twice {
-		return cli.Usagef("--key: the file %s is there twice, once by version=all", name)
+		return cli.Usagef("--key: the file name %s is used twice, once by version=all; rename one of them", name)
 	}
 	d.files[name] = content
 	return nil
@@ -226,7 +227,7 @@ func (d *delivery) write(dir string) error {
 		}
 		f, err := os.OpenFile(dir+"/"+name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o400)
 		if err != nil {
-			return fmt.Errorf("keys are written to memory: %w", err)
+			return fmt.Errorf("cannot write to the in-memory key directory: %w", err)
 		}
 		_, err = f.Write(key)
 		if d.user != nil {

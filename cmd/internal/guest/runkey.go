@@ -55,7 +55,7 @@ func (r *runKeyResult) write(w io.Writer) {
 	case r.Version.Counter == 0 && (r.Waiting != "" || r.Refused != ""):
 		table.Add("version", "none yet: programs are refused until the approvers have signed")
 	case r.Version.Counter == 0:
-		table.Add("version", "none yet: it gets the newest when a program asks")
+		table.Add("version", "none yet: the first request pins the newest version")
 	case r.HandedOver:
 		table.Add("version", "%s of the image that handed it over", versionText(r.Version))
 	case r.Version.Counter <= r.Live.Retired:
@@ -83,7 +83,7 @@ func onName(s *cli.Streams, source Source, cmd *cobra.Command, change func(ctx c
 	f.register(s, source, cmd, time.Minute)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if !api.ValidName(args[0]) {
-			return cli.Usagef("%q is no name of a key: write the NAME of '--key NAME=FILE'", args[0])
+			return cli.Usagef("%q is not a valid key name: use the NAME of '--key NAME=FILE'", args[0])
 		}
 		return f.open(cmd.Context(), func(ctx context.Context, k *session) error {
 			return k.within(ctx, func(ctx context.Context) error {
@@ -120,11 +120,11 @@ func runKeyStatusCommand(s *cli.Streams, source Source) *cobra.Command {
 
 func runKeyKeepCommand(s *cli.Streams, source Source) *cobra.Command {
 	return onName(s, source, &cobra.Command{
-		Use: "keep NAME VERSION", Short: "Say that a key's data has moved to another version",
-		Long: `From now on programs get this version for the name, in every guest that has the same keys. Versions with a lower counter can then be
-retired. Encrypt the data again first: 'claviger run --key db=db.key,version=all' gives a program every version.
+		Use: "keep NAME VERSION", Short: "Pin a key to another version after re-encrypting its data",
+		Long: `Programs then get this version of the key, in every guest that shares it, and earlier versions can be retired.
+Re-encrypt the data first: 'claviger run --key db=db.key,version=all' delivers every version to a program.
 
-VERSION is GENERATION.COUNTER. The setting ',keep=VERSION' of --key does the same at the start of a program.`,
+VERSION has the form 1.2. The setting ',keep=VERSION' of --key does the same when a program starts.`,
 		Example: "  claviger run-key keep db 1.2", Args: cobra.ExactArgs(2),
 	}, func(ctx context.Context, _ *session, n *keylife.Name, args []string) error {
 		v, err := parseVersion(args[1])
@@ -141,17 +141,17 @@ VERSION is GENERATION.COUNTER. The setting ',keep=VERSION' of --key does the sam
 func runKeyForgetCommand(s *cli.Streams, source Source) *cobra.Command {
 	var loseData bool
 	cmd := onName(s, source, &cobra.Command{
-		Use: "forget NAME", Short: "Say that no data needs a key any more",
-		Long: `The name no longer prevents a retirement. A program that asks for it again gets the newest version, which may be another key. A key that
-an image has handed over waits for the approvers again, who end it with 'claviger key handover --reject'.`,
+		Use: "forget NAME", Short: "Unpin a key that no data depends on",
+		Long: `The key name no longer blocks the retirement of its version. A program that requests it again gets the newest version, which may be a
+different key. A handed-over key becomes a pending offer again, which the approvers can discard with 'claviger key handover --reject'.`,
 		Example: "  claviger run-key forget db --lose-data-unsafe", Args: cobra.ExactArgs(1),
 	}, func(ctx context.Context, _ *session, n *keylife.Name, _ []string) error {
 		if !loseData {
-			return cli.Usagef("data under this key can be lost: if there is none, add --lose-data-unsafe")
+			return cli.Usagef("data encrypted with this key may become unreadable: if there is none, add --lose-data-unsafe")
 		}
 		return n.Forget(ctx)
 	})
-	cmd.Flags().BoolVar(&loseData, "lose-data-unsafe", false, "needed: data that is still under the key can be lost")
+	cmd.Flags().BoolVar(&loseData, "lose-data-unsafe", false, "required: accept that data encrypted with this key may become unreadable")
 	return cmd
 }
 
@@ -159,13 +159,13 @@ func runKeyHandOverCommand(s *cli.Streams, source Source) *cobra.Command {
 	var purpose, from string
 	var replace bool
 	cmd := onName(s, source, &cobra.Command{
-		Use: "handover NAME", Short: "Offer a key of exactly this image to a policy",
-		Long: `Run this in the old image, which the policy must let in. Repeat it for each purpose that the name is used with. The offer then waits
-for the policy's approvers, who sign it with 'claviger key handover'. Afterwards every image of the policy gets the same bytes for the name
-as this image does, also after new firmware.
+		Use: "handover NAME", Short: "Offer a key that is bound to this image to a policy",
+		Long: `Run this command in the old image, which the policy must allow, once for each purpose that the key name is used with. The policy's
+approvers then accept the offer with 'claviger key handover'. Afterwards, every image that the policy allows gets the same key as this
+image, even after a firmware update.
 
-The cluster stores the key, encrypted under a key of the policy. The key is counter 1 of the name, and this image can get it for ever.
-Later counters are the policy's own keys: rotate, and move the data there.`,
+The cluster stores the key encrypted with one of the policy's keys. It becomes version 1 of the name, and this image can always derive it.
+Later versions belong to the policy alone, so rotate the key and re-encrypt the data.`,
 		Example: "  claviger run-key handover db --policy POLICY:<id>", Args: cobra.ExactArgs(1),
 	}, func(ctx context.Context, k *session, heir *keylife.Name, args []string) error {
 		if !k.keys.Governed() {
@@ -187,15 +187,15 @@ Later counters are the policy's own keys: rotate, and move the data there.`,
 		}
 		switch err = old.HandOver(ctx, purpose, heir, replace); {
 		case errors.Is(err, keylife.ErrTaken):
-			return fmt.Errorf("%w. If no data is under that key, add --replace-unsafe", err)
+			return fmt.Errorf("%w. If no data is encrypted with that key, add --replace-unsafe", err)
 		case errors.Is(err, keylife.ErrWaiting): // the result says so
 			return nil
 		}
 		return err
 	})
 	cmd.Flags().StringVar(&purpose, "purpose", defaultPurpose, "`purpose` of the key, as in --key")
-	cmd.Flags().StringVar(&from, "from", "", "`constraint` that the key is bound to so far; default exactly this image")
-	cmd.Flags().BoolVar(&replace, "replace-unsafe", false, "hand the key over though programs of the policy have had another one of this name")
+	cmd.Flags().StringVar(&from, "from", "", "`constraint` that the key is currently bound to (default: this exact image)")
+	cmd.Flags().BoolVar(&replace, "replace-unsafe", false, "hand the key over even if the policy's workloads have already received a different key with this name")
 	return cmd
 }
 
@@ -224,7 +224,7 @@ func (k *session) withoutPolicy(what, constraint, command string) string {
 	if constraint != k.image {
 		command += " --from '" + constraint + "'"
 	}
-	return fmt.Sprintf("%s has no policy, so a new image or new firmware can lose its data for good. To prevent that, run in this image: %s --policy POLICY:<id>%s", what, command, weakness(constraint))
+	return fmt.Sprintf("%s has no policy, so a new image or new firmware can make its data permanently unreadable. To prevent that, run in this image: %s --policy POLICY:<id>%s", what, command, weakness(constraint))
 }
 
 // weakness is empty, or the end of a message that says why a constraint is weak.

@@ -25,7 +25,7 @@ type wantedSecret struct {
 	field string // empty: the whole value, which is JSON for a secret with fields
 }
 
-const secretHelp = "NAME is without team and policy; ',field=NAME' takes one field of a .env file; may be repeated"
+const secretHelp = "NAME omits the team and policy; ',field=NAME' selects one field of a .env file; may be repeated"
 
 // variableName also allows the dots and hyphens that .env files and Java's settings have.
 var variableName = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_.-]{0,255}$`)
@@ -35,7 +35,7 @@ var variableName = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_.-]{0,255}$`)
 // The command names every variable. A writer of secrets who chose a name, such as LD_PRELOAD, would run code in the guest.
 func parseSecrets(flag string, values []string, variables bool) (all []wantedSecret, err error) {
 	if len(values) > maxKeys {
-		return nil, cli.Usagef("%s: %d secrets; one command gives up to %d", flag, len(values), maxKeys)
+		return nil, cli.Usagef("%s: %d secrets requested, but the limit is %d", flag, len(values), maxKeys)
 	}
 	for _, value := range values {
 		names, setting, hasSetting := strings.Cut(value, ",")
@@ -52,7 +52,7 @@ func parseSecrets(flag string, values []string, variables bool) (all []wantedSec
 		case variables && (place == "" || isList):
 			return nil, cli.Usagef("%s %q: name the variables, as in %s=PASSWORD or %[3]s,fields=DB_USER,DB_PASSWORD", flag, value, name)
 		case place == "":
-			return nil, cli.Usagef("%s %q: say where the program finds the secret, as in %s=password", flag, value, name)
+			return nil, cli.Usagef("%s %q: the destination is missing; add it, as in %s=password", flag, value, name)
 		case hasSetting && (!isField || field == "" || strings.Contains(field, ",")):
 			return nil, cli.Usagef("%s %q: the only setting of a secret is field=NAME; a program always gets the newest version", flag, value)
 		default:
@@ -77,7 +77,7 @@ func placesOf(keys []wanted, secrets []wantedSecret) (places []string) {
 func distinct(flag string, places []string) error {
 	for i, place := range places {
 		if slices.Contains(places[:i], place) {
-			return cli.Usagef("%s: %s is there twice", flag, place)
+			return cli.Usagef("%s: %s is used twice", flag, place)
 		}
 	}
 	return nil
@@ -167,7 +167,7 @@ func (d *delivery) setSecrets(variables []wantedSecret, read map[string]*client.
 			return fmt.Errorf("the secret %s has a NUL byte, which the variable %s cannot hold; give it as a file with --secret", w.name, w.place)
 		}
 		if bytes.HasSuffix(value, []byte("\n")) {
-			warn(fmt.Sprintf("the variable %s ends with a line end, as the secret %s does", w.place, w.name))
+			warn(fmt.Sprintf("the variable %s ends with a newline, because the secret %s does", w.place, w.name))
 		}
 		d.set(w.place, string(value))
 	}
@@ -187,7 +187,7 @@ func (k *session) fillCertificate(ctx context.Context, d *delivery) error {
 	if err != nil {
 		return fmt.Errorf("certificate: %w", err)
 	}
-	k.warn(fmt.Sprintf("the certificate for %s ends at %s, and 'run' does not renew it. Restart the program before that, or use 'claviger agent --files'.",
+	k.warn(fmt.Sprintf("the certificate for %s expires at %s, and 'run' does not renew it. Restart the program before that, or use 'claviger agent --files'.",
 		strings.Join(append([]string{got.ID()}, got.Chain[0].DNSNames...), ", "), got.Chain[0].NotAfter.UTC().Format(time.RFC3339)))
 	return errors.Join(d.add(certificateDir+"/key.pem", got.KeyPEM()), d.add(certificateDir+"/cert.pem", got.ChainPEM()),
 		d.add(certificateDir+"/bundle.pem", got.BundlePEM()))

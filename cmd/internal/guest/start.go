@@ -93,7 +93,7 @@ func (d *delivery) start() error {
 		return d.supervise() // from this thread: it may have left the others' mounts
 	}
 	if err != nil {
-		return fmt.Errorf("a directory in memory for the keys: %w", err)
+		return fmt.Errorf("cannot mount an in-memory directory for the keys: %w", err)
 	}
 	if err := d.write(keysDir); err != nil {
 		return err
@@ -212,5 +212,5 @@ func memory() (string, error) {
 			return filepath.Clean(dir), nil
 		}
 	}
-	return "", errors.New("there is no directory in memory to write keys to: run as root, or with XDG_RUNTIME_DIR on a tmpfs")
+	return "", errors.New("no writable in-memory directory for the keys: run as root, or with XDG_RUNTIME_DIR on a tmpfs")
 }

@@ -37,7 +37,7 @@ func parseVersion(text string) (v api.Version, err error) {
 		v.Counter, err = strconv.ParseUint(counter, 10, 32)
 	}
 	if err != nil || v.Generation == 0 || v.Counter == 0 {
-		return api.Version{}, fmt.Errorf("%q is no version: write GENERATION.COUNTER, as in 1.2", text)
+		return api.Version{}, fmt.Errorf("%q is not a key version: use two numbers, as in 1.2", text)
 	}
 	return v, nil
 }
@@ -48,7 +48,7 @@ func versionText(v api.Version) string { return fmt.Sprintf("%d.%d", v.Generatio
 func (w *wanted) selectVersion(setting, value string) (err error) {
 	switch {
 	case w.selection != pinnedVersion:
-		return fmt.Errorf("give version= or keep= once")
+		return fmt.Errorf("use only one version= or keep= setting")
 	case setting == "keep":
 		w.selection = keptVersion
 	case value == "newest":
@@ -81,7 +81,7 @@ func relate(lists ...[]wanted) error {
 			case other.selection == pinnedVersion || other.selection == allVersions:
 				other.kept = w
 			case other.selection == keptVersion && other.version != w.version:
-				return cli.Usagef("key %s: a name keeps one version; ask for the other one with version=", w.name)
+				return cli.Usagef("key %s: keep= can pin only one version; request the other one with version=", w.name)
 			}
 		}
 	}
@@ -168,14 +168,14 @@ func (k *session) pin(ctx context.Context, n *keylife.Name, name string, program
 	case first && err == nil && v != n.Newest():
 		k.warn(fmt.Sprintf("key %s gets version %s, which was the newest before a recovery lost entries, and keeps it from now on.", name, versionText(v)))
 	case errors.Is(err, keylife.ErrNoRoom):
-		err = fmt.Errorf("%w. Without a policy, ',version=%s' gives the newest key and needs no room", err, versionText(n.Newest()))
+		err = fmt.Errorf("%w. Without a policy, ',version=%s' delivers the newest key without pinning it", err, versionText(n.Newest()))
 	case err != nil:
 	case !n.Recorded():
-		k.warn(fmt.Sprintf("key %s has version %s now, and gets another one after a rotation or a recovery, until all nodes of the cluster are updated. "+
+		k.warn(fmt.Sprintf("key %s has version %s now, and gets another one after a rotation or a recovery, because the cluster cannot pin versions until all its nodes are upgraded. "+
 			"To prevent that, add ',keep=%[2]s' to the key.", name, versionText(v)))
 	case first:
 		k.warn(fmt.Sprintf("key %s gets version %s, the newest, and keeps it from now on. "+
-			"If its data is under another version, add ',keep=GENERATION.COUNTER' to the key, or use 'claviger run-key keep'.", name, versionText(v)))
+			"If its data is encrypted with another version, add ',keep=VERSION' to the key, or use 'claviger run-key keep'.", name, versionText(v)))
 	}
 	return v, err
 }
@@ -195,7 +195,7 @@ func (k *session) contents(ctx context.Context, w *wanted) (files map[string][]b
 	if w.everyVersion() {
 		live, complete := n.Enabled(maxVersions)
 		if disabled := n.Live().Disabled; disabled > 0 && selected.Counter > disabled {
-			k.warn(fmt.Sprintf("key %s lacks its versions up to counter %d, which are disabled until the approvers run 'claviger key enable %s'",
+			k.warn(fmt.Sprintf("key %s: versions up to %d are omitted, because they are disabled until the approvers run 'claviger key enable %s'",
 				w.name, disabled, strings.TrimPrefix(k.policy, "POLICY:")))
 		}
 		if !complete && w.selection == allVersions {

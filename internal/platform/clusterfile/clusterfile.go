@@ -33,7 +33,7 @@ var (
 	// ErrInvalid says that a file is not a cluster file, or contradicts itself.
 	ErrInvalid = errors.New("not a cluster file")
 	// ErrPinned says that a file names another cluster than the one its reader was built for.
-	ErrPinned = errors.New("the cluster file names another cluster than this binary pins")
+	ErrPinned = errors.New("the cluster file does not match the pinned cluster id")
 )
 
 // File is the content.

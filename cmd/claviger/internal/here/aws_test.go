@@ -29,7 +29,7 @@ func TestOnAWS(t *testing.T) {
 	}{
 		"an instance": {enclave.NitroTPM, nil, []string{"NITROTPM:", "NITROTPM_PCR12:", "In a policy:", "AWS itself is trusted", "any AWS customer"}},
 		"an enclave":  {enclave.Nitro, nil, []string{"NITRO:", "In a policy:", "cannot run in an enclave"}},
-		"a t3":        {enclave.NitroTPM, t3, []string{"room for a document", `"t3.micro" is too small`}},
+		"a t3":        {enclave.NitroTPM, t3, []string{"space for an attestation document", `"t3.micro" is too small`}},
 		"no TPM":      {enclave.NitroTPM, noTPM, []string{"has no NitroTPM", "--tpm-support v2.0"}},
 		"no UEFI":     {enclave.NitroTPM, func(k kernel) { noTPM(k); delete(k.Files, "/sys/firmware/efi") }, []string{"booted without UEFI", "--boot-mode uefi"}},
 	} {

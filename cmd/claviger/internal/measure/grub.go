@@ -27,7 +27,7 @@ func (f *flags) grub(s *cli.Streams, kind measure.Kind) (_ *measure.Log, err err
 	for _, text := range f.known {
 		at := strings.LastIndexByte(text, '=')
 		if at <= 0 {
-			return nil, cli.Usagef("--known %s: it takes QUESTION=ANSWER", text)
+			return nil, cli.Usagef("--known %s: expected QUESTION=ANSWER", text)
 		}
 		if before, twice := b.Known[text[:at]]; twice && before != text[at+1:] {
 			return nil, cli.Usagef("--known %s: the question is answered twice", text)
@@ -37,7 +37,7 @@ func (f *flags) grub(s *cli.Streams, kind measure.Kind) (_ *measure.Log, err err
 	for _, text := range f.partitions {
 		name, directory, ok := strings.Cut(text, "=")
 		if !ok || name == "" {
-			return nil, cli.Usagef("--partition %s: it takes NAME=DIRECTORY, such as hd0,gpt1=/mnt", text)
+			return nil, cli.Usagef("--partition %s: expected NAME=DIRECTORY, such as hd0,gpt1=/mnt", text)
 		}
 		if slices.ContainsFunc(b.Partitions, func(p grub.Partition) bool { return p.Name == name }) {
 			return nil, cli.Usagef("--partition %s: %s is named twice", text, name)
@@ -54,7 +54,7 @@ func (f *flags) grub(s *cli.Streams, kind measure.Kind) (_ *measure.Log, err err
 	}
 	l, err := b.Log()
 	if errors.Is(err, grub.ErrUnknown) {
-		err = fmt.Errorf("%w. If you know it, say so with --known", err)
+		err = fmt.Errorf("%w. Supply the answer with --known", err)
 	}
 	return l, f.diskError(b.Disk, err)
 }

@@ -21,9 +21,9 @@ import (
 // attest/measure/DESIGN.md has the reasons for these warnings.
 const (
 	diskWarning = "EDK2 can start a kernel of the host without measuring it, and that kernel can imitate a boot from a disk. " +
-		"On your own server, take EDK2 2025.11 or later, start a unified kernel image with QEMU's -kernel, and measure it without --disk"
+		"On your own server, use EDK2 2025.11 or later, start a unified kernel image with QEMU's -kernel, and measure it without --disk"
 	hashesWarning = "only EDK2's build AmdSevX64 checks the hashes of the kernel, and this command cannot always tell the build. " +
-		"Take that build of 2024.08 or 2024.11, because older and later ones can start code of the host"
+		"Use that build in version 2024.08 or 2024.11, because earlier and later versions can run unmeasured code from the host"
 )
 
 // compute is the answer about files.
@@ -76,7 +76,7 @@ func (f *flags) computeTDX(s *cli.Streams, image string) (*view, error) {
 		}
 	}
 	if f.firmware == "" && f.machineLog != "" {
-		return nil, cli.Usagef("--firmware is missing: RTMR0 has a part of it")
+		return nil, cli.Usagef("--firmware is missing: RTMR0 depends on the firmware")
 	}
 	if f.firmware == "" {
 		v.Unnamed = "it needs MRTD: give the firmware with --firmware"
@@ -89,7 +89,7 @@ func (f *flags) computeTDX(s *cli.Streams, image string) (*view, error) {
 // rtmr0 computes RTMR0, and notes in the answer which events come from the log.
 func (f *flags) rtmr0(s *cli.Streams, v *view, firmware []byte) ([]byte, error) {
 	if f.machineMemory == 0 {
-		return nil, cli.Usagef("--machine-memory is missing: RTMR0 has the memory of the machine")
+		return nil, cli.Usagef("--machine-memory is missing: RTMR0 depends on the machine's memory size")
 	}
 	log, err := f.readLog(s, f.machineLog)
 	if err != nil {
@@ -121,7 +121,7 @@ func (f *flags) rtmr0(s *cli.Streams, v *view, firmware []byte) ([]byte, error) 
 
 func (f *flags) computeSNP(s *cli.Streams, image string) (*view, error) {
 	if f.firmware == "" {
-		return nil, cli.Usagef("--firmware is missing: the launch measurement begins with it")
+		return nil, cli.Usagef("--firmware is missing: the launch measurement covers the firmware")
 	}
 	g := measure.SNPGuest{Hypervisor: measure.Hypervisor(f.hypervisor), CPUs: f.cpus, CPU: f.cpu, Features: f.features, Hashes: image != "", Cmdline: f.cmdline}
 	var err error
@@ -189,7 +189,7 @@ func (f *flags) computeAzure(s *cli.Streams, image string) (*view, error) {
 	}
 	paravisor, quoted := q.Azure()
 	if paravisor == nil {
-		return nil, cli.Usagef("%s is not of a VM on Azure", f.evidence)
+		return nil, cli.Usagef("%s is not evidence from an Azure VM", f.evidence)
 	}
 	// PCR2 has the drivers that the firmware has run. It depends on the machine, and not on the image.
 	tokens = append(tokens, fmt.Sprintf("PCR2:%x", quoted[2]))

@@ -22,7 +22,7 @@ func (f *flags) replay(s *cli.Streams, image string) (*view, error) {
 	}
 	kind := map[measure.Kind]string{measure.PCR: azure, measure.RTMR: tdx, measure.NitroPCR: nitro}[l.Kind]
 	if f.kind != "" && f.kind != kind {
-		return nil, cli.Usagef("--kind %s: the log is about %ss, so it is of kind %s", f.kind, l.Kind, kind)
+		return nil, cli.Usagef("--kind %s: the log records %ss, so its kind is %s", f.kind, l.Kind, kind)
 	}
 	f.kind = kind
 	var good *measure.Log
@@ -123,7 +123,7 @@ func (f *flags) expected(s *cli.Streams, kind measure.Kind) (want map[int][]byte
 		return nil, nil
 	}
 	if len(want) == 0 {
-		return nil, cli.Usagef("the log is about %ss, and what was expected names none", kind)
+		return nil, cli.Usagef("the log records %ss, but the evidence or constraint has none", kind)
 	}
 	return want, nil
 }

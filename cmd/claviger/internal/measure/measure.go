@@ -81,25 +81,27 @@ func Command(s *cli.Streams) *cobra.Command {
 	var f flags
 	cmd := &cobra.Command{
 		Use: "measure [IMAGE]", Short: "Compute the measurements of an image before it boots, or explain those of a machine",
-		Long: `Computes what evidence of a machine will show that starts with these files, and prints the constraint and the lines for a policy. IMAGE is a
-unified kernel image, or a kernel. The files must be those that the machine gets, byte for byte.
+		Long: `Predicts the measurements of a machine that boots these files, and prints the matching constraint and policy entry. IMAGE is a
+unified kernel image or a plain kernel. The files must be byte-for-byte identical to those that the machine boots.
 
   --kind tdx    MRTD from the firmware; RTMR1 and RTMR2 from the image. The firmware starts it from --disk, or gets it from QEMU's -kernel.
-                RTMR0 with --machine-log, as far as it does not follow from the firmware and --machine-memory
+                RTMR0 also needs --machine-memory, and --machine-log for the events that cannot be predicted
   --kind snp    the launch measurement from firmware, image and processors, with QEMU's kernel-hashes=on
   --kind azure  PCRs of the virtual TPM for a unified kernel image on --disk
   --kind nitro-tpm
                 PCRs of an EC2 instance, from the unified kernel image alone. The constraint also serves for 'claviger cluster init --constraint'
 
-An image that GRUB boots has no single file. Mount its partitions, and name them with --partition in place of IMAGE. The command follows GRUB through its
-configuration to the default entry. Where that depends on something that no file decides, the command stops and names the line. Answer it with --known.
+For a Confidential Containers pod, always add --init-data, or the entry allows every pod with that guest image. Alone, it prints only the hash.
+
+An image that GRUB boots is not a single file. Mount its partitions, and name them with --partition in place of IMAGE. The command follows GRUB through its
+configuration to the default entry. If the files alone do not determine a condition, the command stops and names the line. Answer it with --known.
 
 With --log the command replays the event log of a machine. On a TDX guest the log is in /sys/firmware/acpi/tables/data/CCEL, with a virtual TPM in
-/sys/kernel/security/tpm0/binary_bios_measurements; on EC2 add --kind nitro-tpm. Where a register is not as expected, it names the first event that can be behind that. What was
-expected comes from the image, from the log of a machine that was let in, from the evidence of the same machine, or from the constraint that refuses it.
-The first two tell most.
+/sys/kernel/security/tpm0/binary_bios_measurements; on EC2 add --kind nitro-tpm. If a register has an unexpected value, the command names the first event
+that can explain it. Expected values come from the image, the log of a known-good machine, the same machine's evidence, or a constraint.
+The first two give the most precise answer.
 
-A log is the word of the machine that wrote it. Only evidence proves its registers.
+An event log is not authenticated. Only evidence proves the values of the registers.
 
 Exit code 0 means that no register differs.`,
 		Example: `  claviger measure node.efi --kind tdx --firmware OVMF.fd
@@ -123,12 +125,12 @@ Exit code 0 means that no register differs.`,
 	set.StringVar(&f.kind, "kind", "", "`kind` of machine: tdx, snp, azure or nitro-tpm")
 	set.StringVar(&f.firmware, "firmware", "", "`file` with the firmware: OVMF as the host starts it, code and variables in one")
 	set.StringVar(&f.initData, "init-data", "", initdata.Help)
-	set.StringVar(&f.initrd, "initrd", "", "`file` with the initial file system of a kernel alone")
-	set.StringVar(&f.cmdline, "cmdline", "", "command `line` of a kernel alone, or one that the host gives to a unified kernel image")
+	set.StringVar(&f.initrd, "initrd", "", "`file` with the initrd, if IMAGE is a plain kernel")
+	set.StringVar(&f.cmdline, "cmdline", "", "command `line` of a plain kernel, or one that the host gives to a unified kernel image")
 	set.StringVar(&f.disk, "disk", "", "`file` with the raw disk that the firmware starts the image from; its partition table is measured")
 	set.StringArrayVar(&f.partitions, "partition", nil, "`NAME=DIRECTORY` of a partition that GRUB finds, such as hd0,gpt1=/mnt; once for each")
 	set.StringArrayVar(&f.known, "known", nil, "`QUESTION=ANSWER` that GRUB's configuration asks: a command and its exit code, a variable and its value, or the UUID of a file system and its partition")
-	set.Uint64Var(&f.memory, "memory", 0, "`MiB` of memory, for a kernel alone under EDK2 from before 2025.05, which sees what QEMU writes into it")
+	set.Uint64Var(&f.memory, "memory", 0, "`MiB` of memory, for a plain kernel under EDK2 before 2025.05, which measures the header as QEMU patched it")
 	set.StringVar(&f.machineLog, "machine-log", "", "`file` with the event log of a boot on a machine of the same kind, for RTMR0 (TDX)")
 	set.Uint64Var(&f.machineMemory, "machine-memory", 0, "`MiB` of memory that the machine has, for RTMR0 (TDX)")
 	set.StringVar(&f.acpi, "acpi", "", "`directory` with the ACPI tables of the machine, for RTMR0 (TDX): a copy of /sys/firmware/qemu_fw_cfg/by_name/etc")
@@ -136,12 +138,12 @@ Exit code 0 means that no register differs.`,
 	set.BoolVar(&f.oldHost, "old-host", false, "the TDX host runs Intel's patches from before TDX was in Linux; its guests have another MRTD")
 	set.BoolVar(&f.oldFirmware, "old-firmware", false, "the firmware is EDK2 from before 2024.11, as in Ubuntu 24.04; its TDX guests have another RTMR0 and RTMR1")
 	set.IntVar(&f.cpus, "cpus", 1, "`number` of virtual processors (SEV-SNP)")
-	set.StringVar(&f.cpu, "cpu", "EPYC-Milan", "`model` of processor that QEMU is told (SEV-SNP): "+strings.Join(measure.CPUs(), ", "))
+	set.StringVar(&f.cpu, "cpu", "EPYC-Milan", "`model` of CPU that QEMU emulates (SEV-SNP): "+strings.Join(measure.CPUs(), ", "))
 	set.StringVar(&f.hypervisor, "hypervisor", string(measure.QEMU), "`name` of the hypervisor (SEV-SNP): qemu, ec2 or gce")
 	set.Uint64Var(&f.features, "features", 1, "SEV_FEATURES of the guest as a `number`: 1, or 0x21 where KVM adds debug swap")
-	set.StringVar(&f.phase, "phase", "ready", "`phase` of the start that systemd has measured into PCR 11 when evidence is made: enter-initrd, leave-initrd, sysinit, ready, or none, which is the default for an image with efi=noruntime")
+	set.StringVar(&f.phase, "phase", "ready", "boot `phase` that systemd has measured into PCR 11 when evidence is made: enter-initrd, leave-initrd, sysinit, ready, or none, which is the default for an image with efi=noruntime")
 	set.StringVar(&f.log, "log", "", "`file` with the event log of a machine")
-	set.StringVar(&f.goodLog, "good-log", "", "`file` with the event log of a machine that was as expected")
+	set.StringVar(&f.goodLog, "good-log", "", "`file` with the event log of a known-good machine")
 	set.StringVar(&f.evidence, "evidence", "", "`file` with a quote or other evidence: with --log its registers are expected, with --kind azure its paravisor and PCR2 are copied, without verification")
 	set.StringVar(&f.constraint, "constraint", "", "`text` of a constraint, whose registers are expected")
 	set.BoolVar(&f.events, "events", false, "list the events of each register")

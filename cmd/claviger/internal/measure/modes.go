@@ -17,9 +17,9 @@ func (f *flags) check(cmd *cobra.Command, image string) (err error) {
 	case f.kind == "nitro":
 		return cli.Usagef("--kind nitro: this command does not measure Nitro Enclaves; 'nitro-cli describe-eif --eif-path FILE' prints their registers. For an EC2 instance, use nitro-tpm")
 	case !slices.Contains([]string{"", tdx, snp, azure, nitro}, f.kind):
-		return cli.Usagef("--kind %s: take tdx, snp, azure or nitro-tpm", f.kind)
+		return cli.Usagef("--kind %s: use tdx, snp, azure or nitro-tpm", f.kind)
 	case f.phase != "none" && !slices.Contains(measure.Phases(), f.phase):
-		return cli.Usagef("--phase %s: take %s or none", f.phase, strings.Join(measure.Phases(), ", "))
+		return cli.Usagef("--phase %s: use %s or none", f.phase, strings.Join(measure.Phases(), ", "))
 	case f.files(image) && f.goodLog != "":
 		return cli.Usagef("give either an image or --good-log")
 	case image != "" && f.partitions != nil:
@@ -35,7 +35,7 @@ func (f *flags) check(cmd *cobra.Command, image string) (err error) {
 	uses := f.uses(image)
 	cmd.Flags().Visit(func(flag *pflag.Flag) {
 		if u, ok := uses[flag.Name]; ok && !u.used && err == nil {
-			err = cli.Usagef("--%s has no effect here: it goes with %s", flag.Name, u.with)
+			err = cli.Usagef("--%s has no effect here: it requires %s", flag.Name, u.with)
 		}
 	})
 	return err
@@ -64,7 +64,7 @@ func (f *flags) uses(image string) map[string]use {
 		"memory":         {boots && image != "" && f.kind != nitro, "IMAGE, for tdx and azure"},
 		"disk":           boot,
 		"secure-boot":    boot,
-		"partition":      {boots, "tdx, azure and nitro-tpm. The launch measurement of SEV-SNP has nothing that GRUB loads: name a kernel"},
+		"partition":      {boots, "tdx, azure and nitro-tpm. The launch measurement of SEV-SNP does not cover what GRUB loads: specify a kernel"},
 		"known":          {f.partitions != nil, "--partition"},
 		"old-firmware":   {boots && f.kind != azure && f.kind != nitro || rtmr0, "IMAGE, --partition or --machine-log, for tdx"},
 		"old-host":       {computes(tdx) && f.firmware != "", "--kind tdx and --firmware, without --log"},

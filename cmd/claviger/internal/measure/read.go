@@ -27,7 +27,7 @@ func refuseDisk(s *cli.Streams, name, what string) error {
 	}
 	start, err := s.ReadStart(name, measure.DiskStart)
 	if kind := files.KindOf(start); err == nil && (kind.IsDisk() || kind == files.EIF) {
-		return cli.Usagef("%s is no %s: it is %s", name, what, kind)
+		return cli.Usagef("%s is not a valid %s: it is %s", name, what, kind)
 	}
 	return err
 }

@@ -1,0 +1,76 @@
+package repair
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"io"
+	"strings"
+	"testing"
+
+	"github.com/spf13/cobra"
+
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/cmd/internal/guest"
+	"github.com/claviger/claviger/enclave"
+	"github.com/claviger/claviger/enclave/sim"
+	"github.com/claviger/claviger/internal/platform"
+	"github.com/claviger/claviger/internal/sim/simworld"
+	"github.com/claviger/claviger/internal/testing/fakegramine"
+	"github.com/claviger/claviger/kds/govern"
+	"github.com/claviger/claviger/policy"
+)
+
+// sandbox is a simulated pod or enclave, and the program that 'run' starts in it.
+type sandbox struct {
+	guest.Sandbox
+	place *platform.Place
+	keys  map[string][]byte
+}
+
+func (*sandbox) Register(*cobra.Command)                                 {}
+func (b *sandbox) Open(context.Context) (*platform.Place, string, error) { return b.place, "", nil }
+func (b *sandbox) Start(files map[string][]byte) error {
+	if !b.Gramine {
+		b.keys = files
+	}
+	return nil
+}
+
+// sandboxKey returns the key that 'run' delivers as k, or nil.
+func (s *site) sandboxKey(image sim.Image, flags string) []byte {
+	b := &sandbox{place: must(must(simworld.At(s.nodes.World, "m", false)).Launch(image)), keys: map[string][]byte{"k": nil}}
+	b.place.Cluster, b.Enclave.Kernel = s.nodes.File(), &fakegramine.Device{Keys: b.keys}
+	streams := &cli.Streams{Out: io.Discard, Err: s.t.Output()}
+	line := fmt.Sprintf("%s --timeout 20s --cluster-id %s --policy %s /bin/sh", flags, s.nodes.Pins.ClusterID, s.constraint())
+	cli.Run(s.t.Context(), guest.RunCommand(streams, func() guest.Source { return b }), streams, strings.Fields(line))
+	return b.keys["k"]
+}
+
+func TestPodAndEnclaveGetTheirKeyAfterALostRotation(t *testing.T) {
+	for flags, image := range map[string]sim.Image{
+		"--pod tdx --key db=k,record=record":       {Kind: enclave.TDX, Name: "kata", InitData: [48]byte{1}},
+		"--gramine --mount-key db=k,record=record": sim.App("ledger"),
+	} {
+		onSite(t, func(s *site) {
+			d := document()
+			d.Allow = []govern.Alternative{must(govern.AlternativeOf(must(policy.ParseConstraint(image.Constraint()))))}
+			s.agree(s.propose(d))
+			var want []byte
+			s.lose(true, func() {
+				s.agree("key rotate acme/shop")
+				want = s.sandboxKey(image, flags)
+			})
+			if want == nil || s.sandboxKey(image, flags) != nil {
+				s.t.Fatalf("%s: want a key before the loss, and a refusal after it", flags)
+			}
+			s.run("repair acme/shop" + both)
+			s.sandboxKey(image, flags) // reports its record
+			s.t.Log(s.run("repair acme/shop" + both))
+			s.run("repair acme/shop --confirm" + both)
+			if !bytes.Equal(s.sandboxKey(image, flags), want) {
+				s.t.Errorf("%s: the repair has not restored the key", flags)
+			}
+		})
+	}
+}
