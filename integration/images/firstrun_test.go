@@ -146,7 +146,7 @@ func bootWithoutTEE(s *site, dist string) {
 	grown := copyFile(t, img.raw)
 	check(t, os.Truncate(grown, 10<<30))
 	m := s.boot(hardware{name: "real", image: grown, disks: []string{emptyDisk(t, dataDiskSize)}, nvme: true})
-	m.reaches("clavigerd refuses a machine without a TEE", `no Intel TDX guest`)
+	m.reaches("clavigerd refuses a machine without a TEE", `no TEE was found`)
 	m.cutPower()
 	m.checkRegisters(img)
 }
