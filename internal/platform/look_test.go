@@ -243,7 +243,7 @@ func TestKindsAreTriedInOrder(t *testing.T) {
 			t.Errorf("it looks like b: %v", err)
 		}
 	}
-	if _, err := openTEE([]kind{one("a", true, "guest"), one("b", true, "guest")}, nil); !strings.Contains(err.Error(), "no machine of type a, and no machine of type b") {
+	if _, err := openTEE([]kind{one("a", true, "guest"), one("b", true, "guest")}, nil); !strings.Contains(err.Error(), "no TEE was found (tried: machine of type a, machine of type b)") {
 		t.Errorf("it looks like neither: %v", err)
 	}
 }

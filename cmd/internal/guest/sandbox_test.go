@@ -19,8 +19,8 @@ import (
 	"github.com/claviger/claviger/enclave/sim"
 	"github.com/claviger/claviger/internal/sim/simcluster"
 	"github.com/claviger/claviger/internal/testing/atlength"
-	"github.com/claviger/claviger/internal/testing/fakegramine"
-	"github.com/claviger/claviger/internal/testing/fakepod"
+	"github.com/claviger/claviger/internal/testing/graminetest"
+	"github.com/claviger/claviger/internal/testing/podtest"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
 	"github.com/claviger/claviger/kds/govern"
@@ -116,7 +116,7 @@ func TestPodGetsOnlyTheKeyOfItsPolicy(t *testing.T) {
 		}
 		run := func(guest enclave.TEE, flags ...string) *recordedRun {
 			r := new(recordedRun)
-			r.Machine.Services = fakepod.Agent{Guest: guest}
+			r.Machine.Services = podtest.Agent{Guest: guest}
 			return s.run(r, append([]string{"--pod", kind, "--key", "db=k"}, flags...))
 		}
 		flags, own, hosts := s.createPolicy(kind, image(1)), s.launch("a", image(1)), s.launch("a", image(2))
@@ -150,7 +150,7 @@ func TestGramineSetsTheMountKey(t *testing.T) {
 	s := newSandboxSite(t)
 	flags := s.createPolicy("ledger", sim.App("ledger"))
 	run := func(own, quoted enclave.TEE) (*recordedRun, []byte) {
-		r, device := new(recordedRun), &fakegramine.Device{Enclave: own, Quoted: quoted, Keys: map[string][]byte{"data": nil}}
+		r, device := new(recordedRun), &graminetest.Device{Enclave: own, Quoted: quoted, Keys: map[string][]byte{"data": nil}}
 		r.Enclave.Kernel = device
 		s.run(r, append([]string{"--gramine", "--mount-key", "db=data"}, flags...))
 		return r, device.Keys["data"]

@@ -19,7 +19,7 @@ func withFields(t *testing.T, fields map[string]string, flags ...string) ([]stri
 	if err != nil {
 		t.Fatal(err)
 	}
-	o, err := (&runFlags{secretVariables: flags}).parse()
+	o, err := (&runFlags{flags: flags{sandbox: new(Sandbox)}, secretVariables: flags}).parse()
 	if err != nil {
 		return nil, err
 	}

@@ -10,12 +10,12 @@ import (
 
 	"github.com/claviger/claviger/enclave"
 	"github.com/claviger/claviger/enclave/sim"
-	"github.com/claviger/claviger/internal/testing/fakegramine"
+	"github.com/claviger/claviger/internal/testing/graminetest"
 )
 
 func TestConcurrentQuotes(t *testing.T) {
 	own := launch(t, sim.App("a"))
-	e := Enclave{Kernel: &fakegramine.Device{Enclave: own, Quoted: own}}
+	e := Enclave{Kernel: &graminetest.Device{Enclave: own, Quoted: own}}
 	var running sync.WaitGroup
 	for i := range byte(16) {
 		running.Go(func() {
@@ -39,7 +39,7 @@ func TestQuoteOfAnotherEnclave(t *testing.T) {
 	} {
 		other := sim.App("a")
 		change(&other)
-		e := Enclave{Kernel: &fakegramine.Device{Enclave: own, Quoted: launch(t, other)}}
+		e := Enclave{Kernel: &graminetest.Device{Enclave: own, Quoted: launch(t, other)}}
 		if quote, err := e.Quote(t.Context(), [64]byte{1}); quote != nil || !errors.Is(err, ErrOtherEnclave) {
 			t.Errorf("%s: %v", name, err)
 		}
@@ -53,7 +53,7 @@ func (failing) Quote(context.Context, [64]byte) ([]byte, error) { return nil, fs
 
 func TestMissingQuotesAreExplained(t *testing.T) {
 	own := launch(t, sim.App("a"))
-	for want, device := range map[string]*fakegramine.Device{
+	for want, device := range map[string]*graminetest.Device{
 		"with gramine-sgx":       {},
 		"sgx.remote_attestation": {Enclave: own},
 		"aesmd is running":       {Enclave: own, Quoted: failing{}},

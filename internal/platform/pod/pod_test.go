@@ -18,7 +18,7 @@ import (
 	"github.com/claviger/claviger/attest/vectortest"
 	"github.com/claviger/claviger/enclave"
 	"github.com/claviger/claviger/enclave/sim"
-	"github.com/claviger/claviger/internal/testing/fakepod"
+	"github.com/claviger/claviger/internal/testing/podtest"
 )
 
 type transport func(*http.Request) (*http.Response, error)
@@ -35,7 +35,7 @@ func TestBadAgents(t *testing.T) {
 	td, amd := launch(t, sim.Image{Kind: enclave.TDX, Name: "kata"}), launch(t, sim.Image{Kind: enclave.SNP, Name: "kata"})
 	absent := transport(func(*http.Request) (*http.Response, error) { return nil, syscall.ECONNREFUSED })
 	renaming := transport(func(r *http.Request) (*http.Response, error) {
-		response, _ := fakepod.Agent{Guest: amd}.RoundTrip(r)
+		response, _ := podtest.Agent{Guest: amd}.RoundTrip(r)
 		body, _ := io.ReadAll(response.Body)
 		return responding(strings.Replace(string(body), `"measurement"`, `"digest"`, 1))(r)
 	})
@@ -45,20 +45,20 @@ func TestBadAgents(t *testing.T) {
 		want  string
 	}{
 		"absent":          {enclave.TDX, absent, "cannot reach.*runtime class"},
-		"disabled":        {enclave.TDX, fakepod.Agent{Disabled: true}, "disabled.*rest_api=all"},
-		"old":             {enclave.TDX, fakepod.Agent{Old: true}, "status 500.*0.21 or later"},
-		"TDX for SNP":     {enclave.SNP, fakepod.Agent{Guest: td}, "not valid snp.*--pod"},
-		"SNP for TDX":     {enclave.TDX, fakepod.Agent{Guest: amd}, "not valid tdx.*--pod"},
-		"SGX":             {enclave.TDX, fakepod.Agent{Guest: launch(t, sim.App("a"))}, "it is sgx evidence"},
+		"disabled":        {enclave.TDX, podtest.Agent{Disabled: true}, "disabled.*rest_api=all"},
+		"old":             {enclave.TDX, podtest.Agent{Old: true}, "status 500.*0.21 or later"},
+		"TDX for SNP":     {enclave.SNP, podtest.Agent{Guest: td}, "not valid snp.*--pod"},
+		"SNP for TDX":     {enclave.TDX, podtest.Agent{Guest: amd}, "not valid tdx.*--pod"},
+		"SGX":             {enclave.TDX, podtest.Agent{Guest: launch(t, sim.App("a"))}, "it is sgx evidence"},
 		"no TEE":          {enclave.TDX, responding(`{"svn":"1","report_data":""}`), "svn.*runtime class"},
 		"HTML":            {enclave.TDX, responding("<html>"), "not valid tdx"},
 		"empty quote":     {enclave.TDX, responding(`{"quote":""}`), "not valid tdx"},
 		"empty report":    {enclave.SNP, responding(`{"attestation_report":{}}`), "not valid snp"},
 		"oversized":       {enclave.TDX, responding(strings.Repeat(" ", maxResponse+1)), "larger than"},
 		"renamed field":   {enclave.SNP, renaming, "unknown format"},
-		"no certificates": {enclave.SNP, fakepod.Agent{Guest: amd, NoCertificates: true}, "collateral"},
-		"replayed quote":  {enclave.TDX, fakepod.Agent{Guest: replaying{td}}, "other report data"},
-		"replayed report": {enclave.SNP, fakepod.Agent{Guest: replaying{amd}}, "other report data"},
+		"no certificates": {enclave.SNP, podtest.Agent{Guest: amd, NoCertificates: true}, "collateral"},
+		"replayed quote":  {enclave.TDX, podtest.Agent{Guest: replaying{td}}, "other report data"},
+		"replayed report": {enclave.SNP, podtest.Agent{Guest: replaying{amd}}, "other report data"},
 	} {
 		evidence, err := (&TEE{Hardware: c.kind, Transport: c.agent}).Quote(t.Context(), [64]byte{0xfb, 0xff})
 		if evidence != nil || err == nil || !regexp.MustCompile(c.want).MatchString(err.Error()) {
@@ -92,7 +92,7 @@ func TestEveryReportFieldSurvives(t *testing.T) {
 			Mitigations: &snp.Mitigations{Launch: 1<<63 + 1, Current: 13}, R: [48]byte{14}, S: [48]byte{15},
 		}).Append(nil)
 		var fields snpReport
-		text, _ := json.Marshal(fakepod.ReportFields(want))
+		text, _ := json.Marshal(podtest.ReportFields(want))
 		if err := json.Unmarshal(text, &fields); err != nil || !bytes.Equal(fields.encode(), want) {
 			t.Errorf("%s: the report has changed (%v)", product, err)
 		}

@@ -69,7 +69,7 @@ func TestBadInitData(t *testing.T) {
 	t.Parallel()
 	good := initDataWith("sha256")
 	for want, content := range map[string]string{
-		`unknown algorithm "sha1"; set`:        initDataWith("sha1"),
+		`unknown algorithm "sha1"`:             initDataWith("sha1"),
 		`unknown algorithm ""`:                 "",
 		"unknown version":                      strings.Replace(good, "0.1.0", "2", 1),
 		"byte order mark":                      "\ufeff" + good,

@@ -16,7 +16,7 @@ import (
 	"github.com/claviger/claviger/enclave/sim"
 	"github.com/claviger/claviger/internal/platform"
 	"github.com/claviger/claviger/internal/sim/simworld"
-	"github.com/claviger/claviger/internal/testing/fakegramine"
+	"github.com/claviger/claviger/internal/testing/graminetest"
 	"github.com/claviger/claviger/kds/govern"
 	"github.com/claviger/claviger/policy"
 )
@@ -40,7 +40,7 @@ func (b *sandbox) Start(files map[string][]byte) error {
 // sandboxKey returns the key that 'run' delivers as k, or nil.
 func (s *site) sandboxKey(image sim.Image, flags string) []byte {
 	b := &sandbox{place: must(must(simworld.At(s.nodes.World, "m", false)).Launch(image)), keys: map[string][]byte{"k": nil}}
-	b.place.Cluster, b.Enclave.Kernel = s.nodes.File(), &fakegramine.Device{Keys: b.keys}
+	b.place.Cluster, b.Enclave.Kernel = s.nodes.File(), &graminetest.Device{Keys: b.keys}
 	streams := &cli.Streams{Out: io.Discard, Err: s.t.Output()}
 	line := fmt.Sprintf("%s --timeout 20s --cluster-id %s --policy %s /bin/sh", flags, s.nodes.Pins.ClusterID, s.constraint())
 	cli.Run(s.t.Context(), guest.RunCommand(streams, func() guest.Source { return b }), streams, strings.Fields(line))
@@ -66,7 +66,8 @@ func TestPodAndEnclaveGetTheirKeyAfterALostRotation(t *testing.T) {
 			}
 			s.run("repair acme/shop" + both)
 			s.sandboxKey(image, flags) // reports its record
-			s.t.Log(s.run("repair acme/shop" + both))
+			s.run("repair acme/shop", "--move 'program:db=2.2'")
+			s.run("repair acme/shop --move program:db=2.2" + both)
 			s.run("repair acme/shop --confirm" + both)
 			if !bytes.Equal(s.sandboxKey(image, flags), want) {
 				s.t.Errorf("%s: the repair has not restored the key", flags)

@@ -1,5 +1,5 @@
-// Package fakegramine imitates /dev/attestation of Gramine 1.9.
-package fakegramine
+// Package graminetest imitates /dev/attestation of Gramine 1.9.
+package graminetest
 
 import (
 	"bytes"

@@ -1,6 +1,6 @@
-// Package fakepod imitates the evidence API of a Confidential Containers guest. Its behavior follows api-server-rest and the TDX and SEV-SNP
+// Package podtest imitates the evidence API of a Confidential Containers guest. Its behavior follows api-server-rest and the TDX and SEV-SNP
 // attesters of guest-components, and it shares no conversion code with package pod.
-package fakepod
+package podtest
 
 import (
 	"bytes"
