@@ -19,7 +19,9 @@ func withFields(t *testing.T, fields map[string]string, flags ...string) ([]stri
 	if err != nil {
 		t.Fatal(err)
 	}
-	o, err := (&runFlags{flags: flags{sandbox: new(Sandbox)}, secretVariables: flags}).parse()
+	f := &runFlags{secretVariables: flags}
+	f.sandbox = new(Sandbox)
+	o, err := f.parse()
 	if err != nil {
 		return nil, err
 	}
