@@ -168,7 +168,7 @@ func TestWaitingForNothing(t *testing.T) {
 		t.Errorf("a port that is taken: exit code %d, %s", code, out)
 	}
 	code, _, errs := claviger(t, env, "cluster", "status", "--wait", "1", "--timeout", "2s")
-	if code != 1 || !strings.Contains(errs, "waiting, up to 2s") || !strings.Contains(errs, "cluster.json is not there") || !strings.Contains(errs, "--genesis") {
+	if code != 1 || !strings.Contains(errs, "waiting, up to 2s") || !strings.Contains(errs, "cluster.json does not exist yet") || !strings.Contains(errs, "--genesis") {
 		t.Errorf("nobody founds: exit code %d, %s", code, errs)
 	}
 	// The world is made anew only when nobody uses it.

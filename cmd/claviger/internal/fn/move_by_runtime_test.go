@@ -58,7 +58,7 @@ func afterMove(m *moving, function string) (answer, said string) {
 		serving = m.hosts[1]
 	}
 	_, out, errs := claviger(m.t, m.env, "fn", "call", "--dir", m.file(""), "--host", serving, function)
-	return strings.TrimSpace(out + errs), fmt.Sprint("status ", code, ", ", regexp.MustCompile(`moved \d+ entries`).FindString(said))
+	return strings.TrimSpace(out + errs), fmt.Sprint("status ", code, ", ", regexp.MustCompile(`migrated \d+ entries`).FindString(said))
 }
 
 func TestMoveAsksTheHostWhoseDataItIs(t *testing.T) {

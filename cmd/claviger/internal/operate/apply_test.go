@@ -137,7 +137,7 @@ func TestDeadSlowAndForeignNodes(t *testing.T) {
 		s.Nodes = map[string]string{"a": s.Nodes["a"], "b": l.vms["b"].at(0), "d": l.newVM("d").boot().at(0)}
 	})
 	l.says(0, "may take slot d", apply+" --key @alice.key")
-	l.says(0, "slot c is given up", apply+" --key @bob.key")
+	l.says(0, "slot c is removed", apply+" --key @bob.key")
 	l.says(0, "3 nodes vote", apply+" --key @alice.key")
 	l.wantNoPlan("")
 }
