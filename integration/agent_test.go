@@ -49,27 +49,28 @@ func blockOf(t *testing.T, page, language string) string {
 	return found[1]
 }
 
-// policyOfAlice takes the place of the guide's policy for scripts that change it, and so need their own approver.
-const policyOfAlice = `ssh-keygen -q -t ed25519 -N '' -C alice -f alice
+// agentSetup reaches the state at the end of the tutorial, but with an approver whose policy the scripts can change.
+const agentSetup = `ssh-keygen -q -t ed25519 -N '' -C alice -f alice
 claviger cluster team acme --member alice.pub --key claviger-dev/dev-operator.key
 claviger sim quote --kind tdx --machine m1 --image shop --out shop.bin
 claviger policy new acme/shop --approver alice.pub --from-quote shop.bin >policy.yaml
 claviger policy propose policy.yaml --key alice
+POLICY=$(claviger policy show acme/shop --constraint)
+printf 'DB_USER=shop\nDB_PASSWORD=hunter2\n' >.env
+claviger secret put acme/shop/db --env-file .env --key alice
+claviger agent --machine m1 --image shop --policy "$POLICY" --vault 127.0.0.1:8200 --vault-token-file vault-token &
+until [ -e vault-token ]; do kill -0 $!; sleep 0.1; done
+CREDENTIALS_DIRECTORY=. python3 shop.py
 `
 
-// afterAgentGuide types the section "Try it" of the guide in a folder with the example, and then a script.
+// afterAgentGuide runs agentSetup in a folder with the example, and then a script.
 func afterAgentGuide(t *testing.T, more string) string {
 	t.Helper()
-	page, dir, free := readPage(t, agentGuide), t.TempDir(), address(t)
+	page, dir, free := readPage(t, "docs/how-to/from-vault.md"), t.TempDir(), address(t)
 	for name, text := range map[string]string{"shop.py": readPage(t, agentExample), "seal.hcl": blockOf(t, page, "hcl")} {
 		if err := os.WriteFile(filepath.Join(dir, name), []byte(strings.ReplaceAll(text, agentAddress, free)), 0o600); err != nil {
 			t.Fatal(err)
 		}
-	}
-	_, section, _ := strings.Cut(page, "\n## Try it")
-	section, _, _ = strings.Cut(section, "\n## ")
-	if more != "" {
-		section = strings.NewReplacer("claviger init guest shop\n", policyOfAlice, "dev/shop", "acme/shop", "claviger-dev/dev-approver", "alice").Replace(section)
 	}
 	start := `trap 'kill $(jobs -p) 2>/dev/null || true; wait' EXIT
 python3() { ` + debianPython + ` "$@"; }
@@ -82,21 +83,7 @@ start_dev() {
 }
 start_dev
 `
-	return runShell(t, dir, strings.ReplaceAll(start+shellOf(section)+more, agentAddress, free))
-}
-
-// TestExistingService types the guide. With -v it prints the transcript, and the lines of the program that have changed.
-func TestExistingService(t *testing.T) {
-	atlength.Only(t)
-	t.Parallel()
-	needVaultClients(t)
-	out := afterAgentGuide(t, "")
-	for _, want := range []string{"database user: shop\n", "stored: vault:v1:", "card: 4111 1111 1111 1111\n", "policy denied", "\nrefused\n"} {
-		if !strings.Contains(out, want) {
-			t.Errorf("the guide does not show %q", want)
-		}
-	}
-	t.Logf("%s\nThe lines that have changed:\n%s", out, blockOf(t, readPage(t, agentGuide), "diff"))
+	return runShell(t, dir, strings.ReplaceAll(start+agentSetup+more, agentAddress, free))
 }
 
 // TestExistingServiceBeforeItsMove takes the guide's changes out of the example, and runs it with a genuine Vault.

@@ -31,7 +31,7 @@ func needPrograms(t *testing.T, programs ...string) {
 	}
 }
 
-// readerOf runs 'claviger dev' in a directory beside the checkout, as docs/tutorials/first-app.md does. run runs commands of a page there.
+// readerOf runs 'claviger dev' in a directory beside the checkout, as docs/how-to/proxy.md does. run runs commands of a page there.
 func readerOf(t *testing.T) (dir, host string, run func(script string) string) {
 	t.Helper()
 	dir = filepath.Join(t.TempDir(), "first")

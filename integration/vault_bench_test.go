@@ -442,7 +442,7 @@ func (v *vault) unseal(b *testing.B, i int) {
 }
 
 // eventually repeats what a server refuses that has just started.
-func eventually(b *testing.B, do func() error) {
+func eventually(b testing.TB, do func() error) {
 	b.Helper()
 	limit := time.Now().Add(patience)
 	for {
