@@ -13,7 +13,7 @@ import (
 
 // A pageReader follows pages of the manual, and compares what happens with what they show. The pages use this notation:
 //
-//   - A console block has commands after "$ ", each followed by its whole output, except the reminder about the simulator.
+//   - A console block has commands after "$ ", each followed by its whole output, except progress lines and the reminder about the simulator.
 //   - "…" stands for any text within a line. Alone on a line, it stands for any number of lines.
 //   - 16 hexadecimal digits and "…" stand for one value throughout a page, also in commands. Other digits stand for another value.
 //   - A command must fail if its output shows an error, and succeed otherwise.
@@ -31,9 +31,9 @@ var (
 	typedCommand   = regexp.MustCompile(`^((?:.*\\\n)*.*)\n((?s).*)`)
 	setsVariable   = regexp.MustCompile(`^([A-Z0-9]+)=(\S+|\$\(.*\))$`)
 	startsServer   = regexp.MustCompile(`^claviger (dev|agent|sim pcs)\b|notes/notes$`)
-	showsError     = regexp.MustCompile(`(?m)^(claviger[a-z ]*|notes): `)
+	showsError     = regexp.MustCompile(`(?m)^claviger [a-z ]+: |level=ERROR`)
 	shortenedValue = regexp.MustCompile(`[0-9a-f]{16}…`)
-	omittedLines   = regexp.MustCompile(`(?m)^(using the simulator in |go: downloading ).*\n`)
+	omittedLines   = regexp.MustCompile(`(?m)^(using the simulator in |go: downloading |waiting for .*, for at most ).*\n`)
 )
 
 func (r *pageReader) followPage(name string) {

@@ -169,7 +169,7 @@ func TestVersionBelowThatOfANewNameIsHeld(t *testing.T) {
 	ok(t, err, v.policy.Retire())
 }
 
-// docs/how-to/policies.md names "a program that uses kds/client without Client.Hold" as the holder build:HASH. In a VM, the build is the whole
+// docs/reference/key-versions.md lists a program that records no holds as the holder build:HASH. In a VM, the build is the whole
 // image. One disk, map or run key in it makes the cluster believe that all its programs say what they need.
 func TestUnheldKeyOfARecordingBuildPreventsARetirement(t *testing.T) {
 	t.Parallel()

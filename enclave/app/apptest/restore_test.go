@@ -21,7 +21,7 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// The app moves its key as docs/how-to/rotation.md shows it. Its disk is lost before the next backup, and people accept the last one.
+// The app moves its key as docs/reference/key-versions.md shows it. Its disk is lost before the next backup, and people accept the last one.
 func TestRestoredAppKeepsTheKeyOfItsData(t *testing.T) {
 	t.Parallel()
 	site, cfg, ctx := New(t), app.Config{Name: "vault"}, t.Context()

@@ -83,7 +83,7 @@ func (w *world) user(name string) *user {
 		u.firstBuild, u.ownBuild, u.floor = w.builds.newest, w.builds.newest, 0
 	}
 	if u.risk.disturbed = w.past.losses > 0; w.past.unrepaired || slices.ContainsFunc(w.holders(), func(h api.PolicyHolder) bool { return h.Kind == api.HolderBuild }) {
-		u.floor = 0 // docs/how-to/rotation.md: a name may then have data that the cluster does not know
+		u.floor = 0 // docs/reference/key-versions.md: a name may then have data that the cluster does not know
 	}
 	check(os.Mkdir(u.dir, 0o700))
 	u.program = u.new(u)
