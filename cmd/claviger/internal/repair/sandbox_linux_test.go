@@ -66,7 +66,7 @@ func TestPodAndEnclaveGetTheirKeyAfterALostRotation(t *testing.T) {
 			}
 			s.run("repair acme/shop" + both)
 			s.sandboxKey(image, flags) // reports its record
-			s.run("repair acme/shop", "--move 'program:db=2.2'")
+			s.run("repair acme/shop"+both, "--move 'program:db=2.2'")
 			s.run("repair acme/shop --move program:db=2.2" + both)
 			s.run("repair acme/shop --confirm" + both)
 			if !bytes.Equal(s.sandboxKey(image, flags), want) {
