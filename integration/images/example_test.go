@@ -20,9 +20,9 @@ const (
 	devApprover = " --key claviger-dev/dev-approver"
 )
 
-// fakeTimeServer answers with the client's own time.
+// fakeTimeServer answers NTP requests with this machine's time.
 const fakeTimeServer = `exec perl -MIO::Socket -e '$s = IO::Socket::INET->new(LocalAddr => "127.0.0.1:123", Proto => "udp") or die;
-	$s->send(pack("C4 x12", 0x24, 1, 6, 236) . substr($q, 40, 8) x 4) while $s->recv($q, 48)'`
+	$s->send(pack "C4 x20 a8 N4", 0x24, 1, 6, 236, substr($q, 40, 8), (time + 2208988800, 1 << 31) x 2) while $s->recv($q, 48)'`
 
 // buildExample builds a copy of examples/postgres, after a script has changed it. It returns what the build has printed.
 func (s *site) buildExample(name, change, options string) string {
