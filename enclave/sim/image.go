@@ -19,7 +19,7 @@ import (
 const MaxField = 255
 
 // ErrImage is returned by Machine.Launch for an image that cannot run.
-var ErrImage = errors.New("sim: bad image")
+var ErrImage = errors.New("sim: invalid image")
 
 // Image is what runs in a simulated enclave: it stands for the code, whose
 // measurements are hashes of the fields here. Two images with equal Kind, Name

@@ -34,6 +34,6 @@ func (c Config) CompleteChain(ctx context.Context, r *snp.Report, leaf, issuer [
 }
 
 func noCertificate(key string) error {
-	return &tsm.Fault{Need: tsm.NeedQuote, Err: fmt.Errorf("the host gave no certificate of %s that signed the report", key),
-		Remedy: "name a directory or service for collateral, with 'collateral:' in the configuration, or let the host give its guests the certificates"}
+	return &tsm.Fault{Need: tsm.NeedQuote, Err: fmt.Errorf("the host provided no certificate for %s that signed the report", key),
+		Remedy: "set 'collateral:' in the configuration to a directory or service, or configure the host to provide the certificates to its guests"}
 }

@@ -84,7 +84,7 @@ func (t *TEE) Quote(ctx context.Context, reportData [enclave.ReportDataSize]byte
 	case err != nil:
 		return nil, fmt.Errorf("%w: %w", ErrReport, err)
 	case r.ReportData != reportData:
-		return nil, fmt.Errorf("%w: it binds other report data than was asked for", ErrReport)
+		return nil, fmt.Errorf("%w: it does not bind the requested report data", ErrReport)
 	}
 	leaf, issuer := snp.ParseTable(answer.table, r.SigningKey)
 	leaf, issuer, err = t.config.CompleteChain(ctx, r, leaf, issuer)
@@ -109,10 +109,10 @@ func (t *TEE) report(ctx context.Context, reportData [64]byte) (a answer, err er
 func trouble(err error) error {
 	switch {
 	case tsm.Busy(err):
-		return &tsm.Fault{Need: tsm.NeedQuote, Err: err, Remedy: "the device has been busy all the time; another process of this guest may ask for reports without end"}
+		return &tsm.Fault{Need: tsm.NeedQuote, Err: err, Remedy: "the device stayed busy; another process in this guest may be requesting reports continuously"}
 	case errors.Is(err, syscall.ETIMEDOUT), errors.Is(err, syscall.ENOTTY): // the first failure, and all later ones
-		return &tsm.Fault{Need: tsm.NeedQuote, Err: err, Remedy: "restart this guest: Linux erases its key for the secure processor when a request fails, " +
-			"as after a minute of throttling by the host, and makes no report until the next boot"}
+		return &tsm.Fault{Need: tsm.NeedQuote, Err: err, Remedy: "restart this guest: after a failed request, for example after a minute of throttling by the host, " +
+			"Linux erases its key for the secure processor and cannot get reports until the next boot"}
 	}
 	return err
 }
@@ -123,5 +123,5 @@ func (*TEE) SealingKey(_ context.Context, label string) (secret.Key, error) {
 	if err := enclave.CheckLabel(label); err != nil {
 		return secret.Key{}, err
 	}
-	return secret.Key{}, fmt.Errorf("snpguest: %w: guests have no sealing key; get a key from the KDS", enclave.ErrUnsupported)
+	return secret.Key{}, fmt.Errorf("snpguest: %w: guests have no sealing key; get a key from the key cluster", enclave.ErrUnsupported)
 }

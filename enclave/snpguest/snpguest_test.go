@@ -199,7 +199,7 @@ func TestRefusals(t *testing.T) {
 		says   string
 	}{
 		"no certificates":    {func(f *fake) { f.table = false }, "collateral:"},
-		"another challenge":  {func(f *fake) { f.mangle = func(r []byte) { r[0x50]++ } }, "other report data"},
+		"another challenge":  {func(f *fake) { f.mangle = func(r []byte) { r[0x50]++ } }, "requested report data"},
 		"an empty answer":    {func(f *fake) { f.mangle = func(r []byte) { clear(r) } }, "malformed"},
 		"a device, not ours": {func(f *fake) { f.configfs, f.device = false, syscall.EACCES }, "DeviceAllow="},
 		"no guest":           {func(f *fake) { f.configfs, f.device = false, syscall.ENOENT }, "not supported"},
