@@ -47,11 +47,16 @@ func TestMain(m *testing.M) {
 // TestScripts runs the command line as a user does; each script is a story with good and bad input.
 func TestScripts(t *testing.T) {
 	t.Parallel()
-	cache := cacheWithEngine(t)
+	cache, shadow := cacheWithEngine(t), t.TempDir()
+	// An empty file cannot be executed, and hides a claviger-guest that is installed on this machine.
+	if err := os.WriteFile(filepath.Join(shadow, "claviger-guest"), nil, 0o700); err != nil {
+		t.Fatal(err)
+	}
 	testscript.Run(t, testscript.Params{
 		Dir: filepath.Join("testdata", "script"),
 		Setup: func(env *testscript.Env) error {
 			env.Setenv("XDG_CACHE_HOME", cache)
+			env.Setenv("PATH", shadow+string(os.PathListSeparator)+env.Getenv("PATH"))
 			env.Setenv(download.MirrorVariable, "off")
 			env.Setenv("REPOSITORY", filepath.Dir(docs))
 			env.Values["t"] = env.T()

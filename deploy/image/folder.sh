@@ -35,26 +35,40 @@ read_settings() {
 values() { printf %s "${settings[$1]-}" | tr ' \n' "${2:-\n}"; }
 
 check_folder() {
-  local name
+  local name target flags config=$folder/files/etc/claviger/guest.yaml
   read_settings
   for name in etc usr var opt; do
     [ ! -e "$folder/$name" ] || fail "$folder/$name would not be part of the image. Move it to $folder/files/$name"
   done
+  # Links are copied as links. Other absolute targets, such as /dev/null, are meant to be resolved in the guest.
+  while IFS= read -rd '' name && IFS= read -rd '' target; do
+    [[ $target != /* && $(realpath -ms "/image/$name/../$target") = /image/* ]] ||
+      fail "$folder/files/$name links to $target, which would not be part of the image. Replace the link with a copy"
+  done < <(find "$folder/files/" -type l ! -xtype l \( ! -lname '/*' -o -lname '/home/*' -o -lname '/root/*' \) -printf '%P\0%l\0' 2>/dev/null)
   [ -x "$programs/claviger" ] || fail "$programs/claviger is missing. Use --programs to name the folder with Claviger's binaries"
   [ -z "$dev" ] || return 0
   [ -x "$programs/claviger-guest" ] || fail "$programs/claviger-guest is missing. Install it beside claviger, or use --programs"
-  grep -qsE '^[^#]*POLICY:[0-9a-f]{64}' "$folder/files/etc/claviger/guest.yaml" ||
-    fail "a production image needs 'policy: POLICY:<id>' in $folder/files/etc/claviger/guest.yaml, and cluster.json beside it. To try the image without them, add --dev"
+  grep -qsE '^[^#]*POLICY:[0-9a-f]{64}' "$config" ||
+    fail "a production image needs 'policy: POLICY:<id>' in $config, and cluster.json beside it. To try the image without them, add --dev"
+  "$programs/claviger-guest" --check "$config" >&2 || [[ " $(values allow ' ')" = *' guest.yaml '* ]] ||
+    fail "the guest could not obtain keys with this guest.yaml. If it names files that exist only in the running guest, add 'allow = guest.yaml' to image.conf"
+  mapfile -t flags < <(values disk_options)
+  "$programs/claviger-guest" disk open "${flags[@]}" --help >/dev/null || fail "correct disk_options in $folder/image.conf"
 }
 
 # stage_folder turns the folder into a tree of files and options for mkosi.
 stage_folder() {
-  local tree=$work/deploy/image/folder key
+  local tree=$work/deploy/image/folder key shared
   local ours=$tree/usr/lib/claviger disk=$tree/usr/lib/systemd/system/claviger-disk@data.service.d/image.conf
   mkdir -p "$ours/settings" "${disk%/*}" "$tree/usr/lib/systemd/timesyncd.conf.d"
   for key in persist ephemeral allow keep; do values $key >"$ours/settings/$key"; done
   echo '[Service]' >"$disk"
   [ -z "${settings[disk_options]-}" ] || echo "Environment=\"OPTIONS=$(values disk_options ' ')\"" >>"$disk"
+  # The rotation timer must ask for the same key as the unit that opens the disk.
+  if shared=$(values disk_options ' ' | grep -oE -e '--(key|config|policy)[= ][^ ]+' | paste -sd' '); then
+    mkdir -p "$tree/usr/lib/systemd/system/claviger-disk-rekey@data.service.d"
+    printf '[Service]\nEnvironment="OPTIONS=%s"\n' "$shared" >"${disk/claviger-disk@/claviger-disk-rekey@}"
+  fi
   [ -z "${settings[packages]-}" ] || options+=("--package=$(values packages | paste -sd,)")
   [ -z "${settings[remove]-}" ] || options+=("--remove-files=$(values remove | paste -sd,)")
   if [ -n "$dev" ]; then
@@ -92,7 +106,6 @@ print_next_steps() {
     return
   fi
   [ -n "${settings[time_servers]-}" ] || echo "warning: image.conf has no time_servers, so the guest's clock will drift" >&2
-  "$programs/claviger-guest" --check "$folder/files/etc/claviger/guest.yaml" >&2 || echo "warning: the guest cannot obtain keys with this guest.yaml" >&2
   [ -n "${settings[measure]-}" ] || echo "image.conf has no 'measure' setting, so these measurements are for AWS."
   out=$(realpath "$out") programs=$(realpath "$programs")
   while read -ra flags; do

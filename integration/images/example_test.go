@@ -63,13 +63,13 @@ func TestExampleGuest(t *testing.T) {
 	s.bootDevelopmentImage()
 
 	// The update is a production image, with the simulator added as one of the user's files.
-	s.buildExample("update", `echo 'time_servers = 10.0.2.2' >>image.conf; cd files
+	s.buildExample("update", `printf 'time_servers = 10.0.2.2\nallow = guest.yaml\n' >>image.conf; cd files
 		echo policy: `+policy+` >etc/claviger/guest.yaml
 		cp "$1/claviger" ../../claviger-dev/world.json etc/claviger
 		sed s/127.0.0.1/10.0.2.2/g ../../claviger-dev/cluster.json >etc/claviger/cluster.json
 		printf '#!/bin/sh\nexec /etc/claviger/claviger "$@" --sim /etc/claviger/world.json --machine vm --image notes --image-version 2 --policy `+policy+`' |
 			install /dev/stdin usr/local/bin/claviger
-		printf '[Service]\nExecStart=cat /private-log\n[Install]\nWantedBy=multi-user.target\n' >etc/systemd/system/broken.service`, "--with norandmaps")
+		printf '[Service]\nExecStartPre=-claviger disk test disk private-log/\nExecStart=cat /private-log\n[Install]\nWantedBy=multi-user.target\n' >etc/systemd/system/broken.service`, "--with norandmaps")
 	s.mustTry("mv update/out/claviger.raw notes/out-dev")
 	s.runAfter(onDev, "claviger key rotate dev/notes"+devApprover)
 	m := s.bootExample("update", "")
@@ -120,7 +120,7 @@ func TestProductionExample(t *testing.T) {
 	atlength.Release(t)
 	s := newSite(t)
 	t.Parallel()
-	const configure = "printf 'policy: POLICY:%064d\n' 1 >files/etc/claviger/guest.yaml"
+	const configure = "printf 'policy: POLICY:%064d\n' 1 >files/etc/claviger/guest.yaml; echo 'allow = guest.yaml' >>image.conf"
 	s.transcribe("%s", find(t, s.buildExample("one", configure, ""), `(?s)(\w+  claviger.raw\n.*NITROTPM:.*allow:.*)`))
 	s.buildExample("two", configure+`; chmod -R go= .; sed -i '1s/^/\xef\xbb\xbf/; s/$/ \r/' image.conf`, "")
 	s.run("diff -rs --exclude build.log one/out two/out")
@@ -153,6 +153,7 @@ func TestGuestContents(t *testing.T) {
 		{"usr/bin/cloud-init", "#!", "allow", "cloud-init"},
 		{"var/lib/redis/dump", "", "persist", "/var/lib/redis"},
 		{"etc/systemd/system/a.service", "DynamicUser=yes\nStateDirectory=a\n", "ephemeral", "/var/lib/private/a"},
+		{"usr/local/lib/systemd/system/a@.service", "StateDirectory = a/%i\n", "persist", "/var/lib/a"},
 	} {
 		root := t.TempDir()
 		writeFile(t, filepath.Join(root, c.file), c.text)

@@ -27,8 +27,8 @@ is safe to interrupt and repeat. If --policy differs from the disk's policy, the
 The host can forge a disk that is bound only to an image, so copy the data of such a disk instead, as SECURITY.md describes.
 
 The data is not re-encrypted, so a build that could once open the disk can also read later writes. To revoke that access, format a
-new disk after the rotation, and copy the data. The host can restore the old header until you disable or retire the old key version.
-Run the command for each clone of the disk.`,
+new disk with a new, random --key name after the rotation, and copy the data. The host can restore the old header until you disable or
+retire the old key version. Run the command for each clone of the disk.`,
 		Example: "  claviger key rotate acme/orders --key ~/.ssh/id_ed25519    # by an approver\n  claviger disk rekey /dev/vdb data",
 		Args:    cobra.ExactArgs(2),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -49,7 +49,7 @@ Run the command for each clone of the disk.`,
 					return err
 				}
 				k.warn(args[0] + ": the data is not re-encrypted, so a build that could once open this disk can still read it, including later writes; " +
-					"to revoke that access, copy the data to a new disk")
+					"to revoke that access, copy the data to a new disk with a new key name")
 				return withVolume(ctx, args[0], func(v *luks.Volume) error { return printDisk(s, v, args[0], "only its newest key opens it", false) })
 			})
 		},
