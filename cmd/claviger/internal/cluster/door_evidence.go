@@ -7,6 +7,7 @@ import (
 	"io"
 	"net/http"
 	"path/filepath"
+	"regexp"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -168,8 +169,12 @@ func nodeConstraintOf(raw []byte, kernelHashes bool) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	return c.String(), nil
+	return configIDToken.ReplaceAllString(c.String(), ""), nil
 }
+
+// configIDToken is removed from the constraints that machines report for a node policy. The host chooses MRCONFIGID and a node never
+// reads it, so pinning it protects nothing, and would exclude a replacement machine that has another value.
+var configIDToken = regexp.MustCompile(` MRCONFIGID:\w+`)
 
 func (v *nodeView) write(w io.Writer) {
 	table := cli.Rows{W: w}

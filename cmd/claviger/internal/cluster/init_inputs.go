@@ -71,6 +71,7 @@ func readMachine(s *cli.Streams, file string) (m machine, err error) {
 	case m.Constraint == "" || strings.HasPrefix(m.Constraint, "none"):
 		return m, cli.Usagef("%s has no constraint that identifies the machine's code; the file explains why. Specify one with --constraint instead", file)
 	}
+	m.Constraint = configIDToken.ReplaceAllString(m.Constraint, "")
 	return m, nil
 }
 

@@ -26,6 +26,7 @@ func TestClusterInit(t *testing.T) {
 	for name, text := range map[string]string{
 		"alice": alice, "bob": bob, "both": alice + alice, "no-share": "public key " + c.keys[0], "here": here,
 		"unverified": strings.Replace(here, "yes", "NO: old", 1), "unnamed": strings.Replace(here, constraint, "none: why", 1),
+		"config-id": strings.Replace(here, " SEC:", " MRCONFIGID:"+strings.Repeat("c1", 48)+" SEC:", 1),
 		"no-chip":   `{"verified":true,"no_nodes":true,"constraint":"` + constraint + `"}`,
 		"simulated": `{"verified":true,"simulated":true,"kind":"tdx","constraint":"` + constraint + `"}`,
 	} {
@@ -57,7 +58,7 @@ func TestClusterInit(t *testing.T) {
 			t.Fatalf("%q has written files", more)
 		}
 	}
-	c.claviger(0, good...)
+	c.claviger(0, append(good, "--here", c.path("config-id"))...) // the host's MRCONFIGID must not reach the node policy
 	c.claviger(1, good...)
 	for _, slot := range []string{"a", "b", "c"} {
 		n, _, err := config.Load[kdsd.Config](c.path("prod/" + slot + "/node.yaml"))
