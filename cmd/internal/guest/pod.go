@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/enclave"
@@ -42,6 +43,7 @@ func (k *session) checkPod(ctx context.Context, tee enclave.TEE) error {
 }
 
 // checkInitDataPinned checks every entry of the policy, because a pod cannot know which entry describes its guest.
+// A hash of zeros matches every pod that has no init data.
 func (k *session) checkInitDataPinned(ctx context.Context) error {
 	p, err := k.client.Policy(ctx, k.policy)
 	if err != nil {
@@ -52,7 +54,7 @@ func (k *session) checkInitDataPinned(ctx context.Context) error {
 		return err
 	}
 	for i, a := range govern.InForce(events).Allow {
-		if a.PCRs == nil && (a.TDX != nil && a.TDX.ConfigID == "" || a.SNP != nil && a.SNP.HostData == "") {
+		if a.PCRs == nil && (a.TDX != nil && strings.Trim(a.TDX.ConfigID, "0") == "" || a.SNP != nil && strings.Trim(a.SNP.HostData, "0") == "") {
 			return fmt.Errorf("entry %d of 'allow' in the policy %s does not pin init data, so any pod with that guest image can obtain the keys. "+
 				"Add mrconfigid or host_data from 'claviger measure --init-data FILE', and then rotate the policy's keys and secrets", i+1, p.Name)
 		}

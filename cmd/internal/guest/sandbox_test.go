@@ -17,6 +17,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/enclave"
 	"github.com/claviger/claviger/enclave/sim"
+	"github.com/claviger/claviger/internal/platform"
 	"github.com/claviger/claviger/internal/sim/simcluster"
 	"github.com/claviger/claviger/internal/testing/atlength"
 	"github.com/claviger/claviger/internal/testing/graminetest"
@@ -57,12 +58,17 @@ func (s *sandboxSite) launch(machine string, image sim.Image) enclave.TEE {
 
 // createPolicy allows the images as 'claviger policy new --from-quote' does, and returns the flags that select the policy.
 func (s *sandboxSite) createPolicy(name string, images ...sim.Image) []string {
+	return s.createEditedPolicy(name, func([]govern.Alternative) {}, images...)
+}
+
+func (s *sandboxSite) createEditedPolicy(name string, edit func([]govern.Alternative), images ...sim.Image) []string {
 	t := s.t
 	d := &govern.Document{Policy: "acme/" + name, Approvers: govern.Approvers{Threshold: 1, Keys: []string{sandboxApprover.Text()}}}
 	for _, image := range images {
 		q := must(attest.ParseEvidence(must(s.launch("a", image).Quote(t.Context(), [64]byte{}))(t)))(t)
 		d.Allow = append(d.Allow, must(govern.AlternativeOf(must(policy.Recommended(q, true))(t)))(t))
 	}
+	edit(d.Allow)
 	id := s.cluster.Pins.ClusterID
 	text := must((&govern.Statement{Claviger: govern.Label, Kind: govern.Create, Cluster: id, Document: must(d.Normal())(t)}).Marshal())(t)
 	reply := must(s.admin.Govern(t.Context(), api.StatementRequest{Statement: string(text), Signatures: governtest.Signatures(text, sandboxApprover)}))(t)
@@ -141,6 +147,14 @@ func TestPodGetsOnlyTheKeyOfItsPolicy(t *testing.T) {
 		run(own, "--cluster-id", api.ID{1}.String(), "--policy", flags[3]).wantRefusal(t, "the cluster file belongs to cluster")
 		run(s.launch("a", image(0)), flags...).wantRefusal(t, "has no init data")
 		run(own, s.createPolicy("loose-"+kind, image(1), image(0))...).wantRefusal(t, "does not pin init data")
+		pinZeros := func(allow []govern.Alternative) {
+			if a := allow[1]; a.TDX != nil {
+				a.TDX.ConfigID = strings.Repeat("00", 48)
+			} else {
+				a.SNP.HostData = strings.Repeat("00", 32)
+			}
+		}
+		run(own, s.createEditedPolicy("zeros-"+kind, pinZeros, image(1), image(0))...).wantRefusal(t, "does not pin init data")
 	}
 }
 
@@ -164,6 +178,27 @@ func TestGramineSetsTheMountKey(t *testing.T) {
 		r, key := run(own, other)
 		if r.wantRefusal(t, want); key != nil {
 			t.Errorf("%s: the mount got a key", want)
+		}
+	}
+}
+
+func TestEnclaveNeverTriesTheDevicesOfAVM(t *testing.T) {
+	t.Parallel()
+	var b Sandbox
+	b.Enclave.Root = t.TempDir()
+	must(0, os.MkdirAll(b.Enclave.Root+"/dev/attestation", 0o700))(t)
+	_, err := b.openPlatform(platform.Options{Kernel: new(graminetest.Device), Services: podtest.Agent{Disabled: true}})
+	if err == nil || !strings.Contains(err.Error(), "runs under Gramine") {
+		t.Error(err)
+	}
+}
+
+func TestHardwareHasNoSimulatorFlags(t *testing.T) {
+	t.Parallel()
+	flags := RunCommand(new(cli.Streams), func() Source { return new(Hardware) }).Flags()
+	for name, want := range map[string]bool{"gramine": true, "gramine-root": false, "init-data": false, "sim": false, "machine": false} {
+		if got := flags.Lookup(name) != nil; got != want {
+			t.Errorf("--%s exists: %t", name, got)
 		}
 	}
 }

@@ -24,12 +24,22 @@ func OnMilan(c policy.Constraint) bool {
 
 // warnings names the weak alternatives of a document.
 func warnings(d *govern.Document) (says []string) {
-	for i := range d.Allow {
-		for _, weakness := range d.Allow[i].Weaknesses() {
+	mayHavePods := slices.ContainsFunc(d.Allow, pinsInitData)
+	for i, a := range d.Allow {
+		if mayHavePods && a.PCRs == nil && (a.TDX != nil || a.SNP != nil) && !pinsInitData(a) {
+			says = append(says, fmt.Sprintf("WEAK      alternative %d: it does not pin init data (mrconfigid or host_data), but another one does. "+
+				"If this policy is for pods, ANY pod with that guest image can obtain the keys, and your own pods refuse to start", i+1))
+		}
+		for _, weakness := range a.Weaknesses() {
 			says = append(says, fmt.Sprintf("WEAK      alternative %d: %v", i+1, weakness))
 		}
 	}
 	return says
+}
+
+// pinsInitData reports whether an alternative could identify a pod. A hash of zeros matches every pod that has no init data.
+func pinsInitData(a govern.Alternative) bool {
+	return a.TDX != nil && strings.Trim(a.TDX.ConfigID, "0") != "" || a.SNP != nil && strings.Trim(a.SNP.HostData, "0") != ""
 }
 
 // checkNewBuilds refuses a weak alternative that is not in force yet. A missing PCR2 only gets a warning, because

@@ -53,3 +53,29 @@ func TestMilanIsSpelledOut(t *testing.T) {
 		}
 	}
 }
+
+func TestEntryWithoutInitDataBesidePodsIsWeak(t *testing.T) {
+	t.Parallel()
+	td := func(hash string) govern.Alternative {
+		return govern.Alternative{TDX: &govern.TDX{MRTD: launch, RTMR1: launch, RTMR2: launch, ConfigID: hash}}
+	}
+	amd := func(hash string) govern.Alternative {
+		return govern.Alternative{SNP: &govern.SNP{Measurement: launch, KernelHashes: true, Processors: []string{"genoa"}, HostData: hash}}
+	}
+	for name, c := range map[string]struct {
+		allow []govern.Alternative
+		weak  bool
+	}{
+		"only VMs":   {[]govern.Alternative{td(""), amd("")}, false},
+		"only pods":  {[]govern.Alternative{td(launch), amd(launch[:64])}, false},
+		"an enclave": {[]govern.Alternative{td(launch), {SGX: &govern.SGX{Enclave: launch[:64]}}}, false},
+		"TDX":        {[]govern.Alternative{td(launch), td("")}, true},
+		"SEV-SNP":    {[]govern.Alternative{amd(launch[:64]), amd("")}, true},
+		"zeros":      {[]govern.Alternative{td(launch), td(strings.Repeat("0", 96))}, true},
+	} {
+		says := strings.Join(warnings(&govern.Document{Allow: c.allow}), "\n")
+		if (says != "") != c.weak || strings.Contains(says, "alternative 2: it does not pin init data") != c.weak {
+			t.Errorf("%s: %q", name, says)
+		}
+	}
+}
