@@ -1,5 +1,6 @@
 # A Confidential Containers pod that gets a key at startup, and renewed secrets and certificates from a sidecar.
 # Replace CLUSTER_ID, POLICY_ID and the image, and then run genpolicy: see docs/how-to/kubernetes.md.
+# Kata's default guest image does not protect the keys from the host. That guide explains what to change.
 apiVersion: v1
 kind: Pod
 metadata:
@@ -7,10 +8,9 @@ metadata:
   annotations:
     io.katacontainers.config.hypervisor.kernel_params: agent.guest_components_rest_api=all
     # gzip -n <initdata.toml | base64 -w0. Its agent policy forbids exec, and starts no container until genpolicy replaces it.
-    io.katacontainers.config.hypervisor.cc_init_data: H4sIAAAAAAAAA4WSTUvDQBCG7/kVQzz0IqGiBxF6kLZ6lVbwICJjMmkXNztxdqLNv3e2H6koxUNCmH12Zvd580kSHQeYQD4uLopxnqFfsThdN6kW13h5fZVn2XOFii9Z3rJ3ZV8IrTg3YDQaZS2W77gisCfo6w7IsjN4XBOsOSo0nb0CK0gXoOSmwVBFcAHUiJarc+gigdMIUW0JpbIPIWziObCAUOuxJKNdhP38rKIaO68w31D5IFxSjAv66Mgm3UygRh9pYBaE1XLb8CTyZDemf5gl6cN2+kni1nv+2q/GO3TehdVuy5E1MfNPkt5EBEUXSIDrgwkoMQC/pfrWxzv1sTCRw8UTKFSzUHIlhgQ+diqs+cIcWxB73JLtuRMw5a5OZ1YefDqFL8vZmOQWFTAdPwJtsFTf7za6xmKNYLEMyR3lT82X0vQw/qSXKbf9nfP0BxiI+1SfkfXxP3NU6Y5dZlYU7pd2hjfe/KbSn/gNm6pQY80CAAA=
+    io.katacontainers.config.hypervisor.cc_init_data: H4sIAAAAAAAAA6VUS2/bMAy+61cQ2qGXwOueGAoUWNHHLjsU7YAdiiBQZNrWIoueRDc1ivz3UU7idBuCHWYgDkF94uP7SD9iTI4CnIM+Ld4Up1oZX1N03LTZlxrz7tN7rdRDadjM1SuoMXTknR2gJEwQiME2aFewbpxtwLWmRuAGoe4xMXS996mAr05sNBOAqhHTUQkNRpzBUuK5Ot8woQR8Mpb9ACaBCyOyNcFVclxICdqFhLaPeGEtdnwRBm5cqDW0aEISuOHxzjZVQCxznZBcHQz3OVsicT9ihD4JjGEt/YIBNjVQFGPdkEeI2FFyTHEolLZlUzC1XgstJycn6mG1tHMVTIuZJ6oq7wIuqrQQf+ZrTD5X499iLNfxsNhRJze0Vs8KQJdYmd6zPoOHZ81Dh2LpiD/Qst7MZxnCUdrqKHKSs2ddkl1hzKYcQgbXwq4UKay1ncfXqaHusyj39sPHs9P/fH6v6wjxm7lUstmojcptZXaU3nZaSHG0p6wzdpUVkV/gHRVK9PwmWjUk0re9vPJExT6ApVZEL6cJkFmZ7fRKkFiOTCzFiGjaNMu6iV7e2Dx9LsEuv9rxC9dPaG8jWUzpDn+Os3l2DpXxCSfMHZryfgx4FPJdZMR/YO6Rb8fsRxEX3tN6d5pujJPZqbdXDlgh5lpGdBAiAhsZrvhya6wJQMvsH/lY4SBb9u3QeAZGrChi5kpGJ2/AFClv0Z1wfFhm+QQM1Mdpz4Bp4nO/IBRwu1wml5+mLR0v7uU6MH4pJDFe7nMeJeOSuuHGefwLMCG+ZP8VShz/UjyO/SHKlTgjDfdSw5Ke/kTl8fsFUP1hXOsEAAA=
 spec:
   runtimeClassName: kata-qemu-tdx # or kata-qemu-snp, with --pod=snp
-  enableServiceLinks: false
   securityContext:
     runAsUser: 65532
     runAsGroup: 65532
@@ -24,14 +24,13 @@ spec:
         - --pod=tdx
         - --cluster-id=CLUSTER_ID
         - --policy=POLICY:POLICY_ID
-        - --key=db=db.key,record=/data/db.record
+        - --key=db=db.key
         - --
         - /usr/bin/shop
       securityContext: {allowPrivilegeEscalation: false}
       volumeMounts:
         - {name: cluster, mountPath: /etc/claviger, readOnly: true}
         - {name: agent, mountPath: /run/claviger-agent, readOnly: true}
-        - {name: data, mountPath: /data}
     - name: agent
       image: registry.example/shop@sha256:0000000000000000000000000000000000000000000000000000000000000000
       command:
@@ -50,5 +49,3 @@ spec:
       configMap: {name: claviger-cluster}
     - name: agent # stays in the guest's encrypted memory
       emptyDir: {medium: Memory}
-    - name: data # the host can read it, so the app encrypts what it stores here
-      persistentVolumeClaim: {claimName: shop}

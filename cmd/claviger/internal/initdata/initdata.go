@@ -1,5 +1,6 @@
 // Package initdata hashes the init data of a Confidential Containers pod. Init data is a TOML document that contains the Kata agent's policy.
 // The host puts its hash into MRCONFIGID (TDX) or HOST_DATA (SEV-SNP), and the guest compares the two at boot.
+// If the host withholds the document, Kata skips that comparison and keeps the agent policy that is built into the guest image.
 package initdata
 
 import (
@@ -28,6 +29,7 @@ const maxSize = 4 << 20 // bytes, before and after decompression
 var (
 	algorithms = map[string]func() hash.Hash{"sha256": sha256.New, "sha384": sha512.New384, "sha512": sha512.New}
 	annotation = regexp.MustCompile(`(?m)^[^#\n]*io\.katacontainers\.config\.hypervisor\.cc_init_data["']?:[\s"'|>-]*([\w+/=]*)`)
+	imageRule  = regexp.MustCompile(`(?m)^[^#\n]*image_security_policy`)
 	unsafeRule = regexp.MustCompile(`(?m)^\s*default\s+(ExecProcessRequest|CreateContainerRequest|SetPolicyRequest|AllowRequestsFailingPolicy)\s*:?=\s*true`)
 )
 
@@ -53,6 +55,9 @@ func Digest(s *cli.Streams, name string) (digest [48]byte, err error) {
 		s.Notice("warning: the init data has no policy.rego, so the guest's default agent policy applies. It usually lets the host read the pod's keys; generate a policy with genpolicy")
 	} else if rule := unsafeRule.FindStringSubmatch(rules); rule != nil {
 		s.Notice("warning: the agent policy sets " + rule[1] + " to true, so the host can read the pod's keys; generate a policy with genpolicy")
+	}
+	if !imageRule.MatchString(d.Data["cdh.toml"]) {
+		s.Notice("warning: the init data has no image_security_policy in cdh.toml. genpolicy does not pin images, so the host may be able to substitute its own and read the pod's keys; see docs/how-to/kubernetes.md")
 	}
 	if bytes.Contains(raw, []byte("\r\n")) {
 		s.Notice("warning: the init data has CRLF line endings, which are part of the hash; the pod's annotation must contain exactly the same bytes")

@@ -159,6 +159,8 @@ func (f *flags) run(s *cli.Streams, image string) error {
 		answer = f.replay
 	} else if f.initData != "" {
 		answer = f.computePod
+	} else if strings.Contains(f.cmdline, podKernelParameter) {
+		answer = f.computePodGuest
 	}
 	v, err := answer(s, image)
 	if err != nil {

@@ -7,6 +7,18 @@ import (
 	"github.com/claviger/claviger/cmd/internal/cli"
 )
 
+// podKernelParameter enables the API that gives evidence to containers, so a guest that has it runs pods.
+const podKernelParameter = "agent.guest_components_rest_api"
+
+// computePodGuest measures the guest of a pod whose init data is unknown. It returns no constraint, because that would allow every pod.
+func (f *flags) computePodGuest(s *cli.Streams, image string) (*view, error) {
+	v, err := f.compute(s, image)
+	if err == nil && v.Constraint != "" {
+		v.Constraint, v.Policy, v.Unnamed = "", "", "all pods with this guest image have these measurements. Pass your pod's manifest with --init-data"
+	}
+	return v, err
+}
+
 // computePod adds the hash of a pod's init data to the measurements of its guest, if the guest's files are given.
 func (f *flags) computePod(s *cli.Streams, image string) (*view, error) {
 	digest, err := initdata.Digest(s, f.initData)
@@ -20,6 +32,8 @@ func (f *flags) computePod(s *cli.Streams, image string) (*view, error) {
 		}
 		v.Unchecked = append(v.Unchecked, "the measurements have not been compared with those of a real Kata guest")
 	}
+	v.Unchecked = append(v.Unchecked, "the guest image's built-in agent policy must deny all requests. With Kata's default image, "+
+		"the host can claim this hash for its own containers; see docs/how-to/kubernetes.md")
 	var token string
 	if f.kind != snp {
 		v.add("MRCONFIGID", digest[:])

@@ -6,13 +6,18 @@ import (
 	"crypto/sha256"
 	"crypto/sha512"
 	"encoding/base64"
+	"encoding/json"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 
+	"github.com/BurntSushi/toml"
+
 	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/cmd/internal/cli/clitest"
 	"github.com/claviger/claviger/internal/testing/firmwaretest"
 )
 
@@ -26,7 +31,7 @@ func savedFile(t *testing.T, content string) string {
 }
 
 func initDataWith(algorithm string) string {
-	return "version = '0.1.0'\nalgorithm = '" + algorithm + "'\n[data]\n'policy.rego' = '''\nalgorithm = 'md5'\ndefault ExecProcessRequest := false\n'''\n"
+	return "version = '0.1.0'\nalgorithm = '" + algorithm + "'\n[data]\n'cdh.toml' = 'image.image_security_policy = \"{}\"'\n'policy.rego' = '''\nalgorithm = 'md5'\ndefault ExecProcessRequest := false\n'''\n"
 }
 
 func manifestWith(initData string) string {
@@ -62,6 +67,13 @@ func TestPodEntryPinsInitData(t *testing.T) {
 		if !strings.Contains(v.Constraint, hash) || !strings.Contains(v.Policy, field+hash) {
 			t.Errorf("%s: %s %+v", kind, problem, v)
 		}
+		if !strings.Contains(strings.Join(v.Unchecked, " "), "built-in agent policy") {
+			t.Errorf("%s: nothing says that the guest image must enforce the init data: %q", kind, v.Unchecked)
+		}
+		v, _, problem, _ = run(t, "--json", recorded("boot/app.efi"), "--kind", kind, "--firmware", firmware, "--cmdline", "quiet agent.guest_components_rest_api=all")
+		if v.Constraint+v.Policy != "" || !strings.Contains(v.Unnamed, "--init-data") || len(v.Registers) == 0 {
+			t.Errorf("%s: a pod's guest without init data: %s %+v", kind, problem, v)
+		}
 	}
 }
 
@@ -79,6 +91,7 @@ func TestBadInitData(t *testing.T) {
 		"expands to more":                      manifestWith(strings.Repeat(" ", 5<<20)),
 		"warning: the init data has CRLF":      strings.ReplaceAll(good, "\n", "\r\n"),
 		"warning: the init data has no policy": strings.Replace(good, "policy.rego", "aa.toml", 1),
+		"warning: the init data has no image":  strings.Replace(good, "image.image", "# image.image", 1),
 		"warning: the agent policy sets Exec":  strings.Replace(good, "false", "true", 1),
 	} {
 		_, _, problem, code := run(t, "--init-data", savedFile(t, content))
@@ -93,5 +106,30 @@ func TestExampleManifestHasTheExampleInitData(t *testing.T) {
 	_, want, warnings, _ := run(t, "--init-data", "../../../../deploy/kubernetes/initdata.toml")
 	if _, got, problem, _ := run(t, "--init-data", "../../../../deploy/kubernetes/pod.yaml"); got != want || warnings+problem != "" {
 		t.Errorf("update the annotation with 'gzip -n <initdata.toml | base64 -w0': %s%s", warnings, problem)
+	}
+}
+
+// genpolicy does not pin the images that the guest pulls, so the image security policy must.
+func TestExampleInitDataAllowsOnlyTheManifestsImages(t *testing.T) {
+	t.Parallel()
+	var initData struct{ Data map[string]string }
+	var hub struct{ Image map[string]string }
+	var rules struct {
+		Default    []struct{ Type string }
+		Transports struct{ Docker map[string]any }
+	}
+	_, err := toml.DecodeFile("../../../../deploy/kubernetes/initdata.toml", &initData)
+	err = errors.Join(err, toml.Unmarshal([]byte(initData.Data["cdh.toml"]), &hub))
+	if err := errors.Join(err, json.Unmarshal([]byte(hub.Image["image_security_policy"]), &rules)); err != nil {
+		t.Fatal(err)
+	}
+	if len(rules.Default) != 1 || rules.Default[0].Type != "reject" || len(rules.Transports.Docker) != 1 {
+		t.Fatalf("the policy allows other images: %+v", rules)
+	}
+	manifest := clitest.Read(t, "../../../../deploy/kubernetes/pod.yaml")
+	for image := range rules.Transports.Docker {
+		if !strings.Contains(image, "@sha256:") || strings.Count(manifest, " image: "+image+"\n") != strings.Count(manifest, " image: ") {
+			t.Errorf("%s is not the digest of every container's image", image)
+		}
 	}
 }
