@@ -81,7 +81,7 @@ func (c *cache) applyTag(tag string, asked time.Time) {
 	for key, e := range c.entries {
 		switch s, ok := e.value.(taggedSecret); {
 		case !ok:
-		case s.tag == tag && asked.Sub(s.released) < rereadEvery-secretFresh:
+		case s.tag == tag && asked.Sub(s.released) < RereadEvery-secretFresh:
 			c.entries[key] = &entry{value: e.value, size: e.size, stale: asked.Add(secretFresh)}
 		case s.tag != tag && e.stale.After(asked):
 			c.entries[key] = &entry{value: e.value, size: e.size, stale: asked}

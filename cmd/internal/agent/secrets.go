@@ -14,9 +14,11 @@ import (
 	"github.com/claviger/claviger/kds/client"
 )
 
+// RereadEvery is the time between two reads of an unchanged secret, so that the transparency log records its use.
+const RereadEvery = 24 * time.Hour
+
 const (
 	secretFresh = time.Minute      // after a read, or after a poll that shows no change
-	rereadEvery = 24 * time.Hour   // so that the transparency log records the use of a secret
 	listFresh   = 10 * time.Second // a list is no record
 	infoBytes   = 400              // counted for each secret in a list
 )
@@ -66,7 +68,7 @@ func (a *Agent) findUnchanged(ctx context.Context, key cacheKey, poll *api.HoldR
 		}
 	}
 	tag := poll.Changes.Secrets
-	if !ok || tag == "" || tag == s.tag || s.Epoch != poll.Epoch || time.Since(s.released) >= rereadEvery {
+	if !ok || tag == "" || tag == s.tag || s.Epoch != poll.Epoch || time.Since(s.released) >= RereadEvery {
 		return s, false
 	}
 	list, err := a.listSecrets(ctx, cacheKey{kind: "list", name: tag, strict: true}, listFresh)

@@ -112,6 +112,18 @@ func TestSecretsFollowTheList(t *testing.T) {
 	})
 }
 
+func TestDailyReadLeavesTheFileAlone(t *testing.T) {
+	inFakeTime(t, func(t *testing.T, w *world) {
+		w.Put("a", "1")
+		running := w.start("--files-only", "secrets/a")
+		time.Sleep(25 * time.Hour)
+		w.has("a", "1")
+		if reads, writes := w.Change(nil).Reads, strings.Count(running.Log(), "wrote a secret"); reads != 2 || writes != 1 {
+			t.Errorf("%d reads and %d writes in 25 hours, want 2 and 1", reads, writes)
+		}
+	})
+}
+
 func TestOnlyARefusalRemovesFiles(t *testing.T) {
 	inFakeTime(t, func(t *testing.T, w *world) {
 		w.Put("a", "1")

@@ -35,7 +35,7 @@ type secrets struct {
 type secretFile struct {
 	written stamp  // the version in the file; zero without a file
 	epoch   uint64 // of that read
-	asked   stamp  // the entry of the list that caused the last read
+	asked   stamp  // the entry of the list that caused the last read; zero if another read is due
 	problem error  // why that read did not reach the file
 }
 
@@ -74,10 +74,16 @@ func (s *secrets) first(ctx context.Context) error {
 
 // follow runs until ctx ends, or until the directory fails.
 func (s *secrets) follow(ctx context.Context, changed func()) error {
+	daily := time.Tick(agent.RereadEvery)
 	for due := time.Now().Add(listEvery); ; {
 		select {
 		case <-ctx.Done():
 			return nil
+		case <-daily:
+			s.tag = ""
+			for _, f := range s.held {
+				f.asked = stamp{}
+			}
 		case <-time.After(lookEvery):
 		}
 		var problems []error
@@ -181,7 +187,7 @@ func (s *secrets) update(ctx context.Context, listed api.SecretInfo) (problem, e
 		s.held[listed.Name] = f
 	}
 	switch {
-	case stampOf(listed) == f.written:
+	case stampOf(listed) == f.written && (f.asked != stamp{} || listed.Unconfirmed):
 		return nil, nil
 	case listed.Unconfirmed:
 		f.asked = stamp{} // the new epoch can bring back a version that was refused
@@ -210,6 +216,9 @@ func (s *secrets) update(ctx context.Context, listed api.SecretInfo) (problem, e
 	if cmp.Or(cmp.Compare(got.Epoch, f.epoch), cmp.Compare(got.Version, f.written.version)) < 0 {
 		f.problem = fmt.Errorf("version %d was refused, because the file has version %d", got.Version, f.written.version)
 		return f.problem, nil
+	}
+	if stampOf(got.SecretInfo) == f.written { // the daily read must not make services reload
+		return nil, nil
 	}
 	if err := s.dir.putSecret(listed.Name, got.Value); err != nil {
 		return nil, err
