@@ -26,12 +26,12 @@ type Limits struct {
 // heapFloor counts as heap, and takes no memory while nobody touches it.
 var heapFloor []byte
 
-// LimitGarbage makes Go collect a large heap when it has grown by half, unless GOGC is set. Such a heap consists of idle channels.
+// LimitGarbage makes Go collect a large heap when it has grown by a third, unless GOGC is set. Such a heap consists of idle channels.
 // The floor keeps a small heap at about Go's usual pace. Call it from main.
 func LimitGarbage() {
 	if os.Getenv("GOGC") == "" && heapFloor == nil {
-		heapFloor = make([]byte, 16<<20)
-		debug.SetGCPercent(50)
+		heapFloor = make([]byte, 24<<20)
+		debug.SetGCPercent(33)
 	}
 }
 
