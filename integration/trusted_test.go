@@ -68,3 +68,15 @@ func TestDaemonsCannotResumeAnEpoch(t *testing.T) {
 		}
 	}
 }
+
+// If any reachable code looks up methods by name, as text/template does, the linker keeps all exported methods, including the unused ones.
+func TestKeyNodeExecutesNoTemplates(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	for program, want := range map[string]bool{"claviger": true, "clavigerd": false} {
+		code, err := os.ReadFile(binary(t, program))
+		if has := bytes.Contains(code, []byte("text/template.(*state).evalField")); err != nil || has != want {
+			t.Errorf("%s can execute templates: %t, %v; go build -ldflags=-dumpdep shows the caller", program, has, err)
+		}
+	}
+}

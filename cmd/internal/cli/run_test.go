@@ -166,14 +166,19 @@ func TestVersionNamesTheBinary(t *testing.T) {
 
 // Reading the binary takes as long as some commands, so only who asks for the version waits for it.
 func TestOnlyVersionReadsTheBinary(t *testing.T) {
-	t.Parallel()
-	nothing := func(*cobra.Command, []string) {}
-	for _, args := range [][]string{{}, {"call"}, {"--help"}} {
-		root, call := &cobra.Command{Use: "tool", Run: nothing}, &cobra.Command{Use: "call", Run: nothing}
-		root.AddCommand(call)
-		code := Run(t.Context(), root, &Streams{Out: io.Discard, Err: io.Discard}, args)
-		if code != 0 || root.Version != unread || call.Version != unread {
-			t.Errorf("%q: exit code %d, versions %q and %q", args, code, root.Version, call.Version)
+	original := ownHash // the test replaces it, and so is not parallel
+	defer func() { ownHash = original }()
+	for line, want := range map[string]bool{
+		"": false, "call f": false, "--help": false, "help call": false, "--version --help": false, "--version=false": false,
+		"--version": true, "call -v": true,
+	} {
+		read := false
+		ownHash = func() (string, error) {
+			read = true
+			return "00", nil
+		}
+		if code, said := try(t, io.Discard, strings.Fields(line)...); code != 0 || read != want {
+			t.Errorf("%q: exit code %d, has read the binary: %t, %s", line, code, read, said)
 		}
 	}
 }

@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"bytes"
 	"crypto/sha256"
 	"encoding/hex"
 	"fmt"
@@ -74,47 +73,52 @@ func (b Build) Write(w io.Writer, name string) {
 	}
 }
 
-// unread stands for the version until somebody asks. It is not empty, because cobra then knows no flag --version.
-const unread = "unread"
-
 // versioned gives every command the flag --version, which the help of the root alone mentions.
+//
+// The help function prints the version, because cobra could print it in our format only through text/template. That package looks up
+// methods by name, so the linker would have to keep every exported method in every daemon.
 func versioned(root *cobra.Command, asJSON bool) {
-	root.SetVersionTemplate("{{.Version}}")
-	var add func(*cobra.Command)
-	add = func(cmd *cobra.Command) {
-		cmd.Version = unread
-		cmd.InitDefaultVersionFlag()
-		if f := cmd.Flags().Lookup("version"); f != nil {
-			f.Value = asked{f.Value, cmd, func() { cmd.Version = versionOf(root.Name(), asJSON) }}
-			check := cmd.Args // set by strict
-			cmd.Args = func(cmd *cobra.Command, args []string) error {
-				if f.Changed && asksForWork(cmd) {
-					return versionWithArguments(cmd)
-				}
-				return check(cmd, args)
-			}
-			f.Hidden = cmd != root
+	addVersionFlag(root)
+	help := root.HelpFunc()
+	root.SetHelpFunc(func(cmd *cobra.Command, args []string) {
+		switch {
+		case !asksForVersion(cmd):
+			help(cmd, args)
+		case asJSON:
+			_ = writeJSON(cmd.OutOrStdout(), ReadBuild()) // Run reports a failed write
+		default:
+			ReadBuild().Write(cmd.OutOrStdout(), root.Name())
 		}
-		for _, below := range cmd.Commands() {
-			add(below)
-		}
-	}
-	add(root)
+	})
 }
 
-// asked is the flag --version. What it prints costs reading the whole binary, so nobody else has to wait for it.
-type asked struct {
-	pflag.Value
-	cmd  *cobra.Command
-	read func()
+func addVersionFlag(cmd *cobra.Command) {
+	// Cobra defines the flag only for a command that has a version, and would print that version if it stayed.
+	cmd.Version = buildinfo.Release
+	cmd.InitDefaultVersionFlag()
+	cmd.Version = ""
+	flag := cmd.Flags().Lookup("version")
+	flag.Hidden = cmd.HasParent()
+	check := cmd.Args // set by strict
+	cmd.Args = func(cmd *cobra.Command, args []string) error {
+		switch {
+		case asksForVersion(cmd):
+			return pflag.ErrHelp
+		case flag.Changed && asksForWork(cmd):
+			return versionWithArguments(cmd)
+		}
+		return check(cmd, args)
+	}
+	for _, below := range cmd.Commands() {
+		addVersionFlag(below)
+	}
 }
 
-// String hides the flag from cobra if the command was meant to run. Otherwise 'key disable POLICY --version 1' would succeed and do nothing.
-func (a asked) String() string {
-	if asksForWork(a.cmd) {
-		return "false"
-	}
-	return a.Value.String()
+// asksForVersion is false if the command was meant to run. Otherwise 'key disable POLICY --version 1' would succeed and do nothing.
+func asksForVersion(cmd *cobra.Command) bool {
+	version, _ := cmd.Flags().GetBool("version") // cobra's own commands lack the flag
+	help, _ := cmd.Flags().GetBool("help")
+	return version && !help && !asksForWork(cmd)
 }
 
 // asksForWork reports whether a command line has arguments, or flags of a subcommand besides --version, --json and those that
@@ -133,20 +137,4 @@ func versionWithArguments(cmd *cobra.Command) error {
 		advice = "; select a key version with --counter"
 	}
 	return Usagef("--version prints the program's version, and takes no arguments or other flags%s", advice)
-}
-
-// Set implements pflag.Value.
-func (a asked) Set(text string) error {
-	a.read()
-	return a.Value.Set(text)
-}
-
-func versionOf(name string, asJSON bool) string {
-	var text bytes.Buffer
-	if build := ReadBuild(); asJSON {
-		_ = writeJSON(&text, build) // a buffer takes it
-	} else {
-		build.Write(&text, name)
-	}
-	return text.String()
 }
