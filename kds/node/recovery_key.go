@@ -8,9 +8,9 @@ import (
 	"path/filepath"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"github.com/claviger/claviger/internal/durable"
+	"github.com/claviger/claviger/internal/pause"
 	"github.com/claviger/claviger/kds"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/node/internal/wrapped"
@@ -38,14 +38,7 @@ func SharesDir(sequence uint64) string { return fmt.Sprintf("shares-%d", sequenc
 
 func (s *recoveryKeyRenewer) run(ctx context.Context) {
 	written, last := uint64(0), ""
-	for {
-		timer := time.NewTimer(s.tune.reconcileEvery)
-		select {
-		case <-ctx.Done():
-			timer.Stop()
-			return
-		case <-timer.C:
-		}
+	for pause.For(ctx, s.tune.reconcileEvery) == nil {
 		sequence, recipients, files := s.replica.machine.Shares()
 		var err error
 		switch {

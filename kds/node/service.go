@@ -12,6 +12,7 @@ import (
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/attest/ratls"
 	"github.com/claviger/claviger/internal/httpserver"
+	"github.com/claviger/claviger/internal/pause"
 	"github.com/claviger/claviger/kds"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/httpapi"
@@ -125,18 +126,13 @@ const clockEvery = 250 * time.Millisecond
 
 // answerClocks reports this node's clock when another node needs it for a certificate.
 func (n *Node) answerClocks(ctx context.Context, service *kds.Service) {
-	for pause := clockEvery; ; {
-		select {
-		case <-ctx.Done():
-			return
-		case <-time.After(pause):
-		}
+	for wait := clockEvery; pause.For(ctx, wait) == nil; {
 		limited, cancel := context.WithTimeout(ctx, httpapi.DefaultTimeout)
 		if err := service.AnswerClock(limited); err != nil {
 			n.log.Debug("this node could not report its clock to the cluster", "reason", err)
-			pause = min(2*pause, httpapi.DefaultTimeout)
+			wait = min(2*wait, httpapi.DefaultTimeout)
 		} else {
-			pause = clockEvery
+			wait = clockEvery
 		}
 		cancel()
 	}

@@ -31,6 +31,7 @@ import (
 	"github.com/claviger/claviger/internal/heappace"
 	"github.com/claviger/claviger/internal/life/holder"
 	"github.com/claviger/claviger/internal/life/keylife"
+	"github.com/claviger/claviger/internal/pause"
 	"github.com/claviger/claviger/internal/platform"
 	"github.com/claviger/claviger/internal/platform/clusterfile"
 	"github.com/claviger/claviger/internal/python"
@@ -197,10 +198,8 @@ func newHost(ctx context.Context, waiting func(error), cfg functions.Config) (*f
 			return host, err
 		}
 		waiting(err)
-		select {
-		case <-ctx.Done():
-			return nil, ctx.Err()
-		case <-time.After(askApprovers):
+		if err := pause.For(ctx, askApprovers); err != nil {
+			return nil, err
 		}
 	}
 }

@@ -16,6 +16,7 @@ import (
 
 	"github.com/claviger/claviger/enclave"
 	"github.com/claviger/claviger/enclave/sim"
+	"github.com/claviger/claviger/internal/pause"
 	"github.com/claviger/claviger/internal/platform/clusterfile"
 	"github.com/claviger/claviger/internal/sim/simworld"
 	"github.com/claviger/claviger/kds"
@@ -266,9 +267,7 @@ func (c *Cluster) await(ctx context.Context, what string, wanted func(*api.Clust
 		if err == nil && wanted(&reply) {
 			return reply.Members, nil
 		}
-		select {
-		case <-time.After(pollInterval):
-		case <-ctx.Done():
+		if pause.For(ctx, pollInterval) != nil {
 			return nil, errors.Join(fmt.Errorf("%w: it does not have %s, but %+v", ErrCluster, what, reply.Members), err)
 		}
 	}

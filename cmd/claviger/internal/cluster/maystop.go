@@ -13,6 +13,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/internal/pause"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -125,9 +126,7 @@ func awaitStop(ctx context.Context, f *connect.Flags, slot string, most int) err
 			fmt.Fprintf(f.Streams.Err, "waiting, up to %s: %s\n", f.Timeout, cli.Plain(text))
 		}
 		said = text
-		select {
-		case <-time.After(stopInterval):
-		case <-ctx.Done():
+		if pause.For(ctx, stopInterval) != nil {
 			return fmt.Errorf("after %s, do not stop %s: %s", f.Timeout, slot, text)
 		}
 	}

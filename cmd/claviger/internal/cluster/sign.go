@@ -282,13 +282,7 @@ func (ch *change) write(w io.Writer) {
 		}
 		table.Add(name, "%s", line)
 	}
-	for i, key := range ch.Signed {
-		name := ""
-		if i == 0 {
-			name = "signed by"
-		}
-		table.Add(name, "%s", key)
-	}
+	table.List("signed by", ch.Signed)
 	if ch.Accepted != nil {
 		table.Add("accepted", "at index %d", ch.Accepted.Index)
 	}

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/internal/pause"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -53,10 +54,7 @@ func (c *View) lagging() map[int]uint64 {
 func (c *View) markStuck(ctx context.Context, ask askLeader) {
 	lags := c.lagging()
 	for look := 0; look < stuckLooks && len(lags) > 0; look++ {
-		select {
-		case <-time.After(stuckTime / stuckLooks):
-		case <-ctx.Done():
-		}
+		_ = pause.For(ctx, stuckTime/stuckLooks) // the next step notices the end of ctx
 		now := ask()
 		for i, before := range lags {
 			at := slices.IndexFunc(now, func(m api.Member) bool { return m.ServerID == c.Members[i].ServerID })

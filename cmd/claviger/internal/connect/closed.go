@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/internal/pause"
 )
 
 // closedAfter is longer than a node takes to answer that is well.
@@ -16,9 +17,7 @@ const closedAfter = time.Second / 2
 func WhileOpen(ctx context.Context, address string) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(ctx)
 	go func() {
-		select {
-		case <-time.After(closedAfter):
-		case <-ctx.Done():
+		if pause.For(ctx, closedAfter) != nil {
 			return
 		}
 		conn, err := new(net.Dialer).DialContext(ctx, "tcp", address)

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/claviger/claviger/internal/pause"
 )
 
 const (
@@ -130,9 +132,7 @@ func (r *consoleReader) sample(ctx context.Context) {
 		r.history.record(interval, all)
 		r.note(func(s *site) { s.nodes = all.nodes })
 		next := time.Unix(0, (intervalOf(time.Now())+1)*int64(sampleTime))
-		select {
-		case <-time.After(time.Until(next) + 10*time.Millisecond): // timers and the wall clock drift
-		case <-ctx.Done():
+		if pause.For(ctx, time.Until(next)+10*time.Millisecond) != nil { // timers and the wall clock drift
 			return
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/policy"
+	"github.com/claviger/claviger/internal/pause"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -30,10 +31,7 @@ func (r *consoleReader) followBlocked(ctx context.Context) {
 			}
 		}
 		r.note(func(s *site) { s.blocked = all })
-		select {
-		case <-ctx.Done():
-		case <-time.After(blockedInterval):
-		}
+		_ = pause.For(ctx, blockedInterval) // the next step notices the end of ctx
 		select {
 		case <-ctx.Done():
 			return

@@ -10,6 +10,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/enclave/functions/client"
+	"github.com/claviger/claviger/internal/pause"
 )
 
 // printStarted prints the id of a started call. If the call may have been taken, the error names the id.
@@ -53,10 +54,8 @@ func fnResultCommand(s *cli.Streams) *cobra.Command {
 			defer seen.keep(s, c)
 			result, err := c.Result(ctx, id)
 			for ; wait && errors.Is(err, client.ErrPending); result, err = c.Result(ctx, id) {
-				select {
-				case <-ctx.Done():
+				if pause.For(ctx, askAgain) != nil {
 					return withOutcome(fmt.Errorf("the call has not finished after %v; try again, or use a longer --timeout", f.cluster.Timeout), err)
-				case <-time.After(askAgain):
 				}
 			}
 			if err != nil {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/internal/door"
+	"github.com/claviger/claviger/internal/pause"
 )
 
 const (
@@ -35,13 +36,8 @@ func (l *lease) take(ctx context.Context) (hasQuorum bool, err error) {
 		background, stop := context.WithCancel(ctx)
 		l.stop = stop
 		l.renewing.Go(func() {
-			for {
-				select {
-				case <-background.Done():
-					return
-				case <-time.After(leaseRenewal):
-					_, _ = l.request(background, leaseSeconds) // the next take reports a loss
-				}
+			for pause.For(background, leaseRenewal) == nil {
+				_, _ = l.request(background, leaseSeconds) // the next take reports a loss
 			}
 		})
 	}

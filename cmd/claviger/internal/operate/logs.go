@@ -14,6 +14,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/door"
+	"github.com/claviger/claviger/internal/pause"
 )
 
 func logsCommand(streams *cli.Streams) *cobra.Command {
@@ -65,10 +66,8 @@ func printLog(ctx context.Context, s *site, m *machine, tail uint, follow bool) 
 		} else if time.Since(answered) > s.Timeout {
 			return err
 		}
-		select {
-		case <-ctx.Done():
+		if pause.For(ctx, pollInterval) != nil {
 			return nil
-		case <-time.After(pollInterval):
 		}
 	}
 }

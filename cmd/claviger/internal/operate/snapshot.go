@@ -22,6 +22,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/door"
 	"github.com/claviger/claviger/internal/durable"
+	"github.com/claviger/claviger/internal/pause"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -124,10 +125,8 @@ func copyNode(ctx context.Context, m *machine, view *cluster.View, dir string) (
 		return err
 	}
 	for attempt := range time.Duration(copyAttempts) {
-		select {
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-time.After(attempt * pollInterval):
+		if err := pause.For(ctx, attempt*pollInterval); err != nil {
+			return err
 		}
 		if err = copyFiles(ctx, m.remote, door.Folder(dir)); err == nil {
 			break

@@ -13,6 +13,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/internal/backup"
 	"github.com/claviger/claviger/internal/life/stores"
+	"github.com/claviger/claviger/internal/pause"
 	"github.com/claviger/claviger/internal/redact"
 )
 
@@ -145,10 +146,7 @@ func move(ctx context.Context, s *cli.Streams, dir, url string, order *stores.Mo
 		fmt.Fprintf(s.Err, "waiting: %v\n", err)
 	}
 	for errors.Is(err, backup.ErrBusy) {
-		select {
-		case <-time.After(sayEvery):
-		case <-ctx.Done():
-		}
+		_ = pause.For(ctx, sayEvery) // the next step notices the end of ctx
 		err = give()
 	}
 	switch {
