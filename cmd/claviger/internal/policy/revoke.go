@@ -24,6 +24,7 @@ func policyRevokeCommand(s *cli.Streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "revoke POLICY BUILD", Short: "Revoke a build's access to the policy's keys",
 		Long: `Proposes to remove every entry of the policy that has the measurements in BUILD. Write BUILD as for 'claviger policy allow'.
+A VM image has one entry for each firmware, so repeat the command for each of them.
 With an approver's --key, the command also lists the workloads that lose access, among those that the nodes have seen since they started.
 A revoked build still knows the keys and secrets that it has obtained, so run 'claviger key rotate' afterwards and replace the secrets.` + HowToApprove,
 		Example: "  claviger policy revoke acme/orders C:4fe6… --cluster cluster.json --key ~/.ssh/id_ed25519",
@@ -34,9 +35,6 @@ A revoked build still knows the keys and secrets that it has obtained, so run 'c
 				return err
 			}
 			losses := f.describeLosses(cmd.Context(), args[0], build)
-			if f.dryRun {
-				f.keys = nil
-			}
 			return f.Run(cmd, s, func(ctx context.Context, v *connect.View) (*govern.Statement, []string, error) {
 				st, says, err := f.draftRevocation(ctx, v, args[0], build)
 				return st, append(says, losses...), err
@@ -50,7 +48,7 @@ A revoked build still knows the keys and secrets that it has obtained, so run 'c
 
 // draftRevocation returns the statement that removes a build from the current policy, and its description.
 func (f *StepFlags) draftRevocation(ctx context.Context, v *connect.View, which string, build govern.Alternative) (*govern.Statement, []string, error) {
-	var broader []string
+	var cautions []string
 	st, says, err := f.changeAllowed(ctx, v, which, func(old *govern.Document) (kept []govern.Alternative, err error) {
 		for _, entry := range old.Allow {
 			names, mayAllow := matchBuild(entry, build)
@@ -58,16 +56,19 @@ func (f *StepFlags) draftRevocation(ctx context.Context, v *connect.View, which 
 				continue
 			}
 			if kept = append(kept, entry); mayAllow {
-				broader = append(broader, "WARNING: this remaining entry may still allow the build: "+entry.String())
+				cautions = append(cautions, "WARNING: this remaining entry may still allow the build: "+entry.String())
+			} else if image := imageOf(build); image != "" && image == imageOf(entry) {
+				cautions = append(cautions, "WARNING: this remaining entry may allow the same image on other firmware or machines: "+entry.String())
 			}
 		}
 		if len(kept) == len(old.Allow) {
-			return nil, fmt.Errorf("no entry of %s has these measurements, so nothing was revoked.\n"+
-				"If a broader entry such as a signer allows the build, edit the output of 'claviger policy show %s --document' and submit it with 'claviger policy propose'", old.Policy, which)
+			return nil, fmt.Errorf("no entry of %s has all these measurements, so nothing was revoked.\n%s"+
+				"Pass only the measurements that 'claviger policy show %s --document' lists. To change a signer's entry, edit that document and submit it with 'claviger policy propose'",
+				old.Policy, strings.Join(append(cautions, ""), "\n"), which)
 		}
 		return kept, nil
 	})
-	return st, append(says, broader...), err
+	return st, append(says, cautions...), err
 }
 
 // matchBuild compares a policy entry with a build. The entry names the build if it has all of the build's measurements, whatever it
@@ -84,6 +85,23 @@ func matchBuild(entry, build govern.Alternative) (names, mayAllow bool) {
 		}
 	}
 	return names, mayAllow
+}
+
+// imageOf joins the measurements that depend on a VM's image or a pod, but not on the machine or its firmware. It returns "" if there are none.
+func imageOf(a govern.Alternative) string {
+	switch {
+	case a.PCRs != nil:
+		return (*a.PCRs)[4] + (*a.PCRs)[9] + (*a.PCRs)[11]
+	case a.TDX != nil: // RTMR1 also covers the partition table, and so the size of the disk
+		return cmp.Or(strings.Trim(a.TDX.ConfigID, "0"), a.TDX.RTMR2)
+	case a.SNP != nil:
+		return strings.Trim(a.SNP.HostData, "0")
+	case a.NitroTPM != nil:
+		return a.NitroTPM.PCR4 + a.NitroTPM.PCR9 + a.NitroTPM.PCR11
+	case a.Nitro != nil:
+		return a.Nitro.PCR0
+	}
+	return ""
 }
 
 // fieldsBySection returns an entry as the document spells it, such as ["sgx"]["enclave"], so that matching covers every kind of TEE.

@@ -36,3 +36,25 @@ func TestMatchBuild(t *testing.T) {
 		}
 	}
 }
+
+func TestImageOf(t *testing.T) {
+	t.Parallel()
+	type entry = govern.Alternative
+	for name, build := range map[string]func(machine, image string) entry{
+		"TDX": func(m, i string) entry {
+			return entry{TDX: &govern.TDX{MRTD: m, RTMR0: m, RTMR1: m + i, RTMR2: i, ConfigID: "00"}}
+		},
+		"TDX pod": func(m, i string) entry { return entry{TDX: &govern.TDX{MRTD: m, RTMR2: "ee", ConfigID: i}} },
+		"SNP pod": func(m, i string) entry { return entry{SNP: &govern.SNP{Measurement: m, HostData: i}} },
+		"Azure": func(m, i string) entry {
+			return entry{SNP: &govern.SNP{Measurement: m}, PCRs: &govern.PCRs{2: m, 4: i}}
+		},
+		"NitroTPM": func(m, i string) entry { return entry{NitroTPM: &govern.NitroTPM{PCR2: m, PCR4: i}} },
+		"Nitro":    func(m, i string) entry { return entry{Nitro: &govern.Nitro{PCR0: i, PCR3: m}} },
+	} {
+		image := imageOf(build("aa", "11"))
+		if image != imageOf(build("bb", "11")) || image == imageOf(build("aa", "22")) {
+			t.Errorf("%s: %q depends on the machine, or not on the image", name, image)
+		}
+	}
+}

@@ -156,6 +156,9 @@ func (f *StepFlags) carry(ctx context.Context, s *cli.Streams, v *step) error {
 		}
 		v.File = f.out
 	}
+	if f.dryRun {
+		return f.submit(ctx, s, v, nil)
+	}
 	var signatures [][]byte
 	for _, name := range f.keys {
 		raw, err := Sign(ctx, s, name, v.text)
