@@ -79,7 +79,7 @@ func TestReportOfACluster(t *testing.T) {
 			t.Errorf("verified: %t, %v", n.Evidence.OK, err)
 		}
 	}
-	const noRegister = "has no register PCR4" // these nodes are not at Azure
+	const noRegister = "has no measurement register PCR4" // these nodes are not at Azure
 	reportOf(t, env, []string{expectedFlag(t, "PCR4", []byte{1})}, noRegister, noRegister, noRegister)
 	if _, out, _ := claviger(t, env, "report"); strings.Count(out, "genuine under a SIMULATED root") != 3 || !strings.Contains(out, "not compared") {
 		t.Error(out)
@@ -123,7 +123,7 @@ func TestReportAfterAFailedFounding(t *testing.T) {
 	<-starting.Done()
 
 	const waits = `is not serving, and reports that it is "waiting"`
-	r := reportOf(t, env, []string{"--node", node, "--node", dead, "--cluster", filepath.Join(dir, "none.json")}, "does not exist", waits, "the management API does not answer")
+	r := reportOf(t, env, []string{"--node", node, "--node", dead, "--cluster", filepath.Join(dir, "none.json")}, "does not exist", waits, "nothing answers on this port")
 	q, err := attest.ParseEvidence(r.Nodes[0].Quote)
 	if err != nil || !r.Nodes[0].Evidence.OK {
 		t.Fatal(err, r.text)
@@ -169,7 +169,7 @@ func TestReportRefusesWrongUsage(t *testing.T) {
 	empty := filepath.Join(t.TempDir(), "empty.json")
 	clitest.Write(t, empty, `{"registers":[]}`)
 	for want, args := range map[string][]string{
-		"names no registers": {"--node", node, "--expected", empty},
+		"has no measurements": {"--node", node, "--expected", empty},
 		"is not an address":  {"--node", "127.0.0.1:port"},
 		"above zero":         {"--node", node, "--timeout", "0s"},
 		"does not exist":     {"--cluster", empty + ".gone"},

@@ -53,7 +53,7 @@ with a build that you trust, and confirm the operator keys and share recipients 
 recovery shares gives access to all keys.
 
 To sign, pass --key and the --cluster-id that you reviewed, which prevents the statement from being swapped. Compare
-this id with the other operators. With --node, the statement and signature are exchanged over the node's management API.
+this id with the other operators. With --node, the statement and signature are exchanged over the node's setup endpoint.
 
 With --statement, your signature and those from --with are written to --out. At the threshold, --out defaults to
 ` + node.ApprovalsFile + ` next to the statement, where the node expects it. Until then, pass the file to the next operator.`,

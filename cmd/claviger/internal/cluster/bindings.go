@@ -33,8 +33,8 @@ lists the constraints by id (the cluster stores only their hashes), oldest first
 
 To free capacity, save the list, delete every line that may belong to a legitimate workload, and pass the file to
 --drop-unsafe. One statement drops up to %d constraints. Their stores can never be opened again.`, api.MaxBindings) + howToSign,
-		Example: `  claviger cluster bindings --keep C:4fe6… --cluster cluster.json > strangers.txt
-  claviger cluster bindings --keep C:4fe6… --drop-unsafe strangers.txt --key operator.key --cluster cluster.json`,
+		Example: `  claviger cluster bindings --keep C:4fe6… --cluster cluster.json > unwanted.txt
+  claviger cluster bindings --keep C:4fe6… --drop-unsafe unwanted.txt --key operator.key --cluster cluster.json`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			drops := cmd.Flags().Changed("drop-unsafe")
@@ -79,7 +79,7 @@ func (f *bindingsFlags) list(cmd *cobra.Command) (list []api.Binding, err error)
 		}
 		at := slices.IndexFunc(list, func(b api.Binding) bool { return b.ID == id })
 		if at < 0 { // a mistake would leave the real one unprotected
-			return nil, cli.Usagef("--keep %s: this constraint has no registers, or is listed twice; compare it with the app's", c)
+			return nil, cli.Usagef("--keep %s: this constraint has no rollback registers, or is listed twice; compare it with the app's", c)
 		}
 		list = slices.Delete(list, at, at+1)
 	}

@@ -28,7 +28,7 @@ const (
 
 var (
 	errServes = errors.New("its setup endpoint is closed, because the node is serving")
-	errSilent = errors.New("the management API does not answer")
+	errSilent = errors.New("nothing answers on this port")
 )
 
 // doorClient talks to the door of one node. All answers are a stranger's word, until verify or a signature says more.

@@ -257,7 +257,7 @@ func (c *founding) write(w io.Writer) {
 	next := "apply"
 	if c.image.IsZero() {
 		next = "setup"
-		table.Add("", "NOT PINNED: nothing has checked the firmware (MRTD), which can forge all other registers. Use --expected and --firmware.")
+		table.Add("", "NOT PINNED: nothing has checked the firmware (MRTD), which can forge all other measurements. Use --expected and --firmware.")
 	}
 	if c.overNetwork && c.image.IsZero() {
 		table.Add("", "This policy contains whatever the machines reported. Compare EACH line with 'claviger measure' before you sign.")

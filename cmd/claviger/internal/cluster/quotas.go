@@ -16,7 +16,7 @@ func clusterQuotasCommand(s *cli.Streams) *cobra.Command {
 	var set api.ReleaseQuotas
 	cmd := &cobra.Command{
 		Use: "quotas", Short: "Set the daily quotas for key releases, as an operator",
-		Long: `Every key release is recorded permanently. Quotas prevent outsiders with genuine enclaves from filling that log. A quota is the number
+		Long: `The transparency log records every key release. Quotas prevent outsiders with genuine enclaves from filling it. A quota is the number
 of keys that one node releases per day. It can be used in a burst, and refills evenly over a day. Refused clients wait and retry.
 
 Anyone can invent constraints, so they all share one quota. Each policy has its own, which only its allowed builds can use. Quotas that

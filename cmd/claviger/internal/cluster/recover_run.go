@@ -42,7 +42,7 @@ type recoveryRun struct {
 func recoverRunCommand(s *cli.Streams) *cobra.Command {
 	var r recoveryRun
 	cmd := &cobra.Command{
-		Use: "run DIR", Short: "Run a recovery or rehearsal over the management API",
+		Use: "run DIR", Short: "Run a recovery or rehearsal over the network",
 		Long: `Runs a recovery or a rehearsal on a node that is waiting in setup mode. DIR is the cluster folder, with cluster.json.
 
 The first run copies the archives and wrapped root secrets from all nodes to DIR/SLOT/data, uploads them to the --on

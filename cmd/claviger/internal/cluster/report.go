@@ -165,7 +165,7 @@ func readMeasured(s *cli.Streams, file string) (map[string]string, error) {
 		Registers []struct{ Name, Value string }
 	}
 	if json.Unmarshal(raw, &measured) != nil || len(measured.Registers) == 0 {
-		return nil, cli.Usagef("--expected: %s names no registers; write it with 'claviger measure --json'", file)
+		return nil, cli.Usagef("--expected: %s has no measurements; write it with 'claviger measure --json'", file)
 	}
 	registers := map[string]string{}
 	for _, r := range measured.Registers {
@@ -271,7 +271,7 @@ func (r *siteReport) checkNode(n nodeReport) {
 	shown := registersOf(q)
 	for _, name := range slices.Sorted(maps.Keys(r.Expected)) {
 		if value, has := shown[name]; !has {
-			fail("its evidence has no register %s", name)
+			fail("its evidence has no measurement register %s", name)
 		} else if !strings.EqualFold(hex.EncodeToString(value), r.Expected[name]) {
 			fail("%s is %x, and %s is expected", name, value, r.Expected[name])
 		}

@@ -279,7 +279,7 @@ func (h *MemberHealth) write(table cli.Rows, now time.Time) {
 		}
 	}
 	if r := h.Node; r.MachinesAtQuota+r.BindingsAtQuota > 0 {
-		table.Add("", "          REFUSES KEYS or new registers, because quotas are exhausted for %d machines and %d constraints or policies. Its log names them", r.MachinesAtQuota, r.BindingsAtQuota)
+		table.Add("", "          REFUSES KEYS or new rollback registers, because quotas are exhausted for %d machines and %d constraints or policies. Its log names them", r.MachinesAtQuota, r.BindingsAtQuota)
 	}
 }
 

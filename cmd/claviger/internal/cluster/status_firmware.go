@@ -130,7 +130,7 @@ func (r *FirmwareRisk) write(table cli.Rows) {
 		table.Add("", "SOME KEYS OR POLICIES ARE NOT COUNTED, because a node reached its tracking limit")
 	}
 	if len(r.Uncounted) > 0 {
-		table.Add("", "releases by %s are not counted: no answer, or an older build", strings.Join(r.Uncounted, ", "))
+		table.Add("", "key releases by %s are not counted: no answer, or an older build", strings.Join(r.Uncounted, ", "))
 	}
 	if r.Unlisted != "" {
 		table.Add("", "NAMES ARE MISSING: %s", r.Unlisted)

@@ -95,7 +95,7 @@ func (i Image) Load(s *cli.Streams, dir string, world *sim.World) (*Pins, error)
 		Registers  []struct{ Name, Value string }
 	}
 	if json.Unmarshal(raw, &output) != nil || len(output.Registers) == 0 && output.Constraint == "" {
-		return nil, cli.Usagef("%s names no registers; write it with 'claviger measure --json'", i.Registers)
+		return nil, cli.Usagef("%s has no measurements; write it with 'claviger measure --json'", i.Registers)
 	}
 	p.measured = measurements(output.Constraint)
 	for _, r := range output.Registers {
@@ -124,7 +124,7 @@ func (p *Pins) Check(constraint string) error {
 		case name == "TD" || name == "SNP":
 			return fmt.Errorf("the firmware %s is not pinned: neither the output of 'claviger measure' nor an endorsement has this MRTD or MEASUREMENT", token)
 		case p.measured[name] == "":
-			return fmt.Errorf("%s is not pinned: the output of 'claviger measure' is missing, or lacks this register", name)
+			return fmt.Errorf("%s is not pinned: the output of 'claviger measure' is missing, or lacks this measurement", name)
 		default:
 			return fmt.Errorf("%s is %.16s…, but 'claviger measure' has computed %.16s…", name, value, p.measured[name])
 		}

@@ -54,7 +54,7 @@ With --key, your SSH key signs one read request per day. Policies are visible to
 	cmd.Flags().StringVar(&f.key, "key", "", "`file` of your SSH key")
 	cmd.Flags().StringVar(&f.operator, "operator-key", "", "`file` with one operator's secret key, to list the keys that a firmware update would destroy")
 	cmd.Flags().StringArrayVar(&f.teams, "team", nil, "`name` of a team whose policies are shown; may be repeated")
-	cmd.Flags().StringArrayVar(&f.nodes, "node", nil, "`URL` of a node's admin address, for its releases and refusals; may be repeated")
+	cmd.Flags().StringArrayVar(&f.nodes, "node", nil, "`URL` of a node's admin address, for its key releases and refusals; may be repeated")
 	cmd.Flags().StringArrayVar(&f.functions, "functions", nil, "`URL` of a function host's admin address, such as http://10.0.0.7:7402; may be repeated")
 	cmd.Flags().StringVar(&f.managementKey, "management-key", "", "`file` with a management key; --node and --functions then name management APIs, such as https://kds-a.example:7501")
 	cmd.Flags().StringArrayVar(&f.deployments, "deployment", nil, "`file` deployment.json of a project, whose name the page shows then; may be repeated")

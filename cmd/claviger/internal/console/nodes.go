@@ -70,7 +70,7 @@ func adminWaits(c *cluster.View, nodes []reading) []wait {
 	if len(silent) <= len(c.Members)-len(c.Answering) {
 		return nil
 	}
-	return []wait{{gradeHarms, "This page cannot read the metrics of all nodes.", strings.Join(silent, "; "), []string{"the charts, and the newest releases and refusals"},
+	return []wait{{gradeHarms, "This page cannot read the metrics of all nodes.", strings.Join(silent, "; "), []string{"the charts, and the newest key releases and refusals"},
 		"Compare --node with listen.admin in the node's configuration, and check the network connection.", ""}}
 }
 

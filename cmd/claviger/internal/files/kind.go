@@ -41,7 +41,7 @@ const (
 	ELF      Kind = "a program in ELF format, such as vmlinux"
 	Firmware Kind = "firmware"
 	IGVM     Kind = "an IGVM file"
-	EIF      Kind = "an image of a Nitro Enclave; 'nitro-cli describe-eif --eif-path FILE' prints its registers"
+	EIF      Kind = "an image of a Nitro Enclave; 'nitro-cli describe-eif --eif-path FILE' prints its measurements"
 	EventLog Kind = "an event log"
 	IMALog   Kind = "the kernel's list of IMA; the firmware's log is " + tpmLog
 	TDXTable Kind = "the ACPI table that points to the event log; the log is /sys/firmware/acpi/tables/data/CCEL"

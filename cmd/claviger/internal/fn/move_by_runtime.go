@@ -189,9 +189,9 @@ const (
 		"If you need none of that data, remove it, and migrate again:\n  %s"
 	errFrozenThere moveRefusal = newHost + " has a frozen copy of the project, from a migration to %s. " + unchanged + "\nIf that migration did not complete, this is the only complete copy: " +
 		"specify its host with --from, and add --back.\nIf you need none of its data, remove it, and migrate again:\n  %s"
-	errFrozenForOther moveRefusal = "the --from host is frozen for a migration that " + newHost + " does not know. " + unchanged + "\nThe move went to %s: continue there, or specify that host with --from if it has the project.\n" +
+	errFrozenForOther moveRefusal = "the --from host is frozen for a migration that " + newHost + " does not know. " + unchanged + "\nThe migration went to %s: continue there, or specify that host with --from if it has the project.\n" +
 		"If that host has lost the data, " + moveAgain
 	errCodeKey moveRefusal = "the code uses getCodeKey, and this migration cannot transfer that key. " + unchanged + "\n" +
-		"First deploy code that decrypts its data with that key, and encrypts it with getProjectKey. Then deploy code without it, and move"
-	errKeyVersions moveRefusal = "the code uses getProjectKeyAt, and a host of an earlier release cannot migrate those keys. " + unchanged + "\nUpdate both function hosts, and migrate again"
+		"First deploy code that decrypts its data with that key, and encrypts it with getProjectKey. Then deploy code without it, and migrate"
+	errKeyVersions moveRefusal = "the code uses getProjectKeyAt, and a host of an earlier software release cannot migrate those keys. " + unchanged + "\nUpdate both function hosts, and migrate again"
 )

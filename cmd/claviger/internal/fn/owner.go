@@ -137,7 +137,7 @@ the address leads.`,
 		return s.Print(out, func(w io.Writer) {
 			fmt.Fprintf(w, "deleted %s\n", cli.Plain(args[0]))
 			if d.Kept {
-				fmt.Fprintln(w, "the project is sealed to its code: its name stays taken, for that code alone")
+				fmt.Fprintln(w, "the project's code is immutable: its name stays taken, for that code alone")
 			}
 		})
 	})

@@ -64,8 +64,8 @@ func keyRotateCommand(s *cli.Streams) *cobra.Command {
 Apps and function hosts re-encrypt their stores automatically. For a disk, run 'claviger disk rekey'. A program keeps
 receiving its old version until 'claviger key moved'. 'claviger key inventory' shows which workloads still use old versions.
 
-The new version is derived from the root secret of the last recovery, which the statement names. If a recovery has lost a
-rotation, use 'claviger repair', which finds the original root in your journal.
+The new version is derived from the newest root secret, unless a recovery has lost entries. The statement names the root.
+If a recovery has lost a rotation, use 'claviger repair', which finds the original root in your journal.
 
 Without a journal, --counter and --generation assign a different root to an existing version. This changes its keys, so stop
 its workloads first. 'claviger key inventory' shows which root a refused workload needs.`,

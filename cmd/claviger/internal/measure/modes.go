@@ -15,7 +15,7 @@ import (
 func (f *flags) check(cmd *cobra.Command, image string) (err error) {
 	switch {
 	case f.kind == "nitro":
-		return cli.Usagef("--kind nitro: this command does not measure Nitro Enclaves; 'nitro-cli describe-eif --eif-path FILE' prints their registers. For an EC2 instance, use nitro-tpm")
+		return cli.Usagef("--kind nitro: this command does not measure Nitro Enclaves; 'nitro-cli describe-eif --eif-path FILE' prints their measurements. For an EC2 instance, use nitro-tpm")
 	case !slices.Contains([]string{"", tdx, snp, azure, nitro}, f.kind):
 		return cli.Usagef("--kind %s: use tdx, snp, azure or nitro-tpm", f.kind)
 	case f.phase != "none" && !slices.Contains(measure.Phases(), f.phase):

@@ -56,7 +56,7 @@ Without a hook, the command asks you to restart the machine, and waits.
 Some steps need the operators' signatures. The command signs with --key, keeps the signatures in DIR/pending, and stops with exit code 0
 if more are needed. The next operator runs it with the same folder. With --json, "state" is then "approvals" instead of "applied".
 
-For a folder of an earlier release, the first run writes cluster.yaml.`,
+For a folder of an earlier software release, the first run writes cluster.yaml.`,
 		Example: "  claviger cluster apply production --dry-run\n  claviger cluster apply production --key alice.key",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {

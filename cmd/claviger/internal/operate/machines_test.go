@@ -118,7 +118,7 @@ func TestCertificatesAndCollateralReachTheNode(t *testing.T) {
 	// The snapshot has no private key, and restores the cluster without it.
 	l.says(0, "", "cluster snapshot @production @all.zip")
 	a.erase()
-	l.says(1, "the management API does not answer", "cluster recover run @restored --on a --from @all.zip --timeout 1s")
+	l.says(1, "nothing answers on this port", "cluster recover run @restored --on a --from @all.zip --timeout 1s")
 	gone := a.at(0)
 	a = l.newVM("elsewhere").boot()
 	l.write("restored/cluster.yaml", strings.Replace(l.read("restored/cluster.yaml"), gone, a.at(0), 1))

@@ -73,7 +73,7 @@ Without --key and --journal, it reads the journals in the current folder and in 
 	flags.StringArrayVar(&c.repeat, "repeat", nil, "`id` of a lost statement to repeat without being asked; may be repeated")
 	flags.StringArrayVar(&c.skip, "skip", nil, "`id` of a lost statement to skip, which is recorded in your journal; may be repeated")
 	flags.StringArrayVar(&c.moves, "move", nil, "`HOLDER=VERSION` to resolve a conflict, as in program:db=1.2; may be repeated")
-	flags.BoolVar(&c.confirm, "confirm", false, "confirm the policy's registers, keys and secrets, after the workloads have started")
+	flags.BoolVar(&c.confirm, "confirm", false, "confirm the policy's rollback registers, keys and secrets, after the workloads have started")
 	flags.BoolVar(&c.handoverUnsafe, "handover-unsafe", false, "repeat a lost handover although that allows a revoked build for a while, or replaces a key")
 	flags.BoolVar(&c.dryRun, "dry-run", false, "use --key only to read")
 	flags.BoolVar(&c.ignoreDamaged, "ignore-damaged", false, "continue without the journal entries that cannot be verified")

@@ -52,7 +52,7 @@ export async function showRecent() {
 	const { releases, refusals, missing, nodes } = await ask('/data/recent');
 	const none = missing.length || !nodes ? 'None is known.' : 'None since the daemons started.';
 	fill('recent', ...missing.map((text) => el('p', 'care', text)),
-		nodes ? '' : el('p', '', 'To see releases and refusals of the nodes, start the console with ', el('code', '', '--node http://ADMIN-ADDRESS'), ' for each node.'),
+		nodes ? '' : el('p', '', 'To see key releases and refusals of the nodes, start the console with ', el('code', '', '--node http://ADMIN-ADDRESS'), ' for each node.'),
 		el('h2', '', 'Newest refusals'), ...eventList('refusals', mergeRepeats(refusals), none),
 		el('h2', '', 'Newest key releases'), ...eventList('releases', releases, none),
 		el('p', 'quiet', 'Each list covers the newest 30 events; the overview counts all. A function host reports only the last refusal of each project. A node reports names and failed clauses only on the simulator. ',
