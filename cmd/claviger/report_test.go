@@ -170,9 +170,9 @@ func TestReportRefusesWrongUsage(t *testing.T) {
 	clitest.Write(t, empty, `{"registers":[]}`)
 	for want, args := range map[string][]string{
 		"has no measurements": {"--node", node, "--expected", empty},
-		"is not an address":  {"--node", "127.0.0.1:port"},
-		"above zero":         {"--node", node, "--timeout", "0s"},
-		"does not exist":     {"--cluster", empty + ".gone"},
+		"is not an address":   {"--node", "127.0.0.1:port"},
+		"above zero":          {"--node", node, "--timeout", "0s"},
+		"does not exist":      {"--cluster", empty + ".gone"},
 	} {
 		if code, out, errs := claviger(t, nil, append([]string{"report"}, args...)...); code != 2 || out != "" || !strings.Contains(errs, want) {
 			t.Errorf("%q: exit code %d, %s%s", args, code, out, errs)
