@@ -34,7 +34,8 @@ func run(ctx context.Context, args, env []string, stdin io.Reader, stdout, stder
 	s := &cli.Streams{Env: env, In: stdin, Out: stdout, Err: stderr}
 	var managed fnd.SetupFlags
 	cmd := daemon.Command(s, "claviger-fn-sim CONFIG", "Run a function host on the simulator",
-		"Runs functions on a simulated machine, with keys from the cluster in the configuration's cluster file.",
+		"Runs functions on a simulated machine, with keys from the cluster in the configuration's cluster file.\n\n"+
+			"With --setup, it reads the same environment variables as clavigerd-sim. Its image is claviger-fn, and the default kind is sgx.",
 		"  claviger sim init tour\n  claviger-fn-sim tour/fn.yaml",
 		func(ctx context.Context, file string) error {
 			if managed.Setup {

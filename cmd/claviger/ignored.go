@@ -18,7 +18,7 @@ var ignoredFlags = []struct {
 	with    string // any of these flags overrides them
 	without string // they need one of these flags
 }{
-	{command: "cluster", flags: "out", without: "key with share"},
+	{command: "cluster", flags: "out", without: "key with share share-key"},
 	{command: "key handover", flags: "out expires reject", without: "offer"},
 	{command: "policy history", flags: "document", with: "constraint"},
 	{command: "policy registers", flags: "expires", without: "confirm accept accept-all"},

@@ -19,6 +19,7 @@ func TestNoFlagIsSilentlyIgnored(t *testing.T) {
 	}{
 		{"cluster stop --out f", 0, "--out has no effect without --key or --with"},
 		{"cluster recover return --out f", 0, "--out has no effect without --with or --share"},
+		{"cluster recover return --out f --share-key k", 0, ""},
 		{"cluster stop --out f --key k", 0, ""},
 		{"cluster operator-key --out f", 0, ""},
 		{"key handover a/b --reject", 0, "--reject has no effect without --offer"},

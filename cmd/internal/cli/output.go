@@ -57,3 +57,11 @@ func writeJSON(w io.Writer, v any) error {
 	_, err := plain{w}.Write(line.Bytes())
 	return err
 }
+
+// Count returns a number with its noun, which must have a regular plural: "1 share", "2 shares".
+func Count[N int | uint64](n N, noun string) string {
+	if n == 1 {
+		return "1 " + noun
+	}
+	return fmt.Sprintf("%d %ss", n, noun)
+}

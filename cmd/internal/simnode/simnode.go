@@ -56,7 +56,8 @@ With --recover it restores the cluster from the surviving nodes and archives in 
 'claviger cluster recover'. With --rehearse it checks that the shares work, and exits without changing anything.
 
 With --setup it is managed over the network, like clavigerd. The simulated machine then comes from $CLAVIGER_SIM,
-$CLAVIGER_MACHINE, $CLAVIGER_SIM_IMAGE and $CLAVIGER_SIM_KIND instead of the sim section.`,
+$CLAVIGER_MACHINE, $CLAVIGER_SIM_IMAGE and $CLAVIGER_SIM_KIND instead of the sim section. $CLAVIGER_SIM_IMAGE is the
+version of the image clavigerd, as in 'claviger here --image-version'.`,
 		"  claviger sim init tour\n  clavigerd-sim --genesis tour/a.yaml\n  clavigerd-sim tour/b.yaml",
 		func(ctx context.Context, file string) error { return start(ctx, s, file, &begin) },
 		func(s *cli.Streams, file string) error { return check(s, file, &begin) })

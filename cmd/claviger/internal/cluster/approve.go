@@ -328,8 +328,8 @@ func (v *genesisView) write(w io.Writer) {
 	case missing > 0:
 		fmt.Fprintf(w, "Wrote %d of %d approvals to %s. The next operator adds theirs with --with %s.\n", len(v.Approved), v.Threshold, v.Approvals, remedy.Path(v.Approvals))
 	default:
-		fmt.Fprintf(w, "Wrote %d approvals to %s, which is enough. The node waits for them in %s next to its statement.\n",
-			len(v.Approved), v.Approvals, node.ApprovalsFile)
+		fmt.Fprintf(w, "Wrote %s to %s, which is enough. The node waits for %s next to its statement.\n",
+			cli.Count(len(v.Approved), "approval"), v.Approvals, node.ApprovalsFile)
 	}
 }
 

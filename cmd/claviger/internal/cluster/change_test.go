@@ -184,7 +184,7 @@ func (g *governed) led(flags ...string) string {
 func (g *governed) status(t *testing.T, b *simcluster.Boot) {
 	t.Helper()
 	out := g.led()
-	g.wants(out, "2 of 2 slots, which survive the loss of 0", "member a", "member b", "RTMR1", "RTMR2", "TCB UpToDate", "node policy     version 1", "1 statements so far")
+	g.wants(out, "2 of 2 slots, which survive the loss of 0", "member a", "member b", "RTMR1", "RTMR2", "TCB UpToDate", "node policy     version 1", "1 statement so far")
 	out = g.led("--json")
 	var c api.Cluster
 	if err := json.Unmarshal([]byte(out), &c); err != nil {

@@ -446,6 +446,6 @@ func (v *statementView) write(w io.Writer) {
 	case n < v.Needed:
 		fmt.Fprintf(w, "Wrote %d of %d approvals to %s. The next operator adds theirs with --with %s.\n", n, v.Needed, v.Out, remedy.Path(v.Out))
 	default:
-		fmt.Fprintf(w, "Wrote %d approvals to %s, which is enough. The enclave waits for them in %s next to its report.\n", n, v.Out, node.RecoveryApprovalsFile)
+		fmt.Fprintf(w, "Wrote %s to %s, which is enough. The enclave waits for %s next to its report.\n", cli.Count(n, "approval"), v.Out, node.RecoveryApprovalsFile)
 	}
 }

@@ -188,19 +188,19 @@ func (v *requestView) write(w io.Writer) {
 		table.Add("", "%q", text)
 	}
 	if v.certain {
-		table.Add("shares", "%d are needed to recover the root secrets", v.Needed)
+		table.Add("shares", "%d needed to recover the root secrets", v.Needed)
 	} else {
-		table.Add("shares", "%d are needed to recover the root secrets, unless the operators have changed since the genesis", v.Needed)
+		table.Add("shares", "%d needed to recover the root secrets, unless the operators have changed since the genesis", v.Needed)
 	}
 	fmt.Fprintln(w)
 	switch {
 	case v.Out == "":
-		fmt.Fprintln(w, "No share was returned, so nothing has changed. If this is your cluster and you want to recover it, repeat the command with --share, --cluster-id "+v.ClusterID+" and the current node policy.")
+		fmt.Fprintln(w, "No share was returned, so nothing has changed. If this is your cluster and you want to recover it, repeat the command with --share-key (or --share), --cluster-id "+v.ClusterID+" and the current node policy.")
 	case !v.certain:
-		fmt.Fprintf(w, "Wrote %d encrypted shares to %s. The enclave waits for them in %s next to its request, and reports if it needs more.\n", v.Sealed, v.Out, node.RecoverySharesFile)
+		fmt.Fprintf(w, "Wrote %s to %s. The enclave waits for %s next to its request, and reports if it needs more.\n", cli.Count(v.Sealed, "encrypted share"), v.Out, node.RecoverySharesFile)
 	case uint64(v.Sealed) < v.Needed:
 		fmt.Fprintf(w, "Wrote %d of %d encrypted shares to %s. The next operator adds theirs with --with %s.\n", v.Sealed, v.Needed, v.Out, remedy.Path(v.Out))
 	default:
-		fmt.Fprintf(w, "Wrote %d encrypted shares to %s, which is enough. The enclave waits for them in %s next to its request.\n", v.Sealed, v.Out, node.RecoverySharesFile)
+		fmt.Fprintf(w, "Wrote %s to %s, which is enough. The enclave waits for %s next to its request.\n", cli.Count(v.Sealed, "encrypted share"), v.Out, node.RecoverySharesFile)
 	}
 }

@@ -75,10 +75,10 @@ func TestReturnSharesAfterAHandover(t *testing.T) {
 			shares[threshold] = append(shares[threshold], "--share", name)
 		}
 	}
-	if out, _ := c.claviger(0, args...); !strings.Contains(out, "2 are needed to recover the root secrets, unless the operators have changed since the genesis\n") {
+	if out, _ := c.claviger(0, args...); !strings.Contains(out, "2 needed to recover the root secrets, unless the operators have changed since the genesis\n") {
 		t.Errorf("without a share: %s", out)
 	}
-	if out, _ := c.claviger(0, slices.Concat(args, shares[1][:2])...); !strings.Contains(out, "Wrote 1 encrypted shares") || !strings.Contains(out, "which is enough") {
+	if out, _ := c.claviger(0, slices.Concat(args, shares[1][:2])...); !strings.Contains(out, "Wrote 1 encrypted share to") || !strings.Contains(out, "which is enough") {
 		t.Errorf("one of one: %s", out)
 	}
 	if err := os.Remove(c.path(node.RecoverySharesFile)); err != nil {

@@ -33,7 +33,7 @@ The member list comes from that node, and replication lag from the leader. Only 
 The output also counts the keys that a provider's firmware update would destroy and the policies that it would block. --key lists them.
 
 --wait waits up to --timeout until the cluster file exists and that many voters answer.`,
-		Example: "  claviger cluster status --sim tour/world.json\n  claviger cluster status --sim tour/world.json --wait 3",
+		Example: "  claviger cluster status --cluster production/cluster.json\n  claviger cluster status --sim tour/world.json --wait 3",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			var operator ed25519.PrivateKey
@@ -325,7 +325,7 @@ func (c *View) write(w io.Writer) {
 	if n := len(c.GenerationIDs); n > 0 {
 		table.Add("", "the root has id %s", c.GenerationIDs[n-1])
 	}
-	table.Add("operators", "%d statements so far", c.AdminSequence)
+	table.Add("operators", "%s so far", cli.Count(c.AdminSequence, "statement"))
 	table.Add("node policy", "version %d", c.NodePolicy)
 	for _, text := range c.NodePolicyNow {
 		table.Add("", "%q", text)
@@ -336,7 +336,7 @@ func (c *View) write(w io.Writer) {
 	if !c.Moves.Key.IsZero() || c.Moves.Count > 0 {
 		writeJoinKey(table, c.Moves)
 	}
-	table.Add("log", "%d key releases, head %s", c.LogSize, c.LogRoot)
+	table.Add("log", "%s, head %s", cli.Count(c.LogSize, "key release"), c.LogRoot)
 	for _, u := range c.ReleaseUse {
 		if quota := c.ReleaseQuotas.Constraints; u.Used > quota/2 {
 			table.Add("quota", "NODE %s HAS RELEASED %d OF %d KEYS of its daily quota for constraints. At the limit, apps that use a constraint are blocked, but apps that use a policy are not. The node's log shows who is requesting them", u.Slot, u.Used, quota)

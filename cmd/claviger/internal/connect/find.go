@@ -91,6 +91,9 @@ func (f *Flags) findCluster() (name, dev string) {
 // Pinned reads the cluster file, without any network.
 func (f *Flags) Pinned() (*clusterfile.File, error) {
 	name, dev := f.findCluster()
+	if info, err := os.Stat(name); err == nil && info.IsDir() {
+		return nil, fmt.Errorf("%s is a directory; --cluster takes a file, such as %s", name, filepath.Join(name, clusterName))
+	}
 	file, err := clusterfile.Read(name)
 	switch missing := errors.Is(err, fs.ErrNotExist); {
 	case missing && dev != "":

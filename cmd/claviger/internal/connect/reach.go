@@ -19,7 +19,7 @@ func Patiently(s *cli.Streams, what string, timeout time.Duration) (done func())
 	if s.JSON || timeout <= Silence {
 		return func() {}
 	}
-	t := time.AfterFunc(Silence, func() { fmt.Fprintf(s.Err, "waiting for %s, for at most %s\n", what, timeout) })
+	t := time.AfterFunc(Silence, func() { s.Notice(fmt.Sprintf("waiting for %s, for at most %s", what, timeout)) })
 	return func() { t.Stop() }
 }
 

@@ -217,7 +217,7 @@ func (a *applier) bootstrap(ctx context.Context) error {
 	if err := errors.Join(err, problemsOf(nodes)); err != nil {
 		return err
 	}
-	a.show([]step{{text: fmt.Sprintf("bootstrap the cluster %q on %s, with %d signatures, and then start the other machines", genesis.Name, nodes[0], genesis.Operators.Threshold)}})
+	a.show([]step{{text: fmt.Sprintf("bootstrap the cluster %q on %s, with %s, and then start the other machines", genesis.Name, nodes[0], cli.Count(int(genesis.Operators.Threshold), "signature"))}})
 	if a.dryRun {
 		return a.print("planned", "Dry run: nothing was changed.")
 	}

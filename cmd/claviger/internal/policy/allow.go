@@ -43,6 +43,9 @@ Compare the measurements with a build that you trust. Other builds stay allowed 
 
 // buildOf reads the measurements of one build.
 func buildOf(s *cli.Streams, where, text string) (a govern.Alternative, err error) {
+	if len(text) >= 64 && strings.Trim(text, "0123456789abcdefABCDEF") == "" {
+		return a, cli.Usagef("%s is a measurement without a prefix, such as C: for an SGX enclave; use the whole constraint that 'claviger here' or 'claviger measure' prints", where)
+	}
 	c, err := typed.ParseConstraint(where, text)
 	if err != nil {
 		return a, err

@@ -47,6 +47,7 @@ type StepFlags struct {
 	out      string
 	expires  string
 	dryRun   bool
+	review   bool     // of a proposal, which is signed only by its hash
 	journals []string // besides those of the keys
 	states   []byte   // beside the statement: see api.EncodeStates
 }
@@ -197,6 +198,8 @@ func (f *StepFlags) submit(ctx context.Context, s *cli.Streams, v *step, signatu
 	v.Next = v.next(ApproverOfDev(&f.cluster, v.Name))
 	if f.dryRun && v.File == "" {
 		v.Next = "Nothing was signed, so nothing has changed. To sign, repeat the command without --dry-run."
+	} else if f.review && v.File == "" {
+		v.Next = fmt.Sprintf("Nothing was signed, so nothing has changed. To sign, repeat the command with --proposal %s and --key.", v.Statement)
 	}
 	return s.Print(v, v.write)
 }

@@ -219,6 +219,7 @@ prevents the statement from being swapped.` + HowToApprove,
 			if len(f.keys) > 0 && proposal == "" {
 				return cli.Usagef("--key requires --proposal: run the command without --key, review the statement, and pass the hash that it prints")
 			}
+			f.review = proposal == ""
 			return f.Run(cmd, s, func(ctx context.Context, v *connect.View) (*govern.Statement, []string, error) {
 				_, o, err := waiting(ctx, v, args[0], proposal)
 				if err != nil {

@@ -112,7 +112,7 @@ func (t *Trial) write(w io.Writer) {
 		list []api.PolicyWitness
 	}{{"LOSES access", t.Lose}, {"gains access", t.Gain}, {"keeps access", t.Keep}} {
 		for _, x := range part.list {
-			table.Add(part.name, "%s, TCB %s, %d key releases, the last at %s", cluster.BuildText(x.Build), x.Status, x.Releases, x.Last.Format(time.RFC3339))
+			table.Add(part.name, "%s, TCB %s, %s, the last at %s", cluster.BuildText(x.Build), x.Status, cli.Count(x.Releases, "key release"), x.Last.Format(time.RFC3339))
 			for _, f := range x.Failures {
 				table.Add("", "%s %s: want %s, got %s", f.Alternative, f.Clause, f.Want, f.Got)
 			}
