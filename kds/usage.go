@@ -41,6 +41,7 @@ type evidenceKind struct {
 	statelessTPM, boundReport bool
 
 	parentRole [48]byte // of a Nitro Enclave; likewise
+	configID   [48]byte // of a TD; it distinguishes pods that share a guest image
 }
 
 // rolePCR is the register of a Nitro Enclave that measures the IAM role of its parent instance.
@@ -50,6 +51,9 @@ func kindOfEvidence(policyID [32]byte, claims *attest.Claims, keyBound bool) evi
 	key := evidenceKind{policy: policyID, code: string(claims.Code()), status: string(claims.TCB.Status), keyBound: keyBound}
 	if claims.SGX != nil {
 		key.svn = claims.SGX.ISVSVN
+	}
+	if claims.TEE == attest.TDX {
+		key.configID = claims.TDX.MRConfigID
 	}
 	if vm := claims.Azure; vm != nil {
 		key.pcr2, key.statelessTPM, key.boundReport = vm.PCRs[2], vm.StatelessTPM, vm.BoundReport

@@ -25,6 +25,17 @@ func TestUsageTellsAzureVMsApart(t *testing.T) {
 	}
 }
 
+// Revoking one pod must show that it loses access, although another pod with the same guest image got a key later.
+func TestUsageTellsPodsApart(t *testing.T) {
+	t.Parallel()
+	kindOf := func(initData byte) evidenceKind {
+		return kindOfEvidence([32]byte{1}, &attest.Claims{TEE: attest.TDX, TDX: &attest.TDXClaims{MRConfigID: [48]byte{initData}}}, false)
+	}
+	if kindOf(1) == kindOf(2) {
+		t.Error("pods with different init data count as one kind")
+	}
+}
+
 // A policy can name an enclave's role, so each role has its own row. New firmware at AWS makes no new row.
 func TestEvidenceOfAWS(t *testing.T) {
 	t.Parallel()

@@ -38,7 +38,7 @@ func together(all, u *api.Usage) *api.Usage {
 	all.More += u.More
 	for _, w := range u.Evidence {
 		at := slices.IndexFunc(all.Evidence, func(o api.PolicyWitness) bool {
-			return reflect.DeepEqual(o.Build, w.Build) && o.Status == w.Status && o.SVN == w.SVN
+			return reflect.DeepEqual(o.Build, w.Build) && o.Status == w.Status && o.SVN == w.SVN && o.Allowed == w.Allowed && o.Would == w.Would
 		})
 		if at < 0 {
 			all.Evidence = append(all.Evidence, w)
