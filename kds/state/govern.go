@@ -219,7 +219,7 @@ func (d *data) applyPolicyStatement(e *Govern, states []byte) (any, error) {
 	}
 	for _, by := range signers {
 		if _, ok := old.Approvers.Find(by.key); !ok {
-			return nil, fmt.Errorf("%w: %s is not one of its approvers", ErrApprover, p.Name)
+			return nil, fmt.Errorf("%w: a signer for %s is not one of its approvers", ErrApprover, p.Name)
 		}
 	}
 	if s.Kind == govern.RotateKeys {

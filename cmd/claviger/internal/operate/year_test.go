@@ -84,7 +84,7 @@ func (l *lab) restore(file string) {
 	approve := "cluster recover approve --report @restored/recovery/recovery-report.json --destroyed all" + l.recoveryFlags("restored") + moves
 	l.says(2, "--accept-lost-entries", approve)
 	approve += " --accept-lost-entries"
-	l.says(0, "suffice", approve+l.find(l.says(0, "", approve), `( --statement \w+)`)+" --key @alice.key --key @bob.key")
+	l.says(0, "which is enough", approve+l.find(l.says(0, "", approve), `( --statement \w+)`)+" --key @alice.key --key @bob.key")
 	l.says(0, "RECOVERED", carry)
 }
 
