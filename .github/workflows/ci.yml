@@ -72,6 +72,9 @@ jobs:
           # The jobs of .ci/release use the first job's entry, to stay within GitHub's limit for caches.
           key: ${{ startsWith(matrix.job, 'run ') && strategy.job-index || '0' }}-${{ hashFiles('go.sum', 'internal/python/download/pin.txt') }}
       - run: git config --global --add safe.directory '*'
+      - name: Take Debian's archive as of the commit, so that the files can be rebuilt
+        if: matrix.job == 'release downloads'
+        run: TZ=UTC git log -1 --format=DEBIAN_SNAPSHOT=%cd --date=format-local:%Y%m%dT%H%M%SZ >>"$GITHUB_ENV"
       - run: echo ".ci/$JOB" | xargs bash
         env:
           JOB: ${{ matrix.job }}
