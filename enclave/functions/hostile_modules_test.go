@@ -104,8 +104,8 @@ const (
 	hostProcessors = 2
 	mostOfOneKind  = hostBudget * 13 / 10
 	// Some kinds fill the budget, while others hold the large calls beside it. docs/reference/sizing.md tells operators to plan for that:
-	// a quarter for garbage, and three times call_memory_mib for each processor. The peaks are near 1.5 times the budget.
-	mostOfAllKinds = hostBudget + hostBudget/4 + hostProcessors*3*(64<<20)
+	// a quarter for garbage, and three times call_memory_mib for each processor. That would be twice the budget, but the peaks are near 1.5 times.
+	mostOfAllKinds = hostBudget * 17 / 10
 )
 
 func attackWithModules(t *testing.T, mode engine.Mode, most int64, kinds ...wasmtest.Module) {
