@@ -43,6 +43,8 @@ type clusterCase struct {
 	Calls    []fnCall     `json:"calls,omitempty"`
 	Readings []reading    `json:"readings,omitempty"`
 	Backups  []backupCase `json:"backups,omitempty"`
+	// Repair comes before Readings if the cluster was restored from its outdated snapshot.
+	Repair []reading `json:"repair,omitempty"`
 }
 
 const devFolder = "dev" // in place of a kind of archive: the folder of 'claviger dev'

@@ -93,6 +93,11 @@ func (c *checker) checkRelease(release string, newest bool) {
 			return one(c.onCopy(filepath.Join(dir, operatorFolder), (*site).recoverFromOperatorFolder))
 		})
 	}
+	if stored(operatorFolder + "/" + snapshotFile) {
+		item("operator's snapshot, journals and key records", func() []string {
+			return one(c.onCopy(filepath.Join(dir, operatorFolder), (*site).restoreFromSnapshot))
+		})
+	}
 	for _, kind := range []string{"file", "remote", "bolt"} {
 		c.checkCluster(filepath.Join(dir, kind), "data "+release+" cluster with archive: "+kind, newest)
 	}

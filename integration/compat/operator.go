@@ -9,26 +9,25 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
+	"strings"
 )
 
-// operatorFolder has the folder of 'cluster init' and 'cluster setup', and the disks of its three nodes.
+// operatorFolder has the operators' cluster folder, production/, and the disks of its three nodes.
 const operatorFolder = "operator"
 
 // storedSite stands for the site's folder in stored configurations, which name the simulated world by an absolute path.
 const storedSite = "/SITE"
 
-func (s *site) replaceInNodeConfigs(from, to string) error {
-	for _, folder := range []string{"disk-a", "disk-b", "disk-c", "production/a", "production/b", "production/c"} {
-		name := s.path(folder + "/node.yaml")
-		raw, err := os.ReadFile(name)
-		if err == nil {
-			err = os.WriteFile(name, bytes.ReplaceAll(raw, []byte(from), []byte(to)), 0o600)
-		}
-		if err != nil {
-			return err
-		}
+// relocate replaces the site's folder in all configurations. Inside the snapshot it also maps the ports, which mapPorts does elsewhere.
+func (s *site) relocate(from, to string, ports map[string]string) error {
+	replace := func(raw []byte) []byte { return bytes.ReplaceAll(raw, []byte(from), []byte(to)) }
+	if err := s.editFiles(replace, "disk-*/node.yaml", "production/*/node.yaml", "production/cluster.yaml"); err != nil {
+		return err
 	}
-	return nil
+	if _, err := os.Stat(s.path(snapshotFile)); err != nil {
+		return nil // 55ffa48 had no snapshots
+	}
+	return editSnapshot(s.path(snapshotFile), func(raw []byte) []byte { return mapAddresses(replace(raw), ports) })
 }
 
 // bootNodes starts three nodes on their disks, as the node image does.
@@ -49,65 +48,79 @@ func (s *site) bootNodes() error {
 	return nil
 }
 
-// recordOperatorFolder bootstraps a cluster over the network, and keeps what remains after a loss of power.
+// saveOutput runs a command, and writes what it prints to a file.
+func (s *site) saveOutput(file string, args ...string) error {
+	out, err := s.c.output(s.dir, nil, filepath.Join(s.bin, "claviger"), args...)
+	return errors.Join(err, os.WriteFile(s.path(file), out, 0o600))
+}
+
+// apply runs 'cluster apply', which must need neither a restart nor another operator.
+func (s *site) apply(folder string) error {
+	var result struct{ State string }
+	err := s.claviger(&result, signed([]string{"cluster", "apply", folder, "--yes", "--timeout", patience.String()}, "operator.key")...)
+	if err == nil && result.State != "applied" {
+		err = fmt.Errorf("cluster apply ended in the state %q", result.State)
+	}
+	return err
+}
+
+// bootstrapOverNetwork follows docs/tutorials/cluster.md.
+func (s *site) bootstrapOverNetwork() error {
+	if err := errors.Join(
+		s.claviger(nil, "sim", "init", "."),
+		os.Remove(s.path("operator.key")),
+		s.saveOutput("operator.txt", "cluster", "operator-key", "--out", "operator.key", "--share-key", "share.key"),
+		s.saveOutput("registers.json", "here", "--sim", "world.json", "--machine", "builder", "--image", "clavigerd", "--kind", "tdx", "--json"),
+		s.bootNodes(),
+		s.claviger(nil, "cluster", "init", "production", "--from-nodes", "--expected", "registers.json", "--operator", "operator.txt", "--sim", "world.json",
+			"--node", "127.0.0.1:"+s.ports["7101"], "--node", "127.0.0.1:"+s.ports["7102"], "--node", "127.0.0.1:"+s.ports["7103"]),
+	); err != nil {
+		return err
+	}
+	return errors.Join(s.apply("production"), copyTree(s.path("cluster.json"), s.path("production/cluster.json")))
+}
+
+// recordOperatorFolder keeps what remains of a cluster after a loss of power.
 func (s *site) recordOperatorFolder(dir string) error {
-	program := filepath.Join(s.bin, "claviger")
-	operator, err := s.c.output(s.dir, nil, program, "cluster", "operator-key", "--out", "alice.key", "--share-key", "share.key")
-	if err := errors.Join(err, os.WriteFile(s.path("alice.txt"), operator, 0o600), s.claviger(nil, "sim", "init", "."), s.bootNodes()); err != nil {
+	want := &clusterCase{About: "bootstrapped with 'cluster apply', changed after its snapshot, and ended at once"}
+	if err := s.bootstrapOverNetwork(); err != nil {
 		return err
 	}
-	if err := s.claviger(nil, "cluster", "init", "production", "--from-nodes", "--operator", "alice.txt", "--sim", "world.json",
-		"--node", "127.0.0.1:"+s.ports["7101"], "--node", "127.0.0.1:"+s.ports["7102"], "--node", "127.0.0.1:"+s.ports["7103"]); err != nil {
-		return err
-	}
-	if _, err := s.c.output(s.dir, []byte("yes\n"), program, "cluster", "setup", "production", "--key", "alice.key", "--sim", "world.json"); err != nil {
-		return err
-	}
-	args := []string{"derive", "--cluster", "production/cluster.json", "--machine", "app", "--image", "orders", "--name", "db", "--purpose", "aes-256", "--generation", "1"}
-	sum, err := s.key(args...)
-	if err != nil {
+	if err := errors.Join(s.handOut(want), s.changeAfterSnapshot(want)); err != nil {
 		return err
 	}
 	s.stop(false)
-	// The .gitignore would keep the folder's keys out of this repository.
-	if err := errors.Join(s.replaceInNodeConfigs(s.dir, storedSite), os.Remove(s.path("production/.gitignore"))); err != nil {
-		return err
-	}
-	return s.keep(&clusterCase{About: "bootstrapped with 'cluster setup', and ended at once", Keys: []keyCase{{Args: args, SHA256: sum}}}, dir)
+	// A .gitignore would keep keys out of this repository. The automatic snapshots and the nodes' logs name this machine's folders.
+	return errors.Join(s.remove("production/.gitignore", "production/*/.gitignore", "production/snapshots", "disk-*/log"),
+		s.relocate(s.dir, storedSite, s.portsToStore()), s.keep(want, dir))
 }
 
-// recoverFromOperatorFolder recovers the cluster with 'cluster recover run'. The nodes must still obey the folder's setup key.
+// recoverFromOperatorFolder recovers the cluster from the nodes' disks. The nodes must still obey the folder's setup key.
 func (s *site) recoverFromOperatorFolder() error {
 	var want clusterCase
-	var file struct {
-		ID string `json:"cluster_id"`
+	if err := errors.Join(s.load("expected.json", &want), s.relocate(storedSite, s.dir, s.ports), s.bootNodes()); err != nil {
+		return err
 	}
+	if _, err := os.Stat(s.path("production/cluster.yaml")); err != nil {
+		return s.recoverSetupFolder(&want)
+	}
+	if err := s.recoverOverNetwork([]string{"production"}, []string{"--share-key", "share.key"}, "operator.key"); err != nil {
+		return err
+	}
+	// With their new ports, the generated files would count as edited by hand.
+	if err := errors.Join(s.remove("production/*/node.yaml"), s.allVote("a"), s.claviger(nil, signed([]string{"cluster", "apply", "production", "--dry-run"})...)); err != nil {
+		return err
+	}
+	return asError(append(s.compareKeys(&want), s.compareReadings(want.Readings)...))
+}
+
+// recoverSetupFolder recovers from the folder that 'cluster setup' of 55ffa48 has left.
+func (s *site) recoverSetupFolder(want *clusterCase) error {
 	shares, err := filepath.Glob(s.path("production/a/data/shares/*.age"))
 	if err != nil || len(shares) != 1 {
 		return errors.Join(err, fmt.Errorf("%d shares are stored, want 1", len(shares)))
 	}
-	if err := errors.Join(s.load("expected.json", &want), s.load("production/cluster.json", &file), s.decryptShare(shares[0], s.path("alice.share")),
-		s.replaceInNodeConfigs(storedSite, s.dir), s.bootNodes()); err != nil {
-		return err
-	}
-	run := []string{"cluster", "recover", "run", "production", "--on", "a", "--sim", "world.json"}
-	trust := []string{"--root", "root.pem", "--cluster-id", file.ID}
-	approve := slices.Concat([]string{"cluster", "recover", "approve", "--report", "production/recovery/recovery-report.json", "--destroyed", "all", "--no-moves"}, trust)
-	var read struct {
-		Statement string `json:"statement_sha256"`
-	}
-	for _, args := range [][]string{
-		{"sim", "quote", "--sim", "world.json", "--machine", "laptop", "--image", "orders", "--out", "quote.bin", "--root-out", "root.pem"},
-		run,
-		slices.Concat([]string{"cluster", "recover", "return", "--request", "production/recovery/recovery-request.json", "--genesis-policy", "--share", "alice.share"}, trust),
-		run,
-		approve,
-	} {
-		if err := s.claviger(&read, args...); err != nil {
-			return err
-		}
-	}
-	if err := errors.Join(s.claviger(nil, append(approve, "--statement", read.Statement, "--key", "alice.key")...), s.claviger(nil, run...)); err != nil {
+	if err := errors.Join(s.decryptShare(shares[0], s.path("alice.share")), s.recoverOverNetwork([]string{"production"}, []string{"--share", "alice.share"}, "alice.key")); err != nil {
 		return err
 	}
 	got, err := s.key(append(want.Keys[0].Args, "--min-epoch", "2")...)
@@ -115,4 +128,46 @@ func (s *site) recoverFromOperatorFolder() error {
 		err = errors.New("the recovered cluster gives another key")
 	}
 	return err
+}
+
+// recoverOverNetwork follows docs/how-to/recovery.md. source has the folder and further flags for 'recover run', share has flags for
+// 'recover return', and terms for 'recover approve'.
+func (s *site) recoverOverNetwork(source, share []string, operatorKey string, terms ...string) error {
+	var file struct {
+		ID string `json:"cluster_id"`
+	}
+	if err := s.load("production/cluster.json", &file); err != nil {
+		return err
+	}
+	run := slices.Concat([]string{"cluster", "recover", "run", "--on", "a", "--sim", "world.json"}, source)
+	trust := []string{"--root", "root.pem", "--cluster-id", file.ID}
+	if _, err := os.Stat(s.path("production/node-policy.json")); err == nil {
+		trust = append(trust, "--node-policy", source[0]+"/node-policy.json")
+	} else {
+		share = append(share, "--genesis-policy")
+	}
+	approve := slices.Concat([]string{"cluster", "recover", "approve", "--report", source[0] + "/recovery/recovery-report.json", "--destroyed", "all", "--no-moves"}, trust, terms)
+	var read struct {
+		Statement string `json:"statement_sha256"`
+	}
+	for _, args := range [][]string{
+		{"sim", "quote", "--sim", "world.json", "--machine", "laptop", "--image", "orders", "--out", "quote.bin", "--root-out", "root.pem"},
+		run,
+		slices.Concat([]string{"cluster", "recover", "return", "--request", source[0] + "/recovery/recovery-request.json"}, share, trust),
+		run,
+		approve,
+	} {
+		if err := s.claviger(&read, args...); err != nil {
+			return err
+		}
+	}
+	return errors.Join(s.claviger(nil, append(approve, "--statement", read.Statement, "--key", operatorKey)...), s.claviger(nil, run...))
+}
+
+// asError is the inverse of one.
+func asError(breaks []string) error {
+	if len(breaks) == 0 {
+		return nil
+	}
+	return errors.New(strings.Join(breaks, "; "))
 }

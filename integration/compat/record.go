@@ -583,23 +583,13 @@ func (s *site) nameWrapped(want *clusterCase) error {
 
 // keep stores the site's files, with the ports that 'claviger sim init' gives.
 func (s *site) keep(want *clusterCase, dir string) error {
-	back := map[string]string{}
-	for stored, own := range s.ports {
-		back[own] = stored
-	}
-	logs, err1 := filepath.Glob(s.path("*.log"))
-	images, err2 := filepath.Glob(s.path("data/*/*.image")) // of evaluated functions, which are evaluated again without them
-	if err := errors.Join(err1, err2); err != nil {
+	// The images are those of evaluated functions, which are evaluated again without them.
+	if err := s.remove("*.log", "data/*/*.image"); err != nil {
 		return err
-	}
-	for _, name := range append(logs, images...) {
-		if err := os.Remove(name); err != nil {
-			return err
-		}
 	}
 	raw, err := json.MarshalIndent(want, "", " ")
 	if err != nil {
 		return err
 	}
-	return errors.Join(os.WriteFile(s.path("expected.json"), append(raw, '\n'), 0o600), s.mapPorts(back), copyTree(dir, s.dir))
+	return errors.Join(os.WriteFile(s.path("expected.json"), append(raw, '\n'), 0o600), s.mapPorts(s.portsToStore()), copyTree(dir, s.dir))
 }

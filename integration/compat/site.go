@@ -44,9 +44,9 @@ type process struct {
 }
 
 var (
-	storedPorts = []string{"5432", "7101", "7102", "7103", "7201", "7202", "7203", "7301", "7302", "7303", "7400", "7401", "7402", "7411", "7412", "7443", "8080", "8081", "8200"}
+	storedPorts = []string{"5432", "7101", "7102", "7103", "7201", "7202", "7203", "7301", "7302", "7303", "7400", "7401", "7402", "7411", "7412", "7443", "7501", "7502", "7503", "8080", "8081", "8200"}
 	storedAddr  = regexp.MustCompile(`(127\.0\.0\.1|localhost):[0-9]+`)
-	textFiles   = []string{"*.yaml", "cluster.json", "*/cluster.json", "*/project.yaml", "disk-*/node.yaml", "production/*/node.yaml", "production/*/cluster.json", "expected.json", "data/*/store.url.json", "*/*/backup-access.json", "*/*/peers.json", "*/*/members.json"}
+	textFiles   = []string{"*.yaml", "cluster.json", "*/cluster.json", "*/project.yaml", "disk-*/node.yaml", "production/cluster.yaml", "production/*/node.yaml", "production/*/cluster.json", "expected.json", "data/*/store.url.json", "*/*/backup-access.json", "*/*/peers.json", "*/*/members.json"}
 )
 
 // newSite copies what is stored in from, which may be nothing, and gives it ports of its own.
@@ -102,29 +102,52 @@ func freePorts() (map[string]string, error) {
 
 // mapPorts rewrites the addresses in the site's text files.
 func (s *site) mapPorts(to map[string]string) error {
-	for _, pattern := range textFiles {
-		names, err := filepath.Glob(filepath.Join(s.dir, pattern))
+	return s.editFiles(func(raw []byte) []byte { return mapAddresses(raw, to) }, textFiles...)
+}
+
+func mapAddresses(text []byte, to map[string]string) []byte {
+	return storedAddr.ReplaceAllFunc(text, func(addr []byte) []byte {
+		host, port, _ := strings.Cut(string(addr), ":")
+		if p, ok := to[port]; ok {
+			port = p
+		}
+		return []byte(host + ":" + port)
+	})
+}
+
+// portsToStore is the inverse of s.ports.
+func (s *site) portsToStore() map[string]string {
+	back := map[string]string{}
+	for stored, own := range s.ports {
+		back[own] = stored
+	}
+	return back
+}
+
+// eachFile calls do for the site's files and folders that match the patterns.
+func (s *site) eachFile(patterns []string, do func(name string) error) error {
+	for _, pattern := range patterns {
+		names, err := filepath.Glob(s.path(pattern))
+		for _, name := range names {
+			err = errors.Join(err, do(name))
+		}
 		if err != nil {
 			return err
 		}
-		for _, name := range names {
-			raw, err := os.ReadFile(name)
-			if err != nil {
-				return err
-			}
-			raw = storedAddr.ReplaceAllFunc(raw, func(addr []byte) []byte {
-				host, port, _ := strings.Cut(string(addr), ":")
-				if p, ok := to[port]; ok {
-					port = p
-				}
-				return []byte(host + ":" + port)
-			})
-			if err := os.WriteFile(name, raw, 0o600); err != nil {
-				return err
-			}
-		}
 	}
 	return nil
+}
+
+func (s *site) remove(patterns ...string) error { return s.eachFile(patterns, os.RemoveAll) }
+
+func (s *site) editFiles(edit func([]byte) []byte, patterns ...string) error {
+	return s.eachFile(patterns, func(name string) error {
+		raw, err := os.ReadFile(name)
+		if err != nil {
+			return err
+		}
+		return os.WriteFile(name, edit(raw), 0o600)
+	})
 }
 
 // copyTree copies files for their owner only, whatever their mode: version control does not keep it.
