@@ -220,7 +220,7 @@ func TestReleaseRefusesChangedModules(t *testing.T) {
 	if err := os.WriteFile(files[0], []byte("package bbolt\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if out, err := run("deploy/release", t.TempDir()); err == nil || !strings.Contains(out, "a dependency is not what go.sum names") {
+	if out, err := run("deploy/release", t.TempDir()); err == nil || !strings.Contains(out, "a dependency does not match go.sum") {
 		t.Errorf("a release with a changed dependency: %v\n%s", err, out)
 	}
 }

@@ -66,7 +66,7 @@ func TestOverrideGivesUpOnlyTheRetiredVersions(t *testing.T) {
 	s.ok(unheld(), s.count(govern.RotateKeys, 2, false), unheld())
 	must[secret.Key](t)(s.policy.At(ctx, "cards", "aes-256", 2))
 	s.ok(s.follow(govern.Statement{Kind: govern.RetireKeys, Counter: 1, Gone: "program:cards named:blobs"}), s.count(govern.RotateKeys, 3, false))
-	s.refuses(2, "named:blobs (counter 2), named:cards (counter 2)")
+	s.refuses(2, "named:blobs (version 2), named:cards (version 2)")
 	s.ok(s.policy.Moved(ctx, "cards", 3), s.follow(govern.Statement{Kind: govern.RetireKeys, Counter: 2, Gone: "named:blobs"}))
 	s.ok(s.count(govern.RotateKeys, 4, false), s.policy.Moved(ctx, "cards", 4), s.count(govern.RetireKeys, 3, false))
 }

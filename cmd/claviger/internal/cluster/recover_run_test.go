@@ -53,9 +53,9 @@ func TestRecoveryFromASurvivorOverTheNetwork(t *testing.T) {
 	s := newDoorSite(t)
 	a, b, c := s.machine("a").boot(), s.machine("b").boot(), s.machine("c").boot()
 	id := s.found(a, b, c)
-	for _, m := range []*doorMachine{a, b} {
-		m.stop()
-	}
+	// The leader a stops last. Otherwise it could hand over to b, whose first entry as leader might never reach c.
+	b.stop()
+	a.stop()
 	a.boot()
 	b.boot()
 	s.says(1, "--survivor c", "recover run @production --on a")
