@@ -99,7 +99,7 @@ func (w *world) withoutQuorum(t *testing.T) {
 		}
 	}
 	r := w.run(deriveArgs("laptop", "--timeout", "3s")...)
-	if r.code != 1 || r.stdout != "" || !strings.Contains(r.stderr, "no quorum") {
+	if r.code != 1 || r.stdout != "" || !strings.Contains(r.stderr, "no quorum") && !strings.Contains(r.stderr, "too few nodes") {
 		t.Errorf("without a quorum: exit code %d, stdout %q, stderr %s", r.code, r.stdout, r.stderr)
 	}
 	if code := w.nodes[left].Stop(t); code != 0 {

@@ -134,9 +134,9 @@ func (o operators) offerAgain(code, key string) {
 	}
 }
 
-// mentions is errors.Is for the output of a command.
+// mentions is errors.Is for the output of a command, which may break a long message into lines.
 func mentions(err, cause error) bool {
-	return err != nil && strings.Contains(err.Error(), cause.Error())
+	return err != nil && strings.Contains(strings.ReplaceAll(err.Error(), "\n", " "), cause.Error())
 }
 
 // repair is the whole procedure. Nobody reads any data before the confirmation. The error is that of 'claviger repair'.

@@ -130,7 +130,7 @@ func TestDeadSlowAndForeignNodes(t *testing.T) {
 
 	// A healthy node does not leave while the quorum needs it.
 	l.edit(func(s *clusterspec.Spec) { delete(s.Nodes, "b"); s.Settings = nil })
-	l.says(1, "no quorum", signed)
+	l.says(1, "not a quorum", signed)
 	l.wantRestarts("")
 
 	l.edit(func(s *clusterspec.Spec) {

@@ -171,7 +171,7 @@ func (s *site) connectUnclaimed(ctx context.Context, m *machine, cause error) er
 	case errors.Is(cause, cluster.ErrSilent) && errors.Is(err, cluster.ErrRejected):
 		return fmt.Errorf("%s: %w", m.Management(), errUnmanaged)
 	case errors.Is(cause, cluster.ErrSilent):
-		return fmt.Errorf("%w\nCheck its address, the firewall and its serial console. If it is permanently gone, replace it in %s", cause, clusterspec.File)
+		return fmt.Errorf("%w.\nCheck its address, the firewall and its serial console. If it is permanently gone, replace it in %s", cause, clusterspec.File)
 	case err != nil:
 		return cause
 	case status.Claimed && !status.Yours && !s.TakeOver:
