@@ -194,13 +194,13 @@ func TestOpen(t *testing.T) {
 	}
 
 	for says, change := range map[string]func(*functions.Options){
-		"names code " + code:  func(o *functions.Options) { o.Code = "" }, // nobody is trusted
-		"Host is missing":     func(o *functions.Options) { o.Host = "" },
-		"a simulated cluster": func(o *functions.Options) { o.Root = attest.Root{} },
-		"no such file":        func(o *functions.Options) { o.Deployment += "x" },
-		"cluster file: open":  func(o *functions.Options) { o.Cluster += "x" },
-		"Code: functions:":    func(o *functions.Options) { o.Code = "4b" },
-		"Runtime: ":           func(o *functions.Options) { o.Runtime = "anybody" },
+		"specifies code " + code: func(o *functions.Options) { o.Code = "" }, // nobody is trusted
+		"Host is missing":        func(o *functions.Options) { o.Host = "" },
+		"a simulated cluster":    func(o *functions.Options) { o.Root = attest.Root{} },
+		"no such file":           func(o *functions.Options) { o.Deployment += "x" },
+		"cluster file: open":     func(o *functions.Options) { o.Cluster += "x" },
+		"Code: functions:":       func(o *functions.Options) { o.Code = "4b" },
+		"Runtime: ":              func(o *functions.Options) { o.Runtime = "anybody" },
 	} {
 		if p, err := open(change); p != nil || err == nil || !strings.Contains(err.Error(), says) {
 			t.Errorf("want an error with %q, got %v", says, err)
