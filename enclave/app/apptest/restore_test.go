@@ -455,7 +455,7 @@ func TestNamesMoveWithoutRoomForTheirHistory(t *testing.T) {
 	ok(t, v.policy.submitNextStatement(func(st *govern.Statement, now *api.Policy) {
 		st.Kind, st.Name, st.Holders, st.Counter = govern.MoveHolders, now.Name, "program:vault/key/db", 2
 	}))
-	v.restart("no room")
+	v.restart("register quota is exhausted")
 	v.wantVersion("db", 2, "after the move")
 }
 
