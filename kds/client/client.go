@@ -48,7 +48,8 @@ func New(cfg Config) (*Client, error) {
 	if err := cfg.check(); err != nil {
 		return nil, err
 	}
-	verifier, err := attest.NewVerifier(attest.Config{Root: cfg.Root})
+	// A client verifies only a few nodes, and caches of the default size take 200 KiB even while they are empty.
+	verifier, err := attest.NewVerifier(attest.Config{Root: cfg.Root, Caches: attest.Caches{Chains: 64, QE: 64, Quotes: 64}})
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrConfig, err)
 	}

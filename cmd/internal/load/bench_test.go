@@ -96,7 +96,9 @@ func BenchmarkRollingRestart(b *testing.B) {
 				asked := time.Now()
 				ctx, cancel := context.WithTimeout(b.Context(), 25*time.Second)
 				if _, err := keys.Name(ctx, "claviger/agent"); err != nil {
-					failed.Add(1)
+					if b.Context().Err() == nil && failed.Add(1) == 1 {
+						b.Log("the first failure:", err)
+					}
 				} else if time.Since(asked) > 5*time.Second {
 					slow.Add(1)
 				}
