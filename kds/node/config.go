@@ -79,7 +79,8 @@ type Config struct {
 	// bound to.
 	PeerAdvertise, APIAdvertise string
 	// BeforeAPI, if set, is called when the node is a voter and about to serve. The node binds APIListen only after BeforeAPI has
-	// returned, so the caller may use that port until then. BeforeAPI requires APIAdvertise. An error stops the node.
+	// returned, so the caller may use that port until then. If the port is still in use, the node waits for it.
+	// BeforeAPI requires APIAdvertise. An error stops the node.
 	BeforeAPI func() error
 
 	// DataDir holds the archives. Each boot creates a new directory in it.

@@ -2,8 +2,15 @@ package node
 
 import (
 	"cmp"
+	"context"
+	"errors"
 	"fmt"
+	"log/slog"
 	"net"
+	"syscall"
+	"time"
+
+	"github.com/claviger/claviger/internal/pause"
 )
 
 // listeners holds a node's listeners, and the addresses that it advertises for them.
@@ -53,6 +60,18 @@ func (d *listeners) bindAPI(c *Config) (err error) {
 		return fmt.Errorf("node: api listener: %w", err)
 	}
 	return nil
+}
+
+// bindAPIWhenFree waits for the port that BeforeAPI has given up. A socket can outlive the call that closes it, for example
+// if another goroutine is closing it too. The node already votes, so its exit could cost the cluster its quorum.
+func (d *listeners) bindAPIWhenFree(ctx context.Context, c *Config, log *slog.Logger) error {
+	for wait := 10 * time.Millisecond; ; wait = min(2*wait, 10*time.Second) {
+		err := d.bindAPI(c)
+		if !errors.Is(err, syscall.EADDRINUSE) || pause.For(ctx, wait) != nil {
+			return err
+		}
+		log.Warn("the API port is still in use; the node keeps its vote and tries again", "reason", err)
+	}
 }
 
 func openPending(c *Config, addr string, answer func(net.Conn)) (*pendingListener, error) {

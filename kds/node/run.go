@@ -70,7 +70,7 @@ func (n *Node) enterCluster(ctx context.Context) (err error) {
 		if err := n.cfg.BeforeAPI(); err != nil {
 			return err
 		}
-		if err := n.listeners.bindAPI(&n.cfg); err != nil {
+		if err := n.listeners.bindAPIWhenFree(ctx, &n.cfg, n.log); err != nil {
 			return err
 		}
 	}
