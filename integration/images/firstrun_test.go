@@ -49,6 +49,8 @@ func TestFirstRunLeavesNoCommandOut(t *testing.T) {
 
 // playedCloud stands in for gcloud, and keeps the shell's variables from one block to the next. The machine shop is a folder, in which
 // the simulated twin of claviger-guest runs. The real one must read its file, and refuse only the simulated cluster.
+//
+// The page must ask for the endorsement of the nodes' MRTD. The simulator can endorse only its next firmware, so simulated.json pins that MRTD.
 const playedCloud = `
 [ ! -e variables ] || . ./variables
 set -a
@@ -57,7 +59,7 @@ gcloud() {
   case "$1 $2 ${3-}" in
     'compute addresses describe') awk -v name="$4.example" '$2 == name { print $1 }' /etc/hosts ;;
     'compute instances create') echo "$4" >>instances ;;
-    'storage cp gs://gce_tcb_integrity/'*) claviger sim firmware --announce "$4" ;;
+    'storage cp gs://gce_tcb_integrity/'*) grep -qF "TD:$(basename "$3" .binarypb) " simulated.json && claviger sim firmware --announce "$4" ;;
     'compute scp '*) mkdir shop && cp "${@:3:$#-3}" shop ;;
     'compute ssh shop') (cd shop && eval "$5") ;;
   esac
