@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"context"
+	"encoding/json"
 	"fmt"
 	"net/http/httptrace"
 	"os"
@@ -78,8 +79,16 @@ func foundWithCut(t *testing.T, number int64) bool {
 			}
 			return true
 		case code == 0:
-			cluster := s.field("cluster_id", "approve --node %s", a)
-			s.cluster(0, "approve --node %s --cluster-id %s --key @alice.key --key @bob.key", a, cluster)
+			var shown struct {
+				ID string `json:"cluster_id"`
+			}
+			if code, out = s.try(t.Context(), "approve --node %s --json", a); code == 0 && json.Unmarshal([]byte(out), &shown) == nil {
+				code, out = s.try(t.Context(), "approve --node %s --cluster-id %s --key @alice.key --key @bob.key", a, shown.ID)
+			}
+			// The interrupted request may carry the last signature, and arrive only now.
+			if code != 0 && !strings.Contains(out, "not waiting for bootstrap approvals") {
+				t.Fatal(out)
+			}
 		default:
 			t.Fatal(out)
 		}
