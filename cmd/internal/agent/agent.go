@@ -17,7 +17,10 @@ import (
 const (
 	checkEvery = 4850 * time.Millisecond // between two polls; with a node's delay, a revocation arrives within 5 seconds
 	callTime   = 5 * time.Second         // for one call to the cluster that the agent repeats by itself
-	hiccup     = 25 * time.Second        // a program waits so long for a silent cluster: clouds pause a VM for 20 seconds
+
+	// hiccup is how long a program waits for a silent cluster. Clouds pause a VM for up to 20 seconds, and distant nodes then need
+	// up to 7 more to elect a leader and answer. Many HTTP clients give up after 30.
+	hiccup = 29 * time.Second
 
 	// DefaultOffline is the default of the flag for Config.Offline.
 	DefaultOffline = 15 * time.Minute

@@ -83,7 +83,7 @@ func BenchmarkChannels(b *testing.B) {
 	b.ReportMetric((s.peakMiB(1)-before)*1024/float64(n), "KiB/channel")
 }
 
-// BenchmarkRollingRestart restarts each node while all clients poll. A request fails after 25 seconds, as a program's request
+// BenchmarkRollingRestart restarts each node while all clients poll. A request fails after 25 seconds, a little before a program's request
 // to the agent does.
 func BenchmarkRollingRestart(b *testing.B) {
 	s := newSite(b, "").bootstrap()
