@@ -14,6 +14,8 @@ import (
 
 // names has a node name the members. The first one leads.
 func (n *member) names(addresses ...string) *member {
+	n.service.mu.Lock() // a client's background requests may reach the node already
+	defer n.service.mu.Unlock()
 	n.service.describe = func(c *api.Cluster) {
 		for i, a := range addresses {
 			c.Members = append(c.Members, api.Member{Slot: fmt.Sprint("s", i), Incarnation: 1, ServerID: api.ID{byte(i + 1)}, APIAddr: a, Voter: true, Leader: i == 0})

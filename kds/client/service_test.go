@@ -186,8 +186,11 @@ func (s *service) Cluster(ctx context.Context) (api.Cluster, error) {
 	}
 	out.NodePolicyNow = m.NodePolicy
 	out.Checkpoint, err = api.SignCheckpoint(s.cluster.identity, out.ClusterID, out.Epoch, out.LogSize, out.LogRoot)
-	if s.describe != nil {
-		s.describe(&out)
+	s.mu.Lock()
+	describe := s.describe
+	s.mu.Unlock()
+	if describe != nil {
+		describe(&out)
 	}
 	return out, err
 }
