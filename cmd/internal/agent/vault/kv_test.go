@@ -274,7 +274,7 @@ func TestRequestsOutlastAPause(t *testing.T) {
 		w.put("db", 1, "hunter2")
 		w.change(func() { w.away = true })
 		var programs sync.WaitGroup
-		for i := range 20 {
+		for i := range 27 { // a pause of 20 seconds, and an election between regions
 			programs.Go(func() { w.want(200, "hunter2", "GET secret/data/db") })
 			programs.Go(func() { w.want(200, "vault:v1:", fmt.Sprintf(`PUT transit/encrypt/k%d {"plaintext":""}`, i)) })
 			time.Sleep(time.Second)
