@@ -77,6 +77,10 @@ func (r runProgram) key(settings string) ([]byte, error) {
 	if r.u.recorded {
 		settings += ",record=" + filepath.Join(r.u.dir, recordName)
 	}
+	return r.runWith(settings)
+}
+
+func (r runProgram) runWith(settings string) ([]byte, error) {
 	files, err := r.u.guest("run", noWaiting, "--key", r.u.name+"=key,purpose="+r.u.keys[0].purpose+settings, anyProgram)
 	return files["key"], err
 }

@@ -217,3 +217,23 @@ func (o *owner) removeRecordNamedIn(refusal string) bool {
 	o.w.count(countRemedy + "a removed record")
 	return o.deleteRecord()
 }
+
+func (o *owner) replaceRecord(candidates []api.Version) bool {
+	return filepath.Base(o.recordFile()) == recordName && (o.keepIfDataOpens(o.pinnedVersion()) || slices.ContainsFunc(candidates, o.keepIfDataOpens))
+}
+
+// keepIfDataOpens follows the refusals of 'claviger run' for a record that is out of date.
+func (o *owner) keepIfDataOpens(v api.Version) bool {
+	key, err := runProgram{plain{o.user}}.runWith(",version=" + versionText(v))
+	if err != nil || slices.ContainsFunc(o.entries, func(e entry) bool { return decrypt(key, e.sealed) == "" }) {
+		return false
+	}
+	if err = o.sayMoved(v); mentions(err, errors.New("remove the record's file")) && o.deleteRecord() {
+		err = o.sayMoved(v)
+	}
+	if err == nil {
+		o.guessing, o.floor = false, 0
+		o.risk.noteMove(false, true)
+	}
+	return err == nil
+}

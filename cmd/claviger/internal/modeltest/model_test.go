@@ -142,6 +142,7 @@ func TestSequencesThatHaveFailed(t *testing.T) {
 	for _, text := range []string{
 		"plant-handover; write dataless; reject-handover; rotate; write-at-second-instance dataless",
 		"write dataless; rotate; recover-from-copy",
+		"write recordrun; rotate; rotate; key-moved recordrun; write recordrun; retire-counter 2; replay-record recordrun",
 		"write appkey; recover-from-copy; confirm-too-early",
 		"write oldseal; handover oldseal; recover-from-copy",
 		"rotate; write oldkey; handover oldkey; recover-from-copy",

@@ -41,6 +41,8 @@ type refusedWorkload interface {
 	// keep is like opensWith after 'claviger run-key keep', for a program without a policy.
 	keep(generation uint64) bool
 	removeRecordNamedIn(refusal string) bool
+	// replaceRecord gives a program's record the version that opens its data: the cluster's, or else one of the candidates.
+	replaceRecord(candidates []api.Version) bool
 }
 
 // operators follow docs/how-to/recovery.md. They remember nothing between two steps.
@@ -280,15 +282,21 @@ func (o operators) answerConflicts(w refusedWorkload) bool {
 			return true
 		}
 	}
+	var versions []api.Version
 	for generation := uint64(1); generation <= live.Generation; generation++ {
 		for counter := live.Counter; counter > live.Retired; counter-- {
-			if try(generation, counter, false) {
-				o.count(countRemedy + "a move to a version found by trial")
-				return true
-			}
+			versions = append(versions, api.Version{Generation: generation, Counter: counter})
 		}
 	}
-	return false
+	switch {
+	case all[first].Counter <= live.Retired && w.replaceRecord(versions): // no move can satisfy such a record
+		o.count(countRemedy + "a replaced record")
+	case slices.ContainsFunc(versions, func(v api.Version) bool { return try(v.Generation, v.Counter, false) }):
+		o.count(countRemedy + "a move to a version found by trial")
+	default:
+		return false
+	}
+	return true
 }
 
 // tryGenerations answers an ambiguous name that has no policy, and therefore no report.
