@@ -259,7 +259,9 @@ func (e *Engine) boot(ctx context.Context, rewritten *meter.Result, translated b
 		return err
 	}
 	defer in.close(ctx)
-	st, ctx, cancel := newState(ctx, in, nil, &e.limits, e.limits.LoadDeadline)
+	// LoadDeadline limits the code of users. The engine's own start runs none, and must also succeed on a busy machine.
+	const startDeadline = time.Hour
+	st, ctx, cancel := newState(ctx, in, nil, &e.limits, startDeadline)
 	defer cancel()
 	if e.base, err = e.bootstrap(ctx, in); err != nil {
 		return fmt.Errorf("engine: start the JavaScript engine: %w", st.failure(err))

@@ -69,3 +69,11 @@ func TestConfigDefaults(t *testing.T) {
 		}
 	}
 }
+
+func TestLoadDeadlineDoesNotLimitTheEnginesOwnStart(t *testing.T) {
+	e, err := New(t.Context(), Config{Mode: Compiler, Limits: Limits{LoadDeadline: time.Millisecond}, Code: KeptCode()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	e.Close(t.Context())
+}
