@@ -196,6 +196,13 @@ func (u *setup) start(ctx context.Context, ordered door.State) {
 var modes = map[door.State]Mode{door.Joining: Join, door.Founding: Found, door.Recovering: Recover, door.Rehearsing: Rehearse}
 
 func (u *setup) runNode(ctx context.Context, c *Config, log *slog.Logger, state, ordered door.State) (err error) {
+	// The node binds this address only after it has its vote, and a failure then could cost the cluster its quorum.
+	host, _, _ := net.SplitHostPort(c.Listen.API)
+	trial, err := net.Listen("tcp", net.JoinHostPort(host, "0"))
+	if err != nil {
+		return fmt.Errorf("listen.api: this machine cannot listen on %s: %w", host, err)
+	}
+	trial.Close()
 	p := u.machine
 	if u.collateral == nil || *u.collateral != c.Collateral || c.Collateral.CAFile != "" { // that file may have been staged since
 		if p, err = u.open(&c.Collateral, log); err != nil {

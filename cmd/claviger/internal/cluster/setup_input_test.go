@@ -7,6 +7,7 @@ import (
 	"net/http/httptrace"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -253,4 +254,25 @@ func TestSetupRefusesAnotherClusterOfTheSameOperators(t *testing.T) {
 	if raw, err := os.ReadFile(s.path("production/cluster.json")); err == nil {
 		t.Errorf("the folder has the file of the other cluster: %.100s", raw)
 	}
+}
+
+// If the second node got its vote and then failed, the first would have no quorum to admit it again.
+func TestNodeWithAnUnusableAPIAddressGetsNoVote(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	s := newDoorSite(t)
+	a, b := s.machine("a").boot(), s.machine("b").boot()
+	s.initFolder("production", a, b)
+	file := s.path("production/b/" + nodeFile)
+	right, err := os.ReadFile(file)
+	if err != nil {
+		t.Fatal(err)
+	}
+	listenAPI := regexp.MustCompile(`(?s)(\nlisten:.*?api: "?)[^:]*`)
+	clitest.Write(t, file, listenAPI.ReplaceAllString(string(right), "${1}192.0.2.1")) // only bound, never dialled
+	s.says(0, "waits for the operators", "setup @production")
+	s.approve(a)
+	s.says(1, "listen.api: this machine cannot listen on 192.0.2.1", "setup @production")
+	clitest.Write(t, file, string(right))
+	s.says(0, "2 nodes vote", "setup @production")
 }
