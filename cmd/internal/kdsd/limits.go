@@ -4,7 +4,9 @@ import (
 	"cmp"
 	"fmt"
 	"os"
+	"runtime"
 	"runtime/debug"
+	"runtime/metrics"
 
 	"github.com/claviger/claviger/cmd/internal/daemon"
 	"github.com/claviger/claviger/kds/node"
@@ -13,6 +15,7 @@ import (
 const (
 	defaultReserveMiB = 64
 	maxLimit          = 1 << 24
+	garbageBytes      = 40 << 20
 )
 
 // Limits is the limits section of a node's configuration. A missing key takes the default in brackets.
@@ -23,16 +26,20 @@ type Limits struct {
 	ConnectionsPerAddress int `yaml:"connections_per_address"` // a NAT gateway or load balancer is one address [2048]
 }
 
-// heapFloor counts as heap, and takes no memory while nobody touches it.
-var heapFloor []byte
-
-// LimitGarbage makes Go collect a large heap when it has grown by a third, unless GOGC is set. Such a heap consists of idle channels.
-// The floor keeps a small heap at about Go's usual pace. Call it from main.
+// LimitGarbage sets the pace of garbage collection after each collection, unless GOGC is set. Call it once, from main.
 func LimitGarbage() {
-	if os.Getenv("GOGC") == "" && heapFloor == nil {
-		heapFloor = make([]byte, 24<<20)
-		debug.SetGCPercent(33)
+	if os.Getenv("GOGC") == "" {
+		sizes := []metrics.Sample{{Name: "/gc/heap/live:bytes"}, {Name: "/gc/scan/stack:bytes"}}
+		metrics.Read(sizes)
+		debug.SetGCPercent(garbagePercent(sizes[0].Value.Uint64() + sizes[1].Value.Uint64()))
+		runtime.AddCleanup(new(*byte), func(struct{}) { LimitGarbage() }, struct{}{})
 	}
+}
+
+// garbagePercent lets the heap grow by garbageBytes, but by at least a third and to at most three times its size. A large heap
+// consists of idle channels. A small one with a few hundred busy channels would be collected too often at that pace.
+func garbagePercent(liveBytes uint64) int {
+	return int(min(max(100*garbageBytes/max(liveBytes, 1), 33), 200))
 }
 
 func (l Limits) check() error {

@@ -260,8 +260,7 @@ func (e *Engine) boot(ctx context.Context, rewritten *meter.Result, translated b
 	}
 	defer in.close(ctx)
 	// LoadDeadline limits the code of users. The engine's own start runs none, and must also succeed on a busy machine.
-	const startDeadline = time.Hour
-	st, ctx, cancel := newState(ctx, in, nil, &e.limits, startDeadline)
+	st, ctx, cancel := newState(ctx, in, nil, &e.limits, time.Hour)
 	defer cancel()
 	if e.base, err = e.bootstrap(ctx, in); err != nil {
 		return fmt.Errorf("engine: start the JavaScript engine: %w", st.failure(err))
