@@ -133,8 +133,9 @@ func (w *wanted) everyVersion() bool { return w.identities() || w.selection == a
 func keepAtStart(ctx context.Context, n *keylife.Name, w *wanted, r *keylife.Record) error {
 	if r.Version.Counter > 0 && r.Version != w.version && (!r.HasReceived(w.version) || r.Version.Counter > w.version.Counter) {
 		r.Report(ctx, n)
-		return fmt.Errorf("%w: its key record needs version %s, and the setting is keep=%s. Check whether the data opens with ',version=%[3]s' "+
-			"in place of keep= and record=. If it does, the record is out of date: remove the record's file, and start with keep=%[3]s again",
+		return fmt.Errorf("%w: its key record needs version %s, and the setting is keep=%s. Check on a copy whether all the data opens with ',version=%[3]s' "+
+			"in place of keep= and record=. Of an age identity file, use only the first identity. "+
+			"If the data opens, the record is out of date: remove the record's file, and start with keep=%[3]s again",
 			keylife.ErrConflict, versionText(r.Version), versionText(w.version))
 	}
 	if n.MovedPast(w.version) {

@@ -219,7 +219,10 @@ func (o *owner) removeRecordNamedIn(refusal string) bool {
 }
 
 func (o *owner) replaceRecord(candidates []api.Version) bool {
-	return filepath.Base(o.recordFile()) == recordName && (o.keepIfDataOpens(o.pinnedVersion()) || slices.ContainsFunc(candidates, o.keepIfDataOpens))
+	if r := o.risk; filepath.Base(o.recordFile()) != recordName || !r.noRecord && !r.movedEarly && !r.moveUnseen {
+		return false // without one of these causes, an outdated record is a defect
+	}
+	return o.keepIfDataOpens(o.pinnedVersion()) || slices.ContainsFunc(candidates, o.keepIfDataOpens)
 }
 
 // keepIfDataOpens follows the refusals of 'claviger run' for a record that is out of date.
