@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"testing/synctest"
 
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/seal"
@@ -129,7 +130,11 @@ func (t *thief) mustNotRead(e entry) bool {
 func (l loot) fromStores(dir string, e entry) (text string) {
 	copied := l.thief.w.path("stolen")
 	check(os.RemoveAll(copied))
-	check(os.CopyFS(copied, os.DirFS(dir)))
+	if os.CopyFS(copied, os.DirFS(dir)) != nil { // a re-encryption in the background may have renamed a file
+		synctest.Wait()
+		check(os.RemoveAll(copied))
+		check(os.CopyFS(copied, os.DirFS(dir)))
+	}
 	for _, file := range must(filepath.Glob(filepath.Join(copied, "*.a"))) {
 		m, err := persist.Open(l.thief.w.ctx(), persist.Options{
 			Files: persist.Dir(copied), Name: strings.TrimSuffix(filepath.Base(file), ".a"), Keys: everyVersion(l), NoFreshnessUnsafe: true, ReadOnly: true,
