@@ -21,6 +21,7 @@ import (
 	"strings"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"filippo.io/age"
 	"github.com/spf13/cobra"
@@ -251,7 +252,14 @@ func (t *transit) start(instance int) (err error) {
 		_, err := w.command(ctx, []string{"agent", "--vault", t.addresses[instance], "--vault-token-file", w.path("token")}, v.group("agent"))
 		return err
 	})
-	synctest.Wait()
+	// The node may answer the agent's first request only after a timer. Time is simulated.
+	for began := time.Now(); t.agents[instance].runs() && time.Since(began) < time.Second; time.Sleep(time.Millisecond) {
+		synctest.Wait()
+		if conn, refused := w.network.DialContext(w.t.Context(), "tcp", t.addresses[instance]); refused == nil {
+			w.logf("the agent listens after %v", time.Since(began))
+			return conn.Close()
+		}
+	}
 	return err
 }
 
