@@ -157,7 +157,7 @@ func (m *mapApp) handOver(bool) error {
 	if err := m.start(0); err != nil { // a second signature is refused, and that does not matter
 		return errors.Join(err, refused)
 	}
-	if strings.Contains(u.logged()[logged:], "make the build use each of its keys") {
+	if u.postponed || strings.Contains(u.logged()[logged:], "make the build use each of its keys") {
 		for _, e := range u.entries { // they are checked afterwards
 			if u.pinned {
 				_, _ = m.apps[0].Key(u.w.ctx(), "db", "aes-256")

@@ -25,6 +25,7 @@ const (
 	limitEarlyCopy   limit = "wrong key: a backup from between a re-encryption and its recorded move"
 	limitNoJournal   limit = "refusal: no journal and no record has the lost version"
 	limitKeyMaterial limit = "refusal: no journal has the policy's first statement or the handover"
+	limitRevoked     limit = "refusal: a lost handover needs a build that is revoked"
 	limitHolders     limit = "refusal: a signed retirement, while the list of holders was incomplete"
 )
 
@@ -137,6 +138,8 @@ func (u *user) limitOfRefusal(refusal string) limit {
 		return limitHolders
 	case past.journalGap && u.risk.handoverLost:
 		return limitKeyMaterial
+	case u.postponed && !u.w.allowed().has(u.firstBuild):
+		return limitRevoked
 	case past.journalGap && !u.hasRecord(0) && !u.container && (past.twoRoots || u.w.live().Counter < past.highest):
 		return limitNoJournal
 	}

@@ -218,3 +218,23 @@ func (w *world) startOldBuild(code, key string) (err error) {
 	}
 	return err
 }
+
+func (w *world) postponeHandover(key string) {
+	for _, u := range w.users {
+		u.postponed = u.postponed || u.withoutPolicy && u.container && u.usesKey(key)
+	}
+}
+
+// repeatPostponedHandover hands the key over once more, now that the old build can open its stores.
+func (u *user) repeatPostponedHandover() {
+	if !u.postponed || !u.w.allowed().has(u.firstBuild) {
+		return
+	}
+	u.ownBuild = u.firstBuild
+	err := u.offerAndSign()
+	u.shutDown()
+	if u.ownBuild = 0; err == nil && slices.ContainsFunc(u.pins(), func(p pin) bool { return p.handedOver }) {
+		u.postponed = false
+		u.w.count(countRemedy + "a postponed handover")
+	}
+}

@@ -71,6 +71,8 @@ var rareSequences = map[string]string{
 	countStep + "end-build-lost":             "write transit; recover-from-copy; repair; end-build-lost; rotate; write transit; read transit; retire",
 	countRemedy + "a reported root":          "rotate; write exact; lose-journal; unnoticed-loss",
 	countRemedy + "a start of the old build": "handover oldrun; write oldrun; lose-policy",
+	countRemedy + "a postponed handover":     "write oldseal; handover oldseal; backup oldseal; rotate; restore oldseal; recover-from-copy",
+	countLimit + string(limitRevoked):        "write oldseal; handover oldseal; backup oldseal; shut-out; rotate; restore oldseal; recover-from-copy",
 	countLimit + string(limitUnnoticed):      "write run; unnoticed-loss; read run",
 	countLimit + string(limitRestored):       "write run; backup run; rotate; moved run",
 	countLimit + string(limitUnseenMove):     "write run; copy-node; rotate; moved run; recover-from-copy",
@@ -142,6 +144,7 @@ func TestSequencesThatHaveFailed(t *testing.T) {
 	for _, text := range []string{
 		"plant-handover; write dataless; reject-handover; rotate; write-at-second-instance dataless",
 		"write dataless; rotate; recover-from-copy",
+		"write oldkey; handover oldkey; backup oldkey; rotate; restore oldkey; recover-from-copy",
 		"write recordrun; rotate; rotate; key-moved recordrun; write recordrun; retire-counter 2; replay-record recordrun",
 		"write appkey; recover-from-copy; confirm-too-early",
 		"write oldseal; handover oldseal; recover-from-copy",

@@ -28,6 +28,7 @@ type site interface {
 	rejectOffers() bool
 	restartWorkloads()
 	startOldBuild(code, key string) error
+	postponeHandover(key string) // tells the workload's owner what 'repair' advises after --skip
 	count(name string)
 }
 
@@ -117,6 +118,9 @@ func (o operators) signLostStatements(retire bool) (retirement []string, err err
 			case task.Kind == "secret" && !tried[task.ID]:
 				must(o.claviger(append(task.Command, "--file", o.path(task.Name), "--key", o.path("writer"))...))
 				o.count(countRemedy + "a secret")
+			case task.Kind == "handover":
+				o.postponeHandover(task.Name)
+				fallthrough
 			default:
 				skip(task.ID)
 			}

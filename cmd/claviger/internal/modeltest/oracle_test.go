@@ -59,6 +59,7 @@ type user struct {
 	gone    bool // people have signed for the loss of its only copy of a key
 
 	oldRecord []byte // the host's copy
+	postponed bool   // a repair has skipped its lost handover
 }
 
 // savedState is the last backup of a user.
@@ -211,6 +212,7 @@ func (u *user) verify() bool {
 // askForHelp returns the refusal that the operators cannot end. Their search by trial is slow, so the test skips it where it must fail.
 func (u *user) askForHelp() error {
 	people, refused := operators{u.w}, &owner{user: u}
+	u.repeatPostponedHandover()
 	refusal := people.answer(refused)
 	for u.w.live().Counter < u.w.past.highest && people.tryRotation(refusal) {
 		refusal = people.answer(refused)
