@@ -138,7 +138,8 @@ func (u *user) limitOfRefusal(refusal string) limit {
 		return limitHolders
 	case past.journalGap && u.risk.handoverLost:
 		return limitKeyMaterial
-	case u.postponed && !u.w.allowed().has(u.firstBuild):
+	case u.postponed && !u.w.allowed().has(u.firstBuild) &&
+		(strings.Contains(refusal, "handover was lost") || strings.Contains(refusal, "not configured to open the blob")):
 		return limitRevoked
 	case past.journalGap && !u.hasRecord(0) && !u.container && (past.twoRoots || u.w.live().Counter < past.highest):
 		return limitNoJournal

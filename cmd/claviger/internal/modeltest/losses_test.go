@@ -219,9 +219,10 @@ func (w *world) startOldBuild(code, key string) (err error) {
 	return err
 }
 
+// postponeHandover applies only to an app without its key list. Any other old build must offer its key at once.
 func (w *world) postponeHandover(key string) {
 	for _, u := range w.users {
-		u.postponed = u.postponed || u.withoutPolicy && u.container && u.usesKey(key)
+		u.postponed = u.postponed || u.withoutPolicy && u.container && u.usesKey(key) && strings.Contains(u.logged(), "key list may be incomplete")
 	}
 }
 

@@ -168,8 +168,8 @@ func (p *planner) restoreDocument() bool {
 		default:
 			p.addTask(r, "handover", name, "the handover of the key %s is lost, and the rest of the repair waits for it\n"+
 				"start the build %s %s, so that it offers the key again\n"+
-				"if an app cannot use the key until its stores open, --skip this for now; after the repair, "+
-				"start that build again, make it use the key, and sign its offer with 'claviger key handover'", name, r.Handover.TEE, r.Handover.Code)
+				"if an app cannot use the key until its stores open, --skip this for now, and keep its other builds stopped\n"+
+				"after the repair, make the old build use the key, sign its offer with 'claviger key handover', and repair again", name, r.Handover.TEE, r.Handover.Code)
 			p.Tasks[len(p.Tasks)-1].Code = r.Handover.Code
 		}
 	}
