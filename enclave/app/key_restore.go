@@ -152,7 +152,7 @@ func (h *keyHistory) restoreName(ctx context.Context, name, accepted string, all
 	version, agreed := keylife.ChooseAfterRestore(&w.Record, n.View(), states)
 	isKey := strings.HasPrefix(name, keyPrefix) // blobs name their own version, so their hold only has to cover the oldest
 	switch {
-	case version == current, !isKey && !agreed && version > current:
+	case agreed && version == current, !isKey && !agreed && version >= current:
 		return false, nil
 	case undecided != nil && isKey:
 		return false, undecided
@@ -164,7 +164,7 @@ func (h *keyHistory) restoreName(ctx context.Context, name, accepted string, all
 		a.Log.Warn("restored data was accepted, so a key is reset to the version which that data uses", "key", name, "version", version, "was", current)
 	default:
 		err = w.Record.Dispute(ctx, n, version)
-		a.Log.Error("after a restore, the maps need different versions of a key. App.Key fails until the approvers choose one with 'claviger repair'",
+		a.Log.Error("after a restore, the maps may need different versions of a key. App.Key fails until the approvers choose one with 'claviger repair'",
 			"key", name, "version", current, "other", version)
 	}
 	if err == nil && isKey {

@@ -69,7 +69,7 @@ func Choose(w *Workload, h *HoldView) (api.Version, Action, error) {
 	// 1. Restored data has contradicted the hold, and nobody has decided since.
 	case h.Stamp.Disputed, r.Conflict > 0 && !movedSince(r, h):
 		return api.Version{Generation: api.FirstGeneration, Counter: r.Conflict}, 0,
-			fmt.Errorf("%w: after a restore, some data needs a version other than %d", ErrConflict, h.Version.Counter)
+			fmt.Errorf("%w: after a restore, some data may need a version other than %d", ErrConflict, h.Version.Counter)
 
 	// 2. Keys that were handed over exist only in the hold, so no record can bring them back.
 	case r.HandedOver && !held:
@@ -157,7 +157,7 @@ type StoreState struct {
 }
 
 // ChooseAfterRestore selects the counter of a name after people have accepted a copy of some stores. If the stores and the record do
-// not all need the same counter, ok is false, and the result is the oldest that differs from the hold's. There must be a state.
+// not all need the same counter, ok is false, and the result is the counter to report to the approvers. There must be a state.
 func ChooseAfterRestore(r *Record, h *HoldView, states []StoreState) (counter uint64, ok bool) {
 	needed := map[uint64]bool{}
 	// A record that is up to date says nothing about the copy. One that was restored with the copy speaks for the idle stores, if a
@@ -173,6 +173,10 @@ func ChooseAfterRestore(r *Record, h *HoldView, states []StoreState) (counter ui
 		if !s.AtMove || !confirmed {
 			needed[s.Counter] = true
 		}
+	}
+	// A guess is reason enough to refuse, but the restored record is more likely right: a store's own key lags behind a rotation.
+	if restored && !slices.ContainsFunc(states, func(s StoreState) bool { return !s.Guessed && s.Counter != r.Version.Counter }) {
+		return r.Version.Counter, len(needed) == 1
 	}
 	if ok = len(needed) == 1; !ok {
 		delete(needed, h.Version.Counter)

@@ -83,6 +83,7 @@ func TestChooseAfterRestore(t *testing.T) {
 		"one map":                         {restored, []StoreState{before, after}, 1, false},
 		"one map beside an idle one":      {current, []StoreState{before, idle}, 1, false},
 		"a guess against the record":      {current, []StoreState{{Counter: 1, Guessed: true}}, 1, false},
+		"a guess against its own backup":  {Record{Version: counter(2)}, []StoreState{{Counter: 1, Guessed: true}}, 2, false},
 		"a replayed record":               {restored, []StoreState{idle}, 1, false},
 	} {
 		if got, ok := ChooseAfterRestore(&c.record, h, c.states); got != c.counter || ok != c.ok {

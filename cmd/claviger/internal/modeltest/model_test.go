@@ -144,6 +144,8 @@ func TestSequencesThatHaveFailed(t *testing.T) {
 	for _, text := range []string{
 		"plant-handover; write dataless; reject-handover; rotate; write-at-second-instance dataless",
 		"write dataless; rotate; recover-from-copy",
+		"write twomaps; rotate; write twomaps; backup twomaps; recover-from-copy",
+		"write appkey; rotate; moved appkey; backup appkey; recover-from-copy",
 		"write oldkey; handover oldkey; backup oldkey; rotate; restore oldkey; recover-from-copy",
 		"write recordrun; rotate; rotate; key-moved recordrun; write recordrun; retire-counter 2; replay-record recordrun",
 		"write appkey; recover-from-copy; confirm-too-early",
