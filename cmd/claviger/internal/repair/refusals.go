@@ -35,6 +35,9 @@ func (c *command) reportedRefusals(p *api.Policy, repaired *plan.Plan) (tasks []
 			for _, held := range usage.Holders {
 				if held.Kind == api.HolderProgram && held.Name == name {
 					task.Says = append(task.Says, fmt.Sprintf("the cluster has version %d.%d", held.Generation, held.Counter))
+					if held.Counter == w.Counter && w.Counter > 1 {
+						task.Says = append(task.Says, "a restored map may need an older version, unless all the data is from one backup; retire nothing until the data opens")
+					}
 				}
 			}
 			task.Says = append(task.Says, unverified, "choose the version that its data has, for example:")

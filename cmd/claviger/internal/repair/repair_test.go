@@ -230,6 +230,8 @@ func TestMovesAndConflicts(t *testing.T) {
 		if now := s.hold("new", api.HoldRequest{}); now.Hold.Counter != 2 || now.Stamp.Moved {
 			s.t.Errorf("want a repeated move to counter 2: %+v", now)
 		}
+		s.hold("new", api.HoldRequest{Report: &api.Wanted{Reason: api.WantedConflict, Generation: 1, Counter: 2}})
+		s.run("repair acme/shop"+both, "a restored map may need an older version")
 		s.hold("new", conflict)
 		s.key("new", 3)
 		s.run("repair acme/shop"+both, "the cluster has version 1.2", "--move", "program:db=1.1", "--counter 3")
