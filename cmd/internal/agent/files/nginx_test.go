@@ -55,6 +55,8 @@ func startNginx(t *testing.T, home, files string) (port string) {
 	nginx.Cancel = func() error { return nginx.Process.Signal(syscall.SIGTERM) }
 	doortest.Must(0, nginx.Start())(t)
 	t.Cleanup(func() { nginx.Wait() })
+	// Start has made the socket blocking. After a reload, an old worker could then hang in accept, and later serve its expired certificate.
+	doortest.Must(0, syscall.SetNonblock(int(socket.Fd()), true))(t)
 	_, port, _ = net.SplitHostPort(listener.Addr().String())
 	return port
 }
