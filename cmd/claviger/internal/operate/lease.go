@@ -51,7 +51,7 @@ func (l *lease) request(ctx context.Context, seconds int) (hasQuorum bool, err e
 		limited, cancel := context.WithTimeout(ctx, min(leaseRequest, l.site.Timeout))
 		m := &machine{Machine: described}
 		if err = l.site.connect(limited, m, door.Admin); err == nil {
-			err = m.remote.Call(limited, door.LeasePath, door.Lease{Holder: l.holder, Seconds: seconds}, new(bool))
+			err = l.send(ctx, m, seconds)
 		}
 		if cancel(); err == nil {
 			granted++
@@ -60,6 +60,13 @@ func (l *lease) request(ctx context.Context, seconds int) (hasQuorum bool, err e
 		}
 	}
 	return 2*granted > len(nodes), ctx.Err()
+}
+
+// send waits for the answer even after an interrupt. An abandoned request could reach the node after the release, and block the next run.
+func (l *lease) send(ctx context.Context, m *machine, seconds int) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), min(leaseRequest, l.site.Timeout))
+	defer cancel()
+	return m.remote.Call(ctx, door.LeasePath, door.Lease{Holder: l.holder, Seconds: seconds}, new(bool))
 }
 
 // release also works after an interrupt.

@@ -1,0 +1,41 @@
+//go:build unix
+
+package operate
+
+import (
+	"context"
+	"errors"
+	"net/http/httptrace"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/internal/testing/atlength"
+)
+
+func TestInterruptedLeaseRequestEndsBeforeTheRelease(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	s := &site{Site: cluster.Site{Streams: new(cli.Streams), Timeout: time.Minute}}
+	must(t, s.open(newCluster(t, "a").path("production")))
+	ctx, interrupt := context.WithCancel(t.Context())
+	defer interrupt()
+	first := newLease(s)
+	granted, err := first.take(httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{WroteHeaderField: func(name string, _ []string) {
+		if strings.EqualFold(name, "Content-Length") { // only the request for the lease has a body
+			interrupt()
+		}
+	}}))
+	if !granted || !errors.Is(err, context.Canceled) {
+		t.Errorf("granted: %v, error: %v; want both the node's answer and the interrupt", granted, err)
+	}
+	first.release(ctx)
+
+	second := newLease(s)
+	defer second.release(t.Context())
+	if granted, err := second.take(t.Context()); !granted || err != nil {
+		t.Errorf("the next run: granted: %v, error: %v", granted, err)
+	}
+}
