@@ -60,7 +60,6 @@ var (
 var rareSequences = map[string]string{
 	countClosedForNow:                        "write secret; recover-from-copy; read secret",
 	countStep + "retire-gone-lost":           "write secret; recover-from-copy; repair; rotate; retire-gone-lost",
-	countHidden + "disk":                     "write disk; shut-out; rotate; moved disk; write disk",
 	countStep + "key-moved-all-asked":        "write run; rotate; disable 1; read run; key-moved-all-asked",
 	countStep + "swap-record":                "write appkey; swap-record appkey",
 	countStep + "replay-record":              "write recordrun; rotate; moved recordrun; replay-record recordrun",
@@ -101,6 +100,37 @@ func TestRareSequences(t *testing.T) {
 		done := tally{}
 		if err := play(t, parseSequence(t, text), done, nil); err != nil || done[count] == 0 || done[countAudited] == 0 && !strings.HasPrefix(count, countLimit) {
 			t.Errorf("%s: want %q: %v\n%s", text, count, err, done)
+		}
+	}
+}
+
+// TestThiefMeetsEachUser shows that the check for leaks works for each user. Random sequences can miss one.
+func TestThiefMeetsEachUser(t *testing.T) {
+	atlength.Only(t)
+	wrapCryptsetup(t)
+	for _, kind := range userKinds {
+		text := "write USER; shut-out; write USER; rotate; wait; moved USER; write USER"
+		if kind.withoutPolicy {
+			text = "write USER; handover USER; " + text
+		}
+		text = strings.ReplaceAll(text, "USER", kind.name)
+		done := tally{}
+		if err := play(t, parseSequence(t, text), done, nil); err != nil || done[countStolen+kind.name] == 0 || done[countHidden+kind.name] == 0 {
+			t.Errorf("%s: want an old entry that the thief reads, and a new one that it cannot read: %v\n%s", text, err, done)
+		}
+	}
+}
+
+func TestEachStepIsDrawn(t *testing.T) {
+	drawn := map[string]bool{}
+	for seed := range uint64(manySeeds) {
+		for _, step := range drawSequence(seed, *length) {
+			drawn[step.kind.name] = true
+		}
+	}
+	for _, kind := range stepKinds {
+		if kind.weight > 0 && !drawn[kind.name] {
+			t.Errorf("no sequence has the step %s", kind.name)
 		}
 	}
 }
@@ -207,16 +237,13 @@ func (c tally) String() string {
 
 // expectedCounts names what must have happened at least once. Otherwise the test could pass because everything is refused.
 func expectedCounts() []string {
-	names := []string{countStolen + allUsers, countHidden + allUsers, countRefusedRetirement, countSignedLoss, countClosedForNow}
+	names := []string{countStolen + allUsers, countHidden + allUsers, countRefusedRetirement, countSignedLoss}
 	names = append(names, countLostInEpoch, countDuringRepair, countRemedy+"an operators' statement")
 	if *seeds >= manySeeds {
 		names = append(names, countLostEpoch, countTampered+"appkey", countTampered+"recordrun", countRemedy+"a secret", countRemedy+"an accepted store",
 			countRemedy+"a move to the reported version")
 	}
 	for _, kind := range stepKinds {
-		if kind.weight > 0 && *seeds >= manySeeds {
-			names = append(names, countTried+kind.name)
-		}
 		if _, rare := rareSequences[countStep+kind.name]; !rare && (kind.weight > 2 || kind.weight > 0 && *seeds >= manySeeds) {
 			names = append(names, countStep+kind.name)
 		}
@@ -225,9 +252,6 @@ func expectedCounts() []string {
 		if *seeds >= 2*fewSeeds { // a limit can end a user's only sequence
 			names = append(names, countOpened+kind.name)
 		}
-		if *seeds >= manySeeds {
-			names = append(names, countStolen+kind.name, countHidden+kind.name)
-		}
 	}
 	return names
 }
@@ -235,7 +259,7 @@ func expectedCounts() []string {
 // fewSeeds give each user a sequence. A shorter run is for debugging, and does not check the counts.
 const fewSeeds = 34
 
-// manySeeds are enough to carry out the rare steps too, and for a thief to meet each user before and after a rotation.
+// manySeeds are enough to carry out the rare steps too.
 const manySeeds = 500
 
 // The names in a tally.
