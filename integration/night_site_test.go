@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"net/http"
+	"net/url"
 	"os/exec"
 	"path/filepath"
 	"slices"
@@ -47,6 +48,10 @@ func startNight(t *testing.T) *night {
 		var up struct{ Data struct{ Result []any } }
 		if err := getJSON(n.prometheus+"/api/v1/query?query=up==1", "", &up); err != nil || len(up.Data.Result) != len(n.admin) {
 			return fmt.Errorf("%d daemons answer Prometheus: %v", len(up.Data.Result), err)
+		}
+		const disks = "0 < claviger_node_disk_free_bytes <= claviger_node_disk_size_bytes"
+		if err := getJSON(n.prometheus+"/api/v1/query?query="+url.QueryEscape(disks), "", &up); err != nil || len(up.Data.Result) != 3 {
+			return fmt.Errorf("%d nodes report their free space: %v", len(up.Data.Result), err)
 		}
 		if v := n.look(t); len(v.alerts)+len(v.causes)+len(v.notReady) > 0 {
 			return fmt.Errorf("nothing has failed yet:\n%s", v)
@@ -137,7 +142,9 @@ func (n *night) look(t *testing.T) nightView {
 	if err := getJSON(n.prometheus+"/api/v1/alerts", "", &prometheus); err != nil {
 		t.Fatal(err)
 	}
-	v := nightView{prometheus.Data.Alerts, console.Waits, map[string]string{}}
+	// This alert reports the real disk of the machine that runs the test. TestAlerts covers its rule.
+	alerts := slices.DeleteFunc(prometheus.Data.Alerts, func(a nightAlert) bool { return a.Labels["alertname"] == "ClavigerDiskFillsUp" })
+	v := nightView{alerts, console.Waits, map[string]string{}}
 	for name := range n.admin {
 		if says := n.ask(name, "/readyz"); strings.HasPrefix(says, "not ready") {
 			v.notReady[name] = says

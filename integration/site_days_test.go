@@ -117,6 +117,14 @@ func (s *daemonSite) restored(t *testing.T) {
 	restore := s.server.Backup(t)
 	s.awaitReady(t)
 	s.await(t, "a call after the backup", func() bool { return add() == nil })
+	// A call may change only its project's store. A new project changes the hosts' store too, so that each host must notice the restore.
+	attempts := 0
+	s.await(t, "a deployment after the backup", func() bool {
+		attempts++
+		project := fmt.Sprint("after-backup-", attempts)
+		_, err := s.client(t, project, callsLedger).DeployWith(t.Context(), s.owner, project, []byte(callsLedger), 1, functions.Settings{})
+		return err == nil
+	})
 	restore()
 	d := s.newDay()
 	said := map[string]bool{}
