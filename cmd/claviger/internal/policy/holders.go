@@ -122,7 +122,7 @@ func WantedText(w *api.Wanted) string {
 	return text + map[string]string{
 		api.WantedMissing:  ", which the cluster does not have",
 		api.WantedRoot:     ", but the version has another root now",
-		api.WantedConflict: ", but the cluster has another version for this name, or none",
+		api.WantedConflict: ", but its data, its key record and the cluster do not agree on a version",
 	}[w.Reason]
 }
 
