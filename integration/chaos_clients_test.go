@@ -294,6 +294,11 @@ func (c *crowd) barrier(look func() error) error {
 	if err != nil {
 		return err
 	}
+	repeats, err := c.site.countInLogs("repeating a release whose outcome is unknown")
+	if err != nil {
+		return err
+	}
+	c.ledger.noteRepeats(repeats)
 	if err := c.ledger.window(size); err != nil {
 		return err
 	}

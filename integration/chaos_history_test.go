@@ -56,6 +56,7 @@ type ledger struct {
 	start   uint64    // size of the log when the window began
 	began   int64     // tick at which it did
 	over    int64     // see forgotten
+	repeats int       // see noteRepeats
 	done    []chaosOp // with an outcome
 	open    []int64   // calls of attempts without one that may still happen
 	sent    []mark    // when attempts were noted, in order
@@ -91,6 +92,16 @@ func (l *ledger) attempts(sent []int64) {
 	l.open = append(l.open, sent...)
 	l.sent = append(l.sent, mark{l.ticks.Load(), l.now()})
 	l.unknown += len(sent)
+}
+
+// noteRepeats takes the number of releases that nodes have repeated so far, unnoticed by their clients. Each one is another attempt
+// without an outcome, which may have begun at any time in this window.
+func (l *ledger) noteRepeats(total int) {
+	l.mu.Lock()
+	added := slices.Repeat([]int64{l.began}, total-l.repeats)
+	l.repeats = total
+	l.mu.Unlock()
+	l.attempts(added)
 }
 
 // add takes note of a call that has an outcome.
@@ -292,6 +303,18 @@ func TestLedgerForgets(t *testing.T) {
 				t.Errorf("after %d quiet windows and %v: %v", idle, wait, err)
 			}
 		}
+	}
+}
+
+func TestLedgerAllowsOneLeafForEachRepeat(t *testing.T) {
+	t.Parallel()
+	l := newLedger(5)
+	l.noteRepeats(2)
+	if err := l.window(7); err != nil {
+		t.Fatal(err)
+	}
+	if l.noteRepeats(2); l.window(8) == nil {
+		t.Error("two repeats explain three leaves")
 	}
 }
 

@@ -386,3 +386,16 @@ func (s *site) close() {
 func (slot *slotHome) setClock(offset time.Duration) error {
 	return os.WriteFile(slot.clock, fmt.Append(nil, int64(offset/time.Second)), 0o600)
 }
+
+// countInLogs counts a text in the logs of all boots. Unlike a metric, a log survives a kill.
+func (s *site) countInLogs(text string) (count int, err error) {
+	files, err := filepath.Glob(filepath.Join(s.dir, "logs", "*.log"))
+	for _, file := range files {
+		log, err := os.ReadFile(file)
+		if err != nil {
+			return 0, err
+		}
+		count += strings.Count(string(log), text)
+	}
+	return count, err
+}

@@ -33,7 +33,7 @@ type logPosition struct {
 	rejection error // set if Apply rejected the release
 }
 
-// decideRelease is decideWithRetry for a key, a secret or a certificate. It also decides again if the leader changed and the record
+// decideRelease is decideWithRetry for a key, a secret or a certificate. It also decides again if the leader was lost and the record
 // may or may not be committed. That is safe. At worst the log records a release that reached nobody, which also happens when a
 // reply is lost. Register steps, holds and statements are not repeated in this way, because the second result could hide the first.
 func decideRelease[T any](ctx context.Context, s *Service, decide func() (T, error)) (T, error) {
@@ -42,6 +42,8 @@ func decideRelease[T any](ctx context.Context, s *Service, decide func() (T, err
 			if decision, err := decide(); !errors.Is(err, ErrOutcomeUnknown) || round == maxDecisionAttempts {
 				return decision, err
 			}
+			// TestProcessChaos counts these lines. Warnings would be rate-limited.
+			s.logger.Info("repeating a release whose outcome is unknown; the transparency log may record it twice")
 		}
 	})
 }

@@ -44,7 +44,7 @@ type Peers struct {
 // Errors of a Store.
 var (
 	ErrNoQuorum = errors.New("kds: too few nodes answer")
-	// ErrOutcomeUnknown means that the leader changed while an entry was being committed. It matches ErrNoQuorum, although a new
+	// ErrOutcomeUnknown means that an entry's result was lost, usually together with the leader. It matches ErrNoQuorum, although a new
 	// leader may already exist.
 	ErrOutcomeUnknown = fmt.Errorf("%w, and the entry may have been committed", ErrNoQuorum)
 	// ErrBusy means that the store's limit of concurrent proposals is reached. Nothing was written.

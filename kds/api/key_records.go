@@ -33,7 +33,7 @@ type HoldStamp struct {
 const (
 	WantedMissing  = "missing"  // the cluster does not have the version
 	WantedRoot     = "root"     // the counter now uses another root
-	WantedConflict = "conflict" // the name's hold has another version, or is lost
+	WantedConflict = "conflict" // the data, its key record and the name's hold do not agree on a version
 )
 
 // Wanted is a key version that a workload needs and was refused.
