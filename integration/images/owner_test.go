@@ -205,9 +205,9 @@ func (g *guest) failedEarlyUnit() {
 	m := g.boot(hardware{name: "shop", image: g.image.raw, disks: []string{g.disk}, args: []string{"-kernel", g.image.efi, "-smbios", "type=1,product=failed-sysctl"}})
 	defer m.cutPower()
 	state := m.guestState()
-	state["console"] = m.console()
+	// The service was wanted, and systemd dropped its job without trying it. The console can miss that early message.
 	m.row("early unit", differs(state, "failed", "systemd-sysctl.service"), differs(state, "started", ""),
-		differs(state, "console", "(?s).*Dependency failed for plain.service.*"),
+		differs(state, "plain-service", "ActiveState=inactive ConditionTimestampMonotonic=0 Job= WantedBy=multi-user.target"),
 		differs(state, "early-units", ".*local-fs.target .*systemd-sysctl.service systemd-tmpfiles-setup.service.*"))
 }
 
