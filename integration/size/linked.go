@@ -14,29 +14,33 @@ import (
 
 const module = "github.com/claviger/claviger/"
 
-// linkedLines counts the code lines of a program's own packages, without the functions that the linker drops.
-func linkedLines(program string, files map[string]*source) (int, error) {
+// linkedSize measures a program's own packages, without the functions that the linker drops.
+func linkedSize(program string, files map[string]*source) (size, error) {
 	folder, err := os.MkdirTemp("", "claviger-size")
 	if err != nil {
-		return 0, err
+		return size{}, err
 	}
 	defer os.RemoveAll(folder)
 	binary := filepath.Join(folder, "program")
 	if _, err := goForLinux("build", "-buildvcs=false", "-o", binary, program); err != nil {
-		return 0, err
+		return size{}, err
 	}
 	compiled, err := compiledLines(binary)
 	if err != nil {
-		return 0, err
+		return size{}, err
 	}
 	imported, err := goForLinux("list", "-deps", "-f", `{{range .GoFiles}}{{$.ImportPath}}/{{.}}{{"\n"}}{{end}}`, program)
-	total := 0
+	if err != nil {
+		return size{}, err
+	}
+	var total size
 	for name := range strings.FieldsSeq(imported) {
 		if name, own := strings.CutPrefix(name, module); own && files[name] != nil {
-			total += files[name].linkedCode(compiled[name])
+			f := files[name]
+			total = total.plus(f.sizeWithout(f.droppedFunctions(compiled[name])))
 		}
 	}
-	return total, err
+	return total, nil
 }
 
 func goForLinux(args ...string) (string, error) {
@@ -49,21 +53,19 @@ func goForLinux(args ...string) (string, error) {
 	return string(out), nil
 }
 
-// linkedCode counts the code lines, without the functions of which no line was compiled.
-func (s *source) linkedCode(compiled map[int]bool) int {
-	total := len(s.code)
+// droppedFunctions returns the functions of which no line was compiled.
+func (s *source) droppedFunctions(compiled map[int]bool) []lineRange {
+	var dropped []lineRange
 	for _, function := range s.functions {
-		code, linked := 0, false
+		isLinked := false
 		for line := function.first; line <= function.last; line++ {
-			if linked = linked || compiled[line]; s.code[line] {
-				code++
-			}
+			isLinked = isLinked || compiled[line]
 		}
-		if !linked {
-			total -= code
+		if !isLinked {
+			dropped = append(dropped, function)
 		}
 	}
-	return total
+	return dropped
 }
 
 // compiledLines returns the lines that have machine code, by file. The debug data also has the lines of inlined functions.

@@ -1,22 +1,16 @@
-// Size prints how large the project is, and fails above the budget in budget.txt. Run it in the root of a checkout:
+// Size prints how large the product and the key node are, in code lines and in tokens. Run it in the root of a checkout:
 //
 //	go run ./integration/size
 //
-// A code line has more than comments and space. Package clauses, imports and generated files do not count. So a comment costs
-// nothing, and neither does splitting a file.
-//
-// A line "large NAME N" of the budget limits a large package to N code lines, or a large type to N methods.
+// A code line has more than comments and space. Package clauses, imports, semicolons and generated files do not count.
+// The figures have no limit.
 package main
 
 import (
 	"fmt"
 	"io"
-	"maps"
 	"os"
-	"slices"
 )
-
-const budgetFile = "integration/size/budget.txt"
 
 func main() {
 	if err := run(os.Stdout); err != nil {
@@ -26,25 +20,32 @@ func main() {
 }
 
 func run(out io.Writer) error {
-	text, err := os.ReadFile(budgetFile)
-	if err != nil {
+	if _, err := os.Stat("cmd/clavigerd"); err != nil {
 		return fmt.Errorf("run this in the root of a checkout: %w", err)
-	}
-	limits, err := parseBudget(string(text))
-	if err != nil {
-		return err
 	}
 	files, err := readSources(os.DirFS("."))
 	if err != nil {
 		return err
 	}
-	now := measureProduct(files)
-	if now.keyNode, err = linkedLines("./cmd/clavigerd", files); err != nil {
+	keyNode, err := linkedSize("./cmd/clavigerd", files)
+	if err != nil {
 		return err
 	}
-	fmt.Fprintf(out, "product   %7d code lines, budget %7d\nkey node  %7d code lines, budget %7d\n", now.product, limits.product, now.keyNode, limits.keyNode)
-	for _, name := range slices.Sorted(maps.Keys(now.large)) {
-		fmt.Fprintf(out, "large %s %d\n", name, now.large[name])
+	fmt.Fprintf(out, "product   %s\nkey node  %s\n", productSize(files), keyNode)
+	return nil
+}
+
+// size is an amount of code.
+type size struct{ lines, tokens int }
+
+func (s size) plus(other size) size { return size{s.lines + other.lines, s.tokens + other.tokens} }
+
+func (s size) String() string { return fmt.Sprintf("%7d code lines, %8d tokens", s.lines, s.tokens) }
+
+func productSize(files map[string]*source) size {
+	var total size
+	for _, f := range files {
+		total = total.plus(f.sizeWithout(nil))
 	}
-	return limits.check(now)
+	return total
 }

@@ -1,8 +1,6 @@
 package main
 
 import (
-	"fmt"
-	"strings"
 	"testing"
 	"testing/fstest"
 )
@@ -33,44 +31,14 @@ func TestOnlyCodeOfTheProductCounts(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got := measureProduct(files).product; got != 10 {
-		t.Errorf("two files of five code lines count as %d", got)
+	if got, want := productSize(files), (size{lines: 10, tokens: 2 * 24}); got != want {
+		t.Errorf("two files count as %v, want %v", got, want)
 	}
-	if dropped, kept := files["a/a.go"].linkedCode(nil), files["a/a.go"].linkedCode(map[int]bool{15: true}); dropped != 2 || kept != 5 {
-		t.Errorf("%d lines without the function, and %d with it", dropped, kept)
+	f := files["a/a.go"]
+	if got, want := f.sizeWithout(f.droppedFunctions(nil)), (size{lines: 2, tokens: 4}); got != want {
+		t.Errorf("without the function: %v, want %v", got, want)
 	}
-}
-
-func TestBudgetRefusesGrowth(t *testing.T) {
-	methods := "package a\n"
-	for i := range maxMethods + 1 {
-		methods += fmt.Sprintf("func (T) m%d() {}\n", i)
-	}
-	files, err := readSources(fstest.MapFS{"a/a.go": {Data: []byte(methods)}, "b/b.go": {Data: []byte("package b\nvar V int\n" + strings.Repeat("\n", maxPackageLines))}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	now := measureProduct(files)
-	now.keyNode = 7
-	const exact = "# a comment\nproduct 32\nkey-node 7\nlarge a.T 31\nlarge b 1\n"
-	for text, want := range map[string]string{
-		exact:                  "<nil>",
-		exact + "product 31":   "the product is 1 code lines above",
-		exact + "key-node 5":   "the key node is 2 code lines above",
-		exact + "large a.T 30": "a.T has grown to 31, above its ceiling of 30",
-		exact + "large b 0":    "b has grown to 1",
-		exact + "large b many": "invalid syntax",
-		exact + "large c":      "c is no longer large",
-		strings.Replace(exact, "large a.T 31", "", 1): "a.T has passed",
-		strings.Replace(exact, "large b 1", "", 1):    "b has passed",
-		exact + "products 40":                         "write product",
-	} {
-		budget, err := parseBudget(text)
-		if err == nil {
-			err = budget.check(now)
-		}
-		if !strings.Contains(fmt.Sprint(err), want) {
-			t.Errorf("%q: %v", text, err)
-		}
+	if dropped := f.droppedFunctions(map[int]bool{15: true}); len(dropped) != 0 {
+		t.Errorf("a function with a compiled line counts as dropped: %v", dropped)
 	}
 }

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"bytes"
 	"go/ast"
 	"go/parser"
 	"go/scanner"
@@ -14,11 +13,8 @@ import (
 
 // source is a Go file of the product.
 type source struct {
-	folder    string
-	lines     int
-	code      map[int]bool // by line number
+	tokens    map[int]int // the number of tokens that begin on each code line, by line number
 	functions []lineRange
-	receivers []string // the type of each method
 }
 
 type lineRange struct{ first, last int }
@@ -58,7 +54,7 @@ func readSources(root fs.FS) (map[string]*source, error) {
 }
 
 func newSource(file *token.File, syntax *ast.File, text []byte) *source {
-	s := &source{folder: path.Dir(file.Name()), lines: bytes.Count(text, []byte("\n")), code: map[int]bool{}}
+	s := &source{tokens: map[int]int{}}
 	afterImports := syntax.Name.End()
 	for _, declaration := range syntax.Decls {
 		if group, ok := declaration.(*ast.GenDecl); ok && group.Tok == token.IMPORT {
@@ -66,9 +62,6 @@ func newSource(file *token.File, syntax *ast.File, text []byte) *source {
 		}
 		if function, ok := declaration.(*ast.FuncDecl); ok {
 			s.functions = append(s.functions, lineRange{file.Line(function.Pos()), file.Line(function.End())})
-			if function.Recv != nil {
-				s.receivers = append(s.receivers, typeName(function.Recv.List[0].Type))
-			}
 		}
 	}
 	var tokens scanner.Scanner
@@ -82,18 +75,21 @@ func newSource(file *token.File, syntax *ast.File, text []byte) *source {
 			continue
 		}
 		first := file.Line(at)
-		for line := first; line <= first+strings.Count(literal, "\n"); line++ {
-			s.code[line] = true
+		s.tokens[first]++
+		for line := first + 1; line <= first+strings.Count(literal, "\n"); line++ {
+			s.tokens[line] = 0 // the rest of a raw string is code too
 		}
 	}
 }
 
-// typeName returns T for the receivers T, *T and *T[P].
-func typeName(receiver ast.Expr) string {
-	for node := range ast.Preorder(receiver) {
-		if name, ok := node.(*ast.Ident); ok {
-			return name.Name
+// sizeWithout returns the size of the code outside the omitted ranges.
+func (s *source) sizeWithout(omitted []lineRange) size {
+	var total size
+	for line, tokens := range s.tokens {
+		isOmitted := slices.ContainsFunc(omitted, func(r lineRange) bool { return r.first <= line && line <= r.last })
+		if !isOmitted {
+			total = total.plus(size{lines: 1, tokens: tokens})
 		}
 	}
-	return ""
+	return total
 }
