@@ -14,8 +14,8 @@ var ErrUnknownKernel = errors.New("policy: the evidence does not say which kerne
 // Of returns the constraint that exactly the code satisfies which made the evidence. Nothing is verified: the evidence has to be this process's own,
 // or one that somebody trusts for the moment.
 //
-// Keys of stored data hang on this text, so it never changes. It has [Constraint.Weaknesses] on AMD's machines and on Azure. For a policy or a
-// node policy, use [Recommended].
+// Keys of stored data hang on this text, so it never changes. It has [Constraint.Weaknesses] on TDX, on AMD's machines and on Azure.
+// For a policy or a node policy, use [Recommended].
 //
 // An SEV-SNP guest cannot tell whether its measurement covers its kernel: kernelHashes says so. Without that, and where a TD's registers or a VM's
 // PCRs measure nothing, the error is ErrUnknownKernel. A Nitro Enclave in debug mode has no constraint.
@@ -26,6 +26,7 @@ func Of(q *attest.Quote, kernelHashes bool) (Constraint, error) {
 // Recommended is [Of] for a new policy or node policy. On AMD's machines it also names the processor. On Azure it names PCR2, and leaves out
 // PCR7, which changes with the lists of Secure Boot. It demands STATELESS_TPM and BOUND_REPORT if the evidence satisfies them.
 // It names a TD's MRCONFIGID unless that is zero, because nothing else distinguishes pods that share a guest image.
+// It omits a TD's RTMR0, which the host chooses, and so has the weakness [ErrAnyACPI]. Add a value that you have computed or trust.
 // Later releases may name more, so never bind a key to this text.
 func Recommended(q *attest.Quote, kernelHashes bool) (Constraint, error) {
 	var more string

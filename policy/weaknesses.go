@@ -10,10 +10,13 @@ var (
 	ErrAnyProcessor = errors.New("it names no processor, so it accepts AMD's Milan, whose owner can forge reports of any code")
 	ErrAnyDriver    = errors.New("it lacks PCR2, so another VM on Azure can run a UEFI driver and imitate the other registers")
 	ErrAnyFirmware  = errors.New("its minimum firmware omits a processor that it accepts, so that processor passes with any firmware")
+	ErrAnyACPI      = errors.New("it lacks RTMR0, so the owner of any TDX machine can obtain its keys through code in the ACPI tables. " +
+		"Add the RTMR0 that 'claviger measure --machine-log' computes, or that 'claviger here --rtmr0' prints on a machine that you trust")
 )
 
-// Weaknesses returns the ways in which the constraint accepts more machines than it seems to: [ErrAnyProcessor], [ErrAnyDriver] and
-// [ErrAnyFirmware]. Tokens that say so, as AMDCPU:milan and FIRMWARE_ONLY_UNSAFE do, do not count.
+// Weaknesses returns the ways in which the constraint accepts more machines than it seems to: [ErrAnyProcessor], [ErrAnyDriver],
+// [ErrAnyACPI] and [ErrAnyFirmware]. Tokens that say so, as AMDCPU:milan and FIRMWARE_ONLY_UNSAFE do, do not count.
+// Later releases may report more weaknesses, so do not refuse a constraint for one that you do not know.
 func (c Constraint) Weaknesses() []error {
 	parsed, perr := read(c.canonical)
 	if perr != nil {
@@ -25,6 +28,10 @@ func (c Constraint) Weaknesses() []error {
 	}
 	if parsed.azure() && !parsed.given("PCR2") {
 		found = append(found, ErrAnyDriver)
+	}
+	measuresTDKernel := len(parsed.tds) > 0 && !parsed.azure() && !parsed.firmwareOnly
+	if measuresTDKernel && !parsed.given("RTMR0") {
+		found = append(found, ErrAnyACPI)
 	}
 	for name, product := range products {
 		_, compared := parsed.amdTCB[product]

@@ -18,12 +18,12 @@ func policyAllowCommand(s *cli.Streams) *cobra.Command {
 	var f StepFlags
 	cmd := &cobra.Command{
 		Use: "allow POLICY BUILD", Short: "Allow a build to obtain the policy's keys",
-		Long: `Proposes to add a build to the policy. BUILD is its measurements, as a refused workload logs them: C:<mrenclave> for SGX, or
-TD:<mrtd> RTMR1:<…> RTMR2:<…> for TDX. An AWS instance is NITROTPM:<pcr4> with NITROTPM_PCR2, _PCR8, _PCR9, _PCR11 and
+		Long: `Proposes to add a build to the policy. BUILD is its measurements, as 'claviger measure' prints them: C:<mrenclave> for SGX, or
+TD:<mrtd> RTMR0:<…> RTMR1:<…> RTMR2:<…> for TDX. An AWS instance is NITROTPM:<pcr4> with NITROTPM_PCR2, _PCR8, _PCR9, _PCR11 and
 _PCR12. A Nitro Enclave is NITRO:<pcr0> with NITRO_PCR1 and NITRO_PCR2; add NITRO_PCR3 to pin its parent's IAM role.
 
 Compare the measurements with a build that you trust. Other builds stay allowed until you run 'claviger policy revoke'.
-` + processorsHelp + HowToApprove,
+` + rtmr0Help + "\n" + processorsHelp + HowToApprove,
 		Example: `  claviger policy allow acme/orders C:4fe6… --cluster cluster.json
   claviger policy allow acme/orders C:4fe6… --cluster cluster.json --key ~/.ssh/id_ed25519`,
 		Args: cobra.MinimumNArgs(2),
@@ -57,9 +57,7 @@ func buildOf(s *cli.Streams, where, text string) (a govern.Alternative, err erro
 		a.SNP.Processors = []string{"genoa", "turin"}
 		fmt.Fprintf(s.Err, "%s names no processor, so the policy accepts Genoa and Turin, and NOT Milan. %s To accept it, add AMDCPU:milan.\n", where, MilanTrust)
 	}
-	for _, weakness := range a.Weaknesses() {
-		fmt.Fprintf(s.Err, "%s is weak: %v. Use the constraint that 'claviger here' or 'claviger measure' prints.\n", where, weakness)
-	}
+	warnIfWeak(s, where, a)
 	return a, nil
 }
 

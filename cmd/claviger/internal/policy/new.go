@@ -34,7 +34,7 @@ func policyNewCommand(s *cli.Streams) *cobra.Command {
 --signer, by signer, product and minimum security version); a TD by MRTD, RTMR1 and RTMR2; a NitroTPM instance by PCR 2, 4,
 8, 9, 11 and 12; a Nitro Enclave by PCR 0, 1 and 2, under any IAM role unless you add pcr3. The quote is not verified, so
 compare the measurements with a build that you trust. --allow takes measurements as logs and refusals print them.
-` + processorsHelp + `
+` + rtmr0Help + "\n" + processorsHelp + `
 
 --firmware-signer identifies a VM on Azure's AMD machines by its PCRs and by its paravisor's signer and minimum version.
 Paravisor updates then need no approval.
@@ -75,6 +75,7 @@ created.`,
 				if err != nil {
 					return err
 				}
+				warnIfWeak(s, "the build in "+name, a)
 				d.Allow = append(d.Allow, a)
 			}
 			if f.signer && !slices.ContainsFunc(d.Allow, func(a govern.Alternative) bool { return a.SGX != nil }) {
@@ -112,7 +113,7 @@ created.`,
 	flags.StringArrayVar(&f.certificates.DNS, "dns", nil, "DNS `name` in the policy's certificates; may be repeated")
 	flags.StringVar(&f.certificates.Lifetime, "certificate-lifetime", "", "`duration` of the policy's certificates, from 5s to 168h; default 24h")
 	flags.StringArrayVar(&f.quotes, "from-quote", nil, "`file` with a quote of code to allow; may be repeated")
-	flags.StringArrayVar(&f.builds, "allow", nil, "`build` to allow: C:<mrenclave>, TD:<mrtd> RTMR1:<…> RTMR2:<…>, or what 'claviger here' prints, such as NITROTPM:<pcr4> …; may be repeated")
+	flags.StringArrayVar(&f.builds, "allow", nil, "`build` to allow: C:<mrenclave>, TD:<mrtd> RTMR0:<…> RTMR1:<…> RTMR2:<…>, or what 'claviger here' prints, such as NITROTPM:<pcr4> …; may be repeated")
 	flags.BoolVar(&f.kernelHashes, "kernel-hashes", false, "the host adds the hashes of kernel, initial file system and command line to the measurements of SEV-SNP guests (QEMU: kernel-hashes=on)")
 	flags.BoolVar(&f.signer, "signer", false, "identify SGX enclaves by signer, product and security version")
 	flags.BoolVar(&f.firmwareSigner, "firmware-signer", false, "identify the paravisor of VMs on Azure's AMD machines by its signer and minimum version")

@@ -17,6 +17,8 @@ const MilanTrust = "The owner of any Milan machine can forge reports of any code
 
 const processorsHelp = `An AMD build without AMDCPU:<processor> is allowed on Genoa and Turin. Milan requires AMDCPU:milan.`
 
+const rtmr0Help = `A TDX build without RTMR0 is weak: the owner of any TDX machine can obtain the keys. 'claviger measure --help' explains how to get the value.`
+
 // OnMilan reports whether a constraint names Milan.
 func OnMilan(c policy.Constraint) bool {
 	return slices.Contains(strings.Fields(c.String()), "AMDCPU:milan")
@@ -37,13 +39,24 @@ func warnings(d *govern.Document) (says []string) {
 	return says
 }
 
+// warnIfWeak prints the weaknesses of a build that the user has named.
+func warnIfWeak(s *cli.Streams, where string, a govern.Alternative) {
+	for _, weakness := range a.Weaknesses() {
+		advice := ". Use the constraint that 'claviger here' or 'claviger measure' prints"
+		if errors.Is(weakness, policy.ErrAnyACPI) { // its text has the remedy
+			advice = ""
+		}
+		fmt.Fprintf(s.Err, "%s is weak: %v%s.\n", where, weakness, advice)
+	}
+}
+
 // pinsInitData reports whether an alternative could identify a pod. A hash of zeros matches every pod that has no init data.
 func pinsInitData(a govern.Alternative) bool {
 	return a.TDX != nil && strings.Trim(a.TDX.ConfigID, "0") != "" || a.SNP != nil && strings.Trim(a.SNP.HostData, "0") != ""
 }
 
-// checkNewBuilds refuses a weak alternative that is not in force yet. A missing PCR2 only gets a warning, because
-// programs of earlier releases name their build without it.
+// checkNewBuilds refuses a weak alternative that is not in force yet. A missing PCR2 or RTMR0 only gets a warning,
+// because released commands and programs name their build without them.
 func checkNewBuilds(inForce, proposed []govern.Alternative) error {
 	for i, a := range proposed {
 		if slices.ContainsFunc(inForce, func(old govern.Alternative) bool { return reflect.DeepEqual(old, a) }) {
@@ -51,7 +64,7 @@ func checkNewBuilds(inForce, proposed []govern.Alternative) error {
 		}
 		for _, weakness := range a.Weaknesses() {
 			switch {
-			case errors.Is(weakness, policy.ErrAnyDriver):
+			case errors.Is(weakness, policy.ErrAnyDriver), errors.Is(weakness, policy.ErrAnyACPI):
 			case errors.Is(weakness, policy.ErrAnyProcessor):
 				return cli.Usagef("alternative %d: %v. Write 'processors: [genoa, turin]', and add milan only if you accept that", i+1, weakness)
 			case errors.Is(weakness, policy.ErrAnyFirmware):

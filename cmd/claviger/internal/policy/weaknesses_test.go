@@ -54,10 +54,30 @@ func TestMilanIsSpelledOut(t *testing.T) {
 	}
 }
 
+func TestEntryWithoutRTMR0IsWeakButNotRefused(t *testing.T) {
+	t.Parallel()
+	for rtmr0, weak := range map[string]bool{"": true, " RTMR0:" + launch: false} {
+		var said bytes.Buffer
+		a, err := buildOf(&cli.Streams{Err: &said}, "BUILD", "TD:"+launch+" RTMR1:"+launch+" RTMR2:"+launch+rtmr0)
+		if err != nil {
+			t.Fatal(err)
+		}
+		d := &govern.Document{Allow: []govern.Alternative{a}}
+		if err := checkNewBuilds(nil, d.Allow); err != nil {
+			t.Errorf("%q is refused: %v", rtmr0, err)
+		}
+		for where, text := range map[string]string{"policy allow": said.String(), "the approvers' text": strings.Join(remarks(nil, d, 0), "\n")} {
+			if strings.Contains(text, "lacks RTMR0") != weak || strings.Contains(text, "--machine-log") != weak {
+				t.Errorf("%q: %s says %q", rtmr0, where, text)
+			}
+		}
+	}
+}
+
 func TestEntryWithoutInitDataBesidePodsIsWeak(t *testing.T) {
 	t.Parallel()
 	td := func(hash string) govern.Alternative {
-		return govern.Alternative{TDX: &govern.TDX{MRTD: launch, RTMR1: launch, RTMR2: launch, ConfigID: hash}}
+		return govern.Alternative{TDX: &govern.TDX{MRTD: launch, RTMR0: launch, RTMR1: launch, RTMR2: launch, ConfigID: hash}}
 	}
 	amd := func(hash string) govern.Alternative {
 		return govern.Alternative{SNP: &govern.SNP{Measurement: launch, KernelHashes: true, Processors: []string{"genoa"}, HostData: hash}}
