@@ -59,7 +59,7 @@ type App struct {
 
 func newApp(lifetime context.Context, cfg Config, end context.CancelCauseFunc) *App {
 	a := &App{Log: cfg.Logger, cfg: cfg, lifetime: lifetime, end: end}
-	a.maps = mapSet{app: a, cache: persist.NewCache(persist.DefaultCache), stores: map[string]*store{}}
+	a.maps = mapSet{app: a, cache: persist.NewCache(persist.DefaultCache), stores: map[string]*store{}, acceptanceLock: make(chan struct{}, 1)}
 	a.storeNames.app, a.migration.app = a, a
 	return a
 }

@@ -26,8 +26,8 @@ import (
 type keyHistory struct {
 	app *App
 
-	mu      sync.Mutex
-	applied map[string]uint64 // by map name: the register version of the last acceptance that was applied
+	// applied has the register version of the last acceptance that was applied, by map name. It is guarded by mapSet.acceptanceLock.
+	applied map[string]uint64
 
 	rolledBack sync.Map    // the names of the maps that did not open because they are outdated
 	gaveKey    atomic.Bool // App.Key has returned a key of the policy

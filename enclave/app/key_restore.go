@@ -68,8 +68,11 @@ func (h *keyHistory) applyAcceptance(ctx context.Context, mapName string, m *per
 	if err != nil || stats.AcceptedFrom == 0 || !h.app.policyKeys.Governed() {
 		return err
 	}
-	h.mu.Lock()
-	defer h.mu.Unlock()
+	unlock, err := h.app.maps.lockAcceptances(ctx, mapName, stats)
+	if err != nil {
+		return err
+	}
+	defer unlock()
 	if h.applied[mapName] != stats.Registered && h.app.policyKeys.Live().Newest > 1 {
 		err = h.restoreNames(ctx, mapName, stats)
 	}
@@ -87,32 +90,19 @@ func (h *keyHistory) restoreNames(ctx context.Context, accepted string, stats pe
 	if err != nil || len(held) == 0 {
 		return err
 	}
-	all := map[string]persist.Stats{accepted: stats}
-	var undecided error
-	err = h.forEachRegisteredMap(ctx, func(mapName string, state uint64) error {
-		if mapName == accepted {
-			return nil
-		}
-		switch other, err := h.app.maps.peekStats(ctx, mapName); {
-		case err == nil:
-			all[mapName] = other
-		case errors.Is(err, keylife.ErrDisabled):
-			return err
-		case errors.Is(err, persist.ErrRolledBack):
-			undecided = fmt.Errorf("the map %q shares its keys, so accept that map too, or restore its newest copy: %w", mapName, err)
-		case !errors.Is(err, persist.ErrNotFound): // it may be the newest copy
-			all[mapName] = persist.Stats{Registered: state}
-		}
-		return nil
-	})
-	if err == nil {
-		err = h.recordApproversChanges(ctx, held)
+	survey, err := h.surveyMaps(ctx, accepted, stats)
+	if err != nil {
+		return err
+	}
+	if err := h.recordApproversChanges(ctx, held); err != nil {
+		return err
 	}
 	var changed string
 	for i := 0; i < len(held) && err == nil; i++ {
 		name := held[i].Name
 		var differs bool
-		if differs, err = h.restoreName(ctx, name, accepted, all, undecided); differs && strings.HasPrefix(name, keyPrefix) {
+		differs, err = h.restoreName(ctx, name, accepted, survey.stats, survey.undecided)
+		if differs && strings.HasPrefix(name, keyPrefix) {
 			changed = name
 		}
 	}
@@ -120,12 +110,56 @@ func (h *keyHistory) restoreNames(ctx context.Context, accepted string, stats pe
 		err = fmt.Errorf("an accepted copy of the data needs a different version of %s than this process may be using", changed)
 		h.app.end(&mapStoppedError{accepted, err})
 	}
-	for mapName, stats := range all {
-		if err == nil && stats.AcceptedFrom > 0 {
+	if err != nil {
+		return err
+	}
+	for mapName, stats := range survey.stats {
+		if stats.AcceptedFrom > 0 {
 			h.applied[mapName] = stats.Registered
 		}
 	}
-	return err
+	return nil
+}
+
+// A mapSurvey has the states of all maps at the time of an acceptance.
+type mapSurvey struct {
+	stats     map[string]persist.Stats // by map name
+	undecided error                    // not nil if a map still waits for people to accept or replace it
+}
+
+// surveyMaps finds the state of each map. It fails if a state is unknown for a reason that can pass, such as an outage or a lock.
+func (h *keyHistory) surveyMaps(ctx context.Context, accepted string, stats persist.Stats) (mapSurvey, error) {
+	survey := mapSurvey{stats: map[string]persist.Stats{accepted: stats}}
+	err := h.forEachRegisteredMap(ctx, func(mapName string, state uint64) error {
+		if mapName == accepted {
+			return nil
+		}
+		other, err := h.app.maps.peekStats(ctx, mapName)
+		switch {
+		case err == nil:
+			survey.stats[mapName] = other
+		case errors.Is(err, persist.ErrRolledBack):
+			survey.undecided = fmt.Errorf("the map %q shares its keys, so it must open first: %w", mapName, err)
+		case errors.Is(err, persist.ErrNotFound):
+		case isUnreadableForGood(err): // people will replace this copy, possibly with the newest one
+			survey.stats[mapName] = persist.Stats{Registered: state}
+		default:
+			return fmt.Errorf("the map %q shares its keys, and its state cannot be read now: %w", mapName, err)
+		}
+		return nil
+	})
+	if err != nil {
+		return mapSurvey{}, err
+	}
+	return survey, nil
+}
+
+// isUnreadableForGood reports whether an error shows that this copy of a map will never open.
+func isUnreadableForGood(err error) bool {
+	if errors.Is(err, keylife.ErrDisabled) || errors.Is(err, persist.ErrLostRotation) { // the approvers can bring the key back
+		return false
+	}
+	return errors.Is(err, persist.ErrCorrupt) || errors.Is(err, persist.ErrWrongKey)
 }
 
 // restoreName gives a name the version that all maps need. If they disagree, App.Key refuses from then on. It reports whether any data needs
@@ -185,13 +219,48 @@ func (h *keyHistory) stateOfMap(ctx context.Context, changes []stores.Change, st
 		AtMove: slices.ContainsFunc(changes, func(c stores.Change) bool { return c.At == written })}
 }
 
-// peekStats returns the state of a map without opening it for the app.
+// lockAcceptances takes acceptanceLock for the goroutine that is opening a map. That goroutine has locked the map's files, and the present
+// holder of acceptanceLock may need the map's state. So lockAcceptances offers that state to peekStats while it waits.
+func (ms *mapSet) lockAcceptances(ctx context.Context, name string, stats persist.Stats) (unlock func(), err error) {
+	s, err := ms.getStore(name)
+	if err != nil {
+		return nil, err
+	}
+	for {
+		select {
+		case ms.acceptanceLock <- struct{}{}:
+			return func() { <-ms.acceptanceLock }, nil
+		case s.offeredStats <- stats:
+		case <-ctx.Done():
+			return nil, context.Cause(ctx)
+		}
+	}
+}
+
+// peekStats returns the state of a map without opening it for the app. If another goroutine is opening the map, peekStats waits for the
+// result, so the two never compete for the map's files. The caller holds acceptanceLock.
 func (ms *mapSet) peekStats(ctx context.Context, name string) (persist.Stats, error) {
-	var m *persist.Map
-	ms.updateUnlessClosed(func() { m = cmp.Or(ms.stores[name], &store{}).openMap })
-	if m != nil {
+	s, err := ms.getStore(name)
+	if err != nil {
+		return persist.Stats{}, err
+	}
+	select {
+	case stats := <-s.offeredStats:
+		return stats, nil
+	case <-s.opened: // the opener may keep openLock, and wait for the caller's map: see ledgerOf
+	case s.openLock <- struct{}{}:
+		defer func() { <-s.openLock }()
+	case <-ctx.Done():
+		return persist.Stats{}, context.Cause(ctx)
+	}
+	if m, _ := ms.openedParts(s); m != nil {
 		return m.Stats()
 	}
+	return ms.readClosedStats(ctx, name)
+}
+
+// readClosedStats opens a map read-only, and returns its state. The caller holds the store's openLock.
+func (ms *mapSet) readClosedStats(ctx context.Context, name string) (persist.Stats, error) {
 	if err := ms.app.storeNames.chooseStoreName(ctx, name); err != nil {
 		return persist.Stats{}, err
 	}
@@ -199,11 +268,16 @@ func (ms *mapSet) peekStats(ctx context.Context, name string) (persist.Stats, er
 	if err != nil {
 		return persist.Stats{}, err
 	}
-	if inFiles, _ := storeExists(ctx, o); !inFiles && ms.database() != nil {
+	inFiles, err := storeExists(ctx, o)
+	if err != nil {
+		return persist.Stats{}, err
+	}
+	if !inFiles && ms.database() != nil {
 		o = ms.withDatabase(o)
 	}
 	o.ReadOnly, o.Stopped, o.Group = true, nil, nil
-	if m, err = persist.Open(ctx, o); err != nil {
+	m, err := persist.Open(ctx, o)
+	if err != nil {
 		return persist.Stats{}, err
 	}
 	defer m.Close()

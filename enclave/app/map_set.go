@@ -22,6 +22,8 @@ type mapSet struct {
 	app         *App
 	cache       *persist.Cache
 	backupGroup persist.Group // lets a backup copy all maps in files at one moment
+	// acceptanceLock is held while an acceptance is applied, which concerns all maps. See lockAcceptances.
+	acceptanceLock chan struct{}
 
 	mu         sync.Mutex        // guards the rest
 	stores     map[string]*store // by name; nil once the app has ended
@@ -34,10 +36,12 @@ type mapSet struct {
 // A store is an open map, and the file system in it.
 type store struct {
 	// openLock is held while the map or the file system is opened. Opening asks the cluster, so each store has its own lock.
-	openLock   chan struct{}
-	openMap    *persist.Map // nil until it is open; guarded by mapSet.mu
-	fileSystem *files.FS    // guarded by mapSet.mu
-	givenToApp bool         // App.Map has returned the map; guarded by mapSet.mu
+	openLock     chan struct{}
+	opened       chan struct{}      // closed once openMap is set
+	offeredStats chan persist.Stats // the holder of openLock sends here while it waits for mapSet.acceptanceLock
+	openMap      *persist.Map       // nil until it is open; guarded by mapSet.mu
+	fileSystem   *files.FS          // guarded by mapSet.mu
+	givenToApp   bool               // App.Map has returned the map; guarded by mapSet.mu
 }
 
 // getMap implements App.Map.
@@ -104,21 +108,28 @@ func (ms *mapSet) getFileSystem(ctx context.Context, name string) (*files.FS, er
 	return disk, nil
 }
 
-// lockStore returns the store of a name, with its openLock held. The caller calls done to release the lock.
-func (ms *mapSet) lockStore(ctx context.Context, name string) (s *store, done func(), err error) {
-	if name != "" && !validName(name) || strings.HasSuffix(name, ms.app.storeNames.spareSuffix()) {
-		return nil, nil, fmt.Errorf("%w: a map name must have 1 to 64 characters from a-z, 0-9, - and _, not %.80q", ErrConfig, name)
+// getStore returns the store of a name, which may be closed.
+func (ms *mapSet) getStore(name string) (*store, error) {
+	if (name != "" && !validName(name)) || strings.HasSuffix(name, ms.app.storeNames.spareSuffix()) {
+		return nil, fmt.Errorf("%w: a map name must have 1 to 64 characters from a-z, 0-9, - and _, not %.80q", ErrConfig, name)
 	}
 	ms.mu.Lock()
+	defer ms.mu.Unlock()
 	if ms.stores == nil {
-		ms.mu.Unlock()
-		return nil, nil, persist.ErrClosed
+		return nil, persist.ErrClosed
 	}
-	if s = ms.stores[name]; s == nil {
-		s = &store{openLock: make(chan struct{}, 1)}
-		ms.stores[name] = s
+	if ms.stores[name] == nil {
+		ms.stores[name] = &store{openLock: make(chan struct{}, 1), opened: make(chan struct{}), offeredStats: make(chan persist.Stats)}
 	}
-	ms.mu.Unlock()
+	return ms.stores[name], nil
+}
+
+// lockStore returns the store of a name, with its openLock held. The caller calls done to release the lock.
+func (ms *mapSet) lockStore(ctx context.Context, name string) (s *store, done func(), err error) {
+	s, err = ms.getStore(name)
+	if err != nil {
+		return nil, nil, err
+	}
 	select {
 	case s.openLock <- struct{}{}:
 		return s, func() { <-s.openLock }, nil
@@ -139,6 +150,7 @@ func (ms *mapSet) openOnce(ctx context.Context, s *store, name string) (*persist
 	if !ms.updateUnlessClosed(func() { s.openMap = m }) {
 		return nil, errors.Join(persist.ErrClosed, m.Close())
 	}
+	close(s.opened)
 	return m, nil
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"testing"
+	"testing/synctest"
 
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
@@ -48,4 +49,45 @@ func TestStoresWaitForNoOther(t *testing.T) {
 	if _, err := a.Map(t.Context(), "late"); !errors.Is(err, persist.ErrClosed) {
 		t.Errorf("a store after the end: %v", err)
 	}
+}
+
+// Two goroutines open a map each, and the first applies an acceptance. It needs the state of the second map, whose files are locked.
+func TestAcceptanceGetsTheStateOfAMapThatIsBeingOpened(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		ctx := t.Context()
+		ms := &newApp(ctx, Config{}, nil).maps
+		_, doneOpening, err := ms.lockStore(ctx, "b")
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer doneOpening()
+		unlockFirst, err := ms.lockAcceptances(ctx, "a", persist.Stats{})
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		peeked := make(chan persist.Stats, 1)
+		go func() {
+			defer unlockFirst()
+			stats, err := ms.peekStats(ctx, "b")
+			if err != nil {
+				t.Error(err)
+			}
+			peeked <- stats
+		}()
+		synctest.Wait()
+		if len(peeked) > 0 {
+			t.Fatal("the acceptance did not wait for the goroutine that opens the other map")
+		}
+
+		unlockSecond, err := ms.lockAcceptances(ctx, "b", persist.Stats{Registered: 7, AcceptedFrom: 3})
+		if err != nil {
+			t.Fatal(err)
+		}
+		unlockSecond()
+		if stats := <-peeked; stats.Registered != 7 || stats.AcceptedFrom != 3 {
+			t.Errorf("the acceptance got the state %+v", stats)
+		}
+	})
 }

@@ -1,0 +1,51 @@
+package apptest
+
+import (
+	"errors"
+	"runtime"
+	"testing"
+
+	"github.com/claviger/claviger/enclave/persist"
+)
+
+// lockMap locks the files of a closed map, as another process does that has the map open.
+func (v *vault) lockMap(name string) (unlock func()) {
+	v.t.Helper()
+	for {
+		release, err := persist.Dir(v.machine.Dir()).Lock("vault-" + name + ".lock")
+		if errors.Is(err, persist.ErrLocked) { // the app's rotation is trying the map
+			runtime.Gosched()
+			continue
+		}
+		ok(v.t, err)
+		return func() { ok(v.t, release()) }
+	}
+}
+
+// People restore two maps and accept one. The other is locked at that moment, which says nothing about its state.
+func TestLockedMapDecidesNoAcceptance(t *testing.T) {
+	t.Parallel()
+	v, ctx := newVault(t, nil), t.Context()
+	keyOf(t, v.App, "db", "aes-256")
+	v.write("a", "b")
+	v.rotate()
+	before := v.snapshot("a", "b")
+	v.write("a", "b")
+	ok(t, v.App.MoveKey(ctx, "db", 2))
+	v.write("a", "b")
+	lastOfA, _ := v.register("a")
+	lastOfB, _ := v.register("b")
+	v.putBack(before, false)
+	v.restart("msg=ready")
+
+	unlock := v.lockMap("b")
+	v.accept("a", before.states["a"], lastOfA)
+	if _, err := v.App.Map(ctx, "a"); !errors.Is(err, persist.ErrLocked) {
+		t.Fatalf("the accepted map, beside a locked one: %v", err)
+	}
+	unlock()
+
+	v.accept("b", before.states["b"], lastOfB)
+	v.write("a", "b")
+	v.wantVersion("db", 1, "after both maps were accepted")
+}
