@@ -166,7 +166,7 @@ func (k *session) pin(ctx context.Context, n *keylife.Name, name string, program
 	case errors.Is(err, keylife.ErrConflict):
 		err = fmt.Errorf("%w. If the data was re-encrypted, start once with ',keep=VERSION', which updates the record", err)
 	case errors.Is(err, keylife.ErrAmbiguous):
-		err = fmt.Errorf("%w. The setting ',keep=VERSION' names the version of the data, and ',keep=%s' is right for a new name", err, versionText(n.Newest()))
+		err = fmt.Errorf("%w. A key with the setting version= needs no such decision", err)
 	case first && err == nil && v != n.Newest():
 		k.warn(fmt.Sprintf("key %s gets version %s, which was the newest before a recovery lost entries, and keeps it from now on.", name, versionText(v)))
 	case errors.Is(err, keylife.ErrNoRoom):

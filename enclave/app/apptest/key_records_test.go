@@ -102,6 +102,14 @@ func TestAppWithoutAMapAfterALostRotation(t *testing.T) {
 	v.policy.Rotate()
 	v.confirm()
 	v.wantRefusal("young", keylife.ErrAmbiguous, "with a lost hold and a rotation")
+	want := keylife.Candidates{Oldest: api.Version{Generation: 1, Counter: 1}, Newest: api.Version{Generation: 1, Counter: 2}}
+	reportsRange := func(w api.Wanted) bool {
+		got, ambiguous := keylife.ReportedCandidates(&w)
+		return ambiguous && got == want
+	}
+	if reports := reportsOf(t, v.policy); !slices.ContainsFunc(reports, reportsRange) {
+		t.Errorf("the approvers do not see the candidates: %+v", reports)
+	}
 	if v.moveByApprovers("young", 2, 0); !keyOf(t, v.App, "young", "aes-256").Equal(young) {
 		t.Error("another key after the approvers' answer")
 	}

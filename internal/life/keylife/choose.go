@@ -59,8 +59,8 @@ const (
 	RestoreHold               // a recovery has lost the hold's last change, and the record repeats it
 )
 
-// Choose selects the version of a key name, for every kind of workload. The first matching case applies. With an error, the version
-// is the one that the data most likely needs, for the report to the approvers.
+// Choose selects the version of a key name, for every kind of workload. The first matching case applies. With ErrConflict, the
+// version is the one that the data most likely needs, for the report to the approvers.
 func Choose(w *Workload, h *HoldView) (api.Version, Action, error) {
 	r := &w.Record
 	first, ambiguous := FirstVersion(w, h)
@@ -122,7 +122,7 @@ func safeWhileUnconfirmed(w *Workload, h *HoldView) bool {
 }
 
 // FirstVersion returns the version for a name that has no hold. If a recovery may have lost the hold, it returns the version from
-// before the loss, together with ErrAmbiguous if the name could have had another one.
+// before the loss, together with the error Candidates if the name could have had another one.
 func FirstVersion(w *Workload, h *HoldView) (api.Version, error) {
 	lost := h.Loss.To > 0 && (w.RecordsSince == 0 || w.RecordsSince > h.Loss.From)
 	switch {
@@ -138,7 +138,7 @@ func FirstVersion(w *Workload, h *HoldView) (api.Version, error) {
 	if oldest == newest || w.InCiphertext {
 		return oldest, nil
 	}
-	return oldest, fmt.Errorf("%w, and it could have been any from %d.%d to %d.%d", ErrAmbiguous, oldest.Generation, oldest.Counter, newest.Generation, newest.Counter)
+	return oldest, Candidates{Oldest: oldest, Newest: newest}
 }
 
 // FirstOfApp returns the initial version for an app's key name. The argument first comes from api.HoldReply.First.

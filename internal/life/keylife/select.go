@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/claviger/claviger/internal/remedy"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -26,12 +25,15 @@ func (n *Name) View() *HoldView {
 func (w *Workload) Select(ctx context.Context, n *Name) (api.Version, error) {
 	for range maxHoldWrites {
 		v, action, err := Choose(w, n.View())
+		candidates, ambiguous := errors.AsType[Candidates](err)
 		switch {
 		case n.Version().Counter == 0 && n.Waiting() != nil:
 			return api.Version{}, n.Waiting()
 		case errors.Is(err, ErrUnconfirmed):
 			w.Record.Report(ctx, n)
 			return api.Version{}, err
+		case ambiguous:
+			return api.Version{}, reportCandidates(ctx, n, candidates)
 		case err != nil:
 			return api.Version{}, reportRefusal(ctx, n, err, api.WantedConflict, v, w.Record.rootOf(v))
 		case v.Generation != api.FirstGeneration && !w.NewestGeneration:
@@ -65,14 +67,21 @@ func reportRefusal(ctx context.Context, n *Name, cause error, reason string, v a
 	if v.Counter > 0 { // if the report fails, the next attempt repeats it
 		_ = n.requestHold(ctx, api.HoldRequest{Report: &api.Wanted{Reason: reason, Generation: v.Generation, Counter: v.Counter, Root: root}})
 	}
-	var more string
-	if errors.Is(cause, ErrAmbiguous) {
-		more = ". If no key name was lost, 'claviger key moved POLICY build:lost' clears this error for all new names"
-	} else if errors.Is(cause, ErrConflict) {
-		more = fmt.Sprintf(", or to choose the version with 'claviger key moved POLICY %s'", remedy.Word("program:"+n.name))
-	}
-	return fmt.Errorf("%w. Ask the approvers to run 'claviger repair %s'%s", cause, policy, more)
+	return fmt.Errorf("%w. Ask the approvers to run 'claviger repair %s'", cause, policy)
 }
+
+// reportCandidates tells the approvers that the version of a name is ambiguous, and returns the refusal. Only the owner of the data
+// can tell which version it has, or that the name is new. So the refusal has no command that would decide this.
+func reportCandidates(ctx context.Context, n *Name, c Candidates) error {
+	policy, governed := strings.CutPrefix(n.keys.constraint, "POLICY:")
+	if !governed {
+		return fmt.Errorf("%w. %s", c, findVersionAdvice)
+	}
+	_ = n.requestHold(ctx, api.HoldRequest{Report: c.Report()}) // if the report fails, the next attempt repeats it
+	return fmt.Errorf("%w. %s. If the name is new, ask the approvers to run 'claviger repair %s', and to finish with its step --all-started", c, findVersionAdvice, policy)
+}
+
+const findVersionAdvice = "If data is encrypted with this key, try each version on a copy, as docs/reference/key-versions.md describes"
 
 // Report tells the approvers if a record needs another version than the hold has. They see that before they confirm the holds.
 func (r *Record) Report(ctx context.Context, n *Name) {

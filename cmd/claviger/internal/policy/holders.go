@@ -8,6 +8,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/internal/life/keylife"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
 )
@@ -115,6 +116,9 @@ func effectsOnHolders(ctx context.Context, v *connect.View, st *govern.Statement
 
 // WantedText says which version a refused workload needs, and why it did not get it.
 func WantedText(w *api.Wanted) string {
+	if candidates, ambiguous := keylife.ReportedCandidates(w); ambiguous {
+		return "a recovery may have lost its version, which could be " + candidates.Text()
+	}
 	text := fmt.Sprintf("it needs version %d.%d", w.Generation, w.Counter)
 	if !w.Root.IsZero() {
 		text += fmt.Sprintf(" of root %.16s", w.Root)
