@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 
 	"github.com/claviger/claviger/internal/durable"
 )
@@ -34,11 +35,19 @@ func (f Folder) Has(name string) bool {
 }
 
 // Open opens a file for reading. A link that appears after the check cannot lead out of the folder.
+//
+// EGo answers EBADF to every openat that is relative to an open directory, so there the file is opened by its path. That loses no
+// protection: an enclave's host resolves every path, and can answer with any file.
 func (f Folder) Open(name string) (*os.File, error) {
-	if _, err := f.Path(name); err != nil {
+	path, err := f.Path(name)
+	if err != nil {
 		return nil, err
 	}
-	return os.OpenInRoot(string(f), name)
+	file, err := os.OpenInRoot(string(f), name)
+	if errors.Is(err, syscall.EBADF) && filepath.IsLocal(name) {
+		return os.Open(path)
+	}
+	return file, err
 }
 
 // Read returns the first MaxMessage bytes of a file.

@@ -65,19 +65,52 @@ func (s *Settings) RoleOf(key string) door.Role { return s.keys.Load().roleOf(ke
 // Claimed reports whether the machine has an admin key.
 func (s *Settings) Claimed() bool { return s.keys.Load().hasAdmin() }
 
-// ReloadKeys reads the keys from the disk. If the disk fails, the earlier keys stay in force.
+// ReloadKeys reads the keys from the disk. If the disk fails, the earlier keys stay in force. At the first call there are none,
+// so a file that can be read counts even if the other cannot.
 func (s *Settings) ReloadKeys() {
 	s.reloading.Lock()
 	defer s.reloading.Unlock()
-	setup, setupErr := s.Folder.Read(door.SetupKeyFile)
-	access, accessErr := s.Folder.Read(door.AccessFile)
-	failed := func(err error) bool { return err != nil && !errors.Is(err, fs.ErrNotExist) }
-	if s.keys.CompareAndSwap(nil, &keyring{}) || !failed(setupErr) && !failed(accessErr) {
-		now := parseKeyring(setup, access)
-		if before := s.keys.Swap(now); now.setupErr != nil && before.setupErr == nil || now.accessErr != nil && before.accessErr == nil {
-			s.Log.Error("a file with management keys is malformed, and is ignored", door.SetupKeyFile, now.setupErr, door.AccessFile, now.accessErr)
-		}
+	setup, setupErr := s.readKeyFile(door.SetupKeyFile)
+	access, accessErr := s.readKeyFile(door.AccessFile)
+	readErr := errors.Join(setupErr, accessErr)
+	s.logKeyReadError(readErr)
+	first := s.keys.CompareAndSwap(nil, &keyring{})
+	if readErr != nil && !first {
+		return
 	}
+	now := parseKeyring(setup, access)
+	before := s.keys.Swap(now)
+	setupBroke := now.setupErr != nil && before.setupErr == nil
+	accessBroke := now.accessErr != nil && before.accessErr == nil
+	if setupBroke || accessBroke {
+		s.Log.Error("a file with management keys is malformed, and is ignored", door.SetupKeyFile, now.setupErr, door.AccessFile, now.accessErr)
+	}
+}
+
+// readKeyFile treats a missing file as an empty one.
+func (s *Settings) readKeyFile(name string) ([]byte, error) {
+	raw, err := s.Folder.Read(name)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	}
+	return raw, err
+}
+
+// logKeyReadError logs only changes, because the keys are read every second. The caller holds s.reloading.
+func (s *Settings) logKeyReadError(err error) {
+	reason := ""
+	if err != nil {
+		reason = err.Error()
+	}
+	if reason == s.keyReadError {
+		return
+	}
+	s.keyReadError = reason
+	if err == nil {
+		s.Log.Info("the management keys can be read again")
+		return
+	}
+	s.Log.Error("cannot read the management keys, so changes to them have no effect; check the disk and these files", "reason", reason)
 }
 
 // watchKeys notices files from an inbox disk, which is how a lost key is replaced without a restart.

@@ -37,6 +37,8 @@ type Settings struct {
 	reloading  sync.Mutex
 	keys       atomic.Pointer[keyring]
 	started    atomic.Pointer[map[string]api.ID]
+
+	keyReadError string // the last one that was logged; guarded by reloading
 }
 
 // Needs is what a configuration expects beside it.
