@@ -31,7 +31,7 @@ var (
 	crowdQuote     = flag.Duration("crowd.quote", 50*time.Millisecond, "how long the machines of nodes and apps take for a quote; a TDX guest needs 1s")
 )
 
-// enclaveThreads is how many threads an EGo enclave has for Go: its runtime ends the process when one more is needed.
+// enclaveThreads is how many threads an EGo enclave has for Go: when all are busy, further work waits for one of them.
 const enclaveThreads = 30
 
 // TestCrowd lets many apps, each on a machine of its own, ask a cluster for a key within a second, while strangers

@@ -268,8 +268,8 @@ func (d *Directory) issuerPath(ca string) string {
 	return filepath.Join(d.config.Path, "pck-"+ca+".pem")
 }
 
-// prune makes room for one more file by deleting the oldest bundles beyond the limit. Where directories cannot be listed
-// (inside EGo) there is no need: only requests that Intel answered reach the disk, and those are a few hundred.
+// prune makes room for one more file by deleting the oldest bundles beyond the limit. If the directory cannot be listed,
+// little is lost: only requests that Intel answered reach the disk, and those are a few hundred.
 func (d *Directory) prune(next string) {
 	if _, err := os.Stat(next); err == nil {
 		return

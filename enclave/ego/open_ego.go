@@ -16,8 +16,8 @@ const Built = true
 
 // Open returns the TEE of this process. It fails with ErrSimulation outside an
 // enclave and in EGo's simulation mode. On machines with many processors it lowers
-// GOMAXPROCS to threads.Running: an enclave has 30 threads, and EGo, which leaves
-// 28 of them to Go code, ends the process when one more is needed.
+// GOMAXPROCS to threads.Running: an enclave has 30 threads, of which EGo lets
+// 28 run Go code, and when all 30 are busy, further work waits for one of them.
 func Open() (*TEE, error) {
 	goruntime.GOMAXPROCS(min(goruntime.GOMAXPROCS(0), threads.Running))
 	return open(edgeless{})

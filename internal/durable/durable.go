@@ -5,7 +5,7 @@
 //
 // [Begin] is for a file that is written in steps, or whose disk should fail before other work begins.
 //
-// All of this works inside an EGo enclave, which has no symbolic links, cannot change modes and does not list directories.
+// All of this works inside an EGo enclave, which cannot make symbolic links, change modes or use paths relative to an open directory.
 package durable
 
 import (
@@ -214,7 +214,7 @@ func syncAll(dirs ...string) error {
 
 // SyncDir makes the names in a directory durable: files that were made, renamed or removed there.
 //
-// Some systems cannot do it: EGo refuses to open directories, some file systems refuse to sync them, Windows has no such call, and a
+// Some systems cannot do it: an enclave's runtime may refuse to open directories, some file systems refuse to sync them, Windows has no such call, and a
 // directory may be closed to readers. That is no error. A loss of power can then undo the last changes of names, but not harm a file.
 func SyncDir(dir string) error {
 	if runtime.GOOS == "windows" {

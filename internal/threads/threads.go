@@ -1,8 +1,8 @@
 // Package threads bounds how many threads wait for the host at a time.
 //
 // A system call on a file holds its thread until the disk answers, and Go makes
-// another thread for whatever else there is to do. In an EGo enclave that ends the
-// process, with all it knows: it has 30 threads for Go. So calls that may wait,
+// another thread for whatever else there is to do. An EGo enclave has 30 threads for
+// Go, and when all are held, all other work waits, even Raft's. So calls that may wait,
 // and whose number follows the number of callers, go through Hold. Connections
 // wait without a thread and need none of this.
 //

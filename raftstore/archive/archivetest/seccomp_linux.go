@@ -120,8 +120,8 @@ func NoMappedFiles() []Rule {
 	return []Rule{{Call: syscall.SYS_MMAP, Errno: syscall.EPERM, Arg: 4, Op: '!', Value: noFd}}
 }
 
-// Enclave is what EGo's runtime refuses to a process inside SGX: mapped files,
-// calls relative to an open directory, reading directories, links, and fallocate.
+// Enclave refuses what EGo's runtime refuses inside SGX: mapped files, calls relative to an open directory, symbolic links and
+// fallocate. It also refuses hard links and reading directories, which EGo allows and an archive must not need.
 func Enclave() []Rule {
 	rules := NoMappedFiles()
 	for _, c := range []uintptr{syscall.SYS_OPENAT, syscall.SYS_UNLINKAT, syscall.SYS_MKDIRAT, syscall.SYS_RENAMEAT, sysNewfstatat, syscall.SYS_FACCESSAT, syscall.SYS_FCHMODAT} {

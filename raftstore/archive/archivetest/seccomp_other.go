@@ -27,7 +27,7 @@ func opensFail(syscall.Errno) []Rule { return nil }
 // NoMappedFiles refuses to map a file and lets anonymous memory be mapped.
 func NoMappedFiles() []Rule { return nil }
 
-// Enclave is what EGo's runtime refuses to a process inside SGX.
+// Enclave refuses what EGo's runtime refuses inside SGX, and a little more.
 func Enclave() []Rule { return nil }
 
 // NoReading refuses to read from any descriptor.

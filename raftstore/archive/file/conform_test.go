@@ -51,8 +51,8 @@ func TestAdversary(t *testing.T) {
 }
 
 // TestInsideEnclave runs three stores on files in a process where the kernel
-// refuses what EGo refuses inside SGX (mapping a file, reading a directory, calls
-// relative to an open directory), and reading of any file besides.
+// refuses what EGo refuses inside SGX (mapping a file, calls relative to an open
+// directory), and reading of any file or directory besides.
 func TestInsideEnclave(t *testing.T) {
 	t.Parallel()
 	if dir, ok := archivetest.Child(); ok {

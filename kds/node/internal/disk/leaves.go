@@ -1,5 +1,5 @@
 // Package disk bounds a key node's use of its data disk. Leaves stores the newest leaves of the transparency log, and Reserve keeps
-// space for the archive. Neither lists a directory, because EGo cannot.
+// space for the archive. Neither lists a directory.
 package disk
 
 import (
