@@ -11,6 +11,9 @@
 //
 //   - System calls, with EGo's limits on their arguments: the table in calls_test.go, which names its sources. So files cannot be
 //     mapped, paths cannot be relative to an open directory, and there are no signals, pipes, symbolic links and child processes.
+//   - Answers that differ without an error, in answers_test.go: lstat follows links, statfs returns invented numbers, and resource
+//     limits can be set but have no effect. A guest keeps the limit on open files that deploy/README.md gives it.
+//   - Directories can be listed and removed with their contents. A Unix socket cannot be bound below a mount.
 //   - Threads: a guest that needs more than 30 is ended, and the test prints how many there were. EGo's Go is milder than stock Go:
 //     at 30 threads (EGOMAXTHREADS) work waits until one is free, and only threads that C code makes end the program. GOMAXPROCS
 //     is 28, as EGo sets it on hosts with many processors.
@@ -21,6 +24,9 @@
 // # What is not imitated
 //
 //   - The size of the enclave's heap. EGo takes all of a mapping from it at once, also what nobody touches.
+//   - EGo's os.RemoveAll, which works by path. For stock Go's, a guest may open directories and remove names relative to an open
+//     directory, which EGo refuses. TestNoCallsRelativeToADirectory makes sure that the product has no other use for that.
+//   - 'ego sign', and so MRENCLAVE.
 //   - Name lookups. EGo's C library makes them, and each holds a thread: the function host has four at a time.
 //   - What it costs to leave an enclave, and all that hardware does. Nothing here has run in an enclave.
 //

@@ -19,15 +19,22 @@ import (
 // borne are the calls that the product may try, that EGo lacks, and why it does well without.
 var borne = map[refusal]string{
 	{"pipe2", unix.ENOSYS}: "only a busy engine asks for a pipe. Without one, Go polls the network every 10 ms",
+	{"openat", unix.EBADF}: "door.Folder then opens the file by its path. TestNoCallsRelativeToADirectory looks for other callers",
 }
 
 var whole = flag.Bool("ego.whole", false, "recover the cluster at the end, too: it waits to be sure that nobody else lives")
 
-// TestCluster is the product under EGo's limits: three key nodes found a cluster, an app gets its key, a function host gets its own
-// and serves functions, a crowd comes, and what was killed comes back with its data. With -ego.whole one node of three then brings the
-// cluster back.
+// TestCluster is the product under EGo's limits, in both ways of running it.
 func TestCluster(t *testing.T) {
 	t.Parallel()
+	t.Run("managed", testManagedCluster)
+	t.Run("files", testClusterFromFiles)
+}
+
+// testClusterFromFiles configures the daemons through files: three key nodes found a cluster, an app gets its key, a function host gets its own
+// and serves functions, a crowd comes, and what was killed comes back with its data. With -ego.whole one node of three then brings the
+// cluster back.
+func testClusterFromFiles(t *testing.T) {
 	s := newSite(t)
 	nodes := map[string]*process{"a": s.found()}
 	for _, slot := range []string{"b", "c"} {

@@ -3,13 +3,16 @@
 package ego
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
 	"os"
 	"os/exec"
+	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"syscall"
@@ -23,7 +26,7 @@ import (
 )
 
 // maxThreads is what 'ego sign' gives an enclave (32), less the two that EGo keeps (_set_concurrency_limits in EGo's
-// src/enc.cpp). EGo ends a program that needs one more.
+// src/enc.cpp). EGo's Go then makes further work wait. Stock Go cannot, so the imitation ends a guest that needs one more.
 const maxThreads = 30
 
 // guest is a process that takes this package for EGo's runtime.
@@ -39,15 +42,35 @@ type guest struct {
 	mu            sync.Mutex
 	threads, most int
 	refused       map[refusal]int
-	fault         error // of the imitation, or what EGo would have ended the program for
-	clock         error // why the guest's clock is as fine as the host's
+	pretended     map[uint64]unix.Rlimit // the limits that the guest believes it has, by resource
+	fault         error                  // of the imitation, or why it has ended the guest
+	clock         error                  // why the guest's clock is as fine as the host's
 }
 
 // host is the machine below the enclave.
 type host struct {
-	enclave *sim.Enclave      // what the guest is on the simulator; nil: EGo's simulation mode
-	mounts  map[string]string // declared mounts: where in the enclave, and the host's directory
-	disk    time.Duration     // that it takes to make a file durable, during which the guest's thread waits
+	enclave   *sim.Enclave      // what the guest is on the simulator; nil: EGo's simulation mode
+	mounts    map[string]string // declared mounts: where in the enclave, and the host's directory
+	disk      time.Duration     // that it takes to make a file durable, during which the guest's thread waits
+	openFiles uint64            // the soft limit with which the host starts the enclave; zero: that of the guide
+}
+
+// guideOpenFiles returns the limit of the systemd unit in the SGX guide.
+func guideOpenFiles(t testing.TB) uint64 {
+	t.Helper()
+	guide, err := os.ReadFile("../../deploy/README.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	setting := regexp.MustCompile(`(?m)^LimitNOFILE=(\d+)$`).FindSubmatch(guide)
+	if setting == nil {
+		t.Fatal("deploy/README.md no longer raises the limit on open files, which a program in EGo cannot do itself")
+	}
+	limit, err := strconv.ParseUint(string(setting[1]), 10, 64)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return limit
 }
 
 // refusal is something that EGo does not do for a program.
@@ -65,7 +88,7 @@ var environment = []string{"GODEBUG=asyncpreemptoff=1", "GOMAXPROCS=28"}
 // launch starts a guest. Its standard output and error are those of cmd, whose path and arguments are the guest's.
 func launch(t testing.TB, cmd *exec.Cmd, h host) (*guest, error) {
 	t.Helper()
-	p := plan{Binary: cmd.Path, Args: cmd.Args[1:], Env: environment, Root: t.TempDir(), Mounts: h.mounts}
+	p := plan{Binary: cmd.Path, Args: cmd.Args[1:], Env: environment, Root: t.TempDir(), Mounts: h.mounts, OpenFiles: cmp.Or(h.openFiles, guideOpenFiles(t))}
 	raw, err := json.Marshal(p)
 	if err != nil {
 		return nil, err
@@ -86,7 +109,7 @@ func launch(t testing.TB, cmd *exec.Cmd, h host) (*guest, error) {
 	if err := errors.Join(cmd.Start(), theirs.Close()); err != nil {
 		return nil, err
 	}
-	g := &guest{cmd: cmd, host: h, over: make(chan struct{}), threads: 1, most: 1, refused: map[refusal]int{}}
+	g := &guest{cmd: cmd, host: h, over: make(chan struct{}), threads: 1, most: 1, refused: map[refusal]int{}, pretended: initialLimits()}
 	if g.listener, err = receive(ours); err != nil {
 		_ = cmd.Wait() // it has said why
 		return nil, err

@@ -29,6 +29,8 @@ type plan struct {
 	Env    []string
 	Root   string            // an empty directory, to mount the root on
 	Mounts map[string]string // declared mounts: where in the enclave, and the host's directory
+
+	OpenFiles uint64 // the soft limit, as far as the hard limit allows
 }
 
 // exitCannot is how the first program ends if it does not become the guest.
@@ -73,6 +75,9 @@ func become(raw string) error {
 	if err := changeRoot(p.Root, p.Mounts); err != nil {
 		return fmt.Errorf("no private root: %w", err)
 	}
+	if err := limitOpenFiles(p.OpenFiles); err != nil {
+		return err
+	}
 	signal.Ignore(unix.SIGPIPE) // as EGo's host does
 	args, err := syscall.SlicePtrFromStrings(append([]string{"guest"}, p.Args...))
 	if err != nil {
@@ -90,6 +95,15 @@ func become(raw string) error {
 	_, _, errno := unix.RawSyscall6(unix.SYS_EXECVEAT, uintptr(binary), uintptr(unsafe.Pointer(&empty[0])),
 		uintptr(unsafe.Pointer(&args[0])), uintptr(unsafe.Pointer(&env[0])), unix.AT_EMPTY_PATH, 0)
 	return fmt.Errorf("execveat: %w", errno)
+}
+
+func limitOpenFiles(soft uint64) error {
+	var limit unix.Rlimit
+	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &limit); err != nil {
+		return err
+	}
+	limit.Cur = min(soft, limit.Max)
+	return unix.Setrlimit(unix.RLIMIT_NOFILE, &limit)
 }
 
 // changeRoot makes an empty file system in memory, with the declared mounts, the root of this process.

@@ -6,7 +6,9 @@ import (
 	"bytes"
 	"errors"
 	"maps"
+	"os"
 	"os/exec"
+	"path/filepath"
 	"slices"
 	"strings"
 	"syscall"
@@ -24,7 +26,11 @@ func probe(t *testing.T, args ...string) (output string, r result, ended error) 
 	cmd := exec.Command(executable(t, "egoguest"), args...)
 	var out bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &out, &out
-	g, err := launch(t, cmd, host{mounts: map[string]string{"/data": t.TempDir()}})
+	data := t.TempDir()
+	if err := os.Symlink(".", filepath.Join(data, "link of the host")); err != nil {
+		t.Fatal(err)
+	}
+	g, err := launch(t, cmd, host{mounts: map[string]string{"/data": data}, openFiles: 64})
 	skipOrFail(t, err, out.String())
 	ended = cmd.Wait()
 	return out.String(), g.result(), ended
@@ -42,7 +48,9 @@ func TestLimitsBite(t *testing.T) {
 		"write, sync and rename": "", "list a directory": "", "mode by name": "", "time": "", "environment": "", "empty root": "",
 		"mode by descriptor": unix.ENOSYS.Error(), "map a file": unix.ENOSYS.Error(), "symbolic link": unix.ENOSYS.Error(),
 		"pipe": unix.ENOSYS.Error(), "child": unix.ENOSYS.Error(), "signal": unix.ENOSYS.Error(),
-		"below a descriptor": unix.EBADF.Error(), "remove a full directory": unix.EBADF.Error(),
+		"below a descriptor": unix.EBADF.Error(), "open below a descriptor": unix.EBADF.Error(), "remove a full directory": "",
+		"lstat follows links": "", "invented free space": "", "Unix socket": unix.ENOENT.Error(), "TLS roots": "",
+		"raise the limit on open files": "", "open many files": unix.EMFILE.Error(),
 	}
 	if r.clock != nil { // kernels may forbid to change the code of another process
 		t.Logf("SKIPPED: the clock is not coarse: %v", r.clock)

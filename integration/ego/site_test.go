@@ -56,6 +56,8 @@ type site struct {
 	listen  string // more addresses of nodes, in YAML
 	running []*process
 
+	managedCollateral string // the section for daemons with --setup, in YAML
+
 	threads int             // the most that one enclave had
 	refused map[refusal]int // by all enclaves that have ended
 }
@@ -82,7 +84,7 @@ func newSite(t *testing.T) *site {
 	server := httptest.NewServer(intel)
 	t.Cleanup(server.Close)
 	s.pccs = server.URL
-	base, mark, err := nodetest.Ports(1, 2, 3, 101, 102, 103, 201, 202, 203, 301, 302, 401, 402)
+	base, mark, err := nodetest.Ports(1, 2, 3, 101, 102, 103, 201, 202, 203, 301, 302, 304, 305, 401, 402, 403, 404)
 	if err != nil {
 		t.Fatal(err)
 	}

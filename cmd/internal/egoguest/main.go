@@ -13,12 +13,14 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/daemon"
 	"github.com/claviger/claviger/cmd/internal/fnd"
 	"github.com/claviger/claviger/cmd/internal/kdsd"
+	"github.com/claviger/claviger/internal/platform"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -39,22 +41,46 @@ func run(ctx context.Context, args, env []string, stdin io.Reader, stdout, stder
 		if err != nil {
 			return err
 		}
+		if begin.Setup {
+			open := kdsd.Hardware(file, root, api.ID{})
+			return kdsd.Setup(ctx, s, file, &begin, func(c *platform.Collateral, log *slog.Logger) (kdsd.Platform, error) {
+				return open(withoutIntel(c), log)
+			})
+		}
 		return kdsd.Start(ctx, s, file, root, api.ID{}, mode)
 	}, noCheck)
 	begin.Register(node.Flags())
 
 	cluster := ""
+	var managed fnd.SetupFlags
 	fn := daemon.Command(s, "fn CONFIG", "claviger-fn", "", "", func(ctx context.Context, file string) error {
 		root, err := readRoot(s, *rootFile)
 		if err != nil {
 			return err
 		}
+		if managed.Setup {
+			open := fnd.Hardware(file, root, cluster)
+			return fnd.Setup(ctx, s, file, managed.Management, func(c *platform.Collateral, log *slog.Logger) (fnd.Platform, error) {
+				return open(withoutIntel(c), log)
+			})
+		}
 		return fnd.Start(ctx, s, file, root, cluster)
 	}, noCheck)
+	managed.Register(fn.Flags())
 	fn.Flags().StringVar(&cluster, "cluster-id", "", "the `id` that a released binary has compiled in")
 
 	group.AddCommand(node, fn, probeCommand(s), askCommand(s), serveCommand(s), scriptCommand(s))
 	return cli.Run(ctx, group, s, args)
+}
+
+// withoutIntel keeps a machine that has no configuration yet from asking Intel's real service, as a released daemon would.
+func withoutIntel(c *platform.Collateral) *platform.Collateral {
+	if c == nil || c.URL != "" {
+		return c
+	}
+	offline := *c
+	offline.Offline = true
+	return &offline
 }
 
 // noCheck is for the released binaries.

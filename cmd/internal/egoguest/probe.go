@@ -3,9 +3,11 @@
 package main
 
 import (
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"os"
 	"path/filepath"
 	"runtime"
@@ -98,6 +100,13 @@ func attempts(out io.Writer, dir string) error {
 			_, err = root.Stat("file")
 			return err
 		}},
+		{"open below a descriptor", func() error { _, err := os.OpenInRoot(dir, "file"); return err }},
+		{"lstat follows links", func() error { return seemsDirectory(filepath.Join(dir, "link of the host")) }},
+		{"invented free space", func() error { return seemsHalfEmpty(dir) }},
+		{"Unix socket", func() error { _, err := net.Listen("unix", filepath.Join(dir, "socket")); return err }},
+		{"TLS roots", hasRoots},
+		{"raise the limit on open files", raiseOpenFiles},
+		{"open many files", func() error { return openMany(name) }},
 		{"remove a full directory", func() error {
 			return errors.Join(os.MkdirAll(filepath.Join(full, "a"), 0o700), os.WriteFile(filepath.Join(full, "a", "b"), nil, 0o600), os.RemoveAll(full))
 		}},
@@ -125,6 +134,69 @@ func attempts(out io.Writer, dir string) error {
 		if _, err := fmt.Fprintf(out, "%s: %v\n", a.name, a.do()); err != nil {
 			return err
 		}
+	}
+	return nil
+}
+
+func seemsDirectory(link string) error {
+	info, err := os.Lstat(link)
+	if err != nil {
+		return err
+	}
+	if !info.IsDir() {
+		return fmt.Errorf("its mode is %v", info.Mode())
+	}
+	return nil
+}
+
+func seemsHalfEmpty(dir string) error {
+	var stat syscall.Statfs_t
+	if err := syscall.Statfs(dir, &stat); err != nil {
+		return err
+	}
+	if stat.Blocks == 0 || stat.Bavail != stat.Blocks/2 {
+		return fmt.Errorf("%d of %d blocks are free", stat.Bavail, stat.Blocks)
+	}
+	return nil
+}
+
+// hasRoots looks for the TLS roots that the daemons have compiled in. The enclave has no files with any.
+func hasRoots() error {
+	roots, err := x509.SystemCertPool()
+	if err != nil {
+		return err
+	}
+	if roots.Equal(x509.NewCertPool()) {
+		return errors.New("there are none")
+	}
+	return nil
+}
+
+// manyFiles is more than the host allows a probe.
+const manyFiles = 200
+
+func raiseOpenFiles() error {
+	want := syscall.Rlimit{Cur: 2 * manyFiles, Max: 2 * manyFiles}
+	if err := syscall.Setrlimit(syscall.RLIMIT_NOFILE, &want); err != nil {
+		return err
+	}
+	var got syscall.Rlimit
+	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &got); err != nil {
+		return err
+	}
+	if got != want {
+		return fmt.Errorf("the limit is %+v", got)
+	}
+	return nil
+}
+
+func openMany(name string) error {
+	for range manyFiles {
+		file, err := os.Open(name)
+		if err != nil {
+			return err
+		}
+		defer file.Close()
 	}
 	return nil
 }

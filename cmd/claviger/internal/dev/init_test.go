@@ -1,7 +1,10 @@
 package dev
 
 import (
+	"encoding/json"
+	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -53,6 +56,52 @@ func TestNewAppNamesTheCommandsForItsHashes(t *testing.T) {
 	for _, command := range []string{"ego uniqueid notes ", "ego signerid notes "} {
 		if !slices.ContainsFunc(list, func(f files.New) bool { return f.Name == "README.md" && strings.Contains(f.Content, command) }) {
 			t.Errorf("README.md lacks %q; %v", command, err)
+		}
+	}
+}
+
+// 'ego sign' measures the program and each embedded file, so neither may depend on the folder or the machine of the build.
+func TestNewAppHasAReproducibleEnclave(t *testing.T) {
+	t.Parallel()
+	a := newApp{name: "notes"}
+	list, err := a.files()
+	if err != nil {
+		t.Fatal(err)
+	}
+	project := map[string]string{}
+	for _, f := range list {
+		project[f.Name] = f.Content
+	}
+	var enclave struct{ Files []struct{ Source string } }
+	if err := json.Unmarshal([]byte(project["enclave.json"]), &enclave); err != nil {
+		t.Fatal(err)
+	}
+	for _, f := range enclave.Files {
+		if project[f.Source] == "" {
+			t.Errorf("enclave.json embeds %s, which is not in the project", f.Source)
+		}
+	}
+	if !strings.Contains(project["roots_ego.go"], "x509roots/fallback") {
+		t.Error("the enclave has no TLS roots, so it cannot fetch collateral")
+	}
+
+	guides := map[string]string{"README.md": project["README.md"]}
+	for _, name := range []string{"docs/how-to/go-app.md", "deploy/README.md"} {
+		raw, err := os.ReadFile(filepath.Join("../../../..", name))
+		if err != nil {
+			t.Fatal(err)
+		}
+		guides[name] = string(raw)
+	}
+	for name, text := range guides {
+		builds := regexp.MustCompile(`ego-go build .*`).FindAllString(text, -1)
+		if len(builds) == 0 {
+			t.Errorf("%s has no build with EGo", name)
+		}
+		for _, build := range builds {
+			if !strings.Contains(build, " -trimpath -buildvcs=false ") {
+				t.Errorf("%s: this build depends on its folder: %s", name, build)
+			}
 		}
 	}
 }

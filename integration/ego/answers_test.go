@@ -1,0 +1,148 @@
+//go:build linux && amd64
+
+package ego
+
+import (
+	"bytes"
+	"encoding/binary"
+	"errors"
+	"fmt"
+
+	"golang.org/x/sys/unix"
+)
+
+// This file has the calls that EGo answers differently from Linux, without an error that would tell the program.
+
+// fill writes the result of a call into the guest's memory.
+func (g *guest) fill(address uint64, result any) answer {
+	raw, err := binary.Append(nil, binary.LittleEndian, result)
+	if err != nil {
+		g.end(err)
+		return answer{}
+	}
+	if err := g.memory.write(address, raw); err != nil {
+		return answer{errno: unix.EFAULT}
+	}
+	return answer{}
+}
+
+func (g *guest) prlimit(a arguments) answer   { return g.pretendLimit(a[1], a[2], a[3]) }
+func (g *guest) getrlimit(a arguments) answer { return g.pretendLimit(a[0], 0, a[1]) }
+func (g *guest) setrlimit(a arguments) answer { return g.pretendLimit(a[0], a[1], 0) }
+
+// pretendLimit reads and sets a limit that binds nobody, as edgelessrt's src/ertlibc/resource.cpp does. The process keeps the limits
+// with which its host started it. An address of zero means that the caller does not set, or does not read.
+func (g *guest) pretendLimit(resource, newAddress, oldAddress uint64) answer {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	old, known := g.pretended[resource]
+	if !known {
+		old = unix.Rlimit{Cur: unix.RLIM_INFINITY, Max: unix.RLIM_INFINITY}
+	}
+	if newAddress != 0 {
+		raw, err := g.memory.read(newAddress, 16)
+		if err != nil {
+			return answer{errno: unix.EFAULT}
+		}
+		g.pretended[resource] = unix.Rlimit{Cur: binary.LittleEndian.Uint64(raw), Max: binary.LittleEndian.Uint64(raw[8:])}
+	}
+	if oldAddress == 0 {
+		return answer{}
+	}
+	if err := errors.Join(g.memory.writeWord(oldAddress, old.Cur), g.memory.writeWord(oldAddress+8, old.Max)); err != nil {
+		return answer{errno: unix.EFAULT}
+	}
+	return answer{}
+}
+
+// initialLimits are what a program reads first. The stack's size is the imitation's own: glibc gives it to each thread.
+func initialLimits() map[uint64]unix.Rlimit {
+	return map[uint64]unix.Rlimit{
+		unix.RLIMIT_NOFILE: {Cur: 992, Max: 1 << 20},
+		unix.RLIMIT_STACK:  {Cur: 8 << 20, Max: 8 << 20},
+	}
+}
+
+// statfs describes the same half-empty file system for every path and descriptor, as edgelessrt's src/ertlibc/statfs.cpp does.
+func (g *guest) statfs(a arguments) answer {
+	const blocks = 20_000_000
+	return g.fill(a[1], unix.Statfs_t{Type: unix.RAMFS_MAGIC, Bsize: 4096, Frsize: 4096, Namelen: 255, Blocks: blocks, Bfree: blocks / 2, Bavail: blocks / 2})
+}
+
+func (g *guest) lstat(a arguments) answer { return g.statFollowingLinks(a[0], a[1]) }
+
+// fstatat gets the calls that are relative to an open directory, or that have flags.
+func (g *guest) fstatat(a arguments) answer {
+	if !fromRoot(0).allows(a) {
+		return g.refuse("newfstatat", unix.EBADF)
+	}
+	if !among(3, unix.AT_SYMLINK_NOFOLLOW).allows(a) {
+		return g.refuse("newfstatat", unix.EINVAL)
+	}
+	return g.statFollowingLinks(a[1], a[2])
+}
+
+// statFollowingLinks is EGo's lstat, which is the same as its stat. A guest's working directory is its root.
+func (g *guest) statFollowingLinks(pathAddress, resultAddress uint64) answer {
+	path, err := g.memory.readText(pathAddress)
+	if err != nil {
+		return answer{errno: unix.EFAULT}
+	}
+	root, err := unix.Open(fmt.Sprintf("/proc/%d/root", g.cmd.Process.Pid), unix.O_PATH|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return failure(err)
+	}
+	defer unix.Close(root)
+	file, err := unix.Openat2(root, path, &unix.OpenHow{Flags: unix.O_PATH | unix.O_CLOEXEC, Resolve: unix.RESOLVE_IN_ROOT})
+	if err != nil {
+		return failure(err)
+	}
+	defer unix.Close(file)
+	var stat unix.Stat_t
+	if err := unix.Fstat(file, &stat); err != nil {
+		return failure(err)
+	}
+	return g.fill(resultAddress, stat)
+}
+
+// failure passes the error of one of the supervisor's system calls on to the guest.
+func failure(err error) answer {
+	errno, ok := errors.AsType[unix.Errno](err)
+	if !ok {
+		errno = unix.EIO
+	}
+	return answer{errno: errno}
+}
+
+// readText reads a path, which ends with a zero byte.
+func (m *memory) readText(at uint64) (string, error) {
+	raw := make([]byte, unix.PathMax)
+	n, err := m.file.ReadAt(raw, int64(at)) // the mapping may end after the text
+	text, _, ended := bytes.Cut(raw[:n], []byte{0})
+	if !ended {
+		return "", errors.Join(errMemory, err)
+	}
+	return string(text), nil
+}
+
+// bind fails for a Unix socket with a path, because EGo hands that path to the host without translating it through the mounts.
+func (g *guest) bind(a arguments) answer {
+	address, err := g.memory.read(a[1], 3) // the family, and the first byte of a path
+	if err != nil {
+		return answer{errno: unix.EFAULT}
+	}
+	if binary.LittleEndian.Uint16(address) == unix.AF_UNIX && address[2] != 0 {
+		return g.refuse("bind of a Unix socket", unix.ENOENT)
+	}
+	return pass
+}
+
+// openatBelow gets the calls that are relative to an open directory, which EGo refuses. But os.RemoveAll works in EGo, whose Go removes
+// by path. The guest has stock Go, which descends by descriptors, so it may open directories in that way, and no files.
+func (g *guest) openatBelow(a arguments) answer {
+	const descends = unix.O_DIRECTORY | unix.O_NOFOLLOW
+	if a[2]&descends == descends {
+		return pass
+	}
+	return g.refuse("openat", unix.EBADF)
+}

@@ -1,0 +1,47 @@
+//go:build linux && amd64
+
+package ego
+
+import (
+	"os"
+	"os/exec"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/claviger/claviger/internal/testing/atlength"
+)
+
+// relativeCall matches Go's ways to use a path that is relative to an open directory.
+var relativeCall = regexp.MustCompile(`\bos\.Open(In)?Root\(|\.Readdir\(|\b(unix|syscall)\.(Open|Fstat|Mkdir|Unlink|Rename|Link|Symlink|Readlink|Fchmod|Fchown|Faccess)at2?\(`)
+
+// TestNoCallsRelativeToADirectory reads the sources of all that runs in an enclave, because a guest tries only the code that it reaches.
+func TestNoCallsRelativeToADirectory(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	const ownFiles = `{{if and .Module .Module.Main}}{{range .GoFiles}}{{$.Dir}}/{{.}}{{"\n"}}{{end}}{{end}}`
+	list := exec.CommandContext(t.Context(), "go", "list", "-deps", "-tags=ego", "-f", ownFiles, "./cmd/clavigerd", "./cmd/claviger-fn", "./enclave/app")
+	list.Dir, list.Stderr = "../..", os.Stderr
+	out, err := list.Output()
+	if err != nil {
+		t.Fatal(err)
+	}
+	fallbacks := 0
+	for line := range strings.Lines(string(out)) {
+		name := strings.TrimSuffix(line, "\n")
+		source, err := os.ReadFile(name)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, call := range relativeCall.FindAll(source, -1) {
+			if strings.HasSuffix(name, "/cmd/internal/door/folder.go") {
+				fallbacks++
+				continue
+			}
+			t.Errorf("%s calls %s…), which fails in EGo with EBADF: use a path, or fall back as door.Folder.Open does", name, call)
+		}
+	}
+	if fallbacks != 1 {
+		t.Errorf("found %d such calls in door.Folder, want the one in Open", fallbacks)
+	}
+}
