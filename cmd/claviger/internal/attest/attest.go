@@ -55,7 +55,7 @@ enclave put your challenge in its report data and pass --report-data.
 The exit code is 1 if the evidence was refused. The result is still printed and saved.`,
 		Example: `  claviger attest --cluster cluster.json --quote quote.bin --constraint "C:$MRENCLAVE" --token-out result.jwt
   claviger attest --sim tour/world.json --machine laptop --image orders --token-out result.jwt
-  claviger attest verify result.jwt --cluster cluster.json --constraint "C:$MRENCLAVE" --nonce "$NONCE"`,
+  claviger attest verify result.jwt --cluster cluster.json --constraint "C:$MRENCLAVE" --nonce "$NONCE" --report-data "$CHALLENGE"`,
 		Args: cli.NoCommand,
 		RunE: func(cmd *cobra.Command, _ []string) error { return f.run(cmd, s) },
 	}

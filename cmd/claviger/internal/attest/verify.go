@@ -40,9 +40,12 @@ func attestVerifyCommand(s *cli.Streams) *cobra.Command {
 input. The sender of a result may have chosen its nonce and constraint, so specify the ones that you expect. Use the
 --any flags only to inspect a result, never to make a trust decision.
 
+Anybody can submit a copy of a good quote. Only the report data ties the evidence to your challenge or connection, so the
+command warns if it accepts a result without --report-data.
+
 The exit code is 0 if the cluster affirms the evidence, and 1 if the result is forged, does not match or is not
 affirming. --allow-warning also accepts warnings, such as outdated firmware.`,
-		Example: `  claviger attest verify result.jwt --cluster cluster.json --constraint "C:$MRENCLAVE" --nonce "$NONCE"
+		Example: `  claviger attest verify result.jwt --cluster cluster.json --constraint "C:$MRENCLAVE" --nonce "$NONCE" --report-data "$CHALLENGE"
   claviger attest verify result.jwt --cluster cluster.json --any-constraint-unsafe --any-nonce-unsafe --json`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(_ *cobra.Command, args []string) error { return f.run(s, args[0]) },
@@ -106,11 +109,22 @@ func (f *tokenFlags) run(s *cli.Streams, name string) error {
 		writeResult(w, r)
 		cli.Rows{W: w}.Add("nonce", "%s", nonceText(r.Nonce))
 	})
-	if err != nil || a.Status == ear.Affirming || f.allowWarning && a.Status == ear.Warning {
+	if err != nil {
 		return err
 	}
-	return fmt.Errorf("%w: status %s", errStatusLow, a.Status)
+	accepted := a.Status == ear.Affirming || (f.allowWarning && a.Status == ear.Warning)
+	if !accepted {
+		return fmt.Errorf("%w: status %s", errStatusLow, a.Status)
+	}
+	// Report data that the requester demanded does not count, because the requester may have read it from the copied quote.
+	if f.want.ReportData == nil {
+		s.Notice(unboundWarning)
+	}
+	return nil
 }
+
+const unboundWarning = "warning: nothing binds this evidence to your request, so it may be a copy of another enclave's quote. " +
+	"Have the enclave put your challenge into its report data, and pass that with --report-data"
 
 // expect completes what the flags say and returns the instant to check for.
 func (f *tokenFlags) expect() (time.Time, error) {
@@ -150,33 +164,4 @@ func pinnedVerifier(cluster *connect.Flags) (*client.TokenVerifier, error) {
 		return nil, err
 	}
 	return client.NewTokenVerifier(file.ClusterID, file.Manifest, file.IdentityKey)
-}
-
-func attestKeysCommand(s *cli.Streams) *cobra.Command {
-	var cluster connect.Flags
-	var alg string
-	cmd := &cobra.Command{
-		Use: "jwks", Short: "Print the pinned cluster's key as a JWKS, for generic JWT libraries",
-		Long: `Prints the key that signs the cluster's attestation results, as a JSON Web Key Set. The key is read from the cluster
-file and verified offline against the cluster id. The nodes serve the same document at /.well-known/jwks.json.`,
-		Example: "  claviger attest jwks --cluster cluster.json >jwks.json",
-		Args:    cobra.NoArgs,
-		RunE: func(*cobra.Command, []string) error {
-			if err := api.CheckAlg(alg); err != nil {
-				return cli.Usagef("--alg: %w", err)
-			}
-			v, err := pinnedVerifier(&cluster)
-			if err != nil {
-				return err
-			}
-			set, err := v.KeySet().For(alg)
-			if err != nil {
-				return err
-			}
-			return s.PrintJSON(set)
-		},
-	}
-	cluster.RegisterOffline(s, cmd.Flags())
-	cmd.Flags().StringVar(&alg, "alg", "", "algorithm `name` in the key: EdDSA (default) or Ed25519, to match the results")
-	return cmd
 }

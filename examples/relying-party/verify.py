@@ -1,0 +1,27 @@
+from typing import Any
+
+import jwt
+
+
+def verify(token: str, *, jwks: dict[str, Any], issuer: str, constraint: str, nonce: str, report_data: bytes) -> dict[str, Any]:
+    """Returns the claims about the enclave. Raises jwt.PyJWTError unless the result is acceptable."""
+    result = jwt.decode(
+        token,
+        jwt.PyJWK(jwks["keys"][0]).key,
+        algorithms=["EdDSA"],
+        issuer=issuer,
+        leeway=60,  # seconds by which the clocks may differ
+        options={"require": ["exp", "eat_nonce", "ear_status", "submods"]},
+    )
+    (appraisal,) = result["submods"].values()
+    verdict = appraisal["ear_verifier_claims"]["github.com/claviger/verdict/v1"]
+    if verdict.get("constraint") != constraint:
+        raise jwt.InvalidTokenError("the result is not for our constraint")
+    if result["ear_status"] != "affirming":
+        raise jwt.InvalidTokenError("the status is not affirming")
+    if result["eat_nonce"] != nonce:
+        raise jwt.InvalidTokenError("the result is not for our nonce")
+    claims: dict[str, Any] = appraisal["ear_verifier_claims"]["github.com/claviger/claims/v1"]
+    if claims["report_data"] != report_data.hex():
+        raise jwt.InvalidTokenError("the quote does not have our report data")
+    return claims

@@ -1,0 +1,48 @@
+import { createLocalJWKSet, jwtVerify, type JSONWebKeySet } from 'jose';
+
+export interface Expected {
+	jwks: JSONWebKeySet;
+	issuer: string;
+	constraint: string;
+	nonce: string;
+	reportData: Uint8Array;
+}
+
+export type Claims = { report_data: string } & Record<string, unknown>;
+
+interface Result {
+	eat_nonce: string;
+	ear_status: string;
+	submods: Record<string, {
+		ear_verifier_claims: {
+			'github.com/claviger/verdict/v1': { constraint?: string };
+			'github.com/claviger/claims/v1'?: Claims;
+		};
+	}>;
+}
+
+/** Returns the claims about the enclave. Throws unless the result is acceptable. */
+export async function verify(token: string, expected: Expected): Promise<Claims> {
+	const { payload: result } = await jwtVerify<Result>(token, createLocalJWKSet(expected.jwks), {
+		algorithms: ['EdDSA'],
+		issuer: expected.issuer,
+		clockTolerance: 60, // seconds by which the clocks may differ
+		requiredClaims: ['exp', 'eat_nonce', 'ear_status', 'submods'],
+	});
+	const appraisal = Object.values(result.submods)[0]?.ear_verifier_claims;
+	if (appraisal?.['github.com/claviger/verdict/v1'].constraint !== expected.constraint) {
+		throw new Error('the result is not for our constraint');
+	}
+	if (result.ear_status !== 'affirming') {
+		throw new Error('the status is not affirming');
+	}
+	if (result.eat_nonce !== expected.nonce) {
+		throw new Error('the result is not for our nonce');
+	}
+	const claims = appraisal['github.com/claviger/claims/v1'];
+	const reportData = Array.from(expected.reportData, (byte) => byte.toString(16).padStart(2, '0')).join('');
+	if (claims?.report_data !== reportData) {
+		throw new Error('the quote does not have our report data');
+	}
+	return claims;
+}
