@@ -54,10 +54,10 @@ command again replaces the team's members and limit.` + howToSign,
 	return cmd
 }
 
-// ReadSSHKey reads a public key from a .pub file, or takes the text itself.
+// ReadSSHKey reads a new member's or approver's public key from a .pub file, or takes the text itself.
 func ReadSSHKey(s *cli.Streams, name string) (govern.Key, error) {
 	if key, err := govern.ParseKey(name); err == nil {
-		return key, nil
+		return key, CheckNewSSHKey(key)
 	}
 	raw, err := s.ReadText(name, 4<<10)
 	if err != nil {
@@ -65,6 +65,9 @@ func ReadSSHKey(s *cli.Streams, name string) (govern.Key, error) {
 	}
 	key, err := govern.ParseKey(string(raw))
 	if err != nil {
+		return govern.Key{}, cli.Usagef("%s: %w", name, err)
+	}
+	if err := CheckNewSSHKey(key); err != nil {
 		return govern.Key{}, cli.Usagef("%s: %w", name, err)
 	}
 	return key, nil

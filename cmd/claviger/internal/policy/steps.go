@@ -50,6 +50,9 @@ approvers.` + HowToApprove,
 func (f *StepFlags) propose(ctx context.Context, v *connect.View, d *govern.Document, id string, fresh bool) (*govern.Statement, []string, error) {
 	p, err := v.Client.Policy(ctx, cmp.Or(id, d.Policy))
 	if id == "" && errors.Is(err, &api.Problem{Code: api.CodeNotFound}) {
+		if err := checkNewSigners(nil, d); err != nil {
+			return nil, nil, err
+		}
 		st := &govern.Statement{Claviger: govern.Label, Kind: govern.Create, Cluster: v.Now.ClusterID, Document: d}
 		if fresh {
 			st.Epoch = v.Now.Epoch
@@ -82,6 +85,9 @@ func (f *StepFlags) propose(ctx context.Context, v *connect.View, d *govern.Docu
 	if err := checkNewBuilds(old.Allow, d.Allow); err != nil {
 		return nil, nil, err
 	}
+	if err := checkNewSigners(old, d); err != nil {
+		return nil, nil, err
+	}
 	if _, err := d.Follow(old, nil); err != nil {
 		return nil, nil, err
 	}
@@ -93,11 +99,34 @@ func (f *StepFlags) propose(ctx context.Context, v *connect.View, d *govern.Docu
 	return st, append(says, remarks(old, d, v.Now.Level)...), nil
 }
 
+// checkNewSigners refuses to add an approver or writer for whom anybody can sign. Old is nil for the first document. A key that is
+// in force already passes, because it must not prevent a revocation.
+func checkNewSigners(old, d *govern.Document) error {
+	var inForce []string
+	if old != nil {
+		inForce = slices.Concat(old.Approvers.Keys, old.Writers)
+	}
+	for _, text := range slices.Concat(d.Approvers.Keys, d.Writers) {
+		if slices.Contains(inForce, text) {
+			continue
+		}
+		key, err := govern.ParseKey(text)
+		if err != nil {
+			return err
+		}
+		if err := cluster.CheckNewSSHKey(key); err != nil {
+			return &cli.UsageError{Err: err}
+		}
+	}
+	return nil
+}
+
 // proposed is a statement that waits for approvals, as its approvers see it.
 type proposed struct {
 	*govern.Statement
 	text []byte
 	says []string
+	old  *govern.Document // in force
 }
 
 // findProposal returns the open statement with a hash, or the only one.
@@ -111,7 +140,8 @@ func findProposal(p *api.Policy, events []govern.Event, level uint64, hash strin
 		if err != nil {
 			return nil, err
 		}
-		return &proposed{st, text, explainProposal(st, govern.InForce(events), level)}, nil
+		old := govern.InForce(events)
+		return &proposed{st, text, explainProposal(st, old, level), old}, nil
 	}
 	switch {
 	case len(p.Open) == 0:
@@ -224,6 +254,11 @@ prevents the statement from being swapped.` + HowToApprove,
 				_, o, err := waiting(ctx, v, args[0], proposal)
 				if err != nil {
 					return nil, nil, err
+				}
+				if o.Document != nil {
+					if err := checkNewSigners(o.old, o.Document); err != nil {
+						return nil, nil, err
+					}
 				}
 				return o.Statement, o.says, nil
 			})

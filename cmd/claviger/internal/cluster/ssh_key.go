@@ -1,0 +1,28 @@
+package cluster
+
+import (
+	"crypto/ed25519"
+	"fmt"
+
+	"golang.org/x/crypto/ssh"
+
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/govern"
+)
+
+// CheckNewSSHKey refuses an Ed25519 key of small order. Parsers accept such a key, because stored policies must stay readable.
+func CheckNewSSHKey(key govern.Key) error {
+	parsed, err := ssh.ParsePublicKey(key.Wire)
+	if err != nil {
+		return err
+	}
+	plain, ok := parsed.(ssh.CryptoPublicKey)
+	if !ok {
+		return nil
+	}
+	point, isEd25519 := plain.CryptoPublicKey().(ed25519.PublicKey)
+	if isEd25519 && api.CheckSigningKeys(point) != nil {
+		return fmt.Errorf("anybody can sign for the key %s, because it has small order; make one with 'ssh-keygen -t ed25519'", key.Fingerprint())
+	}
+	return nil
+}
