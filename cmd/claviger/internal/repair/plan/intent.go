@@ -62,7 +62,7 @@ func (in *intent) apply(r *record) {
 			in.handovers[key.Name] = r
 		}
 	case govern.EnableKeys:
-		if repeats := in.enable.isLost() && in.disable.isLost() && in.disable.Epoch < r.Epoch; !repeats {
+		if !in.isRepeatedEnable(r) {
 			in.disable = nil
 		}
 		in.enable = r
@@ -75,6 +75,20 @@ func (in *intent) apply(r *record) {
 			in.retire = r
 		}
 	}
+}
+
+// isRepeatedEnable reports whether an enable is the first half of a repair, which the lost disable must still follow. A repair needs
+// an enable only to lower the disabled counter. Any other enable is a new decision.
+func (in *intent) isRepeatedEnable(r *record) bool {
+	if !in.enable.isLost() || !in.disable.isLost() || in.disable.Epoch >= r.Epoch {
+		return false
+	}
+	for earlier := r.parent; earlier != nil; earlier = earlier.parent {
+		if earlier.Kind == govern.DisableKeys {
+			return in.disable.Counter < earlier.Counter
+		}
+	}
+	return true // nobody remembers what was disabled, and keeping a version disabled can be undone
 }
 
 func (in *intent) applyChange(r *record) {

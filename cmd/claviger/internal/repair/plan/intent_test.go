@@ -78,6 +78,18 @@ func TestSecondLossKeepsABuildOut(t *testing.T) {
 	}
 }
 
+func TestEnableRepeatsOnlyWhatLowersTheDisabledCounter(t *testing.T) {
+	enable := govern.Statement{Kind: govern.EnableKeys}
+	for inCluster, stays := range map[uint64]bool{1: false, 2: true} {
+		lost := signed(1, "", govern.Statement{Kind: govern.DisableKeys, Counter: 1})
+		later := signed(2, "", enable)
+		later.parent = signed(2, "", govern.Statement{Kind: govern.DisableKeys, Counter: inCluster})
+		if got := fold([]*record{later.parent, signed(1, "", enable), lost, later}).disable == lost; got != stays {
+			t.Errorf("with version %d disabled in the cluster, the lost disable stays: %t", inCluster, got)
+		}
+	}
+}
+
 func TestRepeatedEnableKeepsTheLostDisable(t *testing.T) {
 	enable := govern.Statement{Kind: govern.EnableKeys}
 	disable := signed(1, "", govern.Statement{Kind: govern.DisableKeys, Counter: 1})
