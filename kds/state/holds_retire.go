@@ -87,7 +87,7 @@ func (d *data) checkRetirement(p *Policy, s *govern.Statement) error {
 		names = append(names[:maxHoldersInRefusal], fmt.Sprintf("%d more", len(names)-maxHoldersInRefusal))
 	}
 	if len(names) > 0 {
-		return fmt.Errorf("%w by %s. Move them to the newest version; 'claviger key retire --help' says how", ErrNeeded, strings.Join(names, ", "))
+		return fmt.Errorf("%w by %s. See 'claviger key retire --help' for what each kind of holder needs", ErrNeeded, strings.Join(names, ", "))
 	}
 	if !d.policyConfirmed(p) {
 		return fmt.Errorf("%w, possibly: a recovery has lost entries that may have recorded holders. Start all workloads of the policy, then confirm with 'claviger policy registers'", ErrNeeded)

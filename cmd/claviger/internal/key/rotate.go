@@ -19,6 +19,7 @@ import (
 // keyStep is a statement about a policy's keys that is being made.
 type keyStep struct {
 	*govern.Statement
+	ctx        context.Context
 	view       *connect.View
 	policy     *api.Policy
 	events     []govern.Event
@@ -35,7 +36,7 @@ func stepCommand(s *cli.Streams, f *policy.StepFlags, kind govern.Kind, cmd *cob
 			if err != nil {
 				return nil, nil, err
 			}
-			st := &keyStep{view: v, policy: &p, events: events, newestRoot: v.Now.Generation}
+			st := &keyStep{ctx: ctx, view: v, policy: &p, events: events, newestRoot: v.Now.Generation}
 			if st.Statement, err = f.Following(kind, &p); err != nil {
 				return nil, nil, err
 			}
@@ -61,8 +62,9 @@ func keyRotateCommand(s *cli.Streams) *cobra.Command {
 		Use: "rotate POLICY", Short: "Create a new version of a policy's keys",
 		Long: `Adds a key version to the policy. Earlier versions remain available until you run 'claviger key disable'.
 
-Apps and function hosts re-encrypt their stores automatically. For a disk, run 'claviger disk rekey'. A program keeps
-receiving its old version until 'claviger key moved'. 'claviger key inventory' shows which workloads still use old versions.
+Apps and function hosts re-encrypt their stores automatically. For a disk, run 'claviger disk rekey'. A program of 'claviger run'
+keeps its version until its setting names the new one, as in --key db=db.key,version=2,record=/srv/db/key-record.
+'claviger key inventory' shows which workloads still use old versions.
 
 The new version is derived from the newest root secret, unless a recovery has lost entries. The statement names the root.
 If a recovery has lost a rotation, use 'claviger repair', which finds the original root in your journal.
@@ -82,25 +84,66 @@ its workloads first. 'claviger key inventory' shows which root a refused workloa
 		if st.Counter <= st.policy.Counter {
 			return st.checkRootChange(holders, changeKeys)
 		}
-		// A cluster with only one root needs no generation, and older commands can then still read the statement.
-		if st.Generation > 0 || st.newestRoot == api.FirstGeneration {
-			return nil
+		st.remarks = append(st.remarks, fmt.Sprintf("programs of 'claviger run' keep their version; "+
+			"a program requests the new one with --key NAME=FILE,version=%d,record=PATH", st.Counter))
+		loss, err := policy.OpenLoss(st.ctx, st.view, st.policy.ID)
+		if err != nil {
+			return err
 		}
-		root := st.policy.RootOf(st.Counter)
-		if st.view.Now.Level >= state.LevelDisabling {
-			root = cmp.Or(f.LostRoot(st.view, st.policy), root)
-			st.Generation = root
+		if loss.To > 0 {
+			st.remarks = append(st.remarks, "WARNING: the repair after a recovery has not ended with --all-started. "+
+				"Until then, this rotation makes the cluster refuse new key names without version=, and new function projects without data")
 		}
-		if root < st.newestRoot {
-			st.remarks = append(st.remarks, fmt.Sprintf("it uses the root of generation %d, so that a lost rotation gives the same keys again. "+
-				"If none was lost, --generation %d takes the newest root", root, st.newestRoot))
-		}
-		return nil
+		return st.chooseRoot(&f, loss)
 	})
 	cmd.Flags().BoolVar(&changeKeys, "change-keys-unsafe", false, "give an existing version a newer root, although holders use its keys")
 	cmd.Flags().Uint64Var(&version.Generation, "generation", 0, "root `generation` of the new version; by default the cluster chooses")
 	cmd.Flags().Uint64Var(&version.Counter, "counter", 0, "with --generation: the `version` of a lost rotation that was repeated with the wrong root")
 	return cmd
+}
+
+// chooseRoot sets the root generation of a new version, unless a flag has set it.
+func (st *keyStep) chooseRoot(f *policy.StepFlags, loss api.Loss) error {
+	// A cluster with only one root needs no generation, and older commands can then still read the statement.
+	if st.Generation > 0 || st.newestRoot == api.FirstGeneration {
+		return nil
+	}
+	root, lostRoot := st.policy.RootOf(st.Counter), uint64(0)
+	if st.view.Now.Level >= state.LevelDisabling {
+		lostRoot = f.LostRoot(st.view, st.policy)
+		root = cmp.Or(lostRoot, root)
+		st.Generation = root
+	}
+	if lostRoot > 0 {
+		st.remarks = append(st.remarks, "it repeats the lost rotation in your journal, and gives the same keys again")
+		return nil
+	}
+	if err := st.checkRootIsKnown(f, loss); err != nil {
+		return err
+	}
+	if root < st.newestRoot {
+		st.remarks = append(st.remarks, fmt.Sprintf("it keeps a root from before the recovery. If the share holders have changed "+
+			"and no rotation was lost, --generation %d takes the newest root", st.newestRoot))
+	}
+	return nil
+}
+
+// checkRootIsKnown refuses to guess the root of a rotation that may be lost. If a recovery has discarded an epoch, the cluster
+// defaults to that epoch's root, although a lost rotation may have used an earlier one.
+func (st *keyStep) checkRootIsKnown(f *policy.StepFlags, loss api.Loss) error {
+	if loss.From == loss.To {
+		return nil
+	}
+	if f.JournalIsAhead(st.view, st.policy) { // that refusal follows, and says more
+		return nil
+	}
+	registers, err := st.view.Client.CountRegisters(st.ctx, api.RegisterCountRequest{Constraint: "POLICY:" + st.policy.ID.String()})
+	if err != nil || registers.Confirmed {
+		return err
+	}
+	return fmt.Errorf("nothing was signed: the cluster was recovered more than once, so a lost rotation to version %d may have used any root up to generation %d.\n"+
+		"Run 'claviger repair', which finds the root in the approvers' journals, and rotate after its confirmation. "+
+		"If you know the root, specify it with --generation", st.Counter, loss.To)
 }
 
 // checkRootChange names the holders of a version that gets another root. After a change to an older root, workloads can still
@@ -200,10 +243,12 @@ The cluster refuses while a holder still needs these keys. 'claviger key invento
   store     a store of an app or function host, which is re-encrypted automatically while it runs
   disk      an encrypted disk: run 'claviger disk rekey'
   program   a key from 'run', 'credentials' or your code: re-encrypt its data, then run 'claviger key moved'
+            a key whose name begins with functions/ cannot move: keep its version, or delete the project
   named     a version that a program requested explicitly: proceed as for program
   asked     a workload that was refused a disabled version: enable the version, then proceed as for program
   handover  a key that awaits 'claviger key handover'
   build     workloads that the cluster cannot list: update and restart all, check the inventory, then run 'claviger key moved'
+            for build:lost, which a recovery adds, finish 'claviger repair' with --all-started
 
 Use --gone for a holder that no longer exists.`,
 		Example: `  claviger key retire acme/orders --counter 1 --cluster cluster.json --key ~/.ssh/id_ed25519

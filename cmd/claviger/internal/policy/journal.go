@@ -56,6 +56,12 @@ func (f *StepFlags) LostRoot(v *connect.View, p *api.Policy) uint64 {
 	return 0
 }
 
+// JournalIsAhead reports whether the journals of the keys have statements that the policy lacks.
+func (f *StepFlags) JournalIsAhead(v *connect.View, p *api.Policy) bool {
+	lacks := missing(f.cluster.Streams, v, journal.Paths(f.keys...), p)
+	return len(lacks.Steps)+len(lacks.Tasks) > 0
+}
+
 // CheckDocument refuses while the journals of keys have a lost revocation.
 func CheckDocument(s *cli.Streams, v *connect.View, keys []string, p *api.Policy) error {
 	if slices.ContainsFunc(missing(s, v, journal.Paths(keys...), p).Steps, plan.Step.Revokes) {

@@ -129,6 +129,9 @@ func (f *StepFlags) Run(cmd *cobra.Command, s *cli.Streams, make func(context.Co
 	if err != nil {
 		return err
 	}
+	if err := f.checkFunctionKeys(cmd.Context(), s, st); err != nil {
+		return err
+	}
 	text, err := st.Marshal()
 	if err != nil {
 		return err

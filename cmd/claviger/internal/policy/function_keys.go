@@ -1,0 +1,68 @@
+package policy
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/govern"
+)
+
+// functionKeysIn returns the keys of function projects that a statement moves anew.
+func functionKeysIn(st *govern.Statement) (names []string) {
+	if st.Kind != govern.MoveHolders || st.Repeats > 0 {
+		return nil
+	}
+	for holder := range strings.FieldsSeq(st.Holders) {
+		name, isProgram := strings.CutPrefix(holder, api.HolderProgram+":")
+		ofFunctions := strings.HasPrefix(name, "functions/project/") || strings.HasPrefix(name, "functions/code/")
+		if isProgram && ofFunctions {
+			names = append(names, name)
+		}
+	}
+	return names
+}
+
+// CheckFunctionKeys refuses to move a key of a function project, unless the move answers a report about that key or undoes an
+// earlier move. Function hosts keep copies of these keys, so a host that has one and a host that derives it would disagree. The
+// cluster has the same rule, but suspends it after a loss.
+func CheckFunctionKeys(st *govern.Statement, holders []api.PolicyHolder) error {
+	for _, name := range functionKeysIn(st) {
+		justifiesMove := func(h api.PolicyHolder) bool {
+			if h.Kind == api.HolderProgram {
+				return h.Name == name && h.MovedFrom == st.Counter
+			}
+			return h.Wanted != nil && RefusedKeyName(&h) == name
+		}
+		if !slices.ContainsFunc(holders, justifiesMove) {
+			return fmt.Errorf("nothing was signed: program:%s is a function key, and cannot change its version because function hosts keep copies.\n"+
+				"Keep its version enabled while the project is in use. If a recovery has lost an earlier move, 'claviger repair' repeats it", name)
+		}
+	}
+	return nil
+}
+
+// RefusedKeyName returns the name of the key that a holder of the kind api.HolderAsked was refused.
+func RefusedKeyName(h *api.PolicyHolder) string {
+	return h.Name[:max(0, strings.LastIndexByte(h.Name, '@'))]
+}
+
+// checkFunctionKeys is CheckFunctionKeys with the holders of the cluster. Only an approver's key can read those.
+func (f *StepFlags) checkFunctionKeys(ctx context.Context, s *cli.Streams, st *govern.Statement) error {
+	if len(functionKeysIn(st)) == 0 {
+		return nil
+	}
+	if !f.Signs() {
+		s.Notice("warning: moving a function key can give its project two different keys, because function hosts keep copies. " +
+			"Sign this only if a function host was refused that key. With --key, the command checks that")
+		return nil
+	}
+	holders, err := f.Holders(ctx, st.Policy.String())
+	if err != nil {
+		return err
+	}
+	return CheckFunctionKeys(st, holders)
+}
