@@ -54,7 +54,7 @@ func TestBadJournalSignsNothing(t *testing.T) {
 		s.expect(2, "repair acme/shop --key bob", "--out")
 		s.expect(2, "repair acme/shop --key bob --out bob.journal", "choose another name")
 		s.expect(2, "repair acme/shop --skip 0123456789abcdef"+both, "no journal has a statement")
-		s.expect(2, "repair acme/shop --move program:db=2"+both, "program:db=1.2")
+		s.expect(2, "repair acme/shop --move program:db=1.0"+both, "program:db=2")
 		s.expect(1, "policy show acme/shop")
 
 		clitest.Write(s.t, "alice.journal", good[:100])
@@ -95,7 +95,7 @@ func TestUnusableJournalOnlyWarns(t *testing.T) {
 		clitest.Write(s.t, "alice.journal", "garbage")
 		check(os.Mkdir("bob.journal", 0o700))
 		s.run(s.allow("new")+both, "warning: the journal was not written", "warning: the journal is incomplete", "applied")
-		s.run("key rotate acme/shop"+both, "applied")
+		s.run("key rotate acme/shop --generation 2"+both, "applied")
 	})
 }
 

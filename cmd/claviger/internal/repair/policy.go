@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
@@ -26,9 +27,14 @@ func (c *command) repairPolicy(ctx context.Context, h *plan.History) error {
 		return err
 	}
 	p := c.askQuestions(h)
+	c.threshold = int(p.Document.Approvers.Threshold)
+	if err := c.measureCoverage(&p.Document.Approvers); err != nil {
+		return err
+	}
+	c.report.UnreadJournals, c.report.seesEverything = c.coverage.unread(), c.coverage.seesEverything()
 	c.addTasks(append(p.Tasks, c.reportedRefusals(h.Policy, p)...)...)
 	c.report.Questions = describeSteps(p.Questions)
-	steps, err := c.completeChain(p)
+	steps, err := c.completeChain(h.Policy, p)
 	if err != nil {
 		return err
 	}
@@ -52,7 +58,7 @@ func (c *command) repairPolicy(ctx context.Context, h *plan.History) error {
 			return err
 		}
 	}
-	c.report.conclude(c.signs(), c.options.Usage != nil || !h.Exists)
+	c.conclude(c.options.Usage != nil || !h.Exists)
 	return nil
 }
 
@@ -62,13 +68,14 @@ func (c *command) inspect(ctx context.Context, h *plan.History) error {
 		c.addLostSecrets(h, nil)
 		return nil
 	}
-	if err := c.cluster.Believe(ctx, c.countRegisters); err != nil || len(c.keys) == 0 {
+	if err := c.cluster.Believe(ctx, c.readProgress); err != nil || len(c.keys) == 0 {
 		return err
 	}
 	reader := policy.Reader{Streams: c.s, Cluster: c.cluster, Key: c.keys[0]}
 	usage, err := reader.Usage(ctx, h.Policy, h.Plan(c.options).Document)
 	if err == nil {
 		c.options.Usage = usage.Usage
+		c.report.AwaitsAllStarted = c.report.AwaitsAllStarted || slices.ContainsFunc(usage.Holders, isLostHolders) // nodes of 0.9.0 describe no loss
 	} else if !journal.IsRefusal(err) { // a writer may list secrets, but not holders
 		return err
 	}
@@ -96,38 +103,103 @@ func (c *command) addLostSecrets(h *plan.History, stored []api.SecretInfo) {
 	}
 }
 
-func (c *command) countRegisters(ctx context.Context, v *connect.View) error {
+func isLostHolders(h api.PolicyHolder) bool { return h.Kind+":"+h.Name == plan.LostHolders }
+
+// readProgress asks which of the confirmation and --all-started are still missing.
+func (c *command) readProgress(ctx context.Context, v *connect.View) error {
 	n, err := v.Client.CountRegisters(ctx, api.RegisterCountRequest{Constraint: "POLICY:" + c.report.Policy.String()})
+	if err != nil {
+		return connect.Unreached(err)
+	}
 	c.report.Unconfirmed, c.report.UnopenedStores = !n.Confirmed, n.Unconfirmed
-	return connect.Unreached(err)
+	if c.loss, err = policy.OpenLoss(ctx, v, c.report.Policy); err != nil {
+		return err
+	}
+	ended := slices.ContainsFunc(c.report.Steps, func(s stepReport) bool { return s.Done && s.endsRepair })
+	c.report.AwaitsAllStarted = c.loss.To > 0 || (c.report.AwaitsAllStarted && !ended)
+	return nil
 }
 
 // completeChain adds the statements that only flags ask for. The confirmation is never implicit: a second approver who runs the
 // first repair a moment too late must not confirm by accident.
-func (c *command) completeChain(p *plan.Plan) ([]plan.Step, error) {
+func (c *command) completeChain(now *api.Policy, p *plan.Plan) ([]plan.Step, error) {
 	steps := p.Steps
-	for _, move := range c.moves {
-		at := strings.LastIndexByte(move, '=')
-		st := govern.Statement{Kind: govern.MoveHolders, Holders: move[:max(at, 0)]}
-		_, badHolder := api.ParseHolder(st.Holders)
-		if _, err := fmt.Sscanf(move[at+1:]+"\n", "%d.%d\n", &st.Generation, &st.Counter); err != nil || badHolder != nil || min(st.Generation, st.Counter) == 0 {
-			return nil, cli.Usagef("--move %q: use the holder and the version of its data, as in program:db=1.2", move)
+	for _, text := range c.moves {
+		move, err := c.answerConflict(text)
+		if err != nil {
+			return nil, err
 		}
-		steps = append(steps, plan.Step{Statement: st, Before: p.Document})
-		c.report.Tasks = slices.DeleteFunc(c.report.Tasks, func(t plan.Task) bool { return t.Kind == "conflict" && t.Name == st.Holders })
+		steps = append(steps, plan.Step{Statement: move, Before: p.Document})
 	}
-	if c.confirm && (len(p.Steps) > 0 || c.report.waitsForPeople()) {
+	incomplete := len(p.Steps) > 0 || c.report.waitsForPeople()
+	if c.confirm && incomplete {
 		return nil, errors.New("it is too early for --confirm: statements, secrets or answers are still missing.\nRun the command without --confirm to see them")
 	}
 	if c.confirm && c.report.Unconfirmed {
 		steps = append(steps, plan.Step{Statement: govern.Statement{Kind: govern.ConfirmRegisters}, Before: p.Document})
 	}
-	if p.Retirement != nil && (c.confirm || !c.report.Unconfirmed && len(p.Steps) == 0) {
+	if err := c.checkAllStarted(incomplete); err != nil {
+		return nil, err
+	}
+	if c.allStarted && c.report.AwaitsAllStarted {
+		end := govern.Statement{Kind: govern.MoveHolders, Holders: plan.LostHolders, Counter: now.Counter}
+		steps = append(steps, plan.Step{Statement: end, Before: p.Document})
+	}
+	mayRetire := c.confirm || (!c.report.Unconfirmed && len(p.Steps) == 0)
+	if p.Retirement != nil && mayRetire {
 		steps = append(steps, *p.Retirement)
 	} else if p.Retirement != nil {
 		c.report.Questions = append(c.report.Questions, describeSteps([]plan.Step{*p.Retirement})...)
 	}
 	return steps, nil
+}
+
+// answerConflict returns the statement for a --move, and removes the tasks that it answers.
+func (c *command) answerConflict(text string) (govern.Statement, error) {
+	at := strings.LastIndexByte(text, '=')
+	version, ok := parseVersion(text[at+1:])
+	st := govern.Statement{Kind: govern.MoveHolders, Holders: text[:max(at, 0)], Generation: version.Generation, Counter: version.Counter}
+	if _, err := api.ParseHolder(st.Holders); err != nil || !ok {
+		return st, cli.Usagef("--move %q: use the holder and the version of its data, as in program:db=2", text)
+	}
+	if usage := c.options.Usage; usage != nil { // otherwise no approver runs the command, and nothing is signed
+		if err := policy.CheckFunctionKeys(&st, usage.Holders); err != nil {
+			return st, err
+		}
+	}
+	c.report.Tasks = slices.DeleteFunc(c.report.Tasks, func(t plan.Task) bool { return t.Kind == "conflict" && t.Name == st.Holders })
+	c.ambiguous = slices.DeleteFunc(c.ambiguous, func(holder string) bool { return holder == st.Holders })
+	return st, nil
+}
+
+// parseVersion reads GENERATION.COUNTER, or a counter of the first generation.
+func parseVersion(text string) (v api.Version, ok bool) {
+	generation, counter, long := strings.Cut(text, ".")
+	if !long {
+		generation, counter = strconv.Itoa(api.FirstGeneration), text
+	}
+	var badGeneration, badCounter error
+	v.Generation, badGeneration = strconv.ParseUint(generation, 10, 32)
+	v.Counter, badCounter = strconv.ParseUint(counter, 10, 32)
+	return v, cmp.Or(badGeneration, badCounter) == nil && v.Generation > 0 && v.Counter > 0
+}
+
+// checkAllStarted refuses --all-started where the cluster shows that it is untrue. Afterwards a name without a hold counts as new,
+// so a workload that is still refused could get another key.
+func (c *command) checkAllStarted(incomplete bool) error {
+	switch {
+	case !c.allStarted:
+		return nil
+	case incomplete:
+		return errors.New("it is too early for --all-started: statements, secrets or answers are still missing.\nRun the command without --all-started to see them")
+	case c.report.Unconfirmed:
+		return errors.New("it is too early for --all-started: some workloads get their keys only after the confirmation.\n" +
+			"Run the command with --confirm alone, and then start every workload")
+	case len(c.ambiguous) > 0:
+		return fmt.Errorf("it is too early for --all-started: the version of %s is unknown, so it could get another key.\n"+
+			"Run the command without --all-started to see the possible versions, and choose one with --move", strings.Join(c.ambiguous, ", "))
+	}
+	return nil
 }
 
 // sign adds the signatures of the keys. The file of --out is a journal, so the next approver verifies and plans everything again.
@@ -162,18 +234,35 @@ func (c *command) sign(ctx context.Context, h *plan.History, steps []plan.Step) 
 	if waits && c.out == "" {
 		return cli.Usagef("nothing was changed: more approvers must sign these statements.\nSpecify a file for the next approver with --out")
 	}
-	if journal.Append(c.s, journal.PathsToWrite(c.s, c.keys...), signed...); c.out == "" {
+	// Only the last signer needs the journals, because each earlier one adds theirs to the file of --out.
+	if slices.ContainsFunc(steps, func(s plan.Step) bool { return s.Kind == govern.ConfirmRegisters && s.Missing() == 0 }) {
+		if err := c.coverage.checkConfirmation(); err != nil {
+			return err
+		}
+	}
+	journal.Append(c.s, journal.PathsToWrite(c.s, c.keys...), signed...)
+	if c.out == "" {
 		return nil
 	}
+	return c.writeForNextApprover(h.Policy.ID, signed)
+}
+
+// writeForNextApprover writes the file of --out: the evidence from the journals, whose journals these were, and the signed steps.
+func (c *command) writeForNextApprover(id api.ID, signed []journal.Entry) error {
 	c.report.File = c.out
 	var evidence []journal.Entry
 	seen := map[string]bool{}
 	for _, e := range c.entries { // other signatures of this epoch stay private, because they can still be submitted
-		if line := string(journal.Encode(e)); e.Policy == h.Policy.ID && !seen[line] && (e.Done || e.Secret != "" || e.Epoch < c.now.Epoch) {
-			evidence, seen[line] = append(evidence, e), true
+		line := string(journal.Encode(e))
+		isEvidence := e.Secret != "" || (e.Statement != "" && (e.Done || e.Epoch < c.now.Epoch))
+		if e.Policy == id && isEvidence && !seen[line] {
+			evidence = append(evidence, e)
+			seen[line] = true
 		}
 	}
-	return files.Replace(c.out, journal.Encode(append(evidence, signed...)...))
+	read := journal.At(&c.now, c.cluster.Now())
+	read.Policy, read.Says = id, c.coverage.marks()
+	return files.Replace(c.out, journal.Encode(slices.Concat(evidence, []journal.Entry{read}, signed)...))
 }
 
 // submit sends the steps up to the first that lacks signatures. A creation waits for the next step, because the first document
@@ -203,6 +292,6 @@ func (c *command) submit(ctx context.Context, steps []plan.Step) error {
 		if failed != nil || len(steps) == 0 || !c.report.Steps[0].Done {
 			return failed
 		}
-		return c.countRegisters(ctx, v)
+		return c.readProgress(ctx, v)
 	})
 }

@@ -4,11 +4,11 @@ import (
 	"fmt"
 	"reflect"
 	"slices"
-	"strings"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/policy"
 	"github.com/claviger/claviger/cmd/claviger/internal/repair/plan"
+	"github.com/claviger/claviger/internal/life/keylife"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
 )
@@ -26,39 +26,123 @@ func (c *command) reportedRefusals(p *api.Policy, repaired *plan.Plan) (tasks []
 		if h.Wanted == nil || h.Build == nil || h.Wanted.Counter <= p.Retired || isRevoked(repaired.Document, usage, h.Build) {
 			continue
 		}
-		w, name := h.Wanted, h.Name[:max(0, strings.LastIndexByte(h.Name, '@'))]
-		task := plan.Task{Kind: "refusal", Name: name, Says: []string{fmt.Sprintf("the key %s was refused to %s", name, cluster.BuildText(*h.Build)), policy.WantedText(w)}}
-		hasRoot := w.Generation <= c.now.Generation && (w.Root.IsZero() || slices.Contains(c.now.GenerationIDs, w.Root))
-		switch {
-		case w.Reason == api.WantedConflict:
-			task.Kind, task.Name = "conflict", api.HolderProgram+":"+name
-			for _, held := range usage.Holders {
-				if held.Kind == api.HolderProgram && held.Name == name {
-					task.Says = append(task.Says, fmt.Sprintf("the cluster has version %d.%d", held.Generation, held.Counter))
-					if held.Counter == w.Counter && w.Counter > 1 {
-						task.Says = append(task.Says, "a restored map may need an older version, unless all the data is from one backup; retire nothing until the data opens")
-					}
-				}
-			}
-			task.Says = append(task.Says, unverified, "choose the version that its data has, for example:")
-			task.Command = []string{"repair", p.ID.String(), "--move", fmt.Sprintf("%s=%d.%d", task.Name, max(w.Generation, 1), w.Counter)}
-		case !hasRoot:
-			task.Says = append(task.Says, "the cluster lacks this root: recover again with the newest roots-*.wrapped")
-		case w.Counter <= p.Counter && (p.RootOf(w.Counter) == w.Generation || w.Reason == api.WantedMissing && w.Root.IsZero()),
-			slices.ContainsFunc(repaired.Steps, func(s plan.Step) bool { return s.Kind == govern.RotateKeys && s.Counter == w.Counter }):
-			continue
-		default:
-			if w.Counter <= p.Counter {
-				task.Says = append(task.Says, fmt.Sprintf("WARNING: the version has root %d now, so this command CHANGES its keys for all workloads", p.RootOf(w.Counter)))
-			}
-			task.Says = append(task.Says, unverified, "add a --journal that has this rotation, or repeat it by hand:")
-			if task.Command = []string{"key", "rotate", p.ID.String(), "--counter", fmt.Sprint(w.Counter)}; !w.Root.IsZero() {
-				task.Command = append(task.Command, "--generation", fmt.Sprint(w.Generation))
-			}
+		name := policy.RefusedKeyName(&h)
+		task := plan.Task{Kind: "refusal", Name: name, Says: []string{fmt.Sprintf("the key %s was refused to %s", name, cluster.BuildText(*h.Build))}}
+		var open bool
+		if h.Wanted.Reason == api.WantedConflict {
+			open = c.adviseOnConflict(&task, p, h.Wanted)
+		} else {
+			open = c.adviseOnRotation(&task, p, repaired, h.Wanted)
 		}
-		tasks = append(tasks, task)
+		if open {
+			tasks = append(tasks, task)
+		}
 	}
 	return tasks
+}
+
+// adviseOnConflict completes the task for a name whose version is in doubt, and reports whether the task is still open. It gives a
+// command only if a key record names the version and nothing contradicts it.
+func (c *command) adviseOnConflict(task *plan.Task, p *api.Policy, w *api.Wanted) (open bool) {
+	name := task.Name
+	task.Kind, task.Name = "conflict", api.HolderProgram+":"+name
+	held := c.heldVersion(name)
+	choose := fmt.Sprintf("try the versions on a copy of the data, and choose the one that opens it with --move %s=VERSION", task.Name)
+
+	if candidates, ambiguous := c.candidatesOf(p, w, held); ambiguous {
+		if !c.report.AwaitsAllStarted || held.Counter > 0 { // the name has got a version since
+			return false
+		}
+		if !slices.Contains(c.ambiguous, task.Name) {
+			c.ambiguous = append(c.ambiguous, task.Name)
+		}
+		task.Says = append(task.Says, "the recovery may have lost its version, which could be "+candidates.Text(), choose,
+			fmt.Sprintf("if the key has never encrypted anything, choose the newest version, which is %d", p.Counter))
+		return true
+	}
+
+	task.Says = append(task.Says, policy.WantedText(w))
+	if held.Counter > 0 {
+		task.Says = append(task.Says, "the cluster has version "+keylife.VersionText(held))
+	}
+	if held.Counter == w.Counter && w.Counter > 1 {
+		task.Says = append(task.Says, "a restored map may need an older version, unless all the data is from one backup; retire nothing until the data opens")
+	}
+	if held.Counter > 0 || w.Root.IsZero() || c.isContradicted(name, w) {
+		task.Says = append(task.Says, unverified, choose)
+		return true
+	}
+	wanted := api.Version{Generation: w.Generation, Counter: w.Counter}
+	task.Says = append(task.Says, unverified, "its key record names this version, and the cluster has none:")
+	task.Command = []string{"repair", p.ID.String(), "--move", task.Name + "=" + keylife.VersionText(wanted)}
+	task.Command = append(task.Command, c.signerFlags()...)
+	return true
+}
+
+// heldVersion returns the version that the cluster has for a name, or zero.
+func (c *command) heldVersion(name string) api.Version {
+	for _, h := range c.options.Usage.Holders {
+		if h.Kind == api.HolderProgram && h.Name == name {
+			return api.Version{Generation: h.Generation, Counter: h.Counter}
+		}
+	}
+	return api.Version{}
+}
+
+// candidatesOf recognises the report of a workload that does not know its version. A workload of 0.10.0 reports the oldest
+// candidate like any conflict, but has no key record that could name a root.
+func (c *command) candidatesOf(p *api.Policy, w *api.Wanted, held api.Version) (_ keylife.Candidates, ambiguous bool) {
+	if candidates, marked := keylife.ReportedCandidates(w); marked {
+		return candidates, true
+	}
+	candidates := keylife.Candidates{
+		Oldest: api.Version{Generation: w.Generation, Counter: w.Counter},
+		Newest: api.Version{Generation: max(w.Generation, c.loss.To), Counter: max(w.Counter, p.Counter)},
+	}
+	unrecorded := held.Counter == 0 && w.Root.IsZero()
+	return candidates, c.report.AwaitsAllStarted && unrecorded && candidates.Oldest != candidates.Newest
+}
+
+// isContradicted reports whether another workload needs another version of a name, or the list of holders is too long to tell.
+func (c *command) isContradicted(name string, w *api.Wanted) bool {
+	usage := c.options.Usage
+	return usage.MoreHolders > 0 || slices.ContainsFunc(usage.Holders, func(h api.PolicyHolder) bool {
+		if h.Wanted == nil || h.Wanted.Reason != api.WantedConflict || policy.RefusedKeyName(&h) != name {
+			return false
+		}
+		return *h.Wanted != *w
+	})
+}
+
+// adviseOnRotation completes the task for a version that the cluster lacks or derives from another root, and reports whether the
+// task is still open. It gives a command only for the next version, if the report names its root.
+func (c *command) adviseOnRotation(task *plan.Task, p *api.Policy, repaired *plan.Plan, w *api.Wanted) (open bool) {
+	task.Says = append(task.Says, policy.WantedText(w))
+	hasRoot := w.Generation <= c.now.Generation && (w.Root.IsZero() || slices.Contains(c.now.GenerationIDs, w.Root))
+	if !hasRoot {
+		task.Says = append(task.Says, "the cluster lacks this root: recover again with the roots-*.wrapped that has it")
+		return true
+	}
+	exists := w.Counter <= p.Counter
+	anyRootFits := w.Reason == api.WantedMissing && w.Root.IsZero()
+	isRepeated := slices.ContainsFunc(repaired.Steps, func(s plan.Step) bool { return s.Kind == govern.RotateKeys && s.Counter == w.Counter })
+	if isRepeated || (exists && (anyRootFits || p.RootOf(w.Counter) == w.Generation)) {
+		return false
+	}
+	task.Says = append(task.Says, unverified)
+	switch {
+	case exists:
+		task.Says = append(task.Says, fmt.Sprintf("WARNING: the version has root %d now, and another root CHANGES its keys for all workloads", p.RootOf(w.Counter)),
+			"add a --journal that has the original rotation, or see 'claviger key rotate --help'")
+	case w.Counter > p.Counter+1:
+		task.Says = append(task.Says, fmt.Sprintf("add a --journal that has the rotations to the versions %d to %d, or see 'claviger key rotate --help'", p.Counter+1, w.Counter))
+	case w.Root.IsZero():
+		task.Says = append(task.Says, "the report does not name its root: add a --journal that has this rotation, or see 'claviger key rotate --help'")
+	default:
+		task.Says = append(task.Says, "add a --journal that has this rotation, or repeat it by hand:")
+		task.Command = []string{"key", "rotate", p.ID.String(), "--counter", fmt.Sprint(w.Counter), "--generation", fmt.Sprint(w.Generation)}
+	}
+	return true
 }
 
 // isRevoked reports whether the repaired document excludes a build, which the loss may have allowed again. A report has only

@@ -4,12 +4,8 @@ package repair
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
-	"io/fs"
 	"maps"
-	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 
@@ -31,26 +27,37 @@ type command struct {
 	cluster                        connect.Flags
 	keys, journals, with           []string
 	repeat, skip, moves            []string
+	withoutJournals                []string
 	out                            string
 	confirm, dryRun, ignoreDamaged bool
-	handoverUnsafe                 bool
+	allStarted, handoverUnsafe     bool
 
-	now     api.Cluster
-	entries []journal.Entry // of this cluster
-	options plan.Options
-	report  report
+	files     []*journalFile
+	coverage  *coverage
+	threshold int      // of the repaired policy
+	loss      api.Loss // zero after --all-started
+	ambiguous []string // holders whose version the cluster can only guess
+	answered  bool     // a question at the terminal
+	now       api.Cluster
+	entries   []journal.Entry // of this cluster
+	options   plan.Options
+	report    report
 }
 
 // Command returns 'claviger repair'.
 func Command(s *cli.Streams) *cobra.Command {
-	c := &command{s: s, report: report{Steps: []stepReport{}, Questions: []stepReport{}, Tasks: []plan.Task{}}}
+	c := &command{s: s, report: report{Steps: []stepReport{}, Questions: []stepReport{}, Tasks: []plan.Task{}, UnreadJournals: []string{}}}
 	cmd := &cobra.Command{
 		Use: "repair [POLICY]", Short: "Re-sign the statements that were lost in a recovery",
 		Long: `Every signing command records its statement in KEY.journal, next to the key. This command verifies the journals, compares them with the
 cluster, and shows what is missing. With --key it re-signs lost policy changes, handovers and changes of key versions.
 Each approver signs all of them at once, and passes the file of --out to the next one.
 
-Then start the workloads, store the lost secrets again, and run the command with --confirm.
+A repair has three rounds:
+
+  1. Without further flags, it repeats the lost statements. Then start the workloads, and store the lost secrets again.
+  2. --confirm releases the policy's keys and secrets again. It needs enough journals that every statement is in one of them.
+  3. --all-started declares that every workload has started and used its keys since the recovery. This can wait for days.
 
 It asks before it repeats a retirement, changes the root of an existing version, or repeats a statement that may not have reached its
 threshold. Without a terminal, answer with --repeat or --skip.
@@ -60,9 +67,14 @@ Without --key and --journal, it reads the journals in the current folder and in 
 		Example: `  claviger repair acme/orders
   claviger repair acme/orders --key alice --out alice.json
   claviger repair acme/orders --key bob --with alice.json
+  claviger repair acme/orders --confirm --key alice --out alice.json
+  claviger repair acme/orders --all-started --key alice --out alice.json
   claviger repair --journal operator.key.journal`,
 		Args: cobra.MaximumNArgs(1),
-		RunE: func(cmd *cobra.Command, args []string) error { return c.run(cmd.Context(), args) },
+		RunE: func(cmd *cobra.Command, args []string) error {
+			c.report.connection = connectionFlags(cmd.Flags())
+			return c.run(cmd.Context(), args)
+		},
 	}
 	flags := cmd.Flags()
 	c.cluster.Register(s, flags)
@@ -72,8 +84,10 @@ Without --key and --journal, it reads the journals in the current folder and in 
 	flags.StringVar(&c.out, "out", "", "`file` for the statements and signatures, if more approvers must sign")
 	flags.StringArrayVar(&c.repeat, "repeat", nil, "`id` of a lost statement to repeat without being asked; may be repeated")
 	flags.StringArrayVar(&c.skip, "skip", nil, "`id` of a lost statement to skip, which is recorded in your journal; may be repeated")
-	flags.StringArrayVar(&c.moves, "move", nil, "`HOLDER=VERSION` to resolve a conflict, as in program:db=1.2; may be repeated")
+	flags.StringArrayVar(&c.moves, "move", nil, "`HOLDER=VERSION` to resolve a conflict, as in program:db=2; may be repeated")
 	flags.BoolVar(&c.confirm, "confirm", false, "confirm the policy's rollback registers, keys and secrets, after the workloads have started")
+	flags.BoolVar(&c.allStarted, "all-started", false, "declare that every workload has started and used its keys since the recovery, which ends the repair")
+	flags.StringArrayVar(&c.withoutJournals, "without-journal", nil, "`name` of an approver whose journal is gone, to confirm without it; may be repeated")
 	flags.BoolVar(&c.handoverUnsafe, "handover-unsafe", false, "repeat a lost handover although that allows a revoked build for a while, or replaces a key")
 	flags.BoolVar(&c.dryRun, "dry-run", false, "use --key only to read")
 	flags.BoolVar(&c.ignoreDamaged, "ignore-damaged", false, "continue without the journal entries that cannot be verified")
@@ -82,20 +96,33 @@ Without --key and --journal, it reads the journals in the current folder and in 
 
 func (c *command) signs() bool { return len(c.keys) > 0 && !c.dryRun }
 
-func (c *command) run(ctx context.Context, args []string) error {
-	if len(args) == 0 && (c.confirm || c.out != "" || len(c.with)+len(c.moves) > 0) {
-		return cli.Usagef("--confirm, --move, --out and --with need a POLICY")
+func (c *command) checkFlags(hasPolicy bool) error {
+	if !hasPolicy && (c.confirm || c.allStarted || c.out != "" || len(c.with)+len(c.moves)+len(c.withoutJournals) > 0) {
+		return cli.Usagef("--confirm, --all-started, --move, --out, --with and --without-journal need a POLICY")
 	}
 	if c.out != "" && len(c.keys) == 0 {
 		return cli.Usagef("--out needs --key")
 	}
-	if err := files.Keeps(c.out, slices.Concat(c.keys, c.journals, journal.Paths(c.keys...))); err != nil {
+	if !hasPolicy && c.handoverUnsafe {
+		c.s.Notice("warning: --handover-unsafe has no effect without a POLICY")
+	}
+	if c.out != "" && c.dryRun {
+		c.s.Notice("warning: --dry-run signs nothing, so the file of --out is not written")
+	}
+	return files.Keeps(c.out, slices.Concat(c.keys, c.journals, journal.Paths(c.keys...)))
+}
+
+func (c *command) run(ctx context.Context, args []string) error {
+	if err := c.checkFlags(len(args) > 0); err != nil {
+		return err
+	}
+	if err := c.readJournals(); err != nil {
 		return err
 	}
 	var history *plan.History
 	err := c.cluster.Believe(ctx, func(ctx context.Context, v *connect.View) (err error) {
 		c.now = v.FromLeader(ctx)
-		if err := cmp.Or(c.readJournals(), c.readAnswers()); err != nil {
+		if err := cmp.Or(c.selectEntries(), c.readAnswers()); err != nil {
 			return err
 		}
 		if len(args) == 0 {
@@ -115,64 +142,6 @@ func (c *command) run(ctx context.Context, args []string) error {
 		return err
 	}
 	return c.s.Print(&c.report, c.report.writeResult)
-}
-
-// readJournals takes skips only from the signer's own journal, so that nobody else can hide a lost revocation.
-func (c *command) readJournals() error {
-	own := slices.DeleteFunc(journal.Paths(c.keys...), func(path string) bool { _, err := os.Stat(path); return errors.Is(err, fs.ErrNotExist) })
-	paths := slices.Concat(own, c.journals, c.with)
-	if len(c.keys)+len(paths) == 0 {
-		paths, _ = filepath.Glob("*" + journal.Suffix)
-		atHome, _ := filepath.Glob(filepath.Join(c.s.Getenv("HOME"), ".ssh", "*"+journal.Suffix))
-		paths = append(paths, atHome...)
-	}
-	if len(paths) == 0 {
-		return errors.New("found no journal: signing commands write it to KEY.journal, next to the key.\n" +
-			"Check --key, or specify another signer's journal with --journal")
-	}
-	for _, path := range paths {
-		entries, damage, err := journal.Read(c.s, path)
-		if err = cmp.Or(err, c.checkDamage(damage)); err != nil {
-			return err
-		}
-		before := len(c.entries)
-		standing := map[string]bool{} // a refusal is not signed, so it must not cancel the entry of another journal
-		for _, e := range c.entries {
-			standing[e.Statement+e.Secret] = !e.Refused && e.Statement+e.Secret != ""
-		}
-		for _, e := range entries {
-			e.Refused = e.Refused && !standing[e.Statement+e.Secret]
-			if e.Cluster == c.now.ClusterID && (e.Skip.IsZero() || len(c.keys) == 0 || slices.Contains(own, path)) {
-				c.entries = append(c.entries, e)
-			}
-		}
-		if len(c.entries) > before {
-			c.report.Journals = append(c.report.Journals, path)
-		} else if len(paths) == 1 || slices.Contains(c.journals, path) || slices.Contains(c.with, path) {
-			return fmt.Errorf("%s has no entry of cluster %.16s: it is empty, or from another cluster.\nCheck --cluster, or specify another journal", path, c.now.ClusterID)
-		}
-	}
-	for _, e := range c.entries {
-		if e.Epoch > c.now.Epoch {
-			return fmt.Errorf("%s has seen epoch %d, and this node is in epoch %d.\nConnect to the recovered cluster", e.Origin, e.Epoch, c.now.Epoch)
-		}
-	}
-	if len(c.entries) == 0 {
-		return fmt.Errorf("no journal has an entry of cluster %.16s.\nCheck --cluster, or specify a journal with --journal", c.now.ClusterID)
-	}
-	return nil
-}
-
-func (c *command) checkDamage(damage []error) error {
-	if len(damage) == 0 {
-		return nil
-	}
-	err := fmt.Errorf("%w (unusable entries: %d)", damage[0], len(damage))
-	if !c.ignoreDamaged {
-		return fmt.Errorf("%w.\nA lost statement may be missing, so nothing was signed.\nRestore the file, or add another signer's --journal and --ignore-damaged", err)
-	}
-	c.s.Notice("warning: " + err.Error())
-	return nil
 }
 
 // idDigits is how much of a statement's hash people see and type.
@@ -241,8 +210,8 @@ func (c *command) survey(ctx context.Context, v *connect.View) error {
 		if err != nil {
 			return err
 		}
-		if p := h.Plan(c.options); len(p.Steps)+len(p.Questions)+len(p.Tasks) > 0 {
-			c.addTasks(plan.Task{Kind: "policy", Name: names[id], Says: []string{names[id] + " lacks statements"}, Command: []string{"repair", id.String()}})
+		if err := c.surveyPolicy(ctx, v, h); err != nil {
+			return err
 		}
 		damage = append(damage, h.Damage...)
 	}
@@ -250,11 +219,31 @@ func (c *command) survey(ctx context.Context, v *connect.View) error {
 		return err
 	}
 	c.rememberSkips()
+	c.report.Complete = len(c.report.Tasks) == 0
 	c.report.Next = "Nothing was signed, so nothing has changed. Check that each command is still wanted, and run them in this order with --key."
-	if c.report.Complete = len(c.report.Tasks) == 0; c.report.Complete {
-		c.report.Next = "These journals show no lost statement. 'claviger repair POLICY --key …' also checks a policy's secrets and confirmation."
+	if c.report.Complete {
+		c.report.Next = "These journals show no lost statement."
 	}
+	c.report.Next += "\nAfter a recovery that lost entries, the approvers of each policy run 'claviger repair POLICY' with their --key."
 	return c.showPlan()
+}
+
+// surveyPolicy adds a task if the repair of a policy has not ended.
+func (c *command) surveyPolicy(ctx context.Context, v *connect.View, h *plan.History) error {
+	state := "lacks statements"
+	if p := h.Plan(c.options); len(p.Steps)+len(p.Questions)+len(p.Tasks) == 0 {
+		if !h.Exists {
+			return nil
+		}
+		loss, err := policy.OpenLoss(ctx, v, h.Policy.ID)
+		if err != nil || loss.To == 0 {
+			return err
+		}
+		state = "has a repair that has not ended with --all-started"
+	}
+	name := h.Policy.Name
+	c.addTasks(plan.Task{Kind: "policy", Name: name, Says: []string{name + " " + state}, Command: []string{"repair", h.Policy.ID.String()}})
+	return nil
 }
 
 func (c *command) addTasks(tasks ...plan.Task) {

@@ -32,7 +32,9 @@ func TestTwoApproversRepairALostPolicy(t *testing.T) {
 		checkRepaired()
 		s.output.WriteString("# The workload starts, and gets the same keys. The revoked build is refused.\n\n")
 		s.run("repair acme/shop --confirm --key bob --out bob.json")
-		s.run("repair acme/shop --confirm --key alice --with bob.json", "The cluster has everything")
+		s.run("repair acme/shop --confirm --key alice --with bob.json", "The policy is confirmed")
+		s.run("repair acme/shop --all-started --key alice --out repair.json")
+		s.run("repair acme/shop --all-started --key bob --with repair.json", "Nothing is left to sign")
 		s.t.Log("\n" + s.output.String())
 		if r := s.repair("acme/shop --key bob"); !r.Complete || len(r.Steps) > 0 {
 			s.t.Errorf("after the repair: %+v", r)
@@ -63,7 +65,7 @@ func TestUnfinishedStatementIsNotRepeated(t *testing.T) {
 		}
 		s.expect(1, "repair acme/shop --confirm"+both, "too early")
 		s.repair("acme/shop --skip " + r.Questions[0].ID.String() + both)
-		if !s.repair("acme/shop --confirm"+both).Complete || s.key("evil", 1) != "" {
+		if s.repair("acme/shop --confirm"+both).Unconfirmed || s.key("evil", 1) != "" {
 			s.t.Error("the skip was forgotten, or the statement was repeated")
 		}
 	})
@@ -234,8 +236,8 @@ func TestMovesAndConflicts(t *testing.T) {
 		s.run("repair acme/shop"+both, "a restored map may need an older version")
 		s.hold("new", conflict)
 		s.key("new", 3)
-		s.run("repair acme/shop"+both, "the cluster has version 1.2", "--move", "program:db=1.1", "--counter 3")
-		s.run("key inventory acme/shop --key alice", "it needs version 1.3")
+		s.run("repair acme/shop"+both, "the cluster has version 2", "--move program:db=VERSION", "does not name its root")
+		s.run("key inventory acme/shop --key alice", "it needs version ")
 		s.run("repair acme/shop --move program:db=1.1" + both)
 		s.agree("key rotate acme/shop")
 		if now := s.hold("new", api.HoldRequest{}); now.Hold.Counter != 1 || !now.Stamp.Moved || !s.repair("acme/shop"+both).Complete {
@@ -295,7 +297,7 @@ func TestLostSecretsAreListed(t *testing.T) {
 		s.expect(1, "repair acme/shop --confirm"+both, "too early")
 		withoutJournals(func() { s.run("secret put acme/shop/db --file value" + both) })
 		s.run("secret delete acme/shop/gone" + both)
-		s.run("repair acme/shop --confirm"+both, "The cluster has everything")
+		s.run("repair acme/shop --confirm"+both, "The policy is confirmed")
 	})
 }
 

@@ -13,25 +13,29 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/policy"
 	"github.com/claviger/claviger/cmd/claviger/internal/repair/plan"
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/internal/remedy"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
 )
 
 // report is the output, for people and as JSON.
 type report struct {
-	Policy         api.ID       `json:"policy,omitzero"`
-	Name           string       `json:"name,omitempty"`
-	NameTaken      bool         `json:"name_taken,omitempty"`
-	Journals       []string     `json:"journals"`
-	Steps          []stepReport `json:"steps"`
-	Questions      []stepReport `json:"questions"`
-	Tasks          []plan.Task  `json:"todo"`
-	Unconfirmed    bool         `json:"unconfirmed"`
-	UnopenedStores uint64       `json:"unopened_stores"`
-	File           string       `json:"file,omitempty"`
-	Complete       bool         `json:"complete"`
-	Next           string       `json:"next"`
+	Policy           api.ID       `json:"policy,omitzero"`
+	Name             string       `json:"name,omitempty"`
+	NameTaken        bool         `json:"name_taken,omitempty"`
+	Journals         []string     `json:"journals"`
+	Steps            []stepReport `json:"steps"`
+	Questions        []stepReport `json:"questions"`
+	Tasks            []plan.Task  `json:"todo"`
+	Unconfirmed      bool         `json:"unconfirmed"`
+	UnopenedStores   uint64       `json:"unopened_stores"`
+	UnreadJournals   []string     `json:"unread_journals"` // names of approvers
+	AwaitsAllStarted bool         `json:"awaits_all_started"`
+	File             string       `json:"file,omitempty"`
+	Complete         bool         `json:"complete"`
+	Next             string       `json:"next"`
+
+	connection     []string // flags that select the cluster
+	seesEverything bool     // every statement is in a journal that was read
 }
 
 type stepReport struct {
@@ -40,6 +44,8 @@ type stepReport struct {
 	Says    []string    `json:"says"`
 	Done    bool        `json:"done"`
 	Missing int         `json:"missing,omitempty"` // signatures
+
+	endsRepair bool // it is the statement of --all-started
 }
 
 func describeSteps(steps []plan.Step) []stepReport {
@@ -49,9 +55,21 @@ func describeSteps(steps []plan.Step) []stepReport {
 		if step.Note != "" {
 			says = append(says, step.Note)
 		}
-		list = append(list, stepReport{ID: step.ID, Kind: step.Kind, Says: says})
+		ends := step.Kind == govern.MoveHolders && step.Holders == plan.LostHolders
+		if ends {
+			says = []string{"declares that EVERY workload has started and used its keys since the recovery",
+				"a key name that the cluster does not know then counts as new, and gets the newest version"}
+		}
+		list = append(list, stepReport{ID: step.ID, Kind: step.Kind, Says: says, endsRepair: ends})
 	}
 	return list
+}
+
+func (s *stepReport) title() string {
+	if s.endsRepair {
+		return "all-started"
+	}
+	return string(s.Kind)
 }
 
 // askQuestions returns the plan, after the approver has answered its questions at a terminal.
@@ -75,6 +93,7 @@ func (c *command) askQuestions(h *plan.History) *plan.Plan {
 		answers.Scan()
 		answer := strings.ToLower(strings.TrimSpace(answers.Text()))
 		c.options.Repeat[q.ID], c.options.Skip[q.ID] = answer == "repeat", answer == "skip"
+		c.answered = true
 		asked[q.ID] = answer == "" || answer == "repeat"
 	}
 }
@@ -97,24 +116,32 @@ func (r *report) writePlan(w io.Writer) {
 	}
 	table.List("journals", r.Journals)
 	for i, step := range r.Steps {
-		writeItem(w, fmt.Sprint("step ", i+1), string(step.Kind), step.ID, step.Says)
+		writeItem(w, fmt.Sprint("step ", i+1), step.title(), step.ID, step.Says)
 	}
 	for _, q := range r.Questions {
 		writeItem(w, "question", string(q.Kind), q.ID, append(q.Says, fmt.Sprintf("answer with --repeat %.*s or --skip %.[1]*s", idDigits, q.ID)))
 	}
 	for _, task := range r.Tasks {
 		writeItem(w, "to do", task.Kind, task.ID, task.Says)
-		words := []string{"claviger"}
-		for _, word := range task.Command {
-			words = append(words, remedy.Word(word))
+		if len(task.Command) > 0 {
+			table.Add("", "%s", commandText(slices.Concat(task.Command, r.connection)...))
 		}
-		if len(words) > 1 {
-			table.Add("", "%s", strings.Join(words, " "))
-		}
+	}
+	table.List("not seen", r.unseen())
+}
+
+// unseen lists what the repair cannot know of.
+func (r *report) unseen() (lines []string) {
+	if len(r.UnreadJournals) > 0 && !r.seesEverything && (r.Unconfirmed || r.AwaitsAllStarted || len(r.Steps) > 0) {
+		lines = append(lines, "the journals of "+strings.Join(r.UnreadJournals, ", ")+", which may have more lost statements")
 	}
 	if r.UnopenedStores > 0 {
-		table.Add("stores", "%d not opened since the recovery, or unchanged since the recovered state", r.UnopenedStores)
+		lines = append(lines, fmt.Sprintf("%s not opened since the recovery, or unchanged since the recovered state", cli.Count(r.UnopenedStores, "store")))
 	}
+	if r.AwaitsAllStarted && !slices.ContainsFunc(r.Steps, func(s stepReport) bool { return s.endsRepair }) {
+		lines = append(lines, "workloads that have not started since the recovery; --all-started declares that there are none")
+	}
+	return lines
 }
 
 func writeItem(w io.Writer, label, title string, id api.ID, says []string) {
@@ -128,30 +155,10 @@ func (r *report) writeResult(w io.Writer) { fmt.Fprintf(w, "\n%s\n", r.Next) }
 
 // waitsForPeople reports whether a task or a question prevents the confirmation.
 func (r *report) waitsForPeople() bool {
-	return slices.ContainsFunc(r.Tasks, func(t plan.Task) bool { return !t.ID.IsZero() }) ||
-		slices.ContainsFunc(r.Questions, func(q stepReport) bool { return q.Kind != govern.RetireKeys })
+	return r.hasOpenQuestions() || slices.ContainsFunc(r.Tasks, func(t plan.Task) bool { return !t.ID.IsZero() })
 }
 
-// conclude says what has happened, and what comes next.
-func (r *report) conclude(signed, sawHolders bool) {
-	done := slices.IndexFunc(append(slices.Clone(r.Steps), stepReport{}), func(s stepReport) bool { return !s.Done })
-	if done > 0 {
-		r.Next = fmt.Sprintf("The cluster has applied %d of %d steps. ", done, len(r.Steps))
-	}
-	switch {
-	case done < len(r.Steps) && !signed:
-		r.Next = "Nothing was signed, so nothing has changed. To sign these steps, run the command with --key and the same journals, and without --dry-run."
-	case done < len(r.Steps):
-		r.Next += fmt.Sprintf("More approvers must sign. The next one runs the same command with their --key and --with %s.", remedy.Path(r.File))
-	case r.waitsForPeople() && r.Unconfirmed:
-		r.Next += "Resolve the items above and start the workloads. Then run the command again, with --confirm once no step is left."
-	case r.Unconfirmed:
-		r.Next += "Start the workloads, so that every store opens once. Then run the command with --confirm."
-	case len(r.Questions)+len(r.Tasks) > 0:
-		r.Next += "Resolve the items above, and run the command again."
-	case !sawHolders:
-		r.Next += "No statement is missing. With an approver's --key and --dry-run, the command also checks secrets and refusals."
-	default:
-		r.Complete, r.Next = true, r.Next+"The cluster has everything that these journals record."
-	}
+// hasOpenQuestions leaves out a retirement, which can follow the confirmation.
+func (r *report) hasOpenQuestions() bool {
+	return slices.ContainsFunc(r.Questions, func(q stepReport) bool { return q.Kind != govern.RetireKeys })
 }

@@ -245,7 +245,8 @@ func (p *planner) restoreRoots() bool {
 	return true
 }
 
-const lostHolders = api.HolderBuild + ":" + api.LostHolders
+// LostHolders is the holder that stands for the key names that a recovery may have lost.
+const LostHolders = api.HolderBuild + ":" + api.LostHolders
 
 // restoreMoves repeats a program's move even if the hold looks right, so that the hold gets a new revision. Moves of the kinds
 // asked and build only clear the way for a retirement, and must be decided anew.
@@ -262,7 +263,7 @@ func (p *planner) restoreMoves() {
 		case !program && (now == nil || now.Kind != api.HolderNamed || now.Counter >= r.Counter):
 		case r.Counter > p.counter || r.Generation > p.history.cluster.Generation:
 			p.addTask(r, "move", holder, "%s had moved to version %d.%d, which does not exist", holder, max(r.Generation, 1), r.Counter)
-		case st.Repeats == 0 && now == nil && p.Usage != nil && p.Usage.MoreHolders == 0 && p.findHolder(lostHolders) == nil:
+		case st.Repeats == 0 && now == nil && p.Usage != nil && p.Usage.MoreHolders == 0 && p.findHolder(LostHolders) == nil:
 			p.addTask(r, "move", holder, "%s had moved to version %d.%d, and the cluster does not know this holder\n"+
 				"start it with that version", holder, max(r.Generation, 1), r.Counter)
 		default:
@@ -292,8 +293,8 @@ func (p *planner) restoreRetirement() {
 	}
 	step := Step{Statement: govern.Statement{Kind: r.Kind, Counter: r.Counter, Gone: r.Gone, LoseDataUnsafe: r.LoseDataUnsafe},
 		ID: r.id, Before: p.Document, Note: "a retirement cannot be undone, and is only signed with or after --confirm"}
-	if p.findHolder(lostHolders) != nil && !r.LoseDataUnsafe {
-		step.Gone = strings.Join(mergeList(strings.Fields(r.Gone), nil, []string{lostHolders}), " ")
+	if p.findHolder(LostHolders) != nil && !r.LoseDataUnsafe {
+		step.Gone = strings.Join(mergeList(strings.Fields(r.Gone), nil, []string{LostHolders}), " ")
 	}
 	if p.Repeat[r.id] {
 		p.Retirement = &step

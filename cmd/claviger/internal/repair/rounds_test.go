@@ -1,0 +1,230 @@
+package repair
+
+import (
+	"bytes"
+	"encoding/base64"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+
+	"golang.org/x/crypto/ssh"
+
+	"github.com/claviger/claviger/cmd/internal/cli/clitest"
+	"github.com/claviger/claviger/internal/life/keylife"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/govern"
+	"github.com/claviger/claviger/kds/govern/governtest"
+)
+
+// twoOfThree makes Mallory a third approver, and names all three.
+func twoOfThree(builds ...string) *govern.Document {
+	d := document(builds...)
+	d.Approvers.Keys = nil
+	for i, name := range []string{"alice", "bob", "mallory"} {
+		d.Approvers.Keys = append(d.Approvers.Keys, governtest.New(byte(i+1)).Text()+" "+name)
+	}
+	return d
+}
+
+// printedCommand returns the command that ends an output, without its first word.
+func printedCommand(out string) string {
+	_, command, _ := strings.Cut(out, "\n  claviger ")
+	return strings.TrimSpace(command)
+}
+
+func TestPrintedCommandsFinishTheRepair(t *testing.T) {
+	onSite(t, func(s *site) {
+		s.agree(s.propose(twoOfThree("old", "new")))
+		s.lose(true, func() { s.agree(s.propose(twoOfThree("new"))) })
+		person, runs := "bob", 0
+		for line := "repair acme/shop --cluster cluster.json --key bob --out repair.json"; line != "" && runs < 10; runs++ {
+			if strings.Contains(line, anyKey) {
+				person = map[string]string{"alice": "bob", "bob": "alice"}[person]
+			}
+			if !strings.Contains(line, "--cluster cluster.json") {
+				s.t.Errorf("%q names no cluster", line)
+			}
+			line = printedCommand(s.run(strings.Replace(line, anyKey, person, 1)))
+		}
+		if runs != 6 || !s.repair("acme/shop"+both).Complete || s.key("old", 1) != "" {
+			s.t.Errorf("want three rounds of two runs, got %d runs:\n%s", runs, &s.output)
+		}
+	})
+}
+
+func TestConfirmationNeedsEnoughJournals(t *testing.T) {
+	onSite(t, func(s *site) {
+		s.run(s.propose(twoOfThree("old", "new")) + " --key alice")
+		s.run("key rotate acme/shop --key bob --key mallory")
+		s.lose(true, func() { s.agree(s.propose(twoOfThree("new"))) })
+		check(os.Remove("bob.journal"))
+
+		// The first round gives Bob a new journal, which must not count.
+		s.run("repair acme/shop --key mallory --out out", "Other approvers' journals")
+		s.run("repair acme/shop --key bob --with out", "the key bob has no journal", "the journals of alice, bob")
+		s.run("repair acme/shop --confirm --key mallory --out out")
+		s.expect(1, "repair acme/shop --confirm --key bob --with out", "nothing from before the recovery", "were not read: alice, bob")
+		s.expect(2, "repair acme/shop --confirm --key bob --with out --without-journal carol", "alice, bob, mallory")
+		s.expect(1, "repair acme/shop --confirm --key bob --with out --journal alice.journal", "too early")
+		if !s.repair("acme/shop --key bob --with out").Unconfirmed {
+			s.t.Fatal("the policy is confirmed without the journals")
+		}
+		s.run("repair acme/shop --confirm --key bob --with out --without-journal bob", "The policy is confirmed")
+	})
+}
+
+func TestCopiedJournalCountsForItsOwner(t *testing.T) {
+	onSite(t, func(s *site) {
+		s.agree(s.propose(twoOfThree("new")))
+		s.agree("key rotate acme/shop")
+		s.lose(true, func() {})
+		for from, want := range map[string][]string{"alice.journal": {"bob", "mallory"}, "bob.journal": {"mallory"}} {
+			clitest.Write(s.t, "mailed", clitest.Read(s.t, from))
+			if got := s.repair("acme/shop --key alice --journal mailed").UnreadJournals; !slices.Equal(got, want) {
+				s.t.Errorf("with a copy of %s, the unread journals are %q", from, got)
+			}
+		}
+	})
+}
+
+func TestJournalOfALinkedKeyIsFound(t *testing.T) {
+	onSite(t, func(s *site) {
+		check(os.Mkdir(".ssh", 0o700))
+		check(os.Mkdir("dotfiles", 0o700))
+		check(os.Rename("alice", "dotfiles/id"))
+		check(os.Symlink("../dotfiles/id", ".ssh/id"))
+		check(os.Symlink("dotfiles/id", "alice"))
+		s.agree(s.allow("new"))
+		if got := s.repair("").Journals; !slices.Equal(got, []string{"dotfiles/id.journal", "operator.journal"}) {
+			s.t.Errorf("journals %q", got)
+		}
+	})
+}
+
+func TestRepairIsCompleteOnlyAfterAllStarted(t *testing.T) {
+	onSite(t, func(s *site) {
+		s.agree(s.allow("new"))
+		s.lose(true, func() {})
+		s.expect(1, "repair acme/shop --confirm --all-started"+both, "too early for --all-started")
+		if r := s.repair("acme/shop --confirm" + both); r.Complete || !r.AwaitsAllStarted || s.repair("").Complete {
+			s.t.Errorf("after the confirmation: %+v", r)
+		}
+		s.run("key rotate acme/shop"+both, "has not ended with --all-started", "version=2,record=")
+		if !s.repair("acme/shop --all-started"+both).Complete || !s.repair("").Complete {
+			s.t.Error("--all-started has not ended the repair")
+		}
+		if loss := s.hold("new", api.HoldRequest{}).Loss; loss != (api.Loss{}) {
+			s.t.Errorf("new names are still in doubt: %+v", loss)
+		}
+		if out := s.run("key rotate acme/shop" + both); strings.Contains(out, "WARNING") {
+			s.t.Errorf("the warning stays:\n%s", out)
+		}
+	})
+}
+
+func TestGuessedVersionGetsNoCommand(t *testing.T) {
+	first, second := api.Version{Generation: 1, Counter: 1}, api.Version{Generation: 1, Counter: 2}
+	for release, report := range map[string]*api.Wanted{
+		"current": keylife.Candidates{Oldest: first, Newest: second}.Report(),
+		"0.10.0":  {Reason: api.WantedConflict, Generation: 1, Counter: 1},
+	} {
+		onSite(t, func(s *site) {
+			s.agree(s.allow("new"))
+			s.lose(true, func() { s.agree("key rotate acme/shop") })
+			s.run("repair acme/shop" + both)
+			s.run("repair acme/shop --confirm" + both)
+			s.hold("new", api.HoldRequest{Report: report})
+			out := s.run("repair acme/shop"+both, "could be any from 1")
+			if strings.Contains(out, "claviger repair") || strings.Contains(out, "it needs") {
+				s.t.Errorf("%s: a guess is printed as a fact or a command:\n%s", release, out)
+			}
+			s.expect(1, "repair acme/shop --all-started"+both, "the version of program:db is unknown")
+			r := s.repair("acme/shop --all-started --move program:db=2" + both)
+			if hold := s.hold("new", api.HoldRequest{}).Hold; !r.Complete || hold.Generation != 1 || hold.Counter != 2 {
+				s.t.Errorf("%s: hold %+v after %+v", release, hold, r)
+			}
+		})
+	}
+}
+
+func TestFunctionKeyMovesOnlyInAnswerToAReport(t *testing.T) {
+	onSite(t, func(s *site) {
+		const project = "program:functions/project/0a"
+		request := func(r api.HoldRequest) api.HoldReply {
+			c := s.workload("new")
+			defer c.Close()
+			r.Constraint, r.Holder = "POLICY:"+s.policy.String(), must(api.ParseHolder(project))
+			return must(c.Hold(s.t.Context(), r))
+		}
+		s.agree(s.allow("new"))
+		request(api.HoldRequest{Set: &api.Hold{Generation: 1, Counter: 1}})
+		s.lose(true, func() {})
+		s.run("repair acme/shop --confirm" + both)
+		s.agree("key rotate acme/shop")
+
+		move := "key moved acme/shop " + project + " --counter 2 --generation 1"
+		s.expect(1, move+both, "function hosts keep copies")
+		s.expect(1, "repair acme/shop --move "+project+"=2"+both, "function hosts keep copies")
+		s.run(move, "warning: moving a function key")
+		request(api.HoldRequest{Report: &api.Wanted{Reason: api.WantedConflict, Generation: 1, Counter: 2}})
+		s.agree(move)
+		if hold := request(api.HoldRequest{}).Hold; hold.Counter != 2 {
+			s.t.Errorf("the answer has not moved the key: %+v", hold)
+		}
+	})
+}
+
+func TestRotationGuessesNoRootAfterADiscardedEpoch(t *testing.T) {
+	onSite(t, func(s *site) {
+		s.agree(s.allow("new"))
+		var before string
+		s.lose(true, func() { // this discards an epoch, whose root becomes the default
+			s.agree("key rotate acme/shop --generation 1")
+			before = s.key("new", 2)
+		})
+		withoutJournals(func() {
+			s.expect(1, "key rotate acme/shop"+both, "may have used any root")
+			s.run("key rotate acme/shop --generation 1")
+		})
+		s.run("key rotate acme/shop --key bob --key alice", "gives the same keys again")
+		if before == "" || s.key("new", 2) != before {
+			s.t.Error("version 2 has other bytes")
+		}
+	})
+}
+
+func TestLaterEnableIsNoRepetition(t *testing.T) {
+	onSite(t, func(s *site) {
+		s.agree(s.allow("new"))
+		s.agree("key rotate acme/shop")
+		s.agree("key disable acme/shop --counter 1")
+		s.lose(true, func() {
+			s.agree("key enable acme/shop")
+			s.agree("key disable acme/shop --counter 1")
+		})
+		s.run("repair acme/shop --confirm" + both)
+		s.agree("key enable acme/shop")
+		s.agree("key rotate acme/shop")
+		if r := s.repair("acme/shop" + both); len(r.Steps) > 0 || s.inCluster().Disabled != 0 {
+			s.t.Errorf("the repair disables the version again: %+v", r)
+		}
+	})
+}
+
+func TestApproverKeyOfSmallOrderIsRefused(t *testing.T) {
+	onSite(t, func(s *site) {
+		neutral := append([]byte{1}, bytes.Repeat([]byte{0}, 31)...)
+		wire := ssh.Marshal(struct{ Type, Key string }{ssh.KeyAlgoED25519, string(neutral)})
+		weak := ssh.KeyAlgoED25519 + " " + base64.StdEncoding.EncodeToString(wire)
+		clitest.Write(s.t, "weak.pub", weak)
+		s.expect(2, "policy new acme/weak --approver weak.pub", "small order")
+		s.expect(2, "cluster team weak --member weak.pub --key operator", "small order")
+
+		d := document("new")
+		d.Writers = []string{weak}
+		s.expect(2, s.propose(d)+" --key alice", "small order")
+		s.agree(s.allow("new"))
+		s.expect(2, s.propose(d)+" --key alice", "small order")
+	})
+}
