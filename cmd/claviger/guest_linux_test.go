@@ -94,7 +94,7 @@ func TestDisable(t *testing.T) {
 	s.say("Erin rotates. She has forgotten the job, and says that all data of the key has moved. So the cluster knows no holder of version 1.")
 	s.approve(0, "key", "rotate", "acme/orders")
 	s.approve(0, "key", "moved", "acme/orders", "named:db", "--counter", "2")
-	if out := s.approve(0, "key", "inventory", "acme/orders"); strings.Contains(out, "version 1.1") {
+	if out := s.approve(0, "key", "inventory", "acme/orders"); strings.Contains(out, "named:db, version 1") {
 		t.Errorf("the cluster knows the job:\n%s", out)
 	}
 	s.say("A retirement would lose the archive now. She disables the version instead.")

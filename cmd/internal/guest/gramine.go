@@ -64,6 +64,14 @@ func (k *session) unlockMounts(ctx context.Context, e gramine.Enclave, mounts []
 	return nil
 }
 
+// warnOfLockedMounts names the encrypted mounts that have got no key. The program still starts, because it may set these keys itself.
+// No data is lost either: Gramine refuses to open a file of such a mount.
+func (f *runFlags) warnOfLockedMounts(o *order) {
+	for _, name := range o.enclave.UnsetKeys() {
+		fmt.Fprintf(f.s.Err, "claviger: the encrypted mounts with key_name %q stay locked, so the program cannot open their files; add a --mount-key for them\n", name)
+	}
+}
+
 // execInGramine replaces this process with the program. A child process would be a new enclave, which does not inherit a tmpfs.
 func (d *delivery) execInGramine(e gramine.Enclave) error {
 	if err := d.write(e.Root + keysDir); err != nil {

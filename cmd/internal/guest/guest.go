@@ -64,6 +64,7 @@ type session struct {
 	endpoints []string
 	keys      *keylife.Keys // of policy
 	warn      func(string)
+	moves     ownMoves
 
 	id     api.ID
 	image  string // the constraint that exactly this image satisfies
@@ -81,6 +82,9 @@ func (f *flags) open(ctx context.Context, use func(context.Context, *session) er
 	}
 	if err := f.sandbox.checkFlags(f.policy); err != nil {
 		return err
+	}
+	if f.sandbox.Pod != "" {
+		fmt.Fprintf(f.s.Err, "claviger: WARNING: %s\n", podWarning)
 	}
 	place, bound, err := f.source.Open(ctx)
 	if err != nil {

@@ -37,6 +37,8 @@ type wanted struct {
 
 	selection     selection
 	version       api.Version // of numberedVersion and keptVersion
+	shortForm     bool        // of numberedVersion: the setting has no generation, and must agree with the key record
+	recordsOfName []string    // of keptVersion: the records of the same command's keys with this name
 	stillNumbered bool        // of keptVersion: the same command also asks for a version of the name by its number
 	kept          *wanted     // the key of the same command that says which version the name keeps; usually nil
 }
@@ -46,20 +48,19 @@ const defaultPurpose = "raw/32"
 // versionsHelp ends the help of the commands that give keys to programs.
 const versionsHelp = `
 
-A key name is pinned to the newest version when a program first requests it, and keeps that version through rotations and recoveries.
-These settings of --key select a different one. In a version such as 1.2, the first number counts root keys and the second counts rotations.
+Give each key the settings version= and record=, as in --key db=db.key,version=1,record=/srv/db/key.record.
 
-  version=1.2     deliver this version, without changing the pinned one
-  version=newest  deliver the newest version, which changes with each rotation
-  version=all     for files of 'run': also write FILE.1.1, FILE.1.2 and so on, for each version that is not retired
-  keep=1.2        deliver and pin this version, after the program has re-encrypted its data; refused once the name has moved past it
+  version=N    the key version. A policy starts with version 1, and each 'claviger key rotate' adds one. No rotation or recovery changes
+               the key that this setting gives
+  record=PATH  the key record: a file that says which version the data has, and contains no secret. Put it beside the data, and back it
+               up with the data. If restored data needs another key, the program does not get one
 
-A file with purpose=age contains the identities of all versions, starting with the selected one.
+docs/how-to/rotation.md shows how to re-encrypt data with a new version. A key without version= keeps the version of its first request.
+docs/reference/key-versions.md describes such keys, the setting keep=, and the other values of version=.
 
-The setting record=PATH keeps a key record in that file. Put it beside the program's data, and back it up with the data. If the data or the
-cluster is later restored to another time, the command refuses to start the program with a different key. The file contains no secret.`
+A file with purpose=age contains the identities of all versions, starting with the selected one.`
 
-const wantedHelp = "NAME is the key's name. Optional settings: ',purpose=' as in 'claviger key' (default raw/32), ',format=' raw, hex, base64 or pem, ',version=', ',keep=' or ',record='"
+const wantedHelp = "NAME is the key's name. Settings: ',version=', ',record=', ',purpose=' as in 'claviger key' (default raw/32), and ',format=' raw, hex, base64 or pem"
 
 // formats of keys. PEM is PKCS #8, for purposes that have one.
 var formats = []string{"raw", "hex", "base64", "pem"}
@@ -98,8 +99,8 @@ func parseOne(value, format string) (w wanted, err error) {
 		case "format":
 			w.format = value
 		case "record":
-			if w.record = value; value == "" {
-				return w, fmt.Errorf("record= needs a file beside the program's data, as in record=/srv/db/key.record")
+			if err := w.setRecord(value); err != nil {
+				return w, err
 			}
 		case "version", "keep":
 			if err := w.selectVersion(key, value); err != nil {

@@ -14,6 +14,10 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
+// podWarning is in the help of --pod, and is printed at each start of a pod.
+const podWarning = "pods are an experiment, because Kata 4.1 does not protect a pod's keys from its host: " +
+	"the host can replace the pod's program or its agent policy without changing the evidence. See docs/how-to/kubernetes.md"
+
 // podRemedy follows a policy's refusal of a pod. It suggests no measurements, because the evidence may be that of the host's own pod.
 const podRemedy = "to allow this pod, compute the hash of its init data with 'claviger measure --init-data FILE', and follow docs/how-to/kubernetes.md. " +
 	"Do not copy measurements from this message, because the host can substitute a pod's evidence"

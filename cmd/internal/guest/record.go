@@ -7,6 +7,10 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
 
 	"github.com/claviger/claviger/internal/durable"
 	"github.com/claviger/claviger/internal/life/keylife"
@@ -27,31 +31,81 @@ type recordFile struct {
 	Record   keylife.Record `json:"record"`
 }
 
+const recordExample = "record= needs a file beside the program's data, as in record=/srv/db/key.record"
+
+// setRecord reads the setting record=.
+func (w *wanted) setRecord(path string) error {
+	switch {
+	case w.record != "":
+		return errors.New("use only one record= setting")
+	case path == "" || path == "-" || strings.HasSuffix(path, "/"):
+		return errors.New(recordExample)
+	}
+	w.record = path
+	return nil
+}
+
 // readRecord returns the zero record if the key has no record file, or if that does not exist yet.
 func (w *wanted) readRecord() (keylife.Record, error) {
 	if w.record == "" {
 		return keylife.Record{}, nil
 	}
+	exists, err := checkRecordPath(w.record)
+	if err != nil || !exists {
+		return keylife.Record{}, err
+	}
 	raw, err := durable.Read(w.record, maxRecordFile)
+	if err != nil {
+		return keylife.Record{}, fmt.Errorf("cannot read the key record: %w", err)
+	}
+	// The path may name a file of the data by mistake, so no message advises removing it.
+	file, err := parseRecord(raw)
+	if err != nil {
+		return keylife.Record{}, fmt.Errorf("the key record %s: %w. Check that record= names the right file. If it does, the file is damaged. Restore it together with the data", w.record, err)
+	}
+	if file.Name != w.name {
+		return keylife.Record{}, fmt.Errorf("the key record %s: it belongs to the key %.80q, and each name needs its own file", w.record, file.Name)
+	}
+	return file.Record, nil
+}
+
+// checkRecordPath reports whether a record file exists, and fails if the path is unfit for one.
+func checkRecordPath(path string) (exists bool, _ error) {
+	info, err := os.Lstat(path)
 	if errors.Is(err, fs.ErrNotExist) {
-		return keylife.Record{}, nil
-	}
-	var file recordFile
-	if err == nil {
-		raw, err = textfile.Text(raw)
-	}
-	if err == nil {
-		err = strictjson.Decode(raw, maxRecordDepth, &file)
+		if _, err := os.Stat(filepath.Dir(path)); err != nil {
+			return false, fmt.Errorf("the key record %s has no directory: %w. Mount the data's volume or create the directory before this command starts", path, err)
+		}
+		return false, nil
 	}
 	switch {
-	case err == nil && file.Claviger != recordLabel:
-		err = errors.New("it is not a key record")
-	case err == nil && file.Name != w.name:
-		err = fmt.Errorf("it belongs to the key %.80q, and each name needs its own file", file.Name)
-	case err == nil:
-		return file.Record, nil
+	case err != nil:
+		return false, fmt.Errorf("cannot read the key record: %w", err)
+	// Writing would replace the link, and leave the data without a record. Following it would let the owner of the directory, which is
+	// often the program's user, choose a file that root writes.
+	case info.Mode()&fs.ModeSymlink != 0:
+		return false, fmt.Errorf("the key record %s is a symbolic link: set record= to the link's target, beside the data", path)
+	case info.IsDir():
+		return false, fmt.Errorf("%s is a directory: %s", path, recordExample)
+	case !info.Mode().IsRegular():
+		return false, fmt.Errorf("%s is not a regular file: %s", path, recordExample)
 	}
-	return keylife.Record{}, fmt.Errorf("the key record %s: %w. Restore it together with the data, or remove it to rely on the cluster alone", w.record, err)
+	return true, nil
+}
+
+func parseRecord(raw []byte) (*recordFile, error) {
+	text, err := textfile.Text(raw)
+	if err != nil {
+		return nil, err
+	}
+	var file recordFile
+	if err := strictjson.Decode(text, maxRecordDepth, &file); err != nil {
+		return nil, err
+	}
+	if file.Claviger != recordLabel {
+		return nil, errors.New("it is not a key record")
+	}
+	return &file, nil
 }
 
 // writeRecord stores a record if it has changed.
@@ -60,8 +114,12 @@ func (w *wanted) writeRecord(before, now *keylife.Record) error {
 		return nil
 	}
 	raw, err := json.MarshalIndent(recordFile{recordLabel, w.name, *now}, "", "  ")
-	if err == nil {
-		err = durable.Replace(w.record, append(raw, '\n'), 0o644)
+	if err != nil {
+		return fmt.Errorf("encoding the key record: %w", err)
+	}
+	err = durable.Replace(w.record, append(raw, '\n'), 0o644)
+	if errors.Is(err, syscall.EROFS) {
+		return fmt.Errorf("writing the key record: %w. Under systemd, add ReadWritePaths=%s to the unit of this command", err, filepath.Dir(w.record))
 	}
 	if err != nil {
 		return fmt.Errorf("writing the key record: %w", err)

@@ -43,12 +43,12 @@ func RunCommand(s *cli.Streams, source func() Source) *cobra.Command {
 the directory, and so does $` + credentialsVariable + ` unless it is already set. If the command may mount file systems, the directory is
 ` + keysDir + `: it is private to the program and its children, and disappears when they exit.
 
-In a confidential VM, run this command as root, and use --user to drop privileges. For --pod, see docs/how-to/kubernetes.md.
-For --gramine, see docs/how-to/gramine.md.
+In a confidential VM, run this command as root, and use --user to drop privileges. For --gramine, see docs/how-to/gramine.md.
+--pod is an experiment, because Kata 4.1 does not protect a pod's keys from its host; see docs/how-to/kubernetes.md.
 
 --secret delivers the newest version of one of the policy's secrets. --certificate creates a TLS key with a certificate from the
 cluster. Neither is renewed while the program runs; use 'claviger agent --files' for that.` + versionsHelp,
-		Example: `  claviger run --key db=db.key -- /usr/bin/app --key-file ` + keysDir + `/db.key
+		Example: `  claviger run --key db=db.key,version=1,record=/srv/db/key.record -- /usr/bin/app --key-file ` + keysDir + `/db.key
   claviger run --user www-data --secret payments=payments.txt --certificate -- app
   claviger run --secret-env-unsafe env,fields=DB_USER,DB_PASSWORD -- app`,
 		Args: cobra.MinimumNArgs(1),
@@ -59,7 +59,7 @@ cluster. Neither is renewed while the program runs; use 'claviger agent --files'
 	f.sandbox.registerFlags(cmd)
 	flags := cmd.Flags()
 	flags.BoolVar(&f.sandbox.Gramine, "gramine", false, "run as the entry point of a Gramine enclave; requires --cluster-id and --policy")
-	flags.StringArrayVar(&f.mounts, "mount-key", nil, "`NAME=KEY_NAME`: use the key NAME for the encrypted Gramine mounts with this key_name. Accepts ',version=', ',keep=' and ',record='; may be repeated")
+	flags.StringArrayVar(&f.mounts, "mount-key", nil, "`NAME=KEY_NAME`: use the key NAME for the encrypted Gramine mounts with this key_name. Accepts ',version=' and ',record='; may be repeated")
 	flags.StringArrayVar(&f.files, "key", nil, "`NAME=FILE`: write a key to a file. "+wantedHelp+"; may be repeated")
 	flags.StringArrayVar(&f.variables, "env-unsafe", nil, "`NAME=VARIABLE`: put a key in an environment variable. Child processes inherit it, and crash reports often include it")
 	flags.StringArrayVar(&f.secretFiles, "secret", nil, "`NAME=FILE`: write a stored secret to a file. "+secretHelp)
@@ -141,6 +141,7 @@ func (f *runFlags) run(ctx context.Context, args []string) error {
 		return inProcess.Start(d.files)
 	}
 	if f.sandbox.Gramine {
+		f.warnOfLockedMounts(o)
 		return d.execInGramine(o.enclave)
 	}
 	return d.start()

@@ -57,15 +57,20 @@ func (r *runKeyResult) write(w io.Writer) {
 	case r.Version.Counter == 0:
 		table.Add("version", "none yet: the first request pins the newest version")
 	case r.HandedOver:
-		table.Add("version", "%s of the image that handed it over", versionText(r.Version))
+		table.Add("version", "%s of the image that handed it over", keylife.VersionText(r.Version))
 	case r.Version.Counter <= r.Live.Retired:
-		table.Add("version", "%s, which is RETIRED", versionText(r.Version))
+		table.Add("version", "%s, which is RETIRED", keylife.VersionText(r.Version))
 	case r.Version.Counter <= r.Live.Disabled:
-		table.Add("version", "%s, which is DISABLED until the approvers run 'claviger key enable'", versionText(r.Version))
+		table.Add("version", "%s, which is DISABLED until the approvers run 'claviger key enable'", keylife.VersionText(r.Version))
 	default:
-		table.Add("version", "%s", versionText(r.Version))
+		table.Add("version", "%s", keylife.VersionText(r.Version))
 	}
-	table.Add("live", "1.%d to %d.%d", max(r.Live.Retired, r.Live.Disabled)+1, r.Live.Generation, r.Live.Counter)
+	oldest := max(r.Live.Retired, r.Live.Disabled) + 1
+	if r.Live.Generation == api.FirstGeneration {
+		table.Add("live", "%d to %d", oldest, r.Live.Counter)
+	} else {
+		table.Add("live", "1.%d to %d.%d", oldest, r.Live.Generation, r.Live.Counter)
+	}
 	if r.Waiting != "" {
 		table.Add("WAITING", "%s", r.Waiting)
 	}
@@ -122,10 +127,10 @@ func runKeyKeepCommand(s *cli.Streams, source Source) *cobra.Command {
 	return onName(s, source, &cobra.Command{
 		Use: "keep NAME VERSION", Short: "Pin a key to another version after re-encrypting its data",
 		Long: `Programs then get this version of the key, in every guest that shares it, and earlier versions can be retired.
-Re-encrypt the data first: 'claviger run --key db=db.key,version=all' delivers every version to a program.
+Re-encrypt the data first. A key with the setting version= has no pin, and does not need this command.
 
-VERSION has the form 1.2. The setting ',keep=VERSION' of --key does the same when a program starts.`,
-		Example: "  claviger run-key keep db 1.2", Args: cobra.ExactArgs(2),
+See docs/reference/key-versions.md.`,
+		Example: "  claviger run-key keep db 2", Args: cobra.ExactArgs(2),
 	}, func(ctx context.Context, _ *session, n *keylife.Name, args []string) error {
 		v, err := parseVersion(args[1])
 		if err != nil {

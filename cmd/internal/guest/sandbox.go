@@ -44,7 +44,7 @@ func (b *Sandbox) selected() bool { return b.Pod != "" || b.Gramine }
 
 // registerFlags adds the flags that 'run' and 'agent' share.
 func (b *Sandbox) registerFlags(cmd *cobra.Command) {
-	cmd.Flags().StringVar(&b.Pod, "pod", "", "run in a Confidential Containers pod on this `kind` of TEE: tdx or snp; requires --cluster-id and --policy")
+	cmd.Flags().StringVar(&b.Pod, "pod", "", "run in a Confidential Containers pod on this `kind` of TEE: tdx or snp; requires --cluster-id and --policy. WARNING: "+podWarning)
 	cmd.Flags().StringVar(&b.clusterID, "cluster-id", "", "trust only the cluster with this `id`, whatever the cluster file says")
 	cli.Choices(cmd, "pod", string(enclave.TDX), string(enclave.SNP))
 }

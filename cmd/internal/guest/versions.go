@@ -21,28 +21,28 @@ type selection int
 
 const (
 	pinnedVersion   selection = iota // the version that the name has
-	numberedVersion                  // version=G.C
+	numberedVersion                  // version=C or version=G.C
 	newestVersion                    // version=newest
 	allVersions                      // version=all: the pinned one, and a file for each live one
-	keptVersion                      // keep=G.C: the name gets this version
+	keptVersion                      // keep=C or keep=G.C: the name gets this version
 )
 
 // maxVersions is how many versions of one key a program gets. Each is a release in the cluster's log.
 const maxVersions = 256
 
-// parseVersion reads GENERATION.COUNTER.
-func parseVersion(text string) (v api.Version, err error) {
-	generation, counter, _ := strings.Cut(text, ".")
-	if v.Generation, err = strconv.ParseUint(generation, 10, 32); err == nil {
-		v.Counter, err = strconv.ParseUint(counter, 10, 32)
+// parseVersion reads GENERATION.COUNTER, or COUNTER for the first generation.
+func parseVersion(text string) (api.Version, error) {
+	generationText, counterText, long := strings.Cut(text, ".")
+	if !long {
+		generationText, counterText = "1", text
 	}
-	if err != nil || v.Generation == 0 || v.Counter == 0 {
-		return api.Version{}, fmt.Errorf("%q is not a key version: use two numbers, as in 1.2", text)
+	generation, generationErr := strconv.ParseUint(generationText, 10, 32)
+	counter, counterErr := strconv.ParseUint(counterText, 10, 32)
+	if generationErr != nil || counterErr != nil || generation == 0 || counter == 0 {
+		return api.Version{}, fmt.Errorf("%q is not a key version: use its number, as in 1", text)
 	}
-	return v, nil
+	return api.Version{Generation: generation, Counter: counter}, nil
 }
-
-func versionText(v api.Version) string { return fmt.Sprintf("%d.%d", v.Generation, v.Counter) }
 
 // selectVersion reads the setting version= or keep=.
 func (w *wanted) selectVersion(setting, value string) (err error) {
@@ -59,6 +59,7 @@ func (w *wanted) selectVersion(setting, value string) (err error) {
 		return nil
 	default:
 		w.selection = numberedVersion
+		w.shortForm = !strings.Contains(value, ".")
 	}
 	w.version, err = parseVersion(value)
 	return err
@@ -74,15 +75,35 @@ func relate(lists ...[]wanted) error {
 	}
 	for _, w := range all {
 		for _, other := range all {
-			switch {
-			case w.name != other.name || w.selection != keptVersion:
-			case other.selection == numberedVersion:
-				w.stillNumbered = true
-			case other.selection == pinnedVersion || other.selection == allVersions:
-				other.kept = w
-			case other.selection == keptVersion && other.version != w.version:
-				return cli.Usagef("key %s: keep= can pin only one version; request the other one with version=", w.name)
+			if w.name != other.name {
+				continue
 			}
+			if err := w.relateTo(other); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// relateTo compares a key with one of the same name, which may be the key itself.
+func (w *wanted) relateTo(other *wanted) error {
+	sharesRecord := w.record != "" && w.record == other.record
+	if w.shortForm && sharesRecord && other.selection == numberedVersion && other.version.Counter != w.version.Counter {
+		return cli.Usagef("key %s: a key record has one version; keep record= only on the key that the data has now", w.name)
+	}
+	if w.selection != keptVersion {
+		return nil
+	}
+	w.recordsOfName = append(w.recordsOfName, other.record)
+	switch other.selection {
+	case numberedVersion:
+		w.stillNumbered = true
+	case pinnedVersion, allVersions:
+		other.kept = w
+	case keptVersion:
+		if other.version != w.version {
+			return cli.Usagef("key %s: keep= can pin only one version; request the other one with version=", w.name)
 		}
 	}
 	return nil
@@ -93,25 +114,27 @@ func (k *session) resolve(ctx context.Context, w *wanted, program *keylife.Workl
 	if n, err = k.keys.Name(ctx, w.name); err != nil {
 		return nil, v, err
 	}
+	if w.shortForm {
+		v, err = k.selectNumbered(ctx, n, w, program)
+		return n, v, err
+	}
 	if k.keys.Governed() { // a lost handover changes what a number means, too
 		if err := n.Confirmed(); err != nil {
 			program.Record.Report(ctx, n)
 			return nil, v, err
 		}
 	}
-	if err := n.Rewrap(ctx); err != nil {
-		k.warn(fmt.Sprintf("key %s still needs an old version of the policy's keys: %v", w.name, err))
-	}
+	k.rewrap(ctx, n, w.name)
 	switch w.selection {
 	case numberedVersion:
 		return n, w.version, n.Need(ctx, w.version)
 	case newestVersion:
 		return n, n.Newest(), n.Need(ctx, n.Newest())
 	case keptVersion:
-		return n, w.version, keepAtStart(ctx, n, w, &program.Record)
+		return n, w.version, k.keepAtStart(ctx, n, w, &program.Record, w.record)
 	}
 	if w.kept != nil {
-		return n, w.kept.version, keepAtStart(ctx, n, w.kept, &program.Record)
+		return n, w.kept.version, k.keepAtStart(ctx, n, w.kept, &program.Record, w.record)
 	}
 	if live := n.Live(); w.everyVersion() && n.Version().Counter == 0 && live.Retired+1 < live.Counter {
 		// The name gets the newest version, but the program may read data of older ones, such as letters to a public key.
@@ -123,63 +146,84 @@ func (k *session) resolve(ctx context.Context, w *wanted, program *keylife.Workl
 	return n, v, err
 }
 
+// rewrap encrypts handed-over keys with the policy's newest version. A failure does not stop the program.
+func (k *session) rewrap(ctx context.Context, n *keylife.Name, name string) {
+	if err := n.Rewrap(ctx); err != nil {
+		k.warn(fmt.Sprintf("key %s still needs an old version of the policy's keys: %v", name, err))
+	}
+}
+
+// selectNumbered carries out the short form of version=.
+func (k *session) selectNumbered(ctx context.Context, n *keylife.Name, w *wanted, program *keylife.Workload) (api.Version, error) {
+	newRecord := w.record != "" && program.Record.Equal(&keylife.Record{})
+	v, err := program.SelectNumbered(ctx, n, w.version.Counter)
+	if err != nil {
+		return v, explainNumbered(err, w, n.Live())
+	}
+	k.rewrap(ctx, n, w.name)
+	if pinned := n.Version(); newRecord && pinned.Counter > 0 && pinned.Counter != v.Counter {
+		k.warn(fmt.Sprintf("key %s: the new key record %s says version %d, but programs without version= get version %s. "+
+			"That is correct only if this data is new, or was encrypted with version %[3]d", w.name, w.record, v.Counter, keylife.VersionText(pinned)))
+	}
+	return v, nil
+}
+
+// explainNumbered adds the remedy to a refusal of the short form.
+func explainNumbered(err error, w *wanted, live api.LiveVersions) error {
+	counter := w.version.Counter
+	if other, found := errors.AsType[*keylife.OtherRootError](err); found {
+		return fmt.Errorf("%w. For data that a program without version= has encrypted, use version=%s", err, keylife.VersionText(other.Held))
+	}
+	if errors.Is(err, keylife.ErrNoVersion) && counter > live.Counter {
+		return fmt.Errorf("the setting is version=%d, but the newest version is %d, because the approvers have not rotated yet or a recovery has lost their rotation: %w", counter, live.Counter, err)
+	}
+	other, found := errors.AsType[*keylife.OtherVersionError](err)
+	switch {
+	case !found:
+		return err
+	case other.Recorded.Counter == 0:
+		return fmt.Errorf("%w. Keep the setting that wrote %s, or see \"Switch to version=\" in docs/reference/key-versions.md", err, w.record)
+	case other.Recorded.Counter <= live.Retired:
+		return fmt.Errorf("%w, which is retired, and the setting is version=%d. Restore a backup that was made after the data was re-encrypted, together with its record", err, counter)
+	case other.Recorded.Counter >= counter:
+		return fmt.Errorf("%w, but the setting is version=%d. Start the program with version=%s", err, counter, keylife.VersionText(other.Recorded))
+	}
+	return fmt.Errorf("%w, but the setting is version=%d. Start the program with version=%s, and then re-encrypt the data as docs/how-to/rotation.md describes",
+		err, counter, keylife.VersionText(other.Recorded))
+}
+
 // identities reports whether the key is a file with the age identities of all versions.
 func (w *wanted) identities() bool { return w.purpose == derive.Age && !w.variable }
 
 // everyVersion reports whether the program gets all versions that are not retired.
 func (w *wanted) everyVersion() bool { return w.identities() || w.selection == allVersions }
 
-// keepAtStart carries out the setting keep=. A setting stays in units and old images, so it must not undo a later move.
-func keepAtStart(ctx context.Context, n *keylife.Name, w *wanted, r *keylife.Record) error {
-	if r.Version.Counter > 0 && r.Version != w.version && (!r.HasReceived(w.version) || r.Version.Counter > w.version.Counter) {
-		r.Report(ctx, n)
-		return fmt.Errorf("%w: its key record needs version %s, and the setting is keep=%s. Check on a copy whether all the data opens with ',version=%[3]s' "+
-			"in place of keep= and record=. Of an age identity file, use only the first identity. "+
-			"If the data opens, the record is out of date: remove the record's file, and start with keep=%[3]s again",
-			keylife.ErrConflict, versionText(r.Version), versionText(w.version))
-	}
-	if n.MovedPast(w.version) {
-		return fmt.Errorf("its data has moved to version %s, so keep=%s is out of date: remove that setting. version=%[2]s gives the old key, "+
-			"and 'claviger run-key keep' moves the name back", versionText(n.Version()), versionText(w.version))
-	}
-	err := keepVersion(ctx, n, w)
-	r.Follow(n.View())
-	return err
-}
-
-// keepVersion gives a name the version that its data has.
-func keepVersion(ctx context.Context, n *keylife.Name, w *wanted) error {
-	if !n.Recorded() {
-		return nil
-	}
-	if w.stillNumbered {
-		return n.Keep(ctx, w.version)
-	}
-	return n.Moved(ctx, w.version)
-}
-
 // pin returns the version of a name, and tells people when that is decided.
 func (k *session) pin(ctx context.Context, n *keylife.Name, name string, program *keylife.Workload) (api.Version, error) {
-	first := n.Version().Counter == 0
+	before := n.View()
 	v, err := program.Select(ctx, n)
 	switch {
 	case errors.Is(err, keylife.ErrConflict):
-		err = fmt.Errorf("%w. If the data was re-encrypted, start once with ',keep=VERSION', which updates the record", err)
+		return v, fmt.Errorf("%w. See \"A conflict\" in docs/reference/key-versions.md", err)
 	case errors.Is(err, keylife.ErrAmbiguous):
-		err = fmt.Errorf("%w. A key with the setting version= needs no such decision", err)
-	case first && err == nil && v != n.Newest():
-		k.warn(fmt.Sprintf("key %s gets version %s, which was the newest before a recovery lost entries, and keeps it from now on.", name, versionText(v)))
+		return v, fmt.Errorf("%w. A key with the setting version= needs no such decision", err)
 	case errors.Is(err, keylife.ErrNoRoom):
-		err = fmt.Errorf("%w. Without a policy, ',version=%s' delivers the newest key without pinning it", err, versionText(n.Newest()))
+		return v, fmt.Errorf("%w. Without a policy, a key with the setting version= needs no pin", err)
 	case err != nil:
+		return v, err
+	}
+	version := keylife.VersionText(v)
+	switch first := before.Version.Counter == 0; {
 	case !n.Recorded():
-		k.warn(fmt.Sprintf("key %s has version %s now, and gets another one after a rotation or a recovery, because the cluster cannot pin versions until all its nodes are upgraded. "+
-			"To prevent that, add ',keep=%[2]s' to the key.", name, versionText(v)))
+		k.warn(fmt.Sprintf("key %s has version %s now, and can get another one after a rotation or a recovery, because the cluster cannot pin versions until all its nodes are upgraded. "+
+			"To prevent that, add the settings version= and record= to the key.", name, version))
+	case first && before.Loss.To > 0:
+		k.warn(fmt.Sprintf("key %s gets version %s, as it would have before a recovery lost entries, and keeps it from now on.", name, version))
 	case first:
 		k.warn(fmt.Sprintf("key %s gets version %s, the newest, and keeps it from now on. "+
-			"If its data is encrypted with another version, add ',keep=VERSION' to the key, or use 'claviger run-key keep'.", name, versionText(v)))
+			"To name the version of its data yourself, add the settings version= and record= to the key.", name, version))
 	}
-	return v, err
+	return v, nil
 }
 
 // contents asks for a key, and returns its files by their names. The caller clears them.
@@ -227,6 +271,7 @@ func (k *session) contents(ctx context.Context, w *wanted) (files map[string][]b
 	if err := w.writeRecord(&recorded, &program.Record); err != nil {
 		return nil, err
 	}
+	k.moves.remove(w.record)
 	files = map[string][]byte{w.place: slices.Clone(texts[0])}
 	if w.identities() {
 		clear(files[w.place])
@@ -234,7 +279,7 @@ func (k *session) contents(ctx context.Context, w *wanted) (files map[string][]b
 	}
 	if w.selection == allVersions {
 		for i, v := range versions {
-			files[w.place+"."+versionText(v)] = slices.Clone(texts[i])
+			files[w.place+"."+keylife.LongVersionText(v)] = slices.Clone(texts[i])
 		}
 	}
 	return files, nil

@@ -25,7 +25,8 @@ type Workload struct {
 	RecordsSince uint64
 	// First is the counter that the workload proposes for a new name. With 0, the cluster chooses it.
 	First uint64
-	// NewestGeneration gives a new name the newest root generation instead of the first. It is for the programs of guests.
+	// NewestGeneration is for the programs of guests, whose names can have any root generation. A new name gets the newest one if it
+	// has no policy. Releases up to 0.10.0 also did that under a policy.
 	NewestGeneration bool
 	// InStore means that the workload has opened a store under the same policy, which would have noticed a lost rotation.
 	InStore bool
@@ -35,6 +36,7 @@ type Workload struct {
 
 // HoldView is what the cluster knows about one key name. See api.HoldReply for the fields.
 type HoldView struct {
+	Governed    bool        // the name belongs to a policy
 	Version     api.Version // zero if the name has no hold
 	HandedOver  bool
 	Stamp       api.HoldStamp
@@ -67,7 +69,7 @@ func Choose(w *Workload, h *HoldView) (api.Version, Action, error) {
 	held, recorded := h.Version.Counter > 0, r.Version.Counter > 0
 	switch {
 	// 1. Restored data has contradicted the hold, and nobody has decided since.
-	case h.Stamp.Disputed, r.Conflict > 0 && !movedSince(r, h):
+	case h.Stamp.Disputed, r.Conflict > 0 && !r.MissedMove(h):
 		return api.Version{Generation: api.FirstGeneration, Counter: r.Conflict}, 0,
 			fmt.Errorf("%w: after a restore, some data may need a version other than %d", ErrConflict, h.Version.Counter)
 
@@ -85,7 +87,7 @@ func Choose(w *Workload, h *HoldView) (api.Version, Action, error) {
 		return api.Version{}, 0, ErrUnconfirmed
 
 	// 5. The hold decides if no record contradicts it, or if somebody has moved it since the record was written.
-	case held && (!recorded || r.Version == h.Version || w.Authentic && movedSince(r, h)):
+	case held && (!recorded || r.Version == h.Version || w.Authentic && r.MissedMove(h)):
 		return h.Version, UseHold, nil
 
 	// 6. The name is new, or gets the version from before the loss of its hold.
@@ -104,8 +106,8 @@ func Choose(w *Workload, h *HoldView) (api.Version, Action, error) {
 	return r.Version, 0, fmt.Errorf("%w: the data needs %s, and the cluster has %s", ErrConflict, describe(r.Version, r.rootOf(r.Version)), has)
 }
 
-// movedSince reports whether somebody has chosen the hold's version after the record was written.
-func movedSince(r *Record, h *HoldView) bool {
+// MissedMove reports whether somebody has chosen the hold's version after the record was written.
+func (r *Record) MissedMove(h *HoldView) bool {
 	if h.Stamp.Revision != (api.HoldRevision{}) || r.Revision.Index > 0 {
 		return h.Stamp.Moved && r.Revision.Before(h.Stamp.Revision)
 	}
@@ -126,6 +128,8 @@ func safeWhileUnconfirmed(w *Workload, h *HoldView) bool {
 func FirstVersion(w *Workload, h *HoldView) (api.Version, error) {
 	lost := h.Loss.To > 0 && (w.RecordsSince == 0 || w.RecordsSince > h.Loss.From)
 	switch {
+	case !lost && w.NewestGeneration && h.Governed: // the first generation stands for the root of the counter
+		return api.Version{Generation: api.FirstGeneration, Counter: h.Live.Counter}, nil
 	case !lost && w.NewestGeneration:
 		return api.Version{Generation: h.Live.Generation, Counter: h.Live.Counter}, nil
 	case !lost:
@@ -133,7 +137,10 @@ func FirstVersion(w *Workload, h *HoldView) (api.Version, error) {
 	}
 	oldest, newest := FirstOfApp(h.Live, min(cmp.Or(w.First, h.First), h.First)), FirstOfApp(h.Live, h.Live.Counter)
 	if w.NewestGeneration {
-		oldest.Generation, newest.Generation = h.Loss.From, h.Loss.To
+		newest.Generation = h.Loss.To // under a policy too, because a workload of an earlier release may have made the lost hold
+		if !h.Governed {
+			oldest.Generation = h.Loss.From
+		}
 	}
 	if oldest == newest || w.InCiphertext {
 		return oldest, nil

@@ -101,3 +101,39 @@ func TestCheckValue(t *testing.T) {
 		}
 	}
 }
+
+// A guest's new name uses the root of its counter. After a loss, the lost hold may be one of this release, or of an earlier one.
+func TestFirstVersionOfAGuest(t *testing.T) {
+	secondRoot := api.Version{Generation: 2, Counter: 1}
+	for name, c := range map[string]struct {
+		governed bool
+		loss     api.Loss
+		want     api.Version
+		err      error
+	}{
+		"under a policy":                 {true, api.Loss{}, counter(1), nil},
+		"without a policy":               {false, api.Loss{}, api.Version{Generation: 3, Counter: 1}, nil},
+		"a loss under the first root":    {true, api.Loss{From: 1, To: 1}, counter(1), nil},
+		"a loss under the second root":   {true, api.Loss{From: 2, To: 2}, counter(1), Candidates{counter(1), secondRoot}},
+		"the same loss without a policy": {false, api.Loss{From: 2, To: 2}, secondRoot, nil},
+	} {
+		h := &HoldView{Governed: c.governed, Live: api.LiveVersions{Generation: 3, Counter: 1}, First: 1, Loss: c.loss}
+		if got, err := FirstVersion(&Workload{NewestGeneration: true}, h); got != c.want || !errors.Is(err, c.err) {
+			t.Errorf("%s: version %+v, %v", name, got, err)
+		}
+	}
+}
+
+func TestReportOfCandidates(t *testing.T) {
+	want := Candidates{Oldest: counter(2), Newest: api.Version{Generation: 3, Counter: 4}}
+	report := want.Report()
+	if err := report.Check(); err != nil {
+		t.Errorf("key nodes would refuse the report: %v", err)
+	}
+	if got, ambiguous := ReportedCandidates(report); !ambiguous || got != want {
+		t.Errorf("the report has %+v, %t", got, ambiguous)
+	}
+	if _, ambiguous := ReportedCandidates(&api.Wanted{Reason: api.WantedConflict, Generation: 1, Counter: 2, Root: api.ID{1}}); ambiguous {
+		t.Error("the conflict of a key record counts as ambiguous")
+	}
+}

@@ -14,8 +14,8 @@ import (
 // program or the transit service. A name has one version, and keeps it until its data is encrypted with another version. A Name is
 // not safe for concurrent use.
 //
-// The key names of guests' programs can have any root generation, because earlier releases gave them the newest generation. All
-// other names use the first generation.
+// The key names of guests' programs can have any root generation, because they get the newest one without a policy, and
+// did so under a policy in earlier releases. All other names use the first generation.
 type Name struct {
 	keys      *Keys
 	name      string

@@ -120,7 +120,7 @@ func (r *Record) rootOf(v api.Version) api.ID {
 
 func describe(v api.Version, root api.ID) string {
 	if root.IsZero() {
-		return fmt.Sprintf("version %d.%d", v.Generation, v.Counter)
+		return "version " + VersionText(v)
 	}
-	return fmt.Sprintf("version %d.%d from root %.16s", v.Generation, v.Counter, root)
+	return fmt.Sprintf("version %s from root %.16s", VersionText(v), root)
 }

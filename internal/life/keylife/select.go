@@ -17,7 +17,7 @@ var errContended = errors.New("another workload changed the key's version concur
 // View returns the name's hold as of the last request.
 func (n *Name) View() *HoldView {
 	r := &n.lastReply
-	return &HoldView{Version: n.Version(), HandedOver: n.HandedOver(), Stamp: r.Stamp, Unconfirmed: r.Unconfirmed, Epoch: r.Epoch, Live: r.Live, First: r.First, Loss: r.Loss}
+	return &HoldView{Governed: n.keys.Governed(), Version: n.Version(), HandedOver: n.HandedOver(), Stamp: r.Stamp, Unconfirmed: r.Unconfirmed, Epoch: r.Epoch, Live: r.Live, First: r.First, Loss: r.Loss}
 }
 
 // Select carries out Choose. It writes the hold if necessary, and updates the workload's record, which must have been read before

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"os"
 	"slices"
 	"sync"
 
@@ -119,6 +120,19 @@ func (e Enclave) CheckMounts(keyNames []string) error {
 		return errors.New("an encrypted mount names no key, so the program could not open its files; set its key_name in the Gramine manifest, and pass that name to --mount-key")
 	}
 	return nil
+}
+
+// UnsetKeys returns the key names of the encrypted mounts that have no key yet. It omits those that it cannot list or read.
+func (e Enclave) UnsetKeys() (names []string) {
+	entries, _ := os.ReadDir(e.Root + Dir + "/keys")
+	for _, entry := range entries {
+		key, err := e.readFile("keys/"+entry.Name(), keySize)
+		clear(key)
+		if err == nil && len(key) == 0 {
+			names = append(names, entry.Name())
+		}
+	}
+	return names
 }
 
 // SetKey sets the 16-byte key of the encrypted mounts that have this key name.

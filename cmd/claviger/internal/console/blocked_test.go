@@ -17,7 +17,7 @@ func TestOverviewShowsRefusedWorkloads(t *testing.T) {
 		"disabled":      {1, 0, "", "claviger key enable acme/shop"},
 		"enabled again": {},
 		"retired":       {1, 1, "", ""},
-		"lost rotation": {0, 0, api.WantedMissing, "version 1.3"},
+		"lost rotation": {0, 0, api.WantedMissing, "version 3"},
 		"other root":    {0, 0, api.WantedRoot, "another root"},
 		"conflict":      {1, 0, api.WantedConflict, "claviger repair acme/shop"},
 	} {

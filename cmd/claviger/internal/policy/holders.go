@@ -35,7 +35,7 @@ func explainMove(st *govern.Statement) (says []string) {
 			line = "confirms that the inventory lists ALL workloads again, for all versions"
 		}
 		if strings.HasPrefix(holder, api.HolderProgram+":") {
-			line += fmt.Sprintf(", and gets the key of version %d.%d from now on", max(st.Generation, api.FirstGeneration), st.Counter)
+			line += fmt.Sprintf(", and gets the key of version %s from now on", versionText(st.Generation, st.Counter))
 		}
 		says = append(says, line)
 	}
@@ -119,7 +119,7 @@ func WantedText(w *api.Wanted) string {
 	if candidates, ambiguous := keylife.ReportedCandidates(w); ambiguous {
 		return "a recovery may have lost its version, which could be " + candidates.Text()
 	}
-	text := fmt.Sprintf("it needs version %d.%d", w.Generation, w.Counter)
+	text := "it needs version " + versionText(w.Generation, w.Counter)
 	if !w.Root.IsZero() {
 		text += fmt.Sprintf(" of root %.16s", w.Root)
 	}
@@ -155,5 +155,9 @@ func holderText(h *api.PolicyHolder) string {
 	case h.Kind == api.HolderBackup:
 		return fmt.Sprintf("opens %s", name)
 	}
-	return fmt.Sprintf("needed by %s, version %d.%d", name, h.Generation, h.Counter)
+	return fmt.Sprintf("needed by %s, version %s", name, versionText(h.Generation, h.Counter))
+}
+
+func versionText(generation, counter uint64) string {
+	return keylife.VersionText(api.Version{Generation: generation, Counter: counter})
 }

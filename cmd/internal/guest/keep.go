@@ -1,0 +1,84 @@
+//go:build linux
+
+package guest
+
+import (
+	"context"
+	"fmt"
+	"sync"
+
+	"github.com/claviger/claviger/internal/life/keylife"
+)
+
+// ownMoves lists the key records that may still follow a move which this command has made. A command can have several keys of one
+// name, each with a record, and the first of them moves the name for all.
+type ownMoves struct {
+	mu      sync.Mutex
+	records map[string]bool
+}
+
+func (m *ownMoves) add(records []string) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.records == nil {
+		m.records = map[string]bool{}
+	}
+	for _, path := range records {
+		m.records[path] = true
+	}
+}
+
+func (m *ownMoves) has(path string) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.records[path]
+}
+
+// remove is for a record that has been written. If an older copy of it is restored later, that copy must not follow the move.
+func (m *ownMoves) remove(path string) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	delete(m.records, path)
+}
+
+// keepAtStart carries out the setting keep= of the key kept, for a key of the same name with the record r at recordPath.
+//
+// A setting stays in units and old images. So it must not undo a later move, and it changes the version in a record only at the
+// start that moves the name. After that, a record of another version belongs to restored data, or to a replica with its own data.
+func (k *session) keepAtStart(ctx context.Context, n *keylife.Name, kept *wanted, r *keylife.Record, recordPath string) error {
+	if r.Version.Counter > 0 && r.Version != kept.version {
+		couldReencrypt := r.HasReceived(kept.version) && r.Version.Counter <= kept.version.Counter
+		movedEarlier := n.Version() == kept.version || r.MissedMove(n.View())
+		if !couldReencrypt || (movedEarlier && !k.moves.has(recordPath)) {
+			r.Report(ctx, n)
+			return fmt.Errorf("%w: its key record needs version %s, and the setting is keep=%s. The data was restored from a backup, or belongs to a replica "+
+				"that has not confirmed its re-encryption. Only its owner can tell which: see \"A record that keep= refuses\" in docs/reference/key-versions.md",
+				keylife.ErrConflict, keylife.VersionText(r.Version), keylife.VersionText(kept.version))
+		}
+	}
+	if n.MovedPast(kept.version) {
+		return fmt.Errorf("its data has moved to version %s, so keep=%s is out of date: remove that setting. version=%[2]s gives the old key, "+
+			"and 'claviger run-key keep' moves the name back", keylife.VersionText(n.Version()), keylife.VersionText(kept.version))
+	}
+	before := n.Version()
+	err := keepVersion(ctx, n, kept)
+	if n.Version() != before {
+		k.moves.add(kept.recordsOfName)
+	}
+	if err != nil {
+		return err
+	}
+	r.Follow(n.View())
+	return nil
+}
+
+// keepVersion gives a name the version that its data has.
+func keepVersion(ctx context.Context, n *keylife.Name, w *wanted) error {
+	if !n.Recorded() {
+		return nil
+	}
+	if w.stillNumbered {
+		return n.Keep(ctx, w.version)
+	}
+	return n.Moved(ctx, w.version)
+}
