@@ -51,8 +51,9 @@ func (k *session) keepAtStart(ctx context.Context, n *keylife.Name, kept *wanted
 		movedEarlier := n.Version() == kept.version || r.MissedMove(n.View())
 		if !couldReencrypt || (movedEarlier && !k.moves.has(recordPath)) {
 			r.Report(ctx, n)
-			return fmt.Errorf("%w: its key record needs version %s, and the setting is keep=%s. The data was restored from a backup, or belongs to a replica "+
-				"that has not confirmed its re-encryption. Only its owner can tell which: see \"A record that keep= refuses\" in docs/reference/key-versions.md",
+			return fmt.Errorf("%w: its key record needs version %s, and the setting is keep=%s. Either the data was restored from a backup, or it was re-encrypted "+
+				"and another replica has moved the name first. Only if all the data opens with the new version on a copy, remove the record's file and start again. "+
+				"For both cases, see \"A record that keep= refuses\" in docs/reference/key-versions.md",
 				keylife.ErrConflict, keylife.VersionText(r.Version), keylife.VersionText(kept.version))
 		}
 	}

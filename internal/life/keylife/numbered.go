@@ -2,7 +2,6 @@ package keylife
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 
@@ -64,12 +63,14 @@ func (w *Workload) SelectNumbered(ctx context.Context, n *Name, counter uint64) 
 	}
 
 	// 3. The approvers learn of the version, or of a lost rotation, before they confirm the holds.
-	err := n.Need(ctx, v)
-	if errors.Is(err, ErrNoVersion) && recorded.Counter > 0 {
+	if counter > n.Live().Counter {
+		if recorded.Counter == 0 {
+			return api.Version{}, ErrNoVersion
+		}
 		root := w.Record.rootOf(v)
-		err = reportRefusal(ctx, n, fmt.Errorf("%w: the data needs %s", ErrNoVersion, describe(v, root)), api.WantedMissing, v, root)
+		return api.Version{}, reportRefusal(ctx, n, fmt.Errorf("%w: the data needs %s", ErrNoVersion, describe(v, root)), api.WantedMissing, v, root)
 	}
-	if err != nil {
+	if err := n.Need(ctx, v); err != nil {
 		return api.Version{}, err
 	}
 

@@ -66,12 +66,37 @@ func TestPodAndEnclaveGetTheirKeyAfterALostRotation(t *testing.T) {
 			}
 			s.run("repair acme/shop" + both)
 			s.sandboxKey(image, flags) // reports its record
-			s.run("repair acme/shop"+both, "--move 'program:db=2.2'")
-			s.run("repair acme/shop --move program:db=2.2" + both)
+			s.run("repair acme/shop"+both, "--move 'program:db=1.2'")
+			s.run("repair acme/shop --move program:db=1.2" + both)
 			s.run("repair acme/shop --confirm" + both)
 			if !bytes.Equal(s.sandboxKey(image, flags), want) {
 				s.t.Errorf("%s: the repair has not restored the key", flags)
 			}
 		})
 	}
+}
+
+// A program that names its version needs no move: the repeated rotation and the confirmation are enough.
+func TestNumberedKeyNeedsNoMoveAfterALostRotation(t *testing.T) {
+	const flags = "--gramine --mount-key db=k,version=2,record=record"
+	image := sim.App("ledger")
+	onSite(t, func(s *site) {
+		d := document()
+		d.Allow = []govern.Alternative{must(govern.AlternativeOf(must(policy.ParseConstraint(image.Constraint()))))}
+		s.agree(s.propose(d))
+		var want []byte
+		s.lose(true, func() {
+			s.agree("key rotate acme/shop")
+			want = s.sandboxKey(image, flags)
+		})
+		if want == nil || s.sandboxKey(image, flags) != nil {
+			s.t.Fatal("want a key before the loss, and a refusal after it")
+		}
+		s.run("key inventory acme/shop --key alice", "it needs version 2 of root")
+		s.run("repair acme/shop" + both)
+		s.run("repair acme/shop --confirm" + both)
+		if !bytes.Equal(s.sandboxKey(image, flags), want) {
+			s.t.Error("the repair has not restored the key")
+		}
+	})
 }
