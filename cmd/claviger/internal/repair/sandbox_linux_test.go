@@ -92,7 +92,7 @@ func TestNumberedKeyNeedsNoMoveAfterALostRotation(t *testing.T) {
 		if want == nil || s.sandboxKey(image, flags) != nil {
 			s.t.Fatal("want a key before the loss, and a refusal after it")
 		}
-		s.run("key inventory acme/shop --key alice", "it needs version 2 of root")
+		s.run("key inventory acme/shop --key alice", "of root", "which the cluster does not have")
 		s.run("repair acme/shop" + both)
 		s.run("repair acme/shop --confirm" + both)
 		if !bytes.Equal(s.sandboxKey(image, flags), want) {
