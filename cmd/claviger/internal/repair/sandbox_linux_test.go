@@ -66,8 +66,8 @@ func TestPodAndEnclaveGetTheirKeyAfterALostRotation(t *testing.T) {
 			}
 			s.run("repair acme/shop" + both)
 			s.sandboxKey(image, flags) // reports its record
-			s.run("repair acme/shop"+both, "--move 'program:db=1.2'")
-			s.run("repair acme/shop --move program:db=1.2" + both)
+			s.run("repair acme/shop"+both, "--move 'program:db=2'")
+			s.run("repair acme/shop --move program:db=2" + both)
 			s.run("repair acme/shop --confirm" + both)
 			if !bytes.Equal(s.sandboxKey(image, flags), want) {
 				s.t.Errorf("%s: the repair has not restored the key", flags)
