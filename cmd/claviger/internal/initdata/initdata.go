@@ -1,6 +1,6 @@
 // Package initdata hashes the init data of a Confidential Containers pod. Init data is a TOML document that contains the Kata agent's policy.
 // The host puts its hash into MRCONFIGID (TDX) or HOST_DATA (SEV-SNP), and the guest compares the two at boot.
-// If the host withholds the document, Kata skips that comparison and keeps the agent policy that is built into the guest image.
+// Kata 4.1 does not always make that comparison, so the hash does not protect a pod from its host: see docs/how-to/kubernetes.md.
 package initdata
 
 import (
@@ -14,8 +14,7 @@ import (
 	"hash"
 	"io"
 	"regexp"
-
-	"github.com/BurntSushi/toml"
+	"strings"
 
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/internal/textfile"
@@ -28,15 +27,9 @@ const maxSize = 4 << 20 // bytes, before and after decompression
 
 var (
 	algorithms = map[string]func() hash.Hash{"sha256": sha256.New, "sha384": sha512.New384, "sha512": sha512.New}
-	annotation = regexp.MustCompile(`(?m)^[^#\n]*io\.katacontainers\.config\.hypervisor\.cc_init_data["']?:[\s"'|>-]*([\w+/=]*)`)
 	imageRule  = regexp.MustCompile(`(?m)^[^#\n]*image_security_policy`)
 	unsafeRule = regexp.MustCompile(`(?m)^\s*default\s+(ExecProcessRequest|CreateContainerRequest|SetPolicyRequest|AllowRequestsFailingPolicy)\s*:?=\s*true`)
 )
-
-type document struct {
-	Version, Algorithm string
-	Data               map[string]string
-}
 
 // Digest returns the value of MRCONFIGID for the init data in a file. HOST_DATA is the first 32 bytes of it. An empty name gives zeros.
 func Digest(s *cli.Streams, name string) (digest [48]byte, err error) {
@@ -69,37 +62,54 @@ func Digest(s *cli.Streams, name string) (digest [48]byte, err error) {
 }
 
 // parseFile returns the init data in a file, with the exact bytes that the guest hashes.
-func parseFile(raw []byte) (d document, _ []byte, _ error) {
+func parseFile(raw []byte) (document, []byte, error) {
 	text, err := textfile.Text(raw)
 	if err != nil {
-		return d, nil, err
+		return document{}, nil, err
 	}
 	// TOML comes first, because an agent policy may mention the annotation.
-	err = toml.Unmarshal(text, &d)
-	switch found := annotation.FindAllSubmatch(text, 2); {
-	case err == nil && !bytes.Equal(text, raw):
-		return d, nil, errors.New("the hash covers the file's exact bytes; save it as plain UTF-8 with LF line endings, without a byte order mark or a Markdown fence")
-	case err != nil && len(found) > 1:
-		return d, nil, errors.New("the manifest has several cc_init_data annotations; put each pod in its own file")
-	case err != nil && len(found) == 1:
-		if raw, err = decodeAnnotation(found[0][1]); err != nil {
-			return d, nil, fmt.Errorf("cannot decode the cc_init_data annotation: %w; create its value with 'gzip <initdata.toml | base64 -w0'", err)
+	d, notTOML := parseTOML(text)
+	if notTOML == nil {
+		if !bytes.Equal(text, raw) {
+			return d, nil, errors.New("the hash covers the file's exact bytes; save it as plain UTF-8 with LF line endings, without a byte order mark or a Markdown fence")
 		}
-		err = toml.Unmarshal(raw, &d)
+		return d, raw, d.check()
 	}
-	switch {
-	case err != nil:
-		err = fmt.Errorf("expected init data in TOML, or a manifest with a cc_init_data annotation: %w", err)
-	case algorithms[d.Algorithm] == nil:
-		err = fmt.Errorf(`unknown algorithm %.40q; set algorithm to "sha256", "sha384" or "sha512", above [data]`, d.Algorithm)
-	case d.Version != "0.1.0":
-		err = fmt.Errorf(`unknown version %.40q; set version to "0.1.0", above [data]`, d.Version)
+	if !bytes.Contains(text, []byte(annotationName)) {
+		return d, nil, fmt.Errorf("expected init data in TOML, or a manifest with a cc_init_data annotation: %w", notTOML)
 	}
-	return d, raw, err
+	return parseManifest(text)
 }
 
-func decodeAnnotation(value []byte) ([]byte, error) {
-	r, err := gzip.NewReader(base64.NewDecoder(base64.StdEncoding, bytes.NewReader(value)))
+// parseManifest returns the init data in a manifest's annotation, with its exact bytes.
+func parseManifest(text []byte) (document, []byte, error) {
+	value, err := findAnnotation(text)
+	if err != nil {
+		return document{}, nil, err
+	}
+	raw, err := decodeAnnotation(value)
+	if err != nil {
+		return document{}, nil, fmt.Errorf("cannot decode the cc_init_data annotation: %w; create its value with 'gzip <initdata.toml | base64 -w0'", err)
+	}
+	d, err := parseTOML(raw)
+	if err != nil {
+		return d, nil, fmt.Errorf("expected init data in TOML in the cc_init_data annotation: %w", err)
+	}
+	return d, raw, d.check()
+}
+
+func (d document) check() error {
+	switch {
+	case algorithms[d.Algorithm] == nil:
+		return fmt.Errorf(`unknown algorithm %.40q; set algorithm to "sha256", "sha384" or "sha512", above [data]`, d.Algorithm)
+	case d.Version != "0.1.0":
+		return fmt.Errorf(`unknown version %.40q; set version to "0.1.0", above [data]`, d.Version)
+	}
+	return nil
+}
+
+func decodeAnnotation(value string) ([]byte, error) {
+	r, err := gzip.NewReader(base64.NewDecoder(base64.StdEncoding, strings.NewReader(value)))
 	if err != nil {
 		return nil, err
 	}

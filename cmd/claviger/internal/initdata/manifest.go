@@ -1,0 +1,120 @@
+package initdata
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"strings"
+
+	"go.yaml.in/yaml/v3"
+)
+
+const annotationName = "io.katacontainers.config.hypervisor.cc_init_data"
+
+// unescapeSlashes removes JSON's optional escape of a slash, which the YAML library rejects. It skips escaped backslashes.
+var unescapeSlashes = strings.NewReplacer(`\\`, `\\`, `\/`, `/`)
+
+// position says what a YAML node is within a manifest.
+type position int
+
+const (
+	elsewhere      position = iota
+	podAnnotations          // of a pod or a pod template, or a fragment that belongs to no object
+	notForPods              // the metadata of an object that is not a pod, and everything in it
+)
+
+// annotationSearch collects the values of the annotation in a manifest.
+type annotationSearch struct {
+	values    map[string]bool
+	misplaced int            // a line on which the annotation reaches no pod, or 0
+	visited   map[visit]bool // aliases can repeat a node exponentially often, or form a cycle
+}
+
+type visit struct {
+	node *yaml.Node
+	at   position
+}
+
+// findAnnotation returns the init data annotation of the pods in a manifest, which is JSON or any number of YAML documents.
+func findAnnotation(manifest []byte) (string, error) {
+	if json.Valid(manifest) {
+		manifest = []byte(unescapeSlashes.Replace(string(manifest)))
+	}
+	search := annotationSearch{values: map[string]bool{}, visited: map[visit]bool{}}
+	decoder := yaml.NewDecoder(bytes.NewReader(manifest))
+	for {
+		var root yaml.Node
+		err := decoder.Decode(&root)
+		if errors.Is(err, io.EOF) {
+			break
+		}
+		if err != nil {
+			return "", fmt.Errorf("the manifest is not valid YAML or JSON: %w", err)
+		}
+		search.walk(&root, podAnnotations)
+	}
+	values := slices.Collect(maps.Keys(search.values))
+	switch {
+	case len(values) == 1:
+		return values[0], nil
+	case len(values) > 1:
+		return "", errors.New("the manifest has several different cc_init_data annotations; put each pod in its own file")
+	case search.misplaced > 0:
+		return "", fmt.Errorf("line %d: no pod gets this cc_init_data annotation; move it to metadata.annotations of the pod, "+
+			"or of the pod template in spec.template", search.misplaced)
+	}
+	return "", errors.New("the manifest mentions cc_init_data, but no pod has that annotation; add it to metadata.annotations of the pod")
+}
+
+func (s *annotationSearch) walk(node *yaml.Node, at position) {
+	node = resolveAlias(node)
+	if len(node.Content) == 0 || s.visited[visit{node, at}] {
+		return
+	}
+	s.visited[visit{node, at}] = true
+	if node.Kind != yaml.MappingNode {
+		for _, child := range node.Content {
+			s.walk(child, at)
+		}
+		return
+	}
+	isOtherObject := hasOtherKindThanPod(node)
+	for pair := range slices.Chunk(node.Content, 2) {
+		key, value := pair[0], resolveAlias(pair[1])
+		switch {
+		case key.Value == annotationName && at == podAnnotations:
+			s.values[strings.TrimSpace(value.Value)] = true
+		case key.Value == annotationName:
+			s.misplaced = key.Line
+		case key.Value == "<<": // merges its value into this mapping
+			s.walk(value, at)
+		case at == notForPods, key.Value == "metadata" && isOtherObject:
+			s.walk(value, notForPods)
+		case key.Value == "annotations", key.Value == "podAnnotations": // the second is usual in Helm's values
+			s.walk(value, podAnnotations)
+		default:
+			s.walk(value, elsewhere)
+		}
+	}
+}
+
+func resolveAlias(node *yaml.Node) *yaml.Node {
+	if node.Kind == yaml.AliasNode {
+		return node.Alias
+	}
+	return node
+}
+
+// hasOtherKindThanPod is false for a pod template, which has no kind.
+func hasOtherKindThanPod(mapping *yaml.Node) bool {
+	for pair := range slices.Chunk(mapping.Content, 2) {
+		if pair[0].Value == "kind" {
+			return resolveAlias(pair[1]).Value != "Pod"
+		}
+	}
+	return false
+}
