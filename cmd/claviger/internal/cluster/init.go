@@ -8,6 +8,7 @@ import (
 	"io/fs"
 	"path/filepath"
 	"slices"
+	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -42,7 +43,7 @@ of machine. --operator takes the output of 'claviger cluster operator-key --shar
 
 A machine could be running any code, so pin the image with --expected, and the firmware with --firmware unless you passed it to
 'claviger measure'. Other measurements are then refused. Without a pin, this command warns and 'claviger cluster apply' refuses to
-bootstrap.
+bootstrap. On TDX, RTMR0 comes from the machines, with a warning, unless the file of --expected has it.
 
 The other nodes join with the join key, so check the members before you use the cluster. With --tickets and --moves 0, the operators approve
 each machine. With --moves 0 alone, any machine that satisfies the node policy can take the slot of a node that has not joined yet.`,
@@ -90,7 +91,9 @@ type founding struct {
 	AWS        bool                `json:"aws,omitempty"`   // evidence of AWS is allowed
 	World      string              `json:"world,omitempty"` // file; only on the simulator
 	Files      []string            `json:"files"`
+	Warnings   []string            `json:"warnings,omitempty"` // about values that only the machines vouch for
 
+	reporters   map[string][]string // for a line of the node policy, the nodes or files that reported it
 	image       clusterspec.Image
 	overNetwork bool   // the node policy comes from the doors of the nodes
 	kind        string // of the simulated machines
@@ -105,6 +108,9 @@ func (f *initFlags) run(ctx context.Context, s *cli.Streams, dir string) error {
 	copies, err := f.pinImage(s, c)
 	if err != nil {
 		return err
+	}
+	if len(c.reporters) > 0 {
+		c.Warnings = reportedValueWarnings(s, c.NodePolicy, f.image, ".")
 	}
 	list, err := c.files()
 	if err != nil {
@@ -122,7 +128,7 @@ func (f *initFlags) run(ctx context.Context, s *cli.Streams, dir string) error {
 
 // plan reads all inputs, and refuses what the founding node or 'cluster approve' would refuse later.
 func (f *initFlags) plan(ctx context.Context, s *cli.Streams, dir string) (*founding, error) {
-	c := &founding{Dir: dir, Name: f.name, Threshold: f.threshold, overNetwork: f.fromNodes}
+	c := &founding{Dir: dir, Name: f.name, Threshold: f.threshold, overNetwork: f.fromNodes, reporters: map[string][]string{}}
 	full, err := filepath.Abs(dir)
 	if err != nil {
 		return nil, err
@@ -200,6 +206,7 @@ func (f *initFlags) readMachines(ctx context.Context, s *cli.Streams, c *foundin
 			return err
 		}
 		c.NodePolicy = append(c.NodePolicy, line...)
+		c.reporters[line[0]] = append(c.reporters[line[0]], name)
 	}
 	slices.Sort(c.NodePolicy)
 	c.NodePolicy = slices.Compact(c.NodePolicy)
@@ -253,7 +260,11 @@ func (c *founding) write(w io.Writer) {
 	for i, text := range c.NodePolicy {
 		table.Add(fmt.Sprintf("node policy %d", i+1), "%s", text)
 		table.List("", warningsOf(text))
+		if names := c.reporters[text]; len(c.Warnings) > 0 && names != nil {
+			table.Add("", "  reported by %s", strings.Join(names, ", "))
+		}
 	}
+	table.List("", c.Warnings)
 	next := "apply"
 	if c.image.IsZero() {
 		next = "setup"

@@ -38,6 +38,9 @@ func (t *clusterFolder) confirmFounding(ctx context.Context, keys []string) (wai
 	if view.writeStatement(s.Err); !view.Evidence.OK {
 		return false, fmt.Errorf("nothing was signed: %w", view.Evidence.Err)
 	}
+	for _, warning := range reportedValueWarnings(s, m.NodePolicy, t.pinnedImage(), t.dir) {
+		fmt.Fprintln(s.Err, warning)
+	}
 	if !t.confirmed && !AskForYes(ctx, s, "Check the operators' keys and each line of the node policy, including its firmware. A bootstrap cannot be changed later.\nType yes to sign") {
 		return false, errors.New("nothing was signed, because the answer was not \"yes\". The node still waits: repeat this command, or use 'claviger cluster approve --node'")
 	}

@@ -43,6 +43,9 @@ type view struct {
 	Policy     string            `json:"policy,omitempty"`     // the lines for a policy
 	Kinds      []platform.Report `json:"kinds"`                // all that was looked for
 
+	Weak     []string `json:"weak,omitempty"`     // why the constraint accepts more than it seems to
+	Reported string   `json:"reported,omitempty"` // labels the RTMR0 of --rtmr0
+
 	Azure    *assurances `json:"azure,omitempty"`
 	BySigner *wider      `json:"by_signer,omitempty"` // on Azure's AMD machines
 
@@ -67,6 +70,7 @@ type flags struct {
 	image        connect.ImageFlags
 	collateral   platform.Collateral
 	kernelHashes bool
+	rtmr0        bool
 	report       string
 	timeout      time.Duration
 }
@@ -88,6 +92,10 @@ to fix anything that is missing.
 It prints the constraint and the policy entry that match the running code, so run it on a machine that you currently
 trust. Reboot a new VM once beforehand, because the first boot can change its measurements. On Azure's AMD machines, it
 also prints variants that pin the paravisor's signer instead of its measurement.
+
+On TDX, the constraint is weak without --rtmr0. That flag adds the RTMR0 that this machine reports. The host chooses the
+ACPI code that RTMR0 covers, so use the value only if you trust this machine's host. It matches only machines of the same
+size and type.
 
 With --machine, it uses a simulated machine.
 
@@ -117,6 +125,7 @@ The exit code is 0 if evidence is available and verifies, and 1 otherwise.`,
 	set.StringVar(&f.collateral.CAFile, "ca-file", "", "`file` with the certificate of the PCCS or its CA")
 	set.StringVar(&f.collateral.AMDURL, "amd-url", "", "base `URL` in place of AMD's service")
 	set.BoolVar(&f.kernelHashes, "kernel-hashes", false, "the host adds the hashes of kernel, initial file system and command line to the measurements of SEV-SNP guests (QEMU: kernel-hashes=on)")
+	set.BoolVar(&f.rtmr0, "rtmr0", false, "on TDX outside Azure, add the RTMR0 that this machine reports to the constraint")
 	set.StringVar(&f.report, "report", "", "write the findings to this `file`, with the evidence; it identifies the machine, and holds no secret")
 	set.DurationVar(&f.timeout, "timeout", 2*time.Minute, "give up after this long")
 	return cmd
@@ -208,7 +217,7 @@ func (f *flags) look(ctx context.Context, s *cli.Streams, v *view) error {
 		if err != nil {
 			return err
 		}
-		v.judge(ctx, r, f.machine.Root, source, f.kernelHashes)
+		v.judge(ctx, r, f.machine.Root, source, f.kernelHashes, f.rtmr0)
 		return stop()
 	}
 	return nil
@@ -237,12 +246,12 @@ func (f *flags) play(ctx context.Context, s *cli.Streams, v *view) error {
 	v.Simulated = true
 	r := platform.Report{Kind: f.image.Kind, Title: "SIMULATED machine of kind " + f.image.Kind, Quote: quote, Took: time.Since(begun)}
 	v.Kinds = []platform.Report{r}
-	v.judge(ctx, &r, world.Root(), world.Collateral, true)
+	v.judge(ctx, &r, world.Root(), world.Collateral, true, f.rtmr0)
 	return nil
 }
 
 // judge verifies the evidence as others would, and says how a policy names it.
-func (v *view) judge(ctx context.Context, r *platform.Report, root attest.Root, source platform.Source, kernelHashes bool) {
+func (v *view) judge(ctx context.Context, r *platform.Report, root attest.Root, source platform.Source, kernelHashes, withRTMR0 bool) {
 	v.Ready, v.Kind, v.Title, v.Seconds = true, r.Kind, r.Title, r.Took.Seconds()
 	q, err := attest.ParseEvidence(r.Quote)
 	if err != nil {
@@ -263,12 +272,24 @@ func (v *view) judge(ctx context.Context, r *platform.Report, root attest.Root, 
 		}
 		return
 	}
+	if withRTMR0 && q.TEE() == attest.TDX {
+		if c, err = policy.ParseConstraint(fmt.Sprintf("%s RTMR0:%x", c, q.TDX().Body.RTMR[0])); err != nil {
+			v.Unnamed = err.Error()
+			return
+		}
+		v.Reported = reportedRTMR0
+	}
+	for _, weakness := range c.Weaknesses() {
+		v.Weak = append(v.Weak, weakness.Error())
+	}
 	v.Constraint, v.Policy, v.vm = c.String(), policyLines(c), q.SGX() == nil && !v.tee.OnAWS()
 	v.milan = policycmd.OnMilan(c)
 	if c, signed := policycmd.BySigner(q); signed {
 		v.BySigner = &wider{c.String(), policyLines(c), policycmd.SignerTrust}
 	}
 }
+
+const reportedRTMR0 = "RTMR0 is the value that this machine reports. It covers the host's ACPI tables, which contain code, so allow it only if you trust this host"
 
 const firmwareTrust = `If QEMU measures the kernel, run this command with --kernel-hashes. Otherwise this machine proves its firmware only.
 Anyone who can start such a machine would get the keys, so use the following only for testing.`
@@ -360,6 +381,10 @@ func (v *view) write(w io.Writer) {
 		return
 	}
 	table.Add("constraint", "%s", v.Constraint)
+	table.List("WEAK", v.Weak)
+	if v.Reported != "" {
+		table.Add("not checked", "%s", v.Reported)
+	}
 	if v.Policy != "" {
 		fmt.Fprintf(w, "\nIn a policy:\n%s", v.Policy)
 	}

@@ -81,10 +81,35 @@ func TestMachineThatProvesItsFirmwareOnly(t *testing.T) {
 		t.Fatal(err)
 	}
 	var v view
-	v.judge(t.Context(), &platform.Report{Kind: "snp", Title: "AMD SEV-SNP guest", Quote: quote}, world.Root(), world.Collateral, false)
+	v.judge(t.Context(), &platform.Report{Kind: "snp", Title: "AMD SEV-SNP guest", Quote: quote}, world.Root(), world.Collateral, false, false)
 	var out bytes.Buffer
 	v.write(&out)
 	if !v.Verified || !strings.Contains(out.String(), fmt.Sprintf("SNP:%x", report.Measurement)) || !strings.Contains(out.String(), "firmware_only_unsafe: true") {
 		t.Errorf("nothing here can go into node_policy:\n%s", &out)
+	}
+}
+
+func TestRTMR0IsEitherMissedOrLabelled(t *testing.T) {
+	t.Parallel()
+	world := filepath.Join(t.TempDir(), "world.json")
+	if _, err := sim.CreateWorld(world); err != nil {
+		t.Fatal(err)
+	}
+	for flags, want := range map[string]struct{ weak, reported bool }{
+		"--kind tdx":               {weak: true},
+		"--kind tdx --rtmr0":       {reported: true},
+		"--kind azure-tdx --rtmr0": {},
+		"--kind sgx --rtmr0":       {},
+	} {
+		var out bytes.Buffer
+		s := &cli.Streams{Out: &out, Err: &out}
+		code := cli.Run(t.Context(), Command(s), s, append(strings.Fields(flags), "--sim", world, "--machine", "m", "--image", "app"))
+		text := out.String()
+		if code != cli.ExitDone || strings.Contains(text, "lacks RTMR0") != want.weak {
+			t.Errorf("%s: exit code %d:\n%s", flags, code, text)
+		}
+		if strings.Contains(text, "rtmr0: ") != want.reported || strings.Contains(text, reportedRTMR0) != want.reported {
+			t.Errorf("%s: wrong entry or label:\n%s", flags, text)
+		}
 	}
 }

@@ -5,7 +5,6 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
-	"path/filepath"
 	"strings"
 
 	"github.com/claviger/claviger/attest"
@@ -23,7 +22,8 @@ const (
 	diskWarning = "EDK2 can start a kernel of the host without measuring it, and that kernel can imitate a boot from a disk. " +
 		"On your own server, use EDK2 2025.11 or later, start a unified kernel image with QEMU's -kernel, and measure it without --disk"
 	hashesWarning = "only EDK2's build AmdSevX64 checks the hashes of the kernel, and this command cannot always tell the build. " +
-		"Use that build in version 2024.08 or 2024.11, because earlier and later versions can run unmeasured code from the host"
+		"Use that build in version 2024.08 or 2024.11, because earlier and later versions can run unmeasured code from the host. " +
+		"SEV-SNP does not measure the ACPI tables, so the host obtains the keys unless the kernel has no ACPI, or keeps ACPI code out of private memory"
 )
 
 // compute is the answer about files.
@@ -58,8 +58,18 @@ func (f *flags) computeTDX(s *cli.Streams, image string) (*view, error) {
 			if err != nil {
 				return nil, err
 			}
+			v.RTMR0Source = loggedRTMR0Source
 			tokens = append(tokens, fmt.Sprintf("RTMR0:%x", rtmr0))
 		}
+	}
+	if f.givenRTMR0 != "" {
+		rtmr0, err := parseRTMR0(f.givenRTMR0)
+		if err != nil {
+			return nil, err
+		}
+		v.add("RTMR0", rtmr0)
+		v.RTMR0Source = givenRTMR0Source
+		tokens = append(tokens, fmt.Sprintf("RTMR0:%x", rtmr0))
 	}
 	if f.files(image) {
 		l, err := f.boot(s, image)
@@ -84,39 +94,6 @@ func (f *flags) computeTDX(s *cli.Streams, image string) (*view, error) {
 	}
 	v.name(tokens)
 	return v, nil
-}
-
-// rtmr0 computes RTMR0, and notes in the answer which events come from the log.
-func (f *flags) rtmr0(s *cli.Streams, v *view, firmware []byte) ([]byte, error) {
-	if f.machineMemory == 0 {
-		return nil, cli.Usagef("--machine-memory is missing: RTMR0 depends on the machine's memory size")
-	}
-	log, err := f.readLog(s, f.machineLog)
-	if err != nil {
-		return nil, err
-	}
-	p := measure.Platform{Firmware: firmware, Memory: f.machineMemory << 20, Log: log, OldFirmware: f.oldFirmware}
-	for _, name := range []string{"table-loader", "acpi/rsdp", "acpi/tables"} {
-		if f.acpi == "" {
-			break
-		}
-		data, err := s.ReadFile(filepath.Join(f.acpi, name, "raw"), measure.MaxACPI)
-		if err != nil {
-			return nil, err
-		}
-		p.ACPI = append(p.ACPI, data)
-	}
-	l, taken, err := p.RTMR0()
-	if err != nil {
-		return nil, err
-	}
-	rest := answer(l, nil, f.events)
-	v.Registers = append(v.Registers, rest.Registers...)
-	v.Unchecked = append(v.Unchecked, l.Unchecked...)
-	for _, e := range taken {
-		v.Taken = append(v.Taken, *shown(&e))
-	}
-	return l.Replay()[0], nil
 }
 
 func (f *flags) computeSNP(s *cli.Streams, image string) (*view, error) {
@@ -293,6 +270,9 @@ func (v *view) name(tokens []string) {
 		return
 	}
 	v.Constraint = c.String()
+	for _, weakness := range c.Weaknesses() {
+		v.Weak = append(v.Weak, weakness.Error())
+	}
 	if a, err := govern.AlternativeOf(c); err == nil {
 		if text, err := policycmd.AllowText(a); err == nil {
 			v.Policy = text

@@ -43,6 +43,9 @@ type view struct {
 	Processor  string     `json:"processor,omitempty"` // what the constraint means for AMD's Milan
 	Warning    string     `json:"warning,omitempty"`   // how a host can get these registers with other code
 
+	Weak        []string `json:"weak,omitempty"`         // why the constraint accepts more than it seems to
+	RTMR0Source string   `json:"rtmr0_source,omitempty"` // what RTMR0 rests on, besides the files
+
 	Taken     []event  `json:"taken,omitempty"`     // events that --machine-log gave
 	Unchecked []string `json:"unchecked,omitempty"` // what no log of such a machine has confirmed yet
 }
@@ -64,12 +67,14 @@ type flags struct {
 	secureBoot, oldHost, oldFirmware      bool
 	cpus                                  int
 	cpu, hypervisor, phase                string
+	cpuGiven                              bool
 	phaseGiven                            bool
 	features                              uint64
 
 	machineLog    string
 	machineMemory uint64 // MiB
 	acpi          string
+	givenRTMR0    string // hex
 	initData      string
 
 	partitions []string // NAME=DIRECTORY
@@ -85,13 +90,18 @@ func Command(s *cli.Streams) *cobra.Command {
 unified kernel image or a plain kernel. The files must be byte-for-byte identical to those that the machine boots.
 
   --kind tdx    MRTD from the firmware; RTMR1 and RTMR2 from the image. The firmware starts it from --disk, or gets it from QEMU's -kernel.
-                RTMR0 also needs --machine-memory, and --machine-log for the events that cannot be predicted
+                RTMR0 from --machine-log and --machine-memory, or as given with --rtmr0
   --kind snp    the launch measurement from firmware, image and processors, with QEMU's kernel-hashes=on
   --kind azure  PCRs of the virtual TPM for a unified kernel image on --disk
   --kind nitro-tpm
                 PCRs of an EC2 instance, from the unified kernel image alone. The constraint also serves for 'claviger cluster init --constraint'
 
-For a Confidential Containers pod, always add --init-data, or the entry allows every pod with that guest image. Alone, it prints only the hash.
+A TDX constraint without RTMR0 is weak: the owner of any TDX machine can obtain its keys through code in the ACPI tables. The files alone do not
+determine RTMR0. For QEMU, pass the event log of a guest with the same options on a host that you control. In a cloud, start a VM of the same type in
+your own account, and pass --rtmr0 with the value that 'claviger cluster node' or 'claviger here --rtmr0' prints for it.
+
+Confidential Containers pods are an experiment, because Kata 4.1 does not protect a pod's keys from its host. For a pod, always add --init-data, or the
+entry allows every pod with that guest image. Alone, it prints only the hash.
 
 An image that GRUB boots is not a single file. Mount its partitions, and name them with --partition in place of IMAGE. The command follows GRUB through its
 configuration to the default entry. If the files alone do not determine a condition, the command stops and names the line. Answer it with --known.
@@ -104,7 +114,7 @@ The first two give the most precise answer.
 An event log is not authenticated. Only evidence proves the values of the registers.
 
 Exit code 0 means that no register differs.`,
-		Example: `  claviger measure node.efi --kind tdx --firmware OVMF.fd
+		Example: `  claviger measure node.efi --kind tdx --firmware OVMF.fd --machine-log CCEL --machine-memory 4096
   claviger measure node.efi --kind nitro-tpm
   claviger measure vmlinuz --kind snp --firmware OVMF.amdsev.fd --initrd initrd.img --cmdline 'console=ttyS0' --cpus 4 --cpu EPYC-Milan
   claviger measure --kind azure --disk disk.raw --secure-boot --partition hd0,gpt1=/mnt --partition hd0,gpt15=/mnt/boot/efi \
@@ -118,6 +128,7 @@ Exit code 0 means that no register differs.`,
 				return err
 			}
 			f.phaseGiven = cmd.Flags().Changed("phase")
+			f.cpuGiven = cmd.Flags().Changed("cpu")
 			return f.run(s, image)
 		},
 	}
@@ -134,11 +145,12 @@ Exit code 0 means that no register differs.`,
 	set.StringVar(&f.machineLog, "machine-log", "", "`file` with the event log of a boot on a machine of the same kind, for RTMR0 (TDX)")
 	set.Uint64Var(&f.machineMemory, "machine-memory", 0, "`MiB` of memory that the machine has, for RTMR0 (TDX)")
 	set.StringVar(&f.acpi, "acpi", "", "`directory` with the ACPI tables of the machine, for RTMR0 (TDX): a copy of /sys/firmware/qemu_fw_cfg/by_name/etc")
+	set.StringVar(&f.givenRTMR0, "rtmr0", "", "RTMR0 of a machine that you trust, as 96 `hex` digits, where it cannot be computed (TDX)")
 	set.BoolVar(&f.secureBoot, "secure-boot", false, "the machine has Secure Boot")
 	set.BoolVar(&f.oldHost, "old-host", false, "the TDX host runs Intel's patches from before TDX was in Linux; its guests have another MRTD")
 	set.BoolVar(&f.oldFirmware, "old-firmware", false, "the firmware is EDK2 from before 2024.11, as in Ubuntu 24.04; its TDX guests have another RTMR0 and RTMR1")
 	set.IntVar(&f.cpus, "cpus", 1, "`number` of virtual processors (SEV-SNP)")
-	set.StringVar(&f.cpu, "cpu", "EPYC-Milan", "`model` of CPU that QEMU emulates (SEV-SNP): "+strings.Join(measure.CPUs(), ", "))
+	set.StringVar(&f.cpu, "cpu", "EPYC-Milan", "`model` of CPU that QEMU emulates (SEV-SNP): "+strings.Join(measure.CPUs(), ", ")+"; for a pod, the default is Kata's "+kataCPU)
 	set.StringVar(&f.hypervisor, "hypervisor", string(measure.QEMU), "`name` of the hypervisor (SEV-SNP): qemu, ec2 or gce")
 	set.Uint64Var(&f.features, "features", 1, "SEV_FEATURES of the guest as a `number`: 1, or 0x21 where KVM adds debug swap")
 	set.StringVar(&f.phase, "phase", "ready", "boot `phase` that systemd has measured into PCR 11 when evidence is made: enter-initrd, leave-initrd, sysinit, ready, or none, which is the default for an image with efi=noruntime")
@@ -168,6 +180,11 @@ func (f *flags) run(s *cli.Streams, image string) error {
 	}
 	if err := s.Print(v, v.write); err != nil {
 		return err
+	}
+	if s.JSON { // JSON usually goes into a file that nobody reads
+		for _, weakness := range v.Weak {
+			s.Notice("warning: the constraint is weak: " + weakness)
+		}
 	}
 	var differ []string
 	for _, r := range v.Registers {
@@ -202,6 +219,10 @@ func (v *view) write(w io.Writer) {
 	}
 	if v.Constraint != "" {
 		table.Add("constraint", "%s", v.Constraint)
+	}
+	table.List("WEAK", v.Weak)
+	if v.RTMR0Source != "" {
+		table.Add("source", "%s", v.RTMR0Source)
 	}
 	if v.Processor != "" {
 		table.Add("processor", "%s", v.Processor)

@@ -12,11 +12,30 @@ const podKernelParameter = "agent.guest_components_rest_api"
 
 // computePodGuest measures the guest of a pod whose init data is unknown. It returns no constraint, because that would allow every pod.
 func (f *flags) computePodGuest(s *cli.Streams, image string) (*view, error) {
-	v, err := f.compute(s, image)
-	if err == nil && v.Constraint != "" {
-		v.Constraint, v.Policy, v.Unnamed = "", "", "all pods with this guest image have these measurements. Pass your pod's manifest with --init-data"
+	v, err := f.computeKataGuest(s, image)
+	if err != nil {
+		return nil, err
 	}
-	return v, err
+	if v.Constraint != "" {
+		v.dropConstraint()
+		v.Unnamed = "all pods with this guest image have these measurements. Pass your pod's manifest with --init-data"
+	}
+	f.warnOfKata(v)
+	return v, nil
+}
+
+// computeKataGuest is compute with Kata's defaults.
+func (f *flags) computeKataGuest(s *cli.Streams, image string) (*view, error) {
+	if !f.cpuGiven {
+		f.cpu = kataCPU
+	}
+	return f.compute(s, image)
+}
+
+func (v *view) dropConstraint() {
+	v.Constraint = ""
+	v.Policy = ""
+	v.Weak = nil
 }
 
 // computePod adds the hash of a pod's init data to the measurements of its guest, if the guest's files are given.
@@ -27,13 +46,13 @@ func (f *flags) computePod(s *cli.Streams, image string) (*view, error) {
 	}
 	v := &view{Unnamed: "it also needs the guest's measurements. Pass --kind, --firmware and the kernel, or append MRCONFIGID:<hash> (TDX) or HOSTDATA:<hash> (SEV-SNP) to the guest's constraint"}
 	if f.files(image) || f.firmware != "" {
-		if v, err = f.compute(s, image); err != nil {
+		if v, err = f.computeKataGuest(s, image); err != nil {
 			return nil, err
 		}
 		v.Unchecked = append(v.Unchecked, "the measurements have not been compared with those of a real Kata guest")
 	}
-	v.Unchecked = append(v.Unchecked, "the guest image's built-in agent policy must deny all requests. With Kata's default image, "+
-		"the host can claim this hash for its own containers; see docs/how-to/kubernetes.md")
+	v.Unchecked = append(v.Unchecked, "the guest image must contain the attestation agent, and its built-in agent policy must deny all requests. "+
+		"Otherwise the host can claim this hash for its own containers")
 	var token string
 	if f.kind != snp {
 		v.add("MRCONFIGID", digest[:])
@@ -44,8 +63,9 @@ func (f *flags) computePod(s *cli.Streams, image string) (*view, error) {
 		token = fmt.Sprintf("HOSTDATA:%x", digest[:32])
 	}
 	if guest := v.Constraint; guest != "" {
-		v.Constraint, v.Policy = "", "" // without the hash, they would allow every pod
+		v.dropConstraint() // without the hash, it would allow every pod
 		v.name([]string{guest, token})
 	}
+	f.warnOfKata(v)
 	return v, nil
 }

@@ -11,6 +11,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -67,6 +68,9 @@ func TestPodEntryPinsInitData(t *testing.T) {
 		if !strings.Contains(v.Constraint, hash) || !strings.Contains(v.Policy, field+hash) {
 			t.Errorf("%s: %s %+v", kind, problem, v)
 		}
+		if !strings.Contains(v.Warning, "Kata 4.1 does not protect") || slices.Contains(v.Weak, snpPodWeakness) != (kind == snp) {
+			t.Errorf("%s: warning %q, weaknesses %q", kind, v.Warning, v.Weak)
+		}
 		if !strings.Contains(strings.Join(v.Unchecked, " "), "built-in agent policy") {
 			t.Errorf("%s: nothing says that the guest image must enforce the init data: %q", kind, v.Unchecked)
 		}
@@ -86,7 +90,7 @@ func TestBadInitData(t *testing.T) {
 		"unknown version":                      strings.Replace(good, "0.1.0", "2", 1),
 		"byte order mark":                      "\ufeff" + good,
 		"expected init data in TOML":           "kind: Pod\n",
-		"several":                              manifestWith(good) + manifestWith(good),
+		"several":                              manifestWith(good) + "---\n" + manifestWith(good+"# another"),
 		"base64 -w0":                           strings.Replace(manifestWith(good), "H4sI", "AAAA", 1),
 		"expands to more":                      manifestWith(strings.Repeat(" ", 5<<20)),
 		"warning: the init data has CRLF":      strings.ReplaceAll(good, "\n", "\r\n"),

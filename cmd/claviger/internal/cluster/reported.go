@@ -1,0 +1,66 @@
+package cluster
+
+import (
+	"fmt"
+	"path/filepath"
+	"regexp"
+	"strings"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
+	"github.com/claviger/claviger/cmd/internal/cli"
+)
+
+const (
+	reportedRTMR0Warning = "WARNING: RTMR0 is the value that the machines reported, and nothing has checked it. It covers the host's ACPI tables, " +
+		"whose code can read the root secrets. Sign only if you trust these hosts now, or pin RTMR0 with 'claviger measure --machine-log' or '--rtmr0'"
+	differentRTMR0Warning = "WARNING: the machines reported %d different values of RTMR0. Machines with the same size, devices and firmware report the same value, " +
+		"so a host may have changed its ACPI tables. Sign only if you can explain the difference"
+	reportedMilanWarning = "WARNING: the node policy accepts AMD's Milan, because a machine reported that processor. The owner of any Milan machine can forge " +
+		"reports of any code, and then gets the root secrets. To exclude Milan, run 'claviger cluster init' with --constraint"
+)
+
+var rtmr0Token = regexp.MustCompile(`RTMR0:\w+`)
+
+// reportedValueWarnings names what a new node policy has taken from the machines, although it decides who can get the root secrets.
+func reportedValueWarnings(s *cli.Streams, nodePolicy []string, image clusterspec.Image, dir string) (warnings []string) {
+	if len(image.Constraints) > 0 { // the operators have written each line
+		return nil
+	}
+	if !image.PinsRTMR0(s, dir) {
+		warnings = reportedRTMR0Warnings(nodePolicy)
+	}
+	if strings.Contains(strings.Join(nodePolicy, " "), "AMDCPU:milan") {
+		warnings = append(warnings, reportedMilanWarning)
+	}
+	return warnings
+}
+
+// reportedRTMR0Warnings is for a node policy whose RTMR0 comes from the machines. It is empty if the policy has no RTMR0.
+func reportedRTMR0Warnings(nodePolicy []string) []string {
+	values := map[string]bool{}
+	for _, line := range nodePolicy {
+		if token := rtmr0Token.FindString(line); token != "" {
+			values[token] = true
+		}
+	}
+	switch len(values) {
+	case 0:
+		return nil
+	case 1:
+		return []string{reportedRTMR0Warning}
+	}
+	return []string{reportedRTMR0Warning, fmt.Sprintf(differentRTMR0Warning, len(values))}
+}
+
+// pinnedImage returns the image section of the folder's cluster.yaml. A folder without a readable one, as from release 0.9, pins nothing.
+func (t *clusterFolder) pinnedImage() clusterspec.Image {
+	raw, err := t.streams.ReadFile(filepath.Join(t.dir, clusterspec.File), clusterspec.MaxImageFile)
+	if err != nil {
+		return clusterspec.Image{}
+	}
+	spec, err := clusterspec.Parse(raw)
+	if err != nil {
+		return clusterspec.Image{}
+	}
+	return spec.Image
+}

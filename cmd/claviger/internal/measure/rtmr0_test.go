@@ -1,0 +1,50 @@
+package measure
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/internal/testing/firmwaretest"
+)
+
+// The owner of any TDX machine obtains the keys of a constraint without RTMR0, because the kernel runs code from the host's ACPI tables.
+func TestTDXConstraintWithoutRTMR0IsNotSilent(t *testing.T) {
+	t.Parallel()
+	args := []string{recorded("boot/app.efi"), "--kind", "tdx", "--firmware", savedFile(t, string(firmwaretest.Image(true)))}
+	_, text, _, code := run(t, args...)
+	if code != cli.ExitDone || !strings.Contains(text, "In a policy") {
+		t.Fatalf("exit code %d: %s", code, text)
+	}
+	if !strings.Contains(text, "WEAK") || !strings.Contains(text, "lacks RTMR0") || !strings.Contains(text, "--machine-log") {
+		t.Errorf("the output lacks the weakness or its remedy:\n%s", text)
+	}
+	v, _, notices, _ := run(t, append(args, "--json")...)
+	if len(v.Weak) != 1 || !strings.Contains(notices, "lacks RTMR0") {
+		t.Errorf("with --json: %q, %s", v.Weak, notices)
+	}
+}
+
+func TestSourceOfRTMR0IsNamed(t *testing.T) {
+	t.Parallel()
+	value := strings.Repeat("ab", 48)
+	args := []string{"--json", recorded("boot/app.efi"), "--kind", "tdx", "--firmware", savedFile(t, string(firmwaretest.Image(true)))}
+	for _, typed := range []string{value, "RTMR0:" + value, " 0x" + strings.ToUpper(value) + "\r\n"} {
+		v, _, problem, _ := run(t, append(args, "--rtmr0", typed)...)
+		if !strings.Contains(v.Policy, "rtmr0: "+value) || v.Weak != nil || v.RTMR0Source != givenRTMR0Source {
+			t.Errorf("%q: %s %+v", typed, problem, v)
+		}
+	}
+	fromLog := []string{"--machine-log", recorded("qemu-tdx.bin"), "--machine-memory", "8192", "--old-firmware"}
+	if v, _, problem, _ := run(t, append(args, fromLog...)...); v.Weak != nil || v.RTMR0Source != loggedRTMR0Source {
+		t.Errorf("from a log: %s %+v", problem, v)
+	}
+	for want, flags := range map[string][]string{
+		"96 hex digits": {"--rtmr0", value[2:]},
+		"give either":   append(fromLog, "--rtmr0", value),
+	} {
+		if _, _, problem, code := run(t, append(args, flags...)...); code != cli.ExitUsage || !strings.Contains(problem, want) {
+			t.Errorf("want %q, got exit code %d: %s", want, code, problem)
+		}
+	}
+}
