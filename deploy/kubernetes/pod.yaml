@@ -24,7 +24,7 @@ spec:
         - --pod=tdx
         - --cluster-id=CLUSTER_ID
         - --policy=POLICY:POLICY_ID
-        - --key=db=db.key
+        - --key=db=db.key,version=1
         - --
         - /usr/bin/shop
       securityContext: {allowPrivilegeEscalation: false}

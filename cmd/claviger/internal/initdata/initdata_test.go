@@ -36,7 +36,7 @@ func TestManifestsAreParsed(t *testing.T) {
 	}
 	for form, manifest := range map[string]string{
 		"JSON with tabs":           strings.ReplaceAll(podWith(one), "{", "{\n\t"),
-		"JSON with escapes":        strings.ReplaceAll(podWith(one), "/", `\/`),
+		"JSON with escapes":        strings.ReplaceAll(podWith(one+`,"note":"\ud83d\ude00 \"/\\"`), "/", `\/`),
 		"the same pod twice":       `{"kind":"List","items":[` + podWith(one) + "," + podWith(one) + "]}",
 		"beside other objects":     "kind: Service\n---\n---\n" + podWith(one) + "\n---\nkind: ConfigMap\ndata: {" + other + "}",
 		"kubectl get":              "kind: Pod\nmetadata:\n  annotations:\n    " + one + "\n    kubectl.kubernetes.io/last-applied-configuration: |\n      " + podWith(other),

@@ -7,7 +7,9 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 
 	"go.yaml.in/yaml/v3"
@@ -15,8 +17,7 @@ import (
 
 const annotationName = "io.katacontainers.config.hypervisor.cc_init_data"
 
-// unescapeSlashes removes JSON's optional escape of a slash, which the YAML library rejects. It skips escaped backslashes.
-var unescapeSlashes = strings.NewReplacer(`\\`, `\\`, `\/`, `/`)
+var jsonString = regexp.MustCompile(`"(?:[^"\\]|\\.)*"`)
 
 // position says what a YAML node is within a manifest.
 type position int
@@ -42,7 +43,7 @@ type visit struct {
 // findAnnotation returns the init data annotation of the pods in a manifest, which is JSON or any number of YAML documents.
 func findAnnotation(manifest []byte) (string, error) {
 	if json.Valid(manifest) {
-		manifest = []byte(unescapeSlashes.Replace(string(manifest)))
+		manifest = jsonString.ReplaceAllFunc(manifest, quoteForYAML)
 	}
 	search := annotationSearch{values: map[string]bool{}, visited: map[visit]bool{}}
 	decoder := yaml.NewDecoder(bytes.NewReader(manifest))
@@ -53,7 +54,7 @@ func findAnnotation(manifest []byte) (string, error) {
 			break
 		}
 		if err != nil {
-			return "", fmt.Errorf("the manifest is not valid YAML or JSON: %w", err)
+			return "", fmt.Errorf("the manifest is not valid YAML or JSON: %w; look there for a tab, a non-breaking space or an unrendered template", err)
 		}
 		search.walk(&root, podAnnotations)
 	}
@@ -64,10 +65,19 @@ func findAnnotation(manifest []byte) (string, error) {
 	case len(values) > 1:
 		return "", errors.New("the manifest has several different cc_init_data annotations; put each pod in its own file")
 	case search.misplaced > 0:
-		return "", fmt.Errorf("line %d: no pod gets this cc_init_data annotation; move it to metadata.annotations of the pod, "+
+		return "", fmt.Errorf("line %d: no pod gets this cc_init_data annotation; it must be in metadata.annotations of an object whose kind is exactly Pod, "+
 			"or of the pod template in spec.template", search.misplaced)
 	}
 	return "", errors.New("the manifest mentions cc_init_data, but no pod has that annotation; add it to metadata.annotations of the pod")
+}
+
+// quoteForYAML rewrites a JSON string, because the YAML library rejects escaped slashes and surrogate pairs.
+func quoteForYAML(literal []byte) []byte {
+	var text string
+	if err := json.Unmarshal(literal, &text); err != nil {
+		return literal
+	}
+	return strconv.AppendQuote(nil, text)
 }
 
 func (s *annotationSearch) walk(node *yaml.Node, at position) {
