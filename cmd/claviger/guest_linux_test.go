@@ -57,7 +57,7 @@ func (s *guestSite) allow(version string) {
 	s.t.Helper()
 	s.quiet(0, "sim", "quote", "--sim", "world.json", "--machine", "builder", "--kind", "tdx", "--image", "orders", "--image-version", version, "--out", "image.bin")
 	s.typed("claviger policy new acme/orders --approver erin.pub --from-quote image.bin >orders.yaml    # image %s", version)
-	document := s.quiet(0, "policy", "new", "acme/orders", "--approver", "erin.pub", "--from-quote", "image.bin")
+	document := s.answer("policy", "new", "acme/orders", "--approver", "erin.pub", "--from-quote", "image.bin")
 	if err := os.WriteFile(s.path("orders.yaml"), []byte(document), 0o600); err != nil {
 		s.t.Fatal(err)
 	}

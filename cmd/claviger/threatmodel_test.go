@@ -71,6 +71,7 @@ func guidedWays() []guidedWay {
 	bootstrap := passage{"docs/how-to/bootstrap.md", "## Create the cluster"}
 	withConstraint := passage{otherPlatforms, "**2. Configure the node**"}
 	aws, google := passage{page: "docs/how-to/aws.md"}, passage{page: "docs/how-to/google.md"}
+	ego := passage{"deploy/README.md", "ego uniqueid"}
 	return append(ways,
 		guidedWay{workload: "key node", platform: onNitroTPM, source: measureImage[onNitroTPM], init: bootstrap},
 		guidedWay{workload: "key node", platform: onXeon, source: measureImage[onXeon], init: bootstrap},
@@ -78,7 +79,7 @@ func guidedWays() []guidedWay {
 		guidedWay{workload: "key node", platform: onAzureIntel, source: measureImage[onAzureIntel], init: withConstraint},
 		guidedWay{workload: "key node", platform: onAzureGenoa, source: measureImage[onAzureGenoa], init: withConstraint},
 		guidedWay{workload: "key node", platform: onEPYC, source: measureImage[onEPYC], init: withConstraint},
-		guidedWay{workload: "key node", platform: onSGX, source: passage{"deploy/README.md", "ego uniqueid"}, init: withConstraint},
+		guidedWay{workload: "key node", platform: onSGX, source: ego, init: ego},
 		guidedWay{workload: "trial cluster", platform: onNitroTPM, source: aws, init: aws},
 		guidedWay{workload: "trial cluster", platform: onGoogle, source: google, init: google},
 	)
