@@ -109,8 +109,8 @@ func (a *App) bindKeys(ctx context.Context) (err error) {
 		if a.Policy, err = a.findDataOwner(ctx); err != nil {
 			return err
 		}
-	} else {
-		a.distrustBuildUnlessHandedOver(ctx)
+	} else if err := a.distrustBuildUnlessHandedOver(ctx); err != nil {
+		return err
 	}
 	a.policyKeys = keylife.New(a.Cluster, a.Policy)
 	a.rotation, a.keys, a.blobKeys.app = a.newRotation(), a.newAppKeys(), a

@@ -5,10 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
+	"slices"
 
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/internal/durable"
 	"github.com/claviger/claviger/internal/life/stores"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/client"
 )
 
 // HeirRegister is the prefix of a register's name. The app's Name follows it. Operators write a policy's id into that register, to hand over
@@ -28,14 +31,28 @@ func (a *App) readHeir(ctx context.Context) (string, error) {
 
 // distrustBuildUnlessHandedOver makes an app with Config.Policy ignore the maps, blobs and key records of its build's own constraint, unless
 // operators have handed them to that policy. The host may satisfy that constraint on a machine that the policy refuses, and plant them there.
-func (a *App) distrustBuildUnlessHandedOver(ctx context.Context) {
+func (a *App) distrustBuildUnlessHandedOver(ctx context.Context) error {
 	if a.buildConstraint == a.Policy {
-		return
+		return nil
 	}
-	// An error must not stop the app, because the policy may accept a machine that the build's constraint refuses.
-	if heir, err := a.readHeir(ctx); err != nil || heir != a.Policy {
+	heir, err := a.readHeir(ctx)
+	// A refusal must not stop the app, because the policy may accept a machine that the build's constraint refuses.
+	if err != nil && !isRefusedRegister(err) {
+		return fmt.Errorf("app: asking the cluster whether this build's data was handed over to the policy: %w", err)
+	}
+	if heir != a.Policy {
 		a.buildConstraint = a.Policy
 	}
+	return nil
+}
+
+// isRefusedRegister reports whether the cluster has answered that this machine cannot use a register.
+func isRefusedRegister(err error) bool {
+	refusals := []error{
+		persist.ErrUnconfirmed, persist.ErrRemoved, client.ErrOutdated,
+		&api.Problem{Code: api.CodePolicyDenied}, &api.Problem{Code: api.CodeEvidenceRefused}, &api.Problem{Code: api.CodeBadRequest},
+	}
+	return slices.ContainsFunc(refusals, func(refusal error) bool { return errors.Is(err, refusal) })
 }
 
 // findDataOwner returns the constraint that owns this build's data: the policy that operators have named, or else the build itself.

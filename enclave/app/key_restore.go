@@ -44,20 +44,47 @@ func (h *keyHistory) applyAllAcceptances(ctx context.Context) error {
 	if len(held) == 0 {
 		return nil
 	}
-	all, _ := a.maps.listAllStores(ctx) // the app gets the error later, when it opens a map
+	all, err := a.maps.listOwnStores(ctx)
+	if err != nil {
+		return fmt.Errorf("app: listing the maps, whose states decide the versions of its keys: %w", err)
+	}
 	moved := slices.ContainsFunc(held, func(h api.PolicyHolder) bool { return h.Counter > 1 })
 	for _, stored := range all {
-		name, _ := a.storeNames.mapOfStore(stored)
-		open := func() (*persist.Map, error) { return a.maps.openAndMigrate(ctx, name) }
 		if a.storeNames.isForeignStore(ctx, stored) {
 			continue
-		} else if !moved {
-			_, _ = open()
-		} else if _, err := awaitEnabled(ctx, a, open); errors.Is(err, keylife.ErrDisabled) { // a closed map may need other versions of the names
+		}
+		name, _ := a.storeNames.mapOfStore(stored)
+		if err := h.openForAcceptance(ctx, name, moved); err != nil {
 			return err
 		}
 	}
 	return h.recordApproversChanges(ctx, held)
+}
+
+// openForAcceptance opens a map at the app's start. It fails if it stays unknown whether people have accepted the map, because App.Key might
+// then return another key than the map's data needs. Moved says that a name has left its first version.
+func (h *keyHistory) openForAcceptance(ctx context.Context, name string, moved bool) error {
+	open := func() (*persist.Map, error) { return h.app.maps.openAndMigrate(ctx, name) }
+	_, err := open()
+	if errors.Is(err, keylife.ErrDisabled) {
+		if !moved {
+			return nil
+		}
+		_, err = awaitEnabled(ctx, h.app, open) // a closed map may need other versions of the names
+	}
+	if !errors.Is(err, keylife.ErrDisabled) && waitsForPeople(err) {
+		return nil // the app gets the error when it asks for the map
+	}
+	return err
+}
+
+// waitsForPeople reports whether an error is a verdict on a map, which stands until people act.
+func waitsForPeople(err error) bool {
+	verdicts := []error{
+		persist.ErrRolledBack, persist.ErrCorrupt, persist.ErrWrongKey, persist.ErrRemoved, persist.ErrExists, persist.ErrUnconfirmed,
+		keylife.ErrUnconfirmed, keylife.ErrRetired, stores.ErrOutdated, stores.ErrNameTaken, ErrConfig, &api.Problem{Code: api.CodePolicyDenied},
+	}
+	return slices.ContainsFunc(verdicts, func(verdict error) bool { return errors.Is(err, verdict) })
 }
 
 // applyAcceptance gives the names the versions of the restored data, if people have accepted the state of a map. The map has just been opened,
@@ -181,7 +208,11 @@ func (h *keyHistory) restoreName(ctx context.Context, name, accepted string, all
 		if err != nil || mapName == accepted && stores.VersionAt(changes, stats.Registered) != 0 { // another instance has applied the acceptance
 			return false, err
 		}
-		states = append(states, h.stateOfMap(ctx, changes, &stats, current))
+		state, err := h.stateOfMap(ctx, changes, &stats, current)
+		if err != nil {
+			return false, err
+		}
+		states = append(states, state)
 	}
 	version, agreed := keylife.ChooseAfterRestore(&w.Record, n.View(), states)
 	isKey := strings.HasPrefix(name, keyPrefix) // blobs name their own version, so their hold only has to cover the oldest
@@ -208,15 +239,23 @@ func (h *keyHistory) restoreName(ctx context.Context, name, accepted string, all
 }
 
 // stateOfMap returns the version that a name had when a map was last written.
-func (h *keyHistory) stateOfMap(ctx context.Context, changes []stores.Change, stats *persist.Stats, current uint64) keylife.StoreState {
+func (h *keyHistory) stateOfMap(ctx context.Context, changes []stores.Change, stats *persist.Stats, current uint64) (keylife.StoreState, error) {
 	written := cmp.Or(stats.AcceptedFrom, stats.Registered)
 	if len(changes) == 0 && stats.AcceptedFrom > 0 && stats.KeyVersion < current { // the name is younger than the map, or release 0.8.0 has moved it without a history
-		if r, err := h.firstVersionRegister(current); err == nil && stores.Unused(ctx, r) {
-			return keylife.StoreState{Counter: stats.KeyVersion, Guessed: true}
+		r, err := h.firstVersionRegister(current)
+		if err != nil {
+			return keylife.StoreState{}, err
+		}
+		began, _, err := r.Read(ctx)
+		if err != nil {
+			return keylife.StoreState{}, err
+		}
+		if began == 0 {
+			return keylife.StoreState{Counter: stats.KeyVersion, Guessed: true}, nil
 		}
 	}
 	return keylife.StoreState{Counter: cmp.Or(stores.VersionAt(changes, written), current),
-		AtMove: slices.ContainsFunc(changes, func(c stores.Change) bool { return c.At == written })}
+		AtMove: slices.ContainsFunc(changes, func(c stores.Change) bool { return c.At == written })}, nil
 }
 
 // lockAcceptances takes acceptanceLock for the goroutine that is opening a map. That goroutine has locked the map's files, and the present

@@ -298,7 +298,10 @@ func (ms *mapSet) listOpenStores() (stored []string) {
 
 func (ms *mapSet) openOrCreate(ctx context.Context, o persist.Options) (*persist.Map, error) {
 	m, err := persist.OpenOrCreate(ctx, o)
-	if errors.Is(err, persist.ErrRolledBack) || o.Table != nil && errors.Is(err, persist.ErrExists) {
+	if stores.IsNewer(err) {
+		return nil, err
+	}
+	if errors.Is(err, persist.ErrRolledBack) || (o.Table != nil && errors.Is(err, persist.ErrExists)) {
 		return nil, ms.explainLostMap(ctx, o, err)
 	}
 	return m, err

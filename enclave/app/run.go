@@ -116,6 +116,11 @@ func (a *App) startAndServe(ctx context.Context) error {
 	if err := a.keys.ofBuild.offerAll(ctx); err != nil {
 		return err
 	}
+	stopFollowing, err := a.followRecoveries(ctx)
+	if err != nil {
+		return err
+	}
+	defer stopFollowing()
 	if err := a.keys.history.applyAllAcceptances(ctx); err != nil {
 		return err
 	}

@@ -129,6 +129,13 @@ func (n *storeNames) takenByOtherApp(ctx context.Context, stored string) bool {
 	return err == nil && own != stored
 }
 
+// noteNamesOtherApp reports whether a store's owner note has the name of another app. Unlike takenByOtherApp, it does not check the note
+// against the register, so it also works while registers are unconfirmed.
+func (n *storeNames) noteNamesOtherApp(ctx context.Context, stored string) bool {
+	_, owner, err := n.findStore(ctx, stored)
+	return err == nil && validName(owner) && owner != n.app.cfg.Name
+}
+
 // findStore looks for a store in files, and then in the database. The owner is empty if there is no note.
 func (n *storeNames) findStore(ctx context.Context, stored string) (there bool, owner string, err error) {
 	if there, err = persist.Exists(persist.Dir(n.app.dataDir), stored); err != nil {
@@ -187,9 +194,13 @@ func (n *storeNames) registerOfStore(stored string) string {
 
 // isForeignStore reports whether a store is known to belong to another app. The app "shop" may share its directory or database with
 // "shop-admin". A store also counts as foreign if its register was never written, because this app writes the register of each of its maps.
+// But a recovery can lose a register, so a store with this app's owner note is never foreign.
 func (n *storeNames) isForeignStore(ctx context.Context, stored string) bool {
 	if n.takenByOtherApp(ctx, stored) {
 		return true
+	}
+	if _, owner, err := n.findStore(ctx, stored); err != nil || owner == n.app.cfg.Name {
+		return false
 	}
 	name, _ := n.mapOfStore(stored)
 	made, err := n.clusterKnowsMap(ctx, name)

@@ -2,9 +2,12 @@ package functions
 
 import (
 	"context"
+	"crypto/sha256"
+	"slices"
 
 	"github.com/claviger/claviger/enclave/functions/internal/catalog"
 	"github.com/claviger/claviger/enclave/functions/internal/site"
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/internal/life/keylife"
 	"github.com/claviger/claviger/internal/life/stores"
 	"github.com/claviger/claviger/internal/pause"
@@ -19,19 +22,49 @@ type rotation struct {
 	stop context.CancelFunc
 }
 
-// startRotation follows rotations for the Host's site, in place of the site before. The cluster keeps the version of that one until releaseFiles.
+// startRotation follows rotations and recoveries for the Host's site, in place of the site before. The cluster keeps the version of that one until releaseFiles.
 func (h *Host) startRotation(holder func() (string, error)) {
 	stopped, stop := context.WithCancel(context.Background())
 	r := &rotation{&stores.Rotation{Keys: h.local.Keys, Holder: holder, List: h.pool.Site().Stores, Rekey: h.rekey, Log: h.cfg.Logger}, stop}
 	if before := h.rotation.Swap(r); before != nil {
 		before.stop()
 	}
-	if keylife.Rotates(h.local.Keys) {
+	runUntilStopped := func(run func(context.Context)) {
 		h.pool.Worker.Go(func(ctx context.Context) {
 			defer context.AfterFunc(ctx, stop)()
-			r.Run(stopped)
+			run(stopped)
 		})
 	}
+	if keylife.Rotates(h.local.Keys) {
+		runUntilStopped(r.Run)
+	}
+	if unused := h.local.Register(unusedID); unused != nil {
+		reopening := &stores.Reopening{Keys: h.local.Keys, Unused: unused, Holder: holder, List: h.listAllStores, Open: h.presentReceipts, Log: h.cfg.Logger}
+		runUntilStopped(reopening.Run)
+	}
+}
+
+// unusedID names a register that nobody writes.
+var unusedID = wire.ProjectID(sha256.Sum256([]byte("claviger/functions/unused/v1")))
+
+// listAllStores returns the stores of the site, and those that have not been migrated into its Table yet.
+func (h *Host) listAllStores(ctx context.Context) ([]string, error) {
+	all, err := h.pool.Site().Stores(ctx)
+	if err != nil || h.shared.Load() == nil {
+		return all, err
+	}
+	for _, id := range h.InFiles() {
+		all = append(all, catalog.StoreName(wire.ProjectID(id)))
+	}
+	slices.Sort(all)
+	return slices.Compact(all), nil
+}
+
+func (h *Host) presentReceipts(ctx context.Context, store string) error {
+	if id, isProject := catalog.ProjectOf(store); isProject {
+		return h.pool.PresentReceipts(ctx, id)
+	}
+	return stores.PresentReceipt(ctx, h.shared.Load().Store)
 }
 
 func (h *Host) rekey(ctx context.Context, store string) error {

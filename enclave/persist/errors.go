@@ -19,6 +19,7 @@ var (
 	ErrCorrupt = v1.ErrCorrupt
 	// ErrRolledBack: the data is authentic, but the Register shows that it is outdated or forked. The message includes the
 	// digest of the state that was found. If nothing newer exists, signers can accept that state as the newest.
+	// A store that is newer than its register, after a recovery of the cluster, also matches. Its message says so.
 	ErrRolledBack = errors.New("persist: rollback detected: the store is not the newest state that its register confirmed")
 	// ErrUnconfirmed: the Register's cluster was recovered from an earlier state, so the register may be out of date. A
 	// receipt or its signers must confirm it; see Prover.

@@ -315,7 +315,7 @@ func (p *tableBackend) newestConfirmed(ctx context.Context, known *version, want
 		}
 		if behind { // only now: the receipt of an earlier version could confirm the register at too low a version
 			if n, digest, err = readRegister(ctx, p.register, v.receipt, receiptOf(p.register)); err != nil {
-				return nil, err
+				return nil, noteIfUnchanged(err, v, n, digest)
 			}
 		}
 		if p.register != nil && round < confirmAfterRounds && v.compareToRegister(n, digest) == versionPending {

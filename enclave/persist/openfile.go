@@ -289,7 +289,7 @@ func (m *Map) checkFreshness(ctx context.Context, v, lost *version, closed *clos
 	}
 	n, digest, err := readRegister(ctx, m.register, receipts...)
 	if err != nil {
-		return versionStale, n, err
+		return versionStale, n, noteIfUnchanged(err, v, n, digest)
 	}
 	if lost != nil && lost.compareToRegister(n, digest) == versionCurrent { // a confirmed version was complete, so no crash caused this
 		return versionStale, n, fmt.Errorf("%w: pages of its newest version do not authenticate", ErrCorrupt)

@@ -106,8 +106,8 @@ func (m *Map) Confirm(ctx context.Context) error {
 		if err != nil {
 			return false, err
 		}
-		_, digest, err := readRegister(ctx, m.register, receiptOf(m.register))
-		return digest == v.digest, err
+		n, digest, err := readRegister(ctx, m.register, receiptOf(m.register))
+		return digest == v.digest, noteIfUnchanged(err, v, n, digest)
 	}
 	if ok, err := same(); ok || err != nil {
 		return err

@@ -100,7 +100,7 @@ const (
 	versionCurrent                       // the version that the register holds
 	versionPending                       // its direct successor: written, but not confirmed or acknowledged
 	versionUnregistered                  // the store has had no register, and the register is unused
-	versionAhead                         // further ahead: other hosts committed meanwhile, or this is the wrong register
+	versionAhead                         // further ahead: other hosts committed meanwhile, or a recovery has set the register back
 )
 
 // compareToRegister classifies v against the register value (n, digest). If the digests match, it sets v.registered to n, which
@@ -137,15 +137,44 @@ func newRollbackError(v *version, n uint64) error {
 	return &rollbackError{version: v.registered, register: n, digest: v.digest}
 }
 
+// StoreIsNewer reports whether the store is ahead of its register; see versionAhead. Package stores looks for this method.
+func (e *rollbackError) StoreIsNewer() bool { return e.version > e.register+1 }
+
 func (e *rollbackError) Error() string {
-	text := fmt.Sprintf("%v: it holds version %d, but the register holds version %d with another digest; ", ErrRolledBack, e.version, e.register)
-	if e.advice != "" {
-		return text + e.advice
+	problem := fmt.Sprintf("%v: it holds version %d, but the register holds version %d with another digest", ErrRolledBack, e.version, e.register)
+	condition := "if it is a backup that was restored on purpose, or an empty store because everything was lost"
+	if e.StoreIsNewer() {
+		problem = fmt.Sprintf("persist: the store is newer than its register: it holds version %d, but the register holds version %d, "+
+			"probably because a recovery of the cluster has lost updates. Do not replace the store with a backup", e.version, e.register)
+		condition = "if no other copy has later writes"
 	}
-	return text + fmt.Sprintf("the digest of its state is %x", e.digest)
+	if e.advice == "" {
+		return fmt.Sprintf("%s; the digest of its state is %x", problem, e.digest)
+	}
+	return problem + "; " + condition + ", " + e.advice
 }
 
 func (e *rollbackError) Unwrap() error { return ErrRolledBack }
+
+// unchangedError is the ErrUnconfirmed of a store that has no newer receipt, and that will open once the register is confirmed.
+type unchangedError struct{ error }
+
+// StoreIsUnchanged is the method that package stores looks for.
+func (unchangedError) StoreIsUnchanged() bool { return true }
+
+func (e unchangedError) Unwrap() error { return e.error }
+
+// noteIfUnchanged turns the ErrUnconfirmed of a register with the value (n, digest) into an unchangedError, if v agrees with that value.
+func noteIfUnchanged(err error, v *version, n uint64, digest [32]byte) error {
+	if !errors.Is(err, ErrUnconfirmed) || isHeadsError(err) || n == 0 {
+		return err
+	}
+	own := *v // compareToRegister may modify it
+	if found := own.compareToRegister(n, digest); found != versionCurrent && found != versionPending {
+		return err
+	}
+	return unchangedError{err}
+}
 
 // withAcceptAdvice adds instructions for accepting the state to a rollbackError.
 func withAcceptAdvice(r Register, err error) error {

@@ -266,7 +266,7 @@ func (r *Register) HowToAccept(state [32]byte) string {
 	if id, governed := r.batcher.constraint.Governed(); governed {
 		people, command = "approvers of the policy", "claviger policy registers "+api.ID(id).String()
 	}
-	return fmt.Sprintf("if it is a backup that was restored on purpose, or an empty store because everything was lost, %s can accept it: %s --name %s --accept %x", people, command, remedy.Word(r.name), state)
+	return fmt.Sprintf("%s can accept it: %s --name %s --accept %x", people, command, remedy.Word(r.name), state)
 }
 
 // Remove removes the register permanently, if it holds exactly this version and digest. Its name cannot be used again. Otherwise the

@@ -90,7 +90,8 @@ func (s *Service) successor(ctx context.Context, to Shared, decide func() error)
 	defer cancel()
 	if _, err := s.host.MoveTo(joining, table, to.Address, decide); err != nil {
 		table.Close()
-		if errors.Is(err, persist.ErrRolledBack) || errors.Is(err, persist.ErrExists) { // the latter in an empty database
+		outdated := errors.Is(err, persist.ErrRolledBack) && !stores.IsNewer(err)
+		if outdated || errors.Is(err, persist.ErrExists) { // the latter in an empty database
 			err = fmt.Errorf("function hosts of this runtime have used another database, or a newer state of this one: %w; name that database", err)
 		}
 		return nil, err

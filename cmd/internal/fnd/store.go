@@ -145,6 +145,8 @@ func lackOf(err error) error {
 		return nil
 	case errors.Is(err, functions.ErrLeaving):
 		return err
+	case stores.IsNewer(err):
+		return &readiness.Lack{Part: readiness.PartOperators, Err: fmt.Errorf("%w must be accepted as it is; restart all function hosts afterwards: %w", errDatabase, err)}
 	case errors.Is(err, persist.ErrRolledBack):
 		return &readiness.Lack{Part: readiness.PartOperators, Err: fmt.Errorf("%w was rolled back to an older state: restore the newest state, or accept this one and restart all function hosts: %w", errDatabase, err)}
 	case errors.Is(err, persist.ErrRegister):

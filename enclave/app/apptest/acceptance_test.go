@@ -49,3 +49,24 @@ func TestLockedMapDecidesNoAcceptance(t *testing.T) {
 	v.write("a", "b")
 	v.wantVersion("db", 1, "after both maps were accepted")
 }
+
+// The app cannot see whether people have accepted a locked map, so it must not hand out a key.
+func TestAppDoesNotStartBesideAMapInAnUnknownState(t *testing.T) {
+	t.Parallel()
+	v := newVault(t, nil)
+	keyOf(t, v.App, "db", "aes-256")
+	v.write("a")
+	v.rotate()
+	before := v.snapshot("a")
+	v.write("a")
+	ok(t, v.App.MoveKey(t.Context(), "db", 2))
+	v.putBack(before, true)
+
+	unlock := v.lockMap("a")
+	if err := v.machine.Refused(v.cfg); !errors.Is(err, persist.ErrLocked) {
+		t.Errorf("the start beside a locked map: %v", err)
+	}
+	unlock()
+	v.restart("msg=ready")
+	v.wantVersion("db", 1, "after the map has opened")
+}

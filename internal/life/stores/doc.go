@@ -3,6 +3,7 @@
 //
 //	open               [Keys] gives a store the versions of its key
 //	rotate             [Rotation] moves all stores to the newest key version, and tells the cluster
+//	after a recovery   [Reopening] opens all stores while their registers are unconfirmed, and sends a [Report]
 //	back up            [WriteBackup], with [CopyFiles] or the Writer's Table
 //	accept a backup    package backup waits for people, in a [Home]; a [History] says which keys the accepted data needs
 //	hand over          people name a policy ([Heir]), and the build gives its stores to it ([Handover])

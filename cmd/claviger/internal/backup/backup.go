@@ -36,21 +36,23 @@ func Command(s *cli.Streams) *cobra.Command {
 
 // view is what people read of a backup.
 type view struct {
-	File       string           `json:"file"`
-	Of         string           `json:"of"`
-	Constraint string           `json:"constraint"`
-	Moment     time.Time        `json:"moment"`
-	Stores     int              `json:"stores"`
-	Bytes      int64            `json:"bytes"`
-	LeftOut    []backup.Left    `json:"left_out,omitempty"`
-	Others     []string         `json:"of_other_apps,omitempty"` // stores in the database with a name that the app could have
-	Signed     *bool            `json:"signed,omitempty"`        // by the enclave; absent if no cluster was asked
-	Changed    []cluster.Behind `json:"changed,omitempty"`       // stores that have changed since
-	Doubt      string           `json:"doubt,omitempty"`         // why data that an app has encrypted itself may not open
-	Directory  string           `json:"directory,omitempty"`
-	Database   string           `json:"database,omitempty"` // that it was restored to, without role and password
-	Node       string           `json:"node,omitempty"`     // that it was restored to
-	Next       []string         `json:"next"`
+	File        string           `json:"file"`
+	Of          string           `json:"of"`
+	Constraint  string           `json:"constraint"`
+	Moment      time.Time        `json:"moment"`
+	Stores      int              `json:"stores"`
+	Bytes       int64            `json:"bytes"`
+	LeftOut     []backup.Left    `json:"left_out,omitempty"`
+	Others      []string         `json:"of_other_apps,omitempty"` // stores in the database with a name that the app could have
+	Signed      *bool            `json:"signed,omitempty"`        // by the enclave; absent if no cluster was asked
+	Changed     []cluster.Behind `json:"changed,omitempty"`       // stores that have changed since
+	Doubt       string           `json:"doubt,omitempty"`         // why data that an app has encrypted itself may not open
+	Recovered   bool             `json:"recovered,omitempty"`     // a recovery may have lost changes, which Changed then lacks
+	Unconfirmed bool             `json:"unconfirmed,omitempty"`   // it has lost entries, and the registers are not confirmed yet
+	Directory   string           `json:"directory,omitempty"`
+	Database    string           `json:"database,omitempty"` // that it was restored to, without role and password
+	Node        string           `json:"node,omitempty"`     // that it was restored to
+	Next        []string         `json:"next"`
 
 	common bool // one register stands for all projects
 }
@@ -78,11 +80,7 @@ func (v *view) write(w io.Writer) {
 	}
 	if v.Signed != nil {
 		rows.Add("signature", "by the enclave, which has read every page")
-		if v.common && len(v.Changed) > 0 {
-			rows.Add("changed since", "the hosts' shared store, which covers all projects")
-		} else {
-			rows.Add("changed since", "%d stores", len(v.Changed))
-		}
+		rows.Add("changed since", "%s", v.describeChanges())
 	}
 	if to := cmp.Or(v.Directory, v.Database, v.Node); to != "" {
 		rows.Add("restored to", "%s", to)
@@ -258,21 +256,11 @@ so this check needs no key. The exit code is 1 if the backup needs a disabled or
 					return err
 				}
 				cluster.AllowForStores(cmd, &f, b.Manifest)
-				err := f.Believe(ctx, func(ctx context.Context, c *connect.View) (err error) {
-					if v.Changed, err = cluster.Compare(ctx, c, b.Manifest); err == nil {
-						v.Doubt, err = cluster.DoubtAppKeys(ctx, c, b.Manifest)
-					}
-					return err
-				})
+				err := f.Believe(ctx, func(ctx context.Context, c *connect.View) error { return v.compare(ctx, c, b.Manifest) })
 				if err != nil {
 					return err
 				}
-				v.Signed, v.Next = new(true), []string{"It can be restored."}
-				if v.Doubt != "" {
-					v.Next = []string{"Do not rely on it: make a new backup."}
-				} else if len(v.Changed) > 0 {
-					v.Next = []string{"It can be restored, but the loss of later changes must then be approved."}
-				}
+				v.Next = v.verdict()
 			}
 			if err := s.Print(v, v.write); err != nil {
 				return err

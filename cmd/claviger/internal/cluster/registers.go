@@ -23,8 +23,9 @@ import (
 // WhatConfirming is what people have to know before they confirm registers.
 const WhatConfirming = `A rollback register records the latest version of an enclave's store. After a recovery with --accept-lost-entries,
 registers may be outdated, so the cluster does not trust them until they are confirmed. A store with newer data confirms
-its register when it opens. First repeat any lost statements, such as rotations and handovers, then open every store,
-and only then use --confirm for the rest. Confirming declares a register current: any newer data is refused afterwards.
+its register when it opens. First repeat any lost statements, such as rotations and handovers, then start every app and
+function host, which open their stores. Only then use --confirm for the rest. Confirming declares a register current:
+a newer store then stays closed until it is accepted with --accept, which loses none of its data.
 
 A store restored from a backup is refused, because it looks like a rollback attack. If the backup is the only copy left,
 --accept-all resets the registers of all its stores. --accept resets one register to the digest shown in the refusal.
@@ -69,8 +70,12 @@ Operators confirm the registers of constraints. For a policy, its approvers use 
 			if err != nil {
 				return err
 			}
+			warning, err := f.warnOfUnopened(cmd)
+			if err != nil {
+				return err
+			}
 			return f.run(cmd, s, func(now api.Cluster, _ *api.Manifest) (api.AdminBody, []string, error) {
-				says := RegistersText(f.name, f.owner(), body.Accept, body.Version)
+				says := append(RegistersText(f.name, f.owner(), body.Accept, body.Version), warning...)
 				if body.Accept.IsZero() {
 					says = append(says, "CONFIRM LAST: first sign lost handovers again, and open every store")
 				}
@@ -134,6 +139,22 @@ func (f *registersFlags) body(cmd *cobra.Command) (*api.RegistersConfirmation, e
 	now, err := countRegisters(cmd, &f.cluster, f.constraint, f.name)
 	b.Version = now.Version
 	return b, err
+}
+
+// warnOfUnopened returns the warning for a confirmation of all registers, and nil for any other statement.
+func (f *registersFlags) warnOfUnopened(cmd *cobra.Command) (warning []string, err error) {
+	if f.name != "" {
+		return nil, nil
+	}
+	if f.every {
+		return append([]string{"stores that have not been opened are counted only with --constraint"}, unopenedWarning...), nil
+	}
+	err = f.cluster.Believe(cmd.Context(), func(ctx context.Context, v *connect.View) error {
+		unopened, err := FindUnopened(ctx, v, f.constraint)
+		warning = unopened.Warning()
+		return err
+	})
+	return warning, err
 }
 
 // dropAll removes all registers of a constraint.
@@ -254,7 +275,7 @@ func (f *registersFlags) owner() string {
 
 // RegistersText says in words what people say of registers, or of the one with a name, which may take a state in place of a version.
 func RegistersText(name, owner string, accept api.ID, version uint64) []string {
-	newer := "data that is newer is refused from then on"
+	newer := "a store that is newer stays closed from then on, until it is accepted"
 	heir, hands := strings.CutPrefix(name, app.HeirRegister)
 	heir = "the data of the app " + heir
 	if name == functions.HeirRegister {
@@ -278,7 +299,7 @@ func RegistersText(name, owner string, accept api.ID, version uint64) []string {
 		return []string{fmt.Sprintf("register %s of %s is confirmed as current", name, owner), newer}
 	}
 	return []string{fmt.Sprintf("the registers of %s are confirmed as current, and unknown registers count as new", owner), newer,
-		"each program key keeps the version that the cluster has recorded, and unknown key names count as new"}
+		"each program key keeps the version that the cluster has recorded"}
 }
 
 // registersView is what a cluster says of registers.

@@ -27,6 +27,8 @@ type Behind struct {
 	Register string `json:"register"`
 	Version  uint64 `json:"version"` // that the register holds now
 	Lost     uint64 `json:"lost"`    // versions since the backup; 0 if the register holds another history
+	// Newer means that the backup is ahead of the register, because a recovery has lost entries.
+	Newer bool `json:"newer,omitempty"`
 
 	state api.ID
 }
@@ -113,7 +115,7 @@ func changed(stores []backup.Store, now []api.RegisterCount, exact bool) (behind
 	for i := range stores {
 		s, n := &stores[i], &now[i]
 		if !n.Holds && (n.Version > s.Version || exact && n.Confirmed) {
-			behind = append(behind, Behind{s.Register, n.Version, n.Version - min(n.Version, s.Version), s.State})
+			behind = append(behind, Behind{Register: s.Register, Version: n.Version, Lost: n.Version - min(n.Version, s.Version), Newer: s.Version > n.Version, state: s.State})
 		}
 	}
 	slices.SortFunc(behind, func(a, b Behind) int { return cmp.Compare(a.Register, b.Register) })
@@ -209,6 +211,8 @@ func (b *Behind) gives() string {
 	switch {
 	case b.Version == 0:
 		return "is empty, and starts from the backup"
+	case b.Newer:
+		return fmt.Sprintf("replaces version %d with the backup, which is newer", b.Version)
 	case b.Lost == 0:
 		return fmt.Sprintf("discards version %d, which has diverged from the backup", b.Version)
 	case b.Lost == 1:

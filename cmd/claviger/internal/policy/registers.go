@@ -26,7 +26,7 @@ func policyRegistersCommand(s *cli.Streams) *cobra.Command {
 		Long: clustercmd.WhatConfirming + `
 
 --confirm without --name also unblocks the policy's secrets and certificates, so do it last. First run
-'claviger repair', store any lost secrets again, and open every store.
+'claviger repair', store any lost secrets again, and start every app and function host.
 
 Confirming needs as many approvers as a policy change.` + HowToApprove,
 		Example: `  claviger policy registers acme/orders --cluster cluster.json
@@ -55,7 +55,14 @@ Confirming needs as many approvers as a policy change.` + HowToApprove,
 				if err != nil {
 					return nil, nil, err
 				}
-				return st, ExplainStep(st, nil), nil
+				if name != "" {
+					return st, ExplainStep(st, nil), nil
+				}
+				unopened, err := clustercmd.FindUnopened(ctx, v, "POLICY:"+st.Policy.String())
+				if err != nil {
+					return nil, nil, err
+				}
+				return st, append(ExplainStep(st, nil), unopened.Warning()...), nil
 			})
 		},
 	}

@@ -83,10 +83,13 @@ func (f *Files) listed() (names []string) {
 
 // WithStore lists the projects that have a store in the files.
 func (f *Files) WithStore() []wire.ProjectID {
-	return slices.DeleteFunc(f.Disk.Projects(), func(id wire.ProjectID) bool {
-		here, err := persist.Exists(f.Config.Files, StoreName(id))
-		return err != nil || !here
-	})
+	return slices.DeleteFunc(f.Disk.Projects(), func(id wire.ProjectID) bool { return !mayHaveStore(f.Config.Files, id) })
+}
+
+// mayHaveStore returns false only if the files are known to lack a project's store. Opening the store reports any other error.
+func mayHaveStore(files persist.Files, id wire.ProjectID) bool {
+	here, err := persist.Exists(files, StoreName(id))
+	return here || err != nil
 }
 
 // Backup implements Catalog.

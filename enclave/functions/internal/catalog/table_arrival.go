@@ -23,8 +23,7 @@ const Apart = "apart-"
 var ErrNoRegisters = fmt.Errorf("%w: migrating a project into a database requires rollback registers in the cluster", wire.ErrConfig)
 
 func (t *Table) inFiles(id wire.ProjectID) bool {
-	here, _ := persist.Exists(t.cfg.Files, StoreName(id))
-	return here
+	return mayHaveStore(t.cfg.Files, id)
 }
 
 // Receive moves a project from the files into the Table, if it is in the files. The caller keeps others of this process from opening it.

@@ -58,13 +58,28 @@ func Of(registers func(wire.ProjectID) persist.Register, id wire.ProjectID) Regi
 // read confirms the register with its last receipt, if a recovery has left it unconfirmed.
 func (r Register) read(ctx context.Context, receipt []byte) (version uint64, now digest, err error) {
 	version, now, err = r.register.Read(ctx)
-	if prover, ok := r.register.(persist.Prover); ok && errors.Is(err, persist.ErrUnconfirmed) && len(receipt) > 0 && prover.Prove(ctx, receipt) == nil {
+	if errors.Is(err, persist.ErrUnconfirmed) && len(receipt) > 0 {
+		if err := r.Present(ctx, receipt); err != nil {
+			return 0, digest{}, fmt.Errorf("functions: presenting the receipt of the newest deployment: %w", err)
+		}
 		version, now, err = r.register.Read(ctx)
 	}
 	if err != nil {
 		return 0, digest{}, fmt.Errorf("functions: reading which deployment is the newest: %w", err)
 	}
 	return version, now, nil
+}
+
+// Present brings the register up to date after a recovery. It is no error if the receipt is not newer than the register.
+func (r Register) Present(ctx context.Context, receipt []byte) error {
+	prover, ok := r.register.(persist.Prover)
+	if !ok {
+		return nil
+	}
+	if err := prover.Prove(ctx, receipt); !errors.Is(err, persist.ErrUnconfirmed) {
+		return err
+	}
+	return nil
 }
 
 // State is what Check has found.

@@ -113,7 +113,7 @@ func (e *execution) failure(inv *invocation, thrown error) (refused *wire.CallEr
 		refused = wire.Refuse(wire.CodeDeadline, "the call was cancelled while it waited for the project's data")
 	case errors.Is(err, errKeyRetired), errors.Is(err, errKey) && errors.Is(err, keylife.ErrRetired):
 		refused = wire.Refuse(wire.CodeInternal, "the function requested a key version that is retired, or older than the project")
-	case errors.Is(err, errKey) && !waitsForApprovers(err):
+	case errors.Is(err, errKey) && !waitsForApprovers(err) && !needsRepair(err):
 		p.warn("a function could not get its key", err)
 		refused = wire.Refuse(wire.CodeInternal, "the key cluster did not release the project's key; try again")
 	default:

@@ -15,6 +15,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/internal/life/keylife"
+	"github.com/claviger/claviger/internal/life/stores"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -24,6 +25,11 @@ var errStoreStopped = errors.New("functions: the project's store failed during a
 // waitsForApprovers reports whether a store opens again when approvers have enabled its key, or have signed a lost rotation again.
 func waitsForApprovers(err error) bool {
 	return errors.Is(err, keylife.ErrDisabled) || errors.Is(err, persist.ErrLostRotation)
+}
+
+// needsRepair reports whether a key was refused because a recovery has left its version in doubt. Trying again does not help.
+func needsRepair(err error) bool {
+	return errors.Is(err, keylife.ErrAmbiguous) || errors.Is(err, keylife.ErrConflict) || errors.Is(err, keylife.ErrOtherKey)
 }
 
 // NotFound refuses a request for a project that has no store.
@@ -62,7 +68,10 @@ func (p *Project) refusal(err error) *wire.CallError {
 	case is(keylife.ErrOnlyInCopy):
 		p.warn("a project's key is stored on another function host", err)
 		return wire.Refuse(wire.CodeElsewhere, "this function host would derive a different key than the project has used. Call the project's original host, which keeps the key in its store")
-	case is(keylife.ErrConflict), is(keylife.ErrAmbiguous), is(keylife.ErrOtherKey):
+	case is(keylife.ErrAmbiguous):
+		p.warn("a project cannot get its key", err)
+		return wire.Refuse(wire.CodeBusy, "the cluster was restored, and cannot tell whether the project's key is new. Ask the approvers of the host's policy to run 'claviger repair', and to finish with its step --all-started")
+	case needsRepair(err):
 		p.warn("a project cannot get its key", err)
 		return wire.Refuse(wire.CodeBusy, "the cluster may have lost the version of the project's key. Ask the approvers of the host's policy to run 'claviger repair'")
 	case is(persist.ErrLostRotation):
@@ -92,6 +101,9 @@ func (p *Project) refusal(err error) *wire.CallError {
 		return wire.Refuse(wire.CodeBusy, "%v while the call ran; try again", errAdopted)
 	case is(records.ErrTooManyJobs):
 		return wire.Refuse(wire.CodeBusy, "%v: %d; try again when some have finished", records.ErrTooManyJobs, records.MaxJobs)
+	case stores.IsNewer(err):
+		p.warn("a project's store is newer than its register, and must not be replaced", err)
+		return wire.Refuse(wire.CodeStorage, "%v", err)
 	case is(persist.ErrRolledBack), is(persist.ErrConflict) && !is(persist.ErrFailed):
 		p.warn("a project's store was rolled back", err)
 		return wire.Refuse(wire.CodeStorageRolledBack, "%v", err)

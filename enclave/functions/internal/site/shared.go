@@ -14,6 +14,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/status"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/internal/life/stores"
 	"github.com/claviger/claviger/internal/pause"
 )
 
@@ -112,6 +113,8 @@ func (s *Shared) noteTrouble(err error) {
 	case err == nil || s.trouble != nil || errors.Is(err, context.Canceled):
 	case errors.Is(err, persist.ErrNoRoom):
 		s.log.Warn("the database is full: calls that write data are refused", "error", err)
+	case stores.IsNewer(err):
+		s.log.Warn("the database is newer than its register: projects are unavailable until its state is accepted", "error", err)
 	case errors.Is(err, persist.ErrRolledBack):
 		s.log.Warn("the database was rolled back: projects are unavailable until the older state is explicitly accepted", "error", err)
 	default:

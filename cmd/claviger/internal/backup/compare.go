@@ -1,0 +1,82 @@
+package backup
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
+	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/internal/backup"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/state"
+)
+
+// compare verifies a backup's signature, and adds what the cluster knows about its stores.
+func (v *view) compare(ctx context.Context, c *connect.View, m *backup.Manifest) (err error) {
+	if v.Changed, err = cluster.Compare(ctx, c, m); err != nil {
+		return err
+	}
+	if v.Doubt, err = cluster.DoubtAppKeys(ctx, c, m); err != nil {
+		return err
+	}
+	v.Signed = new(true)
+	v.Recovered = c.Now.Epoch > 1
+	if !v.Recovered || c.Now.Level < state.LevelRegisters {
+		return nil
+	}
+	count, err := c.Client.CountRegisters(ctx, api.RegisterCountRequest{Constraint: m.Constraint})
+	if err != nil {
+		return connect.Unreached(err)
+	}
+	v.Unconfirmed = !count.Confirmed
+	return nil
+}
+
+// countNewer returns how many stores of the backup are ahead of their registers.
+func (v *view) countNewer() (newer int) {
+	for _, store := range v.Changed {
+		if store.Newer {
+			newer++
+		}
+	}
+	return newer
+}
+
+// describeChanges says which stores have changed since the backup.
+func (v *view) describeChanges() string {
+	changed := len(v.Changed) - v.countNewer()
+	switch {
+	case v.common && changed > 0:
+		return "the hosts' shared store, which covers all projects"
+	case v.Recovered && changed == 0:
+		return "none that the recovered cluster knows of"
+	case v.Recovered:
+		return fmt.Sprintf("at least %d stores", changed)
+	}
+	return fmt.Sprintf("%d stores", changed)
+}
+
+// verdict says whether the backup can be restored, and at what cost.
+func (v *view) verdict() []string {
+	newer := v.countNewer()
+	var lines []string
+	switch {
+	case v.Doubt != "":
+		lines = []string{"Do not rely on it: make a new backup."}
+	case len(v.Changed) > newer:
+		lines = []string{"It can be restored, but the loss of later changes must then be approved."}
+	default:
+		lines = []string{"It can be restored."}
+	}
+	if newer > 0 {
+		lines = append(lines, fmt.Sprintf("%d stores in it are newer than their registers. A restore may have to be approved.", newer))
+	}
+	const keepData = "Do not replace existing data with this backup unless that data is lost or damaged."
+	switch {
+	case v.Unconfirmed:
+		lines = append(lines, "A recovery has lost entries, so the cluster cannot know of later writes.", keepData)
+	case v.Recovered:
+		lines = append(lines, "The cluster has been recovered. If that lost entries, it cannot know of later writes to stores that have not been opened since.", keepData)
+	}
+	return lines
+}

@@ -1,0 +1,114 @@
+package cluster
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/internal/life/stores"
+	"github.com/claviger/claviger/kds/api"
+)
+
+// Unopened describes the stores that may be newer than their registers, after a recovery that lost entries.
+type Unopened struct {
+	Pending bool // the registers wait for the confirmation
+	// Stores counts the unconfirmed registers, without those whose store a workload has found unchanged.
+	Stores uint64
+	// Workloads names the workloads that have tried all their stores. The cluster has only hashes of the names of stores.
+	Workloads []string
+
+	failing  []string // a sentence for each workload that could not open some stores
+	governed bool     // only the workloads of a policy can report
+}
+
+// FindUnopened counts the stores of a constraint that were not opened since a loss.
+func FindUnopened(ctx context.Context, v *connect.View, constraint string) (Unopened, error) {
+	count, err := v.Client.CountRegisters(ctx, api.RegisterCountRequest{Constraint: constraint})
+	if err != nil {
+		return Unopened{}, connect.Unreached(err)
+	}
+	if count.Confirmed || !strings.HasPrefix(count.Constraint, "POLICY:") {
+		return Unopened{Pending: !count.Confirmed, Stores: count.Unconfirmed}, nil
+	}
+	versions, err := v.Client.Versions(ctx, api.VersionsRequest{Constraint: constraint})
+	if err != nil {
+		return Unopened{}, connect.Unreached(err)
+	}
+	versions, err = v.Client.Versions(ctx, api.VersionsRequest{Constraint: constraint, Retire: versions.Live.Counter})
+	if err != nil {
+		return Unopened{}, connect.Unreached(err)
+	}
+	var holders []string
+	if versions.Retirement != nil {
+		holders = versions.Retirement.Backups
+	}
+	return subtractReports(&count, holders), nil
+}
+
+// subtractReports counts the unconfirmed registers of a policy that no report explains. Holders are the names of its backup holds.
+func subtractReports(count *api.RegisterCount, holders []string) Unopened {
+	reports := map[string]stores.Report{}
+	for _, name := range holders {
+		report, ok := stores.ParseReport(name)
+		if !ok || report.Epoch != count.Epoch {
+			continue
+		}
+		if other, twice := reports[report.Workload]; twice { // two instances have reported at once
+			report.Unchanged = min(report.Unchanged, other.Unchanged)
+			report.Failed = max(report.Failed, other.Failed)
+		}
+		reports[report.Workload] = report
+	}
+	u := Unopened{Pending: true, Stores: count.Unconfirmed, Workloads: slices.Sorted(maps.Keys(reports)), governed: true}
+	for _, workload := range u.Workloads {
+		report := reports[workload]
+		u.Stores -= min(u.Stores, report.Unchanged)
+		if report.Failed > 0 {
+			u.failing = append(u.failing, fmt.Sprintf("%s could not open %d of its stores: read its log before you confirm", cli.OneLine(workload), report.Failed))
+		}
+	}
+	return u
+}
+
+// Summary returns the count in words.
+func (u Unopened) Summary() string {
+	if u.Stores == 0 {
+		return "no store that the cluster knows of is left to open"
+	}
+	if u.Stores == 1 {
+		return "up to 1 store has not been opened since the recovery"
+	}
+	return fmt.Sprintf("up to %d stores have not been opened since the recovery", u.Stores)
+}
+
+// Warning returns what people must know before they confirm all registers. It is nil if there is nothing to confirm.
+func (u Unopened) Warning() []string {
+	if !u.Pending {
+		return nil
+	}
+	lines := []string{u.Summary()}
+	switch {
+	case !u.governed:
+		lines = append(lines, "without a policy, a store that was opened and found unchanged still counts")
+	case len(u.Workloads) == 0:
+		lines = append(lines, "no app or function host has reported that it has opened its stores")
+	default:
+		lines = append(lines, "these workloads have tried all their stores: "+cli.OneLine(strings.Join(u.Workloads, ", ")))
+	}
+	lines = append(lines, u.failing...)
+	if u.Stores > 0 {
+		lines = append(lines, "the count includes registers that belong to no store, and unchanged stores of workloads of release 0.10.0 or older")
+	}
+	return append(lines, unopenedWarning...)
+}
+
+// unopenedWarning is the part of a Warning that does not depend on the count.
+var unopenedWarning = []string{
+	"a store with lost writes that opens only after the confirmation stays closed until it is accepted. Its data stays intact, and its error has the command",
+	"the cluster cannot count stores that were created in the lost entries, and a backup or another read-only opening updates no register",
+	"so start every app and function host first. With release 0.10.0 or older, also call each project and open each map",
+}

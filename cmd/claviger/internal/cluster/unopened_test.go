@@ -1,0 +1,26 @@
+package cluster
+
+import (
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/claviger/claviger/internal/life/stores"
+	"github.com/claviger/claviger/kds/api"
+)
+
+func TestOnlyReportsOfThisEpochLowerTheCount(t *testing.T) {
+	u := subtractReports(&api.RegisterCount{Epoch: 3, Unconfirmed: 10}, []string{
+		stores.Report{Workload: "app/shop", Epoch: 3, Unchanged: 4}.HolderName(),
+		stores.Report{Workload: "app/shop", Epoch: 3, Unchanged: 3, Failed: 1}.HolderName(),
+		stores.Report{Workload: "app/stale", Epoch: 2, Unchanged: 5}.HolderName(),
+		"app/other@epoch-3,unchanged-2,failed-0",
+		"app/shop@2026-12-24T00:00:00Z",
+	})
+	if u.Stores != 7 || !slices.Equal(u.Workloads, []string{"app/shop"}) {
+		t.Errorf("%d stores, and reports of %q", u.Stores, u.Workloads)
+	}
+	if warning := strings.Join(u.Warning(), "\n"); !strings.Contains(warning, "app/shop could not open 1 of its stores") {
+		t.Errorf("the warning hides a failure:\n%s", warning)
+	}
+}
