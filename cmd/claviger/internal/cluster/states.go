@@ -212,7 +212,7 @@ func (b *Behind) gives() string {
 	case b.Version == 0:
 		return "is empty, and starts from the backup"
 	case b.Newer:
-		return fmt.Sprintf("replaces version %d with the backup, which is newer", b.Version)
+		return fmt.Sprintf("discards version %d for the backup, which is newer", b.Version)
 	case b.Lost == 0:
 		return fmt.Sprintf("discards version %d, which has diverged from the backup", b.Version)
 	case b.Lost == 1:
