@@ -1,0 +1,21 @@
+package backup
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
+)
+
+func TestCheckAfterALossPromisesNothing(t *testing.T) {
+	for name, v := range map[string]*view{
+		"before the confirmation":  {Recovered: true, Unconfirmed: true},
+		"after the confirmation":   {Recovered: true},
+		"ahead of their registers": {Recovered: true, Changed: []cluster.Behind{{Version: 4, Newer: true}}},
+	} {
+		says := v.describeChanges() + "\n" + strings.Join(v.verdict(), "\n")
+		if !strings.Contains(says, "cannot know of later writes") || strings.Contains(says, "0 stores") || strings.Contains(says, "loss of later changes") {
+			t.Errorf("%s:\n%s", name, says)
+		}
+	}
+}
