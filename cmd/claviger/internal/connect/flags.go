@@ -27,7 +27,7 @@ type Flags struct {
 	Sim       string
 	endpoints []string
 	Timeout   time.Duration
-	minEpoch  uint64
+	MinEpoch  uint64
 }
 
 func (f *Flags) Register(s *cli.Streams, flags *pflag.FlagSet) {
@@ -35,7 +35,7 @@ func (f *Flags) Register(s *cli.Streams, flags *pflag.FlagSet) {
 	flags.StringVar(&f.Cluster, "cluster", "", ClusterHelp)
 	flags.StringVar(&f.Sim, "sim", "", WorldHelp+" for its own cluster; other nodes must run on real hardware")
 	flags.StringSliceVar(&f.endpoints, "endpoint", nil, "API `address` to use instead of those in the cluster file; may be repeated")
-	flags.Uint64Var(&f.minEpoch, "min-epoch", 0, "lowest `epoch` of the cluster to accept: the highest that you have seen")
+	flags.Uint64Var(&f.MinEpoch, "min-epoch", 0, "lowest `epoch` of the cluster to accept: the highest that you have seen")
 	flags.DurationVar(&f.Timeout, "timeout", 30*time.Second, "give up after this long")
 }
 
@@ -70,7 +70,7 @@ func (f *Flags) World() (*sim.World, error) {
 }
 
 func (f *Flags) Open() (*Target, error) {
-	t := &Target{Root: attest.IntelRoot(), epoch: f.minEpoch}
+	t := &Target{Root: attest.IntelRoot(), epoch: f.MinEpoch}
 	var err error
 	if t.World, err = f.World(); err != nil {
 		return nil, err

@@ -132,7 +132,11 @@ func (a *applier) run(ctx context.Context) error {
 		}
 		a.show(p.steps)
 		problems := problemsOf(p.machines)
-		if a.result.ClusterID = p.view.ClusterID; a.dryRun {
+		if problems == nil && len(p.steps) == 0 {
+			problems = p.awaitVoters(ctx)
+		}
+		a.result.ClusterID = p.view.ClusterID
+		if a.dryRun {
 			return errors.Join(a.print("planned", "Dry run: %d steps are planned, and nothing was changed.", len(p.steps)), problems)
 		}
 		if len(p.steps) == 0 {
@@ -194,7 +198,7 @@ func (a *applier) finish(ctx context.Context, p *plan, problems error) error {
 	if a.spec.Moves > 0 && (p.view.Moves.Left == 0 || keyID(a.joinKey(p.view.Moves.Key)) != p.view.Moves.Key) {
 		a.Streams.Notice("this folder has no usable join key, so a node on another machine may need signatures. Make one with --new-join-key")
 	}
-	return a.print("applied", "Cluster %s matches %s, and %d nodes vote.", p.view.ClusterID, clusterspec.File, len(p.view.Members))
+	return a.print("applied", "Cluster %s matches %s, and %d nodes vote.", p.view.ClusterID, clusterspec.File, len(p.nodes))
 }
 
 // bootstrap returns nil when the first node has made the cluster, and its files are in the folder.

@@ -61,8 +61,10 @@ func (a *applier) survey(ctx context.Context, first bool) (p *plan, err error) {
 	// 2. New code and a new join key must be allowed before a node needs them.
 	p.planPolicy()
 	p.planJoinKey()
-	// 3. Nodes join before others leave, and a dead node leaves before restarts need its vote.
+	// 3. Nodes join before others leave, and a dead node leaves before restarts need its vote. The survivors of a recovery join
+	// last, because their memory has a copy of the root secrets until then.
 	p.planStarts(p.nodes)
+	p.planSurvivors()
 	p.planRemovals()
 	// 4. Restarts come last, because only they put the quorum at risk.
 	p.planStarts(p.machines[len(p.nodes):])
@@ -248,12 +250,12 @@ func (p *plan) planRemovals() {
 	}
 }
 
-// planRestarts keeps the order of the names. After an interrupt, the next run then begins with the machine whose reboot may be under way.
+// planRestarts gives machines a new image or new settings.
 func (p *plan) planRestarts() (err error) {
 	updates := slices.ContainsFunc(p.view.NodePolicyNow, func(line string) bool { return !slices.Contains(p.policy, line) })
 	awaitsImage := func(m *machine) bool { return updates && errors.Is(m.problem, errUnmanaged) }
 	degraded := slices.ContainsFunc(p.nodes, func(m *machine) bool { return m.problem != nil && !awaitsImage(m) })
-	for _, m := range p.machines {
+	for _, m := range p.restartOrder() {
 		var files map[string][]byte
 		if m.serves() {
 			if _, files, err = p.changesOf(m, p.view.Moves.Key); err != nil {

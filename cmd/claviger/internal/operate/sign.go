@@ -33,7 +33,7 @@ func (s *site) runStatement(ctx context.Context, args []string) (result statemen
 	var out bytes.Buffer
 	root := &cobra.Command{Use: "claviger", SilenceErrors: true, SilenceUsage: true}
 	root.AddCommand(cluster.Command(&cli.Streams{Env: s.Streams.Env, In: s.Streams.In, Out: &out, Err: s.Streams.Err, JSON: true}))
-	args = append(append([]string{"cluster"}, args...), "--cluster", s.connection().Cluster)
+	args = append(append([]string{"cluster"}, args...), "--cluster", s.connection().Cluster, "--min-epoch", fmt.Sprint(s.epoch))
 	if s.Sim != "" {
 		args = append(args, "--sim", s.Sim)
 	}

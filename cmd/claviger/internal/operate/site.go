@@ -40,8 +40,9 @@ type site struct {
 	cluster.Site
 	keyFiles []string
 
-	keys []tls.Certificate // the first one claims new machines
-	spec *clusterspec.Spec
+	keys  []tls.Certificate // the first one claims new machines
+	spec  *clusterspec.Spec
+	epoch uint64 // the lowest to accept; 0 until the cluster was read
 }
 
 func (s *site) register(streams *cli.Streams, cmd *cobra.Command) {
@@ -83,11 +84,16 @@ func (s *site) open(dir string) (err error) {
 func publicKey(key tls.Certificate) string { return fmt.Sprintf("%x", key.Leaf.PublicKey) }
 
 func (s *site) connection() *connect.Flags {
-	return &connect.Flags{Streams: s.Streams, Cluster: s.path(door.ClusterFile), Sim: s.Sim, Timeout: min(s.Timeout, answerTime)}
+	return &connect.Flags{Streams: s.Streams, Cluster: s.path(door.ClusterFile), Sim: s.Sim, Timeout: min(s.Timeout, answerTime), MinEpoch: s.epoch}
 }
 
 // readCluster returns the cluster's status, with a verified node policy.
 func (s *site) readCluster(ctx context.Context) (view *cluster.View, err error) {
+	if s.epoch == 0 {
+		if s.epoch, err = s.findEpoch(ctx); err != nil {
+			return nil, err
+		}
+	}
 	err = s.connection().Look(ctx, func(ctx context.Context, v *connect.View) error {
 		view = cluster.Status(ctx, v)
 		if _, err := view.Policy(v.Manifest); err != nil {
@@ -229,13 +235,17 @@ func problemsOf(machines []*machine) (all error) {
 // poll repeats check until it returns nil. After the timeout it returns the last reason. The timeout never cuts a check short, so
 // that reason is a real one.
 func (s *site) poll(ctx context.Context, check func() error) error {
-	for deadline := time.Now().Add(s.Timeout); ; {
+	return pollFor(ctx, s.Timeout, check)
+}
+
+func pollFor(ctx context.Context, timeout time.Duration, check func() error) error {
+	for deadline := time.Now().Add(timeout); ; {
 		reason := check()
 		if reason == nil {
 			return nil
 		}
 		if time.Now().After(deadline) {
-			return fmt.Errorf("after %s: %w", s.Timeout, reason)
+			return fmt.Errorf("after %s: %w", timeout, reason)
 		}
 		if err := pause.For(ctx, pollInterval); err != nil {
 			return err

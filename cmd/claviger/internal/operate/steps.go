@@ -146,7 +146,7 @@ func (p *plan) remove(ctx context.Context, slot string) error {
 		if !memberOf(p.view, m.Name).Voter {
 			return errors.Join(fmt.Errorf("%s must join first", m), m.problem)
 		}
-		if slices.ContainsFunc(p.view.Health, func(h cluster.MemberHealth) bool { return h.Slot == m.Name && h.Counts() }) {
+		if votes(p.view, m.Name) {
 			healthy++
 		}
 	}
@@ -171,7 +171,11 @@ func (s *site) mayStop(ctx context.Context, m *machine) error {
 		return nil
 	}
 	return s.connection().Believe(ctx, func(ctx context.Context, v *connect.View) error {
-		answer, err := cluster.MayStop(cluster.Status(ctx, v), m.Name, 1)
+		view := cluster.Status(ctx, v)
+		if m.isSurvivor(view) {
+			return checkSurvivorMayStop(view)
+		}
+		answer, err := cluster.MayStop(view, m.Name, 1)
 		if err == nil && !answer.May {
 			err = fmt.Errorf("it must not stop now: %s", answer.Text)
 		}
@@ -192,8 +196,12 @@ func (p *plan) restart(ctx context.Context, m *machine, hook string) error {
 	}
 	if p.checkCode(m, p.allowed()) == nil {
 		_, files, err := p.changesOf(m, p.view.Moves.Key)
-		if err != nil || len(files) == 0 && p.checkCode(m, p.policy) == nil { // it has restarted since the plan was made
+		if err != nil {
 			return err
+		}
+		isCurrent := len(files) == 0 && p.checkCode(m, p.policy) == nil
+		if isCurrent && !m.isSurvivor(p.view) { // it has restarted since the plan was made
+			return nil
 		}
 		if err := m.remote.Stage(ctx, door.Stage{Holder: p.lease.holder, Files: files}); err != nil {
 			return err

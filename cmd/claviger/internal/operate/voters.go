@@ -1,0 +1,112 @@
+package operate
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
+	"github.com/claviger/claviger/kds/api"
+)
+
+// isSurvivor reports whether a node still runs the process from before a recovery. That process holds its slot, and its management
+// API shows it as serving, but it never votes again.
+func (m *machine) isSurvivor(view *cluster.View) bool {
+	if m.Functions || !m.serves() {
+		return false
+	}
+	member := memberOf(view, m.Name)
+	fromEarlierEpoch := member.Admitted == 0 && !member.Voter
+	return fromEarlierEpoch && member.ServerID == m.Status.ServerID
+}
+
+// votes reports whether the member in a slot is a voter that answers and follows the leader.
+func votes(view *cluster.View, slot string) bool {
+	counts := slices.ContainsFunc(view.Health, func(h cluster.MemberHealth) bool { return h.Slot == slot && h.Counts() })
+	return counts && memberOf(view, slot).Voter
+}
+
+// planSurvivors restarts the survivors of a recovery. Removals and other restarts need their votes.
+func (p *plan) planSurvivors() {
+	for _, m := range p.nodes {
+		if !m.isSurvivor(p.view) {
+			continue
+		}
+		hook, action := p.spec.Hooks.Reboot, "reboot %s"
+		if p.checkCode(m, p.policy) != nil {
+			hook, action = p.spec.Hooks.Replace, "restart %s with the new image"
+		}
+		p.add(func(ctx context.Context) error { return p.restart(ctx, m, hook) },
+			action+", by %s\nit is a survivor of the recovery, and votes only after a restart", m, cmp.Or(hook, "hand"))
+	}
+}
+
+// restartOrder lists the machines that planSurvivors leaves. Nodes that do not vote come first, because no other node may stop before
+// they are back. The rest keep the order of their names, so after an interrupt the next run begins with the machine whose reboot may
+// be under way.
+func (p *plan) restartOrder() []*machine {
+	var first, later []*machine
+	for _, m := range p.machines {
+		switch {
+		case m.isSurvivor(p.view):
+		case !m.Functions && !votes(p.view, m.Name):
+			first = append(first, m)
+		default:
+			later = append(later, m)
+		}
+	}
+	return slices.Concat(first, later)
+}
+
+// checkSurvivorMayStop replaces 'may-stop', which would wait for the other survivors, and for a vote that this one cannot give. The
+// stop costs no vote. It erases a copy of the root secrets, so the new epoch must be able to admit the node again.
+func checkSurvivorMayStop(view *cluster.View) error {
+	if view.Ended {
+		return errors.New("it must not stop now: the operators have ended this epoch")
+	}
+	hasLeader := slices.ContainsFunc(view.Members, func(m api.Member) bool { return m.Leader && m.Lag != nil })
+	if !hasLeader {
+		return errors.New("it must not stop now: no leader of the new epoch answers")
+	}
+	return nil
+}
+
+// awaitVoters waits briefly until all nodes vote. A slot alone proves nothing, because a node keeps it when it fails.
+func (p *plan) awaitVoters(ctx context.Context) error {
+	if p.checkVoters(p.view) == nil {
+		return nil
+	}
+	return pollFor(ctx, min(p.Timeout, answerTime), func() error {
+		view, err := p.readCluster(ctx)
+		if err != nil {
+			return err
+		}
+		return p.checkVoters(view)
+	})
+}
+
+func (p *plan) checkVoters(view *cluster.View) error {
+	var reasons []error
+	for _, m := range p.nodes {
+		if !votes(view, m.Name) {
+			reasons = append(reasons, fmt.Errorf("%s %s", m, whyNoVote(view, m)))
+		}
+	}
+	if len(reasons) == 0 {
+		return nil
+	}
+	return fmt.Errorf("only %d of %d nodes vote and answer:\n%w\nSee 'claviger cluster status' and 'claviger cluster logs', and then repeat this command",
+		len(p.nodes)-len(reasons), len(p.nodes), errors.Join(reasons...))
+}
+
+func whyNoVote(view *cluster.View, m *machine) string {
+	switch {
+	case !memberOf(view, m.Name).Voter:
+		return "has no vote yet"
+	case !slices.Contains(view.Answering, m.Name):
+		return "does not answer at " + memberOf(view, m.Name).APIAddr
+	}
+	return "does not follow the leader. Check its disk, and its connection to the other nodes"
+}

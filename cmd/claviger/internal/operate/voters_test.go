@@ -1,0 +1,132 @@
+//go:build unix
+
+package operate
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
+	"github.com/claviger/claviger/cmd/internal/door"
+	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/kds/api"
+)
+
+// recoverFromSurvivor erases the lost nodes, and recovers on the first of them from a node that has kept running.
+func (l *lab) recoverFromSurvivor(survivor string, lost ...string) {
+	for _, slot := range lost {
+		l.vms[slot].erase()
+	}
+	for _, slot := range lost {
+		l.vms[slot].boot()
+	}
+	carry := "cluster recover run @production --survivor " + survivor + " --on " + lost[0]
+	for _, slot := range lost[1:] {
+		carry += " --without " + slot
+	}
+	l.says(0, "waits for approvals", carry)
+	approve := "cluster recover approve --report @production/recovery/recovery-report.json --destroyed all --no-moves" + l.recoveryFlags("production")
+	statement := l.find(l.says(0, "", approve), `( --statement \w+)`)
+	l.says(0, "which is enough", approve+statement+" --key @alice.key --key @bob.key")
+	l.says(0, "RECOVERED", carry)
+}
+
+func (l *lab) setMinEpoch(epoch int) {
+	l.edit(func(s *clusterspec.Spec) { s.Settings = clusterspec.Settings{"min_epoch": epoch} })
+}
+
+func TestApplyRestartsTheSurvivorFirst(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	l := newCluster(t, "a", "b", "c")
+	l.recoverFromSurvivor("c", "a", "b")
+
+	l.setMinEpoch(20)
+	l.says(1, "Only nodes of epoch 20 or later count, because of settings.min_epoch", apply+" --timeout 10s")
+	l.wantRestarts("")
+
+	l.setMinEpoch(2)
+	l.says(0, "3 nodes vote", apply)
+	if len(l.restarts) == 0 || l.restarts[0] != "c" {
+		t.Errorf("restarted %q, want the survivor c first", l.restarts)
+	}
+	l.find(l.vms["c"].read("node.yaml"), `(min_epoch: 2)`)
+	l.says(0, "3 of 3 slots", "cluster status --cluster @production/cluster.json")
+}
+
+// The folder still has epoch 1, and the survivor answers for that epoch. With two nodes, 'may-stop' never lets one stop.
+func TestApplyFindsTheNewEpochAndItsSurvivor(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	l := newCluster(t, "a", "b")
+	before := l.read("production/node-policy.json")
+	l.recoverFromSurvivor("b", "a")
+	l.write("production/node-policy.json", before)
+	for range 8 { // each run begins at a random node
+		l.says(0, "it is a survivor of the recovery", apply+" --dry-run")
+	}
+
+	l.script("idle", "true")
+	l.edit(func(s *clusterspec.Spec) { s.Hooks.Reboot = "../idle" })
+	l.says(1, "has not restarted", apply+" --timeout 10s")
+
+	l.edit(func(s *clusterspec.Spec) { s.Hooks.Reboot = "../hook" })
+	l.says(0, "2 nodes vote", apply)
+	l.wantRestarts("b")
+	l.says(0, "2 of 2 slots", "cluster status --cluster @production/cluster.json")
+}
+
+// planOfThree returns a plan for the serving nodes a, b and c, which all vote.
+func planOfThree() *plan {
+	p := &plan{view: &cluster.View{}}
+	for i, slot := range []string{"a", "b", "c"} {
+		id := api.ID{byte(i + 1)}
+		p.view.Members = append(p.view.Members, api.Member{Slot: slot, ServerID: id, APIAddr: slot + ":7100", Voter: true, Admitted: 5})
+		p.view.Health = append(p.view.Health, cluster.MemberHealth{Slot: slot, Answers: true})
+		p.view.Answering = append(p.view.Answering, slot)
+		p.nodes = append(p.nodes, &machine{Machine: clusterspec.Machine{Name: slot}, Attested: &cluster.Attested{Status: door.Status{State: door.Serving, ServerID: id}}})
+	}
+	p.machines = p.nodes
+	return p
+}
+
+func TestNodeWithoutAVoteIsNotCountedAndRestartsFirst(t *testing.T) {
+	healthy := planOfThree()
+	must(t, healthy.checkVoters(healthy.view))
+	for _, c := range []struct {
+		name          string
+		spoil         func(*cluster.View)
+		reason, order string
+	}{
+		{"joining", func(v *cluster.View) { v.Members[2].Voter = false }, "node c has no vote", "[node c node a node b]"},
+		{"silent", func(v *cluster.View) { v.Health[2].Answers, v.Answering = false, v.Answering[:2] }, "node c does not answer at c:7100", "[node c node a node b]"},
+		{"failed disk", func(v *cluster.View) { v.Health[2].Alone = true }, "node c does not follow", "[node c node a node b]"},
+		{"hanging disk", func(v *cluster.View) { v.Health[2].Stuck = true }, "node c does not follow", "[node c node a node b]"},
+		{"survivor", func(v *cluster.View) { v.Members[2].Voter, v.Members[2].Admitted = false, 0 }, "node c has no vote", "[node a node b]"},
+	} {
+		p := planOfThree()
+		c.spoil(p.view)
+		err := p.checkVoters(p.view)
+		if err == nil || !strings.Contains(err.Error(), "only 2 of 3") || !strings.Contains(err.Error(), c.reason) {
+			t.Errorf("%s: %v; want 2 of 3 and %q", c.name, err, c.reason)
+		}
+		if order := fmt.Sprint(p.restartOrder()); order != c.order {
+			t.Errorf("%s: restarts %s, want %s", c.name, order, c.order)
+		}
+	}
+}
+
+func TestSurvivorStopsOnlyIfTheNewEpochCanAdmitIt(t *testing.T) {
+	view := planOfThree().view
+	if checkSurvivorMayStop(view) == nil {
+		t.Error("the survivor may stop without a leader")
+	}
+	view.Members[0].Leader, view.Members[0].Lag = true, new(uint64(0))
+	must(t, checkSurvivorMayStop(view))
+	view.Ended = true
+	if checkSurvivorMayStop(view) == nil {
+		t.Error("the survivor may stop in an ended epoch")
+	}
+}
