@@ -118,6 +118,7 @@ var house = map[string]rule{
 
 	"internal/life/keylife":             {may: []string{"enclave/secret", "kds/api", "kds/client"}},
 	"internal/life/keylife/keylifetest": {may: []string{"enclave/secret", "internal/life/keylife", "kds/api"}},
+	"internal/life/keyroot":             {may: []string{"enclave/secret", "kds/api"}},
 
 	"attest":                  {may: []string{"attest/azure", "attest/nitro", "attest/snp", "attest/internal/dcap", "attest/sgx", "attest/tdx", "attest/pck", "attest/tcb"}, pure: true},
 	"attest/internal/dcap":    {pure: true},
@@ -200,7 +201,7 @@ var house = map[string]rule{
 	"enclave/persist/internal/v1":        {may: []string{"enclave/secret"}},
 	"enclave/persist/internal/space":     {pure: true},
 	"enclave/persist/internal/tree":      {pure: true},
-	"enclave/seal":                       {may: []string{"enclave/internal/stream", "enclave", "enclave/secret", "attest", "policy", "kds/api"}},
+	"enclave/seal":                       {may: []string{"enclave/internal/stream", "enclave", "enclave/secret", "attest", "policy", "kds/api", "internal/life/keyroot"}},
 	"enclave/persist/persisttest":        {may: []string{"enclave/persist"}},
 	"enclave/functions":                  {may: []string{"enclave/functions/client", "enclave/functions/egress", "enclave/functions/engine", "enclave/functions/internal/catalog", "enclave/functions/internal/engineapi", "enclave/functions/internal/frames", "enclave/functions/internal/keyring", "enclave/functions/internal/newest", "enclave/functions/internal/project", "enclave/functions/internal/records", "enclave/functions/internal/site", "enclave/functions/internal/status", "enclave/functions/internal/wire", "enclave/mail", "enclave/persist", "enclave/secret", "internal/backup", "internal/life/keylife", "internal/life/stores", "kds/api"}},
 	"enclave/functions/engine":           {may: []string{"internal/python", "enclave/functions/internal/engineapi", "enclave/functions/internal/wasi", "enclave/functions/engine/internal/aot", "enclave/functions/engine/internal/jsmodule", "enclave/functions/engine/locale", "enclave/functions/engine/meter", "enclave/functions/engine/pattern", "enclave/functions/engine/webcrypto", "enclave/functions/engine/weburl", "enclave/internal/turns"}},

@@ -19,7 +19,7 @@ var (
 		"attest/ear", "attest/ratls", "attest/paste", "policy", "enclave", "enclave/awsnitro", "enclave/azurevm", "enclave/ego", "enclave/internal/queue", "enclave/secret", "enclave/snpguest", "enclave/tdxguest",
 		"kds/api", "kds/derive", "kds/govern", "cmd/internal/cli", "cmd/internal/config", "cmd/internal/daemon", "internal/platform/addressbook", "internal/platform/clusterfile", "internal/platform", "internal/refusal",
 	}
-	trustedByHolders = []string{"enclave/internal/stream", "enclave/seal", "internal/life/holder", "internal/life/keylife", "kds/client"}
+	trustedByHolders = []string{"enclave/internal/stream", "enclave/seal", "internal/life/holder", "internal/life/keylife", "internal/life/keyroot", "kds/client"}
 	trustedBy        = map[string][]string{
 		"cmd/clavigerd": {
 			"cmd/internal/door", "cmd/internal/kdsd", "cmd/internal/manage", "cmd/internal/timeservers", "internal/prune", "internal/ceremony", "internal/nodepolicy", "kds", "kds/evidence", "kds/httpapi", "kds/internal/authority", "kds/node", "kds/node/internal/", "kds/state",

@@ -75,6 +75,7 @@ var withoutColumn = map[string]string{
 	"enclave/seal":                       "the app's columns seal blobs",
 	"internal/life/keylife":              "the other users get their keys through it",
 	"internal/life/keylife/keylifetest":  "it is a fake for tests",
+	"internal/life/keyroot":              "it is a part of disks and enclave/seal",
 	"internal/life/stores":               "it is the stores of apps and function hosts",
 	"kds/client":                         "the other users get their keys through it",
 }

@@ -166,7 +166,7 @@ func (b *blobKeys) inheritsFrom(ctx context.Context, constraint string) (bool, e
 func (b *blobKeys) Key(ctx context.Context, req api.KeyRequest) (secret.Key, api.KeyReply, error) {
 	a := b.app
 	if req.Constraint == a.Policy || req.Constraint == a.buildConstraint {
-		req.Held, req.Root = true, req.Version.GenerationID // a blob is always sealed with the newest generation, so its root id is that of the key
+		req.Held, req.Root = true, req.Version.GenerationID // a blob's header names the root that has derived its key
 		b.protectVersion(ctx, &req)
 		return a.Cluster.Key(ctx, req)
 	}

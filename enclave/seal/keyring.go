@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/enclave/secret"
+	"github.com/claviger/claviger/internal/life/keyroot"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -68,7 +69,7 @@ func (k *keyring) get(ctx context.Context, req api.KeyRequest) (secret.Key, orig
 	if key, from, err := k.find(req); err != nil || !key.IsZero() { // somebody else has asked meanwhile
 		return key, from, err
 	}
-	key, reply, err := k.source.Key(ctx, req)
+	key, reply, err := k.fetch(ctx, req)
 	if err != nil {
 		return secret.Key{}, origin{}, err
 	}
@@ -77,6 +78,14 @@ func (k *keyring) get(ctx context.Context, req api.KeyRequest) (secret.Key, orig
 		return secret.Key{}, origin{}, errNoKey
 	}
 	return k.put(req, key, origin{reply.ClusterID, reply.Version})
+}
+
+// fetch asks the cluster. A request without a version is for a new blob.
+func (k *keyring) fetch(ctx context.Context, req api.KeyRequest) (secret.Key, api.KeyReply, error) {
+	if req.Version == (api.Version{}) {
+		return keyroot.ForNewData(ctx, k.source, req)
+	}
+	return k.source.Key(ctx, req)
 }
 
 // enter waits for the turn to ask for a key.

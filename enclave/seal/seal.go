@@ -89,6 +89,8 @@ func (s *Sealer) Close() error {
 
 // Seal encrypts plaintext under the newest key of the first constraint. Additional data, which may be nil, is not in the blob: Unseal
 // needs the same, so that a blob can be bound to its place, such as a file name or a row's id.
+//
+// Under a policy, only a rotation changes the key of new blobs. Under any other constraint, a recovery of the cluster does.
 func (s *Sealer) Seal(ctx context.Context, plaintext, additionalData []byte) ([]byte, error) {
 	header, box, err := s.begin(ctx, additionalData)
 	if err != nil {

@@ -11,6 +11,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/luks"
 	"github.com/claviger/claviger/enclave/secret"
 	"github.com/claviger/claviger/internal/life/keylife"
+	"github.com/claviger/claviger/internal/life/keyroot"
 	"github.com/claviger/claviger/internal/remedy"
 	"github.com/claviger/claviger/kds/api"
 )
@@ -55,9 +56,7 @@ func (k *session) slotKey(ctx context.Context, v *luks.Volume, b *luks.Binding, 
 			if unrecorded = k.lowerHold(ctx, v, b); unrecorded != nil && ctx.Err() != nil {
 				return unrecorded
 			}
-			// A slot is always made with the newest generation, so its root id is that of the key.
-			key, _, err = k.client.Key(ctx, api.KeyRequest{Constraint: b.Constraint, Name: b.Name, Purpose: b.Purpose, Version: b.Version,
-				Root: b.Version.GenerationID, Held: unrecorded == nil})
+			key, _, err = k.client.Key(ctx, slotRequest(b, unrecorded == nil))
 			return err
 		})
 		// A boot waits for the approvers without a limit, because nothing would start its unit again.
@@ -69,10 +68,15 @@ func (k *session) slotKey(ctx context.Context, v *luks.Volume, b *luks.Binding, 
 	return key, err
 }
 
+// slotRequest demands the root that a slot names, which is always the one that has derived its key.
+func slotRequest(b *luks.Binding, held bool) api.KeyRequest {
+	return api.KeyRequest{Constraint: b.Constraint, Name: b.Name, Purpose: b.Purpose, Version: b.Version, Root: b.Version.GenerationID, Held: held}
+}
+
 // newDiskKey gets the newest version of a disk's key. The caller records the hold before any data depends on that key.
 func (k *session) newDiskKey(ctx context.Context, name string) (key secret.Key, reply api.KeyReply, err error) {
 	err = k.within(ctx, func(ctx context.Context) (err error) {
-		key, reply, err = k.client.Key(ctx, api.KeyRequest{Constraint: k.policy, Name: name, Purpose: diskPurpose, Held: true})
+		key, reply, err = keyroot.ForNewData(ctx, k.client, api.KeyRequest{Constraint: k.policy, Name: name, Purpose: diskPurpose, Held: true})
 		return err
 	})
 	return key, reply, err
