@@ -1,0 +1,45 @@
+package key
+
+import (
+	"errors"
+	"testing"
+
+	"github.com/claviger/claviger/internal/life/keylife"
+	"github.com/claviger/claviger/kds/api"
+)
+
+func TestOnlyARotationChangesThePublicKeyOfAnUnusedName(t *testing.T) {
+	recovered := api.VersionsReply{Live: api.LiveVersions{Generation: 3, Counter: 1}, First: 1}
+	restored := recovered
+	restored.Loss = api.Loss{From: 1, To: 1, First: 1}
+	for _, c := range []struct {
+		name            string
+		now             api.VersionsReply
+		governed, ofApp bool
+		want            string
+	}{
+		{"a program of a policy", recovered, true, false, "1"},
+		{"a program of a policy, after a loss", restored, true, false, "1"},
+		{"an app", recovered, true, true, "1"},
+		{"a program without a policy", recovered, false, false, "3.1"},
+	} {
+		v, _, err := versionOfUnusedName("inbox", &c.now, c.governed, c.ofApp)
+		if got := keylife.VersionText(v); err != nil || got != c.want {
+			t.Errorf("%s: version %s, %v; want %s", c.name, got, err, c.want)
+		}
+	}
+	restored.Live.Counter = 2
+	if _, _, err := versionOfUnusedName("inbox", &restored, true, false); !errors.Is(err, keylife.ErrAmbiguous) {
+		t.Errorf("an ambiguous name: %v", err)
+	}
+}
+
+func TestCounterAloneNamesTheKeyOfItsPrograms(t *testing.T) {
+	pinned := api.Version{Generation: 2, Counter: 1}
+	if v := versionOfCounter(1, pinned); v != pinned {
+		t.Errorf("the pinned counter has version %s", keylife.VersionText(v))
+	}
+	if v := versionOfCounter(2, pinned); keylife.VersionText(v) != "2" {
+		t.Errorf("another counter has version %s", keylife.VersionText(v))
+	}
+}
