@@ -134,7 +134,8 @@ func (c *command) beforeConfirmation() string {
 		text = "Resolve the items above. " + text
 	}
 	if lacking > 0 && len(c.keys) >= c.threshold {
-		return text + "\nThen run the command with --confirm, and with the journals that were not read."
+		return text + fmt.Sprintf("\nThen run the command with --confirm. That needs --journal FILE for %d more of the approvers %s, "+
+			"or --without-journal NAME for one who has no journal.", lacking, strings.Join(c.coverage.unread(), ", "))
 	}
 	if slices.ContainsFunc(c.report.Tasks, blocksSteps) || c.report.hasOpenQuestions() {
 		return text + "\nThen run the command again, with --confirm once no step is left."

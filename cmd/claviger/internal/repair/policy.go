@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/claviger/internal/journal"
@@ -31,7 +32,8 @@ func (c *command) repairPolicy(ctx context.Context, h *plan.History) error {
 	if err := c.measureCoverage(&p.Document.Approvers); err != nil {
 		return err
 	}
-	c.report.UnreadJournals, c.report.seesEverything = c.coverage.unread(), c.coverage.seesEverything()
+	c.report.UnreadJournals = c.coverage.unread()
+	c.report.seesEverything = c.coverage.seesEverything()
 	c.addTasks(append(p.Tasks, c.reportedRefusals(h.Policy, p)...)...)
 	c.report.Questions = describeSteps(p.Questions)
 	steps, err := c.completeChain(h.Policy, p)
@@ -43,6 +45,7 @@ func (c *command) repairPolicy(ctx context.Context, h *plan.History) error {
 		return err
 	}
 	c.report.Steps = describeSteps(steps)
+	c.report.warnOfUnopened()
 	if err := c.showPlan(); err != nil {
 		return err
 	}
@@ -50,7 +53,8 @@ func (c *command) repairPolicy(ctx context.Context, h *plan.History) error {
 		return cli.Usagef("nothing was signed: repeating a lost handover would allow a revoked build, or replace a key that is in use.\n" +
 			"Accept that with --handover-unsafe, or give up the handover and its data with --skip")
 	}
-	if c.rememberSkips(); c.signs() {
+	c.rememberSkips()
+	if c.signs() {
 		if err := c.sign(ctx, h, steps); err != nil {
 			return err
 		}
@@ -107,11 +111,13 @@ func isLostHolders(h api.PolicyHolder) bool { return h.Kind+":"+h.Name == plan.L
 
 // readProgress asks which of the confirmation and --all-started are still missing.
 func (c *command) readProgress(ctx context.Context, v *connect.View) error {
-	n, err := v.Client.CountRegisters(ctx, api.RegisterCountRequest{Constraint: "POLICY:" + c.report.Policy.String()})
+	unopened, err := cluster.FindUnopened(ctx, v, "POLICY:"+c.report.Policy.String())
 	if err != nil {
-		return connect.Unreached(err)
+		return err
 	}
-	c.report.Unconfirmed, c.report.UnopenedStores = !n.Confirmed, n.Unconfirmed
+	c.report.unopened = unopened
+	c.report.Unconfirmed = unopened.Pending
+	c.report.UnopenedStores = unopened.Stores
 	if c.loss, err = policy.OpenLoss(ctx, v, c.report.Policy); err != nil {
 		return err
 	}

@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/term"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/policy"
 	"github.com/claviger/claviger/cmd/claviger/internal/repair/plan"
 	"github.com/claviger/claviger/cmd/internal/cli"
@@ -34,6 +35,7 @@ type report struct {
 	Complete         bool         `json:"complete"`
 	Next             string       `json:"next"`
 
+	unopened       cluster.Unopened
 	connection     []string // flags that select the cluster
 	seesEverything bool     // every statement is in a journal that was read
 }
@@ -130,13 +132,22 @@ func (r *report) writePlan(w io.Writer) {
 	table.List("not seen", r.unseen())
 }
 
+func isConfirmation(s stepReport) bool { return s.Kind == govern.ConfirmRegisters }
+
+// warnOfUnopened adds to the confirmation what it does to stores that were not opened.
+func (r *report) warnOfUnopened() {
+	if at := slices.IndexFunc(r.Steps, isConfirmation); at >= 0 {
+		r.Steps[at].Says = append(r.Steps[at].Says, r.unopened.Warning()...)
+	}
+}
+
 // unseen lists what the repair cannot know of.
 func (r *report) unseen() (lines []string) {
 	if len(r.UnreadJournals) > 0 && !r.seesEverything && (r.Unconfirmed || r.AwaitsAllStarted || len(r.Steps) > 0) {
 		lines = append(lines, "the journals of "+strings.Join(r.UnreadJournals, ", ")+", which may have more lost statements")
 	}
-	if r.UnopenedStores > 0 {
-		lines = append(lines, fmt.Sprintf("%s not opened since the recovery, or unchanged since the recovered state", cli.Count(r.UnopenedStores, "store")))
+	if r.UnopenedStores > 0 && !slices.ContainsFunc(r.Steps, isConfirmation) { // a confirmation has the count in its warning
+		lines = append(lines, r.unopened.Summary())
 	}
 	if r.AwaitsAllStarted && !slices.ContainsFunc(r.Steps, func(s stepReport) bool { return s.endsRepair }) {
 		lines = append(lines, "workloads that have not started since the recovery; --all-started declares that there are none")

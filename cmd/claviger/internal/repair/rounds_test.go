@@ -123,6 +123,24 @@ func TestRepairIsCompleteOnlyAfterAllStarted(t *testing.T) {
 	})
 }
 
+func TestConfirmationWarnsOfUnopenedStores(t *testing.T) {
+	onSite(t, func(s *site) {
+		s.agree(s.allow("new"))
+		s.lose(true, func() {})
+		s.run("repair acme/shop --confirm --dry-run"+both, "no app or function host has reported", "stays closed until it is accepted", "cannot count stores")
+	})
+}
+
+func TestRepairEndsWithoutAnyOldJournal(t *testing.T) {
+	onSite(t, func(s *site) {
+		s.agree(s.allow("new"))
+		s.lose(true, func() {})
+		check(os.Remove("alice.journal"))
+		s.run("policy registers acme/shop --confirm" + both)
+		s.run("repair acme/shop --all-started"+both, "Nothing is left to sign")
+	})
+}
+
 func TestGuessedVersionGetsNoCommand(t *testing.T) {
 	first, second := api.Version{Generation: 1, Counter: 1}, api.Version{Generation: 1, Counter: 2}
 	for release, report := range map[string]*api.Wanted{
