@@ -206,7 +206,7 @@ exist yet, so you can encrypt data for it in advance. The command verifies the c
 --age prints an age recipient.
 
 By default you get the version that programs receive for this name, even after a rotation or recovery, or the newest
-version if no program has requested it. For a key from App.Key, pass --app.`,
+version if no program has requested it. For a key from App.Key, pass --app. For a program with version=N, pass --counter N.`,
 		Example: `  claviger key public --sim tour/world.json --constraint "C:$MRENCLAVE" --name mail --purpose x25519
   age -r "$(claviger key public --sim tour/world.json --constraint "C:$MRENCLAVE" --name inbox --age)" <plain >sealed.age`,
 		Args: cobra.NoArgs,
@@ -226,7 +226,9 @@ version if no program has requested it. For a key from App.Key, pass --app.`,
 				req.Name, req.Version.Generation = app+"/key/"+req.Name, cmp.Or(req.Version.Generation, api.FirstGeneration)
 			}
 			return cluster.Call(cmd.Context(), t, nil, func(ctx context.Context, c *client.Client) (err error) {
-				if !given("generation") && !given("generation-id") && !given("counter") {
+				namesRoot := given("generation") || given("generation-id")
+				wantsCurrent := given("counter") && req.Version.Counter == 0
+				if !namesRoot && !wantsCurrent {
 					var note string
 					if req.Version, note, err = versionInUse(ctx, c, &req, app != ""); err != nil {
 						return err

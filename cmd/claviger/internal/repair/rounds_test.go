@@ -212,6 +212,19 @@ func TestRotationGuessesNoRootAfterADiscardedEpoch(t *testing.T) {
 	})
 }
 
+func TestPublicKeyOfACounterSurvivesARecovery(t *testing.T) {
+	onSite(t, func(s *site) {
+		s.agree(s.allow("new"))
+		s.agree("key rotate acme/shop")
+		line := "key public --name inbox --age --counter 2 --constraint " + s.constraint()
+		before := s.run(line)
+		s.lose(false, func() {})
+		if after := s.run(line); after != before {
+			s.t.Errorf("version 2 had the public key %s, and has %s now", before, after)
+		}
+	})
+}
+
 func TestLaterEnableIsNoRepetition(t *testing.T) {
 	onSite(t, func(s *site) {
 		s.agree(s.allow("new"))
