@@ -390,6 +390,7 @@ func (d *disk) start(int) (err error) {
 			return err
 		}
 		d.counter = d.u.w.live().Counter
+		d.checkSlot(api.Version{})
 	}
 	if _, err := d.u.guest("disk", "open", noWaiting, d.device(), "data"); err != nil {
 		return err
@@ -409,12 +410,18 @@ func (d *disk) read(entries []entry) ([]string, error) {
 	return eachEntry(entries, func(e entry) (string, error) { return decrypt(d.volumeKey, e.sealed), err })
 }
 
+// sayMoved runs the command of the guest's timer.
 func (d *disk) sayMoved(v api.Version) error {
-	_, err := d.u.guest("disk", "rekey", d.device(), "data")
-	if err == nil {
-		d.counter = v.Counter
+	if err := d.start(0); err != nil {
+		return err
 	}
-	return err
+	before := d.slot()
+	if _, err := d.u.guest("disk", "rekey", "--same-policy", d.device(), "data"); err != nil {
+		return err
+	}
+	d.counter = v.Counter
+	d.checkSlot(before)
+	return nil
 }
 
 func (d *disk) backup(file string) (backupFile, error) {

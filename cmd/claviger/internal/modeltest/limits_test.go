@@ -209,6 +209,25 @@ func (o *owner) opensWith(key string, reported bool) bool {
 	return !o.guessing
 }
 
+func (o *owner) mustOpen(key string) {
+	if !o.opensWith(key, true) {
+		endSequence(o.limitOfPrintedMove(), fmt.Errorf("%w: %s, after the move that 'repair' has printed", errWrongKey, o.name))
+	}
+}
+
+// limitOfPrintedMove has all exceptions from the rule that a printed command is right. 'repair' takes the version from a key record.
+func (o *owner) limitOfPrintedMove() limit {
+	switch r := o.risk; {
+	case o.recorded && r.noRecord:
+		return limitTampered
+	case o.recorded && r.moveUnseen:
+		return limitUnseenMove
+	case r.movedEarly:
+		return limitEarlyMove
+	}
+	return ""
+}
+
 func (o *owner) keep(generation uint64) bool {
 	return o.ownBuild != 0 && o.sayMoved(api.Version{Generation: generation, Counter: 1}) == nil && o.opensWith(o.name, false)
 }

@@ -20,6 +20,7 @@ import (
 // history is the oracle's knowledge of the cluster's past. Operators and programs never read it.
 type history struct {
 	bootstrap, last, inEpoch nodeCopy // from before the team; the newest; the newest of the current epoch
+	restored                 nodeCopy // the source of the last admitted loss
 
 	highest  uint64            // counter that ever existed
 	roots    map[uint64]uint64 // by counter: the generation that it had last
@@ -34,9 +35,10 @@ type history struct {
 
 // nodeCopy is an older copy of the node's disk.
 type nodeCopy struct {
-	dir      string
-	epoch    uint64
-	journals int // how many journals had been lost before
+	dir        string
+	epoch      uint64
+	generation uint64
+	journals   int // how many journals had been lost before
 }
 
 const nodeDisk = "nodes/kds-a"
@@ -48,7 +50,8 @@ func (w *world) copyNode() bool {
 }
 
 func (w *world) copyInEpoch() nodeCopy {
-	w.past.inEpoch = nodeCopy{w.path(w.newName("node")), must(w.people.Cluster(w.ctx())).Epoch, w.past.journalsLost}
+	now := must(w.people.Cluster(w.ctx()))
+	w.past.inEpoch = nodeCopy{w.path(w.newName("node")), now.Epoch, now.Generation, w.past.journalsLost}
 	synctest.Wait()
 	check(os.CopyFS(w.past.inEpoch.dir, os.DirFS(w.path(nodeDisk))))
 	return w.past.inEpoch
@@ -65,20 +68,29 @@ func (w *world) recoverAll() bool {
 
 // recoverFrom replaces the node's archive by a copy. The newest roots survive, so the loss of a whole epoch cannot go unnoticed.
 func (w *world) recoverFrom(from nodeCopy, admitted bool) bool {
-	wholeEpoch := from.epoch < w.past.inEpoch.epoch
-	if wholeEpoch && !admitted {
+	if from.epoch < w.past.inEpoch.epoch && !admitted {
 		return false
 	}
+	w.recoverWithout(api.ID(w.nodes.Node(slots[0]).ServerID()).String(), from, admitted)
+	return true
+}
+
+// recoverWithout recovers from a copy, after the node's files that match a pattern are gone.
+func (w *world) recoverWithout(lostFiles string, from nodeCopy, admitted bool) {
+	wholeEpoch := from.epoch < w.past.inEpoch.epoch
 	pins := make([][]pin, len(w.users))
 	for i, u := range w.users {
 		pins[i] = u.pins()
 	}
 	check(w.nodes.Kill(slots[0]))
-	check(os.RemoveAll(filepath.Join(w.path(nodeDisk), api.ID(w.nodes.Node(slots[0]).ServerID()).String())))
+	for _, name := range must(filepath.Glob(filepath.Join(w.path(nodeDisk), lostFiles))) {
+		check(os.RemoveAll(name))
+	}
 	check(os.CopyFS(w.path("nodes/kds-copy"), os.DirFS(from.dir)))
 	restart := simcluster.Restart
 	if admitted {
 		restart = simcluster.RestartWithLoss
+		w.past.restored = from
 	}
 	w.nodes = must(restart(w.t.Context(), w.nodes.World, w.path("nodes"), slots, w.nodes.Memory(), quiet))
 	check(os.RemoveAll(w.path("nodes/kds-copy")))
@@ -98,7 +110,6 @@ func (w *world) recoverFrom(from nodeCopy, admitted bool) bool {
 	for i, u := range w.users {
 		u.noteLoss(pins[i])
 	}
-	return true
 }
 
 func (w *world) loseJournal() bool {
@@ -120,7 +131,7 @@ func (w *world) confirmTooEarly() bool {
 	return confirmed
 }
 
-// endLostHolders is what earlier guides taught: restart all workloads, and declare that the inventory is complete.
+// endLostHolders is the last round of a repair. The declaration can be false, because a workload may start without using its keys.
 func (w *world) endLostHolders() bool {
 	if w.past.unrepaired || !slices.ContainsFunc(w.holders(), isLostHolder) {
 		return false
@@ -129,7 +140,8 @@ func (w *world) endLostHolders() bool {
 	for _, u := range w.users {
 		u.risk.unguarded = true
 	}
-	return w.sign("key", "moved", policyName, "build:lost", "--counter", fmt.Sprint(w.live().Counter)) == nil
+	_, err := operators{w}.repairPolicy("--all-started")
+	return err == nil && !slices.ContainsFunc(w.holders(), isLostHolder)
 }
 
 // beginRepair is the first run of 'claviger repair'. Any step may follow before the confirmation.

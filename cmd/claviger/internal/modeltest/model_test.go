@@ -1,14 +1,17 @@
 //go:build linux
 
 // Package modeltest draws sequences of events and commands, and plays them on the real node, commands and users of keys, in fake time.
-// It checks three properties:
+// It checks four properties:
 //
 //  1. A workload gets the key of its data or a refusal, and never a wrong key.
 //  2. Each confirmed entry opens, at the latest after a repair, unless people have signed for the loss of its holder.
 //  3. A build that was revoked before a rotation reads no entry that was written under the new version.
+//  4. Under a policy, new data depends only on the root of its version. So a second restore from a snapshot, which abandons the root of the
+//     first one, closes nothing unless approvers have signed a rotation to that root (roots_test.go).
 //
 // The simulated operators (operators_test.go) know only their journals, their files and the output of commands. Programs write with whatever key
-// they get. An owner tests a version on the data only after a refusal, to answer it. The oracle knows everything. It excuses a failure only by a
+// they get. People run the commands that refusals and 'repair' print, and these must be right. An owner tests versions on the data only where a
+// refusal gives no command, and then only the candidates that it lists. The oracle knows everything. It excuses a failure only by a
 // limit of the threat model (limits_test.go), and then ends the sequence. With -v, the test prints how often each limit, step and remedy occurred.
 //
 // A failure is shrunk, and printed with the flag that plays it again. The table of steps is in steps_test.go, and that of users in users_test.go.
@@ -18,7 +21,7 @@
 // A sequence has 40 steps, with mistakes and overrides. -model.seed and -model.seeds select a range of sequences. The revoked build tries
 // every key that it could get or plant. TestModelOnAWS plays drawn sequences with the node and all users on a simulated AWS.
 //
-// The model has limits. The cluster has one node and one approver, and never loses a root. Stores are in files, and no process is killed in the
+// The model has limits. The cluster has one node and one approver, and abandons no root that a signed statement has chosen. Stores are in files, and no process is killed in the
 // middle of a step. Functions are written in Go. Builds of earlier releases are imitated by their requests and files. The thief of a disk has only
 // its current header, though an older one would let it read on.
 package modeltest
@@ -53,29 +56,35 @@ var (
 	errWrongKey = errors.New("a workload got a wrong key, without a refusal")
 	errLost     = errors.New("data is lost")
 	errLeaked   = errors.New("a build that was shut out reads new data")
+	errNewRoot  = errors.New("data depends on a root that nobody has signed for")
 	errRefused  = errors.New("a step that must work has failed")
 )
 
 // rareSequences reach the counts that drawn sequences can miss.
 var rareSequences = map[string]string{
-	countClosedForNow:                        "write secret; recover-from-copy; read secret",
-	countStep + "retire-gone-lost":           "write secret; recover-from-copy; repair; rotate; retire-gone-lost",
-	countStep + "key-moved-all-asked":        "write run; rotate; disable 1; read run; key-moved-all-asked",
-	countStep + "swap-record":                "write appkey; swap-record appkey",
-	countStep + "replay-record":              "write recordrun; rotate; moved recordrun; replay-record recordrun",
-	countStep + "delete-record":              "write appkey; rotate; moved appkey; delete-record appkey",
-	countStep + "moved-by-old-build":         "write appkey; rotate; moved-by-old-build appkey",
-	countStep + "restore-first-map":          "write twomaps; write twomaps; backup twomaps; rotate; moved twomaps; write twomaps; write twomaps; restore-first-map twomaps",
-	countStep + "restore-second-map":         "write twomaps; write twomaps; backup twomaps; rotate; moved twomaps; write twomaps; write twomaps; restore-second-map twomaps",
-	countStep + "end-build-lost":             "write transit; recover-from-copy; repair; end-build-lost; rotate; write transit; read transit; retire",
-	countRemedy + "a reported root":          "rotate; write exact; lose-journal; unnoticed-loss",
-	countRemedy + "a start of the old build": "handover oldrun; write oldrun; lose-policy",
-	countRemedy + "a postponed handover":     "write oldseal; handover oldseal; backup oldseal; rotate; restore oldseal; recover-from-copy",
-	countLimit + string(limitRevoked):        "write oldseal; handover oldseal; backup oldseal; shut-out; rotate; restore oldseal; recover-from-copy",
-	countLimit + string(limitUnnoticed):      "write run; unnoticed-loss; read run",
-	countLimit + string(limitRestored):       "write run; backup run; rotate; moved run",
-	countLimit + string(limitUnseenMove):     "write run; copy-node; rotate; moved run; recover-from-copy",
-	countLimit + string(limitKeyMaterial):    "write run; lose-journal; lose-policy",
+	countClosedForNow:                                "write secret; recover-from-copy; read secret",
+	countStep + "retire-gone-lost":                   "write secret; recover-from-copy; repair; rotate; retire-gone-lost",
+	countStep + "key-moved-all-asked":                "write run; rotate; disable 1; read run; key-moved-all-asked",
+	countStep + "restore-again":                      "write map; recover-from-copy; repair; write map; restore-again",
+	countStep + "disk-timer":                         "write disk; recover; disk-timer disk",
+	countStep + "swap-record":                        "write appkey; swap-record appkey",
+	countStep + "replay-record":                      "write recordrun; rotate; moved recordrun; replay-record recordrun",
+	countStep + "delete-record":                      "write appkey; rotate; moved appkey; delete-record appkey",
+	countStep + "moved-by-old-build":                 "write appkey; rotate; moved-by-old-build appkey",
+	countStep + "restore-first-map":                  "write twomaps; write twomaps; backup twomaps; rotate; moved twomaps; write twomaps; write twomaps; restore-first-map twomaps",
+	countStep + "restore-second-map":                 "write twomaps; write twomaps; backup twomaps; rotate; moved twomaps; write twomaps; write twomaps; restore-second-map twomaps",
+	countStep + "end-build-lost":                     "write transit; recover-from-copy; repair; end-build-lost; rotate; write transit; read transit; retire",
+	countRemedy + "the version that a refusal names": "write versionrun; backup versionrun; rotate; moved versionrun",
+	countRemedy + "the move that repair prints":      "rotate; copy-node; rotate; write recordrun; recover-from-copy",
+	countRemedy + "a move to a candidate":            "rotate; copy-node; rotate; write run; recover-from-copy",
+	countRemedy + "a reported root":                  "rotate; write exact; lose-journal; unnoticed-loss",
+	countRemedy + "a start of the old build":         "handover oldrun; write oldrun; lose-policy",
+	countRemedy + "a postponed handover":             "write oldseal; handover oldseal; backup oldseal; rotate; restore oldseal; recover-from-copy",
+	countLimit + string(limitRevoked):                "write oldseal; handover oldseal; backup oldseal; shut-out; rotate; restore oldseal; recover-from-copy",
+	countLimit + string(limitUnnoticed):              "rotate; write run; unnoticed-loss; read run",
+	countLimit + string(limitRestored):               "write run; backup run; rotate; moved run",
+	countLimit + string(limitUnseenMove):             "write run; copy-node; rotate; moved run; recover-from-copy",
+	countLimit + string(limitKeyMaterial):            "write run; lose-journal; lose-policy",
 }
 
 func TestModel(t *testing.T) {
@@ -257,7 +266,7 @@ func expectedCounts() []string {
 }
 
 // fewSeeds give each user a sequence. A shorter run is for debugging, and does not check the counts.
-const fewSeeds = 34
+const fewSeeds = 35
 
 // manySeeds are enough to carry out the rare steps too.
 const manySeeds = 500
@@ -380,7 +389,7 @@ func drawSequence(seed uint64, steps int) (s sequence) {
 
 // shrink removes steps while a failure of the same kind stays. The result needs each of its steps.
 func shrink(s sequence, failure error, play func(sequence) error) (sequence, error) {
-	kinds := []error{errWrongKey, errLost, errLeaked, errRefused}
+	kinds := []error{errWrongKey, errLost, errLeaked, errNewRoot, errRefused}
 	kind := kinds[slices.IndexFunc(kinds, func(kind error) bool { return errors.Is(failure, kind) })]
 	tried := map[string]bool{}
 	without := func(drop func(at int) bool) {

@@ -39,6 +39,9 @@ type refusedWorkload interface {
 	usesKey(name string) bool
 	// opensWith is the owner's check of an answer to a conflict. Reported is false once the reported versions have all failed.
 	opensWith(key string, reported bool) bool
+	// mustOpen is called after a command that the product has printed. A wrong key then ends the sequence.
+	mustOpen(key string)
+	deployVersionNamedIn(refusal string) bool
 	// keep is like opensWith after 'claviger run-key keep', for a program without a policy.
 	keep(generation uint64) bool
 	removeRecordNamedIn(refusal string) bool
@@ -184,8 +187,9 @@ const maxRefusals = 8
 func (o operators) answer(w refusedWorkload) (refusal string) {
 	refusal = w.retry()
 	for n := 0; refusal != "" && n < maxRefusals; n++ {
-		if !o.rejectOffers() && !o.repeatReportedRotations(w) && !o.acceptStore(refusal) && !o.answerConflicts(w) &&
-			!o.tryGenerations(w, refusal) && !w.removeRecordNamedIn(refusal) {
+		followed := o.rejectOffers() || w.deployVersionNamedIn(refusal) || o.repeatReportedRotations(w) || o.acceptStore(refusal) || o.runPrintedMove(w)
+		answered := followed || o.answerConflicts(w) || o.tryGenerations(w, refusal) || w.removeRecordNamedIn(refusal)
+		if !answered {
 			break
 		}
 		refusal = w.retry()
@@ -265,7 +269,40 @@ func (o operators) tryRoots(w refusedWorkload) bool {
 	return false
 }
 
-// answerConflicts moves a name to the reported version. If the owner finds that the data does not open, the approvers try the other versions.
+// runPrintedMove runs the command that 'repair' prints for a conflict of the workload. Nobody tests that answer first.
+func (o operators) runPrintedMove(w refusedWorkload) bool {
+	report, err := o.repairPolicy("--dry-run")
+	if err != nil { // the journal is lost
+		return false
+	}
+	for _, task := range report.Todo {
+		key := strings.TrimPrefix(task.Name, "program:")
+		at := slices.Index(task.Command, "--move")
+		if task.Kind != "conflict" || at < 0 || !w.usesKey(key) {
+			continue
+		}
+		if _, err := o.repairPolicy(task.Command[at : at+2]...); err != nil {
+			return false
+		}
+		o.count(countRemedy + "the move that repair prints")
+		w.mustOpen(key)
+		return true
+	}
+	return false
+}
+
+// versionsIn lists a range of versions, with the newest counter of each generation first.
+func versionsIn(c keylife.Candidates) (versions []api.Version) {
+	for generation := c.Oldest.Generation; generation <= c.Newest.Generation; generation++ {
+		for counter := c.Newest.Counter; counter >= c.Oldest.Counter; counter-- {
+			versions = append(versions, api.Version{Generation: generation, Counter: counter})
+		}
+	}
+	return versions
+}
+
+// answerConflicts is for a report without a printed command, where 'repair' says to try the versions. For an ambiguous name, these are the
+// candidates of the report. For a conflict, the reported version comes first, and then the others.
 func (o operators) answerConflicts(w refusedWorkload) bool {
 	keys, all := o.reports(w)
 	first := slices.IndexFunc(all, func(wanted api.Wanted) bool { return wanted.Reason == api.WantedConflict })
@@ -280,22 +317,28 @@ func (o operators) answerConflicts(w refusedWorkload) bool {
 		}
 		return err == nil && w.opensWith(key, reported)
 	}
+	tryUnreported := func(v api.Version) bool { return try(v.Generation, v.Counter, false) }
+	if candidates, ambiguous := keylife.ReportedCandidates(&all[first]); ambiguous {
+		found := slices.ContainsFunc(versionsIn(candidates), tryUnreported)
+		if found {
+			o.count(countRemedy + "a move to a candidate")
+		}
+		return found
+	}
 	for i, wanted := range all {
 		if keys[i] == key && wanted.Reason == api.WantedConflict && try(wanted.Generation, wanted.Counter, true) {
 			o.count(countRemedy + "a move to the reported version")
 			return true
 		}
 	}
-	var versions []api.Version
-	for generation := uint64(1); generation <= live.Generation; generation++ {
-		for counter := live.Counter; counter > live.Retired; counter-- {
-			versions = append(versions, api.Version{Generation: generation, Counter: counter})
-		}
-	}
+	versions := versionsIn(keylife.Candidates{
+		Oldest: api.Version{Generation: api.FirstGeneration, Counter: live.Retired + 1},
+		Newest: api.Version{Generation: live.Generation, Counter: live.Counter},
+	})
 	switch {
 	case all[first].Counter <= live.Retired && w.replaceRecord(versions): // no move can satisfy such a record
 		o.count(countRemedy + "a replaced record")
-	case slices.ContainsFunc(versions, func(v api.Version) bool { return try(v.Generation, v.Counter, false) }):
+	case slices.ContainsFunc(versions, tryUnreported):
 		o.count(countRemedy + "a move to a version found by trial")
 	default:
 		return false

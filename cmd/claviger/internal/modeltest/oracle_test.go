@@ -58,6 +58,7 @@ type user struct {
 	stale   bool // a process may have keys from before the last loss in memory
 	gone    bool // people have signed for the loss of its only copy of a key
 
+	choseRoot bool   // its owner has asked for a root generation by its number, or for the newest
 	oldRecord []byte // the host's copy
 	postponed bool   // a repair has skipped its lost handover
 }
@@ -151,6 +152,7 @@ func (u *user) addEntry(instance int) bool {
 		return false
 	}
 	u.checkKeyOf(e, instance)
+	u.checkRootOf(e)
 	u.copyRecord()
 	u.risk.noRecord = u.risk.noRecord || instance > 0 && len(u.entries) == 0 // the first instance has not used the key yet
 	u.entries = append(u.entries, u.judged(e))
@@ -232,6 +234,7 @@ func (u *user) encryptAgain(signed bool) bool {
 	if u.lags {
 		u.awaitNotice()
 	}
+	u.choseRoot = u.choseRoot || u.generations
 	next, version := slices.Clone(u.entries), u.newestVersion()
 	for i := range next {
 		if next[i].key != 0 {
@@ -247,7 +250,7 @@ func (u *user) encryptAgain(signed bool) bool {
 		next[i] = u.judged(next[i])
 	}
 	say := u.sayMoved
-	if signed {
+	if signed && !u.numbered {
 		say = u.signMoved
 	}
 	if err := say(version); err != nil {
@@ -266,7 +269,8 @@ func (u *user) encryptAgain(signed bool) bool {
 
 // signMoved is sayMoved by the approvers. They leave a project's own version alone, because its code names the new one.
 func (u *user) signMoved(v api.Version) error {
-	if !u.generations { // the header of an app's blob names another one
+	u.choseRoot = u.choseRoot || u.generations
+	if !u.generations { // the header of a blob names the root of its version
 		v.Generation = api.FirstGeneration
 	}
 	command := []string{"key", "moved", policyName, "--generation", fmt.Sprint(v.Generation), "--counter", fmt.Sprint(v.Counter)}

@@ -3,9 +3,13 @@
 package modeltest
 
 import (
+	"cmp"
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
+	"strconv"
+	"strings"
 
 	"github.com/claviger/claviger/internal/backup"
 	"github.com/claviger/claviger/kds/api"
@@ -122,6 +126,74 @@ func (x exactClient) read(entries []entry) (texts []string, err error) {
 
 func (x exactClient) sayMoved(v api.Version) error    { return x.u.signMoved(v) }
 func (x exactClient) steal(e entry, with loot) string { return decrypt(with.key.Reveal(), e.sealed) }
+
+// versionRun follows docs/how-to/rotation.md: its deployment names a version, and a key record is beside its data.
+type versionRun struct {
+	runProgram
+	version uint64 // a restore of the data does not change it
+}
+
+func newVersionRun(u *user) program { return &versionRun{runProgram{plain{u}}, u.w.live().Counter} }
+
+// run starts the deployment. With a next version, it is the one with both keys, and returns the next key.
+func (r *versionRun) run(next uint64) ([]byte, error) {
+	u := r.u
+	args := []string{"run", noWaiting, "--key", fmt.Sprintf("%s=key,version=%d,record=%s", u.name, r.version, filepath.Join(u.dir, recordName))}
+	file := "key"
+	if next > 0 {
+		file = "new"
+		args = append(args, "--key", fmt.Sprintf("%s=new,version=%d", u.name, next))
+	}
+	files, err := u.guest(append(args, anyProgram)...)
+	return files[file], err
+}
+
+func (r *versionRun) start(int) error {
+	_, err := r.run(0)
+	return err
+}
+
+func (r *versionRun) write(_ int, e *entry, newest bool) error {
+	var next uint64
+	if newest {
+		next = r.u.w.live().Counter
+	}
+	key, err := r.run(next)
+	e.sealed = encrypt(key, e.text)
+	e.version = api.Version{Generation: api.FirstGeneration, Counter: cmp.Or(next, r.version)}
+	return err
+}
+
+func (r *versionRun) read(entries []entry) ([]string, error) {
+	key, err := r.run(0)
+	return eachEntry(entries, func(e entry) (string, error) { return decrypt(key, e.sealed), err })
+}
+
+// sayMoved ends a re-encryption: the program removes its record, and the next deployment has only the new version.
+func (r *versionRun) sayMoved(v api.Version) error {
+	if _, err := r.run(v.Counter); err != nil {
+		return err
+	}
+	check(os.Remove(filepath.Join(r.u.dir, recordName)))
+	r.version = v.Counter
+	check(r.start(0))
+	_ = r.u.signMoved(v) // after a refusal, the inventory only keeps the old version
+	return nil
+}
+
+// namedVersion is in the refusal of a deployment whose version differs from that of its data.
+var namedVersion = regexp.MustCompile(`Start the program with version=(\d+)(,|$)`)
+
+func (o *owner) deployVersionNamedIn(refusal string) bool {
+	r, numbered := o.program.(*versionRun)
+	found := namedVersion.FindStringSubmatch(strings.Join(strings.Fields(refusal), " "))
+	if !numbered || found == nil {
+		return false
+	}
+	r.version = must(strconv.ParseUint(found[1], 10, 64))
+	o.w.count(countRemedy + "the version that a refusal names")
+	return true
+}
 
 // releasedRun imitates 'claviger run' of a release without key records. It sends and reads only the fields of API revision 14.
 type releasedRun struct{ runProgram }

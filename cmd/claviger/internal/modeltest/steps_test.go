@@ -54,6 +54,7 @@ var stepKinds = []stepKind{
 	{name: "rotate", weight: 5, then: []string{"moved", "key-moved", "write"}, always: true, ofAll: (*world).rotate},
 	{name: "moved", weight: 4, then: afterMove, always: true, after: "rotate", ofUser: func(u *user) bool { return u.encryptAgain(false) }},
 	{name: "key-moved", weight: 2, then: afterMove, after: "rotate", ofUser: func(u *user) bool { return u.encryptAgain(true) }},
+	{name: "disk-timer", weight: 6, always: true, after: "write", only: isDisk, ofUser: func(u *user) bool { return u.encryptAgain(false) }},
 	{name: "key-moved-too-early", weight: 1, after: "rotate", ofUser: (*user).signMovedTooEarly},
 	{name: "key-moved-all-asked", weight: 1, always: true, after: "disable", ofAll: func(w *world) bool {
 		return w.sign("key", "moved", policyName, "--all-asked", "--counter", fmt.Sprint(w.live().Counter)) == nil
@@ -83,6 +84,7 @@ var stepKinds = []stepKind{
 	{name: "recover", weight: 2, ofAll: (*world).recoverAll},
 	{name: "copy-node", weight: 3, always: true, then: []string{"rotate"}, ofAll: (*world).copyNode},
 	{name: "recover-from-copy", weight: 3, group: aLoss, then: afterLoss, after: "write", ofAll: func(w *world) bool { return w.recoverFrom(w.past.last, true) }},
+	{name: "restore-again", weight: 3, always: true, then: afterLoss, after: "recover-from-copy", ofAll: (*world).restoreAgain},
 	{name: "unnoticed-loss", weight: 2, group: aLoss, then: afterLoss, after: "write", ofAll: func(w *world) bool { return w.recoverFrom(w.past.inEpoch, false) }},
 	{name: "lose-policy", weight: 1, rare: true, group: aLoss, then: afterLoss, after: "write", ofAll: func(w *world) bool { return w.recoverFrom(w.past.bootstrap, true) }},
 	{name: "lose-policy-unnoticed", weight: 1, rare: true, group: aLoss, then: afterLoss, after: "write", ofAll: func(w *world) bool { return w.recoverFrom(w.past.bootstrap, false) }},
@@ -99,6 +101,7 @@ const aLoss = "a loss"
 var afterMove = []string{"write", "disable", "retire", "recover-from-copy", "restore", "restore-second-map"}
 var afterLoss = []string{"restart-and-read", "restart-and-read", "write-at-second-instance", "rotate"}
 
+func isDisk(k *userKind) bool        { return k.name == "disk" }
 func hasTwoMaps(k *userKind) bool    { return k.twoMaps }
 func hasRecordFile(k *userKind) bool { return k.recorded && k.pinned && !k.isProject() }
 

@@ -44,9 +44,10 @@ type userKind struct {
 	follows       bool // it writes under the newest version by itself
 	pinned        bool // its name keeps a version, and its data does not say which
 	container     bool // its entries are in a store or on a disk
-	generations   bool // it asks for the newest root generation, and not for the first
+	generations   bool // its owner moves it to the newest root generation, as version=newest does
 	lags          bool // its guide says to wait between a rotation and a move, for the other instances
 	recorded      bool // it keeps a key record with its data
+	numbered      bool // its deployment names the version, so approvers cannot move it
 	keyInStore    bool // its entries are outside, but a store may have the only copy of their key
 	twoMaps       bool // every second entry is in another map, under a name that never moves
 	twoInstances  bool
@@ -61,7 +62,7 @@ var userKinds = []userKind{
 	{name: "appseal", new: newSealApp, keys: appKeys("appseal", "seal"), follows: true, container: true, twoInstances: true},
 	{name: "oldkey", new: newKeyApp, keys: appKeys("oldkey", "key/db"), pinned: true, recorded: true, container: true, withoutPolicy: true},
 	{name: "oldseal", new: newSealApp, keys: appKeys("oldseal", "seal", "seal/handed"), follows: true, container: true, withoutPolicy: true},
-	{name: "sealer", new: newSealer, image: guestImage, keys: []keyName{{"sealer", "aes-256"}}, generations: true, follows: true},
+	{name: "sealer", new: newSealer, image: guestImage, keys: []keyName{{"sealer", "aes-256"}}, follows: true},
 	{name: "kv", new: newProject, image: guestImage, keys: projectKeys("kv")[1:], follows: true, container: true},
 	{name: "projectkey", new: newProject, image: guestImage, keys: projectKeys("projectkey"), recorded: true, container: true},
 	{name: "dataless", new: newProject, image: guestImage, keys: projectKeys("dataless"), recorded: true, pinned: true, twoInstances: true},
@@ -74,6 +75,7 @@ var userKinds = []userKind{
 	{name: "twomaps", new: newKeyApp, keys: appKeys("twomaps", "key/db", "key/mail"), pinned: true, recorded: true, container: true, twoMaps: true},
 	{name: "nomap", new: newKeyApp, keys: appKeys("nomap", "key/db")[:1], pinned: true},
 	{name: "recordrun", new: newRun, image: guestImage, keys: []keyName{{"recordrun", "raw/32"}}, generations: true, pinned: true, recorded: true},
+	{name: "versionrun", new: newVersionRun, image: guestImage, keys: []keyName{{"versionrun", "raw/32"}}, recorded: true, numbered: true},
 	{name: "releasedrun", new: newReleasedRun, image: guestImage, keys: []keyName{{"releasedrun", "raw/32"}}, generations: true, pinned: true, twoInstances: true},
 	{name: "exact", new: newExactClient, image: guestImage, keys: []keyName{{"exact", "raw/32"}}, follows: true, recorded: true},
 	{name: "haddata", new: newProject, image: guestImage, keys: projectKeys("haddata"), pinned: true, recorded: true, keyInStore: true, twoInstances: true},

@@ -1,0 +1,224 @@
+//go:build linux
+
+package modeltest
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+
+	"filippo.io/age"
+
+	"github.com/claviger/claviger/cmd/internal/luks"
+	"github.com/claviger/claviger/enclave/seal"
+	"github.com/claviger/claviger/enclave/secret"
+	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/client"
+	"github.com/claviger/claviger/kds/node"
+)
+
+// followsRecoveries reports whether the user's data may depend on a root without a rotation. The docs state each of these cases.
+func (u *user) followsRecoveries() bool {
+	return u.withoutPolicy || u.choseRoot || u.name == "releasedrun"
+}
+
+// checkRootOf checks the fourth property for a new entry. A version whose root has changed may still be in a process's memory.
+func (u *user) checkRootOf(e entry) {
+	w := u.w
+	if u.followsRecoveries() || w.now == nil || w.past.twoRoots || u.stale || e.version.Counter == 0 {
+		return
+	}
+	if root := w.rootOf(e.version.Counter); e.version.Generation > root {
+		panic(failure{fmt.Errorf("%w: %s has written version %s, and that counter has root %d", errNewRoot, u.name, versionText(e.version), root)})
+	}
+}
+
+// slot returns the version of the disk's only key slot.
+func (d *disk) slot() api.Version {
+	h := must(luks.Read(d.device()))
+	defer h.Close()
+	slots := must(h.Check(d.u.w.ctx())).Slots
+	if len(slots) != 1 {
+		check(fmt.Errorf("the disk has %d key slots", len(slots)))
+	}
+	return slots[0].Version
+}
+
+// checkSlot checks the fourth property after a disk was formatted or rekeyed. A disk also never moves to an older root.
+func (d *disk) checkSlot(before api.Version) {
+	now := d.slot()
+	want := max(before.Generation, d.u.w.rootOf(now.Counter))
+	if now.Generation != want {
+		panic(failure{fmt.Errorf("%w: the disk went from version %s to %s, and not to root %d", errNewRoot, versionText(before), versionText(now), want)})
+	}
+}
+
+// restoreAgain repeats the last restore from the same copy, without the roots that were made since. The operators do so only if no
+// signed statement and no workload's owner has chosen one of these roots. Then nothing may be lost.
+func (w *world) restoreAgain() bool {
+	from := w.past.restored
+	if from.dir == "" || w.past.twoRoots || slices.ContainsFunc(w.users, (*user).followsRecoveries) {
+		return false
+	}
+	for _, root := range w.past.roots {
+		if root > from.generation {
+			return false
+		}
+	}
+	before := must(w.people.Cluster(w.ctx()))
+	w.recoverWithout(node.WrappedPattern, from, true) // the archive stays, and shows which epochs were used
+	after := must(w.people.Cluster(w.ctx()))
+	if after.Epoch <= before.Epoch || slices.Contains(after.GenerationIDs, before.GenerationIDs[before.Generation-1]) {
+		check(errors.New("the second restore has not abandoned the root of the first"))
+	}
+	return true
+}
+
+// TestSecondRestoreClosesNothing lets each kind of workload begin, or go on, between two restores from the same snapshot.
+func TestSecondRestoreClosesNothing(t *testing.T) {
+	atlength.Only(t)
+	wrapCryptsetup(t)
+	texts := []string{
+		"write disk; copy-node; recover-from-copy; disk-timer disk; restore-again",
+		"write disk; copy-node; recover-from-copy; repair; rotate; disk-timer disk; restore-again",
+		"recover; rotate; copy-node; recover-from-copy; repair; write disk; write sealer; write appseal; restore-again",
+	}
+	for _, kind := range userKinds {
+		if u := (user{userKind: &kind}); !u.followsRecoveries() {
+			texts = append(texts, "recover-from-copy; repair; write "+kind.name+"; restore-again")
+		}
+	}
+	for _, text := range texts {
+		done := tally{}
+		err := play(t, parseSequence(t, text), done, nil)
+		wroteAll := done[countStep+"write"] == strings.Count(text, "write ")
+		if err != nil || !wroteAll || done[countStep+"restore-again"] == 0 || done[countAudited] == 0 {
+			t.Errorf("%s: %v\n%s", text, err, done)
+		}
+	}
+}
+
+// inWorld runs a scene with one user.
+func inWorld(t *testing.T, name string, scene func(*world, *user)) {
+	synctest.Test(t, func(t *testing.T) {
+		defer func() {
+			switch caught := recover().(type) {
+			case nil:
+			case failure:
+				t.Error(caught.error)
+			default:
+				panic(caught)
+			}
+		}()
+		w := newWorld(t, parseSequence(t, "write "+name), tally{}, nil)
+		scene(w, w.user(name))
+	})
+}
+
+// keyOfNewestRoot is the request of release 0.10.0 for a new disk or blob.
+func (u *user) keyOfNewestRoot() (key secret.Key, reply api.KeyReply) {
+	u.withClient(func(cluster *client.Client) {
+		var err error
+		key, reply, err = cluster.Key(u.w.ctx(), api.KeyRequest{Constraint: u.constraint(), Name: u.keys[0].name, Purpose: u.keys[0].purpose, Held: true})
+		check(err)
+	})
+	return key, reply
+}
+
+// formatAsReleased formats the disk as release 0.10.0 did.
+func (d *disk) formatAsReleased() {
+	ctx := d.u.w.ctx()
+	check(errors.Join(os.WriteFile(d.device(), nil, 0o600), os.Truncate(d.device(), luks.HeaderSize+1<<20)))
+	key, reply := d.u.keyOfNewestRoot()
+	h := must(luks.Format(ctx, d.device(), luks.Binding{ClusterID: reply.ClusterID, Constraint: reply.Constraint, Name: reply.Name, Purpose: reply.Purpose, Version: reply.Version}, key, false))
+	defer h.Close()
+	check(must(h.Check(ctx)).Finish(ctx))
+	d.counter = reply.Version.Counter
+}
+
+// rekeyTo runs 'disk rekey', and checks the version that then opens the disk.
+func (d *disk) rekeyTo(want string, flags ...string) {
+	must(d.u.guest(append([]string{"disk", "rekey", d.device(), "data"}, flags...)...))
+	if got := versionText(d.slot()); got != want {
+		check(fmt.Errorf("disk rekey %s has left version %s, want %s", flags, got, want))
+	}
+	must(d.u.guest("disk", "test", d.device(), "data"))
+}
+
+func TestRekeyNeverLowersTheRootOfAReleasedDisk(t *testing.T) {
+	atlength.Only(t)
+	wrapCryptsetup(t)
+	inWorld(t, "disk", func(w *world, u *user) {
+		d := u.program.(*disk)
+		w.recoverFrom(w.past.last, true)
+		w.repair(false)
+		d.formatAsReleased()
+		d.rekeyTo("2.1", "--same-policy")
+		d.rekeyTo("2.1")
+		w.rotate() // it stays on root 1, because the recovery has lost entries
+		d.rekeyTo("2.2", "--same-policy")
+		w.recoverAll()
+		d.rekeyTo("2.2", "--same-policy")
+		w.rotate()
+		d.rekeyTo("3.3", "--same-policy")
+	})
+}
+
+func TestOnlyAPersonMovesADiskWithoutAPolicyToANewRoot(t *testing.T) {
+	atlength.Only(t)
+	wrapCryptsetup(t)
+	inWorld(t, "disk", func(w *world, u *user) {
+		d := u.program.(*disk)
+		u.ownBuild = 1
+		d.formatAsReleased()
+		w.recoverAll()
+		d.rekeyTo("1.1", "--same-policy")
+		d.rekeyTo("2.1")
+		u.ownBuild = 0
+		d.rekeyTo("2.1") // it now belongs to the policy, whose version has root 1
+	})
+}
+
+// newestRoot gives a Sealer the keys that release 0.10.0 got.
+type newestRoot struct{ u *user }
+
+func (n newestRoot) Key(context.Context, api.KeyRequest) (secret.Key, api.KeyReply, error) {
+	key, reply := n.u.keyOfNewestRoot()
+	return key, reply, nil
+}
+
+func TestReleasedBlobOfANewerRootOpens(t *testing.T) {
+	atlength.Only(t)
+	inWorld(t, "appseal", func(w *world, u *user) {
+		w.recoverAll()
+		u.addEntry(0)
+		released := must(seal.New(seal.Config{Keys: newestRoot{u}, Constraints: []string{w.constraint}, Name: u.keys[0].name}))
+		defer released.Close()
+		blob := must(released.Seal(w.ctx(), []byte("old"), nil))
+		text := must(u.program.(*sealApp).apps[0].Unseal(w.ctx(), blob, nil))
+		got := fmt.Sprintf("%s of %s, new of %s", text, versionText(versionOfBlob(blob)), versionText(u.entries[0].version))
+		if want := "old of 2.1, new of 1.1"; got != want {
+			check(fmt.Errorf("blobs: %s; want %s", got, want))
+		}
+	})
+}
+
+// A sender may encrypt for a name before its program has started. After a recovery, the command and the program must agree on the root.
+func TestPublicKeyOfAnUnusedNameIsThatOfItsProgram(t *testing.T) {
+	atlength.Only(t)
+	inWorld(t, "inbox", func(w *world, u *user) {
+		w.recoverAll()
+		predicted := must(w.claviger("key", "public", "--age", "--name", u.name, "--constraint", w.constraint))
+		identities := must(age.ParseIdentities(bytes.NewReader(must(u.program.(inbox).key("")))))
+		if got := identities[0].(*age.X25519Identity).Recipient().String(); got != strings.TrimSpace(predicted) {
+			check(fmt.Errorf("the program has %s, and 'key public' has printed %s", got, predicted))
+		}
+	})
+}
