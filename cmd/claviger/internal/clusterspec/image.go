@@ -50,7 +50,7 @@ type Pins struct {
 }
 
 // measurementToken matches the names of the tokens that identify code.
-var measurementToken = regexp.MustCompile(`^(C|TD|SNP|NITROTPM|RTMR\d|PCR\d+)$`)
+var measurementToken = regexp.MustCompile(`^(C|TD|SNP|NITROTPM|RTMR\d|(NITROTPM_)?PCR\d+)$`)
 
 // measurements returns the tokens of a canonical constraint that identify code.
 func measurements(constraint string) map[string]string {

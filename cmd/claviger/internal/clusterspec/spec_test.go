@@ -102,3 +102,19 @@ func TestNewPeersKeepTheRestOfTheFile(t *testing.T) {
 		}
 	}
 }
+
+func TestEveryNitroTPMRegisterIsPinned(t *testing.T) {
+	const image = "NITROTPM:04 NITROTPM_PCR2:02 NITROTPM_PCR8:08 NITROTPM_PCR9:09 NITROTPM_PCR11:11 NITROTPM_PCR12:12 SEC:STALE"
+	const otherCommandLine = "NITROTPM:04 NITROTPM_PCR2:02 NITROTPM_PCR8:08 NITROTPM_PCR9:09 NITROTPM_PCR11:11 NITROTPM_PCR12:ee SEC:STALE"
+	const earlierImage = "NITROTPM:a4 NITROTPM_PCR2:02 NITROTPM_PCR8:08 NITROTPM_PCR9:a9 NITROTPM_PCR11:a1 NITROTPM_PCR12:12 SEC:STALE"
+	pins := &Pins{measured: measurements(image)}
+	if err := pins.Check(image); err != nil {
+		t.Error(err)
+	}
+	if pins.Check(otherCommandLine) == nil {
+		t.Error("a machine with another kernel command line passes as the pinned image")
+	}
+	if got, err := pins.NodePolicy([]string{earlierImage}, nil); err != nil || len(got) != 1 || got[0] != image {
+		t.Errorf("the node policy for an update is %q, %v", got, err)
+	}
+}
