@@ -13,7 +13,7 @@ import (
 )
 
 // TestClusterTutorial runs docs/tutorials/cluster.md in an empty folder, and expects the output that the page shows, in its order.
-// It changes only ports and timeouts, and copies values from earlier output where the reader is told to.
+// It changes only ports and timeouts.
 func TestClusterTutorial(t *testing.T) {
 	atlength.Only(t)
 	t.Parallel()
@@ -26,10 +26,6 @@ func TestClusterTutorial(t *testing.T) {
 		return strconv.Itoa(base + port - 7100)
 	})
 	script = regexp.MustCompile(`claviger (key derive|cluster status)`).ReplaceAllString(script, "$0 --timeout 2m")
-	printedAfter := func(word string) string {
-		return `$(grep -oE -e '` + word + ` [0-9a-f]{16,}' transcript | tail -1 | cut -d' ' -f2)`
-	}
-	script = replaceOnce(t, script, "CLUSTER_ID", printedAfter("Cluster"), "JOIN_KEY", printedAfter("--moves-by"), "HASH", printedAfter("--statement"))
 	out := runShell(t, t.TempDir(), "exec 3>&1 >transcript 2>&1\ntrap 'cat transcript >&3' EXIT\n"+script)
 	t.Log(out)
 

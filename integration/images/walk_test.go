@@ -209,7 +209,7 @@ func (w *walk) recover() {
 	for _, slot := range slots {
 		w.nodes[slot].reaches("the setup endpoint is listening", doorIsOpen)
 	}
-	w.recoverWithShares("production", "")
+	w.takeTurnsToRestore("")
 	w.checkCluster()
 	if w.guest != nil {
 		w.guest.bootAfterRecovery()
@@ -223,28 +223,19 @@ func (w *walk) restore() {
 		w.nodes[slot].cutPower()
 		w.bootEmpty(slot, w.nodes[slot].hardware.name)
 	}
-	w.recoverWithShares("restored", " --from last.zip")
-	w.runAfter(typesYes, "claviger cluster apply restored")
+	w.takeTurnsToRestore(" last.zip")
 	w.checkCluster()
 }
 
-// recoverWithShares plays two operators.
-func (w *walk) recoverWithShares(folder, from string) {
-	carry := "claviger cluster recover run " + folder + " --on a" + from
-	w.run(carry)
-	ours := fmt.Sprintf(" --cluster-id %s --node-policy %s/node-policy.json", w.clusterID, folder)
-	giveBack := "claviger cluster recover return --request " + folder + "/recovery/recovery-request.json" + ours
-	w.run(giveBack + " --share-key alice-share.key --out " + folder + "-share.json")
-	w.run(giveBack + " --share-key bob-share.key --with " + folder + "-share.json")
-	terms := "--no-moves"
-	if out := w.run(carry); from != "" {
-		terms = find(w.t, out, `(--accept-lost-entries --moves-by .*)`)
+// takeTurnsToRestore plays two operators, with the commands of the guide and another snapshot, or none.
+func (w *walk) takeTurnsToRestore(snapshot string) {
+	var out string
+	for _, command := range commandsOf(w.t, "how-to/recovery.md", "Restore from a snapshot") {
+		if strings.HasPrefix(command, "claviger ") { // the other lines are output
+			out = w.run(strings.Replace(command, " monday.zip", snapshot, 1) + " --yes")
+		}
 	}
-	approve := "claviger cluster recover approve --report " + folder + "/recovery/recovery-report.json --destroyed all " + terms + ours
-	approve += " --statement " + find(w.t, w.run(approve), `--statement ([0-9a-f]+)`)
-	w.run(approve + " --key alice.key --out " + folder + "-approval.json")
-	w.run(approve + " --key bob.key --with " + folder + "-approval.json")
-	find(w.t, w.run(carry), `(RECOVERED)`)
+	find(w.t, out, `(RESTORED)`)
 }
 
 // pinSimulatedNode stands in for 'claviger measure --json', because the simulated daemon makes its registers up.

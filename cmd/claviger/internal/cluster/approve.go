@@ -2,12 +2,15 @@ package cluster
 
 import (
 	"context"
+	"crypto/ed25519"
 	"crypto/sha256"
 	"encoding/hex"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -15,6 +18,7 @@ import (
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/cmd/claviger/internal/collateral"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
+	"github.com/claviger/claviger/cmd/claviger/internal/journal"
 	"github.com/claviger/claviger/cmd/claviger/internal/quote"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/door"
@@ -120,7 +124,7 @@ func (f *approveFlags) run(ctx context.Context, s *cli.Streams) error {
 	if len(f.keys) > 0 && f.clusterID == "" {
 		return cli.Usagef("--key requires --cluster-id: run the command without --key, review the statement, and pass the id that it prints")
 	}
-	if err := files.Keeps(f.out, f.keys); err != nil {
+	if err := files.Keeps(f.out, slices.Concat(f.keys, journal.Paths(f.keys...))); err != nil {
 		return err
 	}
 	raw, founder, err := f.readStatement(ctx, s)
@@ -233,6 +237,10 @@ func (f *approveFlags) sign(s *cli.Streams, st *node.Statement, m *api.Manifest,
 	if err != nil {
 		return nil, err
 	}
+	id, err := st.ClusterID()
+	if err != nil {
+		return nil, err
+	}
 	signed := newSeveral(&m.Operators, messages)
 	for _, name := range f.with {
 		raw, err := s.ReadText(name, maxApprovalsFile)
@@ -261,6 +269,9 @@ func (f *approveFlags) sign(s *cli.Streams, st *node.Statement, m *api.Manifest,
 		if err := signed.Add(ours...); err != nil {
 			return nil, err
 		}
+		// This entry later tells 'recover return' which cluster the operator's share belongs to.
+		entry := journal.Entry{Cluster: id, Time: now.UTC(), Epoch: 1, Says: []string{fmt.Sprintf("bootstrap the cluster %q", m.Name)}}
+		journal.RecordOperator(s, map[string]ed25519.PrivateKey{name: key}, entry)
 	}
 	view.Approved = signed.Keys()
 	return signed.List(), nil
@@ -318,6 +329,9 @@ func (v *genesisView) writeStatement(w io.Writer) {
 
 func (v *genesisView) write(w io.Writer) {
 	v.writeStatement(w)
+	if slices.ContainsFunc(v.NodePolicy, func(line string) bool { return strings.Contains(line, " RTMR0:") }) {
+		fmt.Fprintln(w, "RTMR0 covers ACPI code that the host chooses. Unless you have computed it, it is what the machines reported, so sign only if you trust their hosts now.")
+	}
 	switch missing := int(v.Threshold) - len(v.Approved); {
 	case !v.Evidence.OK:
 		fmt.Fprintln(w, "Nothing was signed: this statement failed verification. Do not sign it.")

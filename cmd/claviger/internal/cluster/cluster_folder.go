@@ -25,6 +25,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/config"
 	"github.com/claviger/claviger/cmd/internal/door"
 	"github.com/claviger/claviger/cmd/internal/kdsd"
+	"github.com/claviger/claviger/internal/durable"
 	"github.com/claviger/claviger/internal/platform/clusterfile"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/node"
@@ -163,7 +164,7 @@ func (t *clusterFolder) order(ctx context.Context, n *folderNode, start door.Sta
 		o.Cluster, err = t.streams.ReadFile(t.clusterFile(), door.MaxMessage)
 	}
 	if err == nil && start != door.Waiting && n.config.JoinKey != "" {
-		o.JoinKey, err = t.streams.ReadFile(n.config.JoinKey, door.MaxMessage)
+		o.JoinKey, err = readJoinKey(n.config.JoinKey)
 	}
 	if err == nil && start != door.Waiting {
 		err = t.sendAttachments(ctx, n)
@@ -172,6 +173,15 @@ func (t *clusterFolder) order(ctx context.Context, n *folderNode, start door.Sta
 		return err
 	}
 	return n.call(ctx, door.OrderPath, o, new(bool))
+}
+
+// readJoinKey returns nothing for a missing file, because a clone of the folder has no secrets. The node then keeps the key that it has.
+func readJoinKey(name string) ([]byte, error) {
+	key, err := durable.Read(name, door.MaxMessage)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	}
+	return key, err
 }
 
 // sendAttachments gives a verified node the certificates and the collateral that its configuration needs.
@@ -228,62 +238,96 @@ func lastSegments(list []door.Entry) map[string]door.Entry {
 	return last
 }
 
-// setAsideOutdated renames the copies of archives that have grown on the node. Mixing their files with newer ones would leave a gap,
-// and deleting them would trust the node's disk.
-func setAsideOutdated(folder door.Folder, onNode []door.Entry) error {
-	copies, err := folder.List()
+// setAsideMark follows the server id in the name of a copy that was set aside.
+const setAsideMark = ".until-"
+
+// setAsideDiffering renames the copies of archives that differ in size from those on the node. Mixing their files could leave a gap,
+// and deleting them would trust the node's disk. A recovery reads both. The result is the archives whose copy stays.
+func (n *folderNode) setAsideDiffering(onNode []door.Entry) (kept []string, err error) {
+	copies, err := n.folder.List()
 	if err != nil {
-		return err
+		return nil, err
+	}
+	sizes := map[string]int64{}
+	for _, e := range onNode {
+		sizes[e.Name] = e.Size
 	}
 	theirs := lastSegments(onNode)
 	for archive, ours := range lastSegments(copies) {
-		if cmp.Or(cmp.Compare(theirs[archive].Name, ours.Name), cmp.Compare(theirs[archive].Size, ours.Size)) > 0 {
-			dir := filepath.Join(string(folder), archive)
-			if err := os.Rename(dir, fmt.Sprintf("%s.until-%s-%d", dir, path.Base(ours.Name), ours.Size)); err != nil {
-				return err
-			}
+		if _, isOnNode := theirs[archive]; !isOnNode {
+			continue
+		}
+		hasOtherSize := slices.ContainsFunc(copies, func(e door.Entry) bool {
+			size, isListed := sizes[e.Name]
+			return archiveOf(e.Name) == archive && isListed && size != e.Size
+		})
+		if theirs[archive].Name == ours.Name && !hasOtherSize {
+			kept = append(kept, archive)
+			continue
+		}
+		name := fmt.Sprintf("%s%s%s-%d", archive, setAsideMark, path.Base(ours.Name), ours.Size)
+		for n.folder.Has(name) {
+			name += "-again"
+		}
+		if err := os.Rename(filepath.Join(string(n.folder), archive), filepath.Join(string(n.folder), name)); err != nil {
+			return nil, err
 		}
 	}
-	return nil
+	return kept, nil
 }
 
 // archivesEach is how many archives of each node a recovery can take.
 func (t *clusterFolder) archivesEach() int { return node.MaxArchives / len(t.nodes) }
 
 // collect copies a node's shares, wrapped roots and newest archives into its folder. It replaces no copy: that may be the only good one.
-func (t *clusterFolder) collect(ctx context.Context, n *folderNode, archives int) (list []door.Entry, err error) {
+func (t *clusterFolder) collect(ctx context.Context, n *folderNode, archives int) ([]door.Entry, error) {
+	disk, err := t.copyDisk(ctx, n, archives)
+	return disk.listed, err
+}
+
+func (t *clusterFolder) copyDisk(ctx context.Context, n *folderNode, archives int) (diskCopy, error) {
+	var list []door.Entry
 	if err := n.call(ctx, door.FilesPath, nil, &list); err != nil {
-		return nil, err
+		return diskCopy{}, err
 	}
 	list, left := lasting(list, nil, archives)
 	if left > 0 && archives > 0 {
 		t.streams.Notice(fmt.Sprintf("node %s has %d older archives, which were not copied", n.config.Slot, left))
 	}
-	if err := setAsideOutdated(n.folder, list); err != nil {
-		return nil, err
+	kept, err := n.setAsideDiffering(list)
+	if err != nil {
+		return diskCopy{}, err
 	}
-	room := int64(maxCollected)
+	remaining := int64(maxCollected)
 	for _, e := range list {
-		if room -= e.Size; e.Size < 0 || e.Size > door.MaxFile || room < 0 {
-			return nil, fmt.Errorf("%s: %s is too large", n.address, e.Name)
+		remaining -= e.Size
+		if e.Size < 0 || e.Size > door.MaxFile || remaining < 0 {
+			return diskCopy{}, fmt.Errorf("%s: %s is too large", n.address, e.Name)
 		}
-		local, err := n.folder.Path(e.Name)
-		if err != nil {
-			return nil, err
-		}
-		switch at, err := os.Stat(local); {
-		case errors.Is(err, fs.ErrNotExist):
-			if err := n.download(ctx, e, n.folder); err != nil {
-				return nil, err
-			}
-			_ = os.Chtimes(local, time.Time{}, e.Modified) // it only orders the archives
-		case err != nil:
-			return nil, err
-		case at.Size() != e.Size:
-			return nil, fmt.Errorf("%s has %d bytes, and %d on the node. Move your copy out of %s, and repeat the command", local, at.Size(), e.Size, t.dir)
+		if err := t.downloadMissing(ctx, n, e); err != nil {
+			return diskCopy{}, err
 		}
 	}
-	return list, nil
+	return diskCopy{listed: list, kept: kept}, nil
+}
+
+func (t *clusterFolder) downloadMissing(ctx context.Context, n *folderNode, e door.Entry) error {
+	local, err := n.folder.Path(e.Name)
+	if err != nil {
+		return err
+	}
+	info, err := os.Stat(local)
+	if err == nil && info.Size() != e.Size {
+		t.streams.Notice(fmt.Sprintf("warning: %s has %d bytes, and %d on the node. Your copy is kept, because the node's disk may be damaged", local, info.Size(), e.Size))
+	}
+	if !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	if err := n.download(ctx, e, n.folder); err != nil {
+		return err
+	}
+	_ = os.Chtimes(local, time.Time{}, e.Modified) // it only orders the archives
+	return nil
 }
 
 func (n *folderNode) download(ctx context.Context, e door.Entry, to door.Folder) error {

@@ -103,7 +103,7 @@ func (o *operatorKeys) create() (err error) {
 	identity, err := age.GenerateHybridIdentity()
 	if err == nil {
 		o.Recipient = identity.Recipient().String()
-		err = files.WriteNew(o.ShareFile, fmt.Appendf(nil, "# public key: %s\n%s\n", o.Recipient, identity))
+		err = files.WriteNew(o.ShareFile, fmt.Appendf(nil, "# public key: %s\n%s%s\n%s\n", o.Recipient, ownerComment, o.PublicKey, identity))
 	}
 	if err != nil {
 		return errors.Join(inUse(o.ShareFile, err), os.Remove(o.File))

@@ -21,9 +21,11 @@ import (
 )
 
 func clusterRecoverCommand(s *cli.Streams) *cobra.Command {
-	cmd := cli.Group("recover", "Recover a cluster that has lost its quorum or was stopped",
+	cmd := cli.Group("recover", "Run the single steps of a recovery",
 		recoverRunCommand(s), recoverReturnCommand(s), recoverInspectCommand(s), recoverApproveCommand(s))
-	cmd.Long = `A running cluster holds its root secrets in its nodes' memory. If it loses its quorum, the operators must recover it. A
+	cmd.Long = `These are the single steps of a recovery, for special cases. 'claviger cluster restore' does all of them.
+
+A running cluster holds its root secrets in its nodes' memory. If it loses its quorum, the operators must recover it. A
 new enclave, started with 'clavigerd --recover', reads the old nodes' archives and opens a new epoch with a new root
 generation. Existing keys do not change.
 
@@ -52,6 +54,8 @@ type recoverFlags struct {
 	admit       []string // a build that no policy names yet
 	bundle      string   // collateral of the operator's own
 	trust       collateral.TrustFlags
+
+	named api.NodePolicy // by the flags, once judge has run; version 0 for --constraint
 }
 
 func (f *recoverFlags) register(flags *pflag.FlagSet) {
@@ -151,6 +155,7 @@ type loaded struct {
 	manifest *api.Manifest
 	id       api.ID
 	view     *recoveryView
+	judge    node.Judge // that has verified it
 }
 
 // recoveryView is a verified report in words.
@@ -187,7 +192,7 @@ func (f *recoverFlags) open(s *cli.Streams, name string) (*loaded, error) {
 	if err := f.checkCluster(name, id); err != nil {
 		return nil, err
 	}
-	l := &loaded{report: &r, manifest: m, id: id}
+	l := &loaded{report: &r, manifest: m, id: id, judge: j}
 	operators := l.operatorsOf(r.Archive(r.Newest))
 	l.view = &recoveryView{ClusterID: id.String(), Name: m.Name, Threshold: signaturesNeeded(operators),
 		Operators: len(operators.Keys), Simulated: m.Root.Simulated, RecoveryReport: &r}
@@ -204,13 +209,20 @@ func (f *recoverFlags) judge(s *cli.Streams, manifest []byte) (j node.Judge, exp
 	if err != nil {
 		return j, nil, err
 	}
-	if j, err = f.judgeUnder(s, t); err == nil && f.policyFile != "" {
-		if len(f.constraints) > 0 {
-			return j, nil, cli.Usagef("give either --node-policy or --constraint")
-		}
-		var saved api.NodePolicy
-		saved, _, err = clusterspec.ReadPolicy(f.policyFile, manifest)
-		j.Constraints = saved.Constraints
+	j, err = f.judgeUnder(s, t)
+	if err != nil {
+		return j, nil, err
+	}
+	switch {
+	case f.policyFile != "" && len(f.constraints) > 0:
+		return j, nil, cli.Usagef("give either --node-policy or --constraint")
+	case f.policyFile != "":
+		f.named, _, err = clusterspec.ReadPolicy(f.policyFile, manifest)
+		j.Constraints = f.named.Constraints
+	case len(f.constraints) > 0:
+		f.named = api.NodePolicy{Constraints: j.Constraints}
+	default:
+		f.named = m.FirstNodePolicy()
 	}
 	return j, func(err error) error { return t.SimulatedRemedy(m, withRemedy(err)) }, err
 }

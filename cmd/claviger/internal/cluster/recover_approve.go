@@ -33,7 +33,14 @@ type recoverApproveFlags struct {
 	acceptEntries            bool // that another history is lost
 	keys, with, journals     []string
 	ended                    []string // enclaves that were signed for and run no more
+	abandonRoot              uint64   // the epoch whose root secret may be given up
+
+	// 'cluster restore' takes these from the operators' folder.
+	folderEpoch   uint64
+	currentPolicy []string // replaces the source's node policy, if that does not allow the recovering build
 }
+
+const abandonRootHelp = "`epoch` whose root secret this recovery gives up, with all data under it; needed if the enclave lacks that root"
 
 func recoverApproveCommand(s *cli.Streams) *cobra.Command {
 	var f recoverApproveFlags
@@ -60,7 +67,10 @@ majority of the operators, and at least the threshold, must sign. Each passes th
 file with --with.
 
 Keep the file KEY.epochs with your key. It records the epoch and enclave that you signed last, and prevents you from
-signing an epoch twice. To sign for a second enclave, either continue from the first one's data or declare it --ended.`,
+signing an epoch twice. To sign for a second enclave, either continue from the first one's data or declare it --ended.
+
+Every recovery makes a root secret. If you have signed for or seen a later epoch than the source's, and the enclave lacks
+that epoch's wrapped roots, the command refuses until you provide them or name the epoch with --abandon-root.`,
 		Example: `  claviger cluster recover approve --report recovery-report.json --cluster-id 4fe6… --source a --destroyed all
   claviger cluster recover approve --report recovery-report.json --cluster-id 4fe6… --source a --destroyed all --statement 9b1c… --key alice.key --out alice.json
   claviger cluster recover approve --report recovery-report.json --cluster-id 4fe6… --source a --destroyed all --statement 9b1c… --key bob.key --with alice.json`,
@@ -77,6 +87,7 @@ signing an epoch twice. To sign for a second enclave, either continue from the f
 	flags.BoolVar(&f.acceptServers, "accept-lost-servers", false, "accept that a --lost server may still be serving clients")
 	flags.BoolVar(&f.acceptEntries, "accept-lost-entries", false, "accept that writes which the source lacks are lost; always give it for backup copies")
 	flags.StringSliceVar(&f.ended, "ended", nil, "`enclave` (16 or more digits) that you approved for an earlier epoch and that no longer runs; required if the source predates that epoch")
+	flags.Uint64Var(&f.abandonRoot, "abandon-root", 0, abandonRootHelp)
 	flags.StringVar(&f.read, "statement", "", "`hash` of the statement that you have read, as printed without --key, 16 or more digits of it; needed to sign")
 	flags.StringArrayVar(&f.keys, "key", nil, "`file` with an operator's secret key")
 	flags.StringArrayVar(&f.with, "with", nil, "`file` with approvals of other operators; may be repeated")
@@ -119,35 +130,51 @@ func (f *recoverApproveFlags) run(s *cli.Streams) error {
 	if err != nil {
 		return err
 	}
-	statement, err := f.statement(l)
+	view, raw, err := f.prepare(s, l)
 	if err != nil {
 		return err
 	}
-	if err := f.checkJournals(s, l, statement); err != nil {
-		return err
-	}
-	view := &statementView{Statement: statement, Needed: signaturesNeeded(l.operatorsOf(l.report.Archive(statement.Source.ServerID)))}
-	if err := f.admitBuild(l, view); err != nil {
-		return err
-	}
-	if err := f.addTerms(l, view); err != nil {
-		return err
-	}
-	raw, err := statement.Marshal()
-	if err != nil {
-		return err
-	}
-	hash := sha256.Sum256(slices.Concat(raw, view.admin))
-	view.SHA256 = hex.EncodeToString(hash[:])
 	if f.read != "" && !strings.HasPrefix(view.SHA256, f.read) {
 		return fmt.Errorf("%s: %w: %s", f.report, errNotRead, view.SHA256)
 	}
-	if len(f.keys)+len(f.with) > 0 {
-		if err := f.sign(s, l, raw, view); err != nil {
-			return err
-		}
+	if len(f.keys)+len(f.with) == 0 {
+		return s.Print(view, view.write)
+	}
+	if err := f.checkMemories(s, l, raw, view.Statement); err != nil {
+		return err
+	}
+	if err := f.checkAbandonedRoot(s, l, view.Statement); err != nil {
+		return err
+	}
+	if err := f.sign(s, l, raw, view); err != nil {
+		return err
 	}
 	return s.Print(view, view.write)
+}
+
+// prepare makes the statement of the flags, and returns it in words and encoded.
+func (f *recoverApproveFlags) prepare(s *cli.Streams, l *loaded) (*statementView, []byte, error) {
+	statement, err := f.statement(l)
+	if err != nil {
+		return nil, nil, err
+	}
+	if err := f.checkJournals(s, l, statement); err != nil {
+		return nil, nil, err
+	}
+	view := &statementView{Statement: statement, Needed: signaturesNeeded(l.operatorsOf(l.report.Archive(statement.Source.ServerID)))}
+	if err := f.admitBuild(l, view); err != nil {
+		return nil, nil, err
+	}
+	if err := f.addTerms(l, view); err != nil {
+		return nil, nil, err
+	}
+	raw, err := statement.Marshal()
+	if err != nil {
+		return nil, nil, err
+	}
+	hash := sha256.Sum256(slices.Concat(raw, view.admin))
+	view.SHA256 = hex.EncodeToString(hash[:])
+	return view, raw, nil
 }
 
 // checkJournals demands --accept-lost-entries if a journal is ahead of the source. A closed archive may still have the missing
@@ -212,14 +239,17 @@ func (f *recoverApproveFlags) admitBuild(l *loaded, view *statementView) error {
 		return nil
 	case a.Admit == 0:
 		return cli.Usagef("--admit: version %d of the node policy already allows the recovering build; leave the flag out", a.NodePolicy)
-	case len(f.admit) == 0:
-		return cli.Usagef("version %d of the node policy does not allow the recovering build, so the new epoch would not open. Recover with an allowed build, or pass this build's constraint with --admit", a.NodePolicy)
+	case len(f.admit) == 0 && f.currentPolicy == nil:
+		return cli.Usagef("version %d of the node policy does not allow the recovering build, so the new epoch would not open. Recover with an allowed build, or pass this build's constraint to 'claviger cluster recover approve' with --admit", a.NodePolicy)
 	}
 	added, err := f.admitted()
 	if err != nil {
 		return err
 	}
 	view.Admits = &api.NodePolicyChange{Parent: a.NodePolicy, Constraints: slices.Concat(a.Constraints, added)}
+	if f.currentPolicy != nil {
+		view.Admits.Constraints = slices.Clone(f.currentPolicy)
+	}
 	slices.Sort(view.Admits.Constraints)
 	view.Admits.Constraints = slices.Compact(view.Admits.Constraints)
 	view.admin, err = api.NewAdmin(l.id, view.Statement.Epoch, a.Admit, view.Admits)
@@ -372,19 +402,38 @@ func (f *recoverApproveFlags) maySign(s *cli.Streams, l *loaded, name string, op
 	if err != nil {
 		return nil, err
 	}
-	memory, err := readMemory(s, name)
+	memory, r, err := f.checkMemory(s, l, name, raw, st)
 	if err != nil {
 		return nil, err
-	}
-	r := rememberedEpoch{ClusterID: l.id, Epoch: st.Epoch, Statement: sha256.Sum256(raw), NodePolicy: st.Source.NodePolicy, Enclave: st.Enclave}
-	if err := memory.allow(r, st.Source.Epoch, f.ended); err != nil {
-		return nil, fmt.Errorf("%s: %w; nothing was signed", name, err)
 	}
 	if err := memory.remember(name, r); err != nil {
 		return nil, err
 	}
 	journal.RecordOperator(s, map[string]ed25519.PrivateKey{name: key}, journal.Entry{Cluster: l.id, Recovery: raw})
 	return key, nil
+}
+
+// checkMemory refuses what a key must not sign. It returns the key's memory, and the entry to add.
+func (f *recoverApproveFlags) checkMemory(s *cli.Streams, l *loaded, key string, raw []byte, st *api.RecoveryStatement) (*epochMemory, rememberedEpoch, error) {
+	r := rememberedEpoch{ClusterID: l.id, Epoch: st.Epoch, Statement: sha256.Sum256(raw), NodePolicy: st.Source.NodePolicy, Enclave: st.Enclave}
+	memory, err := readMemory(s, key)
+	if err != nil {
+		return nil, r, err
+	}
+	if err := memory.allow(r, st.Source.Epoch, f.ended); err != nil {
+		return nil, r, fmt.Errorf("%s: %w; nothing was signed", key, err)
+	}
+	return memory, r, nil
+}
+
+// checkMemories checks all keys before the first one signs.
+func (f *recoverApproveFlags) checkMemories(s *cli.Streams, l *loaded, raw []byte, st *api.RecoveryStatement) error {
+	for _, key := range f.keys {
+		if _, _, err := f.checkMemory(s, l, key, raw, st); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // difference says in what two statements differ, as far as a few words go.

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
+	"slices"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/claviger/internal/snapshot"
@@ -22,27 +23,16 @@ func folderOf(document string) string { return filepath.Join(filepath.Dir(docume
 
 func isFromSnapshot(dir string) bool { return door.Folder(dir).Has(snapshot.Marker) }
 
-// sources returns all folders with copies: those of the nodes, and last the one that outlasts them.
-func (r *recoveryRun) sources() []*folderNode {
-	if !door.Folder(r.dir).Has(clusterspec.CollectedDir) {
-		return r.nodes
-	}
-	collected := &folderNode{folder: door.Folder(filepath.Join(r.dir, clusterspec.CollectedDir))}
-	collected.config.Slot = clusterspec.CollectedDir
-	return append(r.nodes[:len(r.nodes):len(r.nodes)], collected)
-}
-
 // rehearsesArchives reports whether a rehearsal runs as a recovery that ends at its report. That needs a spare machine: on a member, a
 // later command could take it for a real recovery, although it lacks the newest archives.
-func (r *recoveryRun) rehearsesArchives() (found bool) {
-	for _, n := range r.sources() {
-		if n.doorClient != nil && n.address == r.target.address {
-			return false
-		}
-		list, _ := n.folder.List() // upload reports the error
-		found = found || hasArchive(list)
+func (r *recoveryRun) rehearsesArchives() bool {
+	if slices.ContainsFunc(r.nodes, func(n *folderNode) bool { return n.address == r.target.address }) {
+		return false
 	}
-	return found
+	return slices.ContainsFunc(r.sources(nil), func(source copySource) bool {
+		list, _ := source.folder.List() // upload reports the error
+		return source.archives > 0 && hasArchive(list)
+	})
 }
 
 // endRehearsal verifies the report of a rehearsal, and ends its enclave, which has the root secrets.
@@ -71,7 +61,7 @@ func (r *recoveryRun) endRehearsal(ctx context.Context, file *clusterfile.File) 
 			continue
 		}
 		damage := fmt.Errorf("the archive %s is damaged: %s", quoted(a.Path), quoted(a.Problem+a.Torn))
-		if isFromSnapshot(r.dir) { // other copies may be of a node that lost power while it wrote
+		if isFromSnapshot(r.dir) || len(r.snapshotSources) > 0 { // other copies may be of a node that lost power while it wrote
 			return fmt.Errorf("%w\nTake a new snapshot", damage)
 		}
 		r.streams.Notice(damage.Error())
@@ -84,12 +74,18 @@ func (r *recoveryRun) endRehearsal(ctx context.Context, file *clusterfile.File) 
 		"REHEARSED: the shares open the root secrets, and the archives restore epoch %d up to entry %d, with %d key releases.", newest.Epoch, newest.Index, newest.LogSize)})
 }
 
-// nextFlags returns what the operators' next command needs besides its document.
+// nextFlags returns what the operators' next command needs besides its document. It names no node policy of a snapshot, because whoever
+// stores the snapshot chooses that file.
 func (r *recoveryRun) nextFlags(signs bool) (text string) {
-	if len(r.constraints) == 0 && door.Folder(r.dir).Has(clusterspec.PolicyFile) {
-		text = " --node-policy " + remedy.Path(filepath.Join(r.dir, clusterspec.PolicyFile))
+	if !isFromSnapshot(r.dir) {
+		if len(r.constraints) == 0 && door.Folder(r.dir).Has(clusterspec.PolicyFile) {
+			return " --node-policy " + remedy.Path(filepath.Join(r.dir, clusterspec.PolicyFile))
+		}
+		return ""
 	}
-	if !signs || !isFromSnapshot(r.dir) {
+	text = "\n\nAdd --cluster-id and --node-policy from your own cluster folder. Do not take them from " + remedy.Path(r.dir) +
+		": whoever stores the snapshot can change those files."
+	if !signs {
 		return text
 	}
 	text += "\n\nWrites after the snapshot are lost, so 'recover approve' needs: --accept-lost-entries"

@@ -89,6 +89,23 @@ func readMemory(s *cli.Streams, key string) (*epochMemory, error) {
 	return m, nil
 }
 
+// rememberedEpochs returns the last recovery of a cluster that each key has signed.
+func rememberedEpochs(s *cli.Streams, keys []string, cluster api.ID) ([]rememberedEpoch, error) {
+	var list []rememberedEpoch
+	for _, key := range keys {
+		memory, err := readMemory(s, key)
+		if err != nil {
+			return nil, err
+		}
+		for _, r := range memory.Clusters {
+			if r.ClusterID == cluster {
+				list = append(list, r)
+			}
+		}
+	}
+	return list, nil
+}
+
 func readMemoryFile(s *cli.Streams, name string) (*epochMemory, error) {
 	var m epochMemory
 	raw, err := s.ReadFile(name, maxMemoryFile)

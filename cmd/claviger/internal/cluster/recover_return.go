@@ -8,21 +8,21 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
+	"github.com/claviger/claviger/cmd/claviger/internal/journal"
 	"github.com/claviger/claviger/cmd/claviger/internal/snapshot"
 	"github.com/claviger/claviger/cmd/internal/clearshare"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/internal/remedy"
-	"github.com/claviger/claviger/kds"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/node"
 )
 
 type returnFlags struct {
 	recoverFlags
+	ownerFlags
 	request, out string
 	genesis      bool // the policy of the genesis is in force
 	shares, with []string
-	shareKeys    []string
 }
 
 func recoverReturnCommand(s *cli.Streams) *cobra.Command {
@@ -32,10 +32,16 @@ func recoverReturnCommand(s *cli.Streams) *cobra.Command {
 		Long: `Verifies the request of a recovering enclave. Its quote must be genuine, be bound to this request, and satisfy the node
 policy (by default, the genesis policy). Run the command without --share first to review the request.
 
-To return a share, pass --share, --cluster-id and the current node policy: either --constraint, as
-'claviger cluster policy' last showed it, or --genesis-policy if it never changed. This keeps your share from a revoked
-build that the genesis still lists. The share is encrypted to this one enclave, so neither the host nor a later boot can
-read it. It is written to --out together with the shares from --with.
+To return a share, pass --share-key, --cluster-id and the current node policy: --node-policy, or --constraint as
+'claviger cluster policy' last showed it, or --genesis-policy if it never changed. Take both from your own records, and
+never from a snapshot: whoever stores the snapshot could otherwise choose the code that gets your share.
+
+The command compares them with the journal of the operator who owns the share key, and refuses another cluster or a build
+that this operator has revoked. It looks for the journal beside the share key, in the current folder, and beside --key.
+Without such a journal it warns that nothing has confirmed the cluster.
+
+The share is encrypted to this one enclave, so neither the host nor a later boot can read it. It is written to --out
+together with the shares from --with.
 At the threshold, --out defaults to ` + node.RecoverySharesFile + ` next to the request, where the enclave expects it.`,
 		Example: `  claviger cluster recover return --request recovery-request.json
   claviger cluster recover return --request recovery-request.json --cluster-id 4fe6… --genesis-policy --share-key alice-share.key --out alice.json
@@ -48,6 +54,8 @@ At the threshold, --out defaults to ` + node.RecoverySharesFile + ` next to the 
 	flags.BoolVar(&f.genesis, "genesis-policy", false, "confirm that the node policy has not changed since the genesis")
 	flags.StringArrayVar(&f.shares, "share", nil, "`file` with a share of the recovery key; may be repeated")
 	flags.StringArrayVar(&f.shareKeys, "share-key", nil, "`file` with the age key that decrypts your share in memory; without --share, the share is taken from the cluster's folder; may be repeated")
+	flags.StringArrayVar(&f.operatorKeys, "key", nil, "`file` with your operator key, whose journal confirms the cluster; nothing is signed with it")
+	f.registerIgnoreJournal(flags)
 	flags.StringArrayVar(&f.with, "with", nil, "`file` with encrypted shares of others; may be repeated")
 	flags.StringVar(&f.out, "out", "", "`file` to write the encrypted shares to")
 	f.register(flags)
@@ -65,6 +73,7 @@ type requestView struct {
 	Needed     uint64   `json:"shares_needed"`  // as a share says that was sealed; without one, the threshold of the genesis
 	Sealed     int      `json:"shares_sealed"`
 	Out        string   `json:"out,omitempty"`
+	Confirmed  string   `json:"confirmed_by,omitempty"` // the journal entry by which the owner of the share knows this cluster
 
 	certain bool // a share has said Needed: operators who came later may have shares of another threshold
 }
@@ -73,67 +82,127 @@ func (f *returnFlags) run(s *cli.Streams) error {
 	if f.request == "" {
 		return cli.Usagef("--request is missing; it is in data/recovery/%s of the recovering node", node.RecoveryRequestFile)
 	}
-	if len(f.shares) == 0 {
-		for _, key := range f.shareKeys {
-			share, err := snapshot.FindShare(s, folderOf(f.request), key)
-			if err != nil {
-				return err
-			}
-			f.shares = append(f.shares, share)
-		}
-	}
-	named := len(f.constraints) > 0 || f.policyFile != ""
-	if len(f.shares) > 0 && f.clusterID == "" {
-		return cli.Usagef("--share requires --cluster-id: review the request without --share first, then specify the cluster that your share belongs to")
-	}
-	if f.genesis && named {
-		return cli.Usagef("--genesis-policy and --constraint contradict each other: use only one")
-	}
-	if len(f.shares) > 0 && !f.genesis && !named {
-		return cli.Usagef("--share requires the current node policy, so that a revoked build cannot obtain your share. Pass each constraint with --constraint, " +
-			"as 'claviger cluster policy' last showed them, or use --node-policy, or --genesis-policy if it never changed")
-	}
-	if err := files.Keeps(f.out, slices.Concat(f.shares, f.shareKeys)); err != nil {
+	if err := f.findShares(s, folderOf(f.request)); err != nil {
 		return err
 	}
-	var r node.RecoveryRequest
-	if err := readJSON(s, f.request, &r); err != nil {
+	if err := f.checkFlags(); err != nil {
 		return err
 	}
-	j, explain, err := f.judge(s, r.Manifest)
+	r, view, err := f.verifyRequest(s)
 	if err != nil {
 		return err
 	}
-	m, err := r.Verify(j)
-	if err != nil {
-		return fmt.Errorf("%s: no share was returned: %w", f.request, explain(err))
+	if len(f.shares) > 0 && view.Confirmed == "" && !f.ignoreJournal {
+		s.Notice(unconfirmedWarning)
 	}
-	id, err := r.ClusterID()
-	if err != nil {
-		return err
-	}
-	if err := f.checkCluster(f.request, id); err != nil {
-		return err
-	}
-	policy := j.Constraints
-	if policy == nil {
-		policy = m.NodePolicy
-	}
-	view := &requestView{ClusterID: id.String(), Name: m.Name, NodePolicy: policy, Genesis: !named, Enclave: r.Enclave, Simulated: m.Root.Simulated, Needed: m.Operators.Threshold}
 	if len(f.shares)+len(f.with) > 0 {
-		if err := f.seal(s, &r, view); err != nil {
+		if err := f.seal(s, r, view); err != nil {
 			return err
 		}
 	}
 	return s.Print(view, view.write)
 }
 
-// seal seals shares to the enclave and writes them with those of others.
-func (f *returnFlags) seal(s *cli.Streams, r *node.RecoveryRequest, view *requestView) error {
+// findShares sets the share of each share key from these folders, unless --share has named shares.
+func (f *returnFlags) findShares(s *cli.Streams, dirs ...string) error {
+	if len(f.shares) > 0 {
+		return nil
+	}
+	for _, key := range f.shareKeys {
+		share, err := snapshot.FindShare(s, key, dirs...)
+		if err != nil {
+			return err
+		}
+		f.shares = append(f.shares, share)
+	}
+	return nil
+}
+
+func (f *returnFlags) namesPolicy() bool { return len(f.constraints) > 0 || f.policyFile != "" }
+
+func (f *returnFlags) checkFlags() error {
+	if len(f.shares) > 0 && f.clusterID == "" {
+		return cli.Usagef("--share requires --cluster-id: specify the cluster that your share belongs to, from your own cluster.json and not from a snapshot")
+	}
+	if f.genesis && f.namesPolicy() {
+		return cli.Usagef("--genesis-policy and --constraint contradict each other: use only one")
+	}
+	if len(f.shares) > 0 && !f.genesis && !f.namesPolicy() {
+		return cli.Usagef("--share requires the current node policy, so that a revoked build cannot obtain your share. Pass each constraint with --constraint, " +
+			"as 'claviger cluster policy' last showed them, or use --node-policy with the file of your own cluster folder, or --genesis-policy if it never changed")
+	}
+	return files.Keeps(f.out, slices.Concat(f.shares, f.shareKeys, f.operatorKeys, journal.Paths(f.operatorKeys...)))
+}
+
+// verifyRequest checks the enclave's request against the flags, and then against the journals of the shares' owners.
+func (f *returnFlags) verifyRequest(s *cli.Streams) (*node.RecoveryRequest, *requestView, error) {
+	var r node.RecoveryRequest
+	if err := readJSON(s, f.request, &r); err != nil {
+		return nil, nil, err
+	}
+	j, explain, err := f.judge(s, r.Manifest)
+	if err != nil {
+		return nil, nil, err
+	}
+	m, err := r.Verify(j)
+	if err != nil {
+		return nil, nil, fmt.Errorf("%s: no share was returned: %w", f.request, explain(err))
+	}
+	id, err := r.ClusterID()
+	if err != nil {
+		return nil, nil, err
+	}
+	if err := f.checkCluster(f.request, id); err != nil {
+		return nil, nil, err
+	}
+	confirmedBy, err := f.confirm(s, &r, j, f.named)
+	if err != nil {
+		return nil, nil, fmt.Errorf("no share was returned: %w", err)
+	}
+	return &r, &requestView{ClusterID: id.String(), Name: m.Name, NodePolicy: f.named.Constraints, Genesis: !f.namesPolicy(), Enclave: r.Enclave,
+		Simulated: m.Root.Simulated, Needed: m.Operators.Threshold, Confirmed: confirmedBy}, nil
+}
+
+// returnedShare is a share that is encrypted for one enclave, with what its owner knows of it.
+type returnedShare struct {
+	Enclave     api.ID `json:"enclave"`
+	RecoveryKey api.ID `json:"recovery_key_sha256"`
+	Index       uint64 `json:"index"`
+	Threshold   uint64 `json:"threshold"`
+	node.SealedShare
+}
+
+// encryptShares encrypts the shares for the enclave of a verified request.
+func (f *returnFlags) encryptShares(s *cli.Streams, r *node.RecoveryRequest) ([]returnedShare, error) {
 	info, err := r.ShareInfo()
 	if err != nil {
-		return err
+		return nil, err
 	}
+	var list []returnedShare
+	for _, name := range f.shares {
+		raw, err := snapshot.ReadShare(s, name, f.shareKeys)
+		if err != nil {
+			return nil, err
+		}
+		share, err := clearshare.Parse(raw)
+		clear(raw)
+		if err != nil {
+			return nil, fmt.Errorf("%s: %w", name, err)
+		}
+		if len(list) > 0 && share.Key != list[0].RecoveryKey {
+			return nil, cli.Usagef("%s and %s belong to different recovery keys: use shares that were issued together", name, f.shares[0])
+		}
+		sealed, err := share.Seal(r.HPKEKey, info)
+		if err != nil {
+			return nil, fmt.Errorf("%s: %w", name, err)
+		}
+		list = append(list, returnedShare{r.Enclave, share.Key, share.Index, share.Threshold, node.SealedShare{Sealed: sealed}})
+	}
+	return list, nil
+}
+
+// seal seals shares to the enclave and writes them with those of others.
+func (f *returnFlags) seal(s *cli.Streams, r *node.RecoveryRequest, view *requestView) error {
 	var list []node.SealedShare
 	for _, name := range f.with {
 		var more []node.SealedShare
@@ -142,27 +211,14 @@ func (f *returnFlags) seal(s *cli.Streams, r *node.RecoveryRequest, view *reques
 		}
 		list = append(list, more...)
 	}
-	var first kds.Share
-	for i, name := range f.shares {
-		raw, err := snapshot.ReadShare(s, name, f.shareKeys)
-		if err != nil {
-			return err
-		}
-		share, err := clearshare.Parse(raw)
-		clear(raw)
-		if err != nil {
-			return fmt.Errorf("%s: %w", name, err)
-		}
-		if i == 0 {
-			first, view.Needed, view.certain = share, share.Threshold, true
-		} else if share.Key != first.Key {
-			return cli.Usagef("%s and %s belong to different recovery keys: use shares that were issued together", name, f.shares[0])
-		}
-		sealed, err := share.Seal(r.HPKEKey, info)
-		if err != nil {
-			return fmt.Errorf("%s: %w", name, err)
-		}
-		list = append(list, node.SealedShare{Sealed: sealed})
+	own, err := f.encryptShares(s, r)
+	if err != nil {
+		return err
+	}
+	for _, share := range own {
+		list = append(list, share.SealedShare)
+		view.Needed = share.Threshold
+		view.certain = true
 	}
 	view.Sealed = len(list)
 	out := answer{document: f.request, awaited: node.RecoverySharesFile, out: f.out, got: len(list), unit: "shares", next: "holder"}
@@ -179,6 +235,9 @@ func (v *requestView) write(w io.Writer) {
 		table.Add("root of trust", "SIMULATED: such a cluster protects nothing")
 	}
 	table.Add("cluster", "%q, id %s", v.Name, v.ClusterID)
+	if v.Confirmed != "" {
+		table.Add("confirmed by", "%s", v.Confirmed)
+	}
 	which := "this node policy, which you have named:"
 	if v.Genesis {
 		which = "the node policy of the GENESIS; if it has changed since, specify the current one with --constraint:"
@@ -195,7 +254,8 @@ func (v *requestView) write(w io.Writer) {
 	fmt.Fprintln(w)
 	switch {
 	case v.Out == "":
-		fmt.Fprintln(w, "No share was returned, so nothing has changed. If this is your cluster and you want to recover it, repeat the command with --share-key (or --share), --cluster-id "+v.ClusterID+" and the current node policy.")
+		fmt.Fprintln(w, "No share was returned, so nothing has changed. If this is your cluster and you want to recover it, repeat the command with --share-key (or --share), --cluster-id and the current node policy.\n"+
+			"Take those two from your own cluster folder, and not from this request or from a snapshot.")
 	case !v.certain:
 		fmt.Fprintf(w, "Wrote %s to %s. The enclave waits for %s next to its request, and reports if it needs more.\n", cli.Count(v.Sealed, "encrypted share"), v.Out, node.RecoverySharesFile)
 	case uint64(v.Sealed) < v.Needed:

@@ -3,14 +3,13 @@ package cluster
 import (
 	"bytes"
 	"context"
-	"crypto/sha256"
 	"errors"
 	"fmt"
+	"io/fs"
 	"maps"
-	"path"
+	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 
 	"github.com/spf13/cobra"
 	"go.yaml.in/yaml/v3"
@@ -37,13 +36,17 @@ type recoveryRun struct {
 
 	target    *folderNode
 	documents door.Folder // what people read and answer
+
+	snapshotSources []copySource // of a snapshot that is restored into the operators' own folder
+	diskArchives    []string     // the archives of the section that begin has read from the nodes' disks
 }
 
 func recoverRunCommand(s *cli.Streams) *cobra.Command {
 	var r recoveryRun
 	cmd := &cobra.Command{
 		Use: "run DIR", Short: "Run a recovery or rehearsal over the network",
-		Long: `Runs a recovery or a rehearsal on a node that is waiting in setup mode. DIR is the cluster folder, with cluster.json.
+		Long: `Runs one step of a recovery or a rehearsal on a node that is waiting in setup mode. DIR is the cluster folder, with
+cluster.json. 'claviger cluster restore' does all steps in one command.
 
 The first run copies the archives and wrapped root secrets from all nodes to DIR/SLOT/data, uploads them to the --on
 node, and starts the enclave. Each run then uploads the operators' response from DIR/recovery, fetches the next document
@@ -51,7 +54,8 @@ and prints the next step. Repeat it until it prints RECOVERED or REHEARSED. To c
 with --again.
 
 --from unpacks a file from 'claviger cluster snapshot' into DIR, which must be new. No node's disk is read, so all
-writes after the snapshot are lost. Use it only if the disks are gone.
+writes after the snapshot are lost. Use it only if the disks are gone. Whoever stores the snapshot can change its
+files, so take --cluster-id and --node-policy for the next steps from your own cluster folder, and never from DIR.
 
 A rehearsal uses only the files in DIR. Run it on a spare machine: on a restarted member, it tests only the shares.`,
 		Example: "  claviger cluster recover run production --on a\n  claviger cluster recover run production --rehearse --on kds-spare.example",
@@ -70,7 +74,7 @@ A rehearsal uses only the files in DIR. Run it on a spare machine: on a restarte
 					return err
 				}
 			}
-			if err := r.open(s, args[0]); err != nil {
+			if err := r.openDescribed(s, args[0]); err != nil {
 				return err
 			}
 			return r.run(cmd.Context())
@@ -88,6 +92,26 @@ A rehearsal uses only the files in DIR. Run it on a spare machine: on a restarte
 	flags.StringArrayVar(&r.receipts, "receipt", nil, "`file` with a receipt that an app has kept; may be repeated")
 	flags.Uint64Var(&r.section.MinNodePolicy, "min-node-policy", 0, "lowest `version` of the node policy to accept")
 	return cmd
+}
+
+// openDescribed opens the folder with the addresses and settings that cluster.yaml has now.
+func (r *recoveryRun) openDescribed(s *cli.Streams, dir string) error {
+	r.documents = door.Folder(filepath.Join(dir, "recovery"))
+	if !door.Folder(dir).Has(clusterspec.File) || isFromSnapshot(dir) {
+		return r.open(s, dir)
+	}
+	spec, err := clusterspec.Load(dir, "")
+	if err != nil {
+		return err
+	}
+	edited, err := spec.WriteNodeConfigs(dir)
+	if err != nil {
+		return err
+	}
+	for _, slot := range edited {
+		s.Notice(fmt.Sprintf("warning: %s was edited by hand, so it is used instead of the settings in %s", filepath.Join(dir, slot, nodeFile), clusterspec.File))
+	}
+	return r.open(s, dir)
 }
 
 func (r *recoveryRun) run(ctx context.Context) error {
@@ -134,7 +158,7 @@ func (r *recoveryRun) run(ctx context.Context) error {
 			return errors.Join(fmt.Errorf("the verified node has not rehearsed cluster %s; repeat this command", file.ClusterID), err)
 		}
 		return r.print(progress{State: "rehearsed", ClusterID: file.ClusterID, text: "REHEARSED: the shares recover the root secrets. NO ARCHIVE WAS READ, and a recovery needs one.\n" +
-			"Take a snapshot, and rehearse with --from on a spare machine."})
+			"Take a snapshot, and rehearse with it on a spare machine: see 'claviger cluster restore --help'."})
 	case s.State == door.Holding && !s.Unfinished && !r.rehearse:
 		return r.finish(ctx, file)
 	case s.State == wanted:
@@ -145,7 +169,6 @@ func (r *recoveryRun) run(ctx context.Context) error {
 
 // choose finds the node of --on. A spare machine has no peers to ask, so it never joins.
 func (r *recoveryRun) choose() (err error) {
-	r.documents = door.Folder(filepath.Join(r.dir, "recovery"))
 	for _, slot := range slices.Concat(r.survivors, r.without) {
 		if _, err := r.node(slot); err != nil {
 			return err
@@ -177,114 +200,109 @@ func (r *recoveryRun) begin(ctx context.Context, start door.State) error {
 	if err := r.order(ctx, r.target, door.Waiting, nil); err != nil {
 		return err
 	}
-	listed := map[*folderNode][]door.Entry{}
+	disks, err := r.copyDisks(ctx)
+	if err != nil {
+		return err
+	}
+	if err := r.uploadAll(ctx, disks, start); err != nil {
+		return err
+	}
+	if !r.rehearse && len(r.survivors) == 0 && len(r.diskArchives) == 0 {
+		r.streams.Notice("this recovery reads no archive from a node, only the copies in " + r.dir + ". Later writes are lost: sign with --accept-lost-entries")
+	}
+	section, err := r.saveSection()
+	if err != nil {
+		return err
+	}
+	return r.order(ctx, r.target, start, section)
+}
+
+// copyDisks copies the files of all nodes that wait, and names the survivors in the recovery section.
+func (r *recoveryRun) copyDisks(ctx context.Context) (map[*folderNode]diskCopy, error) {
+	disks := map[*folderNode]diskCopy{}
 	for _, n := range r.nodes {
-		var err error
-		switch slot := n.config.Slot; {
-		case r.rehearse || isFromSnapshot(r.dir) && !slices.Contains(r.survivors, slot) || slices.Contains(r.without, slot):
-		case slices.Contains(r.survivors, slot):
+		slot := n.config.Slot
+		if slices.Contains(r.survivors, slot) {
 			r.section.Survivors = append(r.section.Survivors, n.config.Advertise.Peer)
-		case n == r.target:
-			listed[n], err = r.collect(ctx, n, r.archivesEach())
-		default:
-			// Any build may hand over its archives, because the enclave authenticates them.
-			if _, err = r.examine(ctx, r.streams, n.doorClient, false, nil); err == nil {
-				listed[n], err = r.collect(ctx, n, r.archivesEach())
-			}
+			continue
 		}
+		if r.rehearse || isFromSnapshot(r.dir) || slices.Contains(r.without, slot) {
+			continue
+		}
+		disk, err := r.copyAnyDisk(ctx, n)
 		if err != nil {
-			return fmt.Errorf("node %s: %w\nIf it still runs, leave it running, and add --survivor %[1]s. If its disk is gone, add --without %[1]s", n.config.Slot, err)
+			return nil, fmt.Errorf("node %s: %w\nIf it still runs, leave it running, and add --survivor %[1]s. If its disk is gone, add --without %[1]s", slot, err)
+		}
+		disks[n] = disk
+	}
+	return disks, nil
+}
+
+// copyAnyDisk accepts every build, because the enclave authenticates the archives.
+func (r *recoveryRun) copyAnyDisk(ctx context.Context, n *folderNode) (diskCopy, error) {
+	if n == r.target {
+		return r.copyDisk(ctx, n, r.archivesEach())
+	}
+	view, err := r.examine(ctx, r.streams, n.doorClient, false, nil)
+	if err != nil {
+		return diskCopy{}, err
+	}
+	if !view.Status.Yours { // a new machine lists its files only after an order has claimed it
+		if err := r.order(ctx, n, door.Waiting, nil); err != nil {
+			return diskCopy{}, err
 		}
 	}
+	return r.copyDisk(ctx, n, r.archivesEach())
+}
+
+func (r *recoveryRun) uploadAll(ctx context.Context, disks map[*folderNode]diskCopy, start door.State) error {
 	// The target may have tried to join meanwhile, and a healthy cluster would admit it.
 	if err := errors.Join(r.order(ctx, r.target, door.Waiting, nil), r.uploadReceipts(ctx)); err != nil {
 		return err
 	}
-	for _, n := range r.sources() {
-		if err := r.upload(ctx, n, listed[n], start); err != nil {
+	for _, source := range r.sources(disks) {
+		if err := r.upload(ctx, source, start); err != nil {
 			return err
 		}
 	}
-	if !r.rehearse && len(r.survivors) == 0 && !slices.ContainsFunc(r.nodes, func(n *folderNode) bool { return hasArchive(listed[n]) }) {
-		r.streams.Notice("this recovery reads no archive from a node, only the copies in " + r.dir + ". Later writes are lost: sign with --accept-lost-entries")
+	if r.rehearse {
+		return nil
 	}
-	if len(r.survivors) > 0 && !r.withShares {
-		r.section.Wrapped = nil
-	}
-	for _, name := range []string{node.RecoveryRequestFile, node.RecoverySharesFile, node.RecoveryReportFile, node.RecoveryApprovalsFile} {
-		if err := r.documents.Remove(name); err != nil { // they are for another enclave
+	for _, n := range r.nodes {
+		if err := r.uploadSetAside(ctx, n); err != nil {
 			return err
-		}
-	}
-	more, err := yaml.Marshal(map[string]any{"recovery": r.section})
-	if err != nil {
-		return err
-	}
-	more = append([]byte("\n"), more...)
-	if !r.rehearse { // 'cluster apply' must not take this section for a changed setting
-		if err := clusterspec.Write(r.dir, clusterspec.RecoverySectionFile, more); err != nil {
-			return err
-		}
-	}
-	return r.order(ctx, r.target, start, more)
-}
-
-// upload brings the copies of a node's files to the target, and names them in the recovery section. The target reads its own archives in place.
-func (r *recoveryRun) upload(ctx context.Context, n *folderNode, own []door.Entry, start door.State) error {
-	list, err := n.folder.List()
-	if err != nil {
-		return err
-	}
-	list = slices.DeleteFunc(list, func(e door.Entry) bool { // a node's folder has the longer copy
-		return n.doorClient == nil && slices.ContainsFunc(r.section.Archives, func(a string) bool { return path.Base(a) == path.Base(archiveOf(e.Name)) })
-	})
-	archives := min(r.archivesEach(), node.MaxArchives-len(r.section.Archives))
-	if start == door.Rehearsing {
-		archives = 0
-	}
-	list, _ = lasting(list, own, archives)
-	for _, e := range list {
-		name := path.Join(door.CopiesDir, n.config.Slot, strings.TrimPrefix(e.Name, door.DataDir))
-		if !door.Writable.MatchString(name) {
-			continue // shares
-		}
-		if n == r.target && archiveOf(e.Name) != "" && slices.ContainsFunc(own, func(o door.Entry) bool { return archiveOf(o.Name) == archiveOf(e.Name) }) {
-			name = e.Name
-		} else if err := r.uploadFile(ctx, n.folder, e, name); err != nil {
-			return err
-		}
-		switch archive := archiveOf(name); {
-		case strings.HasSuffix(name, ".wrapped"):
-			r.section.Wrapped = append(r.section.Wrapped, name)
-		case archive == "":
-			r.section.Finals = append(r.section.Finals, name)
-		case !slices.Contains(r.section.Archives, archive):
-			r.section.Archives = append(r.section.Archives, archive)
 		}
 	}
 	return nil
 }
 
-func (r *recoveryRun) uploadFile(ctx context.Context, from door.Folder, e door.Entry, name string) error {
-	file, err := from.Open(e.Name)
-	if err != nil {
-		return err
+// saveSection removes the documents of an earlier enclave, and returns what to append to the target's configuration.
+func (r *recoveryRun) saveSection() ([]byte, error) {
+	if len(r.survivors) > 0 && !r.withShares {
+		r.section.Wrapped = nil
 	}
-	defer file.Close()
-	return r.target.put(ctx, name, file, e.Size)
+	if err := r.removeDocuments(); err != nil {
+		return nil, err
+	}
+	section, err := yaml.Marshal(map[string]any{"recovery": r.section})
+	if err != nil {
+		return nil, err
+	}
+	section = append([]byte("\n"), section...)
+	if r.rehearse {
+		return section, nil
+	}
+	// 'cluster apply' must not take this section for a changed setting.
+	return section, clusterspec.Write(r.dir, clusterspec.RecoverySectionFile, section)
 }
 
-func (r *recoveryRun) uploadReceipts(ctx context.Context) error {
-	for _, file := range r.receipts {
-		raw, err := r.streams.ReadText(file, door.MaxMessage)
-		if err != nil {
+func (r *recoveryRun) removeDocuments() error {
+	names, _ := fs.Glob(os.DirFS(string(r.documents)), returnedSharePattern)
+	names = append(names, node.RecoveryRequestFile, node.RecoverySharesFile, node.RecoveryReportFile, pendingApprovalsFile, node.RecoveryApprovalsFile)
+	for _, name := range names {
+		if err := r.documents.Remove(name); err != nil {
 			return err
 		}
-		name := fmt.Sprintf("%s/receipts/receipt-%.8x.json", door.CopiesDir, sha256.Sum256(raw))
-		if err := r.target.put(ctx, name, bytes.NewReader(raw), int64(len(raw))); err != nil {
-			return err
-		}
-		r.section.Receipts = append(r.section.Receipts, name)
 	}
 	return nil
 }
@@ -300,7 +318,7 @@ func (r *recoveryRun) bringAnswer(ctx context.Context, name string) error {
 	if !r.documents.Has(name) {
 		return nil
 	}
-	local := filepath.Join(string(r.documents), name)
+	local := r.documentPath(name)
 	raw, err := r.streams.ReadText(local, node.MaxRecoveryFile)
 	if err == nil {
 		err = api.DecodeJSON(raw, node.MaxRecoveryFile, answer) // the enclave would wait for the rest of it without a word
@@ -322,14 +340,10 @@ func (r *recoveryRun) fetchDocument(ctx context.Context, s *door.Status) error {
 	if s.Awaits == node.RecoverySharesFile {
 		state, name, command = "shares", node.RecoveryRequestFile, "return --request"
 	}
-	raw, err := r.target.read(ctx, door.RecoveryDir+name)
-	if err == nil {
-		err = r.documents.Write(name, bytes.NewReader(raw))
-	}
+	local, err := r.download(ctx, name)
 	if err != nil {
 		return err
 	}
-	local := filepath.Join(string(r.documents), name)
 	if s.Problem != "" {
 		return fmt.Errorf("%w\nIt waits for other %s. Its present document is %s", r.target.problem(s), state, local)
 	}
@@ -337,23 +351,41 @@ func (r *recoveryRun) fetchDocument(ctx context.Context, s *door.Status) error {
 		"The enclave waits for %s. Begin with:\n\n  claviger cluster recover %s %s\n\nWhen the response is saved next to that file, repeat this command.", state, command, remedy.Path(local)+r.nextFlags(name == node.RecoveryReportFile))})
 }
 
-// finish collects the roots and the archive of the new epoch, and lets the node serve.
-func (r *recoveryRun) finish(ctx context.Context, file *clusterfile.File) error {
+// download copies a document of the enclave to this machine, and returns its path.
+func (r *recoveryRun) download(ctx context.Context, name string) (string, error) {
+	raw, err := r.target.read(ctx, door.RecoveryDir+name)
+	if err != nil {
+		return "", err
+	}
+	return r.documentPath(name), r.documents.Write(name, bytes.NewReader(raw))
+}
+
+func (r *recoveryRun) documentPath(name string) string {
+	return filepath.Join(string(r.documents), name)
+}
+
+// releaseTarget collects the roots and the archive of the new epoch, and lets the node serve.
+func (r *recoveryRun) releaseTarget(ctx context.Context, file *clusterfile.File) ([]door.Entry, error) {
 	if _, err := r.examine(ctx, r.streams, r.target.doorClient, false, nil); err != nil {
-		return err
+		return nil, err
 	}
 	list, err := r.collect(ctx, r.target, r.archivesEach())
-	if err == nil {
-		newest, _ := lasting(list, nil, 1)
-		err = errors.Join(r.target.keepCollected(r.dir, newest), door.Folder(r.dir).Remove(snapshot.Marker))
-	}
-	if err == nil {
-		err = r.target.release(ctx, file)
-	}
-	if err == nil {
-		err = await(ctx, &connect.Flags{Streams: r.streams, Cluster: r.clusterFile(), Sim: r.sim, Timeout: r.timeout}, 1)
-	}
 	if err != nil {
+		return nil, err
+	}
+	newest, _ := lasting(list, nil, 1)
+	if err := errors.Join(r.target.keepCollected(r.dir, newest), door.Folder(r.dir).Remove(snapshot.Marker)); err != nil {
+		return nil, err
+	}
+	return list, r.target.release(ctx, file)
+}
+
+func (r *recoveryRun) finish(ctx context.Context, file *clusterfile.File) error {
+	list, err := r.releaseTarget(ctx, file)
+	if err != nil {
+		return err
+	}
+	if err := await(ctx, &connect.Flags{Streams: r.streams, Cluster: r.clusterFile(), Sim: r.sim, Timeout: r.timeout}, 1); err != nil {
 		return err
 	}
 	return r.print(progress{State: "recovered", ClusterID: file.ClusterID, Files: r.target.keyFiles(list),

@@ -30,7 +30,7 @@ func ReadPolicy(name string, manifest []byte) (policy api.NodePolicy, epoch uint
 	}
 	var saved SavedPolicy
 	if raw, err = textfile.Text(raw); err != nil || json.Unmarshal(raw, &saved) != nil || !bytes.Equal(saved.Manifest, manifest) {
-		return policy, 0, fmt.Errorf("%s is damaged, or belongs to another cluster. Remove it, or take it from a snapshot", name)
+		return policy, 0, fmt.Errorf("%s is damaged, or belongs to another cluster. Get it from another operator's cluster folder, and never from a snapshot", name)
 	}
 	m, err := api.ParseManifest(manifest)
 	if err == nil {

@@ -33,6 +33,7 @@ const (
 	PolicyFile   = "node-policy.json"
 	SetupKeyFile = "setup.key"
 	CollectedDir = "collected" // shares, wrapped roots and the first archive, which must outlast the node that made them
+	SnapshotsDir = "snapshots"
 
 	RecoverySectionFile = "recovery/section.yaml" // what the last recovery appended to its node's configuration
 )
@@ -152,7 +153,7 @@ func (s *Spec) Marshal() []byte {
 // Slots returns the names of the key nodes, sorted. The first one bootstraps the cluster.
 func (s *Spec) Slots() []string { return slices.Sorted(maps.Keys(s.Nodes)) }
 
-var reservedNames = []string{CollectedDir, door.CollateralDir, "pending", "prometheus", "receipts", "recovery", "snapshots"}
+var reservedNames = []string{CollectedDir, door.CollateralDir, "pending", "prometheus", "receipts", "recovery", SnapshotsDir}
 
 func (s *Spec) checkMachines() error {
 	if len(s.Nodes) < 1 || len(s.Nodes) > maxNodes {

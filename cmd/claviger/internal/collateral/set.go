@@ -119,6 +119,9 @@ type Trust struct {
 // TrustFlags choose the root of trust.
 type TrustFlags struct{ root, sim, at string }
 
+// TrustOfWorld returns the flags of a command that has its own --sim.
+func TrustOfWorld(file string) TrustFlags { return TrustFlags{sim: file} }
+
 func (f *TrustFlags) Register(flags *pflag.FlagSet) {
 	flags.StringVar(&f.root, "root", "", "PEM `file` with a root of trust to use instead of Intel's; its evidence counts as SIMULATED")
 	flags.StringVar(&f.at, "at", "", "verify as of this `time`, RFC 3339; default now")

@@ -1,4 +1,5 @@
 // Package journal records what a key has signed, so that 'claviger repair' can repeat the statements that a recovery has lost.
+// An operator's journal also tells a recovery which cluster and which builds may get that operator's share.
 //
 // # Format
 //
@@ -10,6 +11,9 @@
 // version. Lines are independent and may repeat, so journals can be concatenated. A command appends one line before a signature
 // leaves the process, and another when it learns the outcome. It also saves the statements of the policy's history that the
 // journal lacks.
+//
+// The file of 'claviger repair --out' is a journal too. One of its entries has no statement: its Says lists the approvers whose
+// journals were read.
 //
 // # Trust
 //

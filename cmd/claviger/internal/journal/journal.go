@@ -25,9 +25,10 @@ const (
 
 	formatVersion = 1
 	maxFile       = 128 << 20 // bytes; an entry usually takes 1 to 2 KiB
+	maxDamage     = 1000      // lines; a file with more is not a journal, and each line would cost an error
 )
 
-// Entry has one of Statement, Secret, Operator, Recovery and Skip.
+// Entry has at most one of Statement, Secret, Operator, Recovery and Skip. The entry of a bootstrap has none.
 type Entry struct {
 	Cluster api.ID    `json:"cluster"`
 	Time    time.Time `json:"time,omitzero"`
@@ -156,10 +157,15 @@ func Read(s *cli.Streams, path string) (entries []Entry, damage []error, err err
 	number := 0
 	for text := range bytes.Lines(raw) {
 		number++
+		if len(bytes.TrimSpace(text)) == 0 {
+			continue
+		}
+		if len(damage) == maxDamage {
+			return nil, nil, fmt.Errorf("%s is not a journal: more than %d of its lines are not valid entries; check the file's name", path, maxDamage)
+		}
 		var l line
 		e := Entry{Origin: fmt.Sprintf("%s, line %d", path, number)}
 		switch {
-		case len(bytes.TrimSpace(text)) == 0:
 		case json.Unmarshal(text, &l) != nil || l.Version == 0:
 			damage = append(damage, fmt.Errorf("%s is truncated, or is not a valid journal entry", e.Origin))
 		case l.Version != formatVersion:

@@ -48,3 +48,11 @@ func TestEveryWayToAKeyHasOneJournal(t *testing.T) {
 		t.Errorf("got %q", got)
 	}
 }
+
+func TestFileOfOtherLinesIsRefusedEarly(t *testing.T) {
+	t.Chdir(t.TempDir())
+	clitest.Write(t, "x.journal", strings.Repeat("x\n", 1<<20))
+	if _, damage, err := Read(&cli.Streams{}, "x.journal"); err == nil || len(damage) > 0 {
+		t.Errorf("%d damaged lines, error %v", len(damage), err)
+	}
+}

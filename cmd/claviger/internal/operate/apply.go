@@ -43,6 +43,8 @@ var errSignatures = errors.New("more signatures are needed")
 // whose old image had no management API.
 const maxRounds = 4
 
+const defaultHookTimeout = 30 * time.Minute
+
 func applyCommand(s *cli.Streams) *cobra.Command {
 	var a applier
 	cmd := &cobra.Command{
@@ -82,7 +84,7 @@ For a folder of an earlier software release, the first run writes cluster.yaml.`
 	flags.BoolVar(&a.yes, "yes", false, "apply the plan and sign its statements without asking")
 	flags.BoolVar(&a.newJoinKey, "new-join-key", false, "replace the join key")
 	flags.BoolVar(&a.TakeOver, "take-over", false, "take over a machine that has no data and was configured with another management key")
-	flags.DurationVar(&a.hookTimeout, "hook-timeout", 30*time.Minute, "interrupt a hook after this long")
+	flags.DurationVar(&a.hookTimeout, "hook-timeout", defaultHookTimeout, "interrupt a hook after this long")
 	return cmd
 }
 
@@ -180,7 +182,7 @@ func (a *applier) finish(ctx context.Context, p *plan, problems error) error {
 		return err
 	}
 	if name := automaticSnapshot(p.view); !a.has(name) {
-		switch _, err := a.takeSnapshot(ctx, a.path(name)); {
+		switch taken, err := a.takeSnapshot(ctx, a.path(name)); {
 		case errors.Is(err, errNoRoots):
 			a.Streams.Notice(err.Error())
 		case err != nil && problems != nil:
@@ -189,7 +191,7 @@ func (a *applier) finish(ctx context.Context, p *plan, problems error) error {
 			return err
 		default:
 			a.result.Snapshot = a.path(name)
-			a.say("Wrote the snapshot %s. Keep a copy elsewhere.", a.result.Snapshot)
+			a.say("Wrote the snapshot %s. Keep a copy elsewhere.\nSHA-256 %s", a.result.Snapshot, taken.SHA256)
 		}
 	}
 	if problems != nil {
@@ -213,7 +215,7 @@ func (a *applier) bootstrap(ctx context.Context) error {
 	nodes, err := a.inspectAll(ctx, a.spec.KeyNodes(), door.Admin)
 	for _, m := range nodes {
 		if m.serves() {
-			m.problem = fmt.Errorf("it already serves a cluster. Get %s from the operator who has bootstrapped it, or from a snapshot", door.ClusterFile)
+			m.problem = fmt.Errorf("it already serves a cluster. Get %s from the operator who has bootstrapped it", door.ClusterFile)
 		} else if m.problem == nil {
 			m.problem = m.runs(genesis.NodePolicy)
 		}

@@ -199,7 +199,8 @@ func (d *desired) changesOf(m *machine, joinKey api.ID) (now door.Stage, atResta
 	recovery, _ := door.Folder(d.Dir).Read(clusterspec.RecoverySectionFile)
 	for _, name := range []string{door.ConfigFile, door.PCCSCAFile, door.StoreCAFile} {
 		content, started := now.Files[name], m.Status.Started[name]
-		if m.serves() && content != nil && started != sha256.Sum256(content) && started != sha256.Sum256(slices.Concat(content, recovery)) {
+		isRunning := started == sha256.Sum256(content) || started == sha256.Sum256(slices.Concat(content, recovery))
+		if m.serves() && content != nil && !isRunning && !clusterspec.DiffersOnlyInMinEpoch(d.Dir, started, content) {
 			atRestart[name] = content
 		}
 	}

@@ -26,7 +26,7 @@ import (
 // Command returns 'claviger cluster', with the commands of this package added.
 func Command(s *cli.Streams) *cobra.Command {
 	group := cluster.Command(s)
-	group.AddCommand(applyCommand(s), snapshotCommand(s), logsCommand(s))
+	group.AddCommand(applyCommand(s), cluster.RestoreCommand(s, applyAfterRestore), snapshotCommand(s), logsCommand(s))
 	return group
 }
 

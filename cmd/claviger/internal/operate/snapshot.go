@@ -50,7 +50,9 @@ The new FILE also gets cluster.yaml, cluster.json, the node policy and the encry
 The nodes keep serving. A management key with the role backup is enough.
 
 Without good copies from a quorum, the command writes nothing. If it finds a damaged disk, it writes the copies of the other nodes.
-The exit code is 1 in both cases. 'claviger cluster recover run --from' restores a snapshot, or rehearses that.`,
+The exit code is 1 in both cases.
+
+The command records the snapshot's SHA-256 in DIR, where 'claviger cluster restore' checks it. Commit or share that change.`,
 		Example: "  claviger cluster snapshot production monday.zip",
 		Args:    cobra.ExactArgs(2),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -75,7 +77,7 @@ The exit code is 1 in both cases. 'claviger cluster recover run --from' restores
 
 // automaticSnapshot names the snapshot of apply. The signed node policy includes the changes of operators.
 func automaticSnapshot(view *cluster.View) string {
-	return fmt.Sprintf("snapshots/epoch-%d-policy-%d-%.4x.zip", view.Epoch, view.NodePolicy, sha256.Sum256(slices.Concat(view.ClusterID[:], view.PolicySigned)))
+	return fmt.Sprintf(clusterspec.SnapshotsDir+"/epoch-%d-policy-%d-%.4x.zip", view.Epoch, view.NodePolicy, sha256.Sum256(slices.Concat(view.ClusterID[:], view.PolicySigned)))
 }
 
 // takeSnapshot returns a result if it has written the file, and then an error only for a damaged disk.
@@ -108,6 +110,9 @@ func (s *site) takeSnapshot(ctx context.Context, name string) (*snapshotResult, 
 	}
 	if r.SHA256, err = snapshot.Pack(draft, name); err != nil {
 		return nil, err
+	}
+	if err := snapshot.AddRecord(s.Dir, snapshot.Record{SHA256: r.SHA256, Taken: time.Now()}); err != nil {
+		s.Streams.Notice(fmt.Sprintf("the snapshot was not recorded in %s, so a restore will need --sha256 %s: %v", s.Dir, r.SHA256, err))
 	}
 	if problems == nil || errors.Is(problems, errDisk) {
 		return r, problems
@@ -162,12 +167,13 @@ func copyFiles(ctx context.Context, remote cluster.Remote, to door.Folder) error
 	return nil
 }
 
-// addFolder adds the public files of the operators' folder to a draft. New shares also go the other way, for the operators to pick up.
+// addFolder adds the public files of the operators' folder to a draft. New shares also go the other way, for the operators to pick up,
+// and so do the wrapped root secrets that these shares open.
 func (s *site) addFolder(draft string, view *cluster.View) error {
 	if err := copyShares(s.Dir, draft); err != nil {
 		return err
 	}
-	if err := errors.Join(copyShares(draft, s.Dir), clusterspec.SavePolicy(s.Dir, &view.Cluster)); err != nil {
+	if err := errors.Join(copyShares(draft, s.Dir), copyWrappedRoots(draft, s.Dir), clusterspec.SavePolicy(s.Dir, &view.Cluster)); err != nil {
 		s.Streams.Notice(fmt.Sprintf("%s was not updated: %v", s.Dir, err)) // a backup job may have it read-only
 	}
 	if len(snapshot.ShareFiles(draft)) == 0 {
@@ -192,8 +198,16 @@ func (s *site) addFolder(draft string, view *cluster.View) error {
 }
 
 // copyShares gathers the encrypted shares of one folder in another, and replaces none.
-func copyShares(from, to string) error {
-	for _, source := range snapshot.ShareFiles(from) {
+func copyShares(from, to string) error { return collectFiles(from, to, snapshot.ShareFiles(from)) }
+
+func copyWrappedRoots(from, to string) error {
+	names, _ := fs.Glob(os.DirFS(from), "*/"+door.DataDir+"/roots-*.wrapped")
+	return collectFiles(from, to, names)
+}
+
+// collectFiles copies files from the nodes' subfolders of one folder to the subfolder CollectedDir of another.
+func collectFiles(from, to string, names []string) error {
+	for _, source := range names {
 		_, rest, _ := strings.Cut(source, "/")
 		name := clusterspec.CollectedDir + "/" + rest
 		if !snapshot.Allows(name) || door.Folder(to).Has(name) {

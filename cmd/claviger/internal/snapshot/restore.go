@@ -1,10 +1,8 @@
 package snapshot
 
 import (
-	"crypto/sha256"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -21,41 +19,43 @@ const Marker = "recovery/snapshot.sha256"
 // originalFile keeps the snapshot's whole description for the operators to review.
 const originalFile = "recovery/snapshot-cluster.yaml"
 
-// Restore makes an operators' folder from a snapshot, as a whole or not at all. If dir was made from this file, it only follows
-// edits of cluster.yaml, such as new addresses.
-// NewKey makes the folder's management key and join key.
+// Restore reads a snapshot, and calls MakeFolder.
 func Restore(s *cli.Streams, name, dir string, newKey func() (public, secret string)) error {
-	file, err := os.Open(name)
+	file, err := Read(s, name, filepath.Dir(filepath.Clean(dir)))
 	if err != nil {
 		return err
 	}
 	defer file.Close()
-	hash := sha256.New()
-	size, err := io.Copy(hash, io.LimitReader(file, MaxSize))
-	if err != nil {
-		return err
-	}
-	sum := fmt.Sprintf("%x", hash.Sum(nil))
-	if marker, _ := door.Folder(dir).Read(Marker); string(marker) == sum {
+	return file.MakeFolder(s, dir, newKey)
+}
+
+// MakeFolder makes an operators' folder from the snapshot, as a whole or not at all. Read must have copied it beside dir. If dir was
+// made from this snapshot, MakeFolder only follows edits of cluster.yaml, such as new addresses.
+// NewKey makes the folder's management key and join key.
+func (f *File) MakeFolder(s *cli.Streams, dir string, newKey func() (public, secret string)) error {
+	if marker, _ := door.Folder(dir).Read(Marker); string(marker) == f.SHA256.String() {
 		return writeNodes(dir)
 	}
-	if entries, err := os.ReadDir(dir); len(entries) > 0 || err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return cli.Usagef("--from unpacks the snapshot into a new folder, but %s is in use. Specify another folder", dir)
-	}
 	dir = filepath.Clean(dir)
-	draft, err := os.MkdirTemp(filepath.Dir(dir), ".restore-")
+	if dir == "." {
+		return cli.Usagef("the snapshot is unpacked into a new folder, which cannot be the current one. Specify another folder")
+	}
+	entries, err := os.ReadDir(dir)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	if len(entries) > 0 {
+		return cli.Usagef("the snapshot is unpacked into a new folder, but %s is in use. Specify another folder, or run 'claviger cluster restore' with your own cluster folder", dir)
+	}
+	draft, err := f.Unpack()
 	if err != nil {
 		return err
 	}
-	defer os.RemoveAll(draft)
-	if err := Unpack(file, size, door.Folder(draft)); err != nil {
-		return fmt.Errorf("%s: %w", name, err)
-	}
-	if err := errors.Join(completeFolder(draft, newKey), clusterspec.Write(draft, Marker, []byte(sum))); err != nil {
+	if err := errors.Join(completeFolder(draft, newKey), clusterspec.Write(draft, Marker, []byte(f.SHA256.String()))); err != nil {
 		return err
 	}
 	s.Notice(fmt.Sprintf("the snapshot has the SHA-256 %s. %s gets a new setup.key and a new join key.\n"+
-		"Its cluster.yaml lacks image, hooks, functions and your other access keys. Check them in %s, and copy them back", sum, dir, filepath.Join(dir, originalFile)))
+		"Its cluster.yaml lacks image, hooks, functions and your other access keys. Check them in %s, and copy them back", f.SHA256, dir, filepath.Join(dir, originalFile)))
 	_ = os.Remove(dir) // it is empty or missing
 	return durable.Rename(draft, dir)
 }

@@ -9,6 +9,7 @@ import (
 	"os"
 	"path"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -27,21 +28,24 @@ func ShareFiles(dir string) []string {
 	return names
 }
 
-// FindShare returns the newest share in an operators' folder that a share key decrypts.
-func FindShare(s *cli.Streams, dir, keyFile string) (found string, err error) {
+// FindShare returns the newest share that a share key decrypts in some operators' folders. Of equal ones it prefers the first folder's.
+func FindShare(s *cli.Streams, keyFile string, dirs ...string) (found string, err error) {
 	if _, err := readIdentities(s, []string{keyFile}); err != nil {
 		return "", err
 	}
 	var newest uint64
-	for _, name := range ShareFiles(dir) {
-		number, _ := strconv.ParseUint(strings.TrimPrefix(path.Base(path.Dir(name)), "shares-"), 10, 64) // 0 for the genesis
-		share, err := ReadShare(s, filepath.Join(dir, name), []string{keyFile})
-		if clear(share); err == nil && number >= newest {
-			found, newest = filepath.Join(dir, name), number
+	for _, dir := range slices.Backward(dirs) {
+		for _, name := range ShareFiles(dir) {
+			number, _ := strconv.ParseUint(strings.TrimPrefix(path.Base(path.Dir(name)), "shares-"), 10, 64) // 0 for the genesis
+			share, err := ReadShare(s, filepath.Join(dir, name), []string{keyFile})
+			clear(share)
+			if err == nil && number >= newest {
+				found, newest = filepath.Join(dir, name), number
+			}
 		}
 	}
 	if found == "" {
-		return "", cli.Usagef("%s decrypts none of the shares in %s; specify your encrypted share with --share", keyFile, dir)
+		return "", cli.Usagef("%s decrypts none of the shares in %s; specify your encrypted share with --share", keyFile, dirs[0])
 	}
 	return found, nil
 }

@@ -2,7 +2,8 @@
 // keys. The last member lists the SHA-256 of all others.
 //
 // The hashes detect damage. They do not stop a forger, who can rewrite the list. The recovering enclave authenticates archives and
-// wrapped roots, and the operators' signatures authenticate the node policy.
+// wrapped roots. Nothing in the file shows that it is current or belongs to the reader's cluster, so the cluster id and the node policy
+// must come from the operators' own records.
 package snapshot
 
 import (

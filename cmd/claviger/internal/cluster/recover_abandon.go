@@ -1,0 +1,109 @@
+package cluster
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/journal"
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/govern"
+	"github.com/claviger/claviger/kds/node"
+)
+
+// checkAbandonedRoot refuses a statement that gives up the root secret of a later epoch, unless --abandon-root names that epoch.
+// Every recovery makes a root, and whatever was created or rotated under a root is lost with it.
+func (f *recoverApproveFlags) checkAbandonedRoot(s *cli.Streams, l *loaded, st *api.RecoveryStatement) error {
+	entries := journal.ReadIntact(s, append(journal.Paths(f.keys...), f.journals...), l.id)
+	last, err := f.lastKnownEpoch(s, l, entries)
+	if err != nil {
+		return err
+	}
+	if last <= st.Source.Epoch || holdsRootOf(l.report, st, last) {
+		return nil
+	}
+	if f.abandonRoot == last {
+		s.Notice(fmt.Sprintf("warning: this recovery abandons the root secret of epoch %d", last))
+		return nil
+	}
+	return cli.Usagef("this recovery would abandon the root secret of epoch %d, and all data that was encrypted under it; nothing was signed.\n"+
+		"%s\n"+
+		"To keep that root, start again with a snapshot of epoch %[1]d, or with its file roots-%[3]d-*.wrapped in collected/data of the cluster folder. The old nodes' disks have it too.\n"+
+		"Only if that epoch was never opened, or every copy of the file is lost, add --abandon-root %[1]d",
+		last, describeDependents(entries, st.Source.Epoch), generationOf(entries, last, st.Generation))
+}
+
+// lastKnownEpoch returns the highest epoch that another enclave has opened, or may have opened with a signer's approval.
+func (f *recoverApproveFlags) lastKnownEpoch(s *cli.Streams, l *loaded, entries []journal.Entry) (uint64, error) {
+	last := f.folderEpoch
+	for _, e := range entries {
+		last = max(last, e.Epoch)
+		if signed, err := api.ParseRecovery(e.Recovery); err == nil && signed.Enclave != l.report.Enclave {
+			last = max(last, signed.Epoch)
+		}
+	}
+	remembered, err := rememberedEpochs(s, f.keys, l.id)
+	if err != nil {
+		return 0, err
+	}
+	for _, r := range remembered {
+		if r.Enclave != l.report.Enclave {
+			last = max(last, r.Epoch)
+		}
+	}
+	return last, nil
+}
+
+// holdsRootOf reports whether the new epoch inherits the root of an epoch that is later than its source. The enclave then has more
+// roots than the source's history, and lists that epoch, at least by the name of its wrapped roots.
+func holdsRootOf(report *node.RecoveryReport, st *api.RecoveryStatement, epoch uint64) bool {
+	source := report.Archive(st.Source.ServerID)
+	if source.Generation <= uint64(len(source.IDs)) {
+		return false
+	}
+	return slices.ContainsFunc(report.Archives, func(a node.ArchiveReport) bool {
+		hasRoot := (a.Problem == "" && a.Generation > 0) || strings.HasSuffix(a.Path, ".wrapped")
+		return a.Epoch >= epoch && hasRoot
+	})
+}
+
+// generationOf returns the generation of an epoch's root, if a journal has the statement that opened it.
+func generationOf(entries []journal.Entry, epoch, otherwise uint64) uint64 {
+	for _, e := range entries {
+		if signed, err := api.ParseRecovery(e.Recovery); err == nil && signed.Epoch == epoch {
+			return signed.Generation
+		}
+	}
+	return otherwise
+}
+
+// describeDependents names the policies that the journals show under a root of an epoch after the source's.
+func describeDependents(entries []journal.Entry, sourceEpoch uint64) string {
+	firstAbandoned := ^uint64(0)
+	names := map[api.ID]string{}
+	for _, e := range entries {
+		if signed, err := api.ParseRecovery(e.Recovery); err == nil && signed.Epoch > sourceEpoch {
+			firstAbandoned = min(firstAbandoned, signed.Generation)
+		}
+		if st, err := govern.Parse([]byte(e.Statement)); err == nil {
+			names[e.Policy] = st.Subject()
+		}
+	}
+	dependents := map[string]bool{}
+	for _, e := range entries {
+		if e.Generation < firstAbandoned || e.Refused {
+			continue
+		}
+		name, isKnown := names[e.Policy]
+		if !isKnown {
+			name = e.Policy.String()
+		}
+		dependents[fmt.Sprintf("%s (root %.16s)", cli.OneLine(name), e.RootID)] = true
+	}
+	if len(dependents) == 0 {
+		return "These journals show no policy under that root, but they cannot show all that depends on it. Add the approvers' journals with --journal."
+	}
+	return "These policies were created or rotated under it: " + strings.Join(slices.Sorted(maps.Keys(dependents)), ", ") + "."
+}

@@ -1,0 +1,177 @@
+package cluster
+
+import (
+	"crypto/ed25519"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/spf13/pflag"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/journal"
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/node"
+)
+
+// ownerFlags name the keys of the operators who run a command. A share names no cluster, and whoever stores a snapshot can rewrite the
+// cluster id and the node policy in it. So these operators' own journals must agree before an enclave gets a share.
+type ownerFlags struct {
+	operatorKeys, shareKeys []string
+	ignoreJournal           bool
+}
+
+const ignoreJournalFlag = "ignore-journal-unsafe"
+
+func (f *ownerFlags) registerIgnoreJournal(flags *pflag.FlagSet) {
+	flags.BoolVar(&f.ignoreJournal, ignoreJournalFlag, false, "continue although your journal contradicts the cluster or its node policy")
+}
+
+// ownerComment is the line of a share key's file that names the public operator key of its owner.
+const ownerComment = "# operator key: "
+
+var ownerLine = regexp.MustCompile(`(?m)^` + ownerComment + `([0-9a-f]{64})\s*$`)
+
+// unconfirmedWarning is shown if no journal of an owner knows the cluster.
+const unconfirmedWarning = "WARNING: nothing has confirmed this cluster and its node policy, because no journal of yours was found.\n" +
+	"Both must come from your own records, and never from a snapshot. If you have a journal, specify the key beside it with --key"
+
+// readJournals returns what each operator has signed.
+func (f *ownerFlags) readJournals(s *cli.Streams) ([]journal.Signer, error) {
+	var signers []journal.Signer
+	for _, name := range f.operatorKeys {
+		key, err := ReadOperator(s, name)
+		if err != nil {
+			return nil, err
+		}
+		signers = append(signers, journal.ReadSigner(s, journal.Paths(name), key.Public().(ed25519.PublicKey)))
+	}
+	for _, name := range f.shareKeys {
+		signers = append(signers, readShareOwner(s, name))
+	}
+	return signers, nil
+}
+
+// readShareOwner returns what the owner of a share key has signed. Only the owner's own files say who that is: the comment in the share
+// key, and its name, which leads from NAME-share.key to NAME.key. A cluster's list of recipients does not, because anybody can bootstrap
+// a cluster with another person's recipient.
+func readShareOwner(s *cli.Streams, shareKey string) journal.Signer {
+	target, err := filepath.EvalSymlinks(shareKey)
+	if err != nil || !isRegularFile(target) {
+		return nil // a pipe cannot be read twice
+	}
+	var keys [][]byte
+	if text, err := s.ReadText(shareKey, maxOutputFile); err == nil {
+		if match := ownerLine.FindSubmatch(text); match != nil {
+			key, _ := hex.DecodeString(string(match[1]))
+			keys = append(keys, key)
+		}
+		clear(text)
+	}
+	paths := journalsIn(".", filepath.Dir(shareKey), filepath.Dir(target))
+	if owner, _, found := strings.Cut(filepath.Base(shareKey), "-share"); found {
+		name := filepath.Join(filepath.Dir(shareKey), owner+".key")
+		if key, err := ReadOperator(s, name); err == nil {
+			keys = append(keys, key.Public().(ed25519.PublicKey))
+			paths = append(paths, journal.Paths(name)...)
+		}
+	}
+	if len(keys) == 0 {
+		return nil
+	}
+	slices.Sort(paths)
+	return journal.ReadSigner(s, slices.Compact(paths), keys...)
+}
+
+func isRegularFile(name string) bool {
+	info, err := os.Stat(name)
+	return err == nil && info.Mode().IsRegular()
+}
+
+// journalsIn lists the journals in some folders.
+func journalsIn(dirs ...string) []string {
+	var paths []string
+	for _, dir := range dirs {
+		entries, _ := os.ReadDir(dir) // without a journal, the caller warns that nothing is confirmed
+		for _, e := range entries {
+			if path := filepath.Join(dir, e.Name()); strings.HasSuffix(path, journal.Suffix) && isRegularFile(path) {
+				paths = append(paths, path)
+			}
+		}
+	}
+	return paths
+}
+
+// attestedDocument is a request or a report of a recovering enclave.
+type attestedDocument interface {
+	Verify(node.Judge) (*api.Manifest, error)
+	ClusterID() (api.ID, error)
+}
+
+// confirm compares a document with the owners' journals. The document must already verify under j, whose node policy is named.
+// The result is the place of an entry that confirms the cluster, or empty.
+func (f *ownerFlags) confirm(s *cli.Streams, document attestedDocument, j node.Judge, named api.NodePolicy) (confirmedBy string, err error) {
+	signers, err := f.readJournals(s)
+	if err != nil {
+		return "", err
+	}
+	for _, signed := range signers {
+		origin, err := checkAgainstJournal(signed, document, j, named)
+		if err != nil && !f.ignoreJournal {
+			return "", fmt.Errorf("%w.\nIf you have made sure that the journal is wrong or incomplete, add --%s", err, ignoreJournalFlag)
+		}
+		if err != nil {
+			s.Notice("WARNING: " + err.Error())
+			return "", nil
+		}
+		if confirmedBy == "" {
+			confirmedBy = origin
+		}
+	}
+	return confirmedBy, nil
+}
+
+func checkAgainstJournal(signed journal.Signer, document attestedDocument, j node.Judge, named api.NodePolicy) (origin string, err error) {
+	id, err := document.ClusterID()
+	if err != nil {
+		return "", err
+	}
+	clusters := signed.Clusters()
+	if len(clusters) == 0 {
+		return "", nil
+	}
+	if clusters[id] == "" {
+		return "", fmt.Errorf("the enclave belongs to cluster %.16s, but your journal knows only %s.\n"+
+			"Somebody may have replaced the snapshot with one of another cluster, in order to obtain your share", id, describeClusters(clusters))
+	}
+	manifest, err := document.Verify(j)
+	if err != nil {
+		return "", err
+	}
+	last := signed.LastNodePolicy(id, manifest)
+	if last == nil {
+		return clusters[id], nil
+	}
+	j.Constraints = last.Restrict(named)
+	if _, err := document.Verify(j); errors.Is(err, node.ErrNodePolicy) {
+		return "", fmt.Errorf("the enclave runs a build that you have revoked (%s), so the node policy that you have named is outdated.\n"+
+			"Boot the machine with the current image, and use the node policy of your own cluster folder", last.Origin)
+	} else if err != nil {
+		return "", err
+	}
+	return clusters[id], nil
+}
+
+func describeClusters(clusters map[api.ID]string) string {
+	var list []string
+	for id, origin := range clusters {
+		list = append(list, fmt.Sprintf("cluster %.16s (%s)", id, origin))
+	}
+	slices.Sort(list)
+	return strings.Join(list, " and ")
+}

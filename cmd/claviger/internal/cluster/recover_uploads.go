@@ -1,0 +1,189 @@
+package cluster
+
+import (
+	"bytes"
+	"context"
+	"crypto/sha256"
+	"fmt"
+	"io/fs"
+	"os"
+	"path"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
+	"github.com/claviger/claviger/cmd/internal/door"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/node"
+)
+
+// copySource is a folder on this machine with copies from a node's disk.
+type copySource struct {
+	name     string // of its folder on the recovering node
+	folder   door.Folder
+	archives int // how many of its newest archives a recovery takes
+
+	disk       diskCopy // zero unless the node's disk was read in this run
+	isTarget   bool     // the recovering node, which can read that disk itself
+	isFallback bool     // a node's folder has the longer copy of each of its archives
+}
+
+// diskCopy is what was read from a node's disk.
+type diskCopy struct {
+	listed []door.Entry
+	kept   []string // archives that the folder already had, in the same size
+}
+
+// sources returns the folders whose files the enclave reads, the most current first. The enclave chooses the newest history itself.
+func (r *recoveryRun) sources(disks map[*folderNode]diskCopy) []copySource {
+	if r.rehearse && len(r.snapshotSources) > 0 {
+		return r.snapshotSources // the rehearsal must show that the snapshot is enough
+	}
+	var list []copySource
+	for _, n := range r.nodes {
+		list = append(list, copySource{name: n.config.Slot, folder: n.folder, archives: r.archivesEach(), disk: disks[n], isTarget: n == r.target})
+	}
+	list = append(list, r.snapshotSources...)
+	for _, name := range foldersWithData(r.dir) {
+		if _, err := r.node(name); err == nil {
+			continue
+		}
+		other := copySource{name: name, folder: door.Folder(filepath.Join(r.dir, name))} // of a former node, only the wrapped roots count
+		if name == clusterspec.CollectedDir {
+			other.archives = r.archivesEach()
+			other.isFallback = true
+		}
+		list = append(list, other)
+	}
+	return list
+}
+
+// foldersWithData lists the subfolders of an operators' folder that have copies from a node.
+func foldersWithData(dir string) []string {
+	matches, _ := fs.Glob(os.DirFS(dir), "*/"+door.DataDir)
+	var names []string
+	for _, match := range matches {
+		if name := path.Dir(match); api.ValidSlot(name) {
+			names = append(names, name)
+		}
+	}
+	return names
+}
+
+// archivesEach leaves room for the archives of a snapshot.
+func (r *recoveryRun) archivesEach() int {
+	return node.MaxArchives / (len(r.nodes) + len(r.snapshotSources))
+}
+
+// upload brings a source's files to the target, and names them in the recovery section.
+func (r *recoveryRun) upload(ctx context.Context, source copySource, start door.State) error {
+	list, err := source.folder.List()
+	if err != nil {
+		return err
+	}
+	list = slices.DeleteFunc(list, func(e door.Entry) bool { return source.isFallback && r.hasNodeCopyOf(archiveOf(e.Name)) })
+	archives := min(source.archives, node.MaxArchives-len(r.section.Archives))
+	if start == door.Rehearsing {
+		archives = 0
+	}
+	list, _ = lasting(list, source.disk.listed, archives)
+	for _, e := range list {
+		name := path.Join(door.CopiesDir, source.name, strings.TrimPrefix(e.Name, door.DataDir))
+		if !door.Writable.MatchString(name) {
+			continue // shares
+		}
+		archive := archiveOf(e.Name)
+		isOnDisk := archive != "" && slices.ContainsFunc(source.disk.listed, func(o door.Entry) bool { return archiveOf(o.Name) == archive })
+		if source.isTarget && isOnDisk {
+			r.addToSection(e.Name, true)
+			if !slices.Contains(source.disk.kept, archive) {
+				continue // the copy has just come from there; an earlier one may be better than the disk
+			}
+		}
+		if err := r.uploadFile(ctx, source.folder, e, name); err != nil {
+			return err
+		}
+		r.addToSection(name, isOnDisk)
+	}
+	return nil
+}
+
+// hasNodeCopyOf reports whether the enclave already gets an archive of the same server.
+func (r *recoveryRun) hasNodeCopyOf(archive string) bool {
+	return slices.ContainsFunc(r.section.Archives, func(a string) bool { return path.Base(a) == path.Base(archive) })
+}
+
+// addToSection names a file of the target, or its archive, in the recovery section.
+func (r *recoveryRun) addToSection(name string, isFromDisk bool) {
+	archive := archiveOf(name)
+	switch {
+	case strings.HasSuffix(name, ".wrapped"):
+		r.section.Wrapped = append(r.section.Wrapped, name)
+	case archive == "":
+		r.section.Finals = append(r.section.Finals, name)
+	case !slices.Contains(r.section.Archives, archive) && len(r.section.Archives) < node.MaxArchives:
+		r.section.Archives = append(r.section.Archives, archive)
+		if isFromDisk {
+			r.diskArchives = append(r.diskArchives, archive)
+		}
+	}
+}
+
+// uploadSetAside uploads the copies that a node's disk has displaced. Only the enclave can tell which of two copies is genuine.
+func (r *recoveryRun) uploadSetAside(ctx context.Context, n *folderNode) error {
+	root := os.DirFS(string(n.folder))
+	direct, _ := fs.Glob(root, door.DataDir+"/*"+setAsideMark+"*")
+	ofAttempts, _ := fs.Glob(root, door.DataDir+"/attempt-*/*"+setAsideMark+"*")
+	for _, dir := range slices.Concat(direct, ofAttempts) {
+		if len(r.section.Archives) == node.MaxArchives {
+			r.streams.Notice(fmt.Sprintf("warning: %s is not read, because a recovery takes only %d archives", filepath.Join(string(n.folder), dir), node.MaxArchives))
+			continue
+		}
+		entries, err := fs.ReadDir(root, dir)
+		if err != nil {
+			return err
+		}
+		server, _, _ := strings.Cut(path.Base(dir), setAsideMark)
+		to := fmt.Sprintf("%s/earlier-%.4x/%s", door.CopiesDir, sha256.Sum256([]byte(n.config.Slot+dir)), server)
+		for _, entry := range entries {
+			name := path.Join(to, entry.Name())
+			if !door.Writable.MatchString(name) {
+				continue
+			}
+			info, err := entry.Info()
+			if err != nil {
+				return err
+			}
+			if err := r.uploadFile(ctx, n.folder, door.Entry{Name: path.Join(dir, entry.Name()), Size: info.Size()}, name); err != nil {
+				return err
+			}
+			r.addToSection(name, false)
+		}
+	}
+	return nil
+}
+
+func (r *recoveryRun) uploadFile(ctx context.Context, from door.Folder, e door.Entry, name string) error {
+	file, err := from.Open(e.Name)
+	if err != nil {
+		return err
+	}
+	defer file.Close()
+	return r.target.put(ctx, name, file, e.Size)
+}
+
+func (r *recoveryRun) uploadReceipts(ctx context.Context) error {
+	for _, file := range r.receipts {
+		raw, err := r.streams.ReadText(file, door.MaxMessage)
+		if err != nil {
+			return err
+		}
+		name := fmt.Sprintf("%s/receipts/receipt-%.8x.json", door.CopiesDir, sha256.Sum256(raw))
+		if err := r.target.put(ctx, name, bytes.NewReader(raw), int64(len(raw))); err != nil {
+			return err
+		}
+		r.section.Receipts = append(r.section.Receipts, name)
+	}
+	return nil
+}

@@ -1,0 +1,329 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
+	"github.com/claviger/claviger/cmd/claviger/internal/collateral"
+	"github.com/claviger/claviger/cmd/claviger/internal/snapshot"
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/cmd/internal/door"
+	"github.com/claviger/claviger/internal/platform/clusterfile"
+	"github.com/claviger/claviger/internal/remedy"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/node"
+)
+
+// restorer is one run of 'cluster restore'. It takes the steps of 'recover run', 'return' and 'approve', as far as its keys allow.
+// The node's status says which step is next, so a run can be repeated after any interruption.
+type restorer struct {
+	recoveryRun
+	ownerFlags
+	shares, journals     []string
+	snapshotName, sha256 string
+	clusterID            string
+	source, bundle       string
+	abandonRoot          uint64
+	acceptLostEntries    bool
+
+	apply    ApplyFunc
+	file     *clusterfile.File
+	manifest *api.Manifest
+	spec     *clusterspec.Spec
+	snapshot *snapshot.File // nil until it is read
+	record   restoreRecord
+}
+
+// errOtherOperators ends a run that has done all that its keys allow. It is not a failure.
+var errOtherOperators = errors.New("other operators must continue")
+
+const restoreHelp = `Brings back a cluster that has lost its quorum, with its id and its keys. DIR is the operators' own cluster folder. Boot the
+machines first, and put any new addresses into DIR/cluster.yaml. Leave every node running that still runs.
+
+The command gathers what is left: the memory of running nodes, the nodes' disks, and SNAPSHOT. One attested node continues
+the newest history in a new epoch. Without SNAPSHOT, a disk or a running node must be left.
+
+Each operator runs the same command with their own keys and the same folder. The first runs return the recovery shares. The
+next ones show what is lost, ask whether the old nodes are destroyed, and sign. The last run starts the other nodes, as
+'claviger cluster apply' does, and takes a snapshot. A run that needs another operator stops with exit code 0. With --json,
+"state" is then "shares" or "approvals" instead of "restored".
+
+The cluster id and the node policy come from DIR, and your journal must agree with them. SNAPSHOT must be one that DIR has
+recorded, or match --sha256. If DIR is lost too, name a new folder, and give --cluster-id from your own records.
+
+With --rehearse, a spare machine proves that SNAPSHOT and the shares work. Nothing is signed, and the cluster is not affected.`
+
+// RestoreCommand returns 'claviger cluster restore', which ends by calling apply.
+func RestoreCommand(s *cli.Streams, apply ApplyFunc) *cobra.Command {
+	r := restorer{apply: apply}
+	cmd := &cobra.Command{
+		Use: "restore DIR [SNAPSHOT]", Short: "Restore a cluster from a snapshot, its disks or a surviving node",
+		Long: restoreHelp,
+		Example: `  claviger cluster restore production monday.zip --key alice.key --share-key alice-share.key
+  claviger cluster restore production --key alice.key --share-key alice-share.key
+  claviger cluster restore production monday.zip --share-key alice-share.key --rehearse --on kds-spare.example`,
+		Args: cobra.RangeArgs(1, 2),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if len(args) == 2 {
+				r.snapshotName = args[1]
+			}
+			if err := r.checkFlags(cmd); err != nil {
+				return err
+			}
+			defer r.closeSnapshot()
+			if err := r.openFolder(s, args[0]); err != nil {
+				return err
+			}
+			if err := r.restore(cmd.Context()); !errors.Is(err, errOtherOperators) {
+				return err
+			}
+			return nil
+		},
+	}
+	r.registerFlags(cmd)
+	return cmd
+}
+
+func (r *restorer) registerFlags(cmd *cobra.Command) {
+	r.registerOrders(cmd)
+	flags := cmd.Flags()
+	flags.StringArrayVar(&r.operatorKeys, "key", nil, "`file` with your operator key; may be repeated")
+	flags.StringArrayVar(&r.shareKeys, "share-key", nil, "`file` with the age key that decrypts your recovery share; may be repeated")
+	flags.StringArrayVar(&r.shares, "share", nil, "`file` with your share, if neither DIR nor SNAPSHOT has it, or - for the output of 'age --decrypt'")
+	flags.BoolVar(&r.confirmed, "yes", false, "declare without a question that the old nodes are destroyed, sign, and apply the plan")
+	flags.StringVar(&r.sha256, "sha256", "", "`hash` that 'claviger cluster snapshot' has printed, if DIR has not recorded the snapshot")
+	flags.StringVar(&r.clusterID, "cluster-id", "", "`id` of your cluster, as your clients pin it; needed only if DIR is lost")
+	flags.BoolVar(&r.rehearse, "rehearse", false, "test the snapshot and the shares on the spare machine of --on")
+	flags.StringVar(&r.on, "on", "", "`slot` of the node that recovers, by default the first that waits; for a rehearsal, the address of a spare machine")
+	flags.BoolVar(&r.again, "again", false, "stop the recovering enclave and start a new one, which needs the shares and signatures again")
+	flags.StringSliceVar(&r.without, "without", nil, "`slot` of a node whose disk is out of reach; may be repeated")
+	flags.StringSliceVar(&r.survivors, "survivor", nil, "`slot` of a node that still runs, but whose API port you cannot reach; may be repeated")
+	flags.BoolVar(&r.withShares, "with-shares", false, "ask for shares although a node still runs")
+	flags.StringVar(&r.source, "source", "", "`server` whose history to continue: its slot or server id; default the newest")
+	flags.BoolVar(&r.acceptLostEntries, "accept-lost-entries", false, "treat the nodes' disks as outdated, because they are backup copies")
+	flags.Uint64Var(&r.abandonRoot, "abandon-root", 0, abandonRootHelp)
+	flags.StringArrayVar(&r.journals, "journal", nil, "`file` with another signer's journal, which may reveal lost entries; may be repeated")
+	flags.StringArrayVar(&r.receipts, "receipt", nil, "`file` with a key release receipt that the history must include; may be repeated")
+	flags.StringVar(&r.bundle, "bundle", "", "collateral bundle for verifying the enclave's platform, if the node's own is older than three days")
+	r.registerIgnoreJournal(flags)
+}
+
+func (r *restorer) checkFlags(cmd *cobra.Command) error {
+	if r.timeout <= 0 {
+		return cli.Usagef("--timeout must be above zero")
+	}
+	if r.sha256 != "" && r.snapshotName == "" {
+		return cli.Usagef("--sha256 needs a SNAPSHOT")
+	}
+	if !r.rehearse {
+		return nil
+	}
+	if r.snapshotName == "" || r.on == "" {
+		return cli.Usagef("--rehearse needs a SNAPSHOT, and --on with the address of a spare machine")
+	}
+	return cli.Unused(cmd, "with --rehearse: it reads only the snapshot, and signs nothing",
+		"without", "survivor", "with-shares", "source", "accept-lost-entries", "abandon-root", "journal", "receipt")
+}
+
+// openFolder opens the operators' folder, or makes one from the snapshot if it is lost.
+func (r *restorer) openFolder(s *cli.Streams, dir string) (err error) {
+	if filepath.Base(dir) == clusterspec.File {
+		dir = filepath.Dir(dir)
+	}
+	r.streams, r.dir = s, dir
+	if !door.Folder(dir).Has(door.ClusterFile) || isFromSnapshot(dir) {
+		if err := r.makeFolderFromSnapshot(); err != nil {
+			return err
+		}
+	}
+	if !door.Folder(dir).Has(clusterspec.File) {
+		return cli.Usagef("%s has no %s. For a folder of release 0.9.0, use 'claviger cluster recover run'", dir, clusterspec.File)
+	}
+	if r.file, err = clusterfile.Read(r.clusterFile()); err != nil {
+		return err
+	}
+	if err := r.checkClusterID(r.clusterFile(), r.file.ClusterID); err != nil {
+		return err
+	}
+	if r.manifest, err = r.file.ManifestOf(); err != nil {
+		return err
+	}
+	if r.spec, err = clusterspec.Load(dir, ""); err != nil {
+		return err
+	}
+	if r.rehearse { // it must change nothing that a running cluster or a real restore uses
+		r.documents = door.Folder(filepath.Join(dir, "recovery", "rehearsal"))
+		return r.open(s, dir)
+	}
+	if err := r.openDescribed(s, dir); err != nil {
+		return err
+	}
+	r.nodes = slices.DeleteFunc(r.nodes, func(n *folderNode) bool { return r.spec.Nodes[n.config.Slot] == "" })
+	return addEndpoints(&r.clusterFolder, r.file) // the machines may have new addresses
+}
+
+func (r *restorer) checkClusterID(file string, id api.ID) error {
+	return (&recoverFlags{clusterID: r.clusterID}).checkCluster(file, id)
+}
+
+func (r *restorer) restore(ctx context.Context) error {
+	if r.rehearse {
+		return r.runRehearsal(ctx)
+	}
+	epochIsOpen, err := r.chooseNodes(ctx)
+	if err != nil {
+		return err
+	}
+	if !epochIsOpen {
+		if err := r.openEpoch(ctx); err != nil {
+			return err
+		}
+	}
+	return r.finishRestore(ctx)
+}
+
+// openEpoch returns when the target serves the new epoch.
+func (r *restorer) openEpoch(ctx context.Context) error {
+	status, err := r.startEnclave(ctx)
+	if err != nil {
+		return err
+	}
+	for _, step := range []struct {
+		file   string
+		answer func(context.Context) error
+	}{{node.RecoverySharesFile, r.returnShares}, {node.RecoveryApprovalsFile, r.signStatement}} {
+		if status.Awaits != step.file {
+			continue
+		}
+		status, err = r.answerEnclave(ctx, status, step.answer)
+		if errors.Is(err, errServes) && step.file == node.RecoveryApprovalsFile {
+			return nil // the node waits only a moment for its files to be collected; the snapshot will have them
+		}
+		if err != nil {
+			return err
+		}
+	}
+	if status.State != door.Holding || status.Unfinished {
+		return r.target.problem(status)
+	}
+	_, err = r.releaseTarget(ctx, r.file)
+	return err
+}
+
+func (r *restorer) runRehearsal(ctx context.Context) error {
+	if err := r.choose(); err != nil {
+		return err
+	}
+	if slices.ContainsFunc(r.spec.KeyNodes(), func(m clusterspec.Machine) bool { return m.API() == r.target.address }) {
+		return cli.Usagef("--on %s is a node of the cluster. A rehearsal needs a spare machine, so specify the address of one", r.on)
+	}
+	status, err := r.startEnclave(ctx)
+	if errors.Is(err, errServes) {
+		return fmt.Errorf("%w. Leave it running, and specify the address of a spare machine with --on", err)
+	}
+	if err != nil {
+		return err
+	}
+	if status.Awaits == node.RecoverySharesFile {
+		if status, err = r.answerEnclave(ctx, status, r.returnShares); err != nil {
+			return err
+		}
+	}
+	if status.Awaits != node.RecoveryApprovalsFile {
+		return r.target.problem(status)
+	}
+	return r.endRehearsal(ctx, r.file)
+}
+
+// answerEnclave delivers the file that the enclave awaits, and returns its next status. Answer writes that file, unless a run that
+// was interrupted, or a single step of 'claviger cluster recover', has already written it.
+func (r *restorer) answerEnclave(ctx context.Context, status *door.Status, answer func(context.Context) error) (*door.Status, error) {
+	awaited := status.Awaits
+	if status.Problem != "" { // it has refused the file
+		if err := r.documents.Remove(awaited); err != nil {
+			return nil, err
+		}
+	}
+	if !r.documents.Has(awaited) {
+		if err := answer(ctx); err != nil {
+			return nil, err
+		}
+	}
+	if err := r.bringAnswer(ctx, awaited); err != nil {
+		return nil, err
+	}
+	status, err := r.target.await(ctx, r.timeout, false, needsPeople)
+	if err != nil {
+		return nil, err
+	}
+	if status.Awaits == awaited {
+		return nil, fmt.Errorf("%w\nCorrect the cause, and repeat this command", r.target.problem(status))
+	}
+	return status, nil
+}
+
+// evidenceFlags returns what the enclave's documents are verified against. None of it comes from a snapshot, unless the folder was lost.
+func (r *restorer) evidenceFlags() recoverFlags {
+	f := recoverFlags{clusterID: r.file.ClusterID.String(), constraints: r.constraints, bundle: r.bundle, trust: collateral.TrustOfWorld(r.sim)}
+	if len(r.constraints) == 0 && door.Folder(r.dir).Has(clusterspec.PolicyFile) {
+		f.policyFile = filepath.Join(r.dir, clusterspec.PolicyFile)
+	}
+	return f
+}
+
+// progressWriter is for what the operator reads during a run. With --json, standard output has only the result.
+func (r *restorer) progressWriter() io.Writer {
+	if r.streams.JSON {
+		return r.streams.Err
+	}
+	return r.streams.Out
+}
+
+// askOperator returns an error unless the operator types yes, or has given --yes.
+func (r *restorer) askOperator(ctx context.Context, question, refusal string) error {
+	if r.confirmed || AskForYes(ctx, r.streams, question) {
+		return nil
+	}
+	return errors.New(refusal + `, because the answer was not "yes". Repeat this command to answer again. In a script, add --yes`)
+}
+
+// awaitOperators prints the command for the next operator, and returns errOtherOperators.
+func (r *restorer) awaitOperators(state, text string) error {
+	words := []string{"claviger cluster restore", remedy.Path(r.dir)}
+	if r.snapshotName != "" {
+		words = append(words, remedy.Path(r.snapshotName))
+	}
+	for _, flag := range [][2]string{{"--cluster-id", r.clusterID}, {"--sha256", r.sha256}, {"--management-key", r.keyFile}, {"--sim", r.sim}} {
+		if flag[1] != "" {
+			words = append(words, flag[0], remedy.Path(flag[1]))
+		}
+	}
+	for _, line := range r.constraints {
+		words = append(words, "--constraint", remedy.Word(line))
+	}
+	switch {
+	case r.rehearse:
+		words = append(words, "--rehearse --on", remedy.Word(r.on), "--share-key SHARE-KEY")
+	case state == "shares":
+		words = append(words, "--key KEY --share-key SHARE-KEY")
+	default:
+		words = append(words, "--key KEY")
+	}
+	text = fmt.Sprintf("%s The next operator runs, with this folder and their own keys:\n\n  %s", text, strings.Join(words, " "))
+	if err := r.print(progress{State: state, ClusterID: r.file.ClusterID, text: text}); err != nil {
+		return err
+	}
+	return errOtherOperators
+}
+
+// briefly bounds a wait that the restore can do without.
+func (r *restorer) briefly() time.Duration { return min(r.timeout, time.Minute) }

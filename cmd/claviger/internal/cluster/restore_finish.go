@@ -1,0 +1,157 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"path"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
+	"github.com/claviger/claviger/cmd/claviger/internal/journal"
+	"github.com/claviger/claviger/cmd/claviger/internal/snapshot"
+	"github.com/claviger/claviger/cmd/internal/door"
+	"github.com/claviger/claviger/internal/remedy"
+	"github.com/claviger/claviger/kds/api"
+)
+
+// Apply is the run of 'claviger cluster apply' with which a restore ends.
+type Apply struct {
+	Site
+	ManagementKey string // a file; empty for the folder's own
+	OperatorKeys  []string
+	Yes           bool
+}
+
+// ApplyFunc carries out an Apply. It returns the file of the snapshot that it has taken, or that it waits for other operators' signatures.
+type ApplyFunc func(context.Context, Apply) (snapshot string, waits bool, err error)
+
+// restoreResult is the output of a complete restore.
+type restoreResult struct {
+	State       string `json:"state"` // restored
+	ClusterID   api.ID `json:"cluster_id"`
+	Epoch       uint64 `json:"epoch"`
+	LostEntries bool   `json:"lost_entries"` // 'claviger repair' must follow
+	Snapshot    string `json:"snapshot,omitempty"`
+}
+
+// finishRestore records the new epoch in the folder, and lets apply start the other nodes. The signed statement stays in the folder
+// until the end, and tells a repeated run to continue here.
+func (r *restorer) finishRestore(ctx context.Context) error {
+	statement, err := r.signedStatement()
+	if err != nil {
+		return err
+	}
+	if statement == nil {
+		return fmt.Errorf("the new epoch is open, but this copy of %s lacks its statement. Let the operator who signed last repeat this command", r.dir)
+	}
+	if err := r.recordEpoch(ctx, statement.Epoch); err != nil {
+		return err
+	}
+	fmt.Fprintf(r.progressWriter(), "Epoch %d is open.\n", statement.Epoch)
+	r.awaitRejoining(ctx)
+	site := Site{Streams: r.streams, Dir: r.dir, Sim: r.sim, Timeout: r.timeout, TakeOver: r.takeOver}
+	snapshotFile, waits, err := r.apply(ctx, Apply{Site: site, ManagementKey: r.keyFile, OperatorKeys: r.operatorKeys, Yes: r.confirmed})
+	if err != nil {
+		return fmt.Errorf("the cluster serves again in epoch %d, but the restore is not complete. Correct this, and repeat the command:\n%w", statement.Epoch, err)
+	}
+	if waits {
+		return r.awaitOperators("approvals", "The cluster serves again, but the plan above needs more signatures.")
+	}
+	if err := errors.Join(r.documents.Remove(recordFile), r.removeDocuments()); err != nil {
+		return err
+	}
+	result := restoreResult{State: "restored", ClusterID: statement.ClusterID, Epoch: statement.Epoch, LostEntries: statement.AcceptsEntries(), Snapshot: snapshotFile}
+	return r.streams.Print(result, func(w io.Writer) { r.writeNextSteps(w, statement) })
+}
+
+// recordEpoch waits until the new epoch answers. From then on, neither the folder's commands nor its nodes accept an earlier one.
+func (r *restorer) recordEpoch(ctx context.Context, epoch uint64) error {
+	if err := r.readRecord(); err != nil {
+		return err
+	}
+	if err := await(ctx, r.connection(epoch), 1); err != nil {
+		return err
+	}
+	view, err := r.readCluster(ctx, epoch)
+	if err != nil {
+		return err
+	}
+	if _, err := view.Policy(r.manifest); err != nil {
+		return err
+	}
+	if err := errors.Join(clusterspec.SavePolicy(r.dir, &view.Cluster), door.Folder(r.dir).Remove(snapshot.Marker)); err != nil {
+		return err
+	}
+	if err := r.replaceJoinKeys(view.Moves.Key); err != nil {
+		return err
+	}
+	return clusterspec.RaiseMinEpoch(r.dir, epoch)
+}
+
+// replaceJoinKeys leaves only the join key in force in the nodes' folders. Apply would otherwise overwrite it on the machines with a revoked one.
+func (r *restorer) replaceJoinKeys(inForce api.ID) error {
+	isInForce := func(name string) bool {
+		key, err := ReadOperator(r.streams, name)
+		return err == nil && fmt.Sprintf("%x", key.Public()) == inForce.String()
+	}
+	var current []byte
+	if name := r.documentPath(door.JoinKeyFile); isInForce(name) {
+		var err error
+		if current, err = readJoinKey(name); err != nil {
+			return err
+		}
+	}
+	for _, n := range r.nodes {
+		var err error
+		if current != nil {
+			err = clusterspec.Write(string(n.folder), door.JoinKeyFile, current)
+		} else if !isInForce(filepath.Join(string(n.folder), door.JoinKeyFile)) {
+			err = n.folder.Remove(door.JoinKeyFile)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return r.documents.Remove(door.JoinKeyFile)
+}
+
+// awaitRejoining gives the nodes that have kept their disks time to join by themselves. An order from apply could stop one that has
+// just got its vote, which a cluster of two voters does not survive.
+func (r *restorer) awaitRejoining(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, r.briefly())
+	defer cancel()
+	for _, slot := range r.record.Rejoining {
+		n, err := r.node(slot)
+		if err != nil {
+			continue
+		}
+		// A visit with the management key would keep the node from trying. The wait ends when the node serves, and apply reports one that does not.
+		_, _ = newDoorClient(n.address).await(ctx, r.briefly(), false, func(*door.Status) bool { return false })
+	}
+}
+
+func (r *restorer) writeNextSteps(w io.Writer, statement *api.RecoveryStatement) {
+	cluster := "--cluster " + remedy.Path(r.clusterFile())
+	fmt.Fprintf(w, "\nRESTORED: the cluster is in epoch %d. Copy the new snapshot to a safe place, because earlier ones lack this epoch's root secret.\n", statement.Epoch)
+	if statement.AcceptsEntries() {
+		command := "claviger repair"
+		for _, name := range slices.Concat(journal.Paths(r.operatorKeys...), r.journals) {
+			command += " --journal " + remedy.Path(name)
+		}
+		fmt.Fprintf(w, "\nThe cluster may have forgotten policies, revocations and rotations, and it withholds secrets until they are repaired.\n"+
+			"See what is missing, with a --journal for each operator:\n\n  %s %s\n", command, cluster)
+	}
+	if haveSharesChanged(r.dir) {
+		fmt.Fprintf(w, "\nThe recovery shares have been replaced before, and the former ones still reveal the earlier root secrets. After you have stored\n"+
+			"the snapshot and finished any repair, the approvers of each policy move it to the new root:\n\n  claviger key rotate POLICY --generation %d %s\n", statement.Generation, cluster)
+	}
+}
+
+// haveSharesChanged reports whether the folder has shares other than those of the bootstrap.
+func haveSharesChanged(dir string) bool {
+	return slices.ContainsFunc(snapshot.ShareFiles(dir), func(name string) bool { return strings.HasPrefix(path.Base(path.Dir(name)), "shares-") })
+}

@@ -1,0 +1,128 @@
+package cluster
+
+import (
+	"fmt"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
+	"github.com/claviger/claviger/cmd/claviger/internal/snapshot"
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/cmd/internal/door"
+	"github.com/claviger/claviger/internal/platform/clusterfile"
+	"github.com/claviger/claviger/kds/api"
+)
+
+// snapshotCopies begins the names of a snapshot's folders on the recovering node.
+const snapshotCopies = "snapshot-"
+
+// makeFolderFromSnapshot replaces a lost cluster folder. Only --cluster-id and the journals can then expose a swapped snapshot.
+func (r *restorer) makeFolderFromSnapshot() error {
+	if r.snapshotName == "" || r.clusterID == "" {
+		return cli.Usagef("%s is not your own cluster folder: it has no %s, or it was made from a snapshot. Specify the folder of 'claviger cluster init'.\n"+
+			"If that is lost, give a SNAPSHOT, and --cluster-id from your own records, such as a client's configuration. Never take the id from the snapshot",
+			r.dir, door.ClusterFile)
+	}
+	if _, err := r.readSnapshot(filepath.Dir(filepath.Clean(r.dir)), r.clusterID); err != nil {
+		return err
+	}
+	return r.snapshot.MakeFolder(r.streams, r.dir, NewKey)
+}
+
+// readSnapshot unpacks the snapshot below parent. It refuses one of another cluster, and one that --sha256 contradicts.
+func (r *restorer) readSnapshot(parent, clusterID string) (unpacked string, err error) {
+	if r.snapshot, err = snapshot.Read(r.streams, r.snapshotName, parent); err != nil {
+		return "", err
+	}
+	if unpacked, err = r.snapshot.Unpack(); err != nil {
+		return "", err
+	}
+	theirs, err := clusterfile.Read(filepath.Join(unpacked, door.ClusterFile))
+	if err != nil {
+		return "", fmt.Errorf("%s: %w: %w", r.snapshotName, snapshot.ErrDamaged, err)
+	}
+	if err := (&recoverFlags{clusterID: clusterID}).checkCluster(r.snapshotName, theirs.ClusterID); err != nil {
+		return "", err
+	}
+	if r.sha256 == "" {
+		return unpacked, nil
+	}
+	want, err := api.ParseID(strings.ToLower(strings.TrimSpace(r.sha256)))
+	if err != nil {
+		return "", cli.Usagef("--sha256 %.80q: write the 64 hex digits that 'claviger cluster snapshot' has printed", r.sha256)
+	}
+	if want != r.snapshot.SHA256 {
+		return "", fmt.Errorf("%s does not match --sha256, so it is another snapshot, or was altered. Use another copy", r.snapshotName)
+	}
+	return unpacked, nil
+}
+
+// openSnapshot verifies the snapshot, if there is one, and adds its archives and wrapped roots to the sources. Nothing else of it is used,
+// except for encrypted shares.
+func (r *restorer) openSnapshot() error {
+	if r.snapshotName == "" || r.snapshot != nil {
+		return nil
+	}
+	unpacked, err := r.readSnapshot(filepath.Join(r.dir, clusterspec.SnapshotsDir), r.file.ClusterID.String())
+	if err != nil {
+		return err
+	}
+	if err := r.checkRecords(); err != nil {
+		return err
+	}
+	folders := slices.DeleteFunc(foldersWithData(unpacked), func(name string) bool { return name == clusterspec.CollectedDir }) // it has only shares
+	if len(folders) == 0 || len(folders) > api.MaxMembers {
+		return fmt.Errorf("%s: %w: it has the files of %d nodes", r.snapshotName, snapshot.ErrDamaged, len(folders))
+	}
+	for i, name := range folders {
+		r.snapshotSources = append(r.snapshotSources, copySource{
+			name:     fmt.Sprintf("%s%.8s-%d", snapshotCopies, r.snapshot.SHA256, i+1),
+			folder:   door.Folder(filepath.Join(unpacked, name)),
+			archives: 1, // a snapshot has each node's current one
+		})
+	}
+	return nil
+}
+
+// checkRecords compares the snapshot with those that the folder has recorded. The enclave would accept any genuine history, also one
+// that former operators have written, and would give it the folder's newer root secrets.
+func (r *restorer) checkRecords() error {
+	records, err := snapshot.ReadRecords(r.dir)
+	if err != nil {
+		return err
+	}
+	at := slices.IndexFunc(records, func(record snapshot.Record) bool { return record.SHA256 == r.snapshot.SHA256 })
+	if at < 0 && r.sha256 == "" {
+		return cli.Usagef("%s is not listed in %s, so nothing shows that you have taken it.\n"+
+			"Update your copy of the folder, or add --sha256 with the hash that 'claviger cluster snapshot' printed at the time. Do not compute it from a file that others have stored",
+			r.snapshotName, filepath.Join(r.dir, snapshot.RecordsFile))
+	}
+	if at < 0 {
+		return nil
+	}
+	fmt.Fprintf(r.progressWriter(), "%s was taken on %s.\n", cli.OneLine(r.snapshotName), records[at].Taken.Format(time.RFC3339))
+	if newest := records[len(records)-1]; at < len(records)-1 {
+		r.streams.Notice(fmt.Sprintf("warning: a later snapshot was taken on %s. It has the SHA-256 %s", newest.Taken.Format(time.RFC3339), newest.SHA256))
+	}
+	return nil
+}
+
+// shareFolders returns the folders in which the operators' encrypted shares are looked for.
+func (r *restorer) shareFolders() []string {
+	if len(r.snapshotSources) == 0 {
+		return []string{r.dir}
+	}
+	unpacked := filepath.Dir(string(r.snapshotSources[0].folder))
+	if r.rehearse && len(snapshot.ShareFiles(unpacked)) > 0 {
+		return []string{unpacked} // only they belong to its wrapped roots for certain
+	}
+	return []string{r.dir, unpacked}
+}
+
+func (r *restorer) closeSnapshot() {
+	if r.snapshot != nil {
+		r.snapshot.Close()
+	}
+}

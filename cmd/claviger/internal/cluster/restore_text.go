@@ -1,0 +1,135 @@
+package cluster
+
+import (
+	"errors"
+	"fmt"
+	"path"
+	"slices"
+	"strings"
+
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/cmd/internal/door"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/node"
+)
+
+// showStatement prints what an operator must know before signing. 'recover inspect' has the whole report.
+func (r *restorer) showStatement(st *restoreStatement) {
+	w := r.progressWriter()
+	table, statement := cli.Rows{W: w}, st.view.Statement
+	if st.loaded.view.Simulated {
+		table.Add("root of trust", "SIMULATED: such a cluster protects nothing")
+	}
+	table.Add("cluster", "%q, id %s", st.loaded.manifest.Name, statement.ClusterID)
+	table.Add("continues", "epoch %d after %s, from %s", st.history.Epoch, cli.Count(st.history.LogSize, "transparency log record"), r.describeOrigin(st.history))
+	table.Add("new epoch", "%d, beginning on node %s", statement.Epoch, r.target.config.Slot)
+	for _, line := range describeFates(st.loaded.report, statement) {
+		table.Add("old nodes", "%s", line)
+	}
+	if st.loss != "" {
+		table.Add("LOSS", "later changes are lost until you repair them, because %s", cli.OneLine(st.loss))
+	}
+	if st.view.Admits != nil {
+		table.Add("node policy", "becomes the current one of your folder again:")
+		for _, line := range st.view.Admits.Constraints {
+			table.Add("", "%q", line)
+		}
+	}
+	if st.view.Terms != nil {
+		table.Add("join key", "a new one, which can reschedule nodes %d times", st.view.Terms.Moves.Allow)
+	}
+	fmt.Fprintln(w)
+	r.warnOfSource(st)
+}
+
+func (r *restorer) describeOrigin(a *node.ArchiveReport) string {
+	switch {
+	case a.Kind != node.KindArchive:
+		return "the memory of node " + a.Slot
+	case r.isFromDisk(a):
+		return "the disk of node " + a.Slot
+	case isSnapshotCopy(a) || isFromSnapshot(r.dir):
+		return "the snapshot"
+	}
+	return "an archive in the cluster folder"
+}
+
+func isSnapshotCopy(a *node.ArchiveReport) bool {
+	return strings.Contains(a.Path, door.CopiesDir+"/"+snapshotCopies)
+}
+
+// snapshotHistory returns the longest history of a server whose archive is in the snapshot, or nil.
+func snapshotHistory(report *node.RecoveryReport) *node.ArchiveReport {
+	var longest *node.ArchiveReport
+	for _, copied := range report.Archives {
+		a := historyOf(report, copied.Path)
+		if isSnapshotCopy(&copied) && a != nil && (longest == nil || a.Index > longest.Index) {
+			longest = a
+		}
+	}
+	return longest
+}
+
+// historyOf returns the usable history of the server that an archive is named after, or nil. It may come from another copy.
+func historyOf(report *node.RecoveryReport, archive string) *node.ArchiveReport {
+	id, err := api.ParseID(path.Base(archive))
+	if err != nil {
+		return nil
+	}
+	return report.Archive(id)
+}
+
+// describeFates says which old nodes the statement declares destroyed, and which it stops.
+func describeFates(report *node.RecoveryReport, statement *api.RecoveryStatement) []string {
+	var destroyed, running []string
+	for _, old := range statement.Servers() {
+		isRunning := slices.ContainsFunc(report.Servers, func(s node.ReportedServer) bool { return s.ServerID == old.ServerID && s.Alive })
+		if isRunning {
+			running = append(running, old.Slot)
+		} else if old.Slot != "none" {
+			destroyed = append(destroyed, old.Slot)
+		}
+	}
+	var lines []string
+	if len(destroyed) > 0 {
+		lines = append(lines, "DESTROYED: the processes that last served as "+joinSorted(destroyed))
+	}
+	if len(running) > 0 {
+		lines = append(lines, "running, and will be stopped permanently: "+joinSorted(running))
+	}
+	return lines
+}
+
+func joinSorted(list []string) string {
+	return strings.Join(slices.Compact(slices.Sorted(slices.Values(list))), ", ")
+}
+
+// warnOfSource tells where the result may differ from what the operator expects.
+func (r *restorer) warnOfSource(st *restoreStatement) {
+	if err := unreadableArchives(st.loaded.report); err != nil {
+		r.streams.Notice("warning: " + err.Error())
+	}
+	if a := snapshotHistory(st.loaded.report); a != nil && a.Epoch < st.history.Epoch {
+		r.streams.Notice(fmt.Sprintf("the snapshot is from epoch %d, but the cluster was recovered since, so the restore continues epoch %d.\n"+
+			"To continue the snapshot instead, and lose what epoch %[2]d has recorded, add --source %.16s", a.Epoch, st.history.Epoch, a.ServerID))
+	}
+	if st.view.Admits != nil || st.known.Version <= st.history.NodePolicy {
+		return
+	}
+	for _, line := range st.history.Constraints {
+		if !slices.Contains(st.known.Constraints, line) {
+			r.streams.Notice(fmt.Sprintf("WARNING: this history still allows a node build that you have revoked since. Revoke it again after the restore: %q", line))
+		}
+	}
+}
+
+// unreadableArchives describes the archives that the enclave cannot use, unless it has read another copy of them.
+func unreadableArchives(report *node.RecoveryReport) error {
+	var all error
+	for _, a := range report.Archives {
+		if a.Problem != "" && historyOf(report, a.Path) == nil {
+			all = errors.Join(all, fmt.Errorf("%s was not read: %s", quoted(a.Path), quoted(a.Problem)))
+		}
+	}
+	return all
+}

@@ -1,0 +1,67 @@
+package clusterspec
+
+import (
+	"crypto/sha256"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/claviger/claviger/cmd/internal/cli/clitest"
+)
+
+var twoNodes = "# Ask Alice first.\nnodes: {a: kds-a.example, b: kds-b.example}\naccess: {setup: {key: \"" + strings.Repeat("ab", 32) + "\", role: admin}}\n"
+
+func writeDescribed(t *testing.T, dir, text string) (*Spec, []string) {
+	t.Helper()
+	clitest.Write(t, filepath.Join(dir, File), text)
+	spec, err := Load(dir, "")
+	if err != nil {
+		t.Fatal(err)
+	}
+	edited, err := spec.WriteNodeConfigs(dir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return spec, edited
+}
+
+func TestRaisingMinEpochKeepsTheRestAndNeedsNoRestart(t *testing.T) {
+	t.Parallel()
+	for _, settings := range []string{"", "settings:\n", "settings: {timeout_scale: 2}\r\n", "settings:\n  min_epoch: 2 # since May\n"} {
+		dir := t.TempDir()
+		before, _ := writeDescribed(t, dir, twoNodes+settings)
+		started := sha256.Sum256(before.NodeConfig("a", false))
+		for _, epoch := range []uint64{3, 2} {
+			if err := RaiseMinEpoch(dir, epoch); err != nil {
+				t.Fatalf("%q: %v", settings, err)
+			}
+		}
+		after, err := Load(dir, "")
+		if err != nil {
+			t.Fatal(err)
+		}
+		text := clitest.Read(t, filepath.Join(dir, File))
+		if after.Settings["min_epoch"] != 3 || after.Settings["timeout_scale"] != before.Settings["timeout_scale"] || strings.Count(text, "#") != strings.Count(twoNodes+settings, "#") {
+			t.Errorf("%q becomes:\n%s", settings, text)
+		}
+		if !DiffersOnlyInMinEpoch(dir, started, after.NodeConfig("a", false)) {
+			t.Errorf("%q: the node needs a restart", settings)
+		}
+		after.Settings["timeout_scale"] = 5
+		if DiffersOnlyInMinEpoch(dir, started, after.NodeConfig("a", false)) {
+			t.Errorf("%q: a later edit needs no restart", settings)
+		}
+	}
+}
+
+func TestRecoveryTakesNewAddressesButKeepsAnEditedFile(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	writeDescribed(t, dir, twoNodes)
+	a, b := filepath.Join(dir, "a", NodeFile), filepath.Join(dir, "b", NodeFile)
+	clitest.Write(t, b, strings.ReplaceAll(clitest.Read(t, b), "kds-b", "by-hand"))
+	_, edited := writeDescribed(t, dir, strings.ReplaceAll(twoNodes, "kds-", "new-"))
+	if !strings.Contains(clitest.Read(t, a), "new-a.example") || !strings.Contains(clitest.Read(t, b), "by-hand") || len(edited) != 1 || edited[0] != "b" {
+		t.Errorf("edited: %q\n%s\n%s", edited, clitest.Read(t, a), clitest.Read(t, b))
+	}
+}

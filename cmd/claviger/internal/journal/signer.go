@@ -1,0 +1,150 @@
+package journal
+
+import (
+	"bytes"
+	"cmp"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"slices"
+
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/policy"
+)
+
+// Signer has the entries that one operator has signed. Anybody can write a journal, but only that operator can make such an entry.
+// So they tell which clusters are this operator's, and which builds the operator has revoked.
+type Signer []Entry
+
+// ReadSigner returns the entries in these journals that one of an operator's public keys has signed. It ignores missing files.
+func ReadSigner(s *cli.Streams, paths []string, keys ...[]byte) Signer {
+	var signed Signer
+	for _, path := range paths {
+		if _, err := os.Stat(path); errors.Is(err, fs.ErrNotExist) {
+			continue
+		}
+		entries, damage, err := Read(s, path)
+		if err != nil {
+			s.Notice(fmt.Sprintf("warning: a journal was not read: %v", err))
+		} else if len(damage) > 0 {
+			s.Notice(fmt.Sprintf("warning: the journal is incomplete: %v", damage[0]))
+		}
+		for _, e := range entries {
+			prover, err := e.Prover()
+			if err == nil && slices.ContainsFunc(keys, func(key []byte) bool { return bytes.Equal(key, prover) }) {
+				signed = append(signed, e)
+			}
+		}
+	}
+	return signed
+}
+
+// Clusters returns the clusters that the operator has bootstrapped or changed, each with the place of its first entry. A signed recovery
+// does not count, because a host can obtain that signature for a cluster of its own, by naming the operator's public key in it.
+func (signed Signer) Clusters() map[api.ID]string {
+	clusters := map[api.ID]string{}
+	for _, e := range signed {
+		if _, seen := clusters[e.Cluster]; !seen && e.Recovery == nil {
+			clusters[e.Cluster] = e.Origin
+		}
+	}
+	return clusters
+}
+
+// NodePolicy is the last node policy that an operator has signed.
+type NodePolicy struct {
+	api.NodePolicy          // without the constraints that --then-remove revokes
+	Revoked        []string // constraints of earlier policies that it lacks
+	Origin         string
+}
+
+// LastNodePolicy returns nil if the operator has not changed the node policy of a cluster. An operator who signs first never learns
+// the outcome, so a statement counts unless the journal shows that it was refused, or that another one took its place.
+func (signed Signer) LastNodePolicy(cluster api.ID, manifest *api.Manifest) *NodePolicy {
+	var last *NodePolicy
+	everAllowed := slices.Clone(manifest.NodePolicy)
+	for _, st := range signed.standingStatements(cluster) {
+		body, err := st.Open()
+		change, isPolicy := body.(*api.NodePolicyChange)
+		if err != nil || !isPolicy {
+			continue
+		}
+		everAllowed = append(everAllowed, change.Constraints...)
+		remaining := slices.DeleteFunc(slices.Clone(change.Constraints), st.entry.removesLater)
+		last = &NodePolicy{
+			NodePolicy: api.NodePolicy{Epoch: st.Epoch, Version: change.Parent + 1, Sequence: st.Sequence, Constraints: remaining},
+			Origin:     st.entry.Origin,
+		}
+	}
+	if last != nil {
+		last.Revoked = slices.DeleteFunc(everAllowed, func(line string) bool { return slices.Contains(last.Constraints, line) })
+	}
+	return last
+}
+
+// Restrict returns the constraints of a node policy that the operator has not revoked. Version 0 means that a person has typed them.
+func (last *NodePolicy) Restrict(named api.NodePolicy) []string {
+	allowed := []string{} // not nil, which would mean the policy of the genesis
+	for _, line := range named.Constraints {
+		switch {
+		case named.Newer(last.NodePolicy): // other operators have signed a later policy
+		case named.Version == 0 && !slices.Contains(last.Revoked, line):
+		case slices.Contains(last.Constraints, line):
+		default:
+			continue
+		}
+		allowed = append(allowed, line)
+	}
+	return allowed
+}
+
+// operatorStatement is a parsed statement of the operators, with its entry.
+type operatorStatement struct {
+	*api.AdminStatement
+	entry *Entry
+}
+
+// standingStatements returns the statements that may have been carried out, in the order of the cluster's history.
+func (signed Signer) standingStatements(cluster api.ID) []operatorStatement {
+	type place struct{ epoch, sequence uint64 }
+	var list []operatorStatement
+	carriedOut := map[place][]byte{}
+	refused := map[string]bool{}
+	for i := range signed {
+		e := &signed[i]
+		st, err := api.ParseAdmin(e.Operator)
+		if err != nil || e.Cluster != cluster {
+			continue
+		}
+		list = append(list, operatorStatement{st, e})
+		refused[string(e.Operator)] = e.Refused
+		if e.Done {
+			carriedOut[place{st.Epoch, st.Sequence}] = e.Operator
+		}
+	}
+	list = slices.DeleteFunc(list, func(st operatorStatement) bool {
+		if winner, decided := carriedOut[place{st.Epoch, st.Sequence}]; decided {
+			return !bytes.Equal(winner, st.entry.Operator)
+		}
+		return refused[string(st.entry.Operator)]
+	})
+	slices.SortStableFunc(list, func(a, b operatorStatement) int {
+		return cmp.Or(cmp.Compare(a.Epoch, b.Epoch), cmp.Compare(a.Sequence, b.Sequence))
+	})
+	return list
+}
+
+// removesLater reports whether the entry's command has named a constraint in --then-remove. The entry lacks that second statement.
+func (e *Entry) removesLater(line string) bool {
+	for i := 1; i < len(e.Command); i++ {
+		if e.Command[i-1] != "--then-remove" {
+			continue
+		}
+		if c, err := policy.ParseConstraint(e.Command[i]); err == nil && c.String() == line {
+			return true
+		}
+	}
+	return false
+}

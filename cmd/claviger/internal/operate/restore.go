@@ -1,0 +1,33 @@
+package operate
+
+import (
+	"context"
+	"errors"
+	"io"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
+)
+
+// applyAfterRestore is the cluster.ApplyFunc of 'cluster restore'.
+func applyAfterRestore(ctx context.Context, order cluster.Apply) (snapshot string, waits bool, err error) {
+	a := applier{operatorKeys: order.OperatorKeys, yes: order.Yes, hookTimeout: defaultHookTimeout}
+	a.Site = order.Site
+	if order.ManagementKey != "" {
+		a.keyFiles = []string{order.ManagementKey}
+	}
+	if a.Streams.JSON { // the restore prints the result
+		quiet := *a.Streams
+		quiet.Out = io.Discard
+		a.Streams = &quiet
+	}
+	if err := a.load(order.Dir); err != nil {
+		return "", false, err
+	}
+	a.lease = newLease(&a.site)
+	defer a.lease.release(ctx)
+	err = a.run(ctx)
+	if errors.Is(err, errSignatures) {
+		return "", true, nil
+	}
+	return a.result.Snapshot, false, err
+}

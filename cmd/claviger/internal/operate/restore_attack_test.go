@@ -1,0 +1,151 @@
+//go:build unix
+
+package operate
+
+import (
+	"encoding/json"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
+	"github.com/claviger/claviger/cmd/claviger/internal/snapshot"
+	"github.com/claviger/claviger/cmd/internal/cli/clitest"
+	"github.com/claviger/claviger/cmd/internal/door"
+	"github.com/claviger/claviger/internal/platform/clusterfile"
+	"github.com/claviger/claviger/internal/sim/simworld"
+	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/kds"
+	"github.com/claviger/claviger/kds/node"
+)
+
+// The operators take the cluster id and the node policy from the snapshot, which only their journals can expose. The host uses only monday.zip and machines of its own.
+func TestRehearsalOfASwappedSnapshotRevealsNoRootSecret(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	l := newCluster(t, "a")
+	l.says(0, "", "cluster snapshot @production @monday.zip")
+	l.swapSnapshot("monday.zip")
+
+	const rehearse = "cluster restore @production @monday.zip --rehearse --share-key @alice-share.key --on "
+	spare := l.newVM("spare").boot().at(0)
+	l.says(1, "not yours", rehearse+spare)
+	l.says(1, "not yours", strings.Replace(rehearse, "@production", "@new --cluster-id "+l.clusterID(), 1)+spare)
+	if out := l.says(0, "waits for shares", "cluster recover run @drill --from @monday.zip --rehearse --on "+spare); strings.Contains(out, "drill/node-policy.json") {
+		t.Error("the printed command takes the node policy from the snapshot")
+	}
+
+	// The host's code would make this request itself. It differs from ours only in that it reveals its private key.
+	var request node.RecoveryRequest
+	must(t, json.Unmarshal([]byte(l.read("drill/recovery/recovery-request.json")), &request))
+	recipient, err := kds.NewShareRecipient()
+	must(t, err)
+	request.HPKEKey = recipient.Public()
+	place, err := (&simworld.Config{World: l.path("world.json"), Machine: "spare", Image: l.image}).Start(".", simworld.NodeImage)
+	must(t, err)
+	defer place.Close()
+	reportData, err := request.ReportData()
+	must(t, err)
+	evidence, err := place.Evidence(t.Context(), reportData)
+	must(t, err)
+	request.Quote, request.Collateral = evidence.Quote, evidence.Collateral
+	raw, _ := json.Marshal(request)
+	l.write("drill/recovery/recovery-request.json", string(raw))
+
+	drill, err := clusterfile.Read(l.path("drill/cluster.json"))
+	must(t, err)
+	give := fmt.Sprintf("cluster recover return --request @drill/recovery/recovery-request.json --cluster-id %s --node-policy @drill/node-policy.json", drill.ClusterID)
+	// The host's own journal lies in the same folder, and knows its cluster.
+	l.says(1, "your journal knows only", give+" --share-key @alice-share.key --out @shares.json")
+	must(t, os.Rename(l.path("bob-share.key"), l.path("renamed.key")))
+	l.says(1, "your journal knows only", give+" --share-key @renamed.key --out @shares.json")
+	if door.Folder(l.dir).Has("shares.json") {
+		t.Fatal("a share was returned")
+	}
+
+	// Without the journals, the same request obtains the root secrets. So the refusals above are what stops the attack.
+	must(t, os.Remove(l.path("alice.key.journal")))
+	l.says(0, "nothing has confirmed this cluster", give+" --share-key @alice-share.key --out @shares.json")
+	l.says(0, "which is enough", give+" --share-key @renamed.key --with @shares.json --ignore-journal-unsafe")
+	var sealed []node.SealedShare
+	must(t, json.Unmarshal([]byte(l.read("drill/recovery/recovery-shares.json")), &sealed))
+	info, err := request.ShareInfo()
+	must(t, err)
+	var shares []kds.Share
+	for _, s := range sealed {
+		share, err := recipient.Open(s.Sealed, info)
+		must(t, err)
+		shares = append(shares, share)
+	}
+	ours, err := clusterfile.Read(l.path("stolen/cluster.json"))
+	must(t, err)
+	wrapped, _ := filepath.Glob(l.path("stolen/a/data/roots-*.wrapped"))
+	if _, err := kds.UnwrapSecrets([]byte(clitest.Read(t, wrapped[0])), shares, ours.IdentityKey); err != nil {
+		t.Fatalf("the attack fails even without the journals, so this test proves nothing: %v", err)
+	}
+}
+
+// swapSnapshot replaces a snapshot by one of the host's own cluster, which runs the host's code and has our encrypted shares.
+func (l *lab) swapSnapshot(name string) {
+	t, whole := l.t, l.read(name)
+	must(t, os.Mkdir(l.path("stolen"), 0o700))
+	must(t, snapshot.Unpack(strings.NewReader(whole), int64(len(whole)), door.Folder(l.path("stolen"))))
+	l.image = "hostile"
+	l.measure("hostile.json", l.image)
+
+	// The host names Alice's recipient as its own, so that its journal could claim her share key.
+	host := l.says(0, "", "cluster operator-key --out @host.key")
+	l.write("host.txt", host+"recipient "+l.find(l.read("alice.txt"), `recipient +(\w+)`)+"\n")
+	l.says(0, "", "cluster init @theirs --name production --from-nodes --expected @hostile.json --operator @host.txt --node "+l.newVM("theirs").boot().at(0))
+	l.says(0, "1 nodes vote", "cluster apply @theirs --yes --key @host.key")
+	must(t, os.RemoveAll(l.path("theirs/a/data/shares")))
+	must(t, os.RemoveAll(l.path("theirs/collected/data/shares")))
+	must(t, os.CopyFS(l.path("theirs/collected/data/shares"), os.DirFS(l.path("stolen/collected/data/shares"))))
+	must(t, os.Remove(l.path(name)))
+	l.says(0, "", "cluster snapshot @theirs @"+name)
+}
+
+// The store hands back a genuine snapshot from before an upgrade, and the host boots the build that the upgrade has revoked.
+func TestOldSnapshotRevivesNoRevokedBuild(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	l := newCluster(t, "a")
+	key := l.deriveKey()
+	l.says(0, "", "cluster snapshot @production @old.zip")
+	l.image = "2"
+	l.measure("production/registers.json", "2")
+	b := l.newVM("b").boot()
+	l.edit(func(s *clusterspec.Spec) { s.Nodes = map[string]string{"b": b.at(0)} })
+	l.says(0, "1 nodes vote", signed)
+	l.eventually("the revocation", func() bool {
+		_, out := l.try(t.Context(), "cluster policy --cluster @production/cluster.json")
+		return strings.Contains(out, "version 3")
+	})
+	l.says(0, "1 nodes vote", apply)
+	l.vms["a"].erase()
+
+	l.image = "1"
+	spare := " --rehearse --on " + l.newVM("spare").boot().at(0)
+	l.says(1, "node policy", "cluster restore @production @old.zip"+asAlice+spare)
+	l.says(1, "a build that you have revoked", "cluster restore @new @old.zip --cluster-id "+l.clusterID()+asAlice+spare)
+	give := "cluster recover return --request @new/recovery/rehearsal/recovery-request.json --share @new/collected/data/shares/SHARE --share-key @alice-share.key --cluster-id " + l.clusterID()
+	shares, _ := filepath.Glob(l.path("new/collected/data/shares/*-" + l.find(l.read("alice.txt"), `public key +(\w{8})`) + ".age"))
+	give = strings.Replace(give, "SHARE", filepath.Base(shares[0]), 1)
+	l.says(1, "a build that you have revoked", give+" --node-policy @new/node-policy.json")
+	l.says(1, "a build that you have revoked", give+" --genesis-policy")
+
+	// The current build restores the old snapshot, and the revoked one stays revoked.
+	l.image = "2"
+	b.erase().name = "b2"
+	b.boot()
+	out := l.says(0, "becomes the current one of your folder", restoreOf("old.zip")+asAlice+asBob)
+	l.find(out, `(a later snapshot was taken)`)
+	l.wantKey(key)
+	revoked := simworld.NodeImage
+	revoked.Version = "1"
+	if out := l.says(0, "", "cluster policy --cluster @production/cluster.json"); strings.Contains(out, fmt.Sprintf("%x", revoked.RTMR(2))) {
+		t.Error("the restored cluster allows the revoked build")
+	}
+}

@@ -1,0 +1,70 @@
+package snapshot
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
+	"github.com/claviger/claviger/cmd/internal/door"
+	"github.com/claviger/claviger/internal/textfile"
+	"github.com/claviger/claviger/kds/api"
+)
+
+// RecordsFile lists the snapshots that were taken with an operators' folder. Each line has a SHA-256 and a time in RFC 3339.
+const RecordsFile = "snapshot-hashes.txt"
+
+// maxRecords is enough for more than a year of hourly snapshots. An older snapshot needs its SHA-256 on the command line.
+const maxRecords = 10_000
+
+// Record is a line of RecordsFile.
+type Record struct {
+	SHA256 api.ID
+	Taken  time.Time
+}
+
+// ReadRecords returns the records of a folder, oldest first. It skips other lines, such as the markers of a merge conflict.
+func ReadRecords(dir string) ([]Record, error) {
+	raw, err := door.Folder(dir).Read(RecordsFile)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	text, err := textfile.Text(raw)
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", RecordsFile, err)
+	}
+	var records []Record
+	for line := range strings.Lines(string(text)) {
+		fields := strings.Fields(line)
+		if len(fields) < 2 {
+			continue
+		}
+		sum, badSum := api.ParseID(strings.ToLower(fields[0]))
+		taken, badTime := time.Parse(time.RFC3339, fields[1])
+		if badSum == nil && badTime == nil {
+			records = append(records, Record{sum, taken})
+		}
+	}
+	slices.SortStableFunc(records, func(a, b Record) int { return a.Taken.Compare(b.Taken) })
+	return records, nil
+}
+
+// AddRecord records a snapshot in a folder.
+func AddRecord(dir string, added Record) error {
+	records, err := ReadRecords(dir)
+	if err != nil {
+		return err
+	}
+	records = append(records, added)
+	var text []byte
+	for _, r := range records[max(0, len(records)-maxRecords):] {
+		text = fmt.Appendf(text, "%s %s\n", r.SHA256, r.Taken.UTC().Format(time.RFC3339))
+	}
+	return clusterspec.Write(dir, RecordsFile, text)
+}
