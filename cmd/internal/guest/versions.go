@@ -188,7 +188,8 @@ func explainNumbered(err error, w *wanted, live api.LiveVersions) error {
 	case other.Recorded.Counter >= counter:
 		return fmt.Errorf("%w, but the setting is version=%d. Start the program with version=%s", err, counter, keylife.VersionText(other.Recorded))
 	}
-	return fmt.Errorf("%w, but the setting is version=%d. Start the program with version=%s, and then re-encrypt the data as docs/how-to/rotation.md describes",
+	// A backup from during the re-encryption has data of both versions, so the old key alone would be wrong too.
+	return fmt.Errorf("%w, but the setting is version=%d. Run the deployment with both versions, which keeps the record with version=%s, and re-encrypts the data: see docs/how-to/rotation.md",
 		err, counter, keylife.VersionText(other.Recorded))
 }
 

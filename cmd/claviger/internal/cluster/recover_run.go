@@ -389,6 +389,6 @@ func (r *recoveryRun) finish(ctx context.Context, file *clusterfile.File) error 
 		return err
 	}
 	return r.print(progress{State: "recovered", ClusterID: file.ClusterID, Files: r.target.keyFiles(list),
-		text: "RECOVERED: a new epoch is open. Nodes in setup mode join automatically. After they have joined, restart the survivors.\n" +
-			"Run 'claviger cluster apply', which starts empty nodes and takes a snapshot. Back up that snapshot now.\nEarlier backups lack the new root secret, which later key versions need."})
+		text: "RECOVERED: a new epoch is open. Nodes in setup mode join automatically.\n" +
+			"Run 'claviger cluster apply', which starts empty nodes, restarts the survivors and takes a snapshot. Back up that snapshot now.\nEarlier backups lack the new root secret, which later key versions need."})
 }

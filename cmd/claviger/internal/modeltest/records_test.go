@@ -182,7 +182,7 @@ func (r *versionRun) sayMoved(v api.Version) error {
 }
 
 // namedVersion is in the refusal of a deployment whose version differs from that of its data.
-var namedVersion = regexp.MustCompile(`Start the program with version=(\d+)(,|$)`)
+var namedVersion = regexp.MustCompile(`(?:Start the program|keeps the record) with version=(\d+)(,|$)`)
 
 func (o *owner) deployVersionNamedIn(refusal string) bool {
 	r, numbered := o.program.(*versionRun)
