@@ -172,7 +172,8 @@ func (k *session) selectNumbered(ctx context.Context, n *keylife.Name, w *wanted
 func explainNumbered(err error, w *wanted, live api.LiveVersions) error {
 	counter := w.version.Counter
 	if other, found := errors.AsType[*keylife.OtherRootError](err); found {
-		return fmt.Errorf("%w. For data that a program without version= has encrypted, use version=%s", err, keylife.VersionText(other.Held))
+		return fmt.Errorf("%w. For data that a program without version= has encrypted, use version=%s. For data that a program with version=%d has encrypted, use version=1.%[3]d",
+			err, keylife.VersionText(other.Held), counter)
 	}
 	if errors.Is(err, keylife.ErrNoVersion) && counter > live.Counter {
 		return fmt.Errorf("the setting is version=%d, but the newest version is %d, because the approvers have not rotated yet or a recovery has lost their rotation: %w", counter, live.Counter, err)

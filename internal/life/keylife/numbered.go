@@ -21,7 +21,7 @@ func (e *OtherVersionError) Error() string {
 	return "its key record says that the data has version " + VersionText(e.Recorded)
 }
 
-// OtherRootError refuses a counter that the name's hold has under another root, so that one number would stand for two keys.
+// OtherRootError refuses a workload without a record, if the name's hold has its counter under another root. The data may have either key.
 type OtherRootError struct{ Held api.Version }
 
 func (e *OtherRootError) Error() string {
@@ -51,8 +51,8 @@ func (w *Workload) SelectNumbered(ctx context.Context, n *Name, counter uint64) 
 		v = recorded // the record has the check value under this spelling
 	}
 
-	// 2. Data without a record may have the pinned key, which people could take for this number.
-	if held := n.Version(); held.Counter == counter {
+	// 2. Data without a record may have the pinned key, which people could take for this number. A record rules that out.
+	if held := n.Version(); recorded.Counter == 0 && held.Counter == counter {
 		same, err := n.sameKey(ctx, v, held)
 		if err != nil {
 			return api.Version{}, err
