@@ -85,7 +85,7 @@ its workloads first. 'claviger key inventory' shows which root a refused workloa
 			return st.checkRootChange(holders, changeKeys)
 		}
 		st.remarks = append(st.remarks, fmt.Sprintf("programs of 'claviger run' keep their version; "+
-			"a program requests the new one with --key NAME=FILE,version=%d,record=PATH", st.Counter))
+			"only after a program has re-encrypted its data (see docs/how-to/rotation.md), give it --key NAME=FILE,version=%d,record=PATH", st.Counter))
 		loss, err := policy.OpenLoss(st.ctx, st.view, st.policy.ID)
 		if err != nil {
 			return err
