@@ -39,6 +39,9 @@ func (r *restorer) signStatement(ctx context.Context) error {
 		return err
 	}
 	r.showStatement(st)
+	if err := r.checkRevokedBuilds(st); err != nil {
+		return err
+	}
 	if err := st.checkAbandonedRoot(r.streams, st.loaded, st.view.Statement); err != nil {
 		return err
 	}
@@ -87,10 +90,61 @@ func (r *restorer) deriveStatement(ctx context.Context) (*restoreStatement, erro
 	if r.spec.Moves > 0 && r.record.JoinKey != "" {
 		st.after = termsFlags{movesBy: r.record.JoinKey, movesAllow: r.spec.Moves}
 	}
-	if st.known.Version > st.history.NodePolicy { // a history from before an upgrade
+	if st.folderIsLater() { // a history from before an upgrade
 		st.currentPolicy = st.known.Constraints
 	}
 	return st, r.chooseEpoch(st, pending)
+}
+
+// folderIsLater reports whether the folder's node policy was seen after the source's. Versions count only within one history.
+func (st *restoreStatement) folderIsLater() bool {
+	hasPolicy := len(st.known.Constraints) > 0
+	return hasPolicy && (st.folderEpoch > st.history.Epoch || st.known.Version > st.history.NodePolicy)
+}
+
+// checkRevokedBuilds refuses a history from the middle of an upgrade, which allows both the recovering build and a revoked one. The
+// report then lacks the sequence number for a new node policy, and a revoked build could join before the operators revoke it again.
+func (r *restorer) checkRevokedBuilds(st *restoreStatement) error {
+	revoked, err := r.revokedBuilds(st)
+	if err != nil || len(revoked) == 0 {
+		return err
+	}
+	problem := fmt.Sprintf("this history allows a node build that you have revoked since: %q.\n"+
+		"Whoever hosts the machines could start that build in the new epoch, and it would get the root secrets", revoked)
+	if r.ignoreJournal {
+		r.streams.Notice("WARNING: " + problem + ". Revoke it again at once after the restore")
+		return nil
+	}
+	return fmt.Errorf("nothing was signed: %s.\n"+
+		"Start anew with --again and a snapshot from after the revocation.\n"+
+		"If there is none, and you still trust that build, for example because the upgrade was never completed, add --%s", problem, ignoreJournalFlag)
+}
+
+// revokedBuilds returns the constraints that the new epoch would allow, although the operators have removed them.
+func (r *restorer) revokedBuilds(st *restoreStatement) ([]string, error) {
+	allowed := st.history.Constraints
+	if st.view.Admits != nil {
+		allowed = st.view.Admits.Constraints
+	}
+	signers, err := r.readJournals(r.streams) // the folder may be outdated, or made from the snapshot
+	if err != nil {
+		return nil, err
+	}
+	var removed []string
+	for _, signed := range signers {
+		last := signed.LastNodePolicy(r.file.ClusterID, r.manifest)
+		if last != nil && !st.known.Newer(last.NodePolicy) {
+			removed = append(removed, last.Revoked...)
+		}
+	}
+	var revoked []string
+	for _, line := range allowed {
+		folderLacksIt := st.folderIsLater() && !slices.Contains(st.known.Constraints, line)
+		if folderLacksIt || slices.Contains(removed, line) {
+			revoked = append(revoked, line)
+		}
+	}
+	return revoked, nil
 }
 
 // verifyReport fetches the report, and verifies it against the folder and the operators' journals.

@@ -113,14 +113,6 @@ func (r *restorer) warnOfSource(st *restoreStatement) {
 		r.streams.Notice(fmt.Sprintf("the snapshot is from epoch %d, but the cluster was recovered since, so the restore continues epoch %d.\n"+
 			"To continue the snapshot instead, and lose what epoch %[2]d has recorded, add --source %.16s", a.Epoch, st.history.Epoch, a.ServerID))
 	}
-	if st.view.Admits != nil || st.known.Version <= st.history.NodePolicy {
-		return
-	}
-	for _, line := range st.history.Constraints {
-		if !slices.Contains(st.known.Constraints, line) {
-			r.streams.Notice(fmt.Sprintf("WARNING: this history still allows a node build that you have revoked since. Revoke it again after the restore: %q", line))
-		}
-	}
 }
 
 // unreadableArchives describes the archives that the enclave cannot use, unless it has read another copy of them.

@@ -149,3 +149,42 @@ func TestOldSnapshotRevivesNoRevokedBuild(t *testing.T) {
 		t.Error("the restored cluster allows the revoked build")
 	}
 }
+
+// During an upgrade, the node policy allows both builds. A history from that time opens on the current build, and would then admit the revoked one.
+func TestHistoryFromAnUpgradeRevivesNoRevokedBuild(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	l := newCluster(t, "a")
+	file, err := clusterfile.Read(l.path("production/cluster.json"))
+	must(t, err)
+	policy, _, err := clusterspec.ReadPolicy(l.path("production/"+clusterspec.PolicyFile), file.Manifest)
+	must(t, err)
+	running, other := simworld.NodeImage, simworld.NodeImage
+	running.Version, other.Version = l.image, "0"
+	current := policy.Constraints[0]
+	revoked := strings.Replace(current, fmt.Sprintf("%x", running.RTMR(2)), fmt.Sprintf("%x", other.RTMR(2)), 1)
+	allow := func(lines ...string) {
+		l.edit(func(s *clusterspec.Spec) { s.Image = clusterspec.Image{Constraints: lines} })
+		l.says(0, "1 nodes vote", signed)
+	}
+	allow(current, revoked)
+	l.says(0, "", "cluster snapshot @production @old.zip")
+	allow(current)
+	l.eventually("the revocation", func() bool {
+		_, out := l.try(t.Context(), "cluster policy --cluster @production/cluster.json")
+		return !strings.Contains(out, revoked)
+	})
+	l.says(0, "", "cluster snapshot @production @new.zip")
+
+	l.replaceMachines("a")
+	const refusal = "allows a node build that you have revoked"
+	l.find(l.says(1, refusal, restoreOf("old.zip")+asAlice+asBob), `(nothing was signed)`)
+	l.says(0, "WARNING: this history", restoreOf("old.zip")+asAlice+" --ignore-journal-unsafe")
+
+	// Without the folder, the journals know of the revocation.
+	l.replaceMachines("a")
+	l.says(1, refusal, "cluster restore @lost @old.zip --yes --cluster-id "+l.clusterID()+asAlice+asBob)
+
+	l.replaceMachines("a")
+	l.says(0, "RESTORED", restoreOf("new.zip")+asAlice+asBob+" --abandon-root 2")
+}
