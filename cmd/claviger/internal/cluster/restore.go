@@ -310,6 +310,9 @@ func (r *restorer) awaitOperators(state, text string) error {
 	for _, line := range r.constraints {
 		words = append(words, "--constraint", remedy.Word(line))
 	}
+	if r.record.OutdatedDisks { // the record would not outlast a failure of the recovering node
+		words = append(words, "--accept-lost-entries")
+	}
 	switch {
 	case r.rehearse:
 		words = append(words, "--rehearse --on", remedy.Word(r.on), "--share-key SHARE-KEY")

@@ -27,6 +27,8 @@ type restoreRecord struct {
 	DiskArchives []string `json:"disk_archives,omitempty"` // on the recovering node
 	Rejoining    []string `json:"rejoining,omitempty"`     // slots of the other nodes that have kept their disks
 	JoinKey      string   `json:"join_key,omitempty"`      // public, hex; git ignores the secret half
+
+	OutdatedDisks bool `json:"outdated_disks,omitempty"` // an operator has given --accept-lost-entries, perhaps in a run that signed nothing
 }
 
 // chooseNodes asks each node once, and sorts the nodes into the target, survivors and absent ones. It reports whether the new epoch
@@ -163,7 +165,11 @@ func (r *restorer) resume(status *door.Status) error {
 	if r.snapshot != nil && r.snapshot.SHA256 != r.record.Snapshot {
 		return cli.Usagef("the running recovery was not started with %s. To continue it, give the same arguments as its first run. To start anew with this snapshot, add --again", r.snapshotName)
 	}
-	return nil
+	if !r.acceptLostEntries {
+		return nil
+	}
+	r.record.OutdatedDisks = true
+	return r.writeDocument(recordFile, r.record)
 }
 
 func (r *restorer) readRecord() error {
@@ -270,6 +276,7 @@ func (r *restorer) makeJoinKey(ctx context.Context, disks map[*folderNode]diskCo
 func (r *restorer) writeRecord(disks map[*folderNode]diskCopy, section []byte) error {
 	r.record.Config = sha256.Sum256(slices.Concat(r.target.raw, section))
 	r.record.DiskArchives = r.diskArchives
+	r.record.OutdatedDisks = r.acceptLostEntries
 	if r.snapshot != nil {
 		r.record.Snapshot = r.snapshot.SHA256
 	}

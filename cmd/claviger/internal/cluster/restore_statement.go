@@ -233,8 +233,8 @@ func (r *restorer) reasonForLoss(st *restoreStatement) string {
 		return "no node's disk or memory is left of that epoch"
 	case source.Leaves != "":
 		return source.Leaves
-	case r.acceptLostEntries:
-		return "you have declared the nodes' disks outdated"
+	case r.record.OutdatedDisks:
+		return "an operator has declared the nodes' disks outdated"
 	case st.folderEpoch > source.Epoch || (st.folderEpoch == source.Epoch && st.known.Version > source.NodePolicy):
 		return "the cluster folder has seen a later state"
 	case ahead >= 0:

@@ -1,0 +1,40 @@
+//go:build unix
+
+package operate
+
+import (
+	"os"
+	"testing"
+
+	"github.com/claviger/claviger/internal/testing/atlength"
+)
+
+// backUpDisks returns a function that stops all of these nodes, and boots them with their disks as they are now.
+func (l *lab) backUpDisks(slots ...string) (rollBack func()) {
+	backups := map[string]string{}
+	for _, slot := range slots {
+		backups[slot] = l.t.TempDir()
+		must(l.t, os.CopyFS(backups[slot], os.DirFS(l.vms[slot].disk)))
+	}
+	return func() {
+		for _, slot := range slots {
+			must(l.t, os.CopyFS(l.vms[slot].erase().disk, os.DirFS(backups[slot])))
+		}
+		for _, slot := range slots {
+			l.vms[slot].boot()
+		}
+	}
+}
+
+// The first run signs nothing, and the later ones lack --accept-lost-entries.
+func TestDeclaredLossOutlastsTheRun(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	l := newCluster(t, "a")
+	rollBack := l.backUpDisks("a")
+	l.deriveKey()
+	rollBack()
+	l.says(0, "1 of 2 shares", restoreOf("")+asAlice+" --accept-lost-entries")
+	l.find(l.says(0, "1 of 2 operators", restoreOf("")+asBob), `(LOSS .* declared the nodes' disks outdated)`)
+	l.says(0, "claviger repair", restoreOf("")+asAlice)
+}
