@@ -173,13 +173,18 @@ func (r *recoveryRun) uploadFile(ctx context.Context, from door.Folder, e door.E
 	return r.target.put(ctx, name, file, e.Size)
 }
 
+// receiptName returns the name of a receipt on the recovering node.
+func receiptName(raw []byte) string {
+	return fmt.Sprintf("%s/receipts/receipt-%.8x.json", door.CopiesDir, sha256.Sum256(raw))
+}
+
 func (r *recoveryRun) uploadReceipts(ctx context.Context) error {
 	for _, file := range r.receipts {
 		raw, err := r.streams.ReadText(file, door.MaxMessage)
 		if err != nil {
 			return err
 		}
-		name := fmt.Sprintf("%s/receipts/receipt-%.8x.json", door.CopiesDir, sha256.Sum256(raw))
+		name := receiptName(raw)
 		if err := r.target.put(ctx, name, bytes.NewReader(raw), int64(len(raw))); err != nil {
 			return err
 		}

@@ -27,6 +27,7 @@ type restoreRecord struct {
 	DiskArchives []string `json:"disk_archives,omitempty"` // on the recovering node
 	Rejoining    []string `json:"rejoining,omitempty"`     // slots of the other nodes that have kept their disks
 	JoinKey      string   `json:"join_key,omitempty"`      // public, hex; git ignores the secret half
+	Receipts     []string `json:"receipts,omitempty"`      // on the recovering node
 
 	OutdatedDisks bool `json:"outdated_disks,omitempty"` // an operator has given --accept-lost-entries, perhaps in a run that signed nothing
 }
@@ -165,11 +166,28 @@ func (r *restorer) resume(status *door.Status) error {
 	if r.snapshot != nil && r.snapshot.SHA256 != r.record.Snapshot {
 		return cli.Usagef("the running recovery was not started with %s. To continue it, give the same arguments as its first run. To start anew with this snapshot, add --again", r.snapshotName)
 	}
+	if err := r.checkReceiptsWereRead(); err != nil {
+		return err
+	}
 	if !r.acceptLostEntries {
 		return nil
 	}
 	r.record.OutdatedDisks = true
 	return r.writeDocument(recordFile, r.record)
+}
+
+// checkReceiptsWereRead refuses a receipt that the running enclave lacks, because the operator would rely on a check that nobody makes.
+func (r *restorer) checkReceiptsWereRead() error {
+	for _, file := range r.receipts {
+		raw, err := r.streams.ReadText(file, door.MaxMessage)
+		if err != nil {
+			return err
+		}
+		if !slices.Contains(r.record.Receipts, receiptName(raw)) {
+			return cli.Usagef("the running recovery was started without the receipt %s, so it does not check it. To start anew, give all receipts, and add --again", file)
+		}
+	}
+	return nil
 }
 
 func (r *restorer) readRecord() error {
@@ -276,6 +294,7 @@ func (r *restorer) makeJoinKey(ctx context.Context, disks map[*folderNode]diskCo
 func (r *restorer) writeRecord(disks map[*folderNode]diskCopy, section []byte) error {
 	r.record.Config = sha256.Sum256(slices.Concat(r.target.raw, section))
 	r.record.DiskArchives = r.diskArchives
+	r.record.Receipts = r.section.Receipts
 	r.record.OutdatedDisks = r.acceptLostEntries
 	if r.snapshot != nil {
 		r.record.Snapshot = r.snapshot.SHA256

@@ -38,3 +38,18 @@ func TestDeclaredLossOutlastsTheRun(t *testing.T) {
 	l.find(l.says(0, "1 of 2 operators", restoreOf("")+asBob), `(LOSS .* declared the nodes' disks outdated)`)
 	l.says(0, "claviger repair", restoreOf("")+asAlice)
 }
+
+// The enclave reads receipts only when it starts.
+func TestLateReceiptIsNotIgnored(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	l := newCluster(t, "a")
+	rollBack := l.backUpDisks("a")
+	l.says(0, "", derive+" --receipt @receipt.json")
+	rollBack()
+	l.says(0, "1 of 2 shares", restoreOf("")+asAlice)
+	withReceipt := restoreOf("") + " --receipt @receipt.json"
+	l.says(2, "add --again", withReceipt+asBob)
+	l.says(0, "1 of 2 shares", withReceipt+asBob+" --again")
+	l.says(1, "cannot be the source", withReceipt+asAlice)
+}
