@@ -233,6 +233,8 @@ func (r *restorer) reasonForLoss(st *restoreStatement) string {
 		return "no node's disk or memory is left of that epoch"
 	case source.Leaves != "":
 		return source.Leaves
+	case r.isAheadOfAllNodes(st.loaded.report, source):
+		return "the nodes' disks are older than this history, so they are backup copies"
 	case r.record.OutdatedDisks:
 		return "an operator has declared the nodes' disks outdated"
 	case st.folderEpoch > source.Epoch || (st.folderEpoch == source.Epoch && st.known.Version > source.NodePolicy):
@@ -254,11 +256,23 @@ func (r *restorer) countCurrentNodes(report *node.RecoveryReport, epoch uint64) 
 		}
 	}
 	for _, a := range report.Archives {
-		if a.Problem == "" && a.Epoch == epoch && a.Slot != "" && (a.Kind != node.KindArchive || r.isFromDisk(&a)) {
+		if a.Epoch == epoch && a.Slot != "" && r.isFromNode(&a) {
 			read[a.Slot] = true
 		}
 	}
 	return len(read), len(all)
+}
+
+// isAheadOfAllNodes reports whether a copy, such as the snapshot, has entries that no node's disk or memory has.
+func (r *restorer) isAheadOfAllNodes(report *node.RecoveryReport, source *node.ArchiveReport) bool {
+	return !slices.ContainsFunc(report.Archives, func(a node.ArchiveReport) bool {
+		return a.Epoch == source.Epoch && a.Index >= source.Index && r.isFromNode(&a)
+	})
+}
+
+// isFromNode reports whether a usable history comes from a node's disk or memory.
+func (r *restorer) isFromNode(a *node.ArchiveReport) bool {
+	return a.Problem == "" && (a.Kind != node.KindArchive || r.isFromDisk(a))
 }
 
 func (r *restorer) isFromDisk(a *node.ArchiveReport) bool {

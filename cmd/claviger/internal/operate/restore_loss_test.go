@@ -4,6 +4,7 @@ package operate
 
 import (
 	"os"
+	"strings"
 	"testing"
 
 	"github.com/claviger/claviger/internal/testing/atlength"
@@ -52,4 +53,24 @@ func TestLateReceiptIsNotIgnored(t *testing.T) {
 	l.says(2, "add --again", withReceipt+asBob)
 	l.says(0, "1 of 2 shares", withReceipt+asBob+" --again")
 	l.says(1, "cannot be the source", withReceipt+asAlice)
+}
+
+// A node has a new archive after each boot, so the snapshot does not displace the archives of older disks.
+func TestSnapshotRevealsOutdatedDisks(t *testing.T) {
+	atlength.Only(t)
+	t.Parallel()
+	l := newCluster(t, "a", "b", "c")
+	rollBack := l.backUpDisks("a", "b", "c")
+	for _, slot := range []string{"b", "c"} {
+		l.vms[slot].boot()
+		l.eventually("the vote of "+slot, func() bool {
+			code, out := l.try(t.Context(), apply+" --dry-run")
+			return code == 0 && strings.Contains(out, "Dry run: 0 steps")
+		})
+	}
+	l.deriveKey()
+	l.says(0, "", "cluster snapshot @production @monday.zip")
+	rollBack()
+	out := l.says(0, "from the snapshot", restoreOf("monday.zip")+asAlice+" --share-key @bob-share.key")
+	l.find(out, `(LOSS .* disks are older)`)
 }
