@@ -24,15 +24,39 @@ func (f *recoverApproveFlags) checkAbandonedRoot(s *cli.Streams, l *loaded, st *
 	if last <= st.Source.Epoch || holdsRootOf(l.report, st, last) {
 		return nil
 	}
+	earlier := describeEarlierAbandoned(l.report, st, f.folderEpoch, entries, last)
 	if f.abandonRoot == last {
-		s.Notice(fmt.Sprintf("warning: this recovery abandons the root secret of epoch %d", last))
+		s.Notice(fmt.Sprintf("warning: this recovery abandons the root secret of epoch %d%s", last, earlier))
 		return nil
 	}
 	return cli.Usagef("this recovery would abandon the root secret of epoch %d, and all data that was encrypted under it; nothing was signed.\n"+
 		"%s\n"+
 		"To keep that root, start again with a snapshot of epoch %[1]d, or with its file roots-%[3]d-*.wrapped in collected/data of the cluster folder. The old nodes' disks have it too.\n"+
-		"Only if that epoch was never opened, or every copy of the file is lost, add --abandon-root %[1]d",
-		last, describeDependents(entries, st.Source.Epoch), generationOf(entries, last, st.Generation))
+		"Only if that epoch was never opened, or every copy of the file is lost, add --abandon-root %[1]d%[4]s",
+		last, describeDependents(entries, st.Source.Epoch), generationOf(entries, last, st.Generation), earlier)
+}
+
+// describeEarlierAbandoned names the other known epochs whose roots the enclave lacks, or returns nothing. The last epoch may never
+// have opened, while an earlier one has data.
+func describeEarlierAbandoned(report *node.RecoveryReport, st *api.RecoveryStatement, folderEpoch uint64, entries []journal.Entry, last uint64) string {
+	known := []uint64{folderEpoch}
+	for _, e := range entries {
+		known = append(known, e.Epoch)
+		if signed, err := api.ParseRecovery(e.Recovery); err == nil && signed.Enclave != report.Enclave {
+			known = append(known, signed.Epoch)
+		}
+	}
+	slices.Sort(known)
+	var lacking []string
+	for _, epoch := range slices.Compact(known) {
+		if epoch > st.Source.Epoch && epoch < last && !holdsRootOf(report, st, epoch) {
+			lacking = append(lacking, fmt.Sprint(epoch))
+		}
+	}
+	if len(lacking) == 0 {
+		return ""
+	}
+	return ".\nWARNING: --abandon-root also gives up the roots of these earlier epochs: " + strings.Join(lacking, ", ") + ". If one of them was opened, bring its file instead"
 }
 
 // lastKnownEpoch returns the highest epoch that another enclave has opened, or may have opened with a signer's approval.

@@ -188,7 +188,7 @@ func TestRepeatedRestoreKeepsTheRootOfTheFirst(t *testing.T) {
 	l.replaceMachines("a")
 	l.share("production", "laptop")
 	onLaptop := strings.Replace(restore, "@production", "@laptop", 1)
-	l.says(2, "--abandon-root 4", onLaptop+" --abandon-root 2")
+	l.find(l.says(2, "--abandon-root 4", onLaptop+" --abandon-root 2"), `(also gives up the roots of these earlier epochs: 2, 3\.)`)
 	l.says(0, "RESTORED: the cluster is in epoch 5", onLaptop+" --abandon-root 4")
 }
 
