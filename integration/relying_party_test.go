@@ -65,6 +65,24 @@ func TestRelyingPartyGuideShowsTheExamples(t *testing.T) {
 	}
 }
 
+// An enclave that quotes a caller's value attests that caller's connection to the cluster, and so gives away its keys.
+func TestGuidesQuoteOnlyHashesWithALabel(t *testing.T) {
+	t.Parallel()
+	for _, name := range []string{relyingPartyGuide, "docs/how-to/verify-evidence.md"} {
+		page := readPage(t, name)
+		uses := regexp.MustCompile(`--report-data "?\$(\w+)`).FindAllStringSubmatch(page, -1)
+		if len(uses) == 0 {
+			t.Errorf("%s does not check the report data", name)
+		}
+		for _, use := range uses {
+			labelledHash := regexp.MustCompile(`(?m)^\$ ` + use[1] + `=\$\(printf '[a-z][^'%]+%s' .* \| sha512sum`)
+			if !labelledHash.MatchString(page) {
+				t.Errorf("%s: $%s is not the hash of a label and a challenge", name, use[1])
+			}
+		}
+	}
+}
+
 // TestRelyingPartyExamples follows the guide, and gives its examples results that the cluster has signed for other people and other requests.
 func TestRelyingPartyExamples(t *testing.T) {
 	atlength.Only(t)
@@ -101,7 +119,7 @@ func resultCases(r *pageReader) map[string]resultCase {
 	}
 	good := resultCase{
 		Token: strings.TrimSpace(string(r.read("result.jwt"))), JWKS: r.read("jwks.json"), Issuer: expected("issuer"), Constraint: expected("constraint"),
-		Nonce: r.types(`printf %s "$NONCE"`), ReportData: r.types(`printf %s "$CHALLENGE"`), want: "^accepted sgx$",
+		Nonce: r.types(`printf %s "$NONCE"`), ReportData: r.types(`printf %s "$HASH"`), want: "^accepted sgx$",
 	}
 	// attested has the cluster sign a result, and checks its status. With "affirming", only the example's own checks can refuse it.
 	attested := func(flags, status, want string) resultCase {
@@ -110,7 +128,7 @@ func resultCases(r *pageReader) map[string]resultCase {
 		c.Token, c.want = strings.TrimSpace(string(r.read("other.jwt"))), want
 		return c
 	}
-	const ours = `--nonce "$NONCE" --report-data $CHALLENGE `
+	const ours = `--nonce "$NONCE" --report-data $HASH `
 	r.types("claviger sim quote --machine laptop --image orders --out copied.bin")
 	foreignBuild := regexp.MustCompile(`(?m)^MRENCLAVE +(\w+)`).FindStringSubmatch(r.types("claviger attest --sim claviger-dev/world.json --machine attic --image foreign"))[1]
 	forged := signedAgain(r.t, good, nil, "(?i)signature verification failed")
@@ -120,7 +138,7 @@ func resultCases(r *pageReader) map[string]resultCase {
 		"a foreign constraint": attested(ours+"--machine attic --image foreign --constraint C:"+foreignBuild, "affirming", "not for our constraint"),
 		"a copied quote":       attested(`--nonce "$NONCE" --quote copied.bin --constraint $BUILD`, "affirming", "does not have our report data"),
 		"no constraint":        attested(ours+"--machine laptop --image orders", "none", "not for our constraint"),
-		"another nonce":        attested("--report-data $CHALLENGE --machine laptop --image orders --constraint $BUILD", "affirming", "not for our nonce"),
+		"another nonce":        attested("--report-data $HASH --machine laptop --image orders --constraint $BUILD", "affirming", "not for our nonce"),
 		"a signed refusal":     attested(ours+"--machine attic --image foreign --constraint $BUILD", "contraindicated", "status is not affirming"),
 		"outdated firmware":    attested(ours+"--machine cellar --image orders --out-of-date-tcb --constraint $BUILD", "warning", "status is not affirming"),
 		"another key":          forged,

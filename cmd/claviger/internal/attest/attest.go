@@ -50,12 +50,13 @@ operators have allowed AWS.
 The cluster signs the verdict as an EAT Attestation Result, a JWT that can be verified offline. Save it with --token-out
 and check it with 'claviger attest verify'. Without --constraint, the result only states that the evidence is genuine,
 and is never "affirming". The nonce proves that the result is fresh. To prove that the evidence is fresh, have the
-enclave put your challenge in its report data and pass --report-data.
+enclave hash a fixed label and your challenge into its report data, and pass that hash with --report-data. An enclave
+that quotes a caller's value unchanged lets that caller obtain its keys.
 
 The exit code is 1 if the evidence was refused. The result is still printed and saved.`,
 		Example: `  claviger attest --cluster cluster.json --quote quote.bin --constraint "C:$MRENCLAVE" --token-out result.jwt
   claviger attest --sim tour/world.json --machine laptop --image orders --token-out result.jwt
-  claviger attest verify result.jwt --cluster cluster.json --constraint "C:$MRENCLAVE" --nonce "$NONCE" --report-data "$CHALLENGE"`,
+  claviger attest verify result.jwt --cluster cluster.json --constraint "C:$MRENCLAVE" --nonce "$NONCE" --report-data "$REPORT_DATA"`,
 		Args: cli.NoCommand,
 		RunE: func(cmd *cobra.Command, _ []string) error { return f.run(cmd, s) },
 	}

@@ -45,7 +45,7 @@ command warns if it accepts a result without --report-data.
 
 The exit code is 0 if the cluster affirms the evidence, and 1 if the result is forged, does not match or is not
 affirming. --allow-warning also accepts warnings, such as outdated firmware.`,
-		Example: `  claviger attest verify result.jwt --cluster cluster.json --constraint "C:$MRENCLAVE" --nonce "$NONCE" --report-data "$CHALLENGE"
+		Example: `  claviger attest verify result.jwt --cluster cluster.json --constraint "C:$MRENCLAVE" --nonce "$NONCE" --report-data "$REPORT_DATA"
   claviger attest verify result.jwt --cluster cluster.json --any-constraint-unsafe --any-nonce-unsafe --json`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(_ *cobra.Command, args []string) error { return f.run(s, args[0]) },
@@ -124,7 +124,7 @@ func (f *tokenFlags) run(s *cli.Streams, name string) error {
 }
 
 const unboundWarning = "warning: nothing binds this evidence to your request, so it may be a copy of another enclave's quote. " +
-	"Have the enclave put your challenge into its report data, and pass that with --report-data"
+	"Have the enclave hash a fixed label and your challenge into its report data, and pass that hash with --report-data: see docs/how-to/relying-parties.md"
 
 // expect completes what the flags say and returns the instant to check for.
 func (f *tokenFlags) expect() (time.Time, error) {
