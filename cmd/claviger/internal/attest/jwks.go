@@ -76,6 +76,9 @@ func printExpectedClaims(s *cli.Streams, cluster api.ID, text string) error {
 	s.Notice("expected status: " + ear.Affirming.String())
 	s.Notice("expected constraint: " + constraint.String())
 	s.Notice("expected appraisal policy id: " + policyID)
+	for _, weakness := range constraint.Weaknesses() {
+		s.Notice("warning: the constraint is weak: " + weakness.Error())
+	}
 	s.Notice("Also check the expiry, your nonce and the report data, as docs/how-to/relying-parties.md shows.")
 	return nil
 }
