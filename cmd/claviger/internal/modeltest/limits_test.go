@@ -209,6 +209,13 @@ func (o *owner) opensWith(key string, reported bool) bool {
 	return !o.guessing
 }
 
+// ruledOut assumes that a project's owner has noted the version that the inventory showed before the loss. That owner cannot try
+// versions: getProjectKeyAt is refused while the name is ambiguous, and a function key moves only once for each report.
+func (o *owner) ruledOut(v api.Version) bool {
+	p, isProject := o.program.(*project)
+	return isProject && len(o.entries) > 0 && p.pinned > 0 && p.pinned != v.Counter
+}
+
 func (o *owner) mustOpen(key string) {
 	if !o.opensWith(key, true) {
 		endSequence(o.limitOfPrintedMove(), fmt.Errorf("%w: %s, after the move that 'repair' has printed", errWrongKey, o.name))

@@ -212,6 +212,7 @@ func TestSequencesThatHaveFailed(t *testing.T) {
 		"write oldrun; handover oldrun; recover; lose-policy",
 		"recover; write oldrun; handover oldrun; recover-from-copy",
 		"write-at-second-instance dataless; recover-from-copy; rotate",
+		"copy-node; rotate; write-at-second-instance dataless; recover-from-copy; repair; rotate",
 		"write nomap; copy-node; rotate; key-moved nomap; recover-from-copy; restart-and-read nomap",
 		"write run; lose-policy",
 		"write oldkey; recover; plant-handover; copy-node; handover oldkey; recover-from-copy",

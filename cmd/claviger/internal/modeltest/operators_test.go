@@ -42,6 +42,8 @@ type refusedWorkload interface {
 	// mustOpen is called after a command that the product has printed. A wrong key then ends the sequence.
 	mustOpen(key string)
 	deployVersionNamedIn(refusal string) bool
+	// ruledOut reports whether the owner knows, without a move, that the data has another version.
+	ruledOut(api.Version) bool
 	// keep is like opensWith after 'claviger run-key keep', for a program without a policy.
 	keep(generation uint64) bool
 	removeRecordNamedIn(refusal string) bool
@@ -317,7 +319,7 @@ func (o operators) answerConflicts(w refusedWorkload) bool {
 		}
 		return err == nil && w.opensWith(key, reported)
 	}
-	tryUnreported := func(v api.Version) bool { return try(v.Generation, v.Counter, false) }
+	tryUnreported := func(v api.Version) bool { return !w.ruledOut(v) && try(v.Generation, v.Counter, false) }
 	if candidates, ambiguous := keylife.ReportedCandidates(&all[first]); ambiguous {
 		found := slices.ContainsFunc(versionsIn(candidates), tryUnreported)
 		if found {
