@@ -60,12 +60,15 @@ func (mv *Move) Continue(ctx context.Context, m *persist.Map) error {
 
 // removePartialCopy removes an incomplete copy of m from the database.
 func (mv *Move) removePartialCopy(ctx context.Context, m *persist.Map) error {
+	if err := mv.checkNotNewer(ctx); err != nil {
+		return err
+	}
 	// Another process may be copying the store now. After this commit, that process cannot finish. If it has already finished, the
 	// commit fails.
 	if err := CommitUnchanged(ctx, m); err != nil {
 		return err
 	}
-	if mv.Former != nil && errors.Is(tryOpen(ctx, *mv.Former), persist.ErrRemoved) { // check this first, because opening that store with mv.To would request disabled keys
+	if mv.wasHandedOver(ctx) { // check this first, because opening that store with mv.To would request disabled keys
 		return mv.To.Table.Remove(ctx, mv.To.Name)
 	}
 	switch err := tryOpen(ctx, mv.To); {
@@ -77,6 +80,26 @@ func (mv *Move) removePartialCopy(ctx context.Context, m *persist.Map) error {
 		return err
 	}
 	return mv.To.Table.Remove(ctx, mv.To.Name)
+}
+
+// checkNotNewer refuses if the database's store is ahead of its register, or may be. A recovery has then set the register back to the
+// old files, and the database has the newest data. This check must precede any commit, because commits bring the register closer to
+// the database's version, until that store looks outdated.
+func (mv *Move) checkNotNewer(ctx context.Context) error {
+	if mv.wasHandedOver(ctx) {
+		return nil
+	}
+	err := tryOpen(ctx, mv.To)
+	outdated := errors.Is(err, persist.ErrRolledBack) && !IsNewer(err)
+	if err == nil || outdated || errors.Is(err, persist.ErrWrongKey) {
+		return nil
+	}
+	return fmt.Errorf("the database already has this store, so the files were not migrated: %w", err)
+}
+
+// wasHandedOver reports whether the database's store is the one that a handover has left behind.
+func (mv *Move) wasHandedOver(ctx context.Context) bool {
+	return mv.Former != nil && errors.Is(tryOpen(ctx, *mv.Former), persist.ErrRemoved)
 }
 
 // CommitUnchanged gives a store a new state with the same contents.
