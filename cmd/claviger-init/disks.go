@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 )
 
 const (
@@ -39,13 +40,14 @@ type disk struct {
 	label     string // of its ext4 file system
 	model     string
 	partition bool
-	bootable  bool // its first partition is an EFI partition, as in the image
+	bootable  bool   // its first partition is an EFI partition, as in the image
+	failure   string // why its label is unknown; usually empty
 }
 
 // diskFolders says where the kernel shows block devices.
 type diskFolders struct{ sys, dev string }
 
-// list returns the disks and partitions that can be read.
+// list returns the disks and partitions, including those that cannot be read.
 func (f diskFolders) list() (disks []disk) {
 	entries, _ := os.ReadDir(f.sys)
 	for _, entry := range entries {
@@ -56,23 +58,41 @@ func (f diskFolders) list() (disks []disk) {
 		sequence, _ := os.ReadFile(folder + "/diskseq")
 		model, _ := os.ReadFile(folder + "/device/model")
 		d.model = strings.TrimSpace(string(model))
-		device, err := os.Open(d.path)
-		if err != nil {
+		d.sequence = string(sequence)
+		err := d.readSuperblock()
+		if hasNoMedium(err) {
 			continue
 		}
-		sector := make([]byte, sectorSize)
-		_, err = device.ReadAt(sector, superblockOffset)
-		d.size, _ = device.Seek(0, io.SeekEnd)
-		device.Close()
-		if string(sector[0x38:0x3a]) == "\x53\xef" {
-			d.label, _, _ = strings.Cut(string(sector[0x78:0x88]), "\x00")
+		if err != nil {
+			d.failure = err.Error()
 		}
-		d.sequence, d.bootable = string(sequence), string(sector[:len(espType)]) == espType
-		if err == nil {
-			disks = append(disks, d)
-		}
+		disks = append(disks, d)
 	}
 	return disks
+}
+
+// readSuperblock sets the size, the label and bootable.
+func (d *disk) readSuperblock() error {
+	device, err := os.Open(d.path)
+	if err != nil {
+		return err
+	}
+	defer device.Close()
+	sector := make([]byte, sectorSize)
+	if _, err := device.ReadAt(sector, superblockOffset); err != nil {
+		return err
+	}
+	d.size, _ = device.Seek(0, io.SeekEnd)
+	if string(sector[0x38:0x3a]) == "\x53\xef" {
+		d.label, _, _ = strings.Cut(string(sector[0x78:0x88]), "\x00")
+	}
+	d.bootable = string(sector[:len(espType)]) == espType
+	return nil
+}
+
+// hasNoMedium reports whether an error shows that a device cannot have data, like an empty drive, an unused loop device or a hidden NVMe path.
+func hasNoMedium(err error) bool {
+	return errors.Is(err, io.EOF) || errors.Is(err, os.ErrNotExist) || errors.Is(err, syscall.ENOMEDIUM) || errors.Is(err, syscall.ENXIO)
 }
 
 // diskChooser finds the data disk, or makes it of an empty one.
@@ -98,6 +118,11 @@ func (c *diskChooser) choose(ctx context.Context, list func() []disk) (disk, err
 		return disk{}, fmt.Errorf("%s and %s both have the label %s: detach one", labelled[0].path, labelled[1].path, dataLabel)
 	case !settled: // the disk with the data may appear a moment after an empty one
 		return disk{}, errors.New("looking for the data disk")
+	}
+	for _, d := range disks {
+		if d.failure != "" && d.model != instanceStoreModel {
+			return disk{}, fmt.Errorf("%s cannot be read and may be the data disk, so no disk is formatted: repair or detach it (%s)", d.path, d.failure)
+		}
 	}
 	empty, err := c.findEmpty(ctx, disks)
 	if err != nil {

@@ -145,6 +145,30 @@ func TestDataDiskThatComesAfterAnEmptyOne(t *testing.T) {
 	}
 }
 
+func TestUnreadableDataDiskIsNotReplacedByAnEmptyOne(t *testing.T) {
+	m := newFakeMachine(t)
+	m.attach("vdb", smallestDisk, 0, nil)
+	check(t, errors.Join(os.Mkdir(m.sys+"/vdc", 0o700), os.Mkdir(m.dev+"/vdc", 0o700))) // reading a folder fails
+	_, err := m.chooseSettled()
+	wantError(t, err, "vdc cannot be read")
+
+	check(t, errors.Join(os.Remove(m.sys+"/vdc"), os.Remove(m.dev+"/vdc")))
+	m.attach("vdc", smallestDisk, 0, fileSystem(dataLabel))
+	if chosen, err := m.chooseSettled(); err != nil || chosen != "vdc" {
+		t.Fatalf("chose %s: %v", chosen, err)
+	}
+}
+
+func TestDevicesWithoutAMediumDoNotPreventFormatting(t *testing.T) {
+	m := newFakeMachine(t)
+	m.attach("loop0", 0, 0, nil)
+	check(t, os.Mkdir(m.sys+"/nvme0c0n1", 0o700))
+	m.attach("vdb", smallestDisk, 0, nil)
+	if chosen, err := m.chooseSettled(); err != nil || chosen != "vdb" {
+		t.Fatalf("chose %s: %v", chosen, err)
+	}
+}
+
 func TestDisksThatChangeWhileAnEmptyOneIsRead(t *testing.T) {
 	for name, change := range map[string]func(*fakeMachine){
 		"the data disk comes": func(m *fakeMachine) { m.attach("vdc", smallestDisk, 0, fileSystem(dataLabel)) },
