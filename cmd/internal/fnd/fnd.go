@@ -142,7 +142,11 @@ func Open(ctx context.Context, p Params) (*Service, error) {
 		return key, err
 	}
 	_, err = await(ctx, p.Waiting, ask)
-	if err == nil && s.bind(ctx, configured) {
+	if err == nil {
+		err = s.learnHeir(ctx, p.Waiting)
+	}
+	if err == nil && configured == "" && s.bound.heir != "" { // the configuration comes first: with another runtime, the projects stay closed
+		s.bound.runtime = s.bound.heir
 		_, err = await(ctx, p.Waiting, ask)
 	}
 	s.Constraint = s.bound.runtime

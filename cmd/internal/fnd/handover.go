@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"slices"
 
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/daemon"
@@ -17,6 +18,7 @@ import (
 	"github.com/claviger/claviger/internal/durable"
 	"github.com/claviger/claviger/internal/life/keylife"
 	"github.com/claviger/claviger/internal/life/stores"
+	"github.com/claviger/claviger/kds/api"
 )
 
 // runtimeFile lies in the data directory of a host whose projects were handed to a policy. It takes the place of Config.Runtime where that is
@@ -33,28 +35,40 @@ type bound struct {
 // hands reports whether the build's own projects have to go to the runtime.
 func (b *bound) hands() bool { return b.heir != "" && b.heir == b.runtime }
 
-// bind asks the cluster whether operators have named a policy for the build's own projects, and reports whether the host runs under that policy
-// now. The host's configuration comes first: with another runtime there, the projects stay closed. Without an answer all stays as it is until the
-// next start: nodes of earlier releases have no registers.
-func (s *Service) bind(ctx context.Context, configured string) (changed bool) {
+// learnHeir asks the cluster whether operators have named a policy for the build's own projects.
+func (s *Service) learnHeir(ctx context.Context, waiting func(error)) error {
 	if s.bound.build == "" {
-		return false
+		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, askTime)
-	defer cancel()
-	b := s.bound
-	r, err := s.client.Register(b.build, functions.HeirRegister)
-	if err == nil {
-		b.heir, err = stores.Heir(ctx, r)
+	r, err := s.client.Register(s.bound.build, functions.HeirRegister)
+	if err != nil {
+		return err
 	}
-	if err != nil && !tooEarly(err) {
-		s.log.Warn("could not learn from the cluster whether this build's projects were handed over to a policy; they are unchanged until the next start", "error", err)
+	s.bound.heir, err = awaitHeir(ctx, r, waiting, s.log)
+	return err
+}
+
+// awaitHeir waits for an answer, because the answer decides which keys the projects get. A refusal does not stop the host: a policy may
+// accept a machine that the build's constraint refuses, and nodes of earlier releases have no registers.
+func awaitHeir(ctx context.Context, r persist.Register, waiting func(error), log *slog.Logger) (string, error) {
+	heir, err := await(ctx, waiting, func(ctx context.Context) (string, error) { return stores.Heir(ctx, r) })
+	switch {
+	case err == nil, tooEarly(err):
+		return heir, nil
+	case !isRefusedRegister(err):
+		return "", fmt.Errorf("asking the cluster whether this build's projects were handed over to a policy: %w", err)
 	}
-	if configured != "" || b.heir == "" {
-		return false
+	log.Warn("could not learn from the cluster whether this build's projects were handed over to a policy; they are unchanged until the next start", "error", err)
+	return "", nil
+}
+
+// isRefusedRegister reports whether the cluster has answered that this machine cannot use a register.
+func isRefusedRegister(err error) bool {
+	refusals := []error{
+		persist.ErrUnconfirmed, persist.ErrRemoved,
+		&api.Problem{Code: api.CodePolicyDenied}, &api.Problem{Code: api.CodeEvidenceRefused}, &api.Problem{Code: api.CodeBadRequest},
 	}
-	b.runtime = b.heir
-	return true
+	return slices.ContainsFunc(refusals, func(refusal error) bool { return errors.Is(err, refusal) })
 }
 
 // admission explains a refusal of the policy.

@@ -2,14 +2,18 @@ package fnd
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"log/slog"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/claviger/claviger/cmd/internal/daemon"
+	"github.com/claviger/claviger/kds/api"
 )
 
 // TestRememberedRuntime: the file takes what the configuration takes, and nothing else.
@@ -54,4 +58,39 @@ func TestAdvice(t *testing.T) {
 			t.Errorf("%s: %s", name, got)
 		}
 	}
+}
+
+// lateRegister names a policy, but answers only from a certain time on.
+type lateRegister struct {
+	noRegister
+	from   time.Time
+	policy api.ID
+}
+
+func (r lateRegister) Read(ctx context.Context) (uint64, [32]byte, error) {
+	if time.Now().Before(r.from) {
+		<-ctx.Done()
+		return 0, [32]byte{}, ctx.Err()
+	}
+	return 1, r.policy, nil
+}
+
+func TestOnlyAnAnswerDecidesTheRuntime(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		log, waiting := slog.New(slog.DiscardHandler), func(error) {}
+		late := lateRegister{from: time.Now().Add(time.Hour), policy: api.ID{7}}
+		if heir, err := awaitHeir(t.Context(), late, waiting, log); err != nil || heir != "POLICY:"+late.policy.String() {
+			t.Errorf("after an outage: %q, %v", heir, err)
+		}
+		unknown := errors.New("unknown")
+		if _, err := awaitHeir(t.Context(), noRegister{unknown}, waiting, log); !errors.Is(err, unknown) {
+			t.Errorf("after an unknown error: %v", err)
+		}
+		for _, refusal := range []error{&api.Problem{Code: api.CodePolicyDenied}, &api.Problem{Code: api.CodeNodeOutdated}} {
+			if heir, err := awaitHeir(t.Context(), noRegister{refusal}, waiting, log); err != nil || heir != "" {
+				t.Errorf("after %v: %q, %v", refusal, heir, err)
+			}
+		}
+	})
 }
