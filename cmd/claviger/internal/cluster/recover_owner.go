@@ -49,21 +49,43 @@ func (f *ownerFlags) readJournals(s *cli.Streams) ([]journal.Signer, error) {
 		if err != nil {
 			return nil, err
 		}
-		signers = append(signers, journal.ReadSigner(s, journal.Paths(name), key.Public().(ed25519.PublicKey)))
+		signed, err := journal.ReadSigner(s, journal.Paths(name), key.Public().(ed25519.PublicKey))
+		if err := checkUnread(s, err, f.ignoreJournal); err != nil {
+			return nil, err
+		}
+		signers = append(signers, signed)
 	}
 	for _, name := range f.shareKeys {
-		signers = append(signers, readShareOwner(s, name))
+		signed, err := readShareOwner(s, name)
+		foundOwn := len(signed) > 0 // then an unreadable journal is probably another person's
+		if err := checkUnread(s, err, foundOwn || f.ignoreJournal); err != nil {
+			return nil, err
+		}
+		signers = append(signers, signed)
 	}
 	return signers, nil
+}
+
+// checkUnread keeps a journal that cannot be read from counting as a missing one, which would let any cluster pass.
+func checkUnread(s *cli.Streams, unread error, tolerable bool) error {
+	if unread == nil {
+		return nil
+	}
+	if tolerable {
+		s.Notice(fmt.Sprintf("warning: %v", unread))
+		return nil
+	}
+	return fmt.Errorf("%w.\nYour journal confirms the cluster and its node policy. Make it readable, or restore a copy of it. "+
+		"If the file is another person's, move it to another folder", unread)
 }
 
 // readShareOwner returns what the owner of a share key has signed. Only the owner's own files say who that is: the comment in the share
 // key, and its name, which leads from NAME-share.key to NAME.key. A cluster's list of recipients does not, because anybody can bootstrap
 // a cluster with another person's recipient.
-func readShareOwner(s *cli.Streams, shareKey string) journal.Signer {
+func readShareOwner(s *cli.Streams, shareKey string) (journal.Signer, error) {
 	target, err := filepath.EvalSymlinks(shareKey)
 	if err != nil || !isRegularFile(target) {
-		return nil // a pipe cannot be read twice
+		return nil, nil // a pipe cannot be read twice
 	}
 	var keys [][]byte
 	if text, err := s.ReadText(shareKey, maxOutputFile); err == nil {
@@ -82,7 +104,7 @@ func readShareOwner(s *cli.Streams, shareKey string) journal.Signer {
 		}
 	}
 	if len(keys) == 0 {
-		return nil
+		return nil, nil
 	}
 	slices.Sort(paths)
 	return journal.ReadSigner(s, slices.Compact(paths), keys...)

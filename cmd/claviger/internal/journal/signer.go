@@ -19,15 +19,15 @@ import (
 type Signer []Entry
 
 // ReadSigner returns the entries in these journals that one of an operator's public keys has signed. It ignores missing files.
-func ReadSigner(s *cli.Streams, paths []string, keys ...[]byte) Signer {
-	var signed Signer
+// If a journal cannot be read, it returns an error beside the entries of the others.
+func ReadSigner(s *cli.Streams, paths []string, keys ...[]byte) (signed Signer, unread error) {
 	for _, path := range paths {
 		if _, err := os.Stat(path); errors.Is(err, fs.ErrNotExist) {
 			continue
 		}
 		entries, damage, err := Read(s, path)
 		if err != nil {
-			s.Notice(fmt.Sprintf("warning: a journal was not read: %v", err))
+			unread = errors.Join(unread, fmt.Errorf("the journal %s was not read: %w", path, err))
 		} else if len(damage) > 0 {
 			s.Notice(fmt.Sprintf("warning: the journal is incomplete: %v", damage[0]))
 		}
@@ -38,7 +38,7 @@ func ReadSigner(s *cli.Streams, paths []string, keys ...[]byte) Signer {
 			}
 		}
 	}
-	return signed
+	return signed, unread
 }
 
 // Clusters returns the clusters that the operator has bootstrapped or changed, each with the place of its first entry. A signed recovery

@@ -23,11 +23,18 @@ func TestOnlyAnOperatorsOwnEntriesNameClusters(t *testing.T) {
 	RecordOperator(s, map[string]ed25519.PrivateKey{key: aliceSecret}, Entry{Cluster: api.ID{1}})
 	RecordOperator(s, map[string]ed25519.PrivateKey{key: hostSecret}, Entry{Cluster: api.ID{2}})
 	RecordOperator(s, map[string]ed25519.PrivateKey{key: aliceSecret}, Entry{Cluster: api.ID{3}, Recovery: []byte("a statement")})
-	copied := ReadSigner(s, Paths(key), alice)[0]
+	read := func() Signer {
+		signed, err := ReadSigner(s, Paths(key), alice)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return signed
+	}
+	copied := read()[0]
 	copied.Cluster = api.ID{4}
 	Append(s, Paths(key), copied, Entry{Cluster: api.ID{5}})
 
-	clusters := ReadSigner(s, Paths(key), alice).Clusters()
+	clusters := read().Clusters()
 	if len(clusters) != 1 || clusters[api.ID{1}] == "" {
 		t.Errorf("the journal confirms %v", clusters)
 	}
