@@ -19,6 +19,8 @@ import (
 //   - A command must fail if its output shows an error, and succeed otherwise.
 //   - A block that follows "`PATH`:" replaces that file, or patches it if it is a diff.
 //   - "Stop the app with Ctrl+C" stops the server that was started last.
+//
+// TestGuidesLoseNothing reads the guides on recovery, rotation and backups in another way, which guides_notation_test.go describes.
 type pageReader struct {
 	*newUser
 	adapt  *strings.Replacer // puts free ports into commands, files and output
