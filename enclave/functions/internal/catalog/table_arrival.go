@@ -91,6 +91,9 @@ func deploymentAt(ctx context.Context, o persist.Options) (wire.Deployment, erro
 // have such a project.
 func (t *Table) checkNothingLost(ctx context.Context, from *Files, id wire.ProjectID) error {
 	d, err := from.Deployment(ctx, id)
+	if err != nil && !stores.WentOn(err) { // the files have just opened, so the next attempt may succeed
+		return err
+	}
 	if settings, _ := wire.ParseSettings(d.Settings); err != nil || settings.Data != wire.DataNone {
 		return ErrElsewhere
 	}

@@ -1,0 +1,18 @@
+package catalog
+
+import (
+	"errors"
+	"testing"
+
+	"github.com/claviger/claviger/enclave/functions/internal/wire"
+	"github.com/claviger/claviger/enclave/persist/persisttest"
+)
+
+func TestProjectThatDoesNotOpenIsNotSetApart(t *testing.T) {
+	from := &Files{Config: Config{Files: persisttest.NewFiles()}}
+	_, cause := from.Deployment(t.Context(), wire.ProjectID{1})
+	err := new(Table).checkNothingLost(t.Context(), from, wire.ProjectID{1})
+	if cause == nil || errors.Is(err, ErrElsewhere) || !errors.Is(err, cause) {
+		t.Errorf("the files fail with %v, and the check returns %v", cause, err)
+	}
+}
