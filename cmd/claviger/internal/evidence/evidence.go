@@ -41,7 +41,7 @@ with {"id", "valid", "reason", "detail", "claims"}. "valid" is null for kinds th
 
 Exit code 1 means that the evidence was refused. A batch exits with 0 if every line was answered.`,
 		Example: `  claviger evidence verify snp report=report.bin leaf=vcek.pem intermediate=cert_chain.pem crl=Milan.crl
-  claviger evidence verify snp report=report.bin leaf=vcek.der intermediate=ask.der --demand "report_data=$CHALLENGE"
+  claviger evidence verify snp report=report.bin leaf=vcek.der intermediate=ask.der --demand "report_data=$REPORT_DATA"
   claviger evidence verify nitro document=attestation.cbor --demand "nonce=$CHALLENGE"
   claviger evidence verify --batch requests.jsonl`,
 		RunE: func(cmd *cobra.Command, args []string) error {

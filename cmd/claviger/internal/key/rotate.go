@@ -63,7 +63,7 @@ func keyRotateCommand(s *cli.Streams) *cobra.Command {
 		Long: `Adds a key version to the policy. Earlier versions remain available until you run 'claviger key disable'.
 
 Apps and function hosts re-encrypt their stores automatically. For a disk, run 'claviger disk rekey'. A program of 'claviger run'
-keeps its version until its setting names the new one, as in --key db=db.key,version=2,record=/srv/db/key-record.
+keeps its version until it has re-encrypted its data: see docs/how-to/rotation.md.
 'claviger key inventory' shows which workloads still use old versions.
 
 The new version is derived from the newest root secret, unless a recovery has lost entries. The statement names the root.
