@@ -14,11 +14,13 @@ import (
 // warning. A new command refuses such a flag with cli.Unused.
 var ignoredFlags = []struct {
 	command string // also applies to subcommands that have the flag "with", which collect signatures
+	except  string // a subcommand that has its own rule
 	flags   string
 	with    string // any of these flags overrides them
 	without string // they need one of these flags
 }{
-	{command: "cluster", flags: "out", without: "key with share share-key"},
+	{command: "cluster", except: "cluster recover return", flags: "out", without: "key with"},
+	{command: "cluster recover return", flags: "out", without: "with share share-key"}, // its --key signs nothing
 	{command: "key handover", flags: "out expires reject", without: "offer"},
 	{command: "policy history", flags: "document", with: "constraint"},
 	{command: "policy registers", flags: "expires", without: "confirm accept accept-all"},
@@ -35,7 +37,8 @@ func warnOfIgnoredFlags(s *cli.Streams, cmd *cobra.Command) {
 		})
 	}
 	for _, rule := range ignoredFlags {
-		if path != rule.command && !(strings.HasPrefix(path, rule.command+" ") && cmd.Flag("with") != nil) {
+		isSubcommand := strings.HasPrefix(path, rule.command+" ") && cmd.Flag("with") != nil && path != rule.except
+		if path != rule.command && !isSubcommand {
 			continue
 		}
 		needed := slices.DeleteFunc(strings.Fields(rule.without), func(name string) bool { return cmd.Flag(name) == nil })
