@@ -17,10 +17,10 @@ test:
 	go test -vet=off -p 4 ./...
 
 test-long:
-	go run ./internal/testing/atlength/tier long
+	go run ./internal/testing/testtier/tier long
 
 test-release:
-	go run ./internal/testing/atlength/tier release
+	go run ./internal/testing/testtier/tier release
 
 race:
 	bash .ci/release race

@@ -16,7 +16,7 @@ import (
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/attest/simpki"
 	"github.com/claviger/claviger/attest/vectortest"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // guestVerdict asks the independent verifier. It has one good outcome: all of it up to date.
@@ -79,7 +79,7 @@ func status(v *attest.Verified) string { return string(v.Claims().TCB.Status) }
 
 // TestDifferentialVectors compares with the independent verifier on every real quote that both know: TDX version 4.
 func TestDifferentialVectors(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	v := intelVerifier(t)
 	pool := intelRoots(t)

@@ -15,7 +15,7 @@ import (
 	"github.com/claviger/claviger/internal/python"
 	"github.com/claviger/claviger/internal/python/pack"
 	"github.com/claviger/claviger/internal/python/pythontest"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // deployHospitals deploys main.py for callers with these names, and made_up.py as a second project.
@@ -63,7 +63,7 @@ func deployHospitals(t *testing.T, names ...string) (callers map[string]*project
 }
 
 func TestHospitals(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	as, madeUp := deployHospitals(t, "north", "south", "west", "insurer")
 	north, south, west := as["north"], as["south"], as["west"]
@@ -102,7 +102,7 @@ func TestHospitals(t *testing.T) {
 
 // The owner lets South and West give their records, and then begins again with the same code, and poses as both.
 func TestHospitalNoticesAnotherStudy(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	names := []string{"north", "south", "west"}
 	fill := func() (north *project, study string, records json.RawMessage) {

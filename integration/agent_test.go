@@ -14,7 +14,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 const (
@@ -88,7 +88,7 @@ start_dev
 
 // TestExistingServiceBeforeItsMove takes the guide's changes out of the example, and runs it with a genuine Vault.
 func TestExistingServiceBeforeItsMove(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	needVaultClients(t, "vault")
 	lines := map[string]string{}
@@ -116,7 +116,7 @@ vault secrets enable transit
 
 // TestAgent runs the scripts of testdata/agent, with Vault's genuine clients and server. With -v it lists what they have shown.
 func TestAgent(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	for name, programs := range map[string][]string{"clients": {"vault", "sops"}, "node": {"node"}, "seal": {"vault"}, "stranger": nil, "doors": {"openssl"}} {
 		t.Run(name, func(t *testing.T) {

@@ -24,7 +24,7 @@ import (
 	"github.com/claviger/claviger/enclave/mailbox"
 	"github.com/claviger/claviger/enclave/sim"
 	"github.com/claviger/claviger/enclave/webhost/client"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/policy"
 )
 
@@ -247,7 +247,7 @@ func plain(err error) string {
 //
 //	CLAVIGER_TEST_ALL=1 go test -v ./integration -run TestAppHostsAreKilled -args -hosts=4 -hosts.time=1m
 func TestAppHostsAreKilled(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	site := startFunctionSite(t, 0, true)
 	o := site.order
 	o.Functions, o.App = false, true

@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/node/nodetest"
 	"github.com/claviger/claviger/raftstore"
 	"github.com/claviger/claviger/raftstore/archive/remote"
@@ -117,7 +117,7 @@ func (w *world) outlives(slot string) {
 // TestArchiveServer: three nodes keep their archives with one claviger-archive in raft-boltdb. It works through a failover;
 // kill -9 of the server stops every node cleanly, and what was archived is there afterwards.
 func TestArchiveServer(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	w := newWorld(t)
 	port, mark, err := nodetest.Port() // the server comes back there
@@ -194,7 +194,7 @@ func TestArchiveServer(t *testing.T) {
 // TestArchiveServerOfAMinority: the node whose archive server is killed stops serving and keeps its roots; the majority on
 // disks of its own does not notice. One of them has relaxed fsync, and says what that risks.
 func TestArchiveServerOfAMinority(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	w := newWorld(t)
 	server, address := w.archiveServer("127.0.0.1:0")

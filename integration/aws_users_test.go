@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // devOnAWS runs the agent and an app in both kinds. The app's data must outlive new firmware and a restart of the cluster.
@@ -63,7 +63,7 @@ done
 
 // TestDevOnAWS shows what a developer can try of AWS without an account.
 func TestDevOnAWS(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	needYearPrograms(t)
 	out := runShell(t, t.TempDir(), "AGENT="+address(t)+" APP="+address(t)+"\n"+devOnAWS)

@@ -15,7 +15,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // Process chaos: real clavigerd-sim processes, each in a network namespace of its own where the machine allows that, a
@@ -62,7 +62,7 @@ const chaosReserve = 90 * time.Second
 // TestProcessChaos starts itself again in namespaces of its own: user, so that nobody need be root; network, for the
 // switch; mount, for small disks; and process, so that the kernel ends every process of the run with it, whatever happens.
 func TestProcessChaos(t *testing.T) {
-	atlength.Release(t)
+	testtier.Release(t)
 	if *chaosNodes != 3 && *chaosNodes != 5 {
 		t.Fatalf("-chaos.nodes=%d: use 3 or 5", *chaosNodes)
 	}

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // readerWithDev returns a reader in an empty folder where 'claviger dev' runs.
@@ -20,7 +20,7 @@ func readerWithDev(t *testing.T) *pageReader {
 
 // TestCIKeyCanOnlyPropose follows docs/how-to/ci.md, and then uses the CI key as a thief would.
 func TestCIKeyCanOnlyPropose(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	needPrograms(t, "ssh-keygen")
 	r := readerWithDev(t)

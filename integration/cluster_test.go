@@ -7,13 +7,13 @@ import (
 	"testing"
 	"time"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // TestClusterOfProcesses is the README's tour with separate processes: three key nodes, a function host, an app's key,
 // kill -9 of the leader, the same key again, the killed node back, a cluster without quorum, and everything stopped.
 func TestClusterOfProcesses(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	w := newWorld(t)
 	w.node("a", "--genesis")
@@ -109,7 +109,7 @@ func (w *world) withoutQuorum(t *testing.T) {
 
 // TestGenesisOnlyOnce: a second genesis, a join without a cluster file and a join without anybody are refused.
 func TestGenesisOnlyOnce(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	w := newWorld(t)
 	r := w.run("clavigerd-sim", "b.yaml")
@@ -130,7 +130,7 @@ func TestGenesisOnlyOnce(t *testing.T) {
 
 // TestDaemonConfigurations: what a configuration must not contain is refused before anything starts.
 func TestDaemonConfigurations(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	w := newWorld(t)
 	for _, tc := range []struct{ name, daemon, from, old, new, says string }{
@@ -182,7 +182,7 @@ func TestDaemonConfigurations(t *testing.T) {
 
 // TestProductionRefusesToRunHere: outside an enclave the production daemons do not start, whatever their configuration.
 func TestProductionRefusesToRunHere(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	if _, err := os.Stat("/sys/kernel/config/tsm/report"); err == nil {
 		t.Skip("this machine may be a TDX guest")

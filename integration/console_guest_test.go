@@ -11,7 +11,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // guestConsoleScript gives a guest a secret, a certificate and a key, and lets three starts fail. Then the key's version is disabled, and a
@@ -49,7 +49,7 @@ kill $console $dev
 
 // TestConsoleKnowsGuests: the page has secrets, certificates, holders, operators and moves, and its counts are those of its lists.
 func TestConsoleKnowsGuests(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	for _, program := range []string{"chromium", "ssh-keygen", "curl"} {
 		if _, err := exec.LookPath(program); err != nil {
@@ -131,7 +131,7 @@ func lookAtGuests(t *testing.T, url string, width int) error {
 
 // TestConsoleCallsNoNewBuildUnchanged: a build is new if it combines the registers of two old ones, or if it leaves a register out.
 func TestConsoleCallsNoNewBuildUnchanged(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	if _, err := exec.LookPath("chromium"); err != nil {
 		t.Skip("chromium is not installed")

@@ -18,7 +18,7 @@ import (
 
 	"github.com/claviger/claviger/enclave/functions"
 	"github.com/claviger/claviger/enclave/persist/postgres/postgrestest"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // hostile is what people and function hosts put into names.
@@ -64,7 +64,7 @@ kill $console $fn $dev
 // TestConsole opens the page of 'claviger console' in Chromium, also as wide as phones are: it shows the cluster, function hosts, a policy whose
 // change waits and who would lose access by it. What people and hosts have typed is text there.
 func TestConsole(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	for _, program := range []string{"chromium", "ssh-keygen", "curl"} {
 		if _, err := exec.LookPath(program); err != nil {
@@ -100,7 +100,7 @@ func TestConsole(t *testing.T) {
 // TestConsoleInAnOutage ends the database of a function host, and then most nodes of the cluster: the page names that, and not what comes of
 // it.
 func TestConsoleInAnOutage(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	if _, err := exec.LookPath("chromium"); err != nil {
 		t.Skip("chromium is not installed")
@@ -162,7 +162,7 @@ func TestConsoleInAnOutage(t *testing.T) {
 // TestConsoleWhoseAnswerWaits: while the command waits for the passphrase of a key, nobody answers about policies. The page does not call that
 // health.
 func TestConsoleWhoseAnswerWaits(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	if _, err := exec.LookPath("chromium"); err != nil {
 		t.Skip("chromium is not installed")

@@ -11,13 +11,13 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
 	"github.com/claviger/claviger/internal/testing/commandtest"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // TestDaemonsCheckTheirConfiguration: what 'claviger sim init' writes is right for the one start that is due, and not for the others.
 func TestDaemonsCheckTheirConfiguration(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	tour := filepath.Join(t.TempDir(), "tour")
 	ask := func(want int, name string, args ...string) string {
@@ -70,7 +70,7 @@ func filesBelow(t *testing.T, dir string) (list []string) {
 
 // TestDaemonsSayWhatIsWrong looks at every command and flag of the binaries that run as services.
 func TestDaemonsSayWhatIsWrong(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	for _, name := range []string{"clavigerd", "clavigerd-sim", "claviger-fn", "claviger-fn-sim", "claviger-guest"} {
 		t.Run(name, func(t *testing.T) {

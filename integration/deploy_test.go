@@ -14,7 +14,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -27,7 +27,7 @@ var (
 // TestUnitsStartTheDaemons starts what the systemd units start, with the configurations of the guides. No command line is wrong
 // usage; here they end because there is no enclave, or because the port is taken.
 func TestUnitsStartTheDaemons(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	taken, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -66,7 +66,7 @@ func TestUnitsStartTheDaemons(t *testing.T) {
 // TestGuestUnitsStart starts what the units of guests start. Outside a TDX guest that ends for this reason, and not for a wrong command
 // line.
 func TestGuestUnitsStart(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	units, err := filepath.Glob("../deploy/systemd/guest/*.service")
 	if err != nil || len(units) != 4 {
@@ -158,7 +158,7 @@ func TestImagesIgnoreUEFIVariables(t *testing.T) {
 
 // TestImagesTakeWhatThereIs: what the container file and the description of the disk image copy is a command, or a file.
 func TestImagesTakeWhatThereIs(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	var built []string
 	for line := range strings.Lines(readPage(t, "deploy/Containerfile")) {
@@ -196,7 +196,7 @@ func TestImagesTakeWhatThereIs(t *testing.T) {
 
 // Somebody has changed a file of a dependency where the go command keeps what it has unpacked. No release is built with it.
 func TestReleaseRefusesChangedModules(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	downloads, err := exec.Command("go", "env", "GOMODCACHE").Output()
 	if err != nil {

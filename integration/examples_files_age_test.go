@@ -11,14 +11,14 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 var filesPictures = flag.String("files.pictures", "", "write pictures of the page of examples/files into this directory")
 
 // TestFilesExample runs the commands of examples/files/README.md. Then two people use the example's page in Chromium.
 func TestFilesExample(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	needPrograms(t, "jq", "openssl")
 	dir, host, run := readerOf(t)
@@ -116,7 +116,7 @@ func useFilesPage(t *testing.T, b *browser, site, file, digest string) {
 
 // TestAgeExample runs the commands of examples/age/README.md. Then the real function meets a minor, a thief, and a question without a date.
 func TestAgeExample(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	_, _, run := readerOf(t)
 	// Other tests run while the host compiles the module.

@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"github.com/claviger/claviger/internal/python/pythontest"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 var (
@@ -21,7 +21,7 @@ var (
 // TestExamplePages does what the READMEs of the examples say, on a cluster of its own. Then it hands data of one version of a
 // function's code over to the next, as docs/how-to/functions.md says.
 func TestExamplePages(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	base, dir := freePorts(t), t.TempDir()
 	host := fmt.Sprintf("127.0.0.1:%d", base+301)
@@ -84,7 +84,7 @@ kill $dev
 }
 
 func TestHospitalsPage(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	interpreter, dir := pythontest.Folder(t), t.TempDir()
 	host := fmt.Sprintf("127.0.0.1:%d", freePorts(t)+301)

@@ -12,7 +12,7 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // records is a web service that keeps JSON under keys, for those who have its token.
@@ -49,7 +49,7 @@ func (s *records) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 // TestFetchEndToEnd: a function of a project calls a web service, which its project lists and the operator allows, and no other.
 func TestFetchEndToEnd(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	service := httptest.NewServer(&records{kept: map[string]json.RawMessage{}})
 	defer service.Close()

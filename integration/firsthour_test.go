@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 const install = "go install " + module + "/cmd/...@latest"
@@ -20,7 +20,7 @@ const install = "go install " + module + "/cmd/...@latest"
 // TestFirstHour types what a new user types, each time in an empty folder. The user has Go, and no checkout, git, OpenSSH or Node. With -v
 // it prints the transcripts. They leave out the flags that choose free ports.
 func TestFirstHour(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	env := laptopWithGo(t)
 	for _, story := range []struct {

@@ -12,8 +12,8 @@ import (
 
 	"github.com/claviger/claviger/enclave"
 	"github.com/claviger/claviger/internal/sim/simworld"
-	"github.com/claviger/claviger/internal/testing/atlength"
 	"github.com/claviger/claviger/internal/testing/firmwaretest"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 const (
@@ -69,7 +69,7 @@ ssh() {
 
 // TestFirstRunOnAWS types our commands of the page. Simulated nodes on loopback stand in for all that aws and tofu make.
 func TestFirstRunOnAWS(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	u, nodes := newAWSUser(t)
 	defer func() { t.Logf("\n%s", &u.transcript) }()

@@ -31,7 +31,7 @@ import (
 	"github.com/claviger/claviger/enclave/sim"
 	"github.com/claviger/claviger/internal/exchange"
 	"github.com/claviger/claviger/internal/framing"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
 	"github.com/claviger/claviger/raftstore"
@@ -295,7 +295,7 @@ func checkAuditor(t *testing.T, c client.Config) {
 //
 //	CLAVIGER_TEST_ALL=1 go test ./integration -run TestANodeAmongStrangers -v
 func TestANodeAmongStrangers(t *testing.T) {
-	atlength.Release(t)
+	testtier.Release(t)
 	w := newWorld(t)
 	w.addressSpace = floodSpace
 	file, public := filepath.Join(w.dir, "a.yaml"), fmt.Sprintf("127.0.0.1:%d", freePorts(t)+1)
@@ -344,7 +344,7 @@ func TestANodeAmongStrangers(t *testing.T) {
 
 // Other hosts of a store use the API's listener too.
 func TestAFunctionHostAmongStrangers(t *testing.T) {
-	atlength.Release(t)
+	testtier.Release(t)
 	w := newWorld(t)
 	w.node("a", "--genesis")
 	const most = (80 + 128 + 500) << 20 // at rest; garbage, and requests under way, as docs/reference/sizing.md says
@@ -390,7 +390,7 @@ func BenchmarkHostAmongStrangers(b *testing.B) {
 
 // The app runs in this process, so its heap is measured beside those of cluster and clients.
 func TestAnAppAmongStrangers(t *testing.T) {
-	atlength.Release(t)
+	testtier.Release(t)
 	// Whatever is allocated during a collection survives it. The route would add hundreds of MB of garbage, so it pauses meanwhile.
 	var measuring sync.RWMutex
 	newReport := func() []byte {
@@ -424,7 +424,7 @@ func TestAnAppAmongStrangers(t *testing.T) {
 
 // Strangers stay silent or leave records unread. A node goes on writing, and a newcomer gets the list.
 func TestAnArchiveServerAmongStrangers(t *testing.T) {
-	atlength.Release(t)
+	testtier.Release(t)
 	w := newWorld(t)
 	server, address := w.archiveServer("127.0.0.1:0")
 	create := func(id byte) *remote.Archive {

@@ -14,7 +14,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 	"github.com/claviger/claviger/enclave/persist/postgres"
 	"github.com/claviger/claviger/enclave/sim"
-	"github.com/claviger/claviger/internal/life/keylife"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/internal/platform/clusterfile"
 	"github.com/claviger/claviger/kds/client"
 )
@@ -60,7 +60,7 @@ func functionHost(ctx context.Context, o *hostOrder) error {
 	if err != nil {
 		return err
 	}
-	keys := keylife.New(c, sim.App(functionsImage).Constraint())
+	keys := workloadkeys.New(c, sim.App(functionsImage).Constraint())
 	address := "http://" + l.Addr().String()
 	host, err := functions.New(ctx, functions.Config{
 		Keys: keys, Runtime: keys.Constraint(), Runner: functions.NewRunner(e), OpenToAnyOwner: true,

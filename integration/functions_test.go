@@ -24,7 +24,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist/postgres/postgrestest"
 	"github.com/claviger/claviger/enclave/sim"
 	"github.com/claviger/claviger/internal/sim/simcluster"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/client"
 )
 
@@ -177,7 +177,7 @@ var toHosts = &http.Transport{MaxIdleConnsPerHost: 100, IdleConnTimeout: 90 * ti
 // again, and the database fails over. Each call happens once if it was acknowledged, and once at most in any case. The acknowledged calls of
 // one caller happen in their order. One host in four has a wrong clock, and a schedule runs no more often for that.
 func TestFunctionHostsAreKilled(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	site := startFunctionSite(t, *hosts, true)
 	_, owner, err := ed25519.GenerateKey(nil)
 	if err != nil {

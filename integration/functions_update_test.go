@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/govern"
 	"github.com/claviger/claviger/kds/govern/governtest"
 	"github.com/claviger/claviger/kds/node/nodetest"
@@ -85,7 +85,7 @@ func (w *world) buildOf(version string) string {
 // TestFunctionHostUpdate rehearses what docs/how-to/upgrading.md says under "Upgrade function hosts": a project moves from a host whose
 // keys belong to one build to one whose keys belong to a policy, and from then on builds follow each other over the same files.
 func TestFunctionHostUpdate(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	w := newWorld(t)
 	w.node("a", "--genesis")

@@ -9,14 +9,14 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // TestGuidesLoseNothing takes a site through rotations, restores of the cluster and restores of backups. A guideReader does what the pages
 // and messages say, and nothing else. A guideJudge fails the test if a workload then reads other data, gets another key, or stays closed.
 // With -artifacts, go test keeps the transcript of each case.
 func TestGuidesLoseNothing(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	needPrograms(t, "cryptsetup", "ssh-keygen")
 	t.Run("everyday", func(t *testing.T) {
@@ -24,7 +24,7 @@ func TestGuidesLoseNothing(t *testing.T) {
 		runGuideCases(t, everydayGuideCases)
 	})
 	t.Run("pairs", func(t *testing.T) {
-		atlength.Release(t)
+		testtier.Release(t)
 		t.Parallel()
 		runGuideCases(t, pairwiseGuideCases())
 	})

@@ -12,13 +12,13 @@ import (
 	"testing"
 
 	"github.com/claviger/claviger/internal/remedy"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // TestManual installs the commands as the first tutorial says, and follows the tutorials and guides for approvers and developers.
 // Each subtest begins in an empty folder. With -v it prints the transcripts.
 func TestManual(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	bin := t.TempDir()
 	env := append(os.Environ(), "GOBIN="+bin, "PATH="+bin+":"+os.Getenv("PATH"))

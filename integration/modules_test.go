@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // requirement matches the line by which a module below this one names it. A replace directive beside it hides the version from everybody who
@@ -56,7 +56,7 @@ func TestModulesNameAVersionThatExists(t *testing.T) {
 
 // TestSQLiteBuildsWithWhatItRequires: others get enclave/files/sqlite together with the version that it names, and not with this checkout.
 func TestSQLiteBuildsWithWhatItRequires(t *testing.T) {
-	atlength.Release(t) // it compiles half of the tree anew
+	testtier.Release(t) // it compiles half of the tree anew
 	t.Parallel()
 	dir, old := filepath.Join("..", "enclave", "files", "sqlite"), t.TempDir()
 	mod, err := os.ReadFile(filepath.Join(dir, "go.mod"))

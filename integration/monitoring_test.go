@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // monitoring is where the alerts and the dashboard are.
@@ -17,7 +17,7 @@ var monitoring = filepath.Join("..", "deploy", "monitoring")
 
 // TestAlerts plays days on which something fails, and one on which nothing does.
 func TestAlerts(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	promtool, err := exec.LookPath("promtool")
 	if err != nil {

@@ -19,7 +19,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/sim"
 	"github.com/claviger/claviger/internal/platform/clusterfile"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
 	"github.com/claviger/claviger/kds/node/nodetest"
@@ -165,7 +165,7 @@ func (w *writer) write() error {
 
 // TestFiveNodesMove kills each of five nodes and starts it on another machine, one after the other, while an app writes.
 func TestFiveNodesMove(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	c := newCloud(t, "a", "b", "c", "d", "e")
 	c.claviger("cluster", "moves", "--sim", "world.json", "--by", c.joinKey, "--allow", "20", "--key", "operator.key")
@@ -207,7 +207,7 @@ func TestFiveNodesMove(t *testing.T) {
 // TestMajorityComesBackElsewhere loses the machines of two nodes of three. The operators sign once: for the survivor's history, for the join
 // key, and for the machine of the node that has no join key.
 func TestMajorityComesBackElsewhere(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	c := newCloud(t, "a", "b", "c")
 	c.claviger("cluster", "moves", "--sim", "world.json", "--by", c.joinKey, "--allow", "20", "--key", "operator.key")
@@ -268,7 +268,7 @@ func (c *cloud) await(what string, done func() bool) {
 
 // TestNewFirmwareInOneRound: the provider updates its firmware, and each node restarts on another machine.
 func TestNewFirmwareInOneRound(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	c := newCloud(t, "a", "b", "c")
 	c.claviger("cluster", "moves", "--sim", "world.json", "--by", c.joinKey, "--allow", "20", "--key", "operator.key")

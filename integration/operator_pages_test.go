@@ -9,13 +9,13 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // TestClusterTutorial runs docs/tutorials/cluster.md in an empty folder, and expects the output that the page shows, in its order.
 // It changes only ports and timeouts.
 func TestClusterTutorial(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	page, base, spare := readPage(t, "docs/tutorials/cluster.md"), freePorts(t), freePorts(t)
 	script := regexp.MustCompile(`\b7[12]0[1-4]\b`).ReplaceAllStringFunc(shellOf(page), func(text string) string {

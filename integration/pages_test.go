@@ -24,7 +24,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -52,7 +52,7 @@ func shellOf(page string) string {
 
 // TestTour runs the daemons as 'claviger sim init' configures them, and uses keys and functions while a node fails.
 func TestTour(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	checkTour(t, runShell(t, t.TempDir(), fmt.Sprintf("port=%d\n", freePorts(t))+readPage(t, "integration/testdata/tour.sh")))
 }
@@ -115,7 +115,7 @@ func checkTour(t *testing.T, out string) {
 
 // TestGuestsPage runs the commands of docs/reference/guest.md that need no TDX guest and no device mapper.
 func TestGuestsPage(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	if _, err := exec.LookPath("cryptsetup"); err != nil || runtime.GOOS != "linux" {
 		t.Skip("SKIPPED: cryptsetup is not installed")
@@ -133,7 +133,7 @@ func TestGuestsPage(t *testing.T) {
 // TestPublicPage verifies what a node serves over plain HTTP with the tools that docs/how-to/public-api.md names, and sees them refuse what
 // somebody changed on the way.
 func TestPublicPage(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	for _, tool := range []string{"curl", "jq", "xxd", "openssl"} {
 		if _, err := exec.LookPath(tool); err != nil {
@@ -160,7 +160,7 @@ func TestPublicPage(t *testing.T) {
 
 // TestTradesPage runs examples/trades/README.md. It compiles SQLite, which takes a minute. The app's own tests are in its module.
 func TestTradesPage(t *testing.T) {
-	atlength.Release(t)
+	testtier.Release(t)
 	t.Parallel()
 	base, dir := freePorts(t), t.TempDir()
 	checkout, err := filepath.Abs("..")
@@ -221,7 +221,7 @@ func daemonConfigurations(t *testing.T) map[string]string {
 // TestConfigurationsOfThePages: the production daemons take every key that the guides show. Here they end because there is
 // no enclave; a mistake in the configuration ends them before.
 func TestConfigurationsOfThePages(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	all, recovery := daemonConfigurations(t), configurations(t, "docs/reference/configuration.md")[3:]
 	if code, out := started(t, "clavigerd", strings.Replace(all["clavigerd"], recovery[0], recovery[1], 1)); !pastConfiguration.MatchString(out) {

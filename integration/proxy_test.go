@@ -17,7 +17,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/govern"
 	"github.com/claviger/claviger/kds/govern/governtest"
 )
@@ -54,7 +54,7 @@ func readerOf(t *testing.T) (dir, host string, run func(script string) string) {
 
 // TestProxyPage calls through the proxy with curl, Python and Java, as docs/how-to/proxy.md says, but on another port.
 func TestProxyPage(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	needPrograms(t, "curl", "python3", "java")
 	dir, _, run := readerOf(t)
@@ -175,7 +175,7 @@ const pageRequests = `(async (proxy, token) => {
 
 // TestWebPagesCannotUseTheProxy gives pages in Chromium the proxy's token, and a worker that allows all origins.
 func TestWebPagesCannotUseTheProxy(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	needPrograms(t, "chromium")
 	dir, _, run := readerOf(t)
@@ -241,7 +241,7 @@ func TestWebPagesCannotUseTheProxy(t *testing.T) {
 
 // TestProxyFollowsKeys retires the runtime's key while a proxy runs.
 func TestProxyFollowsKeys(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	w := newWorld(t)
 	w.node("a", "--genesis")
 	alice := governtest.New(1)

@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/raftstore/archive/remote"
 )
 
@@ -20,7 +20,7 @@ import (
 // does not know as the archive of a boot in a slot goes, once it has rested and when it is asked for; nothing else does. What
 // is left is enough to recover from: the same key, after every node has died at once.
 func TestPrune(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	w := newWorld(t)
 	_, address := w.archiveServer("127.0.0.1:0")

@@ -6,12 +6,12 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // TestReadme runs the README's commands as written, and compares their output with the page. It adds only free ports to 'claviger dev'.
 func TestReadme(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	page, bin := readPage(t, "README.md"), t.TempDir()
 	u := &newUser{t: t, dir: "..", port: freePorts(t), env: append(os.Environ(), "GOBIN="+bin, "PATH="+bin+":"+os.Getenv("PATH"))}

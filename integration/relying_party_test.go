@@ -15,7 +15,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 const (
@@ -85,7 +85,7 @@ func TestGuidesQuoteOnlyHashesWithALabel(t *testing.T) {
 
 // TestRelyingPartyExamples follows the guide, and gives its examples results that the cluster has signed for other people and other requests.
 func TestRelyingPartyExamples(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	r := readerWithDev(t)
 	r.followPage(relyingPartyGuide)

@@ -10,13 +10,13 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // TestRollingUpdate rehearses what docs/how-to/upgrading.md says under "Upgrade the nodes", with processes and commands:
 // three nodes move from one measurement to the next, one of them forgotten at first, while an app asks for its key.
 func TestRollingUpdate(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	w := newWorld(t)
 	w.node("a", "--genesis")

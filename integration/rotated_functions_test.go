@@ -6,14 +6,14 @@ import (
 	"regexp"
 	"testing"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/govern"
 	"github.com/claviger/claviger/kds/govern/governtest"
 )
 
 // TestFunctionsAfterARotation: a function host keeps its projects through a rotation, its next start and the next deployment.
 func TestFunctionsAfterARotation(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	w := newWorld(t)
 	w.node("a", "--genesis")

@@ -12,20 +12,20 @@ import (
 	"testing"
 
 	"github.com/claviger/claviger/internal/revision"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/govern"
 	"github.com/claviger/claviger/kds/govern/governtest"
 )
 
 // A shut-out build may know the token of an earlier mover. So a rotation ends an open move of the script, and the refusals lead to a new one.
 func TestRotationEndsAMove(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	rotateInAMove(t, true)
 }
 
 func TestMoveGoesOnAfterARotation(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	rotateInAMove(t, false)
 }

@@ -22,7 +22,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist/postgres/postgrestest"
 	"github.com/claviger/claviger/enclave/sim"
 	"github.com/claviger/claviger/enclave/webhost/client"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/policy"
 )
 
@@ -91,7 +91,7 @@ func (s *daemonSite) acceptAll(t *testing.T, waiting ...*process) {
 // TestBackupOfFunctionHosts: two hosts are backed up under calls, and lost with their database. Two other hosts go on from the backup after one
 // statement. With -v it shows what people type.
 func TestBackupOfFunctionHosts(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	s := startDaemonSite(t)
 	s.store = withPassword(s.store)
@@ -197,7 +197,7 @@ func (s *daemonSite) instance(t *testing.T, name, until string) *process {
 
 // TestBackupOfAppInstances is TestBackupOfFunctionHosts for an app.
 func TestBackupOfAppInstances(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	s := startDaemonSite(t)
 	s.store = withPassword(s.store)

@@ -13,7 +13,7 @@ import (
 
 	"github.com/claviger/claviger/enclave/functions"
 	"github.com/claviger/claviger/enclave/persist/postgres/postgrestest"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // TestSiteBadDays lets callers change data on three function hosts while the parts that these need go wrong, one after the other. What
@@ -22,7 +22,7 @@ import (
 //
 //	CLAVIGER_TEST_ALL=1 go test -v ./integration -run TestSiteBadDays
 func TestSiteBadDays(t *testing.T) {
-	atlength.Release(t)
+	testtier.Release(t)
 	s := startDaemonSite(t)
 	s.host(t, "fn-0", "", "")
 	s.store = s.server.Pooler(t) + "&default_query_exec_mode=cache_describe"
@@ -161,7 +161,7 @@ func (s *daemonSite) restored(t *testing.T) {
 
 // TestSiteScheduleOfAKilledHost kills a function host while it runs a schedule. Another one runs it again, and what it stores happens once.
 func TestSiteScheduleOfAKilledHost(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	const hosts = 3
 	began, answer := make(chan int, 16), make(chan struct{})
 	s := startDaemonSite(t)

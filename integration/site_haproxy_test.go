@@ -11,12 +11,12 @@ import (
 	"testing"
 
 	"github.com/claviger/claviger/enclave/functions"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // TestHAProxy runs three function hosts behind deploy/haproxy/haproxy.cfg.
 func TestHAProxy(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	inPath, _ := exec.LookPath("haproxy")
 	program, err := exec.LookPath(cmp.Or(inPath, "/usr/sbin/haproxy")) // Debian's is not on the PATH of most users
 	if err != nil {

@@ -11,12 +11,12 @@ import (
 
 	"github.com/claviger/claviger/enclave/functions"
 	"github.com/claviger/claviger/enclave/persist/postgres/postgrestest"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // TestHostMovesWithOneCommand moves function hosts from their files into a database with 'claviger store move'.
 func TestHostMovesWithOneCommand(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Run("under calls", func(t *testing.T) {
 		t.Parallel()
 		movesUnderCalls(t)

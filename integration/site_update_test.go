@@ -15,14 +15,14 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/enclave/functions"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/govern/governtest"
 	"github.com/claviger/claviger/kds/state"
 )
 
 // TestSiteUpdate updates function hosts while callers change data.
 func TestSiteUpdate(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Run("two builds on one database", func(t *testing.T) {
 		t.Parallel()
 		buildsSideBySide(t, "")
@@ -35,7 +35,7 @@ func TestSiteUpdate(t *testing.T) {
 
 // TestSiteUpdateFromTheRelease updates nodes and hosts of the last release to this tree.
 func TestSiteUpdateFromTheRelease(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	programs := ofRelease(t, lastRelease, "claviger-fn-sim", "clavigerd-sim")
 	old := programs[0]
 	t.Run("nodes", func(t *testing.T) { nodesOfTheRelease(t, programs[1]) })

@@ -18,8 +18,8 @@ import (
 	"github.com/claviger/claviger/enclave/persist/postgres/postgrestest"
 	"github.com/claviger/claviger/enclave/sim"
 	"github.com/claviger/claviger/internal/sim/simcluster"
-	"github.com/claviger/claviger/internal/testing/atlength"
 	"github.com/claviger/claviger/internal/testing/faulttest"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // Many hosts work on one encrypted store in one database, while they are killed. Process chaos (chaos_test.go) is about the key nodes: its
@@ -38,7 +38,7 @@ const hostVariable = "CLAVIGER_TEST_HOST"
 // again. What each has seen must be the history of one store: nothing that was acknowledged is lost, nothing stale is read. So it is where the
 // values are in several stores that share a register.
 func TestHostsAreKilled(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Run("one store", func(t *testing.T) { killHosts(t, false) })
 	t.Run("one register", func(t *testing.T) { killHosts(t, true) })
 }

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // Every line that a daemon links is trusted, and an auditor has to read it. So each daemon has a list, and a new import needs a decision. A name
@@ -19,17 +19,17 @@ var (
 		"attest/ear", "attest/ratls", "attest/paste", "policy", "enclave", "enclave/awsnitro", "enclave/azurevm", "enclave/ego", "enclave/internal/queue", "enclave/secret", "enclave/snpguest", "enclave/tdxguest",
 		"kds/api", "kds/derive", "kds/govern", "cmd/internal/cli", "cmd/internal/config", "cmd/internal/daemon", "internal/platform/addressbook", "internal/platform/clusterfile", "internal/platform", "internal/refusal",
 	}
-	trustedByHolders = []string{"enclave/internal/stream", "enclave/seal", "internal/life/holder", "internal/life/keylife", "internal/life/keyroot", "kds/client"}
+	trustedByHolders = []string{"enclave/internal/stream", "enclave/seal", "internal/lifecycle/holder", "internal/lifecycle/workloadkeys", "internal/lifecycle/keyroot", "kds/client"}
 	trustedBy        = map[string][]string{
 		"cmd/clavigerd": {
-			"cmd/internal/door", "cmd/internal/kdsd", "cmd/internal/manage", "cmd/internal/timeservers", "internal/prune", "internal/ceremony", "internal/nodepolicy", "kds", "kds/evidence", "kds/httpapi", "kds/internal/authority", "kds/node", "kds/node/internal/", "kds/state",
+			"cmd/internal/manageapi", "cmd/internal/kdsd", "cmd/internal/manage", "cmd/internal/timeservers", "internal/prune", "internal/ceremony", "internal/nodepolicy", "kds", "kds/evidence", "kds/httpapi", "kds/internal/authority", "kds/node", "kds/node/internal/", "kds/state",
 			"raftstore", "raftstore/archive/file", "raftstore/archive/remote", "raftstore/history", "internal/readiness",
 		},
 		"cmd/claviger-fn": append([]string{
-			"cmd/internal/door", "cmd/internal/fnd", "cmd/internal/manage", "cmd/internal/timeservers", "enclave/functions", "enclave/functions/", "enclave/mail", "enclave/persist", "enclave/persist/internal/", "enclave/persist/postgres",
-			"internal/backup", "internal/life/outage", "internal/python", "internal/readiness", "internal/life/stores", "enclave/internal/turns",
+			"cmd/internal/manageapi", "cmd/internal/fnd", "cmd/internal/manage", "cmd/internal/timeservers", "enclave/functions", "enclave/functions/", "enclave/mail", "enclave/persist", "enclave/persist/internal/", "enclave/persist/postgres",
+			"internal/backup", "internal/lifecycle/outage", "internal/python", "internal/readiness", "internal/lifecycle/stores", "enclave/internal/fairqueue",
 		}, trustedByHolders...),
-		"cmd/claviger-guest": append([]string{"cmd/internal/agent", "cmd/internal/agent/", "cmd/internal/guest", "cmd/internal/luks", "cmd/internal/typed", "internal/platform/gramine", "internal/platform/pod", "internal/vsock"}, trustedByHolders...),
+		"cmd/claviger-guest": append([]string{"cmd/internal/agent", "cmd/internal/agent/", "cmd/internal/guest", "cmd/internal/luks", "cmd/internal/userinput", "internal/platform/gramine", "internal/platform/pod", "internal/vsock"}, trustedByHolders...),
 	}
 )
 
@@ -57,7 +57,7 @@ func TestDaemonsLinkOnlyTheirLists(t *testing.T) {
 
 // A node that resumes its epoch believes its disk. So only 'claviger dev' has that code.
 func TestDaemonsCannotResumeAnEpoch(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	for program, want := range map[string]bool{"claviger": true, "clavigerd": false, "clavigerd-sim": false} {
 		code, err := os.ReadFile(binary(t, program))
@@ -71,7 +71,7 @@ func TestDaemonsCannotResumeAnEpoch(t *testing.T) {
 
 // If any reachable code looks up methods by name, as text/template does, the linker keeps all exported methods, including the unused ones.
 func TestKeyNodeExecutesNoTemplates(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	for program, want := range map[string]bool{"claviger": true, "clavigerd": false} {
 		code, err := os.ReadFile(binary(t, program))

@@ -16,7 +16,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/enclave"
@@ -33,7 +33,7 @@ import (
 // TestTypeScriptClientApps has the client talk to apps in simulated enclaves behind their web hosts, in Node and in Chromium: see
 // clients/typescript/test/app.ts.
 func TestTypeScriptClientApps(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	needPackages(t)
 	var days atomic.Int64

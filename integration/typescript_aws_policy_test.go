@@ -15,7 +15,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/attest/simpki"
@@ -30,7 +30,7 @@ import (
 // TestTypeScriptClientAWSPolicies has Go's constraints and the client's policies judge each document by each code. Then the client
 // calls apps on simulated AWS: see clients/typescript/test/aws.ts.
 func TestTypeScriptClientAWSPolicies(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	needPackages(t)
 	var minutes atomic.Int64

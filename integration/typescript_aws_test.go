@@ -18,7 +18,7 @@ import (
 
 	"github.com/fxamacker/cbor/v2"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/attest/nitro"
@@ -29,7 +29,7 @@ import (
 // TestTypeScriptClientAWSVectors has Go and the client judge the reference documents of AWS. The client's verdict must also be the
 // one that each case expects.
 func TestTypeScriptClientAWSVectors(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	needPackages(t)
 	genuine, err := attest.NewVerifier(attest.Config{Root: attest.IntelRoot()})
@@ -282,7 +282,7 @@ func (f *nitroForger) makeDocument(t *testing.T, tpm bool, fault nitroFault) []b
 
 // TestTypeScriptClientAWSFaults has Go and the client judge simulated documents with one fault each. The client must name the fault.
 func TestTypeScriptClientAWSFaults(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	needPackages(t)
 	f, faults := newNitroForger(t, 12), nitroEncodingFaults()
@@ -311,7 +311,7 @@ func TestTypeScriptClientAWSFaults(t *testing.T) {
 
 // TestTypeScriptClientAWSMutations has both judge seeded changes: of a signed document's bytes, and of fields before they are signed.
 func TestTypeScriptClientAWSMutations(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	needPackages(t)
 	f, random, stages := newNitroForger(t, 14), rand.New(rand.NewPCG(5, 6)), map[attest.Stage]int{}

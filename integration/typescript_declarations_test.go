@@ -4,12 +4,12 @@ import (
 	"os/exec"
 	"testing"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // TypeScript before 5.7 rejects the type parameter of typed arrays, which newer compilers infer.
 func TestTypeScriptDeclarationsSuitOlderCompilers(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	needPackages(t)
 	dir := t.TempDir()

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/attest/nitro"
@@ -129,7 +129,7 @@ func (q *questions) compare(t *testing.T) {
 // TestTypeScriptClientVectors compares the client with package attest, which is compared with Intel's library, on real evidence and on
 // mutations of it.
 func TestTypeScriptClientVectors(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	needPackages(t)
 	v, err := attest.NewVerifier(attest.Config{Root: attest.IntelRoot()})

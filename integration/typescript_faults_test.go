@@ -15,7 +15,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/attest/sgx"
@@ -24,7 +24,7 @@ import (
 
 // TestTypeScriptClientForgeries signs what Intel would not, and has package attest and the client judge it.
 func TestTypeScriptClientForgeries(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	needPackages(t)
 	f, q := newForger(t), new(questions)

@@ -16,7 +16,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/attest/snp"
@@ -308,7 +308,7 @@ func askAroundDeadlines(t *testing.T, f *guestForger, q *questions) {
 
 // TestTypeScriptClientGuests has package attest and the client judge evidence of SEV-SNP guests that AMD would not sign.
 func TestTypeScriptClientGuests(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	needPackages(t)
 	f, q := newGuestForger(t), new(questions)

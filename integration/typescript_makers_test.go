@@ -15,7 +15,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/attest/azure"
@@ -30,7 +30,7 @@ type vmFault func(parts *attest.AzureParts, ak *rsa.PrivateKey)
 
 // TestTypeScriptClientAzure does the same with confidential VMs on Azure.
 func TestTypeScriptClientAzure(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	needPackages(t)
 	must := func(err error) {
@@ -142,7 +142,7 @@ func TestTypeScriptClientAMDRoots(t *testing.T) {
 
 // TestTypeScriptClientAMDVectors has the client judge reference evidence of SEV-SNP machines: genuine, changed, and signed below roots made for it.
 func TestTypeScriptClientAMDVectors(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	needPackages(t)
 	genuine, err := attest.NewVerifier(attest.Config{Root: attest.IntelRoot()})
@@ -185,7 +185,7 @@ const unbound = "the TPM's quote does not bind the report data"
 // TestTypeScriptClientAzureVectors has the client judge reference evidence of VMs on Azure. Its TPMs were asked with challenges of other programs, so
 // the last check refuses what is genuine, and an earlier one what was changed.
 func TestTypeScriptClientAzureVectors(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	needPackages(t)
 	v, err := attest.NewVerifier(attest.Config{Root: attest.IntelRoot()})

@@ -19,13 +19,13 @@ import (
 	"github.com/claviger/claviger/attest/simpki"
 	"github.com/claviger/claviger/attest/snp"
 	"github.com/claviger/claviger/attest/tdx"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // TestTypeScriptClientPolicies has the client of apps judge evidence of many kinds by policies, in Node and in Chromium: see
 // clients/typescript/test/policy.ts.
 func TestTypeScriptClientPolicies(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	needPackages(t)
 	pki, err := simpki.New(simpki.Config{Seed: [32]byte{9}, Now: forgedAt})
@@ -165,7 +165,7 @@ func attestation(t *testing.T, pki *simpki.PKI, s shown) json.RawMessage {
 
 // TestTypeScriptClientEvaluates has the client evaluate machines of all states, and levels, statuses and versions drawn by chance.
 func TestTypeScriptClientEvaluates(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	needPackages(t)
 	q, f := new(questions), newForger(t)

@@ -18,7 +18,7 @@ import (
 
 	"github.com/evanw/esbuild/pkg/api"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/govern"
 	"github.com/claviger/claviger/kds/govern/governtest"
 )
@@ -43,7 +43,7 @@ func bundleFor(t *testing.T, entry, out string) {
 // TestTypeScriptClient runs the checks of clients/typescript/test/interop.ts against a function host, in Node and in Chromium, and
 // there uses the page of examples/passwords as a person does.
 func TestTypeScriptClient(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	if _, err := os.Stat(typescriptClient + "/node_modules"); err != nil {
 		t.Skip("the packages of clients/typescript are not installed: run 'npm ci' there")
@@ -182,7 +182,7 @@ func (p *interopPage) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 // TestTypeScriptRaceEnds: a question to several hosts fails once each has failed, also if their attempts overlap.
 func TestTypeScriptRaceEnds(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	for name, failed := range runTypeScript(t, typescriptClient+"/test/endpoints.ts", []byte("null"), nil) {
 		if string(bytes.TrimSpace(failed)) != "[]" {
@@ -193,7 +193,7 @@ func TestTypeScriptRaceEnds(t *testing.T) {
 
 // TestTypeScriptOutcomes checks the TypeScript client's table of outcomes against the vectors of the Go client.
 func TestTypeScriptOutcomes(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	vectors, err := os.ReadFile("../enclave/functions/internal/wire/testdata/outcomes.json")
 	if err != nil {
@@ -215,7 +215,7 @@ const mostOfClient = 46_400
 
 // TestTypeScriptClientSize prints what the client takes in a page: all of it, and for one use alone.
 func TestTypeScriptClientSize(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	needPackages(t)
 	for _, use := range []struct{ name, code string }{
@@ -250,7 +250,7 @@ func TestTypeScriptClientSize(t *testing.T) {
 
 // TestTypeScriptClientFollowsKeys rotates and retires the keys of a function host that runs: see clients/typescript/test/rotation.ts.
 func TestTypeScriptClientFollowsKeys(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	needPackages(t)
 	w := newWorld(t)
 	w.node("a", "--genesis")

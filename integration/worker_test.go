@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // serveFunctions runs 'claviger dev' in a directory until the test ends, and returns the URL of its function host.
@@ -40,7 +40,7 @@ func serveFunctions(t *testing.T, dir string) string {
 
 // TestHonoApp deploys an app with the genuine Hono, and calls it from the shell, from Node and from Chromium.
 func TestHonoApp(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	needPackages(t)
 	dir := t.TempDir()

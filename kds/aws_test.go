@@ -15,7 +15,7 @@ import (
 
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/attest/simpki"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/evidence"
 	"github.com/claviger/claviger/kds/govern"
@@ -207,7 +207,7 @@ func TestDocumentOfAWSAndTheClock(t *testing.T) {
 
 // Each of a stranger's launches is a new machine with a new build, so no quota of a machine or of a constraint stops it.
 func TestThousandInstancesOfAStranger(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	const quota = 320
 	w, p := rationing(t, api.ReleaseQuotas{Machine: 100, Binding: 150, Constraints: quota})
@@ -236,7 +236,7 @@ func TestThousandInstancesOfAStranger(t *testing.T) {
 
 // Each instance stays within the quota of a machine. Together they ask for more than half of the constraints' room.
 func TestInstancesOfAStrangerLeaveRoomForRegistersAndHolds(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	for name, fill := range map[string]func(*testing.T, *world){"registers": fillRegistersFromAWS, "holds": fillHoldsFromAWS} {
 		t.Run(name, func(t *testing.T) {

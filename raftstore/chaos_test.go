@@ -20,8 +20,8 @@ import (
 	"github.com/anishathalye/porcupine"
 	"github.com/hashicorp/raft"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
 	"github.com/claviger/claviger/internal/testing/faulttest"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 var (
@@ -145,7 +145,7 @@ func (w *world) end(stopClients func()) {
 // and for a long time with -chaos.minutes=60 -timeout=0. Package faulttest says why
 // chaos with processes is apart from it.
 func TestChaos(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	stats, start := newCounters(), time.Now()
 	p := plan{rounds: *chaosRounds, faults: faults, clients: 5}

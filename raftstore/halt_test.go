@@ -9,7 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // olderMachine does not understand the entry "new" and halts, as a build does
@@ -92,7 +92,7 @@ func TestHaltedStoreDoesNotKeepLeadership(t *testing.T) {
 // Where all are halted, leadership goes in circles, ever more slowly: each turn
 // is an entry in every log and every archive.
 func TestHaltedClusterDoesNotFillItsLog(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
 		for _, name := range []string{"a", "b", "c"} {

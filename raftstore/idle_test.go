@@ -8,7 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // idled is a cluster without work, and its leader.
@@ -139,7 +139,7 @@ func TestIdleLeaderWhoseDiskHangsIsSilent(t *testing.T) {
 // Machines stand still for a moment now and then. A leader outlives it for as long as one with work does: raft sends heartbeats
 // every fifth of the timeout at least, so that the last answer is no older when the stall begins.
 func TestIdleLeaderOutlivesAStall(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
 		a, _ := idled(t, net)

@@ -9,7 +9,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // slowed delays every request between servers by what the result holds, as machines do that have no time for them.
@@ -91,7 +91,7 @@ func TestIdleLeaderIsQuietAndReadsAtOnce(t *testing.T) {
 // Whoever leads next cannot reach the old leader, which still reaches everybody. It learns of the later term from a
 // heartbeat that is refused, and not when it says next what its peers know.
 func TestRefusedHeartbeatEndsALeader(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
 		nodes := net.cluster(t, "a", "b", "c")

@@ -8,7 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // forgetful is a machine that refuses everything, and an archive that keeps nothing in this process.
@@ -47,7 +47,7 @@ func TestTheLogIsBoundedInBytes(t *testing.T) {
 
 // TestTheLogIsBoundedInBytes waits a minute after each 16 MiB. This writer does not wait: it sends 16 MiB a second, and may be refused.
 func TestTheLogIsBoundedWhileItGrows(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	synctest.Test(t, func(t *testing.T) {
 		const size, perSecond, most = 128 << 10, 16 << 20, 128 << 20
 		net := newTestNet()
@@ -70,7 +70,7 @@ func TestTheLogIsBoundedWhileItGrows(t *testing.T) {
 
 // This writer is faster than every look at the log.
 func TestAFullLogRefusesUntilItIsCut(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
 		net.machines["a"], net.archives["a"] = forgetful{}, forgetful{}

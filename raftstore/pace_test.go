@@ -11,7 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // farDialer puts a way between two servers: what is written arrives later, in
@@ -132,7 +132,7 @@ func pace(t *testing.T, way time.Duration, writers int, pipelined bool) (commits
 func TestPipelinesKeepThePace(t *testing.T) {
 	t.Parallel()
 	ways := []time.Duration{0, time.Millisecond, 10 * time.Millisecond}
-	if !atlength.Asked() {
+	if !testtier.Asked() {
 		ways = ways[1:2]
 	}
 	for _, way := range ways {

@@ -6,12 +6,12 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // A large state is not written again for a few small entries, and is once the log has grown by as much.
 func TestSnapshotsOfALargeStateKeepTheirDistance(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	synctest.Test(t, func(t *testing.T) {
 		a := newTestNet().cluster(t, "a")[0]
 		grow := func(entries, size int) {

@@ -10,7 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // stalled is a cluster whose leader's raft waits for its disk until the test releases it.
@@ -99,7 +99,7 @@ func TestReadsDoNotWaitForTheDisk(t *testing.T) {
 // must not fill the queue in which raft is also told what the heartbeats came to: those who send them would wait for a
 // place there, leadership would end although a slow disk costs none, and Shutdown would not return.
 func TestReadsOnASlowDiskKeepTheLeader(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		world, disk := newTestNet(), &memArchive{}

@@ -9,8 +9,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
 	"github.com/claviger/claviger/internal/testing/faulttest"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // The attack of TestStockHeldBackTransfer.
@@ -130,7 +130,7 @@ func TestTransferIsRefused(t *testing.T) {
 
 // One transfer at a time; and all that is proposed around it is either committed or refused, never in doubt.
 func TestTransfersUnderLoad(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
 		nodes := net.cluster(t, "a", "b", "c")

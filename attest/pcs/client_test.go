@@ -16,7 +16,7 @@ import (
 	"github.com/claviger/claviger/attest/pcs"
 	"github.com/claviger/claviger/attest/simpki"
 	"github.com/claviger/claviger/attest/simpki/pcsserver"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // TestFetch gets collateral over TLS from both kinds of service, and verifies quotes with it.
@@ -103,7 +103,7 @@ func TestQueries(t *testing.T) {
 
 // TestEvaluationNumbers asks for the current, a past and a future one, and for an answer that ignores the question.
 func TestEvaluationNumbers(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	b := newBed(t, nil)
 	client := b.client(t, nil)

@@ -13,8 +13,8 @@ import (
 
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
 	"github.com/claviger/claviger/internal/remedy"
-	"github.com/claviger/claviger/internal/testing/atlength"
 	"github.com/claviger/claviger/internal/testing/processtest"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // developer works in a directory with an app. What is typed comes from what the program has told before, and never from the test.
@@ -115,7 +115,7 @@ func (d *developer) approves(command string) {
 // TestAppLife is the life of an app as docs/tutorials/first-app.md tells it: an update, a move, a backup that is put back, and the loss of its disk. What
 // a developer types and sees is in testdata/applife.txt.
 func TestAppLife(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	if _, err := exec.LookPath("ssh-keygen"); err != nil {
 		t.Skip("ssh-keygen is not installed")

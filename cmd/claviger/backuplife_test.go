@@ -16,14 +16,14 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/enclave/sim"
 	"github.com/claviger/claviger/internal/backup"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/api"
 )
 
 // TestBackupLife: a function host is backed up while it serves, its machine is lost, and people accept the backup on another one. What they type is
 // in testdata/backuplife.txt.
 func TestBackupLife(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	claviger, err := exec.LookPath("claviger")
 	if err != nil {
@@ -133,7 +133,7 @@ func TestBackupLife(t *testing.T) {
 
 // TestOneStatementAcceptsAllStores: a backup has thousands of stores, up to as many as there can be. Two people sign once each, on a cluster of three processes.
 func TestOneStatementAcceptsAllStores(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	if _, err := exec.LookPath("ssh-keygen"); err != nil {
 		t.Skip("ssh-keygen is not installed")

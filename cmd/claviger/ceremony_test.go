@@ -20,13 +20,13 @@ import (
 	"filippo.io/age/armor"
 
 	"github.com/claviger/claviger/internal/sim/simworld"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // The whole ceremony with processes and files, as people do it: five nodes run and die, the disk of one is rolled back, one
 // was a leader that was cut off and went on writing. What the operators type and see is in testdata/recovery.txt.
 func TestRecoveryCeremony(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	s := newRecoverySite(t)
 	s.say("Three operators make their keys, each on a machine of their own.")
@@ -172,7 +172,7 @@ func statementIn(t *testing.T, shown string) string {
 // Three operators found a cluster as on hardware: the shares of its recovery key leave the enclave encrypted to them. They
 // rehearse while it serves, lose all of its nodes at a time, and have their keys back, from a build that is newer than the cluster.
 func TestShareCeremony(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	s := newRecoverySite(t)
 	people := map[string]age.Identity{}
@@ -344,7 +344,7 @@ func (s *recoverySite) decrypt(file, to string, id age.Identity) {
 // Three of five nodes die. The two that live come first: no share leaves its holder, the operators sign once, the survivors
 // stop for good, and the first node of the new epoch gives the same old keys.
 func TestSurvivorCeremony(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	s := newRecoverySite(t)
 	for _, name := range []string{"alice", "bob", "carol"} {

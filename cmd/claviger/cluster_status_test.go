@@ -18,10 +18,10 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/dev"
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/cmd/internal/story"
+	"github.com/claviger/claviger/cmd/internal/simsite"
 	"github.com/claviger/claviger/enclave/sim"
-	"github.com/claviger/claviger/internal/testing/atlength"
 	"github.com/claviger/claviger/internal/testing/commandtest"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/node/nodetest"
 )
 
@@ -32,7 +32,7 @@ func claviger(t *testing.T, env []string, args ...string) (code int, stdout, std
 }
 
 // startCluster starts three simulated nodes, and returns what the command needs to find them.
-func startCluster(t *testing.T) (*sim.World, *story.Cluster, []string) {
+func startCluster(t *testing.T) (*sim.World, *simsite.Cluster, []string) {
 	t.Helper()
 	dir := t.TempDir()
 	name := filepath.Join(dir, "world.json")
@@ -40,7 +40,7 @@ func startCluster(t *testing.T) (*sim.World, *story.Cluster, []string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c, err := story.StartCluster(t.Context(), world, filepath.Join(dir, "data"), slog.New(slog.DiscardHandler))
+	c, err := simsite.StartCluster(t.Context(), world, filepath.Join(dir, "data"), slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -53,7 +53,7 @@ func startCluster(t *testing.T) (*sim.World, *story.Cluster, []string) {
 
 // A cluster that has lost its majority looks to each of its members as if only the leader were missing. The status says what it is.
 func TestStatusOfALostMajority(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	_, c, env := startCluster(t)
 	if code, out, errs := claviger(t, env, "cluster", "status", "--wait", "3", "--timeout", "1m"); code != 0 || !strings.Contains(out, "3 of 3 slots, which survive the loss of 1") {
@@ -144,7 +144,7 @@ func TestWhileOpen(t *testing.T) {
 
 // Whoever waits for a cluster that does not come is told what to do.
 func TestWaitingForNothing(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	dir := t.TempDir()
 	tour := filepath.Join(dir, "tour")

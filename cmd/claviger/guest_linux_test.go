@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 
 	"filippo.io/age"
 )
@@ -24,7 +24,7 @@ type guestSite struct {
 }
 
 func newGuestSite(t *testing.T) *guestSite {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	if _, err := exec.LookPath("ssh-keygen"); err != nil {
 		t.Skip("SKIPPED: ssh-keygen is not installed")

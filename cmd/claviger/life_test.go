@@ -20,14 +20,14 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/internal/testing/atlength"
 	"github.com/claviger/claviger/internal/testing/processtest"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // TestLife is the life of an app's data, and of the cluster that has its key: founded by three operators as on hardware, through an update of the
 // app, a rotation, a change of operators and the loss of every node. What people type and see is in testdata/life.txt.
 func TestLife(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	if _, err := exec.LookPath("ssh-keygen"); err != nil {
 		t.Skip("ssh-keygen is not installed")
@@ -243,7 +243,7 @@ func (d *developer) runsHost() (p *processtest.Process, url string) {
 // TestFunctionHostLife: the operators of a function host without a policy type what its log says, and its next build has the projects. What they
 // see is in testdata/hostlife.txt.
 func TestFunctionHostLife(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	claviger, err := exec.LookPath("claviger")
 	if err != nil {

@@ -17,14 +17,14 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
-	"github.com/claviger/claviger/cmd/internal/door"
 	"github.com/claviger/claviger/cmd/internal/fnd"
 	"github.com/claviger/claviger/cmd/internal/manage/managetest"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/cmd/internal/simnode"
 	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/internal/platform"
 	"github.com/claviger/claviger/internal/sim/simworld"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/node/nodetest"
 )
 
@@ -39,7 +39,7 @@ func runDaemonUntilStop(t *testing.T, daemon func(context.Context)) (stop func()
 
 // Each host begins with an empty disk. They take turns at the same ports.
 func TestManagedFunctionHost(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	port, mark, err := nodetest.Ports(1, 101, 201, 301, 302, 303)
 	if err != nil {
@@ -67,10 +67,10 @@ func TestManagedFunctionHost(t *testing.T) {
 	admin, other := managetest.NewClient(t, address, key), managetest.NewClient(t, address, nil)
 	config := fmt.Sprintf("listen: {api: '127.0.0.1:%d', admin: '127.0.0.1:%d'}\ndata: data\ncluster: cluster.json\n", port+301, port+302)
 	configure := func() {
-		admin.Stage("", door.ConfigFile, config, door.ClusterFile, clitest.Read(t, dir+"/site/cluster.json"))
+		admin.Stage("", manageapi.ConfigFile, config, manageapi.ClusterFile, clitest.Read(t, dir+"/site/cluster.json"))
 	}
 	boot := func(name string) (stop func()) {
-		defer admin.Await(door.StatusPath, door.KindFunctions)
+		defer admin.Await(manageapi.StatusPath, manageapi.KindFunctions)
 		return runDaemonUntilStop(t, func(ctx context.Context) {
 			_ = fnd.Setup(ctx, &cli.Streams{Err: t.Output()}, filepath.Join(dir, name, "fn.yaml"), address, func(*platform.Collateral, *slog.Logger) (fnd.Platform, error) {
 				place, err := (&simworld.Config{World: world, Machine: name}).Start(dir, simworld.RuntimeImage)
@@ -78,18 +78,18 @@ func TestManagedFunctionHost(t *testing.T) {
 			})
 		})
 	}
-	const claim = "POST " + door.OrderPath
+	const claim = "POST " + manageapi.OrderPath
 
 	// The operators take an empty host back from a first comer, who keeps no key.
 	stop := boot("first")
-	other.Want(http.StatusForbidden, "", "POST "+door.StagePath, door.Stage{})
-	other.Want(http.StatusOK, "", claim, door.Order{Start: door.Waiting})
-	other.Stage("", door.AccessFile, "admin "+other.Key)
-	admin.Want(http.StatusConflict, "another key has claimed", claim, door.Order{Start: door.Waiting})
-	admin.Want(http.StatusOK, "", claim, door.Order{Start: door.Waiting, TakeOver: true})
+	other.Want(http.StatusForbidden, "", "POST "+manageapi.StagePath, manageapi.Stage{})
+	other.Want(http.StatusOK, "", claim, manageapi.Order{Start: manageapi.Waiting})
+	other.Stage("", manageapi.AccessFile, "admin "+other.Key)
+	admin.Want(http.StatusConflict, "another key has claimed", claim, manageapi.Order{Start: manageapi.Waiting})
+	admin.Want(http.StatusOK, "", claim, manageapi.Order{Start: manageapi.Waiting, TakeOver: true})
 	admin.Want(http.StatusOK, "claviger_ready 0", "GET /metrics", nil)
 	for _, query := range []string{"passfile=setup.pub", "sslmode=require&%70assfile=setup.pub", "sslrootcert=other.pem"} {
-		admin.Stage("names no file", door.ConfigFile, config+"store: postgres://127.0.0.1/db?"+query)
+		admin.Stage("names no file", manageapi.ConfigFile, config+"store: postgres://127.0.0.1/db?"+query)
 	}
 	configure()
 	admin.Await("/metrics", "\nclaviger_ready 1\n")
@@ -103,7 +103,7 @@ func TestManagedFunctionHost(t *testing.T) {
 	stop()
 	stop = boot("first")
 	admin.Await("/metrics", "\nclaviger_ready 1\n")
-	admin.Want(http.StatusOK, "has no configuration yet", "GET "+door.LogsPath+"00000001.log", nil) // of the earlier process
+	admin.Want(http.StatusOK, "has no configuration yet", "GET "+manageapi.LogsPath+"00000001.log", nil) // of the earlier process
 	const call = "fn call --dir @passwords --timeout 3m "
 	claviger(0, "", "fn deploy --dir @passwords --timeout 3m")
 	claviger(0, "", call+"add my-long-token example.org ada hunter2")
@@ -128,7 +128,7 @@ func TestManagedFunctionHost(t *testing.T) {
 	for _, configured := range []bool{false, true} {
 		next := fmt.Sprint("next-", configured)
 		if stop = boot(next); configured {
-			admin.Want(http.StatusOK, "", claim, door.Order{Start: door.Waiting})
+			admin.Want(http.StatusOK, "", claim, manageapi.Order{Start: manageapi.Waiting})
 			configure()
 			admin.Await("/metrics", "\nclaviger_ready 1\n")
 			claviger(0, "Reboot the host", restore)

@@ -10,13 +10,13 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/internal/sim/simcluster"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/raftstore"
 )
 
 // A script restarts a cluster of three by the exit codes alone.
 func TestMayStopOfACluster(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	_, c, env := startCluster(t)
 	for _, slot := range []string{"a", "b", "c"} {
@@ -130,7 +130,7 @@ func comesToSay(t *testing.T, env []string, want int, text string, args ...strin
 // A node whose disk is full answers questions, and its log lags by a few entries only while nobody writes. Who stops another one of three has
 // lost the cluster.
 func TestANodeWithAFullDiskDoesNotCount(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	var full atomic.Bool
 	n, env := clusterWithDisk(t, func(a raftstore.Archive) raftstore.Archive { return &fullDisk{a, &full} })
@@ -146,7 +146,7 @@ func TestANodeWithAFullDiskDoesNotCount(t *testing.T) {
 
 // A node whose disk hangs answers its leader, follows it, and lags by a few entries only. Without a third node, nothing is committed.
 func TestANodeWhoseDiskHangsDoesNotCount(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	var hangs atomic.Bool
 	over := make(chan struct{})

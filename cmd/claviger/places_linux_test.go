@@ -12,7 +12,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/enclave"
 	"github.com/claviger/claviger/enclave/sim"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 var (
@@ -26,7 +26,7 @@ var (
 // TestFirstKeyInEachPlace types the steps of docs/how-to/other-platforms.md on a fake of each place. The programs run their code for real
 // hardware. Only the root of trust and the addresses differ from the page. With -v the test prints what people see.
 func TestFirstKeyInEachPlace(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	if _, err := exec.LookPath("ssh-keygen"); err != nil {
 		t.Skip("SKIPPED: ssh-keygen is not installed")

@@ -15,7 +15,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
 	"github.com/claviger/claviger/cmd/internal/simnode"
 	"github.com/claviger/claviger/enclave/sim"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/node/nodetest"
 )
 
@@ -64,7 +64,7 @@ func freeNode(t *testing.T) (node, door string) {
 }
 
 func TestReportOfACluster(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	_, c, env := startCluster(t)
 	if code, out, errs := claviger(t, env, "cluster", "status", "--wait", "3", "--timeout", "1m"); code != 0 {
@@ -103,7 +103,7 @@ func (w doorWatch) Write(line []byte) (int, error) {
 }
 
 func TestReportAfterAFailedFounding(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	dir := t.TempDir()
 	world := filepath.Join(dir, "world.json")

@@ -31,14 +31,14 @@ import (
 	"github.com/claviger/claviger/internal/python"
 	"github.com/claviger/claviger/internal/python/download"
 	"github.com/claviger/claviger/internal/python/pythontest"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 func TestMain(m *testing.M) {
 	commands := map[string]func(){"claviger": main, "clavigerd-sim": func() { cli.Main(simnode.Run) }}
 	addCommands(commands)
 	if commands[filepath.Base(os.Args[0])] == nil { // scripts start this binary under such a name
-		atlength.AtOnce(4)
+		testtier.AtOnce(4)
 		debug.SetGCPercent(400) // thousands of short commands run in this process, and spend half their time on garbage
 	}
 	testscript.Main(m, commands)
@@ -113,7 +113,7 @@ func withPythonMirror(ts *testscript.TestScript, _ bool, _ []string) {
 
 // longTier is "long", which puts a script into the long tier.
 func longTier(ts *testscript.TestScript, _ bool, _ []string) {
-	atlength.Only(ts.Value("t").(testing.TB))
+	testtier.Long(ts.Value("t").(testing.TB))
 }
 
 // line FILE NAME makes a variable of what a command has printed.

@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // The tests in this file compare what the guides' commands put into a policy with what the threat model requires. They read both from
@@ -86,7 +86,7 @@ func guidedWays() []guidedWay {
 }
 
 func TestGuidesPinWhatTheThreatModelRequires(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	requirements := readRequirements(t)
 	defaultLevel := regexp.MustCompile("default level `(SEC:\\w+)`").FindStringSubmatch(readPage(t, threatModelPage))

@@ -5,18 +5,18 @@ import (
 	"testing"
 
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/internal/testing/atlength"
 	"github.com/claviger/claviger/internal/testing/commandtest"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 func TestEmptyFlagsAreRefused(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	commandtest.RefusesEmptyFlags(t, run, "--image-version")
 }
 
 func TestLostResultsAreFailures(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	commandtest.FailsWithoutOutput(t, run)
 }

@@ -12,9 +12,9 @@ import (
 	"github.com/claviger/claviger/enclave"
 	"github.com/claviger/claviger/enclave/mailbox"
 	"github.com/claviger/claviger/enclave/persist"
-	"github.com/claviger/claviger/internal/life/holder"
-	"github.com/claviger/claviger/internal/life/keylife"
-	"github.com/claviger/claviger/internal/life/stores"
+	"github.com/claviger/claviger/internal/lifecycle/holder"
+	"github.com/claviger/claviger/internal/lifecycle/stores"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/internal/platform"
 	"github.com/claviger/claviger/kds/client"
 	"github.com/claviger/claviger/policy"
@@ -41,7 +41,7 @@ type App struct {
 	listener net.Listener // nil without a web host
 
 	buildConstraint string // equals Policy if the app accepts no data under the build's own constraint
-	policyKeys      *keylife.Keys
+	policyKeys      *workloadkeys.Keys
 	rotation        *stores.Rotation
 	letterKeys      atomic.Pointer[letterKeys]
 	keys            *appKeys
@@ -112,7 +112,7 @@ func (a *App) bindKeys(ctx context.Context) (err error) {
 	} else if err := a.distrustBuildUnlessHandedOver(ctx); err != nil {
 		return err
 	}
-	a.policyKeys = keylife.New(a.Cluster, a.Policy)
+	a.policyKeys = workloadkeys.New(a.Cluster, a.Policy)
 	a.rotation, a.keys, a.blobKeys.app = a.newRotation(), a.newAppKeys(), a
 	if _, err := a.policyKeys.Refresh(ctx); err != nil {
 		return fmt.Errorf("app: getting the keys of %s: %w", a.Policy, a.addAdmissionHint(ctx, a.Policy, err))

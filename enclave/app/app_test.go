@@ -19,7 +19,7 @@ import (
 	"github.com/claviger/claviger/enclave/app/apptest"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/sim"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/policy"
 )
 
@@ -143,7 +143,7 @@ func TestWithoutWebHost(t *testing.T) {
 
 // TestConfigurations: what cannot work says which field or variable to mend, and how.
 func TestConfigurations(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	site, other := apptest.New(t), apptest.New(t)
 	taken, err := net.Listen("tcp", "127.0.0.1:0")
@@ -227,7 +227,7 @@ func (l *lines) Write(p []byte) (int, error) {
 
 // TestWaitsForTheCluster: an app that boots before the cluster says that it waits, and starts when that is there.
 func TestWaitsForTheCluster(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	site := apptest.New(t)
 	m := site.Machine("m")

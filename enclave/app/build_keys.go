@@ -8,7 +8,7 @@ import (
 	"sync"
 
 	"github.com/claviger/claviger/enclave/secret"
-	"github.com/claviger/claviger/internal/life/keylife"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 )
 
 // A build without a policy records each key that it uses as a hold. The hold's name is usedKeyPrefix, followed by PURPOSE:NAME.
@@ -21,7 +21,7 @@ const levelOfOffers = 15
 // policy. Later builds need the same keys, because nobody can change this build to encrypt its data again.
 type buildKeys struct {
 	app  *App
-	keys *keylife.Keys
+	keys *workloadkeys.Keys
 	file usedKeysFile
 
 	mu             sync.Mutex
@@ -42,7 +42,7 @@ func (b *buildKeys) purposesOf(name string) []string {
 }
 
 // keepsOwnKey reports whether the build must still use its own key, because the policy has not inherited that key yet.
-func (b *buildKeys) keepsOwnKey(name, purpose string, heir *keylife.Name) bool {
+func (b *buildKeys) keepsOwnKey(name, purpose string, heir *workloadkeys.Name) bool {
 	lacks := func(purpose string) bool { return !heir.Inherits(b.app.buildConstraint, purpose) }
 	return slices.ContainsFunc(b.purposesOf(name), lacks) ||
 		b.mayHaveData(name) && (heir.Version().Counter == 0 || heir.HandedOver() && purpose != "" && lacks(purpose))
@@ -66,14 +66,14 @@ func (b *buildKeys) recordUse(ctx context.Context, name, purpose string) {
 	if done {
 		return
 	}
-	err := keylife.ErrNoRoom
+	err := workloadkeys.ErrNoRoom
 	if !full {
-		var record *keylife.Name
+		var record *workloadkeys.Name
 		if record, err = b.keys.Name(ctx, a.keyName(usedKeyPrefix+purpose+":"+name)); err == nil {
 			_, _, err = record.Pin(ctx, inFirstGeneration(1))
 		}
 	}
-	full = errors.Is(err, keylife.ErrNoRoom)
+	full = errors.Is(err, workloadkeys.ErrNoRoom)
 	if failed := b.file.addKey(ctx, usedKey{name, purpose}); failed != nil {
 		a.Log.Warn("a key could not be added to this build's key list. After a handover to a policy, make this build use each of its keys once", "key", name, "file", b.file.path(), "error", failed)
 	}
@@ -97,12 +97,12 @@ func (b *buildKeys) offerAll(ctx context.Context) error {
 	if a.buildConstraint == a.Policy {
 		return nil
 	}
-	records, err := b.keys.List(ctx, keylife.Program, a.keyName(usedKeyPrefix))
+	records, err := b.keys.List(ctx, workloadkeys.Program, a.keyName(usedKeyPrefix))
 	switch {
 	case err == nil:
 	case a.cfg.Policy != "": // ignore the error: a build with Config.Policy normally has no keys of its own to offer
 		return nil
-	case errors.Is(err, keylife.ErrNoHolds):
+	case errors.Is(err, workloadkeys.ErrNoHolds):
 		a.Log.Warn("the cluster's nodes are too old to list this build's keys, so later builds get only the App.Key and App.Seal keys that it uses from now on: update the nodes, and restart this build")
 	default:
 		return err
@@ -120,7 +120,7 @@ func (b *buildKeys) offerAll(ctx context.Context) error {
 			continue
 		}
 		b.purposesByName[key.Name] = append(b.purposesByName[key.Name], key.Purpose)
-		if err := b.offerKey(ctx, key.Name, key.Purpose); err != nil && !errors.Is(err, keylife.ErrTaken) {
+		if err := b.offerKey(ctx, key.Name, key.Purpose); err != nil && !errors.Is(err, workloadkeys.ErrTaken) {
 			return err
 		}
 	}
@@ -143,12 +143,12 @@ func (b *buildKeys) offerKey(ctx context.Context, name, purpose string) error {
 		err = own.HandOver(ctx, purpose, heir, false)
 	}
 	// The policy already has a key with this name. Offer to replace that key, and let the approvers decide.
-	if errors.Is(err, keylife.ErrTaken) {
+	if errors.Is(err, workloadkeys.ErrTaken) {
 		if now, unknown := a.Cluster.Cluster(ctx); unknown == nil && now.Level >= levelOfOffers {
 			err = own.HandOver(ctx, purpose, heir, true)
 		}
 	}
-	if errors.Is(err, keylife.ErrWaiting) {
+	if errors.Is(err, workloadkeys.ErrWaiting) {
 		a.Log.Warn("a key of this build is not yet available to later builds", "reason", err)
 		return nil
 	}

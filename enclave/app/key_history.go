@@ -11,8 +11,8 @@ import (
 	"sync/atomic"
 
 	"github.com/claviger/claviger/enclave/persist"
-	"github.com/claviger/claviger/internal/life/keylife"
-	"github.com/claviger/claviger/internal/life/stores"
+	"github.com/claviger/claviger/internal/lifecycle/stores"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
 )
@@ -120,7 +120,7 @@ func (h *keyHistory) recordVersionChange(ctx context.Context, name string, from 
 
 // recordApproversChange records a version change by 'claviger key moved', before the app uses the new version. All data that was written
 // before this record counts as encrypted under the old version.
-func (h *keyHistory) recordApproversChange(ctx context.Context, name string, n *keylife.Name) error {
+func (h *keyHistory) recordApproversChange(ctx context.Context, name string, n *workloadkeys.Name) error {
 	return n.FollowApprovers(ctx, func(from uint64) error { return h.recordVersionChange(ctx, name, from) })
 }
 

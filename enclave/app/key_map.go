@@ -11,8 +11,8 @@ import (
 
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/internal/backup"
-	"github.com/claviger/claviger/internal/life/keylife"
-	"github.com/claviger/claviger/internal/life/stores"
+	"github.com/claviger/claviger/internal/lifecycle/stores"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -24,12 +24,12 @@ type keyMap struct {
 	app *App
 
 	mu       sync.Mutex
-	store    *persist.Map              // nil until it is open
-	inMemory map[string]keylife.Record // while store is nil
-	off      bool                      // the app has ended, or the key of the store is denied or retired
+	store    *persist.Map                   // nil until it is open
+	inMemory map[string]workloadkeys.Record // while store is nil
+	off      bool                           // the app has ended, or the key of the store is denied or retired
 }
 
-// completeSince is the name of a record without a key. Its generation is keylife.Workload.RecordsSince.
+// completeSince is the name of a record without a key. Its generation is workloadkeys.Workload.RecordsSince.
 const completeSince = "since"
 
 // recordsInCommit bounds the size of a transaction.
@@ -81,7 +81,7 @@ func (km *keyMap) open(ctx context.Context, create bool) (*persist.Map, error) {
 			km.off, err = true, nil
 		}
 	}
-	if errors.Is(err, persist.ErrCorrupt) || errors.Is(err, persist.ErrWrongKey) && !errors.Is(err, persist.ErrLostRotation) && !errors.Is(err, keylife.ErrDisabled) {
+	if errors.Is(err, persist.ErrCorrupt) || errors.Is(err, persist.ErrWrongKey) && !errors.Is(err, persist.ErrLostRotation) && !errors.Is(err, workloadkeys.ErrDisabled) {
 		err = fmt.Errorf("%w. After a recovery, run 'claviger repair'. Otherwise restore this store, or remove it to rely on the cluster alone", err)
 	}
 	if err != nil {
@@ -139,7 +139,7 @@ func migrateRecords(ctx context.Context, from persist.Options, to *persist.Map) 
 	return err
 }
 
-func getRecord(tx *persist.Tx, name string) (r keylife.Record, _ error) {
+func getRecord(tx *persist.Tx, name string) (r workloadkeys.Record, _ error) {
 	raw, found, err := tx.Get([]byte(name))
 	if found {
 		err = json.Unmarshal(raw, &r)
@@ -148,7 +148,7 @@ func getRecord(tx *persist.Tx, name string) (r keylife.Record, _ error) {
 }
 
 // swapRecord replaces a record, or returns errRecordChanged if the store does not have the record before.
-func swapRecord(tx *persist.Tx, name string, before, next keylife.Record) error {
+func swapRecord(tx *persist.Tx, name string, before, next workloadkeys.Record) error {
 	stored, err := getRecord(tx, name)
 	if err != nil || stored.Equal(&next) {
 		return err
@@ -161,8 +161,8 @@ func swapRecord(tx *persist.Tx, name string, before, next keylife.Record) error 
 }
 
 // readRecords returns all records by their names. A nil store has none.
-func readRecords(ctx context.Context, m *persist.Map) (all map[string]keylife.Record, _ error) {
-	if all = map[string]keylife.Record{}; m == nil {
+func readRecords(ctx context.Context, m *persist.Map) (all map[string]workloadkeys.Record, _ error) {
+	if all = map[string]workloadkeys.Record{}; m == nil {
 		return all, nil
 	}
 	return all, m.View(ctx, func(tx *persist.Tx) (err error) {
@@ -176,7 +176,7 @@ func readRecords(ctx context.Context, m *persist.Map) (all map[string]keylife.Re
 }
 
 // replaceRecords writes many records in the order of their names. It skips those that differ from before.
-func replaceRecords(ctx context.Context, m *persist.Map, before, next map[string]keylife.Record) error {
+func replaceRecords(ctx context.Context, m *persist.Map, before, next map[string]workloadkeys.Record) error {
 	for names := range slices.Chunk(slices.Sorted(maps.Keys(next)), recordsInCommit) {
 		if err := m.Update(ctx, func(tx *persist.Tx) error {
 			for _, name := range names {
@@ -193,8 +193,8 @@ func replaceRecords(ctx context.Context, m *persist.Map, before, next map[string
 }
 
 // read returns what the app knows about a name.
-func (km *keyMap) read(ctx context.Context, name string) (*keylife.Workload, error) {
-	w := &keylife.Workload{Authentic: true}
+func (km *keyMap) read(ctx context.Context, name string) (*workloadkeys.Workload, error) {
+	w := &workloadkeys.Workload{Authentic: true}
 	m, err := km.open(ctx, false)
 	if m == nil {
 		km.mu.Lock()
@@ -212,7 +212,7 @@ func (km *keyMap) read(ctx context.Context, name string) (*keylife.Workload, err
 }
 
 // swap stores a changed record, or returns errRecordChanged.
-func (km *keyMap) swap(ctx context.Context, name string, before, next keylife.Record) error {
+func (km *keyMap) swap(ctx context.Context, name string, before, next workloadkeys.Record) error {
 	m, err := km.open(ctx, true)
 	if err != nil {
 		return err
@@ -225,7 +225,7 @@ func (km *keyMap) swap(ctx context.Context, name string, before, next keylife.Re
 		return errRecordChanged
 	}
 	if km.inMemory == nil {
-		km.inMemory = map[string]keylife.Record{}
+		km.inMemory = map[string]workloadkeys.Record{}
 	}
 	km.inMemory[name] = next
 	return nil

@@ -7,13 +7,13 @@ import (
 	"strings"
 
 	"github.com/claviger/claviger/enclave/persist"
-	"github.com/claviger/claviger/internal/life/keylife"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/kds/api"
 )
 
 // withRecord calls use with a key name and its record, and then stores the record. The Name is nil if the key belongs to this build alone.
 // If another caller has changed the record meanwhile, use runs again.
-func (k *appKeys) withRecord(ctx context.Context, name, purpose string, use func(*keylife.Name, *keylife.Workload) error) error {
+func (k *appKeys) withRecord(ctx context.Context, name, purpose string, use func(*workloadkeys.Name, *workloadkeys.Workload) error) error {
 	for {
 		w, err := k.records.read(ctx, name)
 		if err != nil {
@@ -37,7 +37,7 @@ func (k *appKeys) withRecord(ctx context.Context, name, purpose string, use func
 }
 
 // selectVersion returns the key version of a name. A new name gets its version here.
-func (k *appKeys) selectVersion(ctx context.Context, name string, n *keylife.Name, w *keylife.Workload) (uint64, error) {
+func (k *appKeys) selectVersion(ctx context.Context, name string, n *workloadkeys.Name, w *workloadkeys.Workload) (uint64, error) {
 	if n == nil || !n.Recorded() { // the cluster has no holds; releases up to 0.7.0 also used version 1
 		return 1, nil
 	}
@@ -74,10 +74,10 @@ func (k *appKeys) syncRecords(ctx context.Context) error {
 	if err != nil || m == nil && len(holds) == 0 {
 		return err
 	}
-	next := map[string]keylife.Record{}
+	next := map[string]workloadkeys.Record{}
 	for name, hold := range holds {
-		w := keylife.Workload{Record: before[name], Authentic: true}
-		if _, action, refusal := keylife.Choose(&w, hold); refusal == nil && action == keylife.UseHold {
+		w := workloadkeys.Workload{Record: before[name], Authentic: true}
+		if _, action, refusal := workloadkeys.Choose(&w, hold); refusal == nil && action == workloadkeys.UseHold {
 			w.Follow(hold)
 			next[name] = w.Record
 		}
@@ -91,7 +91,7 @@ func (k *appKeys) syncRecords(ctx context.Context) error {
 		}
 	}
 	if _, complete := before[completeSince]; !complete && !policy.Unconfirmed {
-		next[completeSince] = keylife.Record{Version: api.Version{Generation: policy.Live.Generation}}
+		next[completeSince] = workloadkeys.Record{Version: api.Version{Generation: policy.Live.Generation}}
 	}
 	if m, err = k.records.open(ctx, true); m == nil {
 		return err
@@ -100,13 +100,13 @@ func (k *appKeys) syncRecords(ctx context.Context) error {
 }
 
 // viewHolds returns the holds of the names of App.Key, and what the cluster says about a name without a hold.
-func (k *appKeys) viewHolds(ctx context.Context) (holds map[string]*keylife.HoldView, policy *keylife.HoldView, _ error) {
+func (k *appKeys) viewHolds(ctx context.Context) (holds map[string]*workloadkeys.HoldView, policy *workloadkeys.HoldView, _ error) {
 	unused, err := k.app.policyKeys.Name(ctx, k.app.keyName(completeSince))
 	if err != nil {
 		return nil, nil, err
 	}
 	listed, err := k.listHolds(ctx)
-	holds = map[string]*keylife.HoldView{}
+	holds = map[string]*workloadkeys.HoldView{}
 	for _, h := range listed {
 		view := unused.View()
 		view.Version, view.Stamp, view.HandedOver = api.Version{Generation: h.Generation, Counter: h.Counter}, h.Stamp, h.HandedOver
@@ -122,7 +122,7 @@ func (k *appKeys) viewHolds(ctx context.Context) (holds map[string]*keylife.Hold
 
 // syncOrWarn calls syncRecords. A failure does not stop the app, because App.Key compares the record of its name again.
 func (k *appKeys) syncOrWarn(ctx context.Context) {
-	if err := k.syncRecords(ctx); err != nil && !errors.Is(err, keylife.ErrNoHolds) && ctx.Err() == nil {
+	if err := k.syncRecords(ctx); err != nil && !errors.Is(err, workloadkeys.ErrNoHolds) && ctx.Err() == nil {
 		k.app.Log.Warn("the key records could not be checked against the cluster", "error", err)
 	}
 }

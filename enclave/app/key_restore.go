@@ -9,8 +9,8 @@ import (
 	"strings"
 
 	"github.com/claviger/claviger/enclave/persist"
-	"github.com/claviger/claviger/internal/life/keylife"
-	"github.com/claviger/claviger/internal/life/stores"
+	"github.com/claviger/claviger/internal/lifecycle/stores"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -38,7 +38,7 @@ func (h *keyHistory) applyAllAcceptances(ctx context.Context) error {
 		return nil
 	}
 	held, err := a.keys.listHolds(ctx)
-	if err != nil && !errors.Is(err, keylife.ErrNoHolds) {
+	if err != nil && !errors.Is(err, workloadkeys.ErrNoHolds) {
 		return a.addAdmissionHint(ctx, a.Policy, err)
 	}
 	if len(held) == 0 {
@@ -66,13 +66,13 @@ func (h *keyHistory) applyAllAcceptances(ctx context.Context) error {
 func (h *keyHistory) openForAcceptance(ctx context.Context, name string, moved bool) error {
 	open := func() (*persist.Map, error) { return h.app.maps.openAndMigrate(ctx, name) }
 	_, err := open()
-	if errors.Is(err, keylife.ErrDisabled) {
+	if errors.Is(err, workloadkeys.ErrDisabled) {
 		if !moved {
 			return nil
 		}
 		_, err = awaitEnabled(ctx, h.app, open) // a closed map may need other versions of the names
 	}
-	if !errors.Is(err, keylife.ErrDisabled) && waitsForPeople(err) {
+	if !errors.Is(err, workloadkeys.ErrDisabled) && waitsForPeople(err) {
 		return nil // the app gets the error when it asks for the map
 	}
 	return err
@@ -82,7 +82,7 @@ func (h *keyHistory) openForAcceptance(ctx context.Context, name string, moved b
 func waitsForPeople(err error) bool {
 	verdicts := []error{
 		persist.ErrRolledBack, persist.ErrCorrupt, persist.ErrWrongKey, persist.ErrRemoved, persist.ErrExists, persist.ErrUnconfirmed,
-		keylife.ErrUnconfirmed, keylife.ErrRetired, stores.ErrOutdated, stores.ErrNameTaken, ErrConfig, &api.Problem{Code: api.CodePolicyDenied},
+		workloadkeys.ErrUnconfirmed, workloadkeys.ErrRetired, stores.ErrOutdated, stores.ErrNameTaken, ErrConfig, &api.Problem{Code: api.CodePolicyDenied},
 	}
 	return slices.ContainsFunc(verdicts, func(verdict error) bool { return errors.Is(err, verdict) })
 }
@@ -103,7 +103,7 @@ func (h *keyHistory) applyAcceptance(ctx context.Context, mapName string, m *per
 	if h.applied[mapName] != stats.Registered && h.app.policyKeys.Live().Newest > 1 {
 		err = h.restoreNames(ctx, mapName, stats)
 	}
-	if errors.Is(err, keylife.ErrNoHolds) {
+	if errors.Is(err, workloadkeys.ErrNoHolds) {
 		h.app.Log.Warn("a restored copy of a map was accepted, but App.Key and App.Seal keep their key versions, because the cluster's nodes are too old to list them", "map", mapName)
 	} else if err != nil {
 		return err
@@ -183,7 +183,7 @@ func (h *keyHistory) surveyMaps(ctx context.Context, accepted string, stats pers
 
 // isUnreadableForGood reports whether an error shows that this copy of a map will never open.
 func isUnreadableForGood(err error) bool {
-	if errors.Is(err, keylife.ErrDisabled) || errors.Is(err, persist.ErrLostRotation) { // the approvers can bring the key back
+	if errors.Is(err, workloadkeys.ErrDisabled) || errors.Is(err, persist.ErrLostRotation) { // the approvers can bring the key back
 		return false
 	}
 	return errors.Is(err, persist.ErrCorrupt) || errors.Is(err, persist.ErrWrongKey)
@@ -202,7 +202,7 @@ func (h *keyHistory) restoreName(ctx context.Context, name, accepted string, all
 		return false, err
 	}
 	before, current := w.Record, n.Version().Counter
-	var states []keylife.StoreState
+	var states []workloadkeys.StoreState
 	for mapName, stats := range all {
 		changes, err := h.historyOf(name, mapName).Read(ctx)
 		if err != nil || mapName == accepted && stores.VersionAt(changes, stats.Registered) != 0 { // another instance has applied the acceptance
@@ -214,7 +214,7 @@ func (h *keyHistory) restoreName(ctx context.Context, name, accepted string, all
 		}
 		states = append(states, state)
 	}
-	version, agreed := keylife.ChooseAfterRestore(&w.Record, n.View(), states)
+	version, agreed := workloadkeys.ChooseAfterRestore(&w.Record, n.View(), states)
 	isKey := strings.HasPrefix(name, keyPrefix) // blobs name their own version, so their hold only has to cover the oldest
 	switch {
 	case agreed && version == current, !isKey && !agreed && version >= current:
@@ -239,22 +239,22 @@ func (h *keyHistory) restoreName(ctx context.Context, name, accepted string, all
 }
 
 // stateOfMap returns the version that a name had when a map was last written.
-func (h *keyHistory) stateOfMap(ctx context.Context, changes []stores.Change, stats *persist.Stats, current uint64) (keylife.StoreState, error) {
+func (h *keyHistory) stateOfMap(ctx context.Context, changes []stores.Change, stats *persist.Stats, current uint64) (workloadkeys.StoreState, error) {
 	written := cmp.Or(stats.AcceptedFrom, stats.Registered)
 	if len(changes) == 0 && stats.AcceptedFrom > 0 && stats.KeyVersion < current { // the name is younger than the map, or release 0.8.0 has moved it without a history
 		r, err := h.firstVersionRegister(current)
 		if err != nil {
-			return keylife.StoreState{}, err
+			return workloadkeys.StoreState{}, err
 		}
 		began, _, err := r.Read(ctx)
 		if err != nil {
-			return keylife.StoreState{}, err
+			return workloadkeys.StoreState{}, err
 		}
 		if began == 0 {
-			return keylife.StoreState{Counter: stats.KeyVersion, Guessed: true}, nil
+			return workloadkeys.StoreState{Counter: stats.KeyVersion, Guessed: true}, nil
 		}
 	}
-	return keylife.StoreState{Counter: cmp.Or(stores.VersionAt(changes, written), current),
+	return workloadkeys.StoreState{Counter: cmp.Or(stores.VersionAt(changes, written), current),
 		AtMove: slices.ContainsFunc(changes, func(c stores.Change) bool { return c.At == written })}, nil
 }
 

@@ -9,7 +9,7 @@ import (
 
 	"github.com/claviger/claviger/enclave/secret"
 	"github.com/claviger/claviger/internal/backup"
-	"github.com/claviger/claviger/internal/life/keylife"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -27,7 +27,7 @@ func (a *App) Key(ctx context.Context, name, purpose string) (secret.Key, error)
 
 // KeyVersions returns the version that [App.Key] uses for a name, and the newest version. They differ after a rotation of the policy's keys.
 func (a *App) KeyVersions(ctx context.Context, name string) (current, newest uint64, err error) {
-	err = a.keys.withRecord(ctx, keyPrefix+name, "", func(n *keylife.Name, w *keylife.Workload) (err error) {
+	err = a.keys.withRecord(ctx, keyPrefix+name, "", func(n *workloadkeys.Name, w *workloadkeys.Workload) (err error) {
 		current, err = a.keys.selectVersion(ctx, keyPrefix+name, n, w)
 		if newest = 1; n != nil {
 			newest = n.Live().Counter
@@ -52,7 +52,7 @@ func (a *App) KeyAt(ctx context.Context, name, purpose string, version uint64) (
 // MoveKey declares that no data needs an earlier version of the key of a name. From then on, [App.Key] returns this version at all instances,
 // and approvers can retire the earlier ones. Call it after all data is re-encrypted and committed.
 func (a *App) MoveKey(ctx context.Context, name string, version uint64) error {
-	return a.keys.withRecord(ctx, keyPrefix+name, "", func(n *keylife.Name, w *keylife.Workload) error {
+	return a.keys.withRecord(ctx, keyPrefix+name, "", func(n *workloadkeys.Name, w *workloadkeys.Workload) error {
 		err := a.keys.moveToVersion(ctx, keyPrefix+name, n, version)
 		if err == nil && n != nil {
 			w.Follow(n.View())
@@ -79,7 +79,7 @@ type appKeys struct {
 func (a *App) newAppKeys() *appKeys {
 	return &appKeys{
 		app:     a,
-		ofBuild: buildKeys{app: a, keys: keylife.New(a.Cluster, a.buildConstraint), file: usedKeysFile{app: a}, purposesByName: map[string][]string{}},
+		ofBuild: buildKeys{app: a, keys: workloadkeys.New(a.Cluster, a.buildConstraint), file: usedKeysFile{app: a}, purposesByName: map[string][]string{}},
 		history: keyHistory{app: a, applied: map[string]uint64{}},
 		records: keyMap{app: a},
 	}
@@ -90,7 +90,7 @@ func (a *App) keyName(name string) string { return a.cfg.Name + "/" + name }
 
 // lookUpName returns the key name under the policy, or nil if the key belongs to this build alone. The purpose is empty if the caller needs no
 // key.
-func (k *appKeys) lookUpName(ctx context.Context, name, purpose string) (*keylife.Name, error) {
+func (k *appKeys) lookUpName(ctx context.Context, name, purpose string) (*workloadkeys.Name, error) {
 	a := k.app
 	if !a.policyKeys.Governed() {
 		return nil, nil
@@ -108,14 +108,14 @@ func (k *appKeys) lookUpName(ctx context.Context, name, purpose string) (*keylif
 // getKey returns one version of a key, after it has recorded the key. Version 0 means the current version of the name.
 func (k *appKeys) getKey(ctx context.Context, name, purpose string, version uint64) (secret.Key, error) {
 	return awaitEnabled(ctx, k.app, func() (key secret.Key, _ error) {
-		err := k.withRecord(ctx, name, purpose, func(n *keylife.Name, w *keylife.Workload) (err error) {
+		err := k.withRecord(ctx, name, purpose, func(n *workloadkeys.Name, w *workloadkeys.Workload) (err error) {
 			if key.Destroy(); n == nil {
 				key, err = k.ofBuild.getKey(ctx, name, purpose, max(version, 1))
 				return err
 			}
 			current, err := k.selectVersion(ctx, name, n, w)
 			// A caller that names the version needs no decision. It can so re-encrypt its data, and end a conflict with MoveKey.
-			if err != nil && (version == 0 || !errors.Is(err, keylife.ErrConflict) && !errors.Is(err, keylife.ErrAmbiguous)) {
+			if err != nil && (version == 0 || !errors.Is(err, workloadkeys.ErrConflict) && !errors.Is(err, workloadkeys.ErrAmbiguous)) {
 				return err
 			}
 			if version == 0 {
@@ -144,7 +144,7 @@ func inFirstGeneration(counter uint64) api.Version {
 }
 
 // checkVersion fails if the name cannot move to this version. A nil name has version 1 only.
-func checkVersion(n *keylife.Name, version uint64) error {
+func checkVersion(n *workloadkeys.Name, version uint64) error {
 	oldest, newest := uint64(1), uint64(1)
 	if n != nil {
 		oldest, newest = n.Live().Retired+1, n.Live().Counter
@@ -155,7 +155,7 @@ func checkVersion(n *keylife.Name, version uint64) error {
 	return nil
 }
 
-func (k *appKeys) moveToVersion(ctx context.Context, name string, n *keylife.Name, version uint64) error {
+func (k *appKeys) moveToVersion(ctx context.Context, name string, n *workloadkeys.Name, version uint64) error {
 	if err := checkVersion(n, version); err != nil || n == nil {
 		return err
 	}
@@ -167,7 +167,7 @@ func (k *appKeys) moveToVersion(ctx context.Context, name string, n *keylife.Nam
 
 // listHolds returns the holds of all key names, with the app's name removed from each.
 func (k *appKeys) listHolds(ctx context.Context) (held []api.PolicyHolder, err error) {
-	all, err := k.app.policyKeys.List(ctx, keylife.Program, k.app.keyName(""))
+	all, err := k.app.policyKeys.List(ctx, workloadkeys.Program, k.app.keyName(""))
 	for _, h := range all {
 		h.Name = strings.TrimPrefix(h.Name, k.app.keyName(""))
 		if strings.HasPrefix(h.Name, keyPrefix) || h.Name == sealName || h.Name == handedSealName {
@@ -185,7 +185,7 @@ func (k *appKeys) versionsForBackup(ctx context.Context) (*backup.AppKeys, error
 		return nil, nil
 	}
 	held, err := k.listHolds(ctx)
-	if errors.Is(err, keylife.ErrNoHolds) {
+	if errors.Is(err, workloadkeys.ErrNoHolds) {
 		return nil, nil
 	}
 	if err == nil {

@@ -12,7 +12,7 @@ import (
 	"github.com/claviger/claviger/enclave/mailbox"
 	"github.com/claviger/claviger/enclave/secret"
 	"github.com/claviger/claviger/enclave/webhost"
-	"github.com/claviger/claviger/internal/life/keylife"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 )
 
 // letterKey is one version of the key that decrypts letters. Nothing in the store depends on it, so it needs no hold.
@@ -22,7 +22,7 @@ type letterKey struct {
 }
 
 // letterKeys are the live versions of that key.
-type letterKeys struct{ *keylife.Ring[letterKey] }
+type letterKeys struct{ *workloadkeys.Ring[letterKey] }
 
 // openMailbox opens the app's mailbox and adds it to the web host.
 func (a *App) openMailbox(ctx context.Context, mux *http.ServeMux) error {
@@ -33,7 +33,7 @@ func (a *App) openMailbox(ctx context.Context, mux *http.ServeMux) error {
 	if err != nil {
 		return err
 	}
-	ring, err := keylife.NewRing(ctx, a.policyKeys, a.cfg.Name+"/letters", a.newLetterKey)
+	ring, err := workloadkeys.NewRing(ctx, a.policyKeys, a.cfg.Name+"/letters", a.newLetterKey)
 	if err != nil {
 		return fmt.Errorf("app: getting the mail key: %w", a.addAdmissionHint(ctx, a.Policy, err))
 	}
@@ -87,10 +87,10 @@ func (r letterKeys) listIdentities(ctx context.Context, refresh bool) (list []*m
 // letterKeyTimeout limits one attempt to fetch new versions of the key.
 const letterKeyTimeout = 10 * time.Second
 
-// letterKeyFollower returns a callback for keylife.Watch. The callback updates the letter keys after a rotation.
-func (a *App) letterKeyFollower(ctx context.Context) func(keylife.Span) {
-	var failed keylife.Span // one warning for each change
-	return func(live keylife.Span) {
+// letterKeyFollower returns a callback for workloadkeys.Watch. The callback updates the letter keys after a rotation.
+func (a *App) letterKeyFollower(ctx context.Context) func(workloadkeys.Span) {
+	var failed workloadkeys.Span // one warning for each change
+	return func(live workloadkeys.Span) {
 		keys := a.letterKeys.Load()
 		if keys == nil {
 			return

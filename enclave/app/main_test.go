@@ -4,10 +4,10 @@ import (
 	"os"
 	"testing"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 func TestMain(m *testing.M) {
-	atlength.AtOnce(8) // they wait for clusters
+	testtier.AtOnce(8) // they wait for clusters
 	os.Exit(m.Run())
 }

@@ -13,8 +13,8 @@ import (
 
 	"github.com/claviger/claviger/enclave/files"
 	"github.com/claviger/claviger/enclave/persist"
-	"github.com/claviger/claviger/internal/life/keylife"
-	"github.com/claviger/claviger/internal/life/stores"
+	"github.com/claviger/claviger/internal/lifecycle/stores"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 )
 
 // mapSet holds the persistent maps of an app, in files or in a database. It opens each map once, and keeps it open until the app ends.
@@ -254,7 +254,7 @@ func (ms *mapSet) openOrHandOver(ctx context.Context, name string, o persist.Opt
 }
 
 // fileOptions returns the options of a map in files. The parameter keys determines the constraint of the map's key and register.
-func (ms *mapSet) fileOptions(name string, keys *keylife.Keys) (o persist.Options, err error) {
+func (ms *mapSet) fileOptions(name string, keys *workloadkeys.Keys) (o persist.Options, err error) {
 	a := ms.app
 	o = persist.Options{
 		Files: persist.Dir(a.dataDir), Name: a.storeNames.storeOf(name), Keys: stores.Keys{Source: keys, Name: a.storeNames.registerOfMap(name)},

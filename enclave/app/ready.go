@@ -4,7 +4,7 @@ import (
 	"context"
 	"errors"
 
-	"github.com/claviger/claviger/internal/life/outage"
+	"github.com/claviger/claviger/internal/lifecycle/outage"
 	"github.com/claviger/claviger/internal/readiness"
 	"github.com/claviger/claviger/kds/httpapi"
 )

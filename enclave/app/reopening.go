@@ -5,7 +5,7 @@ import (
 	"errors"
 	"sync"
 
-	"github.com/claviger/claviger/internal/life/stores"
+	"github.com/claviger/claviger/internal/lifecycle/stores"
 )
 
 // followRecoveries opens all maps whenever a recovery of the cluster has left their registers unconfirmed, until stop is called. The first

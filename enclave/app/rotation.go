@@ -5,8 +5,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/claviger/claviger/internal/life/keylife"
-	"github.com/claviger/claviger/internal/life/stores"
+	"github.com/claviger/claviger/internal/lifecycle/stores"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/internal/pause"
 )
 
@@ -22,8 +22,8 @@ func (a *App) newRotation() *stores.Rotation {
 func (a *App) followRotations(ctx context.Context) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	var all sync.WaitGroup
-	if keylife.Rotates(a.policyKeys) {
-		all.Go(func() { keylife.Watch(ctx, a.policyKeys, a.letterKeyFollower(ctx)) })
+	if workloadkeys.Rotates(a.policyKeys) {
+		all.Go(func() { workloadkeys.Watch(ctx, a.policyKeys, a.letterKeyFollower(ctx)) })
 		all.Go(func() {
 			if a.awaitFirstMap(ctx) {
 				a.rotation.Run(ctx)
@@ -58,12 +58,12 @@ func (a *App) awaitFirstMap(ctx context.Context) bool {
 // recordFirstMap records a holder in the cluster before the first map is created. Otherwise a short first run would leave a map without a
 // holder. If this fails, the rotation records the holder.
 func (a *App) recordFirstMap(ctx context.Context) {
-	if !keylife.Rotates(a.policyKeys) || len(a.maps.listOpenStores()) > 0 {
+	if !workloadkeys.Rotates(a.policyKeys) || len(a.maps.listOpenStores()) > 0 {
 		return
 	}
 	asking, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	holder := keylife.Holder{Kind: keylife.Store, Name: a.holderName()}
+	holder := workloadkeys.Holder{Kind: workloadkeys.Store, Name: a.holderName()}
 	if held, err := a.policyKeys.Held(asking, holder); err != nil || held != 0 {
 		return
 	}

@@ -18,7 +18,7 @@ import (
 
 	"github.com/claviger/claviger/internal/httpserver"
 	"github.com/claviger/claviger/internal/interrupt"
-	"github.com/claviger/claviger/internal/life/keylife"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/internal/logqueue"
 	"github.com/claviger/claviger/internal/redact"
 	"github.com/claviger/claviger/internal/remedy"
@@ -85,7 +85,7 @@ func Run(ctx context.Context, cfg Config) error {
 	if err != nil {
 		return redact.Error(err, cfg.Getenv("CLAVIGER_ENDPOINTS"))
 	}
-	if err = a.startAndServe(running); ctx.Err() != nil && errors.Is(err, keylife.ErrDisabled) {
+	if err = a.startAndServe(running); ctx.Err() != nil && errors.Is(err, workloadkeys.ErrDisabled) {
 		err = nil // asked to end while it waited for the approvers
 	}
 	if why, ended := errors.AsType[*mapStoppedError](context.Cause(running)); ended {

@@ -8,7 +8,7 @@ import (
 
 	"github.com/claviger/claviger/enclave/seal"
 	"github.com/claviger/claviger/enclave/secret"
-	"github.com/claviger/claviger/internal/life/keylife"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/internal/pause"
 	"github.com/claviger/claviger/kds/api"
 )
@@ -78,7 +78,7 @@ type blobKeys struct {
 // stays in its cache.
 type cachedSealer struct {
 	*seal.Sealer
-	live             keylife.Span
+	live             workloadkeys.Span
 	formerConstraint string // the app's constraint before a handover; empty until Unseal sees it in a blob
 }
 
@@ -137,7 +137,7 @@ func (b *blobKeys) recordHold(ctx context.Context) error {
 		return a.addAdmissionHint(ctx, a.Policy, err)
 	}
 	isNew := n.Version().Counter == 0
-	version, err := keylife.SelectForWriting(ctx, n, 0)
+	version, err := workloadkeys.SelectForWriting(ctx, n, 0)
 	if err == nil && isNew {
 		err = a.keys.history.recordMove(ctx, sealName, 0, version)
 	}

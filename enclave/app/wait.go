@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/attest/ratls"
-	"github.com/claviger/claviger/internal/life/keylife"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/internal/pause"
 	"github.com/claviger/claviger/internal/platform/clusterfile"
 	"github.com/claviger/claviger/kds/api"
@@ -69,7 +69,7 @@ func awaitEnabled[T any](ctx context.Context, a *App, get func() (T, error)) (T,
 	for {
 		before := a.policyKeys.Live()
 		got, err := get()
-		if !errors.Is(err, keylife.ErrDisabled) || a.started.Load() {
+		if !errors.Is(err, workloadkeys.ErrDisabled) || a.started.Load() {
 			return got, err
 		}
 		a.Log.Warn("waiting for the approvers of the policy", "reason", err)

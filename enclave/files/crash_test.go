@@ -13,7 +13,7 @@ import (
 	"github.com/claviger/claviger/enclave/files"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // history is what a life of a file system went through: a crash may leave any state since the last Sync that succeeded.
@@ -96,7 +96,7 @@ func begin(t *testing.T, disk *persisttest.Files) (*history, *persist.Map) {
 // TestPowerLossAtEveryStep stops the disk at each of its operations and opens what it may hold then: one of the states
 // since the last Sync, with no space lost.
 func TestPowerLossAtEveryStep(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	disk := persisttest.NewFiles()
 	h, _ := begin(t, disk)

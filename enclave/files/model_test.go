@@ -15,7 +15,7 @@ import (
 
 	"github.com/claviger/claviger/enclave/files"
 	"github.com/claviger/claviger/enclave/persist"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // pair is one open file of both sides.
@@ -290,7 +290,7 @@ func (w *twins) compare(t *rapid.T) {
 // TestAsTheOperatingSystem does the same with a file system and with a plain
 // directory, and compares every result and what there is in the end.
 func TestAsTheOperatingSystem(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	total := map[string]int{}
 	rapid.Check(t, func(rt *rapid.T) {

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/enclave/functions/egress"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 const payments = `
@@ -72,7 +72,7 @@ func TestBusyMeansThatNothingWasSent(t *testing.T) {
 
 // The wait for the project's turn is not the call's own time.
 func TestQueuedCallsAreNotCutOffAfterTheirFetch(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	const code = payments
 	runner, err := hurriedRunner() // a call has one second
 	if err != nil {

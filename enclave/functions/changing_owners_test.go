@@ -15,7 +15,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 	"github.com/claviger/claviger/internal/revision"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // Each host would count the calls of a caller apart.
@@ -46,7 +46,7 @@ func TestHostsStopServingAProjectThatNeedsAnOwner(t *testing.T) {
 
 // The earlier processes of a host own no schedules.
 func TestSchedulesRunBesideAHostThatKeepsDying(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	const projects, minutes = 30, 10
 	for name, dying := range map[string]bool{"control": false, "a third host dies each 2 seconds": true} {

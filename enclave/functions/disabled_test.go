@@ -13,8 +13,8 @@ import (
 
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
-	"github.com/claviger/claviger/internal/life/keylife"
-	"github.com/claviger/claviger/internal/life/keylife/keylifetest"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys/workloadkeystest"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -188,7 +188,7 @@ func TestTableWaitsForADisabledVersion(t *testing.T) {
 		r.policy.Rotate()
 		r.policy.Disable()
 		r.cfg.Keys, r.cfg.Registerer = r.policy.Keys(), prometheus.NewRegistry()
-		if _, err := New(t.Context(), r.cfg); !errors.Is(err, keylife.ErrDisabled) || r.asked() == "" {
+		if _, err := New(t.Context(), r.cfg); !errors.Is(err, workloadkeys.ErrDisabled) || r.asked() == "" {
 			t.Fatalf("the start: %v", err)
 		}
 		r.policy.Enable()
@@ -221,7 +221,7 @@ func TestLostRotationIsNamed(t *testing.T) {
 			t.Fatal(err)
 		}
 		files.Set(store+".a", before.Bytes(store+".a"))
-		r.policy = keylifetest.NewPolicy("p")
+		r.policy = workloadkeystest.NewPolicy("p")
 		r.boot()
 		waitsFor(t, "'claviger key rotate'", r.client("p", "v1"), "get", "k")
 		if err := refused(t, r.client("later", "v1"), CodeStorage, "echo"); !strings.Contains(err.Message, "'claviger key rotate'") {

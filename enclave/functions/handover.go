@@ -10,12 +10,12 @@ import (
 
 	"github.com/claviger/claviger/enclave/functions/internal/catalog"
 	"github.com/claviger/claviger/enclave/functions/internal/keyring"
-	"github.com/claviger/claviger/enclave/functions/internal/newest"
+	"github.com/claviger/claviger/enclave/functions/internal/lastdeploy"
 	"github.com/claviger/claviger/enclave/functions/internal/records"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
-	"github.com/claviger/claviger/internal/life/keylife"
-	"github.com/claviger/claviger/internal/life/stores"
+	"github.com/claviger/claviger/internal/lifecycle/stores"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 )
 
 // HeirRegister is the register by which people hand the projects of a runtime that is one build to a policy. It belongs to the constraint of the
@@ -62,8 +62,8 @@ func (h *Handover) Run(ctx context.Context) (moved, left int, err error) {
 	pages := persist.NewCache(handoverCache)
 	r := &handover{
 		Handover: h,
-		from:     catalog.Config{Keys: keylife.Of(h.From.Keys), Registers: byWireID(h.From.Registers), Pages: pages},
-		to:       catalog.Config{Keys: keylife.Of(h.To.Keys), Registers: byWireID(h.To.Registers), Pages: pages},
+		from:     catalog.Config{Keys: workloadkeys.Of(h.From.Keys), Registers: byWireID(h.From.Registers), Pages: pages},
+		to:       catalog.Config{Keys: workloadkeys.Of(h.To.Keys), Registers: byWireID(h.To.Registers), Pages: pages},
 	}
 	keys, err := keyring.Open(ctx, r.to.Keys)
 	if err == nil && h.Table != nil {
@@ -151,7 +151,7 @@ func (r *handover) complete(ctx context.Context, to *persist.Map, id, named wire
 	})
 	settings, _ := wire.ParseSettings(d.Settings)
 	if err == nil && settings.Data == DataNone {
-		err = newest.Pass(ctx, r.from.Register, r.to.Register, id, receipt)
+		err = lastdeploy.Pass(ctx, r.from.Register, r.to.Register, id, receipt)
 	}
 	if err != nil {
 		return err
@@ -165,8 +165,8 @@ func (r *handover) complete(ctx context.Context, to *persist.Map, id, named wire
 		defer key.Destroy()
 		values[at] = key.Reveal()
 		if settings.Data == DataNone { // hosts that get the project later must not derive the policy's key instead
-			shared := keylife.Shared{Source: r.to.Keys, Name: name, First: r.to.Keys.Live().Newest}
-			if err := shared.Publish(ctx, key, 0); err != nil && !errors.Is(err, keylife.ErrOtherKey) {
+			shared := workloadkeys.Shared{Source: r.to.Keys, Name: name, First: r.to.Keys.Live().Newest}
+			if err := shared.Publish(ctx, key, 0); err != nil && !errors.Is(err, workloadkeys.ErrOtherKey) {
 				return fmt.Errorf("functions: publishing the check value of a key: %w", err)
 			}
 		}

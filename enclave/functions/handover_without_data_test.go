@@ -5,7 +5,7 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"github.com/claviger/claviger/enclave/functions/internal/newest"
+	"github.com/claviger/claviger/enclave/functions/internal/lastdeploy"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
@@ -93,7 +93,7 @@ func (r *recoveredRegister) Prove(_ context.Context, receipt []byte) error {
 func TestHandoverWithoutDataAfterARecovery(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		e, common := newEstate(t, true), new(recoveredRegister)
-		e.build.registers[ProjectID(newest.ID(wire.ProjectID(e.project("p"))))] = common
+		e.build.registers[ProjectID(lastdeploy.ID(wire.ProjectID(e.project("p"))))] = common
 		c, err := e.lone("v1", 1)
 		if err != nil {
 			t.Fatal(err)

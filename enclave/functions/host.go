@@ -18,7 +18,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/internal/backup"
-	"github.com/claviger/claviger/internal/life/keylife"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 )
 
 // Host is the runtime inside the enclave. It is safe for concurrent use.
@@ -52,7 +52,7 @@ func New(ctx context.Context, cfg Config) (*Host, error) {
 		return nil, err
 	}
 	h := &Host{cfg: cfg, calls: status.NewCalls(), permits: make(chan struct{}, cfg.MaxCalls), bodies: engine.NewBudget(bodyBytes)}
-	source := keylife.Of(cfg.Keys)
+	source := workloadkeys.Of(cfg.Keys)
 	if h.keys, err = keyring.Open(ctx, source); err != nil {
 		return nil, err
 	}

@@ -21,7 +21,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/enclave/functions/internal/wasmtest"
 	"github.com/claviger/claviger/internal/heappace"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 var attackTime = flag.Duration("modules.time", 15*time.Second, "how long TestHostileModulesStayWithinTheBudget lets each kind run")
@@ -80,7 +80,7 @@ func residentMiB(t *testing.T, key string) (size int64) {
 // TestHostileModulesStayWithinTheBudget lets 32 owners deploy and call modules of one kind at once, and then modules of all kinds. It prints the
 // peak of the process's real memory, and the longest waits of an honest owner's deployments.
 func TestHostileModulesStayWithinTheBudget(t *testing.T) {
-	atlength.Release(t)                                          // alone, because it measures the process
+	testtier.Release(t)                                          // alone, because it measures the process
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(hostProcessors)) // each processor adds two large calls
 	defer heappace.Start(hostBudget / 4)()                       // as the daemon does
 	kinds := hungryModules()

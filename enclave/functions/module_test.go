@@ -24,7 +24,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/enclave/functions/internal/wasmtest"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // counterModule has 5 MiB, and 2.5 MiB in gzip. Its function count adds 1 to a digit in kv, and fail does so and then traps. Its function
@@ -55,7 +55,7 @@ func counterModule(heir CodeHash) string {
 }
 
 func TestLargeModuleOutlastsRestartMoveAndBackup(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	s, registers := newCountedSite(t, 1, func(c *Config) { c.Runner, c.Table, c.Address = must(runnerWith(time.Minute)), nil, "" })
 	w, code := s.world, counterModule(CodeHash{})
@@ -140,7 +140,7 @@ func TestCodeHashIsThatOfTheModule(t *testing.T) {
 
 // The first host has the project, so the second one relays.
 func TestLargeModuleIsRelayed(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	var largest atomic.Int64
 	s := newSite(t, 2, func(c *Config) {
@@ -239,7 +239,7 @@ func (r lateCompiler) Compile(ctx context.Context, b engine.Bundle) (func(), err
 
 // Without this, a caller whose patience is shorter than the compilation would never get an answer.
 func TestCompilationOutlastsItsCaller(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	w := newLocalWorld(t, func(c *Config) { c.Runner = must(runnerWith(time.Minute)) })
 	code := string(wasmtest.Module{Functions: []wasmtest.Function{{Name: "f"}}}.Bytes())
@@ -261,7 +261,7 @@ func TestCompilationOutlastsItsCaller(t *testing.T) {
 
 // The module is close to the largest that the meter accepts.
 func TestLargeGoModuleFitsTheDefaultHost(t *testing.T) {
-	atlength.Release(t)
+	testtier.Release(t)
 	file := filepath.Join(t.TempDir(), "plugin.wasm")
 	build := exec.Command("go", "build", "-buildmode=c-shared", "-trimpath", "-ldflags=-s -w", "-o", file, "./engine/testdata/wasm/large")
 	build.Env = append(os.Environ(), "GOOS=wasip1", "GOARCH=wasm")
@@ -297,7 +297,7 @@ func TestLargeGoModuleFitsTheDefaultHost(t *testing.T) {
 
 // The code in force cannot make room for its successor.
 func TestModuleThatFitsTwiceCanBeReplaced(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	budget := engine.NewBudget(32 << 20)
 	e := must(engine.New(t.Context(), engine.Config{Mode: engine.Interpreter, Budget: budget, Limits: engine.Limits{Snapshot: 1 << 20, Deadline: time.Minute}}))
@@ -312,7 +312,7 @@ func TestModuleThatFitsTwiceCanBeReplaced(t *testing.T) {
 }
 
 func TestModulesThatLoadCountInTheBudget(t *testing.T) {
-	atlength.Release(t) // alone, because it measures the heap
+	testtier.Release(t) // alone, because it measures the heap
 	const limit, modules = 128 << 20, 12
 	const allowed = limit
 	budget := engine.NewBudget(limit)

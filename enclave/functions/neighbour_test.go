@@ -16,7 +16,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/enclave/persist/postgres"
 	"github.com/claviger/claviger/enclave/persist/postgres/postgrestest"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 var neighbours = flag.Duration("neighbours", time.Second, "how long TestHostileNeighbours measures beside each hostile function")
@@ -106,7 +106,7 @@ func beside(t *testing.T, victim *Client, crowd ...func(context.Context)) string
 // TestHostileNeighbours prints how each hostile function ends, after what time, and what it costs another tenant meanwhile; and then
 // what all of them cost at once.
 func TestHostileNeighbours(t *testing.T) {
-	atlength.Release(t)
+	testtier.Release(t)
 	budget := engine.NewBudget(512 << 20) // as the function host has it, and so is the heap's floor
 	e, err := engine.New(t.Context(), engine.Config{Mode: engine.Compiler, Limits: engine.Limits{Deadline: time.Second}, Budget: budget, Code: engine.KeptCode()})
 	if err != nil {

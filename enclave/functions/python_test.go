@@ -11,7 +11,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 	"github.com/claviger/claviger/internal/python"
 	"github.com/claviger/claviger/internal/python/pythontest"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 func pythonBundle(archive []byte, main string) string {
@@ -20,7 +20,7 @@ func pythonBundle(archive []byte, main string) string {
 }
 
 func TestPythonHasTheLargestBundleByDefault(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	archive := pythontest.Archive(t)
 	w := newLocalWorld(t, func(c *Config) {
@@ -47,7 +47,7 @@ func TestPythonHasTheLargestBundleByDefault(t *testing.T) {
 
 // A deployed project needs no interpreter among the host's files: not after an update, a move into a database, or the restore of a backup.
 func TestPythonProjectKeepsItsInterpreter(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	archive, folder := pythontest.Archive(t), t.TempDir()
 	install := func(content []byte) {

@@ -21,7 +21,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // tryDeploy deploys and returns the enclave's refusal, if it is one.
@@ -206,7 +206,7 @@ func TestDiskIsBounded(t *testing.T) {
 // TestMemoryIsBounded: projects close by bytes, the longest unused first; what a call works with stays, and all that was
 // taken is given back.
 func TestMemoryIsBounded(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	budget := engine.NewBudget(5 << 20)
 	w := newWorld(t, func(c *Config) { c.Budget, c.ProjectBytes = budget, 2<<20 })
@@ -385,7 +385,7 @@ func TestOneProjectRunsInHalfTheInstances(t *testing.T) {
 // TestStrangersStayWithinTheBudget: 64 strangers deploy small bundles that fill as much memory as a snapshot may hold, call
 // them so that instances stay, and the live heap is measured. Not parallel: it measures the heap.
 func TestStrangersStayWithinTheBudget(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	if testing.Short() {
 		t.Skip("it fills memory")
 	}

@@ -8,8 +8,8 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/catalog"
 	"github.com/claviger/claviger/enclave/functions/internal/site"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
-	"github.com/claviger/claviger/internal/life/keylife"
-	"github.com/claviger/claviger/internal/life/stores"
+	"github.com/claviger/claviger/internal/lifecycle/stores"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/internal/pause"
 )
 
@@ -35,7 +35,7 @@ func (h *Host) startRotation(holder func() (string, error)) {
 			run(stopped)
 		})
 	}
-	if keylife.Rotates(h.local.Keys) {
+	if workloadkeys.Rotates(h.local.Keys) {
 		runUntilStopped(r.Run)
 	}
 	if unused := h.local.Register(unusedID); unused != nil {
@@ -78,7 +78,7 @@ func (h *Host) rekey(ctx context.Context, store string) error {
 func (h *Host) releaseFiles(ctx context.Context) {
 	for {
 		name, err := h.local.Disk.Holder(false)
-		if err == nil && (name == "" || len(h.InFiles()) == 0 && h.local.Keys.Hold(ctx, keylife.Holder{Kind: keylife.Store, Name: name}, 0) == nil) {
+		if err == nil && (name == "" || len(h.InFiles()) == 0 && h.local.Keys.Hold(ctx, workloadkeys.Holder{Kind: workloadkeys.Store, Name: name}, 0) == nil) {
 			return
 		}
 		if pause.For(ctx, site.Pulse) != nil {
@@ -89,11 +89,11 @@ func (h *Host) releaseFiles(ctx context.Context) {
 
 // watchKeys lets the invocation key follow rotations and retirements, until the Host closes.
 func (h *Host) watchKeys() {
-	if !keylife.Rotates(h.local.Keys) {
+	if !workloadkeys.Rotates(h.local.Keys) {
 		return
 	}
-	var failed keylife.Span // one warning for each change
-	follow := func(ctx context.Context, live keylife.Span) {
+	var failed workloadkeys.Span // one warning for each change
+	follow := func(ctx context.Context, live workloadkeys.Span) {
 		limited, cancel := context.WithTimeout(ctx, catalog.StoreTime)
 		defer cancel()
 		err := h.keys.Follow(limited)
@@ -107,6 +107,6 @@ func (h *Host) watchKeys() {
 	}
 	follow(context.Background(), h.local.Keys.Live()) // before the first entry of the catalog is read
 	h.pool.Worker.Go(func(ctx context.Context) {
-		keylife.Watch(ctx, h.local.Keys, func(live keylife.Span) { follow(ctx, live) })
+		workloadkeys.Watch(ctx, h.local.Keys, func(live workloadkeys.Span) { follow(ctx, live) })
 	})
 }

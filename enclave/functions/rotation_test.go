@@ -22,9 +22,9 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 	"github.com/claviger/claviger/internal/backup"
-	"github.com/claviger/claviger/internal/life/keylife"
-	"github.com/claviger/claviger/internal/life/keylife/keylifetest"
-	"github.com/claviger/claviger/internal/life/stores"
+	"github.com/claviger/claviger/internal/lifecycle/stores"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys/workloadkeystest"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -37,7 +37,7 @@ func keyAtVersion(ctx context.Context, h engine.Host, version string) (any, erro
 // rotating is a site whose keys are those of a policy.
 type rotating struct {
 	*testSite
-	policy *keylifetest.Policy
+	policy *workloadkeystest.Policy
 }
 
 func inFilesAndTable(t *testing.T, test func(*testing.T, *rotating)) {
@@ -50,7 +50,7 @@ func inFilesAndTable(t *testing.T, test func(*testing.T, *rotating)) {
 }
 
 func newRotating(t *testing.T, table bool) *rotating {
-	r := &rotating{policy: keylifetest.NewPolicy("p")}
+	r := &rotating{policy: workloadkeystest.NewPolicy("p")}
 	r.testSite = newSite(t, 1, func(c *Config) {
 		if c.Keys = r.policy.Keys(); !table {
 			c.Table, c.Address = nil, ""
@@ -373,7 +373,7 @@ func TestBackupDuringARotationNeedsTheOldVersion(t *testing.T) {
 // A build that has handed its projects over runs the handover at each start, with keys that have not asked the cluster yet.
 func TestHandoverAfterARetirement(t *testing.T) {
 	t.Parallel()
-	policy := keylifetest.NewPolicy("p")
+	policy := workloadkeystest.NewPolicy("p")
 	h := &Handover{Files: persisttest.NewFiles(), From: newBound(t, buildRuntime, 'b').binding(false), To: Binding{Runtime: policyRuntime, Keys: policy.Keys()}}
 	policy.Rotate()
 	policy.RetireUnsafe()
@@ -423,7 +423,7 @@ func TestMoveIntoATableDuringARotation(t *testing.T) {
 		}
 		r.moveAll()
 		r.settle()
-		want := map[keylife.Holder]uint64{{Kind: keylife.Store, Name: tableHolder}: 2}
+		want := map[workloadkeys.Holder]uint64{{Kind: workloadkeys.Store, Name: tableHolder}: 2}
 		if err := r.policy.Retire(); err != nil || fmt.Sprint(r.policy.Holds()) != fmt.Sprint(want) {
 			t.Fatal(err, r.policy.Holds())
 		}
@@ -450,7 +450,7 @@ func TestProjectInFilesHidesNoStoreFromARotation(t *testing.T) {
 		r.moveTo(table, "http://host-0")
 		r.policy.Rotate()
 		r.settle()
-		holder := keylife.Holder{Kind: keylife.Store, Name: tableHolder}
+		holder := workloadkeys.Holder{Kind: workloadkeys.Store, Name: tableHolder}
 		if needs := r.policy.Holds()[holder]; needs != 1 {
 			t.Errorf("the Table has a store on version 1, and holds version %d", needs)
 		}
@@ -528,7 +528,7 @@ func TestHandoverOfATable(t *testing.T) {
 			if got != want || len(e.host.InFiles()) > 0 {
 				t.Errorf("after a stop at %d: %s, and %d projects are in files", stop, got, len(e.host.InFiles()))
 			}
-			build := catalog.Config{Keys: keylife.Of(e.build.keys), Registers: byWireID(e.build.register)}
+			build := catalog.Config{Keys: workloadkeys.Of(e.build.keys), Registers: byWireID(e.build.register)}
 			if _, err := catalog.OpenTable(t.Context(), &build, before, false); !stores.WentOn(err) {
 				t.Errorf("the build opens the database of before the handover: %v", err)
 			}
@@ -604,13 +604,15 @@ func TestProjectThatHadDataKeepsItsKey(t *testing.T) {
 }
 
 // unpinnable is a cluster that records no pins for now.
-type unpinnable struct{ *keylifetest.Keys }
+type unpinnable struct{ *workloadkeystest.Keys }
 
-func (unpinnable) Pin(context.Context, string, uint64) (uint64, error) { return 0, keylife.ErrWaiting }
+func (unpinnable) Pin(context.Context, string, uint64) (uint64, error) {
+	return 0, workloadkeys.ErrWaiting
+}
 
 func TestProjectWithoutDataGetsNoKeyWithoutAPin(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := newSite(t, 1, func(c *Config) { c.Keys = unpinnable{keylifetest.NewPolicy("p").Keys()} })
+		s := newSite(t, 1, func(c *Config) { c.Keys = unpinnable{workloadkeystest.NewPolicy("p").Keys()} })
 		refused(t, s.deploys("p", "v1", Settings{Data: DataNone}), CodeInternal, "key")
 	})
 }

@@ -24,8 +24,8 @@ import (
 	"github.com/claviger/claviger/enclave/mail"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/internal/backup"
-	"github.com/claviger/claviger/internal/life/keylife/keylifetest"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys/workloadkeystest"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -41,7 +41,7 @@ type twoSites struct {
 func withSecondSite(t *testing.T, old *rotating, runtime string) *twoSites {
 	s := &twoSites{t: t, old: old, new: &rotating{policy: old.policy}}
 	if runtime != testRuntime {
-		s.new.policy = keylifetest.NewPolicy(runtime)
+		s.new.policy = workloadkeystest.NewPolicy(runtime)
 	}
 	s.new.testSite = newSite(t, 1, func(c *Config) {
 		if c.Keys, c.Runtime, c.ProjectBytes = s.new.policy.Keys(), runtime, old.cfg.ProjectBytes; old.cfg.Table == nil {
@@ -169,7 +169,7 @@ func (s *twoSites) rotateAndRetire() {
 }
 
 func TestMoveBringsAllOfAProject(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	betweenSites(t, func(t *testing.T, s *twoSites) {
 		s.old.deploy("p", "earlier", 2)
 		earlierKey := call(t, s.old.client("p", "earlier"), "codeKey")
@@ -220,7 +220,7 @@ func TestMoveBringsAllOfAProject(t *testing.T) {
 }
 
 func TestMoveIsCutAtEachRequest(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	for _, how := range []struct{ table, deliver, back bool }{{false, true, false}, {true, true, true}, {true, false, false}, {false, false, true}} {
 		t.Run(fmt.Sprint(how), func(t *testing.T) {
 			t.Parallel()
@@ -253,7 +253,7 @@ func TestMoveIsCutAtEachRequest(t *testing.T) {
 }
 
 func TestOpenMoveOutlivesRotationAndRestart(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	betweenSites(t, func(t *testing.T, s *twoSites) {
 		want := s.fill()
 		s.halfway()
@@ -268,7 +268,7 @@ func TestOpenMoveOutlivesRotationAndRestart(t *testing.T) {
 
 // The project is frozen before any key has left it.
 func TestFrozenProjectKeepsItsKeysInARetirement(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	betweenSites(t, func(t *testing.T, s *twoSites) {
 		want := s.fill()
 		must(s.begin())
@@ -325,7 +325,7 @@ func withFullProject(t *testing.T, r *rotating) (s *twoSites, size int) {
 }
 
 func TestFullProjectMovesAndRotates(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	inFilesAndTable(t, func(t *testing.T, r *rotating) {
 		s, size := withFullProject(t, r)
 		must(s.begin())
@@ -339,7 +339,7 @@ func TestFullProjectMovesAndRotates(t *testing.T) {
 
 // A rotation and a thaw leave the store above its limit. 'fn move' ends with a deployment, and advises one after --back.
 func TestProjectAboveItsLimitMovesAndDeploys(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	inFilesAndTable(t, func(t *testing.T, r *rotating) {
 		s, _ := withFullProject(t, r)
 		deploy := func(r *rotating, code string, sequence uint64) error {
@@ -407,7 +407,7 @@ func TestSmallerHostStopsNoProject(t *testing.T) {
 
 // The old runtime has three versions, and the new one has one. Its next rotation must give a key that the owner has not seen.
 func TestMoveToAnotherRuntimeKeepsVersionsApart(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	inFilesAndTable(t, func(t *testing.T, r *rotating) {
 		s := withSecondSite(t, r, policyRuntime)
 		versions := func(r *rotating) (all string) {
@@ -563,7 +563,7 @@ func TestPagesComeOnceAndInOrder(t *testing.T) {
 
 // Both operators keep one request of a move that is then given up. They deliver it to both sites during the next move.
 func TestKeptRequestsOfAMoveChangeNothing(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	for n, more := 0, true; more; n++ {
 		synctest.Test(t, func(t *testing.T) {

@@ -14,7 +14,7 @@ import (
 
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 func render(model map[string]string) string {
@@ -221,7 +221,7 @@ func TestFailedCompactionCostsNothing(t *testing.T) {
 
 // TestSpaceIsReturned: a store that has shrunk gives its space back, by itself as it goes on or at once with Compact.
 func TestSpaceIsReturned(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	for _, compact := range []bool{false, true} {
 		files, register := persisttest.NewFiles(), new(persisttest.Register)

@@ -8,7 +8,7 @@ import (
 
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // badReads are files of which one read fails.
@@ -73,7 +73,7 @@ func sparse(t *testing.T) (files *persisttest.Files, want string) {
 // TestFailedReadsCostOneTransaction fails each read of a commit and of a compaction in a file with much unused room, where both move pages.
 // The store goes on, and no page is lost or given away.
 func TestFailedReadsCostOneTransaction(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	files, want := sparse(t)
 	for name, do := range map[string]func(*persist.Map) error{

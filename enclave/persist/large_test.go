@@ -14,7 +14,7 @@ import (
 	"testing"
 
 	"github.com/claviger/claviger/enclave/persist"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 var (
@@ -27,7 +27,7 @@ const largeChild = "CLAVIGER_LARGE_STORE"
 // TestLargerThanMemory fills a store with more than its process may have in memory, opens it again, reads it at random and as a whole,
 // changes it and checks it. The kernel refuses the process more; what Go takes, in pieces of 64 MiB, counts as a whole.
 func TestLargerThanMemory(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	if os.Getenv(largeChild) != "" {
 		liveInLittle(t)
 		return

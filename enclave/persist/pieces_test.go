@@ -10,7 +10,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist/internal/space"
 	"github.com/claviger/claviger/enclave/persist/internal/tree"
 	"github.com/claviger/claviger/enclave/secret"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/internal/threads/threadstest"
 )
 
@@ -38,7 +38,7 @@ func (f *holes) Close() error         { return nil }
 
 // TestFileInPieces: commits find room for the bitmap itself in a file of 64 GiB whose free room lies in pieces all over it.
 func TestFileInPieces(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	key, err := secret.New(bytes.Repeat([]byte{7}, 32))
 	if err != nil {

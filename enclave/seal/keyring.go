@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/enclave/secret"
-	"github.com/claviger/claviger/internal/life/keyroot"
+	"github.com/claviger/claviger/internal/lifecycle/keyroot"
 	"github.com/claviger/claviger/kds/api"
 )
 

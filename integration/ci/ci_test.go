@@ -11,7 +11,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 const sampleSteps = `
@@ -41,7 +41,7 @@ func readFile(t *testing.T, name string) string {
 }
 
 func TestResultsOfSteps(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	dir := t.TempDir()
 	if err := os.WriteFile(filepath.Join(dir, "ci"), []byte("set -euo pipefail\n"+readFile(t, ".ci/lib")+sampleSteps), 0o600); err != nil {
 		t.Fatal(err)
@@ -83,7 +83,7 @@ func TestResultsOfSteps(t *testing.T) {
 }
 
 func TestWorkflowRunsEveryStep(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	for script, when := range map[string]string{"run": "commit", "release": "release"} {
 		out, err := exec.CommandContext(t.Context(), "bash", "../../.ci/"+script, "--list").Output()
 		if err != nil || len(out) == 0 {

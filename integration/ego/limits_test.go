@@ -16,13 +16,13 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // probe runs a guest to its end, in EGo's simulation mode.
 func probe(t *testing.T, args ...string) (output string, r result, ended error) {
 	t.Helper()
-	atlength.Only(t)
+	testtier.Long(t)
 	cmd := exec.Command(executable(t, "egoguest"), args...)
 	var out bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &out, &out

@@ -23,8 +23,8 @@ import (
 	"github.com/claviger/claviger/attest/simpki/pcsserver"
 	"github.com/claviger/claviger/enclave"
 	"github.com/claviger/claviger/enclave/sim"
-	"github.com/claviger/claviger/internal/testing/atlength"
 	"github.com/claviger/claviger/internal/testing/processtest"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/node/nodetest"
 )
@@ -71,7 +71,7 @@ type process struct {
 
 func newSite(t *testing.T) *site {
 	t.Helper()
-	atlength.Only(t)
+	testtier.Long(t)
 	s := &site{t: t, dir: t.TempDir(), refused: map[refusal]int{}}
 	var err error
 	if s.world, err = sim.CreateWorld(s.path("world.json")); err != nil {

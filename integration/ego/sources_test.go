@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // relativeCall matches Go's ways to use a path that is relative to an open directory.
@@ -17,7 +17,7 @@ var relativeCall = regexp.MustCompile(`\bos\.Open(In)?Root\(|\.Readdir\(|\b(unix
 
 // TestNoCallsRelativeToADirectory reads the sources of all that runs in an enclave, because a guest tries only the code that it reaches.
 func TestNoCallsRelativeToADirectory(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	const ownFiles = `{{if and .Module .Module.Main}}{{range .GoFiles}}{{$.Dir}}/{{.}}{{"\n"}}{{end}}{{end}}`
 	list := exec.CommandContext(t.Context(), "go", "list", "-deps", "-tags=ego", "-f", ownFiles, "./cmd/clavigerd", "./cmd/claviger-fn", "./enclave/app")
@@ -34,7 +34,7 @@ func TestNoCallsRelativeToADirectory(t *testing.T) {
 			t.Fatal(err)
 		}
 		for _, call := range relativeCall.FindAll(source, -1) {
-			if strings.HasSuffix(name, "/cmd/internal/door/folder.go") {
+			if strings.HasSuffix(name, "/cmd/internal/manageapi/folder.go") {
 				fallbacks++
 				continue
 			}

@@ -17,8 +17,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
 	"github.com/claviger/claviger/internal/testing/processtest"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // With the tag aot, all tests of this package run a guest that has the translated JavaScript engine.
@@ -96,7 +96,7 @@ func (g *scriptGuest) processorTime() time.Duration {
 // TestTranslatedHostileCode runs hostile scripts where a signal ends the process, and nothing preempts a goroutine.
 func TestTranslatedHostileCode(t *testing.T) {
 	t.Parallel()
-	atlength.Only(t)
+	testtier.Long(t)
 	const source = `
 		export function deep() { const f = (n) => n ? 1 + f(n - 1) : 0; return f(1500) }
 		export function recursion() { return recursion() + 1 }

@@ -13,7 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // QEMU has EC2's NVMe and TPM interface. It has no ENA, and swtpm lacks AWS's command.
@@ -22,7 +22,7 @@ const ec2MTU = 9001
 
 // TestNodeOnEC2 boots the profile node-disk as it is shipped, and again with its volumes in another order.
 func TestNodeOnEC2(t *testing.T) {
-	atlength.Release(t)
+	testtier.Release(t)
 	s := newSite(t)
 	t.Parallel()
 	s.mustTry(fmt.Sprint("ip link set site mtu ", ec2MTU))

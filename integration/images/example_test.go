@@ -10,7 +10,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 const (
@@ -51,7 +51,7 @@ func (m *machine) request(command int) {
 
 // TestExampleGuest follows the guide, and reads a row back after a reboot, an image update and a rotation.
 func TestExampleGuest(t *testing.T) {
-	atlength.Release(t)
+	testtier.Release(t)
 	s := newSite(t)
 	t.Parallel()
 	s.background(fakeTimeServer)
@@ -117,7 +117,7 @@ func (s *site) bootDevelopmentImage() {
 
 // TestProductionExample builds the example twice, searches it for the simulator and a login, and boots it on unsuitable machines.
 func TestProductionExample(t *testing.T) {
-	atlength.Release(t)
+	testtier.Release(t)
 	s := newSite(t)
 	t.Parallel()
 	const configure = "printf 'policy: POLICY:%064d\n' 1 >files/etc/claviger/guest.yaml; echo 'allow = guest.yaml' >>image.conf"
@@ -144,7 +144,7 @@ func TestProductionExample(t *testing.T) {
 
 // TestGuestContents runs the build's check on small trees, without and with the setting that its message suggests.
 func TestGuestContents(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	for _, c := range []struct{ file, text, setting, value string }{
 		{"etc/tls.key", "-----BEGIN EC PRIVATE KEY-----\r\n", "allow", "/etc/tls.key"},

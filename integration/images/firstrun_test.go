@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // firstRunBlocks returns the shell blocks of docs/how-to/google.md, in their order.
@@ -73,7 +73,7 @@ sudo() {
 // TestFirstRun follows docs/how-to/google.md. The image that the page packs for Google boots up to its daemon's refusal. The nodes then get
 // the image with the simulated daemon.
 func TestFirstRun(t *testing.T) {
-	atlength.Release(t)
+	testtier.Release(t)
 	s := newSite(t)
 	t.Parallel()
 	blocks := firstRunBlocks(t)

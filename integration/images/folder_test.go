@@ -8,12 +8,12 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // TestGuestFolder runs the steps of a production build that come before mkosi, with a stand-in for claviger-guest.
 func TestGuestFolder(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	const script = `. "$0/deploy/image/folder.sh"; cd "$1"
 		fail() { echo "$*"; exit 1; }

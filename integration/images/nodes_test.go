@@ -8,7 +8,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // Lines of a node's console.
@@ -40,7 +40,7 @@ func (m *machine) reaches(state, pattern string) {
 
 // TestSharedFolder boots the profile node, whose data is in a folder of the host. The node founds a cluster there.
 func TestSharedFolder(t *testing.T) {
-	atlength.Release(t)
+	testtier.Release(t)
 	s := newSite(t)
 	virtiofsd := "/usr/libexec/virtiofsd"
 	if !exists(virtiofsd) {

@@ -15,8 +15,8 @@ import (
 	"testing"
 
 	"github.com/claviger/claviger/attest/measure"
-	"github.com/claviger/claviger/internal/testing/atlength"
 	"github.com/claviger/claviger/internal/testing/firmwaretest"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // The subtests here are the rows of deploy/image/DESIGN.md.
@@ -110,7 +110,7 @@ func differs(state map[string]string, name, pattern string) string {
 
 // TestOwnerOfANode boots the profile node-disk as it is shipped. Its daemon finds no TEE, but all that reads the inputs has run by then.
 func TestOwnerOfANode(t *testing.T) {
-	atlength.Release(t)
+	testtier.Release(t)
 	s := newSite(t, ownerDHCP...)
 	t.Parallel()
 	img := buildImage(t, recipe{profile: "node-disk", programs: map[string]string{"clavigerd": program(t, "clavigerd")}, options: ownerOptions()})
@@ -144,7 +144,7 @@ func TestOwnerOfANode(t *testing.T) {
 
 // TestOwnerOfAGuest asks the guest's probe what each input has changed.
 func TestOwnerOfAGuest(t *testing.T) {
-	atlength.Release(t)
+	testtier.Release(t)
 	s := newSite(t, ownerDHCP...)
 	t.Parallel()
 	s.foundWithProcesses()

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/internal/sim/simworld"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 var walkParts = flag.String("walk.parts", "power,guest,functions,update,recovery,restore", "what TestWalk does after the founding")
@@ -31,7 +31,7 @@ type walk struct {
 
 // TestWalk goes the way to production: a founding, a loss of power, a guest, a function host, an update, a recovery and a restore.
 func TestWalk(t *testing.T) {
-	atlength.Release(t)
+	testtier.Release(t)
 	w := &walk{site: newSite(t), nodes: map[string]*machine{}}
 	t.Parallel()
 	part := func(name string, run func()) {

@@ -24,7 +24,7 @@ func outsideProduct(folder string) bool {
 	name := path.Base(folder)
 	return folder == "examples" || folder == "integration" || folder != "." && name[0] == '.' ||
 		strings.HasSuffix(name, "test") && !strings.HasSuffix(name, "attest") && name != "test" ||
-		slices.Contains([]string{"testdata", "atlength", "egoguest", "node_modules", "mkosi.tools"}, name) ||
+		slices.Contains([]string{"testdata", "testtier", "egoguest", "node_modules", "mkosi.tools"}, name) ||
 		strings.HasSuffix(folder, "spiffe/peer")
 }
 

@@ -21,7 +21,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 	"github.com/claviger/claviger/enclave/secret"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -300,7 +300,7 @@ func TestBadBackups(t *testing.T) {
 
 // The members of a file are not read without a bound.
 func TestTooManyMembers(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	whole, err := os.ReadFile("testdata/0.5.0.backup")
 	if err != nil {

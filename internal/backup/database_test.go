@@ -18,7 +18,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 	"github.com/claviger/claviger/enclave/secret"
 	"github.com/claviger/claviger/internal/statefile"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -252,7 +252,7 @@ func TestBackupsOfTheRelease(t *testing.T) {
 // More projects in files than release 0.5.0 took are written and read, and the longest list fits the bounds of a reader. More than that are refused
 // before the first one is copied.
 func TestManyStoresInFiles(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	var out bytes.Buffer
 	w := NewWriter(&out, Manifest{Cluster: api.ID{1}, Constraint: "C:aa"})

@@ -6,12 +6,12 @@ import (
 	"testing"
 	"time"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // A rebooted node has the right time, and the others do not.
 func TestRebootedNodeJoinsNodesWhoseClocksAreBehindAWS(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	for _, drift := range []time.Duration{4 * time.Minute, 6 * time.Minute} {
 		t.Run(drift.String(), func(t *testing.T) {
@@ -52,7 +52,7 @@ func TestRebootedNodeJoinsNodesWhoseClocksAreBehindAWS(t *testing.T) {
 
 // An idle node notices drift, and also that somebody has set its clock again. A client sees the corrected clock.
 func TestIdleNodeFollowsAWSTime(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		s := withAWS(newSite(t))

@@ -25,7 +25,7 @@ import (
 	"github.com/claviger/claviger/enclave/sim"
 	"github.com/claviger/claviger/internal/ceremony"
 	"github.com/claviger/claviger/internal/nodepolicy"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/state"
@@ -119,7 +119,7 @@ func (s *site) wantKeyOnAWS(want []byte, endpoints ...string) []byte {
 }
 
 func TestMixedClusterWithAWS(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		s, nodeKinds := newSite(t), []enclave.Kind{enclave.TDX, enclave.NitroTPM, enclave.SNP}
@@ -167,7 +167,7 @@ func TestMixedClusterWithAWS(t *testing.T) {
 
 // A cluster of the release before is updated, and trusts nobody new until its operators sign.
 func TestUpdatedClusterRefusesAWSUntilItIsAllowed(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)
@@ -342,7 +342,7 @@ func (a *awsSite) slowRecovery(l *lostSite, r *Recovery) *Recovery {
 }
 
 func TestRehearsalAndRecoveryOnAWSWaitADay(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	for _, survives := range []bool{false, true} {
 		inFakeTime(t, func(t *testing.T) {
@@ -405,7 +405,7 @@ func TestRecoveryDoesNotSwitchAWSOn(t *testing.T) {
 
 // Two days pass. Channels and sweeps come every few seconds.
 func TestNodesOnAWSRenewTheirDocumentsWithoutAlarms(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		s := withAWS(newSite(t))
@@ -454,7 +454,7 @@ func TestNodeOnAWSWarnsOfItsClock(t *testing.T) {
 
 // The old build is shut out when the last node runs the new one.
 func TestRolloutOnAWS(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		s, next := withAWS(newSite(t)), awsNode
@@ -520,7 +520,7 @@ func TestInstancesOfAStrangerStayInTheirRoom(t *testing.T) {
 
 // AWS may hand out a document shortly before its end. An app then sees no refusal on a channel that would outlast the document.
 func TestChannelEndsBeforeItsDocumentOfAWS(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		s := withAWS(newSite(t))

@@ -5,13 +5,13 @@ import (
 	"testing"
 	"time"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/tiles"
 )
 
 func TestABurstOfReleasesCanBePublished(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)
 		nodes := s.start("a", "b", "c")

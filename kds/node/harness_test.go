@@ -18,8 +18,8 @@ import (
 	"github.com/claviger/claviger/attest/ratls"
 	"github.com/claviger/claviger/enclave"
 	"github.com/claviger/claviger/enclave/sim"
-	"github.com/claviger/claviger/internal/testing/atlength"
 	"github.com/claviger/claviger/internal/testing/faulttest"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
 	"github.com/claviger/claviger/kds/node/nodetest"
@@ -32,7 +32,7 @@ var (
 )
 
 func TestMain(m *testing.M) {
-	atlength.AtOnce(8) // they wait for elections
+	testtier.AtOnce(8) // they wait for elections
 	os.Exit(m.Run())
 }
 

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/claviger/claviger/internal/life/keylife"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
 	"github.com/claviger/claviger/kds/govern"
@@ -84,7 +84,7 @@ func TestALateCopyUndoesNoHold(t *testing.T) {
 		}
 		defer c.Close()
 		constraint := policy.Governed(id).String()
-		keys, store := keylife.New(c, constraint), keylife.Holder{Kind: keylife.Store, Name: "db"}
+		keys, store := workloadkeys.New(c, constraint), workloadkeys.Holder{Kind: workloadkeys.Store, Name: "db"}
 		holders := func() uint64 {
 			v, err := people.Versions(ctx, api.VersionsRequest{Constraint: constraint, Retire: 1})
 			if err != nil {

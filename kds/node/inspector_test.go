@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/internal/prune"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // restartOnItsDisk replaces a node by a new boot with the same data directory.
@@ -26,7 +26,7 @@ func (l *lostSite) restartOnItsDisk(old *running) *running {
 }
 
 func TestPruningAfterSeventyRestarts(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		l := newLostSite(t)

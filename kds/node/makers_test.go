@@ -10,7 +10,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 	"github.com/claviger/claviger/enclave/sim"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/state"
 )
@@ -26,7 +26,7 @@ func of(kind enclave.Kind, image sim.Image) sim.Image {
 // Each node of a cluster runs on a machine of another kind. An app moves from one kind to the next, asks a node of yet another kind each
 // time, and reads what it has written before.
 func TestNodesAndAppsOfAllKinds(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)
@@ -108,7 +108,7 @@ func TestNodesAndAppsOfAllKinds(t *testing.T) {
 // A cluster of an earlier release goes on to give keys while its nodes are updated one by one. Other kinds of machines have to wait until the
 // last one is.
 func TestOtherKindsWaitForAnUpdate(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	s := newSite(t)
 	older := func(n *Node) { n.replica.level, n.tune.reconcileEvery = state.LevelMakers-1, 50*time.Millisecond }

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
 	"github.com/claviger/claviger/kds/state"
@@ -164,7 +164,7 @@ func TestStatementsCountOnceAndHere(t *testing.T) {
 // Code that the policy no longer names leaves, the leader too, which hands over
 // first; it does not come back, and its slot takes the new code.
 func TestExpelledCodeLeavesAndStaysOut(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)
@@ -301,7 +301,7 @@ func TestRemovalDoesNotWaitForAnExpulsion(t *testing.T) {
 // Two machines that take a slot from each other in turn are slowed down, and
 // each take-over raises the alarm; nobody is locked out.
 func TestFlappingSlotIsSlowedAndAlarmed(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)
@@ -473,7 +473,7 @@ func TestSignedPoliciesThatWereOvertakenCountForNothing(t *testing.T) {
 // One voter is down and a second boot of another one asks for its slot: the
 // older boot stays, because the cluster could not commit anything without it.
 func TestOlderBootStaysWhileItsVoteIsNeeded(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	s := newSite(t)
 	s.start("a", "b", "c")
@@ -506,7 +506,7 @@ func TestOlderBootStaysWhileItsVoteIsNeeded(t *testing.T) {
 // again. Its count begins anew: older boots in the log are none that supersede it,
 // neither for itself nor for a member that has not heard of the removal.
 func TestASlotThatWasRemovedCanBeTakenAgain(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)

@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
 	"github.com/claviger/claviger/kds/state"
@@ -95,7 +95,7 @@ func (d hangingDisk) Sync() error {
 
 // A follower whose disk hangs still hears its leader. It is not ready, because the cluster cannot count on it.
 func TestAFollowerWhoseDiskHangsIsNotReady(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	s := newSite(t)
 	s.start("a", "b")
@@ -266,7 +266,7 @@ func TestAnUnknownClockIsNotBehind(t *testing.T) {
 
 // A boot waits while its own clock or the leader's is wrong, and joins when the clock is right again.
 func TestAWrongClockEndsNoJoiner(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	for _, wrong := range []string{"leader", "joiner"} {
 		for _, days := range []int{40, -3000} {
@@ -295,7 +295,7 @@ func TestAWrongClockEndsNoJoiner(t *testing.T) {
 
 // A node whose clock is weeks ahead refuses new channels. If it wins an election over its old ones, it hands over, and the others serve.
 func TestALeaderWithAWrongClockStopsNobody(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		s, clock := newSite(t), &offset{}

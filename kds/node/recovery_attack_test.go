@@ -13,7 +13,7 @@ import (
 
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/attest/ratls"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
 	"github.com/claviger/claviger/raftstore/archive/file"
@@ -85,7 +85,7 @@ func (c *lostSite) finalOf(n *running, change func(*api.FinalCheckpoint)) string
 
 // Each of these is a recovery that a host, or a mistake, would have us open.
 func TestRecoveryRefuses(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		c := loseCluster(t)
@@ -291,7 +291,7 @@ func TestOneManifestOpensOnce(t *testing.T) {
 
 // What cannot be read is reported, and what is torn is used up to the tear.
 func TestRecoveryReportsBrokenArchives(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		c := loseCluster(t)

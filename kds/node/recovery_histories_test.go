@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/state"
 	"github.com/claviger/claviger/raftstore"
@@ -248,7 +248,7 @@ func TestNewerHistoryThatThisBuildCannotReplay(t *testing.T) {
 // server lives. Whoever shows archive and roots of epoch 2 beside it finds that server expelled: it is told by which epoch, and that
 // it may leave that one away. Then the new epoch continues what lives.
 func TestPolicyOfAnEpochThatWasLeftBehind(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		l := survivorSite(t)
@@ -295,7 +295,7 @@ func TestPolicyOfAnEpochThatWasLeftBehind(t *testing.T) {
 
 // A recovery cannot make its archive, as when the archive server is down. It must leave no roots: they would tell of a lost epoch.
 func TestRecoveryWithoutArchiveLosesNothing(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	l := newLostSite(t)
 	l.found("a")
@@ -319,7 +319,7 @@ func TestRecoveryWithoutArchiveLosesNothing(t *testing.T) {
 
 // A recovery ends after its roots are on the disk, and before its first record. The next one cannot tell that from a hidden epoch.
 func TestRecoveryThatLeavesOnlyItsRoots(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	l := newLostSite(t)
 	l.found("a")
@@ -354,7 +354,7 @@ func TestRecoveryThatLeavesOnlyItsRoots(t *testing.T) {
 
 // Operators give up a new build's epoch, and recover with a build below level 14. The roots that were given up stay on a disk.
 func TestEarlierBuildOpensAnEpochAfterANewOne(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	l := newLostSite(t)
 	withLevel := func(level uint64) { l.tune = func(n *Node) { n.replica.level = level } }
@@ -391,7 +391,7 @@ func TestEarlierBuildOpensAnEpochAfterANewOne(t *testing.T) {
 
 // A survivor of an epoch with its own root has stopped for a recovery that broke off. The next one has shares, and must still ask it for that root.
 func TestStoppedSurvivorShowsItsRootAgain(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	l := survivorSite(t)
 	l.found("a", "b")

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/attest"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/state"
 	"github.com/claviger/claviger/raftstore"
@@ -375,7 +375,7 @@ func (a *shortArchive) Append(record []byte) error {
 // on disk stands in nobody's way: the next recovery is shown it, too, and the old keys are there. Of a whole state it goes on;
 // where less is left, the operators must say that they leave that epoch behind.
 func TestRecoveryThatEndsAtAnyRecord(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	l := newLostSite(t)
 	l.found("a", "b", "c")

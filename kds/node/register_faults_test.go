@@ -17,8 +17,8 @@ import (
 	"github.com/anishathalye/porcupine"
 
 	"github.com/claviger/claviger/enclave/persist"
-	"github.com/claviger/claviger/internal/testing/atlength"
 	"github.com/claviger/claviger/internal/testing/faulttest"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/client"
 )
 
@@ -98,7 +98,7 @@ func (n lateNetworkOf) DialContext(ctx context.Context, _, addr string) (net.Con
 
 // Reads and swaps of a register have one order while nodes are silent for up to 20 seconds, requests are held, and clients ask two nodes.
 func TestSwapsHaveOneOrderThroughPauses(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	for seed := *pauseFirst; seed < *pauseFirst+*pauseSeeds; seed++ {
 		var history faulttest.History
 		var late, swapped, conflicts, unknown, outcomes atomic.Int64

@@ -17,8 +17,8 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 	"github.com/claviger/claviger/enclave/secret"
-	"github.com/claviger/claviger/internal/testing/atlength"
 	"github.com/claviger/claviger/internal/testing/faulttest"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
 	"github.com/claviger/claviger/kds/state"
@@ -211,7 +211,7 @@ func TestCutOffNodeTellsNoRegister(t *testing.T) {
 // The cluster is led back to before some swaps. A register that may have been further says so, until its store shows the cluster's own
 // word for more, or the operators say that this is all there is.
 func TestRegistersAfterLostEntries(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	c := copiedCluster(t)
 	cl := c.client(c.endpoints()...)
@@ -268,7 +268,7 @@ func TestRegistersAfterLostEntries(t *testing.T) {
 
 // Nodes are updated one by one. Until the last one has been, there are no registers, and a client learns why.
 func TestRegistersComeWithTheLastNode(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	s := newSite(t)
 	fast := func(n *Node) { n.tune.reconcileEvery = 50 * time.Millisecond }
@@ -326,7 +326,7 @@ var oneRegister = porcupine.Model{
 // Clients of all nodes swap one register while its leader changes. What they are told has one order, in which every swap built on the one
 // before it.
 func TestConcurrentSwapsHaveOneOrder(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)

@@ -17,7 +17,7 @@ import (
 	"github.com/claviger/claviger/attest/ratls"
 	"github.com/claviger/claviger/internal/exchange"
 	"github.com/claviger/claviger/internal/framing"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -79,7 +79,7 @@ func requestFrame(id uint32, method, target string, body []byte) []byte {
 // Sixteen clients ask for leaves of the log, and are slow to read the answers.
 func TestUnreadAnswersShareARoom(t *testing.T) {
 	const clients, room = 16, 48 // MiB
-	atlength.Only(t)
+	testtier.Long(t)
 	s := newSite(t)
 	addr := s.start("a")[0].APIAddr()
 	app := s.framed(addr, s.verify())
@@ -151,7 +151,7 @@ func TestUnreadAnswersShareARoom(t *testing.T) {
 func TestLongFramesShareTheRoomOfBodies(t *testing.T) {
 	const clients = 128
 	const room = clients*(256+128)>>10 + 32 // MiB: own room, the connection at both ends, and what all share
-	atlength.Only(t)
+	testtier.Long(t)
 	s := newSite(t)
 	addr := s.start("a")[0].APIAddr()
 	frame := requestFrame(1, http.MethodGet, "/v1/cluster", make([]byte, exchange.MaxBody))
@@ -218,7 +218,7 @@ func TestAdminTakesTheHeadersOfAProxy(t *testing.T) {
 // This is TestUnreadAnswersShareARoom with one bit changed: the stranger launches his own code without debug mode.
 func TestUnknownProductionEnclavesShareARoom(t *testing.T) {
 	const clients, room = 16, 64 // MiB
-	atlength.Only(t)
+	testtier.Long(t)
 	s := newSite(t)
 	addr := s.start("a")[0].APIAddr()
 	app := s.framed(addr, s.verify())

@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/node/internal/recovery"
@@ -100,7 +100,7 @@ func TestSurvivorWithOtherRoots(t *testing.T) {
 // tell the two apart, and are never given a key of one for the other; and whoever recovers the second epoch with the roots of
 // the first is refused, unless the right ones are there, too.
 func TestOneGenerationMadeTwice(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		l := newLostSite(t)
@@ -225,7 +225,7 @@ func (l *logged) String() string {
 // A cluster of builds that know no ids is updated node by node. With the last one its level rises, and its roots are committed
 // to, without anybody's help; keys stay what they were.
 func TestUpdatedClusterCommitsItsRoots(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)

@@ -13,7 +13,7 @@ import (
 
 	"github.com/claviger/claviger/attest/ratls"
 	"github.com/claviger/claviger/enclave/sim"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/node/internal/frame"
 	"github.com/claviger/claviger/kds/state"
 	"github.com/claviger/claviger/raftstore"
@@ -48,7 +48,7 @@ func (s *site) asks(slot string, image sim.Image, l *running, until frame.Kind) 
 // The host of one machine starts boot after boot in its own slot, and ends each before it has a vote. What they leave in the
 // configuration, which has room for raftstore.MaxServers, keeps nobody of another slot out.
 func TestBootsThatNeverVoteKeepNobodyOut(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)
@@ -68,7 +68,7 @@ func TestBootsThatNeverVoteKeepNobodyOut(t *testing.T) {
 
 // A joiner that is silent, or whose host keeps it silent, holds up nobody else's admission, wherever it stops.
 func TestSilentJoinersHoldNobodyUp(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	s := newSite(t)
 	s.tune = func(n *Node) { n.tune.reachLimit = patience }
@@ -121,7 +121,7 @@ func TestSilentJoinersHoldNobodyUp(t *testing.T) {
 // Code that the node policy has expelled leaves the configuration, also where the host has started a boot of accepted code in the
 // slot that never gets a vote.
 func TestExpelledCodeLeavesBehindABootThatNeverVotes(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)
@@ -153,7 +153,7 @@ func TestExpelledCodeLeavesBehindABootThatNeverVotes(t *testing.T) {
 
 // A start that cannot serve takes no slot from a node that does, and no lead from a leader.
 func TestBootThatCannotServeTakesNoSlot(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)
@@ -205,7 +205,7 @@ func TestBootThatCannotServeTakesNoSlot(t *testing.T) {
 
 // Joiners of builds that prove nothing at their address get in, if somebody listens there.
 func TestJoinerThatProvesNothing(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	s := newSite(t)
 	a := s.start("a")[0]
@@ -243,7 +243,7 @@ func TestJoinerThatProvesNothing(t *testing.T) {
 
 // A firewall between the nodes lets TLS pass, and nothing else.
 func TestFirewallThatKnowsTLS(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	s := newSite(t)
 	s.start("a")
@@ -284,7 +284,7 @@ func TestFirewallThatKnowsTLS(t *testing.T) {
 
 // Silent visitors of a joiner's address do not keep the leader's question out.
 func TestCrowdAtAJoinersAddress(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	s := newSite(t)
 	a := s.start("a")[0]

@@ -13,7 +13,7 @@ import (
 
 	"github.com/claviger/claviger/attest/pck"
 	"github.com/claviger/claviger/enclave/sim"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/node/internal/recovery"
 	"github.com/claviger/claviger/kds/node/internal/survivor"
@@ -172,7 +172,7 @@ func TestExpelledSurvivorThatHidesIt(t *testing.T) {
 // The host leads the address of a survivor that has stopped to another one, which has not (raftstore/model, "a stop is
 // remembered by address"): that one would count as stopped, and go on to acknowledge what the new epoch does not have.
 func TestStopIsOfAServerAndNotOfAnAddress(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		l := survivorSite(t)

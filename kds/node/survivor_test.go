@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/attest/ratls"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/node/internal/recovery"
 	"github.com/claviger/claviger/kds/state"
@@ -303,7 +303,7 @@ func TestSurvivorBehindAnArchive(t *testing.T) {
 // at every step, and once after the source has stopped: the same statement is
 // brought again.
 func TestSurvivorConnectionsAreCut(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	l := survivorSite(t)
 	l.found("a", "b", "c", "d", "e")

@@ -9,7 +9,7 @@ import (
 
 	"github.com/claviger/claviger/enclave"
 	"github.com/claviger/claviger/enclave/sim"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -33,7 +33,7 @@ func (s *site) foretold(n *running) api.NextEvaluation {
 // Intel publishes an evaluation that counts in a year. The cluster says today which machines will get no keys then. People update one after
 // the other, and the warning goes with the last. When the evaluation counts, nobody who was updated is refused.
 func TestNextEvaluationIsForetold(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		secure := func(i sim.Image) string { return strings.Replace(i.Constraint(), "SEC:STALE", "SEC:SECURE", 1) }

@@ -14,7 +14,7 @@ import (
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/enclave"
 	"github.com/claviger/claviger/enclave/sim"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/state"
 	"github.com/claviger/claviger/raftstore"
@@ -53,7 +53,7 @@ func (l *load) report(t *testing.T, what string, took time.Duration) {
 // policy takes the new one in, each slot restarts with it, the policy lets the
 // old one go, and nobody boots it again.
 func TestRollingUpgrade(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	s := newSite(t)
 	v2 := newImage()
@@ -105,7 +105,7 @@ func (s *site) others(not *running) (list []*running) {
 
 // A surge: D comes in with a ticket, then A is removed, under load.
 func TestSurgeUpgrade(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	s := newSite(t)
 	s.openSlots = 2 // for b and c
@@ -158,7 +158,7 @@ func (s *site) platformOf(tee *sim.Enclave) api.ID {
 // A cluster of TDs goes from one build of the node to the next, and from a level at which only firmware is recorded: in the end
 // the cluster says of every member which build it runs.
 func TestUpdatedTDsShowTheirBuilds(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)
@@ -231,7 +231,7 @@ func (a alone) Apply(index uint64, entry []byte) any {
 // Nodes are updated one by one to a build that records releases together. Keys of constraints and policies are given all the time, whichever
 // build leads, and no node of before meets an entry that it cannot read. Once all are updated, what arrives together shares entries.
 func TestReleasesGoOnUntilTheyShareEntries(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	s := newSite(t)
 	var met atomic.Int64

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/derive"
 	"github.com/claviger/claviger/kds/govern"
@@ -46,7 +46,7 @@ func TestLongestListInParts(t *testing.T) {
 		t.Errorf("a list has %d states, and a binding %d registers", api.MaxLongList, MaxRegistersOf)
 	}
 	n := 3000
-	if atlength.Asked() {
+	if testtier.Asked() {
 		n = MaxRegistersOf
 	}
 	m, all := governed(t), stores(n)

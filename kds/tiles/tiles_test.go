@@ -14,7 +14,7 @@ import (
 	"filippo.io/torchwood"
 	"golang.org/x/mod/sumdb/tlog"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -84,7 +84,7 @@ func TestPublishedForOthers(t *testing.T) {
 }
 
 func TestNodesThatLackOrLie(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	l := (&log{}).add(t, "", 9000)
 	late, liar, honest := &fakeNode{t: t, epoch: 1, log: l, from: 8000}, &fakeNode{t: t, epoch: 1, log: l, lies: true}, &fakeNode{t: t, epoch: 1, log: l}

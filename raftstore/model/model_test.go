@@ -12,7 +12,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // variant is a line of variants.txt.
@@ -59,7 +59,7 @@ var all = flag.Bool("model.all", false, "run every variant of the models, a few 
 // TestModels runs the base model and two mutations, or with -model.all every
 // variant, and compares the table with what was to be run.
 func TestModels(t *testing.T) {
-	atlength.Release(t)
+	testtier.Release(t)
 	t.Parallel()
 	needTools(t)
 	mode := "short"
@@ -93,7 +93,7 @@ func TestModels(t *testing.T) {
 
 // TestCheckNotices gives check.sh wrong expectations: a check that cannot fail proves nothing.
 func TestCheckNotices(t *testing.T) {
-	atlength.Release(t)
+	testtier.Release(t)
 	t.Parallel()
 	needTools(t)
 	const sound, broken = "x | store | NS=3 MAXT=2 MAXL=3 CLAIMANTS=0 | ", "x | store | NS=3 MAXT=2 MAXL=3 CLAIMANTS=0 M_TWO_VOTES | "

@@ -18,8 +18,8 @@ import (
 	"github.com/hashicorp/raft"
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
 	"github.com/claviger/claviger/internal/testing/faulttest"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 var eventually = faulttest.Eventually
@@ -27,7 +27,7 @@ var eventually = faulttest.Eventually
 // attack runs a test in a bubble.
 func attack(t *testing.T, f func(*testing.T)) {
 	t.Helper()
-	atlength.Only(t)
+	testtier.Long(t)
 	synctest.Test(t, f)
 }
 

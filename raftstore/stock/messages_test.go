@@ -13,8 +13,8 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
 	"github.com/claviger/claviger/internal/testing/faulttest"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 var stranger = raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte("stranger"), Addr: []byte("evil:1")}
@@ -271,7 +271,7 @@ func TestStockLateConfiguration(t *testing.T) {
 // not. For ever this server says that it is handing leadership over: it is elected again, sends heartbeats, and takes
 // no entry, so the cluster is up and takes none.
 func TestStockHeldBackTransfer(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	refused := false
 	defer func() {
 		// The goroutine that waits for ever is still there when the test has ended, and the bubble says so.

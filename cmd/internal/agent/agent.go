@@ -9,7 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/claviger/claviger/internal/life/keylife"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
 )
@@ -30,8 +30,8 @@ const (
 
 // Cluster is what the agent needs of a cluster, for one policy.
 type Cluster interface {
-	keylife.Source
-	// ForWriting, ForReading and Moved are those of keylife.Keys.
+	workloadkeys.Source
+	// ForWriting, ForReading and Moved are those of workloadkeys.Keys.
 	ForReading(ctx context.Context, name string, counter uint64) (allowed bool, err error)
 	ForWriting(ctx context.Context, name string) (oldest uint64, err error)
 	Moved(ctx context.Context, name string, version uint64) error

@@ -4,7 +4,7 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/claviger/claviger/internal/life/keylife"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/internal/refusal"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
@@ -39,11 +39,11 @@ func classify(err error) error {
 
 func classOf(err error) error {
 	switch {
-	case errors.Is(err, keylife.ErrNoRoom):
+	case errors.Is(err, workloadkeys.ErrNoRoom):
 		return ErrLimit
-	case errors.Is(err, keylife.ErrUnconfirmed):
+	case errors.Is(err, workloadkeys.ErrUnconfirmed):
 		return ErrUnconfirmed
-	case errors.Is(err, keylife.ErrRetired), errors.Is(err, keylife.ErrNoVersion), errors.Is(err, keylife.ErrDisabled), errors.Is(err, keylife.ErrWaiting),
+	case errors.Is(err, workloadkeys.ErrRetired), errors.Is(err, workloadkeys.ErrNoVersion), errors.Is(err, workloadkeys.ErrDisabled), errors.Is(err, workloadkeys.ErrWaiting),
 		errors.Is(err, client.ErrSecretValue),
 		errors.Is(err, api.ErrMalformed), errors.Is(err, api.ErrTooLarge):
 		return ErrInvalid

@@ -8,33 +8,33 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/cmd/internal/agent"
-	"github.com/claviger/claviger/cmd/internal/agent/doortest"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/cmd/internal/agent/agenttest"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/api"
 )
 
 var secretNames = []string{"a", "b", "c"}
 
-func withIdleAgent(t *testing.T, test func(*testing.T, *doortest.Fake, *agent.Agent)) {
+func withIdleAgent(t *testing.T, test func(*testing.T, *agenttest.Fake, *agent.Agent)) {
 	synctest.Test(t, func(t *testing.T) {
-		cluster := doortest.NewFake()
+		cluster := agenttest.NewFake()
 		for _, name := range secretNames {
 			cluster.Put(name, "old")
 		}
 		cfg := cluster.Config()
 		cfg.Offline, cfg.Log = agent.DefaultOffline, slog.New(slog.DiscardHandler)
-		a := doortest.Must(agent.New(t.Context(), cfg))(t)
+		a := agenttest.Must(agent.New(t.Context(), cfg))(t)
 		go a.Run(t.Context(), nil, func() error { return nil })
 		test(t, cluster, a)
 	})
 }
 
 func TestSecretsAreReleasedOnceADay(t *testing.T) {
-	atlength.Only(t)
-	withIdleAgent(t, func(t *testing.T, cluster *doortest.Fake, a *agent.Agent) {
+	testtier.Long(t)
+	withIdleAgent(t, func(t *testing.T, cluster *agenttest.Fake, a *agent.Agent) {
 		for range (48*time.Hour - time.Minute) / (10 * time.Second) {
 			for _, name := range secretNames {
-				doortest.Must(a.Secret(t.Context(), name))(t)
+				agenttest.Must(a.Secret(t.Context(), name))(t)
 			}
 			time.Sleep(10 * time.Second)
 		}
@@ -45,7 +45,7 @@ func TestSecretsAreReleasedOnceADay(t *testing.T) {
 }
 
 func TestOnePollShowsEveryChange(t *testing.T) {
-	withIdleAgent(t, func(t *testing.T, cluster *doortest.Fake, a *agent.Agent) {
+	withIdleAgent(t, func(t *testing.T, cluster *agenttest.Fake, a *agent.Agent) {
 		expect := func(wait time.Duration, name, value string, wantErr error, reads int) {
 			t.Helper()
 			time.Sleep(wait)
@@ -68,32 +68,32 @@ func TestOnePollShowsEveryChange(t *testing.T) {
 		expect(poll, "a", "new", nil, 1)
 		expect(0, "b", "", agent.ErrNotFound, 1)
 		expect(0, "c", "old", nil, 0)
-		cluster.Change(func(s *doortest.FakeState) { s.Epoch++ })
+		cluster.Change(func(s *agenttest.FakeState) { s.Epoch++ })
 		expect(poll, "c", "old", nil, 1)
-		cluster.Change(func(s *doortest.FakeState) {
+		cluster.Change(func(s *agenttest.FakeState) {
 			s.Unconfirmed, s.ReadErr = true, api.NewProblem(api.CodeUnconfirmed, "lost")
 		})
 		expect(poll, "c", "", agent.ErrUnconfirmed, 1)
-		cluster.Change(func(s *doortest.FakeState) { s.Unconfirmed, s.ReadErr = false, nil })
+		cluster.Change(func(s *agenttest.FakeState) { s.Unconfirmed, s.ReadErr = false, nil })
 		expect(poll, "c", "old", nil, 1)
 
 		// An outage must not bring back a secret that was deleted long before.
 		cluster.Put("c", "")
 		time.Sleep(time.Hour)
-		cluster.Change(func(s *doortest.FakeState) { s.Err = doortest.ErrAway })
+		cluster.Change(func(s *agenttest.FakeState) { s.Err = agenttest.ErrAway })
 		expect(time.Minute, "c", "", agent.ErrAway, 0)
 
-		cluster.Change(func(s *doortest.FakeState) { s.Err, s.NoTags = nil, true })
+		cluster.Change(func(s *agenttest.FakeState) { s.Err, s.NoTags = nil, true })
 		expect(poll, "a", "new", nil, 1)
 		expect(time.Minute, "a", "new", nil, 1)
-		cluster.Change(func(s *doortest.FakeState) { s.Err = doortest.ErrShutOut })
+		cluster.Change(func(s *agenttest.FakeState) { s.Err = agenttest.ErrShutOut })
 		expect(poll, "a", "", agent.ErrRefused, 0)
 	})
 }
 
 func TestTagsOfARealNode(t *testing.T) {
-	atlength.Only(t)
-	cluster := doortest.NewCluster(t)
+	testtier.Long(t)
+	cluster := agenttest.NewCluster(t)
 	guest := cluster.Guest("shop", "1h")
 	cluster.Guest("other", "1h")
 	var last api.Changes
@@ -109,7 +109,7 @@ func TestTagsOfARealNode(t *testing.T) {
 		{cluster.Recover, true, true},
 	} {
 		step.do()
-		reply := doortest.Must(guest.Cluster.Poll(t.Context()))(t)
+		reply := agenttest.Must(guest.Cluster.Poll(t.Context()))(t)
 		if now := reply.Changes; (now.Secrets != last.Secrets) != step.secrets || (now.Bundle != last.Bundle) != step.bundle || reply.Members == "" {
 			t.Errorf("step %d: %+v after %+v, with the members %q", i, now, last, reply.Members)
 		}

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/enclave/secret"
-	"github.com/claviger/claviger/internal/life/keylife"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 )
 
 const (
@@ -17,7 +17,7 @@ const (
 
 // Versions returns the versions of a key that its data may have: from the one that its name holds to the newest. With pin, the
 // cluster holds the newest version afterwards. Pin before a key makes ciphertext or signatures.
-func (a *Agent) Versions(ctx context.Context, name string, pin bool) (keylife.Span, error) {
+func (a *Agent) Versions(ctx context.Context, name string, pin bool) (workloadkeys.Span, error) {
 	key := cacheKey{kind: "hold", name: name}
 	held, err := a.heldVersion(ctx, name)
 	if err == nil && held < a.Cluster.Live().Oldest && pin {
@@ -30,12 +30,12 @@ func (a *Agent) Versions(ctx context.Context, name string, pin bool) (keylife.Sp
 		})
 	}
 	live := a.Cluster.Live()
-	return keylife.Span{Oldest: max(held, live.Oldest), Newest: max(held, live.Newest), Disabled: live.Disabled}, err
+	return workloadkeys.Span{Oldest: max(held, live.Oldest), Newest: max(held, live.Newest), Disabled: live.Disabled}, err
 }
 
 func (a *Agent) heldVersion(ctx context.Context, name string) (uint64, error) {
 	return cached(ctx, a, cacheKey{kind: "hold", name: name}, holdFresh, func(ctx context.Context) (uint64, int, error) {
-		held, err := a.Cluster.Held(ctx, keylife.Holder{Kind: keylife.Program, Name: name})
+		held, err := a.Cluster.Held(ctx, workloadkeys.Holder{Kind: workloadkeys.Program, Name: name})
 		return held, 0, err
 	})
 }
@@ -64,7 +64,7 @@ func (a *Agent) MayRead(ctx context.Context, name string, version uint64) (bool,
 // Refresh asks the cluster for the newest version of the keys. It is for data of a version that Versions lacks: another guest may have
 // seen a rotation first. The cluster gets ten such questions a second at most, so the answer can be 100 ms old.
 func (a *Agent) Refresh(ctx context.Context) error {
-	_, err := cached(ctx, a, cacheKey{kind: "live", strict: true}, 100*time.Millisecond, func(ctx context.Context) (keylife.Span, int, error) {
+	_, err := cached(ctx, a, cacheKey{kind: "live", strict: true}, 100*time.Millisecond, func(ctx context.Context) (workloadkeys.Span, int, error) {
 		before := a.Cluster.Live()
 		live, err := a.Cluster.Refresh(ctx)
 		if err == nil {
@@ -76,7 +76,7 @@ func (a *Agent) Refresh(ctx context.Context) error {
 }
 
 // noticeLostVersions empties the cache if the versions fall. A recovery has then lost entries, and every answer must be asked for again.
-func (a *Agent) noticeLostVersions(before, live keylife.Span) {
+func (a *Agent) noticeLostVersions(before, live workloadkeys.Span) {
 	if c, _ := a.current(); c != nil && (live.Newest < before.Newest || live.Oldest < before.Oldest) {
 		a.Log.Error("a recovery has lost a rotation or a retirement: the approvers must sign it again", "newest", live.Newest, "was", before.Newest)
 		c.clear()
@@ -98,7 +98,7 @@ func (a *Agent) Keep(ctx context.Context, name string, oldest uint64) error {
 func Key[V any](ctx context.Context, a *Agent, name, purpose string, version uint64, prepare func(secret.Key) (V, error)) (none V, _ error) {
 	live := a.Cluster.Live()
 	if version < live.Oldest {
-		return none, classify(fmt.Errorf("version %d: %w", version, keylife.ErrRetired))
+		return none, classify(fmt.Errorf("version %d: %w", version, workloadkeys.ErrRetired))
 	}
 	which, fresh := cacheKey{kind: purpose, name: name, version: version}, keyFresh
 	if version <= live.Disabled { // the cluster must refuse it, and so learn of this user

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/claviger/claviger/internal/life/keylife"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
 )
@@ -141,15 +141,15 @@ func (a *Agent) PolicyName(ctx context.Context, which string) (string, error) {
 }
 
 // Connected returns the Cluster behind a client.
-func Connected(c *client.Client, keys *keylife.Keys) Cluster { return connected{keys, c} }
+func Connected(c *client.Client, keys *workloadkeys.Keys) Cluster { return connected{keys, c} }
 
 type connected struct {
-	*keylife.Keys
+	*workloadkeys.Keys
 	client *client.Client
 }
 
 // Held refuses while a recovery may have lost the hold, or a rotation. The agent has no store that would notice either.
-func (c connected) Held(ctx context.Context, h keylife.Holder) (uint64, error) {
+func (c connected) Held(ctx context.Context, h workloadkeys.Holder) (uint64, error) {
 	if !c.Governed() {
 		return c.Keys.Held(ctx, h)
 	}

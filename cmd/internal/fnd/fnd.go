@@ -29,8 +29,8 @@ import (
 	"github.com/claviger/claviger/enclave/persist/postgres"
 	"github.com/claviger/claviger/internal/durable"
 	"github.com/claviger/claviger/internal/heappace"
-	"github.com/claviger/claviger/internal/life/holder"
-	"github.com/claviger/claviger/internal/life/keylife"
+	"github.com/claviger/claviger/internal/lifecycle/holder"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/internal/pause"
 	"github.com/claviger/claviger/internal/platform"
 	"github.com/claviger/claviger/internal/platform/clusterfile"
@@ -88,7 +88,7 @@ type Service struct {
 	host     *functions.Host
 	engine   *engine.Engine
 	client   *client.Client
-	keys     *keylife.Keys
+	keys     *workloadkeys.Keys
 	registry *prometheus.Registry
 	origins  []string
 	log      *slog.Logger
@@ -150,7 +150,7 @@ func Open(ctx context.Context, p Params) (*Service, error) {
 		_, err = await(ctx, p.Waiting, ask)
 	}
 	s.Constraint = s.bound.runtime
-	s.keys = keylife.New(s.client, s.Constraint)
+	s.keys = workloadkeys.New(s.client, s.Constraint)
 	if err == nil {
 		s.table, err = p.Shared.open(ctx, &p)
 	}
@@ -189,7 +189,7 @@ const askApprovers = 5 * time.Second
 
 // waitsForApprovers reports whether a store opens when approvers have enabled its key, or have signed a lost rotation again.
 func waitsForApprovers(err error) bool {
-	return errors.Is(err, keylife.ErrDisabled) || errors.Is(err, persist.ErrLostRotation)
+	return errors.Is(err, workloadkeys.ErrDisabled) || errors.Is(err, persist.ErrLostRotation)
 }
 
 // newHost waits while the cluster is silent, or does not give a version of the keys that the database needs. Without waiting, it tries once.

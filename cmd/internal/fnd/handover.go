@@ -16,8 +16,8 @@ import (
 	"github.com/claviger/claviger/enclave/functions"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/internal/durable"
-	"github.com/claviger/claviger/internal/life/keylife"
-	"github.com/claviger/claviger/internal/life/stores"
+	"github.com/claviger/claviger/internal/lifecycle/stores"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -111,7 +111,7 @@ func (s *Service) handOver(ctx context.Context, p *Params) error {
 }
 
 func (s *Service) binding(constraint string, unsafe bool) functions.Binding {
-	b := functions.Binding{Runtime: constraint, Keys: keylife.New(s.client, constraint)}
+	b := functions.Binding{Runtime: constraint, Keys: workloadkeys.New(s.client, constraint)}
 	if !unsafe {
 		b.Registers = s.registersOf(constraint, "functions/store/")
 	}

@@ -12,14 +12,14 @@ import (
 
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/config"
-	"github.com/claviger/claviger/cmd/internal/door"
 	"github.com/claviger/claviger/cmd/internal/manage"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/kds/api"
 )
 
 // managedHost implements manage.Daemon.
 type managedHost struct {
-	folder   door.Folder
+	folder   manageapi.Folder
 	streams  *cli.Streams
 	settings *manage.Settings
 	open     Opener
@@ -39,12 +39,12 @@ type runningHost struct {
 func (h *managedHost) path(name string) string { return filepath.Join(string(h.folder), name) }
 
 // Status implements manage.Daemon.
-func (h *managedHost) Status() door.Status {
+func (h *managedHost) Status() manageapi.Status {
 	if running := h.running.Load(); running != nil {
-		return door.Status{Kind: door.KindFunctions, State: door.Serving, Cluster: running.cluster}
+		return manageapi.Status{Kind: manageapi.KindFunctions, State: manageapi.Serving, Cluster: running.cluster}
 	}
 	problem, _ := h.problem.Load().(string)
-	return door.Status{Kind: door.KindFunctions, State: door.Waiting, Problem: problem}
+	return manageapi.Status{Kind: manageapi.KindFunctions, State: manageapi.Waiting, Problem: problem}
 }
 
 // Admin implements manage.Daemon.
@@ -59,21 +59,21 @@ func (h *managedHost) Admin() http.Handler {
 func (h *managedHost) Claimable() bool { return !h.hasData() && !h.folder.Has(h.settings.Config) }
 
 func (h *managedHost) hasData() bool {
-	return h.running.Load() != nil || slices.ContainsFunc([]string{uploadDir, restoredDir, door.DataDir}, h.folder.Has)
+	return h.running.Load() != nil || slices.ContainsFunc([]string{uploadDir, restoredDir, manageapi.DataDir}, h.folder.Has)
 }
 
 // postClaim makes the caller's key the setup key of an empty host.
 func (h *managedHost) postClaim(w http.ResponseWriter, r *http.Request) (any, error) {
-	var o door.Order
+	var o manageapi.Order
 	if err := manage.ReadJSON(w, r, 1<<10, &o); err != nil {
 		return nil, err
 	}
 	h.settings.Lock()
 	defer h.settings.Unlock()
 	switch key := manage.CallerKey(r.TLS); {
-	case key == "" || o.Start != door.Waiting || len(o.Config)+len(o.Cluster)+len(o.JoinKey) > 0:
+	case key == "" || o.Start != manageapi.Waiting || len(o.Config)+len(o.Cluster)+len(o.JoinKey) > 0:
 		return nil, errors.New("this is a function host, where a setup request can only register the caller's key as the setup key")
-	case h.settings.RoleOf(key) == door.Admin:
+	case h.settings.RoleOf(key) == manageapi.Admin:
 		return true, nil
 	case !h.Claimable():
 		return nil, errors.New("this function host already has data or a configuration, and does not accept your key. " + manage.ReplaceKeyAdvice)
@@ -100,7 +100,7 @@ func (h *managedHost) checkConfig(raw []byte) (needs manage.Needs, err error) {
 		return needs, err
 	}
 	const must = "a configuration that comes over the network must have "
-	if c.Data != door.DataDir || c.Cluster != door.ClusterFile {
+	if c.Data != manageapi.DataDir || c.Cluster != manageapi.ClusterFile {
 		return needs, errors.New(must + "data: data and cluster: cluster.json")
 	}
 	if !manage.AllowsCollateral(c.Collateral) {
@@ -111,10 +111,10 @@ func (h *managedHost) checkConfig(raw []byte) (needs manage.Needs, err error) {
 		var kept []string
 		for pair := range strings.SplitSeq(query, "&") {
 			switch key, _, _ := strings.Cut(pair, "="); {
-			case pair == "sslrootcert="+door.StoreCAFile: // Resolve would read the file, which may come in the same request
-				needs.Files = append(needs.Files, door.StoreCAFile)
+			case pair == "sslrootcert="+manageapi.StoreCAFile: // Resolve would read the file, which may come in the same request
+				needs.Files = append(needs.Files, manageapi.StoreCAFile)
 			case !plainParameter.MatchString(key) || fileParameter.MatchString("?"+pair) && pair != "sslrootcert=system":
-				return needs, errors.New(must + "a store that names no file but sslrootcert=" + door.StoreCAFile)
+				return needs, errors.New(must + "a store that names no file but sslrootcert=" + manageapi.StoreCAFile)
 			default:
 				kept = append(kept, pair)
 			}

@@ -4,7 +4,7 @@ import (
 	"context"
 	"fmt"
 
-	"github.com/claviger/claviger/internal/life/outage"
+	"github.com/claviger/claviger/internal/lifecycle/outage"
 	"github.com/claviger/claviger/internal/readiness"
 )
 

@@ -11,8 +11,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/claviger/claviger/cmd/internal/door"
 	"github.com/claviger/claviger/cmd/internal/manage"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/internal/backup"
 	"github.com/claviger/claviger/internal/durable"
 )
@@ -26,12 +26,12 @@ const (
 var errNotEmpty = errors.New("this function host has projects or uses a database, and a restore never overwrites data. Restore to a new host")
 
 func (h *managedHost) usesFiles(c *Config) bool {
-	return c.Store == "" && c.Data == h.path(door.DataDir)
+	return c.Store == "" && c.Data == h.path(manageapi.DataDir)
 }
 
 // hasProjects also reports true if the directory cannot be read.
 func (h *managedHost) hasProjects() bool {
-	entries, err := os.ReadDir(h.path(door.DataDir))
+	entries, err := os.ReadDir(h.path(manageapi.DataDir))
 	return err != nil && !errors.Is(err, fs.ErrNotExist) || slices.ContainsFunc(entries, func(e fs.DirEntry) bool { return strings.Contains(e.Name(), "project-") })
 }
 
@@ -67,7 +67,7 @@ func (h *managedHost) postRestore(_ http.ResponseWriter, r *http.Request) (any, 
 	// The host can be taken over until the first file arrives, and a key can be revoked at any time.
 	h.settings.Lock()
 	defer h.settings.Unlock()
-	if h.settings.RoleOf(manage.CallerKey(r.TLS)) != door.Admin {
+	if h.settings.RoleOf(manage.CallerKey(r.TLS)) != manageapi.Admin {
 		return nil, errors.New("your key is no longer an admin key of this machine")
 	}
 	if err := os.RemoveAll(h.path(restoredDir)); err != nil {
@@ -87,7 +87,7 @@ func (h *managedHost) installRestored(c *Config) error {
 		h.settings.Log.Error("the uploaded backup is not used", "reason", errNotEmpty)
 		return nil
 	}
-	if h.folder.Has(door.DataDir) {
+	if h.folder.Has(manageapi.DataDir) {
 		if err := durable.Rename(c.Data, c.Data+".before-"+time.Now().UTC().Format("20060102T150405Z")); err != nil {
 			return err
 		}

@@ -15,14 +15,14 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/claviger/claviger/cmd/internal/door"
 	"github.com/claviger/claviger/cmd/internal/manage"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/internal/backup"
 )
 
 // claimedHost returns an empty host, and a connection of its admin.
 func claimedHost(t *testing.T) (*managedHost, *tls.ConnectionState) {
-	h := &managedHost{folder: door.Folder(t.TempDir())}
+	h := &managedHost{folder: manageapi.Folder(t.TempDir())}
 	h.settings = &manage.Settings{Folder: h.folder, Config: "fn.yaml", Log: slog.New(slog.DiscardHandler)}
 	key, _, _ := ed25519.GenerateKey(nil)
 	admin := &tls.ConnectionState{PeerCertificates: []*x509.Certificate{{PublicKey: key}}}
@@ -38,7 +38,7 @@ func TestUploadDoesNotOutlastATakeOver(t *testing.T) {
 	h, stranger := claimedHost(t)
 	body, sender := io.Pipe()
 	parts := multipart.NewWriter(sender)
-	r := httptest.NewRequest(http.MethodPost, door.RestorePath, body)
+	r := httptest.NewRequest(http.MethodPost, manageapi.RestorePath, body)
 	r.TLS = stranger
 	r.Header.Set("Content-Type", parts.FormDataContentType())
 	go func() {
@@ -63,7 +63,7 @@ func TestBadUploadLeavesNothing(t *testing.T) {
 			_ = parts.WriteField(name, "content")
 		}
 		parts.Close()
-		r := httptest.NewRequest(http.MethodPost, door.RestorePath, bytes.NewReader(body.Bytes()[:body.Len()-cut]))
+		r := httptest.NewRequest(http.MethodPost, manageapi.RestorePath, bytes.NewReader(body.Bytes()[:body.Len()-cut]))
 		r.Header.Set("Content-Type", parts.FormDataContentType())
 		r.TLS = admin
 		_, err := h.postRestore(nil, r)
@@ -87,7 +87,7 @@ func TestBadUploadLeavesNothing(t *testing.T) {
 	}
 
 	// A project that is deployed before the next start stays.
-	err := errors.Join(h.folder.Write("data/project-1.a", strings.NewReader("x")), h.installRestored(&Config{Data: h.path(door.DataDir)}))
+	err := errors.Join(h.folder.Write("data/project-1.a", strings.NewReader("x")), h.installRestored(&Config{Data: h.path(manageapi.DataDir)}))
 	if err != nil || !h.folder.Has("data/project-1.a") {
 		t.Fatal("the project is gone:", err)
 	}

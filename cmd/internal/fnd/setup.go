@@ -15,8 +15,8 @@ import (
 
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/daemon"
-	"github.com/claviger/claviger/cmd/internal/door"
 	"github.com/claviger/claviger/cmd/internal/manage"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/internal/pause"
 	"github.com/claviger/claviger/internal/platform"
 )
@@ -32,7 +32,7 @@ type SetupFlags struct {
 // Register adds the flags.
 func (f *SetupFlags) Register(flags *pflag.FlagSet) {
 	flags.BoolVar(&f.Setup, "setup", false, "for a machine without login: 'claviger cluster apply' manages the host over the network; CONFIG may be missing")
-	flags.StringVar(&f.Management, "management", fmt.Sprint(":", door.ManagementPort), "with --setup: `address` of the management API")
+	flags.StringVar(&f.Management, "management", fmt.Sprint(":", manageapi.ManagementPort), "with --setup: `address` of the management API")
 }
 
 // SetupConfig is the configuration of a managed host. Only the simulator's Opener may read its sim section.
@@ -49,12 +49,12 @@ func Setup(ctx context.Context, s *cli.Streams, file, address string, open Opene
 	if file, err = filepath.Abs(file); err != nil {
 		return err
 	}
-	h := &managedHost{folder: door.Folder(filepath.Dir(file)), open: open}
+	h := &managedHost{folder: manageapi.Folder(filepath.Dir(file)), open: open}
 	logFiles := manage.OpenLogFiles(h.folder)
 	defer func() { logFiles.Close(err) }()
 	h.streams = &cli.Streams{Env: s.Env, Out: s.Out, Err: io.MultiWriter(logFiles, s.Err), JSON: s.JSON}
 	log, _ := daemon.Log{}.Logger(h.streams) // the default section is valid
-	h.settings = &manage.Settings{Folder: h.folder, Config: filepath.Base(file), Extra: []string{door.StoreCAFile}, Log: log, CheckConfig: h.checkConfig, HasData: h.hasData}
+	h.settings = &manage.Settings{Folder: h.folder, Config: filepath.Base(file), Extra: []string{manageapi.StoreCAFile}, Log: log, CheckConfig: h.checkConfig, HasData: h.hasData}
 	machine, err := h.openMachine()
 	if err != nil {
 		return err
@@ -64,9 +64,9 @@ func Setup(ctx context.Context, s *cli.Streams, file, address string, open Opene
 	if err != nil {
 		return err
 	}
-	server.Handle("POST "+door.OrderPath, door.Admin, h.postClaim)
-	server.Handle("POST "+door.BackupPath, door.Backup, h.postBackup)
-	server.Handle("POST "+door.RestorePath+"{$}", door.Admin, h.postRestore)
+	server.Handle("POST "+manageapi.OrderPath, manageapi.Admin, h.postClaim)
+	server.Handle("POST "+manageapi.BackupPath, manageapi.Backup, h.postBackup)
+	server.Handle("POST "+manageapi.RestorePath+"{$}", manageapi.Admin, h.postRestore)
 	defer server.Start(address)()
 	return h.keepStarting(ctx)
 }
@@ -108,7 +108,7 @@ func (h *managedHost) load() (*SetupConfig, *slog.Logger, error) {
 
 // openMachine takes the first source of collateral that opens, because a wrong section must not cut management off.
 func (h *managedHost) openMachine() (machine Platform, err error) {
-	sources := []*platform.Collateral{{Dir: h.path(door.CollateralDir)}, nil}
+	sources := []*platform.Collateral{{Dir: h.path(manageapi.CollateralDir)}, nil}
 	if c, _, err := h.load(); err == nil {
 		sources = slices.Insert(sources, 0, &c.Collateral)
 	}

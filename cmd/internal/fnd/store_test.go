@@ -17,8 +17,8 @@ import (
 	"github.com/claviger/claviger/enclave/functions"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 	"github.com/claviger/claviger/internal/backup"
-	"github.com/claviger/claviger/internal/life/keylife/keylifetest"
-	"github.com/claviger/claviger/internal/life/stores"
+	"github.com/claviger/claviger/internal/lifecycle/stores"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys/workloadkeystest"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -89,7 +89,7 @@ func (idleRunner) Largest() int64   { return 1 }
 func TestHostOfADatabaseWaitsForApprovers(t *testing.T) {
 	for command, lost := range map[string]bool{"'claviger key enable p'": false, "'claviger key rotate'": true} {
 		synctest.Test(t, func(t *testing.T) {
-			policy := keylifetest.NewPolicy("p")
+			policy := workloadkeystest.NewPolicy("p")
 			cfg := functions.Config{
 				Keys: policy.Keys(), Runtime: "C:x", Runner: idleRunner{}, Files: persisttest.NewFiles(), NoFreshnessUnsafe: true,
 				Table: new(persisttest.Table), Address: "http://host",
@@ -105,7 +105,7 @@ func TestHostOfADatabaseWaitsForApprovers(t *testing.T) {
 			}
 			sign := policy.Enable
 			if policy.Rotate(); lost {
-				policy = keylifetest.NewPolicy("p")
+				policy = workloadkeystest.NewPolicy("p")
 				sign = policy.Rotate
 			}
 			policy.Disable()

@@ -22,7 +22,7 @@ import (
 	"github.com/claviger/claviger/enclave/sim"
 	"github.com/claviger/claviger/internal/platform"
 	"github.com/claviger/claviger/internal/sim/simcluster"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // otherACPI is a TD with the same firmware and image, and another RTMR0. Its owner has code in its kernel.
@@ -103,7 +103,7 @@ func (s *diskSite) wasOpened() bool {
 // The constraint of "exactly this image" has no RTMR0, and on Azure no PCR2. So the owner of the VM gets its keys on another machine.
 // A policy is there to exclude that machine. The guest must not take a disk that was made there.
 func TestGuestWithAPolicyRefusesADiskOfItsBareImage(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	s := newDiskSite(t)
 	if code, out := s.command(otherACPI{s.launch("owner")}, "", "format", s.disk, "data"); code != 0 {
 		t.Fatal(out)
@@ -123,7 +123,7 @@ func TestGuestWithAPolicyRefusesADiskOfItsBareImage(t *testing.T) {
 
 // The host keeps a disk from before --integrity, or has an older image make one. All later writes would be without checksums.
 func TestGuestThatAsksForIntegrityRefusesADiskWithout(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	s := newDiskSite(t)
 	guest := s.launch("honest")
 	if code, out := s.command(guest, "", "format", s.disk, "data"); code != 0 {
@@ -142,7 +142,7 @@ func TestGuestThatAsksForIntegrityRefusesADiskWithout(t *testing.T) {
 
 // The timer's command must not bind a disk of the bare image to the policy, and must not write to a disk that is up to date.
 func TestUnattendedRekey(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	s := newDiskSite(t)
 	guest := s.launch("honest")
 	if code, out := s.command(guest, "", "format", s.disk, "data"); code != 0 {

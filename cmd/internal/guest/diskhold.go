@@ -10,8 +10,8 @@ import (
 
 	"github.com/claviger/claviger/cmd/internal/luks"
 	"github.com/claviger/claviger/enclave/secret"
-	"github.com/claviger/claviger/internal/life/keylife"
-	"github.com/claviger/claviger/internal/life/keyroot"
+	"github.com/claviger/claviger/internal/lifecycle/keyroot"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/internal/remedy"
 	"github.com/claviger/claviger/kds/api"
 )
@@ -19,14 +19,14 @@ import (
 // holdDisk tells the cluster which version of its key a disk needs. The zero version says that it needs none of this binding.
 func (k *session) holdDisk(ctx context.Context, v *luks.Volume, b *luks.Binding, version api.Version) error {
 	return k.within(ctx, func(ctx context.Context) error {
-		return k.onHold(v, b, func(keys *keylife.Keys, h keylife.Holder) error { return keys.HoldVersion(ctx, h, version) })
+		return k.onHold(v, b, func(keys *workloadkeys.Keys, h workloadkeys.Holder) error { return keys.HoldVersion(ctx, h, version) })
 	})
 }
 
 // lowerHold makes sure that the hold of a disk covers a binding's version. It never raises the hold, because clones share it, and one of
 // them may still need the older version.
 func (k *session) lowerHold(ctx context.Context, v *luks.Volume, b *luks.Binding) error {
-	return k.onHold(v, b, func(keys *keylife.Keys, h keylife.Holder) error {
+	return k.onHold(v, b, func(keys *workloadkeys.Keys, h workloadkeys.Holder) error {
 		held, err := keys.Held(ctx, h)
 		if err != nil || held != 0 && held <= b.Version.Counter {
 			return err
@@ -36,13 +36,13 @@ func (k *session) lowerHold(ctx context.Context, v *luks.Volume, b *luks.Binding
 }
 
 // onHold does something to the hold of a disk. Disks with one name differ by their UUID.
-func (k *session) onHold(v *luks.Volume, b *luks.Binding, do func(*keylife.Keys, keylife.Holder) error) error {
+func (k *session) onHold(v *luks.Volume, b *luks.Binding, do func(*workloadkeys.Keys, workloadkeys.Holder) error) error {
 	id, err := v.UUID()
 	if err != nil {
 		return err
 	}
-	err = do(keylife.New(k.client, b.Constraint), keylife.Holder{Kind: keylife.Disk, Name: b.Name + "@" + id})
-	if err == nil || errors.Is(err, keylife.ErrNoHolds) { // 'key retire' says that such a cluster knows no holders
+	err = do(workloadkeys.New(k.client, b.Constraint), workloadkeys.Holder{Kind: workloadkeys.Disk, Name: b.Name + "@" + id})
+	if err == nil || errors.Is(err, workloadkeys.ErrNoHolds) { // 'key retire' says that such a cluster knows no holders
 		return nil
 	}
 	return fmt.Errorf("the cluster has not recorded which version the disk needs: %w", err)
@@ -60,7 +60,7 @@ func (k *session) slotKey(ctx context.Context, v *luks.Volume, b *luks.Binding, 
 			return err
 		})
 		// A boot waits for the approvers without a limit, because nothing would start its unit again.
-		again = errors.Is(err, keylife.ErrDisabled) && k.timeout >= startTimeout && ctx.Err() == nil
+		again = errors.Is(err, workloadkeys.ErrDisabled) && k.timeout >= startTimeout && ctx.Err() == nil
 	}
 	if err == nil && unrecorded != nil {
 		k.warn(fmt.Sprintf("%s: %v", device, unrecorded))

@@ -22,8 +22,8 @@ import (
 	"github.com/claviger/claviger/enclave/sim"
 	"github.com/claviger/claviger/internal/platform"
 	"github.com/claviger/claviger/internal/sim/simcluster"
-	"github.com/claviger/claviger/internal/testing/atlength"
 	"github.com/claviger/claviger/internal/testing/fakenitro"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 func must[T any](value T, err error) func(*testing.T) T {
@@ -38,7 +38,7 @@ func must[T any](value T, err error) func(*testing.T) T {
 
 // The agent runs its code for real hardware, with a fake /dev/nsm and a fake parent.
 func TestAgentInAnEnclave(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	world, dir := sim.NewWorld([32]byte{1}, nil), t.TempDir()
 	cluster := must(simcluster.StartOnAWS(t.Context(), world, t.TempDir(), simcluster.Slots, slog.New(slog.DiscardHandler)))(t)

@@ -16,9 +16,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/cmd/internal/typed"
-	"github.com/claviger/claviger/internal/life/holder"
-	"github.com/claviger/claviger/internal/life/keylife"
+	"github.com/claviger/claviger/cmd/internal/userinput"
+	"github.com/claviger/claviger/internal/lifecycle/holder"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/internal/platform"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
@@ -62,7 +62,7 @@ type session struct {
 	client    *client.Client
 	timeout   time.Duration // for one key
 	endpoints []string
-	keys      *keylife.Keys // of policy
+	keys      *workloadkeys.Keys // of policy
 	warn      func(string)
 	moves     ownMoves
 
@@ -105,7 +105,7 @@ func (f *flags) open(ctx context.Context, use func(context.Context, *session) er
 	}
 	s.policy = s.image
 	if bound != "" {
-		c, err := typed.ParseConstraint("policy", bound)
+		c, err := userinput.ParseConstraint("policy", bound)
 		if err != nil {
 			return err
 		}
@@ -119,7 +119,7 @@ func (f *flags) open(ctx context.Context, use func(context.Context, *session) er
 		return err
 	}
 	defer s.client.Close()
-	s.keys = keylife.New(s.client, s.policy)
+	s.keys = workloadkeys.New(s.client, s.policy)
 	s.warn = func(text string) { fmt.Fprintf(f.s.Err, "claviger: %s\n", cli.Plain(text)) }
 	if s.pod {
 		if err := s.checkPod(ctx, place.TEE); err != nil {
@@ -197,7 +197,7 @@ const askApproversEvery = 3 * time.Second
 
 // waitsForApprovers reports whether one statement of the policy's approvers ends a refusal.
 func waitsForApprovers(err error) bool {
-	return errors.Is(err, keylife.ErrDisabled) || errors.Is(err, keylife.ErrWaiting)
+	return errors.Is(err, workloadkeys.ErrDisabled) || errors.Is(err, workloadkeys.ErrWaiting)
 }
 
 // trusts reports whether this guest accepts a disk that is bound to a constraint. A guest with a policy does not trust the constraint of its

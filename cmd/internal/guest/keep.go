@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"sync"
 
-	"github.com/claviger/claviger/internal/life/keylife"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 )
 
 // ownMoves lists the key records that may still follow a move which this command has made. A command can have several keys of one
@@ -45,7 +45,7 @@ func (m *ownMoves) remove(path string) {
 //
 // A setting stays in units and old images. So it must not undo a later move, and it changes the version in a record only at the
 // start that moves the name. After that, a record of another version belongs to restored data, or to a replica with its own data.
-func (k *session) keepAtStart(ctx context.Context, n *keylife.Name, kept *wanted, r *keylife.Record, recordPath string) error {
+func (k *session) keepAtStart(ctx context.Context, n *workloadkeys.Name, kept *wanted, r *workloadkeys.Record, recordPath string) error {
 	if r.Version.Counter > 0 && r.Version != kept.version {
 		couldReencrypt := r.HasReceived(kept.version) && r.Version.Counter <= kept.version.Counter
 		movedEarlier := n.Version() == kept.version || r.MissedMove(n.View())
@@ -54,12 +54,12 @@ func (k *session) keepAtStart(ctx context.Context, n *keylife.Name, kept *wanted
 			return fmt.Errorf("%w: its key record needs version %s, and the setting is keep=%s. Either the data was restored from a backup, or it was re-encrypted "+
 				"and another replica has moved the name first. Only if all the data opens with the new version on a copy, remove the record's file and start again. "+
 				"For both cases, see \"A record that keep= refuses\" in docs/reference/key-versions.md",
-				keylife.ErrConflict, keylife.VersionText(r.Version), keylife.VersionText(kept.version))
+				workloadkeys.ErrConflict, workloadkeys.VersionText(r.Version), workloadkeys.VersionText(kept.version))
 		}
 	}
 	if n.MovedPast(kept.version) {
 		return fmt.Errorf("its data has moved to version %s, so keep=%s is out of date: remove that setting. version=%[2]s gives the old key, "+
-			"and 'claviger run-key keep' moves the name back", keylife.VersionText(n.Version()), keylife.VersionText(kept.version))
+			"and 'claviger run-key keep' moves the name back", workloadkeys.VersionText(n.Version()), workloadkeys.VersionText(kept.version))
 	}
 	before := n.Version()
 	err := keepVersion(ctx, n, kept)
@@ -74,7 +74,7 @@ func (k *session) keepAtStart(ctx context.Context, n *keylife.Name, kept *wanted
 }
 
 // keepVersion gives a name the version that its data has.
-func keepVersion(ctx context.Context, n *keylife.Name, w *wanted) error {
+func keepVersion(ctx context.Context, n *workloadkeys.Name, w *wanted) error {
 	if !n.Recorded() {
 		return nil
 	}

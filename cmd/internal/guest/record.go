@@ -13,7 +13,7 @@ import (
 	"syscall"
 
 	"github.com/claviger/claviger/internal/durable"
-	"github.com/claviger/claviger/internal/life/keylife"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/internal/strictjson"
 	"github.com/claviger/claviger/internal/textfile"
 )
@@ -26,9 +26,9 @@ const (
 
 // recordFile is the file of the setting record=. It has no secret. The host may be able to write it, so it can only cause a refusal.
 type recordFile struct {
-	Claviger string         `json:"claviger"` // recordLabel
-	Name     string         `json:"name"`
-	Record   keylife.Record `json:"record"`
+	Claviger string              `json:"claviger"` // recordLabel
+	Name     string              `json:"name"`
+	Record   workloadkeys.Record `json:"record"`
 }
 
 const recordExample = "record= needs a file beside the program's data, as in record=/srv/db/key.record"
@@ -46,25 +46,25 @@ func (w *wanted) setRecord(path string) error {
 }
 
 // readRecord returns the zero record if the key has no record file, or if that does not exist yet.
-func (w *wanted) readRecord() (keylife.Record, error) {
+func (w *wanted) readRecord() (workloadkeys.Record, error) {
 	if w.record == "" {
-		return keylife.Record{}, nil
+		return workloadkeys.Record{}, nil
 	}
 	exists, err := checkRecordPath(w.record)
 	if err != nil || !exists {
-		return keylife.Record{}, err
+		return workloadkeys.Record{}, err
 	}
 	raw, err := durable.Read(w.record, maxRecordFile)
 	if err != nil {
-		return keylife.Record{}, fmt.Errorf("cannot read the key record: %w", err)
+		return workloadkeys.Record{}, fmt.Errorf("cannot read the key record: %w", err)
 	}
 	// The path may name a file of the data by mistake, so no message advises removing it.
 	file, err := parseRecord(raw)
 	if err != nil {
-		return keylife.Record{}, fmt.Errorf("the key record %s: %w. Check that record= names the right file. If it does, the file is damaged. Restore it together with the data", w.record, err)
+		return workloadkeys.Record{}, fmt.Errorf("the key record %s: %w. Check that record= names the right file. If it does, the file is damaged. Restore it together with the data", w.record, err)
 	}
 	if file.Name != w.name {
-		return keylife.Record{}, fmt.Errorf("the key record %s: it belongs to the key %.80q, and each name needs its own file", w.record, file.Name)
+		return workloadkeys.Record{}, fmt.Errorf("the key record %s: it belongs to the key %.80q, and each name needs its own file", w.record, file.Name)
 	}
 	return file.Record, nil
 }
@@ -109,7 +109,7 @@ func parseRecord(raw []byte) (*recordFile, error) {
 }
 
 // writeRecord stores a record if it has changed.
-func (w *wanted) writeRecord(before, now *keylife.Record) error {
+func (w *wanted) writeRecord(before, now *workloadkeys.Record) error {
 	if w.record == "" || now.Equal(before) {
 		return nil
 	}

@@ -13,8 +13,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/cmd/internal/typed"
-	"github.com/claviger/claviger/internal/life/keylife"
+	"github.com/claviger/claviger/cmd/internal/userinput"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/internal/remedy"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/derive"
@@ -40,8 +40,8 @@ type runKeyResult struct {
 }
 
 // refusalOf returns why programs are refused a name after a restore or a recovery, or "".
-func refusalOf(hold *keylife.HoldView) string {
-	if _, _, err := keylife.Choose(&keylife.Workload{NewestGeneration: true}, hold); errors.Is(err, keylife.ErrConflict) || errors.Is(err, keylife.ErrAmbiguous) {
+func refusalOf(hold *workloadkeys.HoldView) string {
+	if _, _, err := workloadkeys.Choose(&workloadkeys.Workload{NewestGeneration: true}, hold); errors.Is(err, workloadkeys.ErrConflict) || errors.Is(err, workloadkeys.ErrAmbiguous) {
 		return err.Error()
 	}
 	return ""
@@ -57,13 +57,13 @@ func (r *runKeyResult) write(w io.Writer) {
 	case r.Version.Counter == 0:
 		table.Add("version", "none yet: the first request pins the newest version")
 	case r.HandedOver:
-		table.Add("version", "%s of the image that handed it over", keylife.VersionText(r.Version))
+		table.Add("version", "%s of the image that handed it over", workloadkeys.VersionText(r.Version))
 	case r.Version.Counter <= r.Live.Retired:
-		table.Add("version", "%s, which is RETIRED", keylife.VersionText(r.Version))
+		table.Add("version", "%s, which is RETIRED", workloadkeys.VersionText(r.Version))
 	case r.Version.Counter <= r.Live.Disabled:
-		table.Add("version", "%s, which is DISABLED until the approvers run 'claviger key enable'", keylife.VersionText(r.Version))
+		table.Add("version", "%s, which is DISABLED until the approvers run 'claviger key enable'", workloadkeys.VersionText(r.Version))
 	default:
-		table.Add("version", "%s", keylife.VersionText(r.Version))
+		table.Add("version", "%s", workloadkeys.VersionText(r.Version))
 	}
 	oldest := max(r.Live.Retired, r.Live.Disabled) + 1
 	if r.Live.Generation == api.FirstGeneration {
@@ -78,12 +78,12 @@ func (r *runKeyResult) write(w io.Writer) {
 		table.Add("REFUSED", "%s; the approvers run 'claviger repair'", r.Refused)
 	}
 	if r.Unconfirmed {
-		table.Add("attention", "%v", keylife.ErrUnconfirmed)
+		table.Add("attention", "%v", workloadkeys.ErrUnconfirmed)
 	}
 }
 
 // onName makes a command that does something to the name of a key, and then prints what the name has.
-func onName(s *cli.Streams, source Source, cmd *cobra.Command, change func(ctx context.Context, k *session, n *keylife.Name, args []string) error) *cobra.Command {
+func onName(s *cli.Streams, source Source, cmd *cobra.Command, change func(ctx context.Context, k *session, n *workloadkeys.Name, args []string) error) *cobra.Command {
 	var f flags
 	f.register(s, source, cmd, time.Minute)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
@@ -94,7 +94,7 @@ func onName(s *cli.Streams, source Source, cmd *cobra.Command, change func(ctx c
 			return k.within(ctx, func(ctx context.Context) error {
 				n, err := k.keys.Name(ctx, args[0])
 				if err == nil && !n.Recorded() {
-					err = keylife.ErrNoHolds
+					err = workloadkeys.ErrNoHolds
 				}
 				if err == nil {
 					err = change(ctx, k, n, args)
@@ -120,7 +120,7 @@ func runKeyStatusCommand(s *cli.Streams, source Source) *cobra.Command {
 	return onName(s, source, &cobra.Command{
 		Use: "status NAME", Short: "Show the version that programs get for a key",
 		Example: "  claviger run-key status db", Args: cobra.ExactArgs(1),
-	}, func(context.Context, *session, *keylife.Name, []string) error { return nil })
+	}, func(context.Context, *session, *workloadkeys.Name, []string) error { return nil })
 }
 
 func runKeyKeepCommand(s *cli.Streams, source Source) *cobra.Command {
@@ -131,7 +131,7 @@ Re-encrypt the data first. A key with the setting version= has no pin, and does 
 
 See docs/reference/key-versions.md.`,
 		Example: "  claviger run-key keep db 2", Args: cobra.ExactArgs(2),
-	}, func(ctx context.Context, _ *session, n *keylife.Name, args []string) error {
+	}, func(ctx context.Context, _ *session, n *workloadkeys.Name, args []string) error {
 		v, err := parseVersion(args[1])
 		if err != nil {
 			return &cli.UsageError{Err: err}
@@ -150,7 +150,7 @@ func runKeyForgetCommand(s *cli.Streams, source Source) *cobra.Command {
 		Long: `The key name no longer blocks the retirement of its version. A program that requests it again gets the newest version, which may be a
 different key. A handed-over key becomes a pending offer again, which the approvers can discard with 'claviger key handover --reject'.`,
 		Example: "  claviger run-key forget db --lose-data-unsafe", Args: cobra.ExactArgs(1),
-	}, func(ctx context.Context, _ *session, n *keylife.Name, _ []string) error {
+	}, func(ctx context.Context, _ *session, n *workloadkeys.Name, _ []string) error {
 		if !loseData {
 			return cli.Usagef("data encrypted with this key may become unreadable: if there is none, add --lose-data-unsafe")
 		}
@@ -172,28 +172,28 @@ image, even after a firmware update.
 The cluster stores the key encrypted with one of the policy's keys. It becomes version 1 of the name, and this image can always derive it.
 Later versions belong to the policy alone, so rotate the key and re-encrypt the data.`,
 		Example: "  claviger run-key handover db --policy POLICY:<id>", Args: cobra.ExactArgs(1),
-	}, func(ctx context.Context, k *session, heir *keylife.Name, args []string) error {
+	}, func(ctx context.Context, k *session, heir *workloadkeys.Name, args []string) error {
 		if !k.keys.Governed() {
 			return cli.Usagef("--policy POLICY:<id> is missing: name the policy that gets the key")
 		}
 		if _, err := derive.ParsePurpose(purpose); err != nil {
 			return &cli.UsageError{Err: err}
 		}
-		constraint, err := typed.ParseConstraint("--from", cmp.Or(from, k.image))
+		constraint, err := userinput.ParseConstraint("--from", cmp.Or(from, k.image))
 		if err != nil {
 			return err
 		}
-		old, err := keylife.New(k.client, constraint.String()).Name(ctx, args[0])
+		old, err := workloadkeys.New(k.client, constraint.String()).Name(ctx, args[0])
 		if err != nil {
 			return err
 		}
-		if _, err := k.pin(ctx, old, args[0], &keylife.Workload{NewestGeneration: true}); err != nil {
+		if _, err := k.pin(ctx, old, args[0], &workloadkeys.Workload{NewestGeneration: true}); err != nil {
 			return err
 		}
 		switch err = old.HandOver(ctx, purpose, heir, replace); {
-		case errors.Is(err, keylife.ErrTaken):
+		case errors.Is(err, workloadkeys.ErrTaken):
 			return fmt.Errorf("%w. If no data is encrypted with that key, add --replace-unsafe", err)
-		case errors.Is(err, keylife.ErrWaiting): // the result says so
+		case errors.Is(err, workloadkeys.ErrWaiting): // the result says so
 			return nil
 		}
 		return err

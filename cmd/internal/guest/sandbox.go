@@ -11,7 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/cmd/internal/typed"
+	"github.com/claviger/claviger/cmd/internal/userinput"
 	"github.com/claviger/claviger/enclave"
 	"github.com/claviger/claviger/internal/platform"
 	"github.com/claviger/claviger/internal/platform/gramine"
@@ -62,7 +62,7 @@ func (b *Sandbox) checkFlags(policy string) error {
 		return cli.Usagef("a pod or a Gramine enclave needs both --cluster-id and --policy POLICY:<id> on its command line, because the host controls its files")
 	}
 	// A pod cannot identify its own code. An enclave with a fixed command line could never hand its keys over to the next build.
-	c, err := typed.ParseConstraint("--policy", policy)
+	c, err := userinput.ParseConstraint("--policy", policy)
 	if err == nil && !strings.HasPrefix(c.String(), "POLICY:") {
 		return cli.Usagef("a pod or a Gramine enclave cannot use an inline constraint; create a policy with 'claviger policy new', and pass --policy POLICY:<id>")
 	}

@@ -19,9 +19,9 @@ import (
 	"github.com/claviger/claviger/enclave/sim"
 	"github.com/claviger/claviger/internal/platform"
 	"github.com/claviger/claviger/internal/sim/simcluster"
-	"github.com/claviger/claviger/internal/testing/atlength"
 	"github.com/claviger/claviger/internal/testing/graminetest"
 	"github.com/claviger/claviger/internal/testing/podtest"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
 	"github.com/claviger/claviger/kds/govern"
@@ -113,7 +113,7 @@ func (h *swappingHost) Quote(ctx context.Context, data [64]byte) ([]byte, error)
 }
 
 func TestPodGetsOnlyTheKeyOfItsPolicy(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	s := newSandboxSite(t)
 	for _, kind := range []string{"tdx", "snp"} {
@@ -159,7 +159,7 @@ func TestPodGetsOnlyTheKeyOfItsPolicy(t *testing.T) {
 }
 
 func TestGramineSetsTheMountKey(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	s := newSandboxSite(t)
 	flags := s.createPolicy("ledger", sim.App("ledger"))

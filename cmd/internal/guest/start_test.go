@@ -12,8 +12,8 @@ import (
 	"testing/synctest"
 
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/internal/life/keylife"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 func TestUserAndGroupByNameOrNumber(t *testing.T) {
@@ -34,15 +34,15 @@ func TestWaitForApproversDoesNotBlameTheCluster(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var said []string
 		s := &session{timeout: startTimeout, warn: func(text string) { said = append(said, text) }}
-		err := s.within(t.Context(), func(context.Context) error { return fmt.Errorf("version 1 is disabled%w", keylife.ErrDisabled) })
-		if !errors.Is(err, keylife.ErrDisabled) || len(said) != 1 || !strings.Contains(said[0], "disabled") {
+		err := s.within(t.Context(), func(context.Context) error { return fmt.Errorf("version 1 is disabled%w", workloadkeys.ErrDisabled) })
+		if !errors.Is(err, workloadkeys.ErrDisabled) || len(said) != 1 || !strings.Contains(said[0], "disabled") {
 			t.Errorf("%v, after %q", err, said)
 		}
 	})
 }
 
 func TestOrphansAreReaped(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	start := func(script string) int {
 		pid, err := syscall.ForkExec("/bin/sh", []string{"sh", "-c", script}, nil)
 		if err != nil {
@@ -59,7 +59,7 @@ func TestOrphansAreReaped(t *testing.T) {
 
 func TestKeyStatusShowsADispute(t *testing.T) {
 	for _, disputed := range []bool{false, true} {
-		var hold keylife.HoldView
+		var hold workloadkeys.HoldView
 		hold.Version.Counter, hold.Stamp.Disputed = 1, disputed
 		var out strings.Builder
 		(&runKeyResult{Version: hold.Version, Refused: refusalOf(&hold)}).write(&out)

@@ -13,7 +13,7 @@ import (
 
 	"github.com/claviger/claviger/enclave/sim"
 	"github.com/claviger/claviger/internal/sim/simcluster"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // TestCluster is the cluster in the emulated machine: one node, and the files that its clients need.
@@ -38,7 +38,7 @@ func TestCluster(t *testing.T) {
 
 // TestSystemd has systemd itself start services, in an emulated machine: with their keys, or not at all.
 func TestSystemd(t *testing.T) {
-	atlength.Release(t)
+	testtier.Release(t)
 	for _, program := range []string{"qemu-system-x86_64", "busybox", "cpio", "systemctl", "apt-get"} {
 		if _, err := exec.LookPath(program); err != nil {
 			t.Skipf("SKIPPED: no machine can be emulated here: %v", err)

@@ -11,7 +11,7 @@ import (
 	"strings"
 
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/internal/life/keylife"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/derive"
 )
@@ -110,7 +110,7 @@ func (w *wanted) relateTo(other *wanted) error {
 }
 
 // resolve looks up the name of a key, and decides which version the program gets. The cluster has recorded that version afterwards.
-func (k *session) resolve(ctx context.Context, w *wanted, program *keylife.Workload) (n *keylife.Name, v api.Version, err error) {
+func (k *session) resolve(ctx context.Context, w *wanted, program *workloadkeys.Workload) (n *workloadkeys.Name, v api.Version, err error) {
 	if n, err = k.keys.Name(ctx, w.name); err != nil {
 		return nil, v, err
 	}
@@ -147,15 +147,15 @@ func (k *session) resolve(ctx context.Context, w *wanted, program *keylife.Workl
 }
 
 // rewrap encrypts handed-over keys with the policy's newest version. A failure does not stop the program.
-func (k *session) rewrap(ctx context.Context, n *keylife.Name, name string) {
+func (k *session) rewrap(ctx context.Context, n *workloadkeys.Name, name string) {
 	if err := n.Rewrap(ctx); err != nil {
 		k.warn(fmt.Sprintf("key %s still needs an old version of the policy's keys: %v", name, err))
 	}
 }
 
 // selectNumbered carries out the short form of version=.
-func (k *session) selectNumbered(ctx context.Context, n *keylife.Name, w *wanted, program *keylife.Workload) (api.Version, error) {
-	newRecord := w.record != "" && program.Record.Equal(&keylife.Record{})
+func (k *session) selectNumbered(ctx context.Context, n *workloadkeys.Name, w *wanted, program *workloadkeys.Workload) (api.Version, error) {
+	newRecord := w.record != "" && program.Record.Equal(&workloadkeys.Record{})
 	v, err := program.SelectNumbered(ctx, n, w.version.Counter)
 	if err != nil {
 		return v, explainNumbered(err, w, n.Live())
@@ -163,7 +163,7 @@ func (k *session) selectNumbered(ctx context.Context, n *keylife.Name, w *wanted
 	k.rewrap(ctx, n, w.name)
 	if pinned := n.Version(); newRecord && pinned.Counter > 0 && pinned.Counter != v.Counter {
 		k.warn(fmt.Sprintf("key %s: the new key record %s says version %d, but programs without version= get version %s. "+
-			"That is correct only if this data is new, or was encrypted with version %[3]d", w.name, w.record, v.Counter, keylife.VersionText(pinned)))
+			"That is correct only if this data is new, or was encrypted with version %[3]d", w.name, w.record, v.Counter, workloadkeys.VersionText(pinned)))
 	}
 	return v, nil
 }
@@ -171,14 +171,14 @@ func (k *session) selectNumbered(ctx context.Context, n *keylife.Name, w *wanted
 // explainNumbered adds the remedy to a refusal of the short form.
 func explainNumbered(err error, w *wanted, live api.LiveVersions) error {
 	counter := w.version.Counter
-	if other, found := errors.AsType[*keylife.OtherRootError](err); found {
+	if other, found := errors.AsType[*workloadkeys.OtherRootError](err); found {
 		return fmt.Errorf("%w. For data that a program without version= has encrypted, use version=%s. For data that a program with version=%d has encrypted, use version=1.%[3]d",
-			err, keylife.VersionText(other.Held), counter)
+			err, workloadkeys.VersionText(other.Held), counter)
 	}
-	if errors.Is(err, keylife.ErrNoVersion) && counter > live.Counter {
+	if errors.Is(err, workloadkeys.ErrNoVersion) && counter > live.Counter {
 		return fmt.Errorf("the setting is version=%d, but the newest version is %d, because the approvers have not rotated yet or a recovery has lost their rotation: %w", counter, live.Counter, err)
 	}
-	other, found := errors.AsType[*keylife.OtherVersionError](err)
+	other, found := errors.AsType[*workloadkeys.OtherVersionError](err)
 	switch {
 	case !found:
 		return err
@@ -187,11 +187,11 @@ func explainNumbered(err error, w *wanted, live api.LiveVersions) error {
 	case other.Recorded.Counter <= live.Retired:
 		return fmt.Errorf("%w, which is retired, and the setting is version=%d. Restore a backup that was made after the data was re-encrypted, together with its record", err, counter)
 	case other.Recorded.Counter >= counter:
-		return fmt.Errorf("%w, but the setting is version=%d. Start the program with version=%s", err, counter, keylife.VersionText(other.Recorded))
+		return fmt.Errorf("%w, but the setting is version=%d. Start the program with version=%s", err, counter, workloadkeys.VersionText(other.Recorded))
 	}
 	// A backup from during the re-encryption has data of both versions, so the old key alone would be wrong too.
 	return fmt.Errorf("%w, but the setting is version=%d. Run the deployment with both versions, which keeps the record with version=%s, and re-encrypts the data: see docs/how-to/rotation.md",
-		err, counter, keylife.VersionText(other.Recorded))
+		err, counter, workloadkeys.VersionText(other.Recorded))
 }
 
 // identities reports whether the key is a file with the age identities of all versions.
@@ -201,20 +201,20 @@ func (w *wanted) identities() bool { return w.purpose == derive.Age && !w.variab
 func (w *wanted) everyVersion() bool { return w.identities() || w.selection == allVersions }
 
 // pin returns the version of a name, and tells people when that is decided.
-func (k *session) pin(ctx context.Context, n *keylife.Name, name string, program *keylife.Workload) (api.Version, error) {
+func (k *session) pin(ctx context.Context, n *workloadkeys.Name, name string, program *workloadkeys.Workload) (api.Version, error) {
 	before := n.View()
 	v, err := program.Select(ctx, n)
 	switch {
-	case errors.Is(err, keylife.ErrConflict):
+	case errors.Is(err, workloadkeys.ErrConflict):
 		return v, fmt.Errorf("%w. See \"A conflict\" in docs/reference/key-versions.md", err)
-	case errors.Is(err, keylife.ErrAmbiguous):
+	case errors.Is(err, workloadkeys.ErrAmbiguous):
 		return v, fmt.Errorf("%w. A key with the setting version= needs no such decision", err)
-	case errors.Is(err, keylife.ErrNoRoom):
+	case errors.Is(err, workloadkeys.ErrNoRoom):
 		return v, fmt.Errorf("%w. Without a policy, a key with the setting version= needs no pin", err)
 	case err != nil:
 		return v, err
 	}
-	version := keylife.VersionText(v)
+	version := workloadkeys.VersionText(v)
 	switch first := before.Version.Counter == 0; {
 	case !n.Recorded():
 		k.warn(fmt.Sprintf("key %s has version %s now, and can get another one after a rotation or a recovery, because the cluster cannot pin versions until all its nodes are upgraded. "+
@@ -234,7 +234,7 @@ func (k *session) contents(ctx context.Context, w *wanted) (files map[string][]b
 	if err != nil {
 		return nil, err
 	}
-	program := &keylife.Workload{Record: recorded, NewestGeneration: true}
+	program := &workloadkeys.Workload{Record: recorded, NewestGeneration: true}
 	n, selected, err := k.resolve(ctx, w, program)
 	if err != nil {
 		return nil, err
@@ -281,7 +281,7 @@ func (k *session) contents(ctx context.Context, w *wanted) (files map[string][]b
 	}
 	if w.selection == allVersions {
 		for i, v := range versions {
-			files[w.place+"."+keylife.LongVersionText(v)] = slices.Clone(texts[i])
+			files[w.place+"."+workloadkeys.LongVersionText(v)] = slices.Clone(texts[i])
 		}
 	}
 	return files, nil

@@ -14,14 +14,14 @@ import (
 
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/config"
-	"github.com/claviger/claviger/cmd/internal/door"
 	"github.com/claviger/claviger/cmd/internal/manage"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/internal/platform/clusterfile"
 )
 
-// order is a door.Order on its way to the goroutine that starts the node.
+// order is a manageapi.Order on its way to the goroutine that starts the node.
 type order struct {
-	door.Order
+	manageapi.Order
 	key  string // of the caller, hex
 	done chan error
 }
@@ -32,8 +32,8 @@ var (
 )
 
 // check refuses an order for its content. A stranger may have sent it.
-func (d *doorServer) check(o *door.Order) error {
-	if _, starts := modes[o.Start]; !starts && o.Start != door.Waiting {
+func (d *doorServer) check(o *manageapi.Order) error {
+	if _, starts := modes[o.Start]; !starts && o.Start != manageapi.Waiting {
 		return fmt.Errorf("unknown start mode %.40q", o.Start)
 	}
 	if len(o.JoinKey) > maxJoinKeyFile {
@@ -69,11 +69,11 @@ func (d *doorServer) checkConfig(raw []byte) (needs manage.Needs, err error) {
 		holds bool
 		text  string
 	}{
-		{c.Data == door.DataDir && c.Cluster == door.ClusterFile, "data: data and cluster: cluster.json"},
-		{c.JoinKey == "" || c.JoinKey == door.JoinKeyFile, "join_key: join.key, or none"},
+		{c.Data == manageapi.DataDir && c.Cluster == manageapi.ClusterFile, "data: data and cluster: cluster.json"},
+		{c.JoinKey == "" || c.JoinKey == manageapi.JoinKeyFile, "join_key: join.key, or none"},
 		{manage.AllowsCollateral(c.Collateral), manage.CollateralRule},
 		{c.ArchiveServer == "", "no archive_server"},
-		{c.Public.Certificate == "" && c.Public.Key == "" || c.Public.Certificate == door.PublicCertFile && c.Public.Key == door.PublicKeyFile,
+		{c.Public.Certificate == "" && c.Public.Key == "" || c.Public.Certificate == manageapi.PublicCertFile && c.Public.Key == manageapi.PublicKeyFile,
 			"public: {certificate: public.pem, key: public.key}, or no public section"},
 		{strings.HasSuffix(c.Listen.API, ":"+port), "listen.api with the port of --door, " + port},
 		{!slices.ContainsFunc(peers, isLinkLocal), "no link-local address of a peer"},
@@ -96,8 +96,8 @@ func isLinkLocal(address string) bool {
 
 // hasData reports whether the disk has more than the documents of a ceremony: an archive, roots, shares, or copies of them.
 func (d *doorServer) hasData() bool {
-	data, err := d.folder.Path(door.DataDir)
-	if err != nil || d.folder.Has(door.CopiesDir) {
+	data, err := d.folder.Path(manageapi.DataDir)
+	if err != nil || d.folder.Has(manageapi.CopiesDir) {
 		return true
 	}
 	entries, err := os.ReadDir(data)
@@ -106,7 +106,7 @@ func (d *doorServer) hasData() bool {
 }
 
 // obeys reports whether a key, in hex, is the setup key or another admin key.
-func (d *doorServer) obeys(key string) bool { return d.settings.RoleOf(key) == door.Admin }
+func (d *doorServer) obeys(key string) bool { return d.settings.RoleOf(key) == manageapi.Admin }
 
 // isFree reports whether anybody may configure this node. A configuration that came by files is not for strangers to replace, and may keep its
 // data in another place.
@@ -133,7 +133,7 @@ func (d *doorServer) permit(o order) error {
 	if !d.hasData() || d.folder.Has(unfinishedFile) {
 		return nil
 	}
-	if o.Start == door.Founding {
+	if o.Start == manageapi.Founding {
 		return errors.New("this node has the data of a cluster, so it cannot bootstrap another. Keep its disk, and join or recover that cluster. Bootstrap a new cluster on other machines")
 	}
 	if len(o.Cluster) > 0 {
@@ -155,12 +155,12 @@ func (d *doorServer) apply(o order) error {
 			return err
 		}
 	}
-	if o.Start == door.Founding || o.Start != door.Waiting && d.folder.Has(unfinishedFile) {
-		if err := d.clearFounding(o.Start == door.Founding); err != nil {
+	if o.Start == manageapi.Founding || o.Start != manageapi.Waiting && d.folder.Has(unfinishedFile) {
+		if err := d.clearFounding(o.Start == manageapi.Founding); err != nil {
 			return err
 		}
 	}
-	for name, content := range map[string][]byte{door.JoinKeyFile: o.JoinKey, door.ClusterFile: o.Cluster, d.config: o.Config} {
+	for name, content := range map[string][]byte{manageapi.JoinKeyFile: o.JoinKey, manageapi.ClusterFile: o.Cluster, d.config: o.Config} {
 		if len(content) == 0 {
 			continue
 		}
@@ -174,11 +174,11 @@ func (d *doorServer) apply(o order) error {
 // clearFounding sets aside what a cut founding has left, and notes whether another one begins.
 func (d *doorServer) clearFounding(begins bool) error {
 	if d.hasData() {
-		if err := SetAside(filepath.Join(string(d.folder), door.DataDir), d.log); err != nil {
+		if err := SetAside(filepath.Join(string(d.folder), manageapi.DataDir), d.log); err != nil {
 			return err
 		}
 	}
-	if err := d.folder.Remove(door.ClusterFile); err != nil {
+	if err := d.folder.Remove(manageapi.ClusterFile); err != nil {
 		return err
 	}
 	if begins {

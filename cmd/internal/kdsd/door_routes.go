@@ -12,8 +12,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/claviger/claviger/cmd/internal/door"
 	"github.com/claviger/claviger/cmd/internal/manage"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/internal/httpserver"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/node"
@@ -50,7 +50,7 @@ func (d *doorServer) serve(management *manage.Server) (stop func()) {
 
 // sendClientsAway closes the connections of the API's clients without a word, as a node without a door does. They ask another node.
 func sendClientsAway(hello *tls.ClientHelloInfo) (*tls.Config, error) {
-	if hello.ServerName != door.ServerName {
+	if hello.ServerName != manageapi.ServerName {
 		return nil, errors.Join(errors.New("not a client of the setup endpoint"), hello.Conn.Close())
 	}
 	return nil, nil
@@ -61,14 +61,14 @@ func (d *doorRoutes) isYours(r *http.Request) bool { return d.obeys(manage.Calle
 func (d *doorRoutes) handler() http.Handler {
 	mux := http.NewServeMux()
 	for pattern, answer := range map[string]manage.Route{
-		"GET " + door.StatusPath: d.getStatus, "GET " + door.EvidencePath: d.prover.GetEvidence, "GET " + door.StatementPath: d.getStatement,
-		"POST " + door.ApprovalsPath: d.addApprovals, "POST " + door.OrderPath: d.takeOrder, "GET " + door.EventLogPath: d.prover.GetEventLog,
+		"GET " + manageapi.StatusPath: d.getStatus, "GET " + manageapi.EvidencePath: d.prover.GetEvidence, "GET " + manageapi.StatementPath: d.getStatement,
+		"POST " + manageapi.ApprovalsPath: d.addApprovals, "POST " + manageapi.OrderPath: d.takeOrder, "GET " + manageapi.EventLogPath: d.prover.GetEventLog,
 	} {
 		mux.Handle(pattern, d.answer(answer, false))
 	}
 	for pattern, answer := range map[string]manage.Route{
-		"GET " + door.FilesPath + "{name...}": d.getFile, "PUT " + door.FilesPath + "{name...}": d.putFile,
-		"POST " + door.ReleasePath: d.release,
+		"GET " + manageapi.FilesPath + "{name...}": d.getFile, "PUT " + manageapi.FilesPath + "{name...}": d.putFile,
+		"POST " + manageapi.ReleasePath: d.release,
 	} {
 		mux.Handle(pattern, d.answer(answer, true))
 	}
@@ -97,7 +97,7 @@ func (d *doorRoutes) answer(answer manage.Route, needsKey bool) http.HandlerFunc
 func (d *doorRoutes) getStatus(_ http.ResponseWriter, r *http.Request) (any, error) {
 	s := d.current()
 	if !d.isYours(r) {
-		return door.Status{State: s.State, Awaits: s.Awaits, Claimed: d.settings.Claimed()}, nil
+		return manageapi.Status{State: s.State, Awaits: s.Awaits, Claimed: d.settings.Claimed()}, nil
 	}
 	s.Claimed, s.Yours, s.Unfinished, s.Log = true, true, d.folder.Has(unfinishedFile), d.tail.read()
 	return s, nil
@@ -107,12 +107,12 @@ func (d *doorRoutes) statement() (*node.Statement, error) {
 	if s := d.current(); s.Awaits != node.ApprovalsFile {
 		return nil, fmt.Errorf("this node is %s, and is not waiting for bootstrap approvals; run 'claviger cluster apply' to see the next step", s.State)
 	}
-	raw, err := d.folder.Read(door.GenesisDir + node.StatementFile)
+	raw, err := d.folder.Read(manageapi.GenesisDir + node.StatementFile)
 	if err != nil {
 		return nil, err
 	}
 	var st node.Statement
-	return &st, api.DecodeJSON(raw, door.MaxMessage, &st)
+	return &st, api.DecodeJSON(raw, manageapi.MaxMessage, &st)
 }
 
 func (d *doorRoutes) getStatement(http.ResponseWriter, *http.Request) (any, error) {
@@ -142,7 +142,7 @@ func (d *doorRoutes) addApprovals(w http.ResponseWriter, r *http.Request) (any, 
 	if len(m.Operators.Collect(messages[0], brought)) == 0 {
 		return nil, errors.New("the upload has no operator's signature of this node's current statement; fetch the statement again")
 	}
-	raw, _ := d.folder.Read(door.GenesisDir + node.ApprovalsFile)
+	raw, _ := d.folder.Read(manageapi.GenesisDir + node.ApprovalsFile)
 	_ = json.Unmarshal(raw, &before) // there may be none yet
 	signers := len(m.Operators.Keys)
 	for _, message := range messages {
@@ -152,7 +152,7 @@ func (d *doorRoutes) addApprovals(w http.ResponseWriter, r *http.Request) (any, 
 	if raw, err = json.Marshal(all); err != nil {
 		return nil, err
 	}
-	if err := d.folder.Write(door.GenesisDir+node.ApprovalsFile, bytes.NewReader(raw)); err != nil {
+	if err := d.folder.Write(manageapi.GenesisDir+node.ApprovalsFile, bytes.NewReader(raw)); err != nil {
 		return nil, err
 	}
 	if uint64(signers) >= m.Operators.Threshold {
@@ -194,7 +194,7 @@ func (d *doorRoutes) takeOrder(w http.ResponseWriter, r *http.Request) (any, err
 
 func (d *doorRoutes) release(http.ResponseWriter, *http.Request) (_ any, err error) {
 	d.locked(func() {
-		if d.status.State != door.Holding {
+		if d.status.State != manageapi.Holding {
 			err = fmt.Errorf("this node is %s, and has no cluster to serve", d.status.State)
 		} else if err = d.folder.Remove(unfinishedFile); err == nil && d.released != nil {
 			close(d.released)
@@ -206,10 +206,10 @@ func (d *doorRoutes) release(http.ResponseWriter, *http.Request) (_ any, err err
 
 func (d *doorRoutes) putFile(w http.ResponseWriter, r *http.Request) (any, error) {
 	name := r.PathValue("name")
-	if !door.Writable.MatchString(name) {
+	if !manageapi.Writable.MatchString(name) {
 		return nil, fmt.Errorf("a node does not accept the file %.100q", name)
 	}
-	if r.ContentLength < 0 || r.ContentLength > door.MaxFile {
+	if r.ContentLength < 0 || r.ContentLength > manageapi.MaxFile {
 		return nil, httpserver.ErrTooLarge
 	}
 	before := d.current()

@@ -11,14 +11,14 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/claviger/claviger/cmd/internal/door"
 	"github.com/claviger/claviger/cmd/internal/manage"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/kds/api"
 )
 
-// doorServer is the door of a node. See cmd/internal/door/DESIGN.md.
+// doorServer is the door of a node. See cmd/internal/manageapi/DESIGN.md.
 type doorServer struct {
-	folder   door.Folder
+	folder   manageapi.Folder
 	config   string // name of the file
 	listener net.Listener
 	shut     func() // ends the connections
@@ -29,7 +29,7 @@ type doorServer struct {
 	log      *slog.Logger
 
 	mu       sync.Mutex
-	status   door.Status
+	status   manageapi.Status
 	closed   bool
 	released chan struct{} // while the state is Holding
 	visits   int           // requests with the setup key that are in progress
@@ -44,7 +44,7 @@ func (d *doorServer) locked(change func()) {
 	change()
 }
 
-func (d *doorServer) current() (s door.Status) {
+func (d *doorServer) current() (s manageapi.Status) {
 	d.locked(func() { s = d.status })
 	return s
 }
@@ -60,7 +60,7 @@ func (d *doorServer) isQuiet() (quiet bool) {
 	return quiet
 }
 
-func (d *doorServer) started(s door.Status) { d.locked(func() { d.status = s }) }
+func (d *doorServer) started(s manageapi.Status) { d.locked(func() { d.status = s }) }
 
 // awaits notes the file that the node waits for, and why it has refused the last one.
 func (d *doorServer) awaits(file string, refused error) {
@@ -76,7 +76,7 @@ func (d *doorServer) rehearsed(cluster api.ID) { d.locked(func() { d.status.Rehe
 // ended notes the end of a start. The same problem is logged once.
 func (d *doorServer) ended(problem error) {
 	before := d.current()
-	now := door.Status{State: door.Waiting, Config: before.Config}
+	now := manageapi.Status{State: manageapi.Waiting, Config: before.Config}
 	if problem != nil {
 		now.Problem = problem.Error()
 	} else {
@@ -91,7 +91,7 @@ func (d *doorServer) ended(problem error) {
 func (d *doorServer) interrupt(o order, cancel func()) error {
 	err := d.permit(o)
 	d.locked(func() {
-		if err == nil && (d.closed || d.status.State == door.Holding) {
+		if err == nil && (d.closed || d.status.State == manageapi.Holding) {
 			err = errHolding
 		}
 		if err == nil {
@@ -103,17 +103,17 @@ func (d *doorServer) interrupt(o order, cancel func()) error {
 
 // closeAfterHold frees the port for the API. After an order to found or to recover, it first waits until the new shares and roots are collected.
 // A recovered cluster has clients that wait, so it holds only while the holder of the setup key is there.
-func (d *doorServer) closeAfterHold(ctx context.Context, ordered door.State) (err error) {
+func (d *doorServer) closeAfterHold(ctx context.Context, ordered manageapi.State) (err error) {
 	released := make(chan struct{})
 	d.locked(func() {
 		if err = ctx.Err(); err == nil {
-			d.status, d.released = door.Status{State: door.Holding, Config: d.status.Config}, released
+			d.status, d.released = manageapi.Status{State: manageapi.Holding, Config: d.status.Config}, released
 		}
 	})
-	if err == nil && ordered == door.Founding {
+	if err == nil && ordered == manageapi.Founding {
 		d.log.Info("the cluster starts serving once its recovery shares are collected: run 'claviger cluster apply'")
 	}
-	for holds := true; err == nil && holds && (ordered == door.Founding || ordered == door.Recovering && !d.isQuiet()); {
+	for holds := true; err == nil && holds && (ordered == manageapi.Founding || ordered == manageapi.Recovering && !d.isQuiet()); {
 		select {
 		case <-ctx.Done():
 			err = ctx.Err()

@@ -9,8 +9,8 @@ import (
 	"path/filepath"
 	"time"
 
-	"github.com/claviger/claviger/cmd/internal/door"
 	"github.com/claviger/claviger/cmd/internal/manage"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/internal/pause"
 	"github.com/claviger/claviger/internal/platform"
 	"github.com/claviger/claviger/internal/prune"
@@ -37,17 +37,17 @@ func newManagement(d *doorServer, place *platform.Place) (*manage.Server, error)
 	m := managedNode{d}
 	server, err := manage.NewServer(m, d.settings, place, d.log)
 	if err == nil {
-		server.Handle("GET "+door.SnapshotPath, door.Backup, m.getSnapshot)
-		server.Handle("GET "+door.FilesPath+"{name...}", door.Backup, d.getFile)
+		server.Handle("GET "+manageapi.SnapshotPath, manageapi.Backup, m.getSnapshot)
+		server.Handle("GET "+manageapi.FilesPath+"{name...}", manageapi.Backup, d.getFile)
 	}
 	return server, err
 }
 
 // Status implements manage.Daemon.
-func (m managedNode) Status() door.Status {
+func (m managedNode) Status() manageapi.Status {
 	s := m.door.current()
-	if s.Kind = door.KindNode; m.door.isClosed() {
-		s.State = door.Serving
+	if s.Kind = manageapi.KindNode; m.door.isClosed() {
+		s.State = manageapi.Serving
 	}
 	if n := m.door.node.Load(); n != nil {
 		pins, _ := n.Pins()
@@ -73,19 +73,19 @@ func (m managedNode) getSnapshot(_ http.ResponseWriter, r *http.Request) (any, e
 	if n == nil || !m.door.isClosed() {
 		return nil, errors.New("this node is not serving, so it has no running archive")
 	}
-	if n.config.Archive != archiveFile || n.config.Data != filepath.Join(string(m.door.folder), door.DataDir) {
+	if n.config.Archive != archiveFile || n.config.Data != filepath.Join(string(m.door.folder), manageapi.DataDir) {
 		return nil, errors.New("a snapshot needs 'archive: file' and 'data: data' in the node's configuration")
 	}
 	ctx, cancel := context.WithTimeout(r.Context(), quorumTime)
 	defer cancel()
 	_, err := n.Inspector().ReadMembers(ctx)
-	snapshot := door.Snapshot{ServerID: api.ID(n.ServerID()), Current: err == nil}
+	snapshot := manageapi.Snapshot{ServerID: api.ID(n.ServerID()), Current: err == nil}
 	for _, f := range n.Inspector().RecoveryFiles() {
 		name, err := filepath.Rel(string(m.door.folder), f.Path)
 		if err != nil {
 			return nil, err
 		}
-		snapshot.Files = append(snapshot.Files, door.Hashed{Name: filepath.ToSlash(name), Size: f.Size, SHA256: f.SHA256})
+		snapshot.Files = append(snapshot.Files, manageapi.Hashed{Name: filepath.ToSlash(name), Size: f.Size, SHA256: f.SHA256})
 	}
 	return snapshot, nil
 }
@@ -96,19 +96,19 @@ func (d *doorServer) getFile(w http.ResponseWriter, r *http.Request) (any, error
 	if name == "" {
 		return d.folder.List()
 	}
-	if !door.Readable.MatchString(name) {
+	if !manageapi.Readable.MatchString(name) {
 		return nil, fmt.Errorf("the file %.100q cannot be downloaded from a node", name)
 	}
 	return nil, manage.ServeFile(w, r, d.folder, name)
 }
 
 // keepPruning deletes archives that no recovery can need, until ctx ends.
-func (n *runningNode) keepPruning(ctx context.Context, folder door.Folder, log *slog.Logger) {
+func (n *runningNode) keepPruning(ctx context.Context, folder manageapi.Folder, log *slog.Logger) {
 	select {
 	case <-n.Ready():
 	case <-ctx.Done():
 	}
-	own := prune.Node{Data: n.config.Data, Copies: filepath.Join(string(folder), door.CopiesDir), ReadMembers: n.Inspector().ReadMembers}
+	own := prune.Node{Data: n.config.Data, Copies: filepath.Join(string(folder), manageapi.CopiesDir), ReadMembers: n.Inspector().ReadMembers}
 	if n.config.Fsync == fsyncRelaxed { // the running archives may lack their end on the disk
 		own.Idle = 24 * time.Hour
 	}

@@ -8,7 +8,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/cmd/internal/door"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
 )
 
 // Mode is how a node becomes a member.
@@ -46,7 +46,7 @@ func (m *ModeFlags) Register(flags *pflag.FlagSet) {
 func (m *ModeFlags) managementAddress(doorAddress net.Addr) string {
 	const apiAbove = 100 // the peer port
 	at := *doorAddress.(*net.TCPAddr)
-	at.Port += door.ManagementAbove - apiAbove
+	at.Port += manageapi.ManagementAbove - apiAbove
 	return cmp.Or(m.management, at.String())
 }
 

@@ -13,8 +13,8 @@ import (
 
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/daemon"
-	"github.com/claviger/claviger/cmd/internal/door"
 	"github.com/claviger/claviger/cmd/internal/manage"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/internal/platform"
 	"github.com/claviger/claviger/kds/node"
 )
@@ -60,14 +60,14 @@ func Setup(ctx context.Context, s *cli.Streams, file string, flags *ModeFlags, o
 	if err != nil {
 		return err
 	}
-	d := &doorServer{folder: door.Folder(filepath.Dir(file)), config: filepath.Base(file), orders: make(chan order), status: door.Status{State: door.Waiting}}
+	d := &doorServer{folder: manageapi.Folder(filepath.Dir(file)), config: filepath.Base(file), orders: make(chan order), status: manageapi.Status{State: manageapi.Waiting}}
 	logFiles := manage.OpenLogFiles(d.folder)
 	defer func() { logFiles.Close(err) }()
 	u := &setup{streams: &cli.Streams{Env: s.Env, Out: s.Out, Err: io.MultiWriter(&d.tail, logFiles, s.Err), JSON: s.JSON}, file: file, door: d, open: open, cancel: func() {}}
 	if d.log, err = (daemon.Log{}).Logger(u.streams); err != nil {
 		return err
 	}
-	d.settings = &manage.Settings{Folder: d.folder, Config: d.config, Extra: []string{door.JoinKeyFile, door.PublicKeyFile, door.PublicCertFile}, Log: d.log,
+	d.settings = &manage.Settings{Folder: d.folder, Config: d.config, Extra: []string{manageapi.JoinKeyFile, manageapi.PublicKeyFile, manageapi.PublicCertFile}, Log: d.log,
 		CheckConfig: d.checkConfig, HasData: func() bool { return d.isClosed() || d.hasData() }}
 	if err := u.openMachine(); err != nil {
 		return err
@@ -97,7 +97,7 @@ func (u *setup) load() (*SetupConfig, *slog.Logger, error) {
 
 // openMachine takes the first source of collateral that opens. Neither a wrong section nor a full disk may keep the door shut.
 func (u *setup) openMachine() (err error) {
-	sources := []*platform.Collateral{{Dir: filepath.Join(string(u.door.folder), door.CollateralDir)}, nil}
+	sources := []*platform.Collateral{{Dir: filepath.Join(string(u.door.folder), manageapi.CollateralDir)}, nil}
 	if c, _, err := u.load(); err == nil {
 		sources = append([]*platform.Collateral{&c.Collateral}, sources...)
 	}
@@ -129,7 +129,7 @@ func (u *setup) run(ctx context.Context) error {
 			if err == nil {
 				_ = u.stop() // it was told to end
 				next = time.After(knockTime)
-				if err = u.door.apply(o); err == nil && o.Start != door.Waiting {
+				if err = u.door.apply(o); err == nil && o.Start != manageapi.Waiting {
 					next = nil
 					u.start(ctx, o.Start)
 				}
@@ -173,7 +173,7 @@ func (u *setup) stop() (err error) {
 }
 
 // start runs the node in the background. Without an ordered state, the files say how.
-func (u *setup) start(ctx context.Context, ordered door.State) {
+func (u *setup) start(ctx context.Context, ordered manageapi.State) {
 	ctx, u.cancel = context.WithCancel(ctx)
 	ended := make(chan error, 1)
 	u.ended = ended
@@ -189,13 +189,13 @@ func (u *setup) start(ctx context.Context, ordered door.State) {
 		ended <- err
 		return
 	}
-	u.door.started(door.Status{State: state, Config: hash})
+	u.door.started(manageapi.Status{State: state, Config: hash})
 	go func() { ended <- u.runNode(ctx, &c.Config, log, state, ordered) }()
 }
 
-var modes = map[door.State]Mode{door.Joining: Join, door.Founding: Found, door.Recovering: Recover, door.Rehearsing: Rehearse}
+var modes = map[manageapi.State]Mode{manageapi.Joining: Join, manageapi.Founding: Found, manageapi.Recovering: Recover, manageapi.Rehearsing: Rehearse}
 
-func (u *setup) runNode(ctx context.Context, c *Config, log *slog.Logger, state, ordered door.State) (err error) {
+func (u *setup) runNode(ctx context.Context, c *Config, log *slog.Logger, state, ordered manageapi.State) (err error) {
 	// The node binds this address only after it has its vote, and a failure then could cost the cluster its quorum.
 	host, _, _ := net.SplitHostPort(c.Listen.API)
 	trial, err := net.Listen("tcp", net.JoinHostPort(host, "0"))
@@ -222,14 +222,14 @@ func (u *setup) runNode(ctx context.Context, c *Config, log *slog.Logger, state,
 }
 
 // stateByFiles takes away a file that asks for one start of another kind.
-func (u *setup) stateByFiles() (door.State, error) {
+func (u *setup) stateByFiles() (manageapi.State, error) {
 	switch folder := u.door.folder; {
 	case folder.Has(unfinishedFile):
 		return "", errors.New("bootstrap was interrupted before the cluster started serving: run 'claviger cluster apply' to begin again")
 	case folder.Has("genesis.once"):
-		return door.Founding, folder.Remove("genesis.once")
+		return manageapi.Founding, folder.Remove("genesis.once")
 	case folder.Has("recover.once"):
-		return door.Recovering, folder.Remove("recover.once")
+		return manageapi.Recovering, folder.Remove("recover.once")
 	}
-	return door.Joining, nil
+	return manageapi.Joining, nil
 }

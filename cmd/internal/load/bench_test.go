@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/cmd/internal/agent"
-	"github.com/claviger/claviger/internal/life/keylife"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/internal/pause"
 	"github.com/claviger/claviger/kds/client"
 )
@@ -33,7 +33,7 @@ func BenchmarkIdleAgents(b *testing.B) {
 	start := s.measureCost(func() {
 		inParallel(n, 8, func(i int) { // slow handshakes would make clients try a second node
 			c, policy := s.openWorkload(i, client.Config{})
-			agents[i] = must(agent.New(b.Context(), agent.Config{Cluster: agent.Connected(c, keylife.New(c, policy)), Client: c, Policy: policy,
+			agents[i] = must(agent.New(b.Context(), agent.Config{Cluster: agent.Connected(c, workloadkeys.New(c, policy)), Client: c, Policy: policy,
 				Offline: agent.DefaultOffline, Log: slog.New(slog.DiscardHandler)}))
 		})
 	})
@@ -72,9 +72,9 @@ func (s *site) await(what string, done func() bool) {
 // BenchmarkChannels measures one node's resident memory for each channel, with its caches and garbage.
 func BenchmarkChannels(b *testing.B) {
 	s, n := newSite(b, "").bootstrap(), *workloads
-	before, keys := s.peakMiB(1), make([]*keylife.Keys, n)
+	before, keys := s.peakMiB(1), make([]*workloadkeys.Keys, n)
 	inParallel(n, 8, func(i int) {
-		keys[i] = keylife.New(s.openWorkload(i, client.Config{Endpoints: []string{s.apiAddress(1)}, NoMembers: true}))
+		keys[i] = workloadkeys.New(s.openWorkload(i, client.Config{Endpoints: []string{s.apiAddress(1)}, NoMembers: true}))
 		must(keys[i].Name(b.Context(), "db"))
 	})
 	used := s.measureCost(func() { inParallel(8*n, 32, func(i int) { must(keys[i%n].Name(b.Context(), "db")) }) })
@@ -89,7 +89,7 @@ func BenchmarkRollingRestart(b *testing.B) {
 	s := newSite(b, "").bootstrap()
 	var requests, slow, failed atomic.Int64
 	inParallel(*workloads, 8, func(i int) {
-		keys := keylife.New(s.openWorkload(i, client.Config{}))
+		keys := workloadkeys.New(s.openWorkload(i, client.Config{}))
 		must(keys.Refresh(b.Context()))
 		go func() {
 			for wait := rand.N(*pollEvery); pause.For(b.Context(), wait) == nil; wait = *pollEvery {

@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/internal/pause"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
 	"github.com/claviger/claviger/kds/tiles"
@@ -26,7 +26,7 @@ const leavesInMiB = 1 << 20 / 32
 var allowances = flag.Int("load.allowances", 10, "how many times the leaves exceed their allowance")
 
 func TestClusterOutlivesItsDisks(t *testing.T) {
-	atlength.Release(t)
+	testtier.Release(t)
 	s := newSite(t, "limits: {leaves_mib: 1, reserve_mib: 1}")
 	for _, slot := range slots {
 		dir := s.path("data/" + slot)

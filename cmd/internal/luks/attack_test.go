@@ -14,7 +14,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // forge changes the metadata of a volume as the owner of its disk can: both copies, with new checksums.
@@ -122,7 +122,7 @@ func TestHeaderWithoutCipher(t *testing.T) {
 
 // Each of these weakens a volume, or could.
 func TestForgedHeaders(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	disk := device(t)
 	format(t, disk, key(t))
@@ -201,7 +201,7 @@ func TestDiskChangesAfterTheCheck(t *testing.T) {
 // A loss of power may end the first formatting after any of its writes. The disk is then free, begun, or has only parts of a header: it can be
 // formatted again.
 func TestTornFormat(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	whole := device(t)
 	h, err := Format(t.Context(), whole, binding(1), key(t), false)

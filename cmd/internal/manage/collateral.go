@@ -7,13 +7,13 @@ import (
 
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/attest/pcs"
-	"github.com/claviger/claviger/cmd/internal/door"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/internal/durable"
 	"github.com/claviger/claviger/internal/platform"
 )
 
 // CollateralRule describes the sections that AllowsCollateral accepts.
-const CollateralRule = "collateral: {dir: collateral}, optionally with offline, or with https URLs and ca_file: " + door.PCCSCAFile
+const CollateralRule = "collateral: {dir: collateral}, optionally with offline, or with https URLs and ca_file: " + manageapi.PCCSCAFile
 
 // AllowsCollateral reports whether a configuration from the network may have this section. The clouds' metadata services speak plain
 // HTTP at link-local addresses, so both are refused.
@@ -23,7 +23,7 @@ func AllowsCollateral(c platform.Collateral) bool {
 			return false
 		}
 	}
-	return c == platform.Collateral{} || c.Dir == door.CollateralDir && !c.PlainHTTPUnsafe && (c.CAFile == "" || c.CAFile == door.PCCSCAFile)
+	return c == platform.Collateral{} || c.Dir == manageapi.CollateralDir && !c.PlainHTTPUnsafe && (c.CAFile == "" || c.CAFile == manageapi.PCCSCAFile)
 }
 
 // IsLinkLocal reports whether a host is a literal link-local address.
@@ -33,8 +33,8 @@ func IsLinkLocal(host string) bool {
 }
 
 // importCollateral verifies and stores bundles. It skips a bundle that is older than the stored one.
-func importCollateral(folder door.Folder, bundles []door.Bundle, update pcs.Update, place *platform.Place) error {
-	path, err := folder.Path(door.CollateralDir)
+func importCollateral(folder manageapi.Folder, bundles []manageapi.Bundle, update pcs.Update, place *platform.Place) error {
+	path, err := folder.Path(manageapi.CollateralDir)
 	if err != nil {
 		return err
 	}

@@ -11,14 +11,14 @@ import (
 	"strings"
 	"time"
 
-	"github.com/claviger/claviger/cmd/internal/door"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/internal/pause"
 	"github.com/claviger/claviger/internal/textfile"
 	"github.com/claviger/claviger/kds/api"
 )
 
 // ReplaceKeyAdvice says how operators regain a machine without losing its data.
-const ReplaceKeyAdvice = "Keep its disk. Use another admin key, or put your public key into " + door.SetupKeyFile + " on that disk, as docs/how-to/nodes.md describes"
+const ReplaceKeyAdvice = "Keep its disk. Use another admin key, or put your public key into " + manageapi.SetupKeyFile + " on that disk, as docs/how-to/nodes.md describes"
 
 // CallerKey returns the key that the client has proved in the handshake, in hex, or the empty string.
 func CallerKey(c *tls.ConnectionState) string {
@@ -32,7 +32,7 @@ func CallerKey(c *tls.ConnectionState) string {
 // keyring has the keys that a machine obeys. A malformed file grants nothing, and the other file still counts.
 type keyring struct {
 	setup               string // hex
-	access              door.Access
+	access              manageapi.Access
 	setupErr, accessErr error
 }
 
@@ -44,23 +44,23 @@ func parseKeyring(setup, access []byte) *keyring {
 	} else if len(setup) > 0 {
 		k.setupErr = errors.New("it is not a public key of 64 hex digits")
 	}
-	k.access, k.accessErr = door.ParseAccess(access)
+	k.access, k.accessErr = manageapi.ParseAccess(access)
 	return k
 }
 
-func (k *keyring) roleOf(key string) door.Role {
+func (k *keyring) roleOf(key string) manageapi.Role {
 	if key != "" && key == k.setup {
-		return door.Admin
+		return manageapi.Admin
 	}
 	return k.access.RoleOf(key)
 }
 
 func (k *keyring) hasAdmin() bool {
-	return k.setup != "" || slices.ContainsFunc(k.access, func(g door.Grant) bool { return g.Role == door.Admin })
+	return k.setup != "" || slices.ContainsFunc(k.access, func(g manageapi.Grant) bool { return g.Role == manageapi.Admin })
 }
 
 // RoleOf returns the role of a key in hex. It reads only memory, so metrics are still served when the disk hangs.
-func (s *Settings) RoleOf(key string) door.Role { return s.keys.Load().roleOf(key) }
+func (s *Settings) RoleOf(key string) manageapi.Role { return s.keys.Load().roleOf(key) }
 
 // Claimed reports whether the machine has an admin key.
 func (s *Settings) Claimed() bool { return s.keys.Load().hasAdmin() }
@@ -70,8 +70,8 @@ func (s *Settings) Claimed() bool { return s.keys.Load().hasAdmin() }
 func (s *Settings) ReloadKeys() {
 	s.reloading.Lock()
 	defer s.reloading.Unlock()
-	setup, setupErr := s.readKeyFile(door.SetupKeyFile)
-	access, accessErr := s.readKeyFile(door.AccessFile)
+	setup, setupErr := s.readKeyFile(manageapi.SetupKeyFile)
+	access, accessErr := s.readKeyFile(manageapi.AccessFile)
 	readErr := errors.Join(setupErr, accessErr)
 	s.logKeyReadError(readErr)
 	first := s.keys.CompareAndSwap(nil, &keyring{})
@@ -83,7 +83,7 @@ func (s *Settings) ReloadKeys() {
 	setupBroke := now.setupErr != nil && before.setupErr == nil
 	accessBroke := now.accessErr != nil && before.accessErr == nil
 	if setupBroke || accessBroke {
-		s.Log.Error("a file with management keys is malformed, and is ignored", door.SetupKeyFile, now.setupErr, door.AccessFile, now.accessErr)
+		s.Log.Error("a file with management keys is malformed, and is ignored", manageapi.SetupKeyFile, now.setupErr, manageapi.AccessFile, now.accessErr)
 	}
 }
 
@@ -125,12 +125,12 @@ func (s *Settings) watchKeys(ctx context.Context) {
 func (s *Settings) Claim(key string) error {
 	defer s.ReloadKeys()
 	for _, name := range s.names() {
-		if name == door.SetupKeyFile {
+		if name == manageapi.SetupKeyFile {
 			continue // after an interruption, a configuration without this file would obey nobody
 		}
 		if err := s.Folder.Remove(s.diskName(name)); err != nil {
 			return err
 		}
 	}
-	return s.Folder.Write(door.SetupKeyFile, strings.NewReader(key+"\n"))
+	return s.Folder.Write(manageapi.SetupKeyFile, strings.NewReader(key+"\n"))
 }

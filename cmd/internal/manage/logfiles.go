@@ -12,7 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/claviger/claviger/cmd/internal/door"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/internal/redact"
 )
 
@@ -33,7 +33,7 @@ type LogFiles struct {
 }
 
 // OpenLogFiles starts the writer. The caller calls Close.
-func OpenLogFiles(folder door.Folder) *LogFiles {
+func OpenLogFiles(folder manageapi.Folder) *LogFiles {
 	return startLogWriter(func(text []byte) error { return appendLog(folder, text) })
 }
 
@@ -83,7 +83,7 @@ func (l *LogFiles) Close(reason error) {
 }
 
 // appendLog appends to the newest file. When that one is full, it removes the older ones and begins another.
-func appendLog(folder door.Folder, text []byte) error {
+func appendLog(folder manageapi.Folder, text []byte) error {
 	files, err := listLogs(folder)
 	if err != nil {
 		return err
@@ -110,7 +110,7 @@ func appendLog(folder door.Folder, text []byte) error {
 }
 
 // listLogs returns the log files, oldest first.
-func listLogs(folder door.Folder) ([]door.Entry, error) {
+func listLogs(folder manageapi.Folder) ([]manageapi.Entry, error) {
 	dir, err := folder.Path(logDir)
 	if err != nil {
 		return nil, err
@@ -119,10 +119,10 @@ func listLogs(folder door.Folder) ([]door.Entry, error) {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
-	files := []door.Entry{}
+	files := []manageapi.Entry{}
 	for _, e := range entries {
-		if info, err := e.Info(); err == nil && door.LogName.MatchString(e.Name()) {
-			files = append(files, door.Entry{Name: e.Name(), Size: info.Size(), Modified: info.ModTime()})
+		if info, err := e.Info(); err == nil && manageapi.LogName.MatchString(e.Name()) {
+			files = append(files, manageapi.Entry{Name: e.Name(), Size: info.Size(), Modified: info.ModTime()})
 		}
 	}
 	return files, nil

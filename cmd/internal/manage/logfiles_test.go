@@ -9,7 +9,7 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"github.com/claviger/claviger/cmd/internal/door"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
 )
 
 func TestHangingDiskBlocksNoLogLine(t *testing.T) {
@@ -34,7 +34,7 @@ func TestHangingDiskBlocksNoLogLine(t *testing.T) {
 
 func TestLogFilesAreBoundedAndOutliveTheProcess(t *testing.T) {
 	t.Parallel()
-	folder := door.Folder(t.TempDir())
+	folder := manageapi.Folder(t.TempDir())
 	for range 9 {
 		check(t, appendLog(folder, make([]byte, maxLogFile/2)))
 	}

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/attest/ratls"
-	"github.com/claviger/claviger/cmd/internal/door"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/internal/durable"
 	"github.com/claviger/claviger/internal/platform"
 )
@@ -42,22 +42,22 @@ func (p *Prover) now() time.Time {
 	return time.Now()
 }
 
-// GetEvidence is the Route of door.EvidencePath.
+// GetEvidence is the Route of manageapi.EvidencePath.
 func (p *Prover) GetEvidence(http.ResponseWriter, *http.Request) (any, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.now().Sub(p.quoted).Abs() > evidenceAge {
 		ctx, cancel := context.WithTimeout(context.Background(), evidenceTime)
 		defer cancel()
-		p.evidence, p.err = p.place.Evidence(ctx, door.ReportData(p.certificate.Leaf))
+		p.evidence, p.err = p.place.Evidence(ctx, manageapi.ReportData(p.certificate.Leaf))
 		p.quoted = p.now()
 	}
-	return door.Evidence{Quote: p.evidence.Quote, Collateral: p.evidence.Collateral, Simulated: p.place.Root.Simulated}, p.err
+	return manageapi.Evidence{Quote: p.evidence.Quote, Collateral: p.evidence.Collateral, Simulated: p.place.Root.Simulated}, p.err
 }
 
-// GetEventLog is the Route of door.EventLogPath. A simulated machine does not reveal the log of the real one.
+// GetEventLog is the Route of manageapi.EventLogPath. A simulated machine does not reveal the log of the real one.
 func (p *Prover) GetEventLog(http.ResponseWriter, *http.Request) (any, error) {
-	var answer door.EventLog
+	var answer manageapi.EventLog
 	for _, name := range eventLogs {
 		if len(answer.Log) == 0 && !p.place.Root.Simulated {
 			answer.Log, _ = durable.ReadStart(name, maxEventLog) // it may be missing

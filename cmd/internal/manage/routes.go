@@ -15,7 +15,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/claviger/claviger/cmd/internal/door"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/internal/readiness"
 )
 
@@ -28,17 +28,17 @@ func (s *Server) addRoutes() {
 		return nil, nil
 	}
 	for _, name := range []string{"metrics", "readyz", "healthz"} {
-		s.Handle("GET /"+name, door.Metrics, forward)
+		s.Handle("GET /"+name, manageapi.Metrics, forward)
 	}
 	for _, name := range []string{"metrics", "readyz", "healthz", "recent", "status"} {
-		s.Handle("GET "+door.AdminPath+name, door.Metrics, forward)
+		s.Handle("GET "+manageapi.AdminPath+name, manageapi.Metrics, forward)
 	}
-	s.Handle("GET "+door.StatusPath, door.Backup, s.getStatus)
-	s.Handle("GET "+door.EvidencePath, door.Backup, s.GetEvidence)
-	s.Handle("GET "+door.EventLogPath, door.Backup, s.GetEventLog)
-	s.Handle("GET "+door.LogsPath+"{name...}", door.Admin, s.getLog)
-	s.Handle("POST "+door.StagePath, door.Admin, s.postStage)
-	s.Handle("POST "+door.LeasePath, door.Admin, s.postLease)
+	s.Handle("GET "+manageapi.StatusPath, manageapi.Backup, s.getStatus)
+	s.Handle("GET "+manageapi.EvidencePath, manageapi.Backup, s.GetEvidence)
+	s.Handle("GET "+manageapi.EventLogPath, manageapi.Backup, s.GetEventLog)
+	s.Handle("GET "+manageapi.LogsPath+"{name...}", manageapi.Admin, s.getLog)
+	s.Handle("POST "+manageapi.StagePath, manageapi.Admin, s.postStage)
+	s.Handle("POST "+manageapi.LeasePath, manageapi.Admin, s.postLease)
 }
 
 // whyWaiting leaves out the reason, which may quote the configuration.
@@ -49,7 +49,7 @@ func (s *Server) whyWaiting(context.Context) error {
 func (s *Server) getStatus(_ http.ResponseWriter, r *http.Request) (any, error) {
 	status, keys := s.daemon.Status(), s.settings.keys.Load()
 	status.Role, status.Claimed, status.Time = keys.roleOf(CallerKey(r.TLS)), keys.hasAdmin(), s.now()
-	if status.Yours = status.Role == door.Admin; !status.Yours {
+	if status.Yours = status.Role == manageapi.Admin; !status.Yours {
 		status.Problem = ""
 		return status, nil
 	}
@@ -65,15 +65,15 @@ func (s *Server) getLog(w http.ResponseWriter, r *http.Request) (any, error) {
 	if name == "" {
 		return listLogs(s.settings.Folder)
 	}
-	if !door.LogName.MatchString(name) {
+	if !manageapi.LogName.MatchString(name) {
 		return nil, fmt.Errorf("%.100q is not a log file", name)
 	}
 	return nil, ServeFile(w, r, s.settings.Folder, logDir+"/"+name)
 }
 
 func (s *Server) postStage(w http.ResponseWriter, r *http.Request) (any, error) {
-	var stage door.Stage
-	if err := ReadJSON(w, r, door.MaxMessage, &stage); err != nil {
+	var stage manageapi.Stage
+	if err := ReadJSON(w, r, manageapi.MaxMessage, &stage); err != nil {
 		return nil, err
 	}
 	s.lease.Lock()
@@ -105,12 +105,12 @@ func (l *lease) checkFree(holder string) error {
 }
 
 func (s *Server) postLease(w http.ResponseWriter, r *http.Request) (any, error) {
-	var asked door.Lease
+	var asked manageapi.Lease
 	if err := ReadJSON(w, r, 1<<10, &asked); err != nil {
 		return nil, err
 	}
-	if asked.Holder == "" || len(asked.Holder) > 64 || asked.Seconds < 0 || asked.Seconds > door.MaxLeaseSeconds {
-		return nil, fmt.Errorf("a lease needs a holder of 1 to 64 bytes, and 0 to %d seconds", door.MaxLeaseSeconds)
+	if asked.Holder == "" || len(asked.Holder) > 64 || asked.Seconds < 0 || asked.Seconds > manageapi.MaxLeaseSeconds {
+		return nil, fmt.Errorf("a lease needs a holder of 1 to 64 bytes, and 0 to %d seconds", manageapi.MaxLeaseSeconds)
 	}
 	l := &s.lease
 	l.Lock()

@@ -1,4 +1,4 @@
-// Package manage serves the management API of key nodes and function hosts. Package door defines the protocol, and its DESIGN.md
+// Package manage serves the management API of key nodes and function hosts. Package manageapi defines the protocol, and its DESIGN.md
 // says what each role can do. The server has no reference to what starts and stops a daemon, so no request can stop one.
 package manage
 
@@ -17,7 +17,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/attest/ratls"
-	"github.com/claviger/claviger/cmd/internal/door"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/internal/httpserver"
 	"github.com/claviger/claviger/internal/pause"
 	"github.com/claviger/claviger/internal/platform"
@@ -29,7 +29,7 @@ const listenRetry = 10 * time.Second
 // Daemon is what the server needs to know of a key node or a function host.
 type Daemon interface {
 	// Status describes the daemon without reading the disk.
-	Status() door.Status
+	Status() manageapi.Status
 	// Admin returns the handler of the admin listener, or nil while the daemon waits.
 	Admin() http.Handler
 	// Claimable reports whether unknown keys may connect, in order to become the setup key.
@@ -52,7 +52,7 @@ func NewServer(daemon Daemon, settings *Settings, place *platform.Place, log *sl
 	if err != nil {
 		return nil, err
 	}
-	certificate, err := door.Certificate(key)
+	certificate, err := manageapi.Certificate(key)
 	if err != nil {
 		return nil, err
 	}
@@ -63,7 +63,7 @@ func NewServer(daemon Daemon, settings *Settings, place *platform.Place, log *sl
 
 // HTTPServer returns a server with this process's attested key and the protocol's limits.
 func (s *Server) HTTPServer(h http.Handler) httpserver.Server {
-	return httpserver.Server{Handler: h, Log: s.log, Quiet: true, Bounds: httpserver.Bounds{Conns: 128, Rate: door.Rate, Burst: door.Burst}, Header: 4 << 10,
+	return httpserver.Server{Handler: h, Log: s.log, Quiet: true, Bounds: httpserver.Bounds{Conns: 128, Rate: manageapi.Rate, Burst: manageapi.Burst}, Header: 4 << 10,
 		TLS: &tls.Config{MinVersion: tls.VersionTLS13, Certificates: []tls.Certificate{s.certificate}, ClientAuth: tls.RequestClientCert, SessionTicketsDisabled: true}}
 }
 
@@ -100,7 +100,7 @@ func (s *Server) Start(address string) (stop func()) {
 }
 
 // Handle adds a route for the keys that have a role.
-func (s *Server) Handle(pattern string, needs door.Role, route Route) {
+func (s *Server) Handle(pattern string, needs manageapi.Role, route Route) {
 	s.mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
 		// The check runs for each request, so a removed key loses its open connections too.
 		if !s.settings.RoleOf(CallerKey(r.TLS)).Includes(needs) && !(forClaims[pattern] && s.daemon.Claimable()) {
@@ -112,7 +112,7 @@ func (s *Server) Handle(pattern string, needs door.Role, route Route) {
 }
 
 // forClaims has the routes that any key may use while the daemon is claimable.
-var forClaims = map[string]bool{"GET " + door.StatusPath: true, "GET " + door.EvidencePath: true, "POST " + door.OrderPath: true}
+var forClaims = map[string]bool{"GET " + manageapi.StatusPath: true, "GET " + manageapi.EvidencePath: true, "POST " + manageapi.OrderPath: true}
 
 // Route returns a value to send as JSON, or nil if it has written the response itself.
 type Route func(http.ResponseWriter, *http.Request) (any, error)
@@ -133,7 +133,7 @@ func ReadJSON(w http.ResponseWriter, r *http.Request, limit int, v any) error {
 	if err != nil {
 		return err
 	}
-	if _, isStage := v.(*door.Stage); !isStage { // api.DecodeJSON refuses file names as keys of a map
+	if _, isStage := v.(*manageapi.Stage); !isStage { // api.DecodeJSON refuses file names as keys of a map
 		return api.DecodeJSON(raw, limit, v)
 	}
 	decoder := json.NewDecoder(bytes.NewReader(raw))
@@ -148,7 +148,7 @@ func ReadJSON(w http.ResponseWriter, r *http.Request, limit int, v any) error {
 }
 
 // ServeFile sends a file, or the requested range of it. The caller has checked the name.
-func ServeFile(w http.ResponseWriter, r *http.Request, folder door.Folder, name string) error {
+func ServeFile(w http.ResponseWriter, r *http.Request, folder manageapi.Folder, name string) error {
 	file, err := folder.Open(name)
 	if err != nil {
 		return err

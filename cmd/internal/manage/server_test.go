@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/attest"
-	"github.com/claviger/claviger/cmd/internal/door"
 	"github.com/claviger/claviger/cmd/internal/manage/managetest"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/cmd/internal/timeservers"
 	"github.com/claviger/claviger/internal/platform"
 	"github.com/claviger/claviger/kds/api"
@@ -21,8 +21,8 @@ import (
 
 type waitingDaemon struct{}
 
-func (waitingDaemon) Status() door.Status {
-	return door.Status{State: door.Waiting, Problem: "private"}
+func (waitingDaemon) Status() manageapi.Status {
+	return manageapi.Status{State: manageapi.Waiting, Problem: "private"}
 }
 func (waitingDaemon) Admin() http.Handler { return nil }
 func (waitingDaemon) Claimable() bool     { return false }
@@ -40,7 +40,7 @@ func startServer(t *testing.T) (*managetest.Client, *Settings) {
 	check(t, err)
 	t.Cleanup(func() { mark.Close() })
 	admin := managetest.NewClient(t, fmt.Sprint("127.0.0.1:", port+1), nil)
-	settings := &Settings{Folder: door.Folder(t.TempDir()), Config: "node.yaml", Log: slog.New(slog.DiscardHandler), Extra: []string{door.PublicCertFile, door.PublicKeyFile}}
+	settings := &Settings{Folder: manageapi.Folder(t.TempDir()), Config: "node.yaml", Log: slog.New(slog.DiscardHandler), Extra: []string{manageapi.PublicCertFile, manageapi.PublicKeyFile}}
 	check(t, settings.Claim(admin.Key))
 	server, err := NewServer(waitingDaemon{}, settings, &platform.Place{Root: attest.Root{Simulated: true}}, settings.Log)
 	check(t, err)
@@ -54,7 +54,7 @@ func TestEachRoleGetsOnlyItsRoutes(t *testing.T) {
 	admin, _ := startServer(t)
 	backup, metrics := managetest.NewClient(t, admin.Address, nil), managetest.NewClient(t, admin.Address, nil)
 	backup.WantShutOut()
-	admin.Stage("", door.AccessFile, "backup "+backup.Key+" cron\nmetrics "+metrics.Key)
+	admin.Stage("", manageapi.AccessFile, "backup "+backup.Key+" cron\nmetrics "+metrics.Key)
 	for needs, routes := range [][]string{
 		{"GET /metrics", "GET /readyz", "GET /healthz", "GET /admin/recent", "GET /admin/status"},
 		{"GET /status", "GET /evidence", "GET /event-log"},
@@ -70,7 +70,7 @@ func TestEachRoleGetsOnlyItsRoutes(t *testing.T) {
 		}
 	}
 	metrics.Want(http.StatusOK, "\nclaviger_ready 0\n", "GET /metrics", nil)
-	admin.Stage("", door.AccessFile, "")
+	admin.Stage("", manageapi.AccessFile, "")
 	metrics.WantShutOut()
 }
 
@@ -79,11 +79,11 @@ func TestRefusedStageWritesNothing(t *testing.T) {
 	admin, settings := startServer(t)
 	other, before := strings.Repeat("ab", 32), settings.hashFiles()
 	for _, c := range [][3]string{
-		{"remove your own admin key", door.SetupKeyFile, other}, {"64 hex digits", door.SetupKeyFile, ""},
-		{"ROLE KEY NAME", door.AccessFile, "root " + other}, {"twice", door.AccessFile, "admin " + other + "\nmetrics " + other},
+		{"remove your own admin key", manageapi.SetupKeyFile, other}, {"64 hex digits", manageapi.SetupKeyFile, ""},
+		{"ROLE KEY NAME", manageapi.AccessFile, "root " + other}, {"twice", manageapi.AccessFile, "admin " + other + "\nmetrics " + other},
 		{"HOST:PORT", timeservers.File, "ntp://time.example"}, {"only", timeservers.File, "off\ntime.example"},
-		{"PEM", door.PublicCertFile, "x"}, {door.PCCSCAFile, door.PCCSCAFile, "x"}, {door.ClusterFile, door.ClusterFile, "{}"},
-		{"cannot be staged", "../access", ""}, {"cannot be staged", door.JoinKeyFile, other},
+		{"PEM", manageapi.PublicCertFile, "x"}, {manageapi.PCCSCAFile, manageapi.PCCSCAFile, "x"}, {manageapi.ClusterFile, manageapi.ClusterFile, "{}"},
+		{"cannot be staged", "../access", ""}, {"cannot be staged", manageapi.JoinKeyFile, other},
 	} {
 		admin.Stage(c[0], timeservers.File, "time.example", c[1], c[2])
 	}
@@ -100,14 +100,14 @@ func TestKeyFilesAsEditorsSaveThem(t *testing.T) {
 		"UTF-16":       func(s string) string { return "\xff\xfe" + strings.Join(strings.Split(s, ""), "\x00") + "\x00" },
 		"upper case":   func(s string) string { return strings.Replace(s, key, strings.ToUpper(key), 1) },
 	} {
-		if k := parseKeyring([]byte(save(key)), []byte(save("# keys\nbackup\t"+key))); k.setup != key || k.access.RoleOf(key) != door.Backup {
+		if k := parseKeyring([]byte(save(key)), []byte(save("# keys\nbackup\t"+key))); k.setup != key || k.access.RoleOf(key) != manageapi.Backup {
 			t.Errorf("%s: %+v", name, k)
 		}
 	}
-	if k := parseKeyring([]byte(key), []byte("broken")); k.roleOf(key) != door.Admin || k.roleOf("") != "" {
+	if k := parseKeyring([]byte(key), []byte("broken")); k.roleOf(key) != manageapi.Admin || k.roleOf("") != "" {
 		t.Errorf("with a broken access file: %+v", k)
 	}
-	injected := door.Access{{Role: door.Metrics, Key: api.ID{1}, Name: "x\nadmin " + key}}
+	injected := manageapi.Access{{Role: manageapi.Metrics, Key: api.ID{1}, Name: "x\nadmin " + key}}
 	if k := parseKeyring(nil, injected.Marshal()); k.hasAdmin() || len(k.access) != 1 {
 		t.Errorf("a name has added a key: %+v", k)
 	}
@@ -116,24 +116,24 @@ func TestKeyFilesAsEditorsSaveThem(t *testing.T) {
 func TestLeaseHasOneHolder(t *testing.T) {
 	t.Parallel()
 	admin, _ := startServer(t)
-	const lease, taken = "POST " + door.LeasePath, "another command"
-	admin.Want(http.StatusConflict, "0 to 600", lease, door.Lease{Holder: "one", Seconds: 601})
-	admin.Want(http.StatusOK, "", lease, door.Lease{Holder: "one", Seconds: 600})
-	admin.Want(http.StatusConflict, taken, lease, door.Lease{Holder: "two"})
-	admin.Want(http.StatusConflict, taken, "POST "+door.StagePath, door.Stage{Holder: "two"})
-	admin.Want(http.StatusOK, "", "POST "+door.StagePath, door.Stage{Holder: "one"})
-	admin.Want(http.StatusOK, "", lease, door.Lease{Holder: "one"})
-	admin.Want(http.StatusOK, "", lease, door.Lease{Holder: "two", Seconds: 600})
+	const lease, taken = "POST " + manageapi.LeasePath, "another command"
+	admin.Want(http.StatusConflict, "0 to 600", lease, manageapi.Lease{Holder: "one", Seconds: 601})
+	admin.Want(http.StatusOK, "", lease, manageapi.Lease{Holder: "one", Seconds: 600})
+	admin.Want(http.StatusConflict, taken, lease, manageapi.Lease{Holder: "two"})
+	admin.Want(http.StatusConflict, taken, "POST "+manageapi.StagePath, manageapi.Stage{Holder: "two"})
+	admin.Want(http.StatusOK, "", "POST "+manageapi.StagePath, manageapi.Stage{Holder: "one"})
+	admin.Want(http.StatusOK, "", lease, manageapi.Lease{Holder: "one"})
+	admin.Want(http.StatusOK, "", lease, manageapi.Lease{Holder: "two", Seconds: 600})
 }
 
 // AllowsCollateral only parses, and opens no connection.
 func TestCollateralSections(t *testing.T) {
 	t.Parallel()
-	const dir = door.CollateralDir
+	const dir = manageapi.CollateralDir
 	for c, want := range map[platform.Collateral]bool{
-		{Dir: dir, Offline: true}: true, {Dir: dir, URL: "https://pccs.example:8081", CAFile: door.PCCSCAFile}: true,
+		{Dir: dir, Offline: true}: true, {Dir: dir, URL: "https://pccs.example:8081", CAFile: manageapi.PCCSCAFile}: true,
 		{Dir: "data"}: false, {Dir: dir, URL: "http://pccs.example"}: false, {Dir: dir, AMDURL: "https://[fe80::7]"}: false,
-		{Dir: dir, CAFile: door.JoinKeyFile}: false, {Dir: dir, PlainHTTPUnsafe: true}: false,
+		{Dir: dir, CAFile: manageapi.JoinKeyFile}: false, {Dir: dir, PlainHTTPUnsafe: true}: false,
 	} {
 		if AllowsCollateral(c) != want {
 			t.Errorf("%+v: want %t", c, want)

@@ -14,7 +14,7 @@ import (
 
 	"github.com/claviger/claviger/attest/paste"
 	"github.com/claviger/claviger/attest/pcs"
-	"github.com/claviger/claviger/cmd/internal/door"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/cmd/internal/timeservers"
 	"github.com/claviger/claviger/internal/platform"
 	"github.com/claviger/claviger/internal/platform/clusterfile"
@@ -24,7 +24,7 @@ import (
 
 // Settings are the small files beside a daemon's configuration that an admin may replace.
 type Settings struct {
-	Folder door.Folder
+	Folder manageapi.Folder
 	Config string   // name of the configuration in Folder
 	Extra  []string // names that only this kind of daemon accepts
 	Log    *slog.Logger
@@ -49,11 +49,11 @@ type Needs struct {
 
 // names lists the files in the order of writing. The configuration is last, so that a start finds the files that it names.
 func (s *Settings) names() []string {
-	return slices.Concat([]string{door.AccessFile, door.SetupKeyFile, timeservers.File, door.PCCSCAFile}, s.Extra, []string{door.ClusterFile, door.ConfigFile})
+	return slices.Concat([]string{manageapi.AccessFile, manageapi.SetupKeyFile, timeservers.File, manageapi.PCCSCAFile}, s.Extra, []string{manageapi.ClusterFile, manageapi.ConfigFile})
 }
 
 func (s *Settings) diskName(name string) string {
-	if name == door.ConfigFile {
+	if name == manageapi.ConfigFile {
 		return s.Config
 	}
 	return name
@@ -83,26 +83,26 @@ func (s *Settings) hashFiles() map[string]api.ID {
 func (s *Settings) NoteStart() api.ID {
 	hashes := s.hashFiles()
 	s.started.Store(&hashes)
-	return hashes[door.ConfigFile]
+	return hashes[manageapi.ConfigFile]
 }
 
 // ChangedSinceStart reports whether a file has changed since NoteStart.
 func (s *Settings) ChangedSinceStart() bool { return !maps.Equal(*s.started.Load(), s.hashFiles()) }
 
 // stage checks all files, and then writes each one atomically. It can be repeated after an interruption.
-func (s *Settings) stage(caller string, stage *door.Stage, place *platform.Place) error {
+func (s *Settings) stage(caller string, stage *manageapi.Stage, place *platform.Place) error {
 	s.Lock()
 	defer s.Unlock()
 	defer s.ReloadKeys()
 	// 1. The key may have been removed while its request body was on the way.
-	if s.RoleOf(caller) != door.Admin {
+	if s.RoleOf(caller) != manageapi.Admin {
 		return errors.New("your key is no longer an admin key of this machine")
 	}
 	// 2. Names and sizes are fixed, so that no key can fill the disk or replace data.
 	after := s.readFiles()
 	for name, raw := range stage.Files {
-		if !slices.Contains(s.names(), name) || len(raw) > door.MaxStagedFile {
-			return fmt.Errorf("%.100q cannot be staged: this machine accepts %q, of at most %d bytes each", name, s.names(), door.MaxStagedFile)
+		if !slices.Contains(s.names(), name) || len(raw) > manageapi.MaxStagedFile {
+			return fmt.Errorf("%.100q cannot be staged: this machine accepts %q, of at most %d bytes each", name, s.names(), manageapi.MaxStagedFile)
 		}
 		after[name] = raw
 	}
@@ -113,15 +113,15 @@ func (s *Settings) stage(caller string, stage *door.Stage, place *platform.Place
 		}
 	}
 	// 4. The caller has proved that its key works. That key stays an admin after each single write.
-	keys, order := parseKeyring(after[door.SetupKeyFile], after[door.AccessFile]), s.names()
-	if keys.roleOf(caller) != door.Admin {
+	keys, order := parseKeyring(after[manageapi.SetupKeyFile], after[manageapi.AccessFile]), s.names()
+	if keys.roleOf(caller) != manageapi.Admin {
 		return errors.New("this change would remove your own admin key. Add the new key first, and then use it to remove this one")
 	}
 	if keys.setup == caller {
 		slices.Reverse(order[:2])
 	}
 	if len(stage.Collateral) > 0 {
-		needs, _ := s.CheckConfig(after[door.ConfigFile]) // a new machine has no configuration yet
+		needs, _ := s.CheckConfig(after[manageapi.ConfigFile]) // a new machine has no configuration yet
 		if err := importCollateral(s.Folder, stage.Collateral, needs.Update, place); err != nil {
 			return fmt.Errorf("collateral: %w", err)
 		}
@@ -139,23 +139,23 @@ func (s *Settings) stage(caller string, stage *door.Stage, place *platform.Place
 // checkFile checks one of the files that the folder is about to have.
 func (s *Settings) checkFile(name string, files map[string][]byte) (err error) {
 	switch raw := files[name]; name {
-	case door.AccessFile:
-		_, err = door.ParseAccess(raw)
-	case door.SetupKeyFile, door.JoinKeyFile:
+	case manageapi.AccessFile:
+		_, err = manageapi.ParseAccess(raw)
+	case manageapi.SetupKeyFile, manageapi.JoinKeyFile:
 		if parseKeyring(raw, nil).setup == "" {
 			err = errors.New("it is not a key of 64 hex digits")
 		}
 	case timeservers.File:
 		_, err = timeservers.Parse(raw)
-	case door.PCCSCAFile, door.StoreCAFile:
+	case manageapi.PCCSCAFile, manageapi.StoreCAFile:
 		_, err = paste.Authorities(raw)
-	case door.PublicCertFile, door.PublicKeyFile:
-		chain, _ := textfile.Text(files[door.PublicCertFile]) // what is not text fails below
-		key, _ := textfile.Text(files[door.PublicKeyFile])
+	case manageapi.PublicCertFile, manageapi.PublicKeyFile:
+		chain, _ := textfile.Text(files[manageapi.PublicCertFile]) // what is not text fails below
+		key, _ := textfile.Text(files[manageapi.PublicKeyFile])
 		_, err = tls.X509KeyPair(chain, key)
-	case door.ClusterFile:
+	case manageapi.ClusterFile:
 		err = s.CheckCluster(raw)
-	case door.ConfigFile:
+	case manageapi.ConfigFile:
 		var needs Needs
 		needs, err = s.CheckConfig(raw)
 		for _, needed := range needs.Files {
@@ -173,7 +173,7 @@ func (s *Settings) CheckCluster(raw []byte) error {
 	if err != nil {
 		return err
 	}
-	raw, _ = s.Folder.Read(door.ClusterFile)
+	raw, _ = s.Folder.Read(manageapi.ClusterFile)
 	if ours, err := clusterfile.Parse(raw); err == nil && ours.ClusterID != theirs.ClusterID && s.HasData() {
 		return fmt.Errorf("this machine has the data of cluster %s, so it accepts no other cluster file. Keep its disk, and check the address and your cluster folder", ours.ClusterID)
 	}

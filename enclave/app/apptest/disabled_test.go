@@ -10,7 +10,7 @@ import (
 
 	"github.com/claviger/claviger/enclave/app"
 	"github.com/claviger/claviger/enclave/webhost/client"
-	"github.com/claviger/claviger/internal/life/keylife"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -18,7 +18,7 @@ const disabledSentence = "version 1 of the keys is disabled, until the approvers
 
 func wantDisabled(t *testing.T, what string, err error) {
 	t.Helper()
-	if !errors.Is(err, keylife.ErrDisabled) || !strings.Contains(err.Error(), disabledSentence) {
+	if !errors.Is(err, workloadkeys.ErrDisabled) || !strings.Contains(err.Error(), disabledSentence) {
 		t.Errorf("%s: %v", what, err)
 	}
 }

@@ -16,9 +16,9 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 	"github.com/claviger/claviger/enclave/secret"
 	"github.com/claviger/claviger/internal/backup"
-	"github.com/claviger/claviger/internal/life/keylife"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/internal/sim/simcluster"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
 )
@@ -98,13 +98,13 @@ func TestAppWithoutAMapAfterALostRotation(t *testing.T) {
 		ok(t, v.App.MoveKey(t.Context(), "db", 2))
 		young = keyOf(t, v.App, "young", "aes-256")
 	})
-	v.wantRefusal("db", keylife.ErrUnconfirmed, "before the confirmation")
+	v.wantRefusal("db", workloadkeys.ErrUnconfirmed, "before the confirmation")
 	v.policy.Rotate()
 	v.confirm()
-	v.wantRefusal("young", keylife.ErrAmbiguous, "with a lost hold and a rotation")
-	want := keylife.Candidates{Oldest: api.Version{Generation: 1, Counter: 1}, Newest: api.Version{Generation: 1, Counter: 2}}
+	v.wantRefusal("young", workloadkeys.ErrAmbiguous, "with a lost hold and a rotation")
+	want := workloadkeys.Candidates{Oldest: api.Version{Generation: 1, Counter: 1}, Newest: api.Version{Generation: 1, Counter: 2}}
 	reportsRange := func(w api.Wanted) bool {
-		got, ambiguous := keylife.ReportedCandidates(&w)
+		got, ambiguous := workloadkeys.ReportedCandidates(&w)
 		return ambiguous && got == want
 	}
 	if reports := reportsOf(t, v.policy); !slices.ContainsFunc(reports, reportsRange) {
@@ -116,7 +116,7 @@ func TestAppWithoutAMapAfterALostRotation(t *testing.T) {
 }
 
 func TestRecordsRestoreLostHolds(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	inFilesAndTable(t, func(t *testing.T, v *vault) {
 		keys := map[string]secret.Key{"steady": keyOf(t, v.App, "steady", "aes-256"), "db": keyOf(t, v.App, "db", "aes-256")}
 		v.write("")
@@ -137,10 +137,10 @@ func TestRecordsRestoreLostHolds(t *testing.T) {
 				t.Errorf("%s has another key", name)
 			}
 		}
-		v.wantRefusal("new", keylife.ErrUnconfirmed, "without a record")
+		v.wantRefusal("new", workloadkeys.ErrUnconfirmed, "without a record")
 		v.moveByApprovers("db", 1, 2)
 		v.confirm()
-		v.wantRefusal("db", keylife.ErrConflict, "after the repetition of an outdated move")
+		v.wantRefusal("db", workloadkeys.ErrConflict, "after the repetition of an outdated move")
 	})
 }
 
@@ -154,7 +154,7 @@ func TestHoldRefusesAnotherRoot(t *testing.T) {
 	v.site.RecoverCluster()
 	setRoot(t, v.policy, 1, 2)
 	v.restart("msg=ready")
-	v.wantRefusal("db", keylife.ErrNoVersion, "with another root")
+	v.wantRefusal("db", workloadkeys.ErrNoVersion, "with another root")
 	if _, err := v.App.Unseal(t.Context(), blob, nil); err == nil || len(reportsOf(t, v.policy)) != 2 {
 		t.Errorf("the blob: %v; the reports: %+v", err, reportsOf(t, v.policy))
 	}
@@ -236,11 +236,11 @@ func TestRestoreOfOneMapKeepsTheKeyOfTheOthers(t *testing.T) {
 	v.restore(mixed)
 
 	v.write("accounts") // it is the newest copy, and opens
-	v.wantRefusal("db", keylife.ErrConflict, "with one restored map")
+	v.wantRefusal("db", workloadkeys.ErrConflict, "with one restored map")
 	v.replaceRecords(nil)
-	v.wantRefusal("db", keylife.ErrConflict, "after the host has deleted the records")
+	v.wantRefusal("db", workloadkeys.ErrConflict, "after the host has deleted the records")
 	v.replaceRecords(records)
-	v.wantRefusal("db", keylife.ErrConflict, "after the host has replayed the records")
+	v.wantRefusal("db", workloadkeys.ErrConflict, "after the host has replayed the records")
 	_, err := v.App.KeyAt(t.Context(), "db", "aes-256", 1)
 	if w := reportsOf(t, v.policy); err != nil || len(w) != 1 || w[0].Reason != api.WantedConflict || w[0].Counter != 1 || v.policy.Retire() == nil {
 		t.Fatalf("version 1 is not available, reported and protected: %+v, %v", w, err)
@@ -320,7 +320,7 @@ func TestStoredVersionOfAnEarlierReleaseGivesItsKey(t *testing.T) {
 
 // An app has a key for each tenant, which is more than the cluster lists for a build without a policy.
 func TestHandoverOfMoreNamesThanTheListHolds(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	const tenants = 190 // long names fill the list sooner, so the test is shorter
 	nameOf := func(i int) string { return fmt.Sprintf("tenant/%0200d", i) }
@@ -364,7 +364,7 @@ func TestCiphertextFromBeforeALostHoldIsProtected(t *testing.T) {
 	}))
 	v.policy.Rotate()
 	v.restart("msg=ready")
-	keys := keylife.New(v.App.Cluster, v.cfg.Policy)
+	keys := workloadkeys.New(v.App.Cluster, v.cfg.Policy)
 	mayRead := func(counter uint64) bool {
 		allowed, err := keys.ForReading(ctx, "cards", counter)
 		ok(t, err)
@@ -396,14 +396,14 @@ func TestSecondAcknowledgementIsNoMove(t *testing.T) {
 	v.restart("msg=ready")
 	keyOf(t, v.App, "db", "aes-256")
 	v.moveByApprovers("db", 1, 1)
-	other := got(keylife.New(v.App.Cluster, v.cfg.Policy).Name(ctx, "vault/key/db"))(t)
-	v.wantRefusal("db", keylife.ErrConflict, "after the first acknowledgement")
+	other := got(workloadkeys.New(v.App.Cluster, v.cfg.Policy).Name(ctx, "vault/key/db"))(t)
+	v.wantRefusal("db", workloadkeys.ErrConflict, "after the first acknowledgement")
 	ok(t, other.FollowApprovers(ctx, func(uint64) error { return nil }))
-	v.wantRefusal("db", keylife.ErrConflict, "after the second acknowledgement")
+	v.wantRefusal("db", workloadkeys.ErrConflict, "after the second acknowledgement")
 
 	hold := &api.Hold{Generation: 1, Counter: 1, Kept: true}
 	got(v.App.Cluster.Hold(ctx, api.HoldRequest{Constraint: v.cfg.Policy, Holder: api.Holder{Kind: api.HolderProgram, Name: "vault/key/db"}, Set: hold, If: hold}))(t)
-	v.wantRefusal("db", keylife.ErrConflict, "after an acknowledgement by release 0.9.0")
+	v.wantRefusal("db", workloadkeys.ErrConflict, "after an acknowledgement by release 0.9.0")
 	ok(t, v.App.MoveKey(ctx, "db", 1))
 	v.wantVersion("db", 1, "after a move")
 }
@@ -477,5 +477,5 @@ func TestAcceptanceWaitsForTheOtherMaps(t *testing.T) {
 	before.disk["vault-b.a"] = newest
 	v.machine.SetDisk(before.disk)
 	v.restart("msg=ready")
-	v.wantRefusal("db", keylife.ErrConflict, "with maps of two times")
+	v.wantRefusal("db", workloadkeys.ErrConflict, "with maps of two times")
 }

@@ -11,7 +11,7 @@ import (
 	"github.com/claviger/claviger/enclave/app"
 	"github.com/claviger/claviger/enclave/seal"
 	"github.com/claviger/claviger/enclave/secret"
-	"github.com/claviger/claviger/internal/life/keylife"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/internal/sim/simcluster"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
@@ -274,7 +274,7 @@ func TestKeysWaitForTheApprovers(t *testing.T) {
 	_, kerr := heir.Key(ctx, "db", "aes-256")
 	_, uerr := heir.Unseal(ctx, early, nil)
 	for _, err := range []error{kerr, uerr, heir.MoveKey(ctx, "db", 1)} {
-		if !errors.Is(err, keylife.ErrWaiting) || !strings.Contains(err.Error(), command) {
+		if !errors.Is(err, workloadkeys.ErrWaiting) || !strings.Contains(err.Error(), command) {
 			t.Errorf("before the approvers have signed: %v", err)
 		}
 	}
@@ -413,7 +413,7 @@ func TestRetiredVersionIsNoMissingPolicy(t *testing.T) {
 	p.Rotate()
 	ok(t, p.Retire())
 	a := site.Machine("m").Start(cfg).App
-	for version, want := range map[uint64]error{1: keylife.ErrRetired, 3: keylife.ErrNoVersion} {
+	for version, want := range map[uint64]error{1: workloadkeys.ErrRetired, 3: workloadkeys.ErrNoVersion} {
 		if _, err := a.KeyAt(t.Context(), "db", "aes-256", version); !errors.Is(err, want) || strings.Contains(err.Error(), "policy propose") {
 			t.Errorf("version %d: %v", version, err)
 		}

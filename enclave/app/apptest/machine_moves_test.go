@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/attest/ratls"
@@ -265,7 +265,7 @@ func TestAdoptionAfterACrash(t *testing.T) {
 // TestLossOfTheSite: all nodes of the cluster and the app's machine are gone. From their disks and the operators' shares all comes
 // back, on other machines, and no register has to be confirmed.
 func TestLossOfTheSite(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	site := apptest.New(t)
 	p := site.Policy(journal)
@@ -298,7 +298,7 @@ func TestLossOfTheSite(t *testing.T) {
 
 // A map gives its register 30 seconds. The app must outlast them.
 func TestAWriteOutlastsAnOutage(t *testing.T) {
-	atlength.Release(t)
+	testtier.Release(t)
 	t.Parallel()
 	site := apptest.New(t)
 	running := site.Machine("m").Start(journal)
@@ -347,7 +347,7 @@ func TestTwins(t *testing.T) {
 // TestOldCollateral: the cluster knows better than a host that keeps back what Intel has said since. Clients of the app have nobody
 // else to ask, and do not believe it.
 func TestOldCollateral(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	site := apptest.New(t)
 	m := site.Machine("m")

@@ -14,8 +14,8 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 	"github.com/claviger/claviger/internal/backup"
-	"github.com/claviger/claviger/internal/life/keylife"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
 	"github.com/claviger/claviger/kds/govern"
@@ -275,7 +275,7 @@ func TestMapsOfTwoTimesAreAConflict(t *testing.T) {
 	v.write("b")
 	after.disk["vault-b.a"] = v.machine.Disk()["vault-b.a"]
 	v.restore(after)
-	v.wantRefusal("db", keylife.ErrConflict, "with maps of two times")
+	v.wantRefusal("db", workloadkeys.ErrConflict, "with maps of two times")
 	if v.policy.Retire() == nil {
 		t.Error("the version of the older map was retired")
 	}
@@ -317,7 +317,7 @@ func TestRestoredNameOfARetiredVersionIsRefused(t *testing.T) {
 	ok(t, v.App.MoveKey(t.Context(), "db", 2), v.policy.Retire())
 	v.putBack(before, true)
 	v.restart("msg=ready")
-	if _, err := v.App.Key(t.Context(), "db", "aes-256"); !errors.Is(err, keylife.ErrRetired) {
+	if _, err := v.App.Key(t.Context(), "db", "aes-256"); !errors.Is(err, workloadkeys.ErrRetired) {
 		t.Errorf("the key of data that is lost: %v", err)
 	}
 	ok(t, v.App.MoveKey(t.Context(), "db", 2))
@@ -426,7 +426,7 @@ func (v *vault) fillRegisters() {
 
 // Other stores take the room between two moves of a name.
 func TestHistoryOfANameGoesOnWithoutRoom(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	v := newVault(t, nil)
 	keyOf(t, v.App, "db", "aes-256")
@@ -445,7 +445,7 @@ func TestHistoryOfANameGoesOnWithoutRoom(t *testing.T) {
 
 // Each name takes a register for each map, so an app with many of both could use up those of its policy.
 func TestNamesMoveWithoutRoomForTheirHistory(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	v := newVault(t, nil)
 	keyOf(t, v.App, "db", "aes-256")

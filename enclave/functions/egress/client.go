@@ -9,7 +9,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/claviger/claviger/enclave/internal/turns"
+	"github.com/claviger/claviger/enclave/internal/fairqueue"
 	"golang.org/x/crypto/x509roots/fallback/bundle"
 )
 
@@ -37,7 +37,7 @@ type Config struct {
 // use.
 type Client struct {
 	cfg    Config
-	places *turns.Shares[*Project] // of requests under way
+	places *fairqueue.Shares[*Project] // of requests under way
 }
 
 // New assembles a Client. It reaches for nothing.
@@ -48,7 +48,7 @@ func New(cfg Config) *Client {
 	if cfg.Dial == nil {
 		cfg.Dial = new(net.Dialer).DialContext
 	}
-	return &Client{cfg: cfg, places: turns.NewShares[*Project](maxClientRequests)}
+	return &Client{cfg: cfg, places: fairqueue.NewShares[*Project](maxClientRequests)}
 }
 
 // roots are parsed when the first project calls somebody.

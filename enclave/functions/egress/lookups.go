@@ -4,8 +4,8 @@ import (
 	"context"
 	"net/netip"
 
+	"github.com/claviger/claviger/enclave/internal/fairqueue"
 	"github.com/claviger/claviger/enclave/internal/queue"
-	"github.com/claviger/claviger/enclave/internal/turns"
 )
 
 // maxLookups is how many names are looked up at a time by FewLookups.
@@ -15,11 +15,11 @@ const maxLookups = 8
 // up: each lookup holds a thread until it has its answer, also when nobody waits
 // for it any more, and an enclave has some thirty. A project whose servers of names
 // are silent leaves places to others.
-func FewLookups(r Resolver) Resolver { return fewLookups{r, turns.NewShares[*Project](maxLookups)} }
+func FewLookups(r Resolver) Resolver { return fewLookups{r, fairqueue.NewShares[*Project](maxLookups)} }
 
 type fewLookups struct {
 	names  Resolver
-	places *turns.Shares[*Project]
+	places *fairqueue.Shares[*Project]
 }
 
 // LookupNetIP waits for its turn. Who gives up does not end the lookup, which

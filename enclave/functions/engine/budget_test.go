@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 func TestBudget(t *testing.T) {
@@ -156,7 +156,7 @@ func TestIdleInstancesKeepToTheBudget(t *testing.T) {
 // TestIdleInstancesShedTheirStacks recurses in several instances, as deep as JavaScript may and just below what sheds
 // stacks, and measures what they keep once they are idle again. Not parallel: it measures the heap.
 func TestIdleInstancesShedTheirStacks(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	const instances = 4
 	e, err := New(t.Context(), Config{Mode: Compiler, Limits: Limits{Deadline: time.Minute, LoadDeadline: time.Minute}, Concurrency: instances, Large: 2 * instances, Idle: instances, Code: KeptCode()})
 	if err != nil {
@@ -252,7 +252,7 @@ func TestBulkMemoryIsPaidFor(t *testing.T) {
 
 // TestGarbageIsFound makes far more garbage in cycles than there is memory, in a few large pieces and in many small ones.
 func TestGarbageIsFound(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	p := load(t, `export function f(n, bytes) { for (; n > 0; n--) { const a = { b: new Uint8Array(bytes) }; a.a = a } return n }
 		export function text(n, length) { for (; n > 0; n--) { const a = { b: "x".repeat(length) }; a.a = a } return n }`)

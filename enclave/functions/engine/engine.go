@@ -11,7 +11,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions/engine/internal/aot"
 	"github.com/claviger/claviger/enclave/functions/engine/internal/jsmodule"
 	"github.com/claviger/claviger/enclave/functions/engine/meter"
-	"github.com/claviger/claviger/enclave/internal/turns"
+	"github.com/claviger/claviger/enclave/internal/fairqueue"
 	"github.com/tetratelabs/wazero"
 	"github.com/tetratelabs/wazero/api"
 )
@@ -105,7 +105,7 @@ type Engine struct {
 	base        *snapshot // a context with the prelude evaluated, from which every bundle starts
 	identity    [32]byte  // of module, mode and base, for images
 	permits     chan struct{}
-	large       *turns.Shares[*share] // of calls that take more than most
+	large       *fairqueue.Shares[*share] // of calls that take more than most
 	cpu         *cpu
 	spaces      spaces
 	pool        pool
@@ -125,7 +125,7 @@ func New(ctx context.Context, cfg Config) (*Engine, error) {
 		return nil, err
 	}
 	limits := cfg.Limits
-	e := &Engine{mode: cfg.Mode, pool: pool{max: cfg.Idle, budget: cfg.Budget}, limits: limits, cpu: newCPU(), spaces: spaces{most: cfg.Large}, permits: make(chan struct{}, cfg.Concurrency), large: turns.NewUrgentShares[*share](cfg.Large)}
+	e := &Engine{mode: cfg.Mode, pool: pool{max: cfg.Idle, budget: cfg.Budget}, limits: limits, cpu: newCPU(), spaces: spaces{most: cfg.Large}, permits: make(chan struct{}, cfg.Concurrency), large: fairqueue.NewUrgentShares[*share](cfg.Large)}
 	e.modules, e.pythons.unpacking = newModuleCache(&e.pool), make(chan struct{}, 1)
 	e.life, e.end = context.WithCancel(context.Background())
 	var rc wazero.RuntimeConfig

@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // testHost keeps a store in memory. It is used by one call at a time unless a test says otherwise.
@@ -373,7 +373,7 @@ func TestProgramLimits(t *testing.T) {
 
 // TestInterpreter runs the same code without a compiler, in a small memory, and closes the engine afterwards.
 func TestInterpreter(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	e, err := New(t.Context(), Config{Mode: Interpreter, Limits: Limits{Memory: 8 << 20, Deadline: time.Minute, LoadDeadline: 5 * time.Minute}, Concurrency: 1})
 	if err != nil {

@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // webHost is a Host whose functions may call what f answers.
@@ -189,7 +189,7 @@ func (endless) Read(p []byte) (int, error) { return len(p), nil }
 
 // TestHostileFetches: floods of requests and of data end at the call's limits.
 func TestHostileFetches(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	host := newWeb(func(ctx context.Context, r *FetchRequest) (*FetchResponse, error) {
 		switch {
@@ -227,7 +227,7 @@ func TestHostileFetches(t *testing.T) {
 
 // TestSleepersLeaveTheirPlace: on an engine with room for one call, others run while one waits for a server.
 func TestSleepersLeaveTheirPlace(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	e, err := New(t.Context(), Config{Mode: Interpreter, Limits: Limits{Deadline: time.Minute, LoadDeadline: 5 * time.Minute}, Concurrency: 1})
 	if err != nil {

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // TestHostileFunctions runs what a tenant may do to get out, stay in or starve the others. Each must end with its typed
@@ -127,7 +127,7 @@ func checkHostile(t *testing.T, res Result, err, want error, val string) {
 
 // TestDeadline checks the engine's own limit, and that the time a stopped call takes is close to it.
 func TestDeadline(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	p, err := engineFor(t).Load(t.Context(), Bundle{Code: []byte(`export function f() { for (;;) {} }`), Limits: Limits{Deadline: 2 * time.Second}})
 	if err != nil {

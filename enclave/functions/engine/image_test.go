@@ -9,7 +9,7 @@ import (
 	"testing"
 	"testing/fstest"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 const imaged = `const table = Array.from({ length: 5000 }, (_, i) => "entry " + i); let calls = 0; console.log("evaluated");
@@ -28,7 +28,7 @@ func image(t testing.TB, p *Program) []byte {
 // TestImageOutlivesTheEngine loads an image in another engine, as after a restart: it answers like the program that it was
 // made of, and becomes the same bytes again.
 func TestImageOutlivesTheEngine(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	p := load(t, imaged)
 	raw := image(t, p)

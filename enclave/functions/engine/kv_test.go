@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // TestKVUpdates: however a call mixes its updates, none is lost, and each function sees the value that it replaces.
@@ -90,7 +90,7 @@ func TestKVTakesWhatItMeans(t *testing.T) {
 
 // TestKVPages: a list as others have it, page by page and as an iterator.
 func TestKVPages(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	h := newHost()
 	for _, k := range []string{"k/1", "k/2", "k/3", "z"} {

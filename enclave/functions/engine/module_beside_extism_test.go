@@ -14,7 +14,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // differencesFromExtism has our answers to the cases that Extism's host for Node answers otherwise. docs/reference/webassembly.md has the reasons.
@@ -103,7 +103,7 @@ func buildRustKit(t *testing.T) []byte {
 }
 
 func TestModulesBesideExtism(t *testing.T) {
-	atlength.Release(t)
+	testtier.Release(t)
 	dir := t.TempDir()
 	// The last stable version, 1.0.3, lacks imports of today's kits.
 	if said, err := exec.Command("npm", "install", "--prefix", dir, "--ignore-scripts", "--no-audit", "--no-fund", "@extism/extism@2.0.0-rc13").CombinedOutput(); err != nil {

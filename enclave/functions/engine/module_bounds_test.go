@@ -14,7 +14,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions/engine/meter"
 	"github.com/claviger/claviger/enclave/functions/internal/wasi"
 	w "github.com/claviger/claviger/enclave/functions/internal/wasmtest"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/tetratelabs/wazero"
 )
 
@@ -141,7 +141,7 @@ func bulkyShapes(functions int) map[string]w.Module {
 
 // Large frames grow a native stack to megabytes, before a call counts as deep.
 func TestIdleModulesKeepNoStacks(t *testing.T) {
-	atlength.Only(t) // alone, because it measures the heap
+	testtier.Long(t) // alone, because it measures the heap
 	const calls, wide = 30, 16
 	recurse := strings.Repeat("\x10\x00", calls) + // these results wait on the stack
 		"\x20\x00\x04\x40\x20\x00\x41\x01\x6b\x10\x01\x1a\x0b" + strings.Repeat("\x7c", calls*wide-1)
@@ -175,7 +175,7 @@ func TestIdleModulesKeepNoStacks(t *testing.T) {
 
 // wazero's cache shows how much machine code there is.
 func TestSizeOfModulesIsNotTooLow(t *testing.T) {
-	atlength.Only(t) // alone, because it measures the heap
+	testtier.Long(t) // alone, because it measures the heap
 	for name, shape := range bulkyShapes(10) {
 		m, dir := must(meter.RewriteForeign(shape.Bytes())), t.TempDir()
 		cache := must(wazero.NewCompilationCacheWithDir(dir))
@@ -202,7 +202,7 @@ func TestSizeOfModulesIsNotTooLow(t *testing.T) {
 }
 
 func TestBulkyModulesAreRefused(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	m := repeated(100, "\x20\x00\xad", "\xba\xb1", 25_000, "\xa7\x24\x00")
 	if _, err := engineFor(t).Load(t.Context(), Bundle{Code: gzipped(m.Bytes())}); !errors.Is(err, ErrTooLarge) {

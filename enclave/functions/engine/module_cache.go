@@ -9,21 +9,21 @@ import (
 	"weak"
 
 	"github.com/claviger/claviger/enclave/functions/internal/engineapi"
-	"github.com/claviger/claviger/enclave/internal/turns"
+	"github.com/claviger/claviger/enclave/internal/fairqueue"
 	"github.com/claviger/claviger/internal/python"
 )
 
 // moduleCache shares compiled modules. Holders pay for a module: loads and open programs. After the last of them the
 // pool pays. The cache forgets a module that the pool gives up. If it waited for the garbage collector, lookups could keep the module alive.
 type moduleCache struct {
-	compiler *turns.Shares[string] // has one place, for the owners of bundles
+	compiler *fairqueue.Shares[string] // has one place, for the owners of bundles
 	pool     *pool
 	mu       sync.Mutex
 	compiled map[[32]byte]weak.Pointer[module] // weak, because a program need not be closed
 }
 
 func newModuleCache(p *pool) *moduleCache {
-	return &moduleCache{compiler: turns.NewShares[string](1), pool: p, compiled: map[[32]byte]weak.Pointer[module]{}}
+	return &moduleCache{compiler: fairqueue.NewShares[string](1), pool: p, compiled: map[[32]byte]weak.Pointer[module]{}}
 }
 
 // hold returns the module with this hash, or nil. The caller is a holder until it calls release.

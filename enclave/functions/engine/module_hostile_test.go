@@ -8,7 +8,7 @@ import (
 	"time"
 
 	w "github.com/claviger/claviger/enclave/functions/internal/wasmtest"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 const forever = "\x03\x40\x0c\x00\x0b"
@@ -93,7 +93,7 @@ func TestHostileModules(t *testing.T) {
 }
 
 func TestModulesInTheInterpreter(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	e, err := New(t.Context(), Config{Mode: Interpreter, Limits: Limits{Deadline: time.Minute, LoadDeadline: 10 * time.Minute}})
 	if err != nil {

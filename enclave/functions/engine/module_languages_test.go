@@ -10,7 +10,7 @@ import (
 
 	"github.com/claviger/claviger/enclave/functions/internal/engineapi"
 	w "github.com/claviger/claviger/enclave/functions/internal/wasmtest"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 const vowelsInput, vowelsOutput = "confidential functions", `{"count":8}`
@@ -49,7 +49,7 @@ func loadIn(t testing.TB, language, code string) *Program {
 }
 
 func TestLanguages(t *testing.T) {
-	atlength.Release(t)
+	testtier.Release(t)
 	for language, build := range vowelsIn {
 		t.Run(language, func(t *testing.T) {
 			code := build(t)

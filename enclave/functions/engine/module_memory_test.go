@@ -11,7 +11,7 @@ import (
 	"time"
 
 	w "github.com/claviger/claviger/enclave/functions/internal/wasmtest"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // heapHost notes the largest live heap at which a module has asked for its project's key.
@@ -76,7 +76,7 @@ func heapOfCalls(t *testing.T, e *Engine, b Bundle, n int) int64 {
 }
 
 func TestSleepingModulesStayWithinTheBudget(t *testing.T) {
-	atlength.Release(t) // alone, because it measures the heap
+	testtier.Release(t) // alone, because it measures the heap
 	const budget, memory, large, calls = 64 << 20, 64 << 20, 2, 12
 	const allowed = budget + large*memory*3/2 // with the blocks
 	e, err := New(t.Context(), Config{Mode: Compiler, Large: large, Concurrency: 16, Budget: NewBudget(budget), Code: KeptCode(),
@@ -100,7 +100,7 @@ func TestSleepingModulesStayWithinTheBudget(t *testing.T) {
 }
 
 func TestStackOfAModuleStaysWithinItsLimit(t *testing.T) {
-	atlength.Only(t) // alone, because it measures the heap
+	testtier.Long(t) // alone, because it measures the heap
 	const memory = 64 << 20
 	// The build for EGo: it translates JavaScript and interprets modules.
 	e, err := New(t.Context(), Config{Mode: Interpreter, Limits: Limits{Memory: memory, Deadline: time.Minute, LoadDeadline: time.Minute}})
@@ -123,7 +123,7 @@ func TestStackOfAModuleStaysWithinItsLimit(t *testing.T) {
 
 // Where branches meet, each local needs a slot in the frame, and code that fills it. The size of the module does not show that.
 func TestCopiesOfLocalsAreCounted(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	const locals, blocks = 100, 100
 	const recurse = "\x20\x00\x04\x40\x20\x00\x41\x01\x6b\x10\x03\x05" + measureHeap + "\x0b" // n != 0 ? self(n-1) : project_key()
@@ -184,7 +184,7 @@ func (h sleepHost) Sleep() func(context.Context) error {
 }
 
 func TestSleeperKeepsNothingUncountedOfFreedBlocks(t *testing.T) {
-	atlength.Only(t) // alone, because it measures the heap
+	testtier.Long(t) // alone, because it measures the heap
 	budget := NewBudget(512 << 20)
 	e := must(New(t.Context(), Config{Mode: Compiler, Budget: budget, Code: KeptCode(), Limits: Limits{Deadline: time.Minute}}))
 	defer e.Close(t.Context())

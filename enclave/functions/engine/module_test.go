@@ -13,7 +13,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // buildGo builds the module in a directory of testdata/wasm.
@@ -60,7 +60,7 @@ func (moduleHost) Fetch(_ context.Context, r *FetchRequest) (*FetchResponse, err
 }
 
 func TestGoModule(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	p, h := load(t, string(gzipped(buildGo(t, "probe")))), moduleHost{newHost()}
 	for _, tc := range []struct{ function, args, want string }{

@@ -10,7 +10,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // In testdata/node are files of cases (*.js), what Node answers (*.txt, written by generate.js) and, in differences.txt, what
@@ -43,7 +43,7 @@ func readFile(t *testing.T, elem ...string) string {
 
 // TestEngineAgainstNode compares what the engine computes with what Node computed.
 func TestEngineAgainstNode(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	known := map[string]bool{} // the engine's lines that differ
 	for line := range strings.Lines(readFile(t, nodeData, "differences.txt")) {
@@ -100,7 +100,7 @@ var nodeVersion = regexp.MustCompile(`^v([2-9]\d|\d{3,})\.`)
 
 // TestNodeAnswersSo runs the generator again where there is Node.
 func TestNodeAnswersSo(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	node, err := exec.LookPath("node")
 	if err != nil {

@@ -6,13 +6,13 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // These tests cover what a programmer expects from CPython on Linux, and from its usual libraries.
 
 func TestPythonMappingsAndJSON(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	host := func() Host { return secretHost{newHost(), map[string]string{"A": "é", "EMPTY": ""}} }
 	pythonAnswers(t, `
@@ -42,7 +42,7 @@ class Sums: by_day: dict`, host, [][2]string{
 }
 
 func TestPythonHeadersAndText(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	host := func() Host {
 		return newWeb(func(ctx context.Context, r *FetchRequest) (*FetchResponse, error) {
@@ -71,7 +71,7 @@ def _served(kind, body): return fetch("https://a/?" + urllib.parse.urlencode({"t
 }
 
 func TestPythonSocketsNameFetch(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	var cases [][2]string
 	for _, attempt := range []string{
@@ -89,7 +89,7 @@ func TestPythonSocketsNameFetch(t *testing.T) {
 }
 
 func TestPythonLogsNoSourceByItself(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	p := loadPythonCode(t, `
 import asyncio, warnings

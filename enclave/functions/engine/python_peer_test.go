@@ -14,8 +14,8 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/internal/python/pythontest"
-	"github.com/claviger/claviger/internal/testing/atlength"
 	"github.com/claviger/claviger/internal/testing/ratiotest"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // cpythonFiles are the parts of CPython's folder Lib that its six tests need.
@@ -23,7 +23,7 @@ var cpythonFiles = regexp.MustCompile(`^test/(__init__\.py|(support|test_json|de
 
 // TestCPythonsOwnTests takes them from the patched source that deploy/python/build has left.
 func TestCPythonsOwnTests(t *testing.T) {
-	atlength.Release(t)
+	testtier.Release(t)
 	t.Parallel()
 	lib := os.DirFS(filepath.Join(pythontest.Folder(t), "python-build", "tree", "python3.13", "Lib"))
 	main, err := os.ReadFile("testdata/python/cpython.py")

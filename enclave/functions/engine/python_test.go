@@ -16,7 +16,7 @@ import (
 	w "github.com/claviger/claviger/enclave/functions/internal/wasmtest"
 	"github.com/claviger/claviger/internal/python"
 	"github.com/claviger/claviger/internal/python/pythontest"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 var pythonEngine = sync.OnceValues(func() (*Engine, error) {
@@ -83,7 +83,7 @@ func pythonAnswers(t *testing.T, top string, host func() Host, cases [][2]string
 }
 
 func TestPythonFunctions(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	p := loadPythonCode(t, `
 from os import getcwd
@@ -114,7 +114,7 @@ def files(): return [double(2), greeting.TEXT, open("assets/a.bin", "rb").read()
 }
 
 func TestPythonAPI(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	host := func() Host {
 		h := newWeb(func(ctx context.Context, r *FetchRequest) (*FetchResponse, error) {
@@ -168,7 +168,7 @@ class Point:
 }
 
 func TestPythonSecrets(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	host := func() Host { return secretHost{newHost(), map[string]string{"A": "é", "BIN": "\xff", "EMPTY": ""}} }
 	pythonAnswers(t, "from claviger import env", host, [][2]string{
@@ -180,7 +180,7 @@ func TestPythonSecrets(t *testing.T) {
 
 // In SGX, modules are interpreted.
 func TestPythonWithoutCompiler(t *testing.T) {
-	atlength.Release(t)
+	testtier.Release(t)
 	t.Parallel()
 	archive := pythontest.Archive(t)
 	e, err := New(t.Context(), Config{Mode: Interpreter, Limits: Limits{Deadline: time.Hour, LoadDeadline: time.Hour}})
@@ -203,7 +203,7 @@ func TestPythonWithoutCompiler(t *testing.T) {
 }
 
 func TestPythonLogs(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	p := loadPythonCode(t, "import logging\ndef f():\n print('a', 1)\n logging.debug('no')\n logging.info('b %d', 2)\n logging.getLogger('x').error('c')\n print('end', end='')")
 	res, err := p.Call(t.Context(), "f", []byte("[]"), newHost())
@@ -218,7 +218,7 @@ func TestPythonLogs(t *testing.T) {
 }
 
 func TestPythonTracebacks(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	p := loadPythonCode(t, "import helper\n\ndef f():\n    try:\n        helper.g()\n    except KeyError as e:\n        raise ValueError('no') from e\n", "helper.py", "def g():\n    {}[1]\n")
 	_, err := p.Call(t.Context(), "f", []byte("[]"), newHost())
@@ -248,7 +248,7 @@ Traceback (most recent call last):
 }
 
 func TestPythonErrorsShowNoSourceAndNoCaughtMessage(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	p := loadPythonCode(t, `
 import hmac
@@ -266,7 +266,7 @@ def caught():
 }
 
 func TestPythonRandomDiffersInEveryCall(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	for name, main := range map[string]string{
 		"imported before the snapshot": "import random\ndef f(): return random.random()",
@@ -293,7 +293,7 @@ func TestPythonRandomDiffersInEveryCall(t *testing.T) {
 }
 
 func TestPythonMeetsItsLimits(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	main := []byte(`
 import asyncio, json, re, sys
@@ -386,7 +386,7 @@ func TestCallerDoesNotOutwaitAnInterpreter(t *testing.T) {
 }
 
 func TestPythonIsCompiledOnce(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	first := loadPythonCode(t, "def f(): pass")
 	b := python.Bundle{Interpreter: python.HashOf(pythontest.Archive(t)), Entry: "main.py", Files: map[string][]byte{"main.py": []byte("def g(): pass")}}
@@ -398,7 +398,7 @@ func TestPythonIsCompiledOnce(t *testing.T) {
 }
 
 func TestFoldersOfPythonAreCounted(t *testing.T) {
-	atlength.Only(t) // alone, because it measures the heap
+	testtier.Long(t) // alone, because it measures the heap
 	// A stand-in for the interpreter: the files do not depend on it.
 	module := w.Module{Functions: []w.Function{{Name: "f"}}}.Bytes()
 	var plain bytes.Buffer

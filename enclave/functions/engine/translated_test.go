@@ -15,8 +15,8 @@ import (
 	"testing"
 
 	"github.com/claviger/claviger/enclave/functions/internal/engineapi"
-	"github.com/claviger/claviger/internal/testing/atlength"
 	"github.com/claviger/claviger/internal/testing/ratiotest"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // compiledEngine is like the shared engine, but uses wazero's compiler.
@@ -108,7 +108,7 @@ func TestCallersKeepNoDeepStacks(t *testing.T) {
 // An overflow of Go's stack ends the process. The deepest stack of the largest frames must fit into what a deep call is charged.
 func TestFramesOfTheTranslation(t *testing.T) {
 	t.Parallel()
-	atlength.Release(t)
+	testtier.Release(t)
 	list := exec.Command("go", "list", "-tags", "aot", "-export", "-f", "{{.Export}}", "./internal/aot/code")
 	list.Env = append(list.Environ(), "GOARCH=amd64")
 	archive, err := list.Output()

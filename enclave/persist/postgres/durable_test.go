@@ -9,7 +9,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/postgres/postgrestest"
@@ -63,7 +63,7 @@ func cancelWait(t *testing.T, c *pgx.Conn, done <-chan error) {
 // TestCommitsWaitForTheStandby takes the synchronous standby away. PostgreSQL then commits for itself when the wait is cancelled, by
 // the end of the caller's time or by somebody else. Nothing of that is acknowledged before the standby has it.
 func TestCommitsWaitForTheStandby(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	primary := postgrestest.Start(t)
 	primary.Exec(t, "alter role "+postgrestest.Role+" set client_min_messages = error") // it must not hide the warning
 	standby := primary.Follow(t)

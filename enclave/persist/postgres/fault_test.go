@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/postgres/postgrestest"
@@ -59,7 +59,7 @@ func commit(t *testing.T, table *Table, store string, c *persist.Commit) {
 
 // TestFaults runs one server and has it fail in many ways.
 func TestFaults(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	server := postgrestest.Shared(t)
 	for _, f := range []struct {
 		name string
@@ -351,7 +351,7 @@ func testNoConnectionLeft(t *testing.T, server *postgrestest.Server, schema stri
 
 // TestFewConnections has many callers share one connection.
 func TestFewConnections(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	url, schema := postgrestest.Schema(t)
 	p := poolConfig(t, url)
 	p.MaxConns = 1
@@ -407,7 +407,7 @@ func testFullDisk(t *testing.T, server *postgrestest.Server, schema string) {
 
 // TestFailover loses the machine of the primary while hosts commit, and goes on with its standby.
 func TestFailover(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	primary := postgrestest.Start(t)
 	standby := primary.Follow(t)
 	const hosts, each = 3, 30

@@ -18,7 +18,7 @@ import (
 
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/postgres/postgrestest"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // talker is a connection on which all has been said already.
@@ -161,7 +161,7 @@ func (f *flood) Read(p []byte) (int, error) {
 
 // TestFloods has a server send for ever what pgx keeps, or could keep, beside the answers.
 func TestFloods(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	text := strings.Repeat("x", 10_000)
 	for name, message := range map[string]func(n int) pgproto3.BackendMessage{
 		"settings": func(n int) pgproto3.BackendMessage {

@@ -12,7 +12,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 	"github.com/claviger/claviger/enclave/persist/postgres/postgrestest"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 func TestMain(m *testing.M) { os.Exit(postgrestest.Main(m)) }
@@ -50,7 +50,7 @@ func poolConfig(t *testing.T, url string) *pgxpool.Config {
 
 // TestPgBouncer shares connections between transactions, so that nothing that belongs to a connection can be relied on.
 func TestPgBouncer(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	url := postgrestest.Shared(t).Pooler(t)
 	_, schema := postgrestest.Schema(t)
 	persisttest.ConformTable(t, func(t testing.TB) persist.Table {

@@ -7,7 +7,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/sim"
@@ -33,7 +33,7 @@ func (a *shortArchive) Append(record []byte) error {
 // TestRestart: a cluster that was killed, and one whose recovery was killed half-way, comes back with its id, its keys and its
 // registers, which nobody has to confirm, and leaves no more on disk each time.
 func TestRestart(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	dir := t.TempDir()
 	world, err := sim.CreateWorld(filepath.Join(dir, "world.json"))

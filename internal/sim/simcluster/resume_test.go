@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"github.com/claviger/claviger/enclave/sim"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/node"
 	"github.com/claviger/claviger/kds/state"
@@ -80,7 +80,7 @@ func (p *place) loseThePower(resumes bool, starts int) {
 }
 
 func TestResumeKeepsEpochKeysAndRegisters(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	p := newPlace(t, Slots)
 	first := p.useAndStop()
@@ -100,7 +100,7 @@ func TestResumeKeepsEpochKeysAndRegisters(t *testing.T) {
 }
 
 func TestResumeHasNoLimit(t *testing.T) {
-	atlength.Release(t)
+	testtier.Release(t)
 	p := newPlace(t, Slots[:1])
 	first := p.useAndStop()
 	for start := range max(state.MaxGenerations, state.MaxFormer) + 50 {
@@ -111,7 +111,7 @@ func TestResumeHasNoLimit(t *testing.T) {
 }
 
 func TestOnlyASimulatedClusterResumes(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	p := newPlace(t, Slots[:1])
 	p.useAndStop()

@@ -11,11 +11,11 @@ import (
 	"testing"
 	"time"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 func TestOutputOfAProcessThatEnds(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	var lines []string
 	p := &Process{Cmd: exec.Command("sh", "-c", "echo hidden; printf 'one\ntw' >&2; printf 'o\nlast' >&2; exit 3")}
 	p.Cmd.Stdout = io.Discard
@@ -36,7 +36,7 @@ func TestOutputOfAProcessThatEnds(t *testing.T) {
 
 // The child keeps the output open, so Kill returns only if the child ends too.
 func TestKillEndsAProcessGroup(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	p := &Process{Cmd: exec.Command("sh", "-c", "sleep 3600 & echo ready; wait")}
 	p.Cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	if err := p.Start(); err != nil {

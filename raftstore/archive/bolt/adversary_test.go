@@ -6,7 +6,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/raftstore"
 	"github.com/claviger/claviger/raftstore/archive/archivetest"
 	"github.com/claviger/claviger/raftstore/archive/bolt"
@@ -30,7 +30,7 @@ func TestReadInChild(t *testing.T) {
 // each is read in a process of its own with a limit on time and memory, as
 // claviger-archive does it.
 func TestAdversary(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	if archivetest.RaceDetector {
 		t.Skip("SKIPPED: every read is a process of its own, in which nothing races; it runs without the race detector")
 	}

@@ -5,7 +5,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/raftstore"
 	"github.com/claviger/claviger/raftstore/archive/archivetest"
 	"github.com/claviger/claviger/raftstore/archive/file"
@@ -44,7 +44,7 @@ func TestShortWrite(t *testing.T) {
 // It does not run beside other tests: it measures memory.
 func TestAdversary(t *testing.T) {
 	k := kind
-	if !atlength.Asked() { // and if it was, every byte
+	if !testtier.Asked() { // and if it was, every byte
 		k.Stride = 23
 	}
 	archivetest.Adversary(t, k)

@@ -15,7 +15,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/raftstore"
 	"github.com/claviger/claviger/raftstore/archive/archivetest"
 	"github.com/claviger/claviger/raftstore/archive/remote"
@@ -23,7 +23,7 @@ import (
 
 // The disk is behind the server; what it damages comes through the protocol.
 func TestAdversary(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	k := kindFile
 	k.Stride = 23
 	archivetest.Adversary(t, k)
@@ -50,7 +50,7 @@ func TestServeInChild(t *testing.T) {
 // A hostile database takes its server's process with it. The client, which is
 // what runs inside the TEE, gets an error and lives on.
 func TestAdversaryCrashesTheServer(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	if archivetest.RaceDetector {
 		t.Skip("SKIPPED: every read is a process of its own, in which nothing races; it runs without the race detector")
 	}

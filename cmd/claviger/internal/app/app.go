@@ -19,7 +19,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/claviger/internal/policy"
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/cmd/internal/typed"
+	"github.com/claviger/claviger/cmd/internal/userinput"
 	"github.com/claviger/claviger/enclave/mail"
 	"github.com/claviger/claviger/enclave/sim"
 	"github.com/claviger/claviger/enclave/webhost/client"
@@ -97,7 +97,7 @@ const maxLetter = 1 << 20 // bytes
 
 func (f *appCallFlags) call(ctx context.Context, s *cli.Streams, name, topic string, body []byte) ([]byte, error) {
 	if f.constraint != "" {
-		c, err := typed.ParseConstraint("--constraint", f.constraint)
+		c, err := userinput.ParseConstraint("--constraint", f.constraint)
 		if err != nil {
 			return nil, err
 		}

@@ -19,7 +19,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/cmd/internal/typed"
+	"github.com/claviger/claviger/cmd/internal/userinput"
 	"github.com/claviger/claviger/internal/remedy"
 	"github.com/claviger/claviger/internal/sim/simworld"
 	"github.com/claviger/claviger/kds/api"
@@ -169,14 +169,14 @@ func (f *attestFlags) request() (api.AttestRequest, error) {
 		return req, cli.Usagef("specify either a quote with --quote, or a simulated enclave with --sim, --machine and --image")
 	}
 	if f.constraint != "" {
-		c, err := typed.ParseConstraint("--constraint", f.constraint)
+		c, err := userinput.ParseConstraint("--constraint", f.constraint)
 		if err != nil {
 			return req, err
 		}
 		req.Constraint = c.String()
 	}
 	var err error
-	if req.ReportData, err = typed.ParseReportData(f.reportData); err != nil {
+	if req.ReportData, err = userinput.ParseReportData(f.reportData); err != nil {
 		return req, err
 	}
 	if f.nonce == "" {

@@ -6,7 +6,7 @@ import (
 	"github.com/claviger/claviger/attest/ear"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/cmd/internal/typed"
+	"github.com/claviger/claviger/cmd/internal/userinput"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
 )
@@ -64,7 +64,7 @@ func (f *jwksFlags) run(s *cli.Streams) error {
 
 // printExpectedClaims uses standard error, so that standard output remains a key set.
 func printExpectedClaims(s *cli.Streams, cluster api.ID, text string) error {
-	constraint, err := typed.ParseConstraint("--constraint", text)
+	constraint, err := userinput.ParseConstraint("--constraint", text)
 	if err != nil {
 		return err
 	}

@@ -14,7 +14,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/cmd/internal/typed"
+	"github.com/claviger/claviger/cmd/internal/userinput"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
 )
@@ -131,7 +131,7 @@ func (f *tokenFlags) expect() (time.Time, error) {
 	now := time.Now().UTC()
 	var err error
 	if f.at != "" {
-		if now, err = typed.ParseInstant(f.at); err != nil {
+		if now, err = userinput.ParseInstant(f.at); err != nil {
 			return time.Time{}, err
 		}
 	}
@@ -139,7 +139,7 @@ func (f *tokenFlags) expect() (time.Time, error) {
 		return time.Time{}, cli.Usagef("specify the expected code with --constraint, or inspect any result with --any-constraint-unsafe")
 	}
 	if f.want.Constraint != "" {
-		c, err := typed.ParseConstraint("--constraint", f.want.Constraint)
+		c, err := userinput.ParseConstraint("--constraint", f.want.Constraint)
 		if err != nil {
 			return time.Time{}, err
 		}
@@ -153,7 +153,7 @@ func (f *tokenFlags) expect() (time.Time, error) {
 			return time.Time{}, err
 		}
 	}
-	f.want.ReportData, err = typed.ParseReportData(f.reportData)
+	f.want.ReportData, err = userinput.ParseReportData(f.reportData)
 	return now, err
 }
 

@@ -22,7 +22,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/cmd/internal/door"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/internal/backup"
 	"github.com/claviger/claviger/internal/httpserver"
 	"github.com/claviger/claviger/internal/redact"
@@ -58,9 +58,9 @@ func (f *nodeFlags) open(cmd *cobra.Command, s *cli.Streams, folder, localOnly s
 	if err := cli.Unused(cmd, "with --node", localOnly); err != nil {
 		return nil, err
 	}
-	h := &managedHost{address: f.address, cluster: connect.Flags{Streams: s, Cluster: filepath.Join(folder, door.ClusterFile), Sim: f.sim, Timeout: nodeTimeout}}
+	h := &managedHost{address: f.address, cluster: connect.Flags{Streams: s, Cluster: filepath.Join(folder, manageapi.ClusterFile), Sim: f.sim, Timeout: nodeTimeout}}
 	if _, _, err := net.SplitHostPort(h.address); err != nil {
-		h.address = net.JoinHostPort(strings.Trim(h.address, "[]"), strconv.Itoa(door.ManagementPort))
+		h.address = net.JoinHostPort(strings.Trim(h.address, "[]"), strconv.Itoa(manageapi.ManagementPort))
 	}
 	if u, err := url.Parse("https://" + h.address); err != nil || u.Host != h.address || u.Hostname() == "" {
 		return nil, cli.Usagef("--node %q: use HOST or HOST:PORT", redact.URL(f.address))
@@ -98,7 +98,7 @@ func (h *managedHost) post(ctx context.Context, path, contentType string, body i
 }
 
 func (h *managedHost) fetch(ctx context.Context, to io.Writer) error {
-	response, err := h.post(ctx, door.BackupPath, "application/json", strings.NewReader("{}"))
+	response, err := h.post(ctx, manageapi.BackupPath, "application/json", strings.NewReader("{}"))
 	if err != nil {
 		return err
 	}
@@ -142,7 +142,7 @@ func (h *managedHost) restore(ctx context.Context, b *backup.Backup, v *view) er
 	}
 	state, err := h.upload(ctx, dir)
 	v.Node, v.Next = h.address, []string{"Add the host to the functions section of cluster.yaml, and run 'claviger cluster apply'. It then starts with this data."}
-	if state == door.Serving {
+	if state == manageapi.Serving {
 		v.Next = []string{"Reboot the host before anybody deploys to it. It then starts with this data."}
 	}
 	if len(v.Changed) > 0 {
@@ -152,9 +152,9 @@ func (h *managedHost) restore(ctx context.Context, b *backup.Backup, v *view) er
 }
 
 // upload claims the host if it is new, and sends the files of a directory.
-func (h *managedHost) upload(ctx context.Context, dir string) (state door.State, err error) {
-	claim, _ := json.Marshal(door.Order{Start: door.Waiting}) // of our own type
-	response, err := h.post(ctx, door.OrderPath, "application/json", bytes.NewReader(claim))
+func (h *managedHost) upload(ctx context.Context, dir string) (state manageapi.State, err error) {
+	claim, _ := json.Marshal(manageapi.Order{Start: manageapi.Waiting}) // of our own type
+	response, err := h.post(ctx, manageapi.OrderPath, "application/json", bytes.NewReader(claim))
 	if err != nil {
 		return "", err
 	}
@@ -163,7 +163,7 @@ func (h *managedHost) upload(ctx context.Context, dir string) (state door.State,
 	defer body.Close()
 	parts := multipart.NewWriter(pipe)
 	go func() { pipe.CloseWithError(writeParts(parts, dir)) }()
-	if response, err = h.post(ctx, door.RestorePath, parts.FormDataContentType(), body); err != nil {
+	if response, err = h.post(ctx, manageapi.RestorePath, parts.FormDataContentType(), body); err != nil {
 		return "", err
 	}
 	defer response.Body.Close()

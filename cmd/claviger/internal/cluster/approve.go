@@ -21,7 +21,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/journal"
 	"github.com/claviger/claviger/cmd/claviger/internal/quote"
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/cmd/internal/door"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/internal/nodepolicy"
 	"github.com/claviger/claviger/internal/remedy"
 	"github.com/claviger/claviger/kds/api"
@@ -112,7 +112,7 @@ func (f *approveFlags) readStatement(ctx context.Context, s *cli.Streams) (raw j
 	}
 	f.statement = "the statement of " + f.node
 	if c, err = doorOf(f.node); err == nil {
-		err = c.call(ctx, door.StatementPath, nil, &raw)
+		err = c.call(ctx, manageapi.StatementPath, nil, &raw)
 	}
 	return raw, c, err
 }
@@ -157,7 +157,7 @@ func (f *approveFlags) run(ctx context.Context, s *cli.Streams) error {
 	if view.Evidence.OK && len(f.keys)+len(f.with) > 0 {
 		list, err := f.sign(s, &st, m, t, now, view)
 		if err == nil && founder != nil {
-			err = founder.call(ctx, door.ApprovalsPath, list, &view.AtNode)
+			err = founder.call(ctx, manageapi.ApprovalsPath, list, &view.AtNode)
 		} else if err == nil {
 			out := answer{document: f.statement, awaited: node.ApprovalsFile, out: f.out, got: len(view.Approved), needed: int(m.Operators.Threshold), unit: "approvals", next: "operator"}
 			view.Approvals, err = out.write(list)

@@ -8,7 +8,7 @@ import (
 
 	"github.com/claviger/claviger/enclave"
 	"github.com/claviger/claviger/enclave/sim"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 const (
@@ -31,7 +31,7 @@ func (s *doorSite) passADay() {
 }
 
 func TestOperatorsOnAWSNeedADayForEachStep(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	s := newDoorSite(t)
 	s.kind = "nitro-tpm"
@@ -72,7 +72,7 @@ func TestOperatorsOnAWSNeedADayForEachStep(t *testing.T) {
 }
 
 func TestOneOperatorFoundsInOneRunAndSwitchesAWS(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	s := newDoorSite(t)
 	a := s.machine("a").boot()

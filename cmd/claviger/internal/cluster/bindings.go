@@ -13,7 +13,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/cmd/internal/typed"
+	"github.com/claviger/claviger/cmd/internal/userinput"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/derive"
 )
@@ -69,7 +69,7 @@ func (f *bindingsFlags) list(cmd *cobra.Command) (list []api.Binding, err error)
 		return nil, err
 	}
 	for _, text := range f.keep {
-		c, err := typed.ParseConstraint("--keep", text)
+		c, err := userinput.ParseConstraint("--keep", text)
 		if err != nil {
 			return nil, err
 		}

@@ -20,7 +20,7 @@ import (
 	"github.com/claviger/claviger/enclave/sim"
 	"github.com/claviger/claviger/internal/sim/simcluster"
 	"github.com/claviger/claviger/internal/sim/simworld"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/node"
 )
@@ -113,7 +113,7 @@ func (h *heard) command(t *testing.T) []string {
 // Operators look, sign one after the other and submit: a node gets in by the command that its log shows, the node policy
 // changes and changes back, the node is removed, and the epoch ends.
 func TestOperatorsChangeACluster(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	g := newGoverned(t)
 	log := &heard{}

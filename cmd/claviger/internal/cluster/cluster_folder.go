@@ -23,8 +23,8 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/config"
-	"github.com/claviger/claviger/cmd/internal/door"
 	"github.com/claviger/claviger/cmd/internal/kdsd"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/internal/durable"
 	"github.com/claviger/claviger/internal/platform/clusterfile"
 	"github.com/claviger/claviger/kds/api"
@@ -53,7 +53,7 @@ type clusterFolder struct {
 // folderNode is a node, and its folder on this machine.
 type folderNode struct {
 	*doorClient
-	folder door.Folder
+	folder manageapi.Folder
 	raw    []byte // the configuration
 	config kdsd.SetupConfig
 }
@@ -72,7 +72,7 @@ func (t *clusterFolder) open(s *cli.Streams, dir string) error {
 	if err != nil {
 		return fmt.Errorf("%w; specify the folder that 'claviger cluster init' has written", err)
 	}
-	if t.key, err = door.Certificate(key); err != nil {
+	if t.key, err = manageapi.Certificate(key); err != nil {
 		return err
 	}
 	return t.readNodes()
@@ -82,7 +82,7 @@ func (t *clusterFolder) readNodes() error {
 	t.nodes = nil
 	configs, err := clusterspec.ReadConfigs(t.dir)
 	for _, name := range slices.Sorted(maps.Keys(configs)) {
-		folder := door.Folder(filepath.Join(t.dir, name))
+		folder := manageapi.Folder(filepath.Join(t.dir, name))
 		n, err := t.parseNode(folder, configs[name])
 		if err != nil {
 			return cli.Usagef("%s: %w", filepath.Join(string(folder), nodeFile), err)
@@ -97,7 +97,7 @@ func (t *clusterFolder) readNodes() error {
 	return err
 }
 
-func (t *clusterFolder) parseNode(folder door.Folder, raw []byte) (n *folderNode, err error) {
+func (t *clusterFolder) parseNode(folder manageapi.Folder, raw []byte) (n *folderNode, err error) {
 	n = &folderNode{folder: folder, raw: raw}
 	if n.config, err = config.Parse[kdsd.SetupConfig](raw); err == nil {
 		err = n.config.Resolve(string(folder))
@@ -113,7 +113,7 @@ func (t *clusterFolder) node(slot string) (*folderNode, error) {
 	return nil, cli.Usagef("%s has no node with the slot %q", t.dir, slot)
 }
 
-func (t *clusterFolder) clusterFile() string { return filepath.Join(t.dir, door.ClusterFile) }
+func (t *clusterFolder) clusterFile() string { return filepath.Join(t.dir, manageapi.ClusterFile) }
 
 // nodePolicy is that of --constraint, or else the newest that the folder knows.
 func (t *clusterFolder) nodePolicy() ([]string, error) {
@@ -154,30 +154,30 @@ func (t *clusterFolder) verify(ctx context.Context, n *folderNode) error {
 }
 
 // order starts a verified node with its files. More is added to its configuration.
-func (t *clusterFolder) order(ctx context.Context, n *folderNode, start door.State, more []byte) error {
+func (t *clusterFolder) order(ctx context.Context, n *folderNode, start manageapi.State, more []byte) error {
 	err := t.verify(ctx, n)
-	o := door.Order{Start: start, TakeOver: t.takeOver}
-	if start != door.Waiting {
+	o := manageapi.Order{Start: start, TakeOver: t.takeOver}
+	if start != manageapi.Waiting {
 		o.Config = slices.Concat(n.raw, more)
 	}
-	if err == nil && start != door.Waiting && start != door.Founding {
-		o.Cluster, err = t.streams.ReadFile(t.clusterFile(), door.MaxMessage)
+	if err == nil && start != manageapi.Waiting && start != manageapi.Founding {
+		o.Cluster, err = t.streams.ReadFile(t.clusterFile(), manageapi.MaxMessage)
 	}
-	if err == nil && start != door.Waiting && n.config.JoinKey != "" {
+	if err == nil && start != manageapi.Waiting && n.config.JoinKey != "" {
 		o.JoinKey, err = readJoinKey(n.config.JoinKey)
 	}
-	if err == nil && start != door.Waiting {
+	if err == nil && start != manageapi.Waiting {
 		err = t.sendAttachments(ctx, n)
 	}
 	if err != nil {
 		return err
 	}
-	return n.call(ctx, door.OrderPath, o, new(bool))
+	return n.call(ctx, manageapi.OrderPath, o, new(bool))
 }
 
 // readJoinKey returns nothing for a missing file, because a clone of the folder has no secrets. The node then keeps the key that it has.
 func readJoinKey(name string) ([]byte, error) {
-	key, err := durable.Read(name, door.MaxMessage)
+	key, err := durable.Read(name, manageapi.MaxMessage)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
 	}
@@ -190,7 +190,7 @@ func (t *clusterFolder) sendAttachments(ctx context.Context, n *folderNode) erro
 	if err != nil || len(stage.Files)+len(stage.Collateral) == 0 {
 		return err
 	}
-	if err := n.call(ctx, door.OrderPath, door.Order{Start: door.Waiting, TakeOver: t.takeOver}, new(bool)); err != nil {
+	if err := n.call(ctx, manageapi.OrderPath, manageapi.Order{Start: manageapi.Waiting, TakeOver: t.takeOver}, new(bool)); err != nil {
 		return err
 	}
 	management := managementOf(n.address, t.key)
@@ -208,8 +208,8 @@ func archiveOf(name string) string {
 
 // lasting returns the files that outlast a ceremony, with those of so many of the newest archives. Left is the number of the other archives.
 // The archives of preferred come first, because copying a folder changes the times of its files.
-func lasting(all, preferred []door.Entry, archives int) (list []door.Entry, left int) {
-	slices.SortStableFunc(all, func(a, b door.Entry) int { return b.Modified.Compare(a.Modified) })
+func lasting(all, preferred []manageapi.Entry, archives int) (list []manageapi.Entry, left int) {
+	slices.SortStableFunc(all, func(a, b manageapi.Entry) int { return b.Modified.Compare(a.Modified) })
 	rank := map[string]int{"": 0}
 	for _, e := range slices.Concat(preferred, all) {
 		if _, seen := rank[archiveOf(e.Name)]; !seen {
@@ -217,19 +217,19 @@ func lasting(all, preferred []door.Entry, archives int) (list []door.Entry, left
 		}
 	}
 	for _, e := range all {
-		passing := e.Name == door.ClusterFile || strings.HasPrefix(e.Name, door.RecoveryDir) || strings.HasPrefix(e.Name, door.GenesisDir)
-		if door.Readable.MatchString(e.Name) && !passing && rank[archiveOf(e.Name)] <= archives {
+		passing := e.Name == manageapi.ClusterFile || strings.HasPrefix(e.Name, manageapi.RecoveryDir) || strings.HasPrefix(e.Name, manageapi.GenesisDir)
+		if manageapi.Readable.MatchString(e.Name) && !passing && rank[archiveOf(e.Name)] <= archives {
 			list = append(list, e)
 		}
 	}
 	return list, max(0, len(rank)-1-archives)
 }
 
-func hasArchive(list []door.Entry) bool { return len(lastSegments(list)) > 0 }
+func hasArchive(list []manageapi.Entry) bool { return len(lastSegments(list)) > 0 }
 
 // lastSegments maps each archive to its last segment.
-func lastSegments(list []door.Entry) map[string]door.Entry {
-	last := map[string]door.Entry{}
+func lastSegments(list []manageapi.Entry) map[string]manageapi.Entry {
+	last := map[string]manageapi.Entry{}
 	for _, e := range list {
 		if archive := archiveOf(e.Name); strings.HasSuffix(e.Name, ".records") && e.Name > last[archive].Name {
 			last[archive] = e
@@ -243,7 +243,7 @@ const setAsideMark = ".until-"
 
 // setAsideDiffering renames the copies of archives that differ in size from those on the node. Mixing their files could leave a gap,
 // and deleting them would trust the node's disk. A recovery reads both. The result is the archives whose copy stays.
-func (n *folderNode) setAsideDiffering(onNode []door.Entry) (kept []string, err error) {
+func (n *folderNode) setAsideDiffering(onNode []manageapi.Entry) (kept []string, err error) {
 	copies, err := n.folder.List()
 	if err != nil {
 		return nil, err
@@ -257,7 +257,7 @@ func (n *folderNode) setAsideDiffering(onNode []door.Entry) (kept []string, err 
 		if _, isOnNode := theirs[archive]; !isOnNode {
 			continue
 		}
-		hasOtherSize := slices.ContainsFunc(copies, func(e door.Entry) bool {
+		hasOtherSize := slices.ContainsFunc(copies, func(e manageapi.Entry) bool {
 			size, isListed := sizes[e.Name]
 			return archiveOf(e.Name) == archive && isListed && size != e.Size
 		})
@@ -280,14 +280,14 @@ func (n *folderNode) setAsideDiffering(onNode []door.Entry) (kept []string, err 
 func (t *clusterFolder) archivesEach() int { return node.MaxArchives / len(t.nodes) }
 
 // collect copies a node's shares, wrapped roots and newest archives into its folder. It replaces no copy: that may be the only good one.
-func (t *clusterFolder) collect(ctx context.Context, n *folderNode, archives int) ([]door.Entry, error) {
+func (t *clusterFolder) collect(ctx context.Context, n *folderNode, archives int) ([]manageapi.Entry, error) {
 	disk, err := t.copyDisk(ctx, n, archives)
 	return disk.listed, err
 }
 
 func (t *clusterFolder) copyDisk(ctx context.Context, n *folderNode, archives int) (diskCopy, error) {
-	var list []door.Entry
-	if err := n.call(ctx, door.FilesPath, nil, &list); err != nil {
+	var list []manageapi.Entry
+	if err := n.call(ctx, manageapi.FilesPath, nil, &list); err != nil {
 		return diskCopy{}, err
 	}
 	list, left := lasting(list, nil, archives)
@@ -301,7 +301,7 @@ func (t *clusterFolder) copyDisk(ctx context.Context, n *folderNode, archives in
 	remaining := int64(maxCollected)
 	for _, e := range list {
 		remaining -= e.Size
-		if e.Size < 0 || e.Size > door.MaxFile || remaining < 0 {
+		if e.Size < 0 || e.Size > manageapi.MaxFile || remaining < 0 {
 			return diskCopy{}, fmt.Errorf("%s: %s is too large", n.address, e.Name)
 		}
 		if err := t.downloadMissing(ctx, n, e); err != nil {
@@ -311,7 +311,7 @@ func (t *clusterFolder) copyDisk(ctx context.Context, n *folderNode, archives in
 	return diskCopy{listed: list, kept: kept}, nil
 }
 
-func (t *clusterFolder) downloadMissing(ctx context.Context, n *folderNode, e door.Entry) error {
+func (t *clusterFolder) downloadMissing(ctx context.Context, n *folderNode, e manageapi.Entry) error {
 	local, err := n.folder.Path(e.Name)
 	if err != nil {
 		return err
@@ -330,8 +330,8 @@ func (t *clusterFolder) downloadMissing(ctx context.Context, n *folderNode, e do
 	return nil
 }
 
-func (n *folderNode) download(ctx context.Context, e door.Entry, to door.Folder) error {
-	return n.exchange(ctx, http.MethodGet, door.FilesPath+e.Name, nil, e.Size, func(r *http.Response) error {
+func (n *folderNode) download(ctx context.Context, e manageapi.Entry, to manageapi.Folder) error {
+	return n.exchange(ctx, http.MethodGet, manageapi.FilesPath+e.Name, nil, e.Size, func(r *http.Response) error {
 		// The HTTP client holds the body to ContentLength. The archive of a running node may have grown since the listing.
 		if r.ContentLength < e.Size || r.ContentLength > e.Size && archiveOf(e.Name) == "" {
 			return errors.New("the file's size differs from what the node reported; repeat the command")
@@ -342,8 +342,8 @@ func (n *folderNode) download(ctx context.Context, e door.Entry, to door.Folder)
 
 // read returns a small file of a node.
 func (c *doorClient) read(ctx context.Context, name string) (raw []byte, err error) {
-	err = c.exchange(ctx, http.MethodGet, door.FilesPath+name, nil, 0, func(r *http.Response) (err error) {
-		if r.ContentLength < 0 || r.ContentLength > door.MaxMessage {
+	err = c.exchange(ctx, http.MethodGet, manageapi.FilesPath+name, nil, 0, func(r *http.Response) (err error) {
+		if r.ContentLength < 0 || r.ContentLength > manageapi.MaxMessage {
 			return cli.ErrTooLarge
 		}
 		raw, err = io.ReadAll(r.Body)
@@ -369,7 +369,7 @@ func (t *clusterFolder) print(p progress) error {
 }
 
 // keyFiles returns the paths of the shares and the wrapped roots in a list.
-func (n *folderNode) keyFiles(list []door.Entry) (paths []string) {
+func (n *folderNode) keyFiles(list []manageapi.Entry) (paths []string) {
 	for _, e := range list {
 		if archiveOf(e.Name) == "" {
 			paths = append(paths, filepath.Join(string(n.folder), e.Name))
@@ -425,7 +425,7 @@ Existing files in DIR are never replaced. Rehearse a recovery to verify that the
 }
 
 // awaitRestart waits for the door of a node that may still serve.
-func (t *clusterFolder) awaitRestart(ctx context.Context, n *folderNode) (*door.Status, error) {
+func (t *clusterFolder) awaitRestart(ctx context.Context, n *folderNode) (*manageapi.Status, error) {
 	status, err := n.await(ctx, t.timeout, false, anyStatus)
 	if errors.Is(err, errServes) {
 		t.streams.Notice(fmt.Sprintf("node %s is serving. Check 'claviger cluster may-stop', then restart its machine; this command waits", n.config.Slot))

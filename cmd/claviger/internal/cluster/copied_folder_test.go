@@ -8,13 +8,13 @@ import (
 	"testing"
 
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/node"
 )
 
 // 'cp -r', 'scp -r' and a restore give each file the time of the copy. The older archives in the folder then look newer than the last one on a disk.
 func TestRecoveryReadsTheNewestArchiveOfACopiedFolder(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	s := newDoorSite(t)
 	machines := []*doorMachine{s.machine("a").boot(), s.machine("b").boot(), s.machine("c").boot()}
@@ -52,7 +52,7 @@ func TestRecoveryReadsTheNewestArchiveOfACopiedFolder(t *testing.T) {
 
 // The second round needs the root secret and the archive that the first one has saved.
 func TestFolderAloneRecoversAfterBootstrapAndAfterRecovery(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	s := newDoorSite(t)
 	a := s.machine("a").boot()

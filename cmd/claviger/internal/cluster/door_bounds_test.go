@@ -14,14 +14,14 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/claviger/claviger/cmd/internal/door"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/internal/httpserver"
-	"github.com/claviger/claviger/internal/testing/atlength"
 	"github.com/claviger/claviger/internal/testing/faulttest"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 func TestDoorBoundsItsConnections(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	const places, silent = 128, 300
 	s := newDoorSite(t)
@@ -46,7 +46,7 @@ func TestDoorBoundsItsConnections(t *testing.T) {
 
 	// The operators come in although all places are taken.
 	s.says(0, "waits for the operators", "setup @production")
-	wantRefusal(t, a.visitor("").call(t.Context(), door.StatusPath+"?"+strings.Repeat("x", 16<<10), nil, new(any)), "(431)")
+	wantRefusal(t, a.visitor("").call(t.Context(), manageapi.StatusPath+"?"+strings.Repeat("x", 16<<10), nil, new(any)), "(431)")
 }
 
 // farListener says that its connections come from another machine. A server has no rate for its own machine.
@@ -64,7 +64,7 @@ func (farConn) RemoteAddr() net.Addr { return &net.TCPAddr{IP: net.IPv4(192, 0, 
 // A recovery sends one request for each file of an archive, and an old cluster has thousands.
 func TestManyFilesPassTheDoor(t *testing.T) {
 	t.Parallel()
-	certificate, err := door.Certificate(ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize)))
+	certificate, err := manageapi.Certificate(ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize)))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -78,7 +78,7 @@ func TestManyFilesPassTheDoor(t *testing.T) {
 			Handler: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 				httpserver.Write(w, http.StatusOK, "application/json", []byte("true"))
 			}),
-			Log: slog.New(slog.DiscardHandler), Bounds: httpserver.Bounds{Conns: 128, Rate: door.Rate, Burst: door.Burst},
+			Log: slog.New(slog.DiscardHandler), Bounds: httpserver.Bounds{Conns: 128, Rate: manageapi.Rate, Burst: manageapi.Burst},
 			TLS: &tls.Config{MinVersion: tls.VersionTLS13, Certificates: []tls.Certificate{certificate}},
 		}
 		var serving sync.WaitGroup
@@ -87,7 +87,7 @@ func TestManyFilesPassTheDoor(t *testing.T) {
 		c := newDoorClient(listener.Addr().String())
 		c.client.Transport.(*http.Transport).DialContext = network.DialContext
 		defer c.client.CloseIdleConnections()
-		for n := range 2 * door.Burst {
+		for n := range 2 * manageapi.Burst {
 			const name = "old/a/roots-1-ab.wrapped"
 			_, err := c.read(t.Context(), name)
 			if err := errors.Join(err, c.put(t.Context(), name, strings.NewReader("x"), 1)); err != nil {

@@ -16,7 +16,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/cmd/internal/door"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/internal/httpserver"
 )
 
@@ -44,12 +44,12 @@ type doorClient struct {
 
 // newDoorClient shows the setup key, if there is one.
 func newDoorClient(address string, setupKey ...tls.Certificate) *doorClient {
-	c := &doorClient{address: address, connectTime: doorDial, pace: rate.NewLimiter(door.Rate*4/5, door.Burst/2)}
-	config := &tls.Config{MinVersion: tls.VersionTLS13, ServerName: door.ServerName, NextProtos: []string{"http/1.1"}, Certificates: setupKey,
+	c := &doorClient{address: address, connectTime: doorDial, pace: rate.NewLimiter(manageapi.Rate*4/5, manageapi.Burst/2)}
+	config := &tls.Config{MinVersion: tls.VersionTLS13, ServerName: manageapi.ServerName, NextProtos: []string{"http/1.1"}, Certificates: setupKey,
 		InsecureSkipVerify: true, // no authority vouches for a door; its evidence does
 		VerifyConnection: func(s tls.ConnectionState) error {
 			c.greeted.Store(true)
-			if pinned := c.pinned.Load(); pinned != nil && *pinned != door.ReportData(s.PeerCertificates[0]) {
+			if pinned := c.pinned.Load(); pinned != nil && *pinned != manageapi.ReportData(s.PeerCertificates[0]) {
 				return errors.New("the process that answers is no longer the one that was verified")
 			}
 			return nil
@@ -133,7 +133,7 @@ func (c *doorClient) call(ctx context.Context, path string, message, answer any)
 }
 
 func decodeAnswer(r *http.Response, v any) error {
-	if err := json.NewDecoder(io.LimitReader(r.Body, door.MaxMessage)).Decode(v); err != nil {
+	if err := json.NewDecoder(io.LimitReader(r.Body, manageapi.MaxMessage)).Decode(v); err != nil {
 		return fmt.Errorf("the response is truncated, too large or malformed: %s", quoted(err.Error()))
 	}
 	return nil
@@ -141,16 +141,16 @@ func decodeAnswer(r *http.Response, v any) error {
 
 func (c *doorClient) put(ctx context.Context, name string, content io.Reader, size int64) error {
 	// An unread answer would end the connection, and each new one counts against the door's rate.
-	return c.exchange(ctx, http.MethodPut, door.FilesPath+name, content, size, func(r *http.Response) error { return decodeAnswer(r, new(bool)) })
+	return c.exchange(ctx, http.MethodPut, manageapi.FilesPath+name, content, size, func(r *http.Response) error { return decodeAnswer(r, new(bool)) })
 }
 
 // await asks for the status until it is as wanted. A node that serves ends the wait with errServes, unless it is about to restart.
-func (c *doorClient) await(ctx context.Context, timeout time.Duration, restarts bool, wanted func(*door.Status) bool) (*door.Status, error) {
+func (c *doorClient) await(ctx context.Context, timeout time.Duration, restarts bool, wanted func(*manageapi.Status) bool) (*manageapi.Status, error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	for reason := error(nil); ; {
-		var s door.Status
-		err := c.call(ctx, door.StatusPath, nil, &s)
+		var s manageapi.Status
+		err := c.call(ctx, manageapi.StatusPath, nil, &s)
 		switch {
 		case err == nil && wanted(&s):
 			return &s, nil
@@ -172,15 +172,15 @@ func (c *doorClient) await(ctx context.Context, timeout time.Duration, restarts 
 	}
 }
 
-func anyStatus(*door.Status) bool { return true }
+func anyStatus(*manageapi.Status) bool { return true }
 
 // needsPeople reports whether a node has done what it can do alone.
-func needsPeople(s *door.Status) bool {
-	return s.Awaits != "" || s.State == door.Waiting || s.State == door.Holding
+func needsPeople(s *manageapi.Status) bool {
+	return s.Awaits != "" || s.State == manageapi.Waiting || s.State == manageapi.Holding
 }
 
 // problem tells what a node says of itself.
-func (c *doorClient) problem(s *door.Status) error {
+func (c *doorClient) problem(s *manageapi.Status) error {
 	text := fmt.Sprintf("%s is %s", c.address, quoted(string(s.State)))
 	if s.Problem != "" {
 		return errors.New(text + ", and reports: " + quoted(s.Problem))

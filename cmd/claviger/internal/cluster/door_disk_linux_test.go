@@ -9,8 +9,8 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/claviger/claviger/cmd/internal/door"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 const smallDiskSize = 8 << 20
@@ -30,7 +30,7 @@ func (m *doorMachine) fillDisk() (makeRoom func()) {
 }
 
 func TestDoorWithAFullDisk(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	s, full := newDoorSite(t), syscall.ENOSPC.Error()
 	a := s.machine("a")
@@ -55,7 +55,7 @@ func TestDoorWithAFullDisk(t *testing.T) {
 	// A file that does not fit leaves no part of itself.
 	owner := a.boot().visitor("production")
 	wantRefusal(t, owner.put(t.Context(), "old/a/roots-1-ab.wrapped", strings.NewReader(strings.Repeat("x", 4*smallDiskSize)), 4*smallDiskSize), full)
-	if left, err := os.ReadDir(filepath.Join(a.disk, door.CopiesDir, "a")); err != nil || len(left) != 0 {
+	if left, err := os.ReadDir(filepath.Join(a.disk, manageapi.CopiesDir, "a")); err != nil || len(left) != 0 {
 		t.Error(left, err)
 	}
 	makeRoom = a.fillDisk()

@@ -17,7 +17,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/quote"
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/cmd/internal/door"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/internal/nodepolicy"
 	"github.com/claviger/claviger/policy"
 )
@@ -38,11 +38,11 @@ func (f *doorFlags) register(cmd *cobra.Command) {
 
 // nodeView is what a door has shown.
 type nodeView struct {
-	Simulated  bool           `json:"simulated"`
-	Constraint string         `json:"constraint,omitempty"`
-	Unnamed    string         `json:"unnamed,omitempty"` // why there is no constraint
-	Evidence   *quote.Verdict `json:"evidence"`
-	Status     *door.Status   `json:"unverified_status"`
+	Simulated  bool              `json:"simulated"`
+	Constraint string            `json:"constraint,omitempty"`
+	Unnamed    string            `json:"unnamed,omitempty"` // why there is no constraint
+	Evidence   *quote.Verdict    `json:"evidence"`
+	Status     *manageapi.Status `json:"unverified_status"`
 
 	quote     []byte
 	satisfies func(constraints []string) error
@@ -84,10 +84,10 @@ func (f *doorFlags) examine(ctx context.Context, s *cli.Streams, c *doorClient, 
 	if err != nil {
 		return nil, err
 	}
-	var ev door.Evidence
+	var ev manageapi.Evidence
 	var binding [64]byte
-	if err := c.exchange(ctx, http.MethodGet, door.EvidencePath, nil, 0, func(r *http.Response) error {
-		binding = door.ReportData(r.TLS.PeerCertificates[0])
+	if err := c.exchange(ctx, http.MethodGet, manageapi.EvidencePath, nil, 0, func(r *http.Response) error {
+		binding = manageapi.ReportData(r.TLS.PeerCertificates[0])
 		return decodeAnswer(r, &ev)
 	}); err != nil {
 		return nil, err
@@ -127,12 +127,12 @@ func (f *doorFlags) examine(ctx context.Context, s *cli.Streams, c *doorClient, 
 }
 
 // collateralFor falls back on the operator's collateral, because a new node without Internet access has none.
-func (f *doorFlags) collateralFor(ctx context.Context, ev door.Evidence, v *attest.Verifier, now time.Time) (*attest.Collateral, error) {
+func (f *doorFlags) collateralFor(ctx context.Context, ev manageapi.Evidence, v *attest.Verifier, now time.Time) (*attest.Collateral, error) {
 	collateral, err := attest.ParseCollateral(ev.Collateral)
 	if err == nil {
 		return collateral, nil
 	}
-	own, err := pcs.OpenDirectory(pcs.DirectoryConfig{Path: filepath.Join(f.dir, door.CollateralDir), Verifier: v, Clock: func() time.Time { return now }})
+	own, err := pcs.OpenDirectory(pcs.DirectoryConfig{Path: filepath.Join(f.dir, manageapi.CollateralDir), Verifier: v, Clock: func() time.Time { return now }})
 	if err != nil {
 		return nil, err
 	}

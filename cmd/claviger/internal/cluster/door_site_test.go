@@ -18,7 +18,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
-	"github.com/claviger/claviger/cmd/internal/door"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/cmd/internal/simnode"
 	"github.com/claviger/claviger/enclave/sim"
 	"github.com/claviger/claviger/kds/node/nodetest"
@@ -122,7 +122,7 @@ func (s *doorSite) field(name, format string, values ...any) string {
 // machine returns a machine with an empty disk, which is off.
 func (s *doorSite) machine(name string) *doorMachine {
 	s.t.Helper()
-	base, mark, err := nodetest.Ports(1, 1+apiAbove, 1+adminAbove, 1+door.ManagementAbove)
+	base, mark, err := nodetest.Ports(1, 1+apiAbove, 1+adminAbove, 1+manageapi.ManagementAbove)
 	if err != nil {
 		s.t.Fatal(err)
 	}
@@ -166,7 +166,7 @@ func (m *doorMachine) visitor(folder string) *doorClient {
 		if err != nil {
 			t.Fatal(err)
 		}
-		certificate, err := door.Certificate(key)
+		certificate, err := manageapi.Certificate(key)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -10,7 +10,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/cmd/internal/door"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
 )
 
 const (
@@ -77,7 +77,7 @@ func (c *founding) files() ([]files.New, error) {
 		configs[n.Slot] = []byte(c.configuration(n, i == 0))
 		list = append(list, files.New{Name: n.Slot + "/" + nodeFile, Content: string(configs[n.Slot])},
 			files.New{Name: n.Slot + "/" + clusterspec.SumFile, Content: clusterspec.Sum(configs[n.Slot])},
-			files.New{Name: n.Slot + "/" + door.SetupKeyFile, Content: public + "\n"})
+			files.New{Name: n.Slot + "/" + manageapi.SetupKeyFile, Content: public + "\n"})
 		if c.Moves != nil {
 			list = append(list, files.New{Name: n.Slot + "/join.key", Content: c.joinKey, Secret: true})
 		}

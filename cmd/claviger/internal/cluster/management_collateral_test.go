@@ -18,13 +18,13 @@ import (
 	"github.com/claviger/claviger/attest/simpki/pcsserver"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
-	"github.com/claviger/claviger/cmd/internal/door"
 	"github.com/claviger/claviger/cmd/internal/kdsd"
 	"github.com/claviger/claviger/cmd/internal/manage/managetest"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/enclave/sim"
 	"github.com/claviger/claviger/internal/platform"
 	"github.com/claviger/claviger/internal/sim/simworld"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // bootWithConfiguredCollateral is like boot, but the node gets collateral only from its configured source, as on hardware.
@@ -52,7 +52,7 @@ func (m *doorMachine) bootWithConfiguredCollateral() {
 }
 
 func TestNodesRejoinWithStagedCollateral(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	check := func(err error) {
 		t.Helper()
@@ -68,14 +68,14 @@ func TestNodesRejoinWithStagedCollateral(t *testing.T) {
 	world, err := sim.OpenWorld(s.path("world.json"))
 	check(err)
 	adminOf := func(m *doorMachine) *managetest.Client {
-		return managetest.NewClient(t, hostPort("127.0.0.1", m.port+door.ManagementAbove), key)
+		return managetest.NewClient(t, hostPort("127.0.0.1", m.port+manageapi.ManagementAbove), key)
 	}
 	rejoin := func(m *doorMachine, section string, files ...string) {
 		config := regexp.MustCompile(`(?m)^collateral:.*\n( .*\n)*`).ReplaceAllString(clitest.Read(t, filepath.Join(m.disk, "node.yaml")), "")
-		adminOf(m).Stage("", append(files, door.ConfigFile, config+"collateral: {dir: collateral, "+section+"}\n")...)
+		adminOf(m).Stage("", append(files, manageapi.ConfigFile, config+"collateral: {dir: collateral, "+section+"}\n")...)
 		s.cluster(0, "may-stop %s --cluster @production/cluster.json --wait", m.name)
 		m.bootWithConfiguredCollateral()
-		if status := adminOf(m).AwaitState(door.Serving); !maps.Equal(status.Files, status.Started) {
+		if status := adminOf(m).AwaitState(manageapi.Serving); !maps.Equal(status.Files, status.Started) {
 			t.Errorf("%s has not started with its staged files", m.name)
 		}
 	}
@@ -84,10 +84,10 @@ func TestNodesRejoinWithStagedCollateral(t *testing.T) {
 	check(err)
 	pccs := httptest.NewTLSServer(handler)
 	defer pccs.Close()
-	rejoin(b, "ca_file: pccs-ca.pem, url: '"+pccs.URL+"'", door.PCCSCAFile, string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: pccs.Certificate().Raw})))
+	rejoin(b, "ca_file: pccs-ca.pem, url: '"+pccs.URL+"'", manageapi.PCCSCAFile, string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: pccs.Certificate().Raw})))
 
-	var evidence door.Evidence
-	adminOf(c).Get(door.EvidencePath, &evidence)
+	var evidence manageapi.Evidence
+	adminOf(c).Get(manageapi.EvidencePath, &evidence)
 	q, err := attest.ParseEvidence(evidence.Quote)
 	check(err)
 	issuer, err := attest.PCKIssuer(q)
@@ -97,7 +97,7 @@ func TestNodesRejoinWithStagedCollateral(t *testing.T) {
 	forged.TCBInfo = bytes.Replace(forged.TCBInfo, []byte("OutOfDate"), []byte("UpToDate"), 1)
 	raw, err := forged.Marshal()
 	check(err)
-	adminOf(c).Want(http.StatusConflict, "collateral", "POST "+door.StagePath, door.Stage{Collateral: []door.Bundle{{Bundle: raw, Issuer: issuer}}})
-	adminOf(c).Want(http.StatusOK, "", "POST "+door.StagePath, door.Stage{Collateral: []door.Bundle{{Bundle: evidence.Collateral, Issuer: issuer}}})
+	adminOf(c).Want(http.StatusConflict, "collateral", "POST "+manageapi.StagePath, manageapi.Stage{Collateral: []manageapi.Bundle{{Bundle: raw, Issuer: issuer}}})
+	adminOf(c).Want(http.StatusOK, "", "POST "+manageapi.StagePath, manageapi.Stage{Collateral: []manageapi.Bundle{{Bundle: evidence.Collateral, Issuer: issuer}}})
 	rejoin(c, "offline: true")
 }

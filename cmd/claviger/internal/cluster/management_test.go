@@ -9,14 +9,14 @@ import (
 
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
-	"github.com/claviger/claviger/cmd/internal/door"
 	"github.com/claviger/claviger/cmd/internal/manage/managetest"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // Each route is used on each serving node, with the operators' own key.
 func TestStolenAdminKey(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	s := newDoorSite(t)
 	machines := []*doorMachine{s.machine("a").boot(), s.machine("b").boot(), s.machine("c").boot()}
@@ -27,41 +27,41 @@ func TestStolenAdminKey(t *testing.T) {
 	}
 	var servers []string
 	for _, m := range machines {
-		address := hostPort("127.0.0.1", m.port+door.ManagementAbove)
+		address := hostPort("127.0.0.1", m.port+manageapi.ManagementAbove)
 		thief := managetest.NewClient(t, address, stolen)
-		servers = append(servers, thief.AwaitState(door.Serving).ServerID.String())
-		var snapshot door.Snapshot
-		thief.Get(door.SnapshotPath, &snapshot)
+		servers = append(servers, thief.AwaitState(manageapi.Serving).ServerID.String())
+		var snapshot manageapi.Snapshot
+		thief.Get(manageapi.SnapshotPath, &snapshot)
 		if !snapshot.Current || len(snapshot.Files) < 2 {
 			t.Fatalf("snapshot %+v", snapshot)
 		}
 		checkThiefCannot(t, thief, m, snapshot)
 
 		// It can read what the host can read: status, logs, metrics and the encrypted files, which are all still whole.
-		for _, path := range []string{door.EvidencePath, door.FilesPath, door.LogsPath, "/healthz", "/readyz", door.AdminPath + "recent"} {
+		for _, path := range []string{manageapi.EvidencePath, manageapi.FilesPath, manageapi.LogsPath, "/healthz", "/readyz", manageapi.AdminPath + "recent"} {
 			thief.Want(http.StatusOK, "", "GET "+path, nil)
 		}
-		thief.Want(http.StatusConflict, "no event log", "GET "+door.EventLogPath, nil)
+		thief.Want(http.StatusConflict, "no event log", "GET "+manageapi.EventLogPath, nil)
 		thief.Want(http.StatusOK, "\nclaviger_ready 1\n", "GET /metrics", nil)
-		thief.Want(http.StatusOK, "the setup endpoint is listening", "GET "+door.LogsPath+"00000001.log", nil)
+		thief.Want(http.StatusOK, "the setup endpoint is listening", "GET "+manageapi.LogsPath+"00000001.log", nil)
 		for _, f := range snapshot.Files {
-			if raw := thief.Want(http.StatusOK, "", "GET "+door.FilesPath+f.Name, nil); sha256.Sum256(raw[:f.Size]) != f.SHA256 {
+			if raw := thief.Want(http.StatusOK, "", "GET "+manageapi.FilesPath+f.Name, nil); sha256.Sum256(raw[:f.Size]) != f.SHA256 {
 				t.Errorf("%s differs from its listing", f.Name)
 			}
 		}
 
 		// It can block 'apply', spoil the next start, and lock the operators out.
-		thief.Want(http.StatusOK, "", "POST "+door.LeasePath, door.Lease{Holder: "thief", Seconds: 600})
+		thief.Want(http.StatusOK, "", "POST "+manageapi.LeasePath, manageapi.Lease{Holder: "thief", Seconds: 600})
 		own := managetest.NewClient(t, address, nil)
-		thief.Stage("", door.ConfigFile, clitest.Read(t, filepath.Join(m.disk, "node.yaml"))+"min_epoch: 99\n",
-			door.JoinKeyFile, strings.Repeat("ab", 32), door.AccessFile, "admin "+own.Key)
-		own.Stage("", door.SetupKeyFile, own.Key)
+		thief.Stage("", manageapi.ConfigFile, clitest.Read(t, filepath.Join(m.disk, "node.yaml"))+"min_epoch: 99\n",
+			manageapi.JoinKeyFile, strings.Repeat("ab", 32), manageapi.AccessFile, "admin "+own.Key)
+		own.Stage("", manageapi.SetupKeyFile, own.Key)
 		thief.WantShutOut()
 
 		// The operators get the node back by a file on its disk, without a restart.
-		clitest.Write(t, filepath.Join(m.disk, door.AccessFile), "")
-		clitest.Write(t, filepath.Join(m.disk, door.SetupKeyFile), thief.Key)
-		if status := thief.AwaitState(door.Serving); status.Files[door.ConfigFile] == status.Started[door.ConfigFile] {
+		clitest.Write(t, filepath.Join(m.disk, manageapi.AccessFile), "")
+		clitest.Write(t, filepath.Join(m.disk, manageapi.SetupKeyFile), thief.Key)
+		if status := thief.AwaitState(manageapi.Serving); status.Files[manageapi.ConfigFile] == status.Started[manageapi.ConfigFile] {
 			t.Error("the status hides the staged configuration")
 		}
 		own.WantShutOut()
@@ -73,33 +73,33 @@ func TestStolenAdminKey(t *testing.T) {
 	}
 }
 
-func checkThiefCannot(t *testing.T, thief *managetest.Client, m *doorMachine, snapshot door.Snapshot) {
+func checkThiefCannot(t *testing.T, thief *managetest.Client, m *doorMachine, snapshot manageapi.Snapshot) {
 	// It cannot stop the node, or begin a ceremony.
-	for _, start := range []door.State{door.Waiting, door.Founding, door.Joining, door.Recovering, door.Rehearsing} {
-		thief.Want(http.StatusNotFound, "", "POST "+door.OrderPath, door.Order{Start: start})
+	for _, start := range []manageapi.State{manageapi.Waiting, manageapi.Founding, manageapi.Joining, manageapi.Recovering, manageapi.Rehearsing} {
+		thief.Want(http.StatusNotFound, "", "POST "+manageapi.OrderPath, manageapi.Order{Start: start})
 	}
-	for _, route := range []string{"POST " + door.ReleasePath, "POST " + door.ApprovalsPath, "GET " + door.StatementPath} {
+	for _, route := range []string{"POST " + manageapi.ReleasePath, "POST " + manageapi.ApprovalsPath, "GET " + manageapi.StatementPath} {
 		thief.Want(http.StatusNotFound, "", route, nil)
 	}
 	atDoor := *thief
 	atDoor.Address = m.door()
-	if code, _, err := atDoor.Do("POST "+door.OrderPath, door.Order{Start: door.Waiting}); err == nil {
+	if code, _, err := atDoor.Do("POST "+manageapi.OrderPath, manageapi.Order{Start: manageapi.Waiting}); err == nil {
 		t.Errorf("the door of a serving node answers %d", code)
 	}
 	// It cannot replace or delete data, or fill the disk.
-	for _, f := range append(snapshot.Files, door.Hashed{Name: "old/a/roots-1-ab.wrapped"}, door.Hashed{Name: "genesis.once"}, door.Hashed{Name: "founding.unfinished"}) {
-		thief.Want(http.StatusMethodNotAllowed, "", "PUT "+door.FilesPath+f.Name, "x")
-		thief.Want(http.StatusMethodNotAllowed, "", "DELETE "+door.FilesPath+f.Name, nil)
+	for _, f := range append(snapshot.Files, manageapi.Hashed{Name: "old/a/roots-1-ab.wrapped"}, manageapi.Hashed{Name: "genesis.once"}, manageapi.Hashed{Name: "founding.unfinished"}) {
+		thief.Want(http.StatusMethodNotAllowed, "", "PUT "+manageapi.FilesPath+f.Name, "x")
+		thief.Want(http.StatusMethodNotAllowed, "", "DELETE "+manageapi.FilesPath+f.Name, nil)
 		thief.Stage("cannot be staged", f.Name, "x")
 	}
-	thief.Stage("cannot be staged", door.AccessFile, strings.Repeat("\n", door.MaxStagedFile+1))
+	thief.Stage("cannot be staged", manageapi.AccessFile, strings.Repeat("\n", manageapi.MaxStagedFile+1))
 	// It cannot read keys, or have the next start read other files.
-	for _, name := range []string{door.JoinKeyFile, door.PublicKeyFile, "node.yaml", "..%2Fjoin.key"} {
-		thief.Want(http.StatusConflict, "cannot be downloaded", "GET "+door.FilesPath+name, nil)
-		thief.Want(http.StatusConflict, "not a log file", "GET "+door.LogsPath+name, nil)
+	for _, name := range []string{manageapi.JoinKeyFile, manageapi.PublicKeyFile, "node.yaml", "..%2Fjoin.key"} {
+		thief.Want(http.StatusConflict, "cannot be downloaded", "GET "+manageapi.FilesPath+name, nil)
+		thief.Want(http.StatusConflict, "not a log file", "GET "+manageapi.LogsPath+name, nil)
 	}
 	config := clitest.Read(t, filepath.Join(m.disk, "node.yaml"))
-	thief.Stage("over the network must have", door.ConfigFile, strings.Replace(config, "data: data", "data: log", 1))
-	thief.Stage("over the network must have", door.ConfigFile, config+"public: {certificate: join.key, key: join.key}\n")
-	thief.Stage("does not have", door.ConfigFile, config+"public: {certificate: public.pem, key: public.key}\n")
+	thief.Stage("over the network must have", manageapi.ConfigFile, strings.Replace(config, "data: data", "data: log", 1))
+	thief.Stage("over the network must have", manageapi.ConfigFile, config+"public: {certificate: join.key, key: join.key}\n")
+	thief.Stage("does not have", manageapi.ConfigFile, config+"public: {certificate: public.pem, key: public.key}\n")
 }

@@ -12,7 +12,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/cmd/internal/typed"
+	"github.com/claviger/claviger/cmd/internal/userinput"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/state"
 )
@@ -67,7 +67,7 @@ func (f *policyFlags) change(c api.Cluster, m *api.Manifest) (api.AdminBody, []s
 	list := slices.Clone(now.Constraints)
 	says := []string{fmt.Sprintf("the node policy becomes version %d:", now.Version+1)}
 	for _, text := range f.add {
-		constraint, err := typed.ParseConstraint("--add", text)
+		constraint, err := userinput.ParseConstraint("--add", text)
 		if err != nil {
 			return nil, nil, err
 		}
@@ -139,7 +139,7 @@ func (f *policyFlags) follow(c api.Cluster, first *api.NodePolicyChange) (says [
 // removeConstraints takes the constraints of a flag out of a list, in place. One must be left.
 func removeConstraints(flag string, list, texts []string) ([]string, error) {
 	for _, text := range texts {
-		constraint, err := typed.ParseConstraint(flag, text)
+		constraint, err := userinput.ParseConstraint(flag, text)
 		if err != nil {
 			return nil, err
 		}

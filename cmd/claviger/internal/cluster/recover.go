@@ -15,7 +15,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/collateral"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/cmd/internal/typed"
+	"github.com/claviger/claviger/cmd/internal/userinput"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/node"
 )
@@ -91,7 +91,7 @@ func (f *recoverFlags) nodePolicy() ([]string, error) {
 func nodeConstraints(flag string, texts []string) ([]string, error) {
 	var list []string
 	for _, text := range texts {
-		c, err := typed.ParseConstraint(flag, text)
+		c, err := userinput.ParseConstraint(flag, text)
 		if err != nil {
 			return nil, err
 		}

@@ -10,7 +10,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/claviger/internal/snapshot"
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/cmd/internal/door"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/internal/platform/clusterfile"
 	"github.com/claviger/claviger/internal/remedy"
 	"github.com/claviger/claviger/kds/node"
@@ -21,7 +21,7 @@ var errSnapshotLoses = cli.Usagef("this recovery starts from a snapshot, so all 
 // folderOf returns the operators' folder in which 'recover run' has put a document.
 func folderOf(document string) string { return filepath.Join(filepath.Dir(document), "..") }
 
-func isFromSnapshot(dir string) bool { return door.Folder(dir).Has(snapshot.Marker) }
+func isFromSnapshot(dir string) bool { return manageapi.Folder(dir).Has(snapshot.Marker) }
 
 // rehearsesArchives reports whether a rehearsal runs as a recovery that ends at its report. That needs a spare machine: on a member, a
 // later command could take it for a real recovery, although it lacks the newest archives.
@@ -38,7 +38,7 @@ func (r *recoveryRun) rehearsesArchives() bool {
 // endRehearsal verifies the report of a rehearsal, and ends its enclave, which has the root secrets.
 func (r *recoveryRun) endRehearsal(ctx context.Context, file *clusterfile.File) error {
 	var report node.RecoveryReport
-	if err := r.target.call(ctx, door.FilesPath+door.RecoveryDir+node.RecoveryReportFile, nil, &report); err != nil {
+	if err := r.target.call(ctx, manageapi.FilesPath+manageapi.RecoveryDir+node.RecoveryReportFile, nil, &report); err != nil {
 		return err
 	}
 	if id, err := report.ClusterID(); err != nil || id != file.ClusterID {
@@ -46,7 +46,7 @@ func (r *recoveryRun) endRehearsal(ctx context.Context, file *clusterfile.File) 
 	}
 	lines, noPolicy := r.nodePolicy()
 	verifier, now, err := r.verifier(r.streams, r.target.config.Sim != nil)
-	if err := errors.Join(noPolicy, err, r.order(ctx, r.target, door.Waiting, nil)); err != nil {
+	if err := errors.Join(noPolicy, err, r.order(ctx, r.target, manageapi.Waiting, nil)); err != nil {
 		return err
 	}
 	if _, err := report.Verify(node.Judge{Verifier: verifier, Now: now, Constraints: lines}); err != nil {
@@ -78,7 +78,7 @@ func (r *recoveryRun) endRehearsal(ctx context.Context, file *clusterfile.File) 
 // stores the snapshot chooses that file.
 func (r *recoveryRun) nextFlags(signs bool) (text string) {
 	if !isFromSnapshot(r.dir) {
-		if len(r.constraints) == 0 && door.Folder(r.dir).Has(clusterspec.PolicyFile) {
+		if len(r.constraints) == 0 && manageapi.Folder(r.dir).Has(clusterspec.PolicyFile) {
 			return " --node-policy " + remedy.Path(filepath.Join(r.dir, clusterspec.PolicyFile))
 		}
 		return ""
@@ -89,7 +89,7 @@ func (r *recoveryRun) nextFlags(signs bool) (text string) {
 		return text
 	}
 	text += "\n\nWrites after the snapshot are lost, so 'recover approve' needs: --accept-lost-entries"
-	if key, err := ReadOperator(r.streams, filepath.Join(string(r.target.folder), door.JoinKeyFile)); err == nil {
+	if key, err := ReadOperator(r.streams, filepath.Join(string(r.target.folder), manageapi.JoinKeyFile)); err == nil {
 		text += fmt.Sprintf(" --moves-by %x --moves-allow %d", key.Public(), clusterspec.DefaultMoves)
 	}
 	return text

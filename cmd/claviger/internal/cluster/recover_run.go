@@ -18,8 +18,8 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/snapshot"
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/cmd/internal/door"
 	"github.com/claviger/claviger/cmd/internal/kdsd"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/internal/platform/clusterfile"
 	"github.com/claviger/claviger/internal/remedy"
 	"github.com/claviger/claviger/kds/api"
@@ -35,7 +35,7 @@ type recoveryRun struct {
 	section                      kdsd.Recovery
 
 	target    *folderNode
-	documents door.Folder // what people read and answer
+	documents manageapi.Folder // what people read and answer
 
 	snapshotSources []copySource // of a snapshot that is restored into the operators' own folder
 	diskArchives    []string     // the archives of the section that begin has read from the nodes' disks
@@ -96,8 +96,8 @@ A rehearsal uses only the files in DIR. Run it on a spare machine: on a restarte
 
 // openDescribed opens the folder with the addresses and settings that cluster.yaml has now.
 func (r *recoveryRun) openDescribed(s *cli.Streams, dir string) error {
-	r.documents = door.Folder(filepath.Join(dir, "recovery"))
-	if !door.Folder(dir).Has(clusterspec.File) || isFromSnapshot(dir) {
+	r.documents = manageapi.Folder(filepath.Join(dir, "recovery"))
+	if !manageapi.Folder(dir).Has(clusterspec.File) || isFromSnapshot(dir) {
 		return r.open(s, dir)
 	}
 	spec, err := clusterspec.Load(dir, "")
@@ -125,18 +125,18 @@ func (r *recoveryRun) run(ctx context.Context) error {
 	if err := addEndpoints(&r.clusterFolder, file); err != nil { // the machines may have new addresses
 		return err
 	}
-	n, wanted := r.target, door.Recovering
-	var s *door.Status
+	n, wanted := r.target, manageapi.Recovering
+	var s *manageapi.Status
 	if r.rehearse {
 		if !r.rehearsesArchives() {
-			wanted = door.Rehearsing
+			wanted = manageapi.Rehearsing
 		}
 		s, err = r.awaitRestart(ctx, n)
 	} else if s, err = n.await(ctx, r.timeout, false, anyStatus); errors.Is(err, errServes) {
 		err = fmt.Errorf("%w. If the cluster is not recovered yet, LEAVE THAT NODE RUNNING: specify it with --survivor, and another one with --on", err)
 	}
 	switch {
-	case err != nil || s.State == door.Holding:
+	case err != nil || s.State == manageapi.Holding:
 	case s.State != wanted || !s.Yours || r.again:
 		err = r.begin(ctx, wanted)
 	case !r.rehearse || s.Awaits == node.RecoverySharesFile:
@@ -159,7 +159,7 @@ func (r *recoveryRun) run(ctx context.Context) error {
 		}
 		return r.print(progress{State: "rehearsed", ClusterID: file.ClusterID, text: "REHEARSED: the shares recover the root secrets. NO ARCHIVE WAS READ, and a recovery needs one.\n" +
 			"Take a snapshot, and rehearse with it on a spare machine: see 'claviger cluster restore --help'."})
-	case s.State == door.Holding && !s.Unfinished && !r.rehearse:
+	case s.State == manageapi.Holding && !s.Unfinished && !r.rehearse:
 		return r.finish(ctx, file)
 	case s.State == wanted:
 		return r.fetchDocument(ctx, s)
@@ -196,8 +196,8 @@ func (r *recoveryRun) choose() (err error) {
 }
 
 // begin gathers all files on the target, and starts its enclave.
-func (r *recoveryRun) begin(ctx context.Context, start door.State) error {
-	if err := r.order(ctx, r.target, door.Waiting, nil); err != nil {
+func (r *recoveryRun) begin(ctx context.Context, start manageapi.State) error {
+	if err := r.order(ctx, r.target, manageapi.Waiting, nil); err != nil {
 		return err
 	}
 	disks, err := r.copyDisks(ctx)
@@ -248,16 +248,16 @@ func (r *recoveryRun) copyAnyDisk(ctx context.Context, n *folderNode) (diskCopy,
 		return diskCopy{}, err
 	}
 	if !view.Status.Yours { // a new machine lists its files only after an order has claimed it
-		if err := r.order(ctx, n, door.Waiting, nil); err != nil {
+		if err := r.order(ctx, n, manageapi.Waiting, nil); err != nil {
 			return diskCopy{}, err
 		}
 	}
 	return r.copyDisk(ctx, n, r.archivesEach())
 }
 
-func (r *recoveryRun) uploadAll(ctx context.Context, disks map[*folderNode]diskCopy, start door.State) error {
+func (r *recoveryRun) uploadAll(ctx context.Context, disks map[*folderNode]diskCopy, start manageapi.State) error {
 	// The target may have tried to join meanwhile, and a healthy cluster would admit it.
-	if err := errors.Join(r.order(ctx, r.target, door.Waiting, nil), r.uploadReceipts(ctx)); err != nil {
+	if err := errors.Join(r.order(ctx, r.target, manageapi.Waiting, nil), r.uploadReceipts(ctx)); err != nil {
 		return err
 	}
 	for _, source := range r.sources(disks) {
@@ -331,11 +331,11 @@ func (r *recoveryRun) bringAnswer(ctx context.Context, name string) error {
 			return fmt.Errorf("%s: %w, and with the next --epoch", local, errSnapshotLoses)
 		}
 	}
-	return r.target.put(ctx, door.RecoveryDir+name, bytes.NewReader(raw), int64(len(raw)))
+	return r.target.put(ctx, manageapi.RecoveryDir+name, bytes.NewReader(raw), int64(len(raw)))
 }
 
 // fetchDocument gets what people must answer next. The commands that read it verify it.
-func (r *recoveryRun) fetchDocument(ctx context.Context, s *door.Status) error {
+func (r *recoveryRun) fetchDocument(ctx context.Context, s *manageapi.Status) error {
 	state, name, command := "approvals", node.RecoveryReportFile, "inspect --report"
 	if s.Awaits == node.RecoverySharesFile {
 		state, name, command = "shares", node.RecoveryRequestFile, "return --request"
@@ -353,7 +353,7 @@ func (r *recoveryRun) fetchDocument(ctx context.Context, s *door.Status) error {
 
 // download copies a document of the enclave to this machine, and returns its path.
 func (r *recoveryRun) download(ctx context.Context, name string) (string, error) {
-	raw, err := r.target.read(ctx, door.RecoveryDir+name)
+	raw, err := r.target.read(ctx, manageapi.RecoveryDir+name)
 	if err != nil {
 		return "", err
 	}
@@ -365,7 +365,7 @@ func (r *recoveryRun) documentPath(name string) string {
 }
 
 // releaseTarget collects the roots and the archive of the new epoch, and lets the node serve.
-func (r *recoveryRun) releaseTarget(ctx context.Context, file *clusterfile.File) ([]door.Entry, error) {
+func (r *recoveryRun) releaseTarget(ctx context.Context, file *clusterfile.File) ([]manageapi.Entry, error) {
 	if _, err := r.examine(ctx, r.streams, r.target.doorClient, false, nil); err != nil {
 		return nil, err
 	}
@@ -374,7 +374,7 @@ func (r *recoveryRun) releaseTarget(ctx context.Context, file *clusterfile.File)
 		return nil, err
 	}
 	newest, _ := lasting(list, nil, 1)
-	if err := errors.Join(r.target.keepCollected(r.dir, newest), door.Folder(r.dir).Remove(snapshot.Marker)); err != nil {
+	if err := errors.Join(r.target.keepCollected(r.dir, newest), manageapi.Folder(r.dir).Remove(snapshot.Marker)); err != nil {
 		return nil, err
 	}
 	return list, r.target.release(ctx, file)

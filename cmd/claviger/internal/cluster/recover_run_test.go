@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // approveRecovery signs the report that 'recover run' has fetched.
@@ -17,7 +17,7 @@ func (s *doorSite) approveRecovery(id, flags string) {
 }
 
 func TestRehearsalAndRecoveryOverTheNetwork(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	s := newDoorSite(t)
 	a, b, c, spare := s.machine("a").boot(), s.machine("b").boot(), s.machine("c").boot(), s.machine("spare").boot()
@@ -48,7 +48,7 @@ func TestRehearsalAndRecoveryOverTheNetwork(t *testing.T) {
 }
 
 func TestRecoveryFromASurvivorOverTheNetwork(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	s := newDoorSite(t)
 	a, b, c := s.machine("a").boot(), s.machine("b").boot(), s.machine("c").boot()
@@ -68,7 +68,7 @@ func TestRecoveryFromASurvivorOverTheNetwork(t *testing.T) {
 
 // The host can show a genuine node that has rehearsed a cluster of its own.
 func TestRehearsalOfAnotherClusterDoesNotCount(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	s := newDoorSite(t)
 	a, other, spare := s.machine("a").boot(), s.machine("other").boot(), s.machine("spare").boot()
@@ -115,7 +115,7 @@ func recoverWithCut(t *testing.T, number int64) bool {
 }
 
 func TestRecoveryIsCutAtEachRequest(t *testing.T) {
-	atlength.Release(t)
+	testtier.Release(t)
 	t.Parallel()
 	cutAtEachRequest(t, recoverWithCut)
 }

@@ -13,7 +13,7 @@ import (
 	"strings"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
-	"github.com/claviger/claviger/cmd/internal/door"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/node"
 )
@@ -21,7 +21,7 @@ import (
 // copySource is a folder on this machine with copies from a node's disk.
 type copySource struct {
 	name     string // of its folder on the recovering node
-	folder   door.Folder
+	folder   manageapi.Folder
 	archives int // how many of its newest archives a recovery takes
 
 	disk       diskCopy // zero unless the node's disk was read in this run
@@ -31,7 +31,7 @@ type copySource struct {
 
 // diskCopy is what was read from a node's disk.
 type diskCopy struct {
-	listed []door.Entry
+	listed []manageapi.Entry
 	kept   []string // archives that the folder already had, in the same size
 }
 
@@ -49,7 +49,7 @@ func (r *recoveryRun) sources(disks map[*folderNode]diskCopy) []copySource {
 		if _, err := r.node(name); err == nil {
 			continue
 		}
-		other := copySource{name: name, folder: door.Folder(filepath.Join(r.dir, name))} // of a former node, only the wrapped roots count
+		other := copySource{name: name, folder: manageapi.Folder(filepath.Join(r.dir, name))} // of a former node, only the wrapped roots count
 		if name == clusterspec.CollectedDir {
 			other.archives = r.archivesEach()
 			other.isFallback = true
@@ -61,7 +61,7 @@ func (r *recoveryRun) sources(disks map[*folderNode]diskCopy) []copySource {
 
 // foldersWithData lists the subfolders of an operators' folder that have copies from a node.
 func foldersWithData(dir string) []string {
-	matches, _ := fs.Glob(os.DirFS(dir), "*/"+door.DataDir)
+	matches, _ := fs.Glob(os.DirFS(dir), "*/"+manageapi.DataDir)
 	var names []string
 	for _, match := range matches {
 		if name := path.Dir(match); api.ValidSlot(name) {
@@ -77,24 +77,24 @@ func (r *recoveryRun) archivesEach() int {
 }
 
 // upload brings a source's files to the target, and names them in the recovery section.
-func (r *recoveryRun) upload(ctx context.Context, source copySource, start door.State) error {
+func (r *recoveryRun) upload(ctx context.Context, source copySource, start manageapi.State) error {
 	list, err := source.folder.List()
 	if err != nil {
 		return err
 	}
-	list = slices.DeleteFunc(list, func(e door.Entry) bool { return source.isFallback && r.hasNodeCopyOf(archiveOf(e.Name)) })
+	list = slices.DeleteFunc(list, func(e manageapi.Entry) bool { return source.isFallback && r.hasNodeCopyOf(archiveOf(e.Name)) })
 	archives := min(source.archives, node.MaxArchives-len(r.section.Archives))
-	if start == door.Rehearsing {
+	if start == manageapi.Rehearsing {
 		archives = 0
 	}
 	list, _ = lasting(list, source.disk.listed, archives)
 	for _, e := range list {
-		name := path.Join(door.CopiesDir, source.name, strings.TrimPrefix(e.Name, door.DataDir))
-		if !door.Writable.MatchString(name) {
+		name := path.Join(manageapi.CopiesDir, source.name, strings.TrimPrefix(e.Name, manageapi.DataDir))
+		if !manageapi.Writable.MatchString(name) {
 			continue // shares
 		}
 		archive := archiveOf(e.Name)
-		isOnDisk := archive != "" && slices.ContainsFunc(source.disk.listed, func(o door.Entry) bool { return archiveOf(o.Name) == archive })
+		isOnDisk := archive != "" && slices.ContainsFunc(source.disk.listed, func(o manageapi.Entry) bool { return archiveOf(o.Name) == archive })
 		if source.isTarget && isOnDisk {
 			r.addToSection(e.Name, true)
 			if !slices.Contains(source.disk.kept, archive) {
@@ -133,8 +133,8 @@ func (r *recoveryRun) addToSection(name string, isFromDisk bool) {
 // uploadSetAside uploads the copies that a node's disk has displaced. Only the enclave can tell which of two copies is genuine.
 func (r *recoveryRun) uploadSetAside(ctx context.Context, n *folderNode) error {
 	root := os.DirFS(string(n.folder))
-	direct, _ := fs.Glob(root, door.DataDir+"/*"+setAsideMark+"*")
-	ofAttempts, _ := fs.Glob(root, door.DataDir+"/attempt-*/*"+setAsideMark+"*")
+	direct, _ := fs.Glob(root, manageapi.DataDir+"/*"+setAsideMark+"*")
+	ofAttempts, _ := fs.Glob(root, manageapi.DataDir+"/attempt-*/*"+setAsideMark+"*")
 	for _, dir := range slices.Concat(direct, ofAttempts) {
 		if len(r.section.Archives) == node.MaxArchives {
 			r.streams.Notice(fmt.Sprintf("warning: %s is not read, because a recovery takes only %d archives", filepath.Join(string(n.folder), dir), node.MaxArchives))
@@ -145,17 +145,17 @@ func (r *recoveryRun) uploadSetAside(ctx context.Context, n *folderNode) error {
 			return err
 		}
 		server, _, _ := strings.Cut(path.Base(dir), setAsideMark)
-		to := fmt.Sprintf("%s/earlier-%.4x/%s", door.CopiesDir, sha256.Sum256([]byte(n.config.Slot+dir)), server)
+		to := fmt.Sprintf("%s/earlier-%.4x/%s", manageapi.CopiesDir, sha256.Sum256([]byte(n.config.Slot+dir)), server)
 		for _, entry := range entries {
 			name := path.Join(to, entry.Name())
-			if !door.Writable.MatchString(name) {
+			if !manageapi.Writable.MatchString(name) {
 				continue
 			}
 			info, err := entry.Info()
 			if err != nil {
 				return err
 			}
-			if err := r.uploadFile(ctx, n.folder, door.Entry{Name: path.Join(dir, entry.Name()), Size: info.Size()}, name); err != nil {
+			if err := r.uploadFile(ctx, n.folder, manageapi.Entry{Name: path.Join(dir, entry.Name()), Size: info.Size()}, name); err != nil {
 				return err
 			}
 			r.addToSection(name, false)
@@ -164,7 +164,7 @@ func (r *recoveryRun) uploadSetAside(ctx context.Context, n *folderNode) error {
 	return nil
 }
 
-func (r *recoveryRun) uploadFile(ctx context.Context, from door.Folder, e door.Entry, name string) error {
+func (r *recoveryRun) uploadFile(ctx context.Context, from manageapi.Folder, e manageapi.Entry, name string) error {
 	file, err := from.Open(e.Name)
 	if err != nil {
 		return err
@@ -175,12 +175,12 @@ func (r *recoveryRun) uploadFile(ctx context.Context, from door.Folder, e door.E
 
 // receiptName returns the name of a receipt on the recovering node.
 func receiptName(raw []byte) string {
-	return fmt.Sprintf("%s/receipts/receipt-%.8x.json", door.CopiesDir, sha256.Sum256(raw))
+	return fmt.Sprintf("%s/receipts/receipt-%.8x.json", manageapi.CopiesDir, sha256.Sum256(raw))
 }
 
 func (r *recoveryRun) uploadReceipts(ctx context.Context) error {
 	for _, file := range r.receipts {
-		raw, err := r.streams.ReadText(file, door.MaxMessage)
+		raw, err := r.streams.ReadText(file, manageapi.MaxMessage)
 		if err != nil {
 			return err
 		}

@@ -11,7 +11,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/cmd/internal/typed"
+	"github.com/claviger/claviger/cmd/internal/userinput"
 	"github.com/claviger/claviger/enclave/app"
 	"github.com/claviger/claviger/enclave/functions"
 	"github.com/claviger/claviger/internal/backup"
@@ -162,7 +162,7 @@ func (f *registersFlags) dropAll(cmd *cobra.Command, s *cli.Streams) error {
 	if f.constraint == "" || f.name != "" || f.every || f.signs() || f.acceptAll != "" {
 		return cli.Usagef("--drop-unsafe requires --constraint and no other selection: it removes all registers of that constraint")
 	}
-	c, err := typed.ParseConstraint("--constraint", f.constraint)
+	c, err := userinput.ParseConstraint("--constraint", f.constraint)
 	if err != nil {
 		return err
 	}
@@ -184,7 +184,7 @@ func (f *registersFlags) acceptBackup(cmd *cobra.Command, s *cli.Streams) error 
 	if err != nil {
 		return err
 	}
-	c, err := typed.ParseConstraint(f.acceptAll, m.Constraint)
+	c, err := userinput.ParseConstraint(f.acceptAll, m.Constraint)
 	if err != nil {
 		return err
 	}
@@ -245,7 +245,7 @@ func (f *registersFlags) check() error {
 	if f.constraint == "" {
 		return cli.Usagef("--constraint is missing: specify the constraint that the app's keys are bound to")
 	}
-	c, err := typed.ParseConstraint("--constraint", f.constraint)
+	c, err := userinput.ParseConstraint("--constraint", f.constraint)
 	if err != nil {
 		return err
 	}

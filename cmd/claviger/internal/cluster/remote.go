@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/cmd/internal/door"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/internal/platform/clusterfile"
 )
 
@@ -87,7 +87,7 @@ func NewRemote(address string, key tls.Certificate) Remote {
 func managementOf(apiAddress string, key tls.Certificate) Remote {
 	host, text, _ := net.SplitHostPort(apiAddress)
 	port, _ := strconv.Atoi(text)
-	return NewRemote(hostPort(host, port-apiAbove+door.ManagementAbove), key)
+	return NewRemote(hostPort(host, port-apiAbove+manageapi.ManagementAbove), key)
 }
 
 // Call gets JSON, or posts a message and gets JSON.
@@ -97,10 +97,10 @@ func (r Remote) Call(ctx context.Context, path string, message, answer any) erro
 
 // Probe gets the unverified status over a new Remote. A server rejects a key after the client has finished its handshake, and the
 // alert can get lost in a TCP reset. So a connection that breaks at that point counts as ErrRejected.
-func (r Remote) Probe(ctx context.Context) (status door.Status, err error) {
-	if err = r.Call(ctx, door.StatusPath, nil, &status); errors.Is(err, errSilent) && r.c.greeted.Load() && ctx.Err() == nil {
+func (r Remote) Probe(ctx context.Context) (status manageapi.Status, err error) {
+	if err = r.Call(ctx, manageapi.StatusPath, nil, &status); errors.Is(err, errSilent) && r.c.greeted.Load() && ctx.Err() == nil {
 		r.c.greeted.Store(false) // a daemon that has just stopped does not answer a second time
-		if err = r.Call(ctx, door.StatusPath, nil, &status); errors.Is(err, errSilent) && r.c.greeted.Load() && ctx.Err() == nil {
+		if err = r.Call(ctx, manageapi.StatusPath, nil, &status); errors.Is(err, errSilent) && r.c.greeted.Load() && ctx.Err() == nil {
 			err = ErrRejected
 		}
 	}
@@ -108,16 +108,16 @@ func (r Remote) Probe(ctx context.Context) (status door.Status, err error) {
 }
 
 // Stage writes files, and imports collateral. Each bundle has its own request, because messages are bounded.
-func (r Remote) Stage(ctx context.Context, stage door.Stage) error {
+func (r Remote) Stage(ctx context.Context, stage manageapi.Stage) error {
 	for _, bundle := range stage.Collateral {
-		if err := r.Call(ctx, door.StagePath, door.Stage{Holder: stage.Holder, Collateral: []door.Bundle{bundle}}, new(bool)); err != nil {
+		if err := r.Call(ctx, manageapi.StagePath, manageapi.Stage{Holder: stage.Holder, Collateral: []manageapi.Bundle{bundle}}, new(bool)); err != nil {
 			return err
 		}
 	}
 	if stage.Collateral = nil; len(stage.Files) == 0 {
 		return nil
 	}
-	return r.Call(ctx, door.StagePath, stage, new(bool))
+	return r.Call(ctx, manageapi.StagePath, stage, new(bool))
 }
 
 // Read passes at most size bytes of a resource to use, starting at offset.
@@ -130,22 +130,22 @@ func (r Remote) Read(ctx context.Context, path string, offset, size int64, use f
 }
 
 // ReadLog returns the unescaped log after a position, which is a file and the bytes read of it, and advances the position.
-func (r Remote) ReadLog(ctx context.Context, position *door.Entry) (text []byte, err error) {
-	var list []door.Entry
-	if err := r.Call(ctx, door.LogsPath, nil, &list); err != nil {
+func (r Remote) ReadLog(ctx context.Context, position *manageapi.Entry) (text []byte, err error) {
+	var list []manageapi.Entry
+	if err := r.Call(ctx, manageapi.LogsPath, nil, &list); err != nil {
 		return nil, err
 	}
 	if n := len(list); n > 0 && (list[n-1].Name < position.Name || list[n-1].Name == position.Name && list[n-1].Size < position.Size) {
-		*position = door.Entry{} // the machine has a new disk
+		*position = manageapi.Entry{} // the machine has a new disk
 	}
 	for _, e := range list[max(0, len(list)-2):] {
-		if e.Name > position.Name && door.LogName.MatchString(e.Name) {
-			*position = door.Entry{Name: e.Name}
+		if e.Name > position.Name && manageapi.LogName.MatchString(e.Name) {
+			*position = manageapi.Entry{Name: e.Name}
 		}
 		if e.Name != position.Name || e.Size <= position.Size {
 			continue
 		}
-		if err := r.Read(ctx, door.LogsPath+e.Name, position.Size, min(e.Size-position.Size, door.MaxMessage), func(body io.Reader) error {
+		if err := r.Read(ctx, manageapi.LogsPath+e.Name, position.Size, min(e.Size-position.Size, manageapi.MaxMessage), func(body io.Reader) error {
 			more, err := io.ReadAll(body)
 			text, position.Size = append(text, more...), position.Size+int64(len(more))
 			return err
@@ -162,7 +162,7 @@ type Attested struct {
 	Simulated  bool
 	Constraint string // names its code; may be empty
 	Satisfies  func(constraints []string) error
-	Status     door.Status
+	Status     manageapi.Status
 }
 
 // Attest verifies a machine's evidence. From then on, r talks only to that process.
@@ -173,7 +173,7 @@ func (s *Site) Attest(ctx context.Context, r Remote) (*Attested, error) {
 		return nil, err
 	}
 	a := &Attested{Process: *r.c.pinned.Load(), Simulated: view.Simulated, Constraint: view.Constraint, Satisfies: view.satisfies}
-	if err := r.Call(ctx, door.StatusPath, nil, &a.Status); err != nil { // the first status came before the verification
+	if err := r.Call(ctx, manageapi.StatusPath, nil, &a.Status); err != nil { // the first status came before the verification
 		return nil, err
 	}
 	return a, nil

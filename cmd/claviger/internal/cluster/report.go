@@ -22,7 +22,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/quote"
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/cmd/internal/door"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/kds/client"
 )
 
@@ -39,10 +39,10 @@ type siteReport struct {
 }
 
 type nodeReport struct {
-	Address  string         `json:"address"`
-	Door     *door.Status   `json:"unverified_status,omitempty"` // absent if the door is closed
-	Evidence *quote.Verdict `json:"evidence,omitempty"`
-	Quote    []byte         `json:"quote,omitempty"`
+	Address  string            `json:"address"`
+	Door     *manageapi.Status `json:"unverified_status,omitempty"` // absent if the door is closed
+	Evidence *quote.Verdict    `json:"evidence,omitempty"`
+	Quote    []byte            `json:"quote,omitempty"`
 
 	EventLog      []byte   `json:"unverified_event_log,omitempty"`
 	RejectedQuote []byte   `json:"rejected_quote,omitempty"` // that the node itself could not use
@@ -149,7 +149,7 @@ func (f *reportFlags) readSetupKey(s *cli.Streams) ([]tls.Certificate, error) {
 	if err != nil {
 		return nil, err
 	}
-	certificate, err := door.Certificate(key)
+	certificate, err := manageapi.Certificate(key)
 	return []tls.Certificate{certificate}, err
 }
 
@@ -184,7 +184,7 @@ func (n *nodeReport) askLog(ctx context.Context, setupKey []tls.Certificate) {
 	if len(setupKey) == 0 {
 		return
 	}
-	if text, _ := managementOf(n.Address, setupKey[0]).ReadLog(ctx, new(door.Entry)); len(text) > 0 {
+	if text, _ := managementOf(n.Address, setupKey[0]).ReadLog(ctx, new(manageapi.Entry)); len(text) > 0 {
 		lines := strings.Split(strings.TrimSpace(string(text)), "\n")
 		n.Log = lines[max(0, len(lines)-reportLogLines):]
 	}
@@ -194,8 +194,8 @@ func (n *nodeReport) askLog(ctx context.Context, setupKey []tls.Certificate) {
 func (f *reportFlags) askNode(ctx context.Context, n *nodeReport, setupKey []tls.Certificate, target *connect.Target) error {
 	c := newDoorClient(n.Address, setupKey...)
 	defer c.client.CloseIdleConnections()
-	var status door.Status
-	switch err := c.call(ctx, door.StatusPath, nil, &status); {
+	var status manageapi.Status
+	switch err := c.call(ctx, manageapi.StatusPath, nil, &status); {
 	case errors.Is(err, errServes) && target != nil:
 		return n.askAPI(ctx, target)
 	case errors.Is(err, errServes):

@@ -6,7 +6,7 @@ import (
 	"net"
 	"strconv"
 
-	"github.com/claviger/claviger/cmd/internal/door"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
 )
 
 // askEventLog adds what explains unexpected registers or an unusable quote. A serving node gives it only on its management port.
@@ -19,12 +19,12 @@ func (n *nodeReport) askEventLog(ctx context.Context, setupKey []tls.Certificate
 		if err != nil || len(setupKey) == 0 || n.Quote == nil {
 			return
 		}
-		address = hostPort(host, port-apiAbove+door.ManagementAbove)
+		address = hostPort(host, port-apiAbove+manageapi.ManagementAbove)
 	}
 	c := newDoorClient(address, setupKey...)
 	defer c.client.CloseIdleConnections()
-	var answer door.EventLog
-	if c.call(ctx, door.EventLogPath, nil, &answer) == nil {
+	var answer manageapi.EventLog
+	if c.call(ctx, manageapi.EventLogPath, nil, &answer) == nil {
 		n.EventLog, n.RejectedQuote = answer.Log, answer.RejectedQuote
 	}
 }

@@ -12,8 +12,8 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/cmd/internal/door"
 	"github.com/claviger/claviger/cmd/internal/manage"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
 )
 
 // After a failed 'init' there is no setup key, and the node may have no usable evidence.
@@ -21,10 +21,10 @@ func TestReportHasTheEventLogAfterAFailedInit(t *testing.T) {
 	t.Parallel()
 	node := httptest.NewTLSServer(manage.Route(func(_ http.ResponseWriter, r *http.Request) (any, error) {
 		switch r.URL.Path {
-		case door.StatusPath:
-			return door.Status{State: door.Waiting}, nil
-		case door.EventLogPath:
-			return door.EventLog{Log: []byte("events"), RejectedQuote: []byte("document")}, nil
+		case manageapi.StatusPath:
+			return manageapi.Status{State: manageapi.Waiting}, nil
+		case manageapi.EventLogPath:
+			return manageapi.EventLog{Log: []byte("events"), RejectedQuote: []byte("document")}, nil
 		}
 		return nil, errors.New("unusable document")
 	}))

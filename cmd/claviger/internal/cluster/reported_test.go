@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 func TestInitLabelsWhatMachinesReported(t *testing.T) {
@@ -43,7 +43,7 @@ func TestInitLabelsWhatMachinesReported(t *testing.T) {
 
 // The operator who signs has usually not seen the output of 'cluster init'.
 func TestSignerIsToldOfAReportedRTMR0(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	s := newDoorSite(t)
 	a := s.machine("a").boot()

@@ -16,7 +16,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/collateral"
 	"github.com/claviger/claviger/cmd/claviger/internal/snapshot"
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/cmd/internal/door"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/internal/platform/clusterfile"
 	"github.com/claviger/claviger/internal/remedy"
 	"github.com/claviger/claviger/kds/api"
@@ -140,12 +140,12 @@ func (r *restorer) openFolder(s *cli.Streams, dir string) (err error) {
 		dir = filepath.Dir(dir)
 	}
 	r.streams, r.dir = s, dir
-	if !door.Folder(dir).Has(door.ClusterFile) || isFromSnapshot(dir) {
+	if !manageapi.Folder(dir).Has(manageapi.ClusterFile) || isFromSnapshot(dir) {
 		if err := r.makeFolderFromSnapshot(); err != nil {
 			return err
 		}
 	}
-	if !door.Folder(dir).Has(clusterspec.File) {
+	if !manageapi.Folder(dir).Has(clusterspec.File) {
 		return cli.Usagef("%s has no %s. For a folder of release 0.9.0, use 'claviger cluster recover run'", dir, clusterspec.File)
 	}
 	if r.file, err = clusterfile.Read(r.clusterFile()); err != nil {
@@ -161,7 +161,7 @@ func (r *restorer) openFolder(s *cli.Streams, dir string) (err error) {
 		return err
 	}
 	if r.rehearse { // it must change nothing that a running cluster or a real restore uses
-		r.documents = door.Folder(filepath.Join(dir, "recovery", "rehearsal"))
+		r.documents = manageapi.Folder(filepath.Join(dir, "recovery", "rehearsal"))
 		return r.open(s, dir)
 	}
 	if err := r.openDescribed(s, dir); err != nil {
@@ -212,7 +212,7 @@ func (r *restorer) openEpoch(ctx context.Context) error {
 			return err
 		}
 	}
-	if status.State != door.Holding || status.Unfinished {
+	if status.State != manageapi.Holding || status.Unfinished {
 		return r.target.problem(status)
 	}
 	_, err = r.releaseTarget(ctx, r.file)
@@ -246,7 +246,7 @@ func (r *restorer) runRehearsal(ctx context.Context) error {
 
 // answerEnclave delivers the file that the enclave awaits, and returns its next status. Answer writes that file, unless a run that
 // was interrupted, or a single step of 'claviger cluster recover', has already written it.
-func (r *restorer) answerEnclave(ctx context.Context, status *door.Status, answer func(context.Context) error) (*door.Status, error) {
+func (r *restorer) answerEnclave(ctx context.Context, status *manageapi.Status, answer func(context.Context) error) (*manageapi.Status, error) {
 	awaited := status.Awaits
 	if status.Problem != "" { // it has refused the file
 		if err := r.documents.Remove(awaited); err != nil {
@@ -274,7 +274,7 @@ func (r *restorer) answerEnclave(ctx context.Context, status *door.Status, answe
 // evidenceFlags returns what the enclave's documents are verified against. None of it comes from a snapshot, unless the folder was lost.
 func (r *restorer) evidenceFlags() recoverFlags {
 	f := recoverFlags{clusterID: r.file.ClusterID.String(), constraints: r.constraints, bundle: r.bundle, trust: collateral.TrustOfWorld(r.sim)}
-	if len(r.constraints) == 0 && door.Folder(r.dir).Has(clusterspec.PolicyFile) {
+	if len(r.constraints) == 0 && manageapi.Folder(r.dir).Has(clusterspec.PolicyFile) {
 		f.policyFile = filepath.Join(r.dir, clusterspec.PolicyFile)
 	}
 	return f

@@ -13,7 +13,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/claviger/internal/journal"
 	"github.com/claviger/claviger/cmd/claviger/internal/snapshot"
-	"github.com/claviger/claviger/cmd/internal/door"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/internal/remedy"
 	"github.com/claviger/claviger/kds/api"
 )
@@ -83,7 +83,7 @@ func (r *restorer) recordEpoch(ctx context.Context, epoch uint64) error {
 	if _, err := view.Policy(r.manifest); err != nil {
 		return err
 	}
-	if err := errors.Join(clusterspec.SavePolicy(r.dir, &view.Cluster), door.Folder(r.dir).Remove(snapshot.Marker)); err != nil {
+	if err := errors.Join(clusterspec.SavePolicy(r.dir, &view.Cluster), manageapi.Folder(r.dir).Remove(snapshot.Marker)); err != nil {
 		return err
 	}
 	if err := r.replaceJoinKeys(view.Moves.Key); err != nil {
@@ -99,7 +99,7 @@ func (r *restorer) replaceJoinKeys(inForce api.ID) error {
 		return err == nil && fmt.Sprintf("%x", key.Public()) == inForce.String()
 	}
 	var current []byte
-	if name := r.documentPath(door.JoinKeyFile); isInForce(name) {
+	if name := r.documentPath(manageapi.JoinKeyFile); isInForce(name) {
 		var err error
 		if current, err = readJoinKey(name); err != nil {
 			return err
@@ -108,15 +108,15 @@ func (r *restorer) replaceJoinKeys(inForce api.ID) error {
 	for _, n := range r.nodes {
 		var err error
 		if current != nil {
-			err = clusterspec.Write(string(n.folder), door.JoinKeyFile, current)
-		} else if !isInForce(filepath.Join(string(n.folder), door.JoinKeyFile)) {
-			err = n.folder.Remove(door.JoinKeyFile)
+			err = clusterspec.Write(string(n.folder), manageapi.JoinKeyFile, current)
+		} else if !isInForce(filepath.Join(string(n.folder), manageapi.JoinKeyFile)) {
+			err = n.folder.Remove(manageapi.JoinKeyFile)
 		}
 		if err != nil {
 			return err
 		}
 	}
-	return r.documents.Remove(door.JoinKeyFile)
+	return r.documents.Remove(manageapi.JoinKeyFile)
 }
 
 // awaitRejoining gives the nodes that have kept their disks time to join by themselves. An order from apply could stop one that has
@@ -130,7 +130,7 @@ func (r *restorer) awaitRejoining(ctx context.Context) {
 			continue
 		}
 		// A visit with the management key would keep the node from trying. The wait ends when the node serves, and apply reports one that does not.
-		_, _ = newDoorClient(n.address).await(ctx, r.briefly(), false, func(*door.Status) bool { return false })
+		_, _ = newDoorClient(n.address).await(ctx, r.briefly(), false, func(*manageapi.Status) bool { return false })
 	}
 }
 

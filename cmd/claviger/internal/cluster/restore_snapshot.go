@@ -10,7 +10,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/claviger/internal/snapshot"
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/cmd/internal/door"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/internal/platform/clusterfile"
 	"github.com/claviger/claviger/kds/api"
 )
@@ -23,7 +23,7 @@ func (r *restorer) makeFolderFromSnapshot() error {
 	if r.snapshotName == "" || r.clusterID == "" {
 		return cli.Usagef("%s is not your own cluster folder: it has no %s, or it was made from a snapshot. Specify the folder of 'claviger cluster init'.\n"+
 			"If that is lost, give a SNAPSHOT, and --cluster-id from your own records, such as a client's configuration. Never take the id from the snapshot",
-			r.dir, door.ClusterFile)
+			r.dir, manageapi.ClusterFile)
 	}
 	if _, err := r.readSnapshot(filepath.Dir(filepath.Clean(r.dir)), r.clusterID); err != nil {
 		return err
@@ -39,7 +39,7 @@ func (r *restorer) readSnapshot(parent, clusterID string) (unpacked string, err 
 	if unpacked, err = r.snapshot.Unpack(); err != nil {
 		return "", err
 	}
-	theirs, err := clusterfile.Read(filepath.Join(unpacked, door.ClusterFile))
+	theirs, err := clusterfile.Read(filepath.Join(unpacked, manageapi.ClusterFile))
 	if err != nil {
 		return "", fmt.Errorf("%s: %w: %w", r.snapshotName, snapshot.ErrDamaged, err)
 	}
@@ -79,7 +79,7 @@ func (r *restorer) openSnapshot() error {
 	for i, name := range folders {
 		r.snapshotSources = append(r.snapshotSources, copySource{
 			name:     fmt.Sprintf("%s%.8s-%d", snapshotCopies, r.snapshot.SHA256, i+1),
-			folder:   door.Folder(filepath.Join(unpacked, name)),
+			folder:   manageapi.Folder(filepath.Join(unpacked, name)),
 			archives: 1, // a snapshot has each node's current one
 		})
 	}

@@ -13,7 +13,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/cmd/internal/door"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -62,19 +62,19 @@ func (r *restorer) chooseNodes(ctx context.Context) (epochIsOpen bool, err error
 	return false, r.choose()
 }
 
-func isRecovering(s *door.Status) bool {
-	return s != nil && (s.State == door.Recovering || (s.State == door.Holding && !s.Unfinished))
+func isRecovering(s *manageapi.Status) bool {
+	return s != nil && (s.State == manageapi.Recovering || (s.State == manageapi.Holding && !s.Unfinished))
 }
 
 // probeNodes returns the unverified status of the nodes that wait in setup mode, and the slots of those that serve.
-func (r *restorer) probeNodes(ctx context.Context) (waiting map[*folderNode]*door.Status, serving []string) {
-	waiting = map[*folderNode]*door.Status{}
+func (r *restorer) probeNodes(ctx context.Context) (waiting map[*folderNode]*manageapi.Status, serving []string) {
+	waiting = map[*folderNode]*manageapi.Status{}
 	for _, n := range r.nodes {
 		if slices.Contains(r.without, n.config.Slot) {
 			continue
 		}
-		var status door.Status
-		err := n.call(ctx, door.StatusPath, nil, &status)
+		var status manageapi.Status
+		err := n.call(ctx, manageapi.StatusPath, nil, &status)
 		if err == nil {
 			waiting[n] = &status
 		} else if errors.Is(err, errServes) {
@@ -85,7 +85,7 @@ func (r *restorer) probeNodes(ctx context.Context) (waiting map[*folderNode]*doo
 }
 
 // defaultTarget prefers a node that answers. Otherwise it returns one that may still be booting.
-func (r *restorer) defaultTarget(waiting map[*folderNode]*door.Status) (string, error) {
+func (r *restorer) defaultTarget(waiting map[*folderNode]*manageapi.Status) (string, error) {
 	candidates := slices.DeleteFunc(slices.Clone(r.nodes), func(n *folderNode) bool {
 		return slices.Contains(r.survivors, n.config.Slot) || slices.Contains(r.without, n.config.Slot)
 	})
@@ -132,18 +132,18 @@ func (r *restorer) readCluster(ctx context.Context, minEpoch uint64) (view *View
 }
 
 // startEnclave starts the recovering enclave unless it runs, and returns the status at which it needs the operators.
-func (r *restorer) startEnclave(ctx context.Context) (*door.Status, error) {
+func (r *restorer) startEnclave(ctx context.Context) (*manageapi.Status, error) {
 	status, err := r.target.await(ctx, r.timeout, false, anyStatus)
 	if err != nil {
 		return nil, fmt.Errorf("node %s: %w", r.target.config.Slot, err)
 	}
-	if status.State == door.Holding {
+	if status.State == manageapi.Holding {
 		return status, nil
 	}
 	if err := r.openSnapshot(); err != nil {
 		return nil, err
 	}
-	if status.State == door.Recovering && status.Yours && !r.again {
+	if status.State == manageapi.Recovering && status.Yours && !r.again {
 		err = r.resume(status)
 	} else {
 		err = r.beginRestore(ctx)
@@ -155,7 +155,7 @@ func (r *restorer) startEnclave(ctx context.Context) (*door.Status, error) {
 }
 
 // resume reads the record of the running enclave.
-func (r *restorer) resume(status *door.Status) error {
+func (r *restorer) resume(status *manageapi.Status) error {
 	if err := r.readRecord(); err != nil {
 		return err
 	}
@@ -179,7 +179,7 @@ func (r *restorer) resume(status *door.Status) error {
 // checkReceiptsWereRead refuses a receipt that the running enclave lacks, because the operator would rely on a check that nobody makes.
 func (r *restorer) checkReceiptsWereRead() error {
 	for _, file := range r.receipts {
-		raw, err := r.streams.ReadText(file, door.MaxMessage)
+		raw, err := r.streams.ReadText(file, manageapi.MaxMessage)
 		if err != nil {
 			return err
 		}
@@ -206,7 +206,7 @@ func (r *restorer) readRecord() error {
 
 // beginRestore is begin, with a record and a new join key.
 func (r *restorer) beginRestore(ctx context.Context) error {
-	if err := r.order(ctx, r.target, door.Waiting, nil); err != nil {
+	if err := r.order(ctx, r.target, manageapi.Waiting, nil); err != nil {
 		return fmt.Errorf("node %s: %w", r.target.config.Slot, err)
 	}
 	if err := r.skipSilentNodes(ctx); err != nil {
@@ -222,7 +222,7 @@ func (r *restorer) beginRestore(ctx context.Context) error {
 	if err := r.makeJoinKey(ctx, disks); err != nil {
 		return err
 	}
-	if err := r.uploadAll(ctx, disks, door.Recovering); err != nil {
+	if err := r.uploadAll(ctx, disks, manageapi.Recovering); err != nil {
 		return err
 	}
 	section, err := r.saveSection()
@@ -232,7 +232,7 @@ func (r *restorer) beginRestore(ctx context.Context) error {
 	if err := r.writeRecord(disks, section); err != nil {
 		return err
 	}
-	return r.order(ctx, r.target, door.Recovering, section)
+	return r.order(ctx, r.target, manageapi.Recovering, section)
 }
 
 // skipSilentNodes lets a restore from a snapshot begin before all machines have booted. Without a snapshot, each disk counts.
@@ -271,18 +271,18 @@ func (r *restorer) makeJoinKey(ctx context.Context, disks map[*folderNode]diskCo
 		return nil
 	}
 	public, secret := NewKey()
-	if err := r.documents.Write(door.JoinKeyFile, strings.NewReader(secret)); err != nil {
+	if err := r.documents.Write(manageapi.JoinKeyFile, strings.NewReader(secret)); err != nil {
 		return err
 	}
 	r.record.JoinKey = public
-	r.target.config.JoinKey = r.documentPath(door.JoinKeyFile)
+	r.target.config.JoinKey = r.documentPath(manageapi.JoinKeyFile)
 	for _, n := range r.nodes {
 		if _, waits := disks[n]; !waits || n == r.target {
 			continue
 		}
 		err := r.verify(ctx, n)
 		if err == nil {
-			err = n.call(ctx, door.OrderPath, door.Order{Start: door.Waiting, JoinKey: []byte(secret), TakeOver: r.takeOver}, new(bool))
+			err = n.call(ctx, manageapi.OrderPath, manageapi.Order{Start: manageapi.Waiting, JoinKey: []byte(secret), TakeOver: r.takeOver}, new(bool))
 		}
 		if err != nil {
 			r.streams.Notice(fmt.Sprintf("warning: node %s has not got the new join key: %v", n.config.Slot, err))

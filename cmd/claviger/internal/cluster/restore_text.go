@@ -8,7 +8,7 @@ import (
 	"strings"
 
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/cmd/internal/door"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/node"
 )
@@ -55,7 +55,7 @@ func (r *restorer) describeOrigin(a *node.ArchiveReport) string {
 }
 
 func isSnapshotCopy(a *node.ArchiveReport) bool {
-	return strings.Contains(a.Path, door.CopiesDir+"/"+snapshotCopies)
+	return strings.Contains(a.Path, manageapi.CopiesDir+"/"+snapshotCopies)
 }
 
 // snapshotHistory returns the longest history of a server whose archive is in the snapshot, or nil.

@@ -20,8 +20,8 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/cmd/internal/door"
 	"github.com/claviger/claviger/cmd/internal/kdsd"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/internal/platform/clusterfile"
 	"github.com/claviger/claviger/internal/remedy"
 	"github.com/claviger/claviger/kds/api"
@@ -133,7 +133,7 @@ func (n *folderNode) nodeAddress() string {
 }
 
 // runs reports whether a node is in a state by the configuration in its folder.
-func (n *folderNode) runs(s *door.Status, state door.State) bool {
+func (n *folderNode) runs(s *manageapi.Status, state manageapi.State) bool {
 	return s.Yours && s.State == state && s.Config == sha256.Sum256(n.raw)
 }
 
@@ -147,8 +147,8 @@ func (t *clusterFolder) beginFounding(ctx context.Context) (waits bool, err erro
 	if errors.Is(err, errServes) {
 		return false, fmt.Errorf("%w, and %s is missing. If another operator has bootstrapped the cluster, get their folder. Otherwise use another machine, because this one has the data of a cluster", err, t.clusterFile())
 	}
-	if err == nil && !n.runs(s, door.Founding) && (!s.Yours || s.State != door.Holding) {
-		err = t.order(ctx, n, door.Founding, nil)
+	if err == nil && !n.runs(s, manageapi.Founding) && (!s.Yours || s.State != manageapi.Holding) {
+		err = t.order(ctx, n, manageapi.Founding, nil)
 	}
 	if err == nil {
 		s, err = n.await(ctx, t.timeout, false, needsPeople)
@@ -156,10 +156,10 @@ func (t *clusterFolder) beginFounding(ctx context.Context) (waits bool, err erro
 	if err != nil {
 		return false, err
 	}
-	if !s.Yours || s.State == door.Waiting {
+	if !s.Yours || s.State == manageapi.Waiting {
 		return false, n.problem(s)
 	}
-	return s.State != door.Holding, nil
+	return s.State != manageapi.Holding, nil
 }
 
 // collectFounding takes the files of a new cluster. The cluster file comes last, because it says that the others are here.
@@ -174,7 +174,7 @@ func (t *clusterFolder) collectFounding(ctx context.Context) (*clusterfile.File,
 	}
 	// Shares of a founding that was cut have the same names.
 	for _, folder := range []string{string(n.folder), filepath.Join(t.dir, clusterspec.CollectedDir)} {
-		if err := kdsd.SetAside(filepath.Join(folder, door.DataDir), slog.New(slog.DiscardHandler)); err != nil {
+		if err := kdsd.SetAside(filepath.Join(folder, manageapi.DataDir), slog.New(slog.DiscardHandler)); err != nil {
 			return nil, nil, err
 		}
 	}
@@ -190,11 +190,11 @@ func (t *clusterFolder) collectFounding(ctx context.Context) (*clusterfile.File,
 		wanted = append(wanted, fmt.Sprintf("data/shares/share-%d-%x.age", i+1, key[:4]))
 	}
 	for _, name := range wanted {
-		if !slices.ContainsFunc(list, func(e door.Entry) bool { return strings.HasPrefix(e.Name, name) && e.Size > 0 }) {
+		if !slices.ContainsFunc(list, func(e manageapi.Entry) bool { return strings.HasPrefix(e.Name, name) && e.Size > 0 }) {
 			return nil, nil, fmt.Errorf("%s withholds %s, so its cluster could not be recovered. Restart its machine, and repeat this command", n.address, name)
 		}
 	}
-	if err := errors.Join(n.keepCollected(t.dir, list), door.Folder(t.dir).Remove(clusterspec.PolicyFile)); err != nil {
+	if err := errors.Join(n.keepCollected(t.dir, list), manageapi.Folder(t.dir).Remove(clusterspec.PolicyFile)); err != nil {
 		return nil, nil, err
 	}
 	return file, append(n.keyFiles(list), t.clusterFile()), file.Create(t.clusterFile())
@@ -207,7 +207,7 @@ func (t *clusterFolder) approvedCluster(ctx context.Context) (*clusterfile.File,
 	var approvals []api.Approval
 	n, ours := t.founder, t.founder.config.Genesis.Operators
 	for name, v := range map[string]any{node.StatementFile: &st, node.ApprovalsFile: &approvals} {
-		raw, err := n.read(ctx, door.GenesisDir+name)
+		raw, err := n.read(ctx, manageapi.GenesisDir+name)
 		if err != nil {
 			return nil, nil, err
 		}
@@ -241,37 +241,37 @@ func (t *clusterFolder) approvedCluster(ctx context.Context) (*clusterfile.File,
 
 // release lets a node serve that holds the cluster of the file.
 func (n *folderNode) release(ctx context.Context, file *clusterfile.File) error {
-	raw, err := n.read(ctx, door.ClusterFile)
+	raw, err := n.read(ctx, manageapi.ClusterFile)
 	if err != nil {
 		return err
 	}
 	if theirs, err := clusterfile.Parse(raw); err != nil || theirs.ClusterID != file.ClusterID {
 		return fmt.Errorf("%s belongs to a different cluster than %s", n.address, file.ClusterID)
 	}
-	return n.call(ctx, door.ReleasePath, true, new(bool))
+	return n.call(ctx, manageapi.ReleasePath, true, new(bool))
 }
 
 // startJoining leaves a node alone that joins already, because a ticket is for one start.
 func (t *clusterFolder) startJoining(ctx context.Context, n *folderNode, file *clusterfile.File) error {
 	s, err := n.await(ctx, t.timeout, false, anyStatus)
 	switch {
-	case err != nil || n.runs(s, door.Joining) && !t.lacksJoinKey(ctx, n) || s.State == door.Holding && !s.Unfinished:
+	case err != nil || n.runs(s, manageapi.Joining) && !t.lacksJoinKey(ctx, n) || s.State == manageapi.Holding && !s.Unfinished:
 		return err
-	case s.State == door.Holding:
+	case s.State == manageapi.Holding:
 		return n.release(ctx, file)
 	case s.Unfinished:
 		return fmt.Errorf("the bootstrap was interrupted before the cluster started serving. Move %s away, and repeat this command to bootstrap a new one", t.clusterFile())
-	case s.State == door.Recovering || s.State == door.Rehearsing:
+	case s.State == manageapi.Recovering || s.State == manageapi.Rehearsing:
 		return fmt.Errorf("it is %s. Continue with 'claviger cluster recover run', or restart its machine", s.State)
 	}
 	if err := n.addPeers(t.nodes); err != nil {
 		return err
 	}
-	return t.order(ctx, n, door.Joining, nil)
+	return t.order(ctx, n, manageapi.Joining, nil)
 }
 
 func (t *clusterFolder) awaitJoined(ctx context.Context, n *folderNode) error {
-	s, err := n.await(ctx, t.timeout, false, func(s *door.Status) bool { return s.State == door.Waiting })
+	s, err := n.await(ctx, t.timeout, false, func(s *manageapi.Status) bool { return s.State == manageapi.Waiting })
 	if err != nil {
 		return err
 	}

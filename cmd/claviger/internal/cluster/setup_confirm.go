@@ -9,7 +9,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/collateral"
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/cmd/internal/door"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/kds/node"
 )
 
@@ -18,7 +18,7 @@ import (
 func (t *clusterFolder) confirmFounding(ctx context.Context, keys []string) (waits bool, err error) {
 	var st node.Statement
 	n, s := t.founder, t.streams
-	if err := n.call(ctx, door.StatementPath, nil, &st); err != nil {
+	if err := n.call(ctx, manageapi.StatementPath, nil, &st); err != nil {
 		return false, err
 	}
 	view, m, err := viewGenesis(&st)
@@ -46,7 +46,7 @@ func (t *clusterFolder) confirmFounding(ctx context.Context, keys []string) (wai
 	}
 	list, err := (&approveFlags{keys: keys}).sign(s, &st, m, trust, now, view)
 	if err == nil {
-		err = n.call(ctx, door.ApprovalsPath, list, &view.AtNode)
+		err = n.call(ctx, manageapi.ApprovalsPath, list, &view.AtNode)
 	}
 	if err != nil || uint64(view.AtNode) < view.Threshold {
 		return true, err

@@ -14,8 +14,8 @@ import (
 	"testing"
 
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
-	"github.com/claviger/claviger/cmd/internal/door"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/node"
 )
 
@@ -99,24 +99,24 @@ func foundWithCut(t *testing.T, number int64) bool {
 }
 
 func TestFoundingIsCutAtEachRequest(t *testing.T) {
-	atlength.Release(t)
+	testtier.Release(t)
 	t.Parallel()
 	cutAtEachRequest(t, foundWithCut)
 }
 
 func TestFounderRestartsBeforeItServes(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	s := newDoorSite(t)
 	a := s.machine("a").boot()
 	s.initFolder("production", a)
 	s.says(0, "waits for the operators", "setup @production")
 	first := s.approve(a)
-	if _, err := a.visitor("production").await(t.Context(), doorPatience, false, func(s *door.Status) bool { return s.State == door.Holding }); err != nil {
+	if _, err := a.visitor("production").await(t.Context(), doorPatience, false, func(s *manageapi.Status) bool { return s.State == manageapi.Holding }); err != nil {
 		t.Fatal(err)
 	}
 	// No order may end the only holder of the keys. A restart does, and then the cluster is founded anew.
-	wantRefusal(t, a.visitor("production").call(t.Context(), door.OrderPath, door.Order{Start: door.Waiting}, new(bool)), "has the keys of a cluster")
+	wantRefusal(t, a.visitor("production").call(t.Context(), manageapi.OrderPath, manageapi.Order{Start: manageapi.Waiting}, new(bool)), "has the keys of a cluster")
 	a.boot()
 	s.says(0, "waits for the operators", "setup @production")
 	second := s.approve(a)
@@ -135,7 +135,7 @@ func wantRefusal(t *testing.T, err error, text string) {
 
 // Two foundings on one node also show each operator another statement.
 func TestTwoPeopleBeginAFounding(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	s := newDoorSite(t)
 	a := s.machine("a").boot()
@@ -146,7 +146,7 @@ func TestTwoPeopleBeginAFounding(t *testing.T) {
 	s.says(0, "1 of 2", "approve --node %s --cluster-id %s --key @alice.key", a, first)
 	s.says(1, "another setup key has begun", "setup @two")
 	s.says(0, "waits for the operators", "setup @two --take-over")
-	if _, err := a.visitor("one").await(t.Context(), doorPatience, false, func(s *door.Status) bool { return !s.Yours && len(s.Log) == 0 }); err != nil {
+	if _, err := a.visitor("one").await(t.Context(), doorPatience, false, func(s *manageapi.Status) bool { return !s.Yours && len(s.Log) == 0 }); err != nil {
 		t.Fatal(err)
 	}
 
@@ -157,7 +157,7 @@ func TestTwoPeopleBeginAFounding(t *testing.T) {
 	second := s.field("cluster_id", "approve --node %s", a)
 	s.says(0, "1 of 2", "approve --node %s --cluster-id %s --key @bob.key", a, second)
 	s.says(0, "2 of 2", "approve --node %s --cluster-id %s --key @carol.key", a, second)
-	if _, err := a.visitor("two").await(t.Context(), doorPatience, false, func(s *door.Status) bool { return s.State == door.Holding }); err != nil {
+	if _, err := a.visitor("two").await(t.Context(), doorPatience, false, func(s *manageapi.Status) bool { return s.State == manageapi.Holding }); err != nil {
 		t.Fatal(err)
 	}
 	s.says(1, "does not accept your setup key", "setup @one --take-over")
@@ -167,11 +167,11 @@ func TestTwoPeopleBeginAFounding(t *testing.T) {
 	// A node with data keeps its key and its cluster.
 	a.boot()
 	s.says(1, "does not accept your setup key", "setup @one --take-over")
-	wantRefusal(t, a.visitor("two").call(t.Context(), door.OrderPath, door.Order{Start: door.Founding}, new(bool)), "cannot bootstrap another")
+	wantRefusal(t, a.visitor("two").call(t.Context(), manageapi.OrderPath, manageapi.Order{Start: manageapi.Founding}, new(bool)), "cannot bootstrap another")
 }
 
 func TestDoorRefusesBadInput(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	s, ctx := newDoorSite(t), t.Context()
 	a := s.machine("a").boot()
@@ -190,23 +190,23 @@ func TestDoorRefusesBadInput(t *testing.T) {
 	s.says(0, "waits for the operators", "setup @production")
 
 	stranger, owner := a.visitor(""), a.visitor("production")
-	order := func(c *doorClient, o door.Order) error { return c.call(ctx, door.OrderPath, o, new(bool)) }
-	wantRefusal(t, order(stranger, door.Order{Start: door.Waiting}), "needs a setup key")
-	for _, path := range []string{door.FilesPath, door.FilesPath + door.ClusterFile} {
+	order := func(c *doorClient, o manageapi.Order) error { return c.call(ctx, manageapi.OrderPath, o, new(bool)) }
+	wantRefusal(t, order(stranger, manageapi.Order{Start: manageapi.Waiting}), "needs a setup key")
+	for _, path := range []string{manageapi.FilesPath, manageapi.FilesPath + manageapi.ClusterFile} {
 		wantRefusal(t, stranger.call(ctx, path, nil, new(any)), "(403)")
 	}
-	wantRefusal(t, stranger.call(ctx, door.ReleasePath, true, new(bool)), "(403)")
-	wantRefusal(t, stranger.call(ctx, door.ApprovalsPath, []any{}, new(int)), "no operator's signature")
-	wantRefusal(t, stranger.call(ctx, door.ApprovalsPath, strings.Repeat("x", 65<<10), new(int)), "large")
-	wantRefusal(t, order(owner, door.Order{Start: "dancing"}), "unknown start mode")
-	wantRefusal(t, owner.call(ctx, door.ReleasePath, true, new(bool)), "no cluster to serve")
+	wantRefusal(t, stranger.call(ctx, manageapi.ReleasePath, true, new(bool)), "(403)")
+	wantRefusal(t, stranger.call(ctx, manageapi.ApprovalsPath, []any{}, new(int)), "no operator's signature")
+	wantRefusal(t, stranger.call(ctx, manageapi.ApprovalsPath, strings.Repeat("x", 65<<10), new(int)), "large")
+	wantRefusal(t, order(owner, manageapi.Order{Start: "dancing"}), "unknown start mode")
+	wantRefusal(t, owner.call(ctx, manageapi.ReleasePath, true, new(bool)), "no cluster to serve")
 	for _, changed := range []string{
 		strings.Replace(config, "data: data", "data: ../elsewhere", 1), strings.Replace(config, "join_key: join.key", "join_key: setup.pub", 1),
 		config + "recovery: {archives: [data/../..]}\n", strings.Replace(config, a.door(), "127.0.0.1:1", 1),
 	} {
-		wantRefusal(t, order(owner, door.Order{Start: door.Joining, Config: []byte(changed)}), "over the network must have")
+		wantRefusal(t, order(owner, manageapi.Order{Start: manageapi.Joining, Config: []byte(changed)}), "over the network must have")
 	}
-	for _, name := range []string{door.JoinKeyFile, nodeFile, "setup.pub", "data/shares/share-1.txt"} {
+	for _, name := range []string{manageapi.JoinKeyFile, nodeFile, "setup.pub", "data/shares/share-1.txt"} {
 		_, err := owner.read(ctx, name)
 		wantRefusal(t, err, "cannot be downloaded")
 		wantRefusal(t, owner.put(ctx, name, strings.NewReader("x"), 1), "does not accept the file")
@@ -215,12 +215,12 @@ func TestDoorRefusesBadInput(t *testing.T) {
 	// No name leads through a link.
 	outside := t.TempDir()
 	clitest.Write(t, filepath.Join(outside, "secret"), "secret")
-	for link, target := range map[string]string{door.CopiesDir: outside, door.ClusterFile: filepath.Join(outside, "secret")} {
+	for link, target := range map[string]string{manageapi.CopiesDir: outside, manageapi.ClusterFile: filepath.Join(outside, "secret")} {
 		if err := os.Symlink(target, filepath.Join(a.disk, link)); err != nil {
 			t.Fatal(err)
 		}
 	}
-	_, err := owner.read(ctx, door.ClusterFile)
+	_, err := owner.read(ctx, manageapi.ClusterFile)
 	wantRefusal(t, err, "is a link")
 	wantRefusal(t, owner.put(ctx, "old/a/roots-1-ab.wrapped", strings.NewReader("x"), 1), "is a link")
 	if files, _ := os.ReadDir(outside); len(files) != 1 {
@@ -233,7 +233,7 @@ func TestDoorRefusesBadInput(t *testing.T) {
 
 // The operators of a cluster have often signed others before. The host can put such a statement on the founder's disk.
 func TestSetupRefusesAnotherClusterOfTheSameOperators(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	s := newDoorSite(t)
 	a, staging := s.machine("a").boot(), s.machine("staging").boot()
@@ -241,11 +241,11 @@ func TestSetupRefusesAnotherClusterOfTheSameOperators(t *testing.T) {
 		s.initFolder(folder, m)
 		s.says(0, "waits for the operators", "setup @%s", folder)
 		s.approve(m)
-		if _, err := m.visitor(folder).await(t.Context(), doorPatience, false, func(s *door.Status) bool { return s.State == door.Holding }); err != nil {
+		if _, err := m.visitor(folder).await(t.Context(), doorPatience, false, func(s *manageapi.Status) bool { return s.State == manageapi.Holding }); err != nil {
 			t.Fatal(err)
 		}
 	}
-	for _, name := range []string{door.GenesisDir + node.StatementFile, door.GenesisDir + node.ApprovalsFile, door.ClusterFile} {
+	for _, name := range []string{manageapi.GenesisDir + node.StatementFile, manageapi.GenesisDir + node.ApprovalsFile, manageapi.ClusterFile} {
 		clitest.Write(t, filepath.Join(a.disk, name), clitest.Read(t, filepath.Join(staging.disk, name)))
 	}
 	if code, out := s.try(t.Context(), "setup @production --timeout 5s"); code != 1 || !strings.Contains(out, "a different cluster than its node.yaml describes") {
@@ -258,7 +258,7 @@ func TestSetupRefusesAnotherClusterOfTheSameOperators(t *testing.T) {
 
 // If the second node got its vote and then failed, the first would have no quorum to admit it again.
 func TestNodeWithAnUnusableAPIAddressGetsNoVote(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	s := newDoorSite(t)
 	a, b := s.machine("a").boot(), s.machine("b").boot()

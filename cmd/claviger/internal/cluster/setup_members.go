@@ -14,7 +14,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/cmd/internal/door"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/internal/nodepolicy"
 	"github.com/claviger/claviger/internal/platform/clusterfile"
 	"github.com/claviger/claviger/kds/api"
@@ -51,11 +51,11 @@ func (t *clusterFolder) add(ctx context.Context, address string) error {
 	if spec.Nodes[slot] = address; last.config.JoinKey == "" {
 		spec.Moves = 0
 	} else {
-		key, err := t.streams.ReadFile(last.config.JoinKey, door.MaxMessage)
+		key, err := t.streams.ReadFile(last.config.JoinKey, manageapi.MaxMessage)
 		if err != nil {
 			return err
 		}
-		list = append(list, files.New{Name: slot + "/" + door.JoinKeyFile, Content: string(key), Secret: true})
+		list = append(list, files.New{Name: slot + "/" + manageapi.JoinKeyFile, Content: string(key), Secret: true})
 	}
 	if _, err := files.CreateAll(t.dir, append(list, files.New{Name: slot + "/" + nodeFile, Content: string(spec.NodeConfig(slot, false))})); err != nil {
 		return err
@@ -98,10 +98,10 @@ func (n *folderNode) addPeers(all []*folderNode) (err error) {
 
 // lacksJoinKey reports whether the node says that it has another join key than its folder.
 func (t *clusterFolder) lacksJoinKey(ctx context.Context, n *folderNode) bool {
-	var s door.Status
-	key, err := n.folder.Read(door.JoinKeyFile)
-	return n.config.JoinKey != "" && err == nil && managementOf(n.address, t.key).Call(ctx, door.StatusPath, nil, &s) == nil &&
-		s.Files[door.JoinKeyFile] != sha256.Sum256(key)
+	var s manageapi.Status
+	key, err := n.folder.Read(manageapi.JoinKeyFile)
+	return n.config.JoinKey != "" && err == nil && managementOf(n.address, t.key).Call(ctx, manageapi.StatusPath, nil, &s) == nil &&
+		s.Files[manageapi.JoinKeyFile] != sha256.Sum256(key)
 }
 
 // savePolicy asks the cluster for its state, and keeps its node policy in the folder.
@@ -133,17 +133,17 @@ func (t *clusterFolder) checkMember(ctx context.Context, n *folderNode, now api.
 	if err := node.Satisfies(now.NodePolicyNow); err != nil && !errors.Is(err, nodepolicy.ErrOutdated) {
 		return err
 	}
-	if member, _ := memberIn(now, n.config.Slot); node.Status.Role != door.Admin {
+	if member, _ := memberIn(now, n.config.Slot); node.Status.Role != manageapi.Admin {
 		return ErrForeign
 	} else if member.ServerID != node.Status.ServerID {
 		return fmt.Errorf("this slot is held by a machine other than %s; see 'claviger cluster status'", n.address)
 	}
-	if node.Status.SetupKey != fmt.Sprintf("%x", t.key.Leaf.PublicKey) || slices.ContainsFunc(node.Status.Access, func(g door.Grant) bool {
-		return g.Role != door.Metrics && g.Key.String() != node.Status.SetupKey
+	if node.Status.SetupKey != fmt.Sprintf("%x", t.key.Leaf.PublicKey) || slices.ContainsFunc(node.Status.Access, func(g manageapi.Grant) bool {
+		return g.Role != manageapi.Metrics && g.Key.String() != node.Status.SetupKey
 	}) {
 		t.streams.Notice(fmt.Sprintf("node %s also accepts other management keys; 'claviger cluster apply --dry-run' names those that cluster.yaml lacks", n.config.Slot))
 	}
-	if node.Status.Started[door.ConfigFile] != sha256.Sum256(n.raw) {
+	if node.Status.Started[manageapi.ConfigFile] != sha256.Sum256(n.raw) {
 		t.streams.Notice(fmt.Sprintf("node %s keeps running with another configuration than %s; 'claviger cluster apply' delivers settings and restarts the node",
 			n.config.Slot, filepath.Join(string(n.folder), nodeFile)))
 	}
@@ -151,13 +151,13 @@ func (t *clusterFolder) checkMember(ctx context.Context, n *folderNode, now api.
 }
 
 // keepCollected copies a node's files to a place where they survive the removal of its folder.
-func (n *folderNode) keepCollected(dir string, list []door.Entry) error {
+func (n *folderNode) keepCollected(dir string, list []manageapi.Entry) error {
 	for _, e := range list {
 		file, err := n.folder.Open(e.Name)
 		if err != nil {
 			return err
 		}
-		if err := errors.Join(door.Folder(filepath.Join(dir, clusterspec.CollectedDir)).Write(e.Name, file), file.Close()); err != nil {
+		if err := errors.Join(manageapi.Folder(filepath.Join(dir, clusterspec.CollectedDir)).Write(e.Name, file), file.Close()); err != nil {
 			return err
 		}
 	}

@@ -6,11 +6,11 @@ import (
 	"testing"
 
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 func TestSetupAddsNodesToAFolderThatPeopleHaveChanged(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	s := newDoorSite(t)
 	a, b, c, d := s.machine("a").boot(), s.machine("b").boot(), s.machine("c").boot(), s.machine("d").boot()

@@ -7,12 +7,12 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/claviger/claviger/cmd/internal/door"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 func TestClusterIsFoundedAndJoinedOverTheNetwork(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	s := newDoorSite(t)
 	a, b, c, d := s.machine("a").boot(), s.machine("b").boot(), s.machine("c").boot(), s.machine("d").boot()
@@ -25,10 +25,10 @@ func TestClusterIsFoundedAndJoinedOverTheNetwork(t *testing.T) {
 	s.says(0, "3 nodes vote", "setup @production")
 
 	// The door of a node that serves is closed, also for the setup key on an old connection.
-	if err := atA.call(t.Context(), door.OrderPath, door.Order{Start: door.Waiting}, new(bool)); err == nil {
+	if err := atA.call(t.Context(), manageapi.OrderPath, manageapi.Order{Start: manageapi.Waiting}, new(bool)); err == nil {
 		t.Fatal("a node that serves has taken an order")
 	}
-	if err := atA.call(t.Context(), door.FilesPath, nil, new([]door.Entry)); !errors.Is(err, errServes) {
+	if err := atA.call(t.Context(), manageapi.FilesPath, nil, new([]manageapi.Entry)); !errors.Is(err, errServes) {
 		t.Fatal(err)
 	}
 	s.says(1, "its setup endpoint is closed", "node %s", b)
@@ -54,7 +54,7 @@ func TestClusterIsFoundedAndJoinedOverTheNetwork(t *testing.T) {
 }
 
 func TestFilesAreCollectedFromAMemberThatRestarts(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	s := newDoorSite(t)
 	a, b, c := s.machine("a").boot(), s.machine("b").boot(), s.machine("c").boot()
@@ -68,8 +68,8 @@ func TestFilesAreCollectedFromAMemberThatRestarts(t *testing.T) {
 
 	// A node that was removed waits at its door, and says why.
 	s.cluster(0, "remove c --cluster @production/cluster.json --key @alice.key --key @bob.key")
-	if _, err := c.visitor("production").await(t.Context(), doorPatience, true, func(s *door.Status) bool {
-		return s.State == door.Waiting && strings.Contains(s.Problem, "no longer a member")
+	if _, err := c.visitor("production").await(t.Context(), doorPatience, true, func(s *manageapi.Status) bool {
+		return s.State == manageapi.Waiting && strings.Contains(s.Problem, "no longer a member")
 	}); err != nil {
 		t.Fatal(err)
 	}

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/claviger/claviger/internal/life/stores"
+	"github.com/claviger/claviger/internal/lifecycle/stores"
 	"github.com/claviger/claviger/kds/api"
 )
 

@@ -15,8 +15,8 @@ import (
 
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/config"
-	"github.com/claviger/claviger/cmd/internal/door"
 	"github.com/claviger/claviger/cmd/internal/kdsd"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -29,9 +29,9 @@ func section(s Settings, key string) Settings {
 
 // complete adds the keys that all daemons have, and then the operators' settings. Sections are merged key by key.
 func (s *Spec) complete(c, settings Settings) []byte {
-	c["data"], c["cluster"] = door.DataDir, door.ClusterFile
+	c["data"], c["cluster"] = manageapi.DataDir, manageapi.ClusterFile
 	if s.Sim == nil || settings["collateral"] != nil {
-		c["collateral"] = Settings{"dir": door.CollateralDir}
+		c["collateral"] = Settings{"dir": manageapi.CollateralDir}
 	}
 	for key, value := range settings {
 		if below := section(c, key); below != nil {
@@ -59,7 +59,7 @@ func (s *Spec) NodeConfig(slot string, withGenesis bool) []byte {
 	c := Settings{"slot": slot, "join": peers, "advertise": Settings{"peer": quoted(m.on(m.Host, 0)), "api": quoted(m.API())},
 		"listen": Settings{"peer": m.listen(0), "api": m.listen(APIAbove), "admin": m.on("127.0.0.1", AdminAbove)}}
 	if s.Moves > 0 {
-		c["join_key"] = door.JoinKeyFile
+		c["join_key"] = manageapi.JoinKeyFile
 	}
 	if s.Sim != nil {
 		c["sim"] = Settings{"world": s.Sim["world"], "kind": s.Sim["kind"], "machine": "kds-" + slot}
@@ -146,7 +146,7 @@ func ReadConfigs(dir string) (map[string][]byte, error) {
 	entries, err := os.ReadDir(dir)
 	configs := map[string][]byte{}
 	for _, e := range entries {
-		folder := door.Folder(filepath.Join(dir, e.Name()))
+		folder := manageapi.Folder(filepath.Join(dir, e.Name()))
 		info, err := os.Stat(string(folder))
 		if err != nil && api.ValidSlot(e.Name()) {
 			return nil, fmt.Errorf("%w; restore the target of this link, or remove the link", err)
@@ -163,7 +163,7 @@ func ReadConfigs(dir string) (map[string][]byte, error) {
 
 // Derive describes the cluster that has these node configurations. The settings are those of the last one.
 func Derive(configs map[string][]byte, adminKey string) (*Spec, error) {
-	s := &Spec{Nodes: map[string]string{}, Access: map[string]Grant{"setup": {adminKey, string(door.Admin)}}}
+	s := &Spec{Nodes: map[string]string{}, Access: map[string]Grant{"setup": {adminKey, string(manageapi.Admin)}}}
 	for _, folder := range slices.Sorted(maps.Keys(configs)) {
 		c, err := ParseNode(configs[folder])
 		if s.Settings = nil; err == nil {

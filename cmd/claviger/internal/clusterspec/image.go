@@ -10,7 +10,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/firmware"
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/cmd/internal/typed"
+	"github.com/claviger/claviger/cmd/internal/userinput"
 	"github.com/claviger/claviger/enclave/sim"
 )
 
@@ -70,7 +70,7 @@ func (i Image) Load(s *cli.Streams, dir string, world *sim.World) (*Pins, error)
 		return nil, cli.Usagef("image.constraints replaces image.registers and image.firmware; keep only one of the two forms")
 	}
 	for _, text := range i.Constraints {
-		c, err := typed.ParseConstraint("image.constraints", text)
+		c, err := userinput.ParseConstraint("image.constraints", text)
 		if err != nil {
 			return nil, err
 		}

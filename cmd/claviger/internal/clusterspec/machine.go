@@ -9,7 +9,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/claviger/claviger/cmd/internal/door"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
 )
 
 // A key node's address names its peer port, and its other ports are at fixed distances.
@@ -85,7 +85,7 @@ func (m Machine) API() string { return m.on(m.Host, APIAbove) }
 // Management is the address of the management API.
 func (m Machine) Management() string {
 	if m.Functions {
-		return m.on(m.Host, door.ManagementPort-functionsPort)
+		return m.on(m.Host, manageapi.ManagementPort-functionsPort)
 	}
-	return m.on(m.Host, door.ManagementAbove)
+	return m.on(m.Host, manageapi.ManagementAbove)
 }

@@ -8,7 +8,7 @@ import (
 	"io/fs"
 	"path/filepath"
 
-	"github.com/claviger/claviger/cmd/internal/door"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/internal/durable"
 	"github.com/claviger/claviger/internal/textfile"
 	"github.com/claviger/claviger/kds/api"
@@ -24,7 +24,7 @@ type SavedPolicy struct {
 
 // ReadPolicy reads a PolicyFile, and verifies the operators' signatures in it, starting from the manifest.
 func ReadPolicy(name string, manifest []byte) (policy api.NodePolicy, epoch uint64, err error) {
-	raw, err := durable.Read(name, door.MaxMessage)
+	raw, err := durable.Read(name, manageapi.MaxMessage)
 	if err != nil {
 		return policy, 0, err
 	}
@@ -66,8 +66,8 @@ func SavePolicy(dir string, c *api.Cluster) error {
 
 // Write replaces a file below dir, unless it has that content already.
 func Write(dir, name string, content []byte) error {
-	if old, err := door.Folder(dir).Read(name); err == nil && bytes.Equal(old, content) {
+	if old, err := manageapi.Folder(dir).Read(name); err == nil && bytes.Equal(old, content) {
 		return nil
 	}
-	return door.Folder(dir).Write(name, bytes.NewReader(content))
+	return manageapi.Folder(dir).Write(name, bytes.NewReader(content))
 }

@@ -13,7 +13,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/claviger/claviger/cmd/internal/config"
-	"github.com/claviger/claviger/cmd/internal/door"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/internal/durable"
 	"github.com/claviger/claviger/kds/api"
 )
@@ -22,7 +22,7 @@ import (
 // cluster has a quorum. A file with the right settings keeps its bytes. So does a file that somebody has edited; the result names those slots.
 func (s *Spec) WriteNodeConfigs(dir string) (edited []string, err error) {
 	for _, slot := range s.Slots() {
-		folder := door.Folder(filepath.Join(dir, slot))
+		folder := manageapi.Folder(filepath.Join(dir, slot))
 		generated := s.NodeConfig(slot, false)
 		old, err := folder.Read(NodeFile)
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -53,7 +53,7 @@ const startedFile = "recovery/started.json"
 // DiffersOnlyInMinEpoch reports whether RaiseMinEpoch has turned the configuration with the hash started into this one.
 func DiffersOnlyInMinEpoch(dir string, started api.ID, configuration []byte) bool {
 	var successors map[string]string
-	raw, err := door.Folder(dir).Read(startedFile)
+	raw, err := manageapi.Folder(dir).Read(startedFile)
 	if err != nil || json.Unmarshal(raw, &successors) != nil {
 		return false // this costs only a restart
 	}
@@ -95,7 +95,7 @@ func recordStarted(dir string, before, after *Spec) error {
 	if err != nil {
 		return err
 	}
-	section, _ := door.Folder(dir).Read(RecoverySectionFile) // without it, the recovered node is restarted
+	section, _ := manageapi.Folder(dir).Read(RecoverySectionFile) // without it, the recovered node is restarted
 	successors := map[string]string{}
 	for _, slot := range before.Slots() {
 		if !SameSettings(configs[slot], before.NodeConfig(slot, false), false) {

@@ -16,9 +16,9 @@ import (
 
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/config"
-	"github.com/claviger/claviger/cmd/internal/door"
 	"github.com/claviger/claviger/cmd/internal/fnd"
 	"github.com/claviger/claviger/cmd/internal/kdsd"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/cmd/internal/timeservers"
 	"github.com/claviger/claviger/internal/durable"
 	"github.com/claviger/claviger/internal/textfile"
@@ -153,7 +153,7 @@ func (s *Spec) Marshal() []byte {
 // Slots returns the names of the key nodes, sorted. The first one bootstraps the cluster.
 func (s *Spec) Slots() []string { return slices.Sorted(maps.Keys(s.Nodes)) }
 
-var reservedNames = []string{CollectedDir, door.CollateralDir, "pending", "prometheus", "receipts", "recovery", SnapshotsDir}
+var reservedNames = []string{CollectedDir, manageapi.CollateralDir, "pending", "prometheus", "receipts", "recovery", SnapshotsDir}
 
 func (s *Spec) checkMachines() error {
 	if len(s.Nodes) < 1 || len(s.Nodes) > maxNodes {
@@ -200,17 +200,17 @@ func (s *Spec) checkSettings() error {
 }
 
 // Grants returns the management keys, sorted by name.
-func (s *Spec) Grants() (access door.Access, err error) {
+func (s *Spec) Grants() (access manageapi.Access, err error) {
 	for _, name := range slices.Sorted(maps.Keys(s.Access)) {
 		key, err := api.ParseID(strings.ToLower(s.Access[name].Key))
-		role := door.Role(s.Access[name].Role)
-		if err != nil || !role.Includes(door.Metrics) {
+		role := manageapi.Role(s.Access[name].Role)
+		if err != nil || !role.Includes(manageapi.Metrics) {
 			return nil, fmt.Errorf("access.%s needs a public key of 64 hex digits, and the role admin, backup or metrics", name)
 		}
-		access = append(access, door.Grant{Role: role, Key: key, Name: name})
+		access = append(access, manageapi.Grant{Role: role, Key: key, Name: name})
 	}
-	if !slices.ContainsFunc(access, func(g door.Grant) bool { return g.Role == door.Admin }) {
+	if !slices.ContainsFunc(access, func(g manageapi.Grant) bool { return g.Role == manageapi.Admin }) {
 		return nil, errors.New("access must list at least one key with the role admin")
 	}
-	return door.ParseAccess(access.Marshal())
+	return manageapi.ParseAccess(access.Marshal())
 }

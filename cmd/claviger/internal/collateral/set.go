@@ -19,7 +19,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/cmd/internal/typed"
+	"github.com/claviger/claviger/cmd/internal/userinput"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -177,7 +177,7 @@ func (f *TrustFlags) under(root attest.Root) (*Trust, error) {
 	var err error
 	t := &Trust{Now: func() time.Time { return time.Now().UTC() }}
 	if f.at != "" {
-		at, err := typed.ParseInstant(f.at)
+		at, err := userinput.ParseInstant(f.at)
 		if err != nil {
 			return nil, err
 		}

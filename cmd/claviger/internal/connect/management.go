@@ -9,7 +9,7 @@ import (
 	"path"
 	"time"
 
-	"github.com/claviger/claviger/cmd/internal/door"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
 )
 
 // managementStall ends a connection on which no byte has moved. A transfer may take as long as it makes progress.
@@ -18,7 +18,7 @@ const managementStall = 5 * time.Minute
 // ManagementTransport presents a management key, and does not verify the server. Use it only for data that is encrypted and signed,
 // or that is shown as unverified.
 func ManagementTransport(key ed25519.PrivateKey) (*http.Transport, error) {
-	certificate, err := door.Certificate(key)
+	certificate, err := manageapi.Certificate(key)
 	return &http.Transport{
 		TLSClientConfig:     &tls.Config{MinVersion: tls.VersionTLS13, Certificates: []tls.Certificate{certificate}, InsecureSkipVerify: true},
 		TLSHandshakeTimeout: 30 * time.Second, ExpectContinueTimeout: 30 * time.Second, DisableKeepAlives: true, DisableCompression: true, MaxResponseHeaderBytes: 16 << 10,
@@ -42,7 +42,7 @@ type adminTransport struct{ *http.Transport }
 
 func (t adminTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	if r = r.Clone(r.Context()); r.URL.Scheme == "https" {
-		r.URL.Path = path.Join(door.AdminPath, r.URL.Path)
+		r.URL.Path = path.Join(manageapi.AdminPath, r.URL.Path)
 	}
 	return t.Transport.RoundTrip(r)
 }

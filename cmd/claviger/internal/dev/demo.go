@@ -13,7 +13,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/fn"
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/cmd/internal/story"
+	"github.com/claviger/claviger/cmd/internal/simsite"
 	"github.com/claviger/claviger/internal/backup"
 	"github.com/claviger/claviger/internal/remedy"
 	"github.com/claviger/claviger/kds/api"
@@ -29,7 +29,7 @@ and the exit code is 1 if one fails. With --json, each step is one JSON object.`
 		Example: "  claviger demo\n  claviger demo --json",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return story.Demo(cmd.Context(), s.Out, s.JSON, cli.Logger(s, verbose))
+			return simsite.Demo(cmd.Context(), s.Out, s.JSON, cli.Logger(s, verbose))
 		},
 	}
 	cmd.Flags().BoolVar(&verbose, "verbose", false, "show the nodes' logs on standard error")
@@ -37,7 +37,7 @@ and the exit code is 1 if one fails. With --json, each step is one JSON object.`
 }
 
 func DevCommand(s *cli.Streams) *cobra.Command {
-	var o story.DevOptions
+	var o simsite.DevOptions
 	var limits fn.DevLimits
 	var verbose, aws bool
 	cmd := &cobra.Command{
@@ -63,7 +63,7 @@ in apps.`,
 					fmt.Fprintf(s.Err, "The cluster is running, but its function host is waiting: %s\n", text)
 				}
 			}
-			d, err := story.StartDev(cmd.Context(), o)
+			d, err := simsite.StartDev(cmd.Context(), o)
 			if said != "" && errors.Is(err, context.Canceled) {
 				return nil // interrupted while it waited
 			}
@@ -84,7 +84,7 @@ in apps.`,
 	}
 	cmd.Flags().StringVar(&o.Dir, "dir", connect.DevDirectory, "`directory` for world.json, cluster.json and data")
 	cmd.Flags().StringVar(&o.Functions, "functions", "127.0.0.1:7401", "`address` of the function host")
-	cmd.Flags().StringVar(&o.Public, "public", story.DefaultPublic, "`address` of the public API, over plain HTTP; a free port is used if the default is taken")
+	cmd.Flags().StringVar(&o.Public, "public", simsite.DefaultPublic, "`address` of the public API, over plain HTTP; a free port is used if the default is taken")
 	cmd.Flags().StringSliceVar(&o.Fetch, "fetch", nil, "`origin` on this machine or in its network that functions may call, such as http://127.0.0.1:8080")
 	limits.Register(cmd)
 	cmd.Flags().BoolVar(&o.Fresh, "fresh", false, "start a new cluster, and discard the previous one's keys and data")
@@ -96,7 +96,7 @@ in apps.`,
 }
 
 // allowAWS has the operator of 'claviger dev' sign for AWS, unless an earlier run has done so.
-func allowAWS(ctx context.Context, s *cli.Streams, d *story.Dev) error {
+func allowAWS(ctx context.Context, s *cli.Streams, d *simsite.Dev) error {
 	f := connect.Flags{Streams: s, Cluster: d.Cluster, Sim: d.World, Timeout: patienceOfInit}
 	return f.Believe(ctx, func(ctx context.Context, v *connect.View) error {
 		if v.FromLeader(ctx).AWS {
@@ -106,7 +106,7 @@ func allowAWS(ctx context.Context, s *cli.Streams, d *story.Dev) error {
 	})
 }
 
-func writeDev(w io.Writer, d *story.Dev) {
+func writeDev(w io.Writer, d *simsite.Dev) {
 	host := ""
 	if d.Functions != fn.DefaultHost {
 		host = " --host " + remedy.Word(d.Functions)

@@ -16,7 +16,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/initdata"
 	"github.com/claviger/claviger/cmd/claviger/internal/policy"
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/cmd/internal/typed"
+	"github.com/claviger/claviger/cmd/internal/userinput"
 	"github.com/claviger/claviger/enclave"
 	"github.com/claviger/claviger/enclave/sim"
 	"github.com/claviger/claviger/internal/remedy"
@@ -112,7 +112,7 @@ func (g *newGuest) govern(ctx context.Context, s *cli.Streams, v *connect.View) 
 
 func (g *newGuest) document(approver ssh.Signer) (*govern.Document, error) {
 	image := sim.Image{Kind: g.kind, Name: g.Image, Version: "1", InitData: g.initData}
-	c, err := typed.ParseConstraint("the image", strings.TrimSuffix(image.Constraint(), " SEC:STALE"))
+	c, err := userinput.ParseConstraint("the image", strings.TrimSuffix(image.Constraint(), " SEC:STALE"))
 	if err != nil {
 		return nil, err
 	}

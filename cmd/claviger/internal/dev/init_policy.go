@@ -22,7 +22,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/claviger/internal/policy"
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/cmd/internal/typed"
+	"github.com/claviger/claviger/cmd/internal/userinput"
 	"github.com/claviger/claviger/enclave/sim"
 	"github.com/claviger/claviger/internal/platform/clusterfile"
 	"github.com/claviger/claviger/kds/api"
@@ -40,7 +40,7 @@ func DevPolicy(app string) string { return policy.DevTeam + "/" + app[:min(len(a
 func (a *newApp) govern(ctx context.Context, s *cli.Streams, pinned *clusterfile.File) error {
 	dir := filepath.Dir(a.cluster)
 	if a.policy != "" {
-		c, err := typed.ParseConstraint("--policy", a.policy)
+		c, err := userinput.ParseConstraint("--policy", a.policy)
 		a.policy = c.String()
 		return err
 	}

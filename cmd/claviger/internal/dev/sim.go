@@ -18,7 +18,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/cmd/internal/story"
+	"github.com/claviger/claviger/cmd/internal/simsite"
 	"github.com/claviger/claviger/enclave"
 	"github.com/claviger/claviger/enclave/sim"
 	"github.com/claviger/claviger/internal/remedy"
@@ -170,7 +170,7 @@ func simInit(s *cli.Streams, dir string, port int, aws bool) error {
 
 // createWorld makes a world and the files beside it, or none of them.
 func createWorld(dir string, list []files.New) error {
-	if err := story.MakeDirectory(dir); err != nil {
+	if err := simsite.MakeDirectory(dir); err != nil {
 		return err
 	}
 	undo, err := files.CreateAll(dir, list)

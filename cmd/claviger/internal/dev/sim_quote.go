@@ -11,7 +11,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/cmd/internal/typed"
+	"github.com/claviger/claviger/cmd/internal/userinput"
 	"github.com/claviger/claviger/enclave/sim"
 	"github.com/claviger/claviger/policy"
 )
@@ -33,7 +33,7 @@ under the simulated world's root of trust.`,
 			if err != nil {
 				return err
 			}
-			data, err := typed.ParseReportData(reportData)
+			data, err := userinput.ParseReportData(reportData)
 			if err != nil {
 				return err
 			}

@@ -15,9 +15,9 @@ import (
 	"github.com/claviger/claviger/attest/azure"
 	"github.com/claviger/claviger/attest/nitro"
 	"github.com/claviger/claviger/attest/snp"
-	"github.com/claviger/claviger/cmd/claviger/internal/lines"
+	"github.com/claviger/claviger/cmd/claviger/internal/jsonlines"
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/cmd/internal/typed"
+	"github.com/claviger/claviger/cmd/internal/userinput"
 	"github.com/claviger/claviger/internal/strictjson"
 )
 
@@ -113,7 +113,7 @@ func (r *request) answer(now time.Time) (a answer) {
 	k, j := &kinds[i], &job{now: now, stated: r.At != nil}
 	var err error
 	if r.At != nil {
-		if j.now, err = typed.ParseInstant(*r.At); err != nil {
+		if j.now, err = userinput.ParseInstant(*r.At); err != nil {
 			return wrong("%w", err)
 		}
 	}
@@ -135,7 +135,7 @@ func (r *request) answer(now time.Time) (a answer) {
 
 // verifyBatch answers each line in order.
 func verifyBatch(ctx context.Context, s *cli.Streams, name string) error {
-	return lines.Answer(ctx, s, name, func(line lines.Line) func() (any, bool) {
+	return jsonlines.Answer(ctx, s, name, func(line jsonlines.Line) func() (any, bool) {
 		r, unread := new(request), line.Err
 		if unread == nil {
 			unread = r.parse(line.Raw)

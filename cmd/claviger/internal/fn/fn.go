@@ -18,7 +18,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/config"
-	"github.com/claviger/claviger/cmd/internal/typed"
+	"github.com/claviger/claviger/cmd/internal/userinput"
 	"github.com/claviger/claviger/enclave/functions"
 	"github.com/claviger/claviger/internal/redact"
 	"github.com/claviger/claviger/internal/remedy"
@@ -134,7 +134,7 @@ func (f *fnFlags) project() (*fnProject, error) {
 	if err != nil {
 		return nil, &cli.UsageError{Err: err}
 	}
-	c, err := typed.ParseConstraint(name+": runtime", p.Runtime)
+	c, err := userinput.ParseConstraint(name+": runtime", p.Runtime)
 	if err != nil {
 		return nil, err
 	}

@@ -11,11 +11,11 @@ import (
 	"testing"
 
 	"github.com/claviger/claviger/cmd/internal/fnd"
-	"github.com/claviger/claviger/cmd/internal/story"
+	"github.com/claviger/claviger/cmd/internal/simsite"
 	"github.com/claviger/claviger/enclave/functions"
 	"github.com/claviger/claviger/internal/backup"
 	"github.com/claviger/claviger/internal/sim/simworld"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
 	"github.com/claviger/claviger/kds/govern"
@@ -81,10 +81,10 @@ func (o *operators) policy(name string) api.ID {
 }
 
 // build starts a build of the function host, with the runtime that its host has configured. The log may be read when it has stopped.
-func (f *functionHosts) build(version, files, runtime string) (*story.FunctionHost, *bytes.Buffer) {
+func (f *functionHosts) build(version, files, runtime string) (*simsite.FunctionHost, *bytes.Buffer) {
 	f.t.Helper()
 	log := new(bytes.Buffer)
-	host, err := story.StartFunctionHost(f.t.Context(), f.cluster, "m", filepath.Join(f.dir, files), "", slog.New(slog.NewTextHandler(log, nil)), func(p *fnd.Params) {
+	host, err := simsite.StartFunctionHost(f.t.Context(), f.cluster, "m", filepath.Join(f.dir, files), "", slog.New(slog.NewTextHandler(log, nil)), func(p *fnd.Params) {
 		place, err := simworld.At(f.cluster.World, "m", false)
 		if err != nil {
 			f.t.Fatal(err)
@@ -128,7 +128,7 @@ func (f *functionHosts) list(files string) []byte {
 // TestProjectsGoWhereOperatorsSay: the machine's host offers a policy of its own, another build, and the files of before the handover. None of
 // them gets the projects. The policy that operators have named does.
 func TestProjectsGoWhereOperatorsSay(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	f := newFunctionHosts(t)
 	own := simworld.RuntimeImage.Constraint()

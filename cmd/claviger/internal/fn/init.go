@@ -21,8 +21,8 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/cmd/internal/story"
-	"github.com/claviger/claviger/cmd/internal/typed"
+	"github.com/claviger/claviger/cmd/internal/simsite"
+	"github.com/claviger/claviger/cmd/internal/userinput"
 	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/internal/sim/simworld"
 )
@@ -48,7 +48,7 @@ other constraint, a host in a VM loses its projects' data at the provider's next
 			if chosen := slices.DeleteFunc([]bool{inGo, inPython, inRust, typescript, worker}, func(set bool) bool { return !set }); len(chosen) > 1 {
 				return cli.Usagef("give only one of --go, --python, --rust, --typescript and --worker")
 			}
-			c, err := typed.ParseConstraint("--runtime", p.runtime)
+			c, err := userinput.ParseConstraint("--runtime", p.runtime)
 			if err != nil {
 				return err
 			}
@@ -58,7 +58,7 @@ other constraint, a host in a VM loses its projects' data at the provider's next
 			if err := hostURL("--host", p.host); err != nil {
 				return err
 			}
-			p.files = []files.New{{Name: "index.js", Content: string(story.PasswordManager)}, {Name: "index.test.js", Content: firstTests}}
+			p.files = []files.New{{Name: "index.js", Content: string(simsite.PasswordManager)}, {Name: "index.test.js", Content: firstTests}}
 			p.code = "bundle: index.js                 # one file of JavaScript; exported functions can be called"
 			if typescript {
 				if p.files, err = typescriptProject(); err != nil {

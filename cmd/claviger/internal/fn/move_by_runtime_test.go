@@ -15,12 +15,12 @@ import (
 
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
 	"github.com/claviger/claviger/cmd/internal/fnd"
-	"github.com/claviger/claviger/cmd/internal/story"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/cmd/internal/simsite"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 func TestDeletingTheOldCopySparesTheMovedProject(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	m := newMoving(t, "--python=false")
 	var behind atomic.Pointer[url.URL] // what the old address leads to
@@ -62,7 +62,7 @@ func afterMove(m *moving, function string) (answer, said string) {
 }
 
 func TestMoveAsksTheHostWhoseDataItIs(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	m := newMoving(t, "--python=false")
 	clitest.Write(t, m.file("index.js"), "export const count = () => kv.increment('n');")
@@ -78,7 +78,7 @@ func TestMoveAsksTheHostWhoseDataItIs(t *testing.T) {
 }
 
 func TestMoveKeepsVersionsOfTheProjectKey(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	m := newMoving(t, "--python=false")
 	clitest.Write(t, m.file("index.js"), `const key = (version) => crypto.subtle.importKey('raw', crypto.getProjectKeyAt(version, 'raw'), 'AES-GCM', false, ['encrypt', 'decrypt']);
@@ -96,11 +96,11 @@ export async function read() { return new Uint8Array(await crypto.subtle.decrypt
 }
 
 func TestNearlyFullProjectMoves(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	m := &moving{functionHosts: newFunctionHosts(t)}
 	for i, name := range []string{"small", "large"} {
-		host, err := story.StartFunctionHost(t.Context(), m.cluster, name, filepath.Join(m.dir, name), "", slog.New(slog.DiscardHandler),
+		host, err := simsite.StartFunctionHost(t.Context(), m.cluster, name, filepath.Join(m.dir, name), "", slog.New(slog.DiscardHandler),
 			func(p *fnd.Params) { p.NoFreshnessUnsafe, p.Limits.ProjectMiB = false, 1+63*i })
 		if err != nil {
 			t.Fatal(err)
@@ -146,7 +146,7 @@ func printedCommand(t *testing.T, message string) []string {
 }
 
 func TestPrintedDeletionsEndOneCopy(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	m := newMoving(t, "--python=false")
 	clitest.Write(t, m.file("index.js"), "export const visit = (name) => kv.increment(name);")

@@ -19,9 +19,9 @@ import (
 
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
 	"github.com/claviger/claviger/cmd/internal/fnd"
-	"github.com/claviger/claviger/cmd/internal/story"
+	"github.com/claviger/claviger/cmd/internal/simsite"
 	"github.com/claviger/claviger/internal/revision"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // stock has three pages: two small entries, a value of two parts, and one more entry.
@@ -49,7 +49,7 @@ type interrupted struct {
 }
 
 func newInterrupted(t *testing.T) *interrupted {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	m := &interrupted{moving: newMoving(t, "--python=false")}
 	m.direct = m.hosts
@@ -350,7 +350,7 @@ func TestMoveToTheHostOfAnOpenMove(t *testing.T) {
 func TestExpiryCutsNoValue(t *testing.T) {
 	m := newInterrupted(t)
 	var ahead atomic.Int64
-	host, err := story.StartFunctionHost(t.Context(), m.cluster, "three", filepath.Join(m.dir, "three"), "", slog.New(slog.DiscardHandler), func(p *fnd.Params) {
+	host, err := simsite.StartFunctionHost(t.Context(), m.cluster, "three", filepath.Join(m.dir, "three"), "", slog.New(slog.DiscardHandler), func(p *fnd.Params) {
 		p.Platform.Clock = func() time.Time { return time.Now().Add(time.Duration(ahead.Load())) }
 	})
 	if err != nil {

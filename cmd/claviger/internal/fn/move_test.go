@@ -17,13 +17,13 @@ import (
 	"github.com/claviger/claviger/enclave/functions"
 	"github.com/claviger/claviger/internal/python"
 	"github.com/claviger/claviger/internal/python/pythontest"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // TestMovedDataIsTheOwners: whoever reaches a function host can call what is deployed there, and the code that moves a project hands out
 // all its data and its key. Here somebody who has only what the host has asks for both, at the old host and at the new one.
 func TestMovedDataIsTheOwners(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	f := newFunctionHosts(t)
 	f.fresh = true // the cluster knows that a host has the project
@@ -170,7 +170,7 @@ func (m *moving) refused(code int, cause string) {
 }
 
 func TestPythonMoves(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	pin := python.HashOf(pythontest.Archive(t)).String()
 	m := newMoving(t, "--python")
@@ -187,7 +187,7 @@ func TestPythonMoves(t *testing.T) {
 }
 
 func TestLargeModuleMoves(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	m := newMoving(t, "--go")
 	if out, err := exec.Command("sh", m.file("build.sh")).CombinedOutput(); err != nil {
@@ -209,7 +209,7 @@ func TestLargeModuleMoves(t *testing.T) {
 
 // A host keeps a copy of a project that has left. None of it comes back when the project returns.
 func TestProjectReturns(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	m := newMoving(t, "--python=false")
 	clitest.Write(t, m.file("index.js"), `export async function fill() { for (let i = 0; i < 1100; i++) await kv.put('old/' + i, 'x'); }
@@ -244,7 +244,7 @@ export async function only(key) {
 
 // The copy at the first host may be all that is left.
 func TestRefusedReturnKeepsTheCopy(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	m := newMoving(t, "--python=false")
 	clitest.Write(t, m.file("index.js"), `export const visit = (name) => kv.increment(name), lose = (name) => kv.delete(name)`)
@@ -264,7 +264,7 @@ func TestRefusedReturnKeepsTheCopy(t *testing.T) {
 
 // Two URLs can lead to one host, or to two hosts of one database. A move between them would rename the only copy.
 func TestMoveWithinOneSiteIsRefused(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	m := newMoving(t, "--python=false")
 	clitest.Write(t, m.file("index.js"), `export const visit = (name) => kv.increment(name)`)
@@ -291,7 +291,7 @@ func (m *moving) back(from string) {
 
 // The longest keys leave no place for the mover's prefix.
 func TestLongKeysMove(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	m := newMoving(t, "--python=false")
 	m.hosts[0] = byScript(m.functionHosts, m.hosts[0])
@@ -310,7 +310,7 @@ export async function all() { return (await Promise.all((await kv.list('')).map(
 
 // One call cannot rename all of a large copy. This copy has the form that all releases leave.
 func TestBackRestoresLargeValues(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	m := newMoving(t, "--python=false")
 	clitest.Write(t, m.file("index.js"), `export const put = (i) => kv.put('\u{10FFFF}claviger/moved/big/' + i, new Uint8Array(1 << 20));
@@ -328,7 +328,7 @@ export const count = async () => (await kv.list('big/')).length;`)
 
 // After --back, the abandoned host has entries that the project may delete.
 func TestDeletedEntriesDoNotReturn(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	m := newMoving(t, "--python=false")
 	clitest.Write(t, m.file("index.js"), `const last = '\u{10FFFF}z'; // it sorts behind renamed keys

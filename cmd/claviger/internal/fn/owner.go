@@ -14,7 +14,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/cmd/internal/typed"
+	"github.com/claviger/claviger/cmd/internal/userinput"
 	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/internal/bundle"
 	"github.com/claviger/claviger/internal/redact"
@@ -36,7 +36,7 @@ func ownerCommand(s *cli.Streams, cmd *cobra.Command, run func(context.Context, 
 			return err
 		}
 		if runtime, _ := cmd.Flags().GetString(runtimeFlag); runtime != "" {
-			c, err := typed.ParseConstraint("--"+runtimeFlag, runtime)
+			c, err := userinput.ParseConstraint("--"+runtimeFlag, runtime)
 			if err != nil {
 				return err
 			}

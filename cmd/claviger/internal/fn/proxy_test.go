@@ -11,7 +11,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // proxy runs 'claviger fn proxy' until the test ends. It returns a function that calls through it, and checks a part of the answer.
@@ -51,7 +51,7 @@ func (f *functionHosts) proxy(args ...string) func(function, arguments, want str
 }
 
 func TestProxyHasThePinsOfCall(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	const token, entry = `["my long token"]`, `["my long token", "example.org", "ada", "hunter2"]`
 	f := newFunctionHosts(t)

@@ -7,12 +7,12 @@ import (
 	"testing"
 
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // TestSecrets follows secrets from files to a function, and on to another host.
 func TestSecrets(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	f := newFunctionHosts(t)
 	f.fresh = true

@@ -19,9 +19,9 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/fnd"
-	"github.com/claviger/claviger/cmd/internal/story"
+	"github.com/claviger/claviger/cmd/internal/simsite"
 	"github.com/claviger/claviger/enclave/sim"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // functionHosts are function hosts of a simulated cluster, which lose or keep their files as the test likes.
@@ -29,8 +29,8 @@ type functionHosts struct {
 	t       *testing.T
 	dir     string
 	env     []string
-	cluster *story.Cluster
-	host    *story.FunctionHost
+	cluster *simsite.Cluster
+	host    *simsite.FunctionHost
 	fresh   bool // with registers
 }
 
@@ -43,7 +43,7 @@ func newFunctionHosts(t *testing.T) *functionHosts {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if f.cluster, err = story.StartCluster(t.Context(), world, filepath.Join(f.dir, "data"), slog.New(slog.DiscardHandler)); err != nil {
+	if f.cluster, err = simsite.StartCluster(t.Context(), world, filepath.Join(f.dir, "data"), slog.New(slog.DiscardHandler)); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = f.cluster.Close() })
@@ -54,9 +54,9 @@ func newFunctionHosts(t *testing.T) *functionHosts {
 }
 
 // start starts a host on the files in a directory.
-func (f *functionHosts) start(machine, files string) *story.FunctionHost {
+func (f *functionHosts) start(machine, files string) *simsite.FunctionHost {
 	f.t.Helper()
-	host, err := story.StartFunctionHost(f.t.Context(), f.cluster, machine, filepath.Join(f.dir, files), "", slog.New(slog.DiscardHandler),
+	host, err := simsite.StartFunctionHost(f.t.Context(), f.cluster, machine, filepath.Join(f.dir, files), "", slog.New(slog.DiscardHandler),
 		func(p *fnd.Params) { p.NoFreshnessUnsafe = !f.fresh }) // a host with registers refuses by itself
 	if err != nil {
 		f.t.Fatal(err)
@@ -65,7 +65,7 @@ func (f *functionHosts) start(machine, files string) *story.FunctionHost {
 	return host
 }
 
-func (f *functionHosts) stop(h *story.FunctionHost) {
+func (f *functionHosts) stop(h *simsite.FunctionHost) {
 	f.t.Helper()
 	if err := h.Close(); err != nil {
 		f.t.Fatal(err)
@@ -93,7 +93,7 @@ func (f *functionHosts) fn(want int, args ...string) (stdout, stderr string) {
 
 // TestCallsNoticeOldData puts back the files of a function host between two commands.
 func TestCallsNoticeOldData(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	f := newFunctionHosts(t)
 	host := f.start("one", "fn")
@@ -176,7 +176,7 @@ const typescriptClient = "../../../../clients/typescript"
 
 // TestTypeScriptNoticesOldData is the host of clients/typescript/test/rollback.ts.
 func TestTypeScriptNoticesOldData(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	if _, err := os.Stat(typescriptClient + "/node_modules"); err != nil {
 		t.Skip("the packages of clients/typescript are not installed: run 'npm ci' there")
@@ -251,7 +251,7 @@ func acceptance(t *testing.T, refusal string) []string {
 // TestRestoredProject backs up the files of a function host, goes on, loses the disk and restores the backup. The host refuses it, until
 // operators accept exactly this state with the command that the refusal names. Then it goes on, and what was newer is refused.
 func TestRestoredProject(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	if _, err := exec.LookPath("sh"); err != nil {
 		t.Skip("there is no shell, which reads the command")

@@ -13,7 +13,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
 	"github.com/claviger/claviger/enclave/functions"
 	"github.com/claviger/claviger/internal/sim/simworld"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // newModuleProject starts a project, builds it, and runs its tests.
@@ -39,13 +39,13 @@ func newModuleProject(t *testing.T, inGo bool) {
 }
 
 func TestInitGo(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	newModuleProject(t, true)
 }
 
 func TestInitRust(t *testing.T) {
-	atlength.Release(t)
+	testtier.Release(t)
 	t.Parallel()
 	dir, _ := exec.Command("rustc", "--print", "target-libdir", "--target", "wasm32-unknown-unknown").Output()
 	if std, _ := filepath.Glob(filepath.Join(strings.TrimSpace(string(dir)), "libstd-*")); len(std) == 0 {

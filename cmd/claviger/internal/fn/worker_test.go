@@ -18,7 +18,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions/client"
 	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/internal/sim/simworld"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // buildProject builds code with these lines of project.yaml.
@@ -65,7 +65,7 @@ func fetchFrom(t *testing.T, c *functions.Client, method, path string, body []by
 }
 
 func TestWorker(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	c, err := deployProject(t, `env: {A: kv, B: kv, GREETING: hello, TEXT: "kv", N: 8080, LIST: [true, x, {1.10: "1.10", n: 1.5}]}`, clitest.Read(t, "testdata/worker.js"))
 	if err != nil {
@@ -140,7 +140,7 @@ func TestWorker(t *testing.T) {
 
 // A move takes no expiry dates along. Workers rely on them to end sessions.
 func TestWorkerMoves(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	f := newFunctionHosts(t)
 	f.fresh = true
@@ -181,7 +181,7 @@ func TestWorkerMoves(t *testing.T) {
 }
 
 func TestScheduleRunsWorker(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	built, err := buildProject(t, "worker: true", `export default { scheduled({ cron }) { console.log(cron); } }`)
 	if err != nil {
@@ -208,7 +208,7 @@ func (weekly) Caller() engine.Caller { return engine.Caller{Schedule: "30 4 * * 
 func (weekly) Now() time.Time        { return time.Unix(1e9, 0) }
 
 func TestTestsOfAWorkerHaveItsAPI(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "p")
 	if code, _, errs := claviger(t, nil, "fn", "init", dir, "--worker"); code != 0 {
@@ -226,7 +226,7 @@ export async function asInAWorker() {
 }
 
 func TestWorkerAsClass(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	c, err := deployProject(t, "env: {A: kv, FLAGS: [False, TRUE, Null, 'False', no]}", `import { WorkerEntrypoint, waitUntil } from 'cloudflare:workers';
 export default class extends WorkerEntrypoint {
@@ -250,7 +250,7 @@ export default class extends WorkerEntrypoint {
 }
 
 func TestAnObjectWithFetchIsNoWorker(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	c, err := deployProject(t, "", `export default { fetch: (text) => new Response(text), other: () => 1 }`)
 	if err != nil {

@@ -27,7 +27,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
 	"github.com/claviger/claviger/enclave/functions"
 	"github.com/claviger/claviger/internal/sim/simworld"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // workerdData has one worker with all cases (*.js), workerd's answers to the written cases (answers.txt), and our other answers
@@ -42,7 +42,7 @@ var (
 
 // TestWorkersBesideWorkerd sends the same cases to the genuine workerd and to our runtime.
 func TestWorkersBesideWorkerd(t *testing.T) {
-	atlength.Release(t)
+	testtier.Release(t)
 	origin := startOrigin(t)
 	genuine := askAllCases(t, startWorkerd(t, origin), origin, *workerdDraws)
 	var written strings.Builder
@@ -61,7 +61,7 @@ func TestWorkersBesideWorkerd(t *testing.T) {
 
 // TestWorkersGiveWorkerdsRecordedAnswers needs no workerd.
 func TestWorkersGiveWorkerdsRecordedAnswers(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	origin := startOrigin(t)
 	recorded, _ := readAnswers(t, "answers.txt")

@@ -17,7 +17,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/claviger/internal/policy"
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/cmd/internal/typed"
+	"github.com/claviger/claviger/cmd/internal/userinput"
 	"github.com/claviger/claviger/enclave/secret"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
@@ -56,7 +56,7 @@ func (f *Flags) Check() error {
 	if _, err := derive.ParsePurpose(f.Purpose); err != nil {
 		return &cli.UsageError{Err: err}
 	}
-	c, err := typed.ParseConstraint("--constraint", f.Constraint)
+	c, err := userinput.ParseConstraint("--constraint", f.Constraint)
 	f.Constraint = c.String()
 	return err
 }

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/claviger/claviger/internal/life/keylife"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
 )
@@ -36,7 +36,7 @@ func versionInUse(ctx context.Context, c *client.Client, req *api.PublicKeyReque
 		}
 	}
 	if now.Unconfirmed {
-		note = fmt.Sprintf("A recovery has lost entries, so the name may have had another version than %s.", keylife.VersionText(v))
+		note = fmt.Sprintf("A recovery has lost entries, so the name may have had another version than %s.", workloadkeys.VersionText(v))
 	}
 	return v, note, nil
 }
@@ -51,8 +51,8 @@ func versionOfCounter(counter uint64, pinned api.Version) api.Version {
 
 // versionOfUnusedName predicts the version of a name that has no pin, by the rule that workloads use.
 func versionOfUnusedName(name string, now *api.VersionsReply, governed, ofApp bool) (v api.Version, note string, err error) {
-	hold := &keylife.HoldView{Governed: governed, Live: now.Live, First: now.First, Loss: now.Loss}
-	v, err = keylife.FirstVersion(&keylife.Workload{NewestGeneration: !ofApp}, hold)
+	hold := &workloadkeys.HoldView{Governed: governed, Live: now.Live, First: now.First, Loss: now.Loss}
+	v, err = workloadkeys.FirstVersion(&workloadkeys.Workload{NewestGeneration: !ofApp}, hold)
 	switch {
 	case err != nil:
 		return api.Version{}, "", fmt.Errorf("key %s: %w. Specify the version that the program uses, with --generation and --counter", name, err)
@@ -62,5 +62,5 @@ func versionOfUnusedName(name string, now *api.VersionsReply, governed, ofApp bo
 		return v, "The app has not asked for this key yet. Do not rotate or retire the keys before it has.", nil
 	}
 	return v, fmt.Sprintf("No program has pinned the key %s, so this is its newest version, which 'claviger run' gets with version=%s. "+
-		"For a program with another version=, specify that with --counter. For a key of App.Key, add --app.", name, keylife.VersionText(v)), nil
+		"For a program with another version=, specify that with --counter. For a key of App.Key, add --app.", name, workloadkeys.VersionText(v)), nil
 }

@@ -4,7 +4,7 @@ import (
 	"errors"
 	"testing"
 
-	"github.com/claviger/claviger/internal/life/keylife"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -24,12 +24,12 @@ func TestOnlyARotationChangesThePublicKeyOfAnUnusedName(t *testing.T) {
 		{"a program without a policy", recovered, false, false, "3.1"},
 	} {
 		v, _, err := versionOfUnusedName("inbox", &c.now, c.governed, c.ofApp)
-		if got := keylife.VersionText(v); err != nil || got != c.want {
+		if got := workloadkeys.VersionText(v); err != nil || got != c.want {
 			t.Errorf("%s: version %s, %v; want %s", c.name, got, err, c.want)
 		}
 	}
 	restored.Live.Counter = 2
-	if _, _, err := versionOfUnusedName("inbox", &restored, true, false); !errors.Is(err, keylife.ErrAmbiguous) {
+	if _, _, err := versionOfUnusedName("inbox", &restored, true, false); !errors.Is(err, workloadkeys.ErrAmbiguous) {
 		t.Errorf("an ambiguous name: %v", err)
 	}
 }
@@ -37,9 +37,9 @@ func TestOnlyARotationChangesThePublicKeyOfAnUnusedName(t *testing.T) {
 func TestCounterAloneNamesTheKeyOfItsPrograms(t *testing.T) {
 	pinned := api.Version{Generation: 2, Counter: 1}
 	if v := versionOfCounter(1, pinned); v != pinned {
-		t.Errorf("the pinned counter has version %s", keylife.VersionText(v))
+		t.Errorf("the pinned counter has version %s", workloadkeys.VersionText(v))
 	}
-	if v := versionOfCounter(2, pinned); keylife.VersionText(v) != "2" {
-		t.Errorf("another counter has version %s", keylife.VersionText(v))
+	if v := versionOfCounter(2, pinned); workloadkeys.VersionText(v) != "2" {
+		t.Errorf("another counter has version %s", workloadkeys.VersionText(v))
 	}
 }

@@ -11,7 +11,7 @@ import (
 	"github.com/claviger/claviger/attest/measure"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/cmd/internal/typed"
+	"github.com/claviger/claviger/cmd/internal/userinput"
 )
 
 // replay reads the log, and explains what differs.
@@ -114,7 +114,7 @@ func (f *flags) expected(s *cli.Streams, kind measure.Kind) (want map[int][]byte
 		}
 		want = quoted(q, kind)
 	case f.constraint != "":
-		c, err := typed.ParseConstraint("--constraint", f.constraint)
+		c, err := userinput.ParseConstraint("--constraint", f.constraint)
 		if err != nil {
 			return nil, err
 		}

@@ -14,7 +14,7 @@ import (
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/enclave"
 	"github.com/claviger/claviger/enclave/sim"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // One of these steps puts a whole sequence on AWS. The node then runs on an instance.
@@ -74,7 +74,7 @@ func drawOnAWS(t *testing.T, seed uint64) sequence {
 
 // TestNewFirmwareAtAWS lets each user write before new firmware, and read afterwards.
 func TestNewFirmwareAtAWS(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	wrapCryptsetup(t)
 	for _, text := range []string{onInstances, inEnclaves} {
 		for _, kind := range userKinds {
@@ -89,7 +89,7 @@ func TestNewFirmwareAtAWS(t *testing.T) {
 
 // TestModelOnAWS plays the sequences of TestModel on AWS. TestNewFirmwareAtAWS makes sure that each user works there.
 func TestModelOnAWS(t *testing.T) {
-	atlength.Release(t)
+	testtier.Release(t)
 	wrapCryptsetup(t)
 	expected := []string{countStolen + allUsers, countHidden + allUsers, countStep + onInstances, countStep + inEnclaves, countStep + "aws-firmware"}
 	playSeeds(t, func(seed uint64) sequence { return drawOnAWS(t, seed) }, expected)
@@ -97,13 +97,13 @@ func TestModelOnAWS(t *testing.T) {
 
 // TestEvidenceEndsOnAWS lets the evidence of the node and of all users end once.
 func TestEvidenceEndsOnAWS(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	playHours(t, onInstances, 1)
 }
 
 // TestDayOnAWS lasts 27 hours. The app and the agent run in enclaves, and the function host runs on an instance.
 func TestDayOnAWS(t *testing.T) {
-	atlength.Release(t)
+	testtier.Release(t)
 	playHours(t, inEnclaves, 9)
 }
 

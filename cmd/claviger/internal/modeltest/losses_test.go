@@ -12,7 +12,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/claviger/claviger/internal/life/keylife"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/internal/sim/simcluster"
 	"github.com/claviger/claviger/kds/api"
 )
@@ -220,7 +220,7 @@ func (w *world) startOldBuild(code, key string) (err error) {
 		if u.withoutPolicy && u.usesKey(key) && strings.Contains(code, measurementsOf(w.imageOf(u.userKind, u.firstBuild))) {
 			current := u.ownBuild
 			u.ownBuild = u.firstBuild
-			if err = u.handOver(true); mentions(err, keylife.ErrAmbiguous) {
+			if err = u.handOver(true); mentions(err, workloadkeys.ErrAmbiguous) {
 				check(u.sayMoved(u.program.(runProgram).findVersionByTrial()))
 				err = u.handOver(true)
 			}

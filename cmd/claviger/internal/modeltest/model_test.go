@@ -38,7 +38,7 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 var (
@@ -88,7 +88,7 @@ var rareSequences = map[string]string{
 }
 
 func TestModel(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	wrapCryptsetup(t)
 	defer debug.SetGCPercent(debug.SetGCPercent(300)) // the heap is small
 	if *replay != "" {
@@ -103,7 +103,7 @@ func TestModel(t *testing.T) {
 }
 
 func TestRareSequences(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	wrapCryptsetup(t)
 	for count, text := range rareSequences {
 		done := tally{}
@@ -115,7 +115,7 @@ func TestRareSequences(t *testing.T) {
 
 // TestThiefMeetsEachUser shows that the check for leaks works for each user. Random sequences can miss one.
 func TestThiefMeetsEachUser(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	wrapCryptsetup(t)
 	for _, kind := range userKinds {
 		text := "write USER; shut-out; write USER; rotate; wait; moved USER; write USER"
@@ -179,7 +179,7 @@ func playSeeds(t *testing.T, draw func(seed uint64) sequence, expected []string)
 
 // TestSequencesThatHaveFailed plays shrunk sequences that the first seeds do not draw.
 func TestSequencesThatHaveFailed(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	for _, text := range []string{
 		"plant-handover; write dataless; reject-handover; rotate; write-at-second-instance dataless",
 		"write dataless; rotate; recover-from-copy",

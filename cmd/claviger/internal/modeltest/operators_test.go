@@ -11,7 +11,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/claviger/claviger/internal/life/keylife"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
 )
@@ -139,7 +139,7 @@ func (o operators) signLostStatements(retire bool) (retirement []string, err err
 
 // offerAgain starts the old build of a lost handover. Its own constraint may need a confirmation first.
 func (o operators) offerAgain(code, key string) {
-	if err := o.startOldBuild(code, key); mentions(err, keylife.ErrUnconfirmed) {
+	if err := o.startOldBuild(code, key); mentions(err, workloadkeys.ErrUnconfirmed) {
 		o.confirmConstraints()
 		_ = o.startOldBuild(code, key) // 'repair' shows whether the offer has arrived
 	}
@@ -294,7 +294,7 @@ func (o operators) runPrintedMove(w refusedWorkload) bool {
 }
 
 // versionsIn lists a range of versions, with the newest counter of each generation first.
-func versionsIn(c keylife.Candidates) (versions []api.Version) {
+func versionsIn(c workloadkeys.Candidates) (versions []api.Version) {
 	for generation := c.Oldest.Generation; generation <= c.Newest.Generation; generation++ {
 		for counter := c.Newest.Counter; counter >= c.Oldest.Counter; counter-- {
 			versions = append(versions, api.Version{Generation: generation, Counter: counter})
@@ -320,7 +320,7 @@ func (o operators) answerConflicts(w refusedWorkload) bool {
 		return err == nil && w.opensWith(key, reported)
 	}
 	tryUnreported := func(v api.Version) bool { return !w.ruledOut(v) && try(v.Generation, v.Counter, false) }
-	if candidates, ambiguous := keylife.ReportedCandidates(&all[first]); ambiguous {
+	if candidates, ambiguous := workloadkeys.ReportedCandidates(&all[first]); ambiguous {
 		found := slices.ContainsFunc(versionsIn(candidates), tryUnreported)
 		if found {
 			o.count(countRemedy + "a move to a candidate")
@@ -333,7 +333,7 @@ func (o operators) answerConflicts(w refusedWorkload) bool {
 			return true
 		}
 	}
-	versions := versionsIn(keylife.Candidates{
+	versions := versionsIn(workloadkeys.Candidates{
 		Oldest: api.Version{Generation: api.FirstGeneration, Counter: live.Retired + 1},
 		Newest: api.Version{Generation: live.Generation, Counter: live.Counter},
 	})
@@ -350,7 +350,7 @@ func (o operators) answerConflicts(w refusedWorkload) bool {
 
 // tryGenerations answers an ambiguous name that has no policy, and therefore no report.
 func (o operators) tryGenerations(w refusedWorkload, refusal string) bool {
-	for generation := o.live().Generation; generation > 0 && strings.Contains(refusal, keylife.ErrAmbiguous.Error()); generation-- {
+	for generation := o.live().Generation; generation > 0 && strings.Contains(refusal, workloadkeys.ErrAmbiguous.Error()); generation-- {
 		if w.keep(generation) {
 			o.count(countRemedy + "a generation found by trial")
 			return true

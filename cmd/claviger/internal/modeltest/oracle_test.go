@@ -15,7 +15,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/claviger/claviger/internal/life/keylife"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/internal/platform"
 	"github.com/claviger/claviger/kds/api"
 )
@@ -194,7 +194,7 @@ func (u *user) verify() bool {
 		u.w.count(countClosedForNow)
 		return false
 	}
-	if errors.Is(err, keylife.ErrWaiting) && u.w.rejectOffers() { // the refusal names the command that lists a planted offer
+	if errors.Is(err, workloadkeys.ErrWaiting) && u.w.rejectOffers() { // the refusal names the command that lists a planted offer
 		err = u.open()
 	}
 	if err != nil && u.risk.disturbed {

@@ -17,8 +17,8 @@ import (
 	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/internal/backup"
-	"github.com/claviger/claviger/internal/life/keylife"
-	"github.com/claviger/claviger/internal/life/stores"
+	"github.com/claviger/claviger/internal/lifecycle/stores"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
 )
@@ -52,7 +52,7 @@ type project struct {
 type functionHost struct {
 	*functions.Host
 	*process
-	keys *keylife.Keys
+	keys *workloadkeys.Keys
 }
 
 func newProject(u *user) program {
@@ -63,7 +63,7 @@ func newProject(u *user) program {
 	return p
 }
 
-func registersOf(keys *keylife.Keys, prefix string) func(functions.ProjectID) persist.Register {
+func registersOf(keys *workloadkeys.Keys, prefix string) func(functions.ProjectID) persist.Register {
 	return func(id functions.ProjectID) persist.Register { return must(keys.Register(prefix + id.String())) }
 }
 
@@ -72,7 +72,7 @@ func (p *project) startHost(instance int) (err error) {
 	u, dir := p.u, p.u.instanceDir(instance)
 	if p.hosts[instance] == nil {
 		h, cluster := new(functionHost), must(u.w.nodes.Client(u.place().TEE))
-		h.keys = keylife.New(cluster, u.constraint())
+		h.keys = workloadkeys.New(cluster, u.constraint())
 		check(os.MkdirAll(dir, 0o700))
 		if h.process, err = u.w.startProcess(func(ctx context.Context, ready func()) (err error) {
 			defer cluster.Close()
@@ -246,7 +246,7 @@ func (p *project) handOver(bool) (err error) {
 	u := p.u
 	u.shutDown()
 	u.withClient(func(cluster *client.Client) {
-		from, to := keylife.New(cluster, u.constraint()), keylife.New(cluster, u.w.constraint)
+		from, to := workloadkeys.New(cluster, u.constraint()), workloadkeys.New(cluster, u.w.constraint)
 		h := functions.Handover{
 			Files: persist.Dir(u.dir), Copied: registersOf(from, "functions/copied/"), Logger: u.logger(),
 			From: functions.Binding{Runtime: u.constraint(), Keys: from, Registers: registersOf(from, "functions/store/")},

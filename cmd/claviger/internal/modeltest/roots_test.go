@@ -18,7 +18,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/luks"
 	"github.com/claviger/claviger/enclave/seal"
 	"github.com/claviger/claviger/enclave/secret"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
 	"github.com/claviger/claviger/kds/node"
@@ -83,7 +83,7 @@ func (w *world) restoreAgain() bool {
 
 // TestSecondRestoreClosesNothing lets each kind of workload begin, or go on, between two restores from the same snapshot.
 func TestSecondRestoreClosesNothing(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	wrapCryptsetup(t)
 	texts := []string{
 		"write disk; copy-node; recover-from-copy; disk-timer disk; restore-again",
@@ -153,7 +153,7 @@ func (d *disk) rekeyTo(want string, flags ...string) {
 }
 
 func TestRekeyNeverLowersTheRootOfAReleasedDisk(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	wrapCryptsetup(t)
 	inWorld(t, "disk", func(w *world, u *user) {
 		d := u.program.(*disk)
@@ -172,7 +172,7 @@ func TestRekeyNeverLowersTheRootOfAReleasedDisk(t *testing.T) {
 }
 
 func TestOnlyAPersonMovesADiskWithoutAPolicyToANewRoot(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	wrapCryptsetup(t)
 	inWorld(t, "disk", func(w *world, u *user) {
 		d := u.program.(*disk)
@@ -195,7 +195,7 @@ func (n newestRoot) Key(context.Context, api.KeyRequest) (secret.Key, api.KeyRep
 }
 
 func TestReleasedBlobOfANewerRootOpens(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	inWorld(t, "appseal", func(w *world, u *user) {
 		w.recoverAll()
 		u.addEntry(0)
@@ -212,7 +212,7 @@ func TestReleasedBlobOfANewerRootOpens(t *testing.T) {
 
 // A sender may encrypt for a name before its program has started. After a recovery, the command and the program must agree on the root.
 func TestPublicKeyOfAnUnusedNameIsThatOfItsProgram(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	inWorld(t, "inbox", func(w *world, u *user) {
 		w.recoverAll()
 		predicted := must(w.claviger("key", "public", "--age", "--name", u.name, "--constraint", w.constraint))

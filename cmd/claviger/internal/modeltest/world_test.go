@@ -31,7 +31,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/secret"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
-	"github.com/claviger/claviger/cmd/internal/typed"
+	"github.com/claviger/claviger/cmd/internal/userinput"
 	"github.com/claviger/claviger/enclave"
 	"github.com/claviger/claviger/enclave/sim"
 	"github.com/claviger/claviger/internal/platform"
@@ -239,7 +239,7 @@ func (w *world) document(b builds) *govern.Document {
 	for build := b.oldest; build <= b.newest; build++ {
 		for _, kind := range append([]*userKind{{image: guestImage}}, w.cast...) {
 			if code := strings.TrimSuffix(w.imageOf(kind, build).Constraint(), " SEC:STALE"); !named[code] {
-				named[code], d.Allow = true, append(d.Allow, must(govern.AlternativeOf(must(typed.ParseConstraint("the image", code)))))
+				named[code], d.Allow = true, append(d.Allow, must(govern.AlternativeOf(must(userinput.ParseConstraint("the image", code)))))
 			}
 		}
 	}

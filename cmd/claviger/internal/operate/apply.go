@@ -13,7 +13,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/cmd/internal/door"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/internal/remedy"
 	"github.com/claviger/claviger/kds/api"
 )
@@ -121,7 +121,7 @@ func (a *applier) show(steps []step) {
 }
 
 func (a *applier) run(ctx context.Context) error {
-	isNew := !a.has(door.ClusterFile)
+	isNew := !a.has(manageapi.ClusterFile)
 	if isNew {
 		if err := a.bootstrap(ctx); err != nil || a.dryRun {
 			return err
@@ -207,15 +207,15 @@ func (a *applier) finish(ctx context.Context, p *plan, problems error) error {
 func (a *applier) bootstrap(ctx context.Context) error {
 	genesis := a.spec.Genesis
 	if genesis == nil {
-		return cli.Usagef("%s is missing, and %s has no genesis section for a new cluster", a.path(door.ClusterFile), clusterspec.File)
+		return cli.Usagef("%s is missing, and %s has no genesis section for a new cluster", a.path(manageapi.ClusterFile), clusterspec.File)
 	}
 	if err := a.checkGenesis(); err != nil {
 		return err
 	}
-	nodes, err := a.inspectAll(ctx, a.spec.KeyNodes(), door.Admin)
+	nodes, err := a.inspectAll(ctx, a.spec.KeyNodes(), manageapi.Admin)
 	for _, m := range nodes {
 		if m.serves() {
-			m.problem = fmt.Errorf("it already serves a cluster. Get %s from the operator who has bootstrapped it", door.ClusterFile)
+			m.problem = fmt.Errorf("it already serves a cluster. Get %s from the operator who has bootstrapped it", manageapi.ClusterFile)
 		} else if m.problem == nil {
 			m.problem = m.runs(genesis.NodePolicy)
 		}

@@ -13,11 +13,11 @@ import (
 	"testing"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 func TestBootstrapNeedsPinnedFirmwareAndEachOperator(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	l := newLab(t)
 	l.says(0, "", "sim firmware --announce @next.binarypb")
@@ -53,7 +53,7 @@ func TestBootstrapNeedsPinnedFirmwareAndEachOperator(t *testing.T) {
 }
 
 func TestSettingsReachOneNodeAtATime(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	l := newCluster(t, "a", "b", "c")
 	generated := l.read("production/b/node.yaml")
@@ -97,7 +97,7 @@ func TestSettingsReachOneNodeAtATime(t *testing.T) {
 }
 
 func TestDeadSlowAndForeignNodes(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	l := newCluster(t, "a", "b", "c")
 	c := l.vms["c"]
@@ -143,7 +143,7 @@ func TestDeadSlowAndForeignNodes(t *testing.T) {
 }
 
 func TestManagementKeysAreReplacedEvenWhenLost(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	l := newCluster(t, "a", "b", "c")
 	l.edit(func(s *clusterspec.Spec) {
@@ -175,7 +175,7 @@ func TestManagementKeysAreReplacedEvenWhenLost(t *testing.T) {
 }
 
 func TestFolderOfSetupIsAdoptedWithoutRestarts(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	l := newLab(t)
 	l.says(0, "", l.initLine("a", "b"))
@@ -218,7 +218,7 @@ func (l *lab) applyWithInterrupts() {
 }
 
 func TestApplyIsInterruptedAtEachRequest(t *testing.T) {
-	atlength.Release(t)
+	testtier.Release(t)
 	t.Parallel()
 	l := newLab(t)
 	l.says(0, "", l.initLine("a", "b", "c")+" --expected @registers.json")

@@ -15,13 +15,13 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/claviger/internal/snapshot"
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/cmd/internal/door"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // A host boots the pinned image with its own ACPI tables. The simulator cannot vary RTMR0 alone, so the test changes the survey's result.
 func TestHostsRTMR0IsNotTrustedUnattended(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	l := newCluster(t, "a")
 	a := &applier{yes: true, operatorKeys: []string{l.path("alice.key"), l.path("bob.key")}}
@@ -55,7 +55,7 @@ func TestHostsRTMR0IsNotTrustedUnattended(t *testing.T) {
 }
 
 func TestWhoeverStoresASnapshotGainsNothing(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	l := newCluster(t, "a")
 	l.edit(func(s *clusterspec.Spec) {
@@ -68,7 +68,7 @@ func TestWhoeverStoresASnapshotGainsNothing(t *testing.T) {
 	}
 
 	must(t, os.Mkdir(l.path("forged"), 0o700))
-	must(t, snapshot.Unpack(strings.NewReader(whole), int64(len(whole)), door.Folder(l.path("forged"))))
+	must(t, snapshot.Unpack(strings.NewReader(whole), int64(len(whole)), manageapi.Folder(l.path("forged"))))
 	spec, err := clusterspec.Load(l.path("forged"), "")
 	must(t, err)
 	key, code, genuine := l.newKey("forger.key"), strings.Repeat("ee", 48), spec.Genesis.NodePolicy[0]
@@ -90,7 +90,7 @@ func TestWhoeverStoresASnapshotGainsNothing(t *testing.T) {
 }
 
 func TestSnapshotOfARestoredClusterRestores(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	l := newCluster(t, "a")
 	key := l.find(l.says(0, "", derive), `(?m)^key +([0-9a-f]{64})$`)

@@ -18,9 +18,9 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/cmd/internal/door"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/cmd/internal/timeservers"
-	"github.com/claviger/claviger/cmd/internal/typed"
+	"github.com/claviger/claviger/cmd/internal/userinput"
 	"github.com/claviger/claviger/enclave/sim"
 	"github.com/claviger/claviger/internal/platform/clusterfile"
 	"github.com/claviger/claviger/kds/api"
@@ -28,14 +28,14 @@ import (
 
 const (
 	pendingDir     = "pending"
-	pendingJoinKey = pendingDir + "/" + door.JoinKeyFile // until the operators have signed for it
+	pendingJoinKey = pendingDir + "/" + manageapi.JoinKeyFile // until the operators have signed for it
 )
 
 // desired is the state that the folder asks for. It contacts no machine.
 type desired struct {
 	site
 	pins, functionPins *clusterspec.Pins
-	access             door.Access
+	access             manageapi.Access
 	scrape             map[string][]byte // the files for Prometheus
 }
 
@@ -59,7 +59,7 @@ func (d *desired) load(dir string) (err error) {
 	if d.access, err = d.spec.Grants(); err != nil {
 		return err
 	}
-	if own := publicKey(d.keys[0]); d.access.RoleOf(own) != door.Admin {
+	if own := publicKey(d.keys[0]); d.access.RoleOf(own) != manageapi.Admin {
 		return cli.Usagef("%s does not list %s as an admin, so applying it would lock you out.\nAdd %s to access, or specify a listed key with --management-key", clusterspec.File, d.keyFiles[0], own)
 	}
 	var scraper api.ID
@@ -67,7 +67,7 @@ func (d *desired) load(dir string) (err error) {
 		return err
 	}
 	if d.access.RoleOf(scraper.String()) == "" {
-		d.access = append(d.access, door.Grant{Role: door.Metrics, Key: scraper, Name: "prometheus"})
+		d.access = append(d.access, manageapi.Grant{Role: manageapi.Metrics, Key: scraper, Name: "prometheus"})
 	}
 	for _, m := range d.spec.Machines() {
 		if _, err := d.filesOf(m, api.ID{}); err != nil {
@@ -81,7 +81,7 @@ func (d *desired) load(dir string) (err error) {
 func (d *desired) checkEdits() error {
 	configs, err := clusterspec.ReadConfigs(d.Dir)
 	for _, slot := range slices.Sorted(maps.Keys(configs)) {
-		sum, _ := door.Folder(d.path(slot)).Read(clusterspec.SumFile)
+		sum, _ := manageapi.Folder(d.path(slot)).Read(clusterspec.SumFile)
 		if string(bytes.TrimSpace(sum)) == clusterspec.Sum(configs[slot]) || d.spec.Nodes[slot] != "" && bytes.Equal(configs[slot], d.configOf(clusterspec.Machine{Name: slot})) {
 			continue
 		}
@@ -97,7 +97,7 @@ func (d *desired) checkEdits() error {
 // checkGenesis refuses to give the root secrets to code that only the machines themselves have vouched for.
 func (d *desired) checkGenesis() error {
 	for _, line := range d.spec.Genesis.NodePolicy {
-		c, err := typed.ParseConstraint("genesis.node_policy", line)
+		c, err := userinput.ParseConstraint("genesis.node_policy", line)
 		if err == nil {
 			err = d.pins.Check(c.String())
 		}
@@ -113,9 +113,9 @@ func (d *desired) configOf(m clusterspec.Machine) []byte {
 	if m.Functions {
 		return d.spec.FunctionsConfig(m)
 	}
-	isNew := !d.has(door.ClusterFile)
+	isNew := !d.has(manageapi.ClusterFile)
 	generated := d.spec.NodeConfig(m.Name, isNew && m.Name == d.spec.Slots()[0])
-	if old, err := door.Folder(d.path(m.Name)).Read(clusterspec.NodeFile); err == nil && clusterspec.SameSettings(old, generated, isNew) {
+	if old, err := manageapi.Folder(d.path(m.Name)).Read(clusterspec.NodeFile); err == nil && clusterspec.SameSettings(old, generated, isNew) {
 		return old
 	}
 	return generated
@@ -124,7 +124,7 @@ func (d *desired) configOf(m clusterspec.Machine) []byte {
 // clusterFile returns cluster.json with the described nodes as its endpoints. It keeps the old endpoints until one of these
 // nodes is known to be a member, so that nobody loses the way to the cluster.
 func (d *desired) clusterFile(view *cluster.View) ([]byte, error) {
-	file, err := clusterfile.Read(d.path(door.ClusterFile))
+	file, err := clusterfile.Read(d.path(manageapi.ClusterFile))
 	if err != nil {
 		return nil, err
 	}
@@ -142,10 +142,10 @@ func (d *desired) clusterFile(view *cluster.View) ([]byte, error) {
 
 func (d *desired) writeEndpoints(view *cluster.View) error {
 	raw, err := d.clusterFile(view)
-	if old, _ := os.ReadFile(d.path(door.ClusterFile)); err != nil || bytes.Equal(old, raw) {
+	if old, _ := os.ReadFile(d.path(manageapi.ClusterFile)); err != nil || bytes.Equal(old, raw) {
 		return err
 	}
-	return files.Replace(d.path(door.ClusterFile), raw)
+	return files.Replace(d.path(manageapi.ClusterFile), raw)
 }
 
 func keyID(file []byte) api.ID {
@@ -158,7 +158,7 @@ func keyID(file []byte) api.ID {
 
 // joinKey returns the file of the join key with this public key. Failing that it returns another one of a node, or nil.
 func (d *desired) joinKey(public api.ID) (found []byte) {
-	names, _ := fs.Glob(os.DirFS(d.Dir), "*/"+door.JoinKeyFile)
+	names, _ := fs.Glob(os.DirFS(d.Dir), "*/"+manageapi.JoinKeyFile)
 	for _, name := range names {
 		key, err := cluster.ReadOperator(d.Streams, d.path(name))
 		if err != nil {
@@ -174,30 +174,30 @@ func (d *desired) joinKey(public api.ID) (found []byte) {
 }
 
 // filesOf returns all that a machine should have. A folder that lacks the join key in force leaves the machine's alone.
-func (d *desired) filesOf(m clusterspec.Machine, joinKey api.ID) (door.Stage, error) {
+func (d *desired) filesOf(m clusterspec.Machine, joinKey api.ID) (manageapi.Stage, error) {
 	config := d.configOf(m)
 	stage, err := clusterspec.Attachments(d.Streams, d.Dir, m.Name, config)
 	if err != nil {
 		return stage, err
 	}
-	admin := d.access[slices.IndexFunc(d.access, func(g door.Grant) bool { return g.Role == door.Admin })]
-	maps.Copy(stage.Files, map[string][]byte{door.ConfigFile: config, door.AccessFile: d.access.Marshal(), door.SetupKeyFile: fmt.Appendln(nil, admin.Key),
+	admin := d.access[slices.IndexFunc(d.access, func(g manageapi.Grant) bool { return g.Role == manageapi.Admin })]
+	maps.Copy(stage.Files, map[string][]byte{manageapi.ConfigFile: config, manageapi.AccessFile: d.access.Marshal(), manageapi.SetupKeyFile: fmt.Appendln(nil, admin.Key),
 		timeservers.File: timeservers.Marshal(d.spec.TimeServers)})
 	if key := d.joinKey(joinKey); key != nil && keyID(key) == joinKey && !m.Functions {
-		stage.Files[door.JoinKeyFile] = key
+		stage.Files[manageapi.JoinKeyFile] = key
 	}
-	if d.has(door.ClusterFile) {
-		stage.Files[door.ClusterFile], err = d.clusterFile(&cluster.View{})
+	if d.has(manageapi.ClusterFile) {
+		stage.Files[manageapi.ClusterFile], err = d.clusterFile(&cluster.View{})
 	}
 	return stage, err
 }
 
 // changesOf splits the files that a machine lacks into those that it can take now, and those that need a restart.
-func (d *desired) changesOf(m *machine, joinKey api.ID) (now door.Stage, atRestart map[string][]byte, err error) {
+func (d *desired) changesOf(m *machine, joinKey api.ID) (now manageapi.Stage, atRestart map[string][]byte, err error) {
 	now, err = d.filesOf(m.Machine, joinKey)
 	atRestart = map[string][]byte{}
-	recovery, _ := door.Folder(d.Dir).Read(clusterspec.RecoverySectionFile)
-	for _, name := range []string{door.ConfigFile, door.PCCSCAFile, door.StoreCAFile} {
+	recovery, _ := manageapi.Folder(d.Dir).Read(clusterspec.RecoverySectionFile)
+	for _, name := range []string{manageapi.ConfigFile, manageapi.PCCSCAFile, manageapi.StoreCAFile} {
 		content, started := now.Files[name], m.Status.Started[name]
 		isRunning := started == sha256.Sum256(content) || started == sha256.Sum256(slices.Concat(content, recovery))
 		if m.serves() && content != nil && !isRunning && !clusterspec.DiffersOnlyInMinEpoch(d.Dir, started, content) {
@@ -208,8 +208,8 @@ func (d *desired) changesOf(m *machine, joinKey api.ID) (now door.Stage, atResta
 	maps.DeleteFunc(now.Files, func(name string, content []byte) bool {
 		return atRestart[name] != nil || m.Status.Files[name] == sha256.Sum256(content)
 	})
-	if now.Files[door.PublicCertFile] != nil || now.Files[door.PublicKeyFile] != nil { // a node checks them as a pair
-		now.Files[door.PublicCertFile], now.Files[door.PublicKeyFile] = whole[door.PublicCertFile], whole[door.PublicKeyFile]
+	if now.Files[manageapi.PublicCertFile] != nil || now.Files[manageapi.PublicKeyFile] != nil { // a node checks them as a pair
+		now.Files[manageapi.PublicCertFile], now.Files[manageapi.PublicKeyFile] = whole[manageapi.PublicCertFile], whole[manageapi.PublicKeyFile]
 	}
 	return now, atRestart, err
 }
@@ -237,7 +237,7 @@ func (d *desired) writeFolder(view *cluster.View) (err error) {
 		config := d.configOf(m)
 		write(d.path(m.Name), clusterspec.NodeFile, config)
 		write(d.path(m.Name), clusterspec.SumFile, []byte(clusterspec.Sum(config)))
-		write(d.path(m.Name), door.JoinKeyFile, joinKey)
+		write(d.path(m.Name), manageapi.JoinKeyFile, joinKey)
 	}
 	if err != nil {
 		return err
@@ -251,17 +251,17 @@ func (d *desired) removeObsolete(view *cluster.View) error {
 	obsolete = slices.DeleteFunc(obsolete, func(name string) bool {
 		return strings.HasPrefix(name, pendingPrefix(view.Epoch, view.AdminSequence+1))
 	})
-	if key, err := door.Folder(d.Dir).Read(pendingJoinKey); err == nil && keyID(key) == view.Moves.Key {
+	if key, err := manageapi.Folder(d.Dir).Read(pendingJoinKey); err == nil && keyID(key) == view.Moves.Key {
 		obsolete = append(obsolete, pendingJoinKey)
 	}
 	configs, err := clusterspec.ReadConfigs(d.Dir)
 	for slot := range configs {
 		if d.spec.Nodes[slot] == "" && memberOf(view, slot).Slot == "" {
-			obsolete = append(obsolete, slot+"/"+clusterspec.NodeFile, slot+"/"+clusterspec.SumFile, slot+"/"+door.JoinKeyFile)
+			obsolete = append(obsolete, slot+"/"+clusterspec.NodeFile, slot+"/"+clusterspec.SumFile, slot+"/"+manageapi.JoinKeyFile)
 		}
 	}
 	for _, name := range obsolete {
-		err = errors.Join(err, door.Folder(d.Dir).Remove(name))
+		err = errors.Join(err, manageapi.Folder(d.Dir).Remove(name))
 	}
 	return err
 }

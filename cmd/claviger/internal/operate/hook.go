@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/cmd/internal/door"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
 )
 
 // hookGrace lets an interrupted hook clean up, such as a lock on OpenTofu's state.
@@ -27,9 +27,9 @@ func (a *applier) runHook(ctx context.Context, hook string, m *machine) error {
 	if err != nil {
 		return err
 	}
-	kind := door.KindNode
+	kind := manageapi.KindNode
 	if m.Functions {
-		kind = door.KindFunctions
+		kind = manageapi.KindFunctions
 	}
 	ctx, cancel := context.WithTimeout(ctx, a.hookTimeout)
 	defer cancel()

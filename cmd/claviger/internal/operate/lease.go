@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
-	"github.com/claviger/claviger/cmd/internal/door"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/internal/pause"
 )
 
@@ -50,7 +50,7 @@ func (l *lease) request(ctx context.Context, seconds int) (hasQuorum bool, err e
 	for _, described := range nodes {
 		limited, cancel := context.WithTimeout(ctx, min(leaseRequest, l.site.Timeout))
 		m := &machine{Machine: described}
-		if err = l.site.connect(limited, m, door.Admin); err == nil {
+		if err = l.site.connect(limited, m, manageapi.Admin); err == nil {
 			err = l.send(ctx, m, seconds)
 		}
 		if cancel(); err == nil {
@@ -66,7 +66,7 @@ func (l *lease) request(ctx context.Context, seconds int) (hasQuorum bool, err e
 func (l *lease) send(ctx context.Context, m *machine, seconds int) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), min(leaseRequest, l.site.Timeout))
 	defer cancel()
-	return m.remote.Call(ctx, door.LeasePath, door.Lease{Holder: l.holder, Seconds: seconds}, new(bool))
+	return m.remote.Call(ctx, manageapi.LeasePath, manageapi.Lease{Holder: l.holder, Seconds: seconds}, new(bool))
 }
 
 // release also works after an interrupt.

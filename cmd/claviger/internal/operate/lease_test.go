@@ -12,11 +12,11 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 func TestInterruptedLeaseRequestEndsBeforeTheRelease(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	s := &site{Site: cluster.Site{Streams: new(cli.Streams), Timeout: time.Minute}}
 	must(t, s.open(newCluster(t, "a").path("production")))

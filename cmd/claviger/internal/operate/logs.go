@@ -13,7 +13,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/cmd/internal/door"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/internal/pause"
 )
 
@@ -52,10 +52,10 @@ With --json, each line is one object.`,
 func printLog(ctx context.Context, s *site, m *machine, tail uint, follow bool) error {
 	limited, cancel := context.WithTimeout(ctx, s.Timeout)
 	defer cancel()
-	if err := s.connect(limited, m, door.Admin); err != nil {
+	if err := s.connect(limited, m, manageapi.Admin); err != nil {
 		return err
 	}
-	var position door.Entry
+	var position manageapi.Entry
 	for answered := time.Now(); ; tail = 0 {
 		text, err := m.remote.ReadLog(ctx, &position)
 		if failed := printLines(s.Streams, text, tail); failed != nil || !follow {

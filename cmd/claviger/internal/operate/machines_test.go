@@ -28,7 +28,7 @@ import (
 	"github.com/claviger/claviger/enclave/sim"
 	"github.com/claviger/claviger/internal/platform"
 	"github.com/claviger/claviger/internal/sim/simworld"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 func (l *lab) newFunctionHost(name string) *vm {
@@ -43,7 +43,7 @@ func (l *lab) newFunctionHost(name string) *vm {
 }
 
 func TestFunctionHostIsConfiguredAndUpdated(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	l := newCluster(t, "a")
 	host, owner := l.newFunctionHost("fn"), l.newKey("owner.key")
@@ -76,7 +76,7 @@ func TestFunctionHostIsConfiguredAndUpdated(t *testing.T) {
 
 // Images of release 0.9 have no management API. Here it listens where apply does not look.
 func TestImageWithoutManagementAPIIsUpdated(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	l := newLab(t)
 	l.unmanagedImage, l.typed = "1", "yes\n"
@@ -90,7 +90,7 @@ func TestImageWithoutManagementAPIIsUpdated(t *testing.T) {
 }
 
 func TestCertificatesAndCollateralReachTheNode(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	l := newLab(t)
 	l.says(0, "", l.initLine("a")+" --expected @registers.json")
@@ -142,7 +142,7 @@ func (l *lab) newCertificate() string {
 
 // The node has only the collateral on its disk, as on hardware without a network.
 func TestOfflineNodeIsBootstrappedWithTheOperatorsCollateral(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	l := newLab(t)
 	a := l.newVM("a")
@@ -185,7 +185,7 @@ func TestOfflineNodeIsBootstrappedWithTheOperatorsCollateral(t *testing.T) {
 }
 
 func TestLogsAreEscapedAndFollowed(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	l := newCluster(t, "a")
 	a := l.vms["a"]

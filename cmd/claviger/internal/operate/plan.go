@@ -12,7 +12,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
-	"github.com/claviger/claviger/cmd/internal/door"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
 )
 
 // step is one line of a plan. Further lines of its text are details.
@@ -38,7 +38,7 @@ func (p *plan) add(run func(context.Context) error, format string, values ...any
 // survey reads the machines and the cluster, and makes the plan.
 func (a *applier) survey(ctx context.Context, first bool) (p *plan, err error) {
 	p = &plan{applier: a}
-	if p.machines, err = a.inspectAll(ctx, a.spec.Machines(), door.Admin); err != nil {
+	if p.machines, err = a.inspectAll(ctx, a.spec.Machines(), manageapi.Admin); err != nil {
 		return nil, err
 	}
 	p.nodes = p.machines[:len(a.spec.Nodes)]
@@ -74,14 +74,14 @@ func (a *applier) survey(ctx context.Context, first bool) (p *plan, err error) {
 // releaseFounder lets the first node serve, which waits for that after a bootstrap.
 func (p *plan) releaseFounder(ctx context.Context) error {
 	for i, m := range p.nodes {
-		if m.problem != nil || m.Status.State != door.Holding && !m.Status.Unfinished || p.dryRun {
+		if m.problem != nil || m.Status.State != manageapi.Holding && !m.Status.Unfinished || p.dryRun {
 			continue
 		}
 		if err := p.StartNode(ctx, m.key, m.Name); err != nil {
 			return err
 		}
 		if err := p.poll(ctx, func() error {
-			p.nodes[i] = p.inspect(ctx, m.Machine, door.Admin)
+			p.nodes[i] = p.inspect(ctx, m.Machine, manageapi.Admin)
 			return p.nodes[i].checkServing(ctx)
 		}); err != nil {
 			return err
@@ -163,7 +163,7 @@ func (p *plan) planFiles(withCollateral bool) error {
 			return err
 		}
 		if withCollateral && len(stage.Collateral) > 0 {
-			stage.Files[door.CollateralDir] = nil
+			stage.Files[manageapi.CollateralDir] = nil
 		}
 		if len(stage.Files) > 0 {
 			p.add(func(ctx context.Context) error { return p.deliverTo(ctx, m.Machine, p.allowed(), p.view.Moves.Key) },
@@ -174,12 +174,12 @@ func (p *plan) planFiles(withCollateral bool) error {
 }
 
 // describeAccess names each key whose role changes. A key that the operators do not know shows that somebody else has managed the machine.
-func describeAccess(status door.Status, wanted door.Access) (text string) {
-	roles := map[string]door.Role{}
+func describeAccess(status manageapi.Status, wanted manageapi.Access) (text string) {
+	roles := map[string]manageapi.Role{}
 	for _, g := range status.Access {
 		roles[g.Key.String()] = g.Role
 	}
-	roles[status.SetupKey] = door.Admin
+	roles[status.SetupKey] = manageapi.Admin
 	for _, key := range slices.Sorted(maps.Keys(roles)) {
 		if key != "" && wanted.RoleOf(key) == "" {
 			text += fmt.Sprintf("\nrevoke the %s key %+.16q, which %s does not list", roles[key], key, clusterspec.File)
@@ -224,7 +224,7 @@ func (p *plan) planPolicy() {
 const rtmr0Warning = "WARNING: this RTMR0 comes from a machine. It covers the host's ACPI tables, which contain code. Sign only if you expect a new machine size or firmware"
 
 func (p *plan) planJoinKey() {
-	pending, _ := door.Folder(p.Dir).Read(pendingJoinKey)
+	pending, _ := manageapi.Folder(p.Dir).Read(pendingJoinKey)
 	switch {
 	case p.spec.Moves == 0 && !p.view.Moves.Key.IsZero():
 		p.add(func(ctx context.Context) error { return p.sign(ctx, "moves", "--withdraw") }, "sign the withdrawal of the join key")

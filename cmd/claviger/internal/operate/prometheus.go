@@ -6,7 +6,7 @@ import (
 	"encoding/pem"
 	"fmt"
 
-	"github.com/claviger/claviger/cmd/internal/door"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -40,7 +40,7 @@ func scrapeFiles(s *site) (files map[string][]byte, public api.ID, err error) {
 		return files, public, err
 	}
 	half, key, _ := ed25519.GenerateKey(nil) // crypto/rand does not fail
-	certificate, err := door.Certificate(key)
+	certificate, err := manageapi.Certificate(key)
 	if err != nil {
 		return nil, public, err
 	}
@@ -51,7 +51,7 @@ func scrapeFiles(s *site) (files map[string][]byte, public api.ID, err error) {
 }
 
 func readScraper(s *site, name string) (api.ID, error) {
-	raw, err := s.Streams.ReadText(name, door.MaxStagedFile)
+	raw, err := s.Streams.ReadText(name, manageapi.MaxStagedFile)
 	if err != nil {
 		return api.ID{}, err
 	}

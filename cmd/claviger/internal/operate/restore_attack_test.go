@@ -13,17 +13,17 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/claviger/internal/snapshot"
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
-	"github.com/claviger/claviger/cmd/internal/door"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/internal/platform/clusterfile"
 	"github.com/claviger/claviger/internal/sim/simworld"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds"
 	"github.com/claviger/claviger/kds/node"
 )
 
 // The operators take the cluster id and the node policy from the snapshot, which only their journals can expose. The host uses only monday.zip and machines of its own.
 func TestRehearsalOfASwappedSnapshotRevealsNoRootSecret(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	l := newCluster(t, "a")
 	l.says(0, "", "cluster snapshot @production @monday.zip")
@@ -61,7 +61,7 @@ func TestRehearsalOfASwappedSnapshotRevealsNoRootSecret(t *testing.T) {
 	l.says(1, "your journal knows only", give+" --share-key @alice-share.key --out @shares.json")
 	must(t, os.Rename(l.path("bob-share.key"), l.path("renamed.key")))
 	l.says(1, "your journal knows only", give+" --share-key @renamed.key --out @shares.json")
-	if door.Folder(l.dir).Has("shares.json") {
+	if manageapi.Folder(l.dir).Has("shares.json") {
 		t.Fatal("a share was returned")
 	}
 
@@ -91,7 +91,7 @@ func TestRehearsalOfASwappedSnapshotRevealsNoRootSecret(t *testing.T) {
 func (l *lab) swapSnapshot(name string) {
 	t, whole := l.t, l.read(name)
 	must(t, os.Mkdir(l.path("stolen"), 0o700))
-	must(t, snapshot.Unpack(strings.NewReader(whole), int64(len(whole)), door.Folder(l.path("stolen"))))
+	must(t, snapshot.Unpack(strings.NewReader(whole), int64(len(whole)), manageapi.Folder(l.path("stolen"))))
 	l.image = "hostile"
 	l.measure("hostile.json", l.image)
 
@@ -109,7 +109,7 @@ func (l *lab) swapSnapshot(name string) {
 
 // The store hands back a genuine snapshot from before an upgrade, and the host boots the build that the upgrade has revoked.
 func TestOldSnapshotRevivesNoRevokedBuild(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	l := newCluster(t, "a")
 	key := l.deriveKey()
@@ -152,7 +152,7 @@ func TestOldSnapshotRevivesNoRevokedBuild(t *testing.T) {
 
 // During an upgrade, the node policy allows both builds. A history from that time opens on the current build, and would then admit the revoked one.
 func TestHistoryFromAnUpgradeRevivesNoRevokedBuild(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	l := newCluster(t, "a")
 	file, err := clusterfile.Read(l.path("production/cluster.json"))

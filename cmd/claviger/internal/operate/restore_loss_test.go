@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // backUpDisks returns a function that stops all of these nodes, and boots them with their disks as they are now.
@@ -29,7 +29,7 @@ func (l *lab) backUpDisks(slots ...string) (rollBack func()) {
 
 // The first run signs nothing, and the later ones lack --accept-lost-entries.
 func TestDeclaredLossOutlastsTheRun(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	l := newCluster(t, "a")
 	rollBack := l.backUpDisks("a")
@@ -42,7 +42,7 @@ func TestDeclaredLossOutlastsTheRun(t *testing.T) {
 
 // The enclave reads receipts only when it starts.
 func TestLateReceiptIsNotIgnored(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	l := newCluster(t, "a")
 	rollBack := l.backUpDisks("a")
@@ -57,7 +57,7 @@ func TestLateReceiptIsNotIgnored(t *testing.T) {
 
 // A node has a new archive after each boot, so the snapshot does not displace the archives of older disks.
 func TestSnapshotRevealsOutdatedDisks(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	l := newCluster(t, "a", "b", "c")
 	rollBack := l.backUpDisks("a", "b", "c")

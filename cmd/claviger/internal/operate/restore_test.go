@@ -18,8 +18,8 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/claviger/internal/snapshot"
-	"github.com/claviger/claviger/cmd/internal/door"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 const (
@@ -73,7 +73,7 @@ func (l *lab) share(from, to string) {
 }
 
 func TestRestoreFromASnapshotOnTwoLaptopsAtNewAddresses(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	l := newCluster(t, "a", "b", "c")
 	key := l.deriveKey()
@@ -112,7 +112,7 @@ func TestRestoreFromASnapshotOnTwoLaptopsAtNewAddresses(t *testing.T) {
 }
 
 func TestRestoreFromDisksLosesNothing(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	l := newCluster(t, "a", "b", "c")
 	l.says(0, "", "cluster snapshot @production @monday.zip")
@@ -144,7 +144,7 @@ func TestRestoreFromDisksLosesNothing(t *testing.T) {
 }
 
 func TestRestoreFromASurvivorNeedsNoShares(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	l := newCluster(t, "a", "b", "c")
 	key := l.deriveKey()
@@ -160,7 +160,7 @@ func TestRestoreFromASurvivorNeedsNoShares(t *testing.T) {
 }
 
 func TestRepeatedRestoreKeepsTheRootOfTheFirst(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	l := newCluster(t, "a")
 	l.says(0, "", "cluster snapshot @production @monday.zip")
@@ -193,7 +193,7 @@ func TestRepeatedRestoreKeepsTheRootOfTheFirst(t *testing.T) {
 }
 
 func TestSecondSignersJournalRevealsALoss(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	l := newCluster(t, "a")
 	backup := t.TempDir()
@@ -214,7 +214,7 @@ func TestSecondSignersJournalRevealsALoss(t *testing.T) {
 }
 
 func TestSnapshotsThatARestoreRefuses(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	l := newCluster(t, "a")
 	key := l.deriveKey()
@@ -252,7 +252,7 @@ func TestSnapshotsThatARestoreRefuses(t *testing.T) {
 }
 
 func TestRestoreWithoutTheFolderAndTheJournals(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	l := newCluster(t, "a")
 	key, id := l.deriveKey(), l.clusterID()
@@ -273,7 +273,7 @@ func TestRestoreWithoutTheFolderAndTheJournals(t *testing.T) {
 
 // The host overwrites an archive after the operators have copied it.
 func TestLyingDiskDisplacesNoGoodCopy(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	for name, change := range map[string]int{"longer": 100, "shorter": -100, "as long": 0} {
 		t.Run(name, func(t *testing.T) {
@@ -315,14 +315,14 @@ func restoreWithCut(t *testing.T, number int64) bool {
 	}
 	l.wantKey(key)
 	roots, _ := filepath.Glob(l.path("production/collected/data/roots-2-*.wrapped"))
-	if len(roots) != 1 || door.Folder(l.path("production")).Has("recovery/recovery-approvals.json") {
+	if len(roots) != 1 || manageapi.Folder(l.path("production")).Has("recovery/recovery-approvals.json") {
 		t.Errorf("the restore is not complete; the new roots are %q", roots)
 	}
 	return sent.Load() >= number
 }
 
 func TestRestoreIsCutAtEachRequest(t *testing.T) {
-	atlength.Release(t)
+	testtier.Release(t)
 	t.Parallel()
 	number := int64(0)
 	for reached := true; reached; {

@@ -17,7 +17,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/cmd/internal/door"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/internal/nodepolicy"
 	"github.com/claviger/claviger/internal/pause"
 	"github.com/claviger/claviger/kds/api"
@@ -54,7 +54,7 @@ func (s *site) register(streams *cli.Streams, cmd *cobra.Command) {
 
 func (s *site) path(name string) string { return filepath.Join(s.Dir, name) }
 
-func (s *site) has(name string) bool { return door.Folder(s.Dir).Has(name) }
+func (s *site) has(name string) bool { return manageapi.Folder(s.Dir).Has(name) }
 
 func (s *site) open(dir string) (err error) {
 	if s.Dir = dir; filepath.Base(dir) == clusterspec.File {
@@ -71,7 +71,7 @@ func (s *site) open(dir string) (err error) {
 		if err != nil {
 			return fmt.Errorf("%w\nSpecify the folder of 'claviger cluster init', and your key with --management-key. If all admin keys are lost, see docs/how-to/nodes.md", err)
 		}
-		certificate, err := door.Certificate(key)
+		certificate, err := manageapi.Certificate(key)
 		if err != nil {
 			return err
 		}
@@ -84,7 +84,7 @@ func (s *site) open(dir string) (err error) {
 func publicKey(key tls.Certificate) string { return fmt.Sprintf("%x", key.Leaf.PublicKey) }
 
 func (s *site) connection() *connect.Flags {
-	return &connect.Flags{Streams: s.Streams, Cluster: s.path(door.ClusterFile), Sim: s.Sim, Timeout: min(s.Timeout, answerTime), MinEpoch: s.epoch}
+	return &connect.Flags{Streams: s.Streams, Cluster: s.path(manageapi.ClusterFile), Sim: s.Sim, Timeout: min(s.Timeout, answerTime), MinEpoch: s.epoch}
 }
 
 // readCluster returns the cluster's status, with a verified node policy.
@@ -133,7 +133,7 @@ func (m *machine) String() string {
 	return "node " + m.Name
 }
 
-func (m *machine) serves() bool { return m.problem == nil && m.Status.State == door.Serving }
+func (m *machine) serves() bool { return m.problem == nil && m.Status.State == manageapi.Serving }
 
 // runs checks the machine's code. A machine whose TCB has fallen behind must stay manageable.
 func (m *machine) runs(constraints []string) error {
@@ -155,7 +155,7 @@ func (m *machine) checkMember(view *cluster.View) error {
 }
 
 // connect finds the first key that has a role on the machine. Its error wraps cluster.ErrSilent or cluster.ErrForeign.
-func (s *site) connect(ctx context.Context, m *machine, role door.Role) error {
+func (s *site) connect(ctx context.Context, m *machine, role manageapi.Role) error {
 	for _, m.key = range s.keys {
 		m.remote = cluster.NewRemote(m.Management(), m.key)
 		status, err := m.remote.Probe(ctx)
@@ -187,7 +187,7 @@ func (s *site) connectUnclaimed(ctx context.Context, m *machine, cause error) er
 }
 
 // inspect attests a machine, and reads its status.
-func (s *site) inspect(ctx context.Context, described clusterspec.Machine, role door.Role) *machine {
+func (s *site) inspect(ctx context.Context, described clusterspec.Machine, role manageapi.Role) *machine {
 	ctx, cancel := context.WithTimeout(ctx, min(s.Timeout, answerTime))
 	defer cancel()
 	m := &machine{Machine: described}
@@ -203,7 +203,7 @@ func (s *site) inspect(ctx context.Context, described clusterspec.Machine, role 
 	return m
 }
 
-func (s *site) inspectAll(ctx context.Context, described []clusterspec.Machine, role door.Role) ([]*machine, error) {
+func (s *site) inspectAll(ctx context.Context, described []clusterspec.Machine, role manageapi.Role) ([]*machine, error) {
 	machines := make([]*machine, len(described))
 	var inspecting sync.WaitGroup
 	for i := range described {

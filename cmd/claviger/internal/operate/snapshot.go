@@ -20,7 +20,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/claviger/internal/snapshot"
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/cmd/internal/door"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/internal/durable"
 	"github.com/claviger/claviger/internal/pause"
 	"github.com/claviger/claviger/kds/api"
@@ -82,7 +82,7 @@ func automaticSnapshot(view *cluster.View) string {
 
 // takeSnapshot returns a result if it has written the file, and then an error only for a damaged disk.
 func (s *site) takeSnapshot(ctx context.Context, name string) (*snapshotResult, error) {
-	nodes, err := s.inspectAll(ctx, s.spec.KeyNodes(), door.Backup)
+	nodes, err := s.inspectAll(ctx, s.spec.KeyNodes(), manageapi.Backup)
 	if err != nil {
 		return nil, err
 	}
@@ -133,7 +133,7 @@ func copyNode(ctx context.Context, m *machine, view *cluster.View, dir string) (
 		if err := pause.For(ctx, attempt*pollInterval); err != nil {
 			return err
 		}
-		if err = copyFiles(ctx, m.remote, door.Folder(dir)); err == nil {
+		if err = copyFiles(ctx, m.remote, manageapi.Folder(dir)); err == nil {
 			break
 		}
 		err = errors.Join(err, os.RemoveAll(dir))
@@ -141,23 +141,23 @@ func copyNode(ctx context.Context, m *machine, view *cluster.View, dir string) (
 	return err
 }
 
-func copyFiles(ctx context.Context, remote cluster.Remote, to door.Folder) error {
-	var list door.Snapshot
-	if err := remote.Call(ctx, door.SnapshotPath, nil, &list); err != nil {
+func copyFiles(ctx context.Context, remote cluster.Remote, to manageapi.Folder) error {
+	var list manageapi.Snapshot
+	if err := remote.Call(ctx, manageapi.SnapshotPath, nil, &list); err != nil {
 		return err
 	}
-	if !slices.ContainsFunc(list.Files, func(f door.Hashed) bool { return strings.HasSuffix(f.Name, ".wrapped") }) {
+	if !slices.ContainsFunc(list.Files, func(f manageapi.Hashed) bool { return strings.HasSuffix(f.Name, ".wrapped") }) {
 		return errNoRoots
 	}
 	if !list.Current {
 		return errors.New("no quorum has confirmed that its archive is up to date")
 	}
 	for _, f := range list.Files {
-		if !door.Readable.MatchString(f.Name) || f.Size < 0 || f.Size > door.MaxFile {
+		if !manageapi.Readable.MatchString(f.Name) || f.Size < 0 || f.Size > manageapi.MaxFile {
 			return fmt.Errorf("it lists %+.100q, which does not belong in a snapshot", f.Name)
 		}
 		hash := sha256.New()
-		err := remote.Read(ctx, door.FilesPath+f.Name, 0, f.Size, func(body io.Reader) error { return to.Write(f.Name, io.TeeReader(body, hash)) })
+		err := remote.Read(ctx, manageapi.FilesPath+f.Name, 0, f.Size, func(body io.Reader) error { return to.Write(f.Name, io.TeeReader(body, hash)) })
 		if errors.Is(err, cluster.ErrRefused) || err == nil && api.ID(hash.Sum(nil)) != f.SHA256 {
 			return errors.Join(fmt.Errorf("%s: %w", f.Name, errDisk), err)
 		} else if err != nil {
@@ -183,7 +183,7 @@ func (s *site) addFolder(draft string, view *cluster.View) error {
 	if spec.Functions.Settings = maps.Clone(spec.Functions.Settings); spec.Functions.Settings["store"] != nil {
 		spec.Functions.Settings["store"] = "REMOVED, because it may contain a password"
 	}
-	sources := map[string]string{door.ClusterFile: door.ClusterFile, door.PCCSCAFile: door.PCCSCAFile}
+	sources := map[string]string{manageapi.ClusterFile: manageapi.ClusterFile, manageapi.PCCSCAFile: manageapi.PCCSCAFile}
 	spec.Image, spec.Functions.Image = spec.Image.Renamed("", sources), spec.Functions.Image.Renamed("functions-", sources)
 	for name, source := range sources {
 		raw, err := durable.Read(cli.Below(s.Dir, source), clusterspec.MaxImageFile)
@@ -201,7 +201,7 @@ func (s *site) addFolder(draft string, view *cluster.View) error {
 func copyShares(from, to string) error { return collectFiles(from, to, snapshot.ShareFiles(from)) }
 
 func copyWrappedRoots(from, to string) error {
-	names, _ := fs.Glob(os.DirFS(from), "*/"+door.DataDir+"/roots-*.wrapped")
+	names, _ := fs.Glob(os.DirFS(from), "*/"+manageapi.DataDir+"/roots-*.wrapped")
 	return collectFiles(from, to, names)
 }
 
@@ -210,10 +210,10 @@ func collectFiles(from, to string, names []string) error {
 	for _, source := range names {
 		_, rest, _ := strings.Cut(source, "/")
 		name := clusterspec.CollectedDir + "/" + rest
-		if !snapshot.Allows(name) || door.Folder(to).Has(name) {
+		if !snapshot.Allows(name) || manageapi.Folder(to).Has(name) {
 			continue
 		}
-		raw, err := durable.Read(filepath.Join(from, source), door.MaxMessage)
+		raw, err := durable.Read(filepath.Join(from, source), manageapi.MaxMessage)
 		if err == nil {
 			err = clusterspec.Write(to, name, raw)
 		}

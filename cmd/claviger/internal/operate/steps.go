@@ -10,24 +10,24 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
-	"github.com/claviger/claviger/cmd/internal/door"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/kds/api"
 )
 
 // deliverTo verifies a machine, and sends the files that need no restart.
 func (a *applier) deliverTo(ctx context.Context, to clusterspec.Machine, nodePolicy []string, joinKey api.ID) error {
-	m := a.inspect(ctx, to, door.Admin)
+	m := a.inspect(ctx, to, manageapi.Admin)
 	if err := a.checkCode(m, nodePolicy); err != nil {
 		return err
 	}
 	// A key is revoked only over a connection with one that stays. So the old key first adds the new one.
-	if old := publicKey(m.key); a.access.RoleOf(old) != door.Admin {
+	if old := publicKey(m.key); a.access.RoleOf(old) != manageapi.Admin {
 		id, _ := api.ParseID(old)
-		both := append(slices.DeleteFunc(slices.Clone(a.access), func(g door.Grant) bool { return g.Key == id }), door.Grant{Role: door.Admin, Key: id})
-		if err := m.remote.Stage(ctx, door.Stage{Holder: a.lease.holder, Files: map[string][]byte{door.AccessFile: both.Marshal()}}); err != nil {
+		both := append(slices.DeleteFunc(slices.Clone(a.access), func(g manageapi.Grant) bool { return g.Key == id }), manageapi.Grant{Role: manageapi.Admin, Key: id})
+		if err := m.remote.Stage(ctx, manageapi.Stage{Holder: a.lease.holder, Files: map[string][]byte{manageapi.AccessFile: both.Marshal()}}); err != nil {
 			return err
 		}
-		m = a.inspect(ctx, to, door.Admin)
+		m = a.inspect(ctx, to, manageapi.Admin)
 		if err := a.checkCode(m, nodePolicy); err != nil {
 			return err
 		}
@@ -72,7 +72,7 @@ func (p *plan) replaceJoinKey(ctx context.Context) error {
 
 func (p *plan) start(ctx context.Context, m *machine) (err error) {
 	if m.Functions {
-		err = m.remote.Call(ctx, door.OrderPath, door.Order{Start: door.Waiting, TakeOver: p.TakeOver}, new(bool))
+		err = m.remote.Call(ctx, manageapi.OrderPath, manageapi.Order{Start: manageapi.Waiting, TakeOver: p.TakeOver}, new(bool))
 	} else {
 		err = p.StartNode(ctx, m.key, m.Name)
 	}
@@ -104,7 +104,7 @@ func (p *plan) awaitReady(ctx context.Context, described clusterspec.Machine) er
 	for {
 		var ticket *api.WaitingNode
 		err := p.poll(ctx, func() error {
-			m := p.inspect(ctx, described, door.Admin)
+			m := p.inspect(ctx, described, manageapi.Admin)
 			reason := m.checkServing(ctx)
 			if reason == nil || m.Functions || p.checkCode(m, p.allowed()) != nil {
 				return reason
@@ -191,7 +191,7 @@ func (p *plan) restart(ctx context.Context, m *machine, hook string) error {
 		return errors.New("too few nodes have granted the lease that excludes a second 'cluster apply'")
 	}
 	// 2. Only this machine gets the configuration now, so a bad one cannot spoil the next start of the others.
-	if m = p.inspect(ctx, m.Machine, door.Admin); m.problem != nil && !errors.Is(m.problem, errUnmanaged) {
+	if m = p.inspect(ctx, m.Machine, manageapi.Admin); m.problem != nil && !errors.Is(m.problem, errUnmanaged) {
 		return m.problem
 	}
 	if p.checkCode(m, p.allowed()) == nil {
@@ -203,7 +203,7 @@ func (p *plan) restart(ctx context.Context, m *machine, hook string) error {
 		if isCurrent && !m.isSurvivor(p.view) { // it has restarted since the plan was made
 			return nil
 		}
-		if err := m.remote.Stage(ctx, door.Stage{Holder: p.lease.holder, Files: files}); err != nil {
+		if err := m.remote.Stage(ctx, manageapi.Stage{Holder: p.lease.holder, Files: files}); err != nil {
 			return err
 		}
 	}
@@ -229,7 +229,7 @@ func (p *plan) restart(ctx context.Context, m *machine, hook string) error {
 func (p *plan) awaitRestart(ctx context.Context, old *machine) error {
 	var m *machine
 	if err := p.poll(ctx, func() error {
-		if m = p.inspect(ctx, old.Machine, door.Admin); m.problem == nil && old.Attested != nil && m.Process == old.Process {
+		if m = p.inspect(ctx, old.Machine, manageapi.Admin); m.problem == nil && old.Attested != nil && m.Process == old.Process {
 			return errors.New("the machine has not restarted")
 		}
 		return m.problem

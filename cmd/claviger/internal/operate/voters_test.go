@@ -9,8 +9,8 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
-	"github.com/claviger/claviger/cmd/internal/door"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -38,7 +38,7 @@ func (l *lab) setMinEpoch(epoch int) {
 }
 
 func TestApplyRestartsTheSurvivorFirst(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	l := newCluster(t, "a", "b", "c")
 	l.recoverFromSurvivor("c", "a", "b")
@@ -58,7 +58,7 @@ func TestApplyRestartsTheSurvivorFirst(t *testing.T) {
 
 // The folder still has epoch 1, and the survivor answers for that epoch. With two nodes, 'may-stop' never lets one stop.
 func TestApplyFindsTheNewEpochAndItsSurvivor(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	l := newCluster(t, "a", "b")
 	before := l.read("production/node-policy.json")
@@ -86,7 +86,7 @@ func planOfThree() *plan {
 		p.view.Members = append(p.view.Members, api.Member{Slot: slot, ServerID: id, APIAddr: slot + ":7100", Voter: true, Admitted: 5})
 		p.view.Health = append(p.view.Health, cluster.MemberHealth{Slot: slot, Answers: true})
 		p.view.Answering = append(p.view.Answering, slot)
-		p.nodes = append(p.nodes, &machine{Machine: clusterspec.Machine{Name: slot}, Attested: &cluster.Attested{Status: door.Status{State: door.Serving, ServerID: id}}})
+		p.nodes = append(p.nodes, &machine{Machine: clusterspec.Machine{Name: slot}, Attested: &cluster.Attested{Status: manageapi.Status{State: manageapi.Serving, ServerID: id}}})
 	}
 	p.machines = p.nodes
 	return p

@@ -17,7 +17,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 const derive = "key derive --cluster @production/cluster.json --machine laptop --image orders --name db --purpose aes-256 --generation 1"
@@ -89,7 +89,7 @@ func (l *lab) restore(file string) {
 }
 
 func TestUpdateReplaceAndRestoreUnderLoad(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	if _, err := exec.LookPath("prometheus"); err != nil {
 		t.Skip("SKIPPED: there is no prometheus, which Debian has in its package prometheus")
@@ -127,7 +127,7 @@ func TestUpdateReplaceAndRestoreUnderLoad(t *testing.T) {
 }
 
 func TestSnapshotsAreVerifiedAndRehearsed(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	l := newCluster(t, "a", "b", "c")
 

@@ -10,7 +10,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/cmd/internal/typed"
+	"github.com/claviger/claviger/cmd/internal/userinput"
 	"github.com/claviger/claviger/kds/govern"
 )
 
@@ -46,7 +46,7 @@ func buildOf(s *cli.Streams, where, text string) (a govern.Alternative, err erro
 	if len(text) >= 64 && strings.Trim(text, "0123456789abcdefABCDEF") == "" {
 		return a, cli.Usagef("%s is a measurement without a prefix, such as C: for an SGX enclave; use the whole constraint that 'claviger here' or 'claviger measure' prints", where)
 	}
-	c, err := typed.ParseConstraint(where, text)
+	c, err := userinput.ParseConstraint(where, text)
 	if err != nil {
 		return a, err
 	}

@@ -9,7 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/attest"
-	"github.com/claviger/claviger/cmd/internal/typed"
+	"github.com/claviger/claviger/cmd/internal/userinput"
 
 	collateralcmd "github.com/claviger/claviger/cmd/claviger/internal/collateral"
 	"github.com/claviger/claviger/cmd/claviger/internal/quote"
@@ -93,7 +93,7 @@ func satisfies(ctx context.Context, s *cli.Streams, f *quote.VerifyFlags, d *gov
 	j.Admit = func(v *attest.Verified, now time.Time) error { return rules.Admit(v, now) }
 	at := time.Now().UTC()
 	if f.At != "" {
-		if at, err = typed.ParseInstant(f.At); err != nil {
+		if at, err = userinput.ParseInstant(f.At); err != nil {
 			return nil, err
 		}
 	}

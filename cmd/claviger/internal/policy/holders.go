@@ -8,7 +8,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
-	"github.com/claviger/claviger/internal/life/keylife"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
 )
@@ -116,7 +116,7 @@ func effectsOnHolders(ctx context.Context, v *connect.View, st *govern.Statement
 
 // WantedText says which version a refused workload needs, and why it did not get it.
 func WantedText(w *api.Wanted) string {
-	if candidates, ambiguous := keylife.ReportedCandidates(w); ambiguous {
+	if candidates, ambiguous := workloadkeys.ReportedCandidates(w); ambiguous {
 		return "a recovery may have lost its version, which could be " + candidates.Text()
 	}
 	text := "it needs version " + versionText(w.Generation, w.Counter)
@@ -159,5 +159,5 @@ func holderText(h *api.PolicyHolder) string {
 }
 
 func versionText(generation, counter uint64) string {
-	return keylife.VersionText(api.Version{Generation: generation, Counter: counter})
+	return workloadkeys.VersionText(api.Version{Generation: generation, Counter: counter})
 }

@@ -10,8 +10,8 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/collateral"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
-	"github.com/claviger/claviger/cmd/claviger/internal/lines"
-	"github.com/claviger/claviger/cmd/internal/typed"
+	"github.com/claviger/claviger/cmd/claviger/internal/jsonlines"
+	"github.com/claviger/claviger/cmd/internal/userinput"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -26,7 +26,7 @@ type batchLine struct {
 
 // batch judges the lines of a file.
 func (j *Judge) batch(ctx context.Context, name string) error {
-	return lines.Answer(ctx, j.s, name, func(in lines.Line) func() (any, bool) {
+	return jsonlines.Answer(ctx, j.s, name, func(in jsonlines.Line) func() (any, bool) {
 		decide := always(Refused(fmt.Errorf("line %d: %w", in.N, in.Err)))
 		if in.Err == nil {
 			decide = j.line(in)
@@ -42,9 +42,9 @@ func always(v *Verdict) func() *Verdict { return func() *Verdict { return v } }
 
 // line returns what judges a line. A line that names standard input is judged here: the lines come from there, too, or
 // another one names it, and each gets what is left in the order of the lines.
-func (j *Judge) line(in lines.Line) func() *Verdict {
+func (j *Judge) line(in jsonlines.Line) func() *Verdict {
 	line := &batchLine{arrived: in.Arrived}
-	if err := api.DecodeJSON(in.Raw, lines.Max, line); err != nil {
+	if err := api.DecodeJSON(in.Raw, jsonlines.Max, line); err != nil {
 		return always(Refused(fmt.Errorf("line %d is not one JSON object with the known keys: %w", in.N, err)))
 	}
 	decide := func() *Verdict {
@@ -72,7 +72,7 @@ func (j *Judge) judgeLine(line *batchLine) *Verdict {
 	if text == "" || text == "null" {
 		return Refused(errors.New(`"at" is missing; write the time to verify at, as in "2026-01-31T12:00:00Z"`))
 	}
-	at, err := typed.ParseInstant(text)
+	at, err := userinput.ParseInstant(text)
 	if err != nil {
 		return Refused(err)
 	}

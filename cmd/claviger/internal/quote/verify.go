@@ -14,7 +14,7 @@ import (
 
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/attest/nitro"
-	"github.com/claviger/claviger/cmd/internal/typed"
+	"github.com/claviger/claviger/cmd/internal/userinput"
 
 	collateralcmd "github.com/claviger/claviger/cmd/claviger/internal/collateral"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
@@ -118,7 +118,7 @@ func (f *VerifyFlags) run(ctx context.Context, s *cli.Streams) error {
 	}
 	at := time.Now().UTC()
 	if f.At != "" {
-		if at, err = typed.ParseInstant(f.At); err != nil {
+		if at, err = userinput.ParseInstant(f.At); err != nil {
 			return err
 		}
 	}
@@ -176,7 +176,7 @@ func (f *VerifyFlags) Judge(s *cli.Streams) (*Judge, error) {
 	}
 	j := &Judge{s: s, base: f.base, kept: keptFiles{s: s}}
 	if f.constraint != "" {
-		c, err := typed.ParseConstraint("--constraint", f.constraint)
+		c, err := userinput.ParseConstraint("--constraint", f.constraint)
 		if err != nil {
 			return nil, err
 		}

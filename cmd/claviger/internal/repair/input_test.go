@@ -12,7 +12,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/journal"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/govern"
 	"github.com/claviger/claviger/kds/govern/governtest"
 )
@@ -100,7 +100,7 @@ func TestUnusableJournalOnlyWarns(t *testing.T) {
 }
 
 func TestRepairIsInterruptedAtEachRequest(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	reached := map[int]bool{} // how many steps were left
 	for limit, finished := int64(1), false; !finished && !t.Failed(); limit++ {
 		t.Run(fmt.Sprint(limit), func(t *testing.T) {

@@ -8,7 +8,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/policy"
 	"github.com/claviger/claviger/cmd/claviger/internal/repair/plan"
-	"github.com/claviger/claviger/internal/life/keylife"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
 )
@@ -63,7 +63,7 @@ func (c *command) adviseOnConflict(task *plan.Task, p *api.Policy, w *api.Wanted
 
 	task.Says = append(task.Says, policy.WantedText(w))
 	if held.Counter > 0 {
-		task.Says = append(task.Says, "the cluster has version "+keylife.VersionText(held))
+		task.Says = append(task.Says, "the cluster has version "+workloadkeys.VersionText(held))
 	}
 	if held.Counter == w.Counter && w.Counter > 1 {
 		task.Says = append(task.Says, "a restored map may need an older version, unless all the data is from one backup; retire nothing until the data opens")
@@ -74,7 +74,7 @@ func (c *command) adviseOnConflict(task *plan.Task, p *api.Policy, w *api.Wanted
 	}
 	wanted := api.Version{Generation: w.Generation, Counter: w.Counter}
 	task.Says = append(task.Says, unverified, "its key record names this version, and the cluster has none:")
-	task.Command = []string{"repair", p.ID.String(), "--move", task.Name + "=" + keylife.VersionText(wanted)}
+	task.Command = []string{"repair", p.ID.String(), "--move", task.Name + "=" + workloadkeys.VersionText(wanted)}
 	task.Command = append(task.Command, c.signerFlags()...)
 	return true
 }
@@ -91,11 +91,11 @@ func (c *command) heldVersion(name string) api.Version {
 
 // candidatesOf recognises the report of a workload that does not know its version. A workload of 0.10.0 reports the oldest
 // candidate like any conflict, but has no key record that could name a root.
-func (c *command) candidatesOf(p *api.Policy, w *api.Wanted, held api.Version) (_ keylife.Candidates, ambiguous bool) {
-	if candidates, marked := keylife.ReportedCandidates(w); marked {
+func (c *command) candidatesOf(p *api.Policy, w *api.Wanted, held api.Version) (_ workloadkeys.Candidates, ambiguous bool) {
+	if candidates, marked := workloadkeys.ReportedCandidates(w); marked {
 		return candidates, true
 	}
-	candidates := keylife.Candidates{
+	candidates := workloadkeys.Candidates{
 		Oldest: api.Version{Generation: w.Generation, Counter: w.Counter},
 		Newest: api.Version{Generation: max(w.Generation, c.loss.To), Counter: max(w.Counter, p.Counter)},
 	}

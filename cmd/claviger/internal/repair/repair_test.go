@@ -14,7 +14,7 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/journal"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -267,7 +267,7 @@ func TestJournalRevealsAnOutdatedSource(t *testing.T) {
 }
 
 func TestLostRepairIsRepaired(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	onSite(t, func(s *site) {
 		checkRepaired := s.losePolicy(false)
 		s.lose(true, func() { s.repair("acme/shop" + both) })

@@ -11,7 +11,7 @@ import (
 	"golang.org/x/crypto/ssh"
 
 	"github.com/claviger/claviger/cmd/internal/cli/clitest"
-	"github.com/claviger/claviger/internal/life/keylife"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
 	"github.com/claviger/claviger/kds/govern/governtest"
@@ -144,7 +144,7 @@ func TestRepairEndsWithoutAnyOldJournal(t *testing.T) {
 func TestGuessedVersionGetsNoCommand(t *testing.T) {
 	first, second := api.Version{Generation: 1, Counter: 1}, api.Version{Generation: 1, Counter: 2}
 	for release, report := range map[string]*api.Wanted{
-		"current": keylife.Candidates{Oldest: first, Newest: second}.Report(),
+		"current": workloadkeys.Candidates{Oldest: first, Newest: second}.Report(),
 		"0.10.0":  {Reason: api.WantedConflict, Generation: 1, Counter: 1},
 	} {
 		onSite(t, func(s *site) {

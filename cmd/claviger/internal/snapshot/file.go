@@ -10,7 +10,7 @@ import (
 	"path/filepath"
 
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/cmd/internal/door"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/internal/durable"
 	"github.com/claviger/claviger/kds/api"
 )
@@ -85,7 +85,7 @@ func (f *File) Unpack() (dir string, err error) {
 		return "", err
 	}
 	defer file.Close()
-	if err := Unpack(file, f.size, door.Folder(dir)); err != nil {
+	if err := Unpack(file, f.size, manageapi.Folder(dir)); err != nil {
 		return "", fmt.Errorf("%s: %w", f.Name, err)
 	}
 	f.unpacked = true

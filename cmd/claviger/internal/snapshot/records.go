@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
-	"github.com/claviger/claviger/cmd/internal/door"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/internal/textfile"
 	"github.com/claviger/claviger/kds/api"
 )
@@ -28,7 +28,7 @@ type Record struct {
 
 // ReadRecords returns the records of a folder, oldest first. It skips other lines, such as the markers of a merge conflict.
 func ReadRecords(dir string) ([]Record, error) {
-	raw, err := door.Folder(dir).Read(RecordsFile)
+	raw, err := manageapi.Folder(dir).Read(RecordsFile)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
 	}

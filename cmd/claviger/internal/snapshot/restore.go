@@ -9,7 +9,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
 	"github.com/claviger/claviger/cmd/internal/cli"
-	"github.com/claviger/claviger/cmd/internal/door"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/internal/durable"
 )
 
@@ -33,7 +33,7 @@ func Restore(s *cli.Streams, name, dir string, newKey func() (public, secret str
 // made from this snapshot, MakeFolder only follows edits of cluster.yaml, such as new addresses.
 // NewKey makes the folder's management key and join key.
 func (f *File) MakeFolder(s *cli.Streams, dir string, newKey func() (public, secret string)) error {
-	if marker, _ := door.Folder(dir).Read(Marker); string(marker) == f.SHA256.String() {
+	if marker, _ := manageapi.Folder(dir).Read(Marker); string(marker) == f.SHA256.String() {
 		return writeNodes(dir)
 	}
 	dir = filepath.Clean(dir)
@@ -71,11 +71,11 @@ func completeFolder(dir string, newKey func() (public, secret string)) error {
 	// Whoever stores the snapshot can rewrite its description, and must not choose programs, allowed code or keys that way.
 	original := spec.Marshal()
 	spec = &clusterspec.Spec{Nodes: spec.Nodes, Moves: spec.Moves, Settings: spec.Settings, TimeServers: spec.TimeServers, Sim: spec.Sim,
-		Access: map[string]clusterspec.Grant{"setup": {Key: public, Role: string(door.Admin)}}}
+		Access: map[string]clusterspec.Grant{"setup": {Key: public, Role: string(manageapi.Admin)}}}
 	contents := map[string]string{originalFile: string(original), clusterspec.File: string(spec.Marshal()), clusterspec.SetupKeyFile: setupKey, ".gitignore": clusterspec.GitIgnore}
 	for _, slot := range spec.Slots() {
 		if spec.Moves > 0 {
-			contents[slot+"/"+door.JoinKeyFile] = joinKey
+			contents[slot+"/"+manageapi.JoinKeyFile] = joinKey
 		}
 	}
 	for name, content := range contents {

@@ -20,7 +20,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/claviger/claviger/cmd/internal/door"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/internal/durable"
 	"github.com/claviger/claviger/kds/api"
 )
@@ -43,7 +43,7 @@ var topLevel = regexp.MustCompile(`^(cluster\.(yaml|json)|node-policy\.json|pccs
 // Allows reports whether a snapshot may have a member of this name. No such name is a key or a program, or leaves the folder.
 func Allows(name string) bool {
 	folder, rest, _ := strings.Cut(name, "/")
-	return topLevel.MatchString(name) || api.ValidSlot(folder) && door.Readable.MatchString(rest)
+	return topLevel.MatchString(name) || api.ValidSlot(folder) && manageapi.Readable.MatchString(rest)
 }
 
 // Pack writes all files of a folder into a new snapshot, as a whole or not at all. It returns the SHA-256 of the snapshot.
@@ -62,7 +62,7 @@ func Pack(dir, name string) (sum api.ID, err error) {
 		if !Allows(member) {
 			return fmt.Errorf("%.100q does not belong in a snapshot", member)
 		}
-		content, err := door.Folder(dir).Open(member)
+		content, err := manageapi.Folder(dir).Open(member)
 		if err != nil {
 			return err
 		}
@@ -94,7 +94,7 @@ func addMember(archive *zip.Writer, name string, content io.Reader) (api.ID, err
 var ErrDamaged = errors.New("the snapshot is truncated or altered, or the file is not a snapshot")
 
 // Unpack verifies a snapshot while it writes the members into a folder. After an error, the caller must discard the folder.
-func Unpack(file io.ReaderAt, size int64, to door.Folder) error {
+func Unpack(file io.ReaderAt, size int64, to manageapi.Folder) error {
 	archive, err := zip.NewReader(file, size)
 	if err != nil {
 		return ErrDamaged
@@ -127,7 +127,7 @@ func Unpack(file io.ReaderAt, size int64, to door.Folder) error {
 	return nil
 }
 
-func unpackMember(f *zip.File, want api.ID, to door.Folder) error {
+func unpackMember(f *zip.File, want api.ID, to manageapi.Folder) error {
 	content, err := f.Open()
 	if err != nil {
 		return ErrDamaged

@@ -11,14 +11,14 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/claviger/claviger/cmd/internal/door"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/kds/api"
 )
 
 const member, content = "a/data/roots-1-ab.wrapped", "the wrapped roots"
 
 func TestDamageIsFound(t *testing.T) {
-	dir, name := door.Folder(t.TempDir()), filepath.Join(t.TempDir(), "s.zip")
+	dir, name := manageapi.Folder(t.TempDir()), filepath.Join(t.TempDir(), "s.zip")
 	if err := dir.Write(member, strings.NewReader(content)); err != nil {
 		t.Fatal(err)
 	}
@@ -27,7 +27,7 @@ func TestDamageIsFound(t *testing.T) {
 	if err != nil || sum != sha256.Sum256(whole) {
 		t.Fatal(sum, err)
 	}
-	to := door.Folder(t.TempDir())
+	to := manageapi.Folder(t.TempDir())
 	unpack := func(raw []byte) error { return Unpack(bytes.NewReader(raw), int64(len(raw)), to) }
 	for size := range whole {
 		if err := unpack(whole[:size]); !errors.Is(err, ErrDamaged) {
@@ -59,7 +59,7 @@ func TestRepackedSnapshotIsRefused(t *testing.T) {
 		if err := errors.Join(first, second, archive.Close()); err != nil {
 			t.Fatal(err)
 		}
-		if err := Unpack(bytes.NewReader(file.Bytes()), int64(file.Len()), door.Folder(t.TempDir())); !errors.Is(err, ErrDamaged) {
+		if err := Unpack(bytes.NewReader(file.Bytes()), int64(file.Len()), manageapi.Folder(t.TempDir())); !errors.Is(err, ErrDamaged) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}

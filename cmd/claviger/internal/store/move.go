@@ -12,7 +12,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/internal/backup"
-	"github.com/claviger/claviger/internal/life/stores"
+	"github.com/claviger/claviger/internal/lifecycle/stores"
 	"github.com/claviger/claviger/internal/pause"
 	"github.com/claviger/claviger/internal/redact"
 )

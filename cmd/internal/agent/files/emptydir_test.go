@@ -7,7 +7,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/claviger/claviger/cmd/internal/agent/doortest"
+	"github.com/claviger/claviger/cmd/internal/agent/agenttest"
 )
 
 // An emptyDir in memory is a world-writable tmpfs with the sticky bit. A pod's fsGroup adds the setgid bit.
@@ -15,11 +15,11 @@ func TestDirectoryInAnEmptyDir(t *testing.T) {
 	for _, setgid := range []os.FileMode{0, os.ModeSetgid} {
 		w := newWorld(t)
 		volume := filepath.Dir(w.dir)
-		doortest.Must(0, os.Mkdir(volume, 0o700))(t)
-		doortest.Must(0, os.Chmod(volume, 0o777|os.ModeSticky|setgid))(t)
+		agenttest.Must(0, os.Mkdir(volume, 0o700))(t)
+		agenttest.Must(0, os.Chmod(volume, 0o777|os.ModeSticky|setgid))(t)
 		_, err := w.open("--files", volume)
 		refused(t, "the volume itself", err, "other users")
 		w.start()
-		doortest.Must(os.Stat(w.dir + "/tls/key.pem"))(t)
+		agenttest.Must(os.Stat(w.dir + "/tls/key.pem"))(t)
 	}
 }

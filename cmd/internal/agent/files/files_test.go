@@ -20,35 +20,35 @@ import (
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/attest/pck"
 	"github.com/claviger/claviger/attest/snp"
-	"github.com/claviger/claviger/cmd/internal/agent/doortest"
+	"github.com/claviger/claviger/cmd/internal/agent/agenttest"
 	"github.com/claviger/claviger/cmd/internal/agent/renewal"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
 )
 
-type state = doortest.FakeState
+type state = agenttest.FakeState
 
 type world struct {
-	*doortest.Fake
+	*agenttest.Fake
 	t   *testing.T
 	dir string
 }
 
 func newWorld(t *testing.T) *world {
-	return &world{doortest.NewFake(), t, filepath.Join(doortest.Memory(t), "agent", "files")}
+	return &world{agenttest.NewFake(), t, filepath.Join(agenttest.Memory(t), "agent", "files")}
 }
 
 func inFakeTime(t *testing.T, test func(*testing.T, *world)) {
 	synctest.Test(t, func(t *testing.T) { test(t, newWorld(t)) })
 }
 
-func (w *world) open(args ...string) (*doortest.Running, error) {
-	return doortest.Start(w.t, w.Config(), NewDoor(&renewal.Source{Authority: w.Fake}), append([]string{"--files", w.dir}, args...)...)
+func (w *world) open(args ...string) (*agenttest.Running, error) {
+	return agenttest.Start(w.t, w.Config(), NewDoor(&renewal.Source{Authority: w.Fake}), append([]string{"--files", w.dir}, args...)...)
 }
 
-func (w *world) start(args ...string) *doortest.Running {
+func (w *world) start(args ...string) *agenttest.Running {
 	w.t.Helper()
-	return doortest.Must(w.open(args...))(w.t)
+	return agenttest.Must(w.open(args...))(w.t)
 }
 
 // has waits for the next list, and wants exactly these secrets. They come as name, value, name, value.
@@ -62,7 +62,7 @@ func (w *world) has(pairs ...string) {
 	}
 	err := fs.WalkDir(top, ".", func(name string, entry fs.DirEntry, err error) error {
 		if err == nil && !entry.IsDir() {
-			got[name] = string(doortest.Must(fs.ReadFile(top, name))(w.t))
+			got[name] = string(agenttest.Must(fs.ReadFile(top, name))(w.t))
 		}
 		return err
 	})
@@ -73,7 +73,7 @@ func (w *world) has(pairs ...string) {
 
 // keys counts the private keys in the directory, also the hidden ones.
 func (w *world) keys() int {
-	return len(doortest.Must(filepath.Glob(w.dir + "/.claviger/tls/*/key.pem"))(w.t))
+	return len(agenttest.Must(filepath.Glob(w.dir + "/.claviger/tls/*/key.pem"))(w.t))
 }
 
 func refused(t *testing.T, attempt string, err error, text string) {
@@ -91,7 +91,7 @@ func TestSecretsFollowTheList(t *testing.T) {
 		w.Put("db/password", odd)
 		w.Put("large.bin", large)
 		running := w.start()
-		if got := doortest.Must(os.ReadFile(w.dir + "/secrets/db/password"))(t); string(got) != odd || w.keys() != 1 {
+		if got := agenttest.Must(os.ReadFile(w.dir + "/secrets/db/password"))(t); string(got) != odd || w.keys() != 1 {
 			t.Fatal("the agent is ready before its files")
 		}
 		time.Sleep(10 * time.Minute)
@@ -106,7 +106,7 @@ func TestSecretsFollowTheList(t *testing.T) {
 		if err := running.Stop(); err != nil || strings.Contains(running.Log(), "hidden") {
 			t.Errorf("%v, or a secret is in the log", err)
 		}
-		if left := doortest.Must(os.ReadDir(w.dir))(t); len(left) != 1 || w.keys() != 0 {
+		if left := agenttest.Must(os.ReadDir(w.dir))(t); len(left) != 1 || w.keys() != 0 {
 			t.Errorf("%v is left", left)
 		}
 	})
@@ -128,7 +128,7 @@ func TestOnlyARefusalRemovesFiles(t *testing.T) {
 	inFakeTime(t, func(t *testing.T, w *world) {
 		w.Put("a", "1")
 		w.start()
-		w.Change(func(s *state) { s.Err = doortest.ErrAway })
+		w.Change(func(s *state) { s.Err = agenttest.ErrAway })
 		time.Sleep(59 * time.Minute)
 		if w.has("a", "1"); w.keys() != 1 {
 			t.Error("the certificate is gone before its end")
@@ -139,10 +139,10 @@ func TestOnlyARefusalRemovesFiles(t *testing.T) {
 		}
 		w.Change(func(s *state) { s.Err = nil })
 		time.Sleep(time.Minute)
-		doortest.Must(os.Stat(w.dir + "/tls/key.pem"))(t)
+		agenttest.Must(os.Stat(w.dir + "/tls/key.pem"))(t)
 
 		w.Put("a", "2")
-		w.Change(func(s *state) { s.Err = doortest.ErrShutOut })
+		w.Change(func(s *state) { s.Err = agenttest.ErrShutOut })
 		if w.has(); w.keys() != 0 {
 			t.Error("a build that is shut out has a key")
 		}
@@ -240,9 +240,9 @@ func TestWatchersHearEveryRenewal(t *testing.T) {
 		w.start()
 		watches := map[string]int{}
 		for _, path := range []string{"/tls", "/tls/cert.pem", "/tls/key.pem", "/tls/both.pem", "/tls/bundle.pem"} {
-			watches[path] = doortest.Must(unix.InotifyInit1(unix.IN_NONBLOCK))(t)
+			watches[path] = agenttest.Must(unix.InotifyInit1(unix.IN_NONBLOCK))(t)
 			defer unix.Close(watches[path])
-			doortest.Must(unix.InotifyAddWatch(watches[path], w.dir+path, unix.IN_MODIFY))(t)
+			agenttest.Must(unix.InotifyAddWatch(watches[path], w.dir+path, unix.IN_MODIFY))(t)
 		}
 		for renewal := range 4 {
 			for issued := w.Change(nil).Issued; w.Change(nil).Issued == issued; synctest.Wait() {
@@ -262,16 +262,16 @@ func TestKeyAndCertificateChangeTogether(t *testing.T) {
 	inFakeTime(t, func(t *testing.T, w *world) {
 		w.start()
 		for range 4 {
-			held := doortest.Must(os.OpenRoot(w.dir + "/tls"))(t)
-			cert, issued := doortest.Must(held.ReadFile("cert.pem"))(t), w.Change(nil).Issued
+			held := agenttest.Must(os.OpenRoot(w.dir + "/tls"))(t)
+			cert, issued := agenttest.Must(held.ReadFile("cert.pem"))(t), w.Change(nil).Issued
 			for w.Change(nil).Issued == issued {
 				time.Sleep(time.Minute)
 				synctest.Wait()
 			}
-			doortest.Must(tls.X509KeyPair(cert, doortest.Must(held.ReadFile("key.pem"))(t)))(t)
+			agenttest.Must(tls.X509KeyPair(cert, agenttest.Must(held.ReadFile("key.pem"))(t)))(t)
 			held.Close()
-			both := doortest.Must(os.ReadFile(w.dir + "/tls/both.pem"))(t)
-			if doortest.Must(tls.X509KeyPair(both, both))(t); strings.Contains(string(both), string(cert)) || w.keys() != 2 {
+			both := agenttest.Must(os.ReadFile(w.dir + "/tls/both.pem"))(t)
+			if agenttest.Must(tls.X509KeyPair(both, both))(t); strings.Contains(string(both), string(cert)) || w.keys() != 2 {
 				t.Fatalf("the old certificate, or %d keys", w.keys())
 			}
 		}
@@ -294,36 +294,36 @@ func TestBadFlagsAndDirectories(t *testing.T) {
 		_, err := w.open(strings.Fields(args)...)
 		refused(t, args, err, text)
 	}
-	doortest.Must(0, os.MkdirAll(w.dir+"2/secrets/theirs", 0o755))(t)
+	agenttest.Must(0, os.MkdirAll(w.dir+"2/secrets/theirs", 0o755))(t)
 	_, err := w.open("--files", w.dir+"2")
 	refused(t, "the folder of another program", err, "not created by an agent")
-	doortest.Must(os.Stat(w.dir + "2/secrets/theirs"))(t)
+	agenttest.Must(os.Stat(w.dir + "2/secrets/theirs"))(t)
 
-	doortest.Must(0, errors.Join(os.MkdirAll(w.dir+"/secrets/of-a-killed-agent", 0o700), os.MkdirAll(w.dir+"/.claviger/tls/1", 0o700)))(t)
+	agenttest.Must(0, errors.Join(os.MkdirAll(w.dir+"/secrets/of-a-killed-agent", 0o700), os.MkdirAll(w.dir+"/.claviger/tls/1", 0o700)))(t)
 	w.start()
 	if _, err := os.Stat(w.dir + "/secrets/of-a-killed-agent"); err == nil {
 		t.Error("an old file stays")
 	}
 	_, err = w.open()
 	refused(t, "a second agent", err, "another agent uses")
-	doortest.Must(os.Stat(w.dir + "/tls/key.pem"))(t)
+	agenttest.Must(os.Stat(w.dir + "/tls/key.pem"))(t)
 }
 
 func TestWhatAStrangerTries(t *testing.T) {
 	const group = 4242
-	doortest.AsNobody(t, nil, func() {})
+	agenttest.AsNobody(t, nil, func() {})
 	w := newWorld(t)
 	w.Put("db/password", "hidden")
 	w.start("--files-group", fmt.Sprint(group))
 	read := func(name string) error { _, err := os.ReadFile(w.dir + name); return err }
-	doortest.AsNobody(t, nil, func() {
+	agenttest.AsNobody(t, nil, func() {
 		refused(t, "a stranger reads a secret", read("/secrets/db/password"), "permission denied")
 		refused(t, "a stranger reads the key", read("/tls/key.pem"), "permission denied")
 		_, err := os.ReadDir(w.dir + "/secrets")
 		refused(t, "a stranger lists the secrets", err, "permission denied")
 		refused(t, "a stranger removes the link to the certificate", unix.Unlink(w.dir+"/tls"), "permission denied")
 	})
-	doortest.AsNobody(t, []int{group}, func() {
+	agenttest.AsNobody(t, []int{group}, func() {
 		if err := errors.Join(read("/secrets/db/password"), read("/tls/key.pem")); err != nil {
 			t.Errorf("a member of the group: %v", err)
 		}
@@ -331,18 +331,18 @@ func TestWhatAStrangerTries(t *testing.T) {
 		refused(t, "a reader adds a CA", os.WriteFile(w.dir+"/tls/bundle.pem", nil, 0), "permission denied")
 		refused(t, "a reader takes the agent's lock", read("/.claviger/lock"), "permission denied")
 	})
-	doortest.Must(0, errors.Join(os.Mkdir(w.dir+"2", 0o755), os.Chown(w.dir+"2", doortest.Nobody, -1)))(t)
+	agenttest.Must(0, errors.Join(os.Mkdir(w.dir+"2", 0o755), os.Chown(w.dir+"2", agenttest.Nobody, -1)))(t)
 	_, err := w.open("--files", w.dir+"2")
 	refused(t, "a stranger makes the directory before the agent", err, "other users can change")
 	_, err = w.open("--files", w.dir+"2/files")
 	refused(t, "a stranger makes the directory above, to exchange the agent's later", err, "other users can change")
-	doortest.Must(0, errors.Join(os.Mkdir(w.dir+"2/roots", 0o755), os.Symlink(w.dir+"2/roots", w.dir+"3")))(t)
+	agenttest.Must(0, errors.Join(os.Mkdir(w.dir+"2/roots", 0o755), os.Symlink(w.dir+"2/roots", w.dir+"3")))(t)
 	_, err = w.open("--files", w.dir+"3")
 	refused(t, "root's link leads below the stranger's directory", err, "other users can change")
-	doortest.Must(0, errors.Join(os.Mkdir(w.dir+"4", 0o755), os.Symlink(w.dir+"4", w.dir+"5"), os.Lchown(w.dir+"5", doortest.Nobody, -1)))(t)
+	agenttest.Must(0, errors.Join(os.Mkdir(w.dir+"4", 0o755), os.Symlink(w.dir+"4", w.dir+"5"), os.Lchown(w.dir+"5", agenttest.Nobody, -1)))(t)
 	_, err = w.open("--files", w.dir+"5")
 	refused(t, "a stranger's link leads to root's directory", err, "other users can change")
-	doortest.Must(0, errors.Join(os.Symlink(w.dir+"4", w.dir+"2/link"), os.Symlink(w.dir+"2/link", w.dir+"6")))(t)
+	agenttest.Must(0, errors.Join(os.Symlink(w.dir+"4", w.dir+"2/link"), os.Symlink(w.dir+"2/link", w.dir+"6")))(t)
 	_, err = w.open("--files", w.dir+"6")
 	refused(t, "root's link leads through the stranger's directory, and back to root's", err, "other users can change")
 
@@ -351,7 +351,7 @@ func TestWhatAStrangerTries(t *testing.T) {
 		prepare func(file string) error
 		text    string
 	}{
-		"a stranger's pid file names root's process": {func(f string) error { return os.Chown(f, doortest.Nobody, -1) }, "belongs to user 65534"},
+		"a stranger's pid file names root's process": {func(f string) error { return os.Chown(f, agenttest.Nobody, -1) }, "belongs to user 65534"},
 		"strangers can write the pid file":           {func(f string) error { return os.Chmod(f, 0o666) }, "only its owner can write"},
 		"the pid file is a link to root's":           {func(f string) error { return errors.Join(os.Rename(f, f+"2"), os.Symlink(f+"2", f)) }, "is a link"},
 		"the pid file is a hard link to root's":      {func(f string) error { return os.Link(f, f+"2") }, "with one name"},
@@ -359,7 +359,7 @@ func TestWhatAStrangerTries(t *testing.T) {
 		"the pid file names all processes":           {func(f string) error { return os.WriteFile(f, []byte("-1\n"), 0) }, "does not begin with a process id"},
 	} {
 		p := &program{pidFile: t.TempDir() + "/pid"}
-		doortest.Must(0, errors.Join(os.WriteFile(p.pidFile, fmt.Appendln(nil, os.Getpid()), 0o644), c.prepare(p.pidFile)))(t)
+		agenttest.Must(0, errors.Join(os.WriteFile(p.pidFile, fmt.Appendln(nil, os.Getpid()), 0o644), c.prepare(p.pidFile)))(t)
 		p.look()
 		refused(t, attempt, p.problem, c.text)
 	}

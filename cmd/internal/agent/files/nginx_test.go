@@ -15,9 +15,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/claviger/claviger/cmd/internal/agent/doortest"
+	"github.com/claviger/claviger/cmd/internal/agent/agenttest"
 	"github.com/claviger/claviger/cmd/internal/agent/renewal"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 const nginxConfig = `daemon off; pid %[1]s/nginx.pid; error_log %[1]s/error.log;
@@ -45,18 +45,18 @@ func installed(t *testing.T, name string) string {
 
 // startNginx hands nginx a listening socket, as an nginx before it would. It returns the port.
 func startNginx(t *testing.T, home, files string) (port string) {
-	listener := doortest.Must(net.Listen("tcp", "127.0.0.1:0"))(t)
+	listener := agenttest.Must(net.Listen("tcp", "127.0.0.1:0"))(t)
 	defer listener.Close()
-	socket := doortest.Must(listener.(*net.TCPListener).File())(t)
+	socket := agenttest.Must(listener.(*net.TCPListener).File())(t)
 	defer socket.Close()
-	doortest.Must(0, os.WriteFile(home+"/nginx.conf", fmt.Appendf(nil, nginxConfig, home, files, listener.Addr()), 0o600))(t)
+	agenttest.Must(0, os.WriteFile(home+"/nginx.conf", fmt.Appendf(nil, nginxConfig, home, files, listener.Addr()), 0o600))(t)
 	nginx := exec.CommandContext(t.Context(), installed(t, "nginx"), "-e", home+"/error.log", "-c", home+"/nginx.conf")
 	nginx.Env, nginx.ExtraFiles, nginx.Stderr = []string{"NGINX=3;"}, []*os.File{socket}, t.Output()
 	nginx.Cancel = func() error { return nginx.Process.Signal(syscall.SIGTERM) }
-	doortest.Must(0, nginx.Start())(t)
+	agenttest.Must(0, nginx.Start())(t)
 	t.Cleanup(func() { nginx.Wait() })
 	// Start has made the socket blocking. After a reload, an old worker could then hang in accept, and later serve its expired certificate.
-	doortest.Must(0, syscall.SetNonblock(int(socket.Fd()), true))(t)
+	agenttest.Must(0, syscall.SetNonblock(int(socket.Fd()), true))(t)
 	_, port, _ = net.SplitHostPort(listener.Addr().String())
 	return port
 }
@@ -80,22 +80,22 @@ func eventually(t *testing.T, what string, happened func() bool) {
 }
 
 func TestNginx(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	for _, name := range []string{"nginx", "curl", "openssl", "chromium", "certutil"} {
 		installed(t, name)
 	}
-	cluster, home, dir := doortest.NewCluster(t), t.TempDir(), doortest.Memory(t)
+	cluster, home, dir := agenttest.NewCluster(t), t.TempDir(), agenttest.Memory(t)
 	guest := cluster.Guest("shop", "10s")
 	cluster.Put("shop", "db/password", "first")
-	doortest.Must(doortest.Start(t, guest, NewDoor(new(renewal.Source)), "--files", dir, "--files-signal", "HUP:"+home+"/nginx.pid"))(t)
-	read := func(name string) string { return string(doortest.Must(os.ReadFile(dir + name))(t)) }
+	agenttest.Must(agenttest.Start(t, guest, NewDoor(new(renewal.Source)), "--files", dir, "--files-signal", "HUP:"+home+"/nginx.pid"))(t)
+	read := func(name string) string { return string(agenttest.Must(os.ReadFile(dir + name))(t)) }
 	if got := read("/secrets/db/password"); got != "first" {
 		t.Fatalf("the secret is %q", got)
 	}
 	// All clients keep this bundle, also after the recovery.
 	firstCA := home + "/first-ca.pem"
-	doortest.Must(0, os.WriteFile(firstCA, []byte(read("/tls/bundle.pem")), 0o600))(t)
+	agenttest.Must(0, os.WriteFile(firstCA, []byte(read("/tls/bundle.pem")), 0o600))(t)
 	port := startNginx(t, home, dir)
 	url := "https://shop.acme.test:" + port
 	servesTheFile := func() bool {
@@ -107,7 +107,7 @@ func TestNginx(t *testing.T) {
 		return strings.Contains(out, leaf)
 	}
 	report := func(when string) {
-		pair := doortest.Must(tls.X509KeyPair([]byte(read("/tls/both.pem")), []byte(read("/tls/both.pem"))))(t)
+		pair := agenttest.Must(tls.X509KeyPair([]byte(read("/tls/both.pem")), []byte(read("/tls/both.pem"))))(t)
 		t.Logf("%s, curl gets serial number %x of %q", when, pair.Leaf.SerialNumber, pair.Leaf.Issuer.CommonName)
 	}
 	eventually(t, "nginx serves the file", servesTheFile)
@@ -144,7 +144,7 @@ func checkChromium(t *testing.T, url, ca string) {
 		}
 		return strings.Contains(out, "hello from nginx")
 	}
-	doortest.Must(0, os.MkdirAll(home+"/.pki/nssdb", 0o700))(t)
+	agenttest.Must(0, os.MkdirAll(home+"/.pki/nssdb", 0o700))(t)
 	if shows() {
 		t.Error("Chromium shows the page without the CA")
 	}

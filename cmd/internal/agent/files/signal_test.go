@@ -13,16 +13,16 @@ import (
 	"testing"
 	"time"
 
-	"github.com/claviger/claviger/cmd/internal/agent/doortest"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/cmd/internal/agent/agenttest"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // child starts a process that waits, and writes its pid file.
 func child(t *testing.T, pidFile string) *exec.Cmd {
 	cmd := exec.CommandContext(t.Context(), "sleep", "60")
-	doortest.Must(0, cmd.Start())(t)
+	agenttest.Must(0, cmd.Start())(t)
 	t.Cleanup(func() { cmd.Wait() })
-	doortest.Must(0, os.WriteFile(pidFile, fmt.Appendf(nil, " %d\r\nmore lines\n", cmd.Process.Pid), 0o644))(t)
+	agenttest.Must(0, os.WriteFile(pidFile, fmt.Appendf(nil, " %d\r\nmore lines\n", cmd.Process.Pid), 0o644))(t)
 	return cmd
 }
 
@@ -32,7 +32,7 @@ func endedBy(cmd *exec.Cmd) syscall.Signal {
 }
 
 func TestSignalAtAChange(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	w, file := newWorld(t), t.TempDir()+"/pid"
 	w.Change(func(s *state) { s.Lifetime = 2 * time.Second })
 	running := child(t, file)
@@ -46,11 +46,11 @@ func TestSignalAtAChange(t *testing.T) {
 }
 
 func TestNoSignalToAnotherProcess(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	p := &program{signal: syscall.SIGUSR1, pidFile: t.TempDir() + "/pid"}
 	s := &signaller{programs: []*program{p}, log: slog.New(slog.DiscardHandler)}
 	other, earlier := child(t, p.pidFile), time.Now().Add(-time.Minute)
-	doortest.Must(0, os.Chtimes(p.pidFile, earlier, earlier))(t)
+	agenttest.Must(0, os.Chtimes(p.pidFile, earlier, earlier))(t)
 	s.first()
 	refused(t, "the id in an old pid file belongs to a new process", p.problem, "started after the pid file")
 	if other.Process.Kill(); endedBy(other) != syscall.SIGKILL {
@@ -68,10 +68,10 @@ func TestNoSignalToAnotherProcess(t *testing.T) {
 
 // Linux gives no pidfd for a thread. The owner of the pid file could end the thread, and wait until root's process has its id.
 func TestNoSignalToTheIDOfAThread(t *testing.T) {
-	for _, thread := range doortest.Must(os.ReadDir("/proc/self/task"))(t) {
+	for _, thread := range agenttest.Must(os.ReadDir("/proc/self/task"))(t) {
 		if thread.Name() != fmt.Sprint(os.Getpid()) {
 			p := &program{pidFile: t.TempDir() + "/pid"}
-			doortest.Must(0, os.WriteFile(p.pidFile, []byte(thread.Name()), 0o644))(t)
+			agenttest.Must(0, os.WriteFile(p.pidFile, []byte(thread.Name()), 0o644))(t)
 			p.look()
 			refused(t, "the pid file names a thread", p.problem, "cannot open a pidfd")
 			return
@@ -82,13 +82,13 @@ func TestNoSignalToTheIDOfAThread(t *testing.T) {
 
 // A test cannot step the clock. After a step forward, the pid file seems older than its process, and so it does here.
 func TestSignalsOutlastAStepOfTheClock(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	dir := t.TempDir()
 	running := child(t, dir+"/pid")
 	first := &program{pidFile: dir + "/pid", record: dir + "/record"}
 	first.look()
 	step := time.Unix(0, first.file.written).Add(-time.Minute)
-	doortest.Must(0, os.Chtimes(first.pidFile, step, step))(t)
+	agenttest.Must(0, os.Chtimes(first.pidFile, step, step))(t)
 	restart := func() *program {
 		p := &program{signal: syscall.SIGUSR1, pidFile: first.pidFile, record: first.record}
 		(&signaller{programs: []*program{p}, log: slog.New(slog.DiscardHandler)}).first()
@@ -96,8 +96,8 @@ func TestSignalsOutlastAStepOfTheClock(t *testing.T) {
 	}
 	refused(t, "the record is of another pid file", restart().problem, "started after the pid file")
 
-	record := strings.Replace(string(doortest.Must(os.ReadFile(first.record))(t)), fmt.Sprint(first.file.written), fmt.Sprint(step.UnixNano()), 1)
-	doortest.Must(0, os.WriteFile(first.record, []byte(record), 0o600))(t)
+	record := strings.Replace(string(agenttest.Must(os.ReadFile(first.record))(t)), fmt.Sprint(first.file.written), fmt.Sprint(step.UnixNano()), 1)
+	agenttest.Must(0, os.WriteFile(first.record, []byte(record), 0o600))(t)
 	if p := restart(); p.problem != nil || endedBy(running) != syscall.SIGUSR1 {
 		t.Errorf("the next agent gave no signal: %v", p.problem)
 	}

@@ -14,11 +14,11 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/claviger/claviger/cmd/internal/agent"
-	"github.com/claviger/claviger/cmd/internal/agent/doortest"
+	"github.com/claviger/claviger/cmd/internal/agent/agenttest"
 	"github.com/claviger/claviger/kds/api"
 )
 
-type state = doortest.FakeState
+type state = agenttest.FakeState
 
 // door only runs its Source.
 type door struct {
@@ -34,9 +34,9 @@ func (d *door) Open(ctx context.Context, a *agent.Agent) (func(context.Context) 
 	return func(ctx context.Context) error { run(ctx); return nil }, err
 }
 
-func start(t *testing.T, f *doortest.Fake) *door {
+func start(t *testing.T, f *agenttest.Fake) *door {
 	d := &door{Source: Source{Authority: f}}
-	doortest.Must(doortest.Start(t, f.Config(), d))(t)
+	agenttest.Must(agenttest.Start(t, f.Config(), d))(t)
 	return d
 }
 
@@ -50,7 +50,7 @@ func (d *door) next() (State, time.Duration) {
 func TestRenewalByElapsedTime(t *testing.T) {
 	for _, clock := range []time.Duration{0, 1000 * time.Hour, -1000 * time.Hour} {
 		synctest.Test(t, func(t *testing.T) {
-			f := doortest.NewFake()
+			f := agenttest.NewFake()
 			f.Change(func(s *state) { s.Clock = clock })
 			d, waits := start(t, f), map[time.Duration]bool{}
 			for range 5 {
@@ -73,9 +73,9 @@ func TestRenewalByElapsedTime(t *testing.T) {
 
 func TestClusterAwayForAnHour(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := doortest.NewFake()
+		f := agenttest.NewFake()
 		d := start(t, f)
-		f.Change(func(s *state) { s.Err = doortest.ErrAway })
+		f.Change(func(s *state) { s.Err = agenttest.ErrAway })
 		if now, took := d.next(); took != time.Hour || now.SVID != nil || now.Refused() || !errors.Is(now.Err, agent.ErrAway) {
 			t.Fatalf("after %s: %v", took, now.Err)
 		}
@@ -88,13 +88,13 @@ func TestClusterAwayForAnHour(t *testing.T) {
 
 func TestRefusalEndsTheCertificate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := doortest.NewFake()
+		f := agenttest.NewFake()
 		d := start(t, f)
-		f.Change(func(s *state) { s.Err = doortest.ErrShutOut })
+		f.Change(func(s *state) { s.Err = agenttest.ErrShutOut })
 		if now, took := d.next(); !now.Refused() || now.SVID != nil || took > 6*time.Second {
 			t.Fatalf("after %s: %v", took, now.Err)
 		}
-		f.Change(func(s *state) { s.Err = doortest.ErrAway })
+		f.Change(func(s *state) { s.Err = agenttest.ErrAway })
 		time.Sleep(2 * time.Hour)
 		if !d.Current().Refused() {
 			t.Fatal("silence has ended the refusal")
@@ -108,7 +108,7 @@ func TestRefusalEndsTheCertificate(t *testing.T) {
 
 func TestRefusedNamesLeaveTheOtherDoorsOpen(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := doortest.NewFake()
+		f := agenttest.NewFake()
 		d := start(t, f)
 		f.Change(func(s *state) {
 			s.CertificateErr = &api.Problem{Code: api.CodePolicyDenied, Failures: []api.Failure{{Clause: "certificates.dns"}}}
@@ -116,7 +116,7 @@ func TestRefusedNamesLeaveTheOtherDoorsOpen(t *testing.T) {
 		if now, _ := d.next(); !now.Refused() || d.agent.Status() != nil {
 			t.Fatalf("the certificate: %v; the agent: %v", now.Err, d.agent.Status())
 		}
-		if _, err := doortest.Start(t, f.Config(), &door{Source: Source{Authority: f}}); !errors.Is(err, ErrNames) {
+		if _, err := agenttest.Start(t, f.Config(), &door{Source: Source{Authority: f}}); !errors.Is(err, ErrNames) {
 			t.Errorf("a start: %v", err)
 		}
 	})
@@ -124,7 +124,7 @@ func TestRefusedNamesLeaveTheOtherDoorsOpen(t *testing.T) {
 
 func TestNewCABringsARenewal(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := doortest.NewFake()
+		f := agenttest.NewFake()
 		d := start(t, f)
 		f.Change(func(s *state) { s.Bundle = append([]*x509.Certificate{{Raw: []byte("CA 2")}}, s.Bundle...) })
 		if now, took := d.next(); len(now.SVID.Bundle) != 2 || took > bundleEvery+statusEvery {
@@ -138,8 +138,8 @@ func TestNewCABringsARenewal(t *testing.T) {
 
 func TestStartWaitsForTheCluster(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := doortest.NewFake()
-		f.Change(func(s *state) { s.CertificateErr = doortest.ErrAway })
+		f := agenttest.NewFake()
+		f.Change(func(s *state) { s.CertificateErr = agenttest.ErrAway })
 		time.AfterFunc(time.Minute, func() { f.Change(func(s *state) { s.CertificateErr = nil }) })
 		if start(t, f).Current().SVID == nil {
 			t.Error("ready without a certificate")
@@ -150,9 +150,9 @@ func TestStartWaitsForTheCluster(t *testing.T) {
 // A policy refuses a single key, and the cluster is silent a moment later.
 func TestARefusedKeyAndAPauseAreNoShutOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := doortest.NewFake()
+		f := agenttest.NewFake()
 		d := start(t, f)
-		f.Change(func(s *state) { s.Err = doortest.ErrAway })
+		f.Change(func(s *state) { s.Err = agenttest.ErrAway })
 		_ = d.agent.Ask(t.Context(), func(context.Context) error { return api.NewProblem(api.CodePolicyDenied, "no such key") })
 		if time.Sleep(time.Minute); d.Current().SVID == nil {
 			t.Error(d.Current().Err)
@@ -164,7 +164,7 @@ func TestARefusedKeyAndAPauseAreNoShutOut(t *testing.T) {
 func TestAValidCertificateStaysUntilTheNextIsValid(t *testing.T) {
 	for _, clock := range []time.Duration{10 * time.Minute, -50 * time.Minute, -time.Hour} {
 		synctest.Test(t, func(t *testing.T) {
-			f := doortest.NewFake()
+			f := agenttest.NewFake()
 			d := start(t, f)
 			first := d.Current().SVID
 			f.Change(func(s *state) { s.Clock = clock })

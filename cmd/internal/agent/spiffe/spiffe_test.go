@@ -21,37 +21,37 @@ import (
 	"testing"
 	"time"
 
-	"github.com/claviger/claviger/cmd/internal/agent/doortest"
+	"github.com/claviger/claviger/cmd/internal/agent/agenttest"
 	"github.com/claviger/claviger/cmd/internal/agent/renewal"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 const emptyMessage = "\x00\x00\x00\x00\x00"
 
 type world struct {
-	*doortest.Fake
+	*agenttest.Fake
 	t      *testing.T
 	socket string
 	door   *Door
 }
 
 func newWorld(t *testing.T) *world {
-	f := doortest.NewFake()
-	return &world{f, t, doortest.Memory(t) + "/spiffe.sock", NewDoor(&renewal.Source{Authority: f})}
+	f := agenttest.NewFake()
+	return &world{f, t, agenttest.Memory(t) + "/spiffe.sock", NewDoor(&renewal.Source{Authority: f})}
 }
 
-func (w *world) open(args ...string) (*doortest.Running, error) {
-	return doortest.Start(w.t, w.Config(), w.door, append([]string{"--spiffe", w.socket}, args...)...)
+func (w *world) open(args ...string) (*agenttest.Running, error) {
+	return agenttest.Start(w.t, w.Config(), w.door, append([]string{"--spiffe", w.socket}, args...)...)
 }
 
 func (w *world) dial() net.Conn {
-	conn := doortest.Must(net.Dial("unix", w.socket))(w.t)
+	conn := agenttest.Must(net.Dial("unix", w.socket))(w.t)
 	w.t.Cleanup(func() { conn.Close() })
 	return conn
 }
 
 func (w *world) dialAsNobody(groups ...int) (conn net.Conn, err error) {
-	doortest.AsNobody(w.t, groups, func() { conn, err = net.Dial("unix", w.socket) })
+	agenttest.AsNobody(w.t, groups, func() { conn, err = net.Dial("unix", w.socket) })
 	if err == nil {
 		w.t.Cleanup(func() { conn.Close() })
 	}
@@ -63,14 +63,14 @@ func (w *world) ask(conn net.Conn, method string, body io.Reader, header ...stri
 	w.t.Helper()
 	transport := &http.Transport{Protocols: new(http.Protocols), DialContext: func(context.Context, string, string) (net.Conn, error) { return conn, nil }}
 	transport.Protocols.SetUnencryptedHTTP2(true)
-	r := doortest.Must(http.NewRequestWithContext(w.t.Context(), "POST", "http://agent/SpiffeWorkloadAPI/"+method, body))(w.t)
+	r := agenttest.Must(http.NewRequestWithContext(w.t.Context(), "POST", "http://agent/SpiffeWorkloadAPI/"+method, body))(w.t)
 	header = append([]string{"Content-Type", "application/grpc", "workload.spiffe.io", "true"}, header...)
 	for i := 0; i < len(header); i += 2 {
 		if r.Header.Set(header[i], header[i+1]); header[i+1] == "" {
 			r.Header.Del(header[i])
 		}
 	}
-	return doortest.Must(transport.RoundTrip(r))(w.t)
+	return agenttest.Must(transport.RoundTrip(r))(w.t)
 }
 
 func (w *world) fetch(conn net.Conn, header ...string) *http.Response {
@@ -81,18 +81,18 @@ func (w *world) fetch(conn net.Conn, header ...string) *http.Response {
 func (w *world) message(r *http.Response) []byte {
 	w.t.Helper()
 	prefix := make([]byte, 5)
-	doortest.Must(io.ReadFull(r.Body, prefix))(w.t)
+	agenttest.Must(io.ReadFull(r.Body, prefix))(w.t)
 	message := make([]byte, binary.BigEndian.Uint32(prefix[1:]))
-	doortest.Must(io.ReadFull(r.Body, message))(w.t)
+	agenttest.Must(io.ReadFull(r.Body, message))(w.t)
 	return message
 }
 
 // ends wants a status, and no message before it.
 func (w *world) ends(attempt string, r *http.Response, want code) {
 	w.t.Helper()
-	body := doortest.Must(io.ReadAll(r.Body))(w.t)
+	body := agenttest.Must(io.ReadAll(r.Body))(w.t)
 	get := func(name string) string { return cmp.Or(r.Header.Get(name), r.Trailer.Get(name)) }
-	w.t.Logf("%s: gRPC status %s, %s", attempt, get("Grpc-Status"), doortest.Must(url.PathUnescape(get("Grpc-Message")))(w.t))
+	w.t.Logf("%s: gRPC status %s, %s", attempt, get("Grpc-Status"), agenttest.Must(url.PathUnescape(get("Grpc-Message")))(w.t))
 	if get("Grpc-Status") != fmt.Sprint(want) || len(body) > 0 {
 		w.t.Errorf("%s: %d bytes, want none and status %d", attempt, len(body), want)
 	}
@@ -107,7 +107,7 @@ func closed(conn net.Conn) bool {
 
 func TestBadRequests(t *testing.T) {
 	w := newWorld(t)
-	doortest.Must(w.open())(t)
+	agenttest.Must(w.open())(t)
 	w.ends("no metadata", w.fetch(w.dial(), "workload.spiffe.io", ""), invalidArgument)
 	w.ends("wrong metadata", w.fetch(w.dial(), "workload.spiffe.io", "True"), invalidArgument)
 	for _, c := range []struct {
@@ -143,10 +143,10 @@ func TestSocketAndFlags(t *testing.T) {
 		}
 	}
 	w := newWorld(t)
-	stale := doortest.Must(net.ListenUnix("unix", &net.UnixAddr{Name: w.socket}))(t)
+	stale := agenttest.Must(net.ListenUnix("unix", &net.UnixAddr{Name: w.socket}))(t)
 	stale.SetUnlinkOnClose(false)
 	stale.Close()
-	running := doortest.Must(w.open())(t)
+	running := agenttest.Must(w.open())(t)
 	if _, err := newWorld(t).open("--spiffe", w.socket); err == nil {
 		t.Error("a second agent takes the socket")
 	}
@@ -158,32 +158,32 @@ func TestSocketAndFlags(t *testing.T) {
 }
 
 func TestStreamsEndWithTheCertificate(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
-	for cause, want := range map[error]code{doortest.ErrShutOut: permissionDenied, doortest.ErrAway: unavailable} {
+	for cause, want := range map[error]code{agenttest.ErrShutOut: permissionDenied, agenttest.ErrAway: unavailable} {
 		w := newWorld(t)
 		w.door.patience = time.Second
-		w.Change(func(s *doortest.FakeState) { s.Lifetime = 4 * time.Second })
-		doortest.Must(w.open())(t)
+		w.Change(func(s *agenttest.FakeState) { s.Lifetime = 4 * time.Second })
+		agenttest.Must(w.open())(t)
 		svids, bundles := w.fetch(w.dial()), w.ask(w.dial(), "FetchX509Bundles", strings.NewReader(emptyMessage))
 		if w.message(bundles); bytes.Equal(w.message(svids), w.message(svids)) {
 			t.Error("the same certificate twice")
 		}
-		w.Change(func(s *doortest.FakeState) { s.Err = cause })
+		w.Change(func(s *agenttest.FakeState) { s.Err = cause })
 		w.ends("an open stream: "+cause.Error(), bundles, want)
 		w.ends("a new call: "+cause.Error(), w.fetch(w.dial()), want)
 	}
 }
 
 func TestSlowCallers(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	w := newWorld(t)
 	w.door.patience = time.Second
-	w.Change(func(s *doortest.FakeState) {
+	w.Change(func(s *agenttest.FakeState) {
 		s.Lifetime, s.Bundle = 4*time.Second, []*x509.Certificate{{Raw: make([]byte, 5<<20)}} // more than the window of Go's client
 	})
-	doortest.Must(w.open())(t)
+	agenttest.Must(w.open())(t)
 	slow, reader := w.fetch(w.dial()), w.fetch(w.dial())
 	for range 3 {
 		w.message(reader)
@@ -204,17 +204,17 @@ func TestSlowCallers(t *testing.T) {
 func TestWhatAStrangerTries(t *testing.T) {
 	const group = 4242
 	w := newWorld(t)
-	running := doortest.Must(w.open("--spiffe-group", fmt.Sprint(group)))(t)
+	running := agenttest.Must(w.open("--spiffe-group", fmt.Sprint(group)))(t)
 	_, err := w.dialAsNobody()
 	if t.Logf("a stranger connects: %v", err); !errors.Is(err, os.ErrPermission) {
 		t.Error("the socket's mode lets a stranger in")
 	}
-	doortest.AsNobody(t, nil, func() { err = os.Remove(w.socket) })
+	agenttest.AsNobody(t, nil, func() { err = os.Remove(w.socket) })
 	if t.Logf("a stranger removes the socket, to listen there: %v", err); !errors.Is(err, os.ErrPermission) {
 		t.Error("the socket is gone")
 	}
-	doortest.Must(0, os.Chmod(w.socket, 0o666))(t)
-	w.ends("a stranger asks after a chmod 666", w.fetch(doortest.Must(w.dialAsNobody(group+1))(t)), permissionDenied)
+	agenttest.Must(0, os.Chmod(w.socket, 0o666))(t)
+	w.ends("a stranger asks after a chmod 666", w.fetch(agenttest.Must(w.dialAsNobody(group+1))(t)), permissionDenied)
 	if !strings.Contains(running.Log(), "uid=65534") {
 		t.Error("the log does not name the stranger")
 	}
@@ -222,7 +222,7 @@ func TestWhatAStrangerTries(t *testing.T) {
 	for id := range 100 {
 		many = append(many, 100+id)
 	}
-	w.message(w.fetch(doortest.Must(w.dialAsNobody(many...))(t)))
+	w.message(w.fetch(agenttest.Must(w.dialAsNobody(many...))(t)))
 
 	for _, c := range []struct {
 		who           string
@@ -230,7 +230,7 @@ func TestWhatAStrangerTries(t *testing.T) {
 	}{{"a stranger", maxStrangerConns, 1}, {"a member of the group", maxUserConns, group}} {
 		var last net.Conn
 		for range c.limit + 1 {
-			last = doortest.Must(w.dialAsNobody(c.member))(t)
+			last = agenttest.Must(w.dialAsNobody(c.member))(t)
 		}
 		if began := time.Now(); !closed(last) || time.Since(began) >= strangerTime {
 			t.Errorf("%s has more than %d connections", c.who, c.limit)
@@ -246,9 +246,9 @@ type guest struct {
 	program, socket, id string
 }
 
-func newGuest(t *testing.T, cluster *doortest.Cluster, program, name string) *guest {
-	g, source := &guest{t: t, program: program, socket: "unix://" + doortest.Memory(t) + "/spiffe.sock"}, new(renewal.Source)
-	doortest.Must(doortest.Start(t, cluster.Guest(name, "7s"), NewDoor(source), "--spiffe", g.socket))(t)
+func newGuest(t *testing.T, cluster *agenttest.Cluster, program, name string) *guest {
+	g, source := &guest{t: t, program: program, socket: "unix://" + agenttest.Memory(t) + "/spiffe.sock"}, new(renewal.Source)
+	agenttest.Must(agenttest.Start(t, cluster.Guest(name, "7s"), NewDoor(source), "--spiffe", g.socket))(t)
 	g.id = source.Current().SVID.ID()
 	return g
 }
@@ -258,8 +258,8 @@ func (g *guest) run(args ...string) (lines *bufio.Scanner, stop func()) {
 	ctx, cancel := context.WithTimeout(g.t.Context(), 3*time.Minute)
 	cmd, complaints := exec.CommandContext(ctx, g.program, args...), new(strings.Builder)
 	cmd.Env, cmd.Stderr = []string{"SPIFFE_ENDPOINT_SOCKET=" + g.socket}, complaints
-	lines = bufio.NewScanner(doortest.Must(cmd.StdoutPipe())(g.t))
-	doortest.Must(0, cmd.Start())(g.t)
+	lines = bufio.NewScanner(agenttest.Must(cmd.StdoutPipe())(g.t))
+	agenttest.Must(0, cmd.Start())(g.t)
 	return lines, func() {
 		cancel()
 		if cmd.Wait(); complaints.Len() > 0 {
@@ -275,13 +275,13 @@ type side struct {
 }
 
 func TestGoSPIFFE(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	program := t.TempDir() + "/peer"
 	build := exec.CommandContext(t.Context(), "go", "build", "-C", "peer", "-buildvcs=false", "-o", program)
 	build.Stderr = os.Stderr
-	doortest.Must(0, build.Run())(t)
-	cluster := doortest.NewCluster(t)
+	agenttest.Must(0, build.Run())(t)
+	cluster := agenttest.NewCluster(t)
 	shop, billing := newGuest(t, cluster, program, "shop"), newGuest(t, cluster, program, "billing")
 	address, stopServer := shop.run("server", billing.id)
 	defer stopServer()

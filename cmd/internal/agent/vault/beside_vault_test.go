@@ -16,8 +16,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/claviger/claviger/cmd/internal/agent/doortest"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/cmd/internal/agent/agenttest"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/govern"
 )
 
@@ -27,7 +27,7 @@ type comparedCase struct{ request, difference string }
 // readCases also returns the rows of the table of differences.
 func readCases(t *testing.T) (cases []comparedCase, rows []string) {
 	explained := true // whether the last row has a case
-	for line := range strings.Lines(string(doortest.Must(os.ReadFile("testdata/beside_vault.txt"))(t))) {
+	for line := range strings.Lines(string(agenttest.Must(os.ReadFile("testdata/beside_vault.txt"))(t))) {
 		request, difference, _ := strings.Cut(strings.TrimSpace(line), " => ")
 		switch {
 		case request == "" || request[0] == '#':
@@ -48,7 +48,7 @@ func readCases(t *testing.T) (cases []comparedCase, rows []string) {
 func TestPageListsTheDifferencesFromVault(t *testing.T) {
 	t.Parallel()
 	_, rows := readCases(t)
-	page := strings.ReplaceAll(string(doortest.Must(os.ReadFile("../../../../docs/reference/agent.md"))(t)), "\r", "")
+	page := strings.ReplaceAll(string(agenttest.Must(os.ReadFile("../../../../docs/reference/agent.md"))(t)), "\r", "")
 	if table := "| difference from Vault | reason |\n|---|---|\n" + strings.Join(rows, "\n") + "\n\n"; !strings.Contains(page, table) {
 		t.Errorf("docs/reference/agent.md must have this table:\n%s", table)
 	}
@@ -56,7 +56,7 @@ func TestPageListsTheDifferencesFromVault(t *testing.T) {
 
 // TestBesideVault sends the same requests to the agent and to a genuine Vault.
 func TestBesideVault(t *testing.T) {
-	atlength.Release(t)
+	testtier.Release(t)
 	genuine, ours := startGenuineVault(t), startComparedAgent(t)
 	cases, rows := readCases(t)
 	differing := 0
@@ -176,11 +176,11 @@ func (s *comparedServer) send(request string) comparedReply {
 		header.Set(name, value)
 	}
 	parts := strings.SplitN(request+" ", " ", 3)
-	r := doortest.Must(http.NewRequestWithContext(s.t.Context(), parts[0], s.url+"/v1/"+parts[1], strings.NewReader(strings.TrimSpace(parts[2]))))(s.t)
+	r := agenttest.Must(http.NewRequestWithContext(s.t.Context(), parts[0], s.url+"/v1/"+parts[1], strings.NewReader(strings.TrimSpace(parts[2]))))(s.t)
 	r.Header = header
-	reply := doortest.Must(http.DefaultClient.Do(r))(s.t)
+	reply := agenttest.Must(http.DefaultClient.Do(r))(s.t)
 	defer reply.Body.Close()
-	return comparedReply{reply.StatusCode, bytes.TrimSpace(doortest.Must(io.ReadAll(reply.Body))(s.t))}
+	return comparedReply{reply.StatusCode, bytes.TrimSpace(agenttest.Must(io.ReadAll(reply.Body))(s.t))}
 }
 
 // prepare sends a request that must succeed, and returns the reply's data.
@@ -227,7 +227,7 @@ func (s *comparedServer) makeProducts(rotate func()) {
 }
 
 func startComparedAgent(t *testing.T) *comparedServer {
-	cluster := doortest.NewCluster(t)
+	cluster := agenttest.NewCluster(t)
 	cfg := cluster.Guest("shop", "1h")
 	cluster.Guest("bank", "1h")
 	for _, secret := range comparedSecrets {
@@ -270,7 +270,7 @@ func runVault(t *testing.T) (url string) {
 	if _, err := exec.LookPath("vault"); err != nil {
 		t.Skip("SKIPPED: vault comes from conda-forge, and micromamba has not installed it")
 	}
-	free := doortest.Must(net.Listen("tcp", "127.0.0.1:0"))(t)
+	free := agenttest.Must(net.Listen("tcp", "127.0.0.1:0"))(t)
 	free.Close()
 	cmd := exec.CommandContext(t.Context(), "vault", "server", "-dev", "-dev-no-store-token", "-dev-root-token-id=root", "-dev-listen-address="+free.Addr().String())
 	out, ended := &readyWriter{ready: make(chan struct{})}, make(chan error, 1)

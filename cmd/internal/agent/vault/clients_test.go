@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -94,7 +94,7 @@ func TestTheLargestCiphertextComesBack(t *testing.T) {
 }
 
 func TestTheLargestBatchComesBack(t *testing.T) {
-	atlength.Release(t)
+	testtier.Release(t)
 	inWorld(t, func(w *world) {
 		for _, trip := range [][3]string{{"encrypt/k", "plaintext", "rewrap/k"}, {"sign/ed", "input", "verify/ed"}} {
 			value := strings.Repeat("A", 400)

@@ -8,18 +8,18 @@ import (
 	"testing"
 
 	"github.com/claviger/claviger/cmd/internal/agent"
-	"github.com/claviger/claviger/cmd/internal/agent/doortest"
-	"github.com/claviger/claviger/internal/life/keylife"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/cmd/internal/agent/agenttest"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/govern"
 )
 
 // startGuest returns the door of a new agent at a simulated cluster. It makes no checks by itself: see notice.
 func startGuest(t *testing.T, cfg agent.Config) *world {
-	cfg.Cluster = agent.Connected(cfg.Client, keylife.New(cfg.Client, cfg.Policy))
+	cfg.Cluster = agent.Connected(cfg.Client, workloadkeys.New(cfg.Client, cfg.Policy))
 	cfg.Offline, cfg.Log = agent.DefaultOffline, slog.New(slog.DiscardHandler)
-	a := doortest.Must(agent.New(t.Context(), cfg))(t)
+	a := agenttest.Must(agent.New(t.Context(), cfg))(t)
 	return &world{t: t, server: &server{a, []byte(testToken), map[string]keyKind{"ec": {typ: typeP256}}}}
 }
 
@@ -67,9 +67,9 @@ func (w *world) keep(oldest int) {
 }
 
 func TestLifeOfTransit(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
-	cluster := doortest.NewCluster(t)
+	cluster := agenttest.NewCluster(t)
 	cfg := cluster.Guest("shop", "1h")
 	rotate := govern.Statement{Kind: govern.RotateKeys, Counter: 2}
 	running, behind := startGuest(t, cfg), startGuest(t, cfg)
@@ -118,9 +118,9 @@ func TestLifeOfTransit(t *testing.T) {
 
 // TestRefusedKeyStopsNothingElse asks for a key that the policy does not have. The build is still let in.
 func TestRefusedKeyStopsNothingElse(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
-	cluster := doortest.NewCluster(t)
+	cluster := agenttest.NewCluster(t)
 	cfg := cluster.Guest("shop", "1h")
 	cluster.Guest("bank", "1h")
 	cluster.LimitKeys("shop", govern.KeyRule{Name: "transit/k"})
@@ -136,17 +136,17 @@ func TestRefusedKeyStopsNothingElse(t *testing.T) {
 
 // A retirement with an override leaves the key's holder at the retired counter. The agent then encrypts under the next version.
 func TestTransitIsHeldAgainAfterAnOverride(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	for name, override := range map[string]govern.Statement{
 		"gone":             {Kind: govern.RetireKeys, Counter: 1, Gone: "program:transit/cards"},
 		"lose-data-unsafe": {Kind: govern.RetireKeys, Counter: 1, LoseDataUnsafe: true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			cluster := doortest.NewCluster(t)
+			cluster := agenttest.NewCluster(t)
 			cfg := cluster.Guest("shop", "1h")
 			holders := func(counter uint64) int {
-				reply := doortest.Must(cfg.Client.Versions(t.Context(), api.VersionsRequest{Constraint: cfg.Policy, Retire: counter}))(t)
+				reply := agenttest.Must(cfg.Client.Versions(t.Context(), api.VersionsRequest{Constraint: cfg.Policy, Retire: counter}))(t)
 				return int(reply.Retirement.Holders)
 			}
 			startGuest(t, cfg).want(200, "vault:v1:", `PUT transit/encrypt/cards {"plaintext":"aGk="}`)
@@ -178,15 +178,15 @@ func TestTransitIsHeldAgainAfterAnOverride(t *testing.T) {
 }
 
 func TestTransitWithADisabledVersion(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
-	cluster := doortest.NewCluster(t)
+	cluster := agenttest.NewCluster(t)
 	cfg := cluster.Guest("shop", "1h")
 	guest := startGuest(t, cfg)
 	decrypt := fmt.Sprintf(`PUT transit/decrypt/cards {"ciphertext":%q}`, guest.want(200, "vault:v1:", `PUT transit/encrypt/cards {"plaintext":"aGk="}`)["ciphertext"])
 	guest.want(200, "vault:v1:", `PUT transit/sign/ec {"input":"aGk="}`)
 	holders := func() uint64 {
-		return doortest.Must(cfg.Client.Versions(t.Context(), api.VersionsRequest{Constraint: cfg.Policy, Retire: 1}))(t).Retirement.Holders
+		return agenttest.Must(cfg.Client.Versions(t.Context(), api.VersionsRequest{Constraint: cfg.Policy, Retire: 1}))(t).Retirement.Holders
 	}
 	cluster.Sign("shop", govern.Statement{Kind: govern.RotateKeys, Counter: 2})
 	cluster.Sign("shop", govern.Statement{Kind: govern.DisableKeys, Counter: 1})

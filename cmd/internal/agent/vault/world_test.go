@@ -14,8 +14,8 @@ import (
 	"time"
 
 	"github.com/claviger/claviger/cmd/internal/agent"
-	"github.com/claviger/claviger/internal/life/keylife"
-	"github.com/claviger/claviger/internal/life/keylife/keylifetest"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys/workloadkeystest"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
 )
@@ -24,9 +24,9 @@ const testToken = "claviger.AAAAAAAAAAAAAAAAAAAAAAAAAA"
 
 // world is a door, an agent and a fake cluster, in fake time.
 type world struct {
-	*keylifetest.Keys
+	*workloadkeystest.Keys
 	t      *testing.T
-	policy *keylifetest.Policy
+	policy *workloadkeystest.Policy
 	server *server
 	log    strings.Builder
 
@@ -41,7 +41,7 @@ type world struct {
 func inWorld(t *testing.T, test func(w *world)) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		w := &world{t: t, policy: keylifetest.NewPolicy("acme/shop"), secrets: map[string]*client.Secret{}}
+		w := &world{t: t, policy: workloadkeystest.NewPolicy("acme/shop"), secrets: map[string]*client.Secret{}}
 		w.Keys = w.policy.Keys()
 		a, err := agent.New(t.Context(), agent.Config{Cluster: w, Policy: "POLICY:1", Offline: agent.DefaultOffline, Log: slog.New(slog.NewTextHandler(&w.log, nil))})
 		if err != nil {
@@ -88,9 +88,9 @@ func (w *world) Poll(ctx context.Context) (api.HoldReply, error) {
 	return api.HoldReply{}, err
 }
 
-func (w *world) Refresh(ctx context.Context) (keylife.Span, error) {
+func (w *world) Refresh(ctx context.Context) (workloadkeys.Span, error) {
 	if err := w.answer(ctx); err != nil {
-		return keylife.Span{}, err
+		return workloadkeys.Span{}, err
 	}
 	return w.Keys.Refresh(ctx)
 }

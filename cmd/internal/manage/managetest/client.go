@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/claviger/claviger/cmd/internal/door"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
 )
 
 // Client sends requests with one key.
@@ -29,11 +29,11 @@ func NewClient(t testing.TB, address string, key ed25519.PrivateKey) *Client {
 	if key == nil {
 		_, key, _ = ed25519.GenerateKey(nil)
 	}
-	certificate, err := door.Certificate(key)
+	certificate, err := manageapi.Certificate(key)
 	if err != nil {
 		t.Fatal(err)
 	}
-	transport := &http.Transport{TLSClientConfig: &tls.Config{ServerName: door.ServerName, NextProtos: []string{"http/1.1"}, Certificates: []tls.Certificate{certificate}, InsecureSkipVerify: true}}
+	transport := &http.Transport{TLSClientConfig: &tls.Config{ServerName: manageapi.ServerName, NextProtos: []string{"http/1.1"}, Certificates: []tls.Certificate{certificate}, InsecureSkipVerify: true}}
 	t.Cleanup(transport.CloseIdleConnections)
 	return &Client{address, fmt.Sprintf("%x", key.Public()), t, &http.Client{Transport: transport, Timeout: time.Minute}}
 }
@@ -78,14 +78,14 @@ func (c *Client) Get(path string, v any) {
 // Stage sends pairs of name and content. It expects success if refusal is empty.
 func (c *Client) Stage(refusal string, pairs ...string) {
 	c.t.Helper()
-	stage, code := door.Stage{Files: map[string][]byte{}}, http.StatusOK
+	stage, code := manageapi.Stage{Files: map[string][]byte{}}, http.StatusOK
 	for i := 0; i < len(pairs); i += 2 {
 		stage.Files[pairs[i]] = []byte(pairs[i+1])
 	}
 	if refusal != "" {
 		code = http.StatusConflict
 	}
-	c.Want(code, refusal, "POST "+door.StagePath, stage)
+	c.Want(code, refusal, "POST "+manageapi.StagePath, stage)
 }
 
 // WantShutOut checks that the key fails on its open connection, and in a new handshake.
@@ -113,9 +113,9 @@ func (c *Client) Await(path, text string) {
 }
 
 // AwaitState returns the status once the daemon is in a state.
-func (c *Client) AwaitState(state door.State) (s door.Status) {
+func (c *Client) AwaitState(state manageapi.State) (s manageapi.Status) {
 	c.t.Helper()
-	c.Await(door.StatusPath, fmt.Sprintf(`"state":%q`, state))
-	c.Get(door.StatusPath, &s)
+	c.Await(manageapi.StatusPath, fmt.Sprintf(`"state":%q`, state))
+	c.Get(manageapi.StatusPath, &s)
 	return s
 }

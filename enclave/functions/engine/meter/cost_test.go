@@ -11,7 +11,7 @@ import (
 	"time"
 
 	w "github.com/claviger/claviger/enclave/functions/internal/wasmtest"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/tetratelabs/wazero"
 )
 
@@ -59,7 +59,7 @@ func compileAndMeasure(t *testing.T, wasm []byte) (took time.Duration, most uint
 }
 
 func TestChargesCountInTheCostOfCompiling(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	const repeats, locals = 10_000, 1000
 	accepted := 0
 	for step := 512; step > 0; step /= 2 {

@@ -13,7 +13,7 @@ import (
 	"runtime"
 	"testing"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 // allocated is how many bytes f takes from the heap.
@@ -64,7 +64,7 @@ func TestBounds(t *testing.T) {
 
 // TestLargestKey: a key of maxModulus bits fits into maxKey, in both forms.
 func TestLargestKey(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	key, err := rsa.GenerateKey(rand.Reader, maxModulus)
 	if err != nil {

@@ -16,8 +16,8 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/internal/backup"
 	"github.com/claviger/claviger/internal/framing"
-	"github.com/claviger/claviger/internal/life/keylife"
-	"github.com/claviger/claviger/internal/life/stores"
+	"github.com/claviger/claviger/internal/lifecycle/stores"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 )
 
 // Catalog is implemented by Files and Table.
@@ -68,7 +68,7 @@ const (
 // Config is what both catalogs need.
 type Config struct {
 	Files     persist.Files
-	Keys      keylife.Source
+	Keys      workloadkeys.Source
 	Registers func(wire.ProjectID) persist.Register // nil without registers
 	Pages     *persist.Cache
 	Clock     func() time.Time
@@ -92,7 +92,7 @@ func (c *Config) Register(named wire.ProjectID) persist.Register {
 // OrLostRotation follows a message about a store that no key opens. A store names its version only if a rotation has changed it, so one that
 // began under a lost version looks foreign.
 func (c *Config) OrLostRotation() string {
-	if !keylife.Rotates(c.Keys) {
+	if !workloadkeys.Rotates(c.Keys) {
 		return ""
 	}
 	return ". If a recovery has lost a rotation, the data is intact, and the approvers must repeat 'claviger key rotate'"

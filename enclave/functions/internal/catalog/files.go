@@ -14,7 +14,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/internal/backup"
-	"github.com/claviger/claviger/internal/life/stores"
+	"github.com/claviger/claviger/internal/lifecycle/stores"
 )
 
 // Files is the catalog of a host that keeps stores in files. A host with a Table has one, too, for images and for projects that have not moved.

@@ -8,14 +8,14 @@ import (
 
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
-	"github.com/claviger/claviger/internal/life/keylife"
-	"github.com/claviger/claviger/internal/life/keylife/keylifetest"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys/workloadkeystest"
 )
 
 // Images are bounded in number and size. The least recently used ones go first.
 func TestImagesMakeRoom(t *testing.T) {
 	now, table := time.Unix(1e9, 0), new(persisttest.Table)
-	cfg := &Config{Keys: keylife.Of(keylifetest.NewPolicy("p").Keys()), DiskBytes: 10 * imagesShare << 10, Clock: func() time.Time { return now }}
+	cfg := &Config{Keys: workloadkeys.Of(workloadkeystest.NewPolicy("p").Keys()), DiskBytes: 10 * imagesShare << 10, Clock: func() time.Time { return now }}
 	hosts, err := OpenTable(t.Context(), cfg, table, true)
 	if err != nil {
 		t.Fatal(err)

@@ -16,7 +16,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/internal/framing"
-	"github.com/claviger/claviger/internal/life/stores"
+	"github.com/claviger/claviger/internal/lifecycle/stores"
 )
 
 // Hosts that share a Table have one more store there, the hosts' store. It has the catalog, and the list of hosts (see package site).

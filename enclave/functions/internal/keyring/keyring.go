@@ -19,7 +19,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/mail"
 	"github.com/claviger/claviger/enclave/secret"
-	"github.com/claviger/claviger/internal/life/keylife"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 )
 
 // Key is one version of the key that opens requests.
@@ -36,22 +36,22 @@ type Key struct {
 
 // Ring has all live versions that are enabled.
 type Ring struct {
-	*keylife.Ring[*Key]
-	source keylife.Source
+	*workloadkeys.Ring[*Key]
+	source workloadkeys.Source
 
 	mu  sync.Mutex
 	had map[uint64]Old // each version that this process has had. A retirement can come before they are saved
 }
 
 // Open gets the live versions.
-func Open(ctx context.Context, source keylife.Source) (_ *Ring, err error) {
+func Open(ctx context.Context, source workloadkeys.Source) (_ *Ring, err error) {
 	if _, err := source.Refresh(ctx); err != nil {
 		return nil, fmt.Errorf("functions: looking up the key versions: %w", err)
 	}
 	r := &Ring{source: source, had: map[uint64]Old{}}
-	r.Ring, err = keylife.NewRing(ctx, source, wire.KeyInvoke, func(ctx context.Context, version uint64, key secret.Key) (*Key, error) {
+	r.Ring, err = workloadkeys.NewRing(ctx, source, wire.KeyInvoke, func(ctx context.Context, version uint64, key secret.Key) (*Key, error) {
 		k, err := r.derive(version, key)
-		if stater, ok := source.(keylife.Stater); ok && err == nil {
+		if stater, ok := source.(workloadkeys.Stater); ok && err == nil {
 			k.Statement, err = stater.Statement(ctx, wire.KeyInvoke, version)
 		}
 		return k, err

@@ -10,7 +10,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/enclave/functions/internal/catalog"
 	"github.com/claviger/claviger/enclave/functions/internal/history"
-	"github.com/claviger/claviger/enclave/functions/internal/newest"
+	"github.com/claviger/claviger/enclave/functions/internal/lastdeploy"
 	"github.com/claviger/claviger/enclave/functions/internal/records"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
@@ -76,7 +76,7 @@ func (p *Project) Deploy(ctx context.Context, m *wire.DeployMessage, anew *wire.
 	if err := d.install(ctx); err != nil {
 		free()
 		p.closeUnloaded()
-		if errors.Is(err, newest.ErrBehind) {
+		if errors.Is(err, lastdeploy.ErrBehind) {
 			err = wire.Refuse(wire.CodeStaleSequence, "another function host has the deployment with sequence %d; sign this one with a higher one", d.last)
 		}
 		reply := wire.ReplyOf(p.ownerRefusal(err))

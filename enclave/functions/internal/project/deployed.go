@@ -14,7 +14,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions/egress"
 	"github.com/claviger/claviger/enclave/functions/internal/callers"
 	"github.com/claviger/claviger/enclave/functions/internal/catalog"
-	"github.com/claviger/claviger/enclave/functions/internal/newest"
+	"github.com/claviger/claviger/enclave/functions/internal/lastdeploy"
 	"github.com/claviger/claviger/enclave/functions/internal/records"
 	"github.com/claviger/claviger/enclave/functions/internal/site"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
@@ -174,14 +174,14 @@ func (d *deployed) stillNewest(ctx context.Context) error {
 	if errors.Is(d.doubt, errCutOff) { // calls are refused at once for a while, or each would wait in vain
 		relies = site.Pulse
 	}
-	if d.settings.Data != wire.DataNone || errors.Is(d.doubt, newest.ErrBehind) || time.Since(d.looked) < relies {
+	if d.settings.Data != wire.DataNone || errors.Is(d.doubt, lastdeploy.ErrBehind) || time.Since(d.looked) < relies {
 		return d.doubt
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), catalog.LookTime) // the answer is for all calls
 	defer cancel()
 	receipt, _ := records.Read(ctx, d.store.Map, records.Receipt) // a stopped store is no reason to refuse calls that need none
 	_, d.doubt = d.store.project.newest().Check(ctx, &d.Deployment, receipt, false)
-	if d.looked = time.Now(); d.doubt != nil && !errors.Is(d.doubt, newest.ErrBehind) {
+	if d.looked = time.Now(); d.doubt != nil && !errors.Is(d.doubt, lastdeploy.ErrBehind) {
 		d.store.project.warn("calls to a stateless project are refused as busy until the cluster responds", d.doubt)
 		d.doubt = errCutOff
 	}

@@ -14,7 +14,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/status"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
-	"github.com/claviger/claviger/internal/life/keylife"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 )
 
 // A run that others have overtaken is followed by another one. The last run keeps the turn to write, so that it cannot be overtaken.
@@ -111,7 +111,7 @@ func (e *execution) failure(inv *invocation, thrown error) (refused *wire.CallEr
 		refused = p.engineRefusal(thrown)
 	case late && !errors.Is(err, persist.ErrOutcome) && !errors.Is(err, persist.ErrFailed): // or the changes may be there
 		refused = wire.Refuse(wire.CodeDeadline, "the call was cancelled while it waited for the project's data")
-	case errors.Is(err, errKeyRetired), errors.Is(err, errKey) && errors.Is(err, keylife.ErrRetired):
+	case errors.Is(err, errKeyRetired), errors.Is(err, errKey) && errors.Is(err, workloadkeys.ErrRetired):
 		refused = wire.Refuse(wire.CodeInternal, "the function requested a key version that is retired, or older than the project")
 	case errors.Is(err, errKey) && !waitsForApprovers(err) && !needsRepair(err):
 		p.warn("a function could not get its key", err)

@@ -13,7 +13,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/keyring"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/secret"
-	"github.com/claviger/claviger/internal/life/stores"
+	"github.com/claviger/claviger/internal/lifecycle/stores"
 )
 
 // imageCache keeps the evaluated program of one project, because an interpreter needs seconds for a large bundle. The image is in a file, and

@@ -21,7 +21,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/site"
 	"github.com/claviger/claviger/enclave/functions/internal/status"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
-	"github.com/claviger/claviger/enclave/internal/turns"
+	"github.com/claviger/claviger/enclave/internal/fairqueue"
 	"github.com/claviger/claviger/internal/pause"
 )
 
@@ -61,9 +61,9 @@ type Pool struct {
 	log     *slog.Logger
 	clock   func() time.Time
 	terms   history.Terms
-	running *turns.Shares[*Project] // the Runner's instances
-	loading chan struct{}           // one token for each program that is being loaded
-	newCode *semaphore.Weighted     // bytes of modules from their compilation to the end of their load
+	running *fairqueue.Shares[*Project] // the Runner's instances
+	loading chan struct{}               // one token for each program that is being loaded
+	newCode *semaphore.Weighted         // bytes of modules from their compilation to the end of their load
 
 	mu       sync.Mutex // guards the rest
 	site     site.Site
@@ -77,7 +77,7 @@ type Pool struct {
 func NewPool(cfg Config) *Pool {
 	pl := &Pool{
 		Config: cfg, Marks: history.Marks{Keys: cfg.Keys, Old: cfg.Local.OldMarkKeys}, WorthKeeping: 50 * time.Millisecond,
-		log: cfg.Local.Logger, clock: cfg.Local.Clock, running: turns.NewShares[*Project](cfg.Runner.Concurrency()),
+		log: cfg.Local.Logger, clock: cfg.Local.Clock, running: fairqueue.NewShares[*Project](cfg.Runner.Concurrency()),
 		loading: make(chan struct{}, max(1, cfg.Budget.Limit()/2/max(1, cfg.Runner.Largest()))),
 		newCode: semaphore.NewWeighted(cfg.Budget.Limit() / 2),
 		site:    cfg.Local, projects: map[wire.ProjectID]*Project{},

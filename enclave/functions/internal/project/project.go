@@ -12,7 +12,7 @@ import (
 
 	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/enclave/functions/internal/catalog"
-	"github.com/claviger/claviger/enclave/functions/internal/newest"
+	"github.com/claviger/claviger/enclave/functions/internal/lastdeploy"
 	"github.com/claviger/claviger/enclave/functions/internal/records"
 	"github.com/claviger/claviger/enclave/functions/internal/site"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
@@ -68,7 +68,7 @@ func (p *Project) open(ctx context.Context, mode catalog.Mode) error {
 	if err != nil {
 		return err
 	}
-	if err := p.load(ctx, installed); err != nil && (mode == catalog.Existing || !errors.Is(err, errLoad) && !errors.Is(err, newest.ErrBehind)) {
+	if err := p.load(ctx, installed); err != nil && (mode == catalog.Existing || !errors.Is(err, errLoad) && !errors.Is(err, lastdeploy.ErrBehind)) {
 		p.closeUnloaded()
 		return err
 	}
@@ -144,7 +144,7 @@ func (p *Project) reload(ctx context.Context) error {
 	return p.load(ctx, installed)
 }
 
-func (p *Project) newest() newest.Register { return newest.Of(p.pool.Local.Register, p.id) }
+func (p *Project) newest() lastdeploy.Register { return lastdeploy.Of(p.pool.Local.Register, p.id) }
 
 // loaded returns the store and the code as they are. Either may be nil.
 func (p *Project) loaded() (*storage, *deployed) {

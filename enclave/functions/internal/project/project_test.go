@@ -21,7 +21,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 	"github.com/claviger/claviger/enclave/secret"
-	"github.com/claviger/claviger/internal/life/keylife"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 )
 
 // These tests hold work up at points that no request can choose. Package functions tests the rest through a host.
@@ -56,7 +56,7 @@ var testOwner = ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
 // testProject returns a project of a host with files, whose worker does nothing.
 func testProject(t *testing.T) *Project {
 	t.Helper()
-	source := keylife.Of(stub{})
+	source := workloadkeys.Of(stub{})
 	keys := must(keyring.Open(t.Context(), source))
 	files := must(catalog.OpenFiles(catalog.Config{
 		Files: persisttest.NewFiles(), Keys: source, Clock: time.Now, Logger: slog.New(slog.DiscardHandler), MaxProjects: 1, ProjectBytes: 16 << 20, DiskBytes: 1 << 30,

@@ -7,7 +7,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/records"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
-	"github.com/claviger/claviger/internal/life/stores"
+	"github.com/claviger/claviger/internal/lifecycle/stores"
 )
 
 // PresentReceipts brings the registers of a project up to date after a recovery of the cluster. It loads no code. A project that is gone is
@@ -25,7 +25,7 @@ func (pl *Pool) PresentReceipts(ctx context.Context, id wire.ProjectID) error {
 	return err
 }
 
-// presentDeploymentReceipt updates the register of package newest. Otherwise other sites could run a deployment again that was replaced in
+// presentDeploymentReceipt updates the register of package lastdeploy. Otherwise other sites could run a deployment again that was replaced in
 // the lost entries. The caller holds p.mu.
 func (p *Project) presentDeploymentReceipt(ctx context.Context) error {
 	receipt, err := records.Read(ctx, p.store.Map, records.Receipt)

@@ -9,13 +9,13 @@ import (
 	"github.com/claviger/claviger/enclave/functions/engine"
 	"github.com/claviger/claviger/enclave/functions/internal/catalog"
 	"github.com/claviger/claviger/enclave/functions/internal/history"
-	"github.com/claviger/claviger/enclave/functions/internal/newest"
+	"github.com/claviger/claviger/enclave/functions/internal/lastdeploy"
 	"github.com/claviger/claviger/enclave/functions/internal/records"
 	"github.com/claviger/claviger/enclave/functions/internal/transfer"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
-	"github.com/claviger/claviger/internal/life/keylife"
-	"github.com/claviger/claviger/internal/life/stores"
+	"github.com/claviger/claviger/internal/lifecycle/stores"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/kds/api"
 )
 
@@ -24,12 +24,12 @@ var errStoreStopped = errors.New("functions: the project's store failed during a
 
 // waitsForApprovers reports whether a store opens again when approvers have enabled its key, or have signed a lost rotation again.
 func waitsForApprovers(err error) bool {
-	return errors.Is(err, keylife.ErrDisabled) || errors.Is(err, persist.ErrLostRotation)
+	return errors.Is(err, workloadkeys.ErrDisabled) || errors.Is(err, persist.ErrLostRotation)
 }
 
 // needsRepair reports whether a key was refused because a recovery has left its version in doubt. Trying again does not help.
 func needsRepair(err error) bool {
-	return errors.Is(err, keylife.ErrAmbiguous) || errors.Is(err, keylife.ErrConflict) || errors.Is(err, keylife.ErrOtherKey)
+	return errors.Is(err, workloadkeys.ErrAmbiguous) || errors.Is(err, workloadkeys.ErrConflict) || errors.Is(err, workloadkeys.ErrOtherKey)
 }
 
 // NotFound refuses a request for a project that has no store.
@@ -61,14 +61,14 @@ func (p *Project) refusal(err error) *wire.CallError {
 			return wire.Refuse(wire.CodeStorage, "the database reports that it is full; it is unknown whether the change was committed")
 		}
 		return wire.Refuse(wire.CodeStorage, "the database or the cluster did not confirm a change in time; it is unknown whether it was committed")
-	case is(keylife.ErrDisabled):
+	case is(workloadkeys.ErrDisabled):
 		problem, _ := errors.AsType[*api.Problem](err)
 		p.warn("a project needs a disabled key version", err)
 		return wire.Refuse(wire.CodeBusy, "the project needs an earlier key, and %s", problem.Detail)
-	case is(keylife.ErrOnlyInCopy):
+	case is(workloadkeys.ErrOnlyInCopy):
 		p.warn("a project's key is stored on another function host", err)
 		return wire.Refuse(wire.CodeElsewhere, "this function host would derive a different key than the project has used. Call the project's original host, which keeps the key in its store")
-	case is(keylife.ErrAmbiguous):
+	case is(workloadkeys.ErrAmbiguous):
 		p.warn("a project cannot get its key", err)
 		return wire.Refuse(wire.CodeBusy, "the cluster was restored, and cannot tell whether the project's key is new. Ask the approvers of the host's policy to run 'claviger repair', and to finish with its step --all-started")
 	case needsRepair(err):
@@ -85,8 +85,8 @@ func (p *Project) refusal(err error) *wire.CallError {
 		return wire.Refuse(wire.CodeElsewhere, "%v", errMoving)
 	case is(transfer.ErrSeal):
 		return wire.Refuse(wire.CodeBadOrder, "%v", transfer.ErrSeal)
-	case is(newest.ErrBehind):
-		return wire.Refuse(wire.CodeElsewhere, "%v; ask its owner to deploy it on this host too", newest.ErrBehind)
+	case is(lastdeploy.ErrBehind):
+		return wire.Refuse(wire.CodeElsewhere, "%v; ask its owner to deploy it on this host too", lastdeploy.ErrBehind)
 	case is(errCutOff):
 		return wire.Refuse(wire.CodeBusy, "%v; try again, or use another host", errCutOff)
 	case is(wire.ErrUnreached):

@@ -12,7 +12,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/records"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
-	"github.com/claviger/claviger/internal/life/keylife"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 )
 
 // rekeyLocked is the size in bytes up to which calls wait for the rotation of a project that is not loaded. Loading its code would take longer.
@@ -53,8 +53,8 @@ func (pl *Pool) Rekey(ctx context.Context, id wire.ProjectID) error {
 // rotation copies old keys into one store.
 type rotation struct {
 	store   *storage
-	cluster keylife.Source
-	live    keylife.Span
+	cluster workloadkeys.Source
+	live    workloadkeys.Span
 	pins    map[string]uint64 // names of keys → the pinned version
 	unused  map[string]bool   // names of keys that no function has had at any host
 	fetched map[keyAt][]byte  // nil for a key that a transaction has lacked
@@ -134,15 +134,15 @@ func (r *rotation) readPins(ctx context.Context) error {
 		if used && from >= r.live.Oldest {
 			source := keySource{name: name, version: from}
 			_, err = source.pin(ctx, r.store, false)
-			if errors.Is(err, keylife.ErrAmbiguous) && !hadData || errors.Is(err, keylife.ErrOnlyInCopy) { // this site's functions do not get the key
+			if errors.Is(err, workloadkeys.ErrAmbiguous) && !hadData || errors.Is(err, workloadkeys.ErrOnlyInCopy) { // this site's functions do not get the key
 				r.unused[name] = true
 				continue
 			}
 			r.pins[name] = source.version
 		} else {
-			r.pins[name], err = r.cluster.Held(ctx, keylife.Holder{Kind: keylife.Program, Name: name})
+			r.pins[name], err = r.cluster.Held(ctx, workloadkeys.Holder{Kind: workloadkeys.Program, Name: name})
 		}
-		if err != nil && !errors.Is(err, keylife.ErrNoHolds) {
+		if err != nil && !errors.Is(err, workloadkeys.ErrNoHolds) {
 			return fmt.Errorf("functions: looking up a key version: %w", err)
 		}
 		r.unused[name] = err == nil && r.pins[name] == 0 && !used && !hadData

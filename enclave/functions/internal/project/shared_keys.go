@@ -9,7 +9,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/records"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/secret"
-	"github.com/claviger/claviger/internal/life/keylife"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 )
 
 // A project without data runs at several sites that share no store. They agree on its keys through holds in the cluster, which stay until
@@ -19,12 +19,12 @@ const userKeyPurpose = "raw/32"
 
 // pin agrees on a key with the other sites, and sets its version. If the key is derived and withKey is set, it may also return the key.
 func (s *keySource) pin(ctx context.Context, store *storage, withKey bool) (key secret.Key, err error) {
-	shared := &keylife.Shared{Source: store.project.pool.Local.Keys, Name: s.name, Purpose: userKeyPurpose, First: s.version}
-	if !keylife.Rotates(shared.Source) || records.IsRetired(s.copy) {
+	shared := &workloadkeys.Shared{Source: store.project.pool.Local.Keys, Name: s.name, Purpose: userKeyPurpose, First: s.version}
+	if !workloadkeys.Rotates(shared.Source) || records.IsRetired(s.copy) {
 		return key, nil
 	}
 	place := []byte(records.PrefixKeyRecord + s.name)
-	before, err := records.Read(ctx, store.Map, func(tx *persist.Tx) (r keylife.Record, _ error) {
+	before, err := records.Read(ctx, store.Map, func(tx *persist.Tx) (r workloadkeys.Record, _ error) {
 		raw, found, err := tx.Get(place)
 		if found {
 			err = json.Unmarshal(raw, &r)
@@ -38,7 +38,7 @@ func (s *keySource) pin(ctx context.Context, store *storage, withKey bool) (key 
 		return key, s.publishCopy(ctx, store.project, shared)
 	}
 	version, key, err := shared.Derive(ctx, withKey)
-	if errors.Is(err, keylife.ErrNoHolds) {
+	if errors.Is(err, workloadkeys.ErrNoHolds) {
 		return secret.Key{}, nil
 	} else if err != nil { // a key without a hold would be another one after the next rotation
 		return secret.Key{}, fmt.Errorf("functions: looking up a key version: %w", err)
@@ -54,13 +54,13 @@ func (s *keySource) pin(ctx context.Context, store *storage, withKey bool) (key 
 }
 
 // publishCopy fails only if another site has another copy. This site's copy is right for its callers even while the cluster is away.
-func (s *keySource) publishCopy(ctx context.Context, p *Project, shared *keylife.Shared) error {
+func (s *keySource) publishCopy(ctx context.Context, p *Project, shared *workloadkeys.Shared) error {
 	own, err := secret.New(s.copy)
 	if err != nil {
 		return err
 	}
 	defer own.Destroy()
-	if err = shared.Publish(ctx, own, s.copyOf); errors.Is(err, keylife.ErrOtherKey) {
+	if err = shared.Publish(ctx, own, s.copyOf); errors.Is(err, workloadkeys.ErrOtherKey) {
 		return err
 	}
 	p.warn("publishing the check value of a key failed", err)
@@ -94,15 +94,15 @@ func unpinKeys(ctx context.Context, store *storage) error {
 		names = append(names, records.CodeKeyName(p.id, code))
 	}
 	for i := 0; err == nil && i < len(names); i++ {
-		err = p.pool.Local.Keys.Hold(ctx, keylife.Holder{Kind: keylife.Program, Name: names[i]}, 0)
+		err = p.pool.Local.Keys.Hold(ctx, workloadkeys.Holder{Kind: workloadkeys.Program, Name: names[i]}, 0)
 	}
 	if err == nil {
-		err = p.pool.Local.Keys.Hold(ctx, keylife.Holder{Kind: keylife.Named, Name: records.ProjectKeyName(store.named)}, 0)
+		err = p.pool.Local.Keys.Hold(ctx, workloadkeys.Holder{Kind: workloadkeys.Named, Name: records.ProjectKeyName(store.named)}, 0)
 	}
 	if err == nil {
 		err = store.Update(ctx, func(tx *persist.Tx) error { return records.DeleteAll(tx, records.PrefixKeyRecord) })
 	}
-	if errors.Is(err, keylife.ErrNoHolds) {
+	if errors.Is(err, workloadkeys.ErrNoHolds) {
 		return nil
 	}
 	return err

@@ -10,7 +10,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist"
 	"github.com/claviger/claviger/enclave/secret"
-	"github.com/claviger/claviger/internal/life/keylife"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 )
 
 var errKeyRetired = errors.New("functions: this key version is retired, or older than the project")
@@ -92,7 +92,7 @@ type keyAt struct {
 	version uint64
 }
 
-func deriveUserKey(ctx context.Context, cluster keylife.Source, at keyAt) (secret.Key, error) {
+func deriveUserKey(ctx context.Context, cluster workloadkeys.Source, at keyAt) (secret.Key, error) {
 	key, err := cluster.At(ctx, at.name, userKeyPurpose, at.version)
 	if err != nil {
 		err = fmt.Errorf("functions: getting a key for the functions: %w", err)
@@ -159,7 +159,7 @@ func (k *userKeys) projectKeyAt(ctx context.Context, version uint64) (secret.Key
 		return err
 	})
 	if err == nil && ofRuntime > 0 && ofRuntime < pin.version { // the pin keeps only later versions from a retirement
-		err = keylife.Need(ctx, k.store.project.pool.Local.Keys, records.ProjectKeyName(k.named), ofRuntime)
+		err = workloadkeys.Need(ctx, k.store.project.pool.Local.Keys, records.ProjectKeyName(k.named), ofRuntime)
 	}
 	if err != nil {
 		return secret.Key{}, err

@@ -17,7 +17,7 @@ const (
 	prefixInherited = "v/"        // then a number → that version of the project's key, from before a handover or a move
 	keyShift        = "v/shift"   // see KeyShift
 	prefixVersion   = "s/key/"    // then the id that names the project's key, and a version → that key
-	PrefixKeyRecord = "s/record/" // then the name of a key → its keylife.Record as JSON; only for a project without data
+	PrefixKeyRecord = "s/record/" // then the name of a key → its workloadkeys.Record as JSON; only for a project without data
 	PrefixCodeKey   = "k/"        // then a code hash → the key of that code; empty while the cluster derives it
 )
 

@@ -11,7 +11,7 @@ import (
 
 	"github.com/claviger/claviger/enclave/functions/internal/keyring"
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
-	"github.com/claviger/claviger/internal/life/keylife/keylifetest"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys/workloadkeystest"
 )
 
 func cannotOpen(err error) bool {
@@ -44,7 +44,7 @@ func TestPeersAreTheRuntime(t *testing.T) {
 	if _, err := ask(one.peers, &member{id: two.sessions.self, address: one.address}); err == nil || !strings.Contains(err.Error(), "its own address") {
 		t.Errorf("another host answers: %v", err)
 	}
-	stranger := newPeers(must(keyring.Open(t.Context(), keylifetest.NewPolicy("other").Keys())), n)
+	stranger := newPeers(must(keyring.Open(t.Context(), workloadkeystest.NewPolicy("other").Keys())), n)
 	if _, err := ask(stranger, memberOf(two)); !cannotOpen(err) {
 		t.Errorf("a stranger asks: %v", err)
 	}

@@ -21,7 +21,7 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 	"github.com/claviger/claviger/internal/httpserver"
-	"github.com/claviger/claviger/internal/life/keylife/keylifetest"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys/workloadkeystest"
 )
 
 type transport func(*http.Request) (*http.Response, error)
@@ -31,13 +31,13 @@ func (f transport) RoundTrip(r *http.Request) (*http.Response, error) { return f
 // network is the hosts of one Table. They give no signs of life after they have joined.
 type network struct {
 	t       *testing.T
-	cluster *keylifetest.Policy
+	cluster *workloadkeystest.Policy
 	table   persisttest.Table
 	hosts   map[string]*Shared
 }
 
 func newNetwork(t *testing.T) *network {
-	return &network{t: t, cluster: keylifetest.NewPolicy("p"), hosts: map[string]*Shared{}}
+	return &network{t: t, cluster: workloadkeystest.NewPolicy("p"), hosts: map[string]*Shared{}}
 }
 
 func must[T any](v T, err error) T {

@@ -7,11 +7,11 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 func TestHangingDiskDoesNotStopApply(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	machine := &tail{first: 10, end: 8000}
 	l := leavesIn(t.TempDir(), machine)

@@ -6,7 +6,7 @@ import (
 	"iter"
 	"testing"
 
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/raftstore/archive/file"
@@ -15,7 +15,7 @@ import (
 // The first record of an archive is of a host's making, as long as a record can
 // be: the search for its epoch ends, and ends with the context.
 func TestTheSearchForAnEpochEnds(t *testing.T) {
-	atlength.Only(t)
+	testtier.Long(t)
 	t.Parallel()
 	secrets, err := kds.GenerateSecrets()
 	if err != nil {

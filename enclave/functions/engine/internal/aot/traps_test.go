@@ -17,7 +17,7 @@ import (
 
 	"github.com/claviger/claviger/enclave/functions/engine/internal/jsmodule"
 	"github.com/claviger/claviger/enclave/functions/engine/meter"
-	"github.com/claviger/claviger/internal/testing/atlength"
+	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
 const maxPages = 8
@@ -122,7 +122,7 @@ func contents(in api.Module) []byte {
 // A load and a store move over the end of the memory byte by byte, and over the end of the address space.
 func TestBoundsOfMemory(t *testing.T) {
 	t.Parallel()
-	atlength.Only(t)
+	testtier.Long(t)
 	r := newRig(t)
 	for name, more := range map[string][]uint64{"JS_GetContextOpaque": nil, "JS_SetContextOpaque": {0x01020304}} {
 		traps := 0
@@ -144,7 +144,7 @@ func TestBoundsOfMemory(t *testing.T) {
 // Every export gets arguments that no correct caller would pass. That stands for a script that has corrupted the engine's heap.
 func TestWildArguments(t *testing.T) {
 	t.Parallel()
-	atlength.Only(t)
+	testtier.Long(t)
 	r := newRig(t)
 	random, end := rand.New(rand.NewPCG(1, 2)), uint64(r.pages)<<16
 	exports, outcomes := r.module.ExportedFunctions(), map[string]int{}

@@ -1,0 +1,150 @@
+package agenttest
+
+import (
+	"context"
+	"errors"
+	"io/fs"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/claviger/claviger/cmd/internal/agent"
+	"github.com/claviger/claviger/enclave/sim"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
+	"github.com/claviger/claviger/internal/sim/simcluster"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/client"
+	"github.com/claviger/claviger/kds/govern"
+	"github.com/claviger/claviger/kds/govern/governtest"
+	"github.com/claviger/claviger/policy"
+)
+
+var (
+	approver = governtest.New(1)
+	slots    = simcluster.Slots[:1]
+	quiet    = slog.New(slog.DiscardHandler)
+)
+
+// Cluster is a simulated node with the team acme, which has the domain acme.test.
+type Cluster struct {
+	t     testing.TB
+	disks string
+	nodes *simcluster.Cluster
+}
+
+// NewCluster starts a Cluster, until the test ends.
+func NewCluster(t testing.TB) *Cluster {
+	c := &Cluster{t: t, disks: t.TempDir()}
+	c.nodes = Must(simcluster.Start(context.Background(), sim.NewWorld([32]byte{36}, time.Now), c.disks, slots, quiet))(t)
+	t.Cleanup(func() { c.nodes.Close() })
+	people := c.people()
+	for _, body := range []api.AdminBody{
+		&api.Team{Name: "acme", Keys: [][]byte{approver.Wire()}, Policies: 5},
+		&api.TeamRights{Name: "acme", SecretQuota: 1 << 20, Domains: []string{"acme.test"}},
+	} {
+		now := Must(people.Cluster(t.Context()))(t)
+		raw := Must(api.NewAdmin(now.ClusterID, now.Epoch, now.AdminSequence+1, body))(t)
+		Must(people.Operate(t.Context(), api.AdminRequest{Statement: raw, Approvals: api.Approve(raw, c.nodes.Operator)}))(t)
+	}
+	return c
+}
+
+func (c *Cluster) people() *client.Client {
+	people := Must(c.nodes.Client(nil))(c.t)
+	c.t.Cleanup(func() { people.Close() })
+	return people
+}
+
+// Guest makes the policy acme/NAME with certificates for NAME.acme.test, and returns the Config of an agent that it lets in.
+func (c *Cluster) Guest(name, lifetime string) agent.Config {
+	id := c.govern(c.people(), &govern.Statement{Kind: govern.Create, Document: document(name, lifetime)})
+	tee := Must(Must(c.nodes.World.Machine(name))(c.t).Launch(sim.App(name)))(c.t)
+	guest, constraint := Must(c.nodes.Client(tee))(c.t), policy.Governed(id).String()
+	c.t.Cleanup(func() { guest.Close() })
+	return agent.Config{Cluster: agent.Connected(guest, workloadkeys.New(guest, constraint)), Client: guest, Policy: constraint}
+}
+
+func document(name, lifetime string) *govern.Document {
+	code, _, _ := strings.Cut(strings.TrimPrefix(sim.App(name).Constraint(), "C:"), " ")
+	return &govern.Document{
+		Policy: "acme/" + name, Allow: []govern.Alternative{{SGX: &govern.SGX{Enclave: code}}},
+		Approvers:    govern.Approvers{Threshold: 1, Keys: []string{approver.Text()}},
+		Certificates: &govern.Certificates{DNS: []string{name + ".acme.test"}, Lifetime: lifetime},
+	}
+}
+
+func (c *Cluster) govern(people *client.Client, s *govern.Statement) api.ID {
+	s.Claviger, s.Cluster = govern.Label, c.nodes.Pins.ClusterID
+	text := Must(s.Marshal())(c.t)
+	return Must(people.Govern(c.t.Context(), api.StatementRequest{Statement: string(text), Signatures: governtest.Signatures(text, approver)}))(c.t).Policy
+}
+
+// SetLifetime changes the policy of a guest.
+func (c *Cluster) SetLifetime(name, lifetime string) {
+	c.Sign(name, govern.Statement{Kind: govern.Change, Document: document(name, lifetime)})
+}
+
+// LimitKeys changes the policy of a guest, so that it has only these keys.
+func (c *Cluster) LimitKeys(name string, rules ...govern.KeyRule) {
+	d := document(name, "1h")
+	d.Keys = rules
+	c.Sign(name, govern.Statement{Kind: govern.Change, Document: d})
+}
+
+// Sign makes the next statement about a guest's policy.
+func (c *Cluster) Sign(name string, s govern.Statement) {
+	people := c.people()
+	p := Must(people.Policy(c.t.Context(), "acme/"+name))(c.t)
+	s.Epoch, s.Policy, s.After, s.Expires = p.Epoch, p.ID, p.Last, time.Now().AddDate(0, 0, 1).Format(time.DateOnly)
+	if s.Document == nil {
+		s.Name = p.Name
+	}
+	c.govern(people, &s)
+}
+
+// Put writes a secret of a guest's policy. An empty value deletes it.
+func (c *Cluster) Put(name, secret, value string) {
+	people, lastDay := c.people(), time.Now().AddDate(0, 0, 1)
+	p := Must(people.Policy(c.t.Context(), "acme/"+name))(c.t)
+	var write api.SecretWrite
+	if value == "" {
+		write = Must(people.DraftDeletion(c.t.Context(), p.ID, secret, lastDay))(c.t)
+	} else {
+		write = Must(people.DraftSecret(c.t.Context(), p.ID, secret, api.SecretBytes, []byte(value), lastDay))(c.t)
+	}
+	write.Signatures = governtest.Signatures([]byte(write.Statement), approver)
+	Must(people.WriteSecret(c.t.Context(), write))(c.t)
+}
+
+// Recover stops the node, and recovers the cluster from its disk. The cluster then has a new epoch and a new CA.
+func (c *Cluster) Recover() {
+	if err := c.nodes.Close(); err != nil {
+		c.t.Fatal(err)
+	}
+	c.nodes = Must(simcluster.Restart(context.Background(), c.nodes.World, c.disks, slots, c.nodes.Memory(), quiet))(c.t)
+}
+
+// Lose runs a function in an epoch of its own, and then recovers the cluster from the epoch before.
+func (c *Cluster) Lose(lost func()) {
+	old := c.t.TempDir()
+	if err := errors.Join(c.nodes.Close(), os.CopyFS(old, os.DirFS(c.disks))); err != nil {
+		c.t.Fatal(err)
+	}
+	c.nodes = Must(simcluster.Restart(context.Background(), c.nodes.World, c.disks, slots, c.nodes.Memory(), quiet))(c.t)
+	lost()
+	if err := c.nodes.Close(); err != nil {
+		c.t.Fatal(err)
+	}
+	for _, name := range Must(fs.Glob(os.DirFS(old), "kds-*/*"))(c.t) {
+		if _, err := os.Stat(filepath.Join(c.disks, name)); err == nil {
+			continue
+		}
+		if err := os.Rename(filepath.Join(old, name), filepath.Join(c.disks, name)); err != nil {
+			c.t.Fatal(err)
+		}
+	}
+	c.nodes = Must(simcluster.RestartWithLoss(context.Background(), c.nodes.World, c.disks, slots, c.nodes.Memory(), quiet))(c.t)
+}

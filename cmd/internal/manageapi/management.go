@@ -1,0 +1,93 @@
+package manageapi
+
+import (
+	"regexp"
+
+	"github.com/claviger/claviger/kds/api"
+)
+
+// The management port of a key node is its peer port plus ManagementAbove. ManagementPort is the default, also on function hosts.
+const (
+	ManagementAbove = 400
+	ManagementPort  = 7501
+)
+
+// Routes of the management port. It also serves StatusPath, EvidencePath, and FilesPath for reading.
+const (
+	StagePath    = "/stage"
+	LeasePath    = "/lease"
+	SnapshotPath = "/snapshot"
+	EventLogPath = "/event-log"
+	LogsPath     = "/logs/"    // lists the log files, oldest first; with a name it reads one
+	AdminPath    = "/admin/"   // the read-only routes of the daemon's admin listener
+	BackupPath   = "/backup"   // of a function host
+	RestorePath  = "/restore/" // of a function host
+)
+
+// Values of Status.Kind.
+const (
+	KindNode      = "node"
+	KindFunctions = "functions"
+)
+
+// Names in a Stage, besides ClusterFile, JoinKeyFile and timeservers.File. No route reads the PEM files.
+const (
+	ConfigFile     = "config" // stands for the daemon's configuration, whatever its name on the disk
+	SetupKeyFile   = "setup.pub"
+	AccessFile     = "access"
+	PublicCertFile = "public.pem"
+	PublicKeyFile  = "public.key"
+	PCCSCAFile     = "pccs-ca.pem"
+	StoreCAFile    = "store-ca.pem"
+)
+
+// CollateralDir is the only directory for collateral that a staged configuration may name.
+const CollateralDir = "collateral"
+
+// Limits of a Stage and a Lease.
+const (
+	MaxStagedFile   = 256 << 10 // bytes
+	MaxLeaseSeconds = 600
+)
+
+// LogName matches the names of log files. A file only grows, and the next one has a higher number.
+var LogName = regexp.MustCompile(`^[0-9]{8}\.log$`)
+
+// Stage checks and writes files, and restarts nothing. Files that it does not name stay as they are.
+type Stage struct {
+	Holder     string            `json:"holder,omitempty"` // if set, the request fails while another holder has the Lease
+	Files      map[string][]byte `json:"files,omitempty"`
+	Collateral []Bundle          `json:"collateral,omitempty"`
+}
+
+// Bundle has the arguments of pcs.Directory.Import.
+type Bundle struct {
+	Bundle []byte `json:"bundle"`
+	Issuer []byte `json:"issuer,omitempty"`
+}
+
+// Lease takes or renews a lock in the daemon's memory, which keeps two commands from changing a cluster at once.
+type Lease struct {
+	Holder  string `json:"holder"`  // random, at most 64 bytes
+	Seconds int    `json:"seconds"` // 0 releases it
+}
+
+// Snapshot lists what a recovery needs from a serving node. The hashes come from the node's memory, so they expose a damaged disk.
+type Snapshot struct {
+	ServerID api.ID   `json:"server_id"`
+	Current  bool     `json:"current"` // a quorum has confirmed that the node had all committed entries
+	Files    []Hashed `json:"files"`
+}
+
+// Hashed describes the first Size bytes of a file below FilesPath.
+type Hashed struct {
+	Name   string `json:"name"`
+	Size   int64  `json:"size"`
+	SHA256 api.ID `json:"sha256"`
+}
+
+// EventLog is the firmware's log of the measured boot.
+type EventLog struct {
+	Log           []byte `json:"log"`
+	RejectedQuote []byte `json:"rejected_quote,omitempty"` // what the TEE gave for the last Evidence, if the daemon could not use it
+}

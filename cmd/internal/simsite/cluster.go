@@ -1,0 +1,23 @@
+package simsite
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+
+	"github.com/claviger/claviger/enclave/sim"
+	"github.com/claviger/claviger/internal/sim/simcluster"
+)
+
+// ErrStep says that something which must hold did not.
+var ErrStep = errors.New("story")
+
+// Cluster is three simulated key nodes in this process.
+type Cluster = simcluster.Cluster
+
+var slots = simcluster.Slots
+
+// StartCluster founds a cluster on simulated machines and waits until all nodes vote. Archives go below dir.
+func StartCluster(ctx context.Context, world *sim.World, dir string, log *slog.Logger) (*Cluster, error) {
+	return simcluster.Start(ctx, world, dir, slots, log)
+}

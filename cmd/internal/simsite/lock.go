@@ -1,0 +1,24 @@
+package simsite
+
+import (
+	"errors"
+	"fmt"
+	"os"
+
+	"github.com/claviger/claviger/internal/durable"
+)
+
+// lock keeps a second process out of a directory. It ends with the process, however that ends.
+func lock(name string) (unlock func() error, err error) {
+	f, err := os.OpenFile(name, os.O_CREATE|os.O_RDWR, 0o600)
+	if err != nil {
+		return nil, err
+	}
+	if err := durable.Lock(f, false); err != nil {
+		if errors.Is(err, durable.ErrLocked) {
+			err = fmt.Errorf("%w: another 'claviger dev' runs in this directory; stop it, or use another --dir", ErrStep)
+		}
+		return nil, errors.Join(err, f.Close())
+	}
+	return f.Close, nil
+}

@@ -1,4 +1,0 @@
-package keylife
-
-// Epoch returns the highest epoch of the cluster that this process has seen. It does not wait.
-func (k *Keys) Epoch() uint64 { return k.cluster.Epoch() }

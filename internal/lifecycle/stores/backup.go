@@ -1,0 +1,98 @@
+package stores
+
+import (
+	"context"
+	"crypto/ed25519"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"slices"
+	"time"
+
+	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/internal/backup"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/client"
+)
+
+// WriteBackup writes a backup. The manifest m names the backup's owner, and the function fill copies the stores. WriteBackup tells
+// the cluster which key version the backup needs, so that a retirement can warn about the backup.
+func WriteBackup(ctx context.Context, to io.Writer, m backup.Manifest, keys workloadkeys.Source, log *slog.Logger, fill func(*backup.Writer) error) error {
+	live, err := keys.Refresh(ctx)
+	if err != nil {
+		return fmt.Errorf("looking up the key versions: %w", err)
+	}
+	w := backup.NewWriter(to, m)
+	seed, err := keys.At(ctx, w.KeyName(), backup.KeyPurpose, live.Newest) // sign with the newest version, because a shut-out build knows the older ones
+	if err != nil {
+		return fmt.Errorf("getting the key that signs backups: %w", err)
+	}
+	defer seed.Destroy()
+	if err := fill(w); err != nil {
+		return err
+	}
+	raw := seed.Reveal()
+	defer clear(raw)
+	signer := ed25519.NewKeyFromSeed(raw)
+	defer clear(signer)
+	if err := w.Close(signer, live.Newest); err != nil {
+		return err
+	}
+	stores, _ := w.Size()
+	log.Info("a backup was made", "stores", stores, "left_out", len(w.Left))
+	holder := workloadkeys.Holder{Kind: workloadkeys.Backup, Name: w.Owner() + "@" + w.Moment.Format(time.RFC3339)}
+	oldest := w.OldestKey()
+	if w.AppKeys != nil {
+		oldest = min(oldest, w.AppKeys.Oldest)
+	}
+	if err := keys.Hold(ctx, holder, oldest); err != nil && !errors.Is(err, workloadkeys.ErrNoHolds) {
+		log.Warn("the cluster did not record the backup, so 'claviger key retire' will not list it", "error", err)
+	}
+	return nil
+}
+
+// CopyFiles copies file-based stores into the backup, all as of one moment. It returns the names of the copied stores. It fixes the
+// moment first, and then calls list. The function open must open a store if it is closed, and return the name of the store's
+// register. If a store does not open, the backup omits it and records the reason.
+func CopyFiles(ctx context.Context, w *backup.Writer, group *persist.Group, files persist.Files, list func() []string,
+	open func(store string) (register string, err error)) (copied []string, err error) {
+	mo, err := group.Moment()
+	if err != nil {
+		return nil, err
+	}
+	defer mo.End()
+	w.Moment = mo.Time
+	stores := list()
+	if err := w.Fits(len(stores)); err != nil {
+		return nil, err
+	}
+	for _, store := range stores {
+		register, err := open(store)
+		switch {
+		case ctx.Err() != nil:
+			return nil, ctx.Err()
+		case errors.Is(err, persist.ErrNotFound):
+		case err != nil:
+			w.LeaveOut(store, err)
+		case mo.Has(store): // otherwise the store was created after the moment
+			whole, err := w.Store(ctx, mo, files, store, register)
+			if err != nil {
+				return nil, err
+			}
+			if whole {
+				copied = append(copied, store)
+			}
+		}
+	}
+	return copied, nil
+}
+
+// Home returns the description of this process that package backup needs to accept restored stores. The argument app is empty for a
+// function host.
+func Home(cluster *client.Client, id api.ID, app string, constraints ...string) *backup.Home {
+	return &backup.Home{App: app, Cluster: id, Constraints: slices.Compact(constraints), Register: func(constraint, name string) (persist.Register, error) {
+		return cluster.Register(constraint, name)
+	}}
+}

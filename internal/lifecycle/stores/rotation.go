@@ -1,0 +1,209 @@
+package stores
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"math/rand/v2"
+	"sync"
+	"time"
+
+	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
+)
+
+// Rotation moves all stores of one owner to the newest version of their keys, while the owner serves. It tells the cluster which version the
+// stores still need, so that approvers cannot retire that version.
+//
+// No file records that a rotation has finished, because older copies of the stores may have been restored since. So each start
+// checks all stores, until the old versions are retired. During that pass, the Rotation holds the oldest live version.
+type Rotation struct {
+	// Keys must be refreshed by the owner: see workloadkeys.Watch.
+	Keys workloadkeys.Source
+	// Holder returns the name under which approvers see these stores. The name must stay the same after a restart, a machine move,
+	// a store migration and a restore.
+	Holder func() (string, error)
+	// List returns the names of all stores, including closed stores.
+	List func(context.Context) ([]string, error)
+	// Rekey opens a store and moves it to the newest key version. It must return nil for a store that is gone or belongs to another
+	// owner.
+	Rekey func(ctx context.Context, store string) error
+	Log   *slog.Logger
+
+	mu             sync.Mutex
+	outdatedStores map[string]uint64 // store name → the old key version that it was opened with
+
+	// Only Run uses the following fields.
+	oldestNeeded  uint64    // the oldest key version that the stores need; 0 before the first hold is recorded
+	recordedAt    time.Time // when the cluster recorded oldestNeeded; zero if it has not
+	targetVersion uint64    // the goal of the current pass over all stores; 0 before the first pass
+	storesLeft    []string  // the stores that this pass has not rekeyed yet
+}
+
+const (
+	pollInterval   = time.Second // a poll reads only the cached versions, and does not ask the cluster
+	recordInterval = time.Minute // the hold is renewed, because a recovery can lose it, and an old cluster may begin to support holds
+	maxBackoff     = time.Minute
+)
+
+// Opened must be called when the owner has opened a store. A store can need an old key version because it was restored, or was
+// copied from elsewhere.
+func (r *Rotation) Opened(store string, needs uint64) {
+	if needs >= r.Keys.Live().Newest {
+		return
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.outdatedStores == nil {
+		r.outdatedStores = map[string]uint64{}
+	}
+	r.outdatedStores[store] = needs
+}
+
+// Needs returns the key version that a store still needs. If some pages are still encrypted with earlier keys, the result is the
+// previous version.
+func Needs(s *persist.Stats) uint64 {
+	if s.OlderPages {
+		return s.KeyVersion - 1
+	}
+	return s.KeyVersion
+}
+
+// Recorded returns the oldest version that the stores need, as far as the cluster knows. Without a record, it returns the oldest live version.
+func (r *Rotation) Recorded(ctx context.Context) (uint64, error) {
+	name, err := r.Holder()
+	if err != nil {
+		return 0, err
+	}
+	needs, err := r.Keys.Held(ctx, workloadkeys.Holder{Kind: workloadkeys.Store, Name: name})
+	return max(needs, r.Keys.Live().Oldest), ignoreError(workloadkeys.ErrNoHolds, err)
+}
+
+// Run rotates the stores and updates the hold, until ctx ends.
+func (r *Rotation) Run(ctx context.Context) {
+	for rest := pollInterval; ; {
+		if err := r.runDueSteps(ctx); err == nil {
+			rest = pollInterval
+		} else if rest = min(2*rest, maxBackoff); rest > 2*pollInterval && ctx.Err() == nil {
+			// The first failure is not logged. If the cluster refuses this process at startup, the process exits with a better
+			// message.
+			r.Log.Warn("the stores have not moved to the newest key version, or the cluster has not recorded that; retrying",
+				"left", len(r.storesLeft), "error", err)
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(rest):
+		}
+	}
+}
+
+func (r *Rotation) runDueSteps(ctx context.Context) error {
+	// 1. Tell the cluster about an old version first. The stores still get the new key if that fails.
+	live := r.Keys.Live()
+	found, err := r.updateHold(ctx, live)
+	// 2. Begin a pass if there is a new version, or a store that the last pass has not seen.
+	if r.targetVersion == 0 && live.Oldest == live.Newest {
+		r.targetVersion = live.Newest // skip the pass, because only one version is live and every readable store uses it
+	}
+	if r.targetVersion != live.Newest || found && len(r.storesLeft) == 0 {
+		list, lerr := r.List(ctx)
+		if lerr != nil {
+			return errors.Join(err, lerr)
+		}
+		rand.Shuffle(len(list), func(i, j int) { list[i], list[j] = list[j], list[i] }) // processes with one database share the work
+		r.targetVersion, r.storesLeft = live.Newest, list
+	}
+	// 3. Rekey each store. A store that fails does not stop the others.
+	began, count := time.Now(), len(r.storesLeft)
+	if rerr := r.rekeyStoresLeft(ctx); rerr != nil || err != nil {
+		return errors.Join(err, rerr)
+	}
+	// 4. Only now remove the hold on the old versions.
+	if r.oldestNeeded >= r.targetVersion || r.oldestOutdatedVersion() != 0 {
+		return nil
+	}
+	r.oldestNeeded, r.recordedAt = r.targetVersion, time.Time{}
+	_, err = r.updateHold(ctx, live)
+	r.Log.Info("all stores have moved to the newest key version. When 'claviger key inventory' shows no other holder of the old version, "+
+		"make a new backup. Then disable the old version with 'claviger key disable', wait a few weeks, and only then retire it",
+		"version", r.targetVersion, "stores", count, "took", time.Since(began).Round(time.Millisecond))
+	return err
+}
+
+// updateHold updates the cluster's record, and reports whether a store with an old key version was opened.
+func (r *Rotation) updateHold(ctx context.Context, live workloadkeys.Span) (found bool, err error) {
+	oldest := r.oldestOutdatedVersion()
+	if r.oldestNeeded != 0 && (oldest == 0 || max(oldest, live.Oldest) >= r.oldestNeeded) && time.Since(r.recordedAt) < recordInterval {
+		return oldest != 0, nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, recordInterval)
+	defer cancel()
+	name, err := r.Holder()
+	if err != nil {
+		return oldest != 0, err
+	}
+	holder := workloadkeys.Holder{Kind: workloadkeys.Store, Name: name}
+	if oldest != 0 {
+		r.oldestNeeded = min(r.oldestNeeded, oldest)
+	}
+	r.oldestNeeded, r.recordedAt = min(max(r.oldestNeeded, live.Oldest), live.Newest), time.Time{}
+	if err := r.Keys.Hold(ctx, holder, r.oldestNeeded); err != nil && !errors.Is(err, workloadkeys.ErrNoHolds) {
+		return oldest != 0, err
+	}
+	r.recordedAt = time.Now()
+	return oldest != 0, nil
+}
+
+// oldestOutdatedVersion returns the oldest version in outdatedStores, or 0 if no store is outdated.
+func (r *Rotation) oldestOutdatedVersion() (oldest uint64) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, needs := range r.outdatedStores {
+		if oldest == 0 || needs < oldest {
+			oldest = needs
+		}
+	}
+	return oldest
+}
+
+// rekeyStoresLeft tries each store of the pass once, and returns the first failure.
+func (r *Rotation) rekeyStoresLeft(ctx context.Context) (first error) {
+	if len(r.storesLeft) > 0 {
+		r.mu.Lock()
+		for store := range r.outdatedStores { // List may not have returned these stores
+			r.storesLeft = append(r.storesLeft, store)
+		}
+		r.mu.Unlock()
+	}
+	done, failed := map[string]bool{}, []string(nil)
+	for _, store := range r.storesLeft {
+		if done[store] {
+			continue
+		}
+		done[store] = true
+		err := ctx.Err()
+		if err == nil {
+			err = r.Rekey(ctx, store)
+		}
+		if err != nil { // a store with a retired key also counts as failed, because a newer copy may exist elsewhere
+			if failed = append(failed, store); first == nil {
+				first = &storeError{store, err}
+			}
+			continue
+		}
+		r.mu.Lock()
+		delete(r.outdatedStores, store)
+		r.mu.Unlock()
+	}
+	r.storesLeft = failed
+	return first
+}
+
+type storeError struct {
+	store string
+	err   error
+}
+
+func (e *storeError) Error() string { return e.store + ": " + e.err.Error() }
+func (e *storeError) Unwrap() error { return e.err }

@@ -1,0 +1,78 @@
+package stores
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"log/slog"
+	"testing"
+
+	"github.com/claviger/claviger/enclave/persist"
+	"github.com/claviger/claviger/enclave/persist/persisttest"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys/workloadkeystest"
+	"github.com/claviger/claviger/kds/api"
+)
+
+// TestRestoredStoresHoldUpARetirement starts an owner twice. The second start finds stores from before the rotation, though the cluster has
+// heard that all have moved.
+func TestRestoredStoresHoldUpARetirement(t *testing.T) {
+	policy, holder := workloadkeystest.NewPolicy("shop"), workloadkeys.Holder{Kind: workloadkeys.Store, Name: "app/shop"}
+	policy.Rotate()
+	for start := range 2 {
+		keys, moved := policy.Keys(), 0
+		if _, err := keys.Refresh(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		r := &Rotation{
+			Keys: keys, Log: slog.New(slog.DiscardHandler),
+			Holder: func() (string, error) { return holder.Name, nil },
+			List:   func(context.Context) ([]string, error) { return []string{"orders"}, nil },
+			Rekey: func(context.Context, string) error {
+				if moved++; policy.Retire() == nil {
+					t.Errorf("start %d: version 1 is retired while a store moves", start)
+				}
+				return nil
+			},
+		}
+		if err := r.runDueSteps(t.Context()); err != nil || moved != 1 || policy.Holds()[holder] != 2 {
+			t.Fatalf("start %d: %d stores have moved, the holds are %v: %v", start, moved, policy.Holds(), err)
+		}
+	}
+}
+
+// One store was restored under a disabled version. It changes nothing, keeps the retirement back, and moves when the version is enabled.
+func TestRotationWaitsForADisabledVersion(t *testing.T) {
+	ctx, policy := t.Context(), workloadkeystest.NewPolicy("shop")
+	keys, files := policy.Keys(), persisttest.NewFiles()
+	rekey := func(ctx context.Context, store string) error {
+		m, err := persist.OpenOrCreate(ctx, persist.Options{Files: files, Name: store, Keys: Keys{keys, store}, NoFreshnessUnsafe: true})
+		if err != nil {
+			return err
+		}
+		return errors.Join(m.Rekey(ctx), m.Close())
+	}
+	err := errors.Join(rekey(ctx, "old"), rekey(ctx, "moved"))
+	policy.Rotate()
+	_, rerr := keys.Refresh(ctx)
+	if err := errors.Join(err, rerr, rekey(ctx, "moved")); err != nil {
+		t.Fatal(err)
+	}
+	policy.Disable()
+	before := bytes.Clone(files.Bytes("old.a"))
+	r := &Rotation{
+		Keys: keys, Rekey: rekey, Log: slog.New(slog.DiscardHandler),
+		Holder: func() (string, error) { return "app/shop", nil },
+		List:   func(context.Context) ([]string, error) { return []string{"old", "moved"}, nil },
+	}
+	if err := r.runDueSteps(ctx); !errors.Is(err, workloadkeys.ErrDisabled) || !bytes.Equal(files.Bytes("old.a"), before) || policy.Retire() == nil {
+		t.Fatalf("while the version is disabled: %v", err)
+	}
+	if holds := policy.Holds(); holds[workloadkeys.Holder{Kind: api.HolderAsked, Name: "old"}] != 1 || len(holds) != 2 {
+		t.Errorf("the holders are %v", holds)
+	}
+	policy.Enable()
+	if err := r.runDueSteps(ctx); err != nil || policy.Holds()[workloadkeys.Holder{Kind: workloadkeys.Store, Name: "app/shop"}] != 2 {
+		t.Errorf("after the version is enabled, the holders are %v: %v", policy.Holds(), err)
+	}
+}

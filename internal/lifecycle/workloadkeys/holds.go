@@ -1,0 +1,177 @@
+package workloadkeys
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/claviger/claviger/kds/api"
+)
+
+// These errors are refusals by a cluster that records holds.
+var (
+	ErrRetired     = errors.New("the approvers of the policy have retired this key version")
+	ErrNoVersion   = errors.New("the cluster has no such key version")
+	ErrNoRoom      = errors.New("the cluster has reached its limit of recorded holders for these keys")
+	ErrWaiting     = errors.New("its handover is waiting for the signatures of the policy's approvers")
+	ErrUnconfirmed = errors.New("a cluster recovery has lost entries, so this key may have used a different version. Ask the policy's approvers " +
+		"to run 'claviger repair'. Without a policy, the operators must confirm with 'claviger cluster registers'")
+)
+
+// ErrDisabled matches the cluster's refusal of a disabled version. The text of that refusal contains the command that
+// enables the version again.
+var ErrDisabled error = &api.Problem{Code: api.CodeDisabled}
+
+func (k *Keys) waitingError(name string) error {
+	return fmt.Errorf("key %s: %w: claviger key handover %s --key KEY", name, ErrWaiting, strings.TrimPrefix(k.constraint, "POLICY:"))
+}
+
+// Governed reports whether the keys belong to a policy. Only such keys are rotated and retired.
+func (k *Keys) Governed() bool { return strings.HasPrefix(k.constraint, "POLICY:") }
+
+// readOrSwapHold writes a hold if it has not changed since the reply read. If set is nil, it only reads the hold. A conflict is not
+// an error. The reply then contains the holder's current hold.
+func (k *Keys) readOrSwapHold(ctx context.Context, h Holder, set *api.Hold, read *api.HoldReply) (api.HoldReply, error) {
+	req := api.HoldRequest{Holder: api.Holder{Kind: string(h.Kind), Name: h.Name}, Set: set}
+	if set != nil {
+		req.Revision = &read.Stamp.Revision
+	}
+	if set != nil && h.Kind != Program { // If would be refused for an unconfirmed program, and would allow it a retired version
+		req.If = &read.Hold
+	}
+	return k.requestHold(ctx, req)
+}
+
+func (k *Keys) requestHold(ctx context.Context, req api.HoldRequest) (api.HoldReply, error) {
+	req.Constraint = k.constraint
+	reply, err := k.cluster.Hold(ctx, req)
+	if err != nil {
+		return reply, err
+	}
+	switch reply.Outcome {
+	case api.HoldDone, api.HoldConflict:
+		return reply, nil
+	case api.HoldUnsupported:
+		return reply, ErrNoHolds
+	case api.HoldOffered:
+		return reply, k.waitingError(req.Holder.Name)
+	case api.HoldRetired:
+		err = ErrRetired
+	case api.HoldNoVersion:
+		err = ErrNoVersion
+	case api.HoldFull:
+		err = ErrNoRoom
+	case api.HoldUnconfirmed:
+		err = ErrUnconfirmed
+	default:
+		err = fmt.Errorf("unexpected response from the cluster: %.40q", reply.Outcome)
+	}
+	return reply, fmt.Errorf("%s %s: %w", req.Holder.Kind, req.Holder.Name, err)
+}
+
+// List returns the holders of a kind whose names begin with a prefix, sorted by name. If the nodes run an earlier release,
+// it returns ErrNoHolds.
+func (k *Keys) List(ctx context.Context, kind Kind, prefix string) (all []api.PolicyHolder, _ error) {
+	for after := ""; ; after = all[len(all)-1].Name {
+		reply, err := k.requestHold(ctx, api.HoldRequest{Holder: api.Holder{Kind: string(kind), Name: prefix}, List: true, After: after})
+		if errors.Is(err, &api.Problem{Code: api.CodeNodeOutdated}) {
+			err = ErrNoHolds
+		}
+		if err != nil {
+			return nil, err
+		}
+		if len(reply.Listed) == 0 {
+			return all, nil
+		}
+		all = append(all, reply.Listed...)
+	}
+}
+
+// Held implements Source. Under an inline constraint every holder needs version 1.
+func (k *Keys) Held(ctx context.Context, h Holder) (uint64, error) {
+	if !k.Governed() {
+		return 1, nil
+	}
+	reply, err := k.readOrSwapHold(ctx, h, nil, nil)
+	return reply.Hold.Counter, err
+}
+
+// Hold implements Source.
+func (k *Keys) Hold(ctx context.Context, h Holder, version uint64) error {
+	if version == 0 {
+		return k.HoldVersion(ctx, h, api.Version{})
+	}
+	return k.HoldVersion(ctx, h, api.Version{Generation: api.FirstGeneration, Counter: version})
+}
+
+// HoldVersion is like Hold, for a key of any root generation, such as a disk's key.
+func (k *Keys) HoldVersion(ctx context.Context, h Holder, v api.Version) error {
+	if !k.Governed() {
+		return nil
+	}
+	// The first attempt assumes that there is no hold. If there is another one, the reply has its revision.
+	var read api.HoldReply
+	for range maxHoldWrites {
+		reply, err := k.readOrSwapHold(ctx, h, holdOf(v), &read)
+		if err == nil && v.Counter > 0 && v.Counter <= reply.Live.Retired {
+			err = fmt.Errorf("%s %s: %w", h.Kind, h.Name, ErrRetired)
+		}
+		if read = reply; err != nil || reply.Outcome == api.HoldDone {
+			return err
+		}
+	}
+	return errContended
+}
+
+// Pin implements Source. It can return a retired version, which At then refuses.
+func (k *Keys) Pin(ctx context.Context, name string, first uint64) (uint64, error) {
+	return k.withName(ctx, name, func(n *Name) (uint64, error) {
+		v, err := (&Workload{First: first, InStore: true}).Select(ctx, n)
+		return v.Counter, err
+	})
+}
+
+// ForWriting is like SelectForWriting, for callers that get their keys from At.
+func (k *Keys) ForWriting(ctx context.Context, name string) (uint64, error) {
+	return k.withName(ctx, name, func(n *Name) (uint64, error) { return SelectForWriting(ctx, n, n.Live().Counter) })
+}
+
+// Moved is like Name.Moved, for callers that get their keys from At.
+func (k *Keys) Moved(ctx context.Context, name string, version uint64) error {
+	_, err := k.withName(ctx, name, func(n *Name) (uint64, error) {
+		return version, n.Moved(ctx, api.Version{Generation: api.FirstGeneration, Counter: version})
+	})
+	return err
+}
+
+// Need is like Name.Need, for callers that have a Source. Only a cluster retires keys, so other sources record nothing.
+func Need(ctx context.Context, source Source, name string, version uint64) error {
+	k, ofCluster := source.(*Keys)
+	if !ofCluster {
+		return nil
+	}
+	n, err := k.Name(ctx, name)
+	if err != nil {
+		return err
+	}
+	return n.Need(ctx, api.Version{Generation: api.FirstGeneration, Counter: version})
+}
+
+// withName looks up a name, and calls do with it. It is for callers that get their keys from At. For an inline constraint,
+// it returns version 1 and does not call do.
+func (k *Keys) withName(ctx context.Context, name string, do func(*Name) (uint64, error)) (uint64, error) {
+	if !k.Governed() {
+		return 1, nil
+	}
+	n, err := k.Name(ctx, name)
+	switch {
+	case err != nil:
+		return 0, err
+	case !n.Recorded():
+		return 0, ErrNoHolds
+	case n.handed != nil:
+		return 0, fmt.Errorf("key %s belongs to a workload of 'claviger run': use another name", name)
+	}
+	return do(n)
+}

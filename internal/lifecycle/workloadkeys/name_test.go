@@ -1,0 +1,101 @@
+package workloadkeys_test
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/claviger/claviger/enclave/secret"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/govern"
+)
+
+// refuses fails unless the retirement of a counter is refused for a holder.
+func (s *site) refuses(counter uint64, holder string) {
+	s.t.Helper()
+	if err := s.count(govern.RetireKeys, counter, false); err == nil || !strings.Contains(err.Error(), holder) {
+		s.t.Fatalf("the retirement of %d, with the holder %s: %v", counter, holder, err)
+	}
+}
+
+// The user says that it holds its key, and does not. So only the refusal tells the cluster of it.
+func TestDisabledVersionFindsAnUnknownHolder(t *testing.T) {
+	s, ctx := newSite(t), t.Context()
+	s.ok(s.policy.Hold(ctx, workloadkeys.Holder{Kind: workloadkeys.Store, Name: "notes"}, 1))
+	key := must[secret.Key](t)(s.policy.At(ctx, "clone", "raw/32", 1))
+	s.ok(s.count(govern.RotateKeys, 2, false), s.count(govern.DisableKeys, 1, false), s.policy.Hold(ctx, workloadkeys.Holder{Kind: workloadkeys.Store, Name: "notes"}, 2))
+	if live := must[workloadkeys.Span](t)(s.policy.Refresh(ctx)); live != (workloadkeys.Span{Oldest: 1, Newest: 2, Disabled: 1}) {
+		t.Errorf("the versions: %+v", live)
+	}
+	_, public := s.client.PublicKey(ctx, api.PublicKeyRequest{Constraint: s.policy.Constraint(), Name: "stranger", Purpose: "age", Version: first})
+	if h := s.holders(); len(h) != 1 {
+		t.Errorf("a request without evidence has made a holder: %+v", h)
+	}
+	_, private := s.policy.At(ctx, "clone", "raw/32", 1)
+	for _, err := range []error{public, private} {
+		if !errors.Is(err, workloadkeys.ErrDisabled) || !strings.Contains(err.Error(), "claviger key enable acme/notes") {
+			t.Errorf("a disabled version: %v", err)
+		}
+	}
+	asked := s.holders()[0]
+	if asked.Kind != api.HolderAsked || !strings.HasPrefix(asked.Name, "clone@") || asked.Build == nil || asked.Time.IsZero() || asked.Platform.IsZero() {
+		t.Fatalf("the inventory: %+v", asked)
+	}
+	s.refuses(1, "asked:clone@")
+	s.ok(s.count(govern.EnableKeys, 0, false))
+	if !must[secret.Key](t)(s.policy.At(ctx, "clone", "raw/32", 1)).Equal(key) {
+		t.Error("the enabled version has another key")
+	}
+	s.refuses(1, "asked:clone@")
+	s.ok(s.follow(govern.Statement{Kind: govern.MoveHolders, Holders: "asked:" + asked.Name, Counter: 2}), s.count(govern.RetireKeys, 1, false))
+	if _, err := s.policy.At(ctx, "clone", "raw/32", 1); !errors.Is(err, workloadkeys.ErrRetired) {
+		t.Errorf("a retired version: %v", err)
+	}
+}
+
+// The writer has used version 2 before the approvers give version 1 up, and is switched off from then on.
+func TestOverrideGivesUpOnlyTheRetiredVersions(t *testing.T) {
+	s, ctx := newSite(t), t.Context()
+	must[uint64](t)(s.policy.ForWriting(ctx, "cards"))
+	unheld := func() error {
+		_, _, err := s.client.Key(ctx, api.KeyRequest{Constraint: s.policy.Constraint(), Name: "blobs", Purpose: "aes-256"})
+		return err
+	}
+	s.ok(unheld(), s.count(govern.RotateKeys, 2, false), unheld())
+	must[secret.Key](t)(s.policy.At(ctx, "cards", "aes-256", 2))
+	s.ok(s.follow(govern.Statement{Kind: govern.RetireKeys, Counter: 1, Gone: "program:cards named:blobs"}), s.count(govern.RotateKeys, 3, false))
+	s.refuses(2, "named:blobs (version 2), named:cards (version 2)")
+	s.ok(s.policy.Moved(ctx, "cards", 3), s.follow(govern.Statement{Kind: govern.RetireKeys, Counter: 2, Gone: "named:blobs"}))
+	s.ok(s.count(govern.RotateKeys, 4, false), s.policy.Moved(ctx, "cards", 4), s.count(govern.RetireKeys, 3, false))
+}
+
+func TestRestoredDataSetsItsNameBackToARetiredVersion(t *testing.T) {
+	s, ctx := newSite(t), t.Context()
+	must[uint64](t)(s.policy.Pin(ctx, "db", 0))
+	s.ok(s.count(govern.RotateKeys, 2, false), s.policy.Moved(ctx, "db", 2), s.count(govern.RetireKeys, 1, false))
+	if err := s.name(s.policy).Keep(ctx, first); !errors.Is(err, workloadkeys.ErrRetired) {
+		t.Errorf("a move to a retired version: %v", err)
+	}
+	s.ok(s.name(s.policy).SetBack(ctx, 1))
+	n := s.name(s.policy)
+	if _, err := n.Key(ctx, "aes-256", n.Version()); !errors.Is(err, workloadkeys.ErrRetired) {
+		t.Errorf("the name has version %+v: %v", n.Version(), err)
+	}
+}
+
+func TestListHasAllNamesOfAPrefix(t *testing.T) {
+	s, ctx := newSite(t), t.Context()
+	const many = 501 // more than one reply has
+	for i := range many {
+		s.ok(s.policy.Hold(ctx, workloadkeys.Holder{Kind: workloadkeys.Program, Name: fmt.Sprint("notes/", i)}, 1))
+	}
+	s.ok(s.policy.Hold(ctx, workloadkeys.Holder{Kind: workloadkeys.Program, Name: "notes2/0"}, 1))
+	if list := must[[]api.PolicyHolder](t)(s.policy.List(ctx, workloadkeys.Program, "notes/")); len(list) != many {
+		t.Errorf("%d names", len(list))
+	}
+	if list := must[[]api.PolicyHolder](t)(s.image.List(ctx, workloadkeys.Program, "notes/")); len(list) != 0 {
+		t.Errorf("another binding lists %d names", len(list))
+	}
+}

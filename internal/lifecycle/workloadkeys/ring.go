@@ -1,0 +1,144 @@
+package workloadkeys
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/claviger/claviger/enclave/secret"
+)
+
+// These constants limit Ring.Refresh, because unknown senders can trigger it.
+const (
+	refreshGap        = 100 * time.Millisecond // between two requests to the cluster
+	refreshTimeout    = 3 * time.Second
+	maxRefreshWaiters = 32
+)
+
+// ErrCrowded is the error of Ring.Refresh while too many other callers wait.
+var ErrCrowded = errors.New("too many requests are waiting for the newest key version")
+
+// Ring holds one X25519 key in all its live versions. T is the value that the caller derives from each version. A Ring is safe for concurrent
+// use.
+type Ring[T any] struct {
+	keys   Source
+	name   string
+	derive func(ctx context.Context, version uint64, key secret.Key) (T, error)
+
+	followMu sync.Mutex
+	current  atomic.Pointer[derivedVersions[T]]
+
+	waiterSlots    chan struct{}
+	refreshLock    chan struct{} // held while the cluster is asked; guards nextRefresh and lastRefreshErr
+	refreshCount   atomic.Uint64
+	nextRefresh    time.Time
+	lastRefreshErr error
+}
+
+type derivedVersions[T any] struct {
+	span        Span
+	newestFirst []T
+}
+
+// NewRing fetches the key versions that keys.Live returns. The function derive must not keep the key, because the Ring destroys it.
+func NewRing[T any](ctx context.Context, keys Source, name string, derive func(context.Context, uint64, secret.Key) (T, error)) (*Ring[T], error) {
+	r := &Ring[T]{keys: keys, name: name, derive: derive, waiterSlots: make(chan struct{}, maxRefreshWaiters), refreshLock: make(chan struct{}, 1)}
+	r.current.Store(&derivedVersions[T]{})
+	if err := r.Follow(ctx); err != nil {
+		return nil, err
+	}
+	return r, nil
+}
+
+// All returns the live versions, newest first. There is at least one. The caller must not change the slice.
+func (r *Ring[T]) All() []T { return r.current.Load().newestFirst }
+
+// Newest returns the version that senders should encrypt to.
+func (r *Ring[T]) Newest() T { return r.All()[0] }
+
+// Follow gets the versions that the last Refresh of the Source has added, and drops the retired and disabled versions. After an
+// error the Ring is unchanged.
+func (r *Ring[T]) Follow(ctx context.Context) error {
+	if r.current.Load().span == r.keys.Live() {
+		return nil
+	}
+	r.followMu.Lock()
+	defer r.followMu.Unlock()
+	before, now := r.current.Load(), &derivedVersions[T]{span: r.keys.Live()}
+	if now.span.Oldest == 0 || now.span.OldestEnabled() > now.span.Newest {
+		return fmt.Errorf("the key %s has no live version", r.name)
+	}
+	for version := now.span.Newest; version >= now.span.OldestEnabled(); version-- {
+		if version >= before.span.OldestEnabled() && version <= before.span.Newest {
+			now.newestFirst = append(now.newestFirst, before.newestFirst[before.span.Newest-version])
+			continue
+		}
+		derived, err := r.deriveVersion(ctx, version)
+		if err != nil {
+			return fmt.Errorf("getting version %d of the key %s: %w", version, r.name, err)
+		}
+		now.newestFirst = append(now.newestFirst, derived)
+	}
+	now.newestFirst = slices.Clip(now.newestFirst)
+	r.current.Store(now)
+	return nil
+}
+
+func (r *Ring[T]) deriveVersion(ctx context.Context, version uint64) (derived T, err error) {
+	key, err := r.keys.At(ctx, r.name, "x25519", version)
+	if err != nil {
+		return derived, err
+	}
+	defer key.Destroy()
+	return r.derive(ctx, version, key)
+}
+
+// Refresh updates the Ring with all versions that the cluster had at the time of the call. Call it when no version decrypts a
+// message, because the sender may have seen a rotation first. Concurrent callers share one request, and the cluster gets at most
+// ten requests a second.
+func (r *Ring[T]) Refresh(ctx context.Context) error {
+	if !Rotates(r.keys) {
+		return nil
+	}
+	earlier := r.refreshCount.Load()
+	select {
+	case r.waiterSlots <- struct{}{}:
+		defer func() { <-r.waiterSlots }()
+	default:
+		return ErrCrowded
+	}
+	select {
+	case r.refreshLock <- struct{}{}:
+		defer func() { <-r.refreshLock }()
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	if r.refreshCount.Load() > earlier {
+		return r.lastRefreshErr
+	}
+	time.Sleep(time.Until(r.nextRefresh))
+	r.refreshCount.Add(1)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), refreshTimeout) // ignore this caller's cancellation, because other callers wait for the same answer
+	defer cancel()
+	if _, r.lastRefreshErr = r.keys.Refresh(ctx); r.lastRefreshErr == nil {
+		r.lastRefreshErr = r.Follow(ctx)
+	}
+	r.nextRefresh = time.Now().Add(refreshGap)
+	return r.lastRefreshErr
+}
+
+// Rotates reports whether keys can have more than one version.
+func Rotates(keys Source) bool {
+	switch keys := keys.(type) {
+	case singleVersionSource:
+		return false
+	case *Keys:
+		return strings.HasPrefix(keys.constraint, "POLICY:")
+	}
+	return true
+}

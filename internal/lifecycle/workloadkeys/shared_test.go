@@ -1,0 +1,30 @@
+package workloadkeys_test
+
+import (
+	"errors"
+	"testing"
+
+	"github.com/claviger/claviger/enclave/secret"
+	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
+	"github.com/claviger/claviger/kds/govern"
+)
+
+func TestHostsGetTheCopiedKeyOrARefusal(t *testing.T) {
+	s, ctx := newSite(t), t.Context()
+	host := func(name string) *workloadkeys.Shared {
+		return &workloadkeys.Shared{Source: s.policy, Name: name, Purpose: "raw/32", First: 2}
+	}
+	rotated, handed := must[secret.Key](t)(s.policy.At(ctx, "rotated", "raw/32", 1)), must[secret.Key](t)(s.image.At(ctx, "handed", "raw/32", 1))
+	s.ok(s.count(govern.RotateKeys, 2, false), host("rotated").Publish(ctx, rotated, 1), host("handed").Publish(ctx, handed, 0), host("handed").Publish(ctx, handed, 0))
+	if _, key, err := host("rotated").Derive(ctx, true); err != nil || !key.Equal(rotated) {
+		t.Errorf("a new host does not derive the copied key: %v", err)
+	}
+	for _, withKey := range []bool{true, false} {
+		if _, _, err := host("handed").Derive(ctx, withKey); !errors.Is(err, workloadkeys.ErrOnlyInCopy) {
+			t.Errorf("a new host, after a handover: %v", err)
+		}
+	}
+	if err := host("handed").Publish(ctx, rotated, 0); !errors.Is(err, workloadkeys.ErrOnlyInCopy) {
+		t.Errorf("a host with another copy: %v", err)
+	}
+}

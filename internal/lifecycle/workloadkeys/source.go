@@ -1,0 +1,88 @@
+package workloadkeys
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/claviger/claviger/enclave/secret"
+)
+
+// Span is the range of a constraint's key versions that are not retired, from Oldest to Newest. The first version is 1.
+type Span struct {
+	Oldest, Newest uint64
+	// Disabled is the newest version that the cluster refuses for now, or 0. It refuses all older versions, too. Ask for such a version only if
+	// data needs it, because the cluster counts each refused caller as a holder.
+	Disabled uint64
+}
+
+// OldestEnabled returns the oldest version that the cluster releases now.
+func (s Span) OldestEnabled() uint64 { return max(s.Oldest, s.Disabled+1) }
+
+// First is the span of keys that were never rotated.
+var First = Span{Oldest: 1, Newest: 1}
+
+// Kind is the kind of a Holder.
+type Kind string
+
+// The kinds of holders.
+const (
+	Store   Kind = "store"   // all stores of one app or function host
+	Disk    Kind = "disk"    // an encrypted disk
+	Program Kind = "program" // a key that users' code has received; the holder's name is the key's name
+	Named   Kind = "named"   // the oldest version of such a key that the code has asked for by its number
+	Backup  Kind = "backup"  // a backup; it does not block a retirement, but approvers are warned that it becomes unreadable
+)
+
+// Holder is something that needs a version of a key. Approvers see its name, which has 1 to 256 visible ASCII characters.
+type Holder struct {
+	Kind Kind
+	Name string
+}
+
+// Source provides the versions of the keys of one constraint, and records which of them are needed. It is safe for concurrent use.
+//
+// A Source asks for the first root generation, because stored data must stay readable after a recovery. The cluster derives each
+// counter from the root that was current when the counter was added.
+type Source interface {
+	// Live returns the versions that the last Refresh has seen. It does not wait.
+	Live() Span
+	// Refresh asks the cluster for the live versions. The answer includes all changes from before the call.
+	Refresh(ctx context.Context) (Span, error)
+	// At returns one version of a key. The caller destroys it.
+	At(ctx context.Context, name, purpose string, version uint64) (secret.Key, error)
+
+	// Held returns the oldest version that a holder needs, or 0 if the cluster does not know the holder.
+	Held(ctx context.Context, h Holder) (uint64, error)
+	// Hold records the oldest version that a holder needs. Version 0 removes the holder.
+	Hold(ctx context.Context, h Holder, version uint64) error
+	// Pin returns the version that users' code gets for a key name. If the name has no version yet, Pin atomically assigns the
+	// version first. To move the name to another version, call Hold with the kind Program.
+	Pin(ctx context.Context, name string, first uint64) (uint64, error)
+}
+
+// ErrNoHolds is the error of Held, Hold and Pin in a cluster below feature level 12.
+var ErrNoHolds = errors.New("the cluster is too old to record which key versions are in use: update all of its nodes")
+
+// watchInterval is the time that a running process may take to notice a rotation or a retirement.
+const watchInterval = 5 * time.Second
+
+// Watch keeps Live up to date until ctx ends. It calls look at once, and again after each answer of the cluster.
+func Watch(ctx context.Context, keys Source, look func(Span)) {
+	look(keys.Live())
+	ticks := time.NewTicker(watchInterval)
+	defer ticks.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-ticks.C:
+		}
+		asking, cancel := context.WithTimeout(ctx, 2*watchInterval)
+		live, err := keys.Refresh(asking)
+		cancel()
+		if err == nil { // the readiness check reports an outage of the cluster
+			look(live)
+		}
+	}
+}

@@ -1,0 +1,97 @@
+// Tier runs one tier of the tests, and fails if a test is forgotten. Package testtier defines the tiers.
+//
+//	go run ./internal/testing/testtier/tier short|long|release
+//	go run ./internal/testing/testtier/tier short|long|all ARGUMENTS...
+//
+// The first form runs all tests of a tier in the module of the working directory. The second form passes its arguments to go test:
+// short skips both other tiers, long skips the release tier, and all skips none. With -v, passing tests print their logs too.
+//
+// A test may be skipped for two reasons only: a later tier runs it, or skips.txt names what it lacks. A run without tests fails.
+package main
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"os"
+	"os/exec"
+	"slices"
+	"strings"
+
+	"github.com/claviger/claviger/internal/testing/testtier"
+)
+
+type tier string
+
+const (
+	short   tier = "short"
+	long    tier = "long"
+	release tier = "release"
+	all     tier = "all"
+)
+
+// variable has the value of testtier.Variable for each tier.
+var variable = map[tier]string{short: "", long: testtier.UpToLong, release: "1", all: "1"}
+
+var errUsage = errors.New("usage: tier short|long|release, or tier short|long|all ARGUMENTS_OF_GO_TEST")
+
+func main() {
+	if err := run(".", os.Args[1:], os.Stdout); err != nil {
+		fmt.Fprintln(os.Stderr, "tier:", err)
+		os.Exit(1)
+	}
+}
+
+// run tests the module in dir.
+func run(dir string, args []string, out io.Writer) error {
+	if len(args) == 0 {
+		return errUsage
+	}
+	chosen, args := tier(args[0]), args[1:]
+	tiers, err := scan(dir)
+	if err != nil {
+		return err
+	}
+	r := newReport(out, tiers, slices.Contains(args, "-v"))
+	var wanted []test
+	switch whole := len(args) == 0; {
+	case whole && chosen == short:
+		wanted, args = tiers[short], []string{"-vet=off", "./..."} // .ci/run has a step for go vet
+	case whole && (chosen == long || chosen == release):
+		if wanted = tiers[chosen]; len(wanted) == 0 {
+			return fmt.Errorf("the %s tier has no tests", chosen)
+		}
+		args = append([]string{"-count=1", "-vet=off", "-timeout=40m"}, selection(wanted)...)
+	case whole || chosen != short && chosen != long && chosen != all:
+		return errUsage
+	}
+
+	cmd := exec.Command("go", append([]string{"test", "-json"}, args...)...)
+	cmd.Dir, cmd.Stderr, cmd.Env = dir, os.Stderr, append(os.Environ(), testtier.Variable+"="+variable[chosen])
+	events, err := cmd.StdoutPipe()
+	if err != nil {
+		return err
+	}
+	if err := cmd.Start(); err != nil {
+		return err
+	}
+	err = r.read(events)
+	if failed := cmd.Wait(); failed != nil {
+		err = errors.Join(err, fmt.Errorf("go test: %w", failed))
+		wanted = nil // a package that crashed has not started all its tests
+	}
+	return errors.Join(err, r.finish(wanted))
+}
+
+// selection returns the arguments of go test that run these tests. The package with the most tests starts first, as it likely ends last.
+func selection(tests []test) []string {
+	count, names := map[string]int{}, map[string]bool{}
+	for _, t := range tests {
+		count[t.pkg]++
+		names[t.name] = true
+	}
+	packages := slices.SortedFunc(maps.Keys(count), func(a, b string) int { return cmp.Or(count[b]-count[a], cmp.Compare(a, b)) })
+	return append([]string{"-run", "^(" + strings.Join(slices.Sorted(maps.Keys(names)), "|") + ")$"}, packages...)
+}

@@ -1,0 +1,82 @@
+package main
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/claviger/claviger/internal/testing/testtier"
+)
+
+// module makes a module with the real package testtier, and a package p with these tests.
+func module(t *testing.T, constraint, tests string) string {
+	t.Helper()
+	marks, err := os.ReadFile("../testtier.go")
+	if err != nil {
+		t.Fatal(err)
+	}
+	dir := t.TempDir()
+	for name, text := range map[string]string{
+		"go.mod":               "module m\n\ngo 1.26\n",
+		"testtier/testtier.go": string(marks),
+		"p/p.go":               "package p\n",
+		"p/base_test.go":       "package p\nimport \"testing\"\nfunc TestBase(*testing.T) {}\n",
+		"p/p_test.go":          constraint + "\n\npackage p\nimport (\"testing\"; \"m/testtier\")\nvar _ = testtier.Long\n" + tests,
+	} {
+		name = filepath.Join(dir, name)
+		if err := os.MkdirAll(filepath.Dir(name), 0o700); err != nil {
+			t.Fatal(err)
+		}
+		if err := os.WriteFile(name, []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	return dir
+}
+
+func TestEachTierRunsItsTests(t *testing.T) {
+	testtier.Long(t)
+	dir := module(t, "", `
+func TestLong(t *testing.T) { testtier.Long(t) }
+func helper(t *testing.T) { testtier.Long(t) }
+func TestThroughHelper(t *testing.T) { helper(t) }
+func TestMoreCases(t *testing.T) { _ = testtier.Asked() }
+func TestBoth(t *testing.T) { testtier.Long(t); t.Run("pairs", func(t *testing.T) { testtier.Release(t) }) }
+func TestVectors(t *testing.T) { t.Skip("reference vectors are absent") }`)
+	for args, want := range map[string]string{
+		"short":     "3 in a later tier, 0 in no tier\n2 passed, 0 failed, 1 skipped\n",
+		"long":      "1 in a later tier, 0 in no tier\n4 passed, 0 failed, 0 skipped\n",
+		"release":   "0 in a later tier, 0 in no tier\n2 passed, 0 failed, 0 skipped\n",
+		"all ./...": "0 in a later tier, 0 in no tier\n6 passed, 0 failed, 1 skipped\n",
+	} {
+		var out strings.Builder
+		if err := run(dir, strings.Fields(args), &out); err != nil || !strings.HasSuffix(out.String(), want) {
+			t.Errorf("%s: %v\n%swant\n%s", args, err, &out, want)
+		}
+	}
+}
+
+func TestForgottenAndFailingTestsFailTheRun(t *testing.T) {
+	testtier.Long(t)
+	for _, c := range []struct{ name, args, constraint, tests, want string }{
+		{"an unknown reason", "short", "", `func TestX(t *testing.T) { t.Skip("later") }`, "m/p TestX is in no tier"},
+		{"a skipped subtest", "long", "", `func TestX(t *testing.T) { testtier.Long(t); t.Run("y", func(t *testing.T) { t.SkipNow() }) }`, "m/p TestX/y is in no tier"},
+		{"a hidden mark", "short", "", "var mark = testtier.Long\nfunc TestX(t *testing.T) { mark(t) }", "does not find its mark"},
+		{"a build tag", "short", "//go:build slow", `func TestX(*testing.T) {}`, "no run has its build tags"},
+		{"a TestMain without tests", "short", "", `func TestMain(*testing.M) {}`, "TestBase is in no tier: go test did not start it"},
+		{"a pattern without tests", "all -run TestGone ./...", "", `func TestX(*testing.T) {}`, "no test ran"},
+		{"a failure", "short", "", `func TestX(t *testing.T) { t.Error("the cause") }`, "the cause"},
+		{"a race", "short", "", `func TestX(t *testing.T) { println("WARNING: DATA", "RACE"); testtier.Long(t) }; func TestY(t *testing.T) { t.Fail() }`, "WARNING: DATA RACE"},
+		{"a crash", "short", "", `func TestX(*testing.T) { go panic("the cause"); select {} }`, "panic: the cause"},
+		{"a compile error", "short", "", `func TestX(*testing.T) { missing() }`, "undefined: missing"},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			var out strings.Builder
+			err := run(module(t, c.constraint, c.tests), strings.Fields(c.args), &out)
+			if err == nil || !strings.Contains(out.String()+err.Error(), c.want) {
+				t.Errorf("%v\n%swant an error and %q", err, &out, c.want)
+			}
+		})
+	}
+}
