@@ -158,7 +158,7 @@ func (v *Verifier) verifyNitro(q *Quote, c *Collateral, now time.Time) (*Verifie
 func (v *Verifier) verifyNitroCollateral(c *Collateral, now time.Time) (CollateralClaims, error) {
 	const hint = "leave the collateral out, or make it from a new AWS attestation document"
 	set := CollateralClaims{EarliestExpiry: awsRoot().NotAfter}
-	if c == nil || !c.aws() && !c.amd() && !c.intel() {
+	if c == nil || (!c.aws() && !c.amd() && !c.intel()) {
 		return set, nil
 	}
 	if !c.aws() {

@@ -34,7 +34,7 @@ type agreedClock struct {
 func (c *agreedClock) advanceFrom(agreed time.Time) (last, now time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if !agreed.IsZero() && !agreed.Equal(c.agreed) || c.seenAt.IsZero() {
+	if (!agreed.IsZero() && !agreed.Equal(c.agreed)) || c.seenAt.IsZero() {
 		c.agreed, c.seenAt = agreed, time.Now()
 	}
 	return c.agreed, c.agreed.Add(time.Since(c.seenAt))
@@ -51,7 +51,7 @@ func (s *Service) timeOfIssue(ctx context.Context, assessment *evidence.Assessme
 	}
 	// A new boot does not know how old the agreed time is. Later requests ask early, so that frequent callers never wait.
 	first := !s.agreedClock.checked.Load()
-	if offBy(authority.ClockSlack/2) && (a.Told.IsZero() || now.Sub(a.Told).Abs() >= clockQueryInterval) || !s.agreedClock.asked.Load() {
+	if (offBy(authority.ClockSlack/2) && (a.Told.IsZero() || now.Sub(a.Told).Abs() >= clockQueryInterval)) || !s.agreedClock.asked.Load() {
 		var err error
 		if a, err = s.tellClock(ctx, true); err != nil {
 			return time.Time{}, err
@@ -62,7 +62,7 @@ func (s *Service) timeOfIssue(ctx context.Context, assessment *evidence.Assessme
 	// wait uses at most half of the request's remaining time, because the record must still be committed.
 	deadline, _ := ctx.Deadline()
 	wait := min(clockAnswerWait-now.Sub(a.Told).Abs(), time.Until(deadline)/2)
-	mayBeBehind := func() bool { return first && a.AtMost.IsZero() || a.AtMost.Sub(now) > clockQueryInterval }
+	mayBeBehind := func() bool { return (first && a.AtMost.IsZero()) || a.AtMost.Sub(now) > clockQueryInterval }
 	for ; wait > 0 && (offBy(authority.ClockSlack) || mayBeBehind()) && ctx.Err() == nil; wait -= clockPollInterval {
 		time.Sleep(clockPollInterval)
 		a = s.machine.Authority(s.slot)

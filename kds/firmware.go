@@ -73,12 +73,12 @@ func namesSigner(constraint string, claims *attest.Claims) bool {
 // signer.
 func constraintByValue(constraint string) bool {
 	has := func(token string) bool { return strings.Contains(" "+constraint, " "+token+":") }
-	return has("TD") || has("SNP") && !has("SNPKEY")
+	return has("TD") || (has("SNP") && !has("SNPKEY"))
 }
 
 // alternativeByValue is constraintByValue for an alternative of a policy.
 func alternativeByValue(a govern.Alternative) bool {
-	return a.TDX != nil || a.SNP != nil && a.SNP.IDKey == ""
+	return a.TDX != nil || (a.SNP != nil && a.SNP.IDKey == "")
 }
 
 // policiesByValue returns the recently used policies that name a VM's firmware by its measurement. It parses a document again only

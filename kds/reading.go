@@ -26,7 +26,7 @@ func (s *Service) authorizePolicyRead(view state.View, req api.UsageRequest) (*s
 		id = req.Policy
 	}
 	p, ok := s.machine.Policy(id)
-	if !ok || !whole && st.Name != p.Name || whole && !strings.HasPrefix(p.Name, st.Name+"/") {
+	if !ok || (!whole && st.Name != p.Name) || (whole && !strings.HasPrefix(p.Name, st.Name+"/")) {
 		return nil, refuseStatement(stageCluster, state.ErrPolicy)
 	}
 	rules, err := s.rulesOf(p)

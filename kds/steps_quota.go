@@ -35,7 +35,7 @@ func (s *Service) chargeCostlySteps(ctx context.Context, u *registerUser, change
 		return nil, nil
 	}
 	costly, noRoom := s.costlySteps(changes), s.lacksRoomOnAWS(u)
-	if len(costly) == 0 || !noRoom && s.spendSteps(u, s.costOf(u, costly), false) == nil {
+	if len(costly) == 0 || (!noRoom && s.spendSteps(u, s.costOf(u, costly), false) == nil) {
 		return nil, nil
 	}
 	if err := s.store.Read(ctx); err != nil { // a node that is behind does not know the newest registers

@@ -21,7 +21,7 @@ func resolveExactly(m *state.Machine, view state.View, c condition, req *api.Key
 		asked = api.Version{Counter: asked.Counter, GenerationID: req.Root}
 	}
 	v, err := resolveVersion(view, c, asked)
-	if c.policy == nil || err != nil && (view.Generation == api.FirstGeneration || asked.Counter <= c.retired) {
+	if c.policy == nil || (err != nil && (view.Generation == api.FirstGeneration || asked.Counter <= c.retired)) {
 		return v, nil, err
 	}
 	if err != nil {

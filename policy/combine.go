@@ -117,7 +117,7 @@ func (c *clauses) checkAzure() *ParseError {
 				strings.Join(kernelPCRs, ", "))
 		}
 	}
-	if empty(c.fields["PCR4"], sha256.New) || empty(c.fields["PCR9"], sha256.New) && empty(c.fields["PCR11"], sha256.New) {
+	if empty(c.fields["PCR4"], sha256.New) || (empty(c.fields["PCR9"], sha256.New) && empty(c.fields["PCR11"], sha256.New)) {
 		return refuse("PCR9", ErrMissing, "this VM measures no command line, and the host could boot any: use an image with Linux 6.1 or later, or a unified kernel image")
 	}
 	return nil

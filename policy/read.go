@@ -65,7 +65,7 @@ func separates(r rune) bool {
 // into lines.
 func continues(token, word string) bool {
 	key, value, colon := strings.Cut(token, ":")
-	if colon && value == "" || !colon && strings.HasPrefix(word, ":") {
+	if (colon && value == "") || (!colon && strings.HasPrefix(word, ":")) {
 		return true
 	}
 	return colon && isHex(word) && len(digits(value)) < 2*measurementSize(strings.ToUpper(key))

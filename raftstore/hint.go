@@ -36,7 +36,7 @@ func (h *commitHints) offerHint(n commitHint) {
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.closed || h.next.leaderTerm > n.leaderTerm || h.next.leaderTerm == n.leaderTerm && h.next.index >= n.index {
+	if h.closed || h.next.leaderTerm > n.leaderTerm || (h.next.leaderTerm == n.leaderTerm && h.next.index >= n.index) {
 		return
 	}
 	h.next = n

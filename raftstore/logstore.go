@@ -202,7 +202,7 @@ func logRecord(l *raft.Log) Record {
 // recordsAfter returns the entries after a snapshot at (index, term) as archive records. It returns none if the log
 // conflicts with the snapshot, even though raft has not deleted them yet. The caller holds writeLock.
 func (s *logStore) recordsAfter(index, term uint64) []Record {
-	if s.stale || s.hasIndexLocked(index) && s.entries[index-s.first].Term != term {
+	if s.stale || (s.hasIndexLocked(index) && s.entries[index-s.first].Term != term) {
 		return nil
 	}
 	var recs []Record
@@ -290,7 +290,7 @@ func (s *logStore) DeleteRange(lo, hi uint64) error {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.stale = overtaken || s.stale && lo > s.first
+	s.stale = overtaken || (s.stale && lo > s.first)
 	if lo == s.first {
 		// A copy, so that the dropped front can be collected.
 		s.entries = append([]logEntry(nil), s.entries[hi-s.first+1:]...)

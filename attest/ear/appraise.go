@@ -237,7 +237,7 @@ func ofTDAttributes(e *attest.TDXClaims, p Policy) Value {
 
 // debuggable believes whichever field says so.
 func debuggable(c attest.Claims) bool {
-	return c.Debug || c.SGX != nil && c.SGX.Attributes[0]&sgxDebug != 0 || c.TDX != nil && c.TDX.TDAttributes[0]&tdDebug != 0
+	return c.Debug || (c.SGX != nil && c.SGX.Attributes[0]&sgxDebug != 0) || (c.TDX != nil && c.TDX.TDAttributes[0]&tdDebug != 0)
 }
 
 // worse returns the value of the worse tier; the first of equals.
@@ -296,7 +296,7 @@ func (a *Appraisal) check() error {
 		return fmt.Errorf("%w: submodule %.40q", ErrMalformed, a.Label)
 	case genuine != (a.Claims != nil):
 		return fmt.Errorf("%w: claims and submodule %s", ErrInconsistent, a.Label)
-	case statusNames[a.Status] == "" || a.Status != None && a.Status < worst || a.Status == None && worst > Affirming:
+	case statusNames[a.Status] == "" || (a.Status != None && a.Status < worst) || (a.Status == None && worst > Affirming):
 		return fmt.Errorf("%w: status %s does not match a vector of tier %s", ErrInconsistent, a.Status, worst)
 	case a.Status == Affirming && (!genuine || worst != Affirming || !a.Verdict.OK || len(a.PolicyIDs) == 0 || len(a.Verdict.Failures) > 0):
 		return fmt.Errorf("%w: affirming without a policy that accepts genuine evidence", ErrInconsistent)

@@ -296,7 +296,7 @@ func (b *Boot) stub(image *program, linux *io.SectionReader) ([]step, error) {
 		return nil, fmt.Errorf("%w: it begins with systemd-stub %d. From version %d on the stub gives each machine a random secret in its initial file system, so PCR 9 and RTMR2 are different on each. Build the image with one up to version %d",
 			ErrImage, version, lastStub+1, lastStub)
 	}
-	if version < firstStub || b.Kind == RTMR && version < firstStubTDX {
+	if version < firstStub || (b.Kind == RTMR && version < firstStubTDX) {
 		return nil, fmt.Errorf("%w: it begins with systemd-stub %d. Versions %d to %d are supported (%d or later in TDX guests). For other versions, read the measurement registers from the log of a first boot",
 			ErrImage, version, firstStub, lastStub, firstStubTDX)
 	}

@@ -70,7 +70,7 @@ func (l *Log) Explain(want map[int][]byte, other *Log) ([]Difference, error) {
 
 // later reports whether the difference is only what systemd measures after the boot.
 func (d *Difference) later(kind Kind) bool {
-	if kind != RTMR && d.Register != 11 || kind == RTMR && d.Register != 2 {
+	if (kind != RTMR && d.Register != 11) || (kind == RTMR && d.Register != 2) {
 		return false
 	}
 	value := d.Got

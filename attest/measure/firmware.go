@@ -56,7 +56,7 @@ type firmware struct {
 
 func parseFirmware(raw []byte) (*firmware, error) {
 	const after, header = 32, 18 // the reset vector follows the table; each entry ends with its length and GUID
-	if len(raw) > MaxFirmware || len(raw) < pageSize || len(raw)%pageSize != 0 && string(raw[:4]) != igvm {
+	if len(raw) > MaxFirmware || len(raw) < pageSize || (len(raw)%pageSize != 0 && string(raw[:4]) != igvm) {
 		return nil, fmt.Errorf("%w: %d bytes; want whole pages, up to %d bytes", ErrFirmware, len(raw), MaxFirmware)
 	}
 	if string(raw[:4]) == igvm {

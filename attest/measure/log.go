@@ -149,7 +149,7 @@ func parseLog(raw []byte, nitro bool) (*Log, error) {
 	switch {
 	case r.bad && bytes.Contains(raw[:min(len(raw), 32+len(specID))], specID):
 		return nil, fmt.Errorf("%w: it ends within its first event", ErrLogFormat)
-	case r.bad || register >= uint32(PCR.registers()) && !bytes.HasPrefix(data, specID):
+	case r.bad || (register >= uint32(PCR.registers()) && !bytes.HasPrefix(data, specID)):
 		return nil, fmt.Errorf("%w: it does not begin with an event", ErrLogFormat)
 	case kind != evNoAction || !bytes.HasPrefix(data, specID):
 		return nil, fmt.Errorf("%w: it does not begin with %q. Logs of TPM 1.2 have no digests that evidence could be compared with", ErrLogFormat, specID[:15])
@@ -182,7 +182,7 @@ func parseLog(raw []byte, nitro bool) (*Log, error) {
 
 // unused reports whether nothing but memory without events follows, which is all zeros or all ones. An event of zeros extends nothing.
 func unused(rest []byte) bool {
-	return rest[0] == 0 && len(bytes.TrimLeft(rest, "\x00")) == 0 || rest[0] == 0xFF && len(bytes.TrimLeft(rest, "\xFF")) == 0
+	return (rest[0] == 0 && len(bytes.TrimLeft(rest, "\x00")) == 0) || (rest[0] == 0xFF && len(bytes.TrimLeft(rest, "\xFF")) == 0)
 }
 
 // digestSizes reads the algorithms of the first event, after its signature.

@@ -11,7 +11,7 @@ import (
 func fromDecimal(text []byte) (out []byte) {
 	for number := range bytes.FieldsFuncSeq(text, func(r rune) bool { return strings.ContainsRune(separators, r) }) {
 		b, err := strconv.ParseUint(string(number), 10, 8)
-		if err != nil || len(number) > 1 && number[0] == '0' { // a zero in front means hexadecimal or octal
+		if err != nil || (len(number) > 1 && number[0] == '0') { // a zero in front means hexadecimal or octal
 			return nil
 		}
 		out = append(out, byte(b))

@@ -23,7 +23,7 @@ import (
 func Quote(raw []byte) ([]byte, error) {
 	// Quotes and reports begin with a version below 9, no text does. Evidence of other makers begins with a label, or is AWS's CBOR.
 	quote, err := unarmoured(raw, "quote", func(raw []byte) bool {
-		return len(raw) > 1 && raw[0] < 9 && raw[1] == 0 || bytes.HasPrefix(raw, []byte("claviger/evidence/")) || nitro.Begins(raw)
+		return (len(raw) > 1 && raw[0] < 9 && raw[1] == 0) || bytes.HasPrefix(raw, []byte("claviger/evidence/")) || nitro.Begins(raw)
 	})
 	if err != nil {
 		return nil, err

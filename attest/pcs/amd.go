@@ -86,7 +86,7 @@ func revokesAllOf(list, other *x509.RevocationList) bool {
 // behind reports whether a list has an earlier date or a lower number than another. A cluster that knows the other list refuses it, and
 // its collateral would expire.
 func behind(list, other *x509.RevocationList) bool {
-	return list.ThisUpdate.Before(other.ThisUpdate) || list.Number != nil && other.Number != nil && list.Number.Cmp(other.Number) < 0
+	return list.ThisUpdate.Before(other.ThisUpdate) || (list.Number != nil && other.Number != nil && list.Number.Cmp(other.Number) < 0)
 }
 
 // amdPace is how often AMD's service gives one address a certificate. Asked earlier it refuses, and goes on to refuse for minutes.

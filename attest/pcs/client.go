@@ -181,7 +181,7 @@ func serviceURL(raw string, c *Config) (*url.URL, error) {
 // loopback reports whether a URL stays on this machine.
 func loopback(u *url.URL) bool {
 	ip := net.ParseIP(u.Hostname())
-	return u.Hostname() == "localhost" || ip != nil && ip.IsLoopback()
+	return u.Hostname() == "localhost" || (ip != nil && ip.IsLoopback())
 }
 
 // client returns the HTTP client: the caller's with our rules, or one of our own.

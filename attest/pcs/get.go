@@ -65,7 +65,7 @@ func (c *Client) get(ctx context.Context, d document) (*answer, error) {
 // passing says whether a failure may be gone the next time. Of a PCCS "not found" may: it says so of everything that it
 // could not get from Intel's service.
 func (c *Client) passing(e *Error) bool {
-	return passing(e) || errors.Is(e.Err, ErrNotFound) && c.relays() && !strings.HasPrefix(e.URL, c.config.AMDURL)
+	return passing(e) || (errors.Is(e.Err, ErrNotFound) && c.relays() && !strings.HasPrefix(e.URL, c.config.AMDURL))
 }
 
 // relays says whether the service has its answers from another.

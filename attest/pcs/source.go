@@ -308,7 +308,7 @@ func (s *Source) put(r Request, e *entry) {
 			continue
 		}
 		if worst == nil || (candidate.set == nil && worst.set != nil) ||
-			(candidate.set == nil) == (worst.set == nil) && candidate.used.Before(worst.used) {
+			((candidate.set == nil) == (worst.set == nil) && candidate.used.Before(worst.used)) {
 			victim, worst = other, candidate
 		}
 	}
@@ -344,7 +344,7 @@ func (s *Source) take(r Request, set *Set, now time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	e := s.entries[r]
-	if e == nil || loaded.valid(now) && (e.set == nil || notOlder(&e.set.Report.Set, &set.Report.Set) == nil) {
+	if e == nil || (loaded.valid(now) && (e.set == nil || notOlder(&e.set.Report.Set, &set.Report.Set) == nil)) {
 		s.put(r, loaded)
 	}
 }

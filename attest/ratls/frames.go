@@ -29,7 +29,7 @@ type framesPool struct {
 
 // RoundTrip implements http.RoundTripper.
 func (p *framesPool) RoundTrip(req *http.Request) (*http.Response, error) {
-	streamed := req.ContentLength < 0 || req.ContentLength == 0 && req.Body != nil && req.Body != http.NoBody
+	streamed := req.ContentLength < 0 || (req.ContentLength == 0 && req.Body != nil && req.Body != http.NoBody)
 	if req.URL.Scheme != "https" || streamed || req.ContentLength > exchange.MaxBody || p.isHTTPOnly(req.URL.Host) {
 		return p.http.RoundTrip(req)
 	}

@@ -75,7 +75,7 @@ func (p *PKI) Announce(published, inForce time.Time) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	n := len(p.events.recoveries)
-	if n >= 100 || inForce.Before(published) || n > 0 && (published.Before(p.events.recoveries[n-1]) || inForce.Before(p.events.inForce[n-1])) {
+	if n >= 100 || inForce.Before(published) || (n > 0 && (published.Before(p.events.recoveries[n-1]) || inForce.Before(p.events.inForce[n-1]))) {
 		return fmt.Errorf("%w: TCB recovery of %s, in force at %s, after %d others", ErrConfig, published.UTC().Format(time.RFC3339), inForce.UTC().Format(time.RFC3339), n)
 	}
 	p.events.recoveries, p.events.inForce = append(p.events.recoveries, published), append(p.events.inForce, inForce)
@@ -98,7 +98,7 @@ func (p *PKI) seen(at time.Time, early bool) (e events) {
 	defer p.mu.Unlock()
 	e.script = len(p.events.recoveries) + len(p.events.revoked)
 	for i, t := range p.events.recoveries {
-		if counts := p.events.inForce[i]; !counts.After(at) || early && !t.After(at) {
+		if counts := p.events.inForce[i]; !counts.After(at) || (early && !t.After(at)) {
 			e.recoveries = append(e.recoveries, t)
 		}
 	}

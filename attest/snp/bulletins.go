@@ -117,11 +117,11 @@ func (r *Report) Lacks(p Product, at time.Time) (names []string, newest time.Tim
 	}
 	for _, b := range bulletins {
 		least, bits, aliasCheck := b.least(p, r.CPU), b.mitigation[p], slices.Contains(b.aliasCheck, p)
-		if b.counts.After(at) || least == (Components{}) && bits == 0 && !aliasCheck {
+		if b.counts.After(at) || (least == (Components{}) && bits == 0 && !aliasCheck) {
 			continue
 		}
 		newest = b.published
-		if r.Below(p, least) != "" || mitigated&bits != bits || aliasCheck && r.PlatformInfo&PlatformAliasCheck == 0 {
+		if r.Below(p, least) != "" || mitigated&bits != bits || (aliasCheck && r.PlatformInfo&PlatformAliasCheck == 0) {
 			names = append(names, b.name)
 		}
 	}

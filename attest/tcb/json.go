@@ -126,7 +126,7 @@ func (d *decoder) value(key []byte, depth int) (err error) {
 	case c == '"':
 		d.open[at].text, err = d.str()
 		return err
-	case c == '-' || c >= '0' && c <= '9':
+	case c == '-' || (c >= '0' && c <= '9'):
 		d.open[at].kind = '0'
 		err = d.number()
 	default:

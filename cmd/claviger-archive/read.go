@@ -87,7 +87,7 @@ func isolated(ctx context.Context, idle time.Duration, name string, args ...stri
 		}
 		if late.Load() {
 			err = fmt.Errorf("the database reader produced no record for %s", idle)
-		} else if err == nil && exit != nil || errors.Is(err, io.ErrUnexpectedEOF) {
+		} else if (err == nil && exit != nil) || errors.Is(err, io.ErrUnexpectedEOF) {
 			err = fmt.Errorf("the database reader exited: %w: %s", exit, said.line())
 		}
 		if err != nil {

@@ -133,7 +133,7 @@ func checkSpace(folder string) error {
 }
 
 func checkFree(stat *unix.Statfs_t) error {
-	if stat.Bavail*uint64(stat.Bsize) < fullBelow || stat.Files > 0 && stat.Ffree == 0 {
+	if stat.Bavail*uint64(stat.Bsize) < fullBelow || (stat.Files > 0 && stat.Ffree == 0) {
 		return errors.New("the data disk is full: enlarge it and reboot. Reboot a key node only after 'claviger cluster may-stop' says yes")
 	}
 	return nil

@@ -44,7 +44,7 @@ func parseSettings(ack *dhcpv4.DHCPv4) (*settings, error) {
 	if s.address.Mask == nil {
 		s.address.Mask = s.address.IP.DefaultMask()
 	}
-	if ones, _ := s.address.Mask.Size(); ones == 0 || !s.address.IP.IsGlobalUnicast() && !s.address.IP.IsLinkLocalUnicast() {
+	if ones, _ := s.address.Mask.Size(); ones == 0 || (!s.address.IP.IsGlobalUnicast() && !s.address.IP.IsLinkLocalUnicast()) {
 		return nil, fmt.Errorf("the server offers the unusable address %v", &s.address)
 	}
 	for _, r := range s.routes { // RFC 3442 demands this, and Linux refuses other routes

@@ -75,7 +75,7 @@ func (a *App) writeBackup(ctx context.Context, asked *backup.Request, to io.Writ
 		}
 		for _, stored := range asked.Stores {
 			name, ok := a.storeNames.mapOfStore(stored)
-			if there, err := persist.Exists(persist.Dir(a.dataDir), stored); !ok || !there && err == nil || a.storeNames.takenByOtherApp(ctx, stored) { // opening a missing map would create it
+			if there, err := persist.Exists(persist.Dir(a.dataDir), stored); !ok || (!there && err == nil) || a.storeNames.takenByOtherApp(ctx, stored) { // opening a missing map would create it
 				continue
 			}
 			if _, err := a.maps.openAndMigrate(ctx, name); err != nil {
@@ -149,7 +149,7 @@ func (a *App) backupTable(ctx context.Context, w *backup.Writer) error {
 			m, err := a.keys.records.open(ctx, false)
 			return m == nil && err == nil
 		}
-		return a.storeNames.takenByOtherApp(ctx, s.Name) || errors.Is(s.Err, persist.ErrWrongKey) && a.storeNames.isForeignStore(ctx, s.Name)
+		return a.storeNames.takenByOtherApp(ctx, s.Name) || (errors.Is(s.Err, persist.ErrWrongKey) && a.storeNames.isForeignStore(ctx, s.Name))
 	}
 	_, err := w.Table(ctx, &t)
 	return err

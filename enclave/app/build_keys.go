@@ -45,7 +45,7 @@ func (b *buildKeys) purposesOf(name string) []string {
 func (b *buildKeys) keepsOwnKey(name, purpose string, heir *workloadkeys.Name) bool {
 	lacks := func(purpose string) bool { return !heir.Inherits(b.app.buildConstraint, purpose) }
 	return slices.ContainsFunc(b.purposesOf(name), lacks) ||
-		b.mayHaveData(name) && (heir.Version().Counter == 0 || heir.HandedOver() && purpose != "" && lacks(purpose))
+		(b.mayHaveData(name) && (heir.Version().Counter == 0 || (heir.HandedOver() && purpose != "" && lacks(purpose))))
 }
 
 func (b *buildKeys) getKey(ctx context.Context, name, purpose string, version uint64) (secret.Key, error) {

@@ -141,7 +141,7 @@ func (c *Config) bindToSigner(ctx context.Context, tee enclave.TEE) error {
 
 func validName(s string) bool {
 	for _, c := range []byte(s) {
-		if !('a' <= c && c <= 'z' || '0' <= c && c <= '9' || c == '-' || c == '_') {
+		if !(('a' <= c && c <= 'z') || ('0' <= c && c <= '9') || c == '-' || c == '_') {
 			return false
 		}
 	}

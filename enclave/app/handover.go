@@ -57,7 +57,7 @@ func isRefusedRegister(err error) bool {
 
 // findDataOwner returns the constraint that owns this build's data: the policy that operators have named, or else the build itself.
 func (a *App) findDataOwner(ctx context.Context) (string, error) {
-	if heir, err := a.readHeir(ctx); heir != "" || err != nil && !a.cfg.NoFreshnessUnsafe {
+	if heir, err := a.readHeir(ctx); heir != "" || (err != nil && !a.cfg.NoFreshnessUnsafe) {
 		return heir, err
 	}
 	stores.WarnWithoutPolicy(a.Log, a.buildConstraint, HeirRegister+a.cfg.Name, a.cfg.Name, "restart this build, and follow the instructions in its log. Then set Config.Policy in the next build")

@@ -81,7 +81,7 @@ func (km *keyMap) open(ctx context.Context, create bool) (*persist.Map, error) {
 			km.off, err = true, nil
 		}
 	}
-	if errors.Is(err, persist.ErrCorrupt) || errors.Is(err, persist.ErrWrongKey) && !errors.Is(err, persist.ErrLostRotation) && !errors.Is(err, workloadkeys.ErrDisabled) {
+	if errors.Is(err, persist.ErrCorrupt) || (errors.Is(err, persist.ErrWrongKey) && !errors.Is(err, persist.ErrLostRotation) && !errors.Is(err, workloadkeys.ErrDisabled)) {
 		err = fmt.Errorf("%w. After a recovery, run 'claviger repair'. Otherwise restore this store, or remove it to rely on the cluster alone", err)
 	}
 	if err != nil {
@@ -99,7 +99,7 @@ func (km *keyMap) openStore(ctx context.Context, create bool) error {
 		o, migrates = a.maps.withDatabase(o), there
 		there, err = storeExists(ctx, o)
 	}
-	if err != nil || !there && !create && !migrates {
+	if err != nil || (!there && !create && !migrates) {
 		return err
 	}
 	m, err := persist.OpenOrCreate(ctx, o)

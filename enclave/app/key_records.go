@@ -63,7 +63,7 @@ func (k *appKeys) syncRecords(ctx context.Context) error {
 		return nil
 	}
 	m, err := k.records.open(ctx, false)
-	if err != nil || m == nil && !k.records.appHasMaps() {
+	if err != nil || (m == nil && !k.records.appHasMaps()) {
 		return err
 	}
 	before, err := readRecords(ctx, m)
@@ -71,7 +71,7 @@ func (k *appKeys) syncRecords(ctx context.Context) error {
 		return err
 	}
 	holds, policy, err := k.viewHolds(ctx)
-	if err != nil || m == nil && len(holds) == 0 {
+	if err != nil || (m == nil && len(holds) == 0) {
 		return err
 	}
 	next := map[string]workloadkeys.Record{}
@@ -83,7 +83,7 @@ func (k *appKeys) syncRecords(ctx context.Context) error {
 		}
 	}
 	for name, r := range before {
-		if _, follows := next[name]; follows || name == completeSince || holds[name] != nil && holds[name].Version == r.Version && r.Conflict == 0 {
+		if _, follows := next[name]; follows || name == completeSince || (holds[name] != nil && holds[name].Version == r.Version && r.Conflict == 0) {
 			continue
 		}
 		if _, _, err := a.KeyVersions(ctx, strings.TrimPrefix(name, keyPrefix)); err != nil {

@@ -205,7 +205,7 @@ func (h *keyHistory) restoreName(ctx context.Context, name, accepted string, all
 	var states []workloadkeys.StoreState
 	for mapName, stats := range all {
 		changes, err := h.historyOf(name, mapName).Read(ctx)
-		if err != nil || mapName == accepted && stores.VersionAt(changes, stats.Registered) != 0 { // another instance has applied the acceptance
+		if err != nil || (mapName == accepted && stores.VersionAt(changes, stats.Registered) != 0) { // another instance has applied the acceptance
 			return false, err
 		}
 		state, err := h.stateOfMap(ctx, changes, &stats, current)

@@ -115,7 +115,7 @@ func (k *appKeys) getKey(ctx context.Context, name, purpose string, version uint
 			}
 			current, err := k.selectVersion(ctx, name, n, w)
 			// A caller that names the version needs no decision. It can so re-encrypt its data, and end a conflict with MoveKey.
-			if err != nil && (version == 0 || !errors.Is(err, workloadkeys.ErrConflict) && !errors.Is(err, workloadkeys.ErrAmbiguous)) {
+			if err != nil && (version == 0 || (!errors.Is(err, workloadkeys.ErrConflict) && !errors.Is(err, workloadkeys.ErrAmbiguous))) {
 				return err
 			}
 			if version == 0 {
@@ -123,7 +123,7 @@ func (k *appKeys) getKey(ctx context.Context, name, purpose string, version uint
 			}
 			v := inFirstGeneration(cmp.Or(version, current))
 			// The name's hold protects only its current version and later ones. So an earlier version needs a hold of its own.
-			if v.Counter > n.Live().Retired && (err != nil || v.Counter < current && !n.MovedPast(v)) {
+			if v.Counter > n.Live().Retired && (err != nil || (v.Counter < current && !n.MovedPast(v))) {
 				if err := n.Need(ctx, v); err != nil {
 					return err
 				}

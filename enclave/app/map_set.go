@@ -353,7 +353,7 @@ func (ms *mapSet) countChangesOutsideLetter() (n uint64) {
 		if s.fileSystem != nil {
 			n += s.fileSystem.Changes()
 		}
-		if name == "" || s.openMap == nil || s.fileSystem != nil && !s.givenToApp { // the file system's own commits do not count as changes
+		if name == "" || s.openMap == nil || (s.fileSystem != nil && !s.givenToApp) { // the file system's own commits do not count as changes
 			continue
 		}
 		n += s.openMap.Commits()

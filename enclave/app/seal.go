@@ -48,7 +48,7 @@ func (a *App) MoveSealed(ctx context.Context, version uint64) error {
 	}
 	for _, name := range []string{sealName, handedSealName} {
 		n, err := a.policyKeys.Name(ctx, a.keyName(name))
-		if err != nil || name == handedSealName && n.Version().Counter == 0 {
+		if err != nil || (name == handedSealName && n.Version().Counter == 0) {
 			return err
 		}
 		if err := a.keys.history.recordApproversChange(ctx, name, n); err != nil {

@@ -64,7 +64,7 @@ func (n *storeNames) mapOfStore(stored string) (name string, ok bool) {
 	}
 	name, ok = strings.CutPrefix(stored, n.app.cfg.Name+"-")
 	name, spare := strings.CutSuffix(name, n.spareSuffix())
-	return name, ok && (validName(name) || spare && name == "")
+	return name, ok && (validName(name) || (spare && name == ""))
 }
 
 // registerOfMap returns the name of a map's register, which is also the name of its key.

@@ -161,7 +161,7 @@ func parseCollateral(raw []byte) (*attest.Collateral, error) {
 	if err := strictjson.Decode(raw, 2, &b); err != nil {
 		return nil, err
 	}
-	if b.Version != 1 && b.Version != 2 || (b.Version == 2) != (len(b.AMDCRL) > 0) {
+	if (b.Version != 1 && b.Version != 2) || (b.Version == 2) != (len(b.AMDCRL) > 0) {
 		return nil, fmt.Errorf("collateral of version %d", b.Version)
 	}
 	c := &attest.Collateral{TCBInfo: b.TCBInfo, QEIdentity: b.QEIdentity, TCBSigningChain: b.TCBSigningChain, PCKCRL: b.PCKCRL, RootCRL: b.RootCRL, AMDCRL: b.AMDCRL}

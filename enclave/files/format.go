@@ -179,7 +179,7 @@ func (e entry) encode() []byte {
 }
 
 func parseEntry(raw []byte) (entry, error) {
-	if len(raw) != 9 || raw[8] != kindFile && raw[8] != kindDir {
+	if len(raw) != 9 || (raw[8] != kindFile && raw[8] != kindDir) {
 		return entry{}, fmt.Errorf("%w: a directory's entry", ErrCorrupt)
 	}
 	return entry{inode: binary.BigEndian.Uint64(raw), dir: raw[8] == kindDir}, nil

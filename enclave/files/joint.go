@@ -140,7 +140,7 @@ func (j *joint) allows(o *op) error {
 		return nil
 	}
 	for _, c := range o.changes {
-		if by, ok := j.inner.active.get(c.key); !ok || by.time && c.time {
+		if by, ok := j.inner.active.get(c.key); !ok || (by.time && c.time) {
 			continue
 		}
 		if o.idle {
@@ -346,7 +346,7 @@ func (j *joint) Done(outcome error) {
 	if j.turn {
 		s.turn <- struct{}{}
 	}
-	if s.down == nil && (j.skipped || outcome == nil && (j.frozen != nil || j.noted > 0)) {
+	if s.down == nil && (j.skipped || (outcome == nil && (j.frozen != nil || j.noted > 0))) {
 		s.sweeper.Go(func() { _ = s.sweep() }) // what it has removed
 	}
 }

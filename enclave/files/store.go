@@ -524,7 +524,7 @@ func (s *store) expect(tx *persist.Tx) error {
 		return err
 	}
 	now, err := parseSuper(raw)
-	if err != nil || now.token != s.token && now.token != s.tried {
+	if err != nil || (now.token != s.token && now.token != s.tried) {
 		return ErrTaken
 	}
 	s.token = now.token

@@ -34,12 +34,12 @@ func (s *store) orphan() (found uint64, kind byte, err error) {
 		var bad error
 		v.scan(from, from+last, func(key string, value []byte) bool {
 			raw := strings.TrimPrefix(key, from)
-			if len(raw) != 8 || len(value) != 1 || value[0] != orphanGone && value[0] != orphanCut {
+			if len(raw) != 8 || len(value) != 1 || (value[0] != orphanGone && value[0] != orphanCut) {
 				bad = fmt.Errorf("%w: the list of pending deletions", ErrCorrupt)
 				return false
 			}
 			inode := binary.BigEndian.Uint64([]byte(raw))
-			if n := v.nodes[inode]; (n != nil && !n.dir || v.store.joint.opened(inode)) && value[0] == orphanGone {
+			if n := v.nodes[inode]; ((n != nil && !n.dir) || v.store.joint.opened(inode)) && value[0] == orphanGone {
 				return true // its last handle starts a sweep, or the end of the transaction
 			}
 			found, kind = inode, value[0]

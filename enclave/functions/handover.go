@@ -95,7 +95,7 @@ func (r *handover) moveFiles(ctx context.Context, entries *catalog.EntryFiles) e
 	ids, err := catalog.ReadList(r.Files)
 	for _, id := range ids {
 		there, err := persist.Exists(r.Files, catalog.StoreName(id))
-		if err == nil && !there || entries.Read(id) != nil { // the new runtime has opened a project that has an entry
+		if (err == nil && !there) || entries.Read(id) != nil { // the new runtime has opened a project that has an entry
 			continue
 		}
 		named, nerr := catalog.NamedInFiles(r.Files, id)

@@ -77,7 +77,7 @@ func (h *Host) takeAnewOrder(ctx context.Context, m *wire.DeployMessage) (*wire.
 		return nil, nil
 	}
 	order, err := wire.Decode[wire.OrderMessage](m.Anew)
-	begins := order.Do == wire.OrderAnew && order.Move == nil || order.Do == wire.OrderReceive && order.Move != nil
+	begins := (order.Do == wire.OrderAnew && order.Move == nil) || (order.Do == wire.OrderReceive && order.Move != nil)
 	if d := &m.Deployment; err != nil || !begins || order.Project != d.Project || order.After != d.Sequence || !d.Owner.Equal(order.Owner) {
 		return nil, wire.Refuse(wire.CodeBadOrder, "the command to reset the project does not match this deployment")
 	}

@@ -78,7 +78,7 @@ func (h *Host) rekey(ctx context.Context, store string) error {
 func (h *Host) releaseFiles(ctx context.Context) {
 	for {
 		name, err := h.local.Disk.Holder(false)
-		if err == nil && (name == "" || len(h.InFiles()) == 0 && h.local.Keys.Hold(ctx, workloadkeys.Holder{Kind: workloadkeys.Store, Name: name}, 0) == nil) {
+		if err == nil && (name == "" || (len(h.InFiles()) == 0 && h.local.Keys.Hold(ctx, workloadkeys.Holder{Kind: workloadkeys.Store, Name: name}, 0) == nil)) {
 			return
 		}
 		if pause.For(ctx, site.Pulse) != nil {

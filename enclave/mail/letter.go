@@ -220,7 +220,7 @@ func readFront(in io.Reader) (version byte, s Suite, envelope []byte, err error)
 	}
 	version, s = front[0], Suite(front[1])
 	size := binary.BigEndian.Uint16(front[2:])
-	if _, ok := kinds[s]; !ok || version != letterVersion && version != answerVersion || size > MaxEnvelope {
+	if _, ok := kinds[s]; !ok || (version != letterVersion && version != answerVersion) || size > MaxEnvelope {
 		return 0, 0, nil, ErrFormat
 	}
 	envelope = make([]byte, size)

@@ -31,7 +31,7 @@ func (b *Box) Deliver(ctx context.Context, in io.Reader, out io.Writer) error {
 	if closer, ok := stream.(io.Closer); ok {
 		defer closer.Close()
 	}
-	if errors.Is(err, errRead) || errors.Is(err, errOlderKey) || err != nil && ctx.Err() != nil { // the sender gets no sealed answer
+	if errors.Is(err, errRead) || errors.Is(err, errOlderKey) || (err != nil && ctx.Err() != nil) { // the sender gets no sealed answer
 		return err
 	}
 	if err != nil {
@@ -257,7 +257,7 @@ func (b *Box) refuse(ctx context.Context, l *arrival, why error) (*wire.Reply, e
 	}
 	switch reply.Code {
 	case wire.Refused, wire.Full, wire.TooLarge, wire.Failed:
-		if l.twice || stays && reply.Code != wire.Refused { // a Refusal is the app's word, but it does not know of its earlier runs
+		if l.twice || (stays && reply.Code != wire.Refused) { // a Refusal is the app's word, but it does not know of its earlier runs
 			reply.Code, reply.Detail = wire.Unknown, "the app failed, and its changes to files or other stores up to that point remain; it will not process this message again"
 		}
 	}
@@ -305,7 +305,7 @@ func (tx *Tx) answersTo(sender mail.SenderKey) (posts []wire.Post) {
 		if p.to != sender {
 			continue
 		}
-		if size += len(p.post.Body); len(posts) > 0 && size > maxBatch || len(posts) == wire.MaxPosts/2 {
+		if size += len(p.post.Body); (len(posts) > 0 && size > maxBatch) || len(posts) == wire.MaxPosts/2 {
 			break
 		}
 		posts = append(posts, p.post)

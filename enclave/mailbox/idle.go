@@ -52,7 +52,7 @@ func (tx *Tx) enter(from mail.SenderKey, topic string, at int64) error {
 // remember keeps the last day on which something was used: the state of a sender on a topic, or an outbox.
 func (tx *Tx) remember(key []byte, day int64) error {
 	before, known, err := tx.box.lastUse(tx.Tx, key)
-	if err != nil || known && before >= day {
+	if err != nil || (known && before >= day) {
 		return err
 	}
 	if !known {

@@ -116,7 +116,7 @@ func (b *Box) look(ctx context.Context, sender mail.SenderKey, key []byte, p *wi
 		if err != nil {
 			return err
 		}
-		used = p.After > box.Floor || box.Last > 0 && day < b.today() // who asks is not silent
+		used = p.After > box.Floor || (box.Last > 0 && day < b.today()) // who asks is not silent
 		reply.Posts, err = b.postsAfter(tx, key, &box, max(p.After, p.Seen))
 		reply.Dropped, reply.DroppedID = box.Floor, box.FloorID
 		return err

@@ -267,7 +267,7 @@ func (m *Map) UpdateGrouped(ctx context.Context, fn func(*Tx) error) error {
 			return err
 		}
 		err = tx.runAndCommit(ctx, fn)
-		if !errors.Is(err, ErrAborted) && !errors.Is(err, errLostRace) || try == maxTries {
+		if (!errors.Is(err, ErrAborted) && !errors.Is(err, errLostRace)) || try == maxTries {
 			return err
 		}
 	}
@@ -360,7 +360,7 @@ func (m *Map) enqueueTx(tx *Tx) *commitGroup {
 	if len(q.groups) == 0 {
 		go m.commitGroups()
 	}
-	if len(q.groups) == 0 || len(q.groups) == 1 && q.writing {
+	if len(q.groups) == 0 || (len(q.groups) == 1 && q.writing) {
 		q.nextGroup().baseVersion = g.version
 		q.groups, q.next = append(q.groups, q.next), nil
 	}

@@ -121,7 +121,7 @@ func readEntry(tx *Tx, key []byte) (e headEntry, err error) {
 	if err != nil || !ok {
 		return e, err
 	}
-	if len(b) != entrySize && len(b) != entrySize+8 || b[0] != entryMigrating && b[0] != entryActive {
+	if (len(b) != entrySize && len(b) != entrySize+8) || (b[0] != entryMigrating && b[0] != entryActive) {
 		return e, fmt.Errorf("%w: invalid entry of %d bytes in the heads store", ErrCorrupt, len(b))
 	}
 	e = headEntry{state: b[0], version: binary.BigEndian.Uint64(b[1:]), digest: [32]byte(b[9:])}
@@ -273,7 +273,7 @@ func (h *Heads) beginAttempt(ctx context.Context, again, busy bool) (tx *Tx, ref
 	}
 	m.retained.releaseIfExpired()
 	kept := m.retained.unlock != nil
-	if refreshed = again || busy && !kept; refreshed {
+	if refreshed = again || (busy && !kept); refreshed {
 		tx, err = m.beginWithTableLock(ctx, true, func() (*Tx, error) {
 			if _, err := m.refreshes.Call(ctx, true); err != nil {
 				return nil, err
@@ -348,7 +348,7 @@ func (r *headsRegister) Read(ctx context.Context) (uint64, [32]byte, error) {
 		return r.answerFromEntry(e)
 	}
 	n, digest, err := r.own.Read(ctx)
-	if err == nil && e.state == entryMigrating && (n < e.version || n == e.version && digest != e.digest) {
+	if err == nil && e.state == entryMigrating && (n < e.version || (n == e.version && digest != e.digest)) {
 		return r.answerFromEntry(e) // a recovery has brought back an outdated value of own
 	}
 	if !errors.Is(err, ErrRemoved) {

@@ -416,7 +416,7 @@ func (p *tableBackend) reconcileWithRegister(ctx context.Context, v *version, n 
 	case versionAhead:
 		return false, nil
 	case versionUnregistered:
-		if p.readOnly || !adopt && v.version > 1 {
+		if p.readOnly || (!adopt && v.version > 1) {
 			return false, p.refuseRollback(v, n)
 		}
 		next := v.nextHead(true)

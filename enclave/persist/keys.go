@@ -238,7 +238,7 @@ func (k *storeKeys) forCommit(ctx context.Context, s *sealer) (next *sealer, err
 // The first version after a format conversion or a migration to a Table has no preceding head. It is accepted only
 // under the newest key.
 func (k *storeKeys) mayFollow(ctx context.Context, v *version, before []byte) (bool, error) {
-	if k.versions == nil || v.registered == 1 || digestOf(before) == v.prev && v.seal.canOpenHead(before) {
+	if k.versions == nil || v.registered == 1 || (digestOf(before) == v.prev && v.seal.canOpenHead(before)) {
 		return true, nil
 	}
 	_, newest, err := askVersions(ctx, k.versions)

@@ -49,7 +49,7 @@ func checkName(name string) error {
 		return fmt.Errorf("%w: Name needs 1 to %d characters", ErrOptions, maxName)
 	}
 	for _, c := range []byte(name) {
-		if !('a' <= c && c <= 'z' || '0' <= c && c <= '9' || c == '-' || c == '_') {
+		if !(('a' <= c && c <= 'z') || ('0' <= c && c <= '9') || c == '-' || c == '_') {
 			return fmt.Errorf("%w: Name may hold a-z, 0-9, - and _ only", ErrOptions)
 		}
 	}

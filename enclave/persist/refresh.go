@@ -84,7 +84,7 @@ func (m *Map) refreshBatch(ctx context.Context, writes []bool) ([]struct{}, erro
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if v.version > m.current.version || v.version == m.current.version && v.registered > m.current.registered { // a concurrent refresh may have found a later version
+	if v.version > m.current.version || (v.version == m.current.version && v.registered > m.current.registered) { // a concurrent refresh may have found a later version
 		m.current = v
 	}
 	m.refreshedAt.n = max(m.refreshedAt.n, began.n)

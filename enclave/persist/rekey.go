@@ -80,7 +80,7 @@ func (p *rekeyPass) runStep(ctx context.Context, m *Map) (done bool, err error) 
 	} else if rest, err = m.rewritePages(ctx, tx.tree, p.from, p.budget, next.seal.usesOlderKey); err != nil {
 		return false, err
 	}
-	if next.seal != tx.base.seal || tx.tree.Held() > 0 || tx.base.inFile() && m.files.bitmapMoved {
+	if next.seal != tx.base.seal || tx.tree.Held() > 0 || (tx.base.inFile() && m.files.bitmapMoved) {
 		tx.unpinBase()
 		if err := m.commitVersion(ctx, tx.base, next, tx.tree); err != nil {
 			return false, err

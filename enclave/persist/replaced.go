@@ -40,7 +40,7 @@ func (p *tableBackend) newestHead(ctx context.Context, known *version, n uint64,
 		return nil, fmt.Errorf("persist: reading: %w", err)
 	}
 	v, err := p.openHead(ctx, h)
-	if !p.mayBeReplaced() || err == nil && v.isAtLeast(known) && (p.register == nil || new(*v).compareToRegister(n, digest) != versionStale) {
+	if !p.mayBeReplaced() || (err == nil && v.isAtLeast(known) && (p.register == nil || new(*v).compareToRegister(n, digest) != versionStale)) {
 		return v, err
 	}
 	if h, err = p.readPrimaryHead(ctx); err != nil {
@@ -51,5 +51,5 @@ func (p *tableBackend) newestHead(ctx context.Context, known *version, n uint64,
 
 // isAtLeast reports whether v equals known or has a higher version number.
 func (v *version) isAtLeast(known *version) bool {
-	return v.version > known.version || v.version == known.version && v.digest == known.digest
+	return v.version > known.version || (v.version == known.version && v.digest == known.digest)
 }

@@ -260,7 +260,7 @@ func (t *tableSnapshot) selectVersion(ctx context.Context, common *Tx, name stri
 		return err
 	}
 	var s *copyState
-	if e.state == entryActive || e.state == entryMigrating && w != nil && w.migrated {
+	if e.state == entryActive || (e.state == entryMigrating && w != nil && w.migrated) {
 		s, err = t.stateForEntry(ctx, e, w, name, h)
 	}
 	switch {
@@ -269,7 +269,7 @@ func (t *tableSnapshot) selectVersion(ctx context.Context, common *Tx, name stri
 	case s != nil:
 	case r == nil && h.Version > 0: // without a register there is nothing to check against
 		s = claimedState(name, h)
-	case w == nil, w.unused && h.Version > 0, e.state == entryActive && (w.unused || w.err == nil && !w.migrated): // no baseline, or created or migrated since
+	case w == nil, w.unused && h.Version > 0, e.state == entryActive && (w.unused || (w.err == nil && !w.migrated)): // no baseline, or created or migrated since
 		t.needBaseline = append(t.needBaseline, name)
 		return nil
 	case w.unused:
@@ -338,7 +338,7 @@ func failedState(name string, err error) *copyState {
 
 // affectsAllStores reports whether err is not specific to one store, so that the next store would fail too.
 func affectsAllStores(ctx context.Context, err error) bool {
-	return ctx.Err() != nil || isKeyFailure(err) || errors.Is(err, ErrRegister) && (isHeadsError(err) || !errors.Is(err, ErrUnconfirmed) && !errors.Is(err, ErrRemoved))
+	return ctx.Err() != nil || isKeyFailure(err) || (errors.Is(err, ErrRegister) && (isHeadsError(err) || (!errors.Is(err, ErrUnconfirmed) && !errors.Is(err, ErrRemoved))))
 }
 
 // takeBaseline opens a store in the ordinary way. That confirms a version left by a crashed host, and migrates the store to

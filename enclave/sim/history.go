@@ -56,7 +56,7 @@ func (h *history) check() error {
 		return fmt.Errorf("version %d, %d seconds ahead, %d evaluations", h.Version, h.Ahead, len(h.Evaluations))
 	}
 	for i, day := range h.Evaluations {
-		if _, err := time.Parse(time.DateOnly, day); err != nil || i > 0 && h.Evaluations[i-1] >= day {
+		if _, err := time.Parse(time.DateOnly, day); err != nil || (i > 0 && h.Evaluations[i-1] >= day) {
 			return fmt.Errorf("evaluation of %.20q", day)
 		}
 	}

@@ -137,7 +137,7 @@ func (h *Host) route(w http.ResponseWriter, r *http.Request) {
 		httpserver.Refuse(w, http.StatusNotFound, CodeNotFound, "there is no such resource")
 		return
 	}
-	if r.Method == method || r.Method == http.MethodHead && method == http.MethodGet {
+	if r.Method == method || (r.Method == http.MethodHead && method == http.MethodGet) {
 		serve(w, r)
 		return
 	}

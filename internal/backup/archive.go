@@ -202,7 +202,7 @@ func open(f *os.File) (*Backup, error) {
 	}
 	err = eachMember(whole, func(name string, _ member) error {
 		store, ok := strings.CutPrefix(name, storePrefix)
-		if name == manifestName || b.Database != nil && name == databaseName || b.Database == nil && ok && listed.isStore[keyOf(store)] {
+		if name == manifestName || (b.Database != nil && name == databaseName) || (b.Database == nil && ok && listed.isStore[keyOf(store)]) {
 			return nil
 		}
 		return fmt.Errorf("%w: its manifest does not list %.100q, so it was assembled from several backups", ErrDamaged, name)

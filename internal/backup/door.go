@@ -200,7 +200,7 @@ func (a *access) send(ctx context.Context, req *http.Request, kind string) (*htt
 	if err != nil {
 		return nil, fmt.Errorf("%w: nothing answers at %s", ErrNotRunning, redact.URL(a.URL))
 	}
-	if res.StatusCode == http.StatusNotFound || res.StatusCode == http.StatusOK && res.Header.Get("Content-Type") != kind {
+	if res.StatusCode == http.StatusNotFound || (res.StatusCode == http.StatusOK && res.Header.Get("Content-Type") != kind) {
 		return nil, errors.Join(fmt.Errorf("%w: another process answers at %s", ErrNotRunning, redact.URL(a.URL)), res.Body.Close())
 	}
 	return res, nil

@@ -209,7 +209,7 @@ func (m *Manifest) Verify(key ed25519.PublicKey) error {
 		return err
 	}
 	if len(key) != ed25519.PublicKeySize || !ed25519.Verify(key, text, m.Signature) ||
-		m.AppKeys != nil && !ed25519.Verify(key, m.appKeysMessage(), m.AppKeys.Signature) {
+		(m.AppKeys != nil && !ed25519.Verify(key, m.appKeysMessage(), m.AppKeys.Signature)) {
 		return ErrSignature
 	}
 	return nil
@@ -243,7 +243,7 @@ func (m *Manifest) check() error {
 	if m.Cluster.IsZero() || m.Constraint == "" || len(m.Stores) > MaxStores || len(m.Files) > maxFiles || len(m.Left) > MaxStores {
 		return badList("no cluster or constraint, or too many stores")
 	}
-	if k := m.keyVersions(); k.Oldest == 0 || k.Oldest > k.Signer || m.AppKeys != nil && m.AppKeys.Oldest == 0 {
+	if k := m.keyVersions(); k.Oldest == 0 || k.Oldest > k.Signer || (m.AppKeys != nil && m.AppKeys.Oldest == 0) {
 		return badList("key versions")
 	}
 	if !appName.MatchString(m.App) {
@@ -294,7 +294,7 @@ func (c *entryCheck) fresh(form *regexp.Regexp, name string, isStore bool) bool 
 func (c *entryCheck) store(s *Store) error {
 	d := c.of.Database
 	switch c.stores++; {
-	case c.stores > MaxStores || d != nil && c.stores > d.Stores:
+	case c.stores > MaxStores || (d != nil && c.stores > d.Stores):
 		return badList("too many stores")
 	case !c.fresh(storeName, s.Name, true) || s.State.IsZero() || (s.Bytes > 0) != (d == nil) || (s.Register == "") != (s.Version == 0):
 		return badList("store %.80q", s.Name)

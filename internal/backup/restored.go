@@ -23,7 +23,7 @@ const ListName = "backup.json"
 // IsRestoredName reports whether a restore can create a file of this name.
 func IsRestoredName(name string) bool {
 	store, extension, _ := strings.Cut(name, ".")
-	return name == ListName || fileName.MatchString(name) || storeName.MatchString(store) && (extension == "a" || extension == "b")
+	return name == ListName || fileName.MatchString(name) || (storeName.MatchString(store) && (extension == "a" || extension == "b"))
 }
 
 // Unfinished is in this file until all stores are there.

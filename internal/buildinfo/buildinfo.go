@@ -40,7 +40,7 @@ func Read() Origin {
 func IsPublishedSource() bool {
 	_, isArchive := parse(archived)
 	info, ok := debug.ReadBuildInfo()
-	return isArchive || ok && info.Main.Sum != ""
+	return isArchive || (ok && info.Main.Sum != "")
 }
 
 // noted is what the go command has found in the checkout.

@@ -51,7 +51,7 @@ func (r *resolver) withoutPrivate(options api.BuildOptions, before *Result) (*Re
 	}
 	entry := options.EntryPoints[0]
 	raw, err := os.ReadFile(filepath.Join(r.dir, entry))
-	if err != nil || !script && scan(string(raw), strings.HasSuffix(entry, "x")).exportsLiteral() {
+	if err != nil || (!script && scan(string(raw), strings.HasSuffix(entry, "x")).exportsLiteral()) {
 		return before, err
 	}
 	copied := false

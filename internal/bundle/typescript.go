@@ -155,13 +155,13 @@ func pattern(text string) int {
 }
 
 func isWord(c byte) bool {
-	return c >= 0x80 || c == '_' || c == '$' || c == '#' || c == '\\' || '0' <= c && c <= '9' || 'a' <= c|0x20 && c|0x20 <= 'z'
+	return c >= 0x80 || c == '_' || c == '$' || c == '#' || c == '\\' || ('0' <= c && c <= '9') || ('a' <= c|0x20 && c|0x20 <= 'z')
 }
 
 // wordLength is that of a name, which may have escapes such as \u{61}, or of a number.
 func wordLength(text string) int {
 	i := 0
-	for i < len(text) && (isWord(text[i]) || text[i] == '.' && '0' <= text[0] && text[0] <= '9') {
+	for i < len(text) && (isWord(text[i]) || (text[i] == '.' && '0' <= text[0] && text[0] <= '9')) {
 		if strings.HasPrefix(text[i:], `\u{`) {
 			i = until(text, "}", i)
 		}
@@ -230,7 +230,7 @@ func (s *scanner) sign(rest string) {
 		if top.kind == 'c' && length == 1 {
 			top.angles += strings.Count(rest[:1], "<") - strings.Count(rest[:1], ">")
 		}
-		s.add(length, double || c == '!' && before.value && !strings.HasPrefix(rest, "!="))
+		s.add(length, double || (c == '!' && before.value && !strings.HasPrefix(rest, "!=")))
 		if strings.HasPrefix(rest, "?.") {
 			s.tokens[len(s.tokens)-1].text = "."
 		}
@@ -356,7 +356,7 @@ func (s *scanner) members(open, end int) (list []member) {
 	for i := open + 1; i < end; i++ {
 		t, before, after := s.tokens[i], s.tokens[i-1], s.tokens[i+1]
 		if !goesOn {
-			begins = oneOf(" { ; } ", before.text) || t.newline && (before.value || oneOf(" > void ", before.text))
+			begins = oneOf(" { ; } ", before.text) || (t.newline && (before.value || oneOf(" > void ", before.text)))
 		}
 		if goesOn = t.text == "@"; goesOn {
 			i = s.decorator(i + 1)
@@ -368,7 +368,7 @@ func (s *scanner) members(open, end int) (list []member) {
 			begins, goesOn = begins || t.text == "public", true
 			continue
 		}
-		if t.text != "constructor" && (m.hidden || begins && t.named() && (after.newline || oneOf(" = : ; ? ! } , ) ", after.text))) {
+		if t.text != "constructor" && (m.hidden || (begins && t.named() && (after.newline || oneOf(" = : ; ? ! } , ) ", after.text)))) {
 			m.name = s.src[t.at:max(t.end, s.tokens[t.pair].end)]
 			list = append(list, m)
 		}
@@ -400,7 +400,7 @@ func (m member) mark() string {
 		word = "private "
 	}
 	name := `"` + word + m.name + `"`
-	if c := m.name[0]; !isWord(c) || '0' <= c && c <= '9' {
+	if c := m.name[0]; !isWord(c) || ('0' <= c && c <= '9') {
 		inner := m.name
 		if c == '[' {
 			inner = inner[1 : len(inner)-1]
@@ -440,7 +440,7 @@ func (s *scanner) marked(hidden map[string]bool, copied bool) string {
 	for _, c := range s.classes { // in the order of their ends
 		var marks []string
 		for _, m := range c.members {
-			if mark := m.mark(); (m.hidden || c.derived && hidden[m.name]) && !slices.Contains(marks, mark) {
+			if mark := m.mark(); (m.hidden || (c.derived && hidden[m.name])) && !slices.Contains(marks, mark) {
 				marks = append(marks, mark)
 			}
 		}

@@ -39,7 +39,7 @@ func findWorkspace(dir string) workspace {
 // what they hold would be signed with the project.
 func shared(dir string) bool {
 	at, err := os.Stat(dir)
-	return err != nil || at.Mode().Perm()&0o002 != 0 && runtime.GOOS != "windows" // where all folders have this mode
+	return err != nil || (at.Mode().Perm()&0o002 != 0 && runtime.GOOS != "windows") // where all folders have this mode
 }
 
 // listed returns the patterns for folders of packages that a folder has.

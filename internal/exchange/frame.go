@@ -191,7 +191,7 @@ func validName(name string) bool {
 }
 
 func validValue(value string) bool {
-	return !strings.ContainsFunc(value, func(r rune) bool { return r < ' ' && r != '\t' || r == 0x7f })
+	return !strings.ContainsFunc(value, func(r rune) bool { return (r < ' ' && r != '\t') || r == 0x7f })
 }
 
 // Input reads the frames of a connection. Most frames arrive whole, so it sets a deadline only for others.

@@ -145,7 +145,7 @@ func (c *serverConn) reserve(k kind, n int) error {
 		return nil
 	}
 	c.mu.Lock()
-	for c.open > MaxRequests || c.held > 0 && c.held+n > maxHeld {
+	for c.open > MaxRequests || (c.held > 0 && c.held+n > maxHeld) {
 		c.room.Wait()
 	}
 	c.mu.Unlock()

@@ -90,7 +90,7 @@ func onlyOutdated(v *attest.Verified, err error) bool {
 func onlyFirmware(v *attest.Verified, err error) bool {
 	d, ok := errors.AsType[*policy.Denied](err)
 	launch := func(f policy.Failure) bool {
-		return f.Clause == "TD" && v.Claims().TDX != nil || f.Clause == "SNP" && v.Claims().SNP != nil
+		return (f.Clause == "TD" && v.Claims().TDX != nil) || (f.Clause == "SNP" && v.Claims().SNP != nil)
 	}
 	other := func(f policy.Failure) bool { return f.Alternative == "" && f.Clause != "RTMR0" }
 	return ok && slices.ContainsFunc(d.Failures, launch) && !slices.ContainsFunc(d.Failures, other)

@@ -102,7 +102,7 @@ func ParseBundle(code []byte) (*Bundle, error) {
 		if !fs.ValidPath(f.Path) || f.Path == "." || len(f.Path) > maxPath || strings.ContainsRune(f.Path, 0) {
 			return nil, fmt.Errorf("the bundle has a file with the invalid path %.80q", f.Path)
 		}
-		if f.Path <= last || f.Text != "" && f.Binary != nil {
+		if f.Path <= last || (f.Text != "" && f.Binary != nil) {
 			return nil, fmt.Errorf("the bundle has %.80q twice, or out of order", f.Path)
 		}
 		b.Files[f.Path], last = append(f.Binary, f.Text...), f.Path

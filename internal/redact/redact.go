@@ -109,7 +109,7 @@ func Text(message string, known ...string) string {
 func hasSecret(text string) bool {
 	prefix := scheme.FindString(text)
 	at := endOfUser(text[len(prefix):])
-	return parameter.MatchString(text) || at >= 0 && (prefix != "" || strings.Contains(text[:at], ":"))
+	return parameter.MatchString(text) || (at >= 0 && (prefix != "" || strings.Contains(text[:at], ":")))
 }
 
 // Error returns an error whose message went through [Text]. errors.Is and errors.As still see err.

@@ -56,10 +56,10 @@ func Split(line string) (refusal, remedy string) {
 			depth++
 		case c == ')':
 			depth = max(0, depth-1)
-		case depth > 0 || c != ';' && c != ':' && c != '.' || !remedyStart.MatchString(line[i:]):
+		case depth > 0 || (c != ';' && c != ':' && c != '.') || !remedyStart.MatchString(line[i:]):
 		case c == '.':
 			return line[:i+1], line[i+2:]
-		case c == ';' || !isLabel(line[:i]) && !operation.MatchString(line[i+2:]):
+		case c == ';' || (!isLabel(line[:i]) && !operation.MatchString(line[i+2:])):
 			return line[:i], line[i+2:]
 		}
 	}

@@ -127,7 +127,7 @@ func parts(v reflect.Value) int {
 
 // absent reports whether an encoder leaves a field out.
 func absent(v reflect.Value) bool {
-	return v.IsZero() || v.Kind() == reflect.Slice && v.Len() == 0
+	return v.IsZero() || (v.Kind() == reflect.Slice && v.Len() == 0)
 }
 
 // For returns v as a reader of that revision understands it. v itself stays as it is, and is returned where its type has nothing later.

@@ -46,7 +46,7 @@ func (q *quick) value(depth int) bool {
 		q.at++
 		return depth > 0 && q.container(c == '{', depth-1)
 	default:
-		return q.word(c == '-' || c >= '0' && c <= '9')
+		return q.word(c == '-' || (c >= '0' && c <= '9'))
 	}
 }
 
@@ -59,7 +59,7 @@ func (q *quick) container(named bool, depth int) bool {
 			q.known = outer
 			return true
 		}
-		if named && !q.key(outer) || !q.value(depth) {
+		if (named && !q.key(outer)) || !q.value(depth) {
 			return false
 		}
 	}
@@ -68,7 +68,7 @@ func (q *quick) container(named bool, depth int) bool {
 // key reads the key of a member, whose object has those from outer on.
 func (q *quick) key(outer int) bool {
 	key, simple := q.text()
-	if !simple || q.known == len(q.keys) || q.members && !plain(string(key)) {
+	if !simple || q.known == len(q.keys) || (q.members && !plain(string(key))) {
 		return false
 	}
 	for _, other := range q.keys[outer:q.known] {

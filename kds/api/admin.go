@@ -111,7 +111,7 @@ func (t *Team) Check() error {
 		return fmt.Errorf("%w: %d keys and %d policies for a team, the limits are %d and %d", ErrAdmin, len(t.Keys), t.Policies, MaxTeamKeys, MaxPolicies)
 	}
 	for i, k := range t.Keys {
-		if len(k) == 0 || len(k) > maxTeamKey || i > 0 && bytes.Compare(t.Keys[i-1], k) >= 0 {
+		if len(k) == 0 || len(k) > maxTeamKey || (i > 0 && bytes.Compare(t.Keys[i-1], k) >= 0) {
 			return fmt.Errorf("%w: the keys of a team must be sorted and distinct, with 1 to %d bytes each", ErrAdmin, maxTeamKey)
 		}
 	}

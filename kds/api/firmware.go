@@ -101,7 +101,7 @@ type FirmwareUse struct {
 
 // Check checks the form of a page, and that its IDs are in ascending order and greater than after.
 func (l *FirmwareList) Check(after ID) error {
-	if len(l.Uses) > MaxFirmwarePage || l.More && len(l.Uses) == 0 {
+	if len(l.Uses) > MaxFirmwarePage || (l.More && len(l.Uses) == 0) {
 		return fmt.Errorf("%w: a page of %d uses", ErrMalformed, len(l.Uses))
 	}
 	for _, u := range l.Uses {

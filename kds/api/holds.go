@@ -134,10 +134,10 @@ func (r *HoldRequest) Check() error {
 	if r.If != nil && r.Set == nil {
 		return fmt.Errorf("%w: the field if requires set", ErrMalformed)
 	}
-	if r.List && r.Set != nil || len(r.After) > MaxHolderName || len(r.Hashes) > MaxHashes {
+	if (r.List && r.Set != nil) || len(r.After) > MaxHolderName || len(r.Hashes) > MaxHashes {
 		return fmt.Errorf("%w: list cannot be combined with a change; after is limited to %d bytes, and hashes to %d", ErrMalformed, MaxHolderName, MaxHashes)
 	}
-	if len(r.KeyCheck) > MaxKeyCheck || r.Report != nil && (r.Report.Check() != nil || r.Holder.Kind != HolderProgram || !ValidName(r.Holder.Name)) {
+	if len(r.KeyCheck) > MaxKeyCheck || (r.Report != nil && (r.Report.Check() != nil || r.Holder.Kind != HolderProgram || !ValidName(r.Holder.Name))) {
 		return fmt.Errorf("%w: key_check has up to %d bytes, and a report needs a program, a reason and a key version", ErrMalformed, MaxKeyCheck)
 	}
 	for _, h := range []*Hold{r.Set, r.If} {

@@ -46,7 +46,7 @@ type Wanted struct {
 
 // Check fails if the reason is unknown or the counter is missing.
 func (w *Wanted) Check() error {
-	if w.Counter == 0 || w.Reason != WantedMissing && w.Reason != WantedRoot && w.Reason != WantedConflict {
+	if w.Counter == 0 || (w.Reason != WantedMissing && w.Reason != WantedRoot && w.Reason != WantedConflict) {
 		return fmt.Errorf("%w: a report needs a key version, and the reason missing, root or conflict", ErrMalformed)
 	}
 	return nil

@@ -37,7 +37,7 @@ func (t *RecoveryTerms) checkForm() error {
 		return fmt.Errorf("%w: terms without cluster, enclave or epoch, or with more than %d machines", ErrRecovery, MaxMembers)
 	}
 	for i, m := range t.Machines {
-		if !ValidSlot(m.Slot) || m.PlatformID.IsZero() || i > 0 && t.Machines[i-1].Slot >= m.Slot {
+		if !ValidSlot(m.Slot) || m.PlatformID.IsZero() || (i > 0 && t.Machines[i-1].Slot >= m.Slot) {
 			return fmt.Errorf("%w: slot %.40q: name each slot once, with a platform", ErrRecovery, m.Slot)
 		}
 	}

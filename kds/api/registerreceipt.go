@@ -111,7 +111,7 @@ func (r *RegisterReply) buildWordTree(binding [32]byte, steps []RegisterStep) (*
 	w := &wordTree{}
 	for i := range r.Results {
 		now := &r.Results[i]
-		if now.Outcome == RegisterRemoved || now.Outcome == RegisterDone && steps[i].Kind == RegisterRemove {
+		if now.Outcome == RegisterRemoved || (now.Outcome == RegisterDone && steps[i].Kind == RegisterRemove) {
 			continue // a removed register has no value to sign
 		}
 		word := RegisterWord{Label: registerLabel, ClusterID: r.ClusterID, Binding: binding, Name: RegisterName(steps[i].Name),

@@ -85,7 +85,7 @@ func (s *RegisterStep) checkForm() error {
 	switch {
 	case len(s.Receipt) > MaxRegisterReceipt:
 		return fmt.Errorf("%w: receipt of %d bytes, limit %d", ErrTooLarge, len(s.Receipt), MaxRegisterReceipt)
-	case versioned != (s.Version > 0) || !versioned && !s.Digest.IsZero():
+	case versioned != (s.Version > 0) || (!versioned && !s.Digest.IsZero()):
 		return fmt.Errorf("%w: swap and remove need a version of at least 1 and its digest; other steps take neither", ErrMalformed)
 	case proves != (len(s.Receipt) > 0):
 		return fmt.Errorf("%w: prove needs a receipt, and other steps take none", ErrMalformed)
@@ -124,7 +124,7 @@ func (r *RegisterCountRequest) Check() error {
 	switch {
 	case len(r.Constraint) > MaxConstraint:
 		return fmt.Errorf("%w: constraint of %d bytes, limit %d", ErrTooLarge, len(r.Constraint), MaxConstraint)
-	case r.Constraint == "" || r.Name != "" && !ValidName(r.Name):
+	case r.Constraint == "" || (r.Name != "" && !ValidName(r.Name)):
 		return fmt.Errorf("%w: the constraint is empty, or the register name is invalid", ErrMalformed)
 	case r.Name == "" && !r.State.IsZero():
 		return fmt.Errorf("%w: a state without the name of its register", ErrMalformed)
@@ -164,7 +164,7 @@ func (*RegistersConfirmation) AdminKind() string { return AdminRegisters }
 // Check returns an error if a field is invalid.
 func (c *RegistersConfirmation) Check() error {
 	switch {
-	case len(c.Constraint) > MaxConstraint || c.Name != "" && !ValidName(c.Name):
+	case len(c.Constraint) > MaxConstraint || (c.Name != "" && !ValidName(c.Name)):
 		return fmt.Errorf("%w: a constraint of %d bytes, or an invalid register name", ErrAdmin, len(c.Constraint))
 	case c.Constraint == "" && (c.Name != "" || !c.Accept.IsZero()):
 		return fmt.Errorf("%w: a register without its constraint", ErrAdmin)

@@ -48,7 +48,7 @@ func (r *NodeReport) checkForm() error {
 		_, err := c.Until.MarshalJSON() // Go parses some time zones that it cannot encode
 		return err != nil || !ValidName(c.Use)
 	}
-	if r.Disk != "" && !ValidName(r.Disk) || len(r.Certificates) > maxCertificates || slices.ContainsFunc(r.Certificates, bad) ||
+	if (r.Disk != "" && !ValidName(r.Disk)) || len(r.Certificates) > maxCertificates || slices.ContainsFunc(r.Certificates, bad) ||
 		min(r.MachinesAtQuota, r.BindingsAtQuota) < 0 ||
 		len(r.Waiting) > MaxMembers || slices.ContainsFunc(r.Waiting, func(w WaitingNode) bool { return !ValidSlot(w.Slot) }) {
 		return fmt.Errorf("%w: invalid node report", ErrMalformed)

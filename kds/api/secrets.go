@@ -33,7 +33,7 @@ func CheckSecretName(name string) error {
 		return fmt.Errorf("%w: the name of a secret has 1 to %d bytes, and this has %d", ErrMalformed, MaxSecretName, len(name))
 	}
 	for _, r := range name {
-		if !('a' <= r && r <= 'z' || 'A' <= r && r <= 'Z' || '0' <= r && r <= '9' || strings.ContainsRune("_-./", r)) {
+		if !(('a' <= r && r <= 'z') || ('A' <= r && r <= 'Z') || ('0' <= r && r <= '9') || strings.ContainsRune("_-./", r)) {
 			return fmt.Errorf("%w: the name of a secret cannot contain %+q; use A-Z, a-z, 0-9, '_', '-', '.' and '/'", ErrMalformed, r)
 		}
 	}
@@ -132,7 +132,7 @@ func (r *SecretListRequest) Check() error {
 	if len(r.After) > MaxSecretName {
 		return fmt.Errorf("%w: after", ErrTooLarge)
 	}
-	if err := checkKeyFields(r.Constraint, "-", ""); err != nil || r.Statement == "" && len(r.Signature) == 0 {
+	if err := checkKeyFields(r.Constraint, "-", ""); err != nil || (r.Statement == "" && len(r.Signature) == 0) {
 		return err
 	}
 	return (&StatementRequest{Statement: r.Statement, Signatures: [][]byte{r.Signature}}).Check()

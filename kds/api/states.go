@@ -76,7 +76,7 @@ func checkStates(list []AcceptedState) error {
 	}
 	for i := range list {
 		s := &list[i]
-		if s.Register.IsZero() || s.State.IsZero() || s.Version == math.MaxUint64 || i > 0 && slices.Compare(list[i-1].Register[:], s.Register[:]) >= 0 {
+		if s.Register.IsZero() || s.State.IsZero() || s.Version == math.MaxUint64 || (i > 0 && slices.Compare(list[i-1].Register[:], s.Register[:]) >= 0) {
 			return fmt.Errorf("%w: state %d has no register or no digest, or is not in order", ErrStates, i+1)
 		}
 	}

@@ -31,7 +31,7 @@ type memberPoller struct {
 func (f *memberPoller) schedulePoll(d time.Duration, look func()) {
 	now := time.Now()
 	switch {
-	case f.stopped || f.due.After(now) && f.due.Before(now.Add(d)):
+	case f.stopped || (f.due.After(now) && f.due.Before(now.Add(d))):
 		return
 	case f.timer == nil:
 		f.timer = time.AfterFunc(d, look)

@@ -95,7 +95,7 @@ func (c *Client) Policies(ctx context.Context, req api.ListRequest) (api.PolicyL
 	}
 	var reply api.PolicyList
 	err = c.runCall(ctx, call{http.MethodPost, pathPolicies + "/list", req, &reply, func(uint64) error {
-		if reply.ClusterID != c.cfg.ClusterID || reply.Team != st.Name || reply.After != "" && reply.After <= req.After {
+		if reply.ClusterID != c.cfg.ClusterID || reply.Team != st.Name || (reply.After != "" && reply.After <= req.After) {
 			return fmt.Errorf("the response is for team %.40q of cluster %s", reply.Team, reply.ClusterID)
 		}
 		return nil

@@ -182,7 +182,7 @@ func (r *Register) runStep(ctx context.Context, st api.RegisterStep) (registerAn
 }
 
 func isNewer(a, b *api.RegisterWord) bool {
-	return a.Epoch > b.Epoch || a.Epoch == b.Epoch && a.Version > b.Version
+	return a.Epoch > b.Epoch || (a.Epoch == b.Epoch && a.Version > b.Version)
 }
 
 // errorOf turns the outcome of a step into the caller's error.

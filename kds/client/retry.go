@@ -50,7 +50,7 @@ func classifyError(err error) errorClass {
 	if r, ok := errors.AsType[*ratls.RefusedError](err); ok {
 		_, proved := errors.AsType[*refusedError](err)
 		switch {
-		case r.Code == ratls.CodeInternal || proved && api.Code(r.Code).Retry():
+		case r.Code == ratls.CodeInternal || (proved && api.Code(r.Code).Retry()):
 			return retryLater
 		case proved && refusal.KindOf(err).OneHostCanCause():
 			return needsMajority

@@ -24,7 +24,7 @@ func (c *Client) Bindings(ctx context.Context) ([]api.Binding, error) {
 	for range maxBindingPages {
 		var page api.BindingList
 		err := c.runCall(ctx, call{http.MethodPost, "/v1/registers/bindings", req, &page, func(uint64) error {
-			if len(page.Bindings) > api.MaxBindings || !page.Next.IsZero() && bytes.Compare(page.Next[:], req.After[:]) <= 0 {
+			if len(page.Bindings) > api.MaxBindings || (!page.Next.IsZero() && bytes.Compare(page.Next[:], req.After[:]) <= 0) {
 				return fmt.Errorf("a page of %d bindings, up to %s", len(page.Bindings), page.Next)
 			}
 			return nil

@@ -207,7 +207,7 @@ func (c *Client) Secrets(ctx context.Context, req api.SecretListRequest) (api.Se
 
 // checkPage accepts only valid names in order, because programs use them as paths.
 func checkPage(page *api.SecretList, after string) error {
-	if len(page.Secrets) > api.MaxSecretPage || page.More && len(page.Secrets) == 0 {
+	if len(page.Secrets) > api.MaxSecretPage || (page.More && len(page.Secrets) == 0) {
 		return fmt.Errorf("a page of %d secrets", len(page.Secrets))
 	}
 	for _, s := range page.Secrets {

@@ -128,7 +128,7 @@ func (r Root) expandKey(p Params) (secret.Key, error) {
 // bytes, and SerializePrivateKey encodes it.
 func (r Root) Key(p Params) (secret.Key, error) {
 	okm, err := r.expandKey(p)
-	if err != nil || p.Purpose != X25519 && p.Purpose != P256 {
+	if err != nil || (p.Purpose != X25519 && p.Purpose != P256) {
 		return okm, err
 	}
 	defer okm.Destroy()

@@ -94,7 +94,7 @@ func (m *memory) keepIfNewer(put *state.PutCollateral, c *candidate, known state
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	old, have := m.keptSets[put.Key]
-	if !put.Meta.Newer(known) || !put.Meta.Newer(old.put.Meta) || !have && len(m.keptSets) >= maxPlatformKinds {
+	if !put.Meta.Newer(known) || !put.Meta.Newer(old.put.Meta) || (!have && len(m.keptSets) >= maxPlatformKinds) {
 		return
 	}
 	if m.keptSets == nil {

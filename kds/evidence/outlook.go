@@ -62,7 +62,7 @@ const sightingRefresh = time.Hour
 // kept, because anybody can pad a quote.
 func (j *Judge) Unseen(a *Assessment, asks string) bool {
 	o := &j.outlook
-	if a.facts == nil || a.facts.tooLargeToCache || !isAMD(a.key) && (o.earlySource == nil || a.key.FMSPC == [6]byte{}) {
+	if a.facts == nil || a.facts.tooLargeToCache || (!isAMD(a.key) && (o.earlySource == nil || a.key.FMSPC == [6]byte{})) {
 		return false
 	}
 	o.mu.Lock()

@@ -59,7 +59,7 @@ func (c *Certificates) check() error {
 	if c == nil {
 		return nil
 	}
-	if len(c.DNS) == 0 && c.Lifetime == "" || len(c.DNS) > maxDNSNames {
+	if (len(c.DNS) == 0 && c.Lifetime == "") || len(c.DNS) > maxDNSNames {
 		return documentError("certificates", "write dns with 1 to %d names, or lifetime, or leave certificates out", maxDNSNames)
 	}
 	for i, name := range c.DNS {

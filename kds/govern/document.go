@@ -166,7 +166,7 @@ func SplitName(s string) (team, name string, ok bool) {
 
 func (k *KeyRule) check() error {
 	begin, _ := strings.CutSuffix(k.Name, "*")
-	if k.Name != "*" && !api.ValidName(begin) || strings.Contains(begin, "*") {
+	if (k.Name != "*" && !api.ValidName(begin)) || strings.Contains(begin, "*") {
 		return fmt.Errorf("name %.80q: write the name of a key, or a prefix followed by *", k.Name)
 	}
 	for i, p := range k.Purposes {
@@ -182,7 +182,7 @@ func (k *KeyRule) check() error {
 
 func (k *KeyRule) coversKey(name, purpose string) bool {
 	begin, open := strings.CutSuffix(k.Name, "*")
-	return (name == begin || open && strings.HasPrefix(name, begin)) && (len(k.Purposes) == 0 || slices.Contains(k.Purposes, purpose))
+	return (name == begin || (open && strings.HasPrefix(name, begin))) && (len(k.Purposes) == 0 || slices.Contains(k.Purposes, purpose))
 }
 
 func (a *Approvers) check() error {

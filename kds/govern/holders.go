@@ -42,7 +42,7 @@ func (s *Statement) checkHolders() error {
 	switch {
 	case s.Kind != RetireKeys && s.GivesUpHolders():
 		return errors.New("only a retirement can abandon holders")
-	case (s.Kind == MoveHolders) != (len(moved) > 0), s.Kind != MoveHolders && (s.Generation != 0 && s.Kind != RotateKeys || s.Holders != ""):
+	case (s.Kind == MoveHolders) != (len(moved) > 0), s.Kind != MoveHolders && ((s.Generation != 0 && s.Kind != RotateKeys) || s.Holders != ""):
 		return errors.New("a move names its holders, and no other statement does")
 	case s.Repeats > 0 && (s.Kind != MoveHolders || s.Repeats >= s.Epoch):
 		return errors.New("only a move can be marked as a repetition, and it names an earlier epoch")

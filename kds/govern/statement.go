@@ -164,7 +164,7 @@ func (s *Statement) check() error {
 	if s.Register != "" && (s.Kind != ConfirmRegisters || !api.ValidName(s.Register)) {
 		return bad("its register name is invalid, or not allowed in this kind of statement")
 	}
-	if !api.ValidAcceptance(s.Register, s.Accept, s.Version) || !s.Accept.IsZero() && s.Kind != ConfirmRegisters {
+	if !api.ValidAcceptance(s.Register, s.Accept, s.Version) || (!s.Accept.IsZero() && s.Kind != ConfirmRegisters) {
 		return bad("accept either one register's state, with the version that it replaces, or a list of states")
 	}
 	if err := s.checkHolders(); err != nil {
@@ -200,7 +200,7 @@ func (s *Statement) check() error {
 }
 
 func (s *Statement) checkPolicyAndTime(bad func(string) error) error {
-	if s.Policy.IsZero() || s.Name == "" && s.Document == nil {
+	if s.Policy.IsZero() || (s.Name == "" && s.Document == nil) {
 		return bad("it names no policy")
 	}
 	return s.checkTime(bad)

@@ -29,12 +29,12 @@ func Trace(p *api.Policy) ([]Event, error) {
 		if err != nil {
 			return nil, err
 		}
-		if e.Kind != Create && e.Policy != p.ID || e.Kind == Create && e.Hash != p.ID || e.Subject() != p.Name {
+		if (e.Kind != Create && e.Policy != p.ID) || (e.Kind == Create && e.Hash != p.ID) || e.Subject() != p.Name {
 			return nil, fmt.Errorf("%w: number %d belongs to another policy", ErrTrace, s.Number)
 		}
 		if n := len(events); n > 0 {
 			before := events[n-1]
-			if s.Number <= before.Number || s.Number == before.Number+1 && e.After != before.Hash {
+			if s.Number <= before.Number || (s.Number == before.Number+1 && e.After != before.Hash) {
 				return nil, fmt.Errorf("%w: number %d does not follow number %d", ErrTrace, s.Number, before.Number)
 			}
 			if s.Number > before.Number+1 {

@@ -120,7 +120,7 @@ func Differences(old, d *Document) []string {
 	if len(d.Allow) == 0 {
 		say("allows no builds")
 	}
-	if a, b := ruleText(before.Keys), ruleText(d.Keys); old == nil && len(d.Keys) > 0 || old != nil && a != b {
+	if a, b := ruleText(before.Keys), ruleText(d.Keys); (old == nil && len(d.Keys) > 0) || (old != nil && a != b) {
 		say("has keys  %s", b)
 	}
 	if d.Freshness != before.Freshness {

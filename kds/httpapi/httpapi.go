@@ -293,7 +293,7 @@ func (h *handler) serveCluster(r *http.Request, _ []byte) (any, error) {
 // HTTP caches compare URLs.
 func (h *handler) serveKeySet(r *http.Request, _ []byte) (any, error) {
 	alg, asked := strings.CutPrefix(r.URL.RawQuery, "alg=")
-	if !asked && alg != "" || asked && (alg == "" || api.CheckAlg(alg) != nil) {
+	if (!asked && alg != "") || (asked && (alg == "" || api.CheckAlg(alg) != nil)) {
 		return nil, api.NewProblem(api.CodeBadRequest, "this endpoint takes no query but alg=EdDSA or alg=Ed25519")
 	}
 	set, err := h.service.KeySet(r.Context())

@@ -102,7 +102,7 @@ func (p *plainHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 func plainRouteOf(path string) (plainRoute, bool) {
 	for _, rt := range plainRoutes {
-		if path == rt.path || strings.HasSuffix(rt.path, "/") && strings.HasPrefix(path, rt.path) {
+		if path == rt.path || (strings.HasSuffix(rt.path, "/") && strings.HasPrefix(path, rt.path)) {
 			return rt, true
 		}
 	}

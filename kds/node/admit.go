@@ -411,7 +411,7 @@ func (a *admissions) removeSuperseded(ctx context.Context, slot string) (index u
 	s, view := a.replica.store.Load(), a.replica.view()
 	members, index := s.Members()
 	for _, m := range members {
-		if held, superseded := formerSlot(view, m.ID); !superseded || m.Voter && held != slot {
+		if held, superseded := formerSlot(view, m.ID); !superseded || (m.Voter && held != slot) {
 			continue
 		}
 		if index, err = s.Remove(ctx, m.ID, index); err != nil {

@@ -74,7 +74,7 @@ func (d *dataDisk) refusesEntry(entry []byte) bool {
 
 // awaitSpace is the archive's OnFull. When the reserve is used up, the write waits, and the store treats the disk as hanging.
 func (d *dataDisk) awaitSpace(bytes int) bool {
-	return d.reserve.Spend(bytes) || pause.For(d.life.ctx, diskCheckEvery/4) == nil && !d.fence.isRaised()
+	return d.reserve.Spend(bytes) || (pause.For(d.life.ctx, diskCheckEvery/4) == nil && !d.fence.isRaised())
 }
 
 func (d *dataDisk) registerMetrics(r prometheus.Registerer, view func() state.View) {

@@ -74,7 +74,7 @@ func (s *memberChecks) refuseUnlessNeeded(peer raftstore.ServerID, err error) er
 		s.log.Warn("a member that fails the node policy stays connected, because the quorum depends on it", "server", peer)
 		return nil
 	}
-	if errors.Is(err, nodepolicy.ErrCode) && (s.neededForMajority(peer) || s.policies.inExpelGrace() && s.replica.inConfiguration(peer)) {
+	if errors.Is(err, nodepolicy.ErrCode) && (s.neededForMajority(peer) || (s.policies.inExpelGrace() && s.replica.inConfiguration(peer))) {
 		s.log.Warn("a member whose code is no longer accepted stays connected for now", "server", peer)
 		return nil
 	}
@@ -95,7 +95,7 @@ func (s *memberChecks) neededForMajority(peer raftstore.ServerID) bool {
 		voters++
 		votes = votes || m.ID == peer
 		check, known := s.byServer[m.ID]
-		if m.ID == s.replica.id || m.ID != peer && known && check.unfit == nil && s.channels.hasChannelTo(m.ID) {
+		if m.ID == s.replica.id || (m.ID != peer && known && check.unfit == nil && s.channels.hasChannelTo(m.ID)) {
 			fit++
 		}
 	}

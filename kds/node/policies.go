@@ -74,13 +74,13 @@ func (p *nodePolicies) policyForPeer(m *api.Manifest, st *api.NodeStatement) (ap
 // policy, and either its epoch is over or its sequence number is already used.
 func (p *nodePolicies) isOvertaken(signed api.NodePolicy) bool {
 	v := p.replica.view()
-	open := v.ClusterID.IsZero() || signed.Epoch > v.Epoch || signed.Epoch == v.Epoch && signed.Sequence > v.Sequence
+	open := v.ClusterID.IsZero() || signed.Epoch > v.Epoch || (signed.Epoch == v.Epoch && signed.Sequence > v.Sequence)
 	return !open && (signed.Version != v.NodePolicy || !slices.Equal(signed.Constraints, v.NodePolicyText))
 }
 
 func (p *nodePolicies) adoptFromState(view state.View) {
 	m := p.replica.member.Load()
-	if m == nil || len(view.NodePolicySigned) == 0 && p.inForce.Load() == nil {
+	if m == nil || (len(view.NodePolicySigned) == 0 && p.inForce.Load() == nil) {
 		return
 	}
 	now, err := api.ParseNodePolicy(m.manifest, m.clusterID, view.NodePolicySigned)
@@ -96,7 +96,7 @@ func (p *nodePolicies) adoptFromState(view state.View) {
 func (p *nodePolicies) adoptIfNewer(now api.NodePolicy, signed []byte) {
 	for {
 		old := p.inForce.Load()
-		if p.isOvertaken(now) || old != nil && !now.Newer(old.NodePolicy) && !p.isOvertaken(old.NodePolicy) {
+		if p.isOvertaken(now) || (old != nil && !now.Newer(old.NodePolicy) && !p.isOvertaken(old.NodePolicy)) {
 			return
 		}
 		if !p.inForce.CompareAndSwap(old, &policyInForce{now, signed, time.Now()}) {

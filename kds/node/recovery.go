@@ -96,11 +96,11 @@ func (r *Recovery) check(clusterID api.ID) error {
 		return fmt.Errorf("%w: Recovery: manifest and identity key are those of cluster %s, not of %s", ErrConfig, id, clusterID)
 	case r.Rehearse:
 		return r.checkRehearsal()
-	case r.Shares == nil && len(r.Survivors) == 0 || r.Approve == nil:
+	case (r.Shares == nil && len(r.Survivors) == 0) || r.Approve == nil:
 		return fmt.Errorf("%w: Recovery needs Approve, and Shares or Survivors", ErrConfig)
-	case len(r.Archives) == 0 && len(r.Survivors) == 0 || len(r.Archives) > MaxArchives:
+	case (len(r.Archives) == 0 && len(r.Survivors) == 0) || len(r.Archives) > MaxArchives:
 		return fmt.Errorf("%w: Recovery: %d archives, want 1 to %d", ErrConfig, len(r.Archives), MaxArchives)
-	case r.Shares != nil && len(r.Wrapped) == 0 || len(r.Wrapped) > MaxArchives*maxGenerations:
+	case (r.Shares != nil && len(r.Wrapped) == 0) || len(r.Wrapped) > MaxArchives*maxGenerations:
 		return fmt.Errorf("%w: Recovery: %d files with wrapped roots", ErrConfig, len(r.Wrapped))
 	case len(r.Receipts) > recovery.MaxProofFiles || len(r.Finals) > recovery.MaxProofFiles:
 		return fmt.Errorf("%w: Recovery: more than %d receipts or final checkpoints", ErrConfig, recovery.MaxProofFiles)

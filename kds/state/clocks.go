@@ -86,7 +86,7 @@ func (d *data) recordClock(e *TellClock) (any, error) {
 	a.Clocks[at] = clockReport{Slot: e.Slot, Time: e.Time, Round: a.Round}
 	switch agreed := d.agreedTime(); {
 	case agreed == 0:
-	case a.Oldest == 0 || a.Until != 0 && agreed >= a.Until:
+	case a.Oldest == 0 || (a.Until != 0 && agreed >= a.Until):
 		a.Oldest = d.generation
 	case a.Until == 0:
 		a.Until = agreed + oldCAsKeptSeconds
@@ -167,12 +167,12 @@ func (a authority) afterRecovery(generation uint64, lost bool) authority {
 }
 
 func (a *authority) checkRestored(d *data) error {
-	if a.Oldest > d.generation || a.Until < 0 || a.Lead != 0 && (&api.ClockLead{Hours: a.Lead}).Check() != nil {
+	if a.Oldest > d.generation || a.Until < 0 || (a.Lead != 0 && (&api.ClockLead{Hours: a.Lead}).Check() != nil) {
 		return errSecretRows
 	}
 	for i, c := range a.Clocks {
 		_, member := d.findSlot(c.Slot)
-		if !member || i > 0 && a.Clocks[i-1].Slot >= c.Slot || c.Round > a.Round || (&TellClock{Slot: c.Slot, Time: c.Time}).checkWellFormed() != nil {
+		if !member || (i > 0 && a.Clocks[i-1].Slot >= c.Slot) || c.Round > a.Round || (&TellClock{Slot: c.Slot, Time: c.Time}).checkWellFormed() != nil {
 			return errSecretRows
 		}
 	}

@@ -331,7 +331,7 @@ func Encode(e Entry) ([]byte, error) {
 	if err := e.checkWellFormed(); err != nil {
 		return nil, err
 	}
-	if r, raises := e.(*RaiseLevel); e.requiredLevel() > highestLevel || raises && r.Level > highestLevel {
+	if r, raises := e.(*RaiseLevel); e.requiredLevel() > highestLevel || (raises && r.Level > highestLevel) {
 		return nil, fmt.Errorf("%w: it needs a feature level above %d, which is this build's", ErrKind, highestLevel)
 	}
 	body, err := api.MarshalCanonical(e)

@@ -122,7 +122,7 @@ func (d *data) noteUse(policy [32]byte, u Use) {
 	}
 	next := *p
 	next.Uses = uses
-	if d.level >= LevelKeptRoom && next.size() > d.policies.roomFor(p, MaxGoverned) || d.policies.putWithin(&next, MaxGoverned) != nil {
+	if (d.level >= LevelKeptRoom && next.size() > d.policies.roomFor(p, MaxGoverned)) || d.policies.putWithin(&next, MaxGoverned) != nil {
 		uses = p.Uses // there is no room to record the use
 	}
 	if d.level >= LevelHolds {

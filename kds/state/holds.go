@@ -99,7 +99,7 @@ func (*PutHold) kindNumber() uint64    { return kindPutHold }
 func (*PutHold) requiredLevel() uint64 { return LevelHolds }
 
 func (e *PutHold) checkWellFormed() error {
-	if e.If != nil && e.Set == nil || e.Binding == [32]byte{} {
+	if (e.If != nil && e.Set == nil) || e.Binding == [32]byte{} {
 		return fmt.Errorf("%w: a hold without a binding, or a condition without a hold", ErrEntry)
 	}
 	for _, h := range []*Hold{e.Set, e.If, {}} {
@@ -322,7 +322,7 @@ func (d *data) putHold(e *PutHold, debug bool) (Holding, error) {
 	}
 	now, old := d.readHold(e.rowWith(Hold{}), e.Binding)
 	now.changed = marked
-	if e.Set == nil || e.Set.equal(&now.Hold) && !now.Unconfirmed && now.MovedFrom == 0 && (old == nil || e.Set.Counter > retired) {
+	if e.Set == nil || (e.Set.equal(&now.Hold) && !now.Unconfirmed && now.MovedFrom == 0 && (old == nil || e.Set.Counter > retired)) {
 		return now, nil
 	}
 	next := e.rowWith(*e.Set)

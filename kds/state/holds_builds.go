@@ -113,7 +113,7 @@ func (d *data) endBuildHolder(p *Policy, name string, counter uint64) error {
 	default:
 		p.Uses = orNil(slices.DeleteFunc(slices.Clone(p.Uses), func(u Use) bool {
 			id := u.buildID()
-			return u.Counter > 0 && u.Counter < counter && (name == hex.EncodeToString(id[:8]) || name == api.EarlierBuilds && u.Counter <= marks.Earlier)
+			return u.Counter > 0 && u.Counter < counter && (name == hex.EncodeToString(id[:8]) || (name == api.EarlierBuilds && u.Counter <= marks.Earlier))
 		}))
 		if name == api.EarlierBuilds {
 			marks.Earlier = 0

@@ -89,7 +89,7 @@ func (s *holds) addReport(p *Policy, e *NoteRefusal) (changed bool) {
 		return changed
 	}
 	// A report stands for a while, and a conflict keeps the oldest counter that any data has needed.
-	if old != nil && old.Hold.Counter <= next.Hold.Counter && (isConflict(&e.Wanted) && old.Hold.Counter < next.Hold.Counter || e.By.Time < old.note.By.Time+refusalIntervalSeconds) {
+	if old != nil && old.Hold.Counter <= next.Hold.Counter && ((isConflict(&e.Wanted) && old.Hold.Counter < next.Hold.Counter) || e.By.Time < old.note.By.Time+refusalIntervalSeconds) {
 		return changed
 	}
 	return s.replaceRow(old, next) == nil || changed

@@ -71,7 +71,7 @@ func (m *Machine) IsNews(e *NoteRequest) bool {
 		return false
 	}
 	s := m.data.holds
-	if e.marksBuild(p) && s.markRecording(p, e.By.TEE, e.By.Measurement) || m.data.level >= LevelKeyRecords && s.noteRelease(p, e) {
+	if (e.marksBuild(p) && s.markRecording(p, e.By.TEE, e.By.Measurement)) || (m.data.level >= LevelKeyRecords && s.noteRelease(p, e)) {
 		return true
 	}
 	old, next := s.rowsForRequest(p, e)
@@ -109,7 +109,7 @@ func (d *data) noteRequest(e *NoteRequest) (any, error) {
 		d.holds.noteRelease(p, e)
 	}
 	old, next := d.holds.rowsForRequest(p, e)
-	if next != nil && (old == nil && !d.holds.mayAddRow(next) || d.holds.replaceRow(old, next) != nil) {
+	if next != nil && ((old == nil && !d.holds.mayAddRow(next)) || d.holds.replaceRow(old, next) != nil) {
 		d.noteUnlisted(p, e.Counter)
 	}
 	return Noted{}, nil

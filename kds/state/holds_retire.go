@@ -149,7 +149,7 @@ func (d *data) retireHolders(p *Policy, retired uint64, st *govern.Statement) {
 		if r.Hold.Counter > st.Counter {
 			continue
 		}
-		if stays := r.Kind == api.HolderProgram || r.Kind == api.HolderStore && !slices.Contains(gone, r.Kind+":"+r.Name); !stays {
+		if stays := r.Kind == api.HolderProgram || (r.Kind == api.HolderStore && !slices.Contains(gone, r.Kind+":"+r.Name)); !stays {
 			d.holds.removeRow(r)
 		}
 		if r.note.Newest > st.Counter && r.Hold.Counter > retired && len(r.Hold.Wrapped) == 0 {

@@ -132,12 +132,12 @@ func (d *data) validRestoredHold(r *holdRow) bool {
 	if governed {
 		newest = p.Counter
 	}
-	if by, former := r.note.By, r.note.Former; by != nil && by.checkWellFormed() != nil ||
-		former != nil && (r.Kind != api.HolderProgram || len(former.Wrapped) == 0 || former.Counter > newest || new(former.toAPI()).Check() != nil) {
+	if by, former := r.note.By, r.note.Former; (by != nil && by.checkWellFormed() != nil) ||
+		(former != nil && (r.Kind != api.HolderProgram || len(former.Wrapped) == 0 || former.Counter > newest || new(former.toAPI()).Check() != nil)) {
 		return false
 	}
 	if s := &r.stamp; s.Epoch > d.epoch || s.Root > d.generation || len(s.KeyCheck) > api.MaxKeyCheck ||
-		s.Wanted != nil && (r.Kind != api.HolderAsked || s.Wanted.toAPI().Check() != nil) {
+		(s.Wanted != nil && (r.Kind != api.HolderAsked || s.Wanted.toAPI().Check() != nil)) {
 		return false
 	}
 	return r.checkWellFormed() == nil && max(r.note.Newest, r.note.MovedFrom) <= newest && governed == r.Governed && !(governed && r.debug) && r.Epoch <= d.epoch &&

@@ -52,7 +52,7 @@ func (*SwapHold) kindNumber() uint64    { return kindSwapHold }
 func (*SwapHold) requiredLevel() uint64 { return LevelKeyRecords }
 
 func (e *SwapHold) checkWellFormed() error {
-	if len(e.KeyCheck) > api.MaxKeyCheck || e.Debug && e.PutHold.Basis.Policy != [32]byte{} {
+	if len(e.KeyCheck) > api.MaxKeyCheck || (e.Debug && e.PutHold.Basis.Policy != [32]byte{}) {
 		return fmt.Errorf("%w: a hold with a long check value, or of a debug enclave under a policy", ErrEntry)
 	}
 	return e.PutHold.checkWellFormed()
@@ -155,7 +155,7 @@ func (s *holds) noteRelease(p *Policy, e *NoteRequest) bool {
 	}
 	root, r := p.rootFor(e.Generation, e.Counter), s.programAt(p, e.Name, e.Generation, e.Counter)
 	changed := s.removeReports(p.ID, e.Name, func(w *Wanted) bool {
-		return w.Counter == e.Counter && (w.Reason == api.WantedMissing || w.Reason == api.WantedRoot && w.Generation == root || r.settles(w))
+		return w.Counter == e.Counter && (w.Reason == api.WantedMissing || (w.Reason == api.WantedRoot && w.Generation == root) || r.settles(w))
 	})
 	if r != nil && r.stamp.Root == 0 {
 		s.updateRow(r, func(r *holdRow) { r.stamp.Root = root })

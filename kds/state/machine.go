@@ -490,7 +490,7 @@ func (d *data) putCollateral(e *PutCollateral) (any, error) {
 	switch {
 	case e.Key.TEE == teeNitro && !d.allowsAWS:
 		return nil, ErrAWS
-	case have && (old.Meta.CollateralSHA256 == e.Meta.CollateralSHA256 || e.Key.TEE == teeNitro && !e.Replaces(old.Meta)):
+	case have && (old.Meta.CollateralSHA256 == e.Meta.CollateralSHA256 || (e.Key.TEE == teeNitro && !e.Replaces(old.Meta))):
 		return Put{old.Version}, nil
 	case have && !e.Meta.Newer(old.Meta):
 		return nil, ErrNotNewer

@@ -111,7 +111,7 @@ func (m *machineMoves) checkRestored(operators *api.Operators) error {
 		return !api.ValidSlot(r.Slot) || r.Incarnation < 2 || r.From.IsZero() || r.To.IsZero() || r.From == r.To
 	}
 	switch {
-	case m.Left > api.MaxMoves || m.Key.IsZero() && m.Left > 0 || !m.Key.IsZero() && operators.Has(m.Key[:]):
+	case m.Left > api.MaxMoves || (m.Key.IsZero() && m.Left > 0) || (!m.Key.IsZero() && operators.Has(m.Key[:])):
 		return errors.New("a join key that no statement allows")
 	case uint64(len(m.Recent)) != min(m.Count, api.MaxMoves) || slices.ContainsFunc(m.Recent, malformed):
 		return errors.New("the record of moves does not fit their count")

@@ -346,7 +346,7 @@ func (p *Policy) checkRestored() error {
 		return fmt.Errorf("policy %s: its id is not that of its first statement", p.Name)
 	}
 	for i := range p.Past {
-		if i > 0 && p.Past[i-1].Number >= p.Past[i].Number || p.Past[i].Number > p.Accepted {
+		if (i > 0 && p.Past[i-1].Number >= p.Past[i].Number) || p.Past[i].Number > p.Accepted {
 			return fmt.Errorf("policy %s: its history is out of order", p.Name)
 		}
 	}

@@ -131,7 +131,7 @@ func (q *quotas) checkRestored(d *data) error {
 		}
 	}
 	for i, u := range q.Uses {
-		if _, member := d.findSlot(u.Slot); !member || i > 0 && q.Uses[i-1].Slot >= u.Slot || u.Since <= 0 || u.Since > maxUnix {
+		if _, member := d.findSlot(u.Slot); !member || (i > 0 && q.Uses[i-1].Slot >= u.Slot) || u.Since <= 0 || u.Since > maxUnix {
 			return errors.New("quotas of no member, not in order, or of no time")
 		}
 	}

@@ -195,7 +195,7 @@ func (s *registers) applyStep(e *RegisterStep, governed bool, epoch uint64) (Reg
 		if now.Confirmed {
 			return now, nil
 		}
-		if e.Epoch < now.Epoch || e.Epoch == now.Epoch && e.Version <= now.Version {
+		if e.Epoch < now.Epoch || (e.Epoch == now.Epoch && e.Version <= now.Version) {
 			return now, ErrUnconfirmed
 		}
 	case !now.Confirmed:

@@ -144,7 +144,7 @@ func parseBindingRow(b []byte) (bindingRow, error) {
 
 func parseRegisterRow(b []byte) (registerRow, error) {
 	c := registerRow{bindingNumber: binary.BigEndian.Uint32(b), name: [32]byte(b[4:]), version: binary.BigEndian.Uint64(b[36:]), epoch: binary.BigEndian.Uint32(b[44:]), digest: [32]byte(b[48:])}
-	if c.epoch == 0 || c.version == 0 && c.digest != [32]byte{} {
+	if c.epoch == 0 || (c.version == 0 && c.digest != [32]byte{}) {
 		return c, errRegisterRows
 	}
 	return c, nil
@@ -204,7 +204,7 @@ func restoreRegisters(head *registersSnapshot, epoch uint64, r io.Reader) (s reg
 	if head.Cells > mostRegisters || head.Graves > mostRemovedRegisters || head.Holders > MaxRegisterBindings {
 		return s, ErrFull
 	}
-	if head.Lost > epoch || head.Assured > epoch || epoch > math.MaxUint32 && head.Cells > 0 {
+	if head.Lost > epoch || head.Assured > epoch || (epoch > math.MaxUint32 && head.Cells > 0) {
 		return s, errors.New("registers of an epoch that is still to come")
 	}
 	s.lossEpoch, s.constraintsConfirmedEpoch = head.Lost, head.Assured
@@ -252,7 +252,7 @@ func (s *registers) replaceBindings(sorted []bindingRow) (err error) {
 	s.bindings, err = collectSortedRows(len(sorted), func() (bindingRow, error) {
 		h := sorted[next]
 		next++
-		if h.live > MaxRegistersOf || h.dropped && h.live+h.removed > 0 || !h.dropped && h.live+h.removed+h.confirmedEpoch == 0 {
+		if h.live > MaxRegistersOf || (h.dropped && h.live+h.removed > 0) || (!h.dropped && h.live+h.removed+h.confirmedEpoch == 0) {
 			return h, errRegisterRows
 		}
 		if !h.governed {

@@ -129,7 +129,7 @@ func (d *data) putSecret(e *PutSecret) (any, error) {
 		return StoredSecret{Secret: old}, nil // a retry of a write that has succeeded
 	case next.Version != newest+1:
 		return nil, fmt.Errorf("%w: it is at version %d, and the statement is for %d", ErrSecretVersion, newest, next.Version)
-	case next.Deleted() && (old == nil || old.Deleted()) && (d.secretsConfirmed(p.ID) || old != nil && old.Epoch >= d.secrets.lossEpoch):
+	case next.Deleted() && (old == nil || old.Deleted()) && (d.secretsConfirmed(p.ID) || (old != nil && old.Epoch >= d.secrets.lossEpoch)):
 		// After a recovery that lost entries, a writer may delete a missing secret once, because a lost write may have created it.
 		return nil, fmt.Errorf("%w: %s has no secret %s", ErrStatement, p.Name, next.Name)
 	}

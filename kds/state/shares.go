@@ -63,8 +63,8 @@ func (d *data) storeShares(e *ShareOut) (any, error) {
 var ErrShares = errors.New("state: no statement of the operators waits for these shares")
 
 func (s *shares) checkRestored(sequence uint64) error {
-	if s.Due > sequence || s.Due == 0 && len(s.Recipients)+len(s.Files) > 0 || len(s.Recipients) > api.MaxOperators ||
-		len(s.Files) > 0 && len(s.Files) != len(s.Recipients) {
+	if s.Due > sequence || (s.Due == 0 && len(s.Recipients)+len(s.Files) > 0) || len(s.Recipients) > api.MaxOperators ||
+		(len(s.Files) > 0 && len(s.Files) != len(s.Recipients)) {
 		return errors.New("shares that no operators have asked for")
 	}
 	return nil

@@ -418,7 +418,7 @@ func (d *data) checkOperated() error {
 		return errors.New("more open slots were taken than there are")
 	case !d.awaitsFounder && len(d.members) == 0:
 		return errors.New("the epoch has progressed without its first node")
-	case d.nodePolicyVersion-1 > d.adminSequence || uint64(len(d.tickets)) > d.adminSequence || uint64(len(d.removedPlatforms)) > d.adminSequence || d.epochEnded && d.adminSequence == 0:
+	case d.nodePolicyVersion-1 > d.adminSequence || uint64(len(d.tickets)) > d.adminSequence || uint64(len(d.removedPlatforms)) > d.adminSequence || (d.epochEnded && d.adminSequence == 0):
 		return errors.New("more was changed than operators have signed")
 	}
 	gone := map[[32]byte]bool{}

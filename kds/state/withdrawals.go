@@ -117,7 +117,7 @@ func checkWithdrawals(list []withdrawals) error {
 	}
 	for i := range list {
 		w := &list[i]
-		if i > 0 && bytes.Compare(list[i-1].Key, w.Key) >= 0 || len(w.List) > maxWithdrawals || w.Until == "" && len(w.List) == 0 {
+		if (i > 0 && bytes.Compare(list[i-1].Key, w.Key) >= 0) || len(w.List) > maxWithdrawals || (w.Until == "" && len(w.List) == 0) {
 			return errors.New("withdrawn approvals are inconsistent")
 		}
 	}

@@ -218,5 +218,5 @@ func committedApart(older, newer *History, part uint64) bool {
 		return false
 	}
 	end, _ := newer.Last()
-	return part > 0 && part <= s.Index || end < s.Index
+	return (part > 0 && part <= s.Index) || end < s.Index
 }

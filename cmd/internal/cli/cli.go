@@ -133,7 +133,7 @@ func Run(ctx context.Context, root *cobra.Command, s *Streams, args []string) in
 	if code, ok := errors.AsType[Ended](err); ok {
 		return int(code)
 	}
-	s.JSON = s.JSON || !started && slices.Contains(args, "--json") // it may stand behind the fault
+	s.JSON = s.JSON || (!started && slices.Contains(args, "--json")) // it may stand behind the fault
 	return s.report(cmd, redact.Error(err, values(args)...))
 }
 

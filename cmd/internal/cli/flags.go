@@ -77,7 +77,7 @@ type overridable struct {
 
 // Set implements pflag.Value.
 func (v *overridable) Set(text string) error {
-	v.last, v.overridden = text, v.overridden || v.last != "" && v.last != text
+	v.last, v.overridden = text, v.overridden || (v.last != "" && v.last != text)
 	return v.Value.Set(text)
 }
 

@@ -25,7 +25,7 @@ func (p plain) Write(b []byte) (int, error) {
 // ordinary reports whether b is ASCII that no terminal obeys: nearly all output is.
 func ordinary(b []byte) bool {
 	for _, c := range b {
-		if c > '~' || c < ' ' && c != '\n' && c != '\t' {
+		if c > '~' || (c < ' ' && c != '\n' && c != '\t') {
 			return false
 		}
 	}
@@ -60,5 +60,5 @@ func obeyed(r rune) bool {
 	case r < ' ', r >= 0x7f && r < 0xa0:
 		return true
 	}
-	return r >= 0x2028 && r <= 0x202e || r >= 0x2066 && r <= 0x2069
+	return (r >= 0x2028 && r <= 0x202e) || (r >= 0x2066 && r <= 0x2069)
 }

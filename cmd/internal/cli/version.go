@@ -126,7 +126,7 @@ func asksForVersion(cmd *cobra.Command) bool {
 func asksForWork(cmd *cobra.Command) bool {
 	asks := cmd.Flags().NArg() > 0
 	cmd.Flags().Visit(func(f *pflag.Flag) {
-		asks = asks || cmd.HasParent() && f.Name != "version" && f.Name != "json" && f.Name != "cluster" && f.Name != "sim"
+		asks = asks || (cmd.HasParent() && f.Name != "version" && f.Name != "json" && f.Name != "cluster" && f.Name != "sim")
 	})
 	return asks
 }

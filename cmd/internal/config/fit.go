@@ -218,7 +218,7 @@ func wholeNumber(n *yaml.Node, t reflect.Type, key string) error {
 	if n.Decode(reflect.New(t).Interface()) != nil {
 		return wrong(n, key, "%s is not a whole number in its range", n.Value)
 	}
-	if v, err := strconv.ParseFloat(n.Value, 64); n.ShortTag() == "!!float" && (err != nil && !errors.Is(err, strconv.ErrRange) || v != math.Trunc(v) || math.Abs(v) > maxExact) {
+	if v, err := strconv.ParseFloat(n.Value, 64); n.ShortTag() == "!!float" && ((err != nil && !errors.Is(err, strconv.ErrRange)) || v != math.Trunc(v) || math.Abs(v) > maxExact) {
 		return wrong(n, key, "%s is not a whole number in its range", n.Value)
 	}
 	return nil

@@ -170,7 +170,7 @@ func overlap(a, b string) bool {
 	x, errX := netip.ParseAddr(strings.Replace(a, "localhost", "127.0.0.1", 1))
 	y, errY := netip.ParseAddr(strings.Replace(b, "localhost", "127.0.0.1", 1))
 	x, y = x.Unmap(), y.Unmap()
-	return a == b || a == "" || b == "" || x.IsUnspecified() || y.IsUnspecified() || errX == nil && errY == nil && x == y
+	return a == b || a == "" || b == "" || x.IsUnspecified() || y.IsUnspecified() || (errX == nil && errY == nil && x == y)
 }
 
 // Certificate warns of a certificate that does not serve, or has ended. The process starts without it, and reads it when it is there.

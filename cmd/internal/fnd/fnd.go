@@ -198,7 +198,7 @@ func newHost(ctx context.Context, waiting func(error), cfg functions.Config) (*f
 		limited, cancel := context.WithTimeout(ctx, keyTimeout)
 		host, err := functions.New(limited, cfg)
 		silent := err != nil && limited.Err() != nil && ctx.Err() == nil
-		if cancel(); waiting == nil || !silent && !waitsForApprovers(err) {
+		if cancel(); waiting == nil || (!silent && !waitsForApprovers(err)) {
 			return host, err
 		}
 		waiting(err)
@@ -241,7 +241,7 @@ func runtimeOf(text string) (string, error) {
 	}
 	_, governed := c.Governed()
 	signer := strings.HasPrefix(c.String(), "S:") && strings.Count(c.String(), "S:") == 1 && !strings.Contains(c.String(), "TD:") && !c.OtherMakers()
-	if !governed && !signer || c.Insecure() {
+	if (!governed && !signer) || c.Insecure() {
 		return "", fmt.Errorf("%w: runtime %.100q: write POLICY:<id>, or S:<signer> PROD:<n>, or leave it out for exactly this build", daemon.ErrConfig, text)
 	}
 	return c.String(), nil

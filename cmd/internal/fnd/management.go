@@ -113,7 +113,7 @@ func (h *managedHost) checkConfig(raw []byte) (needs manage.Needs, err error) {
 			switch key, _, _ := strings.Cut(pair, "="); {
 			case pair == "sslrootcert="+manageapi.StoreCAFile: // Resolve would read the file, which may come in the same request
 				needs.Files = append(needs.Files, manageapi.StoreCAFile)
-			case !plainParameter.MatchString(key) || fileParameter.MatchString("?"+pair) && pair != "sslrootcert=system":
+			case !plainParameter.MatchString(key) || (fileParameter.MatchString("?"+pair) && pair != "sslrootcert=system"):
 				return needs, errors.New(must + "a store that names no file but sslrootcert=" + manageapi.StoreCAFile)
 			default:
 				kept = append(kept, pair)

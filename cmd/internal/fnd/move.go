@@ -46,7 +46,7 @@ func (f *frontend) overTo(ctx context.Context, o *stores.MoveOrder) (*Service, e
 		return nil, errors.New("the function host is shutting down")
 	case s == nil:
 		return nil, fmt.Errorf("the function host is not ready: %w", f.ready(ctx))
-	case s.table != nil && (o.Store != "" && o.Store != c.Store || o.Address != "" && o.Address != c.Address):
+	case s.table != nil && ((o.Store != "" && o.Store != c.Store) || (o.Address != "" && o.Address != c.Address)):
 		return nil, errors.New("the function host already has a database, with another URL or address. Leave both out to keep using it. To change them, set store and address in its configuration, and restart it")
 	case s.table != nil:
 		return s, nil

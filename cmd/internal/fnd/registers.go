@@ -46,7 +46,7 @@ func (s *Service) registers(without bool) func(functions.ProjectID) persist.Regi
 // tooEarly reports whether nodes say that they, or others, have to be updated first.
 func tooEarly(err error) bool {
 	p, ok := errors.AsType[*api.Problem](err)
-	return errors.Is(err, client.ErrOutdated) || ok && p.Code == api.CodeNodeOutdated
+	return errors.Is(err, client.ErrOutdated) || (ok && p.Code == api.CodeNodeOutdated)
 }
 
 // noRegister stands for a register that there cannot be.

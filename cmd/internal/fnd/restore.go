@@ -32,7 +32,7 @@ func (h *managedHost) usesFiles(c *Config) bool {
 // hasProjects also reports true if the directory cannot be read.
 func (h *managedHost) hasProjects() bool {
 	entries, err := os.ReadDir(h.path(manageapi.DataDir))
-	return err != nil && !errors.Is(err, fs.ErrNotExist) || slices.ContainsFunc(entries, func(e fs.DirEntry) bool { return strings.Contains(e.Name(), "project-") })
+	return (err != nil && !errors.Is(err, fs.ErrNotExist)) || slices.ContainsFunc(entries, func(e fs.DirEntry) bool { return strings.Contains(e.Name(), "project-") })
 }
 
 // postRestore takes the unpacked files of a backup as one multipart body, and returns the host's state.
@@ -42,7 +42,7 @@ func (h *managedHost) postRestore(_ http.ResponseWriter, r *http.Request) (any, 
 		return nil, errors.New("another restore is in progress")
 	}
 	defer h.restoring.Unlock()
-	if running := h.running.Load(); h.hasProjects() || running != nil && !running.usesFiles {
+	if running := h.running.Load(); h.hasProjects() || (running != nil && !running.usesFiles) {
 		return nil, errNotEmpty
 	}
 	parts, err := r.MultipartReader()

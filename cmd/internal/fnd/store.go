@@ -75,7 +75,7 @@ func resolveStore(store, dir string) string {
 	return fileParameter.ReplaceAllStringFunc(store, func(pair string) string {
 		key, value, _ := strings.Cut(pair, "=")
 		name, err := url.PathUnescape(value)
-		if err != nil || filepath.IsAbs(name) || pair[1:] == "sslrootcert=system" || exists(name) && !exists(filepath.Join(dir, name)) {
+		if err != nil || filepath.IsAbs(name) || pair[1:] == "sslrootcert=system" || (exists(name) && !exists(filepath.Join(dir, name))) {
 			return pair
 		}
 		return key + "=" + strings.ReplaceAll(url.QueryEscape(filepath.Join(dir, name)), "+", "%20")
@@ -118,13 +118,13 @@ func (c *Config) shared() (s Shared, err error) {
 	}
 	if s.Address == "" {
 		host, _, err := net.SplitHostPort(c.Listen.API)
-		if ip, bad := netip.ParseAddr(host); err != nil || host == "" || bad == nil && ip.IsUnspecified() {
+		if ip, bad := netip.ParseAddr(host); err != nil || host == "" || (bad == nil && ip.IsUnspecified()) {
 			return s, fmt.Errorf("%w: %w: write the URL at which the other function hosts reach this one, such as http://10.0.0.7:7401", daemon.ErrConfig, errNoAddress)
 		}
 		s.Address = "http://" + c.Listen.API
 	}
 	u, err := redact.Parse(s.Address)
-	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Host == "" || u.RawQuery != "" || u.User != nil {
+	if err != nil || (u.Scheme != "http" && u.Scheme != "https") || u.Host == "" || u.RawQuery != "" || u.User != nil {
 		return s, fmt.Errorf("%w: address %.100q is not a URL such as http://10.0.0.7:7401", daemon.ErrConfig, redact.URL(s.Address))
 	}
 	return s, nil

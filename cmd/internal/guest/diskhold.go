@@ -28,7 +28,7 @@ func (k *session) holdDisk(ctx context.Context, v *luks.Volume, b *luks.Binding,
 func (k *session) lowerHold(ctx context.Context, v *luks.Volume, b *luks.Binding) error {
 	return k.onHold(v, b, func(keys *workloadkeys.Keys, h workloadkeys.Holder) error {
 		held, err := keys.Held(ctx, h)
-		if err != nil || held != 0 && held <= b.Version.Counter {
+		if err != nil || (held != 0 && held <= b.Version.Counter) {
 			return err
 		}
 		return keys.HoldVersion(ctx, h, b.Version)

@@ -89,7 +89,7 @@ func (f *formatFlags) prepare(ctx context.Context, s *cli.Streams, k *session, d
 		if err := h.Close(); err != nil {
 			return false, err
 		}
-		if err == nil && v.Slots[0].Unfinished || err != nil && luks.Torn(ctx, device) {
+		if (err == nil && v.Slots[0].Unfinished) || (err != nil && luks.Torn(ctx, device)) {
 			return true, f.format(ctx, s, k, device, mapped, name)
 		}
 		if mayBe {

@@ -203,5 +203,5 @@ func waitsForApprovers(err error) bool {
 // trusts reports whether this guest accepts a disk that is bound to a constraint. A guest with a policy does not trust the constraint of its
 // own image. That constraint omits RTMR0, and PCR2 on Azure, so the host can obtain its keys on a machine that the policy refuses.
 func (s *session) trusts(constraint string) bool {
-	return constraint != "" && (constraint == s.policy || constraint == s.from || s.rekeying && constraint == s.image)
+	return constraint != "" && (constraint == s.policy || constraint == s.from || (s.rekeying && constraint == s.image))
 }

@@ -39,7 +39,7 @@ func (k *session) checkPod(ctx context.Context, tee enclave.TEE) error {
 	if err != nil {
 		return err
 	}
-	if q.TDX() != nil && q.TDX().Body.MRConfigID == [48]byte{} || q.SNP() != nil && q.SNP().HostData == [32]byte{} {
+	if (q.TDX() != nil && q.TDX().Body.MRConfigID == [48]byte{}) || (q.SNP() != nil && q.SNP().HostData == [32]byte{}) {
 		return errors.New("this pod has no init data, so its evidence does not identify its containers; set the annotation " +
 			"io.katacontainers.config.hypervisor.cc_init_data (on the simulator, pass --init-data)")
 	}
@@ -58,7 +58,7 @@ func (k *session) checkInitDataPinned(ctx context.Context) error {
 		return err
 	}
 	for i, a := range govern.InForce(events).Allow {
-		if a.PCRs == nil && (a.TDX != nil && strings.Trim(a.TDX.ConfigID, "0") == "" || a.SNP != nil && strings.Trim(a.SNP.HostData, "0") == "") {
+		if a.PCRs == nil && ((a.TDX != nil && strings.Trim(a.TDX.ConfigID, "0") == "") || (a.SNP != nil && strings.Trim(a.SNP.HostData, "0") == "")) {
 			return fmt.Errorf("entry %d of 'allow' in the policy %s does not pin init data, so any pod with that guest image can obtain the keys. "+
 				"Add mrconfigid or host_data from 'claviger measure --init-data FILE', and then rotate the policy's keys and secrets", i+1, p.Name)
 		}

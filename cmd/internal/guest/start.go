@@ -205,7 +205,7 @@ func waitForProgram(program int, reapOrphans bool) error {
 func memory() (string, error) {
 	for _, parent := range []string{os.Getenv("XDG_RUNTIME_DIR"), "/dev/shm", "/run"} {
 		var fs unix.Statfs_t
-		if parent == "" || unix.Statfs(parent, &fs) != nil || fs.Type != unix.TMPFS_MAGIC && fs.Type != unix.RAMFS_MAGIC {
+		if parent == "" || unix.Statfs(parent, &fs) != nil || (fs.Type != unix.TMPFS_MAGIC && fs.Type != unix.RAMFS_MAGIC) {
 			continue
 		}
 		if dir, err := os.MkdirTemp(parent, "claviger-keys-"); err == nil {

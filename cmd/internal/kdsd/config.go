@@ -224,7 +224,7 @@ func everywhere(address string) bool {
 		return false // refused elsewhere
 	}
 	ip, err := netip.ParseAddr(host)
-	return host == "" || err == nil && ip.Unmap().IsUnspecified()
+	return host == "" || (err == nil && ip.Unmap().IsUnspecified())
 }
 
 // checkArchive refuses a kind that this binary does not offer. Inside a TEE that is bolt above all: it maps its file and

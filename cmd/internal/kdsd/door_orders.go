@@ -73,7 +73,7 @@ func (d *doorServer) checkConfig(raw []byte) (needs manage.Needs, err error) {
 		{c.JoinKey == "" || c.JoinKey == manageapi.JoinKeyFile, "join_key: join.key, or none"},
 		{manage.AllowsCollateral(c.Collateral), manage.CollateralRule},
 		{c.ArchiveServer == "", "no archive_server"},
-		{c.Public.Certificate == "" && c.Public.Key == "" || c.Public.Certificate == manageapi.PublicCertFile && c.Public.Key == manageapi.PublicKeyFile,
+		{(c.Public.Certificate == "" && c.Public.Key == "") || (c.Public.Certificate == manageapi.PublicCertFile && c.Public.Key == manageapi.PublicKeyFile),
 			"public: {certificate: public.pem, key: public.key}, or no public section"},
 		{strings.HasSuffix(c.Listen.API, ":"+port), "listen.api with the port of --door, " + port},
 		{!slices.ContainsFunc(peers, isLinkLocal), "no link-local address of a peer"},
@@ -101,7 +101,7 @@ func (d *doorServer) hasData() bool {
 		return true
 	}
 	entries, err := os.ReadDir(data)
-	return err != nil && !errors.Is(err, fs.ErrNotExist) ||
+	return (err != nil && !errors.Is(err, fs.ErrNotExist)) ||
 		slices.ContainsFunc(entries, func(e fs.DirEntry) bool { return e.Name() != "genesis" && e.Name() != "recovery" })
 }
 
@@ -155,7 +155,7 @@ func (d *doorServer) apply(o order) error {
 			return err
 		}
 	}
-	if o.Start == manageapi.Founding || o.Start != manageapi.Waiting && d.folder.Has(unfinishedFile) {
+	if o.Start == manageapi.Founding || (o.Start != manageapi.Waiting && d.folder.Has(unfinishedFile)) {
 		if err := d.clearFounding(o.Start == manageapi.Founding); err != nil {
 			return err
 		}

@@ -113,7 +113,7 @@ func (d *doorServer) closeAfterHold(ctx context.Context, ordered manageapi.State
 	if err == nil && ordered == manageapi.Founding {
 		d.log.Info("the cluster starts serving once its recovery shares are collected: run 'claviger cluster apply'")
 	}
-	for holds := true; err == nil && holds && (ordered == manageapi.Founding || ordered == manageapi.Recovering && !d.isQuiet()); {
+	for holds := true; err == nil && holds && (ordered == manageapi.Founding || (ordered == manageapi.Recovering && !d.isQuiet())); {
 		select {
 		case <-ctx.Done():
 			err = ctx.Err()

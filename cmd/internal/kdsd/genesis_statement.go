@@ -32,7 +32,7 @@ func (g *Genesis) FirstDifference(st *node.Statement, m *api.Manifest) string {
 		return "operators.recipients"
 	case g.OpenSlots != m.OpenSlots:
 		return "open_slots"
-	case badMoves != nil || (moves == nil) != (st.Moves == nil) || moves != nil && *moves != *st.Moves:
+	case badMoves != nil || (moves == nil) != (st.Moves == nil) || (moves != nil && *moves != *st.Moves):
 		return "moves"
 	case g.AWS != st.AWS:
 		return "aws"

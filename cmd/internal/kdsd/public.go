@@ -48,7 +48,7 @@ func here(address string) bool {
 		return false
 	}
 	ip, err := netip.ParseAddr(host)
-	return host == "localhost" || err == nil && ip.Unmap().IsLoopback()
+	return host == "localhost" || (err == nil && ip.Unmap().IsLoopback())
 }
 
 // openCertificate returns that of listen.public; nil if the configuration names none.

@@ -54,7 +54,7 @@ func WriteShareFiles(dir string, log *slog.Logger) func([]node.ShareFile) error 
 
 // SetAside renames a directory with shares. They are of a founding that has failed, as a rule; nobody can make them again if not.
 func SetAside(dir string, log *slog.Logger) error {
-	if list, err := os.ReadDir(dir); errors.Is(err, fs.ErrNotExist) || err == nil && (len(list) == 0 || len(list) == 1 && list[0].Name() == "lost+found") {
+	if list, err := os.ReadDir(dir); errors.Is(err, fs.ErrNotExist) || (err == nil && (len(list) == 0 || (len(list) == 1 && list[0].Name() == "lost+found"))) {
 		return nil
 	} else if err != nil {
 		return err

@@ -29,7 +29,7 @@ type Error struct {
 }
 
 func (e *Error) Error() string {
-	if e.Code == 2 && e.Said == "" || strings.HasPrefix(e.Said, "No key available") {
+	if (e.Code == 2 && e.Said == "") || strings.HasPrefix(e.Said, "No key available") {
 		return "the key does not open the disk"
 	}
 	switch {

@@ -150,7 +150,7 @@ func (k keyslot) check(size int) error {
 	}
 	switch k.KDF.Type {
 	case "pbkdf2":
-		if k.KDF.Hash != hash && k.KDF.Hash != "sha512" || k.KDF.Iterations < leastRounds {
+		if (k.KDF.Hash != hash && k.KDF.Hash != "sha512") || k.KDF.Iterations < leastRounds {
 			return fmt.Errorf("its key is derived with %d rounds of %.20q", k.KDF.Iterations, k.KDF.Hash)
 		}
 	case "argon2i", "argon2id": // of people's passphrases

@@ -23,7 +23,7 @@ func AllowsCollateral(c platform.Collateral) bool {
 			return false
 		}
 	}
-	return c == platform.Collateral{} || c.Dir == manageapi.CollateralDir && !c.PlainHTTPUnsafe && (c.CAFile == "" || c.CAFile == manageapi.PCCSCAFile)
+	return c == platform.Collateral{} || (c.Dir == manageapi.CollateralDir && !c.PlainHTTPUnsafe && (c.CAFile == "" || c.CAFile == manageapi.PCCSCAFile))
 }
 
 // IsLinkLocal reports whether a host is a literal link-local address.

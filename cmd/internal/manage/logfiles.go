@@ -44,7 +44,7 @@ func startLogWriter(write func([]byte) error) *LogFiles {
 		for open := true; open; {
 			var batch []byte
 			count := int64(0)
-			for ; open && (count == 0 || len(l.lines) > 0 && len(batch) < maxLogFile/16); count++ {
+			for ; open && (count == 0 || (len(l.lines) > 0 && len(batch) < maxLogFile/16)); count++ {
 				line := <-l.lines
 				batch, open = append(batch, line...), line != nil
 			}

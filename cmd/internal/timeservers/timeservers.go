@@ -45,7 +45,7 @@ func Parse(raw []byte) (servers []string, err error) {
 			return nil, fmt.Errorf("the time server %+.80q is not HOST or HOST:PORT", line)
 		}
 	}
-	if len(servers) > maxServers || len(servers) > 1 && slices.Contains(servers, Off) {
+	if len(servers) > maxServers || (len(servers) > 1 && slices.Contains(servers, Off)) {
 		return nil, fmt.Errorf("name up to %d time servers, or only %q", maxServers, Off)
 	}
 	return servers, nil
@@ -58,5 +58,5 @@ func withPort(server string) (address string, ok bool) {
 	}
 	ip, _ := netip.ParseAddr(host)
 	number, err := strconv.ParseUint(port, 10, 16)
-	return net.JoinHostPort(host, port), err == nil && number > 0 && (ip.IsValid() && ip.Zone() == "" || hostName.MatchString(host))
+	return net.JoinHostPort(host, port), err == nil && number > 0 && ((ip.IsValid() && ip.Zone() == "") || hostName.MatchString(host))
 }

@@ -157,7 +157,7 @@ func (c *Client) call(ctx context.Context, function string, m wire.CallMessage) 
 		}
 		mayHaveRun = mayHaveRun || OutcomeOf(refused) == OutcomeUnknown
 		// Once holds for Start too. A stored result prevents a second run, but the host's clock can let that result expire.
-		if !newSession && !otherCode || mayHaveRun && c.Once || attempt == attempts {
+		if (!newSession && !otherCode) || (mayHaveRun && c.Once) || attempt == attempts {
 			return result, err
 		}
 	}

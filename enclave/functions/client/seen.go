@@ -77,7 +77,7 @@ func (c *Client) ImportState(saved []byte) error {
 	defer known.mu.Unlock()
 	// An old document does not say whether its key is an earlier version of this one. In doubt the marks stay: the runtime refuses foreign ones aloud.
 	newest := c.knownKey()
-	rotated := rotates(c.Target.Runtime) && (doc.Constraint == c.Target.Runtime || doc.Constraint == "" && newest.version > 1)
+	rotated := rotates(c.Target.Runtime) && (doc.Constraint == c.Target.Runtime || (doc.Constraint == "" && newest.version > 1))
 	if !rotated && !bytes.Equal(key, newest.public) {
 		return nil
 	}

@@ -83,7 +83,7 @@ func (c *Client) keptRuntime() (runtimeSays, bool) {
 	known := c.known()
 	known.mu.Lock()
 	defer known.mu.Unlock()
-	if known.runtime == nil || c.Once && time.Since(known.asked) > wire.AskAgain {
+	if known.runtime == nil || (c.Once && time.Since(known.asked) > wire.AskAgain) {
 		return runtimeSays{}, false
 	}
 	return *known.runtime, true

@@ -98,7 +98,7 @@ func (c *Call) follow(ctx context.Context, q *request) (resp *http.Response, red
 			return nil, false, err
 		}
 		location := resp.Header.Get("Location")
-		if !isRedirect(resp.StatusCode) || q.mode == "manual" || q.mode != "error" && location == "" {
+		if !isRedirect(resp.StatusCode) || q.mode == "manual" || (q.mode != "error" && location == "") {
 			return resp, n > 0, nil
 		}
 		if resp.ContentLength >= 0 && resp.ContentLength <= 2<<10 {
@@ -161,8 +161,8 @@ func (q *request) redirect(status int, location string) error {
 		refusal, _ := errors.AsType[*engine.FetchError](err)
 		return refuse("a redirect of " + q.to.String() + ": " + refusal.Reason)
 	}
-	if (status == 301 || status == 302) && q.method == http.MethodPost ||
-		status == 303 && q.method != http.MethodGet && q.method != http.MethodHead {
+	if ((status == 301 || status == 302) && q.method == http.MethodPost) ||
+		(status == 303 && q.method != http.MethodGet && q.method != http.MethodHead) {
 		q.method, q.body = http.MethodGet, nil
 		for _, name := range []string{"Content-Encoding", "Content-Language", "Content-Location", "Content-Type"} {
 			q.header.Del(name)

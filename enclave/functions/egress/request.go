@@ -166,7 +166,7 @@ func strict(path string) string {
 	var out strings.Builder
 	for i := range len(path) {
 		switch c := path[i]; {
-		case c == '|' || c == '^' || c == '%' && !(i+2 < len(path) && isHex(path[i+1]) && isHex(path[i+2])):
+		case c == '|' || c == '^' || (c == '%' && !(i+2 < len(path) && isHex(path[i+1]) && isHex(path[i+2]))):
 			fmt.Fprintf(&out, "%%%02X", c)
 		default:
 			out.WriteByte(c)
@@ -175,7 +175,7 @@ func strict(path string) string {
 	return out.String()
 }
 
-func isHex(c byte) bool { return c >= '0' && c <= '9' || c|0x20 >= 'a' && c|0x20 <= 'f' }
+func isHex(c byte) bool { return (c >= '0' && c <= '9') || (c|0x20 >= 'a' && c|0x20 <= 'f') }
 
 // http makes the request for the transport.
 func (q *request) http(ctx context.Context) (*http.Request, error) {

@@ -171,7 +171,7 @@ func (c *hostCall) codec() value {
 	if x.ended {
 		delete(c.st.codecs.open, id)
 	}
-	if err != nil || x.ended && !last && len(x.input) > 0 {
+	if err != nil || (x.ended && !last && len(x.input) > 0) {
 		return c.refuse(refuseCodec)
 	}
 	if !c.st.charge(len(input) + len(out)) {

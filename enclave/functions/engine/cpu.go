@@ -160,7 +160,7 @@ func (t *turn) stay() bool {
 	c, now := t.cpu, time.Now()
 	c.mu.Lock()
 	t.account(now)
-	if t.held && t.stays(now) || !t.held && c.take(t, now) {
+	if (t.held && t.stays(now)) || (!t.held && c.take(t, now)) {
 		if c.spare > 0 && c.grant(true, now) { // the last short call may be long ago by now
 			c.spare--
 		}
@@ -199,7 +199,7 @@ func (t *turn) stays(now time.Time) bool {
 		return true
 	}
 	other := t.cpu.first(now, false)
-	return other == nil || !other.short() && other.share.wanted > t.share.wanted/2 && now.Sub(t.began) < turnTime
+	return other == nil || (!other.short() && other.share.wanted > t.share.wanted/2 && now.Sub(t.began) < turnTime)
 }
 
 // take gives the call a processor if one is free for it. The caller holds c.mu.

@@ -85,7 +85,7 @@ type countdown struct {
 func (c *countdown) over() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.stops == 0 && time.Until(c.at) <= 0 || c.stops > 0 && c.left <= 0
+	return (c.stops == 0 && time.Until(c.at) <= 0) || (c.stops > 0 && c.left <= 0)
 }
 
 func (c *countdown) stop() {

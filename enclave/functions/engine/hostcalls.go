@@ -106,7 +106,7 @@ func (c *hostCall) perform() (v value) {
 	c.op = op
 	if waiting := st.turn != nil && waits[op]; waiting {
 		st.turn.pause()
-		st.place.stored = st.place.stored || op >= opKVGet && op <= opKVList || op == opKVRelease || op == opKVEntries
+		st.place.stored = st.place.stored || (op >= opKVGet && op <= opKVList) || op == opKVRelease || op == opKVEntries
 		st.deadline.setIdle(true)
 		v = c.run(op)
 		st.deadline.setIdle(false)
@@ -260,7 +260,7 @@ func (c *hostCall) withText(i uint32, max int, use func(p uint32, b []byte)) {
 		return
 	}
 	v := c.arg(i)
-	if c.bad || tagOf(v) != tagString && tagOf(v) != tagStringRope {
+	if c.bad || (tagOf(v) != tagString && tagOf(v) != tagStringRope) {
 		c.bad = true
 		return
 	}
@@ -396,7 +396,7 @@ func (c *hostCall) kv(op int32) value {
 	if c.bad {
 		return c.refuse(refuseLarge)
 	}
-	if !utf8.Valid(key) || len(key) == 0 && op != opKVList && op != opKVEntries {
+	if !utf8.Valid(key) || (len(key) == 0 && op != opKVList && op != opKVEntries) {
 		return c.refuse(refuseInvalid)
 	}
 	if !c.st.charge(len(key)) {

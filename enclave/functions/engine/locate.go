@@ -30,7 +30,7 @@ func (st *state) locate(ctx context.Context, env *environment, code []byte, e *S
 		}
 		script, ok := errors.AsType[*ScriptError](st.explain(ctx, env, err))
 		failed = !ok
-		return failed || script.Stack == e.Stack && script.Message == e.Message
+		return failed || (script.Stack == e.Stack && script.Message == e.Message)
 	})
 	if failed || end > len(code) { // thrown by the script itself
 		return

@@ -186,7 +186,7 @@ func (m *module) callable(name string) bool {
 }
 
 func hasExtismType(f meter.Function) bool {
-	return len(f.Params) == 0 && (len(f.Results) == 0 || len(f.Results) == 1 && f.Results[0] == api.ValueTypeI32)
+	return len(f.Params) == 0 && (len(f.Results) == 0 || (len(f.Results) == 1 && f.Results[0] == api.ValueTypeI32))
 }
 
 // instantiate makes an instance in which nothing has run.

@@ -119,7 +119,7 @@ func (g *guest) load() (*Program, error) {
 	st, code := g.st, &moduleProgram{module: g.module}
 	for i, step := range append(g.module.steps(), nil) {
 		var err error
-		if i == 0 || !st.drawn && !g.module.SingleUse && g.vars == nil {
+		if i == 0 || (!st.drawn && !g.module.SingleUse && g.vars == nil) {
 			code.again = nil
 			if code.at, err = g.state(); err != nil {
 				return nil, err
@@ -162,7 +162,7 @@ func (g *guest) exports() (names []string, err error) {
 	if m := g.module; !m.callable(exportLoad) {
 		for _, f := range m.Exports {
 			switch {
-			case !hasExtismType(f) || strings.HasPrefix(f.Name, "_") && (f.Name != exportMain || !m.isCommand()):
+			case !hasExtismType(f) || (strings.HasPrefix(f.Name, "_") && (f.Name != exportMain || !m.isCommand())):
 			case exportName.MatchString(functionName(f.Name)) && f.Name[0] != '-':
 				names = append(names, functionName(f.Name))
 			default:
@@ -198,7 +198,7 @@ var errSingleUse = errors.New("engine: the instance cannot be reset")
 // always starts with the same real size. Python's code has no such loads.
 func (c *moduleProgram) reset(p *Program, in *instance) error {
 	have := in.mem.Size() / pageSize
-	if c.SingleUse && in.guest.used || have > p.snap.pages && c.size > 0 {
+	if (c.SingleUse && in.guest.used) || (have > p.snap.pages && c.size > 0) {
 		return errSingleUse
 	}
 	if have < p.snap.pages {

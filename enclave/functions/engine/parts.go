@@ -60,7 +60,7 @@ func partsIn(code []byte) []string {
 }
 
 func isNamePart(c byte) bool {
-	return 'a' <= c|0x20 && c|0x20 <= 'z' || '0' <= c && c <= '9' || c == '_' || c == '$'
+	return ('a' <= c|0x20 && c|0x20 <= 'z') || ('0' <= c && c <= '9') || c == '_' || c == '$'
 }
 
 // buildParts makes parts before a bundle runs, so that its calls find them made.

@@ -315,7 +315,7 @@ func (st *state) invoke(ctx context.Context, env *environment, function string, 
 		if err != nil {
 			return 0, err
 		}
-		if idle, err := st.idle(ctx, env); err != nil || idle && isText(json) {
+		if idle, err := st.idle(ctx, env); err != nil || (idle && isText(json)) {
 			return json, err
 		}
 		f, of = env.hold, []value{json}

@@ -88,7 +88,7 @@ func (r *Reader) contents() ([]byte, error) {
 		return nil, ErrPadding
 	}
 	n, room := int64(binary.BigEndian.Uint32(r.plain)), r.plain[lengthSize:]
-	if n > int64(len(room)) || n > 0 && r.ended {
+	if n > int64(len(room)) || (n > 0 && r.ended) {
 		return nil, ErrPadding
 	}
 	for _, c := range room[n:] {

@@ -81,7 +81,7 @@ func (b *Box) Open(dst, sealed []byte, last bool) ([]byte, error) {
 			return nil, ErrCut // others stood behind it
 		}
 	}
-	if err != nil || last && len(sealed) == Overhead && b.next > 0 { // an empty chunk is only ever all there is
+	if err != nil || (last && len(sealed) == Overhead && b.next > 0) { // an empty chunk is only ever all there is
 		return nil, ErrDamaged
 	}
 	b.next++

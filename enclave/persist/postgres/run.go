@@ -38,7 +38,7 @@ func (t *Table) run(ctx context.Context, work func(context.Context, *pgx.Conn) e
 		}
 		v := judge(err, broken)
 		// Later attempts may wait for the locks of a commit that has no answer.
-		if _, said := errors.AsType[*pgconn.PgError](err); errors.Is(err, errUnanswered) || said && !errors.Is(told, errUnanswered) {
+		if _, said := errors.AsType[*pgconn.PgError](err); errors.Is(err, errUnanswered) || (said && !errors.Is(told, errUnanswered)) {
 			told = err
 		} else if told != nil {
 			err = fmt.Errorf("%w; before that: %w", err, told)

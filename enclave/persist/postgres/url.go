@@ -47,7 +47,7 @@ var (
 // Like libpq, pgx ends the password at its first @, and sees none behind a /.
 func misplacesPassword(text string) bool {
 	scheme, rest, isURL := strings.Cut(text, "://")
-	if !isURL || scheme != "postgres" && scheme != "postgresql" {
+	if !isURL || (scheme != "postgres" && scheme != "postgresql") {
 		return isURL && !strings.Contains(scheme, "=") // a URL with another scheme would be read as keywords
 	}
 	if at := strings.LastIndexByte(rest, '@'); at < 0 || !strings.ContainsAny(rest[:at], ":=") {

@@ -357,7 +357,7 @@ func (c *Client) settle(ctx context.Context, topic string) (place, error) {
 		return last, err
 	}
 	// A first letter of a day that the enclave has forgotten is never taken, and nothing was confirmed that a rollback could hide.
-	if reply.Last == 0 && (c.mayForget(reply, last.At, last.At) || last.Sequence == 1 && last.At < reply.Forgotten) {
+	if reply.Last == 0 && (c.mayForget(reply, last.At, last.At) || (last.Sequence == 1 && last.At < reply.Forgotten)) {
 		return place{}, c.put(topic, place{})
 	}
 	if reply.Last != last.Sequence || id(reply.LastID) != last.ID {

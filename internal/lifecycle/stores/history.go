@@ -48,7 +48,7 @@ func (h History) Add(ctx context.Context, c Change) error {
 		return fmt.Errorf("%w: version %d of a key, at version %d of a store", persist.ErrTooLarge, c.From, c.At)
 	}
 	changes, err := h.Read(ctx)
-	if err != nil || len(changes) > 0 && changes[len(changes)-1].At >= c.At {
+	if err != nil || (len(changes) > 0 && changes[len(changes)-1].At >= c.At) {
 		return err
 	}
 	page := len(changes) / changesInPage

@@ -106,7 +106,7 @@ func (r *Rotation) runDueSteps(ctx context.Context) error {
 	if r.targetVersion == 0 && live.Oldest == live.Newest {
 		r.targetVersion = live.Newest // skip the pass, because only one version is live and every readable store uses it
 	}
-	if r.targetVersion != live.Newest || found && len(r.storesLeft) == 0 {
+	if r.targetVersion != live.Newest || (found && len(r.storesLeft) == 0) {
 		list, lerr := r.List(ctx)
 		if lerr != nil {
 			return errors.Join(err, lerr)

@@ -87,7 +87,7 @@ func Choose(w *Workload, h *HoldView) (api.Version, Action, error) {
 		return api.Version{}, 0, ErrUnconfirmed
 
 	// 5. The hold decides if no record contradicts it, or if somebody has moved it since the record was written.
-	case held && (!recorded || r.Version == h.Version || w.Authentic && r.MissedMove(h)):
+	case held && (!recorded || r.Version == h.Version || (w.Authentic && r.MissedMove(h))):
 		return h.Version, UseHold, nil
 
 	// 6. The name is new, or gets the version from before the loss of its hold.
@@ -171,8 +171,8 @@ func ChooseAfterRestore(r *Record, h *HoldView, states []StoreState) (counter ui
 	// store confirms it. Alone it could be a replay by the host.
 	restored := r.Version.Counter > 0 && (r.Version != h.Version || r.Revision != h.revision())
 	// The history is unreliable after a recovery has lost a move. It may then not overrule the record, or else the hold.
-	unreliable := h.Stamp.Revision.Index > 0 && !h.Stamp.Moved || slices.ContainsFunc(states, func(s StoreState) bool { return s.Guessed })
-	if restored || unreliable && (r.Version.Counter > 0 || h.Stamp.Revision.Index > 0) {
+	unreliable := (h.Stamp.Revision.Index > 0 && !h.Stamp.Moved) || slices.ContainsFunc(states, func(s StoreState) bool { return s.Guessed })
+	if restored || (unreliable && (r.Version.Counter > 0 || h.Stamp.Revision.Index > 0)) {
 		needed[cmp.Or(r.Version.Counter, h.Version.Counter)] = true
 	}
 	confirmed := restored && slices.ContainsFunc(states, func(s StoreState) bool { return s.Counter == r.Version.Counter })

@@ -54,7 +54,7 @@ func hashOf(purpose string, plain []byte) string {
 func (h *handedKeys) wasOffered(purpose string, plain []byte) bool {
 	hashes := strings.SplitAfter(h.hashes, " ")
 	at := h.Find(purpose)
-	return h.hashes == "" || at < len(hashes) && hashes[at] == hashOf(purpose, plain)
+	return h.hashes == "" || (at < len(hashes) && hashes[at] == hashOf(purpose, plain))
 }
 
 func (h *handedKeys) checkVersion(v api.Version) error {
@@ -159,7 +159,7 @@ func (n *Name) HandOver(ctx context.Context, purpose string, heir *Name, replace
 	if err != nil {
 		return err
 	}
-	hold.Kept = n.lastReply.Hold.Kept || inherited && heir.lastReply.Hold.Kept
+	hold.Kept = n.lastReply.Hold.Kept || (inherited && heir.lastReply.Hold.Kept)
 	if err := heir.swapHold(ctx, hold, hashes); err != nil {
 		return err
 	}

@@ -210,7 +210,7 @@ func (n *Name) MovedPast(v api.Version) bool {
 
 // Need records that a program asks for a version by its number. The cluster keeps the oldest such version until Moved.
 func (n *Name) Need(ctx context.Context, v api.Version) error {
-	if !n.keys.Governed() || !n.Recorded() || n.HandedOver() && v.Counter == 1 {
+	if !n.keys.Governed() || !n.Recorded() || (n.HandedOver() && v.Counter == 1) {
 		return nil
 	}
 	if n.handed != nil && v.Counter == 1 {
@@ -218,7 +218,7 @@ func (n *Name) Need(ctx context.Context, v api.Version) error {
 	}
 	for have := (api.HoldReply{}); ; {
 		reply, err := n.keys.readOrSwapHold(ctx, Holder{Named, n.name}, holdOf(v), &have)
-		if have = reply; err != nil || have.Hold.Counter > have.Live.Retired && have.Hold.Counter <= v.Counter {
+		if have = reply; err != nil || (have.Hold.Counter > have.Live.Retired && have.Hold.Counter <= v.Counter) {
 			return err
 		}
 	}

@@ -92,7 +92,7 @@ func (w *Workload) Key(ctx context.Context, n *Name, purpose string, v api.Versi
 	}
 	at := slices.IndexFunc(w.Record.Keys, func(k KeyCheck) bool { return k.Version == v && k.Purpose == purpose })
 	got := KeyCheck{v, purpose, root, CheckValue(key)}
-	if otherRoot := !needed.IsZero() && !root.IsZero() && root != needed; otherRoot || at >= 0 && got.Value != w.Record.Keys[at].Value {
+	if otherRoot := !needed.IsZero() && !root.IsZero() && root != needed; otherRoot || (at >= 0 && got.Value != w.Record.Keys[at].Value) {
 		key.Destroy()
 		reason := api.WantedConflict
 		if otherRoot {

@@ -82,7 +82,7 @@ func (s *Shared) Publish(ctx context.Context, own secret.Key, counter uint64) er
 			if !n.lastReply.Unconfirmed {
 				req.If = new(n.lastReply.Hold)
 			}
-			if err := n.requestHold(ctx, req); err != nil || n.lastReply.Outcome == api.HoldDone && n.lastReply.Stamp == (api.HoldStamp{}) { // below feature level 17
+			if err := n.requestHold(ctx, req); err != nil || (n.lastReply.Outcome == api.HoldDone && n.lastReply.Stamp == (api.HoldStamp{})) { // below feature level 17
 				return 0, err
 			}
 		}

@@ -134,7 +134,7 @@ func (s *Store) fetch(ctx context.Context, hash python.Hash) ([]byte, error) {
 	silent := time.AfterFunc(s.silence, func() { cancel(fmt.Errorf("the server sent nothing for %s", s.silence)) })
 	defer silent.Stop()
 	request, err := http.NewRequestWithContext(ctx, http.MethodGet, s.address(hash), nil)
-	if err != nil || request.URL.Scheme != "http" && request.URL.Scheme != "https" {
+	if err != nil || (request.URL.Scheme != "http" && request.URL.Scheme != "https") {
 		return nil, fmt.Errorf("$%s is neither off nor a URL with http:// or https://", MirrorVariable)
 	}
 	if _, err := redact.Parse(s.address(hash)); err != nil {

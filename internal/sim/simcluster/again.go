@@ -202,7 +202,7 @@ func (o *operator) approve(_ context.Context, r *node.RecoveryReport, refused er
 	}
 	a := r.Archive(r.Newest)
 	for i, b := range r.Archives {
-		if o.lose && a != nil && b.Problem == "" && (b.Epoch < a.Epoch || b.Epoch == a.Epoch && b.Index < a.Index) {
+		if o.lose && a != nil && b.Problem == "" && (b.Epoch < a.Epoch || (b.Epoch == a.Epoch && b.Index < a.Index)) {
 			a = &r.Archives[i]
 		}
 	}

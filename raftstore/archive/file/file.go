@@ -308,7 +308,7 @@ func frame(r io.Reader) ([]byte, error) {
 	if err == io.EOF {
 		return nil, err
 	}
-	if err == nil && len(record) == 0 || errors.Is(err, framing.ErrMalformed) {
+	if (err == nil && len(record) == 0) || errors.Is(err, framing.ErrMalformed) {
 		err = ErrRecordSize
 	}
 	if err != nil {

@@ -139,7 +139,7 @@ func create(ctx context.Context, s *cli.Streams, dir, file, url string, host *ma
 	if isDatabase(dir) || isDatabase(file) || isDatabase(url) {
 		return cli.Usagef("specify the data directory of a running host or instance, not the database: its enclave reads the database")
 	}
-	if info, err := os.Stat(file); file == "-" || err == nil && !info.IsDir() && !info.Mode().IsRegular() {
+	if info, err := os.Stat(file); file == "-" || (err == nil && !info.IsDir() && !info.Mode().IsRegular()) {
 		return cli.Usagef("a backup cannot be written to a pipe, because it is read back for verification: write a new file and upload that")
 	}
 	if info, err := os.Stat(file); err == nil && info.IsDir() {
@@ -148,7 +148,7 @@ func create(ctx context.Context, s *cli.Streams, dir, file, url string, host *ma
 	if _, err := os.Lstat(file); err == nil {
 		return cli.Usagef("%s exists: specify a new file", file)
 	}
-	if at, err := redact.Parse(url); url != "" && (err != nil || at.Host == "" || at.Scheme != "http" && at.Scheme != "https") {
+	if at, err := redact.Parse(url); url != "" && (err != nil || at.Host == "" || (at.Scheme != "http" && at.Scheme != "https")) {
 		return cli.Usagef("--url %s: use the form http://127.0.0.1:17402", redact.URL(url))
 	}
 	names, err := storesIn(dir)
@@ -395,7 +395,7 @@ func look(ctx context.Context, dir string, replace bool) (place, error) {
 
 // ofDisk reports whether an entry belongs to the machine, and is no data: a restore leaves it alone.
 func ofDisk(e fs.DirEntry) bool {
-	return e.IsDir() && e.Name() == "lost+found" || e.Name() == addressbook.MembersFile
+	return (e.IsDir() && e.Name() == "lost+found") || e.Name() == addressbook.MembersFile
 }
 
 // keepMembers copies the members' addresses into the directory that replaces another. The cluster file may name only nodes that are gone.

@@ -118,7 +118,7 @@ func (t *clusterFolder) clusterFile() string { return filepath.Join(t.dir, manag
 // nodePolicy is that of --constraint, or else the newest that the folder knows.
 func (t *clusterFolder) nodePolicy() ([]string, error) {
 	file, err := clusterfile.Read(t.clusterFile())
-	if len(t.constraints) > 0 || err != nil && t.founder == nil {
+	if len(t.constraints) > 0 || (err != nil && t.founder == nil) {
 		return nodeConstraints("--constraint", t.constraints)
 	} else if err != nil {
 		return nodeConstraints("genesis.node_policy", t.founder.config.Genesis.NodePolicy)
@@ -333,7 +333,7 @@ func (t *clusterFolder) downloadMissing(ctx context.Context, n *folderNode, e ma
 func (n *folderNode) download(ctx context.Context, e manageapi.Entry, to manageapi.Folder) error {
 	return n.exchange(ctx, http.MethodGet, manageapi.FilesPath+e.Name, nil, e.Size, func(r *http.Response) error {
 		// The HTTP client holds the body to ContentLength. The archive of a running node may have grown since the listing.
-		if r.ContentLength < e.Size || r.ContentLength > e.Size && archiveOf(e.Name) == "" {
+		if r.ContentLength < e.Size || (r.ContentLength > e.Size && archiveOf(e.Name) == "") {
 			return errors.New("the file's size differs from what the node reported; repeat the command")
 		}
 		return to.Write(e.Name, io.LimitReader(r.Body, e.Size))

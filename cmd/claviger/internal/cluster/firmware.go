@@ -85,7 +85,7 @@ var firmwareTokens = map[attest.TEE]string{attest.TDX: "TD:", attest.SNP: "SNP:"
 func firmwareEntries(constraints []string) (entries []firmware.Entry) {
 	for _, text := range constraints {
 		for _, tee := range []attest.TEE{attest.TDX, attest.SNP} {
-			if strings.Contains(text, " PCR") || tee == attest.SNP && strings.Contains(text, "KERNEL_HASHES") {
+			if strings.Contains(text, " PCR") || (tee == attest.SNP && strings.Contains(text, "KERNEL_HASHES")) {
 				continue
 			}
 			tokens := strings.Fields(text)

@@ -483,5 +483,5 @@ func (l *loaded) sourceArchive(name string) (*node.ArchiveReport, error) {
 
 // named reports whether a name is that of a slot, or the beginning of a server id.
 func named(name, slot string, id api.ID) bool {
-	return name == slot || len(name) >= 8 && strings.HasPrefix(id.String(), name)
+	return name == slot || (len(name) >= 8 && strings.HasPrefix(id.String(), name))
 }

@@ -43,7 +43,7 @@ func (f *termsFlags) terms(st *api.RecoveryStatement, source *node.ArchiveReport
 		return nil, cli.Usagef("a recovery revokes the join key, because entries that withdrew it or used it up may be lost. The source has one with %d moves left. "+
 			"If you still trust it, add --moves-by %s --moves-allow %[1]d. Otherwise specify a new key, or add --no-moves", source.JoinKey.Allow, source.JoinKey.Key)
 	}
-	if t.Machines, err = parseMachines(f.machines); err != nil || t.Moves.Key.IsZero() && len(t.Machines) == 0 {
+	if t.Machines, err = parseMachines(f.machines); err != nil || (t.Moves.Key.IsZero() && len(t.Machines) == 0) {
 		return nil, err
 	}
 	return t, nil

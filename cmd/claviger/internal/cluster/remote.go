@@ -135,7 +135,7 @@ func (r Remote) ReadLog(ctx context.Context, position *manageapi.Entry) (text []
 	if err := r.Call(ctx, manageapi.LogsPath, nil, &list); err != nil {
 		return nil, err
 	}
-	if n := len(list); n > 0 && (list[n-1].Name < position.Name || list[n-1].Name == position.Name && list[n-1].Size < position.Size) {
+	if n := len(list); n > 0 && (list[n-1].Name < position.Name || (list[n-1].Name == position.Name && list[n-1].Size < position.Size)) {
 		*position = manageapi.Entry{} // the machine has a new disk
 	}
 	for _, e := range list[max(0, len(list)-2):] {

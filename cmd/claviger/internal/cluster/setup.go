@@ -255,7 +255,7 @@ func (n *folderNode) release(ctx context.Context, file *clusterfile.File) error 
 func (t *clusterFolder) startJoining(ctx context.Context, n *folderNode, file *clusterfile.File) error {
 	s, err := n.await(ctx, t.timeout, false, anyStatus)
 	switch {
-	case err != nil || n.runs(s, manageapi.Joining) && !t.lacksJoinKey(ctx, n) || s.State == manageapi.Holding && !s.Unfinished:
+	case err != nil || (n.runs(s, manageapi.Joining) && !t.lacksJoinKey(ctx, n)) || (s.State == manageapi.Holding && !s.Unfinished):
 		return err
 	case s.State == manageapi.Holding:
 		return n.release(ctx, file)

@@ -114,7 +114,7 @@ func doubtAt(m *backup.Manifest, live api.LiveVersions) string {
 func changed(stores []backup.Store, now []api.RegisterCount, exact bool) (behind []Behind) {
 	for i := range stores {
 		s, n := &stores[i], &now[i]
-		if !n.Holds && (n.Version > s.Version || exact && n.Confirmed) {
+		if !n.Holds && (n.Version > s.Version || (exact && n.Confirmed)) {
 			behind = append(behind, Behind{Register: s.Register, Version: n.Version, Lost: n.Version - min(n.Version, s.Version), Newer: s.Version > n.Version, state: s.State})
 		}
 	}

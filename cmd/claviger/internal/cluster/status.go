@@ -146,7 +146,7 @@ func mergeEvaluations(health []MemberHealth) []api.NextEvaluation {
 	for _, h := range health {
 		for _, e := range h.next {
 			kind := e.TEE + e.FMSPC + e.Product
-			if old, known := most[kind]; !known || e.Refused > old.Refused || e.Refused == old.Refused && e.Machines > old.Machines {
+			if old, known := most[kind]; !known || e.Refused > old.Refused || (e.Refused == old.Refused && e.Machines > old.Machines) {
 				most[kind] = e
 			}
 		}

@@ -39,7 +39,7 @@ func await(ctx context.Context, f *connect.Flags, voters int) error {
 		if err != nil || reason == nil {
 			return err
 		}
-		if missing == nil || ctx.Err() == nil && time.Now().Before(deadline) { // a request that was cut short says nothing about the cluster
+		if missing == nil || (ctx.Err() == nil && time.Now().Before(deadline)) { // a request that was cut short says nothing about the cluster
 			missing = reason
 		}
 		if text := missing.Error(); text != said && !f.Streams.JSON && time.Now().After(speak) {

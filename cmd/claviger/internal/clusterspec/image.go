@@ -94,7 +94,7 @@ func (i Image) Load(s *cli.Streams, dir string, world *sim.World) (*Pins, error)
 		Constraint string
 		Registers  []struct{ Name, Value string }
 	}
-	if json.Unmarshal(raw, &output) != nil || len(output.Registers) == 0 && output.Constraint == "" {
+	if json.Unmarshal(raw, &output) != nil || (len(output.Registers) == 0 && output.Constraint == "") {
 		return nil, cli.Usagef("%s has no measurements; write it with 'claviger measure --json'", i.Registers)
 	}
 	p.measured = measurements(output.Constraint)
@@ -142,7 +142,7 @@ func (p *Pins) NodePolicy(current, seen []string) (lines []string, refused error
 		old := measurements(line)
 		next := substitute(line, func(name, token string) string {
 			// Another firmware also changes RTMR0, which only a machine can tell.
-			if slices.Contains(p.endorsed, token) || name == "TD" && old["RTMR0"] != "" && p.measured["RTMR0"] == "" {
+			if slices.Contains(p.endorsed, token) || (name == "TD" && old["RTMR0"] != "" && p.measured["RTMR0"] == "") {
 				return ""
 			}
 			return p.measured[name]

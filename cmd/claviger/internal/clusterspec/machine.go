@@ -39,7 +39,7 @@ func SplitAddress(address string, defaultPort int) (host string, port int) {
 		host, text = strings.Trim(address, "[]"), strconv.Itoa(defaultPort)
 	}
 	ip, noIP := netip.ParseAddr(host)
-	if port, err = strconv.Atoi(text); err != nil || port < 1 || port > 65535-AdminAbove || ip.IsUnspecified() || ip.Zone() != "" || noIP != nil && !hostName.MatchString(host) {
+	if port, err = strconv.Atoi(text); err != nil || port < 1 || port > 65535-AdminAbove || ip.IsUnspecified() || ip.Zone() != "" || (noIP != nil && !hostName.MatchString(host)) {
 		return "", 0
 	}
 	return strings.ToLower(host), port

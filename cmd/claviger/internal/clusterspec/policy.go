@@ -49,7 +49,7 @@ func CheckPolicy(dir string, c *api.Cluster) error {
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		return nil
-	case err == nil && (c.Epoch < epoch || c.Epoch == epoch && c.NodePolicy < saved.Version):
+	case err == nil && (c.Epoch < epoch || (c.Epoch == epoch && c.NodePolicy < saved.Version)):
 		return fmt.Errorf("an outdated node has answered: it has epoch %d and node policy %d, but %s has epoch %d and node policy %d", c.Epoch, c.NodePolicy, name, epoch, saved.Version)
 	}
 	return err

@@ -279,7 +279,7 @@ func importWith(d *pcs.Directory, raw []byte, issuers [][]byte) (*pcs.Set, error
 			return set, nil
 		}
 		// What a later chain says matters only if it gets further: the directory may have none at all.
-		if first == nil || errors.Is(first, pcs.ErrVerify) && !errors.Is(err, pcs.ErrVerify) && !errors.Is(err, pcs.ErrNoIssuer) {
+		if first == nil || (errors.Is(first, pcs.ErrVerify) && !errors.Is(err, pcs.ErrVerify) && !errors.Is(err, pcs.ErrNoIssuer)) {
 			first = err
 		}
 	}

@@ -216,5 +216,5 @@ func (t *Target) MayJudge() error {
 // isLocal reports whether a host is this machine.
 func isLocal(host string) bool {
 	ip, err := netip.ParseAddr(host)
-	return host == "localhost" || err == nil && (ip.IsLoopback() || ip.IsUnspecified())
+	return host == "localhost" || (err == nil && (ip.IsLoopback() || ip.IsUnspecified()))
 }

@@ -44,7 +44,7 @@ func newHosts(flag string, addresses []string) (*hosts, error) {
 	}
 	for _, a := range addresses {
 		u, err := url.Parse(a)
-		if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Host == "" || u.User != nil || strings.Trim(u.Path, "/") != "" || u.RawQuery != "" || u.Fragment != "" {
+		if err != nil || (u.Scheme != "http" && u.Scheme != "https") || u.Host == "" || u.User != nil || strings.Trim(u.Path, "/") != "" || u.RawQuery != "" || u.Fragment != "" {
 			return nil, cli.Usagef("%s %q: use the daemon's listen.admin address, such as http://10.0.0.7:7402", flag, redact.URL(a))
 		}
 		if at := u.Scheme + "://" + u.Host; !slices.Contains(h.addresses, at) { // or its calls count twice

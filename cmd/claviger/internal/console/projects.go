@@ -89,7 +89,7 @@ func latest(a, b time.Time) time.Time {
 
 // earliest is the first of two instants; a zero one is none.
 func earliest(a, b time.Time) time.Time {
-	if a.IsZero() || !b.IsZero() && b.Before(a) {
+	if a.IsZero() || (!b.IsZero() && b.Before(a)) {
 		return b
 	}
 	return a

@@ -272,7 +272,7 @@ func hostname(address string) string {
 // load says whether the host has room.
 func (v *hostView) load(names map[string]string) (all []wait) {
 	c, disk := &v.Status.Calls, v.Status.Disk
-	if busy := c.Outcomes[string(functions.CodeBusy)]; busy > 0 || c.Limit > 0 && c.InFlight >= c.Limit {
+	if busy := c.Outcomes[string(functions.CodeBusy)]; busy > 0 || (c.Limit > 0 && c.InFlight >= c.Limit) {
 		all = append(all, wait{gradeHarms, "The function host " + v.name() + " is at its limit of concurrent calls.", fmt.Sprintf("%d of %d calls are in flight.", c.InFlight, c.Limit),
 			[]string{count(busy, "call recently refused as busy", "calls recently refused as busy")},
 			"The Functions view shows long-running calls. To add capacity, add hosts or raise max_calls.", ""})

@@ -99,7 +99,7 @@ func (a *newApp) write(ctx context.Context, s *cli.Streams) error {
 	if err != nil {
 		return err
 	}
-	if there, err := os.ReadDir(a.dir); err == nil && len(there) > 0 && !(len(there) == 1 && there[0].Name() == "lost+found") || err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if there, err := os.ReadDir(a.dir); (err == nil && len(there) > 0 && !(len(there) == 1 && there[0].Name() == "lost+found")) || (err != nil && !errors.Is(err, fs.ErrNotExist)) {
 		return errors.Join(fmt.Errorf("%s already exists, and nothing in it was changed: specify a new folder", a.dir), err)
 	}
 	if err := a.govern(ctx, s, pinned); err != nil {

@@ -154,13 +154,13 @@ func cutQuoted(text string, backslashEscapes bool) (inner, tail, rest string, cl
 
 // notesOn takes a value as it is written, and its quote or 0. No command shows a secret, so nobody else would see these mistakes.
 func notesOn(written string, quote byte) (notes []string) {
-	if strings.Contains(written, "${") || quote != '\'' && reference.MatchString(written) {
+	if strings.Contains(written, "${") || (quote != '\'' && reference.MatchString(written)) {
 		notes = append(notes, "has a $ that other tools expand; nothing is expanded here")
 	}
 	if quote == 0 && strings.Contains(written, "#") {
 		notes = append(notes, "has a #, which is kept; a comment needs a space before it")
 	}
-	if quote == '\'' && strings.Contains(written, `\\`) || quote == '"' && pythonEscape.MatchString(written) {
+	if (quote == '\'' && strings.Contains(written, `\\`)) || (quote == '"' && pythonEscape.MatchString(written)) {
 		notes = append(notes, "has a backslash that tools read in different ways; backticks keep every character")
 	}
 	if strings.ContainsFunc(written, func(r rune) bool { return unicode.Is(unicode.Cf, r) }) {

@@ -106,7 +106,7 @@ func (r *request) answer(now time.Time) (a answer) {
 		a.Valid, a.Reason, a.Detail = new(false), "input", a.usage.Error()
 		return a
 	}
-	i := slices.IndexFunc(kinds, func(k kind) bool { return k.name == r.Kind || k.alias != "" && k.alias == r.Kind })
+	i := slices.IndexFunc(kinds, func(k kind) bool { return k.name == r.Kind || (k.alias != "" && k.alias == r.Kind) })
 	if i < 0 {
 		return wrong("unknown kind of evidence %q: take one of %s", r.Kind, strings.Join(kindNames(), ", "))
 	}

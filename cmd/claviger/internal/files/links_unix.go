@@ -25,7 +25,7 @@ func foreignLink(name string) bool {
 	}
 	its, ok := link.Sys().(*syscall.Stat_t)
 	above, known := dir.Sys().(*syscall.Stat_t)
-	return !ok || !known || int(its.Uid) != os.Geteuid() && its.Uid != above.Uid
+	return !ok || !known || (int(its.Uid) != os.Geteuid() && its.Uid != above.Uid)
 }
 
 // IsMountPoint reports whether a directory is on another device than the one above it. It misses a bind mount within one device.

@@ -144,7 +144,7 @@ func (f *Flags) launches(e *endorsement, tee attest.TEE) ([]launch, error) {
 		return all, nil
 	}
 	fits := func(l launch, size uint) bool {
-		return tee == attest.TDX && (l.Memory == 0 || uint(l.Memory) == size) || tee == attest.SNP && uint(l.VCPUs) == size
+		return (tee == attest.TDX && (l.Memory == 0 || uint(l.Memory) == size)) || (tee == attest.SNP && uint(l.VCPUs) == size)
 	}
 	for _, size := range sizes {
 		if !slices.ContainsFunc(all, func(l launch) bool { return fits(l, size) }) {

@@ -201,7 +201,7 @@ func (f *fnFlags) runtimeKey(ctx context.Context, host, runtime string) (reply a
 // client returns a client of functions on a host. The target lacks the runtime's key.
 func (f *fnFlags) client(ctx context.Context, host string, to functions.Target) (*functions.Client, error) {
 	u, err := url.Parse(host)
-	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Host == "" {
+	if err != nil || (u.Scheme != "http" && u.Scheme != "https") || u.Host == "" {
 		return nil, cli.Usagef("the function host %q is not a valid URL: write http:// or https:// before it, as in %s", redact.URL(host), DefaultHost)
 	}
 	key, err := f.runtimeKey(ctx, host, to.Runtime)

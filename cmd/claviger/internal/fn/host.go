@@ -29,7 +29,7 @@ func (p patientHost) RoundTrip(r *http.Request) (*http.Response, error) {
 		if cli.IsConnectionRefused(err) {
 			err = fmt.Errorf("%w; check whether the function host runs there, or specify another one with --host", err)
 		}
-		if err != nil || !starting(resp) || r.Body != nil && r.GetBody == nil {
+		if err != nil || !starting(resp) || (r.Body != nil && r.GetBody == nil) {
 			return resp, err
 		}
 		select {

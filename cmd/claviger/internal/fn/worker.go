@@ -68,7 +68,7 @@ func checkNumbers(n *yaml.Node) error {
 }
 
 // isWorker reports whether the project asks to be one.
-func (w *fnWorker) isWorker() bool { return w.Env != nil || w.Worker != nil && *w.Worker }
+func (w *fnWorker) isWorker() bool { return w.Env != nil || (w.Worker != nil && *w.Worker) }
 
 // worker returns nil for a project of ordinary functions.
 func (w *fnWorker) worker(forTests bool) (*bundle.Worker, error) {

@@ -262,7 +262,7 @@ func (v *view) judge(ctx context.Context, r *platform.Report, root attest.Root, 
 		v.Problem = err.Error()
 	}
 	v.tee = q.TEE()
-	v.NoNodes = v.tee == attest.Nitro || q.SNP() != nil && q.SNP().SigningKey == snp.VLEK
+	v.NoNodes = v.tee == attest.Nitro || (q.SNP() != nil && q.SNP().SigningKey == snp.VLEK)
 	v.Azure = assurancesOf(q)
 	c, err := policy.Recommended(q, kernelHashes)
 	if err != nil {

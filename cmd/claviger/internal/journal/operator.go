@@ -61,7 +61,7 @@ func CommandLine(cmd *cobra.Command) []string {
 
 // IsAheadOf reports whether the entry has seen a later state of the cluster than the source of a recovery.
 func (e *Entry) IsAheadOf(source api.RecoverySource) bool {
-	return e.Epoch > source.Epoch || e.Epoch == source.Epoch && (e.Index > source.Applied || e.LogSize > source.LogSize)
+	return e.Epoch > source.Epoch || (e.Epoch == source.Epoch && (e.Index > source.Applied || e.LogSize > source.LogSize))
 }
 
 // CheckRecovery demands that a recovery admits a loss which a journal reveals.

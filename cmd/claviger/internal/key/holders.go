@@ -76,7 +76,7 @@ type offer struct {
 func offersOf(holders []api.PolicyHolder, names []string) []offer {
 	offers := []offer{}
 	for _, h := range holders {
-		if h.Offer == nil || h.Build == nil || len(names) > 0 && !slices.Contains(names, h.Name) {
+		if h.Offer == nil || h.Build == nil || (len(names) > 0 && !slices.Contains(names, h.Name)) {
 			continue
 		}
 		at := slices.IndexFunc(offers, func(o offer) bool {

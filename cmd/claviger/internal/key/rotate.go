@@ -152,7 +152,7 @@ func (st *keyStep) checkRootChange(holders []api.PolicyHolder, accepted bool) er
 	root := st.policy.RootOf(st.Counter)
 	var names []string
 	for _, h := range holders {
-		uses := h.Counter == st.Counter || h.Counter < st.Counter && (h.Kind == api.HolderNamed || h.Kind == api.HolderBuild)
+		uses := h.Counter == st.Counter || (h.Counter < st.Counter && (h.Kind == api.HolderNamed || h.Kind == api.HolderBuild))
 		if uses && h.Kind != api.HolderAsked && st.Generation > 0 && st.Generation != root {
 			names = append(names, h.Kind+":"+h.Name)
 			st.remarks = append(st.remarks, "may CHANGE the key of "+h.Kind+":"+h.Name)

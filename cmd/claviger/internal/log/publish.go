@@ -67,7 +67,7 @@ func (f *publishFlags) run(ctx context.Context, s *cli.Streams, dir string) erro
 		}
 		defer done()
 		log, err := p.Publish(ctx, nodes)
-		if err != nil || log.New == 0 && f.every > 0 {
+		if err != nil || (log.New == 0 && f.every > 0) {
 			return err
 		}
 		out := published{watched{log.Epoch, log.Size, log.New, log.Root}, log.Witnessed, log.Silent}

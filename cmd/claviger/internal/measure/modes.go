@@ -26,7 +26,7 @@ func (f *flags) check(cmd *cobra.Command, image string) (err error) {
 		return cli.Usagef("give either an image or --partition")
 	case f.givenRTMR0 != "" && f.machineLog != "":
 		return cli.Usagef("give either --rtmr0 or --machine-log")
-	case f.log == "" && (f.goodLog != "" || f.constraint != "" || f.evidence != "" && f.kind != azure):
+	case f.log == "" && (f.goodLog != "" || f.constraint != "" || (f.evidence != "" && f.kind != azure)):
 		return cli.Usagef("--log is missing: the event log of the machine that differs")
 	case f.initData != "" && !f.files(image) && f.firmware == "" && f.machineLog == "": // the hash alone needs no kind
 	case f.log == "" && !f.files(image) && f.firmware == "":
@@ -68,7 +68,7 @@ func (f *flags) uses(image string) map[string]use {
 		"secure-boot":    boot,
 		"partition":      {boots, "tdx, azure and nitro-tpm. The launch measurement of SEV-SNP does not cover what GRUB loads: specify a kernel"},
 		"known":          {f.partitions != nil, "--partition"},
-		"old-firmware":   {boots && f.kind != azure && f.kind != nitro || rtmr0, "IMAGE, --partition or --machine-log, for tdx"},
+		"old-firmware":   {(boots && f.kind != azure && f.kind != nitro) || rtmr0, "IMAGE, --partition or --machine-log, for tdx"},
 		"old-host":       {computes(tdx) && f.firmware != "", "--kind tdx and --firmware, without --log"},
 		"machine-log":    {rtmr0, "--kind tdx, without --log"},
 		"rtmr0":          {computes(tdx), "--kind tdx and IMAGE or --firmware, without --log"},

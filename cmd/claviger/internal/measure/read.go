@@ -22,7 +22,7 @@ func readFile(s *cli.Streams, name, what string, limit int64) ([]byte, error) {
 
 // refuseDisk refuses a disk or an enclave image by its first bytes, because it is the large file that lies beside the right one.
 func refuseDisk(s *cli.Streams, name, what string) error {
-	if info, err := os.Stat(name); err != nil || !info.Mode().IsRegular() && info.Mode().Type() != os.ModeDevice {
+	if info, err := os.Stat(name); err != nil || (!info.Mode().IsRegular() && info.Mode().Type() != os.ModeDevice) {
 		return nil
 	}
 	start, err := s.ReadStart(name, measure.DiskStart)

@@ -82,7 +82,7 @@ func (d *desired) checkEdits() error {
 	configs, err := clusterspec.ReadConfigs(d.Dir)
 	for _, slot := range slices.Sorted(maps.Keys(configs)) {
 		sum, _ := manageapi.Folder(d.path(slot)).Read(clusterspec.SumFile)
-		if string(bytes.TrimSpace(sum)) == clusterspec.Sum(configs[slot]) || d.spec.Nodes[slot] != "" && bytes.Equal(configs[slot], d.configOf(clusterspec.Machine{Name: slot})) {
+		if string(bytes.TrimSpace(sum)) == clusterspec.Sum(configs[slot]) || (d.spec.Nodes[slot] != "" && bytes.Equal(configs[slot], d.configOf(clusterspec.Machine{Name: slot}))) {
 			continue
 		}
 		advice := "Move the change to " + clusterspec.File

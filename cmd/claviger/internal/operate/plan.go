@@ -48,7 +48,7 @@ func (a *applier) survey(ctx context.Context, first bool) (p *plan, err error) {
 	if p.view, err = a.readCluster(ctx); err != nil {
 		return nil, errors.Join(err, problemsOf(p.nodes))
 	}
-	if p.view.Ended || p.view.Majority != nil && !*p.view.Majority {
+	if p.view.Ended || (p.view.Majority != nil && !*p.view.Majority) {
 		return nil, errors.Join(fmt.Errorf("the cluster has no quorum. Stop no node that still runs, and see %s", connect.RecoveryPage), problemsOf(p.nodes))
 	}
 	if err := p.choosePolicy(); err != nil {
@@ -74,7 +74,7 @@ func (a *applier) survey(ctx context.Context, first bool) (p *plan, err error) {
 // releaseFounder lets the first node serve, which waits for that after a bootstrap.
 func (p *plan) releaseFounder(ctx context.Context) error {
 	for i, m := range p.nodes {
-		if m.problem != nil || m.Status.State != manageapi.Holding && !m.Status.Unfinished || p.dryRun {
+		if m.problem != nil || (m.Status.State != manageapi.Holding && !m.Status.Unfinished) || p.dryRun {
 			continue
 		}
 		if err := p.StartNode(ctx, m.key, m.Name); err != nil {
@@ -133,7 +133,7 @@ func (a *applier) checkCode(m *machine, nodePolicy []string) error {
 
 func (p *plan) checkMachines() {
 	for _, m := range p.machines {
-		if m.problem != nil || m.Functions && m.serves() { // an outdated function host gets no files, but a new image
+		if m.problem != nil || (m.Functions && m.serves()) { // an outdated function host gets no files, but a new image
 			continue
 		}
 		lines := p.allowed()
@@ -228,7 +228,7 @@ func (p *plan) planJoinKey() {
 	switch {
 	case p.spec.Moves == 0 && !p.view.Moves.Key.IsZero():
 		p.add(func(ctx context.Context) error { return p.sign(ctx, "moves", "--withdraw") }, "sign the withdrawal of the join key")
-	case p.spec.Moves > 0 && (p.newJoinKey || pending != nil && keyID(pending) != p.view.Moves.Key):
+	case p.spec.Moves > 0 && (p.newJoinKey || (pending != nil && keyID(pending) != p.view.Moves.Key)):
 		p.add(p.replaceJoinKey, "sign a new join key for %d moves, and send it to the nodes", p.spec.Moves)
 	}
 }
@@ -263,7 +263,7 @@ func (p *plan) planRestarts() (err error) {
 			}
 		}
 		hook, reason := p.spec.Hooks.Reboot, "reboot %s for its new "+names(files)
-		if awaitsImage(m) || m.serves() && p.checkCode(m, p.policy) != nil {
+		if awaitsImage(m) || (m.serves() && p.checkCode(m, p.policy) != nil) {
 			hook, reason = p.spec.Hooks.Replace, "restart %s with the new image"
 		} else if len(files) == 0 {
 			continue

@@ -158,7 +158,7 @@ func copyFiles(ctx context.Context, remote cluster.Remote, to manageapi.Folder) 
 		}
 		hash := sha256.New()
 		err := remote.Read(ctx, manageapi.FilesPath+f.Name, 0, f.Size, func(body io.Reader) error { return to.Write(f.Name, io.TeeReader(body, hash)) })
-		if errors.Is(err, cluster.ErrRefused) || err == nil && api.ID(hash.Sum(nil)) != f.SHA256 {
+		if errors.Is(err, cluster.ErrRefused) || (err == nil && api.ID(hash.Sum(nil)) != f.SHA256) {
 			return errors.Join(fmt.Errorf("%s: %w", f.Name, errDisk), err)
 		} else if err != nil {
 			return err

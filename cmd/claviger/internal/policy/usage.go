@@ -205,7 +205,7 @@ func versionsOf(p *api.Policy, events []govern.Event, usage *api.Usage) []keyVer
 			v.Root = root
 		}
 		for i, e := range events {
-			if e.Kind == govern.RotateKeys && e.Counter == n || e.Kind == govern.Create && n == 1 {
+			if (e.Kind == govern.RotateKeys && e.Counter == n) || (e.Kind == govern.Create && n == 1) {
 				v.Since = &p.Steps[i].Time
 			}
 		}

@@ -52,7 +52,7 @@ func warnIfWeak(s *cli.Streams, where string, a govern.Alternative) {
 
 // pinsInitData reports whether an alternative could identify a pod. A hash of zeros matches every pod that has no init data.
 func pinsInitData(a govern.Alternative) bool {
-	return a.TDX != nil && strings.Trim(a.TDX.ConfigID, "0") != "" || a.SNP != nil && strings.Trim(a.SNP.HostData, "0") != ""
+	return (a.TDX != nil && strings.Trim(a.TDX.ConfigID, "0") != "") || (a.SNP != nil && strings.Trim(a.SNP.HostData, "0") != "")
 }
 
 // checkNewBuilds refuses a weak alternative that is not in force yet. A missing PCR2 or RTMR0 only gets a warning,

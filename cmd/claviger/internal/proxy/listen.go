@@ -178,5 +178,5 @@ func (g guard) check(r *http.Request) *problem {
 func isLoopback(host string) bool {
 	name := (&url.URL{Host: host}).Hostname()
 	address, err := netip.ParseAddr(name)
-	return strings.EqualFold(name, "localhost") || err == nil && address.IsLoopback()
+	return strings.EqualFold(name, "localhost") || (err == nil && address.IsLoopback())
 }

@@ -146,7 +146,7 @@ func (f *VerifyFlags) Evidence(ctx context.Context, j *Judge, at time.Time) ([]b
 		c, err := f.Files.Collateral(j.s, f.base)
 		return quote, c, err
 	}
-	if single := (collateralcmd.Files{Quote: f.Files.Quote}); f.Files != single || f.Files.Quote == "" || f.Bundle != "" && f.Dir != "" {
+	if single := (collateralcmd.Files{Quote: f.Files.Quote}); f.Files != single || f.Files.Quote == "" || (f.Bundle != "" && f.Dir != "") {
 		return nil, nil, cli.Usagef("--quote requires exactly one source of collateral: --bundle, --collateral-dir or the five separate files")
 	}
 	quote, err := files.Read(j.s, cli.Below(f.base, f.Files.Quote), files.Quote)

@@ -278,7 +278,7 @@ func (c *command) submit(ctx context.Context, steps []plan.Step) error {
 		at := journal.At(&c.now, v.Target.Now())
 		var failed error
 		for i, step := range steps {
-			if step.Missing() > 0 || step.Kind == govern.Create && len(steps) > 1 && steps[1].Missing() > 0 {
+			if step.Missing() > 0 || (step.Kind == govern.Create && len(steps) > 1 && steps[1].Missing() > 0) {
 				break
 			}
 			reply, err := v.Client.Govern(ctx, api.StatementRequest{Statement: string(step.Text), Signatures: slices.Collect(maps.Values(step.Signatures))})

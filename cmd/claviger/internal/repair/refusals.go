@@ -153,11 +153,11 @@ func isRevoked(d *govern.Document, usage *api.Usage, build *api.Build) bool {
 		case a.SGX != nil:
 			return matches(a.SGX.Enclave, build.Measurement)
 		case a.TDX != nil:
-			return a.TDX.MRTD == build.Measurement && (len(build.RTMR) < 3 || matches(a.TDX.RTMR1, build.RTMR[1]) && matches(a.TDX.RTMR2, build.RTMR[2]))
+			return a.TDX.MRTD == build.Measurement && (len(build.RTMR) < 3 || (matches(a.TDX.RTMR1, build.RTMR[1]) && matches(a.TDX.RTMR2, build.RTMR[2])))
 		case a.SNP != nil:
 			return matches(a.SNP.Measurement, build.Measurement) && (build.HostData == "" || matches(a.SNP.HostData, build.HostData))
 		}
-		return a.NitroTPM != nil && a.NitroTPM.PCR4 == build.Measurement || a.Nitro != nil && a.Nitro.PCR0 == build.Measurement
+		return (a.NitroTPM != nil && a.NitroTPM.PCR4 == build.Measurement) || (a.Nitro != nil && a.Nitro.PCR0 == build.Measurement)
 	}
 	// TDX pods that share a guest image have the same build, so the evidence of a revoked pod says nothing about this one.
 	if slices.ContainsFunc(d.Allow, func(a govern.Alternative) bool { return mayAllow(a) && a.TDX != nil && a.TDX.ConfigID != "" }) {

@@ -38,7 +38,7 @@ func newRequest(write api.SecretWrite) (*request, error) {
 	if err != nil {
 		return nil, err
 	}
-	if statement.Delete && len(write.Ciphertext) > 0 || !statement.Delete && sha256.Sum256(write.Ciphertext) != statement.Ciphertext {
+	if (statement.Delete && len(write.Ciphertext) > 0) || (!statement.Delete && sha256.Sum256(write.Ciphertext) != statement.Ciphertext) {
 		return nil, errors.New("its ciphertext is not the one that its statement names")
 	}
 	r := &request{write: write, statement: statement}

@@ -27,7 +27,7 @@ func (p path) String() string { return p.policy + "/" + p.name }
 
 // parsePath reads the only argument of a command. Its errors do not quote an argument that may be a value.
 func parsePath(args []string) (path, error) {
-	if len(args) > 1 || len(args) == 1 && strings.Contains(args[0], "=") {
+	if len(args) > 1 || (len(args) == 1 && strings.Contains(args[0], "=")) {
 		return path{}, cli.Usagef("give one name, as in acme/shop/payments. A value never goes on the command line, " +
 			"where other programs and the shell's history see it: 'claviger secret put' reads it from --file or standard input")
 	}

@@ -43,7 +43,7 @@ var topLevel = regexp.MustCompile(`^(cluster\.(yaml|json)|node-policy\.json|pccs
 // Allows reports whether a snapshot may have a member of this name. No such name is a key or a program, or leaves the folder.
 func Allows(name string) bool {
 	folder, rest, _ := strings.Cut(name, "/")
-	return topLevel.MatchString(name) || api.ValidSlot(folder) && manageapi.Readable.MatchString(rest)
+	return topLevel.MatchString(name) || (api.ValidSlot(folder) && manageapi.Readable.MatchString(rest))
 }
 
 // Pack writes all files of a folder into a new snapshot, as a whole or not at all. It returns the SHA-256 of the snapshot.
@@ -135,7 +135,7 @@ func unpackMember(f *zip.File, want api.ID, to manageapi.Folder) error {
 	defer content.Close()
 	hash := sha256.New()
 	err = to.Write(f.Name, io.TeeReader(content, hash))
-	if errors.Is(err, zip.ErrChecksum) || err == nil && api.ID(hash.Sum(nil)) != want {
+	if errors.Is(err, zip.ErrChecksum) || (err == nil && api.ID(hash.Sum(nil)) != want) {
 		return ErrDamaged
 	}
 	return err

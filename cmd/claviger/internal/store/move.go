@@ -40,7 +40,7 @@ The exit code is 0 when everything is in the database. After an interruption or 
   claviger store move data 'postgres://claviger@db.example/claviger?sslmode=verify-full&passfile=/var/lib/claviger-fn/pgpass'`,
 		Args: cobra.RangeArgs(1, 2),
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
-			if at, err := redact.Parse(url); url != "" && (err != nil || at.Host == "" || at.Scheme != "http" && at.Scheme != "https") {
+			if at, err := redact.Parse(url); url != "" && (err != nil || at.Host == "" || (at.Scheme != "http" && at.Scheme != "https")) {
 				return cli.Usagef("--url: use the form http://127.0.0.1:17402. It is the function host's, not the database's")
 			}
 			if isDatabase(args[0]) {

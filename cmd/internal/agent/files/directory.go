@@ -84,7 +84,7 @@ func checkPath(name string) error {
 		return &fs.PathError{Op: "lstat", Path: name, Err: err}
 	}
 	isLink := stat.Mode&unix.S_IFMT == unix.S_IFLNK
-	if stat.Uid != 0 && int(stat.Uid) != os.Geteuid() || !isLink && stat.Mode&0o022 != 0 && stat.Mode&unix.S_ISVTX == 0 {
+	if (stat.Uid != 0 && int(stat.Uid) != os.Geteuid()) || (!isLink && stat.Mode&0o022 != 0 && stat.Mode&unix.S_ISVTX == 0) {
 		return othersCanChange(name, &stat)
 	}
 	if isLink {
@@ -234,7 +234,7 @@ func (d *directory) removeSecret(name string) error {
 // inTheWay reports whether a secret's path needs a file where a folder is, or a folder where a file is.
 func (d *directory) inTheWay(name string) bool {
 	info, err := d.root.Lstat(path.Join(secretsDir, name))
-	return errors.Is(err, syscall.ENOTDIR) || err == nil && info.IsDir()
+	return errors.Is(err, syscall.ENOTDIR) || (err == nil && info.IsDir())
 }
 
 // setTLS replaces all files below tlsLink in one step. Nil removes all. Two folders take turns, so the files before stay until the next

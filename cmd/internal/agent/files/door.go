@@ -58,7 +58,9 @@ type selection []string
 func isFolder(choice string) bool { return choice == "" || strings.HasSuffix(choice, "/") }
 
 func (s selection) has(name string) bool {
-	return slices.ContainsFunc(s, func(choice string) bool { return name == choice || isFolder(choice) && strings.HasPrefix(name, choice) })
+	return slices.ContainsFunc(s, func(choice string) bool {
+		return name == choice || (isFolder(choice) && strings.HasPrefix(name, choice))
+	})
 }
 
 func (d *Door) parts() (tls bool, secrets selection, err error) {

@@ -92,7 +92,7 @@ func (s *Source) Open(ctx context.Context, a *agent.Agent) (run func(context.Con
 		if err == nil {
 			return s.run, nil
 		}
-		if !errors.Is(err, agent.ErrAway) && !errors.Is(err, agent.ErrLimit) || pause.For(ctx, time.Until(s.due)) != nil {
+		if (!errors.Is(err, agent.ErrAway) && !errors.Is(err, agent.ErrLimit)) || pause.For(ctx, time.Until(s.due)) != nil {
 			return nil, fmt.Errorf("no certificate: %w", err)
 		}
 	}

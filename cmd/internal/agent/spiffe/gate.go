@@ -74,7 +74,7 @@ func (g *gate) admit(conn *net.UnixConn) *caller {
 		return nil
 	}
 	user, limit := int(peer.Uid), maxUserConns
-	allowed := user == 0 || user == os.Geteuid() || g.group.Given() && slices.Contains(groups, uint32(g.group.ID()))
+	allowed := user == 0 || user == os.Geteuid() || (g.group.Given() && slices.Contains(groups, uint32(g.group.ID())))
 	if !allowed {
 		g.warn("rejected an unauthorized user; use --spiffe-group to allow a group", "uid", peer.Uid, "pid", peer.Pid)
 		user, limit = strangers, maxStrangerConns

@@ -41,7 +41,7 @@ func parseKeyFlags(values []string) (map[string]keyKind, error) {
 			return nil, fmt.Errorf("--vault-key %q: %s", value, keyNameRule)
 		case twice:
 			return nil, fmt.Errorf("--vault-key: %s appears twice", name)
-		case typ != typeAES && (derived || typ != typeP256 && typ != typeEd25519):
+		case typ != typeAES && (derived || (typ != typeP256 && typ != typeEd25519)):
 			return nil, fmt.Errorf("--vault-key %q: write NAME=TYPE, with the type %s, %s or %s,derived", value, typeP256, typeEd25519, typeAES)
 		}
 		keys[name] = keyKind{typ, derived}

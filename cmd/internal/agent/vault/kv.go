@@ -66,7 +66,7 @@ func (s *server) kv(r *http.Request, path string) (reply, error) {
 			name += "/"
 		}
 		return s.resolve(r.Context(), name, s.list)
-	case kind != "data" && kind != "metadata" || list:
+	case (kind != "data" && kind != "metadata") || list:
 		return reply{}, badRequest("secret/ is KV version 2: read secret/data/NAME or secret/metadata/NAME, or list secret/metadata/")
 	}
 	return s.resolve(r.Context(), name, func(ctx context.Context, name string) (reply, error) {

@@ -88,7 +88,7 @@ func (k *transitKey) each(ctx context.Context, o *options, bad badItem, run oper
 		reference := item.text("reference")
 		result, err := run(k, ctx, item)
 		if err != nil {
-			if r, ok := errors.AsType[*refusal](err); ok && r.whole || statusOf(err) != http.StatusBadRequest {
+			if r, ok := errors.AsType[*refusal](err); (ok && r.whole) || statusOf(err) != http.StatusBadRequest {
 				return reply{}, err
 			}
 			result = object{"error": err.Error()}

@@ -192,7 +192,7 @@ func round(whole, fraction string, least, most int) (string, string) {
 }
 
 func (f *format) grouped(whole string) string {
-	if len(whole) < 4 || len(whole) == 4 && f.alone {
+	if len(whole) < 4 || (len(whole) == 4 && f.alone) {
 		return whole
 	}
 	first := (len(whole)-1)%3 + 1

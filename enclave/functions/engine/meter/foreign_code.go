@@ -58,7 +58,7 @@ func (w *rewriter) function(out []byte, b body, blockType []byte) []byte {
 		entry = price(min(b.instructions, longestPath) + b.variables/8)
 		frames += int64((len(b.code) + b.calls*w.widest + 2*b.variables) / frameBytes)
 	}
-	if b.calls > 0 || !w.m.engine && max(b.instructions, b.variables) > callLength {
+	if b.calls > 0 || (!w.m.engine && max(b.instructions, b.variables) > callLength) {
 		out = w.charge(out, entry)
 	}
 	if b.calls == 0 {
@@ -88,7 +88,7 @@ func (p *pathLengths) target(depth uint32) *label { return &p.open[len(p.open)-1
 
 // reach returns the price that is due before an instruction, or 0.
 func (p *pathLengths) reach(in *instruction) (due int64) {
-	if p.length++; p.length >= longestPath || in.op == opLoop && p.length > perFuel {
+	if p.length++; p.length >= longestPath || (in.op == opLoop && p.length > perFuel) {
 		due, p.length = price(p.length), 0
 	}
 	return due

@@ -407,7 +407,7 @@ func (m *foreign) parseBody(r *reader, params int) (b body) {
 			b.size.add(chargeSize)
 		}
 		paths.pass(&in)
-		if in.op == opMemoryGrow || in.op == opPrefixFC && in.index >= memoryInit || wrongRemainders && slices.Contains(remainders, in.op) {
+		if in.op == opMemoryGrow || (in.op == opPrefixFC && in.index >= memoryInit) || (wrongRemainders && slices.Contains(remainders, in.op)) {
 			b.helpers++
 		}
 		switch in.op {
@@ -434,7 +434,7 @@ func (m *foreign) parseBody(r *reader, params int) (b body) {
 		case opTableSet:
 			m.SingleUse = true
 		case opPrefixFC:
-			m.SingleUse = m.SingleUse || in.index == dataDrop || in.index >= tableInit && in.index != tableSize
+			m.SingleUse = m.SingleUse || in.index == dataDrop || (in.index >= tableInit && in.index != tableSize)
 		}
 	}
 	b.variables += operands.highest

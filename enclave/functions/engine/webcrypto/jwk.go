@@ -109,7 +109,7 @@ func (k *jwk) elliptic() (public, private any, err error) {
 }
 
 func (k *jwk) octets() (public, private any, err error) {
-	if len(k.X) != 32 || k.D != nil && len(k.D) != 32 {
+	if len(k.X) != 32 || (k.D != nil && len(k.D) != 32) {
 		return nil, nil, fmt.Errorf("%w: x and d must have 32 bytes each", ErrData)
 	}
 	if k.Curve == "Ed25519" {

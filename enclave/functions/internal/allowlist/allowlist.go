@@ -29,7 +29,7 @@ type Origin struct {
 }
 
 func (o Origin) defaultPort() bool {
-	return o.Scheme == "https" && o.Port == 443 || o.Scheme == "http" && o.Port == 80
+	return (o.Scheme == "https" && o.Port == 443) || (o.Scheme == "http" && o.Port == 80)
 }
 
 // Authority returns host and port as a URL has them.
@@ -193,5 +193,5 @@ func parseHost(text string) (string, error) {
 }
 
 func outsideName(r rune) bool {
-	return !(r >= 'a' && r <= 'z' || r >= '0' && r <= '9' || r == '-' || r == '_')
+	return !((r >= 'a' && r <= 'z') || (r >= '0' && r <= '9') || r == '-' || r == '_')
 }

@@ -82,7 +82,7 @@ func (c *EntryFiles) KeepOldKeys() (keyring.Old, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	live := c.keys.All()
-	if c.oldUnder == live[0] && c.oldFrom == live[len(live)-1] || live[0].Version == 1 {
+	if (c.oldUnder == live[0] && c.oldFrom == live[len(live)-1]) || live[0].Version == 1 {
 		return c.old, nil
 	}
 	sealed, err := c.readSealed(OldKeysFile)

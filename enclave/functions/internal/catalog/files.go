@@ -191,7 +191,7 @@ func (f *Files) Images() *Images { return nil }
 func (f *Files) Foreign(ctx context.Context, id wire.ProjectID) bool {
 	named, err := NamedInFiles(f.Config.Files, id)
 	r := f.Register(named)
-	return r == nil || err == nil && stores.Unused(ctx, r)
+	return r == nil || (err == nil && stores.Unused(ctx, r))
 }
 
 // Remove removes the files of a closed project. Its entry keeps the past, and gets it before anything is gone. The store goes first, because

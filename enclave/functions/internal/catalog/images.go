@@ -132,7 +132,7 @@ func (s *Images) makeRoom(ctx context.Context, key ImageKey, size int64) error {
 	count, ofProject, gone := 1, 1, []ImageKey{key}
 	for _, k := range slices.SortedFunc(maps.Keys(all), func(a, b ImageKey) int { return cmp.Or(cmp.Compare(all[b].Used, all[a].Used), cmp.Compare(a, b)) }) {
 		same := k.project() == key.project()
-		if count == mostImages || same && ofProject == mostOfProject || size+all[k].Bytes > s.cfg.DiskBytes/imagesShare {
+		if count == mostImages || (same && ofProject == mostOfProject) || size+all[k].Bytes > s.cfg.DiskBytes/imagesShare {
 			gone = append(gone, k)
 			continue
 		}

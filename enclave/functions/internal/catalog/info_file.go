@@ -39,7 +39,7 @@ func (d *Disk) Holder(create bool) (string, error) {
 	d.naming.Lock()
 	defer d.naming.Unlock()
 	i, raw, err := readInfo(d.files)
-	if err != nil || !holderID.MatchString(i.Holder) && !create {
+	if err != nil || (!holderID.MatchString(i.Holder) && !create) {
 		return "", err
 	}
 	if !holderID.MatchString(i.Holder) {

@@ -79,7 +79,7 @@ func OpenTable(ctx context.Context, cfg *Config, table persist.Table, create boo
 
 // CheckRegister closes a store that has a register and was opened without it. Its next version would be one that no register confirms.
 func CheckRegister(store *persist.Map, r persist.Register) error {
-	if stats, err := store.Stats(); err != nil || r == nil && stats.Registered > 0 {
+	if stats, err := store.Stats(); err != nil || (r == nil && stats.Registered > 0) {
 		return errors.Join(cmp.Or(err, stores.ErrRegisterGone), store.Close())
 	}
 	return nil

@@ -104,7 +104,7 @@ func (t *Table) checkNothingLost(ctx context.Context, from *Files, id wire.Proje
 	o := t.Options(id, BranchOf(id, branch), nil)
 	o.ReadOnly, o.AdoptRegister = true, false
 	there, err := deploymentAt(ctx, o)
-	if stores.WentOn(err) || err == nil && there.Sequence <= d.Sequence && (there.CodeHash != d.CodeHash || !bytes.Equal(there.Settings, d.Settings)) {
+	if stores.WentOn(err) || (err == nil && there.Sequence <= d.Sequence && (there.CodeHash != d.CodeHash || !bytes.Equal(there.Settings, d.Settings))) {
 		return ErrElsewhere
 	}
 	return err

@@ -68,13 +68,13 @@ func (t *Table) Fits(ctx context.Context, id wire.ProjectID, grant *Grant, tx *p
 	}
 	size, held, granted := wire.RoundUp(tx.Bytes()), wire.RoundUp(store.Bytes()), grant.Bytes.Load()
 	// If the store was larger or much smaller than the grant, another host has asked for room or given it back.
-	if t.cfg.TableBytes == 0 || max(size, held) <= granted && min(size, held) > granted/4 {
+	if t.cfg.TableBytes == 0 || (max(size, held) <= granted && min(size, held) > granted/4) {
 		return nil
 	}
 	grows := tx.Bytes() > store.Bytes()
 	err := t.Store.Update(ctx, func(hosts *persist.Tx) error {
 		e, there, err := records.Get[Entry](hosts, keyOf(prefixEntry, id))
-		if granted = e.Bytes; err != nil || size <= granted && size > granted/4 {
+		if granted = e.Bytes; err != nil || (size <= granted && size > granted/4) {
 			return err
 		}
 		totals, err := readTotals(hosts)

@@ -71,7 +71,7 @@ func putWork(tx *persist.Tx, id wire.ProjectID, e *Entry) error {
 		next = binary.BigEndian.AppendUint64(nil, e.Sequence)
 	}
 	before, there, err := tx.Get(key)
-	if err != nil || there == e.Works && bytes.Equal(before, next) {
+	if err != nil || (there == e.Works && bytes.Equal(before, next)) {
 		return err
 	}
 	if e.Works {

@@ -60,7 +60,7 @@ func Serve(ctx context.Context, u *httpserver.Upgraded, serve func(context.Conte
 	defer context.AfterFunc(u.Ending, c.wake)()
 	for ctx.Err() == nil && c.awaitFrame() {
 		kind, n, err := c.in.Head()
-		if err != nil || kind != kindCall && (kind != exchange.KindPing || n != exchange.IDSize) {
+		if err != nil || (kind != kindCall && (kind != exchange.KindPing || n != exchange.IDSize)) {
 			return
 		}
 		id, _, err := c.in.Contents(exchange.IDSize)

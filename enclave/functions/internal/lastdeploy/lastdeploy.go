@@ -142,7 +142,7 @@ func Pass(ctx context.Context, from, to func(wire.ProjectID) persist.Register, i
 	}
 	for err == nil && n > 0 {
 		m, there, err := target.read(ctx, nil)
-		if err != nil || m > 0 && (there == newest || there == deletedAt(newest.sequence()) || there.sequence() > newest.sequence()) {
+		if err != nil || (m > 0 && (there == newest || there == deletedAt(newest.sequence()) || there.sequence() > newest.sequence())) {
 			return err
 		}
 		if err := target.register.Swap(ctx, m+1, newest); err != nil && !errors.Is(err, persist.ErrConflict) {

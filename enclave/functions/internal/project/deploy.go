@@ -121,7 +121,7 @@ func (d *deployment) install(ctx context.Context) (err error) {
 	// A project that no site has begins without a branch, also by order. Otherwise other sites would not notice it.
 	err = p.open(ctx, catalog.Create)
 	// Without an order, a branch needs a register that knows the newest deployment. An unused one cannot show that this one was replaced.
-	if errors.Is(err, catalog.ErrElsewhere) && (d.anew || d.settings.Data == wire.DataNone && !found.Unused) {
+	if errors.Is(err, catalog.ErrElsewhere) && (d.anew || (d.settings.Data == wire.DataNone && !found.Unused)) {
 		err = p.open(ctx, catalog.Branch)
 	}
 	if err != nil {

@@ -62,7 +62,7 @@ func (e *execution) run(ctx context.Context) *wire.ReplyMessage {
 		if e.running.Waits.Store(false); err != nil {
 			return wire.ReplyOf(wire.Refuse(wire.CodeDeadline, "the call timed out waiting for other calls to the project"))
 		}
-		reply, again := e.runOnce(ctx, runs >= manyRuns || runs >= someRuns && time.Since(start) >= longRuns)
+		reply, again := e.runOnce(ctx, runs >= manyRuns || (runs >= someRuns && time.Since(start) >= longRuns))
 		if !again || ctx.Err() != nil {
 			return reply
 		}

@@ -155,7 +155,7 @@ func (r *jobRunner) hasWork(ctx context.Context) (now bool, due time.Time) {
 	})
 	p.warn("looking up a project's pending calls failed", err)
 	foreign := !p.site.Shared() && (errors.Is(err, persist.ErrWrongKey) || errors.Is(err, persist.ErrRetired))
-	return now || waitsForApprovers(err) || err != nil && !foreign && !errors.Is(err, persist.ErrNotFound), due // disk or database may be away
+	return now || waitsForApprovers(err) || (err != nil && !foreign && !errors.Is(err, persist.ErrNotFound)), due // disk or database may be away
 }
 
 // runNext turns schedules that are due into jobs, and runs the first job of this host.
@@ -175,7 +175,7 @@ func (r *jobRunner) runNext(ctx context.Context) (due time.Time, err error) {
 			if oldest.IsZero() {
 				oldest = time.UnixMilli(j.Accepted)
 			}
-			return bytes.Equal(j.Host, self) || owns && !p.site.Alive(j.Host)
+			return bytes.Equal(j.Host, self) || (owns && !p.site.Alive(j.Host))
 		})
 	})
 	switch {
@@ -259,7 +259,7 @@ func (r *jobRunner) take(ctx context.Context, j *records.Job) error {
 			return cmp.Or(err, errTaken)
 		}
 		j.Fetched = j.Fetched || now.Fetched
-		taken.Fetched = j.Fetched || mayFetch && taken.Takeovers <= mostTakeovers
+		taken.Fetched = j.Fetched || (mayFetch && taken.Takeovers <= mostTakeovers)
 		tx.Exceed(records.AnyExcess)
 		return cmp.Or(r.current.checkInForce(tx), tx.Delete(j.Key()), records.Put(tx, taken.Key(), &taken))
 	})

@@ -243,7 +243,7 @@ func (pl *Pool) withStore(ctx context.Context, id wire.ProjectID, use func(*Proj
 			err = p.withStore(ctx, func() error { return use(p) })
 			p.Release()
 		}
-		if !errors.Is(err, ErrBusy) && !errors.Is(err, errMemory) || time.Since(began) > roomTime || pause.For(ctx, roomAgain) != nil {
+		if (!errors.Is(err, ErrBusy) && !errors.Is(err, errMemory)) || time.Since(began) > roomTime || pause.For(ctx, roomAgain) != nil {
 			return err
 		}
 	}
@@ -273,7 +273,7 @@ var errMemory = errors.New("functions: the memory budget is exhausted")
 // that it has acquired.
 func (pl *Pool) Reserve(ctx context.Context, n int64) error {
 	for !pl.Budget.Reserve(n) {
-		if n > pl.Budget.Limit() || !pl.Runner.Trim(ctx) && !pl.Evict() {
+		if n > pl.Budget.Limit() || (!pl.Runner.Trim(ctx) && !pl.Evict()) {
 			return errMemory
 		}
 	}

@@ -68,7 +68,7 @@ func (p *Project) open(ctx context.Context, mode catalog.Mode) error {
 	if err != nil {
 		return err
 	}
-	if err := p.load(ctx, installed); err != nil && (mode == catalog.Existing || !errors.Is(err, errLoad) && !errors.Is(err, lastdeploy.ErrBehind)) {
+	if err := p.load(ctx, installed); err != nil && (mode == catalog.Existing || (!errors.Is(err, errLoad) && !errors.Is(err, lastdeploy.ErrBehind))) {
 		p.closeUnloaded()
 		return err
 	}
@@ -92,7 +92,7 @@ func (p *Project) withStore(ctx context.Context, use func() error) (err error) {
 	if _, err := p.openStore(ctx, catalog.Existing); err != nil {
 		return err
 	}
-	if err = use(); err != nil || p.store != nil && !p.store.moving {
+	if err = use(); err != nil || (p.store != nil && !p.store.moving) {
 		p.closeUnloaded()
 	}
 	return err
@@ -258,7 +258,7 @@ func (p *Project) writeEntry(ctx context.Context, deployed time.Time) error {
 		if err != nil {
 			return err
 		}
-		if p.entry = now; before == nil && len(now.Owner) == 0 || before != nil && reflect.DeepEqual(*before, now) {
+		if p.entry = now; (before == nil && len(now.Owner) == 0) || (before != nil && reflect.DeepEqual(*before, now)) {
 			break
 		}
 		if err := p.site.Write(p.id, &now); err != nil {

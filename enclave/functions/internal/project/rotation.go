@@ -44,7 +44,7 @@ func (pl *Pool) Rekey(ctx context.Context, id wire.ProjectID) error {
 		return errors.Join(kept, store.Rekey(ctx))
 	})
 	if errors.Is(err, persist.ErrNotFound) ||
-		errors.Is(err, persist.ErrWrongKey) && !waitsForApprovers(err) && (pl.Local.Registers == nil || !at.Shared() && pl.Local.Foreign(ctx, id)) {
+		(errors.Is(err, persist.ErrWrongKey) && !waitsForApprovers(err) && (pl.Local.Registers == nil || (!at.Shared() && pl.Local.Foreign(ctx, id)))) {
 		return nil
 	}
 	return err
@@ -134,7 +134,7 @@ func (r *rotation) readPins(ctx context.Context) error {
 		if used && from >= r.live.Oldest {
 			source := keySource{name: name, version: from}
 			_, err = source.pin(ctx, r.store, false)
-			if errors.Is(err, workloadkeys.ErrAmbiguous) && !hadData || errors.Is(err, workloadkeys.ErrOnlyInCopy) { // this site's functions do not get the key
+			if (errors.Is(err, workloadkeys.ErrAmbiguous) && !hadData) || errors.Is(err, workloadkeys.ErrOnlyInCopy) { // this site's functions do not get the key
 				r.unused[name] = true
 				continue
 			}

@@ -284,7 +284,7 @@ func (s *storage) entry(ctx context.Context, before, mine *catalog.Entry, deploy
 	settings, _ := wire.ParseSettings(d.Settings)
 	e = catalog.Entry{
 		Owner: d.Owner, Project: d.Project, Code: d.CodeHash, Sequence: d.Sequence,
-		Works: !moving && (hasJobs || hasCode && len(settings.Schedules) > 0), Deleted: !hasCode,
+		Works: !moving && (hasJobs || (hasCode && len(settings.Schedules) > 0)), Deleted: !hasCode,
 	}
 	if s.Shared() {
 		e.Bytes = wire.RoundUp(s.Bytes())

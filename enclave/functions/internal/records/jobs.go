@@ -170,7 +170,7 @@ func Enqueue(tx *persist.Tx, s *wire.Schedule, code wire.CodeHash, now time.Time
 	}
 	if len(last) == instantSize {
 		ran := time.UnixMilli(int64(binary.BigEndian.Uint64(last)))
-		if next = timetable.Next(ran.UTC()); next.After(now) && (!ran.After(now) || severalHosts && ran.Sub(now) <= ClockSkew) {
+		if next = timetable.Next(ran.UTC()); next.After(now) && (!ran.After(now) || (severalHosts && ran.Sub(now) <= ClockSkew)) {
 			return next, nil
 		}
 		waiting, err := NextJob(tx, func(j *Job) bool {

@@ -46,7 +46,7 @@ func AppendLog(tx *persist.Tx, entries ...wire.LogEntry) error {
 		}
 		keys, sizes, total = append(keys, key), append(sizes, len(raw)), total+len(raw)
 	}
-	for i := 0; len(keys)-i > MaxLogEntries || total > MaxLogBytes || full && tx.Bytes() > before && total > leastLogBytes && i < len(keys)-1; i++ {
+	for i := 0; len(keys)-i > MaxLogEntries || total > MaxLogBytes || (full && tx.Bytes() > before && total > leastLogBytes && i < len(keys)-1); i++ {
 		if err := tx.Delete(keys[i]); err != nil {
 			return err
 		}

@@ -148,7 +148,7 @@ func (ms *members) alive(id []byte) bool {
 	ms.mu.Lock()
 	defer ms.mu.Unlock()
 	m := ms.list[processID(id)]
-	return processID(id) == ms.self || m != nil && m.missed < MissedGone
+	return processID(id) == ms.self || (m != nil && m.missed < MissedGone)
 }
 
 func anyMember(*member) bool         { return true }

@@ -71,7 +71,7 @@ func (s *Shared) countForOldHost(ctx context.Context, q *question) *wire.CallErr
 		c.calls = rate.NewLimiter(rate.Limit(float64(q.PerMinute)/60), q.PerMinute)
 	}
 	maps.DeleteFunc(c.inFlight, func(_ wire.Invocation, call oldHostCall) bool {
-		return time.Since(call.since) > countKept || call.by != nil && !s.members.alive(call.by.id[:])
+		return time.Since(call.since) > countKept || (call.by != nil && !s.members.alive(call.by.id[:]))
 	})
 	_, inFlight := c.inFlight[q.Invocation]
 	switch repeated := by.repeats(q.Number); {

@@ -141,7 +141,7 @@ func (c *Copy) Import(seals Seals, sealed []byte, newest uint64) error {
 			return err
 		}
 	}
-	if secrets, err := records.ReadSecrets(c.tx); err != nil || len(secrets.List) > 0 && wire.CheckSecrets(secrets.List) != nil {
+	if secrets, err := records.ReadSecrets(c.tx); err != nil || (len(secrets.List) > 0 && wire.CheckSecrets(secrets.List) != nil) {
 		return cmp.Or(c.tx.Err(), refuse("the page contains invalid secrets"))
 	}
 	if p.Last {

@@ -209,7 +209,7 @@ func (c *call) read() errno {
 
 func (c *call) write() errno {
 	fd := c.arg(0)
-	if fd != 1 && fd != 2 || c.closed[fd] {
+	if (fd != 1 && fd != 2) || c.closed[fd] {
 		return errBadf
 	}
 	return c.put32(c.arg(3), c.transfer(func(buffer []byte) int {

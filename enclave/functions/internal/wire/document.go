@@ -60,7 +60,7 @@ func parseAny(raw []byte, members map[string]*string, open bool) error {
 			return fmt.Errorf("%w: %w", ErrFormat, err)
 		}
 		key, _ := name.(string)
-		if members[key] == nil && !open || seen[key] {
+		if (members[key] == nil && !open) || seen[key] {
 			return fmt.Errorf("%w: unknown or repeated member %.40q", ErrFormat, key)
 		}
 		seen[key] = true

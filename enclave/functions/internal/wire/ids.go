@@ -119,7 +119,7 @@ func parseHash(text string) (h [32]byte, err error) {
 func CheckFunction(name string) error {
 	ok := len(name) > 0 && len(name) <= MaxName
 	for _, c := range []byte(name) {
-		ok = ok && ('a' <= c && c <= 'z' || 'A' <= c && c <= 'Z' || '0' <= c && c <= '9' || c == '_' || c == '$')
+		ok = ok && (('a' <= c && c <= 'z') || ('A' <= c && c <= 'Z') || ('0' <= c && c <= '9') || c == '_' || c == '$')
 	}
 	if !ok {
 		return fmt.Errorf("%w: a function name must have 1 to %d characters from A-Z, a-z, 0-9, _ and $", ErrFormat, MaxName)

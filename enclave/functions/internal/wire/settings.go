@@ -213,7 +213,7 @@ func (s *Settings) check() error {
 // checkFor refuses settings that are invalid with this code.
 func (s *Settings) checkFor(code CodeHash) error {
 	for _, gone := range s.Discards {
-		if OwnData(s) && gone == code || !OwnData(s) && gone == (CodeHash{}) {
+		if (OwnData(s) && gone == code) || (!OwnData(s) && gone == (CodeHash{})) {
 			return fmt.Errorf("%w: discards must not list the code that is being deployed", ErrFormat)
 		}
 	}

@@ -138,7 +138,7 @@ func decode(raw []byte) (*node, error) {
 	}
 	count := int(binary.BigEndian.Uint16(raw[1:]))
 	n := &node{leaf: raw[0] == kindLeaf}
-	if !n.leaf && raw[0] != kindInner || count > len(raw)/entryHead {
+	if (!n.leaf && raw[0] != kindInner) || count > len(raw)/entryHead {
 		return nil, ErrNode
 	}
 	n.keys = make([][]byte, count)

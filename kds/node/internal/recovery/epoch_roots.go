@@ -65,7 +65,7 @@ func checkMayGetNewestRoot(s *kds.Secrets, h *History) error {
 	epoch := epochOfRoots(s)
 	switch operators := h.Outcome.Machine.View().Operators; {
 	case epoch == 0:
-	case h.Epoch > epoch || h.Epoch == epoch && !h.sealedUnder.IsZero() && h.sealedUnder != newestRoot(s):
+	case h.Epoch > epoch || (h.Epoch == epoch && !h.sealedUnder.IsZero() && h.sealedUnder != newestRoot(s)):
 		return fmt.Errorf("%w: this history of epoch %d is not encrypted under the root of %s, which belongs to epoch %d", ErrRefused, h.Epoch, wrapped.FileOf(s), epoch)
 	case h.Epoch < epoch && !s.OpenedBy(&operators):
 		return fmt.Errorf("%w: epoch %d was opened by different operators than this history has, so the history does not get the roots of %s", ErrRefused, epoch, wrapped.FileOf(s))

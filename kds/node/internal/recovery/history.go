@@ -53,7 +53,7 @@ type History struct {
 type End struct{ Index, Term uint64 }
 
 func (e End) isBehind(other End) bool {
-	return e.Term < other.Term || e.Term == other.Term && e.Index < other.Index
+	return e.Term < other.Term || (e.Term == other.Term && e.Index < other.Index)
 }
 
 // markUnusable keeps only the facts that the history still proves: its epoch, its server, and the end of its log.

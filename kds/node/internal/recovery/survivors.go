@@ -67,7 +67,7 @@ func (s *Survivors) byServerID(id api.ID) *Survivor {
 // VisitAll reads the present log of every survivor. It skips stopped survivors, whose logs cannot change.
 func (s *Survivors) VisitAll(ctx context.Context) {
 	for _, v := range s.List {
-		if ctx.Err() != nil || v.hasUsableHistory() && v.Stopped {
+		if ctx.Err() != nil || (v.hasUsableHistory() && v.Stopped) {
 			continue
 		}
 		now, err := s.Visit(ctx, v.Addr)
@@ -199,7 +199,7 @@ func (r *recovery) stopSurvivors(ctx context.Context, brought *Approvals, s *api
 			if !v.hasUsableHistory() || (v == giver) != gives || !statesFate(s, v.History.Server, api.FateStopped) {
 				continue
 			}
-			if held := r.roots.secretsFor(v.History); v.Stopped && (!gives || held != nil && r.checkHandover(held, v.History) == nil) {
+			if held := r.roots.secretsFor(v.History); v.Stopped && (!gives || (held != nil && r.checkHandover(held, v.History) == nil)) {
 				continue
 			}
 			id := v.History.Server

@@ -51,7 +51,7 @@ func (h *History) place(st govern.Statement, after api.ID) govern.Statement {
 // findSigned returns the record that equals st but for its expiry date. Of several, all approvers choose the one that expires last.
 func (h *History) findSigned(st govern.Statement) (found *record) {
 	for _, r := range h.byID {
-		if st.Expires = r.Expires; r.After != st.After || found != nil && r.Expires < found.Expires {
+		if st.Expires = r.Expires; r.After != st.After || (found != nil && r.Expires < found.Expires) {
 			continue
 		}
 		if text, err := st.Marshal(); err == nil && govern.Hash(text) == r.id {

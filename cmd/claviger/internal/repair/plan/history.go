@@ -78,7 +78,7 @@ func (h *History) addEntry(e journal.Entry) error {
 		return fmt.Errorf("%s has no signed statement of this policy that this release can read", e.Origin)
 	}
 	r := cmp.Or(h.byID[id], &record{Statement: st, id: id, signatures: map[string][]byte{}})
-	if h.byID[id] = r; !r.entry.Done || e.Done && e.Epoch < r.entry.Epoch {
+	if h.byID[id] = r; !r.entry.Done || (e.Done && e.Epoch < r.entry.Epoch) {
 		earlier := *r
 		if r.entry = e; earlier.entry.Done && earlier.root() != r.root() {
 			r.otherRoot = cmp.Or(r.otherRoot, earlier.root())
@@ -133,17 +133,17 @@ func (h *History) selectRecords(from uint64) {
 		switch {
 		case r.inCluster || r.Kind == govern.Create: // the cluster checks the signer of a creation
 			r.certain = true
-		case r.Epoch >= h.cluster.Epoch || r.number() < from || r.entry.Refused && !r.entry.Done:
+		case r.Epoch >= h.cluster.Epoch || r.number() < from || (r.entry.Refused && !r.entry.Done):
 			continue
 		default:
 			approvals := uint64(len(r.approvals(&r.before.Approvers)))
 			overtaken := slices.ContainsFunc(all, func(o *record) bool {
-				return o != r && o.After == r.After && (o.inCluster && o.Epoch <= r.Epoch || o.Epoch == r.Epoch && h.wasCarriedOut(o, r.before))
+				return o != r && o.After == r.After && ((o.inCluster && o.Epoch <= r.Epoch) || (o.Epoch == r.Epoch && h.wasCarriedOut(o, r.before)))
 			})
 			if approvals == 0 && r.entry.Done {
 				h.Damage = append(h.Damage, fmt.Errorf("%s is not signed by an approver of %s", r.entry.Origin, h.Policy.Name))
 			}
-			if approvals == 0 || overtaken && !r.entry.Done {
+			if approvals == 0 || (overtaken && !r.entry.Done) {
 				continue
 			}
 			r.certain = h.wasCarriedOut(r, r.before) && !overtaken && r.parent != nil && r.parent.certain
@@ -200,7 +200,7 @@ func (r *record) isLost() bool { return r != nil && !r.inCluster }
 
 // root returns the root generation of a creation or rotation, or 0 if it is unknown. The first epoch has only one root.
 func (r *record) root() uint64 {
-	if r.Generation == 0 && (r.Epoch == 1 || r.Epoch == 0 && r.entry.Epoch == 1) {
+	if r.Generation == 0 && (r.Epoch == 1 || (r.Epoch == 0 && r.entry.Epoch == 1)) {
 		return api.FirstGeneration
 	}
 	return cmp.Or(r.Generation, r.entry.Generation)

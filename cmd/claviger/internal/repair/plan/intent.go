@@ -46,7 +46,7 @@ func (in *intent) apply(r *record) {
 		for holder := range strings.FieldsSeq(r.Holders) {
 			// Somebody with an incomplete journal may have repeated an outdated move.
 			old := in.moves[holder]
-			if r.Repeats == 0 || old == nil || r.Repeats > cmp.Or(old.Repeats, old.Epoch) || r.Counter == old.Counter && r.Generation == old.Generation {
+			if r.Repeats == 0 || old == nil || r.Repeats > cmp.Or(old.Repeats, old.Epoch) || (r.Counter == old.Counter && r.Generation == old.Generation) {
 				in.moves[holder] = r
 			}
 		}
@@ -107,7 +107,7 @@ func (in *intent) applyChange(r *record) {
 	default:
 		in.document = mergeChange(in.document, r.before, r.Document)
 	}
-	if in.lostChange != nil && (!r.isLost() || r.Epoch > in.lostChange.Epoch && !sameDocument(r.before, in.lastChange.Document)) {
+	if in.lostChange != nil && (!r.isLost() || (r.Epoch > in.lostChange.Epoch && !sameDocument(r.before, in.lastChange.Document))) {
 		in.overtaken = in.lostChange
 	}
 	if in.lastChange = r; r.isLost() {
@@ -166,7 +166,7 @@ func mergeValue[T any](to, before, after T) T {
 
 func mergeList[T any](to, before, after []T) (merged []T) {
 	for _, item := range slices.Concat(to, after) {
-		if !contains(merged, item) && (!contains(before, item) || contains(to, item) && contains(after, item)) {
+		if !contains(merged, item) && (!contains(before, item) || (contains(to, item) && contains(after, item))) {
 			merged = append(merged, item)
 		}
 	}

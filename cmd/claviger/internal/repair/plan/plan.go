@@ -74,7 +74,7 @@ type planner struct {
 func (h *History) planWith(o Options, also *record) *Plan {
 	p := &planner{Plan: Plan{Document: h.inForce}, Options: o, history: h, counter: h.Policy.Counter}
 	p.intent = fold(slices.DeleteFunc(slices.Clone(h.records), func(r *record) bool {
-		return r.isLost() && (o.Skip[r.id] || !r.certain && !o.Repeat[r.id] && r != also)
+		return r.isLost() && (o.Skip[r.id] || (!r.certain && !o.Repeat[r.id] && r != also))
 	}))
 	// Revocations come before rotations, so that a revoked build gets no new key. Moves and disables need the rotations.
 	if p.restoreCreation() && p.restoreDocument() && p.restoreRoots() {
@@ -126,7 +126,7 @@ func (p *planner) restoreCreation() bool {
 
 func (p *planner) checkRoot(r *record, counter uint64) bool {
 	ids, generation := p.history.cluster.GenerationIDs, r.root()
-	if generation == 0 || r.entry.RootID.IsZero() || generation <= uint64(len(ids)) && ids[generation-1] == r.entry.RootID {
+	if generation == 0 || r.entry.RootID.IsZero() || (generation <= uint64(len(ids)) && ids[generation-1] == r.entry.RootID) {
 		return true
 	}
 	p.addTask(r, "root", "", "version %d needs root %.16s of generation %d, which the cluster does not have\n"+
@@ -223,7 +223,7 @@ func (p *planner) restoreRoots() bool {
 			st.Generation = r.root()
 		}
 		switch {
-		case counter <= now.Retired || p.Skip[r.id] || !r.isLost() && r.Kind != govern.Create:
+		case counter <= now.Retired || p.Skip[r.id] || (!r.isLost() && r.Kind != govern.Create):
 		case !p.checkRoot(r, counter), counter > p.counter && !p.checkAgreement(r, counter):
 			return false
 		case counter > p.counter+1:

@@ -24,7 +24,7 @@ func (h *History) LostSecrets(stored []api.SecretInfo) (tasks []Task) {
 	}
 	for _, e := range h.entries {
 		st, err := govern.ParseSecret([]byte(e.Secret))
-		if err != nil || st.Policy != h.Policy.ID || refused[e.Secret] || st.Epoch >= h.cluster.Epoch && st.Version > now[st.Secret].Version {
+		if err != nil || st.Policy != h.Policy.ID || refused[e.Secret] || (st.Epoch >= h.cluster.Epoch && st.Version > now[st.Secret].Version) {
 			continue
 		}
 		e.Epoch, e.Number = st.Epoch, st.Version
@@ -40,7 +40,7 @@ func (h *History) LostSecrets(stored []api.SecretInfo) (tasks []Task) {
 			continue
 		}
 		// A repeated write can have a lower version than the lost one, so its time counts too.
-		if info.Version >= st.Version || info.Time.After(e.Time) || st.Delete && (info.Deleted || info.Version == 0) {
+		if info.Version >= st.Version || info.Time.After(e.Time) || (st.Delete && (info.Deleted || info.Version == 0)) {
 			continue
 		}
 		verb := "put"
@@ -94,10 +94,10 @@ func LostOperatorStatements(c *api.Cluster, operators *api.Operators, entries []
 		})
 		settled := r.entry.Refused || r.Epoch >= c.Epoch || r.Kind == api.AdminStop || r.Kind == api.AdminTicket
 		for j, o := range records {
-			lost = lost || o.Epoch > r.Epoch && o.Sequence <= r.Sequence
-			knowsMore := o.Epoch == r.Epoch && o.Sequence == r.Sequence && (o.entry.Done && !r.entry.Done || o.entry.Done == r.entry.Done && j > i)
+			lost = lost || (o.Epoch > r.Epoch && o.Sequence <= r.Sequence)
+			knowsMore := o.Epoch == r.Epoch && o.Sequence == r.Sequence && ((o.entry.Done && !r.entry.Done) || (o.entry.Done == r.entry.Done && j > i))
 			repeats := o.Epoch > r.Epoch && o.Kind == r.Kind && (bytes.Equal(o.Body, r.Body) || slices.Equal(o.entry.Command, r.entry.Command)) &&
-				(o.entry.Done || o.Sequence <= c.AdminSequence && !slices.ContainsFunc(records, o.isVoidedBy))
+				(o.entry.Done || (o.Sequence <= c.AdminSequence && !slices.ContainsFunc(records, o.isVoidedBy)))
 			// Of "refuse, allow, refuse", only the last two are listed. Otherwise one repetition would settle both refusals.
 			superseded := j > i && o.entry.Done && o.Kind == r.Kind && bytes.Equal(o.Body, r.Body)
 			settled = settled || knowsMore || repeats || superseded

@@ -109,7 +109,7 @@ func (m *marker) markAssignment(s *ast.AssignStmt) {
 		return
 	}
 	left, right := m.text(s.Lhs[0].Pos(), s.Lhs[0].End()), s.Rhs[0]
-	if left == "mem" && m.acceptMemory(right) || left == "m.memory" && bytes.HasPrefix(m.source[m.file.Offset(right.Pos()):], []byte("make([]byte, ")) {
+	if (left == "mem" && m.acceptMemory(right)) || (left == "m.memory" && bytes.HasPrefix(m.source[m.file.Offset(right.Pos()):], []byte("make([]byte, "))) {
 		m.acceptMemory(s.Lhs[0])
 	}
 }
