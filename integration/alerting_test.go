@@ -28,12 +28,12 @@ type failure struct {
 	at, readyz  string // a daemon, and how its answer begins
 }
 
-// TestTenFailures breaks one thing after the other at a site of three nodes, two function hosts and a database. For each it prints what a
+// TestOperatorsAreAlertedToEachFailure breaks one thing after the other at a site of three nodes, two function hosts and a database. For each it prints what a
 // Prometheus with our rules, the console and /readyz say, and checks that the cause is in it. An alert counts when it is pending, because some
 // rules wait for an hour; TestAlerts has the times.
 //
-//	CLAVIGER_TEST_ALL=1 go test -v -timeout 30m ./integration -run TestTenFailures
-func TestTenFailures(t *testing.T) {
+//	CLAVIGER_TEST_ALL=1 go test -v -timeout 30m ./integration -run TestOperatorsAreAlertedToEachFailure
+func TestOperatorsAreAlertedToEachFailure(t *testing.T) {
 	testtier.Release(t)
 	n := startNight(t)
 	for i, f := range n.failures(t) {

@@ -284,9 +284,9 @@ func TestCounterHistories(t *testing.T) {
 	}
 }
 
-// TestLedgerForgets: a call without an outcome explains a leaf in its own window and in the next one, and later only while it may
+// TestLedgerExpiresCallsWithoutOutcome: a call without an outcome explains a leaf in its own window and in the next one, and later only while it may
 // still be under way.
-func TestLedgerForgets(t *testing.T) {
+func TestLedgerExpiresCallsWithoutOutcome(t *testing.T) {
 	t.Parallel()
 	for _, wait := range []time.Duration{chaosLate, chaosLate + 1} {
 		for idle := range 5 {

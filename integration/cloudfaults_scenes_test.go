@@ -130,7 +130,7 @@ func (s scene) goesWith(next scene) bool {
 	return true
 }
 
-func TestWeatherSchedule(t *testing.T) {
+func TestCloudFaultSchedule(t *testing.T) {
 	t.Parallel()
 	next, again, seen := weatherSchedule(1), weatherSchedule(1), map[string]bool{}
 	for i := range 1000 {

@@ -22,18 +22,18 @@ import (
 )
 
 var (
-	weatherTime    = flag.Duration("weather.time", time.Minute, "how long TestWeather begins new rounds")
-	weatherSeed    = flag.Uint64("weather.seed", 1, "the schedule of TestWeather")
+	weatherTime    = flag.Duration("weather.time", time.Minute, "how long TestCloudFaults begins new rounds")
+	weatherSeed    = flag.Uint64("weather.seed", 1, "the schedule of TestCloudFaults")
 	weatherSkip    = flag.Int("weather.skip", 0, "leave out this many rounds of the schedule, to get to one that has failed")
-	weatherRepeats = flag.Int("weather.repeats", 1, "how often TestLeaderKilledAtADistance kills at each distance, and TestShutOutRemovesFiles shuts out")
-	shutOutCommit  = flag.String("weather.commit", "", "run TestShutOutRemovesFiles with the programs of this commit")
+	weatherRepeats = flag.Int("weather.repeats", 1, "how often TestLeaderFailoverWithHighLatency kills at each distance, and TestRevocationRemovesAgentFiles shuts out")
+	shutOutCommit  = flag.String("weather.commit", "", "run TestRevocationRemovesAgentFiles with the programs of this commit")
 )
 
-// TestWeather pauses nodes, stalls their disks, sets their clocks, moves them apart and kills their leader, under steady load. A majority is
+// TestCloudFaults pauses nodes, stalls their disks, sets their clocks, moves them apart and kills their leader, under steady load. A majority is
 // back after 20 s at most, and callers wait 30 s. No request may fail, no answer may be wrong, and no process may end.
 //
 // The exception is a caller that asks one node once. It may fail while that node or a majority is away, and these failures are counted apart.
-func TestWeather(t *testing.T) {
+func TestCloudFaults(t *testing.T) {
 	testtier.Release(t)
 	next := weatherSchedule(*weatherSeed)
 	for range *weatherSkip {
@@ -46,8 +46,8 @@ func TestWeather(t *testing.T) {
 	})
 }
 
-// TestWeatherAtItsWorst has the hardest rounds, which a schedule may miss.
-func TestWeatherAtItsWorst(t *testing.T) {
+// TestCloudFaultsWorstCases has the hardest rounds, which a schedule may miss.
+func TestCloudFaultsWorstCases(t *testing.T) {
 	testtier.Release(t)
 	const second, rest = time.Second, longestScene - time.Second
 	rounds := []weatherRound{
@@ -117,9 +117,9 @@ func wantNoFailures(t *testing.T, failures []string) {
 	}
 }
 
-// TestLeaderKilledAtADistance kills the leader of nodes that are far apart. No request to the others may fail. Times are printed, not judged,
+// TestLeaderFailoverWithHighLatency kills the leader of nodes that are far apart. No request to the others may fail. Times are printed, not judged,
 // because votes split at random.
-func TestLeaderKilledAtADistance(t *testing.T) {
+func TestLeaderFailoverWithHighLatency(t *testing.T) {
 	testtier.Release(t)
 	s := newWeatherSite(t, "")
 	load, others := startLoad(t, s.keyCallers()), s.keyCallers()
@@ -164,8 +164,8 @@ func (s *weatherSite) term(node int) float64 {
 	return m["claviger_raft_term"]
 }
 
-// TestShutOutRemovesFiles measures the time from a policy that shuts a build out until its agent has removed the secret and the TLS key.
-func TestShutOutRemovesFiles(t *testing.T) {
+// TestRevocationRemovesAgentFiles measures the time from a policy that shuts a build out until its agent has removed the secret and the TLS key.
+func TestRevocationRemovesAgentFiles(t *testing.T) {
 	testtier.Release(t)
 	const promised, probeInterval = 6 * time.Second, 5 * time.Second // docs/reference/agent.md
 	release := ""

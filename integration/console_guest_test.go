@@ -47,8 +47,8 @@ curl -sS --data "$(grep -o 'http://.*' console.log)" LOOK
 kill $console $dev
 `
 
-// TestConsoleKnowsGuests: the page has secrets, certificates, holders, operators and moves, and its counts are those of its lists.
-func TestConsoleKnowsGuests(t *testing.T) {
+// TestConsoleListsSecretsCertificatesAndHolders: the page has secrets, certificates, holders, operators and moves, and its counts are those of its lists.
+func TestConsoleListsSecretsCertificatesAndHolders(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	for _, program := range []string{"chromium", "ssh-keygen", "curl"} {
@@ -129,8 +129,8 @@ func lookAtGuests(t *testing.T, url string, width int) error {
 	return nil
 }
 
-// TestConsoleCallsNoNewBuildUnchanged: a build is new if it combines the registers of two old ones, or if it leaves a register out.
-func TestConsoleCallsNoNewBuildUnchanged(t *testing.T) {
+// TestConsoleMarksRecombinedMeasurementsAsNew: a build is new if it combines the registers of two old ones, or if it leaves a register out.
+func TestConsoleMarksRecombinedMeasurementsAsNew(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	if _, err := exec.LookPath("chromium"); err != nil {

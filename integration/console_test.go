@@ -159,9 +159,9 @@ func TestConsoleInAnOutage(t *testing.T) {
 	}
 }
 
-// TestConsoleWhoseAnswerWaits: while the command waits for the passphrase of a key, nobody answers about policies. The page does not call that
+// TestConsoleIsNotHealthyWhileAPassphraseIsPending: while the command waits for the passphrase of a key, nobody answers about policies. The page does not call that
 // health.
-func TestConsoleWhoseAnswerWaits(t *testing.T) {
+func TestConsoleIsNotHealthyWhileAPassphraseIsPending(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	if _, err := exec.LookPath("chromium"); err != nil {

@@ -156,8 +156,8 @@ func TestImagesIgnoreUEFIVariables(t *testing.T) {
 	}
 }
 
-// TestImagesTakeWhatThereIs: what the container file and the description of the disk image copy is a command, or a file.
-func TestImagesTakeWhatThereIs(t *testing.T) {
+// TestImageRecipesCopyOnlyExistingFiles: what the container file and the description of the disk image copy is a command, or a file.
+func TestImageRecipesCopyOnlyExistingFiles(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	var built []string

@@ -12,10 +12,10 @@
 //
 //	go test ./integration -run TestProcessChaos -v -timeout 40m -args -chaos.minutes=30 -chaos.seed=1 -chaos.nodes=5
 //
-// The weather test (TestWeather) has only the faults that clouds cause, and is stricter: no request may fail. Its log names each round, and
+// The fault injection test (TestCloudFaults) has only the faults that clouds cause, and is stricter: no request may fail. Its log names each round, and
 // -weather.skip goes straight to one. With -artifacts, go test keeps the logs of all processes.
 //
-//	CLAVIGER_TEST_ALL=1 go test ./integration -run 'TestWeather$' -v -timeout 30m -args -weather.time=10m -weather.seed=1
+//	CLAVIGER_TEST_ALL=1 go test ./integration -run 'TestCloudFaults$' -v -timeout 30m -args -weather.time=10m -weather.seed=1
 //
 // It exports nothing. The import rules are a table, one line per package of the module: a package that is not in
 // the table fails the test, so that a new package comes with a decision about what it may depend on.

@@ -293,8 +293,8 @@ func checkAuditor(t *testing.T, c client.Config) {
 
 // A node under ulimit -v has 2,000 connections without evidence on each of its listeners in turn. An app gets its keys all the while.
 //
-//	CLAVIGER_TEST_ALL=1 go test ./integration -run TestANodeAmongStrangers -v
-func TestANodeAmongStrangers(t *testing.T) {
+//	CLAVIGER_TEST_ALL=1 go test ./integration -run TestNodeUnderUnauthenticatedFlood -v
+func TestNodeUnderUnauthenticatedFlood(t *testing.T) {
 	testtier.Release(t)
 	w := newWorld(t)
 	w.addressSpace = floodSpace
@@ -343,7 +343,7 @@ func TestANodeAmongStrangers(t *testing.T) {
 }
 
 // Other hosts of a store use the API's listener too.
-func TestAFunctionHostAmongStrangers(t *testing.T) {
+func TestFunctionHostUnderUnauthenticatedFlood(t *testing.T) {
 	testtier.Release(t)
 	w := newWorld(t)
 	w.node("a", "--genesis")
@@ -389,7 +389,7 @@ func BenchmarkHostAmongStrangers(b *testing.B) {
 }
 
 // The app runs in this process, so its heap is measured beside those of cluster and clients.
-func TestAnAppAmongStrangers(t *testing.T) {
+func TestAppUnderUnauthenticatedFlood(t *testing.T) {
 	testtier.Release(t)
 	// Whatever is allocated during a collection survives it. The route would add hundreds of MB of garbage, so it pauses meanwhile.
 	var measuring sync.RWMutex
@@ -423,7 +423,7 @@ func TestAnAppAmongStrangers(t *testing.T) {
 }
 
 // Strangers stay silent or leave records unread. A node goes on writing, and a newcomer gets the list.
-func TestAnArchiveServerAmongStrangers(t *testing.T) {
+func TestArchiveServerUnderUnauthenticatedFlood(t *testing.T) {
 	testtier.Release(t)
 	w := newWorld(t)
 	server, address := w.archiveServer("127.0.0.1:0")

@@ -558,8 +558,8 @@ func linkedSimulators(deps []string) []string {
 	return found
 }
 
-// TestCheckerFails feeds the checker graphs that break one rule each: a checker that cannot fail proves nothing.
-func TestCheckerFails(t *testing.T) {
+// TestImportCheckerReportsEachBrokenRule feeds the checker graphs that break one rule each: a checker that cannot fail proves nothing.
+func TestImportCheckerReportsEachBrokenRule(t *testing.T) {
 	t.Parallel()
 	own := func(p string) string { return module + "/" + p }
 	for _, tc := range []struct {
@@ -605,7 +605,7 @@ func TestCheckerFails(t *testing.T) {
 	}
 }
 
-func TestTableCannotLaunder(t *testing.T) {
+func TestPurePackageCannotReachAnImpureOne(t *testing.T) {
 	t.Parallel()
 	rules := map[string]rule{"a": {pure: true, may: []string{"b", "c"}}, "b": {pure: true}, "c": {}}
 	if got := impureArrows(rules); len(got) != 1 || !strings.Contains(got[0], "may import c") {

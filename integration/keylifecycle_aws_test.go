@@ -49,8 +49,8 @@ func (y *yearWorld) wantTablesOfAWS(t *testing.T, rows []yearRow) {
 	}
 }
 
-// TestYearEventsOnAWS measures the first table of integration/keylifecycle.md on instances.
-func TestYearEventsOnAWS(t *testing.T) {
+// TestKeyLifecycleEventsOnAWS measures the first table of integration/keylifecycle.md on instances.
+func TestKeyLifecycleEventsOnAWS(t *testing.T) {
 	testtier.Release(t)
 	t.Parallel()
 	y, events := newYearWorldOn(t, "", enclave.NitroTPM), slices.Clone(yearEvents)
@@ -59,8 +59,8 @@ func TestYearEventsOnAWS(t *testing.T) {
 	y.wantTablesOfAWS(t, y.playAll(events, false))
 }
 
-// TestYearWithoutPolicyOnAWS measures the second table on instances. So it runs apps, function hosts and a guest's disk there.
-func TestYearWithoutPolicyOnAWS(t *testing.T) {
+// TestKeyLifecycleWithoutPolicyOnAWS measures the second table on instances. So it runs apps, function hosts and a guest's disk there.
+func TestKeyLifecycleWithoutPolicyOnAWS(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	y := newYearWorldOn(t, "", enclave.NitroTPM)

@@ -224,15 +224,15 @@ func playLanguages(t *testing.T, inDatabase bool, events ...yearEvent) {
 	}))
 }
 
-// TestYearLanguagesAfterARecovery wants the data, secrets and keys of Python and of a module in gzip, on two hosts with PostgreSQL.
-func TestYearLanguagesAfterARecovery(t *testing.T) {
+// TestKeyLifecycleLanguagesAfterARecovery wants the data, secrets and keys of Python and of a module in gzip, on two hosts with PostgreSQL.
+func TestKeyLifecycleLanguagesAfterARecovery(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	playLanguages(t, true, recoveryEvent)
 }
 
-// TestYearLanguages plays all events, with projects in files and in PostgreSQL.
-func TestYearLanguages(t *testing.T) {
+// TestKeyLifecycleLanguages plays all events, with projects in files and in PostgreSQL.
+func TestKeyLifecycleLanguages(t *testing.T) {
 	testtier.Release(t)
 	t.Parallel()
 	t.Run("files", func(t *testing.T) { playLanguages(t, false, yearEvents...) })

@@ -14,8 +14,8 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// TestYearBadInput gives apps and function hosts what must not happen around a rotation. Each case is refused, and nothing is lost.
-func TestYearBadInput(t *testing.T) {
+// TestKeyLifecycleBadInput gives apps and function hosts what must not happen around a rotation. Each case is refused, and nothing is lost.
+func TestKeyLifecycleBadInput(t *testing.T) {
 	testtier.Long(t)
 	for name, play := range map[string]func(*yearWorld, *tenant){
 		"a retirement during a rotation":  retirementDuringRotation,

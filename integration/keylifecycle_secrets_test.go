@@ -191,8 +191,8 @@ func (y *yearWorld) searchNodes() {
 	}
 }
 
-// TestYearSecretsAfterALoss recovers a cluster from a node that has missed changes and a deletion. No old value comes back until people decide.
-func TestYearSecretsAfterALoss(t *testing.T) {
+// TestKeyLifecycleSecretsAfterALoss recovers a cluster from a node that has missed changes and a deletion. No old value comes back until people decide.
+func TestKeyLifecycleSecretsAfterALoss(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	y := newYearWorld(t, "")

@@ -165,22 +165,22 @@ func (y *yearWorld) playAll(events []yearEvent, interrupt bool) (rows []yearRow)
 	return rows
 }
 
-// TestYearEvents measures the first table of integration/keylifecycle.md.
-func TestYearEvents(t *testing.T) {
+// TestKeyLifecycleEvents measures the first table of integration/keylifecycle.md.
+func TestKeyLifecycleEvents(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	playEach(t, false)
 }
 
-// TestYearEventsInterrupted kills processes in the middle of each event. The table must be the same.
-func TestYearEventsInterrupted(t *testing.T) {
+// TestKeyLifecycleEventsInterrupted kills processes in the middle of each event. The table must be the same.
+func TestKeyLifecycleEventsInterrupted(t *testing.T) {
 	testtier.Release(t)
 	t.Parallel()
 	playEach(t, true)
 }
 
-// TestYearReleaseBeforeFirmwareArrives plays a release between the announcement of a firmware and its arrival.
-func TestYearReleaseBeforeFirmwareArrives(t *testing.T) {
+// TestKeyLifecycleReleaseBeforeFirmwareArrives plays a release between the announcement of a firmware and its arrival.
+func TestKeyLifecycleReleaseBeforeFirmwareArrives(t *testing.T) {
 	testtier.Release(t)
 	t.Parallel()
 	y := newYear(t)
@@ -192,8 +192,8 @@ func TestYearReleaseBeforeFirmwareArrives(t *testing.T) {
 // otherKey matches what users say when their image has other keys than their data.
 var otherKey = regexp.MustCompile(`(?:sealed under|encrypted with) another key|signed for another runtime|belongs to exactly one image|has got another key|identity did not match`)
 
-// TestYearWithoutPolicy measures the second table of integration/keylifecycle.md.
-func TestYearWithoutPolicy(t *testing.T) {
+// TestKeyLifecycleWithoutPolicy measures the second table of integration/keylifecycle.md.
+func TestKeyLifecycleWithoutPolicy(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	y := newYearWorld(t, "")
@@ -254,8 +254,8 @@ func allPairs() (walk []yearEvent) {
 	return append(walk, yearEvents[0])
 }
 
-// TestYearPairs plays all ordered pairs of events. A restore uses the backups from before the event that it follows.
-func TestYearPairs(t *testing.T) {
+// TestKeyLifecyclePairs plays all ordered pairs of events. A restore uses the backups from before the event that it follows.
+func TestKeyLifecyclePairs(t *testing.T) {
 	testtier.Release(t)
 	t.Parallel()
 	y, walk, page := newYear(t), allPairs(), readPage(t, yearPage)
@@ -299,9 +299,9 @@ func withinPage(page, row string) bool {
 	return true
 }
 
-// TestYearOfOperators plays two moves of each node, two firmware updates, four releases and one loss of all nodes. The operators meet once
+// TestKeyLifecycleOperatorSignatures plays two moves of each node, two firmware updates, four releases and one loss of all nodes. The operators meet once
 // for each statement that they sign.
-func TestYearOfOperators(t *testing.T) {
+func TestKeyLifecycleOperatorSignatures(t *testing.T) {
 	testtier.Release(t)
 	t.Parallel()
 	y := newYear(t)
@@ -333,9 +333,9 @@ func TestYearOfOperators(t *testing.T) {
 // releaseWithoutHolds is the last release whose cluster did not record who needs which version of a key.
 const releaseWithoutHolds = "7247d04805bf203b3cdcbf6a9489672d4be8549c"
 
-// TestYearAfterAnUpdate lets an earlier release write data before and after a rotation and a recovery. This tree must open all of it, and
+// TestKeyLifecycleAfterAnUpdate lets an earlier release write data before and after a rotation and a recovery. This tree must open all of it, and
 // bring it through a rotation and a retirement.
-func TestYearAfterAnUpdate(t *testing.T) {
+func TestKeyLifecycleAfterAnUpdate(t *testing.T) {
 	testtier.Release(t)
 	t.Parallel()
 	y := newYearWorld(t, buildYearRelease(t))

@@ -157,8 +157,8 @@ func (c *column) save() error {
 	return c.backup(c.saved.file)
 }
 
-// TestYearHasEveryUserOfKeys fails for new code that gets keys from a cluster, until it has a column in the year's table or a reason for none.
-func TestYearHasEveryUserOfKeys(t *testing.T) {
+// TestKeyLifecycleCoversEveryWorkload fails for new code that gets keys from a cluster, until it has a column in the year's table or a reason for none.
+func TestKeyLifecycleCoversEveryWorkload(t *testing.T) {
 	t.Parallel()
 	found, known := usersOfKeys(t), maps.Clone(withoutColumn)
 	for _, kind := range userKinds {

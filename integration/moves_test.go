@@ -163,8 +163,8 @@ func (w *writer) write() error {
 	return err
 }
 
-// TestFiveNodesMove kills each of five nodes and starts it on another machine, one after the other, while an app writes.
-func TestFiveNodesMove(t *testing.T) {
+// TestFiveNodesAreRescheduledUnderLoad kills each of five nodes and starts it on another machine, one after the other, while an app writes.
+func TestFiveNodesAreRescheduledUnderLoad(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	c := newCloud(t, "a", "b", "c", "d", "e")
@@ -204,9 +204,9 @@ func TestFiveNodesMove(t *testing.T) {
 	}
 }
 
-// TestMajorityComesBackElsewhere loses the machines of two nodes of three. The operators sign once: for the survivor's history, for the join
+// TestRecoveryOnNewMachinesAfterQuorumLoss loses the machines of two nodes of three. The operators sign once: for the survivor's history, for the join
 // key, and for the machine of the node that has no join key.
-func TestMajorityComesBackElsewhere(t *testing.T) {
+func TestRecoveryOnNewMachinesAfterQuorumLoss(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	c := newCloud(t, "a", "b", "c")

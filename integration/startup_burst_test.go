@@ -34,11 +34,11 @@ var (
 // enclaveThreads is how many threads an EGo enclave has for Go: when all are busy, further work waits for one of them.
 const enclaveThreads = 30
 
-// TestCrowd lets many apps, each on a machine of its own, ask a cluster for a key within a second, while strangers
+// TestStartupBurst lets many apps, each on a machine of its own, ask a cluster for a key within a second, while strangers
 // connect to every listener and show nothing. Every app gets its key, and no node needs more threads than an enclave has.
 //
-//	go test ./integration -run TestCrowd -v -args -crowd.apps=1000 -crowd.strangers=0 -crowd.quote=1020ms
-func TestCrowd(t *testing.T) {
+//	go test ./integration -run TestStartupBurst -v -args -crowd.apps=1000 -crowd.strangers=0 -crowd.quote=1020ms
+func TestStartupBurst(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	w := newWorld(t)

@@ -180,8 +180,8 @@ func (p *interopPage) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// TestTypeScriptRaceEnds: a question to several hosts fails once each has failed, also if their attempts overlap.
-func TestTypeScriptRaceEnds(t *testing.T) {
+// TestTypeScriptRequestFailsOnceAllHostsHaveFailed: a question to several hosts fails once each has failed, also if their attempts overlap.
+func TestTypeScriptRequestFailsOnceAllHostsHaveFailed(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	for name, failed := range runTypeScript(t, typescriptClient+"/test/endpoints.ts", []byte("null"), nil) {

@@ -36,9 +36,9 @@ func probe(t *testing.T, args ...string) (output string, r result, ended error) 
 	return out.String(), g.result(), ended
 }
 
-// TestLimitsBite tries in the imitation what EGo refuses, and some of what it does. A guest that could do more than in EGo
+// TestEmulatorEnforcesEGoLimits tries in the imitation what EGo refuses, and some of what it does. A guest that could do more than in EGo
 // would prove nothing.
-func TestLimitsBite(t *testing.T) {
+func TestEmulatorEnforcesEGoLimits(t *testing.T) {
 	t.Parallel()
 	out, r, ended := probe(t, "probe", "/data")
 	if ended != nil || r.fault != nil {

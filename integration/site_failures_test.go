@@ -16,12 +16,12 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// TestSiteBadDays lets callers change data on three function hosts while the parts that these need go wrong, one after the other. What
+// TestFunctionHostsDuringDependencyFailures lets callers change data on three function hosts while the parts that these need go wrong, one after the other. What
 // callers were told must be true, hosts must say what they lack, and all of it must end by itself. One host reaches the database through
 // PgBouncer.
 //
-//	CLAVIGER_TEST_ALL=1 go test -v ./integration -run TestSiteBadDays
-func TestSiteBadDays(t *testing.T) {
+//	CLAVIGER_TEST_ALL=1 go test -v ./integration -run TestFunctionHostsDuringDependencyFailures
+func TestFunctionHostsDuringDependencyFailures(t *testing.T) {
 	testtier.Release(t)
 	s := startDaemonSite(t)
 	s.host(t, "fn-0", "", "")

@@ -15,7 +15,7 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-var walkParts = flag.String("walk.parts", "power,guest,functions,update,recovery,restore", "what TestWalk does after the founding")
+var walkParts = flag.String("walk.parts", "power,guest,functions,update,recovery,restore", "what TestImagesFromBootstrapToRestore does after the founding")
 
 var slots = []string{"a", "b", "c"}
 
@@ -29,8 +29,8 @@ type walk struct {
 	guest     *guest
 }
 
-// TestWalk goes the way to production: a founding, a loss of power, a guest, a function host, an update, a recovery and a restore.
-func TestWalk(t *testing.T) {
+// TestImagesFromBootstrapToRestore goes the way to production: a founding, a loss of power, a guest, a function host, an update, a recovery and a restore.
+func TestImagesFromBootstrapToRestore(t *testing.T) {
 	testtier.Release(t)
 	w := &walk{site: newSite(t), nodes: map[string]*machine{}}
 	t.Parallel()
