@@ -11,181 +11,204 @@ import (
 	"time"
 )
 
-// Group makes batches of calls. Its fields are set before the first call.
+// Group combines calls into batches. Q is the type of a request, and A is the type of a response. The exported fields
+// must be set before the first call.
 type Group[Q, A any] struct {
-	// Do answers questions in their order; an error is the answer to each of them. Its context ends when everybody who asked one
-	// of them has given up, and Do returns then: a caller may be waiting for it.
+	// Do returns one response for each request, in the same order. If it returns an error, every call in the batch
+	// fails with that error. Its context ends when all callers of the batch have given up. Do must then return, because
+	// it may be running on a caller's goroutine.
 	Do    func(context.Context, []Q) ([]A, error)
-	Most  int // questions in one batch, and so in one call
-	Width int // batches at a time
-	// Patience is how long callers wait without any batch being begun. Then one more runs at a time, since those under way may be
-	// stuck with somebody who is gone. 0: they wait.
+	Most  int // maximum number of requests in one batch, and therefore in one call
+	Width int // maximum number of concurrent batches
+	// Patience is how long calls may stay queued while no new batch starts. After that time the group adds a slot,
+	// because the running batches may be stuck on a peer that is gone. Zero means that the group never adds a slot.
 	Patience time.Duration
 
-	mu       sync.Mutex // guards what follows, and every call and batch
-	waiting  []*call[Q, A]
-	running  int
-	begun    uint64 // batches of those who waited
-	watching bool   // somebody looks whether they are begun
-	added    uint64 // places beyond Width so far, each for one that was stuck when it came
+	mu         sync.Mutex // guards the fields below, and every call and batch
+	waiting    []*call[Q, A]
+	running    int    // slots in use
+	started    uint64 // number of batches that were started from the queue
+	watching   bool   // a stall check is scheduled
+	extraSlots uint64 // number of slots ever added beyond Width; each replaces a slot that was stuck at the time
 }
 
-// call waits for a batch to carry its questions. A call is never divided, because it could then fail in part.
+// call is a queued call. Its requests are never split across batches, because the call could then fail in part.
 type call[Q, A any] struct {
-	questions []Q
-	answers   []A
+	requests  []Q
+	responses []A
 	err       error
 	done      chan struct{}
-	batch     *batch // nil while it waits for one
+	batch     *batch // nil while the call is queued
 }
 
-// batch is under way.
+// batch is a running batch of queued calls.
 type batch struct {
-	since  uint64 // what Group.added was when it began
-	asking int    // callers who wait for it
-	cancel context.CancelFunc
+	extraSlotsAtStart uint64 // the value of Group.extraSlots when the batch started
+	waiters           int    // callers that still wait for the batch
+	cancel            context.CancelFunc
 }
 
-// Faults of callers, and of Do.
+// These errors report a mistake of the caller and of Do, respectively.
 var (
-	errQuestions = errors.New("gather: a call has more requests than fit in a batch")
-	errAnswers   = errors.New("gather: the numbers of responses and requests differ")
+	errTooManyRequests = errors.New("gather: a call has more requests than fit in a batch")
+	errResponseCount   = errors.New("gather: the numbers of responses and requests differ")
 )
 
-// Call asks questions and waits for the answers, or for the end of ctx: then nobody knows what has come of them. While there is a place
-// among the batches, the caller carries out his own, on his own goroutine.
-func (g *Group[Q, A]) Call(ctx context.Context, questions ...Q) ([]A, error) {
-	if len(questions) == 0 {
+// Call submits requests and waits for their responses. If ctx ends first, the outcome of the requests is unknown. If a
+// slot is free, the requests run at once as a batch of their own, on the caller's goroutine.
+func (g *Group[Q, A]) Call(ctx context.Context, requests ...Q) ([]A, error) {
+	if len(requests) == 0 {
 		return nil, ctx.Err()
 	}
-	if len(questions) > g.Most {
-		return nil, errQuestions
+	if len(requests) > g.Most {
+		return nil, errTooManyRequests
 	}
+
 	g.mu.Lock()
-	if since := g.added; g.running < g.Width {
+	if g.running < g.Width {
+		extraSlotsAtStart := g.extraSlots
 		g.running++
 		g.mu.Unlock()
-		defer g.handOver(since)
-		return g.do(ctx, questions)
+		defer g.releaseSlot(extraSlotsAtStart)
+		return g.runBatch(ctx, requests)
 	}
-	c := &call[Q, A]{questions: slices.Clone(questions), done: make(chan struct{})}
+	c := &call[Q, A]{requests: slices.Clone(requests), done: make(chan struct{})}
 	g.waiting = append(g.waiting, c)
 	if !g.watching && g.Patience > 0 {
 		g.watching = true
-		g.watch()
+		g.scheduleStallCheck()
 	}
 	g.mu.Unlock()
+
 	select {
 	case <-c.done:
-		return c.answers, c.err
+		return c.responses, c.err
 	case <-ctx.Done():
-		g.forget(c)
+		g.abandonCall(c)
 		return nil, context.Cause(ctx)
 	}
 }
 
-// watch looks later whether those who wait now are still there, and nothing has been begun.
-func (g *Group[Q, A]) watch() {
-	before := g.begun
+// scheduleStallCheck checks the queue after g.Patience. If calls are still queued then, and no batch has started in the
+// meantime, it adds a slot. The check repeats until the queue is empty. The caller holds mu.
+func (g *Group[Q, A]) scheduleStallCheck() {
+	before := g.started
 	time.AfterFunc(g.Patience, func() {
 		g.mu.Lock()
 		defer g.mu.Unlock()
-		if g.watching = len(g.waiting) > 0; !g.watching {
+		g.watching = len(g.waiting) > 0
+		if !g.watching {
 			return
 		}
-		if g.begun == before {
+		if g.started == before {
 			g.running++
-			g.added++
-			go g.run()
+			g.extraSlots++
+			go g.runQueuedBatches()
 		}
-		g.watch()
+		g.scheduleStallCheck()
 	})
 }
 
-// replaced reports whether a place was added since a batch began which now ends.
-func (g *Group[Q, A]) replaced(since uint64) bool { return g.running > g.Width && since < g.added }
+// slotWasReplaced reports whether a batch that has just ended must give up its slot. That is the case if a slot was
+// added while the batch ran, and more than Width slots are still in use. The caller holds mu.
+func (g *Group[Q, A]) slotWasReplaced(extraSlotsAtStart uint64) bool {
+	return g.running > g.Width && extraSlotsAtStart < g.extraSlots
+}
 
-// handOver gives the place of a caller to those who wait, if there are any.
-func (g *Group[Q, A]) handOver(since uint64) {
+// releaseSlot frees the slot of a caller that ran its own batch, or passes the slot on to the queued calls.
+func (g *Group[Q, A]) releaseSlot(extraSlotsAtStart uint64) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if len(g.waiting) > 0 && !g.replaced(since) {
-		go g.run()
+	if len(g.waiting) > 0 && !g.slotWasReplaced(extraSlotsAtStart) {
+		go g.runQueuedBatches()
 	} else {
 		g.running--
 	}
 }
 
-// run carries out batches until nobody waits.
-func (g *Group[Q, A]) run() {
-	for since := uint64(math.MaxUint64); ; {
+// runQueuedBatches runs batches in one slot, until the queue is empty or the slot has been replaced.
+func (g *Group[Q, A]) runQueuedBatches() {
+	extraSlotsAtStart := uint64(math.MaxUint64) // no batch has run yet, so the slot cannot have been replaced
+	for {
 		ctx, cancel := context.WithCancel(context.Background())
 		b := &batch{cancel: cancel}
-		calls, questions := g.take(b, since)
+		calls, requests := g.takeNextBatch(b, extraSlotsAtStart)
 		if len(calls) == 0 {
 			cancel()
 			return
 		}
-		answers, err := g.do(ctx, questions)
+
+		responses, err := g.runBatch(ctx, requests)
 		cancel()
 		for _, c := range calls {
-			if c.err = err; err == nil {
-				n := len(c.questions)
-				c.answers, answers = answers[:n:n], answers[n:]
+			c.err = err
+			if err == nil {
+				n := len(c.requests)
+				c.responses = responses[:n:n]
+				responses = responses[n:]
 			}
 			close(c.done)
 		}
-		since = b.since
+		extraSlotsAtStart = b.extraSlotsAtStart
 	}
 }
 
-// take returns the calls of the next batch, and their questions. If there are none, or another place has come for this one, it is given up.
-func (g *Group[Q, A]) take(b *batch, since uint64) (calls []*call[Q, A], questions []Q) {
+// takeNextBatch moves queued calls into b, and returns them with their requests. If the queue is empty, or if the slot
+// was replaced during its previous batch, takeNextBatch frees the slot and returns no calls.
+func (g *Group[Q, A]) takeNextBatch(b *batch, extraSlotsAtStart uint64) (calls []*call[Q, A], requests []Q) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if len(g.waiting) == 0 || g.replaced(since) {
+	if len(g.waiting) == 0 || g.slotWasReplaced(extraSlotsAtStart) {
 		g.running--
 		return nil, nil
 	}
-	g.begun++
-	b.since = g.added
+	g.started++
+	b.extraSlotsAtStart = g.extraSlots
 	for _, c := range g.waiting {
-		if len(questions)+len(c.questions) > g.Most {
+		if len(requests)+len(c.requests) > g.Most {
 			break
 		}
-		c.batch, calls, questions = b, append(calls, c), append(questions, c.questions...)
+		c.batch = b
+		calls = append(calls, c)
+		requests = append(requests, c.requests...)
 	}
-	b.asking = len(calls)
+	b.waiters = len(calls)
 	g.waiting = slices.Delete(g.waiting, 0, len(calls))
-	return calls, questions
+	return calls, requests
 }
 
-// forget drops a call whose caller has given up.
-func (g *Group[Q, A]) forget(c *call[Q, A]) {
+// abandonCall drops a call whose caller has given up. It cancels the call's batch if no other caller waits for it.
+func (g *Group[Q, A]) abandonCall(c *call[Q, A]) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if c.batch == nil {
 		g.waiting = slices.DeleteFunc(g.waiting, func(other *call[Q, A]) bool { return other == c })
-	} else if c.batch.asking--; c.batch.asking == 0 {
+		return
+	}
+	c.batch.waiters--
+	if c.batch.waiters == 0 {
 		c.batch.cancel()
 	}
 }
 
-// ErrPanic says that Do panicked. The process goes on, as it does after the panic of a request: it may hold secrets that no other has.
+// ErrPanic reports that Do panicked. The process keeps running, as it does after a panic in a request handler, because it
+// may hold the only copy of some secrets.
 var ErrPanic = errors.New("gather: a batch panicked")
 
-func (g *Group[Q, A]) do(ctx context.Context, questions []Q) (answers []A, err error) {
+// runBatch calls Do, turns a panic into an error, and checks the number of responses.
+func (g *Group[Q, A]) runBatch(ctx context.Context, requests []Q) (responses []A, err error) {
 	defer func() {
-		if v := recover(); v != nil { // nobody knows what is in its value
-			answers, err = nil, fmt.Errorf("%w with a %T\n%s", ErrPanic, v, debug.Stack())
+		if v := recover(); v != nil {
+			responses = nil
+			err = fmt.Errorf("%w with a %T\n%s", ErrPanic, v, debug.Stack()) // only the type: the value may hold a secret
 		}
 	}()
-	answers, err = g.Do(ctx, questions)
-	if err == nil && len(answers) != len(questions) {
-		err = errAnswers
-	}
+	responses, err = g.Do(ctx, requests)
 	if err != nil {
 		return nil, err
 	}
-	return answers, nil
+	if len(responses) != len(requests) {
+		return nil, errResponseCount
+	}
+	return responses, nil
 }

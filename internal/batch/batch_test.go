@@ -168,7 +168,7 @@ func TestAnErrorEndsTheCall(t *testing.T) {
 			synctest.Wait()
 		}
 		all.Wait()
-		if _, err := g.Call(t.Context(), 1, 2, 3, 4); !errors.Is(err, errQuestions) {
+		if _, err := g.Call(t.Context(), 1, 2, 3, 4); !errors.Is(err, errTooManyRequests) {
 			t.Errorf("a call that fits no batch: %v", err)
 		}
 		if !slices.EqualFunc(batches, [][]int{{0, 0}, {1, 1}, {2, 2}}, slices.Equal) {
@@ -242,7 +242,7 @@ func BenchmarkLonelyCall(b *testing.B) {
 func TestErrorsReachAll(t *testing.T) {
 	t.Parallel()
 	g := &Group[int, int]{Most: 3, Width: 2, Do: func(context.Context, []int) ([]int, error) { return nil, nil }}
-	if _, err := g.Call(t.Context(), 1, 2, 3); !errors.Is(err, errAnswers) {
+	if _, err := g.Call(t.Context(), 1, 2, 3); !errors.Is(err, errResponseCount) {
 		t.Error(err)
 	}
 	g = &Group[int, int]{Most: 1, Width: 1, Do: func(context.Context, []int) ([]int, error) { panic("secret") }}

@@ -1,5 +1,5 @@
-// Package batch carries out calls together that arrive while others are under way.
+// Package batch combines concurrent calls into batches.
 //
-// A lonely call starts at once: nothing ever waits for company, only for a place among the batches that run. The busier it gets,
-// the larger the batches.
+// A call starts at once if fewer than the maximum number of batches are running. It never waits for other calls to
+// arrive, only for a free slot. Batches therefore grow with the load.
 package batch
