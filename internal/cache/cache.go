@@ -1,5 +1,6 @@
-// Package cache keeps what costs much to find out about byte strings: what they say, or that a signature over them holds.
-// Only facts belong here that never change; what depends on the time or on other content is asked again at every hit.
+// Package cache stores the results of expensive computations on byte strings, such as parsing a document or verifying its
+// signature. Cache only results that never change. The caller must repeat, on every hit, each check that depends on the
+// time or on other data.
 package cache
 
 import (
@@ -9,19 +10,20 @@ import (
 	"sync/atomic"
 )
 
-// ways is how many entries share one bucket of a cache. A lookup compares with at most that many.
+// ways is the number of entries in one bucket. A lookup compares at most that many entries.
 const ways = 8
 
-// Content is what an entry is for: byte strings, compared one by one and in full. Unused ones are nil.
+// Content is the key of an entry. It consists of byte strings, each of which is compared in full. Unused elements are nil.
 type Content [5][]byte
 
-// Cache maps content to what was found out about that content. It holds a fixed number of entries, never answers for other
-// bytes than those it was given (a hash only chooses where to look), reads without locks, and forgets the entries that were
-// not asked for lately when there is no room. A nil Cache is empty and takes nothing. It is safe for concurrent use.
+// Cache maps content to a result that was computed from that content. It holds a fixed number of entries, and evicts those
+// that were not used recently. A hit requires exactly the same bytes, because the hash only selects the bucket.
+//
+// A Cache is safe for concurrent use, and reads take no lock. A nil Cache is empty and stores nothing.
 type Cache[V any] struct {
 	seed    maphash.Seed
 	buckets [][ways]atomic.Pointer[entry[V]]
-	limit   int // bytes of content; what is larger is not kept
+	limit   int // maximum size of an entry's content in bytes; larger content is not cached
 	hits    atomic.Uint64
 	misses  atomic.Uint64
 
@@ -34,10 +36,11 @@ type entry[V any] struct {
 	hash  uint64
 	key   Content
 	value V
-	used  atomic.Bool // since the last search for room
+	used  atomic.Bool // read since the last eviction from its bucket
 }
 
-// New returns a cache of at least the given number of entries, nil if it is negative.
+// New returns a cache with a capacity of at least the given number of entries, or nil if that number is negative. The
+// cache does not store content of more than limit bytes.
 func New[V any](entries, limit int) *Cache[V] {
 	if entries < 0 {
 		return nil
@@ -49,19 +52,25 @@ func New[V any](entries, limit int) *Cache[V] {
 	return &Cache[V]{seed: maphash.MakeSeed(), buckets: make([][ways]atomic.Pointer[entry[V]], buckets), limit: limit}
 }
 
-// hash chooses a bucket. Of a long part only the length, the beginning and the end count: a quote says at its beginning whose it
-// is, and documents end in their signature. Reading it all would cost as much as comparing. Content that was made to share a
-// bucket can only displace other content.
+// hash returns the hash that selects a bucket. For a long part, it covers only the length, the beginning and the end,
+// because hashing everything would cost as much as the comparison. Those bytes are distinctive: a quote identifies its
+// enclave at the beginning, and documents end with their signature. Content that was crafted to collide can only evict
+// other content.
 func (c *Cache[V]) hash(key *Content) uint64 {
-	const whole, begin, end = 4 << 10, 1 << 10, 256
+	const (
+		maxHashedInFull = 4 << 10
+		prefixSize      = 1 << 10
+		suffixSize      = 256
+		multiplier      = 0x9e3779b97f4a7c15 // 2^64 divided by the golden ratio
+	)
 	h := uint64(0)
 	for _, part := range key {
 		n := uint64(len(part))
-		if len(part) > whole {
-			h = h*0x9e3779b97f4a7c15 + maphash.Bytes(c.seed, part[:begin])
-			part = part[len(part)-end:]
+		if len(part) > maxHashedInFull {
+			h = h*multiplier + maphash.Bytes(c.seed, part[:prefixSize])
+			part = part[len(part)-suffixSize:]
 		}
-		h = h*0x9e3779b97f4a7c15 + maphash.Bytes(c.seed, part) + n
+		h = h*multiplier + maphash.Bytes(c.seed, part) + n
 	}
 	return h ^ h>>32
 }
@@ -75,7 +84,7 @@ func (k *Content) equal(other *Content) bool {
 	return true
 }
 
-// Get returns what is known about exactly this content.
+// Get returns the value that is cached for exactly this content.
 func (c *Cache[V]) Get(key Content) (value V, ok bool) {
 	if c == nil {
 		return value, false
@@ -84,7 +93,7 @@ func (c *Cache[V]) Get(key Content) (value V, ok bool) {
 	bucket := &c.buckets[h%uint64(len(c.buckets))]
 	for i := range bucket {
 		if e := bucket[i].Load(); e != nil && e.hash == h && e.key.equal(&key) {
-			if !e.used.Load() { // written once and not at every hit, so that processors share the line
+			if !e.used.Load() { // avoid a write on every hit, so that processors can share the cache line
 				e.used.Store(true)
 			}
 			c.hits.Add(1)
@@ -95,7 +104,7 @@ func (c *Cache[V]) Get(key Content) (value V, ok bool) {
 	return value, false
 }
 
-// Put keeps value for the content, of which it makes a copy: callers may change theirs.
+// Put stores a value for the content. It copies the content, so the caller may modify its own slices afterwards.
 func (c *Cache[V]) Put(key Content, value V) {
 	if c == nil {
 		return
@@ -111,30 +120,32 @@ func (c *Cache[V]) Put(key Content, value V) {
 	for i, part := range key {
 		e.key[i] = bytes.Clone(part)
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	bucket := &c.buckets[e.hash%uint64(len(c.buckets))]
-	room := -1
+	slot := -1
 	for i := range bucket {
 		switch old := bucket[i].Load(); {
 		case old == nil:
-			room = i
+			slot = i
 		case old.hash == e.hash && old.key.equal(&e.key):
-			return // another goroutine was first
+			return // another goroutine has already stored it
 		}
 	}
-	if room >= 0 {
+	if slot >= 0 {
 		c.size++
 	} else {
-		room = victim(bucket, c.evicted)
+		slot = chooseVictim(bucket, c.evicted)
 		c.evicted++
 	}
-	bucket[room].Store(e)
+	bucket[slot].Store(e)
 }
 
-// victim chooses the entry of a full bucket that makes room: one that was not used since the last search, else any. Searches
-// start at different places, so that a new entry is not the first to go.
-func victim[V any](bucket *[ways]atomic.Pointer[entry[V]], start uint64) int {
+// chooseVictim returns the index of the entry to evict from a full bucket, and clears the used flags of all entries. It
+// prefers an entry that was not read since the bucket's last eviction. The caller varies start, so that a new entry is not
+// always the first to be evicted.
+func chooseVictim[V any](bucket *[ways]atomic.Pointer[entry[V]], start uint64) int {
 	found := -1
 	for n := range uint64(ways) {
 		i := int((start + n) % ways)
@@ -150,13 +161,13 @@ func victim[V any](bucket *[ways]atomic.Pointer[entry[V]], start uint64) int {
 
 // Stats describes a cache.
 type Stats struct {
-	Hits, Misses uint64 // lookups since the cache was made
-	Evictions    uint64 // entries that made room for others
-	Entries      int    // now
-	Capacity     int    // most entries; 0 for a cache that is switched off
+	Hits, Misses uint64 // lookups since the cache was created
+	Evictions    uint64 // entries that were evicted for new ones
+	Entries      int    // current number of entries
+	Capacity     int    // maximum number of entries; 0 for a disabled cache
 }
 
-// Stats returns the counters. They are read one by one, not at one instant.
+// Stats returns the counters. They are read one by one, so they are not an atomic snapshot.
 func (c *Cache[V]) Stats() Stats {
 	if c == nil {
 		return Stats{}
@@ -164,6 +175,10 @@ func (c *Cache[V]) Stats() Stats {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return Stats{
-		Hits: c.hits.Load(), Misses: c.misses.Load(), Evictions: c.evicted, Entries: c.size, Capacity: len(c.buckets) * ways,
+		Hits:      c.hits.Load(),
+		Misses:    c.misses.Load(),
+		Evictions: c.evicted,
+		Entries:   c.size,
+		Capacity:  len(c.buckets) * ways,
 	}
 }
