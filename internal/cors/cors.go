@@ -1,4 +1,4 @@
-// Package cors lets pages of listed origins call an HTTP API from browsers (CORS).
+// Package cors allows web pages from listed origins to call an HTTP API (cross-origin resource sharing).
 package cors
 
 import (
@@ -11,39 +11,41 @@ import (
 	"github.com/rs/cors"
 )
 
-// preflightSeconds is how long a browser may remember what it was allowed. None keeps it for longer than a day.
+// preflightSeconds is how long a browser may cache a preflight response. No browser caches one for more than a day.
 const preflightSeconds = 24 * 60 * 60
 
-// Allow lets pages of the listed origins read the answers of api, which takes GET and POST. sent and read are headers that they
-// may send and read beside the usual ones. Without any origin the API is as if browsers did not exist.
-func Allow(list []string, sent, read []string, api http.Handler) http.Handler {
-	if len(list) == 0 {
+// Allow returns a handler that lets pages from the given origins send GET and POST requests to api, and read the responses.
+// Pages may send requestHeaders and read responseHeaders, in addition to the usual headers. If there are no origins, Allow
+// returns api unchanged.
+func Allow(origins []string, requestHeaders, responseHeaders []string, api http.Handler) http.Handler {
+	if len(origins) == 0 {
 		return api
 	}
 	return cors.New(cors.Options{
-		AllowedOrigins:      list,
+		AllowedOrigins:      origins,
 		AllowedMethods:      []string{http.MethodGet, http.MethodPost},
-		AllowedHeaders:      append([]string{"Content-Type"}, sent...),
-		ExposedHeaders:      append([]string{"Retry-After"}, read...),
+		AllowedHeaders:      append([]string{"Content-Type"}, requestHeaders...),
+		ExposedHeaders:      append([]string{"Retry-After"}, responseHeaders...),
 		MaxAge:              preflightSeconds,
-		AllowPrivateNetwork: true, // a public page may call a host on a private address: its origin is listed
+		AllowPrivateNetwork: true, // a public page may call a private address, because its origin is listed
 	}).Handler(api)
 }
 
-// Check refuses what no browser would ever send, so that a slip of the pen is not a page that silently fails.
-func Check(list []string) error {
-	for _, o := range list {
+// Check returns an error for an origin that no browser would send. Otherwise a typo would make a page fail silently.
+func Check(origins []string) error {
+	for _, o := range origins {
 		if o == "*" {
 			continue
 		}
-		if why := wrong(o); why != "" {
+		if why := originProblem(o); why != "" {
 			return fmt.Errorf("%q %s; write an origin such as https://app.example.org, or '*' for all", o, why)
 		}
 	}
 	return nil
 }
 
-func wrong(text string) string {
+// originProblem returns the reason why text is not a valid origin, or "" if it is valid. The port may be "*".
+func originProblem(text string) string {
 	plain, anyPort := strings.CutSuffix(text, ":*")
 	u, err := url.Parse(plain)
 	switch {
