@@ -1,11 +1,12 @@
-// Package durable keeps files that survive a loss of power. When a function returns without an error, its work is on the disk.
+// Package durable writes files that survive a power loss. When a function returns nil, its changes are on the disk.
 //
-//	err := durable.Replace("policy.json", text, 0o644) // readers see the old file or the new one, and never a part
+//	err := durable.Replace("policy.json", text, 0o644) // readers see the old file or the new one, never a partial file
 //	err := durable.Create("operator.key", seed, 0o600) // fs.ErrExist if the file exists
 //
-// [Begin] is for a file that is written in steps, or whose disk should fail before other work begins.
+// Use [Begin] to write a file in several steps, or to find out that it cannot be created before other work begins.
 //
-// All of this works inside an EGo enclave, which cannot make symbolic links, change modes or use paths relative to an open directory.
+// The package works inside an EGo enclave, which cannot create symbolic links, change modes or use paths relative to an
+// open directory.
 package durable
 
 import (
@@ -22,53 +23,62 @@ import (
 	"syscall"
 )
 
-// A Draft is a file that has no name yet. It lies in the directory where it will have one.
+// A Draft is a temporary file in the directory of its destination. Replace or Create gives it its final name.
 type Draft struct {
 	*os.File
-	name string
+	name string // the final name
 }
 
 var draftName = regexp.MustCompile(`^\.tmp-[A-Z2-7]{26,}$`)
 
-// IsDraft reports whether a file name is that of a draft. One that is old was left by a process that died.
+// IsDraft reports whether name is the file name of a draft. An old draft was left behind by a process that died.
 func IsDraft(name string) bool { return draftName.MatchString(name) }
 
-// ErrDash refuses to make a file or directory that is called "-". People who write that mean standard output.
+// ErrDash is returned for a file or directory named "-", because a user who writes that means standard output.
 var ErrDash = errors.New("standard output (-) is not supported here: give a file or directory")
 
-// Begin makes a draft for a file with a name and a mode. The mode is not subject to the umask. Drop must be called in any case.
+// Begin creates a draft for the file with the given name and mode. The mode is not subject to the umask. The caller must
+// always call Drop.
 func Begin(name string, mode fs.FileMode) (*Draft, error) {
 	if name == "-" {
 		return nil, ErrDash
 	}
-	sweep(filepath.Dir(name))
+	removeAbandonedDrafts(filepath.Dir(name))
 	f, err := os.OpenFile(filepath.Join(filepath.Dir(name), ".tmp-"+rand.Text()), os.O_WRONLY|os.O_CREATE|os.O_EXCL, mode)
 	if err != nil {
 		return nil, err
 	}
-	d := &Draft{f, name}
-	info, err := f.Stat()
-	if err == nil && mode&^info.Mode().Perm() != 0 {
-		err = f.Chmod(mode)
-	}
-	if err != nil && !errors.Is(err, errors.ErrUnsupported) {
+	d := &Draft{File: f, name: name}
+	if err := undoUmask(f, mode); err != nil && !errors.Is(err, errors.ErrUnsupported) {
 		d.Drop()
 		return nil, err
 	}
 	return d, nil
 }
 
-// Drop removes the draft, but not the file that it has become.
+// undoUmask sets the mode of a new file if the umask has removed any of its bits.
+func undoUmask(f *os.File, mode fs.FileMode) error {
+	info, err := f.Stat()
+	if err != nil {
+		return err
+	}
+	if mode&^info.Mode().Perm() == 0 {
+		return nil
+	}
+	return f.Chmod(mode)
+}
+
+// Drop closes and removes the temporary file. After Replace or Create, it does not affect the final file.
 func (d *Draft) Drop() {
 	_ = d.Close()
 	_ = os.Remove(d.Name())
 }
 
-// Replace makes the draft the file, in place of an old one. A symbolic link of that name is replaced itself.
+// Replace gives the draft its final name, replacing any existing file. It replaces a symbolic link instead of following it.
 func (d *Draft) Replace() error { return d.finish(os.Rename) }
 
-// Create makes the draft the file if there is none. Otherwise the error is fs.ErrExist.
-func (d *Draft) Create() error { return d.finish(link) }
+// Create gives the draft its final name. It returns fs.ErrExist if a file of that name exists.
+func (d *Draft) Create() error { return d.finish(linkExclusive) }
 
 func (d *Draft) finish(move func(from, to string) error) error {
 	defer d.Drop()
@@ -78,11 +88,13 @@ func (d *Draft) finish(move func(from, to string) error) error {
 	if err := move(d.Name(), d.name); err != nil {
 		return explainMount(err, d.name)
 	}
-	d.Drop() // a link leaves the old name, and a loss of power must not bring it back: many of these files are secret
+	// A hard link leaves the temporary name in place. Remove it before the sync, so that a power loss cannot bring it
+	// back: many of these files are secret.
+	d.Drop()
 	return SyncDir(filepath.Dir(d.name))
 }
 
-// explainMount says what EBUSY means for a rename.
+// explainMount adds an explanation to the EBUSY error of a rename. It returns other errors unchanged.
 func explainMount(err error, name string) error {
 	if errors.Is(err, syscall.EBUSY) {
 		return fmt.Errorf("%s is a mount point, so it cannot be replaced: mount the directory above it: %w", name, err)
@@ -90,16 +102,17 @@ func explainMount(err error, name string) error {
 	return err
 }
 
-// link gives a file a name that must be new, and may leave the old one.
-func link(from, to string) error {
+// linkExclusive gives a file a new name, which must not exist yet. The old name may remain.
+func linkExclusive(from, to string) error {
 	if err := os.Link(from, to); err == nil || errors.Is(err, fs.ErrExist) {
 		return err
 	}
-	return claim(from, to)
+	return renameExclusive(from, to)
 }
 
-// claim is link for file systems without hard links, such as those of memory sticks. An empty file takes the name first.
-func claim(from, to string) error {
+// renameExclusive is the fallback of linkExclusive for file systems without hard links, such as those of USB sticks. It
+// reserves the new name with an empty file, and then replaces that file.
+func renameExclusive(from, to string) error {
 	f, err := os.OpenFile(to, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
 		return err
@@ -110,17 +123,17 @@ func claim(from, to string) error {
 	return nil
 }
 
-// Replace writes a file as a whole, in place of an old one.
+// Replace writes a file atomically, replacing any existing file.
 func Replace(name string, data []byte, mode fs.FileMode) error {
-	return write(name, data, mode, (*Draft).Replace)
+	return writeWhole(name, data, mode, (*Draft).Replace)
 }
 
-// Create writes a file that must not exist yet. Otherwise the error is fs.ErrExist.
+// Create writes a new file. It returns fs.ErrExist if the file exists.
 func Create(name string, data []byte, mode fs.FileMode) error {
-	return write(name, data, mode, (*Draft).Create)
+	return writeWhole(name, data, mode, (*Draft).Create)
 }
 
-func write(name string, data []byte, mode fs.FileMode, finish func(*Draft) error) error {
+func writeWhole(name string, data []byte, mode fs.FileMode, finish func(*Draft) error) error {
 	d, err := Begin(name, mode)
 	if err != nil {
 		return err
@@ -132,7 +145,7 @@ func write(name string, data []byte, mode fs.FileMode, finish func(*Draft) error
 	return finish(d)
 }
 
-// Mkdir makes a directory that must not exist yet. Otherwise the error is fs.ErrExist.
+// Mkdir creates a new directory. It returns fs.ErrExist if the directory exists.
 func Mkdir(dir string, mode fs.FileMode) error {
 	if err := os.Mkdir(dir, mode); err != nil {
 		return err
@@ -140,16 +153,16 @@ func Mkdir(dir string, mode fs.FileMode) error {
 	return SyncDir(filepath.Dir(dir))
 }
 
-// Read reads a file of at most so many bytes.
-func Read(name string, most int64) ([]byte, error) {
-	raw, err := ReadStart(name, most+1)
-	if err == nil && int64(len(raw)) > most {
-		return nil, fmt.Errorf("%s: more than %d bytes", name, most)
+// Read reads a whole file. It returns an error if the file has more than limit bytes.
+func Read(name string, limit int64) ([]byte, error) {
+	raw, err := ReadStart(name, limit+1)
+	if err == nil && int64(len(raw)) > limit {
+		return nil, fmt.Errorf("%s: more than %d bytes", name, limit)
 	}
 	return raw, err
 }
 
-// ReadStart reads the first n bytes of a file, or all if it has less.
+// ReadStart reads the first n bytes of a file, or the whole file if it is shorter.
 func ReadStart(name string, n int64) ([]byte, error) {
 	f, err := os.Open(name)
 	if err != nil {
@@ -157,16 +170,17 @@ func ReadStart(name string, n int64) ([]byte, error) {
 	}
 	defer f.Close()
 	var raw bytes.Buffer
-	if info, err := f.Stat(); err == nil && info.Mode().IsRegular() { // a buffer that grows takes twice the size
+	// Allocate the buffer once, because growing it step by step would use twice the memory.
+	if info, err := f.Stat(); err == nil && info.Mode().IsRegular() {
 		raw.Grow(int(max(0, min(n, info.Size()))) + bytes.MinRead)
 	}
 	_, err = raw.ReadFrom(io.LimitReader(f, n))
 	return raw.Bytes(), err
 }
 
-// MkdirAll makes a directory, with those above it that are missing.
+// MkdirAll creates a directory and any missing parents.
 func MkdirAll(dir string, mode fs.FileMode) error {
-	var grown []string // directories that get a new entry
+	var parents []string // directories that get a new entry
 	for at := filepath.Clean(dir); filepath.Dir(at) != at; at = filepath.Dir(at) {
 		if _, err := os.Stat(at); !errors.Is(err, fs.ErrNotExist) {
 			break
@@ -174,12 +188,12 @@ func MkdirAll(dir string, mode fs.FileMode) error {
 		if at == "-" {
 			return ErrDash
 		}
-		grown = append(grown, filepath.Dir(at))
+		parents = append(parents, filepath.Dir(at))
 	}
 	if err := os.MkdirAll(dir, mode); err != nil {
 		return err
 	}
-	return syncAll(grown...)
+	return syncAll(parents...)
 }
 
 // Rename moves a file or a directory.
@@ -187,14 +201,17 @@ func Rename(from, to string) error {
 	if err := os.Rename(from, to); err != nil {
 		return explainMount(err, from)
 	}
-	return syncAll(filepath.Dir(to), filepath.Dir(from)) // in this order it has two names for a moment, and never none
+	// Sync the destination first. A power loss can then leave the file with two names, but never with none.
+	return syncAll(filepath.Dir(to), filepath.Dir(from))
 }
 
-// Remove removes a file or an empty directory. It is no error if there is none.
+// Remove removes a file or an empty directory. It returns nil if the name does not exist.
 func Remove(name string) error {
-	if err := os.Remove(name); errors.Is(err, fs.ErrNotExist) {
+	err := os.Remove(name)
+	if errors.Is(err, fs.ErrNotExist) {
 		return nil
-	} else if err != nil {
+	}
+	if err != nil {
 		return err
 	}
 	return SyncDir(filepath.Dir(name))
@@ -212,10 +229,11 @@ func syncAll(dirs ...string) error {
 	return nil
 }
 
-// SyncDir makes the names in a directory durable: files that were made, renamed or removed there.
+// SyncDir makes the creation, renaming and removal of files in a directory durable.
 //
-// Some systems cannot do it: an enclave's runtime may refuse to open directories, some file systems refuse to sync them, Windows has no such call, and a
-// directory may be closed to readers. That is no error. A loss of power can then undo the last changes of names, but not harm a file.
+// It returns nil where that is impossible: an enclave's runtime may refuse to open directories, some file systems refuse to
+// sync them, Windows has no such call, and a directory may be unreadable. A power loss can then undo the latest changes to
+// the directory, but cannot damage a file.
 func SyncDir(dir string) error {
 	if runtime.GOOS == "windows" {
 		return nil
@@ -225,15 +243,16 @@ func SyncDir(dir string) error {
 		return nil
 	}
 	if err != nil {
-		return unlessUnable(err)
+		return ignoreUnsupported(err)
 	}
 	defer d.Close()
-	return unlessUnable(d.Sync())
+	return ignoreUnsupported(d.Sync())
 }
 
-func unlessUnable(err error) error {
-	for _, unable := range []error{syscall.EINVAL, syscall.EBADF, syscall.EISDIR, errors.ErrUnsupported} {
-		if errors.Is(err, unable) {
+// ignoreUnsupported returns nil if err means that the system cannot open or sync a directory. Otherwise it returns err.
+func ignoreUnsupported(err error) error {
+	for _, unsupported := range []error{syscall.EINVAL, syscall.EBADF, syscall.EISDIR, errors.ErrUnsupported} {
+		if errors.Is(err, unsupported) {
 			return nil
 		}
 	}

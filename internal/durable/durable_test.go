@@ -84,14 +84,14 @@ func TestOneCreates(t *testing.T) {
 	t.Parallel()
 	for how, finish := range map[string]func(*Draft) error{
 		"by a link":      (*Draft).Create,
-		"without a link": func(d *Draft) error { return d.finish(claim) },
+		"without a link": func(d *Draft) error { return d.finish(renameExclusive) },
 	} {
 		dir := t.TempDir()
 		var created atomic.Int32
 		var wg sync.WaitGroup
 		for range 8 {
 			wg.Go(func() {
-				switch err := write(filepath.Join(dir, "f"), []byte("x"), 0o600, finish); {
+				switch err := writeWhole(filepath.Join(dir, "f"), []byte("x"), 0o600, finish); {
 				case err == nil:
 					created.Add(1)
 				case !errors.Is(err, fs.ErrExist):
@@ -160,11 +160,11 @@ func TestSyncDir(t *testing.T) {
 		t.Errorf("of nothing: %v", err)
 	}
 	for _, err := range []error{syscall.EINVAL, syscall.EBADF, syscall.EISDIR, syscall.ENOTSUP, syscall.ENOSYS} {
-		if unlessUnable(&fs.PathError{Err: err}) != nil {
+		if ignoreUnsupported(&fs.PathError{Err: err}) != nil {
 			t.Errorf("%v is an error", err)
 		}
 	}
-	if err := unlessUnable(syscall.EIO); err == nil {
+	if err := ignoreUnsupported(syscall.EIO); err == nil {
 		t.Error("a broken disk is no error")
 	}
 	const unable = "/proc/self/fd"

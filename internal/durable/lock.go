@@ -5,9 +5,9 @@ import (
 	"os"
 )
 
-// ErrLocked says that another open file has the lock.
+// ErrLocked reports that the lock is held through another open file.
 var ErrLocked = errors.New("the file is locked")
 
-// Lock takes a lock that ends when f is closed or the process ends. The lock is exclusive, or shared with other shared locks. Lock does
-// not wait: it fails with ErrLocked. The host grants locks, so they stop mistakes and not attacks.
-func Lock(f *os.File, shared bool) error { return lock(f, shared) }
+// Lock takes an exclusive or shared lock on f, which lasts until f is closed or the process ends. It does not wait, but
+// returns ErrLocked if a conflicting lock is held. The host implements locks, so they prevent mistakes, not attacks.
+func Lock(f *os.File, shared bool) error { return lockFile(f, shared) }

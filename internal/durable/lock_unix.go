@@ -8,7 +8,7 @@ import (
 	"syscall"
 )
 
-func lock(f *os.File, shared bool) error {
+func lockFile(f *os.File, shared bool) error {
 	how := syscall.LOCK_EX
 	if shared {
 		how = syscall.LOCK_SH

@@ -8,8 +8,8 @@ import (
 	"golang.org/x/sys/windows"
 )
 
-// lock takes one byte far behind the end of the file, because Windows lets no other process read locked bytes.
-func lock(f *os.File, shared bool) error {
+// lockFile locks one byte far beyond the end of the file, because Windows does not let other processes read locked bytes.
+func lockFile(f *os.File, shared bool) error {
 	how := uint32(windows.LOCKFILE_FAIL_IMMEDIATELY)
 	if !shared {
 		how |= windows.LOCKFILE_EXCLUSIVE_LOCK

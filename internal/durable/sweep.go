@@ -7,18 +7,19 @@ import (
 	"time"
 )
 
-// Abandoned is the time without a write after which a draft counts as left by a process that was killed.
+// Abandoned is how long a draft must go without a write before it counts as the leftover of a killed process.
 const Abandoned = 12 * time.Hour
 
-// swept has the time of the last sweep, by directory.
-var swept sync.Map
+// lastSweep maps a directory to the time when removeAbandonedDrafts last searched it.
+var lastSweep sync.Map
 
-// sweep removes the abandoned drafts of a directory, unless it has done so lately. A failure does not concern the file that is being written.
-func sweep(dir string) {
-	if last, ok := swept.Load(dir); ok && time.Since(last.(time.Time)) < Abandoned {
+// removeAbandonedDrafts removes the abandoned drafts in a directory, at most once in the period Abandoned. It ignores
+// errors, because they do not affect the file that the caller is writing.
+func removeAbandonedDrafts(dir string) {
+	if last, ok := lastSweep.Load(dir); ok && time.Since(last.(time.Time)) < Abandoned {
 		return
 	}
-	swept.Store(dir, time.Now())
+	lastSweep.Store(dir, time.Now())
 	d, err := os.Open(dir)
 	if err != nil {
 		return
@@ -28,13 +29,16 @@ func sweep(dir string) {
 		var names []string
 		names, err = d.Readdirnames(1024)
 		for _, name := range names {
-			if !IsDraft(name) {
-				continue
-			}
-			name = filepath.Join(dir, name)
-			if info, err := os.Lstat(name); err == nil && info.Mode().IsRegular() && time.Since(info.ModTime()) > Abandoned {
-				_ = os.Remove(name)
+			if IsDraft(name) {
+				removeIfAbandoned(filepath.Join(dir, name))
 			}
 		}
+	}
+}
+
+func removeIfAbandoned(draft string) {
+	info, err := os.Lstat(draft)
+	if err == nil && info.Mode().IsRegular() && time.Since(info.ModTime()) > Abandoned {
+		_ = os.Remove(draft)
 	}
 }
