@@ -18,8 +18,8 @@ import (
 
 // asked is a request as a client writes it.
 func asked(id uint32, path, body string) []byte {
-	frame := append(begin(nil, kindRequest, http.Header{"A": {"b"}}, "POST", path, "node"), body...)
-	seal(frame, id)
+	frame := append(beginMessage(nil, kindRequest, http.Header{"A": {"b"}}, "POST", path, "node"), body...)
+	finishMessage(frame, id)
 	return frame
 }
 
@@ -32,7 +32,7 @@ func changed(from, to string) []byte {
 
 // Whoever does not keep to the format or to the bounds loses the connection.
 func TestBadClients(t *testing.T) {
-	huge := framing.AppendHead(nil, kindRequest, int(kindRequest.most())+1)
+	huge := framing.AppendHead(nil, kindRequest, int(kindRequest.maxContentSize())+1)
 	headless := framing.AppendHead(nil, kindRequest, 8)
 	headless = binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint32(headless, 1), 99)
 	var crowd []byte
@@ -46,8 +46,8 @@ func TestBadClients(t *testing.T) {
 		silent  bool // it is no fault that a log should tell
 	}{
 		"a huge frame":            {say: huge},
-		"an unknown kind":         {say: small(9, 1)},
-		"a server's frame":        {say: small(kindPong, 1)},
+		"an unknown kind":         {say: controlFrame(9, 1)},
+		"a server's frame":        {say: controlFrame(kindPong, 1)},
 		"a short frame":           {say: append(framing.AppendHead(nil, kindPing, 2), 0, 0)},
 		"a long cancellation":     {say: append(framing.AppendHead(nil, kindCancel, 6), 0, 0, 0, 0, 0, 0)},
 		"HTTP/2":                  {say: []byte("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")},
@@ -62,7 +62,7 @@ func TestBadClients(t *testing.T) {
 		"a header with a space":   {say: changed("A", " ")},
 		"a target without a path": {say: asked(1, "https://a", "")},
 		"a method in small":       {say: changed("POST", "post")},
-		"cancelled before asked":  {say: join(small(kindCancel, 7), asked(1, "/", "")), answers: 1, after: time.Minute + lingerTime, silent: true},
+		"cancelled before asked":  {say: join(controlFrame(kindCancel, 7), asked(1, "/", "")), answers: 1, after: time.Minute + lingerTime, silent: true},
 		"half a head":             {say: huge[:3], after: 7 * time.Second, silent: true},
 		"half a request":          {say: asked(1, "/", "12345")[:30], after: 7 * time.Second, silent: true},
 		"one and a half":          {say: join(asked(1, "/", ""), asked(2, "/", "12345")[:30]), answers: 1, after: 7 * time.Second, silent: true},
@@ -90,7 +90,7 @@ func TestBadClients(t *testing.T) {
 					if _, err := io.CopyN(io.Discard, conn, n); err != nil {
 						b.Fatal(err)
 					}
-					if k == kindAnswer {
+					if k == kindResponse {
 						answers++
 					}
 				}
@@ -117,7 +117,7 @@ func TestDeafClient(t *testing.T) {
 		if _, err := conn.Write(asked(1, "/", "")); err != nil {
 			b.Fatal(err)
 		}
-		time.Sleep(stepTime + time.Second)
+		time.Sleep(chunkTimeout + time.Second)
 		synctest.Wait()
 		if len(b.server.conns) != 0 {
 			b.Error("the connection stays open")
@@ -147,8 +147,8 @@ func server(t *testing.T, say func(conn net.Conn), test func(b *bench)) {
 
 // answered is an answer as a server writes it.
 func answered(id uint32, status, body string) []byte {
-	frame := append(begin(nil, kindAnswer, nil, status), body...)
-	seal(frame, id)
+	frame := append(beginMessage(nil, kindResponse, nil, status), body...)
+	finishMessage(frame, id)
 	return frame
 }
 
@@ -163,12 +163,12 @@ func TestBadServers(t *testing.T) {
 		"an interim answer":       {answered(1, "103", ""), "status"},
 		"a status too high":       {answered(1, "1000", ""), "status"},
 		"a word for a status":     {answered(1, "yes", ""), "status"},
-		"a client's frame":        {small(kindRequest, 1), "malformed"},
+		"a client's frame":        {controlFrame(kindRequest, 1), "malformed"},
 		"half an answer":          {answered(1, "200", "x")[:12], "lost"},
 		"nothing":                 {nil, "lost"},
-		"a huge answer":           {framing.AppendHead(nil, kindAnswer, int(kindAnswer.most())+1), "malformed"},
-		"always the end":          {small(kindClosing, 0), "accepts no more requests"},
-		"the end after an answer": {join(answered(1, "200", "x"), small(kindClosing, 1)), "200 x"},
+		"a huge answer":           {framing.AppendHead(nil, kindResponse, int(kindResponse.maxContentSize())+1), "malformed"},
+		"always the end":          {controlFrame(kindClosing, 0), "accepts no more requests"},
+		"the end after an answer": {join(answered(1, "200", "x"), controlFrame(kindClosing, 1)), "200 x"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			server(t, func(conn net.Conn) {
@@ -191,7 +191,7 @@ func TestBadServers(t *testing.T) {
 func TestSilentServer(t *testing.T) {
 	server(t, func(conn net.Conn) { _, _ = io.Copy(io.Discard, conn) }, func(b *bench) {
 		began := time.Now()
-		if got := b.ask(b.Context(), "/", ""); !strings.Contains(got, "silence") || time.Since(began) != pingTime+pongTime {
+		if got := b.ask(b.Context(), "/", ""); !strings.Contains(got, "silence") || time.Since(began) != pingInterval+pongTimeout {
 			b.Errorf("after %v: %s", time.Since(began), got)
 		}
 	})
@@ -213,7 +213,7 @@ func TestSlowServer(t *testing.T) {
 func FuzzFrames(f *testing.F) {
 	f.Add(asked(1, "/v1/keys", `{"name":"db"}`))
 	f.Add(answered(7, "200", "{}"))
-	f.Add(join(small(kindPing, 1), small(kindCancel, 2), small(kindClosing, 3)))
+	f.Add(join(controlFrame(kindPing, 1), controlFrame(kindCancel, 2), controlFrame(kindClosing, 3)))
 	f.Add(changed("A", "\x00"))
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		ours, theirs := net.Pipe()
@@ -222,22 +222,22 @@ func FuzzFrames(f *testing.F) {
 		in := NewInput(ours, time.Second)
 		in.Reset(bytes.NewReader(raw))
 		for {
-			k, id, contents, err := in.next(func(kind) bool { return true }, func(kind, int) error { return nil })
+			k, id, contents, err := in.readFrame(func(kind) bool { return true }, func(kind, int) error { return nil })
 			if err != nil {
 				return
 			}
 			for words := 1; words <= 3; words += 2 {
-				m, err := parse(contents, words)
+				m, err := parseMessage(contents, words)
 				if err != nil {
 					continue
 				}
-				if !fits(m.header) && len(contents) < MaxHead/4 {
+				if !headerFits(m.header) && len(contents) < MaxHead/4 {
 					t.Fatalf("an unusable header was taken: %q", m.header)
 				}
-				frame := append(begin(nil, k, m.header, m.words[:words]...), m.body...)
-				seal(frame, id)
-				again, err := parse(frame[framing.HeadSize+idSize:], words)
-				if err != nil || again.words != m.words || len(again.header) != len(m.header) || !bytes.Equal(again.body, m.body) {
+				frame := append(beginMessage(nil, k, m.header, m.startLine[:words]...), m.body...)
+				finishMessage(frame, id)
+				again, err := parseMessage(frame[framing.HeadSize+idSize:], words)
+				if err != nil || again.startLine != m.startLine || len(again.header) != len(m.header) || !bytes.Equal(again.body, m.body) {
 					t.Fatalf("%+v became %+v, %v", m, again, err)
 				}
 			}

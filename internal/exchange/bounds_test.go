@@ -27,7 +27,7 @@ func TestWhatFramesCarry(t *testing.T) {
 		}
 		return h
 	}
-	value := strings.Repeat("x", MaxHead/2-2*textSize-1)
+	value := strings.Repeat("x", MaxHead/2-2*lengthSize-1)
 	for name, tc := range map[string]struct {
 		url, host string
 		header    http.Header
@@ -58,8 +58,8 @@ func TestWhatFramesCarry(t *testing.T) {
 		}
 	}
 	for text, want := range map[string]string{"https://a": "a:443", "https://a:1": "a:1", "https://[::1]": "[::1]:443"} {
-		if u, err := url.Parse(text); err != nil || address(u) != want {
-			t.Errorf("%s: %s, %v", text, address(u), err)
+		if u, err := url.Parse(text); err != nil || dialAddress(u) != want {
+			t.Errorf("%s: %s, %v", text, dialAddress(u), err)
 		}
 	}
 }
@@ -97,7 +97,7 @@ func TestLastNumber(t *testing.T) {
 	in(t, echo, func(b *bench) {
 		for i, next := range []uint32{0, 1<<32 - 2, 0} {
 			if i == 1 {
-				b.pool.conns["node:1"][0].next = next
+				b.pool.conns["node:1"][0].lastID = next
 			}
 			if got := b.ask(b.Context(), "/", "x"); got != "200 x" {
 				b.Errorf("request %d: %s", i, got)
@@ -123,7 +123,7 @@ func TestClientRests(t *testing.T) {
 			if _, err := io.CopyN(io.Discard, conn, n); err != nil {
 				return
 			}
-			answer := small(kindPong, 0)
+			answer := controlFrame(kindPong, 0)
 			if k == kindRequest {
 				answer = answered(1, "999", "x") // the last status that there can be
 			}
@@ -135,10 +135,10 @@ func TestClientRests(t *testing.T) {
 		if got := b.ask(b.Context(), "/", ""); got != "999 x" {
 			b.Error(got)
 		}
-		time.Sleep(2 * restTime)
+		time.Sleep(2 * clientIdleTimeout)
 		select {
 		case after := <-ended:
-			if after != restTime {
+			if after != clientIdleTimeout {
 				b.Errorf("it hung up after %v", after)
 			}
 		default:
@@ -154,14 +154,14 @@ func TestLostBeforeSent(t *testing.T) {
 		ours, theirs := net.Pipe()
 		defer theirs.Close()
 		c := newClientConn(ours, &NewPool(nil).retired)
-		if !c.reserve() {
+		if !c.reserveSlot() {
 			t.Fatal("no place")
 		}
 		c.fail(io.ErrUnexpectedEOF)
-		if over, err := c.over(); !over || !errors.Is(err, errLost) || !errors.Is(err, io.ErrUnexpectedEOF) {
+		if over, err := c.isClosing(); !over || !errors.Is(err, errConnectionLost) || !errors.Is(err, io.ErrUnexpectedEOF) {
 			t.Errorf("over: %t, %v", over, err)
 		}
-		if _, err := c.send(t.Context(), begin(nil, kindRequest, nil, "GET", "/", "h")); err != errElsewhere {
+		if _, err := c.roundTrip(t.Context(), beginMessage(nil, kindRequest, nil, "GET", "/", "h")); err != errServerDraining {
 			t.Error(err)
 		}
 	})
@@ -174,13 +174,13 @@ func TestLostAtOnce(t *testing.T) {
 		ours, theirs := net.Pipe()
 		defer theirs.Close()
 		p := NewPool(nil)
-		d := &dialing{begun: time.Now(), done: make(chan struct{}), conn: newClientConn(ours, &p.retired)}
+		d := &pendingDial{started: time.Now(), done: make(chan struct{}), conn: newClientConn(ours, &p.retired)}
 		d.conn.fail(io.ErrUnexpectedEOF)
 		close(d.done)
 		p.dials["h:1"] = d
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
-		if _, err := p.conn(ctx, "h:1"); !errors.Is(err, errLost) || !strings.HasPrefix(err.Error(), "h:1: ") {
+		if _, err := p.acquireConn(ctx, "h:1"); !errors.Is(err, errConnectionLost) || !strings.HasPrefix(err.Error(), "h:1: ") {
 			t.Error(err)
 		}
 	})
@@ -195,8 +195,8 @@ func TestRoomToTheByte(t *testing.T) {
 		defer theirs.Close()
 		c := newServerConn(NewServer(&http.Server{}, nil), ours)
 		defer c.cancel()
-		c.held = maxHeld - 10
-		c.reserve(kindRequest, 10)
+		c.requestBytes = maxRequestBytes - 10
+		c.awaitCapacity(kindRequest, 10)
 	})
 }
 

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"net"
 	"sync"
 	"sync/atomic"
@@ -12,150 +13,163 @@ import (
 )
 
 const (
-	pingTime   = 30 * time.Second // of silence before a connection's life is checked
-	pongTime   = 15 * time.Second // for the answer
-	restTime   = time.Minute      // without a request, after which a client hangs up
-	answerTime = 30 * time.Second // from the first byte of an answer to its last
+	pingInterval        = 30 * time.Second // the client sends a ping after this much silence
+	pongTimeout         = 15 * time.Second // how long the client waits for the pong
+	clientIdleTimeout   = time.Minute      // the client closes a connection that was unused for this long
+	responseReadTimeout = 30 * time.Second // from the first byte of a response to its last
 )
 
 var (
-	// errElsewhere says that a server has not looked at a request, and will not.
-	errElsewhere = errors.New("exchange: the server accepts no more requests on this connection")
-	errLost      = errors.New("exchange: the connection is lost")
+	// errServerDraining reports that the server has not processed a request and never will, so it is safe to send it again.
+	errServerDraining = errors.New("exchange: the server accepts no more requests on this connection")
+	errConnectionLost = errors.New("exchange: the connection is lost")
 )
 
 // clientConn is the client's end of a connection.
 type clientConn struct {
 	conn    net.Conn
 	in      *Input
-	retired *atomic.Bool // its pool is; then it ends with its last request
+	retired *atomic.Bool // set when the pool is retired; the connection then closes after its last request
 
-	writing chan struct{} // held by who writes; guards out and next
+	writing chan struct{} // a lock that a writer can wait for in a select; guards out and lastID
 	out     output
-	next    uint32
+	lastID  uint32
 
-	mu      sync.Mutex // guards what follows
-	waiting map[uint32]*call
-	places  int   // that are taken, of MaxRequests
-	spent   bool  // no place is given any more
-	err     error // why nothing may be sent any more
-	heard   time.Time
-	used    time.Time
-	pinged  bool
-	watch   *time.Timer
+	mu           sync.Mutex // guards the fields below
+	waiting      map[uint32]*call
+	slotsInUse   int         // at most MaxRequests
+	closing      bool        // the connection accepts no new requests
+	err          error       // why nothing can be sent any more
+	lastReceived time.Time   // when the last frame arrived
+	lastUsed     time.Time   // when the last response arrived
+	pinged       bool        // a ping is outstanding
+	keepalive    *time.Timer // runs checkLiveness
 }
 
-// call is a request that waits for its answer.
+// call is a request that waits for its response.
 type call struct {
-	done      chan struct{} // closed when there is an answer, or an error
-	answer    []byte
+	done      chan struct{} // closed when response or err is set
+	response  []byte
 	err       error
 	abandoned bool
 }
 
 func newClientConn(conn net.Conn, retired *atomic.Bool) *clientConn {
 	now := time.Now()
-	c := &clientConn{conn: conn, in: NewInput(conn, answerTime), retired: retired, writing: make(chan struct{}, 1), out: output{conn: conn},
-		waiting: map[uint32]*call{}, heard: now, used: now}
+	c := &clientConn{
+		conn:         conn,
+		in:           NewInput(conn, responseReadTimeout),
+		retired:      retired,
+		writing:      make(chan struct{}, 1),
+		out:          output{conn: conn},
+		waiting:      map[uint32]*call{},
+		lastReceived: now,
+		lastUsed:     now,
+	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.watch = time.AfterFunc(pingTime, c.look)
-	go c.read()
+	c.keepalive = time.AfterFunc(pingInterval, c.checkLiveness)
+	go c.readLoop()
 	return c
 }
 
-// reserve takes a place for a request, if there is one.
-func (c *clientConn) reserve() bool {
+// reserveSlot reserves a slot for one request. It returns false if the connection is full or closing.
+func (c *clientConn) reserveSlot() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.spent || c.places == MaxRequests {
+	if c.closing || c.slotsInUse == MaxRequests {
 		return false
 	}
-	c.places++
+	c.slotsInUse++
 	return true
 }
 
-// leave gives a place back. The caller holds mu.
-func (c *clientConn) leave() {
-	c.places--
-	c.rest()
+// releaseSlot frees the slot of a request. The caller holds mu.
+func (c *clientConn) releaseSlot() {
+	c.slotsInUse--
+	c.closeIfFinished()
 }
 
-// rest hangs up if that is due. The caller holds mu.
-func (c *clientConn) rest() {
-	if c.places == 0 && (c.spent || c.retired.Load()) {
-		c.hangUp()
+// closeIfFinished closes the connection if it has no requests and will get no more. The caller holds mu.
+func (c *clientConn) closeIfFinished() {
+	if c.slotsInUse == 0 && (c.closing || c.retired.Load()) {
+		c.closeInBackground()
 	}
 }
 
-// hangUp ends a connection without requests. TLS says goodbye, for which a server that is stuck may have no room: nobody waits for that.
-// The caller holds mu.
-func (c *clientConn) hangUp() {
-	c.spent = true
+// closeInBackground closes a connection that has no requests. It does not wait, because sending the TLS close_notify alert
+// can block if the server has stopped reading. The caller holds mu.
+func (c *clientConn) closeInBackground() {
+	c.closing = true
 	go c.conn.Close()
 }
 
-// retire gives no more places, and hangs up after the last answer.
+// retire makes the connection refuse new requests, and close after the last response.
 func (c *clientConn) retire() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.spent = true
-	c.rest()
+	c.closing = true
+	c.closeIfFinished()
 }
 
-// closeIdle hangs up if there is no request.
+// closeIdle closes the connection if it has no requests.
 func (c *clientConn) closeIdle() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.places == 0 {
-		c.hangUp()
+	if c.slotsInUse == 0 {
+		c.closeInBackground()
 	}
 }
 
-// over reports whether no place is given any more, and why.
-func (c *clientConn) over() (bool, error) {
+// isClosing reports whether the connection refuses new requests, and returns the error that caused this, if any.
+func (c *clientConn) isClosing() (bool, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.spent, c.err
+	return c.closing, c.err
 }
 
-// send sends a request that has a place, and waits for the answer. The frame is complete but for its id. After errElsewhere it can be sent
-// on another connection.
-func (c *clientConn) send(ctx context.Context, frame []byte) ([]byte, error) {
+// roundTrip sends a request for which the caller has reserved a slot, and waits for the response. It fills in the frame's
+// length and id. After errServerDraining, the caller can send the frame on another connection.
+func (c *clientConn) roundTrip(ctx context.Context, frame []byte) ([]byte, error) {
 	select {
 	case c.writing <- struct{}{}:
 	case <-ctx.Done():
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		c.leave()
+		c.releaseSlot()
 		return nil, context.Cause(ctx)
 	}
+
 	w := &call{done: make(chan struct{})}
 	c.mu.Lock()
 	if c.err != nil {
-		c.leave()
+		c.releaseSlot()
 		c.mu.Unlock()
 		<-c.writing
-		return nil, errElsewhere
+		return nil, errServerDraining
 	}
-	c.next++
-	id := c.next
+	c.lastID++
+	id := c.lastID
 	c.waiting[id] = w
-	c.spent = c.spent || id == 1<<32-1
+	if id == math.MaxUint32 { // the ids are exhausted
+		c.closing = true
+	}
 	c.mu.Unlock()
-	seal(frame, id)
-	go c.write(bytes.Clone(frame)) // a write of any size can hang, and the caller may have gone before it ends
+
+	finishMessage(frame, id)
+	// Write a copy in the background, because a write of any size can block, and the caller may give up before it ends.
+	go c.writeAndUnlock(bytes.Clone(frame))
 	select {
 	case <-w.done:
-		return w.answer, w.err
+		return w.response, w.err
 	case <-ctx.Done():
-		c.abandon(id, w)
+		c.abandonCall(id, w)
 		return nil, context.Cause(ctx)
 	}
 }
 
-// write writes a frame, and lets others write. The caller holds writing.
-func (c *clientConn) write(frame []byte) {
+// writeAndUnlock writes a frame and releases c.writing, which the caller must hold.
+func (c *clientConn) writeAndUnlock(frame []byte) {
 	err := c.out.write(frame)
 	<-c.writing
 	if err != nil {
@@ -163,45 +177,47 @@ func (c *clientConn) write(frame []byte) {
 	}
 }
 
-// say writes a small frame.
-func (c *clientConn) say(k kind, id uint32) {
+// sendControl writes a frame that contains only an id.
+func (c *clientConn) sendControl(k kind, id uint32) {
 	c.writing <- struct{}{}
-	c.write(small(k, id))
+	c.writeAndUnlock(controlFrame(k, id))
 }
 
-// abandon tells the server that nobody waits for an answer. The place stays taken until it has come.
-func (c *clientConn) abandon(id uint32, w *call) {
+// abandonCall tells the server that the caller no longer waits for a response. The slot stays in use until the response arrives.
+func (c *clientConn) abandonCall(id uint32, w *call) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	w.abandoned = true
-	clear(w.answer)
+	clear(w.response)
 	if c.waiting[id] == w {
-		go c.say(kindCancel, id)
+		go c.sendControl(kindCancel, id)
 	}
 }
 
-func fromServer(k kind) bool { return k == kindAnswer || k == kindPong || k == kindClosing }
+func isServerFrame(k kind) bool { return k == kindResponse || k == kindPong || k == kindClosing }
 
-func (c *clientConn) read() {
+func (c *clientConn) readLoop() {
 	for {
-		k, id, raw, err := c.in.next(fromServer, func(kind, int) error { return nil })
-		if err == nil {
-			err = c.hear(k, id, raw)
-		}
+		k, id, raw, err := c.in.readFrame(isServerFrame, func(kind, int) error { return nil })
 		if err != nil {
+			c.fail(err)
+			return
+		}
+		if err := c.handleFrame(k, id, raw); err != nil {
 			c.fail(err)
 			return
 		}
 	}
 }
 
-// hear does what a frame says.
-func (c *clientConn) hear(k kind, id uint32, raw []byte) error {
+// handleFrame processes a frame from the server. Every frame counts as a sign of life.
+func (c *clientConn) handleFrame(k kind, id uint32, raw []byte) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.heard, c.pinged = time.Now(), false
+	c.lastReceived = time.Now()
+	c.pinged = false
 	switch k {
-	case kindAnswer:
+	case kindResponse:
 		w := c.waiting[id]
 		if w == nil {
 			return fmt.Errorf("%w: unexpected response to request %d", ErrFrame, id)
@@ -210,60 +226,64 @@ func (c *clientConn) hear(k kind, id uint32, raw []byte) error {
 			clear(raw) // it may hold a key
 			raw = nil
 		}
-		c.used = c.heard
-		c.settle(id, raw, nil)
+		c.lastUsed = c.lastReceived
+		c.finishCall(id, raw, nil)
 	case kindClosing:
-		c.spent, c.err = true, errElsewhere
+		c.closing = true
+		c.err = errServerDraining
 		for sent := range c.waiting {
 			if sent > id {
-				c.settle(sent, nil, errElsewhere)
+				c.finishCall(sent, nil, errServerDraining)
 			}
 		}
-		c.rest()
+		c.closeIfFinished()
 	}
 	return nil
 }
 
-// settle ends a call. The caller holds mu.
-func (c *clientConn) settle(id uint32, answer []byte, err error) {
+// finishCall delivers the result of a call and frees its slot. The caller holds mu.
+func (c *clientConn) finishCall(id uint32, answer []byte, err error) {
 	w := c.waiting[id]
 	delete(c.waiting, id)
-	w.answer, w.err = answer, err
+	w.response = answer
+	w.err = err
 	close(w.done)
-	c.leave()
+	c.releaseSlot()
 }
 
-// fail ends the connection, and all calls with it.
+// fail closes the connection, and fails all outstanding calls.
 func (c *clientConn) fail(err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if err = fmt.Errorf("%w: %w", errLost, err); c.err == nil {
+	err = fmt.Errorf("%w: %w", errConnectionLost, err)
+	if c.err == nil {
 		c.err = err
 	}
-	c.spent = true
-	c.watch.Stop()
+	c.closing = true
+	c.keepalive.Stop()
 	for id := range c.waiting {
-		c.settle(id, nil, err)
+		c.finishCall(id, nil, err)
 	}
 	go c.conn.Close()
 }
 
-// look hangs up if nobody uses the connection, and asks for a sign of life after a silence.
-func (c *clientConn) look() {
+// checkLiveness runs on the keepalive timer. It closes an unused connection, pings a silent server, and fails the connection
+// if the previous ping went unanswered.
+func (c *clientConn) checkLiveness() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	now := time.Now()
-	silent := now.Sub(c.heard)
+	silent := now.Sub(c.lastReceived)
 	switch {
-	case c.places == 0 && (c.spent || now.Sub(c.used) >= restTime):
-		c.hangUp()
+	case c.slotsInUse == 0 && (c.closing || now.Sub(c.lastUsed) >= clientIdleTimeout):
+		c.closeInBackground()
 	case c.pinged:
 		go c.fail(fmt.Errorf("silence for %v", silent))
-	case silent < pingTime:
-		c.watch.Reset(pingTime - silent)
+	case silent < pingInterval:
+		c.keepalive.Reset(pingInterval - silent)
 	default:
 		c.pinged = true
-		c.watch.Reset(pongTime)
-		go c.say(kindPing, 0)
+		c.keepalive.Reset(pongTimeout)
+		go c.sendControl(kindPing, 0)
 	}
 }

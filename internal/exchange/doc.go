@@ -1,27 +1,30 @@
-// Package exchange carries HTTP requests and their answers in frames, between programs of this project. A server and its clients spend
-// less on them than on HTTP/2: each message is written at once, in one frame.
+// Package exchange carries HTTP requests and responses between Claviger's own programs, in a simple framed protocol. It costs
+// less than HTTP/2, because each message is a single frame that is written at once.
 //
-// A [Server] is an http.Server that also serves connections in frames, with the same handler. A [Pool] is their client. Both ends know
-// by other means that a connection is in frames; package ratls names a protocol in its handshake.
+// A [Server] wraps an http.Server, and serves framed connections with the same handler. A [Pool] is the client. Both ends must
+// already know that a connection is framed; package ratls negotiates the protocol in its handshake.
 //
-// What is carried is one whole message: method, target, host, headers and body, or status, headers and body. There are no streams,
-// trailers or upgrades. The headers Date and Content-Length are those of HTTP's own framing, and are left out. A handler ends a
-// connection with the header "Connection: close", as in HTTP/2: requests that have arrived are still answered.
+// A request consists of method, target, host, headers and body. A response consists of status, headers and body. There are no
+// streams, trailers or upgrades. The headers Date and Content-Length belong to HTTP's own framing, and are omitted. As in
+// HTTP/2, a handler can end a connection with the header "Connection: close". The server still answers the requests that it
+// has already received.
 //
 // # Format
 //
-// A frame has a length of 4 bytes, a kind, and so many bytes of contents (package framing). Numbers are big endian. A text has its length
-// in 4 bytes in front of it.
+// A frame consists of a 4-byte length, a 1-byte kind, and contents of that length (see package framing). Numbers are
+// big-endian. A string has a 4-byte length prefix. The kinds and their contents are:
 //
-//	1 request  id (4 bytes), head, body. The head is a text of texts: method, target, host, and name and value of each header
-//	2 answer   id, head, body. The head has the status in three digits, and the headers
-//	3 cancel   id: the client does not wait for this answer any more. It comes all the same
-//	4 ping     any 4 bytes
-//	5 pong     the same bytes
-//	6 closing  id of the last request that the server answers. Those after it have not been looked at: they go elsewhere
+//	1 request   id (4 bytes), head, body. The head is a string that contains more strings: the method, the target, the host,
+//	            and the name and value of each header.
+//	2 response  id, head, body. The head contains the status as three digits, and the headers.
+//	3 cancel    id. The client no longer waits for this response, but the server still sends it.
+//	4 ping      any 4 bytes.
+//	5 pong      the 4 bytes of the ping.
+//	6 closing   the id of the last request that the server will answer. It has not processed later requests, so the client
+//	            sends them again on another connection.
 //
-// Ids rise from 1. Requests run at the same time, up to [MaxRequests], and answers come in any order. Whoever breaks a rule loses the
-// connection.
+// Ids increase from 1. Up to [MaxRequests] requests run concurrently, and responses may arrive in any order. Either end closes
+// the connection if its peer violates the protocol.
 //
-// Calls of functions have further kinds. They read and write the same frames, with [Input] and [AppendFrame].
+// The protocol for function calls adds more kinds. It reads and writes the same frames, with [Input] and [AppendFrame].
 package exchange

@@ -150,7 +150,7 @@ func TestCarries(t *testing.T) {
 		if fmt.Sprint(res.Header) != "map[Several:[1 2]]" {
 			b.Errorf("headers %v", res.Header)
 		}
-		body := res.Body.(*answerBody).raw
+		body := res.Body.(*responseBody).raw
 		res.Body.Close()
 		if _, err := res.Body.Read(make([]byte, 1)); err == nil || !bytes.Equal(body, make([]byte, len(body))) {
 			b.Errorf("after Close: %q, %v", body, err)
@@ -190,7 +190,7 @@ func TestManyAtOnce(t *testing.T) {
 		if most != MaxRequests+1 || b.dialed != 2 {
 			b.Errorf("%d requests ran at a time on %d connections", most, b.dialed)
 		}
-		for _, size := range []int{0, stepSize, maxHeld + 1, MaxBody} {
+		for _, size := range []int{0, chunkSize, maxRequestBytes + 1, MaxBody} {
 			body := strings.Repeat("y", size)
 			if got := b.ask(b.Context(), "/", body); got != "200 "+body {
 				b.Errorf("%d bytes: %.40s", size, got)
@@ -216,7 +216,7 @@ func TestHeld(t *testing.T) {
 		var all sync.WaitGroup
 		for range 9 {
 			all.Go(func() {
-				if got := b.ask(b.Context(), "/", strings.Repeat("x", maxHeld/4)); got != "200 " {
+				if got := b.ask(b.Context(), "/", strings.Repeat("x", maxRequestBytes/4)); got != "200 " {
 					b.Error(got)
 				}
 			})
@@ -236,7 +236,7 @@ func TestHeldInParts(t *testing.T) {
 			b.Fatal(err)
 		}
 		defer conn.Close()
-		frame := asked(2, "/", strings.Repeat("x", maxHeld))
+		frame := asked(2, "/", strings.Repeat("x", maxRequestBytes))
 		go func() {
 			for _, part := range [][]byte{asked(1, "/", ""), frame[:3], frame[3:]} {
 				_, _ = conn.Write(part)
@@ -288,7 +288,7 @@ func TestCancel(t *testing.T) {
 		neighbour.Wait()
 		large, giveUp := context.WithTimeoutCause(b.Context(), time.Second, why)
 		defer giveUp()
-		if got := b.ask(large, "/long", strings.Repeat("x", maxHeld)); got != "error: enough" {
+		if got := b.ask(large, "/long", strings.Repeat("x", maxRequestBytes)); got != "error: enough" {
 			b.Error(got)
 		}
 		if took := <-ended; took != time.Second {
@@ -343,7 +343,7 @@ func TestCrossed(t *testing.T) {
 			c.mu.Lock()
 			c.draining = true // and has not said so
 			c.mu.Unlock()
-			time.AfterFunc(time.Second, func() { _ = c.write(small(kindClosing, 1)) })
+			time.AfterFunc(time.Second, func() { _ = c.write(controlFrame(kindClosing, 1)) })
 		}
 		if got := b.ask(b.Context(), "/", "2"); got != "200 2" || b.dialed != 2 {
 			b.Errorf("%s, %d connections", got, b.dialed)
@@ -402,7 +402,7 @@ func TestLostDial(t *testing.T) {
 		if got := b.ask(b.Context(), "/", "x"); got != "200 x" || time.Since(began) != 0 {
 			b.Errorf("after %v: %s", time.Since(began), got)
 		}
-		time.Sleep(dialTime) // the old one ends
+		time.Sleep(dialTimeout) // the old one ends
 		if got := b.ask(b.Context(), "/", "x"); got != "200 x" || b.dialed != 1 {
 			b.Errorf("%s on %d connections", got, b.dialed)
 		}

@@ -15,44 +15,44 @@ import (
 	"github.com/claviger/claviger/internal/framing"
 )
 
-// Bounds of what one connection carries.
+// These are the limits of one connection.
 const (
-	MaxRequests = 64       // that are not answered
-	MaxHead     = 16 << 10 // bytes of a message without its body
-	MaxBody     = 1 << 20  // bytes
-	maxHeaders  = 64       // of a message
+	MaxRequests = 64       // unanswered requests
+	MaxHead     = 16 << 10 // bytes of a message, excluding its body
+	MaxBody     = 1 << 20  // bytes of a body
+	maxHeaders  = 64       // headers in a message
 )
 
-// ErrFrame says that the other end does not keep to the format.
+// ErrFrame reports that the peer has violated the protocol.
 var ErrFrame = errors.New("exchange: malformed frame")
 
 type kind uint8
 
 const (
-	kindRequest kind = 1
-	kindAnswer  kind = 2
-	kindCancel  kind = 3
-	kindPing    kind = 4
-	kindPong    kind = 5
-	kindClosing kind = 6
+	kindRequest  kind = 1
+	kindResponse kind = 2
+	kindCancel   kind = 3
+	kindPing     kind = 4
+	kindPong     kind = 5
+	kindClosing  kind = 6
 )
 
 const (
-	idSize   = 4
-	textSize = 4 // of a text's length
-	headAt   = framing.HeadSize + idSize + textSize
+	idSize     = 4
+	lengthSize = 4                                      // the length prefix of a string
+	headOffset = framing.HeadSize + idSize + lengthSize // where the first string of the head begins in a frame
 )
 
-// most is how many bytes the contents of a frame may have.
-func (k kind) most() int64 {
-	if k == kindRequest || k == kindAnswer {
-		return idSize + textSize + MaxHead + MaxBody
+// maxContentSize returns the maximum size of the contents of a frame of this kind, in bytes.
+func (k kind) maxContentSize() int64 {
+	if k == kindRequest || k == kindResponse {
+		return idSize + lengthSize + MaxHead + MaxBody
 	}
 	return idSize
 }
 
-// small returns a frame that has nothing but a number.
-func small(k kind, id uint32) []byte { return AppendFrame(nil, uint8(k), id) }
+// controlFrame returns a frame that contains only an id.
+func controlFrame(k kind, id uint32) []byte { return AppendFrame(nil, uint8(k), id) }
 
 // AppendFrame appends a frame whose contents are an id and the parts.
 func AppendFrame(b []byte, k uint8, id uint32, parts ...[]byte) []byte {
@@ -60,14 +60,16 @@ func AppendFrame(b []byte, k uint8, id uint32, parts ...[]byte) []byte {
 	for _, part := range parts {
 		n += len(part)
 	}
-	b = binary.BigEndian.AppendUint32(framing.AppendHead(slices.Grow(b, framing.HeadSize+n), k, n), id)
+	b = slices.Grow(b, framing.HeadSize+n)
+	b = framing.AppendHead(b, k, n)
+	b = binary.BigEndian.AppendUint32(b, id)
 	for _, part := range parts {
 		b = append(b, part...)
 	}
 	return b
 }
 
-// What other protocols in these frames share.
+// These constants are for other protocols that use the same frames.
 const (
 	IDSize      = idSize
 	KindPing    = uint8(kindPing)
@@ -75,95 +77,98 @@ const (
 	KindClosing = uint8(kindClosing)
 )
 
-// begin appends a message up to its body to b, which is empty. The rest is the caller's, and seal.
-func begin(b []byte, k kind, h http.Header, words ...string) []byte {
-	b = append(framing.AppendHead(b, k, 0), make([]byte, idSize+textSize)...)
-	for _, word := range words {
-		b = appendText(b, word)
+// beginMessage appends everything that precedes a message's body to b, which must be empty. The caller then appends the body
+// and calls finishMessage.
+func beginMessage(b []byte, k kind, h http.Header, startLine ...string) []byte {
+	b = framing.AppendHead(b, k, 0)
+	b = append(b, make([]byte, idSize+lengthSize)...) // placeholders for the id and the length of the head
+	for _, field := range startLine {
+		b = appendString(b, field)
 	}
 	for name, values := range h {
 		for _, value := range values {
-			b = appendText(appendText(b, name), value)
+			b = appendString(appendString(b, name), value)
 		}
 	}
-	binary.BigEndian.PutUint32(b[headAt-textSize:], uint32(len(b)-headAt))
+	binary.BigEndian.PutUint32(b[headOffset-lengthSize:], uint32(len(b)-headOffset))
 	return b
 }
 
-// fits reports whether the other end takes a header.
-func fits(h http.Header) bool {
-	n, size := 0, 0
+// headerFits reports whether a header is valid and within the limits that the peer enforces.
+func headerFits(h http.Header) bool {
+	var n, size int
 	for name, values := range h {
 		for _, value := range values {
 			n++
-			size += 2*textSize + len(name) + len(value)
+			size += 2*lengthSize + len(name) + len(value)
 			if !validName(name) || !validValue(value) {
 				return false
 			}
 		}
 	}
-	return n <= maxHeaders && size <= MaxHead/2 // the rest is for the words
+	return n <= maxHeaders && size <= MaxHead/2 // the other half is for the start line
 }
 
-func appendText(b []byte, text string) []byte {
+func appendString(b []byte, text string) []byte {
 	return append(binary.BigEndian.AppendUint32(b, uint32(len(text))), text...)
 }
 
-// seal fills in what is known at the end: the length of a message, and its id.
-func seal(b []byte, id uint32) {
+// finishMessage fills in the length and the id of a complete frame.
+func finishMessage(b []byte, id uint32) {
 	binary.BigEndian.PutUint32(b, uint32(len(b)-framing.HeadSize))
 	binary.BigEndian.PutUint32(b[framing.HeadSize:], id)
 }
 
-// message is the contents of a frame that has a head.
+// message is a parsed request or response.
 type message struct {
-	words  [3]string // those that begin the head
-	header http.Header
-	body   []byte
+	startLine [3]string // the method, target and host of a request, or the status of a response
+	header    http.Header
+	body      []byte
 }
 
-// parse reads the contents of a message without its id.
-func parse(raw []byte, words int) (m message, err error) {
+// parseMessage parses the contents of a frame after its id. startFields is the number of strings that precede the headers.
+func parseMessage(raw []byte, startFields int) (m message, err error) {
 	head, body, err := framing.First(raw, MaxHead)
 	if err != nil {
 		return m, fmt.Errorf("%w: %w", ErrFrame, err)
 	}
-	texts := texts{raw: head, all: string(head)}
-	for i := range words {
-		if m.words[i], err = texts.next(); err != nil {
+	reader := headReader{unread: head, whole: string(head)}
+	for i := range startFields {
+		m.startLine[i], err = reader.readString()
+		if err != nil {
 			return m, err
 		}
 	}
 	m.body = body
-	m.header, err = texts.header()
+	m.header, err = reader.readHeader()
 	return m, err
 }
 
-// texts are those of a head. They share one piece of memory.
-type texts struct {
-	raw []byte
-	all string
+// headReader reads the strings of a message's head. They are all substrings of whole, so they need only one allocation.
+type headReader struct {
+	unread []byte
+	whole  string
 }
 
-func (t *texts) next() (string, error) {
-	value, rest, err := framing.First(t.raw, MaxHead)
+func (t *headReader) readString() (string, error) {
+	value, rest, err := framing.First(t.unread, MaxHead)
 	if err != nil {
 		return "", fmt.Errorf("%w: %w", ErrFrame, err)
 	}
-	end := len(t.all) - len(rest)
-	t.raw = rest
-	return t.all[end-len(value) : end], nil
+	end := len(t.whole) - len(rest)
+	t.unread = rest
+	return t.whole[end-len(value) : end], nil
 }
 
-func (t *texts) header() (http.Header, error) {
+func (t *headReader) readHeader() (http.Header, error) {
 	h := make(http.Header, 8)
-	values := make([]string, 0, 8)
-	for n := 0; len(t.raw) > 0; n++ {
-		name, err := t.next()
+	values := make([]string, 0, 8) // a shared backing array for the first value of each header
+	for n := 0; len(t.unread) > 0; n++ {
+		name, err := t.readString()
 		if err != nil {
 			return nil, err
 		}
-		value, err := t.next()
+		value, err := t.readString()
 		if err != nil {
 			return nil, err
 		}
@@ -180,104 +185,116 @@ func (t *texts) header() (http.Header, error) {
 	return h, nil
 }
 
-// validName reports whether a header's name is spelled as net/http keeps it.
+// validName reports whether a header name has only allowed characters, and is in the canonical form of net/http.
 func validName(name string) bool {
 	for _, c := range []byte(name) {
-		if (c < 'a' || c > 'z') && (c < 'A' || c > 'Z') && (c < '0' || c > '9') && c != '-' && c != '_' {
+		isLetter := ('a' <= c && c <= 'z') || ('A' <= c && c <= 'Z')
+		isDigit := '0' <= c && c <= '9'
+		if !isLetter && !isDigit && c != '-' && c != '_' {
 			return false
 		}
 	}
 	return name != "" && textproto.CanonicalMIMEHeaderKey(name) == name
 }
 
+// validValue reports whether a header value has no control characters other than tabs.
 func validValue(value string) bool {
 	return !strings.ContainsFunc(value, func(r rune) bool { return (r < ' ' && r != '\t') || r == 0x7f })
 }
 
-// Input reads the frames of a connection. Most frames arrive whole, so it sets a deadline only for others.
+// Input reads the frames of a connection. Most frames arrive in one piece, so it sets a read deadline only when it has to wait
+// for the rest of a frame.
 type Input struct {
 	*bufio.Reader
-	conn net.Conn
-	slow time.Duration // that the head of a frame may take, and its contents
-	late bool          // a deadline is set
+	conn        net.Conn
+	timeout     time.Duration // applies separately to a frame's header and to its contents
+	deadlineSet bool
 }
 
-// NewInput returns the Input of a connection. The head of a frame may take the time slow, and so may its contents.
-func NewInput(conn net.Conn, slow time.Duration) *Input {
-	return &Input{Reader: bufio.NewReaderSize(conn, 4<<10), conn: conn, slow: slow}
+// NewInput returns an Input for a connection. Once a frame has begun, its header must arrive within timeout, and so must its
+// contents.
+func NewInput(conn net.Conn, timeout time.Duration) *Input {
+	return &Input{Reader: bufio.NewReaderSize(conn, 4<<10), conn: conn, timeout: timeout}
 }
 
-func (in *Input) await(n int) {
+func (in *Input) setDeadlineUnlessBuffered(n int) {
 	if in.Buffered() < n {
-		in.late = true
-		_ = in.conn.SetReadDeadline(time.Now().Add(in.slow))
+		in.deadlineSet = true
+		_ = in.conn.SetReadDeadline(time.Now().Add(in.timeout))
 	}
 }
 
-// Head waits for a frame. It returns its kind, and the length of its contents with the id. The caller bounds both.
+// Head waits for a frame and reads its header. It returns the kind, and the length of the contents including the id. The caller
+// must check both.
 func (in *Input) Head() (k uint8, n int64, err error) {
 	if _, err := in.Peek(1); err != nil {
 		return 0, 0, err
 	}
-	in.await(framing.HeadSize)
-	if k, n, err = framing.ReadHead[uint8](in); err == nil && n < idSize {
-		err = fmt.Errorf("%w: kind %d with %d bytes", ErrFrame, k, n)
+	in.setDeadlineUnlessBuffered(framing.HeadSize)
+	k, n, err = framing.ReadHead[uint8](in)
+	if err != nil {
+		return k, n, err
 	}
-	return k, n, err
+	if n < idSize {
+		return k, n, fmt.Errorf("%w: kind %d with %d bytes", ErrFrame, k, n)
+	}
+	return k, n, nil
 }
 
-// Contents reads the first n bytes after a head, which begin with the id.
+// Contents reads the first n bytes that follow a frame's header. It returns the id at their start, and the remaining bytes.
 func (in *Input) Contents(n int) (id uint32, rest []byte, err error) {
-	in.await(n)
+	in.setDeadlineUnlessBuffered(n)
 	raw, err := framing.ReadN(in, n)
 	if err != nil {
 		return 0, nil, err
 	}
-	if in.late {
-		in.late = false
+	if in.deadlineSet {
+		in.deadlineSet = false
 		_ = in.conn.SetReadDeadline(time.Time{})
 	}
 	return binary.BigEndian.Uint32(raw), raw[idSize:], nil
 }
 
-// next reads a frame, of a kind that is expected. It calls room before it takes memory for the contents.
-func (in *Input) next(expected func(kind) bool, room func(k kind, n int) error) (k kind, id uint32, rest []byte, err error) {
+// readFrame reads a frame, whose kind must satisfy expected. It calls reserve before it allocates memory for the contents.
+func (in *Input) readFrame(expected func(kind) bool, reserve func(k kind, n int) error) (k kind, id uint32, rest []byte, err error) {
 	raw, n, err := in.Head()
 	if err != nil {
 		return 0, 0, nil, err
 	}
-	if k = kind(raw); !expected(k) || n > k.most() {
+	k = kind(raw)
+	if !expected(k) || n > k.maxContentSize() {
 		return 0, 0, nil, fmt.Errorf("%w: kind %d with %d bytes", ErrFrame, k, n)
 	}
-	if err := room(k, int(n)); err != nil {
+	if err := reserve(k, int(n)); err != nil {
 		return 0, 0, nil, err
 	}
 	id, rest, err = in.Contents(int(n))
 	return k, id, rest, err
 }
 
-// stepTime is how long a peer may take for a part of what is written to it.
+// A frame is written in chunks of at most chunkSize bytes. The peer has at most chunkTimeout to accept each chunk.
 const (
-	stepTime = 10 * time.Second
-	stepSize = 64 << 10
+	chunkTimeout = 10 * time.Second
+	chunkSize    = 64 << 10
 )
 
-// output writes the frames of a connection. One write at a time is its callers' business.
+// output writes the frames of a connection. Its callers must not write concurrently.
 type output struct {
-	conn  net.Conn
-	until time.Time // the connection's deadline
+	conn     net.Conn
+	deadline time.Time // the connection's current write deadline
 }
 
-// write writes a frame. The deadline is moved when half of it is over, which costs less than one for each frame.
+// write writes a frame. It extends the deadline only when less than half of chunkTimeout is left, which is cheaper than setting
+// a deadline for each frame.
 func (out *output) write(frame []byte) error {
 	for len(frame) > 0 {
-		if now := time.Now(); out.until.Sub(now) < stepTime/2 {
-			out.until = now.Add(stepTime)
-			if err := out.conn.SetWriteDeadline(out.until); err != nil {
+		if now := time.Now(); out.deadline.Sub(now) < chunkTimeout/2 {
+			out.deadline = now.Add(chunkTimeout)
+			if err := out.conn.SetWriteDeadline(out.deadline); err != nil {
 				return err
 			}
 		}
-		n, err := out.conn.Write(frame[:min(len(frame), stepSize)])
+		n, err := out.conn.Write(frame[:min(len(frame), chunkSize)])
 		if err != nil {
 			return err
 		}

@@ -17,46 +17,46 @@ import (
 )
 
 const (
-	dialTime = 30 * time.Second // that a connection may take which its callers wait for no more
-	slowDial = 5 * time.Second  // after which who comes next does not wait for it
-	tries    = 4                // connections on which a request is sent whose servers do not take it
-	maxKept  = 32 << 10         // bytes of a buffer that is used again
+	dialTimeout     = 30 * time.Second // limits a dial, which continues after its callers have given up
+	slowDial        = 5 * time.Second  // a new request does not wait for a dial that is older than this, but starts another
+	maxAttempts     = 4                // how many connections a request tries if their servers are draining
+	maxPooledBuffer = 32 << 10         // bytes; larger buffers are not reused
 )
 
-// Pool sends requests on connections in frames. Requests to one address share a connection, as far as MaxRequests goes. It is safe for
-// concurrent use.
+// Pool sends requests over framed connections. Up to MaxRequests concurrent requests to one address share a connection. A Pool
+// is safe for concurrent use.
 type Pool struct {
 	dial    func(ctx context.Context, network, addr string) (net.Conn, error)
 	retired atomic.Bool
 
-	mu    sync.Mutex // guards what follows
+	mu    sync.Mutex // guards the fields below
 	conns map[string][]*clientConn
-	dials map[string]*dialing
+	dials map[string]*pendingDial
 }
 
-// dialing is a connection that is being made, for all who wait for one to its address.
-type dialing struct {
-	begun time.Time
-	done  chan struct{}
-	conn  *clientConn
-	err   error
+// pendingDial is a dial in progress. All requests that need a connection to its address wait for it.
+type pendingDial struct {
+	started time.Time
+	done    chan struct{}
+	conn    *clientConn
+	err     error
 }
 
-// NewPool returns a pool whose connections dial opens.
+// NewPool returns a pool that opens its connections with dial.
 func NewPool(dial func(ctx context.Context, network, addr string) (net.Conn, error)) *Pool {
-	return &Pool{dial: dial, conns: map[string][]*clientConn{}, dials: map[string]*dialing{}}
+	return &Pool{dial: dial, conns: map[string][]*clientConn{}, dials: map[string]*pendingDial{}}
 }
 
-// Retire ends each connection when its last request is answered. It is for a pool that gets no new requests.
+// Retire closes each connection once its last request is answered. Call it when the pool will get no new requests.
 func (p *Pool) Retire() {
 	p.retired.Store(true)
-	p.each((*clientConn).retire)
+	p.forEachConn((*clientConn).retire)
 }
 
-// CloseIdleConnections ends the connections that have no request.
-func (p *Pool) CloseIdleConnections() { p.each((*clientConn).closeIdle) }
+// CloseIdleConnections closes the connections that have no outstanding request.
+func (p *Pool) CloseIdleConnections() { p.forEachConn((*clientConn).closeIdle) }
 
-func (p *Pool) each(do func(*clientConn)) {
+func (p *Pool) forEachConn(do func(*clientConn)) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, list := range p.conns {
@@ -66,59 +66,66 @@ func (p *Pool) each(do func(*clientConn)) {
 	}
 }
 
-// Carries reports whether frames have room for a request with that body.
+// Carries reports whether a request with the given body fits within the limits of the protocol.
 func Carries(r *http.Request, body []byte) bool {
-	return len(body) <= MaxBody && len(r.URL.Path)+len(r.URL.RawQuery) < MaxHead/16 && len(r.Host)+len(r.URL.Host) < MaxHead/16 && fits(r.Header)
+	const maxFieldSize = MaxHead / 16
+	targetFits := len(r.URL.Path)+len(r.URL.RawQuery) < maxFieldSize
+	hostFits := len(r.Host)+len(r.URL.Host) < maxFieldSize
+	return len(body) <= MaxBody && targetFits && hostFits && headerFits(r.Header)
 }
 
-// Do sends a request with that body, and not its own. An error of the dial function is wrapped, and says that nothing was sent. Of a
-// trace in the request's context, GotConn is called.
+// Do sends a request with the given body, and ignores r.Body. If the returned error matches an error of the dial function,
+// nothing was sent. If the request's context has an httptrace.ClientTrace, Do calls only its GotConn hook.
 func (p *Pool) Do(r *http.Request, body []byte) (*http.Response, error) {
-	frame := frames.Get().(*[]byte)
-	host, method := r.Host, r.Method
+	host := r.Host
 	if host == "" {
 		host = r.URL.Host
 	}
+	method := r.Method
 	if method == "" {
 		method = http.MethodGet
 	}
-	*frame = append(begin((*frame)[:0], kindRequest, r.Header, method, r.URL.RequestURI(), host), body...)
-	if len(*frame) <= maxKept {
-		defer frames.Put(frame)
+
+	frame := frameBuffers.Get().(*[]byte)
+	*frame = beginMessage((*frame)[:0], kindRequest, r.Header, method, r.URL.RequestURI(), host)
+	*frame = append(*frame, body...)
+	if len(*frame) <= maxPooledBuffer {
+		defer frameBuffers.Put(frame)
 	}
-	for range tries {
-		c, err := p.conn(r.Context(), address(r.URL))
+
+	for range maxAttempts {
+		c, err := p.acquireConn(r.Context(), dialAddress(r.URL))
 		if err != nil {
 			return nil, err
 		}
-		raw, err := c.send(r.Context(), *frame)
-		if err == errElsewhere {
+		raw, err := c.roundTrip(r.Context(), *frame)
+		if err == errServerDraining {
 			continue
 		}
 		if err != nil {
 			return nil, err
 		}
-		return response(r, raw)
+		return parseResponse(r, raw)
 	}
-	return nil, errElsewhere
+	return nil, errServerDraining
 }
 
-var frames = sync.Pool{New: func() any { return new([]byte) }}
+var frameBuffers = sync.Pool{New: func() any { return new([]byte) }}
 
-func address(u *url.URL) string {
+func dialAddress(u *url.URL) string {
 	if u.Port() != "" {
 		return u.Host
 	}
 	return net.JoinHostPort(u.Hostname(), "443")
 }
 
-// conn returns a connection with a place for a request.
-func (p *Pool) conn(ctx context.Context, addr string) (*clientConn, error) {
+// acquireConn returns a connection to addr on which it has reserved a slot. It dials if necessary.
+func (p *Pool) acquireConn(ctx context.Context, addr string) (*clientConn, error) {
 	for first := true; ; first = false {
 		if err := context.Cause(ctx); err != nil {
 			return nil, err
 		}
-		c, d := p.find(ctx, addr)
+		c, d := p.reserveOrDial(ctx, addr)
 		if c != nil {
 			if t := httptrace.ContextClientTrace(ctx); t != nil && t.GotConn != nil {
 				t.GotConn(httptrace.GotConnInfo{Conn: c.conn, Reused: first})
@@ -133,88 +140,104 @@ func (p *Pool) conn(ctx context.Context, addr string) (*clientConn, error) {
 		if d.err != nil {
 			return nil, d.err
 		}
-		if over, err := d.conn.over(); over && err != nil {
+		if closing, err := d.conn.isClosing(); closing && err != nil {
 			return nil, fmt.Errorf("%s: %w", addr, err)
 		}
 	}
 }
 
-// find takes a place on a connection, or has one made.
-func (p *Pool) find(ctx context.Context, addr string) (*clientConn, *dialing) {
+// reserveOrDial reserves a slot on an existing connection. If there is no free slot, it returns a dial to wait for instead.
+func (p *Pool) reserveOrDial(ctx context.Context, addr string) (*clientConn, *pendingDial) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, c := range p.conns[addr] {
-		if c.reserve() {
+		if c.reserveSlot() {
 			return c, nil
 		}
 	}
 	d := p.dials[addr]
-	if d == nil || time.Since(d.begun) >= slowDial { // the other end may be back, and know nothing of the old one
-		d = &dialing{begun: time.Now(), done: make(chan struct{})}
+	// Do not join a slow dial: the server may have restarted, and know nothing of that attempt.
+	if d == nil || time.Since(d.started) >= slowDial {
+		d = &pendingDial{started: time.Now(), done: make(chan struct{})}
 		p.dials[addr] = d
 		go p.connect(context.WithoutCancel(ctx), addr, d)
 	}
 	return nil, d
 }
 
-// connect makes a connection. It goes on when who asked first has gone: others may wait, or come.
-func (p *Pool) connect(ctx context.Context, addr string, d *dialing) {
-	ctx, cancel := context.WithTimeout(ctx, dialTime)
+// connect dials addr and adds the connection to the pool. It continues even if the request that started it has given up,
+// because other requests may need the connection.
+func (p *Pool) connect(ctx context.Context, addr string, d *pendingDial) {
+	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
 	conn, err := p.dial(ctx, "tcp", addr)
+
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.dials[addr] == d {
 		delete(p.dials, addr)
 	}
-	list := slices.DeleteFunc(p.conns[addr], func(c *clientConn) bool { over, _ := c.over(); return over })
-	if d.err = err; err == nil {
+	list := slices.DeleteFunc(p.conns[addr], func(c *clientConn) bool {
+		closing, _ := c.isClosing()
+		return closing
+	})
+	d.err = err
+	if err == nil {
 		d.conn = newClientConn(conn, &p.retired)
 		list = append(list, d.conn)
 	}
-	if p.conns[addr] = list; len(list) == 0 {
+	p.conns[addr] = list
+	if len(list) == 0 {
 		delete(p.conns, addr)
 	}
 	close(d.done)
 }
 
-// response is an answer as net/http would show it.
-func response(r *http.Request, raw []byte) (*http.Response, error) {
-	m, err := parse(raw, 1)
+// parseResponse converts the contents of a response frame to an http.Response.
+func parseResponse(r *http.Request, raw []byte) (*http.Response, error) {
+	m, err := parseMessage(raw, 1)
 	if err != nil {
 		return nil, err
 	}
-	status, err := strconv.Atoi(m.words[0])
+	status, err := strconv.Atoi(m.startLine[0])
 	if err != nil || status < 200 || status > 999 {
-		return nil, fmt.Errorf("%w: status %.10q", ErrFrame, m.words[0])
+		return nil, fmt.Errorf("%w: status %.10q", ErrFrame, m.startLine[0])
 	}
-	res := &http.Response{Status: m.words[0] + " " + http.StatusText(status), StatusCode: status, Proto: "HTTP/2.0", ProtoMajor: 2,
-		Header: m.header, Body: http.NoBody, ContentLength: int64(len(m.body)), Request: r}
+	res := &http.Response{
+		Status:        m.startLine[0] + " " + http.StatusText(status),
+		StatusCode:    status,
+		Proto:         "HTTP/2.0",
+		ProtoMajor:    2,
+		Header:        m.header,
+		Body:          http.NoBody,
+		ContentLength: int64(len(m.body)),
+		Request:       r,
+	}
 	if r.Method != http.MethodHead {
-		res.Body = &answerBody{raw: m.body, left: bytes.NewReader(m.body)}
+		res.Body = &responseBody{raw: m.body, reader: bytes.NewReader(m.body)}
 	}
 	return res, nil
 }
 
-// answerBody wipes an answer when it is closed: it may hold a key.
-type answerBody struct {
-	raw  []byte
-	left *bytes.Reader
+// responseBody is a response body that is wiped when it is closed, because it may hold a key.
+type responseBody struct {
+	raw    []byte
+	reader *bytes.Reader // nil after Close
 }
 
 // Read implements io.Reader.
-func (b *answerBody) Read(p []byte) (int, error) {
-	if b.left == nil {
+func (b *responseBody) Read(p []byte) (int, error) {
+	if b.reader == nil {
 		return 0, http.ErrBodyReadAfterClose
 	}
-	return b.left.Read(p)
+	return b.reader.Read(p)
 }
 
 // Close implements io.Closer.
-func (b *answerBody) Close() error {
+func (b *responseBody) Close() error {
 	clear(b.raw)
-	b.left = nil
+	b.reader = nil
 	return nil
 }
 
-var _ io.ReadCloser = (*answerBody)(nil)
+var _ io.ReadCloser = (*responseBody)(nil)

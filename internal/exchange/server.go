@@ -12,55 +12,62 @@ import (
 )
 
 const (
-	lingerTime = time.Second     // for a client to read the end of a connection, and to hang up
-	idleTime   = 2 * time.Minute // without a request, where the http.Server has no limit
-	readTime   = 15 * time.Second
+	lingerTime         = time.Second      // how long a client has to read the last frames and close the connection
+	defaultIdleTimeout = 2 * time.Minute  // applies if the http.Server has no IdleTimeout
+	defaultReadTimeout = 15 * time.Second // applies if the http.Server has no ReadTimeout
 )
 
-// Server serves the connections of an http.Server, and those in frames beside them: with the same handler, ConnContext, ErrorLog, ReadTimeout
-// and IdleTimeout. ConnState hears of their end, and they count in the room of an httpserver.Guard. Create one with NewServer.
+// Server serves both plain HTTP connections and framed connections. Framed connections use the Handler, ConnContext, ErrorLog,
+// ReadTimeout and IdleTimeout of the http.Server, and its ConnState hook is called when they close. They count against the
+// capacity limits of httpserver.Guard. Create a Server with NewServer.
 type Server struct {
-	http   *http.Server
-	framed func(net.Conn) bool
-	crew   crew
+	http    *http.Server
+	framed  func(net.Conn) bool
+	workers workerPool
 
-	mu     sync.Mutex
-	conns  map[*serverConn]bool
-	ending bool
-	gone   chan struct{} // closed when ending and without connections
+	mu       sync.Mutex
+	conns    map[*serverConn]bool
+	stopping bool
+	drained  chan struct{} // closed once the server is stopping and has no framed connections
 }
 
-// NewServer returns a server. The function tells which connections are in frames.
+// NewServer returns a Server that wraps s. The function framed reports whether a connection uses the framed protocol.
 func NewServer(s *http.Server, framed func(net.Conn) bool) *Server {
-	return &Server{http: s, framed: framed, crew: newCrew(), conns: map[*serverConn]bool{}, gone: make(chan struct{})}
+	return &Server{
+		http:    s,
+		framed:  framed,
+		workers: newWorkerPool(),
+		conns:   map[*serverConn]bool{},
+		drained: make(chan struct{}),
+	}
 }
 
-// Serve is that of http.Server.
-func (s *Server) Serve(l net.Listener) error { return s.http.Serve(&sorter{l, s}) }
+// Serve is like http.Server.Serve.
+func (s *Server) Serve(l net.Listener) error { return s.http.Serve(&splitListener{l, s}) }
 
-// sorter keeps the connections in frames from the http.Server.
-type sorter struct {
+// splitListener passes framed connections to the Server, and returns only the others to the http.Server.
+type splitListener struct {
 	net.Listener
 	server *Server
 }
 
 // Accept implements net.Listener.
-func (l *sorter) Accept() (net.Conn, error) {
+func (l *splitListener) Accept() (net.Conn, error) {
 	for {
 		c, err := l.Listener.Accept()
 		if err != nil || !l.server.framed(c) {
 			return c, err
 		}
-		l.server.attend(c)
+		l.server.startConn(c)
 	}
 }
 
-// attend serves a connection until it ends.
-func (s *Server) attend(conn net.Conn) {
+// startConn serves a framed connection in a new goroutine. If the server is stopping, it closes the connection instead.
+func (s *Server) startConn(conn net.Conn) {
 	c := newServerConn(s, conn)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.ending {
+	if s.stopping {
 		conn.Close()
 		return
 	}
@@ -70,29 +77,30 @@ func (s *Server) attend(conn net.Conn) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		delete(s.conns, c)
-		s.left()
+		s.signalIfDrained()
 	}()
 }
 
-// left notices that the last connection is gone. The caller holds mu.
-func (s *Server) left() {
-	if !s.ending || len(s.conns) > 0 {
+// signalIfDrained closes s.drained and stops the workers, if the server is stopping and its last connection has ended. The
+// caller holds mu.
+func (s *Server) signalIfDrained() {
+	if !s.stopping || len(s.conns) > 0 {
 		return
 	}
 	select {
-	case <-s.gone:
+	case <-s.drained:
 	default:
-		close(s.gone)
-		s.crew.dismiss()
+		close(s.drained)
+		s.workers.stopIdleWorkers()
 	}
 }
 
-// end takes no more connections and returns those that there are.
-func (s *Server) end() []*serverConn {
+// stopAccepting makes the server refuse new framed connections, and returns the open ones.
+func (s *Server) stopAccepting() []*serverConn {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.ending = true
-	s.left()
+	s.stopping = true
+	s.signalIfDrained()
 	var open []*serverConn
 	for c := range s.conns {
 		open = append(open, c)
@@ -100,25 +108,26 @@ func (s *Server) end() []*serverConn {
 	return open
 }
 
-// Shutdown is that of http.Server. Requests in frames that have arrived are answered, and their clients send others elsewhere.
+// Shutdown is like http.Server.Shutdown. On framed connections, the server answers the requests that it has received, and tells
+// the clients to send further requests elsewhere.
 func (s *Server) Shutdown(ctx context.Context) error {
-	for _, c := range s.end() {
+	for _, c := range s.stopAccepting() {
 		go c.drain()
 	}
 	if err := s.http.Shutdown(ctx); err != nil {
 		return err
 	}
 	select {
-	case <-s.gone:
+	case <-s.drained:
 		return nil
 	case <-ctx.Done():
 		return ctx.Err()
 	}
 }
 
-// Close is that of http.Server.
+// Close is like http.Server.Close.
 func (s *Server) Close() error {
-	for _, c := range s.end() {
+	for _, c := range s.stopAccepting() {
 		c.conn.Close()
 	}
 	return s.http.Close()
@@ -130,75 +139,78 @@ func (s *Server) logf(format string, args ...any) {
 	}
 }
 
-// handle runs the handler. A panic costs its request an answer, and nobody else anything.
-func (s *Server) handle(w *writer, r *http.Request) {
+// callHandler runs the handler. If the handler panics, its request gets an error response, and other requests are unaffected.
+func (s *Server) callHandler(w *responseWriter, r *http.Request) {
 	defer func() {
 		v := recover()
 		if v == nil {
 			return
 		}
 		if err, ok := v.(error); !ok || !errors.Is(err, http.ErrAbortHandler) {
-			s.logf("exchange: panic serving %s: %T\n%s", r.RemoteAddr, v, debug.Stack()) // nobody knows what is in its value
+			// Log only the type of the value, because the value may hold a secret.
+			s.logf("exchange: panic serving %s: %T\n%s", r.RemoteAddr, v, debug.Stack())
 		}
-		w.fail()
+		w.replaceWithError()
 	}()
 	s.http.Handler.ServeHTTP(w, r)
 }
 
-// writer collects an answer as the frame that will be sent.
-type writer struct {
-	header http.Header
-	frame  []byte
-	body   int // bytes that were written, and of an answer that was given up more than MaxBody
+// responseWriter is an http.ResponseWriter that builds a response frame in memory.
+type responseWriter struct {
+	header   http.Header
+	frame    []byte
+	bodySize int // bytes written so far
 }
 
-// fail answers with an error in the place of all that was written.
-func (w *writer) fail() {
+// replaceWithError discards everything that was written, and makes the response an empty one with status 500.
+func (w *responseWriter) replaceWithError() {
 	w.reset()
 	w.WriteHeader(http.StatusInternalServerError)
-	w.body = MaxBody
+	w.bodySize = MaxBody // makes any further write fail
 }
 
-func (w *writer) reset() {
-	w.body = 0
+func (w *responseWriter) reset() {
+	w.bodySize = 0
 	clear(w.frame) // it may hold a key
 	clear(w.header)
-	if w.frame = w.frame[:0]; cap(w.frame) > stepSize {
+	w.frame = w.frame[:0]
+	if cap(w.frame) > chunkSize {
 		w.frame = nil
 	}
 }
 
 // Header implements http.ResponseWriter.
-func (w *writer) Header() http.Header { return w.header }
+func (w *responseWriter) Header() http.Header { return w.header }
 
 // WriteHeader implements http.ResponseWriter.
-func (w *writer) WriteHeader(status int) {
-	if len(w.frame) > 0 || status < 200 { // there are no interim answers
+func (w *responseWriter) WriteHeader(status int) {
+	if len(w.frame) > 0 || status < 200 { // the protocol has no informational (1xx) responses
 		return
 	}
-	if !fits(w.header) {
+	if !headerFits(w.header) {
 		clear(w.header)
 		status = http.StatusInternalServerError
 	}
-	w.frame = begin(w.frame, kindAnswer, w.header, statusText(status))
+	w.frame = beginMessage(w.frame, kindResponse, w.header, statusText(status))
 }
 
 // Write implements http.ResponseWriter.
-func (w *writer) Write(b []byte) (int, error) {
+func (w *responseWriter) Write(b []byte) (int, error) {
 	w.WriteHeader(http.StatusOK)
-	if w.body += len(b); w.body > MaxBody { // a part of it must not look like the whole
-		w.fail()
+	w.bodySize += len(b)
+	if w.bodySize > MaxBody { // a truncated response must not look complete
+		w.replaceWithError()
 		return 0, fmt.Errorf("exchange: the response exceeds %d bytes", MaxBody)
 	}
 	old := w.frame
 	w.frame = append(w.frame, b...)
-	if len(old) > 0 && &old[0] != &w.frame[0] {
+	if len(old) > 0 && &old[0] != &w.frame[0] { // append has moved the data, so wipe the old copy
 		clear(old)
 	}
 	return len(b), nil
 }
 
-// statusText is a status in three digits.
+// statusText formats a status as three digits.
 func statusText(status int) string {
 	if status == http.StatusOK {
 		return "200"

@@ -19,10 +19,10 @@ import (
 	"github.com/claviger/claviger/internal/httpserver"
 )
 
-// maxHeld is how many bytes of requests a connection may have us keep at a time, unless a single one is larger.
-const maxHeld = 512 << 10
+// maxRequestBytes limits the total size of the requests that one connection keeps in memory. A single request may exceed it.
+const maxRequestBytes = 512 << 10
 
-// jobBytes is what a request takes of a shared room beside its bytes, until its answer is written: the stack of its worker.
+// jobBytes is the memory that is charged for the stack of a request's worker, until the response has been written.
 const jobBytes = 2 * stackInUse
 
 // serverConn is the server's end of a connection.
@@ -30,27 +30,27 @@ type serverConn struct {
 	server *Server
 	conn   net.Conn
 	remote string
-	ctx    context.Context // of its requests; ends with the connection
+	ctx    context.Context // the parent of the requests' contexts; ends with the connection
 	cancel context.CancelFunc
 	in     *Input
-	guest  *httpserver.Guest // nil: the connection is in no room
+	guest  *httpserver.Guest // nil if the connection has no capacity limit
 
-	writing chan struct{} // held by who writes; guards out
+	writing chan struct{} // a lock that guards out
 	out     output
 
-	mu       sync.Mutex                    // guards what follows
-	running  map[uint32]context.CancelFunc // requests that are at work
-	open     int                           // requests whose answer has not been written
-	held     int                           // bytes of requests
-	room     *sync.Cond                    // open or held has become less
-	last     uint32                        // the newest request
-	draining bool
-	ended    bool
-	idle     *time.Timer
-	used     time.Time // when the last request came
+	mu            sync.Mutex                    // guards the fields below
+	running       map[uint32]context.CancelFunc // requests whose handler has not finished
+	unanswered    int                           // requests whose response has not been written
+	requestBytes  int                           // total size of the running requests
+	capacityFreed *sync.Cond                    // signalled when unanswered or requestBytes decreases
+	lastID        uint32                        // the id of the newest accepted request
+	draining      bool
+	ended         bool
+	idleTimer     *time.Timer
+	lastUsed      time.Time // when the last request arrived
 }
 
-// job is a request that has arrived.
+// job is a received request for a worker to serve.
 type job struct {
 	conn   *serverConn
 	id     uint32
@@ -61,10 +61,21 @@ type job struct {
 
 func newServerConn(s *Server, conn net.Conn) *serverConn {
 	// The buffer is small, because most connections are idle, and TLS has its own.
-	in := &Input{Reader: bufio.NewReaderSize(conn, 1<<10), conn: conn, slow: cmp.Or(s.http.ReadTimeout, readTime)}
-	c := &serverConn{server: s, conn: conn, remote: conn.RemoteAddr().String(), in: in,
-		writing: make(chan struct{}, 1), out: output{conn: conn}, running: map[uint32]context.CancelFunc{}}
-	c.room = sync.NewCond(&c.mu)
+	in := &Input{
+		Reader:  bufio.NewReaderSize(conn, 1<<10),
+		conn:    conn,
+		timeout: cmp.Or(s.http.ReadTimeout, defaultReadTimeout),
+	}
+	c := &serverConn{
+		server:  s,
+		conn:    conn,
+		remote:  conn.RemoteAddr().String(),
+		in:      in,
+		writing: make(chan struct{}, 1),
+		out:     output{conn: conn},
+		running: map[uint32]context.CancelFunc{},
+	}
+	c.capacityFreed = sync.NewCond(&c.mu)
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 	if s.http.ConnContext != nil {
 		c.ctx = s.http.ConnContext(c.ctx, conn)
@@ -73,38 +84,42 @@ func newServerConn(s *Server, conn net.Conn) *serverConn {
 	return c
 }
 
-// serve reads until the connection ends.
+// serve reads requests until the connection ends, and then cleans up.
 func (c *serverConn) serve() {
 	c.mu.Lock()
-	c.used = time.Now()
-	c.idle = time.AfterFunc(c.patience(), c.rest)
+	c.lastUsed = time.Now()
+	c.idleTimer = time.AfterFunc(c.idleTimeout(), c.drainIfIdle)
 	c.mu.Unlock()
-	err := c.read()
+
+	err := c.readLoop()
 	if errors.Is(err, ErrFrame) {
 		c.server.logf("exchange: %s: %v", c.remote, err)
 	}
+
 	c.conn.Close()
 	c.cancel()
-	if tell := c.server.http.ConnState; tell != nil {
-		tell(c.conn, http.StateClosed)
+	if connState := c.server.http.ConnState; connState != nil {
+		connState(c.conn, http.StateClosed)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.ended = true
-	c.idle.Stop()
+	c.idleTimer.Stop()
 }
 
-func (c *serverConn) patience() time.Duration { return cmp.Or(c.server.http.IdleTimeout, idleTime) }
+func (c *serverConn) idleTimeout() time.Duration {
+	return cmp.Or(c.server.http.IdleTimeout, defaultIdleTimeout)
+}
 
-// rest ends a connection that is not used.
-func (c *serverConn) rest() {
+// drainIfIdle runs on the idle timer. It drains a connection whose idle timeout has passed, and otherwise resets the timer.
+func (c *serverConn) drainIfIdle() {
 	c.mu.Lock()
-	left := c.patience() - time.Since(c.used)
-	if c.open > 0 {
-		left = c.patience()
+	left := c.idleTimeout() - time.Since(c.lastUsed)
+	if c.unanswered > 0 {
+		left = c.idleTimeout()
 	}
 	if left > 0 && !c.ended {
-		c.idle.Reset(left)
+		c.idleTimer.Reset(left)
 	}
 	c.mu.Unlock()
 	if left <= 0 {
@@ -112,17 +127,17 @@ func (c *serverConn) rest() {
 	}
 }
 
-func fromClient(k kind) bool { return k == kindRequest || k == kindCancel || k == kindPing }
+func isClientFrame(k kind) bool { return k == kindRequest || k == kindCancel || k == kindPing }
 
-func (c *serverConn) read() error {
+func (c *serverConn) readLoop() error {
 	for {
-		k, id, raw, err := c.in.next(fromClient, c.reserve)
+		k, id, raw, err := c.in.readFrame(isClientFrame, c.awaitCapacity)
 		if err != nil {
 			return err
 		}
 		switch k {
 		case kindRequest:
-			err = c.take(id, raw)
+			err = c.startRequest(id, raw)
 		case kindCancel:
 			c.mu.Lock()
 			if cancel := c.running[id]; cancel != nil {
@@ -130,7 +145,7 @@ func (c *serverConn) read() error {
 			}
 			c.mu.Unlock()
 		case kindPing:
-			err = c.write(small(kindPong, id))
+			err = c.write(controlFrame(kindPong, id))
 		}
 		if err != nil {
 			return err
@@ -138,15 +153,16 @@ func (c *serverConn) read() error {
 	}
 }
 
-// reserve waits until there is room for a request, and for its answer among those that the client has not read. Handlers and writes have
-// time limits, so there will be. Nothing else waits: a cancellation may be what makes room.
-func (c *serverConn) reserve(k kind, n int) error {
+// awaitCapacity waits until the connection can hold another request of n bytes and another unread response, and then reserves
+// the memory. The wait ends eventually, because handlers and writes have timeouts. Other kinds of frame never wait, because a
+// cancellation may be what frees the capacity.
+func (c *serverConn) awaitCapacity(k kind, n int) error {
 	if k != kindRequest {
 		return nil
 	}
 	c.mu.Lock()
-	for c.open > MaxRequests || (c.held > 0 && c.held+n > maxHeld) {
-		c.room.Wait()
+	for c.unanswered > MaxRequests || (c.requestBytes > 0 && c.requestBytes+n > maxRequestBytes) {
+		c.capacityFreed.Wait()
 	}
 	c.mu.Unlock()
 	if !c.guest.Take(n - idSize + jobBytes) {
@@ -155,13 +171,13 @@ func (c *serverConn) reserve(k kind, n int) error {
 	return nil
 }
 
-// take begins with a request. A server that is draining leaves it to others.
-func (c *serverConn) take(id uint32, raw []byte) error {
+// startRequest passes a request to a worker. A draining connection drops the request, and the client sends it again elsewhere.
+func (c *serverConn) startRequest(id uint32, raw []byte) error {
 	c.mu.Lock()
 	switch {
-	case id <= c.last:
+	case id <= c.lastID:
 		c.mu.Unlock()
-		return fmt.Errorf("%w: request %d after %d", ErrFrame, id, c.last)
+		return fmt.Errorf("%w: request %d after %d", ErrFrame, id, c.lastID)
 	case c.draining:
 		c.mu.Unlock()
 		c.guest.Give(len(raw) + jobBytes)
@@ -172,40 +188,32 @@ func (c *serverConn) take(id uint32, raw []byte) error {
 	}
 	j := &job{conn: c, id: id, raw: raw}
 	j.ctx, j.cancel = context.WithCancel(c.ctx)
-	c.last, c.used = id, time.Now()
+	c.lastID = id
+	c.lastUsed = time.Now()
 	c.running[id] = j.cancel
-	c.open++
-	c.held += len(raw)
+	c.unanswered++
+	c.requestBytes += len(raw)
 	c.mu.Unlock()
-	c.server.crew.do(j)
+	c.server.workers.submit(j)
 	return nil
 }
 
-// answer has a request answered, by the worker who calls it.
-func (c *serverConn) answer(j *job, w *writer) {
-	r, err := j.request()
+// serveJob runs the handler for a request and writes the response. It runs on a worker's goroutine.
+func (c *serverConn) serveJob(j *job, w *responseWriter) {
+	r, err := j.parseRequest()
 	if err == nil {
-		c.server.handle(w, r)
+		c.server.callHandler(w, r)
 	}
 	j.cancel()
 	w.WriteHeader(http.StatusOK)
-	if slices.Contains(w.header["Connection"], "close") { // the client hears of it before it has this answer
-		c.drain()
+	if slices.Contains(w.header["Connection"], "close") {
+		c.drain() // before the response, so that the client sends no further request here
 	}
-	c.mu.Lock() // the client may send its next request as soon as it has this answer
-	delete(c.running, j.id)
-	c.held -= len(j.raw)
-	c.guest.Give(len(j.raw))
-	j.raw = nil // the client may not read the answer for long
-	c.room.Signal()
-	c.mu.Unlock()
-	if err == nil && !c.guest.Take(len(w.frame)) {
-		err = net.ErrClosed
-	}
+
+	// Release the request first, because the client may send its next one as soon as it has the response.
+	c.releaseRequest(j)
 	if err == nil {
-		seal(w.frame, j.id)
-		err = c.write(w.frame)
-		c.guest.Give(len(w.frame))
+		err = c.writeResponse(j.id, w.frame)
 	}
 	c.guest.Give(jobBytes)
 	if errors.Is(err, ErrFrame) {
@@ -214,14 +222,36 @@ func (c *serverConn) answer(j *job, w *writer) {
 	if err != nil {
 		c.conn.Close()
 	}
+
 	c.mu.Lock()
-	c.open--
-	c.room.Signal()
-	over := c.draining && c.open == 0
+	c.unanswered--
+	c.capacityFreed.Signal()
+	drained := c.draining && c.unanswered == 0
 	c.mu.Unlock()
-	if over {
-		c.linger()
+	if drained {
+		c.closeAfterLinger()
 	}
+}
+
+// releaseRequest frees the slot and the memory of a request whose handler has finished.
+func (c *serverConn) releaseRequest(j *job) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	delete(c.running, j.id)
+	c.requestBytes -= len(j.raw)
+	c.guest.Give(len(j.raw))
+	j.raw = nil // the job lives on until the client reads the response, which may take a long time
+	c.capacityFreed.Signal()
+}
+
+// writeResponse completes and writes a response frame, which counts against the memory limit until it has been written.
+func (c *serverConn) writeResponse(id uint32, frame []byte) error {
+	if !c.guest.Take(len(frame)) {
+		return net.ErrClosed
+	}
+	defer c.guest.Give(len(frame))
+	finishMessage(frame, id)
+	return c.write(frame)
 }
 
 func (c *serverConn) write(frame []byte) error {
@@ -230,7 +260,7 @@ func (c *serverConn) write(frame []byte) error {
 	return c.out.write(frame)
 }
 
-// drain takes no more requests, and ends the connection when those that came are answered.
+// drain stops accepting requests, tells the client so, and closes the connection once the accepted requests are answered.
 func (c *serverConn) drain() {
 	c.mu.Lock()
 	if c.draining {
@@ -238,35 +268,48 @@ func (c *serverConn) drain() {
 		return
 	}
 	c.draining = true
-	last, over := c.last, c.open == 0
+	lastID := c.lastID
+	drained := c.unanswered == 0
 	c.mu.Unlock()
-	if err := c.write(small(kindClosing, last)); err != nil {
+
+	if err := c.write(controlFrame(kindClosing, lastID)); err != nil {
 		c.conn.Close()
 	}
-	if over {
-		c.linger()
+	if drained {
+		c.closeAfterLinger()
 	}
 }
 
-// linger leaves it to the client to hang up. If the server did, what the client has not read yet could be lost.
-func (c *serverConn) linger() { time.AfterFunc(lingerTime, func() { c.conn.Close() }) }
+// closeAfterLinger closes the connection after lingerTime, so that the client can close it first. If the server closed it at
+// once, data that the client has not read yet could be lost.
+func (c *serverConn) closeAfterLinger() { time.AfterFunc(lingerTime, func() { c.conn.Close() }) }
 
-// request is what arrived, as net/http would show it.
-func (j *job) request() (*http.Request, error) {
-	m, err := parse(j.raw, 3)
+// parseRequest converts the contents of a request frame to an http.Request.
+func (j *job) parseRequest() (*http.Request, error) {
+	m, err := parseMessage(j.raw, 3)
 	if err != nil {
 		return nil, err
 	}
-	method, target, host := m.words[0], m.words[1], m.words[2]
+	method := m.startLine[0]
+	target := m.startLine[1]
+	host := m.startLine[2]
+	validMethod := method != "" && strings.Trim(method, "ABCDEFGHIJKLMNOPQRSTUVWXYZ") == ""
 	u, err := url.ParseRequestURI(target)
-	if err != nil || target[0] != '/' || method == "" || strings.Trim(method, "ABCDEFGHIJKLMNOPQRSTUVWXYZ") != "" {
+	if err != nil || target[0] != '/' || !validMethod {
 		return nil, fmt.Errorf("%w: invalid request line", ErrFrame)
 	}
+
 	var blank http.Request
 	r := blank.WithContext(j.ctx)
-	r.Method, r.URL, r.RequestURI, r.Host = method, u, target, host
-	r.Proto, r.ProtoMajor = "HTTP/2.0", 2
-	r.Header, r.ContentLength, r.RemoteAddr = m.header, int64(len(m.body)), j.conn.remote
+	r.Method = method
+	r.URL = u
+	r.RequestURI = target
+	r.Host = host
+	r.Proto = "HTTP/2.0"
+	r.ProtoMajor = 2
+	r.Header = m.header
+	r.ContentLength = int64(len(m.body))
+	r.RemoteAddr = j.conn.remote
 	r.Body = http.NoBody
 	if len(m.body) > 0 {
 		r.Body = io.NopCloser(bytes.NewReader(m.body))
