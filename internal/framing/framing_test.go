@@ -31,7 +31,7 @@ func TestFields(t *testing.T) {
 // Each way of reading gives what was written, and refuses a length that is too large, and bytes that are cut short anywhere.
 func TestReading(t *testing.T) {
 	t.Parallel()
-	long := bytes.Repeat([]byte{7}, 3*ahead+1)
+	long := bytes.Repeat([]byte{7}, 3*initialReadSize+1)
 	var written bytes.Buffer
 	if err := Write(&written, long); err != nil || !bytes.Equal(written.Bytes(), Append(nil, long)) {
 		t.Errorf("Write: %v, or not what Append makes", err)
@@ -101,10 +101,10 @@ type thrifty struct {
 }
 
 func (r *thrifty) Read(p []byte) (int, error) {
-	if len(p) > max(r.came, ahead) {
+	if len(p) > max(r.came, initialReadSize) {
 		r.t.Errorf("%d bytes were taken after %d had come", len(p), r.came)
 	}
-	if r.came >= 4*ahead {
+	if r.came >= 4*initialReadSize {
 		return 0, io.EOF
 	}
 	r.came += len(p)
