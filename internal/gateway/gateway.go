@@ -1,5 +1,5 @@
-// Package gateway sends requests that may pass a proxy or a load balancer, and explains the answers that come from there.
-// Its errors have no password of a URL.
+// Package gateway sends HTTP requests that may pass through a proxy or a load balancer, and explains the responses that such
+// a gateway generates. Its errors never contain the password of a URL.
 package gateway
 
 import (
@@ -16,12 +16,13 @@ import (
 	"github.com/claviger/claviger/internal/redact"
 )
 
-// NewRequest is http.NewRequestWithContext.
+// NewRequest is like http.NewRequestWithContext, but its errors do not reveal a password in the address.
 func NewRequest(ctx context.Context, method, address string, body io.Reader) (*http.Request, error) {
 	r, err := http.NewRequestWithContext(ctx, method, address, body)
-	if err != nil { // its text quotes the address
-		_, hidden := redact.Parse(address)
-		err = cmp.Or(hidden, err)
+	if err != nil {
+		// The error of net/http quotes the address, so prefer the redacted one.
+		_, redacted := redact.Parse(address)
+		err = cmp.Or(redacted, err)
 	}
 	return r, err
 }
@@ -29,10 +30,11 @@ func NewRequest(ctx context.Context, method, address string, body io.Reader) (*h
 // maxRedirects is the default of net/http.
 const maxRedirects = 10
 
-// stockTransport is http.DefaultTransport, unless the program has replaced that.
+// stockTransport is the value of http.DefaultTransport at startup. The program may replace that variable later.
 var stockTransport, _ = http.DefaultTransport.(*http.Transport)
 
-// pooledTransport keeps a connection for each concurrent request. The stock one keeps two for each server, and dials again for the others.
+// pooledTransport keeps an idle connection for each concurrent request. The default transport keeps only two for each server,
+// and dials again for all other requests.
 var pooledTransport = sync.OnceValue(func() *http.Transport {
 	pooled := stockTransport.Clone()
 	pooled.MaxIdleConnsPerHost = cmp.Or(pooled.MaxIdleConnsPerHost, pooled.MaxIdleConns)
@@ -55,8 +57,8 @@ func Transport(client *http.Client) http.RoundTripper {
 	return http.DefaultTransport
 }
 
-// Do sends a request with a client; nil means http.DefaultClient with pooledTransport. A redirect that would turn the request into a GET is not
-// followed, but returned as the answer.
+// Do sends a request with the given client. A nil client means http.DefaultClient with a larger connection pool. Do does not
+// follow a redirect that would turn the request into a GET, but returns the redirect as the response.
 func Do(client *http.Client, r *http.Request) (*http.Response, error) {
 	if client == nil {
 		client = defaultClient()
@@ -83,7 +85,8 @@ func Do(client *http.Client, r *http.Request) (*http.Response, error) {
 	return res, err
 }
 
-// ProxyNote names the proxy that a client uses for a request, for the end of an error message. It is empty if there is none.
+// ProxyNote returns a suffix for an error message that names the proxy which the client uses for the request. It returns ""
+// if there is no proxy.
 func ProxyNote(client *http.Client, r *http.Request) string {
 	if t, ok := Transport(client).(*http.Transport); ok && t.Proxy != nil {
 		if proxy, _ := t.Proxy(r); proxy != nil {
@@ -106,8 +109,8 @@ func Join(base, path string) string {
 	return joined + "?" + query
 }
 
-// Explain describes an answer that looks like that of a gateway: a redirect, a demand for a login, a failure to reach the server, or a
-// web page. It returns "" for other answers. Call it when the answer is not in the server's own format.
+// Explain describes a response that seems to come from a gateway: a redirect, a demand for a login, a failure to reach the
+// server, or a web page. It returns "" for other responses. Call it when a response is not in the server's own format.
 func Explain(res *http.Response) string {
 	if to, err := res.Location(); err == nil && res.StatusCode/100 == 3 {
 		return fmt.Sprintf("the response is a redirect to %.200q: use the new address", redact.URL(to.String()))
