@@ -24,7 +24,8 @@ func (p Pace) Time(bytes int64) time.Duration {
 func (p Pace) Body(w http.ResponseWriter, r *http.Request) io.ReadCloser {
 	start := time.Now()
 	until := func(bytes int64) time.Time { return start.Add(p.Time(bytes)) }
-	if b, ok := r.Body.(*deadlineBody); ok { // a connection has one read deadline, so replace the stall timeout with this stricter one
+	// A connection has only one read deadline, so replace the stall timeout with this stricter one.
+	if b, ok := r.Body.(*deadlineBody); ok {
 		b.deadlineFor = until
 		return b
 	}
@@ -36,7 +37,8 @@ func withBodyStallTimeout(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.ContentLength != 0 {
 			b := &deadlineBody{
-				ReadCloser: r.Body, setDeadline: http.NewResponseController(w).SetReadDeadline,
+				ReadCloser:  r.Body,
+				setDeadline: http.NewResponseController(w).SetReadDeadline,
 				deadlineFor: func(int64) time.Time { return time.Now().Add(Stall) },
 			}
 			_ = b.setDeadline(b.deadlineFor(0)) // if the handler does not read the body, the server drains it
@@ -99,7 +101,8 @@ func ReadBounded(from io.Reader, length, limit int64, reserve func(more int64) b
 	raw := make([]byte, 0, min(expected+1, Own)) // the extra byte lets Read report EOF without growing the buffer
 	for {
 		if len(raw) == cap(raw) {
-			size := min(max(expected, int64(len(raw))+1), 2*int64(cap(raw)))
+			needed := max(expected, int64(len(raw))+1)
+			size := min(needed, 2*int64(cap(raw))) // grow by doubling, but not beyond the expected length
 			if reserve != nil && !reserve(size-int64(cap(raw))) {
 				return nil, ErrNoRoom
 			}

@@ -117,7 +117,8 @@ func (l *limitedListener) releaseSlot(from netip.Addr) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.open--
-	if l.sources[from]--; l.sources[from] == 0 {
+	l.sources[from]--
+	if l.sources[from] == 0 {
 		delete(l.sources, from)
 	}
 }
@@ -128,8 +129,11 @@ func (l *limitedListener) logRefusal(from netip.Addr) {
 	defer l.mu.Unlock()
 	l.refused++
 	if now := time.Now(); now.Sub(l.loggedAt) >= logInterval {
-		l.log.Warn("connections are refused: a connection or rate limit was reached", "refused", l.refused, "open", l.open, "last_from", from.String(), "open_from_there", l.sources[from])
-		l.logged, l.refused, l.loggedAt = l.logged+l.refused, 0, now
+		l.log.Warn("connections are refused: a connection or rate limit was reached",
+			"refused", l.refused, "open", l.open, "last_from", from.String(), "open_from_there", l.sources[from])
+		l.logged += l.refused
+		l.refused = 0
+		l.loggedAt = now
 	}
 }
 
@@ -194,7 +198,8 @@ func (c *limitedConn) Write(p []byte) (written int, err error) {
 			return written, err
 		}
 		n, err = c.Conn.Write(p[written : written+n])
-		if written += n; err != nil || written == len(p) {
+		written += n
+		if err != nil || written == len(p) {
 			return written, err
 		}
 	}

@@ -33,8 +33,9 @@ const (
 // Incomplete headers are counted only on plain connections from Bounds.Listen. With TLS, keep s.MaxHeaderBytes small,
 // because a header of short lines takes 15 times its size in memory.
 func Guard(s *http.Server, roomOf func(context.Context) *Room) *http.Server {
-	var guests sync.Map // by net.Conn
-	connContext, connState, handler := s.ConnContext, s.ConnState, s.Handler
+	var guests sync.Map // from net.Conn to *Guest
+
+	connContext := s.ConnContext
 	s.ConnContext = func(ctx context.Context, c net.Conn) context.Context {
 		if connContext != nil {
 			ctx = connContext(ctx, c)
@@ -50,6 +51,8 @@ func Guard(s *http.Server, roomOf func(context.Context) *Room) *http.Server {
 		}
 		return context.WithValue(ctx, guestKey{}, g)
 	}
+
+	connState := s.ConnState
 	s.ConnState = func(c net.Conn, state http.ConnState) {
 		if g, ok := guests.Load(c); ok {
 			g.(*Guest).idle.Store(state == http.StateIdle)
@@ -65,6 +68,8 @@ func Guard(s *http.Server, roomOf func(context.Context) *Room) *http.Server {
 			connState(c, state)
 		}
 	}
+
+	handler := s.Handler
 	s.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if g := GuestOf(r.Context()); g.Bounded() {
 			g.serveMetered(handler, w, r)
@@ -81,7 +86,7 @@ type headerMeter struct {
 	guest *Guest
 
 	mu           sync.Mutex
-	waiting      bool // for the end of a header
+	waiting      bool // the meter is waiting for the end of a header
 	reserved     int
 	lastReadCost int // the cost of the last read, whose end may be the start of the next header
 }
@@ -109,7 +114,9 @@ func (m *headerMeter) setAwaitingHeader(waiting bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.guest.Give(m.reserved)
-	if m.waiting, m.reserved = waiting, 0; waiting {
+	m.waiting = waiting
+	m.reserved = 0
+	if waiting {
 		m.reserved = m.lastReadCost
 		m.guest.Take(m.reserved)
 	}
@@ -137,7 +144,8 @@ func (g *Guest) serveMetered(h http.Handler, w http.ResponseWriter, r *http.Requ
 	}
 	defer g.Give(n)
 	counted := &meteredWriter{ResponseWriter: w, guest: g}
-	if h.ServeHTTP(counted, r); counted.evicted {
+	h.ServeHTTP(counted, r)
+	if counted.evicted {
 		panic(http.ErrAbortHandler) // a truncated response must not look complete
 	}
 	if r.ProtoMajor == 2 { // otherwise the stream could wait for its client after its memory was released

@@ -19,7 +19,13 @@ type Problem struct {
 
 // Refuse writes an error response. Its type is "about:blank", which means that the HTTP status describes it.
 func Refuse[Code ~string](w http.ResponseWriter, status int, code Code, detail string) {
-	raw, err := json.Marshal(Problem{"about:blank", http.StatusText(status), status, detail, string(code)})
+	raw, err := json.Marshal(Problem{
+		Type:   "about:blank",
+		Title:  http.StatusText(status),
+		Status: status,
+		Detail: detail,
+		Code:   string(code),
+	})
 	if err != nil { // cannot happen: the struct has only strings and an int
 		raw = []byte("{}")
 	}
@@ -36,7 +42,8 @@ var (
 func Write(w http.ResponseWriter, status int, kind string, body []byte) {
 	h := w.Header()
 	h.Set("Content-Type", kind)
-	h["Cache-Control"], h["X-Content-Type-Options"] = noStore, noSniff
+	h["Cache-Control"] = noStore
+	h["X-Content-Type-Options"] = noSniff
 	w.WriteHeader(status)
 	_, _ = w.Write(body) // a client who went away is not an error
 }

@@ -26,18 +26,20 @@ func (p *sourceRateLimiter) allowSource(from netip.Addr) bool {
 		return true
 	}
 	p.mu.Lock()
-	pace := p.new[from]
-	if pace == nil {
-		if pace = p.old[from]; pace == nil {
-			pace = rate.NewLimiter(rate.Limit(p.bounds.Rate), p.bounds.Burst)
+	limiter := p.new[from]
+	if limiter == nil {
+		limiter = p.old[from]
+		if limiter == nil {
+			limiter = rate.NewLimiter(rate.Limit(p.bounds.Rate), p.bounds.Burst)
 		}
 		if p.new == nil || len(p.new) >= maxTrackedSources {
-			p.old, p.new = p.new, map[netip.Addr]*rate.Limiter{}
+			p.old = p.new
+			p.new = map[netip.Addr]*rate.Limiter{}
 		}
-		p.new[from] = pace
+		p.new[from] = limiter
 	}
 	p.mu.Unlock()
-	return pace.Allow()
+	return limiter.Allow()
 }
 
 func (p *sourceRateLimiter) limitRequests(h http.Handler) http.Handler {

@@ -26,8 +26,9 @@ func RefuseRebinding(next http.Handler, open ...string) http.Handler {
 	})
 }
 
-// isPlainHTTPBrowser reports whether a browser has sent a request to a name without TLS. Browsers add Accept-Language to every request, and a
-// page can change it but not remove it. They send Sec-Fetch-Mode only over TLS or to loopback, and a page cannot add it. Node.js sends both.
+// isPlainHTTPBrowser reports whether a request comes from a browser over plain HTTP. Browsers add Accept-Language to every
+// request, and a page can change that header but not remove it. They send Sec-Fetch-Mode only over TLS or to loopback, and a
+// page cannot add it. Node.js sends both headers, so it does not count as a browser.
 func isPlainHTTPBrowser(h http.Header) bool {
 	return len(h.Values("Accept-Language")) > 0 && len(h.Values("Sec-Fetch-Mode")) == 0
 }
@@ -39,5 +40,6 @@ func isPublicName(host string) bool {
 		return false
 	}
 	name = strings.TrimSuffix(name, ".")
-	return strings.Contains(name, ".") && !slices.ContainsFunc(privateZones, func(zone string) bool { return strings.HasSuffix(name, zone) })
+	inPrivateZone := slices.ContainsFunc(privateZones, func(zone string) bool { return strings.HasSuffix(name, zone) })
+	return strings.Contains(name, ".") && !inPrivateZone
 }

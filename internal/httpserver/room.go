@@ -16,10 +16,10 @@ import (
 // its own connections, and a new client is always accepted.
 type Room struct {
 	Name  string // describes the clients in the log
-	Conns int
-	Bytes int64
-	Each  int64 // extra bytes per connection, so that all connections can wait for a response at once
-	Body  int   // bytes of each request body that count; a handler must limit any more itself [Own]
+	Conns int    // maximum number of connections
+	Bytes int64  // memory limit
+	Each  int64  // extra bytes per connection, so that all connections can wait for a response at once
+	Body  int    // how many bytes of a request body are charged (default: Own); a handler that reads more must limit that itself
 	Log   *slog.Logger
 
 	mu       sync.Mutex
@@ -55,7 +55,8 @@ func (r *Room) Enter(c net.Conn) *Guest {
 		r.evictHeaviest(func(*Guest) int64 { return 1 })
 	}
 	r.entered++
-	g.sequence, r.guests[g] = r.entered, struct{}{}
+	g.sequence = r.entered
+	r.guests[g] = struct{}{}
 	return g
 }
 
@@ -103,6 +104,7 @@ func (r *Room) evictHeaviest(weight func(*Guest) int64) {
 			worst = g
 		}
 	}
+
 	if worst == nil {
 		return
 	}
@@ -110,8 +112,10 @@ func (r *Room) evictHeaviest(weight func(*Guest) int64) {
 	r.evicted = append(r.evicted, worst.conn)
 	r.closed++
 	if now := time.Now(); now.Sub(r.loggedAt) >= logInterval {
-		r.Log.Warn("connections are closed: the connection or memory limit was reached", "of", r.Name, "closed", r.closed, "last_from", worst.source.String())
-		r.closed, r.loggedAt = 0, now
+		r.Log.Warn("connections are closed: the connection or memory limit was reached",
+			"of", r.Name, "closed", r.closed, "last_from", worst.source.String())
+		r.closed = 0
+		r.loggedAt = now
 	}
 }
 
@@ -119,7 +123,8 @@ func (r *Room) evictHeaviest(weight func(*Guest) int64) {
 func (r *Room) removeGuest(g *Guest) {
 	delete(r.guests, g)
 	r.reserved -= g.reserved
-	g.reserved, g.removed = 0, true
+	g.reserved = 0
+	g.removed = true
 }
 
 // Leave releases the connection's slot and memory. It does not close the connection.

@@ -18,7 +18,7 @@ const (
 	maxHeader       = 32 << 10         // bytes; what common proxies allow
 )
 
-// Server configures an HTTP server. Handler and Log are required.
+// Server configures an HTTP server. Handler and Log are required. Other zero fields have the defaults in brackets.
 type Server struct {
 	Handler http.Handler
 	Log     *slog.Logger
@@ -44,13 +44,18 @@ type Server struct {
 // NewWithoutRoom returns a server for attested connections, whose Room depends on their evidence. Pass it to Guard, and
 // wrap the underlying listener with Bounds.Listen. All other servers use Serve.
 func (s Server) NewWithoutRoom() *http.Server {
-	faults := slog.LevelWarn
+	errorLevel := slog.LevelWarn
 	if s.Quiet {
-		faults = slog.LevelDebug
+		errorLevel = slog.LevelDebug
 	}
 	server := &http.Server{
-		Handler: s.Handler, ReadHeaderTimeout: headerTimeout, ReadTimeout: s.Read, WriteTimeout: s.Write, IdleTimeout: cmp.Or(s.Idle, idleTimeout),
-		MaxHeaderBytes: cmp.Or(s.Header, maxHeader), ErrorLog: slog.NewLogLogger(s.Log.Handler(), faults),
+		Handler:           s.Handler,
+		ReadHeaderTimeout: headerTimeout,
+		ReadTimeout:       s.Read,
+		WriteTimeout:      s.Write,
+		IdleTimeout:       cmp.Or(s.Idle, idleTimeout),
+		MaxHeaderBytes:    cmp.Or(s.Header, maxHeader),
+		ErrorLog:          slog.NewLogLogger(s.Log.Handler(), errorLevel),
 	}
 	if s.Read == 0 {
 		server.Handler = withBodyStallTimeout(s.Handler)
@@ -70,19 +75,24 @@ func (s Server) Serve(ctx context.Context, l net.Listener) error {
 	if bounded.rateLimiter != nil {
 		s.Handler = bounded.rateLimiter.limitRequests(s.Handler)
 	}
-	if l = bounded; s.TLS != nil {
+	l = bounded
+	if s.TLS != nil {
 		l = tls.NewListener(l, s.TLS)
 	}
-	server, within := Guard(s.NewWithoutRoom(), func(context.Context) *Room { return room }), shutdownTimeout
+
+	server := Guard(s.NewWithoutRoom(), func(context.Context) *Room { return room })
+	grace := shutdownTimeout
 	if s.AtOnce {
-		server.BaseContext, within = func(net.Listener) context.Context { return ctx }, 0
+		server.BaseContext = func(net.Listener) context.Context { return ctx }
+		grace = 0
 	}
-	ended := make(chan error, 1)
-	var all stoppable = server
+	var all stoppable = server // includes upgraded connections, if there are any
 	if s.Upgrades != nil {
 		all = withUpgrades(server, *s.Upgrades)
 	}
-	stop := context.AfterFunc(ctx, func() { ended <- End(all, within) })
+
+	ended := make(chan error, 1)
+	stop := context.AfterFunc(ctx, func() { ended <- End(all, grace) })
 	err := server.Serve(l)
 	if stop() { // Serve failed before ctx ended
 		return errors.Join(err, all.Close())

@@ -90,12 +90,20 @@ func Upgrade(w http.ResponseWriter, r *http.Request, protocol string, serve func
 		plain.header = nil
 	}
 	early, _ := buffers.Peek(buffers.Reader.Buffered()) // net/http sends the status before it stops reading
-	u := &Upgraded{c, s.Upgrades, s.shutdownCtx, s.IdleTimeout, GuestOf(r.Context()).room.Enter(c), bytes.Clone(early)}
+	u := &Upgraded{
+		Conn:     c,
+		Upgrades: s.Upgrades,
+		Ending:   s.shutdownCtx,
+		Idle:     s.IdleTimeout,
+		guest:    GuestOf(r.Context()).room.Enter(c),
+		buffered: bytes.Clone(early),
+	}
 	go func() { // let the handler return, which frees net/http's buffers
 		defer s.open.Release(1)
 		defer u.guest.Leave()
 		defer c.Close()
-		defer context.AfterFunc(s.closeCtx, func() { _ = unwrapTLS(c).Close() })()
+		stopWatching := context.AfterFunc(s.closeCtx, func() { _ = unwrapTLS(c).Close() })
+		defer stopWatching()
 		defer func() {
 			if v := recover(); v != nil {
 				s.ErrorLog.Printf("panic serving %s: %T\n%s", c.RemoteAddr(), v, debug.Stack()) // its value may hold a secret
@@ -107,10 +115,14 @@ func Upgrade(w http.ResponseWriter, r *http.Request, protocol string, serve func
 	return true
 }
 
-// asksForUpgrade follows RFC 9110, section 7.8. A proxy that knows no upgrades may pass on the header Upgrade, but not Connection. It would
-// send the requests of other clients over the upgraded connection.
+// asksForUpgrade reports whether r asks for an upgrade to protocol, as in RFC 9110, section 7.8. It requires the Connection
+// header too, because a proxy that does not support upgrades may forward Upgrade, but not Connection. Such a proxy would send
+// the requests of other clients over the upgraded connection.
 func asksForUpgrade(r *http.Request, protocol string) bool {
-	return r.Proto == "HTTP/1.1" && r.ContentLength == 0 && r.Header.Get("Upgrade") == protocol && strings.EqualFold(r.Header.Get("Connection"), "upgrade")
+	if r.Proto != "HTTP/1.1" || r.ContentLength != 0 {
+		return false
+	}
+	return r.Header.Get("Upgrade") == protocol && strings.EqualFold(r.Header.Get("Connection"), "upgrade")
 }
 
 // Begin reserves memory for a request with a body of the given length, until End. It returns false if the connection
