@@ -10,21 +10,23 @@ import (
 )
 
 const (
-	maxRepeats  = 50 // of one message in a minute
-	maxMessages = 256
-	errorWait   = 20 * time.Millisecond
+	maxRepeats  = 50                    // lines with the same message in one minute
+	maxMessages = 256                   // distinct messages that are counted separately
+	errorWait   = 20 * time.Millisecond // see LimitAndAwaitErrors
 )
 
-// Limit returns a logger that passes each warning or error to h at most 50 times a minute. The next line with that message has the
-// attribute "suppressed". Lower levels are not limited, because they record single events such as requests.
+// Limit returns a logger that passes each warning or error message to h at most 50 times a minute. The next line that passes
+// reports the number of dropped lines in the attribute "suppressed". Lower levels are not limited, because they record
+// individual events such as requests.
 func Limit(h slog.Handler) *slog.Logger { return LimitAndAwaitErrors(h, nil) }
 
-// LimitAndAwaitErrors is like Limit, for code that may log an error and then exit without a Flush. Each error that passes the limit
-// waits up to 20 ms for queue, which h writes to.
+// LimitAndAwaitErrors is like Limit, for code that may log an error and then exit without calling Flush. After it has passed
+// an error to h, the logger waits up to 20 ms for queue to drain. The handler h must write to queue.
 func LimitAndAwaitErrors(h slog.Handler, queue *Writer) *slog.Logger {
 	return slog.New(limited{h, &repeats{windows: map[message]window{}}, queue})
 }
 
+// limited is the slog.Handler that applies the rate limit.
 type limited struct {
 	slog.Handler
 	repeats *repeats
@@ -64,11 +66,13 @@ func (l limited) Handle(ctx context.Context, r slog.Record) error {
 	return l.Handler.Handle(ctx, r)
 }
 
+// message identifies the lines that share one limit.
 type message struct {
 	level slog.Level
 	text  string
 }
 
+// window counts the lines of one message during one minute.
 type window struct {
 	end   time.Time
 	lines int
@@ -79,6 +83,8 @@ type repeats struct {
 	windows map[message]window
 }
 
+// countLine counts a line, and reports whether it is within the limit. If the line starts a new window, a positive value of
+// suppressed is the number of lines that were dropped in the previous window.
 func (r *repeats) countLine(m message) (suppressed int, pass bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -91,7 +97,8 @@ func (r *repeats) countLine(m message) (suppressed int, pass bool) {
 	}
 	w := r.windows[m]
 	if !now.Before(w.end) {
-		suppressed, w = w.lines-maxRepeats, window{end: now.Add(time.Minute)}
+		suppressed = w.lines - maxRepeats
+		w = window{end: now.Add(time.Minute)}
 	}
 	w.lines++
 	r.windows[m] = w

@@ -16,7 +16,8 @@ const (
 	flushTime = 3 * time.Second
 )
 
-// Overflowed and Suppressed count the lines that all Writers, and all handlers of Limit, have dropped in this process.
+// Overflowed counts the lines that all Writers of this process have dropped. Suppressed counts the lines that all loggers
+// from Limit have dropped.
 var Overflowed, Suppressed atomic.Uint64
 
 // Writer writes to Out in the background, in order. It drops lines while its queue is full, and then logs their number.
@@ -39,7 +40,8 @@ func (w *Writer) Write(line []byte) (int, error) {
 		Overflowed.Add(1)
 		return len(line), nil
 	}
-	w.lines, w.queued = append(w.lines, bytes.Clone(line)), w.queued+len(line)
+	w.lines = append(w.lines, bytes.Clone(line))
+	w.queued += len(line)
 	if w.idle == nil {
 		w.idle = make(chan struct{})
 		go w.drainQueue()
@@ -51,9 +53,13 @@ func (w *Writer) drainQueue() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for len(w.lines) > 0 {
-		lines, dropped := w.lines, w.dropped
-		w.lines, w.queued, w.dropped = nil, 0, 0
+		lines := w.lines
+		dropped := w.dropped
+		w.lines = nil
+		w.queued = 0
+		w.dropped = 0
 		w.mu.Unlock()
+
 		if dropped > 0 {
 			lines = append(lines, dropNotice(lines[0], dropped))
 		}
@@ -68,7 +74,7 @@ func (w *Writer) drainQueue() {
 	w.idle = nil
 }
 
-// dropNotice returns a line in the format of the example.
+// dropNotice returns a warning about dropped lines. It is JSON if the example line is JSON, and plain text otherwise.
 func dropNotice(example []byte, dropped int) []byte {
 	format := "time=%s level=WARN msg=%q lines=%d\n"
 	if bytes.HasPrefix(example, []byte("{")) {
