@@ -1,10 +1,11 @@
 // Package redact keeps the passwords of configured URLs out of logs, errors and status pages.
 //
-//	u, err := redact.Parse(text)                        // in place of url.Parse, whose errors quote the password
+//	u, err := redact.Parse(text)                        // instead of url.Parse, whose errors quote the password
 //	log.Info("connecting", "to", redact.URL(text))      // wherever a URL is shown
-//	message := redact.Text(err.Error(), text)           // for the words of a library
+//	message := redact.Text(err.Error(), text)           // for the error message of a library
 //
-// People write @, /, ?, # and spaces into passwords without escaping them. So nothing here trusts a parser to find the password.
+// People write @, /, ?, # and spaces in passwords without escaping them, so this package does not rely on a URL parser to
+// find the password.
 package redact
 
 import (
@@ -17,39 +18,43 @@ import (
 	"strings"
 )
 
-// mask stands for a hidden part, as in [url.URL.Redacted].
+// mask replaces a hidden part, as in [url.URL.Redacted].
 const mask = "xxxxx"
 
 var (
-	scheme = regexp.MustCompile(`^[A-Za-z][A-Za-z0-9+.-]*://`)
-	// A secret as a parameter, in a query or in libpq's keyword form.
-	parameter = regexp.MustCompile(`(?i)(password|passwd|pwd|secret|token|[?&][\w-]*(?:sig|signature|credential|key))\s*(=|%3d)`)
-	// Hosts with ports that are numbers. Anything else behind a colon may be a password whose host was forgotten.
-	hosts = regexp.MustCompile(`^((\[[^\]]*\]|[^:,\[]*)(:-?[0-9]*)?(,|$))*$`)
-	// A URL within a message. Punctuation at its end belongs to the message.
-	inText = regexp.MustCompile(`[A-Za-z][A-Za-z0-9+.-]*://(\\.|[^\s"])*[^\s"':,;.)]`)
+	schemePattern = regexp.MustCompile(`^[A-Za-z][A-Za-z0-9+.-]*://`)
+	// secretParameter matches the name of a parameter that holds a secret, in a query or in libpq's keyword form.
+	secretParameter = regexp.MustCompile(`(?i)(password|passwd|pwd|secret|token|[?&][\w-]*(?:sig|signature|credential|key))\s*(=|%3d)`)
+	// hostList matches a comma-separated list of hosts with optional numeric ports. Any other text after a colon may be the
+	// password of a URL whose host was left out by mistake.
+	hostList = regexp.MustCompile(`^((\[[^\]]*\]|[^:,\[]*)(:-?[0-9]*)?(,|$))*$`)
+	// urlInText matches a URL within a message. Trailing punctuation belongs to the message.
+	urlInText = regexp.MustCompile(`[A-Za-z][A-Za-z0-9+.-]*://(\\.|[^\s"])*[^\s"':,;.)]`)
 )
 
-// URL returns text without user, password, query and fragment. The text need not be a valid URL.
-// Where it is unclear which part is the password, only the scheme stays.
+// URL returns text with its user, password, query and fragment masked. The text need not be a valid URL. If it is unclear
+// which part is the password, only the scheme remains.
 func URL(text string) string {
-	prefix := scheme.FindString(text)
+	prefix := schemePattern.FindString(text)
 	rest := text[len(prefix):]
 	if at := endOfUser(rest); at >= 0 {
-		if strings.Contains(rest[:at], "?") || parameter.MatchString(rest[:at]) { // the @ may be inside a parameter
+		if strings.Contains(rest[:at], "?") || secretParameter.MatchString(rest[:at]) { // the @ may be inside a parameter
 			return prefix + mask
 		}
-		prefix, rest = prefix+mask+"@", rest[at+1:]
+		prefix += mask + "@"
+		rest = rest[at+1:]
 	}
 	suffix := ""
 	if i := strings.IndexAny(rest, "?#"); i >= 0 {
-		rest, suffix = rest[:i], rest[i:i+1]+mask
+		suffix = rest[i:i+1] + mask
+		rest = rest[:i]
 	}
-	if at := parameter.FindStringIndex(rest); at != nil {
-		rest, suffix = rest[:at[1]], mask
+	if at := secretParameter.FindStringIndex(rest); at != nil {
+		rest = rest[:at[1]]
+		suffix = mask
 	}
-	if host, _, _ := strings.Cut(rest, "/"); prefix != "" && !hosts.MatchString(host) {
-		return scheme.FindString(text) + mask
+	if host, _, _ := strings.Cut(rest, "/"); prefix != "" && !hostList.MatchString(host) {
+		return schemePattern.FindString(text) + mask
 	}
 	return prefix + rest + suffix
 }
@@ -60,14 +65,15 @@ func endOfUser(rest string) int {
 	if at < 0 || strings.Contains(rest[:at], ":") {
 		return at
 	}
-	if end := strings.IndexAny(rest, "/?#"); end >= 0 { // without a colon there is no password, but a token may stand as the user
+	// Without a colon there is no password, but the user name may be a token.
+	if end := strings.IndexAny(rest, "/?#"); end >= 0 {
 		rest = rest[:end]
 	}
 	return strings.LastIndexByte(rest, '@')
 }
 
-// Parse is [url.Parse] with errors that show no password. It also refuses a URL whose password would be read as host or path,
-// such as http://user:12/34@host. Errors of name lookup and of HTTP would show those parts.
+// Parse is like [url.Parse], but its errors show no password. It also refuses a URL whose password would be parsed as the host
+// or path, such as http://user:12/34@host, because DNS and HTTP errors would show those parts.
 func Parse(text string) (*url.URL, error) {
 	const advice = "in a password, write %40 for @, %2F for /, %3F for ?, %23 for #, %25 for % and %20 for a space"
 	u, err := url.Parse(text)
@@ -78,14 +84,15 @@ func Parse(text string) (*url.URL, error) {
 	case err != nil:
 		return nil, fmt.Errorf("%.200q is not a valid URL: %s", shown, advice)
 	}
-	rest := text[len(scheme.FindString(text)):]
+	rest := text[len(schemePattern.FindString(text)):]
 	if end := strings.IndexAny(rest, "/?#"); u.Host != "" && end >= 0 && endOfUser(rest) > end {
 		return nil, fmt.Errorf("%.200q has an @ after its host: %s", shown, advice)
 	}
 	return u, nil
 }
 
-// Text returns a message without the passwords of the URLs in it. A URL with a space is found only if it is among known.
+// Text returns a message with the passwords of its URLs masked. It finds a URL that contains a space only if that URL is
+// listed in known.
 func Text(message string, known ...string) string {
 	for _, text := range known {
 		if hasSecret(text) {
@@ -96,23 +103,27 @@ func Text(message string, known ...string) string {
 	if !strings.Contains(message, "://") {
 		return message
 	}
-	return inText.ReplaceAllStringFunc(message, func(text string) string {
+	return urlInText.ReplaceAllStringFunc(message, func(text string) string {
 		_, rest, _ := strings.Cut(text, "://")
-		if hasSecret(rest) { // a user alone stays, as in the advice to write postgres://role@host
+		if hasSecret(rest) { // keep a user name without a password, as in the advice to write postgres://role@host
 			return URL(text)
 		}
 		return text
 	})
 }
 
-// hasSecret reports whether text has a user or a secret parameter. Other queries may stay in a message.
+// hasSecret reports whether text has a secret parameter or user information. In a text without a scheme, user information
+// counts only if it includes a password. Other query parameters may stay in a message.
 func hasSecret(text string) bool {
-	prefix := scheme.FindString(text)
+	if secretParameter.MatchString(text) {
+		return true
+	}
+	prefix := schemePattern.FindString(text)
 	at := endOfUser(text[len(prefix):])
-	return parameter.MatchString(text) || (at >= 0 && (prefix != "" || strings.Contains(text[:at], ":")))
+	return at >= 0 && (prefix != "" || strings.Contains(text[:at], ":"))
 }
 
-// Error returns an error whose message went through [Text]. errors.Is and errors.As still see err.
+// Error returns an error whose message is redacted by [Text]. errors.Is and errors.As still find err.
 func Error(err error, known ...string) error {
 	if err == nil {
 		return nil
@@ -131,7 +142,7 @@ type redactedError struct {
 func (e *redactedError) Error() string { return e.message }
 func (e *redactedError) Unwrap() error { return e.cause }
 
-// Attr is a [slog.HandlerOptions.ReplaceAttr] that sends texts and errors through [Text].
+// Attr is a [slog.HandlerOptions.ReplaceAttr] function that redacts strings and errors with [Text].
 func Attr(_ []string, a slog.Attr) slog.Attr {
 	switch a.Value.Kind() {
 	case slog.KindString:
