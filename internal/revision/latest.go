@@ -7,28 +7,30 @@ import (
 )
 
 var (
-	valueType = reflect.TypeFor[Value]()
-	latestOf  sync.Map // by reflect.Type: uint64
+	valueType    = reflect.TypeFor[Value]()
+	latestByType sync.Map // caches latestRevision: reflect.Type to uint64
 )
 
-// Knows reports whether a reader understands all that a value of v's type can hold.
+// Knows reports whether a reader of the given revision understands every possible value of v's type.
 func Knows(reader uint64, v any) bool {
 	t := reflect.TypeOf(v)
-	return t == nil || latest(t) <= reader
+	return t == nil || latestRevision(t) <= reader
 }
 
-// latest returns a revision that understands every value of a type. It is MaxUint64 where that depends on the value.
-func latest(t reflect.Type) uint64 {
-	if known, ok := latestOf.Load(t); ok {
+// latestRevision returns the revision that a reader needs to understand every value of a type. It returns MaxUint64 if the
+// answer depends on the value.
+func latestRevision(t reflect.Type) uint64 {
+	if known, ok := latestByType.Load(t); ok {
 		return known.(uint64)
 	}
-	found := latestIn(t, map[reflect.Type]bool{})
-	latestOf.Store(t, found)
+	found := computeLatestRevision(t, map[reflect.Type]bool{})
+	latestByType.Store(t, found)
 	return found
 }
 
-// latestIn is latest for a part of a type. Types that contain themselves are seen once.
-func latestIn(t reflect.Type, seen map[reflect.Type]bool) uint64 {
+// computeLatestRevision implements latestRevision without the cache. It records the visited types in seen, so that it
+// terminates for recursive types.
+func computeLatestRevision(t reflect.Type, seen map[reflect.Type]bool) uint64 {
 	if t.Implements(valueType) || t.Kind() == reflect.Interface {
 		return math.MaxUint64
 	}
@@ -39,11 +41,11 @@ func latestIn(t reflect.Type, seen map[reflect.Type]bool) uint64 {
 	newest := uint64(1)
 	switch t.Kind() {
 	case reflect.Pointer, reflect.Slice, reflect.Array:
-		return latestIn(t.Elem(), seen)
+		return computeLatestRevision(t.Elem(), seen)
 	case reflect.Struct:
 		for f := range t.Fields() {
 			if f.IsExported() {
-				newest = max(newest, TagOf(f).Since, latestIn(f.Type, seen))
+				newest = max(newest, TagOf(f).Since, computeLatestRevision(f.Type, seen))
 			}
 		}
 	}

@@ -1,21 +1,23 @@
-// Package revision lets messages grow between programs of different age.
+// Package revision lets programs of different versions exchange messages whose types gain fields over time.
 //
-// An interface has a revision, a number that rises when its messages get a field or a value that they did not have. Each side
-// tells the other the highest that it understands. A field that came later than revision 1 says so in a tag:
+// An API has a revision number, which increases whenever its messages gain a field or an enumeration value. Each side tells
+// the other the highest revision that it understands. A field that was added after revision 1 has a "since" tag:
 //
 //	type Request struct {
-//		Name   string `json:"name"`                              // understood by everybody
-//		Policy string `json:"policy,omitempty" since:"3"`        // refused by who does not know it
-//		Trace  string `json:"trace,omitempty" since:"3,hint"`    // left out of a request to who does not know it
-//		Limit  uint64 `json:"limit,omitempty" since:"4,signed"`  // in a reply whose signature covers it
+//		Name   string `json:"name"`                              // every reader understands it
+//		Policy string `json:"policy,omitempty" since:"3"`        // an older reader refuses the request
+//		Trace  string `json:"trace,omitempty" since:"3,hint"`    // omitted from a request to an older reader
+//		Limit  uint64 `json:"limit,omitempty" since:"4,signed"`  // covered by the signature of a reply
 //	}
 //
-// Such a field has no meaning while it is zero, and its encoding leaves it out then. So [For] can make a value that an older
-// reader understands, at any depth, in every encoding. It does so for replies: what the reader does not know, it does not
-// get. A signature is over a whole value, so [For] refuses to take a signed field away: whoever signs makes a value for its
-// reader in the first place. For requests [Of] comes first: it says which readers may get one at all.
+// The zero value of such a field must have no meaning, and encoders must omit it. [For] can therefore convert a value for an
+// older reader by zeroing the newer fields, at any depth and for every encoding.
 //
-// A value of an enumeration says by itself when it came; see [Value].
+// A server passes its replies through [For], so a client never receives a field that it does not know. A signature covers a
+// whole value, so [For] refuses to remove a signed field: the signer must build the value for the reader's revision from the
+// start. For a request, call [Of] first, to learn which readers may receive it at all.
+//
+// An enumeration value reports its own revision; see [Value].
 package revision
 
 import (
@@ -27,21 +29,21 @@ import (
 	"strings"
 )
 
-// Value is a value of an enumeration that grows.
+// Value is implemented by enumerations that gain values in later revisions.
 type Value interface {
 	Since() uint64 // the revision that introduced it
 }
 
-// ErrLater says that a reader is too old for a value, and that nothing can be left out for it.
+// ErrLater reports that a reader is too old for a value, and that the newer parts cannot be omitted.
 var ErrLater = errors.New("the reader's API revision is too old for this message")
 
-// Header is the HTTP header in which each side says its revision, in decimal digits. One without it speaks revision 1.
+// Header is the HTTP header in which each side states its revision, as a decimal number. A missing header means revision 1.
 const Header = "Claviger-Revision"
 
-// ErrHeader says that a header names no revision.
+// ErrHeader reports that a header does not contain a valid revision.
 var ErrHeader = errors.New("a revision must be a single positive decimal number")
 
-// Parse reads the values of a header that names a revision.
+// Parse returns the revision that the values of a header state. It returns 1 if there are no values.
 func Parse(values []string) (uint64, error) {
 	if len(values) == 0 {
 		return 1, nil
@@ -53,14 +55,14 @@ func Parse(values []string) (uint64, error) {
 	return n, nil
 }
 
-// Tag is what the tag of a field says.
+// Tag is the parsed "since" tag of a field.
 type Tag struct {
-	Since  uint64 // 1 where there is no tag
-	Hint   bool   // a request may go without it
-	Signed bool   // a reply may not
+	Since  uint64 // the revision that introduced the field; 1 if there is no tag
+	Hint   bool   // the field may be omitted from a request
+	Signed bool   // the field must not be removed from a reply
 }
 
-// TagOf reads the tag of a field. What it cannot read is later than every reader.
+// TagOf parses the tag of a field. If the revision is malformed, the field counts as too new for every reader.
 func TagOf(f reflect.StructField) Tag {
 	text, tagged := f.Tag.Lookup("since")
 	if !tagged {
@@ -74,39 +76,41 @@ func TagOf(f reflect.StructField) Tag {
 	return Tag{Since: since, Hint: option == "hint", Signed: option == "signed"}
 }
 
-// Of returns the revisions of a request: needs is the lowest that understands all which has to be understood, and uses the
-// lowest that understands everything in it.
+// Of returns two revisions for a request. A reader of revision needs understands all of it except perhaps its hints. A reader
+// of revision uses understands the hints too. Both are the lowest such revisions.
 func Of(request any) (needs, uses uint64) {
-	s := span{1, 1}
-	s.read(reflect.ValueOf(request))
+	s := requirement{needs: 1, uses: 1}
+	s.addValue(reflect.ValueOf(request))
 	return s.needs, s.uses
 }
 
-type span struct{ needs, uses uint64 }
+// requirement accumulates the results of Of.
+type requirement struct{ needs, uses uint64 }
 
-func (s *span) read(v reflect.Value) {
+func (s *requirement) addValue(v reflect.Value) {
 	switch v.Kind() {
 	case reflect.Invalid:
 		return
 	case reflect.Pointer, reflect.Interface:
-		s.read(v.Elem())
+		s.addValue(v.Elem())
 		return
 	case reflect.Slice, reflect.Array:
-		for i := range parts(v) {
-			s.read(v.Index(i))
+		for i := range elementsToVisit(v) {
+			s.addValue(v.Index(i))
 		}
 	case reflect.Struct:
 		for i := range v.NumField() {
-			s.field(v.Type().Field(i), v.Field(i))
+			s.addField(v.Type().Field(i), v.Field(i))
 		}
 	}
 	if e, ok := v.Interface().(Value); ok {
-		s.needs, s.uses = max(s.needs, e.Since()), max(s.uses, e.Since())
+		s.needs = max(s.needs, e.Since())
+		s.uses = max(s.uses, e.Since())
 	}
 }
 
-func (s *span) field(f reflect.StructField, v reflect.Value) {
-	if !f.IsExported() || absent(v) {
+func (s *requirement) addField(f reflect.StructField, v reflect.Value) {
+	if !f.IsExported() || isOmitted(v) {
 		return
 	}
 	tag := TagOf(f)
@@ -114,65 +118,68 @@ func (s *span) field(f reflect.StructField, v reflect.Value) {
 	if !tag.Hint {
 		s.needs = max(s.needs, tag.Since)
 	}
-	s.read(v) // also in a hint: what is later in it has to be understood, or the hint would say something else
+	// The contents of a hint count too. If a newer part were dropped from a hint, its meaning would change.
+	s.addValue(v)
 }
 
-// parts is the number of elements that may have anything later in them: bytes do not.
-func parts(v reflect.Value) int {
+// elementsToVisit returns the length of a slice or array. It returns 0 if the elements are bytes, which have no revision.
+func elementsToVisit(v reflect.Value) int {
 	if v.Type().Elem().Kind() == reflect.Uint8 {
 		return 0
 	}
 	return v.Len()
 }
 
-// absent reports whether an encoder leaves a field out.
-func absent(v reflect.Value) bool {
+// isOmitted reports whether an encoder omits a field with this value.
+func isOmitted(v reflect.Value) bool {
 	return v.IsZero() || (v.Kind() == reflect.Slice && v.Len() == 0)
 }
 
-// For returns v as a reader of that revision understands it. v itself stays as it is, and is returned where its type has nothing later.
+// For returns a copy of v without the fields that are too new for a reader of the given revision. It never modifies v, and
+// returns v itself if its type has no such fields.
 func For[T any](v T, reader uint64) (T, error) {
 	if Knows(reader, v) {
 		return v, nil
 	}
-	if err := cut(reflect.ValueOf(&v).Elem(), reader); err != nil {
+	if err := downgrade(reflect.ValueOf(&v).Elem(), reader); err != nil {
 		var none T
 		return none, err
 	}
 	return v, nil
 }
 
-// cut changes a variable. What the variable shares with others it copies first.
-func cut(v reflect.Value, reader uint64) error {
+// downgrade zeroes the fields in v that are too new for the reader. It copies the targets of pointers, interfaces and slices
+// before it modifies them, because they are shared with the caller's value.
+func downgrade(v reflect.Value, reader uint64) error {
 	switch v.Kind() {
 	case reflect.Pointer, reflect.Interface:
 		if v.IsNil() {
 			return nil
 		}
-		own := reflect.New(v.Elem().Type())
-		own.Elem().Set(v.Elem())
-		err := cut(own.Elem(), reader)
+		clone := reflect.New(v.Elem().Type())
+		clone.Elem().Set(v.Elem())
+		err := downgrade(clone.Elem(), reader)
 		if v.Kind() == reflect.Interface {
-			own = own.Elem()
+			clone = clone.Elem()
 		}
-		v.Set(own)
+		v.Set(clone)
 		return err
 	case reflect.Slice:
-		if n := parts(v); n > 0 {
-			own := reflect.MakeSlice(v.Type(), n, n)
-			reflect.Copy(own, v)
-			v.Set(own)
+		if n := elementsToVisit(v); n > 0 {
+			clone := reflect.MakeSlice(v.Type(), n, n)
+			reflect.Copy(clone, v)
+			v.Set(clone)
 		}
 		fallthrough
 	case reflect.Array:
-		for i := range parts(v) {
-			if err := cut(v.Index(i), reader); err != nil {
+		for i := range elementsToVisit(v) {
+			if err := downgrade(v.Index(i), reader); err != nil {
 				return err
 			}
 		}
 	case reflect.Struct:
 		for i := range v.NumField() {
-			if err := cutField(v.Type().Field(i), v.Field(i), reader); err != nil {
+			if err := downgradeField(v.Type().Field(i), v.Field(i), reader); err != nil {
 				return err
 			}
 		}
@@ -183,14 +190,14 @@ func cut(v reflect.Value, reader uint64) error {
 	return nil
 }
 
-func cutField(f reflect.StructField, v reflect.Value, reader uint64) error {
-	if !f.IsExported() || absent(v) {
+func downgradeField(f reflect.StructField, v reflect.Value, reader uint64) error {
+	if !f.IsExported() || isOmitted(v) {
 		return nil
 	}
 	tag := TagOf(f)
 	switch {
 	case tag.Since <= reader:
-		return cut(v, reader)
+		return downgrade(v, reader)
 	case tag.Signed:
 		return fmt.Errorf("%w: %s requires revision %d and is signed, but the reader has %d", ErrLater, f.Name, tag.Since, reader)
 	}

@@ -204,7 +204,7 @@ func TestLatest(t *testing.T) {
 		{struct {
 			X int `since:"x"`
 		}{}, math.MaxUint64}} {
-		if got := latest(reflect.TypeOf(tt.v)); got != tt.want {
+		if got := latestRevision(reflect.TypeOf(tt.v)); got != tt.want {
 			t.Errorf("%T: %d, want %d", tt.v, got, tt.want)
 		}
 	}
