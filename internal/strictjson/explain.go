@@ -9,34 +9,35 @@ import (
 	"unicode/utf8"
 )
 
-// Explain says for people where encoding/json has refused a text, and how to mend what they often write. No value of the text is in it.
-// Other errors stay.
+// Explain rewrites an error that encoding/json returned for raw, so that it gives the line number and advice on common
+// mistakes. The message contains no value from the input. Explain returns other errors unchanged.
 func Explain(raw []byte, err error) error {
 	if err == nil {
 		return nil
 	}
 	var whole json.RawMessage
 	if syntax, ok := errors.AsType[*json.SyntaxError](json.Unmarshal(raw, &whole)); ok {
-		return malformed(raw, syntax)
+		return explainSyntaxError(raw, syntax)
 	}
 	if wrong, ok := errors.AsType[*json.UnmarshalTypeError](err); ok {
-		return fmt.Errorf("line %d: %swant %s", lineOf(raw, wrong.Offset), named(wrong.Field), kindOf(wrong.Type))
+		return fmt.Errorf("line %d: %swant %s", lineOf(raw, wrong.Offset), fieldPrefix(wrong.Field), describeType(wrong.Type))
 	}
 	return err
 }
 
+// lineOf returns the number of the line at which a decoder stopped after reading offset bytes.
 func lineOf(raw []byte, offset int64) int {
 	return 1 + bytes.Count(raw[:min(max(offset-1, 0), int64(len(raw)))], []byte("\n"))
 }
 
-func named(field string) string {
+func fieldPrefix(field string) string {
 	if field == "" {
 		return ""
 	}
 	return field + ": "
 }
 
-func kindOf(t reflect.Type) string {
+func describeType(t reflect.Type) string {
 	switch t.Kind() {
 	case reflect.String:
 		return "text in quotes"
@@ -55,28 +56,37 @@ func kindOf(t reflect.Type) string {
 	return "a whole number without quotes"
 }
 
-// malformed names the character at which a text stops to be JSON.
-func malformed(raw []byte, err *json.SyntaxError) error {
+// explainSyntaxError describes the first character at which the input is not valid JSON.
+func explainSyntaxError(raw []byte, err *json.SyntaxError) error {
 	at := int(min(max(err.Offset-1, 0), int64(len(raw))))
-	line, before, rest := lineOf(raw, err.Offset), bytes.TrimSpace(raw[:at]), raw[at:]
-	advice := ""
-	switch c, _ := utf8.DecodeRune(rest); {
-	case len(bytes.TrimSpace(raw)) == 0:
+	line := lineOf(raw, err.Offset)
+	if len(bytes.TrimSpace(raw)) == 0 {
 		return errors.New("it is empty")
-	case err.Error() == "unexpected end of JSON input":
-		return fmt.Errorf("line %d: unexpected end of input", line)
-	case (c == '}' || c == ']') && bytes.HasSuffix(before, []byte(",")):
-		advice = "remove the comma before it"
-	case c == '/' || c == '#':
-		advice = "JSON has no comments"
-	case c == '\'' || c == '“' || c == '”' || c == '„' || c == '‘' || c == '’':
-		advice = "write plain double quotes"
-	case c == '\u00a0':
-		advice = "write a plain space"
 	}
-	if advice != "" {
-		c, _ := utf8.DecodeRune(rest)
+	if err.Error() == "unexpected end of JSON input" {
+		return fmt.Errorf("line %d: unexpected end of input", line)
+	}
+
+	c, _ := utf8.DecodeRune(raw[at:])
+	if advice := adviceFor(c, bytes.TrimSpace(raw[:at])); advice != "" {
 		return fmt.Errorf("line %d: unexpected %q: %s", line, c, advice)
 	}
 	return fmt.Errorf("line %d: %w", line, err)
+}
+
+// adviceFor returns advice for the unexpected character c, which follows the input in before. It returns "" if it has none.
+func adviceFor(c rune, before []byte) string {
+	switch c {
+	case '}', ']':
+		if bytes.HasSuffix(before, []byte(",")) {
+			return "remove the comma before it"
+		}
+	case '/', '#':
+		return "JSON has no comments"
+	case '\'', '“', '”', '„', '‘', '’':
+		return "write plain double quotes"
+	case '\u00a0':
+		return "write a plain space"
+	}
+	return ""
 }

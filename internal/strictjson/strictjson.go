@@ -1,8 +1,10 @@
-// Package strictjson reads JSON that no two readers can read differently. A proxy and a server, or a signer and a verifier,
-// must never see two meanings in one text: an object has each key once, nothing follows the value, and nesting has a bound.
+// Package strictjson accepts only JSON that all parsers interpret in the same way. A proxy and a server, or a signer and a
+// verifier, must never read different values from the same input. The package therefore refuses duplicate keys, trailing data
+// and nesting beyond a limit.
 //
-// [Decode] and [DecodeOpen] fill Go structs. encoding/json would match their members in any case, so that "Name" and "name"
-// were one member to it and two to others. Keys are therefore of a-z, 0-9 and '_' only, and member names have to be so too.
+// [Decode] and [DecodeOpen] fill Go structs. encoding/json matches field names without regard to case, so it treats "Name"
+// and "name" as one key where other parsers see two. These functions therefore accept only keys that consist of a-z, 0-9 and
+// '_'. The JSON names of the struct's fields must follow the same rule.
 package strictjson
 
 import (
@@ -13,15 +15,15 @@ import (
 	"io"
 )
 
-// ErrForm says that a text is not JSON of the form that this package accepts.
+// ErrForm reports that the input is not JSON of the form that this package accepts.
 var ErrForm = errors.New("not strict JSON")
 
-// Check reports whether raw is one JSON value, nested at most depth deep, in which every object has each of its keys once.
+// Check returns an error unless raw is a single JSON value without duplicate keys, nested at most depth levels deep.
 func Check(raw []byte, depth int) error {
-	return check(raw, depth, false)
+	return checkForm(raw, depth, false)
 }
 
-// Decode reads one value into v. Members that v does not have are refused.
+// Decode decodes a single value into v. It refuses fields that v does not have.
 func Decode(raw []byte, depth int, v any) error {
 	return decode(raw, depth, v, func(raw []byte, v any) error {
 		dec := json.NewDecoder(bytes.NewReader(raw))
@@ -30,14 +32,14 @@ func Decode(raw []byte, depth int, v any) error {
 	})
 }
 
-// DecodeOpen is Decode for what may have grown since its reader was built: members that v does not have are left out. They
-// keep to the same rules of form.
+// DecodeOpen is like Decode, but ignores fields that v does not have. Use it for messages that may come from a newer version.
+// The ignored fields must still follow the rules of this package.
 func DecodeOpen(raw []byte, depth int, v any) error {
 	return decode(raw, depth, v, json.Unmarshal) // a Decoder would copy the text
 }
 
 func decode(raw []byte, depth int, v any, unmarshal func([]byte, any) error) error {
-	if err := check(raw, depth, true); err != nil {
+	if err := checkForm(raw, depth, true); err != nil {
 		return err
 	}
 	if err := unmarshal(raw, v); err != nil {
@@ -46,25 +48,27 @@ func decode(raw []byte, depth int, v any, unmarshal func([]byte, any) error) err
 	return nil
 }
 
-// plain reports whether a key is spelled as members of structs are.
-func plain(key string) bool {
+// isFieldName reports whether key is not empty and consists only of a-z, 0-9 and '_'.
+func isFieldName(key string) bool {
 	for _, c := range []byte(key) {
-		if (c < 'a' || c > 'z') && (c < '0' || c > '9') && c != '_' {
+		isLower := 'a' <= c && c <= 'z'
+		isDigit := '0' <= c && c <= '9'
+		if !isLower && !isDigit && c != '_' {
 			return false
 		}
 	}
 	return key != ""
 }
 
-// check holds a text to the rules of form; with members, its keys are those of structs.
-func check(raw []byte, depth int, members bool) error {
-	if inOrder(raw, depth, members) {
+// checkForm implements Check. If structKeys is set, every key must also satisfy isFieldName.
+func checkForm(raw []byte, depth int, structKeys bool) error {
+	if passesFastCheck(raw, depth, structKeys) {
 		return nil
 	}
 	dec := json.NewDecoder(bytes.NewReader(raw))
-	if err := value(dec, depth, members); err != nil {
-		if said := Explain(raw, err); said != err {
-			return fmt.Errorf("%w: %w", ErrForm, said)
+	if err := checkValue(dec, depth, structKeys); err != nil {
+		if explained := Explain(raw, err); explained != err {
+			return fmt.Errorf("%w: %w", ErrForm, explained)
 		}
 		return fmt.Errorf("%w: line %d: %w", ErrForm, lineOf(raw, dec.InputOffset()), err)
 	}
@@ -74,8 +78,8 @@ func check(raw []byte, depth int, members bool) error {
 	return nil
 }
 
-// value reads one value, in which containers may be nested depth deep.
-func value(dec *json.Decoder, depth int, members bool) error {
+// checkValue reads and checks one value, which may be nested at most depth levels deep.
+func checkValue(dec *json.Decoder, depth int, structKeys bool) error {
 	token, err := dec.Token()
 	if err != nil {
 		return err
@@ -90,11 +94,11 @@ func value(dec *json.Decoder, depth int, members bool) error {
 	keys := map[string]bool{}
 	for dec.More() {
 		if open == '{' {
-			if err := member(dec, keys, members); err != nil {
+			if err := checkKey(dec, keys, structKeys); err != nil {
 				return err
 			}
 		}
-		if err := value(dec, depth-1, members); err != nil {
+		if err := checkValue(dec, depth-1, structKeys); err != nil {
 			return err
 		}
 	}
@@ -102,8 +106,8 @@ func value(dec *json.Decoder, depth int, members bool) error {
 	return err
 }
 
-// member reads a key of an object, whose keys so far are given.
-func member(dec *json.Decoder, keys map[string]bool, members bool) error {
+// checkKey reads and checks an object key, and adds it to keys, the set of the object's earlier keys.
+func checkKey(dec *json.Decoder, keys map[string]bool, structKeys bool) error {
 	token, err := dec.Token()
 	if err != nil {
 		return err
@@ -112,7 +116,7 @@ func member(dec *json.Decoder, keys map[string]bool, members bool) error {
 	switch {
 	case keys[key]:
 		return fmt.Errorf("key %.40q appears twice", key)
-	case members && !plain(key):
+	case structKeys && !isFieldName(key):
 		return fmt.Errorf("unknown field %.40q", key)
 	}
 	keys[key] = true

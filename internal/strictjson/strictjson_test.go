@@ -110,7 +110,7 @@ func TestKeysArePlain(t *testing.T) {
 	t.Parallel()
 	for key, good := range map[string]bool{"a": true, "z": true, "0": true, "9": true, "_": true, "a_9z": true, "": false, "A": false, "Z": false,
 		"`": false, "{": false, "/": false, ":": false, "-": false, " ": false, "aK": false, "é": false} {
-		if plain(key) != good {
+		if isFieldName(key) != good {
 			t.Errorf("%q: %v", key, !good)
 		}
 	}
@@ -150,11 +150,11 @@ func FuzzQuick(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		for _, members := range []bool{true, false} {
-			if !inOrder(raw, 4, members) {
+			if !passesFastCheck(raw, 4, members) {
 				continue
 			}
 			dec := json.NewDecoder(bytes.NewReader(raw))
-			if err := value(dec, 4, members); err != nil {
+			if err := checkValue(dec, 4, members); err != nil {
 				t.Fatalf("%q is in order, and then: %v", raw, err)
 			}
 			if _, err := dec.Token(); err != io.EOF {
@@ -174,14 +174,14 @@ func TestQuick(t *testing.T) {
 		"{" + strings.Repeat(`"a":[{`, 4) + "}]": false,
 	} {
 		raw := []byte(text)
-		if got := inOrder(raw, 4, true); got != want {
+		if got := passesFastCheck(raw, 4, true); got != want {
 			t.Errorf("%s: %v", text, got)
 		}
 		if !want {
 			continue
 		}
 		// Without json.Valid: its pool forgets at random under the race detector.
-		if n := testing.AllocsPerRun(100, func() { (&quick{raw: raw, members: true}).value(4) }); n > 0 {
+		if n := testing.AllocsPerRun(100, func() { (&fastScanner{raw: raw, structKeys: true}).scanValue(4) }); n > 0 {
 			t.Errorf("%s takes %v allocations", text, n)
 		}
 	}
