@@ -78,7 +78,7 @@ func (r *ackRound) hasAckFrom(peer raft.ServerID) bool {
 func (r *ackRound) hasQuorum(c raft.Configuration, self raft.ServerID) bool {
 	r.acks.mu.Lock()
 	defer r.acks.mu.Unlock()
-	voters, have := 0, 0
+	var voters, have int
 	for _, s := range c.Servers {
 		if s.Suffrage != raft.Voter {
 			continue

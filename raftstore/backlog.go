@@ -25,14 +25,18 @@ func (s *Store) applyIfCapacity(entry []byte, timeout time.Duration) (raft.Apply
 	b := &s.backlog
 	b.mu.Lock()
 	entries, bytes := s.logs.sizeAfter(s.raft.CommitIndex())
-	if b.entries+entries >= maxUncommitted || b.bytes+bytes+len(entry) > maxUncommittedBytes || s.logFull(b.bytes+len(entry)) {
+	tooMany := b.entries+entries >= maxUncommitted
+	tooLarge := b.bytes+bytes+len(entry) > maxUncommittedBytes
+	if tooMany || tooLarge || s.wouldOverfillLog(b.bytes+len(entry)) {
 		b.mu.Unlock()
 		return nil, ErrBusy
 	}
 	b.entries++
 	b.bytes += len(entry)
 	b.mu.Unlock()
+
 	f := s.raft.Apply(entry, timeout)
+
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.entries--

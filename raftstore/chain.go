@@ -28,17 +28,15 @@ func extendChain(h [32]byte, index, term uint64, sum [32]byte) [32]byte {
 	return sha256.Sum256(append(b, sum[:]...))
 }
 
-// Chain is the index of the last entry or configuration applied here, as
-// AppliedIndex has it, and the running hash over all commands up to it (see
-// ExtendChain). Servers of one epoch with equal indexes have equal hashes; the
-// entry that halted a machine is not in it.
+// Chain returns the applied index (see AppliedIndex) and the running hash of all commands up to that index (see
+// ExtendChain). Two servers of one epoch have the same hash at the same index. The hash does not include an entry that
+// halted the state machine.
 func (s *Store) Chain() (index uint64, hash [32]byte) { return s.fsm.progress.get() }
 
 var snapshotMagic = [8]byte{'c', 'l', 'v', 's', 'n', 'a', 'p', '2'}
 
-// SnapshotHeaderSize is how many bytes come before the machine's state in a
-// snapshot as it is sent and archived: the magic "clvsnap2", the applied index
-// and the running hash at it.
+// SnapshotHeaderSize is the size of the header that precedes the machine's state in a snapshot, on the wire and in the
+// archive. The header consists of the magic "clvsnap2", the applied index, and the running hash at that index.
 const SnapshotHeaderSize = len(snapshotMagic) + 8 + 32
 
 // ParseSnapshotHeader parses the header of a snapshot, which holds the values of Store.Chain when the snapshot was

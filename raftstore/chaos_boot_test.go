@@ -132,7 +132,7 @@ func (w *world) open(b *boot) {
 		w.t.Fatal(err)
 	}
 	if w.mutation == votesOverASnapshot {
-		b.logs.campaigns = nil
+		b.logs.isCampaigning = nil
 	}
 	if trailing == 0 { // a zero would be the default
 		b.keepNothing()

@@ -10,7 +10,7 @@ type diskLock struct {
 	token chan struct{} // full while locked
 }
 
-// Lock waits until nobody else holds the lock.
+// Lock blocks until it has acquired the lock.
 func (l *diskLock) Lock() {
 	l.once.Do(func() { l.token = make(chan struct{}, 1) })
 	l.token <- struct{}{}

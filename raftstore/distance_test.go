@@ -94,7 +94,7 @@ func TestLongRoundTripsAreSaid(t *testing.T) {
 			log := &lineCounter{text: "timeout_scale"}
 			tr := newTransport(ServerID{1}, "a:1", failingDialer{}, Timeouts{Scale: c.scale}.withDefaults(), newFence(), slog.New(slog.NewTextHandler(log, nil)))
 			defer tr.Close()
-			for i := range 3 * slowTripsToWarn {
+			for i := range 3 * slowRoundTripsToWarn {
 				tr.noteRoundTrip(ServerID{2}.raftID(), time.Now().Add(-c.trips[i%len(c.trips)]*time.Millisecond))
 			}
 			if n := log.lines.Load(); n > 1 || (n == 1) != c.said {

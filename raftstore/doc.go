@@ -13,10 +13,10 @@
 // # Use
 //
 //	s, err := raftstore.Open(raftstore.Config{…})
-//	err = s.Genesis()                     // on the first node of a new cluster, once
-//	index, result, err := s.Submit(ctx, entry) // on any member, through the leader; Propose is the leader's own
-//	err = s.Read(ctx)                     // on any member: reads of the machine made after it are linearizable; SafeRead is the leader's own
-//	go s.Serve(conn, peer)                // for each inbound authenticated channel
+//	err = s.Genesis()                          // once, on the first node of a new cluster
+//	index, result, err := s.Submit(ctx, entry) // on any member; Propose works only on the leader
+//	err = s.Read(ctx)                          // on any member, before a linearizable read; SafeRead works only on the leader
+//	go s.Serve(conn, peer)                     // for each inbound authenticated channel
 //
 // # Guarantees and their conditions
 //

@@ -9,13 +9,15 @@ import (
 	"github.com/claviger/claviger/enclave/secret"
 )
 
-// A record that can begin an archive has a mark in its nonce: 16 random bytes, and 8 bytes of an HMAC over them and the chain.
-// An Opener treats the mark like any nonce.
+// An epoch mark lets a reader who has Config.MarkKey, but not the archive key, find out to which chain an archive belongs.
+// Every record that can be the first of an archive carries the mark in its nonce. Such a nonce consists of 16 random bytes,
+// followed by 8 bytes of an HMAC over the chain's identity and those random bytes. An Opener treats it like any other nonce.
 const (
 	markLabel  = "claviger/archive-epoch/v1"
-	markRandom = 16
+	markRandom = 16 // the number of random bytes in a marked nonce
 )
 
+// epochMark returns the HMAC part of a marked nonce. It reads only the first markRandom bytes of nonce.
 func epochMark(key secret.Key, chain Chain, nonce []byte) []byte {
 	raw := key.Reveal()
 	defer clear(raw)
@@ -25,7 +27,12 @@ func epochMark(key secret.Key, chain Chain, nonce []byte) []byte {
 	return mac.Sum(nil)[:chacha20poly1305.NonceSizeX-markRandom]
 }
 
-// MarkedFor reports whether the first record of an archive was written for this chain with this Config.MarkKey. It says nothing about the content.
+// MarkedFor reports whether first, the first record of an archive, was written for this chain with this Config.MarkKey. It
+// does not authenticate the record's content.
 func MarkedFor(markKey secret.Key, chain Chain, first []byte) bool {
-	return len(first) >= sealOverhead && hmac.Equal(first[markRandom:chacha20poly1305.NonceSizeX], epochMark(markKey, chain, first))
+	if len(first) < sealOverhead {
+		return false
+	}
+	mark := first[markRandom:chacha20poly1305.NonceSizeX]
+	return hmac.Equal(mark, epochMark(markKey, chain, first))
 }

@@ -16,15 +16,15 @@ var (
 	// ErrBusy means that this server or the leader has too many proposals in progress, or that raft did not accept the
 	// proposal in time. Nothing was appended. Retry later.
 	ErrBusy = errors.New("raftstore: too many proposals are in progress; retry in a moment")
-	// ErrStopped says that the store has been shut down.
+	// ErrStopped means that the store has been shut down.
 	ErrStopped = errors.New("raftstore: the store has stopped")
-	// ErrEntryTooLarge refuses an entry above MaxEntry.
+	// ErrEntryTooLarge is returned for an entry of more than MaxEntry bytes.
 	ErrEntryTooLarge = fmt.Errorf("raftstore: the entry is larger than %d bytes", MaxEntry)
-	// ErrEmptyEntry refuses an entry without content.
+	// ErrEmptyEntry is returned for an empty entry.
 	ErrEmptyEntry = errors.New("raftstore: the entry is empty")
-	// ErrNotFresh refuses a Genesis on a store that already has a log or a configuration.
+	// ErrNotFresh is returned by Genesis if the store already has a log or a configuration.
 	ErrNotFresh = errors.New("raftstore: cannot bootstrap a store that already has a log or configuration")
-	// ErrConfig wraps every fault of a Config.
+	// ErrConfig is wrapped by every error about an invalid Config.
 	ErrConfig = errors.New("raftstore: invalid configuration")
 	// ErrHalted means that the state machine panicked on an entry, or halted itself (see Halter). The store stops applying
 	// and serving, and transfers leadership. It keeps voting, and the process keeps running.
@@ -34,10 +34,10 @@ var (
 	ErrTermFell   = errors.New("raftstore: the term must never decrease")
 	ErrSecondVote = errors.New("raftstore: a second vote in one term is refused")
 
-	// ErrPeer wraps every fault of a peer: a header that is not the channel's
-	// identity, a malformed or oversized frame, a removed server.
+	// ErrPeer is wrapped by every error that a peer causes, such as a header that does not match the channel's identity, a
+	// malformed or oversized frame, or a message from a removed server.
 	ErrPeer = errors.New("raftstore: refused peer")
-	// ErrRefusedByPeer says that the peer answered a request with a refusal.
+	// ErrRefusedByPeer means that the peer answered a request with a refusal.
 	ErrRefusedByPeer = errors.New("raftstore: the peer refused the request")
 
 	errPeerFailed = errors.New("raftstore: the peer could not process the request")
@@ -54,7 +54,7 @@ func (e *NotLeaderError) Error() string {
 	return fmt.Sprintf("raftstore: this server is not the leader; ask %s (server %s)", e.Address, e.Leader.short())
 }
 
-// ArchiveError says that the archive could not be written and the store stopped because of it.
+// ArchiveError reports that a write to the archive failed, which has stopped the store.
 type ArchiveError struct {
 	Op  string // "append", "sync" or "cut"
 	Err error
@@ -64,12 +64,11 @@ func (e *ArchiveError) Error() string {
 	return fmt.Sprintf("raftstore: archive %s failed, so the store is stopping: %v", e.Op, e.Err)
 }
 
-// Unwrap gives the archive's own error.
+// Unwrap returns the archive's own error.
 func (e *ArchiveError) Unwrap() error { return e.Err }
 
-// MembershipError says which change of the configuration failed and why.
-// Nothing is known about the outcome when Err is an ErrOutcomeUnknown, an
-// ErrStopped or the end of the context.
+// MembershipError reports which change of the configuration failed, and why. If Err is ErrOutcomeUnknown, ErrStopped or the
+// context's error, the change may still have been committed.
 type MembershipError struct {
 	Op     string // "add nonvoter", "add voter" or "remove"
 	Server ServerID
@@ -80,5 +79,5 @@ func (e *MembershipError) Error() string {
 	return fmt.Sprintf("raftstore: %s %s: %v", e.Op, e.Server.short(), e.Err)
 }
 
-// Unwrap gives the reason.
+// Unwrap returns the cause.
 func (e *MembershipError) Unwrap() error { return e.Err }

@@ -17,7 +17,7 @@ import (
 // forwardTimeout limits the wait for the leader's reply to a proposal, and separately the wait for its local result.
 const forwardTimeout = 10 * time.Second
 
-// errNotAppended says that a proposal was certainly not appended: another try is safe.
+// errNotAppended means that a proposal was certainly not appended, so it is safe to retry.
 var errNotAppended = errors.New("raftstore: the proposal was not appended")
 
 // Submit commits entry through the current leader, waits until it is applied locally, and returns its index and the
@@ -34,7 +34,7 @@ func (s *Store) Submit(ctx context.Context, entry []byte) (uint64, any, error) {
 	if err := checkEntrySize(entry); err != nil {
 		return 0, nil, err
 	}
-	search := &leaderRetry{s: s}
+	retry := &leaderRetry{s: s}
 	for {
 		if err := s.checkRunning(ctx); err != nil {
 			return 0, nil, err
@@ -43,7 +43,7 @@ func (s *Store) Submit(ctx context.Context, entry []byte) (uint64, any, error) {
 		if !errors.Is(err, errNotAppended) {
 			return index, result, err
 		}
-		if err := search.waitForRetry(ctx); err != nil {
+		if err := retry.waitForRetry(ctx); err != nil {
 			return 0, nil, err
 		}
 	}
@@ -76,7 +76,7 @@ type proposal struct {
 	entry []byte
 	done  chan struct{}
 
-	index, term uint64 // where the leader has committed it; written before done is closed
+	index, term uint64 // the position at which the leader committed the entry; written before done is closed
 	err         error  // written before done is closed
 }
 
@@ -88,11 +88,11 @@ type forwarder struct {
 
 	mu      sync.Mutex
 	queue   []*proposal
-	pending int // proposals whose submitters are still waiting
-	bytes   int // of those pending
-	running bool
+	pending int  // proposals whose submitters are still waiting
+	bytes   int  // total size of the pending proposals
+	running bool // sendLoop is running
 	closed  bool
-	total   uint64
+	total   uint64 // number of proposals sent so far
 	work    sync.WaitGroup
 
 	stream *forwardStream // used only by sendLoop
@@ -105,13 +105,15 @@ func newForwarder(s *Store) *forwarder {
 // submitToLeader sends entry to the leader and waits for its result here.
 func (f *forwarder) submitToLeader(ctx context.Context, entry []byte) (uint64, any, error) {
 	hash := sha256.Sum256(entry)
-	unwatch := f.s.fsm.results.watchHash(hash) // before sending, because the entry may be applied before the leader's reply arrives
+	// Start watching before the entry is sent, because it may be applied here before the leader's reply arrives.
+	unwatch := f.s.fsm.results.watchHash(hash)
 	defer unwatch()
 	p := &proposal{ctx: ctx, entry: bytes.Clone(entry), done: make(chan struct{})}
 	if err := f.enqueueProposal(p); err != nil {
 		return 0, nil, err
 	}
 	defer f.releaseProposal(p)
+
 	start := time.Now()
 	select {
 	case <-p.done:
@@ -184,9 +186,7 @@ func (f *forwarder) close() {
 func (f *forwarder) sendLoop() {
 	for {
 		runtime.Gosched() // let submitters that just finished queue their next proposal, for larger batches
-		select {
-		case f.slots <- struct{}{}:
-		case <-f.s.trans.ctx.Done():
+		if !f.acquireSlot() {
 			f.failQueued()
 			return
 		}
@@ -199,7 +199,7 @@ func (f *forwarder) sendLoop() {
 	}
 }
 
-// nextBatch takes a frame's worth of proposals; nil ends the sending goroutine.
+// nextBatch removes as many proposals from the queue as fit in one frame. If it returns nil, sendLoop must exit.
 func (f *forwarder) nextBatch() []*proposal {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -207,18 +207,20 @@ func (f *forwarder) nextBatch() []*proposal {
 	size := 0
 	for len(f.queue) > 0 && len(batch) < maxForwardEntries {
 		p := f.queue[0]
-		if p.ctx.Err() != nil { // its submitter has gone, and it was never sent
+		if p.ctx.Err() != nil { // the submitter has given up, so the proposal is never sent
 			f.queue = f.queue[1:]
 			continue
 		}
-		if size += len(p.entry); size > maxForwardBytes {
+		size += len(p.entry)
+		if size > maxForwardBytes {
 			break
 		}
 		batch = append(batch, p)
 		f.queue = f.queue[1:]
 	}
 	if batch == nil {
-		f.queue, f.running = nil, false
+		f.queue = nil
+		f.running = false
 	}
 	f.total += uint64(len(batch))
 	return batch
@@ -228,7 +230,8 @@ func (f *forwarder) nextBatch() []*proposal {
 func (f *forwarder) failQueued() {
 	f.mu.Lock()
 	queue := f.queue
-	f.queue, f.running = nil, false
+	f.queue = nil
+	f.running = false
 	f.mu.Unlock()
 	for _, p := range queue {
 		p.finish(f.s.translateError(raft.ErrRaftShutdown))
@@ -254,7 +257,7 @@ func (f *forwarder) sendBatch(batch []*proposal) {
 		<-f.slots
 		return
 	}
-	if f.stream != nil && f.stream.peer == id && time.Since(f.stream.begun) > maxStreamAge {
+	if f.stream != nil && f.stream.peer == id && time.Since(f.stream.openedAt) > maxStreamAge {
 		f.drainStream()
 	}
 	if f.stream == nil || f.stream.peer != id || f.stream.isBroken() {
@@ -275,23 +278,28 @@ func (f *forwarder) sendBatch(batch []*proposal) {
 // maximum age too, and one that expired in the middle of a frame would leave its outcome unknown.
 const maxStreamAge = 5 * time.Minute
 
-// drainStream waits until nothing is in flight and ends the stream. The sender has one
-// slot already; when it has all, every frame has been answered.
+// drainStream waits until no frame is in flight, and then closes the stream. The caller already holds one slot, so every
+// frame has been answered once drainStream has acquired all the others.
 func (f *forwarder) drainStream() {
-	taken := 0
-	for ; taken < maxForwardsInFlight-1; taken++ {
-		select {
-		case f.slots <- struct{}{}:
-			continue
-		case <-f.s.trans.ctx.Done():
-		}
-		break
+	acquired := 0
+	for acquired < maxForwardsInFlight-1 && f.acquireSlot() {
+		acquired++
 	}
-	for range taken {
+	for range acquired {
 		<-f.slots
 	}
 	f.stream.closeWithError(errStreamAge)
 	f.stream = nil
+}
+
+// acquireSlot waits until another frame may be in flight. It returns false if the store stops first.
+func (f *forwarder) acquireSlot() bool {
+	select {
+	case f.slots <- struct{}{}:
+		return true
+	case <-f.s.trans.ctx.Done():
+		return false
+	}
 }
 
 var errStreamAge = errors.New("raftstore: the stream has reached its maximum age")

@@ -7,29 +7,30 @@ import (
 	"time"
 )
 
-// forwardStream is a connection to one leader that carries proposals, several
-// frames at a time; the leader answers in their order. It is never used again
-// after a fault: what was in flight then has an unknown outcome.
+// forwardStream is a connection that carries proposals to one leader. Several frames may be in flight, and the leader answers
+// them in order. After an error the stream is never used again, and the frames in flight have an unknown outcome.
+//
+// While its peer is not the known leader, the stream is retired: it sends nothing, and waits only for outstanding replies.
 type forwardStream struct {
-	s     *Store
-	peer  ServerID
-	addr  string
-	conn  *peerConn
-	slots <-chan struct{}
-	begun time.Time
-	done  chan struct{} // closed when receiveLoop returns
+	s        *Store
+	peer     ServerID
+	addr     string
+	conn     *peerConn
+	slots    <-chan struct{}
+	openedAt time.Time
+	done     chan struct{} // closed when receiveLoop returns
 
-	mu       sync.Mutex
-	seq      uint64 // of the frame sent last
-	inflight []inflightFrame
-	broken   error     // set once: nothing more is sent
-	retired  time.Time // deadline for outstanding replies; zero while peer is the leader
+	mu             sync.Mutex
+	seq            uint64 // sequence number of the last frame sent
+	inflight       []inflightFrame
+	broken         error     // set once: nothing more is sent
+	retireDeadline time.Time // deadline for outstanding replies; zero while peer is the leader
 }
 
 type inflightFrame struct {
-	seq   uint64
-	batch []*proposal
-	until time.Time
+	seq      uint64
+	batch    []*proposal
+	deadline time.Time
 }
 
 // openForwardStream dials the leader, and gives up if the known leader changes.
@@ -44,21 +45,29 @@ func (s *Store) openForwardStream(id ServerID, addr string, slots <-chan struct{
 	if err != nil {
 		return nil, err
 	}
-	return &forwardStream{s: s, peer: peer, addr: addr, conn: conn, begun: time.Now(), slots: slots, done: make(chan struct{})}, nil
+	return &forwardStream{
+		s:        s,
+		peer:     peer,
+		addr:     addr,
+		conn:     conn,
+		openedAt: time.Now(),
+		slots:    slots,
+		done:     make(chan struct{}),
+	}, nil
 }
 
-// whileLeader is a context that ends when id is no longer the leader known here.
+// whileLeader returns a context that ends when this server no longer knows id as the leader.
 func (s *Store) whileLeader(ctx context.Context, id ServerID) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(ctx)
 	go func() {
 		for {
-			news := s.leaders.nextChange()
+			leaderChanged := s.leaders.nextChange()
 			if now, _, ok := s.Leader(); !ok || now != id {
 				cancel()
 				return
 			}
 			select {
-			case <-news:
+			case <-leaderChanged:
 			case <-ctx.Done():
 				return
 			}
@@ -75,41 +84,42 @@ func (st *forwardStream) isBroken() bool {
 	return st.broken != nil
 }
 
-// sendBatch writes one frame. The forwarder's one goroutine calls it, and it takes
-// no lock while it writes.
+// sendBatch sends a batch as one frame. Only the forwarder's sendLoop calls it, so the write needs no lock.
 func (st *forwardStream) sendBatch(batch []*proposal) {
 	w := wireForward{Header: st.s.trans.ownHeader()}
 	for _, p := range batch {
 		w.Entries = append(w.Entries, p.entry)
 	}
-	if seq, ok := st.trackFrame(batch); ok {
-		w.Seq = seq
-	} else {
+	seq, ok := st.trackFrame(batch)
+	if !ok {
 		finishAll(batch, errNotAppended)
 		<-st.slots
 		return
 	}
-	payload, err := codec.Marshal(&w)
-	if err == nil {
-		st.conn.SetWriteDeadline(st.s.trans.deadlineFor(len(payload)))
-		if err = writeFrame(st.conn.w, frameForward, payload); err == nil {
-			err = st.conn.w.Flush()
-		}
-	}
-	if err != nil {
+	w.Seq = seq
+	if err := st.writeForward(&w); err != nil {
 		st.closeWithError(err) // receiveLoop fails the frames in flight
 	}
+}
+
+func (st *forwardStream) writeForward(w *wireForward) error {
+	payload, err := codec.Marshal(w)
+	if err != nil {
+		return err
+	}
+	st.conn.SetWriteDeadline(st.s.trans.deadlineFor(len(payload)))
+	return writeFrameAndFlush(st.conn.w, frameForward, payload)
 }
 
 // trackFrame records a frame as in flight. It must be called before any of the frame is sent.
 func (st *forwardStream) trackFrame(batch []*proposal) (seq uint64, ok bool) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	if st.broken != nil || !st.retired.IsZero() {
+	if st.broken != nil || !st.retireDeadline.IsZero() {
 		return 0, false
 	}
 	st.seq++
-	st.inflight = append(st.inflight, inflightFrame{seq: st.seq, batch: batch, until: time.Now().Add(forwardTimeout)})
+	st.inflight = append(st.inflight, inflightFrame{seq: st.seq, batch: batch, deadline: time.Now().Add(forwardTimeout)})
 	st.setDeadline()
 	return st.seq, true
 }
@@ -118,10 +128,10 @@ func (st *forwardStream) trackFrame(batch []*proposal) (seq uint64, ok bool) {
 func (st *forwardStream) setDeadline() {
 	var until time.Time
 	if len(st.inflight) > 0 {
-		until = st.inflight[0].until
+		until = st.inflight[0].deadline
 	}
-	if !st.retired.IsZero() && (until.IsZero() || st.retired.Before(until)) {
-		until = st.retired
+	if !st.retireDeadline.IsZero() && (until.IsZero() || st.retireDeadline.Before(until)) {
+		until = st.retireDeadline
 	}
 	st.conn.SetReadDeadline(until)
 }
@@ -136,21 +146,22 @@ func (st *forwardStream) closeWithError(err error) {
 	st.s.trans.closeConn(st.conn)
 }
 
-// watchLeader retires the stream while its peer is not the leader known here. What is in
-// flight when that takes too long has an unknown outcome.
+// watchLeader retires the stream whenever its peer is not the known leader. Frames that are still unanswered at the retirement
+// deadline have an unknown outcome.
 func (st *forwardStream) watchLeader() {
 	for {
-		news := st.s.leaders.nextChange()
-		switch now, _, known := st.s.Leader(); {
+		leaderChanged := st.s.leaders.nextChange()
+		leader, _, known := st.s.Leader()
+		switch {
 		case !known:
 			st.retireWithin(st.s.leaderWaitTimeout()) // the same leader may come back
-		case now != st.peer:
+		case leader != st.peer:
 			st.retireWithin(st.s.cfg.Timeouts.Heartbeat / 2)
 		default:
 			st.cancelRetirement()
 		}
 		select {
-		case <-news:
+		case <-leaderChanged:
 		case <-st.done:
 			return
 		}
@@ -167,8 +178,8 @@ func (st *forwardStream) retireWithin(timeout time.Duration) {
 	if len(st.inflight) > 0 {
 		until = until.Add(timeout)
 	}
-	if st.retired.IsZero() || until.Before(st.retired) {
-		st.retired = until
+	if st.retireDeadline.IsZero() || until.Before(st.retireDeadline) {
+		st.retireDeadline = until
 		st.setDeadline()
 	}
 }
@@ -177,23 +188,22 @@ func (st *forwardStream) retireWithin(timeout time.Duration) {
 func (st *forwardStream) cancelRetirement() {
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	if time.Now().Before(st.retired) {
-		st.retired = time.Time{}
+	if time.Now().Before(st.retireDeadline) {
+		st.retireDeadline = time.Time{}
 		st.setDeadline()
 	}
 }
 
-// receiveLoop takes the answers until the stream ends.
+// receiveLoop reads replies until the stream ends, and then fails the frames that are still in flight.
 func (st *forwardStream) receiveLoop() {
 	defer close(st.done)
 	for {
-		err := st.receiveOne()
-		if err == nil {
-			continue
+		if err := st.receiveOne(); err != nil {
+			st.closeWithError(err)
+			break
 		}
-		st.closeWithError(err)
-		break
 	}
+
 	st.mu.Lock()
 	left := st.inflight
 	st.inflight = nil
@@ -221,8 +231,9 @@ func (st *forwardStream) receiveOne() error {
 	}
 	fl := st.inflight[0]
 	st.mu.Unlock()
+
 	switch {
-	case ft == frameRefusal && len(payload) == 1 && payload[0] == refusedPeer:
+	case isPeerRefusal(ft, payload):
 		return ErrRefusedByPeer
 	case ft != frameOutcome:
 		return fmt.Errorf("%w: unexpected frame type %d in reply to proposals", ErrPeer, ft)
@@ -231,6 +242,7 @@ func (st *forwardStream) receiveOne() error {
 	if err != nil {
 		return err
 	}
+
 	st.mu.Lock()
 	st.inflight = st.inflight[1:]
 	st.setDeadline()
@@ -240,14 +252,15 @@ func (st *forwardStream) receiveOne() error {
 	return nil
 }
 
-// deliverOutcomes gives each proposal its outcome.
+// deliverOutcomes finishes each proposal with its outcome, and offers the newest committed entry as a commit hint.
 func (st *forwardStream) deliverOutcomes(batch []*proposal, outcomes []wireOutcome) {
 	var newest wireOutcome
 	for i, o := range outcomes {
 		p := batch[i]
 		switch o.Code {
 		case outcomeDone:
-			p.index, p.term = o.Index, o.Term
+			p.index = o.Index
+			p.term = o.Term
 			if o.Index > newest.Index {
 				newest = o
 			}
@@ -261,6 +274,12 @@ func (st *forwardStream) deliverOutcomes(batch []*proposal, outcomes []wireOutco
 		}
 	}
 	if newest.Index > 0 {
-		st.s.hints.offerHint(commitHint{leader: st.peer, addr: st.addr, leaderTerm: newest.Term, index: newest.Index, term: newest.Term})
+		st.s.hints.offerHint(commitHint{
+			leader:     st.peer,
+			addr:       st.addr,
+			leaderTerm: newest.Term,
+			index:      newest.Index,
+			term:       newest.Term,
+		})
 	}
 }

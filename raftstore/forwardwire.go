@@ -22,14 +22,14 @@ type outcomeCode uint8
 
 // Zero is not a valid code, so an unset field is never mistaken for a result.
 const (
-	outcomeDone      outcomeCode = 1 // committed at Index in Term; or the read index
+	outcomeDone      outcomeCode = 1 // the entry is committed at Index in Term, or the reply has a read index
 	outcomeNotLeader outcomeCode = 2 // this server does not lead: nothing was appended
 	outcomeUnknown   outcomeCode = 3 // appended, and leadership was lost
 	outcomeBusy      outcomeCode = 4 // the leader's backlog is full: nothing was appended
 	outcomeHalted    outcomeCode = 5 // the leader's machine has halted: nothing was appended
 )
 
-// wireOutcome has Index and Term of the entry when it is done, and zero otherwise.
+// wireOutcome is the outcome of one proposal. With outcomeDone, Index and Term locate the entry. Otherwise they are zero.
 type wireOutcome struct {
 	_     struct{} `cbor:",toarray"`
 	Code  outcomeCode
@@ -50,15 +50,16 @@ func (o wireOutcome) checkWellFormed() error {
 	return nil
 }
 
-// wireOutcomes answers the wireForward of the same Seq, entry by entry.
+// wireOutcomes is the reply to the wireForward with the same Seq. It has one outcome for each entry.
 type wireOutcomes struct {
 	_        struct{} `cbor:",toarray"`
 	Seq      uint64
 	Outcomes []wireOutcome
 }
 
-// wireReadIndexReply answers a wireReadIndexRequest. With outcomeDone, Index covers everything committed before the request, as proved in
-// LeaderTerm. EntryTerm is the term of the entry at Index, or 0 if the leader has compacted it.
+// wireReadIndexReply is the reply to a wireReadIndexRequest. With outcomeDone, Index covers everything that was committed
+// before the request, and LeaderTerm is the term in which the leader proved its leadership. EntryTerm is the term of the entry
+// at Index, or 0 if the leader has compacted that entry.
 type wireReadIndexReply struct {
 	_          struct{} `cbor:",toarray"`
 	Code       outcomeCode
@@ -124,9 +125,10 @@ func decodeReadIndexReply(payload []byte) (wireReadIndexReply, error) {
 	if err := decodeCBOR(payload, &w); err != nil {
 		return wireReadIndexReply{}, fmt.Errorf("%w: read index: %w", ErrPeer, err)
 	}
+	validCode := w.Code == outcomeDone || w.Code == outcomeNotLeader || w.Code == outcomeHalted
 	zero := w.LeaderTerm == 0 && w.Index == 0 && w.EntryTerm == 0
 	switch {
-	case w.Code < outcomeDone || w.Code > outcomeHalted, w.Code == outcomeBusy, w.Code == outcomeUnknown:
+	case !validCode:
 		return wireReadIndexReply{}, fmt.Errorf("%w: invalid code %d in a read index reply", ErrPeer, w.Code)
 	case w.Code == outcomeDone && (w.LeaderTerm == 0 || w.Index == 0 || w.EntryTerm > w.LeaderTerm):
 		return wireReadIndexReply{}, fmt.Errorf("%w: a read index reply has an invalid index or term", ErrPeer)

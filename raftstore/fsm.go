@@ -11,19 +11,19 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Machine is the replicated state. Apply must be deterministic and must not
-// keep or change entry; it is never called concurrently with itself, Snapshot
-// or Restore. Snapshot returns a view that later Apply calls do not change.
-// Restore replaces all state, or on an error changes nothing. A machine that
-// panics in Apply or Restore is halted: see ErrHalted.
+// Machine is the replicated state machine.
+//
+// Apply must be deterministic, and must not retain or modify entry. It is never called concurrently with itself, Snapshot or
+// Restore. Snapshot returns a view that later calls of Apply do not change. Restore replaces the whole state, or changes
+// nothing if it fails. A machine that panics in Apply or Restore is halted; see ErrHalted.
 type Machine interface {
 	Apply(index uint64, entry []byte) any
 	Snapshot() (io.WriterTo, error)
 	Restore(io.Reader) error
 }
 
-// fsm adapts a Machine to raft. A panicking entry halts it: nothing more is
-// applied or served, but the process, and the secrets it holds, live on.
+// fsm adapts a Machine to raft. If the machine panics on an entry, the fsm halts. The server then applies and serves nothing
+// more, but the process keeps running, so that the secrets in its memory are not lost.
 type fsm struct {
 	machine Machine
 	members *members
@@ -49,7 +49,8 @@ type progress struct {
 func (p *progress) set(index uint64, chain [32]byte) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.applied, p.chain = index, chain
+	p.applied = index
+	p.chain = chain
 	if p.changed != nil {
 		close(p.changed)
 		p.changed = nil
@@ -72,9 +73,8 @@ func (p *progress) watchApplied() (uint64, <-chan struct{}) {
 	return p.applied, p.changed
 }
 
-// Halter is a Machine that may stop by itself at an entry it does not
-// understand. It is asked after every Apply and Restore; once it says true the
-// store is halted: see ErrHalted.
+// Halter is implemented by a Machine that can halt itself at an entry that it does not understand. The store calls Halted after
+// every Apply and Restore. Once it returns true, the store is halted; see ErrHalted.
 type Halter interface{ Halted() bool }
 
 func newFSM(m Machine, members *members, log *slog.Logger) *fsm {
@@ -112,7 +112,7 @@ var (
 	_ raft.ConfigurationStore = (*fsm)(nil)
 )
 
-// applyResult is the term of an applied entry, and what the machine returned for it.
+// applyResult holds the term of an applied entry, and the machine's result for it.
 type applyResult struct {
 	term   uint64
 	result any
@@ -135,14 +135,14 @@ func (f *fsm) Apply(l *raft.Log) (out any) {
 	if f.checkHalter(l.Index) {
 		return applyResult{term: l.Term, halted: true}
 	}
-	_, chain := f.progress.get() // nobody else sets it
+	_, chain := f.progress.get() // only this goroutine changes the progress
 	sum := sha256.Sum256(l.Data)
 	f.results.recordResult(sum, l.Index, l.Term, result)
 	f.progress.set(l.Index, extendChain(chain, l.Index, l.Term, sum))
 	return applyResult{term: l.Term, result: result}
 }
 
-// StoreConfiguration follows committed configurations.
+// StoreConfiguration records a committed configuration.
 func (f *fsm) StoreConfiguration(index uint64, c raft.Configuration) {
 	f.members.applyConfiguration(index, c)
 	if !f.isHalted() {
@@ -158,8 +158,7 @@ func recoverMachinePanic(doing string, err *error) {
 	}
 }
 
-// Snapshot captures the machine; what is written carries the applied
-// index and the running hash.
+// Snapshot captures the machine's state, together with the applied index and the running hash.
 func (f *fsm) Snapshot() (out raft.FSMSnapshot, err error) {
 	if f.isHalted() {
 		return nil, ErrHalted

@@ -12,9 +12,8 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// hclogAdapter lets raft log through slog. Raft's messages name servers,
-// indexes and terms, never the content of an entry. Its levels are lowered by
-// one: what it calls an error is mostly a peer that is down.
+// hclogAdapter lets raft log through slog. Raft's messages name servers, indexes and terms, but never the content of an entry.
+// The adapter lowers each level by one, because most of raft's errors only mean that a peer is down.
 type hclogAdapter struct {
 	log      *slog.Logger
 	name     string
@@ -22,28 +21,30 @@ type hclogAdapter struct {
 	throttle *logThrottle
 }
 
-// repeatEvery is how often one warning of raft's is shown: it repeats them with
-// every attempt to reach a peer that is down.
-const repeatEvery = 10 * time.Second
+// repeatInterval is the minimum time between two warnings with the same message. Raft repeats its warnings with every attempt
+// to reach a peer that is down.
+const repeatInterval = 10 * time.Second
 
+// logThrottle limits how often the same warning is logged.
 type logThrottle struct {
 	mu   sync.Mutex
-	last map[string]time.Time // by message, of which raft has a few dozen, or by peer
+	last map[string]time.Time // when each key was last logged; a key is one of raft's few dozen messages, or a peer
 }
 
-// maxRemembered bounds logThrottle.last. At the limit, the throttle forgets all messages.
-const maxRemembered = 1024
+// maxThrottledMessages bounds logThrottle.last. At the limit, the throttle forgets all messages.
+const maxThrottledMessages = 1024
 
-func (o *logThrottle) isRepeat(msg string, now time.Time) bool {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	if now.Sub(o.last[msg]) < repeatEvery {
+// isRepeat reports whether msg was logged within the last repeatInterval. If not, it records that msg is logged now.
+func (t *logThrottle) isRepeat(msg string, now time.Time) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if now.Sub(t.last[msg]) < repeatInterval {
 		return true
 	}
-	if len(o.last) >= maxRemembered {
-		clear(o.last)
+	if len(t.last) >= maxThrottledMessages {
+		clear(t.last)
 	}
-	o.last[msg] = now
+	t.last[msg] = now
 	return false
 }
 
@@ -67,7 +68,7 @@ func (h *hclogAdapter) isEnabled(l hclog.Level) bool {
 	return h.log.Enabled(context.Background(), slogLevel(l))
 }
 
-// Log passes one message on; hclog.Format values are rendered first.
+// Log forwards a message to slog, after rendering any hclog.Format values. It lowers a repeated warning to level Debug.
 func (h *hclogAdapter) Log(l hclog.Level, msg string, args ...any) {
 	if l == hclog.Off || !h.isEnabled(l) {
 		return
@@ -80,7 +81,7 @@ func (h *hclogAdapter) Log(l hclog.Level, msg string, args ...any) {
 		case fmt.Stringer:
 			a = v.String()
 		}
-		if i%2 == 0 {
+		if i%2 == 0 { // slog requires keys to be strings
 			a = fmt.Sprint(a)
 		}
 		out = append(out, a)
@@ -128,7 +129,7 @@ func (h *hclogAdapter) ResetNamed(name string) hclog.Logger {
 	return &hclogAdapter{log: h.log, name: name, implied: h.implied, throttle: h.throttle}
 }
 
-// SetLevel does nothing: the slog handler decides.
+// SetLevel does nothing, because the slog handler determines the level.
 func (h *hclogAdapter) SetLevel(hclog.Level) {}
 
 func (h *hclogAdapter) GetLevel() hclog.Level {

@@ -23,7 +23,7 @@ type commitHints struct {
 	s *Store
 
 	mu      sync.Mutex
-	next    commitHint // zero: none
+	next    commitHint // the hint to deliver; zero if there is none
 	running bool
 	closed  bool
 	work    sync.WaitGroup
@@ -36,7 +36,8 @@ func (h *commitHints) offerHint(n commitHint) {
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.closed || h.next.leaderTerm > n.leaderTerm || (h.next.leaderTerm == n.leaderTerm && h.next.index >= n.index) {
+	superseded := h.next.leaderTerm > n.leaderTerm || (h.next.leaderTerm == n.leaderTerm && h.next.index >= n.index)
+	if h.closed || superseded {
 		return
 	}
 	h.next = n
@@ -53,10 +54,12 @@ func (h *commitHints) close() {
 	h.work.Wait()
 }
 
+// takeHint removes and returns the pending hint. If there is none, deliverLoop must exit.
 func (h *commitHints) takeHint() (n commitHint, ok bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	n, h.next = h.next, commitHint{}
+	n = h.next
+	h.next = commitHint{}
 	if n.index == 0 {
 		h.running = false
 	}
@@ -79,7 +82,7 @@ func (h *commitHints) deliverLoop() {
 func (h *commitHints) awaitEntry(n commitHint) bool {
 	for {
 		last, grown := h.s.logs.watchLastIndex()
-		news := h.s.leaders.nextChange()
+		leaderChanged := h.s.leaders.nextChange()
 		if h.s.raft.CommitIndex() >= n.index || h.s.raft.CurrentTerm() != n.leaderTerm {
 			return false
 		}
@@ -88,18 +91,24 @@ func (h *commitHints) awaitEntry(n commitHint) bool {
 		}
 		select {
 		case <-grown:
-		case <-news:
+		case <-leaderChanged:
 		case <-h.s.trans.ctx.Done():
 			return false
 		}
 	}
 }
 
-// commitUpTo hands the hint to raft's main loop as the request it stands for.
+// commitUpTo passes the hint to raft's main loop, as an AppendEntries request without entries.
 func (t *transport) commitUpTo(n commitHint) {
 	addr := raftAddress(n.leader, n.addr)
 	h := raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(n.leader.String()), Addr: []byte(addr)}
 	// Raft's reply is discarded, so a hint never produces an acknowledgement.
-	_, _ = t.dispatchToRaft(&raft.AppendEntriesRequest{RPCHeader: h, Term: n.leaderTerm, Leader: h.Addr,
-		PrevLogEntry: n.index, PrevLogTerm: n.term, LeaderCommitIndex: n.index}, nil)
+	_, _ = t.dispatchToRaft(&raft.AppendEntriesRequest{
+		RPCHeader:         h,
+		Term:              n.leaderTerm,
+		Leader:            h.Addr,
+		PrevLogEntry:      n.index,
+		PrevLogTerm:       n.term,
+		LeaderCommitIndex: n.index,
+	}, nil)
 }

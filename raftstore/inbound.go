@@ -14,8 +14,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// serveConn answers the requests of one inbound channel until it ends. Requests of
-// one connection are handled one at a time, which is the back-pressure on a peer.
+// serveConn answers the requests of one inbound channel until it ends. It handles one request at a time, which provides
+// back-pressure on the peer.
 func (t *transport) serveConn(raw net.Conn, peer ServerID) {
 	conn := &inboundConn{Conn: raw, clock: &t.readClock}
 	defer conn.Close()
@@ -29,9 +29,11 @@ func (t *transport) serveConn(raw net.Conn, peer ServerID) {
 	}
 	defer t.serving.Done()
 	defer t.unregisterInbound(conn, peer)
-	r, w := bufio.NewReaderSize(conn, 16<<10), bufio.NewWriterSize(conn, 16<<10)
+
+	r := bufio.NewReaderSize(conn, connBufferSize)
+	w := bufio.NewWriterSize(conn, connBufferSize)
 	for {
-		conn.SetDeadline(time.Time{}) // between requests a peer may be silent for as long as it likes
+		conn.SetDeadline(time.Time{}) // there is no timeout between requests
 		ft, payload, err := readFrame(r, func(n int) { conn.SetDeadline(t.deadlineFor(n)) })
 		if err != nil {
 			if errors.Is(err, ErrPeer) {
@@ -62,15 +64,15 @@ func (t *transport) serveConn(raw net.Conn, peer ServerID) {
 // inboundConn records when a connection was last read from.
 type inboundConn struct {
 	net.Conn
-	clock *atomic.Uint64 // logical clock that counts the reads of all inbound connections
-	used  atomic.Uint64
-	busy  bool // a request of it is being handled; guarded by the transport's mu
+	clock    *atomic.Uint64 // logical clock that counts the reads of all inbound connections
+	lastRead atomic.Uint64  // the clock's value at the last read
+	busy     bool           // a request is in progress; guarded by the transport's mu
 }
 
-// Read reads from the connection.
+// Read reads from the connection and updates lastRead.
 func (c *inboundConn) Read(p []byte) (int, error) {
 	n, err := c.Conn.Read(p)
-	c.used.Store(c.clock.Add(1))
+	c.lastRead.Store(c.clock.Add(1))
 	return n, err
 }
 
@@ -91,10 +93,13 @@ func (t *transport) registerInbound(conn *inboundConn, peer ServerID) (idle *inb
 	case t.members.wasRemoved(peer):
 		return nil, fmt.Errorf("%w: server %s was removed", ErrPeer, peer.short())
 	}
-	conn.used.Store(t.readClock.Add(1))
+	conn.lastRead.Store(t.readClock.Add(1))
 	if len(t.inbound[peer]) >= maxInboundPerPeer {
 		for c := range t.inbound[peer] {
-			if !c.busy && (idle == nil || c.used.Load() < idle.used.Load()) {
+			if c.busy {
+				continue
+			}
+			if idle == nil || c.lastRead.Load() < idle.lastRead.Load() {
 				idle = c
 			}
 		}
@@ -107,7 +112,7 @@ func (t *transport) registerInbound(conn *inboundConn, peer ServerID) (idle *inb
 		t.inbound[peer] = map[*inboundConn]bool{}
 	}
 	t.inbound[peer][conn] = true
-	t.serving.Add(1) // under mu, so that Close cannot begin to wait in between
+	t.serving.Add(1) // while mu is held, so that Close cannot start waiting after the check of t.closed above
 	return idle, nil
 }
 
@@ -119,7 +124,7 @@ func (t *transport) markBusy(conn *inboundConn, peer ServerID) bool {
 	return conn.busy
 }
 
-// markIdle says that conn waits for its next request.
+// markIdle records that conn is waiting for its next request.
 func (t *transport) markIdle(conn *inboundConn) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -141,7 +146,7 @@ func (t *transport) unregisterInbound(conn *inboundConn, peer ServerID) {
 func (t *transport) logRefusal(peer ServerID, err error) {
 	t.refused.Add(1)
 	level := slog.LevelWarn
-	if t.warned.isRepeat(peer.short(), time.Now()) { // a refused peer can retry without limit
+	if t.warnThrottle.isRepeat(peer.short(), time.Now()) { // a refused peer can retry without limit
 		level = slog.LevelDebug
 	}
 	t.log.Log(context.Background(), level, "refused a raft peer", "peer", peer.short(), "reason", err)
@@ -161,16 +166,14 @@ func (t *transport) serveRequest(conn net.Conn, r *bufio.Reader, w *bufio.Writer
 			code = refusedPeer
 			t.logRefusal(peer, err)
 		}
-		if writeFrame(w, frameRefusal, []byte{code}) == nil {
-			w.Flush()
-		}
+		_ = writeFrameAndFlush(w, frameRefusal, []byte{code})
 		return code != refusedPeer && ft != frameSnapshot // the remaining snapshot chunks must not be read as requests
 	}
 	out, err := codec.Marshal(&rep)
-	if err != nil || writeFrame(w, frameReply, out) != nil {
+	if err != nil {
 		return false
 	}
-	return w.Flush() == nil
+	return writeFrameAndFlush(w, frameReply, out) == nil
 }
 
 func (t *transport) handleRequest(conn net.Conn, r *bufio.Reader, peer ServerID, ft frameType, payload []byte) (wireReply, error) {
@@ -211,36 +214,57 @@ func anyVoterID(c raft.Configuration) []byte {
 	return nil
 }
 
+// handleVote handles a RequestVote, RequestPreVote or TimeoutNow request.
 func (t *transport) handleVote(peer ServerID, ft frameType, payload []byte) (wireReply, error) {
 	h, w, err := decodeVote(payload, peer)
 	if err != nil {
 		return wireReply{}, err
 	}
-	last, electing := t.store.candidateState()
+	staleLeader, isCandidate := t.store.candidateState()
 	switch ft {
 	case frameVote:
 		h.ID = nil // makes raft skip its configuration check; see anyVoterID
-		return t.dispatchToRaft(&raft.RequestVoteRequest{RPCHeader: h, Term: w.Term, Candidate: h.Addr,
-			LastLogIndex: w.LastIndex, LastLogTerm: w.LastTerm, LeadershipTransfer: w.Transfer || electing}, nil)
+		return t.dispatchToRaft(&raft.RequestVoteRequest{
+			RPCHeader:          h,
+			Term:               w.Term,
+			Candidate:          h.Addr,
+			LastLogIndex:       w.LastIndex,
+			LastLogTerm:        w.LastTerm,
+			LeadershipTransfer: w.Transfer || isCandidate, // makes raft ignore a stale leader; see candidateState
+		}, nil)
 	case framePreVote:
 		h.ID = anyVoterID(t.store.latestConfiguration())
-		if electing && last != "" {
-			h.Addr = []byte(last)
+		if isCandidate && staleLeader != "" {
+			h.Addr = []byte(staleLeader) // makes raft ignore the stale leader; see candidateState
 		}
-		rep, err := t.dispatchToRaft(&raft.RequestPreVoteRequest{RPCHeader: h, Term: w.Term, LastLogIndex: w.LastIndex, LastLogTerm: w.LastTerm}, nil)
-		if t.heartbeatStateOf(peer.raftID()).campaigns.isHasty(time.Now(), t.timeouts.Election) && t.store.hasLogUpTo(w.LastIndex, w.LastTerm) {
-			rep.OK = false // this server's log is at least as current, so it can campaign itself
-		}
-		if rep.OK && peer.raftID() < t.self.raftID() {
-			t.preVotesToLowerID.Add(1)
-		}
-		return rep, err
+		return t.handlePreVote(peer, h, w)
 	}
+
 	// Raft starts an election on any TimeoutNow, without a pre-vote and despite a healthy leader. Accept it only from the leader.
-	if leader := t.leader.Load(); leader == nil || (*leader)() != peer.raftID() {
+	currentLeader := t.leader.Load()
+	if currentLeader == nil || (*currentLeader)() != peer.raftID() {
 		return wireReply{}, fmt.Errorf("%w: TimeoutNow from a server that is not the leader", ErrPeer)
 	}
 	return t.dispatchToRaft(&raft.TimeoutNowRequest{RPCHeader: h}, nil)
+}
+
+// handlePreVote passes a pre-vote request to raft. It overrules a granted pre-vote if the peer campaigns too often; see
+// preVoteRate.
+func (t *transport) handlePreVote(peer ServerID, h raft.RPCHeader, w wireVote) (wireReply, error) {
+	rep, err := t.dispatchToRaft(&raft.RequestPreVoteRequest{
+		RPCHeader:    h,
+		Term:         w.Term,
+		LastLogIndex: w.LastIndex,
+		LastLogTerm:  w.LastTerm,
+	}, nil)
+	tooFrequent := t.heartbeatStateOf(peer.raftID()).preVotes.recordAndCheckTooFrequent(time.Now(), t.timeouts.Election)
+	if tooFrequent && t.store.hasLogUpTo(w.LastIndex, w.LastTerm) {
+		rep.OK = false // this server's log is at least as current, so it can campaign itself
+	}
+	if rep.OK && peer.raftID() < t.self.raftID() {
+		t.preVotesToLowerID.Add(1) // see RequestPreVote
+	}
+	return rep, err
 }
 
 // handleSnapshot receives the whole snapshot before it passes the request to raft. Raft reads snapshots on its main
@@ -273,7 +297,7 @@ func (t *transport) handleSnapshot(conn net.Conn, r *bufio.Reader, peer ServerID
 	return t.installSnapshot(req, data.newReader())
 }
 
-// dispatchToRaft gives the request to raft's main loop and waits for its answer.
+// dispatchToRaft passes a request to raft's main loop and waits for the reply.
 func (t *transport) dispatchToRaft(cmd any, body io.Reader) (wireReply, error) {
 	if err := t.fence.check(); err != nil {
 		return wireReply{}, err

@@ -36,7 +36,7 @@ type Archive interface {
 	Close() error
 }
 
-// Chain names the boot a journal belongs to; it is bound into every record.
+// Chain identifies the boot to which a journal belongs. It is part of the associated data of every record.
 type Chain struct {
 	ClusterID [32]byte
 	Epoch     uint64
@@ -56,10 +56,10 @@ const (
 type sealer struct {
 	aead  cipher.AEAD
 	chain Chain
-	seq   uint64 // of the next record, from 1
-	prev  [32]byte
+	seq   uint64   // sequence number of the next record, starting at 1
+	prev  [32]byte // hash of the previous encrypted record
 
-	markKey secret.Key // zero: no record gets an epoch mark
+	markKey secret.Key // if it is zero, no record gets an epoch mark
 }
 
 func newSealer(key secret.Key, chain Chain) (*sealer, error) {
@@ -77,7 +77,8 @@ func newSealer(key secret.Key, chain Chain) (*sealer, error) {
 	return s, nil
 }
 
-// associatedData is fixed-width after the label, so no two positions share it.
+// associatedData returns the associated data of the next record. The fields after the label have fixed widths, so no two
+// positions have the same data.
 func (s *sealer) associatedData() []byte {
 	b := s.chainPrefix(journalLabel)
 	b = binary.BigEndian.AppendUint64(b, s.seq)
@@ -106,10 +107,12 @@ func (s *sealer) checkpointRecord() Record {
 	return Record{Kind: RecordCheckpoint, Index: s.seq, Data: bytes.Clone(s.prev[:])}
 }
 
+// sealFor encrypts the next record with the given associated data, and advances the chain.
 func (s *sealer) sealFor(plain, associated []byte) []byte {
 	out := make([]byte, chacha20poly1305.NonceSizeX, sealOverhead+len(plain))
 	rand.Read(out) // never fails: crypto/rand ends the process instead
-	if !s.markKey.IsZero() && (s.seq == 1 || bytes.HasPrefix(associated, []byte(checkpointLabel))) {
+	canBeginArchive := s.seq == 1 || bytes.HasPrefix(associated, []byte(checkpointLabel))
+	if canBeginArchive && !s.markKey.IsZero() {
 		copy(out[markRandom:], epochMark(s.markKey, s.chain, out))
 	}
 	out = s.aead.Seal(out, out, plain, associated)
@@ -117,7 +120,7 @@ func (s *sealer) sealFor(plain, associated []byte) []byte {
 	return out
 }
 
-// RecordKind says what a journal record is.
+// RecordKind is the type of a journal record.
 type RecordKind uint8
 
 // The kinds of journal records.
@@ -126,8 +129,8 @@ const (
 	RecordDelete   RecordKind = 2 // log entries Index to End were deleted
 	RecordTerm     RecordKind = 3 // the current term became Term
 	RecordVote     RecordKind = 4 // in Term the vote went to the server address in Data
-	RecordSnapshot RecordKind = 5 // a snapshot up to Index and Term begins, End bytes long; Data is its configuration
-	RecordChunk    RecordKind = 6 // the next bytes of the snapshot that began last; other records may lie in between
+	RecordSnapshot RecordKind = 5 // starts a snapshot at Index and Term that is End bytes long; Data is its configuration
+	RecordChunk    RecordKind = 6 // the next bytes of the latest snapshot; other records may come between its chunks
 	// RecordCheckpoint has sequence number Index, and follows a record with the hash Data. It is followed by everything
 	// that a recovery needs: the term, the vote, the log after the snapshot, and the snapshot. A trimmed archive begins
 	// with a checkpoint. It proves only that this server wrote it.
@@ -149,10 +152,10 @@ type Record struct {
 	Data  []byte
 }
 
-// journal writes records through to the archive. The first failure is final:
-// it trips the fence and every later call fails.
+// journal encrypts records and writes them to the archive. The first failure is final: it trips the fence, and every later
+// call fails.
 type journal struct {
-	mu            diskLock // guards all below; held across archive calls to keep the chain's order
+	mu            diskLock // guards the fields below; held across archive calls to keep the chain in order
 	seal          *sealer
 	archive       Archive
 	fence         *fence
@@ -306,18 +309,17 @@ func (j *journal) close() error {
 
 func (j *journal) totals() (records, bytes uint64) { return j.records.Load(), j.bytes.Load() }
 
-// ErrRecord says that a sealed record is not the next one of its chain.
+// ErrRecord means that an encrypted record is not the next one in its chain.
 var ErrRecord = errors.New("raftstore: the record does not continue the hash chain: records were changed, reordered or removed, or belong to another server")
 
-// Opener opens the records of one archive in order, for recovery and tests. A
-// running store never uses it. It proves integrity and order, never freshness:
-// a truncated archive opens up to where it was cut.
+// Opener decrypts the records of one archive in order, for recovery and tests. A running store never uses it. It proves the
+// integrity and order of the records, but not that they are current: a truncated archive decrypts without an error.
 type Opener struct {
 	seal  *sealer
-	begin uint64 // sequence number of the first record opened; 0 before
+	begin uint64 // sequence number of the first record opened; 0 until then
 }
 
-// NewOpener begins at the first record of the chain, or at whatever checkpoint it is given first.
+// NewOpener returns an Opener for a chain. The first record that it is given must be the first of the chain, or a checkpoint.
 func NewOpener(key secret.Key, chain Chain) (*Opener, error) {
 	s, err := newSealer(key, chain)
 	if err != nil {
@@ -326,19 +328,20 @@ func NewOpener(key secret.Key, chain Chain) (*Opener, error) {
 	return &Opener{seal: s}, nil
 }
 
-// Open opens the next record, or fails with ErrRecord and does not advance.
+// Open decrypts the next record. If it fails with ErrRecord, the position in the chain does not change.
 func (o *Opener) Open(sealed []byte) (Record, error) {
 	if len(sealed) < sealOverhead {
 		return Record{}, ErrRecord
 	}
 	r, err := o.openAs(sealed, o.seal.associatedData())
-	switch {
-	case err != nil:
-		if r, err = o.openCheckpoint(sealed); err != nil {
+	if err == nil && r.Kind == RecordCheckpoint {
+		return Record{}, ErrRecord // a checkpoint must use the checkpoint's associated data
+	}
+	if err != nil { // not an ordinary record at this position, but it may be a checkpoint
+		r, err = o.openCheckpoint(sealed)
+		if err != nil {
 			return Record{}, err
 		}
-	case r.Kind == RecordCheckpoint:
-		return Record{}, ErrRecord // a checkpoint must use the checkpoint's associated data
 	}
 	if o.begin == 0 {
 		o.begin = o.seal.seq
@@ -348,7 +351,8 @@ func (o *Opener) Open(sealed []byte) (Record, error) {
 }
 
 func (o *Opener) openAs(sealed, associated []byte) (Record, error) {
-	plain, err := o.seal.aead.Open(nil, sealed[:chacha20poly1305.NonceSizeX], sealed[chacha20poly1305.NonceSizeX:], associated)
+	nonce, ciphertext := sealed[:chacha20poly1305.NonceSizeX], sealed[chacha20poly1305.NonceSizeX:]
+	plain, err := o.seal.aead.Open(nil, nonce, ciphertext, associated)
 	if err != nil {
 		return Record{}, ErrRecord
 	}
@@ -370,7 +374,8 @@ func (o *Opener) openCheckpoint(sealed []byte) (Record, error) {
 		return Record{}, ErrRecord
 	}
 	if o.begin == 0 {
-		o.seal.seq, o.seal.prev = r.Index, [32]byte(r.Data)
+		o.seal.seq = r.Index
+		o.seal.prev = [32]byte(r.Data)
 	}
 	if r.Index != o.seal.seq || [32]byte(r.Data) != o.seal.prev {
 		return Record{}, ErrRecord
@@ -378,11 +383,11 @@ func (o *Opener) openCheckpoint(sealed []byte) (Record, error) {
 	return r, nil
 }
 
-// Begin is the sequence number of the first record opened: 1, or that of a
-// checkpoint where the archive has been trimmed; 0 before any.
+// Begin returns the sequence number of the first record that was opened. That is 1, or the number of a checkpoint if the archive
+// has been trimmed. It returns 0 if no record has been opened.
 func (o *Opener) Begin() uint64 { return o.begin }
 
-// Head is the sequence number of the last opened record and its hash.
+// Head returns the sequence number and the hash of the last record that was opened.
 func (o *Opener) Head() (sequence uint64, hash [32]byte) { return o.seal.seq - 1, o.seal.prev }
 
 var codec = canonical.NewWithNull(1024)

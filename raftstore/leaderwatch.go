@@ -14,9 +14,9 @@ type leaderWatch struct {
 
 	mu      sync.Mutex
 	changed chan struct{} // closed and replaced at every change
-	last    raft.ServerID // the leader known last; never empty once there was one
+	last    raft.ServerID // the most recently known leader; it stays set while no leader is known
 	count   uint64        // number of leader changes
-	lostAt  time.Time     // since when no leader is known; zero while one is, and before the first
+	lostAt  time.Time     // when the leader was lost; zero while a leader is known, and before the first one
 }
 
 func newLeaderWatch() *leaderWatch {
@@ -46,7 +46,7 @@ func (w *leaderWatch) leaderlessFor() time.Duration {
 }
 
 // observeLeader records the current leader, or none if id is empty. It reports whether the leader differs from the previous one.
-func (w *leaderWatch) observeLeader(id raft.ServerID) (another bool) {
+func (w *leaderWatch) observeLeader(id raft.ServerID) (isNew bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	close(w.changed)
@@ -56,11 +56,12 @@ func (w *leaderWatch) observeLeader(id raft.ServerID) (another bool) {
 	} else if w.lostAt.IsZero() {
 		w.lostAt = time.Now()
 	}
-	if another = id != "" && id != w.last; another {
+	isNew = id != "" && id != w.last
+	if isNew {
 		w.last = id
 		w.count++
 	}
-	return another
+	return isNew
 }
 
 // watchLeader follows raft's observations until the store stops. Observations that are dropped in a burst do no harm,
@@ -121,7 +122,7 @@ func (q *leaderRetry) waitForRetry(ctx context.Context) error {
 	if left <= 0 {
 		return q.timeoutError()
 	}
-	news := q.s.leaders.nextChange()
+	leaderChanged := q.s.leaders.nextChange()
 	pause := left
 	if _, _, known := q.s.Leader(); known {
 		pause = min(left, leaderRetryInterval) // the leader may be about to take office, or to become reachable
@@ -129,7 +130,7 @@ func (q *leaderRetry) waitForRetry(ctx context.Context) error {
 	timer := time.NewTimer(pause)
 	defer timer.Stop()
 	select {
-	case <-news:
+	case <-leaderChanged:
 		return nil
 	case <-timer.C:
 		return nil

@@ -26,9 +26,9 @@ const (
 
 // heartbeatState tracks a leader's heartbeats to one peer. Create it with newHeartbeatState.
 type heartbeatState struct {
-	inflight  chan struct{} // holds a token while a heartbeat is on its way
-	slowTrips atomic.Int64  // round trips in a row that were too long
-	campaigns campaignPace
+	inflight       chan struct{} // holds a token while a heartbeat is in flight
+	slowRoundTrips atomic.Int64  // number of consecutive slow round trips
+	preVotes       preVoteRate
 
 	mu          sync.Mutex
 	sent        time.Time     // when the newest acknowledged heartbeat was sent
@@ -44,8 +44,12 @@ func newHeartbeatState() *heartbeatState { return &heartbeatState{inflight: make
 func (p *heartbeatState) recordAck(sent time.Time, term, stamp uint64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.sent, p.term, p.stamp, p.rejected = sent, term, stamp, false
-	p.peakLatency = max(time.Since(sent), time.Duration(latencyDecay*float64(p.peakLatency)))
+	p.sent = sent
+	p.term = term
+	p.stamp = stamp
+	p.rejected = false
+	decayedPeak := time.Duration(latencyDecay * float64(p.peakLatency))
+	p.peakLatency = max(time.Since(sent), decayedPeak)
 }
 
 // recordRejection records that the peer does not accept this server as leader.
@@ -80,8 +84,9 @@ func (p *heartbeatState) hasRecentAck(term, stamp uint64, timeout time.Duration)
 
 // canSkipRepeats reports whether redundant requests to a peer may be skipped: the cluster is idle, and the peer is responsive.
 func (t *transport) canSkipRepeats(p *heartbeatState) bool {
-	busy := t.lastEntriesAt.Load()
-	return (busy == nil || time.Since(*busy) > idleAfter) && p.isResponsive(t.timeouts.Heartbeat)
+	lastEntriesAt := t.lastEntriesAt.Load()
+	idle := lastEntriesAt == nil || time.Since(*lastEntriesAt) > idleAfter
+	return idle && p.isResponsive(t.timeouts.Heartbeat)
 }
 
 // isHeartbeat reports whether args is a pure heartbeat.
@@ -97,64 +102,82 @@ func (t *transport) sendHeartbeat(id raft.ServerID, target raft.ServerAddress, a
 		*resp = raft.AppendEntriesResponse{Term: args.Term, Success: true}
 		return nil
 	}
+
 	late := time.NewTimer(t.timeouts.Lease / 3)
 	defer late.Stop()
-	again := *args
-	stands := func() bool {
-		*resp = raft.AppendEntriesResponse{Term: again.Term, Success: true}
-		return p.coversLateReply(again.Term)
+	request := *args // a copy, because the request may outlive this call
+	succeedEarly := func() bool {
+		*resp = raft.AppendEntriesResponse{Term: request.Term, Success: true}
+		return p.coversLateReply(request.Term)
 	}
+
+	// Wait until the previous heartbeat has ended.
 	select {
 	case p.inflight <- struct{}{}:
 	case <-late.C:
-		if stands() {
+		if succeedEarly() {
 			return nil
 		}
 		p.inflight <- struct{}{} // the previous heartbeat ends at its deadline at the latest
 	}
-	type answer struct {
-		resp raft.AppendEntriesResponse
-		err  error
-	}
-	got := make(chan answer, 1)
+
+	done := make(chan heartbeatResult, 1)
 	go func() {
 		defer func() { <-p.inflight }()
-		sent, stamp := time.Now(), t.acks.currentStamp()
-		var a answer
-		switch a.err = t.sendEntries(id, target, &again, &a.resp); {
-		case a.err != nil:
-		case a.resp.Success && a.resp.Term == again.Term:
-			p.recordAck(sent, again.Term, stamp)
-			t.noteRoundTrip(id, sent)
-		default:
-			p.recordRejection()
-		}
-		got <- a
+		done <- t.exchangeHeartbeat(id, target, &request, p)
 	}()
+	var result heartbeatResult
 	select {
-	case a := <-got:
-		*resp = a.resp
-		return a.err
+	case result = <-done:
 	case <-late.C:
-		if stands() {
+		if succeedEarly() {
 			return nil
 		}
+		result = <-done
 	}
-	a := <-got
-	*resp = a.resp
-	return a.err
+	*resp = result.resp
+	return result.err
 }
 
-// slowTripsToWarn is how many consecutive slow round trips cause a warning.
-const slowTripsToWarn = 8
+type heartbeatResult struct {
+	resp raft.AppendEntriesResponse
+	err  error
+}
 
-// noteRoundTrip warns of a peer that is too far away for the timeouts. One heartbeat is under way at a time, and the next follows up to a
-// fifth of the timeout later. So the peer begins to miss its leader at about three quarters of the timeout.
+// exchangeHeartbeat sends one heartbeat, waits for the reply, and records it in p.
+func (t *transport) exchangeHeartbeat(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, p *heartbeatState) heartbeatResult {
+	sent := time.Now()
+	stamp := t.acks.currentStamp()
+	var result heartbeatResult
+	result.err = t.sendEntries(id, target, args, &result.resp)
+	if result.err != nil {
+		return result
+	}
+	if result.resp.Success && result.resp.Term == args.Term {
+		p.recordAck(sent, args.Term, stamp)
+		t.noteRoundTrip(id, sent)
+	} else {
+		p.recordRejection()
+	}
+	return result
+}
+
+// slowRoundTripsToWarn is how many consecutive slow round trips cause a warning.
+const slowRoundTripsToWarn = 8
+
+// noteRoundTrip logs a warning if the round trips to a peer are too long for the timeouts. Only one heartbeat is in flight at a
+// time, and the next is sent up to a fifth of the heartbeat timeout after the reply. The peer therefore starts to time out once
+// round trips take about three quarters of that timeout.
 func (t *transport) noteRoundTrip(id raft.ServerID, sent time.Time) {
-	p, took, limit := t.heartbeatStateOf(id), time.Since(sent), t.timeouts.Heartbeat*3/4
+	p := t.heartbeatStateOf(id)
+	took := time.Since(sent)
+	limit := t.timeouts.Heartbeat * 3 / 4
 	if took <= limit {
-		p.slowTrips.Store(0)
-	} else if p.slowTrips.Add(1) >= slowTripsToWarn && !t.warned.isRepeat("round trips", time.Now()) {
+		p.slowRoundTrips.Store(0)
+		return
+	}
+	consecutive := p.slowRoundTrips.Add(1)
+	if consecutive >= slowRoundTripsToWarn && !t.warnThrottle.isRepeat("round trips", time.Now()) {
 		t.log.Warn("round trips are too long for the timeouts, so elections can fail; raise timeout_scale on all nodes",
 			"peer", fmt.Sprintf("%.12s", id), "took", took.Round(time.Millisecond), "limit", limit)
 	}

@@ -9,11 +9,11 @@ import (
 const (
 	// MaxEntry bounds one proposed entry.
 	MaxEntry = 256 << 10
-	// LargestSnapshot is what earlier builds accept.
+	// LargestSnapshot is the snapshot limit of some earlier builds.
 	//
 	// Deprecated: use SnapshotLimit.
 	LargestSnapshot = 384 << 20
-	// MaxSnapshot is what earlier builds accept.
+	// MaxSnapshot is the snapshot limit of still earlier builds.
 	//
 	// Deprecated: use SnapshotLimit.
 	MaxSnapshot = 256 << 20
@@ -30,6 +30,7 @@ const (
 	maxSmallFrame    = 4 << 10 // votes, leadership transfer, replies
 	maxSnapshotFrame = maxConfigSize + 4096
 	chunkSize        = 64 << 10
+	connBufferSize   = 16 << 10 // the read buffer and the write buffer of a connection
 
 	maxForwardEntries   = 64      // proposals in one frame to the leader
 	maxForwardBytes     = 1 << 20 // and their bytes
@@ -45,8 +46,8 @@ const (
 	maxInboundPerPeer = 16 // inbound connections from one peer
 )
 
-// SnapshotLimit returns the size in bytes up to which this build accepts a snapshot from a leader. A snapshot is held in memory whole before
-// it is installed, so that heartbeats are answered while it streams.
+// SnapshotLimit returns the size in bytes of the largest snapshot that this build accepts from a leader. The whole snapshot is
+// received into memory before it is installed, so that the server can answer heartbeats during the transfer.
 func SnapshotLimit() int { return snapshotLimit }
 
 // Timeouts configures the timing of replication. A zero field takes its default. The defaults suit a one-way latency of

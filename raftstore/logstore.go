@@ -18,16 +18,16 @@ type logStore struct {
 	mu        sync.RWMutex // guards the fields below; changing them requires both writeLock and mu
 	first     uint64       // index of entries[0] when there is one
 	entries   []logEntry
-	term      uint64        // of the entry stored last
+	term      uint64        // term of the last stored entry
 	termStart uint64        // index at which the entries of that term begin
 	grown     chan struct{} // closed when entries are stored; nil while nobody waits
 
-	storingSince atomic.Pointer[time.Time] // when the StoreLogs under way began; nil while there is none
+	storingSince atomic.Pointer[time.Time] // when the current call of StoreLogs began; nil if there is none
 
 	snapshotIndex uint64 // index of the newest snapshot; guarded by mu and writeLock
-	// campaigns reports whether this server is a candidate; see errCampaigning. It is called on raft's main loop, so the
+	// isCampaigning reports whether this server is a candidate; see errCampaigning. It is called on raft's main loop, so the
 	// answer cannot change meanwhile. Nil means never.
-	campaigns func() bool
+	isCampaigning func() bool
 	// syncInBackground reports whether StoreLogs may return before the entries are durable. It is also called on raft's main loop.
 	// Nil means never.
 	syncInBackground func([]*raft.Log) bool
@@ -52,12 +52,12 @@ var (
 // thus be elected by an outdated quorum while the real quorum follows another leader.
 var errCampaigning = errors.New("raftstore: a candidate does not accept entries or snapshots")
 
-func (s *logStore) isCandidate() bool { return s.campaigns != nil && s.campaigns() }
+func (s *logStore) isCandidate() bool { return s.isCampaigning != nil && s.isCampaigning() }
 
 // IsMonotonic makes raft clear the log after a snapshot instead of leaving a gap.
 func (s *logStore) IsMonotonic() bool { return true }
 
-// FirstIndex is 0 for an empty log.
+// FirstIndex returns the index of the first entry, or 0 if the log is empty.
 func (s *logStore) FirstIndex() (uint64, error) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
@@ -92,7 +92,7 @@ func (s *logStore) lastIndexLocked() uint64 {
 	return s.first + uint64(len(s.entries)) - 1
 }
 
-// GetLog copies the entry at index; its data is shared and must not be changed.
+// GetLog copies the entry at index into l. The entry's data is shared, and must not be modified.
 func (s *logStore) GetLog(index uint64, l *raft.Log) error {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
@@ -110,7 +110,7 @@ func (s *logStore) hasEntry(index, term uint64) bool {
 	return !s.stale && s.hasIndexLocked(index) && s.entries[index-s.first].Term == term
 }
 
-// hasIndex says whether there is an entry at index.
+// hasIndex reports whether the log has an entry at index.
 func (s *logStore) hasIndex(index uint64) bool {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
@@ -136,6 +136,7 @@ func (s *logStore) StoreLogs(logs []*raft.Log) error {
 	defer s.storingSince.Store(nil)
 	s.writeLock.Lock()
 	defer s.writeLock.Unlock()
+
 	if s.isCandidate() {
 		return errCampaigning
 	}
@@ -156,6 +157,7 @@ func (s *logStore) StoreLogs(logs []*raft.Log) error {
 		}
 		recs[i] = logRecord(l)
 	}
+
 	write := s.journal.writeAndSync
 	if s.syncInBackground != nil && s.syncInBackground(logs) {
 		write = s.journal.writeAsync
@@ -163,6 +165,7 @@ func (s *logStore) StoreLogs(logs []*raft.Log) error {
 	if err := write(recs...); err != nil {
 		return err
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if len(s.entries) == 0 {
@@ -173,9 +176,10 @@ func (s *logStore) StoreLogs(logs []*raft.Log) error {
 		if n := len(s.entries); n > 0 {
 			end += s.entries[n-1].end
 		}
-		s.entries = append(s.entries, logEntry{*l, end})
+		s.entries = append(s.entries, logEntry{Log: *l, end: end})
 		if l.Term != s.term {
-			s.term, s.termStart = l.Term, l.Index
+			s.term = l.Term
+			s.termStart = l.Index
 		}
 	}
 	if s.grown != nil {
@@ -222,11 +226,13 @@ func (s *logStore) sizeAfter(index uint64) (entries, bytes int) {
 	if last <= index {
 		return 0, 0
 	}
+	// from and to are cumulative sizes; see logEntry.
 	from := s.entries[0].end - uint64(len(s.entries[0].Data))
 	if index >= s.first {
 		from = s.entries[index-s.first].end
 	}
-	return int(last - max(index, s.first-1)), int(s.entries[len(s.entries)-1].end - from)
+	to := s.entries[len(s.entries)-1].end
+	return int(last - max(index, s.first-1)), int(to - from)
 }
 
 // firstIndexOfTerm returns the index of the first entry of a term that this server leads. Only a term's leader creates its
@@ -237,9 +243,8 @@ func (s *logStore) firstIndexOfTerm(term uint64) (uint64, bool) {
 	return s.termStart, s.termStart != 0 && s.term == term
 }
 
-// lastApplicable is the index of the last entry up to index that reaches the
-// machine: a command or a configuration. It is 0 where none is left in the log;
-// what has been compacted away has been applied.
+// lastApplicable returns the index of the last command or configuration at or before index. Only those entries reach the state
+// machine. It returns 0 if the log no longer has such an entry, in which case all of them have been applied and compacted.
 func (s *logStore) lastApplicable(index uint64) uint64 {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
@@ -252,8 +257,8 @@ func (s *logStore) lastApplicable(index uint64) uint64 {
 	return 0
 }
 
-// DeleteRange drops entries from one end of the log: the front when raft
-// compacts it, the back when a new leader overwrites it.
+// DeleteRange removes entries from one end of the log: from the front when raft compacts it, and from the back when a new
+// leader overwrites it.
 //
 // After it installs a leader's snapshot, raft deletes the whole log but keeps its cached last entry. If that entry is
 // beyond the snapshot, the entries in between belong to a divergent history; otherwise installSnapshot would have
@@ -269,7 +274,8 @@ func (s *logStore) DeleteRange(lo, hi uint64) error {
 		return nil
 	}
 	last := s.lastIndexLocked()
-	lo, hi = max(lo, s.first), min(hi, last)
+	lo = max(lo, s.first)
+	hi = min(hi, last)
 	if lo > hi {
 		return nil
 	}
@@ -279,18 +285,20 @@ func (s *logStore) DeleteRange(lo, hi uint64) error {
 	if hi > s.snapshotIndex && s.isCandidate() {
 		return errCampaigning // fail before deleting, because the replacement entries would be rejected
 	}
+
 	if !s.stale { // stale entries are already deleted from the archive
 		if err := s.journal.writeAndSync(Record{Kind: RecordDelete, Index: lo, End: hi}); err != nil {
 			return err
 		}
 	}
-	overtaken := lo <= s.snapshotIndex && hi > s.snapshotIndex
-	if overtaken {
+
+	keepAsStale := lo <= s.snapshotIndex && hi > s.snapshotIndex
+	if keepAsStale {
 		hi = s.snapshotIndex
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.stale = overtaken || (s.stale && lo > s.first)
+	s.stale = keepAsStale || (s.stale && lo > s.first)
 	if lo == s.first {
 		// A copy, so that the dropped front can be collected.
 		s.entries = append([]logEntry(nil), s.entries[hi-s.first+1:]...)

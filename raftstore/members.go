@@ -20,24 +20,25 @@ type Member struct {
 // a removed server is rejected forever. An unknown server is not rejected here: a lagging member must accept a leader
 // that was added after its last entry, and the caller has already verified that leader's membership statement.
 type members struct {
-	mu      sync.Mutex
-	index   uint64
-	current []Member
-	seen    map[ServerID]bool // true while in the configuration
-	changed chan struct{}     // closed and replaced at every update
-	onGone  func(ServerID)    // drops the connections of a removed server
-	log     *slog.Logger      // nil: nothing is logged
-	self    ServerID          // for the log
+	mu        sync.Mutex
+	index     uint64
+	current   []Member
+	seen      map[ServerID]bool // true while in the configuration
+	changed   chan struct{}     // closed and replaced at every update
+	onRemoved func(ServerID)    // drops the connections of a removed server
+	log       *slog.Logger      // nil disables logging
+	self      ServerID          // used only for logging
 }
 
 func newMembers(onGone func(ServerID)) *members {
-	return &members{seen: map[ServerID]bool{}, changed: make(chan struct{}), onGone: onGone}
+	return &members{seen: map[ServerID]bool{}, changed: make(chan struct{}), onRemoved: onGone}
 }
 
+// applyConfiguration records a committed configuration, drops the connections of removed servers, and logs the change.
 func (m *members) applyConfiguration(index uint64, c raft.Configuration) {
-	list, gone := m.replaceIfNewer(index, c)
-	for _, id := range gone {
-		m.onGone(id)
+	list, removed := m.replaceIfNewer(index, c)
+	for _, id := range removed {
+		m.onRemoved(id)
 	}
 	if m.log == nil || list == nil {
 		return
@@ -45,14 +46,16 @@ func (m *members) applyConfiguration(index uint64, c raft.Configuration) {
 	m.mu.Lock()
 	_, joined := m.seen[m.self]
 	m.mu.Unlock()
-	level, message := slog.LevelInfo, "the configuration has changed"
-	if !joined { // a new server replays the changes from before its time
-		level, message = slog.LevelDebug, "replayed: "+message
+	level := slog.LevelInfo
+	message := "the configuration has changed"
+	if !joined { // a new server replays the changes from before it joined
+		level = slog.LevelDebug
+		message = "replayed: " + message
 	}
-	m.log.Log(context.Background(), level, message, "index", index, "members", describeMembers(list), "gone", describeIDs(gone))
+	m.log.Log(context.Background(), level, message, "index", index, "members", describeMembers(list), "gone", describeIDs(removed))
 }
 
-// describeMembers names members for the log: v for a voter, n for a nonvoter.
+// describeMembers formats members for the log, with the prefix "v:" for a voter and "n:" for a nonvoter.
 func describeMembers(list []Member) []string {
 	var out []string
 	for _, m := range list {
@@ -73,36 +76,37 @@ func describeIDs(list []ServerID) []string {
 	return out
 }
 
-// replaceIfNewer ignores an older configuration: a snapshot may be finished after its
-// configuration has been superseded.
-func (m *members) replaceIfNewer(index uint64, c raft.Configuration) (list []Member, gone []ServerID) {
+// replaceIfNewer installs a configuration, and returns its members and the servers that it removes. It ignores a configuration
+// that is not newer, because a snapshot may finish after its configuration has been superseded.
+func (m *members) replaceIfNewer(index uint64, c raft.Configuration) (list []Member, removed []ServerID) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if index <= m.index {
 		return nil, nil
 	}
-	m.index, m.current = index, nil
-	now := map[ServerID]bool{}
+	m.index = index
+	m.current = nil
+	present := map[ServerID]bool{}
 	for _, s := range c.Servers {
 		id, addr, err := parseRaftAddress(s.Address)
 		if err != nil || id.raftID() != s.ID {
 			continue // cannot happen: configurations are checked before they enter the log
 		}
-		now[id] = true
+		present[id] = true
 		m.current = append(m.current, Member{ID: id, Address: addr, Voter: s.Suffrage == raft.Voter})
 	}
 	for id, in := range m.seen {
-		if in && !now[id] {
-			gone = append(gone, id)
+		if in && !present[id] {
+			removed = append(removed, id)
 			m.seen[id] = false
 		}
 	}
-	for id := range now {
+	for id := range present {
 		m.seen[id] = true
 	}
 	close(m.changed)
 	m.changed = make(chan struct{})
-	return slices.Clone(m.current), gone
+	return slices.Clone(m.current), removed
 }
 
 func (m *members) wasRemoved(id ServerID) bool {
@@ -112,6 +116,7 @@ func (m *members) wasRemoved(id ServerID) bool {
 	return seen && !in
 }
 
+// list returns the members, the index of their configuration, and a channel that is closed at the next change.
 func (m *members) list() ([]Member, uint64, <-chan struct{}) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

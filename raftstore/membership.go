@@ -9,14 +9,14 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Members is the last configuration committed and applied here, and its index:
-// the prevIndex of the next change.
+// Members returns the last configuration that was committed and applied here, and its index. Pass that index as prevIndex to
+// the next change.
 func (s *Store) Members() (list []Member, configIndex uint64) {
 	list, index, _ := s.trans.members.list()
 	return list, index
 }
 
-// MembersChanged is closed at the next change of what Members returns.
+// MembersChanged returns a channel that is closed when the result of Members changes.
 func (s *Store) MembersChanged() <-chan struct{} {
 	_, _, changed := s.trans.members.list()
 	return changed
@@ -52,7 +52,8 @@ func (s *Store) Remove(ctx context.Context, id ServerID, prevIndex uint64) (uint
 	})
 }
 
-func (s *Store) changeMembership(ctx context.Context, op string, id ServerID, addr string, prevIndex uint64, do func() raft.IndexFuture) (uint64, error) {
+// changeMembership checks a change of the configuration, passes it to raft by calling submit, and waits for the result.
+func (s *Store) changeMembership(ctx context.Context, op string, id ServerID, addr string, prevIndex uint64, submit func() raft.IndexFuture) (uint64, error) {
 	fail := func(err error) (uint64, error) { return 0, &MembershipError{Op: op, Server: id, Err: err} }
 	switch {
 	case id.IsZero():
@@ -65,7 +66,8 @@ func (s *Store) changeMembership(ctx context.Context, op string, id ServerID, ad
 		return fail(fmt.Errorf("%w: the server was removed, and its id cannot be added again", ErrPeer))
 	}
 	list, _ := s.Members()
-	if there := slices.ContainsFunc(list, func(m Member) bool { return m.ID == id }); op != opRemove && !there && len(list) >= MaxServers {
+	isMember := slices.ContainsFunc(list, func(m Member) bool { return m.ID == id })
+	if op != opRemove && !isMember && len(list) >= MaxServers {
 		return fail(fmt.Errorf("%w: the configuration has %d servers already", ErrPeer, MaxServers))
 	}
 	if err := s.checkLeader(ctx); err != nil {
@@ -74,7 +76,7 @@ func (s *Store) changeMembership(ctx context.Context, op string, id ServerID, ad
 	if err := s.checkNewQuorum(ctx, op, id); err != nil {
 		return fail(err)
 	}
-	f := do()
+	f := submit()
 	if err := s.awaitFuture(ctx, f); err != nil {
 		return fail(err)
 	}
@@ -86,16 +88,17 @@ func (s *Store) changeMembership(ctx context.Context, op string, id ServerID, ad
 // cluster would be stuck permanently. This can happen with only one of three voters down, if the leader removes the
 // older boot of its own slot.
 func (s *Store) checkNewQuorum(ctx context.Context, op string, id ServerID) error {
-	next, moved := raft.Configuration{}, op == opAddVoter
+	var next raft.Configuration
+	votersChange := op == opAddVoter
 	for _, m := range s.latestConfiguration().Servers {
 		switch {
 		case m.ID != id.raftID():
 			next.Servers = append(next.Servers, m)
 		case op == opRemove && m.Suffrage == raft.Voter:
-			moved = true
+			votersChange = true
 		}
 	}
-	if !moved {
+	if !votersChange {
 		return nil
 	}
 	if op == opAddVoter {

@@ -16,7 +16,7 @@ type metrics struct {
 	registered []prometheus.Collector // the collectors that the registerer accepted
 
 	commits, submits, batches, archived prometheus.Histogram
-	taken                               prometheus.Counter
+	forwardsAccepted                    prometheus.Counter
 	proposing                           prometheus.Gauge
 }
 
@@ -25,11 +25,18 @@ func newMetrics(s *Store, r prometheus.Registerer) *metrics {
 	seconds := prometheus.ExponentialBuckets(0.0005, 2, 14)
 	m.commits = m.addHistogram("commit_seconds", "Time from proposal to applied result on the leader.", seconds)
 	m.submits = m.addHistogram("submit_seconds", "Time from proposal to applied result on a follower.", seconds)
-	m.batches = m.addHistogram("append_entries", "Entries per non-empty AppendEntries request.", prometheus.ExponentialBuckets(1, 2, 7)) // to maxAppendEntries
+	m.batches = m.addHistogram("append_entries", "Entries per non-empty AppendEntries request.",
+		prometheus.ExponentialBuckets(1, 2, 7)) // up to maxAppendEntries
 	m.archived = m.addHistogram("archive_write_seconds", "Time to write one change to the archive, including fsync if enabled.", seconds)
-	m.taken = prometheus.NewCounter(prometheus.CounterOpts{Name: "claviger_raft_forwarded_taken_total", Help: "Forwarded proposals accepted by this leader."})
-	m.proposing = prometheus.NewGauge(prometheus.GaugeOpts{Name: "claviger_raft_proposals", Help: "Proposals in progress in the local Raft instance."})
-	m.collectors = append(m.collectors, m.taken, m.proposing, lagCollector{s})
+	m.forwardsAccepted = prometheus.NewCounter(prometheus.CounterOpts{
+		Name: "claviger_raft_forwarded_taken_total",
+		Help: "Forwarded proposals accepted by this leader.",
+	})
+	m.proposing = prometheus.NewGauge(prometheus.GaugeOpts{
+		Name: "claviger_raft_proposals",
+		Help: "Proposals in progress in the local Raft instance.",
+	})
+	m.collectors = append(m.collectors, m.forwardsAccepted, m.proposing, lagCollector{s})
 	m.addRaftMetrics(s)
 	m.addTrafficMetrics(s)
 	return m
@@ -58,38 +65,86 @@ func oneIf(b bool) float64 {
 
 // addRaftMetrics adds the metrics of the consensus state.
 func (m *metrics) addRaftMetrics(s *Store) {
-	m.addGauge("term", "Current term.", func() float64 { return float64(s.raft.CurrentTerm()) })
-	m.addGauge("leader", "1 on the leader.", func() float64 { return oneIf(s.raft.State() == raft.Leader) })
-	m.addGauge("failed", "1 if the Raft store has stopped after a fatal error.", func() float64 { return oneIf(s.Err() != nil) })
-	m.addGauge("halted", "1 if the state machine has halted.", func() float64 { return oneIf(s.Halted()) })
-	m.addGauge("commit_index", "Highest index known to be committed.", func() float64 { return float64(s.raft.CommitIndex()) })
-	m.addGauge("applied_index", "Index of the last entry applied to the state machine.", func() float64 { return float64(s.AppliedIndex()) })
-	m.addGauge("snapshot_index", "Last index covered by the newest local snapshot; 0 if there is none.", func() float64 { return float64(s.snaps.newestIndex()) })
-	m.addGauge("snapshot_bytes", "Size of the newest local snapshot; 0 if there is none.", func() float64 { _, n := s.snaps.newestIndexAndSize(); return float64(n) })
-	m.addGauge("members", "Servers in the configuration.", func() float64 { l, _ := s.Members(); return float64(len(l)) })
-	m.addCounter("leader_changes_total", "Leader changes seen by this server.", func() float64 { return float64(s.leaders.changeCount()) })
-	m.addCounter("read_rounds_total", "Quorum rounds run for linearizable reads.", func() float64 { return float64(s.reads.roundCount()) })
-	m.addCounter("read_questions_total", "Read index requests sent to a leader.", func() float64 { return float64(s.followerReads.roundCount()) })
+	m.addGauge("term", "Current term.", func() float64 {
+		return float64(s.raft.CurrentTerm())
+	})
+	m.addGauge("leader", "1 on the leader.", func() float64 {
+		return oneIf(s.raft.State() == raft.Leader)
+	})
+	m.addGauge("failed", "1 if the Raft store has stopped after a fatal error.", func() float64 {
+		return oneIf(s.Err() != nil)
+	})
+	m.addGauge("halted", "1 if the state machine has halted.", func() float64 {
+		return oneIf(s.Halted())
+	})
+	m.addGauge("commit_index", "Highest index known to be committed.", func() float64 {
+		return float64(s.raft.CommitIndex())
+	})
+	m.addGauge("applied_index", "Index of the last entry applied to the state machine.", func() float64 {
+		return float64(s.AppliedIndex())
+	})
+	m.addGauge("snapshot_index", "Last index covered by the newest local snapshot; 0 if there is none.", func() float64 {
+		return float64(s.snaps.newestIndex())
+	})
+	m.addGauge("snapshot_bytes", "Size of the newest local snapshot; 0 if there is none.", func() float64 {
+		_, size := s.snaps.newestIndexAndSize()
+		return float64(size)
+	})
+	m.addGauge("members", "Servers in the configuration.", func() float64 {
+		list, _ := s.Members()
+		return float64(len(list))
+	})
+	m.addCounter("leader_changes_total", "Leader changes seen by this server.", func() float64 {
+		return float64(s.leaders.changeCount())
+	})
+	m.addCounter("read_rounds_total", "Quorum rounds run for linearizable reads.", func() float64 {
+		return float64(s.reads.roundCount())
+	})
+	m.addCounter("read_questions_total", "Read index requests sent to a leader.", func() float64 {
+		return float64(s.followerReads.roundCount())
+	})
 }
 
 // addTrafficMetrics adds the metrics of network traffic and archive writes.
 func (m *metrics) addTrafficMetrics(s *Store) {
-	m.addCounter("forwarded_total", "Proposals sent to a leader.", func() float64 { _, _, n := s.forwards.queueStats(); return float64(n) })
-	m.addGauge("forward_queue", "Proposals waiting to be sent to a leader.", func() float64 { n, _, _ := s.forwards.queueStats(); return float64(n) })
-	m.addGauge("forward_frames", "Batches of forwarded proposals awaiting a reply.", func() float64 { _, n, _ := s.forwards.queueStats(); return float64(n) })
-	m.addCounter("snapshots_sent_total", "Snapshots sent to and installed by other servers.", func() float64 { return float64(s.trans.snapshotsOut.Load()) })
-	m.addCounter("snapshots_received_total", "Snapshots installed here from a leader.", func() float64 { return float64(s.trans.snapshotsIn.Load()) })
-	m.addCounter("refused_peers_total", "Connections and messages of peers refused.", func() float64 { return float64(s.trans.refused.Load()) })
-	m.addCounter("archive_records_total", "Encrypted records written to the archive.", func() float64 { n, _ := s.journal.totals(); return float64(n) })
-	m.addCounter("archive_bytes_total", "Encrypted bytes written to the archive.", func() float64 { _, n := s.journal.totals(); return float64(n) })
+	m.addCounter("forwarded_total", "Proposals sent to a leader.", func() float64 {
+		_, _, total := s.forwards.queueStats()
+		return float64(total)
+	})
+	m.addGauge("forward_queue", "Proposals waiting to be sent to a leader.", func() float64 {
+		queued, _, _ := s.forwards.queueStats()
+		return float64(queued)
+	})
+	m.addGauge("forward_frames", "Batches of forwarded proposals awaiting a reply.", func() float64 {
+		_, frames, _ := s.forwards.queueStats()
+		return float64(frames)
+	})
+	m.addCounter("snapshots_sent_total", "Snapshots sent to and installed by other servers.", func() float64 {
+		return float64(s.trans.snapshotsOut.Load())
+	})
+	m.addCounter("snapshots_received_total", "Snapshots installed here from a leader.", func() float64 {
+		return float64(s.trans.snapshotsIn.Load())
+	})
+	m.addCounter("refused_peers_total", "Connections and messages of peers refused.", func() float64 {
+		return float64(s.trans.refused.Load())
+	})
+	m.addCounter("archive_records_total", "Encrypted records written to the archive.", func() float64 {
+		records, _ := s.journal.totals()
+		return float64(records)
+	})
+	m.addCounter("archive_bytes_total", "Encrypted bytes written to the archive.", func() float64 {
+		_, bytes := s.journal.totals()
+		return float64(bytes)
+	})
 }
 
 // lagCollector reports, on the leader, how many entries each peer has not acknowledged yet.
 type lagCollector struct{ s *Store }
 
-var lagDesc = prometheus.NewDesc("claviger_raft_peer_lag", "Entries that the peer has not yet acknowledged. Reported by the leader.", []string{"peer"}, nil)
+var lagDesc = prometheus.NewDesc("claviger_raft_peer_lag",
+	"Entries that the peer has not yet acknowledged. Reported by the leader.", []string{"peer"}, nil)
 
-// Describe sends the one description.
+// Describe implements prometheus.Collector.
 func (l lagCollector) Describe(out chan<- *prometheus.Desc) { out <- lagDesc }
 
 // Collect sends a gauge for each other server of the configuration.
@@ -97,11 +152,13 @@ func (l lagCollector) Collect(out chan<- prometheus.Metric) {
 	if !l.s.IsLeader() {
 		return
 	}
-	told, last := l.s.Progress(), l.s.raft.LastIndex()
+	matchIndex := l.s.Progress()
+	last := l.s.raft.LastIndex()
 	list, _ := l.s.Members()
 	for _, m := range list {
 		if m.ID != l.s.cfg.ID {
-			out <- prometheus.MustNewConstMetric(lagDesc, prometheus.GaugeValue, float64(last-min(last, told[m.ID])), m.ID.short())
+			lag := last - min(last, matchIndex[m.ID])
+			out <- prometheus.MustNewConstMetric(lagDesc, prometheus.GaugeValue, float64(lag), m.ID.short())
 		}
 	}
 }

@@ -30,8 +30,16 @@ func (t *transport) AppendEntriesPipeline(id raft.ServerID, target raft.ServerAd
 		t.backoff.recordFailure(peer, time.Now(), time.Now())
 		return nil, err
 	}
-	p := &pipeline{t: t, id: id, conn: c, begun: time.Now(), heartbeats: t.heartbeatStateOf(id), slots: make(chan struct{}, maxPipelined),
-		answered: make(chan raft.AppendFuture), done: make(chan struct{})}
+	p := &pipeline{
+		t:          t,
+		id:         id,
+		conn:       c,
+		openedAt:   time.Now(),
+		heartbeats: t.heartbeatStateOf(id),
+		slots:      make(chan struct{}, maxPipelined),
+		replies:    make(chan raft.AppendFuture),
+		done:       make(chan struct{}),
+	}
 	go p.receiveLoop()
 	return p, nil
 }
@@ -46,11 +54,11 @@ type pipeline struct {
 	t          *transport
 	id         raft.ServerID
 	conn       *peerConn
-	begun      time.Time
+	openedAt   time.Time
 	heartbeats *heartbeatState // of the same peer
 	last       lastAppend      // used only by AppendEntries
 	slots      chan struct{}   // one token for each request in flight
-	answered   chan raft.AppendFuture
+	replies    chan raft.AppendFuture
 	done       chan struct{} // closed when the pipeline ends
 
 	mu       sync.Mutex
@@ -71,13 +79,13 @@ type pipelinedRequest struct {
 // Error returns nil, because raft receives only futures that have a reply.
 func (f *pipelinedRequest) Error() error { return nil }
 
-// Start is when the request was sent.
+// Start returns the time when the request was sent.
 func (f *pipelinedRequest) Start() time.Time { return f.start }
 
-// Request is what was sent.
+// Request returns the request.
 func (f *pipelinedRequest) Request() *raft.AppendEntriesRequest { return f.args }
 
-// Response is the answer.
+// Response returns the peer's reply.
 func (f *pipelinedRequest) Response() *raft.AppendEntriesResponse { return f.resp }
 
 // lastAppend records the last index and commit index that a pipeline has sent.
@@ -90,11 +98,16 @@ type lastAppend struct {
 // per interval is still sent, so that a dead connection is found before entries need it. The caller also sends repeats
 // after a rejected heartbeat, because raft looks for a later term only in these replies.
 func (s *lastAppend) isRepeat(args *raft.AppendEntriesRequest, every time.Duration) bool {
-	now := lastAppend{time.Now(), args.PrevLogEntry + uint64(len(args.Entries)), args.LeaderCommitIndex}
-	if len(args.Entries) == 0 && now.last == s.last && now.commit == s.commit && now.at.Sub(s.at) < every {
+	next := lastAppend{
+		at:     time.Now(),
+		last:   args.PrevLogEntry + uint64(len(args.Entries)),
+		commit: args.LeaderCommitIndex,
+	}
+	nothingNew := len(args.Entries) == 0 && next.last == s.last && next.commit == s.commit
+	if nothingNew && next.at.Sub(s.at) < every {
 		return true
 	}
-	*s = now
+	*s = next
 	return false
 }
 
@@ -108,6 +121,7 @@ func (p *pipeline) AppendEntries(args *raft.AppendEntriesRequest, resp *raft.App
 	if p.t.canSkipRepeats(p.heartbeats) && p.last.isRepeat(args, p.t.timeouts.Heartbeat) {
 		return &pipelinedRequest{start: p.last.at, args: args, resp: resp}, p.closeReason()
 	}
+
 	payload, err := encodeAppend(args)
 	if err != nil {
 		return nil, err
@@ -117,17 +131,21 @@ func (p *pipeline) AppendEntries(args *raft.AppendEntriesRequest, resp *raft.App
 	case <-p.done:
 		return nil, p.closeReason()
 	}
-	f := &pipelinedRequest{start: time.Now(), size: len(payload), stamp: p.t.acks.currentStamp(), written: p.t.fence.unsynced.written.Load(), args: args, resp: resp}
+
+	f := &pipelinedRequest{
+		start:   time.Now(),
+		size:    len(payload),
+		stamp:   p.t.acks.currentStamp(),
+		written: p.t.fence.unsynced.written.Load(),
+		args:    args,
+		resp:    resp,
+	}
 	until, err := p.trackRequest(f)
 	if err != nil {
 		return nil, err
 	}
 	p.conn.SetWriteDeadline(until)
-	err = writeFrame(p.conn.w, frameAppend, payload)
-	if err == nil {
-		err = p.conn.w.Flush()
-	}
-	if err != nil {
+	if err := writeFrameAndFlush(p.conn.w, frameAppend, payload); err != nil {
 		p.closeWithError(err)
 		return nil, err
 	}
@@ -135,8 +153,8 @@ func (p *pipeline) AppendEntries(args *raft.AppendEntriesRequest, resp *raft.App
 	return f, nil
 }
 
-// Consumer gives the answers, in order.
-func (p *pipeline) Consumer() <-chan raft.AppendFuture { return p.answered }
+// Consumer returns the channel on which the replies are delivered, in order.
+func (p *pipeline) Consumer() <-chan raft.AppendFuture { return p.replies }
 
 // Close ends the pipeline. Replies to requests in flight are discarded.
 func (p *pipeline) Close() error {
@@ -175,7 +193,7 @@ func (p *pipeline) closeWithError(err error) {
 	if first {
 		p.t.closeConn(p.conn)
 		if !errors.Is(err, errPipelineClosed) {
-			p.t.backoff.recordFailure(p.conn.peer, p.begun, time.Now())
+			p.t.backoff.recordFailure(p.conn.peer, p.openedAt, time.Now())
 		}
 	}
 }
@@ -207,7 +225,7 @@ func (p *pipeline) deliverReply(f *pipelinedRequest) bool {
 	limit := time.NewTimer(p.t.timeouts.RPC)
 	defer limit.Stop()
 	select {
-	case p.answered <- f:
+	case p.replies <- f:
 		return true
 	case <-p.done:
 	case <-limit.C:
@@ -218,7 +236,7 @@ func (p *pipeline) deliverReply(f *pipelinedRequest) bool {
 	return false
 }
 
-// readNextReply reads one answer and checks it as AppendEntries does.
+// readNextReply reads the reply to the oldest request in flight, and processes it as transport.sendEntries does.
 func (p *pipeline) readNextReply() (*pipelinedRequest, error) {
 	rep, err := p.t.readReply(p.conn)
 	if err != nil {
@@ -234,6 +252,7 @@ func (p *pipeline) readNextReply() (*pipelinedRequest, error) {
 	if err := p.t.awaitLocalSync(f.args, rep, f.written); err != nil {
 		return nil, err
 	}
+
 	p.mu.Lock()
 	p.inflight = p.inflight[1:]
 	until := time.Time{}
@@ -242,6 +261,7 @@ func (p *pipeline) readNextReply() (*pipelinedRequest, error) {
 	}
 	p.conn.SetReadDeadline(until)
 	p.mu.Unlock()
+
 	p.t.recordAppendReply(p.id, f.args, rep, f.stamp)
 	*f.resp = raft.AppendEntriesResponse{Term: rep.Term, LastLog: rep.LastLog, Success: rep.OK, NoRetryBackoff: rep.NoRetryBackoff}
 	return f, nil
@@ -284,7 +304,7 @@ func (b *pipelineBackoff) recordFailure(peer ServerID, begun, now time.Time) {
 	b.broken[peer] = peerBackoff{pause: pause, until: now.Add(pause)}
 }
 
-// forgetPeer drops what is known of a peer that left.
+// forgetPeer removes the backoff of a peer that has left the configuration.
 func (b *pipelineBackoff) forgetPeer(peer ServerID) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -5,40 +5,47 @@ import (
 	"time"
 )
 
-// yieldPause is the number of election timeouts for which a server does not give way again. The other server may never win, for example
-// if its timeouts are shorter than a round trip.
+// yieldPause is the number of election timeouts that must pass before a server yields to another candidate again. The pause is
+// necessary because the other candidate may never win, for example if its timeouts are shorter than a round trip.
 const yieldPause = 10
 
-// yieldRound reports whether this server gives up the round of pre-votes that it began at the given time.
+// yieldRound reports whether this server abandons the round of pre-votes that it began at the given time, in favour of a
+// candidate with a lower id; see RequestPreVote. It does so for at most one round in each yieldPause.
 func (t *transport) yieldRound(began time.Time) bool {
-	if last := t.yieldedAt.Load(); last != nil && began.After(*last) && began.Sub(*last) < yieldPause*t.timeouts.Election {
+	// If the last yield came after began, it was for this same round, and the answer must stay the same.
+	last := t.yieldedAt.Load()
+	if last != nil && began.After(*last) && began.Sub(*last) < yieldPause*t.timeouts.Election {
 		return false
 	}
 	t.yieldedAt.Store(new(time.Now()))
 	return true
 }
 
-// maxHastyRounds bounds how many pre-votes in a row a peer is refused, because this server may be unable to win in its place.
-const maxHastyRounds = 32
+// maxRefusedPreVotes limits how many consecutive pre-votes this server refuses to a peer that campaigns too often. The limit is
+// necessary because this server may be unable to win the election itself.
+const maxRefusedPreVotes = 32
 
-// campaignPace measures how often a peer asks for pre-votes. A peer with much shorter timeouts than this server, such as one of release
-// 0.8.0, cannot stay leader between regions. But each of its elections restarts the timers of the servers that could.
-type campaignPace struct {
-	mu          sync.Mutex
-	lastAsked   time.Time
-	hastyRounds int
+// preVoteRate measures how often a peer requests pre-votes. A peer with much shorter timeouts than this server, such as one that
+// runs release 0.8.0, cannot stay leader in a cluster that spans regions. Yet each of its elections resets the timers of the
+// servers that could, so this server refuses its pre-votes for a while.
+type preVoteRate struct {
+	mu         sync.Mutex
+	lastAsked  time.Time
+	fastRounds int // requests that came too soon, since the last gap of a whole election timeout
 }
 
-// isHasty notes a request for a pre-vote, and reports whether the peer has short timeouts. Requests that arrive together after a pause do
-// not count.
-func (p *campaignPace) isHasty(now time.Time, election time.Duration) bool {
+// recordAndCheckTooFrequent records a pre-vote request, and reports whether the peer campaigns so often that the request should
+// be refused. A request comes too soon if it follows the previous one within half of this server's election timeout. Requests
+// that arrive almost together do not count, because they were queued during a pause.
+func (p *preVoteRate) recordAndCheckTooFrequent(now time.Time, election time.Duration) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if since := now.Sub(p.lastAsked); since >= election {
-		p.hastyRounds = 0
-	} else if since > election/10 && since < election/2 {
-		p.hastyRounds++
+	gap := now.Sub(p.lastAsked)
+	if gap >= election {
+		p.fastRounds = 0
+	} else if gap > election/10 && gap < election/2 {
+		p.fastRounds++
 	}
 	p.lastAsked = now
-	return p.hastyRounds > 0 && p.hastyRounds <= maxHastyRounds
+	return p.fastRounds > 0 && p.fastRounds <= maxRefusedPreVotes
 }

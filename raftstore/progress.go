@@ -10,21 +10,21 @@ import (
 
 // matchTracker tracks each peer's match index in one term: how far its log is known to equal the leader's.
 type matchTracker struct {
-	mu   sync.Mutex
-	term uint64
-	last map[ServerID]uint64
+	mu         sync.Mutex
+	term       uint64
+	matchIndex map[ServerID]uint64
 
-	heard map[ServerID]time.Time // time of each peer's last reply, successful or not
+	lastContact map[ServerID]time.Time // time of each peer's last reply, successful or not
 }
 
-// recordContact notes that peer has answered.
+// recordContact records that peer has just replied.
 func (m *matchTracker) recordContact(peer ServerID) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.heard == nil {
-		m.heard = map[ServerID]time.Time{}
+	if m.lastContact == nil {
+		m.lastContact = map[ServerID]time.Time{}
 	}
-	m.heard[peer] = time.Now()
+	m.lastContact[peer] = time.Now()
 }
 
 // recordMatch records that peer's log matches the leader's up to index, in term.
@@ -35,25 +35,26 @@ func (m *matchTracker) recordMatch(peer ServerID, term, index uint64) {
 		return
 	}
 	if term > m.term {
-		m.term, m.last = term, map[ServerID]uint64{}
+		m.term = term
+		m.matchIndex = map[ServerID]uint64{}
 	}
-	m.last[peer] = max(m.last[peer], index)
+	m.matchIndex[peer] = max(m.matchIndex[peer], index)
 }
 
 func (m *matchTracker) forgetPeer(peer ServerID) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	delete(m.last, peer)
-	delete(m.heard, peer)
+	delete(m.matchIndex, peer)
+	delete(m.lastContact, peer)
 }
 
 func (m *matchTracker) indexesInTerm(term uint64) map[ServerID]uint64 {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if term != m.term || m.last == nil {
+	if term != m.term || m.matchIndex == nil {
 		return map[ServerID]uint64{}
 	}
-	return maps.Clone(m.last)
+	return maps.Clone(m.matchIndex)
 }
 
 // recordAppendReply processes the reply to an AppendEntries request with the given stamp. Only a successful reply in the request's
@@ -90,12 +91,13 @@ func (s *Store) Answering(within time.Duration) map[ServerID]bool {
 	if _, ok := s.leaderTerm(); !ok {
 		return nil
 	}
-	m, answers := &s.trans.matched, map[ServerID]bool{}
+	m := &s.trans.matched
+	recent := map[ServerID]bool{}
 	m.mu.Lock()
-	for id, at := range m.heard {
-		answers[id] = time.Since(at) <= within
+	for id, at := range m.lastContact {
+		recent[id] = time.Since(at) <= within
 	}
 	m.mu.Unlock()
-	maps.DeleteFunc(answers, func(id ServerID, recent bool) bool { return !recent || !s.hasMember(id) })
-	return answers
+	maps.DeleteFunc(recent, func(id ServerID, isRecent bool) bool { return !isRecent || !s.hasMember(id) })
+	return recent
 }

@@ -53,20 +53,18 @@ func (s *Store) commitEntry(ctx context.Context, entry []byte) (uint64, any, err
 	defer s.metrics.proposing.Dec()
 	term := s.raft.CurrentTerm()
 	f, err := s.applyIfCapacity(bytes.Clone(entry), enqueueTimeoutFor(ctx))
-	inTerm := s.raft.CurrentTerm() == term // raft's main loop has the entry by now, so an unchanged term is the entry's term
-	if err == nil {
-		err = s.awaitRaft(ctx, f)
-	}
 	if err != nil {
-		if refused := s.notAppended(err); refused != nil {
-			return 0, nil, refused
+		return 0, nil, s.proposalError(ctx, err)
+	}
+	termKnown := s.raft.CurrentTerm() == term // raft's main loop has the entry by now, so an unchanged term is the entry's term
+
+	if err := s.awaitRaft(ctx, f); err != nil {
+		failure := s.proposalError(ctx, err)
+		// Check isStopped before f.Index, because raft may still write to the future after the store has stopped.
+		if termKnown && errors.Is(err, raft.ErrLeadershipLost) && !s.isStopped() && f.Index() > 0 {
+			failure = &lostEntry{index: f.Index(), term: term, error: failure}
 		}
-		unknown := s.unknownOutcome(ctx, err)
-		// After the stop of the store, raft may still write to the future.
-		if inTerm && errors.Is(err, raft.ErrLeadershipLost) && !s.isStopped() && f.Index() > 0 {
-			unknown = &lostEntry{f.Index(), term, unknown}
-		}
-		return 0, nil, unknown
+		return 0, nil, failure
 	}
 	done, ok := f.Response().(applyResult)
 	if !ok || done.halted {
@@ -76,9 +74,17 @@ func (s *Store) commitEntry(ctx context.Context, entry []byte) (uint64, any, err
 	return f.Index(), done.result, nil
 }
 
-// notAppended translates an error of applyIfCapacity or futureError that proves that the entry was not appended. For
-// any other error it returns nil: even an entry whose write failed may be in the archive.
-func (s *Store) notAppended(err error) error {
+// proposalError translates the error of a failed proposal. The outcome is unknown unless err proves that nothing was appended.
+func (s *Store) proposalError(ctx context.Context, err error) error {
+	if refused := s.asNotAppended(err); refused != nil {
+		return refused
+	}
+	return s.unknownOutcome(ctx, err)
+}
+
+// asNotAppended translates an error of applyIfCapacity or futureError that proves that the entry was not appended. For
+// any other error it returns nil, because even an entry whose write failed may be in the archive.
+func (s *Store) asNotAppended(err error) error {
 	switch {
 	case errors.Is(err, raft.ErrNotLeader), errors.Is(err, raft.ErrLeadershipTransferInProgress):
 		return errNotAppended
@@ -96,7 +102,8 @@ func (s *Store) unknownOutcome(ctx context.Context, err error) error {
 	if ended := ctx.Err(); ended != nil {
 		return ended
 	}
-	if err = s.translateError(err); errors.Is(err, ErrOutcomeUnknown) {
+	err = s.translateError(err)
+	if errors.Is(err, ErrOutcomeUnknown) {
 		return err
 	}
 	return fmt.Errorf("%w: %w", ErrOutcomeUnknown, err)
@@ -150,12 +157,12 @@ func (s *Store) futureError(f raft.Future) error {
 	if v.Kind() != reflect.Struct {
 		return f.Error()
 	}
-	end := v.FieldByName("ShutdownCh")
-	if !end.IsValid() || !end.CanSet() || end.Type() != reflect.TypeFor[chan struct{}]() {
+	shutdownCh := v.FieldByName("ShutdownCh")
+	if !shutdownCh.IsValid() || !shutdownCh.CanSet() || shutdownCh.Type() != reflect.TypeFor[chan struct{}]() {
 		return f.Error() // such a future is already complete
 	}
-	if end.IsNil() {
-		end.Set(reflect.ValueOf(s.stopped))
+	if shutdownCh.IsNil() {
+		shutdownCh.Set(reflect.ValueOf(s.stopped))
 	}
 	if err := f.Error(); !errors.Is(err, raft.ErrRaftShutdown) {
 		return err
@@ -199,7 +206,7 @@ func (s *Store) isStopped() bool {
 	}
 }
 
-// Leader is the leader known here and its address; ok is false when none is.
+// Leader returns the leader that this server knows, and its address. If it knows none, ok is false.
 func (s *Store) Leader() (id ServerID, addr string, ok bool) {
 	raftAddr, _ := s.raft.LeaderWithID()
 	if raftAddr == "" {
@@ -213,25 +220,24 @@ func (s *Store) Leader() (id ServerID, addr string, ok bool) {
 // a SafeRead proves it.
 func (s *Store) IsLeader() bool { return s.raft.State() == raft.Leader }
 
-// LeaderChanges gives true when this server becomes leader and false when it
-// stops being it. It holds the newest value only and has one consumer.
+// LeaderChanges returns a channel that receives true when this server becomes leader, and false when it stops being leader.
+// The channel holds only the newest value, and supports only one receiver.
 func (s *Store) LeaderChanges() <-chan bool { return s.raft.LeaderCh() }
 
-// AppliedIndex is the index of the last entry or configuration the machine has
-// applied here. Barriers and raft's own entries do not count, and neither does
-// the entry that halted the machine.
+// AppliedIndex returns the index of the last command or configuration that was applied here. Barriers and raft's no-op entries
+// do not count, and neither does an entry that halted the state machine.
 func (s *Store) AppliedIndex() uint64 {
 	index, _ := s.fsm.progress.get()
 	return index
 }
 
-// CommitIndex is the highest index known here to be committed.
+// CommitIndex returns the highest index that this server knows to be committed.
 func (s *Store) CommitIndex() uint64 { return s.raft.CommitIndex() }
 
-// Term is the current term of this server.
+// Term returns the current term of this server.
 func (s *Store) Term() uint64 { return s.raft.CurrentTerm() }
 
-// Compact takes a snapshot and cuts the log in memory, outside the usual interval.
+// Compact takes a snapshot and compacts the in-memory log now, without waiting for the usual interval.
 func (s *Store) Compact(ctx context.Context) error {
 	err := s.awaitFuture(ctx, s.raft.Snapshot())
 	if errors.Is(err, raft.ErrNothingNewToSnapshot) {

@@ -77,12 +77,12 @@ type readBatcher struct {
 	mu      sync.Mutex
 	next    *readRound // readers of the next round; nil when nobody waits
 	running bool
-	closed  bool // no round begins any more
+	closed  bool // no new round may begin
 	rounds  uint64
 	work    sync.WaitGroup
 }
 
-// close lets no further round begin and waits for the one under way.
+// close prevents new rounds, and waits for the running one.
 func (b *readBatcher) close() {
 	b.mu.Lock()
 	b.closed = true
@@ -97,7 +97,7 @@ type readRound struct {
 	err   error  // why the round failed
 }
 
-// joinNextRound returns the round that begins after this call, nil after close.
+// joinNextRound returns the next round, which begins after this call. It returns nil after close.
 func (b *readBatcher) joinNextRound() *readRound {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -152,7 +152,7 @@ func (s *Store) stillLeads(term uint64) bool {
 	return ok && now == term
 }
 
-// proveLeadership runs one round.
+// proveLeadership runs one read round on the leader, with the steps that SafeRead describes.
 func (s *Store) proveLeadership(r *readRound) error {
 	term, ok := s.leaderTerm()
 	if !ok {
@@ -167,15 +167,19 @@ func (s *Store) proveLeadership(r *readRound) error {
 	if index == 0 { // compacted, and thus applied here; followers still need an index to wait for
 		index = s.AppliedIndex()
 	}
-	start := s.latestConfiguration()
-	if err := s.awaitQuorumAcks(term, limit.C, func() raft.Configuration { return start }, s.latestConfiguration); err != nil {
+
+	// The configuration may change during the round, so require a quorum of both the initial and the latest one.
+	initial := s.latestConfiguration()
+	initialConfiguration := func() raft.Configuration { return initial }
+	if err := s.awaitQuorumAcks(term, limit.C, initialConfiguration, s.latestConfiguration); err != nil {
 		return err
 	}
 	// This server counted itself, so check that it has not voted in a later term.
 	if !s.stillLeads(term) {
 		return s.translateError(raft.ErrNotLeader)
 	}
-	r.index, r.term = index, term
+	r.index = index
+	r.term = term
 	return nil
 }
 
@@ -187,16 +191,17 @@ func (s *Store) latestConfiguration() raft.Configuration {
 
 // awaitQuorumAcks waits until a quorum of each configuration has acknowledged requests of term that were sent after this call.
 func (s *Store) awaitQuorumAcks(term uint64, limit <-chan time.Time, configurations ...func() raft.Configuration) error {
-	self, count := s.cfg.ID.raftID(), s.trans.acks.beginRound(term)
-	defer count.stopCounting()
+	self := s.cfg.ID.raftID()
+	round := s.trans.acks.beginRound(term)
+	defer round.stopCounting()
 	missing := func() bool {
-		return slices.ContainsFunc(configurations, func(c func() raft.Configuration) bool { return !count.hasQuorum(c(), self) })
+		return slices.ContainsFunc(configurations, func(c func() raft.Configuration) bool { return !round.hasQuorum(c(), self) })
 	}
 	if missing() {
 		s.triggerHeartbeats()
 	}
 	for missing() {
-		if err := waitWhileLeader(s, term, count.acked, limit); err != nil {
+		if err := waitWhileLeader(s, term, round.acked, limit); err != nil {
 			return err
 		}
 	}
@@ -224,11 +229,12 @@ func (s *Store) triggerHeartbeats() {
 // maxHeartbeatTriggers is above the number of concurrent rounds, and far below the capacity of raft's queue, which is 64.
 const maxHeartbeatTriggers = 8
 
-// candidateState reports whether this server is a candidate, and which leader raft nevertheless remembers. A candidate should
-// have no leader. But raft records the sender of a snapshot as leader, and also the sender of entries after a
-// TimeoutNow. If that server then dies, raft rejects all other candidates forever. handleVote therefore bypasses only
-// the check for a current leader, which raft skips for a vote after a leadership transfer and for a pre-vote from the
-// leader itself.
+// candidateState reports whether this server is a candidate, and returns the leader that raft still remembers, if any.
+//
+// A candidate should have no leader. But raft records the sender of a snapshot as leader, and also the sender of entries after
+// a TimeoutNow. If that server then dies, raft rejects all other candidates forever, because it believes that it has a leader.
+// Raft skips this check for a vote after a leadership transfer, and for a pre-vote from the leader itself. While this server is
+// a candidate, handleVote presents requests to raft in those two forms. This bypasses no other check.
 func (s *Store) candidateState() (last raft.ServerAddress, ok bool) {
 	last, _ = s.raft.LeaderWithID()
 	return last, s.raft.State() == raft.Candidate
@@ -240,9 +246,8 @@ func (s *Store) isCompacted(index uint64) (applied uint64, gone bool) {
 	return applied, index > 0 && index <= applied && !s.logs.hasIndex(index)
 }
 
-// awaitCommitIn waits until an entry of term is committed: raft appends one as
-// soon as it leads. Before that, the commit index may miss what an earlier
-// leader has acknowledged.
+// awaitCommitIn waits until an entry of term is committed. Raft appends such an entry as soon as it becomes leader. Until it is
+// committed, the commit index may not cover all entries that an earlier leader has acknowledged.
 func (s *Store) awaitCommitIn(term uint64, limit <-chan time.Time) error {
 	committed := func() bool {
 		first, ok := s.logs.firstIndexOfTerm(term)
@@ -261,15 +266,15 @@ func (s *Store) awaitCommitIn(term uint64, limit <-chan time.Time) error {
 	return nil
 }
 
-// waitWhileLeader waits for a value on news, or for a possible leader change, after which the caller checks its condition
+// waitWhileLeader waits for a value on wake, or for a possible leader change, after which the caller checks its condition
 // again. It fails if this server no longer leads term, the store stops, or limit fires.
-func waitWhileLeader[T any](s *Store, term uint64, news <-chan T, limit <-chan time.Time) error {
+func waitWhileLeader[T any](s *Store, term uint64, wake <-chan T, limit <-chan time.Time) error {
 	changed := s.leaders.nextChange() // subscribe first, so that no change after the check is missed
 	if !s.stillLeads(term) {
 		return s.translateError(raft.ErrNotLeader)
 	}
 	select {
-	case <-news:
+	case <-wake:
 		return nil
 	case <-changed:
 		return nil

@@ -18,8 +18,8 @@ type resultTracker struct {
 }
 
 type resultWatch struct {
-	submitters int
-	found      []indexedResult // by index, until their submitters have taken them
+	submitters int             // number of submitters that are watching this hash
+	found      []indexedResult // sorted by index; a result stays until its submitter takes it
 	dropped    bool            // some results were evicted
 }
 
@@ -28,8 +28,7 @@ type indexedResult struct {
 	result      any
 }
 
-// watchHash keeps results of entries with this hash from now on, until the returned
-// function has been called.
+// watchHash starts keeping the results of entries with this hash, until the caller calls unwatch.
 func (r *resultTracker) watchHash(hash [32]byte) (unwatch func()) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -45,7 +44,8 @@ func (r *resultTracker) watchHash(hash [32]byte) (unwatch func()) {
 	return func() {
 		r.mu.Lock()
 		defer r.mu.Unlock()
-		if w.submitters--; w.submitters == 0 {
+		w.submitters--
+		if w.submitters == 0 {
 			delete(r.watches, hash)
 		}
 	}
@@ -60,7 +60,9 @@ func (r *resultTracker) recordResult(hash [32]byte, index, term uint64, result a
 		return
 	}
 	if len(w.found) == maxResultsPerHash {
-		w.found, w.dropped = slices.Delete(w.found, 0, 1), true // evict the oldest, whose submitter has left or is on another server
+		// Evict the oldest result, whose submitter has given up or is on another server.
+		w.found = slices.Delete(w.found, 0, 1)
+		w.dropped = true
 	}
 	w.found = append(w.found, indexedResult{index, term, result})
 }

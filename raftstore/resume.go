@@ -18,12 +18,20 @@ func ResumeUnsafe(s *Store, index, term uint64, chain [32]byte, state []byte) er
 	if s.raft.LastIndex() > 0 {
 		return ErrNotFresh
 	}
-	index, term = index+1, term+1 // the new configuration needs its own index
+	// The new configuration needs an index of its own, in a new term.
+	index++
+	term++
 	alone := raft.Configuration{Servers: []raft.Server{{Suffrage: raft.Voter, ID: s.cfg.ID.raftID(), Address: s.trans.addr}}}
 	snapshot := append(snapshotHeader(index, chain), state...)
 	reply, err := s.trans.installSnapshot(&raft.InstallSnapshotRequest{
-		RPCHeader: s.trans.rpcHeader(), SnapshotVersion: 1, Term: term, LastLogIndex: index, LastLogTerm: term,
-		Configuration: raft.EncodeConfiguration(alone), ConfigurationIndex: index, Size: int64(len(snapshot)),
+		RPCHeader:          s.trans.rpcHeader(),
+		SnapshotVersion:    1,
+		Term:               term,
+		LastLogIndex:       index,
+		LastLogTerm:        term,
+		Configuration:      raft.EncodeConfiguration(alone),
+		ConfigurationIndex: index,
+		Size:               int64(len(snapshot)),
 	}, bytes.NewReader(snapshot))
 	if err != nil || !reply.OK {
 		return fmt.Errorf("raftstore: installing the state to resume from: %w", cmp.Or(s.Err(), err, ErrStopped))

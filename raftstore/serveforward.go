@@ -45,12 +45,7 @@ func (t *transport) serveForwards(conn net.Conn, r *bufio.Reader, w *bufio.Write
 		if fr.refused {
 			return
 		}
-		conn.SetReadDeadline(time.Time{})
-		var ft frameType
-		ft, payload, err = readFrame(r, func(n int) { conn.SetReadDeadline(t.deadlineFor(n)) })
-		if err == nil && ft != frameForward {
-			err = fmt.Errorf("%w: frame type %d among proposals", ErrPeer, ft)
-		}
+		payload, err = t.readForwardFrame(conn, r)
 		if err != nil {
 			if errors.Is(err, ErrPeer) {
 				t.logRefusal(peer, err)
@@ -59,6 +54,19 @@ func (t *transport) serveForwards(conn net.Conn, r *bufio.Reader, w *bufio.Write
 			return
 		}
 	}
+}
+
+// readForwardFrame waits for the next frame of a stream of proposals, and returns its payload.
+func (t *transport) readForwardFrame(conn net.Conn, r *bufio.Reader) ([]byte, error) {
+	conn.SetReadDeadline(time.Time{})
+	ft, payload, err := readFrame(r, func(n int) { conn.SetReadDeadline(t.deadlineFor(n)) })
+	if err != nil {
+		return nil, err
+	}
+	if ft != frameForward {
+		return nil, fmt.Errorf("%w: frame type %d among proposals", ErrPeer, ft)
+	}
+	return payload, nil
 }
 
 // replaceForwardStream closes the peer's previous stream. A peer opens a new stream only after its old one has failed.
@@ -87,8 +95,8 @@ func (t *transport) handleForwards(peer ServerID, payload []byte, seq uint64) (*
 	return fr, t.store.proposeFor(peer, entries, fr)
 }
 
-// answerForwards writes the answers. After a fault it goes on taking frames,
-// without answering them, so that the reader never waits for it.
+// answerForwards writes the replies in order. After an error it keeps receiving from frames without replying, so that
+// serveForwards never blocks on the channel.
 func (t *transport) answerForwards(conn net.Conn, w *bufio.Writer, frames <-chan *forwardedBatch) {
 	broken := false
 	for fr := range frames {
@@ -97,7 +105,7 @@ func (t *transport) answerForwards(conn net.Conn, w *bufio.Writer, frames <-chan
 		}
 		if err := t.answerForward(conn, w, fr); err != nil {
 			broken = true
-			conn.Close() // the reader ends
+			conn.Close() // makes serveForwards return
 		}
 	}
 }
@@ -136,7 +144,7 @@ func (t *transport) answerForward(conn net.Conn, w *bufio.Writer, fr *forwardedB
 // batches them. The goroutines end when raft replies or the store stops.
 func (s *Store) proposeFor(peer ServerID, entries [][]byte, fr *forwardedBatch) error {
 	fr.outcomes = make([]wireOutcome, len(entries))
-	if code := s.cannotLead(); code != 0 {
+	if code := s.leaderRefusalCode(); code != 0 {
 		for i := range fr.outcomes {
 			fr.outcomes[i].Code = code
 		}
@@ -146,7 +154,7 @@ func (s *Store) proposeFor(peer ServerID, entries [][]byte, fr *forwardedBatch) 
 	if !s.hasMember(peer) {
 		return fmt.Errorf("%w: server %s is not in the configuration", ErrPeer, peer.short())
 	}
-	s.metrics.taken.Add(float64(len(entries)))
+	s.metrics.forwardsAccepted.Add(float64(len(entries)))
 	var all sync.WaitGroup
 	for i, e := range entries {
 		all.Go(func() { fr.outcomes[i] = s.proposeOne(e) })
@@ -158,8 +166,8 @@ func (s *Store) proposeFor(peer ServerID, entries [][]byte, fr *forwardedBatch) 
 	return nil
 }
 
-// cannotLead returns why this server cannot act as leader for its peers, or 0 if it can.
-func (s *Store) cannotLead() outcomeCode {
+// leaderRefusalCode returns the reason why this server cannot act as leader for its peers, or 0 if it can.
+func (s *Store) leaderRefusalCode() outcomeCode {
 	switch {
 	case s.raft.State() != raft.Leader:
 		return outcomeNotLeader
@@ -169,7 +177,7 @@ func (s *Store) cannotLead() outcomeCode {
 	return 0
 }
 
-// hasMember reports whether the latest configuration, committed or not, has id.
+// hasMember reports whether id is in the latest configuration, committed or not.
 func (s *Store) hasMember(id ServerID) bool {
 	for _, m := range s.latestConfiguration().Servers {
 		if m.ID == id.raftID() {
@@ -179,22 +187,17 @@ func (s *Store) hasMember(id ServerID) bool {
 	return false
 }
 
+// proposeOne proposes one forwarded entry and waits for its outcome.
 func (s *Store) proposeOne(entry []byte) wireOutcome {
 	start := time.Now()
 	s.metrics.proposing.Inc()
 	defer s.metrics.proposing.Dec()
 	f, err := s.applyIfCapacity(entry, enqueueTimeout)
-	if err == nil {
-		err = s.futureError(f)
-	}
 	if err != nil {
-		switch refused := s.notAppended(err); {
-		case errors.Is(refused, errNotAppended):
-			return wireOutcome{Code: outcomeNotLeader}
-		case errors.Is(refused, ErrBusy):
-			return wireOutcome{Code: outcomeBusy}
-		}
-		return wireOutcome{Code: outcomeUnknown}
+		return s.failedOutcome(err)
+	}
+	if err := s.futureError(f); err != nil {
+		return s.failedOutcome(err)
 	}
 	done, ok := f.Response().(applyResult)
 	if !ok {
@@ -202,4 +205,16 @@ func (s *Store) proposeOne(entry []byte) wireOutcome {
 	}
 	s.metrics.observeCommit(time.Since(start))
 	return wireOutcome{Code: outcomeDone, Index: f.Index(), Term: done.term}
+}
+
+// failedOutcome returns the outcome to report for a forwarded entry whose proposal failed with err.
+func (s *Store) failedOutcome(err error) wireOutcome {
+	refused := s.asNotAppended(err)
+	switch {
+	case errors.Is(refused, errNotAppended):
+		return wireOutcome{Code: outcomeNotLeader}
+	case errors.Is(refused, ErrBusy):
+		return wireOutcome{Code: outcomeBusy}
+	}
+	return wireOutcome{Code: outcomeUnknown}
 }

@@ -40,8 +40,12 @@ func (s *snapshotStore) Create(version raft.SnapshotVersion, index, term uint64,
 		return nil, errCampaigning
 	}
 	return &snapshotSink{store: s, meta: raft.SnapshotMeta{
-		Version: version, ID: fmt.Sprintf("%d-%d", term, index), Index: index, Term: term,
-		Configuration: configuration, ConfigurationIndex: configurationIndex,
+		Version:            version,
+		ID:                 fmt.Sprintf("%d-%d", term, index),
+		Index:              index,
+		Term:               term,
+		Configuration:      configuration,
+		ConfigurationIndex: configurationIndex,
 	}}, nil
 }
 
@@ -78,6 +82,7 @@ func (s *snapshotStore) publishSnapshot(meta raft.SnapshotMeta, data snapshotChu
 		// the entries between the two, and would resend its snapshot forever.
 		return errSnapshotGone
 	}
+
 	if err := s.writeCheckpoint(meta.Index, meta.Term); err != nil {
 		return err
 	}
@@ -91,8 +96,10 @@ func (s *snapshotStore) publishSnapshot(meta raft.SnapshotMeta, data snapshotChu
 	if trimErr != nil {
 		s.warn("the archive could not be trimmed and will keep growing", "reason", trimErr)
 	}
+
 	s.mu.Lock()
-	s.meta, s.data = &meta, data
+	s.meta = &meta
+	s.data = data
 	s.mu.Unlock()
 	s.members.applyConfiguration(meta.ConfigurationIndex, meta.Configuration)
 	return nil
@@ -103,7 +110,7 @@ func (s *snapshotStore) newestIndex() uint64 {
 	return index
 }
 
-// newestIndexAndSize returns the index and the size of the newest snapshot; zero without one.
+// newestIndexAndSize returns the index and the size of the newest snapshot, or zeros if there is none.
 func (s *snapshotStore) newestIndexAndSize() (index uint64, size int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -121,11 +128,12 @@ func (s *snapshotStore) writeCheckpoint(index, term uint64) error {
 	s.logs.writeLock.Lock()
 	defer s.logs.writeLock.Unlock()
 	s.logs.recordSnapshot(index)
-	return s.journal.writeCheckpoint(append(s.stable.checkpointRecords(), s.logs.recordsAfter(index, term)...)...)
+	recs := append(s.stable.checkpointRecords(), s.logs.recordsAfter(index, term)...)
+	return s.journal.writeCheckpoint(recs...)
 }
 
-// archiveSnapshot writes the snapshot piece by piece, so that a large one does not keep
-// the log waiting; other records may fall between the chunks.
+// archiveSnapshot writes the snapshot a few chunks at a time, so that a large snapshot does not block writes to the log. Other
+// records may therefore come between its chunks.
 func (s *snapshotStore) archiveSnapshot(meta raft.SnapshotMeta, data snapshotChunks) error {
 	const chunksAtOnce = 4 // a commit waits for one such write at most
 	for part := range slices.Chunk(snapshotRecords(&meta, data), chunksAtOnce) {
@@ -137,8 +145,13 @@ func (s *snapshotStore) archiveSnapshot(meta raft.SnapshotMeta, data snapshotChu
 }
 
 func snapshotRecords(meta *raft.SnapshotMeta, data snapshotChunks) []Record {
-	recs := []Record{{Kind: RecordSnapshot, Index: meta.Index, Term: meta.Term, End: uint64(meta.Size),
-		Data: raft.EncodeConfiguration(meta.Configuration)}}
+	recs := []Record{{
+		Kind:  RecordSnapshot,
+		Index: meta.Index,
+		Term:  meta.Term,
+		End:   uint64(meta.Size),
+		Data:  raft.EncodeConfiguration(meta.Configuration),
+	}}
 	for _, piece := range data {
 		recs = append(recs, Record{Kind: RecordChunk, Data: piece})
 	}
@@ -202,6 +215,7 @@ func (s *snapshotSink) Close() error {
 
 // Cancel discards the snapshot.
 func (s *snapshotSink) Cancel() error {
-	s.closed, s.data = true, nil
+	s.closed = true
+	s.data = nil
 	return nil
 }

@@ -18,12 +18,12 @@ const (
 // stableStore keeps this boot's term and vote in memory, and writes them to the archive. Independently of raft, it
 // rejects a decreasing term and a second vote in one term.
 type stableStore struct {
-	journal *journal
-	fence   *fence
-	mu      diskLock // held while the archive is written
-	term    uint64
-	vote    uint64 // the term of the last vote
-	cand    []byte // the candidate voted for; nil if no vote was cast in that term yet
+	journal   *journal
+	fence     *fence
+	mu        diskLock // held while the archive is written
+	term      uint64
+	voteTerm  uint64 // the term of the last vote
+	candidate []byte // the candidate voted for; nil if no vote was cast in that term yet
 }
 
 var _ raft.StableStore = (*stableStore)(nil)
@@ -41,7 +41,7 @@ func (s *stableStore) SetUint64(key []byte, val uint64) error {
 		}
 		return nil
 	case keyLastVoteTerm:
-		return s.openVote(val)
+		return s.setVoteTerm(val)
 	}
 	return fmt.Errorf("raftstore: unknown stable key %q", key)
 }
@@ -57,14 +57,15 @@ func (s *stableStore) setTerm(term uint64) error {
 	return s.journal.writeAndSync(Record{Kind: RecordTerm, Term: term})
 }
 
-func (s *stableStore) openVote(term uint64) error {
-	if term < s.vote || term < s.term {
-		err := fmt.Errorf("%w: a vote in term %d after term %d", ErrTermFell, term, max(s.vote, s.term))
+func (s *stableStore) setVoteTerm(term uint64) error {
+	if term < s.voteTerm || term < s.term {
+		err := fmt.Errorf("%w: a vote in term %d after term %d", ErrTermFell, term, max(s.voteTerm, s.term))
 		s.fence.trip(err)
 		return err
 	}
-	if term > s.vote {
-		s.vote, s.cand = term, nil
+	if term > s.voteTerm {
+		s.voteTerm = term
+		s.candidate = nil
 	}
 	return nil
 }
@@ -79,16 +80,16 @@ func (s *stableStore) Set(key, val []byte) error {
 	if len(val) == 0 {
 		return fmt.Errorf("raftstore: the vote names no candidate")
 	}
-	if s.cand != nil {
-		if bytes.Equal(s.cand, val) {
+	if s.candidate != nil {
+		if bytes.Equal(s.candidate, val) {
 			return nil
 		}
-		err := fmt.Errorf("%w: term %d", ErrSecondVote, s.vote)
+		err := fmt.Errorf("%w: term %d", ErrSecondVote, s.voteTerm)
 		s.fence.trip(err)
 		return err
 	}
-	s.cand = bytes.Clone(val)
-	return s.journal.writeAndSync(Record{Kind: RecordVote, Term: s.vote, Data: s.cand})
+	s.candidate = bytes.Clone(val)
+	return s.journal.writeAndSync(Record{Kind: RecordVote, Term: s.voteTerm, Data: s.candidate})
 }
 
 // checkpointRecords returns the current term and vote as archive records. The caller holds mu.
@@ -97,8 +98,8 @@ func (s *stableStore) checkpointRecords() []Record {
 	if s.term > 0 {
 		recs = append(recs, Record{Kind: RecordTerm, Term: s.term})
 	}
-	if s.cand != nil {
-		recs = append(recs, Record{Kind: RecordVote, Term: s.vote, Data: s.cand})
+	if s.candidate != nil {
+		recs = append(recs, Record{Kind: RecordVote, Term: s.voteTerm, Data: s.candidate})
 	}
 	return recs
 }
@@ -107,13 +108,13 @@ func (s *stableStore) checkpointRecords() []Record {
 func (s *stableStore) Get(key []byte) ([]byte, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if string(key) != keyLastVoteCand || s.cand == nil {
+	if string(key) != keyLastVoteCand || s.candidate == nil {
 		return nil, errNotFound
 	}
-	return bytes.Clone(s.cand), nil
+	return bytes.Clone(s.candidate), nil
 }
 
-// GetUint64 returns the current term or the term of the last vote, 0 before any.
+// GetUint64 returns the current term or the term of the last vote. Both are initially 0.
 func (s *stableStore) GetUint64(key []byte) (uint64, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -121,7 +122,7 @@ func (s *stableStore) GetUint64(key []byte) (uint64, error) {
 	case keyCurrentTerm:
 		return s.term, nil
 	case keyLastVoteTerm:
-		return s.vote, nil
+		return s.voteTerm, nil
 	}
 	return 0, errNotFound
 }

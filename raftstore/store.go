@@ -14,19 +14,18 @@ import (
 	"github.com/claviger/claviger/enclave/secret"
 )
 
-// Config assembles a Store. Machine, Dialer, Archive, ArchiveKey, ID, Address
-// and ClusterID are required; a zero Config is refused.
+// Config configures a Store. Machine, Dialer, Archive, ArchiveKey, ID, Address and ClusterID are required.
 type Config struct {
-	ID        ServerID // of this boot's key; never used before
-	Address   string   // where peers reach this server, handed to their Dialer
+	ID        ServerID // the id of this boot's key; it must never have been used before
+	Address   string   // the address at which peers reach this server; it is passed to their Dialer
 	ClusterID [32]byte
 	Epoch     uint64
 
 	Machine Machine
 	Dialer  Dialer
 
-	// Archive takes the sealed records and is closed by Shutdown. ArchiveKey has
-	// ArchiveKeySize bytes and must belong to this server id alone.
+	// Archive receives the encrypted records, and is closed by Shutdown. ArchiveKey must have ArchiveKeySize bytes, and must be
+	// used only for this server id.
 	Archive    Archive
 	ArchiveKey secret.Key
 	// MarkKey is optional. It lets a reader without ArchiveKey find the archive's epoch: see MarkedFor.
@@ -59,7 +58,7 @@ func (c *Config) check() error {
 	return nil
 }
 
-// Store is one server of a replicated machine, for one boot.
+// Store is one server of a replicated state machine. It lasts for one boot.
 type Store struct {
 	cfg               Config
 	log               *slog.Logger
@@ -86,49 +85,36 @@ type Store struct {
 	stopped  chan struct{}
 }
 
-// Open starts a server without any history: it follows nobody and serves
-// nothing until Genesis, or until a leader adds it. On error the archive is
-// left open for the caller.
+// Open starts a server without any history. The server has no leader and serves nothing until Genesis is called, or until a
+// leader adds it. If Open fails, the caller must close the archive.
 func Open(cfg Config) (*Store, error) {
 	return openWithTransport(cfg, func(t *transport) raft.Transport { return t })
 }
 
-// openWithTransport implements Open. Only tests use between to wrap the transport.
-func openWithTransport(cfg Config, between func(*transport) raft.Transport) (*Store, error) {
+// openWithTransport implements Open. Tests use wrapTransport to intercept raft's messages.
+func openWithTransport(cfg Config, wrapTransport func(*transport) raft.Transport) (*Store, error) {
 	if err := cfg.check(); err != nil {
 		return nil, err
 	}
-	cfg.Timeouts, cfg.Compaction = cfg.Timeouts.withDefaults(), cfg.Compaction.withDefaults()
-	log := cfg.Logger
-	if log == nil {
-		log = slog.New(slog.DiscardHandler)
-	}
+	cfg.Timeouts = cfg.Timeouts.withDefaults()
+	cfg.Compaction = cfg.Compaction.withDefaults()
 	seal, err := newSealer(cfg.ArchiveKey, Chain{ClusterID: cfg.ClusterID, Epoch: cfg.Epoch, Server: cfg.ID})
 	if err != nil {
 		return nil, err
 	}
 	seal.markKey = cfg.MarkKey
-	s := &Store{cfg: cfg, log: log, fence: newFence(), stopped: make(chan struct{}), heartbeatTriggers: make(chan struct{}, maxHeartbeatTriggers)}
-	s.journal = &journal{seal: seal, archive: cfg.Archive, fence: s.fence, noFsync: cfg.NoFsyncUnsafe}
-	s.trans = newTransport(cfg.ID, cfg.Address, cfg.Dialer, cfg.Timeouts, s.fence, log)
-	s.fsm = newFSM(cfg.Machine, s.trans.members, log)
-	s.trans.snapshotLock = &s.fsm.snapshotLock
-	s.logs = &logStore{journal: s.journal, campaigns: func() bool { return s.raft != nil && s.raft.State() == raft.Candidate },
-		syncInBackground: s.canSyncInBackground}
-	s.reads.prove, s.followerReads.prove = s.proveLeadership, s.fetchReadIndex
-	s.forwards, s.leaders, s.hints.s = newForwarder(s), newLeaderWatch(), s
-	s.trans.store = s
-	s.metrics = newMetrics(s, cfg.Registerer)
-	s.trans.batches = func(n int) { s.metrics.batches.Observe(float64(n)) }
-	s.journal.observeWrite = func(d time.Duration) { s.metrics.archived.Observe(d.Seconds()) }
-	s.stable = &stableStore{journal: s.journal, fence: s.fence}
-	s.snaps = &snapshotStore{journal: s.journal, members: s.trans.members, logs: s.logs, stable: s.stable, warn: log.Warn}
-	s.raft, err = raft.NewRaft(s.raftConfig(), s.fsm, s.logs, s.stable, s.snaps, between(s.trans))
+
+	s := newStore(cfg, seal)
+	s.raft, err = raft.NewRaft(s.raftConfig(), s.fsm, s.logs, s.stable, s.snaps, wrapTransport(s.trans))
 	if err != nil {
 		s.trans.Close()
 		return nil, fmt.Errorf("raftstore: starting raft: %w", err)
 	}
-	leader := func() raft.ServerID { _, id := s.raft.LeaderWithID(); return id }
+
+	leader := func() raft.ServerID {
+		_, id := s.raft.LeaderWithID()
+		return id
+	}
 	s.trans.leader.Store(&leader)
 	s.watchLeader()
 	s.metrics.register()
@@ -137,18 +123,61 @@ func openWithTransport(cfg Config, between func(*transport) raft.Transport) (*St
 	}
 	go s.watchFailures()
 	go s.scheduleSnapshots()
-	go (&connWarmer{t: s.trans}).run()
+	warmer := &connWarmer{t: s.trans}
+	go warmer.run()
 	return s, nil
 }
 
+// newStore creates and connects all parts of a store except raft itself. It starts no goroutine.
+func newStore(cfg Config, seal *sealer) *Store {
+	log := cfg.Logger
+	if log == nil {
+		log = slog.New(slog.DiscardHandler)
+	}
+	s := &Store{
+		cfg:               cfg,
+		log:               log,
+		fence:             newFence(),
+		stopped:           make(chan struct{}),
+		heartbeatTriggers: make(chan struct{}, maxHeartbeatTriggers),
+	}
+	s.journal = &journal{seal: seal, archive: cfg.Archive, fence: s.fence, noFsync: cfg.NoFsyncUnsafe}
+	s.trans = newTransport(cfg.ID, cfg.Address, cfg.Dialer, cfg.Timeouts, s.fence, log)
+	s.fsm = newFSM(cfg.Machine, s.trans.members, log)
+	s.trans.snapshotLock = &s.fsm.snapshotLock
+	s.logs = &logStore{
+		journal:          s.journal,
+		isCampaigning:    func() bool { return s.raft != nil && s.raft.State() == raft.Candidate },
+		syncInBackground: s.canSyncInBackground,
+	}
+	s.stable = &stableStore{journal: s.journal, fence: s.fence}
+	s.snaps = &snapshotStore{journal: s.journal, members: s.trans.members, logs: s.logs, stable: s.stable, warn: log.Warn}
+
+	s.reads.prove = s.proveLeadership
+	s.followerReads.prove = s.fetchReadIndex
+	s.forwards = newForwarder(s)
+	s.leaders = newLeaderWatch()
+	s.hints.s = s
+	s.trans.store = s
+
+	s.metrics = newMetrics(s, cfg.Registerer)
+	s.trans.observeBatch = func(n int) { s.metrics.batches.Observe(float64(n)) }
+	s.journal.observeWrite = func(d time.Duration) { s.metrics.archived.Observe(d.Seconds()) }
+	return s
+}
+
 func (s *Store) raftConfig() *raft.Config {
-	t, c := s.cfg.Timeouts, s.cfg.Compaction
+	t := s.cfg.Timeouts
 	rc := raft.DefaultConfig()
 	rc.LocalID = s.cfg.ID.raftID()
-	rc.HeartbeatTimeout, rc.ElectionTimeout = t.Heartbeat, max(t.Election, t.Heartbeat)
-	rc.LeaderLeaseTimeout, rc.CommitTimeout = min(t.Lease, t.Heartbeat), t.Commit
+	rc.HeartbeatTimeout = t.Heartbeat
+	rc.ElectionTimeout = max(t.Election, t.Heartbeat)
+	rc.LeaderLeaseTimeout = min(t.Lease, t.Heartbeat)
+	rc.CommitTimeout = t.Commit
 	rc.MaxAppendEntries = maxAppendEntries
-	rc.SnapshotThreshold, rc.TrailingLogs, rc.SnapshotInterval = c.Threshold, c.Trailing, c.Interval
+	rc.SnapshotThreshold = s.cfg.Compaction.Threshold
+	rc.TrailingLogs = s.cfg.Compaction.Trailing
+	rc.SnapshotInterval = s.cfg.Compaction.Interval
 	// Only Shutdown stops raft. A removed leader becomes a follower that all peers reject, and it never campaigns because
 	// it is not in its own configuration.
 	rc.ShutdownOnRemove = false
@@ -159,8 +188,9 @@ func (s *Store) raftConfig() *raft.Config {
 
 // watchFailures stops the store when the fence trips, and makes a halted server give up leadership.
 func (s *Store) watchFailures() {
-	halted, wait := s.fsm.haltedCh, s.cfg.Timeouts.Election
-	var look <-chan time.Time
+	halted := s.fsm.haltedCh
+	wait := s.cfg.Timeouts.Election
+	var retry <-chan time.Time
 	for {
 		select {
 		case <-s.fence.done:
@@ -171,21 +201,21 @@ func (s *Store) watchFailures() {
 			return
 		case <-halted:
 			halted = nil
-		case <-look:
+		case <-retry:
 		}
 		if s.IsLeader() {
 			// Back off, because if every voter has halted, endless transfers would fill the log.
 			s.stepDownHalted()
-			wait = min(2*wait, maxHaltedLead)
+			wait = min(2*wait, maxHaltedRetryDelay)
 		}
-		look = time.After(wait)
+		retry = time.After(wait)
 	}
 }
 
-// maxHaltedLead bounds how long a halted server leads before it tries again to hand over.
-const maxHaltedLead = 10 * time.Second
+// maxHaltedRetryDelay is the longest delay between a halted leader's attempts to transfer leadership.
+const maxHaltedRetryDelay = 10 * time.Second
 
-// stepDownHalted hands leadership to a server that may be able to apply and serve.
+// stepDownHalted transfers leadership to another voter, whose state machine may still be running.
 func (s *Store) stepDownHalted() {
 	if err := s.transferLeadership(s.trans.ctx, func(raft.Server) bool { return true }); err != nil {
 		s.log.Warn("the state machine has halted, and the leadership transfer failed", "reason", err)
@@ -198,14 +228,14 @@ func (s *Store) Genesis() error {
 	f := s.raft.BootstrapCluster(raft.Configuration{Servers: []raft.Server{{
 		Suffrage: raft.Voter, ID: s.cfg.ID.raftID(), Address: s.trans.addr,
 	}}})
-	switch err := f.Error(); {
-	case err == nil:
-		return s.campaignNow()
-	case errors.Is(err, raft.ErrCantBootstrap):
+	err := f.Error()
+	if errors.Is(err, raft.ErrCantBootstrap) {
 		return ErrNotFresh
-	default:
+	}
+	if err != nil {
 		return s.translateError(err)
 	}
+	return s.campaignNow()
 }
 
 // campaignNow makes the only voter elect itself without waiting for its timeout.
@@ -214,18 +244,18 @@ func (s *Store) campaignNow() error {
 	return s.fence.check()
 }
 
-// Serve answers raft requests on an inbound channel that the caller has
-// authenticated as peer, until it ends. It closes conn.
+// Serve answers raft requests on an inbound channel until the channel ends, and then closes conn. The caller must have
+// authenticated the channel as peer.
 func (s *Store) Serve(conn net.Conn, peer ServerID) { s.trans.serveConn(conn, peer) }
 
-// Done is closed when the store has stopped, by Shutdown or by a failure.
+// Done returns a channel that is closed when the store has stopped, after Shutdown or a failure.
 func (s *Store) Done() <-chan struct{} { return s.stopped }
 
 // Err returns why the store failed: an *ArchiveError, or a violated invariant of the stable store. It is nil while the
 // store runs, and after an ordinary Shutdown.
 func (s *Store) Err() error { return s.fence.check() }
 
-// Halted reports whether the machine panicked or said that it has halted: see ErrHalted.
+// Halted reports whether the state machine has panicked or has halted itself; see ErrHalted.
 func (s *Store) Halted() bool { return s.fsm.isHalted() }
 
 // Shutdown stops the server at once, without handing over leadership (see

@@ -15,7 +15,7 @@ import (
 // forever. The server can then be elected again and send heartbeats, but rejects every entry because a transfer seems
 // to be in progress. Raft also stops accepting entries without checking that the target is alive.
 
-// errTransferInProgress refuses a second transfer at the same time.
+// errTransferInProgress is returned if a transfer is requested while another is running.
 var errTransferInProgress = errors.New("raftstore: a leadership transfer is already in progress; wait for it to finish")
 
 // TransferLeadership transfers leadership to the first voter that responds and has the whole log. The election takes a
@@ -36,11 +36,11 @@ func (s *Store) TransferLeadershipTo(ctx context.Context, id ServerID) error {
 	if err := s.checkLeader(ctx); err != nil {
 		return err
 	}
-	to := func(v raft.Server) bool { return v.ID == id.raftID() }
-	if !slices.ContainsFunc(s.otherVoters(), to) {
+	isTarget := func(v raft.Server) bool { return v.ID == id.raftID() }
+	if !slices.ContainsFunc(s.otherVoters(), isTarget) {
 		return fmt.Errorf("%w: %s is not another voter of the configuration", ErrPeer, id)
 	}
-	return s.transferLeadership(ctx, to)
+	return s.transferLeadership(ctx, isTarget)
 }
 
 // otherVoters returns the other voters of the latest configuration, committed or not.
@@ -61,11 +61,12 @@ func (s *Store) transferLeadership(ctx context.Context, eligible func(raft.Serve
 	}
 	err := s.transferInTerm(ctx, term, eligible)
 	if err != nil && !s.isStopped() && !s.stillLeads(term) {
-		return nil
+		return nil // leadership has ended anyway, which is what the caller wanted
 	}
 	return err
 }
 
+// transferInTerm picks a successor, stops accepting proposals, waits until the successor has caught up, and tells it to campaign.
 func (s *Store) transferInTerm(ctx context.Context, term uint64, eligible func(raft.Server) bool) error {
 	election := s.raft.ReloadableConfig().ElectionTimeout
 	to, err := s.awaitSuccessor(ctx, term, election, s.raft.LastIndex(), eligible)
@@ -82,13 +83,15 @@ func (s *Store) transferInTerm(ctx context.Context, term uint64, eligible func(r
 	if err := s.awaitRaft(limited, s.raft.Barrier(enqueueTimeoutFor(limited))); err != nil {
 		return s.transferError(ctx, err)
 	}
-	if to, err = s.awaitSuccessor(limited, term, election, s.raft.LastIndex(), func(v raft.Server) bool { return v.ID == to.ID }); err != nil {
+	isChosen := func(v raft.Server) bool { return v.ID == to.ID }
+	to, err = s.awaitSuccessor(limited, term, election, s.raft.LastIndex(), isChosen)
+	if err != nil {
 		return s.transferError(ctx, err)
 	}
 	return s.sendTimeoutNow(ctx, term, election, to)
 }
 
-// transferError is the error of a transfer that has changed nothing.
+// transferError translates the error of a transfer that failed before it changed anything.
 func (s *Store) transferError(ctx context.Context, err error) error {
 	if err := ctx.Err(); err != nil {
 		return err
@@ -102,19 +105,23 @@ func (s *Store) transferError(ctx context.Context, err error) error {
 // awaitSuccessor waits for an eligible voter that has the log up to index, and has acknowledged a request of term sent after
 // this call.
 func (s *Store) awaitSuccessor(ctx context.Context, term uint64, timeout time.Duration, index uint64, eligible func(raft.Server) bool) (raft.Server, error) {
-	count := s.trans.acks.beginRound(term)
-	defer count.stopCounting()
+	round := s.trans.acks.beginRound(term)
+	defer round.stopCounting()
 	limit := time.NewTimer(min(timeout, enqueueTimeoutFor(ctx)))
 	defer limit.Stop()
 	s.triggerHeartbeats()
 	for {
-		has := s.trans.matched.indexesInTerm(term)
+		matchIndex := s.trans.matched.indexesInTerm(term)
 		for _, v := range s.otherVoters() {
-			if id, err := ParseServerID(string(v.ID)); err == nil && eligible(v) && count.hasAckFrom(v.ID) && has[id] >= index {
+			id, err := ParseServerID(string(v.ID))
+			if err != nil || !eligible(v) {
+				continue
+			}
+			if round.hasAckFrom(v.ID) && matchIndex[id] >= index {
 				return v, nil
 			}
 		}
-		if err := waitWhileLeader(s, term, count.acked, limit.C); err != nil {
+		if err := waitWhileLeader(s, term, round.acked, limit.C); err != nil {
 			return raft.Server{}, err
 		}
 	}
@@ -123,24 +130,25 @@ func (s *Store) awaitSuccessor(ctx context.Context, term uint64, timeout time.Du
 // sendTimeoutNow tells the target to campaign, and waits until this server is no longer the leader. The request may arrive
 // later than that. This is harmless, because a server accepts TimeoutNow only from its current leader.
 func (s *Store) sendTimeoutNow(ctx context.Context, term uint64, timeout time.Duration, to raft.Server) error {
-	told := make(chan error, 1)
+	sent := make(chan error, 1)
 	go func() { // ends with the request's own deadline, or with the transport
-		told <- s.trans.TimeoutNow(to.ID, to.Address, &raft.TimeoutNowRequest{RPCHeader: s.trans.rpcHeader()}, &raft.TimeoutNowResponse{})
+		request := &raft.TimeoutNowRequest{RPCHeader: s.trans.rpcHeader()}
+		sent <- s.trans.TimeoutNow(to.ID, to.Address, request, &raft.TimeoutNowResponse{})
 	}()
 	limit := time.NewTimer(timeout)
 	defer limit.Stop()
 	for {
-		news := s.leaders.nextChange()
+		leaderChanged := s.leaders.nextChange()
 		if !s.stillLeads(term) {
 			return nil
 		}
 		select {
-		case <-news:
-		case err := <-told:
+		case <-leaderChanged:
+		case err := <-sent:
 			if err != nil {
 				return s.translateError(err)
 			}
-			told = nil
+			sent = nil
 		case <-limit.C:
 			return ErrNoQuorum
 		case <-ctx.Done():

@@ -16,15 +16,14 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Dialer opens an authenticated channel to exactly the server id, which was
-// last known at addr; a channel to anybody else is an error. The channel is
-// closed by the store.
+// Dialer opens an authenticated channel to the server with the given id, whose last known address is addr. It must fail if any
+// other server answers. The store closes the channel.
 type Dialer interface {
 	Dial(ctx context.Context, id ServerID, addr string) (net.Conn, error)
 }
 
-// transport is the raft.Transport of the store. Every message is bound to the
-// identity of the channel it came through; see DESIGN.md for the rules.
+// transport is the store's raft.Transport. It checks every message against the identity of the channel on which it arrived; see
+// DESIGN.md for the rules.
 type transport struct {
 	self          ServerID
 	addr          raft.ServerAddress
@@ -37,19 +36,19 @@ type transport struct {
 	acks          *ackTracker
 	matched       matchTracker
 	backoff       pipelineBackoff
-	batches       func(n int)               // is told how many entries each request carries; may be nil
+	observeBatch  func(n int)               // receives the number of entries in each request; may be nil
 	lastEntriesAt atomic.Pointer[time.Time] // when entries were sent last
-	warned        logThrottle
+	warnThrottle  logThrottle
 
 	snapshotsOut, snapshotsIn atomic.Uint64
-	leader                    atomic.Pointer[func() raft.ServerID]
-	store                     localStore // set before any connection is served
-	refused                   atomic.Uint64
-	preVotesToLowerID         atomic.Uint64             // pre-votes that were given to servers with a lower id
-	yieldedAt                 atomic.Pointer[time.Time] // when this server last gave up a round of pre-votes
-	readClock                 atomic.Uint64             // see inboundConn
-	appendLock                diskLock                  // held while raft takes entries or a snapshot
-	snapshotLock              *diskLock                 // held while a snapshot is installed (see fsmSnapshot.Persist); set before any connection is served
+	leader                    atomic.Pointer[func() raft.ServerID] // returns the leader that raft knows; nil until raft has started
+	store                     localStore                           // set before any connection is served
+	refused                   atomic.Uint64                        // number of refused connections and messages
+	preVotesToLowerID         atomic.Uint64                        // pre-votes that were granted to servers with a lower id
+	yieldedAt                 atomic.Pointer[time.Time]            // when this server last abandoned a round of pre-votes
+	readClock                 atomic.Uint64                        // see inboundConn
+	appendLock                diskLock                             // held while raft processes entries or a snapshot
+	snapshotLock              *diskLock                            // held while a snapshot is installed (see fsmSnapshot.Persist); set before serving
 	receiver                  snapshotReceiver
 
 	ctx    context.Context // ends when the transport closes
@@ -84,31 +83,46 @@ type localStore interface {
 
 type peerConn struct {
 	net.Conn
-	peer   ServerID
-	begun  time.Time // when it was dialled
-	shared bool      // it belongs to the pool that any request can use; guarded by the transport's mu
-	r      *bufio.Reader
-	w      *bufio.Writer
+	peer      ServerID
+	dialledAt time.Time
+	shared    bool // it belongs to the pool that any request can use; guarded by the transport's mu
+	r         *bufio.Reader
+	w         *bufio.Writer
 }
 
 func newTransport(self ServerID, addr string, d Dialer, t Timeouts, f *fence, log *slog.Logger) *transport {
 	ctx, cancel := context.WithCancel(context.Background())
-	tr := &transport{self: self, addr: raftAddress(self, addr), dialer: d, timeouts: t, fence: f, log: log,
-		consumer: make(chan raft.RPC), acks: newAckTracker(), ctx: ctx, cancel: cancel,
-		idle: map[ServerID][]*peerConn{}, open: map[ServerID]map[*peerConn]bool{}, inbound: map[ServerID]map[*inboundConn]bool{},
-		streams: map[ServerID]net.Conn{}, heartbeats: map[raft.ServerID]*heartbeatState{}, warned: logThrottle{last: map[string]time.Time{}}}
+	tr := &transport{
+		self:         self,
+		addr:         raftAddress(self, addr),
+		dialer:       d,
+		timeouts:     t,
+		fence:        f,
+		log:          log,
+		consumer:     make(chan raft.RPC),
+		acks:         newAckTracker(),
+		ctx:          ctx,
+		cancel:       cancel,
+		idle:         map[ServerID][]*peerConn{},
+		open:         map[ServerID]map[*peerConn]bool{},
+		inbound:      map[ServerID]map[*inboundConn]bool{},
+		streams:      map[ServerID]net.Conn{},
+		heartbeats:   map[raft.ServerID]*heartbeatState{},
+		warnThrottle: logThrottle{last: map[string]time.Time{}},
+	}
 	tr.members = newMembers(tr.dropPeer)
-	tr.members.log, tr.members.self = log, self
+	tr.members.log = log
+	tr.members.self = self
 	return tr
 }
 
-// Consumer gives raft its inbound requests, heartbeats included.
+// Consumer returns the channel on which raft receives inbound requests, including heartbeats.
 func (t *transport) Consumer() <-chan raft.RPC { return t.consumer }
 
-// LocalAddr is this server's address with its identity in it.
+// LocalAddr returns this server's address, which includes its id.
 func (t *transport) LocalAddr() raft.ServerAddress { return t.addr }
 
-// EncodePeer and DecodePeer pass addresses through: ours carry the identity already.
+// EncodePeer returns the address unchanged, because it already includes the server's id.
 func (t *transport) EncodePeer(_ raft.ServerID, a raft.ServerAddress) []byte { return []byte(a) }
 
 // DecodePeer is the inverse of EncodePeer.
@@ -134,7 +148,8 @@ func (t *transport) sendEntries(id raft.ServerID, target raft.ServerAddress, arg
 	if err != nil {
 		return err
 	}
-	stamp, written := t.acks.currentStamp(), t.fence.unsynced.written.Load()
+	stamp := t.acks.currentStamp()
+	written := t.fence.unsynced.written.Load()
 	rep, err := t.callPeer(id, target, frameAppend, payload)
 	if err != nil {
 		return err
@@ -158,8 +173,13 @@ func (t *transport) awaitLocalSync(args *raft.AppendEntriesRequest, rep wireRepl
 
 // RequestVote asks for a vote.
 func (t *transport) RequestVote(id raft.ServerID, target raft.ServerAddress, args *raft.RequestVoteRequest, resp *raft.RequestVoteResponse) error {
-	rep, err := t.callVote(id, target, frameVote, wireVote{Header: toWireHeader(args.RPCHeader), Term: args.Term,
-		LastIndex: args.LastLogIndex, LastTerm: args.LastLogTerm, Transfer: args.LeadershipTransfer})
+	rep, err := t.callVote(id, target, frameVote, wireVote{
+		Header:    toWireHeader(args.RPCHeader),
+		Term:      args.Term,
+		LastIndex: args.LastLogIndex,
+		LastTerm:  args.LastLogTerm,
+		Transfer:  args.LeadershipTransfer,
+	})
 	if err != nil {
 		return err
 	}
@@ -167,21 +187,33 @@ func (t *transport) RequestVote(id raft.ServerID, target raft.ServerAddress, arg
 	return nil
 }
 
-// RequestPreVote asks whether a vote would be given. Of two servers that ask each other at once, the one with the higher id gives way.
-// Otherwise both would vote for themselves, and between regions every third election would fail.
+// RequestPreVote asks whether the target would vote for this server. If two servers ask each other at the same time, the one with
+// the higher id abandons its round. Otherwise both would vote for themselves, and one in three elections would fail in a cluster
+// that spans regions.
 func (t *transport) RequestPreVote(id raft.ServerID, target raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
-	sent, gaveWay := time.Now(), t.preVotesToLowerID.Load()
-	rep, err := t.callVote(id, target, framePreVote, wireVote{Header: toWireHeader(args.RPCHeader), Term: args.Term,
-		LastIndex: args.LastLogIndex, LastTerm: args.LastLogTerm})
+	sent := time.Now()
+	grantedBefore := t.preVotesToLowerID.Load()
+	rep, err := t.callVote(id, target, framePreVote, wireVote{
+		Header:    toWireHeader(args.RPCHeader),
+		Term:      args.Term,
+		LastIndex: args.LastLogIndex,
+		LastTerm:  args.LastLogTerm,
+	})
 	if err != nil {
 		return err
 	}
-	t.noteRoundTrip(id, sent) // a cluster that is too slow to elect has no heartbeats
-	*resp = raft.RequestPreVoteResponse{Term: rep.Term, Granted: rep.OK && (t.preVotesToLowerID.Load() == gaveWay || !t.yieldRound(sent))}
+	t.noteRoundTrip(id, sent) // a cluster that is too slow to elect a leader has no heartbeats to measure
+
+	granted := rep.OK
+	hasRival := t.preVotesToLowerID.Load() != grantedBefore // a server with a lower id got a pre-vote from this one meanwhile
+	if granted && hasRival && t.yieldRound(sent) {
+		granted = false
+	}
+	*resp = raft.RequestPreVoteResponse{Term: rep.Term, Granted: granted}
 	return nil
 }
 
-// TimeoutNow tells the target to campaign: leadership transfer.
+// TimeoutNow tells the target to start an election, as the last step of a leadership transfer.
 func (t *transport) TimeoutNow(id raft.ServerID, target raft.ServerAddress, args *raft.TimeoutNowRequest, _ *raft.TimeoutNowResponse) error {
 	_, err := t.callVote(id, target, frameTimeoutNow, wireVote{Header: toWireHeader(args.RPCHeader)})
 	return err
@@ -196,9 +228,17 @@ func (t *transport) callVote(id raft.ServerID, target raft.ServerAddress, ft fra
 }
 
 // InstallSnapshot streams a snapshot over a connection of its own.
-func (t *transport) InstallSnapshot(id raft.ServerID, target raft.ServerAddress, args *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
-	payload, err := codec.Marshal(&wireSnapshot{Header: toWireHeader(args.RPCHeader), Term: args.Term, LastIndex: args.LastLogIndex,
-		LastTerm: args.LastLogTerm, Config: args.Configuration, ConfigIndex: args.ConfigurationIndex, Size: args.Size})
+func (t *transport) InstallSnapshot(id raft.ServerID, target raft.ServerAddress, args *raft.InstallSnapshotRequest,
+	resp *raft.InstallSnapshotResponse, data io.Reader) error {
+	payload, err := codec.Marshal(&wireSnapshot{
+		Header:      toWireHeader(args.RPCHeader),
+		Term:        args.Term,
+		LastIndex:   args.LastLogIndex,
+		LastTerm:    args.LastLogTerm,
+		Config:      args.Configuration,
+		ConfigIndex: args.ConfigurationIndex,
+		Size:        args.Size,
+	})
 	if err != nil {
 		return err
 	}
@@ -211,6 +251,7 @@ func (t *transport) InstallSnapshot(id raft.ServerID, target raft.ServerAddress,
 		return err
 	}
 	defer t.closeConn(c)
+
 	c.SetDeadline(t.deadlineFor(int(args.Size)))
 	if err := writeFrame(c.w, frameSnapshot, payload); err != nil {
 		return err
@@ -245,8 +286,8 @@ func sendChunks(w *bufio.Writer, data io.Reader, size int64) error {
 	return nil
 }
 
-// callPeer sends one request and waits for its reply. A pooled connection that the
-// peer has closed meanwhile is replaced once; raft's requests may arrive twice.
+// callPeer sends one request and waits for its reply. If the peer has closed the pooled connection in the meantime, callPeer
+// retries once on a new connection. That is safe, because raft's requests may arrive twice.
 func (t *transport) callPeer(id raft.ServerID, target raft.ServerAddress, ft frameType, payload []byte) (wireReply, error) {
 	peer, addr, err := t.resolveTarget(id, target)
 	if err != nil {
@@ -274,12 +315,13 @@ func (t *transport) ownHeader() wireHeader {
 	return wireHeader{Version: uint8(raft.ProtocolVersionMax), ID: []byte(t.self.String()), Addr: []byte(t.addr)}
 }
 
-// rpcHeader is ownHeader in raft's type.
+// rpcHeader returns the same header as ownHeader, in raft's type.
 func (t *transport) rpcHeader() raft.RPCHeader {
 	return raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(t.self.String()), Addr: []byte(t.addr)}
 }
 
-// resolveTarget checks that the address raft uses belongs to the id it names.
+// resolveTarget returns the id and the network address in target. It fails if target belongs to a server other than id, or if
+// nothing may be sent to that server.
 func (t *transport) resolveTarget(id raft.ServerID, target raft.ServerAddress) (ServerID, string, error) {
 	peer, addr, err := parseRaftAddress(target)
 	if err != nil {
@@ -333,7 +375,7 @@ func (t *transport) readReply(c *peerConn) (wireReply, error) {
 	switch {
 	case err != nil:
 		return rep, err
-	case ft == frameRefusal && len(payload) == 1 && payload[0] == refusedPeer:
+	case isPeerRefusal(ft, payload):
 		return rep, ErrRefusedByPeer
 	case ft == frameRefusal:
 		return rep, errPeerFailed
@@ -346,6 +388,7 @@ func (t *transport) readReply(c *peerConn) (wireReply, error) {
 	return rep, nil
 }
 
+// deadlineFor returns the deadline for an exchange of n bytes: Timeouts.RPC from now, plus one second for each MiB.
 func (t *transport) deadlineFor(n int) time.Time {
 	return time.Now().Add(t.timeouts.RPC + time.Duration(n>>20)*time.Second)
 }
@@ -373,7 +416,13 @@ func (t *transport) dialPeerContext(ctx context.Context, peer ServerID, addr str
 	if err != nil {
 		return nil, err
 	}
-	c := &peerConn{Conn: conn, peer: peer, begun: time.Now(), r: bufio.NewReaderSize(conn, 16<<10), w: bufio.NewWriterSize(conn, 16<<10)}
+	c := &peerConn{
+		Conn:      conn,
+		peer:      peer,
+		dialledAt: time.Now(),
+		r:         bufio.NewReaderSize(conn, connBufferSize),
+		w:         bufio.NewWriterSize(conn, connBufferSize),
+	}
 	if !t.registerOutbound(c) {
 		conn.Close()
 		return nil, ErrStopped
@@ -422,8 +471,8 @@ func (t *transport) recordEntriesSent(n int) {
 		return
 	}
 	t.lastEntriesAt.Store(new(time.Now()))
-	if t.batches != nil {
-		t.batches(n)
+	if t.observeBatch != nil {
+		t.observeBatch(n)
 	}
 }
 
@@ -434,7 +483,7 @@ func (t *transport) dropPeer(peer ServerID) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.closed {
-		return // Close does it
+		return // Close closes all connections
 	}
 	list := appendConns(nil, t.open[peer], t.inbound[peer])
 	delete(t.open, peer)

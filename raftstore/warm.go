@@ -7,11 +7,14 @@ import (
 )
 
 const (
-	warmEvery    = time.Second // between checks for missing connections, plus up to 50% jitter
-	warmAtOnce   = 4           // dials at a time
-	warmPerPeer  = 2           // a new leader sends heartbeats and entries in parallel, and its lease is shorter than a handshake
+	warmInterval = time.Second // time between checks for missing connections, plus up to 50% jitter
+	maxWarmDials = 4           // concurrent dials
+	// warmPerPeer is the number of connections to keep open to each peer. A new leader sends heartbeats and entries in
+	// parallel, and its lease is shorter than a handshake.
+	warmPerPeer = 2
+	// minWarmPause and maxWarmPause bound the backoff for a peer that cannot be reached.
 	minWarmPause = 500 * time.Millisecond
-	maxWarmPause = 30 * time.Second // to a peer that cannot be reached
+	maxWarmPause = 30 * time.Second
 	// maxIdleAge is the age at which an idle connection is replaced. The caller's channels have a maximum age, and an
 	// expired one is not noticed until it is used.
 	maxIdleAge = 5 * time.Minute
@@ -20,23 +23,23 @@ const (
 // connWarmer keeps connections open to every other member. Followers do not talk to each other until the leader fails, so
 // an election would otherwise begin with attested handshakes, which take longer than the election itself.
 type connWarmer struct {
-	t    *transport
-	cold map[ServerID]coldPeer // backoff for unreachable peers
+	t           *transport
+	unreachable map[ServerID]dialBackoff // backoff for unreachable peers
 }
 
-type coldPeer struct {
+type dialBackoff struct {
 	pause time.Duration
 	until time.Time
 }
 
-// run returns when the transport closes.
+// run opens and replaces connections until the transport closes.
 func (w *connWarmer) run() {
-	w.cold = map[ServerID]coldPeer{}
+	w.unreachable = map[ServerID]dialBackoff{}
 	for {
 		list, _, changed := w.t.members.list()
 		w.dialPeers(w.peersToDial(list, time.Now()))
 		w.t.closeIdleBefore(time.Now().Add(-maxIdleAge)) // after dialling, so that a heartbeat never waits for a handshake
-		timer := time.NewTimer(warmEvery + rand.N(warmEvery/2))
+		timer := time.NewTimer(warmInterval + rand.N(warmInterval/2))
 		select {
 		case <-changed:
 		case <-timer.C:
@@ -51,20 +54,21 @@ func (w *connWarmer) run() {
 // peersToDial returns the members that have too few connections, or none if this server is not a member. It also forgets
 // former members.
 func (w *connWarmer) peersToDial(list []Member, now time.Time) (want []Member) {
-	member, known := false, map[ServerID]bool{}
+	member := false
+	known := map[ServerID]bool{}
 	for _, m := range list {
 		known[m.ID] = true
 		if m.ID == w.t.self {
 			member = true
 			continue
 		}
-		if !now.Before(w.cold[m.ID].until) && !w.t.hasWarmConns(m.ID) {
+		if !now.Before(w.unreachable[m.ID].until) && !w.t.hasWarmConns(m.ID) {
 			want = append(want, m)
 		}
 	}
-	for id := range w.cold {
+	for id := range w.unreachable {
 		if !known[id] {
-			delete(w.cold, id)
+			delete(w.unreachable, id)
 		}
 	}
 	if !member {
@@ -77,7 +81,7 @@ func (w *connWarmer) peersToDial(list []Member, now time.Time) (want []Member) {
 func (w *connWarmer) dialPeers(want []Member) {
 	var mu sync.Mutex
 	var dialling sync.WaitGroup
-	slots := make(chan struct{}, warmAtOnce)
+	slots := make(chan struct{}, maxWarmDials)
 	for _, m := range want {
 		slots <- struct{}{}
 		dialling.Go(func() {
@@ -95,11 +99,11 @@ func (w *connWarmer) dialPeers(want []Member) {
 // retrying in lockstep.
 func (w *connWarmer) recordDial(id ServerID, err error, now time.Time) {
 	if err == nil {
-		delete(w.cold, id)
+		delete(w.unreachable, id)
 		return
 	}
-	pause := min(max(2*w.cold[id].pause, minWarmPause), maxWarmPause)
-	w.cold[id] = coldPeer{pause: pause, until: now.Add(pause/2 + rand.N(pause/2))}
+	pause := min(max(2*w.unreachable[id].pause, minWarmPause), maxWarmPause)
+	w.unreachable[id] = dialBackoff{pause: pause, until: now.Add(pause/2 + rand.N(pause/2))}
 }
 
 // openIdleConn opens one connection and leaves it idle.
@@ -115,28 +119,28 @@ func (t *transport) openIdleConn(m Member) error {
 	return nil
 }
 
-// hasWarmConns reports whether warmPerPeer connections to peer are open, in use or idle, that any request may use and that are not about to be
-// replaced. Pipelines and streams do not count: when one of them ends, heartbeats must go on at once.
+// hasWarmConns reports whether at least warmPerPeer pooled connections to peer are open, in use or idle, and are not due for
+// replacement. Pipelines and forward streams do not count, because heartbeats must continue at once when one of those ends.
 func (t *transport) hasWarmConns(peer ServerID) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	usable := 0
 	for c := range t.open[peer] {
-		if c.shared && time.Since(c.begun) < maxIdleAge {
+		if c.shared && time.Since(c.dialledAt) < maxIdleAge {
 			usable++
 		}
 	}
 	return usable >= warmPerPeer
 }
 
-// closeIdleBefore closes idle connections dialled before old.
+// closeIdleBefore closes the idle connections that were dialled before the given time.
 func (t *transport) closeIdleBefore(old time.Time) {
 	var aged []*peerConn
 	t.mu.Lock()
 	for peer, list := range t.idle {
 		var keep []*peerConn
 		for _, c := range list {
-			if c.begun.Before(old) {
+			if c.dialledAt.Before(old) {
 				aged = append(aged, c)
 			} else {
 				keep = append(keep, c)

@@ -82,7 +82,7 @@ func TestColdPeersAreNotStormed(t *testing.T) {
 		if n := d.dials.Load() / 20; n < 15 || n > 60 {
 			t.Errorf("each peer was dialled %d times in ten minutes", n)
 		}
-		if d.most.Load() > warmAtOnce {
+		if d.most.Load() > maxWarmDials {
 			t.Errorf("%d dials at once", d.most.Load())
 		}
 		before := d.dials.Load()

@@ -9,9 +9,9 @@ import (
 	"github.com/claviger/claviger/internal/framing"
 )
 
-// A frame is a 4-byte big-endian payload length, a type byte and the payload:
-// CBOR with the request's fields in order. A snapshot is its request frame
-// followed by chunk frames until Size bytes have been sent.
+// frameType identifies the payload of a frame. A frame consists of a 4-byte big-endian payload length, a type byte and the
+// payload, which is a CBOR array of the message's fields. A snapshot is sent as a request frame, followed by chunk frames with a
+// total of Size bytes.
 type frameType uint8
 
 const (
@@ -24,7 +24,7 @@ const (
 	frameForward        frameType = 7    // proposals for the leader; a connection that carries one carries nothing else
 	frameReadIndex      frameType = 8    // requests a read index
 	frameReply          frameType = 0x40 // Term, LastLog, Success, NoRetryBackoff or Granted
-	frameRefusal        frameType = 0x41 // one byte: why
+	frameRefusal        frameType = 0x41 // one byte: refusedPeer or refusedFailed
 	frameOutcome        frameType = 0x42 // answers frameForward
 	frameReadIndexReply frameType = 0x43 // answers frameReadIndex
 )
@@ -35,6 +35,12 @@ const (
 	refusedFailed byte = 2
 )
 
+// isPeerRefusal reports whether a frame is a refusal with the code refusedPeer.
+func isPeerRefusal(t frameType, payload []byte) bool {
+	return t == frameRefusal && len(payload) == 1 && payload[0] == refusedPeer
+}
+
+// maxPayload returns the size limit for the payload of a frame type, or -1 if the type is unknown.
 func maxPayload(t frameType) int {
 	switch t {
 	case frameAppend:
@@ -62,8 +68,15 @@ func writeFrame(w *bufio.Writer, t frameType, payload []byte) error {
 	return err
 }
 
-// readFrame bounds the length by the frame's type. onHead runs between header and
-// payload, to set the deadline.
+func writeFrameAndFlush(w *bufio.Writer, t frameType, payload []byte) error {
+	if err := writeFrame(w, t, payload); err != nil {
+		return err
+	}
+	return w.Flush()
+}
+
+// readFrame reads one frame, and checks its length against the limit for its type. If onHead is not nil, readFrame calls it
+// with that length before it reads the payload, so that the caller can set a deadline.
 func readFrame(r *bufio.Reader, onHead func(n int)) (frameType, []byte, error) {
 	t, n, err := framing.ReadHead[frameType](r)
 	if err != nil {
@@ -132,8 +145,8 @@ type wireSnapshot struct {
 	Size        int64
 }
 
-// wireReply answers every request; OK is Success or Granted. It carries no
-// identity: the channel it came through is the identity.
+// wireReply is the reply to each of raft's requests. OK stands for Success or Granted. The reply does not name its sender,
+// because the channel already identifies the peer.
 type wireReply struct {
 	_              struct{} `cbor:",toarray"`
 	Term           uint64
@@ -161,8 +174,14 @@ func (h wireHeader) checkSender(peer ServerID) (raft.RPCHeader, error) {
 }
 
 func encodeAppend(a *raft.AppendEntriesRequest) ([]byte, error) {
-	w := wireAppend{Header: toWireHeader(a.RPCHeader), Term: a.Term, PrevIndex: a.PrevLogEntry,
-		PrevTerm: a.PrevLogTerm, Commit: a.LeaderCommitIndex, Entries: make([]wireEntry, len(a.Entries))}
+	w := wireAppend{
+		Header:    toWireHeader(a.RPCHeader),
+		Term:      a.Term,
+		PrevIndex: a.PrevLogEntry,
+		PrevTerm:  a.PrevLogTerm,
+		Commit:    a.LeaderCommitIndex,
+		Entries:   make([]wireEntry, len(a.Entries)),
+	}
 	for i, e := range a.Entries {
 		w.Entries[i] = wireEntry{Index: e.Index, Term: e.Term, Type: uint8(e.Type), Data: e.Data}
 	}
@@ -186,7 +205,9 @@ func decodeAppend(payload []byte, peer ServerID) (*raft.AppendEntriesRequest, er
 	a := &raft.AppendEntriesRequest{RPCHeader: h, Term: w.Term, Leader: h.Addr, PrevLogEntry: w.PrevIndex, PrevLogTerm: w.PrevTerm}
 	term := w.PrevTerm
 	for i, e := range w.Entries {
-		if e.Index != w.PrevIndex+1+uint64(i) || e.Index <= w.PrevIndex || e.Term < term || e.Term > w.Term {
+		indexFollows := e.Index == w.PrevIndex+1+uint64(i) && e.Index > w.PrevIndex // the second test detects overflow
+		termInRange := term <= e.Term && e.Term <= w.Term
+		if !indexFollows || !termInRange {
 			return nil, fmt.Errorf("%w: entry %d does not follow the one before it", ErrPeer, e.Index)
 		}
 		if err := checkEntry(e); err != nil {
@@ -225,14 +246,16 @@ func decodeConfiguration(data []byte) (c raft.Configuration, err error) {
 	}
 	defer func() {
 		if r := recover(); r != nil {
-			c, err = raft.Configuration{}, fmt.Errorf("%w: malformed configuration", ErrPeer)
+			c = raft.Configuration{}
+			err = fmt.Errorf("%w: malformed configuration", ErrPeer)
 		}
 	}()
 	c = raft.DecodeConfiguration(data)
 	if len(c.Servers) == 0 || len(c.Servers) > MaxServers {
 		return raft.Configuration{}, fmt.Errorf("%w: a configuration of %d servers", ErrPeer, len(c.Servers))
 	}
-	seen, voters := map[ServerID]bool{}, 0
+	seen := map[ServerID]bool{}
+	voters := 0
 	for _, s := range c.Servers {
 		id, _, err := parseRaftAddress(s.Address)
 		if err != nil || id.raftID() != s.ID || seen[id] || s.Suffrage > raft.Nonvoter {
@@ -276,6 +299,15 @@ func decodeSnapshot(payload []byte, peer ServerID) (*raft.InstallSnapshotRequest
 	if _, err := decodeConfiguration(w.Config); err != nil {
 		return nil, err
 	}
-	return &raft.InstallSnapshotRequest{RPCHeader: h, SnapshotVersion: 1, Term: w.Term, Leader: h.Addr,
-		LastLogIndex: w.LastIndex, LastLogTerm: w.LastTerm, Configuration: w.Config, ConfigurationIndex: w.ConfigIndex, Size: w.Size}, nil
+	return &raft.InstallSnapshotRequest{
+		RPCHeader:          h,
+		SnapshotVersion:    1,
+		Term:               w.Term,
+		Leader:             h.Addr,
+		LastLogIndex:       w.LastIndex,
+		LastLogTerm:        w.LastTerm,
+		Configuration:      w.Config,
+		ConfigurationIndex: w.ConfigIndex,
+		Size:               w.Size,
+	}, nil
 }

@@ -22,13 +22,13 @@ type unsyncedWrites struct {
 	changed chan struct{} // closed when durable grows; nil while nobody waits
 }
 
-// recordWrite counts a write; the journal's lock is held.
+// recordWrite counts an asynchronous write. The caller holds the journal's lock.
 func (a *unsyncedWrites) recordWrite() {
 	a.since.CompareAndSwap(nil, new(time.Now()))
 	a.written.Add(1)
 }
 
-// recordSync says that the disk has all that was written; the journal's lock is held.
+// recordSync records that all writes so far are durable. The caller holds the journal's lock.
 func (a *unsyncedWrites) recordSync() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -64,12 +64,12 @@ func (a *unsyncedWrites) watchUnlessDurable(n uint64) <-chan struct{} {
 // replies it has written and synced that term after its own entries.
 func (f *fence) awaitDurable(ctx context.Context, n uint64) error {
 	for {
-		news := f.unsynced.watchUnlessDurable(n)
-		if news == nil {
+		synced := f.unsynced.watchUnlessDurable(n)
+		if synced == nil {
 			return f.check()
 		}
 		select {
-		case <-news:
+		case <-synced:
 		case <-f.done:
 			return f.err
 		case <-ctx.Done():
@@ -85,7 +85,10 @@ func (f *fence) awaitDurable(ctx context.Context, n uint64) error {
 // It is also limited to a single outstanding proposal. Under load, proposals are batched while raft waits for the disk.
 // Without that wait they would be sent and synced one by one.
 func (s *Store) canSyncInBackground(logs []*raft.Log) bool {
-	if s.raft == nil || s.raft.State() != raft.Leader || logs[0].Type != raft.LogCommand || !s.isOnlyProposal(logs) {
+	if s.raft == nil || s.raft.State() != raft.Leader {
+		return false
+	}
+	if logs[0].Type != raft.LogCommand || !s.isOnlyProposal(logs) {
 		return false
 	}
 	return len(s.otherVoters()) > 0

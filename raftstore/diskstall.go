@@ -10,8 +10,8 @@ import (
 // store permanently.
 type waitingArchive interface{ WaitWhile(context.Context) }
 
-// errDiskHangs is returned instead of sending a request while the leader's disk is stalled.
-var errDiskHangs = errors.New("raftstore: an archive write has stalled; check the disk")
+// errDiskStalled is returned instead of sending a request while the leader's disk is stalled.
+var errDiskStalled = errors.New("raftstore: an archive write has stalled; check the disk")
 
 // checkDiskResponsive stops a leader from sending while its disk is stalled. Raft keeps sending heartbeats while its main loop
 // waits for the disk, so nothing would commit and no other server would be elected. To the other servers, this one now
@@ -21,10 +21,10 @@ func (t *transport) checkDiskResponsive() error {
 	if d < t.timeouts.Disk {
 		return nil
 	}
-	if !t.warned.isRepeat("disk", time.Now()) {
+	if !t.warnThrottle.isRepeat("disk", time.Now()) {
 		t.log.Error("the disk has stalled; this leader has stopped sending heartbeats so that another can be elected", "seconds", d.Seconds())
 	}
-	return errDiskHangs
+	return errDiskStalled
 }
 
 // DiskHangs reports whether an archive write has been pending for Timeouts.Disk or longer. This server then accepts no

@@ -24,10 +24,10 @@ func (t *transport) installSnapshot(req *raft.InstallSnapshotRequest, data io.Re
 	defer t.snapshotLock.Unlock()
 	t.appendLock.Lock()
 	defer t.appendLock.Unlock()
-	held := t.store.hasLogUpTo(req.LastLogIndex, req.LastLogTerm)
-	beat, err := t.dispatchToRaft(&raft.AppendEntriesRequest{RPCHeader: req.RPCHeader, Term: req.Term, Leader: req.Leader}, nil)
-	if held || err != nil || !beat.OK {
-		return beat, err
+	upToDate := t.store.hasLogUpTo(req.LastLogIndex, req.LastLogTerm)
+	heartbeatReply, err := t.dispatchToRaft(&raft.AppendEntriesRequest{RPCHeader: req.RPCHeader, Term: req.Term, Leader: req.Leader}, nil)
+	if upToDate || err != nil || !heartbeatReply.OK {
+		return heartbeatReply, err
 	}
 	rep, err := t.dispatchToRaft(req, data)
 	if err == nil && rep.OK {
@@ -46,7 +46,8 @@ func (t *transport) appendEntries(a *raft.AppendEntriesRequest) (wireReply, erro
 		// Raft rejects a request whose previous entry was compacted or arrived in a snapshot. A leader with no earlier
 		// entries would then send its snapshot, which installSnapshot skips, and repeat the request in an endless busy loop.
 		// Applied entries are committed, so they match the leader's. A previous index of 0 makes raft skip the check.
-		a.PrevLogEntry, a.PrevLogTerm = 0, 0
+		a.PrevLogEntry = 0
+		a.PrevLogTerm = 0
 		a.Entries = slices.DeleteFunc(a.Entries, func(l *raft.Log) bool { return l.Index <= applied })
 	}
 	return t.dispatchToRaft(a, nil)

@@ -6,7 +6,7 @@ import (
 	"errors"
 )
 
-// lostEntry is the error for an entry that was in the log of this server when it lost its leadership. It wraps an ErrOutcomeUnknown.
+// lostEntry is the error for an entry that was in this server's log when the server lost leadership. It wraps ErrOutcomeUnknown.
 type lostEntry struct {
 	index, term uint64
 	error
@@ -34,7 +34,8 @@ func (s *Store) submitAsLeader(ctx context.Context, entry []byte) (uint64, any, 
 	if result, ok := s.fsm.results.takeResult(hash, lost.index, lost.term); ok {
 		return lost.index, result, nil
 	}
-	if s.fsm.restored.Load() != restored || !s.fsm.results.hasAllResults(hash) { // it may be in a snapshot, or its result was evicted
+	// A missing result proves nothing if the entry may have arrived in a snapshot, or if its result may have been evicted.
+	if s.fsm.restored.Load() != restored || !s.fsm.results.hasAllResults(hash) {
 		return 0, nil, lost.error
 	}
 	return 0, nil, errNotAppended

@@ -44,6 +44,7 @@ func (r *snapshotReceiver) endReceiving(conn net.Conn) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.conn == conn {
-		r.conn, r.complete = nil, false
+		r.conn = nil
+		r.complete = false
 	}
 }

@@ -19,22 +19,31 @@ import (
 // Read retries across leader changes for as long as Submit does. It then returns ErrNoQuorum, or a *NotLeaderError if a
 // leader is known but unreachable from here.
 func (s *Store) Read(ctx context.Context) error {
-	search := &leaderRetry{s: s}
+	retry := &leaderRetry{s: s}
 	for {
 		if err := s.checkRunning(ctx); err != nil {
 			return err
 		}
 		err := s.readOnce(ctx)
-		switch _, elsewhere := errors.AsType[*NotLeaderError](err); {
-		case err == nil:
+		if err == nil {
 			return s.checkRunning(ctx)
-		case errors.Is(err, ErrRefusedByPeer), !elsewhere && !errors.Is(err, ErrNoQuorum) && !errors.Is(err, errNotAppended):
+		}
+		if !isRetryableRead(err) {
 			return err
 		}
-		if err := search.waitForRetry(ctx); err != nil {
+		if err := retry.waitForRetry(ctx); err != nil {
 			return err
 		}
 	}
+}
+
+// isRetryableRead reports whether a read that failed with err may succeed once a leader is known and reachable.
+func isRetryableRead(err error) bool {
+	if errors.Is(err, ErrRefusedByPeer) {
+		return false
+	}
+	_, notLeader := errors.AsType[*NotLeaderError](err)
+	return notLeader || errors.Is(err, ErrNoQuorum) || errors.Is(err, errNotAppended)
 }
 
 func (s *Store) readOnce(ctx context.Context) error {
@@ -79,8 +88,15 @@ func (s *Store) fetchReadIndex(r *readRound) error {
 	case err != nil, answer.Code != outcomeDone:
 		return errNotAppended
 	}
-	r.index, r.term = answer.Index, answer.LeaderTerm
-	s.hints.offerHint(commitHint{leader: id, addr: addr, leaderTerm: answer.LeaderTerm, index: answer.Index, term: answer.EntryTerm})
+	r.index = answer.Index
+	r.term = answer.LeaderTerm
+	s.hints.offerHint(commitHint{
+		leader:     id,
+		addr:       addr,
+		leaderTerm: answer.LeaderTerm,
+		index:      answer.Index,
+		term:       answer.EntryTerm,
+	})
 	return nil
 }
 
@@ -107,7 +123,7 @@ func (t *transport) requestReadIndex(ctx context.Context, id ServerID, addr stri
 	return t.requestReadIndexOn(ctx, c, payload)
 }
 
-// requestReadIndexOn closes the connection if ctx ends, because a reply may still arrive on it.
+// requestReadIndexOn sends a request on c. It closes the connection if ctx ends, because a late reply could still arrive on it.
 func (t *transport) requestReadIndexOn(ctx context.Context, c *peerConn, payload []byte) (wireReadIndexReply, error) {
 	stop := context.AfterFunc(ctx, func() { c.Close() })
 	answer, err := t.exchangeReadIndex(c, payload)
@@ -121,17 +137,14 @@ func (t *transport) requestReadIndexOn(ctx context.Context, c *peerConn, payload
 
 func (t *transport) exchangeReadIndex(c *peerConn, payload []byte) (wireReadIndexReply, error) {
 	c.SetDeadline(t.deadlineFor(len(payload)))
-	if err := writeFrame(c.w, frameReadIndex, payload); err != nil {
-		return wireReadIndexReply{}, err
-	}
-	if err := c.w.Flush(); err != nil {
+	if err := writeFrameAndFlush(c.w, frameReadIndex, payload); err != nil {
 		return wireReadIndexReply{}, err
 	}
 	ft, answer, err := readFrame(c.r, nil)
 	switch {
 	case err != nil:
 		return wireReadIndexReply{}, err
-	case ft == frameRefusal && len(answer) == 1 && answer[0] == refusedPeer:
+	case isPeerRefusal(ft, answer):
 		return wireReadIndexReply{}, ErrRefusedByPeer
 	case ft != frameReadIndexReply:
 		return wireReadIndexReply{}, fmt.Errorf("%w: unexpected frame type %d in reply to a read index request", ErrPeer, ft)
@@ -148,13 +161,14 @@ func (t *transport) serveReadIndex(conn net.Conn, w *bufio.Writer, peer ServerID
 	conn.SetDeadline(t.deadlineFor(0))
 	if err != nil {
 		t.logRefusal(peer, err)
-		if writeFrame(w, frameRefusal, []byte{refusedPeer}) == nil {
-			w.Flush()
-		}
+		_ = writeFrameAndFlush(w, frameRefusal, []byte{refusedPeer})
 		return false
 	}
 	out, err := codec.Marshal(&answer)
-	return err == nil && writeFrame(w, frameReadIndexReply, out) == nil && w.Flush() == nil
+	if err != nil {
+		return false
+	}
+	return writeFrameAndFlush(w, frameReadIndexReply, out) == nil
 }
 
 func (t *transport) handleReadIndex(peer ServerID, payload []byte) (wireReadIndexReply, error) {
@@ -169,12 +183,13 @@ func (t *transport) handleReadIndex(peer ServerID, payload []byte) (wireReadInde
 
 // readIndexFor obtains a read index for peer from the next read round.
 func (s *Store) readIndexFor(peer ServerID) (wireReadIndexReply, error) {
-	if code := s.cannotLead(); code != 0 {
+	if code := s.leaderRefusalCode(); code != 0 {
 		return wireReadIndexReply{Code: code}, nil
 	}
 	if !s.hasMember(peer) {
 		return wireReadIndexReply{}, fmt.Errorf("%w: server %s is not in the configuration", ErrPeer, peer.short())
 	}
+
 	limit := time.NewTimer(s.cfg.Timeouts.RPC) // the requester's own timeout
 	defer limit.Stop()
 	r := s.reads.joinNextRound()
@@ -191,6 +206,7 @@ func (s *Store) readIndexFor(peer ServerID) (wireReadIndexReply, error) {
 	if r.err != nil {
 		return wireReadIndexReply{Code: outcomeNotLeader}, nil
 	}
+
 	answer := wireReadIndexReply{Code: outcomeDone, LeaderTerm: r.term, Index: r.index}
 	var entry raft.Log
 	if s.logs.GetLog(r.index, &entry) == nil && entry.Term <= r.term {
