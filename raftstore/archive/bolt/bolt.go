@@ -17,39 +17,41 @@ import (
 	"github.com/claviger/claviger/raftstore"
 )
 
-// MaxRecord bounds one sealed record in bytes.
+// MaxRecord is the maximum size of an encrypted record, in bytes.
 const MaxRecord = raftstore.MaxEntry + 4096
 
 const (
-	fileName   = "archive.bolt"
-	maxPending = 1 << 20         // bytes held back until Sync at most, one record more or less
-	lockTime   = 2 * time.Second // to wait for a database that another process has open
+	fileName    = "archive.bolt"
+	lockTimeout = 2 * time.Second // how long to wait for a database that another process has open
+
+	// Append syncs by itself once the buffered records reach one of these limits.
+	maxPendingBytes   = 1 << 20
+	maxPendingRecords = 1024
 )
 
 var (
-	// ErrExists says that this server id already has an archive: it belongs to another boot. It is an fs.ErrExist.
+	// ErrExists means that this server id already has an archive, which belongs to another boot. It matches fs.ErrExist.
 	ErrExists = fmt.Errorf("archive/bolt: the directory for this server id already exists (%w); each boot needs a new id", fs.ErrExist)
-	// ErrRecordSize refuses an empty or oversized record.
+	// ErrRecordSize is returned for an empty or oversized record.
 	ErrRecordSize = fmt.Errorf("archive/bolt: a record must have 1 to %d bytes", MaxRecord)
-	// ErrClosed says that the archive is closed or has failed before.
+	// ErrClosed means that the archive is closed.
 	ErrClosed = errors.New("archive/bolt: closed")
 )
 
-// Archive writes one boot's records. It implements raftstore.Archive and is
-// for one goroutine at a time.
+// Archive writes the records of one boot. It implements raftstore.Archive, and is not safe for concurrent use.
 type Archive struct {
-	db      *raftboltdb.BoltStore
-	next    uint64 // key of the next record, from 1
-	cut     uint64 // key of the first record after the last Cut
-	oldest  uint64 // key of the first record that has not been dropped
-	pending []*raft.Log
-	bytes   int   // in pending
-	err     error // the first failure is final
+	db           *raftboltdb.BoltStore
+	next         uint64 // key of the next record, starting at 1
+	cut          uint64 // key of the first record after the last Cut
+	oldest       uint64 // key of the first record that has not been dropped
+	pending      []*raft.Log
+	pendingBytes int   // total size of the records in pending
+	err          error // the first failure is final
 }
 
 var _ raftstore.Archive = (*Archive)(nil)
 
-// Create makes root/<server id>, which must not exist, and a database in it.
+// Create creates the directory root/<server id>, which must not exist, and a database in it.
 func Create(root string, id raftstore.ServerID) (*Archive, error) {
 	if id.IsZero() {
 		return nil, fmt.Errorf("archive/bolt: the server id is zero")
@@ -58,13 +60,19 @@ func Create(root string, id raftstore.ServerID) (*Archive, error) {
 		return nil, fmt.Errorf("archive/bolt: %w", err)
 	}
 	dir := filepath.Join(root, id.String())
-	if err := durable.Mkdir(dir, 0o700); errors.Is(err, os.ErrExist) {
+	err := durable.Mkdir(dir, 0o700)
+	if errors.Is(err, os.ErrExist) {
 		return nil, ErrExists
-	} else if err != nil {
+	}
+	if err != nil {
 		return nil, fmt.Errorf("archive/bolt: %w", err)
 	}
-	db, err := raftboltdb.New(raftboltdb.Options{Path: filepath.Join(dir, fileName), MsgpackUseNewTimeFormat: true,
-		BoltOptions: &bbolt.Options{Timeout: lockTime}})
+
+	db, err := raftboltdb.New(raftboltdb.Options{
+		Path:                    filepath.Join(dir, fileName),
+		MsgpackUseNewTimeFormat: true,
+		BoltOptions:             &bbolt.Options{Timeout: lockTimeout},
+	})
 	if err != nil {
 		return nil, fmt.Errorf("archive/bolt: %w", err)
 	}
@@ -74,7 +82,7 @@ func Create(root string, id raftstore.ServerID) (*Archive, error) {
 	return &Archive{db: db, next: 1, cut: 1, oldest: 1}, nil
 }
 
-// Append holds a record back until Sync.
+// Append buffers a record. The record is durable after the next Sync.
 func (a *Archive) Append(record []byte) error {
 	if a.err != nil {
 		return a.err
@@ -85,13 +93,14 @@ func (a *Archive) Append(record []byte) error {
 	}
 	a.pending = append(a.pending, &raft.Log{Index: a.next, Data: append([]byte(nil), record...)})
 	a.next++
-	if a.bytes += len(record); a.bytes >= maxPending || len(a.pending) >= 1024 {
+	a.pendingBytes += len(record)
+	if a.pendingBytes >= maxPendingBytes || len(a.pending) >= maxPendingRecords {
 		return a.Sync()
 	}
 	return nil
 }
 
-// Sync commits everything appended in one transaction.
+// Sync commits all buffered records in one transaction.
 func (a *Archive) Sync() error {
 	if a.err != nil || len(a.pending) == 0 {
 		return a.err
@@ -101,26 +110,25 @@ func (a *Archive) Sync() error {
 		return a.err
 	}
 	clear(a.pending)
-	a.pending, a.bytes = a.pending[:0], 0
+	a.pending = a.pending[:0]
+	a.pendingBytes = 0
 	return nil
 }
 
-// Cut notes the present end as the place that Drop removes up to.
+// Cut marks the current end of the archive as the position up to which Drop removes records.
 func (a *Archive) Cut() error {
-	if err := a.Sync(); err != nil { // nothing below the cut may be written after a Drop
+	if err := a.Sync(); err != nil { // otherwise a record from before the cut could be written after a Drop
 		return err
 	}
 	a.cut = a.next
 	return nil
 }
 
-// Drop deletes the records before the last Cut. The file does not shrink; bbolt
-// uses its pages again.
+// Drop deletes the records before the last Cut. The file does not shrink, but bbolt reuses the freed pages.
 //
-// A write that fails, as on a full disk, is undone and changes nothing. Any other
-// failure is final: the kernel may show a head that the disk does not have, by
-// which the pages of the head on the disk are free, and the next commit would
-// write over them before it has a head of its own there.
+// If a write fails, for example on a full disk, bbolt rolls the transaction back and the archive remains usable. Any other
+// failure is final. The kernel's cache may then hold a meta page that never reached the disk. According to that page, the pages
+// that the meta page on disk refers to are free, so the next commit would overwrite them before its own meta page is durable.
 func (a *Archive) Drop() error {
 	if a.err != nil {
 		return a.err
@@ -139,7 +147,7 @@ func (a *Archive) Drop() error {
 	return nil
 }
 
-// Close closes the database; records that were not synced are dropped.
+// Close closes the database. Records that were not synced are lost.
 func (a *Archive) Close() error {
 	if a.db == nil {
 		return nil
@@ -152,14 +160,17 @@ func (a *Archive) Close() error {
 	return err
 }
 
-// Records reads the archive in dir, root/<server id>, for recovery and tests,
-// outside an enclave only, and in a process of its own where others depend on
-// this one: a hostile file can crash whoever reads it. Whatever it yields is
-// attacker input until a raftstore.Opener has opened it; after an error it ends.
+// Records iterates over the records of the archive in dir, which is root/<server id>. It is for recovery and tests. The records
+// are untrusted input until a raftstore.Opener has authenticated them. The iteration ends after an error.
+//
+// A hostile file can crash the process that reads it. Call Records only outside an enclave, and in a separate process if others
+// depend on the current one.
 func Records(dir string) iter.Seq2[[]byte, error] {
 	return func(yield func([]byte, error) bool) {
-		db, err := raftboltdb.New(raftboltdb.Options{Path: filepath.Join(dir, fileName),
-			BoltOptions: &bbolt.Options{ReadOnly: true, Timeout: lockTime}})
+		db, err := raftboltdb.New(raftboltdb.Options{
+			Path:        filepath.Join(dir, fileName),
+			BoltOptions: &bbolt.Options{ReadOnly: true, Timeout: lockTimeout},
+		})
 		if err != nil {
 			yield(nil, fmt.Errorf("archive/bolt: %w", err))
 			return

@@ -1,5 +1,6 @@
-// Package bolt (for Claviger's own daemons) is the archive of a raftstore.Store in a raft-boltdb file. bbolt maps its file
-// and follows pointers inside it, which a hostile disk must not choose, so this archive runs in the simulator, or outside
-// the enclave; inside one use archive/file. Records arrive sealed and chained: what the database sees are blobs under
-// sequence numbers.
+// Package bolt stores the archive of a raftstore.Store in a raft-boltdb file. It is meant for Claviger's own daemons.
+//
+// bbolt maps its file into memory and follows pointers inside it, which is unsafe if the disk is hostile. Use this archive only
+// in the simulator or outside the enclave; inside an enclave, use archive/file. Records are encrypted and hash-chained before
+// they arrive here, so the database sees only opaque values under sequence numbers.
 package bolt
