@@ -1,14 +1,13 @@
-// Package file (for Claviger's own daemons) is the append-only archive of a raftstore.Store: plain pwrite and fsync into
-// numbered files of a fresh directory per server id. It is the default inside a TEE: nothing is mapped, nothing is read
-// while the store runs, and an existing directory is refused, since an identity lives one boot.
+// Package file stores the archive of a raftstore.Store in append-only files. It is meant for Claviger's own daemons.
 //
-// It is trimmed by whole files: a Cut begins a new one, and a Drop removes those
-// before it, after writing the number of the first that stays into a file named
-// "first". Directories of earlier boots are never touched: a recovery may need
-// them, and which it cannot need only a running cluster knows; see "What may be
-// deleted" in the DESIGN.md of the directory above.
+// The archive of each server id is a new directory of numbered segment files, which are written with plain pwrite and fsync.
+// It is the default archive inside a TEE, because it maps no file and reads nothing while the store runs. It refuses an existing
+// directory, because a server id lasts for only one boot.
 //
-// A file is a sequence of (4-byte big-endian length, sealed record). The
-// records authenticate themselves and their order (raftstore.Opener); the
-// framing here is untrusted, as everything on disk.
+// The archive is trimmed by whole segments. Cut starts a new segment. Drop writes that segment's number to a file named "first",
+// and then removes the earlier segments. The directories of earlier boots are never touched, because a recovery may need them.
+// Only a running cluster knows which of them are superfluous; see "What may be deleted" in DESIGN.md in the parent directory.
+//
+// A segment is a sequence of encrypted records, each with a 4-byte big-endian length prefix. The records authenticate their own
+// content and order (see raftstore.Opener). The framing is untrusted, like everything on disk.
 package file

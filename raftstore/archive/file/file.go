@@ -20,28 +20,28 @@ import (
 )
 
 const (
-	// MaxRecord bounds one sealed record in bytes.
+	// MaxRecord is the maximum size of an encrypted record, in bytes.
 	MaxRecord = raftstore.MaxEntry + 4096
-	// SegmentSize is the length in bytes after which a new file begins.
+	// SegmentSize is the size in bytes after which a new segment begins.
 	SegmentSize = 64 << 20
 
-	bufferSize = 1 << 20 // bytes held back until Sync at most
-	firstName  = "first" // a file with the number of the first segment, 8 decimal digits
+	bufferSize      = 1 << 20 // Append writes its buffer to the segment once it holds this many bytes
+	firstFileName   = "first" // the file that holds the number of the first segment
+	firstFileLength = 8       // that number has 8 decimal digits
 )
 
 var (
-	// ErrExists says that this server id already has an archive: it belongs to another boot. It is an fs.ErrExist.
+	// ErrExists means that this server id already has an archive, which belongs to another boot. It matches fs.ErrExist.
 	ErrExists = fmt.Errorf("archive/file: the directory for this server id already exists (%w); each boot needs a new id", fs.ErrExist)
-	// ErrRecordSize refuses an empty or oversized record.
+	// ErrRecordSize is returned for an empty or oversized record.
 	ErrRecordSize = fmt.Errorf("archive/file: a record must have 1 to %d bytes", MaxRecord)
-	// ErrClosed says that the archive is closed or has failed before.
+	// ErrClosed means that the archive is closed.
 	ErrClosed = errors.New("archive/file: closed")
-	// ErrTorn ends Records at a record that is cut short or has an impossible length.
+	// ErrTorn is the error with which Records ends at a record that is truncated or has an invalid length.
 	ErrTorn = errors.New("archive/file: torn record")
 )
 
-// Archive writes one boot's records. It implements raftstore.Archive and is
-// for one goroutine at a time.
+// Archive writes the records of one boot. It implements raftstore.Archive, and is not safe for concurrent use.
 type Archive struct {
 	// OnFull, if set, is called when the disk has no space for a write of this size. It may free space or wait. If it returns true,
 	// the write is repeated at the same offset. A failed sync is never repeated, because the kernel may have dropped its data.
@@ -49,23 +49,22 @@ type Archive struct {
 
 	dir     string
 	f       *os.File
-	segment int   // number of the file in use
-	cut     int   // number of the first file after the last Cut
-	oldest  int   // number of the first file that has not been dropped
-	off     int64 // of the next write in f
+	segment int   // number of the current segment
+	cut     int   // number of the segment that the last Cut started
+	oldest  int   // number of the oldest segment that has not been dropped
+	off     int64 // offset of the next write in f
 	buf     []byte
 	err     error     // the first failure is final
-	hash    hash.Hash // of the file in use
+	hash    hash.Hash // hash of the current segment so far
 
-	mu       sync.Mutex // guards what Files reads; never held during I/O
-	segments []Written
-	first    Written
+	mu        sync.Mutex // guards the fields below, which Files reads; never held during I/O
+	segments  []Written
+	firstFile Written
 }
 
 var _ raftstore.Archive = (*Archive)(nil)
 
-// Create makes root/<server id>, which must not exist, and its first file.
-// root is created when missing.
+// Create creates the directory root/<server id>, which must not exist, and its first segment. It creates root if necessary.
 func Create(root string, id raftstore.ServerID) (*Archive, error) {
 	if id.IsZero() {
 		return nil, fmt.Errorf("archive/file: the server id is zero")
@@ -74,22 +73,25 @@ func Create(root string, id raftstore.ServerID) (*Archive, error) {
 		return nil, fmt.Errorf("archive/file: %w", err)
 	}
 	a := &Archive{dir: filepath.Join(root, id.String())}
-	if err := durable.Mkdir(a.dir, 0o700); errors.Is(err, os.ErrExist) {
+	err := durable.Mkdir(a.dir, 0o700)
+	if errors.Is(err, os.ErrExist) {
 		return nil, ErrExists
-	} else if err != nil {
+	}
+	if err != nil {
 		return nil, fmt.Errorf("archive/file: %w", err)
 	}
-	if err := a.next(); err != nil {
+	if err := a.startSegment(); err != nil {
 		return nil, fmt.Errorf("archive/file: %w", err)
 	}
-	a.cut, a.oldest = a.segment, a.segment
+	a.cut = a.segment
+	a.oldest = a.segment
 	return a, nil
 }
 
 func segmentName(n int) string { return fmt.Sprintf("%08d.records", n) }
 
-// next begins a new segment after closing the one in use.
-func (a *Archive) next() error {
+// startSegment syncs and closes the current segment, if there is one, and creates the next.
+func (a *Archive) startSegment() error {
 	if a.f != nil {
 		if err := errors.Join(a.f.Sync(), a.f.Close()); err != nil {
 			return err
@@ -104,14 +106,21 @@ func (a *Archive) next() error {
 	if err != nil {
 		return err
 	}
-	a.f, a.off, a.hash = f, 0, sha256.New()
-	a.noteWrite(nil)
+	a.f = f
+	a.off = 0
+	a.hash = sha256.New()
+	a.recordWritten(nil)
 	return durable.SyncDir(a.dir)
 }
 
+// retryWhileFull calls write, and repeats it for as long as the disk is full and OnFull asks for another attempt.
 func (a *Archive) retryWhileFull(bytes int, write func() error) error {
 	for {
-		if err := write(); !durable.IsFull(err) || a.OnFull == nil || !a.OnFull(bytes) {
+		err := write()
+		if !durable.IsFull(err) || a.OnFull == nil {
+			return err
+		}
+		if retry := a.OnFull(bytes); !retry {
 			return err
 		}
 	}
@@ -120,6 +129,7 @@ func (a *Archive) retryWhileFull(bytes int, write func() error) error {
 // SyncDir makes new names in a directory durable, where the system can do that.
 func SyncDir(dir string) error { return durable.SyncDir(dir) }
 
+// fail makes the archive fail permanently, and returns its first error.
 func (a *Archive) fail(err error) error {
 	if a.err == nil {
 		a.err = fmt.Errorf("archive/file: %w", err)
@@ -147,7 +157,7 @@ func (a *Archive) flush() error {
 		return nil
 	}
 	if a.off >= SegmentSize {
-		if err := a.next(); err != nil {
+		if err := a.startSegment(); err != nil {
 			return a.fail(err)
 		}
 	}
@@ -159,7 +169,7 @@ func (a *Archive) flush() error {
 		return a.fail(err)
 	}
 	a.off += int64(len(a.buf))
-	a.noteWrite(a.buf)
+	a.recordWritten(a.buf)
 	a.buf = a.buf[:0]
 	return nil
 }
@@ -178,7 +188,7 @@ func (a *Archive) Sync() error {
 	return nil
 }
 
-// Cut begins a new file: what is appended from here on does not share one with what was before.
+// Cut starts a new segment, so that later records do not share a file with earlier ones.
 func (a *Archive) Cut() error {
 	if a.err != nil {
 		return a.err
@@ -186,16 +196,16 @@ func (a *Archive) Cut() error {
 	if err := a.flush(); err != nil {
 		return err
 	}
-	if err := a.next(); err != nil {
+	if err := a.startSegment(); err != nil {
 		return a.fail(err)
 	}
 	a.cut = a.segment
 	return nil
 }
 
-// Drop removes the files before the last Cut, by name: inside a TEE there may be
-// no way to read a directory. Records learns from firstName where to begin. What
-// cannot be removed is tried again the next time.
+// Drop removes the segments before the last Cut. It removes them by name, because a TEE may have no way to list a directory.
+// For the same reason, it records the number of the first remaining segment for Records. If a segment cannot be removed, the
+// next Drop tries again.
 func (a *Archive) Drop() error {
 	if a.err != nil {
 		return a.err
@@ -203,21 +213,22 @@ func (a *Archive) Drop() error {
 	if a.oldest == a.cut {
 		return nil
 	}
-	if err := a.writeFirst(); err != nil {
+	if err := a.writeFirstSegmentNumber(); err != nil {
 		return fmt.Errorf("archive/file: %w", err)
 	}
-	a.noteFirst()
+	a.recordNewStart()
 	for ; a.oldest < a.cut; a.oldest++ {
-		if err := os.Remove(filepath.Join(a.dir, segmentName(a.oldest))); err != nil && !errors.Is(err, os.ErrNotExist) {
+		err := os.Remove(filepath.Join(a.dir, segmentName(a.oldest)))
+		if err != nil && !errors.Is(err, os.ErrNotExist) {
 			return fmt.Errorf("archive/file: %w", err)
 		}
 	}
 	return nil
 }
 
-// writeFirst makes durable where Records begins, before anything is removed.
-func (a *Archive) writeFirst() error {
-	f, err := os.OpenFile(filepath.Join(a.dir, firstName), os.O_WRONLY|os.O_CREATE, 0o600)
+// writeFirstSegmentNumber durably records the segment at which Records must begin. It must succeed before any segment is removed.
+func (a *Archive) writeFirstSegmentNumber() error {
+	f, err := os.OpenFile(filepath.Join(a.dir, firstFileName), os.O_WRONLY|os.O_CREATE, 0o600)
 	if err != nil {
 		return err
 	}
@@ -225,12 +236,12 @@ func (a *Archive) writeFirst() error {
 	return errors.Join(err, f.Sync(), f.Close(), durable.SyncDir(a.dir))
 }
 
-// readFirst is the number of the first file: 1 unless firstName says otherwise.
-// One that holds no number was cut short when it was made, by a full disk or a
-// loss of power, and then nothing has been removed yet. It is a hint of the
-// host's; a wrong one leads to records that do not open.
-func readFirst(dir string) (int, error) {
-	raw, err := durable.ReadStart(filepath.Join(dir, firstName), 9)
+// readFirstSegmentNumber returns the number of the first segment, or 1 if none is recorded. It also returns 1 if the file holds no
+// valid number. A full disk or a power loss has then interrupted the file's creation, so no segment has been removed yet.
+//
+// The number is only a hint from the host. A wrong one leads to records that fail to decrypt.
+func readFirstSegmentNumber(dir string) (int, error) {
+	raw, err := durable.ReadStart(filepath.Join(dir, firstFileName), firstFileLength+1)
 	if errors.Is(err, os.ErrNotExist) {
 		return 1, nil
 	}
@@ -238,7 +249,7 @@ func readFirst(dir string) (int, error) {
 		return 0, err
 	}
 	n, err := strconv.ParseUint(string(raw), 10, 31)
-	if err != nil || n == 0 || len(raw) != 8 {
+	if err != nil || n == 0 || len(raw) != firstFileLength {
 		return 1, nil
 	}
 	return int(n), nil
@@ -255,12 +266,12 @@ func (a *Archive) Close() error {
 	return err
 }
 
-// Records reads the archive in dir, root/<server id>, for recovery and tests.
-// It is never used on the archive of a running store. Whatever it yields is
-// attacker input until a raftstore.Opener has opened it; after an error it ends.
+// Records iterates over the records of the archive in dir, which is root/<server id>. It is for recovery and tests, and is never
+// used on the archive of a running store. The records are untrusted input until a raftstore.Opener has authenticated them. The
+// iteration ends after an error.
 func Records(dir string) iter.Seq2[[]byte, error] {
 	return func(yield func([]byte, error) bool) {
-		first, err := readFirst(dir)
+		first, err := readFirstSegmentNumber(dir)
 		if err != nil {
 			yield(nil, fmt.Errorf("archive/file: %w", err))
 			return
@@ -276,7 +287,8 @@ func Records(dir string) iter.Seq2[[]byte, error] {
 			}
 			more := true
 			for record, err := range Frames(bufio.NewReader(f)) {
-				if more = yield(record, err) && err == nil; !more {
+				if !yield(record, err) || err != nil {
+					more = false
 					break
 				}
 			}
@@ -288,27 +300,30 @@ func Records(dir string) iter.Seq2[[]byte, error] {
 	}
 }
 
-// Frames reads records as a file of an archive has them, each behind its length,
-// until r ends. An error ends it: ErrTorn, beside the reason. It takes memory for
-// one record at a time.
+// Frames iterates over the length-prefixed records in r, which has the format of a segment. It holds one record in memory at a
+// time. The iteration ends after an error, which matches ErrTorn and the cause.
 func Frames(r io.Reader) iter.Seq2[[]byte, error] {
 	return func(yield func([]byte, error) bool) {
 		for {
-			record, err := frame(r)
-			if err == io.EOF || !yield(record, err) || err != nil {
+			record, err := readRecord(r)
+			if err == io.EOF {
+				return
+			}
+			if !yield(record, err) || err != nil {
 				return
 			}
 		}
 	}
 }
 
-// frame reads one record; io.EOF says that there is none.
-func frame(r io.Reader) ([]byte, error) {
+// readRecord reads one record. It returns io.EOF at the end of the input.
+func readRecord(r io.Reader) ([]byte, error) {
 	record, err := framing.Read(r, MaxRecord)
 	if err == io.EOF {
 		return nil, err
 	}
-	if (err == nil && len(record) == 0) || errors.Is(err, framing.ErrMalformed) {
+	empty := err == nil && len(record) == 0
+	if empty || errors.Is(err, framing.ErrMalformed) {
 		err = ErrRecordSize
 	}
 	if err != nil {

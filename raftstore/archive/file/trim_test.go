@@ -117,7 +117,7 @@ func TestHintOfTheHost(t *testing.T) {
 	for name, hint := range map[string]string{"empty": "", "zero": "00000000", "long": "000000011", "short": "1", "text": "abcdefgh", "negative": "-0000001"} {
 		a, dir := create(t)
 		add(t, a, "one")
-		if err := os.WriteFile(filepath.Join(dir, firstName), []byte(hint), 0o600); err != nil {
+		if err := os.WriteFile(filepath.Join(dir, firstFileName), []byte(hint), 0o600); err != nil {
 			t.Fatal(err)
 		}
 		if got, err := collect(dir); err != nil || fmt.Sprintf("%s", got) != "[one]" {
@@ -126,7 +126,7 @@ func TestHintOfTheHost(t *testing.T) {
 	}
 	a, dir := create(t)
 	add(t, a, "one")
-	if err := os.WriteFile(filepath.Join(dir, firstName), []byte("00000007"), 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(dir, firstFileName), []byte("00000007"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if got, err := collect(dir); !errors.Is(err, os.ErrNotExist) || len(got) != 0 {

@@ -20,14 +20,14 @@ func (a *Archive) Files() []Written {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	files := slices.Clone(a.segments)
-	if a.first.Path != "" {
-		files = append(files, a.first)
+	if a.firstFile.Path != "" {
+		files = append(files, a.firstFile)
 	}
 	return files
 }
 
-// noteWrite records bytes that were appended to the segment in use.
-func (a *Archive) noteWrite(p []byte) {
+// recordWritten updates the size and hash that Files reports, after p was appended to the current segment.
+func (a *Archive) recordWritten(p []byte) {
 	a.hash.Write(p)
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -39,11 +39,15 @@ func (a *Archive) noteWrite(p []byte) {
 	a.hash.Sum(last.SHA256[:0])
 }
 
-// noteFirst records that the archive now begins at the last Cut.
-func (a *Archive) noteFirst() {
+// recordNewStart updates the list that Files reports, after the start of the archive has moved to the last Cut.
+func (a *Archive) recordNewStart() {
 	content := fmt.Appendf(nil, "%08d", a.cut)
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.first = Written{filepath.Join(a.dir, firstName), int64(len(content)), sha256.Sum256(content)}
+	a.firstFile = Written{
+		Path:   filepath.Join(a.dir, firstFileName),
+		Size:   int64(len(content)),
+		SHA256: sha256.Sum256(content),
+	}
 	a.segments = slices.DeleteFunc(a.segments, func(w Written) bool { return filepath.Base(w.Path) < segmentName(a.cut) })
 }
