@@ -14,14 +14,12 @@ import (
 	"github.com/claviger/claviger/raftstore"
 )
 
-// Options of a client. The zero value is complete.
+// Options configures a client. The zero value is ready to use.
 type Options struct {
-	// Timeout bounds each exchange with the server, and for Records and List each
-	// of its frames; default 10 s. A server that takes longer has failed, except
-	// while a store runs: see Archive.WaitWhile.
+	// Timeout limits each exchange with the server. For Records and List, it limits each frame. The default is 10 s. A timeout is a
+	// failure, but it does not apply while a store runs; see Archive.WaitWhile.
 	Timeout time.Duration
-	// Dial makes the connection; default is TCP. Inside EGo the address must be
-	// numeric: there is no resolver.
+	// Dial opens the connection. The default uses TCP. Inside EGo, the address must be numeric, because there is no resolver.
 	Dial func(ctx context.Context, address string) (net.Conn, error)
 }
 
@@ -32,35 +30,35 @@ func (o Options) timeout() time.Duration {
 	return o.Timeout
 }
 
-// link is one connection to a server.
-type link struct {
+// clientConn is a connection to an archive server.
+type clientConn struct {
 	conn    net.Conn
 	r       *bufio.Reader
 	timeout time.Duration
 
-	mu      sync.Mutex // guards patient, and is held while a deadline is set
-	patient bool       // exchanges have no deadline
+	mu         sync.Mutex // guards noDeadline, and is held while a deadline is set
+	noDeadline bool       // the timeout is disabled
 }
 
-// renewDeadline gives the next read or write its time.
-func (l *link) renewDeadline() error {
+// renewDeadline sets the deadline for the next read or write.
+func (l *clientConn) renewDeadline() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.patient {
+	if l.noDeadline {
 		return l.conn.SetDeadline(time.Time{})
 	}
 	return l.conn.SetDeadline(time.Now().Add(l.timeout))
 }
 
-// setPatient also holds for the exchange that is under way.
-func (l *link) setPatient(patient bool) {
+// setNoDeadline disables or enables the timeout. The change also applies to an exchange that is in progress.
+func (l *clientConn) setNoDeadline(noDeadline bool) {
 	l.mu.Lock()
-	l.patient = patient
+	l.noDeadline = noDeadline
 	l.mu.Unlock()
 	_ = l.renewDeadline() // fails only on a closed connection
 }
 
-func (o Options) dial(ctx context.Context, address string) (*link, error) {
+func (o Options) dial(ctx context.Context, address string) (*clientConn, error) {
 	ctx, cancel := context.WithTimeout(ctx, o.timeout())
 	defer cancel()
 	dial := o.Dial
@@ -73,12 +71,12 @@ func (o Options) dial(ctx context.Context, address string) (*link, error) {
 	if err != nil {
 		return nil, fmt.Errorf("archive/remote: no connection to the archive server: %w", err)
 	}
-	return &link{conn: conn, r: bufio.NewReaderSize(conn, 4096), timeout: o.timeout()}, nil
+	return &clientConn{conn: conn, r: bufio.NewReaderSize(conn, 4096), timeout: o.timeout()}, nil
 }
 
-// send writes whole frames before the deadline. Where that fails, the server may
-// have said why before it closed the connection.
-func (l *link) send(frames []byte) error {
+// send writes complete frames before the deadline. If the write fails, the server may have sent a fault before it closed the
+// connection. In that case send returns the fault.
+func (l *clientConn) send(frames []byte) error {
 	if err := l.renewDeadline(); err != nil {
 		return err
 	}
@@ -93,35 +91,34 @@ func (l *link) send(frames []byte) error {
 	return err
 }
 
-// answer reads one frame of the types allowed before the deadline. A fault becomes its error.
-func (l *link) answer(allowed ...frameType) (frameType, []byte, error) {
+// readReply reads one frame of an allowed type before the deadline. If the server sends a fault, readReply returns it as an error.
+func (l *clientConn) readReply(allowed ...frameType) (frameType, []byte, error) {
 	if err := l.renewDeadline(); err != nil {
 		return 0, nil, err
 	}
 	t, payload, err := readFrame(l.r, nil, append(allowed, frameFault)...)
 	switch {
 	case err != nil:
-		return 0, nil, unexpected(err)
+		return 0, nil, noEOF(err)
 	case t == frameFault:
 		return 0, nil, parseFault(payload)
 	}
 	return t, payload, nil
 }
 
-// Archive writes one boot's records to a server. It implements
-// raftstore.Archive and is for one goroutine at a time. The first failure is
-// final: nothing is ever sent again.
+// Archive writes the records of one boot to a server. It implements raftstore.Archive, and is not safe for concurrent use. The
+// first failure is final: the Archive sends nothing afterwards.
 type Archive struct {
-	link  *link
-	batch []byte // a frame's header and the records that wait in it
-	count uint64 // records taken by Append
-	err   error
+	server *clientConn
+	batch  []byte // a frame header, followed by the records that have not been sent yet
+	count  uint64 // number of records that Append has accepted
+	err    error
 }
 
 var _ raftstore.Archive = (*Archive)(nil)
 
-// Create asks the server at address (host:port) for a new archive. ErrExists
-// says that the name has one. Ctx and the timeout bound the call.
+// Create asks the server at address (host:port) to create a new archive. It returns ErrExists if an archive of that name exists.
+// Both ctx and the timeout limit the call.
 func Create(ctx context.Context, address string, name Name, o Options) (*Archive, error) {
 	if err := name.check(); err != nil {
 		return nil, err
@@ -130,24 +127,25 @@ func Create(ctx context.Context, address string, name Name, o Options) (*Archive
 	if err != nil {
 		return nil, err
 	}
-	a := &Archive{link: l}
+	a := &Archive{server: l}
 	unwatch := context.AfterFunc(ctx, func() { l.conn.Close() })
-	err = a.exchange(appendFrame(nil, frameCreate, hello(&name)))
+	err = a.roundTrip(appendFrame(nil, frameCreate, encodeHello(&name)))
 	if !unwatch() || err != nil {
 		return nil, errors.Join(ctx.Err(), err, l.conn.Close())
 	}
 	return a, nil
 }
 
-// WaitWhile lifts the timeout until ctx ends. A store calls it for its lifetime, because a failed write stops the store for good, and a
-// server that is silent may only be paused.
+// WaitWhile disables the timeout until ctx ends. A store calls it for its whole lifetime, because a failed write would stop the
+// store permanently, and a silent server may only be paused.
 func (a *Archive) WaitWhile(ctx context.Context) {
-	if l := a.link; l != nil {
-		l.setPatient(true)
-		context.AfterFunc(ctx, func() { l.setPatient(false) })
+	if l := a.server; l != nil {
+		l.setNoDeadline(true)
+		context.AfterFunc(ctx, func() { l.setNoDeadline(false) })
 	}
 }
 
+// fail makes the archive fail permanently, and returns its first error.
 func (a *Archive) fail(err error) error {
 	if a.err == nil {
 		a.err = fmt.Errorf("archive/remote: the archive has failed permanently: %w", err)
@@ -155,22 +153,22 @@ func (a *Archive) fail(err error) error {
 	return a.err
 }
 
-// exchange sends frames and waits for the server to hold as many records as were appended.
-func (a *Archive) exchange(frames []byte) error {
-	if err := a.link.send(frames); err != nil {
+// roundTrip sends frames, waits for the reply, and checks that the server reports as many records as were appended.
+func (a *Archive) roundTrip(frames []byte) error {
+	if err := a.server.send(frames); err != nil {
 		return a.fail(err)
 	}
-	_, payload, err := a.link.answer(frameDone)
+	_, payload, err := a.server.readReply(frameDone)
 	if err != nil {
 		return a.fail(err)
 	}
-	if held := count(payload); held != a.count {
-		return a.fail(fmt.Errorf("%w: the server reports %d records, but %d were sent", ErrProtocol, held, a.count))
+	if stored := parseCount(payload); stored != a.count {
+		return a.fail(fmt.Errorf("%w: the server reports %d records, but %d were sent", ErrProtocol, stored, a.count))
 	}
 	return nil
 }
 
-// Append buffers a record, or sends a batch once there is enough; it is durable after the next Sync.
+// Append buffers a record, and sends the buffer once it is large enough. The record is durable after the next Sync.
 func (a *Archive) Append(record []byte) error {
 	if a.err != nil {
 		return a.err
@@ -179,22 +177,23 @@ func (a *Archive) Append(record []byte) error {
 		return a.fail(ErrRecordSize)
 	}
 	if len(a.batch) == 0 {
-		a.batch = append(a.batch, 0, 0, 0, 0, byte(frameAppend))
+		a.batch = append(a.batch, 0, 0, 0, 0, byte(frameAppend)) // takeBatchFrame fills in the length
 	}
 	a.batch = appendRecord(a.batch, record)
 	a.count++
 	if len(a.batch) < batchSize {
 		return nil
 	}
-	frames := a.take()
-	if err := a.link.send(frames); err != nil {
+	frames := a.takeBatchFrame()
+	if err := a.server.send(frames); err != nil {
 		return a.fail(err)
 	}
 	return nil
 }
 
-// take finishes the frame with the waiting records; its memory is used again by the next Append.
-func (a *Archive) take() []byte {
+// takeBatchFrame completes and returns the frame with the buffered records. The result is empty if there are none. The next
+// Append reuses its memory.
+func (a *Archive) takeBatchFrame() []byte {
 	frame := a.batch
 	if len(frame) > 0 {
 		binary.BigEndian.PutUint32(frame, uint32(len(frame)-headerSize))
@@ -203,52 +202,53 @@ func (a *Archive) take() []byte {
 	return frame
 }
 
-// ask sends what waits and a request behind it, and waits for the answer.
-func (a *Archive) ask(t frameType) error {
+// sendRequest sends the buffered records followed by a request, and waits for the reply.
+func (a *Archive) sendRequest(t frameType) error {
 	if a.err != nil {
 		return a.err
 	}
-	return a.exchange(appendCount(a.take(), t, a.count))
+	return a.roundTrip(appendCount(a.takeBatchFrame(), t, a.count))
 }
 
-// Sync returns once the server says that every record appended is durable.
-func (a *Archive) Sync() error { return a.ask(frameSync) }
+// Sync returns once the server reports that all appended records are durable.
+func (a *Archive) Sync() error { return a.sendRequest(frameSync) }
 
-// Cut marks the present end as the place that Drop removes up to.
-func (a *Archive) Cut() error { return a.ask(frameCut) }
+// Cut marks the current end of the archive as the position up to which Drop removes records.
+func (a *Archive) Cut() error { return a.sendRequest(frameCut) }
 
-// Drop lets the server remove what lies before the last Cut. What it cannot
-// remove it keeps: that error is not final, and any other is.
+// Drop asks the server to remove the records before the last Cut. If the server cannot remove them, Drop returns an error, but the
+// archive remains usable. Any other error is final.
 func (a *Archive) Drop() error {
 	if a.err != nil {
 		return a.err
 	}
-	err := a.ask(frameDrop)
-	if kept, ok := errors.AsType[*keptError](err); ok {
+	err := a.sendRequest(frameDrop)
+	if dropErr, ok := errors.AsType[*dropError](err); ok {
 		a.err = nil
-		return &kept.ServerError
+		return &dropErr.ServerError
 	}
 	return err
 }
 
-// Close tells the server and ends the connection; records that were not synced may be dropped.
+// Close tells the server to close the archive, and ends the connection. Records that were not synced may be lost.
 func (a *Archive) Close() error {
-	if a.link == nil {
+	if a.server == nil {
 		return nil
 	}
 	var err error
 	if a.err == nil {
-		err = a.ask(frameClose)
+		err = a.sendRequest(frameClose)
 	}
-	err = errors.Join(err, a.link.conn.Close())
-	a.link, a.batch = nil, nil
+	err = errors.Join(err, a.server.conn.Close())
+	a.server = nil
+	a.batch = nil
 	a.fail(ErrClosed)
 	return err
 }
 
-// Records reads an archive from the server at address, for recovery. Whatever
-// it yields is attacker input until a raftstore.Opener has opened it; after an
-// error it ends. One batch is in memory at a time. A record is the caller's to keep.
+// Records iterates over the records of an archive on the server at address. It is for recovery. The records are untrusted input
+// until a raftstore.Opener has authenticated them. The iteration ends after an error. It holds one batch in memory at a time, and
+// the caller may retain the records.
 func Records(ctx context.Context, address string, name Name, o Options) iter.Seq2[[]byte, error] {
 	return func(yield func([]byte, error) bool) {
 		fail := func(err error) { yield(nil, fmt.Errorf("archive/remote: reading %s: %w", name, err)) }
@@ -256,41 +256,59 @@ func Records(ctx context.Context, address string, name Name, o Options) iter.Seq
 			fail(err)
 			return
 		}
-		l, stop, err := o.request(ctx, address, appendFrame(nil, frameRecords, hello(&name)))
+		l, stop, err := o.dialAndSend(ctx, address, appendFrame(nil, frameRecords, encodeHello(&name)))
 		if err != nil {
 			fail(err)
 			return
 		}
 		defer stop()
-		for n := uint64(0); ; {
-			t, payload, err := l.answer(frameBatch, frameEnd)
-			if err == nil && t == frameEnd && count(payload) != n {
-				err = fmt.Errorf("%w: received %d records, but the server reports %d", ErrProtocol, n, count(payload))
-			}
+
+		var received uint64
+		for {
+			batch, err := l.readBatch(received)
 			if err != nil {
 				fail(errors.Join(err, ctx.Err()))
 				return
 			}
-			if t == frameEnd {
+			if batch == nil {
 				return
 			}
-			for rest := payload; len(rest) > 0; n++ {
-				var record []byte
-				if record, rest, err = nextRecord(rest); err != nil {
+			for len(batch) > 0 {
+				record, rest, err := nextRecord(batch)
+				if err != nil {
 					fail(err)
 					return
 				}
 				if !yield(record, nil) {
 					return
 				}
+				received++
+				batch = rest
 			}
 		}
 	}
 }
 
-// request opens a connection with one request on it; it breaks when ctx ends.
-func (o Options) request(ctx context.Context, address string, frame []byte) (l *link, stop func(), err error) {
-	if l, err = o.dial(ctx, address); err != nil {
+// readBatch returns the next batch of records, or nil at the end of the archive. At the end, it checks that the server reports
+// the number of records that were received.
+func (l *clientConn) readBatch(received uint64) ([]byte, error) {
+	t, payload, err := l.readReply(frameBatch, frameEnd)
+	if err != nil {
+		return nil, err
+	}
+	if t == frameBatch {
+		return payload, nil
+	}
+	if reported := parseCount(payload); reported != received {
+		return nil, fmt.Errorf("%w: received %d records, but the server reports %d", ErrProtocol, received, reported)
+	}
+	return nil, nil
+}
+
+// dialAndSend opens a connection and sends one request on it. The connection is closed when ctx ends or stop is called.
+func (o Options) dialAndSend(ctx context.Context, address string, frame []byte) (l *clientConn, stop func(), err error) {
+	l, err = o.dial(ctx, address)
+	if err != nil {
 		return nil, nil, err
 	}
 	unwatch := context.AfterFunc(ctx, func() { l.conn.Close() })
@@ -305,26 +323,27 @@ func (o Options) request(ctx context.Context, address string, frame []byte) (l *
 	return l, stop, nil
 }
 
-// List asks the server which archives it says it has, up to MaxList.
+// List returns the names of the archives that the server claims to have. It fails if there are more than MaxList.
 func List(ctx context.Context, address string, o Options) ([]Name, error) {
-	l, stop, err := o.request(ctx, address, appendFrame(nil, frameList, hello(nil)))
+	l, stop, err := o.dialAndSend(ctx, address, appendFrame(nil, frameList, encodeHello(nil)))
 	if err != nil {
 		return nil, err
 	}
 	defer stop()
 	var names []Name
 	for {
-		t, payload, err := l.answer(frameNames, frameEnd)
+		t, payload, err := l.readReply(frameNames, frameEnd)
 		if err != nil {
 			return nil, fmt.Errorf("archive/remote: listing: %w", errors.Join(err, ctx.Err()))
 		}
 		if t == frameEnd {
-			if count(payload) != uint64(len(names)) {
-				return nil, fmt.Errorf("%w: received %d names, but the server reports %d", ErrProtocol, len(names), count(payload))
+			if parseCount(payload) != uint64(len(names)) {
+				return nil, fmt.Errorf("%w: received %d names, but the server reports %d", ErrProtocol, len(names), parseCount(payload))
 			}
 			return names, nil
 		}
-		if names, err = appendNames(names, payload); err != nil {
+		names, err = appendNames(names, payload)
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -339,7 +358,8 @@ func appendNames(names []Name, payload []byte) ([]Name, error) {
 		if err != nil {
 			return nil, err
 		}
-		names, payload = append(names, name), rest
+		names = append(names, name)
+		payload = rest
 	}
 	return names, nil
 }

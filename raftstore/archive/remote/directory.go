@@ -16,14 +16,13 @@ import (
 	"github.com/claviger/claviger/raftstore"
 )
 
-// Directory is a Backend below one directory: the first attempt of a server id
-// in Root/<server id>, later ones in Root/attempt-<n>/<server id>, as nodes with
-// disks of their own lay them out. It reads directories and is for the host's side.
-// List and Dir need the Root only.
+// Directory is a Backend that keeps its archives below one directory. It uses the same layout as a node with its own disk: the
+// first attempt of a server id is in Root/<server id>, and later attempts are in Root/attempt-<n>/<server id>. It lists
+// directories, so it is meant for the host and not for a TEE. The methods List and Dir need only the field Root.
 type Directory struct {
 	Root string
-	// Make makes an archive in root/<server id>; an existing one is an fs.ErrExist.
-	Make func(root string, id raftstore.ServerID) (raftstore.Archive, error)
+	// Make creates an archive in root/<server id>. If that exists, the error must match fs.ErrExist.
+	Make func(attemptDir string, id raftstore.ServerID) (raftstore.Archive, error)
 	// Read reads the archive in dir.
 	Read func(ctx context.Context, dir string) iter.Seq2[[]byte, error]
 }
@@ -32,40 +31,43 @@ var _ Backend = Directory{}
 
 const attemptPrefix = "attempt-"
 
-// Dir is where the archive of a name is, or would be.
-func (d Directory) Dir(name Name) string { return filepath.Join(d.root(name), name.Server.String()) }
+// Dir returns the directory of the named archive, whether or not it exists.
+func (d Directory) Dir(name Name) string {
+	return filepath.Join(d.attemptDir(name), name.Server.String())
+}
 
-func (d Directory) root(name Name) string {
+func (d Directory) attemptDir(name Name) string {
 	if name.Attempt == 1 {
 		return d.Root
 	}
 	return filepath.Join(d.Root, attemptPrefix+strconv.Itoa(int(name.Attempt)))
 }
 
-// Split is the reverse of Dir: the Root below which the archive in dir lies, and
-// its name. It is not ok for a path that is no archive's.
+// Split is the inverse of Dir: it returns the Root and the name of the archive in dir. If dir is not the path of an archive, ok
+// is false.
 func Split(dir string) (root string, name Name, ok bool) {
 	id, err := raftstore.ParseServerID(filepath.Base(dir))
 	if err != nil {
 		return "", Name{}, false
 	}
 	root = filepath.Dir(dir)
-	if n, ok := attempt(filepath.Base(root)); ok {
+	if n, ok := parseAttemptDir(filepath.Base(root)); ok {
 		return filepath.Dir(root), Name{Attempt: n, Server: id}, true
 	}
 	return root, Name{Attempt: 1, Server: id}, true
 }
 
-// attempt reads the name of a directory of later attempts.
-func attempt(base string) (uint16, bool) {
+// parseAttemptDir parses a directory name of the form attempt-<n>. The number must be at least 2, and have no leading zeros.
+func parseAttemptDir(base string) (uint16, bool) {
 	digits, ok := strings.CutPrefix(base, attemptPrefix)
 	n, err := strconv.ParseUint(digits, 10, 16)
-	return uint16(n), ok && err == nil && n >= 2 && digits == strconv.Itoa(int(n))
+	valid := ok && err == nil && n >= 2
+	return uint16(n), valid && digits == strconv.Itoa(int(n))
 }
 
 // Create implements Backend.
 func (d Directory) Create(name Name) (raftstore.Archive, error) {
-	return d.Make(d.root(name), name.Server)
+	return d.Make(d.attemptDir(name), name.Server)
 }
 
 // Records implements Backend.
@@ -76,9 +78,9 @@ func (d Directory) Records(ctx context.Context, name Name) iter.Seq2[[]byte, err
 	return d.Read(ctx, d.Dir(name))
 }
 
-// List implements Backend; in order of attempt and server id. What is behind a link is not ours.
+// List implements Backend. It sorts the names by attempt and server id, and does not follow symbolic links.
 func (d Directory) List() ([]Name, error) {
-	names, err := list(d.Root, 1)
+	names, err := listAttempt(d.Root, 1)
 	if err != nil {
 		return nil, err
 	}
@@ -87,11 +89,11 @@ func (d Directory) List() ([]Name, error) {
 		return nil, fmt.Errorf("archive/remote: %w", err)
 	}
 	for _, e := range entries {
-		n, ok := attempt(e.Name())
+		n, ok := parseAttemptDir(e.Name())
 		if !ok || !e.IsDir() {
 			continue
 		}
-		more, err := list(filepath.Join(d.Root, e.Name()), n)
+		more, err := listAttempt(filepath.Join(d.Root, e.Name()), n)
 		if err != nil {
 			return nil, err
 		}
@@ -103,7 +105,8 @@ func (d Directory) List() ([]Name, error) {
 	return names, nil
 }
 
-func list(dir string, attempt uint16) ([]Name, error) {
+// listAttempt returns the names of the archives in dir, which is the directory of the given attempt.
+func listAttempt(dir string, attempt uint16) ([]Name, error) {
 	entries, err := os.ReadDir(dir)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("archive/remote: %w", err)

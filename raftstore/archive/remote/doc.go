@@ -1,25 +1,27 @@
-// Package remote (for Claviger's own daemons) keeps the archive of a raftstore.Store with a server on the host: the client,
-// [Archive], implements raftstore.Archive inside a TEE, and [Server], outside, writes what it is given into any archive it
-// was made with. cmd/claviger-archive is that server with raft-boltdb, a database that must not be opened inside a TEE,
-// because it maps its file and follows pointers in it.
+// Package remote stores the archive of a raftstore.Store on a server that runs on the host. It is meant for Claviger's own
+// daemons. The client, [Archive], implements raftstore.Archive inside a TEE. The [Server] runs outside, and writes the records
+// to any [Backend]. cmd/claviger-archive is such a server with raft-boltdb. That database must not be opened inside a TEE,
+// because it maps its file into memory and follows pointers in it.
 //
-// # The server is the host
+// # The server is untrusted
 //
-// Nothing authenticates it and nothing needs to: records are sealed and chained
-// before they get here, and opened by raftstore.Opener when a recovery reads
-// them back. A server that lies can do what a disk that lies can do: lose
-// records after it has acknowledged them, keep old ones, or refuse. It cannot
-// read, change, reorder or invent one. The client treats every byte from it as
-// hostile: a frame's length is bounded by its type before memory is taken, and
-// any error is final and stops the store (and not the process, which keeps the
-// roots). Silence is no error while a store runs: the store waits, as for a disk.
+// The client does not authenticate the server, and does not need to. Records are encrypted and hash-chained before they reach
+// this package, and raftstore.Opener authenticates them when a recovery reads them back. A malicious server can do only what a
+// malicious disk can do: lose acknowledged records, keep old ones, or refuse service. It cannot read, modify, reorder or forge
+// a record.
+//
+// The client treats every byte from the server as hostile, and checks the length of each frame against a limit for its type
+// before it allocates memory. An error is final and stops the store. The process keeps running, so that it does not lose the
+// root secrets. While a store runs, a silent server is not an error: the store waits, as it would for a slow disk.
 //
 // # Protocol, version 1
 //
-// A frame is a 4-byte big-endian payload length, a type byte and the payload. A
-// connection begins with create, records or list, and serves one archive. After
-// create the client appends batches, which are not answered, and asks for sync,
-// cut, drop and close, each of which names how many records the client has sent
-// and is answered by the same number or by a fault. After records or list the
-// server answers with batches or names and an end that counts them.
+// A frame consists of a 4-byte big-endian payload length, a type byte and the payload. The first frame of a connection is a
+// "create", "records" or "list" request. A connection serves at most one archive.
+//
+// After "create", the client sends batches of records, which get no reply, and the requests "sync", "cut", "drop" and "close".
+// Each of these requests states how many records the client has sent. The server replies with the same number, or with a fault.
+//
+// After "records" or "list", the server replies with batches of records or names, and then with an "end" frame that states
+// their total number.
 package remote

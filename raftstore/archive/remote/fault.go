@@ -9,52 +9,52 @@ import (
 )
 
 var (
-	// ErrExists says that this name already has an archive: it belongs to another boot. It is an fs.ErrExist.
+	// ErrExists means that an archive of this name already exists, and belongs to another boot. It matches fs.ErrExist.
 	ErrExists = fmt.Errorf("archive/remote: the server already has an archive for this server id (%w); each boot needs a new id", fs.ErrExist)
-	// ErrMissing says that the server has no such archive.
+	// ErrMissing means that the server has no such archive.
 	ErrMissing = errors.New("archive/remote: the server has no archive of this server id")
-	// ErrBusy says that the archive is being written, so it cannot be read, or that the server has too many connections.
+	// ErrBusy means that the archive cannot be read because it is being written, or that the server has too many connections.
 	ErrBusy = errors.New("archive/remote: the archive is in use, or the server has too many connections")
-	// ErrRecordSize refuses an empty or oversized record.
+	// ErrRecordSize is returned for an empty or oversized record.
 	ErrRecordSize = fmt.Errorf("archive/remote: a record must have 1 to %d bytes", MaxRecord)
-	// ErrClosed says that the archive is closed.
+	// ErrClosed means that the archive is closed.
 	ErrClosed = errors.New("archive/remote: closed")
 )
 
-// ServerError is what the server says went wrong there. Its text is the host's
-// and means nothing to a program; a full disk also is a syscall.ENOSPC.
+// ServerError is a failure that the server has reported. Its text comes from the untrusted host, so programs must not interpret it.
+// If the server's disk is full, the error matches syscall.ENOSPC.
 type ServerError struct {
-	Text string // printable ASCII, at most 200 bytes
-	full bool
+	Text     string // printable ASCII, at most 200 bytes
+	diskFull bool
 }
 
 func (e *ServerError) Error() string {
 	return fmt.Sprintf("archive/remote: the server failed: %s", e.Text)
 }
 
-// Is makes a full disk over there a full disk here.
-func (e *ServerError) Is(target error) bool { return e.full && target == syscall.ENOSPC }
+// Is reports whether target is syscall.ENOSPC and the server's disk is full.
+func (e *ServerError) Is(target error) bool { return e.diskFull && target == syscall.ENOSPC }
 
-// keptError answers a drop that did not remove everything; the archive goes on.
-type keptError struct{ ServerError }
+// dropError reports that a drop request did not remove everything. The archive remains usable.
+type dropError struct{ ServerError }
 
-// Codes of a fault; any other is codeFailed.
+// These are the codes of a fault frame. The client treats an unknown code as codeFailed.
 const (
-	codeFailed  byte = 0
-	codeExists  byte = 1
-	codeMissing byte = 2
-	codeBusy    byte = 3
-	codeFull    byte = 4
-	codeKept    byte = 5 // in answer to a drop only
+	codeFailed     byte = 0
+	codeExists     byte = 1
+	codeMissing    byte = 2
+	codeBusy       byte = 3
+	codeFull       byte = 4
+	codeDropFailed byte = 5 // only in reply to a drop request
 )
 
-// fault encodes err as the payload of a fault.
-func fault(err error) []byte {
+// encodeFault encodes err as the payload of a fault frame.
+func encodeFault(err error) []byte {
 	code := codeFailed
-	_, kept := errors.AsType[*keptError](err)
+	_, dropFailed := errors.AsType[*dropError](err)
 	switch {
-	case kept:
-		code = codeKept
+	case dropFailed:
+		code = codeDropFailed
 	case errors.Is(err, fs.ErrExist):
 		code = codeExists
 	case errors.Is(err, ErrMissing):
@@ -64,11 +64,11 @@ func fault(err error) []byte {
 	case errors.Is(err, syscall.ENOSPC), errors.Is(err, syscall.EDQUOT):
 		code = codeFull
 	}
-	text := printable(err.Error())
+	text := sanitizeText(err.Error())
 	return append([]byte{code}, text...)
 }
 
-// parseFault is the reverse, for a payload of at least one byte.
+// parseFault is the inverse of encodeFault. The payload must have at least one byte.
 func parseFault(payload []byte) error {
 	switch payload[0] {
 	case codeExists:
@@ -78,15 +78,16 @@ func parseFault(payload []byte) error {
 	case codeBusy:
 		return ErrBusy
 	}
-	e := ServerError{Text: printable(string(payload[1:])), full: payload[0] == codeFull}
-	if payload[0] == codeKept {
-		return &keptError{e}
+	e := ServerError{Text: sanitizeText(string(payload[1:])), diskFull: payload[0] == codeFull}
+	if payload[0] == codeDropFailed {
+		return &dropError{e}
 	}
 	return &e
 }
 
-// printable is s as it may stand in a log: the text is the other side's.
-func printable(s string) string {
+// sanitizeText makes a text safe to log, because it may come from the peer. It replaces everything but printable ASCII with dots,
+// and truncates the result to maxText bytes.
+func sanitizeText(s string) string {
 	s = strings.Map(func(r rune) rune {
 		if r < ' ' || r > '~' {
 			return '.'

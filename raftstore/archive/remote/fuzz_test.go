@@ -85,9 +85,9 @@ func (r *trickle) Read(p []byte) (int, error) {
 // its type and one encoding; and so has what is in it.
 func FuzzFrame(f *testing.F) {
 	batch := appendRecord(appendRecord(nil, []byte("one")), []byte("two"))
-	f.Add(frames(appendFrame(nil, frameCreate, hello(&seedName)), appendFrame(nil, frameList, hello(nil))))
-	f.Add(frames(appendFrame(nil, frameBatch, batch), appendCount(nil, frameEnd, 2), appendFrame(nil, frameNames, seedName.append(nil))))
-	f.Add(frames(appendCount(nil, frameDone, 1<<63), appendFrame(nil, frameFault, fault(ErrBusy))))
+	f.Add(frames(appendFrame(nil, frameCreate, encodeHello(&seedName)), appendFrame(nil, frameList, encodeHello(nil))))
+	f.Add(frames(appendFrame(nil, frameBatch, batch), appendCount(nil, frameEnd, 2), appendFrame(nil, frameNames, seedName.appendTo(nil))))
+	f.Add(frames(appendCount(nil, frameDone, 1<<63), appendFrame(nil, frameFault, encodeFault(ErrBusy))))
 	f.Add(appendFrame(nil, frameAppend, make([]byte, 192<<10)))
 	f.Add([]byte{0x00, 0x07, 0xff, 0xff, byte(frameAppend), 1, 2, 3})
 	f.Add([]byte{0xff, 0xff, 0xff, 0xff, byte(frameNames)})
@@ -133,18 +133,18 @@ func inside(t *testing.T, kind frameType, payload []byte) {
 			return
 		}
 		for _, n := range names {
-			again = n.append(again)
+			again = n.appendTo(again)
 		}
 	case frameCreate, frameRecords, frameList:
 		name, err := parseHello(payload)
 		if err != nil {
 			return
 		}
-		if again = hello(nil); kind != frameList {
-			again = hello(&name)
+		if again = encodeHello(nil); kind != frameList {
+			again = encodeHello(&name)
 		}
 	case frameFault:
-		if text := parseFault(payload).Error(); len(text) > 2*maxText || printable(text) != text {
+		if text := parseFault(payload).Error(); len(text) > 2*maxText || sanitizeText(text) != text {
 			t.Fatalf("a fault says %q", text)
 		}
 		return
@@ -159,17 +159,17 @@ func inside(t *testing.T, kind frameType, payload []byte) {
 // FuzzServer: whatever a client sends, the server answers in well-formed frames, keeps to its bounds and does not panic.
 func FuzzServer(f *testing.F) {
 	batch := appendRecord(appendRecord(nil, []byte("one")), []byte("two"))
-	create := appendFrame(nil, frameCreate, hello(&seedName))
+	create := appendFrame(nil, frameCreate, encodeHello(&seedName))
 	f.Add(frames(create, appendFrame(nil, frameAppend, batch), appendCount(nil, frameSync, 2), appendCount(nil, frameCut, 2), appendCount(nil, frameDrop, 2), appendCount(nil, frameClose, 2)))
 	f.Add(frames(create, appendFrame(nil, frameAppend, batch[:5])))
 	f.Add(frames(create, appendCount(nil, frameSync, 3)))
 	f.Add(frames(create, []byte{0xff, 0xff, 0xff, 0xff, byte(frameAppend)}))
-	f.Add(appendFrame(nil, frameRecords, hello(&seedName)))
-	f.Add(appendFrame(nil, frameList, hello(nil)))
+	f.Add(appendFrame(nil, frameRecords, encodeHello(&seedName)))
+	f.Add(appendFrame(nil, frameList, encodeHello(nil)))
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		m, conn := &memory{records: nil}, &script{in: bytes.NewReader(raw)}
 		s := NewServer(m, nil)
-		s.serve(t.Context(), conn, nil)
+		s.serveConn(t.Context(), conn, nil)
 		size := 0
 		for _, r := range m.records {
 			size += len(r)
@@ -193,10 +193,10 @@ func FuzzServer(f *testing.F) {
 // does not panic, fails for good when it fails, and never yields a record out of bounds.
 func FuzzClient(f *testing.F) {
 	batch := appendRecord(appendRecord(nil, []byte("one")), []byte("two"))
-	f.Add(frames(appendCount(nil, frameDone, 0), appendCount(nil, frameDone, 1), appendFrame(nil, frameFault, fault(&keptError{})), appendCount(nil, frameDone, 1)))
+	f.Add(frames(appendCount(nil, frameDone, 0), appendCount(nil, frameDone, 1), appendFrame(nil, frameFault, encodeFault(&dropError{})), appendCount(nil, frameDone, 1)))
 	f.Add(frames(appendFrame(nil, frameBatch, batch), appendCount(nil, frameEnd, 2)))
-	f.Add(frames(appendFrame(nil, frameNames, seedName.append(nil)), appendCount(nil, frameEnd, 1)))
-	f.Add(appendFrame(nil, frameFault, fault(ErrExists)))
+	f.Add(frames(appendFrame(nil, frameNames, seedName.appendTo(nil)), appendCount(nil, frameEnd, 1)))
+	f.Add(appendFrame(nil, frameFault, encodeFault(ErrExists)))
 	f.Add([]byte{0xff, 0xff, 0xff, 0xff, byte(frameBatch)})
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		o := Options{Dial: func(context.Context, string) (net.Conn, error) {
@@ -206,7 +206,7 @@ func FuzzClient(f *testing.F) {
 			failed := false
 			for _, call := range []func() error{func() error { return a.Append([]byte("x")) }, a.Sync, a.Cut, a.Drop, a.Sync, a.Close} {
 				err := call()
-				if failed && err == nil && a.link != nil {
+				if failed && err == nil && a.server != nil {
 					t.Fatal("the client goes on after a failure")
 				}
 				failed = failed || a.err != nil

@@ -2,6 +2,7 @@ package remote
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -18,111 +19,117 @@ import (
 )
 
 const (
-	maxWriters = 64               // archives that are written at once; each takes up to a frame of memory
-	roomConns  = 256              // all other connections
-	roomBytes  = 32 << 20         // for their answers
-	stepTime   = 30 * time.Second // for the rest of a first frame, and to write an answer
-	firstTime  = 10 * time.Second // for the first frame of a connection
-	drainTime  = time.Second      // in which the client may read the fault that ended its connection
-	stopTime   = 10 * time.Second // for requests under way when the server stops
+	maxWriters        = 64               // archives that are written concurrently; each needs memory for up to one frame
+	maxOtherConns     = 256              // connections that are not writing an archive
+	maxReplyBytes     = 32 << 20         // memory for the replies to those connections
+	ioTimeout         = 30 * time.Second // for reading the rest of a first frame, and for writing a reply
+	firstFrameTimeout = 10 * time.Second // for the first frame of a connection to begin
+	lingerTimeout     = time.Second      // how long a client has to read the fault that ended its connection
+	shutdownTimeout   = 10 * time.Second // for the requests that are in progress when the server stops
 )
 
-// Backend is where a server keeps archives. Its methods may be called at the
-// same time for different names; the server never reads what it writes.
+// Backend stores a server's archives. Its methods may be called concurrently for different names. The server never reads an
+// archive while it is writing it.
 type Backend interface {
-	// Create makes an archive for a name that has none; fs.ErrExist otherwise.
+	// Create creates an archive. If one of that name exists, the error matches fs.ErrExist.
 	Create(Name) (raftstore.Archive, error)
-	// Records reads an archive from its begin; ErrMissing where there is none.
+	// Records iterates over an archive from its beginning. It yields ErrMissing if the archive does not exist.
 	Records(context.Context, Name) iter.Seq2[[]byte, error]
-	// List names what there is.
+	// List returns the names of all archives.
 	List() ([]Name, error)
 }
 
-// Server keeps archives for stores. It runs on the host, outside any TEE, and is
-// trusted with nothing: see the package's documentation.
+// Server stores archives for its clients. It runs on the host, outside any TEE, and is not trusted; see the package documentation.
 type Server struct {
 	backend Backend
 	log     *slog.Logger
-	// room has the connections that write no archive. A full room closes connections, and that would stop a node for good.
+	// room limits the connections that are not writing an archive. Writers are exempt, because the limit is enforced by closing
+	// connections, and that would stop a writing node permanently.
 	room    *httpserver.Room
-	listing sync.Mutex // one list is made at a time
+	listing sync.Mutex // allows only one listing at a time
 
-	mu    sync.Mutex
-	conns map[net.Conn]bool
-	inUse map[Name]bool // being written
-	ended bool
+	mu       sync.Mutex
+	conns    map[net.Conn]bool
+	inUse    map[Name]bool // the archives that are being written
+	stopping bool
 }
 
-// NewServer makes a server; log may be nil.
+// NewServer returns a server that stores its archives in b. The logger may be nil.
 func NewServer(b Backend, log *slog.Logger) *Server {
 	if log == nil {
 		log = slog.New(slog.DiscardHandler)
 	}
-	room := &httpserver.Room{Name: "clients that are not writing an archive", Conns: roomConns, Bytes: roomBytes, Log: log}
+	room := &httpserver.Room{Name: "clients that are not writing an archive", Conns: maxOtherConns, Bytes: maxReplyBytes, Log: log}
 	return &Server{backend: b, log: log, room: room, conns: map[net.Conn]bool{}, inUse: map[Name]bool{}}
 }
 
-// Serve accepts connections on l until ctx ends, and closes l. Requests that
-// are under way then are finished and answered; every archive is synced and
-// closed before Serve returns. Stores that still write here stop for good.
+// Serve accepts connections on l until ctx ends, and closes l. It then finishes and answers the requests in progress, and syncs
+// and closes every archive before it returns. Stores that are still writing to this server stop permanently.
 func (s *Server) Serve(ctx context.Context, l net.Listener) error {
-	l = httpserver.Bounds{Conns: maxWriters + 2*roomConns}.Listen(l, s.log)
-	var work sync.WaitGroup
-	stop := context.AfterFunc(ctx, func() {
+	l = httpserver.Bounds{Conns: maxWriters + 2*maxOtherConns}.Listen(l, s.log)
+	shutDown := func() {
 		l.Close()
-		s.interrupt()
-	})
-	var err error
+		s.beginShutdown()
+	}
+	stop := context.AfterFunc(ctx, shutDown)
+
+	var work sync.WaitGroup
+	err := s.acceptLoop(ctx, l, &work)
+	if stop() { // the listener failed before ctx ended
+		shutDown()
+	} else {
+		err = nil
+	}
+
+	deadline := time.AfterFunc(shutdownTimeout, s.closeAllConns)
+	work.Wait()
+	deadline.Stop()
+	return err
+}
+
+// acceptLoop serves each connection of l in a goroutine of work, until Accept fails.
+func (s *Server) acceptLoop(ctx context.Context, l net.Listener, work *sync.WaitGroup) error {
 	for {
-		var conn net.Conn
-		if conn, err = l.Accept(); err != nil {
-			break
+		conn, err := l.Accept()
+		if err != nil {
+			return err
 		}
-		if !s.enter(conn) {
+		if !s.trackConn(conn) {
 			conn.Close()
 			continue
 		}
 		guest := s.room.Enter(conn)
 		work.Go(func() {
-			defer s.leave(conn)
+			defer s.closeConn(conn)
 			defer guest.Leave()
-			s.serve(ctx, conn, guest)
+			s.serveConn(ctx, conn, guest)
 		})
 	}
-	if stop() { // the listener failed by itself
-		l.Close()
-		s.interrupt()
-	} else {
-		err = nil
-	}
-	late := time.AfterFunc(stopTime, s.cut)
-	work.Wait()
-	late.Stop()
-	return err
 }
 
-func (s *Server) enter(conn net.Conn) bool {
+// trackConn registers a new connection. It returns false if the server is stopping.
+func (s *Server) trackConn(conn net.Conn) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.ended {
+	if s.stopping {
 		return false
 	}
 	s.conns[conn] = true
 	return true
 }
 
-func (s *Server) leave(conn net.Conn) {
+func (s *Server) closeConn(conn net.Conn) {
 	conn.Close()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.conns, conn)
 }
 
-// interrupt wakes everyone who waits for a next frame.
-func (s *Server) interrupt() {
+// beginShutdown refuses new connections, and interrupts every connection that is waiting for its next frame.
+func (s *Server) beginShutdown() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.ended = true
+	s.stopping = true
 	if n := len(s.inUse); n > 0 {
 		s.log.Warn("shutting down while nodes are writing archives; their Raft stores will stop permanently", "archives", n)
 	}
@@ -131,8 +138,8 @@ func (s *Server) interrupt() {
 	}
 }
 
-// cut ends what has not ended by itself.
-func (s *Server) cut() {
+// closeAllConns closes the connections that are still open.
+func (s *Server) closeAllConns() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for conn := range s.conns {
@@ -140,82 +147,92 @@ func (s *Server) cut() {
 	}
 }
 
-// next reads a frame that must begin within first. With 0 the frame has no deadline at all. That is for writers: either machine may be
-// paused in the middle of a frame, and a closed connection stops a node for good.
-func (s *Server) next(conn net.Conn, r io.Reader, first time.Duration, allowed ...frameType) (frameType, []byte, error) {
-	idle := time.Time{}
-	if first > 0 {
-		idle = time.Now().Add(first)
+// readRequest reads a frame that must begin within timeout, and must then be complete within ioTimeout. A timeout of 0 disables
+// both deadlines. Writers need that, because either machine may be paused in the middle of a frame, and a closed connection stops
+// a node permanently.
+func (s *Server) readRequest(conn net.Conn, r io.Reader, timeout time.Duration, allowed ...frameType) (frameType, []byte, error) {
+	var firstByteDeadline time.Time
+	if timeout > 0 {
+		firstByteDeadline = time.Now().Add(timeout)
 	}
 	s.mu.Lock()
-	if s.ended {
-		idle = time.Now()
+	if s.stopping {
+		firstByteDeadline = time.Now()
 	}
-	err := conn.SetReadDeadline(idle)
+	err := conn.SetReadDeadline(firstByteDeadline)
 	s.mu.Unlock()
 	if err != nil {
 		return 0, nil, err
 	}
-	return readFrame(r, func() {
-		var rest time.Time
-		if first > 0 {
-			rest = time.Now().Add(stepTime)
+
+	onFirstByte := func() {
+		var deadline time.Time
+		if timeout > 0 {
+			deadline = time.Now().Add(ioTimeout)
 		}
-		conn.SetReadDeadline(rest)
-	}, allowed...)
+		conn.SetReadDeadline(deadline)
+	}
+	return readFrame(r, onFirstByte, allowed...)
 }
 
-func write(conn net.Conn, frame []byte) error {
-	if err := conn.SetWriteDeadline(time.Now().Add(stepTime)); err != nil {
+func writeWithTimeout(conn net.Conn, frame []byte) error {
+	if err := conn.SetWriteDeadline(time.Now().Add(ioTimeout)); err != nil {
 		return err
 	}
 	_, err := conn.Write(frame)
 	return err
 }
 
-// writeWithoutDeadline answers a writer: see next. The listener gives each write a deadline of its own, which a pause of this machine can pass.
+// writeWithoutDeadline sends a reply to a writer, which must never time out; see readRequest. The listener sets its own deadline
+// for each write, and that deadline can pass while this machine is paused. A write that times out is therefore continued.
 func writeWithoutDeadline(conn net.Conn, frame []byte) error {
 	for {
 		if err := conn.SetWriteDeadline(time.Time{}); err != nil {
 			return err
 		}
 		n, err := conn.Write(frame)
-		if frame = frame[n:]; !errors.Is(err, os.ErrDeadlineExceeded) {
+		frame = frame[n:]
+		if !errors.Is(err, os.ErrDeadlineExceeded) {
 			return err
 		}
 	}
 }
 
-// refuse tells the client why its connection ends, and gives it a moment to
-// read that: bytes of its that nobody reads would make the system discard it.
-func refuse(conn net.Conn, err error) {
-	if write(conn, appendFrame(nil, frameFault, fault(err))) != nil {
+// sendFault tells the client why its connection is ending. It then discards the client's input for a moment, because closing a
+// socket with unread input resets the connection, and the client could lose the fault.
+func sendFault(conn net.Conn, err error) {
+	if writeWithTimeout(conn, appendFrame(nil, frameFault, encodeFault(err))) != nil {
 		return
 	}
 	if tcp, ok := conn.(interface{ CloseWrite() error }); ok {
 		tcp.CloseWrite()
 	}
-	conn.SetReadDeadline(time.Now().Add(drainTime))
+	conn.SetReadDeadline(time.Now().Add(lingerTimeout))
 	io.CopyN(io.Discard, conn, maxBatch)
 }
 
-func (s *Server) serve(ctx context.Context, conn net.Conn, guest *httpserver.Guest) {
+func (s *Server) serveConn(ctx context.Context, conn net.Conn, guest *httpserver.Guest) {
 	log := s.log.With("from", conn.RemoteAddr().String())
-	t, payload, err := s.next(conn, conn, firstTime, frameCreate, frameRecords, frameList)
+	t, payload, err := s.readRequest(conn, conn, firstFrameTimeout, frameCreate, frameRecords, frameList)
 	if err != nil {
 		log.Debug("connection sent no valid request", "reason", err)
 		return
 	}
 	name, err := parseHello(payload)
 	if err != nil {
-		refuse(conn, err)
+		sendFault(conn, err)
 		return
 	}
-	switch log = log.With("archive", name.String()); t {
+
+	log = log.With("archive", name.String())
+	switch t {
 	case frameCreate:
-		guest.Leave()
-		if err = s.keep(conn, bufio.NewReaderSize(conn, 64<<10), name, log); err != nil {
-			defer s.room.Enter(conn).Leave() // a refusal takes time, and this connection writes nothing any more
+		guest.Leave() // writers are exempt from the capacity limit
+		err = s.serveWriter(conn, bufio.NewReaderSize(conn, 64<<10), name, log)
+		if err != nil {
+			// Sending the fault takes time, and the connection is no longer a writer, so it counts against the limit again.
+			formerWriter := s.room.Enter(conn)
+			defer formerWriter.Leave()
 		}
 	case frameRecords:
 		err = s.sendRecords(ctx, conn, guest, name)
@@ -227,14 +244,14 @@ func (s *Server) serve(ctx context.Context, conn net.Conn, guest *httpserver.Gue
 	}
 	if err != nil {
 		log.Warn("closing the connection", "reason", err)
-		refuse(conn, err)
+		sendFault(conn, err)
 	}
 }
 
 var errStopping = errors.New("the archive server is stopping")
 
-// take reserves a name for one connection.
-func (s *Server) take(name Name) error {
+// reserveName reserves an archive's name for the connection that writes it.
+func (s *Server) reserveName(name Name) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.inUse[name] {
@@ -247,103 +264,110 @@ func (s *Server) take(name Name) error {
 	return nil
 }
 
-func (s *Server) release(name Name) {
+func (s *Server) releaseName(name Name) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.inUse, name)
 }
 
-func (s *Server) writing(name Name) bool {
+func (s *Server) isBeingWritten(name Name) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.inUse[name]
 }
 
-// keep writes one archive until its client closes it or is gone.
-func (s *Server) keep(conn net.Conn, r io.Reader, name Name, log *slog.Logger) error {
-	held, closed, err := s.receive(conn, r, name, log)
+// serveWriter writes one archive, until its client closes it or disconnects.
+func (s *Server) serveWriter(conn net.Conn, r io.Reader, name Name, log *slog.Logger) error {
+	stored, closed, err := s.writeArchive(conn, r, name, log)
 	if err != nil {
 		return err
 	}
 	if !closed {
-		log.Info("the client disconnected without closing its archive", "records", held)
+		log.Info("the client disconnected without closing its archive", "records", stored)
 		return nil
 	}
-	log.Info("the archive is closed", "records", held)
-	return write(conn, appendCount(nil, frameDone, held)) // now that it can be read
+	log.Info("the archive is closed", "records", stored)
+	// Acknowledge the close only now that the name is released, so that the client can read the archive at once.
+	return writeWithTimeout(conn, appendCount(nil, frameDone, stored))
 }
 
-func (s *Server) receive(conn net.Conn, r io.Reader, name Name, log *slog.Logger) (held uint64, closed bool, err error) {
-	if err := s.take(name); err != nil {
+// writeArchive creates an archive, handles the client's requests, and then syncs and closes the archive. It returns the number of
+// records received, and whether the client asked to close the archive.
+func (s *Server) writeArchive(conn net.Conn, r io.Reader, name Name, log *slog.Logger) (stored uint64, closed bool, err error) {
+	if err := s.reserveName(name); err != nil {
 		return 0, false, err
 	}
-	defer s.release(name)
+	defer s.releaseName(name)
 	archive, err := s.backend.Create(name)
 	if err != nil {
 		return 0, false, err
 	}
 	log.Info("created an archive")
-	if err := write(conn, appendCount(nil, frameDone, 0)); err != nil {
+	if err := writeWithTimeout(conn, appendCount(nil, frameDone, 0)); err != nil {
 		return 0, false, errors.Join(err, archive.Close())
 	}
-	held, closed, err = s.follow(conn, r, archive, log)
-	// What a client appended and did not sync may be kept, however this has ended; it was never told that it is.
-	if failed := archive.Sync(); err == nil {
-		err = failed
-	}
-	return held, closed, errors.Join(err, archive.Close())
+
+	stored, closed, err = s.handleWriteRequests(conn, r, archive, log)
+	// Sync however the connection has ended. It is harmless to keep records that were never acknowledged to the client.
+	syncErr := archive.Sync()
+	err = cmp.Or(err, syncErr)
+	return stored, closed, errors.Join(err, archive.Close())
 }
 
-// follow does what the client asks for until it asks for close, or is gone.
-func (s *Server) follow(conn net.Conn, r io.Reader, archive raftstore.Archive, log *slog.Logger) (held uint64, closed bool, err error) {
+// handleWriteRequests handles a writer's requests until it asks to close the archive, or disconnects.
+func (s *Server) handleWriteRequests(conn net.Conn, r io.Reader, archive raftstore.Archive, log *slog.Logger) (stored uint64, closed bool, err error) {
 	for {
-		t, payload, err := s.next(conn, r, 0, frameAppend, frameSync, frameCut, frameDrop, frameClose)
+		t, payload, err := s.readRequest(conn, r, 0, frameAppend, frameSync, frameCut, frameDrop, frameClose)
 		if errors.Is(err, io.EOF) {
-			return held, false, nil
+			return stored, false, nil
 		}
 		if err != nil {
-			return held, false, err
+			return stored, false, err
 		}
 		if t == frameAppend {
-			if held, err = appendBatch(archive, payload, held); err != nil {
-				return held, false, err
+			stored, err = appendBatch(archive, payload, stored)
+			if err != nil {
+				return stored, false, err
 			}
 			continue
 		}
-		if count(payload) != held {
-			return held, false, fmt.Errorf("%w: the client reports %d records, but %d were received", ErrProtocol, count(payload), held)
+		if parseCount(payload) != stored {
+			return stored, false, fmt.Errorf("%w: the client reports %d records, but %d were received", ErrProtocol, parseCount(payload), stored)
 		}
 		if t == frameClose {
-			return held, true, nil
+			return stored, true, nil
 		}
-		answer := appendCount(nil, frameDone, held)
-		if err := s.do(archive, t, log); err != nil {
-			if _, kept := errors.AsType[*keptError](err); !kept {
-				return held, false, err
+		answer := appendCount(nil, frameDone, stored)
+		if err := s.runCommand(archive, t, log); err != nil {
+			if _, dropFailed := errors.AsType[*dropError](err); !dropFailed {
+				return stored, false, err
 			}
-			answer = appendFrame(nil, frameFault, fault(err))
+			answer = appendFrame(nil, frameFault, encodeFault(err))
 		}
 		if err := writeWithoutDeadline(conn, answer); err != nil {
-			return held, false, err
+			return stored, false, err
 		}
 	}
 }
 
-func appendBatch(archive raftstore.Archive, batch []byte, held uint64) (uint64, error) {
+// appendBatch appends the records of a batch to the archive, and returns stored plus the number of records appended.
+func appendBatch(archive raftstore.Archive, batch []byte, stored uint64) (uint64, error) {
 	for len(batch) > 0 {
 		record, rest, err := nextRecord(batch)
 		if err != nil {
-			return held, err
+			return stored, err
 		}
 		if err := archive.Append(record); err != nil {
-			return held, err
+			return stored, err
 		}
-		held, batch = held+1, rest
+		stored++
+		batch = rest
 	}
-	return held, nil
+	return stored, nil
 }
 
-func (s *Server) do(archive raftstore.Archive, t frameType, log *slog.Logger) error {
+// runCommand runs a sync, cut or drop request.
+func (s *Server) runCommand(archive raftstore.Archive, t frameType, log *slog.Logger) error {
 	switch t {
 	case frameSync:
 		return archive.Sync()
@@ -352,35 +376,38 @@ func (s *Server) do(archive raftstore.Archive, t frameType, log *slog.Logger) er
 	case frameDrop:
 		if err := archive.Drop(); err != nil {
 			log.Warn("the archive could not be trimmed and will keep growing", "reason", err)
-			return &keptError{ServerError{Text: err.Error()}}
+			return &dropError{ServerError{Text: err.Error()}}
 		}
 	}
 	return nil
 }
 
-// sendRecords streams an archive that nobody writes.
+// sendRecords sends the records of an archive. It returns ErrBusy if the archive is being written.
 func (s *Server) sendRecords(ctx context.Context, conn net.Conn, guest *httpserver.Guest, name Name) error {
-	if s.writing(name) {
+	if s.isBeingWritten(name) {
 		return ErrBusy
 	}
-	if !guest.Take(2 * maxBatch) { // the batch, and its frame
+	if !guest.Take(2 * maxBatch) { // memory for the batch, and for its copy in a frame
 		return net.ErrClosed
 	}
-	batch, n := []byte(nil), uint64(0)
+
+	var batch []byte
+	var n uint64
 	flush := func() error {
 		if len(batch) == 0 {
 			return nil
 		}
-		err := write(conn, appendFrame(nil, frameBatch, batch))
+		err := writeWithTimeout(conn, appendFrame(nil, frameBatch, batch))
 		batch = batch[:0]
 		return err
 	}
 	for record, err := range s.backend.Records(ctx, name) {
-		if err == nil && (len(record) == 0 || len(record) > MaxRecord) {
-			err = ErrRecordSize
-		}
+		// After a failure, first send the records that could be read.
 		if err != nil {
-			return errors.Join(flush(), err) // what could be read comes first
+			return errors.Join(flush(), err)
+		}
+		if len(record) == 0 || len(record) > MaxRecord {
+			return errors.Join(flush(), ErrRecordSize)
 		}
 		batch = appendRecord(batch, record)
 		n++
@@ -394,13 +421,14 @@ func (s *Server) sendRecords(ctx context.Context, conn net.Conn, guest *httpserv
 	if err := flush(); err != nil {
 		return err
 	}
-	return write(conn, appendCount(nil, frameEnd, n))
+	return writeWithTimeout(conn, appendCount(nil, frameEnd, n))
 }
 
-func (s *Server) list(guest *httpserver.Guest) ([]Name, error) {
+// listNames lists the backend's archives, and charges the memory of the list to the connection.
+func (s *Server) listNames(guest *httpserver.Guest) ([]Name, error) {
 	s.listing.Lock()
 	defer s.listing.Unlock()
-	if !guest.Take(0) { // the connection has lost its place meanwhile
+	if !guest.Take(0) { // the connection was evicted while it waited for the lock
 		return nil, net.ErrClosed
 	}
 	names, err := s.backend.List()
@@ -411,7 +439,7 @@ func (s *Server) list(guest *httpserver.Guest) ([]Name, error) {
 }
 
 func (s *Server) sendNames(conn net.Conn, guest *httpserver.Guest) error {
-	names, err := s.list(guest)
+	names, err := s.listNames(guest)
 	if err != nil {
 		return err
 	}
@@ -422,12 +450,12 @@ func (s *Server) sendNames(conn net.Conn, guest *httpserver.Guest) error {
 		n := min(len(rest), maxNames)
 		var payload []byte
 		for _, name := range rest[:n] {
-			payload = name.append(payload)
+			payload = name.appendTo(payload)
 		}
-		if err := write(conn, appendFrame(nil, frameNames, payload)); err != nil {
+		if err := writeWithTimeout(conn, appendFrame(nil, frameNames, payload)); err != nil {
 			return err
 		}
 		rest = rest[n:]
 	}
-	return write(conn, appendCount(nil, frameEnd, uint64(len(names))))
+	return writeWithTimeout(conn, appendCount(nil, frameEnd, uint64(len(names))))
 }

@@ -13,15 +13,15 @@ func TestWritersAreBounded(t *testing.T) {
 	s := NewServer(nil, nil)
 	name := func(i int) Name { return Name{Attempt: uint16(i + 1), Server: raftstore.ServerID{1}} }
 	for i := range maxWriters {
-		if err := s.take(name(i)); err != nil {
+		if err := s.reserveName(name(i)); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if s.take(name(maxWriters)) == nil {
+	if s.reserveName(name(maxWriters)) == nil {
 		t.Error("one more writer is taken")
 	}
-	s.release(name(0))
-	if err := s.take(name(maxWriters)); err != nil {
+	s.releaseName(name(0))
+	if err := s.reserveName(name(maxWriters)); err != nil {
 		t.Errorf("a free place: %v", err)
 	}
 }
@@ -56,10 +56,10 @@ func TestRefusedWritersKeepNobodyOut(t *testing.T) {
 		l := pipeListener{conns: make(chan net.Conn)}
 		go NewServer(&memory{}, nil).Serve(t.Context(), l)
 		taken := Name{Attempt: 1, Server: raftstore.ServerID{0xee}}
-		for range maxWriters + 2*roomConns {
+		for range maxWriters + 2*maxOtherConns {
 			c, _ := l.dial(t.Context(), "")
 			defer c.Close()
-			if _, err := c.Write(appendFrame(nil, frameCreate, hello(&taken))); err != nil {
+			if _, err := c.Write(appendFrame(nil, frameCreate, encodeHello(&taken))); err != nil {
 				t.Fatal(err)
 			}
 			synctest.Wait()
