@@ -8,100 +8,104 @@ import (
 	"github.com/claviger/claviger/raftstore"
 )
 
-// Relation is how the older of two histories stands to the newer.
+// Relation describes how the older of two histories relates to the newer one.
 type Relation string
 
-// The relations.
+// These are the possible relations.
 const (
-	// Equal: both end at the same entry, and agree wherever both can be looked at.
+	// Equal means that both histories end at the same entry, and agree wherever they can be compared.
 	Equal Relation = "equal"
-	// Behind: the older is the beginning of the newer. It lagged, or its disk was rolled back.
+	// Behind means that the older history is a prefix of the newer one. Its server was lagging, or its disk was rolled back.
 	Behind Relation = "behind"
-	// Diverged: the older ends in entries of another leader that the newer does not
-	// have. In an election the newer wins, so they were never acknowledged, if the
-	// newer is what it was when its server stopped.
+	// Diverged means that the older history ends with entries of another leader, which the newer history does not have. The newer
+	// history would win an election, so those entries were never acknowledged, provided that the newer history is complete up to the
+	// moment when its server stopped.
 	Diverged Relation = "diverged"
-	// Forked: what one of them holds as committed is not in the other, or one index
-	// and term have two contents. No tolerated failure does that: an archive was
-	// rolled back that others had built on, or two epochs were run at once. Choosing
-	// either loses what somebody may have seen acknowledged.
+	// Forked means that entries which are committed in one history are missing from the other, or that the histories have different
+	// entries with the same index and term. No failure that Raft tolerates can cause this. Either an archive that others had built on
+	// was rolled back, or two epochs ran at the same time. Choosing either history loses entries that may have been acknowledged.
 	Forked Relation = "forked"
-	// Unknown: what would tell has been compacted away in one of them. Part is set
-	// where they are seen to differ, be it as Diverged or as Forked.
+	// Unknown means that the entries which would decide the relation have been compacted in one of the histories. If Pair.Part is set,
+	// the histories are known to differ, but may be either Diverged or Forked.
 	Unknown Relation = "unknown"
-	// Unrelated: they are of different clusters or epochs.
+	// Unrelated means that the histories belong to different clusters or epochs.
 	Unrelated Relation = "unrelated"
 )
 
-// Pair says how two histories, by their places in the list, are related.
+// Pair describes the relation between two histories. Older and Newer are their positions in the list that was passed to Compare.
 type Pair struct {
 	Older, Newer int
 	Relation     Relation
-	Agree        uint64 // the last index at which both are seen to be the same; 0 if none
-	Part         uint64 // the first index at which they are seen to differ; 0 if none
+	Agree        uint64 // the last index at which the histories are known to agree; 0 if there is none
+	Part         uint64 // the first index at which they are known to differ; 0 if there is none
 }
 
-// Comparison is what a list of histories says together.
+// Comparison is the result of Compare.
 type Comparison struct {
-	// Newest is the place in the list of the history to recover from: of those that
-	// are complete the one with the highest epoch, term and index of its last entry,
-	// in this order, the first of equals; -1 if none is complete.
+	// Newest is the position in the list of the history to recover from, or -1 if no history is complete. It is the complete history
+	// with the highest epoch, then the highest last term, and then the highest last index. Among equals, it is the first.
 	Newest int
-	Pairs  []Pair // for every two, in the order of the list
+	Pairs  []Pair // one for each pair of histories, in the order of the list
 }
 
-// Compare relates every two histories and finds the newest.
+// Compare finds the relation between each pair of histories, and the newest history.
 func Compare(list []*History) Comparison {
 	c := Comparison{Newest: -1}
 	for i, h := range list {
-		if h.Complete() == nil && (c.Newest < 0 || order(h, list[c.Newest]) > 0) {
+		if h.Complete() != nil {
+			continue
+		}
+		if c.Newest < 0 || compareRecency(h, list[c.Newest]) > 0 {
 			c.Newest = i
 		}
 	}
-	maps := make([]*points, len(list))
+
+	logs := make([]*comparableLog, len(list))
 	for i, h := range list {
-		maps[i] = newPoints(h)
+		logs[i] = newComparableLog(h)
 	}
 	for i := range list {
 		for j := i + 1; j < len(list); j++ {
 			older, newer := i, j
-			if order(list[i], list[j]) > 0 {
+			if compareRecency(list[i], list[j]) > 0 {
 				older, newer = j, i
 			}
-			p := relate(maps[older], maps[newer])
-			p.Older, p.Newer = older, newer
+			p := relateLogs(logs[older], logs[newer])
+			p.Older = older
+			p.Newer = newer
 			c.Pairs = append(c.Pairs, p)
 		}
 	}
 	return c
 }
 
-// order is raft's: who would win an election, after the epoch.
-func order(a, b *History) int {
-	ai, at := a.Last()
-	bi, bt := b.Last()
-	return cmp.Or(cmp.Compare(a.Chain.Epoch, b.Chain.Epoch), cmp.Compare(at, bt), cmp.Compare(ai, bi))
+// compareRecency returns a positive number if a is newer than b, a negative one if it is older, and otherwise 0. It compares the
+// epochs first, and then the logs as a Raft election does.
+func compareRecency(a, b *History) int {
+	aIndex, aTerm := a.Last()
+	bIndex, bTerm := b.Last()
+	return cmp.Or(cmp.Compare(a.Chain.Epoch, b.Chain.Epoch), cmp.Compare(aTerm, bTerm), cmp.Compare(aIndex, bIndex))
 }
 
-// point is what a history knows at one index.
+// point holds the facts that a history has about one log index.
 type point struct {
-	term    uint64
-	content [32]byte // type and data of the entry, where it has the entry
-	entry   bool
-	chain   [32]byte // running hash of the commands, where it can be computed
-	chained bool
+	term     uint64
+	content  [32]byte // hash of the entry's type and data; valid if hasEntry is set
+	hasEntry bool
+	chain    [32]byte // running hash of the commands; valid if hasChain is set
+	hasChain bool
 }
 
-// points are the indexes that can be compared: the log, which is dense, and the
-// snapshot.
-type points struct {
+// comparableLog is a history with the hashes that a comparison needs. It has a point for each entry of the log, and for the last
+// index of the snapshot.
+type comparableLog struct {
 	h     *History
-	sums  [][32]byte          // of type and data, by place in the log
-	chain map[uint64][32]byte // by index
+	sums  [][32]byte          // hash of the type and data of each element of h.Entries
+	chain map[uint64][32]byte // running hash by log index; empty if the history is incomplete
 }
 
-func newPoints(h *History) *points {
-	p := &points{h: h, chain: map[uint64][32]byte{}}
+func newComparableLog(h *History) *comparableLog {
+	p := &comparableLog{h: h, chain: map[uint64][32]byte{}}
 	for i := range h.Entries {
 		e := &h.Entries[i]
 		p.sums = append(p.sums, sha256.Sum256(append([]byte{e.Type}, e.Data...)))
@@ -109,14 +113,17 @@ func newPoints(h *History) *points {
 	if h.Complete() != nil {
 		return p
 	}
-	after, hash := uint64(0), [32]byte{}
+
+	var snapshotIndex uint64
+	var hash [32]byte
 	if s := h.Snapshot; s != nil {
-		after, hash = s.Index, s.chain
-		p.chain[after] = hash
+		snapshotIndex = s.Index
+		hash = s.chain
+		p.chain[snapshotIndex] = hash
 	}
 	for i := range h.Entries {
 		e := &h.Entries[i]
-		if e.Index <= after {
+		if e.Index <= snapshotIndex {
 			continue
 		}
 		if e.Type == Command {
@@ -127,23 +134,28 @@ func newPoints(h *History) *points {
 	return p
 }
 
-func (p *points) at(index uint64) (point, bool) {
+// pointAt returns the point at a log index, and reports whether the history has one there.
+func (p *comparableLog) pointAt(index uint64) (point, bool) {
 	var out point
-	s, list := p.h.Snapshot, p.h.Entries
 	known := false
-	if s != nil && s.Index == index {
-		known, out.term = true, s.Term
+	if s := p.h.Snapshot; s != nil && s.Index == index {
+		known = true
+		out.term = s.Term
 	}
+	list := p.h.Entries
 	if len(list) > 0 && index >= list[0].Index && index-list[0].Index < uint64(len(list)) {
 		i := index - list[0].Index
-		known, out.term, out.entry, out.content = true, list[i].Term, true, p.sums[i]
+		known = true
+		out.term = list[i].Term
+		out.hasEntry = true
+		out.content = p.sums[i]
 	}
-	out.chain, out.chained = p.chain[index]
+	out.chain, out.hasChain = p.chain[index]
 	return out, known
 }
 
-// indexes are those that p knows, ascending.
-func (p *points) indexes() []uint64 {
+// knownIndexes returns the indexes at which p has a point, in ascending order.
+func (p *comparableLog) knownIndexes() []uint64 {
 	var out []uint64
 	if s := p.h.Snapshot; s != nil {
 		out = append(out, s.Index)
@@ -155,53 +167,59 @@ func (p *points) indexes() []uint64 {
 	return slices.Compact(out)
 }
 
-func (a point) same(b point) bool {
-	return a.term == b.term && (!a.entry || !b.entry || a.content == b.content) && (!a.chained || !b.chained || a.chain == b.chain)
+// agreesWith reports whether two points have the same term, and the same hashes as far as both have them.
+func (a point) agreesWith(b point) bool {
+	contentDiffers := a.hasEntry && b.hasEntry && a.content != b.content
+	chainDiffers := a.hasChain && b.hasChain && a.chain != b.chain
+	return a.term == b.term && !contentDiffers && !chainDiffers
 }
 
-// relate walks over the indexes that both know. By raft's log matching, two
-// logs that have one term at one index are the same up to it; that they are is
-// checked where it can be.
-func relate(older, newer *points) Pair {
-	a, b := older.h, newer.h
-	if a.Chain.ClusterID != b.Chain.ClusterID || a.Chain.Epoch != b.Chain.Epoch {
+// relateLogs compares two histories at every index that both have. By Raft's log matching property, two logs with the same term
+// at the same index are identical up to that index. relateLogs verifies this wherever it can, and reports a violation as Forked.
+func relateLogs(older, newer *comparableLog) Pair {
+	if older.h.Chain.ClusterID != newer.h.Chain.ClusterID || older.h.Chain.Epoch != newer.h.Chain.Epoch {
 		return Pair{Relation: Unrelated}
 	}
+
 	var p Pair
-	forked, compared := false, false
-	for _, i := range older.indexes() {
-		x, _ := older.at(i)
-		y, both := newer.at(i)
-		if !both {
+	var forked, compared bool
+	for _, i := range older.knownIndexes() {
+		x, _ := older.pointAt(i)
+		y, inBoth := newer.pointAt(i)
+		if !inBoth {
 			continue
 		}
 		compared = true
 		switch {
-		case x.same(y) && p.Part == 0:
+		case x.agreesWith(y) && p.Part == 0:
 			p.Agree = i
-		case x.same(y):
-			forked = true // they part, and meet again
+		case x.agreesWith(y):
+			forked = true // the logs agree again after they have differed
 		default:
 			if p.Part == 0 {
 				p.Part = i
 			}
-			forked = forked || x.term == y.term
+			if x.term == y.term {
+				forked = true // the same index and term have different contents
+			}
 		}
 	}
-	last, _ := a.Last()
-	end, _ := b.Last()
+
+	olderLast, _ := older.h.Last()
+	newerLast, _ := newer.h.Last()
+	olderSnapshot := older.h.Snapshot
 	switch {
-	case forked || committedApart(a, b, p.Part):
+	case forked || lacksCommittedEntries(older.h, newer.h, p.Part):
 		p.Relation = Forked
-	case p.Part > 0 && (a.Snapshot == nil || p.Agree >= a.Snapshot.Index):
+	case p.Part > 0 && (olderSnapshot == nil || p.Agree >= olderSnapshot.Index):
 		p.Relation = Diverged
-	case p.Part > 0: // they may have parted within what the older holds as committed
+	case p.Part > 0: // the difference may begin within the older history's snapshot, which is committed
 		p.Relation = Unknown
 	case !compared:
 		p.Relation = Unknown
-	case p.Agree == last && last == end:
+	case p.Agree == olderLast && olderLast == newerLast:
 		p.Relation = Equal
-	case p.Agree == last:
+	case p.Agree == olderLast:
 		p.Relation = Behind
 	default:
 		p.Relation = Unknown
@@ -209,14 +227,15 @@ func relate(older, newer *points) Pair {
 	return p
 }
 
-// committedApart reports whether a history's snapshot, which holds committed
-// entries only, is not in the other's log. The newer's may replace what the
-// older had in its log; the older's must be in the newer.
-func committedApart(older, newer *History, part uint64) bool {
+// lacksCommittedEntries reports whether the newer history is missing entries that the older history's snapshot covers. A snapshot
+// holds only committed entries, so the newer history must contain them all. The reverse check is not needed, because the newer
+// history's snapshot may replace uncommitted entries of the older log. firstDifference is Pair.Part.
+func lacksCommittedEntries(older, newer *History, firstDifference uint64) bool {
 	s := older.Snapshot
 	if s == nil {
 		return false
 	}
-	end, _ := newer.Last()
-	return (part > 0 && part <= s.Index) || end < s.Index
+	newerLast, _ := newer.Last()
+	differsWithinSnapshot := firstDifference > 0 && firstDifference <= s.Index
+	return differsWithinSnapshot || newerLast < s.Index
 }

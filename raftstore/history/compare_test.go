@@ -78,7 +78,7 @@ func TestRelations(t *testing.T) {
 		"another cluster":                    {base, cluster2, Pair{1, 0, Unrelated, 0, 0}},
 	} {
 		got := Compare([]*History{c.a, c.b})
-		if len(got.Pairs) != 1 || got.Pairs[0] != c.want || order([]*History{c.a, c.b}[got.Newest], []*History{c.a, c.b}[c.want.Newer]) != 0 {
+		if len(got.Pairs) != 1 || got.Pairs[0] != c.want || compareRecency([]*History{c.a, c.b}[got.Newest], []*History{c.a, c.b}[c.want.Newer]) != 0 {
 			t.Errorf("%s: %+v, newest %d, want %+v", name, got.Pairs, got.Newest, c.want)
 		}
 	}
@@ -213,14 +213,14 @@ func TestRecordsThatMakeNoSense(t *testing.T) {
 	add := func(records []raftstore.Record) (*builder, error) {
 		b := &builder{}
 		for i := range records {
-			if err := b.add(&records[i]); err != nil {
+			if err := b.addRecord(&records[i]); err != nil {
 				return b, err
 			}
 		}
 		return b, nil
 	}
 	b, err := add(good)
-	if err != nil || len(b.h.Entries) != 2 || string(b.h.Entries[0].Data) != "told again" || b.h.Snapshot.Index != 2 || b.size != len("told again")+1 {
+	if err != nil || len(b.h.Entries) != 2 || string(b.h.Entries[0].Data) != "told again" || b.h.Snapshot.Index != 2 || b.logSize != len("told again")+1 {
 		t.Fatalf("%+v, %v", b.h, err)
 	}
 	for name, r := range map[string]raftstore.Record{
@@ -261,19 +261,19 @@ func TestRecordsThatMakeNoSense(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
-	if r := record(snap, 3, uint64(raftstore.SnapshotLimit()), 2, ""); b.add(&r) != nil {
+	if r := record(snap, 3, uint64(raftstore.SnapshotLimit()), 2, ""); b.addRecord(&r) != nil {
 		t.Error("a snapshot that is just as long as it may be")
 	}
-	b = &builder{size: MaxLog - 1}
-	if r := record(l, 1, 0, 1, "x"); b.add(&r) != nil {
+	b = &builder{logSize: MaxLog - 1}
+	if r := record(l, 1, 0, 1, "x"); b.addRecord(&r) != nil {
 		t.Error("a log that is just as long as it may be")
 	}
-	if r := record(l, 2, 0, 1, "x"); !errors.Is(b.add(&r), ErrRecords) {
+	if r := record(l, 2, 0, 1, "x"); !errors.Is(b.addRecord(&r), ErrRecords) {
 		t.Error("a log without end")
 	}
 	b = &builder{h: History{Entries: make([]Entry, MaxEntries)}}
 	b.h.Entries[0].Index = 1
-	if r := record(l, MaxEntries+1, 0, 1, "x"); !errors.Is(b.add(&r), ErrRecords) {
+	if r := record(l, MaxEntries+1, 0, 1, "x"); !errors.Is(b.addRecord(&r), ErrRecords) {
 		t.Error("entries without end")
 	}
 }
@@ -317,7 +317,7 @@ func FuzzBuilder(f *testing.F) {
 			}
 			r.Data = make([]byte, plan[1]%64)
 			copy(r.Data, "clvsnap2")
-			if b.add(&r) != nil {
+			if b.addRecord(&r) != nil {
 				break
 			}
 		}
@@ -328,8 +328,8 @@ func FuzzBuilder(f *testing.F) {
 				t.Fatalf("entry %d of %+v", i, b.h.Entries)
 			}
 		}
-		if size != b.size {
-			t.Fatalf("%d bytes are counted as %d", size, b.size)
+		if size != b.logSize {
+			t.Fatalf("%d bytes are counted as %d", size, b.logSize)
 		}
 		h := b.finish()
 		Compare([]*History{h, h, logOf("a", 1, 2, 3)})

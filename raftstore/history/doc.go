@@ -1,14 +1,11 @@
-// Package history (for Claviger's own daemons) reads the archives of dead servers, inside the enclave that recovers from
-// them. Inspect opens one archive, Compare says how several are related and which is the newest, Replay brings a machine to
-// where one ends.
+// Package history reads the archives of dead servers, inside the enclave that recovers the cluster from them. It is meant for
+// Claviger's own daemons. Inspect decrypts one archive. Compare finds how several archives are related, and which is the newest.
+// Replay brings a state machine to the state at the end of an archive.
 //
-// What it proves: every record is one that the named server wrote, at its place
-// in that server's chain, with nothing missing between the first and the last.
-// What it cannot prove: that the archive ends where the server stopped. A host
-// that cuts an archive between two records shows an honest, older one; that is
-// why several are compared, why receipts and final checkpoints are asked for,
-// and why people decide (kds/node/internal/recovery/DESIGN.md).
+// The package proves that the named server wrote every record, at that position in its hash chain, and that no record is missing
+// between the first and the last. It cannot prove that the archive ends where the server stopped. If the host truncates an
+// archive between two records, the result is a valid but older archive. For that reason a recovery compares several archives, asks
+// for receipts and final checkpoints, and leaves the decision to people; see kds/node/internal/recovery/DESIGN.md.
 //
-// Memory is bounded: two snapshots of raftstore.SnapshotLimit at the most, and
-// MaxLog bytes of log, for one archive.
+// Reading one archive needs memory for at most two snapshots of raftstore.SnapshotLimit bytes, and MaxLog bytes of log.
 package history

@@ -7,8 +7,7 @@ import (
 	"github.com/claviger/claviger/raftstore"
 )
 
-// The types of log entries, as hashicorp/raft numbers them. Only commands reach
-// a machine.
+// These are the types of log entries, with the numbers that hashicorp/raft uses. Only commands reach the state machine.
 const (
 	Command       = 0
 	Noop          = 1
@@ -16,23 +15,22 @@ const (
 	Configuration = 5
 )
 
-// Bounds of one history.
+// These are the limits of one history.
 const (
-	MaxLog     = 1 << 30 // bytes of entries
-	MaxEntries = 1 << 21
+	MaxLog     = 1 << 30 // total bytes of the entries
+	MaxEntries = 1 << 21 // number of entries
 )
 
 var (
-	// ErrEmpty says that not one record of an archive opened: it is empty, of
-	// another server, epoch or cluster, or sealed with another key.
+	// ErrEmpty means that no record of an archive could be decrypted. The archive is empty, belongs to another server, epoch or
+	// cluster, or was encrypted with another key.
 	ErrEmpty = errors.New("history: no record of the archive could be decrypted")
-	// ErrRecords ends a history at records that no store writes in this order.
+	// ErrRecords means that the records are in an order, or have a content, that no store writes. The history ends before them.
 	ErrRecords = errors.New("history: the records are inconsistent")
-	// ErrIncomplete says that the beginning is missing: a log that begins behind
-	// the snapshot, or without one. The archive was trimmed, and then cut before
-	// the snapshot that made the trimming right.
+	// ErrIncomplete means that the start of the history is missing: there is a gap before the log that no snapshot covers. This happens
+	// if an archive was trimmed, and then truncated before the end of the snapshot that replaces the trimmed part.
 	ErrIncomplete = errors.New("history: the archive ends before it contains a complete state")
-	// ErrHalted says that the machine does not understand an entry, or panicked.
+	// ErrHalted means that the state machine does not understand an entry, or has panicked.
 	ErrHalted = errors.New("history: the state machine halted at an entry; recover with the build that wrote it, or a newer one")
 )
 
@@ -44,61 +42,62 @@ type Entry struct {
 	Data  []byte
 }
 
-// Snapshot is the newest complete one.
+// Snapshot is the newest complete snapshot of an archive.
 type Snapshot struct {
 	Index, Term   uint64
 	Configuration []byte // see raftstore.ParseConfiguration
-	Data          []byte // the header, see raftstore.ParseSnapshotHeader, and the machine's state
+	Data          []byte // the header (see raftstore.ParseSnapshotHeader), followed by the machine's state
 
-	applied uint64
-	chain   [32]byte
+	applied uint64   // from the header
+	chain   [32]byte // from the header
 }
 
-// State is the machine's state, without the header.
+// State returns the machine's state, without the header.
 func (s *Snapshot) State() []byte { return s.Data[raftstore.SnapshotHeaderSize:] }
 
-// History is what one archive tells.
+// History is the Raft state that one archive contains.
 type History struct {
 	Chain           raftstore.Chain
-	Begin, Sequence uint64   // numbers of the first and the last record that opened; Begin is above 1 where the archive was trimmed
-	Head            [32]byte // hash of the last
-	Term            uint64   // the highest term that the server was in
-	VoteTerm        uint64   // the term of its last vote, 0 if it gave none
-	Vote            string   // the address it went to, with the server id
+	Begin, Sequence uint64   // sequence numbers of the first and the last valid record; Begin is above 1 if the archive was trimmed
+	Head            [32]byte // hash of the last valid record
+	Term            uint64   // the server's highest term
+	VoteTerm        uint64   // the term of its last vote; 0 if it never voted
+	Vote            string   // the address of the candidate that it voted for, which includes the server id
 	Snapshot        *Snapshot
-	Entries         []Entry // dense, oldest first; the first may lie behind the snapshot's index or before it
-	Torn            error   // why reading ended before the archive did; nil at its end
+	Entries         []Entry // contiguous, oldest first; the first entry may be before or after the snapshot's index
+	Torn            error   // the error that stopped reading early; nil if the whole archive was read
 }
 
-// Last is the position of the log's end: what an election compares.
+// Last returns the index and term of the end of the log, which are the values that an election compares.
 func (h *History) Last() (index, term uint64) {
 	if n := len(h.Entries); n > 0 {
-		index, term = h.Entries[n-1].Index, h.Entries[n-1].Term
+		last := &h.Entries[n-1]
+		index, term = last.Index, last.Term
 	}
 	if s := h.Snapshot; s != nil && s.Index >= index {
-		index, term = s.Index, max(term, s.Term)
+		index = s.Index
+		term = max(term, s.Term)
 	}
 	return index, term
 }
 
-// Complete reports whether a machine can be brought to the end: nil, or
-// ErrIncomplete.
+// Complete returns nil if the history has everything that Replay needs, and otherwise ErrIncomplete.
 func (h *History) Complete() error {
-	after := uint64(0)
+	snapshotIndex := uint64(0)
 	if h.Snapshot != nil {
-		after = h.Snapshot.Index
+		snapshotIndex = h.Snapshot.Index
 	}
 	switch {
 	case h.Snapshot == nil && len(h.Entries) == 0:
 		return fmt.Errorf("%w: there is neither a snapshot nor an entry", ErrIncomplete)
-	case len(h.Entries) > 0 && h.Entries[0].Index > after+1:
-		return fmt.Errorf("%w: the log begins at %d, and the snapshot ends at %d", ErrIncomplete, h.Entries[0].Index, after)
+	case len(h.Entries) > 0 && h.Entries[0].Index > snapshotIndex+1:
+		return fmt.Errorf("%w: the log begins at %d, and the snapshot ends at %d", ErrIncomplete, h.Entries[0].Index, snapshotIndex)
 	}
 	return nil
 }
 
-// Servers is the last configuration in the history, committed or not, and its
-// index in the log; 0 if it is the snapshot's.
+// Servers returns the last configuration in the history, committed or not, and its index in the log. The index is 0 if the
+// configuration comes from the snapshot.
 func (h *History) Servers() (list []raftstore.Member, index uint64, err error) {
 	for i := len(h.Entries) - 1; i >= 0; i-- {
 		e := &h.Entries[i]

@@ -4,21 +4,34 @@ import (
 	"bytes"
 	"fmt"
 	"iter"
+	"math"
 
 	"github.com/claviger/claviger/enclave/secret"
 	"github.com/claviger/claviger/raftstore"
 )
 
-// Inspect opens the records of an archive in order, as archive/file.Records and
-// its like yield them: input of a hostile host. It ends at the first record that
-// does not open or makes no sense, and says so in Torn; what came before
-// stands. It fails with ErrEmpty if that is nothing.
+// Inspect decrypts the records of an archive in order, and rebuilds the server's history. The records come from a function such as
+// archive/file.Records, and are untrusted input from the host.
+//
+// Inspect stops at the first record that fails to decrypt or is inconsistent. It then returns the history up to that record, with
+// the reason in History.Torn. If no record could be decrypted, it fails with ErrEmpty.
 func Inspect(records iter.Seq2[[]byte, error], key secret.Key, chain raftstore.Chain) (*History, error) {
 	o, err := raftstore.NewOpener(key, chain)
 	if err != nil {
 		return nil, err
 	}
-	h, err := InspectOpened(func(yield func(raftstore.Record, error) bool) {
+	h, err := InspectOpened(openRecords(records, o), chain)
+	if err != nil {
+		return nil, err
+	}
+	h.Begin = o.Begin()
+	h.Sequence, h.Head = o.Head()
+	return h, nil
+}
+
+// openRecords iterates over the decrypted records, and passes on the errors of reading and decrypting.
+func openRecords(records iter.Seq2[[]byte, error], o *raftstore.Opener) iter.Seq2[raftstore.Record, error] {
+	return func(yield func(raftstore.Record, error) bool) {
 		for sealed, err := range records {
 			var r raftstore.Record
 			if err == nil {
@@ -28,23 +41,21 @@ func Inspect(records iter.Seq2[[]byte, error], key secret.Key, chain raftstore.C
 				return
 			}
 		}
-	}, chain)
-	if err != nil {
-		return nil, err
 	}
-	h.Begin = o.Begin()
-	h.Sequence, h.Head = o.Head()
-	return h, nil
 }
 
-// InspectOpened is Inspect for records that a raftstore.Opener has opened elsewhere. It leaves Begin, Sequence and Head to the caller.
+// InspectOpened is like Inspect, for records that a raftstore.Opener has already decrypted. The caller must set the fields Begin,
+// Sequence and Head of the result.
 func InspectOpened(records iter.Seq2[raftstore.Record, error], chain raftstore.Chain) (*History, error) {
-	b, opened := &builder{h: History{Chain: chain}}, false
+	b := &builder{h: History{Chain: chain}}
+	opened := false
 	for r, err := range records {
-		if err == nil {
-			opened, err = true, b.add(&r)
-		}
 		if err != nil {
+			b.h.Torn = err
+			break
+		}
+		opened = true
+		if err := b.addRecord(&r); err != nil {
 			b.h.Torn = err
 			break
 		}
@@ -58,40 +69,40 @@ func InspectOpened(records iter.Seq2[raftstore.Record, error], chain raftstore.C
 	return b.finish(), nil
 }
 
-// Collect rebuilds what a running or stopped server holds, from the records of
-// raftstore.Store.Export. They come over an authenticated channel and not from a
-// host, so nothing may be wrong with them: it fails where Inspect would end.
+// Collect rebuilds the history of a running or stopped server from the records of raftstore.Store.Export. These records arrive over
+// an authenticated channel instead of from the host's disk, so all of them must be valid. Collect therefore fails where Inspect
+// would return a partial history.
 func Collect(records iter.Seq2[raftstore.Record, error], chain raftstore.Chain) (*History, error) {
 	b := &builder{h: History{Chain: chain}}
 	for r, err := range records {
-		if err == nil {
-			err = b.add(&r)
-		}
 		if err != nil {
 			return nil, err
 		}
+		if err := b.addRecord(&r); err != nil {
+			return nil, err
+		}
 	}
-	if b.making != nil {
-		return nil, fmt.Errorf("%w: a snapshot of %d bytes ends after %d", ErrRecords, b.want, len(b.making.Data))
+	if b.pending != nil {
+		return nil, fmt.Errorf("%w: a snapshot of %d bytes ends after %d", ErrRecords, b.pendingSize, len(b.pending.Data))
 	}
-	b.join()
+	b.dropSupersededEntries()
 	return &b.h, b.h.Complete()
 }
 
-// builder follows the meanings said at raftstore.RecordKind.
+// builder builds a History from records. See raftstore.RecordKind for the meaning of each record.
 type builder struct {
-	h      History
-	size   int // bytes of the entries
-	making *Snapshot
-	want   uint64 // bytes of making
+	h           History
+	logSize     int       // total bytes of h.Entries
+	pending     *Snapshot // the snapshot whose chunks are being read; nil if there is none
+	pendingSize uint64    // the size that pending will have when it is complete
 }
 
-func (b *builder) add(r *raftstore.Record) error {
+func (b *builder) addRecord(r *raftstore.Record) error {
 	switch r.Kind {
 	case raftstore.RecordLog:
-		return b.entry(r)
+		return b.addEntry(r)
 	case raftstore.RecordDelete:
-		return b.remove(r.Index, r.End)
+		return b.deleteEntries(r.Index, r.End)
 	case raftstore.RecordTerm:
 		if r.Term < b.h.Term {
 			return fmt.Errorf("%w: the term decreases from %d to %d", ErrRecords, b.h.Term, r.Term)
@@ -102,23 +113,25 @@ func (b *builder) add(r *raftstore.Record) error {
 		if r.Term < b.h.VoteTerm {
 			return fmt.Errorf("%w: a vote in term %d after one in %d", ErrRecords, r.Term, b.h.VoteTerm)
 		}
-		b.h.VoteTerm, b.h.Vote = r.Term, string(r.Data)
+		b.h.VoteTerm = r.Term
+		b.h.Vote = string(r.Data)
 		return nil
 	case raftstore.RecordSnapshot:
-		return b.begin(r)
+		return b.beginSnapshot(r)
 	case raftstore.RecordChunk:
-		return b.chunk(r.Data)
+		return b.addChunk(r.Data)
 	case raftstore.RecordCheckpoint:
-		return nil // what it begins is told again, record by record
+		return nil // the records that follow a checkpoint repeat the whole state
 	}
 	return fmt.Errorf("%w: a record of the unknown kind %d", ErrRecords, r.Kind)
 }
 
-// entry appends, or replaces the entry of that index and all behind it. One of
-// the same term is the same entry, told again by a checkpoint: what lies behind it
-// stays, since the archive may end before the checkpoint has told that, too.
-func (b *builder) entry(r *raftstore.Record) error {
-	list, keep, size := b.h.Entries, uint64(0), b.size
+// addEntry appends an entry, or replaces the entry at that index and all later ones. If the existing entry has the same term, the
+// record only repeats it after a checkpoint. The later entries then stay, because the archive may end before they are repeated too.
+func (b *builder) addEntry(r *raftstore.Record) error {
+	list := b.h.Entries
+	size := b.logSize
+	var keep uint64 // number of existing entries that stay
 	if n := uint64(len(list)); n > 0 {
 		first := list[0].Index
 		if r.Index < first || r.Index-first > n {
@@ -136,7 +149,7 @@ func (b *builder) entry(r *raftstore.Record) error {
 		}
 	}
 	switch {
-	case r.Index == 0 || r.Index == 1<<64-1 || r.Term == 0:
+	case r.Index == 0 || r.Index == math.MaxUint64 || r.Term == 0:
 		return fmt.Errorf("%w: invalid entry %d of term %d", ErrRecords, r.Index, r.Term)
 	case keep > 0 && list[keep-1].Term > r.Term:
 		return fmt.Errorf("%w: entry %d of term %d follows one of term %d", ErrRecords, r.Index, r.Term, list[keep-1].Term)
@@ -145,13 +158,13 @@ func (b *builder) entry(r *raftstore.Record) error {
 	}
 	clear(list[keep:])
 	b.h.Entries = append(list[:keep], Entry{Index: r.Index, Term: r.Term, Type: r.Type, Data: r.Data})
-	b.size = size + len(r.Data)
+	b.logSize = size + len(r.Data)
 	return nil
 }
 
-// remove drops entries from one end. A trimmed archive also tells of the
-// deletion of entries that were before its beginning.
-func (b *builder) remove(lo, hi uint64) error {
+// deleteEntries removes the entries lo to hi from one end of the log. It ignores indexes outside the log, because a trimmed archive
+// also records the deletion of entries from before its start.
+func (b *builder) deleteEntries(lo, hi uint64) error {
 	if lo == 0 || lo > hi {
 		return fmt.Errorf("%w: invalid deletion of entries %d to %d", ErrRecords, lo, hi)
 	}
@@ -160,7 +173,8 @@ func (b *builder) remove(lo, hi uint64) error {
 		return nil
 	}
 	first, last := list[0].Index, list[len(list)-1].Index
-	lo, hi = max(lo, first), min(hi, last)
+	lo = max(lo, first)
+	hi = min(hi, last)
 	if lo > hi {
 		return nil
 	}
@@ -168,7 +182,7 @@ func (b *builder) remove(lo, hi uint64) error {
 		return fmt.Errorf("%w: deleting entries %d to %d would leave a gap in %d to %d", ErrRecords, lo, hi, first, last)
 	}
 	for _, e := range list[lo-first : hi-first+1] {
-		b.size -= len(e.Data)
+		b.logSize -= len(e.Data)
 	}
 	clear(list[lo-first : hi-first+1])
 	if lo == first {
@@ -179,27 +193,34 @@ func (b *builder) remove(lo, hi uint64) error {
 	return nil
 }
 
-// begin starts a snapshot; one that was not complete is forgotten.
-func (b *builder) begin(r *raftstore.Record) error {
-	if r.Index == 0 || r.Term == 0 || r.End < uint64(raftstore.SnapshotHeaderSize) || r.End > uint64(raftstore.SnapshotLimit()) {
+// beginSnapshot starts reading a snapshot, and discards an earlier one that is still incomplete.
+func (b *builder) beginSnapshot(r *raftstore.Record) error {
+	validSize := r.End >= uint64(raftstore.SnapshotHeaderSize) && r.End <= uint64(raftstore.SnapshotLimit())
+	if r.Index == 0 || r.Term == 0 || !validSize {
 		return fmt.Errorf("%w: invalid snapshot at index %d of term %d with %d bytes", ErrRecords, r.Index, r.Term, r.End)
 	}
-	// Its server says how long it is, and a slice that grows would be there twice, or more, until it is collected.
-	b.making, b.want = &Snapshot{Index: r.Index, Term: r.Term, Configuration: r.Data, Data: make([]byte, 0, r.End)}, r.End
+	// Allocate the whole size at once, which is safe because the record is authenticated. A growing slice would need at least
+	// twice the memory until the garbage collector frees the old copies.
+	b.pending = &Snapshot{Index: r.Index, Term: r.Term, Configuration: r.Data, Data: make([]byte, 0, r.End)}
+	b.pendingSize = r.End
 	return nil
 }
 
-func (b *builder) chunk(data []byte) error {
-	s := b.making
-	if s == nil || len(data) == 0 || uint64(len(data)) > b.want-uint64(len(s.Data)) {
+// addChunk appends data to the pending snapshot. When that is complete, it becomes the history's snapshot.
+func (b *builder) addChunk(data []byte) error {
+	s := b.pending
+	if s == nil || len(data) == 0 || uint64(len(data)) > b.pendingSize-uint64(len(s.Data)) {
 		return fmt.Errorf("%w: %d bytes that belong to no snapshot", ErrRecords, len(data))
 	}
-	if s.Data = append(s.Data, data...); uint64(len(s.Data)) < b.want {
+	s.Data = append(s.Data, data...)
+	if uint64(len(s.Data)) < b.pendingSize {
 		return nil
 	}
-	b.making = nil
+
+	b.pending = nil
 	var err error
-	if s.applied, s.chain, err = raftstore.ParseSnapshotHeader(s.Data); err != nil || s.applied > s.Index {
+	s.applied, s.chain, err = raftstore.ParseSnapshotHeader(s.Data)
+	if err != nil || s.applied > s.Index {
 		return fmt.Errorf("%w: invalid header in the snapshot at index %d", ErrRecords, s.Index)
 	}
 	if old := b.h.Snapshot; old != nil && old.Index > s.Index {
@@ -210,21 +231,23 @@ func (b *builder) chunk(data []byte) error {
 }
 
 func (b *builder) finish() *History {
-	b.join()
+	b.dropSupersededEntries()
 	return &b.h
 }
 
-// join drops entries that the snapshot has overruled: a follower that got it
-// from a leader deletes its log next, and the archive may end in between.
-func (b *builder) join() {
-	h, s := &b.h, b.h.Snapshot
+// dropSupersededEntries drops a log that conflicts with the snapshot, or that ends before it. A follower deletes such a log after it
+// has stored a leader's snapshot, but the archive may end between those two steps.
+func (b *builder) dropSupersededEntries() {
+	h := &b.h
+	s := h.Snapshot
 	if s == nil || len(h.Entries) == 0 {
 		return
 	}
 	first, last := h.Entries[0].Index, h.Entries[len(h.Entries)-1].Index
-	follows := first == s.Index+1 && h.Entries[0].Term >= s.Term
-	joins := first <= s.Index && last >= s.Index && h.Entries[s.Index-first].Term == s.Term
-	if first <= s.Index+1 && !follows && !joins {
+	followsSnapshot := first == s.Index+1 && h.Entries[0].Term >= s.Term
+	overlapsSnapshot := first <= s.Index && last >= s.Index && h.Entries[s.Index-first].Term == s.Term
+	hasGap := first > s.Index+1 // Complete reports this case
+	if !hasGap && !followsSnapshot && !overlapsSnapshot {
 		h.Entries = nil
 	}
 }

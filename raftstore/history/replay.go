@@ -7,45 +7,47 @@ import (
 	"github.com/claviger/claviger/raftstore"
 )
 
-// Replayed is where a machine stands after Replay.
+// Replayed describes the position of a state machine after Replay.
 type Replayed struct {
 	Applied uint64   // index of the last command or configuration, as in raftstore.Store.Chain
-	Term    uint64   // of the end of the log
+	Term    uint64   // the term at the end of the log
 	Chain   [32]byte // running hash over all commands, as in raftstore.Store.Chain
 }
 
-// Replay brings a fresh machine to the end of the history: it restores the
-// snapshot and applies every command behind it. Commands that were in the log
-// and not yet acknowledged to anybody are among them: whoever asked for one does
-// not know, and must bear either. After an error the machine is of no use.
+// Replay brings a new state machine to the end of the history. It restores the snapshot, and applies every command after it. That
+// includes commands that were in the log but never acknowledged. Their submitters do not know the outcome, so they must accept
+// either one. After an error, the machine must not be used.
 func (h *History) Replay(m raftstore.Machine) (r Replayed, err error) {
 	if err := h.Complete(); err != nil {
 		return Replayed{}, err
 	}
 	defer func() {
 		if p := recover(); p != nil {
-			r, err = Replayed{}, fmt.Errorf("%w: it panicked (%T) after index %d", ErrHalted, p, r.Applied)
+			err = fmt.Errorf("%w: it panicked (%T) after index %d", ErrHalted, p, r.Applied)
+			r = Replayed{}
 		}
 	}()
-	after := uint64(0)
+	snapshotIndex := uint64(0)
 	if s := h.Snapshot; s != nil {
 		if err := m.Restore(bytes.NewReader(s.State())); err != nil {
 			return Replayed{}, fmt.Errorf("history: restoring the snapshot at index %d: %w", s.Index, err)
 		}
-		if halted(m) {
+		if isHalted(m) {
 			return Replayed{}, fmt.Errorf("%w: in the snapshot at index %d", ErrHalted, s.Index)
 		}
-		after, r.Applied, r.Chain = s.Index, s.applied, s.chain
+		snapshotIndex = s.Index
+		r.Applied = s.applied
+		r.Chain = s.chain
 	}
 	for i := range h.Entries {
 		e := &h.Entries[i]
-		if e.Index <= after {
+		if e.Index <= snapshotIndex {
 			continue
 		}
 		switch e.Type {
 		case Command:
 			m.Apply(e.Index, e.Data)
-			if halted(m) {
+			if isHalted(m) {
 				return Replayed{}, fmt.Errorf("%w: index %d", ErrHalted, e.Index)
 			}
 			r.Chain = raftstore.ExtendChain(r.Chain, e.Index, e.Term, e.Data)
@@ -58,9 +60,8 @@ func (h *History) Replay(m raftstore.Machine) (r Replayed, err error) {
 	return r, nil
 }
 
-// halted asks a machine that can stop by itself, in either of the forms that
-// machines have.
-func halted(m raftstore.Machine) bool {
+// isHalted reports whether the machine has halted itself. It supports a Halted method that returns either a bool or an error.
+func isHalted(m raftstore.Machine) bool {
 	switch m := m.(type) {
 	case raftstore.Halter:
 		return m.Halted()
