@@ -1,11 +1,14 @@
-// Package stock attacks hashicorp/raft itself, assembled as its documentation says: BoltStore for log and votes, FileSnapshotStore,
-// NetworkTransport, DefaultConfig. It shows why raftstore needs its rules, and with each new version of the library, whether it
-// still does. The same attacks on raftstore are in that package, and raftstore/DESIGN.md has both outcomes side by side.
+// Package stock tests attacks against plain hashicorp/raft, set up as its documentation recommends: BoltStore for the log and the
+// votes, FileSnapshotStore, NetworkTransport and DefaultConfig. The tests show why raftstore needs its rules, and whether it
+// still needs them with each new version of the library. Package raftstore tests the same attacks against its own store, and
+// raftstore/DESIGN.md compares the outcomes.
 //
-// The adversary does what a host can do: copy, replace and edit files, stop and start servers, decide when a message arrives, when
-// a thread runs and how fast a clock goes, and speak to any port.
+// The adversary has the powers of a host. It can copy, replace and edit files, stop and start servers, and connect to any port.
+// It decides when a message arrives, when a thread runs and how fast a clock goes.
+//
+// To run the tests, as .ci/run does:
 //
 //	CLAVIGER_TEST_ALL=1 go test ./raftstore/stock
 //
-// runs it, as .ci/run does. go test ./... leaves it out, because no change of this module can make it fail.
+// A plain "go test ./..." skips them, because no change to this module can make them fail.
 package stock
