@@ -199,7 +199,7 @@ func TestForkedChainsDoNotMix(t *testing.T) {
 
 // A snapshot finished late carries an older configuration, which must not
 // expel those added meanwhile.
-func TestOlderConfigurationExpelsNobody(t *testing.T) {
+func TestOlderConfigurationRemovesNoMember(t *testing.T) {
 	var gone []ServerID
 	m := newMembers(func(id ServerID) { gone = append(gone, id) })
 	conf := func(ids ...byte) (c raft.Configuration) {

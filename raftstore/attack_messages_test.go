@@ -25,7 +25,7 @@ func TestOursPreVoteText(t *testing.T) {
 		asReply := answering(func(ft frameType) (frameType, []byte) { return frameReply, text })
 		for name, d := range map[string]*liarDialer{"the text for a code": liar, "a refusal": coded, "the text for a reply": asReply} {
 			n := newTestNet().open(t, ServerID{1}, "v:1", testKey(t), func(c *Config) { c.Dialer = d })
-			commanded(t, n, ServerID{7}, ServerID{8})
+			connectAsLeader(t, n, ServerID{7}, ServerID{8})
 			time.Sleep(time.Minute)
 			if n.Term() != 1 || d.count() == 0 {
 				t.Errorf("%s: term %d after %d requests", name, n.Term(), d.count())
@@ -79,8 +79,8 @@ func TestOursRepeatedVote(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
 		n := net.start(t, "v")
-		boss, c, next := ServerID{7}, ServerID{8}, ServerID{9}
-		commanded(t, n, boss, c, next) // two boots at one host and port, even if both were voters at once
+		leaderID, c, next := ServerID{7}, ServerID{8}, ServerID{9}
+		connectAsLeader(t, n, leaderID, c, next) // two boots at one host and port, even if both were voters at once
 		vote := func(id ServerID, lastIndex uint64) wireReply {
 			ch := dialAs(n, id)
 			defer ch.Close()
@@ -120,9 +120,9 @@ func TestOursRedirected(t *testing.T) {
 	})
 }
 
-// lateHere lets the snapshot that a has made arrive at b when more has happened, on a channel of a's: a sent it, and
-// the network kept it.
-func lateHere(t *testing.T, a, b *testNode, meantime func()) {
+// deliverSnapshotLate takes a snapshot on a, runs meantime, and then delivers the snapshot to b on a channel from a,
+// as if the network had delayed it.
+func deliverSnapshotLate(t *testing.T, a, b *testNode, meantime func()) {
 	t.Helper()
 	for _, e := range entries("early", 5) {
 		propose(t, a, e)
@@ -146,7 +146,7 @@ func TestOursLateSnapshot(t *testing.T) {
 		nodes := newTestNet().cluster(t, "a", "b", "c")
 		a, b := nodes[0], nodes[1]
 		var applied, last uint64
-		lateHere(t, a, b, func() {
+		deliverSnapshotLate(t, a, b, func() {
 			propose(t, a, "acknowledged")
 			eventually(t, "b has it", func() bool { return slices.Contains(b.machine.list(), "acknowledged") })
 			applied, last = b.AppliedIndex(), b.raft.LastIndex()
@@ -168,7 +168,7 @@ func TestOursLateConfiguration(t *testing.T) {
 		net := newTestNet()
 		nodes := net.cluster(t, "a", "b", "c")
 		a, b, c := nodes[0], nodes[1], nodes[2]
-		lateHere(t, a, b, func() {
+		deliverSnapshotLate(t, a, b, func() {
 			for _, name := range []string{"d", "e"} {
 				nodes = append(nodes, net.join(t, a, name))
 			}
@@ -202,16 +202,17 @@ func newestSnapshot(t *testing.T, n *testNode) (meta raft.SnapshotMeta, data []b
 	return meta, data
 }
 
-// commanded gives n a configuration of itself, boss and voters, and a committed entry, and returns boss's channel.
-func commanded(t *testing.T, n *testNode, boss ServerID, voters ...ServerID) *wireClient {
+// connectAsLeader connects to n as the leader leaderID, and returns that channel. It first sends n a committed entry, and a
+// configuration that consists of n, leaderID and voters.
+func connectAsLeader(t *testing.T, n *testNode, leaderID ServerID, voters ...ServerID) *wireClient {
 	t.Helper()
-	conf := raft.Configuration{Servers: []raft.Server{{ID: n.id.raftID(), Address: raftAddress(n.id, n.addr)}, {ID: boss.raftID(), Address: raftAddress(boss, "boss:1")}}}
+	conf := raft.Configuration{Servers: []raft.Server{{ID: n.id.raftID(), Address: raftAddress(n.id, n.addr)}, {ID: leaderID.raftID(), Address: raftAddress(leaderID, "boss:1")}}}
 	for _, id := range voters {
 		conf.Servers = append(conf.Servers, raft.Server{ID: id.raftID(), Address: raftAddress(id, "same:1")})
 	}
-	c := dialAs(n, boss)
+	c := dialAs(n, leaderID)
 	t.Cleanup(func() { c.Close() })
-	rep := ask(t, c, frameAppend, &wireAppend{Header: header(boss, "boss:1"), Term: 1, Commit: 2, Entries: []wireEntry{
+	rep := ask(t, c, frameAppend, &wireAppend{Header: header(leaderID, "boss:1"), Term: 1, Commit: 2, Entries: []wireEntry{
 		{Index: 1, Term: 1, Type: uint8(raft.LogConfiguration), Data: raft.EncodeConfiguration(conf)}, {Index: 2, Term: 1, Data: []byte("old")}}})
 	if !rep.OK {
 		t.Fatal("the first entries were refused")
@@ -226,7 +227,7 @@ func TestOursHeartbeatRace(t *testing.T) {
 			c.Archive, c.Timeouts = archive, Timeouts{Heartbeat: time.Minute}
 		})
 		a, c := ServerID{7}, ServerID{8}
-		old := commanded(t, n, a, c)
+		old := connectAsLeader(t, n, a, c)
 		candidate := dialAs(n, c)
 		defer candidate.Close()
 		answer := archive.hang()

@@ -103,13 +103,13 @@ func TestHeaderOfAnotherServerIsRefused(t *testing.T) {
 func TestCommitIndexIsClampedToWhatWasMatched(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newTestNet().start(t, "victim")
-		boss := ServerID{7}
+		leaderID := ServerID{7}
 		conf := raft.EncodeConfiguration(raft.Configuration{Servers: []raft.Server{
-			{ID: boss.raftID(), Address: raftAddress(boss, "boss:1")}, {ID: n.id.raftID(), Address: raftAddress(n.id, n.addr)}}})
-		c := dialAs(n, boss)
+			{ID: leaderID.raftID(), Address: raftAddress(leaderID, "boss:1")}, {ID: n.id.raftID(), Address: raftAddress(n.id, n.addr)}}})
+		c := dialAs(n, leaderID)
 		defer c.Close()
 		send := func(w wireAppend) wireReply {
-			w.Header = header(boss, "boss:1")
+			w.Header = header(leaderID, "boss:1")
 			return ask(t, c, frameAppend, &w)
 		}
 		rep := send(wireAppend{Term: 1, Entries: []wireEntry{
@@ -220,7 +220,7 @@ func errTimeout(err error) error {
 	return errors.New("not a timeout")
 }
 
-func TestChannelsOfNobodyAreRefused(t *testing.T) {
+func TestChannelsWithInvalidPeerIDAreRefused(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newTestNet().cluster(t, "a")[0]
 		for name, id := range map[string]ServerID{"zero": {}, "ourselves": n.id} {

@@ -24,7 +24,7 @@ func (d dialsOf) Dial(ctx context.Context, id ServerID, addr string) (net.Conn, 
 }
 
 // heldBack is a follower who gives a pre-vote whose arrival the host holds back, and then its vote; nobody else is
-// heard. The victim has 3 in its configuration, and the leader is the puppet's boss.
+// heard. The victim has 3 in its configuration, and the leader is the puppet's leaderID.
 func heldBack(t *testing.T) (p *puppet, release chan struct{}) {
 	release = make(chan struct{})
 	follower := answering(func(ft frameType) (frameType, []byte) {
@@ -33,7 +33,7 @@ func heldBack(t *testing.T) (p *puppet, release chan struct{}) {
 		}
 		return frameReply, mustMarshal(t, &wireReply{Term: 4, OK: ft == frameVote || ft == framePreVote})
 	})
-	p = &puppet{t: t, boss: ServerID{7}}
+	p = &puppet{t: t, leaderID: ServerID{7}}
 	p.n = &testNode{id: ServerID{1}, addr: "v:1", machine: &listMachine{}, key: testKey(t)}
 	var err error
 	// A thread of the victim that the host stops: its timer for the election does not end.
@@ -53,7 +53,7 @@ func heldBack(t *testing.T) (p *puppet, release chan struct{}) {
 	return p, release
 }
 
-// configuration is of the victim, the boss and others, all of them voters.
+// configuration is of the victim, the leader and others, all of them voters.
 func (p *puppet) configuration(others ...byte) []byte {
 	c := raft.Configuration{Servers: []raft.Server{{ID: p.n.id.raftID(), Address: raftAddress(p.n.id, p.n.addr)}}}
 	for _, id := range append([]byte{7}, others...) {
@@ -102,7 +102,7 @@ func TestEntriesChangeNoElection(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				p, release := heldBack(t)
-				// It was let through when boss was the leader known here, an instant before the timer ended.
+				// It was let through when leaderID was the leader known here, an instant before the timer ended.
 				if _, err := p.n.trans.dispatchToRaft(&raft.TimeoutNowRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: 3}}, nil); err != nil {
 					t.Fatal(err)
 				}

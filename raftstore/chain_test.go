@@ -61,7 +61,7 @@ func TestSnapshotHeader(t *testing.T) {
 
 // A member that got a snapshot instead of the entries goes on from the hash in
 // its header; what it says is what the log gives.
-func TestChainGoesOnBehindASnapshot(t *testing.T) {
+func TestChainContinuesAfterASnapshot(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
 		nodes := net.cluster(t, "a", "b", "c")

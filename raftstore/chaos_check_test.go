@@ -84,7 +84,7 @@ func TestChaosComparesConfigurations(t *testing.T) {
 }
 
 // What one record alone gives away.
-func TestChaosLooksAtRecords(t *testing.T) {
+func TestChaosDetectsViolationsInSingleRecords(t *testing.T) {
 	t.Parallel()
 	vote := func(term uint64, id byte) Record {
 		return Record{Kind: RecordVote, Term: term, Data: []byte(raftAddress(ServerID{id}, "h:1"))}

@@ -400,11 +400,11 @@ func (w *world) recovered(b *boot, sealed [][]byte) (r recovered) {
 func (b *boot) feed(r recovered) {
 	near, far := net.Pipe()
 	defer near.Close()
-	boss := ServerID{0xff}
-	go b.Serve(far, boss)
+	leaderID := ServerID{0xff}
+	go b.Serve(far, leaderID)
 	rd, wr := bufio.NewReader(near), bufio.NewWriter(near)
 	send := func(prev, prevTerm uint64, entries ...wireEntry) {
-		payload, err := codec.Marshal(&wireAppend{Header: wireHeader{Version: 3, ID: []byte(boss.String()), Addr: []byte(raftAddress(boss, "disk:1"))},
+		payload, err := codec.Marshal(&wireAppend{Header: wireHeader{Version: 3, ID: []byte(leaderID.String()), Addr: []byte(raftAddress(leaderID, "disk:1"))},
 			Term: max(r.term, 1), PrevIndex: prev, PrevTerm: prevTerm, Entries: entries})
 		if err == nil && writeFrame(wr, frameAppend, payload) == nil && wr.Flush() == nil {
 			near.SetDeadline(time.Now().Add(time.Second))

@@ -10,7 +10,7 @@ import (
 )
 
 // A large state is not written again for a few small entries, and is once the log has grown by as much.
-func TestSnapshotsOfALargeStateKeepTheirDistance(t *testing.T) {
+func TestLargeSnapshotsWaitForLogGrowth(t *testing.T) {
 	testtier.Long(t)
 	synctest.Test(t, func(t *testing.T) {
 		a := newTestNet().cluster(t, "a")[0]

@@ -78,7 +78,7 @@ func (c *lineCounter) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-func TestLongRoundTripsAreSaid(t *testing.T) {
+func TestLongRoundTripsAreLogged(t *testing.T) {
 	for _, c := range []struct {
 		name  string
 		scale uint8

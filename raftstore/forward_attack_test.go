@@ -81,11 +81,11 @@ func TestOnlyMembersForwardAndAsk(t *testing.T) {
 // scripted is a follower whose leader is played by the test.
 type scripted struct {
 	*testNode
-	t     *testing.T
-	boss  ServerID
-	conns chan net.Conn // the leader's ends of what the follower dials
-	raft  *wireClient   // the leader's own channel to the follower
-	last  uint64
+	t        *testing.T
+	leaderID ServerID
+	conns    chan net.Conn // the leader's ends of what the follower dials
+	raft     *wireClient   // the leader's own channel to the follower
+	last     uint64
 }
 
 type scriptedDialer chan net.Conn
@@ -105,7 +105,7 @@ func (d scriptedDialer) Dial(ctx context.Context, _ ServerID, _ string) (net.Con
 func play(t *testing.T) *scripted { return playLogged(t, testLogger()) }
 
 func playLogged(t *testing.T, log *slog.Logger) *scripted {
-	s := &scripted{t: t, boss: ServerID{7}, conns: make(chan net.Conn, 16),
+	s := &scripted{t: t, leaderID: ServerID{7}, conns: make(chan net.Conn, 16),
 		testNode: &testNode{id: ServerID{8}, addr: "victim:1", machine: &listMachine{}, archive: &memArchive{}, key: testKey(t)}}
 	patient := Timeouts{Heartbeat: time.Hour, Election: time.Hour, Lease: time.Hour}
 	var err error
@@ -115,10 +115,10 @@ func playLogged(t *testing.T, log *slog.Logger) *scripted {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { s.Shutdown() })
-	s.raft = dialAs(s.testNode, s.boss)
+	s.raft = dialAs(s.testNode, s.leaderID)
 	t.Cleanup(func() { s.raft.Close() })
 	conf := raft.EncodeConfiguration(raft.Configuration{Servers: []raft.Server{
-		{ID: s.boss.raftID(), Address: raftAddress(s.boss, "boss:1")}, {ID: s.id.raftID(), Address: raftAddress(s.id, s.addr)}}})
+		{ID: s.leaderID.raftID(), Address: raftAddress(s.leaderID, "boss:1")}, {ID: s.id.raftID(), Address: raftAddress(s.id, s.addr)}}})
 	s.append(5, 3, wireEntry{Type: uint8(raft.LogConfiguration), Data: conf}, wireEntry{Data: []byte("one")}, wireEntry{Data: []byte("two")})
 	eventually(t, "applied", func() bool { return s.AppliedIndex() == 3 })
 	return s
@@ -127,7 +127,7 @@ func playLogged(t *testing.T, log *slog.Logger) *scripted {
 // append sends entries of term, and what is committed.
 func (s *scripted) append(term, commit uint64, list ...wireEntry) {
 	s.t.Helper()
-	w := wireAppend{Header: header(s.boss, "boss:1"), Term: term, PrevIndex: s.last, Commit: commit, Entries: list}
+	w := wireAppend{Header: header(s.leaderID, "boss:1"), Term: term, PrevIndex: s.last, Commit: commit, Entries: list}
 	if s.last > 0 {
 		w.PrevTerm = 5
 	}

@@ -53,7 +53,7 @@ func TestSubmitQueueIsBounded(t *testing.T) {
 
 // The attack: clients that ask and go away, while the host holds back what was sent to the leader. What they asked for
 // must not wait for the leader when nobody waits for it.
-func TestSubmittersThatGoLeaveNothingBehind(t *testing.T) {
+func TestAbandonedProposalsLeaveTheQueue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
 		nodes := net.cluster(t, "a", "b", "c")

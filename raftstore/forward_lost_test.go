@@ -261,7 +261,7 @@ func (m mute) proposeFor(peer ServerID, entries [][]byte, fr *forwardedBatch) er
 
 // A leader that has lost its power closes no connection. What is with it is given up soon after the next leader is
 // known, and not when the patience with an election has ended.
-func TestSilenceOfADeadLeaderEndsWithTheNextOne(t *testing.T) {
+func TestWaitForDeadLeaderEndsWhenSuccessorIsKnown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
 		nodes := net.cluster(t, "a", "b", "c")
@@ -318,7 +318,7 @@ func (l late) proposeFor(peer ServerID, entries [][]byte, fr *forwardedBatch) er
 }
 
 // A follower does not hear its leader for a moment. What is with the leader is answered, although more is sent to it then.
-func TestLeaderHeardAgainAnswersAll(t *testing.T) {
+func TestProposalsSurviveBriefLossOfLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
 		nodes := net.cluster(t, "a", "b", "c")

@@ -187,7 +187,7 @@ func TestEqualEntriesKeepTheirResults(t *testing.T) {
 	})
 }
 
-func TestReadsOfAFollowerShareAQuestion(t *testing.T) {
+func TestFollowerReadsShareAReadIndexRequest(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
 		nodes := net.cluster(t, "a", "b", "c")

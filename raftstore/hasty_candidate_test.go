@@ -14,7 +14,7 @@ import (
 
 // Three servers are 150 ms apart. The one with the lowest id has the timeouts of release 0.8.0, as during an update. Raft's timers
 // are random, so the scene is played six times.
-func TestAHastyCandidateStopsNoElection(t *testing.T) {
+func TestCandidateWithShortTimeoutsDoesNotBlockElections(t *testing.T) {
 	names := []string{"a", "b", "c"}
 	slices.SortFunc(names, func(a, b string) int {
 		return strings.Compare(string(ServerID(sha256.Sum256([]byte(a))).raftID()), string(ServerID(sha256.Sum256([]byte(b))).raftID()))

@@ -50,7 +50,7 @@ func following() int {
 }
 
 // Raft's calls wait in the transport while nothing happens. They end with the membership of a peer, and with leadership.
-func TestNothingWaitsForAnIdleLeaderThatHasGone(t *testing.T) {
+func TestIdleTransportCallsEndWithMembershipOrLeadership(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
 		a, all := idled(t, net)
@@ -158,7 +158,7 @@ func TestIdleLeaderOutlivesAStall(t *testing.T) {
 }
 
 // The host swallows what is on the connections for heartbeats. Pipelines have others, and keep the leader.
-func TestIdleLeaderOutlivesItsHeartbeats(t *testing.T) {
+func TestIdleLeaderSurvivesLostHeartbeats(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
 		a, _ := idled(t, net)

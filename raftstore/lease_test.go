@@ -24,7 +24,7 @@ func (n *testNet) slowed() *atomic.Int64 {
 
 // Answers come to take twice as long as a leader may be without any. It stays, and goes on to serve; once it is cut off, it
 // knows within maxLease, and until then nothing is read from it.
-func TestLeaseFollowsAnswers(t *testing.T) {
+func TestLeaseAdaptsToSlowReplies(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
 		a := net.cluster(t, "a", "b", "c")[0]

@@ -124,14 +124,14 @@ func TestLogs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := &lines{}
 		s := playLogged(t, slog.New(slog.NewTextHandler(log, nil)))
-		if log.with("level=INFO", "leader changed", "leader="+s.boss.short(), "term=5") != 1 {
+		if log.with("level=INFO", "leader changed", "leader="+s.leaderID.short(), "term=5") != 1 {
 			t.Errorf("the leader is not in the log:\n%s", log.buf.String())
 		}
-		if log.with("level=INFO", "the configuration has changed", "index=1", "v:"+s.boss.short(), "v:"+s.id.short()) != 1 {
+		if log.with("level=INFO", "the configuration has changed", "index=1", "v:"+s.leaderID.short(), "v:"+s.id.short()) != 1 {
 			t.Errorf("the configuration is not in the log:\n%s", log.buf.String())
 		}
 		only := raft.EncodeConfiguration(raft.Configuration{Servers: []raft.Server{
-			{ID: s.boss.raftID(), Address: raftAddress(s.boss, "boss:1")}, {ID: s.id.raftID(), Address: raftAddress(s.id, s.addr), Suffrage: raft.Nonvoter}}})
+			{ID: s.leaderID.raftID(), Address: raftAddress(s.leaderID, "boss:1")}, {ID: s.id.raftID(), Address: raftAddress(s.id, s.addr), Suffrage: raft.Nonvoter}}})
 		s.append(5, 4, wireEntry{Type: uint8(raft.LogConfiguration), Data: only})
 		eventually(t, "the change is in the log", func() bool { return log.with("index=4", "n:"+s.id.short()) == 1 })
 		for range 50 {
@@ -154,7 +154,7 @@ func has(m map[string]float64, name string) bool {
 	return ok
 }
 
-func TestReplayedConfigurationsAreNoNews(t *testing.T) {
+func TestReplayedConfigurationsAreLoggedAtDebugLevel(t *testing.T) {
 	log, m := &lines{}, newMembers(func(ServerID) {})
 	m.log, m.self = slog.New(slog.NewTextHandler(log, nil)), ServerID{2}
 	for _, id := range []ServerID{{1}, {2}, {3}} { // before its time, with it, and after its removal
@@ -166,7 +166,7 @@ func TestReplayedConfigurationsAreNoNews(t *testing.T) {
 }
 
 // The numbers of a store that has failed stay, and another store in its process takes nobody's away.
-func TestStoresOfOneRegistryKeepTheirNumbers(t *testing.T) {
+func TestStoresSharingARegistryKeepTheirMetrics(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		r, net := prometheus.NewRegistry(), newTestNet()

@@ -12,19 +12,19 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// puppet is a leader played by hand: server "boss" speaks to n, which is in a
+// puppet is a leader played by hand: the server leaderID speaks to n, which is in a
 // configuration with it and with "other".
 type puppet struct {
-	t    *testing.T
-	n    *testNode
-	boss ServerID
-	conf []byte
+	t        *testing.T
+	n        *testNode
+	leaderID ServerID
+	conf     []byte
 }
 
 func newPuppet(t *testing.T) *puppet {
-	p := &puppet{t: t, n: newTestNet().start(t, "victim"), boss: ServerID{7}}
+	p := &puppet{t: t, n: newTestNet().start(t, "victim"), leaderID: ServerID{7}}
 	servers := []raft.Server{{ID: p.n.id.raftID(), Address: raftAddress(p.n.id, p.n.addr)}}
-	for _, id := range []ServerID{p.boss, {8}} {
+	for _, id := range []ServerID{p.leaderID, {8}} {
 		servers = append(servers, raft.Server{ID: id.raftID(), Address: raftAddress(id, "boss:1")})
 	}
 	p.conf = raft.EncodeConfiguration(raft.Configuration{Servers: servers})
@@ -41,8 +41,8 @@ func (p *puppet) ask(id ServerID, ft frameType, v any, chunks ...[]byte) wireRep
 
 func (p *puppet) append(w wireAppend) wireReply {
 	p.t.Helper()
-	w.Header = header(p.boss, "boss:1")
-	return p.ask(p.boss, frameAppend, &w)
+	w.Header = header(p.leaderID, "boss:1")
+	return p.ask(p.leaderID, frameAppend, &w)
 }
 
 // snapshot sends one up to index and term that holds the entries.
@@ -52,7 +52,7 @@ func (p *puppet) snapshot(leaderTerm, index, term uint64, entries ...string) wir
 	if _, err := listSnapshot(entries).WriteTo(b); err != nil {
 		p.t.Fatal(err)
 	}
-	return p.ask(p.boss, frameSnapshot, &wireSnapshot{Header: header(p.boss, "boss:1"), Term: leaderTerm, LastIndex: index,
+	return p.ask(p.leaderID, frameSnapshot, &wireSnapshot{Header: header(p.leaderID, "boss:1"), Term: leaderTerm, LastIndex: index,
 		LastTerm: term, Config: p.conf, ConfigIndex: 1, Size: int64(b.Len())}, b.Bytes())
 }
 
@@ -107,7 +107,7 @@ func TestLateSnapshotUndoesNothing(t *testing.T) {
 
 // A snapshot takes the place of entries that were never committed. The library
 // goes on believing in the last one of them and would refuse its leader for ever.
-func TestSnapshotInThePlaceOfAnotherHistory(t *testing.T) {
+func TestSnapshotReplacesDivergentLog(t *testing.T) {
 	for _, last := range []uint64{4, 5, 6, 9} { // of the entries that were never committed; the snapshot ends at 5
 		t.Run(fmt.Sprint("up to ", last), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -146,7 +146,7 @@ func TestSnapshotInThePlaceOfAnotherHistory(t *testing.T) {
 
 // A server that has compacted its log further than its leader must not refuse
 // what goes on from an entry it has applied and let go.
-func TestLeaderMayBeginBehindWhatIsCompacted(t *testing.T) {
+func TestAppendAfterCompactedEntryIsAccepted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPuppet(t)
 		first := []wireEntry{{Index: 1, Term: 1, Type: uint8(raft.LogConfiguration), Data: p.conf}}
@@ -193,7 +193,7 @@ func appliedPuppet(t *testing.T) *puppet {
 // The attack: the host stops the thread that has just stored a snapshot of this
 // server and is about to tell raft so, until a newer one of the leader has been
 // installed. Raft would take the older one for its last.
-func TestSnapshotOfALeaderWaitsUntilRaftKnowsOfOurs(t *testing.T) {
+func TestInstallWaitsUntilLocalSnapshotIsRecorded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := appliedPuppet(t)
 		ours, err := p.n.fsm.Snapshot()
@@ -247,7 +247,7 @@ func TestIdleFollowerTakesNoSnapshots(t *testing.T) {
 
 // The attack: the host ends a server between the snapshot that overruled its log and the record that says so. What is
 // behind the snapshot in that log follows something else, be its term as high as it likes.
-func TestArchiveHoldsNothingOverruled(t *testing.T) {
+func TestArchiveOmitsEntriesSupersededBySnapshot(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPuppet(t)
 		old := append([]wireEntry{{Index: 1, Term: 1, Type: uint8(raft.LogConfiguration), Data: p.conf}}, commands(2, 5, "l", "o", "s", "t", "too", "many")...)
@@ -342,7 +342,7 @@ func TestEntriesOfADeadLeaderKeepNobodyFromVoting(t *testing.T) {
 		if rep := p.append(wireAppend{Term: 3, Entries: []wireEntry{{Index: 1, Term: 1, Type: uint8(raft.LogConfiguration), Data: p.conf}}}); !rep.OK {
 			t.Fatal("the configuration was refused")
 		}
-		if rep := p.ask(p.boss, frameTimeoutNow, &wireVote{Header: header(p.boss, "boss:1")}); !rep.OK {
+		if rep := p.ask(p.leaderID, frameTimeoutNow, &wireVote{Header: header(p.leaderID, "boss:1")}); !rep.OK {
 			t.Fatal("the transfer was refused")
 		}
 		synctest.Wait()
@@ -352,7 +352,7 @@ func TestEntriesOfADeadLeaderKeepNobodyFromVoting(t *testing.T) {
 			t.Fatalf("%+v", rep)
 		}
 		time.Sleep(5 * time.Second)
-		if rep := p.ask(p.boss, framePreVote, &wireVote{Header: header(p.boss, "boss:1"), Term: 5, LastIndex: 9, LastTerm: 3}); !rep.OK {
+		if rep := p.ask(p.leaderID, framePreVote, &wireVote{Header: header(p.leaderID, "boss:1"), Term: 5, LastIndex: 9, LastTerm: 3}); !rep.OK {
 			t.Fatal("the only other server that is up gets no pre-vote")
 		}
 	})

@@ -20,9 +20,9 @@ func TestSnapshotsAreReceivedOneAtATime(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		p := newPuppet(t)
-		head := mustMarshal(t, &wireSnapshot{Header: header(p.boss, "boss:1"), Term: 3, LastIndex: 5, LastTerm: 2, Config: p.conf, ConfigIndex: 1, Size: 10 * chunkSize})
+		head := mustMarshal(t, &wireSnapshot{Header: header(p.leaderID, "boss:1"), Term: 3, LastIndex: 5, LastTerm: 2, Config: p.conf, ConfigIndex: 1, Size: 10 * chunkSize})
 		begin := func() *wireClient {
-			c := dialAs(p.n, p.boss)
+			c := dialAs(p.n, p.leaderID)
 			if err := errors.Join(writeFrame(c.w, frameSnapshot, head), writeFrame(c.w, frameChunk, make([]byte, chunkSize)), c.w.Flush()); err != nil {
 				t.Fatal(err)
 			}

@@ -157,7 +157,7 @@ func (c sluggish) Close() error {
 
 // The attack: the host takes nothing more of what a removed server's channels send, and so lets their end wait. Neither
 // the machine nor anybody who wants a connection waits with it.
-func TestEndsOfChannelsKeepNobodyWaiting(t *testing.T) {
+func TestStalledCloseDoesNotBlockTheStore(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		nodes := newTestNet().cluster(t, "a", "b", "c", "d")

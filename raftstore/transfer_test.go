@@ -42,7 +42,7 @@ func TestOursHeldBackTransfer(t *testing.T) {
 }
 
 // A voter that does not answer costs a transfer time and no entry: entries are taken until a successor is ready.
-func TestEntriesAreTakenWhileASuccessorIsAwaited(t *testing.T) {
+func TestProposalsAreAcceptedWhileAwaitingASuccessor(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
 		nodes := net.cluster(t, "a", "b", "c")
@@ -62,7 +62,7 @@ func TestEntriesAreTakenWhileASuccessorIsAwaited(t *testing.T) {
 }
 
 // The host holds back what tells the successor to campaign: entries are refused for two election timeouts and no longer.
-func TestEntriesAreTakenAgainSoon(t *testing.T) {
+func TestProposalsResumeAfterStalledTransfer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
 		nodes := net.cluster(t, "a", "b", "c")
@@ -82,7 +82,7 @@ func TestEntriesAreTakenAgainSoon(t *testing.T) {
 }
 
 // Nobody is told to lead who is down, however much of the log it was known to have.
-func TestSuccessorIsAlive(t *testing.T) {
+func TestTransferChoosesOnlyALiveSuccessor(t *testing.T) {
 	for _, down := range []int{1, 2} {
 		t.Run("without "+string("abc"[down]), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

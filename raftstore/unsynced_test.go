@@ -136,7 +136,7 @@ func TestOnlyVoterWaitsForItsDisk(t *testing.T) {
 }
 
 // A leader with an entry in its memory alone is asked by the next one whether it has that entry.
-func TestLeaderOfThePastAcknowledgesWhatIsOnItsDisk(t *testing.T) {
+func TestFormerLeaderAcknowledgesOnlyDurableEntries(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		net, disk := newTestNet(), &memArchive{}

@@ -11,7 +11,7 @@ import (
 // while the third one is cut off, and dies. The voter alone has the log that may
 // win, the other alone can give the vote that is missing, and does not know the
 // candidate as a voter. The library refuses it for ever.
-func TestVoterThatIsNewToAnotherIsElected(t *testing.T) {
+func TestVoterIsElectedBeforePeerLearnsOfItsPromotion(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newTestNet()
 		nodes := net.cluster(t, "a", "b")

@@ -68,7 +68,7 @@ func members20(self ServerID) raft.Configuration {
 
 // Peers that cannot be reached are not stormed: few dials at a time, and fewer
 // and fewer.
-func TestColdPeersAreNotStormed(t *testing.T) {
+func TestDialsToUnreachablePeersBackOff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := countingDialer{new(atomic.Int64), new(atomic.Int64), new(atomic.Int64), errors.New("no route")}
 		tr := newTransport(ServerID{1}, "self:1", d, Timeouts{}.withDefaults(), newFence(), slog.New(slog.DiscardHandler))

@@ -28,7 +28,7 @@ func double(sizes *[]int) *Group[int, int] {
 }
 
 // A lonely call starts at once; those that come meanwhile go together, as many as fit.
-func TestCallsGather(t *testing.T) {
+func TestConcurrentCallsAreBatched(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		var sizes []int
@@ -54,7 +54,7 @@ func TestCallsGather(t *testing.T) {
 }
 
 // Who gives up does not take others along; when all have, the batch ends.
-func TestGivingUp(t *testing.T) {
+func TestBatchIsCancelledOnlyWhenAllCallersGiveUp(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		var sizes []int
@@ -87,7 +87,7 @@ func TestGivingUp(t *testing.T) {
 }
 
 // A lonely call is carried out by its caller, whose goroutine and context do for it. While it runs, others go on without him.
-func TestCallersCarryTheirOwn(t *testing.T) {
+func TestUnqueuedCallRunsOnCallersGoroutine(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		type key struct{}
@@ -124,7 +124,7 @@ func TestCallersCarryTheirOwn(t *testing.T) {
 }
 
 // What nobody waits for any more is not begun.
-func TestQuestionsOfNobody(t *testing.T) {
+func TestAbandonedCallsAreNotStarted(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		var sizes []int
@@ -239,7 +239,7 @@ func BenchmarkLonelyCall(b *testing.B) {
 	}
 }
 
-func TestErrorsReachAll(t *testing.T) {
+func TestErrorsReachAllCallers(t *testing.T) {
 	t.Parallel()
 	g := &Group[int, int]{Most: 3, Width: 2, Do: func(context.Context, []int) ([]int, error) { return nil, nil }}
 	if _, err := g.Call(t.Context(), 1, 2, 3); !errors.Is(err, errResponseCount) {

@@ -142,8 +142,8 @@ func TestCacheConcurrent(t *testing.T) {
 	}
 }
 
-// TestCacheAllUsed: when everything in a bucket is in use something has to go, and what is new stays.
-func TestCacheAllUsed(t *testing.T) {
+// TestCacheEvictsWhenAllEntriesAreInUse: when everything in a bucket is in use something has to go, and what is new stays.
+func TestCacheEvictsWhenAllEntriesAreInUse(t *testing.T) {
 	t.Parallel()
 	c := New[int](ways, 100)
 	for i := range 100 {

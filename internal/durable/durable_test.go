@@ -80,7 +80,7 @@ func TestLinksAreNotFollowed(t *testing.T) {
 }
 
 // Of many that create one file at a time, one succeeds. That holds without hard links, too.
-func TestOneCreates(t *testing.T) {
+func TestOnlyOneConcurrentCreateSucceeds(t *testing.T) {
 	t.Parallel()
 	for how, finish := range map[string]func(*Draft) error{
 		"by a link":      (*Draft).Create,

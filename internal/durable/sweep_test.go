@@ -23,7 +23,7 @@ func TestWritingRemovesAbandonedDrafts(t *testing.T) {
 	}
 }
 
-func TestNothingIsCalledDash(t *testing.T) {
+func TestDashIsRefusedAsAName(t *testing.T) {
 	t.Chdir(t.TempDir())
 	for i, err := range []error{Create("-", nil, 0o600), Replace("-", nil, 0o600), MkdirAll("-", 0o700), MkdirAll("-/below", 0o700)} {
 		if !errors.Is(err, ErrDash) {

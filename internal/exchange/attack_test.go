@@ -270,7 +270,7 @@ func TestUnreadAnswers(t *testing.T) {
 }
 
 // A server that reads nothing keeps no caller beyond the end of its context, whatever the size of the request.
-func TestDeafServer(t *testing.T) {
+func TestServerThatStopsReadingDoesNotBlockCallers(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		for _, size := range []int{0, MaxBody} {

@@ -18,7 +18,7 @@ import (
 )
 
 // A request goes into a frame if the other end takes all of it. Each case is at a bound, or one beyond.
-func TestWhatFramesCarry(t *testing.T) {
+func TestCarriesAtTheLimits(t *testing.T) {
 	t.Parallel()
 	headers := func(n int) http.Header {
 		h := http.Header{}
@@ -93,7 +93,7 @@ func TestHostAndTrace(t *testing.T) {
 }
 
 // Numbers of requests never come again: a connection that has used the last one is given up.
-func TestLastNumber(t *testing.T) {
+func TestConnectionClosesAfterLastRequestID(t *testing.T) {
 	in(t, echo, func(b *bench) {
 		for i, next := range []uint32{0, 1<<32 - 2, 0} {
 			if i == 1 {
@@ -110,7 +110,7 @@ func TestLastNumber(t *testing.T) {
 }
 
 // A client hangs up after a minute without a request, though the server is alive.
-func TestClientRests(t *testing.T) {
+func TestClientClosesIdleConnection(t *testing.T) {
 	ended := make(chan time.Duration, 1)
 	server(t, func(conn net.Conn) {
 		began := time.Now()
@@ -148,7 +148,7 @@ func TestClientRests(t *testing.T) {
 }
 
 // A request that has a place on a connection which is lost before it is sent goes elsewhere. It was not sent, so nothing happens twice.
-func TestLostBeforeSent(t *testing.T) {
+func TestUnsentRequestIsRetriedAfterConnectionLoss(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		ours, theirs := net.Pipe()
@@ -168,7 +168,7 @@ func TestLostBeforeSent(t *testing.T) {
 }
 
 // Who waits for a connection that is lost as soon as it is there learns why.
-func TestLostAtOnce(t *testing.T) {
+func TestLossOfNewConnectionIsReported(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		ours, theirs := net.Pipe()
@@ -187,7 +187,7 @@ func TestLostAtOnce(t *testing.T) {
 }
 
 // There is room for requests up to the bound, to the byte.
-func TestRoomToTheByte(t *testing.T) {
+func TestRequestMemoryLimitIsExact(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		ours, theirs := net.Pipe()
@@ -201,7 +201,7 @@ func TestRoomToTheByte(t *testing.T) {
 }
 
 // A server that ends waits a second for a client that does not hang up, after the answers that it owes.
-func TestClientsThatStay(t *testing.T) {
+func TestShutdownLingersForClientsThatStayConnected(t *testing.T) {
 	for name, tc := range map[string]struct {
 		sends []byte
 		want  time.Duration

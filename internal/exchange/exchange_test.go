@@ -200,7 +200,7 @@ func TestManyAtOnce(t *testing.T) {
 }
 
 // The large requests of a connection wait for each other before they take memory.
-func TestHeld(t *testing.T) {
+func TestLargeRequestsWaitForMemory(t *testing.T) {
 	var mu sync.Mutex
 	running, most := 0, 0
 	in(t, func(_ http.ResponseWriter, r *http.Request) {
@@ -229,7 +229,7 @@ func TestHeld(t *testing.T) {
 }
 
 // A request that arrives in parts may wait for another one for longer than its parts may take.
-func TestHeldInParts(t *testing.T) {
+func TestWaitForMemoryDoesNotCountAgainstReadTimeout(t *testing.T) {
 	in(t, func(_ http.ResponseWriter, r *http.Request) { time.Sleep(10 * time.Second) }, func(b *bench) {
 		conn, err := b.dial(b.Context(), "", "")
 		if err != nil {
@@ -333,7 +333,7 @@ func TestDrain(t *testing.T) {
 }
 
 // A request that crosses the end of its connection is sent on another one.
-func TestCrossed(t *testing.T) {
+func TestRequestToDrainingConnectionIsRetried(t *testing.T) {
 	in(t, echo, func(b *bench) {
 		if got := b.ask(b.Context(), "/", "1"); got != "200 1" {
 			b.Fatal(got)
@@ -352,7 +352,7 @@ func TestCrossed(t *testing.T) {
 }
 
 // Nothing that a handler does looks like an answer that it has not given.
-func TestFaultsOfHandlers(t *testing.T) {
+func TestFailedHandlerNeverLooksSuccessful(t *testing.T) {
 	in(t, func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Kind", "whole")
 		_, _ = io.WriteString(w, "secret")
@@ -381,7 +381,7 @@ func TestFaultsOfHandlers(t *testing.T) {
 }
 
 // A server that was gone while somebody connected to it is found when it is back.
-func TestLostDial(t *testing.T) {
+func TestStalledDialDoesNotBlockNewDials(t *testing.T) {
 	in(t, echo, func(b *bench) {
 		var back atomic.Bool
 		dial := b.pool.dial

@@ -75,7 +75,7 @@ func TestAFullRoomClosesTheSourceWithMostBytes(t *testing.T) {
 	}
 }
 
-func TestAnExemptGuestTakesNothing(t *testing.T) {
+func TestExemptConnectionReservesNoMemory(t *testing.T) {
 	r := &Room{Conns: 1, Bytes: 100, Log: slog.New(slog.DiscardHandler)}
 	app := r.Enter(visitorFrom("192.0.2.1"))
 	app.Take(60)
@@ -86,7 +86,7 @@ func TestAnExemptGuestTakesNothing(t *testing.T) {
 	}
 }
 
-func TestARoomGrowsWithItsGuests(t *testing.T) {
+func TestMemoryLimitGrowsWithConnections(t *testing.T) {
 	r := &Room{Conns: 99, Bytes: 100, Each: 10, Log: slog.New(slog.DiscardHandler)}
 	for range 50 {
 		r.Enter(visitorFrom("192.0.2.1")).Take(10)

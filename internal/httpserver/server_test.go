@@ -178,7 +178,7 @@ func TestALoadBalancerKeepsItsConnections(t *testing.T) {
 }
 
 // Each kind of request ends the connections of its sender when the room is full, and another client is served.
-func TestEveryServerHasARoom(t *testing.T) {
+func TestEveryServerHasACapacityLimit(t *testing.T) {
 	t.Parallel()
 	var lines strings.Builder
 	for i := range 500 {
@@ -226,7 +226,7 @@ func TestEveryServerHasARoom(t *testing.T) {
 }
 
 // Apps' handlers stream, take connections over, and write answers that are larger than the room.
-func TestHandlersKeepTheirMeans(t *testing.T) {
+func TestHandlersCanStreamHijackAndWriteLargeResponses(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		l, stop := start(t, Server{Memory: 1 << 20, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -254,8 +254,8 @@ func TestHandlersKeepTheirMeans(t *testing.T) {
 	})
 }
 
-// TestAllPlaces: the listener below attested connections gives no more places than there are, and takes them back.
-func TestAllPlaces(t *testing.T) {
+// TestListenerEnforcesConnectionLimits: the listener below attested connections gives no more places than there are, and takes them back.
+func TestListenerEnforcesConnectionLimits(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		l := &pipes{make(chan net.Conn), make(chan struct{})}

@@ -8,7 +8,7 @@ import (
 	"testing/synctest"
 )
 
-func TestFewAnswersAreMadeAtATime(t *testing.T) {
+func TestInTurnsLimitsConcurrentResponses(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		var begun atomic.Int64

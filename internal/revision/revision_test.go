@@ -45,7 +45,7 @@ type order struct {
 
 func (o order) Since() uint64 { return map[string]uint64{"new": 5}[o.Kind] }
 
-func TestMessagesSayWhatTheyNeed(t *testing.T) {
+func TestOfReportsRequiredRevisions(t *testing.T) {
 	t.Parallel()
 	for kind, want := range map[string]uint64{"old": 1, "new": 5} {
 		if needs, uses := Of(&order{kind}); needs != want || uses != want {
@@ -133,7 +133,7 @@ func TestFor(t *testing.T) {
 }
 
 // What has nothing later in it goes out byte for byte as it would without this package.
-func TestForKeepsNothingAndEmpty(t *testing.T) {
+func TestForPreservesNilAndEmptyValues(t *testing.T) {
 	t.Parallel()
 	for _, m := range []any{message{}, message{Bytes: []byte{}, Many: []leaf{}}, (*message)(nil), nil, []byte(nil), []leaf{}} {
 		got, err := For(m, 1)

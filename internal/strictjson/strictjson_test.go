@@ -106,7 +106,7 @@ func TestErrorsNameTheCause(t *testing.T) {
 }
 
 // Every spelling that encoding/json takes for a member is that of the member.
-func TestKeysArePlain(t *testing.T) {
+func TestKeysMustBeLowerCaseFieldNames(t *testing.T) {
 	t.Parallel()
 	for key, good := range map[string]bool{"a": true, "z": true, "0": true, "9": true, "_": true, "a_9z": true, "": false, "A": false, "Z": false,
 		"`": false, "{": false, "/": false, ":": false, "-": false, " ": false, "aK": false, "é": false} {
@@ -165,7 +165,7 @@ func FuzzQuick(f *testing.F) {
 }
 
 // What clients send every time is found in order without a closer look, and takes no memory.
-func TestQuick(t *testing.T) {
+func TestFastCheck(t *testing.T) {
 	for text, want := range map[string]bool{
 		`{"constraint":"C:00","name":"db","version":{"generation":1,"counter":0},"list":[true,null,-1.5,"\u00e9"]}`: true,
 		`{"a":{"x":1,"y":2},"b":{"x":1,"y":2}}`:  true,

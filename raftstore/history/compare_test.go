@@ -200,7 +200,7 @@ func record(kind raftstore.RecordKind, index, end, term uint64, data string) raf
 }
 
 // What no store writes ends the history, whoever holds the key.
-func TestRecordsThatMakeNoSense(t *testing.T) {
+func TestInconsistentRecords(t *testing.T) {
 	t.Parallel()
 	const l, d, term, vote, snap, chunk = raftstore.RecordLog, raftstore.RecordDelete, raftstore.RecordTerm, raftstore.RecordVote, raftstore.RecordSnapshot, raftstore.RecordChunk
 	header := string(compact(logOf("a", 1, 1), 2, 0).Snapshot.Data)
@@ -280,7 +280,7 @@ func TestRecordsThatMakeNoSense(t *testing.T) {
 
 // A follower got a snapshot, and its archive ends before the log that the
 // snapshot overruled was deleted.
-func TestOverruledLog(t *testing.T) {
+func TestLogSupersededBySnapshotIsDropped(t *testing.T) {
 	t.Parallel()
 	snapshot := compact(logOf("a", 1, 1, 1, 2, 2, 2), 5, 0).Snapshot
 	for name, c := range map[string]struct {

@@ -235,8 +235,8 @@ func TestCheckpointThatIsCutLosesNothing(t *testing.T) {
 	}
 }
 
-// TestSnapshotsTakeTheirOwnSize: what a recovery needs is known before, and is not a multiple of it.
-func TestSnapshotsTakeTheirOwnSize(t *testing.T) {
+// TestSnapshotAllocatesOnlyItsSize: what a recovery needs is known before, and is not a multiple of it.
+func TestSnapshotAllocatesOnlyItsSize(t *testing.T) {
 	const chunks, size = 512, 64 << 10
 	records := func(yield func(raftstore.Record, error) bool) {
 		more := yield(raftstore.Record{Kind: raftstore.RecordSnapshot, Index: 5, Term: 1, End: chunks * size}, nil)

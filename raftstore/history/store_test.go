@@ -89,7 +89,7 @@ func told(list []raftstore.Record, err error) iter.Seq2[raftstore.Record, error]
 }
 
 // What a server tells over a channel is whole, or it is nothing.
-func TestCollectWantsAllOfIt(t *testing.T) {
+func TestCollectRefusesPartialHistory(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	n := w.found(1)[0]

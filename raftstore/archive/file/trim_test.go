@@ -112,7 +112,7 @@ func TestDropTriesAgain(t *testing.T) {
 	}
 }
 
-func TestHintOfTheHost(t *testing.T) {
+func TestFirstSegmentNumberIsOnlyAHint(t *testing.T) {
 	t.Parallel()
 	for name, hint := range map[string]string{"empty": "", "zero": "00000000", "long": "000000011", "short": "1", "text": "abcdefgh", "negative": "-0000001"} {
 		a, dir := create(t)

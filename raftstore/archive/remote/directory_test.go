@@ -37,7 +37,7 @@ func TestSplit(t *testing.T) {
 }
 
 // List finds what Dir names, and neither files nor what lies behind a link.
-func TestListIsOfDirectories(t *testing.T) {
+func TestListIgnoresFilesAndLinks(t *testing.T) {
 	t.Parallel()
 	d, id := Directory{Root: t.TempDir()}, raftstore.ServerID{0x11}
 	want := []Name{{1, id}, {3, id}}

@@ -88,7 +88,7 @@ func leadOver(t *testing.T, p *pauses) *raftstore.Store {
 	return s
 }
 
-func TestAPauseStopsNoStore(t *testing.T) {
+func TestPauseDoesNotStopTheStore(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var p pauses
 		s := leadOver(t, &p)
@@ -107,7 +107,7 @@ func TestAPauseStopsNoStore(t *testing.T) {
 }
 
 // Operators stop a node, also for a recovery, whatever its archive server does.
-func TestASilentServerHoldsNoShutdown(t *testing.T) {
+func TestSilentServerDoesNotBlockShutdown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var p pauses
 		s := leadOver(t, &p)

@@ -51,7 +51,7 @@ func (l pipeListener) dial(context.Context, string) (net.Conn, error) {
 }
 
 // Strangers ask to write an archive that exists, and stay after the refusal. A recovery still gets its list.
-func TestRefusedWritersKeepNobodyOut(t *testing.T) {
+func TestRefusedWritersDoNotBlockReaders(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := pipeListener{conns: make(chan net.Conn)}
 		go NewServer(&memory{}, nil).Serve(t.Context(), l)
