@@ -59,7 +59,8 @@ type NodePolicyChange struct {
 	Constraints []string `json:"constraints"` // canonical, sorted ascending, distinct
 }
 
-// Ticket lets one boot on one platform take one slot, once. The slot may be new.
+// Ticket allows one boot of a node, that is one run of its process, to take one slot on one platform. It can be used once.
+// The slot may be new.
 type Ticket struct {
 	_          struct{} `cbor:",toarray"`
 	Slot       string   `json:"slot"`
@@ -78,8 +79,8 @@ type Stop struct {
 	_ struct{} `cbor:",toarray"`
 }
 
-// Team lets people create a limited number of policies, named team/…. It replaces an earlier statement about the team. Existing
-// policies stay, and belong to their approvers.
+// Team allows the holders of some SSH keys to create a limited number of policies, which are named team/…. It replaces an
+// earlier statement about the team. Existing policies stay, and belong to their approvers.
 type Team struct {
 	_        struct{} `cbor:",toarray"`
 	Name     string   `json:"name"`
@@ -111,7 +112,8 @@ func (t *Team) Check() error {
 		return fmt.Errorf("%w: %d keys and %d policies for a team, the limits are %d and %d", ErrAdmin, len(t.Keys), t.Policies, MaxTeamKeys, MaxPolicies)
 	}
 	for i, k := range t.Keys {
-		if len(k) == 0 || len(k) > maxTeamKey || (i > 0 && bytes.Compare(t.Keys[i-1], k) >= 0) {
+		unsorted := i > 0 && bytes.Compare(t.Keys[i-1], k) >= 0
+		if len(k) == 0 || len(k) > maxTeamKey || unsorted {
 			return fmt.Errorf("%w: the keys of a team must be sorted and distinct, with 1 to %d bytes each", ErrAdmin, maxTeamKey)
 		}
 	}

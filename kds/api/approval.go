@@ -50,9 +50,9 @@ func (o *Operators) Has(key []byte) bool {
 	return slices.ContainsFunc(o.Keys, func(k []byte) bool { return bytes.Equal(k, key) })
 }
 
-// Check returns nil if at least a threshold of distinct operators has signed the message. The approvals must be sorted by key, and
-// all valid. One extra approval by a stranger fails the check, so that a statement has only one form. Collect makes such a list.
-// Check does not look at what the message means.
+// Check returns nil if at least a threshold of distinct operators has signed the message. The approvals must be sorted by
+// key, and all valid. One extra approval by a key that is not an operator's fails the check, so that a statement has only
+// one form. Collect makes such a list. Check does not look at what the message means.
 func (o *Operators) Check(message []byte, approvals []Approval) error {
 	if len(approvals) > len(o.Keys) {
 		return fmt.Errorf("%w: %d approvals of %d operators", ErrApprovals, len(approvals), len(o.Keys))

@@ -17,11 +17,11 @@ type Nonce []byte
 // MarshalText implements encoding.TextMarshaler.
 func (n Nonce) MarshalText() ([]byte, error) { return base64.URLEncoding.AppendEncode(nil, n), nil }
 
-// UnmarshalText implements encoding.TextUnmarshaler. The receiver changes
-// only on success.
+// UnmarshalText implements encoding.TextUnmarshaler. The receiver changes only on success.
 func (n *Nonce) UnmarshalText(text []byte) error {
 	raw, err := base64.URLEncoding.Strict().DecodeString(string(text))
-	if err != nil || len(raw) < MinNonce || len(raw) > MaxNonce || base64.URLEncoding.EncodeToString(raw) != string(text) {
+	validLength := len(raw) >= MinNonce && len(raw) <= MaxNonce
+	if err != nil || !validLength || base64.URLEncoding.EncodeToString(raw) != string(text) {
 		return fmt.Errorf("%w: a nonce is %d to %d bytes in base64url with padding", ErrMalformed, MinNonce, MaxNonce)
 	}
 	*n = raw

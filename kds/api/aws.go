@@ -1,7 +1,8 @@
 package api
 
-// AWSSwitch allows or refuses evidence of AWS, both of instances and of enclaves. Every customer of AWS gets such evidence, and each
-// launch is a new machine. So a cluster refuses it until its operators allow it.
+// AWSSwitch is the operators' statement that allows or refuses evidence from AWS, both from instances and from Nitro
+// Enclaves. Every customer of AWS can get such evidence, and each launch counts as a new machine with its own quotas. So a
+// cluster refuses this evidence until its operators allow it.
 type AWSSwitch struct {
 	_     struct{} `cbor:",toarray"`
 	Allow bool     `json:"allow"`

@@ -24,7 +24,7 @@ func (r *CertificateRequest) Check() error {
 	if len(r.PublicKey) > maxPublicKey {
 		return fmt.Errorf("%w: a public key of %d bytes; send one for P-256", ErrTooLarge, len(r.PublicKey))
 	}
-	return checkKeyFields(r.Constraint, "-", "")
+	return checkConstraintField(r.Constraint)
 }
 
 // CertificateReply carries a certificate. All certificates are DER.
@@ -35,23 +35,40 @@ type CertificateReply struct {
 	Receipt Receipt   `json:"receipt,omitzero" since:"12"`
 }
 
-// Bundle has the cluster's CA certificates; GET /v1/certificates/bundle.
+// Bundle contains the cluster's CA certificates; GET /v1/certificates/bundle.
 type Bundle struct {
 	ClusterID    ID       `json:"cluster_id,omitzero" since:"12"`
 	Epoch        uint64   `json:"epoch,omitempty" since:"12"`
 	Certificates [][]byte `json:"certificates,omitempty" since:"12"` // DER, the newest first
 }
 
+// Length limits of DNS names, in bytes (RFC 1035).
+const (
+	maxDNSName  = 253
+	maxDNSLabel = 63
+)
+
 // CheckDNSName accepts only a host name in lower case. It refuses an IP address.
 func CheckDNSName(name string) error {
 	labels := strings.Split(name, ".")
-	for _, l := range labels {
-		if len(name) > 253 || l == "" || len(l) > 63 || l[0] == '-' || l[len(l)-1] == '-' || strings.Trim(l, "abcdefghijklmnopqrstuvwxyz0123456789-") != "" {
+	for _, label := range labels {
+		if len(name) > maxDNSName || !validDNSLabel(label) {
 			return fmt.Errorf("%.80q is not a DNS name; write labels of a-z, 0-9 and '-' with dots between them, and other letters in Punycode", name)
 		}
 	}
-	if strings.Trim(labels[len(labels)-1], "0123456789") == "" {
+	endsInNumber := strings.Trim(labels[len(labels)-1], "0123456789") == ""
+	if endsInNumber {
 		return fmt.Errorf("%.80q is an IP address, and certificates support only DNS names", name)
 	}
 	return nil
+}
+
+func validDNSLabel(label string) bool {
+	if label == "" || len(label) > maxDNSLabel {
+		return false
+	}
+	if label[0] == '-' || label[len(label)-1] == '-' {
+		return false
+	}
+	return strings.Trim(label, "abcdefghijklmnopqrstuvwxyz0123456789-") == ""
 }

@@ -4,11 +4,10 @@ import (
 	"crypto/ed25519"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 )
 
-// Member is one member of the cluster in the view of the answering node.
+// Member describes one member of the cluster, as the answering node sees it.
 type Member struct {
 	Slot        string `json:"slot"`
 	Incarnation uint64 `json:"incarnation"`
@@ -34,7 +33,7 @@ func (m *Member) Build() Build {
 	return Build{TEE: m.TEE, Measurement: m.Measurement, RTMR: m.RTMR, HostData: m.HostData, PCRs: m.PCRs}
 }
 
-// PendingTicket is a ticket of the operators that no boot has used yet.
+// PendingTicket is a Ticket that the operators have signed, and that no node has used yet.
 type PendingTicket struct {
 	Slot       string `json:"slot"`
 	ServerID   ID     `json:"server_id"`
@@ -64,7 +63,7 @@ type Cluster struct {
 	PolicySigned  []byte          `json:"node_policy_signed,omitempty"` // the encoded SignedAdmin that put them in force; absent for the manifest's policy
 	Tickets       []PendingTicket `json:"tickets"`
 
-	NextEvaluations []NextEvaluation `json:"next_evaluations,omitempty" since:"8"` // by kind of platform
+	NextEvaluations []NextEvaluation `json:"next_evaluations,omitempty" since:"8"` // one for each kind of platform
 
 	Firmware FirmwareReport `json:"firmware,omitzero" since:"11"` // of the node that answers
 
@@ -76,7 +75,7 @@ type Cluster struct {
 	Moves          Moves    `json:"moves,omitzero" since:"11"`
 	NextNodePolicy []string `json:"next_node_policy,omitempty" since:"11"` // comes into force when all members satisfy it; unverified
 
-	AWS bool `json:"aws,omitempty" since:"14"` // the cluster accepts evidence of AWS; see AWSSwitch
+	AWS bool `json:"aws,omitempty" since:"14"` // the cluster accepts evidence from AWS; see AWSSwitch
 }
 
 // Policy verifies the reply's node policy under the manifest that Verify returned. The operators must have signed its version and
@@ -109,12 +108,13 @@ func (c *Cluster) ForOldMandates() error {
 	}
 	c.PolicySigned = OldMandate(c.PolicySigned)
 	p, err := ParseNodePolicy(m, c.ClusterID, c.PolicySigned)
-	c.NodePolicy, c.NodePolicyNow = p.Version, p.Constraints
+	c.NodePolicy = p.Version
+	c.NodePolicyNow = p.Constraints
 	return err
 }
 
-// CheckForm checks the form of the reply's unverified fields, such as members and tickets. It does not prove that they are true.
-// It stops a node with code that is no longer accepted from writing arbitrary text to an operator's terminal.
+// CheckForm checks the form of the reply's unverified fields, such as members and tickets. It does not prove that they are
+// true. It stops a node whose code is no longer trusted from writing arbitrary text to an operator's terminal.
 func (c *Cluster) CheckForm() error {
 	if len(c.NextEvaluations) > MaxNextEvaluations {
 		return fmt.Errorf("%w: %d evaluations", ErrMalformed, len(c.NextEvaluations))
@@ -137,11 +137,7 @@ func (c *Cluster) CheckForm() error {
 		return err
 	}
 	for _, m := range c.Members {
-		ok := ValidSlot(m.Slot) && ValidAddress(m.APIAddr) && (len(m.RTMR) == 0 || len(m.RTMR) == 4)
-		for _, word := range slices.Concat([]string{m.TEE, m.Measurement, m.TCBStatus, m.HostData}, m.RTMR, slices.Collect(maps.Values(m.PCRs))) {
-			ok = ok && (word == "" || ValidName(word))
-		}
-		if !ok {
+		if !m.wellFormed() {
 			return fmt.Errorf("%w: member %.40q", ErrMalformed, m.Slot)
 		}
 	}
@@ -151,6 +147,17 @@ func (c *Cluster) CheckForm() error {
 		}
 	}
 	return nil
+}
+
+func (m *Member) wellFormed() bool {
+	if !ValidSlot(m.Slot) || !ValidAddress(m.APIAddr) {
+		return false
+	}
+	if len(m.RTMR) != 0 && len(m.RTMR) != 4 {
+		return false
+	}
+	build := m.Build()
+	return build.wellFormed() && emptyOrValidNames(m.TCBStatus)
 }
 
 // AdminRequest submits a statement of the operators; POST /v1/admin/statements.
@@ -184,10 +191,11 @@ func (r *AdminRequest) Check() error {
 		return fmt.Errorf("%w: %d approvals, limit %d", ErrTooLarge, len(r.Approvals), MaxOperators)
 	}
 	if r.Then != nil {
-		if len(r.States)+len(r.Recipients) > 0 {
+		if len(r.States) > 0 || len(r.Recipients) > 0 {
 			return fmt.Errorf("%w: a follow-up policy requires a node policy statement, without states or recipients", ErrMalformed)
 		}
-		if err := (&AdminRequest{Statement: r.Then.Statement, Approvals: r.Then.Approvals}).Check(); err != nil {
+		followUp := AdminRequest{Statement: r.Then.Statement, Approvals: r.Then.Approvals}
+		if err := followUp.Check(); err != nil {
 			return err
 		}
 	}

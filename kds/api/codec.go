@@ -15,11 +15,11 @@ var (
 	ErrNotCanonical = errors.New("api: encoding is not the canonical one")
 )
 
-// codec is for everything that is hashed, signed or replicated.
+// codec encodes everything that is hashed, signed or replicated. It decodes arrays of at most 1024 elements.
 var codec = canonical.New(1024)
 
-// MarshalCanonical returns the core deterministic CBOR of v (RFC 8949 section
-// 4.2.1), the encoding of everything that is hashed, signed or replicated.
+// MarshalCanonical returns the core deterministic CBOR of v (RFC 8949 section 4.2.1), the encoding of everything that is
+// hashed, signed or replicated.
 func MarshalCanonical(v any) ([]byte, error) {
 	raw, err := codec.Marshal(v)
 	if err != nil {
@@ -42,10 +42,13 @@ func UnmarshalCanonical(raw []byte, limit int, v any) error {
 // applies only to that first value.
 func UnmarshalFirst(raw []byte, limit int, v any) (rest []byte, err error) {
 	rest, err = codec.UnmarshalFirst(raw, v)
-	if n := len(raw) - len(rest); err == nil && n > limit {
+	if err != nil {
+		return rest, translateCBORError(err)
+	}
+	if n := len(raw) - len(rest); n > limit {
 		return nil, fmt.Errorf("%w: %d bytes, limit %d", ErrTooLarge, n, limit)
 	}
-	return rest, translateCBORError(err)
+	return rest, nil
 }
 
 func translateCBORError(err error) error {

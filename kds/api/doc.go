@@ -1,4 +1,4 @@
-// Package api has the requests and replies of the key derivation service. Package kds/client sends them:
+// Package api defines the requests and replies of the key derivation service. Package kds/client sends them:
 //
 //	key, reply, err := c.Key(ctx, api.KeyRequest{Constraint: constraint, Name: "db", Purpose: "aes-256"})
 //	if p, ok := errors.AsType[*api.Problem](err); ok && p.Code == api.CodePolicyDenied {
@@ -11,7 +11,7 @@
 //   - verdicts on quotes: [AttestRequest], [Verdict], [KeySet], [ReportData], [Nonce]
 //   - refusals: [Problem], [Code], [Failure]
 //   - the cluster: [ID], [ParseID], [Cluster], [Member], [Manifest], [LogHead]
-//   - policies that people change: [Policy], [StatementRequest], [StatementReply], [UsageRequest], [Usage], [ListRequest], [PolicyList]
+//   - policies that approvers can change: [Policy], [StatementRequest], [StatementReply], [UsageRequest], [Usage], [ListRequest], [PolicyList]
 //   - registers, which detect rollbacks: [RegisterRequest], [RegisterReply], [RegisterCount]
 //
 // All other names belong to the messages that operators, nodes and the cluster sign. Claviger's own daemons and commands use them.

@@ -9,10 +9,11 @@ import (
 // MaxNextEvaluations is how many kinds of platform one reply describes.
 const MaxNextEvaluations = 32
 
-// NextEvaluation predicts the effect of Intel's next TCB evaluation on machines of one kind that get keys today. It covers the
-// machines that the answering node has seen in the last 30 days. It is unverified.
+// NextEvaluation predicts the effect of Intel's next TCB evaluation on machines of one kind that get keys today. It covers
+// the machines that the answering node has seen in the last 30 days. It is unverified.
 //
-// If TEE is "snp", it describes AMD's next bulletins. Then FMSPC is all zeros, From is exact, and Evaluation is zero.
+// If TEE is "snp", it describes AMD's next security bulletins. Then FMSPC is all zeros, From is exact, and Evaluation is
+// zero.
 type NextEvaluation struct {
 	TEE        string    `json:"tee,omitempty" since:"8"`
 	FMSPC      string    `json:"fmspc,omitempty" since:"8"`      // the platform family, hex
@@ -26,12 +27,17 @@ type NextEvaluation struct {
 	Advisories []string  `json:"advisories,omitempty" since:"8"` // the advisories about the missing updates
 }
 
+// maxEvaluationStrings limits the total number of strings in a NextEvaluation.
+const maxEvaluationStrings = 1024
+
 func (e *NextEvaluation) checkForm() error {
-	words := slices.Concat([]string{e.TEE, e.FMSPC}, e.Status, e.Advisories, e.Slots)
+	texts := slices.Concat([]string{e.TEE, e.FMSPC}, e.Status, e.Advisories, e.Slots)
 	if e.Product != "" {
-		words = append(words, e.Product)
+		texts = append(texts, e.Product)
 	}
-	if len(words) > 1024 || slices.ContainsFunc(words, func(w string) bool { return !ValidName(w) }) || e.Refused > e.Machines || e.Refused < 0 {
+	invalidName := func(text string) bool { return !ValidName(text) }
+	validCounts := e.Refused >= 0 && e.Refused <= e.Machines
+	if len(texts) > maxEvaluationStrings || slices.ContainsFunc(texts, invalidName) || !validCounts {
 		return fmt.Errorf("%w: next evaluation of %.20q", ErrMalformed, e.FMSPC)
 	}
 	return nil

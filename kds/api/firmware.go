@@ -3,7 +3,6 @@ package api
 import (
 	"crypto/ed25519"
 	"fmt"
-	"maps"
 	"slices"
 	"time"
 )
@@ -14,18 +13,19 @@ const (
 	MaxFirmwarePage = 256  // uses in one reply
 )
 
-// FirmwareReport predicts the effect of a firmware update by a cloud provider. It counts the answering node's releases to VMs.
-// Anybody may read it, so it has no names. It is unverified.
+// FirmwareReport predicts the effect of a firmware update by a cloud provider. It counts the answering node's key releases
+// to VMs. The report is public, so it contains no names. It is unverified.
 type FirmwareReport struct {
 	Since      time.Time `json:"since,omitzero" since:"11"`        // the node's start, or 30 days ago; earlier releases are not counted
 	Keys       int       `json:"keys,omitempty" since:"11"`        // keys that would be lost, because their constraint pins a firmware
 	Policies   int       `json:"policies,omitempty" since:"11"`    // policies that pin a firmware; their VMs would wait for approvers
 	NodePolicy bool      `json:"node_policy,omitempty" since:"11"` // the node policy pins a firmware, so nodes would wait for operators
-	Incomplete bool      `json:"incomplete,omitempty" since:"11"`  // the node had no room for some keys or policies
+	Incomplete bool      `json:"incomplete,omitempty" since:"11"`  // the node's tables were too full to count some keys or policies
 }
 
 func (r *FirmwareReport) checkForm() error {
-	if _, err := r.Since.MarshalJSON(); err != nil || min(r.Keys, r.Policies) < 0 {
+	_, err := r.Since.MarshalJSON() // Go parses some time zones that it cannot encode
+	if err != nil || r.Keys < 0 || r.Policies < 0 {
 		return fmt.Errorf("%w: invalid firmware report", ErrMalformed)
 	}
 	return nil
@@ -37,10 +37,10 @@ type FirmwareRequest struct {
 	Time      int64  `json:"time,omitempty" since:"11"`     // time of the signature, in seconds since 1970; valid for an hour
 	Operator  []byte `json:"operator,omitempty" since:"11"` // ed25519 public key
 	Signature []byte `json:"signature,omitempty" since:"11"`
-	After     ID     `json:"after,omitzero" since:"11"` // the last ID of the page before
+	After     ID     `json:"after,omitzero" since:"11"` // the last ID of the previous page
 }
 
-const firmwareRequestLife = 3600 // seconds before and after now, because clocks differ
+const firmwareRequestValidity = 3600 // seconds before and after now, because clocks differ
 
 func firmwareMessage(clusterID ID, epoch uint64, at int64) ([]byte, error) {
 	return MarshalCanonical([]any{"claviger/firmware-list/v1", clusterID, epoch, at})
@@ -52,7 +52,11 @@ func NewFirmwareRequest(operator ed25519.PrivateKey, clusterID ID, epoch uint64,
 	if err != nil {
 		return FirmwareRequest{}, err
 	}
-	return FirmwareRequest{Time: now.Unix(), Operator: operator.Public().(ed25519.PublicKey), Signature: ed25519.Sign(operator, message)}, nil
+	return FirmwareRequest{
+		Time:      now.Unix(),
+		Operator:  operator.Public().(ed25519.PublicKey),
+		Signature: ed25519.Sign(operator, message),
+	}, nil
 }
 
 // Check verifies the lengths of the key and the signature.
@@ -69,14 +73,14 @@ func (r *FirmwareRequest) Verify(operators *Operators, clusterID ID, epoch uint6
 	if !operators.Has(r.Operator) {
 		return fmt.Errorf("%w: key %.64x is not an operator's", ErrApprovals, r.Operator)
 	}
-	if r.Time < now.Unix()-firmwareRequestLife || r.Time > now.Unix()+firmwareRequestLife {
+	if r.Time < now.Unix()-firmwareRequestValidity || r.Time > now.Unix()+firmwareRequestValidity {
 		return fmt.Errorf("%w: the signature is outside its one-hour validity; compare your clock with the node's", ErrApprovals)
 	}
 	message, err := firmwareMessage(clusterID, epoch, r.Time)
-	if err == nil {
-		err = verifySignature(r.Operator, message, r.Signature)
-	}
 	if err != nil {
+		return fmt.Errorf("%w: %w", ErrApprovals, err)
+	}
+	if err := verifySignature(r.Operator, message, r.Signature); err != nil {
 		return fmt.Errorf("%w: %w", ErrApprovals, err)
 	}
 	return nil
@@ -105,10 +109,10 @@ func (l *FirmwareList) Check(after ID) error {
 		return fmt.Errorf("%w: a page of %d uses", ErrMalformed, len(l.Uses))
 	}
 	for _, u := range l.Uses {
-		b := u.Build
-		words := slices.Concat([]string{u.Key, u.Purpose, u.Policy, b.TEE, b.Measurement, b.HostData}, b.RTMR, slices.Collect(maps.Values(b.PCRs)))
-		if slices.Compare(u.ID[:], after[:]) <= 0 || (u.Key == "") == (u.Policy == "") ||
-			slices.ContainsFunc(words, func(w string) bool { return w != "" && !ValidName(w) }) {
+		ascending := slices.Compare(u.ID[:], after[:]) > 0
+		eitherKeyOrPolicy := (u.Key == "") != (u.Policy == "")
+		printable := emptyOrValidNames(u.Key, u.Purpose, u.Policy) && u.Build.wellFormed()
+		if !ascending || !eitherKeyOrPolicy || !printable {
 			return fmt.Errorf("%w: use %s of a firmware", ErrMalformed, u.ID)
 		}
 		after = u.ID

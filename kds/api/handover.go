@@ -2,8 +2,8 @@ package api
 
 import "fmt"
 
-// HandedOver returns the operators that were set by the statement with this sequence number. A later statement may have replaced
-// them. Pass an encoded mandate that ParseMandate has verified.
+// HandedOver returns the operators that the statement with this sequence number has appointed. A later statement may have
+// replaced them. The argument signed is an encoded mandate that ParseMandate has verified.
 func HandedOver(signed []byte, sequence uint64) (Operators, error) {
 	list, err := parseMandates(signed)
 	if err != nil {

@@ -14,27 +14,27 @@ const (
 	MaxHoldBody   = 32 << 10     // JSON body of a HoldRequest
 )
 
-// The kinds of holders.
+// The kinds of holders. A holder is something that needs a key version, and its hold records that version in the cluster.
 const (
 	HolderStore   = "store"   // all stores of one app or function host
 	HolderDisk    = "disk"    // an encrypted disk
-	HolderProgram = "program" // users' code; its hold is the current version of one key name
+	HolderProgram = "program" // an application; its hold is the current version of one key name
 	HolderNamed   = "named"   // the oldest version of a key that a program has asked for by its number
 	HolderBackup  = "backup"  // named HOLDER@TIME; it does not prevent a retirement
 	HolderBuild   = "build"   // a build that got keys and records no holds; only the cluster lists this kind
 
-	HolderAsked    = "asked"    // named KEY@ASKER: a build on a machine was refused a key version; only the cluster lists this kind
+	HolderAsked    = "asked"    // named KEY@ASKER: a build on a machine that was refused a key version; only the cluster lists this kind
 	HolderHandover = "handover" // keys that a build has offered for a name, until the approvers sign; only the cluster lists this kind
 )
 
-// These names of holders of the kind HolderBuild stand for users of keys that the cluster cannot list.
+// These names of holders of the kind HolderBuild stand for workloads that the cluster cannot list individually.
 const (
-	LostHolders  = "lost"   // users whose entries may have been lost in a recovery
-	OtherHolders = "others" // users for which the list had no room
+	LostHolders  = "lost"   // workloads whose entries may have been lost in a recovery
+	OtherHolders = "others" // workloads that did not fit into the list
 )
 
-// EarlierBuilds names one holder of the kind HolderBuild. It stands for users of keys that the cluster cannot list. They got a key below
-// feature level 12, or they were dropped from the policy's list of uses.
+// EarlierBuilds is the name of another such holder of the kind HolderBuild. It stands for workloads that got a key below
+// feature level 12, or that were dropped from the policy's list of uses.
 const EarlierBuilds = "earlier"
 
 // Holder is something that needs a version of a key.
@@ -51,7 +51,7 @@ func ParseHolder(text string) (Holder, error) {
 		return h, nil
 	}
 	if kind == HolderAsked || kind == HolderHandover {
-		return h, Holder{HolderNamed, name}.Check()
+		return h, Holder{HolderNamed, name}.Check() // check only the name, because Check refuses these kinds
 	}
 	return h, h.Check()
 }
@@ -66,7 +66,7 @@ func (h Holder) Check() error {
 	default:
 		return fmt.Errorf("%w: %.40q is not a kind of holder; use store, disk, program, named or backup", ErrMalformed, h.Kind)
 	}
-	if h.Name == "" || len(h.Name) > MaxHolderName || strings.ContainsFunc(h.Name, func(r rune) bool { return r <= ' ' || r > '~' }) {
+	if !isVisibleASCII(h.Name, MaxHolderName) {
 		return fmt.Errorf("%w: the name of a holder is 1 to %d visible ASCII bytes without spaces", ErrMalformed, MaxHolderName)
 	}
 	return nil
@@ -76,8 +76,8 @@ func (h Holder) Check() error {
 type Hold struct {
 	Generation uint64 `json:"generation"`
 	Counter    uint64 `json:"counter"`
-	// Wrapped holds keys that another binding has handed over. The holder has encrypted them under this version. Only holders of the kind
-	// HolderProgram can have wrapped keys.
+	// Wrapped contains keys that were handed over from another constraint. The holder has encrypted them under this version.
+	// Only holders of the kind HolderProgram can have wrapped keys.
 	Wrapped []byte `json:"wrapped,omitempty"`
 	// Kept means that a program has declared this version for its data. Otherwise the name got the version at its first use.
 	Kept bool `json:"kept,omitempty"`
@@ -86,10 +86,12 @@ type Hold struct {
 // Check fails if only one of Generation and Counter is set. It also fails if Wrapped is too long, or if Wrapped or Kept is set without a
 // version.
 func (h *Hold) Check() error {
-	switch {
-	case len(h.Wrapped) > MaxWrapped:
+	if len(h.Wrapped) > MaxWrapped {
 		return fmt.Errorf("%w: wrapped keys of %d bytes, limit %d", ErrTooLarge, len(h.Wrapped), MaxWrapped)
-	case (h.Generation == 0) != (h.Counter == 0), h.Counter == 0 && (len(h.Wrapped) > 0 || h.Kept):
+	}
+	partialVersion := (h.Generation == 0) != (h.Counter == 0)
+	needsVersion := len(h.Wrapped) > 0 || h.Kept
+	if partialVersion || (needsVersion && h.Counter == 0) {
 		return fmt.Errorf("%w: a hold needs both a generation and a key version, or neither", ErrMalformed)
 	}
 	return nil
@@ -103,8 +105,8 @@ type HoldRequest struct {
 	Set        *Hold  `json:"set,omitempty"` // absent: only read; zero: remove the holder
 	If         *Hold  `json:"if,omitempty"`  // Set is applied only if the current hold equals If
 
-	// Hashes are the hashes of wrapped keys that are offered to a policy. The cluster stores the hashes that the approvers signed, and builds
-	// cannot change them. So later builds notice if somebody has wrapped other keys.
+	// Hashes are the hashes of wrapped keys that are offered to a policy. The cluster stores the hashes that the approvers
+	// signed, and builds cannot change them. So later builds can detect that the wrapped keys have been replaced.
 	Hashes string `json:"hashes,omitempty" since:"13,hint"`
 	// List asks for the holders of Holder's kind whose names begin with Holder's name. The list starts after the name in After.
 	List  bool   `json:"list,omitempty" since:"13"`
@@ -115,10 +117,11 @@ type HoldRequest struct {
 	// Revision is the revision that the caller has read. Set is applied only if the hold still has it, so a delayed copy of the
 	// request cannot undo a later write.
 	Revision *HoldRevision `json:"revision,omitempty" since:"15,hint"`
-	// Repeats means that Set repeats a hold that a recovery has lost. The write is not a move, and does not confirm the hold.
+	// Repeats means that Set restores a hold that a recovery has lost. Such a write does not count as a move, that is as a
+	// deliberate change of the version, and it does not confirm the hold.
 	Repeats bool `json:"repeats,omitempty" since:"15,hint"`
-	// KeyCheck is the check value of a key that the caller stores itself. It is published with Set, so that workloads which would
-	// derive another key for the name can refuse. A move clears it.
+	// KeyCheck is the check value of a key that the caller stores itself. It is published with Set, so that workloads which
+	// would derive another key for the name can refuse. A move to another version clears it.
 	KeyCheck string `json:"key_check,omitempty" since:"15,hint"`
 	// Report tells the approvers that the caller's data needs a version that it cannot get. With Dispute, the hold is also marked
 	// as disputed.
@@ -128,16 +131,17 @@ type HoldRequest struct {
 
 // Check verifies the request's size and form. Call it before using the request.
 func (r *HoldRequest) Check() error {
-	if err := checkKeyFields(r.Constraint, "-", ""); err != nil {
+	if err := checkConstraintField(r.Constraint); err != nil {
 		return err
 	}
 	if r.If != nil && r.Set == nil {
 		return fmt.Errorf("%w: the field if requires set", ErrMalformed)
 	}
-	if (r.List && r.Set != nil) || len(r.After) > MaxHolderName || len(r.Hashes) > MaxHashes {
+	listsAndWrites := r.List && r.Set != nil
+	if listsAndWrites || len(r.After) > MaxHolderName || len(r.Hashes) > MaxHashes {
 		return fmt.Errorf("%w: list cannot be combined with a change; after is limited to %d bytes, and hashes to %d", ErrMalformed, MaxHolderName, MaxHashes)
 	}
-	if len(r.KeyCheck) > MaxKeyCheck || (r.Report != nil && (r.Report.Check() != nil || r.Holder.Kind != HolderProgram || !ValidName(r.Holder.Name))) {
+	if len(r.KeyCheck) > MaxKeyCheck || !r.validReport() {
 		return fmt.Errorf("%w: key_check has up to %d bytes, and a report needs a program, a reason and a key version", ErrMalformed, MaxKeyCheck)
 	}
 	for _, h := range []*Hold{r.Set, r.If} {
@@ -154,13 +158,21 @@ func (r *HoldRequest) Check() error {
 	return r.Holder.Check()
 }
 
+// validReport reports whether Report is absent, or is a valid report about the key of a program.
+func (r *HoldRequest) validReport() bool {
+	if r.Report == nil {
+		return true
+	}
+	return r.Report.Check() == nil && r.Holder.Kind == HolderProgram && ValidName(r.Holder.Name)
+}
+
 // Outcomes of a HoldRequest. The hold can have changed only if the outcome is HoldDone.
 const (
 	HoldDone        = "done"
 	HoldConflict    = "conflict"    // the holder's hold differs from If, or has another revision
 	HoldRetired     = "retired"     // the version of Set is retired
 	HoldNoVersion   = "no_version"  // the version of Set does not exist yet
-	HoldFull        = "full"        // there is no room for the hold
+	HoldFull        = "full"        // the cluster has no capacity for the hold
 	HoldUnconfirmed = "unconfirmed" // the cluster cannot compare the hold with If; see HoldReply.Unconfirmed
 	HoldUnsupported = "unsupported" // the cluster is below feature level 12
 
@@ -168,15 +180,15 @@ const (
 	HoldOffered = "handover_waits_for_signatures"
 )
 
-// HoldReply has the holder's hold after a request. It reflects all writes that finished before the request.
+// HoldReply contains the holder's hold after a request. It reflects all writes that finished before the request.
 type HoldReply struct {
 	ClusterID ID           `json:"cluster_id"`
 	Epoch     uint64       `json:"epoch"`
 	Live      LiveVersions `json:"live"`
 	Outcome   string       `json:"outcome"`
 	Hold      Hold         `json:"hold"`
-	// Unconfirmed means that a recovery has lost entries, so a program may have had another version. It is cleared when people confirm the
-	// registers of the binding, or by a request that has Set but not If.
+	// Unconfirmed means that a recovery has lost entries, so a program may have had another version. It is cleared when the
+	// operators or approvers confirm the registers of the constraint or policy, or by a request that has Set but not If.
 	Unconfirmed bool `json:"unconfirmed,omitempty"`
 
 	// MovedFrom is the program's previous counter, if approvers have changed the counter. It is cleared when the program next writes its
@@ -184,9 +196,11 @@ type HoldReply struct {
 	MovedFrom uint64 `json:"moved_from,omitempty" since:"13"`
 	// First is the counter that an app's key name gets if it has no hold yet. It is the newest counter, unless older data may exist that the
 	// cluster has no record of.
-	First   uint64         `json:"first,omitempty" since:"13"`
-	Handed  *HandedKeys    `json:"handed,omitempty" since:"13"`  // for a program: the handed-over keys, which are its counter 1; set even after a move to a later counter
-	Offered *HandedKeys    `json:"offered,omitempty" since:"13"` // of a program: keys that wait for the approvers
+	First uint64 `json:"first,omitempty" since:"13"`
+	// Handed are the keys that were handed over to a program. They are its counter 1, and the field stays set after a move to
+	// a later counter.
+	Handed  *HandedKeys    `json:"handed,omitempty" since:"13"`
+	Offered *HandedKeys    `json:"offered,omitempty" since:"13"` // for a program: keys that wait for the approvers
 	Listed  []PolicyHolder `json:"listed,omitempty" since:"13"`  // the reply to List, sorted by name; ask for the next page until it is empty
 
 	Stamp HoldStamp `json:"stamp,omitzero" since:"15"`
@@ -203,8 +217,8 @@ type HandedKeys struct {
 	Hashes string `json:"hashes,omitempty"` // see HoldRequest
 }
 
-// LiveVersions describes the key versions that the cluster releases for a binding. A version is live if its generation is between 1 and
-// Generation, and its counter is above Retired and at most Counter.
+// LiveVersions describes the key versions that the cluster releases for a constraint or policy. A version is live if its
+// generation is between 1 and Generation, and its counter is above Retired and at most Counter.
 type LiveVersions struct {
 	Generation uint64 `json:"generation"` // the newest
 	Counter    uint64 `json:"counter"`    // the newest
@@ -222,7 +236,7 @@ type VersionsRequest struct {
 // Check verifies the request's size and form. Call it before using the request.
 func (r *VersionsRequest) Check() error {
 	if r.Name == "" {
-		return checkKeyFields(r.Constraint, "-", "")
+		return checkConstraintField(r.Constraint)
 	}
 	return checkKeyFields(r.Constraint, r.Name, "")
 }
@@ -244,7 +258,7 @@ type VersionsReply struct {
 	Members string `json:"members,omitempty" since:"15"` // the API addresses of the members, separated by spaces
 }
 
-// Retirement describes the effect of retiring a counter. Anybody may ask, so it names only backups. Usage names all holders.
+// Retirement describes the effect of retiring a counter. It is public, so it names only backups. Usage names all holders.
 type Retirement struct {
 	Holders     uint64   `json:"holders"`      // number of holders that prevent the retirement
 	Backups     []string `json:"backups"`      // backups that would become unreadable

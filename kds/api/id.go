@@ -9,9 +9,8 @@ import (
 // ErrHex means that a text is not lower-case hexadecimal of the right length.
 var ErrHex = errors.New("api: want lower-case hexadecimal of the exact length")
 
-// ID is a 32-byte identifier or hash: a cluster id, a server id, a leaf, a
-// root hash. Its text and JSON form is 64 lower-case hexadecimal digits, and
-// no other form is accepted. It assigns to and from [32]byte.
+// ID is a 32-byte identifier or hash, such as a cluster id, a server id, a leaf or a root hash. Its text and JSON form is
+// 64 lower-case hexadecimal digits, and no other form is accepted. It is assignable to and from [32]byte.
 type ID [32]byte
 
 // String returns the 64 hexadecimal digits.
@@ -23,8 +22,7 @@ func (id ID) IsZero() bool { return id == ID{} }
 // MarshalText implements encoding.TextMarshaler.
 func (id ID) MarshalText() ([]byte, error) { return hex.AppendEncode(nil, id[:]), nil }
 
-// UnmarshalText implements encoding.TextUnmarshaler. The receiver changes
-// only on success.
+// UnmarshalText implements encoding.TextUnmarshaler. The receiver changes only on success.
 func (id *ID) UnmarshalText(text []byte) error {
 	parsed, err := ParseID(string(text))
 	if err != nil {
@@ -70,7 +68,9 @@ func (r *ReportData) UnmarshalText(text []byte) error {
 // one text.
 func decodeLowerHex(dst []byte, text string) error {
 	for i := 0; i < len(text); i++ {
-		if c := text[i]; (c < '0' || c > '9') && (c < 'a' || c > 'f') {
+		c := text[i]
+		isHexDigit := ('0' <= c && c <= '9') || ('a' <= c && c <= 'f')
+		if !isHexDigit {
 			return fmt.Errorf("%w: byte %q at offset %d", ErrHex, c, i)
 		}
 	}

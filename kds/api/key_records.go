@@ -20,12 +20,12 @@ func (r HoldRevision) Before(other HoldRevision) bool {
 	return cmp.Or(cmp.Compare(r.Epoch, other.Epoch), cmp.Compare(r.Index, other.Index)) < 0
 }
 
-// HoldStamp says when and how a hold got its version. A workload compares it with its key record, to tell a deliberate change
-// from a rollback of the cluster.
+// HoldStamp says when and how a hold got its version. A workload compares it with its key record, in which it has stored
+// the version that its data uses. That lets it distinguish a deliberate change from a rollback of the cluster.
 type HoldStamp struct {
 	Revision HoldRevision `json:"revision,omitzero" since:"15"`
-	Moved    bool         `json:"moved,omitempty" since:"15"`     // a workload or the approvers chose the version; false for a first use or a repetition
-	Disputed bool         `json:"disputed,omitempty" since:"15"`  // restored data needs another version; the next move clears this
+	Moved    bool         `json:"moved,omitempty" since:"15"`     // a workload or the approvers chose the version; false for a first use or a restored hold
+	Disputed bool         `json:"disputed,omitempty" since:"15"`  // restored data needs another version; the next move to a version clears this
 	KeyCheck string       `json:"key_check,omitempty" since:"15"` // see HoldRequest
 }
 
@@ -46,14 +46,15 @@ type Wanted struct {
 
 // Check fails if the reason is unknown or the counter is missing.
 func (w *Wanted) Check() error {
-	if w.Counter == 0 || (w.Reason != WantedMissing && w.Reason != WantedRoot && w.Reason != WantedConflict) {
+	knownReason := w.Reason == WantedMissing || w.Reason == WantedRoot || w.Reason == WantedConflict
+	if w.Counter == 0 || !knownReason {
 		return fmt.Errorf("%w: a report needs a key version, and the reason missing, root or conflict", ErrMalformed)
 	}
 	return nil
 }
 
-// Loss describes the recoveries that may have lost a name's hold. A name that was first used in the lost entries got one of the
-// root generations From to To.
+// Loss describes the recoveries that may have lost the hold of a key name. If the name was first used in the lost log
+// entries, its key came from one of the root generations in the range From to To.
 type Loss struct {
 	From uint64 `json:"from,omitempty" since:"15"`
 	To   uint64 `json:"to,omitempty" since:"15"`

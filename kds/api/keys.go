@@ -6,9 +6,9 @@ import (
 	"fmt"
 )
 
-// Evidence is a peer's proof from an attested channel. It has a raw quote, the collateral bundle that the peer's host fetched, and
-// the report data that the quote must contain. If the bundle is empty, the cluster uses its own collateral. The server computes
-// Binding from its own view of the channel, and never takes it from the request.
+// Evidence is a peer's proof from an attested channel. It consists of a raw quote, the collateral bundle that the peer's
+// host fetched, and the report data that the quote must contain. If the bundle is empty, the cluster uses its own
+// collateral. The server computes Binding from its own view of the channel, and never takes it from the request.
 type Evidence struct {
 	Quote      []byte
 	Collateral []byte
@@ -73,6 +73,12 @@ func checkKeyFields(constraint, name, purpose string) error {
 	return nil
 }
 
+// checkConstraintField is checkKeyFields for a request that names no key.
+func checkConstraintField(constraint string) error {
+	const anyValidName = "-"
+	return checkKeyFields(constraint, anyValidName, "")
+}
+
 // KeyReply carries a key. Key holds raw bytes in the standard form of the purpose: the bytes themselves, a 32-byte scalar (x25519,
 // age, p256) or a 32-byte RFC 8032 seed. Formatting a reply never prints the key.
 type KeyReply struct {
@@ -102,10 +108,10 @@ func (r *KeyReply) CheckReceipt(identityKey ed25519.PublicKey, clusterID ID) (*R
 	if err != nil {
 		return nil, err
 	}
-	same := r.ClusterID == clusterID && rec.Epoch == r.Epoch && rec.Realm == r.Realm &&
-		rec.Constraint == r.Constraint && rec.Name == r.Name && rec.Purpose == r.Purpose &&
-		rec.Generation == r.Version.Generation && rec.Counter == r.Version.Counter
-	if !same {
+	sameEpoch := r.ClusterID == clusterID && rec.Epoch == r.Epoch
+	sameKey := rec.Realm == r.Realm && rec.Constraint == r.Constraint && rec.Name == r.Name && rec.Purpose == r.Purpose
+	sameVersion := rec.Generation == r.Version.Generation && rec.Counter == r.Version.Counter
+	if !sameEpoch || !sameKey || !sameVersion {
 		return nil, fmt.Errorf("%w: it records a different key release than this reply", ErrReceipt)
 	}
 	return rec, nil

@@ -13,8 +13,9 @@ type KeyStatement struct {
 	Key         PublicKeyReply `json:"key"`
 }
 
-// Verify returns the public key if the cluster with that id has signed it for exactly this request. The constraint must be
-// canonical. A zero in the version allows any value. The statement may be old, so set the generation in asked.
+// Verify returns the public key if the cluster with that id has signed it for exactly the request asked. The request's
+// constraint must be canonical. A zero field in its version matches any value. The statement may be outdated, so callers
+// should set the generation that they expect.
 func (s *KeyStatement) Verify(clusterID ID, asked PublicKeyRequest) ([]byte, error) {
 	id, err := ClusterID(s.Manifest, s.IdentityKey)
 	if err != nil {
@@ -27,8 +28,10 @@ func (s *KeyStatement) Verify(clusterID ID, asked PublicKeyRequest) ([]byte, err
 	if err := k.Verify(s.IdentityKey, clusterID); err != nil {
 		return nil, err
 	}
-	if k.Constraint != asked.Constraint || k.Name != asked.Name || k.Purpose != asked.Purpose || !k.Version.matchesRequest(asked.Version) {
-		return nil, fmt.Errorf("%w: the statement is about the key %q %q of generation %d for %q", ErrSignature, k.Name, k.Purpose, k.Version.Generation, k.Constraint)
+	sameKey := k.Constraint == asked.Constraint && k.Name == asked.Name && k.Purpose == asked.Purpose
+	if !sameKey || !k.Version.matchesRequest(asked.Version) {
+		return nil, fmt.Errorf("%w: the statement is about the key %q %q of generation %d for %q",
+			ErrSignature, k.Name, k.Purpose, k.Version.Generation, k.Constraint)
 	}
 	if strings.HasSuffix(k.Realm, "-debug") {
 		return nil, fmt.Errorf("%w: the key is for debug enclaves, whose host can read it", ErrSignature)
@@ -37,7 +40,8 @@ func (s *KeyStatement) Verify(clusterID ID, asked PublicKeyRequest) ([]byte, err
 }
 
 func (v Version) matchesRequest(asked Version) bool {
-	return (asked.Generation == 0 || asked.Generation == v.Generation) &&
-		(asked.Counter == 0 || asked.Counter == v.Counter) &&
-		(asked.GenerationID.IsZero() || asked.GenerationID == v.GenerationID)
+	generationMatches := asked.Generation == 0 || asked.Generation == v.Generation
+	counterMatches := asked.Counter == 0 || asked.Counter == v.Counter
+	rootMatches := asked.GenerationID.IsZero() || asked.GenerationID == v.GenerationID
+	return generationMatches && counterMatches && rootMatches
 }

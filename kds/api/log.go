@@ -15,9 +15,9 @@ import (
 const (
 	// MaxLeaves is the maximum number of log leaves in one reply.
 	MaxLeaves = 4096
-	// MaxLogNote is the limit of a signed head in releases that do not know [MaxCosignedNote].
+	// MaxLogNote is the size limit of a signed head in the software releases that predate [MaxCosignedNote].
 	MaxLogNote = 16 << 10
-	// MaxCosignedNote bounds a signed head of the log with its cosignatures. It has room for 19 witnesses with ML-DSA-44, or
+	// MaxCosignedNote bounds a signed head of the log with its cosignatures. It is enough for 19 witnesses with ML-DSA-44, or
 	// hundreds with Ed25519.
 	MaxCosignedNote = 64 << 10
 )
@@ -25,8 +25,8 @@ const (
 // ErrLogHead means that a text is not a valid signed head of this cluster's log.
 var ErrLogHead = errors.New("api: transparency log checkpoint refused")
 
-// LogHead is the head of the log of key releases; GET /v1/log/checkpoint. It is a C2SP checkpoint in a signed note. Witnesses,
-// monitors and other tools for transparency logs read this format.
+// LogHead is the head of the transparency log, which records all key releases; GET /v1/log/checkpoint. It is a C2SP
+// checkpoint in a signed note. Witnesses, monitors and other tools for transparency logs read this format.
 type LogHead struct {
 	Note string `json:"note"`
 }
@@ -34,12 +34,12 @@ type LogHead struct {
 // LogLeaves are leaves of the log from one node; GET /v1/log/leaves/{from}. They are commitments, and reveal nothing. They are
 // unverified until they are checked against a signed head.
 type LogLeaves struct {
-	From   uint64 `json:"from"`   // index of the first leaf; higher than requested if this node lacks the requested leaf
+	From   uint64 `json:"from"`   // index of the first leaf; higher than requested if this node does not have the requested leaf
 	Leaves []byte `json:"leaves"` // 32 bytes each; empty at the end of the log
 }
 
-// LogOrigin names the log of an epoch. Each epoch has its own log, which continues the log of the previous epoch. The reason is
-// that a recovery may lose the newest releases, and watchers would refuse a log that gets shorter.
+// LogOrigin names the log of an epoch. Each epoch has its own log, which continues the log of the previous epoch. The
+// reason is that a recovery may lose the newest records, and monitors would refuse a log that gets shorter.
 func LogOrigin(clusterID ID, epoch uint64) string {
 	return fmt.Sprintf("%s%s/%d", originPrefix, clusterID, epoch)
 }
@@ -92,6 +92,7 @@ func (h LogHead) Open(identityKey ed25519.PublicKey, clusterID ID) (SignedHead, 
 	if !ours || err != nil || LogOrigin(clusterID, epoch) != origin {
 		return SignedHead{}, fmt.Errorf("%w: it is of %.120q, not of cluster %s", ErrLogHead, origin, clusterID)
 	}
+
 	key, err := LogKey(identityKey, clusterID, epoch)
 	if err != nil {
 		return SignedHead{}, fmt.Errorf("%w: %w", ErrLogHead, err)
@@ -104,7 +105,8 @@ func (h LogHead) Open(identityKey ed25519.PublicKey, clusterID ID) (SignedHead, 
 	if err != nil {
 		return SignedHead{}, fmt.Errorf("%w: %w", ErrLogHead, err)
 	}
-	lines := strings.Split(opened.Text, "\n")
+
+	lines := strings.Split(opened.Text, "\n") // origin, size, root, and the empty string after the last newline
 	if len(lines) != 4 {
 		return SignedHead{}, fmt.Errorf("%w: %d lines", ErrLogHead, len(lines)-1)
 	}

@@ -32,8 +32,8 @@ func (c *OperatorsChange) Check() error {
 		if !isVisibleASCII(r, maxRecipient) {
 			return fmt.Errorf("%w: recipient %d", ErrAdmin, i+1)
 		}
-		for _, before := range c.Recipients[:i] {
-			if before == r {
+		for _, earlier := range c.Recipients[:i] {
+			if earlier == r {
 				return fmt.Errorf("%w: recipient %d appears twice, so one person would hold two shares", ErrAdmin, i+1)
 			}
 		}
@@ -46,8 +46,8 @@ func (o *Operators) Equal(p *Operators) bool {
 	return o.Threshold == p.Threshold && slices.EqualFunc(o.Keys, p.Keys, bytes.Equal)
 }
 
-// Mandate is the operators and the node policy that are in force. A chain of signed statements proves them, starting from the
-// manifest.
+// Mandate consists of the operators and the node policy that are in force. A chain of signed statements proves them,
+// starting from the manifest.
 type Mandate struct {
 	Operators Operators
 	Policy    NodePolicy
@@ -60,14 +60,14 @@ type mandateChain struct {
 	Statements []SignedAdmin
 }
 
-// arrayOfOne is the first byte of an encoded mandateChain. No SignedAdmin begins with it.
-const arrayOfOne = 0x81
+// cborArrayOfOne is the first byte of an encoded mandateChain. No SignedAdmin begins with it.
+const cborArrayOfOne = 0x81
 
 func parseMandates(signed []byte) ([]SignedAdmin, error) {
 	if len(signed) == 0 {
 		return nil, nil
 	}
-	if signed[0] != arrayOfOne {
+	if signed[0] != cborArrayOfOne {
 		s, err := ParseSignedAdmin(signed)
 		if err != nil {
 			return nil, err
@@ -88,27 +88,33 @@ func ParseMandate(m *Manifest, clusterID ID, signed []byte) (Mandate, error) {
 	if err != nil {
 		return Mandate{}, err
 	}
-	now := Mandate{Operators: m.Operators, Policy: m.FirstNodePolicy()}
+	mandate := Mandate{Operators: m.Operators, Policy: m.FirstNodePolicy()}
 	var last *AdminStatement
 	for i := range list {
-		st, body, err := list[i].Verify(&now.Operators, clusterID)
+		st, body, err := list[i].Verify(&mandate.Operators, clusterID)
 		if err != nil {
 			return Mandate{}, err
 		}
-		if last != nil && cmp.Or(cmp.Compare(last.Epoch, st.Epoch), cmp.Compare(last.Sequence, st.Sequence)) >= 0 {
-			return Mandate{}, fmt.Errorf("%w: statement %d of epoch %d does not follow statement %d of epoch %d", ErrAdmin, st.Sequence, st.Epoch, last.Sequence, last.Epoch)
+		if last != nil && !st.follows(last) {
+			return Mandate{}, fmt.Errorf("%w: statement %d of epoch %d does not follow statement %d of epoch %d",
+				ErrAdmin, st.Sequence, st.Epoch, last.Sequence, last.Epoch)
 		}
 		last = st
 		switch b := body.(type) {
 		case *NodePolicyChange:
-			now.Policy = NodePolicy{Epoch: st.Epoch, Version: b.Parent + 1, Sequence: st.Sequence, Constraints: b.Constraints}
+			mandate.Policy = NodePolicy{Epoch: st.Epoch, Version: b.Parent + 1, Sequence: st.Sequence, Constraints: b.Constraints}
 		case *OperatorsChange:
-			now.Operators = b.Operators
+			mandate.Operators = b.Operators
 		default:
 			return Mandate{}, fmt.Errorf("%w: a statement of kind %s is not a node policy", ErrAdmin, st.Kind)
 		}
 	}
-	return now, nil
+	return mandate, nil
+}
+
+// follows reports whether s is later than other, by epoch and then by sequence number.
+func (s *AdminStatement) follows(other *AdminStatement) bool {
+	return cmp.Or(cmp.Compare(s.Epoch, other.Epoch), cmp.Compare(s.Sequence, other.Sequence)) > 0
 }
 
 // NextMandate appends an executed statement to the proof of the mandate. It drops the statements that are no longer needed. It
@@ -122,29 +128,39 @@ func NextMandate(signed []byte, next *SignedAdmin) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	var kept []SignedAdmin
-	changed := false // whether a kept statement has changed the operators
+	operatorsChanged := false // by a statement in kept
 	for i := range list {
-		before, err := ParseAdmin(list[i].Statement)
+		earlier, err := ParseAdmin(list[i].Statement)
 		if err != nil {
 			return nil, err
 		}
-		newer := st.Kind == AdminNodePolicy && (changed || !changesOperators(list[i:]))
-		if before.Kind == AdminNodePolicy && newer {
-			continue
+		if earlier.Kind == AdminNodePolicy && st.Kind == AdminNodePolicy {
+			// The new policy replaces this one, unless the manifest's operators signed this one and have been replaced since.
+			neededByOldBuilds := !operatorsChanged && changesOperators(list[i:])
+			if !neededByOldBuilds {
+				continue
+			}
 		}
 		kept = append(kept, list[i])
-		changed = changed || before.Kind == AdminOperators
+		if earlier.Kind == AdminOperators {
+			operatorsChanged = true
+		}
 	}
 	kept = append(kept, *next)
+
 	if len(kept) == 1 && st.Kind == AdminNodePolicy {
 		return next.Marshal()
 	}
 	raw, err := MarshalCanonical(mandateChain{Statements: kept})
-	if err == nil && len(raw) > MaxSignedAdmin {
+	if err != nil {
+		return nil, err
+	}
+	if len(raw) > MaxSignedAdmin {
 		return nil, fmt.Errorf("%w: the operators have changed too often: the proof has %d bytes, the limit is %d", ErrTooLarge, len(raw), MaxSignedAdmin)
 	}
-	return raw, err
+	return raw, nil
 }
 
 func changesOperators(list []SignedAdmin) bool {
@@ -159,7 +175,7 @@ func changesOperators(list []SignedAdmin) bool {
 // OldMandate returns the part of a mandate for builds that know only the manifest's operators. That is the newest node policy that
 // those operators have signed.
 func OldMandate(signed []byte) []byte {
-	if len(signed) == 0 || signed[0] != arrayOfOne {
+	if len(signed) == 0 || signed[0] != cborArrayOfOne {
 		return signed
 	}
 	list, err := parseMandates(signed)

@@ -59,7 +59,7 @@ func TestMandates(t *testing.T) {
 			t.Errorf("after statement %d: %d statements prove it, want %d, %v", sequence, len(list), statements, err)
 		}
 		before := OldMandate(signed)
-		if len(before) > 0 && before[0] == arrayOfOne {
+		if len(before) > 0 && before[0] == cborArrayOfOne {
 			t.Errorf("after statement %d: builds of before are shown what they cannot read", sequence)
 		}
 		if p, err := ParseNodePolicy(m, id, before); err != nil || p.Version != old {
@@ -119,7 +119,7 @@ func TestMandates(t *testing.T) {
 // TestOldMandateOfNothing: a mandate without statements, or none at all, tells builds of before nothing.
 func TestOldMandateOfNothing(t *testing.T) {
 	t.Parallel()
-	for _, signed := range [][]byte{nil, {arrayOfOne, 0x80}, {arrayOfOne}, {arrayOfOne, 0xff}} {
+	for _, signed := range [][]byte{nil, {cborArrayOfOne, 0x80}, {cborArrayOfOne}, {cborArrayOfOne, 0xff}} {
 		if old := OldMandate(signed); len(old) != 0 {
 			t.Errorf("%x becomes %x", signed, old)
 		}

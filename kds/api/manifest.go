@@ -21,7 +21,8 @@ type RootOfTrust struct {
 	Simulated bool
 }
 
-// Operators are the people who sign the founding, changes of the cluster, and recoveries. Threshold says how many must sign.
+// Operators are the people who sign the genesis of a cluster, its changes, and its recoveries. Threshold says how many
+// must sign.
 type Operators struct {
 	_         struct{} `cbor:",toarray"`
 	Threshold uint64
@@ -37,7 +38,7 @@ type Manifest struct {
 	NodePolicy []string // canonical constraints, sorted ascending; a node must satisfy one of them
 	Operators  Operators
 	Nonce      [32]byte
-	OpenSlots  uint64 // how many machines may join without a ticket, besides the founding node; at most MaxOpenSlots
+	OpenSlots  uint64 // how many machines may join without a ticket, besides the first node; at most MaxOpenSlots
 }
 
 // Check returns an error if the manifest is invalid. It does not check that the node policy's constraints are canonical, because

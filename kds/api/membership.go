@@ -18,8 +18,8 @@ type Signer interface {
 	Sign(message []byte) ([]byte, error) // ed25519 over message itself
 }
 
-// Membership states that one boot of a node belongs to a cluster. The identity key signs it after the node's admission. ServerID
-// binds it to the TLS key of that boot.
+// Membership states that one boot of a node, that is one run of its process, belongs to a cluster. The identity key signs
+// it after the node's admission. ServerID binds it to the TLS key of that boot.
 type Membership struct {
 	_           struct{} `cbor:",toarray"`
 	ClusterID   [32]byte
@@ -48,19 +48,32 @@ func ValidSlot(s string) bool {
 		return false
 	}
 	for i := 0; i < len(s); i++ {
-		if c := s[i]; (c < 'a' || c > 'z') && (c < '0' || c > '9') && c != '-' {
+		c := s[i]
+		isLetter := 'a' <= c && c <= 'z'
+		isDigit := '0' <= c && c <= '9'
+		if !isLetter && !isDigit && c != '-' {
 			return false
 		}
 	}
 	return true
 }
 
-// ValidAddress reports whether s may be a network address in a record: 1 to
-// 256 visible ASCII bytes. Addresses are hints from a host, never identities.
+// ValidAddress reports whether s may be a network address in a record: 1 to 256 visible ASCII bytes. Addresses are hints
+// from a host, never identities.
 func ValidAddress(s string) bool { return isVisibleASCII(s, MaxAddress) }
 
 // ValidName reports whether s may name a key: 1 to 256 visible ASCII bytes.
 func ValidName(s string) bool { return isVisibleASCII(s, MaxName) }
+
+// emptyOrValidNames reports whether each text is empty or satisfies ValidName. Such texts are safe to print.
+func emptyOrValidNames(texts ...string) bool {
+	for _, text := range texts {
+		if text != "" && !ValidName(text) {
+			return false
+		}
+	}
+	return true
+}
 
 func (m *Membership) signedMessage() ([]byte, error) {
 	if err := m.Check(); err != nil {

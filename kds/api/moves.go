@@ -6,8 +6,8 @@ import (
 	"slices"
 )
 
-// MaxMoves is how many machine moves one statement can allow, and how many the cluster keeps on record. In a machine move, a
-// node's slot goes to another machine.
+// MaxMoves is how many machine moves one statement can allow, and how many the cluster keeps on record. In a machine move,
+// a node is rescheduled: its slot in the cluster goes to another machine.
 const MaxMoves = 100
 
 // MovesAllowance lets nodes that have the join key take existing slots on other machines, without a ticket. It replaces the previous
@@ -23,7 +23,8 @@ func (*MovesAllowance) AdminKind() string { return AdminMoves }
 
 // Check returns an error if a field is invalid.
 func (a *MovesAllowance) Check() error {
-	if a.Key.IsZero() != (a.Allow == 0) || a.Allow > MaxMoves {
+	onlyOneIsSet := a.Key.IsZero() != (a.Allow == 0)
+	if onlyOneIsSet || a.Allow > MaxMoves {
 		return fmt.Errorf("%w: a join key must allow 1 to %d moves, and a withdrawal must have neither key nor moves", ErrAdmin, MaxMoves)
 	}
 	return nil
@@ -60,11 +61,11 @@ func (c MoveClaim) Verify(key ID, signature []byte) error {
 	return verifySignature(key[:], msg, signature)
 }
 
-// Moves has the join key in force, and the machine moves that join keys have allowed.
+// Moves describes the join key in force, and the machine moves that join keys have allowed.
 type Moves struct {
 	Key    ID           `json:"key,omitzero" since:"11"`     // zero if no join key is in force
 	Left   uint64       `json:"left,omitempty" since:"11"`   // machine moves that the key still allows
-	Count  uint64       `json:"count,omitempty" since:"11"`  // machine moves since the cluster was founded
+	Count  uint64       `json:"count,omitempty" since:"11"`  // machine moves since the cluster's genesis
 	Recent []MoveRecord `json:"recent,omitempty" since:"11"` // the last MaxMoves, oldest first
 }
 
@@ -78,14 +79,16 @@ type MoveRecord struct {
 }
 
 func (m *Moves) checkForm() error {
-	if m.Left > MaxMoves || len(m.Recent) > MaxMoves || uint64(len(m.Recent)) > m.Count ||
-		slices.ContainsFunc(m.Recent, func(r MoveRecord) bool { return !ValidSlot(r.Slot) }) {
+	validCounts := m.Left <= MaxMoves && len(m.Recent) <= MaxMoves && uint64(len(m.Recent)) <= m.Count
+	invalidRecord := func(r MoveRecord) bool { return !ValidSlot(r.Slot) }
+	if !validCounts || slices.ContainsFunc(m.Recent, invalidRecord) {
 		return fmt.Errorf("%w: invalid record of rescheduled nodes", ErrMalformed)
 	}
 	return nil
 }
 
-// WaitingNode is a boot that satisfies the node policy and needs a ticket. Anybody with a genuine machine can start one.
+// WaitingNode is a node that has asked to join, satisfies the node policy, and needs a ticket. Anybody with a genuine
+// machine can start such a node.
 type WaitingNode struct {
 	Slot       string `json:"slot,omitempty" since:"11"`
 	ServerID   ID     `json:"server_id,omitzero" since:"11"`

@@ -35,10 +35,13 @@ func (s *SignedAdmin) Verify(operators *Operators, clusterID ID) (*AdminStatemen
 // Marshal returns the canonical encoding, at most MaxSignedAdmin bytes.
 func (s *SignedAdmin) Marshal() ([]byte, error) {
 	raw, err := MarshalCanonical(s)
-	if err == nil && len(raw) > MaxSignedAdmin {
+	if err != nil {
+		return nil, err
+	}
+	if len(raw) > MaxSignedAdmin {
 		return nil, fmt.Errorf("%w: %d bytes, limit %d", ErrTooLarge, len(raw), MaxSignedAdmin)
 	}
-	return raw, err
+	return raw, nil
 }
 
 // ParseSignedAdmin decodes the output of Marshal. It does not verify the signatures.

@@ -42,6 +42,12 @@ func (r *StatementRequest) Check() error {
 	return checkStatesSize(r.States)
 }
 
+// checkSignedStatement applies the limits of a StatementRequest to a statement in another request.
+func checkSignedStatement(statement string, signatures ...[]byte) error {
+	req := StatementRequest{Statement: statement, Signatures: signatures}
+	return req.Check()
+}
+
 // StatementReply reports the status of a submitted statement.
 type StatementReply struct {
 	ClusterID ID     `json:"cluster_id"`
@@ -116,7 +122,7 @@ func (r *UsageRequest) Check() error {
 	if len(r.Document) > MaxPolicyStatement {
 		return fmt.Errorf("%w: document of %d bytes, limit %d", ErrTooLarge, len(r.Document), MaxPolicyStatement)
 	}
-	return (&StatementRequest{Statement: r.Statement, Signatures: [][]byte{r.Signature}}).Check()
+	return checkSignedStatement(r.Statement, r.Signature)
 }
 
 // Usage lists the builds and holders that use a policy.
@@ -148,8 +154,18 @@ type Build struct {
 	PCRs     map[int]string `json:"pcrs,omitempty" since:"7"`      // PCRs on Azure and AWS, in hex; on Azure, Measurement measures the paravisor
 }
 
-// PolicyWitness is a kind of evidence that got keys, with the policy's current verdict on it. Its PCRs also have those that a
-// policy can name beside the build: PCR2 on Azure, and PCR3 of a Nitro Enclave.
+// wellFormed reports whether all fields are safe to print.
+func (b *Build) wellFormed() bool {
+	for _, pcr := range b.PCRs {
+		if !emptyOrValidNames(pcr) {
+			return false
+		}
+	}
+	return emptyOrValidNames(b.TEE, b.Measurement, b.HostData) && emptyOrValidNames(b.RTMR...)
+}
+
+// PolicyWitness is a kind of evidence that got keys, with the policy's current verdict on it. Its PCRs also include those
+// that a policy can check in addition to the build: PCR2 on Azure, and PCR3 of a Nitro Enclave.
 type PolicyWitness struct {
 	Build
 	Signer     string    `json:"signer,omitempty"` // SGX
@@ -174,10 +190,11 @@ type ListRequest struct {
 
 // Check returns an error if the request is incomplete or exceeds a limit.
 func (r *ListRequest) Check() error {
-	if len(r.After) > 2*MaxSlot+1 {
+	const maxPolicyName = 2*MaxSlot + 1 // team/name
+	if len(r.After) > maxPolicyName {
 		return fmt.Errorf("%w: after", ErrTooLarge)
 	}
-	return (&StatementRequest{Statement: r.Statement, Signatures: [][]byte{r.Signature}}).Check()
+	return checkSignedStatement(r.Statement, r.Signature)
 }
 
 // PolicyList is one page of a team's policies, sorted by name.

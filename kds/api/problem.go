@@ -33,19 +33,36 @@ const (
 	CodeClientOutdated  Code = "client_outdated"   // the client is too old to understand the answer
 	CodeQuota           Code = "quota_used"        // one of the operators' quotas is used up for now; nothing was released
 	CodeNoSecret        Code = "no_secret"         // the policy accepts the caller, but has no such secret
-	CodeUnconfirmed     Code = "unconfirmed"       // a recovery has lost entries, and people have not confirmed the secret yet
+	CodeUnconfirmed     Code = "unconfirmed"       // a recovery has lost entries, and the approvers have not confirmed the secret yet
 	CodeDisabled        Code = "version_disabled"  // the approvers have disabled this key version, and can enable it again
 )
 
+// statusOf maps each code to its HTTP status.
 var statusOf = map[Code]int{
-	CodeBadRequest: 400, CodeTooLarge: 413, CodeEvidenceMissing: 401, CodeEvidenceRefused: 403,
-	CodePolicyDenied: 403, CodeNotFound: 404, CodeNotLeader: 307, CodeNoQuorum: 503, CodeBusy: 503, CodeStale: 409,
-	CodeHalted: 503, CodeInternal: 500, CodeStatement: 403, CodeEnded: 410, CodeNodeOutdated: 501, CodeClientOutdated: 406,
-	CodeQuota: 429, CodeNoSecret: 404, CodeUnconfirmed: 409, CodeDisabled: 409,
+	CodeBadRequest:      400,
+	CodeTooLarge:        413,
+	CodeEvidenceMissing: 401,
+	CodeEvidenceRefused: 403,
+	CodePolicyDenied:    403,
+	CodeNotFound:        404,
+	CodeNotLeader:       307,
+	CodeNoQuorum:        503,
+	CodeBusy:            503,
+	CodeStale:           409,
+	CodeHalted:          503,
+	CodeInternal:        500,
+	CodeStatement:       403,
+	CodeEnded:           410,
+	CodeNodeOutdated:    501,
+	CodeClientOutdated:  406,
+	CodeQuota:           429,
+	CodeNoSecret:        404,
+	CodeUnconfirmed:     409,
+	CodeDisabled:        409,
 }
 
-// laterCodes has the codes that revision 1 does not know. Each has its first revision, and the code that older clients get
-// instead.
+// laterCodes lists the codes that revision 1 does not know. For each, it gives the first revision that knows it, and the
+// code that older clients get instead.
 var laterCodes = map[Code]struct {
 	since  uint64
 	before Code
@@ -76,8 +93,7 @@ func (c Code) Known() bool {
 	return ok
 }
 
-// Retry reports whether the same request may succeed at another node or a
-// moment later.
+// Retry reports whether the same request may succeed at another node or a moment later.
 func (c Code) Retry() bool {
 	switch c {
 	case CodeNotLeader, CodeNoQuorum, CodeBusy, CodeStale, CodeHalted, CodeNodeOutdated, CodeQuota:
@@ -88,7 +104,9 @@ func (c Code) Retry() bool {
 
 // Failure is one clause of a policy that the evidence did not meet.
 type Failure struct {
-	Alternative string    `json:"alternative,omitempty"` // the alternative that was tried, such as C, S or TD; empty for a clause that applies to all alternatives
+	// Alternative is the alternative that was tried, such as C, S or TD. It is empty for a clause that applies to all
+	// alternatives.
+	Alternative string    `json:"alternative,omitempty"`
 	Clause      string    `json:"clause"`
 	Want        string    `json:"want"`
 	Got         string    `json:"got"`
@@ -103,15 +121,16 @@ type Leader struct {
 	APIAddr  string `json:"api_addr"`
 }
 
-// Problem is the RFC 9457 document of a refusal, and the error value on both
-// sides of the wire. It never carries a secret.
+// Problem is the RFC 9457 document of a refusal, and the error value on both sides of the wire. It never carries a secret.
 type Problem struct {
-	Type     string    `json:"type"`
-	Title    string    `json:"title"`
-	Status   int       `json:"status"`
-	Detail   string    `json:"detail,omitempty"`
-	Code     Code      `json:"code"`
-	Stage    string    `json:"stage,omitempty"` // for statement_refused, and for evidence_refused: parse, chain, revocation, collateral, qe, signature, tcb, binding
+	Type   string `json:"type"`
+	Title  string `json:"title"`
+	Status int    `json:"status"`
+	Detail string `json:"detail,omitempty"`
+	Code   Code   `json:"code"`
+	// Stage is set for statement_refused and for evidence_refused. For the latter it is parse, chain, revocation, collateral,
+	// qe, signature, tcb or binding.
+	Stage    string    `json:"stage,omitempty"`
 	Failures []Failure `json:"failures,omitempty"`
 	Leader   *Leader   `json:"leader,omitempty"`
 }
@@ -119,8 +138,11 @@ type Problem struct {
 // NewProblem fills in type, title and status for code. Detail should tell the user what to do.
 func NewProblem(code Code, detail string) *Problem {
 	return &Problem{
-		Type: "urn:claviger:problem:" + string(code), Title: strings.ReplaceAll(string(code), "_", " "),
-		Status: code.Status(), Detail: detail, Code: code,
+		Type:   "urn:claviger:problem:" + string(code),
+		Title:  strings.ReplaceAll(string(code), "_", " "),
+		Status: code.Status(),
+		Detail: detail,
+		Code:   code,
 	}
 }
 
@@ -133,8 +155,12 @@ func (p *Problem) For(reader uint64) *Problem {
 	if code == p.Code {
 		return p
 	}
-	older, like := *p, NewProblem(code, p.Detail)
-	older.Type, older.Title, older.Status, older.Code = like.Type, like.Title, like.Status, like.Code
+	template := NewProblem(code, p.Detail)
+	older := *p
+	older.Type = template.Type
+	older.Title = template.Title
+	older.Status = template.Status
+	older.Code = template.Code
 	return &older
 }
 
@@ -150,13 +176,17 @@ func (p *Problem) Error() string {
 		fmt.Fprintf(&b, ": %s", p.Detail)
 	}
 	for _, f := range p.Failures {
-		if hint := " (" + f.Hint + ")"; f.Hint != "" && !strings.Contains(b.String(), hint) {
+		hint := " (" + f.Hint + ")"
+		if f.Hint != "" && !strings.Contains(b.String(), hint) {
 			b.WriteString(hint)
 		}
 	}
 	for _, f := range p.Failures {
 		b.WriteString("; ")
-		if name := strings.TrimRight(strings.TrimSuffix(f.Alternative, f.Clause+":"+f.Want), ": "); name != "" { // name the alternative, unless the clause already does
+		// Name the alternative, but without an ending that only repeats the failed clause.
+		name := strings.TrimSuffix(f.Alternative, f.Clause+":"+f.Want)
+		name = strings.TrimRight(name, ": ")
+		if name != "" {
 			b.WriteString(name + ": ")
 		}
 		fmt.Fprintf(&b, "%s: want %s, got %s", f.Clause, f.Want, f.Got)
@@ -169,8 +199,7 @@ func (p *Problem) Error() string {
 	}, b.String())
 }
 
-// Is matches two problems by code, so that errors.Is(err, &Problem{Code: c})
-// works across the wire.
+// Is matches two problems by code, so that errors.Is(err, &Problem{Code: c}) works across the wire.
 func (p *Problem) Is(target error) bool {
 	t, ok := target.(*Problem)
 	return ok && t.Code == p.Code

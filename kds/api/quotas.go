@@ -2,9 +2,9 @@ package api
 
 import "fmt"
 
-// ReleaseQuotas bound how many keys each node releases in a day, so that nobody fills the log of released keys. A whole day's quota may be
-// used at once, and it refills evenly. Anybody can make up constraints, so all constraints share one quota. Each policy has its own quota.
-// Only the builds that the policy accepts can use that quota.
+// ReleaseQuotas bound how many keys each node releases in a day, so that no client can flood the transparency log. A whole
+// day's quota may be used at once, and it refills evenly. Anybody can make up constraints, so all constraints share one
+// quota. Each policy has its own quota. Only the builds that the policy accepts can use that quota.
 type ReleaseQuotas struct {
 	_           struct{} `cbor:",toarray"`
 	Machine     uint64   `json:"machine,omitempty" since:"9"`     // to one machine; all constraints count together, and each policy counts separately
@@ -26,8 +26,10 @@ func (*ReleaseQuotas) AdminKind() string { return AdminReleases }
 
 // Check returns an error if a field is invalid.
 func (q *ReleaseQuotas) Check() error {
-	if q.Machine == 0 || q.Machine > q.Binding || q.Binding > q.Constraints || q.Constraints > maxReleaseQuota {
-		return fmt.Errorf("%w: quotas of %d releases for a machine, %d for a constraint or policy, and %d for all constraints: each must be at least 1, at least the previous one, and at most %d",
+	ascending := 1 <= q.Machine && q.Machine <= q.Binding && q.Binding <= q.Constraints
+	if !ascending || q.Constraints > maxReleaseQuota {
+		return fmt.Errorf(
+			"%w: quotas of %d releases for a machine, %d for a constraint or policy, and %d for all constraints: each must be at least 1, at least the previous one, and at most %d",
 			ErrAdmin, q.Machine, q.Binding, q.Constraints, uint64(maxReleaseQuota))
 	}
 	return nil

@@ -13,8 +13,8 @@ import (
 // ErrReceipt means that a receipt is invalid, or is for another release.
 var ErrReceipt = errors.New("api: receipt refused")
 
-// Record describes one release: who got which key, by which evidence, under which versions. The log commits to it. It contains no
-// key and no report data.
+// Record describes one key release: which enclave got which key, by which evidence, and under which versions of collateral
+// and node policy. The transparency log commits to it. It contains no key and no report data.
 type Record struct {
 	_           struct{} `cbor:",toarray"`
 	Label       string   // RecordLabel
@@ -68,8 +68,8 @@ func Commitment(opening [32]byte, record []byte) [32]byte {
 	return [32]byte(mac.Sum(nil))
 }
 
-// Receipt proves that a release is in the log. It has the leaf's opening, an inclusion proof, and the identity key's signature of
-// the tree's root.
+// Receipt proves that a key release is in the transparency log. It contains the leaf's opening, an inclusion proof, and
+// the identity key's signature of the tree's root.
 type Receipt struct {
 	Record    []byte `json:"record"`     // canonical CBOR, see ParseRecord
 	Opening   ID     `json:"opening"`    // key of the leaf's commitment
@@ -87,8 +87,7 @@ func checkpointMessage(clusterID ID, epoch, size uint64, root ID) ([]byte, error
 	return MarshalCanonical([]any{"claviger/checkpoint/v1", [32]byte(clusterID), epoch, size, [32]byte(root)})
 }
 
-// SignCheckpoint signs a tree head. Call it only with a head that has been
-// committed.
+// SignCheckpoint signs a tree head. Call it only with a head that has been committed.
 func SignCheckpoint(s Signer, clusterID ID, epoch, size uint64, root ID) ([]byte, error) {
 	msg, err := checkpointMessage(clusterID, epoch, size, root)
 	if err != nil {
@@ -113,6 +112,7 @@ func (r *Receipt) Verify(identityKey ed25519.PublicKey, clusterID ID) (*Record, 
 	if err := verifySignature(identityKey, msg, r.Signature); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrReceipt, err)
 	}
+
 	record, err := ParseRecord(r.Record)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrReceipt, err)
@@ -120,6 +120,7 @@ func (r *Receipt) Verify(identityKey ed25519.PublicKey, clusterID ID) (*Record, 
 	if record.ClusterID != [32]byte(clusterID) || record.Epoch != r.Epoch {
 		return nil, fmt.Errorf("%w: the record belongs to another cluster or epoch than the checkpoint", ErrReceipt)
 	}
+
 	leaf := Commitment(r.Opening, r.Record)
 	proof := make(tlog.RecordProof, len(r.Proof))
 	for i, h := range r.Proof {

@@ -8,19 +8,20 @@ import (
 	"strings"
 )
 
-// LevelRecipients is the feature level from which operators sign a hash of long recipients.
+// LevelRecipients is the feature level from which operators sign a hash in place of long age recipients.
 const LevelRecipients = 7
 
 const (
-	recipientsHash = "sha256:"
-	longRecipient  = 128 // bytes; only post-quantum recipients are longer
+	recipientsHashPrefix = "sha256:"
+	longRecipient        = 128 // bytes; only post-quantum recipients are longer
 )
 
-// Abridged returns the change as operators sign it from LevelRecipients on, and any recipients to send beside the statement.
+// Abridged returns the change in the form that operators sign from LevelRecipients on. If that form has only the hash of
+// the recipients, it also returns the recipients, which must be sent together with the statement.
 //
-// A hash replaces long recipients, to keep the statement small. The cluster keeps each change for ever as proof of the next
-// operators, and clients read all changes. Older builds mistake the hash for a list of recipients. That does no harm, because
-// they use only the operators.
+// A hash replaces long recipients, to keep the statement small. The cluster keeps each change for ever as proof of the
+// next operators, and clients read all changes. Older builds mistake the hash for a list of recipients. That does no harm,
+// because they use only the operators.
 func (c *OperatorsChange) Abridged() (signed *OperatorsChange, beside []string) {
 	if !slices.ContainsFunc(c.Recipients, func(r string) bool { return len(r) > longRecipient }) {
 		return c, nil
@@ -28,9 +29,10 @@ func (c *OperatorsChange) Abridged() (signed *OperatorsChange, beside []string) 
 	return &OperatorsChange{Operators: c.Operators, Recipients: abridgeRecipients(c.Recipients)}, c.Recipients
 }
 
-// Full returns the change with the recipients that came beside its statement. It checks them against the signed hash.
+// Full reverses Abridged. It returns the change with the recipients that were sent together with its statement, and checks
+// them against the signed hash.
 func (c *OperatorsChange) Full(beside []string) (*OperatorsChange, error) {
-	abridged := len(c.Recipients) > 0 && strings.HasPrefix(c.Recipients[0], recipientsHash)
+	abridged := len(c.Recipients) > 0 && strings.HasPrefix(c.Recipients[0], recipientsHashPrefix)
 	if !abridged && len(beside) == 0 {
 		return c, nil
 	}
@@ -49,7 +51,8 @@ func abridgeRecipients(recipients []string) []string {
 		out[i] = strconv.Itoa(i + 1)
 	}
 	if len(out) > 0 {
-		out[0] = fmt.Sprintf("%s%x", recipientsHash, sha256.Sum256([]byte(strings.Join(recipients, "\n"))))
+		hash := sha256.Sum256([]byte(strings.Join(recipients, "\n")))
+		out[0] = fmt.Sprintf("%s%x", recipientsHashPrefix, hash)
 	}
 	return out
 }

@@ -13,10 +13,10 @@ const RecoveryLabel = "claviger/recovery/v1"
 
 // Operators sign these sentences when a recovery loses something. The two are separate: accepting one does not accept the other.
 const (
-	// AcceptServersSentence is needed if the operators cannot say that a server of the old epoch is stopped or destroyed.
+	// AcceptServersSentence is needed if the operators cannot confirm that a server of the old epoch is stopped or destroyed.
 	AcceptServersSentence = "A server of the old epoch may still run. We accept that it may go on answering those who have not seen the new epoch, and that what it acknowledges is lost."
-	// AcceptEntriesSentence is needed if the recovering enclave has seen more than the history that it continues. That can be a newer
-	// history, a history with other committed entries, or a later epoch.
+	// AcceptEntriesSentence is needed if the recovering enclave has seen evidence of entries beyond the history that it
+	// continues. That can be a newer history, a history with other committed entries, or a later epoch.
 	AcceptEntriesSentence = "The history that we continue is not the newest that was shown, or something was committed beside it. We accept that what was acknowledged there, and is not in this history, is lost."
 )
 
@@ -57,7 +57,7 @@ type RecoverySource struct {
 	Term        uint64   `json:"term"`         // Raft term of that entry
 	Chain       ID       `json:"chain"`        // running hash over all commands, see raftstore.Store.Chain
 	StateSHA256 ID       `json:"state_sha256"` // hash of the state machine's snapshot after that entry
-	LogSize     uint64   `json:"log_size"`     // of the release log
+	LogSize     uint64   `json:"log_size"`     // of the transparency log
 	LogRoot     ID       `json:"log_root"`
 	NodePolicy  uint64   `json:"node_policy"` // version
 }
@@ -156,10 +156,10 @@ func ParseRecovery(raw []byte) (*RecoveryStatement, error) {
 	return &s, nil
 }
 
-// Check returns nil if the statement may open its epoch. It checks the form and the cluster id. A threshold of the operators must
-// have signed, and also more than half of them. Otherwise two separate groups could open the same epoch twice. With more than
-// half, at least one operator is asked to sign both statements. That operator's tool refuses the second one, because it records
-// signed epochs in the file KEY.epochs beside the key.
+// Check returns nil if the statement may open its epoch. It checks the form and the cluster id. A threshold of the
+// operators must have signed, and the signers must also be a majority of the operators. Otherwise two separate groups
+// could open the same epoch twice. With a majority, at least one operator is asked to sign both statements. That
+// operator's tool refuses the second one, because it records signed epochs in the file KEY.epochs beside the key.
 //
 // The caller must check that its own state matches Source, and that Old lists the servers of that state.
 func (s *RecoveryStatement) Check(clusterID ID, operators *Operators, approvals []Approval) error {
@@ -211,7 +211,9 @@ type SignedFinal struct {
 }
 
 func (c *FinalCheckpoint) signedMessage() ([]byte, error) {
-	if c.ClusterID.IsZero() || c.ServerID.IsZero() || c.StateSHA256.IsZero() || c.Epoch == 0 || c.Applied == 0 || c.LogSize == 0 {
+	missingID := c.ClusterID.IsZero() || c.ServerID.IsZero() || c.StateSHA256.IsZero()
+	missingNumber := c.Epoch == 0 || c.Applied == 0 || c.LogSize == 0
+	if missingID || missingNumber {
 		return nil, fmt.Errorf("%w: a final checkpoint with an empty field", ErrRecovery)
 	}
 	return MarshalCanonical([]any{"claviger/final/v1", c})

@@ -10,8 +10,9 @@ import (
 // RecoveryTermsLabel begins the terms of a recovery.
 const RecoveryTermsLabel = "claviger/recovery-terms/v1"
 
-// RecoveryTerms define how the other nodes rejoin after a recovery. Operators sign them together with the RecoveryStatement. They are a
-// second message, because survivors of earlier releases must still read the statement. See RecoveryStatement.BindTerms.
+// RecoveryTerms define how the other nodes rejoin after a recovery. Operators sign them together with the
+// RecoveryStatement. They are a separate message, because surviving nodes that run earlier software releases must still be
+// able to read the statement. See RecoveryStatement.BindTerms.
 type RecoveryTerms struct {
 	_         struct{}       `cbor:",toarray"`
 	Label     string         `json:"label"` // RecoveryTermsLabel
@@ -37,7 +38,8 @@ func (t *RecoveryTerms) checkForm() error {
 		return fmt.Errorf("%w: terms without cluster, enclave or epoch, or with more than %d machines", ErrRecovery, MaxMembers)
 	}
 	for i, m := range t.Machines {
-		if !ValidSlot(m.Slot) || m.PlatformID.IsZero() || (i > 0 && t.Machines[i-1].Slot >= m.Slot) {
+		unsorted := i > 0 && t.Machines[i-1].Slot >= m.Slot
+		if !ValidSlot(m.Slot) || m.PlatformID.IsZero() || unsorted {
 			return fmt.Errorf("%w: slot %.40q: name each slot once, with a platform", ErrRecovery, m.Slot)
 		}
 	}
@@ -64,15 +66,17 @@ func ParseRecoveryTerms(raw []byte) (*RecoveryTerms, error) {
 	return &t, nil
 }
 
-// termsMark is the prefix of the server id in the entry that BindTerms adds. The rest of the id is the start of the terms' hash.
-const termsMark = "terms/v1"
+// termsIDPrefix is the prefix of the server id in the entry that BindTerms adds. The rest of the id is the start of the
+// terms' hash.
+const termsIDPrefix = "terms/v1"
 
 func termsEntry(terms []byte) OldServer {
 	hash := sha256.Sum256(terms)
-	return OldServer{Slot: "terms", ServerID: ID(append([]byte(termsMark), hash[:]...)), Fate: FateDestroyed}
+	id := ID(append([]byte(termsIDPrefix), hash[:]...)) // the conversion keeps the first 32 bytes
+	return OldServer{Slot: "terms", ServerID: id, Fate: FateDestroyed}
 }
 
-func (o OldServer) bindsTerms() bool { return bytes.HasPrefix(o.ServerID[:], []byte(termsMark)) }
+func (o OldServer) bindsTerms() bool { return bytes.HasPrefix(o.ServerID[:], []byte(termsIDPrefix)) }
 
 // BindTerms makes encoded terms part of the statement, so that a host can neither drop nor replace them. The statement cannot get a new
 // field, so the hash of the terms goes into a dummy entry in Old. Earlier releases ignore that entry.

@@ -86,11 +86,11 @@ func registersMessage(clusterID [32]byte, size int64, root tlog.Hash) ([]byte, e
 	return MarshalCanonical([]any{registersLabel, clusterID, uint64(size), [32]byte(root)})
 }
 
-// wordTree holds the leaves of a reply, with their tree.
+// wordTree is the Merkle tree over the RegisterWords of one reply.
 type wordTree struct {
-	list          []RegisterWord
-	resultIndexes []int
-	hashes        []tlog.Hash
+	words         []RegisterWord // the leaves
+	resultIndexes []int          // for each leaf, the index of its result in the reply
+	hashes        []tlog.Hash    // the stored hashes, in the order of tlog.StoredHashIndex
 	root          tlog.Hash
 }
 
@@ -110,27 +110,37 @@ func (r *RegisterReply) buildWordTree(binding [32]byte, steps []RegisterStep) (*
 	}
 	w := &wordTree{}
 	for i := range r.Results {
-		now := &r.Results[i]
-		if now.Outcome == RegisterRemoved || (now.Outcome == RegisterDone && steps[i].Kind == RegisterRemove) {
+		result := &r.Results[i]
+		removedNow := result.Outcome == RegisterDone && steps[i].Kind == RegisterRemove
+		if result.Outcome == RegisterRemoved || removedNow {
 			continue // a removed register has no value to sign
 		}
-		word := RegisterWord{Label: registerLabel, ClusterID: r.ClusterID, Binding: binding, Name: RegisterName(steps[i].Name),
-			Epoch: now.Epoch, Version: now.Version, Digest: now.Digest}
+		word := RegisterWord{
+			Label:     registerLabel,
+			ClusterID: r.ClusterID,
+			Binding:   binding,
+			Name:      RegisterName(steps[i].Name),
+			Epoch:     result.Epoch,
+			Version:   result.Version,
+			Digest:    result.Digest,
+		}
 		leaf, err := MarshalCanonical(&word)
 		if err != nil {
 			return nil, err
 		}
-		more, err := tlog.StoredHashesForRecordHash(int64(len(w.list)), tlog.RecordHash(leaf), w)
+		newHashes, err := tlog.StoredHashesForRecordHash(int64(len(w.words)), tlog.RecordHash(leaf), w)
 		if err != nil {
 			return nil, err
 		}
-		w.list, w.resultIndexes, w.hashes = append(w.list, word), append(w.resultIndexes, i), append(w.hashes, more...)
+		w.words = append(w.words, word)
+		w.resultIndexes = append(w.resultIndexes, i)
+		w.hashes = append(w.hashes, newHashes...)
 	}
-	if len(w.list) == 0 {
+	if len(w.words) == 0 {
 		return w, nil
 	}
 	var err error
-	w.root, err = tlog.TreeHash(int64(len(w.list)), w)
+	w.root, err = tlog.TreeHash(int64(len(w.words)), w)
 	return w, err
 }
 
@@ -138,10 +148,13 @@ func (r *RegisterReply) buildWordTree(binding [32]byte, steps []RegisterStep) (*
 // been committed.
 func (r *RegisterReply) Sign(s Signer, binding [32]byte, steps []RegisterStep) error {
 	w, err := r.buildWordTree(binding, steps)
-	if err != nil || len(w.list) == 0 {
+	if err != nil {
 		return err
 	}
-	message, err := registersMessage(r.ClusterID, int64(len(w.list)), w.root)
+	if len(w.words) == 0 {
+		return nil
+	}
+	message, err := registersMessage(r.ClusterID, int64(len(w.words)), w.root)
 	if err != nil {
 		return err
 	}
@@ -155,7 +168,8 @@ func (r *RegisterReply) Verify(identityKey ed25519.PublicKey, binding [32]byte, 
 	if err != nil {
 		return nil, err
 	}
-	out, size := make([]*RegisterReceipt, len(steps)), int64(len(w.list))
+	out := make([]*RegisterReceipt, len(steps))
+	size := int64(len(w.words))
 	if size == 0 {
 		return out, nil
 	}
@@ -166,12 +180,19 @@ func (r *RegisterReply) Verify(identityKey ed25519.PublicKey, binding [32]byte, 
 	if err := verifySignature(identityKey, message, r.Signature); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrRegisterReceipt, err)
 	}
-	for i := range w.list {
+	for i := range w.words {
 		proof, err := tlog.ProveRecord(size, int64(i), w)
 		if err != nil {
 			return nil, err
 		}
-		receipt := &RegisterReceipt{Word: w.list[i], Index: uint64(i), Size: uint64(size), Root: w.root, Proof: make([][32]byte, len(proof)), Signature: r.Signature}
+		receipt := &RegisterReceipt{
+			Word:      w.words[i],
+			Index:     uint64(i),
+			Size:      uint64(size),
+			Root:      w.root,
+			Proof:     make([][32]byte, len(proof)),
+			Signature: r.Signature,
+		}
 		for j, h := range proof {
 			receipt.Proof[j] = h
 		}

@@ -15,7 +15,7 @@ const (
 	MaxRegisterBody    = 512 << 10 // JSON body of a request with a constraint and MaxRegisterSteps steps
 )
 
-// The kinds of steps.
+// The kinds of steps. A step is one operation on one rollback register.
 const (
 	RegisterRead   = "read"   // read the register, and change nothing
 	RegisterSwap   = "swap"   // set the register to a version, if it holds the previous version
@@ -29,17 +29,17 @@ const (
 	RegisterConflict    = "conflict"    // the register holds another version
 	RegisterUnconfirmed = "unconfirmed" // a recovery has lost entries, so the register may have had a later version
 	RegisterRemoved     = "removed"     // the name cannot be used again
-	RegisterFull        = "full"        // there is no room for another register of this binding
+	RegisterFull        = "full"        // the cluster has no capacity for another register of this constraint or policy
 )
 
-// RegisterRequest runs steps of registers; POST /v1/registers. A register is a rollback counter, which tells a store whether its
-// data is the newest. The steps may run in any order.
+// RegisterRequest reads and changes rollback registers; POST /v1/registers. A register holds the version and digest of a
+// store's data, so that the store can detect a rollback. The steps may run in any order.
 type RegisterRequest struct {
 	Constraint string         `json:"constraint"` // an enclave that gets the constraint's keys may also use its registers
 	Steps      []RegisterStep `json:"steps" since:"5"`
 }
 
-// RegisterStep is one step of one register.
+// RegisterStep is one operation on one register.
 type RegisterStep struct {
 	Kind    string `json:"kind"`
 	Name    string `json:"name"`
@@ -72,28 +72,32 @@ func (s *RegisterStep) checkForm() error {
 	if !ValidName(s.Name) {
 		return fmt.Errorf("%w: the name of a register is 1 to %d visible ASCII bytes without spaces", ErrMalformed, MaxName)
 	}
-	versioned, proves := false, false
+	var needsVersion, needsReceipt bool
 	switch s.Kind {
 	case RegisterRead:
 	case RegisterSwap, RegisterRemove:
-		versioned = true
+		needsVersion = true
 	case RegisterProve:
-		proves = true
+		needsReceipt = true
 	default:
 		return fmt.Errorf("%w: unknown step kind %.20q; use read, swap, prove or remove", ErrMalformed, s.Kind)
 	}
+
+	hasVersion := s.Version > 0
+	hasReceipt := len(s.Receipt) > 0
+	unexpectedDigest := !needsVersion && !s.Digest.IsZero()
 	switch {
 	case len(s.Receipt) > MaxRegisterReceipt:
 		return fmt.Errorf("%w: receipt of %d bytes, limit %d", ErrTooLarge, len(s.Receipt), MaxRegisterReceipt)
-	case versioned != (s.Version > 0) || (!versioned && !s.Digest.IsZero()):
+	case hasVersion != needsVersion || unexpectedDigest:
 		return fmt.Errorf("%w: swap and remove need a version of at least 1 and its digest; other steps take neither", ErrMalformed)
-	case proves != (len(s.Receipt) > 0):
+	case hasReceipt != needsReceipt:
 		return fmt.Errorf("%w: prove needs a receipt, and other steps take none", ErrMalformed)
 	}
 	return nil
 }
 
-// RegisterReply has the result of each step.
+// RegisterReply contains the result of each step.
 type RegisterReply struct {
 	ClusterID  ID               `json:"cluster_id"`
 	Epoch      uint64           `json:"epoch"`
@@ -103,7 +107,7 @@ type RegisterReply struct {
 	Signature  []byte           `json:"signature"` // the identity key's signature of the registers' values; see Verify
 }
 
-// RegisterResult has the outcome of a step, and the register's value after it.
+// RegisterResult contains the outcome of a step, and the register's value after it.
 type RegisterResult struct {
 	Outcome   string `json:"outcome"`
 	Version   uint64 `json:"version"` // 0: the register was never used
@@ -112,7 +116,7 @@ type RegisterResult struct {
 	Confirmed bool   `json:"confirmed"` // false if the register was removed, or if its value is from before a recovery that lost entries
 }
 
-// RegisterCountRequest asks how many registers a binding has; POST /v1/registers/count.
+// RegisterCountRequest asks how many registers a binding, that is a constraint or policy, has; POST /v1/registers/count.
 type RegisterCountRequest struct {
 	Constraint string `json:"constraint" since:"5"`
 	Name       string `json:"name,omitempty"`           // also ask whether this register is confirmed
@@ -174,8 +178,11 @@ func (c *RegistersConfirmation) Check() error {
 	return nil
 }
 
-// ValidAcceptance reports whether the fields make one of three valid combinations. With a name, a state and a version, one
-// register accepts that state. A state alone is the hash of a list of states. Without a state and a version, no state is accepted.
+// ValidAcceptance reports whether the fields of a RegistersConfirmation form one of three valid combinations:
+//
+//   - A name, a state and a version: that register accepts the state.
+//   - A state alone: it is the hash of a list of states.
+//   - Neither a state nor a version: no state is accepted.
 func ValidAcceptance(name string, state ID, version uint64) bool {
 	if state.IsZero() || name == "" {
 		return version == 0

@@ -5,8 +5,8 @@ import (
 	"fmt"
 )
 
-// RegistersDrop removes all registers of a constraint permanently, and frees their room. The constraint can never have a register again,
-// so its stores stay closed and no host can bring an old state back.
+// RegistersDrop removes all registers of a constraint permanently, and frees the capacity that they use. The constraint can
+// never have a register again. So its stores can no longer be opened, and no host can roll them back to an old state.
 type RegistersDrop struct {
 	_          struct{} `cbor:",toarray"`
 	Constraint string   `json:"constraint"` // canonical
@@ -23,7 +23,8 @@ func (d *RegistersDrop) Check() error {
 	return nil
 }
 
-// MaxBindings is the maximum number of bindings in one BindingsDrop or BindingList.
+// MaxBindings is the maximum number of bindings in one BindingsDrop or BindingList. A binding is the constraint or policy
+// that registers belong to.
 const MaxBindings = 1024
 
 // BindingsDrop is like RegistersDrop, but names constraints by id. Operators use it if they do not know a constraint's text. They get
@@ -51,7 +52,7 @@ func (d *BindingsDrop) Check() error {
 
 // BindingsRequest asks which constraints have registers; POST /v1/registers/bindings. The cluster knows only their hashes.
 type BindingsRequest struct {
-	After ID `json:"after,omitzero" since:"12"` // BindingList.Next of the page before
+	After ID `json:"after,omitzero" since:"12"` // BindingList.Next of the previous page
 }
 
 // Check returns nil.

@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// NodeReport describes one node for its operators. It is unverified. Anybody may read it, so it names no client.
+// NodeReport describes one node for its operators. It is unverified. The report is public, so it names no client.
 type NodeReport struct {
 	Disk         string           `json:"disk,omitempty" since:"10"` // DiskFull, DiskHangs or DiskFailed; empty while it works
 	Certificates []CertificateEnd `json:"certificates,omitempty" since:"10"`
@@ -16,7 +16,7 @@ type NodeReport struct {
 	MachinesAtQuota int `json:"machines_at_quota,omitempty" since:"10"`
 	BindingsAtQuota int `json:"bindings_at_quota,omitempty" since:"10"` // constraints and policies
 
-	Waiting []WaitingNode `json:"waiting,omitempty" since:"11"` // boots that need a ticket, and recently asked to join while this node was the leader
+	Waiting []WaitingNode `json:"waiting,omitempty" since:"11"` // nodes that need a ticket, and recently asked to join while this node was the leader
 }
 
 // Faults of a node's disk, or of its archive server.
@@ -44,14 +44,19 @@ const (
 const maxCertificates = 16
 
 func (r *NodeReport) checkForm() error {
-	bad := func(c CertificateEnd) bool {
-		_, err := c.Until.MarshalJSON() // Go parses some time zones that it cannot encode
-		return err != nil || !ValidName(c.Use)
-	}
-	if (r.Disk != "" && !ValidName(r.Disk)) || len(r.Certificates) > maxCertificates || slices.ContainsFunc(r.Certificates, bad) ||
-		min(r.MachinesAtQuota, r.BindingsAtQuota) < 0 ||
-		len(r.Waiting) > MaxMembers || slices.ContainsFunc(r.Waiting, func(w WaitingNode) bool { return !ValidSlot(w.Slot) }) {
+	validDisk := r.Disk == "" || ValidName(r.Disk)
+	validCounts := r.MachinesAtQuota >= 0 && r.BindingsAtQuota >= 0
+	validCertificates := len(r.Certificates) <= maxCertificates && !slices.ContainsFunc(r.Certificates, CertificateEnd.malformed)
+	validWaiting := len(r.Waiting) <= MaxMembers && !slices.ContainsFunc(r.Waiting, WaitingNode.malformed)
+	if !validDisk || !validCounts || !validCertificates || !validWaiting {
 		return fmt.Errorf("%w: invalid node report", ErrMalformed)
 	}
 	return nil
 }
+
+func (c CertificateEnd) malformed() bool {
+	_, err := c.Until.MarshalJSON() // Go parses some time zones that it cannot encode
+	return err != nil || !ValidName(c.Use)
+}
+
+func (w WaitingNode) malformed() bool { return !ValidSlot(w.Slot) }

@@ -22,8 +22,8 @@ import (
 //	9  CodeQuota, the quotas for releases in Cluster, lists of accepted states, and
 //	   whether a register holds a state
 //	10 lists of up to MaxLongList accepted states, and Cluster.Node
-//	11 holds, Usage.Holders, moves of nodes and boots that wait in Cluster, AdminRequest.Then,
-//	   Cluster.Firmware, NextEvaluation.Product, and the list of what depends on a firmware
+//	11 holds, Usage.Holders, rescheduled and waiting nodes in Cluster, AdminRequest.Then,
+//	   Cluster.Firmware, NextEvaluation.Product, and FirmwareList
 //	12 stored secrets, certificates, CodeNoSecret, CodeUnconfirmed, and the list of bindings
 //	13 disabled versions, CodeDisabled, KeyRequest.Held, offers of keys, lists of holds, and Policy.Roots
 //	14 Cluster.AWS, and the measurements of AWS's instances and enclaves

@@ -12,8 +12,8 @@ const (
 	MaxTeamDomains     = 16
 )
 
-// TeamRights has a team's quota for secrets and its DNS domains. A new statement replaces the team's earlier rights. Without a
-// statement, a team has DefaultSecretQuota and no domain.
+// TeamRights sets a team's quota for secrets and its DNS domains. A new statement replaces the team's earlier rights.
+// Without a statement, a team has DefaultSecretQuota and no domain.
 type TeamRights struct {
 	_           struct{} `cbor:",toarray"`
 	Name        string   `json:"name,omitempty" since:"12"`
@@ -30,7 +30,8 @@ func (t *TeamRights) Check() error {
 	case !ValidSlot(t.Name):
 		return fmt.Errorf("%w: team %.40q: up to %d of a-z, 0-9 and -", ErrAdmin, t.Name, MaxSlot)
 	case t.SecretQuota > MaxSecretQuota || len(t.Domains) > MaxTeamDomains:
-		return fmt.Errorf("%w: %d bytes of secrets and %d domains for a team, the limits are %d and %d", ErrAdmin, t.SecretQuota, len(t.Domains), MaxSecretQuota, MaxTeamDomains)
+		return fmt.Errorf("%w: %d bytes of secrets and %d domains for a team, the limits are %d and %d",
+			ErrAdmin, t.SecretQuota, len(t.Domains), MaxSecretQuota, MaxTeamDomains)
 	}
 	for i, d := range t.Domains {
 		if err := CheckDNSName(d); err != nil {
@@ -57,6 +58,7 @@ func (t *TeamRights) MayUse(name string) bool {
 const (
 	DefaultClockLead = 72 // covers a weekend without Intel's service
 	MaxClockLead     = 366 * 24
+	minClockLead     = 36 // more than a day, because nodes fetch collateral only once a day
 )
 
 // ClockLead limits how far a certificate's issue time may be ahead of the newest time that Intel has signed. Sites that import
@@ -72,13 +74,13 @@ func (*ClockLead) AdminKind() string { return AdminClockLead }
 
 // Check returns an error if a field is invalid.
 func (c *ClockLead) Check() error {
-	if c.Hours < 36 || c.Hours > MaxClockLead { // the minimum is more than a day, because nodes fetch collateral only once a day
+	if c.Hours < minClockLead || c.Hours > MaxClockLead {
 		return fmt.Errorf("%w: a lead of %d hours, write 36 to %d", ErrAdmin, c.Hours, MaxClockLead)
 	}
 	return nil
 }
 
-// TeamUse has the rights of a team, and how much of its quota it uses; GET /v1/teams/{team}.
+// TeamUse reports the rights of a team, and how much of its quota it uses; GET /v1/teams/{team}.
 type TeamUse struct {
 	Rights TeamRights `json:"rights,omitzero" since:"12"`
 	Used   uint64     `json:"used,omitempty" since:"12"` // bytes

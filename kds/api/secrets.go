@@ -33,7 +33,9 @@ func CheckSecretName(name string) error {
 		return fmt.Errorf("%w: the name of a secret has 1 to %d bytes, and this has %d", ErrMalformed, MaxSecretName, len(name))
 	}
 	for _, r := range name {
-		if !(('a' <= r && r <= 'z') || ('A' <= r && r <= 'Z') || ('0' <= r && r <= '9') || strings.ContainsRune("_-./", r)) {
+		isLetter := ('a' <= r && r <= 'z') || ('A' <= r && r <= 'Z')
+		isDigit := '0' <= r && r <= '9'
+		if !isLetter && !isDigit && !strings.ContainsRune("_-./", r) {
 			return fmt.Errorf("%w: the name of a secret cannot contain %+q; use A-Z, a-z, 0-9, '_', '-', '.' and '/'", ErrMalformed, r)
 		}
 	}
@@ -67,7 +69,7 @@ type SecretRequest struct {
 
 // Check verifies the request's size and form. Call it before using the request.
 func (r *SecretRequest) Check() error {
-	if err := checkKeyFields(r.Constraint, "-", ""); err != nil {
+	if err := checkConstraintField(r.Constraint); err != nil {
 		return err
 	}
 	return CheckSecretName(r.Name)
@@ -86,8 +88,8 @@ func (r SecretReply) Format(f fmt.State, _ rune) {
 	fmt.Fprintf(f, "api.SecretReply{%s version %d key redacted}", r.Secret.Name, r.Secret.Version)
 }
 
-// SecretDraft has the key with which a writer encrypts the next version of a secret. Each draft has a new salt, and so a new key. That
-// key cannot decrypt any stored secret. Formatting a draft never prints the key.
+// SecretDraft contains the key with which a writer encrypts the next version of a secret. Each draft has a new salt, and
+// so a new key. That key cannot decrypt any stored secret. Formatting a draft never prints the key.
 type SecretDraft struct {
 	ClusterID  ID     `json:"cluster_id,omitzero" since:"12"`
 	Epoch      uint64 `json:"epoch,omitempty" since:"12"`
@@ -102,8 +104,8 @@ func (d SecretDraft) Format(f fmt.State, _ rune) {
 	fmt.Fprintf(f, "api.SecretDraft{version %d key redacted}", d.Version)
 }
 
-// SecretWrite stores or deletes a secret; POST /v1/secrets/write. It contains no key and no plaintext, so people can safely send it to
-// the signers.
+// SecretWrite stores or deletes a secret; POST /v1/secrets/write. It contains no key and no plaintext, so it can safely be
+// passed to further signers.
 type SecretWrite struct {
 	Statement  string   `json:"statement,omitempty" since:"12"`  // text of a govern.SecretStatement
 	Signatures [][]byte `json:"signatures,omitempty" since:"12"` // SSH signatures in binary: of one writer, or of enough approvers
@@ -115,16 +117,16 @@ func (w *SecretWrite) Check() error {
 	if len(w.Ciphertext) > MaxSecret+SecretOverhead {
 		return fmt.Errorf("%w: a secret of %d bytes, the limit is %d", ErrTooLarge, len(w.Ciphertext)-SecretOverhead, MaxSecret)
 	}
-	return (&StatementRequest{Statement: w.Statement, Signatures: w.Signatures}).Check()
+	return checkSignedStatement(w.Statement, w.Signatures...)
 }
 
-// SecretListRequest asks which secrets a policy has; POST /v1/secrets/list. An approver or a writer signs it. An enclave that the policy
-// lets in sends its evidence instead.
+// SecretListRequest asks which secrets a policy has; POST /v1/secrets/list. An approver or a writer signs it. An enclave
+// that the policy allows sends its evidence instead.
 type SecretListRequest struct {
 	Constraint string `json:"constraint,omitempty" since:"12"` // POLICY:<id>
 	Statement  string `json:"statement,omitempty" since:"12"`  // a statement of the kind read, about the policy or its team; see package govern
 	Signature  []byte `json:"signature,omitempty" since:"12"`
-	After      string `json:"after,omitempty" since:"12"` // the last name of the page before
+	After      string `json:"after,omitempty" since:"12"` // the last name of the previous page
 }
 
 // Check verifies the request's size and form. Call it before using the request.
@@ -132,10 +134,13 @@ func (r *SecretListRequest) Check() error {
 	if len(r.After) > MaxSecretName {
 		return fmt.Errorf("%w: after", ErrTooLarge)
 	}
-	if err := checkKeyFields(r.Constraint, "-", ""); err != nil || (r.Statement == "" && len(r.Signature) == 0) {
+	if err := checkConstraintField(r.Constraint); err != nil {
 		return err
 	}
-	return (&StatementRequest{Statement: r.Statement, Signatures: [][]byte{r.Signature}}).Check()
+	if r.Statement == "" && len(r.Signature) == 0 { // an enclave, which sends evidence instead
+		return nil
+	}
+	return checkSignedStatement(r.Statement, r.Signature)
 }
 
 // SecretList is a page of a policy's secrets, sorted by name. Deleted secrets are among them.

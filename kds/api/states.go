@@ -14,14 +14,14 @@ import (
 // RevisionStates is the first revision of the API that has lists of accepted states.
 const RevisionStates = 9
 
-// Limits of a list of accepted states.
+// Limits of a list of accepted states. An encoded state has at most 80 bytes.
 const (
-	MaxAcceptedStates = 512                          // states at feature level 10, where the list must fit into one log entry
-	MaxStates         = MaxAcceptedStates*(80) + 256 // bytes of such a list
+	MaxAcceptedStates = 512                        // states at feature level 10, where the list must fit into one log entry
+	MaxStates         = MaxAcceptedStates*80 + 256 // bytes of such a list
 
 	MaxLongList     = 1 << 14                              // states from feature level 11 on; enough for all registers of a binding
 	MaxLongStates   = MaxLongList*80 + 256                 // bytes of such a list
-	MaxLongListBody = MaxAdminBody + (MaxLongStates+2)/3*4 // JSON body of a statement with it
+	MaxLongListBody = MaxAdminBody + (MaxLongStates+2)/3*4 // JSON body of a statement with such a list in base64
 )
 
 // statesCodec reads longer arrays than codec does.
@@ -35,12 +35,13 @@ type AcceptedState struct {
 	Version  uint64   // the register's current version, which is replaced
 }
 
-// ErrStates means that a list of accepted states is malformed, or differs from the list that people have signed.
+// ErrStates means that a list of accepted states is malformed, or differs from the list that was signed.
 var ErrStates = errors.New("api: unusable list of accepted states")
 
 const statesLabel = "claviger/accepted-states/v1"
 
-// EncodeStates returns a list in canonical form, and its hash. People sign the hash, and the list is sent with their statement.
+// EncodeStates returns a list in canonical form, and its hash. The operators or approvers sign the hash, and the list is
+// sent with their statement.
 func EncodeStates(list []AcceptedState) (raw []byte, hash ID, err error) {
 	list = slices.Clone(list)
 	slices.SortFunc(list, func(a, b AcceptedState) int { return slices.Compare(a.Register[:], b.Register[:]) })
@@ -76,7 +77,9 @@ func checkStates(list []AcceptedState) error {
 	}
 	for i := range list {
 		s := &list[i]
-		if s.Register.IsZero() || s.State.IsZero() || s.Version == math.MaxUint64 || (i > 0 && slices.Compare(list[i-1].Register[:], s.Register[:]) >= 0) {
+		incomplete := s.Register.IsZero() || s.State.IsZero()
+		unsorted := i > 0 && slices.Compare(list[i-1].Register[:], s.Register[:]) >= 0
+		if incomplete || s.Version == math.MaxUint64 || unsorted {
 			return fmt.Errorf("%w: state %d has no register or no digest, or is not in order", ErrStates, i+1)
 		}
 	}
