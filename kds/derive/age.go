@@ -35,6 +35,8 @@ const bech32Charset = "qpzry9x8gf2tvdw0s3jn54khce6mua7l"
 // exports no constructor from raw keys.
 func encodeBech32(hrp string, data []byte) string {
 	groups := toFiveBitGroups(data)
+
+	// The checksum covers the high bits of hrp, a zero, the low bits of hrp, the data, and six zeros in its own place.
 	values := make([]byte, 0, 2*len(hrp)+1+len(groups)+6)
 	for i := range len(hrp) {
 		values = append(values, hrp[i]>>5)
@@ -44,8 +46,10 @@ func encodeBech32(hrp string, data []byte) string {
 		values = append(values, hrp[i]&31)
 	}
 	values = append(values, groups...)
-	sum := bech32Checksum(append(values, 0, 0, 0, 0, 0, 0)) ^ 1
+	values = append(values, 0, 0, 0, 0, 0, 0)
+	sum := bech32Checksum(values) ^ 1
 	clear(values)
+
 	var b strings.Builder
 	b.WriteString(hrp)
 	b.WriteByte('1')
@@ -54,7 +58,7 @@ func encodeBech32(hrp string, data []byte) string {
 	}
 	clear(groups)
 	for i := range 6 {
-		b.WriteByte(bech32Charset[sum>>(5*(5-i))&31])
+		b.WriteByte(bech32Charset[(sum>>(5*(5-i)))&31])
 	}
 	return b.String()
 }
@@ -63,7 +67,7 @@ func encodeBech32(hrp string, data []byte) string {
 func toFiveBitGroups(data []byte) []byte {
 	out := make([]byte, (len(data)*8+4)/5)
 	for i := range len(data) * 8 {
-		bit := data[i/8] >> (7 - i%8) & 1
+		bit := (data[i/8] >> (7 - i%8)) & 1
 		out[i/5] |= bit << (4 - i%5)
 	}
 	return out
@@ -75,9 +79,9 @@ func bech32Checksum(values []byte) uint32 {
 	sum := uint32(1)
 	for _, v := range values {
 		top := sum >> 25
-		sum = sum&0x1ffffff<<5 ^ uint32(v)
+		sum = ((sum & 0x1ffffff) << 5) ^ uint32(v)
 		for i, g := range generator {
-			if top>>i&1 == 1 {
+			if (top>>i)&1 == 1 {
 				sum ^= g
 			}
 		}

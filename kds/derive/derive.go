@@ -14,10 +14,10 @@ import (
 )
 
 const (
-	label          = "claviger/derive/v1"
-	minRootSize    = 32      // bytes; a shorter root is the caller's mistake
-	maxBindingSize = 4 << 10 // bytes
-	maxNameSize    = 256     // bytes
+	derivationLabel = "claviger/derive/v1"
+	minRootSize     = 32      // bytes; a shorter root is the caller's mistake
+	maxBindingSize  = 4 << 10 // bytes
+	maxNameSize     = 256     // bytes
 )
 
 // Values of Binding.Kind.
@@ -76,7 +76,7 @@ var codec = canonical.New(16)
 // hkdfInfo encodes the parameters as the info input of HKDF.
 func (p Params) hkdfInfo() ([]byte, error) {
 	return codec.Marshal([]any{
-		label, string(p.Realm), p.Binding, p.Name, p.Purpose.text, p.Counter, p.Purpose.size,
+		derivationLabel, string(p.Realm), p.Binding, p.Name, p.Purpose.text, p.Counter, p.Purpose.size,
 	})
 }
 
