@@ -10,12 +10,13 @@ import (
 	"github.com/claviger/claviger/internal/readiness"
 )
 
-// Admin returns the handler of the operator's plain listener. GET /healthz answers 200 while the process serves at all. GET /readyz
-// answers 200 if ready returns nil, and otherwise 503 with the error's text on one line. GET /metrics exports the metrics of
-// gatherer, and the readiness. The function ready can name the missing part by returning a [Lack].
+// Admin returns the handler of the operator's plain HTTP listener. GET /healthz answers 200 as long as the process serves
+// at all. GET /readyz answers 200 if ready returns nil, and otherwise 503 with the error's text on one line. GET /metrics
+// exports the metrics of gatherer, and the readiness. The function ready can name the missing dependency by returning a
+// [Lack].
 //
-// The host reads all of this, so ready's errors and the metrics must hold nothing secret. To prevent DNS rebinding, browsers get
-// the metrics only if the URL has an IP address or a private host name.
+// The host reads all of this, so ready's errors and the metrics must hold nothing secret. To prevent DNS rebinding,
+// browsers get the metrics only if the URL has an IP address or a private host name.
 func Admin(ready func(context.Context) error, gatherer prometheus.Gatherer, log *slog.Logger) http.Handler {
 	return readiness.Admin(ready, gatherer, log)
 }
@@ -33,5 +34,6 @@ const (
 	PartOperators  = readiness.PartOperators // the operators must decide something first
 )
 
-// Lack is a readiness error that names the missing part. Its field Part is one of the constants above, and Err is the cause.
+// Lack is a readiness failure that names the missing dependency. Its field Part is one of the constants above, and Err is
+// the cause.
 type Lack = readiness.Lack

@@ -1,5 +1,5 @@
-// Package httpapi (for Claviger's own daemons) serves the key derivation service over HTTP. It takes strict JSON, and answers with
-// JSON or RFC 9457 problem documents. Its routes use gorilla/mux. It decides nothing about keys.
+// Package httpapi serves the key derivation service over HTTP. It is meant for Claviger's own daemons. It accepts strict JSON,
+// and answers with JSON or RFC 9457 problem documents. Its routes use gorilla/mux. It decides nothing about keys.
 //
 // It runs over attested channels (see [Server], [InFrames] and package ratls), or over EGo's TLS, which has the evidence in the
 // certificate. The client's evidence comes from the connection, never from the request. [Public] lists the endpoints that answer a

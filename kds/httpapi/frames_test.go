@@ -114,7 +114,7 @@ func TestFramesSayTheSame(t *testing.T) {
 				for _, rt := range routes {
 					path := strings.NewReplacer("{from}", "7", "{id}", strings.Repeat("ab", 32), "{team}", "acme", "{name}", "orders").Replace(rt.path)
 					for _, ask := range [][3]string{
-						{rt.method, path, bodies[rt.path]}, {rt.method, path, "{"}, {rt.method, path, strings.Repeat(" ", min(rt.maxBody, ownBodyBytes)+1)}, // the longest bodies fit no frame
+						{rt.method, path, bodies[rt.path]}, {rt.method, path, "{"}, {rt.method, path, strings.Repeat(" ", min(rt.maxBody, perRequestBodyBytes)+1)}, // the longest bodies fit no frame
 						{"PUT", path, ""}, {"HEAD", path, ""}, {rt.method, path + "?a=b", ""}, {rt.method, path + "/%2e", ""},
 					} {
 						want, got := http2(ask[0], ask[1], ask[2]), frames(ask[0], ask[1], ask[2])

@@ -31,7 +31,7 @@ type Service interface {
 	Operate(ctx context.Context, req api.AdminRequest) (api.AdminReply, error)
 }
 
-// Ledger is a Service that shows the log of key releases. Other services answer "not_found".
+// Ledger is a Service that serves the transparency log. Other services answer "not_found".
 type Ledger interface {
 	LogHead(ctx context.Context) (api.LogHead, error)
 	LogLeaves(ctx context.Context, from uint64) (api.LogLeaves, error)
@@ -74,7 +74,7 @@ type Config struct {
 	Timeout    time.Duration         // of one request; zero means DefaultTimeout
 }
 
-// ErrConfig means that a Config lacks a required field.
+// ErrConfig means that a required field of a Config is not set.
 var ErrConfig = errors.New("httpapi: Service and Logger are required")
 
 // route is one endpoint. maxBody is in bytes, and zero means that it takes no body.
@@ -138,7 +138,7 @@ type handler struct {
 	revision    uint64       // of the API that this node speaks
 	sharedBytes atomic.Int64 // the part of sharedBodyBytes that is in use
 
-	leafTurns chan struct{}
+	leafPageSlots chan struct{} // a semaphore of size maxLeafPages
 }
 
 // New returns the handler of the API. It is safe for concurrent use.
@@ -158,8 +158,15 @@ func newHandler(cfg Config) (*handler, error) {
 	if err != nil {
 		return nil, err
 	}
-	h := &handler{service: cfg.Service, log: cfg.Logger, timeout: cfg.Timeout, metrics: m, public: map[string]bool{}, revision: api.KnownRevision()}
-	h.leafTurns = make(chan struct{}, leafTurns)
+	h := &handler{
+		service:       cfg.Service,
+		log:           cfg.Logger,
+		timeout:       cfg.Timeout,
+		metrics:       m,
+		public:        map[string]bool{},
+		revision:      api.KnownRevision(),
+		leafPageSlots: make(chan struct{}, maxLeafPages),
+	}
 	if h.timeout <= 0 {
 		h.timeout = DefaultTimeout
 	}
@@ -182,12 +189,14 @@ func (h *handler) newRouter(routes []route) http.Handler {
 			}
 		}
 	}
+
 	router.NotFoundHandler = h.refuseAll(http.StatusNotFound, "no such endpoint; GET /v1/openapi.json lists them")
 	wrongMethod := h.refuseAll(http.StatusMethodNotAllowed, "this endpoint does not support the method; GET /v1/openapi.json lists the methods")
 	router.MethodNotAllowedHandler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Allow", strings.Join(methodsAtPath(router, r), ", "))
 		wrongMethod.ServeHTTP(w, r)
 	})
+
 	return h.negotiateRevision(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if endpoint := fixed[routeKey{r.Method, r.URL.Path}]; endpoint != nil {
 			endpoint.ServeHTTP(w, r)
@@ -205,7 +214,8 @@ func methodsAtPath(router *mux.Router, r *http.Request) (methods []string) {
 	for _, m := range []string{http.MethodGet, http.MethodHead, http.MethodPost} {
 		other := r.Clone(r.Context())
 		other.Method = m
-		if match := (mux.RouteMatch{}); router.Match(other, &match) && match.MatchErr == nil {
+		var match mux.RouteMatch
+		if router.Match(other, &match) && match.MatchErr == nil {
 			methods = append(methods, m)
 		}
 	}
@@ -215,7 +225,8 @@ func methodsAtPath(router *mux.Router, r *http.Request) (methods []string) {
 // Server returns an http.Server for h, with timeouts and header limits for a hostile network. Serve it on a ratls.Listener.
 // Handlers find the peer through its ConnContext.
 func Server(h http.Handler, log *slog.Logger) *http.Server {
-	s := httpserver.Server{Handler: h, Log: log, Quiet: true, Read: 15 * time.Second, Write: 30 * time.Second}.NewWithoutRoom()
+	settings := httpserver.Server{Handler: h, Log: log, Quiet: true, Read: 15 * time.Second, Write: 30 * time.Second}
+	s := settings.NewWithoutRoom()
 	s.ConnContext = func(ctx context.Context, c net.Conn) context.Context {
 		return context.WithValue(ctx, handshakeTimeKey{}, time.Now().Add(-initialAge(c)))
 	}
@@ -223,8 +234,8 @@ func Server(h http.Handler, log *slog.Logger) *http.Server {
 	return s
 }
 
-// InFrames returns a server that works like s. It also serves channels that use the given protocol. On these channels, clients send
-// the same requests in frames. Package internal/exchange has the format.
+// InFrames returns a server that works like s. It also serves channels that use the given protocol. On these channels,
+// clients send the same requests in binary frames instead of HTTP. Package internal/exchange defines the format.
 func InFrames(s *http.Server, protocol string) *exchange.Server {
 	return exchange.NewServer(s, func(c net.Conn) bool {
 		conn, ok := c.(*ratls.Conn)
@@ -250,7 +261,8 @@ func (h *handler) wrapRoute(rt route) http.Handler {
 func (h *handler) runRoute(rt route, w http.ResponseWriter, r *http.Request) (reply any, err error) {
 	defer func() {
 		if v := recover(); v != nil {
-			reply, err = nil, panicError(v)
+			reply = nil
+			err = panicError(v)
 		}
 	}()
 	if err := checkChannelAge(r.Context(), w); err != nil {
@@ -272,7 +284,7 @@ func (h *handler) runRoute(rt route, w http.ResponseWriter, r *http.Request) (re
 	return rt.serve(h, r, body)
 }
 
-// evidenceOfChannel returns only evidence that the channel has verified.
+// evidenceOfChannel returns the evidence that the channel's handshake has verified. If there is none, it returns a refusal.
 func evidenceOfChannel(ctx context.Context) (api.Evidence, error) {
 	if peer, ok := ratls.KeyBoundFromContext(ctx); ok && peer.Verified != nil {
 		return api.Evidence{Quote: peer.Quote, KeyBinding: peer.ReportData}, nil
@@ -292,13 +304,17 @@ func (h *handler) serveCluster(r *http.Request, _ []byte) (any, error) {
 // serveKeySet returns the key set, labelled with the algorithm in the query. It accepts only one spelling of the query, because
 // HTTP caches compare URLs.
 func (h *handler) serveKeySet(r *http.Request, _ []byte) (any, error) {
-	alg, asked := strings.CutPrefix(r.URL.RawQuery, "alg=")
-	if (!asked && alg != "") || (asked && (alg == "" || api.CheckAlg(alg) != nil)) {
+	alg, hasAlg := strings.CutPrefix(r.URL.RawQuery, "alg=")
+	validAlg := hasAlg && alg != "" && api.CheckAlg(alg) == nil
+	if r.URL.RawQuery != "" && !validAlg {
 		return nil, api.NewProblem(api.CodeBadRequest, "this endpoint takes no query but alg=EdDSA or alg=Ed25519")
 	}
 	set, err := h.service.KeySet(r.Context())
-	if err != nil || !asked {
+	if err != nil {
 		return set, err
+	}
+	if !hasAlg {
+		return set, nil
 	}
 	return set.For(alg)
 }
@@ -327,13 +343,14 @@ func (h *handler) servePublicKey(r *http.Request, body []byte) (any, error) {
 // check off.
 type attestBody struct {
 	api.AttestRequest
-	Given *string `json:"constraint"`
+	Given *string `json:"constraint"` // hides AttestRequest.Constraint from the decoder
 }
 
 // Check copies the constraint into the request, and validates the request.
 func (b *attestBody) Check() error {
 	if b.Given != nil {
-		if b.Constraint = *b.Given; b.Constraint == "" {
+		b.Constraint = *b.Given
+		if b.Constraint == "" {
 			return fmt.Errorf("%w: the constraint is empty; write one, or leave the field out", api.ErrMalformed)
 		}
 	}

@@ -39,12 +39,12 @@ func (h *handler) serveLogLeaves(r *http.Request, _ []byte) (any, error) {
 	// A short request causes a long answer. So the node builds only a few answers at a time. While an answer is being sent, it
 	// counts against the memory limit for unknown clients.
 	select {
-	case h.leafTurns <- struct{}{}:
-		defer func() { <-h.leafTurns }()
+	case h.leafPageSlots <- struct{}{}:
+		defer func() { <-h.leafPageSlots }()
 	case <-r.Context().Done():
 		return nil, errLeavesBusy
 	}
-	// Take fails if the server has closed this connection during the wait, to make room for other clients.
+	// Take fails if the server has closed this connection during the wait, to free capacity for other clients.
 	if !httpserver.GuestOf(r.Context()).Take(0) {
 		return nil, errLeavesBusy
 	}
@@ -52,14 +52,15 @@ func (h *handler) serveLogLeaves(r *http.Request, _ []byte) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	body, err := api.MarshalFor(leaves, api.Reader(r.Context())) // encode before the turn is released, because encoding takes most of the memory
+	// Encode before the slot is released, because encoding uses most of the memory.
+	body, err := api.MarshalFor(leaves, api.Reader(r.Context()))
 	return encodedReply(body), err
 }
 
 // encodedReply is a reply that its route has encoded.
 type encodedReply []byte
 
-// leafTurns is how many pages of leaves are made at a time.
-const leafTurns = 4
+// maxLeafPages is how many pages of leaves the node builds at a time.
+const maxLeafPages = 4
 
 var errLeavesBusy = api.NewProblem(api.CodeBusy, "this node is at its limit for large responses; try again")

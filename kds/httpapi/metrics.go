@@ -20,10 +20,12 @@ type metrics struct {
 func newMetrics(reg prometheus.Registerer) (*metrics, error) {
 	m := &metrics{
 		requests: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "claviger_api_requests_total", Help: "Requests answered, by route and code.",
+			Name: "claviger_api_requests_total",
+			Help: "Requests answered, by route and code.",
 		}, []string{"route", "code"}),
 		seconds: prometheus.NewHistogramVec(prometheus.HistogramOpts{
-			Name: "claviger_api_request_seconds", Help: "Time from the request's header to its answer, in seconds, by route.",
+			Name:    "claviger_api_request_seconds",
+			Help:    "Time from the request's header to its answer, in seconds, by route.",
 			Buckets: []float64{.0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10},
 		}, []string{"route"}),
 	}
@@ -43,7 +45,7 @@ type routeMetrics struct {
 	all       *metrics
 	route     string
 	initOnce  sync.Once
-	okCounter atomic.Pointer[prometheus.Counter]
+	okCounter atomic.Pointer[prometheus.Counter] // cached, because most requests succeed; nil until the first success
 	duration  prometheus.Observer
 }
 
@@ -56,13 +58,13 @@ func (m *routeMetrics) observe(code string, d time.Duration) {
 		m.all.requests.WithLabelValues(m.route, code).Inc()
 		return
 	}
-	ok := m.okCounter.Load()
-	if ok == nil {
+	cached := m.okCounter.Load()
+	if cached == nil {
 		counter := m.all.requests.WithLabelValues(m.route, code)
-		ok = &counter
-		m.okCounter.Store(ok)
+		cached = &counter
+		m.okCounter.Store(cached)
 	}
-	(*ok).Inc()
+	(*cached).Inc()
 }
 
 // codeLabel maps unknown codes to one value, so that a service with new codes cannot grow the metric without end.

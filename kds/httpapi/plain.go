@@ -22,11 +22,13 @@ import (
 
 // These limits bound the work that unknown clients can cause. Recent answers come from a cache, and few other requests run at once.
 const (
-	plainTurns       = 4   // requests that reach the service at once; some read files, and an enclave has few threads
-	plainRate        = 100 // requests per second that reach the service
-	maxCachedBytes   = 4 << 20
-	minGzipSize      = 1400
-	preflightSeconds = 24 * 60 * 60 // how long a browser may cache a preflight answer
+	maxPlainRequests   = 4   // requests that reach the service at once; some read files, and an enclave has few threads
+	plainRate          = 100 // requests per second that reach the service
+	maxCachedBytes     = 4 << 20
+	cacheEntryOverhead = 1024 // estimated bytes of an answer's headers and its entry in the map
+	maxTargetLength    = 256  // bytes of the path and query of a GET
+	minGzipSize        = 1400
+	preflightSeconds   = 24 * 60 * 60 // how long a browser may cache a preflight answer
 )
 
 // plainRoute is one endpoint over plain HTTP.
@@ -50,19 +52,20 @@ var plainRoutes = []plainRoute{
 // plainHandler serves clients that cannot speak attested TLS, such as browsers.
 type plainHandler struct {
 	api         http.Handler
-	turns       chan struct{}
-	rate        *rate.Limiter
+	slots       chan struct{} // a semaphore of size maxPlainRequests
+	limiter     *rate.Limiter
 	inFlight    singleflight.Group
 	mu          sync.Mutex
 	cache       map[string]*recordedAnswer
 	cachedBytes int
 }
 
+// recordedAnswer is a response of the API, kept in memory so that it can be cached and sent to many clients.
 type recordedAnswer struct {
 	header  http.Header
 	status  int
 	body    []byte
-	zipped  []byte // nil if compression gains too little
+	gzipped []byte // nil if compression gains too little
 	etag    string
 	expires time.Time
 }
@@ -74,10 +77,18 @@ type recordedAnswer struct {
 //
 // Answers have this build's revision, even if the request names another. Clients must ignore unknown fields.
 func Plain(h http.Handler) http.Handler {
-	p := &plainHandler{api: h, turns: make(chan struct{}, plainTurns), rate: rate.NewLimiter(plainRate, plainRate), cache: map[string]*recordedAnswer{}}
+	p := &plainHandler{
+		api:     h,
+		slots:   make(chan struct{}, maxPlainRequests),
+		limiter: rate.NewLimiter(plainRate, plainRate),
+		cache:   map[string]*recordedAnswer{},
+	}
 	return cors.New(cors.Options{
-		AllowedOrigins: []string{"*"}, AllowedMethods: append(readMethods(), http.MethodPost), AllowedHeaders: []string{"Content-Type", api.RevisionHeader},
-		ExposedHeaders: []string{"ETag", "Retry-After", api.RevisionHeader}, MaxAge: preflightSeconds,
+		AllowedOrigins:      []string{"*"},
+		AllowedMethods:      append(readMethods(), http.MethodPost),
+		AllowedHeaders:      []string{"Content-Type", api.RevisionHeader},
+		ExposedHeaders:      []string{"ETag", "Retry-After", api.RevisionHeader},
+		MaxAge:              preflightSeconds,
 		AllowPrivateNetwork: true, // harmless, because all of this data is public
 	}).Handler(p)
 }
@@ -86,7 +97,8 @@ func (p *plainHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	rt, ok := plainRouteOf(r.URL.Path)
 	switch {
 	case !ok:
-		refusePlain(w, http.StatusNotFound, api.CodeNotFound, "this address serves only the public API: "+plainPaths()+". Keys, verdicts and statements need attested TLS, at the node's API address")
+		refusePlain(w, http.StatusNotFound, api.CodeNotFound,
+			"this address serves only the public API: "+plainPaths()+". Keys, verdicts and statements need attested TLS, at the node's API address")
 	case rt.post && r.Method != http.MethodPost:
 		w.Header().Set("Allow", http.MethodPost)
 		refusePlain(w, http.StatusMethodNotAllowed, api.CodeNotFound, "this endpoint requires POST; see GET /v1/openapi.json")
@@ -120,7 +132,7 @@ func plainPaths() string {
 // serveGet serves a GET through a cache. Requests for the same URL within a short time share one call of the service.
 func (p *plainHandler) serveGet(w http.ResponseWriter, r *http.Request, rt plainRoute) {
 	target := r.URL.RequestURI()
-	if len(target) > 256 {
+	if len(target) > maxTargetLength {
 		refusePlain(w, http.StatusBadRequest, api.CodeBadRequest, "the URL is too long")
 		return
 	}
@@ -145,7 +157,7 @@ func (p *plainHandler) serveGet(w http.ResponseWriter, r *http.Request, rt plain
 	a.sendTo(w, r)
 }
 
-// servePost reads the whole body before it takes a turn, so that a slow sender delays nobody.
+// servePost reads the whole body before it takes a slot, so that a slow sender does not delay other clients.
 func (p *plainHandler) servePost(w http.ResponseWriter, r *http.Request) {
 	body, err := httpserver.ReadBody(w, r, api.MaxKeyBody+1, nil)
 	if err != nil {
@@ -155,14 +167,15 @@ func (p *plainHandler) servePost(w http.ResponseWriter, r *http.Request) {
 	p.callAPI(http.MethodPost, r.URL.RequestURI(), body).sendTo(w, r)
 }
 
-// callAPI waits for a turn, and passes the request on without any data about the client. The API bounds the time.
+// callAPI waits for a free slot, and passes the request on without any data about the client. The API's handler enforces
+// the time limit.
 func (p *plainHandler) callAPI(method, target string, body []byte) *recordedAnswer {
-	if !p.rate.Allow() {
+	if !p.limiter.Allow() {
 		return busyAnswer()
 	}
 	select {
-	case p.turns <- struct{}{}:
-		defer func() { <-p.turns }()
+	case p.slots <- struct{}{}:
+		defer func() { <-p.slots }()
 	case <-time.After(time.Second):
 		return busyAnswer()
 	}
@@ -190,8 +203,9 @@ func (p *plainHandler) cachedAnswer(target string) *recordedAnswer {
 func (p *plainHandler) addToCache(target string, a *recordedAnswer) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	size := len(target) + len(a.body) + len(a.zipped) + 1024 // headers, and the map
-	if p.cachedBytes += size; p.cachedBytes > maxCachedBytes {
+	size := len(target) + len(a.body) + len(a.gzipped) + cacheEntryOverhead
+	p.cachedBytes += size
+	if p.cachedBytes > maxCachedBytes {
 		clear(p.cache)
 		p.cachedBytes = size
 	}
@@ -214,6 +228,7 @@ func (a *recordedAnswer) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
+// tagAndCompress completes a recorded answer. It computes the ETag, and a compressed body if that is worthwhile.
 func (a *recordedAnswer) tagAndCompress() {
 	a.WriteHeader(http.StatusOK)
 	hash := sha256.Sum256(a.body)
@@ -221,10 +236,17 @@ func (a *recordedAnswer) tagAndCompress() {
 	if a.status != http.StatusOK || len(a.body) < minGzipSize {
 		return
 	}
-	var b bytes.Buffer
-	z := gzip.NewWriter(&b)
-	if _, err := z.Write(a.body); err == nil && z.Close() == nil && b.Len() < len(a.body) {
-		a.zipped = b.Bytes()
+
+	var compressed bytes.Buffer
+	z := gzip.NewWriter(&compressed)
+	if _, err := z.Write(a.body); err != nil {
+		return
+	}
+	if err := z.Close(); err != nil {
+		return
+	}
+	if compressed.Len() < len(a.body) {
+		a.gzipped = compressed.Bytes()
 	}
 }
 
@@ -236,13 +258,16 @@ func (a *recordedAnswer) sendTo(w http.ResponseWriter, r *http.Request) {
 			h.Set(name, v)
 		}
 	}
-	body, tag := a.body, a.etag
+
+	body := a.body
+	tag := a.etag
 	h.Add("Vary", "Accept-Encoding")
-	if a.zipped != nil && strings.Contains(r.Header.Get("Accept-Encoding"), "gzip") {
-		body, tag = a.zipped, a.etag+"-gzip"
+	if a.gzipped != nil && strings.Contains(r.Header.Get("Accept-Encoding"), "gzip") {
+		body = a.gzipped
+		tag += "-gzip"
 		h.Set("Content-Encoding", "gzip")
 	}
-	if h.Get("Cache-Control") == "" {
+	if h.Get("Cache-Control") == "" { // serveGet sets this header for answers that may be cached
 		h.Set("Cache-Control", "no-store")
 	} else {
 		h.Set("ETag", `"`+tag+`"`)

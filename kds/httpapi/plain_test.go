@@ -176,7 +176,7 @@ func TestPlainCrowd(t *testing.T) {
 		for c := range codes {
 			got[c]++
 		}
-		if most > plainTurns || got[200]+got[503] != 1000 || got[200] < plainTurns {
+		if most > maxPlainRequests || got[200]+got[503] != 1000 || got[200] < maxPlainRequests {
 			t.Errorf("%d at a time, answers %v", most, got)
 		}
 		before := len(d.asked)

@@ -21,7 +21,8 @@ const codeOK = "ok"
 func (h *handler) writeResponse(w http.ResponseWriter, r *http.Request, rt route, reply any, err error) string {
 	body, encoded := reply.(encodedReply)
 	if err == nil && !encoded {
-		if body, err = api.MarshalFor(reply, api.Reader(r.Context())); err != nil {
+		body, err = api.MarshalFor(reply, api.Reader(r.Context()))
+		if err != nil {
 			err = fmt.Errorf("encoding the reply: %w", err)
 		}
 		wipeKey(reply)
@@ -69,16 +70,18 @@ func (h *handler) problemOf(rt route, err error) *api.Problem {
 // writeProblem sends p. It turns a redirect into "no_quorum" if the leader has no usable address. It does the same for a client
 // without an attested channel, because the leader's address accepts only attested channels.
 func (h *handler) writeProblem(w http.ResponseWriter, r *http.Request, p *api.Problem) {
-	reader := api.Reader(r.Context())
-	p = p.For(reader)
+	clientRevision := api.Reader(r.Context())
+	p = p.For(clientRevision)
 	if p.Code == api.CodeNotLeader {
-		if _, channel := ratls.FromContext(r.Context()); !channel || p.Leader == nil || !api.ValidAddress(p.Leader.APIAddr) {
+		_, attested := ratls.FromContext(r.Context())
+		if !attested || p.Leader == nil || !api.ValidAddress(p.Leader.APIAddr) {
 			p = api.NewProblem(api.CodeNoQuorum, "this node is not the leader and knows no leader; try again")
 		} else {
 			to := url.URL{Scheme: "https", Host: p.Leader.APIAddr, Path: r.URL.Path}
 			w.Header().Set("Location", to.String())
 		}
 	}
+
 	status := p.Status
 	if status < 300 || status > 599 { // never let a refusal look like success
 		status = p.Code.Status()
@@ -89,10 +92,11 @@ func (h *handler) writeProblem(w http.ResponseWriter, r *http.Request, p *api.Pr
 	case http.StatusUnauthorized: // HTTP demands a scheme; ours names the attested channel
 		w.Header().Set("WWW-Authenticate", `Attested-TLS protocol="claviger/1"`)
 	}
-	body, err := api.MarshalFor(p, reader)
+	body, err := api.MarshalFor(p, clientRevision)
 	if err != nil {
 		h.log.Error("encoding a problem", "error", err)
-		status, body = http.StatusInternalServerError, []byte(`{"code":"internal"}`)
+		status = http.StatusInternalServerError
+		body = []byte(`{"code":"internal"}`)
 	}
 	httpserver.Write(w, status, api.ProblemType, body)
 }
@@ -111,7 +115,7 @@ func (h *handler) refuseAll(status int, detail string) http.Handler {
 	})
 }
 
-func tooLarge(limit int) *api.Problem {
+func tooLargeProblem(limit int) *api.Problem {
 	if limit == 0 {
 		return api.NewProblem(api.CodeTooLarge, "this endpoint takes no body; send none")
 	}

@@ -11,22 +11,25 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// stackSize is the stack that a release uses, in bytes, including the encryption of its record and its answer.
+// stackSize is the stack that a key release uses, in bytes, including the encryption of its log entry and its answer.
+// Growing the stack once, in advance, is cheaper than letting the runtime grow it in several steps.
 const stackSize = 16 << 10
 
 // negotiateRevision puts the node's revision into every answer, and the client's revision into the context. It refuses a request
 // that needs a later revision.
 func (h *handler) negotiateRevision(next http.Handler) http.Handler {
-	own := []string{strconv.FormatUint(h.revision, 10)} // all answers share it
+	nodeRevision := []string{strconv.FormatUint(h.revision, 10)} // all answers share this header value
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		threads.GrowStack[[stackSize]byte]() // HTTP/2 serves each request on a new goroutine
-		w.Header()[api.RevisionHeader] = own
-		reader, err := api.ParseRevision(r.Header.Values(api.RevisionHeader))
-		needs, wrong := api.ParseRevision(r.Header.Values(api.NeedsHeader))
-		if err = errors.Join(err, wrong); err != nil {
-			reader = 1
+		w.Header()[api.RevisionHeader] = nodeRevision
+
+		clientRevision, revisionErr := api.ParseRevision(r.Header.Values(api.RevisionHeader))
+		needs, needsErr := api.ParseRevision(r.Header.Values(api.NeedsHeader))
+		err := errors.Join(revisionErr, needsErr)
+		if err != nil {
+			clientRevision = 1 // every client understands a refusal of the first revision
 		}
-		r = r.WithContext(api.WithReader(r.Context(), reader))
+		r = r.WithContext(api.WithReader(r.Context(), clientRevision))
 		switch {
 		case err != nil:
 			h.refuseUnrouted(w, r, api.NewProblem(api.CodeBadRequest, err.Error()))
@@ -46,19 +49,22 @@ func (h *handler) outdatedProblem() *api.Problem {
 // decodeRequest reads exactly one value, and runs its Check. It always refuses unknown fields. If the client is newer than the
 // node, that refusal states that the node is outdated.
 func (h *handler) decodeRequest(ctx context.Context, body []byte, limit int, into interface{ Check() error }) error {
-	err := api.DecodeJSON(body, limit, into)
-	if err != nil && api.Reader(ctx) > h.revision && api.DecodeOpen(body, limit, into) == nil {
-		return h.outdatedProblem()
+	if err := api.DecodeJSON(body, limit, into); err != nil {
+		clientIsNewer := api.Reader(ctx) > h.revision
+		if clientIsNewer && api.DecodeOpen(body, limit, into) == nil { // unknown fields are the only fault
+			return h.outdatedProblem()
+		}
+		return invalidRequestProblem(err)
 	}
-	if err == nil {
-		err = into.Check()
+	if err := into.Check(); err != nil {
+		return invalidRequestProblem(err)
 	}
-	switch {
-	case err == nil:
-		return nil
-	case errors.Is(err, api.ErrTooLarge):
+	return nil
+}
+
+func invalidRequestProblem(err error) *api.Problem {
+	if errors.Is(err, api.ErrTooLarge) {
 		return api.NewProblem(api.CodeTooLarge, err.Error())
-	default:
-		return api.NewProblem(api.CodeBadRequest, err.Error())
 	}
+	return api.NewProblem(api.CodeBadRequest, err.Error())
 }

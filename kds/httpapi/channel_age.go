@@ -21,8 +21,9 @@ const (
 
 type handshakeTimeKey struct{}
 
-// initialAge is the age with which a channel begins. It is zero, unless a document of AWS would end before the channel. Such a channel
-// lasts a third of the document's life, because a client may show the document during the first half.
+// initialAge returns the age with which a channel begins. It is zero, unless the peer's evidence is an AWS attestation
+// document that could expire before the channel does. Such a channel begins older, so that it lasts only a third of the
+// document's lifetime. The reason is that a client may present the document at any time in the first half of that lifetime.
 func initialAge(c net.Conn) time.Duration {
 	conn, ok := c.(*ratls.Conn)
 	if !ok {
@@ -32,7 +33,8 @@ func initialAge(c net.Conn) time.Duration {
 	if document == nil {
 		return 0
 	}
-	return max(0, channelMaxAge-document.NotAfter.Sub(document.Timestamp)/3)
+	documentLifetime := document.NotAfter.Sub(document.Timestamp)
+	return max(0, channelMaxAge-documentLifetime/3)
 }
 
 // checkChannelAge closes an enclave's channel after this answer, if the channel has reached channelRenewAge. From channelMaxAge on,

@@ -26,7 +26,7 @@ func TestLongBodiesShareTheirRoom(t *testing.T) {
 		}
 		const others = sharedBodyBytes - 5*beyond/2 // they leave room for two
 		h.sharedBytes.Store(others)
-		s, long := &stand{handler: h.newRouter(routes)}, short+strings.Repeat(" ", ownBodyBytes+beyond-len(short))
+		s, long := &stand{handler: h.newRouter(routes)}, short+strings.Repeat(" ", perRequestBodyBytes+beyond-len(short))
 		var all sync.WaitGroup
 		served := func(body string) {
 			all.Go(func() {
