@@ -45,8 +45,8 @@ var ErrKey = errors.New("the public key is not for P-256, as DER SubjectPublicKe
 // CA is the certificate authority of one generation.
 type CA struct {
 	Certificate *x509.Certificate // signed by itself
-	// Link has the same name and key as Certificate, but the previous CA signed it. With it, peers with an older bundle accept new
-	// certificates. Link is nil for the first generation.
+	// Link is a cross-certificate. It has the same name and key as Certificate, but the previous CA signed it. With it, peers
+	// with an older bundle accept new certificates. Link is nil for the first generation.
 	Link []byte
 
 	trustDomain string
@@ -65,8 +65,8 @@ func (d deterministicSigner) Sign(_ io.Reader, digest []byte, opts crypto.Signer
 	return d.sign(nil, digest, opts)
 }
 
-// New returns the CA of a root generation. before is the CA of the previous generation, or nil.
-func New(root secret.Key, clusterID api.ID, generation uint64, simulated bool, before *CA) (*CA, error) {
+// New returns the CA of a root generation. The argument previous is the CA of the previous generation, or nil.
+func New(root secret.Key, clusterID api.ID, generation uint64, simulated bool, previous *CA) (*CA, error) {
 	key, err := deriveCAKey(root)
 	if err != nil {
 		return nil, err
@@ -81,20 +81,30 @@ func New(root secret.Key, clusterID api.ID, generation uint64, simulated bool, b
 		name = "SIMULATED Claviger"
 	}
 	template := &x509.Certificate{
-		SerialNumber: positiveSerial(id[:16]), SubjectKeyId: id, NotBefore: caNotBefore, NotAfter: caNotAfter,
+		SerialNumber: positiveSerial(id[:16]),
+		SubjectKeyId: id,
+		NotBefore:    caNotBefore,
+		NotAfter:     caNotAfter,
 		// Two recoveries can make different roots with the same generation number. So the name includes a part of the key's id.
-		Subject: pkix.Name{Organization: []string{ca.trustDomain}, CommonName: fmt.Sprintf("%s CA %d %x", name, generation, id[:4])},
-		URIs:    []*url.URL{{Scheme: "spiffe", Host: ca.trustDomain}},
-		IsCA:    true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign | x509.KeyUsageCRLSign,
+		Subject:               pkix.Name{Organization: []string{ca.trustDomain}, CommonName: fmt.Sprintf("%s CA %d %x", name, generation, id[:4])},
+		URIs:                  []*url.URL{{Scheme: "spiffe", Host: ca.trustDomain}},
+		IsCA:                  true,
+		BasicConstraintsValid: true,
+		KeyUsage:              x509.KeyUsageCertSign | x509.KeyUsageCRLSign,
 	}
+
 	der, err := x509.CreateCertificate(nil, template, template, ca.key.public, ca.key)
 	if err != nil {
 		return nil, err
 	}
-	if ca.Certificate, err = x509.ParseCertificate(der); err != nil || before == nil {
+	ca.Certificate, err = x509.ParseCertificate(der)
+	if err != nil {
 		return ca, err
 	}
-	ca.Link, err = x509.CreateCertificate(nil, template, before.Certificate, ca.key.public, before.key)
+	if previous == nil {
+		return ca, nil
+	}
+	ca.Link, err = x509.CreateCertificate(nil, template, previous.Certificate, ca.key.public, previous.key)
 	return ca, err
 }
 
@@ -151,12 +161,17 @@ type Leaf struct {
 
 // Issue returns a certificate for TLS servers and clients, as DER.
 func (ca *CA) Issue(l Leaf) ([]byte, error) {
-	return x509.CreateCertificate(nil, &x509.Certificate{
-		SerialNumber: positiveSerial(l.Serial[:]), NotBefore: l.Issued.Add(-backdate - l.Ahead), NotAfter: l.Issued.Add(l.Lifetime),
+	template := &x509.Certificate{
+		SerialNumber: positiveSerial(l.Serial[:]),
+		NotBefore:    l.Issued.Add(-backdate - l.Ahead),
+		NotAfter:     l.Issued.Add(l.Lifetime),
 		// The subject has no common name, because old clients treat a common name as a host name.
-		Subject:  pkix.Name{Organization: []string{ca.trustDomain}, OrganizationalUnit: []string{l.Policy}},
-		URIs:     []*url.URL{{Scheme: "spiffe", Host: ca.trustDomain, Path: "/" + l.Policy}},
-		DNSNames: l.DNS, BasicConstraintsValid: true,
-		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
-	}, ca.Certificate, l.Key, ca.key)
+		Subject:               pkix.Name{Organization: []string{ca.trustDomain}, OrganizationalUnit: []string{l.Policy}},
+		URIs:                  []*url.URL{{Scheme: "spiffe", Host: ca.trustDomain, Path: "/" + l.Policy}},
+		DNSNames:              l.DNS,
+		BasicConstraintsValid: true,
+		KeyUsage:              x509.KeyUsageDigitalSignature,
+		ExtKeyUsage:           []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
+	}
+	return x509.CreateCertificate(nil, template, ca.Certificate, l.Key, ca.key)
 }
