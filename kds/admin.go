@@ -29,23 +29,27 @@ const (
 // An exact repetition of the last accepted statement succeeds and changes nothing. So a client can retry after a lost reply.
 func (s *Service) Operate(ctx context.Context, req api.AdminRequest) (api.AdminReply, error) {
 	reply, err := decideWithRetry(ctx, s, func() (api.AdminReply, error) {
-		return s.checkAndCommitStatement(ctx, api.SignedAdmin{Statement: req.Statement, Approvals: req.Approvals}, req.Recipients, req.States, req.Then)
+		signed := api.SignedAdmin{Statement: req.Statement, Approvals: req.Approvals}
+		return s.checkAndCommitStatement(ctx, signed, req.Recipients, req.States, req.Then)
 	})
 	return reply, s.finishRequest("operate", err)
 }
 
-func (s *Service) checkAndCommitStatement(ctx context.Context, signed api.SignedAdmin, recipients []string, states []byte, then *api.FollowingPolicy) (api.AdminReply, error) {
+func (s *Service) checkAndCommitStatement(
+	ctx context.Context, signed api.SignedAdmin, recipients []string, states []byte, then *api.FollowingPolicy,
+) (api.AdminReply, error) {
 	if _, _, err := s.checkedView(); err != nil {
 		return api.AdminReply{}, err
 	}
 	if err := s.store.Read(ctx); err != nil { // sequence and epoch are compared with the newest state
 		return api.AdminReply{}, err
 	}
-	end, err := s.awaitListTurn(ctx, states)
+	unlock, err := s.lockForLongList(ctx, states)
 	if err != nil {
 		return api.AdminReply{}, err
 	}
-	defer end()
+	defer unlock()
+
 	view, _, err := s.checkedView()
 	if err != nil {
 		return api.AdminReply{}, err
@@ -57,6 +61,7 @@ func (s *Service) checkAndCommitStatement(ctx context.Context, signed api.Signed
 	if err := checkFollowingPolicy(view, st, then); err != nil {
 		return api.AdminReply{}, refuseStatement(stageContent, err)
 	}
+
 	reply := api.AdminReply{ClusterID: view.ClusterID, Epoch: st.Epoch, Sequence: st.Sequence, Kind: st.Kind, Index: view.Applied}
 	if isLastStatement(view, signed) {
 		return reply, nil
@@ -64,21 +69,26 @@ func (s *Service) checkAndCommitStatement(ctx context.Context, signed api.Signed
 	if len(states) > 0 && view.Level < state.LevelQuotas { // older builds halt at such an entry
 		return api.AdminReply{}, refuseStatement(stageContent, state.ErrOneState)
 	}
+
 	reply.Index, err = s.commitStatement(ctx, signed, recipients, states, then)
-	if p, ok := errors.AsType[*api.Problem](err); ok && p.Stage == stageContent { // a concurrent request may have committed the same statement
-		if view := s.machine.View(); isLastStatement(view, signed) && checkFollowingPolicy(view, st, then) == nil {
-			reply.Index, err = view.Applied, nil
+	if p, ok := errors.AsType[*api.Problem](err); ok && p.Stage == stageContent {
+		// Apply may have rejected the statement because a concurrent request has committed the same one. That is a success.
+		latest := s.machine.View()
+		if isLastStatement(latest, signed) && checkFollowingPolicy(latest, st, then) == nil {
+			reply.Index = latest.Applied
+			return reply, nil
 		}
 	}
 	return reply, err
 }
 
-// isLastStatement reports whether signed has the same bytes as the last statement that was carried out.
+// isLastStatement reports whether signed has the same bytes as the last statement that the cluster has applied.
 func isLastStatement(view state.View, signed api.SignedAdmin) bool {
 	return sha256.Sum256(signed.Statement) == view.LastStatement
 }
 
-// commitStatement proposes the statement. If Apply rejects it, the error names the stage.
+// commitStatement commits the statement together with its attachment, if it has one: a follow-up node policy, the
+// recipients of new recovery shares, or a list of register states. If Apply rejects it, the error names the stage.
 func (s *Service) commitStatement(ctx context.Context, signed api.SignedAdmin, recipients []string, states []byte, then *api.FollowingPolicy) (uint64, error) {
 	entry := state.Operate{Statement: signed.Statement, Approvals: signed.Approvals}
 	proposed := state.Entry(&entry)
@@ -96,6 +106,7 @@ func (s *Service) commitStatement(ctx context.Context, signed api.SignedAdmin, r
 			return 0, err
 		}
 	}
+
 	raw, err := state.Encode(proposed)
 	if err != nil {
 		return 0, refuseStatement(stageForm, err)
@@ -104,8 +115,9 @@ func (s *Service) commitStatement(ctx context.Context, signed api.SignedAdmin, r
 	if err != nil {
 		return 0, err
 	}
-	_, planned := proposed.(*state.OperateStates) // if Apply rejects it, decideWithRetry tries again, and Plan gives the reason
-	if r, ok := errors.AsType[*state.Rejected](asError(result)); ok && !planned {
+	// The rejection of a list is returned as it is. decideWithRetry then tries again, and Plan reports the reason.
+	_, hasList := proposed.(*state.OperateStates)
+	if r, ok := errors.AsType[*state.Rejected](asError(result)); ok && !hasList {
 		return 0, refuseStatement(stageContent, r.Err)
 	}
 	return index, asError(result)
@@ -140,11 +152,14 @@ func checkStatement(view state.View, signed api.SignedAdmin, recipients []string
 	case view.Ended:
 		return nil, errEnded
 	case st.Sequence != view.Sequence+1:
-		return nil, refuseStatement(stageSequence, fmt.Errorf("it has sequence number %d, but the next one is %d; check the cluster's status, then create and sign a new statement",
+		return nil, refuseStatement(stageSequence, fmt.Errorf(
+			"it has sequence number %d, but the next one is %d; check the cluster's status, then create and sign a new statement",
 			st.Sequence, view.Sequence+1))
 	}
+
 	if len(recipients) > 0 && view.Level < state.LevelRecipients { // older builds halt at such an entry
-		return nil, refuseStatement(stageContent, fmt.Errorf("recipients attached to a statement need feature level %d, the cluster is at %d", state.LevelRecipients, view.Level))
+		return nil, refuseStatement(stageContent, fmt.Errorf(
+			"recipients attached to a statement need feature level %d, the cluster is at %d", state.LevelRecipients, view.Level))
 	}
 	if c, ok := body.(*api.OperatorsChange); ok && view.Level >= state.LevelRecipients {
 		if body, err = c.Full(recipients); err != nil {
@@ -154,8 +169,9 @@ func checkStatement(view state.View, signed api.SignedAdmin, recipients []string
 	return st, checkContent(body, view.Level)
 }
 
-// checkFollowingPolicy checks the node policy that will follow the statement. The operators must have signed that policy, and all
-// nodes must be able to read the entry. If the statement has been carried out already, that policy must be waiting or in force.
+// checkFollowingPolicy checks the node policy that will follow the statement. The operators must have signed that policy,
+// and all nodes must be able to read the entry. If the statement has already been applied, that policy must be pending or
+// in force.
 func checkFollowingPolicy(view state.View, st *api.AdminStatement, then *api.FollowingPolicy) error {
 	if then == nil {
 		return nil
@@ -163,15 +179,19 @@ func checkFollowingPolicy(view state.View, st *api.AdminStatement, then *api.Fol
 	if view.Level < state.LevelMoves {
 		return fmt.Errorf("a pending node policy needs feature level %d, the cluster is at %d; update all nodes first", state.LevelMoves, view.Level)
 	}
-	_, body, err := (&api.SignedAdmin{Statement: then.Statement, Approvals: then.Approvals}).Verify(&view.Operators, view.ClusterID)
+	signed := api.SignedAdmin{Statement: then.Statement, Approvals: then.Approvals}
+	_, body, err := signed.Verify(&view.Operators, view.ClusterID)
 	if err != nil {
 		return fmt.Errorf("the follow-up policy: %w", err)
 	}
 	p, ok := body.(*api.NodePolicyChange)
-	switch {
-	case !ok || st.Kind != api.AdminNodePolicy:
+	if !ok || st.Kind != api.AdminNodePolicy {
 		return errors.New("both statements must be changes of the node policy")
-	case st.Sequence <= view.Sequence && !slices.Equal(p.Constraints, view.NextNodePolicy) && !slices.Equal(p.Constraints, view.NodePolicyText):
+	}
+
+	alreadyApplied := st.Sequence <= view.Sequence
+	pendingOrInForce := slices.Equal(p.Constraints, view.NextNodePolicy) || slices.Equal(p.Constraints, view.NodePolicyText)
+	if alreadyApplied && !pendingOrInForce {
 		return errors.New("it was applied without its follow-up policy; remove the old constraint with a new statement")
 	}
 	return nil
@@ -203,12 +223,15 @@ func checkContent(body api.AdminBody, level uint64) error {
 			err = checkRegistersOf(b.Constraint)
 		}
 	case *api.RegistersDrop:
-		if err = checkRegistersOf(b.Constraint); level < state.LevelDebugRoom {
+		if level < state.LevelDebugRoom {
 			err = fmt.Errorf("dropping registers needs feature level %d, the cluster is at %d; update all nodes first", state.LevelDebugRoom, level)
+		} else {
+			err = checkRegistersOf(b.Constraint)
 		}
 	case *api.BindingsDrop, *api.TeamRights, *api.ClockLead:
 		if level < state.LevelSecrets {
-			err = fmt.Errorf("a statement of kind %s needs feature level %d, the cluster is at %d; update all nodes first", b.AdminKind(), state.LevelSecrets, level)
+			err = fmt.Errorf("a statement of kind %s needs feature level %d, the cluster is at %d; update all nodes first",
+				b.AdminKind(), state.LevelSecrets, level)
 		}
 	case *api.AWSSwitch:
 		if level < state.LevelAWS {
@@ -245,6 +268,7 @@ func checkRegistersOf(text string) error {
 	return nil
 }
 
+// checkNodeConstraint accepts only a constraint that may be part of the node policy at this feature level.
 func checkNodeConstraint(text string, level uint64) error {
 	c, err := parseCanonical(text)
 	if err != nil {

@@ -10,14 +10,16 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// rootOrigins records which recovery made each root. It is stored inside the secrets, so only a holder of the newest root can
-// change it. A signature would not protect it, because former operators can have the identity key.
+// rootOrigins records which recovery created each root. It is stored inside the secrets, so only a party that knows the
+// newest root can change it. A signature would not protect it, because former operators may know the identity key.
 type rootOrigins struct {
 	_         struct{} `cbor:",toarray"`
 	Epochs    []uint64 // index 0 is generation 1; the value is 0 if genesis, or a recovery below feature level 14, made the root
 	Operators [32]byte // hash of the operators who authorized the last of these recoveries
 }
 
+// checkEpochs checks that the nonzero epochs increase, that at least one exists, and that each belongs to one of the
+// roots. The first root never has an epoch, because genesis creates it.
 func (o *rootOrigins) checkEpochs(generations int) error {
 	last := uint64(0)
 	for i, epoch := range o.Epochs {

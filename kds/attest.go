@@ -53,10 +53,13 @@ func (s *Service) assessQuote(ctx context.Context, req api.AttestRequest) (*evid
 		return nil, err
 	}
 	a, err := s.judge.Assess(ctx, quote, req.Collateral, evidence.ForChannel)
-	if err == nil && a.Verified().Claims().Collateral.EarliestExpiry.Before(a.Now()) {
+	if err != nil {
+		return a, err
+	}
+	if a.Verified().Claims().Collateral.EarliestExpiry.Before(a.Now()) {
 		return nil, &attest.Error{Stage: attest.StageCollateral, Err: errCollateralExpired, Hint: "fetch current collateral"}
 	}
-	return a, err
+	return a, nil
 }
 
 // errCollateralExpired refuses expired collateral even in the node policy's grace period. That period does not apply to relying
@@ -80,37 +83,58 @@ func (s *Service) appraiseAndSign(req api.AttestRequest, verdict api.Verdict, v 
 	if verdict.Claims, err = json.Marshal(claims); err != nil {
 		return api.Verdict{}, err
 	}
-	verdict.Status, verdict.Advisories, verdict.TCBDate = string(claims.TCB.Status), claims.TCB.Advisories, claims.TCB.Date
+	verdict.Status = string(claims.TCB.Status)
+	verdict.Advisories = claims.TCB.Advisories
+	verdict.TCBDate = claims.TCB.Date
 	verdict.OK = true
-	var said ear.Policy
-	var unbound error
+
+	var reportDataErr error
 	if req.ReportData != nil {
-		unbound = checkReportData(claims, *req.ReportData)
+		reportDataErr = checkReportData(claims, *req.ReportData)
 	}
-	if unbound != nil {
-		verdict, err = refusalAsVerdict(verdict, unbound)
+	var policyResult ear.Policy
+	if reportDataErr != nil {
+		verdict, err = refusalAsVerdict(verdict, reportDataErr)
 	} else if !c.IsZero() {
-		var condition condition
-		if condition, err = s.lookUpCondition(c); err == nil {
-			denied := condition.checkEvidence(v, verdict.Time)
-			if said, err = earPolicyOf(c, claims, denied); err == nil && denied != nil {
-				verdict, err = refusalAsVerdict(verdict, s.withholdVerdict(denied))
-			} else if condition.policy != nil && !condition.rules.Knows(v, verdict.Time) {
-				said.Executables = ear.Unrecognized // the firmware may have booted anything
-			}
-		}
+		verdict, policyResult, err = s.applyConstraint(verdict, v, claims, c)
 	}
 	if err != nil {
 		return api.Verdict{}, err
 	}
-	appraisal, err := ear.Appraise(claims, said)
+
+	appraisal, err := ear.Appraise(claims, policyResult)
 	if err != nil {
 		return api.Verdict{}, err
 	}
-	if req.ReportData != nil && unbound == nil {
+	if req.ReportData != nil && reportDataErr == nil {
 		appraisal.EvidenceNonce = req.ReportData[:]
 	}
 	return s.signVerdict(req, verdict, appraisal, tokenExpiry(verdict.Time, claims))
+}
+
+// applyConstraint checks genuine evidence against a constraint or policy. It returns the verdict, which includes any
+// denial, and the result in the form that package ear needs.
+func (s *Service) applyConstraint(
+	verdict api.Verdict, v *attest.Verified, claims attest.Claims, c policy.Constraint,
+) (api.Verdict, ear.Policy, error) {
+	condition, err := s.lookUpCondition(c)
+	if err != nil {
+		return api.Verdict{}, ear.Policy{}, err
+	}
+	denied := condition.checkEvidence(v, verdict.Time)
+	result, err := earPolicyOf(c, claims, denied)
+	if err != nil {
+		return api.Verdict{}, ear.Policy{}, err
+	}
+
+	if denied != nil {
+		verdict, err = refusalAsVerdict(verdict, s.withholdVerdict(denied))
+		return verdict, result, err
+	}
+	if condition.policy != nil && !condition.rules.Knows(v, verdict.Time) {
+		result.Executables = ear.Unrecognized // the policy checks only the firmware, which may have booted anything
+	}
+	return verdict, result, nil
 }
 
 // refusalAsVerdict puts a refusal of evidence, or a denial by a policy, into the verdict. It returns all other errors unchanged.
@@ -119,6 +143,10 @@ func refusalAsVerdict(v api.Verdict, err error) (api.Verdict, error) {
 	if p.Code != api.CodeEvidenceRefused && p.Code != api.CodePolicyDenied {
 		return api.Verdict{}, err
 	}
-	v.OK, v.Code, v.Stage, v.Error, v.Failures = false, p.Code, p.Stage, p.Detail, p.Failures
+	v.OK = false
+	v.Code = p.Code
+	v.Stage = p.Stage
+	v.Error = p.Detail
+	v.Failures = p.Failures
 	return v, nil
 }

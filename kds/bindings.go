@@ -9,28 +9,32 @@ import (
 
 // Bindings lists the ids of the constraints that have registers. An id reveals nothing unless the reader can guess the constraint.
 func (s *Service) Bindings(ctx context.Context, req api.BindingsRequest) (api.BindingList, error) {
-	err := s.store.Read(ctx)
-	if err == nil {
-		_, _, err = s.liveView()
+	if err := s.store.Read(ctx); err != nil {
+		return api.BindingList{}, s.finishRequest("bindings", err)
 	}
-	if err != nil {
+	if _, _, err := s.liveView(); err != nil {
 		return api.BindingList{}, s.finishRequest("bindings", err)
 	}
 	return s.machine.Bindings(req.After), s.finishRequest("bindings", nil)
 }
 
-// Team returns the rights of a team. Anybody may ask.
+// Team returns the rights of a team. It needs no authentication.
 func (s *Service) Team(ctx context.Context, name string) (api.TeamUse, error) {
-	err := s.store.Read(ctx)
-	if err == nil {
-		_, _, err = s.liveView()
+	use, err := s.findTeam(ctx, name)
+	return use, s.finishRequest("team", err)
+}
+
+func (s *Service) findTeam(ctx context.Context, name string) (api.TeamUse, error) {
+	if err := s.store.Read(ctx); err != nil {
+		return api.TeamUse{}, err
+	}
+	if _, _, err := s.liveView(); err != nil {
+		return api.TeamUse{}, err
 	}
 	use, known := s.machine.TeamUse(name)
-	if err == nil && !known {
-		err = api.NewProblem(api.CodeNotFound, fmt.Sprintf("this cluster has no team %.40q; the operators make one with 'claviger cluster team'", name))
+	if !known {
+		return api.TeamUse{}, api.NewProblem(api.CodeNotFound,
+			fmt.Sprintf("this cluster has no team %.40q; the operators make one with 'claviger cluster team'", name))
 	}
-	if err != nil {
-		return api.TeamUse{}, s.finishRequest("team", err)
-	}
-	return use, s.finishRequest("team", nil)
+	return use, nil
 }

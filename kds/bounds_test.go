@@ -75,7 +75,7 @@ func TestListIsForApprovers(t *testing.T) {
 // A reply shows as many earlier statements as fit, the newest first to be chosen.
 func TestShownPast(t *testing.T) {
 	t.Parallel()
-	for size, want := range map[int]int{maxShownPast/2 - 1: 3, maxShownPast / 2: 3, maxShownPast/2 + 1: 2} {
+	for size, want := range map[int]int{maxHistoryBytes/2 - 1: 3, maxHistoryBytes / 2: 3, maxHistoryBytes/2 + 1: 2} {
 		past := state.Step{Statement: bytes.Repeat([]byte("x"), size)}
 		p := &state.Policy{Past: []state.Step{past, past, past}}
 		if got := describePolicy(state.View{}, p); len(got.Steps) != want {

@@ -16,8 +16,8 @@ import (
 	"github.com/claviger/claviger/policy"
 )
 
-// maxChainLinks limits the links to earlier CAs in a chain. A peer can verify a certificate if its bundle has missed at most this
-// many recoveries.
+// maxChainLinks limits the cross-certificates in a chain, in each of which one CA signs its successor. Each recovery
+// creates a new CA, so a peer can verify a certificate if its trust bundle is at most this many recoveries old.
 const maxChainLinks = 4
 
 // authorityCache holds the CAs of all generations. They are created on first use.
@@ -26,20 +26,21 @@ type authorityCache struct {
 	byGeneration []*authority.CA // from generation 1
 }
 
+// authoritiesOf returns the CA of each root generation, the oldest first.
 func (s *Service) authoritiesOf(view state.View, manifest *api.Manifest) ([]*authority.CA, error) {
 	a := &s.authorities
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for n := uint64(len(a.byGeneration)); n < view.Generation; n++ {
-		var before *authority.CA
+		var previous *authority.CA
 		if n > 0 {
-			before = a.byGeneration[n-1]
+			previous = a.byGeneration[n-1]
 		}
 		root, err := s.secrets.rootSecret(n + 1)
 		if err != nil {
 			return nil, err
 		}
-		ca, err := authority.New(root, view.ClusterID, n+1, manifest.Root.Simulated, before)
+		ca, err := authority.New(root, view.ClusterID, n+1, manifest.Root.Simulated, previous)
 		if err != nil {
 			return nil, err
 		}
@@ -50,13 +51,14 @@ func (s *Service) authoritiesOf(view state.View, manifest *api.Manifest) ([]*aut
 
 // bundleOf returns the CAs that peers trust, the newest first.
 func (s *Service) bundleOf(list []*authority.CA) (bundle [][]byte) {
-	for _, ca := range slices.Backward(list[s.machine.Authority(s.slot).Oldest-1:]) {
+	oldestGeneration := s.machine.Authority(s.slot).Oldest
+	for _, ca := range slices.Backward(list[oldestGeneration-1:]) {
 		bundle = append(bundle, ca.Certificate.Raw)
 	}
 	return bundle
 }
 
-// Bundle returns the cluster's CA certificates. Anybody may ask.
+// Bundle returns the cluster's CA certificates. It needs no authentication.
 func (s *Service) Bundle(ctx context.Context) (api.Bundle, error) {
 	bundle, err := s.currentBundle(ctx)
 	return bundle, s.finishRequest("bundle", err)
@@ -94,6 +96,7 @@ func (s *Service) issueCertificate(ctx context.Context, ev api.Evidence, req *ap
 	if err != nil {
 		return api.CertificateReply{}, api.NewProblem(api.CodeBadRequest, err.Error())
 	}
+
 	var leaf authority.Leaf
 	g, err := s.release(ctx, ev, request, charged, func(g *grant) (err error) {
 		g.version = api.Version{Generation: g.view.Generation}
@@ -103,6 +106,7 @@ func (s *Service) issueCertificate(ctx context.Context, ev api.Evidence, req *ap
 	if err != nil {
 		return api.CertificateReply{}, err
 	}
+
 	list, err := s.authoritiesOf(g.view, g.manifest)
 	if err != nil {
 		return api.CertificateReply{}, err
@@ -113,7 +117,8 @@ func (s *Service) issueCertificate(ctx context.Context, ev api.Evidence, req *ap
 		return api.CertificateReply{}, err
 	}
 	reply := api.CertificateReply{Chain: [][]byte{der}, Bundle: s.bundleOf(list), Issued: leaf.Issued, Receipt: *g.receipt}
-	for _, ca := range slices.Backward(list[max(1, len(list)-maxChainLinks):]) {
+	firstLinked := max(1, len(list)-maxChainLinks) // the first CA has no predecessor, and so no cross-certificate
+	for _, ca := range slices.Backward(list[firstLinked:]) {
 		reply.Chain = append(reply.Chain, ca.Link)
 	}
 	return reply, nil
@@ -124,21 +129,40 @@ func (s *Service) leafFor(ctx context.Context, g *grant, key *ecdsa.PublicKey) (
 	if err := s.checkConfirmed(g.condition.policy); err != nil {
 		return authority.Leaf{}, err
 	}
-	name, wanted := g.condition.policy.Name, g.condition.rules.Certificates
+	name := g.condition.policy.Name
 	if g.condition.policy.NameTaken() { // a certificate states the name, so any team member could impersonate the other policy
-		return authority.Leaf{}, &policy.Denied{Failures: []policy.Failure{{Clause: "certificates",
-			Want: "a policy that owns its name", Got: name, Hint: "another policy has this name, so this one gets no certificates"}}}
+		return authority.Leaf{}, &policy.Denied{Failures: []policy.Failure{{
+			Clause: "certificates",
+			Want:   "a policy that owns its name",
+			Got:    name,
+			Hint:   "another policy has this name, so this one gets no certificates",
+		}}}
 	}
+
+	settings := g.condition.rules.Certificates
 	team, _, _ := strings.Cut(name, "/")
 	rights := s.machine.Rights(team)
-	if err := wanted.Within(&rights); err != nil { // the operators have removed a domain from the team
-		return authority.Leaf{}, &policy.Denied{Failures: []policy.Failure{{Clause: "certificates.dns",
-			Want: fmt.Sprintf("names in %q", rights.Domains), Got: strings.Join(wanted.DNS, " "), Hint: err.Error()}}}
+	if err := settings.Within(&rights); err != nil { // the operators have removed a domain from the team
+		return authority.Leaf{}, &policy.Denied{Failures: []policy.Failure{{
+			Clause: "certificates.dns",
+			Want:   fmt.Sprintf("names in %q", rights.Domains),
+			Got:    strings.Join(settings.DNS, " "),
+			Hint:   err.Error(),
+		}}}
 	}
-	lifetime, err := wanted.Life()
+
+	lifetime, err := settings.Life()
 	if err != nil {
 		return authority.Leaf{}, err
 	}
 	issued, err := s.timeOfIssue(ctx, g.assessment, lifetime)
-	return authority.Leaf{Key: key, Policy: name, DNS: wanted.Names(), Issued: issued, Ahead: s.clockAhead(issued), Lifetime: lifetime}, err
+	leaf := authority.Leaf{
+		Key:      key,
+		Policy:   name,
+		DNS:      settings.Names(),
+		Issued:   issued,
+		Ahead:    s.clockAhead(issued),
+		Lifetime: lifetime,
+	}
+	return leaf, err
 }

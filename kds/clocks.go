@@ -19,66 +19,94 @@ const (
 	clockPollInterval  = 20 * time.Millisecond
 )
 
-// agreedClock estimates the majority's current time. It adds the elapsed time to the last agreed time. A node uses it to detect
-// that its own clock is behind.
+// agreedClock estimates the current time of the majority of nodes. It adds the elapsed time to the last time that the
+// nodes agreed on. A node uses it to detect that its own clock is behind.
 type agreedClock struct {
 	mu     sync.Mutex
 	agreed time.Time
 	seenAt time.Time // when agreed last changed; used only to measure elapsed time
 
-	asked, checked atomic.Bool // this boot has asked for the clocks; it has also waited for the answers
+	asked   atomic.Bool // this process has asked the other nodes for their clocks
+	checked atomic.Bool // it has also waited for their answers
 }
 
-// advanceFrom takes state.Authority.AtLeast, which is zero during a round. It returns the last agreed time, and a time that the
-// majority's clocks have reached by now.
+// advanceFrom updates the estimate with state.Authority.AtLeast, which is zero while too few nodes have answered the last
+// query. It returns the last agreed time, and a time that the majority's clocks have reached by now.
 func (c *agreedClock) advanceFrom(agreed time.Time) (last, now time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if (!agreed.IsZero() && !agreed.Equal(c.agreed)) || c.seenAt.IsZero() {
-		c.agreed, c.seenAt = agreed, time.Now()
+	changed := !agreed.IsZero() && !agreed.Equal(c.agreed)
+	if changed || c.seenAt.IsZero() {
+		c.agreed = agreed
+		c.seenAt = time.Now()
 	}
 	return c.agreed, c.agreed.Add(time.Since(c.seenAt))
 }
 
-// timeOfIssue returns the issue time for a certificate. It fails if this node's clock may be ahead. Otherwise a host could collect
-// certificates that stay valid long after its build is shut out. It also fails if the clock is so far behind that the certificate
-// could expire before its renewal.
+// disagreesWith updates the estimate, and reports whether this node's time now is more than tolerance away from the last
+// agreed time. It also reports true if now is so far behind the majority that a certificate with this lifetime could
+// expire before its renewal.
+func (c *agreedClock) disagreesWith(now, agreed time.Time, tolerance, lifetime time.Duration) bool {
+	last, reached := c.advanceFrom(agreed)
+	return now.Sub(last).Abs() > tolerance || reached.Sub(now) > max(lifetime/4, clockQueryInterval)
+}
+
+// timeOfIssue returns the issue time for a certificate. It fails if this node's clock may be ahead. Otherwise a host could
+// collect certificates that stay valid long after its build is revoked. It also fails if the clock is so far behind that
+// the certificate could expire before its renewal.
 func (s *Service) timeOfIssue(ctx context.Context, assessment *evidence.Assessment, lifetime time.Duration) (time.Time, error) {
-	now, a := assessment.Now().Truncate(time.Second), s.machine.Authority(s.slot)
-	offBy := func(slack time.Duration) bool {
-		last, reached := s.agreedClock.advanceFrom(a.AtLeast)
-		return now.Sub(last).Abs() > slack || reached.Sub(now) > max(lifetime/4, clockQueryInterval)
-	}
-	// A new boot does not know how old the agreed time is. Later requests ask early, so that frequent callers never wait.
-	first := !s.agreedClock.checked.Load()
-	if (offBy(authority.ClockSlack/2) && (a.Told.IsZero() || now.Sub(a.Told).Abs() >= clockQueryInterval)) || !s.agreedClock.asked.Load() {
+	now := assessment.Now().Truncate(time.Second)
+	clocks := s.machine.Authority(s.slot)
+	firstCheck := !s.agreedClock.checked.Load()
+
+	// A process that has just started always asks for the other nodes' clocks, because it does not know how old the agreed
+	// time is. Later it asks when half of the tolerance is used up, so that frequent callers never have to wait.
+	drifting := s.agreedClock.disagreesWith(now, clocks.AtLeast, authority.ClockSlack/2, lifetime)
+	reportedRecently := !clocks.Told.IsZero() && now.Sub(clocks.Told).Abs() < clockQueryInterval
+	if (drifting && !reportedRecently) || !s.agreedClock.asked.Load() {
 		var err error
-		if a, err = s.tellClock(ctx, true); err != nil {
+		if clocks, err = s.reportClock(ctx, true); err != nil {
 			return time.Time{}, err
 		}
 		s.agreedClock.asked.Store(true)
 	}
-	// The first request after an idle period waits for the other nodes' clocks, because a refusal would alarm the operators. The
-	// wait uses at most half of the request's remaining time, because the record must still be committed.
-	deadline, _ := ctx.Deadline()
-	wait := min(clockAnswerWait-now.Sub(a.Told).Abs(), time.Until(deadline)/2)
-	mayBeBehind := func() bool { return (first && a.AtMost.IsZero()) || a.AtMost.Sub(now) > clockQueryInterval }
-	for ; wait > 0 && (offBy(authority.ClockSlack) || mayBeBehind()) && ctx.Err() == nil; wait -= clockPollInterval {
-		time.Sleep(clockPollInterval)
-		a = s.machine.Authority(s.slot)
-	}
-	if s.agreedClock.checked.Store(true); offBy(authority.ClockSlack) {
+
+	clocks = s.awaitClockReports(ctx, clocks, now, lifetime, firstCheck)
+	s.agreedClock.checked.Store(true)
+	if s.agreedClock.disagreesWith(now, clocks.AtLeast, authority.ClockSlack, lifetime) {
 		return time.Time{}, api.NewProblem(api.CodeBusy, fmt.Sprintf(
 			"this node's clock shows %s, which no quorum has confirmed yet; if this persists, compare the nodes' clocks", now.Format(time.RFC3339)))
 	}
-	// Intel's collateral and AWS's document are renewed daily, so their time limits how far the clock can be ahead. AMD issues its
-	// lists too rarely for that.
-	if key, _ := assessment.Collateral(); key.TEE != "snp" && now.Sub(s.machine.TimeFloor()) > a.Lead {
+
+	// Intel's collateral and AWS's document are renewed daily, so their time limits how far the clock can be ahead. AMD issues
+	// its revocation lists too rarely for that.
+	key, _ := assessment.Collateral()
+	if key.TEE != "snp" && now.Sub(s.machine.TimeFloor()) > clocks.Lead {
 		return time.Time{}, api.NewProblem(api.CodeBusy, fmt.Sprintf(
 			"this node's clock shows %s, and the newest collateral is dated %s; certificates need fresh collateral, or a longer lead by 'claviger cluster clock-lead'",
 			now.Format(time.RFC3339), s.machine.TimeFloor().Format(time.RFC3339)))
 	}
 	return now, nil
+}
+
+// awaitClockReports waits briefly until the other nodes' reports confirm this node's time now, and returns the newest
+// reports. The first request after an idle period needs this wait, because a refusal would alarm the operators. The wait
+// uses at most half of the request's remaining time, because the record must still be committed.
+func (s *Service) awaitClockReports(ctx context.Context, clocks state.Authority, now time.Time, lifetime time.Duration, firstCheck bool) state.Authority {
+	deadline, _ := ctx.Deadline()
+	wait := min(clockAnswerWait-now.Sub(clocks.Told).Abs(), time.Until(deadline)/2)
+	for ; wait > 0; wait -= clockPollInterval {
+		disagrees := s.agreedClock.disagreesWith(now, clocks.AtLeast, authority.ClockSlack, lifetime)
+		awaitsFirstAnswers := firstCheck && clocks.AtMost.IsZero()
+		mayBeBehind := awaitsFirstAnswers || clocks.AtMost.Sub(now) > clockQueryInterval
+		confirmed := !disagrees && !mayBeBehind
+		if confirmed || ctx.Err() != nil {
+			break
+		}
+		time.Sleep(clockPollInterval)
+		clocks = s.machine.Authority(s.slot)
+	}
+	return clocks
 }
 
 // clockAhead returns how far this node's clock may be ahead of the majority's, in whole minutes.
@@ -87,24 +115,26 @@ func (s *Service) clockAhead(now time.Time) time.Duration {
 	return min(max(now.Sub(reached), 0), authority.ClockSlack).Truncate(time.Minute)
 }
 
-// tellClock commits this node's time. If asks is set, the entry also asks the other nodes for their times. Concurrent callers share
+// reportClock commits this node's time. If asks is set, the entry also asks the other nodes for their times. Concurrent callers share
 // one entry.
-func (s *Service) tellClock(ctx context.Context, asks bool) (state.Authority, error) {
-	told, err, _ := s.clockCommits.Do(fmt.Sprint(asks), func() (any, error) {
-		return state.Commit[state.Authority](ctx, s.store.Submit, &state.TellClock{Slot: s.slot, Time: s.judge.Now().Unix(), Asks: asks})
+func (s *Service) reportClock(ctx context.Context, asks bool) (state.Authority, error) {
+	result, err, _ := s.clockCommits.Do(fmt.Sprint(asks), func() (any, error) {
+		entry := &state.TellClock{Slot: s.slot, Time: s.judge.Now().Unix(), Asks: asks}
+		return state.Commit[state.Authority](ctx, s.store.Submit, entry)
 	})
-	return told.(state.Authority), err
+	return result.(state.Authority), err
 }
 
 // AnswerClock commits this node's time if another node has asked for it. A node calls it several times a second.
 func (s *Service) AnswerClock(ctx context.Context) error {
-	a := s.machine.Authority(s.slot)
-	if s.agreedClock.advanceFrom(a.AtLeast); !a.Asked {
+	clocks := s.machine.Authority(s.slot)
+	s.agreedClock.advanceFrom(clocks.AtLeast)
+	if !clocks.Asked {
 		return nil
 	}
 	if _, _, err := s.liveView(); err != nil {
 		return err
 	}
-	_, err := s.tellClock(ctx, false)
+	_, err := s.reportClock(ctx, false)
 	return err
 }

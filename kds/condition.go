@@ -28,6 +28,7 @@ const maxCachedRules = 4096
 
 var errGrace = api.NewProblem(api.CodeBadRequest, "GRACE is valid only in a node policy, because it applies to all keys of the cluster; use EXPIRE")
 
+// lookUpCondition returns the condition for a request's constraint. If that is POLICY:<id>, it is the policy in force.
 func (s *Service) lookUpCondition(c policy.Constraint) (condition, error) {
 	if c.Grace() > 0 {
 		return condition{}, errGrace
@@ -44,6 +45,7 @@ func (s *Service) lookUpCondition(c policy.Constraint) (condition, error) {
 	return condition{binding: derive.Policy(id), counter: p.Counter, retired: p.Retired, policy: p, rules: rules}, err
 }
 
+// rulesOf returns the rules of a policy's document in force, raised to the policy's minimum security versions.
 func (s *Service) rulesOf(p *state.Policy) (*govern.Rules, error) {
 	content := cache.Content{p.InForce.Statement}
 	if r, ok := s.rulesCache.Get(content); ok {
@@ -73,11 +75,15 @@ func (c *condition) checkEvidence(v *attest.Verified, now time.Time) error {
 // can change its code.
 func (c *condition) checkSender(ctx context.Context, a *evidence.Assessment) error {
 	v := a.Verified()
-	if err := c.checkEvidence(v, a.Now()); err != nil || c.policy == nil {
+	if err := c.checkEvidence(v, a.Now()); err != nil {
 		return err
 	}
-	if guest := httpserver.GuestOf(ctx); guest.Bounded() && !v.Claims().Debug && c.rules.Knows(v, a.Now()) {
-		guest.Exempt()
+	if c.policy == nil {
+		return nil
+	}
+	client := httpserver.GuestOf(ctx)
+	if client.Bounded() && !v.Claims().Debug && c.rules.Knows(v, a.Now()) {
+		client.Exempt()
 	}
 	return nil
 }
@@ -103,13 +109,13 @@ func (c *condition) checkKeyBoundAllowed(keyBound bool) error {
 	return c.rules.Fresh(keyBound)
 }
 
-// checkKeyAllowed returns a *policy.Denied if the policy has no key of that name and purpose. The policy's rules for keys do not
-// apply to secrets and certificates.
-func (c *condition) checkKeyAllowed(a releaseRequest) error {
-	if c.policy == nil || a.recordKind != "" {
+// checkKeyAllowed returns a *policy.Denied if the policy does not allow a key of that name and purpose. The policy's rules
+// for keys do not apply to secrets and certificates.
+func (c *condition) checkKeyAllowed(request releaseRequest) error {
+	if c.policy == nil || request.recordKind != "" {
 		return nil
 	}
-	return c.rules.Covers(a.name, a.purpose.String())
+	return c.rules.Covers(request.name, request.purpose.String())
 }
 
 // isMutable reports whether approvers can give the keys to other code.
@@ -121,9 +127,13 @@ func (c *condition) releaseEntry(r *state.Release, a *evidence.Assessment, count
 		return r
 	}
 	claims := a.Verified().Claims()
-	return &state.ReleaseGoverned{Release: *r, Policy: c.policy.ID, Last: c.policy.Last, Use: state.Use{
-		Day: uint64(a.Now().Unix()) / secondsOfDay, Counter: counter, TEE: string(claims.TEE), Measurement: claims.Code(),
-	}}
+	use := state.Use{
+		Day:         uint64(a.Now().Unix()) / secondsPerDay,
+		Counter:     counter,
+		TEE:         string(claims.TEE),
+		Measurement: claims.Code(),
+	}
+	return &state.ReleaseGoverned{Release: *r, Policy: c.policy.ID, Last: c.policy.Last, Use: use}
 }
 
-const secondsOfDay = 86400
+const secondsPerDay = 86400

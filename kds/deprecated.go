@@ -27,6 +27,7 @@ type Replica interface {
 	SafeRead(ctx context.Context) error
 }
 
+// replicaStore adapts a Replica to the interface Store.
 type replicaStore struct{ Replica }
 
 func (s replicaStore) Submit(ctx context.Context, entry []byte) (uint64, any, error) {
@@ -53,7 +54,7 @@ const RootsAge = evidence.RootsAge
 // Deprecated: use evidence.Demand.
 type Demand = evidence.Demand
 
-// Deprecated: use those of package evidence.
+// Deprecated: use the constants of the same names in package evidence.
 const (
 	ForChannel = evidence.ForChannel
 	ForMembers = evidence.ForMembers
@@ -67,7 +68,7 @@ type CollateralSource interface {
 	Collateral(ctx context.Context, quote []byte) (*attest.Collateral, error)
 }
 
-// Assessor makes an evidence.Judge at its first use. Later changes of its fields have no effect.
+// Assessor creates an evidence.Judge on first use. Later changes of its fields have no effect.
 //
 // Deprecated: use evidence.NewJudge.
 type Assessor struct {
@@ -85,11 +86,11 @@ func (a *Assessor) ensureJudge() (*evidence.Judge, error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.cachedJudge == nil {
-		made, err := evidence.NewJudge(evidence.Config{Machine: a.Machine, Verifier: a.Verifier, Source: a.Source, Clock: a.Clock, Logger: a.Logger})
+		judge, err := evidence.NewJudge(evidence.Config{Machine: a.Machine, Verifier: a.Verifier, Source: a.Source, Clock: a.Clock, Logger: a.Logger})
 		if err != nil {
 			return nil, err
 		}
-		a.cachedJudge = made
+		a.cachedJudge = judge
 	}
 	return a.cachedJudge, nil
 }
@@ -109,11 +110,11 @@ func (a *Assessor) Assess(ctx context.Context, quote, bundle []byte, d Demand) (
 	if err != nil {
 		return nil, err
 	}
-	made, err := j.Assess(ctx, quote, bytes.Clone(bundle), d)
+	assessment, err := j.Assess(ctx, quote, bytes.Clone(bundle), d)
 	if err != nil {
 		return nil, err
 	}
-	return &Assessment{*made}, nil
+	return &Assessment{*assessment}, nil
 }
 
 // Pending is evidence.Judge.Pending.
@@ -138,7 +139,7 @@ func (a *Assessment) Replicate(ctx context.Context, r Replica, epoch uint64) err
 // storeAndJudge returns the store and the judge. It takes them from the current fields, or from the deprecated fields.
 func (c *Config) storeAndJudge() (Store, *evidence.Judge, error) {
 	store := c.Store
-	if (store == nil) == (c.Replica == nil) {
+	if (store == nil) == (c.Replica == nil) { // exactly one of them must be set
 		return nil, nil, errors.New("Store is required, and Replica must not be set")
 	}
 	if store == nil {

@@ -52,10 +52,15 @@ func (s *Service) signVerdict(req api.AttestRequest, v api.Verdict, a ear.Apprai
 	if !v.OK {
 		a = a.Refused(ear.Refusal{Code: string(v.Code), Stage: v.Stage, Detail: v.Error})
 	}
-	a.Verdict.Constraint, a.Verdict.Epoch = v.Constraint, v.Epoch
+	a.Verdict.Constraint = v.Constraint
+	a.Verdict.Epoch = v.Epoch
 	token, err := ear.Issue(s.secrets.Identity(), ear.Statement{
-		Issuer: api.ClusterURN(v.ClusterID), Verifier: ear.VerifierID{Developer: verifierDeveloper, Build: verifierBuild()},
-		IssuedAt: v.Time, Expires: expires, Nonce: req.Nonce, Appraisal: a,
+		Issuer:    api.ClusterURN(v.ClusterID),
+		Verifier:  ear.VerifierID{Developer: verifierDeveloper, Build: verifierBuild()},
+		IssuedAt:  v.Time,
+		Expires:   expires,
+		Nonce:     req.Nonce,
+		Appraisal: a,
 		Algorithm: ear.Algorithm(req.TokenAlg),
 	})
 	if err != nil {
@@ -78,8 +83,8 @@ func tokenExpiry(now time.Time, claims attest.Claims) time.Time {
 	return expires
 }
 
-// earPolicyOf converts the result of a constraint's check for package ear. The argument denied is the error of that check. The
-// failed clauses decide how the code is rated.
+// earPolicyOf converts the result of a constraint's check for package ear. The argument denied is the error of that check.
+// The failed clauses decide the rating of the executables in the attestation result.
 func earPolicyOf(c policy.Constraint, claims attest.Claims, denied error) (ear.Policy, error) {
 	id, err := api.PolicyURN(c.String())
 	if err != nil {
@@ -89,12 +94,12 @@ func earPolicyOf(c policy.Constraint, claims attest.Claims, denied error) (ear.P
 	if claims.SGX == nil && slices.Contains(strings.Fields(c.String()), "FIRMWARE_ONLY_UNSAFE") {
 		p.Executables = ear.Unrecognized // the firmware may have booted anything
 	}
-	d, ok := errors.AsType[*policy.Denied](denied)
-	if denied != nil && !ok {
-		return ear.Policy{}, denied
-	}
-	if !ok {
+	if denied == nil {
 		return p, nil
+	}
+	d, ok := errors.AsType[*policy.Denied](denied)
+	if !ok {
+		return ear.Policy{}, denied
 	}
 	for _, f := range d.Failures {
 		p.Failures = append(p.Failures, ear.Failure(f))

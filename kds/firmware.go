@@ -19,11 +19,12 @@ import (
 	"github.com/claviger/claviger/kds/state"
 )
 
-// firmwareWatch finds the keys that would be lost if a provider updated its firmware. It also finds the policies that would then
-// need new signatures. It only warns, and affects no release. See "Warnings decide nothing" in DESIGN.md.
+// firmwareWatch finds the keys that would be lost if a cloud provider updated its VM firmware. It also finds the policies
+// that would then need new signatures. Both name a firmware "by value", that is by its measurement and not by its signer.
+// The watch only warns, and affects no key release. See "Warnings decide nothing" in DESIGN.md.
 type firmwareWatch struct {
 	started        time.Time
-	keys, policies firmwareUses // separate tables, so that unknown clients cannot fill the room for policies
+	keys, policies firmwareUses // separate tables, so that unknown clients cannot use up the capacity for policies
 
 	mu      sync.Mutex
 	byValue map[api.ID]policyVerdict // guarded by mu; one entry for each policy in the table above
@@ -31,10 +32,10 @@ type firmwareWatch struct {
 	lastReport atomic.Pointer[datedReport] // nil while the tables are small
 }
 
-// Every description of the cluster has the report, and older clients ask for one every 15 seconds. So a report about large tables
-// is cached.
+// Every reply of Service.Cluster includes the firmware report, and older clients ask for that reply every 15 seconds. So
+// the report is cached once the tables are large.
 const (
-	cacheReportFrom = 64 // policies
+	cacheReportFrom = 64 // number of policies
 	cacheReportFor  = 10 * time.Second
 )
 
@@ -43,23 +44,23 @@ type datedReport struct {
 	at time.Time
 }
 
-// policyVerdict caches whether a policy names a firmware by value, that is by its measurement and not by its signer. It is valid
-// until the policy's next statement.
+// policyVerdict caches whether a policy names a firmware by value. It is valid until the policy's next statement.
 type policyVerdict struct {
 	lastStatement [32]byte
 	name          string
 	byValue       bool
 }
 
-func (w *firmwareWatch) noteRelease(c *condition, a releaseRequest, claims *attest.Claims, now time.Time) {
+// noteRelease records a key release to a VM, unless the constraint is known to survive a firmware update.
+func (w *firmwareWatch) noteRelease(c *condition, request releaseRequest, claims *attest.Claims, now time.Time) {
 	switch {
-	case claims.SGX != nil || claims.Nitro != nil: // their measurements contain no firmware of a provider
+	case claims.SGX != nil || claims.Nitro != nil: // the measurements of SGX and Nitro contain no firmware of a provider
 	case c.policy != nil:
 		w.policies.noteUse(c.policy.ID, "", "", claims, now)
 	case !namesSigner(c.binding.Text, claims):
-		purpose := a.purpose.String()
-		id := sha256.Sum256(framing.Fields("claviger/firmware-use/v1", []byte(c.binding.Text), []byte(a.name), []byte(purpose)))
-		w.keys.noteUse(id, a.name, purpose, claims, now)
+		purpose := request.purpose.String()
+		id := sha256.Sum256(framing.Fields("claviger/firmware-use/v1", []byte(c.binding.Text), []byte(request.name), []byte(purpose)))
+		w.keys.noteUse(id, request.name, purpose, claims, now)
 	}
 }
 
@@ -92,12 +93,19 @@ func (w *firmwareWatch) policiesByValue(machine *state.Machine, now time.Time) m
 		v := w.byValue[id]
 		if p, ok := machine.Policy(id); ok && p.Last != v.lastStatement {
 			d, err := p.Document()
-			v = policyVerdict{p.Last, p.Name, err != nil || slices.ContainsFunc(d.Allow, alternativeByValue)}
+			v = policyVerdict{
+				lastStatement: p.Last,
+				name:          p.Name,
+				byValue:       err != nil || slices.ContainsFunc(d.Allow, alternativeByValue),
+			}
 		}
-		verdicts[id], use.name = v, v.name
-		if uses[id] = use; !v.byValue {
+		verdicts[id] = v
+		if !v.byValue {
 			delete(uses, id)
+			continue
 		}
+		use.name = v.name
+		uses[id] = use
 	}
 	w.byValue = verdicts
 	return uses
@@ -105,7 +113,8 @@ func (w *firmwareWatch) policiesByValue(machine *state.Machine, now time.Time) m
 
 // firmwareReport returns only counts, and no names, because the report is public.
 func (s *Service) firmwareReport(view state.View) api.FirmwareReport {
-	w, now := &s.firmware, s.judge.Now()
+	w := &s.firmware
+	now := s.judge.Now()
 	if last := w.lastReport.Load(); last != nil && now.Sub(last.at).Abs() < cacheReportFor {
 		return last.FirmwareReport
 	}
@@ -116,8 +125,11 @@ func (s *Service) firmwareReport(view state.View) api.FirmwareReport {
 		since = w.started
 	}
 	report := api.FirmwareReport{
-		Since: since.UTC().Truncate(time.Minute), Keys: keys, Policies: len(w.policiesByValue(s.machine, now)),
-		NodePolicy: slices.ContainsFunc(view.NodePolicyText, constraintByValue), Incomplete: keysMissing || policiesMissing,
+		Since:      since.UTC().Truncate(time.Minute),
+		Keys:       keys,
+		Policies:   len(w.policiesByValue(s.machine, now)),
+		NodePolicy: slices.ContainsFunc(view.NodePolicyText, constraintByValue),
+		Incomplete: keysMissing || policiesMissing,
 	}
 	if policies >= cacheReportFrom {
 		w.lastReport.Store(&datedReport{report, now})
@@ -147,10 +159,18 @@ func (s *Service) firmwareList(ctx context.Context, req api.FirmwareRequest) (ap
 	if err := req.Verify(&view.Operators, view.ClusterID, view.Epoch, now); err != nil {
 		return api.FirmwareList{}, refuseStatement(stageSignatures, err)
 	}
+
 	var uses []api.FirmwareUse
 	add := func(id api.ID, use firmwareUse, key, policy string) {
 		if slices.Compare(id[:], req.After[:]) > 0 {
-			uses = append(uses, api.FirmwareUse{ID: id, Key: key, Purpose: use.purpose, Policy: policy, Build: buildOf(string(use.tee), use.code), Last: use.lastRelease.UTC()})
+			uses = append(uses, api.FirmwareUse{
+				ID:      id,
+				Key:     key,
+				Purpose: use.purpose,
+				Policy:  policy,
+				Build:   buildOf(string(use.tee), use.code),
+				Last:    use.lastRelease.UTC(),
+			})
 		}
 	}
 	for id, use := range s.firmware.keys.copyUses(now) {
@@ -188,9 +208,16 @@ func (m *firmwareMetrics) Collect(out chan<- prometheus.Metric) {
 	if s == nil {
 		return
 	}
-	r, number := s.firmwareReport(s.machine.View()), map[bool]float64{true: 1}
+	r := s.firmwareReport(s.machine.View())
 	out <- prometheus.MustNewConstMetric(firmwareKeysDesc, prometheus.GaugeValue, float64(r.Keys))
 	out <- prometheus.MustNewConstMetric(firmwarePoliciesDesc, prometheus.GaugeValue, float64(r.Policies), "teams")
-	out <- prometheus.MustNewConstMetric(firmwarePoliciesDesc, prometheus.GaugeValue, number[r.NodePolicy], "nodes")
-	out <- prometheus.MustNewConstMetric(firmwareIncompleteDesc, prometheus.GaugeValue, number[r.Incomplete])
+	out <- prometheus.MustNewConstMetric(firmwarePoliciesDesc, prometheus.GaugeValue, boolToGauge(r.NodePolicy), "nodes")
+	out <- prometheus.MustNewConstMetric(firmwareIncompleteDesc, prometheus.GaugeValue, boolToGauge(r.Incomplete))
+}
+
+func boolToGauge(b bool) float64 {
+	if b {
+		return 1
+	}
+	return 0
 }

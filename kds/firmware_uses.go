@@ -46,7 +46,8 @@ func (t *firmwareUses) noteUse(id api.ID, name, purpose string, claims *attest.C
 			return
 		}
 		if t.uses == nil {
-			t.uses, t.addedByMachine = map[api.ID]firmwareUse{}, map[[32]byte]int{}
+			t.uses = map[api.ID]firmwareUse{}
+			t.addedByMachine = map[[32]byte]int{}
 		}
 		t.addedByMachine[machine]++
 		use = firmwareUse{name: name, purpose: purpose, tee: claims.TEE, code: claims.Code(), machine: machine}
@@ -64,7 +65,8 @@ func (t *firmwareUses) forgetOldUses(now time.Time) {
 	for id, use := range t.uses {
 		if now.Sub(use.lastRelease) > firmwareUseLifetime {
 			delete(t.uses, id)
-			if t.addedByMachine[use.machine]--; t.addedByMachine[use.machine] == 0 {
+			t.addedByMachine[use.machine]--
+			if t.addedByMachine[use.machine] == 0 {
 				delete(t.addedByMachine, use.machine)
 			}
 		}

@@ -20,8 +20,9 @@ const maxListedHolders = 500
 
 var errInlineHolder = api.NewProblem(api.CodeBadRequest, "keys of a constraint are never retired, so it has holders of the kind program only")
 
-// Hold reads or writes one hold for the enclave whose evidence is bound to the request's channel. An enclave that gets the keys of a
-// binding may use its holds. A request that changes nothing makes no entry in the log.
+// Hold reads or writes one hold for the enclave whose evidence is bound to the request's channel. A hold records which key
+// version a holder, such as a program or a store, still needs. An enclave that may obtain the keys of a constraint or
+// policy may also use its holds. A request that changes nothing adds no entry to the log.
 func (s *Service) Hold(ctx context.Context, ev api.Evidence, req api.HoldRequest) (api.HoldReply, error) {
 	if isPoll(ctx, &req) {
 		time.Sleep(s.polls.nextDelay())
@@ -31,17 +32,23 @@ func (s *Service) Hold(ctx context.Context, ev api.Evidence, req api.HoldRequest
 }
 
 func (s *Service) readOrWriteHold(ctx context.Context, ev api.Evidence, req *api.HoldRequest) (api.HoldReply, error) {
-	at, err := s.readBindingState(ctx, req.Check(), req.Constraint)
+	current, err := s.readBindingState(ctx, req.Check(), req.Constraint)
 	if err != nil {
 		return api.HoldReply{}, err
 	}
-	if at.condition.policy == nil && req.Holder.Kind != api.HolderProgram {
+	if current.condition.policy == nil && req.Holder.Kind != api.HolderProgram {
 		return api.HoldReply{}, errInlineHolder
 	}
-	if at.view.Level < state.LevelHolds {
-		return api.HoldReply{ClusterID: at.view.ClusterID, Epoch: at.view.Epoch, Live: liveVersionsOf(at.view, &at.condition), Outcome: api.HoldUnsupported}, nil
+	if current.view.Level < state.LevelHolds {
+		return api.HoldReply{
+			ClusterID: current.view.ClusterID,
+			Epoch:     current.view.Epoch,
+			Live:      liveVersionsOf(current.view, &current.condition),
+			Outcome:   api.HoldUnsupported,
+		}, nil
 	}
-	u, err := s.authorizeRegisterUser(ctx, ev, at.constraint)
+
+	u, err := s.authorizeBindingClient(ctx, ev, current.constraint)
 	if err != nil {
 		return api.HoldReply{}, err
 	}
@@ -53,79 +60,131 @@ func (s *Service) readOrWriteHold(ctx context.Context, ev api.Evidence, req *api
 			return api.HoldReply{}, err
 		}
 	}
-	claims := u.assessment.Verified().Claims()
-	entry := &state.PutHold{Basis: u.decisionBasis(), Binding: u.bindingID, Kind: req.Holder.Kind, Name: req.Holder.Name,
-		Set: holdInState(req.Set), If: holdInState(req.If), TEE: string(claims.TEE), Measurement: claims.Code()}
-	proposed := state.Entry(entry)
-	var now state.Holding
-	var changes bool
-	switch {
-	case at.view.Level >= state.LevelKeyRecords:
-		swap := &state.SwapHold{PutHold: *entry, Debug: claims.Debug, Repeats: req.Repeats, KeyCheck: req.KeyCheck}
-		if r := req.Revision; r != nil {
-			swap.Revision = &[2]uint64{r.Epoch, r.Index}
-		}
-		proposed = swap
-		now, changes, err = s.machine.TrySwapHold(swap)
-	case claims.Debug && at.view.Level >= state.LevelSecrets:
-		debug := &state.PutDebugHold{PutHold: *entry}
-		proposed = debug
-		now, changes, err = s.machine.TryDebugHold(debug)
-	default:
-		now, changes, err = s.machine.TryHold(entry)
-	}
-	if changes && s.lacksRoomOnAWS(u) {
-		now, changes, err = s.refuseGrowth(*entry, now)
-	}
-	if changes {
-		if err := s.spendSteps(u, 1, true); err != nil {
-			return api.HoldReply{}, err
-		}
-		now, err = state.Commit[state.Holding](ctx, s.store.Submit, proposed)
-	}
-	if err == nil && errors.Is(now.Err, state.ErrHoldUnsigned) {
-		var offered state.Holding
-		offered, err = state.Commit[state.Holding](ctx, s.store.Submit,
-			&state.OfferKeys{Basis: entry.Basis, Name: entry.Name, Hold: *entry.Set, Hashes: req.Hashes, By: requesterOf(u.assessment)})
-		now.Err = offered.Err
-	}
+
+	holding, err := s.applyHoldRequest(ctx, u, req, current.view.Level)
 	if err != nil {
 		return api.HoldReply{}, err
 	}
-	reply := s.holdReply(u, req, now)
+	reply := s.holdReply(u, req, holding)
 	if isPoll(ctx, req) {
-		reply.Changes, reply.Members = s.changesFor(u), memberAddresses(u.view.Members)
+		reply.Changes = s.changesFor(u)
+		reply.Members = memberAddresses(u.view.Members)
 	}
 	return reply, nil
 }
 
-// refuseGrowth returns the result of a write for which there is no more room. The argument next is its result with room.
-func (s *Service) refuseGrowth(e state.PutHold, next state.Holding) (now state.Holding, changes bool, err error) {
-	e.Set, e.If = nil, nil
-	if now, _, err = s.machine.TryHold(&e); err != nil {
-		return now, false, err
+// applyHoldRequest tries the request on this node's state, and commits it if it changes the hold. It returns the resulting
+// hold. If the state refuses the write, the reason is in the result's field Err.
+func (s *Service) applyHoldRequest(ctx context.Context, u *bindingClient, req *api.HoldRequest, level uint64) (state.Holding, error) {
+	claims := u.assessment.Verified().Claims()
+	put := &state.PutHold{
+		Basis:       u.decisionBasis(),
+		Binding:     u.bindingID,
+		Kind:        req.Holder.Kind,
+		Name:        req.Holder.Name,
+		Set:         toStateHold(req.Set),
+		If:          toStateHold(req.If),
+		TEE:         string(claims.TEE),
+		Measurement: claims.Code(),
 	}
-	if now.Hold.Counter > 0 && len(next.Hold.Wrapped) <= len(now.Hold.Wrapped) {
-		return next, true, nil
+	entry, holding, changes, err := s.tryHoldEntry(put, req, claims.Debug, level)
+	if changes && s.awsCapacityExhausted(u) {
+		holding, changes, err = s.refuseHoldGrowth(*put, holding)
 	}
-	now.Err = state.ErrHoldRoom
-	return now, false, nil
+	if changes {
+		if err := s.spendSteps(u, 1, true); err != nil {
+			return state.Holding{}, err
+		}
+		holding, err = state.Commit[state.Holding](ctx, s.store.Submit, entry)
+	}
+	if err != nil {
+		return state.Holding{}, err
+	}
+
+	// A write that hands over the keys of a constraint needs the approvers' signatures. Until then it is stored as an offer.
+	if errors.Is(holding.Err, state.ErrHoldUnsigned) {
+		offer := &state.OfferKeys{Basis: put.Basis, Name: put.Name, Hold: *put.Set, Hashes: req.Hashes, By: requesterOf(u.assessment)}
+		offered, err := state.Commit[state.Holding](ctx, s.store.Submit, offer)
+		if err != nil {
+			return state.Holding{}, err
+		}
+		holding.Err = offered.Err
+	}
+	return holding, nil
 }
 
-func (s *Service) holdReply(u *registerUser, req *api.HoldRequest, now state.Holding) api.HoldReply {
-	reply := api.HoldReply{ClusterID: u.view.ClusterID, Epoch: u.view.Epoch, Live: liveVersionsOf(u.view, &u.condition), Outcome: holdOutcome(now.Err),
-		Hold: api.Hold{Generation: now.Hold.Generation, Counter: now.Hold.Counter, Wrapped: now.Hold.Wrapped, Kept: now.Hold.Kept}, Unconfirmed: now.Unconfirmed, MovedFrom: now.MovedFrom,
-		Stamp: now.Stamp}
-	if req.Holder.Kind == api.HolderProgram && now.Hold.Counter == 0 {
+// tryHoldEntry wraps put in the newest kind of entry that the feature level allows. It returns that entry, the result that
+// it would have, and whether it would change the state.
+func (s *Service) tryHoldEntry(
+	put *state.PutHold, req *api.HoldRequest, debug bool, level uint64,
+) (entry state.Entry, holding state.Holding, changes bool, err error) {
+	switch {
+	case level >= state.LevelKeyRecords:
+		swap := &state.SwapHold{PutHold: *put, Debug: debug, Repeats: req.Repeats, KeyCheck: req.KeyCheck}
+		if r := req.Revision; r != nil {
+			swap.Revision = &[2]uint64{r.Epoch, r.Index}
+		}
+		holding, changes, err = s.machine.TrySwapHold(swap)
+		return swap, holding, changes, err
+	case debug && level >= state.LevelSecrets:
+		debugPut := &state.PutDebugHold{PutHold: *put}
+		holding, changes, err = s.machine.TryDebugHold(debugPut)
+		return debugPut, holding, changes, err
+	default:
+		holding, changes, err = s.machine.TryHold(put)
+		return put, holding, changes, err
+	}
+}
+
+// refuseHoldGrowth decides about a write when no capacity is left. It allows the write only if the hold exists and does
+// not grow. The argument next is the result that the write would otherwise have.
+func (s *Service) refuseHoldGrowth(e state.PutHold, next state.Holding) (existing state.Holding, changes bool, err error) {
+	// Without Set and If, the entry only reads the existing hold.
+	e.Set = nil
+	e.If = nil
+	existing, _, err = s.machine.TryHold(&e)
+	if err != nil {
+		return existing, false, err
+	}
+	if existing.Hold.Counter > 0 && len(next.Hold.Wrapped) <= len(existing.Hold.Wrapped) {
+		return next, true, nil
+	}
+	existing.Err = state.ErrHoldRoom
+	return existing, false, nil
+}
+
+func (s *Service) holdReply(u *bindingClient, req *api.HoldRequest, holding state.Holding) api.HoldReply {
+	hold := holding.Hold
+	reply := api.HoldReply{
+		ClusterID:   u.view.ClusterID,
+		Epoch:       u.view.Epoch,
+		Live:        liveVersionsOf(u.view, &u.condition),
+		Outcome:     holdOutcome(holding.Err),
+		Hold:        api.Hold{Generation: hold.Generation, Counter: hold.Counter, Wrapped: hold.Wrapped, Kept: hold.Kept},
+		Unconfirmed: holding.Unconfirmed,
+		MovedFrom:   holding.MovedFrom,
+		Stamp:       holding.Stamp,
+	}
+	if req.Holder.Kind == api.HolderProgram && hold.Counter == 0 {
 		reply.Loss = s.machine.Loss(u.condition.policy)
 	}
+
 	if req.List {
 		for _, n := range s.machine.Holders(u.decisionBasis().Policy, u.bindingID, req.Holder, req.After, maxListedHolders) {
-			reply.Listed = append(reply.Listed, api.PolicyHolder{Kind: n.Holder.Kind, Name: n.Holder.Name, Generation: n.Generation, Counter: n.Counter,
-				HandedOver: n.HandedOver, MovedFrom: n.MovedFrom, Stamp: n.Stamp})
+			reply.Listed = append(reply.Listed, api.PolicyHolder{
+				Kind:       n.Holder.Kind,
+				Name:       n.Holder.Name,
+				Generation: n.Generation,
+				Counter:    n.Counter,
+				HandedOver: n.HandedOver,
+				MovedFrom:  n.MovedFrom,
+				Stamp:      n.Stamp,
+			})
 		}
-	} else if p := u.condition.policy; p != nil && req.Holder.Kind == api.HolderProgram {
-		if now.Hold.Counter == 0 {
+		return reply
+	}
+	if p := u.condition.policy; p != nil && req.Holder.Kind == api.HolderProgram {
+		if hold.Counter == 0 {
 			reply.First = s.machine.FirstCounter(p)
 		}
 		reply.Handed, reply.Offered = s.machine.Handover(p.ID, req.Holder.Name)
@@ -138,23 +197,29 @@ func requesterOf(a *evidence.Assessment) state.Requester {
 	return state.Requester{Time: a.Now().Unix(), TEE: string(claims.TEE), Measurement: claims.Code(), Platform: claims.Platform.ID()}
 }
 
-// noteRequest records a key request in the holds, if that changes them. It also records whether the client uses the key without a
-// hold. That depends on the client's API revision.
+// noteRequest records a key request in the holds, if that changes them. It also records whether the client uses the key
+// without a hold (Unheld). How the node learns that depends on the client's API revision:
 //
-// From revision 13 on, the request contains that information. For revisions 11 and 12 it is unknown, so the state decides by the
-// marks of the client's build. Earlier clients never record a hold, but another program in their image may do so. Only in that case
-// is their request marked as Unheld.
+//   - From revision 13 on, the request says so.
+//   - For revisions 11 and 12 it is unknown. The state then goes by whether the client's build has ever recorded a hold.
+//   - Earlier clients never record a hold, but another program in the same image may do so. Their request is marked as
+//     Unheld only in that case.
 func (s *Service) noteRequest(ctx context.Context, g *grant, req *api.KeyRequest) error {
 	p := g.condition.policy
 	if p == nil {
 		return nil
 	}
-	entry := &state.NoteRequest{Basis: g.user().decisionBasis(),
-		Name: req.Name, Generation: g.version.Generation, Counter: g.version.Counter, By: requesterOf(g.assessment)}
-	if reader := api.Reader(ctx); reader < revisionHolds {
+	entry := &state.NoteRequest{
+		Basis:      g.bindingClient().decisionBasis(),
+		Name:       req.Name,
+		Generation: g.version.Generation,
+		Counter:    g.version.Counter,
+		By:         requesterOf(g.assessment),
+	}
+	if revision := api.Reader(ctx); revision < revisionHolds {
 		entry.Unheld = s.machine.Records(p, entry.By.TEE, entry.By.Measurement)
 	} else {
-		entry.Unheld = reader >= revisionDisabling && !req.Held
+		entry.Unheld = revision >= revisionDisabling && !req.Held
 	}
 	if !s.machine.IsNews(entry) {
 		return nil
@@ -163,17 +228,19 @@ func (s *Service) noteRequest(ctx context.Context, g *grant, req *api.KeyRequest
 	return err
 }
 
-func (g *grant) user() *registerUser {
-	return &registerUser{view: g.view, assessment: g.assessment, condition: g.condition}
+func (g *grant) bindingClient() *bindingClient {
+	return &bindingClient{view: g.view, assessment: g.assessment, condition: g.condition}
 }
 
-// noteRefusal tells the approvers of a policy that a workload cannot get the key of its data.
-func (s *Service) noteRefusal(ctx context.Context, u *registerUser, name string, w api.Wanted, dispute bool) error {
-	entry := &state.NoteRefusal{Basis: u.decisionBasis(), Name: name, Dispute: dispute, By: requesterOf(u.assessment),
-		Wanted: state.Wanted{Reason: w.Reason, Generation: cmp.Or(generationOf(u.view, w.Root), w.Generation), Counter: w.Counter, Root: w.Root}}
-	if w.Reason == api.WantedConflict { // approvers answer with this version, so it must be the name's own
-		entry.Wanted.Generation = w.Generation
+// noteRefusal records that a workload cannot get the key of its data, so that the policy's approvers can see it.
+func (s *Service) noteRefusal(ctx context.Context, u *bindingClient, name string, w api.Wanted, dispute bool) error {
+	wanted := state.Wanted{Reason: w.Reason, Generation: w.Generation, Counter: w.Counter, Root: w.Root}
+	// The root id identifies the generation more exactly than its number. But a conflict keeps the reported generation,
+	// because the approvers resolve it by signing exactly the version that the key name has.
+	if w.Reason != api.WantedConflict {
+		wanted.Generation = cmp.Or(generationOf(u.view, w.Root), w.Generation)
 	}
+	entry := &state.NoteRefusal{Basis: u.decisionBasis(), Name: name, Dispute: dispute, By: requesterOf(u.assessment), Wanted: wanted}
 	if !s.machine.IsNewRefusal(entry) {
 		return nil
 	}
@@ -181,7 +248,7 @@ func (s *Service) noteRefusal(ctx context.Context, u *registerUser, name string,
 	return err
 }
 
-func holdInState(h *api.Hold) *state.Hold {
+func toStateHold(h *api.Hold) *state.Hold {
 	if h == nil {
 		return nil
 	}
@@ -222,10 +289,10 @@ type bindingState struct {
 	condition  condition
 }
 
-// readBindingState looks up the constraint of a request. The argument bounds is the result of the request's Check.
-func (s *Service) readBindingState(ctx context.Context, bounds error, text string) (*bindingState, error) {
-	if bounds != nil {
-		return nil, bounds
+// readBindingState looks up the constraint of a request. The argument checkErr is the result of the request's Check.
+func (s *Service) readBindingState(ctx context.Context, checkErr error, text string) (*bindingState, error) {
+	if checkErr != nil {
+		return nil, checkErr
 	}
 	constraint, err := policy.ParseConstraint(text)
 	if err != nil {
@@ -242,50 +309,61 @@ func (s *Service) readBindingState(ctx context.Context, bounds error, text strin
 	if err != nil {
 		return nil, err
 	}
-	return &bindingState{view, derive.RealmOf(manifest.Root.Simulated, constraint.Insecure()), constraint, condition}, nil
+	realm := derive.RealmOf(manifest.Root.Simulated, constraint.Insecure())
+	return &bindingState{view: view, realm: realm, constraint: constraint, condition: condition}, nil
 }
 
-// Versions returns the versions of a constraint's keys. Anybody may ask. The answer is not older than the request.
+// Versions returns the versions of a constraint's keys. It needs no authentication. The answer is not older than the
+// request.
 func (s *Service) Versions(ctx context.Context, req api.VersionsRequest) (api.VersionsReply, error) {
 	reply, err := s.describeVersions(ctx, &req)
 	return reply, s.finishRequest("versions", err)
 }
 
 func (s *Service) describeVersions(ctx context.Context, req *api.VersionsRequest) (api.VersionsReply, error) {
-	at, err := s.readBindingState(ctx, req.Check(), req.Constraint)
+	current, err := s.readBindingState(ctx, req.Check(), req.Constraint)
 	if err != nil {
 		return api.VersionsReply{}, err
 	}
-	reply := api.VersionsReply{ClusterID: at.view.ClusterID, Epoch: at.view.Epoch, Live: liveVersionsOf(at.view, &at.condition), Holds: at.view.Level >= state.LevelHolds}
-	reply.Members = memberAddresses(at.view.Members)
+	reply := api.VersionsReply{
+		ClusterID: current.view.ClusterID,
+		Epoch:     current.view.Epoch,
+		Live:      liveVersionsOf(current.view, &current.condition),
+		Holds:     current.view.Level >= state.LevelHolds,
+		Members:   memberAddresses(current.view.Members),
+	}
 	if reply.Holds && req.Name != "" {
-		binding, err := derive.Registers(at.realm, at.condition.binding)
+		binding, err := derive.Registers(current.realm, current.condition.binding)
 		if err != nil {
 			return api.VersionsReply{}, err
 		}
-		id, _ := at.constraint.Governed()
+		id, _ := current.constraint.Governed()
 		pin := s.machine.Pinned(id, binding, req.Name)
 		reply.Pinned = api.Version{Generation: pin.Hold.Generation, Counter: pin.Hold.Counter}
-		reply.HandedOver, reply.Unconfirmed = len(pin.Hold.Wrapped) > 0, pin.Unconfirmed
+		reply.HandedOver = len(pin.Hold.Wrapped) > 0
+		reply.Unconfirmed = pin.Unconfirmed
 		if pin.Hold.Counter == 0 {
-			reply.Loss = s.machine.Loss(at.condition.policy)
+			reply.Loss = s.machine.Loss(current.condition.policy)
 		}
-		if p := at.condition.policy; p != nil && pin.Hold.Counter == 0 {
+		if p := current.condition.policy; p != nil && pin.Hold.Counter == 0 {
 			_, offered := s.machine.Handover(id, req.Name)
-			reply.HandedOver, reply.First = offered != nil, s.machine.FirstCounter(p)
+			reply.HandedOver = offered != nil
+			reply.First = s.machine.FirstCounter(p)
 		}
 	}
-	if p := at.condition.policy; reply.Holds && req.Retire > 0 && p != nil {
+	if p := current.condition.policy; reply.Holds && req.Retire > 0 && p != nil {
 		reply.Retirement = retirementOf(s.machine.Needs(p), p.Retired, req.Retire)
 	}
 	return reply, nil
 }
 
+// retirementOf describes the holders that would lose their keys if all counters up to counter were retired. The argument
+// retired is the highest counter that is already retired.
 func retirementOf(needs []state.Need, retired, counter uint64) *api.Retirement {
 	r := &api.Retirement{Backups: []string{}}
 	for _, n := range needs {
 		switch {
-		case n.Counter <= retired || n.Counter > counter:
+		case n.Counter <= retired || n.Counter > counter: // not affected
 		case n.Prevents():
 			r.Holders++
 		case len(r.Backups) < maxListedHolders:
@@ -306,8 +384,12 @@ func (s *Service) holdersOf(p *state.Policy) (list []api.PolicyHolder, more uint
 		if n.Use != nil {
 			h.Build = new(buildOf(n.Use.TEE, n.Use.Measurement))
 		}
-		if h.HandedOver = n.HandedOver; n.By != nil {
-			h.Build, h.Time, h.Platform, h.Signed = new(buildOf(n.By.TEE, n.By.Measurement)), time.Unix(n.By.Time, 0).UTC(), n.By.Platform, n.HandedOver
+		h.HandedOver = n.HandedOver
+		if n.By != nil {
+			h.Build = new(buildOf(n.By.TEE, n.By.Measurement))
+			h.Time = time.Unix(n.By.Time, 0).UTC()
+			h.Platform = n.By.Platform
+			h.Signed = n.HandedOver
 		}
 		if !n.Offer.IsZero() {
 			h.Offer = &api.Offer{ID: n.Offer, Code: hex.EncodeToString(n.By.Measurement), Replaces: n.Replaces}

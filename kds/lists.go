@@ -7,16 +7,16 @@ import (
 	"github.com/claviger/claviger/kds/state"
 )
 
-// awaitListTurn takes a lock, so that a node processes one long list of register states at a time. Otherwise each copy of a request
-// would write the whole list to the log. Any client can make the node take this lock. So while the caller holds the lock, it must
-// check the signatures before it waits for other nodes.
-func (s *Service) awaitListTurn(ctx context.Context, states []byte) (end func(), err error) {
+// lockForLongList takes a lock if states is a long list of register states, so that a node processes only one such list at
+// a time. Otherwise each copy of a request would write the whole list to the log. Any client can make the node take this
+// lock. So the caller must check the signatures before it waits for other nodes with the lock held.
+func (s *Service) lockForLongList(ctx context.Context, states []byte) (unlock func(), err error) {
 	if len(states) <= api.MaxStates {
 		return func() {}, nil
 	}
 	select {
-	case s.listTurn <- struct{}{}:
-		return func() { <-s.listTurn }, nil
+	case s.longListLock <- struct{}{}:
+		return func() { <-s.longListLock }, nil
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}

@@ -179,7 +179,7 @@ func TestStrangerKeepsNoTurn(t *testing.T) {
 		req.States = states
 		w.store.onRead = func() {
 			w.store.onRead = nil
-			if len(w.service.listTurn) > 0 {
+			if len(w.service.longListLock) > 0 {
 				t.Errorf("%s: the stranger has the turn while it waits", name)
 				return
 			}

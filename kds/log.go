@@ -6,8 +6,8 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// LogHead returns the signed head of the log of key releases, for watchers of that log. The head covers the entries that this node
-// has applied. So a node that is behind returns an older head of the same log.
+// LogHead returns the signed head of the transparency log, for monitors of that log. The head covers the entries that this
+// node has applied. So a node that is behind returns an older head of the same log.
 func (s *Service) LogHead(context.Context) (api.LogHead, error) {
 	head, err := s.logHead()
 	return head, s.finishRequest("log_head", err)
@@ -21,8 +21,8 @@ func (s *Service) logHead() (api.LogHead, error) {
 	return api.SignLogHead(s.secrets.Identity(), view.ClusterID, view.Epoch, view.Log.Size, view.Log.Root)
 }
 
-// LogLeaves returns at most api.MaxLeaves leaves of the log of key releases. They begin at the index from. If this node lacks that
-// leaf, they begin at the next leaf that it has.
+// LogLeaves returns at most api.MaxLeaves leaves of the transparency log. They begin at the index from. If this node does
+// not have that leaf, they begin at the next leaf that it has.
 func (s *Service) LogLeaves(_ context.Context, from uint64) (api.LogLeaves, error) {
 	if _, _, err := s.checkedView(); err != nil {
 		return api.LogLeaves{}, s.finishRequest("log_leaves", err)

@@ -16,27 +16,39 @@ type metrics struct {
 }
 
 func newMetrics(r prometheus.Registerer) (*metrics, error) {
-	m := &metrics{requests: prometheus.NewCounterVec(prometheus.CounterOpts{
-		Namespace: "claviger", Subsystem: "kds", Name: "requests_total",
-		Help: "Finished requests by operation (such as release, read_secret, certificate, attest, registers) and code; code ok is a success, release with ok a released key.",
-	}, []string{"operation", "code"}), steps: prometheus.NewHistogram(prometheus.HistogramOpts{
-		Namespace: "claviger", Subsystem: "kds", Name: "register_steps",
-		Help: "Rollback register operations that this node batched into one Raft log entry.", Buckets: []float64{1, 4, 16, 64, 256},
-	}), stepsOverQuota: prometheus.NewCounter(prometheus.CounterOpts{
-		Namespace: "claviger", Subsystem: "kds", Name: "steps_over_quota_total",
-		Help: "New registers and changes of holds that this node refused, because their machine had used up its quota.",
-	})}
-	var err error
-	if m.requests, err = registerOrReuse(r, m.requests); err == nil {
-		m.steps, err = registerOrReuse(r, m.steps)
+	requests, err := registerOrReuse(r, prometheus.NewCounterVec(prometheus.CounterOpts{
+		Namespace: "claviger",
+		Subsystem: "kds",
+		Name:      "requests_total",
+		Help:      "Finished requests by operation (such as release, read_secret, certificate, attest, registers) and code; code ok is a success, release with ok a released key.",
+	}, []string{"operation", "code"}))
+	if err != nil {
+		return nil, err
 	}
-	if err == nil {
-		m.stepsOverQuota, err = registerOrReuse(r, m.stepsOverQuota)
+	steps, err := registerOrReuse(r, prometheus.NewHistogram(prometheus.HistogramOpts{
+		Namespace: "claviger",
+		Subsystem: "kds",
+		Name:      "register_steps",
+		Help:      "Rollback register operations that this node batched into one Raft log entry.",
+		Buckets:   []float64{1, 4, 16, 64, 256},
+	}))
+	if err != nil {
+		return nil, err
 	}
-	if err == nil {
-		m.firmware, err = registerOrReuse(r, &firmwareMetrics{})
+	stepsOverQuota, err := registerOrReuse(r, prometheus.NewCounter(prometheus.CounterOpts{
+		Namespace: "claviger",
+		Subsystem: "kds",
+		Name:      "steps_over_quota_total",
+		Help:      "New registers and changes of holds that this node refused, because their machine had used up its quota.",
+	}))
+	if err != nil {
+		return nil, err
 	}
-	return m, err
+	firmware, err := registerOrReuse(r, &firmwareMetrics{})
+	if err != nil {
+		return nil, err
+	}
+	return &metrics{requests: requests, steps: steps, firmware: firmware, stepsOverQuota: stepsOverQuota}, nil
 }
 
 // registerOrReuse registers a collector, or returns the collector that is already registered. That case occurs because a node makes

@@ -2,7 +2,6 @@ package kds
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -14,8 +13,8 @@ import (
 	"github.com/claviger/claviger/kds/state"
 )
 
-// Govern submits a statement about a policy, with signatures. Anybody may call it. Govern refuses a statement that Apply would
-// reject, so that it stays out of the log. Apply makes the final decision.
+// Govern submits a statement about a policy, with signatures. Anybody may send one, because only its signatures count.
+// Govern refuses a statement that Apply would reject, so that it stays out of the log. Apply makes the final decision.
 func (s *Service) Govern(ctx context.Context, req api.StatementRequest) (api.StatementReply, error) {
 	reply, err := decideWithRetry(ctx, s, func() (api.StatementReply, error) { return s.submitPolicyStatement(ctx, req) })
 	return reply, s.finishRequest("govern", err)
@@ -28,15 +27,16 @@ func (s *Service) submitPolicyStatement(ctx context.Context, req api.StatementRe
 	if err := s.store.Read(ctx); err != nil { // the statement is compared with the newest state
 		return api.StatementReply{}, err
 	}
-	end, err := s.awaitListTurn(ctx, req.States)
+	unlock, err := s.lockForLongList(ctx, req.States)
 	if err != nil {
 		return api.StatementReply{}, err
 	}
-	defer end()
+	defer unlock()
 	view, _, err := s.liveView()
 	if err != nil {
 		return api.StatementReply{}, err
 	}
+
 	entry := &state.Govern{Time: s.judge.Now().Unix(), Statement: []byte(req.Statement)}
 	if entry.Signatures, err = verifyAndSortSignatures(entry.Statement, req.Signatures); err != nil {
 		return api.StatementReply{}, refuseStatement(stageSignatures, err)
@@ -46,24 +46,36 @@ func (s *Service) submitPolicyStatement(ctx context.Context, req api.StatementRe
 		return api.StatementReply{}, refuseStatement(stageForm, err)
 	}
 	if st.Document != nil {
+		if err := st.Document.Check(); err != nil {
+			return api.StatementReply{}, refuseStatement(stageContent, err)
+		}
 		team, _, _ := govern.SplitName(st.Document.Policy)
 		rights := s.machine.Rights(team)
-		if err := cmp.Or(st.Document.Check(), st.Document.Certificates.Within(&rights)); err != nil {
+		if err := st.Document.Certificates.Within(&rights); err != nil {
 			return api.StatementReply{}, refuseStatement(stageContent, err)
 		}
 	}
+
 	proposed := state.Entry(entry)
 	if len(req.States) > 0 {
 		proposed = &state.GovernStates{Govern: *entry, States: req.States}
 	}
 	done, err := s.commitGovern(ctx, proposed)
-	if p, refused := errors.AsType[*api.Problem](err); refused && p.Stage == stageSequence && api.Reader(ctx) < revisionDisabling {
-		p.Detail += "; if the policy shows no newer statement, update the client"
-	}
 	if err != nil {
+		// An old client may have built on an outdated statement, because trimForClient hides the newer ones from it.
+		p, refused := errors.AsType[*api.Problem](err)
+		if refused && p.Stage == stageSequence && api.Reader(ctx) < revisionDisabling {
+			p.Detail += "; if the policy shows no newer statement, update the client"
+		}
 		return api.StatementReply{}, err
 	}
-	return api.StatementReply{ClusterID: view.ClusterID, Policy: done.Policy, Done: done.Done, Missing: done.Missing, Index: s.machine.View().Applied}, nil
+	return api.StatementReply{
+		ClusterID: view.ClusterID,
+		Policy:    done.Policy,
+		Done:      done.Done,
+		Missing:   done.Missing,
+		Index:     s.machine.View().Applied,
+	}, nil
 }
 
 // commitGovern commits a statement about a policy, unless Apply would reject it or change nothing.
@@ -75,10 +87,11 @@ func (s *Service) commitGovern(ctx context.Context, e state.Entry) (state.Govern
 	if len(plan) == 0 {
 		return result.(state.Governed), nil
 	}
-	if e, err = s.commitParts(ctx, plan); err != nil {
+	statement, err := s.commitParts(ctx, plan)
+	if err != nil {
 		return state.Governed{}, err
 	}
-	return state.Commit[state.Governed](ctx, s.store.Submit, e)
+	return state.Commit[state.Governed](ctx, s.store.Submit, statement)
 }
 
 // verifyAndSortSignatures returns the canonical list: sorted by key, with one signature for each key.
@@ -103,16 +116,15 @@ func verifyAndSortSignatures(statement []byte, signatures [][]byte) ([][]byte, e
 
 // stageOf returns which part of a statement about a policy was refused.
 func stageOf(err error) string {
-	for _, e := range []struct {
-		err   error
-		stage string
-	}{
-		{state.ErrApprover, stageSignatures}, {state.ErrWithdrawn, stageSignatures}, {state.ErrTeam, stageSignatures}, {state.ErrEpoch, stageEpoch}, {state.ErrOvertaken, stageSequence},
-		{state.ErrSecretVersion, stageSequence}, {state.ErrPolicy, stageCluster},
-	} {
-		if errors.Is(err, e.err) {
-			return e.stage
-		}
+	switch {
+	case errors.Is(err, state.ErrApprover), errors.Is(err, state.ErrWithdrawn), errors.Is(err, state.ErrTeam):
+		return stageSignatures
+	case errors.Is(err, state.ErrEpoch):
+		return stageEpoch
+	case errors.Is(err, state.ErrOvertaken), errors.Is(err, state.ErrSecretVersion):
+		return stageSequence
+	case errors.Is(err, state.ErrPolicy):
+		return stageCluster
 	}
 	return stageContent
 }
@@ -123,7 +135,7 @@ func (s *Service) Policy(ctx context.Context, which string) (api.Policy, error) 
 	return p, s.finishRequest("policy", err)
 }
 
-func (s *Service) findPolicy(ctx context.Context, which string) (api.Policy, error) {
+func (s *Service) findPolicy(ctx context.Context, idOrName string) (api.Policy, error) {
 	if err := s.store.Read(ctx); err != nil {
 		return api.Policy{}, err
 	}
@@ -131,11 +143,11 @@ func (s *Service) findPolicy(ctx context.Context, which string) (api.Policy, err
 	if err != nil {
 		return api.Policy{}, err
 	}
-	id, err := api.ParseID(which)
+	id, err := api.ParseID(idOrName)
 	if err != nil {
-		known, ok := s.machine.PolicyNamed(which)
+		known, ok := s.machine.PolicyNamed(idOrName)
 		if !ok {
-			return api.Policy{}, fmt.Errorf("%w: %.100q", state.ErrPolicy, which)
+			return api.Policy{}, fmt.Errorf("%w: %.100q", state.ErrPolicy, idOrName)
 		}
 		id = known
 	}
@@ -155,55 +167,84 @@ const (
 
 // trimForClient leaves out the statements that an older client cannot read. A client accepts gaps in the history. But it needs the
 // last statement, and the statement with the document in force. If the client cannot read these, trimForClient fails.
-func trimForClient(p api.Policy, inForce, reader uint64) (api.Policy, error) {
-	if reader >= revisionDisabling {
+func trimForClient(p api.Policy, inForce, clientRevision uint64) (api.Policy, error) {
+	if clientRevision >= revisionDisabling {
 		return p, nil
 	}
-	tooNew := func(text string) string {
-		switch st, err := govern.Parse([]byte(text)); {
-		case err != nil:
-		case st.GivesUpHolders() && reader < revisionHolds:
-			return "the last statement of this policy is a retirement with --gone or --lose-data-unsafe"
-		case st.Document != nil && st.Document.HasSecretsOrCertificates() && reader < revisionSecrets:
-			return "this policy has writers or certificates"
-		}
-		return ""
-	}
+
 	// An agent of release 0.8.0 reads its policy while it serves. Statements about keys must not make that read fail.
-	aboutKeys := func(text string) bool {
-		st, err := govern.Parse([]byte(text))
-		return err == nil && st.NeedsDisabling()
-	}
-	p.Steps = slices.DeleteFunc(p.Steps, func(s api.PolicyStep) bool { return aboutKeys(s.Statement) })
-	p.Open = slices.DeleteFunc(p.Open, func(o api.PolicyProposal) bool { return aboutKeys(o.Statement) })
+	p.Steps = slices.DeleteFunc(p.Steps, func(s api.PolicyStep) bool { return needsLevelDisabling(s.Statement) })
+	p.Open = slices.DeleteFunc(p.Open, func(o api.PolicyProposal) bool { return needsLevelDisabling(o.Statement) })
 	last := p.Steps[len(p.Steps)-1] // never empty, because the step with the document in force stays
-	p.Accepted, p.Last = last.Number, govern.Hash([]byte(last.Statement))
+	p.Accepted = last.Number
+	p.Last = govern.Hash([]byte(last.Statement))
+
 	for _, s := range p.Steps {
-		if why := tooNew(s.Statement); why != "" && (s.Number == p.Accepted || s.Number == inForce) {
-			return api.Policy{}, api.NewProblem(api.CodeClientOutdated, "update the client: "+why)
+		reason := whyUnreadable(s.Statement, clientRevision)
+		required := s.Number == p.Accepted || s.Number == inForce
+		if reason != "" && required {
+			return api.Policy{}, api.NewProblem(api.CodeClientOutdated, "update the client: "+reason)
 		}
 	}
-	p.Steps = slices.DeleteFunc(p.Steps, func(s api.PolicyStep) bool { return tooNew(s.Statement) != "" })
-	p.Open = slices.DeleteFunc(p.Open, func(o api.PolicyProposal) bool { return tooNew(o.Statement) != "" })
+	p.Steps = slices.DeleteFunc(p.Steps, func(s api.PolicyStep) bool { return whyUnreadable(s.Statement, clientRevision) != "" })
+	p.Open = slices.DeleteFunc(p.Open, func(o api.PolicyProposal) bool { return whyUnreadable(o.Statement, clientRevision) != "" })
 	return p, nil
 }
 
-// maxShownPast bounds the bytes of earlier statements in a reply, so that the reply stays within the clients' limit.
-const maxShownPast = 48 << 10
+// needsLevelDisabling reports whether a statement is one of those about keys that state.LevelDisabling has introduced.
+func needsLevelDisabling(statement string) bool {
+	st, err := govern.Parse([]byte(statement))
+	return err == nil && st.NeedsDisabling()
+}
+
+// whyUnreadable returns why a client of this API revision cannot read the statement, or "" if there is no such reason.
+func whyUnreadable(statement string, clientRevision uint64) string {
+	st, err := govern.Parse([]byte(statement))
+	if err != nil {
+		return ""
+	}
+	if st.GivesUpHolders() && clientRevision < revisionHolds {
+		return "the last statement of this policy is a retirement with --gone or --lose-data-unsafe"
+	}
+	if st.Document != nil && st.Document.HasSecretsOrCertificates() && clientRevision < revisionSecrets {
+		return "this policy has writers or certificates"
+	}
+	return ""
+}
+
+// maxHistoryBytes bounds the bytes of earlier statements in a reply, so that the reply stays within the clients' limit.
+const maxHistoryBytes = 48 << 10
 
 func describePolicy(view state.View, p *state.Policy) api.Policy {
-	out := api.Policy{ClusterID: view.ClusterID, Epoch: view.Epoch, ID: p.ID, Name: p.Name, Last: p.Last, Accepted: p.Accepted,
-		Counter: p.Counter, Retired: p.Retired, Disabled: p.Disabled(), Roots: p.Roots(), Steps: []api.PolicyStep{describeStep(p.InForce)}, Open: []api.PolicyProposal{}}
+	out := api.Policy{
+		ClusterID: view.ClusterID,
+		Epoch:     view.Epoch,
+		ID:        p.ID,
+		Name:      p.Name,
+		Last:      p.Last,
+		Accepted:  p.Accepted,
+		Counter:   p.Counter,
+		Retired:   p.Retired,
+		Disabled:  p.Disabled(),
+		Roots:     p.Roots(),
+		Steps:     []api.PolicyStep{describeStep(p.InForce)},
+		Open:      []api.PolicyProposal{},
+	}
 	size := 0
 	for _, past := range slices.Backward(p.Past) {
-		if size += len(past.Statement); size > maxShownPast {
+		size += len(past.Statement)
+		if size > maxHistoryBytes {
 			break
 		}
 		out.Steps = append(out.Steps, describeStep(past))
 	}
 	slices.SortFunc(out.Steps, func(a, b api.PolicyStep) int { return int(a.Number) - int(b.Number) })
 	for _, o := range p.Open {
-		out.Open = append(out.Open, api.PolicyProposal{Statement: string(o.Statement), Signatures: o.Signatures, Rejected: append([][]byte{}, o.Rejected...)})
+		out.Open = append(out.Open, api.PolicyProposal{
+			Statement:  string(o.Statement),
+			Signatures: o.Signatures,
+			Rejected:   append([][]byte{}, o.Rejected...),
+		})
 	}
 	return out
 }

@@ -12,34 +12,40 @@ import (
 )
 
 const (
-	revisionPolls = 15
-	pollSpacing   = 150 * time.Millisecond
+	revisionPolls = 15                     // the first API revision whose clients poll
+	pollSpacing   = 150 * time.Millisecond // between the starts of two groups of polls
 )
 
+// isPoll reports whether a request is an agent's poll for changes. An agent polls by reading a hold with a reserved name.
+// See "Polls" in DESIGN.md.
 func isPoll(ctx context.Context, req *api.HoldRequest) bool {
-	return req.Holder == api.Holder{Kind: api.HolderProgram, Name: api.PollHolder} && req.Set == nil && api.Reader(ctx) >= revisionPolls
+	pollHolder := api.Holder{Kind: api.HolderProgram, Name: api.PollHolder}
+	return req.Holder == pollHolder && req.Set == nil && api.Reader(ctx) >= revisionPolls
 }
 
 // pollPacer lets polls proceed in groups. Most of a single poll's cost is the round in which a quorum confirms the leader, and
 // concurrent reads share that round. The round still begins after the request, so no answer depends on a clock.
 type pollPacer struct {
 	mu    sync.Mutex
-	start time.Time // of the newest group
+	start time.Time // when the newest group starts; may be in the future
 }
 
+// nextDelay returns how long a poll must wait for its group to start.
 func (p *pollPacer) nextDelay() time.Duration {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	now := time.Now()
-	if age := now.Sub(p.start); age.Abs() > pollSpacing {
+	age := now.Sub(p.start)
+	if age.Abs() > pollSpacing { // no recent group, so this poll starts one at once
 		p.start = now
-	} else if age > 0 {
+	} else if age > 0 { // the newest group has just started, so this poll waits for the next one
 		p.start = p.start.Add(pollSpacing)
 	}
 	return p.start.Sub(now)
 }
 
-func (s *Service) changesFor(u *registerUser) api.Changes {
+// changesFor returns two opaque tags, which change when the policy's secrets or the CA bundle change.
+func (s *Service) changesFor(u *bindingClient) api.Changes {
 	if u.condition.policy == nil {
 		return api.Changes{}
 	}

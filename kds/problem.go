@@ -33,8 +33,8 @@ func (s *Service) finishRequest(operation string, err error) error {
 	return p
 }
 
-// withholdVerdict turns a refusal into "busy" if this node's own clock or collateral may have caused the refusal. A
-// false refusal does harm, because apps then exit and agents delete their files. All other errors are returned unchanged.
+// withholdVerdict turns a refusal into "busy" if this node's own clock or collateral may have caused the refusal. A false
+// refusal does harm, because apps then exit and agents delete their files. All other errors are returned unchanged.
 func (s *Service) withholdVerdict(err error) error {
 	if s.cannotJudge == nil || !refusal.KindOf(problemOf(err)).OneHostCanCause() {
 		return err
@@ -87,7 +87,8 @@ func problemOf(err error) *api.Problem {
 		case errors.Is(e, state.ErrFull):
 			return api.NewProblem(api.CodeInternal, "a limit of the cluster is reached; tell its operators")
 		case errors.Is(e, state.ErrQuota):
-			return api.NewProblem(api.CodeQuota, "the quota that all constraints share is used up on this node, and nothing was released; ask again in a moment")
+			return api.NewProblem(api.CodeQuota,
+				"the quota that all constraints share is used up on this node, and nothing was released; ask again in a moment")
 		}
 		return api.NewProblem(api.CodeStale, "policy or collateral changed during the request, and nothing was released; ask again")
 	}

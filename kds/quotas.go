@@ -25,8 +25,8 @@ func (e *quotaError) Error() string {
 		"Operators can change it with 'claviger cluster quotas --%s'", e.subject, e.quota, e.flag)
 }
 
-func sharedQuotaError(set api.ReleaseQuotas) *quotaError {
-	return &quotaError{"the pool that all constraints share", set.Constraints, "constraints"}
+func sharedQuotaError(limits api.ReleaseQuotas) *quotaError {
+	return &quotaError{"the pool that all constraints share", limits.Constraints, "constraints"}
 }
 
 // The last 1/reserveDivisor of the constraints' shared quota is a reserve. A machine gets keys from the reserve only if it has used
@@ -60,44 +60,46 @@ type quotaRefusal struct {
 	quotas api.ReleaseQuotas
 }
 
-// refusalWindow equals the window of the alarm for refused keys.
+// refusalWindow is how long a refusal counts as recent. It equals the window of the alert for refused keys.
 const refusalWindow = 15 * time.Minute
 
-// noteRefusal remembers at most api.MaxAtQuota spenders.
-func (r *recentRefusals) noteRefusal(who *spending, by api.ReleaseQuotas, now time.Time) {
+// noteRefusal records that a spender was refused. It remembers at most api.MaxAtQuota spenders.
+func (r *recentRefusals) noteRefusal(who *spending, limits api.ReleaseQuotas, now time.Time) {
 	if *r == nil {
 		*r = recentRefusals{}
 	}
-	if _, known := (*r)[who]; known || r.countRecent(by, now) < api.MaxAtQuota {
-		(*r)[who] = quotaRefusal{now, by}
+	if _, known := (*r)[who]; known || r.countRecent(limits, now) < api.MaxAtQuota {
+		(*r)[who] = quotaRefusal{now, limits}
 	}
 }
 
-// countRecent first forgets the refusals that are old, or that were made under other quotas.
-func (r recentRefusals) countRecent(set api.ReleaseQuotas, now time.Time) int {
+// countRecent returns the number of recently refused spenders. It first forgets the refusals that are old, or that were
+// made under other quotas.
+func (r recentRefusals) countRecent(limits api.ReleaseQuotas, now time.Time) int {
 	maps.DeleteFunc(r, func(_ *spending, last quotaRefusal) bool {
-		return last.quotas != set || now.Sub(last.at) > refusalWindow
+		return last.quotas != limits || now.Sub(last.at) > refusalWindow
 	})
 	return len(r)
 }
 
 // countAtQuota counts the recently refused machines, and the recently refused constraints and policies. It returns no names,
 // because the result is public.
-func (q *quotas) countAtQuota(set api.ReleaseQuotas, now time.Time) (machines, bindings int) {
+func (q *quotas) countAtQuota(limits api.ReleaseQuotas, now time.Time) (machines, bindings int) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	return q.refusedMachines.countRecent(set, now), q.refusedBindings.countRecent(set, now)
+	return q.refusedMachines.countRecent(limits, now), q.refusedBindings.countRecent(limits, now)
 }
 
-// spender is a machine, or a constraint or policy.
+// spender identifies the owner of a quota: a machine, a constraint or a policy. A machine has a separate quota for each
+// policy, and one for all constraints.
 type spender struct {
 	policy [32]byte // zero for constraints
-	id     [32]byte // platform, or hash of the constraint
+	id     [32]byte // the machine's platform id, or the hash of the constraint; zero for a policy
 }
 
 // spending is the used part of one spender's quota.
 type spending struct {
-	used       float64   // releases
+	used       float64   // in key releases or register steps
 	refilledAt time.Time // when used was last reduced
 	loggedAt   time.Time // when the last warning about this quota was logged
 }
@@ -109,72 +111,99 @@ type spenders struct{ new, old map[spender]*spending }
 
 const maxSpenders = 1 << 15 // in each half
 
-const secondsOfQuota = 24 * 60 * 60
+const quotaPeriodSeconds = 24 * 60 * 60
 
 // spendingOf returns a spender's entry. It first refills the entry, at a rate of one full quota per day.
 func (s *spenders) spendingOf(who spender, now time.Time, quota uint64) *spending {
 	u := s.new[who]
 	if u == nil {
-		if u = s.old[who]; u == nil {
+		u = s.old[who]
+		if u == nil {
 			u = &spending{refilledAt: now}
 		}
 		if s.new == nil || len(s.new) >= maxSpenders {
-			s.old, s.new = s.new, map[spender]*spending{}
+			s.old = s.new
+			s.new = map[spender]*spending{}
 		}
 		s.new[who] = u
 	}
-	if passed := now.Sub(u.refilledAt).Seconds(); passed > 0 {
-		u.used, u.refilledAt = max(0, min(u.used, float64(quota))-passed*float64(quota)/secondsOfQuota), now
+	if elapsed := now.Sub(u.refilledAt).Seconds(); elapsed > 0 {
+		refill := elapsed * float64(quota) / quotaPeriodSeconds
+		used := min(u.used, float64(quota)) // the operators may have lowered the quota
+		u.used = max(0, used-refill)
+		u.refilledAt = now
 	}
 	return u
 }
 
 // chargeRelease counts a release against the quotas and the policy's rate limit. If a limit is reached, it counts nothing, and
 // returns a *quotaError or errRateLimit. A release counts only once, so the caller sets charged when it repeats a decision.
-func (s *Service) chargeRelease(c condition, a *evidence.Assessment, on attest.Platform, charged bool) error {
-	set, free := s.machine.ReleaseQuotas(s.slot, a.Now())
-	limited := set != api.ReleaseQuotas{}
-	switch {
-	case limited && c.policy == nil && free == 0:
-		return sharedQuotaError(set)
-	case charged:
-		return nil
-	case !limited && !s.rateLimits.allowRelease(c, a.Now()):
-		return errRateLimit
-	case !limited:
+func (s *Service) chargeRelease(c condition, a *evidence.Assessment, platform attest.Platform, charged bool) error {
+	limits, sharedFree := s.machine.ReleaseQuotas(s.slot, a.Now())
+	hasQuotas := limits != api.ReleaseQuotas{}
+	if hasQuotas && c.policy == nil && sharedFree == 0 {
+		return sharedQuotaError(limits)
+	}
+	if charged {
 		return nil
 	}
-	platform := on.ID()
-	own, flag := machineKeyQuota(on, set)
+	if !hasQuotas {
+		if !s.rateLimits.allowRelease(c, a.Now()) {
+			return errRateLimit
+		}
+		return nil
+	}
+	return s.spendKey(c, platform, limits, sharedFree, a.Now())
+}
+
+// spendKey is chargeRelease for a cluster that has quotas. The argument sharedFree is what remains of the quota that all
+// constraints share.
+func (s *Service) spendKey(c condition, platform attest.Platform, limits api.ReleaseQuotas, sharedFree uint64, now time.Time) error {
 	q := &s.quotas
-	machine, binding, among := spender{id: platform}, spender{}, &q.constraints
+	platformID := platform.ID()
+	machineQuota, flag := machineKeyQuota(platform, limits)
+	machine := spender{id: platformID}
+	var binding spender
+	bindings := &q.constraints
 	if c.policy != nil {
-		machine.policy, binding.policy, among = c.policy.ID, c.policy.ID, &q.policies
+		machine.policy = c.policy.ID
+		binding.policy = c.policy.ID
+		bindings = &q.policies
 	} else {
 		binding.id = sha256.Sum256([]byte(c.binding.Text))
 	}
+
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	one, all := q.machines.spendingOf(machine, a.Now(), own), among.spendingOf(binding, a.Now(), set.Binding)
-	switch {
-	case one.used+1 > float64(own):
-		q.refusedMachines.noteRefusal(one, set, a.Now())
-		return s.logQuotaUsedUp(one, &quotaError{"this machine", own, flag}, platform)
-	case all.used+1 > float64(set.Binding):
+	machineUsage := q.machines.spendingOf(machine, now, machineQuota)
+	bindingUsage := bindings.spendingOf(binding, now, limits.Binding)
+	if machineUsage.used+1 > float64(machineQuota) {
+		q.refusedMachines.noteRefusal(machineUsage, limits, now)
+		return s.logQuotaUsedUp(machineUsage, &quotaError{"this machine", machineQuota, flag}, platformID)
+	}
+	if bindingUsage.used+1 > float64(limits.Binding) {
 		name := "the constraint"
 		if c.policy != nil {
 			name = "policy " + c.policy.Name
 		}
-		q.refusedBindings.noteRefusal(all, set, a.Now())
-		return s.logQuotaUsedUp(all, &quotaError{name, set.Binding, "binding"}, platform)
-	case c.policy == nil && free < set.Constraints/reserveDivisor && one.used > float64(own)/newcomerDivisor,
-		c.policy == nil && free < set.Constraints/(2*reserveDivisor) && on.InstanceID != "":
-		return s.logQuotaUsedUp(one, sharedQuotaError(set), platform)
+		q.refusedBindings.noteRefusal(bindingUsage, limits, now)
+		return s.logQuotaUsedUp(bindingUsage, &quotaError{name, limits.Binding, "binding"}, platformID)
 	}
-	if !s.rateLimits.allowRelease(c, a.Now()) {
+	if c.policy == nil {
+		inReserve := sharedFree < limits.Constraints/reserveDivisor
+		inLastHalfOfReserve := sharedFree < limits.Constraints/(2*reserveDivisor)
+		heavyUser := machineUsage.used > float64(machineQuota)/newcomerDivisor
+		onAWS := platform.InstanceID != ""
+		if (inReserve && heavyUser) || (inLastHalfOfReserve && onAWS) {
+			return s.logQuotaUsedUp(machineUsage, sharedQuotaError(limits), platformID)
+		}
+	}
+	if !s.rateLimits.allowRelease(c, now) {
 		return errRateLimit
 	}
-	one.used, all.used = one.used+1, all.used+1
+
+	machineUsage.used++
+	bindingUsage.used++
 	return nil
 }
 
@@ -182,9 +211,9 @@ func (s *Service) chargeRelease(c condition, a *evidence.Assessment, on attest.P
 const quotaLogInterval = 12 * time.Hour
 
 // logQuotaUsedUp logs a warning, at most once per quotaLogInterval for each spender. It returns e.
-func (s *Service) logQuotaUsedUp(u *spending, e *quotaError, platform [32]byte) error {
-	if u.refilledAt.Sub(u.loggedAt) >= quotaLogInterval {
-		u.loggedAt = u.refilledAt
+func (s *Service) logQuotaUsedUp(usage *spending, e *quotaError, platform [32]byte) error {
+	if usage.refilledAt.Sub(usage.loggedAt) >= quotaLogInterval {
+		usage.loggedAt = usage.refilledAt
 		s.logger.Warn("a quota for key releases is used up", "by", e.subject, "quota", e.quota, slog.String("platform", api.ID(platform).String()))
 	}
 	return e

@@ -24,13 +24,14 @@ func HoldReceipt(h *state.Heads, r *api.Receipt, identity ed25519.PublicKey, clu
 	return record, h.Check(r.TreeSize, r.RootHash)
 }
 
-// HoldFinal checks that the history replayed into h does not end before a final checkpoint. Its errors are the same as
-// HoldReceipt's.
+// HoldFinal checks that the history replayed into h does not end before a final checkpoint, which a node signs after the
+// operators have ended the epoch. Its errors are the same as those of HoldReceipt.
 func HoldFinal(h *state.Heads, f *api.SignedFinal, identity ed25519.PublicKey, clusterID api.ID) error {
 	if err := f.Verify(identity, clusterID); err != nil {
 		return err
 	}
-	c, v := f.Checkpoint, h.View()
+	c := f.Checkpoint
+	v := h.View()
 	switch {
 	case c.Epoch > v.Epoch:
 		return fmt.Errorf("%w: the final checkpoint belongs to epoch %d, the history to epoch %d", state.ErrBelow, c.Epoch, v.Epoch)

@@ -13,9 +13,11 @@ import (
 // next batch. A limit of 2 would halve the size of the batches, because a batch would start with the first few releases.
 const releaseEntriesInFlight = 1
 
-// releasesPerEntry is below state.MaxReleases, so that an entry also has room if each release is to another build on AWS.
+// releasesPerEntry limits the key releases in one log entry. It is below state.MaxReleases, so that the entry stays within
+// its size limit even if each release goes to a different build on AWS, whose measurements are long.
 const releasesPerEntry = 200
 
+// pendingRelease is a key release that waits to be recorded in the log.
 type pendingRelease struct {
 	soloEntry       state.Entry // used if the release gets an entry of its own
 	release         state.Joining
@@ -39,7 +41,8 @@ type logPosition struct {
 func decideRelease[T any](ctx context.Context, s *Service, decide func() (T, error)) (T, error) {
 	return decideWithRetry(ctx, s, func() (T, error) {
 		for round := 1; ; round++ {
-			if decision, err := decide(); !errors.Is(err, ErrOutcomeUnknown) || round == maxDecisionAttempts {
+			decision, err := decide()
+			if !errors.Is(err, ErrOutcomeUnknown) || round == maxDecisionAttempts {
 				return decision, err
 			}
 			// TestProcessChaos counts these lines. Warnings would be rate-limited.
@@ -55,7 +58,13 @@ func (s *Service) commitRecord(ctx context.Context, view state.View, e state.Ent
 		return logPosition{}, err
 	}
 	_, inline := e.(*state.Release)
-	r := &pendingRelease{e, release, view.ClusterID, view.Epoch, inline && s.slot != "" && view.Level >= state.LevelQuotas}
+	r := &pendingRelease{
+		soloEntry:       e,
+		release:         release,
+		clusterID:       view.ClusterID,
+		epoch:           view.Epoch,
+		usesSharedQuota: inline && s.slot != "" && view.Level >= state.LevelQuotas,
+	}
 	var done []logPosition
 	if view.Level < state.LevelBatches {
 		done, err = s.commitReleases(ctx, []*pendingRelease{r})
@@ -80,9 +89,11 @@ func (s *Service) commitReleases(ctx context.Context, list []*pendingRelease) ([
 			return nil, err
 		}
 		out, err := s.signHead(list[0], state.Head{Size: done.Size, Root: done.Root})
-		out.index, out.proof = done.Index, func(uint64) [][32]byte { return done.Proof }
+		out.index = done.Index
+		out.proof = func(uint64) [][32]byte { return done.Proof }
 		return []logPosition{out}, err
 	}
+
 	joining := make([]state.Joining, len(list))
 	for i := range list {
 		joining[i] = list[i].release
@@ -95,6 +106,7 @@ func (s *Service) commitReleases(ctx context.Context, list []*pendingRelease) ([
 	if err != nil {
 		return nil, err
 	}
+
 	out := make([]logPosition, len(list))
 	var head logPosition
 	for i, r := range done.Results {

@@ -17,23 +17,27 @@ import (
 
 // errNoRegisters is returned until all nodes support registers.
 var errNoRegisters = api.NewProblem(api.CodeNodeOutdated, fmt.Sprintf(
-	"rollback registers need feature level %d, which the cluster reaches automatically once every node is updated; 'claviger cluster status' shows which are outdated", state.LevelRegisters))
+	"rollback registers need feature level %d, which the cluster reaches automatically once every node is updated; 'claviger cluster status' shows which are outdated",
+	state.LevelRegisters))
 
 // errDropped means that the operators have dropped a constraint's registers. The outcome "removed" would be wrong here. A store
 // treats "removed" as a decision of its owner, such as the end of a migration.
-var errDropped = api.NewProblem(api.CodeBadRequest, "the operators have permanently dropped the registers of this constraint; start over with another constraint or a policy")
+var errDropped = api.NewProblem(api.CodeBadRequest,
+	"the operators have permanently dropped the registers of this constraint; start over with another constraint or a policy")
 
 var errHandoverRegister = api.NewProblem(api.CodeBadRequest,
 	"a workload cannot change the register that hands its data to a policy; the operators sign that with 'claviger cluster registers --accept'")
 
-// changesHandoverRegister reports whether a step writes app.HeirRegister or functions.HeirRegister. Workloads treat these registers as the
-// operators' signature. A build's own constraint can be weaker than its policy, so whoever satisfies only the former must not write them.
+// changesHandoverRegister reports whether a step writes app.HeirRegister or functions.HeirRegister. Workloads treat the
+// value of these registers as signed by the operators. A build's own constraint can be weaker than its policy, so an
+// enclave that satisfies only that constraint must not be able to write them.
 func changesHandoverRegister(step api.RegisterStep) bool {
-	return (step.Kind == api.RegisterSwap || step.Kind == api.RegisterRemove) &&
-		(strings.HasPrefix(step.Name, "enclave/app/readable-by-policy/") || step.Name == "enclave/functions/readable-by-policy")
+	writes := step.Kind == api.RegisterSwap || step.Kind == api.RegisterRemove
+	isHandover := strings.HasPrefix(step.Name, "enclave/app/readable-by-policy/") || step.Name == "enclave/functions/readable-by-policy"
+	return writes && isHandover
 }
 
-// proposedStep is a step with the decision that allows it.
+// proposedStep is a step, that is one operation on a rollback register, together with the decision that allows it.
 type proposedStep struct {
 	basis state.Basis
 	step  state.RegisterStep
@@ -42,29 +46,32 @@ type proposedStep struct {
 // stepEntriesInFlight limits the step entries that are being committed at one time. Meanwhile new steps collect in the next batch.
 const stepEntriesInFlight = 2
 
-// entryPatience limits how long the next batch waits for earlier entries. Those entries may have been sent to a leader that is
+// batchStallTimeout limits how long the next batch waits for earlier entries. Those entries may have been sent to a leader that is
 // gone.
-const entryPatience = 100 * time.Millisecond
+const batchStallTimeout = 100 * time.Millisecond
 
 // commitSteps commits a batch of steps as one entry.
 func (s *Service) commitSteps(ctx context.Context, list []proposedStep) ([]state.StepResult, error) {
-	e, known := &state.StepRegisters{Steps: make([]state.RegisterStep, len(list))}, map[state.Basis]uint64{}
+	e := &state.StepRegisters{Steps: make([]state.RegisterStep, len(list))}
+	basisIndexes := map[state.Basis]uint64{} // steps with the same basis share one element of e.Bases
 	for i, p := range list {
-		at, ok := known[p.basis]
+		index, ok := basisIndexes[p.basis]
 		if !ok {
-			at = uint64(len(e.Bases))
-			known[p.basis], e.Bases = at, append(e.Bases, p.basis)
+			index = uint64(len(e.Bases))
+			basisIndexes[p.basis] = index
+			e.Bases = append(e.Bases, p.basis)
 		}
 		e.Steps[i] = p.step
-		e.Steps[i].Basis = at
+		e.Steps[i].Basis = index
 	}
 	done, err := state.Commit[state.Stepped](ctx, s.store.Submit, e)
 	s.metrics.steps.Observe(float64(len(list)))
 	return done.Results, err
 }
 
-// Registers runs steps of registers for the enclave whose evidence is bound to the request's channel. An enclave that may have a
-// binding's keys may use its registers. A repeated step changes nothing more.
+// Registers reads and changes rollback registers for the enclave whose evidence is bound to the request's channel. An
+// enclave that may obtain the keys of a constraint or policy may also use its registers. Repeating a step has no further
+// effect.
 func (s *Service) Registers(ctx context.Context, ev api.Evidence, req api.RegisterRequest) (api.RegisterReply, error) {
 	reply, err := decideWithRetry(ctx, s, func() (api.RegisterReply, error) { return s.runRegisterSteps(ctx, ev, &req) })
 	return reply, s.finishRequest("registers", err)
@@ -86,7 +93,7 @@ func (s *Service) runRegisterSteps(ctx context.Context, ev api.Evidence, req *ap
 			return api.RegisterReply{}, err
 		}
 	}
-	u, err := s.authorizeRegisterUser(ctx, ev, constraint)
+	u, err := s.authorizeBindingClient(ctx, ev, constraint)
 	if err != nil {
 		return api.RegisterReply{}, err
 	}
@@ -115,8 +122,8 @@ func mayReadRegister(steps []api.RegisterStep) bool {
 	return false
 }
 
-// registerUser is an enclave that may use the registers and holds of a binding.
-type registerUser struct {
+// bindingClient is an enclave that may use the registers and holds of a binding, that is of a constraint or policy.
+type bindingClient struct {
 	view       state.View
 	assessment *evidence.Assessment
 	condition  condition
@@ -124,9 +131,9 @@ type registerUser struct {
 	bindingID  [32]byte // covers the realm too; see derive.Registers
 }
 
-// authorizeRegisterUser decides whether the sender of evidence may use the registers of a constraint. It makes the checks of steps
-// 1 and 2 in the function release, but refuses evidence that is bound only to a TLS key.
-func (s *Service) authorizeRegisterUser(ctx context.Context, ev api.Evidence, constraint policy.Constraint) (*registerUser, error) {
+// authorizeBindingClient decides whether the sender of evidence may use the registers and holds of a constraint. It makes
+// the checks of steps 1 and 2 in the function release, but refuses evidence that is bound only to a TLS key.
+func (s *Service) authorizeBindingClient(ctx context.Context, ev api.Evidence, constraint policy.Constraint) (*bindingClient, error) {
 	view, _, err := s.liveView()
 	if err != nil {
 		return nil, err
@@ -142,7 +149,7 @@ func (s *Service) authorizeRegisterUser(ctx context.Context, ev api.Evidence, co
 	if err := checkBinding(claims, ev.Binding); err != nil {
 		return nil, err
 	}
-	u := &registerUser{view: view, assessment: a, realm: derive.RealmOf(claims.Root.Simulated, claims.Debug)}
+	u := &bindingClient{view: view, assessment: a, realm: derive.RealmOf(claims.Root.Simulated, claims.Debug)}
 	if u.condition, err = s.lookUpCondition(constraint); err != nil {
 		return nil, err
 	}
@@ -154,40 +161,49 @@ func (s *Service) authorizeRegisterUser(ctx context.Context, ev api.Evidence, co
 }
 
 // decisionBasis returns the state that the decision relied on. Apply checks that this state is unchanged.
-func (u *registerUser) decisionBasis() state.Basis {
+func (u *bindingClient) decisionBasis() state.Basis {
 	key, version := u.assessment.Collateral()
 	b := state.Basis{Epoch: u.view.Epoch, NodePolicy: u.view.NodePolicy, CollateralKey: key, CollateralVersion: version}
 	if p := u.condition.policy; p != nil {
-		b.Policy, b.Last = p.ID, p.Last
+		b.Policy = p.ID
+		b.Last = p.Last
 	}
 	return b
 }
 
 // commitChanges commits the steps that change registers, and returns their results by their index in steps. They share one entry
 // and one basis, so a change of the basis cancels all of them together.
-func (s *Service) commitChanges(ctx context.Context, u *registerUser, steps []api.RegisterStep) ([]*state.StepResult, error) {
+func (s *Service) commitChanges(ctx context.Context, u *bindingClient, steps []api.RegisterStep) ([]*state.StepResult, error) {
 	results := make([]*state.StepResult, len(steps))
 	var changes []proposedStep
-	var places []int
+	var stepIndexes []int
 	for i := range steps {
 		if step, ok := s.toLogStep(u, &steps[i]); ok {
-			changes, places = append(changes, proposedStep{step: step}), append(places, i)
+			changes = append(changes, proposedStep{step: step})
+			stepIndexes = append(stepIndexes, i)
 		}
 	}
+
+	// Steps that exceed the machine's quota get their results here, and stay out of the log.
 	refused, err := s.chargeCostlySteps(ctx, u, changes)
 	if err != nil {
 		return nil, err
 	}
 	kept := 0
 	for i := range changes {
-		if results[places[i]] = refused[i]; refused[i] == nil {
-			changes[kept], places[kept] = changes[i], places[i]
-			kept++
+		if refused[i] != nil {
+			results[stepIndexes[i]] = refused[i]
+			continue
 		}
+		changes[kept] = changes[i]
+		stepIndexes[kept] = stepIndexes[i]
+		kept++
 	}
-	if changes = changes[:kept]; kept == 0 {
+	if kept == 0 {
 		return results, nil
 	}
+	changes = changes[:kept]
+
 	if err := s.limitStepRate(u, kept); err != nil {
 		return nil, err
 	}
@@ -206,24 +222,30 @@ func (s *Service) commitChanges(ctx context.Context, u *registerUser, steps []ap
 		return nil, &state.Rejected{Err: done[0].Err}
 	}
 	for i := range done {
-		results[places[i]] = &done[i]
+		results[stepIndexes[i]] = &done[i]
 	}
 	return results, nil
 }
 
 // describeResults converts the results for the reply. If a step has no result yet, it reads the step's register.
-func (s *Service) describeResults(u *registerUser, steps []api.RegisterStep, results []*state.StepResult) ([]api.RegisterResult, error) {
+func (s *Service) describeResults(u *bindingClient, steps []api.RegisterStep, results []*state.StepResult) ([]api.RegisterResult, error) {
 	out := make([]api.RegisterResult, len(steps))
 	for i := range steps {
 		r := results[i]
 		if r == nil {
 			r = s.readRegister(u, api.RegisterName(steps[i].Name))
 		}
-		now := r.Register
-		if now.Dropped {
+		register := r.Register
+		if register.Dropped {
 			return nil, errDropped
 		}
-		out[i] = api.RegisterResult{Outcome: outcomeOf(r.Err), Version: now.Version, Digest: now.Digest, Epoch: now.Epoch, Confirmed: now.Confirmed}
+		out[i] = api.RegisterResult{
+			Outcome:   outcomeOf(r.Err),
+			Version:   register.Version,
+			Digest:    register.Digest,
+			Epoch:     register.Epoch,
+			Confirmed: register.Confirmed,
+		}
 		if out[i].Outcome == "" {
 			return nil, r.Err
 		}
@@ -231,7 +253,7 @@ func (s *Service) describeResults(u *registerUser, steps []api.RegisterStep, res
 	return out, nil
 }
 
-func (s *Service) readRegister(u *registerUser, name [32]byte) *state.StepResult {
+func (s *Service) readRegister(u *bindingClient, name [32]byte) *state.StepResult {
 	r := &state.StepResult{Register: s.machine.Register(u.bindingID, name, u.condition.policy != nil)}
 	switch {
 	case r.Register.Removed:
@@ -244,7 +266,7 @@ func (s *Service) readRegister(u *registerUser, name [32]byte) *state.StepResult
 
 // toLogStep converts a step for the log. It also verifies the receipt of a proof, with the cluster's identity key. ok is false for
 // a read and for an invalid receipt, because such steps change nothing.
-func (s *Service) toLogStep(u *registerUser, st *api.RegisterStep) (out state.RegisterStep, ok bool) {
+func (s *Service) toLogStep(u *bindingClient, st *api.RegisterStep) (out state.RegisterStep, ok bool) {
 	if st.Kind == api.RegisterRead {
 		return out, false
 	}
@@ -257,27 +279,35 @@ func (s *Service) toLogStep(u *registerUser, st *api.RegisterStep) (out state.Re
 	case api.RegisterRemove:
 		out.Kind = state.StepRemove
 	case api.RegisterProve:
-		w, err := api.OpenRegisterReceipt(st.Receipt, s.secrets.Identity().Public(), u.view.ClusterID)
-		if err != nil || w.Binding != out.Binding || w.Name != out.Name || w.Version == 0 || w.Epoch == 0 {
+		receipt, err := api.OpenRegisterReceipt(st.Receipt, s.secrets.Identity().Public(), u.view.ClusterID)
+		if err != nil {
 			return out, false
 		}
-		out.Kind, out.Epoch, out.Version, out.Digest = state.StepProve, w.Epoch, w.Version, w.Digest
+		sameRegister := receipt.Binding == out.Binding && receipt.Name == out.Name
+		if !sameRegister || receipt.Version == 0 || receipt.Epoch == 0 {
+			return out, false
+		}
+		out.Kind = state.StepProve
+		out.Epoch = receipt.Epoch
+		out.Version = receipt.Version
+		out.Digest = receipt.Digest
 	}
 	return out, true
 }
 
 // outcomeOf returns the outcome that the client sees, or "" if the error has no matching outcome.
 func outcomeOf(err error) string {
-	for _, o := range []struct {
-		err     error
-		outcome string
-	}{
-		{nil, api.RegisterDone}, {state.ErrRegister, api.RegisterConflict}, {state.ErrUnconfirmed, api.RegisterUnconfirmed},
-		{state.ErrGone, api.RegisterRemoved}, {state.ErrNoRoom, api.RegisterFull},
-	} {
-		if errors.Is(err, o.err) {
-			return o.outcome
-		}
+	switch {
+	case err == nil:
+		return api.RegisterDone
+	case errors.Is(err, state.ErrRegister):
+		return api.RegisterConflict
+	case errors.Is(err, state.ErrUnconfirmed):
+		return api.RegisterUnconfirmed
+	case errors.Is(err, state.ErrGone):
+		return api.RegisterRemoved
+	case errors.Is(err, state.ErrNoRoom):
+		return api.RegisterFull
 	}
 	return ""
 }
@@ -315,15 +345,27 @@ func (s *Service) countRegisters(ctx context.Context, req *api.RegisterCountRequ
 	if err != nil {
 		return api.RegisterCount{}, err
 	}
-	governed, name := condition.policy != nil, [32]byte{}
+
+	governed := condition.policy != nil
+	var name [32]byte
 	if req.Name != "" {
 		name = api.RegisterName(req.Name)
 	}
-	n, r := s.machine.Registers(id, governed), s.machine.Register(id, name, governed)
-	if r.Dropped {
+	counts := s.machine.Registers(id, governed)
+	register := s.machine.Register(id, name, governed)
+	if register.Dropped {
 		return api.RegisterCount{}, errDropped
 	}
-	return api.RegisterCount{ClusterID: view.ClusterID, Epoch: view.Epoch, Constraint: constraint.String(),
-		Registers: n.Registers, Unconfirmed: n.Unconfirmed, Removed: n.Removed, Limit: state.MaxRegistersOf,
-		Confirmed: r.Confirmed, Version: r.Version, Holds: r.Confirmed && !req.State.IsZero() && req.State == r.Digest}, nil
+	return api.RegisterCount{
+		ClusterID:   view.ClusterID,
+		Epoch:       view.Epoch,
+		Constraint:  constraint.String(),
+		Registers:   counts.Registers,
+		Unconfirmed: counts.Unconfirmed,
+		Removed:     counts.Removed,
+		Limit:       state.MaxRegistersOf,
+		Confirmed:   register.Confirmed,
+		Version:     register.Version,
+		Holds:       register.Confirmed && !req.State.IsZero() && req.State == register.Digest,
+	}, nil
 }

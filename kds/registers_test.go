@@ -91,7 +91,7 @@ func TestReceiptsProveTheirRegister(t *testing.T) {
 	ev := w.evidence(w.platform("one", attest.StatusUpToDate), app())
 	asked := []api.RegisterStep{swap("db", 1, 7), read("unwritten")}
 	reply := must[api.RegisterReply](t)(w.steps(ev, constraint, asked...))
-	u := must[*registerUser](t)(w.service.authorizeRegisterUser(t.Context(), ev, must[policy.Constraint](t)(policy.ParseConstraint(constraint))))
+	u := must[*bindingClient](t)(w.service.authorizeBindingClient(t.Context(), ev, must[policy.Constraint](t)(policy.ParseConstraint(constraint))))
 	receipts := must[[]*api.RegisterReceipt](t)(reply.Verify(w.secrets.Identity().Public(), u.bindingID, asked))
 	proof := func(name string, of int) *api.RegisterStep {
 		return &api.RegisterStep{Kind: api.RegisterProve, Name: name, Receipt: must[[]byte](t)(receipts[of].Marshal())}
@@ -103,7 +103,7 @@ func TestReceiptsProveTheirRegister(t *testing.T) {
 	stranger := *u
 	stranger.bindingID[0] ^= 1
 	for name, tc := range map[string]struct {
-		u    *registerUser
+		u    *bindingClient
 		step *api.RegisterStep
 	}{
 		"of another register": {u, proof("other", 0)}, "of another enclave": {&stranger, proof("db", 0)}, "of nothing": {u, proof("unwritten", 1)},

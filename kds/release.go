@@ -42,11 +42,15 @@ func decideWithRetry[T any](ctx context.Context, s *Service, decide func() (T, e
 // shouldDecideAgain reports true in two cases. Either Apply rejected the record, because the state had changed. Or the decision was
 // a refusal, and this node turns out to have been behind. A refusal is final only if it is based on the newest state.
 func (s *Service) shouldDecideAgain(ctx context.Context, applied uint64, err error) (bool, error) {
-	if _, moved := errors.AsType[*state.Rejected](err); moved || err == nil {
-		return moved, err
+	if err == nil {
+		return false, nil
+	}
+	if _, rejected := errors.AsType[*state.Rejected](err); rejected {
+		return true, err
 	}
 	switch problemOf(err).Code {
 	case api.CodeEvidenceRefused, api.CodePolicyDenied, api.CodeNotFound, api.CodeNoSecret, api.CodeUnconfirmed, api.CodeDisabled:
+		// These refusals depend on the state.
 	default:
 		return false, err
 	}
@@ -65,9 +69,13 @@ func (s *Service) releaseKey(ctx context.Context, ev api.Evidence, req *api.KeyR
 	defer func() { key.Destroy() }()
 	g, err := s.release(ctx, ev, request, charged, func(g *grant) (err error) {
 		var wanted *api.Wanted
-		if g.version, wanted, err = resolveExactly(s.machine, g.view, g.condition, req); wanted != nil {
-			return cmp.Or(s.noteRefusal(ctx, g.user(), req.Name, *wanted, false), err)
-		} else if err != nil {
+		g.version, wanted, err = resolveVersionAndRoot(s.machine, g.view, g.condition, req)
+		if wanted != nil {
+			if noteErr := s.noteRefusal(ctx, g.bindingClient(), req.Name, *wanted, false); noteErr != nil {
+				return noteErr
+			}
+		}
+		if err != nil {
 			return err
 		}
 		// Record the request in the holds first, even if its version is disabled. Otherwise a retirement could overlook this
@@ -76,9 +84,10 @@ func (s *Service) releaseKey(ctx context.Context, ev api.Evidence, req *api.KeyR
 			return err
 		}
 		root, params, err := s.derivationInputs(g.view, request, g.condition, g.realm, g.version)
-		if err == nil {
-			key, err = root.Key(params)
+		if err != nil {
+			return err
 		}
+		key, err = root.Key(params)
 		return err
 	})
 	if err != nil {
@@ -89,8 +98,16 @@ func (s *Service) releaseKey(ctx context.Context, ev api.Evidence, req *api.KeyR
 		root = rootID(g.view, g.condition.rootOf(g.version))
 	}
 	return api.KeyReply{
-		Key: key.Reveal(), Purpose: request.purpose.String(), Constraint: request.constraint.String(), Name: request.name,
-		Realm: string(g.realm), Version: g.version, ClusterID: g.view.ClusterID, Epoch: g.view.Epoch, Receipt: *g.receipt, Root: root,
+		Key:        key.Reveal(),
+		Purpose:    request.purpose.String(),
+		Constraint: request.constraint.String(),
+		Name:       request.name,
+		Realm:      string(g.realm),
+		Version:    g.version,
+		ClusterID:  g.view.ClusterID,
+		Epoch:      g.view.Epoch,
+		Receipt:    *g.receipt,
+		Root:       root,
 	}, nil
 }
 
@@ -145,7 +162,8 @@ func (s *Service) release(ctx context.Context, ev api.Evidence, request releaseR
 		return nil, err
 	}
 	// 3. Find the requested value. The evidence determines the realm.
-	g := &grant{view: view, manifest: manifest, assessment: a, condition: condition, realm: derive.RealmOf(claims.Root.Simulated, claims.Debug)}
+	realm := derive.RealmOf(claims.Root.Simulated, claims.Debug)
+	g := &grant{view: view, manifest: manifest, assessment: a, condition: condition, realm: realm}
 	if err := find(g); err != nil {
 		return nil, err
 	}
@@ -158,10 +176,12 @@ func (s *Service) release(ctx context.Context, ev api.Evidence, request releaseR
 	if err := s.recordRelease(ctx, g, request, &claims); err != nil {
 		return nil, err
 	}
+
+	// The rest only collects data for usage reports and warnings.
 	s.evidenceUses.noteRelease(condition, a, ev.KeyBound())
 	s.firmware.noteRelease(&condition, request, &claims, a.Now())
-	if asks := condition.binding.Text; s.judge.Unseen(a, asks) {
-		s.judge.See(a, asks, condition.evidenceChecker())
+	if s.judge.Unseen(a, condition.binding.Text) {
+		s.judge.See(a, condition.binding.Text, condition.evidenceChecker())
 	}
 	return g, nil
 }
@@ -174,10 +194,10 @@ type releaseRequest struct {
 	recordKind string         // api.RecordSecret or api.RecordCertificate; empty for a key
 }
 
-// parseKeyRequest parses the parts of a request. The argument bounds is the result of the request's Check.
-func parseKeyRequest(bounds error, constraint, name, purpose string) (releaseRequest, error) {
-	if bounds != nil {
-		return releaseRequest{}, bounds
+// parseKeyRequest parses the parts of a request. The argument checkErr is the result of the request's Check.
+func parseKeyRequest(checkErr error, constraint, name, purpose string) (releaseRequest, error) {
+	if checkErr != nil {
+		return releaseRequest{}, checkErr
 	}
 	c, err := policy.ParseConstraint(constraint)
 	if err != nil {
@@ -191,24 +211,38 @@ func parseKeyRequest(bounds error, constraint, name, purpose string) (releaseReq
 }
 
 // derivationInputs returns the root and the parameters for an existing key version. It refuses a disabled version.
-func (s *Service) derivationInputs(view state.View, a releaseRequest, c condition, realm derive.Realm, v api.Version) (derive.Root, derive.Params, error) {
+func (s *Service) derivationInputs(
+	view state.View, request releaseRequest, c condition, realm derive.Realm, v api.Version,
+) (derive.Root, derive.Params, error) {
 	if p := c.policy; p != nil && v.Counter <= p.Disabled() {
 		return derive.Root{}, derive.Params{}, api.NewProblem(api.CodeDisabled,
 			fmt.Sprintf("version %d of the keys is disabled, until the approvers run 'claviger key enable %s'", v.Counter, p.Name))
 	}
 	root, err := s.secrets.derivationRoot(view.ClusterID, c.rootOf(v))
-	return root, derive.Params{Realm: realm, Binding: c.binding, Name: a.name, Purpose: a.purpose, Counter: v.Counter}, err
+	return root, derive.Params{Realm: realm, Binding: c.binding, Name: request.name, Purpose: request.purpose, Counter: v.Counter}, err
 }
 
 // recordOf returns the record of a release. The record names the key, the receiver and the basis of the decision.
 func recordOf(g *grant, claims *attest.Claims, request releaseRequest) api.Record {
 	_, collateral := g.assessment.Collateral()
 	return api.Record{
-		Label: api.RecordLabel, ClusterID: g.view.ClusterID, Epoch: g.view.Epoch, RequestID: g.requestID, Realm: string(g.realm),
-		Constraint: request.constraint.String(), Name: request.name, Purpose: cmp.Or(request.recordKind, request.purpose.String()),
-		Generation: g.version.Generation, Counter: g.version.Counter, Collateral: collateral, NodePolicy: g.view.NodePolicy,
-		TEE: string(claims.TEE), Measurement: recordedMeasurement(claims), Platform: claims.Platform.ID(),
-		Status: string(claims.TCB.Status), Time: g.assessment.Now().Unix(),
+		Label:       api.RecordLabel,
+		ClusterID:   g.view.ClusterID,
+		Epoch:       g.view.Epoch,
+		RequestID:   g.requestID,
+		Realm:       string(g.realm),
+		Constraint:  request.constraint.String(),
+		Name:        request.name,
+		Purpose:     cmp.Or(request.recordKind, request.purpose.String()),
+		Generation:  g.version.Generation,
+		Counter:     g.version.Counter,
+		Collateral:  collateral,
+		NodePolicy:  g.view.NodePolicy,
+		TEE:         string(claims.TEE),
+		Measurement: recordedMeasurement(claims),
+		Platform:    claims.Platform.ID(),
+		Status:      string(claims.TCB.Status),
+		Time:        g.assessment.Now().Unix(),
 	}
 }
 
@@ -219,7 +253,7 @@ func (s *Service) recordRelease(ctx context.Context, g *grant, request releaseRe
 		return err
 	}
 	copy(g.requestID[:], id.Reveal())
-	rec, view := recordOf(g, claims, request), &g.view
+	rec := recordOf(g, claims, request)
 	raw, err := rec.Marshal()
 	if err != nil {
 		return err
@@ -228,22 +262,36 @@ func (s *Service) recordRelease(ctx context.Context, g *grant, request releaseRe
 	if err != nil {
 		return err
 	}
-	used := rec.Counter
+
+	usedCounter := rec.Counter
 	if request.recordKind != "" {
-		used = 0 // a secret or certificate uses no key counter
+		usedCounter = 0 // a secret or certificate uses no key counter
 	}
-	key, version := g.assessment.Collateral()
-	at, err := s.commitRecord(ctx, g.view, g.condition.releaseEntry(&state.Release{
-		Epoch: view.Epoch, Generation: rec.Generation, NodePolicy: view.NodePolicy,
-		CollateralKey: key, CollateralVersion: version, Leaf: api.Commitment(opening, raw),
-	}, g.assessment, used))
+	collateralKey, collateralVersion := g.assessment.Collateral()
+	release := &state.Release{
+		Epoch:             g.view.Epoch,
+		Generation:        rec.Generation,
+		NodePolicy:        g.view.NodePolicy,
+		CollateralKey:     collateralKey,
+		CollateralVersion: collateralVersion,
+		Leaf:              api.Commitment(opening, raw),
+	}
+	position, err := s.commitRecord(ctx, g.view, g.condition.releaseEntry(release, g.assessment, usedCounter))
 	if err != nil {
 		return err
 	}
-	proof := at.proof(at.index)
+
+	proof := position.proof(position.index)
 	g.receipt = &api.Receipt{
-		Record: raw, Opening: opening, Index: at.index, TreeSize: at.Size, RootHash: at.Root,
-		Signature: at.signature, Epoch: view.Epoch, ClusterID: view.ClusterID, Proof: make([]api.ID, len(proof)),
+		Record:    raw,
+		Opening:   opening,
+		Index:     position.index,
+		TreeSize:  position.Size,
+		RootHash:  position.Root,
+		Signature: position.signature,
+		Epoch:     g.view.Epoch,
+		ClusterID: g.view.ClusterID,
+		Proof:     make([]api.ID, len(proof)),
 	}
 	for i, h := range proof {
 		g.receipt.Proof[i] = h
@@ -285,8 +333,9 @@ func (s *Service) publicKey(ctx context.Context, req api.PublicKeyRequest) (api.
 	if err := condition.checkKeyAllowed(request); err != nil {
 		return api.PublicKeyReply{}, err
 	}
+
 	realm := derive.RealmOf(manifest.Root.Simulated, request.constraint.Insecure())
-	version, _, err := resolveExactly(s.machine, view, condition, (*api.KeyRequest)(&req))
+	version, _, err := resolveVersionAndRoot(s.machine, view, condition, (*api.KeyRequest)(&req))
 	if err != nil {
 		return api.PublicKeyReply{}, err
 	}
@@ -298,9 +347,17 @@ func (s *Service) publicKey(ctx context.Context, req api.PublicKeyRequest) (api.
 	if err != nil {
 		return api.PublicKeyReply{}, err
 	}
+
 	reply := api.PublicKeyReply{
-		PublicKey: public, Purpose: request.purpose.String(), Constraint: request.constraint.String(), Name: request.name,
-		Realm: string(realm), Version: version, ClusterID: view.ClusterID, Epoch: view.Epoch, Mutable: condition.isMutable(),
+		PublicKey:  public,
+		Purpose:    request.purpose.String(),
+		Constraint: request.constraint.String(),
+		Name:       request.name,
+		Realm:      string(realm),
+		Version:    version,
+		ClusterID:  view.ClusterID,
+		Epoch:      view.Epoch,
+		Mutable:    condition.isMutable(),
 	}
 	if request.purpose == derive.Age {
 		recipient, err := derive.AgeRecipient(public)

@@ -64,8 +64,8 @@ func (i identitySigner) Sign(message []byte) ([]byte, error) {
 	return i.sign(message), nil
 }
 
-// GenerateSecrets makes the secrets of a new cluster: the root of generation
-// 1 and an identity key. Call it at genesis, inside the enclave.
+// GenerateSecrets creates the secrets of a new cluster: the root of generation 1 and an identity key. Call it at genesis,
+// inside the enclave.
 func GenerateSecrets() (*Secrets, error) {
 	root, err := secret.Random(rootSize)
 	if err != nil {
@@ -82,7 +82,8 @@ func newSecrets(seed secret.Key, roots ...secret.Key) (*Secrets, error) {
 	if seed.Len() != ed25519.SeedSize || len(roots) == 0 || len(roots) > maxGenerations {
 		return nil, fmt.Errorf("%w: identity seed of %d bytes, %d generations", ErrSecrets, seed.Len(), len(roots))
 	}
-	ids, logKeys := make([][32]byte, len(roots)), make([]secret.Key, len(roots))
+	ids := make([][32]byte, len(roots))
+	logKeys := make([]secret.Key, len(roots))
 	for i, r := range roots {
 		if r.Len() != rootSize {
 			return nil, fmt.Errorf("%w: root of %d bytes, want %d", ErrSecrets, r.Len(), rootSize)
@@ -97,19 +98,21 @@ func newSecrets(seed secret.Key, roots ...secret.Key) (*Secrets, error) {
 			return nil, err
 		}
 	}
+
 	raw := seed.Reveal()
 	defer clear(raw)
 	private := ed25519.NewKeyFromSeed(raw)
-	return &Secrets{roots: roots, rootIDs: ids, logKeys: logKeys, identitySeed: seed, identity: identitySigner{
+	identity := identitySigner{
 		public: private.Public().(ed25519.PublicKey),
 		sign:   func(message []byte) []byte { return ed25519.Sign(private, message) },
-	}}, nil
+	}
+	return &Secrets{roots: roots, rootIDs: ids, logKeys: logKeys, identitySeed: seed, identity: identity}, nil
 }
 
 // Identity returns the signer of the cluster identity key.
 func (s *Secrets) Identity() api.Signer { return s.identity }
 
-// Generation returns the newest generation held.
+// Generation returns the newest generation for which the secrets contain a root.
 func (s *Secrets) Generation() uint64 { return uint64(len(s.roots)) }
 
 // rootIDLabel is the HKDF label for the id of a root. The id is public, so nothing else may be derived under this label.
@@ -128,7 +131,8 @@ func (s *Secrets) Check(committed [][32]byte) error {
 		case i >= len(s.rootIDs):
 			return fmt.Errorf("%w: the root of generation %d, id %.16s, is missing", ErrRoots, i+1, api.ID(want))
 		case s.rootIDs[i] != want:
-			return fmt.Errorf("%w: generation %d has id %.16s in the cluster, but %.16s here: these roots are from another epoch with the same generation, or are invalid",
+			return fmt.Errorf(
+				"%w: generation %d has id %.16s in the cluster, but %.16s here: these roots are from another epoch with the same generation, or are invalid",
 				ErrRoots, i+1, api.ID(want), api.ID(s.rootIDs[i]))
 		}
 	}
@@ -165,7 +169,8 @@ func (s *Secrets) derivationRoot(clusterID api.ID, generation uint64) (derive.Ro
 // logKeyLabel is the HKDF label for a root's log key. The openings are derived from that key.
 const logKeyLabel = "claviger/log-key/v1"
 
-// deriveOpening returns the key of one leaf's commitment. With it, a client can check that leaf and no other.
+// deriveOpening returns the HMAC key of one leaf's commitment in the transparency log. With it, a client can check that
+// leaf and no other.
 func (s *Secrets) deriveOpening(generation uint64, request [16]byte) ([32]byte, error) {
 	if _, err := s.rootSecret(generation); err != nil {
 		return [32]byte{}, err
@@ -225,12 +230,16 @@ func ParseSecrets(raw []byte, identityKey ed25519.PublicKey) (*Secrets, error) {
 	var form secretsForm
 	defer func() { form.wipeSecrets() }()
 	v2 := secretsFormV2{Secrets: &form}
-	if api.UnmarshalCanonical(raw, maxSecrets, &form) != nil && (api.UnmarshalCanonical(raw, maxSecrets, &v2) != nil || v2.Origins == nil) {
-		return nil, fmt.Errorf("%w: they cannot be decoded", ErrSecrets) // the decoder's error could contain secrets
+	if err := api.UnmarshalCanonical(raw, maxSecrets, &form); err != nil {
+		err = api.UnmarshalCanonical(raw, maxSecrets, &v2)
+		if err != nil || v2.Origins == nil {
+			return nil, fmt.Errorf("%w: they cannot be decoded", ErrSecrets) // the decoder's error could contain secrets
+		}
 	}
 	if form.Label != secretsLabel {
 		return nil, fmt.Errorf("%w: unsupported format version", ErrSecrets)
 	}
+
 	seed, err := secret.New(form.Seed)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrSecrets, err)
@@ -248,7 +257,8 @@ func ParseSecrets(raw []byte, identityKey ed25519.PublicKey) (*Secrets, error) {
 	if !s.identity.public.Equal(identityKey) {
 		return nil, fmt.Errorf("%w: they belong to another cluster", ErrSecrets)
 	}
-	if s.origins = v2.Origins; s.origins != nil {
+	s.origins = v2.Origins
+	if s.origins != nil {
 		if err := s.origins.checkEpochs(len(roots)); err != nil {
 			return nil, err
 		}

@@ -1,7 +1,6 @@
 package kds
 
 import (
-	"cmp"
 	"context"
 	"crypto/rand"
 	"crypto/sha256"
@@ -23,16 +22,18 @@ import (
 const storedKeyLabel = "claviger/stored-secret/v1"
 
 var (
-	errNoPolicy      = api.NewProblem(api.CodeBadRequest, "secrets and certificates belong to a policy; ask with POLICY:<id>, not with a constraint")
-	errNoSecrets     = api.NewProblem(api.CodeBadRequest, fmt.Sprintf("secrets and certificates need feature level %d; update all nodes first", state.LevelSecrets))
+	errNoPolicy = api.NewProblem(api.CodeBadRequest,
+		"secrets and certificates belong to a policy; ask with POLICY:<id>, not with a constraint")
+	errNoSecrets = api.NewProblem(api.CodeBadRequest,
+		fmt.Sprintf("secrets and certificates need feature level %d; update all nodes first", state.LevelSecrets))
 	errSecretChanged = &state.Rejected{Err: errors.New("the secret has changed since the decision")}
 )
 
-// parsePolicyRequest parses a request for a secret or a certificate, which only policies have. The argument bounds is the result of
-// the request's Check.
-func (s *Service) parsePolicyRequest(ctx context.Context, bounds error, constraint, name, what string) (releaseRequest, error) {
-	if bounds != nil {
-		return releaseRequest{}, bounds
+// parsePolicyRequest parses a request for a secret or a certificate, which only policies have. The argument checkErr is
+// the result of the request's Check.
+func (s *Service) parsePolicyRequest(ctx context.Context, checkErr error, constraint, name, recordKind string) (releaseRequest, error) {
+	if checkErr != nil {
+		return releaseRequest{}, checkErr
 	}
 	c, err := policy.ParseConstraint(constraint)
 	if err != nil {
@@ -49,7 +50,7 @@ func (s *Service) parsePolicyRequest(ctx context.Context, bounds error, constrai
 			return releaseRequest{}, errNoSecrets
 		}
 	}
-	return releaseRequest{constraint: c, name: name, recordKind: what}, nil
+	return releaseRequest{constraint: c, name: name, recordKind: recordKind}, nil
 }
 
 // keyOfSecret derives the key of one version of a secret. The policy's counter is not an input, so a secret stays readable after a
@@ -59,11 +60,11 @@ func (s *Service) keyOfSecret(clusterID api.ID, stored *state.Secret) (secret.Ke
 	if err != nil {
 		return secret.Key{}, err
 	}
-	which, err := api.MarshalCanonical([]any{clusterID, stored.Policy, stored.Name, stored.Version, stored.Salt})
+	identity, err := api.MarshalCanonical([]any{clusterID, stored.Policy, stored.Name, stored.Version, stored.Salt})
 	if err != nil {
 		return secret.Key{}, err
 	}
-	sum := sha256.Sum256(which)
+	sum := sha256.Sum256(identity)
 	return root.Derive(storedKeyLabel+"/"+hex.EncodeToString(sum[:]), 32)
 }
 
@@ -81,16 +82,18 @@ func (s *Service) readSecret(ctx context.Context, ev api.Evidence, req *api.Secr
 	}
 	var stored *state.Secret
 	g, err := s.release(ctx, ev, request, charged, func(g *grant) (err error) {
-		if stored, err = s.findReadableSecret(g.condition.policy, req.Name); err == nil {
-			g.version = api.Version{Generation: stored.Generation, Counter: stored.Version}
+		stored, err = s.findReadableSecret(g.condition.policy, req.Name)
+		if err != nil {
+			return err
 		}
-		return err
+		g.version = api.Version{Generation: stored.Generation, Counter: stored.Version}
+		return nil
 	})
 	if err != nil {
 		return api.SecretReply{}, err
 	}
 	// This node has now applied the record. So it has also applied every write that was committed before the request.
-	if now, _ := s.machine.Secret(stored.Policy, stored.Name); now == nil || now.Version != stored.Version {
+	if latest, _ := s.machine.Secret(stored.Policy, stored.Name); latest == nil || latest.Version != stored.Version {
 		return api.SecretReply{}, errSecretChanged
 	}
 	key, err := s.keyOfSecret(g.view.ClusterID, stored)
@@ -126,8 +129,14 @@ func (s *Service) findReadableSecret(p *state.Policy, name string) (*state.Secre
 }
 
 func describeSecret(s *state.Secret) api.SecretInfo {
-	info := api.SecretInfo{Name: s.Name, Version: s.Version, Format: s.Format, Size: max(0, len(s.Ciphertext)-api.SecretOverhead),
-		Time: time.Unix(s.Time, 0).UTC(), Deleted: s.Deleted()}
+	info := api.SecretInfo{
+		Name:    s.Name,
+		Version: s.Version,
+		Format:  s.Format,
+		Size:    max(0, len(s.Ciphertext)-api.SecretOverhead),
+		Time:    time.Unix(s.Time, 0).UTC(),
+		Deleted: s.Deleted(),
+	}
 	for _, w := range s.Writers {
 		info.Writers = append(info.Writers, "SHA256:"+base64.RawStdEncoding.EncodeToString(w[:]))
 	}
@@ -135,43 +144,50 @@ func describeSecret(s *state.Secret) api.SecretInfo {
 }
 
 // readPolicyState looks up the policy of a request about secrets, in a state that is not older than the request.
-func (s *Service) readPolicyState(ctx context.Context, bounds error, constraint string) (*bindingState, error) {
-	at, err := s.readBindingState(ctx, bounds, constraint)
+func (s *Service) readPolicyState(ctx context.Context, checkErr error, constraint string) (*bindingState, error) {
+	current, err := s.readBindingState(ctx, checkErr, constraint)
 	switch {
 	case err != nil:
 		return nil, err
-	case at.condition.policy == nil:
+	case current.condition.policy == nil:
 		return nil, errNoPolicy
-	case at.view.Level < state.LevelSecrets:
+	case current.view.Level < state.LevelSecrets:
 		return nil, errNoSecrets
 	}
-	return at, nil
+	return current, nil
 }
 
-// DraftSecret returns a key for the next version of a secret. Anybody may ask. The node chooses a random salt, so two callers never
-// get the same key. Send the reply only over an attested channel.
+// DraftSecret returns a key for encrypting the next version of a secret. It needs no authentication. The node chooses a
+// random salt, so two callers never get the same key. Send the reply only over an attested channel.
 func (s *Service) DraftSecret(ctx context.Context, req api.SecretRequest) (api.SecretDraft, error) {
 	draft, err := s.draftSecret(ctx, &req)
 	return draft, s.finishRequest("draft_secret", err)
 }
 
 func (s *Service) draftSecret(ctx context.Context, req *api.SecretRequest) (api.SecretDraft, error) {
-	at, err := s.readPolicyState(ctx, req.Check(), req.Constraint)
+	current, err := s.readPolicyState(ctx, req.Check(), req.Constraint)
 	if err != nil {
 		return api.SecretDraft{}, err
 	}
-	p := at.condition.policy
-	next := &state.Secret{Policy: p.ID, Name: req.Name, Version: 1, Generation: at.view.Generation}
+	p := current.condition.policy
+	next := &state.Secret{Policy: p.ID, Name: req.Name, Version: 1, Generation: current.view.Generation}
 	if newest, _ := s.machine.Secret(p.ID, req.Name); newest != nil {
 		next.Version = newest.Version + 1
 	}
 	rand.Read(next.Salt[:])
-	key, err := s.keyOfSecret(at.view.ClusterID, next)
+	key, err := s.keyOfSecret(current.view.ClusterID, next)
 	if err != nil {
 		return api.SecretDraft{}, err
 	}
 	defer key.Destroy()
-	return api.SecretDraft{ClusterID: at.view.ClusterID, Epoch: at.view.Epoch, PolicyName: p.Name, Version: next.Version, Salt: next.Salt, Key: key.Reveal()}, nil
+	return api.SecretDraft{
+		ClusterID:  current.view.ClusterID,
+		Epoch:      current.view.Epoch,
+		PolicyName: p.Name,
+		Version:    next.Version,
+		Salt:       next.Salt,
+		Key:        key.Reveal(),
+	}, nil
 }
 
 // WriteSecret stores or deletes a secret. Anybody may send a write, because only its signatures count. A write stays out of the
@@ -221,22 +237,27 @@ func (s *Service) ListSecrets(ctx context.Context, ev api.Evidence, req api.Secr
 }
 
 func (s *Service) listSecrets(ctx context.Context, ev api.Evidence, req *api.SecretListRequest) (api.SecretList, error) {
-	at, err := s.readPolicyState(ctx, req.Check(), req.Constraint)
+	current, err := s.readPolicyState(ctx, req.Check(), req.Constraint)
 	if err != nil {
 		return api.SecretList{}, err
 	}
-	p := at.condition.policy
+	p := current.condition.policy
 	if req.Statement == "" {
-		err = s.authorizeByEvidence(ctx, ev, &at.condition)
+		err = s.authorizeByEvidence(ctx, ev, &current.condition)
 	} else {
-		err = s.authorizeBySignature(at, req)
+		err = s.authorizeBySignature(current, req)
 	}
 	if err != nil {
 		return api.SecretList{}, err
 	}
 	team, _, _ := strings.Cut(p.Name, "/")
 	page := s.machine.Secrets(p, req.After, api.MaxSecretPage+1)
-	list := api.SecretList{More: len(page.Secrets) > api.MaxSecretPage, Unconfirmed: page.Doubt > 0, Team: s.machine.Rights(team), Used: page.Used}
+	list := api.SecretList{
+		More:        len(page.Secrets) > api.MaxSecretPage,
+		Unconfirmed: page.Doubt > 0,
+		Team:        s.machine.Rights(team),
+		Used:        page.Used,
+	}
 	for _, stored := range page.Secrets[:min(len(page.Secrets), api.MaxSecretPage)] {
 		info := describeSecret(stored)
 		info.Unconfirmed = list.Unconfirmed
@@ -252,23 +273,29 @@ func (s *Service) authorizeByEvidence(ctx context.Context, ev api.Evidence, c *c
 	if err != nil {
 		return err
 	}
-	if err := cmp.Or(checkChannelOrKeyBinding(a.Verified().Claims(), &ev), c.checkKeyBoundAllowed(ev.KeyBound())); err != nil {
+	if err := checkChannelOrKeyBinding(a.Verified().Claims(), &ev); err != nil {
+		return err
+	}
+	if err := c.checkKeyBoundAllowed(ev.KeyBound()); err != nil {
 		return err
 	}
 	return c.checkSender(ctx, a)
 }
 
 // authorizeBySignature checks that an approver or a writer has signed the request. The statement must name the policy or its team.
-func (s *Service) authorizeBySignature(at *bindingState, req *api.SecretListRequest) error {
-	st, key, err := s.verifyReadStatement(at.view, req.Statement, req.Signature)
+func (s *Service) authorizeBySignature(current *bindingState, req *api.SecretListRequest) error {
+	st, key, err := s.verifyReadStatement(current.view, req.Statement, req.Signature)
 	if err != nil {
 		return err
 	}
-	p, document := at.condition.policy, at.condition.rules.Document
-	if st.Policy != p.ID && !(st.Policy.IsZero() && strings.HasPrefix(p.Name, st.Name+"/")) {
+	p := current.condition.policy
+	namesTeam := st.Policy.IsZero() && strings.HasPrefix(p.Name, st.Name+"/")
+	if st.Policy != p.ID && !namesTeam {
 		return refuseStatement(stageCluster, fmt.Errorf("it is about %s, and the request about %s", st.Name, p.Name))
 	}
-	if _, approves := document.Approvers.Find(key.Wire); !approves && !document.IsWriter(key.Wire) {
+	document := current.condition.rules.Document
+	_, isApprover := document.Approvers.Find(key.Wire)
+	if !isApprover && !document.IsWriter(key.Wire) {
 		return refuseStatement(stageSignatures, fmt.Errorf("%s is neither a writer nor an approver of %s", key.Fingerprint(), p.Name))
 	}
 	return nil

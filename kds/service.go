@@ -128,7 +128,7 @@ type Service struct {
 	leaves          func(from uint64) (first uint64, leaves [][32]byte)
 	stepBatches     batch.Group[proposedStep, state.StepResult]
 	releaseBatches  batch.Group[*pendingRelease, logPosition]
-	listTurn        chan struct{} // see awaitListTurn
+	longListLock    chan struct{} // has capacity 1; see lockForLongList
 
 	firmware     firmwareWatch
 	authorities  authorityCache
@@ -162,14 +162,37 @@ func New(c Config) (*Service, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrConfig, err)
 	}
-	service := &Service{Config: c, store: store, judge: judge, machine: judge.Machine(), secrets: c.Secrets,
-		slot: c.Slot, peers: c.Peers, logger: c.Logger, metrics: m, rulesCache: cache.New[*govern.Rules](maxCachedRules, govern.MaxStatement), leaves: c.Leaves,
-		listTurn: make(chan struct{}, 1), nodeReport: c.Report, cannotJudge: c.CannotJudge}
+
+	service := &Service{
+		Config:       c,
+		store:        store,
+		judge:        judge,
+		machine:      judge.Machine(),
+		secrets:      c.Secrets,
+		slot:         c.Slot,
+		peers:        c.Peers,
+		logger:       c.Logger,
+		metrics:      m,
+		rulesCache:   cache.New[*govern.Rules](maxCachedRules, govern.MaxStatement),
+		leaves:       c.Leaves,
+		longListLock: make(chan struct{}, 1),
+		nodeReport:   c.Report,
+		cannotJudge:  c.CannotJudge,
+	}
 	service.firmware.started = judge.Now()
 	m.firmware.service.Store(service)
-	service.stepBatches.Do, service.stepBatches.Most, service.stepBatches.Width = service.commitSteps, state.MaxSteps, stepEntriesInFlight
-	service.releaseBatches.Do, service.releaseBatches.Most, service.releaseBatches.Width = service.commitReleases, releasesPerEntry, releaseEntriesInFlight
-	service.stepBatches.Patience, service.releaseBatches.Patience = entryPatience, entryPatience
+	service.stepBatches = batch.Group[proposedStep, state.StepResult]{
+		Do:       service.commitSteps,
+		Most:     state.MaxSteps,
+		Width:    stepEntriesInFlight,
+		Patience: batchStallTimeout,
+	}
+	service.releaseBatches = batch.Group[*pendingRelease, logPosition]{
+		Do:       service.commitReleases,
+		Most:     releasesPerEntry,
+		Width:    releaseEntriesInFlight,
+		Patience: batchStallTimeout,
+	}
 	if c.Leaves == nil {
 		service.leaves = service.machine.Leaves
 	}
@@ -196,9 +219,10 @@ func (s *Service) checkedView() (state.View, *api.Manifest, error) {
 	if err := s.secrets.Check(view.GenerationIDs); err != nil {
 		return state.View{}, nil, fmt.Errorf("%w: %w", ErrMismatch, err)
 	}
-	if f := s.checkedManifest.Load(); f != nil && f.clusterID == view.ClusterID {
-		return view, f.manifest, nil
+	if cached := s.checkedManifest.Load(); cached != nil && cached.clusterID == view.ClusterID {
+		return view, cached.manifest, nil
 	}
+
 	manifest, err := api.ParseManifest(view.Manifest)
 	if err != nil {
 		return state.View{}, nil, err
@@ -222,10 +246,13 @@ func (s *Service) checkedView() (state.View, *api.Manifest, error) {
 // parseCanonical parses a constraint in a signed text, where only the canonical spelling is allowed.
 func parseCanonical(text string) (policy.Constraint, error) {
 	c, err := policy.ParseConstraint(text)
-	if err == nil && c.String() != text {
-		err = fmt.Errorf("%.80q is not a canonical constraint; write %.80q", text, c)
+	if err != nil {
+		return c, err
 	}
-	return c, err
+	if c.String() != text {
+		return c, fmt.Errorf("%.80q is not a canonical constraint; write %.80q", text, c)
+	}
+	return c, nil
 }
 
 var errEnded = api.NewProblem(api.CodeEnded, "the operators have ended this epoch; the cluster is unavailable until it is recovered into a new one")
@@ -234,10 +261,13 @@ var errEnded = api.NewProblem(api.CodeEnded, "the operators have ended this epoc
 // keys or evidence, because the next epoch may answer differently. And its final checkpoints need a state that no longer changes.
 func (s *Service) liveView() (state.View, *api.Manifest, error) {
 	view, manifest, err := s.checkedView()
-	if err == nil && view.Ended {
-		err = errEnded
+	if err != nil {
+		return view, manifest, err
 	}
-	return view, manifest, err
+	if view.Ended {
+		return view, manifest, errEnded
+	}
+	return view, manifest, nil
 }
 
 // Cluster describes the cluster as this node sees it. It needs no quorum, so that clients can find the leader through any node. All
@@ -247,7 +277,10 @@ func (s *Service) liveView() (state.View, *api.Manifest, error) {
 // at least as new as the call.
 func (s *Service) Cluster(ctx context.Context) (api.Cluster, error) {
 	c, err := s.describeCluster(s.peersWithProvenLeader(ctx))
-	if err == nil && api.Reader(ctx) < api.RevisionMandates {
+	if err != nil {
+		return c, s.finishRequest("cluster", err)
+	}
+	if api.Reader(ctx) < api.RevisionMandates {
 		err = c.ForOldMandates()
 	}
 	return c, s.finishRequest("cluster", err)
@@ -255,11 +288,11 @@ func (s *Service) Cluster(ctx context.Context) (api.Cluster, error) {
 
 const leaderProofTimeout = 2 * time.Second
 
-// peersWithProvenLeader names this node as leader only if a majority confirms it. A disconnected leader does not step down while
-// its host holds its clock back. That matters because operators delete old archives based on the leader's answer.
+// peersWithProvenLeader names this node as leader only if a majority confirms it. A disconnected leader does not step down
+// while its host stops its clock. That matters because operators delete old archives based on the leader's answer.
 func (s *Service) peersWithProvenLeader(ctx context.Context) Peers {
 	p := s.peers()
-	if p.Progress == nil {
+	if p.Progress == nil { // this node does not believe that it is the leader
 		return p
 	}
 	ctx, cancel := context.WithTimeout(ctx, leaderProofTimeout)
@@ -267,7 +300,8 @@ func (s *Service) peersWithProvenLeader(ctx context.Context) Peers {
 	if s.store.Read(ctx) == nil {
 		return s.peers()
 	}
-	p.Leader, p.Progress = api.ID{}, nil
+	p.Leader = api.ID{}
+	p.Progress = nil
 	return p
 }
 
@@ -280,17 +314,32 @@ func (s *Service) describeCluster(peers Peers) (api.Cluster, error) {
 	if err != nil {
 		return api.Cluster{}, err
 	}
+
 	c := api.Cluster{
-		ClusterID: view.ClusterID, Epoch: view.Epoch, Generation: view.Generation, NodePolicy: view.NodePolicy,
-		Manifest: view.Manifest, IdentityKey: view.IdentityKey, LogSize: view.Log.Size, LogRoot: view.Log.Root,
-		Checkpoint: signature, Members: make([]api.Member, 0, len(view.Members)), Voters: append([]api.ID{}, peers.Voters...),
-		Level: view.Level, Ended: view.Ended, AdminSequence: view.Sequence, NodePolicyNow: view.NodePolicyText,
-		PolicySigned: view.NodePolicySigned, Tickets: make([]api.PendingTicket, 0, len(view.Tickets)),
-		GenerationIDs: make([]api.ID, 0, len(view.GenerationIDs)),
+		ClusterID:       view.ClusterID,
+		Epoch:           view.Epoch,
+		Generation:      view.Generation,
+		NodePolicy:      view.NodePolicy,
+		Manifest:        view.Manifest,
+		IdentityKey:     view.IdentityKey,
+		LogSize:         view.Log.Size,
+		LogRoot:         view.Log.Root,
+		Checkpoint:      signature,
+		Members:         make([]api.Member, 0, len(view.Members)),
+		Voters:          append([]api.ID{}, peers.Voters...),
+		Level:           view.Level,
+		Ended:           view.Ended,
+		AdminSequence:   view.Sequence,
+		NodePolicyNow:   view.NodePolicyText,
+		PolicySigned:    view.NodePolicySigned,
+		Tickets:         make([]api.PendingTicket, 0, len(view.Tickets)),
+		GenerationIDs:   make([]api.ID, 0, len(view.GenerationIDs)),
+		Moves:           view.Moves,
+		NextNodePolicy:  view.NextNodePolicy,
+		AWS:             view.AWS,
+		NextEvaluations: s.judge.Outlook(),
+		Firmware:        s.firmwareReport(view),
 	}
-	c.Moves, c.NextNodePolicy = view.Moves, view.NextNodePolicy
-	c.AWS = view.AWS
-	c.NextEvaluations, c.Firmware = s.judge.Outlook(), s.firmwareReport(view)
 	if s.nodeReport != nil {
 		c.Node = s.nodeReport()
 	}
@@ -306,26 +355,43 @@ func (s *Service) describeCluster(peers Peers) (api.Cluster, error) {
 		c.Tickets = append(c.Tickets, api.PendingTicket{Slot: t.Slot, ServerID: t.ServerID, PlatformID: t.PlatformID})
 	}
 	for _, m := range view.Members {
-		id, code := api.ID(m.ServerID), buildOf(m.TEE, m.Measurement)
-		c.Members = append(c.Members, api.Member{
-			Slot: m.Slot, Incarnation: m.Incarnation, ServerID: id, APIAddr: m.APIAddr,
-			Voter: slices.Contains(peers.Voters, id), Leader: id == peers.Leader && !id.IsZero(),
-			TEE: m.TEE, Measurement: code.Measurement, RTMR: code.RTMR, TCBStatus: m.TCBStatus, Level: m.Level,
-			Admitted: m.Admitted, Lag: peers.lagOf(id), HostData: code.HostData, PCRs: code.PCRs,
-		})
+		c.Members = append(c.Members, describeMember(m, &peers))
 	}
 	return c, nil
 }
 
+func describeMember(m state.Member, peers *Peers) api.Member {
+	id := api.ID(m.ServerID)
+	build := buildOf(m.TEE, m.Measurement)
+	return api.Member{
+		Slot:        m.Slot,
+		Incarnation: m.Incarnation,
+		ServerID:    id,
+		APIAddr:     m.APIAddr,
+		Voter:       slices.Contains(peers.Voters, id),
+		Leader:      id == peers.Leader && !id.IsZero(),
+		TEE:         m.TEE,
+		Measurement: build.Measurement,
+		RTMR:        build.RTMR,
+		TCBStatus:   m.TCBStatus,
+		Level:       m.Level,
+		Admitted:    m.Admitted,
+		Lag:         peers.lagOf(id),
+		HostData:    build.HostData,
+		PCRs:        build.PCRs,
+	}
+}
+
 // lagOf returns how far a server is behind this one, or nil if that is unknown.
 func (p *Peers) lagOf(id api.ID) *uint64 {
-	at, known := p.Progress[id]
-	if p.Progress != nil && id == p.Leader {
-		at, known = p.Last, true
+	index, known := p.Progress[id]
+	if p.Progress != nil && id == p.Leader { // the leader is this node, which has no entry in Progress
+		index = p.Last
+		known = true
 	}
 	if !known {
 		return nil
 	}
-	behind := p.Last - min(at, p.Last)
+	behind := p.Last - min(index, p.Last)
 	return &behind
 }

@@ -29,26 +29,30 @@ func parseRecipient(text string) (age.Recipient, error) {
 	if len(text) > MaxRecipient {
 		return nil, fmt.Errorf("%w: %d bytes, limit %d", ErrRecipient, len(text), MaxRecipient)
 	}
-	type named interface {
+	type printableRecipient interface {
 		age.Recipient
 		String() string
 	}
-	var r named
+	var r printableRecipient
 	var err error
-	kind, _, found := strings.Cut(strings.TrimPrefix(text, "age1"), "1")
+	// A recipient has the form age1<kind>1<data>, or age1<data> for X25519. Bech32 data never contains a "1".
+	kind, _, hasKind := strings.Cut(strings.TrimPrefix(text, "age1"), "1")
 	switch {
 	case strings.HasPrefix(text, "AGE-SECRET-KEY-"):
-		return nil, fmt.Errorf("%w: this is a secret key, and it is now exposed: create a new one, and write its recipient, which begins with age1", ErrRecipient)
+		return nil, fmt.Errorf(
+			"%w: this is a secret key, and it is now exposed: create a new one, and write its recipient, which begins with age1", ErrRecipient)
 	case !strings.HasPrefix(text, "age1"):
 		return nil, fmt.Errorf("%w: %.20q does not begin with age1; age-keygen prints one as the public key", ErrRecipient, text)
-	case !found:
+	case !hasKind:
 		r, err = age.ParseX25519Recipient(text)
 	case kind == "pq":
 		r, err = age.ParseHybridRecipient(text)
 	case kind == "tag" || kind == "tagpq":
 		r, err = tag.ParseRecipient(text)
 	default:
-		return nil, fmt.Errorf("%w: %.20q needs an age plugin, which an enclave cannot run; for a hardware key, use its recipient that begins with age1tag", ErrRecipient, text)
+		return nil, fmt.Errorf(
+			"%w: %.20q needs an age plugin, which an enclave cannot run; for a hardware key, use its recipient that begins with age1tag",
+			ErrRecipient, text)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrRecipient, err)
@@ -71,16 +75,20 @@ func (s Share) Encrypt(recipient string) ([]byte, error) {
 		return nil, err
 	}
 	defer clear(raw)
-	text := append(hex.AppendEncode(make([]byte, 0, hex.EncodedLen(len(raw))+1), raw), '\n')
+	// The buffer has its final size, so that append leaves no uncleared copy of the share.
+	text := make([]byte, 0, hex.EncodedLen(len(raw))+1)
+	text = hex.AppendEncode(text, raw)
+	text = append(text, '\n')
 	defer clear(text)
+
 	var out bytes.Buffer
-	lines := armor.NewWriter(&out)
-	w, err := age.Encrypt(lines, r)
+	armored := armor.NewWriter(&out)
+	w, err := age.Encrypt(armored, r)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrRecipient, err)
 	}
 	_, err = w.Write(text)
-	if err := errors.Join(err, w.Close(), lines.Close()); err != nil {
+	if err := errors.Join(err, w.Close(), armored.Close()); err != nil {
 		return nil, err
 	}
 	return out.Bytes(), nil

@@ -41,7 +41,7 @@ var (
 	ErrWrapped = errors.New("kds: wrapped secrets refused")
 )
 
-// hpkeSuite resists quantum computers too, because wrapped secrets stay on hosts' disks for years.
+// hpkeSuite returns the HPKE algorithms. The KEM is post-quantum, because wrapped secrets stay on hosts' disks for years.
 func hpkeSuite() (hpke.KEM, hpke.KDF, hpke.AEAD) {
 	return hpke.MLKEM768X25519(), hpke.HKDFSHA256(), hpke.AES256GCM()
 }
@@ -54,7 +54,7 @@ type Share struct {
 	value     secret.Key
 }
 
-// MarshalJSON always fails, because the JSON would lack the share's value.
+// MarshalJSON always fails, because the JSON would silently omit the share's value.
 func (Share) MarshalJSON() ([]byte, error) { return nil, secret.ErrMarshal }
 
 // NewRecoveryKey makes a recovery key. Call it only inside an enclave. It returns the public half and n shares. The argument
@@ -108,7 +108,8 @@ func deriveRecoveryKey(s group.Scalar) (hpke.PrivateKey, error) {
 	return kem.DeriveKeyPair(raw)
 }
 
-// maxSubsets bounds the search for correct shares. It is enough for one wrong share in any set, and for any number among twelve.
+// maxSubsets bounds the search for a subset of correct shares. It is enough to find one if a single share is wrong, or if
+// there are at most twelve shares.
 const maxSubsets = 1024
 
 // combineShares rebuilds the recovery key. It also returns the indexes of the shares that do not fit it.
@@ -117,40 +118,61 @@ func combineShares(shares []Share) (_ hpke.PrivateKey, wrong []uint64, _ error) 
 	if err != nil {
 		return nil, nil, err
 	}
-	keyOf := func(subset []int) hpke.PrivateKey {
-		var chosen []secretsharing.Share
-		for _, i := range subset {
-			chosen = append(chosen, parts[i])
-		}
-		scalar, err := secretsharing.Recover(uint(len(chosen)-1), chosen)
-		if err != nil {
-			return nil
-		}
-		if private, err := deriveRecoveryKey(scalar); err == nil && sha256.Sum256(private.PublicKey().Bytes()) == shares[0].Key {
-			return private
-		}
-		return nil
-	}
-	subset := make([]int, shares[0].Threshold)
+
+	subset := make([]int, shares[0].Threshold) // ascending indexes into parts
 	for i := range subset {
 		subset[i] = i
 	}
+	keyHash := shares[0].Key
 	for tried := 0; tried < maxSubsets && subset[len(subset)-1] < len(parts); tried++ {
-		if private := keyOf(subset); private != nil {
-			for i, s := range shares {
-				if !slices.Contains(subset, i) && keyOf(append([]int{i}, subset[1:]...)) == nil {
-					wrong = append(wrong, s.Index)
-				}
+		private := rebuildKey(parts, subset, keyHash)
+		if private == nil {
+			advanceSubset(subset)
+			continue
+		}
+		// Test each remaining share in place of one of the correct ones.
+		for i, s := range shares {
+			if slices.Contains(subset, i) {
+				continue
 			}
-			return private, wrong, nil
+			substituted := append([]int{i}, subset[1:]...)
+			if rebuildKey(parts, substituted, keyHash) == nil {
+				wrong = append(wrong, s.Index)
+			}
 		}
-		i := 0 // the next subset in colexicographic order, which uses as few spare shares as possible
-		for ; i+1 < len(subset) && subset[i]+1 == subset[i+1]; i++ {
-			subset[i] = i
-		}
-		subset[i]++
+		return private, wrong, nil
 	}
-	return nil, nil, fmt.Errorf("%w: at least one of these %d is wrong, and %d correct ones are needed; add another operator's share", ErrShares, len(shares), len(subset))
+	return nil, nil, fmt.Errorf("%w: at least one of these %d is wrong, and %d correct ones are needed; add another operator's share",
+		ErrShares, len(shares), len(subset))
+}
+
+// rebuildKey combines the parts with the given indexes. It returns nil unless they yield the recovery key whose public
+// half has the hash keyHash.
+func rebuildKey(parts []secretsharing.Share, subset []int, keyHash [32]byte) hpke.PrivateKey {
+	var chosen []secretsharing.Share
+	for _, i := range subset {
+		chosen = append(chosen, parts[i])
+	}
+	scalar, err := secretsharing.Recover(uint(len(chosen)-1), chosen)
+	if err != nil {
+		return nil
+	}
+	private, err := deriveRecoveryKey(scalar)
+	if err != nil || sha256.Sum256(private.PublicKey().Bytes()) != keyHash {
+		return nil
+	}
+	return private
+}
+
+// advanceSubset changes subset to its successor in colexicographic order. That order tries all subsets of the first n
+// shares before it uses share n+1, and so uses as few spare shares as possible.
+func advanceSubset(subset []int) {
+	i := 0
+	for i+1 < len(subset) && subset[i]+1 == subset[i+1] {
+		subset[i] = i
+		i++
+	}
+	subset[i]++
 }
 
 // WrongShares returns the indexes of the shares that do not fit the recovery key. It is empty if the shares cannot rebuild that key.
@@ -191,7 +213,9 @@ func (s Share) toShamirShare() (secretsharing.Share, error) {
 	raw := s.value.Reveal()
 	defer clear(raw)
 	value := group.Ristretto255.NewScalar()
-	if s.Index == 0 || s.Index > api.MaxOperators || s.Threshold == 0 || s.Threshold > api.MaxOperators || len(raw) != scalarLength {
+	validIndex := s.Index >= 1 && s.Index <= api.MaxOperators
+	validThreshold := s.Threshold >= 1 && s.Threshold <= api.MaxOperators
+	if !validIndex || !validThreshold || len(raw) != scalarLength {
 		return secretsharing.Share{}, fmt.Errorf("%w: share %d of threshold %d is empty or out of range", ErrShares, s.Index, s.Threshold)
 	}
 	if err := value.UnmarshalBinary(raw); err != nil {
@@ -271,9 +295,10 @@ func NewShareRecipient() (*ShareRecipient, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &ShareRecipient{public: private.PublicKey().Bytes(), open: func(info, sealed []byte) ([]byte, error) {
+	open := func(info, sealed []byte) ([]byte, error) {
 		return hpke.Open(private, kdf, aead, info, sealed)
-	}}, nil
+	}
+	return &ShareRecipient{public: private.PublicKey().Bytes(), open: open}, nil
 }
 
 // Public returns the public key for Share.Seal, 1216 bytes. The enclave's quote covers this key.
@@ -373,7 +398,8 @@ func (s *Secrets) NextGeneration() (*Secrets, error) {
 	if err != nil {
 		return nil, err
 	}
-	next, err := newSecrets(s.identitySeed, append(s.roots[:len(s.roots):len(s.roots)], root)...)
+	roots := append(slices.Clip(s.roots), root)
+	next, err := newSecrets(s.identitySeed, roots...)
 	if err != nil {
 		return nil, err
 	}

@@ -40,11 +40,11 @@ type evidenceKind struct {
 	pcr2                      [32]byte
 	statelessTPM, boundReport bool
 
-	parentRole [48]byte // of a Nitro Enclave; likewise
+	parentRole [48]byte // of a Nitro Enclave; not part of attest.Claims.Code either
 	configID   [48]byte // of a TD; it distinguishes pods that share a guest image
 }
 
-// rolePCR is the register of a Nitro Enclave that measures the IAM role of its parent instance.
+// rolePCR is the PCR of a Nitro Enclave that measures the IAM role of its parent instance.
 const rolePCR = 3
 
 func kindOfEvidence(policyID [32]byte, claims *attest.Claims, keyBound bool) evidenceKind {
@@ -56,7 +56,9 @@ func kindOfEvidence(policyID [32]byte, claims *attest.Claims, keyBound bool) evi
 		key.configID = claims.TDX.MRConfigID
 	}
 	if vm := claims.Azure; vm != nil {
-		key.pcr2, key.statelessTPM, key.boundReport = vm.PCRs[2], vm.StatelessTPM, vm.BoundReport
+		key.pcr2 = vm.PCRs[2]
+		key.statelessTPM = vm.StatelessTPM
+		key.boundReport = vm.BoundReport
 	}
 	if claims.TEE == attest.Nitro {
 		key.parentRole = claims.Nitro.PCRs[rolePCR]
@@ -64,6 +66,7 @@ func kindOfEvidence(policyID [32]byte, claims *attest.Claims, keyBound bool) evi
 	return key
 }
 
+// evidenceUse summarizes the key releases to one kind of evidence, and keeps the latest such evidence.
 type evidenceUse struct {
 	evidence    *attest.Verified
 	lastRelease time.Time
@@ -72,11 +75,11 @@ type evidenceUse struct {
 }
 
 // checkAgainst returns nil if these rules would give keys to evidence of this kind.
-func (s *evidenceUse) checkAgainst(r *govern.Rules, at time.Time) error {
-	if err := r.Fresh(s.keyBound); err != nil {
+func (u *evidenceUse) checkAgainst(r *govern.Rules, at time.Time) error {
+	if err := r.Fresh(u.keyBound); err != nil {
 		return err
 	}
-	return r.Admit(s.evidence, at)
+	return r.Admit(u.evidence, at)
 }
 
 func (l *evidenceUses) noteRelease(c condition, a *evidence.Assessment, keyBound bool) {
@@ -87,31 +90,35 @@ func (l *evidenceUses) noteRelease(c condition, a *evidence.Assessment, keyBound
 	key := kindOfEvidence(c.policy.ID, &claims, keyBound)
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	s := l.new[key]
-	if s == nil {
-		if s = l.old[key]; s == nil {
-			s = &evidenceUse{keyBound: keyBound}
+	use := l.new[key]
+	if use == nil {
+		use = l.old[key]
+		if use == nil {
+			use = &evidenceUse{keyBound: keyBound}
 		}
 		if l.new == nil || len(l.new) >= maxEvidenceUses {
-			l.old, l.new = l.new, map[evidenceKind]*evidenceUse{}
+			l.old = l.new
+			l.new = map[evidenceKind]*evidenceUse{}
 		}
-		l.new[key] = s
+		l.new[key] = use
 	}
-	s.evidence, s.lastRelease, s.releases = a.Verified(), a.Now(), s.releases+1
+	use.evidence = a.Verified()
+	use.lastRelease = a.Now()
+	use.releases++
 }
 
 // usesOfPolicy returns the uses of one policy, the latest first.
 func (l *evidenceUses) usesOfPolicy(id [32]byte) (list []evidenceUse) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for key, s := range l.new {
+	for key, use := range l.new {
 		if key.policy == id {
-			list = append(list, *s)
+			list = append(list, *use)
 		}
 	}
-	for key, s := range l.old {
+	for key, use := range l.old {
 		if key.policy == id && l.new[key] == nil {
-			list = append(list, *s)
+			list = append(list, *use)
 		}
 	}
 	slices.SortFunc(list, func(a, b evidenceUse) int { return b.lastRelease.Compare(a.lastRelease) })
@@ -139,24 +146,30 @@ func (s *Service) describeUsage(ctx context.Context, req api.UsageRequest) (api.
 	if err != nil {
 		return api.Usage{}, err
 	}
-	now, err := s.rulesOf(p)
+	currentRules, err := s.rulesOf(p)
 	if err != nil {
 		return api.Usage{}, err
 	}
-	then := now
+	draftRules := currentRules
 	if len(req.Document) > 0 {
-		if then, err = parseDocument(req.Document, p, view.Level); err != nil {
+		if draftRules, err = parseDocument(req.Document, p, view.Level); err != nil {
 			return api.Usage{}, refuseStatement(stageContent, err)
 		}
 	}
+
 	out := api.Usage{ClusterID: view.ClusterID, Policy: p.ID, Uses: []api.PolicyUse{}, Evidence: []api.PolicyWitness{}}
 	for _, u := range p.Uses {
-		out.Uses = append(out.Uses, api.PolicyUse{Day: time.Unix(int64(u.Day)*secondsOfDay, 0).UTC().Format(time.DateOnly), Counter: u.Counter, Build: buildOf(u.TEE, u.Measurement)})
+		day := time.Unix(int64(u.Day)*secondsPerDay, 0).UTC()
+		out.Uses = append(out.Uses, api.PolicyUse{
+			Day:     day.Format(time.DateOnly),
+			Counter: u.Counter,
+			Build:   buildOf(u.TEE, u.Measurement),
+		})
 	}
 	out.Holders, out.MoreHolders = s.holdersOf(p)
 	used := s.evidenceUses.usesOfPolicy(p.ID)
 	for _, u := range used {
-		out.Evidence = append(out.Evidence, compareVerdicts(u, now, then, s.judge.Now()))
+		out.Evidence = append(out.Evidence, compareVerdicts(u, currentRules, draftRules, s.judge.Now()))
 	}
 	// Evidence whose verdict would change comes first. Evidence that does not fit the reply is only counted.
 	slices.SortStableFunc(out.Evidence, func(a, b api.PolicyWitness) int { return cmp.Compare(changeRank(b), changeRank(a)) })
@@ -170,6 +183,7 @@ func (s *Service) describeUsage(ctx context.Context, req api.UsageRequest) (api.
 // maxUsageEvidence limits the kinds of evidence in one reply, so that they fit with their failures.
 const maxUsageEvidence = 64
 
+// changeRank returns 1 if the draft would change the verdict on this evidence, and otherwise 0.
 func changeRank(w api.PolicyWitness) int {
 	if w.Allowed != w.Would {
 		return 1
@@ -177,7 +191,8 @@ func changeRank(w api.PolicyWitness) int {
 	return 0
 }
 
-// parseDocument parses a draft document. The rules include the floors that the policy's earlier documents have set.
+// parseDocument parses a draft document. The rules include the minimum security versions (floors) that the policy's
+// earlier documents have set.
 func parseDocument(raw []byte, p *state.Policy, level uint64) (*govern.Rules, error) {
 	var d govern.Document
 	if err := api.DecodeJSON(raw, api.MaxPolicyStatement, &d); err != nil {
@@ -199,12 +214,13 @@ func parseDocument(raw []byte, p *state.Policy, level uint64) (*govern.Rules, er
 
 // buildOf splits attest.Claims.Code into its measurements. For a TD, code may end after MRTD.
 func buildOf(tee string, code []byte) api.Build {
-	const hardware, hash = len(attest.TDXClaims{}.MRTD), sha256.Size // sizes in bytes; on SGX, the whole code is shorter than hardware
-	first := min(hardware, len(code))
-	b, rest := api.Build{TEE: tee, Measurement: hex.EncodeToString(code[:first])}, code[first:]
+	const registerSize = len(attest.TDXClaims{}.MRTD) // also the size of an SNP measurement; the whole code of SGX is shorter
+	firstSize := min(registerSize, len(code))
+	b := api.Build{TEE: tee, Measurement: hex.EncodeToString(code[:firstSize])}
+	rest := code[firstSize:]
 	switch attest.TEE(tee) {
 	case attest.TDX:
-		for register := range slices.Chunk(rest, hardware) {
+		for register := range slices.Chunk(rest, registerSize) {
 			b.RTMR = append(b.RTMR, hex.EncodeToString(register))
 		}
 	case attest.SNP:
@@ -214,7 +230,7 @@ func buildOf(tee string, code []byte) api.Build {
 	case attest.AzureSNP, attest.AzureTDX:
 		b.PCRs = make(map[int]string)
 		for i, n := range attest.AzurePCRs() {
-			b.PCRs[n] = hex.EncodeToString(rest[i*hash : (i+1)*hash])
+			b.PCRs[n] = hex.EncodeToString(rest[i*sha256.Size : (i+1)*sha256.Size])
 		}
 	case attest.NitroTPM:
 		b.PCRs = splitRegisters(code, attest.NitroTPMPCRs())
@@ -225,7 +241,7 @@ func buildOf(tee string, code []byte) api.Build {
 	return b
 }
 
-// splitRegisters returns the SHA-384 registers in code, by their numbers.
+// splitRegisters returns the SHA-384 PCRs in code, keyed by their numbers.
 func splitRegisters(code []byte, numbers []int) map[int]string {
 	pcrs := make(map[int]string)
 	for i, n := range numbers {
@@ -235,12 +251,20 @@ func splitRegisters(code []byte, numbers []int) map[int]string {
 }
 
 // compareVerdicts checks recorded evidence twice, against the current rules and against the draft.
-func compareVerdicts(s evidenceUse, now, then *govern.Rules, at time.Time) api.PolicyWitness {
-	claims := s.evidence.Claims()
-	w := api.PolicyWitness{Build: buildOf(string(claims.TEE), claims.Code()), Status: string(claims.TCB.Status), Advisories: claims.TCB.Advisories,
-		Last: s.lastRelease, Releases: s.releases, Allowed: s.checkAgainst(now, at) == nil}
-	if x := claims.SGX; x != nil {
-		w.Signer, w.Product, w.SVN = hex.EncodeToString(x.MRSigner[:]), x.ISVProdID, x.ISVSVN
+func compareVerdicts(use evidenceUse, currentRules, draftRules *govern.Rules, at time.Time) api.PolicyWitness {
+	claims := use.evidence.Claims()
+	w := api.PolicyWitness{
+		Build:      buildOf(string(claims.TEE), claims.Code()),
+		Status:     string(claims.TCB.Status),
+		Advisories: claims.TCB.Advisories,
+		Last:       use.lastRelease,
+		Releases:   use.releases,
+		Allowed:    use.checkAgainst(currentRules, at) == nil,
+	}
+	if sgx := claims.SGX; sgx != nil {
+		w.Signer = hex.EncodeToString(sgx.MRSigner[:])
+		w.Product = sgx.ISVProdID
+		w.SVN = sgx.ISVSVN
 	}
 	if vm := claims.Azure; vm != nil {
 		drivers := vm.PCRs[2]
@@ -250,12 +274,12 @@ func compareVerdicts(s evidenceUse, now, then *govern.Rules, at time.Time) api.P
 		role := claims.Nitro.PCRs[rolePCR]
 		w.PCRs[rolePCR] = hex.EncodeToString(role[:])
 	}
-	err := s.checkAgainst(then, at)
-	if w.Would = err == nil; !w.Would {
-		if denied, ok := errors.AsType[*policy.Denied](err); ok {
-			for _, f := range denied.Failures[:min(len(denied.Failures), maxFailures)] {
-				w.Failures = append(w.Failures, api.Failure(f))
-			}
+
+	err := use.checkAgainst(draftRules, at)
+	w.Would = err == nil
+	if denied, ok := errors.AsType[*policy.Denied](err); ok {
+		for _, f := range denied.Failures[:min(len(denied.Failures), maxFailures)] {
+			w.Failures = append(w.Failures, api.Failure(f))
 		}
 	}
 	return w

@@ -50,13 +50,17 @@ func checkChannelOrKeyBinding(claims attest.Claims, ev *api.Evidence) error {
 // checkBinding refuses evidence whose report data differs from binding. The channel's handshake supplies that value. It always
 // refuses a zero binding.
 func checkBinding(claims attest.Claims, binding [64]byte) error {
-	if err := checkReportData(claims, binding); err != nil || binding != [64]byte{} {
+	if err := checkReportData(claims, binding); err != nil {
 		return err
 	}
-	return ErrBinding
+	if binding == [64]byte{} {
+		return ErrBinding
+	}
+	return nil
 }
 
-// checkReportData refuses evidence that does not carry want. A document of AWS carries report data only in 64 bytes of user_data.
+// checkReportData refuses evidence whose report data differs from want. An AWS attestation document has report data only
+// if its user_data is exactly 64 bytes long.
 func checkReportData(claims attest.Claims, want [64]byte) error {
 	switch {
 	case claims.Nitro != nil && len(claims.Nitro.UserData) != len(want):

@@ -1,7 +1,6 @@
 package kds
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -13,28 +12,36 @@ import (
 // ErrVersion means that a request names a version which does not exist.
 var ErrVersion = errors.New("kds: no such key version")
 
-// resolveExactly is like resolveVersion. It also refuses a key that would come from another root than the request demands, or
-// than the name's programs have used. If a recovery may have caused the refusal, wanted describes it for the approvers.
-func resolveExactly(m *state.Machine, view state.View, c condition, req *api.KeyRequest) (_ api.Version, wanted *api.Wanted, _ error) {
+// resolveVersionAndRoot is like resolveVersion, but it also checks the root that would derive the key. That must be the
+// root that the request names. If the request names none, it must be the root that programs have already used for this
+// key name. If a recovery may have caused the refusal, the result wanted describes the needed version for the approvers.
+func resolveVersionAndRoot(m *state.Machine, view state.View, c condition, req *api.KeyRequest) (_ api.Version, wanted *api.Wanted, _ error) {
 	asked := req.Version
 	if !req.Root.IsZero() {
 		asked = api.Version{Counter: asked.Counter, GenerationID: req.Root}
 	}
 	v, err := resolveVersion(view, c, asked)
-	if c.policy == nil || (err != nil && (view.Generation == api.FirstGeneration || asked.Counter <= c.retired)) {
+	if c.policy == nil {
 		return v, nil, err
 	}
 	if err != nil {
+		neverRecovered := view.Generation == api.FirstGeneration
+		if neverRecovered || asked.Counter <= c.retired {
+			return v, nil, err
+		}
 		wanted = &api.Wanted{Reason: api.WantedMissing, Generation: req.Version.Generation, Counter: asked.Counter, Root: req.Root}
 		return v, wanted, fmt.Errorf("%w. If a recovery has lost it, the approvers run 'claviger repair %s'", err, c.policy.Name)
 	}
+
 	needed := v.Generation
 	if req.Root.IsZero() {
-		needed = m.HeldRoot(c.policy, req.Name, v)
+		needed = m.HeldRoot(c.policy, req.Name, v) // 0 if no root is recorded for this name and version
 	}
-	if root := c.rootOf(v); cmp.Or(needed, root) != root {
+	root := c.rootOf(v)
+	if needed != 0 && needed != root {
 		wanted = &api.Wanted{Reason: api.WantedRoot, Generation: needed, Counter: v.Counter, Root: rootID(view, needed)}
-		return api.Version{}, wanted, fmt.Errorf("%w: the data needs key version %d from root %d (%.16s), but that key version now uses root %d. The approvers run 'claviger repair %s'",
+		return api.Version{}, wanted, fmt.Errorf(
+			"%w: the data needs key version %d from root %d (%.16s), but that key version now uses root %d. The approvers run 'claviger repair %s'",
 			ErrVersion, v.Counter, needed, wanted.Root, root, c.policy.Name)
 	}
 	return v, nil, nil
@@ -59,15 +66,16 @@ func resolveVersion(view state.View, c condition, v api.Version) (api.Version, e
 	}
 	id := rootID(view, v.Generation)
 	if !v.GenerationID.IsZero() && v.GenerationID != id {
-		return api.Version{}, fmt.Errorf("%w: the cluster has no root of that generation with id %s; if it was created in an epoch that a recovery abandoned, it is lost",
+		return api.Version{}, fmt.Errorf(
+			"%w: the cluster has no root of that generation with id %s; if it was created in an epoch that a recovery abandoned, it is lost",
 			ErrVersion, v.GenerationID)
 	}
 	v.GenerationID = id
 	return v, nil
 }
 
-// rootOf returns the generation that derives a version. A counter never uses a root from before its rotation, because former
-// operators may know that root.
+// rootOf returns the generation of the root that derives a key version. A counter never uses a root that is older than the
+// rotation that created the counter, because former operators may know that root.
 func (c *condition) rootOf(v api.Version) uint64 {
 	if c.policy == nil {
 		return v.Generation
@@ -77,13 +85,13 @@ func (c *condition) rootOf(v api.Version) uint64 {
 
 // rootID returns the id of a generation's root. It is zero if the cluster's feature level is too low for root ids.
 func rootID(view state.View, generation uint64) api.ID {
-	if at := generation - 1; at < uint64(len(view.GenerationIDs)) {
-		return view.GenerationIDs[at]
+	if i := generation - 1; i < uint64(len(view.GenerationIDs)) { // generation 0 wraps around, and is out of range
+		return view.GenerationIDs[i]
 	}
 	return api.ID{}
 }
 
-// generationOf returns the generation of a root, or 0 if the cluster does not have it.
+// generationOf returns the generation of a root, or 0 if the cluster does not have that root.
 func generationOf(view state.View, root api.ID) uint64 {
 	if root.IsZero() {
 		return 0

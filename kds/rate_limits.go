@@ -19,21 +19,25 @@ type policyRateLimits struct {
 // maxRateLimiters bounds the table. When it is full, all policies start again with a full minute's allowance.
 const maxRateLimiters = 4096
 
+// allowRelease counts one key release, and reports whether it is within the policy's rate limit.
 func (p *policyRateLimits) allowRelease(c condition, now time.Time) bool {
 	if c.policy == nil || c.rules.Limits == nil {
 		return true
 	}
-	n := int(c.rules.Limits.ReleasesPerMinute)
-	limit := rate.Limit(float64(n) / 60)
+	return p.limiterFor(c.policy.ID, int(c.rules.Limits.ReleasesPerMinute)).AllowN(now, 1)
+}
+
+// limiterFor returns the limiter of a policy. It creates a new one if the policy's limit has changed.
+func (p *policyRateLimits) limiterFor(policyID [32]byte, perMinute int) *rate.Limiter {
 	p.mu.Lock()
-	l := p.byPolicy[c.policy.ID]
-	if l == nil || l.Burst() != n {
+	defer p.mu.Unlock()
+	limiter := p.byPolicy[policyID]
+	if limiter == nil || limiter.Burst() != perMinute {
 		if p.byPolicy == nil || len(p.byPolicy) >= maxRateLimiters {
 			p.byPolicy = map[[32]byte]*rate.Limiter{}
 		}
-		l = rate.NewLimiter(limit, n)
-		p.byPolicy[c.policy.ID] = l
+		limiter = rate.NewLimiter(rate.Limit(float64(perMinute)/60), perMinute)
+		p.byPolicy[policyID] = limiter
 	}
-	p.mu.Unlock()
-	return l.AllowN(now, 1)
+	return limiter
 }

@@ -21,14 +21,24 @@ func (s *Service) authorizePolicyRead(view state.View, req api.UsageRequest) (*s
 	if err != nil {
 		return nil, err
 	}
-	id, whole := st.Policy, st.Policy.IsZero()
-	if whole {
+	// A statement names either one policy, or a whole team. In the second case, the request names the policy.
+	forTeam := st.Policy.IsZero()
+	id := st.Policy
+	if forTeam {
 		id = req.Policy
 	}
 	p, ok := s.machine.Policy(id)
-	if !ok || (!whole && st.Name != p.Name) || (whole && !strings.HasPrefix(p.Name, st.Name+"/")) {
+	if !ok {
 		return nil, refuseStatement(stageCluster, state.ErrPolicy)
 	}
+	nameMatches := p.Name == st.Name
+	if forTeam {
+		nameMatches = strings.HasPrefix(p.Name, st.Name+"/")
+	}
+	if !nameMatches {
+		return nil, refuseStatement(stageCluster, state.ErrPolicy)
+	}
+
 	rules, err := s.rulesOf(p)
 	if err != nil {
 		return nil, err
@@ -42,7 +52,9 @@ func (s *Service) authorizePolicyRead(view state.View, req api.UsageRequest) (*s
 // verifyReadStatement checks a signed statement that asks for read access for a day. The caller must check what the signer may
 // read.
 func (s *Service) verifyReadStatement(view state.View, statement string, signature []byte) (*govern.Statement, govern.Key, error) {
-	text, now := []byte(statement), s.judge.Now()
+	text := []byte(statement)
+	now := s.judge.Now()
+	lastAllowedDay := now.Add(maxReadValidity).UTC().Format(time.DateOnly)
 	refuse := func(stage string, err error) (*govern.Statement, govern.Key, error) {
 		return nil, govern.Key{}, refuseStatement(stage, err)
 	}
@@ -56,7 +68,7 @@ func (s *Service) verifyReadStatement(view state.View, statement string, signatu
 		return refuse(stageCluster, state.ErrPolicy)
 	case st.Epoch != view.Epoch:
 		return refuse(stageEpoch, state.ErrEpoch)
-	case st.Expired(now) || st.Expires > now.Add(maxReadValidity).UTC().Format(time.DateOnly):
+	case st.Expired(now) || st.Expires > lastAllowedDay:
 		return refuse(stageContent, state.ErrExpired)
 	}
 	key, err := govern.Verify(text, signature)
@@ -96,30 +108,54 @@ func (s *Service) listPolicies(ctx context.Context, req api.ListRequest) (api.Po
 	if !st.Policy.IsZero() {
 		return api.PolicyList{}, refuseStatement(stageForm, errors.New("it is about one policy, and not about a team"))
 	}
-	out := api.PolicyList{ClusterID: view.ClusterID, Team: st.Name, Policies: []api.PolicyLine{}}
-	member := slices.ContainsFunc(s.machine.Teams(), func(t state.Team) bool {
-		return t.Team.Name == st.Name && slices.ContainsFunc(t.Team.Keys, func(k []byte) bool { return bytes.Equal(k, key.Wire) })
-	})
-	text := base64.StdEncoding.EncodeToString(key.Wire)
-	text = text[max(0, len(text)-32):] // use the end, because keys of one type have the same prefix
-	for after := req.After; ctx.Err() == nil; {
-		looked := s.machine.PoliciesOf(st.Name, after, policyScanBatch)
-		if len(looked) == 0 {
+	return s.listTeamPolicies(ctx, view.ClusterID, st.Name, req.After, key)
+}
+
+// listTeamPolicies returns one page of the team's policies that the signer may see. The page begins after the name after.
+func (s *Service) listTeamPolicies(ctx context.Context, clusterID api.ID, team, after string, signer govern.Key) (api.PolicyList, error) {
+	out := api.PolicyList{ClusterID: clusterID, Team: team, Policies: []api.PolicyLine{}}
+	isMember := s.isTeamMember(team, signer)
+
+	// Searching a statement for the signer's key is much cheaper than parsing it, and rules out most policies. The search
+	// uses the end of the key, because keys of one type have the same prefix.
+	keyText := base64.StdEncoding.EncodeToString(signer.Wire)
+	keySuffix := []byte(keyText[max(0, len(keyText)-32):])
+
+	for ctx.Err() == nil {
+		scanned := s.machine.PoliciesOf(team, after, policyScanBatch)
+		if len(scanned) == 0 {
 			return out, nil
 		}
-		for _, p := range looked {
+		for _, p := range scanned {
 			after = p.Name
-			if !member && !(bytes.Contains(p.InForce.Statement, []byte(text)) && s.isApprover(p, key)) {
+			visible := isMember || (bytes.Contains(p.InForce.Statement, keySuffix) && s.isApprover(p, signer))
+			if !visible {
 				continue
 			}
 			if n := len(out.Policies); n == maxListedPolicies { // the cursor is a listed name, so it reveals no other policy
 				out.After = out.Policies[n-1].Name
 				return out, nil
 			}
-			out.Policies = append(out.Policies, api.PolicyLine{ID: p.ID, Name: p.Name, Accepted: p.Accepted, Counter: p.Counter, Open: uint64(len(p.Open))})
+			out.Policies = append(out.Policies, api.PolicyLine{
+				ID:       p.ID,
+				Name:     p.Name,
+				Accepted: p.Accepted,
+				Counter:  p.Counter,
+				Open:     uint64(len(p.Open)),
+			})
 		}
 	}
 	return api.PolicyList{}, ctx.Err()
+}
+
+func (s *Service) isTeamMember(team string, key govern.Key) bool {
+	isKey := func(wire []byte) bool { return bytes.Equal(wire, key.Wire) }
+	for _, t := range s.machine.Teams() {
+		if t.Team.Name == team && slices.ContainsFunc(t.Team.Keys, isKey) {
+			return true
+		}
+	}
+	return false
 }
 
 func (s *Service) isApprover(p *state.Policy, key govern.Key) bool {
@@ -131,4 +167,5 @@ func (s *Service) isApprover(p *state.Policy, key govern.Key) bool {
 	return ok
 }
 
+// maxReadValidity limits how far in the future the expiry date of a read statement may be.
 const maxReadValidity = 24 * time.Hour
