@@ -61,7 +61,7 @@ func TestOperateSaysWhatIsWrong(t *testing.T) {
 
 // Two statements with one place in the order are under way at once. The second
 // is refused, and not taken for the first.
-func TestOvertakenStatement(t *testing.T) {
+func TestSecondStatementWithTheSameSequenceIsRefused(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	w.store.before = func(state.Entry) error {
@@ -79,7 +79,7 @@ func TestOvertakenStatement(t *testing.T) {
 }
 
 // A statement that has the hash of its recipients needs them beside it, and a cluster whose nodes all know that.
-func TestRecipientsBesideAStatement(t *testing.T) {
+func TestAbridgedStatementNeedsItsRecipients(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	change := &api.OperatorsChange{Operators: api.Operators{Threshold: 1, Keys: [][]byte{operatorKey.Public().(ed25519.PublicKey)}},

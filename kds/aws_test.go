@@ -235,7 +235,7 @@ func TestThousandInstancesOfAStranger(t *testing.T) {
 }
 
 // Each instance stays within the quota of a machine. Together they ask for more than half of the constraints' room.
-func TestInstancesOfAStrangerLeaveRoomForRegistersAndHolds(t *testing.T) {
+func TestAWSInstancesCannotExhaustRegistersAndHolds(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	for name, fill := range map[string]func(*testing.T, *world){"registers": fillRegistersFromAWS, "holds": fillHoldsFromAWS} {

@@ -37,7 +37,7 @@ func TestRegistersBeginAtTheirLevel(t *testing.T) {
 }
 
 // An approver's signature is good for reading until tomorrow, and no longer.
-func TestReadingExpires(t *testing.T) {
+func TestReadStatementExpiresAfterADay(t *testing.T) {
 	t.Parallel()
 	w, _ := governed(t, orders(3))
 	for days, good := range map[int]bool{-1: false, 0: true, 1: true, 2: false} {
@@ -73,7 +73,7 @@ func TestListIsForApprovers(t *testing.T) {
 }
 
 // A reply shows as many earlier statements as fit, the newest first to be chosen.
-func TestShownPast(t *testing.T) {
+func TestPolicyHistoryInAReplyIsBounded(t *testing.T) {
 	t.Parallel()
 	for size, want := range map[int]int{maxHistoryBytes/2 - 1: 3, maxHistoryBytes / 2: 3, maxHistoryBytes/2 + 1: 2} {
 		past := state.Step{Statement: bytes.Repeat([]byte("x"), size)}
@@ -108,7 +108,7 @@ func TestHardwareRecipients(t *testing.T) {
 }
 
 // The leaves of the release log come from where New was told, or else from the machine.
-func TestWhereLeavesComeFrom(t *testing.T) {
+func TestLogLeavesUseTheConfiguredSource(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	w.release(w.evidence(w.platform("one", ""), app()), request())

@@ -187,7 +187,7 @@ func TestCertificatesOfAWrongClockAreValid(t *testing.T) {
 }
 
 // The majority has told its time long ago, and a node's clock has stood still since.
-func TestTheAgreedTimeRunsOn(t *testing.T) {
+func TestAgreedTimeAdvancesBetweenReports(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var c agreedClock
 		told := time.Unix(1e9, 0)
@@ -201,7 +201,7 @@ func TestTheAgreedTimeRunsOn(t *testing.T) {
 	})
 }
 
-func TestTheFirstCertificateIsNoRefusal(t *testing.T) {
+func TestFirstCertificateWaitsForClockReports(t *testing.T) {
 	w := newCAWorld(t, "a", "b", "c")
 	synctest.Test(t, func(t *testing.T) {
 		ev, req := w.build(1), api.CertificateRequest{Constraint: bound(w.of).Constraint, PublicKey: must[[]byte](t)(x509.MarshalPKIXPublicKey(w.key.Public()))}
@@ -215,7 +215,7 @@ func TestTheFirstCertificateIsNoRefusal(t *testing.T) {
 	})
 }
 
-func TestClocksAreToldOnlyForCertificates(t *testing.T) {
+func TestClocksAreReportedOnlyForCertificates(t *testing.T) {
 	w := newCAWorld(t, "a", "b", "c")
 	told := 0
 	w.store.before = func(e state.Entry) error {
@@ -274,7 +274,7 @@ func TestCertificatesAcrossRecovery(t *testing.T) {
 }
 
 // The old members keep their slots in a recovery, but only the founder runs. It releases keys alone.
-func TestTheFounderOfAnEpochIssuesAlone(t *testing.T) {
+func TestFirstNodeOfAnEpochIssuesCertificatesAlone(t *testing.T) {
 	w := newCAWorld(t, "a")
 	w.admit("c", 3)
 	w.admit("d", 4)

@@ -38,7 +38,7 @@ func (w *world) releasedConfig() Config {
 
 // A program that was written for the first release makes a service, with its
 // own Assessor or without, and asks it for keys and for judgements.
-func TestReleasedNames(t *testing.T) {
+func TestDeprecatedNamesStillWork(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	ev := w.evidence(w.platform("one", ""), app())

@@ -144,7 +144,7 @@ func TestTokenOfFirmwareOnly(t *testing.T) {
 }
 
 // So does a guest of AMD's, and a VM on Azure with another boot loader runs other code.
-func TestTokenOfOtherMakers(t *testing.T) {
+func TestTokenForAMDAndAzureEvidence(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	p := w.platform("one", "")

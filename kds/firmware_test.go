@@ -55,7 +55,7 @@ func (w *world) firmwareNames() (names []string) {
 	}
 }
 
-func TestWhatAFirmwareUpdateEnds(t *testing.T) {
+func TestFirmwareReportFindsPinnedKeysAndPolicies(t *testing.T) {
 	t.Parallel()
 	allowing := func(x govern.SNP) *govern.Document {
 		x.KernelHashes = true

@@ -38,7 +38,7 @@ func TestGraceOfTheNodePolicy(t *testing.T) {
 }
 
 // Nodes of the first release know none of the newer tokens.
-func TestRecentTokensWaitForTheLevel(t *testing.T) {
+func TestNewConstraintTokensNeedTheirFeatureLevel(t *testing.T) {
 	t.Parallel()
 	change := &api.NodePolicyChange{Parent: 1, Constraints: []string{nodePolicy + " EVALUATION:17"}}
 	if err := checkContent(change, 4); !errors.Is(err, &api.Problem{Code: api.CodeStatement}) || !strings.Contains(err.Error(), "feature level 5") {

@@ -114,7 +114,7 @@ func TestHoldRacesRetirement(t *testing.T) {
 	w.retires(w.retirement(1, "", false), "store:late")
 }
 
-func TestRetirementGivesHoldersUp(t *testing.T) {
+func TestRetirementCanOverrideHolders(t *testing.T) {
 	w := newHoldWorld(t, state.KnownLevel())
 	ev, pin := w.build(1), w.request("program:db", 1)
 	w.holds(ev, pin, api.HoldDone)
@@ -319,7 +319,7 @@ func TestHoldsNeedTheirLevel(t *testing.T) {
 }
 
 // A program on the new kds/client gets keys while nodes are still being updated.
-func TestOneNameDoesNotStandForEarlierOnes(t *testing.T) {
+func TestNewHoldDoesNotHideABuildsEarlierKeys(t *testing.T) {
 	w := newHoldWorld(t, state.LevelDisabling-1)
 	must[api.KeyReply](t)(w.asks(api.KnownRevision(), w.build(1), "tenant-1", 1))
 	must[state.Raised](t)(state.Commit[state.Raised](t.Context(), w.store.Submit, &state.RaiseLevel{Epoch: 1, Level: state.LevelDisabling}))

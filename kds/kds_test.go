@@ -212,7 +212,7 @@ func TestNoRecordNoKey(t *testing.T) {
 }
 
 // What clients are not told is in the node's log, and only that.
-func TestLogHasWhatClientsAreNotTold(t *testing.T) {
+func TestInternalErrorsGoOnlyToTheLog(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	var log strings.Builder

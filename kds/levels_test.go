@@ -59,7 +59,7 @@ func TestStatementsWaitForTheirLevel(t *testing.T) {
 }
 
 // The limit of one policy is not that of another. What is remembered of all is bounded.
-func TestPaceOfManyPolicies(t *testing.T) {
+func TestRateLimitsAreSeparateAndBounded(t *testing.T) {
 	t.Parallel()
 	var p policyRateLimits
 	rules := (&govern.Document{Limits: &govern.Limits{ReleasesPerMinute: 1}}).Enforce()

@@ -160,7 +160,7 @@ func TestLongListIsOvertaken(t *testing.T) {
 }
 
 // A stranger's long list waits for the leader's answer. Meanwhile the node takes the operators' list.
-func TestStrangerKeepsNoTurn(t *testing.T) {
+func TestUnsignedListDoesNotBlockSignedLists(t *testing.T) {
 	t.Parallel()
 	junk := make([]byte, api.MaxStates+1)
 	for name, stranger := range map[string]func(w *world) error{

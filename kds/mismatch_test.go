@@ -14,7 +14,7 @@ import (
 
 // A node put together from parts of two clusters, or under another root of
 // trust, serves nothing. A root that is only half the manifest's is another one.
-func TestMixedPartsServeNothing(t *testing.T) {
+func TestMismatchedConfigServesNothing(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	ev := w.evidence(w.platform("one", ""), app())

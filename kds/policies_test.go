@@ -158,7 +158,7 @@ func TestRevokedBuildsStayRevokedByName(t *testing.T) {
 }
 
 // A document that came into force when min_svn did not hold for named builds goes on to let them in. The next one does not.
-func TestNamedBuildsOfBeforeKeepTheirKeys(t *testing.T) {
+func TestMinSVNSparesNamedBuildsOfOlderDocuments(t *testing.T) {
 	t.Parallel()
 	w := newWorldAt(t, state.LevelNamedBuilds-1)
 	w.operates(&api.Team{Name: "acme", Keys: [][]byte{alice.Wire()}, Policies: 1})
@@ -235,7 +235,7 @@ func TestAPolicyThatThisNodeHasNotSeen(t *testing.T) {
 }
 
 // Each refusal lists what failed in each alternative, with what was wanted and what to do.
-func TestPoliciesExplainThemselves(t *testing.T) {
+func TestDenialListsTheFailuresOfEachAlternative(t *testing.T) {
 	t.Parallel()
 	w, p := governed(t, orders(3, func(d *govern.Document) {
 		other := strings.Repeat("ee", 32)

@@ -11,7 +11,7 @@ import (
 )
 
 // Clients and nodes know by its clauses whether a clock can have caused a denial. A node in doubt gives only the other denials.
-func TestANodeInDoubtWithholdsVerdicts(t *testing.T) {
+func TestNodeThatCannotJudgeAnswersBusy(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
 		constraint string

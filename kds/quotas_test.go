@@ -142,7 +142,7 @@ func TestQuotasOfConstraintsAndPolicies(t *testing.T) {
 }
 
 // Operators lower the quotas after a flood, far below what was used. Keys come back within a day all the same.
-func TestLoweredQuotasComeBack(t *testing.T) {
+func TestLoweredQuotasRefillWithinADay(t *testing.T) {
 	t.Parallel()
 	w, _ := rationing(t, api.ReleaseQuotas{Machine: 20, Binding: 20, Constraints: 100})
 	on := w.platform("one", attest.StatusUpToDate)
@@ -204,7 +204,7 @@ func TestRefusalsDoNotFillTheNodesLog(t *testing.T) {
 }
 
 // Others use up what is left while a release is on its way into the log.
-func TestQuotaEndsDuringARelease(t *testing.T) {
+func TestQuotaRunsOutDuringARelease(t *testing.T) {
 	t.Parallel()
 	w, _ := rationing(t, api.ReleaseQuotas{Machine: 100, Binding: 100, Constraints: 100})
 	ev := w.evidence(w.platform("one", attest.StatusUpToDate), app())
@@ -223,7 +223,7 @@ func TestQuotaEndsDuringARelease(t *testing.T) {
 }
 
 // Machines of AMD's that only their provider's key speaks for cannot be told apart. Together they have the quota of a constraint.
-func TestMachinesThatNobodyTellsApart(t *testing.T) {
+func TestMachinesWithoutChipIDShareAQuota(t *testing.T) {
 	t.Parallel()
 	w, _ := rationing(t, api.ReleaseQuotas{Machine: 2, Binding: 5, Constraints: 100})
 	ev := w.evidence(w.platform("one", attest.StatusUpToDate), app())

@@ -11,7 +11,7 @@ import (
 
 // A limit of releases counts releases: not a request for a version that there is not, and a decision that is made again, because the
 // policy moved underneath it, once.
-func TestPaceCountsReleases(t *testing.T) {
+func TestRateLimitCountsEachReleaseOnce(t *testing.T) {
 	t.Parallel()
 	w, p := governed(t, orders(3, func(d *govern.Document) { d.Limits = &govern.Limits{ReleasesPerMinute: 1} }))
 	ev := w.evidence(w.platform("one", attest.StatusUpToDate), app())

@@ -138,7 +138,7 @@ func TestRegistersAreJudgedAnew(t *testing.T) {
 }
 
 // The collateral moves while the steps of a request are on their way. All of them are void, and are made again together.
-func TestStepsThatCountedAreNotRepeated(t *testing.T) {
+func TestVoidStepsAreRepeatedTogether(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	ev := w.evidence(w.platform("one", attest.StatusUpToDate), app())

@@ -309,7 +309,7 @@ func TestWhoListsSecrets(t *testing.T) {
 }
 
 // Apps with EGo's own helpers have evidence that is bound to a key.
-func TestKeyBoundEvidenceListsWhatItReads(t *testing.T) {
+func TestKeyBoundEvidenceListsSecretsOnlyIfAllowed(t *testing.T) {
 	w := newSecretWorld(t)
 	w.put("db", []byte("password"))
 	channel, req := w.build(1), api.SecretListRequest{Constraint: bound(w.of).Constraint}

@@ -414,7 +414,7 @@ func FuzzUnwrapSecrets(f *testing.F) {
 	})
 }
 
-func TestASpareShareMakesUpForAWrongOne(t *testing.T) {
+func TestSpareShareReplacesAWrongOne(t *testing.T) {
 	t.Parallel()
 	s := secretsFor(t)
 	for _, wrong := range [][]uint64{{1}, {5}, {1, 3}, {1, 2, 3}} {

@@ -191,7 +191,7 @@ func TestRefusedStepsOnAnOwnRegisterHaveAQuota(t *testing.T) {
 	}
 }
 
-func TestStepsOfConstraintsHaveAPace(t *testing.T) {
+func TestStepsOfConstraintsHaveARateLimit(t *testing.T) {
 	w, _ := rationing(t, api.ReleaseQuotas{Machine: 10, Binding: 10, Constraints: 10})
 	on := w.platform("fast", attest.StatusUpToDate)
 	ev := w.evidence(on, app())

@@ -108,7 +108,7 @@ func TestWarmChannelAfterANodePolicy(t *testing.T) {
 }
 
 // What the node remembers of one channel is of no use on another, nor with other bytes.
-func TestWarmJudgementIsForItsEvidence(t *testing.T) {
+func TestCachedVerdictAppliesOnlyToItsEvidence(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	ev := w.evidence(w.platform("one", ""), app())

@@ -145,7 +145,7 @@ func FuzzMarshalFor(f *testing.F) {
 }
 
 // Each reader gets what it knows, and today's client takes more than that.
-func TestLaterReplies(t *testing.T) {
+func TestRepliesOmitFieldsOfLaterRevisions(t *testing.T) {
 	t.Parallel()
 	witness := []laterWitness{{Name: "w", Seen: 9}}
 	c := laterCluster{

@@ -116,8 +116,8 @@ func TestMandates(t *testing.T) {
 	check(1, second, 1, 1)
 }
 
-// TestOldMandateOfNothing: a mandate without statements, or none at all, tells builds of before nothing.
-func TestOldMandateOfNothing(t *testing.T) {
+// TestOldMandateIsEmptyWithoutStatements: a mandate without statements, or none at all, tells builds of before nothing.
+func TestOldMandateIsEmptyWithoutStatements(t *testing.T) {
 	t.Parallel()
 	for _, signed := range [][]byte{nil, {cborArrayOfOne, 0x80}, {cborArrayOfOne}, {cborArrayOfOne, 0xff}} {
 		if old := OldMandate(signed); len(old) != 0 {

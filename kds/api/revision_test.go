@@ -27,13 +27,13 @@ var messages = []any{
 	KeyReply{}, PublicKeyReply{}, Verdict{}, Cluster{}, AdminReply{}, KeySet{}, Problem{},
 }
 
-func TestFieldsSayWhenTheyCame(t *testing.T) {
+func TestNewFieldsDeclareTheirRevision(t *testing.T) {
 	t.Parallel()
 	revisiontest.Fields(t, firstFields, KnownRevision(), messages...)
 }
 
 // A client never gets a code that it does not know: it would take a refusal that passes for a final one.
-func TestCodesSayWhenTheyCame(t *testing.T) {
+func TestNewCodesDeclareTheirRevision(t *testing.T) {
 	t.Parallel()
 	for _, code := range slices.Sorted(maps.Keys(statusOf)) {
 		first, since := slices.Contains(firstCodes, code), code.Since()

@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-func TestZerosAreNoOperatorsKey(t *testing.T) {
+func TestSmallOrderSigningKeysAreRefused(t *testing.T) {
 	t.Parallel()
 	signature := append([]byte{1}, make([]byte, 63)...) // R is the neutral element, and S is zero
 	minusOne := append(append([]byte{0xec}, bytes.Repeat([]byte{0xff}, 30)...), 0x7f)

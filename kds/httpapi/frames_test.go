@@ -86,7 +86,7 @@ func whole(t *testing.T, res *http.Response) string {
 }
 
 // Every route answers the same in frames as in HTTP/2: with a key, a refusal, a redirect or a fault, to enclaves and to strangers.
-func TestFramesSayTheSame(t *testing.T) {
+func TestFramesAndHTTPGiveTheSameAnswers(t *testing.T) {
 	t.Parallel()
 	bodies := map[string]string{
 		"/v1/attest": `{"quote":"AAAA"}`, "/v1/keys/public": keyBody, "/v1/keys": keyBody, "/v1/admin/statements": `{"statement":"AAAA","approvals":[]}`,

@@ -341,7 +341,7 @@ func TestNotLeader(t *testing.T) {
 }
 
 // What another moment may cure says when to ask again.
-func TestPassingTrouble(t *testing.T) {
+func TestTemporaryRefusalsSetRetryAfter(t *testing.T) {
 	t.Parallel()
 	for code, status := range map[api.Code]int{api.CodeNoQuorum: 503, api.CodeBusy: 503, api.CodeQuota: 429} {
 		s := newStand(t, func(context.Context) error { return api.NewProblem(code, "not now") })

@@ -165,7 +165,7 @@ func TestSignedFieldsAreNotLeftOut(t *testing.T) {
 }
 
 // Every answer has the revision, and the service learns whom a reply is for.
-func TestRevisionIsSaid(t *testing.T) {
+func TestRevisionIsInEveryAnswerAndInTheContext(t *testing.T) {
 	t.Parallel()
 	var reader uint64
 	s := newStand(t, func(ctx context.Context) error {

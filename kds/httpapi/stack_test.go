@@ -8,8 +8,8 @@ import (
 	"unsafe"
 )
 
-// TestStackIsGivenBack: the space that the stack is grown by is free for the request.
-func TestStackIsGivenBack(t *testing.T) {
+// TestGrownStackIsAvailableToTheRequest: the space that the stack is grown by is free for the request.
+func TestGrownStackIsAvailableToTheRequest(t *testing.T) {
 	defer debug.SetGCPercent(debug.SetGCPercent(-1)) // it would move the stack
 	h := &handler{revision: 1}
 	var inside uintptr
