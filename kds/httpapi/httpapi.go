@@ -3,7 +3,6 @@ package httpapi
 import (
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
 	"net"
 	"net/http"
@@ -20,49 +19,6 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// Service is the part of the key derivation service that this package needs. A refusal has an *api.Problem in its error chain. Any
-// other error is a fault, and goes only to the log.
-type Service interface {
-	Release(ctx context.Context, ev api.Evidence, req api.KeyRequest) (api.KeyReply, error)
-	PublicKey(ctx context.Context, req api.PublicKeyRequest) (api.PublicKeyReply, error)
-	Attest(ctx context.Context, req api.AttestRequest) (api.Verdict, error)
-	Cluster(ctx context.Context) (api.Cluster, error)
-	KeySet(ctx context.Context) (api.KeySet, error)
-	Operate(ctx context.Context, req api.AdminRequest) (api.AdminReply, error)
-}
-
-// Ledger is a Service that serves the transparency log. Other services answer "not_found".
-type Ledger interface {
-	LogHead(ctx context.Context) (api.LogHead, error)
-	LogLeaves(ctx context.Context, from uint64) (api.LogLeaves, error)
-}
-
-// Public is the whole list of endpoints that answer a client without evidence. They reveal no secret.
-var Public = []string{
-	"GET /v1/certificates/bundle",
-	"GET /v1/cluster",
-	"GET /v1/log/checkpoint",
-	"GET /v1/log/leaves/{from}", // leaves are only commitments
-	"POST /v1/admin/statements", // needs the operators' signatures
-	"POST /v1/attest",
-	"POST /v1/firmware", // needs an operator's signature
-	"POST /v1/keys/public",
-	"POST /v1/keys/versions",  // names only the holders that are backups
-	"POST /v1/policies",       // needs the approvers' signatures
-	"POST /v1/policies/list",  // shows only the policies that the signer may see
-	"POST /v1/policies/usage", // needs an approver's signature
-	"GET /v1/policies/{id}",
-	"GET /v1/policies/{team}/{name}",
-	"POST /v1/registers/count",    // counts and a version, but no digest
-	"POST /v1/registers/bindings", // hashes of constraints
-	"POST /v1/secrets/draft",      // a new key, which decrypts no stored secret
-	"POST /v1/secrets/list",       // needs a signature or evidence
-	"POST /v1/secrets/write",      // needs the writers' signatures
-	"GET /v1/teams/{team}",
-	"GET /v1/openapi.json",
-	"GET /.well-known/jwks.json",
-}
-
 // DefaultTimeout is the time limit of one request if Config.Timeout is zero.
 const DefaultTimeout = 10 * time.Second
 
@@ -77,64 +33,11 @@ type Config struct {
 // ErrConfig means that a required field of a Config is not set.
 var ErrConfig = errors.New("httpapi: Service and Logger are required")
 
-// route is one endpoint. maxBody is in bytes, and zero means that it takes no body.
-type route struct {
-	method, path string
-	maxBody      int
-	serve        func(h *handler, r *http.Request, body []byte) (any, error)
-}
-
-func (r route) methodAndPath() string { return r.method + " " + r.path }
-
-// allowedMethods adds HEAD wherever GET works.
-func (r route) allowedMethods() []string {
-	if r.method == http.MethodGet {
-		return readMethods()
-	}
-	return []string{r.method}
-}
-
-// readMethods returns a new list each time, because the router writes to the list that it gets.
-func readMethods() []string { return []string{http.MethodGet, http.MethodHead} }
-
-const pathKeySet = "/.well-known/jwks.json" // the only route that takes a query
-
-var routes = []route{
-	{http.MethodGet, "/v1/cluster", 0, (*handler).serveCluster},
-	{http.MethodGet, "/v1/log/checkpoint", 0, (*handler).serveLogHead},
-	{http.MethodGet, "/v1/log/leaves/{from}", 0, (*handler).serveLogLeaves},
-	{http.MethodGet, "/v1/openapi.json", 0, (*handler).serveOpenAPI},
-	{http.MethodGet, pathKeySet, 0, (*handler).serveKeySet},
-	{http.MethodPost, "/v1/admin/statements", api.MaxLongListBody, (*handler).serveAdminStatement},
-	{http.MethodPost, "/v1/attest", api.MaxAttestBody, (*handler).serveAttest},
-	{http.MethodPost, "/v1/holds", api.MaxHoldBody, (*handler).serveHold},
-	{http.MethodPost, "/v1/firmware", api.MaxKeyBody, (*handler).serveFirmware},
-	{http.MethodPost, "/v1/keys", api.MaxKeyBody, (*handler).serveKey},
-	{http.MethodPost, "/v1/keys/public", api.MaxKeyBody, (*handler).servePublicKey},
-	{http.MethodPost, "/v1/keys/versions", api.MaxKeyBody, (*handler).serveVersions},
-	{http.MethodPost, "/v1/policies", api.MaxLongListBody, governorRoute(Governor.Govern)},
-	{http.MethodPost, "/v1/policies/list", api.MaxPolicyBody, governorRoute(Governor.Policies)},
-	{http.MethodPost, "/v1/policies/usage", api.MaxPolicyBody, governorRoute(Governor.Usage)},
-	{http.MethodGet, "/v1/policies/{id}", 0, (*handler).servePolicy},
-	{http.MethodGet, "/v1/policies/{team}/{name}", 0, (*handler).servePolicy},
-	{http.MethodPost, "/v1/registers", api.MaxRegisterBody, (*handler).serveRegisters},
-	{http.MethodPost, "/v1/registers/count", api.MaxKeyBody, (*handler).serveRegisterCount},
-	{http.MethodPost, "/v1/registers/bindings", api.MaxKeyBody, secretServiceRoute(secretService.Bindings)},
-	{http.MethodPost, "/v1/secrets/draft", api.MaxKeyBody, secretServiceRoute(secretService.DraftSecret)},
-	{http.MethodPost, "/v1/secrets/list", api.MaxPolicyBody, secretServiceRoute(listSecrets)},
-	{http.MethodPost, "/v1/secrets/read", api.MaxKeyBody, secretServiceRoute(readSecret)},
-	{http.MethodPost, "/v1/secrets/write", api.MaxSecretBody, secretServiceRoute(secretService.WriteSecret)},
-	{http.MethodPost, "/v1/certificates", api.MaxKeyBody, secretServiceRoute(issueCertificate)},
-	{http.MethodGet, "/v1/certificates/bundle", 0, (*handler).serveBundle},
-	{http.MethodGet, "/v1/teams/{team}", 0, (*handler).serveTeam},
-}
-
 type handler struct {
 	service     Service
 	log         *slog.Logger
 	timeout     time.Duration
 	metrics     *metrics
-	public      map[string]bool
 	revision    uint64       // of the API that this node speaks
 	sharedBytes atomic.Int64 // the part of sharedBodyBytes that is in use
 
@@ -163,15 +66,11 @@ func newHandler(cfg Config) (*handler, error) {
 		log:           cfg.Logger,
 		timeout:       cfg.Timeout,
 		metrics:       m,
-		public:        map[string]bool{},
 		revision:      api.KnownRevision(),
 		leafPageSlots: make(chan struct{}, maxLeafPages),
 	}
 	if h.timeout <= 0 {
 		h.timeout = DefaultTimeout
-	}
-	for _, name := range Public {
-		h.public[name] = true
 	}
 	return h, nil
 }
@@ -268,12 +167,12 @@ func (h *handler) runRoute(rt route, w http.ResponseWriter, r *http.Request) (re
 	if err := checkChannelAge(r.Context(), w); err != nil {
 		return nil, err
 	}
-	if !h.public[rt.methodAndPath()] {
+	if !rt.public {
 		if _, err := evidenceOfChannel(r.Context()); err != nil {
 			return nil, err
 		}
 	}
-	if r.URL.RawQuery != "" && rt.path != pathKeySet {
+	if r.URL.RawQuery != "" && !rt.takesQuery {
 		return nil, api.NewProblem(api.CodeBadRequest, "this endpoint takes no query parameters; remove them")
 	}
 	body, free, err := h.readBody(w, r, rt.maxBody)
@@ -295,80 +194,4 @@ func evidenceOfChannel(ctx context.Context) (api.Evidence, error) {
 			"this endpoint answers enclaves only; connect over an attested channel and send evidence in its handshake")
 	}
 	return api.Evidence{Quote: peer.Evidence.Quote, Collateral: peer.Evidence.Collateral, Binding: peer.ReportData}, nil
-}
-
-func (h *handler) serveCluster(r *http.Request, _ []byte) (any, error) {
-	return h.service.Cluster(r.Context())
-}
-
-// serveKeySet returns the key set, labelled with the algorithm in the query. It accepts only one spelling of the query, because
-// HTTP caches compare URLs.
-func (h *handler) serveKeySet(r *http.Request, _ []byte) (any, error) {
-	alg, hasAlg := strings.CutPrefix(r.URL.RawQuery, "alg=")
-	validAlg := hasAlg && alg != "" && api.CheckAlg(alg) == nil
-	if r.URL.RawQuery != "" && !validAlg {
-		return nil, api.NewProblem(api.CodeBadRequest, "this endpoint takes no query but alg=EdDSA or alg=Ed25519")
-	}
-	set, err := h.service.KeySet(r.Context())
-	if err != nil {
-		return set, err
-	}
-	if !hasAlg {
-		return set, nil
-	}
-	return set.For(alg)
-}
-
-func (h *handler) serveKey(r *http.Request, body []byte) (any, error) {
-	ev, err := evidenceOfChannel(r.Context())
-	if err != nil {
-		return nil, err
-	}
-	var req api.KeyRequest
-	if err := h.decodeRequest(r.Context(), body, api.MaxKeyBody, &req); err != nil {
-		return nil, err
-	}
-	return h.service.Release(r.Context(), ev, req)
-}
-
-func (h *handler) servePublicKey(r *http.Request, body []byte) (any, error) {
-	var req api.PublicKeyRequest
-	if err := h.decodeRequest(r.Context(), body, api.MaxKeyBody, &req); err != nil {
-		return nil, err
-	}
-	return h.service.PublicKey(r.Context(), req)
-}
-
-// attestBody distinguishes an empty constraint from a missing constraint. An unset variable in a caller's script must not turn the
-// check off.
-type attestBody struct {
-	api.AttestRequest
-	Given *string `json:"constraint"` // hides AttestRequest.Constraint from the decoder
-}
-
-// Check copies the constraint into the request, and validates the request.
-func (b *attestBody) Check() error {
-	if b.Given != nil {
-		b.Constraint = *b.Given
-		if b.Constraint == "" {
-			return fmt.Errorf("%w: the constraint is empty; write one, or leave the field out", api.ErrMalformed)
-		}
-	}
-	return b.AttestRequest.Check()
-}
-
-func (h *handler) serveAttest(r *http.Request, body []byte) (any, error) {
-	var req attestBody
-	if err := h.decodeRequest(r.Context(), body, api.MaxAttestBody, &req); err != nil {
-		return nil, err
-	}
-	return h.service.Attest(r.Context(), req.AttestRequest)
-}
-
-func (h *handler) serveAdminStatement(r *http.Request, body []byte) (any, error) {
-	var req api.AdminRequest
-	if err := h.decodeRequest(r.Context(), body, api.MaxLongListBody, &req); err != nil {
-		return nil, err
-	}
-	return h.service.Operate(r.Context(), req)
 }

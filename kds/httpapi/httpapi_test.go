@@ -229,18 +229,13 @@ func TestEvidenceIsRequired(t *testing.T) {
 			t.Errorf("%s: %d closed routes, service saw %v", name, closed, s.fake.asked)
 		}
 	}
-	for _, name := range Public {
-		if !slices.ContainsFunc(routes, func(r route) bool { return r.methodAndPath() == name }) {
-			t.Errorf("public endpoint %q has no route", name)
-		}
-	}
 }
 
 // A route that hands out keys checks for itself, should it ever be listed as public by mistake.
 func TestReleaseChecksEvidenceItself(t *testing.T) {
 	t.Parallel()
 	h := &handler{service: &fake{}}
-	_, err := h.serveKey(httptest.NewRequest("POST", "/v1/keys", nil), []byte(keyBody))
+	_, err := routeAt(t, "/v1/keys").serve(h, httptest.NewRequest("POST", "/v1/keys", nil), []byte(keyBody))
 	if !errors.Is(err, &api.Problem{Code: api.CodeEvidenceMissing}) {
 		t.Errorf("got %v", err)
 	}

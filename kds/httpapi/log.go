@@ -10,24 +10,16 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-func (h *handler) asLedger() (Ledger, error) {
-	l, ok := h.service.(Ledger)
-	if !ok {
-		return nil, api.NewProblem(api.CodeNotFound, "this node does not serve the transparency log")
-	}
-	return l, nil
-}
-
 func (h *handler) serveLogHead(r *http.Request, _ []byte) (any, error) {
-	l, err := h.asLedger()
+	ledger, err := serviceAs[Ledger](h)
 	if err != nil {
 		return nil, err
 	}
-	return l.LogHead(r.Context())
+	return ledger.LogHead(r.Context())
 }
 
 func (h *handler) serveLogLeaves(r *http.Request, _ []byte) (any, error) {
-	l, err := h.asLedger()
+	ledger, err := serviceAs[Ledger](h)
 	if err != nil {
 		return nil, err
 	}
@@ -48,7 +40,7 @@ func (h *handler) serveLogLeaves(r *http.Request, _ []byte) (any, error) {
 	if !httpserver.GuestOf(r.Context()).Take(0) {
 		return nil, errLeavesBusy
 	}
-	leaves, err := l.LogLeaves(r.Context(), from)
+	leaves, err := ledger.LogLeaves(r.Context(), from)
 	if err != nil {
 		return nil, err
 	}

@@ -31,24 +31,6 @@ const (
 	preflightSeconds   = 24 * 60 * 60 // how long a browser may cache a preflight answer
 )
 
-// plainRoute is one endpoint over plain HTTP.
-type plainRoute struct {
-	path     string // a final slash makes it a prefix
-	post     bool
-	cacheFor time.Duration
-}
-
-// plainRoutes lists all endpoints over plain HTTP. Each answer is signed, or can be checked against signed data. No route changes
-// anything.
-var plainRoutes = []plainRoute{
-	{path: "/v1/cluster", cacheFor: 2 * time.Second},
-	{path: "/v1/log/checkpoint", cacheFor: 2 * time.Second},
-	{path: "/v1/log/leaves/", cacheFor: 5 * time.Second},
-	{path: "/v1/openapi.json", cacheFor: time.Hour},
-	{path: pathKeySet, cacheFor: time.Hour}, // the cluster's identity key never changes
-	{path: "/v1/keys/public", post: true},
-}
-
 // plainHandler serves clients that cannot speak attested TLS, such as browsers.
 type plainHandler struct {
 	api         http.Handler
@@ -99,38 +81,48 @@ func (p *plainHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case !ok:
 		refusePlain(w, http.StatusNotFound, api.CodeNotFound,
 			"this address serves only the public API: "+plainPaths()+". Keys, verdicts and statements need attested TLS, at the node's API address")
-	case rt.post && r.Method != http.MethodPost:
+	case rt.method == http.MethodPost && r.Method != http.MethodPost:
 		w.Header().Set("Allow", http.MethodPost)
 		refusePlain(w, http.StatusMethodNotAllowed, api.CodeNotFound, "this endpoint requires POST; see GET /v1/openapi.json")
-	case !rt.post && r.Method != http.MethodGet && r.Method != http.MethodHead:
+	case rt.method == http.MethodGet && r.Method != http.MethodGet && r.Method != http.MethodHead:
 		w.Header().Set("Allow", strings.Join(readMethods(), ", "))
 		refusePlain(w, http.StatusMethodNotAllowed, api.CodeNotFound, "method not allowed: use GET or HEAD")
-	case rt.post:
+	case rt.method == http.MethodPost:
 		p.servePost(w, r)
 	default:
 		p.serveGet(w, r, rt)
 	}
 }
 
-func plainRouteOf(path string) (plainRoute, bool) {
-	for _, rt := range plainRoutes {
-		if path == rt.path || (strings.HasSuffix(rt.path, "/") && strings.HasPrefix(path, rt.path)) {
+// plainRouteOf returns the route for a path, if Plain serves that route. It does not check the path's variables, because the
+// API's router does that.
+func plainRouteOf(path string) (route, bool) {
+	for _, rt := range routes {
+		if !rt.plain {
+			continue
+		}
+		prefix, _, hasVariable := strings.Cut(rt.path, "{")
+		if path == rt.path || (hasVariable && strings.HasPrefix(path, prefix)) {
 			return rt, true
 		}
 	}
-	return plainRoute{}, false
+	return route{}, false
 }
 
+// plainPaths lists the paths that Plain serves, without their variables.
 func plainPaths() string {
-	list := make([]string, len(plainRoutes))
-	for i, rt := range plainRoutes {
-		list[i] = rt.path
+	var paths []string
+	for _, rt := range routes {
+		if rt.plain {
+			prefix, _, _ := strings.Cut(rt.path, "{")
+			paths = append(paths, prefix)
+		}
 	}
-	return strings.Join(list, ", ")
+	return strings.Join(paths, ", ")
 }
 
 // serveGet serves a GET through a cache. Requests for the same URL within a short time share one call of the service.
-func (p *plainHandler) serveGet(w http.ResponseWriter, r *http.Request, rt plainRoute) {
+func (p *plainHandler) serveGet(w http.ResponseWriter, r *http.Request, rt route) {
 	target := r.URL.RequestURI()
 	if len(target) > maxTargetLength {
 		refusePlain(w, http.StatusBadRequest, api.CodeBadRequest, "the URL is too long")

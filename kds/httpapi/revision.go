@@ -48,7 +48,8 @@ func (h *handler) outdatedProblem() *api.Problem {
 
 // decodeRequest reads exactly one value, and runs its Check. It always refuses unknown fields. If the client is newer than the
 // node, that refusal states that the node is outdated.
-func (h *handler) decodeRequest(ctx context.Context, body []byte, limit int, into interface{ Check() error }) error {
+func (h *handler) decodeRequest(ctx context.Context, body []byte, into interface{ Check() error }) error {
+	limit := len(body) // readBody has already applied the route's limit
 	if err := api.DecodeJSON(body, limit, into); err != nil {
 		clientIsNewer := api.Reader(ctx) > h.revision
 		if clientIsNewer && api.DecodeOpen(body, limit, into) == nil { // unknown fields are the only fault

@@ -48,19 +48,21 @@ func laterNode(t *testing.T, keys *int) http.Handler {
 	}
 	h.revision = 1001
 	return h.newRouter([]route{
-		{"GET", "/v1/cluster", 0, func(*handler, *http.Request, []byte) (any, error) {
+		{method: "GET", path: "/v1/cluster", public: true, serve: func(*handler, *http.Request, []byte) (any, error) {
 			member := laterMember{Member: api.Member{Slot: "a"}, Zone: "z"}
 			return laterCluster{Cluster: api.Cluster{Epoch: 7}, Members: []laterMember{member, member}, Shards: 5}, nil
 		}},
-		{"POST", "/v1/keys/public", api.MaxKeyBody, func(h *handler, r *http.Request, body []byte) (any, error) {
+		{method: "POST", path: "/v1/keys/public", maxBody: api.MaxKeyBody, public: true, serve: func(h *handler, r *http.Request, body []byte) (any, error) {
 			var req laterRequest
-			if err := h.decodeRequest(r.Context(), body, api.MaxKeyBody, &req); err != nil {
+			if err := h.decodeRequest(r.Context(), body, &req); err != nil {
 				return nil, err
 			}
 			*keys++
 			return api.PublicKeyReply{Name: req.Name + req.Policy}, nil
 		}},
-		{"GET", "/.well-known/jwks.json", 0, func(*handler, *http.Request, []byte) (any, error) { return signedReply{"s", "u"}, nil }},
+		{method: "GET", path: "/.well-known/jwks.json", public: true, serve: func(*handler, *http.Request, []byte) (any, error) {
+			return signedReply{"s", "u"}, nil
+		}},
 	})
 }
 
