@@ -146,7 +146,7 @@ var house = map[string]rule{
 
 	"policy": {may: []string{"attest/azure", "attest/snp", "attest"}, pure: true},
 
-	"kds":         {may: []string{"policy", "attest", "attest/ear", "attest/oereport", "enclave/secret", "internal/refusal", "kds/api", "kds/derive", "kds/evidence", "kds/govern", "kds/internal/authority", "kds/state"}},
+	"kds":         {may: []string{"policy", "attest", "attest/ear", "attest/oereport", "enclave/secret", "internal/refusal", "kds/api", "kds/derive", "kds/evidence", "kds/govern", "kds/internal/authority", "kds/internal/rootsecrets", "kds/state"}},
 	"kds/api":     {pure: true},
 	"kds/derive":  {may: []string{"enclave/secret"}, pure: true},
 	"kds/state":   {may: []string{"kds/api", "kds/derive", "kds/govern"}, pure: true},
@@ -155,6 +155,8 @@ var house = map[string]rule{
 	"kds/client":  {may: []string{"attest", "attest/ear", "attest/ratls", "enclave/secret", "internal/platform/addressbook", "internal/platform/clusterfile", "internal/refusal", "kds/api", "kds/derive", "kds/govern", "policy"}},
 	"kds/tiles":   {may: []string{"kds/api"}},
 	"kds/node":    {may: []string{"*"}},
+
+	"kds/internal/rootsecrets": {may: []string{"enclave/secret", "kds/api", "kds/derive", "kds/state"}, pure: true, random: true},
 
 	"kds/internal/authority":  {may: []string{"enclave/secret", "kds/api"}, pure: true},
 	"kds/node/nodetest":       {},

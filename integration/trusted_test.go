@@ -22,7 +22,7 @@ var (
 	trustedByHolders = []string{"enclave/internal/stream", "enclave/seal", "internal/lifecycle/holder", "internal/lifecycle/workloadkeys", "internal/lifecycle/keyroot", "kds/client"}
 	trustedBy        = map[string][]string{
 		"cmd/clavigerd": {
-			"cmd/internal/manageapi", "cmd/internal/kdsd", "cmd/internal/manage", "cmd/internal/timeservers", "internal/prune", "internal/ceremony", "internal/nodepolicy", "kds", "kds/evidence", "kds/httpapi", "kds/internal/authority", "kds/node", "kds/node/internal/", "kds/state",
+			"cmd/internal/manageapi", "cmd/internal/kdsd", "cmd/internal/manage", "cmd/internal/timeservers", "internal/prune", "internal/ceremony", "internal/nodepolicy", "kds", "kds/evidence", "kds/httpapi", "kds/internal/authority", "kds/internal/rootsecrets", "kds/node", "kds/node/internal/", "kds/state",
 			"raftstore", "raftstore/archive/file", "raftstore/archive/remote", "raftstore/history", "internal/readiness",
 		},
 		"cmd/claviger-fn": append([]string{

@@ -12,6 +12,7 @@ import (
 
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/internal/authority"
+	"github.com/claviger/claviger/kds/internal/rootsecrets"
 	"github.com/claviger/claviger/kds/state"
 	"github.com/claviger/claviger/policy"
 )
@@ -36,7 +37,7 @@ func (s *Service) authoritiesOf(view state.View, manifest *api.Manifest) ([]*aut
 		if n > 0 {
 			previous = a.byGeneration[n-1]
 		}
-		root, err := s.secrets.rootSecret(n + 1)
+		root, err := rootsecrets.Root(s.secrets, n+1)
 		if err != nil {
 			return nil, err
 		}

@@ -8,6 +8,6 @@
 //
 // The package has one Service, and declares the small interfaces that it needs. It contains no HTTP or TLS code. Callers pass it
 // the evidence of a channel, and the report data that the evidence must contain. Package kds/evidence decides whether evidence is
-// genuine. The packages kds/api, kds/derive and kds/state do no I/O. DESIGN.md describes the derivation, the receipts and the state
-// machine.
+// genuine, and package kds/internal/rootsecrets holds the root secrets. The packages kds/api, kds/derive and kds/state do no I/O.
+// DESIGN.md describes the derivation, the receipts and the state machine.
 package kds

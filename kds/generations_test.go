@@ -6,61 +6,26 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/claviger/claviger/enclave/secret"
 	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/state"
 )
 
-// sameIdentity are secrets of the same identity key with other roots: what a recovery makes that skips an epoch, or somebody
+// sameIdentity returns secrets with the identity key of s and another root: what a recovery makes that skips an epoch, or somebody
 // who has held the identity key.
-func sameIdentity(t *testing.T, s *Secrets, roots ...byte) *Secrets {
+func sameIdentity(t *testing.T, s *Secrets) *Secrets {
 	t.Helper()
-	var list []secret.Key
-	for _, r := range roots {
-		list = append(list, must[secret.Key](t)(secret.New(bytes.Repeat([]byte{r}, rootSize))))
+	var form struct {
+		_     struct{} `cbor:",toarray"`
+		Label string
+		Seed  []byte
+		Roots [][]byte
 	}
-	return must[*Secrets](t)(newSecrets(s.identitySeed, list...))
-}
-
-// The id of a root is what HKDF-Expand makes of it under a label of its own, computed here from HMAC alone: it is kept beside
-// sealed data for ever.
-func TestGenerationIDIsFrozen(t *testing.T) {
-	t.Parallel()
-	s := sameIdentity(t, must[*Secrets](t)(GenerateSecrets()), 7)
-	if got := s.GenerationIDs()[0]; !bytes.Equal(got[:], derive32(bytes.Repeat([]byte{7}, rootSize), "claviger/root-id/v1")) {
-		t.Errorf("the id is %x", got)
+	raw := must[[]byte](t)(s.Reveal())
+	if err := api.UnmarshalCanonical(raw, len(raw), &form); err != nil {
+		t.Fatal(err)
 	}
-}
-
-// Ids come along with the roots, and tell those apart that have the same number.
-func TestGenerationIDsTellRootsApart(t *testing.T) {
-	t.Parallel()
-	s := must[*Secrets](t)(GenerateSecrets())
-	one, two := must[*Secrets](t)(s.NextGeneration()), must[*Secrets](t)(s.NextGeneration())
-	again := must[*Secrets](t)(ParseSecrets(must[[]byte](t)(one.Reveal()), one.Identity().Public()))
-	ids := one.GenerationIDs()
-	if !slices.Equal(ids, again.GenerationIDs()) || len(ids) != 2 || ids[0] != s.GenerationIDs()[0] {
-		t.Errorf("%x", ids)
-	}
-	ids[0][0]++ // a copy
-	for name, c := range map[string]struct {
-		held      *Secrets
-		committed [][32]byte
-		ok        bool
-	}{
-		"nothing committed":      {one, nil, true},
-		"all of them":            {one, again.GenerationIDs(), true},
-		"later ones are held":    {one, s.GenerationIDs(), true},
-		"one is missing":         {s, one.GenerationIDs(), false},
-		"the other epoch's":      {two, one.GenerationIDs(), false},
-		"another first root":     {sameIdentity(t, s, 1), s.GenerationIDs(), false},
-		"in another order":       {one, [][32]byte{one.rootIDs[1], one.rootIDs[0]}, false},
-		"none held, none wanted": {new(Secrets), nil, true},
-		"none held":              {new(Secrets), s.GenerationIDs(), false},
-	} {
-		if err := c.held.Check(c.committed); (err == nil) != c.ok || err != nil && !errors.Is(err, ErrRoots) {
-			t.Errorf("%s: %v", name, err)
-		}
-	}
+	form.Roots = [][]byte{bytes.Repeat([]byte{1}, 32)}
+	return must[*Secrets](t)(ParseSecrets(must[[]byte](t)(api.MarshalCanonical(form)), s.Identity().Public()))
 }
 
 // A client names the root that it means. A number that has another root here is not found, and no key of it goes out.
@@ -69,7 +34,7 @@ func TestVersionsNameTheirRoot(t *testing.T) {
 	w := newWorld(t)
 	ev := w.evidence(w.platform("one", ""), app())
 	want := w.release(ev, request())
-	other := sameIdentity(t, w.secrets, 1).GenerationIDs()[0]
+	other := sameIdentity(t, w.secrets).GenerationIDs()[0]
 	for _, v := range []api.Version{w.version(1), {GenerationID: w.version(1).GenerationID}, {Generation: 1}} {
 		req := request()
 		req.Version = v
@@ -102,10 +67,23 @@ func TestOtherRootsServeNothing(t *testing.T) {
 	w := newWorld(t)
 	ev := w.evidence(w.platform("one", ""), app())
 	c := w.config()
-	c.Secrets = sameIdentity(t, w.secrets, 1)
+	c.Secrets = sameIdentity(t, w.secrets)
 	w.service = must[*Service](t)(New(c))
 	w.refused("other roots", ev, request(), api.CodeInternal)
 	if _, err := w.service.PublicKey(t.Context(), api.PublicKeyRequest{Constraint: constraint, Name: "db", Purpose: "x25519"}); err == nil {
 		t.Error("the public half of another root's key")
+	}
+}
+
+// A cluster below the feature level that commits to its roots has versions
+// without ids.
+func TestVersionsBelowTheLevelOfIDs(t *testing.T) {
+	t.Parallel()
+	view := state.View{Generation: 1}
+	if v, err := resolveVersion(view, condition{counter: 1}, api.Version{}); err != nil || v != (api.Version{Generation: 1, Counter: 1}) {
+		t.Errorf("%+v, %v", v, err)
+	}
+	if _, err := resolveVersion(view, condition{counter: 1}, api.Version{GenerationID: api.ID{1}}); !errors.Is(err, ErrVersion) {
+		t.Errorf("a version with an id: %v", err)
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/derive"
 	"github.com/claviger/claviger/kds/evidence"
+	"github.com/claviger/claviger/kds/internal/rootsecrets"
 	"github.com/claviger/claviger/kds/state"
 	"github.com/claviger/claviger/policy"
 )
@@ -218,7 +219,7 @@ func (s *Service) derivationInputs(
 		return derive.Root{}, derive.Params{}, api.NewProblem(api.CodeDisabled,
 			fmt.Sprintf("version %d of the keys is disabled, until the approvers run 'claviger key enable %s'", v.Counter, p.Name))
 	}
-	root, err := s.secrets.derivationRoot(view.ClusterID, c.rootOf(v))
+	root, err := rootsecrets.DerivationRoot(s.secrets, view.ClusterID, c.rootOf(v))
 	return root, derive.Params{Realm: realm, Binding: c.binding, Name: request.name, Purpose: request.purpose, Counter: v.Counter}, err
 }
 
@@ -258,7 +259,7 @@ func (s *Service) recordRelease(ctx context.Context, g *grant, request releaseRe
 	if err != nil {
 		return err
 	}
-	opening, err := s.secrets.deriveOpening(rec.Generation, rec.RequestID)
+	opening, err := rootsecrets.DeriveOpening(s.secrets, rec.Generation, rec.RequestID)
 	if err != nil {
 		return err
 	}

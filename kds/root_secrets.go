@@ -2,269 +2,100 @@ package kds
 
 import (
 	"crypto/ed25519"
-	"encoding/hex"
-	"errors"
-	"fmt"
-	"slices"
-	"sync/atomic"
 
-	"github.com/claviger/claviger/enclave/secret"
-	"github.com/claviger/claviger/kds/api"
-	"github.com/claviger/claviger/kds/derive"
-	"github.com/claviger/claviger/kds/state"
+	"github.com/claviger/claviger/kds/internal/rootsecrets"
 )
 
-// Limits of the cluster's secrets. Sizes are in bytes.
-const (
-	rootSize       = 32
-	maxGenerations = state.MaxGenerations
-	maxSecrets     = 16 << 10 // of the encoded form
-)
+// This file exports the root secrets and the recovery shares. Package kds/internal/rootsecrets implements them.
 
 var (
 	// ErrSecrets means that secrets do not decode or that one is missing.
-	ErrSecrets = errors.New("kds: cluster secrets refused")
+	ErrSecrets = rootsecrets.ErrSecrets
 	// ErrRoots means that the roots do not match the root ids in the cluster's state.
-	ErrRoots = errors.New("kds: these are not the roots that the cluster has committed to")
+	ErrRoots = rootsecrets.ErrRoots
+	// ErrShares means that the shares cannot rebuild the recovery key.
+	ErrShares = rootsecrets.ErrShares
+	// ErrWrapped means that wrapped secrets cannot be decrypted.
+	ErrWrapped = rootsecrets.ErrWrapped
+	// ErrRecipient means that a share cannot be encrypted to the given age recipient.
+	ErrRecipient = rootsecrets.ErrRecipient
 )
+
+// MaxRecipient bounds an age recipient, in bytes. Post-quantum recipients have about 2000 bytes.
+const MaxRecipient = rootsecrets.MaxRecipient
 
 // Secrets are the root of each generation and the identity key. Every admitted node keeps them in memory. The first enclave makes
 // them at genesis. They leave an enclave only over an attested channel to an admitted node, or wrapped by WrapSecrets. The zero
 // value holds nothing and signs nothing. Secrets never change, and no method prints them.
-type Secrets struct {
-	roots        []secret.Key // roots[0] is generation 1
-	rootIDs      [][32]byte
-	logKeys      []secret.Key // one for each root; see deriveOpening
-	identitySeed secret.Key   // RFC 8032 seed of the identity key
-	origins      *rootOrigins // nil until NextEpoch
-	identity     identitySigner
-	prepared     atomic.Pointer[preparedRoots]
-}
-
-// preparedRoots caches the part of a derivation that all keys of one root and cluster share.
-type preparedRoots struct {
-	clusterID api.ID
-	roots     []derive.Root
-}
-
-// identitySigner signs with the cluster's identity key. The expanded key is in a closure, so that fmt cannot print it.
-type identitySigner struct {
-	public ed25519.PublicKey
-	sign   func(message []byte) []byte
-}
-
-// Public returns the public half.
-func (i identitySigner) Public() ed25519.PublicKey { return i.public }
-
-// Sign returns the ed25519 signature of message.
-func (i identitySigner) Sign(message []byte) ([]byte, error) {
-	if i.sign == nil {
-		return nil, fmt.Errorf("%w: no identity key", ErrSecrets)
-	}
-	return i.sign(message), nil
-}
+//
+// The methods are documented in full at [rootsecrets.Secrets]:
+//
+//   - Identity returns the signer of the cluster's identity key.
+//   - Generation returns the newest generation, and GenerationIDs returns the public id of each root.
+//   - Check returns an error that matches ErrRoots, unless the secrets have all roots whose ids the cluster has committed to.
+//   - Reveal encodes all secrets in the clear. Send the result only to an admitted node, over a channel that is bound to that
+//     node's evidence, and clear the bytes afterwards.
+//   - NextGeneration returns the secrets with one more root. NextEpoch also records the epoch and the operators of the recovery,
+//     which RootEpochs and OpenedBy then report.
+//   - ArchiveKey returns the key that encrypts the archive of one server. ArchiveKeyOf does so for an earlier generation.
+type Secrets = rootsecrets.Secrets
 
 // GenerateSecrets creates the secrets of a new cluster: the root of generation 1 and an identity key. Call it at genesis,
 // inside the enclave.
-func GenerateSecrets() (*Secrets, error) {
-	root, err := secret.Random(rootSize)
-	if err != nil {
-		return nil, err
-	}
-	seed, err := secret.Random(ed25519.SeedSize)
-	if err != nil {
-		return nil, err
-	}
-	return newSecrets(seed, root)
-}
+func GenerateSecrets() (*Secrets, error) { return rootsecrets.GenerateSecrets() }
 
-func newSecrets(seed secret.Key, roots ...secret.Key) (*Secrets, error) {
-	if seed.Len() != ed25519.SeedSize || len(roots) == 0 || len(roots) > maxGenerations {
-		return nil, fmt.Errorf("%w: identity seed of %d bytes, %d generations", ErrSecrets, seed.Len(), len(roots))
-	}
-	ids := make([][32]byte, len(roots))
-	logKeys := make([]secret.Key, len(roots))
-	for i, r := range roots {
-		if r.Len() != rootSize {
-			return nil, fmt.Errorf("%w: root of %d bytes, want %d", ErrSecrets, r.Len(), rootSize)
-		}
-		id, err := r.Derive(rootIDLabel, len(ids[i]))
-		if err != nil {
-			return nil, err
-		}
-		ids[i] = [32]byte(id.Reveal())
-		id.Destroy()
-		if logKeys[i], err = r.Derive(logKeyLabel, 32); err != nil {
-			return nil, err
-		}
-	}
-
-	raw := seed.Reveal()
-	defer clear(raw)
-	private := ed25519.NewKeyFromSeed(raw)
-	identity := identitySigner{
-		public: private.Public().(ed25519.PublicKey),
-		sign:   func(message []byte) []byte { return ed25519.Sign(private, message) },
-	}
-	return &Secrets{roots: roots, rootIDs: ids, logKeys: logKeys, identitySeed: seed, identity: identity}, nil
-}
-
-// Identity returns the signer of the cluster identity key.
-func (s *Secrets) Identity() api.Signer { return s.identity }
-
-// Generation returns the newest generation for which the secrets contain a root.
-func (s *Secrets) Generation() uint64 { return uint64(len(s.roots)) }
-
-// rootIDLabel is the HKDF label for the id of a root. The id is public, so nothing else may be derived under this label.
-const rootIDLabel = "claviger/root-id/v1"
-
-// GenerationIDs returns the public id of each root, beginning with generation 1. An id is 32 bytes that HKDF derives from the root,
-// with a label that has no other use. So the id reveals nothing about the root. Ids are needed because two roots can have the same
-// generation number; see state.CommitRoots.
-func (s *Secrets) GenerationIDs() [][32]byte { return slices.Clone(s.rootIDs) }
-
-// Check returns nil if the secrets have all roots whose ids the cluster has committed to. They may have later roots too. Otherwise
-// the error matches ErrRoots, and names the root that differs or is missing.
-func (s *Secrets) Check(committed [][32]byte) error {
-	for i, want := range committed {
-		switch {
-		case i >= len(s.rootIDs):
-			return fmt.Errorf("%w: the root of generation %d, id %.16s, is missing", ErrRoots, i+1, api.ID(want))
-		case s.rootIDs[i] != want:
-			return fmt.Errorf(
-				"%w: generation %d has id %.16s in the cluster, but %.16s here: these roots are from another epoch with the same generation, or are invalid",
-				ErrRoots, i+1, api.ID(want), api.ID(s.rootIDs[i]))
-		}
-	}
-	return nil
-}
-
-// rootSecret returns the root of a generation. Generations begin at 1.
-func (s *Secrets) rootSecret(generation uint64) (secret.Key, error) {
-	if generation == 0 || generation > uint64(len(s.roots)) {
-		return secret.Key{}, fmt.Errorf("%w: no root of generation %d", ErrSecrets, generation)
-	}
-	return s.roots[generation-1], nil
-}
-
-// derivationRoot returns the root of a generation, prepared for deriving this cluster's keys.
-func (s *Secrets) derivationRoot(clusterID api.ID, generation uint64) (derive.Root, error) {
-	if _, err := s.rootSecret(generation); err != nil {
-		return derive.Root{}, err
-	}
-	ready := s.prepared.Load()
-	if ready == nil || ready.clusterID != clusterID {
-		ready = &preparedRoots{clusterID, make([]derive.Root, len(s.roots))}
-		for i, root := range s.roots {
-			var err error
-			if ready.roots[i], err = derive.NewRoot(root, clusterID); err != nil {
-				return derive.Root{}, err
-			}
-		}
-		s.prepared.Store(ready)
-	}
-	return ready.roots[generation-1], nil
-}
-
-// logKeyLabel is the HKDF label for a root's log key. The openings are derived from that key.
-const logKeyLabel = "claviger/log-key/v1"
-
-// deriveOpening returns the HMAC key of one leaf's commitment in the transparency log. With it, a client can check that
-// leaf and no other.
-func (s *Secrets) deriveOpening(generation uint64, request [16]byte) ([32]byte, error) {
-	if _, err := s.rootSecret(generation); err != nil {
-		return [32]byte{}, err
-	}
-	key, err := s.logKeys[generation-1].Derive("claviger/log-opening/v1/"+hex.EncodeToString(request[:]), 32)
-	if err != nil {
-		return [32]byte{}, err
-	}
-	defer key.Destroy()
-	return [32]byte(key.Reveal()), nil
-}
-
-// secretsForm is the encoded form. It leaves an enclave only in an attested channel, or wrapped to the recovery key.
-type secretsForm struct {
-	_     struct{} `cbor:",toarray"`
-	Label string
-	Seed  []byte
-	Roots [][]byte
-}
-
-// secretsFormV2 is the form of secrets with origins. Earlier releases refuse it.
-type secretsFormV2 struct {
-	_       struct{} `cbor:",toarray"`
-	Secrets *secretsForm
-	Origins *rootOrigins
-}
-
-const secretsLabel = "claviger/secrets/v1"
-
-// Reveal encodes all secrets in the clear. Send the result only to an admitted node, over a channel that is bound to that node's
-// evidence. Clear the bytes afterwards.
-func (s *Secrets) Reveal() ([]byte, error) {
-	if len(s.roots) == 0 {
-		return nil, fmt.Errorf("%w: there are none", ErrSecrets)
-	}
-	form := secretsForm{Label: secretsLabel, Seed: s.identitySeed.Reveal()}
-	defer func() { form.wipeSecrets() }()
-	for _, r := range s.roots {
-		form.Roots = append(form.Roots, r.Reveal())
-	}
-	if s.origins != nil {
-		return api.MarshalCanonical(secretsFormV2{Secrets: &form, Origins: s.origins})
-	}
-	return api.MarshalCanonical(form)
-}
-
-func (f *secretsForm) wipeSecrets() {
-	clear(f.Seed)
-	for _, r := range f.Roots {
-		clear(r)
-	}
-}
-
-// ParseSecrets parses the output of Reveal. identityKey is the public key of the cluster that the caller wants to serve. Secrets of
-// another cluster are refused.
+// ParseSecrets parses the output of Secrets.Reveal. identityKey is the public key of the cluster that the caller wants to serve.
+// Secrets of another cluster are refused.
 func ParseSecrets(raw []byte, identityKey ed25519.PublicKey) (*Secrets, error) {
-	var form secretsForm
-	defer func() { form.wipeSecrets() }()
-	v2 := secretsFormV2{Secrets: &form}
-	if err := api.UnmarshalCanonical(raw, maxSecrets, &form); err != nil {
-		err = api.UnmarshalCanonical(raw, maxSecrets, &v2)
-		if err != nil || v2.Origins == nil {
-			return nil, fmt.Errorf("%w: they cannot be decoded", ErrSecrets) // the decoder's error could contain secrets
-		}
-	}
-	if form.Label != secretsLabel {
-		return nil, fmt.Errorf("%w: unsupported format version", ErrSecrets)
-	}
-
-	seed, err := secret.New(form.Seed)
-	if err != nil {
-		return nil, fmt.Errorf("%w: %w", ErrSecrets, err)
-	}
-	roots := make([]secret.Key, len(form.Roots))
-	for i, r := range form.Roots {
-		if roots[i], err = secret.New(r); err != nil {
-			return nil, fmt.Errorf("%w: %w", ErrSecrets, err)
-		}
-	}
-	s, err := newSecrets(seed, roots...)
-	if err != nil {
-		return nil, err
-	}
-	if !s.identity.public.Equal(identityKey) {
-		return nil, fmt.Errorf("%w: they belong to another cluster", ErrSecrets)
-	}
-	s.origins = v2.Origins
-	if s.origins != nil {
-		if err := s.origins.checkEpochs(len(roots)); err != nil {
-			return nil, err
-		}
-	}
-	return s, nil
+	return rootsecrets.ParseSecrets(raw, identityKey)
 }
 
-// asEd25519Key does not check the length, because Equal returns false for a key of the wrong length.
-func asEd25519Key(raw []byte) ed25519.PublicKey { return ed25519.PublicKey(raw) }
+// WrapSecrets encrypts all secrets to the recovery key. The result may be stored anywhere. It has no protection against rollback. A
+// host can supply an older result, which has fewer generations.
+func WrapSecrets(s *Secrets, recoveryPublic []byte) ([]byte, error) {
+	return rootsecrets.WrapSecrets(s, recoveryPublic)
+}
+
+// UnwrapSecrets decrypts wrapped secrets of at most 18816 bytes. It needs enough shares of the recovery key. The argument identity
+// is the cluster's public key. Secrets of another cluster are refused.
+func UnwrapSecrets(wrapped []byte, shares []Share, identity ed25519.PublicKey) (*Secrets, error) {
+	return rootsecrets.UnwrapSecrets(wrapped, shares, identity)
+}
+
+// Share is one operator's part of the recovery key. It cannot be printed or marshalled.
+//
+// Its field Index is 1 to the number of shares. Threshold is how many shares are needed to rebuild the key, and Key is the SHA-256 of
+// the recovery public key. The methods are documented in full at [rootsecrets.Share]:
+//
+//   - Reveal encodes the share in the clear. Give the result only to the operator who owns the share, and clear the bytes afterwards.
+//   - Encrypt encrypts the share to an age recipient, and returns a file in ASCII armour.
+//   - Seal encrypts the share to the public key of a ShareRecipient. The caller must have verified that the recovering enclave's
+//     evidence covers this key.
+//   - MarshalJSON always fails.
+type Share = rootsecrets.Share
+
+// NewRecoveryKey makes a recovery key. Call it only inside an enclave. It returns the public half and n shares. The argument
+// threshold is the number of shares that can rebuild the private half. n is 1 to api.MaxOperators.
+func NewRecoveryKey(threshold, n uint64) (public []byte, shares []Share, err error) {
+	return rootsecrets.NewRecoveryKey(threshold, n)
+}
+
+// ParseShare parses the output of Share.Reveal. A wrong value is detected only when enough shares are combined.
+func ParseShare(raw []byte) (Share, error) { return rootsecrets.ParseShare(raw) }
+
+// WrongShares returns the indexes of the shares that do not fit the recovery key. It is empty if the shares cannot rebuild that key.
+func WrongShares(shares []Share) []uint64 { return rootsecrets.WrongShares(shares) }
+
+// CheckRecipient refuses a recipient that Share.Encrypt cannot use, and any spelling that is not canonical.
+func CheckRecipient(text string) error { return rootsecrets.CheckRecipient(text) }
+
+// ShareRecipient receives shares in a recovering enclave. Its private key exists only in the memory of this value.
+//
+// The methods are documented in full at [rootsecrets.ShareRecipient]:
+//
+//   - Public returns the public key for Share.Seal, 1216 bytes. The enclave's quote covers this key.
+//   - Open decrypts a share that was sealed to this recipient with the same info.
+type ShareRecipient = rootsecrets.ShareRecipient
+
+// NewShareRecipient makes a fresh key pair.
+func NewShareRecipient() (*ShareRecipient, error) { return rootsecrets.NewShareRecipient() }

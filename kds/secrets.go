@@ -14,6 +14,7 @@ import (
 	"github.com/claviger/claviger/enclave/secret"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/evidence"
+	"github.com/claviger/claviger/kds/internal/rootsecrets"
 	"github.com/claviger/claviger/kds/state"
 	"github.com/claviger/claviger/policy"
 )
@@ -56,7 +57,7 @@ func (s *Service) parsePolicyRequest(ctx context.Context, checkErr error, constr
 // keyOfSecret derives the key of one version of a secret. The policy's counter is not an input, so a secret stays readable after a
 // rotation or retirement.
 func (s *Service) keyOfSecret(clusterID api.ID, stored *state.Secret) (secret.Key, error) {
-	root, err := s.secrets.rootSecret(stored.Generation)
+	root, err := rootsecrets.Root(s.secrets, stored.Generation)
 	if err != nil {
 		return secret.Key{}, err
 	}

@@ -2,6 +2,7 @@ package kds
 
 import (
 	"context"
+	"crypto/ed25519"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -231,7 +232,7 @@ func (s *Service) checkedView() (state.View, *api.Manifest, error) {
 	switch {
 	case manifest.Root.ID != root.ID() || manifest.Root.Simulated != root.Simulated:
 		return state.View{}, nil, fmt.Errorf("%w: the manifest's root of trust differs from the verifier's", ErrMismatch)
-	case !s.secrets.Identity().Public().Equal(asEd25519Key(view.IdentityKey)):
+	case !s.secrets.Identity().Public().Equal(ed25519.PublicKey(view.IdentityKey)): // Equal also refuses a key of the wrong length
 		return state.View{}, nil, fmt.Errorf("%w: the identity key is another cluster's", ErrMismatch)
 	}
 	for _, text := range manifest.NodePolicy {

@@ -1,4 +1,4 @@
-package kds
+package rootsecrets
 
 import (
 	"crypto/sha256"
@@ -83,7 +83,7 @@ func (s *Secrets) ArchiveKey(serverID [32]byte) (secret.Key, error) {
 // ArchiveKeyOf returns the archive key that is derived from the root of a generation. A recovery needs it for archives of earlier
 // epochs.
 func (s *Secrets) ArchiveKeyOf(generation uint64, serverID [32]byte) (secret.Key, error) {
-	root, err := s.rootSecret(generation)
+	root, err := Root(s, generation)
 	if err != nil {
 		return secret.Key{}, err
 	}

@@ -1,4 +1,4 @@
-package kds
+package rootsecrets
 
 import (
 	"crypto/ed25519"
@@ -368,7 +368,7 @@ func UnwrapSecrets(wrapped []byte, shares []Share, identity ed25519.PublicKey) (
 	switch {
 	case form.Label != wrapLabel:
 		return nil, fmt.Errorf("%w: unsupported format version", ErrWrapped)
-	case !identity.Equal(asEd25519Key(form.Identity)):
+	case !identity.Equal(ed25519.PublicKey(form.Identity)): // Equal also refuses a key of the wrong length
 		return nil, fmt.Errorf("%w: they belong to another cluster", ErrWrapped)
 	}
 	private, _, err := combineShares(shares)

@@ -1,4 +1,4 @@
-package kds
+package rootsecrets
 
 import (
 	"bytes"
