@@ -88,11 +88,11 @@ func (s *Service) applyHoldRequest(ctx context.Context, u *bindingClient, req *a
 		Measurement: claims.Code(),
 	}
 	entry, holding, changes, err := s.tryHoldEntry(put, req, claims.Debug, level)
-	if changes && s.awsCapacityExhausted(u) {
+	if changes && s.quotas.awsCapacityExhausted(u) {
 		holding, changes, err = s.refuseHoldGrowth(*put, holding)
 	}
 	if changes {
-		if err := s.spendSteps(u, 1, true); err != nil {
+		if err := s.quotas.spendSteps(u, 1, true); err != nil {
 			return state.Holding{}, err
 		}
 		holding, err = state.Commit[state.Holding](ctx, s.store.Submit, entry)

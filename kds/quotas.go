@@ -8,9 +8,12 @@ import (
 	"sync"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
+
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/evidence"
+	"github.com/claviger/claviger/kds/state"
 )
 
 // quotaError reports which quota is used up.
@@ -37,11 +40,20 @@ const (
 	reserveDivisor  = 8
 )
 
-// quotas enforces the operators' quotas for each machine, constraint and policy. These counts are in memory only, and a restart
-// forgets them. The quota that all constraints share is counted in the replicated state instead. The state survives a restart, and
-// does not trust this node's clock.
-type quotas struct {
-	mu          sync.Mutex
+// quotaEnforcer enforces the operators' quotas for each machine, constraint and policy, and the rate limits of policies. This file
+// has its methods for key releases, and steps_quota.go has those for registers and holds.
+//
+// Its counts are in memory only, and a restart forgets them. The quota that all constraints share is counted in the replicated state
+// instead. The state survives a restart, and does not trust this node's clock.
+type quotaEnforcer struct {
+	store          Store
+	machine        *state.Machine
+	slot           string // of this node
+	logger         *slog.Logger
+	stepsOverQuota prometheus.Counter
+	rateLimits     policyRateLimits
+
+	mu          sync.Mutex // guards all of the following fields
 	machines    spenders
 	constraints spenders
 	policies    spenders // a separate table, so that invented constraints cannot evict a policy
@@ -84,7 +96,7 @@ func (r recentRefusals) countRecent(limits api.ReleaseQuotas, now time.Time) int
 
 // countAtQuota counts the recently refused machines, and the recently refused constraints and policies. It returns no names,
 // because the result is public.
-func (q *quotas) countAtQuota(limits api.ReleaseQuotas, now time.Time) (machines, bindings int) {
+func (q *quotaEnforcer) countAtQuota(limits api.ReleaseQuotas, now time.Time) (machines, bindings int) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	return q.refusedMachines.countRecent(limits, now), q.refusedBindings.countRecent(limits, now)
@@ -138,8 +150,8 @@ func (s *spenders) spendingOf(who spender, now time.Time, quota uint64) *spendin
 
 // chargeRelease counts a release against the quotas and the policy's rate limit. If a limit is reached, it counts nothing, and
 // returns a *quotaError or errRateLimit. A release counts only once, so the caller sets charged when it repeats a decision.
-func (s *Service) chargeRelease(c condition, a *evidence.Assessment, platform attest.Platform, charged bool) error {
-	limits, sharedFree := s.machine.ReleaseQuotas(s.slot, a.Now())
+func (q *quotaEnforcer) chargeRelease(c condition, a *evidence.Assessment, platform attest.Platform, charged bool) error {
+	limits, sharedFree := q.machine.ReleaseQuotas(q.slot, a.Now())
 	hasQuotas := limits != api.ReleaseQuotas{}
 	if hasQuotas && c.policy == nil && sharedFree == 0 {
 		return sharedQuotaError(limits)
@@ -148,18 +160,17 @@ func (s *Service) chargeRelease(c condition, a *evidence.Assessment, platform at
 		return nil
 	}
 	if !hasQuotas {
-		if !s.rateLimits.allowRelease(c, a.Now()) {
+		if !q.rateLimits.allowRelease(c, a.Now()) {
 			return errRateLimit
 		}
 		return nil
 	}
-	return s.spendKey(c, platform, limits, sharedFree, a.Now())
+	return q.spendKey(c, platform, limits, sharedFree, a.Now())
 }
 
 // spendKey is chargeRelease for a cluster that has quotas. The argument sharedFree is what remains of the quota that all
 // constraints share.
-func (s *Service) spendKey(c condition, platform attest.Platform, limits api.ReleaseQuotas, sharedFree uint64, now time.Time) error {
-	q := &s.quotas
+func (q *quotaEnforcer) spendKey(c condition, platform attest.Platform, limits api.ReleaseQuotas, sharedFree uint64, now time.Time) error {
 	platformID := platform.ID()
 	machineQuota, flag := machineKeyQuota(platform, limits)
 	machine := spender{id: platformID}
@@ -179,7 +190,7 @@ func (s *Service) spendKey(c condition, platform attest.Platform, limits api.Rel
 	bindingUsage := bindings.spendingOf(binding, now, limits.Binding)
 	if machineUsage.used+1 > float64(machineQuota) {
 		q.refusedMachines.noteRefusal(machineUsage, limits, now)
-		return s.logQuotaUsedUp(machineUsage, &quotaError{"this machine", machineQuota, flag}, platformID)
+		return q.logQuotaUsedUp(machineUsage, &quotaError{"this machine", machineQuota, flag}, platformID)
 	}
 	if bindingUsage.used+1 > float64(limits.Binding) {
 		name := "the constraint"
@@ -187,7 +198,7 @@ func (s *Service) spendKey(c condition, platform attest.Platform, limits api.Rel
 			name = "policy " + c.policy.Name
 		}
 		q.refusedBindings.noteRefusal(bindingUsage, limits, now)
-		return s.logQuotaUsedUp(bindingUsage, &quotaError{name, limits.Binding, "binding"}, platformID)
+		return q.logQuotaUsedUp(bindingUsage, &quotaError{name, limits.Binding, "binding"}, platformID)
 	}
 	if c.policy == nil {
 		inReserve := sharedFree < limits.Constraints/reserveDivisor
@@ -195,10 +206,10 @@ func (s *Service) spendKey(c condition, platform attest.Platform, limits api.Rel
 		heavyUser := machineUsage.used > float64(machineQuota)/newcomerDivisor
 		onAWS := platform.InstanceID != ""
 		if (inReserve && heavyUser) || (inLastHalfOfReserve && onAWS) {
-			return s.logQuotaUsedUp(machineUsage, sharedQuotaError(limits), platformID)
+			return q.logQuotaUsedUp(machineUsage, sharedQuotaError(limits), platformID)
 		}
 	}
-	if !s.rateLimits.allowRelease(c, now) {
+	if !q.rateLimits.allowRelease(c, now) {
 		return errRateLimit
 	}
 
@@ -211,10 +222,10 @@ func (s *Service) spendKey(c condition, platform attest.Platform, limits api.Rel
 const quotaLogInterval = 12 * time.Hour
 
 // logQuotaUsedUp logs a warning, at most once per quotaLogInterval for each spender. It returns e.
-func (s *Service) logQuotaUsedUp(usage *spending, e *quotaError, platform [32]byte) error {
+func (q *quotaEnforcer) logQuotaUsedUp(usage *spending, e *quotaError, platform [32]byte) error {
 	if usage.refilledAt.Sub(usage.loggedAt) >= quotaLogInterval {
 		usage.loggedAt = usage.refilledAt
-		s.logger.Warn("a quota for key releases is used up", "by", e.subject, "quota", e.quota, slog.String("platform", api.ID(platform).String()))
+		q.logger.Warn("a quota for key releases is used up", "by", e.subject, "quota", e.quota, slog.String("platform", api.ID(platform).String()))
 	}
 	return e
 }

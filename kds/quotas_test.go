@@ -166,7 +166,7 @@ func TestConstraintsDoNotDisplacePolicies(t *testing.T) {
 	w.release(ev, bound(p))
 	a := must[*evidence.Assessment](t)(w.service.judge.Assess(t.Context(), ev.Quote, ev.Collateral, evidence.ForChannel))
 	for i := range 2*maxSpenders + 1 {
-		_ = w.service.chargeRelease(condition{binding: derive.Constraint(strconv.Itoa(i))}, a, attest.Platform{}, false) // refusals cost nothing
+		_ = w.service.quotas.chargeRelease(condition{binding: derive.Constraint(strconv.Itoa(i))}, a, attest.Platform{}, false) // refusals cost nothing
 	}
 	w.refused("a second key of the policy", w.evidence(w.platform("two", attest.StatusUpToDate), app()), bound(p), api.CodeQuota)
 }
@@ -234,7 +234,7 @@ func TestMachinesWithoutChipIDShareAQuota(t *testing.T) {
 		got := 0
 		for ; got < 10; got++ {
 			c := must[condition](t)(w.service.lookUpCondition(must[releaseRequest](t)(parseKeyRequest(nil, fmt.Sprintf("C:%064x", got+1), "db", "aes-256")).constraint))
-			if err := w.service.chargeRelease(c, a, on, false); err != nil {
+			if err := w.service.quotas.chargeRelease(c, a, on, false); err != nil {
 				if flag := map[int]string{2: "--machine", 5: "--binding"}[want]; !strings.Contains(err.Error(), "claviger cluster quotas "+flag) {
 					t.Errorf("the refusal of %+v does not name %s: %v", on, flag, err)
 				}

@@ -185,7 +185,7 @@ func (s *Service) commitChanges(ctx context.Context, u *bindingClient, steps []a
 	}
 
 	// Steps that exceed the machine's quota get their results here, and stay out of the log.
-	refused, err := s.chargeCostlySteps(ctx, u, changes)
+	refused, err := s.quotas.chargeCostlySteps(ctx, u, changes)
 	if err != nil {
 		return nil, err
 	}
@@ -204,7 +204,7 @@ func (s *Service) commitChanges(ctx context.Context, u *bindingClient, steps []a
 	}
 	changes = changes[:kept]
 
-	if err := s.limitStepRate(u, kept); err != nil {
+	if err := s.quotas.limitStepRate(u, kept); err != nil {
 		return nil, err
 	}
 	if err := u.assessment.Replicate(ctx, s.store.Submit, u.view.Epoch); err != nil {

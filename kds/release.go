@@ -170,7 +170,7 @@ func (s *Service) release(ctx context.Context, ev api.Evidence, request releaseR
 	}
 	// 4. Record. A majority must commit the record while policy, collateral and epoch are unchanged. Otherwise nothing is
 	// released.
-	if err := s.chargeRelease(condition, a, claims.Platform, *charged); err != nil {
+	if err := s.quotas.chargeRelease(condition, a, claims.Platform, *charged); err != nil {
 		return nil, err
 	}
 	*charged = true

@@ -121,9 +121,8 @@ type Service struct {
 	checkedManifest atomic.Pointer[checkedManifest]
 	rulesCache      *cache.Cache[*govern.Rules] // the key is the statement that contains the rules
 	evidenceUses    evidenceUses
-	rateLimits      policyRateLimits
 	slot            string
-	quotas          quotas
+	quotas          *quotaEnforcer
 	nodeReport      func() api.NodeReport // may be nil
 	cannotJudge     func() error          // may be nil
 	leaves          func(from uint64) (first uint64, leaves [][32]byte)
@@ -193,6 +192,13 @@ func New(c Config) (*Service, error) {
 		Most:     releasesPerEntry,
 		Width:    releaseEntriesInFlight,
 		Patience: batchStallTimeout,
+	}
+	service.quotas = &quotaEnforcer{
+		store:          store,
+		machine:        service.machine,
+		slot:           c.Slot,
+		logger:         c.Logger,
+		stepsOverQuota: m.stepsOverQuota,
 	}
 	if c.Leaves == nil {
 		service.leaves = service.machine.Leaves

@@ -31,25 +31,25 @@ const (
 // chargeCostlySteps counts the costly steps of a request against the quota of its machine. If they exceed the quota, it returns
 // their results, keyed by their index in changes. The caller must keep these steps out of the log. The other steps still run,
 // because a client sends the steps of all its stores together.
-func (s *Service) chargeCostlySteps(ctx context.Context, u *bindingClient, changes []proposedStep) (map[int]*state.StepResult, error) {
+func (q *quotaEnforcer) chargeCostlySteps(ctx context.Context, u *bindingClient, changes []proposedStep) (map[int]*state.StepResult, error) {
 	if u.condition.policy != nil {
 		return nil, nil
 	}
-	costly := s.findCostlySteps(changes)
-	noCapacity := s.awsCapacityExhausted(u)
+	costly := q.findCostlySteps(changes)
+	noCapacity := q.awsCapacityExhausted(u)
 	if len(costly) == 0 {
 		return nil, nil
 	}
-	if !noCapacity && s.spendSteps(u, s.costOfSteps(u, costly), false) == nil {
+	if !noCapacity && q.spendSteps(u, q.costOfSteps(u, costly), false) == nil {
 		return nil, nil
 	}
 
 	// Try again with the newest state before refusing. A node that is behind mistakes existing registers for new ones.
-	if err := s.store.Read(ctx); err != nil {
+	if err := q.store.Read(ctx); err != nil {
 		return nil, err
 	}
-	costly = s.findCostlySteps(changes)
-	if !noCapacity && s.spendSteps(u, s.costOfSteps(u, costly), true) == nil {
+	costly = q.findCostlySteps(changes)
+	if !noCapacity && q.spendSteps(u, q.costOfSteps(u, costly), true) == nil {
 		return nil, nil
 	}
 	return costly, nil
@@ -57,14 +57,14 @@ func (s *Service) chargeCostlySteps(ctx context.Context, u *bindingClient, chang
 
 // awsCapacityExhausted reports whether a constraint on AWS must get no new register or hold. On AWS, each launch is a new
 // machine with a full quota. So these machines may use only the first half of the state's capacity for constraints.
-func (s *Service) awsCapacityExhausted(u *bindingClient) bool {
+func (q *quotaEnforcer) awsCapacityExhausted(u *bindingClient) bool {
 	key, _ := u.assessment.Collateral()
-	return u.condition.policy == nil && attest.TEE(key.TEE).OnAWS() && s.machine.ConstraintsHalfFull()
+	return u.condition.policy == nil && attest.TEE(key.TEE).OnAWS() && q.machine.ConstraintsHalfFull()
 }
 
 // costOfSteps returns how much of the quota the costly steps use.
-func (s *Service) costOfSteps(u *bindingClient, costly map[int]*state.StepResult) int {
-	if len(costly) > 0 && !s.machine.HasBinding(u.bindingID) {
+func (q *quotaEnforcer) costOfSteps(u *bindingClient, costly map[int]*state.StepResult) int {
+	if len(costly) > 0 && !q.machine.HasBinding(u.bindingID) {
 		return len(costly) + bindingCost - 1
 	}
 	return len(costly)
@@ -75,11 +75,11 @@ func (s *Service) costOfSteps(u *bindingClient, costly map[int]*state.StepResult
 //
 // Steps on existing registers are never costly, even if they are refused. They count only for limitStepRate. The reason is
 // that honest hosts lose races too, and that a refused swap takes no more log space than a successful swap.
-func (s *Service) findCostlySteps(changes []proposedStep) map[int]*state.StepResult {
+func (q *quotaEnforcer) findCostlySteps(changes []proposedStep) map[int]*state.StepResult {
 	costly := map[int]*state.StepResult{}
 	for i := range changes {
 		step := &changes[i].step
-		register := s.machine.Register(step.Binding, step.Name, false)
+		register := q.machine.Register(step.Binding, step.Name, false)
 		var err error
 		switch {
 		case register.Dropped:
@@ -100,12 +100,12 @@ func (s *Service) findCostlySteps(changes []proposedStep) map[int]*state.StepRes
 
 // spendSteps counts n costly steps. If they exceed the quota, it counts nothing and fails. Debug enclaves have a separate
 // quota on each machine. If reportRefusal is set, a refusal shows in the status, the metrics and the log.
-func (s *Service) spendSteps(u *bindingClient, n int, reportRefusal bool) error {
+func (q *quotaEnforcer) spendSteps(u *bindingClient, n int, reportRefusal bool) error {
 	if n == 0 || u.condition.policy != nil {
 		return nil
 	}
 	now := u.assessment.Now()
-	limits, _ := s.machine.ReleaseQuotas(s.slot, now)
+	limits, _ := q.machine.ReleaseQuotas(q.slot, now)
 	if limits == (api.ReleaseQuotas{}) {
 		return nil
 	}
@@ -113,13 +113,13 @@ func (s *Service) spendSteps(u *bindingClient, n int, reportRefusal bool) error 
 	keys, flag := machineKeyQuota(claims.Platform, limits)
 	quota := max(keys/keysPerStep, minStepQuota)
 	platform := claims.Platform.ID()
-	table := &s.quotas.costlySteps
+	table := &q.costlySteps
 	if claims.Debug {
-		table = &s.quotas.debugCostlySteps
+		table = &q.debugCostlySteps
 	}
 
-	s.quotas.mu.Lock()
-	defer s.quotas.mu.Unlock()
+	q.mu.Lock()
+	defer q.mu.Unlock()
 	usage := table.spendingOf(spender{id: platform}, now, quota)
 	if usage.used+float64(n) <= float64(quota) {
 		usage.used += float64(n)
@@ -127,12 +127,12 @@ func (s *Service) spendSteps(u *bindingClient, n int, reportRefusal bool) error 
 	}
 
 	if reportRefusal {
-		s.quotas.refusedMachines.noteRefusal(usage, limits, now)
-		s.metrics.stepsOverQuota.Add(float64(n))
+		q.refusedMachines.noteRefusal(usage, limits, now)
+		q.stepsOverQuota.Add(float64(n))
 	}
 	if reportRefusal && usage.refilledAt.Sub(usage.loggedAt) >= quotaLogInterval {
 		usage.loggedAt = usage.refilledAt
-		s.logger.Warn("a quota for new registers and holds is used up", "quota", quota, "platform", api.ID(platform).String(),
+		q.logger.Warn("a quota for new registers and holds is used up", "quota", quota, "platform", api.ID(platform).String(),
 			"constraint", u.condition.binding.Text)
 	}
 	return api.NewProblem(api.CodeQuota, fmt.Sprintf(
@@ -152,12 +152,12 @@ func machineKeyQuota(platform attest.Platform, limits api.ReleaseQuotas) (keys u
 
 // limitStepRate counts n steps of a constraint before they go into the log. If they exceed the rate limit, it refuses all of them.
 // A machine may use one minute's allowance at once.
-func (s *Service) limitStepRate(u *bindingClient, n int) error {
+func (q *quotaEnforcer) limitStepRate(u *bindingClient, n int) error {
 	if u.condition.policy != nil {
 		return nil
 	}
 	now := u.assessment.Now()
-	limits, _ := s.machine.ReleaseQuotas(s.slot, now)
+	limits, _ := q.machine.ReleaseQuotas(q.slot, now)
 	if limits == (api.ReleaseQuotas{}) {
 		return nil
 	}
@@ -166,22 +166,22 @@ func (s *Service) limitStepRate(u *bindingClient, n int) error {
 	defaultKeys, _ := machineKeyQuota(claims.Platform, api.DefaultReleaseQuotas())
 	// Use at least the default quota, so that a low quota for keys does not slow down stores in production.
 	daily := max(keys, defaultKeys) * stepsPerKey
-	table := &s.quotas.stepRates
+	table := &q.stepRates
 	if claims.Debug {
 		daily = max(keys*debugStepsPerKey, minStepBurst)
-		table = &s.quotas.debugStepRates
+		table = &q.debugStepRates
 	}
 	burst := max(daily/minutesPerDay, minStepBurst)
 
-	s.quotas.mu.Lock()
-	defer s.quotas.mu.Unlock()
+	q.mu.Lock()
+	defer q.mu.Unlock()
 	usage := table.spendingOf(spender{id: claims.Platform.ID()}, now, daily)
 	if usage.used+float64(n) <= float64(burst) {
 		usage.used += float64(n)
 		return nil
 	}
-	s.quotas.refusedMachines.noteRefusal(usage, limits, now)
-	s.metrics.stepsOverQuota.Add(float64(n))
+	q.refusedMachines.noteRefusal(usage, limits, now)
+	q.stepsOverQuota.Add(float64(n))
 	return api.NewProblem(api.CodeQuota, fmt.Sprintf(
 		"this machine changes the registers of its constraints faster than %d times in a day, and nothing has changed; "+
 			"ask again in a moment. Use a policy, or ask the operators for more with 'claviger cluster quotas --%s'", daily, flag))
