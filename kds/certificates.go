@@ -156,13 +156,13 @@ func (s *Service) leafFor(ctx context.Context, g *grant, key *ecdsa.PublicKey) (
 	if err != nil {
 		return authority.Leaf{}, err
 	}
-	issued, err := s.timeOfIssue(ctx, g.assessment, lifetime)
+	issued, err := s.clock.timeOfIssue(ctx, g.assessment, lifetime)
 	leaf := authority.Leaf{
 		Key:      key,
 		Policy:   name,
 		DNS:      settings.Names(),
 		Issued:   issued,
-		Ahead:    s.clockAhead(issued),
+		Ahead:    s.clock.clockAhead(issued),
 		Lifetime: lifetime,
 	}
 	return leaf, err

@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
-	"golang.org/x/sync/singleflight"
 
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/internal/batch"
@@ -130,11 +129,10 @@ type Service struct {
 	releaseBatches  batch.Group[*pendingRelease, logPosition]
 	longListLock    chan struct{} // has capacity 1; see lockForLongList
 
-	firmware     firmwareWatch
-	authorities  authorityCache
-	clockCommits singleflight.Group
-	agreedClock  agreedClock
-	polls        pollPacer
+	firmware    firmwareWatch
+	authorities authorityCache
+	clock       *clockChecker
+	polls       pollPacer
 }
 
 // checkedManifest is a manifest that checkedView has accepted.
@@ -200,6 +198,7 @@ func New(c Config) (*Service, error) {
 		logger:         c.Logger,
 		stepsOverQuota: m.stepsOverQuota,
 	}
+	service.clock = &clockChecker{store: store, machine: service.machine, judge: judge, slot: c.Slot}
 	if c.Leaves == nil {
 		service.leaves = service.machine.Leaves
 	}
