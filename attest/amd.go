@@ -15,10 +15,10 @@ import (
 	"github.com/claviger/claviger/attest/snp"
 )
 
-// amdRoots are the root keys for SEV-SNP that belong to a root of trust. Intel's root stands for genuine hardware of every
-// maker, so AMD's keys go with it. A simulator has one key for all makers.
+// amdRoots returns the SEV-SNP root keys that belong to a root of trust. Configuring Intel's root means trusting the
+// genuine hardware of every vendor, so it selects AMD's real keys. A simulator uses one key for all vendors.
 func amdRoots(root Root) snp.Roots {
-	if root.genuine() {
+	if root.isIntel() {
 		return snp.AMDRoots()
 	}
 	return snp.Roots{snp.Milan: root.Key, snp.Genoa: root.Key, snp.Turin: root.Key}
@@ -27,15 +27,18 @@ func amdRoots(root Root) snp.Roots {
 // verifySNP verifies evidence of an SEV-SNP machine.
 func (v *Verifier) verifySNP(q *Quote, c *Collateral, now time.Time, o options) (*Verified, error) {
 	r := q.amd.report
-	claims, err := v.amdClaims(r, q.amd.endorsement, c, now, o)
+	claims, err := v.verifyAMDReport(r, q.amd.endorsement, c, now, o)
 	if err != nil {
 		return nil, err
 	}
-	claims.TEE, claims.QuoteVersion, claims.ReportData = SNP, q.Version(), r.ReportData
+	claims.TEE = SNP
+	claims.QuoteVersion = q.Version()
+	claims.ReportData = r.ReportData
 	return &Verified{claims: *claims}, nil
 }
 
-// verifyAzure verifies evidence of a confidential VM on Azure: the hardware's word first, then what hangs on it.
+// verifyAzure verifies evidence of a confidential VM on Azure. It verifies the hardware's report first, then the
+// paravisor's runtime data that the report binds, and last the quote of the virtual TPM.
 func (v *Verifier) verifyAzure(q *Quote, c *Collateral, now time.Time, opts []Option, o options) (*Verified, error) {
 	e := q.azure
 	var claims Claims
@@ -46,13 +49,14 @@ func (v *Verifier) verifyAzure(q *Quote, c *Collateral, now time.Time, opts []Op
 		}
 		claims = td.claims
 	} else {
-		hardware, err := v.amdClaims(e.report.SNP, e.snp, c, now, o)
+		hardware, err := v.verifyAMDReport(e.report.SNP, e.snp, c, now, o)
 		if err != nil {
 			return nil, err
 		}
 		claims = *hardware
 		claims.ReportData = e.report.SNP.ReportData
 	}
+
 	const hint = "ask the machine for new evidence; if that does not help, its virtual TPM is not the one that the hardware vouches for"
 	if err := e.report.Vouched(claims.ReportData); err != nil {
 		return nil, refuse(StageQE, hint, err)
@@ -64,8 +68,15 @@ func (v *Verifier) verifyAzure(q *Quote, c *Collateral, now time.Time, opts []Op
 	if challenge := AzureChallenge(e.reportData); string(quote.ExtraData) != string(challenge[:]) {
 		return nil, refuse(StageSignature, hint, fmt.Errorf("%w: the TPM's quote does not bind the report data", ErrSignature))
 	}
-	claims.TEE, claims.QuoteVersion, claims.ReportData = q.TEE(), q.Version(), e.reportData
-	claims.Azure = &AzureClaims{PCRs: make(map[int][32]byte, len(quoted[azure.SHA256])), UserData: e.report.UserData, VM: e.report.VM}
+
+	claims.TEE = q.TEE()
+	claims.QuoteVersion = q.Version()
+	claims.ReportData = e.reportData
+	claims.Azure = &AzureClaims{
+		PCRs:     make(map[int][32]byte, len(quoted[azure.SHA256])),
+		UserData: e.report.UserData,
+		VM:       e.report.VM,
+	}
 	claims.Azure.StatelessTPM, claims.Azure.BoundReport = q.AzureAssurances()
 	for n, value := range quoted[azure.SHA256] {
 		claims.Azure.PCRs[n] = [32]byte(value)
@@ -73,41 +84,49 @@ func (v *Verifier) verifyAzure(q *Quote, c *Collateral, now time.Time, opts []Op
 	return &Verified{claims: claims}, nil
 }
 
-// amdClaims verifies a report with its endorsement, and states what they prove together. TEE, version and report data are the
-// caller's to set.
-func (v *Verifier) amdClaims(r *snp.Report, e snp.Endorsement, c *Collateral, now time.Time, o options) (*Claims, error) {
-	if !c.amd() {
-		return nil, refuse(StageCollateral, "fetch AMD's revocation list for this machine", fmt.Errorf("%w: it contains no AMD revocation list", ErrMismatch))
+// verifyAMDReport verifies an SEV-SNP report with its endorsement, and returns the claims that they prove. The caller
+// must set the TEE, the quote version and the report data.
+func (v *Verifier) verifyAMDReport(r *snp.Report, e snp.Endorsement, c *Collateral, now time.Time, o options) (*Claims, error) {
+	if !c.isAMD() {
+		return nil, refuse(StageCollateral, "fetch AMD's revocation list for this machine",
+			fmt.Errorf("%w: it contains no AMD revocation list", ErrMismatch))
 	}
 	e.CRL = c.AMDCRL
 	proof, err := v.amd.Verify(r, e, now, o.grace)
 	if err != nil {
 		return nil, refuseAMD(err)
 	}
+
+	bulletinsAt := now
 	if o.bulletinsAt.After(now) {
-		now = o.bulletinsAt
+		bulletinsAt = o.bulletinsAt
 	}
 	claims := &Claims{
-		Root: v.amdRoot(proof.Product), Debug: r.Debug(), SNP: &SNPClaims{Report: *r, Product: proof.Product, Provider: proof.Provider},
+		Root:     v.amdRoot(proof.Product),
+		Debug:    r.Debug(),
+		SNP:      &SNPClaims{Report: *r, Product: proof.Product, Provider: proof.Provider},
 		Platform: Platform{Product: proof.Product, ChipID: proof.ChipID},
-		TCB:      amdTCB(r, proof.Product, now),
+		TCB:      amdTCB(r, proof.Product, bulletinsAt),
 		Collateral: CollateralClaims{
-			EarliestExpiry: proof.Expiry, LatestIssue: proof.LatestIssue, AMDCRLIssueDate: proof.CRLIssued, AMDCRLNumber: proof.CRLNumber,
-			Hash: c.Hash(),
+			EarliestExpiry:  proof.Expiry,
+			LatestIssue:     proof.LatestIssue,
+			AMDCRLIssueDate: proof.CRLIssued,
+			AMDCRLNumber:    proof.CRLNumber,
+			Hash:            c.Hash(),
 		},
 	}
 	return claims, nil
 }
 
-// amdRoot names the root key of a product.
+// amdRoot returns the root to report in the claims: AMD's root key for the product, or the simulator's root.
 func (v *Verifier) amdRoot(p snp.Product) Root {
-	if !v.root.genuine() {
+	if !v.root.isIntel() {
 		return v.Root()
 	}
-	return Root{Name: "amd-" + string(p), other: amdRootIDs()[p]}
+	return Root{Name: "amd-" + string(p), foreignID: amdRootIDs()[p]}
 }
 
-// amdRootIDs are what Root.ID says of AMD's root keys.
+// amdRootIDs returns the Root.ID of AMD's root key for each product.
 var amdRootIDs = sync.OnceValue(func() map[snp.Product][32]byte {
 	ids := make(map[snp.Product][32]byte)
 	for p, key := range snp.AMDRoots() {
@@ -118,26 +137,30 @@ var amdRootIDs = sync.OnceValue(func() map[snp.Product][32]byte {
 	return ids
 })
 
-// TrustCovers reports whether a verifier whose root of trust has the first ID believes evidence under a root with the second one. Intel's root
-// stands for genuine hardware of every maker.
+// TrustCovers reports whether a verifier that is configured with the root ID trusted accepts evidence under the root
+// ID root. A verifier with Intel's root accepts the genuine hardware of every vendor, so it covers AMD's and AWS's roots.
 func TrustCovers(trusted, root [32]byte) bool {
 	if trusted == root {
 		return true
 	}
-	return trusted == IntelRoot().ID() && (root == awsRootID() || slices.Contains(slices.Collect(maps.Values(amdRootIDs())), root))
+	if trusted != IntelRoot().ID() {
+		return false
+	}
+	return root == awsRootID() || slices.Contains(slices.Collect(maps.Values(amdRootIDs())), root)
 }
 
-// amdTCB compares a machine's firmware with the bulletins of AMD's that count at a time.
+// amdTCB compares a machine's firmware with the AMD security bulletins that are enforced at the given time.
 func amdTCB(r *snp.Report, p snp.Product, at time.Time) TCBClaims {
-	lacks, date := r.Lacks(p, at)
+	unfixed, date := r.Lacks(p, at)
 	t := TCBClaims{Status: StatusUpToDate, Date: date}
-	if len(lacks) > 0 {
-		t = TCBClaims{Status: StatusOutOfDate, Advisories: lacks}
+	if len(unfixed) > 0 {
+		t = TCBClaims{Status: StatusOutOfDate, Advisories: unfixed}
 	}
 	t.Platform = TCBPart{Status: t.Status, Date: t.Date, Advisories: t.Advisories}
 	return t
 }
 
+// verifyAMDChain verifies an SEV-SNP report and its certificates without a revocation list.
 func (v *Verifier) verifyAMDChain(r *snp.Report, e snp.Endorsement, now time.Time) error {
 	if _, err := v.amd.Verify(r, e, now, 0); err != nil {
 		return refuseAMD(err)
@@ -145,22 +168,33 @@ func (v *Verifier) verifyAMDChain(r *snp.Report, e snp.Endorsement, now time.Tim
 	return nil
 }
 
-// verifyAMDCollateral verifies a revocation list of AMD's alone.
+// verifyAMDCollateral verifies an AMD revocation list on its own, without a report.
 func (v *Verifier) verifyAMDCollateral(c *Collateral, now time.Time, opts []Option) (*CollateralReport, error) {
-	if err := c.check(); err != nil {
+	if err := c.checkParts(); err != nil {
 		return nil, refuse(StageParse, "fetch the collateral again", fmt.Errorf("%w: %w", ErrBundle, err))
 	}
-	product, list, err := v.amd.VerifyCRL(c.AMDCRL, now, settings(opts).grace)
+	product, list, err := v.amd.VerifyCRL(c.AMDCRL, now, applyOptions(opts).grace)
 	if err != nil {
 		return nil, refuseAMD(err)
 	}
-	return &CollateralReport{TEE: SNP, CA: string(product), Set: CollateralClaims{
-		EarliestExpiry: list.NextUpdate, LatestIssue: list.ThisUpdate, AMDCRLIssueDate: list.ThisUpdate, AMDCRLNumber: list.Number.String(), Hash: c.Hash(),
-	}}, nil
+	return &CollateralReport{
+		TEE: SNP,
+		CA:  string(product),
+		Set: CollateralClaims{
+			EarliestExpiry:  list.NextUpdate,
+			LatestIssue:     list.ThisUpdate,
+			AMDCRLIssueDate: list.ThisUpdate,
+			AMDCRLNumber:    list.Number.String(),
+			Hash:            c.Hash(),
+		},
+	}, nil
 }
 
-// Revocable names what a revocation list can take away from the machine that made the evidence: of Intel's the provisioning key,
-// of AMD's the intermediate that vouches for its key. AWS has no such list, and the instance stands in. It is NOT verified: VerifyChain does that.
+// Revocable returns an identifier of the credential that the vendor would revoke to revoke the machine that made the
+// evidence. For Intel it is the hash of the PCK key. For AMD it is the hash of the intermediate certificate that
+// issued the machine's key. AWS has no revocation list, so the instance's platform ID is used instead.
+//
+// The result is NOT verified. VerifyChain verifies it.
 func Revocable(q *Quote) ([32]byte, error) {
 	switch {
 	case q == nil:
@@ -174,15 +208,17 @@ func Revocable(q *Quote) ([32]byte, error) {
 	case q.azure != nil:
 		q = q.azure.td
 	}
-	chain, err := pck.ParseChain(q.parts().CertData)
+	chain, err := pck.ParseChain(q.dcapParts().CertData)
 	if err != nil {
 		return [32]byte{}, refuse(StageChain, "the quote must carry its PCK certificate chain", err)
 	}
-	return revocableOf(chain), nil
+	return revocationID(chain), nil
 }
 
-func revocableOf(chain *pck.Chain) [32]byte { return sha256.Sum256(chain.KeyBytes()) }
+// revocationID is the result of Revocable for an Intel platform.
+func revocationID(chain *pck.Chain) [32]byte { return sha256.Sum256(chain.KeyBytes()) }
 
+// amdPlatform returns the platform that an endorsement names. Nothing is verified.
 func amdPlatform(e snp.Endorsement) (Platform, error) {
 	product, chip, err := snp.ReadEndorsement(e)
 	if err != nil {
@@ -191,7 +227,7 @@ func amdPlatform(e snp.Endorsement) (Platform, error) {
 	return Platform{Product: product, ChipID: chip}, nil
 }
 
-// refuseAMD gives a refusal of package snp its stage, and says what to do.
+// refuseAMD wraps an error of package snp in an *Error with the matching stage and hint.
 func refuseAMD(err error) error {
 	for _, r := range []struct {
 		err   error

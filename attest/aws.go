@@ -18,24 +18,27 @@ import (
 // OnAWS reports whether AWS signs the evidence of this kind.
 func (t TEE) OnAWS() bool { return t == Nitro || t == NitroTPM }
 
-// NitroClaims are the fields of a document of AWS. Claims.TEE says whether an enclave or an instance has these registers.
+// NitroClaims are the fields of an AWS attestation document. Claims.TEE says whether the PCRs are those of an enclave
+// or of an instance.
 type NitroClaims struct {
 	ModuleID  string
 	Timestamp time.Time        // when AWS made the document
-	NotAfter  time.Time        // the end of the document's chain: at most three hours later
-	PCRs      map[int][48]byte // those of [Claims.Code] are always there
+	NotAfter  time.Time        // when the document's certificate chain expires: at most three hours later
+	PCRs      map[int][48]byte // always includes the PCRs of [Claims.Code]
 
 	UserData, Nonce, PublicKey []byte // nil if the document has none
 }
 
-// NitroPCRs are the numbers of the PCRs that say what runs in a Nitro Enclave: the image, the kernel and the application. Keys and
-// stored records hang on this list, so it never changes.
+// NitroPCRs returns the numbers of the PCRs that measure what runs in a Nitro Enclave: the image, the kernel and the
+// application. Derived keys and stored records depend on this list, so it must never change.
 func NitroPCRs() []int { return []int{0, 1, 2} }
 
-// NitroTPMPCRs are the numbers of the PCRs that say what an EC2 instance has booted: see [AzureBootPCRs]. PCRs 0, 1 and 7 change
-// with AWS's firmware, and are left out. Keys and stored records hang on this list, so it never changes.
+// NitroTPMPCRs returns the numbers of the PCRs that measure what an EC2 instance has booted; compare [AzureBootPCRs].
+// PCRs 0, 1 and 7 are left out, because they change with AWS's firmware. Derived keys and stored records depend on this
+// list, so it must never change.
 func NitroTPMPCRs() []int { return []int{2, 4, 8, 9, 11, 12} }
 
+// codePCRs returns the numbers of the PCRs that identify the code in evidence of the given AWS kind.
 func codePCRs(t TEE) []int {
 	if t == NitroTPM {
 		return NitroTPMPCRs()
@@ -43,7 +46,8 @@ func codePCRs(t TEE) []int {
 	return NitroPCRs()
 }
 
-func (c *NitroClaims) code(t TEE) (code []byte) {
+// concatCodePCRs returns the concatenated values of the code PCRs, or nil if one of them is missing.
+func (c *NitroClaims) concatCodePCRs(t TEE) (code []byte) {
 	for _, n := range codePCRs(t) {
 		value, ok := c.PCRs[n]
 		if !ok {
@@ -63,7 +67,7 @@ func parseNitro(raw []byte) (*Quote, error) {
 	return &Quote{raw: bytes.Clone(raw), nitro: d}, nil
 }
 
-// Nitro returns a copy of the parsed document of AWS, nil for other kinds. Nothing is verified.
+// Nitro returns a copy of the parsed AWS attestation document, or nil for other kinds of evidence. Nothing is verified.
 func (q *Quote) Nitro() *nitro.Document {
 	if q.nitro == nil {
 		return nil
@@ -72,7 +76,8 @@ func (q *Quote) Nitro() *nitro.Document {
 	return d
 }
 
-// Timestamp returns the time that a document of AWS states, and false for other kinds. It is not verified.
+// Timestamp returns the time that an AWS attestation document states. It reports false for other kinds of evidence.
+// The time is not verified.
 func (q *Quote) Timestamp() (time.Time, bool) {
 	if q.nitro == nil {
 		return time.Time{}, false
@@ -80,8 +85,9 @@ func (q *Quote) Timestamp() (time.Time, bool) {
 	return q.nitro.Timestamp, true
 }
 
-// CheckReportData returns ErrUserData for a document of AWS whose user_data has not exactly 64 bytes. The report data of such a
-// document are zero, and bind nothing. Call it before report data decide on a key or a channel.
+// CheckReportData returns ErrUserData for an AWS attestation document whose user_data is not exactly 64 bytes long. The
+// report data of such a document is all zeros and binds nothing. Call CheckReportData before relying on the report data
+// to bind a key or a channel.
 func (q *Quote) CheckReportData() error {
 	if q.nitro == nil || len(q.nitro.UserData) == len([64]byte{}) {
 		return nil
@@ -90,8 +96,8 @@ func (q *Quote) CheckReportData() error {
 		fmt.Errorf("%w: it has %d", ErrUserData, len(q.nitro.UserData)))
 }
 
-// NitroCollateral makes the collateral of AWS's kinds from one document of either kind. Such collateral only proves that the
-// document's time has come. Nothing is verified.
+// NitroCollateral makes collateral for AWS evidence from one attestation document, of an enclave or of an instance.
+// Such collateral only proves that the current time is no earlier than the document's timestamp. Nothing is verified.
 func NitroCollateral(evidence []byte) (*Collateral, error) {
 	q, err := parseNitro(evidence)
 	if err != nil {
@@ -100,23 +106,28 @@ func NitroCollateral(evidence []byte) (*Collateral, error) {
 	return &Collateral{Nitro: q.raw}, nil
 }
 
-// awsRoot is shared: read only.
+// awsRoot returns AWS's root certificate. The certificate is shared, so callers must not modify it.
 var awsRoot = sync.OnceValue(nitro.AWSRoot)
 
 var awsRootID = sync.OnceValue(func() [32]byte { return sha256.Sum256(awsRoot().RawSubjectPublicKeyInfo) })
 
-// nitroRoot is the root for AWS's documents that belongs to a root of trust: see amdRoots.
+// nitroRoot returns the root certificate for AWS attestation documents that belongs to a root of trust. It follows the
+// same rule as amdRoots.
 func nitroRoot(root Root) *x509.Certificate {
-	if root.genuine() {
+	if root.isIntel() {
 		return awsRoot()
 	}
 	return &x509.Certificate{
-		PublicKey: root.Key, PublicKeyAlgorithm: x509.ECDSA, NotAfter: time.Date(9999, 1, 1, 0, 0, 0, 0, time.UTC),
-		BasicConstraintsValid: true, IsCA: true, KeyUsage: x509.KeyUsageCertSign,
+		PublicKey:             root.Key,
+		PublicKeyAlgorithm:    x509.ECDSA,
+		NotAfter:              time.Date(9999, 1, 1, 0, 0, 0, 0, time.UTC),
+		BasicConstraintsValid: true,
+		IsCA:                  true,
+		KeyUsage:              x509.KeyUsageCertSign,
 	}
 }
 
-// verifyNitro verifies a document of AWS. The collateral may be absent.
+// verifyNitro verifies an AWS attestation document. The collateral may be nil.
 func (v *Verifier) verifyNitro(q *Quote, c *Collateral, now time.Time) (*Verified, error) {
 	d := q.nitro
 	for _, n := range codePCRs(q.TEE()) {
@@ -133,18 +144,28 @@ func (v *Verifier) verifyNitro(q *Quote, c *Collateral, now time.Time) (*Verifie
 	if err != nil {
 		return nil, err
 	}
+
 	claims := Claims{
-		TEE: q.TEE(), QuoteVersion: q.Version(), Root: v.Root(), Debug: d.Debug(), ReportData: q.ReportData(),
+		TEE:          q.TEE(),
+		QuoteVersion: q.Version(),
+		Root:         v.Root(),
+		Debug:        d.Debug(),
+		ReportData:   q.ReportData(),
 		Nitro: &NitroClaims{
-			ModuleID: d.ModuleID, Timestamp: d.Timestamp, NotAfter: proof.NotAfter, PCRs: make(map[int][48]byte, len(d.PCRs)),
-			UserData: d.UserData, Nonce: d.Nonce, PublicKey: d.PublicKey,
+			ModuleID:  d.ModuleID,
+			Timestamp: d.Timestamp,
+			NotAfter:  proof.NotAfter,
+			PCRs:      make(map[int][48]byte, len(d.PCRs)),
+			UserData:  d.UserData,
+			Nonce:     d.Nonce,
+			PublicKey: d.PublicKey,
 		},
 		Platform:   Platform{InstanceID: d.InstanceID()},
 		TCB:        TCBClaims{Status: StatusUpToDate, Platform: TCBPart{Status: StatusUpToDate}}, // AWS publishes no status
 		Collateral: set,
 	}
-	if v.root.genuine() {
-		claims.Root = Root{Name: "aws", other: awsRootID()}
+	if v.root.isIntel() {
+		claims.Root = Root{Name: "aws", foreignID: awsRootID()}
 	}
 	for n, value := range d.PCRs {
 		if len(value) == sha512.Size384 {
@@ -154,43 +175,48 @@ func (v *Verifier) verifyNitro(q *Quote, c *Collateral, now time.Time) (*Verifie
 	return &Verified{claims: claims}, nil
 }
 
-// verifyNitroCollateral verifies the document that proves a time. It is judged at its own time, so it lasts as long as AWS's root.
+// verifyNitroCollateral verifies the attestation document that serves as collateral, if there is one. That document
+// only proves a time. It is verified as of its own timestamp, so it stays valid for as long as AWS's root does.
 func (v *Verifier) verifyNitroCollateral(c *Collateral, now time.Time) (CollateralClaims, error) {
 	const hint = "leave the collateral out, or make it from a new AWS attestation document"
 	set := CollateralClaims{EarliestExpiry: awsRoot().NotAfter}
-	if c == nil || (!c.aws() && !c.amd() && !c.intel()) {
+	absent := c == nil || (!c.isAWS() && !c.isAMD() && !c.hasIntelParts())
+	if absent {
 		return set, nil
 	}
-	if !c.aws() {
+	if !c.isAWS() {
 		return CollateralClaims{}, refuse(StageCollateral, hint, fmt.Errorf("%w: it is from a vendor other than AWS", ErrMismatch))
 	}
-	if err := c.check(); err != nil {
+	if err := c.checkParts(); err != nil {
 		return CollateralClaims{}, refuse(StageParse, hint, fmt.Errorf("%w: %w", ErrBundle, err))
 	}
+
 	d, err := nitro.Parse(c.Nitro)
-	if err == nil {
-		_, err = v.aws.Verify(d, d.Timestamp)
-	}
 	if err != nil {
+		return CollateralClaims{}, refuse(StageCollateral, hint, err)
+	}
+	if _, err := v.aws.Verify(d, d.Timestamp); err != nil {
 		return CollateralClaims{}, refuse(StageCollateral, hint, err)
 	}
 	if d.Timestamp.After(now.Add(nitro.MaxSkew)) {
 		return CollateralClaims{}, refuse(StageCollateral, hintBehindAWS,
 			fmt.Errorf("%w: the collateral was made at %s", nitro.ErrEarly, d.Timestamp.Format(time.RFC3339)))
 	}
-	set.LatestIssue, set.Hash = d.Timestamp.Truncate(time.Second), c.Hash()
+	set.LatestIssue = d.Timestamp.Truncate(time.Second)
+	set.Hash = c.Hash()
 	return set, nil
 }
 
 const hintBehindAWS = "set the clock: this machine's is behind AWS's"
 
-// refuseAWS gives a refusal of package nitro its stage, and says what to do.
+// refuseAWS wraps an error of package nitro in an *Error with the matching stage and hint.
 func refuseAWS(err error) error {
 	switch {
 	case errors.Is(err, nitro.ErrEarly):
 		return refuse(StageChain, hintBehindAWS, err)
 	case errors.Is(err, nitro.ErrExpired):
-		return refuse(StageChain, "ask the machine for a new document, because each is valid for at most three hours; if it is fresh, this machine's clock is ahead and must be corrected", err)
+		const hint = "ask the machine for a new document, because each is valid for at most three hours; if it is fresh, this machine's clock is ahead and must be corrected"
+		return refuse(StageChain, hint, err)
 	case errors.Is(err, nitro.ErrSignature):
 		return refuse(StageSignature, "discard the document: it was changed or forged", err)
 	}
@@ -200,6 +226,8 @@ func refuseAWS(err error) error {
 func (c *NitroClaims) clone() *NitroClaims {
 	out := *c
 	out.PCRs = maps.Clone(c.PCRs)
-	out.UserData, out.Nonce, out.PublicKey = slices.Clone(c.UserData), slices.Clone(c.Nonce), slices.Clone(c.PublicKey)
+	out.UserData = slices.Clone(c.UserData)
+	out.Nonce = slices.Clone(c.Nonce)
+	out.PublicKey = slices.Clone(c.PublicKey)
 	return &out
 }

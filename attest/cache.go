@@ -7,61 +7,73 @@ import (
 	"github.com/claviger/claviger/internal/cache"
 )
 
-// content is what was verified.
-type content = cache.Content
+// cacheKey is the key of a cache entry. It consists of all the bytes that were verified.
+type cacheKey = cache.Content
 
 // CacheStats describes one cache of a Verifier.
 type CacheStats struct {
-	Hits, Misses uint64 // lookups since the verifier was made
-	Evictions    uint64 // entries that made room for others
-	Entries      int    // now
-	Capacity     int    // most entries; 0 for a cache that is switched off
+	Hits, Misses uint64 // lookups since the verifier was created
+	Evictions    uint64 // entries that were dropped to make room for others
+	Entries      int    // current number of entries
+	Capacity     int    // maximum number of entries; 0 for a disabled cache
 }
 
-// Caches bounds what a Verifier remembers, in entries. Zero means the default; a negative number switches a cache off.
+// Caches sets the capacity of a Verifier's caches, in entries. Zero selects the default, and a negative number
+// disables a cache.
 type Caches struct {
-	Collateral int // whole sets; 64. A set takes some 100 KiB, at most 512 KiB
-	Lists      int // revocation lists; 32. A list takes some 20 KiB, at most 256 KiB
-	Chains     int // platforms: PCK chains, and as many certificates of AMD's and of AWS's; 2048. A chain takes some 12 KiB, at most 24 KiB
-	QE         int // quoting enclaves with their attestation keys: two for a platform with SGX and TDX; 4096 of 2 KiB
-	Quotes     int // quotes: whoever speaks for long shows the same one again; 4096 of 1 KiB
+	// Collateral is the number of whole collateral sets. The default is 64. A set uses about 100 KiB, and at most 512 KiB.
+	Collateral int
+	// Lists is the number of revocation lists. The default is 32. A list uses about 20 KiB, and at most 256 KiB.
+	Lists int
+	// Chains is the number of PCK chains, one per platform. The caches of AMD and of AWS certificates have the same
+	// capacity. The default is 2048. A chain uses about 12 KiB, and at most 24 KiB.
+	Chains int
+	// QE is the number of quoting enclave reports with their attestation keys. A platform with both SGX and TDX needs
+	// two. The default is 4096. An entry uses 2 KiB.
+	QE int
+	// Quotes is the number of verified quote signatures, which helps when a long-lived peer presents the same quote
+	// again. The default is 4096. An entry uses 1 KiB.
+	Quotes int
 }
 
-// What is larger than this many bytes is verified and not remembered; see Caches for what genuine content takes.
+// Input that is larger than these limits, in bytes, is verified but not cached. See Caches for the memory that
+// genuine input uses.
 const (
-	maxKeptSet   = 160 << 10
-	maxKeptList  = MaxCRL
-	maxKeptChain = 8 << 10
-	maxKeptQE    = 2 << 10
+	maxCachedSet   = 160 << 10
+	maxCachedList  = MaxCRL
+	maxCachedChain = 8 << 10
+	maxCachedQE    = 2 << 10
+	maxCachedQuote = maxSignedSize + 64 + 64 // the signed part, the signature and the attestation key
 )
 
-// known is all that a Verifier remembers, each by its content. Nothing in it was not verified under the verifier's root.
-type known struct {
+// verifierCaches holds a Verifier's results, keyed by the bytes that were verified. Every entry was verified under the
+// verifier's root.
+type verifierCaches struct {
 	collateral *cache.Cache[*collateralSet]
 	lists      *cache.Cache[*pck.CRL]
 	chains     *cache.Cache[*pck.Chain]
-	qe         *cache.Cache[*qeHalf] // the content includes the PCK key that signed
+	qe         *cache.Cache[*verifiedQE] // the key includes the PCK key that signed the QE report
 	quotes     *cache.Cache[struct{}]
 }
 
-func (c Caches) make() known {
-	return known{
-		collateral: cache.New[*collateralSet](cmp.Or(c.Collateral, 64), maxKeptSet),
-		lists:      cache.New[*pck.CRL](cmp.Or(c.Lists, 32), maxKeptList),
-		chains:     cache.New[*pck.Chain](cmp.Or(c.Chains, 2048), maxKeptChain),
-		qe:         cache.New[*qeHalf](cmp.Or(c.QE, 4096), maxKeptQE),
-		quotes:     cache.New[struct{}](cmp.Or(c.Quotes, 4096), maxSigned+128),
+func (c Caches) newCaches() verifierCaches {
+	return verifierCaches{
+		collateral: cache.New[*collateralSet](cmp.Or(c.Collateral, 64), maxCachedSet),
+		lists:      cache.New[*pck.CRL](cmp.Or(c.Lists, 32), maxCachedList),
+		chains:     cache.New[*pck.Chain](cmp.Or(c.Chains, 2048), maxCachedChain),
+		qe:         cache.New[*verifiedQE](cmp.Or(c.QE, 4096), maxCachedQE),
+		quotes:     cache.New[struct{}](cmp.Or(c.Quotes, 4096), maxCachedQuote),
 	}
 }
 
 // Stats are the counters of a Verifier's caches.
 type Stats struct {
 	Collateral   CacheStats // whole sets
-	Lists        CacheStats // revocation lists; not asked when the whole set is known
+	Lists        CacheStats // revocation lists; not consulted when the whole set is cached
 	Chains       CacheStats // PCK chains
 	QE           CacheStats // quoting enclaves
 	Quotes       CacheStats // quotes
-	Certificates int        // of authorities, remembered
+	Certificates int        // number of cached CA certificates
 }
 
 // Stats returns the counters of the caches. They are read one by one, not at one instant.
@@ -70,7 +82,11 @@ func (v *Verifier) Stats() Stats {
 		return Stats{}
 	}
 	return Stats{
-		Collateral: CacheStats(v.known.collateral.Stats()), Lists: CacheStats(v.known.lists.Stats()), Chains: CacheStats(v.known.chains.Stats()),
-		QE: CacheStats(v.known.qe.Stats()), Quotes: CacheStats(v.known.quotes.Stats()), Certificates: v.store.Len(),
+		Collateral:   CacheStats(v.caches.collateral.Stats()),
+		Lists:        CacheStats(v.caches.lists.Stats()),
+		Chains:       CacheStats(v.caches.chains.Stats()),
+		QE:           CacheStats(v.caches.qe.Stats()),
+		Quotes:       CacheStats(v.caches.quotes.Stats()),
+		Certificates: v.store.Len(),
 	}
 }

@@ -14,7 +14,7 @@ import (
 // TestNoPoint: a quoting enclave that vouches for bytes which are no key vouches for no report.
 func TestNoPoint(t *testing.T) {
 	t.Parallel()
-	if err := new(Verifier).verifyReport(nil, nil, new(qeHalf)); !errors.Is(err, ErrSignature) {
+	if err := new(Verifier).verifyReport(nil, nil, new(verifiedQE)); !errors.Is(err, ErrSignature) {
 		t.Error(err)
 	}
 }
@@ -23,13 +23,13 @@ func TestNoPoint(t *testing.T) {
 func TestEarliestExpiry(t *testing.T) {
 	t.Parallel()
 	at := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
-	s := collateralSet{facts: CollateralClaims{EarliestExpiry: at}}
+	s := collateralSet{summary: CollateralClaims{EarliestExpiry: at}}
 	for _, end := range []time.Time{at.Add(-time.Hour), at, at.Add(time.Hour)} {
 		want := at
 		if end.Before(at) {
 			want = end
 		}
-		if got := s.claims(end).EarliestExpiry; !got.Equal(want) {
+		if got := s.claimsWithChainExpiry(end).EarliestExpiry; !got.Equal(want) {
 			t.Errorf("%v, want %v", got, want)
 		}
 	}
@@ -49,7 +49,7 @@ func TestASN1(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := appendASN1([]byte("before"), &raw); !bytes.Equal(got[6:], want) || len(want) > maxASN1 {
+		if got := appendASN1([]byte("before"), &raw); !bytes.Equal(got[6:], want) || len(want) > maxASN1Size {
 			t.Fatalf("%x is %x, not %x", raw, got[6:], want)
 		}
 	})

@@ -19,8 +19,8 @@ const (
 	SGX      TEE = "sgx"
 	TDX      TEE = "tdx"
 	SNP      TEE = "snp"       // AMD SEV-SNP
-	AzureSNP TEE = "azure-snp" // a confidential VM on Azure: below its paravisor is SEV-SNP
-	AzureTDX TEE = "azure-tdx" // the same with TDX
+	AzureSNP TEE = "azure-snp" // a confidential VM on Azure whose paravisor runs on SEV-SNP
+	AzureTDX TEE = "azure-tdx" // a confidential VM on Azure whose paravisor runs on TDX
 	Nitro    TEE = "nitro"     // an AWS Nitro Enclave
 	NitroTPM TEE = "nitro-tpm" // an EC2 instance with NitroTPM
 )
@@ -42,9 +42,9 @@ const (
 	StatusTDRelaunchAdvisedConfigurationNeeded = tcb.TDRelaunchAdvisedConfigurationNeeded
 )
 
-// Verified is proof that a quote was verified: only Verifier.Verify makes one that holds claims. That the evidence is
-// genuine does not make it acceptable; a policy decides that from the claims. The zero Verified holds zero claims,
-// whose status is none of the statuses.
+// Verified is proof that a quote was verified: only Verifier.Verify makes one that holds claims. Genuine evidence is not
+// necessarily acceptable; a policy decides that from the claims. The zero Verified holds zero claims, whose TCB status
+// is not one of the defined statuses.
 type Verified struct {
 	claims Claims
 }
@@ -57,20 +57,21 @@ func (v *Verified) Claims() Claims {
 	return v.claims.clone()
 }
 
-// Claims is what verified evidence says. SGX, TDX, SNP and Nitro describe the hardware's report, and exactly one of them is set.
-// Azure is set beside TDX or SNP on Azure's VMs, where the hardware's report is that of the paravisor. Byte fields hold the bytes in the order of
-// the quote; in JSON they are lower-case hex.
+// Claims is what verified evidence says. SGX, TDX, SNP and Nitro describe the hardware's report, and exactly one of them
+// is set. For a VM on Azure, the field Azure is set in addition to TDX or SNP, which then describe the paravisor.
+//
+// Byte fields hold the bytes in the order of the quote. In JSON they are lower-case hex.
 type Claims struct {
 	TEE          TEE
 	QuoteVersion int      // see Quote.Version
 	Root         Root     // the root of trust that the verifier was configured with
 	Debug        bool     // the host can read the enclave's or TD's memory
-	ReportData   [64]byte // what the enclave asked to have bound; its meaning belongs to the protocol
+	ReportData   [64]byte // chosen by the enclave; the protocol defines its meaning
 	SGX          *SGXClaims
 	TDX          *TDXClaims
 	SNP          *SNPClaims
 	Azure        *AzureClaims
-	Nitro        *NitroClaims // of both kinds of AWS
+	Nitro        *NitroClaims // for both Nitro and NitroTPM
 	Platform     Platform
 	TCB          TCBClaims
 	Collateral   CollateralClaims
@@ -91,7 +92,7 @@ type SGXClaims struct {
 	ISVExtProdID [16]byte
 }
 
-// TDXClaims are the fields of a TD report body. MRTD alone measures firmware: what runs in the TD is in the RTMRs.
+// TDXClaims are the fields of a TD report body. MRTD measures only the firmware. The RTMRs measure what runs in the TD.
 type TDXClaims struct {
 	MRTD           [48]byte
 	RTMR           [4][48]byte
@@ -112,37 +113,38 @@ type TDXClaims struct {
 type SNPClaims struct {
 	snp.Report
 	Product  snp.Product
-	Provider string // the cloud provider that the signing key belongs to; empty if it is the chip's own
+	Provider string // the cloud provider that owns the signing key (VLEK); empty for the chip's own key (VCEK)
 }
 
-// AzureClaims are what the virtual TPM of a VM on Azure quoted. The VM's kernel and command line are measured there alone.
+// AzureClaims are the claims of the virtual TPM and the paravisor of a VM on Azure. Only these PCRs measure the VM's
+// kernel and command line.
 type AzureClaims struct {
-	PCRs     map[int][32]byte // of the SHA-256 bank; those that were quoted
+	PCRs     map[int][32]byte // the quoted PCRs of the SHA-256 bank
 	UserData []byte
 	VM       map[string]json.RawMessage // what the paravisor says about the VM, such as "secure-boot"
 
 	StatelessTPM bool // the virtual TPM has no state from the host: see azure.Report.StatelessTPM
-	BoundReport  bool // the hardware's report was made for this ReportData; otherwise it can be of any age
+	BoundReport  bool // the hardware's report was made for this ReportData; if false, that report can be of any age
 }
 
-// Platform is the machine that the evidence comes from, as the certificate of its signing key names it. The fields from FMSPC to
-// CA are Intel's.
+// Platform is the machine that the evidence comes from, as the certificate of its signing key names it. The fields from
+// FMSPC to CA are set for Intel platforms.
 type Platform struct {
 	FMSPC  [6]byte
 	PCEID  [2]byte
-	CPUSVN [16]byte // the TCB that the PCK certificate was issued for
-	PCESVN uint16   // likewise
+	CPUSVN [16]byte // the CPUSVN that the PCK certificate was issued for
+	PCESVN uint16   // the PCESVN that the PCK certificate was issued for
 	PPID   [16]byte
 	CA     string // "platform" or "processor": the PCK CA, which chooses the revocation list
 
-	Product snp.Product // of AMD
-	ChipID  snp.ChipID  // of AMD; zero where a cloud provider's key signed the report
+	Product snp.Product // AMD only
+	ChipID  snp.ChipID  // AMD only; zero if a cloud provider's key signed the report
 
-	InstanceID string // of AWS; two instances can share a machine
+	InstanceID string // AWS only; two instances can share a machine
 }
 
-// ID names the machine without revealing its PPID or chip id to those who do not know it: SHA-256 of a label and the id. Machines of AMD's
-// that are known by their provider's key alone share one.
+// ID returns an identifier of the machine that does not reveal its PPID or chip id: the SHA-256 of a label and that id.
+// All AMD machines whose reports are signed with a cloud provider's key have the same ID.
 func (p Platform) ID() [32]byte {
 	if p.InstanceID != "" {
 		return sha256.Sum256([]byte("claviger/platform/aws/v1" + p.InstanceID))
@@ -155,46 +157,49 @@ func (p Platform) ID() [32]byte {
 
 // TCBClaims is the evaluation of the platform's trusted computing base.
 type TCBClaims struct {
-	Status           Status    // of everything together; whether it is acceptable is for policy
-	Advisories       []string  // sorted union, such as "INTEL-SA-00615"
-	Date             time.Time // the oldest of the dates below: known vulnerabilities up to then are fixed
-	EvaluationNumber int       // of the TCB info: Intel's TCB evaluation data number
+	Status           Status    // the combined status of all parts; a policy decides whether it is acceptable
+	Advisories       []string  // sorted union of the parts' advisories, such as "INTEL-SA-00615"
+	Date             time.Time // the oldest of the parts' dates; vulnerabilities known up to then are fixed
+	EvaluationNumber int       // Intel's TCB evaluation data number of the TCB info
 	Platform         TCBPart
 	QE               TCBPart
 	Module           *TCBPart // the TDX module; nil for SGX
-	// Unknown is the status that Intel gives a part of this platform and this version does not know. Status is NotSupported
-	// then. Usually empty.
+	// Unknown is usually empty. If Intel gives a part of this platform a status that this version does not know, Unknown
+	// holds that status, and Status is NotSupported.
 	Unknown Status
 }
 
-// TCBPart is the evaluation of one part. Date is zero when no level matched, and for a TDX module of major version 0, which
-// the platform's level covers.
+// TCBPart is the evaluation of one part. Date is zero if no level matched. It is also zero for a TDX module of major
+// version 0, because the platform's level covers such a module.
 type TCBPart struct {
 	Status     Status
 	Date       time.Time
 	Advisories []string
 }
 
-// CollateralClaims says which collateral was used, so that callers can refuse older collateral later. On AWS, EarliestExpiry is the
-// end of AWS's root, and only LatestIssue and Hash come from collateral. [NitroClaims] has the end of the document itself.
+// CollateralClaims says which collateral was used, so that callers can refuse older collateral later.
+//
+// For AWS evidence, EarliestExpiry is the expiry of AWS's root, and only LatestIssue and Hash come from collateral. The
+// expiry of the attestation document itself is in [NitroClaims].
 type CollateralClaims struct {
-	EarliestExpiry      time.Time // the first of all the nextUpdate and certificate expiry times
-	LatestIssue         time.Time // the last of all the signed issue times: a lower bound for the current time
+	EarliestExpiry      time.Time // the earliest of all nextUpdate and certificate expiry times
+	LatestIssue         time.Time // the latest of all signed issue times: a lower bound for the current time
 	TCBInfoIssueDate    time.Time
 	QEIdentityIssueDate time.Time
 	TCBEvaluation       int // TCB evaluation data number of the TCB info
-	QEEvaluation        int // and of the QE identity
+	QEEvaluation        int // TCB evaluation data number of the QE identity
 	RootCRLIssueDate    time.Time
 	PCKCRLIssueDate     time.Time
-	RootCRLNumber       string
-	PCKCRLNumber        string    // both in decimal; Intel's lists have all carried number 1, so only their dates order them
+	RootCRLNumber       string    // in decimal
+	PCKCRLNumber        string    // in decimal; all of Intel's lists so far have number 1, so only their dates order them
 	Hash                [32]byte  // see Collateral.Hash
-	AMDCRLIssueDate     time.Time // of AMD's revocation list; the fields from TCBInfoIssueDate to PCKCRLNumber are Intel's
+	AMDCRLIssueDate     time.Time // AMD only; the fields from TCBInfoIssueDate to PCKCRLNumber are Intel only
 	AMDCRLNumber        string    // in decimal
 }
 
-// Oldest is the issue time of the oldest part that Intel issues daily: signed one by one, an old list can stand beside TCB info of
-// today. It is zero for AMD's collateral, which is issued for weeks, and for AWS's.
+// Oldest returns the earliest issue time among the parts that Intel issues daily. Each part is signed separately, so a
+// set can combine an old revocation list with today's TCB info. The result is zero for AMD's collateral, which is issued
+// for weeks at a time, and for AWS's.
 func (c CollateralClaims) Oldest() time.Time {
 	return slices.MinFunc([]time.Time{c.TCBInfoIssueDate, c.QEIdentityIssueDate, c.PCKCRLIssueDate}, time.Time.Compare)
 }
@@ -228,14 +233,17 @@ func (c Claims) clone() Claims {
 	}
 	if c.Azure != nil {
 		a := *c.Azure
-		a.PCRs, a.UserData, a.VM = maps.Clone(a.PCRs), slices.Clone(a.UserData), maps.Clone(a.VM)
+		a.PCRs = maps.Clone(a.PCRs)
+		a.UserData = slices.Clone(a.UserData)
+		a.VM = maps.Clone(a.VM)
 		c.Azure = &a
 	}
 	if c.Nitro != nil {
 		c.Nitro = c.Nitro.clone()
 	}
 	c.TCB.Advisories = slices.Clone(c.TCB.Advisories)
-	c.TCB.Platform, c.TCB.QE = c.TCB.Platform.clone(), c.TCB.QE.clone()
+	c.TCB.Platform = c.TCB.Platform.clone()
+	c.TCB.QE = c.TCB.QE.clone()
 	if c.TCB.Module != nil {
 		c.TCB.Module = new(c.TCB.Module.clone())
 	}
@@ -245,25 +253,31 @@ func (c Claims) clone() Claims {
 	return c
 }
 
-// azurePCRs are the registers that cover what a VM on Azure has booted: boot loader, secure boot, GRUB's words and files, the parts of
-// a unified kernel image, and command lines from outside.
+// azurePCRs are the PCRs that measure what a VM on Azure has booted: the boot loader (4), Secure Boot (7), GRUB's
+// commands (8) and files (9), the parts of a unified kernel image (11), and command lines passed in from outside (12).
 var azurePCRs = [...]int{4, 7, 8, 9, 11, 12}
 
-// AzurePCRs are the numbers of the PCRs in [Claims.Code] and in policy.Of. Keys and stored records hang on this list, so it never changes.
-// It lacks PCR2, the drivers of UEFI. Use [AzureBootPCRs] to show or compare builds.
+// AzurePCRs returns the numbers of the PCRs in [Claims.Code] and in policy.Of. Derived keys and stored records depend on
+// this list, so it must never change. It does not include PCR2, which measures UEFI drivers. Use [AzureBootPCRs] to show
+// or compare builds.
 func AzurePCRs() []int { return slices.Clone(azurePCRs[:]) }
 
-// AzureBootPCRs are the numbers of all PCRs that say what a VM on Azure has booted: 2, and [AzurePCRs].
+// AzureBootPCRs returns the numbers of all PCRs that measure what a VM on Azure has booted: 2, and those of [AzurePCRs].
 func AzureBootPCRs() []int { return append([]int{2}, azurePCRs[:]...) }
 
-// Code names the code in records, whose format is fixed. It lacks Azure's PCR2, so decide nothing by it. It is MRENCLAVE (32 bytes); MRTD and RTMR0 to RTMR3 (240 bytes); MEASUREMENT and HOST_DATA (80
-// bytes); or, on Azure, the measurement of the paravisor and PCRs 4, 7, 8, 9, 11 and 12 (240 bytes). On AWS it is the registers of
-// [NitroPCRs] (144 bytes) or [NitroTPMPCRs] (288 bytes). It is nil for zero claims.
+// Code returns the measurements that identify the code in records, whose format is fixed. It does not include Azure's
+// PCR2, so do not base a decision on it. It is nil for zero claims, and otherwise the concatenation of:
+//
+//   - for SGX, MRENCLAVE (32 bytes);
+//   - for TDX, MRTD and RTMR0 to RTMR3 (240 bytes);
+//   - for SEV-SNP, MEASUREMENT and HOST_DATA (80 bytes);
+//   - on Azure, the measurement of the paravisor and PCRs 4, 7, 8, 9, 11 and 12 (240 bytes);
+//   - on AWS, the PCRs of [NitroPCRs] (144 bytes) or [NitroTPMPCRs] (288 bytes).
 func (c Claims) Code() []byte {
-	var hardware []byte
+	var paravisor []byte
 	switch {
 	case c.Nitro != nil:
-		return c.Nitro.code(c.TEE)
+		return c.Nitro.concatCodePCRs(c.TEE)
 	case c.SGX != nil:
 		return slices.Clone(c.SGX.MREnclave[:])
 	case c.TDX != nil && c.Azure == nil:
@@ -272,13 +286,13 @@ func (c Claims) Code() []byte {
 	case c.SNP != nil && c.Azure == nil:
 		return slices.Concat(c.SNP.Measurement[:], c.SNP.HostData[:])
 	case c.TDX != nil:
-		hardware = c.TDX.MRTD[:]
+		paravisor = c.TDX.MRTD[:]
 	case c.SNP != nil:
-		hardware = c.SNP.Measurement[:]
+		paravisor = c.SNP.Measurement[:]
 	default:
 		return nil
 	}
-	code := slices.Clone(hardware)
+	code := slices.Clone(paravisor)
 	for _, n := range azurePCRs {
 		value := c.Azure.PCRs[n]
 		code = append(code, value[:]...)

@@ -18,90 +18,95 @@ import (
 // It is untrusted until Verify has checked the signatures inside.
 type Collateral struct {
 	TCBInfo         []byte // the signed JSON envelope, byte for byte as served
-	QEIdentity      []byte // likewise
+	QEIdentity      []byte // also the signed JSON envelope, byte for byte as served
 	TCBSigningChain []byte // PEM, leaf first: "Intel SGX TCB Signing", "Intel SGX Root CA"
 	PCKCRL          []byte // DER or PEM; of the PCK CA that issued the quote's PCK certificate
 	RootCRL         []byte // DER or PEM
 
-	// AMDCRL is the revocation list of AMD's root key for the machine's product, in DER. Evidence of SEV-SNP machines needs
-	// it and nothing else; evidence of Intel's needs all but it.
+	// AMDCRL is the revocation list of AMD's root key for the machine's product, in DER. SEV-SNP evidence needs only this
+	// field. Intel evidence needs the five fields above instead.
 	AMDCRL []byte
 
-	// Nitro is one document of AWS, of either kind: see NitroCollateral. AWS publishes no collateral, so this only proves a time.
-	// It stands alone, as AMDCRL does.
+	// Nitro is one AWS attestation document, of an enclave or of an instance; see NitroCollateral. AWS publishes no
+	// collateral, so the document only proves a time. Like AMDCRL, it must be the only field that is set.
 	Nitro []byte
 }
 
-// form is the file form of collateral: JSON with a version, and then one string for each part. The documents are base64 and not
-// nested JSON, because their signatures cover their exact bytes.
-type form struct {
+// bundleFormat describes the file format of one vendor's collateral: a JSON object with a version, and then one string
+// for each part. The parts are base64 and not nested JSON, because their signatures cover their exact bytes.
+type bundleFormat struct {
 	version string
-	parts   []part
+	parts   []bundlePart
 }
 
-type part struct {
-	name string
-	of   func(*Collateral) *[]byte
+// bundlePart maps a key of the JSON object to a field of Collateral.
+type bundlePart struct {
+	name  string
+	field func(*Collateral) *[]byte
 }
 
 var (
-	intelForm = form{"1", []part{
+	intelFormat = bundleFormat{"1", []bundlePart{
 		{"tcb_info", func(c *Collateral) *[]byte { return &c.TCBInfo }},
 		{"qe_identity", func(c *Collateral) *[]byte { return &c.QEIdentity }},
 		{"tcb_signing_chain", func(c *Collateral) *[]byte { return &c.TCBSigningChain }},
 		{"pck_crl", func(c *Collateral) *[]byte { return &c.PCKCRL }},
 		{"root_crl", func(c *Collateral) *[]byte { return &c.RootCRL }},
 	}}
-	amdForm = form{"2", []part{{"amd_crl", func(c *Collateral) *[]byte { return &c.AMDCRL }}}}
-	awsForm = form{"3", []part{{"nitro", func(c *Collateral) *[]byte { return &c.Nitro }}}}
+	amdFormat = bundleFormat{"2", []bundlePart{{"amd_crl", func(c *Collateral) *[]byte { return &c.AMDCRL }}}}
+	awsFormat = bundleFormat{"3", []bundlePart{{"nitro", func(c *Collateral) *[]byte { return &c.Nitro }}}}
 )
 
-// What stands around and between the parts.
+// Every bundle begins with bundlePrefix and its version, and ends with bundleSuffix.
 const (
-	formBegin = `{"claviger_collateral":`
-	formEnd   = `}`
+	bundlePrefix = `{"claviger_collateral":`
+	bundleSuffix = `}`
 )
 
-// read takes apart what write has made. Anything else is not ok.
-func (f *form) read(raw []byte) (c *Collateral, ok bool) {
-	rest, ok := bytes.CutPrefix(raw, []byte(formBegin+f.version))
+// parse decodes a bundle. It reports false unless raw is exactly what encode would write.
+func (f *bundleFormat) parse(raw []byte) (c *Collateral, ok bool) {
+	rest, ok := bytes.CutPrefix(raw, []byte(bundlePrefix+f.version))
 	if !ok {
 		return nil, false
 	}
 	c = new(Collateral)
 	for _, p := range f.parts {
+		rest, ok = bytes.CutPrefix(rest, []byte(`,"`+p.name+`":"`))
+		if !ok {
+			return nil, false
+		}
 		var text []byte
-		if rest, ok = bytes.CutPrefix(rest, []byte(`,"`+p.name+`":"`)); !ok {
+		text, rest, ok = bytes.Cut(rest, []byte(`"`))
+		if !ok {
 			return nil, false
 		}
-		if text, rest, ok = bytes.Cut(rest, []byte(`"`)); !ok {
-			return nil, false
-		}
+		// The decoder skips line breaks, so the lengths are compared to detect them.
 		data, err := base64.StdEncoding.Strict().AppendDecode(nil, text)
-		if err != nil || base64.StdEncoding.EncodedLen(len(data)) != len(text) { // it skips line breaks
+		if err != nil || base64.StdEncoding.EncodedLen(len(data)) != len(text) {
 			return nil, false
 		}
-		*p.of(c) = data
+		*p.field(c) = data
 	}
-	return c, string(rest) == formEnd
+	return c, string(rest) == bundleSuffix
 }
 
-func (f *form) write(c *Collateral) []byte {
-	size := len(formBegin) + len(f.version) + len(formEnd)
+func (f *bundleFormat) encode(c *Collateral) []byte {
+	size := len(bundlePrefix) + len(f.version) + len(bundleSuffix)
 	for _, p := range f.parts {
-		size += len(`,"":""`) + len(p.name) + base64.StdEncoding.EncodedLen(len(*p.of(c)))
+		size += len(`,"":""`) + len(p.name) + base64.StdEncoding.EncodedLen(len(*p.field(c)))
 	}
-	b := append(make([]byte, 0, size), formBegin+f.version...)
+	b := append(make([]byte, 0, size), bundlePrefix+f.version...)
 	for _, p := range f.parts {
 		b = append(b, `,"`+p.name+`":"`...)
-		b = append(base64.StdEncoding.AppendEncode(b, *p.of(c)), '"')
+		b = base64.StdEncoding.AppendEncode(b, *p.field(c))
+		b = append(b, '"')
 	}
-	return append(b, formEnd...)
+	return append(b, bundleSuffix...)
 }
 
-// ParseCollateral decodes a one-file bundle, surrounding white space aside. It accepts only what Marshal writes, byte for
-// byte: unknown, missing, repeated, reordered or differently cased keys, trailing data, and parts over their limits are
-// refused with ErrBundle. Nothing is verified.
+// ParseCollateral decodes a one-file bundle. Apart from surrounding white space, it accepts only what Marshal writes,
+// byte for byte. It returns ErrBundle for unknown, missing, repeated, reordered or differently cased keys, for trailing
+// data, and for parts over their limits. Nothing is verified.
 func ParseCollateral(raw []byte) (*Collateral, error) {
 	fail := func(err error) (*Collateral, error) {
 		return nil, refuse(StageParse, "export the bundle again", fmt.Errorf("%w: %w", ErrBundle, err))
@@ -110,48 +115,49 @@ func ParseCollateral(raw []byte) (*Collateral, error) {
 		return fail(fmt.Errorf("%d bytes, the limit is %d", len(raw), MaxCollateral))
 	}
 	raw = bytes.TrimSpace(raw)
-	c, ok := intelForm.read(raw)
+	c, ok := intelFormat.parse(raw)
 	if !ok {
-		c, ok = amdForm.read(raw)
+		c, ok = amdFormat.parse(raw)
 	}
 	if !ok {
-		c, ok = awsForm.read(raw)
+		c, ok = awsFormat.parse(raw)
 	}
 	if !ok {
-		return fail(malformed(raw))
+		return fail(explainMalformedBundle(raw))
 	}
-	if err := c.check(); err != nil {
+	if err := c.checkParts(); err != nil {
 		return fail(err)
 	}
 	return c, nil
 }
 
-// malformed says what is wrong with a bundle that has none of the forms.
-func malformed(raw []byte) error {
+// explainMalformedBundle returns an error that says why raw matches none of the bundle formats.
+func explainMalformedBundle(raw []byte) error {
 	var b struct {
 		Version int `json:"claviger_collateral"`
 	}
 	if err := json.Unmarshal(raw, &b); err != nil {
 		return err
 	}
-	if known := strconv.Itoa(b.Version); known != intelForm.version && known != amdForm.version && known != awsForm.version {
-		return fmt.Errorf("version %d, not %s, %s or %s", b.Version, intelForm.version, amdForm.version, awsForm.version)
+	version := strconv.Itoa(b.Version)
+	if version != intelFormat.version && version != amdFormat.version && version != awsFormat.version {
+		return fmt.Errorf("version %d, not %s, %s or %s", b.Version, intelFormat.version, amdFormat.version, awsFormat.version)
 	}
 	return errors.New("not in canonical form: white space, unknown, repeated, missing or reordered keys")
 }
 
 // Marshal encodes c as a one-file bundle: JSON, one line, a fixed order of keys. Equal collateral gives equal bytes.
 func (c *Collateral) Marshal() ([]byte, error) {
-	if err := c.check(); err != nil {
+	if err := c.checkParts(); err != nil {
 		return nil, refuse(StageParse, "fetch the collateral again", fmt.Errorf("%w: %w", ErrBundle, err))
 	}
-	f := &intelForm
-	if c.amd() {
-		f = &amdForm
-	} else if c.aws() {
-		f = &awsForm
+	f := &intelFormat
+	if c.isAMD() {
+		f = &amdFormat
+	} else if c.isAWS() {
+		f = &awsFormat
 	}
-	raw := f.write(c)
+	raw := f.encode(c)
 	if len(raw) > MaxCollateral {
 		err := fmt.Errorf("%w: %d bytes, the limit is %d", ErrBundle, len(raw), MaxCollateral)
 		return nil, refuse(StageParse, "fetch the collateral again", err)
@@ -159,27 +165,33 @@ func (c *Collateral) Marshal() ([]byte, error) {
 	return raw, nil
 }
 
-// amd reports whether this is collateral for SEV-SNP: a set is for one maker.
-func (c *Collateral) amd() bool { return c != nil && len(c.AMDCRL) > 0 }
+// isAMD reports whether this is collateral for SEV-SNP. A valid set holds the collateral of only one vendor.
+func (c *Collateral) isAMD() bool { return c != nil && len(c.AMDCRL) > 0 }
 
-// aws reports whether this is collateral for AWS's kinds.
-func (c *Collateral) aws() bool { return c != nil && len(c.Nitro) > 0 }
+// isAWS reports whether this is collateral for AWS evidence.
+func (c *Collateral) isAWS() bool { return c != nil && len(c.Nitro) > 0 }
 
-// intel reports whether any part is Intel's.
-func (c *Collateral) intel() bool {
-	return len(c.TCBInfo)+len(c.QEIdentity)+len(c.TCBSigningChain)+len(c.PCKCRL)+len(c.RootCRL) > 0
+// hasIntelParts reports whether any of Intel's five parts is present.
+func (c *Collateral) hasIntelParts() bool {
+	hasDocuments := len(c.TCBInfo) > 0 || len(c.QEIdentity) > 0 || len(c.TCBSigningChain) > 0
+	hasLists := len(c.PCKCRL) > 0 || len(c.RootCRL) > 0
+	return hasDocuments || hasLists
 }
 
-// Hash is the SHA-256 of a label and the parts in the order of the struct, each after its length (64 bits, big
-// endian). It names a set of collateral; it is not a signature.
+// Hash returns the SHA-256 of a label and the parts in the order of the struct, each preceded by its length (64 bits,
+// big endian). It identifies a set of collateral, but does not authenticate it.
 func (c *Collateral) Hash() [32]byte {
-	h := sha256.New()
-	label, parts := "claviger/collateral/v1", [][]byte{c.TCBInfo, c.QEIdentity, c.TCBSigningChain, c.PCKCRL, c.RootCRL}
-	if c.amd() {
-		label, parts = "claviger/collateral/amd/v1", [][]byte{c.AMDCRL}
-	} else if c.aws() {
-		label, parts = "claviger/collateral/aws/v1", [][]byte{c.Nitro}
+	label := "claviger/collateral/v1"
+	parts := [][]byte{c.TCBInfo, c.QEIdentity, c.TCBSigningChain, c.PCKCRL, c.RootCRL}
+	if c.isAMD() {
+		label = "claviger/collateral/amd/v1"
+		parts = [][]byte{c.AMDCRL}
+	} else if c.isAWS() {
+		label = "claviger/collateral/aws/v1"
+		parts = [][]byte{c.Nitro}
 	}
+
+	h := sha256.New()
 	h.Write([]byte(label))
 	for _, part := range parts {
 		h.Write(binary.BigEndian.AppendUint64(nil, uint64(len(part))))
@@ -188,25 +200,25 @@ func (c *Collateral) Hash() [32]byte {
 	return [32]byte(h.Sum(nil))
 }
 
-// check bounds the parts and refuses absent ones.
-func (c *Collateral) check() error {
+// checkParts checks that c holds all parts of exactly one vendor, and that each part is within its size limit.
+func (c *Collateral) checkParts() error {
 	if c == nil {
 		return errors.New("no collateral")
 	}
-	if c.aws() {
+	if c.isAWS() {
 		if len(c.Nitro) > nitro.MaxDocument {
 			return fmt.Errorf("nitro is %d bytes, the limit is %d", len(c.Nitro), nitro.MaxDocument)
 		}
-		if c.amd() || c.intel() {
+		if c.isAMD() || c.hasIntelParts() {
 			return errors.New("it mixes collateral of two vendors")
 		}
 		return nil
 	}
-	if c.amd() {
+	if c.isAMD() {
 		if len(c.AMDCRL) > snp.MaxCRL {
 			return fmt.Errorf("amd_crl is %d bytes, the limit is %d", len(c.AMDCRL), snp.MaxCRL)
 		}
-		if c.intel() {
+		if c.hasIntelParts() {
 			return errors.New("it mixes collateral of two vendors")
 		}
 		return nil

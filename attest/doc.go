@@ -1,16 +1,18 @@
-// Package attest verifies evidence of Intel SGX and TDX, AMD SEV-SNP, confidential VMs on Azure, and AWS Nitro, and says what it proves:
+// Package attest verifies evidence of Intel SGX and TDX, AMD SEV-SNP, confidential VMs on Azure, and AWS Nitro, and
+// returns the claims that the evidence proves:
 //
 //	verifier, err := attest.NewVerifier(attest.Config{Root: attest.IntelRoot()})
 //	quote, err := attest.Parse(raw)
 //	verified, err := verifier.Verify(quote, collateral, now)
 //	claims := verified.Claims()
 //
-// Package attest/pcs fetches the collateral, which are Intel's signed lists of current firmware and revoked machines. Package
-// policy decides whether the claims are acceptable, such as a measurement, a TCB status or a debug enclave.
+// Package attest/pcs fetches the collateral, which is Intel's signed lists of current firmware and revoked machines.
+// Package policy decides whether the claims are acceptable, such as a measurement, a TCB status or a debug enclave.
 //
-// [Parse] takes DCAP quotes of SGX in version 3, of TDX in version 4, and of both in version 5. [ParseEvidence] takes all of
-// these, and also reports of AMD machines and evidence of VMs on Azure, in the form that [SNPEvidence] and [AzureEvidence]
-// make. It also takes the documents of AWS's enclaves and instances as they are. Those need no collateral.
+// [Parse] accepts DCAP quotes of SGX in version 3, of TDX in version 4, and of both in version 5. [ParseEvidence] accepts
+// all of these, and also reports of AMD machines and evidence of VMs on Azure, in the form that [SNPEvidence] and
+// [AzureEvidence] produce. It also accepts the unmodified attestation documents of AWS enclaves and instances, which
+// need no collateral.
 //
 // # What it guarantees
 //
@@ -22,9 +24,9 @@
 //
 // # Cost
 //
-// Use one Verifier for many quotes and goroutines. It remembers verified signatures in bounded caches, so a quote of a known
-// platform costs one signature check. It checks times and revocations every time.
+// Use one Verifier for many quotes and goroutines. It keeps verified signatures in bounded caches, so a quote of a known
+// platform costs one signature check. It checks times and revocations on every call.
 //
-// The package is pure: it uses no clock, file, network or randomness. Callers pass collateral and time. DESIGN.md beside this
-// file explains the algorithm, its sources, and its deliberate differences from Intel's library.
+// The package is pure: it uses no clock, file, network or randomness. Callers pass the collateral and the time. DESIGN.md
+// beside this file explains the algorithm, its sources, and its deliberate differences from Intel's library.
 package attest

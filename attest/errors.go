@@ -19,47 +19,48 @@ const (
 	StageChain      Stage = "chain"      // PCK certificates: root, names, validity, signatures
 	StageRevocation Stage = "revocation" // root and PCK revocation lists
 	StageCollateral Stage = "collateral" // TCB info, QE identity and the certificate that signs them
-	StageQE         Stage = "qe"         // the quoting enclave and its hold on the attestation key
+	StageQE         Stage = "qe"         // the quoting enclave's report and its binding of the attestation key
 	StageSignature  Stage = "signature"  // the attestation key's signature over the report
 	StageTCB        Stage = "tcb"        // evaluation of the platform's TCB
 )
 
-// Errors that do not belong to one of the pure parts. Those of attest/sgx, attest/tdx, attest/pck and attest/tcb stay
-// matchable through Error with errors.Is.
+// Errors of this package. An Error can also wrap the errors of attest/sgx, attest/tdx, attest/pck and attest/tcb, which
+// errors.Is matches too.
 var (
 	// ErrConfig says that a Verifier was configured without a usable root of trust.
 	ErrConfig = errors.New("attest: configuration without a usable root of trust")
-	// ErrUnsupported says that the bytes are a quote, of a kind this verifier does not take.
+	// ErrUnsupported says that the bytes are a quote of a kind that this verifier does not support.
 	ErrUnsupported = errors.New("attest: unsupported quote")
-	// ErrNoPCKChain says that a quote names its platform without proving it: its certification data is no certificate chain.
-	// It is an ErrUnsupported too.
+	// ErrNoPCKChain says that a quote's certification data is not a certificate chain, so the quote names its platform
+	// without proving it. It wraps ErrUnsupported.
 	ErrNoPCKChain = fmt.Errorf("%w: it does not carry its PCK certificate chain", ErrUnsupported)
 	// ErrInput says that an argument is missing: a nil quote or collateral, or a zero time.
 	ErrInput = errors.New("attest: missing input")
 	// ErrBundle says that a collateral bundle is malformed, oversized or incomplete.
 	ErrBundle = errors.New("attest: malformed collateral bundle")
-	// ErrQEMismatch says that the quoting enclave does not vouch for the attestation key, or is not the one that the QE
-	// identity describes.
+	// ErrQEMismatch says that the quoting enclave has not bound the attestation key in its report, or is not the one
+	// that the QE identity describes.
 	ErrQEMismatch = errors.New("attest: quoting enclave does not match")
 	// ErrSignature says that a signature inside the quote does not verify.
 	ErrSignature = errors.New("attest: signature does not verify")
-	// ErrClock says that something was signed later than the given time, so that the clock must be behind. An Error matches
-	// it beside its Err.
+	// ErrClock says that something was signed later than the given time, so the caller's clock must be behind. An Error
+	// with such a cause matches ErrClock in addition to its Err.
 	ErrClock = errors.New("attest: the clock is behind")
 	// ErrMismatch says that the collateral is for another platform, TEE or CA than the quote.
 	ErrMismatch = errors.New("attest: collateral does not belong to this quote")
-	// ErrUserData says that a document of AWS binds no report data: see Quote.CheckReportData.
+	// ErrUserData says that an AWS attestation document binds no report data. See Quote.CheckReportData.
 	ErrUserData = errors.New("attest: the document's user_data does not have 64 bytes")
 )
 
-// Error is a refusal. Stage says where, Err what (matchable with errors.Is), and the text ends in what to do about it.
+// Error reports why evidence or collateral was refused. Stage is the step that failed, and Err is the cause, which
+// errors.Is can match. The error's text ends with Hint.
 type Error struct {
 	Stage Stage
 	Err   error
-	Hint  string // one clause for the reader: what to do
+	Hint  string // one clause that tells the user what to do
 }
 
-// Error says the stage, what was wrong, and what to do.
+// Error returns the stage, the cause and the hint.
 func (e *Error) Error() string {
 	text := "attest: stage " + string(e.Stage) + ": " + e.Err.Error()
 	if e.Hint != "" {
@@ -68,22 +69,27 @@ func (e *Error) Error() string {
 	return text
 }
 
-// Unwrap returns what was wrong.
+// Unwrap returns the cause.
 func (e *Error) Unwrap() error { return e.Err }
 
-// Is matches ErrClock.
+// Is reports whether target is ErrClock and the cause is something that is not valid yet.
 func (e *Error) Is(target error) bool {
-	return target == ErrClock && (errors.Is(e.Err, pck.ErrEarly) || errors.Is(e.Err, tcb.ErrEarly) || errors.Is(e.Err, snp.ErrEarly) ||
-		errors.Is(e.Err, nitro.ErrEarly))
+	if target != ErrClock {
+		return false
+	}
+	return errors.Is(e.Err, pck.ErrEarly) ||
+		errors.Is(e.Err, tcb.ErrEarly) ||
+		errors.Is(e.Err, snp.ErrEarly) ||
+		errors.Is(e.Err, nitro.ErrEarly)
 }
 
-// refuse wraps err as a refusal.
+// refuse wraps err in an *Error.
 func refuse(stage Stage, hint string, err error) error {
 	return &Error{Stage: stage, Err: err, Hint: hint}
 }
 
-// refuseFor is refuse with the hint that belongs to the cause; hint is for all other causes.
-func refuseFor(stage Stage, hint string, err error) error {
+// refuseByCause is like refuse, but replaces hint with a more specific one if it recognises the cause.
+func refuseByCause(stage Stage, hint string, err error) error {
 	switch {
 	case errors.Is(err, pck.ErrEarly), errors.Is(err, tcb.ErrEarly):
 		hint = "set the clock: this machine's is behind the signer's"

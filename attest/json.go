@@ -9,85 +9,85 @@ import (
 	"github.com/claviger/claviger/attest/snp"
 )
 
-// Claims are written member by member and not by reflection: encoding/json would encode each part, and then read and copy it again
-// for every object that it lies in.
+// Claims are written member by member, without reflection. With encoding/json, the output of each nested MarshalJSON
+// would be scanned and copied again for every object that encloses it.
 
-// MarshalJSON encodes claims with snake-case names, bytes as hex and times as RFC 3339, for people and for other
-// programs. Nothing reads it back: claims come from verification only.
-func (c Claims) MarshalJSON() ([]byte, error) { return marshal(c.write) }
+// MarshalJSON encodes the claims with snake-case names, bytes as hex and times as RFC 3339. The output is for people and
+// for other programs. There is no decoder, because claims must only come from verification.
+func (c Claims) MarshalJSON() ([]byte, error) { return marshalObject(c.writeJSON) }
 
-func (c *Claims) write(o *object) {
-	o.text("tee", string(c.TEE))
-	o.number("quote_version", int64(c.QuoteVersion))
-	o.object("root", func(o *object) {
+func (c *Claims) writeJSON(o *jsonWriter) {
+	o.writeString("tee", string(c.TEE))
+	o.writeInt("quote_version", int64(c.QuoteVersion))
+	o.writeObject("root", func(o *jsonWriter) {
 		id := c.Root.ID()
-		o.hex("id", id[:])
-		o.text("name", c.Root.Name)
-		o.truth("simulated", c.Root.Simulated)
+		o.writeHex("id", id[:])
+		o.writeString("name", c.Root.Name)
+		o.writeBool("simulated", c.Root.Simulated)
 	})
-	o.truth("debug", c.Debug)
-	o.hex("report_data", c.ReportData[:])
+	o.writeBool("debug", c.Debug)
+	o.writeHex("report_data", c.ReportData[:])
 	if c.SGX != nil {
-		o.object("sgx", c.SGX.write)
+		o.writeObject("sgx", c.SGX.writeJSON)
 	}
 	if c.TDX != nil {
-		o.object("tdx", c.TDX.write)
+		o.writeObject("tdx", c.TDX.writeJSON)
 	}
 	if c.SNP != nil {
-		o.value("snp", c.SNP)
+		o.writeMarshaler("snp", c.SNP)
 	}
 	if c.Azure != nil {
-		o.value("azure", c.Azure)
+		o.writeMarshaler("azure", c.Azure)
 	}
 	if c.Nitro != nil {
-		o.object("nitro", c.Nitro.write)
+		o.writeObject("nitro", c.Nitro.writeJSON)
 	}
-	o.object("platform", c.Platform.write)
-	o.object("tcb", c.TCB.write)
-	o.object("collateral", c.Collateral.write)
+	o.writeObject("platform", c.Platform.writeJSON)
+	o.writeObject("tcb", c.TCB.writeJSON)
+	o.writeObject("collateral", c.Collateral.writeJSON)
 }
 
 // MarshalJSON encodes the claims with bytes as hex.
-func (c SGXClaims) MarshalJSON() ([]byte, error) { return marshal(c.write) }
+func (c SGXClaims) MarshalJSON() ([]byte, error) { return marshalObject(c.writeJSON) }
 
-func (c *SGXClaims) write(o *object) {
-	o.hex("mrenclave", c.MREnclave[:])
-	o.hex("mrsigner", c.MRSigner[:])
-	o.number("isv_prod_id", int64(c.ISVProdID))
-	o.number("isv_svn", int64(c.ISVSVN))
-	o.hex("attributes", c.Attributes[:])
-	o.number("misc_select", int64(c.MiscSelect))
-	o.hex("cpu_svn", c.CPUSVN[:])
-	o.hex("config_id", c.ConfigID[:])
-	o.number("config_svn", int64(c.ConfigSVN))
-	o.hex("isv_family_id", c.ISVFamilyID[:])
-	o.hex("isv_ext_prod_id", c.ISVExtProdID[:])
+func (c *SGXClaims) writeJSON(o *jsonWriter) {
+	o.writeHex("mrenclave", c.MREnclave[:])
+	o.writeHex("mrsigner", c.MRSigner[:])
+	o.writeInt("isv_prod_id", int64(c.ISVProdID))
+	o.writeInt("isv_svn", int64(c.ISVSVN))
+	o.writeHex("attributes", c.Attributes[:])
+	o.writeInt("misc_select", int64(c.MiscSelect))
+	o.writeHex("cpu_svn", c.CPUSVN[:])
+	o.writeHex("config_id", c.ConfigID[:])
+	o.writeInt("config_svn", int64(c.ConfigSVN))
+	o.writeHex("isv_family_id", c.ISVFamilyID[:])
+	o.writeHex("isv_ext_prod_id", c.ISVExtProdID[:])
 }
 
 // MarshalJSON encodes the claims with bytes as hex.
-func (c TDXClaims) MarshalJSON() ([]byte, error) { return marshal(c.write) }
+func (c TDXClaims) MarshalJSON() ([]byte, error) { return marshalObject(c.writeJSON) }
 
-func (c *TDXClaims) write(o *object) {
-	o.hex("mrtd", c.MRTD[:])
-	o.list("rtmr", len(c.RTMR), func(i int) { o.hexValue(c.RTMR[i][:]) })
-	o.hex("mrseam", c.MRSEAM[:])
-	o.hex("mrsignerseam", c.MRSignerSEAM[:])
-	o.hex("seam_attributes", c.SEAMAttributes[:])
-	o.hex("td_attributes", c.TDAttributes[:])
-	o.hex("xfam", c.XFAM[:])
-	o.hex("mrconfigid", c.MRConfigID[:])
-	o.hex("mrowner", c.MROwner[:])
-	o.hex("mrownerconfig", c.MROwnerConfig[:])
-	o.hex("tee_tcb_svn", c.TEETCBSVN[:])
+func (c *TDXClaims) writeJSON(o *jsonWriter) {
+	o.writeHex("mrtd", c.MRTD[:])
+	o.writeArray("rtmr", len(c.RTMR), func(i int) { o.appendHex(c.RTMR[i][:]) })
+	o.writeHex("mrseam", c.MRSEAM[:])
+	o.writeHex("mrsignerseam", c.MRSignerSEAM[:])
+	o.writeHex("seam_attributes", c.SEAMAttributes[:])
+	o.writeHex("td_attributes", c.TDAttributes[:])
+	o.writeHex("xfam", c.XFAM[:])
+	o.writeHex("mrconfigid", c.MRConfigID[:])
+	o.writeHex("mrowner", c.MROwner[:])
+	o.writeHex("mrownerconfig", c.MROwnerConfig[:])
+	o.writeHex("tee_tcb_svn", c.TEETCBSVN[:])
 	if c.TEETCBSVN2 != nil {
-		o.hex("tee_tcb_svn_2", c.TEETCBSVN2[:])
+		o.writeHex("tee_tcb_svn_2", c.TEETCBSVN2[:])
 	}
 	if c.MRServiceTD != nil {
-		o.hex("mrservicetd", c.MRServiceTD[:])
+		o.writeHex("mrservicetd", c.MRServiceTD[:])
 	}
 }
 
-// MarshalJSON encodes the claims with the names of package snp.
+// MarshalJSON encodes the claims with the field names of snp.Describe.
 func (c SNPClaims) MarshalJSON() ([]byte, error) {
 	m := snp.Describe(&c.Report, c.Product)
 	if c.Provider != "" {
@@ -112,88 +112,88 @@ func (c AzureClaims) MarshalJSON() ([]byte, error) {
 	}{pcrs, c.UserData, c.VM, c.StatelessTPM, c.BoundReport})
 }
 
-// MarshalJSON encodes the claims with bytes as hex. It leaves out a field that the document lacks.
-func (c NitroClaims) MarshalJSON() ([]byte, error) { return marshal(c.write) }
+// MarshalJSON encodes the claims with bytes as hex. It omits optional fields that the document does not have.
+func (c NitroClaims) MarshalJSON() ([]byte, error) { return marshalObject(c.writeJSON) }
 
-func (c *NitroClaims) write(o *object) {
-	o.text("module_id", c.ModuleID)
-	o.time("timestamp", c.Timestamp)
-	o.time("not_after", c.NotAfter)
-	o.object("pcrs", func(o *object) {
+func (c *NitroClaims) writeJSON(o *jsonWriter) {
+	o.writeString("module_id", c.ModuleID)
+	o.writeTime("timestamp", c.Timestamp)
+	o.writeTime("not_after", c.NotAfter)
+	o.writeObject("pcrs", func(o *jsonWriter) {
 		for _, n := range slices.Sorted(maps.Keys(c.PCRs)) {
 			value := c.PCRs[n]
-			o.hex(strconv.Itoa(n), value[:])
+			o.writeHex(strconv.Itoa(n), value[:])
 		}
 	})
-	o.hexIfAny("user_data", c.UserData)
-	o.hexIfAny("nonce", c.Nonce)
-	o.hexIfAny("public_key", c.PublicKey)
+	o.writeOptionalHex("user_data", c.UserData)
+	o.writeOptionalHex("nonce", c.Nonce)
+	o.writeOptionalHex("public_key", c.PublicKey)
 }
 
-// MarshalJSON encodes the platform with bytes as hex, and its ID beside them.
-func (p Platform) MarshalJSON() ([]byte, error) { return marshal(p.write) }
+// MarshalJSON encodes the platform and its ID, with bytes as hex.
+func (p Platform) MarshalJSON() ([]byte, error) { return marshalObject(p.writeJSON) }
 
-func (p *Platform) write(o *object) {
+func (p *Platform) writeJSON(o *jsonWriter) {
 	id := p.ID()
-	o.hex("id", id[:])
+	o.writeHex("id", id[:])
 	if p.InstanceID != "" {
-		o.text("instance_id", p.InstanceID)
+		o.writeString("instance_id", p.InstanceID)
 		return
 	}
 	if p.Product != "" {
-		o.text("product", string(p.Product))
-		o.hex("chip_id", p.ChipID[:])
+		o.writeString("product", string(p.Product))
+		o.writeHex("chip_id", p.ChipID[:])
 		return
 	}
-	o.hex("fmspc", p.FMSPC[:])
-	o.hex("pce_id", p.PCEID[:])
-	o.hex("cpu_svn", p.CPUSVN[:])
-	o.number("pce_svn", int64(p.PCESVN))
-	o.hex("ppid", p.PPID[:])
-	o.text("ca", p.CA)
+	o.writeHex("fmspc", p.FMSPC[:])
+	o.writeHex("pce_id", p.PCEID[:])
+	o.writeHex("cpu_svn", p.CPUSVN[:])
+	o.writeInt("pce_svn", int64(p.PCESVN))
+	o.writeHex("ppid", p.PPID[:])
+	o.writeString("ca", p.CA)
 }
 
 // MarshalJSON encodes the evaluation.
-func (c TCBClaims) MarshalJSON() ([]byte, error) { return marshal(c.write) }
+func (c TCBClaims) MarshalJSON() ([]byte, error) { return marshalObject(c.writeJSON) }
 
-func (c *TCBClaims) write(o *object) {
-	o.text("status", string(c.Status))
-	o.texts("advisories", c.Advisories)
-	o.timeIfAny("date", c.Date)
-	o.number("evaluation_number", int64(c.EvaluationNumber))
-	o.object("platform", c.Platform.write)
-	o.object("qe", c.QE.write)
+func (c *TCBClaims) writeJSON(o *jsonWriter) {
+	o.writeString("status", string(c.Status))
+	o.writeStrings("advisories", c.Advisories)
+	o.writeOptionalTime("date", c.Date)
+	o.writeInt("evaluation_number", int64(c.EvaluationNumber))
+	o.writeObject("platform", c.Platform.writeJSON)
+	o.writeObject("qe", c.QE.writeJSON)
 	if c.Module != nil {
-		o.object("module", c.Module.write)
+		o.writeObject("module", c.Module.writeJSON)
 	}
 }
 
 // MarshalJSON encodes the evaluation of one part.
-func (p TCBPart) MarshalJSON() ([]byte, error) { return marshal(p.write) }
+func (p TCBPart) MarshalJSON() ([]byte, error) { return marshalObject(p.writeJSON) }
 
-func (p *TCBPart) write(o *object) {
-	o.text("status", string(p.Status))
-	o.timeIfAny("date", p.Date)
-	o.texts("advisories", p.Advisories)
+func (p *TCBPart) writeJSON(o *jsonWriter) {
+	o.writeString("status", string(p.Status))
+	o.writeOptionalTime("date", p.Date)
+	o.writeStrings("advisories", p.Advisories)
 }
 
 // MarshalJSON encodes the claims about collateral.
-func (c CollateralClaims) MarshalJSON() ([]byte, error) { return marshal(c.write) }
+func (c CollateralClaims) MarshalJSON() ([]byte, error) { return marshalObject(c.writeJSON) }
 
-func (c *CollateralClaims) write(o *object) {
-	o.time("earliest_expiry", c.EarliestExpiry)
-	o.time("latest_issue", c.LatestIssue)
-	o.time("tcb_info_issue_date", c.TCBInfoIssueDate)
-	o.time("qe_identity_issue_date", c.QEIdentityIssueDate)
-	o.number("tcb_evaluation", int64(c.TCBEvaluation))
-	o.number("qe_evaluation", int64(c.QEEvaluation))
-	o.time("root_crl_issue_date", c.RootCRLIssueDate)
-	o.time("pck_crl_issue_date", c.PCKCRLIssueDate)
-	o.text("root_crl_number", c.RootCRLNumber)
-	o.text("pck_crl_number", c.PCKCRLNumber)
-	o.hex("hash", c.Hash[:])
-	o.timeIfAny("amd_crl_issue_date", c.AMDCRLIssueDate)
+func (c *CollateralClaims) writeJSON(o *jsonWriter) {
+	o.writeTime("earliest_expiry", c.EarliestExpiry)
+	o.writeTime("latest_issue", c.LatestIssue)
+	o.writeTime("tcb_info_issue_date", c.TCBInfoIssueDate)
+	o.writeTime("qe_identity_issue_date", c.QEIdentityIssueDate)
+	o.writeInt("tcb_evaluation", int64(c.TCBEvaluation))
+	o.writeInt("qe_evaluation", int64(c.QEEvaluation))
+	o.writeTime("root_crl_issue_date", c.RootCRLIssueDate)
+	o.writeTime("pck_crl_issue_date", c.PCKCRLIssueDate)
+	o.writeString("root_crl_number", c.RootCRLNumber)
+	o.writeString("pck_crl_number", c.PCKCRLNumber)
+	o.writeHex("hash", c.Hash[:])
+	o.writeOptionalTime("amd_crl_issue_date", c.AMDCRLIssueDate)
 	if c.AMDCRLNumber != "" {
-		o.text("amd_crl_number", c.AMDCRLNumber)
+		o.writeString("amd_crl_number", c.AMDCRLNumber)
 	}
 }

@@ -226,7 +226,7 @@ func TestRootID(t *testing.T) {
 	t.Parallel()
 	for _, r := range []Root{IntelRoot(), {}, {Key: &ecdsa.PublicKey{Curve: elliptic.P256()}}} {
 		want := [32]byte{}
-		if r.usable() {
+		if r.hasUsableKey() {
 			spki, err := x509.MarshalPKIXPublicKey(r.Key)
 			if err != nil {
 				t.Fatal(err)
@@ -244,7 +244,7 @@ func TestEachByteOfAText(t *testing.T) {
 	t.Parallel()
 	for c := range 256 {
 		text := string([]byte{'a', byte(c)})
-		got, err := marshal(func(o *object) { o.text("t", text) })
+		got, err := marshalObject(func(o *jsonWriter) { o.writeString("t", text) })
 		if want, _ := json.Marshal(map[string]string{"t": text}); err != nil || !bytes.Equal(got, want) {
 			t.Errorf("%q: %s, want %s; %v", text, got, want, err)
 		}

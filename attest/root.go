@@ -7,14 +7,14 @@ import (
 	"encoding/hex"
 )
 
-// Root is a root of trust: the public key that ends a PCK chain. A certificate is never compared, because Intel issued
-// more than one root certificate (2018 to 2033, 2018 to 2049) under one key.
+// Root is a root of trust: the public key at the top of a PCK chain. The verifier compares keys and not certificates,
+// because Intel has issued more than one root certificate for the same key (2018 to 2033, and 2018 to 2049).
 type Root struct {
-	Name      string           // "intel" or "simulated", for people
+	Name      string           // for display, such as "intel" or "simulated"
 	Key       *ecdsa.PublicKey // P-256
-	Simulated bool             // whoever holds the key can mint evidence: never for production
+	Simulated bool             // anyone with the private key can forge evidence; never use it in production
 
-	other [32]byte // ID of a key that is no P-256 key: AMD's or AWS's
+	foreignID [32]byte // the ID of AMD's or AWS's root key, which Key cannot hold because it is not on P-256
 }
 
 // intelRootKey is the uncompressed point of the root key, from the certificate "Intel SGX Root CA" that Intel publishes at
@@ -31,38 +31,38 @@ func IntelRoot() Root {
 	}
 	key, err := ecdsa.ParseUncompressedPublicKey(elliptic.P256(), point)
 	if err != nil {
-		return Root{} // not reached: a test verifies Intel's own evidence; and the zero Root is refused
+		return Root{} // unreachable: a test verifies genuine Intel evidence, and NewVerifier refuses the zero Root
 	}
 	return Root{Name: "intel", Key: key}
 }
 
-// SimulatedRoot returns a root of trust for the simulator. Evidence under it proves nothing about hardware, and claims
-// say so.
+// SimulatedRoot returns a root of trust for the simulator. Evidence under it proves nothing about hardware, and its
+// claims are marked as simulated.
 func SimulatedRoot(key *ecdsa.PublicKey) Root {
 	return Root{Name: "simulated", Key: key, Simulated: true}
 }
 
-// ID is the SHA-256 of the root key's SubjectPublicKeyInfo. A root without a usable key has the zero ID.
+// ID returns the SHA-256 of the root key's SubjectPublicKeyInfo. A root without a usable key has the zero ID.
 func (r Root) ID() [32]byte {
-	point := r.point()
+	point := r.uncompressedPoint()
 	if point == nil {
-		return r.other
+		return r.foreignID
 	}
-	return sha256.Sum256(append([]byte(spkiHead), point...))
+	return sha256.Sum256(append([]byte(spkiPrefix), point...))
 }
 
-// spkiHead is what stands before the point in a SubjectPublicKeyInfo on P-256 (RFC 5480): the algorithm, and the type and size of
-// the bit string.
-const spkiHead = "\x30\x59\x30\x13\x06\x07\x2a\x86\x48\xce\x3d\x02\x01\x06\x08\x2a\x86\x48\xce\x3d\x03\x01\x07\x03\x42\x00"
+// spkiPrefix is the DER that precedes the point in a SubjectPublicKeyInfo on P-256 (RFC 5480): the algorithm, and the
+// tag and length of the bit string.
+const spkiPrefix = "\x30\x59\x30\x13\x06\x07\x2a\x86\x48\xce\x3d\x02\x01\x06\x08\x2a\x86\x48\xce\x3d\x03\x01\x07\x03\x42\x00"
 
-// genuine reports whether this is Intel's root.
-func (r Root) genuine() bool { return !r.Simulated && r.Key.Equal(IntelRoot().Key) }
+// isIntel reports whether this is Intel's real root.
+func (r Root) isIntel() bool { return !r.Simulated && r.Key.Equal(IntelRoot().Key) }
 
-// usable reports whether the key is a point on P-256.
-func (r Root) usable() bool { return r.point() != nil }
+// hasUsableKey reports whether the key is a point on P-256.
+func (r Root) hasUsableKey() bool { return r.uncompressedPoint() != nil }
 
-// point returns the key as an uncompressed point, nil if it is not on P-256.
-func (r Root) point() []byte {
+// uncompressedPoint returns the key as an uncompressed point, or nil if the key is not on P-256.
+func (r Root) uncompressedPoint() []byte {
 	//lint:ignore SA1019 Bytes panics on a key without coordinates
 	if r.Key == nil || r.Key.Curve != elliptic.P256() || r.Key.X == nil || r.Key.Y == nil {
 		return nil

@@ -19,34 +19,37 @@ import (
 type Config struct {
 	// Root is the root of trust: IntelRoot, or a SimulatedRoot in tests and simulators.
 	Root Root
-	// ReserializedCollateralUnsafe also takes TCB info and QE identities that a caching service decoded and wrote again: with
-	// other white space, escapes or order of keys, or with keys of its own in the envelope. Each is then written in Intel's
-	// form, and Intel's signature must verify over that form; still nothing is believed that Intel did not sign. By default
-	// such documents are refused: their bytes are not those that were signed, and a service that changes bytes has faults of
-	// its own to hide. Fix the service instead where that can be done.
+	// ReserializedCollateralUnsafe also accepts TCB info and QE identities that a caching service has decoded and encoded
+	// again, with different white space, escapes or order of keys, or with extra keys in the envelope. The verifier
+	// rewrites such a document in Intel's form, and Intel's signature must verify over that form. So it still trusts
+	// nothing that Intel did not sign.
+	//
+	// By default such documents are refused: their bytes are not those that were signed, and accepting them would hide
+	// the faults of a service that changes bytes. Where possible, fix the service instead.
 	ReserializedCollateralUnsafe bool
-	// Caches bounds what the verifier remembers. Its zero value is the defaults.
+	// Caches sets the capacity of the verifier's caches. Its zero value selects the defaults.
 	Caches Caches
 }
 
-// Verifier verifies evidence under one root of trust. It is safe for concurrent use, and it remembers what it verified:
-// use one for many quotes.
+// Verifier verifies evidence under one root of trust. It is safe for concurrent use. It caches what it has verified, so
+// use one Verifier for many quotes.
 type Verifier struct {
-	root    Root
-	relaxed bool       // Config.ReserializedCollateralUnsafe; what is known was read in this one way
-	store   *pck.Store // certificates that the root key signed
-	amd     *snp.Verifier
-	aws     *nitro.Verifier
-	known   known
+	root               Root
+	acceptReserialized bool       // Config.ReserializedCollateralUnsafe; it never changes, so it holds for all cached sets
+	store              *pck.Store // certificates that the root key signed
+	amd                *snp.Verifier
+	aws                *nitro.Verifier
+	caches             verifierCaches
 }
 
 // NewVerifier returns a verifier, or ErrConfig when the root has no usable P-256 key.
 func NewVerifier(config Config) (*Verifier, error) {
-	if !config.Root.usable() {
+	if !config.Root.hasUsableKey() {
 		return nil, fmt.Errorf("%w: set Config.Root to IntelRoot() or a simulated root", ErrConfig)
 	}
 	root := config.Root
 	root.Key = new(*root.Key)
+
 	amd, err := snp.NewVerifier(amdRoots(root), snp.Caches{Leaves: config.Caches.Chains, Reports: config.Caches.Quotes})
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrConfig, err)
@@ -56,7 +59,12 @@ func NewVerifier(config Config) (*Verifier, error) {
 		return nil, fmt.Errorf("%w: %w", ErrConfig, err)
 	}
 	return &Verifier{
-		root: root, relaxed: config.ReserializedCollateralUnsafe, store: pck.NewStore(root.Key), amd: amd, aws: aws, known: config.Caches.make(),
+		root:               root,
+		acceptReserialized: config.ReserializedCollateralUnsafe,
+		store:              pck.NewStore(root.Key),
+		amd:                amd,
+		aws:                aws,
+		caches:             config.Caches.newCaches(),
 	}, nil
 }
 
@@ -77,7 +85,7 @@ type options struct {
 	bulletinsAt time.Time
 }
 
-func settings(opts []Option) (o options) {
+func applyOptions(opts []Option) (o options) {
 	for _, opt := range opts {
 		if opt != nil {
 			opt(&o)
@@ -86,14 +94,14 @@ func settings(opts []Option) (o options) {
 	return o
 }
 
-// WithGrace accepts TCB info, QE identity and revocation lists for d after their next update was due. It never extends
-// certificates, and a negative d counts as zero. The claims carry the expiry that was passed.
+// WithGrace accepts TCB info, QE identity and revocation lists for the duration d after their next update was due. It
+// never extends certificates, and a negative d counts as zero. The claims still report the original expiry.
 func WithGrace(d time.Duration) Option {
 	return func(o *options) { o.grace = max(d, 0) }
 }
 
-// WithAMDBulletinsAt judges AMD's firmware by the bulletins that count at a later time: see [snp.Deadlines]. A time before the
-// verification's own changes nothing.
+// WithAMDBulletinsAt evaluates AMD's firmware against the security bulletins that will be enforced at a later time; see
+// [snp.Deadlines]. A time before that of the verification has no effect.
 func WithAMDBulletinsAt(at time.Time) Option {
 	return func(o *options) { o.bulletinsAt = at }
 }
@@ -101,14 +109,15 @@ func WithAMDBulletinsAt(at time.Time) Option {
 // Verify verifies the quote with the collateral at the time now. It is the only source of a Verified that holds claims.
 //
 // The steps run in this order, each named as the Stage of an *Error: chain, revocation, collateral, qe, signature, tcb. A
-// genuine quote with a bad TCB status is not an error: the status is a claim, and policy decides.
+// genuine quote with a bad TCB status is not an error. The status is a claim, and a policy decides about it.
 //
-// A document of AWS needs no collateral, so c may be nil. It ends within three hours, and no grace extends that.
+// An AWS attestation document needs no collateral, so c may be nil. The document expires within three hours, and
+// WithGrace does not extend that.
 func (v *Verifier) Verify(q *Quote, c *Collateral, now time.Time, opts ...Option) (*Verified, error) {
 	if err := v.checkInput(q, c, now); err != nil {
 		return nil, err
 	}
-	o := settings(opts)
+	o := applyOptions(opts)
 	switch {
 	case q.amd != nil:
 		return v.verifySNP(q, c, now, o)
@@ -117,64 +126,72 @@ func (v *Verifier) Verify(q *Quote, c *Collateral, now time.Time, opts ...Option
 	case q.nitro != nil:
 		return v.verifyNitro(q, c, now)
 	}
-	p := q.parts()
-	// 1. chain: the PCK certificate is genuine, so its key and its SVNs count.
+
+	p := q.dcapParts()
+	// 1. chain: the PCK certificate must be genuine, so that its key and its SVNs can be trusted.
 	chain, err := v.verifyChain(p.CertData, now)
 	if err != nil {
 		return nil, err
 	}
-	// 2. revocation and 3. collateral: what Intel says about the platform today.
+	// 2. revocation and 3. collateral: Intel's current statements about the platform must be genuine and valid.
 	set, err := v.verifyCollateral(c, chain, now, o.grace)
 	if err != nil {
 		return nil, err
 	}
-	if err := set.matches(q, chain); err != nil {
+	if err := set.checkMatchesQuote(q, chain); err != nil {
 		return nil, refuse(StageCollateral, "fetch collateral for this quote's TEE and FMSPC", err)
 	}
-	// 4. qe: the PCK key vouches for a genuine quoting enclave, and that for the attestation key.
+	// 4. qe: the PCK key must have signed the report of a genuine quoting enclave, which binds the attestation key.
 	qe, err := v.verifyQE(&p, chain, set.identity)
 	if err != nil {
 		return nil, refuse(StageQE, "discard the quote: its quoting enclave is not genuine", err)
 	}
-	// 5. signature: the attestation key vouches for the enclave's report.
+	// 5. signature: the attestation key must have signed the enclave's report.
 	if err := v.verifyReport(q, &p, qe); err != nil {
 		return nil, refuse(StageSignature, "discard the quote: it was changed or forged", err)
 	}
-	// 6. tcb: how good the platform is.
+	// 6. tcb: determine the platform's TCB status.
 	result, err := tcb.Evaluate(set.info, set.identity, platformTCB(q, chain, qe.report.ISVSVN))
 	if err != nil {
 		return nil, refuse(StageTCB, "discard the quote: its TDX module is not genuine", err)
 	}
-	return &Verified{claims: v.claims(q, chain, set, result)}, nil
+	return &Verified{claims: v.buildClaims(q, chain, set, result)}, nil
 }
 
-// VerifyChain verifies only the PCK chain inside the quote: that a platform under the root of trust exists which the quote
-// names. It proves nothing about the quote. It is for those who would do work for a platform before there is collateral to
-// verify with, such as fetching that: platforms that were made up end here. Revocation is not looked at.
-// A document of AWS names its instance below the chain, so its own signature is verified too.
+// VerifyChain verifies only the certificate chain inside the evidence. Success shows that the platform which the quote
+// names exists under the root of trust. It proves nothing about the quote itself, and does not check revocation.
+//
+// Use it before doing work for a platform whose collateral is not available yet, such as fetching that collateral, so
+// that invented platforms cause no such work.
+//
+// In an AWS attestation document the instance is named in the signed payload and not in the chain, so VerifyChain
+// verifies the document's signature too.
 func (v *Verifier) VerifyChain(q *Quote, now time.Time) error {
-	_, err := v.chainOf(q, now)
+	_, err := v.verifyEndorsement(q, now)
 	return err
 }
 
-// VerifyPlatform is VerifyChain, and returns what PlatformOf and Revocable say of the quote, whose chain it reads but once.
+// VerifyPlatform is like VerifyChain, and also returns the results of PlatformOf and Revocable. It parses a PCK chain
+// only once for all three.
 func (v *Verifier) VerifyPlatform(q *Quote, now time.Time) (p Platform, revocable [32]byte, err error) {
-	chain, err := v.chainOf(q, now)
+	chain, err := v.verifyEndorsement(q, now)
 	if err != nil {
 		return Platform{}, [32]byte{}, err
 	}
 	if chain != nil {
-		return platform(chain), revocableOf(chain), nil
+		return platformFromChain(chain), revocationID(chain), nil
 	}
-	if p, err = PlatformOf(q); err != nil {
+	p, err = PlatformOf(q)
+	if err != nil {
 		return Platform{}, [32]byte{}, err
 	}
 	revocable, err = Revocable(q)
 	return p, revocable, err
 }
 
-// chainOf returns the verified PCK chain inside the quote, or nil if AMD's or AWS's certificates stand in its place and verify.
-func (v *Verifier) chainOf(q *Quote, now time.Time) (*pck.Chain, error) {
+// verifyEndorsement verifies the vendor's certificates inside the evidence. For an Intel platform it returns the PCK
+// chain. For AMD and AWS it returns a nil chain, also on success.
+func (v *Verifier) verifyEndorsement(q *Quote, now time.Time) (*pck.Chain, error) {
 	if err := v.checkQuote(q, now); err != nil {
 		return nil, err
 	}
@@ -189,35 +206,41 @@ func (v *Verifier) chainOf(q *Quote, now time.Time) (*pck.Chain, error) {
 	case q.azure != nil:
 		q = q.azure.td
 	}
-	return v.verifyChain(q.parts().CertData, now)
+	return v.verifyChain(q.dcapParts().CertData, now)
 }
 
-// checkInput refuses what Verify cannot work with.
+// checkInput checks that the arguments of Verify are present and well formed.
 func (v *Verifier) checkInput(q *Quote, c *Collateral, now time.Time) error {
-	if err := v.checkQuote(q, now); err != nil || q.nitro != nil {
+	if err := v.checkQuote(q, now); err != nil {
 		return err
+	}
+	if q.nitro != nil {
+		return nil // collateral is optional here, and verifyNitro checks it
 	}
 	if c == nil {
 		return refuse(StageParse, "pass a parsed quote, collateral and the time", ErrInput)
 	}
-	if err := c.check(); err != nil {
+	if err := c.checkParts(); err != nil {
 		return refuse(StageParse, "fetch the collateral again", fmt.Errorf("%w: %w", ErrBundle, err))
 	}
-	if c.aws() {
-		return refuse(StageCollateral, "fetch the collateral for this machine", fmt.Errorf("%w: it is an AWS attestation document", ErrMismatch))
+	if c.isAWS() {
+		return refuse(StageCollateral, "fetch the collateral for this machine",
+			fmt.Errorf("%w: it is an AWS attestation document", ErrMismatch))
 	}
 	return nil
 }
 
+// checkQuote checks that the verifier is initialised, that a time is given, and that q is evidence of a supported kind.
 func (v *Verifier) checkQuote(q *Quote, now time.Time) error {
 	if v == nil || v.store == nil {
 		return refuse(StageParse, "make the verifier with NewVerifier", ErrConfig)
 	}
-	if !q.parsed() || now.IsZero() {
+	if !q.isParsed() || now.IsZero() {
 		return refuse(StageParse, "pass a parsed quote, collateral and the time", ErrInput)
 	}
 	if q.tdx != nil && q.tdx.Body15Ex != nil {
-		// It tells of the platforms that the TD came from, and how their TCBs count is not published.
+		// This body describes the platforms that the TD was migrated from. Intel has published no rules for evaluating
+		// their TCBs.
 		return refuse(StageParse, "ask the TD for a quote of version 4, or of version 5 with body type 2 or 3",
 			fmt.Errorf("%w: there are no rules for evaluating body type %d", ErrUnsupported, q.tdx.BodyType))
 	}
@@ -227,48 +250,51 @@ func (v *Verifier) checkQuote(q *Quote, now time.Time) error {
 // verifyChain verifies the PCK chain inside the quote.
 func (v *Verifier) verifyChain(certData []byte, now time.Time) (*pck.Chain, error) {
 	const hint = "the quote must carry the PCK chain of a platform under the configured root, valid at the given time"
-	chain, ok := v.known.chains.Get(content{certData})
+	chain, ok := v.caches.chains.Get(cacheKey{certData})
 	if !ok {
 		var err error
-		if chain, err = v.store.Chain(certData); err != nil {
-			return nil, refuseFor(StageChain, hint, err)
+		chain, err = v.store.Chain(certData)
+		if err != nil {
+			return nil, refuseByCause(StageChain, hint, err)
 		}
-		v.known.chains.Put(content{certData}, chain)
+		v.caches.chains.Put(cacheKey{certData}, chain)
 	}
 	if err := chain.CheckValidity(now); err != nil {
-		return nil, refuseFor(StageChain, hint, err)
+		return nil, refuseByCause(StageChain, hint, err)
 	}
 	return chain, nil
 }
 
-// verifyCollateral verifies the five parts, and that neither the chain nor the signer of the collateral is revoked. What is
-// known spares signatures and decoding; times and revocation are looked at every time.
+// verifyCollateral verifies the five parts of Intel's collateral, and that neither the PCK chain nor the collateral's
+// signer is revoked. A cache hit saves the decoding and the signature checks. Times and revocation are checked on every
+// call.
 func (v *Verifier) verifyCollateral(c *Collateral, chain *pck.Chain, now time.Time, grace time.Duration) (*collateralSet, error) {
 	const hint = "fetch both revocation lists again"
-	set, err := v.openLists(c)
+	set, err := v.lookUpOrParseLists(c)
 	if err != nil {
-		return nil, refuseFor(StageRevocation, hint, err)
+		return nil, refuseByCause(StageRevocation, hint, err)
 	}
 	err = chain.CheckRevocation(set.rootCRL, set.pckCRL, now, grace)
-	v.keepLists(c, set)
+	v.cacheVerifiedLists(c, set)
 	if err != nil {
-		return nil, refuseFor(StageRevocation, hint, err)
+		return nil, refuseByCause(StageRevocation, hint, err)
 	}
-	if set, err = v.verifyDocuments(c, set, now, grace); err != nil {
-		return nil, refuseFor(StageCollateral, "fetch the collateral again, and keep the bytes as they were served", err)
+	set, err = v.verifyDocuments(c, set, now, grace)
+	if err != nil {
+		return nil, refuseByCause(StageCollateral, "fetch the collateral again, and keep the bytes as they were served", err)
 	}
 	return set, nil
 }
 
-// matches says whether the documents are those for the quote's TEE and platform.
-func (s *collateralSet) matches(q *Quote, chain *pck.Chain) error {
+// checkMatchesQuote returns ErrMismatch unless the documents are for the quote's TEE and platform.
+func (s *collateralSet) checkMatchesQuote(q *Quote, chain *pck.Chain) error {
 	want := tcb.SGX
 	if q.TEE() == TDX {
 		want = tcb.TDX
 	}
 	ext := chain.Extensions()
 	switch {
-	case s.info.ID != want: // the QE identity is of the same TEE as the TCB info, see openDocuments
+	case s.info.ID != want: // verifyDocumentSignatures has checked that the QE identity is for the same TEE
 		return fmt.Errorf("%w: TCB info is for %s, the quote is from %s", ErrMismatch, s.info.ID, want)
 	case s.info.FMSPC != ext.FMSPC:
 		return fmt.Errorf("%w: TCB info is for FMSPC %x, the platform has %x", ErrMismatch, s.info.FMSPC, ext.FMSPC)
@@ -278,24 +304,25 @@ func (s *collateralSet) matches(q *Quote, chain *pck.Chain) error {
 	return nil
 }
 
-// qeHalf is the part of a quote that all quotes of a platform share: a report of the quoting enclave, signed by the PCK key,
-// and the attestation key that it vouches for.
-type qeHalf struct {
+// verifiedQE is the verified part of a quote that all quotes of a platform share: the quoting enclave's report, which the
+// PCK key signed, and the attestation key that this report binds.
+type verifiedQE struct {
 	report tcb.EnclaveReport
-	key    *ecdsa.PublicKey // nil if the 64 bytes are no point on P-256
+	key    *ecdsa.PublicKey // nil if the 64 bytes are not a point on P-256
 }
 
-// verifyQE verifies that the PCK key signed the QE report, that the report vouches for the attestation key, and that the
+// verifyQE verifies that the PCK key signed the QE report, that the report binds the attestation key, and that the
 // report is of the enclave that the identity describes.
-func (v *Verifier) verifyQE(p *parts, chain *pck.Chain, identity *tcb.Identity) (*qeHalf, error) {
-	key := content{chain.KeyBytes(), p.QEReport[:], p.QEReportSignature[:], p.AttestationKey[:], p.QEAuthData}
-	qe, ok := v.known.qe.Get(key)
+func (v *Verifier) verifyQE(p *dcapParts, chain *pck.Chain, identity *tcb.Identity) (*verifiedQE, error) {
+	key := cacheKey{chain.KeyBytes(), p.QEReport[:], p.QEReportSignature[:], p.AttestationKey[:], p.QEAuthData}
+	qe, ok := v.caches.qe.Get(key)
 	if !ok {
 		var err error
-		if qe, err = openQE(p, chain.Key()); err != nil {
+		qe, err = verifyQEReport(p, chain.Key())
+		if err != nil {
 			return nil, err
 		}
-		v.known.qe.Put(key, qe)
+		v.caches.qe.Put(key, qe)
 	}
 	if err := identity.Check(qe.report); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrQEMismatch, err)
@@ -303,8 +330,8 @@ func (v *Verifier) verifyQE(p *parts, chain *pck.Chain, identity *tcb.Identity) 
 	return qe, nil
 }
 
-// openQE verifies what does not depend on collateral.
-func openQE(p *parts, pckKey *ecdsa.PublicKey) (*qeHalf, error) {
+// verifyQEReport makes the checks of verifyQE that do not depend on collateral, so its result can be cached.
+func verifyQEReport(p *dcapParts, pckKey *ecdsa.PublicKey) (*verifiedQE, error) {
 	if !verifyP256(pckKey, p.QEReport[:], &p.QEReportSignature) {
 		return nil, fmt.Errorf("%w: QE report, by the PCK key", ErrSignature)
 	}
@@ -312,15 +339,19 @@ func openQE(p *parts, pckKey *ecdsa.PublicKey) (*qeHalf, error) {
 	if err != nil {
 		return nil, err
 	}
-	// The quoting enclave writes the hash and 32 zero bytes; Intel's library compares the hash, which is what binds the key.
+
+	// The QE's report data is the hash below, followed by 32 zero bytes. Only the hash binds the key, and like Intel's
+	// library this function compares only the hash.
 	h := sha256.New()
 	h.Write(p.AttestationKey[:])
 	h.Write(p.QEAuthData)
 	if [32]byte(h.Sum(nil)) != [32]byte(report.ReportData[:32]) {
 		return nil, fmt.Errorf("%w: its report data does not vouch for the attestation key", ErrQEMismatch)
 	}
-	qe := &qeHalf{report: enclaveReport(report)}
-	if key, err := ecdsa.ParseUncompressedPublicKey(elliptic.P256(), append([]byte{4}, p.AttestationKey[:]...)); err == nil {
+
+	qe := &verifiedQE{report: enclaveReport(report)}
+	point := append([]byte{4}, p.AttestationKey[:]...) // the prefix 4 marks an uncompressed point
+	if key, err := ecdsa.ParseUncompressedPublicKey(elliptic.P256(), point); err == nil {
 		qe.key = key
 	}
 	return qe, nil
@@ -333,46 +364,51 @@ func enclaveReport(r *sgx.Report) tcb.EnclaveReport {
 }
 
 // verifyReport verifies that the attestation key signed the quote's header and body.
-func (v *Verifier) verifyReport(q *Quote, p *parts, qe *qeHalf) error {
+func (v *Verifier) verifyReport(q *Quote, p *dcapParts, qe *verifiedQE) error {
 	if qe.key == nil {
 		return fmt.Errorf("%w: the attestation key is not a point on P-256", ErrSignature)
 	}
-	var buffer [maxSigned]byte
+	var buffer [maxSignedSize]byte
 	signed := q.appendSigned(buffer[:0])
-	all := content{signed, p.Signature[:], p.AttestationKey[:]}
-	if _, ok := v.known.quotes.Get(all); ok {
+	key := cacheKey{signed, p.Signature[:], p.AttestationKey[:]}
+	if _, ok := v.caches.quotes.Get(key); ok {
 		return nil
 	}
 	if !verifyP256(qe.key, signed, &p.Signature) {
 		return fmt.Errorf("%w: report, by the attestation key", ErrSignature)
 	}
-	v.known.quotes.Put(all, struct{}{})
+	v.caches.quotes.Put(key, struct{}{})
 	return nil
 }
 
 // verifyP256 verifies r ‖ s over the SHA-256 of signed.
 func verifyP256(key *ecdsa.PublicKey, signed []byte, signature *[64]byte) bool {
 	digest := sha256.Sum256(signed)
-	var buffer [maxASN1]byte
+	var buffer [maxASN1Size]byte
 	return ecdsa.VerifyASN1(key, digest[:], appendASN1(buffer[:0], signature))
 }
 
-// maxASN1 is the size of the largest encoding by appendASN1.
-const maxASN1 = 2 + 2*(2+33)
+// maxASN1Size is the size of the largest encoding by appendASN1.
+const maxASN1Size = 2 + 2*(2+33)
 
-// appendASN1 appends SEQUENCE { r INTEGER, s INTEGER } in DER, the form that crypto/ecdsa takes. Every r and s has one.
+// appendASN1 appends a signature as SEQUENCE { r INTEGER, s INTEGER } in DER, which is the form that crypto/ecdsa
+// accepts. It cannot fail, because every r and s has such an encoding.
 func appendASN1(b []byte, signature *[64]byte) []byte {
+	const (
+		tagInteger  = 0x02
+		tagSequence = 0x30
+	)
 	start := len(b)
-	b = append(b, 0x30, 0)
+	b = append(b, tagSequence, 0) // the length is filled in below
 	for _, n := range [][]byte{signature[:32], signature[32:]} {
 		for len(n) > 1 && n[0] == 0 {
 			n = n[1:]
 		}
 		size := len(n)
 		if n[0]&0x80 != 0 {
-			b = append(b, 0x02, byte(size+1), 0)
+			b = append(b, tagInteger, byte(size+1), 0) // a leading zero keeps the integer positive
 		} else {
-			b = append(b, 0x02, byte(size))
+			b = append(b, tagInteger, byte(size))
 		}
 		b = append(b, n...)
 	}
@@ -380,7 +416,7 @@ func appendASN1(b []byte, signature *[64]byte) []byte {
 	return b
 }
 
-// platformTCB gathers what the evaluation compares.
+// platformTCB collects the versions that tcb.Evaluate compares with the collateral.
 func platformTCB(q *Quote, chain *pck.Chain, qeSVN uint16) tcb.Platform {
 	ext := chain.Extensions()
 	p := tcb.Platform{Components: ext.Components, PCESVN: ext.PCESVN, QEISVSVN: qeSVN}
@@ -397,7 +433,7 @@ func platformTCB(q *Quote, chain *pck.Chain, qeSVN uint16) tcb.Platform {
 // PlatformOf returns what the quote's PCK certificate says about the platform. It is NOT verified: use it to choose which
 // collateral to fetch, and for nothing else.
 func PlatformOf(q *Quote) (Platform, error) {
-	if !q.parsed() {
+	if !q.isParsed() {
 		return Platform{}, refuse(StageParse, "pass a parsed quote", ErrInput)
 	}
 	switch {
@@ -410,14 +446,14 @@ func PlatformOf(q *Quote) (Platform, error) {
 	case q.azure != nil:
 		q = q.azure.td
 	}
-	chain, err := pck.ParseChain(q.parts().CertData)
+	chain, err := pck.ParseChain(q.dcapParts().CertData)
 	if err != nil {
 		return Platform{}, refuse(StageChain, "the quote must carry its PCK certificate chain", err)
 	}
-	return platform(chain), nil
+	return platformFromChain(chain), nil
 }
 
-func platform(chain *pck.Chain) Platform {
+func platformFromChain(chain *pck.Chain) Platform {
 	e := chain.Extensions()
 	return Platform{FMSPC: e.FMSPC, PCEID: e.PCEID, CPUSVN: e.CPUSVN, PCESVN: e.PCESVN, PPID: e.PPID, CA: string(chain.CA())}
 }
