@@ -11,7 +11,7 @@ import (
 	"math/bits"
 )
 
-// PCRs is how many platform configuration registers a bank has.
+// PCRs is the number of platform configuration registers in a bank.
 const PCRs = 24
 
 // Limits of a TPM quote in bytes.
@@ -20,7 +20,17 @@ const (
 	MaxSignature = 512
 )
 
-// Errors of TPM quotes, wrapped with what was found.
+// Constants of a TPMS_ATTEST structure.
+const (
+	// tpmGeneratedValue is TPM_GENERATED_VALUE. A TPM refuses to sign external data that begins with this value.
+	tpmGeneratedValue = 0xFF544347
+	// tpmAttestQuote is TPM_ST_ATTEST_QUOTE.
+	tpmAttestQuote = 0x8018
+	// maxSelections is the number of PCR selections that ParseQuote reads at most.
+	maxSelections = 16
+)
+
+// Errors of parsing and verifying a TPM quote. They are wrapped with details; match them with errors.Is.
 var (
 	ErrQuoteShort     = errors.New("the TPM quote is truncated")
 	ErrQuoteTrailing  = errors.New("bytes after the end of the TPM quote")
@@ -42,8 +52,8 @@ const (
 	SHA512 Algorithm = 0x0D
 )
 
-// size is that of a value in bytes, 0 for an algorithm that is not known.
-func (a Algorithm) size() int {
+// digestSize returns the size of a PCR value in bytes, or 0 for an unknown algorithm.
+func (a Algorithm) digestSize() int {
 	switch a {
 	case SHA1:
 		return 20
@@ -57,7 +67,7 @@ func (a Algorithm) size() int {
 	return 0
 }
 
-// Selection are the PCRs of one bank that were quoted: bit n is PCR n.
+// Selection lists the quoted PCRs of one bank. Bit n of PCRs stands for PCR n.
 type Selection struct {
 	Algorithm Algorithm
 	PCRs      uint32
@@ -76,26 +86,47 @@ type Quote struct {
 	Digest       []byte // SHA-256 of the selected values in order
 }
 
-// reader takes big-endian fields off the front; after the first one that is missing it only remembers that.
+// reader reads big-endian fields from the front of a message. If the message ends too early, it sets truncated and
+// returns zeros from then on, so that the caller can check once, at the end.
 type reader struct {
-	rest  []byte
-	short bool
+	rest      []byte
+	truncated bool
 }
 
-func (r *reader) take(n int) []byte {
+func (r *reader) readBytes(n int) []byte {
 	if n > len(r.rest) {
-		r.short, r.rest = true, nil
-		return make([]byte, min(n, 8))
+		r.truncated = true
+		r.rest = nil
+		return make([]byte, min(n, 8)) // enough for the largest integer
 	}
 	b := r.rest[:n]
 	r.rest = r.rest[n:]
 	return b
 }
 
-func (r *reader) u16() uint16   { return binary.BigEndian.Uint16(r.take(2)) }
-func (r *reader) u32() uint32   { return binary.BigEndian.Uint32(r.take(4)) }
-func (r *reader) u64() uint64   { return binary.BigEndian.Uint64(r.take(8)) }
-func (r *reader) sized() []byte { return bytes.Clone(r.take(int(r.u16()))) }
+func (r *reader) readUint8() uint8   { return r.readBytes(1)[0] }
+func (r *reader) readUint16() uint16 { return binary.BigEndian.Uint16(r.readBytes(2)) }
+func (r *reader) readUint32() uint32 { return binary.BigEndian.Uint32(r.readBytes(4)) }
+func (r *reader) readUint64() uint64 { return binary.BigEndian.Uint64(r.readBytes(8)) }
+
+// readSizedBuffer reads a TPM2B structure, which is a 16-bit length and that many bytes. It returns a copy of the bytes.
+func (r *reader) readSizedBuffer() []byte {
+	size := int(r.readUint16())
+	return bytes.Clone(r.readBytes(size))
+}
+
+// readSelection reads a TPMS_PCR_SELECTION: an algorithm, the size of a bitmap, and the bitmap.
+func (r *reader) readSelection() (Selection, error) {
+	s := Selection{Algorithm: Algorithm(r.readUint16())}
+	bitmapSize := int(r.readUint8())
+	for i, b := range r.readBytes(bitmapSize) {
+		if i >= PCRs/8 && b != 0 {
+			return Selection{}, fmt.Errorf("%w: PCRs above %d", ErrSelection, PCRs-1)
+		}
+		s.PCRs |= uint32(b) << (8 * i % 32)
+	}
+	return s, nil
+}
 
 // ParseQuote decodes the message that a TPM signed; all bytes must belong to it.
 func ParseQuote(message []byte) (*Quote, error) {
@@ -103,28 +134,33 @@ func ParseQuote(message []byte) (*Quote, error) {
 		return nil, fmt.Errorf("%w: %d bytes, the limit is %d", ErrQuoteTrailing, len(message), MaxMessage)
 	}
 	r := &reader{rest: message}
-	if magic := r.u32(); !r.short && magic != 0xFF544347 { // TPM_GENERATED_VALUE: a TPM signs nothing from outside that begins so
+	if magic := r.readUint32(); !r.truncated && magic != tpmGeneratedValue {
 		return nil, fmt.Errorf("%w: it begins with %08x", ErrQuoteMagic, magic)
 	}
-	if kind := r.u16(); !r.short && kind != 0x8018 { // TPM_ST_ATTEST_QUOTE
+	if kind := r.readUint16(); !r.truncated && kind != tpmAttestQuote {
 		return nil, fmt.Errorf("%w: type %#x", ErrQuoteType, kind)
 	}
-	q := &Quote{Signer: r.sized(), ExtraData: r.sized(), Clock: r.u64(), ResetCount: r.u32(), RestartCount: r.u32()}
-	q.Safe = r.take(1)[0] == 1
-	q.Firmware = r.u64()
-	for range min(r.u32(), 16) {
-		s := Selection{Algorithm: Algorithm(r.u16())}
-		for i, b := range r.take(int(r.take(1)[0])) {
-			if i >= PCRs/8 && b != 0 {
-				return nil, fmt.Errorf("%w: PCRs above %d", ErrSelection, PCRs-1)
-			}
-			s.PCRs |= uint32(b) << (8 * i % 32)
+
+	q := new(Quote)
+	q.Signer = r.readSizedBuffer()
+	q.ExtraData = r.readSizedBuffer()
+	q.Clock = r.readUint64()
+	q.ResetCount = r.readUint32()
+	q.RestartCount = r.readUint32()
+	q.Safe = r.readUint8() == 1
+	q.Firmware = r.readUint64()
+	selections := min(r.readUint32(), maxSelections)
+	for range selections {
+		s, err := r.readSelection()
+		if err != nil {
+			return nil, err
 		}
 		q.Selections = append(q.Selections, s)
 	}
-	q.Digest = r.sized()
+	q.Digest = r.readSizedBuffer()
+
 	switch {
-	case r.short:
+	case r.truncated:
 		return nil, fmt.Errorf("%w: %d bytes", ErrQuoteShort, len(message))
 	case len(r.rest) > 0:
 		return nil, fmt.Errorf("%w: %d of them", ErrQuoteTrailing, len(r.rest))
@@ -132,11 +168,12 @@ func ParseQuote(message []byte) (*Quote, error) {
 	return q, nil
 }
 
-// Bank are the values of one bank's PCRs by number; absent ones were not recorded.
+// Bank holds the values of one bank's PCRs, by PCR number. A PCR that is absent was not recorded.
 type Bank map[int][]byte
 
-// VerifyQuote verifies that the attestation key of r signed the message, and returns it with the values that it quotes,
-// picked from banks. The challenge is the caller's to check. Call Vouched before: it makes the key worth something.
+// VerifyQuote verifies that the attestation key of r signed the message. It returns the parsed quote, and those values
+// from banks that the quote covers. The caller must check the challenge. The caller must also call Vouched first,
+// because until then nothing shows that the attestation key is genuine.
 func (r *Report) VerifyQuote(message, signature []byte, banks map[Algorithm]Bank) (*Quote, map[Algorithm]Bank, error) {
 	q, err := ParseQuote(message)
 	if err != nil {
@@ -149,24 +186,25 @@ func (r *Report) VerifyQuote(message, signature []byte, banks map[Algorithm]Bank
 	if rsa.VerifyPKCS1v15(r.AK, crypto.SHA256, digest[:], signature) != nil {
 		return nil, nil, ErrQuoteSignature
 	}
-	quoted, err := q.pick(banks)
+	quoted, err := q.selectQuotedPCRs(banks)
 	if err != nil {
 		return nil, nil, err
 	}
 	return q, quoted, nil
 }
 
-// pick returns those of the values that were quoted. Others prove nothing and are left out.
-func (q *Quote) pick(banks map[Algorithm]Bank) (map[Algorithm]Bank, error) {
+// selectQuotedPCRs returns the values from banks that the quote selects, after checking them against the quote's digest.
+// It leaves out the other values, because nothing proves them.
+func (q *Quote) selectQuotedPCRs(banks map[Algorithm]Bank) (map[Algorithm]Bank, error) {
 	h := sha256.New()
 	quoted := make(map[Algorithm]Bank)
 	for _, s := range q.Selections {
-		size := s.Algorithm.size()
+		size := s.Algorithm.digestSize()
 		if size == 0 || quoted[s.Algorithm] != nil {
 			return nil, fmt.Errorf("%w: bank %#x is unknown or repeated", ErrSelection, s.Algorithm)
 		}
 		quoted[s.Algorithm] = make(Bank, bits.OnesCount32(s.PCRs))
-		for rest := s.PCRs; rest != 0; rest &= rest - 1 {
+		for rest := s.PCRs; rest != 0; rest &= rest - 1 { // each set bit, from the lowest
 			n := bits.TrailingZeros32(rest)
 			value, ok := banks[s.Algorithm][n]
 			if !ok {

@@ -18,13 +18,13 @@ import (
 	"github.com/claviger/claviger/internal/cache"
 )
 
-// MaxReport bounds a report in bytes. The TPM's buffer has 2600.
+// MaxReport bounds a report in bytes. The TPM's buffer for it has 2600 bytes.
 const MaxReport = 16 << 10
 
 // TDReportSize is the size of the TDREPORT inside the reports of TDX machines.
 const TDReportSize = 1024
 
-// Errors of reading a report and of what hangs on it, wrapped with what was found.
+// Errors of parsing a report and of checking its runtime data. They are wrapped with details; match them with errors.Is.
 var (
 	ErrShort       = errors.New("the report is truncated")
 	ErrTrailing    = errors.New("bytes after the end of the report")
@@ -34,18 +34,25 @@ var (
 	ErrVMPL        = errors.New("the hardware report was not made by the paravisor")
 )
 
-// The layout: a header, the hardware's report, the runtime data with a header of its own.
+// A report consists of a header, the hardware's report, the header of the runtime data, and the runtime data in JSON.
 const (
-	hardwareAt = 32
-	runtimeAt  = hardwareAt + snp.ReportSize
-	jsonAt     = runtimeAt + 20
+	hardwareOffset    = 32
+	runtimeOffset     = hardwareOffset + snp.ReportSize
+	runtimeHeaderSize = 20
+	jsonOffset        = runtimeOffset + runtimeHeaderSize
+)
+
+// The hardware types that the header of the runtime data can name.
+const (
+	hardwareSNP = 2
+	hardwareTDX = 4
 )
 
 // Report is a parsed report of the paravisor. Nothing in it is verified.
 type Report struct {
 	Version     uint32      // 1 or 2
-	SNP         *snp.Report // exactly one of the two is set
-	TDReport    []byte      // proves nothing to others: a TD quote with the same report data does
+	SNP         *snp.Report // exactly one of SNP and TDReport is set
+	TDReport    []byte      // cannot be verified remotely; a TD quote with the same report data is the proof
 	Hash        crypto.Hash // of the runtime data
 	RuntimeData []byte      // JSON, byte for byte
 	AK          *rsa.PublicKey
@@ -53,7 +60,7 @@ type Report struct {
 	VM          map[string]json.RawMessage // what the paravisor says about the VM, such as "secure-boot"
 }
 
-// runtimeData are the parts of the JSON that are read.
+// runtimeData holds the members of the runtime data's JSON that this package uses.
 type runtimeData struct {
 	Keys []struct {
 		ID       string `json:"kid"`
@@ -65,9 +72,9 @@ type runtimeData struct {
 	UserData *string                    `json:"user-data"`
 }
 
-// ParseReport decodes a report as the TPM returns it. Zeros may follow: the buffer is larger than the report.
+// ParseReport decodes a report as the TPM returns it. Zeros may follow the report, because the TPM's buffer is larger.
 func ParseReport(raw []byte) (*Report, error) {
-	if len(raw) < jsonAt {
+	if len(raw) < jsonOffset {
 		return nil, fmt.Errorf("%w: %d bytes", ErrShort, len(raw))
 	}
 	if len(raw) > MaxReport {
@@ -80,110 +87,138 @@ func ParseReport(raw []byte) (*Report, error) {
 	if r.Version != 1 && r.Version != 2 {
 		return nil, fmt.Errorf("%w: %d, known are 1 and 2", ErrVersion, r.Version)
 	}
-	field := func(n int) uint32 { return binary.LittleEndian.Uint32(raw[runtimeAt+4*n:]) }
-	size, kind, hash, length := uint64(field(0)), field(2), field(3), uint64(field(4))
-	if version := field(1); version != 1 {
-		return nil, fmt.Errorf("%w: runtime data of version %d, known is 1", ErrVersion, version)
-	}
-	if size != length+20 {
-		return nil, fmt.Errorf("%w: runtime data of %d bytes in a part of %d", ErrShort, length, size)
-	}
-	if uint64(len(raw)-jsonAt) < length {
-		return nil, fmt.Errorf("%w: runtime data of %d bytes, but only %d are present", ErrShort, length, len(raw)-jsonAt)
-	}
-	data, rest := raw[jsonAt:jsonAt+length], raw[jsonAt+length:]
-	if len(bytes.TrimRight(rest, "\x00")) > 0 {
-		return nil, fmt.Errorf("%w: %d of them after the runtime data", ErrTrailing, len(rest))
-	}
-	hashes := [...]crypto.Hash{1: crypto.SHA256, 2: crypto.SHA384, 3: crypto.SHA512}
-	if hash == 0 || hash >= uint32(len(hashes)) {
-		return nil, fmt.Errorf("%w: hash algorithm %d", ErrVersion, hash)
-	}
-	r.Hash = hashes[hash]
-	r.RuntimeData = bytes.Clone(data)
-	if err := r.readRuntimeData(); err != nil {
+	hardwareType, err := r.readRuntimeSection(raw[runtimeOffset:])
+	if err != nil {
 		return nil, err
 	}
-	hardware := raw[hardwareAt:runtimeAt]
-	switch kind {
-	case 2:
-		var err error
-		if r.SNP, err = snp.ParseReport(hardware); err != nil {
+
+	hardware := raw[hardwareOffset:runtimeOffset]
+	switch hardwareType {
+	case hardwareSNP:
+		r.SNP, err = snp.ParseReport(hardware)
+		if err != nil {
 			return nil, err
 		}
-	case 4:
+	case hardwareTDX:
 		r.TDReport = bytes.Clone(hardware[:TDReportSize])
 	default:
-		return nil, fmt.Errorf("%w: hardware of type %d, known are 2 (SEV-SNP) and 4 (TDX)", ErrVersion, kind)
+		return nil, fmt.Errorf("%w: hardware of type %d, known are 2 (SEV-SNP) and 4 (TDX)", ErrVersion, hardwareType)
 	}
 	return r, nil
 }
 
-// said is what runtime data say.
-type said struct {
+// readRuntimeSection decodes the runtime data and its header into r, and returns the hardware type that the header
+// names. The caller has checked that section is long enough for the header.
+func (r *Report) readRuntimeSection(section []byte) (hardwareType uint32, err error) {
+	sectionSize := uint64(binary.LittleEndian.Uint32(section[0:]))
+	version := binary.LittleEndian.Uint32(section[4:])
+	hardwareType = binary.LittleEndian.Uint32(section[8:])
+	hashType := binary.LittleEndian.Uint32(section[12:])
+	dataSize := uint64(binary.LittleEndian.Uint32(section[16:]))
+	body := section[runtimeHeaderSize:]
+
+	if version != 1 {
+		return 0, fmt.Errorf("%w: runtime data of version %d, known is 1", ErrVersion, version)
+	}
+	if sectionSize != dataSize+runtimeHeaderSize {
+		return 0, fmt.Errorf("%w: runtime data of %d bytes in a part of %d", ErrShort, dataSize, sectionSize)
+	}
+	if uint64(len(body)) < dataSize {
+		return 0, fmt.Errorf("%w: runtime data of %d bytes, but only %d are present", ErrShort, dataSize, len(body))
+	}
+	if padding := body[dataSize:]; len(bytes.TrimRight(padding, "\x00")) > 0 {
+		return 0, fmt.Errorf("%w: %d of them after the runtime data", ErrTrailing, len(padding))
+	}
+	hashes := [...]crypto.Hash{1: crypto.SHA256, 2: crypto.SHA384, 3: crypto.SHA512}
+	if hashType == 0 || hashType >= uint32(len(hashes)) {
+		return 0, fmt.Errorf("%w: hash algorithm %d", ErrVersion, hashType)
+	}
+
+	r.Hash = hashes[hashType]
+	r.RuntimeData = bytes.Clone(body[:dataSize])
+	return hardwareType, r.readRuntimeData()
+}
+
+// parsedRuntimeData is the result of parseRuntimeData.
+type parsedRuntimeData struct {
 	ak       *rsa.PublicKey
 	userData []byte
 	vm       map[string]json.RawMessage
 }
 
-// known holds what the runtime data of the latest VMs say. They stay as they are while a VM runs, and it shows them with every quote.
-var known = cache.New[*said](256, 4<<10)
+// runtimeDataCache holds the parsed runtime data of recently seen VMs. A VM's runtime data stays the same while the VM
+// runs, and the VM sends it with every quote.
+var runtimeDataCache = cache.New[*parsedRuntimeData](256, 4<<10)
 
+// readRuntimeData sets the fields AK, UserData and VM from r.RuntimeData.
 func (r *Report) readRuntimeData() error {
 	content := cache.Content{r.RuntimeData}
-	s, ok := known.Get(content)
+	parsed, ok := runtimeDataCache.Get(content)
 	if !ok {
 		var err error
-		if s, err = parseRuntimeData(r.RuntimeData); err != nil {
+		parsed, err = parseRuntimeData(r.RuntimeData)
+		if err != nil {
 			return err
 		}
-		known.Put(content, s)
+		runtimeDataCache.Put(content, parsed)
 	}
-	// Callers may change a report. It shares nothing with the next one.
-	r.AK, r.UserData = &rsa.PublicKey{N: new(big.Int).Set(s.ak.N), E: s.ak.E}, bytes.Clone(s.userData)
-	if s.vm != nil {
-		r.VM = make(map[string]json.RawMessage, len(s.vm))
+
+	// Callers may modify a report, so it must share no memory with the cache entry.
+	r.AK = &rsa.PublicKey{N: new(big.Int).Set(parsed.ak.N), E: parsed.ak.E}
+	r.UserData = bytes.Clone(parsed.userData)
+	if parsed.vm != nil {
+		r.VM = make(map[string]json.RawMessage, len(parsed.vm))
 	}
-	for name, value := range s.vm {
+	for name, value := range parsed.vm {
 		r.VM[name] = bytes.Clone(value)
 	}
 	return nil
 }
 
-func parseRuntimeData(raw []byte) (*said, error) {
+func parseRuntimeData(raw []byte) (*parsedRuntimeData, error) {
 	var data runtimeData
 	if err := json.Unmarshal(raw, &data); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrRuntimeData, err)
 	}
-	s := &said{vm: data.VM}
+	parsed := &parsedRuntimeData{vm: data.VM}
 	if data.UserData != nil {
-		var err error
-		if s.userData, err = hex.DecodeString(*data.UserData); err != nil || len(s.userData) != 64 {
+		userData, err := hex.DecodeString(*data.UserData)
+		if err != nil || len(userData) != 64 {
 			return nil, fmt.Errorf("%w: its user data are not 64 bytes in hexadecimal", ErrRuntimeData)
 		}
+		parsed.userData = userData
 	}
+
 	for _, key := range data.Keys {
 		if key.ID != "HCLAkPub" {
 			continue
 		}
-		if s.ak != nil {
+		if parsed.ak != nil {
 			return nil, fmt.Errorf("%w: it names two attestation keys", ErrRuntimeData)
 		}
+		isRSA := key.Type == "RSA" && key.Exponent == "AQAB" // "AQAB" is 65537 in Base64
 		modulus, err := base64.RawURLEncoding.DecodeString(key.Modulus)
-		if err != nil || key.Type != "RSA" || key.Exponent != "AQAB" || len(modulus) < 256 || len(modulus) > 512 || modulus[0] < 0x80 {
+		if err != nil || !isRSA || !isAcceptableModulus(modulus) {
 			return nil, fmt.Errorf("%w: its attestation key is not RSA with 2048 to 4096 bits", ErrRuntimeData)
 		}
-		s.ak = &rsa.PublicKey{N: new(big.Int).SetBytes(modulus), E: 65537}
+		parsed.ak = &rsa.PublicKey{N: new(big.Int).SetBytes(modulus), E: 65537}
 	}
-	if s.ak == nil {
+	if parsed.ak == nil {
 		return nil, fmt.Errorf("%w: it names no attestation key", ErrRuntimeData)
 	}
-	return s, nil
+	return parsed, nil
 }
 
-// Vouched checks that the hardware vouches for the runtime data, and with it for the attestation key: reportData is that of
-// the verified SNP report or TD quote. With SEV-SNP the report must come from the highest privilege level, which is the
-// paravisor's; the guest's own system could have written any runtime data.
+// isAcceptableModulus reports whether a big-endian RSA modulus has 2048 to 4096 bits, and its top bit is set.
+func isAcceptableModulus(modulus []byte) bool {
+	return len(modulus) >= 2048/8 && len(modulus) <= 4096/8 && modulus[0] >= 0x80
+}
+
+// Vouched checks that the hardware's report binds the runtime data, and with it the attestation key. The caller must take
+// reportData from the verified SNP report or TD quote.
+//
+// With SEV-SNP the report must come from the highest privilege level, at which the paravisor runs. The guest's own
+// operating system could request a report for any runtime data.
 func (r *Report) Vouched(reportData [64]byte) error {
 	if r.SNP != nil && r.SNP.VMPL != 0 {
 		return fmt.Errorf("%w: it was requested at VMPL %d", ErrVMPL, r.SNP.VMPL)
@@ -198,11 +233,14 @@ func (r *Report) Vouched(reportData [64]byte) error {
 	return nil
 }
 
-// StatelessTPM reports whether the paravisor says that it makes the virtual TPM anew at each start. Otherwise the TPM's state comes from a
-// file of the host's, and the host can know the attestation key. A paravisor that says nothing counts as one with state.
+// StatelessTPM reports whether the paravisor says that it creates a new virtual TPM at each start. Otherwise the TPM's
+// state is loaded from a file that the host provides, and the host may know the attestation key. If the paravisor does
+// not say, the TPM is assumed to have such state.
 //
-// "tpm-persisted" alone is not enough: with a sealing policy, OpenHCL says false and still loads the state (openvmm, no_persistent_secrets).
+// "tpm-persisted" alone is not enough. With a sealing policy, OpenHCL reports false and still loads the state (openvmm,
+// no_persistent_secrets).
 func (r *Report) StatelessTPM() bool {
-	sealing, named := r.VM["hardware-sealing-policy"]
-	return string(r.VM["tpm-persisted"]) == "false" && (!named || string(sealing) == `"none"`)
+	sealing, hasSealingPolicy := r.VM["hardware-sealing-policy"]
+	noSealing := !hasSealingPolicy || string(sealing) == `"none"`
+	return string(r.VM["tpm-persisted"]) == "false" && noSealing
 }
