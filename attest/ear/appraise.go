@@ -12,7 +12,8 @@ import (
 	"github.com/claviger/claviger/attest/snp"
 )
 
-// Labels of the one submodule of a result. Evidence that was not verified has no kind that could be believed.
+// Labels of the single submodule of a result. Evidence that was not verified gets LabelUnverified, because the kind that it
+// claims to be cannot be trusted.
 const (
 	LabelSGX        = string(attest.SGX)
 	LabelTDX        = string(attest.TDX)
@@ -35,16 +36,18 @@ type Failure struct {
 	Hint        string    `json:"hint"`
 }
 
-// Policy is what an appraisal policy said about genuine evidence. The zero Policy is that of nobody: the result can
-// then warn and contraindicate, but not affirm.
+// Policy is the outcome of checking genuine evidence against an appraisal policy. The zero Policy means that no policy was
+// applied. The result can then warn or contraindicate, but not affirm.
 type Policy struct {
-	ID          string    // collision-resistant name of the policy; empty: there was none
-	Accepted    bool      // the policy accepts the evidence
-	Executables Value     // what the policy's reference values say about the code: ApprovedAtBoot, Unrecognized, Contraindicating or NoClaim
-	Failures    []Failure // why it was not accepted
+	ID       string // collision-resistant name of the policy; empty if there was none
+	Accepted bool   // the policy accepts the evidence
+	// Executables is the outcome of comparing the code with the policy's reference values: ApprovedAtBoot, Unrecognized,
+	// Contraindicating or NoClaim.
+	Executables Value
+	Failures    []Failure // why the evidence was not accepted
 }
 
-// Refusal says why evidence was refused, in the words of the verdict that goes with the result.
+// Refusal says why evidence was refused. Appraisal.Refused copies its fields into the result's Verdict.
 type Refusal struct {
 	Code   string // one word
 	Stage  string // one of attest's stages, or "binding"; empty if a policy refused
@@ -53,30 +56,31 @@ type Refusal struct {
 
 // Appraisal is the result for one piece of evidence, before it is signed or after it was verified.
 type Appraisal struct {
-	Label         string // LabelUnverified, or the one of the kind of evidence
+	Label         string // the label of the kind of evidence, or LabelUnverified
 	Status        Status
 	Vector        Vector
-	PolicyIDs     []string        // of the policies applied, in order; none if there was none
-	EvidenceNonce []byte          // the report data that the request demanded and the evidence carries; nil if none was demanded
+	PolicyIDs     []string        // the policies that were applied, in order; empty if there was none
+	EvidenceNonce []byte          // the report data that the request required and the evidence carries; nil if none was required
 	Claims        json.RawMessage // JSON form of attest.Claims without the PPID; nil unless the evidence is genuine
 	Verdict       Verdict
 }
 
-// Verdict is the claim ClaimVerdict: the service's answer beside AR4SI's numbers.
+// Verdict is the value of the claim ClaimVerdict. It gives the service's own answer, in addition to AR4SI's numeric claims.
 type Verdict struct {
-	OK         bool      `json:"ok"` // genuine, of the demanded report data, and accepted by the policy if there was one
+	// OK says that the evidence is genuine, carries the required report data, and is accepted by the policy, if any.
+	OK         bool      `json:"ok"`
 	Code       string    `json:"code,omitempty"`
 	Stage      string    `json:"stage,omitempty"`
 	Error      string    `json:"error,omitempty"`
 	Constraint string    `json:"constraint,omitempty"` // canonical text of the policy
 	Failures   []Failure `json:"failures,omitempty"`
-	Epoch      uint64    `json:"epoch,omitempty"` // of the cluster that answers
+	Epoch      uint64    `json:"epoch,omitempty"` // the epoch of the cluster that issued the result
 }
 
-// Appraise maps the claims of genuine evidence and the word of a policy to a result. The claims must come from
-// attest.Verified: others are ErrInput.
+// Appraise maps the claims of genuine evidence and the outcome of a policy to a result. The claims must come from
+// attest.Verified. It returns ErrInput for claims that are incomplete for their kind of evidence.
 func Appraise(c attest.Claims, p Policy) (Appraisal, error) {
-	if !whole(c) {
+	if !isComplete(c) {
 		return Appraisal{}, fmt.Errorf("%w: claims of TEE %q", ErrInput, c.TEE)
 	}
 	switch p.Executables {
@@ -87,7 +91,8 @@ func Appraise(c attest.Claims, p Policy) (Appraisal, error) {
 	if p.ID == "" && (p.Accepted || p.Executables != NoClaim || len(p.Failures) > 0) {
 		return Appraisal{}, fmt.Errorf("%w: a policy without a name", ErrInput)
 	}
-	raw, err := redacted(c)
+
+	raw, err := marshalRedacted(c)
 	if err != nil {
 		return Appraisal{}, err
 	}
@@ -100,8 +105,8 @@ func Appraise(c attest.Claims, p Policy) (Appraisal, error) {
 	return a, nil
 }
 
-// whole reports whether claims have what their kind of evidence proves.
-func whole(c attest.Claims) bool {
+// isComplete reports whether the claims have all the parts that their kind of evidence provides.
+func isComplete(c attest.Claims) bool {
 	switch c.TEE {
 	case attest.SGX:
 		return c.SGX != nil
@@ -119,8 +124,8 @@ func whole(c attest.Claims) bool {
 	return false
 }
 
-// statusOf: a refusal contraindicates whatever the vector says, and only a policy's acceptance makes a clean vector an
-// affirmation.
+// statusOf returns the overall status, given the worst tier of the vector. If a policy refuses the evidence, the status is
+// Contraindicated, whatever the vector says. An affirming vector gives Affirming only if a policy accepts the evidence.
 func statusOf(worst Status, p Policy) Status {
 	switch {
 	case p.ID != "" && !p.Accepted:
@@ -131,39 +136,44 @@ func statusOf(worst Status, p Policy) Status {
 	return worst
 }
 
-// Reject is the result for evidence that is not genuine, or could not be judged: stage says at which of attest's
-// stages it failed.
+// Reject returns the appraisal for evidence that is not genuine, or that could not be evaluated. The argument is the stage
+// at which verification failed.
 func Reject(stage attest.Stage) Appraisal {
 	a := Appraisal{Label: LabelUnverified}
 	switch stage {
 	case attest.StageParse:
-		a.Vector = all(UnknownElements)
-	case attest.StageCollateral: // nothing is wrong with the evidence: what it would be judged by is missing
+		a.Vector = uniformVector(UnknownElements)
+	case attest.StageCollateral:
+		// The vector makes no claim. The collateral is unusable, which says nothing against the evidence.
 	case attest.StageTCB:
 		a.Vector.Hardware = HardwareUnknown
-	default: // chain, revocation, qe, signature; and what is not known denies most
-		a.Vector = all(CryptoFailed)
+	default: // chain, revocation, qe and signature; an unknown stage also gets this, the strictest result
+		a.Vector = uniformVector(CryptoFailed)
 	}
 	a.Status = a.Vector.Worst()
 	return a
 }
 
-func all(v Value) Vector {
+// uniformVector returns a vector in which all four claims that this verifier makes have the value v.
+func uniformVector(v Value) Vector {
 	return Vector{Configuration: v, Executables: v, Hardware: v, RuntimeOpaque: v}
 }
 
-// Refused returns the appraisal with a refusal that the vector does not show: it contraindicates.
+// Refused returns a copy of the appraisal with a refusal that the vector does not show. For genuine evidence, the status
+// becomes Contraindicated.
 func (a Appraisal) Refused(r Refusal) Appraisal {
 	a.Verdict.OK = false
-	a.Verdict.Code, a.Verdict.Stage, a.Verdict.Error = r.Code, r.Stage, r.Detail
+	a.Verdict.Code = r.Code
+	a.Verdict.Stage = r.Stage
+	a.Verdict.Error = r.Detail
 	if a.Label != LabelUnverified {
 		a.Status = Contraindicated
 	}
 	return a
 }
 
-// ofTCB is the table of DESIGN.md: what a TCB status says about hardware and configuration.
-var ofTCB = map[attest.Status][2]Value{
+// tcbValues maps a TCB status to two claims: first hardware, then configuration. DESIGN.md explains the table.
+var tcbValues = map[attest.Status][2]Value{
 	attest.StatusUpToDate:                             {Genuine, NoKnownVulnerabilities},
 	attest.StatusSWHardeningNeeded:                    {KnownVulnerabilities, NoKnownVulnerabilities},
 	attest.StatusConfigurationNeeded:                  {Genuine, KnownVulnerabilities},
@@ -176,30 +186,33 @@ var ofTCB = map[attest.Status][2]Value{
 	attest.StatusNotSupported:                         {HardwareUnknown, NoClaim},
 }
 
+// vectorOf returns the trustworthiness vector for genuine evidence.
 func vectorOf(c attest.Claims, p Policy) Vector {
-	tcb, known := ofTCB[c.TCB.Status]
-	if !known {
-		tcb = [2]Value{HardwareUnknown, NoClaim}
+	v := Vector{Hardware: HardwareUnknown, Executables: p.Executables, RuntimeOpaque: Opaque}
+	if values, known := tcbValues[c.TCB.Status]; known {
+		v.Hardware = values[0]
+		v.Configuration = values[1]
 	}
-	v := Vector{Hardware: tcb[0], Configuration: tcb[1], Executables: p.Executables, RuntimeOpaque: Opaque}
 	if c.TCB.Status == attest.StatusUpToDate && len(c.TCB.Advisories) > 0 {
 		// Intel's advisories name what a level is vulnerable to, whatever its status.
-		v.Hardware, v.Configuration = KnownVulnerabilities, NoClaim
+		v.Hardware = KnownVulnerabilities
+		v.Configuration = NoClaim
 	}
 	if c.TDX != nil {
-		v.Configuration = worse(v.Configuration, ofTDAttributes(c.TDX, p))
+		v.Configuration = worseOf(v.Configuration, appraiseTDAttributes(c.TDX, p))
 	}
 	if c.SNP != nil && c.SNP.Policy&snp.PolicyMigration != 0 {
-		v.Configuration = worse(v.Configuration, ElementsUnavailable) // the migration agent
+		v.Configuration = worseOf(v.Configuration, ElementsUnavailable) // the migration agent cannot be appraised
 	}
 	if c.Nitro != nil {
 		v.RuntimeOpaque = IsolatedByAWS
 	}
-	if debuggable(c) {
-		v.Configuration, v.RuntimeOpaque = Unsupportable, Visible
+	if isDebuggable(c) {
+		v.Configuration = Unsupportable
+		v.RuntimeOpaque = Visible
 	}
 	if c.Root.Simulated {
-		for _, value := range v.fields() {
+		for _, value := range v.namedFields() {
 			if value.Tier() == Affirming {
 				*value = UnderSimulatedRoot
 			}
@@ -222,36 +235,42 @@ const (
 	sgxDebug = 1 << 1
 )
 
-// ofTDAttributes judges what a TD was allowed to be started with. A policy that accepts a migratable TD has named its
-// service TD (package policy denies the others), which makes that element known.
-func ofTDAttributes(e *attest.TDXClaims, p Policy) Value {
+// appraiseTDAttributes returns the configuration claim that a TD's attributes lead to. A migratable TD depends on a
+// service TD that cannot be appraised here. But if a policy accepts the TD, the policy has named that service TD, because
+// package policy denies all other migratable TDs.
+func appraiseTDAttributes(e *attest.TDXClaims, p Policy) Value {
 	bits := binary.LittleEndian.Uint64(e.TDAttributes[:])
+	hasUnknownBits := bits&^tdKnown != 0
+	hasUnknownServiceTD := bits&tdMigratable != 0 && !p.Accepted
 	switch {
 	case bits&tdSeptVEDisable == 0:
 		return KnownVulnerabilities
-	case bits&^tdKnown != 0, bits&tdMigratable != 0 && !p.Accepted:
+	case hasUnknownBits || hasUnknownServiceTD:
 		return ElementsUnavailable
 	}
 	return NoClaim
 }
 
-// debuggable believes whichever field says so.
-func debuggable(c attest.Claims) bool {
-	return c.Debug || (c.SGX != nil && c.SGX.Attributes[0]&sgxDebug != 0) || (c.TDX != nil && c.TDX.TDAttributes[0]&tdDebug != 0)
+// isDebuggable reports whether any field of the claims indicates debug mode.
+func isDebuggable(c attest.Claims) bool {
+	sgxBitSet := c.SGX != nil && c.SGX.Attributes[0]&sgxDebug != 0
+	tdBitSet := c.TDX != nil && c.TDX.TDAttributes[0]&tdDebug != 0
+	return c.Debug || sgxBitSet || tdBitSet
 }
 
-// worse returns the value of the worse tier; the first of equals.
-func worse(a, b Value) Value {
+// worseOf returns the value with the worse tier, or a if the tiers are equal.
+func worseOf(a, b Value) Value {
 	if b.Tier() > a.Tier() {
 		return b
 	}
 	return a
 }
 
-// redacted is the JSON form of the claims without the PPID, the chip's id and AWS's ids: they identify the machine to everybody who sees
-// the result, for as long as the machine lives. platform.id is enough to recognise one that is known.
-func redacted(c attest.Claims) (json.RawMessage, error) {
-	raw, err := json.Marshal(withoutID(c))
+// marshalRedacted returns the JSON form of the claims without the PPID, the chip id, and the ids of AWS and Azure. These
+// would identify the machine, for its whole life, to anyone who sees the result. The field platform.id is enough to
+// recognise a known machine.
+func marshalRedacted(c attest.Claims) (json.RawMessage, error) {
+	raw, err := json.Marshal(withoutAzureVMID(c))
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrInput, err)
 	}
@@ -270,15 +289,16 @@ func redacted(c attest.Claims) (json.RawMessage, error) {
 		for _, id := range []string{"ppid", "chip_id", "instance_id", "module_id"} {
 			delete(part, id)
 		}
-		if claims[name], err = json.Marshal(part); err != nil {
+		claims[name], err = json.Marshal(part)
+		if err != nil {
 			return nil, err
 		}
 	}
 	return json.Marshal(claims)
 }
 
-// withoutID leaves out what names a VM on Azure for as long as it lives.
-func withoutID(c attest.Claims) attest.Claims {
+// withoutAzureVMID returns the claims without the unique id of a VM on Azure, which identifies the VM for its whole life.
+func withoutAzureVMID(c attest.Claims) attest.Claims {
 	if c.Azure != nil {
 		azure := *c.Azure
 		azure.VM = maps.Clone(azure.VM)
@@ -288,17 +308,23 @@ func withoutID(c attest.Claims) attest.Claims {
 	return c
 }
 
-// check is the consistency that both sides demand: Issue before it signs, Verify before it returns.
-func (a *Appraisal) check() error {
-	genuine := slices.Contains([]string{LabelSGX, LabelTDX, LabelSNP, LabelAzureSNP, LabelAzureTDX, LabelNitro, LabelNitroTPM}, a.Label)
-	switch worst := a.Vector.Worst(); {
+// checkConsistency checks that the parts of an appraisal agree. Issue calls it before it signs, and Verify before it
+// returns a result.
+func (a *Appraisal) checkConsistency() error {
+	genuineLabels := []string{LabelSGX, LabelTDX, LabelSNP, LabelAzureSNP, LabelAzureTDX, LabelNitro, LabelNitroTPM}
+	genuine := slices.Contains(genuineLabels, a.Label)
+	worst := a.Vector.Worst()
+	acceptedByPolicy := a.Verdict.OK && len(a.PolicyIDs) > 0 && len(a.Verdict.Failures) == 0
+	mayAffirm := genuine && worst == Affirming && acceptedByPolicy
+
+	switch {
 	case !genuine && a.Label != LabelUnverified:
 		return fmt.Errorf("%w: submodule %.40q", ErrMalformed, a.Label)
 	case genuine != (a.Claims != nil):
 		return fmt.Errorf("%w: claims and submodule %s", ErrInconsistent, a.Label)
-	case statusNames[a.Status] == "" || (a.Status != None && a.Status < worst) || (a.Status == None && worst > Affirming):
+	case !statusFitsVector(a.Status, worst):
 		return fmt.Errorf("%w: status %s does not match a vector of tier %s", ErrInconsistent, a.Status, worst)
-	case a.Status == Affirming && (!genuine || worst != Affirming || !a.Verdict.OK || len(a.PolicyIDs) == 0 || len(a.Verdict.Failures) > 0):
+	case a.Status == Affirming && !mayAffirm:
 		return fmt.Errorf("%w: affirming without a policy that accepts genuine evidence", ErrInconsistent)
 	case genuine && !a.Verdict.OK && a.Status != Contraindicated:
 		return fmt.Errorf("%w: refused with status %s", ErrInconsistent, a.Status)
@@ -306,8 +332,20 @@ func (a *Appraisal) check() error {
 		return fmt.Errorf("%w: evidence that is not genuine was accepted", ErrInconsistent)
 	case len(a.PolicyIDs) > maxPolicies || slices.Contains(a.PolicyIDs, ""):
 		return fmt.Errorf("%w: %d policies, or one without a name", ErrMalformed, len(a.PolicyIDs))
-	case a.EvidenceNonce != nil && !nonceLength(a.EvidenceNonce):
+	case a.EvidenceNonce != nil && !validNonceLength(a.EvidenceNonce):
 		return fmt.Errorf("%w: nonce of the evidence of %d bytes", ErrMalformed, len(a.EvidenceNonce))
 	}
 	return nil
+}
+
+// statusFitsVector reports whether status is a defined tier that is no better than worst, the worst tier of the vector.
+// The status None fits a vector that neither warns nor contraindicates.
+func statusFitsVector(status, worst Status) bool {
+	if statusNames[status] == "" {
+		return false
+	}
+	if status == None {
+		return worst <= Affirming
+	}
+	return status >= worst
 }

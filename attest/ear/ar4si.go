@@ -11,8 +11,8 @@ import (
 // 2.3.2). Zero is the same as no claim.
 type Value int8
 
-// The values that this verifier asserts, with the meaning that AR4SI gives them (section 2.3.4). The names say for
-// which claim a value is meant where that matters.
+// The values that this verifier asserts, with the meaning that AR4SI gives them (section 2.3.4). Where a value is specific
+// to a claim, its comment names that claim.
 const (
 	NoClaim         Value = 0
 	UnknownElements Value = 1 // the evidence contains elements that inhibit evaluation
@@ -34,12 +34,12 @@ const (
 	Opaque  Value = 2  // runtime-opaque: encrypted, inside a TEE
 	Visible Value = 96 // runtime-opaque: memory is visible in the host
 
-	// IsolatedByAWS is runtime-opaque on AWS: the account's owner cannot read the memory, but AWS itself is trusted. It is a
-	// non-standard reason to affirm, so a reader who demands Opaque refuses it.
+	// IsolatedByAWS is the runtime-opaque value on AWS: the account's owner cannot read the memory, but AWS itself is
+	// trusted. It is a non-standard affirming value, so a relying party that requires Opaque refuses it.
 	IsolatedByAWS Value = -3
 
-	// UnderSimulatedRoot takes the place of every affirming value when the root of trust is simulated. It lies in the
-	// range AR4SI leaves for non-standard reasons to affirm: who compares with a standard value is not fooled.
+	// UnderSimulatedRoot replaces every affirming value when the root of trust is simulated. It lies in the range that
+	// AR4SI leaves for non-standard affirming values, so a relying party that compares with a standard value refuses it.
 	UnderSimulatedRoot Value = -2
 )
 
@@ -59,7 +59,7 @@ func (v Value) Tier() Status {
 // Status is a trustworthiness tier. The zero Status is None, which affirms nothing.
 type Status int8
 
-// The tiers, with AR4SI's numbers. JSON has their names.
+// The tiers, with AR4SI's numbers. JSON uses their names.
 const (
 	None            Status = 0
 	Affirming       Status = 2
@@ -77,7 +77,7 @@ func (s Status) String() string {
 	return fmt.Sprintf("status(%d)", int8(s))
 }
 
-// MarshalText implements encoding.TextMarshaler; a number that is no tier is ErrInput.
+// MarshalText implements encoding.TextMarshaler. It returns ErrInput for a number that is not a tier.
 func (s Status) MarshalText() ([]byte, error) {
 	name, ok := statusNames[s]
 	if !ok {
@@ -86,7 +86,7 @@ func (s Status) MarshalText() ([]byte, error) {
 	return []byte(name), nil
 }
 
-// UnmarshalText reads a name; anything else is ErrMalformed, and the receiver stays as it was.
+// UnmarshalText reads the name of a tier. For any other text it returns ErrMalformed, and leaves the receiver unchanged.
 func (s *Status) UnmarshalText(text []byte) error {
 	for status, name := range statusNames {
 		if name == string(text) {
@@ -100,22 +100,43 @@ func (s *Status) UnmarshalText(text []byte) error {
 // Vector is the trustworthiness vector: one value for each of AR4SI's claims. This verifier asserts configuration,
 // executables, hardware and runtime-opaque; the others are for reading results of other verifiers.
 type Vector struct {
-	InstanceIdentity, Configuration, Executables, FileSystem, Hardware, RuntimeOpaque, StorageOpaque, SourcedData Value
+	InstanceIdentity Value
+	Configuration    Value
+	Executables      Value
+	FileSystem       Value
+	Hardware         Value
+	RuntimeOpaque    Value
+	StorageOpaque    Value
+	SourcedData      Value
 }
 
-// fields yields the claims by name, in the order of AR4SI's labels.
-func (v *Vector) fields() iter.Seq2[string, *Value] {
+// namedFields yields the name of each claim and a pointer to its field, in the order of AR4SI's labels.
+func (v *Vector) namedFields() iter.Seq2[string, *Value] {
 	return func(yield func(string, *Value) bool) {
-		_ = yield("instance-identity", &v.InstanceIdentity) && yield("configuration", &v.Configuration) &&
-			yield("executables", &v.Executables) && yield("file-system", &v.FileSystem) && yield("hardware", &v.Hardware) &&
-			yield("runtime-opaque", &v.RuntimeOpaque) && yield("storage-opaque", &v.StorageOpaque) && yield("sourced-data", &v.SourcedData)
+		for _, field := range [...]struct {
+			name  string
+			value *Value
+		}{
+			{"instance-identity", &v.InstanceIdentity},
+			{"configuration", &v.Configuration},
+			{"executables", &v.Executables},
+			{"file-system", &v.FileSystem},
+			{"hardware", &v.Hardware},
+			{"runtime-opaque", &v.RuntimeOpaque},
+			{"storage-opaque", &v.StorageOpaque},
+			{"sourced-data", &v.SourcedData},
+		} {
+			if !yield(field.name, field.value) {
+				return
+			}
+		}
 	}
 }
 
-// All yields the claims that are made, by name, in the order of AR4SI's labels.
+// All yields the name and value of each claim other than NoClaim, in the order of AR4SI's labels.
 func (v Vector) All() iter.Seq2[string, Value] {
 	return func(yield func(string, Value) bool) {
-		for name, value := range v.fields() {
+		for name, value := range v.namedFields() {
 			if *value != NoClaim && !yield(name, *value) {
 				return
 			}
@@ -123,7 +144,7 @@ func (v Vector) All() iter.Seq2[string, Value] {
 	}
 }
 
-// Worst returns the worst tier of all claims that are made; None if there is none. A claim of tier none counts as no
+// Worst returns the worst tier of all claims, or None if the vector makes no claim. A claim of the tier none counts as no
 // claim (section 2.3.2).
 func (v Vector) Worst() Status {
 	worst := None
@@ -133,8 +154,8 @@ func (v Vector) Worst() Status {
 	return worst
 }
 
-// MarshalJSON writes the claims that are made. AR4SI wants at least one entry: a vector without claims says so about
-// the hardware.
+// MarshalJSON writes the claims other than NoClaim. AR4SI requires at least one entry, so a vector without claims is
+// written with an explicit NoClaim for the hardware.
 func (v Vector) MarshalJSON() ([]byte, error) {
 	out := map[string]Value{}
 	for name, value := range v.All() {
@@ -146,8 +167,9 @@ func (v Vector) MarshalJSON() ([]byte, error) {
 	return json.Marshal(out)
 }
 
-// UnmarshalJSON reads a vector. Names that AR4SI does not define are ignored, as EAR demands of unknown claims, but
-// count: a later claim that contraindicates must not be lost, so they may only be of the tiers none and affirming.
+// UnmarshalJSON reads a vector. It ignores claims that AR4SI does not define, as EAR requires, but only if their tier is
+// none or affirming. An unknown claim of a worse tier is an error, so that a warning or contraindication in a claim that
+// is defined in the future is not lost.
 func (v *Vector) UnmarshalJSON(raw []byte) error {
 	var in map[string]int64
 	if err := json.Unmarshal(raw, &in); err != nil || len(in) == 0 {
@@ -159,9 +181,10 @@ func (v *Vector) UnmarshalJSON(raw []byte) error {
 			return fmt.Errorf("%w: trustworthiness claim of %d", ErrMalformed, value)
 		}
 		known := false
-		for field, at := range out.fields() {
-			if field == name {
-				*at, known = Value(value), true
+		for fieldName, field := range out.namedFields() {
+			if fieldName == name {
+				*field = Value(value)
+				known = true
 			}
 		}
 		if tier := Value(value).Tier(); !known && tier > Affirming {

@@ -78,12 +78,12 @@ func TestMapping(t *testing.T) {
 		if a.Vector != want || a.Status != tc.want {
 			t.Errorf("%s: %+v %s, want %+v %s", tc.name, a.Vector, a.Status, want, tc.want)
 		}
-		if err := a.check(); err != nil {
+		if err := a.checkConsistency(); err != nil {
 			t.Errorf("%s: %v", tc.name, err)
 		}
 	}
-	if len(ofTCB) != 10 {
-		t.Errorf("%d TCB statuses", len(ofTCB))
+	if len(tcbValues) != 10 {
+		t.Errorf("%d TCB statuses", len(tcbValues))
 	}
 }
 
@@ -96,23 +96,23 @@ func TestRejections(t *testing.T) {
 		attest.StageParse:      {Vector{Configuration: 1, Executables: 1, Hardware: 1, RuntimeOpaque: 1}, 0},
 		attest.StageCollateral: {Vector{}, 0},
 		attest.StageTCB:        {Vector{Hardware: 97}, 96},
-		attest.StageChain:      {all(99), 96},
-		attest.StageRevocation: {all(99), 96},
-		attest.StageQE:         {all(99), 96},
-		attest.StageSignature:  {all(99), 96},
-		"a later stage":        {all(99), 96},
-		"":                     {all(99), 96},
+		attest.StageChain:      {uniformVector(99), 96},
+		attest.StageRevocation: {uniformVector(99), 96},
+		attest.StageQE:         {uniformVector(99), 96},
+		attest.StageSignature:  {uniformVector(99), 96},
+		"a later stage":        {uniformVector(99), 96},
+		"":                     {uniformVector(99), 96},
 	} {
 		a := Reject(stage).Refused(Refusal{Code: "evidence_refused", Stage: string(stage), Detail: "no"})
 		if a.Vector != tc.vector || a.Status != tc.status || a.Verdict.OK || a.Label != LabelUnverified || a.Claims != nil {
 			t.Errorf("%s: %+v", stage, a)
 		}
-		if err := a.check(); err != nil {
+		if err := a.checkConsistency(); err != nil {
 			t.Errorf("%s: %v", stage, err)
 		}
 	}
 	a := must[Appraisal](t)(Appraise(sgxClaims(attest.StatusUpToDate), Policy{}))
-	if a = a.Refused(Refusal{Stage: "binding"}); a.Status != Contraindicated || a.check() != nil {
+	if a = a.Refused(Refusal{Stage: "binding"}); a.Status != Contraindicated || a.checkConsistency() != nil {
 		t.Errorf("genuine evidence of another channel: %+v", a)
 	}
 }
@@ -196,15 +196,15 @@ func TestDesignTable(t *testing.T) {
 	}
 	row := regexp.MustCompile("(?m)^\\| `([A-Za-z]+)` \\| ([0-9–]+)[^|]* \\| ([0-9–]+)[^|]* \\|$")
 	rows := row.FindAllStringSubmatch(string(text), -1)
-	if len(rows) != len(ofTCB) {
-		t.Fatalf("%d rows for %d statuses", len(rows), len(ofTCB))
+	if len(rows) != len(tcbValues) {
+		t.Fatalf("%d rows for %d statuses", len(rows), len(tcbValues))
 	}
 	value := func(s string) Value {
 		n, _ := strconv.Atoi(strings.ReplaceAll(s, "–", "0"))
 		return Value(n)
 	}
 	for _, r := range rows {
-		if got, ok := ofTCB[attest.Status(r[1])]; !ok || got != [2]Value{value(r[2]), value(r[3])} {
+		if got, ok := tcbValues[attest.Status(r[1])]; !ok || got != [2]Value{value(r[2]), value(r[3])} {
 			t.Errorf("DESIGN.md says %q, the code %v", r[0], got)
 		}
 	}

@@ -313,7 +313,7 @@ func FuzzVerify(f *testing.F) {
 		payload, _ := base64.RawURLEncoding.DecodeString(strings.Split(token, ".")[1])
 		f.Add(payload)
 	}
-	header, _ := base64.RawURLEncoding.DecodeString(k.keys[0].header(EdDSA))
+	header, _ := base64.RawURLEncoding.DecodeString(k.keys[0].encodedHeader(EdDSA))
 	// Everything behind the signature: what is accepted must be consistent, and must sign and verify again to the same.
 	f.Fuzz(func(t *testing.T, payload []byte) {
 		r, err := VerifyAnyNonce(forge(s, string(header), string(payload)), k, now)
@@ -341,7 +341,7 @@ func TestLaterDraft(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := new(Result).read(o); !errors.Is(err, ErrMalformed) || !strings.Contains(err.Error(), "rats/ear#05") || !strings.Contains(err.Error(), "update this program") {
+	if err := new(Result).readClaims(o); !errors.Is(err, ErrMalformed) || !strings.Contains(err.Error(), "rats/ear#05") || !strings.Contains(err.Error(), "update this program") {
 		t.Error(err)
 	}
 }

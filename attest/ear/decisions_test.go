@@ -43,7 +43,7 @@ func TestTimes(t *testing.T) {
 			o[name] = json.RawMessage(fmt.Sprint(n))
 		}
 		var r Result
-		if err := r.times(o, time.Unix(at, 0)); !errors.Is(err, tt.want) {
+		if err := r.checkTimes(o, time.Unix(at, 0)); !errors.Is(err, tt.want) {
 			t.Errorf("%s: %v, want %v", name, err, tt.want)
 		}
 	}
@@ -58,7 +58,7 @@ func TestNullIsNoValue(t *testing.T) {
 			t.Fatal(err)
 		}
 		var debug bool
-		if err := o.need("debug", &debug); (err == nil) != good || err != nil && !errors.Is(err, ErrMalformed) {
+		if err := o.readRequired("debug", &debug); (err == nil) != good || err != nil && !errors.Is(err, ErrMalformed) {
 			t.Errorf("%s: %v", text, err)
 		}
 	}
@@ -142,7 +142,7 @@ func TestAppraisalContradictions(t *testing.T) {
 	} {
 		a := tt.from
 		tt.change(&a)
-		if err := a.check(); !errors.Is(err, tt.want) {
+		if err := a.checkConsistency(); !errors.Is(err, tt.want) {
 			t.Errorf("%s: %v, want %v", name, err, tt.want)
 		}
 	}

@@ -8,11 +8,11 @@
 //	result, err := ear.Verify(token, keys, time.Now(), nonce)
 //	if err == nil && result.Affirms(policyID) { … }
 //
-// A result that verifies says that the holder of the key wrote it, for this nonce, within its time. It guarantees
-// nothing else about the verifier: which keys to trust is the caller's to pin. A status is never better than its vector
-// allows, and nothing but Affirms is an approval: the zero Result, the status none and every error deny. An affirmation is by a
-// policy that somebody chose, so the caller names the one it means.
+// A result that verifies proves that the holder of the key issued it for this nonce, and that it is within its validity
+// period. It guarantees nothing else about the verifier, so the caller must pin the keys that it trusts. A status is never
+// better than its vector allows. Only Result.Affirms is an approval: the zero Result, the status none and every error
+// deny. The requester of a result chooses the policy, so the caller of Affirms must name the policy that it expects.
 //
-// The mapping from claims to AR4SI's numbers, the meaning of each claim, the profile of JWT that is accepted and the
-// reasons are in DESIGN.md beside this file. The package is handed instants and keys; it reads no clock, file or network.
+// DESIGN.md beside this file describes the mapping from claims to AR4SI's numbers, the meaning of each claim, the accepted
+// profile of JWT, and the reasons. Callers pass times and keys; the package reads no clock, file or network.
 package ear

@@ -9,12 +9,12 @@ import (
 	"github.com/claviger/claviger/attest"
 )
 
-// Evidence is what the verifier says genuine evidence proved: the part of attest.Claims that relying parties decide by.
-// The whole is in Appraisal.Claims.
+// Evidence is what the verifier states about genuine evidence. It is the part of attest.Claims on which relying parties
+// base their decisions. Appraisal.Claims has all claims.
 type Evidence struct {
 	TEE        attest.TEE
 	Debug      bool
-	Simulated  bool     // under a simulated root of trust: this says nothing about hardware
+	Simulated  bool     // the root of trust is simulated, so the evidence proves nothing about hardware
 	Root       [32]byte // attest.Root.ID of the root of trust
 	ReportData [64]byte
 	Status     attest.Status // of the TCB
@@ -23,14 +23,14 @@ type Evidence struct {
 	SGX        *SGXEvidence
 	TDX        *TDXEvidence
 	SNP        *SNPEvidence
-	PCRs       map[int][32]byte // of a VM on Azure, beside TDX or SNP, which are the paravisor's then
+	PCRs       map[int][32]byte // set for a VM on Azure; TDX or SNP then describes the paravisor
 	Nitro      *NitroEvidence
 }
 
 // NitroEvidence identifies what runs on AWS. Evidence.TEE says whether an enclave or an instance has these registers.
 type NitroEvidence struct {
 	Timestamp time.Time // when AWS made the document
-	NotAfter  time.Time // the end of the document's chain
+	NotAfter  time.Time // when the document's certificate chain expires
 	PCRs      map[int][48]byte
 }
 
@@ -49,95 +49,126 @@ type SGXEvidence struct {
 	ISVProdID, ISVSVN   uint16
 }
 
-// TDXEvidence identifies a TD. MRTD alone measures firmware: what runs in the TD is in the RTMRs.
+// TDXEvidence identifies a TD. MRTD measures only the firmware. The RTMRs measure what runs in the TD.
 type TDXEvidence struct {
 	MRTD         [48]byte
 	RTMR         [4][48]byte
 	TDAttributes [8]byte
 }
 
+// parseEvidence decodes the JSON form of attest.Claims.
 func parseEvidence(raw []byte) (*Evidence, error) {
 	o, err := parseObject(raw)
 	if err != nil {
 		return nil, err
 	}
 	e := &Evidence{}
-	if err := errors.Join(o.need("tee", &e.TEE), o.need("debug", &e.Debug), o.hex("report_data", e.ReportData[:])); err != nil {
+	if err := e.readCommon(o); err != nil {
 		return nil, err
 	}
-	for name, read := range map[string]func(object) error{
-		"root": func(o object) error { return errors.Join(o.need("simulated", &e.Simulated), o.hex("id", e.Root[:])) },
-		"tcb": func(o object) error {
-			return errors.Join(o.need("status", &e.Status), o.need("advisories", &e.Advisories))
-		},
-		"platform": func(o object) error { return o.hex("id", e.Platform[:]) },
-	} {
-		c, err := o.child(name)
-		if err != nil {
-			return nil, err
-		}
-		if err := read(c); err != nil {
-			return nil, err
-		}
-	}
-	_, sgx := o["sgx"]
-	_, tdx := o["tdx"]
-	_, snp := o["snp"]
-	_, azure := o["azure"]
-	_, nitro := o["nitro"]
-	switch {
-	case e.TEE.OnAWS() && nitro && !sgx && !tdx && !snp && !azure:
-		err = e.nitro(o)
-	case nitro:
-		err = fmt.Errorf("%w: claims of TEE %.20q", ErrMalformed, e.TEE)
-	case e.TEE == attest.SNP && snp && !sgx && !tdx && !azure:
-		err = e.snp(o)
-	case e.TEE == attest.AzureSNP && snp && azure && !sgx && !tdx:
-		err = errors.Join(e.snp(o), e.azure(o))
-	case e.TEE == attest.AzureTDX && tdx && azure && !sgx && !snp:
-		err = errors.Join(e.tdx(o), e.azure(o))
-	case snp || azure:
-		err = fmt.Errorf("%w: claims of TEE %.20q", ErrMalformed, e.TEE)
-	case e.TEE == attest.SGX && sgx && !tdx:
-		err = e.sgx(o)
-	case e.TEE == attest.TDX && tdx && !sgx:
-		err = e.tdx(o)
-	default:
-		err = fmt.Errorf("%w: claims of TEE %.20q", ErrMalformed, e.TEE)
-	}
-	if err != nil {
+	if err := e.readTEESections(o); err != nil {
 		return nil, err
 	}
 	return e, nil
 }
 
-func (e *Evidence) sgx(o object) error {
-	c, err := o.child(LabelSGX)
+// readCommon reads the claims that every kind of evidence has.
+func (e *Evidence) readCommon(o object) error {
+	err := errors.Join(
+		o.readRequired("tee", &e.TEE),
+		o.readRequired("debug", &e.Debug),
+		o.readHex("report_data", e.ReportData[:]),
+	)
+	if err != nil {
+		return err
+	}
+
+	root, err := o.readObject("root")
+	if err != nil {
+		return err
+	}
+	if err := errors.Join(root.readRequired("simulated", &e.Simulated), root.readHex("id", e.Root[:])); err != nil {
+		return err
+	}
+
+	tcb, err := o.readObject("tcb")
+	if err != nil {
+		return err
+	}
+	if err := errors.Join(tcb.readRequired("status", &e.Status), tcb.readRequired("advisories", &e.Advisories)); err != nil {
+		return err
+	}
+
+	platform, err := o.readObject("platform")
+	if err != nil {
+		return err
+	}
+	return platform.readHex("id", e.Platform[:])
+}
+
+// readTEESections reads the sections that are specific to e.TEE. The claims must have exactly the sections of that TEE.
+func (e *Evidence) readTEESections(o object) error {
+	type sections struct{ sgx, tdx, snp, azure, nitro bool }
+	present := sections{
+		sgx:   o.has("sgx"),
+		tdx:   o.has("tdx"),
+		snp:   o.has("snp"),
+		azure: o.has("azure"),
+		nitro: o.has("nitro"),
+	}
+	switch {
+	case e.TEE == attest.SGX && present == sections{sgx: true}:
+		return e.readSGX(o)
+	case e.TEE == attest.TDX && present == sections{tdx: true}:
+		return e.readTDX(o)
+	case e.TEE == attest.SNP && present == sections{snp: true}:
+		return e.readSNP(o)
+	case e.TEE == attest.AzureSNP && present == sections{snp: true, azure: true}:
+		return errors.Join(e.readSNP(o), e.readAzure(o))
+	case e.TEE == attest.AzureTDX && present == sections{tdx: true, azure: true}:
+		return errors.Join(e.readTDX(o), e.readAzure(o))
+	case e.TEE.OnAWS() && present == sections{nitro: true}:
+		return e.readNitro(o)
+	}
+	return fmt.Errorf("%w: claims of TEE %.20q", ErrMalformed, e.TEE)
+}
+
+func (e *Evidence) readSGX(o object) error {
+	c, err := o.readObject(LabelSGX)
 	if err != nil {
 		return err
 	}
 	e.SGX = &SGXEvidence{}
-	return errors.Join(c.hex("mrenclave", e.SGX.MREnclave[:]), c.hex("mrsigner", e.SGX.MRSigner[:]),
-		c.need("isv_prod_id", &e.SGX.ISVProdID), c.need("isv_svn", &e.SGX.ISVSVN))
+	return errors.Join(
+		c.readHex("mrenclave", e.SGX.MREnclave[:]),
+		c.readHex("mrsigner", e.SGX.MRSigner[:]),
+		c.readRequired("isv_prod_id", &e.SGX.ISVProdID),
+		c.readRequired("isv_svn", &e.SGX.ISVSVN),
+	)
 }
 
-func (e *Evidence) snp(o object) error {
-	c, err := o.child(LabelSNP)
+func (e *Evidence) readSNP(o object) error {
+	c, err := o.readObject(LabelSNP)
 	if err != nil {
 		return err
 	}
 	e.SNP = &SNPEvidence{}
-	return errors.Join(c.hex("measurement", e.SNP.Measurement[:]), c.hex("host_data", e.SNP.HostData[:]), c.hex("id_key_digest", e.SNP.IDKeyDigest[:]),
-		c.need("guest_svn", &e.SNP.GuestSVN), c.need("vmpl", &e.SNP.VMPL))
+	return errors.Join(
+		c.readHex("measurement", e.SNP.Measurement[:]),
+		c.readHex("host_data", e.SNP.HostData[:]),
+		c.readHex("id_key_digest", e.SNP.IDKeyDigest[:]),
+		c.readRequired("guest_svn", &e.SNP.GuestSVN),
+		c.readRequired("vmpl", &e.SNP.VMPL),
+	)
 }
 
-func (e *Evidence) azure(o object) error {
-	c, err := o.child("azure")
+func (e *Evidence) readAzure(o object) error {
+	c, err := o.readObject("azure")
 	if err != nil {
 		return err
 	}
 	var pcrs map[int]string
-	if err := c.need("pcrs", &pcrs); err != nil {
+	if err := c.readRequired("pcrs", &pcrs); err != nil {
 		return err
 	}
 	e.PCRs = make(map[int][32]byte, len(pcrs))
@@ -151,14 +182,19 @@ func (e *Evidence) azure(o object) error {
 	return nil
 }
 
-func (e *Evidence) nitro(o object) error {
-	c, err := o.child(LabelNitro)
+func (e *Evidence) readNitro(o object) error {
+	c, err := o.readObject(LabelNitro)
 	if err != nil {
 		return err
 	}
 	e.Nitro = &NitroEvidence{PCRs: map[int][48]byte{}}
 	var pcrs map[int]string
-	if err := errors.Join(c.need("timestamp", &e.Nitro.Timestamp), c.need("not_after", &e.Nitro.NotAfter), c.need("pcrs", &pcrs)); err != nil {
+	err = errors.Join(
+		c.readRequired("timestamp", &e.Nitro.Timestamp),
+		c.readRequired("not_after", &e.Nitro.NotAfter),
+		c.readRequired("pcrs", &pcrs),
+	)
+	if err != nil {
 		return err
 	}
 	for n, text := range pcrs {
@@ -171,14 +207,19 @@ func (e *Evidence) nitro(o object) error {
 	return nil
 }
 
-func (e *Evidence) tdx(o object) error {
-	c, err := o.child(LabelTDX)
+func (e *Evidence) readTDX(o object) error {
+	c, err := o.readObject(LabelTDX)
 	if err != nil {
 		return err
 	}
 	e.TDX = &TDXEvidence{}
 	var rtmr []string
-	if err := errors.Join(c.hex("mrtd", e.TDX.MRTD[:]), c.hex("td_attributes", e.TDX.TDAttributes[:]), c.need("rtmr", &rtmr)); err != nil {
+	err = errors.Join(
+		c.readHex("mrtd", e.TDX.MRTD[:]),
+		c.readHex("td_attributes", e.TDX.TDAttributes[:]),
+		c.readRequired("rtmr", &rtmr),
+	)
+	if err != nil {
 		return err
 	}
 	if len(rtmr) != len(e.TDX.RTMR) {
@@ -192,10 +233,10 @@ func (e *Evidence) tdx(o object) error {
 	return nil
 }
 
-// hex reads a member that holds exactly len(into) bytes.
-func (o object) hex(name string, into []byte) error {
+// readHex reads a required member that holds exactly len(into) bytes in lower-case hexadecimal.
+func (o object) readHex(name string, into []byte) error {
 	var text string
-	if err := o.need(name, &text); err != nil {
+	if err := o.readRequired(name, &text); err != nil {
 		return err
 	}
 	if err := decodeHex(into, text); err != nil {

@@ -84,7 +84,7 @@ func TestNonceSpellings(t *testing.T) {
 	for _, name := range []Algorithm{EdDSA, Ed25519} {
 		header, payload := parts(t, issued(t, name))
 		with := func(text string) string {
-			own := `"eat_nonce":` + string(must[[]byte](t)(json.Marshal(name.nonce(awkward))))
+			own := `"eat_nonce":` + string(must[[]byte](t)(json.Marshal(name.encodeNonce(awkward))))
 			changed := strings.Replace(payload, own+`,"ear_status"`, `"eat_nonce":`+string(must[[]byte](t)(json.Marshal(text)))+`,"ear_status"`, 1)
 			if !strings.Contains(payload, own+`,"ear_status"`) {
 				t.Fatalf("no %s in %s", own, payload)

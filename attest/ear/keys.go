@@ -13,20 +13,23 @@ import (
 	"github.com/claviger/claviger/internal/strictjson"
 )
 
-// Keys are the keys that a relying party trusts, by their RFC 7638 thumbprints. The zero Keys trust nobody.
+// Keys is the set of keys that a relying party trusts, identified by their RFC 7638 thumbprints. The zero Keys trusts no
+// key.
 type Keys struct {
-	keys []trusted
+	keys []trustedKey
 }
 
-// trusted is one key with its thumbprint.
-type trusted struct {
+// trustedKey is one key with its thumbprint.
+type trustedKey struct {
 	id  string
 	key ed25519.PublicKey
 }
 
-// header is the first part of a token: the only one that the key can have with an algorithm.
-func (t trusted) header(a Algorithm) string {
-	return base64.RawURLEncoding.EncodeToString([]byte(`{"alg":"` + string(a) + `","kid":"` + t.id + `","typ":"` + tokenType + `"}`))
+// encodedHeader returns the first part of a token that this key signs. It is the only header that Verify accepts for this
+// key and algorithm.
+func (t trustedKey) encodedHeader(a Algorithm) string {
+	header := `{"alg":"` + string(a) + `","kid":"` + t.id + `","typ":"` + tokenType + `"}`
+	return base64.RawURLEncoding.EncodeToString([]byte(header))
 }
 
 // JWK is a public key of a key set (RFC 7517, RFC 8037), always Ed25519 and for signatures.
@@ -39,19 +42,19 @@ type JWK struct {
 	Use       string `json:"use"` // "sig"
 }
 
-// NewKeys returns the set of keys that a caller has pinned: 1 to MaxKeys distinct Ed25519 keys. Anything else is
-// ErrInput.
+// NewKeys returns a set of keys that the caller has pinned. It returns ErrInput unless they are 1 to MaxKeys distinct
+// Ed25519 keys.
 func NewKeys(keys ...ed25519.PublicKey) (Keys, error) {
 	if len(keys) == 0 || len(keys) > MaxKeys {
 		return Keys{}, fmt.Errorf("%w: %d keys, want 1 to %d", ErrInput, len(keys), MaxKeys)
 	}
 	var out Keys
 	for _, key := range keys {
-		t, err := trust(key)
+		t, err := newTrustedKey(key)
 		if err != nil {
 			return Keys{}, err
 		}
-		if _, known := out.find(t.id); known {
+		if _, known := out.findByID(t.id); known {
 			return Keys{}, fmt.Errorf("%w: duplicate key", ErrInput)
 		}
 		out.keys = append(out.keys, t)
@@ -59,51 +62,58 @@ func NewKeys(keys ...ed25519.PublicKey) (Keys, error) {
 	return out, nil
 }
 
-func trust(key ed25519.PublicKey) (trusted, error) {
+func newTrustedKey(key ed25519.PublicKey) (trustedKey, error) {
 	if len(key) != ed25519.PublicKeySize {
-		return trusted{}, fmt.Errorf("%w: key of %d bytes, want %d", ErrInput, len(key), ed25519.PublicKeySize)
+		return trustedKey{}, fmt.Errorf("%w: key of %d bytes, want %d", ErrInput, len(key), ed25519.PublicKeySize)
 	}
-	t := trusted{key: slices.Clone(key)}
+	t := trustedKey{key: slices.Clone(key)}
 	jwk := jose.JSONWebKey{Key: t.key}
 	sum, err := jwk.Thumbprint(crypto.SHA256)
 	if err != nil {
-		return trusted{}, fmt.Errorf("%w: %w", ErrInput, err)
+		return trustedKey{}, fmt.Errorf("%w: %w", ErrInput, err)
 	}
 	t.id = base64.RawURLEncoding.EncodeToString(sum)
 	return t, nil
 }
 
-// KeyID returns the RFC 7638 thumbprint of a key: what kid says in tokens and key sets.
+// KeyID returns the RFC 7638 thumbprint of a key, which is its kid in tokens and key sets.
 func KeyID(key ed25519.PublicKey) (string, error) {
-	t, err := trust(key)
+	t, err := newTrustedKey(key)
 	return t.id, err
 }
 
-// IsZero reports whether the set trusts nobody.
+// IsZero reports whether the set is empty.
 func (k Keys) IsZero() bool { return len(k.keys) == 0 }
 
-func (k Keys) find(id string) (trusted, bool) {
+func (k Keys) findByID(id string) (trustedKey, bool) {
 	for _, t := range k.keys {
 		if t.id == id {
 			return t, true
 		}
 	}
-	return trusted{}, false
+	return trustedKey{}, false
 }
 
-// JWKs returns the set in the form of RFC 7517, for generic JWT libraries. Some of them take a key only for tokens with
-// the same alg: write Ed25519 into the field for tokens that say so.
+// JWKs returns the set in the form of RFC 7517, for generic JWT libraries. Each key has the alg EdDSA. Some libraries use a
+// key only for tokens with the same alg, so set the field to Ed25519 for tokens with that alg.
 func (k Keys) JWKs() []JWK {
 	out := make([]JWK, len(k.keys))
 	for i, t := range k.keys {
-		out[i] = JWK{"OKP", "Ed25519", base64.RawURLEncoding.EncodeToString(t.key), t.id, string(EdDSA), "sig"}
+		out[i] = JWK{
+			KeyType:   "OKP",
+			Curve:     "Ed25519",
+			X:         base64.RawURLEncoding.EncodeToString(t.key),
+			KeyID:     t.id,
+			Algorithm: string(EdDSA),
+			Use:       "sig",
+		}
 	}
 	return out
 }
 
-// ParseKeys reads a JWKS document as KeySet services serve it. It proves nothing about where the document came from:
-// pin it, or compare its keys with a verified cluster. Keys of other kinds, unknown members and trailing data are
-// ErrMalformed.
+// ParseKeys reads a JWKS document, as the service's key set endpoint serves it. Parsing proves nothing about where the
+// document came from, so pin it, or compare its keys with those of a verified cluster. ParseKeys returns ErrMalformed for
+// keys of other kinds, unknown members and trailing data.
 func ParseKeys(raw []byte) (Keys, error) {
 	if len(raw) > MaxKeySet {
 		return Keys{}, fmt.Errorf("%w: key set of %d bytes, limit %d", ErrTooLarge, len(raw), MaxKeySet)
@@ -120,11 +130,13 @@ func ParseKeys(raw []byte) (Keys, error) {
 		if err != nil || len(key) != ed25519.PublicKeySize {
 			return Keys{}, fmt.Errorf("%w: a key is not 32 bytes of base64url", ErrMalformed)
 		}
-		t, err := trust(key)
+		t, err := newTrustedKey(key)
 		if err != nil {
 			return Keys{}, err
 		}
-		if jwk.KeyType != "OKP" || jwk.Curve != "Ed25519" || !Algorithm(jwk.Algorithm).known() || jwk.Use != "sig" || jwk.KeyID != t.id {
+		isEd25519 := jwk.KeyType == "OKP" && jwk.Curve == "Ed25519"
+		isForSignatures := Algorithm(jwk.Algorithm).isKnown() && jwk.Use == "sig"
+		if !isEd25519 || !isForSignatures || jwk.KeyID != t.id {
 			return Keys{}, fmt.Errorf("%w: want Ed25519 signature keys that are named by their thumbprint", ErrMalformed)
 		}
 		keys = append(keys, key)

@@ -5,8 +5,8 @@ import (
 	"fmt"
 )
 
-// object is a JSON object whose members are looked up in their exact spelling, which encoding/json does not insist on
-// for structs. Unknown members are ignored, as EAR demands of receivers.
+// object is a JSON object whose members are looked up by their exact names. Decoding into a struct would ignore the case
+// of names. Unknown members are ignored, as EAR requires of receivers.
 type object map[string]json.RawMessage
 
 func parseObject(raw []byte) (object, error) {
@@ -17,8 +17,14 @@ func parseObject(raw []byte) (object, error) {
 	return o, nil
 }
 
-// need reads a member that must be there.
-func (o object) need(name string, into any) error {
+// has reports whether the object has the member, even if its value is null.
+func (o object) has(name string) bool {
+	_, ok := o[name]
+	return ok
+}
+
+// readRequired decodes a member that must be present and not null.
+func (o object) readRequired(name string, into any) error {
 	raw, ok := o[name]
 	if !ok || string(raw) == "null" {
 		return fmt.Errorf("%w: %s is missing", ErrMalformed, name)
@@ -29,18 +35,18 @@ func (o object) need(name string, into any) error {
 	return nil
 }
 
-// may reads a member if it is there. A null is not a value.
-func (o object) may(name string, into any) error {
-	if _, ok := o[name]; !ok {
+// readOptional decodes a member if it is present. A member that is present must not be null.
+func (o object) readOptional(name string, into any) error {
+	if !o.has(name) {
 		return nil
 	}
-	return o.need(name, into)
+	return o.readRequired(name, into)
 }
 
-// child returns a member that is an object.
-func (o object) child(name string) (object, error) {
+// readObject returns a required member that is an object.
+func (o object) readObject(name string) (object, error) {
 	var c object
-	if err := o.need(name, &c); err != nil {
+	if err := o.readRequired(name, &c); err != nil {
 		return nil, err
 	}
 	return c, nil

@@ -14,7 +14,7 @@ import (
 	"github.com/claviger/claviger/internal/strictjson"
 )
 
-// Result is a result that was verified. The zero Result affirms nothing.
+// Result is a verified attestation result. The zero Result affirms nothing.
 type Result struct {
 	Issuer    string
 	KeyID     string // thumbprint of the trusted key that signed
@@ -22,26 +22,34 @@ type Result struct {
 	Verifier  VerifierID
 	IssuedAt  time.Time
 	Expires   time.Time
-	Nonce     []byte // nil: the result answers no nonce
+	Nonce     []byte // nil if the token has no nonce
 	Appraisal Appraisal
 	Evidence  *Evidence // what the evidence proved; nil unless it is genuine
 }
 
-// Affirms reports whether the verifier affirms the evidence by the named policy, and by that one only: it is genuine, the
-// policy accepts it, and no trustworthiness claim warns. The name is needed because whoever asked for the result chose the
-// policy, and may have chosen one that accepts code of its own. It is false for nil and for an empty name.
+// Affirms reports whether the verifier affirms the evidence under the named policy, and under no other. That means that
+// the evidence is genuine, the policy accepts it, and no trustworthiness claim warns. It is false for a nil Result and for
+// an empty policyID.
+//
+// The caller must name the policy, because the requester of the result chose it, and could have chosen one that accepts
+// the requester's own code.
 func (r *Result) Affirms(policyID string) bool {
-	return r != nil && policyID != "" && r.Appraisal.Status == Affirming && slices.Equal(r.Appraisal.PolicyIDs, []string{policyID})
+	if r == nil || policyID == "" {
+		return false
+	}
+	return r.Appraisal.Status == Affirming && slices.Equal(r.Appraisal.PolicyIDs, []string{policyID})
 }
 
-// Verify checks a token against trusted keys, at the instant now, for the nonce that the caller chose: nil demands a token
-// without one. Any doubt is an error, and a result beside it is nil. A nonce that matches proves that the result was made
-// after the nonce was chosen; that the evidence is fresh is proved by the report data in it and by nothing else.
+// Verify checks a token against the trusted keys at the time now. The token must carry the nonce that the caller chose. If
+// nonce is nil, the token must have none. With any error, the result is nil.
+//
+// A matching nonce proves that the result was made after the nonce was chosen. It does not prove that the evidence is
+// fresh. Only the evidence's report data can prove that.
 func Verify(token string, keys Keys, now time.Time, nonce []byte) (*Result, error) {
-	if nonce != nil && !nonceLength(nonce) {
+	if nonce != nil && !validNonceLength(nonce) {
 		return nil, fmt.Errorf("%w: nonce of %d bytes, want %d to %d", ErrInput, len(nonce), MinNonce, MaxNonce)
 	}
-	r, err := verify(token, keys, now)
+	r, err := verifyToken(token, keys, now)
 	if err != nil {
 		return nil, err
 	}
@@ -51,18 +59,18 @@ func Verify(token string, keys Keys, now time.Time, nonce []byte) (*Result, erro
 	return r, nil
 }
 
-// VerifyAnyNonce is Verify for whoever did not choose the nonce, such as a relying party to which the attester brings its
-// result: within its lifetime, a result can be shown again by anybody.
+// VerifyAnyNonce is like Verify, but accepts any nonce or none. It is for callers that did not choose the nonce, such as a
+// relying party to which the attester presents its result. Anyone can replay such a result until it expires.
 func VerifyAnyNonce(token string, keys Keys, now time.Time) (*Result, error) {
-	return verify(token, keys, now)
+	return verifyToken(token, keys, now)
 }
 
-func verify(token string, keys Keys, now time.Time) (*Result, error) {
+func verifyToken(token string, keys Keys, now time.Time) (*Result, error) {
 	if keys.IsZero() || now.IsZero() {
 		return nil, fmt.Errorf("%w: no trusted key, or no time", ErrInput)
 	}
 	r := new(Result)
-	payload, err := r.open(token, keys)
+	payload, err := r.verifySignature(token, keys)
 	if err != nil {
 		return nil, err
 	}
@@ -73,24 +81,26 @@ func verify(token string, keys Keys, now time.Time) (*Result, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := r.read(claims); err != nil {
+	if err := r.readClaims(claims); err != nil {
 		return nil, err
 	}
-	if err := r.times(claims, now); err != nil {
+	if err := r.checkTimes(claims, now); err != nil {
 		return nil, err
 	}
-	if err := r.Appraisal.check(); err != nil {
+	if err := r.Appraisal.checkConsistency(); err != nil {
 		return nil, err
 	}
-	if r.Evidence, err = r.Appraisal.evidence(); err != nil {
+	r.Evidence, err = r.Appraisal.checkedEvidence()
+	if err != nil {
 		return nil, err
 	}
 	return r, nil
 }
 
-// open checks form, header and signature, and returns what was signed. The header is compared, not interpreted: each key
-// has one for each of the two names of its algorithm, so that nothing in a token chooses how it is checked.
-func (r *Result) open(token string, keys Keys) ([]byte, error) {
+// verifySignature checks the token's form, header and signature, and returns the payload. It sets r.Algorithm and r.KeyID.
+// Each key has exactly one valid header for each of the two algorithm names, and the token's header must equal it byte for
+// byte. So nothing in a token can choose how the token is checked.
+func (r *Result) verifySignature(token string, keys Keys) ([]byte, error) {
 	if len(token) > MaxToken {
 		return nil, fmt.Errorf("%w: token of %d bytes, limit %d", ErrTooLarge, len(token), MaxToken)
 	}
@@ -100,21 +110,23 @@ func (r *Result) open(token string, keys Keys) ([]byte, error) {
 	}
 	var raw [3][]byte
 	for i, part := range parts {
-		var err error
-		// Go's decoder skips line ends: one token would have many spellings.
-		if raw[i], err = base64.RawURLEncoding.Strict().DecodeString(part); part == "" || err != nil || strings.ContainsAny(part, "\r\n") {
+		decoded, err := base64.RawURLEncoding.Strict().DecodeString(part)
+		// Go's decoder skips line breaks, which would give one token many encodings.
+		if part == "" || err != nil || strings.ContainsAny(part, "\r\n") {
 			return nil, fmt.Errorf("%w: a part is not base64url", ErrMalformed)
 		}
+		raw[i] = decoded
 	}
-	kid, err := r.header(raw[0])
+
+	kid, err := r.readHeader(raw[0])
 	if err != nil {
 		return nil, err
 	}
-	key, ok := keys.find(kid)
+	key, ok := keys.findByID(kid)
 	if !ok {
 		return nil, fmt.Errorf("%w: kid %.60q", ErrKey, kid)
 	}
-	if parts[0] != key.header(r.Algorithm) {
+	if parts[0] != key.encodedHeader(r.Algorithm) {
 		return nil, ErrType
 	}
 	if !ed25519.Verify(key.key, []byte(parts[0]+"."+parts[1]), raw[2]) {
@@ -124,8 +136,9 @@ func (r *Result) open(token string, keys Keys) ([]byte, error) {
 	return raw[1], nil
 }
 
-// header reads which of the allowed headers is meant. The rest of it is not looked at, because the whole is compared.
-func (r *Result) header(raw []byte) (kid string, err error) {
+// readHeader sets r.Algorithm and returns the key id. It ignores the header's other members, because the caller compares
+// the whole header with the expected one.
+func (r *Result) readHeader(raw []byte) (kid string, err error) {
 	if err := strictjson.Check(raw, maxDepth); err != nil {
 		return "", fmt.Errorf("%w: header: %w", ErrMalformed, err)
 	}
@@ -133,51 +146,61 @@ func (r *Result) header(raw []byte) (kid string, err error) {
 	if err != nil {
 		return "", err
 	}
-	if err := errors.Join(o.may("alg", &r.Algorithm), o.may("kid", &kid)); err != nil {
+	if err := errors.Join(o.readOptional("alg", &r.Algorithm), o.readOptional("kid", &kid)); err != nil {
 		return "", err
 	}
-	if !r.Algorithm.known() {
+	if !r.Algorithm.isKnown() {
 		return "", fmt.Errorf("%w: %.20q", ErrAlgorithm, r.Algorithm)
 	}
 	return kid, nil
 }
 
-// read takes the claims apart; times are left to the next step.
-func (r *Result) read(o object) error {
-	var profile, nonce string
-	var status Status
-	if err := o.need("eat_profile", &profile); err != nil {
+// readClaims reads all claims except for the times, which checkTimes reads.
+func (r *Result) readClaims(o object) error {
+	// The profile is checked first, because another draft may have other claims, or no tier "none".
+	var profile string
+	if err := o.readRequired("eat_profile", &profile); err != nil {
 		return err
 	}
-	if profile != Profile { // first: another draft may have no tier "none", or other claims
-		return fmt.Errorf("%w: profile %.60q, want %s. The EAR drafts define their claims differently: ask the verifier for a result in this profile, or update this program",
+	if profile != Profile {
+		return fmt.Errorf(
+			"%w: profile %.60q, want %s. The EAR drafts define their claims differently: ask the verifier for a result in this profile, or update this program",
 			ErrMalformed, profile, Profile)
 	}
-	err := errors.Join(o.need("iss", &r.Issuer), o.may("eat_nonce", &nonce), o.need("ear_status", &status))
+
+	var nonce string
+	var status Status
+	err := errors.Join(
+		o.readRequired("iss", &r.Issuer),
+		o.readOptional("eat_nonce", &nonce),
+		o.readRequired("ear_status", &status),
+	)
 	if err != nil {
 		return err
 	}
-	id, err := o.child("ear_verifier_id")
+	id, err := o.readObject("ear_verifier_id")
 	if err != nil {
 		return err
 	}
-	if err := errors.Join(id.need("developer", &r.Verifier.Developer), id.need("build", &r.Verifier.Build)); err != nil {
+	err = errors.Join(id.readRequired("developer", &r.Verifier.Developer), id.readRequired("build", &r.Verifier.Build))
+	if err != nil {
 		return err
 	}
 	if !validText(r.Issuer) || !validText(r.Verifier.Developer) || !validText(r.Verifier.Build) {
 		return fmt.Errorf("%w: issuer or verifier id", ErrMalformed)
 	}
-	if _, given := o["eat_nonce"]; given {
-		if r.Nonce, err = parseNonce(nonce); err != nil {
+	if o.has("eat_nonce") {
+		r.Nonce, err = parseNonce(nonce)
+		if err != nil {
 			return err
 		}
 	}
-	return r.submodule(o, status)
+	return r.readSubmodule(o, status)
 }
 
-// submodule reads the one submodule, whose status is that of the whole.
-func (r *Result) submodule(o object, status Status) error {
-	submodules, err := o.child("submods")
+// readSubmodule reads the token's single submodule. Its status must equal the given status of the whole token.
+func (r *Result) readSubmodule(o object, status Status) error {
+	submodules, err := o.readObject("submods")
 	if err != nil {
 		return err
 	}
@@ -185,7 +208,8 @@ func (r *Result) submodule(o object, status Status) error {
 		return fmt.Errorf("%w: %d submodules, want one", ErrMalformed, len(submodules))
 	}
 	for label := range submodules {
-		if r.Appraisal, err = parseAppraisal(label, submodules); err != nil {
+		r.Appraisal, err = parseAppraisal(label, submodules)
+		if err != nil {
 			return err
 		}
 	}
@@ -196,59 +220,77 @@ func (r *Result) submodule(o object, status Status) error {
 }
 
 func parseAppraisal(label string, submodules object) (Appraisal, error) {
-	o, err := submodules.child(label)
+	o, err := submodules.readObject(label)
 	if err != nil {
 		return Appraisal{}, err
 	}
 	a := Appraisal{Label: label}
 	var nonce string
-	err = errors.Join(o.need("ear_status", &a.Status), o.need("ear_trustworthiness_vector", &a.Vector),
-		o.may("ear_appraisal_policy_ids", &a.PolicyIDs), o.may("eat_nonce", &nonce))
+	err = errors.Join(
+		o.readRequired("ear_status", &a.Status),
+		o.readRequired("ear_trustworthiness_vector", &a.Vector),
+		o.readOptional("ear_appraisal_policy_ids", &a.PolicyIDs),
+		o.readOptional("eat_nonce", &nonce),
+	)
 	if err != nil {
 		return Appraisal{}, err
 	}
-	if _, given := o["eat_nonce"]; given {
-		if a.EvidenceNonce, err = parseNonce(nonce); err != nil {
+	if o.has("eat_nonce") {
+		a.EvidenceNonce, err = parseNonce(nonce)
+		if err != nil {
 			return Appraisal{}, err
 		}
 	}
-	private, err := o.child("ear_verifier_claims")
+
+	verifierClaims, err := o.readObject("ear_verifier_claims")
 	if err != nil {
 		return Appraisal{}, err
 	}
-	if err := errors.Join(private.need(ClaimVerdict, &a.Verdict), private.may(ClaimClaims, &a.Claims)); err != nil {
+	err = errors.Join(
+		verifierClaims.readRequired(ClaimVerdict, &a.Verdict),
+		verifierClaims.readOptional(ClaimClaims, &a.Claims),
+	)
+	if err != nil {
 		return Appraisal{}, err
 	}
 	a.Claims = bytes.Clone(a.Claims)
 	return a, nil
 }
 
-// parseNonce reads a nonce in either alphabet, with padding: so 8 to 64 bytes have the 12 to 88 characters that EAR names.
+// parseNonce reads a nonce in base64 or base64url. It requires padding, with which 8 to 64 bytes give the 12 to 88
+// characters that EAR specifies.
 func parseNonce(text string) ([]byte, error) {
 	for _, alphabet := range []*base64.Encoding{base64.StdEncoding, base64.URLEncoding} {
 		n, err := alphabet.Strict().DecodeString(text)
-		if err == nil && nonceLength(n) && alphabet.EncodeToString(n) == text {
+		if err == nil && validNonceLength(n) && alphabet.EncodeToString(n) == text {
 			return n, nil
 		}
 	}
 	return nil, fmt.Errorf("%w: a nonce is %d to %d bytes in padded base64 or base64url", ErrMalformed, MinNonce, MaxNonce)
 }
 
-// times checks the validity. EAR allows whole seconds only, and all three are needed: a result is about a moment.
-func (r *Result) times(o object, now time.Time) error {
+// checkTimes reads the token's times, and checks that the token is valid at now. EAR allows only whole seconds. All three
+// times are required, because a result describes the attester at one moment.
+func (r *Result) checkTimes(o object, now time.Time) error {
 	var issued, start, end int64
-	if err := errors.Join(o.need("iat", &issued), o.need("nbf", &start), o.need("exp", &end)); err != nil {
+	err := errors.Join(o.readRequired("iat", &issued), o.readRequired("nbf", &start), o.readRequired("exp", &end))
+	if err != nil {
 		return err
 	}
-	const far = 1 << 40 // seconds; keeps the arithmetic below from wrapping
-	if issued <= 0 || start < issued || end <= start || end > far || end-issued > int64(MaxLifetime/time.Second) {
+	const maxUnixTime = 1 << 40 // seconds; keeps the arithmetic below from overflowing
+	inOrder := 0 < issued && issued <= start && start < end
+	if !inOrder || end > maxUnixTime || end-issued > int64(MaxLifetime/time.Second) {
 		return fmt.Errorf("%w: issued %d, valid from %d to %d", ErrMalformed, issued, start, end)
 	}
-	r.IssuedAt, r.Expires = time.Unix(issued, 0).UTC(), time.Unix(end, 0).UTC()
-	from, clock := time.Unix(start, 0).UTC(), now.UTC().Format(time.RFC3339)
+
+	r.IssuedAt = time.Unix(issued, 0).UTC()
+	r.Expires = time.Unix(end, 0).UTC()
+	notBefore := time.Unix(start, 0).UTC()
+	clock := now.UTC().Format(time.RFC3339)
 	switch {
-	case now.Add(Leeway).Before(from):
-		return fmt.Errorf("%w: valid from %s, and this machine's clock says %s: it is behind", ErrNotYetValid, from.Format(time.RFC3339), clock)
+	case now.Add(Leeway).Before(notBefore):
+		return fmt.Errorf("%w: valid from %s, and this machine's clock says %s: it is behind",
+			ErrNotYetValid, notBefore.Format(time.RFC3339), clock)
 	case !now.Before(r.Expires):
 		return fmt.Errorf("%w: valid until %s, and the time is %s: ask for a new result; if it is new, this machine's clock is ahead",
 			ErrExpired, r.Expires.Format(time.RFC3339), clock)
@@ -256,9 +298,10 @@ func (r *Result) times(o object, now time.Time) error {
 	return nil
 }
 
-// evidence reads the claims about the evidence and holds them against status and label, last of all: a verifier that
-// affirmed a debug enclave would contradict itself.
-func (a *Appraisal) evidence() (*Evidence, error) {
+// checkedEvidence decodes the claims about the evidence, and checks that they agree with the appraisal's label, status and
+// nonce. For example, a verifier that affirmed a debug enclave would contradict itself. It returns nil if the appraisal has
+// no such claims. Callers run it after all other checks.
+func (a *Appraisal) checkedEvidence() (*Evidence, error) {
 	if a.Claims == nil {
 		return nil, nil
 	}
