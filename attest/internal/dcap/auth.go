@@ -17,8 +17,11 @@ type Auth struct {
 	CertData          []byte
 }
 
-// Parse decodes raw, all of it, as the signature data of a quote version with its length before it. Slices in a are copies
-// then. After an error a is not usable.
+// signatureAndKeySize is the size of the fields Signature and AttestationKey, with which the signature data begins.
+const signatureAndKeySize = 64 + 64
+
+// Parse decodes the length-prefixed signature data of a quote of the given version. All bytes of raw must belong to it.
+// The slices in a are copies and do not share memory with raw. After an error, a must not be used.
 func (a *Auth) Parse(version uint16, raw []byte) error {
 	if len(raw) < 4 {
 		return fmt.Errorf("%w: no signature data", ErrShort)
@@ -31,13 +34,15 @@ func (a *Auth) Parse(version uint16, raw []byte) error {
 	if size < uint64(len(raw)) {
 		return fmt.Errorf("%w: %d of them", ErrTrailing, uint64(len(raw))-size)
 	}
-	if least := 128 + qeSize(version); len(raw) < least {
-		return fmt.Errorf("%w: %d bytes, the smallest is %d", ErrLength, len(raw), least)
+	if minSize := signatureAndKeySize + minQESection(version); len(raw) < minSize {
+		return fmt.Errorf("%w: %d bytes, the smallest is %d", ErrLength, len(raw), minSize)
 	}
-	a.Signature, a.AttestationKey = [64]byte(raw), [64]byte(raw[64:])
-	raw = raw[128:]
+
+	a.Signature = [64]byte(raw)
+	a.AttestationKey = [64]byte(raw[64:])
+	raw = raw[signatureAndKeySize:]
 	if version != Version3 {
-		kind, inner, err := certification(raw)
+		kind, inner, err := parseCertificationData(raw)
 		if err != nil {
 			return err
 		}
@@ -49,46 +54,50 @@ func (a *Auth) Parse(version uint16, raw []byte) error {
 	return a.parseQE(raw)
 }
 
-// parseQE decodes the QE report and what follows it. The caller has checked that minQE bytes are there.
+// parseQE decodes the QE report and what follows it. The caller has checked that raw has at least minQESize bytes.
 func (a *Auth) parseQE(raw []byte) (err error) {
-	a.QEReport, a.QEReportSignature = [ReportSize]byte(raw), [64]byte(raw[ReportSize:])
-	n := int(binary.LittleEndian.Uint16(raw[qeFixed:]))
-	raw = raw[qeFixed+2:]
-	if len(raw) < n+wrapper {
+	a.QEReport = [ReportSize]byte(raw)
+	a.QEReportSignature = [64]byte(raw[ReportSize:])
+	n := int(binary.LittleEndian.Uint16(raw[qeFixedSize:]))
+	raw = raw[qeFixedSize+2:]
+	if len(raw) < n+certHeaderSize {
 		return fmt.Errorf("%w: QE authentication data of %d bytes", ErrLength, n)
 	}
 	a.QEAuthData = bytes.Clone(raw[:n])
-	a.CertType, a.CertData, err = certification(raw[n:])
+	a.CertType, a.CertData, err = parseCertificationData(raw[n:])
 	a.CertData = bytes.Clone(a.CertData)
 	return err
 }
 
-// certification decodes certification data that fills the whole of raw.
-func certification(raw []byte) (kind uint16, data []byte, err error) {
-	kind, data = binary.LittleEndian.Uint16(raw), raw[wrapper:]
+// parseCertificationData decodes certification data that fills the whole of raw. The caller has checked that raw has at
+// least certHeaderSize bytes.
+func parseCertificationData(raw []byte) (kind uint16, data []byte, err error) {
+	kind = binary.LittleEndian.Uint16(raw)
+	data = raw[certHeaderSize:]
 	if size := binary.LittleEndian.Uint32(raw[2:]); uint64(size) != uint64(len(data)) {
 		return 0, nil, fmt.Errorf("%w: certification data declares %d bytes, but %d are present", ErrLength, size, len(data))
 	}
 	return kind, data, nil
 }
 
-// qeSize is the least size of the QE report with what is around it.
-func qeSize(version uint16) int {
+// minQESection returns the minimum size of the signature data that follows the attestation key. From version 4 on, the
+// QE report and what follows it are wrapped in certification data, which adds a header.
+func minQESection(version uint16) int {
 	if version == Version3 {
-		return minQE
+		return minQESize
 	}
-	return wrapper + minQE
+	return certHeaderSize + minQESize
 }
 
-// Append appends the encoding of a with its length before it: the exact inverse of Parse.
+// Append appends the length-prefixed encoding of a to b. It is the exact inverse of Parse.
 func (a *Auth) Append(b []byte, version uint16) []byte {
-	variable := len(a.QEAuthData) + len(a.CertData)
-	b = binary.LittleEndian.AppendUint32(b, uint32(128+qeSize(version)+variable))
+	variableSize := len(a.QEAuthData) + len(a.CertData)
+	b = binary.LittleEndian.AppendUint32(b, uint32(signatureAndKeySize+minQESection(version)+variableSize))
 	b = append(b, a.Signature[:]...)
 	b = append(b, a.AttestationKey[:]...)
 	if version != Version3 {
 		b = binary.LittleEndian.AppendUint16(b, certTypeQEReport)
-		b = binary.LittleEndian.AppendUint32(b, uint32(minQE+variable))
+		b = binary.LittleEndian.AppendUint32(b, uint32(minQESize+variableSize))
 	}
 	b = append(b, a.QEReport[:]...)
 	b = append(b, a.QEReportSignature[:]...)

@@ -1,5 +1,6 @@
-// Package dcap reads and writes what quotes of SGX and of TDX have in common: the header, the body descriptor of version 5,
-// and the signature data behind the body. attest/sgx and attest/tdx document the formats and own the bodies.
+// Package dcap reads and writes the parts that SGX and TDX quotes have in common: the header, the body descriptor of
+// version 5, and the signature data that follows the body. Packages attest/sgx and attest/tdx document the formats and
+// decode the bodies.
 package dcap
 
 import (
@@ -15,14 +16,17 @@ const (
 	ReportSize       = 384      // of the quoting enclave's report
 	MaxQuoteSize     = 64 << 10 // real ones are under 8 KiB
 	KeyTypeECDSAP256 = 2
-	Version3         = 3 // has no body descriptor, and the QE report stands bare in the signature data
+	Version3         = 3 // has no body descriptor, and its QE report is not wrapped in certification data
 	Version5         = 5 // has a body descriptor
 
-	certTypeQEReport   = 6                   // certification data that wraps the QE report, its signature and further certification data
-	qeFixed            = ReportSize + 64     // up to the QE authentication data
-	minQE              = qeFixed + 2 + 2 + 4 // QE report with what follows it
-	wrapper            = 2 + 4               // type and size of certification data
-	bodyDescriptorSize = 2 + 4
+	// certTypeQEReport is the type of certification data that wraps the QE report, its signature and further
+	// certification data.
+	certTypeQEReport = 6
+
+	qeFixedSize        = ReportSize + 64                  // the QE report and its signature
+	minQESize          = qeFixedSize + 2 + certHeaderSize // with empty QE authentication data and empty certification data
+	certHeaderSize     = 2 + 4                            // type and size of certification data
+	bodyDescriptorSize = 2 + 4                            // type and size of the body
 )
 
 // Errors of this package, wrapped with the numbers involved.
@@ -48,8 +52,8 @@ type Header struct {
 	UserData           [20]byte
 }
 
-// Open bounds a quote, decodes its header and checks that it is of a TEE and of one of the versions. It returns what follows
-// the header.
+// Open checks the size of a quote and decodes its header. The header must name the given TEE type, one of the given
+// versions, and an ECDSA P-256 attestation key. Open also returns the bytes that follow the header.
 func Open(raw []byte, tee uint32, versions ...uint16) (h Header, rest []byte, err error) {
 	if len(raw) > MaxQuoteSize {
 		return h, nil, fmt.Errorf("%w: %d bytes", ErrTooLarge, len(raw))
@@ -98,5 +102,6 @@ func Descriptor(raw []byte) (kind uint16, size uint32, rest []byte, err error) {
 
 // AppendDescriptor is the inverse of Descriptor.
 func AppendDescriptor(b []byte, kind uint16, size uint32) []byte {
-	return binary.LittleEndian.AppendUint32(binary.LittleEndian.AppendUint16(b, kind), size)
+	b = binary.LittleEndian.AppendUint16(b, kind)
+	return binary.LittleEndian.AppendUint32(b, size)
 }
