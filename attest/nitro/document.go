@@ -13,21 +13,25 @@ import (
 	"github.com/fxamacker/cbor/v2"
 )
 
-// MaxDocument bounds a document in bytes: AWS's limit for the payload, and room for the rest. Real ones have about 5 KiB.
+// MaxDocument bounds a document in bytes. It is AWS's limit for the payload, plus room for the COSE structure around it.
+// Real documents have about 5 KiB.
 const MaxDocument = maxPayload + 256
 
 const (
 	maxPayload     = 16 << 10
-	maxDepth       = 4 // a payload has two levels, and the decoder takes no lower limit
+	maxDepth       = 4 // a payload has only two levels, but this is the lowest limit that the decoder accepts
 	maxMembers     = 64
 	maxPCRs        = 32
 	maxCertificate = 1024
 	maxPublicKey   = 1024
-	maxUserData    = 1024 // and of the nonce; AWS's specification also says 512, but AWS signs longer values
+	maxUserData    = 1024 // also for the nonce; AWS's specification also says 512, but AWS signs longer values
 	signatureSize  = 96
 
-	tagSign1 = "\xd2"
-	es384    = "\xa1\x01\x38\x22" // the protected header {1: -35}
+	tagSign1    = "\xd2"             // CBOR tag 18, which marks a COSE_Sign1 structure
+	es384Header = "\xa1\x01\x38\x22" // the protected header {1: -35}, which names the algorithm ES384
+
+	cborArrayOfFour     = 0x84
+	cborIndefiniteArray = 0x9f
 )
 
 // Reasons why Parse refuses a document. It also returns ErrSignature, for a signature of the wrong size.
@@ -47,7 +51,7 @@ var (
 // Document is an attestation document. Nothing in it is verified until [Verifier.Verify] accepts it. Do not change its fields:
 // the signature covers the bytes that Parse read.
 type Document struct {
-	TPM         bool // it comes from an instance's NitroTPM, and not from an enclave; a register means different things in each
+	TPM         bool // true for an instance's NitroTPM, false for an enclave; the PCRs mean different things in each
 	ModuleID    string
 	Timestamp   time.Time      // in UTC, to the millisecond
 	PCRs        map[int][]byte // 32, 48 or 64 bytes each; AWS writes 48
@@ -59,8 +63,8 @@ type Document struct {
 	payload, signature []byte
 }
 
-// InstanceID returns the EC2 instance with which the module's id begins, such as "i-0123456789abcdef0". An instance and its
-// enclaves share it. For an id of another form, it returns the whole id.
+// InstanceID returns the EC2 instance id at the beginning of ModuleID, such as "i-0123456789abcdef0". An instance and its
+// enclaves have the same one. If ModuleID has another form, InstanceID returns all of it.
 func (d *Document) InstanceID() string {
 	for _, module := range []string{"-enc", "-tpm"} {
 		if at := strings.LastIndex(d.ModuleID, module); at > 0 {
@@ -70,16 +74,17 @@ func (d *Document) InstanceID() string {
 	return d.ModuleID
 }
 
-// Debug reports whether this is an enclave in debug mode. Its PCR0 is zero then, and its parent can read its console.
+// Debug reports whether this is an enclave in debug mode. The PCR0 of such an enclave is zero, and its parent instance
+// can read its console.
 func (d *Document) Debug() bool {
 	image, ok := d.PCRs[0]
 	return !d.TPM && ok && len(bytes.TrimLeft(image, "\x00")) == 0
 }
 
-// NotAfter returns the end that the document's chain states, for a machine that must renew its own document in time. It is not
-// verified. It is the zero time if a certificate is malformed.
+// NotAfter returns the time at which the first certificate of the document's chain expires, so that a machine can renew
+// its own document in time. The result is not verified. It is the zero time if a certificate is malformed.
 func (d *Document) NotAfter() (end time.Time) {
-	for _, der := range d.belowRoot() {
+	for _, der := range d.chainBelowRoot() {
 		c, err := x509.ParseCertificate(der)
 		if err != nil {
 			return time.Time{}
@@ -91,16 +96,16 @@ func (d *Document) NotAfter() (end time.Time) {
 	return end
 }
 
-// belowRoot returns the certificates from the first issuer down to the leaf.
-func (d *Document) belowRoot() [][]byte {
+// chainBelowRoot returns the certificates from the first issuer down to the leaf.
+func (d *Document) chainBelowRoot() [][]byte {
 	return slices.Concat(d.Bundle[min(1, len(d.Bundle)):], [][]byte{d.Certificate})
 }
 
-// Begins reports whether raw begins as a document does: with an array of four members or of no fixed length, with or without
-// COSE's tag. No other evidence begins so.
+// Begins reports whether raw begins like an attestation document: with a CBOR array of four members or of indefinite
+// length, optionally preceded by the COSE_Sign1 tag. No other kind of evidence begins this way.
 func Begins(raw []byte) bool {
 	raw = bytes.TrimPrefix(raw, []byte(tagSign1))
-	return len(raw) > 0 && (raw[0] == 0x84 || raw[0] == 0x9f)
+	return len(raw) > 0 && (raw[0] == cborArrayOfFour || raw[0] == cborIndefiniteArray)
 }
 
 // Parse decodes a document. All bytes of raw must belong to it. The result shares no memory with raw.
@@ -116,14 +121,16 @@ func Parse(raw []byte) (*Document, error) {
 	if err != nil {
 		return nil, err
 	}
-	if item, err = decodeItem(d.payload); err != nil {
+
+	payload, err := decodeItem(d.payload)
+	if err != nil {
 		return nil, fmt.Errorf("%w, in the payload", err)
 	}
-	fields, ok := item.(map[any]any)
+	fields, ok := payload.(map[any]any)
 	if !ok {
 		return nil, fmt.Errorf("%w: the payload is not a map", ErrPayload)
 	}
-	for _, read := range []func(map[any]any) error{d.readHead, d.readPCRs, d.readChain, d.readOptional} {
+	for _, read := range []func(map[any]any) error{d.readMetadata, d.readPCRs, d.readChain, d.readOptional} {
 		if err := read(fields); err != nil {
 			return nil, err
 		}
@@ -131,15 +138,20 @@ func Parse(raw []byte) (*Document, error) {
 	return d, nil
 }
 
+// decoder is a strict CBOR decoder. It refuses repeated keys, tags and the value "undefined", and bounds depth and size.
 var decoder = func() cbor.DecMode {
-	const undefined = 23 // it would be read as null
+	const undefined = 23 // the decoder would otherwise treat this simple value as null
 	simple, err := cbor.NewSimpleValueRegistryFromDefaults(cbor.WithRejectedSimpleValue(undefined))
 	if err != nil {
 		panic(err)
 	}
 	mode, err := cbor.DecOptions{
-		DupMapKey: cbor.DupMapKeyEnforcedAPF, TagsMd: cbor.TagsForbidden, SimpleValues: simple,
-		MaxNestedLevels: maxDepth, MaxArrayElements: maxMembers, MaxMapPairs: maxMembers,
+		DupMapKey:        cbor.DupMapKeyEnforcedAPF,
+		TagsMd:           cbor.TagsForbidden,
+		SimpleValues:     simple,
+		MaxNestedLevels:  maxDepth,
+		MaxArrayElements: maxMembers,
+		MaxMapPairs:      maxMembers,
 	}.DecMode()
 	if err != nil {
 		panic(err)
@@ -147,8 +159,8 @@ var decoder = func() cbor.DecMode {
 	return mode
 }()
 
-// decodeItem decodes exactly one item. It uses no typed target, because the decoder would then convert: null to register 0,
-// or an array of numbers to bytes.
+// decodeItem decodes exactly one CBOR item. It decodes into an untyped value, because with a typed target the decoder
+// would convert silently: a null key would become PCR 0, and an array of numbers would become a byte string.
 func decodeItem(raw []byte) (item any, err error) {
 	rest, err := decoder.UnmarshalFirst(raw, &item)
 	switch {
@@ -173,13 +185,13 @@ func isType[E error](err error) bool {
 	return ok
 }
 
-// readSign1 takes a COSE_Sign1 structure apart (RFC 9052, section 4.2).
+// readSign1 decodes a COSE_Sign1 structure (RFC 9052, section 4.2). It sets only the document's payload and signature.
 func readSign1(item any) (*Document, error) {
 	parts, _ := item.([]any)
 	if len(parts) != 4 {
 		return nil, fmt.Errorf("%w: it is not a COSE_Sign1 structure", ErrPayload)
 	}
-	if protected, _ := parts[0].([]byte); string(protected) != es384 {
+	if protected, _ := parts[0].([]byte); string(protected) != es384Header {
 		return nil, fmt.Errorf("%w: the protected header is %.16x", ErrAlgorithm, protected)
 	}
 	if unprotected, ok := parts[1].(map[any]any); !ok || len(unprotected) > 0 {
@@ -199,8 +211,9 @@ func readSign1(item any) (*Document, error) {
 	return d, nil
 }
 
-func (d *Document) readHead(fields map[any]any) error {
-	const year10000 = 253402300800000 // no certificate and no RFC 3339 text can state a later time
+// readMetadata reads the module id and the timestamp, and checks the digest algorithm.
+func (d *Document) readMetadata(fields map[any]any) error {
+	const year10000 = 253402300800000 // in Unix milliseconds; certificates and RFC 3339 cannot express later times
 	d.ModuleID, _ = fields["module_id"].(string)
 	digest, _ := fields["digest"].(string)
 	milliseconds, _ := fields["timestamp"].(uint64)
@@ -216,10 +229,11 @@ func (d *Document) readHead(fields map[any]any) error {
 	return nil
 }
 
-// readPCRs also reads the kind, which only the name of this field tells.
+// readPCRs reads the PCRs and sets d.TPM. Only the name of the PCR field distinguishes an instance from an enclave.
 func (d *Document) readPCRs(fields map[any]any) error {
 	name := "pcrs"
-	if _, d.TPM = fields["nitrotpm_pcrs"]; d.TPM {
+	_, d.TPM = fields["nitrotpm_pcrs"]
+	if d.TPM {
 		if _, both := fields[name]; both {
 			return ErrBothKinds
 		}
@@ -244,8 +258,10 @@ func (d *Document) readPCRs(fields map[any]any) error {
 	return nil
 }
 
+// readChain reads the leaf certificate and its issuers.
 func (d *Document) readChain(fields map[any]any) (err error) {
-	if d.Certificate, err = readBytes("certificate", fields["certificate"], 1, maxCertificate); err != nil {
+	d.Certificate, err = readBytes("certificate", fields["certificate"], 1, maxCertificate)
+	if err != nil {
 		return err
 	}
 	bundle, _ := fields["cabundle"].([]any)
@@ -254,35 +270,43 @@ func (d *Document) readChain(fields map[any]any) (err error) {
 	}
 	d.Bundle = make([][]byte, len(bundle))
 	for i, item := range bundle {
-		if d.Bundle[i], err = readBytes("a member of cabundle", item, 1, maxCertificate); err != nil {
+		d.Bundle[i], err = readBytes("a member of cabundle", item, 1, maxCertificate)
+		if err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// readOptional takes null for an absent field. AWS's text forbids null, but most genuine documents have it.
+// readOptional reads the optional fields. It treats null as an absent field: AWS's specification forbids null, but most
+// genuine documents contain it.
 func (d *Document) readOptional(fields map[any]any) (err error) {
 	for _, f := range []struct {
-		name        string
-		to          *[]byte
-		least, most int
+		name             string
+		dst              *[]byte
+		minSize, maxSize int
 	}{
-		{"public_key", &d.PublicKey, 1, maxPublicKey}, {"user_data", &d.UserData, 0, maxUserData}, {"nonce", &d.Nonce, 0, maxUserData},
+		{"public_key", &d.PublicKey, 1, maxPublicKey},
+		{"user_data", &d.UserData, 0, maxUserData},
+		{"nonce", &d.Nonce, 0, maxUserData},
 	} {
-		if item := fields[f.name]; item != nil {
-			if *f.to, err = readBytes(f.name, item, f.least, f.most); err != nil {
-				return err
-			}
+		item := fields[f.name]
+		if item == nil {
+			continue
+		}
+		*f.dst, err = readBytes(f.name, item, f.minSize, f.maxSize)
+		if err != nil {
+			return err
 		}
 	}
 	return nil
 }
 
-func readBytes(name string, item any, least, most int) ([]byte, error) {
+// readBytes returns item if it is a byte string of minSize to maxSize bytes. The name is for the error.
+func readBytes(name string, item any, minSize, maxSize int) ([]byte, error) {
 	value, ok := item.([]byte)
-	if !ok || len(value) < least || len(value) > most {
-		return nil, fmt.Errorf("%w: %s is not a string of %d to %d bytes", ErrPayload, name, least, most)
+	if !ok || len(value) < minSize || len(value) > maxSize {
+		return nil, fmt.Errorf("%w: %s is not a string of %d to %d bytes", ErrPayload, name, minSize, maxSize)
 	}
 	return value, nil
 }

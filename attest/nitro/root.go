@@ -18,7 +18,7 @@ const awsRoot = "MIICETCCAZagAwIBAgIRAPkxdWgbkK/hHUbMtOTn+FYwCgYIKoZIzj0EAwMwSTE
 func AWSRoot() *x509.Certificate {
 	der, err := base64.StdEncoding.DecodeString(awsRoot)
 	if err != nil {
-		return nil // not reached: a test verifies genuine documents; and NewVerifier refuses nil
+		return nil // unreachable: a test verifies genuine documents, and NewVerifier refuses nil
 	}
 	root, _ := x509.ParseCertificate(der)
 	return root

@@ -18,8 +18,8 @@ import (
 	"github.com/claviger/claviger/internal/cache"
 )
 
-// MaxSkew is how far the verifier's clock may be behind AWS's. A new leaf begins only seconds before its first document. No
-// such allowance follows the end of a certificate.
+// MaxSkew is how far the verifier's clock may be behind AWS's. The tolerance is needed because a new leaf certificate
+// becomes valid only seconds before it signs its first document. There is no such tolerance after a certificate expires.
 const MaxSkew = 5 * time.Minute
 
 // Reasons why Verify refuses a document.
@@ -30,42 +30,44 @@ var (
 	ErrSignature = errors.New("nitro: the document's signature does not verify")
 )
 
-// Caches bounds what a Verifier remembers, in entries. Zero means the default; a negative number switches a cache off.
+// Caches sets the capacity of a Verifier's caches, in entries. Zero selects the default, and a negative number disables
+// a cache.
 type Caches struct {
-	Certificates int // issuers and leaves; 2048 of some 5 KiB
-	Documents    int // 4096 of 400 bytes
+	Certificates int // issuers and leaves; the default is 2048, and an entry uses about 5 KiB
+	Documents    int // the default is 4096, and an entry uses 400 bytes
 }
 
-// Verifier verifies documents under one root. It remembers signatures, and checks all other rules and the times at each call.
-// It is safe for concurrent use.
+// Verifier verifies documents under one root. It caches verified signatures, and checks all other rules and the times on
+// every call. It is safe for concurrent use.
 type Verifier struct {
 	root         *x509.Certificate
-	certificates *cache.Cache[*x509.Certificate] // by their bytes and the key that signed them
-	documents    *cache.Cache[struct{}]          // by digest, signature and the key that signed them
+	certificates *cache.Cache[*x509.Certificate] // keyed by the certificate's bytes and its issuer's key
+	documents    *cache.Cache[struct{}]          // keyed by the digest, the signature and the leaf's key
 }
 
-// NewVerifier returns a verifier that trusts the key of root, within that certificate's period and path length. A document's own
-// copy of the root is never read. It fails with ErrChain if root is no authority with a key on an elliptic curve.
+// NewVerifier returns a verifier that trusts the key of root, within that certificate's validity period and path length
+// constraint. The verifier ignores a document's own copy of the root. NewVerifier returns ErrChain unless root is a CA
+// certificate with an ECDSA key.
 func NewVerifier(root *x509.Certificate, caches Caches) (*Verifier, error) {
 	if root == nil || root.PublicKeyAlgorithm != x509.ECDSA || !signsCertificates(root) {
 		return nil, fmt.Errorf("%w: the root is not a CA with an ECDSA key", ErrChain)
 	}
-	const largest = 2 * maxCertificate
+	const maxEntrySize = 2 * maxCertificate
 	return &Verifier{
 		root:         root,
-		certificates: cache.New[*x509.Certificate](cmp.Or(caches.Certificates, 2048), largest),
-		documents:    cache.New[struct{}](cmp.Or(caches.Documents, 4096), largest),
+		certificates: cache.New[*x509.Certificate](cmp.Or(caches.Certificates, 2048), maxEntrySize),
+		documents:    cache.New[struct{}](cmp.Or(caches.Documents, 4096), maxEntrySize),
 	}, nil
 }
 
 // Proof says how long a verified document is valid.
 type Proof struct {
-	NotAfter                    time.Time // the first end of any certificate in the chain
+	NotAfter                    time.Time // the earliest expiry of any certificate in the chain
 	LeafNotBefore, LeafNotAfter time.Time
 }
 
-// Verify checks that a chain from the root signed the document, and that the chain is valid at the time now. The caller
-// judges the registers, the debug mode and the bound data.
+// Verify checks that the document is signed under a certificate chain from the root, and that the chain is valid at the
+// time now. The caller must check the PCRs, the debug mode and the data that the document binds.
 func (v *Verifier) Verify(d *Document, now time.Time) (*Proof, error) {
 	if d == nil || len(d.signature) != signatureSize || len(d.Bundle) == 0 {
 		return nil, fmt.Errorf("%w: it does not come from Parse", ErrPayload)
@@ -93,13 +95,14 @@ func (v *Verifier) Verify(d *Document, now time.Time) (*Proof, error) {
 	return proof, nil
 }
 
-// verifyChain returns the chain from the root to the leaf. It works downwards, so a forged chain costs one signature check, and
-// only what the root vouches for enters the cache.
+// verifyChain returns the chain from the root to the leaf. It verifies from the root down, so a forged chain costs one
+// signature check, and only certificates that chain to the root enter the cache.
 func (v *Verifier) verifyChain(d *Document) ([]*x509.Certificate, error) {
 	chain := append(make([]*x509.Certificate, 0, len(d.Bundle)+1), v.root)
-	for _, der := range d.belowRoot() {
+	for _, der := range d.chainBelowRoot() {
 		issuer := chain[len(chain)-1]
-		if err := checkIssuer(issuer, len(d.Bundle)-len(chain)); err != nil {
+		casBelow := len(d.Bundle) - len(chain)
+		if err := checkIssuer(issuer, casBelow); err != nil {
 			return nil, err
 		}
 		c, err := v.verifyCertificate(der, issuer)
@@ -111,11 +114,13 @@ func (v *Verifier) verifyChain(d *Document) ([]*x509.Certificate, error) {
 	return chain, checkLeaf(chain[len(chain)-1])
 }
 
+// verifyCertificate parses a certificate, and verifies that issuer issued it.
 func (v *Verifier) verifyCertificate(der []byte, issuer *x509.Certificate) (c *x509.Certificate, err error) {
 	content := cache.Content{der, issuer.RawSubjectPublicKeyInfo}
 	c, known := v.certificates.Get(content)
 	if !known {
-		if c, err = x509.ParseCertificate(bytes.Clone(der)); err != nil {
+		c, err = x509.ParseCertificate(bytes.Clone(der))
+		if err != nil {
 			return nil, err
 		}
 		if err := checkProfile(c); err != nil {
@@ -126,7 +131,7 @@ func (v *Verifier) verifyCertificate(der []byte, issuer *x509.Certificate) (c *x
 		}
 		v.certificates.Put(content, c)
 	}
-	if issuer.Raw != nil && !bytes.Equal(c.RawIssuer, issuer.RawSubject) { // a root that is a bare key has no name
+	if issuer.Raw != nil && !bytes.Equal(c.RawIssuer, issuer.RawSubject) { // a simulated root is a bare key without a name
 		return nil, errors.New("it names another issuer")
 	}
 	return c, nil
@@ -137,16 +142,19 @@ var (
 	oidBasicConstraints = asn1.ObjectIdentifier{2, 5, 29, 19}
 )
 
-// checkProfile demands AWS's algorithms. It refuses critical extensions that this package does not enforce, such as name constraints.
+// checkProfile requires the algorithms that AWS uses. It refuses critical extensions that this package does not enforce,
+// such as name constraints.
 func checkProfile(c *x509.Certificate) error {
-	if key, _ := c.PublicKey.(*ecdsa.PublicKey); key == nil || key.Curve != elliptic.P384() || c.SignatureAlgorithm != x509.ECDSAWithSHA384 {
+	key, _ := c.PublicKey.(*ecdsa.PublicKey)
+	if key == nil || key.Curve != elliptic.P384() || c.SignatureAlgorithm != x509.ECDSAWithSHA384 {
 		return errors.New("it does not use ECDSA with P-384 and SHA-384")
 	}
 	for _, e := range c.Extensions {
-		switch constraints := e.Id.Equal(oidBasicConstraints); {
-		case constraints && c.IsCA && !e.Critical:
+		isBasicConstraints := e.Id.Equal(oidBasicConstraints)
+		switch {
+		case isBasicConstraints && c.IsCA && !e.Critical:
 			return errors.New("its basic constraints are not critical")
-		case e.Critical && !constraints && !e.Id.Equal(oidKeyUsage):
+		case e.Critical && !isBasicConstraints && !e.Id.Equal(oidKeyUsage):
 			return fmt.Errorf("it has the critical extension %v", e.Id)
 		}
 	}
@@ -157,9 +165,11 @@ func signsCertificates(c *x509.Certificate) bool {
 	return c.BasicConstraintsValid && c.IsCA && c.KeyUsage&x509.KeyUsageCertSign != 0
 }
 
+// limitsPath reports whether the certificate has a path length constraint.
 func limitsPath(c *x509.Certificate) bool { return c.MaxPathLen > 0 || c.MaxPathLenZero }
 
-// checkIssuer applies sections 3.2.3.2 and 3.2.3.3 of AWS's process to a certificate with so many authorities below it.
+// checkIssuer applies sections 3.2.3.2 and 3.2.3.3 of AWS's "Nitro Enclaves Attestation Process" to an issuer. The
+// argument below is the number of CA certificates below it in the chain.
 func checkIssuer(c *x509.Certificate, below int) error {
 	switch {
 	case !signsCertificates(c):
@@ -192,10 +202,10 @@ func checkPeriod(c *x509.Certificate, now time.Time) error {
 
 func formatTime(t time.Time) string { return t.UTC().Format(time.RFC3339) }
 
-// verifySignature hashes the payload as it was received (RFC 9052, section 4.4). Its map may have no fixed length, so a second
-// encoding would differ.
+// verifySignature verifies the document's COSE signature (RFC 9052, section 4.4). It hashes the payload as it was
+// received. The payload's map may have an indefinite length, so encoding it again could give different bytes.
 func (v *Verifier) verifySignature(d *Document, leaf *x509.Certificate) error {
-	signed, err := cbor.Marshal([]any{"Signature1", []byte(es384), []byte{}, d.payload})
+	signed, err := cbor.Marshal([]any{"Signature1", []byte(es384Header), []byte{}, d.payload})
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrSignature, err)
 	}
@@ -204,7 +214,8 @@ func (v *Verifier) verifySignature(d *Document, leaf *x509.Certificate) error {
 	if _, known := v.documents.Get(content); known {
 		return nil
 	}
-	r, s := new(big.Int).SetBytes(d.signature[:signatureSize/2]), new(big.Int).SetBytes(d.signature[signatureSize/2:])
+	r := new(big.Int).SetBytes(d.signature[:signatureSize/2])
+	s := new(big.Int).SetBytes(d.signature[signatureSize/2:])
 	if !ecdsa.Verify(leaf.PublicKey.(*ecdsa.PublicKey), digest[:], r, s) {
 		return ErrSignature
 	}
