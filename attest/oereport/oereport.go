@@ -1,8 +1,8 @@
-// Package oereport reads and writes the Open Enclave report, which EGo and Open Enclave programs put around an SGX quote: a
-// header of 16 bytes, then the quote. Layout, all little endian (oe_report_header_t of openenclave/internal/report.h):
-// version(4) ‖ type(4) ‖ size of what follows(8).
+// Package oereport reads and writes the Open Enclave report, in which EGo and Open Enclave programs wrap an SGX quote. A
+// report is a header of 16 bytes followed by the quote. The header (oe_report_header_t in openenclave/internal/report.h)
+// is version(4) ‖ type(4) ‖ size of the quote(8), all little endian.
 //
-// It is a codec and nothing more: the quote is neither parsed nor verified, and its size is for the caller to bound.
+// The package is only a codec. It neither parses nor verifies the quote, and the caller must bound the quote's size.
 package oereport
 
 import (
@@ -11,7 +11,7 @@ import (
 	"fmt"
 )
 
-// HeaderSize is the size in bytes of what stands before the quote.
+// HeaderSize is the size in bytes of the header that precedes the quote.
 const HeaderSize = 16
 
 const (
@@ -22,14 +22,16 @@ const (
 // ErrMalformed says that bytes are not the report of a remote SGX enclave.
 var ErrMalformed = errors.New("malformed Open Enclave report")
 
-// Parse returns the quote in a report, sharing memory with raw. The header must be of version 1 and type 2 (remote SGX) and
-// count exactly the bytes that follow it; anything else is ErrMalformed.
+// Parse returns the quote in a report. The quote shares memory with raw. The header must have version 1 and type 2
+// (remote SGX), and its size field must equal the number of bytes that follow. Otherwise Parse returns ErrMalformed.
 func Parse(raw []byte) (quote []byte, err error) {
 	if len(raw) <= HeaderSize {
 		return nil, fmt.Errorf("%w: %d bytes, with no quote after the %d-byte header", ErrMalformed, len(raw), HeaderSize)
 	}
-	if v, kind := binary.LittleEndian.Uint32(raw), binary.LittleEndian.Uint32(raw[4:]); v != version || kind != typeRemote {
-		return nil, fmt.Errorf("%w: version %d and type %d, want %d and %d", ErrMalformed, v, kind, version, typeRemote)
+	gotVersion := binary.LittleEndian.Uint32(raw)
+	gotType := binary.LittleEndian.Uint32(raw[4:])
+	if gotVersion != version || gotType != typeRemote {
+		return nil, fmt.Errorf("%w: version %d and type %d, want %d and %d", ErrMalformed, gotVersion, gotType, version, typeRemote)
 	}
 	if size := binary.LittleEndian.Uint64(raw[8:]); size != uint64(len(raw)-HeaderSize) {
 		return nil, fmt.Errorf("%w: header counts %d bytes, %d follow", ErrMalformed, size, len(raw)-HeaderSize)
@@ -37,8 +39,8 @@ func Parse(raw []byte) (quote []byte, err error) {
 	return raw[HeaderSize:], nil
 }
 
-// Unwrap is Parse for what may be a report or the quote alone, which is returned as it is. No quote begins as a report does:
-// versions of quotes count from 3.
+// Unwrap is like Parse, but also accepts a bare quote, which it returns unchanged. The two cannot be confused, because a
+// report begins with version 1, and quote versions start at 3.
 func Unwrap(raw []byte) (quote []byte, err error) {
 	if len(raw) < 4 || binary.LittleEndian.Uint32(raw) != version {
 		return raw, nil
