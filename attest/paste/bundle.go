@@ -7,8 +7,8 @@ import (
 	"github.com/claviger/claviger/internal/strictjson"
 )
 
-// Bundle returns the collateral in a one-file bundle, whatever its white space, escapes and order of keys: the signed
-// documents are Base64 inside it. Each key must be there once, and no other.
+// Bundle returns the collateral in a one-file bundle. It accepts any white space, escapes and order of keys. That is safe,
+// because the signed documents are Base64 inside the bundle. It refuses repeated, missing and unknown keys.
 func Bundle(raw []byte) (*attest.Collateral, error) {
 	plain, err := readText(raw)
 	if err != nil {
@@ -24,18 +24,32 @@ func Bundle(raw []byte) (*attest.Collateral, error) {
 		AMDCRL          []byte `json:"amd_crl"`
 		Nitro           []byte `json:"nitro"`
 	}
-	const depth = 1 // an object of numbers and texts
+	const depth = 1 // one flat object of numbers and strings
 	if err := strictjson.Decode(plain, depth, &b); err != nil {
 		if bytes.Contains(plain, []byte(`"tcbInfo"`)) || bytes.Contains(plain, []byte(`"enclaveIdentity"`)) {
-			return nil, refuse("a single signed document and not a bundle; pass it as what it is, with the other four parts")
+			return nil, formatError("a single signed document and not a bundle; pass it as what it is, with the other four parts")
 		}
-		return nil, refuse("not a bundle as written by 'claviger collateral fetch' or 'export': %w", err)
+		return nil, formatError("not a bundle as written by 'claviger collateral fetch' or 'export': %w", err)
 	}
-	if b.Version < 1 || b.Version > 3 || (b.Version == 2) != (len(b.AMDCRL) > 0) || (b.Version == 3) != (len(b.Nitro) > 0) {
-		return nil, refuse("version %d of bundles; this program reads versions 1 to 3", b.Version)
+
+	// Version 1 is Intel's collateral, 2 is AMD's, and 3 is AWS's.
+	knownVersion := b.Version >= 1 && b.Version <= 3
+	amdConsistent := (b.Version == 2) == (len(b.AMDCRL) > 0)
+	awsConsistent := (b.Version == 3) == (len(b.Nitro) > 0)
+	if !knownVersion || !amdConsistent || !awsConsistent {
+		return nil, formatError("version %d of bundles; this program reads versions 1 to 3", b.Version)
 	}
-	c := &attest.Collateral{TCBInfo: b.TCBInfo, QEIdentity: b.QEIdentity, TCBSigningChain: b.TCBSigningChain, PCKCRL: b.PCKCRL, RootCRL: b.RootCRL, AMDCRL: b.AMDCRL, Nitro: b.Nitro}
-	if _, err := c.Marshal(); err != nil { // it knows the bounds of the parts
+
+	c := &attest.Collateral{
+		TCBInfo:         b.TCBInfo,
+		QEIdentity:      b.QEIdentity,
+		TCBSigningChain: b.TCBSigningChain,
+		PCKCRL:          b.PCKCRL,
+		RootCRL:         b.RootCRL,
+		AMDCRL:          b.AMDCRL,
+		Nitro:           b.Nitro,
+	}
+	if _, err := c.Marshal(); err != nil { // Marshal checks that the parts are present and within their limits
 		return nil, err
 	}
 	return c, nil

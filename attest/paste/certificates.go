@@ -11,35 +11,35 @@ import (
 	"golang.org/x/crypto/cryptobyte/asn1"
 )
 
-// maxCertificates bounds the work on one file: a chain has at most three.
+// maxCertificates bounds the work on one file. A real chain has at most three certificates.
 const maxCertificates = 16
 
-// isDER says whether raw begins as a sequence of more than 127 bytes, as every certificate and list of Intel's does. No text
-// does.
+// isDER reports whether raw begins with the header of a DER SEQUENCE of more than 127 bytes. All of Intel's certificates
+// and revocation lists do, and no text does.
 func isDER(raw []byte) bool { return len(raw) > 1 && raw[0] == 0x30 && raw[1]&0x80 != 0 }
 
-// Chain returns the certificates in a file as PEM and nothing else, a root behind what it issued. They may stand among other
-// text, as openssl writes them, be percent-encoded as in the headers of a collateral service, or be DER.
+// Chain returns the certificates in a file as plain PEM, with the root last. The file may hold them as DER, as PEM among
+// other text (as openssl writes them), or percent-encoded (as in the headers of a collateral service).
 func Chain(raw []byte) ([]byte, error) {
-	ders, err := certificates(raw)
+	ders, err := extractCertificates(raw)
 	if err != nil {
 		return nil, err
 	}
 	if len(ders) == 0 || len(ders) > maxCertificates {
-		return nil, refuse("%d certificates (-----BEGIN CERTIFICATE-----), want 1 to %d", len(ders), maxCertificates)
+		return nil, formatError("%d certificates (-----BEGIN CERTIFICATE-----), want 1 to %d", len(ders), maxCertificates)
 	}
 	var certs []*x509.Certificate
 	for i, der := range ders {
 		cert, err := x509.ParseCertificate(der)
 		if err != nil {
-			return nil, refuse("certificate %d: %w", i+1, err)
+			return nil, formatError("certificate %d: %w", i+1, err)
 		}
 		if !slices.ContainsFunc(certs, cert.Equal) { // openssl s_client shows the first one twice
 			certs = append(certs, cert)
 		}
 	}
-	// Only a root names itself as its issuer.
-	slices.SortStableFunc(certs, func(a, b *x509.Certificate) int { return rootsLast(a) - rootsLast(b) })
+
+	slices.SortStableFunc(certs, func(a, b *x509.Certificate) int { return sortRank(a) - sortRank(b) })
 	var out []byte
 	for _, cert := range certs {
 		out = append(out, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: cert.Raw})...)
@@ -47,35 +47,37 @@ func Chain(raw []byte) ([]byte, error) {
 	return out, nil
 }
 
-// Authorities returns the certificates in a file, in the forms of Chain, for a TLS client that trusts them: the CA of a
-// service or the service's own certificate, alone or among as many others as a system's store has. What Go cannot parse is
-// left out as long as something remains.
+// Authorities returns the certificates in a file as a pool for a TLS client. It accepts the same forms as Chain. The file
+// may hold the CA of a service or the service's own certificate, alone or in a whole system trust store. Certificates that
+// Go cannot parse are skipped, as long as at least one is usable.
 func Authorities(raw []byte) (*x509.CertPool, error) {
-	ders, err := certificates(raw)
+	ders, err := extractCertificates(raw)
 	if err != nil {
 		return nil, err
 	}
-	pool, usable := x509.NewCertPool(), false
+	pool := x509.NewCertPool()
+	hasUsable := false
+	var lastParseErr error
 	for _, der := range ders {
-		cert, parseErr := x509.ParseCertificate(der)
-		if parseErr != nil {
-			err = parseErr
+		cert, err := x509.ParseCertificate(der)
+		if err != nil {
+			lastParseErr = err
 			continue
 		}
 		pool.AddCert(cert)
-		usable = true
+		hasUsable = true
 	}
 	switch {
-	case usable:
+	case hasUsable:
 		return pool, nil
-	case err != nil:
-		return nil, refuse("no usable certificate: %w", err)
+	case lastParseErr != nil:
+		return nil, formatError("no usable certificate: %w", lastParseErr)
 	}
-	return nil, refuse("no certificate (-----BEGIN CERTIFICATE-----)")
+	return nil, formatError("no certificate (-----BEGIN CERTIFICATE-----)")
 }
 
-// certificates returns the DER of each certificate in a file.
-func certificates(raw []byte) (ders [][]byte, err error) {
+// extractCertificates returns the DER of each certificate in a file.
+func extractCertificates(raw []byte) (ders [][]byte, err error) {
 	if err := checkSize(raw); err != nil {
 		return nil, err
 	}
@@ -86,35 +88,39 @@ func certificates(raw []byte) (ders [][]byte, err error) {
 		}
 		return pemBlocks(plain, "CERTIFICATE")
 	}
-	for rest := cryptobyte.String(raw); len(bytes.Trim(rest, blankBytes)) != 0; {
+	rest := cryptobyte.String(raw)
+	for len(bytes.Trim(rest, blankBytes)) != 0 {
 		var der cryptobyte.String
 		if !rest.ReadASN1Element(&der, asn1.SEQUENCE) {
-			return nil, refuse("DER data that is not a certificate")
+			return nil, formatError("DER data that is not a certificate")
 		}
 		ders = append(ders, der)
 	}
 	return ders, nil
 }
 
-func rootsLast(c *x509.Certificate) int {
+// sortRank sorts roots after all other certificates. Only a root names itself as its issuer.
+func sortRank(c *x509.Certificate) int {
 	if bytes.Equal(c.RawSubject, c.RawIssuer) {
 		return 1
 	}
 	return 0
 }
 
-// pemBlocks returns the contents of all PEM blocks of one type. Text between them and blocks of other types do not matter, but
-// a block that is broken does: to leave it out would give an answer about something else.
+// pemBlocks returns the contents of all PEM blocks of one type. It ignores text between the blocks, and blocks of other
+// types. A broken block is an error, because skipping it would silently change what is being checked.
 func pemBlocks(plain []byte, kind string) (out [][]byte, err error) {
 	if bytes.Contains(plain, []byte("-----BEGIN%20")) {
 		decoded, err := url.PathUnescape(string(plain))
 		if err != nil {
-			return nil, refuse("not percent-encoded: %w", err)
+			return nil, formatError("not percent-encoded: %w", err)
 		}
 		plain = []byte(decoded)
 	}
-	plain = bytes.ReplaceAll(plain, []byte(`\n`), []byte("\n")) // as in a JSON string
-	begin, end := []byte("-----BEGIN "+kind+"-----"), []byte("-----END "+kind+"-----")
+	plain = bytes.ReplaceAll(plain, []byte(`\n`), []byte("\n")) // line breaks may be escaped, as in a JSON string
+
+	begin := []byte("-----BEGIN " + kind + "-----")
+	end := []byte("-----END " + kind + "-----")
 	for {
 		_, after, found := bytes.Cut(plain, begin)
 		if !found {
@@ -122,12 +128,13 @@ func pemBlocks(plain []byte, kind string) (out [][]byte, err error) {
 		}
 		body, rest, found := bytes.Cut(after, end)
 		if !found {
-			return nil, refuse("%s %d has no end", kind, len(out)+1)
+			return nil, formatError("%s %d has no end", kind, len(out)+1)
 		}
 		der := fromBase64(body)
 		if der == nil {
-			return nil, refuse("%s %d is not Base64", kind, len(out)+1)
+			return nil, formatError("%s %d is not Base64", kind, len(out)+1)
 		}
-		out, plain = append(out, der), rest
+		out = append(out, der)
+		plain = rest
 	}
 }

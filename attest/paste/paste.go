@@ -1,10 +1,10 @@
-// Package paste reads evidence and collateral as people save and paste them: with a byte-order mark or in UTF-16, with final
-// line ends, as hexadecimal digits, a hex dump, a list of numbers or Base64, with text around certificates, indented. Formats stay strict where programs
-// speak to each other; this package is for files and arguments that people hand over.
+// Package paste reads evidence and collateral in the forms in which people save and paste them. It accepts a byte-order
+// mark, UTF-16, trailing line breaks, indentation and text around certificates. Binary data may be hexadecimal digits, a
+// hex dump, a list of numbers, or Base64. The package is only for files and arguments that people provide. Formats between
+// programs stay strict.
 //
-// Every function takes the whole content of a file, at most MaxFile bytes of it, and returns what the strict parser of that
-// thing takes. Nothing is verified. What could be read in two ways is refused, and errors say what was found and how to save
-// it instead.
+// Every function takes the whole content of a file, at most MaxFile bytes, and returns input for the corresponding strict
+// parser. Nothing is verified. Ambiguous input is refused, and errors say what was found and how to save it instead.
 package paste
 
 import (
@@ -18,54 +18,61 @@ import (
 	"github.com/claviger/claviger/attest/oereport"
 )
 
-// Quote returns the quote in a file that holds it as binary, as hexadecimal digits or in Base64, alone or in an Open Enclave
-// report. Zeros and line ends behind it are left out.
+// Quote returns the quote in a file. The file may hold it as binary, as hexadecimal digits or in Base64, alone or in an
+// Open Enclave report. Zeros and line breaks after the quote are removed.
 func Quote(raw []byte) ([]byte, error) {
-	// Quotes and reports begin with a version below 9, no text does. Evidence of other makers begins with a label, or is AWS's CBOR.
-	quote, err := unarmoured(raw, "quote", func(raw []byte) bool {
-		return (len(raw) > 1 && raw[0] < 9 && raw[1] == 0) || bytes.HasPrefix(raw, []byte("claviger/evidence/")) || nitro.Begins(raw)
-	})
+	quote, err := decodeBinaryOrText(raw, "quote", isBinaryEvidence)
 	if err != nil {
 		return nil, err
 	}
-	if len(quote) > oereport.HeaderSize && binary.LittleEndian.Uint32(quote) == 1 { // an Open Enclave report
-		quote = cut(quote, oereport.HeaderSize+binary.LittleEndian.Uint64(quote[8:]))
+	isOpenEnclaveReport := len(quote) > oereport.HeaderSize && binary.LittleEndian.Uint32(quote) == 1
+	if isOpenEnclaveReport {
+		declaredSize := binary.LittleEndian.Uint64(quote[8:])
+		quote = trimPadding(quote, oereport.HeaderSize+declaredSize)
 	}
-	if quote, err = oereport.Unwrap(quote); err != nil {
+	quote, err = oereport.Unwrap(quote)
+	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrForm, err)
 	}
 	if n, err := attest.QuoteSize(quote); err == nil {
-		quote = cut(quote, uint64(n))
+		quote = trimPadding(quote, uint64(n))
 	}
 	return quote, nil
 }
 
-// cut returns the first size bytes of raw if what follows them is blank, else all.
-func cut(raw []byte, size uint64) []byte {
-	whole := raw[:min(size, uint64(len(raw)))]
-	if len(bytes.Trim(raw[len(whole):], blankBytes)) == 0 {
-		return whole
+// isBinaryEvidence reports whether raw begins like evidence in binary form. DCAP quotes and Open Enclave reports begin
+// with a little-endian version below 9, which no text does. Other evidence is an envelope with a label, or AWS's CBOR.
+func isBinaryEvidence(raw []byte) bool {
+	beginsWithVersion := len(raw) > 1 && raw[0] < 9 && raw[1] == 0
+	return beginsWithVersion || bytes.HasPrefix(raw, []byte("claviger/evidence/")) || nitro.Begins(raw)
+}
+
+// trimPadding returns the first size bytes of raw if only blankBytes follow them. Otherwise it returns all of raw.
+func trimPadding(raw []byte, size uint64) []byte {
+	content := raw[:min(size, uint64(len(raw)))]
+	if len(bytes.Trim(raw[len(content):], blankBytes)) == 0 {
+		return content
 	}
 	return raw
 }
 
-// Document returns a TCB info or a QE identity. Its signature covers the bytes as Intel wrote them, so nothing inside is
-// touched.
+// Document returns the TCB info or QE identity in a file. It changes nothing inside the document, because the signature
+// covers the bytes as Intel wrote them.
 func Document(raw []byte) ([]byte, error) {
 	document, err := readText(raw)
 	switch {
 	case err != nil:
 		return nil, err
 	case bytes.HasPrefix(document, []byte("<")):
-		return nil, refuse("a web page; save the answer of the collateral service itself")
+		return nil, formatError("a web page; save the answer of the collateral service itself")
 	case !bytes.HasPrefix(document, []byte("{")):
-		return nil, refuse("not a JSON document; save only the body of the response, without its headers")
+		return nil, formatError("not a JSON document; save only the body of the response, without its headers")
 	}
 	return document, nil
 }
 
-// Token returns a signed attestation result, a JWT. It has no white space, so line ends inside are those of mail programs
-// and terminals.
+// Token returns the signed attestation result, a JWT, in a file. A JWT contains no white space, so Token removes any that
+// a mail program or terminal has inserted. It also removes a leading "Bearer" and surrounding quotation marks.
 func Token(raw []byte) (string, error) {
 	token, err := readText(raw)
 	if err != nil {

@@ -9,22 +9,24 @@ import (
 	"github.com/claviger/claviger/internal/textfile"
 )
 
-// MaxFile is how many bytes a file may have. The largest quote has room as hexadecimal digits in UTF-16, with separators.
+// MaxFile is the maximum size of a file in bytes. It is enough for the largest quote as hexadecimal digits with
+// separators, in UTF-16.
 const MaxFile = 1 << 20
 
-// ErrForm says that a file does not hold what it should, in no form that this package knows.
+// ErrForm says that a file does not hold the expected content in any form that this package knows.
 var ErrForm = errors.New("unrecognized format")
 
-func refuse(format string, args ...any) error {
+// formatError returns an ErrForm with a description.
+func formatError(format string, args ...any) error {
 	return fmt.Errorf("%w: "+format, append([]any{ErrForm}, args...)...)
 }
 
-// blankBytes is what may follow anything without meaning anything: line ends of editors, and the NUL of C.
+// blankBytes are the bytes that are ignored after any content: white space that editors add, and the NUL that C code adds.
 const blankBytes = " \t\r\n\x00"
 
 func checkSize(raw []byte) error {
 	if len(raw) > MaxFile {
-		return refuse("%d bytes, the limit is %d", len(raw), MaxFile)
+		return formatError("%d bytes, the limit is %d", len(raw), MaxFile)
 	}
 	return nil
 }
@@ -35,23 +37,25 @@ func readText(raw []byte) ([]byte, error) {
 		return nil, err
 	}
 	plain, err := textfile.Text(raw)
-	if err != nil { // UTF-16 ends in a NUL that must stay, so they are cut off only where it was none
+	if err != nil {
+		// Trailing NULs may be the cause. They are removed only now, because UTF-16 text ends in a NUL that must stay.
 		plain, err = textfile.Text(bytes.TrimRight(raw, blankBytes))
 	}
-	if errors.Is(err, textfile.ErrEncoding) { // all that is read here is ASCII: only names around it can be in a code page
-		plain, err = raw, nil
+	if errors.Is(err, textfile.ErrEncoding) {
+		// The content that this package reads is ASCII. Only the text around it, such as names, can be in a legacy code page.
+		plain = raw
+	} else if err != nil {
+		return nil, formatError("%w", err)
 	}
-	if err != nil {
-		return nil, refuse("%w", err)
-	}
-	if plain = bytes.Trim(plain, blankBytes); len(plain) == 0 {
-		return nil, refuse("the file is empty")
+	plain = bytes.Trim(plain, blankBytes)
+	if len(plain) == 0 {
+		return nil, formatError("the file is empty")
 	}
 	return plain, nil
 }
 
-// fromBase64 decodes Base64 in either alphabet, with or without padding, line ends and quotation marks. It returns nil if
-// the text is anything else.
+// fromBase64 decodes Base64 in the standard or the URL alphabet. It ignores padding, white space and surrounding quotation
+// marks. It returns nil if the text is anything else.
 func fromBase64(text []byte) []byte {
 	plain := bytes.Map(func(r rune) rune {
 		switch r {
