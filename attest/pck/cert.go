@@ -22,7 +22,7 @@ const (
 	maxChainBytes = 64 << 10
 )
 
-// Errors of this package, wrapped with particulars; match them with errors.Is.
+// Errors of this package. They are wrapped with details; match them with errors.Is.
 var (
 	ErrFormat     = errors.New("pck: malformed certificate chain")
 	ErrName       = errors.New("pck: certificate has the wrong name or issuer")
@@ -35,7 +35,8 @@ var (
 	ErrCRLIssuer  = errors.New("pck: revocation list is from another issuer")
 	ErrRevoked    = errors.New("pck: certificate is revoked")
 
-	// ErrEarly is the ErrValidity of what is valid only later. Since it is signed already, the clock is behind.
+	// ErrEarly wraps ErrValidity, and says that something is not valid yet. Because it is already signed, the caller's
+	// clock must be behind.
 	ErrEarly = fmt.Errorf("%w", ErrValidity)
 )
 
@@ -47,10 +48,10 @@ const (
 // base64Strict refuses encodings whose unused bits are not zero.
 var base64Strict = base64.StdEncoding.Strict()
 
-// parsePEM decodes exactly n PEM certificates and nothing else. White space may stand between them but need not: there are
-// real quotes without a line break between one END and the next BEGIN. The NUL that C code appends may follow them. A
-// certificate that known (may be nil) has is taken from there instead of being decoded again.
-func parsePEM(raw []byte, n int, known *Store) ([]*certificate, error) {
+// parsePEM decodes exactly n PEM certificates, and refuses any other content. White space between them is optional,
+// because some real quotes have no line break between one END and the next BEGIN. The NUL that C code appends may follow
+// the last one. A certificate that is in store is not decoded again. The store may be nil.
+func parsePEM(raw []byte, n int, store *Store) ([]*certificate, error) {
 	const blank = " \t\r\n"
 	if len(raw) > maxChainBytes {
 		return nil, fmt.Errorf("%w: %d bytes, the limit is %d", ErrFormat, len(raw), maxChainBytes)
@@ -58,7 +59,8 @@ func parsePEM(raw []byte, n int, known *Store) ([]*certificate, error) {
 	certs := make([]*certificate, 0, n)
 	rest := bytes.TrimRight(raw, blank+"\x00")
 	for {
-		if rest = bytes.TrimLeft(rest, blank); len(rest) == 0 {
+		rest = bytes.TrimLeft(rest, blank)
+		if len(rest) == 0 {
 			break
 		}
 		body, ok := bytes.CutPrefix(rest, []byte(pemBegin))
@@ -68,16 +70,18 @@ func parsePEM(raw []byte, n int, known *Store) ([]*certificate, error) {
 		if len(certs) == n {
 			return nil, fmt.Errorf("%w: more than %d certificates", ErrFormat, n)
 		}
-		if body, rest, ok = bytes.Cut(body, []byte(pemEnd)); !ok {
+		body, rest, ok = bytes.Cut(body, []byte(pemEnd))
+		if !ok {
 			return nil, fmt.Errorf("%w: certificate %d has no end", ErrFormat, len(certs)+1)
 		}
 		der, err := base64Strict.AppendDecode(nil, bytes.TrimSpace(body))
 		if err != nil {
 			return nil, fmt.Errorf("%w: certificate %d is not base64", ErrFormat, len(certs)+1)
 		}
-		cert := known.find(der)
+		cert := store.lookUp(der)
 		if cert == nil {
-			if cert, err = parseCert(der); err != nil {
+			cert, err = parseCert(der)
+			if err != nil {
 				return nil, fmt.Errorf("certificate %d: %w", len(certs)+1, err)
 			}
 		}
@@ -89,14 +93,14 @@ func parsePEM(raw []byte, n int, known *Store) ([]*certificate, error) {
 	return certs, nil
 }
 
-// certificate is a decoded certificate. It does not change.
+// certificate is a decoded certificate. It is immutable.
 type certificate struct {
 	*x509.Certificate
 	key    *ecdsa.PublicKey // P-256
-	serial string           // number, big endian, as revocation lists are searched for it
+	serial string           // the serial number in big endian, as a key for CRL.revoked
 }
 
-// parseCert decodes one certificate, of version 3, with a P-256 key, signed by ECDSA with SHA-256.
+// parseCert decodes one certificate. It must be of version 3, have a P-256 key, and be signed with ECDSA and SHA-256.
 func parseCert(der []byte) (*certificate, error) {
 	cert, err := x509.ParseCertificate(der)
 	if err != nil {
@@ -116,52 +120,61 @@ func parseCert(der []byte) (*certificate, error) {
 	return &certificate{cert, key, string(cert.SerialNumber.Bytes())}, nil
 }
 
-// sameKey compares two P-256 keys; the same key in the same place is the common case.
-func sameKey(a, b *ecdsa.PublicKey) bool { return a != nil && b != nil && (a == b || a.Equal(b)) }
+// sameKey reports whether two P-256 keys are equal. It compares the pointers first, because they are usually the same.
+func sameKey(a, b *ecdsa.PublicKey) bool {
+	if a == nil || b == nil {
+		return false
+	}
+	return a == b || a.Equal(b)
+}
 
-// checkSigned verifies an ASN.1 signature by key over the SHA-256 of signed.
-func checkSigned(key *ecdsa.PublicKey, signed, signature []byte) bool {
+// isSignedBy reports whether signature is a valid ASN.1 signature by key over the SHA-256 of signed.
+func isSignedBy(key *ecdsa.PublicKey, signed, signature []byte) bool {
 	digest := sha256.Sum256(signed)
 	return ecdsa.VerifyASN1(key, digest[:], signature)
 }
 
-// checkValidity says whether now lies within the certificate's validity, both ends included, as Intel's library compares.
+// checkValidity checks that now lies within the certificate's validity period. Both ends are included, as in Intel's
+// library.
 func (c *certificate) checkValidity(now time.Time) error {
 	return checkValidity("certificate ", c.Subject.CommonName, c.NotBefore, c.NotAfter, now)
 }
 
-// checkValidity says whether now lies within [from, to], both ends included. What is valid has a kind and a name.
+// checkValidity checks that now lies within [from, to], both ends included. Errors call the object kind followed by name.
 func checkValidity(kind, name string, from, to, now time.Time) error {
 	const layout = time.RFC3339
 	switch {
 	case now.Before(from):
-		return fmt.Errorf("%w: %s%s is valid from %s, the time is %s", ErrEarly, kind, name, from.UTC().Format(layout), now.UTC().Format(layout))
+		return fmt.Errorf("%w: %s%s is valid from %s, the time is %s",
+			ErrEarly, kind, name, from.UTC().Format(layout), now.UTC().Format(layout))
 	case now.After(to):
-		return fmt.Errorf("%w: %s%s expired at %s, the time is %s", ErrValidity, kind, name, to.UTC().Format(layout), now.UTC().Format(layout))
+		return fmt.Errorf("%w: %s%s expired at %s, the time is %s",
+			ErrValidity, kind, name, to.UTC().Format(layout), now.UTC().Format(layout))
 	}
 	return nil
 }
 
-// checkRoot verifies that cert is a root certificate for the trusted key. The certificate itself is not pinned: Intel
-// issued two (valid to 2033 and to 2049) under one key.
-func checkRoot(cert *certificate, known *Store) error {
+// checkRoot verifies that cert is a root certificate for the trusted key. The certificate itself is not pinned, because
+// Intel issued two for the same key (valid until 2033 and until 2049).
+func checkRoot(cert *certificate, store *Store) error {
 	switch {
 	case cert.Subject.CommonName != RootCN || !bytes.Equal(cert.RawSubject, cert.RawIssuer):
 		return fmt.Errorf("%w: root is %q, issued by %q", ErrName, cert.Subject.CommonName, cert.Issuer.CommonName)
-	case !sameKey(cert.key, known.trusted):
+	case !sameKey(cert.key, store.trusted):
 		return fmt.Errorf("%w: root certificate has another key", ErrUntrusted)
-	case !known.signed(cert):
+	case !store.verifyAndCache(cert):
 		return fmt.Errorf("%w: root certificate", ErrSignature)
 	}
 	return checkCA(cert.Certificate)
 }
 
-// checkIssuedByRoot verifies that root, which checkRoot has accepted, issued cert: name and signature.
-func checkIssuedByRoot(what string, cert, root *certificate, known *Store) error {
+// checkIssuedByRoot verifies that root issued cert, by the issuer name and the signature. The caller must have checked
+// root with checkRoot.
+func checkIssuedByRoot(what string, cert, root *certificate, store *Store) error {
 	if err := checkIssuerName(what, cert, root); err != nil {
 		return err
 	}
-	if !known.signed(cert) { // by the trusted key, which is the root's
+	if !store.verifyAndCache(cert) { // verifies with the trusted key, which is root's key
 		return fmt.Errorf("%w: %s", ErrSignature, what)
 	}
 	return nil
@@ -183,10 +196,12 @@ func checkCA(cert *x509.Certificate) error {
 	return nil
 }
 
-// checkEnd verifies that cert may sign data and nothing else.
-func checkEnd(cert *x509.Certificate) error {
-	if !cert.BasicConstraintsValid || cert.IsCA || cert.KeyUsage&x509.KeyUsageDigitalSignature == 0 ||
-		cert.KeyUsage&(x509.KeyUsageCertSign|x509.KeyUsageCRLSign) != 0 {
+// checkEndEntity verifies that cert may sign data, and may not sign certificates or revocation lists.
+func checkEndEntity(cert *x509.Certificate) error {
+	isEndEntity := cert.BasicConstraintsValid && !cert.IsCA
+	signsData := cert.KeyUsage&x509.KeyUsageDigitalSignature != 0
+	hasCAUsage := cert.KeyUsage&(x509.KeyUsageCertSign|x509.KeyUsageCRLSign) != 0
+	if !isEndEntity || !signsData || hasCAUsage {
 		return fmt.Errorf("%w: %q is not a plain signing certificate", ErrUsage, cert.Subject.CommonName)
 	}
 	return nil

@@ -22,45 +22,49 @@ type Chain struct {
 	ca                       CA
 }
 
-// ParseChain decodes the certification data of a quote (type 5): three PEM certificates, the PCK certificate, its CA and the
-// root, in any order (real quotes carry them in more than one), at most 64 KiB. Each is told by its common name. The SGX
-// extensions are decoded; nothing is verified.
+// ParseChain decodes the certification data of a quote (type 5), which is at most 64 KiB. It consists of three PEM
+// certificates: the PCK certificate, its CA and the root. Real quotes carry them in different orders, so ParseChain
+// accepts any order and identifies each by its common name. It decodes the SGX extensions. Nothing is verified.
 func ParseChain(raw []byte) (*Chain, error) { return parseChain(raw, nil) }
 
-func parseChain(raw []byte, known *Store) (*Chain, error) {
-	certs, err := parsePEM(raw, 3, known)
+func parseChain(raw []byte, store *Store) (*Chain, error) {
+	certs, err := parsePEM(raw, 3, store)
 	if err != nil {
 		return nil, err
 	}
 	c := new(Chain)
 	for _, cert := range certs {
-		var place **certificate
+		var slot **certificate
 		switch cn := cert.Subject.CommonName; cn {
 		case LeafCN:
-			place = &c.leaf
+			slot = &c.leaf
 		case ProcessorCN:
-			place, c.ca = &c.intermediate, ProcessorCA
+			slot = &c.intermediate
+			c.ca = ProcessorCA
 		case PlatformCN:
-			place, c.ca = &c.intermediate, PlatformCA
+			slot = &c.intermediate
+			c.ca = PlatformCA
 		case RootCN:
-			place = &c.root
+			slot = &c.root
 		default:
 			return nil, fmt.Errorf("%w: %q does not belong in a PCK chain", ErrName, cn)
 		}
-		if *place != nil {
+		if *slot != nil {
 			return nil, fmt.Errorf("%w: two certificates where one belongs: %q", ErrName, cert.Subject.CommonName)
 		}
-		*place = cert
+		*slot = cert
 	}
-	// Three certificates in three places, none twice: each place is taken.
-	if c.extensions, err = parseExtensions(c.leaf.Certificate); err != nil {
+
+	// There are three certificates and no slot was filled twice, so all three slots are filled.
+	c.extensions, err = parseExtensions(c.leaf.Certificate)
+	if err != nil {
 		return nil, err
 	}
 	return c, nil
 }
 
-// Verify checks names, issuers, uses, signatures and validity at now, up to a root certificate that holds the trusted key.
-// Revocation is separate: see CheckRevocation.
+// Verify checks names, issuers, key usage, signatures and validity at now, up to a root certificate that holds the trusted
+// key. It does not check revocation; see CheckRevocation.
 func (c *Chain) Verify(trusted *ecdsa.PublicKey, now time.Time) error {
 	if err := c.verify(NewStore(trusted)); err != nil {
 		return err
@@ -68,27 +72,27 @@ func (c *Chain) Verify(trusted *ecdsa.PublicKey, now time.Time) error {
 	return c.CheckValidity(now)
 }
 
-// verify checks all that does not depend on the time.
-func (c *Chain) verify(known *Store) error {
-	if err := verifyIssuer(c.intermediate, c.root, known); err != nil {
+// verify makes all checks that do not depend on the time.
+func (c *Chain) verify(store *Store) error {
+	if err := verifyIssuer(c.intermediate, c.root, store); err != nil {
 		return err
 	}
 	const what = "PCK certificate"
 	if err := checkIssuerName(what, c.leaf, c.intermediate); err != nil {
 		return err
 	}
-	if !checkSigned(c.intermediate.key, c.leaf.RawTBSCertificate, c.leaf.Signature) {
+	if !isSignedBy(c.intermediate.key, c.leaf.RawTBSCertificate, c.leaf.Signature) {
 		return fmt.Errorf("%w: %s", ErrSignature, what)
 	}
-	return checkEnd(c.leaf.Certificate)
+	return checkEndEntity(c.leaf.Certificate)
 }
 
-// verifyIssuer checks all of a PCK CA and its root that does not depend on the time.
-func verifyIssuer(intermediate, root *certificate, known *Store) error {
-	if err := checkRoot(root, known); err != nil {
+// verifyIssuer makes all checks of a PCK CA and its root that do not depend on the time.
+func verifyIssuer(intermediate, root *certificate, store *Store) error {
+	if err := checkRoot(root, store); err != nil {
 		return err
 	}
-	if err := checkIssuedByRoot("PCK CA certificate", intermediate, root, known); err != nil {
+	if err := checkIssuedByRoot("PCK CA certificate", intermediate, root, store); err != nil {
 		return err
 	}
 	return checkCA(intermediate.Certificate)
@@ -96,11 +100,11 @@ func verifyIssuer(intermediate, root *certificate, known *Store) error {
 
 // CheckValidity checks only the validity periods, for a chain whose Verify has succeeded at another time.
 func (c *Chain) CheckValidity(now time.Time) error {
-	return checkAll(now, c.root, c.intermediate, c.leaf)
+	return checkValidityOfAll(now, c.root, c.intermediate, c.leaf)
 }
 
-// CheckRevocation verifies both revocation lists, see CRL, and looks up the PCK CA in the root's and the PCK
-// certificate in the PCK CA's. The chain must have been verified.
+// CheckRevocation verifies the issuer, signature and validity period of both revocation lists. It then checks that rootCRL
+// does not revoke the PCK CA, and that pckCRL does not revoke the PCK certificate. The chain must have been verified.
 func (c *Chain) CheckRevocation(rootCRL, pckCRL *CRL, now time.Time, grace time.Duration) error {
 	if err := rootCRL.verify("root revocation list", c.root, now, grace); err != nil {
 		return err
@@ -120,7 +124,8 @@ func (c *Chain) CheckRevocation(rootCRL, pckCRL *CRL, now time.Time, grace time.
 // Key returns the public half of the provisioning certification key, which signs QE reports.
 func (c *Chain) Key() *ecdsa.PublicKey { return c.leaf.key }
 
-// KeyBytes returns the same key as the DER of its SubjectPublicKeyInfo: equal keys, equal bytes. Read only.
+// KeyBytes returns the same key as Key, as the DER of its SubjectPublicKeyInfo. Equal keys give equal bytes. The caller
+// must not modify the result.
 func (c *Chain) KeyBytes() []byte { return c.leaf.RawSubjectPublicKeyInfo }
 
 // Extensions returns the SGX extensions of the PCK certificate.
@@ -129,8 +134,8 @@ func (c *Chain) Extensions() Extensions { return c.extensions }
 // CA returns which authority issued the PCK certificate.
 func (c *Chain) CA() CA { return c.ca }
 
-// NotAfter returns the earliest end of validity in the chain.
-func (c *Chain) NotAfter() time.Time { return earliest(c.leaf, c.intermediate, c.root) }
+// NotAfter returns the earliest expiry time in the chain.
+func (c *Chain) NotAfter() time.Time { return earliestExpiry(c.leaf, c.intermediate, c.root) }
 
 // SigningChain is the parsed chain of the certificate that signs TCB info and QE identities. It is not trusted before
 // Verify.
@@ -141,19 +146,19 @@ type SigningChain struct {
 // ParseSigningChain decodes two PEM certificates, in the order TCB signing certificate, root. Nothing is verified.
 func ParseSigningChain(raw []byte) (*SigningChain, error) { return parseSigningChain(raw, nil) }
 
-func parseSigningChain(raw []byte, known *Store) (*SigningChain, error) {
-	certs, err := parsePEM(raw, 2, known)
+func parseSigningChain(raw []byte, store *Store) (*SigningChain, error) {
+	certs, err := parsePEM(raw, 2, store)
 	if err != nil {
 		return nil, err
 	}
 	if cn := certs[0].Subject.CommonName; cn != TCBSigningCN {
 		return nil, fmt.Errorf("%w: signing certificate is called %q", ErrName, cn)
 	}
-	return &SigningChain{leaf: certs[0], root: certs[1]}, nil // checkRoot looks at the root's name
+	return &SigningChain{leaf: certs[0], root: certs[1]}, nil // checkRoot checks the root's name
 }
 
-// Verify checks names, issuer, uses, signatures and validity at now up to a root certificate that holds the trusted key,
-// and that rootCRL is in force (see CRL) and does not revoke the signing certificate.
+// Verify checks names, issuer, key usage, signatures and validity at now, up to a root certificate that holds the trusted
+// key. It also checks that rootCRL is genuine and current, and does not revoke the signing certificate.
 func (c *SigningChain) Verify(trusted *ecdsa.PublicKey, rootCRL *CRL, now time.Time, grace time.Duration) error {
 	if err := c.verify(NewStore(trusted)); err != nil {
 		return err
@@ -161,20 +166,20 @@ func (c *SigningChain) Verify(trusted *ecdsa.PublicKey, rootCRL *CRL, now time.T
 	return c.Check(rootCRL, now, grace)
 }
 
-// verify checks all that does not depend on the time.
-func (c *SigningChain) verify(known *Store) error {
-	if err := checkRoot(c.root, known); err != nil {
+// verify makes all checks that do not depend on the time.
+func (c *SigningChain) verify(store *Store) error {
+	if err := checkRoot(c.root, store); err != nil {
 		return err
 	}
-	if err := checkIssuedByRoot("TCB signing certificate", c.leaf, c.root, known); err != nil {
+	if err := checkIssuedByRoot("TCB signing certificate", c.leaf, c.root, store); err != nil {
 		return err
 	}
-	return checkEnd(c.leaf.Certificate)
+	return checkEndEntity(c.leaf.Certificate)
 }
 
-// Check checks only validity at now and revocation by rootCRL, for a chain that is verified.
+// Check checks only the validity at now, and revocation by rootCRL. The chain must have been verified.
 func (c *SigningChain) Check(rootCRL *CRL, now time.Time, grace time.Duration) error {
-	if err := checkAll(now, c.root, c.leaf); err != nil {
+	if err := checkValidityOfAll(now, c.root, c.leaf); err != nil {
 		return err
 	}
 	if err := rootCRL.verify("root revocation list", c.root, now, grace); err != nil {
@@ -189,11 +194,11 @@ func (c *SigningChain) Check(rootCRL *CRL, now time.Time, grace time.Duration) e
 // Key returns the public key that signs collateral.
 func (c *SigningChain) Key() *ecdsa.PublicKey { return c.leaf.key }
 
-// NotAfter returns the earlier end of validity in the chain.
-func (c *SigningChain) NotAfter() time.Time { return earliest(c.leaf, c.root) }
+// NotAfter returns the earliest expiry time in the chain.
+func (c *SigningChain) NotAfter() time.Time { return earliestExpiry(c.leaf, c.root) }
 
-// checkAll checks the validity of several certificates.
-func checkAll(now time.Time, certs ...*certificate) error {
+// checkValidityOfAll checks the validity of several certificates.
+func checkValidityOfAll(now time.Time, certs ...*certificate) error {
 	for _, cert := range certs {
 		if err := cert.checkValidity(now); err != nil {
 			return err
@@ -202,7 +207,7 @@ func checkAll(now time.Time, certs ...*certificate) error {
 	return nil
 }
 
-func earliest(certs ...*certificate) time.Time {
+func earliestExpiry(certs ...*certificate) time.Time {
 	first := certs[0].NotAfter
 	for _, cert := range certs[1:] {
 		if cert.NotAfter.Before(first) {

@@ -20,18 +20,18 @@ var (
 	oidCRLNumber      = asn1.ObjectIdentifier{2, 5, 29, 20}
 )
 
-// CRL is a parsed revocation list. It is not trusted before a Chain or SigningChain has been checked with it.
+// CRL is a parsed revocation list. It is not trusted until a Chain, SigningChain or IssuerChain has verified it.
 type CRL struct {
 	list    *x509.RevocationList
 	revoked map[string]struct{} // serial numbers, big endian
 
-	// signer is the key that the signature was last seen to verify under. The root's list is looked at for two chains, and
-	// a signature does not change with time or name.
+	// signer is the key under which the signature last verified. It saves repeating that check: the root's list is used for
+	// two chains, and the result does not depend on the time or on the issuer's name.
 	signer atomic.Pointer[ecdsa.PublicKey]
 }
 
-// ParseCRL decodes one revocation list, DER or a single PEM block, at most 64 KiB. It must be complete (version 2 with a
-// CRL number, no delta, no partition) and say when the next one is due. Nothing is verified.
+// ParseCRL decodes one revocation list of at most 64 KiB, in DER or as a single PEM block. The list must be complete
+// (version 2 with a CRL number, neither a delta nor a partition), and must have a next update time. Nothing is verified.
 func ParseCRL(raw []byte) (*CRL, error) {
 	if len(raw) > maxCRL {
 		return nil, fmt.Errorf("%w: %d bytes, the limit is %d", ErrCRL, len(raw), maxCRL)
@@ -39,11 +39,14 @@ func ParseCRL(raw []byte) (*CRL, error) {
 	der := raw
 	if trimmed := bytes.TrimSpace(raw); bytes.HasPrefix(trimmed, []byte("-----BEGIN ")) {
 		block, rest := pem.Decode(trimmed)
-		if block == nil || block.Type != "X509 CRL" || len(block.Headers) != 0 || len(bytes.Trim(rest, " \t\r\n\x00")) != 0 {
+		const blank = " \t\r\n\x00"
+		isPlainCRL := block != nil && block.Type == "X509 CRL" && len(block.Headers) == 0
+		if !isPlainCRL || len(bytes.Trim(rest, blank)) != 0 {
 			return nil, fmt.Errorf("%w: not one PEM revocation list", ErrCRL)
 		}
 		der = block.Bytes
 	}
+
 	list, err := x509.ParseRevocationList(der)
 	switch {
 	case err != nil:
@@ -57,13 +60,15 @@ func ParseCRL(raw []byte) (*CRL, error) {
 	case list.NextUpdate.IsZero() || list.NextUpdate.Before(list.ThisUpdate):
 		return nil, fmt.Errorf("%w: no expiry date", ErrCRL)
 	}
-	// Any other extension narrows what the list covers (delta, partition by reason or scope), so an empty answer would not
-	// mean that nothing is revoked. Intel's lists have exactly these two.
+
+	// Any other extension could narrow what the list covers (a delta, or a partition by reason or scope). A certificate
+	// could then be revoked without being on the list. Intel's lists have exactly these two extensions.
 	for _, ext := range list.Extensions {
 		if !ext.Id.Equal(oidAuthorityKeyID) && !ext.Id.Equal(oidCRLNumber) {
 			return nil, fmt.Errorf("%w: unknown extension %v", ErrCRL, ext.Id)
 		}
 	}
+
 	c := &CRL{list: list, revoked: make(map[string]struct{}, len(list.RevokedCertificateEntries))}
 	for _, entry := range list.RevokedCertificateEntries {
 		c.revoked[string(entry.SerialNumber.Bytes())] = struct{}{}
@@ -71,8 +76,8 @@ func ParseCRL(raw []byte) (*CRL, error) {
 	return c, nil
 }
 
-// verify checks that issuer, which has been verified, issued the list, and that now lies within its update times, both ends
-// included; grace extends the later one.
+// verify checks that issuer issued the list, and that now lies between the list's ThisUpdate and its NextUpdate plus grace,
+// both ends included. The caller must have verified issuer.
 func (c *CRL) verify(what string, issuer *certificate, now time.Time, grace time.Duration) error {
 	if c == nil {
 		return fmt.Errorf("%w: %s is missing", ErrCRL, what)
@@ -82,7 +87,7 @@ func (c *CRL) verify(what string, issuer *certificate, now time.Time, grace time
 	}
 	key := issuer.key
 	if !sameKey(c.signer.Load(), key) {
-		if !checkSigned(key, c.list.RawTBSRevocationList, c.list.Signature) {
+		if !isSignedBy(key, c.list.RawTBSRevocationList, c.list.Signature) {
 			return fmt.Errorf("%w: %s", ErrSignature, what)
 		}
 		c.signer.Store(key)
@@ -90,8 +95,8 @@ func (c *CRL) verify(what string, issuer *certificate, now time.Time, grace time
 	return checkValidity(what, "", c.list.ThisUpdate, c.list.NextUpdate.Add(grace), now)
 }
 
-// Signed reports whether the signature has been seen to verify under the key of an issuer that was verified. It says
-// nothing about time.
+// Signed reports whether the list's signature has been verified under the key of a verified issuer. It says nothing about
+// the list's validity period.
 func (c *CRL) Signed() bool { return c != nil && c.signer.Load() != nil }
 
 func (c *CRL) revokes(cert *certificate) bool {

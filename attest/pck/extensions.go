@@ -4,12 +4,14 @@ import (
 	"crypto/x509"
 	"encoding/asn1"
 	"fmt"
+	"slices"
 
 	"golang.org/x/crypto/cryptobyte"
 	cbasn1 "golang.org/x/crypto/cryptobyte/asn1"
 )
 
-// oidSGX is the SGX extension of a PCK certificate; the parts of it have their number appended.
+// oidSGX is the OID of the SGX extension of a PCK certificate. The OID of each part is oidSGX with the part's number
+// appended.
 var oidSGX = asn1.ObjectIdentifier{1, 2, 840, 113741, 1, 13, 1}
 
 // Numbers of the parts under oidSGX, and under its TCB part.
@@ -36,21 +38,21 @@ const (
 	TypeScalableWithIntegrity SGXType = 2
 )
 
-// Extensions are the SGX extensions of a PCK certificate: which platform, at which TCB, it was issued for.
+// Extensions are the SGX extensions of a PCK certificate. They name the platform and the TCB that it was issued for.
 type Extensions struct {
 	PPID          [16]byte // identifies the platform
 	Components    [16]byte // SGX TCB component SVNs, to compare one by one
 	PCESVN        uint16
 	CPUSVN        [16]byte // as the CPU reports it; opaque
 	PCEID         [2]byte
-	FMSPC         [6]byte // family, model, stepping, platform type, custom SKU: chooses the TCB info
+	FMSPC         [6]byte // family, model, stepping, platform type and custom SKU; selects the TCB info
 	Type          SGXType
 	InstanceID    *[16]byte // platform CA only
 	Configuration []byte    // platform CA only: DER of the configuration sequence, not interpreted
 }
 
-// parseExtensions decodes the SGX extension of a PCK certificate. Each mandatory part must be there once, and no part may
-// be unknown: a part that changed the meaning of the others must not be skipped.
+// parseExtensions decodes the SGX extension of a PCK certificate. Each mandatory part must occur exactly once. It refuses
+// unknown parts instead of skipping them, because such a part could change the meaning of the others.
 func parseExtensions(cert *x509.Certificate) (Extensions, error) {
 	var e Extensions
 	fail := func(what string) (Extensions, error) { return Extensions{}, fmt.Errorf("%w: %s", ErrExtensions, what) }
@@ -67,7 +69,7 @@ func parseExtensions(cert *x509.Certificate) (Extensions, error) {
 	if !value.ReadASN1(&list, cbasn1.SEQUENCE) || !value.Empty() {
 		return fail("not a sequence")
 	}
-	seen := 0
+	seen := 0 // bit n is set once part n has been read
 	for !list.Empty() {
 		part, item, ok := readPart(&list, oidSGX)
 		if !ok {
@@ -101,7 +103,7 @@ func readPart(list *cryptobyte.String, parent asn1.ObjectIdentifier) (part int, 
 	return oid[len(parent)], item, true
 }
 
-// setPart decodes the whole of item as the given part.
+// setPart decodes item as the given part, and reports whether it is a known and well-formed one without trailing bytes.
 func (e *Extensions) setPart(part int, item cryptobyte.String) bool {
 	switch part {
 	case partPPID:
@@ -114,7 +116,10 @@ func (e *Extensions) setPart(part int, item cryptobyte.String) bool {
 		return readOctets(&item, e.FMSPC[:])
 	case partSGXType:
 		var t int
-		if !item.ReadASN1Enum(&t) || !item.Empty() || t < int(TypeStandard) || t > int(TypeScalableWithIntegrity) {
+		if !item.ReadASN1Enum(&t) || !item.Empty() {
+			return false
+		}
+		if t < int(TypeStandard) || t > int(TypeScalableWithIntegrity) {
 			return false
 		}
 		e.Type = SGXType(t)
@@ -133,17 +138,21 @@ func (e *Extensions) setPart(part int, item cryptobyte.String) bool {
 	return false
 }
 
-// setTCB decodes the 18 parts of the TCB: 16 components, PCESVN and CPUSVN, each exactly once.
+// setTCB decodes the 18 parts of the TCB: 16 components, PCESVN and CPUSVN. It reports whether each is well formed and
+// occurs exactly once.
 func (e *Extensions) setTCB(item cryptobyte.String) bool {
 	var list cryptobyte.String
 	if !item.ReadASN1(&list, cbasn1.SEQUENCE) || !item.Empty() {
 		return false
 	}
-	parent := append(append(asn1.ObjectIdentifier{}, oidSGX...), partTCB)
-	seen := 0
+	parent := slices.Concat(oidSGX, asn1.ObjectIdentifier{partTCB})
+	seen := 0 // bit n is set once part n has been read
 	for !list.Empty() {
 		part, value, ok := readPart(&list, parent)
-		if !ok || part < 1 || part > tcbCPUSVN || seen&(1<<part) != 0 {
+		if !ok || part < 1 || part > tcbCPUSVN {
+			return false
+		}
+		if seen&(1<<part) != 0 {
 			return false
 		}
 		seen |= 1 << part
@@ -166,10 +175,11 @@ func (e *Extensions) setTCB(item cryptobyte.String) bool {
 		}
 		e.Components[part-1] = byte(svn)
 	}
-	return seen == 1<<(tcbCPUSVN+1)-2
+	const allParts = 1<<(tcbCPUSVN+1) - 2 // bits 1 to 18
+	return seen == allParts
 }
 
-// readOctets reads an octet string of exactly len(dst) bytes that is all of item.
+// readOctets copies an OCTET STRING of exactly len(dst) bytes into dst. It reports false if item holds anything else.
 func readOctets(item *cryptobyte.String, dst []byte) bool {
 	var octets cryptobyte.String
 	if !item.ReadASN1(&octets, cbasn1.OCTET_STRING) || !item.Empty() || len(octets) != len(dst) {

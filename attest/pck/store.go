@@ -7,30 +7,30 @@ import (
 	"sync/atomic"
 )
 
-// storeSize bounds a Store. Intel's PKI has two root certificates, two PCK CAs and a handful of TCB signing certificates;
-// each has a second encoding through the malleability of its signature.
+// storeSize is the capacity of a Store. Intel's PKI has two root certificates, two PCK CAs and a handful of TCB signing
+// certificates. Each of them has a second valid encoding, because ECDSA signatures are malleable.
 const storeSize = 32
 
-// Store verifies chains under one trusted root key and remembers the certificates that the root key signed: the root's,
-// the PCK CAs' and the TCB signing certificates. They are in every chain, so most chains need one signature check and the
-// decoding of one certificate.
+// Store verifies chains under one trusted root key, and caches the certificates that this key signed: the root
+// certificates, the PCK CAs and the TCB signing certificates. Every chain contains some of these, so most chains cost only
+// one signature check and the decoding of one certificate.
 //
-// What is remembered is a certificate, byte for byte, and the fact that the trusted key signed it; names, uses and times
-// are compared every time. Only certificates whose signature verified enter, the oldest leaves. It is safe for concurrent
-// use.
+// An entry records only that the trusted key signed a certificate with exactly these bytes. Names, key usage and times are
+// checked on every call. A certificate enters the cache only if its signature verifies, and a full cache drops its oldest
+// entry. A Store is safe for concurrent use.
 type Store struct {
 	trusted *ecdsa.PublicKey
-	known   [storeSize]atomic.Pointer[certificate]
+	certs   [storeSize]atomic.Pointer[certificate]
 
-	mu   sync.Mutex // guards next and writes to known
+	mu   sync.Mutex // guards next and writes to certs
 	next int
 }
 
 // NewStore returns an empty store under the trusted root key. A nil key trusts nothing.
 func NewStore(trusted *ecdsa.PublicKey) *Store { return &Store{trusted: trusted} }
 
-// Chain parses a PCK chain as ParseChain does and verifies all of it that does not depend on the time: before use,
-// CheckValidity and CheckRevocation.
+// Chain parses a PCK chain as ParseChain does, and makes all checks that do not depend on the time. The caller must call
+// CheckValidity and CheckRevocation before using the chain.
 func (s *Store) Chain(raw []byte) (*Chain, error) {
 	c, err := parseChain(raw, s)
 	if err != nil {
@@ -42,8 +42,8 @@ func (s *Store) Chain(raw []byte) (*Chain, error) {
 	return c, nil
 }
 
-// SigningChain parses the chain of a TCB signing certificate as ParseSigningChain does and verifies all of it that does not
-// depend on the time: before use, Check.
+// SigningChain parses the chain of a TCB signing certificate as ParseSigningChain does, and makes all checks that do not
+// depend on the time. The caller must call Check before using the chain.
 func (s *Store) SigningChain(raw []byte) (*SigningChain, error) {
 	c, err := parseSigningChain(raw, s)
 	if err != nil {
@@ -55,8 +55,8 @@ func (s *Store) SigningChain(raw []byte) (*SigningChain, error) {
 	return c, nil
 }
 
-// IssuerChain parses the chain of a PCK CA as ParseIssuerChain does and verifies all of it that does not depend on the
-// time: before use, Check.
+// IssuerChain parses the chain of a PCK CA as ParseIssuerChain does, and makes all checks that do not depend on the time.
+// The caller must call Check before using the chain.
 func (s *Store) IssuerChain(raw []byte) (*IssuerChain, error) {
 	c, err := parseIssuerChain(raw, s)
 	if err != nil {
@@ -68,41 +68,41 @@ func (s *Store) IssuerChain(raw []byte) (*IssuerChain, error) {
 	return c, nil
 }
 
-// Len returns how many certificates are remembered.
+// Len returns the number of cached certificates.
 func (s *Store) Len() (n int) {
-	for i := range s.known {
-		if s.known[i].Load() != nil {
+	for i := range s.certs {
+		if s.certs[i].Load() != nil {
 			n++
 		}
 	}
 	return n
 }
 
-// find returns the remembered certificate of exactly these bytes, nil if there is none or no store.
-func (s *Store) find(der []byte) *certificate {
+// lookUp returns the cached certificate with exactly these bytes. It returns nil if there is none, or if s is nil.
+func (s *Store) lookUp(der []byte) *certificate {
 	if s == nil {
 		return nil
 	}
-	for i := range s.known {
-		if c := s.known[i].Load(); c != nil && bytes.Equal(c.Raw, der) {
+	for i := range s.certs {
+		if c := s.certs[i].Load(); c != nil && bytes.Equal(c.Raw, der) {
 			return c
 		}
 	}
 	return nil
 }
 
-// signed says whether the trusted key signed cert, and remembers it if so.
-func (s *Store) signed(cert *certificate) bool {
-	if s.find(cert.Raw) != nil {
+// verifyAndCache reports whether the trusted key signed cert, and caches cert if so.
+func (s *Store) verifyAndCache(cert *certificate) bool {
+	if s.lookUp(cert.Raw) != nil {
 		return true
 	}
-	if s.trusted == nil || !checkSigned(s.trusted, cert.RawTBSCertificate, cert.Signature) {
+	if s.trusted == nil || !isSignedBy(s.trusted, cert.RawTBSCertificate, cert.Signature) {
 		return false
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.find(cert.Raw) == nil { // another goroutine may have been first
-		s.known[s.next].Store(cert)
+	if s.lookUp(cert.Raw) == nil { // another goroutine may have added it meanwhile
+		s.certs[s.next].Store(cert)
 		s.next = (s.next + 1) % storeSize
 	}
 	return true
