@@ -26,8 +26,8 @@ const (
 	MaxQuoteSize = dcap.MaxQuoteSize
 )
 
-// Errors of ParseQuote. They are wrapped with the numbers involved; match them with errors.Is. All but ErrBodyType are those
-// of package tdx too.
+// Errors of ParseQuote. They are wrapped with the numbers involved; match them with errors.Is. Package tdx returns the
+// same error values, except for ErrBodyType.
 var (
 	ErrTooLarge = dcap.ErrTooLarge
 	ErrShort    = dcap.ErrShort
@@ -51,7 +51,8 @@ type Header struct {
 	UserData           [20]byte
 }
 
-// Auth is the quote's signature data: who signed the report, and why that key should count.
+// Auth is the quote's signature data: the signature over the report, the attestation key, and the QE report and
+// certificates that authenticate that key.
 type Auth struct {
 	Signature         [64]byte // r ‖ s, big endian, by AttestationKey over Quote.AppendSigned
 	AttestationKey    [64]byte // x ‖ y, big endian, P-256
@@ -62,22 +63,23 @@ type Auth struct {
 	CertData          []byte
 }
 
-// Quote is a parsed, unverified version 3 quote.
+// Quote is a parsed, unverified quote of version 3 or 5.
 type Quote struct {
 	Header Header
 	Report Report
 	Auth   Auth
 }
 
-// ParseQuote decodes a version 3 quote, or a version 5 quote with an SGX report, all of it: a length field that disagrees
-// with the input, or a byte left over, is an error. Slices in the result are copies. Nothing is verified.
+// ParseQuote decodes a version 3 quote, or a version 5 quote with an SGX report. It returns an error if a length field
+// disagrees with the input, or if a byte is left over. Slices in the result are copies. Nothing is verified.
 func ParseQuote(raw []byte) (*Quote, error) {
 	h, rest, err := dcap.Open(raw, TEEType, Version, Version5)
 	if err != nil {
 		return nil, err
 	}
 	q := &Quote{Header: Header(h)}
-	if rest, err = q.parseBody(rest); err != nil {
+	rest, err = q.parseBody(rest)
+	if err != nil {
 		return nil, err
 	}
 	if err := (*dcap.Auth)(&q.Auth).Parse(h.Version, rest); err != nil {

@@ -86,6 +86,6 @@ func (r *Report) Append(b []byte) []byte {
 	return append(b, r.ReportData[:]...)
 }
 
-// Debug reports whether the enclave runs in debug mode: its memory is then open to the host, and so is any key given
-// to it.
+// Debug reports whether the enclave runs in debug mode. The host can then read the enclave's memory, including any key
+// that is released to it.
 func (r *Report) Debug() bool { return r.Attributes[0]&attributeDebug != 0 }
