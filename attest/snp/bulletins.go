@@ -5,32 +5,33 @@ import (
 	"time"
 )
 
-// Minimum is the TCB from which on the machines of one kind have known vulnerabilities fixed.
+// Minimum is the oldest TCB in which known vulnerabilities are fixed, for one kind of processor.
 type Minimum struct {
 	Product  Product
-	Model    uint8 // 0xF0 of the CPU's model; with Stepping it chooses the microcode
+	Model    uint8 // the CPU's model masked with 0xF0; together with Stepping it determines the microcode
 	Stepping uint8
 	Least    Components
 }
 
-// bulletin is what one security bulletin of AMD's demands of a report.
+// bulletin holds the requirements that one AMD security bulletin places on a report.
 type bulletin struct {
 	name      string
 	published time.Time
-	counts    time.Time // from this day on, a machine without the fix is out of date; zero: always
+	// enforcedFrom is the day from which a machine without the fix is out of date. Zero means that it always is.
+	enforcedFrom time.Time
 
-	snp        map[Product]uint8
+	snp        map[Product]uint8 // minimum version of the SNP firmware
 	microcode  []Minimum
-	mitigation map[Product]uint64 // bits of both mitigation vectors
-	aliasCheck []Product
+	mitigation map[Product]uint64 // bits that must be set in both mitigation vectors
+	aliasCheck []Product          // products on which the check for memory aliases must have run
 }
 
-func day(year int, month time.Month, n int) time.Time {
+func utcDate(year int, month time.Month, n int) time.Time {
 	return time.Date(year, month, n, 0, 0, 0, 0, time.UTC)
 }
 
-// microcodes gives each processor its version.
-func microcodes(milan, milanX, genoa, genoaX, siena, turin, turinDense uint8) []Minimum {
+// microcodeMinimums pairs each known processor with its minimum microcode version.
+func microcodeMinimums(milan, milanX, genoa, genoaX, siena, turin, turinDense uint8) []Minimum {
 	return []Minimum{
 		{Milan, 0x00, 1, Components{Microcode: milan}},
 		{Milan, 0x00, 2, Components{Microcode: milanX}},
@@ -42,27 +43,54 @@ func microcodes(milan, milanX, genoa, genoaX, siena, turin, turinDense uint8) []
 	}
 }
 
-// bulletins are in the order of their publication. attest/DESIGN.md names the sources of the numbers. The TypeScript client has the
-// same table.
+// bulletins lists the known bulletins in the order of their publication. attest/DESIGN.md names the sources of the
+// numbers. The TypeScript client has the same table.
 //
-// A new line must not refuse running machines without a warning. So it counts a year after its publication, as Intel's evaluations do,
-// and at least two months after the release that adds it.
+// A new entry must not lock out running machines without warning. So it is enforced a year after its publication, like
+// Intel's TCB evaluations, and at least two months after the software release that adds it.
 var bulletins = []bulletin{
-	{name: "AMD-SB-3015", published: day(2024, time.December, 10), counts: day(2027, time.March, 1), aliasCheck: []Product{Milan, Genoa}},
-	{name: "AMD-SB-3019", published: day(2025, time.February, 3), snp: map[Product]uint8{Milan: 0x18, Genoa: 0x17}},
-	{name: "AMD-SB-7033", published: day(2025, time.March, 5), microcode: microcodes(0xDB, 0x44, 0x54, 0x4F, 0x19, 0x47, 0x47)},
 	{
-		name: "AMD-SB-3020", published: day(2025, time.October, 13), counts: day(2027, time.March, 1),
-		snp: map[Product]uint8{Milan: 0x1B, Genoa: 0x1B, Turin: 4}, mitigation: map[Product]uint64{Milan: 1 << 1, Genoa: 1 << 1, Turin: 1 << 0},
+		name:         "AMD-SB-3015",
+		published:    utcDate(2024, time.December, 10),
+		enforcedFrom: utcDate(2027, time.March, 1),
+		aliasCheck:   []Product{Milan, Genoa},
 	},
-	{name: "AMD-SB-3027", published: day(2026, time.January, 15), counts: day(2027, time.March, 1), microcode: microcodes(0xDE, 0x47, 0x56, 0x51, 0x1B, 0x51, 0x4E)},
-	{name: "AMD-SB-3059", published: day(2026, time.November, 10), counts: day(2027, time.November, 10), snp: map[Product]uint8{Genoa: 0x1E}},
+	{
+		name:      "AMD-SB-3019",
+		published: utcDate(2025, time.February, 3),
+		snp:       map[Product]uint8{Milan: 0x18, Genoa: 0x17},
+	},
+	{
+		name:      "AMD-SB-7033",
+		published: utcDate(2025, time.March, 5),
+		microcode: microcodeMinimums(0xDB, 0x44, 0x54, 0x4F, 0x19, 0x47, 0x47),
+	},
+	{
+		name:         "AMD-SB-3020",
+		published:    utcDate(2025, time.October, 13),
+		enforcedFrom: utcDate(2027, time.March, 1),
+		snp:          map[Product]uint8{Milan: 0x1B, Genoa: 0x1B, Turin: 4},
+		mitigation:   map[Product]uint64{Milan: 1 << 1, Genoa: 1 << 1, Turin: 1 << 0},
+	},
+	{
+		name:         "AMD-SB-3027",
+		published:    utcDate(2026, time.January, 15),
+		enforcedFrom: utcDate(2027, time.March, 1),
+		microcode:    microcodeMinimums(0xDE, 0x47, 0x56, 0x51, 0x1B, 0x51, 0x4E),
+	},
+	{
+		name:         "AMD-SB-3059",
+		published:    utcDate(2026, time.November, 10),
+		enforcedFrom: utcDate(2027, time.November, 10),
+		snp:          map[Product]uint8{Genoa: 0x1E},
+	},
 }
 
 // MinimumsDate is the day on which AMD published the newest of the Bulletins.
 var MinimumsDate = bulletins[len(bulletins)-1].published
 
-// Bulletins are the security bulletins of AMD's that this package knows. Some may not count yet: see [Deadlines].
+// Bulletins are the sorted names of the AMD security bulletins that this package knows. Some may not be enforced yet;
+// see [Deadlines].
 var Bulletins = func() (names []string) {
 	for _, b := range bulletins {
 		names = append(names, b.name)
@@ -71,57 +99,70 @@ var Bulletins = func() (names []string) {
 	return names
 }()
 
-// least returns the versions that the bulletin demands. An unknown processor needs the lowest microcode of its product.
-func (b *bulletin) least(p Product, cpu *CPU) Components {
-	least := Components{SNP: b.snp[p]}
+// minimumFor returns the versions that the bulletin requires of a processor. If cpu is nil or unknown, it returns the
+// lowest microcode version that the bulletin lists for the product.
+func (b *bulletin) minimumFor(p Product, cpu *CPU) Components {
+	minimum := Components{SNP: b.snp[p]}
 	for _, m := range b.microcode {
-		switch {
-		case m.Product != p:
-		case cpu != nil && cpu.Model&0xF0 == m.Model && cpu.Stepping == m.Stepping:
-			least.Microcode = m.Least.Microcode
-			return least
-		case least.Microcode == 0 || m.Least.Microcode < least.Microcode:
-			least.Microcode = m.Least.Microcode
+		if m.Product != p {
+			continue
+		}
+		if cpu != nil && cpu.Model&0xF0 == m.Model && cpu.Stepping == m.Stepping {
+			minimum.Microcode = m.Least.Microcode
+			return minimum
+		}
+		if minimum.Microcode == 0 || m.Least.Microcode < minimum.Microcode {
+			minimum.Microcode = m.Least.Microcode
 		}
 	}
-	return least
+	return minimum
 }
 
-// MinimumOf returns the versions that all Bulletins together demand of a machine. If the report names no processor, or an unknown
-// stepping, the result is what all processors of the product share. [Report.Lacks] also checks what is no version.
+// MinimumOf returns the versions that all Bulletins together require of a machine. If cpu is nil or has an unknown
+// stepping, the result is the minimum that applies to all processors of the product. [Report.Lacks] additionally checks
+// the requirements that are not versions: the mitigation bits and the check for memory aliases.
 func MinimumOf(p Product, cpu *CPU) (all Components) {
 	for _, b := range bulletins {
-		least := b.least(p, cpu)
-		all.SNP, all.Microcode = max(all.SNP, least.SNP), max(all.Microcode, least.Microcode)
+		minimum := b.minimumFor(p, cpu)
+		all.SNP = max(all.SNP, minimum.SNP)
+		all.Microcode = max(all.Microcode, minimum.Microcode)
 	}
 	return all
 }
 
-// Deadlines returns the times after now at which further bulletins begin to count, in their order.
+// Deadlines returns the times after now at which further bulletins begin to be enforced, in ascending order.
 func Deadlines(now time.Time) (days []time.Time) {
 	for _, b := range bulletins {
-		if b.counts.After(now) {
-			days = append(days, b.counts)
+		if b.enforcedFrom.After(now) {
+			days = append(days, b.enforcedFrom)
 		}
 	}
 	slices.SortFunc(days, time.Time.Compare)
 	return slices.CompactFunc(days, time.Time.Equal)
 }
 
-// Lacks compares the report with the bulletins that count for its product at a time. It returns the sorted names of those whose fix
-// the report does not show, and the date of the newest bulletin that it compared.
+// Lacks compares the report with the bulletins that apply to its product and are enforced at the given time. It returns
+// the sorted names of those whose fix the report does not show, and the publication date of the newest bulletin that it
+// compared.
 func (r *Report) Lacks(p Product, at time.Time) (names []string, newest time.Time) {
-	var mitigated uint64 // reports before version 5 show none
+	var mitigated uint64 // reports before version 5 have no mitigation vectors
 	if r.Mitigations != nil {
 		mitigated = r.Mitigations.Launch & r.Mitigations.Current
 	}
 	for _, b := range bulletins {
-		least, bits, aliasCheck := b.least(p, r.CPU), b.mitigation[p], slices.Contains(b.aliasCheck, p)
-		if b.counts.After(at) || (least == (Components{}) && bits == 0 && !aliasCheck) {
+		minimum := b.minimumFor(p, r.CPU)
+		requiredBits := b.mitigation[p]
+		needsAliasCheck := slices.Contains(b.aliasCheck, p)
+		appliesToProduct := minimum != (Components{}) || requiredBits != 0 || needsAliasCheck
+		if b.enforcedFrom.After(at) || !appliesToProduct {
 			continue
 		}
 		newest = b.published
-		if r.Below(p, least) != "" || mitigated&bits != bits || (aliasCheck && r.PlatformInfo&PlatformAliasCheck == 0) {
+
+		firmwareTooOld := r.Below(p, minimum) != ""
+		mitigationMissing := mitigated&requiredBits != requiredBits
+		aliasCheckMissing := needsAliasCheck && r.PlatformInfo&PlatformAliasCheck == 0
+		if firmwareTooOld || mitigationMissing || aliasCheckMissing {
 			names = append(names, b.name)
 		}
 	}

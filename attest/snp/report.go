@@ -13,6 +13,25 @@ const ReportSize = 0x4A0
 // signedSize is the size of the part that the signature covers.
 const signedSize = 0x2A0
 
+// The signature follows the signed part. Its numbers R and S are little endian, and each is padded to 72 bytes.
+const (
+	offsetR    = signedSize
+	offsetS    = signedSize + 72
+	scalarSize = 48 // of R and S without their padding
+)
+
+// algorithmECDSAP384 is the only known value of the report's signature algorithm: ECDSA P-384 with SHA-384.
+const algorithmECDSAP384 = 1
+
+// The layout of the report's flags word. All higher bits are reserved.
+const (
+	flagAuthorKeyEnabled = 1 << 0
+	flagMaskChipKey      = 1 << 1
+	signingKeyShift      = 2
+	signingKeyMask       = 0b111
+	knownFlagBits        = 5
+)
+
 // Errors of reading a report, wrapped with the numbers involved.
 var (
 	ErrShort     = errors.New("the report is truncated")
@@ -25,27 +44,27 @@ var (
 // Report is a parsed report. Nothing in it is verified. Byte fields are in the order of the report.
 type Report struct {
 	Version           uint32 // 2 to 6
-	GuestSVN          uint32 // of the id block
+	GuestSVN          uint32 // from the ID block
 	Policy            Policy
-	FamilyID          [16]byte // of the id block
-	ImageID           [16]byte // of the id block
-	VMPL              uint32   // privilege level of who asked for the report; 0 is the highest
+	FamilyID          [16]byte // from the ID block
+	ImageID           [16]byte // from the ID block
+	VMPL              uint32   // the privilege level that requested the report; 0 is the highest
 	CurrentTCB        TCB
 	PlatformInfo      PlatformInfo
 	AuthorKeyEnabled  bool
-	MaskChipKey       bool // the host switched the signature off
+	MaskChipKey       bool // the host has disabled the signing of reports
 	SigningKey        SigningKey
 	ReportData        [64]byte
 	Measurement       [48]byte // of the guest's memory at launch
 	HostData          [32]byte // given by the host at launch
-	IDKeyDigest       [48]byte // of the key that signed the id block; zero without one
-	AuthorKeyDigest   [48]byte // of the key that signed the id key
+	IDKeyDigest       [48]byte // of the key that signed the ID block; zero without one
+	AuthorKeyDigest   [48]byte // of the key that signed the ID key
 	ReportID          [32]byte
 	MigrationAgentID  [32]byte
-	ReportedTCB       TCB    // the one that the signing key belongs to
+	ReportedTCB       TCB    // the TCB that the signing key belongs to
 	CPU               *CPU   // nil before version 3
 	ChipID            ChipID // zero if the host masks it, and with a VLEK
-	CommittedTCB      TCB    // the host cannot go back behind this one
+	CommittedTCB      TCB    // the host cannot roll the firmware back below this TCB
 	CurrentFirmware   Firmware
 	CommittedFirmware Firmware
 	LaunchTCB         TCB
@@ -54,13 +73,13 @@ type Report struct {
 	R, S [48]byte // the signature, each in big endian
 }
 
-// Policy is what the guest's owner demanded of the machine at launch.
+// Policy is the guest policy: the requirements that the guest's owner set for the machine at launch.
 type Policy uint64
 
 // The bits of a Policy.
 const (
 	PolicySMT                  Policy = 1 << 16 // simultaneous multithreading is allowed
-	policyOne                  Policy = 1 << 17 // always set
+	policyMustBeOne            Policy = 1 << 17 // always set
 	PolicyMigration            Policy = 1 << 18 // a migration agent may be associated
 	PolicyDebug                Policy = 1 << 19 // the host can read the guest's memory
 	PolicySingleSocket         Policy = 1 << 20
@@ -69,13 +88,13 @@ const (
 	PolicyNoRAPL               Policy = 1 << 23 // power readings are off
 	PolicyCiphertextHidingDRAM Policy = 1 << 24
 	PolicyNoPageSwap           Policy = 1 << 25
-	policyKnown                Policy = 1<<26 - 1
+	policyKnownBits            Policy = 1<<26 - 1
 )
 
-// ABIMajor and ABIMinor are the least version of the firmware's interface.
+// ABIMajor returns the major part of the minimum firmware ABI version that the guest requires.
 func (p Policy) ABIMajor() uint8 { return uint8(p >> 8) }
 
-// ABIMinor belongs to ABIMajor.
+// ABIMinor returns the minor part of the minimum firmware ABI version that the guest requires.
 func (p Policy) ABIMinor() uint8 { return uint8(p) }
 
 // PlatformInfo says how the machine is configured. Bits that this package does not name may be set: new firmware adds some.
@@ -85,12 +104,12 @@ type PlatformInfo uint64
 const (
 	PlatformSMT                  PlatformInfo = 1 << iota
 	PlatformTSME                              // all memory is encrypted
-	PlatformECC                               // memory corrects errors
+	PlatformECC                               // memory has error correction
 	PlatformNoRAPL                            // power readings are off
 	PlatformCiphertextHidingDRAM              // the host cannot watch ciphertext change
 	PlatformAliasCheck                        // memory modules were checked for aliases
 	PlatformIOMMUWriteSafe
-	PlatformTIO // trusted devices
+	PlatformTIO // Trusted I/O for devices is enabled
 )
 
 // SigningKey is the kind of key that signed a report.
@@ -126,7 +145,8 @@ func (f Firmware) String() string { return fmt.Sprintf("%d.%d.%d", f.Major, f.Mi
 // Mitigations says which vulnerabilities the firmware mitigates, by bits that AMD's bulletins name.
 type Mitigations struct{ Launch, Current uint64 }
 
-// ParseReport decodes a report; all bytes must belong to it. Structure only: nothing is verified.
+// ParseReport decodes a report. All bytes of raw must belong to it. ParseReport checks only the structure, and verifies
+// nothing. The offsets are those of AMD publication 56860.
 func ParseReport(raw []byte) (*Report, error) {
 	switch {
 	case len(raw) < ReportSize:
@@ -134,55 +154,72 @@ func ParseReport(raw []byte) (*Report, error) {
 	case len(raw) > ReportSize:
 		return nil, fmt.Errorf("%w: %d of them", ErrTrailing, len(raw)-ReportSize)
 	}
-	r := &Report{Version: le32(raw, 0)}
+	r := &Report{Version: uint32At(raw, 0)}
 	if r.Version < 2 || r.Version > 6 {
 		return nil, fmt.Errorf("%w: %d, known are 2 to 6", ErrVersion, r.Version)
 	}
-	if algorithm := le32(raw, 0x34); algorithm != 1 {
+	if algorithm := uint32At(raw, 0x34); algorithm != algorithmECDSAP384 {
 		return nil, fmt.Errorf("%w: %d, known is 1 (ECDSA P-384 with SHA-384)", ErrAlgorithm, algorithm)
 	}
-	flags := le32(raw, 0x48)
-	r.Policy = Policy(le64(raw, 0x08))
-	if r.Policy&policyOne == 0 || r.Policy&^policyKnown != 0 {
+	flags := uint32At(raw, 0x48)
+	r.Policy = Policy(uint64At(raw, 0x08))
+	if r.Policy&policyMustBeOne == 0 || r.Policy&^policyKnownBits != 0 {
 		return nil, fmt.Errorf("%w: guest policy %#x", ErrReserved, uint64(r.Policy))
 	}
-	if flags>>5 != 0 {
+	if flags>>knownFlagBits != 0 {
 		return nil, fmt.Errorf("%w: flags %#x", ErrReserved, flags)
 	}
-	if at := r.reserved(raw); at >= 0 {
+	if at := r.findNonzeroReserved(raw); at >= 0 {
 		return nil, fmt.Errorf("%w: byte %#x is not 0", ErrReserved, at)
 	}
-	r.GuestSVN, r.VMPL = le32(raw, 0x04), le32(raw, 0x30)
-	r.PlatformInfo = PlatformInfo(le64(raw, 0x40))
-	r.AuthorKeyEnabled, r.MaskChipKey, r.SigningKey = flags&1 != 0, flags&2 != 0, SigningKey(flags>>2&7)
+
+	r.GuestSVN = uint32At(raw, 0x04)
+	r.VMPL = uint32At(raw, 0x30)
+	r.PlatformInfo = PlatformInfo(uint64At(raw, 0x40))
+	r.AuthorKeyEnabled = flags&flagAuthorKeyEnabled != 0
+	r.MaskChipKey = flags&flagMaskChipKey != 0
+	r.SigningKey = SigningKey((flags >> signingKeyShift) & signingKeyMask)
 	if r.Version >= 3 {
 		r.CPU = &CPU{raw[0x188], raw[0x189], raw[0x18A]}
 	}
 	if r.Version >= 5 {
-		r.Mitigations = &Mitigations{Launch: le64(raw, 0x1F8), Current: le64(raw, 0x200)}
+		r.Mitigations = &Mitigations{Launch: uint64At(raw, 0x1F8), Current: uint64At(raw, 0x200)}
 	}
-	r.CurrentFirmware, r.CommittedFirmware = firmware(raw[0x1E8:]), firmware(raw[0x1EC:])
-	for _, f := range r.fields() {
-		copy(f.bytes, raw[f.at:])
+	r.CurrentFirmware = parseFirmware(raw[0x1E8:])
+	r.CommittedFirmware = parseFirmware(raw[0x1EC:])
+	for _, f := range r.byteFields() {
+		copy(f.bytes, raw[f.offset:])
 	}
-	for i := range r.R { // the report has the numbers in little endian
-		r.R[47-i], r.S[47-i] = raw[signedSize+i], raw[signedSize+72+i]
+	for i := range scalarSize { // from little endian to big endian
+		r.R[scalarSize-1-i] = raw[offsetR+i]
+		r.S[scalarSize-1-i] = raw[offsetS+i]
 	}
 	return r, nil
 }
 
-// field is a byte field of a report.
-type field struct {
-	bytes []byte
-	at    int
+// byteField pairs a field of Report with its offset in the encoding.
+type byteField struct {
+	bytes  []byte
+	offset int
 }
 
-// fields are those that are bytes and nothing else.
-func (r *Report) fields() []field {
-	return []field{
-		{r.FamilyID[:], 0x10}, {r.ImageID[:], 0x20}, {r.CurrentTCB[:], 0x38}, {r.ReportData[:], 0x50}, {r.Measurement[:], 0x90},
-		{r.HostData[:], 0xC0}, {r.IDKeyDigest[:], 0xE0}, {r.AuthorKeyDigest[:], 0x110}, {r.ReportID[:], 0x140},
-		{r.MigrationAgentID[:], 0x160}, {r.ReportedTCB[:], 0x180}, {r.ChipID[:], 0x1A0}, {r.CommittedTCB[:], 0x1E0}, {r.LaunchTCB[:], 0x1F0},
+// byteFields returns the fields that are plain byte arrays, and so are decoded and encoded by copying.
+func (r *Report) byteFields() []byteField {
+	return []byteField{
+		{r.FamilyID[:], 0x10},
+		{r.ImageID[:], 0x20},
+		{r.CurrentTCB[:], 0x38},
+		{r.ReportData[:], 0x50},
+		{r.Measurement[:], 0x90},
+		{r.HostData[:], 0xC0},
+		{r.IDKeyDigest[:], 0xE0},
+		{r.AuthorKeyDigest[:], 0x110},
+		{r.ReportID[:], 0x140},
+		{r.MigrationAgentID[:], 0x160},
+		{r.ReportedTCB[:], 0x180},
+		{r.ChipID[:], 0x1A0},
+		{r.CommittedTCB[:], 0x1E0},
+		{r.LaunchTCB[:], 0x1F0},
 	}
 }
 
@@ -192,23 +229,25 @@ func (r *Report) AppendSigned(b []byte) []byte {
 	start := len(b)
 	b = append(b, make([]byte, signedSize)...)
 	raw := b[start:]
-	flags := uint32(r.SigningKey&7) << 2
+
+	flags := uint32(r.SigningKey&signingKeyMask) << signingKeyShift
 	if r.AuthorKeyEnabled {
-		flags |= 1
+		flags |= flagAuthorKeyEnabled
 	}
 	if r.MaskChipKey {
-		flags |= 2
+		flags |= flagMaskChipKey
 	}
+
 	put := binary.LittleEndian.PutUint32
 	put(raw, r.Version)
 	put(raw[0x04:], r.GuestSVN)
 	put(raw[0x30:], r.VMPL)
-	put(raw[0x34:], 1) // ECDSA P-384 with SHA-384
+	put(raw[0x34:], algorithmECDSAP384)
 	put(raw[0x48:], flags)
 	binary.LittleEndian.PutUint64(raw[0x08:], uint64(r.Policy))
 	binary.LittleEndian.PutUint64(raw[0x40:], uint64(r.PlatformInfo))
-	for _, f := range r.fields() {
-		copy(raw[f.at:], f.bytes)
+	for _, f := range r.byteFields() {
+		copy(raw[f.offset:], f.bytes)
 	}
 	if r.CPU != nil {
 		copy(raw[0x188:], []byte{r.CPU.Family, r.CPU.Model, r.CPU.Stepping})
@@ -222,42 +261,53 @@ func (r *Report) AppendSigned(b []byte) []byte {
 	return b
 }
 
-// reserved returns the place of a byte that must be 0 in this version and is not, or -1. Version 6 adds three fields from 0x220 on.
-// They are zeros on all processors that this package knows, so they count as reserved.
-func (r *Report) reserved(raw []byte) int {
-	cpu, mitigations := 0x188, 0x1F8 // these fields came with versions 3 and 5
+// findNonzeroReserved returns the offset of the first byte that is reserved in the report's version and is not zero, or
+// -1 if there is none. Version 6 adds three fields from offset 0x220 on. They are zero on all processors that this
+// package knows, so it treats them as reserved.
+func (r *Report) findNonzeroReserved(raw []byte) int {
+	// The CPU and mitigation fields took over reserved bytes in versions 3 and 5.
+	afterCPU := 0x188
 	if r.Version >= 3 {
-		cpu += 3
+		afterCPU += 3
 	}
+	afterMitigations := 0x1F8
 	if r.Version >= 5 {
-		mitigations += 16
+		afterMitigations += 16
 	}
-	for _, part := range [][2]int{
-		{0x4C, 0x50}, {cpu, 0x1A0}, {0x1EB, 0x1EC}, {0x1EF, 0x1F0}, {mitigations, signedSize},
-		{signedSize + 48, signedSize + 72}, {signedSize + 72 + 48, ReportSize},
+
+	for _, reserved := range []struct{ start, end int }{
+		{0x4C, 0x50},
+		{afterCPU, 0x1A0},
+		{0x1EB, 0x1EC},
+		{0x1EF, 0x1F0},
+		{afterMitigations, signedSize},
+		{offsetR + scalarSize, offsetS},
+		{offsetS + scalarSize, ReportSize},
 	} {
-		if i := slices.IndexFunc(raw[part[0]:part[1]], func(c byte) bool { return c != 0 }); i >= 0 {
-			return part[0] + i
+		if i := slices.IndexFunc(raw[reserved.start:reserved.end], func(c byte) bool { return c != 0 }); i >= 0 {
+			return reserved.start + i
 		}
 	}
 	return -1
 }
 
-func firmware(raw []byte) Firmware { return Firmware{Build: raw[0], Minor: raw[1], Major: raw[2]} }
+func parseFirmware(raw []byte) Firmware { return Firmware{Build: raw[0], Minor: raw[1], Major: raw[2]} }
 
-func le32(raw []byte, at int) uint32 { return binary.LittleEndian.Uint32(raw[at:]) }
-func le64(raw []byte, at int) uint64 { return binary.LittleEndian.Uint64(raw[at:]) }
+func uint32At(raw []byte, at int) uint32 { return binary.LittleEndian.Uint32(raw[at:]) }
+func uint64At(raw []byte, at int) uint64 { return binary.LittleEndian.Uint64(raw[at:]) }
 
 // Debug reports whether the host can read the guest's memory.
 func (r *Report) Debug() bool { return r.Policy&PolicyDebug != 0 }
 
 // Append appends the whole report: the exact inverse of ParseReport.
 func (r *Report) Append(b []byte) []byte {
-	b = r.AppendSigned(b)
 	start := len(b)
+	b = r.AppendSigned(b)
 	b = append(b, make([]byte, ReportSize-signedSize)...)
-	for i := range r.R {
-		b[start+i], b[start+72+i] = r.R[47-i], r.S[47-i]
+	raw := b[start:]
+	for i := range scalarSize { // from big endian to little endian
+		raw[offsetR+i] = r.R[scalarSize-1-i]
+		raw[offsetS+i] = r.S[scalarSize-1-i]
 	}
 	return b
 }

@@ -29,13 +29,14 @@ const (
 		"2t23Ot3zyhTcv5gDbABu0LjVe98uRnS15SMwK//lJt9e5BqKvgABkSoABf+B4VFtPVEX0ygrYaFaI9i5ABrxnVBmzXpRb21iI1NlNCfOGUPIhVpWE="
 )
 
-// AMDRoots returns AMD's root keys. Keys are pinned and not certificates: AMD may issue another certificate for a key.
+// AMDRoots returns AMD's root keys. The package pins keys and not certificates, because AMD may issue another certificate
+// for the same key.
 func AMDRoots() Roots {
 	roots := make(Roots)
 	for product, text := range map[Product]string{Milan: arkMilan, Genoa: arkGenoa, Turin: arkTurin} {
 		modulus, err := base64.StdEncoding.DecodeString(text)
 		if err != nil {
-			continue // not reached: a test verifies evidence of each product
+			continue // unreachable: a test verifies evidence of each product
 		}
 		roots[product] = &rsa.PublicKey{N: new(big.Int).SetBytes(modulus), E: 65537}
 	}

@@ -16,7 +16,7 @@ const (
 	Turin Product = "Turin"
 )
 
-// ErrProduct says that the processor is none that this package knows, or another than the certificate is for.
+// ErrProduct says that the processor is of an unknown generation, or not of the generation that the certificate is for.
 var ErrProduct = errors.New("the processor is of another generation")
 
 // Product returns the generation of a processor.
@@ -32,8 +32,8 @@ func (c CPU) Product() (Product, error) {
 	return "", fmt.Errorf("%w than Milan, Genoa and Turin: family %#x, model %#x", ErrProduct, c.Family, c.Model)
 }
 
-// TCB is the version of all that a machine runs below its guests, one byte a component. Which byte is which depends on the
-// product: compare components, never the bytes as one number.
+// TCB holds the security versions of a machine's firmware and microcode, one byte per component. The layout depends on the
+// product, so compare Components, and never the bytes as one number.
 type TCB [8]byte
 
 // Components are the security versions of the parts of a TCB.
@@ -45,7 +45,7 @@ type Components struct {
 	Microcode  uint8
 }
 
-// Components reads the TCB as that product has it.
+// Components decodes the TCB with the layout of the given product.
 func (t TCB) Components(p Product) Components {
 	if p == Turin {
 		return Components{FMC: t[0], BootLoader: t[1], TEE: t[2], SNP: t[3], Microcode: t[7]}
@@ -53,7 +53,7 @@ func (t TCB) Components(p Product) Components {
 	return Components{BootLoader: t[0], TEE: t[1], SNP: t[6], Microcode: t[7]}
 }
 
-// TCB writes the components as that product has them.
+// TCB encodes the components with the layout of the given product.
 func (c Components) TCB(p Product) TCB {
 	if p == Turin {
 		return TCB{0: c.FMC, 1: c.BootLoader, 2: c.TEE, 3: c.SNP, 7: c.Microcode}
@@ -61,15 +61,19 @@ func (c Components) TCB(p Product) TCB {
 	return TCB{0: c.BootLoader, 1: c.TEE, 6: c.SNP, 7: c.Microcode}
 }
 
-// Below names the components that are older than those of least, separated by spaces: none if it returns "".
+// Below describes the components of c that are older than those of least, separated by semicolons. It returns "" if
+// there are none.
 func (c Components) Below(least Components) string {
 	var names []string
 	for _, part := range []struct {
 		name      string
 		got, want uint8
 	}{
-		{"fmc", c.FMC, least.FMC}, {"boot_loader", c.BootLoader, least.BootLoader}, {"tee", c.TEE, least.TEE},
-		{"snp", c.SNP, least.SNP}, {"microcode", c.Microcode, least.Microcode},
+		{"fmc", c.FMC, least.FMC},
+		{"boot_loader", c.BootLoader, least.BootLoader},
+		{"tee", c.TEE, least.TEE},
+		{"snp", c.SNP, least.SNP},
+		{"microcode", c.Microcode, least.Microcode},
 	} {
 		if part.got < part.want {
 			names = append(names, fmt.Sprintf("%s %d, minimum is %d", part.name, part.got, part.want))
@@ -78,9 +82,13 @@ func (c Components) Below(least Components) string {
 	return strings.Join(names, "; ")
 }
 
-// Below names the components of a guest's firmware that are older than those of least, as [Components.Below] does. Three versions count: the reported
-// one, to which the signing key belongs; the committed one, to which the host can go back at any time; and the one that launched the
-// guest, which made the measurement. Firmware can be updated below a guest that older firmware has launched with what the host wanted.
+// Below describes the components of the report's firmware that are older than those of least, as [Components.Below]
+// does. It checks three TCB versions, and describes the first one that is too old:
+//
+//   - the reported TCB, to which the signing key belongs;
+//   - the committed TCB, to which the host can roll back at any time;
+//   - the launch TCB, whose firmware made the measurement. A host could use old firmware to launch a guest with contents
+//     of its choice, and then update the firmware while the guest runs.
 func (r *Report) Below(p Product, least Components) string {
 	for _, t := range []TCB{r.ReportedTCB, r.CommittedTCB, r.LaunchTCB} {
 		if below := t.Components(p).Below(least); below != "" {

@@ -16,7 +16,7 @@ import (
 	"github.com/claviger/claviger/internal/cache"
 )
 
-// Errors of verification, wrapped with what was found.
+// Errors of verification. They are wrapped with details; match them with errors.Is.
 var (
 	ErrConfig     = errors.New("snp: no root keys")
 	ErrEarly      = errors.New("the certificates are not yet valid")
@@ -33,15 +33,16 @@ var (
 // Roots are the keys that are trusted, by product.
 type Roots map[Product]crypto.PublicKey
 
-// Endorsement is what vouches for the key that signed a report: certificates in DER, and a revocation list in DER. All of it
-// is untrusted until Verify has checked it.
+// Endorsement holds the certificates of the key that signed a report, and a revocation list, all in DER. All of it is
+// untrusted until Verify has checked it.
 type Endorsement struct {
 	Leaf   []byte // the VCEK or VLEK
 	Issuer []byte // the ASK or ASVK
 	CRL    []byte // of the root key
 }
 
-// ReadEndorsement says what an endorsement claims to be for. It is NOT verified: use it to choose what to fetch.
+// ReadEndorsement returns the product and the chip that an endorsement names. The result is NOT verified. Use it only to
+// choose what to fetch.
 func ReadEndorsement(e Endorsement) (Product, ChipID, error) {
 	l, err := parseLeaf(e.Leaf)
 	if err != nil {
@@ -52,21 +53,21 @@ func ReadEndorsement(e Endorsement) (Product, ChipID, error) {
 	return l.product, id, nil
 }
 
-// Proof says what a chain of signatures covers, besides the report.
+// Proof holds the facts that Verify has established from the certificates and the revocation list.
 type Proof struct {
 	Product     Product
 	SigningKey  SigningKey
 	TCB         Components // the firmware that the key belongs to; equal to the report's ReportedTCB
-	ChipID      ChipID     // of a VCEK, also where the report masks it
-	Provider    string     // of a VLEK: the cloud provider
-	Expiry      time.Time  // the first of the certificates' ends and the list's next update
+	ChipID      ChipID     // VCEK only; set even if the report masks the chip id
+	Provider    string     // VLEK only: the cloud provider
+	Expiry      time.Time  // the earliest of the certificates' expiry times and the list's next update
 	CRLIssued   time.Time  // zero without a list
 	CRLNumber   string
-	LatestIssue time.Time // the last of all issue times: a lower bound for the current time
+	LatestIssue time.Time // the latest of all issue times: a lower bound for the current time
 }
 
-// Verifier verifies reports. It is safe for concurrent use, and remembers in bounded caches which signatures hold; times and
-// revocation it checks every time.
+// Verifier verifies reports. It is safe for concurrent use. It keeps verified signatures in bounded caches, and checks
+// times and revocation on every call.
 type Verifier struct {
 	roots   Roots
 	issuers *cache.Cache[*issuer]
@@ -75,10 +76,11 @@ type Verifier struct {
 	reports *cache.Cache[struct{}]
 }
 
-// Caches say how many entries a verifier keeps: 0 stands for the number given here, a negative one for none.
+// Caches sets the capacity of a Verifier's caches, in entries. Zero selects the default, and a negative number disables
+// a cache.
 type Caches struct {
-	Leaves  int // certificates of chips and providers; 2048
-	Reports int // 4096
+	Leaves  int // certificates of chips and providers; the default is 2048
+	Reports int // the default is 4096
 }
 
 // NewVerifier returns a verifier that trusts these keys.
@@ -102,17 +104,17 @@ func NewVerifier(roots Roots, caches Caches) (*Verifier, error) {
 	}, nil
 }
 
-// Verify verifies a report at the time now. The list may be used for grace after its next update was due. Without a list
-// nothing is said about revocation: the Proof's CRLIssued is zero then.
+// Verify verifies a report at the time now. It accepts the revocation list for the duration grace after the list's next
+// update was due. If the endorsement has no list, Verify does not check revocation, and the Proof's CRLIssued is zero.
 func (v *Verifier) Verify(r *Report, e Endorsement, now time.Time, grace time.Duration) (*Proof, error) {
-	l, proof, err := v.chain(e, now, grace)
+	l, proof, err := v.verifyChain(e, now, grace)
 	if err != nil {
 		return nil, err
 	}
 	if r.SigningKey != l.kind {
 		return nil, fmt.Errorf("%w: %s, and a certificate of a %s", ErrKeyKind, r.SigningKey, l.kind)
 	}
-	if err := v.signature(r, l); err != nil {
+	if err := v.verifyReportSignature(r, l); err != nil {
 		return nil, err
 	}
 	if r.CPU != nil {
@@ -127,7 +129,8 @@ func (v *Verifier) Verify(r *Report, e Endorsement, now time.Time, grace time.Du
 	if r.ReportedTCB != l.tcb {
 		return nil, fmt.Errorf("%w: %x, and %x", ErrTCB, l.tcb, r.ReportedTCB)
 	}
-	if l.kind == VCEK && r.ChipID != (ChipID{}) { // the host may mask it; the key is the chip's anyway
+	// The host may mask the chip id in the report. That is harmless, because the VCEK identifies the chip anyway.
+	if l.kind == VCEK && r.ChipID != (ChipID{}) {
 		var want ChipID
 		copy(want[:], l.chip)
 		if r.ChipID != want {
@@ -137,83 +140,90 @@ func (v *Verifier) Verify(r *Report, e Endorsement, now time.Time, grace time.Du
 	return proof, nil
 }
 
-// VerifyIssuer verifies an intermediate certificate alone, for those who check what they fetched.
+// VerifyIssuer verifies an intermediate certificate without a report, so that callers can check what they have fetched.
 func (v *Verifier) VerifyIssuer(raw, crl []byte, now time.Time, grace time.Duration) (Product, error) {
-	i, err := v.issuer(raw)
+	i, err := v.verifyIssuerSignature(raw)
 	if err != nil {
 		return "", err
 	}
-	if err := valid(i.certificate, now); err != nil {
+	if err := checkCertificatePeriod(i.certificate, now); err != nil {
 		return "", err
 	}
-	if _, err := v.revocation(i, crl, now, grace); err != nil {
+	if _, err := v.checkRevocation(i, crl, now, grace); err != nil {
 		return "", err
 	}
 	return i.product, nil
 }
 
-// VerifyCRL verifies a revocation list alone, and says for which product it is.
+// VerifyCRL verifies a revocation list on its own, and returns the product that it is for.
 func (v *Verifier) VerifyCRL(raw []byte, now time.Time, grace time.Duration) (Product, *x509.RevocationList, error) {
 	for product := range v.roots {
-		list, err := v.list(raw, product)
+		list, err := v.verifyCRLSignature(raw, product)
 		if err != nil {
 			continue
 		}
-		return product, list, current(list, now, grace)
+		return product, list, checkCRLPeriod(list, now, grace)
 	}
 	return "", nil, fmt.Errorf("%w: no root key signed it", ErrCRL)
 }
 
-// chain verifies the certificates and what the list says about them.
-func (v *Verifier) chain(e Endorsement, now time.Time, grace time.Duration) (*leaf, *Proof, error) {
+// verifyChain verifies the endorsement's certificates, their validity periods and their revocation status.
+func (v *Verifier) verifyChain(e Endorsement, now time.Time, grace time.Duration) (*leaf, *Proof, error) {
 	if now.IsZero() {
 		return nil, nil, fmt.Errorf("%w: no time was given", ErrEarly)
 	}
-	i, err := v.issuer(e.Issuer)
+	i, err := v.verifyIssuerSignature(e.Issuer)
 	if err != nil {
 		return nil, nil, err
 	}
-	l, err := v.leaf(e.Leaf, e.Issuer, i)
+	l, err := v.verifyLeaf(e.Leaf, e.Issuer, i)
 	if err != nil {
 		return nil, nil, err
 	}
 	for _, c := range []*x509.Certificate{i.certificate, l.certificate} {
-		if err := valid(c, now); err != nil {
+		if err := checkCertificatePeriod(c, now); err != nil {
 			return nil, nil, err
 		}
 	}
+
 	p := &Proof{
-		Product: l.product, SigningKey: l.kind, TCB: l.tcb.Components(l.product), Provider: l.provider,
-		Expiry: first(i.certificate.NotAfter, l.certificate.NotAfter), LatestIssue: last(i.certificate.NotBefore, l.certificate.NotBefore),
+		Product:     l.product,
+		SigningKey:  l.kind,
+		TCB:         l.tcb.Components(l.product),
+		Provider:    l.provider,
+		Expiry:      earlierOf(i.certificate.NotAfter, l.certificate.NotAfter),
+		LatestIssue: laterOf(i.certificate.NotBefore, l.certificate.NotBefore),
 	}
 	copy(p.ChipID[:], l.chip)
-	list, err := v.revocation(i, e.CRL, now, grace)
+	list, err := v.checkRevocation(i, e.CRL, now, grace)
 	if err != nil {
 		return nil, nil, err
 	}
 	if list != nil {
-		p.CRLIssued, p.CRLNumber = list.ThisUpdate, list.Number.String()
-		p.Expiry, p.LatestIssue = first(p.Expiry, list.NextUpdate), last(p.LatestIssue, list.ThisUpdate)
+		p.CRLIssued = list.ThisUpdate
+		p.CRLNumber = list.Number.String()
+		p.Expiry = earlierOf(p.Expiry, list.NextUpdate)
+		p.LatestIssue = laterOf(p.LatestIssue, list.ThisUpdate)
 	}
 	return l, p, nil
 }
 
-func first(a, b time.Time) time.Time {
+func earlierOf(a, b time.Time) time.Time {
 	if b.Before(a) {
 		return b
 	}
 	return a
 }
 
-func last(a, b time.Time) time.Time {
+func laterOf(a, b time.Time) time.Time {
 	if b.After(a) {
 		return b
 	}
 	return a
 }
 
-// issuer verifies that a root key signed the intermediate.
-func (v *Verifier) issuer(raw []byte) (*issuer, error) {
+// verifyIssuerSignature verifies that a root key signed the intermediate.
+func (v *Verifier) verifyIssuerSignature(raw []byte) (*issuer, error) {
 	key := cache.Content{raw}
 	if i, ok := v.issuers.Get(key); ok {
 		return i, nil
@@ -227,15 +237,15 @@ func (v *Verifier) issuer(raw []byte) (*issuer, error) {
 		return nil, fmt.Errorf("%w: no trusted root key is for %q", ErrChain, i.certificate.Issuer.CommonName)
 	}
 	c := i.certificate
-	if err := signed(root, c.SignatureAlgorithm, c.RawTBSCertificate, c.Signature); err != nil {
+	if err := checkSignature(root, c.SignatureAlgorithm, c.RawTBSCertificate, c.Signature); err != nil {
 		return nil, fmt.Errorf("%w: the key of %s did not sign the intermediate: %w", ErrChain, c.Issuer.CommonName, err)
 	}
 	v.issuers.Put(key, i)
 	return i, nil
 }
 
-// leaf verifies that the intermediate signed the leaf, and that it may sign this kind.
-func (v *Verifier) leaf(raw, issuerRaw []byte, i *issuer) (*leaf, error) {
+// verifyLeaf verifies that the intermediate signed the leaf, and that it may sign keys of this kind and product.
+func (v *Verifier) verifyLeaf(raw, issuerRaw []byte, i *issuer) (*leaf, error) {
 	key := cache.Content{raw, issuerRaw}
 	if l, ok := v.leaves.Get(key); ok {
 		return l, nil
@@ -245,7 +255,7 @@ func (v *Verifier) leaf(raw, issuerRaw []byte, i *issuer) (*leaf, error) {
 		return nil, err
 	}
 	c := l.certificate
-	if err := signed(i.certificate.PublicKey, c.SignatureAlgorithm, c.RawTBSCertificate, c.Signature); err != nil {
+	if err := checkSignature(i.certificate.PublicKey, c.SignatureAlgorithm, c.RawTBSCertificate, c.Signature); err != nil {
 		return nil, fmt.Errorf("%w: %s did not sign the leaf: %w", ErrChain, i.certificate.Subject.CommonName, err)
 	}
 	if l.kind != i.kind {
@@ -258,8 +268,8 @@ func (v *Verifier) leaf(raw, issuerRaw []byte, i *issuer) (*leaf, error) {
 	return l, nil
 }
 
-// signed checks a signature by a key whose certificate is not at hand. AMD signs with PSS; the simulator's keys are on curves.
-func signed(key crypto.PublicKey, algorithm x509.SignatureAlgorithm, data, signature []byte) error {
+// checkSignature checks a signature with a bare public key. AMD signs with RSA-PSS, and the simulator with ECDSA.
+func checkSignature(key crypto.PublicKey, algorithm x509.SignatureAlgorithm, data, signature []byte) error {
 	switch algorithm {
 	case x509.SHA384WithRSAPSS, x509.ECDSAWithSHA256, x509.ECDSAWithSHA384:
 	default:
@@ -268,7 +278,7 @@ func signed(key crypto.PublicKey, algorithm x509.SignatureAlgorithm, data, signa
 	return (&x509.Certificate{PublicKey: key}).CheckSignature(algorithm, data, signature)
 }
 
-func valid(c *x509.Certificate, now time.Time) error {
+func checkCertificatePeriod(c *x509.Certificate, now time.Time) error {
 	switch {
 	case now.Before(c.NotBefore):
 		return fmt.Errorf("%w: %s is valid from %s on", ErrEarly, c.Subject.CommonName, c.NotBefore.UTC().Format(time.RFC3339))
@@ -278,16 +288,17 @@ func valid(c *x509.Certificate, now time.Time) error {
 	return nil
 }
 
-// revocation checks the intermediate against the list, if there is one. AMD revokes intermediates only.
-func (v *Verifier) revocation(i *issuer, raw []byte, now time.Time, grace time.Duration) (*x509.RevocationList, error) {
+// checkRevocation verifies the revocation list in raw, and checks that it does not revoke the intermediate. AMD revokes
+// only intermediates. If raw is empty, checkRevocation returns a nil list and no error.
+func (v *Verifier) checkRevocation(i *issuer, raw []byte, now time.Time, grace time.Duration) (*x509.RevocationList, error) {
 	if len(raw) == 0 {
 		return nil, nil
 	}
-	list, err := v.list(raw, i.product)
+	list, err := v.verifyCRLSignature(raw, i.product)
 	if err != nil {
 		return nil, err
 	}
-	if err := current(list, now, grace); err != nil {
+	if err := checkCRLPeriod(list, now, grace); err != nil {
 		return nil, err
 	}
 	for _, entry := range list.RevokedCertificateEntries {
@@ -299,8 +310,8 @@ func (v *Verifier) revocation(i *issuer, raw []byte, now time.Time, grace time.D
 	return list, nil
 }
 
-// list verifies that the root key of the product signed the list.
-func (v *Verifier) list(raw []byte, product Product) (*x509.RevocationList, error) {
+// verifyCRLSignature verifies that the root key of the product signed the list.
+func (v *Verifier) verifyCRLSignature(raw []byte, product Product) (*x509.RevocationList, error) {
 	if len(raw) > MaxCRL {
 		return nil, fmt.Errorf("%w: %d bytes, the limit is %d", ErrCRL, len(raw), MaxCRL)
 	}
@@ -315,7 +326,7 @@ func (v *Verifier) list(raw []byte, product Product) (*x509.RevocationList, erro
 	if list.Issuer.CommonName != "ARK-"+string(product) {
 		return nil, fmt.Errorf("%w: it was issued by %q", ErrCRL, list.Issuer.CommonName)
 	}
-	if err := signed(v.roots[product], list.SignatureAlgorithm, list.RawTBSRevocationList, list.Signature); err != nil {
+	if err := checkSignature(v.roots[product], list.SignatureAlgorithm, list.RawTBSRevocationList, list.Signature); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrCRL, err)
 	}
 	if list.NextUpdate.IsZero() || list.Number == nil {
@@ -325,7 +336,7 @@ func (v *Verifier) list(raw []byte, product Product) (*x509.RevocationList, erro
 	return list, nil
 }
 
-func current(list *x509.RevocationList, now time.Time, grace time.Duration) error {
+func checkCRLPeriod(list *x509.RevocationList, now time.Time, grace time.Duration) error {
 	switch {
 	case now.Before(list.ThisUpdate):
 		return fmt.Errorf("%w: the revocation list is dated %s", ErrEarly, list.ThisUpdate.UTC().Format(time.RFC3339))
@@ -335,8 +346,8 @@ func current(list *x509.RevocationList, now time.Time, grace time.Duration) erro
 	return nil
 }
 
-// signature verifies that the leaf's key signed the report.
-func (v *Verifier) signature(r *Report, l *leaf) error {
+// verifyReportSignature verifies that the leaf's key signed the report.
+func (v *Verifier) verifyReportSignature(r *Report, l *leaf) error {
 	var buffer [signedSize]byte
 	signed := r.AppendSigned(buffer[:0])
 	key := cache.Content{signed, r.R[:], r.S[:], l.certificate.RawSubjectPublicKeyInfo}
@@ -353,8 +364,8 @@ func (v *Verifier) signature(r *Report, l *leaf) error {
 	return nil
 }
 
-// SignedBy reports whether the key of a VCEK's or VLEK's certificate signed the report. The certificate is NOT verified: use this to
-// choose one, and [Verifier.Verify] to believe the report.
+// SignedBy reports whether the key in a VCEK or VLEK certificate signed the report. The certificate is NOT verified. Use
+// SignedBy to choose among certificates, and [Verifier.Verify] before trusting the report.
 func (r *Report) SignedBy(certificate []byte) bool {
 	l, err := parseLeaf(certificate)
 	return err == nil && r.signedWith(l.key)
