@@ -18,7 +18,7 @@ const (
 	maxAdvisories = 256
 )
 
-// Errors of this package, wrapped with particulars; match them with errors.Is.
+// Errors of this package. They are wrapped with details; match them with errors.Is.
 var (
 	ErrFormat      = errors.New("tcb: malformed document")
 	ErrSignature   = errors.New("tcb: document's signature does not verify")
@@ -27,55 +27,58 @@ var (
 	ErrModule      = errors.New("tcb: TDX module does not match its identity")
 	ErrQE          = errors.New("tcb: quoting enclave does not match its identity")
 
-	// ErrEarly is the ErrValidity of a document that was issued later than now. The clock is behind.
+	// ErrEarly wraps ErrValidity, and says that a document was issued later than now. The caller's clock must be behind.
 	ErrEarly = fmt.Errorf("%w", ErrValidity)
-	// ErrRewritten is the ErrSignature of a document that is not in the form in which Intel writes and signs all of them:
-	// something on the way has inserted white space, escaped characters or sorted the keys.
+	// ErrRewritten wraps ErrSignature, and says that the document is not in the form in which Intel writes and signs all
+	// its documents. An intermediary has inserted white space, escaped characters or sorted the keys.
 	ErrRewritten = fmt.Errorf("%w: its white space, escapes or order of keys are not Intel's", ErrSignature)
 )
 
-// envelope splits a signed envelope {name: {…}, "signature": "…"} and verifies the signature by signer over the exact bytes
-// of the inner object. What it returns was decoded from those bytes and nothing else: a JSON value is a slice of the text.
-func (d *decoder) envelope(envelope []byte, name string, signer *ecdsa.PublicKey) (value, error) {
-	inner, signature, err := d.split(envelope, name)
+// verifyEnvelope decodes a signed envelope {name: {…}, "signature": "…"}, and verifies the signature by signer over the
+// exact bytes of the inner object. It returns the inner object. That was decoded from the signed bytes and nothing else,
+// because every jsonValue refers to its own slice of the input.
+func (d *decoder) verifyEnvelope(envelope []byte, name string, signer *ecdsa.PublicKey) (jsonValue, error) {
+	inner, signature, err := d.splitEnvelope(envelope, name)
 	if err != nil {
-		return value{}, err
+		return jsonValue{}, err
 	}
-	if len(d.open[0].members) != 2 {
-		return value{}, fmt.Errorf("%w: envelope has keys other than %s and signature", ErrFormat, name)
+	if outer := d.stack[0]; len(outer.members) != 2 {
+		return jsonValue{}, fmt.Errorf("%w: envelope has keys other than %s and signature", ErrFormat, name)
 	}
-	if !signed(signer, inner.text, &signature) {
-		if !bytes.Equal(inner.append(nil, true), inner.text) {
-			return value{}, fmt.Errorf("%w: %s", ErrRewritten, name)
+	if !isSignedBy(signer, inner.text, &signature) {
+		if intelForm := inner.appendCompact(nil, true); !bytes.Equal(intelForm, inner.text) {
+			return jsonValue{}, fmt.Errorf("%w: %s", ErrRewritten, name)
 		}
-		return value{}, fmt.Errorf("%w: %s", ErrSignature, name)
+		return jsonValue{}, fmt.Errorf("%w: %s", ErrSignature, name)
 	}
 	return inner, nil
 }
 
-// split decodes an envelope, which then is the only open value. Nothing is verified.
-func (d *decoder) split(envelope []byte, name string) (inner value, signature [64]byte, err error) {
+// splitEnvelope decodes an envelope, and returns its inner object and its signature. Afterwards the envelope is the only
+// value on d.stack. Nothing is verified.
+func (d *decoder) splitEnvelope(envelope []byte, name string) (inner jsonValue, signature [64]byte, err error) {
 	if len(envelope) > maxDocument {
-		return value{}, signature, fmt.Errorf("%w: %d bytes, the limit is %d", ErrFormat, len(envelope), maxDocument)
+		return jsonValue{}, signature, fmt.Errorf("%w: %d bytes, the limit is %d", ErrFormat, len(envelope), maxDocument)
 	}
 	outer, err := d.decode(envelope)
 	if err != nil {
-		return value{}, signature, err
+		return jsonValue{}, signature, err
 	}
-	r := newReader(outer, root("envelope"))
-	inner, _ = r.get(name, '{')
-	r.hex("signature", signature[:])
+	r := newObjectReader(outer, rootPath("envelope"))
+	inner, _ = r.requireMember(name, kindObject)
+	r.readHex("signature", signature[:])
 	return inner, signature, r.err
 }
 
-// signed verifies the raw signature r ‖ s by signer over the SHA-256 of text.
-func signed(signer *ecdsa.PublicKey, text []byte, signature *[64]byte) bool {
+// isSignedBy reports whether the raw signature r ‖ s is a valid signature by signer over the SHA-256 of text.
+func isSignedBy(signer *ecdsa.PublicKey, text []byte, signature *[64]byte) bool {
 	digest := sha256.Sum256(text)
-	r, s := new(big.Int).SetBytes(signature[:32]), new(big.Int).SetBytes(signature[32:])
+	r := new(big.Int).SetBytes(signature[:32])
+	s := new(big.Int).SetBytes(signature[32:])
 	return signer != nil && ecdsa.Verify(signer, digest[:], r, s)
 }
 
-// hexID is the upper-case hexadecimal form of one byte.
+// hexID returns b as two upper-case hexadecimal digits.
 func hexID(b byte) string {
 	const digits = "0123456789ABCDEF"
 	return string([]byte{digits[b>>4], digits[b&15]})

@@ -51,7 +51,7 @@ func TestBounds(t *testing.T) {
 func TestIntegers(t *testing.T) {
 	t.Parallel()
 	for text, ok := range map[string]bool{"0": true, "255": true, "256": false, "-1": false, "1.0": false, "18446744073709551616": false} {
-		if n, got := (value{kind: '0', text: []byte(text)}).uint(255); got != ok || ok && fmt.Sprint(n) != text {
+		if n, got := (jsonValue{kind: '0', text: []byte(text)}).asUint(255); got != ok || ok && fmt.Sprint(n) != text {
 			t.Errorf("%s is read as %d, %t", text, n, got)
 		}
 	}

@@ -17,35 +17,35 @@ type Platform struct {
 // TD is the part of a TD report that an evaluation looks at.
 type TD struct {
 	TEETCBSVN      [16]byte
-	TEETCBSVN2     *[16]byte // TDX 1.5 bodies only: the TCB in force now, TEETCBSVN is that at launch
+	TEETCBSVN2     *[16]byte // TDX 1.5 bodies only: the current TCB; TEETCBSVN is the TCB at launch
 	MRSignerSEAM   [48]byte
 	SEAMAttributes [8]byte
 }
 
-// Part is the evaluation of one part of the TCB. Date is zero and Advisories empty when no level matched, and for a TDX
-// module of major version 0, which the platform's level covers.
+// Part is the evaluation of one part of the TCB. Date is zero and Advisories is empty if no level matched. The same holds
+// for a TDX module of major version 0, because the platform's level covers such a module.
 type Part struct {
-	Status     Status // as the document says; one that this version does not know counts as NotSupported in the whole
+	Status     Status // as the document states it; an unknown one makes Result.Status NotSupported
 	Date       time.Time
 	Advisories []string
 }
 
-// Result is an evaluation.
+// Result is the outcome of Evaluate: the combined status, and the evaluation of each part.
 type Result struct {
 	Status     Status
 	Date       time.Time // the oldest of the parts' dates
-	Advisories []string  // sorted union of the parts'
+	Advisories []string  // sorted union of the parts' advisories
 	Platform   Part
 	QE         Part
 	Module     *Part // TDX only
-	// Unknown is the status in a document that made the whole NotSupported because this version does not know it, or that a
-	// level cannot have; empty if there is none.
+	// Unknown is usually empty. If Status is NotSupported because the matching level has a status that this version does
+	// not know, or that such a level cannot have, Unknown holds that status.
 	Unknown Status
 }
 
 // Evaluate compares a platform with TCB info and QE identity. The documents must match the platform: same TEE, FMSPC and
-// PCEID. An error means that the TDX module is not a genuine one; a platform without a matching level is not an error but
-// has the status NotSupported.
+// PCEID. An error means that the TDX module is not genuine. A platform without a matching level is not an error, but has
+// the status NotSupported.
 //
 // Source: Intel SGX DCAP Quote Verification Library, "checkTcbLevel" and the checks it calls.
 func Evaluate(info *Info, identity *Identity, p Platform) (Result, error) {
@@ -53,42 +53,47 @@ func Evaluate(info *Info, identity *Identity, p Platform) (Result, error) {
 	r.QE = matchISV(identity.Levels, p.QEISVSVN)
 	if p.TD == nil {
 		r.Platform = info.matchLevel(p, nil)
-		r.Status = r.merged()
-		r.collect()
+		r.Status = r.mergedStatus()
+		r.summarizeParts()
 		return r, nil
 	}
+
 	if err := info.CheckModule(p.TD); err != nil {
 		return Result{}, err
 	}
-	r.judgeTD(info, p, p.TD.TEETCBSVN)
-	r.collect()
+	r.evaluateTD(info, p, p.TD.TEETCBSVN)
+	r.summarizeParts()
+
+	// A TDX 1.5 body also has the current TCB, which may be newer than the TCB at launch.
 	if p.TD.TEETCBSVN2 != nil {
-		now := Result{QE: r.QE}
-		now.judgeTD(info, p, *p.TD.TEETCBSVN2)
-		if r.Status = relaunch(r.Status, now.Status); r.Status == NotSupported && r.Unknown == "" {
-			r.Unknown = now.unknown()
+		current := Result{QE: r.QE}
+		current.evaluateTD(info, p, *p.TD.TEETCBSVN2)
+		r.Status = mergeLaunchAndCurrent(r.Status, current.Status)
+		if r.Status == NotSupported && r.Unknown == "" {
+			r.Unknown = current.unknownStatus()
 		}
 	}
 	return r, nil
 }
 
-// judgeTD judges a TD that has these SVNs.
-func (r *Result) judgeTD(info *Info, p Platform, svn [16]byte) {
-	r.Platform, r.Module = info.matchLevel(p, &svn), new(info.matchModule(svn))
-	r.Status = r.merged()
+// evaluateTD sets r.Platform, r.Module and r.Status for a TD with the given TEE_TCB_SVN. The caller must have set r.QE.
+func (r *Result) evaluateTD(info *Info, p Platform, svn [16]byte) {
+	r.Platform = info.matchLevel(p, &svn)
+	r.Module = new(info.matchModule(svn))
+	r.Status = r.mergedStatus()
 }
 
-// merged is the status of all parts together.
-func (r *Result) merged() Status {
-	status := r.Platform.Status.settled()
+// mergedStatus returns the combined status of all parts.
+func (r *Result) mergedStatus() Status {
+	status := r.Platform.Status.asPlatformStatus()
 	if r.Module != nil {
-		status = Merge(status, r.Module.Status.settledComponent())
+		status = Merge(status, r.Module.Status.asComponentStatus())
 	}
-	return Merge(status, r.QE.Status.settledComponent())
+	return Merge(status, r.QE.Status.asComponentStatus())
 }
 
-// collect fills in the date, the advisories and the unknown status of the whole.
-func (r *Result) collect() {
+// summarizeParts sets r.Date, r.Advisories and r.Unknown from the parts.
+func (r *Result) summarizeParts() {
 	parts := []Part{r.Platform, r.QE}
 	if r.Module != nil {
 		parts = append(parts, *r.Module)
@@ -102,28 +107,30 @@ func (r *Result) collect() {
 	slices.Sort(r.Advisories)
 	r.Advisories = slices.Compact(r.Advisories)
 	if r.Status == NotSupported {
-		r.Unknown = r.unknown()
+		r.Unknown = r.unknownStatus()
 	}
 }
 
-func (r *Result) unknown() Status {
-	if s := r.Platform.Status; s != s.settled() {
+// unknownStatus returns the first status of a part that is not valid for that part, or "" if all are valid.
+func (r *Result) unknownStatus() Status {
+	if s := r.Platform.Status; s != s.asPlatformStatus() {
 		return s
 	}
 	for _, p := range []*Part{&r.QE, r.Module} {
-		if p != nil && p.Status != p.Status.settledComponent() {
+		if p != nil && p.Status != p.Status.asComponentStatus() {
 			return p.Status
 		}
 	}
 	return ""
 }
 
-// matchLevel finds the level of a platform: the highest of which every SVN is at most the platform's. SVNs are compared
-// one by one, never as one number: a higher first component does not make up for a lower second. Those of a TD count if there is one.
+// matchLevel returns the highest level whose SVNs are all at most the platform's. SVNs are compared one by one, never as
+// one number, so a higher first component does not make up for a lower second one. If td is not nil, it is a TD's
+// TEE_TCB_SVN, and the level's TDX components are compared with it too.
 func (info *Info) matchLevel(p Platform, td *[16]byte) Part {
 	for i := range info.Levels {
 		level := &info.Levels[i]
-		if level.PCESVN > p.PCESVN || !reaches(p.Components[:], level.SGX[:]) {
+		if level.PCESVN > p.PCESVN || !allAtLeast(p.Components[:], level.SGX[:]) {
 			continue
 		}
 		if td != nil {
@@ -132,7 +139,7 @@ func (info *Info) matchLevel(p Platform, td *[16]byte) Part {
 			if td[1] > 0 {
 				first = 2
 			}
-			if !reaches(td[first:], level.TDX[first:]) {
+			if !allAtLeast(td[first:], level.TDX[first:]) {
 				continue
 			}
 		}
@@ -141,8 +148,8 @@ func (info *Info) matchLevel(p Platform, td *[16]byte) Part {
 	return Part{Status: NotSupported}
 }
 
-// reaches says whether each of have is at least its counterpart in need.
-func reaches(have, need []byte) bool {
+// allAtLeast reports whether each byte of have is at least its counterpart in need.
+func allAtLeast(have, need []byte) bool {
 	for i := range have {
 		if have[i] < need[i] {
 			return false
@@ -169,7 +176,7 @@ func (info *Info) CheckModule(td *TD) error {
 	}
 	want := info.Module
 	if version := td.TEETCBSVN[1]; version > 0 {
-		identity := info.module("TDX_" + hexID(version))
+		identity := info.findModule("TDX_" + hexID(version))
 		if identity == nil {
 			return fmt.Errorf("%w: no identity TDX_%s", ErrModule, hexID(version))
 		}
@@ -185,27 +192,28 @@ func (info *Info) CheckModule(td *TD) error {
 	return nil
 }
 
-// matchModule returns the part of a TDX module. One of major version 0 has no levels of its own: the platform's level covers it.
+// matchModule evaluates the TDX module. In svn, byte 0 is the module's SVN and byte 1 is its major version. A module of
+// major version 0 has no levels of its own, because the platform's level covers it.
 func (info *Info) matchModule(svn [16]byte) Part {
 	if svn[1] == 0 {
 		return Part{Status: UpToDate}
 	}
-	if identity := info.module("TDX_" + hexID(svn[1])); identity != nil {
+	if identity := info.findModule("TDX_" + hexID(svn[1])); identity != nil {
 		return matchISV(identity.Levels, uint16(svn[0]))
 	}
 	return Part{Status: NotSupported}
 }
 
-// relaunch puts together what the TCB was worth when the TD was launched, and what that in force is worth. A TD that is out of date by its launch
-// alone needs no more than a new start.
-func relaunch(launch, now Status) Status {
-	if now == NotSupported {
+// mergeLaunchAndCurrent combines the status of the TCB at the TD's launch with that of the current TCB. If only the TCB
+// at launch is out of date, relaunching the TD is enough, and the result is one of the TDRelaunchAdvised statuses.
+func mergeLaunchAndCurrent(launch, current Status) Status {
+	if current == NotSupported {
 		return NotSupported
 	}
 	if launch != OutOfDate && launch != OutOfDateConfigurationNeeded {
 		return launch
 	}
-	switch now {
+	switch current {
 	case UpToDate, SWHardeningNeeded:
 		if launch == OutOfDate {
 			return TDRelaunchAdvised

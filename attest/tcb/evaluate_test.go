@@ -282,7 +282,7 @@ func TestVectors(t *testing.T) {
 		if err != nil || !json.Valid(raw) {
 			t.Fatalf("%s: %v", filepath.Base(name), err)
 		}
-		r := newReader(outer, root("envelope"))
+		r := newObjectReader(outer, rootPath("envelope"))
 		if body, ok := r.lookup("tcbInfo"); ok {
 			infos++
 			_, err = parseInfo(body)
@@ -303,4 +303,4 @@ func TestVectors(t *testing.T) {
 	t.Logf("%d TCB infos and %d QE identities", infos, identities)
 }
 
-func (r *reader) mustGet(key string) value { v, _ := r.get(key, '{'); return v }
+func (r *objectReader) mustGet(key string) jsonValue { v, _ := r.requireMember(key, '{'); return v }

@@ -3,6 +3,7 @@ package tcb
 import (
 	"crypto/ecdsa"
 	"fmt"
+	"math"
 	"time"
 )
 
@@ -12,7 +13,7 @@ const (
 	TDQE = "TD_QE" // the quoting enclave of TDX
 )
 
-// Identity is a verified QE identity document: how a genuine quoting enclave identifies itself, and the status of its
+// Identity is a verified QE identity document. It describes a genuine quoting enclave, and gives the status of each of its
 // SVNs. It does not change after VerifyIdentity.
 type Identity struct {
 	ID               string // QE or TDQE
@@ -38,51 +39,56 @@ type EnclaveReport struct {
 	ISVSVN     uint16
 }
 
-// VerifyIdentity verifies the signature by signer over the raw inner object of a QE identity envelope of at most 64 KiB
-// and then decodes it. Validity in time is separate: see CheckValidity.
+// VerifyIdentity verifies the signature by signer over the raw inner object of a QE identity envelope of at most 64 KiB,
+// and then decodes that object. It does not check the validity period; see CheckValidity.
 func VerifyIdentity(envelope []byte, signer *ecdsa.PublicKey) (*Identity, error) {
 	d := decoders.Get().(*decoder)
 	defer d.release()
-	v, err := d.envelope(envelope, "enclaveIdentity", signer)
+	v, err := d.verifyEnvelope(envelope, "enclaveIdentity", signer)
 	if err != nil {
 		return nil, err
 	}
 	return parseIdentity(v)
 }
 
-func parseIdentity(v value) (*Identity, error) {
-	r := newReader(v, root("enclaveIdentity"))
-	id := &Identity{ID: r.str("id"), Version: int(r.uint("version", 1<<16))}
-	if r.err == nil && (id.Version != 2 || (id.ID != QE && id.ID != TDQE)) {
+func parseIdentity(v jsonValue) (*Identity, error) {
+	r := newObjectReader(v, rootPath("enclaveIdentity"))
+	id := new(Identity)
+	id.ID = r.readString("id")
+	id.Version = int(r.readUint("version", 1<<16))
+	supported := id.Version == 2 && (id.ID == QE || id.ID == TDQE)
+	if r.err == nil && !supported {
 		return nil, fmt.Errorf("%w: enclave identity version %d of %q", ErrUnsupported, id.Version, id.ID)
 	}
-	id.IssueDate, id.NextUpdate = r.time("issueDate"), r.time("nextUpdate")
-	id.EvaluationNumber = int(r.uint("tcbEvaluationDataNumber", 1<<31-1))
-	r.hex("miscselect", id.MiscSelect[:])
-	r.hex("miscselectMask", id.MiscSelectMask[:])
-	r.hex("attributes", id.Attributes[:])
-	r.hex("attributesMask", id.AttributesMask[:])
-	r.hex("mrsigner", id.MRSigner[:])
-	id.ISVProdID = uint16(r.uint("isvprodid", 1<<16-1))
-	id.Levels = parseISVLevels(&r, 1<<16-1)
+
+	id.IssueDate = r.readTime("issueDate")
+	id.NextUpdate = r.readTime("nextUpdate")
+	id.EvaluationNumber = int(r.readUint("tcbEvaluationDataNumber", math.MaxInt32))
+	r.readHex("miscselect", id.MiscSelect[:])
+	r.readHex("miscselectMask", id.MiscSelectMask[:])
+	r.readHex("attributes", id.Attributes[:])
+	r.readHex("attributesMask", id.AttributesMask[:])
+	r.readHex("mrsigner", id.MRSigner[:])
+	id.ISVProdID = uint16(r.readUint("isvprodid", math.MaxUint16))
+	id.Levels = parseISVLevels(&r, math.MaxUint16)
 	if r.err != nil {
 		return nil, r.err
 	}
 	return id, nil
 }
 
-// CheckValidity says whether now lies within [issue date, next update], both ends included; grace extends the later one.
+// CheckValidity checks that now lies between IssueDate and NextUpdate plus grace, both ends included.
 func (id *Identity) CheckValidity(now time.Time, grace time.Duration) error {
 	return checkValidity("QE identity", id.IssueDate, id.NextUpdate.Add(grace), now)
 }
 
-// Check verifies that the report is one of the enclave described: MISCSELECT and ATTRIBUTES under their masks, MRSIGNER and
-// ISVPRODID. The enclave's SVN is evaluated by Evaluate.
+// Check verifies that the report comes from the enclave that the identity describes. It compares MISCSELECT and ATTRIBUTES
+// under their masks, MRSIGNER and ISVPRODID. Evaluate checks the enclave's SVN.
 func (id *Identity) Check(r EnclaveReport) error {
 	switch {
-	case !masked(r.MiscSelect[:], id.MiscSelectMask[:], id.MiscSelect[:]):
+	case !equalUnderMask(r.MiscSelect[:], id.MiscSelectMask[:], id.MiscSelect[:]):
 		return fmt.Errorf("%w: MISCSELECT is %x", ErrQE, r.MiscSelect)
-	case !masked(r.Attributes[:], id.AttributesMask[:], id.Attributes[:]):
+	case !equalUnderMask(r.Attributes[:], id.AttributesMask[:], id.Attributes[:]):
 		return fmt.Errorf("%w: ATTRIBUTES are %x", ErrQE, r.Attributes)
 	case r.MRSigner != id.MRSigner:
 		return fmt.Errorf("%w: MRSIGNER is %x", ErrQE, r.MRSigner)
@@ -92,8 +98,8 @@ func (id *Identity) Check(r EnclaveReport) error {
 	return nil
 }
 
-// masked says whether got under mask equals want. The three have equal lengths.
-func masked(got, mask, want []byte) bool {
+// equalUnderMask reports whether got, masked with mask, equals want. All three must have the same length.
+func equalUnderMask(got, mask, want []byte) bool {
 	for i := range got {
 		if got[i]&mask[i] != want[i] {
 			return false

@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"crypto/ecdsa"
 	"fmt"
+	"math"
 	"slices"
 	"strings"
 	"time"
@@ -16,8 +17,8 @@ const (
 	TDX = "TDX"
 )
 
-// Info is a verified TCB info document: which SVNs of one platform family have which status. It does not change after
-// VerifyInfo.
+// Info is a verified TCB info document. It gives the status of each TCB level of one platform family. It does not change
+// after VerifyInfo.
 type Info struct {
 	ID               string // SGX or TDX; documents of version 2 have no id and are SGX
 	Version          int    // 2 or 3
@@ -33,7 +34,7 @@ type Info struct {
 
 // Level is one TCB level.
 type Level struct {
-	SGX        [16]byte // the least SVN of each component
+	SGX        [16]byte // the minimum SVN of each component
 	TDX        [16]byte // TDX documents only
 	PCESVN     uint16
 	Date       time.Time
@@ -63,44 +64,47 @@ type ISVLevel struct {
 	Advisories []string
 }
 
-// VerifyInfo verifies the signature by signer over the raw inner object of a TCB info envelope of at most 64 KiB and then
-// decodes it. Validity in time is separate: see CheckValidity.
+// VerifyInfo verifies the signature by signer over the raw inner object of a TCB info envelope of at most 64 KiB, and then
+// decodes that object. It does not check the validity period; see CheckValidity.
 func VerifyInfo(envelope []byte, signer *ecdsa.PublicKey) (*Info, error) {
 	d := decoders.Get().(*decoder)
 	defer d.release()
-	v, err := d.envelope(envelope, "tcbInfo", signer)
+	v, err := d.verifyEnvelope(envelope, "tcbInfo", signer)
 	if err != nil {
 		return nil, err
 	}
 	return parseInfo(v)
 }
 
-func parseInfo(v value) (*Info, error) {
-	r := newReader(v, root("tcbInfo"))
-	info := &Info{ID: SGX, Version: int(r.uint("version", 1<<16))}
+func parseInfo(v jsonValue) (*Info, error) {
+	r := newObjectReader(v, rootPath("tcbInfo"))
+	info := &Info{ID: SGX, Version: int(r.readUint("version", 1<<16))}
 	switch {
 	case r.err != nil:
 		return nil, r.err
 	case info.Version == 3:
-		info.ID = r.str("id")
+		info.ID = r.readString("id")
 	case info.Version != 2:
 		return nil, fmt.Errorf("%w: TCB info version %d", ErrUnsupported, info.Version)
 	}
 	if r.err == nil && info.ID != SGX && info.ID != TDX {
 		return nil, fmt.Errorf("%w: TCB info for %q", ErrUnsupported, info.ID)
 	}
-	info.IssueDate, info.NextUpdate = r.time("issueDate"), r.time("nextUpdate")
-	r.hex("fmspc", info.FMSPC[:])
-	r.hex("pceId", info.PCEID[:])
-	if tcbType := r.uint("tcbType", 1<<16); tcbType != 0 {
+
+	info.IssueDate = r.readTime("issueDate")
+	info.NextUpdate = r.readTime("nextUpdate")
+	r.readHex("fmspc", info.FMSPC[:])
+	r.readHex("pceId", info.PCEID[:])
+	if tcbType := r.readUint("tcbType", 1<<16); tcbType != 0 {
 		return nil, fmt.Errorf("%w: TCB type %d", ErrUnsupported, tcbType)
 	}
-	info.EvaluationNumber = int(r.uint("tcbEvaluationDataNumber", 1<<31-1))
+	info.EvaluationNumber = int(r.readUint("tcbEvaluationDataNumber", math.MaxInt32))
 	info.parseModules(&r)
-	levels := r.list("tcbLevels", maxLevels)
+
+	levels := r.readArray("tcbLevels", maxLevels)
 	info.Levels = make([]Level, 0, len(levels))
 	for i, member := range levels {
-		level, err := parseLevel(member, r.where.element("tcbLevels", i), info.ID, info.Version)
+		level, err := parseLevel(member, r.path.element("tcbLevels", i), info.ID, info.Version)
 		if err != nil {
 			return nil, err
 		}
@@ -130,41 +134,47 @@ func (info *Info) sortLevels() error {
 	return nil
 }
 
-// parseModules decodes the TDX module identities, which TDX documents have and SGX documents must not.
-func (info *Info) parseModules(r *reader) {
+// parseModules decodes the TDX module identities. A TDX document must have them, and an SGX document must not. Errors
+// are recorded in r.
+func (info *Info) parseModules(r *objectReader) {
 	module, hasModule := r.lookup("tdxModule")
 	_, hasIdentities := r.lookup("tdxModuleIdentities")
 	if info.ID == SGX {
 		if info.Version == 3 && (hasModule || hasIdentities) {
-			r.fail("tdxModule", "is in a document for SGX")
+			r.recordError("tdxModule", "is in a document for SGX")
 		}
 		return
 	}
 	if !hasModule {
-		r.fail("tdxModule", "is missing")
+		r.recordError("tdxModule", "is missing")
 		return
 	}
-	mr := newReader(module, r.where.member("tdxModule"))
-	info.Module = new(parseModule(&mr))
-	if r.err = cmp.Or(r.err, mr.err); r.err != nil || !hasIdentities {
+	moduleReader := newObjectReader(module, r.path.member("tdxModule"))
+	info.Module = new(parseModule(&moduleReader))
+	r.err = cmp.Or(r.err, moduleReader.err)
+	if r.err != nil || !hasIdentities {
 		return
 	}
-	for i, member := range r.list("tdxModuleIdentities", maxIdentities) {
-		mr := newReader(member, r.where.element("tdxModuleIdentities", i))
-		// Intel's library compares the id without regard to case.
-		m := ModuleLevel{ID: strings.ToUpper(mr.str("id")), Module: parseModule(&mr), Levels: parseISVLevels(&mr, 255)}
+
+	for i, member := range r.readArray("tdxModuleIdentities", maxIdentities) {
+		identityReader := newObjectReader(member, r.path.element("tdxModuleIdentities", i))
+		var m ModuleLevel
+		m.ID = strings.ToUpper(identityReader.readString("id")) // Intel's library ignores the case of the id
+		m.Module = parseModule(&identityReader)
+		m.Levels = parseISVLevels(&identityReader, math.MaxUint8)
 		slices.SortStableFunc(m.Levels, func(a, b ISVLevel) int { return cmp.Compare(b.ISVSVN, a.ISVSVN) })
-		if info.module(m.ID) != nil {
-			mr.fail("id", "appears twice")
+		if info.findModule(m.ID) != nil {
+			identityReader.recordError("id", "appears twice")
 		}
-		if r.err = cmp.Or(r.err, mr.err); r.err != nil {
+		r.err = cmp.Or(r.err, identityReader.err)
+		if r.err != nil {
 			return
 		}
 		info.Modules = append(info.Modules, m)
 	}
 }
 
-func (info *Info) module(id string) *ModuleLevel {
+func (info *Info) findModule(id string) *ModuleLevel {
 	for i := range info.Modules {
 		if info.Modules[i].ID == id {
 			return &info.Modules[i]
@@ -173,62 +183,74 @@ func (info *Info) module(id string) *ModuleLevel {
 	return nil
 }
 
-func parseModule(r *reader) (m Module) {
-	r.hex("mrsigner", m.MRSigner[:])
-	r.hex("attributes", m.Attributes[:])
-	r.hex("attributesMask", m.AttributesMask[:])
+func parseModule(r *objectReader) (m Module) {
+	r.readHex("mrsigner", m.MRSigner[:])
+	r.readHex("attributes", m.Attributes[:])
+	r.readHex("attributesMask", m.AttributesMask[:])
 	return m
 }
 
-func parseLevel(v value, where *place, id string, version int) (Level, error) {
-	r := newReader(v, where)
-	level := Level{Date: r.time("tcbDate"), Status: parseStatus(&r), Advisories: r.strings("advisoryIDs", maxAdvisories)}
-	inner, _ := r.get("tcb", '{')
-	t := newReader(inner, r.where.member("tcb"))
+// parseLevel decodes one TCB level of a document with the given id and version.
+func parseLevel(v jsonValue, path *jsonPath, id string, version int) (Level, error) {
+	r := newObjectReader(v, path)
+	var level Level
+	level.Date = r.readTime("tcbDate")
+	level.Status = parseStatus(&r)
+	level.Advisories = r.readOptionalStrings("advisoryIDs", maxAdvisories)
+	tcb, _ := r.requireMember("tcb", kindObject)
+	tcbReader := newObjectReader(tcb, r.path.member("tcb"))
 	if r.err != nil {
 		return Level{}, r.err
 	}
-	level.PCESVN = uint16(t.uint("pcesvn", 1<<16-1))
+
+	level.PCESVN = uint16(tcbReader.readUint("pcesvn", math.MaxUint16))
 	if version == 2 {
 		for i := range level.SGX {
-			level.SGX[i] = byte(t.uint(fmt.Sprintf("sgxtcbcomp%02dsvn", i+1), 255))
+			key := fmt.Sprintf("sgxtcbcomp%02dsvn", i+1)
+			level.SGX[i] = byte(tcbReader.readUint(key, math.MaxUint8))
 		}
-		return level, t.err
+		return level, tcbReader.err
 	}
-	parseComponents(&t, "sgxtcbcomponents", &level.SGX)
+	parseComponents(&tcbReader, "sgxtcbcomponents", &level.SGX)
 	if id == TDX {
-		parseComponents(&t, "tdxtcbcomponents", &level.TDX)
+		parseComponents(&tcbReader, "tdxtcbcomponents", &level.TDX)
 	}
-	return level, t.err
+	return level, tcbReader.err
 }
 
-func parseComponents(t *reader, key string, dst *[16]byte) {
-	members := t.list(key, len(dst))
-	if t.err == nil && len(members) != len(dst) {
-		t.fail(key, "does not have 16 members")
+// parseComponents decodes an array of 16 components, and stores their SVNs in dst. Errors are recorded in r.
+func parseComponents(r *objectReader, key string, dst *[16]byte) {
+	members := r.readArray(key, len(dst))
+	if r.err == nil && len(members) != len(dst) {
+		r.recordError(key, "does not have 16 members")
 	}
 	for i, m := range members {
 		svn, _ := m.lookup("svn")
-		n, ok := svn.uint(255)
+		n, ok := svn.asUint(math.MaxUint8)
 		if !ok {
-			t.fail(fmt.Sprintf("%s[%d].svn", key, i), "is not an integer from 0 to 255")
+			r.recordError(fmt.Sprintf("%s[%d].svn", key, i), "is not an integer from 0 to 255")
 			return
 		}
 		dst[i] = byte(n)
 	}
 }
 
-// parseISVLevels decodes the levels of an enclave or module, in the order of the document.
-func parseISVLevels(r *reader, limit uint64) (levels []ISVLevel) {
-	list := r.list("tcbLevels", maxLevels)
+// parseISVLevels decodes the levels of an enclave or module, in the order of the document. Errors are recorded in r.
+func parseISVLevels(r *objectReader, maxSVN uint64) (levels []ISVLevel) {
+	list := r.readArray("tcbLevels", maxLevels)
 	levels = make([]ISVLevel, 0, len(list))
 	for i, m := range list {
-		l := newReader(m, r.where.element("tcbLevels", i))
-		level := ISVLevel{Date: l.time("tcbDate"), Status: parseStatus(&l), Advisories: l.strings("advisoryIDs", maxAdvisories)}
-		inner, _ := l.get("tcb", '{')
-		t := newReader(inner, l.where.member("tcb"))
-		level.ISVSVN = uint16(t.uint("isvsvn", limit))
-		if r.err = cmp.Or(r.err, l.err, t.err); r.err != nil {
+		levelReader := newObjectReader(m, r.path.element("tcbLevels", i))
+		var level ISVLevel
+		level.Date = levelReader.readTime("tcbDate")
+		level.Status = parseStatus(&levelReader)
+		level.Advisories = levelReader.readOptionalStrings("advisoryIDs", maxAdvisories)
+		tcb, _ := levelReader.requireMember("tcb", kindObject)
+		tcbReader := newObjectReader(tcb, levelReader.path.member("tcb"))
+		level.ISVSVN = uint16(tcbReader.readUint("isvsvn", maxSVN))
+
+		r.err = cmp.Or(r.err, levelReader.err, tcbReader.err)
+		if r.err != nil {
 			return nil
 		}
 		levels = append(levels, level)
@@ -236,16 +258,18 @@ func parseISVLevels(r *reader, limit uint64) (levels []ISVLevel) {
 	return levels
 }
 
-// parseStatus reads any status that could be one; Evaluate decides which count.
-func parseStatus(r *reader) Status {
-	s := r.str("tcbStatus")
-	if strings.Trim(s, "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz") != "" || len(s) == 0 || len(s) > 64 {
-		r.fail("tcbStatus", "is not one word")
+// parseStatus reads a status. It accepts any word of 1 to 64 letters, because Intel may add statuses. Evaluate decides
+// what an unknown one means.
+func parseStatus(r *objectReader) Status {
+	s := r.readString("tcbStatus")
+	onlyLetters := strings.Trim(s, "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz") == ""
+	if !onlyLetters || len(s) == 0 || len(s) > 64 {
+		r.recordError("tcbStatus", "is not one word")
 	}
 	return Status(s)
 }
 
-// CheckValidity says whether now lies within [issue date, next update], both ends included; grace extends the later one.
+// CheckValidity checks that now lies between IssueDate and NextUpdate plus grace, both ends included.
 func (info *Info) CheckValidity(now time.Time, grace time.Duration) error {
 	return checkValidity("TCB info", info.IssueDate, info.NextUpdate.Add(grace), now)
 }
@@ -253,9 +277,11 @@ func (info *Info) CheckValidity(now time.Time, grace time.Duration) error {
 func checkValidity(what string, from, to, now time.Time) error {
 	switch {
 	case now.Before(from):
-		return fmt.Errorf("%w: %s is issued at %s, the time is %s", ErrEarly, what, from.Format(time.RFC3339), now.UTC().Format(time.RFC3339))
+		return fmt.Errorf("%w: %s is issued at %s, the time is %s",
+			ErrEarly, what, from.Format(time.RFC3339), now.UTC().Format(time.RFC3339))
 	case now.After(to):
-		return fmt.Errorf("%w: %s expired at %s, the time is %s", ErrValidity, what, to.Format(time.RFC3339), now.UTC().Format(time.RFC3339))
+		return fmt.Errorf("%w: %s expired at %s, the time is %s",
+			ErrValidity, what, to.Format(time.RFC3339), now.UTC().Format(time.RFC3339))
 	}
 	return nil
 }

@@ -11,81 +11,100 @@ import (
 	"unicode/utf8"
 )
 
-// Bounds on a document's structure. Real ones have a depth of 6 and some 700 values.
+// Bounds on a document's structure. Real documents have a depth of 6 and about 700 values.
 const (
 	maxDepth  = 16
 	maxValues = 1 << 14
 )
 
-// value is one decoded JSON value. The decoder exists because encoding/json matches keys without regard to case and lets
-// the last of repeated keys win: two readings of one signed document. Slices of bytes share memory with the input.
-type value struct {
-	kind    byte    // '{', '[', '"', '0' for numbers, 'w' for true, false and null
-	key     []byte  // under which it stands in its object
-	text    []byte  // the string without its quotes and escapes; of all else the text as written
-	members []value // of an object or an array, in order
+// The kinds of a jsonValue. That of an object, an array or a string is its first character.
+const (
+	kindObject  = '{'
+	kindArray   = '['
+	kindString  = '"'
+	kindNumber  = '0'
+	kindLiteral = 'w' // true, false or null
+)
+
+// jsonValue is one decoded JSON value. Its byte slices share memory with the input.
+type jsonValue struct {
+	kind    byte
+	key     []byte      // the value's key in the enclosing object, if any
+	text    []byte      // for a string, its content without quotes and escapes; otherwise the text as written
+	members []jsonValue // of an object or an array, in order
 }
 
-// decoder reads one JSON text (RFC 8259) strictly: no repeated keys, valid UTF-8, bounded depth and number of values.
+// decoder reads one JSON text (RFC 8259) strictly. It refuses repeated keys and invalid UTF-8, and bounds the depth and
+// the number of values.
+//
+// It exists because encoding/json ignores the case of keys and lets the last of repeated keys win. That would allow two
+// readings of one signed document.
 type decoder struct {
 	data  []byte
 	pos   int
-	count int
+	count int // number of values read so far
 
-	open []value // the values above the one that is read, with the members that each has so far
-	slab []value // members of objects and arrays that are closed
+	stack []jsonValue // the unfinished objects and arrays, each followed by the members that it has so far
+	slab  []jsonValue // backing storage for the members of finished objects and arrays
 }
 
-// Decoders are used again, because the tree of a document is many times larger than what is kept of it.
+// decoders is a pool, because a document's tree of values is many times larger than the result that is kept.
 var decoders = sync.Pool{New: func() any {
-	return &decoder{open: make([]value, 0, 128), slab: make([]value, 0, 1024)}
+	return &decoder{stack: make([]jsonValue, 0, 128), slab: make([]jsonValue, 0, 1024)}
 }}
 
-// release gives back the decoder and with it every value that it returned. Large ones are left to the collector.
+// release returns the decoder to the pool, which invalidates every value that it has returned. A decoder that has grown
+// large is left to the garbage collector instead.
 func (d *decoder) release() {
-	if cap(d.slab) > 4096 || cap(d.open) > 1024 {
+	if cap(d.slab) > 4096 || cap(d.stack) > 1024 {
 		return
 	}
-	clear(d.open[:cap(d.open)])
-	clear(d.slab) // no value lies behind its end
-	*d = decoder{open: d.open[:0], slab: d.slab[:0]}
+	clear(d.stack[:cap(d.stack)])
+	clear(d.slab) // the part beyond its length is already zero
+	*d = decoder{stack: d.stack[:0], slab: d.slab[:0]}
 	decoders.Put(d)
 }
 
-// close takes the open values from the given one on as the members of the one before them.
-func (d *decoder) close(from int) {
-	n := len(d.open) - from
+// closeContainer finishes the object or array at d.stack[from-1]. It moves that container's members, d.stack[from:], from
+// the stack to the slab.
+func (d *decoder) closeContainer(from int) {
+	n := len(d.stack) - from
 	if len(d.slab)+n > cap(d.slab) {
-		d.slab = make([]value, 0, max(n, 2*cap(d.slab))) // the old one stays with the values that lie in it
+		d.slab = make([]jsonValue, 0, max(n, 2*cap(d.slab))) // earlier values keep referring to the old slab
 	}
 	start := len(d.slab)
-	d.slab = append(d.slab, d.open[from:]...)
-	d.open = d.open[:from]
-	d.open[from-1].members = d.slab[start : start+n : start+n]
+	d.slab = append(d.slab, d.stack[from:]...)
+	d.stack = d.stack[:from]
+	d.stack[from-1].members = d.slab[start : start+n : start+n]
 }
 
-// decode reads the whole of data as one value, which is good until d is released or decodes again.
-func (d *decoder) decode(data []byte) (value, error) {
+// decode reads all of data as one value. The value is valid until d is released or decodes again.
+func (d *decoder) decode(data []byte) (jsonValue, error) {
 	clear(d.slab)
-	d.data, d.pos, d.count, d.open, d.slab = data, 0, 0, d.open[:0], d.slab[:0]
+	d.data = data
+	d.pos = 0
+	d.count = 0
+	d.stack = d.stack[:0]
+	d.slab = d.slab[:0]
+
 	if !utf8.Valid(data) {
-		return value{}, fmt.Errorf("%w: not UTF-8", ErrFormat)
+		return jsonValue{}, fmt.Errorf("%w: not UTF-8", ErrFormat)
 	}
-	if err := d.value(nil, 0); err != nil {
-		return value{}, err
+	if err := d.parseValue(nil, 0); err != nil {
+		return jsonValue{}, err
 	}
-	d.space()
+	d.skipSpace()
 	if d.pos != len(data) {
-		return value{}, d.fail("text after the document")
+		return jsonValue{}, d.syntaxError("text after the document")
 	}
-	return d.open[0], nil
+	return d.stack[0], nil
 }
 
-func (d *decoder) fail(what string) error {
+func (d *decoder) syntaxError(what string) error {
 	return fmt.Errorf("%w: %s at byte %d", ErrFormat, what, d.pos)
 }
 
-func (d *decoder) space() {
+func (d *decoder) skipSpace() {
 	for d.pos < len(d.data) {
 		switch d.data[d.pos] {
 		case ' ', '\t', '\r', '\n':
@@ -96,9 +115,9 @@ func (d *decoder) space() {
 	}
 }
 
-// accept consumes c, after white space, if it is next.
+// accept skips white space. If the next byte is c, it consumes that byte and reports true.
 func (d *decoder) accept(c byte) bool {
-	d.space()
+	d.skipSpace()
 	if d.pos < len(d.data) && d.data[d.pos] == c {
 		d.pos++
 		return true
@@ -106,97 +125,100 @@ func (d *decoder) accept(c byte) bool {
 	return false
 }
 
-// value reads one value and leaves it on top of the open ones.
-func (d *decoder) value(key []byte, depth int) (err error) {
-	if d.count++; d.count > maxValues || depth > maxDepth {
-		return d.fail("too many or too deeply nested values")
+// parseValue reads one value, and pushes it onto the stack with the given key.
+func (d *decoder) parseValue(key []byte, depth int) (err error) {
+	d.count++
+	if d.count > maxValues || depth > maxDepth {
+		return d.syntaxError("too many or too deeply nested values")
 	}
-	d.space()
+	d.skipSpace()
 	start := d.pos
 	if start == len(d.data) {
-		return d.fail("unexpected end")
+		return d.syntaxError("unexpected end")
 	}
-	at := len(d.open)
-	d.open = append(d.open, value{key: key, kind: d.data[start]})
+
+	at := len(d.stack)
+	d.stack = append(d.stack, jsonValue{key: key, kind: d.data[start]})
 	switch c := d.data[start]; {
 	case c == '{':
-		err = d.object(at+1, depth)
+		err = d.parseObject(at+1, depth)
 	case c == '[':
-		err = d.array(at+1, depth)
+		err = d.parseArray(at+1, depth)
 	case c == '"':
-		d.open[at].text, err = d.str()
+		d.stack[at].text, err = d.parseString()
 		return err
 	case c == '-' || (c >= '0' && c <= '9'):
-		d.open[at].kind = '0'
-		err = d.number()
+		d.stack[at].kind = kindNumber
+		err = d.parseNumber()
 	default:
-		d.open[at].kind = 'w'
-		err = d.word()
+		d.stack[at].kind = kindLiteral
+		err = d.parseLiteral()
 	}
-	d.open[at].text = d.data[start:d.pos]
+	d.stack[at].text = d.data[start:d.pos]
 	return err
 }
 
-// object reads an object, whose members will be the open values from the given one on.
-func (d *decoder) object(from, depth int) error {
+// parseObject reads an object whose opening brace is next. Its members are collected on the stack, from the index from on.
+func (d *decoder) parseObject(from, depth int) error {
 	d.pos++
 	if d.accept('}') {
 		return nil
 	}
 	for {
-		if d.space(); d.pos == len(d.data) || d.data[d.pos] != '"' {
-			return d.fail("a key is missing")
+		d.skipSpace()
+		if d.pos == len(d.data) || d.data[d.pos] != '"' {
+			return d.syntaxError("a key is missing")
 		}
-		key, err := d.str()
+		key, err := d.parseString()
 		if err != nil {
 			return err
 		}
-		for i := from; i < len(d.open); i++ {
-			if bytes.Equal(d.open[i].key, key) {
-				return d.fail("repeated key " + strconv.Quote(string(key)))
+		for i := from; i < len(d.stack); i++ {
+			if bytes.Equal(d.stack[i].key, key) {
+				return d.syntaxError("repeated key " + strconv.Quote(string(key)))
 			}
 		}
-		if len(d.open)-from == maxKeys {
-			return d.fail("too many keys")
+		if len(d.stack)-from == maxKeys {
+			return d.syntaxError("too many keys")
 		}
 		if !d.accept(':') {
-			return d.fail("a colon is missing")
+			return d.syntaxError("a colon is missing")
 		}
-		if err := d.value(key, depth+1); err != nil {
+		if err := d.parseValue(key, depth+1); err != nil {
 			return err
 		}
 		if d.accept('}') {
-			d.close(from)
+			d.closeContainer(from)
 			return nil
 		}
 		if !d.accept(',') {
-			return d.fail("a comma is missing")
+			return d.syntaxError("a comma is missing")
 		}
 	}
 }
 
-// array reads an array, whose members will be the open values from the given one on.
-func (d *decoder) array(from, depth int) error {
+// parseArray reads an array whose opening bracket is next. Its members are collected on the stack, from the index from on.
+func (d *decoder) parseArray(from, depth int) error {
 	d.pos++
 	if d.accept(']') {
 		return nil
 	}
 	for {
-		if err := d.value(nil, depth+1); err != nil {
+		if err := d.parseValue(nil, depth+1); err != nil {
 			return err
 		}
 		if d.accept(']') {
-			d.close(from)
+			d.closeContainer(from)
 			return nil
 		}
 		if !d.accept(',') {
-			return d.fail("a comma is missing")
+			return d.syntaxError("a comma is missing")
 		}
 	}
 }
 
-// str reads a string, of which the opening quote is next.
-func (d *decoder) str() ([]byte, error) {
+// parseString reads a string whose opening quote is next, and returns its unescaped content.
+func (d *decoder) parseString() ([]byte, error) {
 	start := d.pos
 	escaped := false
 	for d.pos++; d.pos < len(d.data); d.pos++ {
@@ -209,24 +231,24 @@ func (d *decoder) str() ([]byte, error) {
 			}
 			var s string
 			if err := json.Unmarshal(literal, &s); err != nil {
-				return nil, d.fail("invalid escape")
+				return nil, d.syntaxError("invalid escape")
 			}
 			return []byte(s), nil
 		case c == '\\':
 			escaped = true
 			d.pos++
 		case c < 0x20:
-			return nil, d.fail("control character in a string")
+			return nil, d.syntaxError("control character in a string")
 		}
 	}
 	d.pos = len(d.data)
-	return nil, d.fail("unterminated string")
+	return nil, d.syntaxError("unterminated string")
 }
 
-// number reads a number; which ones are usable is for the caller, the documents have small integers only.
-func (d *decoder) number() error {
+// parseNumber reads any valid JSON number. The documents contain only small integers, but callers check the range.
+func (d *decoder) parseNumber() error {
 	start := d.pos
-	plain := true // digits only
+	onlyDigits := true
 	for ; d.pos < len(d.data); d.pos++ {
 		c := d.data[d.pos]
 		if c >= '0' && c <= '9' {
@@ -235,44 +257,53 @@ func (d *decoder) number() error {
 		if bytes.IndexByte([]byte("+-.eE"), c) < 0 {
 			break
 		}
-		plain = false
+		onlyDigits = false
 	}
 	text := d.data[start:d.pos]
-	if plain && (text[0] != '0' || len(text) == 1) {
-		return nil
+	hasLeadingZero := text[0] == '0' && len(text) > 1
+	if onlyDigits && !hasLeadingZero {
+		return nil // the common case needs no call of json.Valid
 	}
 	if !json.Valid(text) {
-		return d.fail("invalid number")
+		return d.syntaxError("invalid number")
 	}
 	return nil
 }
 
-func (d *decoder) word() error {
+func (d *decoder) parseLiteral() error {
 	for _, word := range []string{"true", "false", "null"} {
 		if bytes.HasPrefix(d.data[d.pos:], []byte(word)) {
 			d.pos += len(word)
 			return nil
 		}
 	}
-	return d.fail("unexpected character")
+	return d.syntaxError("unexpected character")
 }
 
-// place says where in a document a reader is, for its errors.
-type place struct {
-	up    *place
-	name  string
-	index int // of an array's member; negative for none
+// jsonPath is a position in a document, for error messages.
+type jsonPath struct {
+	parent *jsonPath
+	name   string
+	index  int // the index in the array called name; negative if this is not an array element
 }
 
-func root(name string) *place                          { return &place{nil, name, -1} }
-func (p *place) member(name string) *place             { return &place{p, name, -1} }
-func (p *place) element(name string, index int) *place { return &place{p, name, index} }
+func rootPath(name string) *jsonPath {
+	return &jsonPath{name: name, index: -1}
+}
 
-// String spells p as a path such as tcbInfo.tcbLevels[3].tcb.
-func (p *place) String() string {
+func (p *jsonPath) member(name string) *jsonPath {
+	return &jsonPath{parent: p, name: name, index: -1}
+}
+
+func (p *jsonPath) element(name string, index int) *jsonPath {
+	return &jsonPath{parent: p, name: name, index: index}
+}
+
+// String formats p as a path such as tcbInfo.tcbLevels[3].tcb.
+func (p *jsonPath) String() string {
 	text := p.name
-	if p.up != nil {
-		text = p.up.String() + "." + text
+	if p.parent != nil {
+		text = p.parent.String() + "." + text
 	}
 	if p.index >= 0 {
 		text += "[" + strconv.Itoa(p.index) + "]"
@@ -280,135 +311,138 @@ func (p *place) String() string {
 	return text
 }
 
-// reader takes typed members out of an object and remembers the first failure, so that a decoder reads as a list.
-type reader struct {
-	object value
-	where  *place
+// objectReader reads typed members of an object. It records the first error, so that a caller can read many members and
+// check err once.
+type objectReader struct {
+	object jsonValue
+	path   *jsonPath
 	err    error
 }
 
-func newReader(v value, where *place) reader {
-	r := reader{object: v, where: where}
-	if v.kind != '{' {
-		r.err = fmt.Errorf("%w: %s is not an object", ErrFormat, where)
+func newObjectReader(v jsonValue, path *jsonPath) objectReader {
+	r := objectReader{object: v, path: path}
+	if v.kind != kindObject {
+		r.err = fmt.Errorf("%w: %s is not an object", ErrFormat, path)
 	}
 	return r
 }
 
-func (r *reader) fail(key, what string) {
+// recordError records what is wrong with the member key, unless an error is recorded already.
+func (r *objectReader) recordError(key, what string) {
 	if r.err == nil {
-		r.err = fmt.Errorf("%w: %s.%s %s", ErrFormat, r.where, key, what)
+		r.err = fmt.Errorf("%w: %s.%s %s", ErrFormat, r.path, key, what)
 	}
 }
 
 // lookup finds a member by its exact key.
-func (v *value) lookup(key string) (value, bool) {
+func (v *jsonValue) lookup(key string) (jsonValue, bool) {
 	for i := range v.members {
-		if v.kind == '{' && string(v.members[i].key) == key {
+		if v.kind == kindObject && string(v.members[i].key) == key {
 			return v.members[i], true
 		}
 	}
-	return value{}, false
+	return jsonValue{}, false
 }
 
-func (r *reader) lookup(key string) (value, bool) { return r.object.lookup(key) }
+func (r *objectReader) lookup(key string) (jsonValue, bool) { return r.object.lookup(key) }
 
-// get finds a mandatory member of one kind.
-func (r *reader) get(key string, kind byte) (value, bool) {
+// requireMember returns a mandatory member of the given kind. It records an error if there is none.
+func (r *objectReader) requireMember(key string, kind byte) (jsonValue, bool) {
 	v, ok := r.lookup(key)
 	if !ok {
-		r.fail(key, "is missing")
-		return value{}, false
+		r.recordError(key, "is missing")
+		return jsonValue{}, false
 	}
 	if v.kind != kind {
-		r.fail(key, "has the wrong type")
-		return value{}, false
+		r.recordError(key, "has the wrong type")
+		return jsonValue{}, false
 	}
 	return v, true
 }
 
-func (r *reader) str(key string) string {
-	v, _ := r.get(key, '"')
+func (r *objectReader) readString(key string) string {
+	v, _ := r.requireMember(key, kindString)
 	return string(v.text)
 }
 
-// uint reads an integer from 0 to limit.
-func (r *reader) uint(key string, limit uint64) uint64 {
-	v, ok := r.get(key, '0')
+// readUint reads an integer from 0 to limit.
+func (r *objectReader) readUint(key string, limit uint64) uint64 {
+	v, ok := r.requireMember(key, kindNumber)
 	if !ok {
 		return 0
 	}
-	n, ok := v.uint(limit)
+	n, ok := v.asUint(limit)
 	if !ok {
-		r.fail(key, fmt.Sprintf("is not an integer from 0 to %d", limit))
+		r.recordError(key, fmt.Sprintf("is not an integer from 0 to %d", limit))
 	}
 	return n
 }
 
-// uint returns the integer from 0 to limit that v is.
-func (v value) uint(limit uint64) (n uint64, ok bool) {
+// asUint returns v as an integer. It reports false unless v is an integer from 0 to limit.
+func (v jsonValue) asUint(limit uint64) (n uint64, ok bool) {
 	n, err := strconv.ParseUint(string(v.text), 10, 64)
-	if v.kind != '0' || err != nil || n > limit {
+	if v.kind != kindNumber || err != nil || n > limit {
 		return 0, false
 	}
 	return n, true
 }
 
-// hex reads exactly len(dst) bytes.
-func (r *reader) hex(key string, dst []byte) {
-	v, ok := r.get(key, '"')
+// readHex reads a hexadecimal string of exactly len(dst) bytes into dst.
+func (r *objectReader) readHex(key string, dst []byte) {
+	v, ok := r.requireMember(key, kindString)
 	if !ok {
 		return
 	}
 	if len(v.text) != 2*len(dst) {
-		r.fail(key, fmt.Sprintf("is not %d bytes of hex", len(dst)))
+		r.recordError(key, fmt.Sprintf("is not %d bytes of hex", len(dst)))
 		return
 	}
 	if _, err := hex.Decode(dst, v.text); err != nil {
-		r.fail(key, "is not hex")
+		r.recordError(key, "is not hex")
 	}
 }
 
-// time reads a date in the one form that Intel uses: UTC, whole seconds.
-func (r *reader) time(key string) time.Time {
-	v, ok := r.get(key, '"')
+// readTime reads a time in the only form that Intel uses: UTC, with whole seconds.
+func (r *objectReader) readTime(key string) time.Time {
+	v, ok := r.requireMember(key, kindString)
 	if !ok {
 		return time.Time{}
 	}
-	// time.Parse alone forgives a missing digit of the hour and takes fractions of a second.
-	const form = "2006-01-02T15:04:05Z"
-	t, err := time.Parse(form, string(v.text))
-	if err != nil || len(v.text) != len(form) || v.text[13] != ':' || v.text[19] != 'Z' {
-		r.fail(key, "is not a date such as 2026-01-31T12:00:00Z")
+	// time.Parse accepts a one-digit hour and fractions of a second, so the length and two positions are checked too.
+	const layout = "2006-01-02T15:04:05Z"
+	t, err := time.Parse(layout, string(v.text))
+	hasExactLayout := len(v.text) == len(layout) && v.text[13] == ':' && v.text[19] == 'Z'
+	if err != nil || !hasExactLayout {
+		r.recordError(key, "is not a date such as 2026-01-31T12:00:00Z")
 		return time.Time{}
 	}
 	return t
 }
 
-// list reads an array of at least one and at most limit members.
-func (r *reader) list(key string, limit int) []value {
-	v, ok := r.get(key, '[')
+// readArray reads an array of at least one and at most limit members.
+func (r *objectReader) readArray(key string, limit int) []jsonValue {
+	v, ok := r.requireMember(key, kindArray)
 	if ok && (len(v.members) == 0 || len(v.members) > limit) {
-		r.fail(key, fmt.Sprintf("does not have 1 to %d members", limit))
+		r.recordError(key, fmt.Sprintf("does not have 1 to %d members", limit))
 		return nil
 	}
 	return v.members
 }
 
-// strings reads an optional array of at most limit strings.
-func (r *reader) strings(key string, limit int) []string {
+// readOptionalStrings reads an optional array of at most limit strings.
+func (r *objectReader) readOptionalStrings(key string, limit int) []string {
 	v, ok := r.lookup(key)
 	if !ok {
 		return nil
 	}
-	if v.kind != '[' || len(v.members) > limit {
-		r.fail(key, fmt.Sprintf("is not a list of at most %d strings", limit))
+	if v.kind != kindArray || len(v.members) > limit {
+		r.recordError(key, fmt.Sprintf("is not a list of at most %d strings", limit))
 		return nil
 	}
 	out := make([]string, 0, len(v.members))
 	for _, m := range v.members {
-		if m.kind != '"' || len(m.text) == 0 {
-			r.fail(key, "holds something that is not a string")
+		if m.kind != kindString || len(m.text) == 0 {
+			r.recordError(key, "holds something that is not a string")
 			return nil
 		}
 		out = append(out, string(m.text))

@@ -7,112 +7,129 @@ import (
 	"slices"
 )
 
-// VerifyInfoReserialized is VerifyInfo for an envelope that something on the way decoded and wrote again, with other white
-// space, other escapes, another order of keys, or keys of its own beside the document. The document is written again in
-// Intel's form, and the signature must verify over that; what is decoded are those signed bytes, never the ones received. So
-// nothing can be read that Intel did not sign. It is the weaker choice all the same: more code runs on bytes that nobody
-// vouches for, one document has many encodings, and whoever re-serialises is not noticed.
+// VerifyInfoReserialized is like VerifyInfo, but also accepts an envelope that an intermediary has decoded and encoded
+// again. Such an envelope may have different white space, escapes or order of keys, or extra keys beside the document.
+//
+// The function rewrites the document in Intel's form, and the signature must verify over that form. It then decodes those
+// signed bytes and not the received ones, so nothing can be read that Intel did not sign. It is still weaker than
+// VerifyInfo: more code runs on unauthenticated bytes, one document has many encodings, and an intermediary that
+// rewrites documents goes unnoticed.
 func VerifyInfoReserialized(envelope []byte, signer *ecdsa.PublicKey) (*Info, error) {
 	d := decoders.Get().(*decoder)
 	defer d.release()
-	v, err := d.reserialized(envelope, "tcbInfo", signer)
+	v, err := d.verifyReserialized(envelope, "tcbInfo", signer)
 	if err != nil {
 		return nil, err
 	}
 	return parseInfo(v)
 }
 
-// VerifyIdentityReserialized is to VerifyIdentity what VerifyInfoReserialized is to VerifyInfo.
+// VerifyIdentityReserialized is like VerifyInfoReserialized, but for a QE identity.
 func VerifyIdentityReserialized(envelope []byte, signer *ecdsa.PublicKey) (*Identity, error) {
 	d := decoders.Get().(*decoder)
 	defer d.release()
-	v, err := d.reserialized(envelope, "enclaveIdentity", signer)
+	v, err := d.verifyReserialized(envelope, "enclaveIdentity", signer)
 	if err != nil {
 		return nil, err
 	}
 	return parseIdentity(v)
 }
 
-// reserialized finds the form of the inner object that signer signed, and decodes that form.
-func (d *decoder) reserialized(envelope []byte, name string, signer *ecdsa.PublicKey) (value, error) {
-	inner, signature, err := d.split(envelope, name)
+// verifyReserialized finds the encoding of the inner object that signer signed, and decodes that encoding.
+func (d *decoder) verifyReserialized(envelope []byte, name string, signer *ecdsa.PublicKey) (jsonValue, error) {
+	inner, signature, err := d.splitEnvelope(envelope, name)
 	if err != nil {
-		return value{}, err
+		return jsonValue{}, err
 	}
-	// The signed form is most often the one that came, then one that lost only its white space.
-	for _, write := range []func() []byte{
+	// Try the most likely encodings first: as received, then without white space, then also in Intel's order of keys.
+	for _, encode := range []func() []byte{
 		func() []byte { return bytes.Clone(inner.text) },
-		func() []byte { return inner.append(nil, false) },
-		func() []byte { return inner.append(nil, true) },
+		func() []byte { return inner.appendCompact(nil, false) },
+		func() []byte { return inner.appendCompact(nil, true) },
 	} {
-		if form := write(); signed(signer, form, &signature) {
-			return d.decode(form)
+		if encoded := encode(); isSignedBy(signer, encoded, &signature) {
+			return d.decode(encoded)
 		}
 	}
-	return value{}, fmt.Errorf("%w: %s, as received or reserialized", ErrSignature, name)
+	return jsonValue{}, fmt.Errorf("%w: %s, as received or reserialized", ErrSignature, name)
 }
 
-// orders are the keys of each kind of object in Intel's documents, in Intel's order. A TDX module stands before an enclave
-// identity, which has all of its keys.
-var orders = [][]string{
-	{"id", "version", "issueDate", "nextUpdate", "fmspc", "pceId", "tcbType", "tcbEvaluationDataNumber", "tdxModule", "tdxModuleIdentities", "tcbLevels"},
+// intelKeyOrders lists the keys of each kind of object in Intel's documents, in the order in which Intel writes them. The
+// first list that contains all keys of an object is used. So the TDX module must precede the enclave identity, whose
+// list also contains all keys of a module.
+var intelKeyOrders = [][]string{
+	// TCB info
+	{
+		"id", "version", "issueDate", "nextUpdate", "fmspc", "pceId", "tcbType", "tcbEvaluationDataNumber",
+		"tdxModule", "tdxModuleIdentities", "tcbLevels",
+	},
+	// TDX module
 	{"id", "mrsigner", "attributes", "attributesMask", "tcbLevels"},
-	{"id", "version", "issueDate", "nextUpdate", "tcbEvaluationDataNumber", "miscselect", "miscselectMask", "attributes", "attributesMask", "mrsigner",
-		"isvprodid", "tcbLevels"},
+	// enclave identity
+	{
+		"id", "version", "issueDate", "nextUpdate", "tcbEvaluationDataNumber", "miscselect", "miscselectMask",
+		"attributes", "attributesMask", "mrsigner", "isvprodid", "tcbLevels",
+	},
+	// TCB level
 	{"tcb", "tcbDate", "tcbStatus", "advisoryIDs"},
+	// a level's TCB, in versions 3 and 2
 	{"sgxtcbcomponents", "pcesvn", "tdxtcbcomponents"},
-	version2Order(),
+	version2KeyOrder(),
+	// TCB component
 	{"svn", "category", "type"},
 }
 
-// version2Order are the keys of a level's TCB in documents of version 2.
-func version2Order() (keys []string) {
+// version2KeyOrder returns the keys of a level's TCB in documents of version 2.
+func version2KeyOrder() (keys []string) {
 	for i := range 16 {
 		keys = append(keys, fmt.Sprintf("sgxtcbcomp%02dsvn", i+1))
 	}
 	return append(keys, "pcesvn")
 }
 
-// append writes v without white space, with no escape that is not needed, and if ordered with the keys of the objects that
-// Intel's documents have in Intel's order.
-func (v *value) append(b []byte, ordered bool) []byte {
+// appendCompact appends v as JSON without white space and without unnecessary escapes. If ordered is true, it sorts the
+// keys of each object that it recognises into Intel's order.
+func (v *jsonValue) appendCompact(b []byte, ordered bool) []byte {
 	switch v.kind {
-	case '{':
+	case kindObject:
 		members := v.members
 		if ordered {
-			members = inIntelsOrder(members)
+			members = sortInIntelOrder(members)
 		}
 		b = append(b, '{')
 		for i := range members {
 			if i > 0 {
 				b = append(b, ',')
 			}
-			b = append(appendString(b, members[i].key), ':')
-			b = members[i].append(b, ordered)
+			b = appendString(b, members[i].key)
+			b = append(b, ':')
+			b = members[i].appendCompact(b, ordered)
 		}
 		return append(b, '}')
-	case '[':
+	case kindArray:
 		b = append(b, '[')
 		for i := range v.members {
 			if i > 0 {
 				b = append(b, ',')
 			}
-			b = v.members[i].append(b, ordered)
+			b = v.members[i].appendCompact(b, ordered)
 		}
 		return append(b, ']')
-	case '"':
+	case kindString:
 		return appendString(b, v.text)
 	}
-	return append(b, v.text...) // numbers as they were written
+	return append(b, v.text...) // numbers and literals stay as they were written
 }
 
-// inIntelsOrder sorts the members of an object by the first order that has all their keys. An object that fits none stays.
-func inIntelsOrder(members []value) []value {
-	for _, order := range orders {
-		rank := func(m value) int { return slices.Index(order, string(m.key)) }
-		if !slices.ContainsFunc(members, func(m value) bool { return rank(m) < 0 }) {
+// sortInIntelOrder returns the members of an object, sorted by the first list in intelKeyOrders that contains all their
+// keys. If no list does, it returns the members unchanged.
+func sortInIntelOrder(members []jsonValue) []jsonValue {
+	for _, order := range intelKeyOrders {
+		rank := func(m jsonValue) int { return slices.Index(order, string(m.key)) }
+		hasUnlistedKey := slices.ContainsFunc(members, func(m jsonValue) bool { return rank(m) < 0 })
+		if !hasUnlistedKey {
 			members = slices.Clone(members)
-			slices.SortFunc(members, func(a, b value) int { return rank(a) - rank(b) })
+			slices.SortFunc(members, func(a, b jsonValue) int { return rank(a) - rank(b) })
 			return members
 		}
 	}

@@ -150,18 +150,18 @@ func TestReserializedVectors(t *testing.T) {
 		if bytes.Contains(raw[:30], []byte("enclaveIdentity")) {
 			key = "enclaveIdentity"
 		}
-		original, _, err := new(decoder).split(raw, key)
+		original, _, err := new(decoder).splitEnvelope(raw, key)
 		if err != nil {
 			t.Fatal(err)
 		}
-		again, _, err := new(decoder).split(rewrite(t, raw), key)
+		again, _, err := new(decoder).splitEnvelope(rewrite(t, raw), key)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := again.append(nil, true); !bytes.Equal(got, original.text) {
+		if got := again.appendCompact(nil, true); !bytes.Equal(got, original.text) {
 			t.Errorf("%s: the canonical form is not Intel's", filepath.Base(name))
 		}
-		if got := again.append(nil, false); bytes.Equal(got, original.text) && key == "tcbInfo" {
+		if got := again.appendCompact(nil, false); bytes.Equal(got, original.text) && key == "tcbInfo" {
 			t.Errorf("%s: the order of the alphabet is Intel's?", filepath.Base(name))
 		}
 	}
@@ -184,12 +184,12 @@ func FuzzReserialized(f *testing.F) {
 			return
 		}
 		for _, ordered := range []bool{false, true} {
-			form := v.append(nil, ordered)
+			form := v.appendCompact(nil, ordered)
 			again, err := new(decoder).decode(form)
 			if err != nil {
 				t.Fatalf("%q is written as %q: %v", raw, form, err)
 			}
-			if second := again.append(nil, ordered); !bytes.Equal(second, form) {
+			if second := again.appendCompact(nil, ordered); !bytes.Equal(second, form) {
 				t.Fatalf("%q is written as %q and then as %q", raw, form, second)
 			}
 		}

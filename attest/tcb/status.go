@@ -18,19 +18,22 @@ const (
 	TDRelaunchAdvisedConfigurationNeeded Status = "TDRelaunchAdvisedConfigurationNeeded"
 )
 
-// settled returns what the status of a TCB level counts as. Intel may invent statuses, and one that this version does not
-// know may be worse than all that it knows: machines at that level are NotSupported, and those at other levels are what they
-// were. NotSupported and the relaunch statuses come only from evaluation, so they count as unknown here.
-func (s Status) settled() Status {
+// asPlatformStatus returns s if it is a known status of a platform's TCB level, and NotSupported otherwise.
+//
+// Intel may add statuses, and an unknown one may be worse than all known ones. So a machine at such a level is
+// NotSupported, while machines at other levels are unaffected. NotSupported and the relaunch statuses only result from an
+// evaluation, so in a document they count as unknown.
+func (s Status) asPlatformStatus() Status {
 	switch s {
 	case SWHardeningNeeded, ConfigurationNeeded, ConfigurationAndSWHardeningNeeded, OutOfDateConfigurationNeeded:
 		return s
 	}
-	return s.settledComponent()
+	return s.asComponentStatus()
 }
 
-// settledComponent is settled for a level of the quoting enclave or the TDX module, which have fewer statuses.
-func (s Status) settledComponent() Status {
+// asComponentStatus is like asPlatformStatus, but for a level of the quoting enclave or the TDX module. These have fewer
+// statuses.
+func (s Status) asComponentStatus() Status {
 	switch s {
 	case UpToDate, OutOfDate, Revoked:
 		return s
@@ -38,9 +41,9 @@ func (s Status) settledComponent() Status {
 	return NotSupported
 }
 
-// Merge combines the platform's status with that of a component, the QE or the TDX module. The platform's status comes
-// first: a component can only push it to Revoked, to NotSupported or to one of the two out-of-date statuses; any other
-// component status changes nothing. Components are merged one after the other, and NotSupported is never undone.
+// Merge combines the platform's status with that of a component, which is the QE or the TDX module. A component can only
+// lower the platform's status to Revoked, to NotSupported, or to one of the two out-of-date statuses. Any other status of
+// the component changes nothing. Components are merged one after the other, and NotSupported is never undone.
 //
 // Source: Intel SGX DCAP Quote Verification Library, "convergeTcbStatusWithTdxModuleStatus" and
 // "convergeTcbStatusWithQeTcbStatus".
