@@ -26,7 +26,7 @@ type Header struct {
 
 // Body is the TD report body: the fields of TDX 1.0, which every body starts with.
 type Body struct {
-	TEETCBSVN      [16]byte // [0] module SVN, [1] module major version, from [2] the other TDX components
+	TEETCBSVN      [16]byte // [0] is the module's SVN, [1] its major version, and [2:] the other TDX components
 	MRSEAM         [48]byte // measurement of the TDX module
 	MRSignerSEAM   [48]byte // zero for a module signed by Intel
 	SEAMAttributes [8]byte
@@ -42,7 +42,7 @@ type Body struct {
 
 // Body15 holds what a TDX 1.5 body adds.
 type Body15 struct {
-	TEETCBSVN2  [16]byte // the TCB in force now; TEETCBSVN is that at the TD's launch
+	TEETCBSVN2  [16]byte // the current TCB; Body.TEETCBSVN is the TCB at the TD's launch
 	MRServiceTD [48]byte // hash of the service TDs bound to this TD, zero for none
 }
 
@@ -50,19 +50,19 @@ type Body15 struct {
 // Field names follow sgx_report2_body_v1_5_ex_t of Intel's quote library.
 type Body15Ex struct {
 	VMID                    byte     // of the requesting component; 0 for a TD that is not partitioned
-	TDID                    [32]byte // drawn at launch, kept by migration and module update; zero where the host has it off
+	TDID                    [32]byte // random at launch, unchanged by migration and module update; zero if the host disables it
 	DeviceInfo              [48]byte // hash of the device information
-	InitServiceTDHash       [48]byte // at creation
+	InitServiceTDHash       [48]byte // at the TD's creation
 	InitServiceTDAttributes [8]byte
 	InitCPUSVN              [16]byte // TCB of the platform that the TD was created on
 	InitTEETCBSVN           [16]byte
 	InitTEEFMSPC            [12]byte
-	ServiceTDHash           [48]byte // now
+	ServiceTDHash           [48]byte // the current value
 	ServiceTDAttributes     [8]byte
 }
 
-// fields returns the fields after VMID in the order of their encoding.
-func (e *Body15Ex) fields() [][]byte {
+// byteFields returns the fields after VMID in the order of their encoding.
+func (e *Body15Ex) byteFields() [][]byte {
 	return [][]byte{
 		e.TDID[:], e.DeviceInfo[:], e.InitServiceTDHash[:], e.InitServiceTDAttributes[:], e.InitCPUSVN[:], e.InitTEETCBSVN[:],
 		e.InitTEEFMSPC[:], e.ServiceTDHash[:], e.ServiceTDAttributes[:],
@@ -87,7 +87,8 @@ func (b10 *Body) Append(b []byte) []byte {
 	return append(b, b10.ReportData[:]...)
 }
 
-// Debug reports whether the TD runs in debug mode: its memory is then open to the host, and so is any key given to it.
+// Debug reports whether the TD runs in debug mode. The host can then read the TD's memory, including any key that is
+// released to it.
 func (b10 *Body) Debug() bool { return b10.TDAttributes[0]&tdAttributeDebug != 0 }
 
 // parseBody decodes the first BodySize10 bytes of raw, which the caller has checked to be there.
@@ -97,7 +98,8 @@ func parseBody(raw []byte) (b Body) {
 		b.MRTD[:], b.MRConfigID[:], b.MROwner[:], b.MROwnerConfig[:],
 		b.RTMR[0][:], b.RTMR[1][:], b.RTMR[2][:], b.RTMR[3][:], b.ReportData[:],
 	} {
-		raw = raw[copy(field, raw):]
+		n := copy(field, raw)
+		raw = raw[n:]
 	}
 	return b
 }

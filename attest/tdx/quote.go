@@ -28,8 +28,8 @@ const (
 	MaxQuoteSize = dcap.MaxQuoteSize
 )
 
-// Errors of ParseQuote. They are wrapped with the numbers involved; match them with errors.Is. All but ErrBodyType are those
-// of package sgx too.
+// Errors of ParseQuote. They are wrapped with the numbers involved; match them with errors.Is. Package sgx returns the
+// same error values, except for ErrBodyType.
 var (
 	ErrTooLarge = dcap.ErrTooLarge
 	ErrShort    = dcap.ErrShort
@@ -42,7 +42,8 @@ var (
 	ErrCertType = dcap.ErrCertType
 )
 
-// Auth is the quote's signature data: who signed the body, and why that key should count.
+// Auth is the quote's signature data: the signature over the body, the attestation key, and the QE report and
+// certificates that authenticate that key.
 type Auth struct {
 	Signature         [64]byte // r ‖ s, big endian, by AttestationKey over Quote.AppendSigned
 	AttestationKey    [64]byte // x ‖ y, big endian, P-256
@@ -63,15 +64,16 @@ type Quote struct {
 	Auth     Auth
 }
 
-// ParseQuote decodes a version 4 or 5 TDX quote, all of it: a length field that disagrees with the input, or a byte left
-// over, is an error. Slices in the result are copies. Nothing is verified.
+// ParseQuote decodes a TDX quote of version 4 or 5. It returns an error if a length field disagrees with the input, or if
+// a byte is left over. Slices in the result are copies. Nothing is verified.
 func ParseQuote(raw []byte) (*Quote, error) {
 	h, rest, err := dcap.Open(raw, TEEType, Version4, Version5)
 	if err != nil {
 		return nil, err
 	}
 	q := &Quote{Header: Header(h)}
-	if rest, err = q.parseBodies(rest); err != nil {
+	rest, err = q.parseBodies(rest)
+	if err != nil {
 		return nil, err
 	}
 	if err := (*dcap.Auth)(&q.Auth).Parse(h.Version, rest); err != nil {
@@ -84,13 +86,15 @@ func ParseQuote(raw []byte) (*Quote, error) {
 func (q *Quote) parseBodies(raw []byte) ([]byte, error) {
 	size := BodySize10
 	if q.Header.Version == Version5 {
-		kind, said, rest, err := dcap.Descriptor(raw)
+		kind, declaredSize, rest, err := dcap.Descriptor(raw)
 		if err != nil {
 			return nil, err
 		}
-		q.BodyType, raw = kind, rest
+		q.BodyType = kind
+		raw = rest
 		switch q.BodyType {
 		case BodyTD10:
+			size = BodySize10
 		case BodyTD15:
 			size = BodySize15
 		case BodyTD15Ex:
@@ -98,13 +102,14 @@ func (q *Quote) parseBodies(raw []byte) ([]byte, error) {
 		default:
 			return nil, fmt.Errorf("%w: type %d", ErrBodyType, q.BodyType)
 		}
-		if said != uint32(size) {
-			return nil, fmt.Errorf("%w: type %d of %d bytes", ErrBodyType, q.BodyType, said)
+		if declaredSize != uint32(size) {
+			return nil, fmt.Errorf("%w: type %d of %d bytes", ErrBodyType, q.BodyType, declaredSize)
 		}
 	}
 	if len(raw) < size {
 		return nil, fmt.Errorf("%w: body of %d bytes, %d are left", ErrShort, size, len(raw))
 	}
+
 	q.Body = parseBody(raw)
 	if size >= BodySize15 {
 		q.Body15 = new(Body15)
@@ -114,8 +119,9 @@ func (q *Quote) parseBodies(raw []byte) ([]byte, error) {
 	if size == BodySize15Ex {
 		q.Body15Ex = &Body15Ex{VMID: raw[BodySize15]}
 		rest := raw[BodySize15+1:]
-		for _, field := range q.Body15Ex.fields() {
-			rest = rest[copy(field, rest):]
+		for _, field := range q.Body15Ex.byteFields() {
+			n := copy(field, rest)
+			rest = rest[n:]
 		}
 	}
 	return raw[size:], nil
@@ -146,7 +152,7 @@ func (q *Quote) AppendSigned(b []byte) []byte {
 	}
 	if q.Body15Ex != nil {
 		b = append(b, q.Body15Ex.VMID)
-		for _, field := range q.Body15Ex.fields() {
+		for _, field := range q.Body15Ex.byteFields() {
 			b = append(b, field...)
 		}
 	}
