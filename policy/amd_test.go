@@ -105,14 +105,14 @@ func TestNodesNeedAChip(t *testing.T) {
 	t.Parallel()
 	c, claims := mustParse(t, "SNP:"+launch+" KERNEL_HASHES"), snpClaims()
 	claims.SNP.Provider = "cc-us-east-2.amazonaws.com"
-	if got := clausesOf(t, c.check(claims, now, true)); !slices.Equal(got, []string{"CHIP_ID"}) {
+	if got := clausesOf(t, c.checkClaims(claims, now, true)); !slices.Equal(got, []string{"CHIP_ID"}) {
 		t.Errorf("a node: %v", got)
 	}
-	if got := clausesOf(t, c.check(claims, now, false)); got != nil {
+	if got := clausesOf(t, c.checkClaims(claims, now, false)); got != nil {
 		t.Errorf("an app: %v", got)
 	}
 	claims.Platform.ChipID = snp.ChipID{1}
-	if got := clausesOf(t, c.check(claims, now, true)); got != nil {
+	if got := clausesOf(t, c.checkClaims(claims, now, true)); got != nil {
 		t.Errorf("a node on a chip that is known: %v", got)
 	}
 }
@@ -298,11 +298,11 @@ func TestBulletinsAsAdvisories(t *testing.T) {
 		t.Fatal(err)
 	}
 	claims.TCB.Status, claims.TCB.Advisories = attest.StatusOutOfDate, []string{"AMD-SB-3020"}
-	if err := c.check(claims, time.Unix(1, 0), false); err != nil {
+	if err := c.checkClaims(claims, time.Unix(1, 0), false); err != nil {
 		t.Error(err)
 	}
 	claims.TCB.Advisories = []string{"AMD-SB-3020", "AMD-SB-3027"}
-	if err := c.check(claims, time.Unix(1, 0), false); err == nil || !strings.Contains(err.Error(), "got AMD-SB-3027") {
+	if err := c.checkClaims(claims, time.Unix(1, 0), false); err == nil || !strings.Contains(err.Error(), "got AMD-SB-3027") {
 		t.Errorf("another bulletin is open: %v", err)
 	}
 }

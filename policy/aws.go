@@ -10,18 +10,20 @@ import (
 	"github.com/claviger/claviger/attest"
 )
 
-// awsKind is the language for one kind of AWS's documents. Each kind has its own tokens, because one register means different things in each.
+// awsKind describes the tokens for one kind of AWS evidence. Each kind has its own tokens, because the same PCR means
+// different things in an instance and in an enclave.
 type awsKind struct {
 	tee       attest.TEE
-	name      string        // for people
-	registers []awsRegister // in canonical order; the first one gives the constraint its name
+	name      string        // for messages
+	registers []awsRegister // in canonical order; the first is the main token, which names the constraint in messages
 }
 
+// awsRegister maps a token to a PCR.
 type awsRegister struct {
 	token    string
 	number   int
 	optional bool
-	hint     string // for a value that differs
+	hint     string // shown if the PCR's value differs
 }
 
 const (
@@ -29,8 +31,9 @@ const (
 	hintOtherEnclave = "the enclave runs another image; compare with what 'nitro-cli describe-eif' prints for yours"
 )
 
-// An instance's PCR0, PCR1 and PCR7 have no token, because they change with AWS's firmware. An enclave's PCR8 has none, because a signer
-// without a version cannot shut out old builds.
+// The two kinds of AWS evidence. An instance's PCR0, PCR1 and PCR7 have no token, because they change with AWS's firmware.
+// An enclave's PCR8, which names the image's signer, has none, because without a version number old builds of that signer
+// could not be revoked.
 var (
 	nitroTPM = &awsKind{attest.NitroTPM, "an EC2 instance with NitroTPM", []awsRegister{
 		{token: "NITROTPM", number: 4, hint: hintOtherBoot},
@@ -50,19 +53,19 @@ var (
 )
 
 // awsTokens are the tokens of both kinds, in canonical order.
-var awsTokens = slices.Concat(nitroTPM.tokens(), nitroEnclave.tokens())
+var awsTokens = slices.Concat(nitroTPM.tokenNames(), nitroEnclave.tokenNames())
 
-// hintDebugEnclave explains why no constraint names an enclave in debug mode.
+// hintDebugEnclave explains why no constraint can accept a Nitro Enclave in debug mode.
 const hintDebugEnclave = "an enclave in debug mode reports all-zero PCRs, so its code cannot be identified; start it without --debug-mode and --attach-console"
 
-func (a *awsKind) tokens() (tokens []string) {
+func (a *awsKind) tokenNames() (tokens []string) {
 	for _, r := range a.registers {
 		tokens = append(tokens, r.token)
 	}
 	return tokens
 }
 
-// awsKindOf returns nil for the kinds of other makers.
+// awsKindOf returns the awsKind for a TEE, or nil if the TEE is not one of AWS's.
 func awsKindOf(tee attest.TEE) *awsKind {
 	for _, kind := range awsKinds {
 		if kind.tee == tee {
@@ -72,8 +75,8 @@ func awsKindOf(tee attest.TEE) *awsKind {
 	return nil
 }
 
-// awsKind returns the kind whose tokens stand in the constraint, or nil.
-func (c *clauses) awsKind() *awsKind {
+// findAWSKind returns the first kind of which the constraint has a token, or nil if it has no AWS token.
+func (c *clauses) findAWSKind() *awsKind {
 	for _, kind := range awsKinds {
 		if slices.ContainsFunc(kind.registers, func(r awsRegister) bool { return c.fields[r.token] != nil }) {
 			return kind
@@ -84,84 +87,103 @@ func (c *clauses) awsKind() *awsKind {
 
 // AWSKind returns [attest.NitroTPM] or [attest.Nitro] if c is for that kind of evidence. Otherwise it returns "".
 func (c Constraint) AWSKind() attest.TEE {
-	if parsed, perr := read(c.canonical); perr == nil && parsed.aws != nil {
+	if parsed, perr := parseCached(c.canonical); perr == nil && parsed.aws != nil {
 		return parsed.aws.tee
 	}
 	return ""
 }
 
-// refuseAWSRegister explains a token that looks like one of AWS's registers, and is none. It returns nil for other tokens.
-func refuseAWSRegister(key string) *ParseError {
+// checkAWSRegisterToken returns an error that lists the valid tokens if key looks like a token for an AWS PCR but is not
+// one. It returns nil for every other key.
+func checkAWSRegisterToken(key string) *ParseError {
+	upper := strings.ToUpper(key)
 	for _, kind := range awsKinds {
 		first := kind.registers[0]
-		if strings.HasPrefix(strings.ToUpper(key), first.token+"_PCR") && !slices.Contains(awsTokens, strings.ToUpper(key)) {
-			return refuse(key, ErrUnknown, "%s has only the tokens %s; %s: takes its PCR%d", kind.name, strings.Join(kind.tokens(), " "), first.token, first.number)
+		if strings.HasPrefix(upper, first.token+"_PCR") && !slices.Contains(awsTokens, upper) {
+			return newParseError(key, ErrUnknown, "%s has only the tokens %s; %s: takes its PCR%d",
+				kind.name, strings.Join(kind.tokenNames(), " "), first.token, first.number)
 		}
 	}
 	return nil
 }
 
-// checkAWS demands all registers that name the code. It refuses the tokens of every other kind.
-func (c *clauses) checkAWS() *ParseError {
-	own := c.aws.tokens()
+// validateAWS validates a constraint for AWS. It requires all PCRs that identify the code, and refuses tokens for any
+// other kind of evidence.
+func (c *clauses) validateAWS() *ParseError {
+	ownTokens := c.aws.tokenNames()
 	for _, key := range canonicalOrder {
-		switch {
-		case !c.given(key) || slices.Contains(own, key) || key == "SEC" || key == graceToken:
-		case key == "EXPIRE" || key == evaluationToken || key == advisoryToken:
-			return refuse(key, ErrUnused, "AWS publishes no collateral and no advisories; remove it")
-		default:
-			return refuse(key, ErrUnused, "this constraint is for %s, and for no other kind; use one constraint for each kind, or a policy", c.aws.name)
+		allowed := slices.Contains(ownTokens, key) || key == "SEC" || key == graceToken
+		if allowed || !c.hasToken(key) {
+			continue
 		}
+		if key == "EXPIRE" || key == evaluationToken || key == advisoryToken {
+			return newParseError(key, ErrUnused, "AWS publishes no collateral and no advisories; remove it")
+		}
+		return newParseError(key, ErrUnused,
+			"this constraint is for %s, and for no other kind; use one constraint for each kind, or a policy", c.aws.name)
 	}
+
 	for _, r := range c.aws.registers {
 		if !r.optional && c.fields[r.token] == nil {
-			return refuse(r.token, ErrMissing, "without PCR%d, the owner of the account could run other code; add %s:<hex>, as 'claviger here' prints it", r.number, r.token)
+			return newParseError(r.token, ErrMissing,
+				"without PCR%d, the owner of the account could run other code; add %s:<hex>, as 'claviger here' prints it",
+				r.number, r.token)
 		}
 	}
-	unused := func(token string) bool { return empty(c.fields[token], sha512.New384) }
+
+	unused := func(token string) bool { return isUnusedPCR(c.fields[token], sha512.New384) }
 	switch {
 	case c.sec == Insecure:
-		return refuse("SEC", ErrUnused, "INSECURE accepts only debug enclaves, and those of AWS are always refused; remove it")
-	case c.aws == nitroEnclave && zero(c.fields["NITRO"]):
-		return refuse("NITRO", ErrValue, hintDebugEnclave)
+		return newParseError("SEC", ErrUnused,
+			"INSECURE accepts only debug enclaves, and those of AWS are always refused; remove it")
+	case c.aws == nitroEnclave && isAllZeros(c.fields["NITRO"]):
+		return newParseError("NITRO", ErrValue, hintDebugEnclave)
 	case c.aws == nitroTPM && unused("NITROTPM"):
-		return refuse("NITROTPM", ErrMissing, "this PCR4 measures no boot loader and no kernel: use an image that boots by UEFI")
+		return newParseError("NITROTPM", ErrMissing,
+			"this PCR4 measures no boot loader and no kernel: use an image that boots by UEFI")
 	case c.aws == nitroTPM && unused("NITROTPM_PCR9") && unused("NITROTPM_PCR11"):
-		return refuse("NITROTPM_PCR9", ErrMissing, "this instance measures no command line, and its owner could boot any: use an image with Linux 6.1 or later, or a unified kernel image")
+		return newParseError("NITROTPM_PCR9", ErrMissing,
+			"this instance measures no command line, and its owner could boot any: use an image with Linux 6.1 or later, or a unified kernel image")
 	}
 	return nil
 }
 
-// checkAWSEvidence decides if the constraint or the evidence is of AWS. Both must be of the same kind.
+// checkAWSEvidence makes all checks for the case that the constraint, the evidence or both are for AWS. The evidence
+// passes only if both are of the same kind.
 func (k *checker) checkAWSEvidence() {
 	tee := k.claims.TEE
 	switch {
 	case k.aws == nil:
-		k.otherKinds(string(tee), false)
-		k.amdAlternatives(string(tee))
+		k.failSGXAlternatives(string(tee))
+		k.failTDAlternatives(string(tee))
+		k.failAMDAlternatives(string(tee))
 	case k.aws.tee != tee:
 		token := k.aws.registers[0].token
-		k.alternative(token, k.fields[token], string(tee)+" evidence", hintKind+": it names "+k.aws.name)
+		k.failAlternative(token, k.fields[token], string(tee)+" evidence", hintKind+": it names "+k.aws.name)
 	case k.claims.Nitro == nil:
 		k.fail("TEE", "what AWS signed", "nothing", "verify the evidence first")
 	default:
 		k.compareAWSRegisters(k.claims.Nitro.PCRs)
 	}
-	if k.node && tee == attest.Nitro {
-		k.fail("TEE", "an instance with NitroTPM, for a node of the cluster", nitroEnclave.name, "an enclave has no disk: run the node on the instance itself")
+	if k.forNode && tee == attest.Nitro {
+		k.fail("TEE", "an instance with NitroTPM, for a node of the cluster", nitroEnclave.name,
+			"an enclave has no disk: run the node on the instance itself")
 	}
 	if tee.OnAWS() && k.claims.Debug {
 		k.fail("DEBUG", "an enclave in production mode", "an enclave in debug mode", hintDebugEnclave)
 	} else {
-		k.security()
+		k.checkSecurityLevel()
 	}
 }
 
 func (k *checker) compareAWSRegisters(pcrs map[int][48]byte) {
 	for _, r := range k.aws.registers {
 		want := k.fields[r.token]
-		switch got, signed := pcrs[r.number]; {
-		case want == nil:
+		if want == nil {
+			continue
+		}
+		got, signed := pcrs[r.number]
+		switch {
 		case !signed:
 			k.fail(r.token, hex.EncodeToString(want), "no such register", fmt.Sprintf("the document must have PCR%d", r.number))
 		case string(got[:]) != string(want):
@@ -170,7 +192,8 @@ func (k *checker) compareAWSRegisters(pcrs map[int][48]byte) {
 	}
 }
 
-// constraintText names the code that has these registers. A register that is absent stays absent, so the parser refuses the text.
+// constraintText returns the text of the constraint for the code with these PCRs. It omits the token of a PCR that is
+// missing, so that the parser refuses the text.
 func (a *awsKind) constraintText(pcrs map[int][]byte) string {
 	var tokens []string
 	for _, r := range a.registers {

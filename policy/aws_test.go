@@ -146,7 +146,7 @@ func TestKindsNeverMix(t *testing.T) {
 		claims := azureClaims()
 		claims.TEE, claims.SGX, claims.TDX, claims.Nitro = tee, sgxClaims().SGX, tdxClaims().TDX, awsClaims(tee).Nitro
 		for kind, text := range texts {
-			err := mustParse(t, text).check(claims, now, false)
+			err := mustParse(t, text).checkClaims(claims, now, false)
 			if (err == nil) != (kind == tee) {
 				t.Errorf("%s evidence, constraint for %s: %v", tee, kind, err)
 			} else if err != nil && (kind.OnAWS() || tee.OnAWS()) && (!strings.Contains(err.Error(), fmt.Sprintf("got %s evidence", tee)) || !strings.Contains(err.Error(), hintKind)) {
@@ -162,10 +162,10 @@ func TestKindsNeverMix(t *testing.T) {
 func TestEnclavesThatAreAlwaysDenied(t *testing.T) {
 	t.Parallel()
 	claims := awsClaims(attest.Nitro)
-	if got := clausesOf(t, mustParse(t, enclaveText).check(claims, now, true)); !slices.Equal(got, []string{"TEE"}) {
+	if got := clausesOf(t, mustParse(t, enclaveText).checkClaims(claims, now, true)); !slices.Equal(got, []string{"TEE"}) {
 		t.Errorf("an enclave as a node: %v", got)
 	}
-	if err := mustParse(t, instance).check(awsClaims(attest.NitroTPM), now, true); err != nil {
+	if err := mustParse(t, instance).checkClaims(awsClaims(attest.NitroTPM), now, true); err != nil {
 		t.Errorf("an instance as a node: %v", err)
 	}
 	claims.Debug = true
@@ -193,7 +193,7 @@ func TestPropertyOnlyOwnTokensAcceptAWS(t *testing.T) {
 					}
 				}
 			}
-			if err := c.check(claims, now, false); (err == nil) != (c.AWSKind() == kind.tee) {
+			if err := c.checkClaims(claims, now, false); (err == nil) != (c.AWSKind() == kind.tee) {
 				rt.Fatalf("%s evidence, %s: %v", kind.tee, c, err)
 			}
 		}

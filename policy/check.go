@@ -11,20 +11,21 @@ import (
 	"github.com/claviger/claviger/attest"
 )
 
-// Check decides whether verified evidence satisfies the constraint at the
-// instant now, which must not be zero. It returns nil or a *Denied that names
-// every failed clause of every alternative. One of the C, S and TD
-// alternatives must hold, and all the rest that concerns the evidence's TEE.
+// Check decides whether verified evidence satisfies the constraint at the time now, which must not be zero. The evidence
+// must match one of the alternatives, such as a C, S or TD token, and every other token that applies to its TEE. Check
+// returns nil, or a *Denied that names every failed clause of every alternative.
 func (c Constraint) Check(v *attest.Verified, now time.Time) error {
-	return c.check(v.Claims(), now, false)
+	return c.checkClaims(v.Claims(), now, false)
 }
 
-// CheckNode is Check for a node of a cluster, which holds root secrets: a TD
-// that can migrate is denied even if its service TD is named, because the
-// roots would follow it. So is a machine of AMD's that only its cloud provider's
-// key vouches for: any other one could take its place in the cluster. A Nitro Enclave is never a node.
+// CheckNode is like Check, but for a node of a cluster, which holds root secrets. It additionally denies:
+//
+//   - a migratable TD, even if the constraint names its service TD, because the root secrets would migrate with it;
+//   - an AMD machine whose report is signed with a cloud provider's key (VLEK), because any other machine of that
+//     provider could take its place in the cluster;
+//   - every Nitro Enclave.
 func (c Constraint) CheckNode(v *attest.Verified, now time.Time) error {
-	return c.check(v.Claims(), now, true)
+	return c.checkClaims(v.Claims(), now, true)
 }
 
 // checker collects failures over one set of claims.
@@ -32,30 +33,35 @@ type checker struct {
 	*clauses
 	claims   attest.Claims
 	now      time.Time
-	node     bool
+	forNode  bool // also make the checks of CheckNode
 	failures []Failure
 }
 
-func (c Constraint) check(claims attest.Claims, now time.Time, node bool) error {
-	parsed, perr := read(c.canonical)
-	if perr != nil { // the zero Constraint: nothing else gets here
+func (c Constraint) checkClaims(claims attest.Claims, now time.Time, forNode bool) error {
+	parsed, perr := parseCached(c.canonical)
+	if perr != nil { // only the zero Constraint fails to parse
 		return &Denied{[]Failure{{Clause: "constraint", Want: "a constraint", Got: "none", Hint: perr.Hint}}}
 	}
 	if parsed.governed != nil {
-		return &Denied{[]Failure{{Clause: governedToken, Want: "a constraint that names code", Got: c.canonical,
-			Hint: "only the cluster can evaluate a policy: ask it for a key or a verdict"}}}
+		return &Denied{[]Failure{{
+			Clause: governedToken,
+			Want:   "a constraint that names code",
+			Got:    c.canonical,
+			Hint:   "only the cluster can evaluate a policy: ask it for a key or a verdict",
+		}}}
 	}
-	k := &checker{clauses: parsed.clauses, claims: claims, now: now, node: node}
+
+	k := &checker{clauses: parsed.clauses, claims: claims, now: now, forNode: forNode}
 	if now.IsZero() {
 		k.fail("now", "the current time", "none", "the caller must supply a clock")
 	}
 	if k.aws != nil || claims.TEE.OnAWS() {
 		k.checkAWSEvidence()
 	} else {
-		k.machine()
-		k.security()
-		k.age()
-		k.collateral()
+		k.checkMeasurements()
+		k.checkSecurityLevel()
+		k.checkCollateralAge()
+		k.checkEvaluationAndAdvisories()
 	}
 	if len(k.failures) > 0 {
 		return &Denied{k.failures}
@@ -63,30 +69,32 @@ func (c Constraint) check(claims attest.Claims, now time.Time, node bool) error 
 	return nil
 }
 
-// machine checks what depends on the kind of machine. A constraint with PCRs is for VMs on Azure, one without is not for them.
-func (k *checker) machine() {
+// checkMeasurements makes the checks that depend on the kind of TEE. A constraint with PCRs accepts only VMs on Azure, and
+// a constraint without PCRs never accepts them.
+func (k *checker) checkMeasurements() {
 	c := &k.claims
-	azure := c.TEE == attest.AzureSNP || c.TEE == attest.AzureTDX
 	switch {
 	case c.TEE == attest.SGX && c.SGX != nil:
-		k.sgx(c.SGX)
+		k.checkSGX(c.SGX)
 		return
 	case (c.TEE == attest.TDX || c.TEE == attest.AzureTDX) && c.TDX != nil:
-		k.tdx(c.TDX)
+		k.checkTDX(c.TDX)
 	case (c.TEE == attest.SNP || c.TEE == attest.AzureSNP) && c.SNP != nil:
-		k.snp(c.SNP)
+		k.checkSNP(c.SNP)
 	default:
 		k.fail("TEE", "evidence of SGX, TDX, SEV-SNP or AWS Nitro", fmt.Sprintf("%q", c.TEE), "verify the evidence first")
 		return
 	}
+
+	isAzureEvidence := c.TEE == attest.AzureSNP || c.TEE == attest.AzureTDX
 	switch {
-	case azure != k.azure():
+	case isAzureEvidence != k.isForAzure():
 		k.fail("PCR4", "PCRs in the constraint for VMs on Azure, and for no other machines", string(c.TEE)+" evidence",
 			"name the PCRs of the virtual TPM for Azure VMs, and only for them: nothing else measures their kernel and command line")
-	case azure && c.Azure != nil:
-		k.pcrs(c.Azure)
-		k.assurances(c.Azure)
-	case azure:
+	case isAzureEvidence && c.Azure != nil:
+		k.checkPCRs(c.Azure)
+		k.checkAzureAssurances(c.Azure)
+	case isAzureEvidence:
 		k.fail("TEE", "what the virtual TPM quoted", "nothing", "verify the evidence first")
 	}
 }
@@ -95,10 +103,37 @@ func (k *checker) fail(clause, want, got, hint string) {
 	k.failures = append(k.failures, Failure{Clause: clause, Want: want, Got: got, Hint: hint})
 }
 
-// alternative records that one C, S or TD did not match.
-func (k *checker) alternative(key string, want []byte, got, hint string) {
+// failAlternative records that one alternative, such as a C or TD token, did not match.
+func (k *checker) failAlternative(key string, want []byte, got, hint string) {
 	text := hex.EncodeToString(want)
 	k.failures = append(k.failures, Failure{Alternative: key + ":" + text, Clause: key, Want: text, Got: got, Hint: hint})
+}
+
+// failSGXAlternatives records every C and S alternative as failed, because the evidence is from another kind of TEE.
+func (k *checker) failSGXAlternatives(tee string) {
+	k.failForOtherTEE("C", k.codes, tee)
+	k.failForOtherTEE("S", k.signers, tee)
+}
+
+// failTDAlternatives records every TD alternative as failed, because the evidence is from another kind of TEE.
+func (k *checker) failTDAlternatives(tee string) {
+	k.failForOtherTEE("TD", k.tds, tee)
+}
+
+// failAMDAlternatives records every SNP and SNPKEY alternative as failed, because the evidence is from another kind of TEE.
+func (k *checker) failAMDAlternatives(tee string) {
+	k.failForOtherTEE("SNP", k.snps, tee)
+	k.failForOtherTEE("SNPKEY", k.snpKeys, tee)
+}
+
+func (k *checker) failForOtherTEE(key string, alternatives [][]byte, tee string) {
+	for _, want := range alternatives {
+		k.failAlternative(key, want, tee+" evidence", hintKind)
+	}
+}
+
+func containsBytes(list [][]byte, value []byte) bool {
+	return slices.ContainsFunc(list, func(b []byte) bool { return bytes.Equal(b, value) })
 }
 
 const (
@@ -111,28 +146,24 @@ const (
 		"If the image is unchanged, systemd may have extended the register: measure and start the program after systemd-pcrphase.service, or mask systemd-pcrphase* in the image"
 )
 
-// hintOf is for a register or field that differs.
-func hintOf(key string) string {
+// mismatchHint returns the hint for a token whose register or field has a different value in the evidence.
+func mismatchHint(key string) string {
 	if key == "RTMR2" || key == "PCR11" {
 		return hintPhase
 	}
 	return hintField
 }
 
-func (k *checker) sgx(e *attest.SGXClaims) {
-	code := slices.ContainsFunc(k.codes, func(b []byte) bool { return bytes.Equal(b, e.MREnclave[:]) })
-	signer := slices.ContainsFunc(k.signers, func(b []byte) bool { return bytes.Equal(b, e.MRSigner[:]) })
-	if !code && !signer {
+func (k *checker) checkSGX(e *attest.SGXClaims) {
+	if !containsBytes(k.codes, e.MREnclave[:]) && !containsBytes(k.signers, e.MRSigner[:]) {
 		for _, want := range k.codes {
-			k.alternative("C", want, hex.EncodeToString(e.MREnclave[:]), hintCode)
+			k.failAlternative("C", want, hex.EncodeToString(e.MREnclave[:]), hintCode)
 		}
 		for _, want := range k.signers {
-			k.alternative("S", want, hex.EncodeToString(e.MRSigner[:]), hintCode)
+			k.failAlternative("S", want, hex.EncodeToString(e.MRSigner[:]), hintCode)
 		}
-		for _, want := range k.tds {
-			k.alternative("TD", want, "sgx evidence", hintKind)
-		}
-		k.amdAlternatives("sgx")
+		k.failTDAlternatives("sgx")
+		k.failAMDAlternatives("sgx")
 	}
 	if k.prod != nil && e.ISVProdID != *k.prod {
 		k.fail("PROD", fmt.Sprint(*k.prod), fmt.Sprint(e.ISVProdID), "the enclave has a different product id")
@@ -143,15 +174,15 @@ func (k *checker) sgx(e *attest.SGXClaims) {
 	}
 }
 
-func (k *checker) tdx(e *attest.TDXClaims) {
-	if !slices.ContainsFunc(k.tds, func(b []byte) bool { return bytes.Equal(b, e.MRTD[:]) }) {
-		k.otherKinds("tdx", true)
+func (k *checker) checkTDX(e *attest.TDXClaims) {
+	if !containsBytes(k.tds, e.MRTD[:]) {
+		k.failSGXAlternatives("tdx")
 		for _, want := range k.tds {
-			k.alternative("TD", want, hex.EncodeToString(e.MRTD[:]), hintMRTD)
+			k.failAlternative("TD", want, hex.EncodeToString(e.MRTD[:]), hintMRTD)
 		}
-		k.amdAlternatives("tdx")
+		k.failAMDAlternatives("tdx")
 	}
-	if names := k.unmeasured(); names != "" {
+	if names := k.zeroKernelRTMRs(); names != "" {
 		k.fail(names, "registers that measure a kernel", "all zeros in the constraint", hintUnmeasured)
 	}
 	for _, key := range tdxFields {
@@ -159,18 +190,19 @@ func (k *checker) tdx(e *attest.TDXClaims) {
 		if !given {
 			continue
 		}
-		got, shown := tdxField(e, key), "absent from this version of the quote"
+		got := tdxField(e, key)
+		shown := "absent from this version of the quote"
 		if got != nil {
 			shown = hex.EncodeToString(got)
 		}
 		if !bytes.Equal(got, want) {
-			k.fail(key, hex.EncodeToString(want), shown, hintOf(key))
+			k.fail(key, hex.EncodeToString(want), shown, mismatchHint(key))
 		}
 	}
-	k.tdAttributes(e)
+	k.checkTDAttributes(e)
 }
 
-// tdxField returns the field a token compares, nil if the evidence has none.
+// tdxField returns the field of the evidence that a token is compared with, or nil if the evidence does not have it.
 func tdxField(e *attest.TDXClaims, key string) []byte {
 	switch key {
 	case "RTMR0", "RTMR1", "RTMR2", "RTMR3":
@@ -193,18 +225,24 @@ func tdxField(e *attest.TDXClaims, key string) []byte {
 	return nil
 }
 
-// stale lists the statuses that SEC:STALE and SEC:INSECURE accept. Revoked
-// and NotSupported are in no list, and neither is the empty status.
-var stale = []attest.Status{
-	attest.StatusUpToDate, attest.StatusSWHardeningNeeded, attest.StatusConfigurationNeeded,
-	attest.StatusConfigurationAndSWHardeningNeeded, attest.StatusOutOfDate, attest.StatusOutOfDateConfigurationNeeded,
-	attest.StatusTDRelaunchAdvised, attest.StatusTDRelaunchAdvisedConfigurationNeeded,
+// staleStatuses lists the TCB statuses that SEC:STALE and SEC:INSECURE accept. SEC:SECURE accepts only the first. No
+// constraint accepts Revoked, NotSupported or the empty status.
+var staleStatuses = []attest.Status{
+	attest.StatusUpToDate,
+	attest.StatusSWHardeningNeeded,
+	attest.StatusConfigurationNeeded,
+	attest.StatusConfigurationAndSWHardeningNeeded,
+	attest.StatusOutOfDate,
+	attest.StatusOutOfDateConfigurationNeeded,
+	attest.StatusTDRelaunchAdvised,
+	attest.StatusTDRelaunchAdvisedConfigurationNeeded,
 }
 
-// Acceptable lists the statuses that some constraint accepts.
-func Acceptable() []attest.Status { return slices.Clone(stale) }
+// Acceptable returns the TCB statuses that at least one constraint accepts.
+func Acceptable() []attest.Status { return slices.Clone(staleStatuses) }
 
-func (k *checker) security() {
+// checkSecurityLevel enforces SEC, which decides about debug mode and the TCB status.
+func (k *checker) checkSecurityLevel() {
 	sec := "SEC:" + string(k.sec)
 	switch {
 	case k.sec == Insecure && !k.claims.Debug:
@@ -214,28 +252,36 @@ func (k *checker) security() {
 		k.fail(sec, "a production enclave", "a debug enclave",
 			"the host can read a debug enclave; build it without debug, or name it with SEC:INSECURE for tests")
 	}
-	accepted := stale
+
+	accepted := staleStatuses
 	if k.sec == Secure {
-		accepted = stale[:1]
+		accepted = staleStatuses[:1]
 	}
 	status := k.claims.TCB.Status
 	if slices.Contains(accepted, status) {
 		return
 	}
+
 	names := make([]string, len(accepted))
 	for i, s := range accepted {
 		names[i] = string(s)
 	}
-	got, hint := string(status), statusHint(status)
+	got := string(status)
+	hint := statusHint(status)
 	if got == "" {
 		got = "no TCB status"
 	}
 	if unknown := k.claims.TCB.Unknown; unknown != "" {
-		got, hint = fmt.Sprintf("%s: Intel calls this TCB level %q", got, unknown), "this version does not know that status; update it"
+		got = fmt.Sprintf("%s: Intel calls this TCB level %q", got, unknown)
+		hint = "this version does not know that status; update it"
 	}
 	k.failures = append(k.failures, Failure{
-		Clause: sec, Want: strings.Join(names, " or "), Got: got, Advisories: k.claims.TCB.Advisories,
-		TCBDate: k.claims.TCB.Date, Hint: hint,
+		Clause:     sec,
+		Want:       strings.Join(names, " or "),
+		Got:        got,
+		Advisories: k.claims.TCB.Advisories,
+		TCBDate:    k.claims.TCB.Date,
+		Hint:       hint,
 	})
 }
 
@@ -255,37 +301,49 @@ func statusHint(s attest.Status) string {
 	return "the platform's TCB is out of date; update its firmware and microcode, or accept the risk with SEC:STALE"
 }
 
-// age enforces EXPIRE: the TCB info in force may be so old and not older.
-func (k *checker) age() {
+// checkCollateralAge enforces EXPIRE, the maximum age of Intel's TCB info or of AMD's revocation list.
+func (k *checker) checkCollateralAge() {
 	if k.expire == nil {
 		return
 	}
-	issued := k.claims.Collateral.TCBInfoIssueDate // a zero one has expired long ago
+	issued := k.claims.Collateral.TCBInfoIssueDate // a zero date counts as long expired
 	if k.claims.SNP != nil {
 		issued = k.claims.Collateral.AMDCRLIssueDate
 	}
-	if !k.now.IsZero() && !k.now.After(k.expire.after(issued)) {
+	if !k.now.IsZero() && !k.now.After(k.expire.addTo(issued)) {
 		return
 	}
 	k.failures = append(k.failures, Failure{
-		Clause: "EXPIRE", Want: "TCB info no older than " + k.expire.String(),
+		Clause:  "EXPIRE",
+		Want:    "TCB info no older than " + k.expire.String(),
 		Got:     fmt.Sprintf("issued %s, now %s", issued.UTC().Format(time.RFC3339), k.now.UTC().Format(time.RFC3339)),
-		TCBDate: k.claims.TCB.Date, Hint: "the collateral is too old; fetch current collateral and try again",
+		TCBDate: k.claims.TCB.Date,
+		Hint:    "the collateral is too old; fetch current collateral and try again",
 	})
 }
 
-// collateral enforces what is asked of Intel's evaluation, and of platforms that are not up to date by it.
-func (k *checker) collateral() {
+// checkEvaluationAndAdvisories enforces EVALUATION, which applies only to Intel's collateral, and ADVISORY, which applies
+// only to platforms that are not up to date.
+func (k *checker) checkEvaluationAndAdvisories() {
 	tcb := &k.claims.TCB
 	if k.evaluation != nil && k.claims.SNP == nil && int64(tcb.EvaluationNumber) < int64(*k.evaluation) {
-		k.fail(evaluationToken, fmt.Sprint(*k.evaluation), fmt.Sprint(tcb.EvaluationNumber), "the collateral's TCB evaluation number is too low; fetch newer collateral")
+		k.fail(evaluationToken, fmt.Sprint(*k.evaluation), fmt.Sprint(tcb.EvaluationNumber),
+			"the collateral's TCB evaluation number is too low; fetch newer collateral")
 	}
+
 	if len(k.advisories) == 0 || tcb.Status == attest.StatusUpToDate {
 		return
 	}
-	open := slices.DeleteFunc(slices.Clone(tcb.Advisories), func(a string) bool { return slices.Contains(k.advisories, a) })
-	if len(open) > 0 {
-		k.failures = append(k.failures, Failure{Clause: advisoryToken, Want: "none but " + strings.Join(k.advisories, " "), Got: strings.Join(open, " "),
-			Advisories: tcb.Advisories, TCBDate: tcb.Date, Hint: "the platform is affected by security advisories; apply their mitigations, or accept them by name"})
+	isAccepted := func(advisory string) bool { return slices.Contains(k.advisories, advisory) }
+	unaccepted := slices.DeleteFunc(slices.Clone(tcb.Advisories), isAccepted)
+	if len(unaccepted) > 0 {
+		k.failures = append(k.failures, Failure{
+			Clause:     advisoryToken,
+			Want:       "none but " + strings.Join(k.advisories, " "),
+			Got:        strings.Join(unaccepted, " "),
+			Advisories: tcb.Advisories,
+			TCBDate:    tcb.Date,
+			Hint:       "the platform is affected by security advisories; apply their mitigations, or accept them by name",
+		})
 	}
 }

@@ -52,7 +52,7 @@ func setAttributes(c *attest.Claims, bits uint64) {
 // denied returns the failed clauses in order, nil if the check passes.
 func denied(t *testing.T, text string, claims attest.Claims) []string {
 	t.Helper()
-	return clausesOf(t, mustParse(t, text).check(claims, now, false))
+	return clausesOf(t, mustParse(t, text).checkClaims(claims, now, false))
 }
 
 func clausesOf(t *testing.T, err error) []string {
@@ -160,7 +160,7 @@ func TestDenialNamesUnknownStatus(t *testing.T) {
 	t.Parallel()
 	claims := sgxClaims()
 	claims.TCB.Status, claims.TCB.Unknown = attest.StatusNotSupported, "AlmostUpToDate"
-	err := mustParse(t, "C:"+codeA).check(claims, now, false)
+	err := mustParse(t, "C:"+codeA).checkClaims(claims, now, false)
 	if err == nil || !strings.Contains(err.Error(), "AlmostUpToDate") || !strings.Contains(err.Error(), "update it") {
 		t.Error(err)
 	}
@@ -172,7 +172,7 @@ func TestDenialNamesAdvisories(t *testing.T) {
 	claims := sgxClaims()
 	outOfDate(&claims)
 	claims.TCB.Advisories = []string{"INTEL-SA-00615"}
-	err := mustParse(t, "C:"+codeA+" SEC:SECURE").check(claims, now, false)
+	err := mustParse(t, "C:"+codeA+" SEC:SECURE").checkClaims(claims, now, false)
 	d, ok := errors.AsType[*Denied](err)
 	if !ok || len(d.Failures) != 1 {
 		t.Fatalf("%v", err)
@@ -244,7 +244,7 @@ func TestCheckTDX(t *testing.T) {
 	}
 	claims := tdxClaims()
 	service(rtmr)(&claims)
-	err := mustParse(t, base+" SERVICETD:"+rtmr).check(claims, now, true)
+	err := mustParse(t, base+" SERVICETD:"+rtmr).checkClaims(claims, now, true)
 	if got := clausesOf(t, err); !slices.Equal(got, []string{"MIGRATABLE"}) {
 		t.Errorf("a migratable cluster node: %v", got)
 	}
@@ -253,11 +253,11 @@ func TestCheckTDX(t *testing.T) {
 // Nothing, and half of nothing, is denied.
 func TestZeroValuesDeny(t *testing.T) {
 	t.Parallel()
-	if err := (Constraint{}).check(sgxClaims(), now, false); err == nil {
+	if err := (Constraint{}).checkClaims(sgxClaims(), now, false); err == nil {
 		t.Error("the zero constraint allows")
 	}
 	c := mustParse(t, "C:"+codeA)
-	if err := c.check(attest.Claims{}, now, false); err == nil {
+	if err := c.checkClaims(attest.Claims{}, now, false); err == nil {
 		t.Error("zero claims pass")
 	}
 	if err := c.Check(nil, now); err == nil {
@@ -269,7 +269,7 @@ func TestZeroValuesDeny(t *testing.T) {
 	if err := c.CheckNode(nil, now); err == nil {
 		t.Error("nil node evidence passes")
 	}
-	if got := clausesOf(t, c.check(sgxClaims(), time.Time{}, false)); !slices.Equal(got, []string{"now"}) {
+	if got := clausesOf(t, c.checkClaims(sgxClaims(), time.Time{}, false)); !slices.Equal(got, []string{"now"}) {
 		t.Errorf("zero time: %v", got)
 	}
 }
@@ -277,7 +277,7 @@ func TestZeroValuesDeny(t *testing.T) {
 func BenchmarkCheck(b *testing.B) {
 	c, claims := mustParse(b, "S:"+signA+" PROD:7 REVOKE:1 SEC:SECURE"), sgxClaims()
 	for b.Loop() {
-		if err := c.check(claims, now, false); err != nil {
+		if err := c.checkClaims(claims, now, false); err != nil {
 			b.Fatal(err)
 		}
 	}
@@ -290,7 +290,7 @@ func TestHintForExtendedRegister(t *testing.T) {
 	claims := tdxClaims()
 	claims.TDX.RTMR[1][0]++
 	claims.TDX.RTMR[2][0]++
-	d, ok := errors.AsType[*Denied](c.check(claims, now, false))
+	d, ok := errors.AsType[*Denied](c.checkClaims(claims, now, false))
 	if !ok || len(d.Failures) != 2 || strings.Contains(d.Failures[0].Hint, "systemd") || !strings.Contains(d.Failures[1].Hint, "systemd-pcrphase") {
 		t.Errorf("%+v", d)
 	}

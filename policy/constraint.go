@@ -9,7 +9,7 @@ import (
 	"github.com/claviger/claviger/internal/cache"
 )
 
-// MaxConstraint is the largest constraint text in bytes, as written and in
+// MaxConstraint is the maximum size of a constraint's text in bytes. It applies to the text as written, and to its
 // canonical form.
 const MaxConstraint = 4 << 10
 
@@ -19,47 +19,48 @@ type Constraint struct {
 	canonical string
 }
 
-// ParseConstraint reads one constraint. Tokens are separated by spaces, tabs
-// or line ends and may stand in any order; hexadecimal may have either case.
-// Anything else that differs is refused with a *ParseError, which says what
-// to do: unknown, empty, repeated, malformed, missing and pointless tokens,
-// and texts beyond MaxConstraint.
+// ParseConstraint parses one constraint. Tokens are separated by spaces, tabs or line breaks, and may be in any order.
+// Hexadecimal may be in upper or lower case.
+//
+// It returns a *ParseError, which says what to do, for tokens that are unknown, empty, repeated, malformed, missing or
+// without effect, and for a text longer than MaxConstraint.
 func ParseConstraint(text string) (Constraint, error) {
-	p, perr := read(text)
+	p, perr := parseCached(text)
 	if perr != nil {
 		return Constraint{}, perr
 	}
 	return p.constraint, nil
 }
 
-// parsed is what a text says. Nobody changes it.
-type parsed struct {
+// parsedConstraint is the result of parsing a text. It is shared through parseCache, so it must not be modified.
+type parsedConstraint struct {
 	*clauses
 	constraint Constraint
 }
 
-// known holds what texts say. An enclave sends the same constraint with every request, and to parse it costs more than to check it.
-var known = cache.New[parsed](1024, maxKnown)
+// parseCache maps texts to their parsed form. An enclave sends the same constraint with every request, and parsing it costs
+// more than checking it.
+var parseCache = cache.New[parsedConstraint](1024, maxCachedText)
 
-// maxKnown bounds the texts that are remembered, in bytes. Longer ones name many alternatives.
-const maxKnown = 1 << 10
+// maxCachedText is the size in bytes of the longest text that is cached. Only a constraint with many alternatives is longer.
+const maxCachedText = 1 << 10
 
-// read parses a text, unless it is known.
-func read(text string) (parsed, *ParseError) {
-	if len(text) <= maxKnown {
-		if p, ok := known.Get(cache.Content{[]byte(text)}); ok {
+// parseCached returns the parsed form of a text, from the cache if possible.
+func parseCached(text string) (parsedConstraint, *ParseError) {
+	if len(text) <= maxCachedText {
+		if p, ok := parseCache.Get(cache.Content{[]byte(text)}); ok {
 			return p, nil
 		}
 	}
 	c, perr := parse(text)
 	if perr != nil {
-		return parsed{}, perr
+		return parsedConstraint{}, perr
 	}
-	p := parsed{c, Constraint{c.String()}}
+	p := parsedConstraint{clauses: c, constraint: Constraint{canonical: c.String()}}
 	if n := len(p.constraint.canonical); n > MaxConstraint {
-		return parsed{}, refuse("", ErrTooLong, "the canonical form has %d bytes, the limit is %d", n, MaxConstraint)
+		return parsedConstraint{}, newParseError("", ErrTooLong, "the canonical form has %d bytes, the limit is %d", n, MaxConstraint)
 	}
-	known.Put(cache.Content{[]byte(text)}, p)
+	parseCache.Put(cache.Content{[]byte(text)}, p)
 	return p, nil
 }
 
@@ -70,13 +71,13 @@ func (c Constraint) String() string { return c.canonical }
 // IsZero reports whether c is the zero Constraint.
 func (c Constraint) IsZero() bool { return c.canonical == "" }
 
-// Insecure reports whether c accepts debug enclaves (and only those). Its
-// keys live in a realm of their own.
+// Insecure reports whether c accepts debug enclaves, and therefore no others. The keys of such a constraint are derived in
+// a separate realm.
 func (c Constraint) Insecure() bool {
 	return slices.Contains(strings.Fields(c.canonical), "SEC:"+string(Insecure))
 }
 
-// Recent reports whether c has a token that the first release does not know.
+// Recent reports whether c has an EVALUATION, ADVISORY or GRACE token. Claviger's first version cannot parse these.
 func (c Constraint) Recent() bool {
 	return slices.ContainsFunc(strings.Fields(c.canonical), func(token string) bool {
 		key, _, _ := strings.Cut(token, ":")
@@ -84,7 +85,7 @@ func (c Constraint) Recent() bool {
 	})
 }
 
-// OtherMakers reports whether c has a token for machines of AMD's or on Azure, which releases before 0.4 do not know.
+// OtherMakers reports whether c has a token for AMD machines or for VMs on Azure. Versions before 0.4 cannot parse these.
 func (c Constraint) OtherMakers() bool {
 	return slices.ContainsFunc(strings.Fields(c.canonical), func(token string) bool {
 		key, _, _ := strings.Cut(token, ":")
@@ -92,9 +93,9 @@ func (c Constraint) OtherMakers() bool {
 	})
 }
 
-// FeatureLevel returns the lowest feature level of a cluster at which all nodes can read c.
+// FeatureLevel returns the lowest feature level of a cluster at which all nodes can parse c.
 func (c Constraint) FeatureLevel() uint64 {
-	parsed, perr := read(c.canonical)
+	parsed, perr := parseCached(c.canonical)
 	switch {
 	case perr != nil:
 		return 1
@@ -112,8 +113,9 @@ func (c Constraint) FeatureLevel() uint64 {
 	return 1
 }
 
-// Grace returns for how long after it was due to be updated a cluster goes by Intel's collateral, if c is a line of its node policy. Check does
-// not look at it: whoever verifies evidence does, with attest.WithGrace.
+// Grace returns the value of the GRACE token, or 0 without one. If c is a line of a cluster's node policy, this is how long
+// the cluster accepts collateral after its next update was due. Check ignores it. The code that verifies evidence must pass
+// it to attest.WithGrace.
 func (c Constraint) Grace() time.Duration {
 	if !strings.Contains(c.canonical, graceToken) {
 		return 0
@@ -128,7 +130,7 @@ func (c Constraint) Grace() time.Duration {
 	return 0
 }
 
-// GraceOf returns the longest Grace of the lines of a node policy. Those that this build does not know count for nothing.
+// GraceOf returns the longest Grace among the lines of a node policy. It ignores lines that this build cannot parse.
 func GraceOf(nodePolicy []string) (longest time.Duration) {
 	for _, text := range nodePolicy {
 		if c, err := ParseConstraint(text); err == nil {
@@ -141,13 +143,13 @@ func GraceOf(nodePolicy []string) (longest time.Duration) {
 // governedSize is the size of a policy's id in bytes.
 const governedSize = 32
 
-// Governed returns the constraint that stands for a policy which people change.
+// Governed returns the constraint POLICY:<id>, which refers to a governed policy: one that its approvers can change.
 func Governed(id [governedSize]byte) Constraint {
 	return Constraint{governedToken + ":" + hex.EncodeToString(id[:])}
 }
 
-// Governed returns the id of the policy that the constraint stands for, if it does. Only the cluster that has the policy can say
-// whether evidence satisfies it.
+// Governed returns the id of the governed policy that c refers to. It reports false if c is not such a reference. Only the
+// cluster that holds the policy can decide whether evidence satisfies it.
 func (c Constraint) Governed() (id [governedSize]byte, ok bool) {
 	text, ok := strings.CutPrefix(c.canonical, governedToken+":")
 	if !ok {
@@ -157,61 +159,63 @@ func (c Constraint) Governed() (id [governedSize]byte, ok bool) {
 	return id, err == nil
 }
 
-// parse reads the tokens of a text.
+// parse parses and validates the tokens of a text, without using the cache.
 func parse(text string) (*clauses, *ParseError) {
 	if len(text) > MaxConstraint {
-		return nil, refuse("", ErrTooLong, "%d bytes, the limit is %d", len(text), MaxConstraint)
+		return nil, newParseError("", ErrTooLong, "%d bytes, the limit is %d", len(text), MaxConstraint)
 	}
 	c := &clauses{sec: Stale, fields: map[string][]byte{}}
 	seen := map[string]bool{}
 	for _, token := range strings.FieldsFunc(text, isSpace) {
-		key, perr := c.token(token, seen)
+		key, perr := c.addToken(token, seen)
 		if perr != nil {
 			return nil, perr
 		}
 		seen[key] = true
 	}
 	if seen[governedToken] && len(seen) > 1 {
-		return nil, refuse(governedToken, ErrUnused, "a policy reference cannot be combined with other tokens")
+		return nil, newParseError(governedToken, ErrUnused, "a policy reference cannot be combined with other tokens")
 	}
-	c.aws = c.awsKind()
-	if perr := c.check(); perr != nil {
+	c.aws = c.findAWSKind()
+	if perr := c.validate(); perr != nil {
 		return nil, perr
 	}
 	return c, nil
 }
 
-// token reads one token and returns its key.
-func (c *clauses) token(token string, seen map[string]bool) (string, *ParseError) {
-	key, value, colon := strings.Cut(token, ":")
-	if perr := refuseAWSRegister(key); perr != nil {
+// addToken parses one token, stores it in c, and returns its key. The map seen holds the keys of the earlier tokens.
+func (c *clauses) addToken(token string, seen map[string]bool) (string, *ParseError) {
+	key, value, hasColon := strings.Cut(token, ":")
+	if perr := checkAWSRegisterToken(key); perr != nil {
 		return "", perr
 	}
-	switch {
-	case fieldNames[strings.ToUpper(key)] != "":
-		return "", refuse(key, ErrUnknown, "write %s:<value>", fieldNames[strings.ToUpper(key)])
-	case !slices.Contains(canonicalOrder, key):
-		return "", refuse(key, ErrUnknown, "known tokens, in capitals: %s", strings.Join(canonicalOrder, " "))
-	case seen[key] && !slices.Contains(repeated, key):
-		return "", refuse(key, ErrDuplicate, "it may appear only once; remove one")
-	case slices.Contains(flags, key) && colon:
-		return "", refuse(key, ErrValue, "it takes no value; write it without a colon")
-	case !slices.Contains(flags, key) && value == "":
-		return "", refuse(key, ErrEmpty, "write %s:<value>, without a space after the colon", key)
+	if intended := tokenForFieldName[strings.ToUpper(key)]; intended != "" {
+		return "", newParseError(key, ErrUnknown, "write %s:<value>", intended)
 	}
-	return key, c.set(key, value)
+	isFlag := slices.Contains(flagTokens, key)
+	switch {
+	case !slices.Contains(canonicalOrder, key):
+		return "", newParseError(key, ErrUnknown, "known tokens, in capitals: %s", strings.Join(canonicalOrder, " "))
+	case seen[key] && !slices.Contains(repeatableTokens, key):
+		return "", newParseError(key, ErrDuplicate, "it may appear only once; remove one")
+	case isFlag && hasColon:
+		return "", newParseError(key, ErrValue, "it takes no value; write it without a colon")
+	case !isFlag && value == "":
+		return "", newParseError(key, ErrEmpty, "write %s:<value>, without a space after the colon", key)
+	}
+	return key, c.setToken(key, value)
 }
 
 func isSpace(r rune) bool { return r == ' ' || r == '\t' || r == '\n' || r == '\r' }
 
-// String writes the canonical form.
+// String returns the canonical form.
 func (c *clauses) String() string {
 	var tokens []string
 	for _, key := range canonicalOrder {
-		if slices.Contains(flags, key) && c.given(key) {
+		if slices.Contains(flagTokens, key) && c.hasToken(key) {
 			tokens = append(tokens, key)
 		}
-		for _, v := range c.values(key) {
+		for _, v := range c.canonicalValues(key) {
 			tokens = append(tokens, key+":"+v)
 		}
 	}

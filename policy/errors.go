@@ -21,7 +21,7 @@ var (
 
 // ParseError says which token of a constraint is wrong and what to do.
 type ParseError struct {
-	Token string // the key as written, cut to 32 bytes; empty for the whole text
+	Token string // the key as written, truncated to 32 bytes; empty if the error concerns the whole text
 	Err   error  // one of the reasons above
 	Hint  string
 }
@@ -37,9 +37,14 @@ func (e *ParseError) Error() string {
 // Unwrap returns the reason.
 func (e *ParseError) Unwrap() error { return e.Err }
 
-func refuse(token string, reason error, format string, args ...any) *ParseError {
-	if n := 32; len(token) > n {
-		for n > 28 && !utf8.RuneStart(token[n]) { // not inside a character
+// maxErrorToken is the maximum size of ParseError.Token in bytes.
+const maxErrorToken = 32
+
+// newParseError returns a ParseError with a formatted hint. It truncates a long token at a character boundary.
+func newParseError(token string, reason error, format string, args ...any) *ParseError {
+	if len(token) > maxErrorToken {
+		n := maxErrorToken
+		for n > maxErrorToken-utf8.UTFMax && !utf8.RuneStart(token[n]) {
 			n--
 		}
 		token = token[:n]
@@ -49,22 +54,23 @@ func refuse(token string, reason error, format string, args ...any) *ParseError 
 
 // Failure is one clause that evidence did not meet.
 type Failure struct {
-	Alternative string    // the C, S or TD alternative it belongs to; empty for a clause common to all
+	Alternative string    // the alternative that failed, such as a C or TD token; empty for a clause common to all
 	Clause      string    // the token, or the name of a check that every constraint makes
 	Want        string    // what the constraint asks for
 	Got         string    // what the evidence shows
-	Advisories  []string  // the makers' advisories that keep the platform from UpToDate
-	TCBDate     time.Time // date of the TCB the platform has reached; zero if the clause is not about it
+	Advisories  []string  // the vendor's advisories that keep the platform from being UpToDate
+	TCBDate     time.Time // the date of the platform's TCB level; zero if the clause is not about the TCB
 	Hint        string    // what to do
 }
 
-// Denied is the refusal of genuine evidence. It lists every failed clause of
-// every alternative, never only the first.
+// Denied is the error for genuine evidence that does not satisfy a constraint. It lists every failed clause of every
+// alternative, not only the first.
 type Denied struct {
 	Failures []Failure
 }
 
-// Error gives each distinct hint first, because it has the cause and the remedy. The failed clauses follow, with their long values.
+// Error lists each distinct hint first, because the hints state the cause and the remedy. The failed clauses follow, since
+// their values are long.
 func (d *Denied) Error() string {
 	var b strings.Builder
 	b.WriteString("policy: denied")
@@ -75,7 +81,10 @@ func (d *Denied) Error() string {
 	}
 	for _, f := range d.Failures {
 		b.WriteString("; ")
-		if name := strings.TrimRight(strings.TrimSuffix(f.Alternative, f.Clause+":"+f.Want), ": "); name != "" { // which of several, where the clause does not say it
+		// Name the alternative, but leave out the part that the clause and its wanted value would repeat.
+		name := strings.TrimSuffix(f.Alternative, f.Clause+":"+f.Want)
+		name = strings.TrimRight(name, ": ")
+		if name != "" {
 			b.WriteString(name + ": ")
 		}
 		fmt.Fprintf(&b, "%s: want %s, got %s", f.Clause, f.Want, f.Got)

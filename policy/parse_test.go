@@ -65,7 +65,7 @@ func TestCanonicalForm(t *testing.T) {
 // Who writes a field's own name is told the token's.
 func TestFieldNames(t *testing.T) {
 	t.Parallel()
-	for name, token := range fieldNames {
+	for name, token := range tokenForFieldName {
 		for _, text := range []string{name + ":" + codeA, strings.ToLower(name) + " " + codeA} {
 			if _, err := ParseConstraint(text); !errors.Is(err, ErrUnknown) || !strings.Contains(err.Error(), "write "+token+":") {
 				t.Errorf("%s: %v", text, err)

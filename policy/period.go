@@ -7,7 +7,8 @@ import (
 	"time"
 )
 
-// Bounds of an EXPIRE period: a hundred years, and as many digits per component as the canonical form of that takes in days.
+// Bounds of a period. Its months and its days are each limited to a hundred years. A component may have as many digits as
+// a hundred years need in days, so that every canonical form can be parsed again.
 const (
 	maxPeriodMonths = 1200
 	maxPeriodDays   = 36525
@@ -19,30 +20,32 @@ type period struct {
 	months, days int
 }
 
-// parsePeriod reads P[nY][nM][nW][nD]. Time components are refused: TCB info
-// is issued daily at most, so hours would only look precise.
+// parsePeriod parses P[nY][nM][nW][nD]. It refuses time components. TCB info is issued at most once a day, so hours would
+// suggest a precision that does not exist.
 func parsePeriod(text string) (period, error) {
 	rest, ok := strings.CutPrefix(text, "P")
 	if !ok || rest == "" {
 		return period{}, fmt.Errorf("an ISO 8601 period begins with P, such as P30D or P1Y6M")
 	}
 	var p period
-	units := "YMWD"
+	units := "YMWD" // the units that may still follow
 	for rest != "" {
 		end := strings.IndexFunc(rest, func(r rune) bool { return r < '0' || r > '9' })
 		if end < 1 {
 			return period{}, fmt.Errorf("want a number and one of Y, M, W, D at %.8q; hours and smaller are not supported", rest)
 		}
 		n, err := strconv.Atoi(rest[:end])
-		if err != nil || end > maxPeriodDigits || (end > 1 && rest[0] == '0') {
+		hasLeadingZero := end > 1 && rest[0] == '0'
+		if err != nil || end > maxPeriodDigits || hasLeadingZero {
 			return period{}, fmt.Errorf("a component has at most %d digits and no leading zero", maxPeriodDigits)
 		}
 		at := strings.IndexByte(units, rest[end])
 		if at < 0 {
 			return period{}, fmt.Errorf("want each of Y, M, W, D at most once, in this order, at %.8q", rest[end:])
 		}
-		p = p.plus(units[at], n)
-		units, rest = units[at+1:], rest[end+1:]
+		p = p.addUnits(units[at], n)
+		units = units[at+1:]
+		rest = rest[end+1:]
 	}
 	if p == (period{}) || p.months > maxPeriodMonths || p.days > maxPeriodDays {
 		return period{}, fmt.Errorf("a period must be longer than zero and at most 100 years")
@@ -50,7 +53,7 @@ func parsePeriod(text string) (period, error) {
 	return p, nil
 }
 
-func (p period) plus(unit byte, n int) period {
+func (p period) addUnits(unit byte, n int) period {
 	switch unit {
 	case 'Y':
 		p.months += 12 * n
@@ -80,5 +83,5 @@ func (p period) String() string {
 	return b.String()
 }
 
-// after returns the instant p after t, by the calendar in UTC.
-func (p period) after(t time.Time) time.Time { return t.UTC().AddDate(0, p.months, p.days) }
+// addTo returns t plus the period, by the calendar in UTC.
+func (p period) addTo(t time.Time) time.Time { return t.UTC().AddDate(0, p.months, p.days) }

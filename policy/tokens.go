@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/hex"
 	"fmt"
+	"math"
 	"regexp"
 	"slices"
 	"strconv"
@@ -13,36 +14,36 @@ import (
 	"github.com/claviger/claviger/attest/snp"
 )
 
-// Security is the least state of the platform that a constraint accepts.
+// Security is the value of the SEC token: the minimum security level of the platforms that a constraint accepts.
 type Security string
 
 // The SEC levels, as R3 Conclave names them.
 const (
 	Secure   Security = "SECURE"   // UpToDate only
-	Stale    Security = "STALE"    // also behind on patches; the default
-	Insecure Security = "INSECURE" // debug enclaves, and those only, in a realm of their own
+	Stale    Security = "STALE"    // also platforms that are behind on patches; the default
+	Insecure Security = "INSECURE" // only debug enclaves; their keys are derived in a separate realm
 )
 
-// clauses is a parsed constraint. Pointers are nil for tokens not given.
+// clauses holds the parsed tokens of a constraint. A pointer is nil if its token is absent.
 type clauses struct {
-	governed            []byte   // id of a policy that people change, 32 bytes; nothing else is set then
-	codes, signers, tds [][]byte // alternatives: MRENCLAVE, MRSIGNER (32 bytes), MRTD (48 bytes)
-	snps, snpKeys       [][]byte // alternatives: MEASUREMENT, ID_KEY_DIGEST (48 bytes)
+	governed            []byte   // POLICY: the id of a governed policy, 32 bytes; excludes all other tokens
+	codes, signers, tds [][]byte // alternatives C, S and TD: MRENCLAVE, MRSIGNER (32 bytes), MRTD (48 bytes)
+	snps, snpKeys       [][]byte // alternatives SNP and SNPKEY: MEASUREMENT, ID_KEY_DIGEST (48 bytes)
 	prod, revoke        *uint16  // REVOKE:n stores n; ISVSVN must be at least n+1
 	guestSVN, vmpl      *uint16
 	kernelHashes        bool
 	statelessTPM        bool
 	boundReport         bool
-	cpus                []string // products of AMD's; nil: all
-	amdTCB              map[snp.Product]leastFirmware
-	fields              map[string][]byte
-	aws                 *awsKind // nil unless fields has registers of AWS
+	cpus                []string // AMDCPU: the accepted products; nil accepts all
+	amdTCB              map[snp.Product]minimumFirmware
+	fields              map[string][]byte // the values of the tokens in fieldSizes
+	aws                 *awsKind          // nil unless fields has tokens for AWS
 	firmwareOnly        bool
 	sec                 Security
 	expire              *period
-	evaluation          *uint32  // lowest TCB evaluation data number
-	advisories          []string // what a platform that is not UpToDate may lack, and nothing else; nil: whatever
-	grace               int      // days, of a node policy
+	evaluation          *uint32  // minimum TCB evaluation data number
+	advisories          []string // the only advisories that may affect a platform that is not UpToDate; nil accepts all
+	grace               int      // in days; for a node policy
 }
 
 // tdxFields are the tokens that compare one field of TD evidence.
@@ -58,7 +59,7 @@ var pcrTokens = func() (names []string) {
 	return names
 }()
 
-// fieldSizes are the tokens that compare one field, with its size in bytes.
+// fieldSizes maps each token that is compared with one field of the evidence to that field's size in bytes.
 var fieldSizes = func() map[string]int {
 	sizes := map[string]int{"XFAM": 8, hostDataToken: 32}
 	for _, name := range tdxFields {
@@ -75,10 +76,19 @@ var fieldSizes = func() map[string]int {
 	return sizes
 }()
 
-// fieldNames are the names of fields of evidence that a token has another name for.
-var fieldNames = map[string]string{
-	"MRENCLAVE": "C", "MRSIGNER": "S", "MRTD": "TD", "ISVPRODID": "PROD", "MRSIGNERSEAM": "SEAM", "MRSERVICETD": "SERVICETD",
-	"MEASUREMENT": "SNP", "ID_KEY_DIGEST": "SNPKEY", "HOST_DATA": hostDataToken, "GUEST_SVN": guestSVNToken,
+// tokenForFieldName maps the vendors' names of evidence fields to the tokens that compare them, where the two differ. It is
+// only for error messages.
+var tokenForFieldName = map[string]string{
+	"MRENCLAVE":     "C",
+	"MRSIGNER":      "S",
+	"MRTD":          "TD",
+	"ISVPRODID":     "PROD",
+	"MRSIGNERSEAM":  "SEAM",
+	"MRSERVICETD":   "SERVICETD",
+	"MEASUREMENT":   "SNP",
+	"ID_KEY_DIGEST": "SNPKEY",
+	"HOST_DATA":     hostDataToken,
+	"GUEST_SVN":     guestSVNToken,
 }
 
 // canonicalOrder is the order of tokens in the canonical form.
@@ -90,20 +100,23 @@ var canonicalOrder = slices.Concat(
 	pcrTokens,
 	awsTokens,
 	[]string{
-		statelessTPMToken, boundReportToken, firmwareOnlyToken, "SEAM", "MRCONFIGID", "MROWNER", "MROWNERCONFIG", "SERVICETD", "XFAM", cpuToken, amdTCBToken,
+		statelessTPMToken, boundReportToken, firmwareOnlyToken,
+		"SEAM", "MRCONFIGID", "MROWNER", "MROWNERCONFIG", "SERVICETD", "XFAM", cpuToken, amdTCBToken,
 		"SEC", "EXPIRE", evaluationToken, advisoryToken, graceToken, governedToken,
 	},
 )
 
-// flags are tokens without a value.
-var flags = []string{firmwareOnlyToken, kernelHashesToken, statelessTPMToken, boundReportToken}
+// flagTokens are tokens without a value.
+var flagTokens = []string{firmwareOnlyToken, kernelHashesToken, statelessTPMToken, boundReportToken}
 
-// repeated are tokens that may stand more than once.
-var repeated = []string{"C", "S", "TD", "SNP", "SNPKEY", advisoryToken, cpuToken, amdTCBToken}
+// repeatableTokens are the tokens that may occur more than once.
+var repeatableTokens = []string{"C", "S", "TD", "SNP", "SNPKEY", advisoryToken, cpuToken, amdTCBToken}
 
-// Tokens for machines of AMD's and on Azure, beside SNP, SNPKEY and the PCRs. Releases before 0.4 know none of them.
+// Tokens for AMD machines, in addition to SNP and SNPKEY. Versions before 0.4 know none of them.
 const (
-	kernelHashesToken = "KERNEL_HASHES" // the launch measurement covers kernel, initial file system and command line, or firmware that holds them against HOSTDATA
+	// kernelHashesToken states that the launch measurement covers the kernel, the initial file system and the command line,
+	// or covers firmware that checks them against HOSTDATA.
+	kernelHashesToken = "KERNEL_HASHES"
 	hostDataToken     = "HOSTDATA"
 	guestSVNToken     = "GUESTSVN"
 	vmplToken         = "VMPL"
@@ -111,45 +124,48 @@ const (
 	amdTCBToken       = "AMDTCB"
 )
 
-// Demands on a VM on Azure, from feature level 13 on.
+// Tokens that place requirements on a VM on Azure. They need feature level 13.
 const (
 	statelessTPMToken = "STATELESS_TPM" // the virtual TPM has no state from the host
 	boundReportToken  = "BOUND_REPORT"  // the hardware's report was made for the evidence's report data
 )
 
-// machineTokens are the tokens that releases before 0.4 do not know.
+// machineTokens are the tokens for AMD machines and VMs on Azure, which versions before 0.4 do not know.
 var machineTokens = slices.Concat([]string{
 	"SNP", "SNPKEY", kernelHashesToken, hostDataToken, guestSVNToken, vmplToken, cpuToken, amdTCBToken,
 }, pcrTokens)
 
-// These came after the first release, which knows none of them.
+// Tokens that Claviger's first version does not know.
 const (
 	evaluationToken = "EVALUATION"
 	advisoryToken   = "ADVISORY"
 	graceToken      = "GRACE"
 )
 
-// Bounds of what they take.
+// Limits on the number of ADVISORY tokens, and on the value of GRACE.
 const (
 	maxAdvisories = 64
 	maxGrace      = 90 // days
 )
 
-// amdAdvisory begins the names of AMD's bulletins.
-const amdAdvisory = "AMD-SB-"
+// maxVMPL is the highest-numbered, and so least privileged, VM privilege level of SEV-SNP.
+const maxVMPL = 3
 
-// advisoryForm is how Intel names its advisories, and AMD its bulletins.
-var advisoryForm = regexp.MustCompile(`^(INTEL-SA-[0-9]{5}|` + amdAdvisory + `[0-9]{4})$`)
+// amdAdvisoryPrefix is the prefix of the names of AMD's security bulletins.
+const amdAdvisoryPrefix = "AMD-SB-"
 
-// governedToken names a policy of the cluster in place of everything else.
+// advisoryPattern matches the names of Intel's advisories and of AMD's bulletins.
+var advisoryPattern = regexp.MustCompile(`^(INTEL-SA-[0-9]{5}|` + amdAdvisoryPrefix + `[0-9]{4})$`)
+
+// governedToken refers to a governed policy of the cluster. It cannot be combined with other tokens.
 const governedToken = "POLICY"
 
-// firmwareOnlyToken accepts a TD by its firmware alone; it takes no value.
+// firmwareOnlyToken accepts a TD or an SEV-SNP guest by its firmware alone, with any kernel. It takes no value.
 const firmwareOnlyToken = "FIRMWARE_ONLY_UNSAFE"
 
-// set stores one token. Duplicates of tokens that stand once have been
-// refused before.
-func (c *clauses) set(key, value string) *ParseError {
+// setToken parses the value of one token and stores it. The caller has already refused unknown keys, and repetitions of
+// tokens that may occur only once.
+func (c *clauses) setToken(key, value string) *ParseError {
 	switch key {
 	case "C", "S", "TD", "SNP", "SNPKEY":
 		return c.addAlternative(key, value)
@@ -160,9 +176,9 @@ func (c *clauses) set(key, value string) *ParseError {
 	case boundReportToken:
 		c.boundReport = true
 	case guestSVNToken:
-		return setNumber(&c.guestSVN, key, value, 65535)
+		return setNumber(&c.guestSVN, key, value, math.MaxUint16)
 	case vmplToken:
-		return setNumber(&c.vmpl, key, value, 3)
+		return setNumber(&c.vmpl, key, value, maxVMPL)
 	case cpuToken:
 		return c.addCPU(value)
 	case amdTCBToken:
@@ -174,26 +190,26 @@ func (c *clauses) set(key, value string) *ParseError {
 		}
 		c.governed = raw
 	case "PROD":
-		return setNumber(&c.prod, key, value, 65535)
+		return setNumber(&c.prod, key, value, math.MaxUint16)
 	case "REVOKE":
-		return setNumber(&c.revoke, key, value, 65534)
+		return setNumber(&c.revoke, key, value, math.MaxUint16-1) // an ISVSVN above the value must be possible
 	case firmwareOnlyToken:
 		c.firmwareOnly = true
 	case "SEC":
 		c.sec = Security(value)
 		if c.sec != Secure && c.sec != Stale && c.sec != Insecure {
-			return refuse(key, ErrValue, "use SECURE, STALE or INSECURE in capitals")
+			return newParseError(key, ErrValue, "use SECURE, STALE or INSECURE in capitals")
 		}
 	case "EXPIRE":
 		p, err := parsePeriod(value)
 		if err != nil {
-			return refuse(key, ErrValue, "%v", err)
+			return newParseError(key, ErrValue, "%v", err)
 		}
 		c.expire = &p
 	case evaluationToken:
 		n, err := strconv.ParseUint(value, 10, 32)
 		if err != nil || n == 0 || strconv.FormatUint(n, 10) != value {
-			return refuse(key, ErrValue, "use a decimal number from 1 on without leading zeros, as Intel numbers its evaluations")
+			return newParseError(key, ErrValue, "use a decimal number from 1 on without leading zeros, as Intel numbers its evaluations")
 		}
 		c.evaluation = new(uint32(n))
 	case advisoryToken:
@@ -201,7 +217,7 @@ func (c *clauses) set(key, value string) *ParseError {
 	case graceToken:
 		p, err := parsePeriod(value)
 		if err != nil || p.months > 0 || p.days > maxGrace {
-			return refuse(key, ErrValue, "use days or weeks, as in P14D, up to P%dD", maxGrace)
+			return newParseError(key, ErrValue, "use days or weeks, as in P14D, up to P%dD", maxGrace)
 		}
 		c.grace = p.days
 	default:
@@ -214,27 +230,30 @@ func (c *clauses) set(key, value string) *ParseError {
 	return nil
 }
 
+// addAlternative adds the value of a C, S, TD, SNP or SNPKEY token to its sorted list.
 func (c *clauses) addAlternative(key, value string) *ParseError {
-	list, size := &c.codes, 32
+	var list *[][]byte
 	switch key {
+	case "C":
+		list = &c.codes
 	case "S":
 		list = &c.signers
 	case "TD":
-		list, size = &c.tds, 48
+		list = &c.tds
 	case "SNP":
-		list, size = &c.snps, 48
+		list = &c.snps
 	case "SNPKEY":
-		list, size = &c.snpKeys, 48
+		list = &c.snpKeys
 	}
-	raw, perr := parseHex(key, value, size)
+	raw, perr := parseHex(key, value, measurementSize(key))
 	if perr != nil {
 		return perr
 	}
-	if bytes.Count(raw, []byte{0}) == len(raw) {
-		return refuse(key, ErrValue, "all zeros is not a valid measurement")
+	if isAllZeros(raw) {
+		return newParseError(key, ErrValue, "all zeros is not a valid measurement")
 	}
-	if slices.ContainsFunc(*list, func(b []byte) bool { return bytes.Equal(b, raw) }) {
-		return refuse(key, ErrDuplicate, "the value %s… appears twice; remove one", value[:8])
+	if containsBytes(*list, raw) {
+		return newParseError(key, ErrDuplicate, "the value %s… appears twice; remove one", value[:8])
 	}
 	*list = append(*list, raw)
 	slices.SortFunc(*list, bytes.Compare)
@@ -243,44 +262,46 @@ func (c *clauses) addAlternative(key, value string) *ParseError {
 
 func (c *clauses) addAdvisory(value string) *ParseError {
 	switch {
-	case !advisoryForm.MatchString(value):
-		return refuse(advisoryToken, ErrValue, "write an advisory as Intel and AMD do, as in INTEL-SA-00334 or AMD-SB-3020")
+	case !advisoryPattern.MatchString(value):
+		return newParseError(advisoryToken, ErrValue, "write an advisory as Intel and AMD do, as in INTEL-SA-00334 or AMD-SB-3020")
 	case slices.Contains(c.advisories, value):
-		return refuse(advisoryToken, ErrDuplicate, "%s appears twice; remove one", value)
+		return newParseError(advisoryToken, ErrDuplicate, "%s appears twice; remove one", value)
 	case len(c.advisories) == maxAdvisories:
-		return refuse(advisoryToken, ErrValue, "the limit is %d; update the platforms", maxAdvisories)
+		return newParseError(advisoryToken, ErrValue, "the limit is %d; update the platforms", maxAdvisories)
 	}
 	c.advisories = append(c.advisories, value)
 	slices.Sort(c.advisories)
 	return nil
 }
 
+// setNumber parses a decimal number from 0 to limit, without leading zeros, and stores it in dst.
 func setNumber(dst **uint16, key, value string, limit uint64) *ParseError {
 	n, err := strconv.ParseUint(value, 10, 16)
 	if err != nil || n > limit || strconv.FormatUint(n, 10) != value {
-		return refuse(key, ErrValue, "use a decimal number from 0 to %d without leading zeros", limit)
+		return newParseError(key, ErrValue, "use a decimal number from 0 to %d without leading zeros", limit)
 	}
-	short := uint16(n)
-	*dst = &short
+	*dst = new(uint16(n))
 	return nil
 }
 
 const hintAWSRegisters = "a register with 96 digits is from AWS, but the PCR tokens are for Azure; " +
 	"write NITRO:<pcr0> NITRO_PCR1:… NITRO_PCR2:… for an enclave, or NITROTPM:<pcr4> and NITROTPM_PCR<n>:… for an instance"
 
+// parseHex decodes the value of a token, which must be exactly size bytes in hexadecimal.
 func parseHex(key, value string, size int) ([]byte, *ParseError) {
 	raw, err := hex.DecodeString(value)
 	if err == nil && len(raw) == 48 && strings.HasPrefix(key, "PCR") {
-		return nil, refuse(key, ErrValue, hintAWSRegisters)
+		return nil, newParseError(key, ErrValue, hintAWSRegisters)
 	}
 	if err != nil || len(raw) != size {
-		return nil, refuse(key, ErrValue, "use exactly %d hexadecimal digits, in the quote's byte order; got %d characters", 2*size, len(value))
+		return nil, newParseError(key, ErrValue, "use exactly %d hexadecimal digits, in the quote's byte order; got %d characters", 2*size, len(value))
 	}
 	return raw, nil
 }
 
-// values returns the canonical values of a token, none if it is not given.
-func (c *clauses) values(key string) []string {
+// canonicalValues returns the canonical values of the tokens with the given key. It returns none for a token that is absent
+// or takes no value.
+func (c *clauses) canonicalValues(key string) []string {
 	var list [][]byte
 	switch key {
 	case "C":
@@ -294,9 +315,9 @@ func (c *clauses) values(key string) []string {
 	case "SNPKEY":
 		list = c.snpKeys
 	case guestSVNToken:
-		return number(c.guestSVN)
+		return formatOptionalNumber(c.guestSVN)
 	case vmplToken:
-		return number(c.vmpl)
+		return formatOptionalNumber(c.vmpl)
 	case cpuToken:
 		return c.cpus
 	case amdTCBToken:
@@ -306,9 +327,9 @@ func (c *clauses) values(key string) []string {
 			list = [][]byte{c.governed}
 		}
 	case "PROD":
-		return number(c.prod)
+		return formatOptionalNumber(c.prod)
 	case "REVOKE":
-		return number(c.revoke)
+		return formatOptionalNumber(c.revoke)
 	case "SEC":
 		if c.governed != nil {
 			return nil
@@ -343,7 +364,7 @@ func (c *clauses) values(key string) []string {
 	return out
 }
 
-func number(n *uint16) []string {
+func formatOptionalNumber(n *uint16) []string {
 	if n == nil {
 		return nil
 	}

@@ -5,7 +5,7 @@ import (
 	"slices"
 )
 
-// The weaknesses of a constraint. Such a constraint stays valid, because keys hang on its text.
+// The weaknesses that a constraint can have. A weak constraint stays valid, because keys are derived from its text.
 var (
 	ErrAnyProcessor = errors.New("it names no processor, so it accepts AMD's Milan, whose owner can forge reports of any code")
 	ErrAnyDriver    = errors.New("it lacks PCR2, so another VM on Azure can run a UEFI driver and imitate the other registers")
@@ -14,28 +14,31 @@ var (
 		"Add the RTMR0 that 'claviger measure --machine-log' computes, or that 'claviger here --rtmr0' prints on a machine that you trust")
 )
 
-// Weaknesses returns the ways in which the constraint accepts more machines than it seems to: [ErrAnyProcessor], [ErrAnyDriver],
-// [ErrAnyACPI] and [ErrAnyFirmware]. Tokens that say so, as AMDCPU:milan and FIRMWARE_ONLY_UNSAFE do, do not count.
-// Later releases may report more weaknesses, so do not refuse a constraint for one that you do not know.
+// Weaknesses returns the ways in which the constraint accepts more machines than it seems to: [ErrAnyProcessor],
+// [ErrAnyDriver], [ErrAnyACPI] and [ErrAnyFirmware]. A risk that the constraint accepts explicitly, as with AMDCPU:milan or
+// FIRMWARE_ONLY_UNSAFE, is not reported. Later versions may report more weaknesses, so do not refuse a constraint for one
+// that you do not know.
 func (c Constraint) Weaknesses() []error {
-	parsed, perr := read(c.canonical)
+	parsed, perr := parseCached(c.canonical)
 	if perr != nil {
 		return nil
 	}
 	var found []error
-	if len(parsed.snps)+len(parsed.snpKeys) > 0 && len(parsed.cpus) == 0 {
+	acceptsAMD := len(parsed.snps) > 0 || len(parsed.snpKeys) > 0
+	if acceptsAMD && len(parsed.cpus) == 0 {
 		found = append(found, ErrAnyProcessor)
 	}
-	if parsed.azure() && !parsed.given("PCR2") {
+	if parsed.isForAzure() && !parsed.hasToken("PCR2") {
 		found = append(found, ErrAnyDriver)
 	}
-	measuresTDKernel := len(parsed.tds) > 0 && !parsed.azure() && !parsed.firmwareOnly
-	if measuresTDKernel && !parsed.given("RTMR0") {
+	measuresTDKernel := len(parsed.tds) > 0 && !parsed.isForAzure() && !parsed.firmwareOnly
+	if measuresTDKernel && !parsed.hasToken("RTMR0") {
 		found = append(found, ErrAnyACPI)
 	}
-	for name, product := range products {
-		_, compared := parsed.amdTCB[product]
-		if len(parsed.amdTCB) > 0 && !compared && (len(parsed.cpus) == 0 || slices.Contains(parsed.cpus, name)) {
+	for name, product := range productsByName {
+		_, hasMinimum := parsed.amdTCB[product]
+		accepted := len(parsed.cpus) == 0 || slices.Contains(parsed.cpus, name)
+		if len(parsed.amdTCB) > 0 && accepted && !hasMinimum {
 			return append(found, ErrAnyFirmware)
 		}
 	}
