@@ -266,8 +266,8 @@ func TestBundle(t *testing.T) {
 	}
 }
 
-// TestHashFrames: moving a byte from one part to the next gives another hash.
-func TestHashFrames(t *testing.T) {
+// TestCollateralHashFramesItsParts: moving a byte from one part to the next gives another hash.
+func TestCollateralHashFramesItsParts(t *testing.T) {
 	t.Parallel()
 	a := &attest.Collateral{TCBInfo: []byte("ab"), QEIdentity: []byte("c")}
 	b := &attest.Collateral{TCBInfo: []byte("a"), QEIdentity: []byte("bc")}
@@ -338,8 +338,8 @@ func FuzzParseCollateral(f *testing.F) {
 	})
 }
 
-// TestDesignNamesStricter keeps DESIGN.md and the exceptions of TestNegatives together.
-func TestDesignNamesStricter(t *testing.T) {
+// TestDesignListsDifferencesFromIntel keeps DESIGN.md and the exceptions of TestNegatives together.
+func TestDesignListsDifferencesFromIntel(t *testing.T) {
 	t.Parallel()
 	raw, err := os.ReadFile("DESIGN.md")
 	if err != nil {

@@ -11,8 +11,8 @@ import (
 	"pgregory.net/rapid"
 )
 
-// TestNoPoint: a quoting enclave that vouches for bytes which are no key vouches for no report.
-func TestNoPoint(t *testing.T) {
+// TestAttestationKeyOffTheCurveIsRefused: a quoting enclave that vouches for bytes which are no key vouches for no report.
+func TestAttestationKeyOffTheCurveIsRefused(t *testing.T) {
 	t.Parallel()
 	if err := new(Verifier).verifyReport(nil, nil, new(verifiedQE)); !errors.Is(err, ErrSignature) {
 		t.Error(err)

@@ -37,7 +37,7 @@ func TestSizesAtTheLimits(t *testing.T) {
 }
 
 // A caller who changes its claims changes those of nobody else.
-func TestCloneOfAProcessor(t *testing.T) {
+func TestCloneCopiesSNPCPU(t *testing.T) {
 	t.Parallel()
 	c := Claims{SNP: &SNPClaims{Report: snp.Report{CPU: new(snp.CPU)}}}
 	if got := c.clone().SNP.CPU; got == nil || got == c.SNP.CPU {

@@ -179,7 +179,7 @@ func notNil(list []string) []string {
 	return list
 }
 
-func TestJSONIsAsTheTagsSay(t *testing.T) {
+func TestJSONMatchesEncodingJSON(t *testing.T) {
 	t.Parallel()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
@@ -240,7 +240,7 @@ func TestRootID(t *testing.T) {
 }
 
 // Each byte is escaped as encoding/json does it, also when it is the only such byte of a text.
-func TestEachByteOfAText(t *testing.T) {
+func TestJSONEscapesEveryByte(t *testing.T) {
 	t.Parallel()
 	for c := range 256 {
 		text := string([]byte{'a', byte(c)})

@@ -105,7 +105,7 @@ func TestRevocable(t *testing.T) {
 	}
 }
 
-func TestIssuerBelowAzure(t *testing.T) {
+func TestPCKIssuerOfAzureEvidence(t *testing.T) {
 	t.Parallel()
 	kinds := newOther(t).kinds(t, "a")
 	issuer := func(tee attest.TEE) ([]byte, error) {
@@ -140,7 +140,7 @@ func TestTrustCovers(t *testing.T) {
 }
 
 // The chain and the list of AMD's are verified without each other, too.
-func TestAMDHalves(t *testing.T) {
+func TestAMDChainAndCRLVerifySeparately(t *testing.T) {
 	t.Parallel()
 	o := newOther(t)
 	list := must[*attest.Collateral](t)(o.pki.Collateral(attest.SNP, simpki.DefaultFMSPC, o.now))

@@ -161,8 +161,8 @@ func TestEveryByteCounts(t *testing.T) {
 	}
 }
 
-// TestCollateralBytesCount changes single bytes of each part of the real collateral.
-func TestCollateralBytesCount(t *testing.T) {
+// TestChangedCollateralBytesAreRefused changes single bytes of each part of the real collateral.
+func TestChangedCollateralBytesAreRefused(t *testing.T) {
 	t.Parallel()
 	raw, collateral := realEvidence(t)
 	q, err := attest.Parse(raw)

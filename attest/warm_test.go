@@ -221,8 +221,8 @@ func TestWarmRevocation(t *testing.T) {
 	}
 }
 
-// TestOnlyVerifiedEnters: nothing that an attacker can make by himself takes room.
-func TestOnlyVerifiedEnters(t *testing.T) {
+// TestOnlyVerifiedInputIsCached: nothing that an attacker can make by himself takes room.
+func TestOnlyVerifiedInputIsCached(t *testing.T) {
 	t.Parallel()
 	w, other := newWorld(t, 1), newWorld(t, 2)
 	c, foreign := w.collateral(t, attest.SGX, simpki.DefaultFMSPC), other.collateral(t, attest.SGX, simpki.DefaultFMSPC)
@@ -371,7 +371,7 @@ func TestWarmAllocations(t *testing.T) {
 	}
 }
 
-func TestStatsOfNothing(t *testing.T) {
+func TestStatsOfNilAndZeroVerifier(t *testing.T) {
 	t.Parallel()
 	if (*attest.Verifier)(nil).Stats() != (attest.Stats{}) || new(attest.Verifier).Stats() != (attest.Stats{}) {
 		t.Error("a verifier that is none has counters")

@@ -92,7 +92,7 @@ func TestReadConstraintRefuses(t *testing.T) {
 }
 
 // Whatever the strict parser takes means the same here.
-func TestPropertyReadIsParse(t *testing.T) {
+func TestPropertyReadAgreesWithParse(t *testing.T) {
 	t.Parallel()
 	rapid.Check(t, func(rt *rapid.T) {
 		text := strings.Join(genTokens(rt), " ")

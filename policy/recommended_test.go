@@ -155,7 +155,7 @@ func TestConstraintOfGenoaNamesIt(t *testing.T) {
 }
 
 // Data without a policy has keys that hang on this very text.
-func TestConstraintOfStoredDataStays(t *testing.T) {
+func TestOfTextNeverChanges(t *testing.T) {
 	t.Parallel()
 	boot := usualBoot()
 	boot.userData = attest.AzureUserData([64]byte{})

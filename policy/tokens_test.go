@@ -31,7 +31,7 @@ func TestGoverned(t *testing.T) {
 }
 
 // Claims that do not agree on what made the evidence satisfy nothing.
-func TestClaimsOfNoKind(t *testing.T) {
+func TestClaimsThatContradictTheirTEEAreDenied(t *testing.T) {
 	t.Parallel()
 	for name, change := range map[string]func(*attest.Claims){
 		"no kind":        func(c *attest.Claims) { c.TEE = "" },

@@ -149,7 +149,7 @@ func TestAppraisalContradictions(t *testing.T) {
 }
 
 // Only claims of one TEE, with its part there, and a policy with a name are appraised.
-func TestAppraiseTakesOneTEE(t *testing.T) {
+func TestAppraiseRequiresCompleteClaims(t *testing.T) {
 	t.Parallel()
 	sgx, tdx := sgxClaims(attest.StatusUpToDate), tdxClaims(attest.StatusUpToDate)
 	for name, tt := range map[string]struct {

@@ -168,7 +168,7 @@ func TestGenericLibraryReads(t *testing.T) {
 }
 
 // What the identity key signs otherwise is CBOR arrays; no such message begins like the signing input of a token.
-func TestSigningInputIsNoStatement(t *testing.T) {
+func TestSigningInputDiffersFromCBORStatements(t *testing.T) {
 	t.Parallel()
 	spy := &spySigner{signer: newSigner(1)}
 	if _, err := Issue(spy, statement(t, sgxClaims(attest.StatusUpToDate), accepted)); err != nil {

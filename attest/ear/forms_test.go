@@ -34,7 +34,7 @@ func parts(t *testing.T, token string) (header, payload string) {
 }
 
 // Who asks for nothing gets what the first release reads, and who asks for Ed25519 what the readers of DESIGN.md read.
-func TestWhoReadsWhich(t *testing.T) {
+func TestReadersOfEachAlgorithmName(t *testing.T) {
 	t.Parallel()
 	s := newSigner(1)
 	for _, name := range []Algorithm{"", EdDSA, Ed25519} {

@@ -124,7 +124,7 @@ func TestQuote(t *testing.T) {
 	}
 }
 
-func TestNoQuote(t *testing.T) {
+func TestQuoteRefusesOtherContent(t *testing.T) {
 	t.Parallel()
 	raw, _, _ := evidence(t)
 	for name, tc := range map[string]struct {

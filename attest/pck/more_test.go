@@ -239,8 +239,8 @@ func version1(t *testing.T, p *pki) []byte {
 	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})
 }
 
-// TestChainEnds: a chain ends when the first of its certificates does.
-func TestChainEnds(t *testing.T) {
+// TestChainExpiresWithItsFirstCertificate: a chain ends when the first of its certificates does.
+func TestChainExpiresWithItsFirstCertificate(t *testing.T) {
 	t.Parallel()
 	for role, name := range map[int]string{root: "root", ca: "CA", leaf: "leaf"} {
 		sooner := notAfter.Add(-time.Hour)
@@ -268,8 +268,8 @@ func TestExtensionTrailing(t *testing.T) {
 	}
 }
 
-// TestExtensionOfNumbers: a sequence of something other than parts.
-func TestExtensionOfNumbers(t *testing.T) {
+// TestExtensionWithoutPartsIsRefused: a sequence of something other than parts.
+func TestExtensionWithoutPartsIsRefused(t *testing.T) {
 	t.Parallel()
 	value, err := asn1.Marshal([]int{1, 2, 3})
 	if err != nil {

@@ -287,8 +287,8 @@ func TestRevocation(t *testing.T) {
 	}
 }
 
-// TestCRLForgetsNothing: a list that was verified under one PKI is still refused under another, and after its time.
-func TestCRLForgetsNothing(t *testing.T) {
+// TestVerifiedCRLIsCheckedAgain: a list that was verified under one PKI is still refused under another, and after its time.
+func TestVerifiedCRLIsCheckedAgain(t *testing.T) {
 	t.Parallel()
 	p, other := newPKI(t), newPKI(t)
 	rootList, pckList := parseCRL(t, p.crl(t, root, nil)), parseCRL(t, p.crl(t, ca, nil))

@@ -284,8 +284,8 @@ func manyKeys(n int) string {
 	return strings.Join(keys, ",")
 }
 
-// TestUnknownKeysAreSigned: Intel may add keys; they are signed, known readers ignore them.
-func TestUnknownKeysAreSigned(t *testing.T) {
+// TestUnknownSignedKeysAreIgnored: Intel may add keys; they are signed, known readers ignore them.
+func TestUnknownSignedKeysAreIgnored(t *testing.T) {
 	t.Parallel()
 	body := strings.Replace(sgxBody, `"tcbType":0`, `"tcbType":0,"note":{"a":[true,false,null,-1.5e3,"\u00e9\n"]}`, 1)
 	if _, err := VerifyInfo(seal(t, "tcbInfo", body), &signer.PublicKey); err != nil {
