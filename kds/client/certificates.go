@@ -32,7 +32,8 @@ func (c *Client) Certificate(ctx context.Context, constraint string, key *ecdsa.
 	if err != nil {
 		return nil, err
 	}
-	req, sum := api.CertificateRequest{Constraint: constraint, PublicKey: der}, sha256.Sum256(der)
+	req := api.CertificateRequest{Constraint: constraint, PublicKey: der}
+	sum := sha256.Sum256(der)
 	parsed, err := checkRequest(&req, constraint)
 	if err != nil {
 		return nil, err
@@ -44,13 +45,16 @@ func (c *Client) Certificate(ctx context.Context, constraint string, key *ecdsa.
 			return err
 		}
 		out = Certificate{Issued: reply.Issued, Receipt: reply.Receipt}
-		if out.Chain, err = parseCertificates(reply.Chain); err != nil {
+		out.Chain, err = parseCertificates(reply.Chain)
+		if err != nil {
 			return err
 		}
-		if out.Bundle, err = parseCertificates(reply.Bundle); err != nil {
+		out.Bundle, err = parseCertificates(reply.Bundle)
+		if err != nil {
 			return err
 		}
-		if leaf := out.Chain[0]; !key.Equal(leaf.PublicKey) || len(leaf.URIs) != 1 || !leaf.NotAfter.After(out.Issued) {
+		leaf := out.Chain[0]
+		if !key.Equal(leaf.PublicKey) || len(leaf.URIs) != 1 || !leaf.NotAfter.After(out.Issued) {
 			return errors.New("the certificate is for another key, has no SPIFFE id, or has expired")
 		}
 		return out.Chain[0].CheckSignatureFrom(out.Bundle[0])
@@ -58,7 +62,9 @@ func (c *Client) Certificate(ctx context.Context, constraint string, key *ecdsa.
 	if err != nil {
 		return nil, err
 	}
-	if out.Chain[0].NotAfter.Before(c.cfg.Clock()) { // either clock may be wrong, so the caller decides
+	// The certificate may look expired because the node's clock is wrong or because the local one is. So it is returned anyway,
+	// and the next call starts with another node.
+	if out.Chain[0].NotAfter.Before(c.cfg.Clock()) {
 		c.endpoints.preferOther()
 	}
 	return &out, nil
@@ -74,7 +80,7 @@ func (c *Client) Bundle(ctx context.Context) (bundle []*x509.Certificate, err er
 		bundle, err = parseCertificates(reply.Certificates)
 		return err
 	}})
-	if errors.Is(err, errNoEndpoint) {
+	if errors.Is(err, errNotFound) {
 		return nil, ErrOutdated
 	}
 	return bundle, err
@@ -86,10 +92,11 @@ func parseCertificates(list [][]byte) ([]*x509.Certificate, error) {
 	}
 	parsed := make([]*x509.Certificate, len(list))
 	for i, der := range list {
-		var err error
-		if parsed[i], err = x509.ParseCertificate(der); err != nil {
+		cert, err := x509.ParseCertificate(der)
+		if err != nil {
 			return nil, err
 		}
+		parsed[i] = cert
 	}
 	return parsed, nil
 }

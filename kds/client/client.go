@@ -23,15 +23,15 @@ type Client struct {
 	channelKey   *ecdsa.PrivateKey // TLS key of all channels; each client makes its own
 	boot         *ratls.Boot       // the app's evidence; nil without Config.Attest
 	transport    *ratls.Transport
-	ctx          context.Context // ends with Close
+	ctx          context.Context // is cancelled by Close
 	cancel       context.CancelFunc
 	revision     uint64 // the API revision that this client understands
 	endpoints    *endpoints
 	memberPoller memberPoller
 
 	mu               sync.Mutex // guards the fields below
-	epoch            uint64
-	timeFloor        time.Time
+	epoch            uint64     // the highest epoch seen; see Epoch
+	timeFloor        time.Time  // the latest signed time seen; see flooredNow
 	identity         ed25519.PublicKey
 	collateralUntil  time.Time      // see CollateralUntil
 	collateralIssued time.Time      // see CollateralIssued
@@ -57,8 +57,15 @@ func New(cfg Config) (*Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	c := &Client{cfg: cfg.withDefaults(), verifier: verifier, channelKey: key, epoch: cfg.MinEpoch, endpoints: newEndpoints(cfg.Endpoints),
-		revision: api.KnownRevision(), nodeRevisions: map[string]uint64{}}
+	c := &Client{
+		cfg:           cfg.withDefaults(),
+		verifier:      verifier,
+		channelKey:    key,
+		epoch:         cfg.MinEpoch,
+		endpoints:     newEndpoints(cfg.Endpoints),
+		revision:      api.KnownRevision(),
+		nodeRevisions: map[string]uint64{},
+	}
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 	if cfg.Attest != nil {
 		c.boot = &ratls.Boot{Attest: cfg.Attest, Clock: c.cfg.Clock}
@@ -252,14 +259,18 @@ type (
 
 // checkSameKey fails if the reply is not for the requested key.
 func checkSameKey(q askedKey, a answeredKey, constraint policy.Constraint) error {
-	if !q.Root.IsZero() && q.Root == a.version.GenerationID { // the root replaces the generation
+	if !q.Root.IsZero() && q.Root == a.version.GenerationID { // a matching root id takes the place of the generation
 		q.Version = api.Version{Counter: q.Version.Counter}
 	}
-	sameVersion := (q.Version.Generation == 0 || q.Version.Generation == a.version.Generation) &&
-		(q.Version.Counter == 0 || q.Version.Counter == a.version.Counter) &&
-		(q.Version.GenerationID.IsZero() || q.Version.GenerationID == a.version.GenerationID)
+
+	// A zero field in the requested version matches any value.
+	sameGeneration := q.Version.Generation == 0 || q.Version.Generation == a.version.Generation
+	sameCounter := q.Version.Counter == 0 || q.Version.Counter == a.version.Counter
+	sameGenerationID := q.Version.GenerationID.IsZero() || q.Version.GenerationID == a.version.GenerationID
+	sameVersion := sameGeneration && sameCounter && sameGenerationID
 	if a.constraint != constraint.String() || a.name != q.Name || a.purpose != q.Purpose || !sameVersion {
-		return fmt.Errorf("the response is for %q %q %q version %d.%d, id %.16s", a.constraint, a.name, a.purpose, a.version.Generation, a.version.Counter, a.version.GenerationID)
+		return fmt.Errorf("the response is for %q %q %q version %d.%d, id %.16s",
+			a.constraint, a.name, a.purpose, a.version.Generation, a.version.Counter, a.version.GenerationID)
 	}
 	return nil
 }

@@ -357,8 +357,8 @@ func TestSilentEndpoint(t *testing.T) {
 		if _, _, err := c.Key(s.Context(), keyRequest); err != nil {
 			s.Fatal(err)
 		}
-		if d := time.Since(start); d != firstPatience {
-			s.Errorf("took %v, want %v", d, firstPatience)
+		if d := time.Since(start); d != firstHedgeDelay {
+			s.Errorf("took %v, want %v", d, firstHedgeDelay)
 		}
 	})
 }
@@ -373,7 +373,7 @@ func TestSilentNodeIsNotPreferredForEver(t *testing.T) {
 		c := s.client([]string{"a:1", "b:1", "c:1"})
 		c.endpoints.putFirst("a:1")
 		for i := range 20 {
-			ctx, cancel := context.WithTimeout(s.Context(), firstPatience/2)
+			ctx, cancel := context.WithTimeout(s.Context(), firstHedgeDelay/2)
 			_, _, err := c.Key(ctx, keyRequest)
 			cancel()
 			if (err == nil) != (i > 0) {

@@ -55,9 +55,9 @@ type Config struct {
 	ClusterID api.ID
 	// Endpoints are API addresses, host:port, in any order. The list does not have to include all nodes, and is not trusted. Required.
 	Endpoints []string
-	// MembersFile is where the client keeps the addresses that it learns from the members. With it, a process finds the cluster after a
-	// restart even if all Endpoints are gone. The file is not trusted. It is ignored if Endpoints have changed. If it cannot be written,
-	// the client goes on and tries again later. Empty: the addresses are in memory only.
+	// MembersFile is where the client stores the addresses that it learns from the members. With it, a process finds the cluster
+	// after a restart even if all Endpoints are gone. The file is not trusted. It is ignored if Endpoints have changed. If it cannot
+	// be written, the client continues and tries again later. If MembersFile is empty, the addresses are kept only in memory.
 	MembersFile string
 	// NoMembers keeps the client from learning the members' addresses. It then asks only Endpoints, and the leader that one of them names.
 	NoMembers bool

@@ -157,15 +157,15 @@ func TestHints(t *testing.T) {
 		"another refusal":    {&api.Problem{Code: api.CodeBusy, Leader: &api.Leader{APIAddr: "z:1"}}, "b:1"},
 		"no refusal, a loss": {errors.New("lost"), "b:1"},
 	} {
-		tr := newTour([]string{"a:1", "b:1", "c:1"}, nil)
-		tr.barred["x:1"] = true
+		tr := newEndpointPicker([]string{"a:1", "b:1", "c:1"}, nil)
+		tr.excluded["x:1"] = true
 		tr.nextEndpoint()
 		tr.noteFailure("a:1", tt.err)
 		if got, pause, ok := tr.nextEndpoint(); got != tt.want || pause != 0 || !ok {
 			t.Errorf("%s: %s after %v", name, got, pause)
 		}
 	}
-	tr := newTour([]string{"a:1"}, nil)
+	tr := newEndpointPicker([]string{"a:1"}, nil)
 	var asked []string
 	for i := range maxHops + 2 {
 		at, _, _ := tr.nextEndpoint()
@@ -180,7 +180,7 @@ func TestHints(t *testing.T) {
 // Each endpoint is asked once in a round. One that the last round followed a hint to is not asked twice.
 func TestRounds(t *testing.T) {
 	t.Parallel()
-	tr := newTour([]string{"a:1", "b:1"}, nil)
+	tr := newEndpointPicker([]string{"a:1", "b:1"}, nil)
 	tr.nextEndpoint()
 	tr.noteFailure("a:1", notLeader("b:1"))
 	for i, want := range []struct {
@@ -262,14 +262,14 @@ func TestMayHaveDone(t *testing.T) {
 		api.CodeNoQuorum: true, api.CodeInternal: true, api.CodeHalted: true,
 		api.CodeNotLeader: false, api.CodePolicyDenied: false, api.CodeBusy: false,
 	} {
-		if got := mayHaveDone(fmt.Errorf("a:1: %w", api.NewProblem(code, "why"))); got != want {
+		if got := mayHaveExecuted(fmt.Errorf("a:1: %w", api.NewProblem(code, "why"))); got != want {
 			t.Errorf("%s: %v", code, got)
 		}
 	}
 	for err, want := range map[error]bool{
 		&net.OpError{Op: "dial", Err: io.EOF}: false, &net.OpError{Op: "read", Err: io.EOF}: true, context.DeadlineExceeded: true, ErrNode: false,
 	} {
-		if got := mayHaveDone(err); got != want {
+		if got := mayHaveExecuted(err); got != want {
 			t.Errorf("%v: %v", err, got)
 		}
 	}

@@ -34,16 +34,17 @@
 //
 // A host can make its own node refuse evidence, by setting a wrong clock. So a refusal of evidence is final only if it comes from a
 // majority of the members, or from all known endpoints. The same holds for a denial because of old collateral or firmware. Until then the
-// call continues, and its error contains the refusal only as text. For a revoked machine or a build that is shut out, the refusal of one
-// node is final.
+// call continues, and its error contains the refusal only as text. For a revoked machine or a revoked build, the refusal of one node is
+// final.
 //
 // A call stops asking an endpoint that fails verification, reports an internal fault, or reports that its epoch has ended. When no
 // endpoint is left, the call fails with the errors of all endpoints. That error matches [ErrNode] if an endpoint failed verification. A
 // call starts with the endpoint that answered most recently. Endpoints go to the end of the list if they were slow or silent, or if no
 // majority confirmed their refusal.
 //
-// If an answer takes a second, the client also asks the next node, and takes the first answer. So the log can have two records of
-// one release. Statements and writes of secrets and holds go to one node at a time, after that node has shown that it answers.
+// If a node has not answered within a second, the client also asks the next node, and uses the first answer. So the transparency log can
+// have two records of one key release. Signed statements, and writes of secrets and of holds, are sent to one node at a time, and only
+// after that node has answered a probe.
 //
 // Nodes can be older or newer than the client; package api explains how. If a request needs a newer node, the client sends it to an
 // updated node. If no node is updated yet, the call fails with [ErrOutdated].

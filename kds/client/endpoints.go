@@ -13,19 +13,24 @@ import (
 // endpoints are the addresses that a client knows, and how they have answered.
 type endpoints struct {
 	configured []string
-	seed       maphash.Seed // see ranked
+	seed       maphash.Seed // determines this client's order; see ranked
 
 	mu         sync.Mutex        // guards the fields below
 	members    []string          // from the cluster's last answer
-	slots      int               // how many slots these members have; 0 if they come from a file
-	slotByBoot map[api.ID]string // of the nodes that have proved their membership
+	slots      int               // the number of distinct slots among these members; 0 if the addresses come from a file
+	slotByBoot map[api.ID]string // the slot of each boot that has proved its membership
 	preferred  string            // the endpoint in use, until it fails
-	silent     map[string]bool   // true if the last attempt got no answer; has only configured endpoints and members
-	returns    returnSchedule
+	silent     map[string]bool   // true if the last attempt got no answer; holds only configured endpoints and members
+	failback   failbackSchedule
 }
 
 func newEndpoints(configured []string) *endpoints {
-	return &endpoints{configured: slices.Clone(configured), seed: maphash.MakeSeed(), silent: map[string]bool{}, slotByBoot: map[api.ID]string{}}
+	return &endpoints{
+		configured: slices.Clone(configured),
+		seed:       maphash.MakeSeed(),
+		silent:     map[string]bool{},
+		slotByBoot: map[api.ID]string{},
+	}
 }
 
 // orderForCall returns the preferred endpoint, and then the others by their rank.
@@ -70,7 +75,8 @@ func (e *endpoints) putFirst(address string) {
 	delete(e.silent, address)
 }
 
-// noteSuccess is like putFirst, but keeps the preferred endpoint. Otherwise a call in progress would undo a return.
+// noteSuccess is like putFirst, but does not replace a preferred endpoint. Otherwise a call that was in progress during a
+// failback would undo it.
 func (e *endpoints) noteSuccess(address string) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -93,7 +99,8 @@ func (e *endpoints) putLast(address string) {
 func (e *endpoints) setMembers(addresses []string, slots int) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	e.members, e.slots = addresses, slots
+	e.members = addresses
+	e.slots = slots
 	maps.DeleteFunc(e.silent, func(a string, _ bool) bool { return !e.isKnown(a) })
 }
 

@@ -18,10 +18,12 @@ func (c *Client) Firmware(ctx context.Context, req api.FirmwareRequest) ([]api.F
 	var uses []api.FirmwareUse
 	for len(uses) < 2*api.MaxFirmwareUses {
 		var page api.FirmwareList
-		if err := c.runCall(ctx, call{http.MethodPost, "/v1/firmware", req, &page, func(uint64) error { return page.Check(req.After) }}); err != nil {
+		checkReply := func(uint64) error { return page.Check(req.After) }
+		if err := c.runCall(ctx, call{http.MethodPost, "/v1/firmware", req, &page, checkReply}); err != nil {
 			return nil, err
 		}
-		if uses = append(uses, page.Uses...); !page.More {
+		uses = append(uses, page.Uses...)
+		if !page.More {
 			return uses, nil
 		}
 		req.After = uses[len(uses)-1].ID

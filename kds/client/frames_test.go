@@ -95,7 +95,7 @@ func TestFramesWhereBothKnowThem(t *testing.T) {
 // A cluster that is updated one node after the other answers every call.
 func TestUpdateFailsNoCall(t *testing.T) {
 	inSite(t, func(s *site) {
-		p := protocols{work: firstPatience / 2}
+		p := protocols{work: firstHedgeDelay / 2}
 		nodes := map[string]*member{"a:1": s.node("a:1", p.released), "b:1": s.node("b:1", p.released)}
 		clients := []*Client{s.client([]string{"a:1", "b:1"}), s.client([]string{"b:1", "a:1"})}
 		var calls sync.WaitGroup

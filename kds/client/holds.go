@@ -11,16 +11,16 @@ import (
 )
 
 const (
-	revisionHolds = 11 // first revision of the API that has holds
-	holdsTries    = 3  // a request may reach old and updated nodes in turn
+	revisionHolds    = 11 // first revision of the API that has holds
+	maxHoldsAttempts = 3  // during an update, a request may reach old and updated nodes alternately
 )
 
-// errNoEndpoint matches the answer of a node that is too old to have the requested API path. It also matches the answer for an unknown
-// policy.
-var errNoEndpoint = &api.Problem{Code: api.CodeNotFound}
+// errNotFound matches the answer of a node that is too old to have the requested API path. It also matches the answer for an
+// unknown policy.
+var errNotFound = &api.Problem{Code: api.CodeNotFound}
 
-// Hold reads or writes the key version that a holder needs. A policy's approvers then cannot retire that version by mistake. A
-// refused write is not an error; see HoldReply.Outcome.
+// Hold reads or writes a hold, which records the key version that a workload (the holder) still needs. A policy's approvers then
+// cannot retire that version by mistake. A refused write is not an error; see HoldReply.Outcome.
 func (c *Client) Hold(ctx context.Context, req api.HoldRequest) (api.HoldReply, error) {
 	if c.cfg.Attest == nil {
 		return api.HoldReply{}, ErrNoEvidence
@@ -29,8 +29,8 @@ func (c *Client) Hold(ctx context.Context, req api.HoldRequest) (api.HoldReply, 
 		return api.HoldReply{}, err
 	}
 	var reply api.HoldReply
-	old, err := c.doWithHolds(ctx, req.Constraint, call{http.MethodPost, "/v1/holds", req, &reply, func(epoch uint64) error {
-		return errors.Join(c.checkLive(reply.ClusterID, reply.Epoch, epoch, reply.Live), reply.Hold.Check())
+	old, err := c.runHoldsCall(ctx, req.Constraint, call{http.MethodPost, "/v1/holds", req, &reply, func(epoch uint64) error {
+		return errors.Join(c.checkLiveVersions(reply.ClusterID, reply.Epoch, epoch, reply.Live), reply.Hold.Check())
 	}})
 	switch {
 	case err != nil:
@@ -47,8 +47,8 @@ func (c *Client) Versions(ctx context.Context, req api.VersionsRequest) (api.Ver
 		return api.VersionsReply{}, err
 	}
 	var reply api.VersionsReply
-	old, err := c.doWithHolds(ctx, req.Constraint, call{http.MethodPost, "/v1/keys/versions", req, &reply, func(epoch uint64) error {
-		return c.checkLive(reply.ClusterID, reply.Epoch, epoch, reply.Live)
+	old, err := c.runHoldsCall(ctx, req.Constraint, call{http.MethodPost, "/v1/keys/versions", req, &reply, func(epoch uint64) error {
+		return c.checkLiveVersions(reply.ClusterID, reply.Epoch, epoch, reply.Live)
 	}})
 	switch {
 	case err != nil:
@@ -59,23 +59,27 @@ func (c *Client) Versions(ctx context.Context, req api.VersionsRequest) (api.Ver
 	return reply, nil
 }
 
-func (c *Client) checkLive(cluster api.ID, got, epoch uint64, live api.LiveVersions) error {
-	if cluster != c.cfg.ClusterID || got < epoch || live.Generation == 0 || live.Retired >= live.Counter {
-		return fmt.Errorf("it belongs to cluster %s, epoch %d, with versions %+v", cluster, got, live)
+// checkLiveVersions checks that a reply comes from this cluster, from an epoch that is not below minEpoch, and that it lists at
+// least one live key version.
+func (c *Client) checkLiveVersions(cluster api.ID, epoch, minEpoch uint64, live api.LiveVersions) error {
+	hasLiveVersion := live.Generation != 0 && live.Retired < live.Counter
+	if cluster != c.cfg.ClusterID || epoch < minEpoch || !hasLiveVersion {
+		return fmt.Errorf("it belongs to cluster %s, epoch %d, with versions %+v", cluster, epoch, live)
 	}
 	return nil
 }
 
-// doWithHolds runs a call that nodes of earlier releases do not support. If the cluster runs such a release, doWithHolds returns the key
-// versions from versionsWithoutHolds instead.
+// runHoldsCall runs a call that nodes of earlier software releases do not support. If the cluster runs such a release,
+// runHoldsCall returns the key versions from versionsWithoutHolds instead. If the call itself succeeds, it returns nil and no error.
 //
-// A refusal alone proves nothing, because a node from before the update may still run, cut off from the others. Trusting it would give
-// programs the wrong versions of their keys. But if an old node answers a request that needs a majority, then the cluster has no holds.
-func (c *Client) doWithHolds(ctx context.Context, constraint string, cl call) (*api.VersionsReply, error) {
+// A "not found" answer alone proves nothing, because a node from before the update may still run, cut off from the others.
+// Trusting it would give programs the wrong versions of their keys. But if an old node answers a request that needs a majority,
+// then the cluster has no holds.
+func (c *Client) runHoldsCall(ctx context.Context, constraint string, cl call) (*api.VersionsReply, error) {
 	for try := 1; ; try++ {
-		refusal := c.runCall(ctx, cl)
-		if !errors.Is(refusal, errNoEndpoint) || try == holdsTries {
-			return nil, refusal
+		callErr := c.runCall(ctx, cl)
+		if !errors.Is(callErr, errNotFound) || try == maxHoldsAttempts {
+			return nil, callErr
 		}
 		old, revision, err := c.versionsWithoutHolds(ctx, constraint)
 		if err != nil || revision < revisionHolds {
@@ -91,16 +95,17 @@ func (c *Client) versionsWithoutHolds(ctx context.Context, text string) (_ *api.
 	if err != nil {
 		return nil, 0, err
 	}
-	watched := withShownRevision(ctx, &revision)
+	revisionCtx := withShownRevision(ctx, &revision)
 	id, governed := constraint.Governed()
 	if !governed {
-		key, err := c.PublicKey(watched, api.PublicKeyRequest{Constraint: text, Name: "claviger/versions", Purpose: "x25519"})
+		key, err := c.PublicKey(revisionCtx, api.PublicKeyRequest{Constraint: text, Name: "claviger/versions", Purpose: "x25519"})
 		if err != nil {
 			return nil, 0, err
 		}
-		return &api.VersionsReply{ClusterID: key.ClusterID, Epoch: key.Epoch, Live: api.LiveVersions{Generation: key.Version.Generation, Counter: 1}}, revision, nil
+		live := api.LiveVersions{Generation: key.Version.Generation, Counter: 1}
+		return &api.VersionsReply{ClusterID: key.ClusterID, Epoch: key.Epoch, Live: live}, revision, nil
 	}
-	p, err := c.Policy(watched, api.ID(id).String())
+	p, err := c.Policy(revisionCtx, api.ID(id).String())
 	if err != nil {
 		return nil, 0, err
 	}
@@ -110,6 +115,6 @@ func (c *Client) versionsWithoutHolds(ctx context.Context, text string) (_ *api.
 	if err != nil {
 		return nil, 0, err
 	}
-	return &api.VersionsReply{ClusterID: cluster.ClusterID, Epoch: cluster.Epoch,
-		Live: api.LiveVersions{Generation: cluster.Generation, Counter: p.Counter, Retired: p.Retired}}, revision, nil
+	live := api.LiveVersions{Generation: cluster.Generation, Counter: p.Counter, Retired: p.Retired}
+	return &api.VersionsReply{ClusterID: cluster.ClusterID, Epoch: cluster.Epoch, Live: live}, revision, nil
 }

@@ -13,40 +13,42 @@ import (
 
 const (
 	memberPollInterval = 15 * time.Second
-	memberPollDelay    = time.Second     // before the poll that follows a new node's answer; a short command ends sooner
+	memberPollDelay    = time.Second     // from a new node's first answer to the poll, so that a short command exits without polling
 	firstPollTimeout   = 2 * time.Second // how long the first call waits for the members, if there is a MembersFile
 )
 
 // memberPoller schedules the next request for the members. It does not start before the client's first answer.
 type memberPoller struct {
-	mu      sync.Mutex // guards all fields, and is held while the file is written
-	timer   *time.Timer
-	due     time.Time
-	server  api.ID // the last verified node at the time of the last answer
-	stopped bool
-	heard   time.Time // when another reply last named the members
+	mu         sync.Mutex // guards all fields, and is held while the file is written
+	timer      *time.Timer
+	due        time.Time
+	server     api.ID // the last verified node at the time of the last answer
+	stopped    bool
+	lastListed time.Time // when a reply to a workload's request last listed the members; see membersIn
 }
 
-// schedulePoll runs look after d, unless a poll is due earlier. The caller holds mu.
-func (f *memberPoller) schedulePoll(d time.Duration, look func()) {
+// schedulePoll runs poll after d, unless a poll is due earlier. The caller holds mu.
+func (p *memberPoller) schedulePoll(d time.Duration, poll func()) {
 	now := time.Now()
+	dueEarlier := p.due.After(now) && p.due.Before(now.Add(d))
 	switch {
-	case f.stopped || (f.due.After(now) && f.due.Before(now.Add(d))):
+	case p.stopped || dueEarlier:
 		return
-	case f.timer == nil:
-		f.timer = time.AfterFunc(d, look)
+	case p.timer == nil:
+		p.timer = time.AfterFunc(d, poll)
 	default:
-		f.timer.Reset(d)
+		p.timer.Reset(d)
 	}
-	f.due = now.Add(d)
+	p.due = now.Add(d)
 }
 
 // stop ends the polling. The file is not written after stop has returned.
-func (f *memberPoller) stop() {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if f.stopped = true; f.timer != nil {
-		f.timer.Stop()
+func (p *memberPoller) stop() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.stopped = true
+	if p.timer != nil {
+		p.timer.Stop()
 	}
 }
 
@@ -66,14 +68,15 @@ func (c *Client) trackMembers(ctx context.Context, cl call) {
 	if c.cfg.NoMembers {
 		return
 	}
-	f, server := &c.memberPoller, c.Server()
-	f.mu.Lock()
-	first := f.timer == nil
-	if first || f.server != server {
-		f.server = server
-		f.schedulePoll(memberPollDelay, c.pollMembers)
+	poller := &c.memberPoller
+	server := c.Server()
+	poller.mu.Lock()
+	first := poller.timer == nil
+	if first || poller.server != server {
+		poller.server = server
+		poller.schedulePoll(memberPollDelay, c.pollMembers)
 	}
-	f.mu.Unlock()
+	poller.mu.Unlock()
 	if cluster, ok := cl.reply.(*api.Cluster); ok {
 		c.noteMembers(cluster)
 	} else if named := membersIn(cl.reply); named != "" {
@@ -86,7 +89,8 @@ func (c *Client) trackMembers(ctx context.Context, cl call) {
 	}
 }
 
-// membersIn returns the addresses that come with the periodic requests of workloads. A quorum has confirmed these replies.
+// membersIn returns the members' addresses, separated by spaces, if the reply is of a type that carries them. Workloads send these
+// requests periodically, and a quorum has confirmed the replies.
 func membersIn(reply any) string {
 	switch r := reply.(type) {
 	case *api.HoldReply:
@@ -102,13 +106,13 @@ func (c *Client) pollMembers() {
 	ctx, cancel := context.WithTimeout(c.ctx, c.cfg.AttemptTimeout)
 	defer cancel()
 	c.memberPoller.mu.Lock()
-	heard := c.memberPoller.heard
+	lastListed := c.memberPoller.lastListed
 	c.memberPoller.mu.Unlock()
-	if time.Since(heard) >= memberPollInterval/2 {
+	if time.Since(lastListed) >= memberPollInterval/2 {
 		_, _ = c.Cluster(ctx) // after a failure the known addresses stay
 	}
-	if better := c.endpoints.dueForReturn(); len(better) > 0 {
-		go c.returnToFirstHealthy(better)
+	if better := c.endpoints.dueForFailback(); len(better) > 0 {
+		go c.failBackToFirstHealthy(better)
 	}
 	c.memberPoller.mu.Lock()
 	defer c.memberPoller.mu.Unlock()
@@ -124,7 +128,8 @@ func (c *Client) noteMembers(cluster *api.Cluster) {
 	var addresses []string
 	slots := map[string]bool{} // a host chooses its address, so addresses do not count nodes
 	for _, m := range cluster.Members {
-		addresses, slots[m.Slot] = append(addresses, m.APIAddr), true
+		addresses = append(addresses, m.APIAddr)
+		slots[m.Slot] = true
 	}
 	c.storeMembers(addresses, len(slots), time.Time{})
 }
@@ -133,13 +138,16 @@ func hasLeader(cluster *api.Cluster) bool {
 	return !cluster.Ended && slices.ContainsFunc(cluster.Members, func(m api.Member) bool { return m.Leader })
 }
 
-func (c *Client) storeMembers(addresses []string, slots int, heard time.Time) {
-	if addresses = addressbook.Clean(addresses); len(addresses) == 0 {
+// storeMembers makes the client use these addresses, and writes them to Config.MembersFile. A recent listedAt lets the next poll
+// skip its request.
+func (c *Client) storeMembers(addresses []string, slots int, listedAt time.Time) {
+	addresses = addressbook.Clean(addresses)
+	if len(addresses) == 0 {
 		return
 	}
 	c.memberPoller.mu.Lock()
 	defer c.memberPoller.mu.Unlock()
-	c.memberPoller.heard = heard
+	c.memberPoller.lastListed = listedAt
 	c.endpoints.setMembers(addresses, slots)
 	if c.cfg.MembersFile != "" && !c.memberPoller.stopped {
 		_ = c.addressBook().Save(addresses) // the next poll tries again

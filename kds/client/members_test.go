@@ -111,7 +111,7 @@ func TestSpareEndpoints(t *testing.T) {
 	e.setMembers([]string{"d:1"}, 1)
 	e.putLast("gone:1")
 	turnOfSpare := func(err error) int {
-		tr := newTour(e.orderForCall())
+		tr := newEndpointPicker(e.orderForCall())
 		for turn := range 100 {
 			endpoint, _, _ := tr.nextEndpoint()
 			if endpoint == "gone:1" {

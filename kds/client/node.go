@@ -17,11 +17,11 @@ import (
 type provenNode struct {
 	epoch          uint64
 	identity       ed25519.PublicKey // determined by the cluster id
-	latestIssue    time.Time         // of its collateral, or of its document on AWS
-	earliestExpiry time.Time         // of its collateral; zero on AWS
-	oldestIssue    time.Time         // of its collateral; zero for AMD's and on AWS
+	latestIssue    time.Time         // the latest issue time in its collateral; on AWS, the time of its attestation document
+	earliestExpiry time.Time         // the earliest expiry time in its collateral; zero on AWS
+	oldestIssue    time.Time         // the oldest issue time in its collateral; zero for AMD collateral and on AWS
 	policy         api.NodePolicy    // the node policy that its evidence was checked against
-	server         api.ID            // of this boot
+	server         api.ID            // the server id of the node's current boot
 	clockAhead     time.Duration
 }
 
@@ -43,13 +43,14 @@ func newRefusedError(err error, r *ratls.RefusedError, server api.ID) error {
 	case ratls.CodeNoEvidence:
 		code = api.CodeEvidenceMissing
 	case ratls.CodeUnbound:
-		code, stage = api.CodeEvidenceRefused, "binding"
+		code = api.CodeEvidenceRefused
+		stage = "binding"
 	case ratls.CodeInternal:
 		code = api.CodeInternal
 	}
 	p := api.NewProblem(code, r.Message)
 	p.Stage = stage
-	return &refusedError{err, p, server}
+	return &refusedError{error: err, problem: p, server: server}
 }
 
 // dialerFor returns the function that the transport calls for each connection of its pool.
@@ -137,7 +138,9 @@ func (c *Client) verifyNode(hello ratls.Hello, ev ratls.Evidence) (*attest.Verif
 	if claims := verified.Claims(); claims.Nitro != nil {
 		n.latestIssue = claims.Nitro.Timestamp
 	} else {
-		n.latestIssue, n.earliestExpiry, n.oldestIssue = claims.Collateral.LatestIssue, claims.Collateral.EarliestExpiry, claims.Collateral.Oldest()
+		n.latestIssue = claims.Collateral.LatestIssue
+		n.earliestExpiry = claims.Collateral.EarliestExpiry
+		n.oldestIssue = claims.Collateral.Oldest()
 	}
 	return verified, n, nil
 }
@@ -155,14 +158,15 @@ func (c *Client) newestNodePolicy(m *api.Manifest, s *api.NodeStatement) (api.No
 		shown = c.nodePolicy
 	}
 	if shown.Version < c.cfg.MinNodePolicy {
-		return api.NodePolicy{}, fmt.Errorf("%w: the node knows the node policy up to version %d, %d was seen", api.ErrMembership, shown.Version, c.cfg.MinNodePolicy)
+		return api.NodePolicy{}, fmt.Errorf("%w: the node knows the node policy up to version %d, %d was seen",
+			api.ErrMembership, shown.Version, c.cfg.MinNodePolicy)
 	}
 	return shown, nil
 }
 
 // NodePolicy returns the version of the newest node policy that a node has proved to this client, or 0. Put it into the next build
-// as MinNodePolicy. Then the host cannot lead the app to a node that only an older node policy accepts. A sealed copy of the
-// version is weaker, because the host can show an older copy.
+// as MinNodePolicy. Then the host cannot direct the app to a node that only an older node policy accepts. Sealing the version
+// instead is weaker, because the host can roll sealed data back.
 func (c *Client) NodePolicy() uint64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -206,7 +210,7 @@ func (c *Client) verifyEvidence(ev ratls.Evidence, now time.Time, grace time.Dur
 	if err != nil {
 		return nil, err
 	}
-	if quote.TEE().OnAWS() { // the document has its whole chain
+	if quote.TEE().OnAWS() { // an AWS attestation document contains its whole certificate chain
 		return c.verifier.Verify(quote, nil, now)
 	}
 	collateral, err := attest.ParseCollateral(ev.Collateral)
@@ -222,9 +226,11 @@ func checkNodePolicy(nodePolicy []string, v *attest.Verified, now time.Time) err
 	denials := []error{errors.New("the evidence satisfies no constraint of the cluster's node policy")}
 	for _, text := range nodePolicy {
 		constraint, err := policy.ParseConstraint(text)
-		if err == nil {
-			err = constraint.CheckNode(v, now)
+		if err != nil {
+			denials = append(denials, err)
+			continue
 		}
+		err = constraint.CheckNode(v, now)
 		if err == nil {
 			return nil
 		}
@@ -236,9 +242,12 @@ func checkNodePolicy(nodePolicy []string, v *attest.Verified, now time.Time) err
 // noteProvenNode records the result of a handshake. The epoch and the time floor only rise.
 func (c *Client) noteProvenNode(n *provenNode) {
 	c.mu.Lock()
-	rose := c.identity != nil && n.epoch > c.epoch
+	epochRose := c.identity != nil && n.epoch > c.epoch
 	c.epoch = max(c.epoch, n.epoch)
-	c.identity, c.collateralUntil, c.collateralIssued, c.lastServer = n.identity, n.earliestExpiry, n.oldestIssue, n.server
+	c.identity = n.identity
+	c.collateralUntil = n.earliestExpiry
+	c.collateralIssued = n.oldestIssue
+	c.lastServer = n.server
 	c.nodeClockAhead = n.clockAhead
 	if n.policy.Newer(c.nodePolicy) {
 		c.nodePolicy = n.policy
@@ -247,7 +256,7 @@ func (c *Client) noteProvenNode(n *provenNode) {
 		c.timeFloor = n.latestIssue
 	}
 	c.mu.Unlock()
-	if rose {
+	if epochRose {
 		c.transport.Renew() // pooled connections lead to nodes of an earlier epoch
 	}
 }
@@ -265,8 +274,8 @@ func (c *Client) flooredNow() time.Time {
 }
 
 // Epoch returns the highest epoch that a node has proved to this client, or Config.MinEpoch. Put it into the next build as
-// MinEpoch. Then the host cannot lead the app back to nodes of an older epoch. A sealed copy of the epoch is weaker, because the
-// host can show an older copy.
+// MinEpoch. Then the host cannot direct the app back to nodes of an older epoch. Sealing the epoch instead is weaker, because the
+// host can roll sealed data back.
 func (c *Client) Epoch() uint64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()

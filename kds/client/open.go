@@ -10,8 +10,8 @@ import (
 // Open is like New, but reads the cluster's id and addresses from a cluster file. The first node of a cluster and 'claviger dev'
 // write such a file. If cfg has a ClusterID, a file of another cluster is refused.
 //
-// If cfg.Root is not set, Open uses Intel's root. A simulated cluster is accepted only with the Root of its world; see
-// sim.OpenWorld.
+// If cfg.Root is not set, Open uses Intel's root. A simulated cluster is accepted only if cfg.Root is the root of trust of that
+// simulation; see sim.OpenWorld.
 func Open(file string, cfg Config) (*Client, error) {
 	f, err := clusterfile.ReadPinned(file, cfg.ClusterID)
 	if err != nil {
@@ -25,7 +25,9 @@ func Open(file string, cfg Config) (*Client, error) {
 		cfg.Root = attest.IntelRoot()
 	}
 	if m.Root.Simulated && !cfg.Root.Simulated {
-		return nil, fmt.Errorf("%w: %s describes a simulated cluster, which protects nothing; to use it anyway, set Root to the root in its world file (sim.OpenWorld)", ErrConfig, file)
+		return nil, fmt.Errorf(
+			"%w: %s describes a simulated cluster, which protects nothing; to use it anyway, set Root to the root in its world file (sim.OpenWorld)",
+			ErrConfig, file)
 	}
 	cfg.ClusterID = f.ClusterID
 	if len(cfg.Endpoints) == 0 {

@@ -21,7 +21,8 @@ func (c *Client) Govern(ctx context.Context, req api.StatementRequest) (api.Stat
 	}
 	var reply api.StatementReply
 	err := c.runCall(ctx, call{http.MethodPost, pathPolicies, req, &reply, func(uint64) error {
-		if reply.ClusterID != c.cfg.ClusterID || reply.Policy.IsZero() || reply.Done != (reply.Missing == 0) {
+		consistent := reply.Done == (reply.Missing == 0)
+		if reply.ClusterID != c.cfg.ClusterID || reply.Policy.IsZero() || !consistent {
 			return fmt.Errorf("the response is for policy %s of cluster %s", reply.Policy, reply.ClusterID)
 		}
 		return nil
@@ -37,10 +38,12 @@ func (c *Client) Govern(ctx context.Context, req api.StatementRequest) (api.Stat
 // program that asks for keys must pin the id.
 func (c *Client) Policy(ctx context.Context, which string) (api.Policy, error) {
 	id, err := api.ParseID(strings.TrimPrefix(strings.ToLower(strings.TrimSpace(which)), "policy:"))
-	if err == nil {
+	isID := err == nil
+	if isID {
 		which = id.String()
 	}
-	if _, _, named := govern.SplitName(which); err != nil && !named {
+	_, _, isName := govern.SplitName(which)
+	if !isID && !isName {
 		return api.Policy{}, fmt.Errorf("%w: %.100q is neither the id of a policy nor a name, as in team/name", api.ErrMalformed, which)
 	}
 	var reply api.Policy
@@ -95,7 +98,8 @@ func (c *Client) Policies(ctx context.Context, req api.ListRequest) (api.PolicyL
 	}
 	var reply api.PolicyList
 	err = c.runCall(ctx, call{http.MethodPost, pathPolicies + "/list", req, &reply, func(uint64) error {
-		if reply.ClusterID != c.cfg.ClusterID || reply.Team != st.Name || (reply.After != "" && reply.After <= req.After) {
+		pageRepeats := reply.After != "" && reply.After <= req.After
+		if reply.ClusterID != c.cfg.ClusterID || reply.Team != st.Name || pageRepeats {
 			return fmt.Errorf("the response is for team %.40q of cluster %s", reply.Team, reply.ClusterID)
 		}
 		return nil

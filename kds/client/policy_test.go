@@ -171,7 +171,7 @@ func TestWordsOfANodeStayOnOneLine(t *testing.T) {
 // A node whose epoch the operators have ended is left alone: another may be of the epoch that follows, and answers.
 func TestAnEndedNodeIsLeftAlone(t *testing.T) {
 	err := api.NewProblem(api.CodeEnded, "over")
-	tour := newTour([]string{"ended:1", "next:1"}, nil)
+	tour := newEndpointPicker([]string{"ended:1", "next:1"}, nil)
 	for range 2 {
 		if e, _, ok := tour.nextEndpoint(); ok && e == "ended:1" {
 			tour.noteFailure(e, err)

@@ -25,7 +25,7 @@ func TestALateAnswerCostsASecond(t *testing.T) {
 			s.Fatalf("a prompt answer: %v, and %d other requests", err, b.service.count())
 		}
 		a.answers(taking(time.Hour))
-		if took, err := s.keyWithin(c, 2*time.Second); err != nil || took != firstPatience {
+		if took, err := s.keyWithin(c, 2*time.Second); err != nil || took != firstHedgeDelay {
 			s.Errorf("beside a frozen node: %v after %v", err, took)
 		}
 		if !c.endpoints.silent["a:1"] || c.endpoints.preferred != "b:1" {
@@ -76,7 +76,7 @@ func TestAnOvertakenSwapIsUnknown(t *testing.T) {
 			s.Fatal(err)
 		}
 		began := time.Now()
-		if err := r.Swap(s.Context(), 7, [32]byte{1}); !errors.Is(err, ErrOutcome) || time.Since(began) != firstPatience {
+		if err := r.Swap(s.Context(), 7, [32]byte{1}); !errors.Is(err, ErrOutcome) || time.Since(began) != firstHedgeDelay {
 			s.Errorf("%v after %v", err, time.Since(began))
 		}
 	})
@@ -137,7 +137,7 @@ func TestAStatementGoesToOneNode(t *testing.T) {
 			})
 		}
 		c := s.client(threeNodes, func(c *Config) { c.NoMembers = true })
-		for _, want := range []time.Duration{4 * time.Second, firstPatience + 4*time.Second} {
+		for _, want := range []time.Duration{4 * time.Second, firstHedgeDelay + 4*time.Second} {
 			c.endpoints.putFirst("a:1")
 			began := time.Now()
 			err := c.runCall(s.Context(), call{http.MethodPost, pathAdmin, api.AdminRequest{}, new(struct{}), func(uint64) error { return nil }})

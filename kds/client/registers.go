@@ -21,8 +21,8 @@ import (
 var (
 	// ErrRegisterRemoved means that the register was removed permanently. Any remaining data of its store is out of date.
 	ErrRegisterRemoved = register.ErrRemoved
-	// ErrRegisterRoom means that the cluster has no room for another register of the binding, or that the machine has used its daily
-	// quota.
+	// ErrRegisterRoom means that the cluster has no capacity for another register of the binding, or that the machine has used its
+	// daily quota.
 	ErrRegisterRoom = errors.New("kds client: the cluster has no capacity for another register of this binding; remove some that are no longer used, " +
 		"or ask the operators whether this machine has used its daily quota")
 	// ErrOutcome means that the answer to a swap was lost, and that the register has another version. The swap may have
@@ -30,29 +30,31 @@ var (
 	ErrOutcome = errors.New("kds client: the answer to a swap was lost, and the register has another version")
 )
 
-const _ = uint(register.MaxReceipt - api.MaxRegisterReceipt) // compile-time check that a store has room for every receipt
+// This fails to compile if a register receipt can be larger than the space that a store reserves for it.
+const _ = uint(register.MaxReceipt - api.MaxRegisterReceipt)
 
 const (
 	pathRegisters            = "/v1/registers"
 	registerRequestsInFlight = 2 // for each constraint; further steps wait for the next batch
 )
 
-// Register is the cluster's rollback counter for one store; see persist.Register. A host can neither change it nor put an old
-// value back. It is safe for concurrent use.
+// Register is the cluster's rollback register for one store; see persist.Register. A host can neither change it nor roll it back.
+// It is safe for concurrent use.
 type Register struct {
 	client  *Client
 	batcher *stepBatcher
 	name    string
 
-	mu          sync.Mutex
-	receipt     *api.RegisterReceipt // the newest
-	unsureSwaps []api.RegisterStep   // the last swaps that may or may not have been made
+	mu             sync.Mutex
+	receipt        *api.RegisterReceipt // the newest
+	uncertainSwaps []api.RegisterStep   // the most recent swaps that may or may not have been applied
 }
 
-// maxUnsureSwaps can be small, because a caller that repeats a swap does so at once.
-const maxUnsureSwaps = 64
+// maxUncertainSwaps can be small, because a caller that repeats a swap does so at once.
+const maxUncertainSwaps = 64
 
-// stepBatcher sends the steps of all registers of one constraint. Concurrent steps share a request.
+// stepBatcher sends the steps (single operations, such as a read or a swap) of all registers of one constraint. Concurrent steps
+// share a request.
 type stepBatcher struct {
 	client     *Client
 	constraint policy.Constraint
@@ -80,19 +82,19 @@ func (c *Client) Register(constraint, name string) (*Register, error) {
 	if err != nil {
 		return nil, err
 	}
-	d, err := c.batcherOf(parsed)
+	batcher, err := c.batcherOf(parsed)
 	if err != nil {
 		return nil, err
 	}
-	return &Register{client: c, batcher: d, name: name}, nil
+	return &Register{client: c, batcher: batcher, name: name}, nil
 }
 
 // batcherOf returns the batcher that all of this client's registers of a constraint share.
 func (c *Client) batcherOf(constraint policy.Constraint) (*stepBatcher, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if d := c.batchers[constraint.String()]; d != nil {
-		return d, nil
+	if batcher := c.batchers[constraint.String()]; batcher != nil {
+		return batcher, nil
 	}
 	realm := derive.RealmOf(c.cfg.Root.Simulated, constraint.Insecure())
 	binding := derive.Constraint(constraint.String())
@@ -103,24 +105,28 @@ func (c *Client) batcherOf(constraint policy.Constraint) (*stepBatcher, error) {
 	if err != nil {
 		return nil, err
 	}
-	d := &stepBatcher{client: c, constraint: constraint, bindingID: id, realm: string(realm)}
-	d.steps.Do, d.steps.Most, d.steps.Width = d.sendSteps, api.MaxRegisterSteps, registerRequestsInFlight
+	batcher := &stepBatcher{client: c, constraint: constraint, bindingID: id, realm: string(realm)}
+	batcher.steps.Do = batcher.sendSteps
+	batcher.steps.Most = api.MaxRegisterSteps
+	batcher.steps.Width = registerRequestsInFlight
 	if c.batchers == nil {
 		c.batchers = map[string]*stepBatcher{}
 	}
-	c.batchers[constraint.String()] = d
-	return d, nil
+	c.batchers[constraint.String()] = batcher
+	return batcher, nil
 }
 
-func (d *stepBatcher) sendSteps(ctx context.Context, steps []api.RegisterStep) ([]registerAnswer, error) {
-	req := api.RegisterRequest{Constraint: d.constraint.String(), Steps: steps}
+func (b *stepBatcher) sendSteps(ctx context.Context, steps []api.RegisterStep) ([]registerAnswer, error) {
+	req := api.RegisterRequest{Constraint: b.constraint.String(), Steps: steps}
 	var reply api.RegisterReply
 	var out []registerAnswer
-	lost := false
-	err := d.client.runCallObserved(ctx, call{http.MethodPost, pathRegisters, req, &reply, func(epoch uint64) (err error) {
-		out, err = d.verifyReply(steps, &reply, epoch)
+	checkReply := func(epoch uint64) (err error) {
+		out, err = b.verifyReply(steps, &reply, epoch)
 		return err
-	}}, func(err error) { lost = lost || mayHaveDone(err) })
+	}
+	lost := false // whether a failed attempt may have run the steps
+	noteFailure := func(err error) { lost = lost || mayHaveExecuted(err) }
+	err := b.client.runCallObserved(ctx, call{http.MethodPost, pathRegisters, req, &reply, checkReply}, noteFailure)
 	if err != nil {
 		return nil, err
 	}
@@ -130,8 +136,8 @@ func (d *stepBatcher) sendSteps(ctx context.Context, steps []api.RegisterStep) (
 	return out, nil
 }
 
-// mayHaveDone reports whether a request that failed may have been carried out.
-func mayHaveDone(err error) bool {
+// mayHaveExecuted reports whether a request that failed may have been carried out.
+func mayHaveExecuted(err error) bool {
 	if p, ok := errors.AsType[*api.Problem](err); ok {
 		return p.Code == api.CodeNoQuorum || p.Code == api.CodeInternal || p.Code == api.CodeHalted || p.Code == api.CodeEnded
 	}
@@ -142,18 +148,23 @@ func mayHaveDone(err error) bool {
 }
 
 // verifyReply checks that the reply matches the request, and verifies the receipts.
-func (d *stepBatcher) verifyReply(steps []api.RegisterStep, reply *api.RegisterReply, epoch uint64) ([]registerAnswer, error) {
-	if reply.ClusterID != d.client.cfg.ClusterID || reply.Epoch < epoch || reply.Constraint != d.constraint.String() || reply.Realm != d.realm || len(reply.Results) != len(steps) {
-		return nil, fmt.Errorf("it answers %d steps for %.80q in realm %q, epoch %d of cluster %s", len(reply.Results), reply.Constraint, reply.Realm, reply.Epoch, reply.ClusterID)
+func (b *stepBatcher) verifyReply(steps []api.RegisterStep, reply *api.RegisterReply, epoch uint64) ([]registerAnswer, error) {
+	fromThisCluster := reply.ClusterID == b.client.cfg.ClusterID && reply.Epoch >= epoch
+	matchesRequest := reply.Constraint == b.constraint.String() && reply.Realm == b.realm && len(reply.Results) == len(steps)
+	if !fromThisCluster || !matchesRequest {
+		return nil, fmt.Errorf("it answers %d steps for %.80q in realm %q, epoch %d of cluster %s",
+			len(reply.Results), reply.Constraint, reply.Realm, reply.Epoch, reply.ClusterID)
 	}
-	receipts, err := reply.Verify(d.client.identityKey(), d.bindingID, steps)
+	receipts, err := reply.Verify(b.client.identityKey(), b.bindingID, steps)
 	if err != nil {
 		return nil, err
 	}
 	out := make([]registerAnswer, len(steps))
 	for i := range steps {
-		st, r := &steps[i], &reply.Results[i]
-		if r.Outcome == api.RegisterDone && st.Kind == api.RegisterSwap && (r.Version != st.Version || r.Digest != st.Digest) {
+		st := &steps[i]
+		r := &reply.Results[i]
+		swapped := r.Outcome == api.RegisterDone && st.Kind == api.RegisterSwap
+		if swapped && (r.Version != st.Version || r.Digest != st.Digest) {
 			return nil, fmt.Errorf("it says that %q was swapped, and has version %d in place of %d", st.Name, r.Version, st.Version)
 		}
 		out[i] = registerAnswer{RegisterResult: *r, receipt: receipts[i]}
@@ -174,13 +185,14 @@ func (r *Register) runStep(ctx context.Context, st api.RegisterStep) (registerAn
 	}
 	a := answers[0]
 	r.mu.Lock()
-	if now := a.receipt; now != nil && (r.receipt == nil || !isNewer(&r.receipt.Word, &now.Word)) {
-		r.receipt = now
+	if a.receipt != nil && (r.receipt == nil || !isNewer(&r.receipt.Word, &a.receipt.Word)) {
+		r.receipt = a.receipt
 	}
 	r.mu.Unlock()
 	return a, r.errorOf(&st, &a)
 }
 
+// isNewer reports whether a is a later state of the register than b.
 func isNewer(a, b *api.RegisterWord) bool {
 	return a.Epoch > b.Epoch || (a.Epoch == b.Epoch && a.Version > b.Version)
 }
@@ -191,14 +203,17 @@ func (r *Register) errorOf(st *api.RegisterStep, a *registerAnswer) error {
 	case api.RegisterDone:
 		return nil
 	case api.RegisterUnconfirmed:
-		return fmt.Errorf("%w: register %s of the cluster, version %d; it must be confirmed by a newer receipt, or with 'claviger cluster registers' or 'claviger policy registers'",
+		return fmt.Errorf(
+			"%w: register %s of the cluster, version %d; it must be confirmed by a newer receipt, or with 'claviger cluster registers' or 'claviger policy registers'",
 			register.ErrUnconfirmed, r.name, a.Version)
 	case api.RegisterRemoved:
 		return fmt.Errorf("%w: %s", ErrRegisterRemoved, r.name)
 	case api.RegisterFull:
 		return ErrRegisterRoom
 	case api.RegisterConflict:
-		if a.maybeDoneEarlier && a.Version != st.Version { // a delayed copy of a swap that came too early can still apply
+		// After a lost answer, a conflict is not final. The earlier attempt may have succeeded, or a delayed copy of it may
+		// still apply once the register has reached the preceding version.
+		if a.maybeDoneEarlier && a.Version != st.Version {
 			return outcomeError(r.name, st.Version, a.Version)
 		}
 		return fmt.Errorf("%w: register %s is at version %d, but the update was to version %d", register.ErrConflict, r.name, a.Version, st.Version)
@@ -218,15 +233,21 @@ func (r *Register) Swap(ctx context.Context, version uint64, digest [32]byte) er
 	st := api.RegisterStep{Kind: api.RegisterSwap, Version: version, Digest: digest}
 	a, err := r.runStep(ctx, st)
 	same := func(other api.RegisterStep) bool { return other.Version == version && other.Digest == st.Digest }
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	conflict, wasUnsure := errors.Is(err, register.ErrConflict), slices.ContainsFunc(r.unsureSwaps, same)
-	if conflict && a.Version != version && wasUnsure {
+	conflict := errors.Is(err, register.ErrConflict)
+	wasUncertain := slices.ContainsFunc(r.uncertainSwaps, same)
+	if conflict && a.Version != version && wasUncertain {
 		return outcomeError(r.name, version, a.Version)
 	}
-	r.unsureSwaps = slices.DeleteFunc(r.unsureSwaps, same)
-	if err != nil && !conflict && (a.Outcome == "" || a.maybeDoneEarlier || wasUnsure) { // even if one node answered "no room", another attempt may have succeeded
-		r.unsureSwaps = append(r.unsureSwaps[max(0, len(r.unsureSwaps)+1-maxUnsureSwaps):], st)
+	r.uncertainSwaps = slices.DeleteFunc(r.uncertainSwaps, same)
+
+	// Even if one node answered that it has no capacity, another attempt may have succeeded.
+	mayHaveApplied := a.Outcome == "" || a.maybeDoneEarlier || wasUncertain
+	if err != nil && !conflict && mayHaveApplied {
+		excess := max(0, len(r.uncertainSwaps)+1-maxUncertainSwaps)
+		r.uncertainSwaps = append(r.uncertainSwaps[excess:], st)
 	}
 	return err
 }
@@ -262,9 +283,11 @@ func (r *Register) Prove(ctx context.Context, receipt []byte) error {
 
 // HowToAccept implements persist.Acceptor.
 func (r *Register) HowToAccept(state [32]byte) string {
-	people, command := "operators", "claviger cluster registers --constraint "+remedy.Word(r.batcher.constraint.String())
+	people := "operators"
+	command := "claviger cluster registers --constraint " + remedy.Word(r.batcher.constraint.String())
 	if id, governed := r.batcher.constraint.Governed(); governed {
-		people, command = "approvers of the policy", "claviger policy registers "+api.ID(id).String()
+		people = "approvers of the policy"
+		command = "claviger policy registers " + api.ID(id).String()
 	}
 	return fmt.Sprintf("%s can accept it: %s --name %s --accept %x", people, command, remedy.Word(r.name), state)
 }

@@ -42,13 +42,14 @@ type errorClass int
 const (
 	retryLater    errorClass = iota // temporary: ask another endpoint, or the same one after a pause
 	skipEndpoint                    // the endpoint failed verification, is in an ended epoch, or has a fault; do not ask it again in this call
-	needsMajority                   // a refusal that this node's host could have caused; see tour.countRefusal
+	needsMajority                   // a refusal that this node's host could have caused; see endpointPicker.countRefusal
 	endsCall                        // a final refusal, or a fault of the client
 )
 
+// classifyError decides how a call continues after an attempt has failed with err.
 func classifyError(err error) errorClass {
 	if r, ok := errors.AsType[*ratls.RefusedError](err); ok {
-		_, proved := errors.AsType[*refusedError](err)
+		_, proved := errors.AsType[*refusedError](err) // whether the refusal comes from a verified node
 		switch {
 		case r.Code == ratls.CodeInternal || (proved && api.Code(r.Code).Retry()):
 			return retryLater
@@ -128,9 +129,9 @@ func (c *Client) askEndpoints(ctx context.Context, cl call, failed func(error)) 
 		return fmt.Errorf("%w: a client that accepts any member can only read the cluster's status and submit statements", ErrConfig)
 	}
 	c.renewPoolIfOld()
-	t := newTour(c.endpoints.orderForCall())
-	t.majority = c.endpoints.majoritySize()
-	return c.raceEndpoints(ctx, cl, t, failed)
+	picker := newEndpointPicker(c.endpoints.orderForCall())
+	picker.majority = c.endpoints.majoritySize()
+	return c.raceEndpoints(ctx, cl, picker, failed)
 }
 
 // contextError is the error of a call whose context has ended. It includes the errors of the attempts.
@@ -167,12 +168,21 @@ func (c *Client) fetchAnswer(ctx context.Context, endpoint string, cl call) rawA
 		return noAnswer(endpoint, err)
 	}
 	defer res.Body.Close()
-	a := rawAnswer{endpoint: endpoint, server: peer.Key, epoch: peer.Epoch, revision: c.noteRevision(endpoint, res), status: res.StatusCode}
-	if a.revision < request.nodeRevision && res.StatusCode != http.StatusOK {
-		return noAnswer(endpoint, fmt.Errorf("%s: an older node now has this address (API revision %d, was %d): retrying", endpoint, a.revision, request.nodeRevision))
+	a := rawAnswer{
+		endpoint: endpoint,
+		server:   peer.Key,
+		epoch:    peer.Epoch,
+		revision: c.noteRevision(endpoint, res),
+		status:   res.StatusCode,
 	}
+	if a.revision < request.nodeRevision && res.StatusCode != http.StatusOK {
+		return noAnswer(endpoint, fmt.Errorf("%s: an older node now has this address (API revision %d, was %d): retrying",
+			endpoint, a.revision, request.nodeRevision))
+	}
+
 	// The buffer has the announced size, because a growing buffer would leave copies of a key in memory.
-	buf := bytes.NewBuffer(make([]byte, 0, min(max(res.ContentLength, 512), api.MaxReplyBody)+1))
+	size := min(max(res.ContentLength, bytes.MinRead), api.MaxReplyBody)
+	buf := bytes.NewBuffer(make([]byte, 0, size+1))
 	_, a.err = buf.ReadFrom(io.LimitReader(res.Body, api.MaxReplyBody+1))
 	a.body = buf.Bytes()
 	return a
@@ -213,7 +223,8 @@ func (c *Client) sendRequest(ctx context.Context, endpoint, method, path string,
 	if peer.Verified == nil || peer.Epoch < epoch {
 		// This pooled connection leads to a node of an earlier epoch, whose answers are no longer accepted.
 		c.transport.Renew()
-		return nil, ratls.Peer{}, errors.Join(fmt.Errorf("%s: the connection belongs to epoch %d, but epoch %d was already seen: reconnecting", endpoint, peer.Epoch, epoch), res.Body.Close())
+		err := fmt.Errorf("%s: the connection belongs to epoch %d, but epoch %d was already seen: reconnecting", endpoint, peer.Epoch, epoch)
+		return nil, ratls.Peer{}, errors.Join(err, res.Body.Close())
 	}
 	return res, peer, nil
 }
@@ -224,7 +235,8 @@ func (a rawAnswer) decodeAndCheck(ctx context.Context, cl call) error {
 	if a.err != nil {
 		return a.err
 	}
-	// Ignore answers for pathCluster. trackMembers sends that request with the caller's ctx, and would overwrite the revision.
+	// Report the node's revision to a caller that has asked for it with withShownRevision. Answers for pathCluster are left out,
+	// because trackMembers sends that request with the caller's ctx, and would overwrite the revision.
 	if to, ok := ctx.Value(shownRevisionKey{}).(*uint64); ok && cl.path != pathCluster {
 		*to = a.revision
 	}

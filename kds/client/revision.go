@@ -19,7 +19,7 @@ const pathRevision = "/v1/openapi.json"
 
 // encodedRequest is a request in the form that one node understands.
 type encodedRequest struct {
-	body           []byte // nil: none
+	body           []byte // nil if the request has no body
 	neededRevision uint64 // the lowest revision that understands it
 	nodeRevision   uint64 // revision of the node that the body was encoded for; 0 if the body is the same for all nodes
 }
@@ -31,18 +31,19 @@ func (c *Client) encodeForNode(ctx context.Context, endpoint string, request any
 		return encodedRequest{neededRevision: 1}, nil
 	}
 	e := encodedRequest{}
-	var uses uint64
-	e.neededRevision, uses = revision.Of(request)
-	if uses > 1 {
-		var err error
-		if e.nodeRevision, err = c.revisionOf(ctx, endpoint, e.neededRevision); err != nil {
+	var highestUsed uint64 // the revision of the newest field that the request uses
+	var err error
+	e.neededRevision, highestUsed = revision.Of(request)
+	if highestUsed > 1 {
+		e.nodeRevision, err = c.revisionOf(ctx, endpoint, e.neededRevision)
+		if err != nil {
 			return encodedRequest{}, err
 		}
 		if e.neededRevision > e.nodeRevision {
-			return encodedRequest{}, fmt.Errorf("%s: %w: it speaks revision %d of the API, and this needs %d", endpoint, ErrOutdated, e.nodeRevision, e.neededRevision)
+			return encodedRequest{}, fmt.Errorf("%s: %w: it speaks revision %d of the API, and this needs %d",
+				endpoint, ErrOutdated, e.nodeRevision, e.neededRevision)
 		}
 	}
-	var err error
 	e.body, err = api.MarshalFor(request, max(e.nodeRevision, 1))
 	return e, err
 }
@@ -81,7 +82,7 @@ func (c *Client) noteRevision(endpoint string, res *http.Response) uint64 {
 
 type shownRevisionKey struct{}
 
-// withShownRevision makes a call store the revision of the node that answers it.
+// withShownRevision returns a context that makes a call store the API revision of the answering node in *to.
 func withShownRevision(ctx context.Context, to *uint64) context.Context {
 	return context.WithValue(ctx, shownRevisionKey{}, to)
 }

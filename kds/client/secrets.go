@@ -67,10 +67,13 @@ func (c *Client) Secret(ctx context.Context, constraint, name string) (*Secret, 
 	defer func() { clear(reply.Key) }()
 	err = c.runCall(ctx, call{http.MethodPost, "/v1/secrets/read", req, &reply, func(epoch uint64) error {
 		record, err := c.checkRecord(&reply.Receipt, parsed, api.RecordSecret, name, epoch)
-		if err == nil && (reply.Secret.Name != name || reply.Secret.Version != record.Counter) {
-			err = fmt.Errorf("it is version %d of %.128q, and the receipt is for version %d", reply.Secret.Version, reply.Secret.Name, record.Counter)
+		if err != nil {
+			return err
 		}
-		return err
+		if reply.Secret.Name != name || reply.Secret.Version != record.Counter {
+			return fmt.Errorf("it is version %d of %.128q, and the receipt is for version %d", reply.Secret.Version, reply.Secret.Name, record.Counter)
+		}
+		return nil
 	}})
 	if err != nil {
 		return nil, err
@@ -113,7 +116,8 @@ func (c *Client) DraftSecret(ctx context.Context, policyID api.ID, name, format 
 		return api.SecretWrite{}, fmt.Errorf("%w: a secret of %d bytes, the limit is %d", api.ErrTooLarge, len(value), api.MaxSecret)
 	}
 	if format == api.SecretFields {
-		if _, err := (&Secret{SecretInfo: api.SecretInfo{Format: format}, Value: value}).Fields(); err != nil {
+		s := Secret{SecretInfo: api.SecretInfo{Format: format}, Value: value}
+		if _, err := s.Fields(); err != nil {
 			return api.SecretWrite{}, fmt.Errorf("%w: the fields of a secret are a JSON object of strings", api.ErrMalformed)
 		}
 	}
@@ -127,7 +131,9 @@ func (c *Client) DraftSecret(ctx context.Context, policyID api.ID, name, format 
 		return api.SecretWrite{}, err
 	}
 	ciphertext := aead.Seal(nil, nil, value, nil)
-	statement.Format, statement.Salt, statement.Ciphertext = format, draft.Salt, sha256.Sum256(ciphertext)
+	statement.Format = format
+	statement.Salt = draft.Salt
+	statement.Ciphertext = sha256.Sum256(ciphertext)
 	text, err := statement.Marshal()
 	return api.SecretWrite{Statement: string(text), Ciphertext: ciphertext}, err
 }
@@ -135,7 +141,8 @@ func (c *Client) DraftSecret(ctx context.Context, policyID api.ID, name, format 
 // DraftDeletion is like DraftSecret, but the result deletes the secret.
 func (c *Client) DraftDeletion(ctx context.Context, policyID api.ID, name string, lastDay time.Time) (api.SecretWrite, error) {
 	statement, draft, err := c.requestDraft(ctx, policyID, name, lastDay)
-	if clear(draft.Key); err != nil {
+	clear(draft.Key)
+	if err != nil {
 		return api.SecretWrite{}, err
 	}
 	statement.Delete = true
@@ -143,6 +150,8 @@ func (c *Client) DraftDeletion(ctx context.Context, policyID api.ID, name string
 	return api.SecretWrite{Statement: string(text)}, err
 }
 
+// requestDraft asks the cluster for the version and the encryption key of a secret's next value. It returns them with a statement
+// that the caller completes. The caller must clear the draft's key, even after an error.
 func (c *Client) requestDraft(ctx context.Context, policyID api.ID, name string, lastDay time.Time) (*govern.SecretStatement, api.SecretDraft, error) {
 	req := api.SecretRequest{Constraint: policy.Governed(policyID).String(), Name: name}
 	var draft api.SecretDraft
@@ -155,8 +164,17 @@ func (c *Client) requestDraft(ctx context.Context, policyID api.ID, name string,
 		}
 		return nil
 	}})
-	return &govern.SecretStatement{Claviger: govern.SecretLabel, Cluster: draft.ClusterID, Epoch: draft.Epoch, Policy: policyID, PolicyName: draft.PolicyName,
-		Secret: name, Version: draft.Version, Expires: lastDay.UTC().Format(time.DateOnly)}, draft, err
+	statement := &govern.SecretStatement{
+		Claviger:   govern.SecretLabel,
+		Cluster:    draft.ClusterID,
+		Epoch:      draft.Epoch,
+		Policy:     policyID,
+		PolicyName: draft.PolicyName,
+		Secret:     name,
+		Version:    draft.Version,
+		Expires:    lastDay.UTC().Format(time.DateOnly),
+	}
+	return statement, draft, err
 }
 
 // WriteSecret sends a signed write. The cluster accepts a repetition of the newest write, and changes nothing. So a call may be
@@ -193,10 +211,12 @@ func (c *Client) Secrets(ctx context.Context, req api.SecretListRequest) (api.Se
 	var all []api.SecretInfo
 	for range maxSecretPages {
 		var page api.SecretList
-		if err := c.runCall(ctx, call{http.MethodPost, "/v1/secrets/list", req, &page, func(uint64) error { return checkPage(&page, req.After) }}); err != nil {
+		checkReply := func(uint64) error { return checkPage(&page, req.After) }
+		if err := c.runCall(ctx, call{http.MethodPost, "/v1/secrets/list", req, &page, checkReply}); err != nil {
 			return api.SecretList{}, err
 		}
-		if all = append(all, page.Secrets...); !page.More {
+		all = append(all, page.Secrets...)
+		if !page.More {
 			page.Secrets = all
 			return page, nil
 		}

@@ -26,8 +26,9 @@ type TokenVerifier struct {
 	root      api.RootOfTrust
 }
 
-// NewTokenVerifier returns a verifier for one cluster. The cluster id must come from measured bytes or from people. Manifest and
-// identity key may come from anywhere, such as Client.Cluster, a cluster file or a stranger, because the id is their hash.
+// NewTokenVerifier returns a verifier for one cluster. The cluster id must come from measured bytes or from a trusted person. The
+// manifest and the identity key may come from anywhere, such as Client.Cluster, a cluster file or an untrusted party, because the id
+// is their hash.
 func NewTokenVerifier(clusterID api.ID, manifest []byte, identityKey ed25519.PublicKey) (*TokenVerifier, error) {
 	id, err := api.ClusterID(manifest, identityKey)
 	if err != nil {
@@ -129,13 +130,14 @@ func (e *Expect) policyID() (string, error) {
 func (v *TokenVerifier) checkExpected(r *ear.Result, want Expect, policyID string) error {
 	a := &r.Appraisal
 	// The cluster refuses forged or wrongly bound evidence before it checks a policy. Such a result names no policy.
-	before := !a.Verdict.OK && len(a.PolicyIDs) == 0
-	switch e := r.Evidence; {
+	refusedBeforePolicy := !a.Verdict.OK && len(a.PolicyIDs) == 0
+	e := r.Evidence
+	switch {
 	case r.Issuer != api.ClusterURN(v.clusterID):
 		return fmt.Errorf("its issuer is %.100s", r.Issuer)
 	case a.Verdict.Epoch < want.MinEpoch:
 		return fmt.Errorf("it belongs to epoch %d, but epoch %d was already seen", a.Verdict.Epoch, want.MinEpoch)
-	case policyID != "" && !before && !slices.Equal(a.PolicyIDs, []string{policyID}):
+	case policyID != "" && !refusedBeforePolicy && !slices.Equal(a.PolicyIDs, []string{policyID}):
 		return fmt.Errorf("it was appraised under policy %.200q, want %s", a.PolicyIDs, policyID)
 	case e != nil && (!attest.TrustCovers(v.root.ID, e.Root) || e.Simulated != v.root.Simulated):
 		return errors.New("the evidence's root of trust differs from the one in the cluster's manifest")
@@ -155,7 +157,11 @@ func (c *Client) checkVerdict(v *api.Verdict, req *api.AttestRequest, epoch uint
 	if err != nil {
 		return err
 	}
-	tokens := TokenVerifier{keys: keys, clusterID: c.cfg.ClusterID, root: api.RootOfTrust{ID: c.cfg.Root.ID(), Simulated: c.cfg.Root.Simulated}}
+	tokens := TokenVerifier{
+		keys:      keys,
+		clusterID: c.cfg.ClusterID,
+		root:      api.RootOfTrust{ID: c.cfg.Root.ID(), Simulated: c.cfg.Root.Simulated},
+	}
 	want := Expect{Nonce: req.Nonce, Constraint: req.Constraint, AnyConstraintUnsafe: req.Constraint == "", MinEpoch: epoch}
 	if v.OK {
 		want.ReportData = req.ReportData
@@ -167,8 +173,9 @@ func (c *Client) checkVerdict(v *api.Verdict, req *api.AttestRequest, epoch uint
 	if req.TokenAlg != "" && string(r.Algorithm) != req.TokenAlg {
 		return fmt.Errorf("%w: its algorithm is called %s", ErrToken, r.Algorithm)
 	}
-	said := r.Appraisal.Verdict
-	if said.OK != v.OK || said.Code != string(v.Code) || said.Stage != v.Stage || said.Constraint != v.Constraint || said.Epoch != v.Epoch {
+	signed := r.Appraisal.Verdict
+	sameResult := signed.OK == v.OK && signed.Code == string(v.Code) && signed.Stage == v.Stage
+	if !sameResult || signed.Constraint != v.Constraint || signed.Epoch != v.Epoch {
 		return fmt.Errorf("%w: verdict and token differ", ErrToken)
 	}
 	if r.Evidence != nil && string(r.Evidence.Status) != v.Status {

@@ -11,10 +11,10 @@ import (
 // An attempt that the caller's own deadline cuts short must not hide what the endpoint had said before.
 func TestCutAttemptKeepsTheReason(t *testing.T) {
 	t.Parallel()
-	tr := newTour([]string{"a:1", "b:1"}, nil)
+	tr := newEndpointPicker([]string{"a:1", "b:1"}, nil)
 	tr.noteFailure("a:1", api.NewProblem(api.CodeNoQuorum, "too few nodes"))
-	tr.noteCutShort("a:1", context.DeadlineExceeded)
-	tr.noteCutShort("b:1", context.Canceled)
+	tr.noteInterrupted("a:1", context.DeadlineExceeded)
+	tr.noteInterrupted("b:1", context.Canceled)
 	err := tr.joinErrors()
 	if !errors.Is(err, &api.Problem{Code: api.CodeNoQuorum}) || errors.Is(err, context.DeadlineExceeded) {
 		t.Errorf("the reason is lost: %v", err)

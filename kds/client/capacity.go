@@ -17,25 +17,28 @@ const revisionSecrets = 12
 const maxBindingPages = 1024
 
 // Bindings lists the ids of the constraints that have registers. Operators use it to find the constraints that use up the
-// cluster's room.
+// cluster's capacity.
 func (c *Client) Bindings(ctx context.Context) ([]api.Binding, error) {
 	var all []api.Binding
 	var req api.BindingsRequest
 	for range maxBindingPages {
 		var page api.BindingList
 		err := c.runCall(ctx, call{http.MethodPost, "/v1/registers/bindings", req, &page, func(uint64) error {
-			if len(page.Bindings) > api.MaxBindings || (!page.Next.IsZero() && bytes.Compare(page.Next[:], req.After[:]) <= 0) {
+			pageRepeats := !page.Next.IsZero() && bytes.Compare(page.Next[:], req.After[:]) <= 0
+			if len(page.Bindings) > api.MaxBindings || pageRepeats {
 				return fmt.Errorf("a page of %d bindings, up to %s", len(page.Bindings), page.Next)
 			}
 			return nil
 		}})
-		if errors.Is(err, errNoEndpoint) {
+		if errors.Is(err, errNotFound) {
 			return nil, ErrOutdated
 		}
 		if err != nil {
 			return nil, err
 		}
-		if all, req.After = append(all, page.Bindings...), page.Next; page.Next.IsZero() {
+		all = append(all, page.Bindings...)
+		req.After = page.Next
+		if page.Next.IsZero() {
 			return all, nil
 		}
 	}
@@ -55,7 +58,7 @@ func (c *Client) Team(ctx context.Context, name string) (api.TeamUse, error) {
 		}
 		return use.Rights.Check()
 	}})
-	if errors.Is(err, errNoEndpoint) && revision < revisionSecrets {
+	if errors.Is(err, errNotFound) && revision < revisionSecrets {
 		err = ErrOutdated
 	}
 	if err != nil {
