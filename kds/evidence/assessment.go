@@ -19,9 +19,9 @@ type Assessment struct {
 	meta           state.CollateralMeta // of the deciding set
 	version        uint64               // of the deciding set; 0 until that set is replicated
 	toReplicate    *state.PutCollateral // the deciding set, if it is not replicated yet
-	errUnsupported error                // set if nothing about this evidence may go into the log
+	errUnsupported error                // set if nothing about this evidence may be written to the Raft log
 	facts          *quoteFacts
-	rawQuote       []byte // set if facts may lack the parsed quote
+	rawQuote       []byte // set if facts.quote may be nil, so that See can parse the quote again
 }
 
 // Verified returns the verified evidence.
@@ -83,20 +83,36 @@ var errBadOrderNumber = errors.New("evidence: a number that orders collateral is
 // set cannot be compared with others.
 func metaOf(claims attest.CollateralClaims) (state.CollateralMeta, error) {
 	if !claims.AMDCRLIssueDate.IsZero() { // AMD has only one revocation list, so its date and number fill all fields
-		issue, number := claims.AMDCRLIssueDate, claims.AMDCRLNumber
-		claims.TCBInfoIssueDate, claims.QEIdentityIssueDate, claims.PCKCRLIssueDate, claims.RootCRLIssueDate = issue, issue, issue, issue
-		claims.RootCRLNumber, claims.PCKCRLNumber = number, number
+		issue := claims.AMDCRLIssueDate
+		claims.TCBInfoIssueDate = issue
+		claims.QEIdentityIssueDate = issue
+		claims.PCKCRLIssueDate = issue
+		claims.RootCRLIssueDate = issue
+		claims.RootCRLNumber = claims.AMDCRLNumber
+		claims.PCKCRLNumber = claims.AMDCRLNumber
 	}
-	root, okRoot := new(big.Int).SetString(claims.RootCRLNumber, 10)
-	number, okPCK := new(big.Int).SetString(claims.PCKCRLNumber, 10)
-	if !okRoot || !okPCK || root.Sign() < 0 || number.Sign() < 0 || claims.TCBEvaluation < 0 || claims.QEEvaluation < 0 {
+
+	rootCRLNumber, ok := new(big.Int).SetString(claims.RootCRLNumber, 10)
+	if !ok || rootCRLNumber.Sign() < 0 {
+		return state.CollateralMeta{}, errBadOrderNumber
+	}
+	pckCRLNumber, ok := new(big.Int).SetString(claims.PCKCRLNumber, 10)
+	if !ok || pckCRLNumber.Sign() < 0 {
+		return state.CollateralMeta{}, errBadOrderNumber
+	}
+	if claims.TCBEvaluation < 0 || claims.QEEvaluation < 0 {
 		return state.CollateralMeta{}, errBadOrderNumber
 	}
 	return state.CollateralMeta{
-		TCBEvaluation: uint64(claims.TCBEvaluation), QEEvaluation: uint64(claims.QEEvaluation),
-		TCBInfoIssue: claims.TCBInfoIssueDate.Unix(), QEIdentityIssue: claims.QEIdentityIssueDate.Unix(),
-		PCKCRLIssue: claims.PCKCRLIssueDate.Unix(), RootCRLIssue: claims.RootCRLIssueDate.Unix(),
-		RootCRLNumber: root.Bytes(), PCKCRLNumber: number.Bytes(),
-		LatestIssue: claims.LatestIssue.Unix(), CollateralSHA256: claims.Hash,
+		TCBEvaluation:    uint64(claims.TCBEvaluation),
+		QEEvaluation:     uint64(claims.QEEvaluation),
+		TCBInfoIssue:     claims.TCBInfoIssueDate.Unix(),
+		QEIdentityIssue:  claims.QEIdentityIssueDate.Unix(),
+		PCKCRLIssue:      claims.PCKCRLIssueDate.Unix(),
+		RootCRLIssue:     claims.RootCRLIssueDate.Unix(),
+		RootCRLNumber:    rootCRLNumber.Bytes(),
+		PCKCRLNumber:     pckCRLNumber.Bytes(),
+		LatestIssue:      claims.LatestIssue.Unix(),
+		CollateralSHA256: claims.Hash,
 	}, nil
 }

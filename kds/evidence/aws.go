@@ -10,7 +10,7 @@ import (
 )
 
 var (
-	// ErrAWSOff refuses evidence of AWS, unverified, until the operators allow it.
+	// ErrAWSOff is returned for AWS evidence, without verifying it, until the operators allow AWS.
 	ErrAWSOff = errors.New("evidence: this cluster does not accept AWS evidence")
 	// ErrClockBehind means that AWS has signed a time which this node's clock has not reached. The evidence is genuine, so another
 	// node may accept it.
@@ -27,35 +27,47 @@ func (j *Judge) refuseAWS() error {
 	return &attest.Error{Stage: attest.StageParse, Err: ErrAWSOff, Hint: hint}
 }
 
-// assessAWS verifies a document of AWS, which needs no collateral. The replicated set is an earlier document, and only proves a time.
-// This document becomes the deciding set if it is a day later than that one.
+// assessAWS verifies an AWS attestation document, which needs no collateral. For AWS, the replicated collateral set is an earlier
+// document, whose only purpose is to raise the time floor. This document becomes the deciding set if it is a day later than that one.
 func (j *Judge) assessAWS(q *attest.Quote, d Demand, now time.Time) (*verification, error) {
-	made, _ := q.Timestamp()
-	if d == ForMembers && made.Before(now) { // a follower may have no newer document of another follower, and AWS revokes nothing
-		now = made
+	issued, _ := q.Timestamp()
+	// A member's document is verified as of its own time. Followers have no channels to each other, so one may have no newer
+	// document of another. That is safe, because AWS revokes nothing.
+	if d == ForMembers && issued.Before(now) {
+		now = issued
 	}
 	v, err := j.verifier.Verify(q, nil, now)
 	if errors.Is(err, attest.ErrClock) {
-		if _, forged := j.verifier.Verify(q, nil, made); forged == nil {
-			return nil, fmt.Errorf("%w: it shows %s, and the document is dated %s", ErrClockBehind, now.Format(time.RFC3339), made.Format(time.RFC3339))
+		if _, errAtIssue := j.verifier.Verify(q, nil, issued); errAtIssue == nil {
+			return nil, fmt.Errorf("%w: it shows %s, and the document is dated %s", ErrClockBehind, now.Format(time.RFC3339), issued.Format(time.RFC3339))
 		}
 	}
 	if err != nil {
 		return nil, err
 	}
-	said := &quoteFacts{quote: q, key: state.CollateralKey{TEE: string(attest.Nitro)}, machine: v.Claims().Platform.ID()}
-	h := j.newVerification(said, now)
-	h.verified, h.version, h.meta = v, h.replicated.Version, h.replicated.Meta
-	if !j.machine.AllowsAWS() { // a member's document, while this node has not applied the switch yet
+	facts := &quoteFacts{quote: q, key: state.CollateralKey{TEE: string(attest.Nitro)}, machine: v.Claims().Platform.ID()}
+	h := j.newVerification(facts, now)
+	h.verified = v
+	h.version = h.replicated.Version
+	h.meta = h.replicated.Meta
+	if !j.machine.AllowsAWS() { // this is a member's document, and this node has not yet applied the entry that allows AWS
 		h.errUnsupported = j.refuseAWS()
 	}
-	return h, h.adoptDocumentIfDue(made.Unix())
+	return h, h.adoptDocumentIfDue(issued.Unix())
 }
 
 // adoptDocumentIfDue makes the verified document the deciding set, if the cluster would replace its set with it.
-func (h *verification) adoptDocumentIfDue(made int64) error {
-	put := &state.PutCollateral{Key: h.key, Meta: state.CollateralMeta{ // the document has one time, which fills all fields
-		TCBInfoIssue: made, QEIdentityIssue: made, PCKCRLIssue: made, RootCRLIssue: made, LatestIssue: made}}
+func (h *verification) adoptDocumentIfDue(issued int64) error {
+	put := &state.PutCollateral{
+		Key: h.key,
+		Meta: state.CollateralMeta{ // the document has one time, which fills all fields
+			TCBInfoIssue:    issued,
+			QEIdentityIssue: issued,
+			PCKCRLIssue:     issued,
+			RootCRLIssue:    issued,
+			LatestIssue:     issued,
+		},
+	}
 	if !put.Replaces(h.replicated.Meta) {
 		return nil
 	}
@@ -64,9 +76,12 @@ func (h *verification) adoptDocumentIfDue(made int64) error {
 		return err
 	}
 	put.Meta.CollateralSHA256 = set.Hash()
-	if put.Bundle, err = set.Marshal(); err != nil {
+	put.Bundle, err = set.Marshal()
+	if err != nil {
 		return err
 	}
-	h.version, h.toReplicate, h.meta = 0, put, put.Meta
+	h.version = 0
+	h.toReplicate = put
+	h.meta = put.Meta
 	return nil
 }

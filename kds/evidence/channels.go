@@ -9,11 +9,12 @@ import (
 	"github.com/claviger/claviger/internal/cache"
 )
 
-// channelQuotes keeps the facts of a verified quote for as long as its channel keeps the quote's bytes. So it serves any number of
-// channels, other evidence cannot displace an entry, and the connection limit bounds its memory.
+// channelQuotes caches the facts of a verified quote, keyed by the memory address of the quote's bytes. An entry lives as long as
+// the channel that holds those bytes. So the cache serves any number of channels, other evidence cannot evict an entry, and the
+// connection limit bounds its memory.
 type channelQuotes struct {
 	seed      maphash.Seed
-	byAddress sync.Map // bundleAddress -> *quoteFacts
+	byAddress sync.Map // sliceAddress -> *quoteFacts
 }
 
 // keepFacts stores a copy without the parsed quote, which is large. Reusing a judgement does not need it.
@@ -21,7 +22,8 @@ func (c *channelQuotes) keepFacts(quote []byte, facts *quoteFacts) {
 	if facts.tooLargeToCache {
 		return
 	}
-	address, small := addressOf(quote), facts.copyWith(nil)
+	address := addressOf(quote)
+	small := facts.copyWith(nil)
 	small.hash = c.hashOf(quote)
 	if _, known := c.byAddress.Swap(address, small); !known {
 		runtime.AddCleanup(&quote[0], c.byAddress.Delete, any(address))
@@ -30,14 +32,16 @@ func (c *channelQuotes) keepFacts(quote []byte, facts *quoteFacts) {
 
 func (c *channelQuotes) hashOf(quote []byte) uint64 { return maphash.Bytes(c.seed, quote) }
 
+// copyWith returns a copy of the facts that has the given parsed quote, which may be nil.
 func (f *quoteFacts) copyWith(quote *attest.Quote) *quoteFacts {
 	out := &quoteFacts{quote: quote, hash: f.hash, key: f.key, machine: f.machine, revocable: f.revocable}
 	out.lastJudgement.Store(f.lastJudgement.Load())
 	return out
 }
 
-// findQuote returns the facts of a quote, or nil. It reports whether they belong to a channel. The hash only notices a caller that
-// reuses its buffer. A peer cannot change the bytes at a channel's address.
+// findQuote returns the cached facts of a quote, or nil. It also reports whether it found them in channelQuotes. The hash serves only
+// to detect a caller that reuses its buffer. It is no defence against a peer, because a peer cannot change the bytes that its channel
+// holds.
 func (m *memory) findQuote(quote []byte) (_ *quoteFacts, ofChannel bool) {
 	found, _ := m.channels.byAddress.Load(addressOf(quote))
 	if facts, ok := found.(*quoteFacts); ok && facts.hash == m.channels.hashOf(quote) {

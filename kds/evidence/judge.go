@@ -35,8 +35,8 @@ const (
 	// ForChannel is for releases and for channels between members. The judge asks the source, and waits, if it has no set or if all
 	// known sets are at least a day old. For AMD it asks once an hour. If the source fails, the judge uses the known sets.
 	ForChannel Demand = iota
-	// ForMembers is for checking members again. The judge asks the source, unless the source has answered in the last minute. A
-	// document of AWS is judged at its own time.
+	// ForMembers is for checking members again. The judge asks the source, unless the source has answered in the last minute. An AWS
+	// attestation document is verified as of its own timestamp.
 	ForMembers
 	// ForRoots is for a node that receives or sends root secrets. The judge asks the source as it does for ForMembers. In addition,
 	// the parts of the set that Intel issues daily must not be older than RootsAge.
@@ -73,6 +73,7 @@ type Judge struct {
 	cachedGrace atomic.Pointer[policyGrace]
 }
 
+// policyGrace caches the grace period of one version of the node policy.
 type policyGrace struct {
 	epoch, version uint64
 	grace          time.Duration
@@ -84,9 +85,9 @@ func (j *Judge) Grace() time.Duration {
 	if known := j.cachedGrace.Load(); known != nil && known.epoch == epoch && known.version == version {
 		return known.grace
 	}
-	now := &policyGrace{epoch, version, policy.GraceOf(constraints)}
-	j.cachedGrace.Store(now)
-	return now.grace
+	current := &policyGrace{epoch: epoch, version: version, grace: policy.GraceOf(constraints)}
+	j.cachedGrace.Store(current)
+	return current.grace
 }
 
 // NewJudge returns a new judge, or ErrConfig.
@@ -97,7 +98,15 @@ func NewJudge(c Config) (*Judge, error) {
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.DiscardHandler)
 	}
-	return &Judge{machine: c.Machine, verifier: c.Verifier, source: c.Source, clock: c.Clock, logger: c.Logger, memory: newMemory(), outlook: outlook{earlySource: c.Early}}, nil
+	return &Judge{
+		machine:  c.Machine,
+		verifier: c.Verifier,
+		source:   c.Source,
+		clock:    c.Clock,
+		logger:   c.Logger,
+		memory:   newMemory(),
+		outlook:  outlook{earlySource: c.Early},
+	}, nil
 }
 
 // Machine returns the state machine that holds the replicated collateral.
@@ -128,7 +137,8 @@ func (j *Judge) Assess(ctx context.Context, quote, bundle []byte, d Demand) (*As
 // state does not allow it, because a node that joins or lags behind gets that state from the members.
 func (j *Judge) AssessMember(ctx context.Context, quote, bundle []byte, d Demand) (*Assessment, error) {
 	a, err := j.assessEvidence(ctx, quote, bundle, d, true)
-	if err == nil && isAWS(a.key) && a.toReplicate != nil { // so that the time floor also rises while nobody asks for keys
+	// Keep a newer AWS document for the leader to replicate, so that the time floor also rises while nobody asks for keys.
+	if err == nil && isAWS(a.key) && a.toReplicate != nil {
 		j.memory.keepIfNewer(a.toReplicate, &candidate{}, state.CollateralMeta{})
 	}
 	return a, err
@@ -140,17 +150,20 @@ func (j *Judge) assessEvidence(ctx context.Context, quote, bundle []byte, d Dema
 	}
 	now := j.Now()
 	if d == ForChannel {
-		if a := j.reuseJudgement(quote, bundle, now); a != nil && (allowsAWS || !isAWS(a.key)) {
+		a := j.reuseJudgement(quote, bundle, now)
+		if a != nil && (allowsAWS || !isAWS(a.key)) {
 			return a, nil
 		}
 	}
 	q, known, err := j.parseQuoteCached(quote)
-	switch {
-	case err != nil:
+	if err != nil {
 		return nil, err
-	case !q.TEE().OnAWS():
+	}
+	if !q.TEE().OnAWS() {
 		return j.assessWithCollateral(ctx, q, known, quote, bundle, d, now)
-	case !allowsAWS:
+	}
+
+	if !allowsAWS {
 		return nil, j.refuseAWS()
 	}
 	h, err := j.assessAWS(q, d, now)
@@ -166,7 +179,9 @@ func (j *Judge) assessEvidence(ctx context.Context, quote, bundle []byte, d Dema
 }
 
 // assessWithCollateral verifies evidence of Intel or AMD. The argument known is nil unless the quote was in the cache.
-func (j *Judge) assessWithCollateral(ctx context.Context, q *attest.Quote, known *quoteFacts, quote, bundle []byte, d Demand, now time.Time) (*Assessment, error) {
+func (j *Judge) assessWithCollateral(
+	ctx context.Context, q *attest.Quote, known *quoteFacts, quote, bundle []byte, d Demand, now time.Time,
+) (*Assessment, error) {
 	h, err := j.checkPlatform(q, known, quote, now)
 	if err != nil {
 		return nil, err
@@ -188,8 +203,9 @@ func (j *Judge) assessWithCollateral(ctx context.Context, q *attest.Quote, known
 		return nil, h.refusal
 	}
 	// Skip the age check for AMD. Its lists last for weeks, so even the newest list can be old.
-	daily := h.key.TEE != string(attest.SNP)
-	if d == ForRoots && j.source != nil && daily && h.now.Sub(oldestIssueTime(h.meta)) > RootsAge {
+	issuedDaily := h.key.TEE != string(attest.SNP)
+	mustBeRecent := d == ForRoots && j.source != nil && issuedDaily
+	if mustBeRecent && h.now.Sub(oldestIssueTime(h.meta)) > RootsAge {
 		return nil, ErrStale
 	}
 	h.cacheJudgement(own, offered, bundle)
@@ -222,9 +238,9 @@ func (j *Judge) parseOfferedBundle(bundle []byte) (*candidate, error) {
 	if err != nil {
 		return nil, err
 	}
-	theirs := *c
-	theirs.fromEvidence = true
-	return &theirs, nil
+	offered := *c
+	offered.fromEvidence = true
+	return &offered, nil
 }
 
 // parseBundleCached parses a bundle, or returns it from the cache. The result is shared, so do not change it.

@@ -112,7 +112,7 @@ func TestManyChannelsAtOnce(t *testing.T) {
 // A bundle is known by where it lies. Its memory is freed, and another bundle comes to lie there: it is another one.
 func TestOtherBundleAtTheSamePlace(t *testing.T) {
 	t.Parallel()
-	seen, again := map[uintptr]bundleAddress{}, 0
+	seen, again := map[uintptr]sliceAddress{}, 0
 	for i := 0; again < 10; i++ {
 		if i == 1e5 {
 			t.Fatal("no memory was used again")

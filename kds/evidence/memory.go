@@ -17,7 +17,7 @@ import (
 const (
 	maxPlatformKinds   = state.MaxCollateralSets // enough, because only genuine platforms are stored, and Intel has fewer kinds
 	maxRevoked         = 4096                    // provisioning keys on a revocation list
-	maxCachedQuotes    = 512                     // about 20 KiB each; open channels need none, see channelQuotes
+	maxCachedQuotes    = 512                     // about 20 KiB each; open channels do not depend on this cache, see channelQuotes
 	maxCachedQuoteSize = 16 << 10                // bytes; larger evidence is parsed each time
 	maxCachedBundles   = 64                      // about 100 KiB each; platforms of one kind send the same bundle
 )
@@ -38,42 +38,46 @@ type quoteFacts struct {
 type memory struct {
 	// A client shows the same evidence with every request on its channel. The parsed forms are cached, because parsing costs more
 	// than judging.
-	quotes   *cache.Cache[*quoteFacts]
-	channels *channelQuotes
-	bundles  *cache.Cache[*candidate]
-	fetches  singleflight.Group
-	mu       sync.Mutex
-	answers  map[state.CollateralKey]sourceAnswer // the source's last answer; guarded by mu
-	keptSets map[state.CollateralKey]keptSet      // the newest verified set, until it is replicated; guarded by mu
-	revoked  map[[32]byte]bool                    // see attest.Revocable; guarded by mu
+	quotes      *cache.Cache[*quoteFacts]
+	channels    *channelQuotes
+	bundles     *cache.Cache[*candidate]
+	fetches     singleflight.Group
+	mu          sync.Mutex
+	answers     map[state.CollateralKey]sourceAnswer // the source's last answer; guarded by mu
+	pendingSets map[state.CollateralKey]pendingSet   // the newest verified set, until it is replicated; guarded by mu
+	revoked     map[[32]byte]bool                    // see attest.Revocable; guarded by mu
 }
 
 // sourceAnswer is an unverified set from the source. Each request verifies the set with the request's own evidence. So forged
 // evidence cannot make the set unusable for other requests.
 type sourceAnswer struct {
-	*candidate // nil if the source has never answered successfully
-	at         time.Time
+	*candidate           // nil if the source has never answered successfully
+	at         time.Time // when the source was last asked
 }
 
-type keptSet struct {
+// pendingSet is a verified set that is not replicated yet, with the entry that would replicate it.
+type pendingSet struct {
 	*candidate
 	put state.PutCollateral
 }
 
 func newMemory() memory {
-	return memory{channels: &channelQuotes{seed: maphash.MakeSeed()},
-		quotes: cache.New[*quoteFacts](maxCachedQuotes, maxCachedQuoteSize), bundles: cache.New[*candidate](maxCachedBundles, api.MaxCollateral)}
+	return memory{
+		channels: &channelQuotes{seed: maphash.MakeSeed()},
+		quotes:   cache.New[*quoteFacts](maxCachedQuotes, maxCachedQuoteSize),
+		bundles:  cache.New[*candidate](maxCachedBundles, api.MaxCollateral),
+	}
 }
 
-// keptAndAnswered returns the kept set and the source's last answer for a kind of platform. It forgets the kept set once the
-// replicated one has caught up.
-func (m *memory) keptAndAnswered(key state.CollateralKey, known state.CollateralMeta) (keptSet, sourceAnswer) {
+// pendingSetAndAnswer returns the pending set and the source's last answer for a kind of platform. It forgets the pending set once
+// the replicated set, which known describes, has caught up.
+func (m *memory) pendingSetAndAnswer(key state.CollateralKey, known state.CollateralMeta) (pendingSet, sourceAnswer) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if !m.keptSets[key].put.Meta.Newer(known) {
-		delete(m.keptSets, key)
+	if !m.pendingSets[key].put.Meta.Newer(known) {
+		delete(m.pendingSets, key)
 	}
-	return m.keptSets[key], m.answers[key]
+	return m.pendingSets[key], m.answers[key]
 }
 
 // noteAnswer records when the source was asked. After a failure, the last answer stays.
@@ -89,20 +93,22 @@ func (m *memory) noteAnswer(key state.CollateralKey, c *candidate, now time.Time
 	m.answers[key] = sourceAnswer{c, now}
 }
 
-// keepIfNewer remembers a verified set if it is newer than both the replicated and the kept set.
+// keepIfNewer makes a verified set the pending set, if it is newer than both the replicated and the current pending set.
 func (m *memory) keepIfNewer(put *state.PutCollateral, c *candidate, known state.CollateralMeta) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	old, have := m.keptSets[put.Key]
-	if !put.Meta.Newer(known) || !put.Meta.Newer(old.put.Meta) || (!have && len(m.keptSets) >= maxPlatformKinds) {
+	old, have := m.pendingSets[put.Key]
+	isNewest := put.Meta.Newer(known) && put.Meta.Newer(old.put.Meta)
+	full := !have && len(m.pendingSets) >= maxPlatformKinds
+	if !isNewest || full {
 		return
 	}
-	if m.keptSets == nil {
-		m.keptSets = map[state.CollateralKey]keptSet{}
+	if m.pendingSets == nil {
+		m.pendingSets = map[state.CollateralKey]pendingSet{}
 	}
-	ours := *c // the set is verified, so its origin no longer matters
-	ours.fromEvidence = false
-	m.keptSets[put.Key] = keptSet{&ours, *put}
+	verified := *c // the set is verified, so its origin no longer matters
+	verified.fromEvidence = false
+	m.pendingSets[put.Key] = pendingSet{&verified, *put}
 }
 
 // Pending returns the newer sets that this node has verified, but that are not replicated yet. A leader proposes them. Their Epoch
@@ -111,7 +117,7 @@ func (j *Judge) Pending() (list []*state.PutCollateral) {
 	m := &j.memory
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	for key, k := range m.keptSets {
+	for key, k := range m.pendingSets {
 		if key.TEE == string(attest.SNP) && j.machine.Level() < state.LevelMakers {
 			continue // some nodes cannot read it
 		}

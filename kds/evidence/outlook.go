@@ -15,15 +15,15 @@ import (
 	"github.com/claviger/claviger/kds/state"
 )
 
-// Intel publishes each TCB evaluation months before it takes effect. The outlook checks recently seen machines against that next
-// evaluation, so that people can update firmware before keys are refused. It does the same for AMD's bulletins that are not in
-// effect yet. The outlook only warns, and affects no release. A sighting is the record of one such machine.
+// Intel publishes each TCB evaluation months before it takes effect. The outlook is a forecast: it checks recently seen machines
+// against that next evaluation, so that people can update firmware before keys are refused. It does the same for AMD's bulletins
+// that are not in effect yet. The outlook only warns, and affects no key release. A sighting is the record of one such machine.
 
 const (
-	maxSightings     = 2048                // about 10 KiB each; see makeRoom
+	maxSightings     = 2048                // about 10 KiB each; see evictSightings
 	sightingLifetime = 30 * 24 * time.Hour // then a machine is forgotten
 
-	// ForNodes is the value of the argument asks, in See and Unseen, for a node of the cluster.
+	// ForNodes is passed to See and Unseen in place of a constraint, when the machine is a node of the cluster.
 	ForNodes = "node"
 )
 
@@ -39,14 +39,14 @@ type outlook struct {
 	sightings  map[sightingKey]sighting // guarded by mu
 	next       []api.NextEvaluation     // guarded by mu; never changed in place
 
-	runsStarted, runShown uint64 // how many Foretell calls have started, and which call computed next; guarded by mu
+	runsStarted, publishedRun uint64 // the number of Foretell calls started, and the number of the call that computed next; guarded by mu
 }
 
 // sightingKey identifies a machine, and the constraint or policy of its request. The same machine may satisfy one policy and not
 // another.
 type sightingKey struct {
-	machine [32]byte
-	asks    string
+	machine    [32]byte
+	constraint string
 }
 
 type sighting struct {
@@ -58,11 +58,15 @@ type sighting struct {
 // sightingRefresh is the age at which a sighting, with its rule, is recorded again.
 const sightingRefresh = time.Hour
 
-// Unseen reports whether the caller should call See. It is cheaper than calling See each time. Evidence of more than 16 KiB is not
-// kept, because anybody can pad a quote.
+// Unseen reports whether the caller should call See, because the machine's sighting is missing or out of date. It is cheaper than
+// calling See each time. Evidence of more than 16 KiB is not recorded, because anybody can pad a quote.
 func (j *Judge) Unseen(a *Assessment, asks string) bool {
 	o := &j.outlook
-	if a.facts == nil || a.facts.tooLargeToCache || (!isAMD(a.key) && (o.earlySource == nil || a.key.FMSPC == [6]byte{})) {
+	if a.facts == nil || a.facts.tooLargeToCache {
+		return false
+	}
+	hasIntelForecast := o.earlySource != nil && a.key.FMSPC != [6]byte{}
+	if !isAMD(a.key) && !hasIntelForecast {
 		return false
 	}
 	o.mu.Lock()
@@ -87,7 +91,7 @@ func (j *Judge) See(a *Assessment, asks string, admits func(*attest.Verified, ti
 	defer o.mu.Unlock()
 	key := sightingKey{a.facts.machine, asks}
 	if _, known := o.sightings[key]; !known && len(o.sightings) >= maxSightings {
-		o.makeRoom()
+		o.evictSightings()
 		o.overflowed = true
 	}
 	if o.sightings == nil {
@@ -96,27 +100,29 @@ func (j *Judge) See(a *Assessment, asks string, admits func(*attest.Verified, ti
 	o.sightings[key] = sighting{facts, a.now, admits}
 }
 
-// makeRoom deletes a quarter of the sightings. It begins with the oldest sightings of the machines that have the most sightings,
-// because any genuine enclave can invent many constraints. The caller holds o.mu.
-func (o *outlook) makeRoom() {
-	type place struct {
-		of    sightingKey
+// evictSightings deletes a quarter of the sightings. It begins with the oldest sightings of the machines that have the most
+// sightings, because any genuine enclave can invent many constraints. The caller holds o.mu.
+func (o *outlook) evictSightings() {
+	type entry struct {
+		key   sightingKey
 		at    time.Time
-		later int // number of newer sightings of the same machine
+		newer int // number of newer sightings of the same machine
 	}
-	all := make([]place, 0, len(o.sightings))
+	all := make([]entry, 0, len(o.sightings))
 	for k, s := range o.sightings {
-		all = append(all, place{k, s.at, 0})
+		all = append(all, entry{key: k, at: s.at})
 	}
-	slices.SortFunc(all, func(a, b place) int { return b.at.Compare(a.at) })
+
+	slices.SortFunc(all, func(a, b entry) int { return b.at.Compare(a.at) })
 	count := map[[32]byte]int{}
 	for i := range all {
-		all[i].later = count[all[i].of.machine]
-		count[all[i].of.machine]++
+		all[i].newer = count[all[i].key.machine]
+		count[all[i].key.machine]++
 	}
-	slices.SortFunc(all, func(a, b place) int { return cmp.Or(a.later-b.later, b.at.Compare(a.at)) })
-	for _, p := range all[len(all)*3/4:] {
-		delete(o.sightings, p.of)
+
+	slices.SortFunc(all, func(a, b entry) int { return cmp.Or(a.newer-b.newer, b.at.Compare(a.at)) })
+	for _, e := range all[len(all)*3/4:] {
+		delete(o.sightings, e.key)
 	}
 }
 
@@ -130,65 +136,93 @@ func (j *Judge) Outlook() []api.NextEvaluation {
 // Foretell checks all machines that See has recorded against the next evaluation. It logs a warning if more of them would be
 // refused than before.
 func (j *Judge) Foretell(ctx context.Context) {
-	o, now := &j.outlook, j.Now()
-	kinds := map[state.CollateralKey]map[sightingKey]sighting{}
+	o := &j.outlook
+	now := j.Now()
+
 	o.mu.Lock()
 	maps.DeleteFunc(o.sightings, func(_ sightingKey, s sighting) bool { return now.Sub(s.at) > sightingLifetime })
+	kinds := o.sightingsByKind()
+	if o.overflowed {
+		o.overflowed = false
+		j.logger.InfoContext(ctx, "the forecast of refused machines covers only a sample, so its counts are too low", "sample", len(o.sightings))
+	}
+	o.runsStarted++
+	run := o.runsStarted
+	previous := o.next
+	o.mu.Unlock()
+
+	next := []api.NextEvaluation{}
+	for key, seen := range kinds {
+		if e := j.forecastKind(ctx, key, seen, now, previous); e != nil {
+			next = append(next, *e)
+		}
+	}
+	slices.SortFunc(next, func(a, b api.NextEvaluation) int { return b.Refused - a.Refused })
+	next = next[:min(len(next), api.MaxNextEvaluations)]
+	if countRefused(next) > countRefused(previous) {
+		j.warnOfRefusals(ctx, next)
+	}
+
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if run > o.publishedRun { // a later call may have ended first
+		o.next = next
+		o.publishedRun = run
+	}
+}
+
+// sightingsByKind groups the sightings by their kind of platform. The caller holds o.mu.
+func (o *outlook) sightingsByKind() map[state.CollateralKey]map[sightingKey]sighting {
+	kinds := map[state.CollateralKey]map[sightingKey]sighting{}
 	for k, s := range o.sightings {
 		if kinds[s.facts.key] == nil {
 			kinds[s.facts.key] = map[sightingKey]sighting{}
 		}
 		kinds[s.facts.key][k] = s
 	}
-	if o.overflowed {
-		o.overflowed = false
-		j.logger.InfoContext(ctx, "the forecast of refused machines covers only a sample, so its counts are too low", "sample", len(o.sightings))
+	return kinds
+}
+
+// forecastKind returns the forecast for one kind of platform, or nil if there is none. If the forecast fails, it returns that kind's
+// entry from the previous result.
+func (j *Judge) forecastKind(
+	ctx context.Context, key state.CollateralKey, seen map[sightingKey]sighting, now time.Time, previous []api.NextEvaluation,
+) *api.NextEvaluation {
+	var e *api.NextEvaluation
+	var err error
+	if isAMD(key) {
+		e, err = j.forecastAMD(key, seen, now)
+	} else {
+		e, err = j.forecastIntel(ctx, key, seen, now)
 	}
-	o.runsStarted++
-	before, look := o.next, o.runsStarted
-	o.mu.Unlock()
-	next := []api.NextEvaluation{}
-	for key, seen := range kinds {
-		var e *api.NextEvaluation
-		var err error
-		if isAMD(key) {
-			e, err = j.foretellAMD(key, seen, now)
-		} else {
-			e, err = j.foretellIntel(ctx, key, seen, now)
-		}
-		if err != nil { // keep the previous result
-			kind := newNextEvaluation(key)
-			j.logger.InfoContext(ctx, "could not get the next TCB evaluation", "tee", key.TEE, "fmspc", kind.FMSPC, "product", kind.Product, "reason", err)
-			i := slices.IndexFunc(before, func(e api.NextEvaluation) bool {
-				return e.TEE == key.TEE && e.FMSPC == kind.FMSPC && e.Product == kind.Product
-			})
-			if i < 0 {
-				continue
-			}
-			e = &before[i]
-		}
-		if e != nil {
-			next = append(next, *e)
-		}
+	if err == nil {
+		return e
 	}
-	slices.SortFunc(next, func(a, b api.NextEvaluation) int { return b.Refused - a.Refused })
-	next = next[:min(len(next), api.MaxNextEvaluations)]
-	if countRefused(next) > countRefused(before) {
-		for _, e := range next {
-			if e.Refused > 0 {
-				cause := "INTEL'S NEXT EVALUATION REFUSES"
-				if e.TEE == string(attest.SNP) {
-					cause = "AMD'S NEXT BULLETINS REFUSE"
-				}
-				j.logger.WarnContext(ctx, cause+" MACHINES that get keys today: update their firmware before it takes effect", "from", e.From.Format(time.DateOnly),
-					"refused", e.Refused, "machines", e.Machines, "nodes", e.Slots, "tee", e.TEE, "fmspc", e.FMSPC, "product", e.Product, "status", e.Status, "advisories", e.Advisories)
-			}
-		}
+
+	kind := newNextEvaluation(key)
+	j.logger.InfoContext(ctx, "could not get the next TCB evaluation", "tee", key.TEE, "fmspc", kind.FMSPC, "product", kind.Product, "reason", err)
+	i := slices.IndexFunc(previous, func(e api.NextEvaluation) bool {
+		return e.TEE == key.TEE && e.FMSPC == kind.FMSPC && e.Product == kind.Product
+	})
+	if i < 0 {
+		return nil
 	}
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	if look > o.runShown { // a later call may have ended first
-		o.next, o.runShown = next, look
+	return &previous[i]
+}
+
+// warnOfRefusals logs a warning for each kind of platform that has machines which would be refused.
+func (j *Judge) warnOfRefusals(ctx context.Context, forecast []api.NextEvaluation) {
+	for _, e := range forecast {
+		if e.Refused <= 0 {
+			continue
+		}
+		cause := "INTEL'S NEXT EVALUATION REFUSES"
+		if e.TEE == string(attest.SNP) {
+			cause = "AMD'S NEXT BULLETINS REFUSE"
+		}
+		j.logger.WarnContext(ctx, cause+" MACHINES that get keys today: update their firmware before it takes effect",
+			"from", e.From.Format(time.DateOnly), "refused", e.Refused, "machines", e.Machines, "nodes", e.Slots,
+			"tee", e.TEE, "fmspc", e.FMSPC, "product", e.Product, "status", e.Status, "advisories", e.Advisories)
 	}
 }
 
@@ -208,24 +242,26 @@ func countRefused(list []api.NextEvaluation) (n int) {
 	return n
 }
 
-// foretellIntel checks machines of one kind against Intel's next evaluation. It returns nil if the evaluation in force is the
+// forecastIntel checks machines of one kind against Intel's next evaluation. It returns nil if the evaluation in force is the
 // newest.
-func (j *Judge) foretellIntel(ctx context.Context, key state.CollateralKey, seen map[sightingKey]sighting, now time.Time) (*api.NextEvaluation, error) {
+func (j *Judge) forecastIntel(ctx context.Context, key state.CollateralKey, seen map[sightingKey]sighting, now time.Time) (*api.NextEvaluation, error) {
 	var set *attest.Collateral
-	for _, s := range seen {
+	for _, s := range seen { // any one quote will do, because all machines of one kind have the same collateral
 		var err error
-		if set, err = j.outlook.earlySource.Collateral(ctx, s.facts.quote.Raw()); err != nil {
+		set, err = j.outlook.earlySource.Collateral(ctx, s.facts.quote.Raw())
+		if err != nil {
 			return nil, err
 		}
 		break
 	}
-	known, held := j.machine.Collateral(key)
-	if !held { // no set is in force to compare with
+	inForce, haveSet := j.machine.Collateral(key)
+	if !haveSet { // no set is in force to compare with
 		return nil, nil
 	}
+
 	e := newNextEvaluation(key)
-	// A machine that was updated shows a newer TCB. Then its earlier sightings do not count.
-	claims, newest := map[sightingKey]attest.Claims{}, map[[32]byte]time.Time{}
+	refused := map[sightingKey]attest.Claims{}
+	newestTCB := map[[32]byte]time.Time{} // by machine
 	var failed error
 	for k, s := range seen {
 		v, err := j.verifier.Verify(s.facts.quote, set, now, attest.WithGrace(j.Grace()))
@@ -234,45 +270,54 @@ func (j *Judge) foretellIntel(ctx context.Context, key state.CollateralKey, seen
 			continue
 		}
 		c := v.Claims()
-		if e.Evaluation = uint64(c.Collateral.TCBEvaluation); e.Evaluation <= known.Meta.TCBEvaluation {
+		e.Evaluation = uint64(c.Collateral.TCBEvaluation)
+		if e.Evaluation <= inForce.Meta.TCBEvaluation {
 			return nil, nil
 		}
-		claims[k] = c
-		if at, known := newest[k.machine]; !known || c.TCB.Date.After(at) {
-			newest[k.machine] = c.TCB.Date
+		if at, known := newestTCB[k.machine]; !known || c.TCB.Date.After(at) {
+			newestTCB[k.machine] = c.TCB.Date
 		}
-		if s.admits(v, now) == nil {
-			delete(claims, k)
+		if s.admits(v, now) != nil {
+			refused[k] = c
 		}
 	}
-	if e.Machines = len(newest); e.Machines == 0 {
+	e.Machines = len(newestTCB)
+	if e.Machines == 0 {
 		return nil, failed // no machine could be verified, so the fault may be in the collateral set
 	}
-	for k, c := range claims {
-		if c.TCB.Date.Before(newest[k.machine]) {
-			delete(claims, k)
-			continue
-		}
+
+	// A machine that was updated shows a newer TCB. Then its earlier sightings do not count.
+	maps.DeleteFunc(refused, func(k sightingKey, c attest.Claims) bool { return c.TCB.Date.Before(newestTCB[k.machine]) })
+	e.From = firstRefusalDate(set, refused, now)
+	j.describeRefused(e, refused)
+	return e, nil
+}
+
+// firstRefusalDate estimates when the first of these machines will be refused. It returns zero if there are none.
+func firstRefusalDate(set *attest.Collateral, refused map[sightingKey]attest.Claims, now time.Time) time.Time {
+	var first time.Time
+	for _, c := range refused {
 		from := estimateRefusalDate(set, c.TCB.Date)
 		if from.Before(now) { // the estimated date has passed, so the evaluation may take effect any day
 			from = now
 		}
-		if e.From.IsZero() || from.Before(e.From) {
-			e.From = from
+		if first.IsZero() || from.Before(first) {
+			first = from
 		}
 	}
-	j.describeRefused(e, claims)
-	return e, nil
+	return first
 }
 
 // describeRefused counts the machines of these sightings, and names their statuses, advisories and nodes.
 func (j *Judge) describeRefused(e *api.NextEvaluation, refused map[sightingKey]attest.Claims) {
-	members, machines := j.machine.View().Members, map[[32]byte]bool{}
+	members := j.machine.View().Members
+	machines := map[[32]byte]bool{}
 	for k, c := range refused {
 		machines[k.machine] = true
-		e.Status, e.Advisories = append(e.Status, string(c.TCB.Status)), append(e.Advisories, c.TCB.Advisories...)
+		e.Status = append(e.Status, string(c.TCB.Status))
+		e.Advisories = append(e.Advisories, c.TCB.Advisories...)
 		for _, m := range members {
-			if k.asks == ForNodes && m.PlatformID == k.machine {
+			if k.constraint == ForNodes && m.PlatformID == k.machine {
 				e.Slots = append(e.Slots, m.Slot)
 			}
 		}

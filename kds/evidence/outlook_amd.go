@@ -11,12 +11,12 @@ import (
 
 func isAMD(key state.CollateralKey) bool { return key.TEE == string(attest.SNP) }
 
-// foretellAMD checks the machines of one product against the bulletins that are not in effect yet. The result describes the first
+// forecastAMD checks the machines of one product against the bulletins that are not in effect yet. The result describes the first
 // deadline at which a machine would be refused. It is nil if all bulletins are in effect already.
-func (j *Judge) foretellAMD(key state.CollateralKey, seen map[sightingKey]sighting, now time.Time) (*api.NextEvaluation, error) {
-	known, held := j.machine.Collateral(key)
+func (j *Judge) forecastAMD(key state.CollateralKey, seen map[sightingKey]sighting, now time.Time) (*api.NextEvaluation, error) {
+	known, haveSet := j.machine.Collateral(key)
 	deadlines := snp.Deadlines(now)
-	if !held || len(deadlines) == 0 {
+	if !haveSet || len(deadlines) == 0 {
 		return nil, nil
 	}
 	list, err := j.parseBundleCached(known.Bundle)
@@ -29,7 +29,8 @@ func (j *Judge) foretellAMD(key state.CollateralKey, seen map[sightingKey]sighti
 	}
 	e := newNextEvaluation(key)
 	for _, deadline := range deadlines {
-		refused, latest := map[sightingKey]attest.Claims{}, map[[32]byte]firmware{}
+		refused := map[sightingKey]attest.Claims{}
+		latest := map[[32]byte]firmware{} // by machine, the firmware of its latest sighting
 		var failed error
 		for k, s := range seen {
 			v, err := j.verifier.Verify(s.facts.quote, list.Collateral, now, attest.WithGrace(j.Grace()), attest.WithAMDBulletinsAt(deadline))
@@ -45,14 +46,15 @@ func (j *Judge) foretellAMD(key state.CollateralKey, seen map[sightingKey]sighti
 				refused[k] = c
 			}
 		}
-		if e.Machines = len(latest); e.Machines == 0 {
+		e.Machines = len(latest)
+		if e.Machines == 0 {
 			return nil, failed // no machine could be verified, so the fault may be in the revocation list
 		}
 		for k, c := range refused {
-			// Drop a sighting if the machine's firmware has been updated since then. There are two exceptions. With a provider's
-			// key, all machines have the same id, so an update cannot be detected. And a member is judged by the report of its last
-			// handshake, so it stays refused until a new launch replaces the sighting.
-			if k.asks != ForNodes && c.SNP.Provider == "" && c.SNP.ReportedTCB != latest[k.machine].tcb {
+			// Drop a sighting if the machine's firmware has been updated since then. There are two exceptions. Reports that are signed with a
+			// cloud provider's key all have the same machine id, so an update cannot be detected. And a member is judged by the report of its
+			// last handshake, so it stays refused until a new launch replaces the sighting.
+			if k.constraint != ForNodes && c.SNP.Provider == "" && c.SNP.ReportedTCB != latest[k.machine].tcb {
 				delete(refused, k)
 			}
 		}

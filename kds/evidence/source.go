@@ -22,66 +22,72 @@ const (
 	fetchTimeout    = 10 * time.Second
 )
 
-// setsFromSource returns two sets from this node's source. The first is the newest verified set that is not replicated yet. The
-// second is the source's last answer. It first queries the source if that is due, or waits for a running query. If the source
-// fails, the request continues with the known sets.
+// setsFromSource returns two sets from this node's source. The first is the pending set, which is the newest verified set that is not
+// replicated yet. The second is the source's last answer. It first queries the source if that is due, or waits for a running query.
+// If the source fails, the request continues with the known sets.
 func (j *Judge) setsFromSource(ctx context.Context, h *verification, quote []byte, d Demand) [2]*candidate {
-	kept, said := j.memory.keptAndAnswered(h.key, h.replicated.Meta)
-	if j.source != nil && shouldAskSource(h, kept, said, d) {
+	pending, answer := j.memory.pendingSetAndAnswer(h.key, h.replicated.Meta)
+	if j.source != nil && shouldAskSource(h, pending, answer, d) {
 		c, err := j.askSource(ctx, h, quote)
 		if err != nil {
 			j.logger.WarnContext(ctx, "collateral source failed", "tee", h.key.TEE, "fmspc", fmt.Sprintf("%x", h.key.FMSPC), "error", err)
 		} else {
-			said.candidate = c
+			answer.candidate = c
 		}
 	}
-	return [2]*candidate{kept.candidate, said.candidate}
+	return [2]*candidate{pending.candidate, answer.candidate}
 }
 
 // shouldAskSource reports whether a query is due. If no set is known, a query is always due. That is so even right after a failure,
 // because another request's evidence may have caused the failure. So a Source must limit its own retries while its server is down.
-func shouldAskSource(h *verification, kept keptSet, said sourceAnswer, d Demand) bool {
-	if h.replicated.Version == 0 && said.candidate == nil {
+func shouldAskSource(h *verification, pending pendingSet, answer sourceAnswer, d Demand) bool {
+	if h.replicated.Version == 0 && answer.candidate == nil {
 		return true
 	}
 	wait := retryAfter
-	if d != ForChannel && said.candidate != nil {
+	if d != ForChannel && answer.candidate != nil {
 		wait = maxAnswerAge
 	}
-	if h.now.Sub(said.at).Abs() < wait {
+	if h.now.Sub(answer.at).Abs() < wait {
 		return false
 	}
 	if h.key.TEE == string(attest.SNP) {
-		return d != ForChannel || h.now.Sub(said.at) >= amdRefreshAfter
+		return d != ForChannel || h.now.Sub(answer.at) >= amdRefreshAfter
 	}
-	newest := max(h.replicated.Meta.Oldest(), kept.put.Meta.Oldest())
+	newest := max(h.replicated.Meta.Oldest(), pending.put.Meta.Oldest())
 	return d != ForChannel || h.now.Sub(time.Unix(newest, 0)) >= refreshAfter
 }
 
 // askSource sends one query for all waiting requests. The query continues even if the request that started it ends. Each request
 // waits as long as its context allows, but at most fetchTimeout, because a source may ignore its context.
 func (j *Judge) askSource(ctx context.Context, h *verification, quote []byte) (*candidate, error) {
-	key, now := h.key, h.now
+	key := h.key
+	now := h.now
 	done := j.memory.fetches.DoChan(fmt.Sprintf("%s %x %s", key.TEE, key.FMSPC, key.CA), func() (any, error) {
-		limited, cancel := context.WithTimeout(context.WithoutCancel(ctx), fetchTimeout)
+		fetchCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), fetchTimeout)
 		defer cancel()
-		var said *candidate
-		c, err := j.source.Collateral(limited, quote)
-		if err == nil && c == nil {
-			err = ErrNoCollateral
-		}
-		if err == nil {
-			said = &candidate{Collateral: c, hash: c.Hash()}
-		}
-		j.memory.noteAnswer(key, said, now)
-		return said, err
+		answer, err := j.fetchFromSource(fetchCtx, quote)
+		j.memory.noteAnswer(key, answer, now)
+		return answer, err
 	})
-	patient, cancel := context.WithTimeout(ctx, fetchTimeout)
+	waitCtx, cancel := context.WithTimeout(ctx, fetchTimeout)
 	defer cancel()
 	select {
 	case r := <-done:
 		return r.Val.(*candidate), r.Err
-	case <-patient.Done():
-		return nil, patient.Err()
+	case <-waitCtx.Done():
+		return nil, waitCtx.Err()
 	}
+}
+
+// fetchFromSource queries the source once. With an error, the candidate is nil.
+func (j *Judge) fetchFromSource(ctx context.Context, quote []byte) (*candidate, error) {
+	c, err := j.source.Collateral(ctx, quote)
+	if err != nil {
+		return nil, err
+	}
+	if c == nil {
+		return nil, ErrNoCollateral
+	}
+	return &candidate{Collateral: c, hash: c.Hash()}, nil
 }

@@ -283,12 +283,12 @@ func TestAnswersAreBounded(t *testing.T) {
 	for i := range 2 * maxPlatformKinds {
 		m.noteAnswer(kind(i), nil, start)
 		m.keepIfNewer(set(i, 5), new(candidate), state.CollateralMeta{})
-		if len(m.answers) > maxPlatformKinds || len(m.keptSets) != min(i+1, maxPlatformKinds) {
-			t.Fatalf("%d answers, %d sets after %d kinds", len(m.answers), len(m.keptSets), i+1)
+		if len(m.answers) > maxPlatformKinds || len(m.pendingSets) != min(i+1, maxPlatformKinds) {
+			t.Fatalf("%d answers, %d sets after %d kinds", len(m.answers), len(m.pendingSets), i+1)
 		}
 	}
 	m.keepIfNewer(set(0, 6), new(candidate), state.CollateralMeta{})
-	if k, _ := m.keptAndAnswered(kind(0), state.CollateralMeta{}); k.put.Meta.TCBInfoIssue != 6 {
+	if k, _ := m.pendingSetAndAnswer(kind(0), state.CollateralMeta{}); k.put.Meta.TCBInfoIssue != 6 {
 		t.Error("a full memory takes no newer set of a kind that it knows")
 	}
 	for i := range 2 * maxRevoked {
@@ -320,7 +320,7 @@ func TestOnlyNewerSetsAreKept(t *testing.T) {
 			m.keepIfNewer(&state.PutCollateral{Key: sgxKind, Meta: meta(c.kept)}, new(candidate), state.CollateralMeta{})
 		}
 		m.keepIfNewer(&state.PutCollateral{Key: sgxKind, Meta: meta(c.next)}, new(candidate), meta(c.known))
-		if k, _ := m.keptAndAnswered(sgxKind, meta(c.known)); k.put.Meta.TCBInfoIssue != c.want {
+		if k, _ := m.pendingSetAndAnswer(sgxKind, meta(c.known)); k.put.Meta.TCBInfoIssue != c.want {
 			t.Errorf("%s: a set of %d is kept, want %d", name, k.put.Meta.TCBInfoIssue, c.want)
 		}
 	}

@@ -27,38 +27,49 @@ type verification struct {
 	replicated     state.Collateral // version 0 if there is none
 	refusal        error            // the error to return if no set verifies the quote
 	grace          time.Duration    // from the node policy
-	clockBehindSet bool             // a set is not valid yet by this node's clock, so it may verify later
+	setNotYetValid bool             // a set is not valid yet by this node's clock, so it may verify later
 }
 
 // checkPlatform begins a verification. It fails if the platform is forged or known to be revoked. This check comes before any query
 // to the source, so that forged platforms cause no queries.
 func (j *Judge) checkPlatform(q *attest.Quote, known *quoteFacts, raw []byte, now time.Time) (*verification, error) {
-	said, err := j.verifyPlatform(q, known, raw, now)
+	facts, err := j.verifyPlatform(q, known, raw, now)
 	if err != nil {
 		return nil, err
 	}
-	if j.memory.isRevoked(said.revocable) {
-		return nil, &attest.Error{Stage: attest.StageRevocation, Err: errRevoked, Hint: "this node has seen the list that revokes the platform; use another machine"}
+	if j.memory.isRevoked(facts.revocable) {
+		return nil, &attest.Error{
+			Stage: attest.StageRevocation,
+			Err:   errRevoked,
+			Hint:  "this node has seen the list that revokes the platform; use another machine",
+		}
 	}
-	h := j.newVerification(said, now)
-	if tee := said.quote.TEE(); tee != attest.SGX && tee != attest.TDX && j.machine.Level() < state.LevelMakers {
-		h.errUnsupported = &attest.Error{Stage: attest.StageParse, Err: fmt.Errorf("%w: some nodes of this cluster do not know evidence of %s", attest.ErrUnsupported, tee),
-			Hint: "update all nodes; 'claviger cluster status' shows which are outdated"}
+	h := j.newVerification(facts, now)
+	tee := facts.quote.TEE()
+	isIntel := tee == attest.SGX || tee == attest.TDX
+	if !isIntel && j.machine.Level() < state.LevelMakers {
+		h.errUnsupported = &attest.Error{
+			Stage: attest.StageParse,
+			Err:   fmt.Errorf("%w: some nodes of this cluster do not know evidence of %s", attest.ErrUnsupported, tee),
+			Hint:  "update all nodes; 'claviger cluster status' shows which are outdated",
+		}
 	}
 	return h, nil
 }
 
-func (j *Judge) newVerification(said *quoteFacts, now time.Time) *verification {
-	h := &verification{judge: j, parsed: said, grace: j.Grace()}
-	h.now, h.key, h.facts = now, said.key, said
+func (j *Judge) newVerification(facts *quoteFacts, now time.Time) *verification {
+	h := &verification{judge: j, parsed: facts, grace: j.Grace()}
+	h.now = now
+	h.key = facts.key
+	h.facts = facts
 	h.replicated, _ = j.machine.Collateral(h.key)
 	return h
 }
 
 // parseQuoteCached parses a quote, and checks no signature. The result known is nil unless the quote was in the cache.
 func (j *Judge) parseQuoteCached(raw []byte) (q *attest.Quote, known *quoteFacts, err error) {
-	if said, ok := j.memory.quotes.Get(cache.Content{raw}); ok {
-		return said.quote, said, nil
+	if facts, ok := j.memory.quotes.Get(cache.Content{raw}); ok {
+		return facts.quote, facts, nil
 	}
 	q, err = attest.ParseEvidence(raw)
 	return q, nil, err
@@ -73,21 +84,29 @@ func (j *Judge) verifyPlatform(q *attest.Quote, known *quoteFacts, raw []byte, n
 	if err != nil {
 		return nil, err
 	}
-	said := &quoteFacts{quote: q, hash: j.memory.channels.hashOf(raw), machine: platform.ID(), revocable: revocable, tooLargeToCache: len(raw) > maxCachedQuoteSize,
-		key: state.CollateralKey{TEE: state.CollateralTEE(string(q.TEE())), FMSPC: platform.FMSPC, CA: platform.CA}}
-	if platform.Product != "" {
-		said.key.CA = string(platform.Product)
+	facts := &quoteFacts{
+		quote:           q,
+		hash:            j.memory.channels.hashOf(raw),
+		machine:         platform.ID(),
+		revocable:       revocable,
+		tooLargeToCache: len(raw) > maxCachedQuoteSize,
+		key:             state.CollateralKey{TEE: state.CollateralTEE(string(q.TEE())), FMSPC: platform.FMSPC, CA: platform.CA},
 	}
-	j.memory.quotes.Put(cache.Content{raw}, said)
-	return said, nil
+	if platform.Product != "" {
+		facts.key.CA = string(platform.Product)
+	}
+	j.memory.quotes.Put(cache.Content{raw}, facts)
+	return facts, nil
 }
 
+// tryReplicatedSet verifies the quote with the replicated set, if there is one. An error means that the evidence is refused.
 func (h *verification) tryReplicatedSet() error {
 	if h.replicated.Version == 0 {
 		h.refusal = &attest.Error{Stage: attest.StageCollateral, Err: ErrNoCollateral, Hint: "send a collateral bundle with the evidence"}
 		return nil
 	}
-	h.version, h.meta = h.replicated.Version, h.replicated.Meta
+	h.version = h.replicated.Version
+	h.meta = h.replicated.Meta
 	c, err := h.judge.parseBundleCached(h.replicated.Bundle)
 	if err != nil {
 		return err
@@ -114,7 +133,10 @@ func (h *verification) adoptIfNewer(c *candidate) error {
 	if !put.Meta.Newer(h.meta) || h.raisesEvaluationEarly(c, put.Meta) {
 		return nil
 	}
-	h.verified, h.version, h.toReplicate, h.meta = v, 0, put, put.Meta
+	h.verified = v
+	h.version = 0
+	h.toReplicate = put
+	h.meta = put.Meta
 	if !c.fromEvidence {
 		h.judge.memory.keepIfNewer(put, c, h.replicated.Meta)
 	}
@@ -133,8 +155,10 @@ func (h *verification) noteFailure(why error) {
 // has published early. That would block the source's sets for months, and so block all keys. A revocation in such a set still
 // counts.
 func (h *verification) raisesEvaluationEarly(c *candidate, m state.CollateralMeta) bool {
-	return c.fromEvidence && h.judge.source != nil && h.verified != nil &&
-		(m.TCBEvaluation > h.meta.TCBEvaluation || m.QEEvaluation > h.meta.QEEvaluation)
+	if !c.fromEvidence || h.judge.source == nil || h.verified == nil {
+		return false
+	}
+	return m.TCBEvaluation > h.meta.TCBEvaluation || m.QEEvaluation > h.meta.QEEvaluation
 }
 
 // verifyWithSet verifies the quote with one set. If the set fails, it records the reason and returns nil without an error. It
@@ -145,12 +169,13 @@ func (h *verification) verifyWithSet(c *candidate) (*attest.Verified, error) {
 		return v, nil
 	}
 	// An expired list still proves a revocation.
-	if _, late := h.judge.verifier.Verify(h.parsed.quote, c.Collateral, h.now, attest.WithGrace(ignoreExpiry)); isPlatformRevoked(late) {
+	_, errIgnoringExpiry := h.judge.verifier.Verify(h.parsed.quote, c.Collateral, h.now, attest.WithGrace(ignoreExpiry))
+	if isPlatformRevoked(errIgnoringExpiry) {
 		h.judge.memory.noteRevoked(h.parsed.revocable)
 		h.keepRevokingSet(c)
-		return nil, late
+		return nil, errIgnoringExpiry
 	}
-	h.clockBehindSet = h.clockBehindSet || errors.Is(err, attest.ErrClock)
+	h.setNotYetValid = h.setNotYetValid || errors.Is(err, attest.ErrClock)
 	h.noteFailure(err)
 	return nil, nil
 }
@@ -173,7 +198,8 @@ func (h *verification) keepRevokingSet(c *candidate) {
 	if err != nil || h.key != (state.CollateralKey{TEE: string(r.TEE), FMSPC: r.FMSPC, CA: r.CA}) {
 		return
 	}
-	if put, err := collateralEntry(h.key, r.Set, c.Collateral); err == nil && !h.raisesEvaluationEarly(c, put.Meta) {
+	put, err := collateralEntry(h.key, r.Set, c.Collateral)
+	if err == nil && !h.raisesEvaluationEarly(c, put.Meta) {
 		h.judge.memory.keepIfNewer(put, c, h.replicated.Meta)
 	}
 }
