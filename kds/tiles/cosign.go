@@ -29,26 +29,27 @@ const (
 )
 
 // collectCosignatures asks all witnesses to sign a head. It returns their signatures as lines of a note, and an error text for each
-// witness that did not sign. The argument before is the log size that the witnesses have probably seen last.
-func (p *Publisher) collectCosignatures(ctx context.Context, h verifiedHead, before int64, log tlog.HashReader) (signed, silent []string) {
+// witness that did not sign. The argument lastSize is the log size that the witnesses have probably seen last.
+func (p *Publisher) collectCosignatures(ctx context.Context, h verifiedHead, lastSize int64, log tlog.HashReader) (signed, failures []string) {
 	ctx, cancel := context.WithTimeout(ctx, witnessTimeout)
 	defer cancel()
 	witnesses := p.Witnesses.Endpoints()
 	addresses := slices.Sorted(maps.Keys(witnesses))
-	lines, errs := make([]string, len(addresses)), make([]error, len(addresses))
+	lines := make([]string, len(addresses))
+	errs := make([]error, len(addresses))
 	var asked sync.WaitGroup
 	for i, address := range addresses {
-		asked.Go(func() { lines[i], errs[i] = p.askWitness(ctx, address, witnesses[address], h, before, log) })
+		asked.Go(func() { lines[i], errs[i] = p.askWitness(ctx, address, witnesses[address], h, lastSize, log) })
 	}
 	asked.Wait()
 	for i, address := range addresses {
 		if errs[i] != nil {
-			silent = append(silent, fmt.Sprintf("%s: %v", redact.URL(address), errs[i]))
+			failures = append(failures, fmt.Sprintf("%s: %v", redact.URL(address), errs[i]))
 		} else {
 			signed = append(signed, lines[i])
 		}
 	}
-	return signed, silent
+	return signed, failures
 }
 
 // witnessSizeError reports the log size that a witness has signed last.
@@ -58,22 +59,27 @@ func (e *witnessSizeError) Error() string {
 	return fmt.Sprintf("the last checkpoint that it signed has %d leaves", e.size)
 }
 
-// askWitness asks one witness to sign a head. It first sends the argument before as the witness's last log size. If the witness
-// reports another size, askWitness tries again with that size.
-func (p *Publisher) askWitness(ctx context.Context, address string, key note.Verifier, h verifiedHead, before int64, log tlog.HashReader) (string, error) {
-	line, err := p.postCheckpoint(ctx, address, key, h, before, log)
-	if seen, ok := errors.AsType[*witnessSizeError](err); ok && seen.size != before && seen.size <= h.N {
+// askWitness asks one witness to sign a head. It first assumes that the witness has last signed a log of lastSize leaves. If the
+// witness reports another size, askWitness tries again with that size.
+func (p *Publisher) askWitness(
+	ctx context.Context, address string, key note.Verifier, h verifiedHead, lastSize int64, log tlog.HashReader,
+) (string, error) {
+	line, err := p.postCheckpoint(ctx, address, key, h, lastSize, log)
+	if seen, ok := errors.AsType[*witnessSizeError](err); ok && seen.size != lastSize && seen.size <= h.N {
 		return p.postCheckpoint(ctx, address, key, h, seen.size, log)
 	}
 	return line, err
 }
 
-// postCheckpoint sends one request of the witness protocol.
-func (p *Publisher) postCheckpoint(ctx context.Context, address string, key note.Verifier, h verifiedHead, seen int64, log tlog.HashReader) (string, error) {
+// postCheckpoint sends one request of the witness protocol, with a consistency proof from lastSize to the head. It returns the
+// witness's signature line.
+func (p *Publisher) postCheckpoint(
+	ctx context.Context, address string, key note.Verifier, h verifiedHead, lastSize int64, log tlog.HashReader,
+) (string, error) {
 	var body bytes.Buffer
-	fmt.Fprintf(&body, "old %d\n", seen)
-	if seen > 0 {
-		proof, err := tlog.ProveTree(h.N, seen, log)
+	fmt.Fprintf(&body, "old %d\n", lastSize)
+	if lastSize > 0 {
+		proof, err := tlog.ProveTree(h.N, lastSize, log)
 		if err != nil {
 			return "", err
 		}
@@ -82,6 +88,7 @@ func (p *Publisher) postCheckpoint(ctx context.Context, address string, key note
 		}
 	}
 	body.WriteString("\n" + h.note.Note)
+
 	req, err := gateway.NewRequest(ctx, http.MethodPost, address, &body)
 	if err != nil {
 		return "", err
@@ -95,6 +102,7 @@ func (p *Publisher) postCheckpoint(ctx context.Context, address string, key note
 	if err != nil {
 		return "", err
 	}
+
 	if res.StatusCode == http.StatusConflict {
 		if size, err := strconv.ParseInt(strings.TrimSpace(string(raw)), 10, 64); err == nil && size >= 0 {
 			return "", &witnessSizeError{size}

@@ -38,28 +38,30 @@ func (g *logAppender) size() int64 { return g.written.N + int64(len(g.newLeaves)
 
 // ReadHashes implements tlog.HashReader.
 func (g *logAppender) ReadHashes(indexes []int64) ([]tlog.Hash, error) {
-	border := tlog.StoredHashCount(g.written.N)
+	writtenCount := tlog.StoredHashCount(g.written.N)
 	out := make([]tlog.Hash, len(indexes))
-	var below []int64
+	var onDisk []int64
 	for i, at := range indexes {
-		if at < border {
-			below = append(below, at)
-		} else if at -= border; at < int64(len(g.newHashes)) {
-			out[i] = g.newHashes[at]
-		} else {
+		switch {
+		case at < writtenCount:
+			onDisk = append(onDisk, at)
+		case at-writtenCount < int64(len(g.newHashes)):
+			out[i] = g.newHashes[at-writtenCount]
+		default:
 			return nil, fmt.Errorf("tiles: hash %d of a log of %d leaves", indexes[i], g.size())
 		}
 	}
-	if len(below) == 0 {
+	if len(onDisk) == 0 {
 		return out, nil
 	}
-	hashes, err := g.writtenHashes.ReadHashes(below)
+	hashes, err := g.writtenHashes.ReadHashes(onDisk)
 	if err != nil {
 		return nil, err
 	}
 	for i, at := range indexes {
-		if at < border {
-			out[i], hashes = hashes[0], hashes[1:]
+		if at < writtenCount {
+			out[i] = hashes[0]
+			hashes = hashes[1:]
 		}
 	}
 	return out, nil
@@ -71,7 +73,8 @@ func (g *logAppender) addLeaf(leaf [32]byte) error {
 	if err != nil {
 		return err
 	}
-	g.newHashes, g.newLeaves = append(g.newHashes, hashes...), append(g.newLeaves, leaf)
+	g.newHashes = append(g.newHashes, hashes...)
+	g.newLeaves = append(g.newLeaves, leaf)
 	if g.size()%flushEvery == 0 {
 		return g.flushTiles()
 	}
@@ -101,7 +104,9 @@ func (g *logAppender) flushTiles() error {
 		}
 	}
 	g.written = tlog.Tree{N: g.size(), Hash: root}
-	g.writtenHashes, g.newHashes, g.newLeaves = g.place.hashReader(g.ctx, g.dir, g.written), nil, nil
+	g.writtenHashes = g.place.hashReader(g.ctx, g.dir, g.written)
+	g.newHashes = nil
+	g.newLeaves = nil
 	return nil
 }
 
@@ -111,23 +116,27 @@ func (g *logAppender) writeLeaves(t tlog.Tile, hashes []byte) error {
 	var leaves [][32]byte
 	if start < g.written.N { // the tile's first leaves are already on the disk
 		var err error
-		if leaves, err = g.place.readLeafTile(g.ctx, g.dir, t.N, int(g.written.N-start)); err != nil {
+		leaves, err = g.place.readLeafTile(g.ctx, g.dir, t.N, int(g.written.N-start))
+		if err != nil {
 			return err
 		}
 	}
-	next := start + int64(len(leaves)) - g.written.N
-	leaves = append(leaves, g.newLeaves[next:next+int64(t.W-len(leaves))]...)
+	firstNew := start + int64(len(leaves)) - g.written.N // an index into g.newLeaves
+	missing := int64(t.W - len(leaves))
+	leaves = append(leaves, g.newLeaves[firstNew:firstNew+missing]...)
+
 	var bundle []byte
 	for i, leaf := range leaves {
-		if tlog.RecordHash(leaf[:]) != tlog.Hash(hashes[32*i:]) {
+		if tlog.RecordHash(leaf[:]) != tlog.Hash(hashes[tlog.HashSize*i:]) {
 			return fmt.Errorf("%s/%s: leaf %d was altered", g.place.name, g.dir, start+int64(i))
 		}
 		var err error
-		if bundle, err = torchwood.AppendTileEntry(bundle, leaf[:]); err != nil {
+		bundle, err = torchwood.AppendTileEntry(bundle, leaf[:])
+		if err != nil {
 			return err
 		}
 	}
-	t.L = -1
+	t.L = leafTileLevel
 	return g.writeTile(t, bundle)
 }
 
@@ -146,25 +155,25 @@ func (p *Place) writeFile(name string, data []byte) error {
 
 // partialTileDirs returns the directories of the partial tiles at the end of a log of this size.
 func partialTileDirs(dir string, size int64) (names []string) {
-	for level := -1; ; level++ {
-		width := int64(1) << (torchwood.TileHeight * (max(level, 0) + 1))
-		if level > 0 && width/torchwood.TileWidth > size {
+	for level := leafTileLevel; ; level++ {
+		leavesPerTile := int64(1) << (torchwood.TileHeight * (max(level, 0) + 1))
+		if level > 0 && leavesPerTile/torchwood.TileWidth > size { // the tree does not reach this level
 			return names
 		}
-		names = append(names, dir+"/"+torchwood.TilePath(tlog.Tile{H: torchwood.TileHeight, L: level, N: size / width, W: torchwood.TileWidth})+".p")
+		last := tlog.Tile{H: torchwood.TileHeight, L: level, N: size / leavesPerTile, W: torchwood.TileWidth}
+		names = append(names, dir+"/"+torchwood.TilePath(last)+".p")
 	}
 }
 
-// removeOldPartials removes partial tiles that are no longer needed. The arguments earlier, before and now are log sizes. The
-// partial tiles for the sizes before and now stay. Only the tiles at the end of size earlier are examined. If earlier is zero, the
-// whole directory is examined.
-func (p *Place) removeOldPartials(dir string, earlier, before, now int64) error {
-	needed := append(partialTileDirs(dir, before), partialTileDirs(dir, now)...)
-	if earlier == 0 {
+// removeOldPartials removes partial tiles that are no longer needed. It keeps those of the previous and the current log size. It
+// examines only the tiles at the end of a log of cleanedSize leaves. If cleanedSize is zero, it examines the whole directory.
+func (p *Place) removeOldPartials(dir string, cleanedSize, previousSize, currentSize int64) error {
+	needed := append(partialTileDirs(dir, previousSize), partialTileDirs(dir, currentSize)...)
+	if cleanedSize == 0 {
 		return p.removePartialsExcept(dir, needed)
 	}
 	var failed error
-	for _, name := range partialTileDirs(dir, earlier) {
+	for _, name := range partialTileDirs(dir, cleanedSize) {
 		if !slices.Contains(needed, name) {
 			failed = errors.Join(failed, os.RemoveAll(filepath.Join(p.name, filepath.FromSlash(name))))
 		}
@@ -177,12 +186,14 @@ func (p *Place) removePartialsExcept(dir string, needed []string) error {
 		if err != nil || !d.IsDir() || filepath.Ext(name) != ".p" {
 			return err
 		}
-		below, err := filepath.Rel(p.name, name)
-		if err == nil && !slices.Contains(needed, filepath.ToSlash(below)) {
-			err = os.RemoveAll(name)
-		}
+		rel, err := filepath.Rel(p.name, name)
 		if err != nil {
 			return err
+		}
+		if !slices.Contains(needed, filepath.ToSlash(rel)) {
+			if err := os.RemoveAll(name); err != nil {
+				return err
+			}
 		}
 		return fs.SkipDir
 	})

@@ -14,8 +14,8 @@ import (
 )
 
 var (
-	errOtherRoot = fmt.Errorf("%w: the nodes' leaves do not match their checkpoint", ErrLeaves)
-	errNoLeaf    = fmt.Errorf("%w: no node has leaf", ErrLeaves)
+	errRootMismatch = fmt.Errorf("%w: the nodes' leaves do not match their checkpoint", ErrLeaves)
+	errNoLeaf       = fmt.Errorf("%w: no node has leaf", ErrLeaves)
 )
 
 // appendFromAnyNode repeats appendLeaves until it succeeds. Each attempt starts with another node,
@@ -23,12 +23,14 @@ var (
 func (p *Publisher) appendFromAnyNode(ctx context.Context, place *Place, dir string, from tlog.Tree, to api.SignedHead, nodes []Node) (err error) {
 	for i := range nodes {
 		order := append(slices.Clone(nodes[i:]), nodes[:i]...)
-		if err = p.appendLeaves(ctx, place, dir, from, to, order); err == nil || ctx.Err() != nil {
+		err = p.appendLeaves(ctx, place, dir, from, to, order)
+		if err == nil || ctx.Err() != nil {
 			return err
 		}
 	}
-	// No order helps if only a node with wrong leaves still has the old ones. Without that node, they come from an earlier log.
-	if from.N == 0 && len(nodes) > 1 && errors.Is(err, errOtherRoot) {
+	// If a node with wrong leaves is the only one that still has the oldest leaves, every order uses it. So leave out one node at a
+	// time. The oldest leaves then come from an earlier published log.
+	if from.N == 0 && len(nodes) > 1 && errors.Is(err, errRootMismatch) {
 		for i := range nodes {
 			if p.appendLeaves(ctx, place, dir, from, to, slices.Concat(nodes[i+1:], nodes[:i])) == nil {
 				return nil
@@ -41,9 +43,9 @@ func (p *Publisher) appendFromAnyNode(ctx context.Context, place *Place, dir str
 // appendLeaves extends the log in dir up to the head, and checks the root.
 func (p *Publisher) appendLeaves(ctx context.Context, place *Place, dir string, from tlog.Tree, to api.SignedHead, nodes []Node) error {
 	log := place.newAppender(ctx, dir, from)
-	shelves := place.earlierLogs(to.Epoch)
+	earlierLogs := place.earlierLogs(to.Epoch)
 	for log.size() < to.N {
-		leaves, err := leavesAt(ctx, log.size(), nodes, shelves)
+		leaves, err := leavesAt(ctx, log.size(), nodes, earlierLogs)
 		if err != nil {
 			return err
 		}
@@ -57,32 +59,32 @@ func (p *Publisher) appendLeaves(ctx context.Context, place *Place, dir string, 
 		return err
 	}
 	if log.written.Hash != to.Hash {
-		return errOtherRoot
+		return errRootMismatch
 	}
 	return nil
 }
 
-// leavesAt returns leaves from an index on. It takes them from the first node that has them, or else from an earlier published log.
-// Nodes earlier in the list are preferred. If such a node has leaves from a higher index on, the result ends before that index. The
-// reason is that the other sources may have leaves that a recovery has discarded.
-func leavesAt(ctx context.Context, from int64, nodes []Node, shelves []earlierLog) ([][32]byte, error) {
-	room := uint64(math.MaxInt64)
+// leavesAt returns leaves that start at the index from. It reads them from the first node that has them, or else from an earlier
+// published log. Nodes earlier in the list are preferred. If such a node has only leaves that start at a higher index, the result
+// ends before that index, because the other sources may have leaves that a recovery has discarded.
+func leavesAt(ctx context.Context, from int64, nodes []Node, earlierLogs []earlierLog) ([][32]byte, error) {
+	limit := uint64(math.MaxInt64)
 	var failed error
 	for _, n := range nodes {
 		first, leaves, err := n.LogLeaves(ctx, uint64(from))
 		switch {
 		case err != nil:
 			failed = errors.Join(failed, err)
-		case len(leaves) == 0 || first < uint64(from):
+		case len(leaves) == 0 || first < uint64(from): // nothing usable
 		case first == uint64(from):
-			return leaves[:min(uint64(len(leaves)), room)], nil
+			return leaves[:min(uint64(len(leaves)), limit)], nil
 		default:
-			room = min(room, first-uint64(from))
+			limit = min(limit, first-uint64(from))
 		}
 	}
-	for _, s := range shelves {
-		if leaves := s.readLeaves(ctx, from, int(min(room, flushEvery))); len(leaves) > 0 {
-			return leaves[:min(uint64(len(leaves)), room)], nil
+	for _, s := range earlierLogs {
+		if leaves := s.readLeaves(ctx, from, int(min(limit, flushEvery))); len(leaves) > 0 {
+			return leaves[:min(uint64(len(leaves)), limit)], nil
 		}
 	}
 	if failed != nil {
@@ -99,14 +101,15 @@ type earlierLog struct {
 	size  int64
 }
 
-// earlierLogs returns the logs up to an epoch, the newest first. Their heads are not verified, so the caller must check the root
-// of the leaves that it takes.
+// earlierLogs returns the published logs up to an epoch, the newest first. Their heads are not verified, so the caller must check
+// the root of the leaves that it reads from them.
 func (p *Place) earlierLogs(epoch uint64) (out []earlierLog) {
 	entries, _ := os.ReadDir(p.name)
 	epochs := map[string]uint64{}
 	for _, e := range entries {
 		var n uint64
-		if _, err := fmt.Sscanf(e.Name(), "epoch-%d", &n); err == nil && e.Name() == epochDir(n) && n <= epoch {
+		_, err := fmt.Sscanf(e.Name(), "epoch-%d", &n)
+		if err == nil && e.Name() == epochDir(n) && n <= epoch {
 			epochs[e.Name()] = n
 		}
 	}
@@ -118,7 +121,7 @@ func (p *Place) earlierLogs(epoch uint64) (out []earlierLog) {
 		var origin string
 		var size int64
 		if _, err := fmt.Sscanf(note.Note, "%s\n%d\n", &origin, &size); err == nil && size > 0 {
-			out = append(out, earlierLog{p, name, size})
+			out = append(out, earlierLog{place: p, dir: name, size: size})
 		}
 	}
 	slices.SortFunc(out, func(a, b earlierLog) int { return int(epochs[b.dir]) - int(epochs[a.dir]) })
@@ -129,11 +132,13 @@ func (p *Place) earlierLogs(epoch uint64) (out []earlierLog) {
 func (s earlierLog) readLeaves(ctx context.Context, from int64, wanted int) (leaves [][32]byte) {
 	for from < s.size && len(leaves) < wanted {
 		index, skip := from/tileWidth, from%tileWidth
-		tile, err := s.place.readLeafTile(ctx, s.dir, index, int(min(tileWidth, s.size-index*tileWidth)))
+		width := min(tileWidth, s.size-index*tileWidth)
+		tile, err := s.place.readLeafTile(ctx, s.dir, index, int(width))
 		if err != nil {
 			break
 		}
-		leaves, from = append(leaves, tile[skip:]...), (index+1)*tileWidth
+		leaves = append(leaves, tile[skip:]...)
+		from = (index + 1) * tileWidth
 	}
 	return leaves
 }

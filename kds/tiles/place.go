@@ -25,9 +25,14 @@ import (
 const (
 	latestFile     = "latest"
 	checkpointFile = "checkpoint"
-	// maxBundle is the size of a full tile of leaves, in bytes. A tile of hashes is smaller.
-	maxBundle = tileWidth * (2 + 32)
-	tileWidth = torchwood.TileWidth
+
+	tileWidth     = torchwood.TileWidth
+	leafTileLevel = -1           // the value of tlog.Tile.L for a tile of leaves
+	leafSize      = 32           // bytes
+	leafEntrySize = 2 + leafSize // in a tile, each leaf has a length prefix of two bytes
+
+	// maxTileSize is the size of a full tile of leaves, in bytes. A tile of hashes is smaller.
+	maxTileSize = tileWidth * leafEntrySize
 )
 
 // ErrPlace means that a name is neither a directory nor a valid address.
@@ -37,7 +42,7 @@ var ErrPlace = errors.New("tiles: invalid log location")
 type Place struct {
 	name    string // the directory, or the URL without its login, for messages
 	address string
-	web     *http.Client // nil: a directory
+	web     *http.Client // nil for a local directory
 }
 
 // At returns the place with this name. A name that begins with https:// or http:// is a URL. The place then fetches files with the
@@ -76,11 +81,12 @@ func (p *Place) readFile(ctx context.Context, name string, limit int64) ([]byte,
 	}
 	defer body.Close()
 	raw, err := io.ReadAll(io.LimitReader(body, limit+1))
-	if err == nil && int64(len(raw)) > limit {
-		err = fmt.Errorf("more than %d bytes", limit)
-	}
 	if err != nil {
 		return nil, fmt.Errorf("%s/%s: %w", p.displayName(), name, err)
+	}
+	if int64(len(raw)) > limit {
+		tooLarge := fmt.Errorf("more than %d bytes", limit)
+		return nil, fmt.Errorf("%s/%s: %w", p.displayName(), name, tooLarge)
 	}
 	return raw, nil
 }
@@ -112,7 +118,7 @@ func epochDir(epoch uint64) string { return fmt.Sprintf("epoch-%d", epoch) }
 
 var epochForm = regexp.MustCompile(`^epoch-([1-9][0-9]{0,18})$`)
 
-// readLatestEpoch returns the newest epoch that the place names. The result is unverified.
+// readLatestEpoch returns the epoch that the file "latest" names. The result is unverified.
 func (p *Place) readLatestEpoch(ctx context.Context) (uint64, error) {
 	raw, err := p.readFile(ctx, latestFile, 64)
 	if err != nil {
@@ -171,7 +177,8 @@ func (t *tileReader) ReadTiles(tiles []tlog.Tile) ([][]byte, error) {
 		t.mu.Unlock()
 		if !known {
 			var err error
-			if raw, err = t.place.readTile(t.ctx, t.dir, tile, 32*tile.W); err != nil {
+			raw, err = t.place.readTile(t.ctx, t.dir, tile, tlog.HashSize*tile.W)
+			if err != nil {
 				return nil, err
 			}
 		}
@@ -182,10 +189,10 @@ func (t *tileReader) ReadTiles(tiles []tlog.Tile) ([][]byte, error) {
 
 // readTile returns the first size bytes of a tile. If a partial tile is gone, it reads the full tile that has replaced it.
 func (p *Place) readTile(ctx context.Context, dir string, t tlog.Tile, size int) ([]byte, error) {
-	raw, err := p.readFile(ctx, dir+"/"+torchwood.TilePath(t), maxBundle)
+	raw, err := p.readFile(ctx, dir+"/"+torchwood.TilePath(t), maxTileSize)
 	if errors.Is(err, fs.ErrNotExist) && t.W < torchwood.TileWidth {
 		t.W = torchwood.TileWidth
-		raw, err = p.readFile(ctx, dir+"/"+torchwood.TilePath(t), maxBundle)
+		raw, err = p.readFile(ctx, dir+"/"+torchwood.TilePath(t), maxTileSize)
 	}
 	if err != nil {
 		return nil, err
@@ -198,14 +205,15 @@ func (p *Place) readTile(ctx context.Context, dir string, t tlog.Tile, size int)
 
 // readLeafTile returns the leaves of one tile. It does not verify them.
 func (p *Place) readLeafTile(ctx context.Context, dir string, index int64, width int) ([][32]byte, error) {
-	raw, err := p.readTile(ctx, dir, tlog.Tile{H: torchwood.TileHeight, L: -1, N: index, W: width}, width*(2+32))
+	raw, err := p.readTile(ctx, dir, tlog.Tile{H: torchwood.TileHeight, L: leafTileLevel, N: index, W: width}, width*leafEntrySize)
 	if err != nil {
 		return nil, err
 	}
 	leaves := make([][32]byte, 0, width)
 	for len(raw) > 0 {
 		var entry []byte
-		if entry, raw, err = torchwood.ReadTileEntry(raw); err != nil || len(entry) != 32 {
+		entry, raw, err = torchwood.ReadTileEntry(raw)
+		if err != nil || len(entry) != leafSize {
 			return nil, fmt.Errorf("%s/%s: the leaves of tile %d were altered", p.displayName(), dir, index)
 		}
 		leaves = append(leaves, [32]byte(entry))

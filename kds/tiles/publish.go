@@ -43,7 +43,8 @@ func (e *ForkError) Error() string {
 // Node is a node of the cluster. A client.Client implements it.
 type Node interface {
 	LogHead(ctx context.Context) (api.LogHead, error)
-	// LogLeaves returns leaves, and the index of the first leaf. That index equals from, or is higher if the node lacks that leaf.
+	// LogLeaves returns leaves, and the index of the first leaf. That index equals from, or is higher if the node does not have that
+	// leaf.
 	LogLeaves(ctx context.Context, from uint64) (first uint64, leaves [][32]byte, err error)
 }
 
@@ -56,7 +57,7 @@ type Publisher struct {
 	Witnesses   *witness.Group // nil: no witness is asked
 	Web         *http.Client   // for witnesses; nil: http.DefaultClient
 
-	swept map[string]int64 // by directory, the log size at the last removal of partial tiles
+	lastCleanupSize map[string]int64 // by directory, the log size at the last removal of partial tiles
 }
 
 // Published describes the log after a call of Publish.
@@ -81,22 +82,25 @@ func (p *Publisher) Publish(ctx context.Context, nodes []Node) (*Published, erro
 	if err != nil {
 		return nil, err
 	}
-	place, dir := &Place{name: p.Dir}, epochDir(heads[0].Epoch)
-	named, err := place.readLatestEpoch(ctx)
+	epoch := heads[0].Epoch
+	place := &Place{name: p.Dir}
+	dir := epochDir(epoch)
+	latestEpoch, err := place.readLatestEpoch(ctx)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
-	if named > heads[0].Epoch { // servers of an earlier epoch may still run
-		return nil, fmt.Errorf("%w of epoch %d, which is published: those that answer are of epoch %d, which has ended", ErrSilent, named, heads[0].Epoch)
+	if latestEpoch > epoch { // servers of an earlier epoch may still run
+		return nil, fmt.Errorf("%w of epoch %d, which is published: those that answer are of epoch %d, which has ended", ErrSilent, latestEpoch, epoch)
 	}
-	have, err := p.publishedHead(ctx, place, heads[0].Epoch)
+
+	published, err := p.publishedHead(ctx, place, epoch)
 	if err != nil {
 		return nil, err
 	}
 	newest := heads[0]
-	if have.N >= newest.N { // the nodes that answer may be behind
-		newest = have
-	} else if err := p.extendOrRebuild(ctx, place, have, newest, nodes); err != nil {
+	if published.N >= newest.N { // the nodes that answer may be behind
+		newest = published
+	} else if err := p.extendOrRebuild(ctx, place, published, newest, nodes); err != nil {
 		return nil, p.saveForkProof(err)
 	}
 	log := place.hashReader(ctx, dir, newest.Tree)
@@ -105,23 +109,17 @@ func (p *Publisher) Publish(ctx context.Context, nodes []Node) (*Published, erro
 			return nil, p.saveForkProof(err)
 		}
 	}
-	out := &Published{Epoch: newest.Epoch, Size: newest.N, Root: api.ID(newest.Hash), New: newest.N - have.N}
-	// A publisher may have stopped after writing the head and before writing the file latest. Watchers follow only that file.
-	if out.New == 0 && named == newest.Epoch && (p.Witnesses == nil || p.Witnesses.Satisfied([]byte(newest.note.Note))) {
+
+	out := &Published{Epoch: newest.Epoch, Size: newest.N, Root: api.ID(newest.Hash), New: newest.N - published.N}
+	// Even without new leaves, the file "latest" must be up to date. A publisher may have stopped after writing the head and before
+	// writing that file, and watchers follow only that file.
+	upToDate := out.New == 0 && latestEpoch == newest.Epoch
+	if upToDate && (p.Witnesses == nil || p.Witnesses.Satisfied([]byte(newest.note.Note))) {
 		return out, nil
 	}
 	if p.Witnesses != nil {
-		newest.note = withoutCosignatures(newest.note)
-		var signed []string
-		signed, out.Silent = p.collectCosignatures(ctx, newest, have.N, log)
-		for _, line := range signed {
-			if len(newest.note.Note)+len(line) <= api.MaxCosignedNote { // otherwise nobody could read the head, not even this publisher
-				newest.note.Note += line
-				out.Witnessed++
-			}
-		}
-		if !p.Witnesses.Satisfied([]byte(newest.note.Note)) {
-			return nil, fmt.Errorf("%w: %d have signed the new checkpoint, which does not satisfy the witness policy; the published log is unchanged: %q", ErrWitnesses, out.Witnessed, out.Silent)
+		if err := p.cosignHead(ctx, &newest, published.N, log, out); err != nil {
+			return nil, err
 		}
 	}
 	if err := place.writeFile(dir+"/"+checkpointFile, []byte(newest.note.Note)); err != nil {
@@ -130,11 +128,31 @@ func (p *Publisher) Publish(ctx context.Context, nodes []Node) (*Published, erro
 	if err := place.writeFile(latestFile, []byte(dir+"\n")); err != nil {
 		return nil, err
 	}
+
 	// Remove a partial tile only if its full tile already existed at the previous head. Readers of the previous head may still need
 	// the other partial tiles.
-	earlier := p.swept[dir]
-	p.swept = map[string]int64{dir: have.N}
-	return out, place.removeOldPartials(dir, earlier, have.N, newest.N)
+	cleanedSize := p.lastCleanupSize[dir]
+	p.lastCleanupSize = map[string]int64{dir: published.N}
+	return out, place.removeOldPartials(dir, cleanedSize, published.N, newest.N)
+}
+
+// cosignHead replaces the witnesses' signatures on head with new ones, and reports in out who has signed. It fails unless the new
+// signatures satisfy the witness policy.
+func (p *Publisher) cosignHead(ctx context.Context, head *verifiedHead, lastSize int64, log tlog.HashReader, out *Published) error {
+	head.note = withoutCosignatures(head.note)
+	signed, failures := p.collectCosignatures(ctx, *head, lastSize, log)
+	out.Silent = failures
+	for _, line := range signed {
+		if len(head.note.Note)+len(line) <= api.MaxCosignedNote { // otherwise nobody could read the head, not even this publisher
+			head.note.Note += line
+			out.Witnessed++
+		}
+	}
+	if !p.Witnesses.Satisfied([]byte(head.note.Note)) {
+		return fmt.Errorf("%w: %d have signed the new checkpoint, which does not satisfy the witness policy; the published log is unchanged: %q",
+			ErrWitnesses, out.Witnessed, out.Silent)
+	}
+	return nil
 }
 
 // withoutCosignatures keeps only the first signature, which is the cluster's.
@@ -150,14 +168,16 @@ func (p *Publisher) fetchHeads(ctx context.Context, nodes []Node) ([]verifiedHea
 	var failed error
 	for _, n := range nodes {
 		note, err := n.LogHead(ctx)
-		if err == nil {
-			var signed api.SignedHead
-			if signed, err = note.Open(p.IdentityKey, p.ClusterID); err == nil {
-				heads = append(heads, verifiedHead{signed, note})
-				continue
-			}
+		if err != nil {
+			failed = errors.Join(failed, err)
+			continue
 		}
-		failed = errors.Join(failed, err)
+		signed, err := note.Open(p.IdentityKey, p.ClusterID)
+		if err != nil {
+			failed = errors.Join(failed, err)
+			continue
+		}
+		heads = append(heads, verifiedHead{signed, note})
 	}
 	if len(heads) == 0 {
 		return nil, fmt.Errorf("%w: %w", ErrSilent, failed)
@@ -216,32 +236,45 @@ func (p *Publisher) saveForkProof(err error) error {
 	one, _ := fork.One.Open(p.IdentityKey, p.ClusterID)
 	other, _ := fork.Other.Open(p.IdentityKey, p.ClusterID)
 	name := fmt.Sprintf("fork-%d-%.8s-%.8s.txt", one.Epoch, api.ID(one.Hash), api.ID(other.Hash))
-	kept := (&Place{name: p.Dir}).writeFile(name, []byte(fork.One.Note+"\n"+fork.Other.Note))
-	return errors.Join(fmt.Errorf("%w; they are in %s", err, filepath.Join(p.Dir, name)), kept)
+	place := &Place{name: p.Dir}
+	writeErr := place.writeFile(name, []byte(fork.One.Note+"\n"+fork.Other.Note))
+	return errors.Join(fmt.Errorf("%w; they are in %s", err, filepath.Join(p.Dir, name)), writeErr)
 }
 
 // extendOrRebuild adds the missing leaves up to a head. If the published files are damaged, it replaces them.
-func (p *Publisher) extendOrRebuild(ctx context.Context, place *Place, have, to verifiedHead, nodes []Node) error {
+func (p *Publisher) extendOrRebuild(ctx context.Context, place *Place, published, to verifiedHead, nodes []Node) error {
 	dir := epochDir(to.Epoch)
-	failed := p.appendFromAnyNode(ctx, place, dir, have.Tree, to.SignedHead, nodes)
-	if failed == nil || ctx.Err() != nil || have.N == 0 || errors.Is(failed, errNoLeaf) {
-		return failed
+	extendErr := p.appendFromAnyNode(ctx, place, dir, published.Tree, to.SignedHead, nodes)
+	if extendErr == nil {
+		return nil
 	}
+	rebuildCanHelp := ctx.Err() == nil && published.N != 0 && !errors.Is(extendErr, errNoLeaf)
+	if !rebuildCanHelp {
+		return extendErr
+	}
+
 	// Either the files are damaged, or the new head does not follow them. To find out which, build the log again in another
 	// directory.
 	fresh := fmt.Sprintf("%s.%d", dir, to.N)
 	defer os.RemoveAll(filepath.Join(p.Dir, fresh))
 	if err := p.appendFromAnyNode(ctx, place, fresh, tlog.Tree{}, to.SignedHead, nodes); err != nil {
-		if errors.Is(failed, errOtherRoot) && errors.Is(err, errOtherRoot) { // only the other history's leaves could prove a fork
-			name := fmt.Sprintf("unproven-fork-%d-%d.txt", to.Epoch, have.N)
-			return errors.Join(fmt.Errorf("%w. The log may have forked before the nodes' oldest leaf, or their leaves are damaged. Nothing was published; both checkpoints are in %s",
-				failed, filepath.Join(p.Dir, name)), place.writeFile(name, []byte(have.note.Note+"\n"+to.note.Note)))
+		if errors.Is(extendErr, errRootMismatch) && errors.Is(err, errRootMismatch) {
+			// This may be a fork, but only the other history's leaves could prove that.
+			name := fmt.Sprintf("unproven-fork-%d-%d.txt", to.Epoch, published.N)
+			suspected := fmt.Errorf(
+				"%w. The log may have forked before the nodes' oldest leaf, or their leaves are damaged. Nothing was published; both checkpoints are in %s",
+				extendErr, filepath.Join(p.Dir, name))
+			writeErr := place.writeFile(name, []byte(published.note.Note+"\n"+to.note.Note))
+			return errors.Join(suspected, writeErr)
 		}
-		return fmt.Errorf("%w. The published log is unchanged: restore any damaged files from a backup", failed)
+		return fmt.Errorf("%w. The published log is unchanged: restore any damaged files from a backup", extendErr)
 	}
-	if err := checkSameLog(place.hashReader(ctx, fresh, to.Tree), to, have); err != nil {
+	if err := checkSameLog(place.hashReader(ctx, fresh, to.Tree), to, published); err != nil {
 		return err
 	}
-	old := filepath.Join(p.Dir, dir)
-	return errors.Join(durable.Rename(old, fmt.Sprintf("%s.damaged-%d", old, time.Now().Unix())), durable.Rename(filepath.Join(p.Dir, fresh), old))
+
+	current := filepath.Join(p.Dir, dir)
+	moveAsideErr := durable.Rename(current, fmt.Sprintf("%s.damaged-%d", current, time.Now().Unix()))
+	replaceErr := durable.Rename(filepath.Join(p.Dir, fresh), current)
+	return errors.Join(moveAsideErr, replaceErr)
 }

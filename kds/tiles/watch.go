@@ -45,14 +45,15 @@ type Sight struct {
 type Recovered struct {
 	From uint64 // the epoch of the last Look
 	Kept int64  // leaves of the old log that the new log keeps
-	Lost int64  // published leaves of the old log that the new log lacks
+	Lost int64  // published leaves of the old log that are missing from the new log
 	// LostBetween counts further leaves that are gone. They were published in epochs after From and before the new epoch. The
 	// watcher has not seen those epochs.
 	LostBetween int64
 }
 
 // Look reads the newest head, and checks that the log has only grown. The argument seen is the Note of the last Look, or zero for
-// the first call. ErrBack, ErrWitnesses and a *ForkError are faults of the log. Other errors are faults of the place.
+// the first call. ErrBack, ErrWitnesses and a *ForkError are faults of the log. Other errors are faults of the server or directory
+// that holds its files.
 func (w *Watcher) Look(ctx context.Context, seen api.LogHead) (*Sight, error) {
 	var last verifiedHead
 	if seen.Note != "" {
@@ -75,9 +76,10 @@ func (w *Watcher) Look(ctx context.Context, seen api.LogHead) (*Sight, error) {
 	}
 	out := &Sight{Note: now.note, Epoch: now.Epoch, Size: now.N, Root: api.ID(now.Hash), New: now.N}
 	switch {
-	case last.Epoch == 0:
+	case last.Epoch == 0: // the first Look has nothing to compare with
 	case last.Epoch < epoch:
-		if out.Recovered, err = w.compareEpochs(ctx, last, epochLog{now, log}); err != nil {
+		out.Recovered, err = w.compareEpochs(ctx, last, epochLog{now, log})
+		if err != nil {
 			return nil, err
 		}
 		out.New = now.N - min(out.Recovered.Kept, last.N)
@@ -98,11 +100,11 @@ type epochLog struct {
 
 // compareEpochs compares the log of a new epoch with all logs that were published since the last Look.
 func (w *Watcher) compareEpochs(ctx context.Context, last verifiedHead, now epochLog) (*Recovered, error) {
-	before, old, err := w.openLog(ctx, last.Epoch) // it may have grown after the last look
-	if err == nil {
-		err = checkExtends(old, before, last)
-	}
+	before, old, err := w.openLog(ctx, last.Epoch) // it may have grown after the last Look
 	if err != nil {
+		return nil, err
+	}
+	if err := checkExtends(old, before, last); err != nil {
 		return nil, err
 	}
 	kept, err := commonPrefixLength(old, now.hashes, min(before.N, now.N))
@@ -110,6 +112,7 @@ func (w *Watcher) compareEpochs(ctx context.Context, last verifiedHead, now epoc
 		return nil, err
 	}
 	r := &Recovered{From: last.Epoch, Kept: kept, Lost: before.N - kept}
+
 	counted := []epochLog{now, {before, old}}
 	for epoch := last.Epoch + 1; epoch < now.Epoch && ctx.Err() == nil; epoch++ { // bounded, because the cluster has signed both epochs
 		between, hashes, err := w.openLog(ctx, epoch)
@@ -147,10 +150,13 @@ func checkExtends(log tlog.HashReader, now, last verifiedHead) error {
 // openWitnessedLog is like openLog, and demands that enough witnesses have signed the head.
 func (w *Watcher) openWitnessedLog(ctx context.Context, epoch uint64) (verifiedHead, tlog.HashReader, error) {
 	now, log, err := w.openLog(ctx, epoch)
-	if err == nil && w.Witnesses != nil && !w.Witnesses.Satisfied([]byte(now.note.Note)) {
-		err = fmt.Errorf("%w have signed the checkpoint of %d leaves", ErrWitnesses, now.N)
+	if err != nil {
+		return now, log, err
 	}
-	return now, log, err
+	if w.Witnesses != nil && !w.Witnesses.Satisfied([]byte(now.note.Note)) {
+		return now, log, fmt.Errorf("%w have signed the checkpoint of %d leaves", ErrWitnesses, now.N)
+	}
+	return now, log, nil
 }
 
 // openLog returns the published log of an epoch, under its verified head.
@@ -160,10 +166,13 @@ func (w *Watcher) openLog(ctx context.Context, epoch uint64) (verifiedHead, tlog
 		return verifiedHead{}, nil, err
 	}
 	signed, err := note.Open(w.IdentityKey, w.ClusterID)
-	if err == nil && signed.Epoch != epoch {
-		err = fmt.Errorf("%w: it belongs to epoch %d, not %d", api.ErrLogHead, signed.Epoch, epoch)
+	if err != nil {
+		return verifiedHead{}, nil, err
 	}
-	return verifiedHead{signed, note}, w.Place.hashReader(ctx, epochDir(epoch), signed.Tree), err
+	if signed.Epoch != epoch {
+		return verifiedHead{}, nil, fmt.Errorf("%w: it belongs to epoch %d, not %d", api.ErrLogHead, signed.Epoch, epoch)
+	}
+	return verifiedHead{signed, note}, w.Place.hashReader(ctx, epochDir(epoch), signed.Tree), nil
 }
 
 // commonPrefixLength returns how many leading leaves two logs share, at most limit.
