@@ -20,16 +20,16 @@ import (
 )
 
 const (
-	// LegacyFile has the leaves that software releases up to 0.9 wrote, each at the position of its index.
+	// LegacyFile holds the leaves that software releases up to 0.9 wrote, each at the position of its index.
 	LegacyFile = "log.leaves"
 	// LeafSize is the size of a leaf in bytes. In a file, zeros stand for a leaf that this machine has not seen.
 	LeafSize = 32
 
 	segmentDir    = "leaves"
 	segmentLeaves = 8192
-	collectEvery  = 16      // entries; the state machine remembers the leaves of at least 36
-	maxPending    = 1 << 20 // leaves that wait in memory for a disk that fails
-	maxRemovals   = 256     // in one call, because each boot searches for old segments from number 0 on
+	collectEvery  = 16      // applied entries between two collections; the state machine remembers the leaves of at least 36
+	maxPending    = 1 << 20 // leaves that may wait in memory while the disk fails
+	maxRemovals   = 256     // segments removed in one call, because each boot searches for old segments from number 0 on
 
 	maxApplyWait = time.Second
 )
@@ -37,41 +37,43 @@ const (
 // Leaves keeps leaves for publishers of the log. The replicated state has only the hashes that the next tree head needs.
 // The host controls the files, so a publisher compares all leaves with a signed head.
 type Leaves struct {
-	Recent    func(from uint64) (first uint64, leaves [][32]byte) // the state machine's memory
+	Recent    func(from uint64) (first uint64, leaves [][32]byte) // returns the leaves that the state machine still has in memory
 	Dir       string
 	Allowance uint64 // bytes; a segment is removed when all its leaves are further than this from the end of the log
 	Log       *slog.Logger
 
 	Oldest  atomic.Uint64 // leaves below this index were dropped
-	Missed  atomic.Uint64 // leaves in gaps since this boot's first leaf
-	NoSpace atomic.Bool   // leaves wait for disk space
+	Missed  atomic.Uint64 // the number of leaves that were lost in gaps since this boot's first leaf
+	NoSpace atomic.Bool   // whether leaves are waiting for disk space
 
 	// Only NoteApplied uses these.
 	applied int
-	flushed chan struct{} // closed when its last Flush has ended
+	flushed chan struct{} // closed when the last Flush that NoteApplied started has ended
 
-	mu      sync.Mutex // never held during I/O
-	pending [][32]byte // not written yet; they end at next
-	next    uint64
-	gapless uint64 // this boot has seen all leaves from this index on
+	mu          sync.Mutex // never held during I/O
+	pending     [][32]byte // not written yet; they end at next
+	next        uint64     // the index of the next leaf to collect
+	gaplessFrom uint64     // this boot has seen all leaves from this index on
 
-	writing      sync.Mutex // held during Flush
-	checkedStart bool
-	nextRemoval  uint64 // a segment's number
-	warned       bool
-	failing      bool
+	writing           sync.Mutex // held during Flush
+	checkedStart      bool
+	nextRemoval       uint64 // the number of the next segment to remove
+	warnedOfAllowance bool
+	failing           bool
 }
 
 // NoteApplied must be called after each applied entry. It waits for the disk if many leaves are pending, so a slow disk
 // slows key releases down and loses no leaf. The wait is bounded, because a leader that applies nothing stops the cluster.
 func (l *Leaves) NoteApplied() {
-	if l.applied++; l.applied%collectEvery != 0 {
+	l.applied++
+	if l.applied%collectEvery != 0 {
 		return
 	}
 	l.mu.Lock()
 	l.collectRecent()
 	pending := len(l.pending)
 	l.mu.Unlock()
+
 	select {
 	case <-l.flushed:
 		l.flushed = nil
@@ -80,11 +82,12 @@ func (l *Leaves) NoteApplied() {
 	if pending < api.MaxLeaves || l.flushed != nil {
 		return
 	}
+
 	done := make(chan struct{})
 	l.flushed = done
 	go func() {
 		defer close(done)
-		_ = l.Flush() // it logs, and the leaves stay pending
+		_ = l.Flush() // Flush logs its error, and the leaves stay pending
 	}()
 	select {
 	case <-done:
@@ -98,7 +101,8 @@ func (l *Leaves) Flush() error {
 	defer l.writing.Unlock()
 	l.mu.Lock()
 	logSize := l.collectRecent()
-	first, pending := l.firstPending(), l.pending
+	first := l.firstPending()
+	pending := l.pending
 	l.mu.Unlock()
 	if len(pending) > 0 && !l.checkedStart {
 		l.checkedStart = true
@@ -111,24 +115,31 @@ func (l *Leaves) Flush() error {
 
 func (l *Leaves) firstPending() uint64 { return l.next - uint64(len(l.pending)) }
 
+// collectRecent moves the state machine's new leaves to the pending leaves, and returns the size of the log. After a gap, or if too
+// many leaves are pending, it discards the pending leaves. The caller holds mu.
 func (l *Leaves) collectRecent() (logSize uint64) {
 	first, leaves := l.Recent(l.next)
 	if len(leaves) == 0 {
 		return first
 	}
 	if first != l.next || len(l.pending) >= maxPending {
-		if from := l.firstPending(); l.next > 0 && first > from {
+		from := l.firstPending()
+		if l.next > 0 && first > from {
 			l.Missed.Add(first - from)
-			l.Log.Warn("this node has a gap in the transparency log, because it fell behind or could not write; publishing needs another node's leaves", "from", from, "to", first)
+			l.Log.Warn("this node has a gap in the transparency log, because it fell behind or could not write; publishing needs another node's leaves",
+				"from", from, "to", first)
 		}
-		l.pending, l.gapless = nil, first
+		l.pending = nil
+		l.gaplessFrom = first
 	}
-	l.pending, l.next = append(l.pending, leaves...), first+uint64(len(leaves))
+	l.pending = append(l.pending, leaves...)
+	l.next = first + uint64(len(leaves))
 	return l.next
 }
 
 func (l *Leaves) writeAndTrim(logSize, first uint64, pending [][32]byte) error {
-	trimErr, writeErr := l.dropOldSegments(logSize), l.writePending(first, pending)
+	trimErr := l.dropOldSegments(logSize)
+	writeErr := l.writePending(first, pending)
 	err := cmp.Or(writeErr, trimErr)
 	if err != nil && !l.failing {
 		l.Log.Warn("this node cannot update the transparency log's leaves on its disk; it keeps new ones in memory and tries again", "reason", err)
@@ -162,7 +173,9 @@ func (l *Leaves) writePending(first uint64, pending [][32]byte) error {
 		if err := errors.Join(err, file.Close()); err != nil {
 			return err
 		}
-		first, pending = first+uint64(count), pending[count:]
+		first += uint64(count)
+		pending = pending[count:]
+
 		l.mu.Lock()
 		if first == l.next {
 			l.pending = nil
@@ -176,16 +189,18 @@ func (l *Leaves) writePending(first uint64, pending [][32]byte) error {
 
 func (l *Leaves) dropOldSegments(logSize uint64) error {
 	kept := l.Allowance / LeafSize
-	if logSize > kept/2 && !l.warned {
-		l.warned = true
-		l.Log.Warn("this node keeps only the newest leaves of the transparency log; run 'claviger log publish' regularly, and back up its folder", "log_size", logSize, "keeps", kept)
+	if logSize > kept/2 && !l.warnedOfAllowance {
+		l.warnedOfAllowance = true
+		l.Log.Warn("this node keeps only the newest leaves of the transparency log; run 'claviger log publish' regularly, and back up its folder",
+			"log_size", logSize, "keeps", kept)
 	}
 	firstKept := (logSize - min(logSize, kept)) / segmentLeaves
 	l.Oldest.Store(firstKept * segmentLeaves)
 	if l.nextRemoval >= firstKept {
 		return nil
 	}
-	for end := min(firstKept, l.nextRemoval+maxRemovals); l.nextRemoval < end; l.nextRemoval++ {
+	end := min(firstKept, l.nextRemoval+maxRemovals)
+	for ; l.nextRemoval < end; l.nextRemoval++ {
 		if err := os.Remove(l.segmentPath(l.nextRemoval)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
@@ -197,23 +212,28 @@ func (l *Leaves) dropOldSegments(logSize uint64) error {
 	return nil
 }
 
-// From returns leaves from memory, or else from the files, which earlier boots may have written. If this node lacks the leaf at
-// from, the result begins at a later leaf.
+// From returns leaves from memory, or else from the files, which earlier boots may have written. If this node does not have the leaf
+// at from, the result begins at a later leaf.
 func (l *Leaves) From(from uint64) (first uint64, leaves [][32]byte) {
 	recent, leaves := l.Recent(from)
 	if recent <= from {
 		return recent, leaves
 	}
 	l.mu.Lock()
-	gapless, pending, written := l.gapless, l.pending, l.firstPending()
+	gaplessFrom := l.gaplessFrom
+	pending := l.pending
+	firstPending := l.firstPending()
 	l.mu.Unlock()
-	oldest, end := max(from, l.Oldest.Load()), recent
+	oldest := max(from, l.Oldest.Load())
+	end := recent
 	if len(pending) > 0 {
-		end = min(end, written)
+		end = min(end, firstPending)
 	}
-	for _, first := range slices.Compact([]uint64{from, oldest, max(oldest, gapless)}) {
-		if first >= written && first-written < uint64(len(pending)) {
-			return first, pending[first-written:]
+
+	// Try the requested leaf, then the oldest leaf that was not dropped, and then the first leaf after the last gap.
+	for _, first := range slices.Compact([]uint64{from, oldest, max(oldest, gaplessFrom)}) {
+		if first >= firstPending && first-firstPending < uint64(len(pending)) {
+			return first, pending[first-firstPending:]
 		}
 		if stored := l.readStored(first, end); len(stored) > 0 {
 			return first, stored
@@ -229,14 +249,15 @@ func (l *Leaves) readStored(from, to uint64) [][32]byte {
 	}
 	offset := from % segmentLeaves
 	count := min(to-from, api.MaxLeaves, segmentLeaves-offset)
-	leaves := make([][32]byte, count+1)
+	leaves := make([][32]byte, count+1) // the extra leaf stays zero, so the search below always finds an end
 	// Segments come last, because they replace the leaves that a recovery has discarded.
 	overlayFile(leaves[:count], filepath.Join(l.Dir, LegacyFile), from)
 	overlayFile(leaves[:count], l.segmentPath(from/segmentLeaves), offset)
 	return leaves[:slices.Index(leaves, [32]byte{})]
 }
 
-// overlayFile copies the leaves that a file has, from a position on.
+// overlayFile reads leaves from a file into the slice, starting at a position in the file. Where the file has zeros or has ended,
+// the slice keeps its values.
 func overlayFile(leaves [][32]byte, path string, position uint64) {
 	file, err := os.Open(path)
 	if err != nil {

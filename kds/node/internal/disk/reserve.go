@@ -13,10 +13,10 @@ import (
 )
 
 const (
-	minFree   = 1 << 20  // with less free space beside the reserve, the disk counts as full
-	lowFree   = 2 << 30  // with less, and less than a fifth of the disk, the node warns
-	spendMore = 16 << 10 // beyond the size of a write, for the file system's own blocks
-	warnEvery = time.Hour
+	minFree     = 1 << 20  // with less free space beside the reserve, the disk counts as full
+	lowFree     = 2 << 30  // with less free space, and less than a fifth of the disk, the node warns
+	spendMargin = 16 << 10 // freed beyond the size of a write, for the file system's own blocks
+	warnEvery   = time.Hour
 )
 
 // Reserve is preallocated space that only the archive can use. It is an open file without a name, so no backup copies it, and the
@@ -43,18 +43,23 @@ func (r *Reserve) Refill() {
 	free, total := measureSpace(r.Dir)
 	r.Free.Store(free)
 	r.Total.Store(total)
-	missing := max(0, min(r.Size, cmp.Or(total/8, r.Size))-r.Held.Load())
+	target := min(r.Size, cmp.Or(total/8, r.Size))
+	missing := max(0, target-r.Held.Load())
 	full := total > 0 && free < missing+minFree
 	if !full && missing > 0 {
 		err := r.growFile(missing)
-		if full = durable.IsFull(err); err != nil && !full {
+		full = durable.IsFull(err)
+		if err != nil && !full {
 			r.Size = 0
 			r.Log.Warn("this node cannot reserve disk space for its archive", "reason", err)
 		}
 	}
-	switch r.Full.Store(full); {
+	r.Full.Store(full)
+
+	switch {
 	case full && !r.loggedFull:
-		r.Log.Error("the data disk is full, so this node refuses new writes; free some space, and it resumes without a restart", "free_bytes", free, "needed_bytes", missing+minFree)
+		r.Log.Error("the data disk is full, so this node refuses new writes; free some space, and it resumes without a restart",
+			"free_bytes", free, "needed_bytes", missing+minFree)
 	case !full && r.loggedFull:
 		r.Log.Info("the data disk has space again")
 	case free < min(total/5, lowFree) && time.Since(r.warnedAt) >= warnEvery:
@@ -66,7 +71,8 @@ func (r *Reserve) Refill() {
 
 func (r *Reserve) growFile(bytes int64) (err error) {
 	if r.file == nil {
-		if r.file, err = os.CreateTemp(r.Dir, ".reserve"); err != nil {
+		r.file, err = os.CreateTemp(r.Dir, ".reserve")
+		if err != nil {
 			return err
 		}
 		if err := os.Remove(r.file.Name()); err != nil {
@@ -74,7 +80,8 @@ func (r *Reserve) growFile(bytes int64) (err error) {
 		}
 	}
 	held := r.Held.Load()
-	if err = preallocate(r.file, held, bytes); err != nil && !durable.IsFull(err) {
+	err = preallocate(r.file, held, bytes)
+	if err != nil && !durable.IsFull(err) {
 		err = writeFiller(r.file, held, bytes)
 	}
 	if err != nil {
@@ -86,23 +93,29 @@ func (r *Reserve) growFile(bytes int64) (err error) {
 }
 
 // writeFiller writes random bytes, because a file system may store zeros as a hole.
-func writeFiller(file *os.File, offset, bytes int64) (err error) {
+func writeFiller(file *os.File, offset, bytes int64) error {
 	block := make([]byte, 1<<20)
 	rand.Read(block)
-	for done := int64(0); done < bytes && err == nil; done += int64(len(block)) {
-		_, err = file.WriteAt(block[:min(int64(len(block)), bytes-done)], offset+done)
+	for done := int64(0); done < bytes; done += int64(len(block)) {
+		size := min(int64(len(block)), bytes-done)
+		if _, err := file.WriteAt(block[:size], offset+done); err != nil {
+			return err
+		}
 	}
-	return err
+	return nil
 }
 
-// Spend frees space for one write, and reports whether the reserve had any. It frees no more, because the program that has filled
-// the disk would take it.
+// Spend frees space for one write, and reports whether the reserve had any. It frees no more than that, because the program that has
+// filled the disk would use up the rest.
 func (r *Reserve) Spend(bytes int) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.Full.Store(true)
-	left := max(0, r.Held.Load()-int64(bytes)-spendMore)
-	if r.Held.Load() == 0 || r.file.Truncate(left) != nil {
+	left := max(0, r.Held.Load()-int64(bytes)-spendMargin)
+	if r.Held.Load() == 0 {
+		return false
+	}
+	if err := r.file.Truncate(left); err != nil {
 		return false
 	}
 	_ = r.file.Sync() // a journalling file system reuses blocks only after a commit

@@ -7,7 +7,7 @@ import (
 	"syscall"
 )
 
-// measureSpace returns zeros if the file system does not say.
+// measureSpace returns the free and the total bytes of a file system, or zeros if it does not report them.
 func measureSpace(dir string) (free, total int64) {
 	var stat syscall.Statfs_t
 	if syscall.Statfs(dir, &stat) != nil {
