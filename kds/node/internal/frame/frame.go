@@ -49,7 +49,9 @@ func SendUpTo(c net.Conn, k Kind, v any, limit int) error {
 		return fmt.Errorf("%w: message of %d bytes", ErrProtocol, len(body))
 	}
 	c.SetDeadline(time.Now().Add(Step))
-	frame := append(framing.AppendHead(make([]byte, 0, framing.HeadSize+len(body)), k, len(body)), body...)
+	frame := make([]byte, 0, framing.HeadSize+len(body))
+	frame = framing.AppendHead(frame, k, len(body))
+	frame = append(frame, body...)
 	defer clear(frame)
 	_, err = c.Write(frame)
 	return err
