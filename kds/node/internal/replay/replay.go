@@ -20,12 +20,13 @@ var ErrUnread = errors.New("its records cannot be replayed")
 
 // Outcome is the result of a replay.
 type Outcome struct {
-	Machine       *state.Heads       // the state, with the heads that its release log has had during the replay
+	Machine       *state.Heads       // the state, with the heads that its transparency log has had during the replay
 	Servers       []raftstore.Member // of the last configuration
 	Source        api.RecoverySource // identifies this history in a recovery statement
 	runningHashes []chainPoint       // sorted by index
 }
 
+// chainPoint is the running hash of a log after the entry at index.
 type chainPoint struct {
 	index uint64
 	hash  [32]byte
@@ -53,10 +54,18 @@ func Of(h *history.History, clusterID api.ID) (*Outcome, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Outcome{Machine: machine, Servers: servers, runningHashes: runningHashesOf(h), Source: api.RecoverySource{
-		Epoch: h.Chain.Epoch, ServerID: api.ID(h.Chain.Server), Applied: v.Applied, Term: replayed.Term, Chain: replayed.Chain,
-		StateSHA256: sha256.Sum256(raw), LogSize: v.Log.Size, LogRoot: v.Log.Root, NodePolicy: v.NodePolicy,
-	}}, nil
+	source := api.RecoverySource{
+		Epoch:       h.Chain.Epoch,
+		ServerID:    api.ID(h.Chain.Server),
+		Applied:     v.Applied,
+		Term:        replayed.Term,
+		Chain:       replayed.Chain,
+		StateSHA256: sha256.Sum256(raw),
+		LogSize:     v.Log.Size,
+		LogRoot:     v.Log.Root,
+		NodePolicy:  v.NodePolicy,
+	}
+	return &Outcome{Machine: machine, Servers: servers, Source: source, runningHashes: runningHashesOf(h)}, nil
 }
 
 // Has reports whether a server is in the last configuration.
