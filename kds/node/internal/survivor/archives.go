@@ -12,7 +12,7 @@ import (
 	"github.com/claviger/claviger/raftstore/history"
 )
 
-// maxSealed bounds one sealed record, so that a batch fits a message. No server writes a longer record.
+// maxSealed bounds one sealed (encrypted) record, so that a batch fits into a message. No server writes a longer record.
 const maxSealed = maxRecordsMessage / 2
 
 // sealedBatch is the next part of an archive.
@@ -40,21 +40,25 @@ func OpenArchives(c net.Conn, openerOf func(raftstore.ServerID) (*raftstore.Open
 	}
 	var o *raftstore.Opener
 	for {
-		k, body, err := frame.ReceiveUpTo(c, maxRecordsMessage, Patience) // the boot replays an archive in between
+		// The timeout is long, because the boot may replay an archive between two batches.
+		k, body, err := frame.ReceiveUpTo(c, maxRecordsMessage, Patience)
 		if errors.Is(err, io.EOF) {
 			return nil
 		}
-		var batch sealedBatch
-		if err == nil {
-			err = frame.DecodeUpTo(k, body, kindSealed, &batch, maxRecordsMessage)
-		}
-		if err == nil && (batch.First || o == nil) {
-			o, err = openerOf(batch.Server)
-		}
-		if err == nil {
-			err = frame.SendUpTo(c, kindOpened, batch.openRecords(o), maxRecordsMessage)
-		}
 		if err != nil {
+			return err
+		}
+		var batch sealedBatch
+		if err := frame.DecodeUpTo(k, body, kindSealed, &batch, maxRecordsMessage); err != nil {
+			return err
+		}
+		if batch.First || o == nil {
+			o, err = openerOf(batch.Server)
+			if err != nil {
+				return err
+			}
+		}
+		if err := frame.SendUpTo(c, kindOpened, batch.openRecords(o), maxRecordsMessage); err != nil {
 			return err
 		}
 	}
@@ -93,11 +97,13 @@ func (o *Opener) Err() error { return o.err }
 // Inspect is history.Inspect with the survivor's key.
 func (o *Opener) Inspect(sealed iter.Seq2[[]byte, error], chain raftstore.Chain) (*history.History, error) {
 	var last openedBatch
-	h, err := history.InspectOpened(func(yield func(raftstore.Record, error) bool) {
+	records := func(yield func(raftstore.Record, error) bool) {
 		for batch, err := range splitIntoBatches(sealed, chain.Server) {
-			if err == nil {
-				last, err = o.exchangeBatch(batch)
+			if err != nil {
+				yield(raftstore.Record{}, err)
+				return
 			}
+			last, err = o.exchangeBatch(batch)
 			if err != nil {
 				yield(raftstore.Record{}, err)
 				return
@@ -107,16 +113,19 @@ func (o *Opener) Inspect(sealed iter.Seq2[[]byte, error], chain raftstore.Chain)
 					return
 				}
 			}
-			if len(last.Records) < len(batch.Records) {
+			if len(last.Records) < len(batch.Records) { // the next record did not decrypt
 				yield(raftstore.Record{}, raftstore.ErrRecord)
 				return
 			}
 		}
-	}, chain)
+	}
+	h, err := history.InspectOpened(records, chain)
 	if err != nil {
 		return nil, err
 	}
-	h.Begin, h.Sequence, h.Head = last.Begin, last.Sequence, last.Head
+	h.Begin = last.Begin
+	h.Sequence = last.Sequence
+	h.Head = last.Head
 	return h, nil
 }
 
@@ -129,19 +138,22 @@ func (o *Opener) exchangeBatch(batch sealedBatch) (answer openedBatch, err error
 		return answer, err
 	}
 	k, body, err := frame.ReceiveUpTo(o.c, maxRecordsMessage, frame.Step)
-	if err == nil {
-		err = frame.DecodeUpTo(k, body, kindOpened, &answer, maxRecordsMessage)
+	if err != nil {
+		return answer, err
 	}
+	err = frame.DecodeUpTo(k, body, kindOpened, &answer, maxRecordsMessage)
 	return answer, err
 }
 
 // splitIntoBatches groups records into batches. After a read error, it first yields all earlier records, and then the error.
 func splitIntoBatches(sealed iter.Seq2[[]byte, error], server raftstore.ServerID) iter.Seq2[sealedBatch, error] {
 	return func(yield func(sealedBatch, error) bool) {
-		batch, size := sealedBatch{Server: server, First: true}, 0
+		batch := sealedBatch{Server: server, First: true}
+		size := 0
 		flush := func() bool {
 			full := batch
-			batch, size = sealedBatch{Server: server}, 0
+			batch = sealedBatch{Server: server}
+			size = 0
 			return len(full.Records) == 0 || yield(full, nil)
 		}
 		for r, err := range sealed {
@@ -154,8 +166,10 @@ func splitIntoBatches(sealed iter.Seq2[[]byte, error], server raftstore.ServerID
 				}
 				return
 			}
-			batch.Records, size = append(batch.Records, bytes.Clone(r)), size+len(r)
-			if (size >= batchBytes || len(batch.Records) == batchRecords) && !flush() {
+			batch.Records = append(batch.Records, bytes.Clone(r))
+			size += len(r)
+			batchFull := size >= batchBytes || len(batch.Records) == batchRecords
+			if batchFull && !flush() {
 				return
 			}
 		}

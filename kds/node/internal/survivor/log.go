@@ -53,7 +53,8 @@ func sendRecords(c net.Conn, list []raftstore.Record) error {
 			return nil
 		}
 		err := frame.SendUpTo(c, kindRecords, recordsMessage{Records: batch}, maxRecordsMessage)
-		batch, size = batch[:0], 0
+		batch = batch[:0]
+		size = 0
 		return err
 	}
 	for _, r := range list {
@@ -62,7 +63,8 @@ func sendRecords(c net.Conn, list []raftstore.Record) error {
 				return err
 			}
 		}
-		batch, size = append(batch, r), size+len(r.Data)
+		batch = append(batch, r)
+		size += len(r.Data)
 	}
 	if err := flush(); err != nil {
 		return err
@@ -73,7 +75,8 @@ func sendRecords(c net.Conn, list []raftstore.Record) error {
 // receiveRecords yields the records of sendRecords, and an error if some are missing.
 func receiveRecords(c net.Conn) iter.Seq2[raftstore.Record, error] {
 	return func(yield func(raftstore.Record, error) bool) {
-		for count := uint64(0); ; {
+		var count uint64
+		for {
 			batch, err := receiveBatch(c, count)
 			if err != nil {
 				yield(raftstore.Record{}, err)
