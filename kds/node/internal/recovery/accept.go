@@ -1,7 +1,6 @@
 package recovery
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -28,8 +27,8 @@ type acceptedStatement struct {
 }
 
 // acceptApprovals checks the operators' statement against the present findings, and stops the survivors that it names.
-func (r *recovery) acceptApprovals(ctx context.Context, brought *Approvals) (*acceptedStatement, error) {
-	s, err := api.ParseRecovery(brought.Statement)
+func (r *recovery) acceptApprovals(ctx context.Context, approvals *Approvals) (*acceptedStatement, error) {
+	s, err := api.ParseRecovery(approvals.Statement)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrRefused, err)
 	}
@@ -37,49 +36,55 @@ func (r *recovery) acceptApprovals(ctx context.Context, brought *Approvals) (*ac
 	if h := findHistory(r.histories, s.Source.ServerID); h != nil { // checkStatement refuses an unknown source later
 		operators = h.Outcome.Machine.View().Operators
 	}
-	if err := s.Check(r.ClusterID, &operators, brought.Approvals); err != nil {
+	if err := s.Check(r.ClusterID, &operators, approvals.Approvals); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrRefused, err)
 	}
 	// A statement names one boot, and a boot ends with its process. So a statement can open an epoch only once.
 	if s.Enclave != r.Self {
-		return nil, fmt.Errorf("%w: the operators have signed for enclave %.16s, this one is %.16s; each restart creates a new enclave identity, which needs a new statement",
+		return nil, fmt.Errorf(
+			"%w: the operators have signed for enclave %.16s, this one is %.16s; each restart creates a new enclave identity, which needs a new statement",
 			ErrRefused, s.Enclave, r.Self)
 	}
-	if err := s.CheckTerms(cmp.Or(brought.Terms, &api.SignedAdmin{}).Statement); err != nil {
+	var terms []byte
+	if approvals.Terms != nil {
+		terms = approvals.Terms.Statement
+	}
+	if err := s.CheckTerms(terms); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrRefused, err)
 	}
+
 	// Check everything before a live server stops for this statement. Check again afterwards, because more archives may be
 	// decrypted by then.
-	d := &acceptedStatement{statement: s, approvals: brought}
-	if err := r.checkStatement(ctx, d, false); err != nil {
+	accepted := &acceptedStatement{statement: s, approvals: approvals}
+	if err := r.checkStatement(ctx, accepted, false); err != nil {
 		return nil, err
 	}
 	if len(r.Survivors) == 0 {
-		return d, nil
+		return accepted, nil
 	}
-	if err := r.checkRootsGiver(s); err != nil {
+	if err := r.checkRootsProvider(s); err != nil {
 		return nil, err
 	}
 	if err := r.survivors.checkDestroyed(ctx, s); err != nil {
 		return nil, err
 	}
-	if err := r.stopSurvivors(ctx, brought, s); err != nil {
+	if err := r.stopSurvivors(ctx, approvals, s); err != nil {
 		return nil, err
 	}
 	r.gatherHistories(ctx)
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
-	if err := r.checkStatement(ctx, d, true); err != nil {
+	if err := r.checkStatement(ctx, accepted, true); err != nil {
 		return nil, err
 	}
-	return d, nil
+	return accepted, nil
 }
 
-// checkStatement compares the statement with the present findings. The argument stopped means that the survivors have been
-// asked to stop.
-func (r *recovery) checkStatement(ctx context.Context, d *acceptedStatement, stopped bool) error {
-	s := d.statement
+// checkStatement compares the statement with the present findings. The argument askedToStop means that the survivors have been asked
+// to stop.
+func (r *recovery) checkStatement(ctx context.Context, accepted *acceptedStatement, askedToStop bool) error {
+	s := accepted.statement
 	h := findHistory(r.histories, s.Source.ServerID)
 	if h == nil {
 		return fmt.Errorf("%w: no history of server %.16s can be used%s", ErrRefused, s.Source.ServerID, r.problemsOf(s.Source.ServerID))
@@ -87,33 +92,39 @@ func (r *recovery) checkStatement(ctx context.Context, d *acceptedStatement, sto
 	if s.Source != h.Outcome.Source {
 		return fmt.Errorf("%w: the archive of server %.16s is not the one that the operators have signed", ErrRefused, s.Source.ServerID)
 	}
-	if d.secrets = r.roots.secretsFor(h); stopped && d.secrets == nil {
+
+	accepted.secrets = r.roots.secretsFor(h)
+	if askedToStop && accepted.secrets == nil {
 		return fmt.Errorf("%w: the roots of that history have not been restored", ErrRefused)
 	}
 	if err := r.roots.checkHeldFor(h); err != nil {
 		return err
 	}
-	if err := r.checkHandover(d.secrets, h); stopped && err != nil {
-		return err
+	if askedToStop {
+		if err := r.checkHandover(accepted.secrets, h); err != nil {
+			return err
+		}
 	}
 	if want := r.roots.generationFor(h) + 1; s.Generation != want {
 		return fmt.Errorf("%w: root generation %d is next, the statement says %d", ErrRefused, want, s.Generation)
 	}
+
 	// Read the receipts again, because a new receipt may have arrived since the report.
 	if err := r.readReceipts(); err != nil {
 		return err
 	}
 	loss := h.describeLoss(r.newest, r.histories)
-	if err := errors.Join(r.checkMayBeSource(h), r.checkEpoch(s), r.checkFates(s, h, stopped), checkLoss(s, loss)); err != nil {
+	if err := errors.Join(r.checkMayBeSource(h), r.checkEpoch(s), r.checkFates(s, h, askedToStop), checkLoss(s, loss)); err != nil {
 		return err
 	}
-	// Some archives could not be decrypted when the operators signed, and are readable now. The operators have accepted only
-	// the loss that they were shown.
-	if stopped && loss != "" && loss != d.loss {
-		return fmt.Errorf("%w: more data would be lost than was known when this was signed: %s; check the new report, and sign a statement for a higher epoch", ErrRefused, loss)
+	// Archives that could not be decrypted when the operators signed may be readable now, and show a further loss. The operators have
+	// accepted only the loss that they were shown.
+	if askedToStop && loss != "" && loss != accepted.loss {
+		return fmt.Errorf("%w: more data would be lost than was known when this was signed: %s; check the new report, and sign a statement for a higher epoch",
+			ErrRefused, loss)
 	}
-	d.loss = loss
-	return r.prepareFirstMember(ctx, d, h)
+	accepted.loss = loss
+	return r.prepareFirstMember(ctx, accepted, h)
 }
 
 func (r *recovery) problemsOf(id api.ID) (why string) {
@@ -142,22 +153,28 @@ func (r *recovery) checkEpoch(s *api.RecoveryStatement) error {
 //
 // A server needs no fate if the source history has removed it. Such a server appears only in its own archive. That archive
 // may become readable only after the operators have signed and the survivor has stopped.
-func (r *recovery) checkFates(s *api.RecoveryStatement, source *History, asked bool) error {
+func (r *recovery) checkFates(s *api.RecoveryStatement, source *History, askedToStop bool) error {
 	for _, server := range r.knownServers() {
 		if !NeedsFate(server, source.Epoch) {
 			continue
 		}
 		i := slices.IndexFunc(s.Old, func(o api.OldServer) bool { return o.ServerID == server.ServerID })
-		switch {
-		case i < 0 && !server.Alive && source.hasDroppedServer(server.ServerID):
-		case i < 0:
+		if i < 0 {
+			if !server.Alive && source.hasDroppedServer(server.ServerID) {
+				continue
+			}
 			return fmt.Errorf("%w: the statement does not declare the fate of server %.16s of slot %s", ErrRefused, server.ServerID, server.Slot)
-		case server.ServerID == s.Source.ServerID && server.Alive && s.Old[i].Fate != api.FateStopped:
+		}
+
+		declaredStopped := s.Old[i].Fate == api.FateStopped
+		stillRunning := server.Alive && !server.Stopped && !server.Final
+		switch {
+		case server.ServerID == s.Source.ServerID && server.Alive && !declaredStopped:
 			return fmt.Errorf("%w: server %.16s of slot %s is running and is the source; it hands nothing over unless the statement declares it stopped",
 				ErrRefused, server.ServerID, server.Slot)
-		case s.Old[i].Fate == api.FateStopped && server.Alive && asked && !server.Stopped && !server.Final:
+		case declaredStopped && askedToStop && stillRunning:
 			return fmt.Errorf("%w: server %.16s of slot %s is declared stopped, but is still running", ErrRefused, server.ServerID, server.Slot)
-		case s.Old[i].Fate == api.FateStopped && !server.Final && !server.Alive:
+		case declaredStopped && !server.Final && !server.Alive:
 			return fmt.Errorf("%w: server %.16s of slot %s is declared stopped, but its final checkpoint is missing; without one, declare it destroyed or lost",
 				ErrRefused, server.ServerID, server.Slot)
 		}
@@ -173,71 +190,84 @@ func checkLoss(s *api.RecoveryStatement, loss string) error {
 	return nil
 }
 
-// prepareFirstMember takes the source's state, and checks that this boot can be the first member of the new epoch. Nothing
-// has been written yet.
-func (r *recovery) prepareFirstMember(ctx context.Context, d *acceptedStatement, h *History) (err error) {
-	if d.sourceState, err = replay.Snapshot(h.Outcome.Machine.Machine); err != nil {
+// prepareFirstMember copies the source's state into accepted, and checks that this boot can be the first member of the new epoch.
+// Nothing has been written to disk yet.
+func (r *recovery) prepareFirstMember(ctx context.Context, accepted *acceptedStatement, h *History) (err error) {
+	accepted.sourceState, err = replay.Snapshot(h.Outcome.Machine.Machine)
+	if err != nil {
 		return err
 	}
-	d.sourceView = h.Outcome.Machine.View()
+	accepted.sourceView = h.Outcome.Machine.View()
 	evidence, verified, err := r.Node.Evidence(ctx) // fresh evidence, because the operators may have taken days
 	if err != nil {
 		return err
 	}
-	constraints, version := d.sourceView.NodePolicyText, d.sourceView.NodePolicy
-	if d.approvals.NodePolicy != nil {
-		p, err := r.checkNewNodePolicy(d)
+
+	constraints := accepted.sourceView.NodePolicyText
+	version := accepted.sourceView.NodePolicy
+	if accepted.approvals.NodePolicy != nil {
+		p, err := r.checkNewNodePolicy(accepted)
 		if err != nil {
 			return err
 		}
-		constraints, version = p.Constraints, p.Version
+		constraints = p.Constraints
+		version = p.Version
 	}
-	if state.NamesAWS(constraints) && !d.sourceView.AWS {
+	if state.NamesAWS(constraints) && !accepted.sourceView.AWS {
 		return fmt.Errorf("%w: this history does not allow AWS; recover on another kind of machine, without a constraint for AWS, "+
 			"and then run 'claviger cluster aws --allow'", ErrRefused)
 	}
 	if err := nodepolicy.Check(constraints, verified, r.Node.Now()); err != nil {
 		return fmt.Errorf("%w: the node policy of the history, version %d: %w", ErrRefused, version, err)
 	}
-	d.evidence = evidence
-	members := d.sourceView.Members
-	if terms := d.termsEntry(); terms != nil {
-		if members, err = h.Outcome.Machine.TryTerms(d.statement, terms); err != nil {
+	accepted.evidence = evidence
+	members := accepted.sourceView.Members
+	if terms := accepted.termsEntry(); terms != nil {
+		members, err = h.Outcome.Machine.TryTerms(accepted.statement, terms)
+		if err != nil {
 			return fmt.Errorf("%w: %w", ErrRefused, err)
 		}
 	}
-	d.incarnation, err = incarnationIn(members, r.Slot, verified.Claims().Platform.ID())
+	accepted.incarnation, err = incarnationIn(members, r.Slot, verified.Claims().Platform.ID())
 	return err
 }
 
 // termsEntry returns the log entry for the recovery's terms, or nil if no terms came with the statement.
-func (d *acceptedStatement) termsEntry() *state.RecoverTerms {
-	if d.approvals.Terms == nil {
+func (a *acceptedStatement) termsEntry() *state.RecoverTerms {
+	if a.approvals.Terms == nil {
 		return nil
 	}
-	return &state.RecoverTerms{Terms: d.approvals.Terms.Statement, Approvals: d.approvals.Terms.Approvals}
+	return &state.RecoverTerms{Terms: a.approvals.Terms.Statement, Approvals: a.approvals.Terms.Approvals}
 }
 
 // checkNewNodePolicy returns the node policy with which the operators allow this build. It must be signed for the new
 // epoch, with the next version and sequence number after the source's.
-func (r *recovery) checkNewNodePolicy(d *acceptedStatement) (p api.NodePolicy, err error) {
-	signed := api.SignedAdmin{Statement: d.approvals.NodePolicy.Statement, Approvals: d.approvals.NodePolicy.Approvals}
-	raw, err := api.NextMandate(d.sourceView.NodePolicySigned, &signed)
-	if err == nil {
-		p, err = api.ParseNodePolicy(r.manifest, r.ClusterID, raw)
-	}
+func (r *recovery) checkNewNodePolicy(accepted *acceptedStatement) (api.NodePolicy, error) {
+	source := &accepted.sourceView
+	p, err := r.parseNextNodePolicy(source, accepted.approvals.NodePolicy)
 	if err != nil {
 		return p, fmt.Errorf("%w: the node policy that comes with the statement: %w", ErrRefused, err)
 	}
-	if p.Epoch != d.statement.Epoch || p.Sequence != d.sourceView.Sequence+1 || p.Version != d.sourceView.NodePolicy+1 {
-		return p, fmt.Errorf("%w: the node policy that comes with the statement is version %d by statement %d of epoch %d, and version %d by statement %d of epoch %d comes next",
-			ErrRefused, p.Version, p.Sequence, p.Epoch, d.sourceView.NodePolicy+1, d.sourceView.Sequence+1, d.statement.Epoch)
+	if p.Epoch != accepted.statement.Epoch || p.Sequence != source.Sequence+1 || p.Version != source.NodePolicy+1 {
+		return p, fmt.Errorf(
+			"%w: the node policy that comes with the statement is version %d by statement %d of epoch %d, and version %d by statement %d of epoch %d comes next",
+			ErrRefused, p.Version, p.Sequence, p.Epoch, source.NodePolicy+1, source.Sequence+1, accepted.statement.Epoch)
 	}
 	return p, nil
 }
 
-// incarnationIn returns the incarnation that this boot will have in its slot. Any slot is allowed, because the operators
-// sign for this very boot. Only a machine that already has a slot must keep it.
+// parseNextNodePolicy returns the node policy that results from a signed change to the source's policy.
+func (r *recovery) parseNextNodePolicy(source *state.View, change *api.AdminRequest) (api.NodePolicy, error) {
+	signed := api.SignedAdmin{Statement: change.Statement, Approvals: change.Approvals}
+	raw, err := api.NextMandate(source.NodePolicySigned, &signed)
+	if err != nil {
+		return api.NodePolicy{}, err
+	}
+	return api.ParseNodePolicy(r.manifest, r.ClusterID, raw)
+}
+
+// incarnationIn returns the incarnation that this boot will have in its slot. Any slot is allowed, because the operators sign for
+// exactly this boot. The exception is a machine that already has a slot, which must keep it.
 func incarnationIn(members []state.Member, slot string, platform [32]byte) (uint64, error) {
 	next := uint64(1)
 	for _, m := range members {
@@ -252,31 +282,47 @@ func incarnationIn(members []state.Member, slot string, platform [32]byte) (uint
 }
 
 // buildEpoch makes the new epoch. Its log starts with the operators' statement and the old state.
-func (r *recovery) buildEpoch(d *acceptedStatement) (*Epoch, error) {
-	r.roots.logLeftBehind(r.Log, d.sourceView, d.secrets)
-	secrets, err := r.nextSecrets(d)
+func (r *recovery) buildEpoch(accepted *acceptedStatement) (*Epoch, error) {
+	r.roots.logAbandonedRoots(r.Log, accepted.sourceView, accepted.secrets)
+	secrets, err := r.nextSecrets(accepted)
 	if err != nil {
 		return nil, err
 	}
 	// The epoch can start at this build's level, because every other member must join anew, with a build that knows the
 	// level.
-	begin := &state.Recover{Level: r.Level, Manifest: r.Manifest, IdentityKey: r.IdentityKey, Statement: d.approvals.Statement,
-		Approvals: d.approvals.Approvals, Size: uint64(len(d.sourceState)), SHA256: d.statement.Source.StateSHA256}
+	begin := &state.Recover{
+		Level:       r.Level,
+		Manifest:    r.Manifest,
+		IdentityKey: r.IdentityKey,
+		Statement:   accepted.approvals.Statement,
+		Approvals:   accepted.approvals.Approvals,
+		Size:        uint64(len(accepted.sourceState)),
+		SHA256:      accepted.statement.Source.StateSHA256,
+	}
 	entries := []state.Entry{begin}
-	if !r.manifest.Operators.Equal(&d.sourceView.Operators) {
-		entries[0] = &state.RecoverMandated{Recover: *begin, Mandate: d.sourceView.NodePolicySigned}
+	if !r.manifest.Operators.Equal(&accepted.sourceView.Operators) {
+		entries[0] = &state.RecoverMandated{Recover: *begin, Mandate: accepted.sourceView.NodePolicySigned}
 	}
 	at := 0
-	for part := range slices.Chunk(d.sourceState, state.MaxPart) {
+	for part := range slices.Chunk(accepted.sourceState, state.MaxPart) {
 		entries = append(entries, &state.RecoverPart{Offset: uint64(at), Data: part})
 		at += len(part)
 	}
-	if terms := d.termsEntry(); terms != nil {
+	if terms := accepted.termsEntry(); terms != nil {
 		entries = append(entries, terms)
 	}
-	var then []state.Entry
-	if p := d.approvals.NodePolicy; p != nil {
-		then = []state.Entry{&state.Operate{Statement: p.Statement, Approvals: p.Approvals}}
+
+	var afterAdmission []state.Entry
+	if p := accepted.approvals.NodePolicy; p != nil {
+		afterAdmission = []state.Entry{&state.Operate{Statement: p.Statement, Approvals: p.Approvals}}
 	}
-	return &Epoch{Then: then, Statement: d.statement, Secrets: secrets, RecoveryKey: d.sourceView.RecoveryKey, Incarnation: d.incarnation, Evidence: d.evidence, Entries: entries}, nil
+	return &Epoch{
+		Statement:   accepted.statement,
+		Secrets:     secrets,
+		RecoveryKey: accepted.sourceView.RecoveryKey,
+		Incarnation: accepted.incarnation,
+		Evidence:    accepted.evidence,
+		Entries:     entries,
+		Then:        afterAdmission,
+	}, nil
 }

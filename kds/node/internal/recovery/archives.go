@@ -1,7 +1,6 @@
 package recovery
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"iter"
@@ -32,8 +31,10 @@ func (r *recovery) openArchives(ctx context.Context) {
 	if r.openedWithRoots {
 		return
 	}
-	r.archives, r.previewedBy = nil, nil
-	if r.openedWithRoots = len(r.roots) > 0; r.openedWithRoots {
+	r.archives = nil
+	r.previewedBy = nil
+	r.openedWithRoots = len(r.roots) > 0
+	if r.openedWithRoots {
 		r.inspectAll(ctx, nil)
 		return
 	}
@@ -58,7 +59,8 @@ func (r *recovery) inspectAll(ctx context.Context, open openFunc) {
 			return
 		}
 		h := i.inspectArchive(ctx, dir)
-		if old := findHistory(r.archives, h.Server); h.Problem == "" && old != nil {
+		old := findHistory(r.archives, h.Server)
+		if h.Problem == "" && old != nil {
 			// A server belongs to one epoch. If two archives belong to the same server, the longer archive counts. The order
 			// in which the host lists them does not matter.
 			if h.Sequence > old.Sequence {
@@ -101,7 +103,10 @@ func (i *inspector) openAndReplay(ctx context.Context, dir string, h *History) e
 	if open == nil {
 		open = i.openWithRoots
 	}
-	if err := cmp.Or(open(ctx, dir, h, id), ctx.Err()); err != nil {
+	if err := open(ctx, dir, h, id); err != nil {
+		return err
+	}
+	if err := ctx.Err(); err != nil {
 		return err
 	}
 	return h.replayLog(i.clusterID)
@@ -114,7 +119,7 @@ func (i *inspector) openWithRoots(ctx context.Context, dir string, h *History, i
 	}
 	defer key.Destroy()
 	h.Server = api.ID(id)
-	if err := i.roots.checkSeal(h.sealedUnder, h.Epoch); err != nil {
+	if err := i.roots.checkArchiveRoot(h.encryptedUnder, h.Epoch); err != nil {
 		return err
 	}
 	chain := raftstore.Chain{ClusterID: i.clusterID, Epoch: h.Epoch, Server: id}
@@ -136,8 +141,8 @@ func untilCancelled(ctx context.Context, records iter.Seq2[[]byte, error]) iter.
 	}
 }
 
-// sealingRoot is a root, with the range of epochs whose archives it may encrypt.
-type sealingRoot struct {
+// archiveRoot is a root, with the range of epochs whose archives it may encrypt.
+type archiveRoot struct {
 	root        api.ID
 	first, last uint64
 }
@@ -145,50 +150,54 @@ type sealingRoot struct {
 // findArchiveKey returns the key of an archive, and sets the epoch and root of h. A root that was made for an epoch encrypts
 // the archives of that epoch. The first root encrypts the archives of all other epochs.
 func (i *inspector) findArchiveKey(ctx context.Context, dir string, h *History, id raftstore.ServerID) (secret.Key, error) {
-	var tried []sealingRoot
-	failed, marked := errDoesNotOpen, uint64(0)
+	var tried []archiveRoot
+	failed := errDoesNotOpen
+	var markedEpoch uint64 // the epoch in the first record's mark, if the root of that epoch is missing
 	for _, s := range i.roots {
 		ids := s.GenerationIDs()
 		for at, epoch := range slices.Backward(s.RootEpochs()) {
-			try := sealingRoot{ids[at], epoch, epoch}
+			candidate := archiveRoot{root: ids[at], first: epoch, last: epoch}
 			if at == 0 {
-				try.first, try.last = 1, maxEpochs
+				candidate.first, candidate.last = 1, maxEpochs
 			}
-			if try.first == 0 || slices.Contains(tried, try) {
+			if candidate.first == 0 || slices.Contains(tried, candidate) { // with epoch 0, the root encrypts no archive
 				continue
 			}
-			tried = append(tried, try)
+			tried = append(tried, candidate)
 			key, err := s.ArchiveKeyOf(uint64(at+1), id)
 			if err != nil {
 				return secret.Key{}, err
 			}
-			if h.Epoch, err = i.findEpoch(ctx, dir, key, id, try); err == nil {
-				h.sealedUnder = try.root
+			h.Epoch, err = i.findEpoch(ctx, dir, key, id, candidate)
+			if err == nil {
+				h.encryptedUnder = candidate.root
 				return key, nil
 			}
 			key.Destroy()
 			switch {
 			case errors.Is(err, errLaterRoot): // another set may have that root
-				failed, marked = err, h.Epoch
+				failed = err
+				markedEpoch = h.Epoch
 			case !errors.Is(err, errDoesNotOpen):
 				return secret.Key{}, err
 			}
 		}
 	}
-	if h.Epoch = marked; marked != 0 {
+	h.Epoch = markedEpoch
+	if markedEpoch != 0 {
 		h.Server = api.ID(id)
 	}
 	return secret.Key{}, failed
 }
 
-// findEpoch returns the epoch with which the first record decrypts. If the error is errLaterRoot, the result is the epoch in
-// the record's mark.
-func (i *inspector) findEpoch(ctx context.Context, dir string, key secret.Key, id raftstore.ServerID, in sealingRoot) (uint64, error) {
+// findEpoch returns the epoch with which the first record decrypts. A record that is encrypted under a later root carries a mark
+// from the first root; see MarkKey. For such a record, findEpoch returns the marked epoch together with errLaterRoot.
+func (i *inspector) findEpoch(ctx context.Context, dir string, key secret.Key, id raftstore.ServerID, candidate archiveRoot) (uint64, error) {
 	for first, err := range i.records(dir) {
 		if err != nil {
 			return 0, err
 		}
-		for epoch := in.first; epoch <= in.last; epoch++ {
+		for epoch := candidate.first; epoch <= candidate.last; epoch++ {
 			if ctx.Err() != nil { // a record that the host has forged makes this loop try every epoch
 				return 0, ctx.Err()
 			}

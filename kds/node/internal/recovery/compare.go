@@ -13,13 +13,13 @@ type comparison struct {
 	divergesAt uint64
 }
 
-func usableHistories(list []*History) (some []*History) {
+func usableHistories(list []*History) (usable []*History) {
 	for _, h := range list {
 		if h.Problem == "" {
-			some = append(some, h)
+			usable = append(usable, h)
 		}
 	}
-	return some
+	return usable
 }
 
 // compareHistories returns the newest history, or nil if none is usable. It records in each other history how it relates to
@@ -29,7 +29,9 @@ func compareHistories(all []*History) (newest *History) {
 	logs := make([]*history.History, len(list))
 	for i, h := range list {
 		logs[i] = h.log
-		h.forkedFrom, h.comparison, h.Verdict = api.ID{}, comparison{}, ""
+		h.forkedFrom = api.ID{}
+		h.comparison = comparison{}
+		h.Verdict = ""
 	}
 	c := history.Compare(logs)
 	if c.Newest < 0 {
@@ -40,11 +42,15 @@ func compareHistories(all []*History) (newest *History) {
 	for _, p := range c.Pairs {
 		older, newer := list[p.Older], list[p.Newer]
 		if p.Relation == history.Forked {
-			older.forkedFrom, newer.forkedFrom = newer.Server, older.Server
+			older.forkedFrom = newer.Server
+			newer.forkedFrom = older.Server
+		}
+		if older != newest && newer != newest {
+			continue
 		}
 		for _, h := range []*History{older, newer} {
-			if h != newest && (older == newest || newer == newest) {
-				h.comparison = comparison{p.Relation, p.Part}
+			if h != newest {
+				h.comparison = comparison{relation: p.Relation, divergesAt: p.Part}
 				h.Verdict = h.describeComparison(newest)
 			}
 		}
@@ -53,7 +59,8 @@ func compareHistories(all []*History) (newest *History) {
 }
 
 func (h *History) describeComparison(newest *History) string {
-	c, last := h.comparison, h.End.Index
+	c := h.comparison
+	last := h.End.Index
 	switch c.relation {
 	case history.Equal:
 		return "equal to the newest"
@@ -84,16 +91,19 @@ func (h *History) describeLoss(newest *History, all []*History) string {
 	// fork begins.
 	for _, other := range all {
 		if other.Epoch == h.Epoch && !other.forkedFrom.IsZero() {
-			return fmt.Sprintf("the histories of servers %.16s and %.16s have different committed entries: one was rolled back, or belongs to a fork of the cluster",
+			return fmt.Sprintf(
+				"the histories of servers %.16s and %.16s have different committed entries: one was rolled back, or belongs to a fork of the cluster",
 				other.Server, other.forkedFrom)
 		}
 	}
 	for _, other := range all {
 		if other.Epoch == h.Epoch && h.End.isBehind(other.unreplayedEnd) {
-			return fmt.Sprintf("the log of server %.16s extends to entry %d of term %d, and cannot be used: %s: %s", other.Server, other.unreplayedEnd.Index, other.unreplayedEnd.Term, other.Path, other.Problem)
+			return fmt.Sprintf("the log of server %.16s extends to entry %d of term %d, and cannot be used: %s: %s",
+				other.Server, other.unreplayedEnd.Index, other.unreplayedEnd.Term, other.Path, other.Problem)
 		}
 		if other.Problem != "" && other.Epoch > h.Epoch {
-			return fmt.Sprintf("epoch %d has been opened after that of server %.16s, and nothing of it can be used: %s: %s", other.Epoch, h.Server, other.Path, other.Problem)
+			return fmt.Sprintf("epoch %d has been opened after that of server %.16s, and nothing of it can be used: %s: %s",
+				other.Epoch, h.Server, other.Path, other.Problem)
 		}
 	}
 	return ""

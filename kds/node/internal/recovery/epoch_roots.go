@@ -25,11 +25,11 @@ func epochOfRoots(s *kds.Secrets) uint64 { return slices.Max(s.RootEpochs()) }
 func newestRoot(s *kds.Secrets) api.ID { return s.GenerationIDs()[s.Generation()-1] }
 
 // nextSecrets adds the root of the new epoch.
-func (r *recovery) nextSecrets(d *acceptedStatement) (*kds.Secrets, error) {
-	if r.Level < levelEpochRoots && epochOfRoots(d.secrets) == 0 {
-		return d.secrets.NextGeneration()
+func (r *recovery) nextSecrets(accepted *acceptedStatement) (*kds.Secrets, error) {
+	if r.Level < levelEpochRoots && epochOfRoots(accepted.secrets) == 0 {
+		return accepted.secrets.NextGeneration()
 	}
-	return d.secrets.NextEpoch(d.statement.Epoch, &d.sourceView.Operators)
+	return accepted.secrets.NextEpoch(accepted.statement.Epoch, &accepted.sourceView.Operators)
 }
 
 // MarkKey returns the raftstore.Config.MarkKey of a server, or the zero key if the first root encrypts its archive. The key is
@@ -41,9 +41,9 @@ func MarkKey(s *kds.Secrets, server raftstore.ServerID) (secret.Key, error) {
 	return s.ArchiveKeyOf(1, server)
 }
 
-// checkSeal refuses an archive that is encrypted under an outdated root. A root is outdated from the epoch in which a newer root
+// checkArchiveRoot refuses an archive that is encrypted under an outdated root. A root is outdated from the epoch in which a newer root
 // replaced it.
-func (rs rootSets) checkSeal(root api.ID, epoch uint64) error {
+func (rs rootSets) checkArchiveRoot(root api.ID, epoch uint64) error {
 	for _, s := range rs {
 		at := slices.Index(s.GenerationIDs(), [32]byte(root))
 		if at < 0 {
@@ -63,12 +63,18 @@ func (rs rootSets) checkSeal(root api.ID, epoch uint64) error {
 // stops: see checkHandover.
 func checkMayGetNewestRoot(s *kds.Secrets, h *History) error {
 	epoch := epochOfRoots(s)
-	switch operators := h.Outcome.Machine.View().Operators; {
-	case epoch == 0:
-	case h.Epoch > epoch || (h.Epoch == epoch && !h.sealedUnder.IsZero() && h.sealedUnder != newestRoot(s)):
-		return fmt.Errorf("%w: this history of epoch %d is not encrypted under the root of %s, which belongs to epoch %d", ErrRefused, h.Epoch, wrapped.FileOf(s), epoch)
-	case h.Epoch < epoch && !s.OpenedBy(&operators):
-		return fmt.Errorf("%w: epoch %d was opened by different operators than this history has, so the history does not get the roots of %s", ErrRefused, epoch, wrapped.FileOf(s))
+	operators := h.Outcome.Machine.View().Operators
+	if epoch == 0 { // no epoch has a root of its own
+		return nil
+	}
+	underOtherRoot := !h.encryptedUnder.IsZero() && h.encryptedUnder != newestRoot(s)
+	if h.Epoch > epoch || (h.Epoch == epoch && underOtherRoot) {
+		return fmt.Errorf("%w: this history of epoch %d is not encrypted under the root of %s, which belongs to epoch %d",
+			ErrRefused, h.Epoch, wrapped.FileOf(s), epoch)
+	}
+	if h.Epoch < epoch && !s.OpenedBy(&operators) {
+		return fmt.Errorf("%w: epoch %d was opened by different operators than this history has, so the history does not get the roots of %s",
+			ErrRefused, epoch, wrapped.FileOf(s))
 	}
 	return nil
 }
@@ -76,7 +82,10 @@ func checkMayGetNewestRoot(s *kds.Secrets, h *History) error {
 // checkHandover refuses a survivor as the source until it has handed over the root of its epoch. Its evidence is not enough,
 // because former operators can sign a node policy for their own code.
 func (r *recovery) checkHandover(s *kds.Secrets, h *History) error {
-	if s == nil || h.Kind == KindArchive || h.Epoch != epochOfRoots(s) || r.handedOver[h.Server] == newestRoot(s) {
+	if s == nil || h.Kind == KindArchive || h.Epoch != epochOfRoots(s) {
+		return nil
+	}
+	if r.handedOver[h.Server] == newestRoot(s) {
 		return nil
 	}
 	return fmt.Errorf("%w: server %.16s has not handed over the root of epoch %d", ErrRefused, h.Server, h.Epoch)
@@ -86,8 +95,14 @@ func (r *recovery) checkHandover(s *kds.Secrets, h *History) error {
 // history in shown. Otherwise it returns nil. Operators must accept the loss of that epoch.
 func (rs rootSets) hiddenEpoch(shown []*History) (hidden *History) {
 	for _, s := range rs {
-		if epoch := epochOfRoots(s); epoch > 0 && (hidden == nil || epoch > hidden.Epoch) {
-			hidden = &History{Path: wrapped.FileOf(s), Kind: KindArchive, Epoch: epoch, Problem: "these roots were made for that epoch, and no archive of it was provided"}
+		epoch := epochOfRoots(s)
+		if epoch > 0 && (hidden == nil || epoch > hidden.Epoch) {
+			hidden = &History{
+				Path:    wrapped.FileOf(s),
+				Kind:    KindArchive,
+				Epoch:   epoch,
+				Problem: "these roots were made for that epoch, and no archive of it was provided",
+			}
 		}
 	}
 	if hidden == nil || slices.ContainsFunc(shown, func(h *History) bool { return h.Epoch == hidden.Epoch }) {

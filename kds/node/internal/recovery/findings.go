@@ -54,18 +54,22 @@ func (r *recovery) collectFindings(ctx context.Context) (*Findings, error) {
 	}
 	f := &Findings{Roots: len(r.roots) > 0, Histories: r.histories}
 	for _, h := range usableHistories(r.histories) {
-		if v := h.Outcome.Machine.View(); errors.Is(nodepolicy.Check(v.NodePolicyText, verified, r.Node.Now()), nodepolicy.ErrCode) {
-			h.Admit = v.Sequence + 1
+		view := h.Outcome.Machine.View()
+		policyErr := nodepolicy.Check(view.NodePolicyText, verified, r.Node.Now())
+		if errors.Is(policyErr, nodepolicy.ErrCode) { // the operators must also sign a node policy that allows this build
+			h.Admit = view.Sequence + 1
 		}
 		h.Final = r.proofs.finalOf(h.Server) != nil
 		h.Generation = r.roots.generationFor(h)
-		h.Refused, h.Leaves = "", frame.Printable(h.describeLoss(r.newest, r.histories))
+		h.Leaves = frame.Printable(h.describeLoss(r.newest, r.histories))
+		h.Refused = ""
 		if err := r.checkMayBeSource(h); err != nil {
 			h.Refused = frame.Printable(strings.TrimPrefix(err.Error(), ErrRefused.Error()+": "))
 		}
 	}
 	if r.newest != nil {
-		f.Newest, f.Servers = r.newest.Server, r.knownServers()
+		f.Newest = r.newest.Server
+		f.Servers = r.knownServers()
 	}
 	f.Receipts, f.Finals = r.proofs.describeProofs()
 	return f, nil
@@ -84,7 +88,8 @@ func (r *recovery) checkMayBeSource(h *History) error {
 		if version+1 == r.MinNodePolicy && len(h.Outcome.Machine.View().NextNodePolicy) > 0 {
 			// The required version is still waiting in this history. Only the operators know whether it came into force
 			// later, because a host could hide the archive that shows this.
-			return fmt.Errorf("%w, which is still pending here (--then-remove); if the update never finished, start again with min_node_policy: %d", err, version)
+			return fmt.Errorf("%w, which is still pending here (--then-remove); if the update never finished, start again with min_node_policy: %d",
+				err, version)
 		}
 		return err
 	}
@@ -97,16 +102,18 @@ func (r *recovery) checkMayBeSource(h *History) error {
 func (r *recovery) knownServers() []Server {
 	var list []Server
 	add := func(slot string, id api.ID, epoch uint64) {
+		if slot == "" {
+			return
+		}
 		at := slices.IndexFunc(list, func(s Server) bool { return s.ServerID == id })
-		switch {
-		case slot == "":
-		case at < 0:
+		if at < 0 {
 			list = append(list, r.describeServer(slot, id, epoch))
-		default:
-			s := &list[at]
-			if s.Epoch = max(s.Epoch, epoch); s.Slot == noSlot { // another history knows its slot
-				s.Slot = slot
-			}
+			return
+		}
+		s := &list[at]
+		s.Epoch = max(s.Epoch, epoch)
+		if s.Slot == noSlot { // this history may know the slot that an earlier one did not
+			s.Slot = slot
 		}
 	}
 	for _, h := range r.histories {
@@ -131,9 +138,16 @@ func (r *recovery) knownServers() []Server {
 }
 
 func (r *recovery) describeServer(slot string, id api.ID, epoch uint64) Server {
-	s := Server{Slot: slot, ServerID: id, Epoch: epoch, Archive: findHistory(r.archives, id) != nil, Final: r.proofs.finalOf(id) != nil}
+	s := Server{
+		Slot:     slot,
+		ServerID: id,
+		Epoch:    epoch,
+		Archive:  findHistory(r.archives, id) != nil,
+		Final:    r.proofs.finalOf(id) != nil,
+	}
 	if v := r.survivors.byServerID(id); v != nil {
-		s.Alive, s.Stopped = true, v.Stopped
+		s.Alive = true
+		s.Stopped = v.Stopped
 	}
 	return s
 }

@@ -11,14 +11,14 @@ import (
 
 // readReceipts reads receipts and final checkpoints again, because files may have come or gone.
 func (r *recovery) readReceipts() error {
-	now, err := readProofs(r.Receipts, r.Finals, r.IdentityKey, r.ClusterID)
+	current, err := readProofs(r.Receipts, r.Finals, r.IdentityKey, r.ClusterID)
 	if err != nil {
 		return err
 	}
-	if err := now.mergeEarlierProofs(r.proofs); err != nil {
+	if err := current.mergeEarlierProofs(r.proofs); err != nil {
 		return err
 	}
-	r.proofs = now
+	r.proofs = current
 	return nil
 }
 
@@ -46,7 +46,7 @@ func (r *recovery) gatherHistories(ctx context.Context) {
 	}
 	if len(r.Survivors) > 0 {
 		r.newest = compareHistories(r.histories)
-	} else if r.newest == nil { // archives do not change
+	} else if r.newest == nil { // without survivors there are only archives, which do not change, so one comparison is enough
 		r.newest = compareHistories(r.histories)
 		for _, h := range r.histories {
 			h.log = nil // free the memory while the operators read the report
@@ -54,12 +54,12 @@ func (r *recovery) gatherHistories(ctx context.Context) {
 	}
 }
 
-// distrustExpelledSurvivors marks the history of a survivor as unusable if the operators have expelled its code. The code
-// counts as expelled if any history has a newer signed policy that refuses it. The recovery then trusts neither the server's
-// log nor its confirmation that it has stopped.
+// distrustExpelledSurvivors marks the history of a survivor as unusable if the operators have expelled (revoked) its code. The code
+// counts as expelled if any history has a newer signed policy that refuses it. The recovery then trusts neither the server's log nor
+// its confirmation that it has stopped.
 //
-// The code stays expelled even if a later epoch lacks that policy, because expelled code had the keys to forge such an
-// epoch. If a recovery has really discarded the epoch with that policy, the operators can omit its archives.
+// The code stays expelled even if a later epoch does not have that policy, because expelled code had the keys to forge such an epoch.
+// If a recovery has really discarded the epoch with that policy, the operators can omit its archives.
 func (r *recovery) distrustExpelledSurvivors() {
 	learn := func(h *History) {
 		if h == nil || h.Problem != "" {
@@ -70,10 +70,10 @@ func (r *recovery) distrustExpelledSurvivors() {
 			r.Node.Learn(p, signed)
 		}
 	}
-	for _, h := range r.archives {
-		// Use the archives' policies only if this enclave has the roots. Otherwise a policy could expel the survivor that
-		// holds the only copy of the roots.
-		if r.openedWithRoots {
+	// Use the archives' policies only if this enclave has the roots. Otherwise a policy could expel the survivor that holds the
+	// only copy of the roots.
+	if r.openedWithRoots {
+		for _, h := range r.archives {
 			learn(h)
 		}
 	}
@@ -86,8 +86,10 @@ func (r *recovery) distrustExpelledSurvivors() {
 			continue
 		}
 		if err := nodepolicy.Check(p.Constraints, s.verified, r.Node.Now()); errors.Is(err, nodepolicy.ErrCode) {
-			s.History.markUnusable(fmt.Errorf("the operators have revoked its code in version %d of the node policy, of epoch %d, which another history shows; "+
-				"if a recovery has left that epoch behind, start again and do not name its archives: %w", p.Version, p.Epoch, err))
+			s.History.markUnusable(fmt.Errorf(
+				"the operators have revoked its code in version %d of the node policy, of epoch %d, which another history shows; "+
+					"if a recovery has left that epoch behind, start again and do not name its archives: %w",
+				p.Version, p.Epoch, err))
 		}
 	}
 }

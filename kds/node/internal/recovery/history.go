@@ -25,16 +25,16 @@ type History struct {
 	Kind    string
 	Problem string // why it is unusable; then only Path, Kind, Epoch, Server and unreplayedEnd are set
 
-	Epoch         uint64 // the epoch with which a record decrypted; otherwise 0
-	Server        api.ID // zero if no record could be decrypted
-	sealedUnder   api.ID // id of the root with which this enclave decrypted the archive; otherwise zero
-	unreplayedEnd End    // the end of a log that this build can decrypt but not replay; otherwise zero
+	Epoch          uint64 // the epoch with which a record decrypted; otherwise 0
+	Server         api.ID // zero if no record could be decrypted
+	encryptedUnder api.ID // id of the root with which this enclave decrypted the archive; otherwise zero
+	unreplayedEnd  End    // the end of a log that this build can decrypt but not replay; otherwise zero
 
 	Outcome         *replay.Outcome
 	members         []state.Member // slots of the state
 	Begin, Sequence uint64         // numbers of the first and the last record
 	Head            api.ID         // hash of the last record
-	Torn            string
+	Torn            string         // why the archive could not be read to its end; otherwise empty
 	End             End
 	log             *history.History // nil once it has been compared
 
@@ -58,7 +58,14 @@ func (e End) isBehind(other End) bool {
 
 // markUnusable keeps only the facts that the history still proves: its epoch, its server, and the end of its log.
 func (h *History) markUnusable(why error) {
-	*h = History{Path: h.Path, Kind: h.Kind, Problem: frame.Printable(why.Error()), Epoch: h.Epoch, Server: h.Server, unreplayedEnd: h.unreplayedEnd}
+	*h = History{
+		Path:          h.Path,
+		Kind:          h.Kind,
+		Problem:       frame.Printable(why.Error()),
+		Epoch:         h.Epoch,
+		Server:        h.Server,
+		unreplayedEnd: h.unreplayedEnd,
+	}
 }
 
 // replayLog rebuilds the state from the log.
@@ -72,8 +79,12 @@ func (h *History) replayLog(clusterID api.ID) error {
 	if err != nil {
 		return err
 	}
-	h.Outcome, h.members, h.End = o, o.Machine.View().Members, end
-	h.Begin, h.Sequence, h.Head = h.log.Begin, h.log.Sequence, h.log.Head
+	h.Outcome = o
+	h.members = o.Machine.View().Members
+	h.End = end
+	h.Begin = h.log.Begin
+	h.Sequence = h.log.Sequence
+	h.Head = h.log.Head
 	if h.log.Torn != nil {
 		h.Torn = frame.Printable(h.log.Torn.Error())
 	}
@@ -89,9 +100,11 @@ func (h *History) Place() (slot string, incarnation uint64) {
 // hasDroppedServer reports whether a server has lost its slot in this history, and has left its configuration.
 func (h *History) hasDroppedServer(id api.ID) bool {
 	former := slices.ContainsFunc(h.members, func(m state.Member) bool { return slices.Contains(m.Former, [32]byte(id)) })
-	return (former || slices.Contains(h.Outcome.Machine.View().Removed, [32]byte(id))) && !h.Outcome.Has(raftstore.ServerID(id))
+	lostSlot := former || slices.Contains(h.Outcome.Machine.View().Removed, [32]byte(id))
+	return lostSlot && !h.Outcome.Has(raftstore.ServerID(id))
 }
 
+// slotOf returns the slot and incarnation of a current or former boot. The slot is empty if no member lists the boot.
 func slotOf(members []state.Member, id api.ID) (slot string, incarnation uint64) {
 	for _, m := range members {
 		if m.ServerID == [32]byte(id) {
@@ -104,6 +117,7 @@ func slotOf(members []state.Member, id api.ID) (slot string, incarnation uint64)
 	return "", 0
 }
 
+// findHistory returns the usable history of a server, or nil.
 func findHistory(list []*History, id api.ID) *History {
 	for _, h := range list {
 		if h.Problem == "" && h.Server == id {

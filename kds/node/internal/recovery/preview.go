@@ -48,37 +48,47 @@ func (r *recovery) previewAt(ctx context.Context, v *Survivor) error {
 		return err
 	}
 	r.inspectAll(ctx, func(ctx context.Context, dir string, h *History, id raftstore.ServerID) (err error) {
-		h.log, err = opener.Inspect(untilCancelled(ctx, r.Records(dir)), raftstore.Chain{ClusterID: r.ClusterID, Epoch: v.History.Epoch, Server: id})
+		chain := raftstore.Chain{ClusterID: r.ClusterID, Epoch: v.History.Epoch, Server: id}
+		h.log, err = opener.Inspect(untilCancelled(ctx, r.Records(dir)), chain)
 		if errors.Is(err, history.ErrEmpty) { // the archive is from another epoch, or is damaged
 			return errNotOpenedYet
 		}
-		h.Epoch, h.Server = v.History.Epoch, api.ID(id)
+		h.Epoch = v.History.Epoch
+		h.Server = api.ID(id)
 		return err
 	})
-	if err := cmp.Or(opener.Err(), ctx.Err()); err != nil {
+	if err := opener.Err(); err != nil {
 		return err
 	}
+	if err := ctx.Err(); err != nil {
+		return err
+	}
+
 	operators := v.History.Outcome.Machine.View().Operators
 	for _, h := range usableHistories(r.archives) {
 		// Give up if an archive is newer than the survivor's log and has other operators. The survivor would refuse a
 		// statement with that archive as the source. And with the survivor as the source, entries would be lost.
-		if later := h.Outcome.Machine.View().Operators; v.History.End.isBehind(h.End) && !operators.Equal(&later) {
+		archiveOperators := h.Outcome.Machine.View().Operators
+		if v.History.End.isBehind(h.End) && !operators.Equal(&archiveOperators) {
 			return errors.New("a newer archive has operators that it does not know, so it must hand over the roots first")
 		}
 	}
 	return nil
 }
 
-// rootsGiver returns the survivor that hands over the roots: the source, or the survivor that has decrypted the source's
+// rootsProvider returns the survivor that hands over the roots: the source, or the survivor that has decrypted the source's
 // archive. It returns nil if the source is an archive and this enclave already has the roots.
-func (r *recovery) rootsGiver(s *api.RecoveryStatement) *Survivor {
-	return cmp.Or(r.survivors.byServerID(s.Source.ServerID), r.previewedBy)
+func (r *recovery) rootsProvider(s *api.RecoveryStatement) *Survivor {
+	if source := r.survivors.byServerID(s.Source.ServerID); source != nil {
+		return source
+	}
+	return r.previewedBy
 }
 
-// checkRootsGiver refuses a statement that does not stop the survivor with the roots. That survivor hands them over only
+// checkRootsProvider refuses a statement that does not stop the survivor with the roots. That survivor hands them over only
 // when it stops.
-func (r *recovery) checkRootsGiver(s *api.RecoveryStatement) error {
-	if v := r.rootsGiver(s); v != nil && !statesFate(s, v.History.Server, api.FateStopped) {
+func (r *recovery) checkRootsProvider(s *api.RecoveryStatement) error {
+	if v := r.rootsProvider(s); v != nil && !declaresFate(s, v.History.Server, api.FateStopped) {
 		return fmt.Errorf("%w: server %.16s has the roots, and hands nothing over unless the statement says that it is stopped", ErrRefused, v.History.Server)
 	}
 	return nil

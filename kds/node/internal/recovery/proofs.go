@@ -23,7 +23,7 @@ const (
 	maxProofSize  = 64 << 10 // size limit of one such file, in bytes
 )
 
-// ErrBelow means that a history lacks entries that the cluster has acknowledged.
+// ErrBelow means that a history is missing entries that the cluster has acknowledged.
 var ErrBelow = errors.New("the history lacks acknowledged entries")
 
 // proofs are receipts that clients have kept, and final checkpoints of stopped servers. A new epoch must include all entries
@@ -45,32 +45,33 @@ type finalFile struct {
 	err   error // if set, the file proves nothing
 }
 
-// maxProofs bounds the receipts, and also the checkpoints, that are kept over all readings.
+// maxProofs bounds the receipts, and also the checkpoints, that accumulate when the files are read repeatedly.
 const maxProofs = 4 * MaxProofFiles
 
 var errTooManyProofs = errors.New("more than 1024 files of receipts or final checkpoints; keep only the newest, and start again")
 
 // mergeEarlierProofs keeps valid proofs whose files have gone since the last reading. The host must not be able to take
 // back a receipt by deleting its file.
-func (w *proofs) mergeEarlierProofs(before *proofs) error {
+func (p *proofs) mergeEarlierProofs(before *proofs) error {
 	if before == nil {
 		return nil
 	}
 	for _, old := range before.receipts {
 		same := func(s receiptFile) bool {
-			return s.err == nil && s.receipt.TreeSize == old.receipt.TreeSize && s.receipt.RootHash == old.receipt.RootHash && s.receipt.Epoch == old.receipt.Epoch
+			sameHead := s.receipt.TreeSize == old.receipt.TreeSize && s.receipt.RootHash == old.receipt.RootHash
+			return s.err == nil && sameHead && s.receipt.Epoch == old.receipt.Epoch
 		}
-		if old.err == nil && !slices.ContainsFunc(w.receipts, same) {
-			w.receipts = append(w.receipts, old)
+		if old.err == nil && !slices.ContainsFunc(p.receipts, same) {
+			p.receipts = append(p.receipts, old)
 		}
 	}
 	for _, old := range before.finals {
 		same := func(s finalFile) bool { return s.err == nil && s.final.Checkpoint == old.final.Checkpoint }
-		if old.err == nil && !slices.ContainsFunc(w.finals, same) {
-			w.finals = append(w.finals, old)
+		if old.err == nil && !slices.ContainsFunc(p.finals, same) {
+			p.finals = append(p.finals, old)
 		}
 	}
-	if len(w.receipts) > maxProofs || len(w.finals) > maxProofs {
+	if len(p.receipts) > maxProofs || len(p.finals) > maxProofs {
 		return fmt.Errorf("%w: %w", ErrRefused, errTooManyProofs)
 	}
 	return nil
@@ -80,26 +81,38 @@ func (w *proofs) mergeEarlierProofs(before *proofs) error {
 // arrive in between. A missing or invalid file is reported and ignored. The host gains nothing from that, because it could
 // also omit the file.
 func readProofs(receipts, finals []string, identity ed25519.PublicKey, id api.ID) (*proofs, error) {
-	w := &proofs{}
-	receipts, finals = expandProofDirs(receipts, ""), expandProofDirs(finals, "final-")
+	p := &proofs{}
+	receipts = expandProofDirs(receipts, "")
+	finals = expandProofDirs(finals, "final-")
 	if len(receipts) > MaxProofFiles || len(finals) > MaxProofFiles {
 		return nil, fmt.Errorf("%w: %w", ErrRefused, errTooManyProofs)
 	}
 	for _, path := range receipts {
 		s := receiptFile{path: path}
-		if s.err = readProof(path, &s.receipt); s.err == nil {
-			_, s.err = s.receipt.Verify(identity, id)
-		}
-		w.receipts = append(w.receipts, s)
+		s.err = s.readAndVerify(identity, id)
+		p.receipts = append(p.receipts, s)
 	}
 	for _, path := range finals {
 		s := finalFile{path: path}
-		if s.err = readProof(path, &s.final); s.err == nil {
-			s.err = s.final.Verify(identity, id)
-		}
-		w.finals = append(w.finals, s)
+		s.err = s.readAndVerify(identity, id)
+		p.finals = append(p.finals, s)
 	}
-	return w, nil
+	return p, nil
+}
+
+func (f *receiptFile) readAndVerify(identity ed25519.PublicKey, id api.ID) error {
+	if err := readProof(f.path, &f.receipt); err != nil {
+		return err
+	}
+	_, err := f.receipt.Verify(identity, id)
+	return err
+}
+
+func (f *finalFile) readAndVerify(identity ed25519.PublicKey, id api.ID) error {
+	if err := readProof(f.path, &f.final); err != nil {
+		return err
+	}
+	return f.final.Verify(identity, id)
 }
 
 // expandProofDirs replaces each directory by its files prefix*.json. It runs at every reading, because files may have been
@@ -112,7 +125,8 @@ func expandProofDirs(paths []string, prefix string) (files []string) {
 			continue
 		}
 		for _, e := range entries {
-			if name := e.Name(); !e.IsDir() && strings.HasPrefix(name, prefix) && strings.HasSuffix(name, ".json") {
+			name := e.Name()
+			if !e.IsDir() && strings.HasPrefix(name, prefix) && strings.HasSuffix(name, ".json") {
 				files = append(files, filepath.Join(path, name))
 			}
 		}
@@ -134,18 +148,18 @@ func readProof(path string, v any) error {
 }
 
 // finalOf returns the final checkpoint of a server, or nil. The id is enough, because a server is one boot in one epoch.
-func (w *proofs) finalOf(id api.ID) *api.FinalCheckpoint {
-	for i := range w.finals {
-		if f := &w.finals[i]; f.err == nil && f.final.Checkpoint.ServerID == id {
+func (p *proofs) finalOf(id api.ID) *api.FinalCheckpoint {
+	for i := range p.finals {
+		if f := &p.finals[i]; f.err == nil && f.final.Checkpoint.ServerID == id {
 			return &f.final.Checkpoint
 		}
 	}
 	return nil
 }
 
-// checkHistory refuses a history that lacks the entries of any proof.
-func (w *proofs) checkHistory(h *History, identity ed25519.PublicKey, id api.ID) error {
-	for _, s := range w.receipts {
+// checkHistory refuses a history that is missing the entries of any proof.
+func (p *proofs) checkHistory(h *History, identity ed25519.PublicKey, id api.ID) error {
+	for _, s := range p.receipts {
 		if s.err != nil {
 			continue
 		}
@@ -153,7 +167,7 @@ func (w *proofs) checkHistory(h *History, identity ed25519.PublicKey, id api.ID)
 			return fmt.Errorf("%w: %w: receipt %s: %w", ErrRefused, ErrBelow, s.path, err)
 		}
 	}
-	for _, s := range w.finals {
+	for _, s := range p.finals {
 		if s.err != nil {
 			continue
 		}
@@ -173,8 +187,8 @@ func ignoreUnseen(err error) error {
 	return err
 }
 
-// checkFinal compares the release log, and then the applied entries. A history must have every entry that a stopped server
-// had applied, even if the entry released no key.
+// checkFinal compares the transparency log, and then the applied entries. A history must have every entry that a stopped server had
+// applied, even if the entry released no key.
 func (h *History) checkFinal(f *api.SignedFinal, identity ed25519.PublicKey, id api.ID) error {
 	if err := ignoreUnseen(kds.HoldFinal(h.Outcome.Machine, f, identity, id)); err != nil {
 		return err
@@ -202,15 +216,15 @@ type Proof struct {
 	LogSize  uint64 `json:"log_size"`
 }
 
-func (w *proofs) describeProofs() (receipts, finals []Proof) {
-	for _, s := range w.receipts {
+func (p *proofs) describeProofs() (receipts, finals []Proof) {
+	for _, s := range p.receipts {
 		r := Proof{Path: frame.Printable(s.path), Epoch: s.receipt.Epoch, LogSize: s.receipt.TreeSize}
 		if s.err != nil {
 			r = Proof{Path: frame.Printable(s.path), Problem: frame.Printable(s.err.Error())}
 		}
 		receipts = append(receipts, r)
 	}
-	for _, s := range w.finals {
+	for _, s := range p.finals {
 		c := s.final.Checkpoint
 		r := Proof{Path: frame.Printable(s.path), Epoch: c.Epoch, ServerID: c.ServerID, Applied: c.Applied, LogSize: c.LogSize}
 		if s.err != nil {

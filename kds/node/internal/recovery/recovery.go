@@ -36,9 +36,9 @@ type Config struct {
 	Node  Node
 	Log   *slog.Logger
 
-	// Shares returns shares of the recovery key. If it is nil, a survivor must hand over the roots. Approve gets the
-	// findings, and returns the statement that the operators have signed. Both may wait for people until ctx ends. If an
-	// answer is refused, the function is called again with the reason. It gives up by returning an error.
+	// Shares returns shares of the recovery key. If it is nil, a survivor must hand over the roots. Approve receives the findings, and
+	// returns the statement that the operators have signed. Both may wait for people until ctx ends. If the recovery refuses an answer,
+	// it calls the function again with the reason. The function gives up by returning an error.
 	Shares  func(ctx context.Context, refused error) ([]kds.Share, error)
 	Approve func(ctx context.Context, f *Findings, refused error) (*Approvals, error)
 }
@@ -113,7 +113,7 @@ func Rehearse(ctx context.Context, c Config) (generations uint64, err error) {
 //  1. The operators' shares decrypt the roots, and the roots decrypt the archives. Without shares, a live server decrypts
 //     the archives, and hands over the roots later.
 //  2. The archives and the logs of live servers are compared, and shown to the operators.
-//  3. The operators sign a statement. The signers must reach the threshold, and be more than half of the operators. The
+//  3. The operators sign a statement. The signers must reach the threshold, and be a majority of the operators. The
 //     statement names the history to continue, this enclave, and the fate of every old server.
 //  4. Live servers that the statement lists as stopped receive it, and stop. The server that hands over the roots stops
 //     last.
@@ -123,7 +123,8 @@ func Rehearse(ctx context.Context, c Config) (generations uint64, err error) {
 func Run(ctx context.Context, c Config) (*Epoch, error) {
 	r := &recovery{Config: c, survivors: NewSurvivors(&c)}
 	var err error
-	if r.manifest, err = api.ParseManifest(r.Manifest); err != nil {
+	r.manifest, err = api.ParseManifest(r.Manifest)
+	if err != nil {
 		return nil, err
 	}
 	if r.Shares != nil {
@@ -137,13 +138,13 @@ func Run(ctx context.Context, c Config) (*Epoch, error) {
 		if err != nil {
 			return nil, err
 		}
-		brought, err := r.Approve(ctx, findings, refused)
+		approvals, err := r.Approve(ctx, findings, refused)
 		if err != nil {
 			return nil, err
 		}
-		d, err := r.acceptApprovals(ctx, brought)
+		accepted, err := r.acceptApprovals(ctx, approvals)
 		if err == nil {
-			return r.buildEpoch(d)
+			return r.buildEpoch(accepted)
 		}
 		if ctx.Err() != nil {
 			return nil, err

@@ -21,9 +21,13 @@ func Resumable(ctx context.Context, c Config, manifest *api.Manifest) (*History,
 	if err := errors.Join(ctx.Err(), r.readReceipts()); err != nil || r.newest == nil {
 		return nil, nil, err
 	}
-	h, view := r.newest, r.newest.Outcome.Machine.View()
+	h := r.newest
+	view := h.Outcome.Machine.View()
 	opened := slices.ContainsFunc(view.Members, func(m state.Member) bool { return m.Admitted > 0 })
-	if !opened || view.Ended || h.describeLoss(h, r.histories) != "" || r.roots.generationFor(h) != view.Generation {
+	if !opened || view.Ended {
+		return nil, nil, nil
+	}
+	if h.describeLoss(h, r.histories) != "" || r.roots.generationFor(h) != view.Generation {
 		return nil, nil, nil
 	}
 	return h, r.roots.secretsFor(h), nil

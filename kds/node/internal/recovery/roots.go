@@ -46,11 +46,7 @@ func (r *recovery) rootsFrom(shares []kds.Share) ([]*kds.Secrets, error) {
 	var held []*kds.Secrets
 	var failed error
 	for _, name := range r.Wrapped {
-		raw, err := durable.Read(name, wrapped.MaxSize)
-		var s *kds.Secrets
-		if err == nil {
-			s, err = kds.UnwrapSecrets(raw, shares, r.IdentityKey)
-		}
+		s, err := r.unwrapFile(name, shares)
 		if err != nil {
 			failed = errors.Join(failed, fmt.Errorf("%s: %w", name, err))
 			continue
@@ -67,6 +63,14 @@ func (r *recovery) rootsFrom(shares []kds.Share) ([]*kds.Secrets, error) {
 		r.Log.Warn("some wrapped roots could not be used", "reason", failed)
 	}
 	return held, nil
+}
+
+func (r *recovery) unwrapFile(name string, shares []kds.Share) (*kds.Secrets, error) {
+	raw, err := durable.Read(name, wrapped.MaxSize)
+	if err != nil {
+		return nil, err
+	}
+	return kds.UnwrapSecrets(raw, shares, r.IdentityKey)
 }
 
 // rootSets are all recovered sets of roots. The set with the most generations comes first.
@@ -103,7 +107,9 @@ func (rs rootSets) checkHeldFor(h *History) error {
 	}
 	var why error
 	for _, s := range rs {
-		why = errors.Join(why, cmp.Or(checkRootsFit(s, h.Outcome.Machine.View()), checkMayGetNewestRoot(s, h)))
+		fitErr := checkRootsFit(s, h.Outcome.Machine.View())
+		newestRootErr := checkMayGetNewestRoot(s, h)
+		why = errors.Join(why, cmp.Or(fitErr, newestRootErr))
 	}
 	return why
 }
@@ -120,12 +126,13 @@ func (rs rootSets) generationFor(h *History) uint64 {
 	return h.Outcome.Machine.View().Generation
 }
 
-// logLeftBehind logs an error for each set of roots that the new epoch loses. Two earlier recoveries may have started from the same
+// logAbandonedRoots logs an error for each set of roots that the new epoch loses. Two earlier recoveries may have started from the same
 // history, and each added a root. The new epoch can keep only one of these sets.
-func (rs rootSets) logLeftBehind(log *slog.Logger, source state.View, carried *kds.Secrets) {
+func (rs rootSets) logAbandonedRoots(log *slog.Logger, source state.View, carried *kds.Secrets) {
 	for _, s := range rs {
 		if checkRootsFit(s, source) == nil && carried.Check(s.GenerationIDs()) != nil {
-			log.Error("ROOTS ARE LEFT BEHIND: this recovery abandons two epochs, and the new epoch inherits the roots of only one. Keep the wrapped roots of the other",
+			log.Error(
+				"ROOTS ARE LEFT BEHIND: this recovery abandons two epochs, and the new epoch inherits the roots of only one. Keep the wrapped roots of the other",
 				"file", wrapped.FileOf(s))
 		}
 	}
@@ -138,12 +145,14 @@ func checkRootsFit(s *kds.Secrets, v state.View) error {
 	if n := uint64(len(v.GenerationIDs)); n > 0 && n == v.Generation { // otherwise the history's newest root has no id yet
 		file = wrapped.File(n, v.GenerationIDs[n-1])
 	}
-	err := s.Check(v.GenerationIDs)
-	if held := s.Generation(); err == nil && held < v.Generation { // below state.LevelRoots, Check cannot notice a missing root
-		err = fmt.Errorf("they are of generation %d, the history is of generation %d", held, v.Generation)
+	refuse := func(why error) error {
+		return fmt.Errorf("%w: the restored roots do not belong to this history: %w; copy %s from a node of its epoch", ErrRefused, why, file)
 	}
-	if err != nil {
-		return fmt.Errorf("%w: the restored roots do not belong to this history: %w; copy %s from a node of its epoch", ErrRefused, err, file)
+	if err := s.Check(v.GenerationIDs); err != nil {
+		return refuse(err)
+	}
+	if held := s.Generation(); held < v.Generation { // below state.LevelRoots, Check cannot notice a missing root
+		return refuse(fmt.Errorf("they are of generation %d, the history is of generation %d", held, v.Generation))
 	}
 	return nil
 }

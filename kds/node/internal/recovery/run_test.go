@@ -190,7 +190,7 @@ func TestRoots(t *testing.T) {
 		t.Errorf("another cluster's: %v", err)
 	}
 	var said strings.Builder
-	rs.logLeftBehind(slog.New(slog.NewTextHandler(&said, nil)), h.Outcome.Machine.View(), one)
+	rs.logAbandonedRoots(slog.New(slog.NewTextHandler(&said, nil)), h.Outcome.Machine.View(), one)
 	if text := said.String(); !strings.Contains(text, wrapped.FileOf(two)) || strings.Contains(text, wrapped.FileOf(one)) || strings.Contains(text, wrapped.FileOf(w.secrets)) {
 		t.Errorf("%s", text)
 	}

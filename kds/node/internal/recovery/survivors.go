@@ -18,8 +18,8 @@ import (
 )
 
 const (
-	stopTries = 5 // retries are safe, because a stopped survivor repeats its answer
-	stopPause = time.Second
+	maxStopAttempts = 5 // retries are safe, because a stopped survivor repeats its answer
+	stopPause       = time.Second
 )
 
 var (
@@ -70,13 +70,13 @@ func (s *Survivors) VisitAll(ctx context.Context) {
 		if ctx.Err() != nil || (v.hasUsableHistory() && v.Stopped) {
 			continue
 		}
-		now, err := s.Visit(ctx, v.Addr)
+		visited, err := s.Visit(ctx, v.Addr)
 		if err != nil {
-			now.History.markUnusable(err)
-		} else if old := s.byServerID(now.History.Server); old != nil && old != v {
-			now.History.markUnusable(errors.New("another address has led to the same server"))
+			visited.History.markUnusable(err)
+		} else if old := s.byServerID(visited.History.Server); old != nil && old != v {
+			visited.History.markUnusable(errors.New("another address has led to the same server"))
 		}
-		*v = *now // replace everything, because the host may have put another server at this address
+		*v = *visited // replace everything, because the host may have put another server at this address
 	}
 }
 
@@ -98,8 +98,11 @@ func (s *Survivors) Visit(ctx context.Context, addr string) (*Survivor, error) {
 		return v, err
 	}
 	peer := c.Peer()
-	h.Epoch, h.Server = peer.Epoch, api.ID(peer.Key)
-	if h.log, err = history.Collect(records, raftstore.Chain{ClusterID: s.cfg.ClusterID, Epoch: peer.Epoch, Server: raftstore.ServerID(peer.Key)}); err != nil {
+	h.Epoch = peer.Epoch
+	h.Server = api.ID(peer.Key)
+	chain := raftstore.Chain{ClusterID: s.cfg.ClusterID, Epoch: peer.Epoch, Server: raftstore.ServerID(peer.Key)}
+	h.log, err = history.Collect(records, chain)
+	if err != nil {
 		return v, err
 	}
 	if err := h.replayLog(s.cfg.ClusterID); err != nil {
@@ -111,7 +114,8 @@ func (s *Survivors) Visit(ctx context.Context, addr string) (*Survivor, error) {
 	if stopped {
 		h.Kind = KindStopped
 	}
-	v.verified, v.Stopped = peer.Verified, stopped
+	v.verified = peer.Verified
+	v.Stopped = stopped
 	return v, nil
 }
 
@@ -119,36 +123,37 @@ func (s *Survivors) Visit(ctx context.Context, addr string) (*Survivor, error) {
 // that have answered before. This enclave must not accept a statement that it knows to be false.
 func (s *Survivors) checkDestroyed(ctx context.Context, st *api.RecoveryStatement) error {
 	for _, v := range s.List {
-		if !v.hasUsableHistory() || v.Stopped || !statesFate(st, v.History.Server, api.FateDestroyed) {
+		if !v.hasUsableHistory() || v.Stopped || !declaresFate(st, v.History.Server, api.FateDestroyed) {
 			continue
 		}
 		if again, err := s.Visit(ctx, v.Addr); err == nil && again.History.Server == v.History.Server {
-			return fmt.Errorf("%w: server %.16s is declared destroyed, but answers at %s; name it as stopped, or shut it down", ErrRefused, v.History.Server, v.Addr)
+			return fmt.Errorf("%w: server %.16s is declared destroyed, but answers at %s; name it as stopped, or shut it down",
+				ErrRefused, v.History.Server, v.Addr)
 		}
 	}
 	return nil
 }
 
-func statesFate(s *api.RecoveryStatement, id api.ID, fate string) bool {
+func declaresFate(s *api.RecoveryStatement, id api.ID, fate string) bool {
 	return slices.ContainsFunc(s.Old, func(o api.OldServer) bool { return o.ServerID == id && o.Fate == fate })
 }
 
 // Stop sends a statement to one survivor, and retries until it answers. The connection may be lost after the survivor has
 // stopped, so the survivor answers the same statement again. Only the source returns secrets.
-func (s *Survivors) Stop(ctx context.Context, v *Survivor, brought *Approvals) (*kds.Secrets, error) {
-	return s.stopWithRetries(ctx, v, survivor.VersionLog, brought)
+func (s *Survivors) Stop(ctx context.Context, v *Survivor, approvals *Approvals) (*kds.Secrets, error) {
+	return s.stopWithRetries(ctx, v, survivor.VersionLog, approvals)
 }
 
 // stopForRoots is like Stop, for a survivor that is not the source but has decrypted the source's archive. That survivor
 // also returns the secrets.
-func (s *Survivors) stopForRoots(ctx context.Context, v *Survivor, brought *Approvals) (*kds.Secrets, error) {
-	return s.stopWithRetries(ctx, v, survivor.VersionArchives, brought)
+func (s *Survivors) stopForRoots(ctx context.Context, v *Survivor, approvals *Approvals) (*kds.Secrets, error) {
+	return s.stopWithRetries(ctx, v, survivor.VersionArchives, approvals)
 }
 
-func (s *Survivors) stopWithRetries(ctx context.Context, v *Survivor, version uint64, brought *Approvals) (*kds.Secrets, error) {
+func (s *Survivors) stopWithRetries(ctx context.Context, v *Survivor, version uint64, approvals *Approvals) (*kds.Secrets, error) {
 	for try := 1; ; try++ {
-		secrets, err := s.askToStop(ctx, v, version, brought)
-		if err == nil || try == stopTries || errors.Is(err, ErrMoved) || s.cfg.Node.Final(err) {
+		secrets, err := s.askToStop(ctx, v, version, approvals)
+		if err == nil || try == maxStopAttempts || errors.Is(err, ErrMoved) || s.cfg.Node.Final(err) {
 			return secrets, err
 		}
 		s.cfg.Log.Info("a survivor has not answered the operators' statement; asking again", "address", v.Addr, "reason", err)
@@ -158,7 +163,7 @@ func (s *Survivors) stopWithRetries(ctx context.Context, v *Survivor, version ui
 	}
 }
 
-func (s *Survivors) askToStop(ctx context.Context, v *Survivor, version uint64, brought *Approvals) (*kds.Secrets, error) {
+func (s *Survivors) askToStop(ctx context.Context, v *Survivor, version uint64, approvals *Approvals) (*kds.Secrets, error) {
 	ctx, cancel := context.WithTimeout(ctx, survivor.Patience)
 	defer cancel()
 	key := [32]byte(v.History.Server)
@@ -168,12 +173,14 @@ func (s *Survivors) askToStop(ctx context.Context, v *Survivor, version uint64, 
 	}
 	defer c.Close()
 	defer context.AfterFunc(ctx, func() { c.Close() })()
-	answer, err := survivor.Stop(c, version, brought.Statement, brought.Approvals)
+	answer, err := survivor.Stop(c, version, approvals.Statement, approvals.Approvals)
 	if err != nil {
 		return nil, err
 	}
 	defer clear(answer.Secrets)
-	if v.Stopped, v.History.Kind = true, KindStopped; answer.Head != v.History.Outcome.Source {
+	v.Stopped = true
+	v.History.Kind = KindStopped
+	if answer.Head != v.History.Outcome.Source {
 		v.History.markUnusable(ErrMoved) // until it is visited again
 		return nil, ErrMoved
 	}
@@ -192,33 +199,51 @@ func (s *Survivors) askToStop(ctx context.Context, v *Survivor, version uint64, 
 
 // stopSurvivors sends the statement to every survivor that the statement lists as stopped. The survivor that hands over the
 // roots comes last, so that all others have stopped by then.
-func (r *recovery) stopSurvivors(ctx context.Context, brought *Approvals, s *api.RecoveryStatement) error {
-	giver := r.rootsGiver(s)
-	for _, gives := range []bool{false, true} {
-		for _, v := range r.survivors.List {
-			if !v.hasUsableHistory() || (v == giver) != gives || !statesFate(s, v.History.Server, api.FateStopped) {
-				continue
-			}
-			if held := r.roots.secretsFor(v.History); v.Stopped && (!gives || (held != nil && r.checkHandover(held, v.History) == nil)) {
-				continue
-			}
-			id := v.History.Server
-			stop := r.survivors.Stop
-			if gives && id != s.Source.ServerID {
-				stop = r.survivors.stopForRoots
-			}
-			secrets, err := stop(ctx, v, brought)
-			if err != nil {
-				return fmt.Errorf("%w at %s, server %.16s: %w", errSurvivor, v.Addr, id, err)
-			}
-			if secrets != nil {
-				r.roots.addOnce(secrets)
-				if r.handedOver == nil {
-					r.handedOver = map[api.ID]api.ID{}
-				}
-				r.handedOver[id] = newestRoot(secrets)
-			}
+func (r *recovery) stopSurvivors(ctx context.Context, approvals *Approvals, s *api.RecoveryStatement) error {
+	provider := r.rootsProvider(s)
+	for _, v := range r.survivors.List {
+		if v == provider {
+			continue
 		}
+		if err := r.stopSurvivor(ctx, v, false, approvals, s); err != nil {
+			return err
+		}
+	}
+	if provider == nil {
+		return nil
+	}
+	return r.stopSurvivor(ctx, provider, true, approvals, s)
+}
+
+// stopSurvivor stops one survivor if the statement lists it as stopped, and keeps the roots that it hands over. A survivor that has
+// stopped already is asked again only if it provides the roots and they are still missing.
+func (r *recovery) stopSurvivor(ctx context.Context, v *Survivor, providesRoots bool, approvals *Approvals, s *api.RecoveryStatement) error {
+	if !v.hasUsableHistory() || !declaresFate(s, v.History.Server, api.FateStopped) {
+		return nil
+	}
+	held := r.roots.secretsFor(v.History)
+	if v.Stopped && !providesRoots {
+		return nil
+	}
+	if v.Stopped && held != nil && r.checkHandover(held, v.History) == nil {
+		return nil
+	}
+
+	id := v.History.Server
+	stop := r.survivors.Stop
+	if providesRoots && id != s.Source.ServerID {
+		stop = r.survivors.stopForRoots
+	}
+	secrets, err := stop(ctx, v, approvals)
+	if err != nil {
+		return fmt.Errorf("%w at %s, server %.16s: %w", errSurvivor, v.Addr, id, err)
+	}
+	if secrets != nil {
+		r.roots.addOnce(secrets)
+		if r.handedOver == nil {
+			r.handedOver = map[api.ID]api.ID{}
+		}
+		r.handedOver[id] = newestRoot(secrets)
 	}
 	return nil
 }

@@ -189,7 +189,7 @@ func TestStopIsAskedForAgain(t *testing.T) {
 	for name, x := range map[string]struct {
 		err   error
 		tries int
-	}{"a lost connection": {errors.New("lost"), stopTries}, "a refusal for good": {errFinal, 1}} {
+	}{"a lost connection": {errors.New("lost"), maxStopAttempts}, "a refusal for good": {errFinal, 1}} {
 		synctest.Test(t, func(t *testing.T) {
 			tries := 0
 			cfg := Config{Log: discard, Node: &boot{dial: func(string, *[32]byte) (*ratls.Conn, error) { tries++; return nil, x.err }}}
