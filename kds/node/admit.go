@@ -1,7 +1,6 @@
 package node
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -20,9 +19,9 @@ import (
 )
 
 const (
-	configTurnWait = 3 * time.Second // how long to wait for an earlier change of the configuration
-	admitLimit     = 2 * time.Minute // for one admission, from request to promotion
-	catchUpLimit   = time.Minute     // for a nonvoter to catch up
+	configLockWait = 3 * time.Second // how long to wait for an earlier change of the configuration
+	admitTimeout   = 2 * time.Minute // for one admission, from request to promotion
+	catchUpTimeout = time.Minute     // for a nonvoter to catch up
 )
 
 // admissions admits boots (starts of a node) to the cluster while this node is the leader.
@@ -35,7 +34,7 @@ type admissions struct {
 	machineMoves *machineMoves
 	waiting      waitingBoots
 	fence        *recoveryFence
-	configTurn   turnLock // one change of the configuration at a time; never held while waiting for a joiner
+	configLock   contextLock // allows one change of the configuration at a time; never held while waiting for a joiner
 	queue        admissionQueue
 	metrics      *metrics
 	log          *slog.Logger
@@ -44,7 +43,7 @@ type admissions struct {
 // serveJoin answers one join/1 channel. ratls and the gate have already checked that the channel is attested in both
 // directions, and that the joiner satisfies the node policy.
 func (a *admissions) serveJoin(c *ratls.Conn) {
-	ctx, cancel := context.WithTimeout(a.life.ctx, admitLimit)
+	ctx, cancel := context.WithTimeout(a.life.ctx, admitTimeout)
 	defer cancel()
 	var req joinRequest
 	if err := frame.Expect(c, kindRequest, &req); err != nil {
@@ -65,8 +64,8 @@ func (a *admissions) serveJoin(c *ratls.Conn) {
 	frame.Refuse(c, refusalOf(err))
 }
 
-// refusalOf turns an error into the refusal for the joiner. A rejection by the state is final for this boot, unless the
-// state changed during the admission. After any other error the joiner may try again.
+// refusalOf turns an error into the refusal for the joiner. If the state machine has rejected the entry, the refusal is final for
+// this boot, unless the cause is that the state changed during the admission. After any other error the joiner may try again.
 func refusalOf(err error) *frame.Refusal {
 	if r, ok := errors.AsType[*frame.Refusal](err); ok {
 		return r
@@ -75,11 +74,22 @@ func refusalOf(err error) *frame.Refusal {
 	if !ok {
 		return &frame.Refusal{Retry: true, Text: "the cluster could not complete the admission; try again"}
 	}
-	r := &frame.Refusal{Text: rejected.Error(), Superseded: errors.Is(rejected, state.ErrSuperseded) || errors.Is(rejected, state.ErrRemoved)}
-	for _, moved := range []error{state.ErrIncarnation, state.ErrCollateral, state.ErrNodePolicy, state.ErrNotNewer, state.ErrTicket, state.ErrMove, state.ErrUncommitted} {
-		r.Retry = r.Retry || errors.Is(rejected, moved)
+	return &frame.Refusal{
+		Retry:      isAnyOf(rejected, retryableRejections...),
+		Superseded: isAnyOf(rejected, state.ErrSuperseded, state.ErrRemoved),
+		Text:       rejected.Error(),
 	}
-	return r
+}
+
+// retryableRejections are the rejections which mean that the state has changed during an admission.
+var retryableRejections = []error{
+	state.ErrIncarnation, state.ErrCollateral, state.ErrNodePolicy, state.ErrNotNewer,
+	state.ErrTicket, state.ErrMove, state.ErrUncommitted,
+}
+
+// isAnyOf reports whether err matches one of the targets.
+func isAnyOf(err error, targets ...error) bool {
+	return slices.ContainsFunc(targets, func(target error) bool { return errors.Is(err, target) })
 }
 
 func (a *admissions) redirectToLeader(c *ratls.Conn) {
@@ -91,14 +101,14 @@ func (a *admissions) redirectToLeader(c *ratls.Conn) {
 	frame.Send(c, kindRedirect, joinRedirect{Addr: addr})
 }
 
-// admissionQueue holds the machines whose boots wait for a slot. Each machine has one place, so a host that starts many
-// boots delays only itself.
+// admissionQueue holds the machines whose boots wait for a slot. Each machine can be in the queue only once, so a host that starts
+// many boots delays only itself.
 type admissionQueue struct {
 	mu      sync.Mutex
 	waiting map[[32]byte]bool // guarded by mu; by platform
 }
 
-// maxQueue allows one place for each member, and the same number for new machines.
+// maxQueue allows one waiting machine for each member, and the same number of new machines.
 const maxQueue = 2 * MaxSlots
 
 func (q *admissionQueue) tryEnter(platform [32]byte) bool {
@@ -131,17 +141,17 @@ var errBusy = &frame.Refusal{Retry: true, Text: "another admission is in progres
 // Each change names the configuration that it is based on. After an interruption the same boot may try again. The leader
 // then verifies and admits the boot again.
 //
-// A step holds configTurn while it changes something, but never while it waits for the joiner or its host. So a newer boot
+// A step holds configLock while it changes something, but never while it waits for the joiner or its host. So a newer boot
 // of the slot may be admitted between two steps.
 func (a *admissions) admitJoiner(ctx context.Context, c *ratls.Conn, req joinRequest) error {
-	holder, mv, err := a.checkRightToSlot(ctx, c, req)
+	holder, move, err := a.checkRightToSlot(ctx, c, req)
 	if err != nil {
 		return err
 	}
-	if mv != nil {
+	if move != nil {
 		defer a.machineMoves.endMove()
 	}
-	member, policyVersion, err := a.assignSlot(ctx, c, req, holder, mv)
+	member, policyVersion, err := a.assignSlot(ctx, c, req, holder, move)
 	if err != nil {
 		return err
 	}
@@ -157,70 +167,89 @@ func (a *admissions) admitJoiner(ctx context.Context, c *ratls.Conn, req joinReq
 // checkRightToSlot checks that the joiner may have the slot, and returns the slot's holder. It returns a machine move only
 // if the joiner's right comes from the join key.
 func (a *admissions) checkRightToSlot(ctx context.Context, c *ratls.Conn, req joinRequest) (state.Member, *machineMove, error) {
-	joiner, platform := c.Peer().Key, c.Peer().Verified.Claims().Platform.ID()
+	joiner := c.Peer().Key
+	platform := c.Peer().Verified.Claims().Platform.ID()
 	if err := checkJoinRequest(a.replica.view(), req); err != nil {
 		return state.Member{}, nil, err
 	}
 	if err := a.replica.store.Load().SafeRead(ctx); err != nil { // confirms that this node is the leader, and that its state is current
 		return state.Member{}, nil, err
 	}
+
 	holder, err := a.slots.checkAndFindHolder(req.Slot, joiner, platform)
 	var signature []byte
 	switch {
-	case errors.Is(err, state.ErrTicket):
+	case errors.Is(err, state.ErrTicket): // without a ticket, only the join key can give the joiner this slot
 		signature, err = a.machineMoves.askForMoveSignature(c, req, platform)
-	case err != nil || holder.Slot != "":
+	case err != nil || holder.Slot != "": // the joiner is refused, or has the right to a slot that exists
 		return holder, nil, err
-	case !isClosed(a.life.ready): // a founding node activates the join key before it is ready, so the joiner must wait
+	case !isClosed(a.life.ready): // a bootstrapping node may not have activated the join key yet, so the joiner must wait
 		err = errBusy
-	default:
+	default: // the slot is new
 		err = a.machineMoves.guardOpenSlot(c, req, platform)
 	}
 	if errors.Is(err, state.ErrMove) { // the joiner needs a ticket; it waits, and logs the command that gives it one
 		a.waiting.recordRequest(api.WaitingNode{Slot: req.Slot, ServerID: joiner, PlatformID: platform}, time.Now())
-		err = &frame.Refusal{Retry: true, Text: fmt.Sprintf("slot %s on this machine needs a ticket from the operators (%s); to admit it, run: "+
-			"claviger cluster join --slot %[1]s --server %[3]s --platform %s", req.Slot, strings.TrimPrefix(err.Error(), state.ErrMove.Error()+": "), api.ID(joiner), api.ID(platform))}
+		return state.Member{}, nil, ticketRefusal(req.Slot, joiner, platform, err)
 	}
 	if err != nil || signature == nil {
 		return state.Member{}, nil, err
 	}
-	mv, err := a.machineMoves.beginMove(ctx, req.Slot, signature)
+	move, err := a.machineMoves.beginMove(ctx, req.Slot, signature)
 	if err != nil {
 		return state.Member{}, nil, err
 	}
-	return mv.silentHolder, mv, nil
+	return move.silentHolder, move, nil
 }
 
-// assignSlot gives the joiner its slot. It releases both the place in the queue and configTurn before the joiner gets the
-// answer, so the joiner's next try finds both free.
-func (a *admissions) assignSlot(ctx context.Context, c *ratls.Conn, req joinRequest, holder state.Member, mv *machineMove) (state.Member, uint64, error) {
+// ticketRefusal tells a joiner why the join key cannot admit it, and with which command the operators issue a ticket.
+func ticketRefusal(slot string, joiner, platform [32]byte, moveErr error) error {
+	why := strings.TrimPrefix(moveErr.Error(), state.ErrMove.Error()+": ")
+	text := fmt.Sprintf("slot %s on this machine needs a ticket from the operators (%s); to admit it, run: "+
+		"claviger cluster join --slot %[1]s --server %[3]s --platform %s", slot, why, api.ID(joiner), api.ID(platform))
+	return &frame.Refusal{Retry: true, Text: text}
+}
+
+// assignSlot gives the joiner its slot. It returns the new member, and the version of the node policy that the joiner was checked
+// against. It leaves the queue and releases configLock before the joiner gets the answer, so neither blocks the joiner's next try.
+func (a *admissions) assignSlot(
+	ctx context.Context, c *ratls.Conn, req joinRequest, holder state.Member, move *machineMove,
+) (state.Member, uint64, error) {
 	fail := func(err error) (state.Member, uint64, error) { return state.Member{}, 0, err }
-	s, joiner, platform := a.replica.store.Load(), c.Peer().Key, c.Peer().Verified.Claims().Platform.ID()
+	s := a.replica.store.Load()
+	joiner := c.Peer().Key
+	platform := c.Peer().Verified.Claims().Platform.ID()
 	view := a.replica.view() // read before the evidence is verified, so that Apply notices a change in between
+
 	if !a.queue.tryEnter(platform) {
 		return fail(errBusy)
 	}
 	defer a.queue.leave(platform)
-	judged, err := a.gate.verifyRootsReceiver(ctx, c, view)
+	assessment, err := a.gate.verifyRootsReceiver(ctx, c, view)
 	if err != nil {
 		return fail(err)
 	}
-	// Check only a new holder of the slot. A boot that already holds the slot replaces nobody, and may already be serving.
+	// Check that the joiner is reachable only if it is new to the slot. A boot that already holds the slot replaces nobody, and may
+	// already be serving.
 	if holder.ServerID != joiner {
-		if err := checkJoinerReachable(ctx, a.peers.prover.cfg, c, req.RaftAddr, a.slots.tune.reachLimit); err != nil {
+		if err := checkJoinerReachable(ctx, a.peers.prover.cfg, c, req.RaftAddr, a.slots.tune.reachTimeout); err != nil {
 			return fail(err)
 		}
 	}
-	patient, cancel := context.WithTimeout(ctx, configTurnWait)
+
+	lockCtx, cancel := context.WithTimeout(ctx, configLockWait)
 	defer cancel()
-	if err := a.configTurn.lock(patient); err != nil {
-		return fail(cmp.Or(ctx.Err(), error(errBusy)))
+	if err := a.configLock.lock(lockCtx); err != nil {
+		if ctx.Err() != nil {
+			return fail(ctx.Err())
+		}
+		return fail(errBusy)
 	}
-	defer a.configTurn.unlock()
+	defer a.configLock.unlock()
 	if err := checkJoinRequest(a.replica.view(), req); err != nil { // again, because the feature level may have risen
 		return fail(err)
 	}
-	if mv == nil {
+	if move == nil {
 		err = a.slots.checkClaim(ctx, req.Slot, joiner, platform)
 	} else {
 		err = a.slots.checkBootRate(holder)
@@ -228,10 +257,11 @@ func (a *admissions) assignSlot(ctx context.Context, c *ratls.Conn, req joinRequ
 	if err != nil {
 		return fail(err)
 	}
-	if err := judged.Replicate(ctx, s.Propose, a.replica.member.Load().Epoch); err != nil {
+
+	if err := assessment.Replicate(ctx, s.Propose, a.replica.member.Load().Epoch); err != nil {
 		return fail(err)
 	}
-	member, err := a.commitAdmission(ctx, joiner, view.NodePolicy, judged, req, mv)
+	member, err := a.commitAdmission(ctx, joiner, view.NodePolicy, assessment, req, move)
 	if err != nil {
 		return fail(err)
 	}
@@ -241,8 +271,7 @@ func (a *admissions) assignSlot(ctx context.Context, c *ratls.Conn, req joinRequ
 	return member, view.NodePolicy, nil
 }
 
-// checkJoinRequest refuses a request that Apply would always refuse. This early check keeps the request from the other
-// nodes.
+// checkJoinRequest refuses a request that Apply would always refuse. Checking early keeps such a request out of the Raft log.
 func checkJoinRequest(view state.View, req joinRequest) error {
 	switch {
 	case req.Version != 1:
@@ -259,15 +288,16 @@ func checkJoinRequest(view state.View, req joinRequest) error {
 
 // promoteToVoter makes the joiner a voter. The joiner must hold the secrets, and must have caught up.
 func (a *admissions) promoteToVoter(ctx context.Context, member state.Member, policyVersion uint64) error {
-	if err := a.checkOlderBootMayLeave(ctx, member.Slot); err != nil { // before configTurn, because other servers may answer slowly
+	// Check this before taking configLock, because other servers may answer slowly.
+	if err := a.checkOlderBootMayLeave(ctx, member.Slot); err != nil {
 		return err
 	}
-	if err := a.configTurn.lock(ctx); err != nil {
+	if err := a.configLock.lock(ctx); err != nil {
 		return err
 	}
-	defer a.configTurn.unlock()
-	// Another boot may have the slot by now. A boot without a slot must never get a vote. askPeersIfRemoved relies on this
-	// rule when it takes one peer's answer as final.
+	defer a.configLock.unlock()
+	// Another boot may have the slot by now. A boot without a slot must never get a vote. askPeersIfRemoved relies on this rule when it
+	// treats one peer's answer as final.
 	if !a.holdsSlot(member) {
 		return errSuperseded
 	}
@@ -295,21 +325,24 @@ func (a *admissions) holdsSlot(member state.Member) bool {
 
 // commitAdmission commits Admit or Move for this attempt. If the boot already holds the slot, the entry changes nothing. The
 // entry then only proves that the boot may keep the slot.
-func (a *admissions) commitAdmission(ctx context.Context, joiner [32]byte, policyVersion uint64, judged *evidence.Assessment, req joinRequest, mv *machineMove) (state.Member, error) {
+func (a *admissions) commitAdmission(
+	ctx context.Context, joiner [32]byte, policyVersion uint64, assessment *evidence.Assessment, req joinRequest, move *machineMove,
+) (state.Member, error) {
 	incarnation := uint64(1)
 	for _, old := range a.replica.view().Members {
-		switch {
-		case old.Slot != req.Slot:
-		case old.ServerID == joiner:
+		if old.Slot != req.Slot {
+			continue
+		}
+		if old.ServerID == joiner {
 			incarnation = old.Incarnation
-		default:
+		} else {
 			incarnation = old.Incarnation + 1
 		}
 	}
-	admit := a.replica.admitEntry(judged, policyVersion, req, incarnation, joiner)
+	admit := a.replica.admitEntry(assessment, policyVersion, req, incarnation, joiner)
 	entry := state.Entry(admit)
-	if mv != nil {
-		entry = mv.moveEntry(admit)
+	if move != nil {
+		entry = move.moveEntry(admit)
 	}
 	result, err := a.replica.propose(ctx, entry)
 	if err != nil {
@@ -330,8 +363,13 @@ func (a *admissions) sendSecrets(c *ratls.Conn, member state.Member) error {
 		return &frame.Refusal{Retry: true, Text: ErrFenced.Error()}
 	}
 	m := a.replica.member.Load()
-	statement, err := signMembership(a.replica.secrets, m.rawManifest, api.Membership{ClusterID: m.clusterID, Epoch: m.Epoch,
-		Slot: member.Slot, Incarnation: member.Incarnation, ServerID: member.ServerID})
+	statement, err := signMembership(a.replica.secrets, m.rawManifest, api.Membership{
+		ClusterID:   m.clusterID,
+		Epoch:       m.Epoch,
+		Slot:        member.Slot,
+		Incarnation: member.Incarnation,
+		ServerID:    member.ServerID,
+	})
 	if err != nil {
 		return err
 	}
@@ -356,7 +394,7 @@ func (a *admissions) awaitCatchUp(ctx context.Context, c *ratls.Conn, member sta
 	if err := frame.Send(c, kindTarget, joinIndex{Index: index}); err != nil {
 		return err
 	}
-	deadline := time.Now().Add(catchUpLimit)
+	deadline := time.Now().Add(catchUpTimeout)
 	for {
 		var p joinIndex
 		if err := frame.Expect(c, kindProgress, &p); err != nil {
@@ -368,17 +406,17 @@ func (a *admissions) awaitCatchUp(ctx context.Context, c *ratls.Conn, member sta
 		case !a.holdsSlot(member): // only the newest boot of a slot may catch up
 			return errSuperseded
 		case time.Now().After(deadline):
-			return fmt.Errorf("the joining node is at entry %d of %d after %v", p.Index, index, catchUpLimit)
+			return fmt.Errorf("the joining node is at entry %d of %d after %v", p.Index, index, catchUpTimeout)
 		}
 	}
 }
 
 // addNonvoter adds the joiner as a nonvoter, and returns the index of the new configuration.
 func (a *admissions) addNonvoter(ctx context.Context, member state.Member) (uint64, error) {
-	if err := a.configTurn.lock(ctx); err != nil {
+	if err := a.configLock.lock(ctx); err != nil {
 		return 0, err
 	}
-	defer a.configTurn.unlock()
+	defer a.configLock.unlock()
 	if !a.holdsSlot(member) {
 		return 0, errSuperseded
 	}
@@ -392,7 +430,8 @@ func (a *admissions) addNonvoter(ctx context.Context, member state.Member) (uint
 // checkOlderBootMayLeave refuses while the cluster needs the vote of the slot's older boot. If another voter is down, that
 // vote keeps the majority, and the newer boot must wait.
 func (a *admissions) checkOlderBootMayLeave(ctx context.Context, slot string) error {
-	view, members := a.replica.view(), a.replica.members()
+	view := a.replica.view()
+	members := a.replica.members()
 	for _, m := range members {
 		if held, _ := formerSlot(view, m.ID); held != slot {
 			continue
@@ -408,13 +447,17 @@ func (a *admissions) checkOlderBootMayLeave(ctx context.Context, slot string) er
 // interrupted admissions leave behind. The older voter of another slot stays until its successor is about to vote. The
 // reconciler handles slots that the operators have removed.
 func (a *admissions) removeSuperseded(ctx context.Context, slot string) (index uint64, err error) {
-	s, view := a.replica.store.Load(), a.replica.view()
+	s := a.replica.store.Load()
+	view := a.replica.view()
 	members, index := s.Members()
 	for _, m := range members {
-		if held, superseded := formerSlot(view, m.ID); !superseded || (m.Voter && held != slot) {
+		held, superseded := formerSlot(view, m.ID)
+		voterOfOtherSlot := m.Voter && held != slot
+		if !superseded || voterOfOtherSlot {
 			continue
 		}
-		if index, err = s.Remove(ctx, m.ID, index); err != nil {
+		index, err = s.Remove(ctx, m.ID, index)
+		if err != nil {
 			return 0, err
 		}
 		a.log.Info("removed", "server", m.ID)

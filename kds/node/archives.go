@@ -14,9 +14,9 @@ import (
 
 const archiveRetryPause = time.Second
 
-// archiveMaker creates the archive of this boot. A joiner creates its archive just before a leader admits it. At an earlier
-// time, each refused boot would leave an empty archive behind. At a later time, a boot with a broken disk could take the
-// slot from the older boot.
+// archiveMaker creates the archive of this boot. A joiner creates its archive just before a leader admits it. If it did so earlier,
+// each refused boot would leave an empty archive behind. If it did so later, a boot with a broken disk could take the slot from the
+// older boot.
 type archiveMaker struct {
 	cfg *Config
 	id  raftstore.ServerID
@@ -42,19 +42,25 @@ func (a *archiveMaker) prepareArchive() error {
 	if a.err != nil && time.Since(a.failedAt) < archiveRetryPause {
 		return a.err
 	}
-	ready := a.prepared
-	if a.err = nil; ready == nil {
-		ready, a.err = a.createArchive()
-	}
-	if a.err == nil {
-		a.prepared, a.err = ready, ready.Sync()
-	}
+	a.err = a.createAndSync()
 	if a.err != nil {
 		a.closePrepared()
 		a.failedAt = time.Now()
 		a.log.Error("NO ARCHIVE: this node cannot write its log, and cannot be admitted until it can", "reason", a.err)
 	}
 	return a.err
+}
+
+// createAndSync creates the prepared archive if there is none, and syncs it. The caller holds mu.
+func (a *archiveMaker) createAndSync() error {
+	if a.prepared == nil {
+		archive, err := a.createArchive()
+		if err != nil {
+			return err
+		}
+		a.prepared = archive
+	}
+	return a.prepared.Sync()
 }
 
 // lastError returns the error of the last attempt to prepare an archive. It returns nil while an attempt runs.
@@ -78,7 +84,8 @@ func (a *archiveMaker) takeArchive() (raftstore.Archive, error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	ready := a.prepared
-	a.prepared, a.taken = nil, true
+	a.prepared = nil
+	a.taken = true
 	if ready != nil {
 		return ready, nil
 	}
@@ -96,7 +103,8 @@ func (a *archiveMaker) close() {
 // could not be opened, the next attempt uses a subdirectory.
 func (a *archiveMaker) createArchive() (raftstore.Archive, error) {
 	dir := a.cfg.DataDir
-	if a.dirsUsed++; a.dirsUsed > 1 {
+	a.dirsUsed++
+	if a.dirsUsed > 1 {
 		dir = filepath.Join(dir, fmt.Sprintf("attempt-%d", a.dirsUsed))
 	}
 	if a.cfg.Archive != nil {

@@ -487,7 +487,7 @@ func TestInstancesOfAStrangerStayInTheirRoom(t *testing.T) {
 		n := s.start("a")[0]
 		s.operate(s.client(n.APIAddr()), &api.AWSSwitch{Allow: true})
 		rooms := n.servers.rooms
-		if rooms.aws.Conns > rooms.strangers.Conns || rooms.aws.Bytes > rooms.strangers.Bytes || rooms.aws.Each > 0 {
+		if rooms.aws.Conns > rooms.unauthenticated.Conns || rooms.aws.Bytes > rooms.unauthenticated.Bytes || rooms.aws.Each > 0 {
 			t.Error("the room for AWS is larger than that for strangers")
 		}
 		rooms.aws.Conns, rooms.enclaves.Conns = 2, 2

@@ -23,11 +23,11 @@ import (
 const bundleAge = time.Minute
 
 const (
-	fetchLimit      = 30 * time.Second // for one fetch of this platform's collateral
-	slowSourceLimit = 2 * time.Second  // how long to wait for a slow source if other collateral is available
+	fetchTimeout      = 30 * time.Second // for one fetch of this platform's collateral
+	slowSourceTimeout = 2 * time.Second  // how long to wait for a slow source if other collateral is available
 )
 
-// boot is the identity of this boot: a P-256 key in memory, never stored.
+// boot is the identity of one start of a node: a P-256 key that exists only in memory, and the server id that is its hash.
 type boot struct {
 	key *ecdsa.PrivateKey
 	id  raftstore.ServerID
@@ -52,7 +52,7 @@ var errOwnCollateral = errors.New("collateral for this node's platform")
 
 // prover makes this node's evidence. Once the boot is a member, the prover attaches its membership statement.
 type prover struct {
-	boot     *ratls.Boot // evidence for members and clients; sending roots needs evidence that is bound to the channel
+	boot     *ratls.Boot // reusable evidence for members and clients; sending roots needs evidence that is bound to the channel
 	quotes   *quoteQueue
 	cfg      *Config
 	verifier *attest.Verifier
@@ -62,7 +62,7 @@ type prover struct {
 
 	mu               sync.Mutex // never held during I/O
 	attachment       []byte
-	legacyAttachment []byte // the attachment for apps that know only the first operators
+	legacyAttachment []byte // the attachment for apps of earlier builds, which know only the manifest's operators
 	bundle           *attest.Collateral
 	rawBundle        []byte
 	fetchedAt        time.Time
@@ -77,10 +77,11 @@ func newProver(cfg *Config, q *quoteQueue, v *attest.Verifier, log *slog.Logger)
 	return p
 }
 
-func (p *prover) setAttachments(statement, older []byte) {
+func (p *prover) setAttachments(statement, legacy []byte) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.attachment, p.legacyAttachment = statement, older
+	p.attachment = statement
+	p.legacyAttachment = legacy
 }
 
 // proveToOlderApps makes evidence for apps of earlier builds, which need a quote for each connection.
@@ -92,13 +93,14 @@ func (p *prover) proveToOlderApps(ctx context.Context, reportData [64]byte) (rat
 	return ev, err
 }
 
-// proveForRoots quotes reportData, and adds the collateral bundle and the attachment.
+// proveForRoots makes evidence for a channel that may carry the root secrets. It quotes reportData, and adds the collateral bundle
+// and the attachment.
 func (p *prover) proveForRoots(ctx context.Context, reportData [64]byte) (ratls.Evidence, error) {
 	return p.proveWithPriority(forRoots)(ctx, reportData)
 }
 
-func (p *prover) proveWithPriority(r quotePriority) func(ctx context.Context, reportData [64]byte) (ratls.Evidence, error) {
-	quote := p.quoteWithPriority(r)
+func (p *prover) proveWithPriority(priority quotePriority) func(ctx context.Context, reportData [64]byte) (ratls.Evidence, error) {
+	quote := p.quoteWithPriority(priority)
 	return func(ctx context.Context, reportData [64]byte) (ratls.Evidence, error) {
 		ev, err := quote(ctx, reportData)
 		if err != nil {
@@ -109,9 +111,9 @@ func (p *prover) proveWithPriority(r quotePriority) func(ctx context.Context, re
 }
 
 // quoteWithPriority makes evidence that has only the quote. completeEvidence adds the rest.
-func (p *prover) quoteWithPriority(r quotePriority) func(ctx context.Context, reportData [64]byte) (ratls.Evidence, error) {
+func (p *prover) quoteWithPriority(priority quotePriority) func(ctx context.Context, reportData [64]byte) (ratls.Evidence, error) {
 	return func(ctx context.Context, reportData [64]byte) (ratls.Evidence, error) {
-		quote, err := p.quotes.makeQuote(ctx, r, reportData)
+		quote, err := p.quotes.makeQuote(ctx, priority, reportData)
 		if err != nil {
 			return ratls.Evidence{}, fmt.Errorf("%w: quote: %w", errOwnEvidence, err)
 		}
@@ -142,22 +144,25 @@ func (p *prover) proveWithoutStatement(ctx context.Context, reportData [64]byte)
 // is used while it is valid.
 func (p *prover) ownCollateral(ctx context.Context, quote []byte) ([]byte, error) {
 	p.mu.Lock()
-	old, raw, age := p.bundle, p.rawBundle, time.Since(p.fetchedAt)
-	ended := !p.expiresAt.IsZero() && p.fetchedByClock.Before(p.expiresAt) && !p.now().Before(p.expiresAt) // expired since the fetch, perhaps because the clock jumped
+	old := p.bundle
+	raw := p.rawBundle
+	age := time.Since(p.fetchedAt)
+	expired := p.expiredSinceFetch()
 	p.mu.Unlock()
-	if old != nil && age < bundleAge && !ended {
+	if old != nil && age < bundleAge && !expired {
 		return raw, nil
 	}
+
 	done := p.fetches.DoChan("", func() (any, error) {
-		limited, cancel := context.WithTimeout(context.WithoutCancel(ctx), fetchLimit)
+		fetchCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), fetchTimeout)
 		defer cancel()
-		return p.fetchCollateral(limited, quote)
+		return p.fetchCollateral(fetchCtx, quote)
 	})
-	limit := fetchLimit
+	limit := fetchTimeout
 	if old != nil {
-		limit = slowSourceLimit
+		limit = slowSourceTimeout
 	}
-	patience, cancel := context.WithTimeout(ctx, limit)
+	waitCtx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	var err error
 	select {
@@ -166,14 +171,23 @@ func (p *prover) ownCollateral(ctx context.Context, quote []byte) ([]byte, error
 			return r.Val.([]byte), nil
 		}
 		err = r.Err
-	case <-patience.Done():
-		err = patience.Err()
+	case <-waitCtx.Done():
+		err = waitCtx.Err()
 	}
 	if old != nil && ctx.Err() == nil && p.bundleIsValid(old, quote) {
 		p.log.Warn("could not renew the collateral for this node's platform; using the current bundle", "reason", err)
 		return raw, nil
 	}
 	return nil, fmt.Errorf("%w: %w: %w", errOwnEvidence, errOwnCollateral, err)
+}
+
+// expiredSinceFetch reports whether the bundle was valid when it was fetched and has expired since, perhaps because the clock has
+// jumped. The caller holds mu.
+func (p *prover) expiredSinceFetch() bool {
+	if p.expiresAt.IsZero() {
+		return false
+	}
+	return p.fetchedByClock.Before(p.expiresAt) && !p.now().Before(p.expiresAt)
 }
 
 func (p *prover) fetchCollateral(ctx context.Context, quote []byte) ([]byte, error) {
@@ -188,10 +202,18 @@ func (p *prover) fetchCollateral(ctx context.Context, quote []byte) ([]byte, err
 	until := p.collateralExpiry(c, quote)
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.bundle, p.rawBundle, p.fetchedAt, p.fetchedByClock, p.expiresAt = c, raw, time.Now(), p.now(), until
-	if left := until.Sub(p.now()); !until.IsZero() && left < collateralWarningTime && time.Since(p.warnedAt) > 24*time.Hour {
+	p.bundle = c
+	p.rawBundle = raw
+	p.fetchedAt = time.Now()
+	p.fetchedByClock = p.now()
+	p.expiresAt = until
+
+	left := until.Sub(p.now())
+	expiresSoon := !until.IsZero() && left < collateralWarningTime
+	if expiresSoon && time.Since(p.warnedAt) > 24*time.Hour {
 		p.warnedAt = time.Now()
-		p.log.Warn("COLLATERAL EXPIRES SOON: this node will then release no keys. Its source has nothing newer; see 'claviger collateral show'", "until", until)
+		p.log.Warn("COLLATERAL EXPIRES SOON: this node will then release no keys. Its source has nothing newer; see 'claviger collateral show'",
+			"until", until)
 	}
 	return raw, nil
 }
@@ -214,7 +236,8 @@ func (p *prover) collateralExpiry(c *attest.Collateral, quote []byte) time.Time 
 	if err != nil || q.TEE().OnAWS() {
 		return time.Time{}
 	}
-	v, err := p.verifier.Verify(q, c, p.now(), attest.WithGrace(100*365*24*time.Hour))
+	const ignoreExpiry = 100 * 365 * 24 * time.Hour // a grace period so long that nothing expires
+	v, err := p.verifier.Verify(q, c, p.now(), attest.WithGrace(ignoreExpiry))
 	if err != nil {
 		return time.Time{}
 	}

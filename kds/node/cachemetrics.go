@@ -35,7 +35,14 @@ func (m *cacheMetrics) Describe(ch chan<- *prometheus.Desc) {
 // Collect implements prometheus.Collector.
 func (m *cacheMetrics) Collect(ch chan<- prometheus.Metric) {
 	s := m.stats()
-	for name, c := range map[string]attest.CacheStats{"collateral": s.Collateral, "lists": s.Lists, "chains": s.Chains, "qe": s.QE, "quotes": s.Quotes} {
+	caches := map[string]attest.CacheStats{
+		"collateral": s.Collateral,
+		"lists":      s.Lists,
+		"chains":     s.Chains,
+		"qe":         s.QE,
+		"quotes":     s.Quotes,
+	}
+	for name, c := range caches {
 		ch <- prometheus.MustNewConstMetric(m.lookups, prometheus.CounterValue, float64(c.Hits), name, "hit")
 		ch <- prometheus.MustNewConstMetric(m.lookups, prometheus.CounterValue, float64(c.Misses), name, "miss")
 		ch <- prometheus.MustNewConstMetric(m.evicted, prometheus.CounterValue, float64(c.Evictions), name)

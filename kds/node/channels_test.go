@@ -201,7 +201,7 @@ func TestProverOutlivesItsSource(t *testing.T) {
 		time.Sleep(2 * bundleAge)
 		begun := time.Now()
 		ev, err := p.proveForRoots(t.Context(), [64]byte{1})
-		if err != nil || len(ev.Collateral) == 0 || time.Since(begun) > slowSourceLimit {
+		if err != nil || len(ev.Collateral) == 0 || time.Since(begun) > slowSourceTimeout {
 			t.Errorf("a hanging source and a bundle in hand: %d bytes after %v, %v", len(ev.Collateral), time.Since(begun), err)
 		}
 		close(h.gate)

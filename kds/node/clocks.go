@@ -15,9 +15,9 @@ import (
 )
 
 const (
-	clockMargin    = 5 * time.Minute  // a clock may be ahead by this much, and still count as correct
-	askClocksEvery = 10 * time.Second // how often to ask while this node's clock seems to be ahead
-	askClocksLimit = 2 * time.Second
+	clockMargin      = 5 * time.Minute  // a clock may be ahead by this much, and still count as correct
+	askClocksEvery   = 10 * time.Second // how often to ask while this node's clock seems to be ahead
+	askClocksTimeout = 2 * time.Second
 )
 
 var errClockAhead = errors.New("ahead of the other nodes' clocks; correct its clock")
@@ -32,13 +32,16 @@ type peerClocks struct {
 }
 
 type reportedTime struct {
-	shown    time.Time
+	reported time.Time
 	received time.Time // used only to compute the elapsed time
 }
 
+// estimateNow returns what the member's clock shows now, if nobody has set it since the report.
+func (t reportedTime) estimateNow() time.Time { return t.reported.Add(time.Since(t.received)) }
+
 // recordClock ignores the zero time, which members of older builds report.
-func (c *peerClocks) recordClock(id raftstore.ServerID, shown time.Time) {
-	if shown.IsZero() {
+func (c *peerClocks) recordClock(id raftstore.ServerID, reported time.Time) {
+	if reported.IsZero() {
 		return
 	}
 	c.mu.Lock()
@@ -46,21 +49,21 @@ func (c *peerClocks) recordClock(id raftstore.ServerID, shown time.Time) {
 	if c.lastReported == nil {
 		c.lastReported = map[raftstore.ServerID]reportedTime{}
 	}
-	c.lastReported[id] = reportedTime{shown, time.Now()}
+	c.lastReported[id] = reportedTime{reported, time.Now()}
 	if len(c.lastReported) > 2*api.MaxMembers { // each boot has a new id
 		maps.DeleteFunc(c.lastReported, func(_ raftstore.ServerID, t reportedTime) bool { return time.Since(t.received) > time.Hour })
 	}
 }
 
-// mostAreBehind reports whether the clocks of at least half of the slots are behind now by more than clockMargin. Only the
-// newest boot of a slot counts, and an unknown clock counts as agreeing. Otherwise one host could make all other nodes doubt
-// their clocks, and withhold their refusals.
+// mostAreBehind reports whether the clocks of at least half of the slots are more than clockMargin behind the given time. Only the
+// newest boot of a slot counts, and an unknown clock counts as agreeing. Otherwise one host could make all other nodes doubt their
+// clocks, and withhold their refusals.
 func (c *peerClocks) mostAreBehind(now time.Time, slots []state.Member) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	behind, agreeing := 0, 0
+	var behind, agreeing int
 	for _, m := range slots {
-		if t, ok := c.lastReported[m.ServerID]; ok && now.Sub(t.shown.Add(time.Since(t.received))) > clockMargin {
+		if t, ok := c.lastReported[m.ServerID]; ok && now.Sub(t.estimateNow()) > clockMargin {
 			behind++
 		} else if m.Admitted > 0 { // skip a slot that no node has joined since a recovery, because it may stay empty
 			agreeing++
@@ -78,9 +81,9 @@ func (p *peers) checkClock(ctx context.Context, now func() time.Time) error {
 	}
 	_, _, _ = p.clocks.asking.Do("", func() (any, error) {
 		if now().Sub(p.clocks.askedAt).Abs() >= askClocksEvery {
-			limited, cancel := context.WithTimeout(ctx, askClocksLimit)
+			limited, cancel := context.WithTimeout(ctx, askClocksTimeout)
 			defer cancel()
-			p.countAnswering(limited, p.replica.members())
+			p.countAnswering(limited, p.replica.members()) // called for its handshakes, which record each member's time
 			p.clocks.askedAt = now()
 		}
 		return nil, nil

@@ -225,7 +225,7 @@ func TestCloneAlarm(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)
-		s.tune = func(n *Node) { n.tune.supersedeGrace, n.tune.cloneProbeLimit = 200*time.Millisecond, patience }
+		s.tune = func(n *Node) { n.tune.supersedeGrace, n.tune.cloneProbeTimeout = 200*time.Millisecond, patience }
 		s.start("a", "b", "c")
 		leader := s.leader()
 		var old *running

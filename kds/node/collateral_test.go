@@ -268,7 +268,7 @@ func interrupted(t *testing.T, n *Node, member *running, slot string) error {
 		r, ok := errors.AsType[*frame.Refusal](err)
 		return !ok || !r.Retry
 	})
-	poll(t, "the member has noticed", func() bool { return len(member.admissions.configTurn) == 0 })
+	poll(t, "the member has noticed", func() bool { return len(member.admissions.configLock) == 0 })
 	return err
 }
 

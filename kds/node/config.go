@@ -41,9 +41,9 @@ type Config struct {
 	// this collateral only to forecast which machines will be refused, and never for a decision. Nil means no forecast.
 	EarlyCollateral func(ctx context.Context, quote []byte) (*attest.Collateral, error)
 
-	// Slot names this node's place in the cluster (see api.ValidSlot). Each boot is a new incarnation of the slot.
+	// Slot is this node's stable name in the cluster (see api.ValidSlot). Each boot is a new incarnation of the slot.
 	Slot string
-	// Genesis founds a cluster. There is no other way to found one.
+	// Genesis bootstraps a cluster. There is no other way to create one.
 	Genesis *Genesis
 	// Recovery opens a new epoch of the cluster that ClusterID pins, from archives.
 	Recovery *Recovery
@@ -111,20 +111,20 @@ type Config struct {
 	network network // nil means TCP
 }
 
-// Genesis holds the operators' decisions for the founding.
+// Genesis holds the operators' decisions for bootstrapping a cluster.
 type Genesis struct {
 	Name       string   // a label for people; see api.Manifest
 	NodePolicy []string // a node must satisfy one of these constraints; SEC:INSECURE is refused
 	Operators  api.Operators
-	OpenSlots  uint64 // how many machines may join without a ticket, besides the founding node; at most api.MaxOpenSlots
+	OpenSlots  uint64 // how many machines may join without a ticket, besides the bootstrapping node; at most api.MaxOpenSlots
 	// Moves, if set, is a join key that lets nodes move to other machines from the start. It is part of the statement that the
 	// operators approve.
 	Moves *api.MovesAllowance
-	// AWS allows evidence of AWS from the start, as api.AWSSwitch would later. It is part of the statement that the operators
-	// approve. A node policy that names instances of AWS has the same effect.
+	// AWS allows AWS evidence from the start, as api.AWSSwitch would later. It is part of the statement that the operators approve. A
+	// node policy that names AWS instances has the same effect.
 	AWS bool
-	// Approve gets the statement with its evidence. It returns signatures over the statement's Messages, from at least the
-	// threshold of operators. It is called before the node serves anything, and may wait for people until ctx ends.
+	// Approve receives the statement with its evidence. It returns signatures over the statement's Messages, from at least the threshold
+	// of operators. It is called before the node serves anything, and may wait for people until ctx ends.
 	Approve func(ctx context.Context, s *Statement) ([]Approval, error)
 	// Shares receives the shares of the recovery key, one for each operator. Operators.Threshold shares are enough to recover the
 	// roots. Shares is called after Approve, and before the cluster exists. An error stops the node. Nil means that the cluster has
@@ -148,43 +148,52 @@ type Pins struct {
 	PeerAddr    string // of this node
 }
 
+func errMissing(field string) error { return fmt.Errorf("%w: %s is missing", ErrConfig, field) }
+
 func (c *Config) check() error {
-	missing := func(name string) error { return fmt.Errorf("%w: %s is missing", ErrConfig, name) }
 	switch {
 	case c.TEE == nil:
-		return missing("TEE")
+		return errMissing("TEE")
 	case c.TEE.Kind() == enclave.Nitro:
 		return fmt.Errorf("%w: %w", ErrConfig, nodepolicy.ErrEnclave)
 	case c.Root.Key == nil:
-		return missing("Root")
+		return errMissing("Root")
 	case c.Collateral == nil:
-		return missing("Collateral")
+		return errMissing("Collateral")
 	case !api.ValidSlot(c.Slot):
 		return fmt.Errorf("%w: slot %.40q: use 1 to %d of a-z, 0-9 and '-'", ErrConfig, c.Slot, api.MaxSlot)
 	case c.BeforeAPI != nil && c.APIAdvertise == "":
-		return missing("APIAdvertise")
-	case min(c.Limits.LeavesBytes, c.Limits.ReserveBytes) < 0 || min(c.Limits.Connections, c.Limits.ConnectionsPerAddress) < 0:
+		return errMissing("APIAdvertise")
+	case c.Limits.anyNegative():
 		return fmt.Errorf("%w: a field of Limits is negative", ErrConfig)
 	case c.DataDir == "":
-		return missing("DataDir")
-	case (c.Genesis != nil) == !c.ClusterID.IsZero():
-		return fmt.Errorf("%w: give either Genesis, to bootstrap a cluster, or ClusterID, to join one", ErrConfig)
-	case c.Genesis != nil && c.Recovery != nil:
-		return fmt.Errorf("%w: Genesis and Recovery are mutually exclusive", ErrConfig)
-	case c.Recovery != nil:
-		if err := c.Recovery.check(c.ClusterID); err != nil {
-			return err
-		}
-	case c.Genesis == nil && len(c.Join) == 0:
-		return fmt.Errorf("%w: Join needs the peer address of at least one member", ErrConfig)
-	case c.Genesis != nil && c.Genesis.Approve == nil:
-		return missing("Genesis.Approve")
-	case c.Genesis != nil:
-		if err := c.Genesis.checkRecipients(); err != nil {
-			return err
-		}
+		return errMissing("DataDir")
+	}
+	if err := c.checkStartMode(); err != nil {
+		return err
 	}
 	return c.checkAddresses()
+}
+
+// checkStartMode checks that the configuration describes exactly one way to start: bootstrap, recover or join.
+func (c *Config) checkStartMode() error {
+	bootstraps := c.Genesis != nil
+	pinsCluster := !c.ClusterID.IsZero()
+	switch {
+	case bootstraps == pinsCluster:
+		return fmt.Errorf("%w: give either Genesis, to bootstrap a cluster, or ClusterID, to join one", ErrConfig)
+	case bootstraps && c.Recovery != nil:
+		return fmt.Errorf("%w: Genesis and Recovery are mutually exclusive", ErrConfig)
+	case c.Recovery != nil:
+		return c.Recovery.check(c.ClusterID)
+	case bootstraps && c.Genesis.Approve == nil:
+		return errMissing("Genesis.Approve")
+	case bootstraps:
+		return c.Genesis.checkRecipients()
+	case len(c.Join) == 0:
+		return fmt.Errorf("%w: Join needs the peer address of at least one member", ErrConfig)
+	}
+	return nil
 }
 
 func (c *Config) checkAddresses() error {

@@ -59,7 +59,9 @@ func (d *departure) awaitRemoval(ctx context.Context, fenced <-chan struct{}) er
 	s := d.replica.store.Load()
 	tick := time.NewTicker(min(removalPollInterval, d.tune.supersedeGrace))
 	defer tick.Stop()
-	for heard, told := time.Now(), false; ; {
+	lastHeard := time.Now() // when a leader was last known, or the peers were last asked
+	logged := false         // whether the loss of the majority was logged in this outage
+	for {
 		select {
 		case <-ctx.Done():
 			return nil
@@ -68,29 +70,35 @@ func (d *departure) awaitRemoval(ctx context.Context, fenced <-chan struct{}) er
 		case <-tick.C:
 		}
 		if _, _, ok := s.Leader(); ok {
-			heard, told = time.Now(), false
-		} else if time.Since(heard) > d.tune.supersedeGrace {
-			if why := d.askPeersIfRemoved(ctx); why != nil {
-				return why
-			}
-			if d.reasonToLeave() != nil {
-				d.metrics.supersededWaits.Inc()
-			} else if !told {
-				told = d.logIfMajorityLost(ctx)
-			}
-			heard = time.Now()
+			lastHeard = time.Now()
+			logged = false
+			continue
 		}
+		if time.Since(lastHeard) <= d.tune.supersedeGrace {
+			continue
+		}
+
+		if why := d.askPeersIfRemoved(ctx); why != nil {
+			return why
+		}
+		if d.reasonToLeave() != nil {
+			d.metrics.supersededWaits.Inc()
+		} else if !logged {
+			logged = d.logIfMajorityLost(ctx)
+		}
+		lastHeard = time.Now()
 	}
 }
 
 // logIfMajorityLost logs an error if too few voters answer to elect a leader, and reports whether it did.
 func (d *departure) logIfMajorityLost(ctx context.Context) bool {
 	voters := slices.DeleteFunc(d.replica.members(), func(m raftstore.Member) bool { return !m.Voter })
-	answer := d.peers.countAnswering(ctx, voters)
-	if ctx.Err() != nil || answer > len(voters)/2 {
+	answering := d.peers.countAnswering(ctx, voters)
+	if ctx.Err() != nil || answering > len(voters)/2 {
 		return false
 	}
-	d.log.Error("QUORUM LOST: most nodes are down or unreachable from here, so nothing can be committed; "+lostMajorityAdvice, "voters", len(voters), "answer", answer)
+	d.log.Error("QUORUM LOST: most nodes are down or unreachable from here, so nothing can be committed; "+lostMajorityAdvice,
+		"voters", len(voters), "answer", answering)
 	return true
 }
 

@@ -31,7 +31,12 @@ type dataDisk struct {
 }
 
 func newLeaves(c *Config, machine *state.Machine, log *slog.Logger) *disk.Leaves {
-	return &disk.Leaves{Recent: machine.Leaves, Dir: c.DataDir, Allowance: uint64(cmp.Or(c.Limits.LeavesBytes, defaultLeavesBytes)), Log: log}
+	return &disk.Leaves{
+		Recent:    machine.Leaves,
+		Dir:       c.DataDir,
+		Allowance: uint64(cmp.Or(c.Limits.LeavesBytes, defaultLeavesBytes)),
+		Log:       log,
+	}
 }
 
 func newReserve(c *Config, log *slog.Logger) *disk.Reserve {
@@ -43,7 +48,8 @@ func newReserve(c *Config, log *slog.Logger) *disk.Reserve {
 }
 
 func (d *dataDisk) run(ctx context.Context) {
-	for d.reserve.Refill(); pause.For(ctx, diskCheckEvery) == nil; {
+	d.reserve.Refill()
+	for pause.For(ctx, diskCheckEvery) == nil {
 		d.reserve.Refill()
 		_ = d.leaves.Flush() // the next call tries again
 	}
@@ -72,9 +78,16 @@ func (d *dataDisk) refusesEntry(entry []byte) bool {
 	return true
 }
 
-// awaitSpace is the archive's OnFull. When the reserve is used up, the write waits, and the store treats the disk as hanging.
+// awaitSpace is the archive's OnFull, and reports whether the write should be tried again. When the reserve is used up, the write
+// waits, and the store treats the disk as hanging.
 func (d *dataDisk) awaitSpace(bytes int) bool {
-	return d.reserve.Spend(bytes) || (pause.For(d.life.ctx, diskCheckEvery/4) == nil && !d.fence.isRaised())
+	if d.reserve.Spend(bytes) {
+		return true
+	}
+	if err := pause.For(d.life.ctx, diskCheckEvery/4); err != nil {
+		return false
+	}
+	return !d.fence.isRaised()
 }
 
 func (d *dataDisk) registerMetrics(r prometheus.Registerer, view func() state.View) {

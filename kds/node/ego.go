@@ -29,7 +29,10 @@ func (n *Node) serveEGo(handler http.Handler, service *kds.Service) {
 	}
 	n.servers.running.Go(func() {
 		cfg := &ratls.KeyBoundConfig{
-			PeerOptional: true, NextProtos: []string{"h2", "http/1.1"}, Time: n.cfg.Clock, MaxHandshakes: egoHandshakes,
+			PeerOptional:  true,
+			NextProtos:    []string{"h2", "http/1.1"},
+			Time:          n.cfg.Clock,
+			MaxHandshakes: egoHandshakes,
 			OnRefused: func(remote net.Addr, err error) {
 				n.recent.recordRefusedHandshake(remote, err)
 				n.noteRefusedConnection(remote, err)
@@ -41,13 +44,15 @@ func (n *Node) serveEGo(handler http.Handler, service *kds.Service) {
 		if !n.awaitEGoQuote(cfg) {
 			return
 		}
-		l, err := ratls.NewKeyBoundListener(n.life.ctx, n.cfg.Limits.connectionBounds().Listen(n.listeners.ego.startServing(), n.log), cfg)
+		bounded := n.cfg.Limits.connectionBounds().Listen(n.listeners.ego.startServing(), n.log)
+		l, err := ratls.NewKeyBoundListener(n.life.ctx, bounded, cfg)
 		if err != nil {
 			n.log.Error("apps that use EGo's own helpers are not served: EGo verifies SGX quotes only", "reason", err)
 			n.listeners.ego.Close()
 			return
 		}
-		n.servers.startServer("ego", n.servers.rooms.guardServer(withClientAddress(httpapi.Server(handler, n.log))), l, n.servers.draining, nil)
+		server := n.servers.rooms.guardServer(withClientAddress(httpapi.Server(handler, n.log)))
+		n.servers.startServer("ego", server, l, n.servers.draining, nil)
 	})
 }
 
@@ -69,7 +74,8 @@ func (n *Node) awaitEGoQuote(cfg *ratls.KeyBoundConfig) bool {
 }
 
 func (n *Node) makeEGoKeyAndQuote(cfg *ratls.KeyBoundConfig) (err error) {
-	if cfg.Key, err = ratls.NewKey(); err != nil {
+	cfg.Key, err = ratls.NewKey()
+	if err != nil {
 		return err
 	}
 	reportData, err := ratls.KeyBoundReportData(cfg.Key.Public(), ratls.FormatEGo)

@@ -84,7 +84,7 @@ func TestAllRestartedIsSaid(t *testing.T) {
 	for _, n := range before {
 		n.Close()
 	}
-	s.tune = func(n *Node) { n.tune.joinPatience = 200 * time.Millisecond }
+	s.tune = func(n *Node) { n.tune.joinWarnAfter = 200 * time.Millisecond }
 	logs := make([]logged, len(before))
 	var again []*running
 	for i, old := range before {

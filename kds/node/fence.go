@@ -11,8 +11,9 @@ import (
 )
 
 // ErrFenced is the readiness error after this node has stopped for a recovery.
-var ErrFenced = errors.New("not ready: the operators have stopped this node for a recovery of the cluster into a later epoch; it no longer serves, but keeps its roots in memory. " +
-	"Restart it once the new epoch is serving, so that it joins")
+var ErrFenced = errors.New(
+	"not ready: the operators have stopped this node for a recovery of the cluster into a later epoch; it no longer serves, but keeps its roots in memory. " +
+		"Restart it once the new epoch is serving, so that it joins")
 
 // recoveryFence permanently stops a survivor (an old node that still runs during a recovery), and remembers the highest
 // epoch that it was stopped for. The fence is only in memory, like the key of the boot that it stops.
@@ -36,22 +37,26 @@ func (f *recoveryFence) checkStatement(statement []byte, epoch uint64) error {
 	if f.statement == nil || bytes.Equal(f.statement, statement) || epoch > f.epoch {
 		return nil
 	}
-	return &frame.Refusal{Text: fmt.Sprintf("this server was stopped for epoch %d by another statement of the operators; sign one for epoch %d or higher", f.epoch, f.epoch+1)}
+	return &frame.Refusal{Text: fmt.Sprintf(
+		"this server was stopped for epoch %d by another statement of the operators; sign one for epoch %d or higher", f.epoch, f.epoch+1)}
 }
 
 // raise raises the fence, and reports whether this is the first call. A fence is never lowered.
 func (f *recoveryFence) raise(statement []byte, epoch uint64) (first bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if first = f.statement == nil; first {
+	first = f.statement == nil
+	if first {
 		close(f.raised)
 	}
-	f.statement, f.epoch = bytes.Clone(statement), epoch
+	f.statement = bytes.Clone(statement)
+	f.epoch = epoch
 	return first
 }
 
 func (f *recoveryFence) problemForClients() error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return api.NewProblem(api.CodeEnded, fmt.Sprintf("the operators have stopped this node for a recovery of the cluster into epoch %d; ask a node of that epoch", f.epoch))
+	return api.NewProblem(api.CodeEnded,
+		fmt.Sprintf("the operators have stopped this node for a recovery of the cluster into epoch %d; ask a node of that epoch", f.epoch))
 }

@@ -20,7 +20,7 @@ import (
 var (
 	// ErrNotMember means that a peer is not, or no longer, a member of the cluster.
 	ErrNotMember = errors.New("node: the peer is not a member")
-	errUnjoined  = errors.New("node: not yet a member")
+	errNotJoined = errors.New("node: not yet a member")
 )
 
 // A member refuses raft/1 with these codes if the boot has permanently left the cluster. The code gives the reason. The boot
@@ -38,7 +38,7 @@ const codeFirmware ratls.Code = "firmware"
 
 // gate verifies the peers of this node, on incoming and outgoing connections.
 type gate struct {
-	clusterID api.ID // pinned; zero for a founder
+	clusterID api.ID // pinned; zero for a node that bootstraps a cluster
 	minEpoch  uint64 // lowest epoch that this boot joins
 	judge     *evidence.Judge
 	policies  *nodePolicies
@@ -96,8 +96,8 @@ func (g *gate) verifyNodeEvidence(ctx context.Context, constraints []string, ev 
 	return g.checkNodePolicy(constraints, a)
 }
 
-// verifyNewcomer is like verifyNodeEvidence, for a boot that asks for roots. Such a boot has no membership, so the switch for AWS
-// applies to it.
+// verifyNewcomer is like verifyNodeEvidence, for a boot that asks for roots. Such a boot has no membership, so its AWS evidence is
+// accepted only if the operators have allowed AWS.
 func (g *gate) verifyNewcomer(ctx context.Context, m *membership, ev ratls.Evidence) (*attest.Verified, error) {
 	constraints := g.policies.current(m.manifest).Constraints
 	a, err := g.judge.Assess(ctx, ev.Quote, ev.Collateral, evidence.ForRoots)
@@ -107,6 +107,8 @@ func (g *gate) verifyNewcomer(ctx context.Context, m *membership, ev ratls.Evide
 	return g.checkNodePolicy(constraints, a)
 }
 
+// checkNodePolicy checks verified evidence against the constraints. It records an accepted machine for the forecast of TCB
+// evaluations.
 func (g *gate) checkNodePolicy(constraints []string, a *evidence.Assessment) (*attest.Verified, error) {
 	err := nodepolicy.Check(constraints, a.Verified(), a.Now())
 	if err == nil && g.judge.Unseen(a, evidence.ForNodes) {
@@ -117,14 +119,16 @@ func (g *gate) checkNodePolicy(constraints []string, a *evidence.Assessment) (*a
 
 // verifyRaftEvidence verifies the other end of a raft/1 channel, and records the verdict for the sweeper. A slow source of
 // collateral must not delay elections.
-func (g *gate) verifyRaftEvidence(ctx context.Context, m *membership, peer raftstore.ServerID, st *api.NodeStatement, ev ratls.Evidence) (*attest.Verified, error) {
+func (g *gate) verifyRaftEvidence(
+	ctx context.Context, m *membership, peer raftstore.ServerID, st *api.NodeStatement, ev ratls.Evidence,
+) (*attest.Verified, error) {
 	p, err := g.policies.policyForPeer(m.manifest, st)
 	if err != nil {
 		return nil, err
 	}
-	patient, cancel := context.WithTimeout(ctx, slowSourceLimit)
+	verifyCtx, cancel := context.WithTimeout(ctx, slowSourceTimeout)
 	defer cancel()
-	v, err := g.verifyNodeEvidence(patient, p.Constraints, ev, evidence.ForChannel)
+	v, err := g.verifyNodeEvidence(verifyCtx, p.Constraints, ev, evidence.ForChannel)
 	if err == nil {
 		g.policies.adoptIfNewer(p, st.Policy)
 	}
@@ -138,17 +142,24 @@ func (g *gate) verifyRaftEvidence(ctx context.Context, m *membership, peer rafts
 // That is final, because no admission gives a vote to such code. A node may send this code only after it has applied the
 // change of the policy. A node that has learnt the policy from a peer may still have an outdated configuration.
 func (g *gate) markIfExpelled(m *membership, peer raftstore.ServerID, err error) error {
-	if !errors.Is(err, nodepolicy.ErrCode) || g.replica.view().NodePolicy != g.policies.current(m.manifest).Version || g.replica.inConfiguration(peer) {
+	if !errors.Is(err, nodepolicy.ErrCode) {
 		return err
 	}
-	return &ratls.RefusedError{Code: codeExpelled, Message: "the node policy no longer accepts this code, and the server is no longer in the Raft configuration"}
+	policyApplied := g.replica.view().NodePolicy == g.policies.current(m.manifest).Version
+	if !policyApplied || g.replica.inConfiguration(peer) {
+		return err
+	}
+	return &ratls.RefusedError{
+		Code:    codeExpelled,
+		Message: "the node policy no longer accepts this code, and the server is no longer in the Raft configuration",
+	}
 }
 
 // verifyInbound verifies each connection to the peer listener, before anything else is read from it.
 func (g *gate) verifyInbound(ctx context.Context, hello ratls.Hello, ev ratls.Evidence) (*attest.Verified, error) {
 	m := g.replica.member.Load()
 	if m == nil {
-		return nil, errUnjoined
+		return nil, errNotJoined
 	}
 	if hello.Protocol == protocolRaft {
 		st, err := g.checkRaftStatement(m, hello.PeerKey, ev.Attachment)
@@ -162,12 +173,16 @@ func (g *gate) verifyInbound(ctx context.Context, hello ratls.Hello, ev ratls.Ev
 	if err != nil && hello.Protocol == protocolJoin {
 		v, err = g.reverifyJoiner(ctx, m, ev, err)
 	}
-	if errors.Is(err, evidence.ErrStale) || errors.Is(err, evidence.ErrClockBehind) { // this node's collateral or clock is at fault, so the joiner should try again
+	if errors.Is(err, evidence.ErrStale) || errors.Is(err, evidence.ErrClockBehind) {
+		// This node's collateral or clock is at fault, so the joiner should try again.
 		return nil, &ratls.RefusedError{Code: ratls.CodeInternal, Message: err.Error()}
 	}
 	if errors.Is(err, nodepolicy.ErrFirmware) && hello.Protocol == protocolJoin {
-		return nil, &ratls.RefusedError{Code: codeFirmware, Message: "the node policy does not name this VM's firmware; this node waits until the operators allow it " +
-			"with 'claviger cluster firmware', or with 'claviger cluster policy --add' and the constraint of 'claviger here': " + err.Error()}
+		return nil, &ratls.RefusedError{
+			Code: codeFirmware,
+			Message: "the node policy does not name this VM's firmware; this node waits until the operators allow it " +
+				"with 'claviger cluster firmware', or with 'claviger cluster policy --add' and the constraint of 'claviger here': " + err.Error(),
+		}
 	}
 	if err != nil {
 		return nil, err
@@ -184,8 +199,11 @@ func (g *gate) reverifyJoiner(ctx context.Context, m *membership, ev ratls.Evide
 		return nil, refused
 	}
 	if err := s.Read(ctx); err != nil {
-		return nil, &ratls.RefusedError{Code: ratls.CodeInternal, Message: "this member's policy and collateral do not admit the joining node, " +
-			"and it cannot reach a leader to check for newer ones; try again, or try another member. Reason: " + refused.Error()}
+		return nil, &ratls.RefusedError{
+			Code: ratls.CodeInternal,
+			Message: "this member's policy and collateral do not admit the joining node, " +
+				"and it cannot reach a leader to check for newer ones; try again, or try another member. Reason: " + refused.Error(),
+		}
 	}
 	g.policies.adoptFromState(g.replica.view())
 	return g.verifyNewcomer(ctx, m, ev)
@@ -195,7 +213,7 @@ func (g *gate) reverifyJoiner(ctx context.Context, m *membership, ev ratls.Evide
 func (g *gate) verifyDialled(ctx context.Context, hello ratls.Hello, ev ratls.Evidence) (*attest.Verified, error) {
 	m := g.replica.member.Load()
 	if m == nil {
-		return nil, errUnjoined
+		return nil, errNotJoined
 	}
 	st, err := api.ParseNodeStatement(ev.Attachment)
 	if err != nil {
@@ -208,7 +226,7 @@ func (g *gate) verifyDialled(ctx context.Context, hello ratls.Hello, ev ratls.Ev
 }
 
 // checkRaftStatement requires a membership statement of this epoch, signed by the identity key. The peer must also pass
-// checkPlace.
+// checkStillMember.
 func (g *gate) checkRaftStatement(m *membership, peer [32]byte, attachment []byte) (*api.NodeStatement, error) {
 	st, err := api.ParseNodeStatement(attachment)
 	if err != nil {
@@ -223,7 +241,7 @@ func (g *gate) checkRaftStatement(m *membership, peer [32]byte, attachment []byt
 	if st.Membership.Epoch != m.Epoch {
 		return nil, fmt.Errorf("%w: its epoch is %d, ours %d", ErrNotMember, st.Membership.Epoch, m.Epoch)
 	}
-	if err := checkPlace(g.replica, peer, st.Membership); err != nil {
+	if err := checkStillMember(g.replica, peer, st.Membership); err != nil {
 		return nil, err
 	}
 	return st, nil
@@ -250,11 +268,11 @@ type roster interface {
 	inConfiguration(id raftstore.ServerID) bool
 }
 
-// checkPlace requires that a peer is in the configuration, or holds a slot, or was admitted after this node's last entry.
+// checkStillMember requires that a peer is in the configuration, or holds a slot, or was admitted after this node's last entry.
 // The last case lets a lagging member accept a leader that it does not know yet.
-func checkPlace(r roster, peer [32]byte, m api.Membership) error {
-	// Read the state before the configuration. The order matters: if the state has a server that a later configuration lacks,
-	// the server has left permanently.
+func checkStillMember(r roster, peer [32]byte, m api.Membership) error {
+	// Read the state before the configuration. The order matters: if a server is in the state but not in a later configuration, it has
+	// left permanently.
 	view := r.view()
 	if r.inConfiguration(peer) {
 		return nil
@@ -270,15 +288,20 @@ func checkPlace(r roster, peer [32]byte, m api.Membership) error {
 // counts from 1. The incarnation decides only for boots that are too old for the slot's list of former boots.
 func refuseFormerMember(view state.View, peer [32]byte, m api.Membership) error {
 	for _, slot := range view.Members {
+		if slot.Slot != m.Slot || slot.ServerID == peer {
+			continue
+		}
 		forgotten := len(slot.Former) == state.MaxFormer && m.Incarnation <= slot.Incarnation-state.MaxFormer
-		if slot.Slot == m.Slot && slot.ServerID != peer && (slices.Contains(slot.Former, peer) || forgotten) {
-			return &ratls.RefusedError{Code: codeSuperseded, Message: fmt.Sprintf("%v: incarnation %d of slot %s has been superseded and is no longer in the Raft configuration",
-				ErrNotMember, m.Incarnation, slot.Slot)}
+		if slices.Contains(slot.Former, peer) || forgotten {
+			message := fmt.Sprintf("%v: incarnation %d of slot %s has been superseded and is no longer in the Raft configuration",
+				ErrNotMember, m.Incarnation, slot.Slot)
+			return &ratls.RefusedError{Code: codeSuperseded, Message: message}
 		}
 	}
 	if slices.Contains(view.Removed, peer) {
-		return &ratls.RefusedError{Code: codeRemoved, Message: fmt.Sprintf("%v: the operators have removed slot %s, and this server is no longer in the Raft configuration",
-			ErrNotMember, m.Slot)}
+		message := fmt.Sprintf("%v: the operators have removed slot %s, and this server is no longer in the Raft configuration",
+			ErrNotMember, m.Slot)
+		return &ratls.RefusedError{Code: codeRemoved, Message: message}
 	}
 	return nil
 }

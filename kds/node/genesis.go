@@ -14,16 +14,16 @@ import (
 	"github.com/claviger/claviger/kds/state"
 )
 
-// foundCluster makes a new cluster with this node as its only member:
+// bootstrapCluster makes a new cluster with this node as its only member:
 //
 //  1. This enclave makes the identity key, the first root and the log key.
 //  2. The manifest commits to the root of trust, the node policy and the operators.
 //  3. This enclave makes a quote over the manifest and the identity key. The operators verify the quote, and sign both. A
-//     host can found a cluster too. Only the signatures show that a cluster belongs to the operators.
+//     host can bootstrap a cluster too. Only the signatures show that a cluster belongs to the operators.
 //  4. The store begins with the entries Genesis and Admit, and the operators' statements about a join key and AWS.
 //
 // Nothing is served before the last step.
-func (n *Node) foundCluster(ctx context.Context) error {
+func (n *Node) bootstrapCluster(ctx context.Context) error {
 	raw, err := newManifest(n.cfg.Genesis, n.cfg.Root)
 	if err != nil {
 		return err
@@ -44,11 +44,20 @@ func (n *Node) foundCluster(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	m, err := n.becomeFirstMember(s, raw, api.Membership{ClusterID: id, Epoch: 1, Slot: n.cfg.Slot, Incarnation: 1, ServerID: n.replica.id})
+	self := api.Membership{ClusterID: id, Epoch: 1, Slot: n.cfg.Slot, Incarnation: 1, ServerID: n.replica.id}
+	m, err := n.becomeFirstMember(s, raw, self)
 	if err != nil {
 		return err
 	}
-	first := &state.Genesis{Level: n.replica.level, Manifest: m.rawManifest, IdentityKey: m.identityKey, Epoch: 1, Generation: 1, RecoveryKey: recoveryKey}
+
+	first := &state.Genesis{
+		Level:       n.replica.level,
+		Manifest:    m.rawManifest,
+		IdentityKey: m.identityKey,
+		Epoch:       1,
+		Generation:  1,
+		RecoveryKey: recoveryKey,
+	}
 	if err := n.beginEpochLog(ctx, m, ev, first); err != nil {
 		return fmt.Errorf("node: genesis: %w", err)
 	}
@@ -65,7 +74,7 @@ func (n *Node) foundCluster(ctx context.Context) error {
 	return nil
 }
 
-// Check finds faults in the operators' decisions that would stop a founding. Call it before the operators meet.
+// Check finds faults in the operators' decisions that would make the bootstrap fail. Call it before the operators meet.
 func (g *Genesis) Check(root attest.Root) error {
 	if err := g.checkRecipients(); err != nil {
 		return err
@@ -75,7 +84,7 @@ func (g *Genesis) Check(root attest.Root) error {
 }
 
 // collectGenesisApprovals gets the operators' signatures over this enclave's statement. It also returns the log entries that
-// carry out the statement's join key and switch for AWS.
+// activate the statement's join key and allow AWS.
 func (n *Node) collectGenesisApprovals(ctx context.Context, rawManifest []byte, s *kds.Secrets) (*Statement, []state.Entry, ratls.Evidence, error) {
 	st := &Statement{Manifest: rawManifest, IdentityKey: s.Identity().Public(), Moves: n.cfg.Genesis.Moves, AWS: n.cfg.Genesis.AWS}
 	m, err := api.ParseManifest(rawManifest)
@@ -91,12 +100,14 @@ func (n *Node) collectGenesisApprovals(ctx context.Context, rawManifest []byte, 
 	if err != nil {
 		return nil, nil, ratls.Evidence{}, err
 	}
-	st.Quote, st.Collateral = ev.Quote, ev.Collateral
+	st.Quote = ev.Quote
+	st.Collateral = ev.Collateral
+
 	// The node verifies itself first. If its own policy refused it, it could never join again.
 	if _, err := st.Verify(n.gate.judge.Verifier(), n.gate.judge.Now()); err != nil {
 		return nil, nil, ratls.Evidence{}, err
 	}
-	// Approve gets a copy, so it cannot change the values that the quote covers and the node uses.
+	// Approve receives a copy, so it cannot change the values that the quote covers and the node uses.
 	shown := *st
 	shown.Recipients = slices.Clone(st.Recipients)
 	if st.Moves != nil {
@@ -113,12 +124,12 @@ func (n *Node) collectGenesisApprovals(ctx context.Context, rawManifest []byte, 
 	return st, statements, ev, err
 }
 
-func (n *Node) becomeFirstMember(s *kds.Secrets, manifest []byte, place api.Membership) (*membership, error) {
-	statement, err := signMembership(s, manifest, place)
+func (n *Node) becomeFirstMember(s *kds.Secrets, manifest []byte, self api.Membership) (*membership, error) {
+	statement, err := signMembership(s, manifest, self)
 	if err != nil {
 		return nil, err
 	}
-	m, err := parseMembership(statement, place.ClusterID, place.Epoch, n.replica.id)
+	m, err := parseMembership(statement, self.ClusterID, self.Epoch, n.replica.id)
 	if err != nil {
 		return nil, err
 	}
@@ -146,9 +157,10 @@ func (n *Node) admitFirstBoot(ctx context.Context, m *membership, ev ratls.Evide
 	if err := n.replica.commitRoots(ctx); err != nil {
 		return err
 	}
-	if nitro.Begins(ev.Quote) { // the document of AWS that the operators have checked may have ended since
+	if nitro.Begins(ev.Quote) { // the AWS attestation document that the operators have checked may have expired since
 		var err error
-		if ev, err = n.prover.proveForRoots(ctx, [64]byte{}); err != nil {
+		ev, err = n.prover.proveForRoots(ctx, [64]byte{})
+		if err != nil {
 			return err
 		}
 	}
@@ -160,6 +172,7 @@ func (n *Node) admitFirstBoot(ctx context.Context, m *membership, ev ratls.Evide
 	if err := a.Replicate(ctx, n.replica.store.Load().Propose, m.Epoch); err != nil {
 		return err
 	}
-	_, err = n.replica.propose(ctx, n.replica.admitEntry(a, n.replica.view().NodePolicy, n.joiner.newJoinRequest(), m.Incarnation, m.ServerID))
+	admit := n.replica.admitEntry(a, n.replica.view().NodePolicy, n.joiner.newJoinRequest(), m.Incarnation, m.ServerID)
+	_, err = n.replica.propose(ctx, admit)
 	return err
 }

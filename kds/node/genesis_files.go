@@ -14,9 +14,9 @@ import (
 // The files of a genesis ceremony, in the directory given to NewGenesisFiles.
 const (
 	StatementFile = "genesis-statement.json" // a Statement, written by the node
-	ApprovalsFile = "genesis-approvals.json" // a list of Approval, brought by the operators
+	ApprovalsFile = "genesis-approvals.json" // a list of Approval, supplied by the operators
 
-	maxApprovals = 64 << 10 // size limit of the approvals file, in bytes
+	maxApprovalsSize = 64 << 10 // size limit of the approvals file, in bytes
 )
 
 // GenesisFiles lets people approve a genesis by exchanging files. Use its method Approve as Genesis.Approve.
@@ -64,43 +64,45 @@ func (f *GenesisFiles) Approve(ctx context.Context, s *Statement) ([]Approval, e
 	if f.onWritten != nil {
 		f.onWritten(path)
 	}
-	var have []Approval
-	said := ""
+	var collected []Approval
+	lastReported := ""
 	err = ceremony.Await(ctx, func() error {
-		brought, err := f.readApprovals()
+		submitted, err := f.readApprovals()
 		if err != nil {
-			return f.reportWaiting(err, &said)
+			return f.reportWaiting(err, &lastReported)
 		}
 		var signers int
-		if have, signers, err = s.validApprovals(&m.Operators, have, brought); err != nil {
+		collected, signers, err = s.validApprovals(&m.Operators, collected, submitted)
+		if err != nil {
 			return err
 		}
 		if uint64(signers) < m.Operators.Threshold {
-			return f.reportWaiting(fmt.Errorf("%s: %d of %d operators have approved this statement", ApprovalsFile, signers, m.Operators.Threshold), &said)
+			tooFew := fmt.Errorf("%s: %d of %d operators have approved this statement", ApprovalsFile, signers, m.Operators.Threshold)
+			return f.reportWaiting(tooFew, &lastReported)
 		}
 		return nil
 	})
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrApproval, err)
 	}
-	return have, nil
+	return collected, nil
 }
 
-// reportWaiting passes a new reason to Waiting. A missing file is not reported.
-func (f *GenesisFiles) reportWaiting(reason error, said *string) error {
-	if f.Waiting != nil && !errors.Is(reason, fs.ErrNotExist) && reason.Error() != *said {
-		*said = reason.Error()
+// reportWaiting passes the reason to Waiting if it differs from the last one, and returns it. A missing file is not reported.
+func (f *GenesisFiles) reportWaiting(reason error, lastReported *string) error {
+	if f.Waiting != nil && !errors.Is(reason, fs.ErrNotExist) && reason.Error() != *lastReported {
+		*lastReported = reason.Error()
 		f.Waiting(reason)
 	}
 	return reason
 }
 
 func (f *GenesisFiles) readApprovals() (list []Approval, err error) {
-	raw, err := ceremony.ReadText(filepath.Join(f.dir, ApprovalsFile), maxApprovals)
+	raw, err := ceremony.ReadText(filepath.Join(f.dir, ApprovalsFile), maxApprovalsSize)
 	if err != nil {
 		return nil, err
 	}
-	if err := api.DecodeJSON(raw, maxApprovals, &list); err != nil {
+	if err := api.DecodeJSON(raw, maxApprovalsSize, &list); err != nil {
 		return nil, fmt.Errorf("%s: %w", ApprovalsFile, err)
 	}
 	return list, nil

@@ -59,7 +59,8 @@ func (s *Statement) validApprovals(operators *api.Operators, lists ...[]Approval
 	fewest = len(operators.Keys)
 	for _, message := range messages {
 		signed := operators.Collect(message, lists...)
-		valid, fewest = append(valid, signed...), min(fewest, len(signed))
+		valid = append(valid, signed...)
+		fewest = min(fewest, len(signed))
 	}
 	return valid, fewest, nil
 }

@@ -90,7 +90,8 @@ func (n *Node) encryptShares(shares []kds.Share, approved *Statement) error {
 	files := make([]ShareFile, len(shares))
 	for i, share := range shares {
 		files[i] = ShareFile{Index: share.Index, Operator: m.Operators.Keys[i], Recipient: approved.Recipients[i]}
-		if files[i].Data, err = share.Encrypt(files[i].Recipient); err != nil {
+		files[i].Data, err = share.Encrypt(files[i].Recipient)
+		if err != nil {
 			return err
 		}
 	}

@@ -31,7 +31,8 @@ func (i *Inspector) Admin() http.Handler { return i.admin }
 func (i *Inspector) RecoveryFiles() (files []file.Written) {
 	sequence, _, _ := i.replica.machine.Shares()
 	isNewShare := func(f file.Written) bool { return filepath.Base(filepath.Dir(f.Path)) == SharesDir(sequence) }
-	if written := i.keyFiles.Load(); written != nil && (sequence == 0 || slices.ContainsFunc(*written, isNewShare)) {
+	written := i.keyFiles.Load()
+	if written != nil && (sequence == 0 || slices.ContainsFunc(*written, isNewShare)) {
 		files = append(files, *written...)
 	}
 	if archive := i.archive.Load(); archive != nil {

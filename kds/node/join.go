@@ -42,7 +42,7 @@ type joiner struct {
 	tune         *tuning
 	log          *slog.Logger
 
-	noMemberAnswers atomic.Bool           // true if no member has answered for longer than tune.joinPatience
+	noMemberAnswers atomic.Bool           // true if no member has answered for longer than tune.joinWarnAfter
 	lastRefusal     atomic.Pointer[error] // why the last round over all addresses failed
 }
 
@@ -50,13 +50,15 @@ type joiner struct {
 // ends, or when the attempt at every address ends in a final refusal. The refusal may come from the member or from this
 // boot.
 func (j *joiner) joinCluster(ctx context.Context) error {
-	wait, heard := joinBackoff, time.Now()
+	wait := joinBackoff
+	lastAnswer := time.Now() // when a member last answered
 	defer j.noMemberAnswers.Store(false)
-	var last error
-	begun, told := time.Now(), false
+	var lastErr error
+	started := time.Now()
+	loggedPlatform := false
 	for {
-		hopeless := true // one bad address from the host must not keep this boot from asking the next
-		var said error   // the last refusal by a member, which is more useful than a connection error
+		allFinal := true  // one bad address from the host must not keep this boot from asking the next
+		var refusal error // the last refusal by a member, which is more useful than a connection error
 		for _, addr := range j.joinAddresses() {
 			err := j.joinThrough(ctx, addr)
 			if err == nil {
@@ -65,32 +67,36 @@ func (j *joiner) joinCluster(ctx context.Context) error {
 			if errors.Is(err, ErrSuperseded) || errors.Is(err, kds.ErrRoots) { // this boot holds secrets that it must not keep
 				return err
 			}
-			if j.peerIsGone(addr, err) {
+			if j.isStalePeer(addr, err) {
 				continue
 			}
-			last, hopeless = err, hopeless && isFinalRefusal(err)
+			lastErr = err
+			allFinal = allFinal && isFinalRefusal(err)
 			if memberAnswered(err) {
-				heard, said = time.Now(), err
+				lastAnswer = time.Now()
+				refusal = err
 			}
 			j.log.Info("not admitted", "via", addr, "reason", err)
 		}
-		if said == nil {
-			said = last
+
+		if refusal == nil {
+			refusal = lastErr
 		}
-		j.lastRefusal.Store(&said)
-		j.setNoMemberAnswers(time.Since(heard) > j.tune.joinPatience)
+		j.lastRefusal.Store(&refusal)
+		j.setNoMemberAnswers(time.Since(lastAnswer) > j.tune.joinWarnAfter)
 		if j.replica.isVoter() { // the last message of the admission was lost, but this boot has its vote
 			return nil
 		}
-		if hopeless {
-			return last
+		if allFinal {
+			return lastErr
 		}
-		if !told && time.Since(begun) > j.tune.joinPatience {
-			told = j.logPlatformID(ctx)
+		if !loggedPlatform && time.Since(started) > j.tune.joinWarnAfter {
+			loggedPlatform = j.logPlatformID(ctx)
 		}
+
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("%w: %w", ctx.Err(), last)
+			return fmt.Errorf("%w: %w", ctx.Err(), lastErr)
 		case <-j.replica.storeDone():
 			return j.replica.store.Load().Err()
 		case <-time.After(wait):
@@ -102,13 +108,14 @@ func (j *joiner) joinCluster(ctx context.Context) error {
 // logPlatformID logs the id of this machine, and reports whether that succeeded. The operators need the id for the terms of
 // a recovery. A leader's refusal would contain the id, but there may be no leader.
 func (j *joiner) logPlatformID(ctx context.Context) bool {
-	ctx, cancel := context.WithTimeout(ctx, slowSourceLimit)
+	ctx, cancel := context.WithTimeout(ctx, slowSourceTimeout)
 	defer cancel()
 	_, verified, err := j.ownEvidence(ctx)
-	if err == nil {
-		j.log.Info("this node is waiting for admission", "platform", api.ID(verified.Claims().Platform.ID()))
+	if err != nil {
+		return false
 	}
-	return err == nil
+	j.log.Info("this node is waiting for admission", "platform", api.ID(verified.Claims().Platform.ID()))
+	return true
 }
 
 // ownEvidence makes evidence of this boot, and verifies it with the newest collateral.
@@ -125,8 +132,9 @@ func (j *joiner) ownEvidence(ctx context.Context) (ratls.Evidence, *attest.Verif
 }
 
 // setNoMemberAnswers sets the flag, and logs an error when it turns true.
-func (j *joiner) setNoMemberAnswers(alone bool) {
-	if j.noMemberAnswers.Swap(alone) != alone && alone {
+func (j *joiner) setNoMemberAnswers(silent bool) {
+	wasSilent := j.noMemberAnswers.Swap(silent)
+	if silent && !wasSilent {
 		j.log.Error("NO MEMBER ANSWERS: none of the nodes in join can admit this node. If most nodes stopped or restarted at the same time, "+
 			"as after a power cut, the quorum is lost: "+lostMajorityAdvice, "join", j.cfg.Join)
 	}
@@ -157,9 +165,8 @@ var errLeaderDisagrees = errors.New("node: only the leader refuses this boot's e
 // isDateError reports whether this boot has refused a member because of a date. The clock of a VM that has just started may
 // be wrong.
 func isDateError(err error) bool {
-	return errors.Is(err, attest.ErrClock) || errors.Is(err, pck.ErrValidity) || errors.Is(err, tcb.ErrValidity) ||
-		errors.Is(err, snp.ErrExpired) || errors.Is(err, snp.ErrCRLExpired) ||
-		errors.Is(err, nitro.ErrExpired) || errors.Is(err, evidence.ErrClockBehind)
+	return isAnyOf(err, attest.ErrClock, pck.ErrValidity, tcb.ErrValidity, snp.ErrExpired, snp.ErrCRLExpired,
+		nitro.ErrExpired, evidence.ErrClockBehind)
 }
 
 // isFinalRefusal reports whether another attempt is useless. The refusal may come from either side.
@@ -176,21 +183,21 @@ func isFinalRefusal(err error) bool {
 	if r, ok := errors.AsType[*ratls.RefusedError](err); ok {
 		return r.Code != ratls.CodeInternal && r.Code != codeFirmware
 	}
-	if errors.Is(err, evidence.ErrStale) || errors.Is(err, errLeaderUnfit) || errors.Is(err, errMayLag) {
+	if isAnyOf(err, evidence.ErrStale, errLeaderUnfit, errMemberMayLag) {
 		return false
 	}
-	return errors.Is(err, state.ErrHalted) || errors.Is(err, kds.ErrRoots) || errors.Is(err, ratls.ErrEvidence) || errors.Is(err, ratls.ErrClusterID) || errors.Is(err, ratls.ErrEpoch) ||
-		errors.Is(err, ErrJoin) || errors.Is(err, ErrNotMember)
+	return isAnyOf(err, state.ErrHalted, kds.ErrRoots, ratls.ErrEvidence, ratls.ErrClusterID, ratls.ErrEpoch, ErrJoin, ErrNotMember)
 }
 
 // joinThrough asks the member at addr for admission, and follows its redirects.
 func (j *joiner) joinThrough(ctx context.Context, addr string) error {
 	for hop := range maxRedirects {
 		next, err := j.dialAndAsk(ctx, addr)
-		if err != nil && hop > 0 && errors.Is(err, ErrNodePolicy) {
+		redirected := hop > 0 // then addr is the leader's address
+		if redirected && errors.Is(err, ErrNodePolicy) {
 			return fmt.Errorf("%w: %w", errLeaderUnfit, err)
 		}
-		if r, ok := errors.AsType[*ratls.RefusedError](err); ok && hop > 0 && r.Code == ratls.CodeEvidence {
+		if r, ok := errors.AsType[*ratls.RefusedError](err); ok && redirected && r.Code == ratls.CodeEvidence {
 			return fmt.Errorf("%w: %w", errLeaderDisagrees, err)
 		}
 		if err != nil || next == "" {
@@ -213,8 +220,10 @@ func (j *joiner) dialAndAsk(ctx context.Context, addr string) (next string, err 
 	}
 	defer c.Close()
 	defer context.AfterFunc(ctx, func() { c.Close() })()
-	if m := j.replica.member.Load(); m != nil && m.Epoch < c.Peer().Epoch { // this boot's peer listener serves the earlier epoch, and cannot answer the new leader
-		return "", fmt.Errorf("%w: this boot was admitted to epoch %d, and the cluster was recovered into epoch %d; start the node again", ErrJoin, m.Epoch, c.Peer().Epoch)
+	if m := j.replica.member.Load(); m != nil && m.Epoch < c.Peer().Epoch {
+		// This boot's peer listener serves the earlier epoch, and cannot answer the new leader.
+		return "", fmt.Errorf("%w: this boot was admitted to epoch %d, and the cluster was recovered into epoch %d; start the node again",
+			ErrJoin, m.Epoch, c.Peer().Epoch)
 	}
 	next, err = j.requestAdmission(ctx, c)
 	if r, ok := errors.AsType[*frame.Refusal](err); ok {
@@ -225,8 +234,15 @@ func (j *joiner) dialAndAsk(ctx context.Context, addr string) (next string, err 
 
 // channelConfig configures a channel on which this boot, which is not a member yet, receives roots from a member.
 func (j *joiner) channelConfig(protocol string) *ratls.Config {
-	return &ratls.Config{Protocols: []string{protocol}, Fresh: []string{protocol}, ClusterID: j.gate.clusterID, Epoch: j.gate.minEpoch,
-		Key: j.boot.key, Attest: j.proveWithReachLabel, Verify: j.gate.verifyMemberAsJoiner}
+	return &ratls.Config{
+		Protocols: []string{protocol},
+		Fresh:     []string{protocol},
+		ClusterID: j.gate.clusterID,
+		Epoch:     j.gate.minEpoch,
+		Key:       j.boot.key,
+		Attest:    j.proveWithReachLabel,
+		Verify:    j.gate.verifyMemberAsJoiner,
+	}
 }
 
 // proveWithReachLabel makes evidence with reachLabel attached. The label announces that this boot can prove its key at its
@@ -243,13 +259,17 @@ func (j *joiner) requestAdmission(ctx context.Context, c *ratls.Conn) (next stri
 		return "", err
 	}
 	k, body, err := frame.Receive(c)
-	if err == nil && k == kindAskKey {
-		if err = j.sendJoinKeySignature(c); err == nil {
-			k, body, err = frame.Receive(c)
-		}
-	}
 	if err != nil {
 		return "", err
+	}
+	if k == kindAskKey {
+		if err := j.sendJoinKeySignature(c); err != nil {
+			return "", err
+		}
+		k, body, err = frame.Receive(c)
+		if err != nil {
+			return "", err
+		}
 	}
 	if k == kindRedirect {
 		var r joinRedirect
@@ -317,7 +337,8 @@ func (j *joiner) reportProgress(ctx context.Context, c *ratls.Conn, target uint6
 		if err := j.replica.secrets.Check(j.replica.view().GenerationIDs); err != nil {
 			return fmt.Errorf("%w: the secrets from this member are not the cluster's: %w", ErrJoin, err)
 		}
-		if at >= target || time.Since(last) > time.Second { // report every second, even while the index does not change because a snapshot is being loaded
+		// Report every second, even while the index does not change because a snapshot is being loaded.
+		if at >= target || time.Since(last) > time.Second {
 			if err := frame.Send(c, kindProgress, joinIndex{Index: at}); err != nil {
 				return err
 			}

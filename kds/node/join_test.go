@@ -153,7 +153,7 @@ func TestSlotsAreBounded(t *testing.T) {
 			}
 			c.Close()
 		}
-		poll(t, "the last admission is over", func() bool { return len(a.admissions.configTurn) == 0 })
+		poll(t, "the last admission is over", func() bool { return len(a.admissions.configLock) == 0 })
 		if err := s.refused(s.config("one-more", s.launch("machine-more", nodeImage))); err == nil {
 			t.Error("one more slot was given")
 		}

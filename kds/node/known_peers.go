@@ -16,7 +16,8 @@ func (c *Config) peerBook(clusterID api.ID) addressbook.Book {
 // rememberPeers stores the addresses of the other members in the data directory, until ctx ends. The next boot needs them if all
 // nodes in Config.Join have been replaced.
 func (n *Node) rememberPeers(ctx context.Context) {
-	s, book := n.replica.store.Load(), n.cfg.peerBook(n.replica.view().ClusterID)
+	s := n.replica.store.Load()
+	book := n.cfg.peerBook(n.replica.view().ClusterID)
 	for {
 		changed := s.MembersChanged()
 		members, _ := s.Members()
@@ -42,12 +43,13 @@ func (n *Node) rememberPeers(ctx context.Context) {
 // joinAddresses returns Config.Join, and then the peers of an earlier boot. The addresses need no trust, because the joiner
 // verifies each member's evidence.
 func (j *joiner) joinAddresses() []string {
-	known := slices.DeleteFunc(j.cfg.peerBook(j.cfg.ClusterID).Load(), func(addr string) bool { return slices.Contains(j.cfg.Join, addr) })
+	stored := j.cfg.peerBook(j.cfg.ClusterID).Load()
+	known := slices.DeleteFunc(stored, func(addr string) bool { return slices.Contains(j.cfg.Join, addr) })
 	return slices.Concat(j.cfg.Join, known)
 }
 
-// peerIsGone reports whether addr was only stored by an earlier boot, and no member has answered there. Such an error must not hide
-// the answers of the configured addresses.
-func (j *joiner) peerIsGone(addr string, err error) bool {
+// isStalePeer reports whether addr is known only from an earlier boot, and err shows that no member has answered there. Such an
+// error must not hide the answers of the configured addresses.
+func (j *joiner) isStalePeer(addr string, err error) bool {
 	return !slices.Contains(j.cfg.Join, addr) && !memberAnswered(err)
 }

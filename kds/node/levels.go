@@ -11,11 +11,12 @@ import (
 // raiseLevelAndCommitRoots raises the feature level by one if every member's build knows the next level. It then commits
 // the ids of the roots, if the level needs them.
 func (r *reconciler) raiseLevelAndCommitRoots(ctx context.Context) error {
-	if err := r.configTurn.lock(ctx); err != nil {
+	if err := r.configLock.lock(ctx); err != nil {
 		return err
 	}
-	defer r.configTurn.unlock()
-	view, members := r.replica.view(), r.replica.members()
+	defer r.configLock.unlock()
+	view := r.replica.view()
+	members := r.replica.members()
 	if next := r.levelDue(view, members); next != 0 && len(r.removalsDue(view, members)) == 0 {
 		if _, err := r.replica.propose(ctx, &state.RaiseLevel{Epoch: view.Epoch, Level: next}); err != nil {
 			return err

@@ -22,9 +22,17 @@ type Limits struct {
 
 const defaultLeavesBytes = 2 << 30
 
-// apiBounds are the defaults. Even if all rooms are full, connections remain for workloads with a policy.
+// apiBounds are the default connection limits. They exceed the budgets of all rooms together (see rooms), so connections always
+// remain for workloads with a policy.
 var apiBounds = httpserver.Bounds{Conns: 4 * enclaveConns, PerSource: 2048}
 
+func (l Limits) anyNegative() bool {
+	return l.LeavesBytes < 0 || l.ReserveBytes < 0 || l.Connections < 0 || l.ConnectionsPerAddress < 0
+}
+
 func (l Limits) connectionBounds() httpserver.Bounds {
-	return httpserver.Bounds{Conns: cmp.Or(l.Connections, apiBounds.Conns), PerSource: cmp.Or(l.ConnectionsPerAddress, apiBounds.PerSource)}
+	return httpserver.Bounds{
+		Conns:     cmp.Or(l.Connections, apiBounds.Conns),
+		PerSource: cmp.Or(l.ConnectionsPerAddress, apiBounds.PerSource),
+	}
 }

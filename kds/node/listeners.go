@@ -24,39 +24,45 @@ type listeners struct {
 // openListeners binds the listeners, but serves nothing yet. Until the node serves, the function answer handles connections
 // to the peer listener.
 func openListeners(c *Config, answer func(net.Conn)) (_ *listeners, err error) {
-	d := &listeners{}
+	l := &listeners{}
 	defer func() {
 		if err != nil {
-			d.close()
+			l.close()
 		}
 	}()
-	if d.peer, err = openPending(c, c.PeerListen, answer); err != nil {
+
+	l.peer, err = openPending(c, c.PeerListen, answer)
+	if err != nil {
 		return nil, fmt.Errorf("node: peer listener: %w", err)
 	}
-	if d.apiAddr = c.APIAdvertise; c.BeforeAPI == nil {
-		if err := d.bindAPI(c); err != nil {
+	l.apiAddr = c.APIAdvertise
+	if c.BeforeAPI == nil {
+		if err := l.bindAPI(c); err != nil {
 			return nil, err
 		}
 	}
 	if c.EGoListen != "" {
-		if d.ego, err = openPending(c, c.EGoListen, nil); err != nil {
+		l.ego, err = openPending(c, c.EGoListen, nil)
+		if err != nil {
 			return nil, fmt.Errorf("node: ego listener: %w", err)
 		}
 	}
 	if c.AdminListen != "" {
-		if d.admin, err = c.listen(c.AdminListen); err != nil {
+		l.admin, err = c.listen(c.AdminListen)
+		if err != nil {
 			return nil, fmt.Errorf("node: admin listener: %w", err)
 		}
 	}
-	d.peerAddr = cmp.Or(c.PeerAdvertise, d.peer.Addr().String())
-	if d.apiAddr == "" {
-		d.apiAddr = d.api.Addr().String()
+	l.peerAddr = cmp.Or(c.PeerAdvertise, l.peer.Addr().String())
+	if l.apiAddr == "" {
+		l.apiAddr = l.api.Addr().String()
 	}
-	return d, nil
+	return l, nil
 }
 
-func (d *listeners) bindAPI(c *Config) (err error) {
-	if d.api, err = openPending(c, c.APIListen, nil); err != nil {
+func (l *listeners) bindAPI(c *Config) (err error) {
+	l.api, err = openPending(c, c.APIListen, nil)
+	if err != nil {
 		return fmt.Errorf("node: api listener: %w", err)
 	}
 	return nil
@@ -64,9 +70,9 @@ func (d *listeners) bindAPI(c *Config) (err error) {
 
 // bindAPIWhenFree waits for the port that BeforeAPI has given up. A socket can outlive the call that closes it, for example
 // if another goroutine is closing it too. The node already votes, so its exit could cost the cluster its quorum.
-func (d *listeners) bindAPIWhenFree(ctx context.Context, c *Config, log *slog.Logger) error {
+func (l *listeners) bindAPIWhenFree(ctx context.Context, c *Config, log *slog.Logger) error {
 	for wait := 10 * time.Millisecond; ; wait = min(2*wait, 10*time.Second) {
-		err := d.bindAPI(c)
+		err := l.bindAPI(c)
 		if !errors.Is(err, syscall.EADDRINUSE) || pause.For(ctx, wait) != nil {
 			return err
 		}
@@ -82,13 +88,13 @@ func openPending(c *Config, addr string, answer func(net.Conn)) (*pendingListene
 	return newPendingListener(l, answer), nil
 }
 
-func (d *listeners) close() {
-	for _, p := range []*pendingListener{d.peer, d.api, d.ego} {
+func (l *listeners) close() {
+	for _, p := range []*pendingListener{l.peer, l.api, l.ego} {
 		if p != nil {
 			p.Close()
 		}
 	}
-	if d.admin != nil {
-		d.admin.Close()
+	if l.admin != nil {
+		l.admin.Close()
 	}
 }

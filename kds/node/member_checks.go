@@ -51,13 +51,14 @@ func (s *memberChecks) recordVerdict(peer raftstore.ServerID, ev ratls.Evidence,
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if before := s.byServer[peer].unfit; err != nil && before == nil && peer == s.replica.id {
+	becameUnfit := err != nil && s.byServer[peer].unfit == nil
+	if becameUnfit && peer == s.replica.id {
 		s.log.Error("THIS NODE IS UNFIT: its platform is revoked or it no longer satisfies the node policy; replace it", "reason", err)
-	} else if err != nil && before == nil {
+	} else if becameUnfit {
 		s.metrics.unfitAlarms.Inc()
 		s.log.Error("UNFIT MEMBER: its platform is revoked or no longer satisfies the node policy; replace it", "server", peer, "reason", err)
 	}
-	s.byServer[peer] = memberCheck{ev, err}
+	s.byServer[peer] = memberCheck{evidence: ev, unfit: err}
 }
 
 // refuseUnlessNeeded decides whether an unfit peer is refused:
@@ -74,11 +75,16 @@ func (s *memberChecks) refuseUnlessNeeded(peer raftstore.ServerID, err error) er
 		s.log.Warn("a member that fails the node policy stays connected, because the quorum depends on it", "server", peer)
 		return nil
 	}
-	if errors.Is(err, nodepolicy.ErrCode) && (s.neededForMajority(peer) || (s.policies.inExpelGrace() && s.replica.inConfiguration(peer))) {
+	if errors.Is(err, nodepolicy.ErrCode) && (s.neededForMajority(peer) || s.awaitsRemoval(peer)) {
 		s.log.Warn("a member whose code is no longer accepted stays connected for now", "server", peer)
 		return nil
 	}
 	return err
+}
+
+// awaitsRemoval reports whether the leader still has time to remove peer from the configuration after a change of the node policy.
+func (s *memberChecks) awaitsRemoval(peer raftstore.ServerID) bool {
+	return s.policies.inExpelGrace() && s.replica.inConfiguration(peer)
 }
 
 // neededForMajority reports whether peer is a voter, and the fit voters are not a majority without it. This node counts
@@ -87,19 +93,25 @@ func (s *memberChecks) refuseUnlessNeeded(peer raftstore.ServerID, err error) er
 func (s *memberChecks) neededForMajority(peer raftstore.ServerID) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	voters, fit, votes := 0, 0, false
+	var voters, fit int
+	peerIsVoter := false
 	for _, m := range s.replica.members() {
 		if !m.Voter {
 			continue
 		}
 		voters++
-		votes = votes || m.ID == peer
-		check, known := s.byServer[m.ID]
-		if m.ID == s.replica.id || (m.ID != peer && known && check.unfit == nil && s.channels.hasChannelTo(m.ID)) {
+		peerIsVoter = peerIsVoter || m.ID == peer
+		if m.ID == s.replica.id || (m.ID != peer && s.isFitAndConnected(m.ID)) {
 			fit++
 		}
 	}
-	return votes && fit < voters/2+1
+	return peerIsVoter && fit < voters/2+1
+}
+
+// isFitAndConnected reports whether a server has passed its last check and has an open channel. The caller holds mu.
+func (s *memberChecks) isFitAndConnected(id raftstore.ServerID) bool {
+	check, known := s.byServer[id]
+	return known && check.unfit == nil && s.channels.hasChannelTo(id)
 }
 
 // isExpelled reports whether the node policy in force refuses the code in the server's last evidence.
@@ -112,16 +124,16 @@ func (s *memberChecks) isExpelled(id raftstore.ServerID) bool {
 // checksOfOthers returns the last checks of all other servers. It first deletes the checks of servers that have no slot and
 // are not in the configuration.
 func (s *memberChecks) checksOfOthers() map[raftstore.ServerID]memberCheck {
-	place := map[raftstore.ServerID]bool{s.replica.id: true}
+	inCluster := map[raftstore.ServerID]bool{s.replica.id: true}
 	for _, m := range s.replica.members() {
-		place[m.ID] = true
+		inCluster[m.ID] = true
 	}
 	for _, m := range s.replica.view().Members {
-		place[m.ServerID] = true
+		inCluster[m.ServerID] = true
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	maps.DeleteFunc(s.byServer, func(id raftstore.ServerID, _ memberCheck) bool { return !place[id] })
+	maps.DeleteFunc(s.byServer, func(id raftstore.ServerID, _ memberCheck) bool { return !inCluster[id] })
 	list := maps.Clone(s.byServer)
 	delete(list, s.replica.id)
 	return list

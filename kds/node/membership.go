@@ -8,7 +8,7 @@ import (
 	"github.com/claviger/claviger/raftstore"
 )
 
-// membership describes this boot's place in the cluster after its admission.
+// membership holds this boot's signed membership, and the identity of the cluster that has admitted it.
 type membership struct {
 	api.Membership
 	clusterID   api.ID
@@ -18,8 +18,8 @@ type membership struct {
 	statement   []byte // api.NodeStatement of this boot, encoded
 }
 
-func (m *membership) pins(d *listeners) Pins {
-	return Pins{ClusterID: m.clusterID, Manifest: m.rawManifest, IdentityKey: m.identityKey, APIAddr: d.apiAddr, PeerAddr: d.peerAddr}
+func (m *membership) pins(l *listeners) Pins {
+	return Pins{ClusterID: m.clusterID, Manifest: m.rawManifest, IdentityKey: m.identityKey, APIAddr: l.apiAddr, PeerAddr: l.peerAddr}
 }
 
 // signMembership returns the encoded statement that makes a boot a member.
@@ -43,6 +43,12 @@ func parseMembership(raw []byte, clusterID api.ID, minEpoch uint64, id raftstore
 	if err != nil {
 		return nil, err
 	}
-	return &membership{Membership: st.Membership, clusterID: clusterID, manifest: manifest, rawManifest: st.Manifest,
-		identityKey: st.IdentityKey, statement: raw}, nil
+	return &membership{
+		Membership:  st.Membership,
+		clusterID:   clusterID,
+		manifest:    manifest,
+		rawManifest: st.Manifest,
+		identityKey: st.IdentityKey,
+		statement:   raw,
+	}, nil
 }

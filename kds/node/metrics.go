@@ -29,42 +29,62 @@ func newMetrics(r prometheus.Registerer) *metrics {
 		r.MustRegister(c)
 		return c
 	}
-	rejoin := prometheus.NewGauge(prometheus.GaugeOpts{Name: "claviger_node_rejoin_seconds", Help: "Seconds from the start of this process until it was ready; 0 until then."})
+	rejoin := prometheus.NewGauge(prometheus.GaugeOpts{
+		Name: "claviger_node_rejoin_seconds",
+		Help: "Seconds from the start of this process until it was ready; 0 until then.",
+	})
 	r.MustRegister(rejoin)
 	return &metrics{
-		rejoinSeconds:    rejoin,
-		slowedAdmissions: counter("admissions_slowed_total", "Admissions delayed because the slot's node was replaced too often."),
-		expulsions:       counter("expulsions_total", "Servers that this leader removed from the Raft configuration: removed by the operators, no longer accepted by the node policy, or superseded non-voters."),
-		admissions:       counter("admissions_total", "Nodes admitted by this leader."),
-		refused:          counter("refused_connections_total", "Connections to the attested listeners refused."),
-		unfitAlarms:      counter("unfit_member_alarms_total", "Members found to be revoked, or to fail the node policy, when their evidence was verified again."),
-		supersededWaits:  counter("superseded_waits_total", "Times a superseded boot heard no leader and no peer could say whether it was removed."),
-		cloneAlarms:      counter("clone_alarms_total", "Admissions to a slot whose older boot was still alive."),
+		rejoinSeconds: rejoin,
+		slowedAdmissions: counter("admissions_slowed_total",
+			"Admissions delayed because the slot's node was replaced too often."),
+		expulsions: counter("expulsions_total",
+			"Servers that this leader removed from the Raft configuration: removed by the operators, no longer accepted by the node policy, or superseded non-voters."),
+		admissions: counter("admissions_total",
+			"Nodes admitted by this leader."),
+		refused: counter("refused_connections_total",
+			"Connections to the attested listeners refused."),
+		unfitAlarms: counter("unfit_member_alarms_total",
+			"Members found to be revoked, or to fail the node policy, when their evidence was verified again."),
+		supersededWaits: counter("superseded_waits_total",
+			"Times a superseded boot heard no leader and no peer could say whether it was removed."),
+		cloneAlarms: counter("clone_alarms_total",
+			"Admissions to a slot whose older boot was still alive."),
 	}
 }
 
 // newCollateralMetric exports the time until this node's own collateral expires.
 func newCollateralMetric(r prometheus.Registerer, kind enclave.Kind, left func() time.Duration) {
-	daily := prometheus.NewGauge(prometheus.GaugeOpts{Name: "claviger_node_collateral_daily",
-		Help: "1 if the vendor renews this node's collateral daily, as Intel does. 0 on AMD, whose revocation list is valid for weeks, and on AWS."})
+	daily := prometheus.NewGauge(prometheus.GaugeOpts{
+		Name: "claviger_node_collateral_daily",
+		Help: "1 if the vendor renews this node's collateral daily, as Intel does. 0 on AMD, whose revocation list is valid for weeks, and on AWS.",
+	})
 	if kind != enclave.SNP && kind != enclave.AzureSNP && kind != enclave.NitroTPM {
 		daily.Set(1)
 	}
 	r.MustRegister(daily)
-	r.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "claviger_node_collateral_left_seconds",
-		Help: "Seconds until the collateral for this node's own evidence expires, after which it releases no keys. 0 before it has any, and on AWS."},
-		func() float64 { return left().Seconds() }))
+
+	opts := prometheus.GaugeOpts{
+		Name: "claviger_node_collateral_left_seconds",
+		Help: "Seconds until the collateral for this node's own evidence expires, after which it releases no keys. 0 before it has any, and on AWS.",
+	}
+	r.MustRegister(prometheus.NewGaugeFunc(opts, func() float64 { return left().Seconds() }))
 }
 
 // newStateMetrics exports values of this node's copy of the replicated state.
 func newStateMetrics(r prometheus.Registerer, view func() state.View) {
 	gauge := func(name, help string, value func(state.View) float64) {
-		r.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "claviger_node_" + name, Help: help}, func() float64 { return value(view()) }))
+		opts := prometheus.GaugeOpts{Name: "claviger_node_" + name, Help: help}
+		r.MustRegister(prometheus.NewGaugeFunc(opts, func() float64 { return value(view()) }))
 	}
-	gauge("feature_level", "Feature level of the replicated state.", func(v state.View) float64 { return float64(v.Level) })
-	gauge("policy_version", "Version of the node policy in the replicated state.", func(v state.View) float64 { return float64(v.NodePolicy) })
-	gauge("pending_tickets", "Unused join tickets issued by the operators.", func(v state.View) float64 { return float64(len(v.Tickets)) })
-	gauge("moves", "Nodes rescheduled to other machines with a join key since the cluster was bootstrapped.", func(v state.View) float64 { return float64(v.Moves.Count) })
+	gauge("feature_level", "Feature level of the replicated state.",
+		func(v state.View) float64 { return float64(v.Level) })
+	gauge("policy_version", "Version of the node policy in the replicated state.",
+		func(v state.View) float64 { return float64(v.NodePolicy) })
+	gauge("pending_tickets", "Unused join tickets issued by the operators.",
+		func(v state.View) float64 { return float64(len(v.Tickets)) })
+	gauge("moves", "Nodes rescheduled to other machines with a join key since the cluster was bootstrapped.",
+		func(v state.View) float64 { return float64(v.Moves.Count) })
 	gauge("epoch_ended", "1 once the operators have ended the epoch.", func(v state.View) float64 {
 		if v.Ended {
 			return 1
@@ -91,8 +111,10 @@ func (m *movesLeftMetric) Collect(out chan<- prometheus.Metric) {
 	if m.cfg.JoinKey == nil || !m.replica.isVoter() {
 		return
 	}
-	moves, left := m.replica.view().Moves, 0.0
-	if key, err := m.cfg.joinKey(); err == nil && key.Public().(ed25519.PublicKey).Equal(ed25519.PublicKey(moves.Key[:])) {
+	moves := m.replica.view().Moves
+	left := 0.0
+	key, err := m.cfg.joinKey()
+	if err == nil && key.Public().(ed25519.PublicKey).Equal(ed25519.PublicKey(moves.Key[:])) {
 		left = float64(moves.Left)
 	}
 	out <- prometheus.MustNewConstMetric(movesLeftDesc, prometheus.GaugeValue, left)
@@ -100,7 +122,8 @@ func (m *movesLeftMetric) Collect(out chan<- prometheus.Metric) {
 
 // registerValue exports a counter if the name ends in _total, and otherwise a gauge.
 func registerValue[N int | int64 | uint64](r prometheus.Registerer, name, help string, value func() N) {
-	opts, read := prometheus.Opts{Name: "claviger_node_" + name, Help: help}, func() float64 { return float64(value()) }
+	opts := prometheus.Opts{Name: "claviger_node_" + name, Help: help}
+	read := func() float64 { return float64(value()) }
 	if strings.HasSuffix(name, "_total") {
 		r.MustRegister(prometheus.NewCounterFunc(prometheus.CounterOpts(opts), read))
 	} else {

@@ -14,12 +14,13 @@ import (
 	"github.com/claviger/claviger/raftstore"
 )
 
-// machineMoves lets boots with the join key take a slot on another machine, while this node is the leader.
+// machineMoves reschedules slots while this node is the leader. It lets a boot that has the join key take over a slot from an
+// unresponsive node on another machine. That is called a machine move.
 type machineMoves struct {
-	replica *replica
-	peers   *peers
-	turn    turnLock // held from beginMove to endMove
-	tune    *tuning
+	replica  *replica
+	peers    *peers
+	moveLock contextLock // held from beginMove to endMove
+	tune     *tuning
 }
 
 // machineMove is the decision that a boot may take a slot with the join key.
@@ -42,7 +43,8 @@ func (m *machineMoves) askForMoveSignature(c *ratls.Conn, req joinRequest, platf
 // with it. That does not count as a machine move. The error matches state.ErrMove if the joiner needs a ticket.
 func (m *machineMoves) guardOpenSlot(c *ratls.Conn, req joinRequest, platform [32]byte) error {
 	view := m.replica.view()
-	if view.Moves.Key.IsZero() || slices.Contains(view.Tickets, api.Ticket{Slot: req.Slot, ServerID: c.Peer().Key, PlatformID: platform}) {
+	ticket := api.Ticket{Slot: req.Slot, ServerID: c.Peer().Key, PlatformID: platform}
+	if view.Moves.Key.IsZero() || slices.Contains(view.Tickets, ticket) {
 		return nil
 	}
 	_, err := m.askForJoinKeySignature(c, req)
@@ -51,7 +53,8 @@ func (m *machineMoves) guardOpenSlot(c *ratls.Conn, req joinRequest, platform [3
 
 // askForJoinKeySignature asks the joiner for a signature, and verifies it with the cluster's current join key.
 func (m *machineMoves) askForJoinKeySignature(c *ratls.Conn, req joinRequest) ([]byte, error) {
-	if err := frame.Send(c, kindAskKey, joinIndex{}); err != nil { // the joiner supports this message, because checkJoinRequest has checked its level
+	// The joiner supports this message, because checkJoinRequest has checked its feature level.
+	if err := frame.Send(c, kindAskKey, joinIndex{}); err != nil {
 		return nil, err
 	}
 	var answer joinSignature
@@ -70,37 +73,43 @@ func (m *machineMoves) askForJoinKeySignature(c *ratls.Conn, req joinRequest) ([
 }
 
 var (
-	errOneMove       = &frame.Refusal{Retry: true, Text: "another node is being rescheduled, and only one can be at a time; this node waits"}
-	errHolderAnswers = &frame.Refusal{Retry: true, Text: "the node that holds the slot still answers, and a join key replaces only an unresponsive node; this node waits until that one has stopped"}
+	errMoveInProgress = &frame.Refusal{
+		Retry: true,
+		Text:  "another node is being rescheduled, and only one can be at a time; this node waits",
+	}
+	errHolderAnswers = &frame.Refusal{
+		Retry: true,
+		Text:  "the node that holds the slot still answers, and a join key replaces only an unresponsive node; this node waits until that one has stopped",
+	}
 )
 
 // beginMove decides whether a slot may move to another machine. If it returns a move, the caller must call endMove after the
-// admission. beginMove probes other servers, so it runs before the admission locks configTurn.
+// admission. beginMove probes other servers, so it runs before the admission takes configLock.
 func (m *machineMoves) beginMove(ctx context.Context, slot string, signature []byte) (*machineMove, error) {
 	view := m.replica.view()
 	at := slices.IndexFunc(view.Members, func(h state.Member) bool { return h.Slot == slot })
 	if at < 0 {
 		return nil, &frame.Refusal{Retry: true, Text: "the slot was removed meanwhile; try again"}
 	}
-	// Probe before locking m.turn. A second claim on a healthy slot must not block the machine move of another slot.
+	// Probe before taking moveLock. A second claim on a healthy slot must not block the machine move of another slot.
 	holder := view.Members[at]
 	if !m.isSilent(ctx, holder) {
 		return nil, errHolderAnswers
 	}
 	if last, joining := m.unfinishedMove(view); joining && last.Slot != slot && !m.isSilent(ctx, last) {
-		return nil, errOneMove
+		return nil, errMoveInProgress
 	}
-	if !m.turn.tryLock() {
-		return nil, errOneMove
+	if !m.moveLock.tryLock() {
+		return nil, errMoveInProgress
 	}
-	if m.answeredLately(holder) { // the holder's own admission has finished meanwhile
+	if m.answeredRecently(holder) { // the holder's own admission has finished meanwhile
 		m.endMove()
 		return nil, errHolderAnswers
 	}
 	return &machineMove{silentHolder: holder, earlierMoves: view.Moves.Count, signature: signature}, nil
 }
 
-func (m *machineMoves) endMove() { m.turn.unlock() }
+func (m *machineMoves) endMove() { m.moveLock.unlock() }
 
 // unfinishedMove returns the boot of the last machine move if it has no vote yet. Another leader may have admitted it.
 func (m *machineMoves) unfinishedMove(view state.View) (state.Member, bool) {
@@ -120,18 +129,18 @@ func isVoter(members []raftstore.Member, id raftstore.ServerID) bool {
 	return slices.ContainsFunc(members, func(m raftstore.Member) bool { return m.ID == id && m.Voter })
 }
 
-// answeredLately reports whether a boot has answered this leader within tune.moveSilence. It is always true for the leader
+// answeredRecently reports whether a boot has answered this leader within tune.moveSilence. It is always true for the leader
 // itself.
-func (m *machineMoves) answeredLately(boot state.Member) bool {
+func (m *machineMoves) answeredRecently(boot state.Member) bool {
 	return boot.ServerID == m.replica.id || m.replica.store.Load().Answering(m.tune.moveSilence)[boot.ServerID]
 }
 
 // isSilent reports whether a boot has not answered this leader recently, and also does not answer on a new channel.
 func (m *machineMoves) isSilent(ctx context.Context, boot state.Member) bool {
-	if m.answeredLately(boot) {
+	if m.answeredRecently(boot) {
 		return false
 	}
-	asked, cancel := context.WithTimeout(ctx, m.tune.moveProbeLimit)
+	asked, cancel := context.WithTimeout(ctx, m.tune.moveProbeTimeout)
 	defer cancel()
 	return m.peers.probeServer(asked, boot.ServerID, boot.RaftAddr) != nil && ctx.Err() == nil
 }
@@ -160,12 +169,19 @@ func (c *Config) joinKey() (ed25519.PrivateKey, error) {
 // sendJoinKeySignature answers a leader that asks for the join key. The signature is valid only for this boot.
 func (j *joiner) sendJoinKeySignature(c *ratls.Conn) error {
 	var answer joinSignature
-	key, err := j.cfg.joinKey()
-	if err == nil {
-		answer.Signature, err = api.MoveClaim{ClusterID: j.gate.clusterID, Epoch: c.Peer().Epoch, Slot: j.cfg.Slot, ServerID: api.ID(j.replica.id)}.Sign(key)
-	}
+	var err error
+	answer.Signature, err = j.signMoveClaim(c.Peer().Epoch)
 	if err != nil && !errors.Is(err, errNoJoinKey) {
 		j.log.Error("the join key cannot be used", "reason", err)
 	}
 	return frame.Send(c, kindSignature, answer)
+}
+
+func (j *joiner) signMoveClaim(epoch uint64) ([]byte, error) {
+	key, err := j.cfg.joinKey()
+	if err != nil {
+		return nil, err
+	}
+	claim := api.MoveClaim{ClusterID: j.gate.clusterID, Epoch: epoch, Slot: j.cfg.Slot, ServerID: api.ID(j.replica.id)}
+	return claim.Sign(key)
 }

@@ -46,7 +46,7 @@ func (s *site) crashFollower() *running {
 	n.Close()
 	s.nodes = slices.DeleteFunc(s.nodes, func(r *running) bool { return r == n })
 	poll(s.t, "the leader misses the node", func() bool {
-		return !s.leader().admissions.machineMoves.answeredLately(state.Member{ServerID: n.ServerID()})
+		return !s.leader().admissions.machineMoves.answeredRecently(state.Member{ServerID: n.ServerID()})
 	})
 	return n
 }

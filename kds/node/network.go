@@ -21,13 +21,13 @@ func (c *Config) listen(addr string) (net.Listener, error) {
 	return tcp.Listen(addr)
 }
 
-// dial connects to another node. Zero means no timeout.
+// dial connects to another node. A timeout of zero means none.
 func (c *Config) dial(ctx context.Context, addr string, timeout time.Duration) (net.Conn, error) {
 	if c.network != nil {
 		return c.network.DialContext(ctx, "tcp", addr)
 	}
 	dialer := tcp.Dialer{Timeout: timeout}
-	if _, err := netip.ParseAddrPort(addr); err != nil && c.RefuseLinkLocalNames {
+	if _, err := netip.ParseAddrPort(addr); err != nil && c.RefuseLinkLocalNames { // addr has a host name
 		dialer.Control = refuseLinkLocal
 	}
 	return dialer.DialContext(ctx, "tcp", addr)

@@ -36,25 +36,38 @@ const stopGrace = 3 * time.Second // for leadership transfer and open requests a
 
 // tuning holds the times that tests shorten.
 type tuning struct {
-	channelAge         time.Duration // a raft channel closes at this age, and both ends are verified again
-	sweepEvery         time.Duration // between two checks of the members' last evidence
-	forecastEvery      time.Duration // between two checks of all machines against Intel's next evaluation
-	expelGrace         time.Duration // members with refused code keep their channels this long after a change of the node policy
-	supersedeGrace     time.Duration // a boot asks its peers after the leader has been silent this long
-	paceBurst          int           // how many new boots of one slot are admitted without a pause
-	paceRefill         time.Duration // the time until one more boot is allowed
-	reconcileEvery     time.Duration // between two checks of the configuration by the leader
-	joinPatience       time.Duration // a joiner warns of a lost majority after no member has answered this long
-	reachLimit         time.Duration // for a joiner to open its archive and to answer at its peer address
-	cloneProbeLimit    time.Duration // an older boot that answers within this time raises the clone alarm
-	majorityProbeLimit time.Duration // a survivor looks for a majority this long before it takes part in a recovery
-	moveSilence        time.Duration // a join key may replace a slot's holder that has not answered the leader this long
-	moveProbeLimit     time.Duration // for that holder to answer over a new channel
+	channelAge           time.Duration // a raft channel closes at this age, and both ends are verified again
+	sweepEvery           time.Duration // between two checks of the members' last evidence
+	forecastEvery        time.Duration // between two checks of all machines against Intel's next evaluation
+	expelGrace           time.Duration // members with refused code keep their channels this long after a change of the node policy
+	supersedeGrace       time.Duration // a boot asks its peers after the leader has been silent this long
+	bootBurst            int           // how many new boots of one slot are admitted without a pause
+	bootRefill           time.Duration // the time after which one more boot of a slot is allowed
+	reconcileEvery       time.Duration // between two checks of the configuration by the leader
+	joinWarnAfter        time.Duration // a joiner warns of a lost majority after no member has answered this long
+	reachTimeout         time.Duration // for a joiner to open its archive and to answer at its peer address
+	cloneProbeTimeout    time.Duration // an older boot that answers within this time raises the clone alarm
+	majorityProbeTimeout time.Duration // a survivor looks for a majority this long before it takes part in a recovery
+	moveSilence          time.Duration // a join key may replace a slot's holder that has not answered the leader this long
+	moveProbeTimeout     time.Duration // for that holder to answer over a new channel
 }
 
-var defaultTuning = tuning{channelAge: 15 * time.Minute, sweepEvery: 10 * time.Minute, forecastEvery: 10 * time.Minute, supersedeGrace: 3 * time.Second,
-	expelGrace: 15 * time.Second, paceBurst: 6, paceRefill: 5 * time.Second, reconcileEvery: time.Second, joinPatience: 5 * time.Second, reachLimit: 10 * time.Second, cloneProbeLimit: 3 * time.Second, majorityProbeLimit: 5 * time.Second,
-	moveSilence: memberSilence, moveProbeLimit: 3 * time.Second}
+var defaultTuning = tuning{
+	channelAge:           15 * time.Minute,
+	sweepEvery:           10 * time.Minute,
+	forecastEvery:        10 * time.Minute,
+	expelGrace:           15 * time.Second,
+	supersedeGrace:       3 * time.Second,
+	bootBurst:            6,
+	bootRefill:           5 * time.Second,
+	reconcileEvery:       time.Second,
+	joinWarnAfter:        5 * time.Second,
+	reachTimeout:         10 * time.Second,
+	cloneProbeTimeout:    3 * time.Second,
+	majorityProbeTimeout: 5 * time.Second,
+	moveSilence:          memberSilence,
+	moveProbeTimeout:     3 * time.Second,
+}
 
 // Node is one boot of one node. Each component refers to the components that it needs, and never to the Node.
 type Node struct {
@@ -106,7 +119,15 @@ func New(cfg Config) (*Node, error) {
 		return nil, fmt.Errorf("%w: %w", ErrConfig, err)
 	}
 	tune := defaultTuning
-	n := &Node{cfg: cfg, log: cfg.Logger, registry: cfg.Registry, tune: &tune, started: time.Now(), life: newLifecycle(), openStore: raftstore.Open}
+	n := &Node{
+		cfg:       cfg,
+		log:       cfg.Logger,
+		registry:  cfg.Registry,
+		tune:      &tune,
+		started:   time.Now(),
+		life:      newLifecycle(),
+		openStore: raftstore.Open,
+	}
 	n.runRecovery = n.recoverIntoNewEpoch
 	if n.cfg.Clock == nil {
 		n.cfg.Clock = time.Now
@@ -120,18 +141,22 @@ func New(cfg Config) (*Node, error) {
 	}
 	n.clock = newCorrectedClock(n.cfg.Clock, n.registry, n.log)
 	n.cfg.Clock = n.clock.now
-	n.recent.slot, n.recent.simulated = cfg.Slot, cfg.Root.Simulated
+	n.recent.slot = cfg.Slot
+	n.recent.simulated = cfg.Root.Simulated
 	n.metrics = newMetrics(n.registry)
 	newCacheMetrics(n.registry, verifier.Stats)
-	if n.boot, err = newBoot(); err != nil {
+
+	n.boot, err = newBoot()
+	if err != nil {
 		return nil, err
 	}
 	n.archiveMaker = &archiveMaker{cfg: &n.cfg, id: n.boot.id, log: n.log}
 	var answer func(net.Conn)
-	if cfg.Genesis == nil && cfg.Recovery == nil {
+	if cfg.Genesis == nil && cfg.Recovery == nil { // only a joiner must prove that it is reachable
 		answer = n.answerReachCheck
 	}
-	if n.listeners, err = openListeners(&n.cfg, answer); err != nil {
+	n.listeners, err = openListeners(&n.cfg, answer)
+	if err != nil {
 		return nil, err
 	}
 	if err := n.assembleParts(verifier); err != nil {
@@ -150,10 +175,9 @@ func (s collateralSource) Collateral(ctx context.Context, quote []byte) (*attest
 
 // assembleParts creates the components of the node, in the order of their dependencies.
 func (n *Node) assembleParts(verifier *attest.Verifier) error {
-	log, life, tune := n.log, n.life, n.tune
-	sweep, reconcile, change := newWakeup(), newWakeup(), newTurnLock()
-	n.servers = newHTTPServers(life, log)
-	n.prover = newProver(&n.cfg, newQuoteQueue(clockSettingTEE{n.cfg.TEE, n.clock}, n.registry), verifier, log)
+	n.servers = newHTTPServers(n.life, n.log)
+	quotes := newQuoteQueue(clockSettingTEE{n.cfg.TEE, n.clock}, n.registry)
+	n.prover = newProver(&n.cfg, quotes, verifier, n.log)
 	n.servers.rooms.enclaves.Conns = max(enclaveConns, n.cfg.Limits.Connections/4)
 	newCollateralMetric(n.registry, n.cfg.TEE.Kind(), n.prover.collateralTimeLeft)
 	n.replica = &replica{id: n.boot.id, level: state.KnownLevel(), machine: state.New()}
@@ -164,39 +188,164 @@ func (n *Node) assembleParts(verifier *attest.Verifier) error {
 	if n.cfg.EarlyCollateral != nil {
 		early = collateralSource(n.cfg.EarlyCollateral)
 	}
-	judge, err := evidence.NewJudge(evidence.Config{Machine: n.replica.machine, Verifier: verifier, Source: collateralSource(n.cfg.Collateral), Early: early, Clock: n.cfg.Clock, Logger: log})
+	judge, err := evidence.NewJudge(evidence.Config{
+		Machine:  n.replica.machine,
+		Verifier: verifier,
+		Source:   collateralSource(n.cfg.Collateral),
+		Early:    early,
+		Clock:    n.cfg.Clock,
+		Logger:   n.log,
+	})
 	if err != nil {
 		return err
 	}
 	n.prover.grace = judge.Grace
 	n.registry.MustRegister(&clusterMetrics{replica: n.replica, slot: n.cfg.Slot, outlook: judge.Outlook, now: judge.Now})
-	policies := &nodePolicies{replica: n.replica, log: log, tune: tune, minVersion: n.cfg.MinNodePolicy, setAttachments: n.prover.setAttachments, changed: sweep}
-	channels := newChannels()
-	checks := &memberChecks{replica: n.replica, policies: policies, channels: channels, metrics: n.metrics, log: log, byServer: map[raftstore.ServerID]memberCheck{}}
-	n.gate = &gate{clusterID: n.cfg.ClusterID, minEpoch: max(n.cfg.MinEpoch, 1), judge: judge, policies: policies, checks: checks, replica: n.replica}
-	n.peers = &peers{replica: n.replica, boot: n.boot, prover: n.prover, gate: n.gate, tune: tune, channels: channels}
-	n.sweeper = &sweeper{replica: n.replica, gate: n.gate, checks: checks, prover: n.prover, channels: n.peers.channels,
-		wakeup: sweep, wakeReconciler: reconcile, tune: tune, log: log}
 
+	wakeSweeper := newWakeup()
+	wakeReconciler := newWakeup()
 	fence := newFence()
-	n.departure = &departure{replica: n.replica, checks: checks, peers: n.peers, tune: tune, metrics: n.metrics, log: log, slotLost: make(chan struct{})}
-	n.epochEnd = &epochEnd{life: life, replica: n.replica, dataDir: n.cfg.DataDir, log: log, begun: make(chan struct{})}
-	n.survivorServer = &survivorServer{life: life, replica: n.replica, judge: n.gate, departure: n.departure, fence: fence, turn: newTurnLock(), tune: tune, log: log}
-	slots := &slots{life: life, replica: n.replica, peers: n.peers, clock: time.Now, tune: tune, metrics: n.metrics, log: log}
-	n.admissions = &admissions{life: life, replica: n.replica, gate: n.gate, peers: n.peers, slots: slots, fence: fence, configTurn: change,
-		machineMoves: &machineMoves{replica: n.replica, peers: n.peers, turn: newTurnLock(), tune: tune}, metrics: n.metrics, log: log}
-	n.reconciler = &reconciler{replica: n.replica, peers: n.peers, checks: checks, configTurn: change, wakeup: reconcile, tune: tune, metrics: n.metrics, log: log,
-		cannotJudge: n.prover.checkCollateralExpiry}
-	n.rollout = &rollout{replica: n.replica, judge: judge, checks: checks, prover: n.prover, tune: tune, log: log}
-	n.disk = &dataDisk{leaves: newLeaves(&n.cfg, n.replica.machine, log), reserve: newReserve(&n.cfg, log), life: life, fence: fence}
-	n.disk.registerMetrics(n.registry, n.replica.view)
-	n.observedMachine = &observedMachine{Machine: n.replica.machine, replica: n.replica, slot: n.cfg.Slot, policies: policies, departure: n.departure, epochEnd: n.epochEnd,
-		leaves: n.disk.leaves, wakeSweeper: sweep, wakeReconciler: reconcile, log: log}
-	n.recoveryKeys = &recoveryKeyRenewer{replica: n.replica, dataDir: n.cfg.DataDir, tune: tune, log: log}
-	n.inspector = &Inspector{replica: n.replica, archive: &n.archiveMaker.newest, keyFiles: &n.recoveryKeys.written,
-		admin: n.recent.withRecentRoute(httpapi.Admin(n.checkReadiness, n.registry, log))}
-	n.joiner = &joiner{cfg: &n.cfg, listeners: n.listeners, replica: n.replica, boot: n.boot, prover: n.prover, gate: n.gate, becomeMember: n.becomeMember, tune: tune, log: log}
+	n.assemblePeerParts(judge, wakeSweeper, wakeReconciler)
+	n.assembleBootParts(fence)
+	n.assembleLeaderParts(fence, wakeReconciler)
+	n.assembleStorageParts(fence, wakeSweeper, wakeReconciler)
 	return nil
+}
+
+// assemblePeerParts creates the components that connect to other members and verify them.
+func (n *Node) assemblePeerParts(judge *evidence.Judge, wakeSweeper, wakeReconciler wakeup) {
+	policies := &nodePolicies{
+		replica:        n.replica,
+		log:            n.log,
+		tune:           n.tune,
+		minVersion:     n.cfg.MinNodePolicy,
+		setAttachments: n.prover.setAttachments,
+		changed:        wakeSweeper,
+	}
+	channels := newChannels()
+	checks := &memberChecks{
+		replica:  n.replica,
+		policies: policies,
+		channels: channels,
+		metrics:  n.metrics,
+		log:      n.log,
+		byServer: map[raftstore.ServerID]memberCheck{},
+	}
+	n.gate = &gate{
+		clusterID: n.cfg.ClusterID,
+		minEpoch:  max(n.cfg.MinEpoch, 1),
+		judge:     judge,
+		policies:  policies,
+		checks:    checks,
+		replica:   n.replica,
+	}
+	n.peers = &peers{replica: n.replica, boot: n.boot, prover: n.prover, gate: n.gate, tune: n.tune, channels: channels}
+	n.sweeper = &sweeper{
+		replica:        n.replica,
+		gate:           n.gate,
+		checks:         checks,
+		prover:         n.prover,
+		channels:       channels,
+		wakeup:         wakeSweeper,
+		wakeReconciler: wakeReconciler,
+		tune:           n.tune,
+		log:            n.log,
+	}
+}
+
+// assembleBootParts creates the components with which this boot joins the cluster, and later leaves it or stops.
+func (n *Node) assembleBootParts(fence *recoveryFence) {
+	n.joiner = &joiner{
+		cfg:          &n.cfg,
+		listeners:    n.listeners,
+		replica:      n.replica,
+		boot:         n.boot,
+		prover:       n.prover,
+		gate:         n.gate,
+		becomeMember: n.becomeMember,
+		tune:         n.tune,
+		log:          n.log,
+	}
+	n.departure = &departure{
+		replica:  n.replica,
+		checks:   n.gate.checks,
+		peers:    n.peers,
+		tune:     n.tune,
+		metrics:  n.metrics,
+		log:      n.log,
+		slotLost: make(chan struct{}),
+	}
+	n.epochEnd = &epochEnd{life: n.life, replica: n.replica, dataDir: n.cfg.DataDir, log: n.log, begun: make(chan struct{})}
+	n.survivorServer = &survivorServer{
+		life:        n.life,
+		replica:     n.replica,
+		verifier:    n.gate,
+		departure:   n.departure,
+		fence:       fence,
+		requestLock: newContextLock(),
+		tune:        n.tune,
+		log:         n.log,
+	}
+}
+
+// assembleLeaderParts creates the components that change the membership and the node policy while this node is the leader.
+func (n *Node) assembleLeaderParts(fence *recoveryFence, wakeReconciler wakeup) {
+	configLock := newContextLock()
+	slots := &slots{life: n.life, replica: n.replica, peers: n.peers, clock: time.Now, tune: n.tune, metrics: n.metrics, log: n.log}
+	n.admissions = &admissions{
+		life:         n.life,
+		replica:      n.replica,
+		gate:         n.gate,
+		peers:        n.peers,
+		slots:        slots,
+		machineMoves: &machineMoves{replica: n.replica, peers: n.peers, moveLock: newContextLock(), tune: n.tune},
+		fence:        fence,
+		configLock:   configLock,
+		metrics:      n.metrics,
+		log:          n.log,
+	}
+	n.reconciler = &reconciler{
+		replica:     n.replica,
+		peers:       n.peers,
+		checks:      n.gate.checks,
+		configLock:  configLock,
+		wakeup:      wakeReconciler,
+		tune:        n.tune,
+		metrics:     n.metrics,
+		log:         n.log,
+		cannotJudge: n.prover.checkCollateralExpiry,
+	}
+	n.rollout = &rollout{replica: n.replica, judge: n.gate.judge, checks: n.gate.checks, prover: n.prover, tune: n.tune, log: n.log}
+}
+
+// assembleStorageParts creates the components that react to applied entries, write to the data disk, and report on both.
+func (n *Node) assembleStorageParts(fence *recoveryFence, wakeSweeper, wakeReconciler wakeup) {
+	n.disk = &dataDisk{
+		leaves:  newLeaves(&n.cfg, n.replica.machine, n.log),
+		reserve: newReserve(&n.cfg, n.log),
+		life:    n.life,
+		fence:   fence,
+	}
+	n.disk.registerMetrics(n.registry, n.replica.view)
+	n.observedMachine = &observedMachine{
+		Machine:        n.replica.machine,
+		replica:        n.replica,
+		slot:           n.cfg.Slot,
+		policies:       n.gate.policies,
+		departure:      n.departure,
+		epochEnd:       n.epochEnd,
+		leaves:         n.disk.leaves,
+		wakeSweeper:    wakeSweeper,
+		wakeReconciler: wakeReconciler,
+		log:            n.log,
+	}
+	n.recoveryKeys = &recoveryKeyRenewer{replica: n.replica, dataDir: n.cfg.DataDir, tune: n.tune, log: n.log}
+	n.inspector = &Inspector{
+		replica:  n.replica,
+		archive:  &n.archiveMaker.newest,
+		keyFiles: &n.recoveryKeys.written,
+		admin:    n.recent.withRecentRoute(httpapi.Admin(n.checkReadiness, n.registry, n.log)),
+	}
 }
 
 // ServerID is the hash of this boot's key.

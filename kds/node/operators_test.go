@@ -307,7 +307,7 @@ func TestFlappingSlotIsSlowedAndAlarmed(t *testing.T) {
 		s := newSite(t)
 		clock := &offset{}
 		s.tune = func(n *Node) {
-			n.tune.paceBurst, n.tune.paceRefill, n.tune.cloneProbeLimit = 2, 24*time.Hour, patience
+			n.tune.bootBurst, n.tune.bootRefill, n.tune.cloneProbeTimeout = 2, 24*time.Hour, patience
 			n.admissions.slots.clock = clock.now
 		}
 		nodes := s.start("a", "b", "c")

@@ -12,7 +12,7 @@ import (
 	"github.com/claviger/claviger/raftstore"
 )
 
-const probeLimit = 5 * time.Second
+const probeTimeout = 5 * time.Second
 
 // peers opens channels to other members.
 type peers struct {
@@ -31,15 +31,24 @@ var _ raftstore.Dialer = (*peers)(nil)
 func (p *peers) Dial(ctx context.Context, id raftstore.ServerID, addr string) (net.Conn, error) {
 	m := p.replica.member.Load()
 	if m == nil {
-		return nil, errUnjoined
+		return nil, errNotJoined
 	}
 	key := [32]byte(id)
 	conn, err := p.prover.cfg.dial(ctx, addr, 0)
 	if err != nil {
 		return nil, err
 	}
-	c, err := ratls.Client(ctx, conn, &ratls.Config{Protocols: []string{protocolRaft}, ClusterID: m.clusterID, Epoch: m.Epoch,
-		Key: p.boot.key, PeerKey: &key, Attest: p.prover.proveWithPriority(forMembers), Boot: p.prover.boot, Clock: p.prover.cfg.Clock, Verify: p.gate.verifyDialled})
+	c, err := ratls.Client(ctx, conn, &ratls.Config{
+		Protocols: []string{protocolRaft},
+		ClusterID: m.clusterID,
+		Epoch:     m.Epoch,
+		Key:       p.boot.key,
+		PeerKey:   &key,
+		Attest:    p.prover.proveWithPriority(forMembers),
+		Boot:      p.prover.boot,
+		Clock:     p.prover.cfg.Clock,
+		Verify:    p.gate.verifyDialled,
+	})
 	if err != nil {
 		return nil, err
 	}
@@ -58,7 +67,7 @@ func (p *peers) serveRaft(c *ratls.Conn) {
 
 // probeServer returns nil if the server answers, and authenticates with its own key.
 func (p *peers) probeServer(ctx context.Context, id raftstore.ServerID, addr string) error {
-	ctx, cancel := context.WithTimeout(ctx, probeLimit)
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	c, err := p.Dial(ctx, id, addr)
 	if err == nil {
@@ -67,6 +76,7 @@ func (p *peers) probeServer(ctx context.Context, id raftstore.ServerID, addr str
 	return err
 }
 
+// countAnswering probes the servers concurrently, and returns how many answer. This node counts without a probe.
 func (p *peers) countAnswering(ctx context.Context, list []raftstore.Member) int {
 	var asked sync.WaitGroup
 	answers := make([]bool, len(list))
@@ -107,8 +117,8 @@ type pendingRemoval struct {
 // more, because no operator has named the server. The remaining voters that answer and satisfy the policy must then be a
 // majority of the current voters. If a policy would expel most holders of the roots, the cluster keeps them, warns, and
 // waits for nodes that the policy accepts.
-func (p *peers) checkRemoval(ctx context.Context, members []raftstore.Member, due []pendingRemoval, who pendingRemoval) error {
-	if !who.Voter {
+func (p *peers) checkRemoval(ctx context.Context, members []raftstore.Member, due []pendingRemoval, removal pendingRemoval) error {
+	if !removal.Voter {
 		return nil
 	}
 	var stay []raftstore.Member
@@ -117,13 +127,14 @@ func (p *peers) checkRemoval(ctx context.Context, members []raftstore.Member, du
 		if m.Voter {
 			voters++
 		}
-		leaves := slices.ContainsFunc(due, func(l pendingRemoval) bool { return l.ID == m.ID && !who.lostSlot })
-		if m.Voter && m.ID != who.ID && !leaves {
+		// For an expulsion, the other servers that are due for removal do not count as remaining.
+		alsoLeaves := !removal.lostSlot && slices.ContainsFunc(due, func(l pendingRemoval) bool { return l.ID == m.ID })
+		if m.Voter && m.ID != removal.ID && !alsoLeaves {
 			stay = append(stay, m)
 		}
 	}
 	need := voters/2 + 1
-	if who.lostSlot {
+	if removal.lostSlot {
 		need = (voters-1)/2 + 1
 	}
 	if p.countAnswering(ctx, stay) < need {

@@ -6,15 +6,15 @@ import (
 	"time"
 )
 
-// maxVisitors bounds the connections that a pendingListener answers at once.
-const maxVisitors = 64
+// maxPendingConns bounds the connections that a pendingListener answers at once.
+const maxPendingConns = 64
 
 // pendingListener is a bound listener that is not served yet. It closes each connection at once. Otherwise a connection
 // would wait in the kernel's queue until its timeout, and clients would think that the node is slow. The restarted boot of a
 // leader would even wait for itself, because members still redirect it to its own address.
 type pendingListener struct {
 	net.Listener
-	answeringEnded chan struct{} // closed when answerVisitors has returned
+	answeringEnded chan struct{} // closed when answerPendingConns has returned
 }
 
 // newPendingListener closes incoming connections until Close or startServing. If answer is set, it handles each connection
@@ -26,31 +26,31 @@ func newPendingListener(l net.Listener, answer func(net.Conn)) *pendingListener 
 	}
 	go func() {
 		defer close(p.answeringEnded)
-		answerVisitors(l, answer)
+		answerPendingConns(l, answer)
 	}()
 	return p
 }
 
-// answerVisitors runs until Accept fails. Beyond maxVisitors, a new connection replaces the oldest, so silent connections
+// answerPendingConns runs until Accept fails. Beyond maxPendingConns, a new connection replaces the oldest, so silent connections
 // cannot keep others out.
-func answerVisitors(l net.Listener, answer func(net.Conn)) {
-	var visitors [maxVisitors]net.Conn
+func answerPendingConns(l net.Listener, answer func(net.Conn)) {
+	var conns [maxPendingConns]net.Conn
 	var answering sync.WaitGroup
-	for i := 0; ; i = (i + 1) % maxVisitors {
+	for i := 0; ; i = (i + 1) % maxPendingConns {
 		conn, err := l.Accept()
-		if oldest := visitors[i]; oldest != nil {
+		if oldest := conns[i]; oldest != nil {
 			oldest.Close()
 		}
 		if err != nil {
 			break
 		}
-		visitors[i] = conn
+		conns[i] = conn
 		answering.Go(func() {
 			defer conn.Close()
 			answer(conn)
 		})
 	}
-	for _, conn := range visitors {
+	for _, conn := range conns {
 		if conn != nil {
 			conn.Close()
 		}
@@ -58,7 +58,7 @@ func answerVisitors(l net.Listener, answer func(net.Conn)) {
 	answering.Wait()
 }
 
-// startServing ends answerVisitors, and returns the listener for the real server.
+// startServing ends answerPendingConns, and returns the listener for the real server.
 func (p *pendingListener) startServing() net.Listener {
 	t, ok := p.Listener.(interface{ SetDeadline(time.Time) error })
 	if !ok {

@@ -28,9 +28,9 @@ type nodePolicies struct {
 	replica        *replica
 	log            *slog.Logger
 	tune           *tuning
-	minVersion     uint64                        // members must know at least this version
-	setAttachments func(statement, older []byte) // attaches the statement to this node's evidence
-	changed        wakeup                        // members must be judged again
+	minVersion     uint64                         // members must know at least this version
+	setAttachments func(statement, legacy []byte) // attaches the statement to this node's evidence
+	changed        wakeup                         // notified when the members must be verified again
 	inForce        atomic.Pointer[policyInForce]
 	attachMu       sync.Mutex // keeps the attachments in the order of the policies
 }
@@ -41,14 +41,14 @@ type policyInForce struct {
 	adoptedAt time.Time
 }
 
-// errMayLag is returned together with ErrNotMember when a member knows only an old node policy. If the member merely lags,
+// errMemberMayLag is returned together with ErrNotMember when a member knows only an old node policy. If the member merely lags,
 // the error ends when it has caught up. If a host keeps an outdated server alive, the error stays.
-var errMayLag = errors.New("it may lag behind")
+var errMemberMayLag = errors.New("it may lag behind")
 
 // current returns the adopted policy, or else the first policy of the manifest.
 func (p *nodePolicies) current(m *api.Manifest) api.NodePolicy {
-	if now := p.inForce.Load(); now != nil {
-		return now.NodePolicy
+	if adopted := p.inForce.Load(); adopted != nil {
+		return adopted.NodePolicy
 	}
 	return m.FirstNodePolicy()
 }
@@ -65,7 +65,8 @@ func (p *nodePolicies) policyForPeer(m *api.Manifest, st *api.NodeStatement) (ap
 		known = theirs
 	}
 	if known.Version < p.minVersion {
-		return api.NodePolicy{}, fmt.Errorf("%w: %w: it knows the node policy up to version %d, this node wants %d at least", ErrNotMember, errMayLag, known.Version, p.minVersion)
+		return api.NodePolicy{}, fmt.Errorf("%w: %w: it knows the node policy up to version %d, this node wants %d at least",
+			ErrNotMember, errMemberMayLag, known.Version, p.minVersion)
 	}
 	return known, nil
 }
@@ -74,39 +75,46 @@ func (p *nodePolicies) policyForPeer(m *api.Manifest, st *api.NodeStatement) (ap
 // policy, and either its epoch is over or its sequence number is already used.
 func (p *nodePolicies) isOvertaken(signed api.NodePolicy) bool {
 	v := p.replica.view()
-	open := v.ClusterID.IsZero() || signed.Epoch > v.Epoch || (signed.Epoch == v.Epoch && signed.Sequence > v.Sequence)
-	return !open && (signed.Version != v.NodePolicy || !slices.Equal(signed.Constraints, v.NodePolicyText))
+	stillPossible := v.ClusterID.IsZero() || signed.Epoch > v.Epoch || (signed.Epoch == v.Epoch && signed.Sequence > v.Sequence)
+	if stillPossible {
+		return false
+	}
+	return signed.Version != v.NodePolicy || !slices.Equal(signed.Constraints, v.NodePolicyText)
 }
 
+// adoptFromState adopts the node policy of the replicated state, under the conditions of adoptIfNewer.
 func (p *nodePolicies) adoptFromState(view state.View) {
 	m := p.replica.member.Load()
 	if m == nil || (len(view.NodePolicySigned) == 0 && p.inForce.Load() == nil) {
 		return
 	}
-	now, err := api.ParseNodePolicy(m.manifest, m.clusterID, view.NodePolicySigned)
+	policy, err := api.ParseNodePolicy(m.manifest, m.clusterID, view.NodePolicySigned)
 	if err != nil { // cannot happen: Apply has checked it
 		p.log.Error("the node policy in the state cannot be read", "error", err)
 		return
 	}
-	p.adoptIfNewer(now, view.NodePolicySigned)
+	p.adoptIfNewer(policy, view.NodePolicySigned)
 }
 
 // adoptIfNewer adopts a signed policy if it is newer, or if the present policy is overtaken. The node attaches the new
 // policy to its evidence from then on. If a peer sent the policy, the caller must first check that the peer satisfies it.
-func (p *nodePolicies) adoptIfNewer(now api.NodePolicy, signed []byte) {
+func (p *nodePolicies) adoptIfNewer(policy api.NodePolicy, signed []byte) {
 	for {
 		old := p.inForce.Load()
-		if p.isOvertaken(now) || (old != nil && !now.Newer(old.NodePolicy) && !p.isOvertaken(old.NodePolicy)) {
+		if p.isOvertaken(policy) {
 			return
 		}
-		if !p.inForce.CompareAndSwap(old, &policyInForce{now, signed, time.Now()}) {
+		if old != nil && !policy.Newer(old.NodePolicy) && !p.isOvertaken(old.NodePolicy) {
+			return
+		}
+		if !p.inForce.CompareAndSwap(old, &policyInForce{NodePolicy: policy, signed: signed, adoptedAt: time.Now()}) {
 			continue
 		}
-		p.log.Info("node policy in force", "version", now.Version, "constraints", len(now.Constraints))
+		p.log.Info("node policy in force", "version", policy.Version, "constraints", len(policy.Constraints))
 		p.attachToEvidence()
 		p.changed.notify()
-		time.AfterFunc(p.tune.expelGrace+time.Second, p.changed.notify)
-		if p.isOvertaken(now) { // an entry that was applied meanwhile may have overtaken the policy
+		time.AfterFunc(p.tune.expelGrace+time.Second, p.changed.notify) // and once more when the grace period is over
+		if p.isOvertaken(policy) {                                      // an entry that was applied meanwhile may have overtaken the policy
 			p.adoptFromState(p.replica.view())
 		}
 		return
@@ -117,22 +125,32 @@ func (p *nodePolicies) adoptIfNewer(now api.NodePolicy, signed []byte) {
 func (p *nodePolicies) attachToEvidence() {
 	p.attachMu.Lock()
 	defer p.attachMu.Unlock()
-	m, now := p.replica.member.Load(), p.inForce.Load()
+	m := p.replica.member.Load()
+	adopted := p.inForce.Load()
 	if m == nil {
 		return
 	}
-	statement, older := m.statement, m.statement
-	if now != nil && len(now.signed) > 0 {
-		var err error
-		if statement, err = withPolicy(m.statement, now.signed); err == nil {
-			older, err = withPolicy(m.statement, api.OldMandate(now.signed))
-		}
-		if err != nil { // cannot happen: the parts have been checked one by one
-			p.log.Error("the node policy cannot be shown", "error", err)
-			return
-		}
+	if adopted == nil || len(adopted.signed) == 0 { // the manifest's policy needs no proof
+		p.setAttachments(m.statement, m.statement)
+		return
 	}
-	p.setAttachments(statement, older)
+	statement, legacy, err := attachmentsWithPolicy(m.statement, adopted.signed)
+	if err != nil { // cannot happen: the parts have been checked one by one
+		p.log.Error("the node policy cannot be shown", "error", err)
+		return
+	}
+	p.setAttachments(statement, legacy)
+}
+
+// attachmentsWithPolicy adds a signed node policy to a membership statement, in the current form and in the form for apps of
+// earlier builds.
+func attachmentsWithPolicy(statement, signed []byte) (current, legacy []byte, err error) {
+	current, err = withPolicy(statement, signed)
+	if err != nil {
+		return nil, nil, err
+	}
+	legacy, err = withPolicy(statement, api.OldMandate(signed))
+	return current, legacy, err
 }
 
 // withPolicy adds a signed node policy to an encoded membership statement.
@@ -147,6 +165,6 @@ func withPolicy(statement, signed []byte) ([]byte, error) {
 
 // inExpelGrace reports whether the policy is so new that the leader may still be removing servers with refused code.
 func (p *nodePolicies) inExpelGrace() bool {
-	now := p.inForce.Load()
-	return now != nil && time.Since(now.adoptedAt) <= p.tune.expelGrace
+	adopted := p.inForce.Load()
+	return adopted != nil && time.Since(adopted.adoptedAt) <= p.tune.expelGrace
 }

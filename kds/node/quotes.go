@@ -39,16 +39,23 @@ type quoteQueue struct {
 }
 
 func newQuoteQueue(tee enclave.TEE, r prometheus.Registerer) *quoteQueue {
-	q := &quoteQueue{tee: tee,
-		waiting: prometheus.NewGauge(prometheus.GaugeOpts{Name: "claviger_node_quotes_waiting", Help: "Connections and members that wait for a quote of this node."}),
-		refused: prometheus.NewCounter(prometheus.CounterOpts{Name: "claviger_node_quotes_refused_total", Help: "Connections rejected because too many others waited for a quote."}),
+	q := &quoteQueue{
+		tee: tee,
+		waiting: prometheus.NewGauge(prometheus.GaugeOpts{
+			Name: "claviger_node_quotes_waiting",
+			Help: "Connections and members that wait for a quote of this node.",
+		}),
+		refused: prometheus.NewCounter(prometheus.CounterOpts{
+			Name: "claviger_node_quotes_refused_total",
+			Help: "Connections rejected because too many others waited for a quote.",
+		}),
 	}
 	r.MustRegister(q.waiting, q.refused)
 	return q
 }
 
-func (q *quoteQueue) makeQuote(ctx context.Context, r quotePriority, reportData [64]byte) ([]byte, error) {
-	if err := q.awaitTurn(ctx, r); err != nil {
+func (q *quoteQueue) makeQuote(ctx context.Context, priority quotePriority, reportData [64]byte) ([]byte, error) {
+	if err := q.awaitTurn(ctx, priority); err != nil {
 		return nil, err
 	}
 	start := time.Now()
@@ -57,7 +64,8 @@ func (q *quoteQueue) makeQuote(ctx context.Context, r quotePriority, reportData 
 	return quote, err
 }
 
-func (q *quoteQueue) awaitTurn(ctx context.Context, r quotePriority) error {
+// awaitTurn waits until the request may make its quote. Unless it returns an error, the caller must then call passTurn.
+func (q *quoteQueue) awaitTurn(ctx context.Context, priority quotePriority) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
@@ -68,17 +76,19 @@ func (q *quoteQueue) awaitTurn(ctx context.Context, r quotePriority) error {
 		return nil
 	}
 	ahead := 1 // the quote that is being made
-	for _, others := range q.queue[:r+1] {
+	for _, others := range q.queue[:priority+1] {
 		ahead += len(others)
 	}
-	if end, limited := ctx.Deadline(); limited && time.Until(end) < time.Duration(ahead+1)*q.recentDuration {
+	expectedWait := time.Duration(ahead+1) * q.recentDuration
+	if deadline, ok := ctx.Deadline(); ok && time.Until(deadline) < expectedWait {
 		q.mu.Unlock()
 		q.refused.Inc()
 		return fmt.Errorf("%w: %d before this one, and each takes %v", ratls.ErrBusy, ahead, q.recentDuration.Round(time.Millisecond))
 	}
 	turn := make(chan struct{})
-	q.queue[r] = append(q.queue[r], turn)
+	q.queue[priority] = append(q.queue[priority], turn)
 	q.mu.Unlock()
+
 	q.waiting.Inc()
 	defer q.waiting.Dec()
 	select {
@@ -87,9 +97,9 @@ func (q *quoteQueue) awaitTurn(ctx context.Context, r quotePriority) error {
 	case <-ctx.Done():
 	}
 	q.mu.Lock()
-	i := slices.Index(q.queue[r], turn)
+	i := slices.Index(q.queue[priority], turn)
 	if i >= 0 {
-		q.queue[r] = slices.Delete(q.queue[r], i, i+1)
+		q.queue[priority] = slices.Delete(q.queue[priority], i, i+1)
 	}
 	q.mu.Unlock()
 	if i < 0 { // the turn arrived together with the cancellation
@@ -98,7 +108,7 @@ func (q *quoteQueue) awaitTurn(ctx context.Context, r quotePriority) error {
 	return ctx.Err()
 }
 
-// passTurn wakes the next request. The argument is 0 if no quote was made.
+// passTurn wakes the next request. The argument is how long the quote took, or 0 if no quote was made.
 func (q *quoteQueue) passTurn(took time.Duration) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -107,10 +117,10 @@ func (q *quoteQueue) passTurn(took time.Duration) {
 	} else if took > 0 {
 		q.recentDuration = (3*q.recentDuration + took) / 4
 	}
-	for r, others := range q.queue {
+	for priority, others := range q.queue {
 		if len(others) > 0 {
 			close(others[0])
-			q.queue[r] = others[1:]
+			q.queue[priority] = others[1:]
 			return
 		}
 	}

@@ -26,7 +26,7 @@ import (
 // the label, the leader only checks that the address accepts connections.
 const reachLabel = "claviger/reach/v1"
 
-const visitorLimit = 2 * time.Second // for a visitor's TLS hello, and again for the rest of the handshake
+const reachCheckTimeout = 2 * time.Second // for a peer's TLS hello, and again for the rest of the handshake
 
 var errNoProof = errors.New("node: no proof of the joiner's key at its peer address")
 
@@ -36,37 +36,52 @@ var errNoProof = errors.New("node: no proof of the joiner's key at its peer addr
 func checkJoinerReachable(ctx context.Context, cfg *Config, c *ratls.Conn, addr string, limit time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	conn, err := cfg.dial(ctx, addr, joinDialTimeout)
-	if err == nil {
-		defer conn.Close()
-		if string(c.Peer().Evidence.Attachment) == reachLabel {
-			err = checkKeyProof(ctx, conn, c.Peer().Key)
-		}
-	}
+	err := probeJoiner(ctx, cfg, c, addr)
 	if err == nil {
 		return nil
 	}
-	return fmt.Errorf("%w: %w", &frame.Refusal{Retry: true, Text: fmt.Sprintf("the leader gets no answer from this node at its peer address, %s; "+
-		"check the advertised address, the network path, and this node's log", addr)}, err)
+	text := fmt.Sprintf("the leader gets no answer from this node at its peer address, %s; "+
+		"check the advertised address, the network path, and this node's log", addr)
+	return fmt.Errorf("%w: %w", &frame.Refusal{Retry: true, Text: text}, err)
+}
+
+// probeJoiner connects to addr. If the joiner on the channel c has announced reachLabel, it must also prove its key there.
+func probeJoiner(ctx context.Context, cfg *Config, c *ratls.Conn, addr string) error {
+	conn, err := cfg.dial(ctx, addr, joinDialTimeout)
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	if string(c.Peer().Evidence.Attachment) != reachLabel {
+		return nil
+	}
+	return checkKeyProof(ctx, conn, c.Peer().Key)
 }
 
 // checkKeyProof makes the other end of conn prove that it has the key. It uses TLS like all connections between nodes,
 // because firewalls may block anything else.
 func checkKeyProof(ctx context.Context, conn net.Conn, key [32]byte) error {
-	return tls.Client(conn, &tls.Config{MinVersion: tls.VersionTLS13, NextProtos: []string{reachLabel},
+	config := &tls.Config{
+		MinVersion:         tls.VersionTLS13,
+		NextProtos:         []string{reachLabel},
 		InsecureSkipVerify: true, // there is no CA: VerifyConnection checks the known key
 		VerifyConnection: func(cs tls.ConnectionState) error {
 			if cs.NegotiatedProtocol != reachLabel || sha256.Sum256(cs.PeerCertificates[0].RawSubjectPublicKeyInfo) != key {
 				return errNoProof
 			}
 			return nil
-		}}).HandshakeContext(ctx)
+		},
+	}
+	return tls.Client(conn, config).HandshakeContext(ctx)
 }
 
 // answerReachCheck handles a connection to a joiner's peer address. It refuses every protocol except reachLabel.
 func (n *Node) answerReachCheck(conn net.Conn) {
-	_ = conn.SetDeadline(time.Now().Add(visitorLimit))
-	_ = tls.Server(conn, &tls.Config{MinVersion: tls.VersionTLS13, NextProtos: []string{reachLabel}, SessionTicketsDisabled: true,
+	_ = conn.SetDeadline(time.Now().Add(reachCheckTimeout))
+	config := &tls.Config{
+		MinVersion:             tls.VersionTLS13,
+		NextProtos:             []string{reachLabel},
+		SessionTicketsDisabled: true,
 		GetCertificate: func(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
 			if !slices.Contains(hello.SupportedProtos, reachLabel) {
 				return nil, errNoProof
@@ -74,9 +89,11 @@ func (n *Node) answerReachCheck(conn net.Conn) {
 			if err := n.archiveMaker.prepareArchive(); err != nil { // may be slow, so the deadline is set again
 				return nil, err
 			}
-			_ = conn.SetDeadline(time.Now().Add(visitorLimit))
+			_ = conn.SetDeadline(time.Now().Add(reachCheckTimeout))
 			template := &x509.Certificate{SerialNumber: big.NewInt(1)}
 			der, err := x509.CreateCertificate(rand.Reader, template, template, &n.boot.key.PublicKey, n.boot.key)
 			return &tls.Certificate{Certificate: [][]byte{der}, PrivateKey: n.boot.key}, err
-		}}).Handshake() // after a failure the leader asks again
+		},
+	}
+	_ = tls.Server(conn, config).Handshake() // after a failure the leader asks again
 }

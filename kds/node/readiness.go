@@ -44,7 +44,7 @@ func (n *Node) checkReadiness(context.Context) error {
 		return why
 	}
 	store := n.replica.store.Load()
-	_, _, led := store.Leader()
+	_, _, hasLeader := store.Leader()
 	switch {
 	case isClosed(n.epochEnd.begun):
 		return ErrEnded
@@ -58,7 +58,7 @@ func (n *Node) checkReadiness(context.Context) error {
 		return &httpapi.Lack{Part: httpapi.PartBuild, Err: errHalted}
 	case !n.replica.isVoter():
 		return ErrNotReady
-	case !led:
+	case !hasLeader:
 		return &httpapi.Lack{Part: httpapi.PartQuorum, Err: errNoLeader}
 	}
 	if err := n.prover.checkCollateralExpiry(); err != nil {
@@ -70,7 +70,8 @@ func (n *Node) checkReadiness(context.Context) error {
 // reportForOperators returns this node's status. Operators receive it with the description of the cluster, so they need no
 // access to the admin address.
 func (n *Node) reportForOperators() (r api.NodeReport) {
-	switch store := n.replica.store.Load(); {
+	store := n.replica.store.Load()
+	switch {
 	case store.Err() != nil:
 		r.Disk = api.DiskFailed
 	case n.disk.isFull():
@@ -91,9 +92,11 @@ func (n *Node) whyNotVoter() error {
 	}
 	switch {
 	case n.cfg.Genesis != nil:
-		return &httpapi.Lack{Part: httpapi.PartOperators, Err: fmt.Errorf("%w: the cluster is not bootstrapped yet; see the log for the next step", ErrNotReady)}
+		err := fmt.Errorf("%w: the cluster is not bootstrapped yet; see the log for the next step", ErrNotReady)
+		return &httpapi.Lack{Part: httpapi.PartOperators, Err: err}
 	case n.cfg.Recovery != nil:
-		return &httpapi.Lack{Part: httpapi.PartOperators, Err: fmt.Errorf("%w: the cluster is not recovered yet; see the log for the next step", ErrNotReady)}
+		err := fmt.Errorf("%w: the cluster is not recovered yet; see the log for the next step", ErrNotReady)
+		return &httpapi.Lack{Part: httpapi.PartOperators, Err: err}
 	case n.joiner.noMemberAnswers.Load():
 		return &httpapi.Lack{Part: httpapi.PartCluster, Err: errNoMemberAnswers}
 	}
@@ -101,15 +104,15 @@ func (n *Node) whyNotVoter() error {
 	if why == nil {
 		return ErrNotReady
 	}
-	return &httpapi.Lack{Part: lackingPart(*why), Err: fmt.Errorf("%w: %w", ErrNotReady, *why)}
+	return &httpapi.Lack{Part: failingPart(*why), Err: fmt.Errorf("%w: %w", ErrNotReady, *why)}
 }
 
 // noLeaderText is the refusal that a joining node gets while there is no leader. The joining node compares this text, because
 // older versions send no error code for this case.
 const noLeaderText = "no leader is known; try again when a quorum of nodes is up"
 
-// lackingPart returns the httpapi.Part constant for the reason why a boot is not admitted.
-func lackingPart(why error) string {
+// failingPart returns the httpapi.Part constant for the reason why a boot is not admitted.
+func failingPart(why error) string {
 	switch {
 	case errors.Is(why, errOwnCollateral), errors.Is(why, evidence.ErrStale):
 		return httpapi.PartCollateral
@@ -119,10 +122,11 @@ func lackingPart(why error) string {
 	if r, ok := errors.AsType[*ratls.RefusedError](why); ok && r.Code != ratls.CodeInternal {
 		return httpapi.PartEvidence
 	}
-	if r, ok := errors.AsType[*RefusedError](why); ok && r.Text == noLeaderText {
-		return httpapi.PartQuorum
-	} else if ok { // a member's refusal, for example because a ticket is missing
-		return httpapi.PartAdmission
+	if r, ok := errors.AsType[*RefusedError](why); ok {
+		if r.Text == noLeaderText {
+			return httpapi.PartQuorum
+		}
+		return httpapi.PartAdmission // a member has refused, for example because a ticket is missing
 	}
 	return httpapi.PartCluster
 }

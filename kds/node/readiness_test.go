@@ -45,7 +45,7 @@ func TestFaultsOfAJoinerAreNoLostMajority(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
 	s.start("a")
-	s.tune = func(n *Node) { n.tune.joinPatience = 100 * time.Millisecond }
+	s.tune = func(n *Node) { n.tune.joinWarnAfter = 100 * time.Millisecond }
 	src := &switched{s: s}
 	src.down.Store(true)
 	cfg := s.config("b", s.launch("machine-b", nodeImage))
@@ -118,7 +118,7 @@ func TestAFollowerWhoseDiskHangsIsNotReady(t *testing.T) {
 	if r := c.reportForOperators(); r.Disk != api.DiskHangs {
 		t.Errorf("it reports %+v", r)
 	}
-	if err := s.commits(c)(); !errors.Is(err, errAskElsewhere) {
+	if err := s.commits(c)(); !errors.Is(err, errDiskUnresponsive) {
 		t.Errorf("it does not send its callers on: %v", err)
 	}
 	answer()

@@ -15,11 +15,11 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// maxRecent is how many releases a node remembers, and how many refusals.
+// maxRecent is how many key releases a node remembers, and how many refusals.
 const maxRecent = 32
 
-// decision is a release or a refusal. The host can read it. So it holds only facts that the host also learns from its
-// network, the metrics and the log.
+// decision is a key release or a refusal. The host can read it. So it holds only facts that the host also learns from its network,
+// the metrics and the log.
 type decision struct {
 	Time  time.Time `json:"time"`
 	From  string    `json:"from,omitempty"`  // the client's address
@@ -44,13 +44,16 @@ type recentDecisions struct {
 	releases, refusals []decision // the newest last
 }
 
+// add records a refusal if p is set, and otherwise a key release. The request may be nil.
 func (r *recentDecisions) add(d decision, req *api.KeyRequest, p *api.Problem) {
 	list := &r.releases
 	if p != nil {
-		list, d.Code = &r.refusals, p.Code
+		list = &r.refusals
+		d.Code = p.Code
 	}
 	if r.simulated && req != nil {
-		d.Key, d.Constraint = fmt.Sprintf("%.130s", req.Name), fmt.Sprintf("%.130s", req.Constraint)
+		d.Key = fmt.Sprintf("%.130s", req.Name)
+		d.Constraint = fmt.Sprintf("%.130s", req.Constraint)
 	}
 	if r.simulated && p != nil {
 		d.Reason = fmt.Sprintf("%.600s", p.Error())
@@ -58,7 +61,8 @@ func (r *recentDecisions) add(d decision, req *api.KeyRequest, p *api.Problem) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	d.Time = time.Now().UTC()
-	*list = append((*list)[max(0, len(*list)-maxRecent+1):], d)
+	excess := max(0, len(*list)-maxRecent+1)
+	*list = append((*list)[excess:], d)
 }
 
 // recordRefusedHandshake records a connection whose evidence this node has refused. It ignores other failures.
@@ -68,6 +72,7 @@ func (r *recentDecisions) recordRefusedHandshake(remote net.Addr, err error) {
 	}
 }
 
+// withRecentRoute adds GET /recent to the admin handler. It also guards all routes but the health checks against DNS rebinding.
 func (r *recentDecisions) withRecentRoute(admin http.Handler) http.Handler {
 	return httpserver.RefuseRebinding(http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
 		if req.URL.Path != "/recent" || req.Method != http.MethodGet {
@@ -75,7 +80,11 @@ func (r *recentDecisions) withRecentRoute(admin http.Handler) http.Handler {
 			return
 		}
 		r.mu.Lock()
-		answer := map[string]any{"slot": r.slot, "releases": append([]decision{}, r.releases...), "refusals": append([]decision{}, r.refusals...)}
+		answer := map[string]any{
+			"slot":     r.slot,
+			"releases": append([]decision{}, r.releases...),
+			"refusals": append([]decision{}, r.refusals...),
+		}
 		r.mu.Unlock()
 		w.Header().Set("Content-Type", "application/json")
 		_ = json.NewEncoder(w).Encode(answer) // only the connection can fail

@@ -11,15 +11,15 @@ import (
 	"github.com/claviger/claviger/raftstore"
 )
 
-const reconcileLimit = 30 * time.Second // for one check of the configuration, including the change
+const reconcileTimeout = 30 * time.Second // for one check of the configuration, including the change
 
 // reconciler updates the Raft configuration and the feature level to match the state, while this node is the leader.
 type reconciler struct {
 	replica    *replica
 	peers      *peers
 	checks     *memberChecks
-	configTurn turnLock // one change of the configuration at a time
-	wakeup     wakeup   // an applied entry may need a change of the configuration
+	configLock contextLock // one change of the configuration at a time
+	wakeup     wakeup      // an applied entry may need a change of the configuration
 	tune       *tuning
 	metrics    *metrics
 	log        *slog.Logger
@@ -33,24 +33,28 @@ type reconciler struct {
 // time when the collateral of all nodes has expired.
 const longestHandOverPause = time.Minute
 
-// handOverInDoubt gives up leadership if this node cannot verify evidence. Such a node refuses new channels, so followers
-// could not forward requests to it.
-func (r *reconciler) handOverInDoubt(ctx context.Context) bool {
+// handOverIfCannotJudge gives up leadership if this node cannot verify evidence, and reports whether it did. Such a node refuses
+// new channels, so followers could not forward requests to it.
+func (r *reconciler) handOverIfCannotJudge(ctx context.Context) bool {
 	why := r.cannotJudge()
-	if why == nil || time.Since(r.handedOverAt) < r.handOverPause || r.replica.store.Load().TransferLeadership(ctx) != nil {
+	if why == nil || time.Since(r.handedOverAt) < r.handOverPause {
+		return false
+	}
+	if err := r.replica.store.Load().TransferLeadership(ctx); err != nil {
 		return false
 	}
 	if time.Since(r.handedOverAt) > 10*longestHandOverPause {
 		r.handOverPause = 0
 	}
-	r.handedOverAt, r.handOverPause = time.Now(), min(max(2*r.handOverPause, time.Second/2), longestHandOverPause)
+	r.handedOverAt = time.Now()
+	r.handOverPause = min(max(2*r.handOverPause, time.Second/2), longestHandOverPause)
 	r.log.Warn("transferred leadership", "reason", why)
 	return true
 }
 
 // run reconciles at intervals and at each wakeup, until ctx ends.
 func (r *reconciler) run(ctx context.Context) {
-	last := ""
+	lastWarning := ""
 	for {
 		timer := time.NewTimer(r.tune.reconcileEvery)
 		select {
@@ -61,26 +65,26 @@ func (r *reconciler) run(ctx context.Context) {
 		case <-r.wakeup:
 			timer.Stop()
 		}
-		if !r.replica.isLeader() || r.handOverInDoubt(ctx) {
+		if !r.replica.isLeader() || r.handOverIfCannotJudge(ctx) {
 			continue
 		}
 		err := r.reconcile(ctx)
 		if err == nil {
-			last = ""
-		} else if text := err.Error(); text != last && ctx.Err() == nil {
-			last = text
+			lastWarning = ""
+		} else if text := err.Error(); text != lastWarning && ctx.Err() == nil {
+			lastWarning = text
 			r.log.Warn("the Raft configuration does not match the membership yet", "reason", err)
 		}
 	}
 }
 
 // reconcile does one step. It removes one server, or it raises the feature level and commits missing root ids. It returns nil if
-// there is nothing to do. It probes other servers before it locks configTurn, because their hosts can delay the answers.
-// Admissions need the same lock, and a removal may be waiting for a new node.
+// there is nothing to do. It probes other servers before it takes configLock, because their hosts can delay the answers. Admissions
+// need the same lock, and a removal may be waiting for a new node.
 func (r *reconciler) reconcile(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, reconcileLimit)
+	ctx, cancel := context.WithTimeout(ctx, reconcileTimeout)
 	defer cancel()
-	if view, members := r.replica.view(), r.replica.members(); r.levelDue(view, members) == 0 && !rootsDue(view) && len(r.removalsDue(view, members)) == 0 {
+	if !r.hasWork() {
 		return nil // the usual case needs no network
 	}
 	s := r.replica.store.Load()
@@ -94,29 +98,38 @@ func (r *reconciler) reconcile(ctx context.Context) error {
 	if len(due) == 0 || rootsDue(r.replica.view()) {
 		return r.raiseLevelAndCommitRoots(ctx)
 	}
-	who, err := r.nextRemoval(ctx, members, due)
+	removal, err := r.nextRemoval(ctx, members, due)
 	if err != nil {
 		return err
 	}
-	if who.ID == r.replica.id {
-		return r.handOverBeforeLeaving(ctx, members, due, who)
+	if removal.ID == r.replica.id {
+		return r.handOverBeforeLeaving(ctx, members, due, removal)
 	}
-	if err := r.configTurn.lock(ctx); err != nil {
+
+	if err := r.configLock.lock(ctx); err != nil {
 		return err
 	}
-	defer r.configTurn.unlock()
-	now, at := s.Members()
-	if at != index || !slices.ContainsFunc(r.removalsDue(r.replica.view(), now), func(l pendingRemoval) bool { return l.ID == who.ID }) {
+	defer r.configLock.unlock()
+	currentMembers, currentIndex := s.Members()
+	isChosen := func(l pendingRemoval) bool { return l.ID == removal.ID }
+	if currentIndex != index || !slices.ContainsFunc(r.removalsDue(r.replica.view(), currentMembers), isChosen) {
 		r.wakeup.notify() // the configuration or the state has changed meanwhile
 		return nil
 	}
-	if _, err := s.Remove(ctx, who.ID, index); err != nil {
+	if _, err := s.Remove(ctx, removal.ID, index); err != nil {
 		return err
 	}
 	r.metrics.expulsions.Inc()
-	r.log.Warn("removed a server from the Raft configuration", "server", who.ID, "reason", who.reason)
+	r.log.Warn("removed a server from the Raft configuration", "server", removal.ID, "reason", removal.reason)
 	r.wakeup.notify() // there may be more
 	return nil
+}
+
+// hasWork reports whether this node's own copy of the state calls for a higher feature level, for root ids or for a removal.
+func (r *reconciler) hasWork() bool {
+	view := r.replica.view()
+	members := r.replica.members()
+	return r.levelDue(view, members) != 0 || rootsDue(view) || len(r.removalsDue(view, members)) > 0
 }
 
 // nextRemoval picks a pending removal that is safe now. Servers without a slot come first. Expelled servers come second, because
@@ -134,7 +147,8 @@ func (r *reconciler) nextRemoval(ctx context.Context, members []raftstore.Member
 	due = slices.SortedStableFunc(slices.Values(due), func(a, b pendingRemoval) int { return cmp.Compare(rank(a), rank(b)) })
 	var err error
 	for _, l := range due {
-		if err = r.peers.checkRemoval(ctx, members, due, l); err == nil {
+		err = r.peers.checkRemoval(ctx, members, due, l)
+		if err == nil {
 			return l, nil
 		}
 	}
@@ -148,16 +162,18 @@ func (r *reconciler) nextRemoval(ctx context.Context, members []raftstore.Member
 // or outdated platform is no reason to remove a member. That status comes from collateral, which hosts deliver, and a host must
 // not be able to remove voters.
 func (r *reconciler) removalsDue(view state.View, members []raftstore.Member) []pendingRemoval {
+	if len(members) == 1 { // never remove the only server; the first boot of an epoch has no slot at first
+		return nil
+	}
 	var due []pendingRemoval
 	for _, m := range members {
-		switch place := slotStatusOf(view, m.ID); {
-		case len(members) == 1: // never remove the only server; the first boot of an epoch has no slot at first
-		case place == hasNoSlot:
-			due = append(due, pendingRemoval{m, "the operators have removed its slot", true})
-		case place == wasSuperseded && !m.Voter:
-			due = append(due, pendingRemoval{m, "a newer boot has its slot", true})
+		switch status := slotStatusOf(view, m.ID); {
+		case status == hasNoSlot:
+			due = append(due, pendingRemoval{Member: m, reason: "the operators have removed its slot", lostSlot: true})
+		case status == wasSuperseded && !m.Voter:
+			due = append(due, pendingRemoval{Member: m, reason: "a newer boot has its slot", lostSlot: true})
 		case r.checks.isExpelled(m.ID):
-			due = append(due, pendingRemoval{m, "the node policy no longer accepts its code", false})
+			due = append(due, pendingRemoval{Member: m, reason: "the node policy no longer accepts its code"})
 		}
 	}
 	return due
@@ -170,9 +186,11 @@ func (r *reconciler) handOverBeforeLeaving(ctx context.Context, members []raftst
 	r.log.Warn("this node must leave the configuration; another one takes over")
 	var stay, expelled []raftstore.Member
 	for _, m := range members {
+		if !m.Voter {
+			continue
+		}
 		i := slices.IndexFunc(due, func(l pendingRemoval) bool { return l.ID == m.ID })
 		switch {
-		case !m.Voter:
 		case i < 0:
 			stay = append(stay, m)
 		case self.lostSlot && !due[i].lostSlot:
@@ -184,7 +202,8 @@ func (r *reconciler) handOverBeforeLeaving(ctx context.Context, members []raftst
 		if r.peers.countAnswering(ctx, []raftstore.Member{m}) == 0 {
 			continue
 		}
-		if err = r.replica.store.Load().TransferLeadershipTo(ctx, m.ID); err == nil {
+		err = r.replica.store.Load().TransferLeadershipTo(ctx, m.ID)
+		if err == nil {
 			return nil
 		}
 	}

@@ -25,7 +25,7 @@ var (
 	ErrShares = recovery.ErrShares
 	// ErrRehearsed is the result of Run after a successful rehearsal.
 	ErrRehearsed = errors.New("node: the recovery was rehearsed")
-	// ErrBelow means that a history lacks entries that the cluster has acknowledged.
+	// ErrBelow means that a history is missing entries that the cluster has acknowledged.
 	ErrBelow = recovery.ErrBelow
 )
 
@@ -73,12 +73,12 @@ type Recovery struct {
 	// version.
 	MinNodePolicy uint64
 
-	// Shares gets the request, and returns shares that are sealed to it. Approve gets the report, and returns the statement
-	// that the operators have signed. Both may wait for people until ctx ends. If an answer is refused, the function is
-	// called again with the reason. It gives up by returning an error.
+	// Shares receives the request, and returns shares that are sealed (encrypted) to it. Approve receives the report, and returns the
+	// statement that the operators have signed. Both may wait for people until ctx ends. If the node refuses an answer, it calls the
+	// function again with the reason. The function gives up by returning an error.
 	//
-	// With Survivors, Shares may be nil. A survivor then decrypts the archives of its epoch. After the survivor has handed
-	// over the roots, all archives are decrypted and compared with the source.
+	// With Survivors, Shares may be nil. A survivor then decrypts the archives of its epoch. After the survivor has handed over the
+	// roots, all archives are decrypted and compared with the source.
 	Shares  func(ctx context.Context, r *RecoveryRequest, refused error) ([]SealedShare, error)
 	Approve func(ctx context.Context, r *RecoveryReport, refused error) (*RecoveryApprovals, error)
 
@@ -110,9 +110,10 @@ func (r *Recovery) check(clusterID api.ID) error {
 
 func (r *Recovery) checkRehearsal() error {
 	if r.Shares == nil || len(r.Wrapped) == 0 || len(r.Wrapped) > MaxArchives*maxGenerations {
-		return fmt.Errorf("%w: Recovery: a rehearsal needs Shares, and %d files with wrapped roots at most, not %d", ErrConfig, MaxArchives*maxGenerations, len(r.Wrapped))
+		return fmt.Errorf("%w: Recovery: a rehearsal needs Shares, and %d files with wrapped roots at most, not %d",
+			ErrConfig, MaxArchives*maxGenerations, len(r.Wrapped))
 	}
-	if len(r.Archives)+len(r.Survivors) > 0 {
+	if len(r.Archives) > 0 || len(r.Survivors) > 0 {
 		return fmt.Errorf("%w: Recovery: a rehearsal reads no archives and survivors", ErrConfig)
 	}
 	return nil
@@ -123,7 +124,9 @@ func (r *Recovery) checkSurvivors() error {
 		return fmt.Errorf("%w: Recovery: %d survivors, at most %d", ErrConfig, len(r.Survivors), MaxSurvivors)
 	}
 	for _, addr := range r.Survivors {
-		if _, port, err := net.SplitHostPort(addr); err != nil || port == "" || !api.ValidAddress(addr) || strings.TrimSpace(addr) != addr {
+		_, port, err := net.SplitHostPort(addr)
+		hasPort := err == nil && port != ""
+		if !hasPort || !api.ValidAddress(addr) || strings.TrimSpace(addr) != addr {
 			return fmt.Errorf("%w: Recovery: survivor %.80q is not host:port", ErrConfig, addr)
 		}
 	}
@@ -148,22 +151,30 @@ func (n *Node) recoverIntoNewEpoch(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	return n.beginRecoveredEpoch(ctx, c.Manifest, e)
+}
+
+// beginRecoveredEpoch makes this boot the first member of the epoch that the operators have approved.
+func (n *Node) beginRecoveredEpoch(ctx context.Context, manifest []byte, e *recovery.Epoch) error {
 	// Create the archive first. If the wrapped roots existed without an archive, the next recovery would see an epoch whose
 	// entries are lost.
 	if err := n.archiveMaker.prepareArchive(); err != nil {
-		return fmt.Errorf("node: recovery: epoch %d was not begun, because there is no archive; start again, with a later epoch: %w", e.Statement.Epoch, err)
+		return fmt.Errorf("node: recovery: epoch %d was not begun, because there is no archive; start again, with a later epoch: %w",
+			e.Statement.Epoch, err)
 	}
 	// The new root must be on disk, wrapped, before anything is served with that root.
 	if _, err := wrapped.Write(n.cfg.DataDir, e.Secrets, e.RecoveryKey); err != nil {
 		return err
 	}
 	// Block the reconciler, because this boot is the only server, and it has no slot until it is admitted.
-	if err := n.admissions.configTurn.lock(ctx); err != nil {
+	if err := n.admissions.configLock.lock(ctx); err != nil {
 		return err
 	}
-	defer n.admissions.configTurn.unlock()
+	defer n.admissions.configLock.unlock()
+
 	s := e.Statement
-	m, err := n.becomeFirstMember(e.Secrets, c.Manifest, api.Membership{ClusterID: s.ClusterID, Epoch: s.Epoch, Slot: n.cfg.Slot, Incarnation: e.Incarnation, ServerID: n.replica.id})
+	self := api.Membership{ClusterID: s.ClusterID, Epoch: s.Epoch, Slot: n.cfg.Slot, Incarnation: e.Incarnation, ServerID: n.replica.id}
+	m, err := n.becomeFirstMember(e.Secrets, manifest, self)
 	if err != nil {
 		return err
 	}
@@ -172,7 +183,8 @@ func (n *Node) recoverIntoNewEpoch(ctx context.Context) error {
 	}
 	for _, entry := range e.Then {
 		if _, err := n.replica.propose(ctx, entry); err != nil {
-			return fmt.Errorf("node: recovery: epoch %d was begun, but this build could not be added to the node policy; start again, with a later epoch: %w", s.Epoch, err)
+			return fmt.Errorf("node: recovery: epoch %d was begun, but this build could not be added to the node policy; start again, with a later epoch: %w",
+				s.Epoch, err)
 		}
 	}
 	n.log.Warn("RECOVERED: a new epoch is open", "epoch", s.Epoch, "generation", s.Generation, "source", s.Source.ServerID,
@@ -190,10 +202,21 @@ func (n *Node) recoveryConfig() (recovery.Config, error) {
 		return recovery.Config{}, err
 	}
 	c := recovery.Config{
-		ClusterID: n.cfg.ClusterID, Manifest: r.Manifest, IdentityKey: r.IdentityKey,
-		Survivors: r.Survivors, Archives: r.Archives, Records: r.Records, Wrapped: r.Wrapped, Receipts: r.Receipts, Finals: r.Finals,
+		ClusterID:     n.cfg.ClusterID,
+		Manifest:      r.Manifest,
+		IdentityKey:   r.IdentityKey,
+		Survivors:     r.Survivors,
+		Archives:      r.Archives,
+		Records:       r.Records,
+		Wrapped:       r.Wrapped,
+		Receipts:      r.Receipts,
+		Finals:        r.Finals,
 		MinNodePolicy: max(r.MinNodePolicy, n.cfg.MinNodePolicy),
-		Self:          api.ID(n.replica.id), Slot: n.cfg.Slot, Level: n.replica.level, Node: recoveringBoot{n.joiner, manifest}, Log: n.log,
+		Self:          api.ID(n.replica.id),
+		Slot:          n.cfg.Slot,
+		Level:         n.replica.level,
+		Node:          recoveringBoot{n.joiner, manifest},
+		Log:           n.log,
 	}
 	if c.Records == nil {
 		c.Records = file.Records
@@ -201,7 +224,8 @@ func (n *Node) recoveryConfig() (recovery.Config, error) {
 	p := &recoveryCeremony{Recovery: r, self: c.Self, prove: n.prover.proveForRoots}
 	c.Approve = p.collectApprovals
 	if r.Shares != nil {
-		if p.key, err = kds.NewShareRecipient(); err != nil {
+		p.key, err = kds.NewShareRecipient()
+		if err != nil {
 			return recovery.Config{}, fmt.Errorf("node: recovery key: %w", err)
 		}
 		c.Shares = p.collectShares

@@ -170,10 +170,10 @@ type ArchiveReport struct {
 	Slot        string `json:"slot"` // the server's slot according to the archive; empty if the archive does not list the server
 	Incarnation uint64 `json:"incarnation"`
 	ServerID    api.ID `json:"server_id"`
-	Begin       uint64 `json:"begin"`    // sequence number of the first record
-	Sequence    uint64 `json:"sequence"` // sequence number of the last record
-	Head        api.ID `json:"head"`     // hash of the last record
-	Torn        string `json:"torn,omitempty"`
+	Begin       uint64 `json:"begin"`          // sequence number of the first record
+	Sequence    uint64 `json:"sequence"`       // sequence number of the last record
+	Head        api.ID `json:"head"`           // hash of the last record
+	Torn        string `json:"torn,omitempty"` // why the archive could not be read to its end
 
 	Index       uint64   `json:"index"` // of the last log entry
 	Term        uint64   `json:"term"`  // of the last log entry
@@ -181,14 +181,16 @@ type ArchiveReport struct {
 	AppliedTerm uint64   `json:"applied_term"`
 	Chain       api.ID   `json:"chain"` // running hash of the applied entries
 	State       api.ID   `json:"state_sha256"`
-	LogSize     uint64   `json:"log_size"` // releases
+	LogSize     uint64   `json:"log_size"` // the number of key releases in the transparency log
 	LogRoot     api.ID   `json:"log_root"`
 	NodePolicy  uint64   `json:"node_policy_version"`
 	Constraints []string `json:"node_policy"`
-	Generation  uint64   `json:"generation"`     // the newest root generation that this enclave or the survivor holds for this history, or 0; a new epoch uses the next generation
-	IDs         []api.ID `json:"generation_ids"` // of the roots in its state, by generation from 1
-	Ended       bool     `json:"ended"`          // a planned stop
-	Final       bool     `json:"final"`          // this server's signed final checkpoint has been shown
+	// Generation is the newest root generation that this enclave or the survivor holds for this history, or 0. A new epoch uses
+	// the next generation.
+	Generation uint64   `json:"generation"`
+	IDs        []api.ID `json:"generation_ids"` // of the roots in its state, by generation from 1
+	Ended      bool     `json:"ended"`          // a planned stop
+	Final      bool     `json:"final"`          // this server's signed final checkpoint has been shown
 
 	Verdict string `json:"verdict"`           // "newest", "equal to the newest", "behind …", "diverged …", "FORKED …"
 	Refused string `json:"refused,omitempty"` // why this archive cannot be the source
@@ -196,10 +198,12 @@ type ArchiveReport struct {
 	// Operators are the people who must sign a recovery from this history. The field is set only if they differ from the
 	// manifest's.
 	Operators *ReportedOperators `json:"operators,omitempty"`
-	Admit     uint64             `json:"admit,omitempty"` // sequence number for a statement that allows the recovering build; 0 if this node policy already allows it
+	// Admit is the sequence number for a statement that allows the recovering build. It is 0 if this history's node policy
+	// already allows that build.
+	Admit uint64 `json:"admit,omitempty"`
 	// JoinKey is the join key of this history, if it has machine moves left. A new epoch does not inherit it.
 	JoinKey *api.MovesAllowance `json:"join_key,omitempty"`
-	AWS     bool                `json:"aws,omitempty"` // this history allows evidence of AWS, and so will a new epoch that continues it
+	AWS     bool                `json:"aws,omitempty"` // this history allows AWS evidence, and so will a new epoch that continues it
 }
 
 // ReportedOperators are operators that have replaced those of the manifest.
@@ -213,8 +217,8 @@ type ReportedOperators struct {
 // confirmed its stop.
 type ReportedServer = recovery.Server
 
-// AccountFor returns the servers of an epoch and of later ones. A statement that continues a history of that epoch must
-// give the fate of each.
+// AccountFor returns the servers of an epoch and of later ones. A statement that continues a history of that epoch must declare the
+// fate of each: stopped, destroyed or lost.
 func AccountFor(list []ReportedServer, epoch uint64) []ReportedServer {
 	return slices.DeleteFunc(slices.Clone(list), func(s ReportedServer) bool { return !recovery.NeedsFate(s, epoch) })
 }
@@ -265,6 +269,15 @@ func (r *RecoveryReport) Archive(id api.ID) *ArchiveReport {
 
 // Source returns the values that identify this archive in a recovery statement.
 func (a *ArchiveReport) Source() api.RecoverySource {
-	return api.RecoverySource{Epoch: a.Epoch, ServerID: a.ServerID, Applied: a.Applied, Term: a.AppliedTerm, Chain: a.Chain,
-		StateSHA256: a.State, LogSize: a.LogSize, LogRoot: a.LogRoot, NodePolicy: a.NodePolicy}
+	return api.RecoverySource{
+		Epoch:       a.Epoch,
+		ServerID:    a.ServerID,
+		Applied:     a.Applied,
+		Term:        a.AppliedTerm,
+		Chain:       a.Chain,
+		StateSHA256: a.State,
+		LogSize:     a.LogSize,
+		LogRoot:     a.LogRoot,
+		NodePolicy:  a.NodePolicy,
+	}
 }

@@ -16,9 +16,9 @@ import (
 // cannot forge them. The enclave's documents are quoted, shares are sealed to the enclave, and approvals are signed.
 const (
 	RecoveryRequestFile   = "recovery-request.json"   // a RecoveryRequest, written by the enclave
-	RecoverySharesFile    = "recovery-shares.json"    // a list of SealedShare, brought by the operators
+	RecoverySharesFile    = "recovery-shares.json"    // a list of SealedShare, supplied by the operators
 	RecoveryReportFile    = "recovery-report.json"    // a RecoveryReport, written by the enclave
-	RecoveryApprovalsFile = "recovery-approvals.json" // RecoveryApprovals, brought by the operators
+	RecoveryApprovalsFile = "recovery-approvals.json" // RecoveryApprovals, supplied by the operators
 
 	// MaxRecoveryFile bounds each of these files, in bytes.
 	MaxRecoveryFile = 4 << 20
@@ -71,30 +71,32 @@ func (f *RecoveryFiles) Approve(ctx context.Context, r *RecoveryReport, refused 
 	return &a, nil
 }
 
-func writeAndAwait[T any](ctx context.Context, f *RecoveryFiles, say string, content any, await string, refused error) (T, error) {
+// writeAndAwait writes content to the file writeName, and then waits until the file awaitName has a new, well-formed answer.
+func writeAndAwait[T any](ctx context.Context, f *RecoveryFiles, writeName string, content any, awaitName string, refused error) (T, error) {
 	var answer, empty T
-	if err := ceremony.WriteJSON(filepath.Join(f.dir, say), content); err != nil {
+	if err := ceremony.WriteJSON(filepath.Join(f.dir, writeName), content); err != nil {
 		return empty, fmt.Errorf("node: recovery files: %w", err)
 	}
 	report := func(reason error) {
 		if f.onWritten != nil {
-			f.onWritten(filepath.Join(f.dir, say), await, reason)
+			f.onWritten(filepath.Join(f.dir, writeName), awaitName, reason)
 		}
 	}
 	report(refused)
 	err := ceremony.Await(ctx, func() error {
 		answer = empty // a malformed file may have filled some fields
-		return f.readIfChanged(await, &answer, report)
+		return f.readIfChanged(awaitName, &answer, report)
 	})
 	if err != nil {
-		return empty, fmt.Errorf("%w: waiting for %s: %w", ErrRecovery, await, err)
+		return empty, fmt.Errorf("%w: waiting for %s: %w", ErrRecovery, awaitName, err)
 	}
 	return answer, nil
 }
 
 var errFileUnchanged = errors.New("the file has not been written since it was refused")
 
-// readIfChanged reports a malformed file once for each time that it is written.
+// readIfChanged decodes a file into answer, unless this version of the file was read before. It reports a malformed file once for
+// each time that it is written.
 func (f *RecoveryFiles) readIfChanged(name string, answer any, report func(error)) error {
 	path := filepath.Join(f.dir, name)
 	info, err := os.Stat(path)
@@ -102,11 +104,12 @@ func (f *RecoveryFiles) readIfChanged(name string, answer any, report func(error
 		return err
 	}
 	raw, err := ceremony.ReadText(path, MaxRecoveryFile)
-	now := fileVersion{sha256.Sum256(raw), info.ModTime().UnixNano()}
-	if f.lastRead[name] == now {
+	version := fileVersion{contentHash: sha256.Sum256(raw), modTime: info.ModTime().UnixNano()}
+	if f.lastRead[name] == version {
 		return errFileUnchanged
 	}
-	if f.lastRead[name] = now; err == nil {
+	f.lastRead[name] = version // also after a read error, so that it is reported only once
+	if err == nil {
 		err = api.DecodeJSON(raw, MaxRecoveryFile, answer)
 	}
 	if err != nil {

@@ -28,7 +28,7 @@ type recoveryKeyRenewer struct {
 	tune    *tuning
 	log     *slog.Logger
 
-	writing sync.Mutex                     // each wrapping gives other bytes, so a file and its hash must change together
+	writing sync.Mutex                     // wrapping is randomised, so a file and its hash must change together
 	written atomic.Pointer[[]file.Written] // for the recovery key in force
 }
 
@@ -37,7 +37,8 @@ type recoveryKeyRenewer struct {
 func SharesDir(sequence uint64) string { return fmt.Sprintf("shares-%d", sequence) }
 
 func (s *recoveryKeyRenewer) run(ctx context.Context) {
-	written, last := uint64(0), ""
+	var written uint64 // the sequence number of the key whose shares are on this disk
+	lastWarning := ""
 	for pause.For(ctx, s.tune.reconcileEvery) == nil {
 		sequence, recipients, files := s.replica.machine.Shares()
 		var err error
@@ -45,14 +46,15 @@ func (s *recoveryKeyRenewer) run(ctx context.Context) {
 		case sequence == written:
 			continue
 		case len(files) > 0:
-			if err = s.writeRenewed(sequence, files); err == nil {
+			err = s.writeRenewed(sequence, files)
+			if err == nil {
 				written = sequence
 			}
 		case s.replica.isLeader():
 			err = s.proposeNewKey(ctx, sequence, recipients)
 		}
-		if err != nil && ctx.Err() == nil && err.Error() != last {
-			last = err.Error()
+		if err != nil && ctx.Err() == nil && err.Error() != lastWarning {
+			lastWarning = err.Error()
 			s.log.Warn("the operators do not have their shares of the new recovery key yet", "reason", err)
 		}
 	}
@@ -100,13 +102,14 @@ func (s *recoveryKeyRenewer) writeCurrent() error {
 }
 
 func (s *recoveryKeyRenewer) writeSharesAndRoots(sequence uint64, files [][]byte) error {
-	view, dir := s.replica.view(), filepath.Join(s.dataDir, SharesDir(sequence))
+	view := s.replica.view()
+	dir := filepath.Join(s.dataDir, SharesDir(sequence))
 	operators, err := api.HandedOver(view.NodePolicySigned, sequence)
 	if err != nil {
 		return err
 	}
 	written, err := wrapped.WriteAgain(s.dataDir, s.replica.secrets, view.RecoveryKey)
-	defer s.written.Store(&written)
+	defer s.written.Store(&written) // publishes the list as it is at the return, also after an error
 	if err != nil {
 		return err
 	}

@@ -105,18 +105,30 @@ func (s *replica) commitRoots(ctx context.Context) error {
 	return err
 }
 
-// rootsDue reports whether the state lacks the id of a root.
+// rootsDue reports whether the id of a root is still missing from the state.
 func rootsDue(view state.View) bool {
 	return !view.Ended && view.Level >= state.LevelRoots && uint64(len(view.GenerationIDs)) < view.Generation
 }
 
 // admitEntry makes the entry that admits a boot. It names the node policy and the collateral with which the boot was
 // verified.
-func (s *replica) admitEntry(judged *evidence.Assessment, policyVersion uint64, req joinRequest, incarnation uint64, id [32]byte) *state.Admit {
-	key, version := judged.Collateral() // on Azure, the collateral of the machine that runs the VM
-	claims := judged.Verified().Claims()
-	return &state.Admit{Epoch: s.member.Load().Epoch, NodePolicy: policyVersion, CollateralKey: key, CollateralVersion: version,
-		Slot: req.Slot, Incarnation: incarnation, ServerID: id, PlatformID: claims.Platform.ID(),
-		RaftAddr: req.RaftAddr, APIAddr: req.APIAddr,
-		Level: req.Level, TEE: string(claims.TEE), Measurement: state.MeasurementAt(s.view().Level, judged.Measurement()), TCBStatus: judged.TCBStatus()}
+func (s *replica) admitEntry(assessment *evidence.Assessment, policyVersion uint64, req joinRequest, incarnation uint64, id [32]byte) *state.Admit {
+	key, version := assessment.Collateral() // on Azure, the collateral of the machine that runs the VM
+	claims := assessment.Verified().Claims()
+	return &state.Admit{
+		Epoch:             s.member.Load().Epoch,
+		NodePolicy:        policyVersion,
+		CollateralKey:     key,
+		CollateralVersion: version,
+		Slot:              req.Slot,
+		Incarnation:       incarnation,
+		ServerID:          id,
+		PlatformID:        claims.Platform.ID(),
+		RaftAddr:          req.RaftAddr,
+		APIAddr:           req.APIAddr,
+		Level:             req.Level,
+		TEE:               string(claims.TEE),
+		Measurement:       state.MeasurementAt(s.view().Level, assessment.Measurement()),
+		TCBStatus:         assessment.TCBStatus(),
+	}
 }

@@ -25,10 +25,11 @@ func NewResumingUnsafe(cfg Config) (*Node, error) {
 		return nil, fmt.Errorf("%w: only a simulated cluster can resume its epoch", ErrConfig)
 	}
 	n, err := New(cfg)
-	if err == nil {
-		n.runRecovery = func(ctx context.Context) error { return resumeEpoch(ctx, n, manifest) }
+	if err != nil {
+		return nil, err
 	}
-	return n, err
+	n.runRecovery = func(ctx context.Context) error { return resumeEpoch(ctx, n, manifest) }
+	return n, nil
 }
 
 func resumeEpoch(ctx context.Context, n *Node, manifest *api.Manifest) error {
@@ -43,6 +44,7 @@ func resumeEpoch(ctx context.Context, n *Node, manifest *api.Manifest) error {
 	if h == nil {
 		return n.recoverIntoNewEpoch(ctx)
 	}
+
 	machine := h.Outcome.Machine.Machine
 	snapshot, err := replay.Snapshot(machine)
 	if err != nil {
@@ -56,17 +58,18 @@ func resumeEpoch(ctx context.Context, n *Node, manifest *api.Manifest) error {
 	if err != nil {
 		return err
 	}
-	place := api.Membership{ClusterID: c.ClusterID, Epoch: h.Epoch, Slot: c.Slot, Incarnation: 1, ServerID: n.replica.id}
+
+	self := api.Membership{ClusterID: c.ClusterID, Epoch: h.Epoch, Slot: c.Slot, Incarnation: 1, ServerID: n.replica.id}
 	for _, m := range machine.View().Members {
 		if m.Slot == c.Slot {
-			place.Incarnation = m.Incarnation + 1
+			self.Incarnation = m.Incarnation + 1
 		}
 	}
-	if err := n.admissions.configTurn.lock(ctx); err != nil {
+	if err := n.admissions.configLock.lock(ctx); err != nil {
 		return err
 	}
-	defer n.admissions.configTurn.unlock()
-	m, err := n.becomeFirstMember(secrets, c.Manifest, place)
+	defer n.admissions.configLock.unlock()
+	m, err := n.becomeFirstMember(secrets, c.Manifest, self)
 	if err != nil {
 		return err
 	}

@@ -17,8 +17,8 @@ import (
 // change the verdict.
 const rolloutRetry = time.Minute
 
-// rollout completes an update of the nodes, while this node is the leader. It puts the waiting node policy in force when all
-// members satisfy it.
+// rollout completes an update of the nodes, while this node is the leader. It puts the pending node policy in force when all members
+// satisfy it.
 type rollout struct {
 	replica *replica
 	judge   *evidence.Judge
@@ -46,21 +46,26 @@ func (r *rollout) run(ctx context.Context) {
 	}
 }
 
-// finishIfAllSatisfy puts the waiting node policy in force if all members satisfy it. That shuts out the old build. Apply
-// refuses the entry if a member or the policy has changed meanwhile.
+// finishIfAllSatisfy puts the pending node policy in force if all members satisfy it. That revokes the old build. Apply refuses the
+// entry if a member or the policy has changed meanwhile.
 func (r *rollout) finishIfAllSatisfy(ctx context.Context) error {
 	view := r.replica.view()
-	if view.NextNodePolicy == nil || view.Ended || !r.replica.isLeader() || !votersMatchSlots(view, r.replica.members()) {
+	if view.NextNodePolicy == nil || view.Ended {
+		return nil
+	}
+	if !r.replica.isLeader() || !votersMatchSlots(view, r.replica.members()) {
 		return nil
 	}
 	entry := state.FinishRollout{Epoch: view.Epoch, NodePolicy: view.NodePolicy}
 	for _, m := range view.Members {
 		entry.Checked = append(entry.Checked, m.ServerID)
 	}
-	if entry.NodePolicy == r.refused.NodePolicy && slices.Equal(entry.Checked, r.refused.Checked) && time.Since(r.refusedAt) < rolloutRetry {
+	sameAsRefused := entry.NodePolicy == r.refused.NodePolicy && slices.Equal(entry.Checked, r.refused.Checked)
+	if sameAsRefused && time.Since(r.refusedAt) < rolloutRetry {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, reconcileLimit)
+
+	ctx, cancel := context.WithTimeout(ctx, reconcileTimeout)
 	defer cancel()
 	others := r.checks.checksOfOthers()
 	for _, m := range view.Members {
@@ -69,7 +74,8 @@ func (r *rollout) finishIfAllSatisfy(ctx context.Context) error {
 			return nil
 		}
 		if err := r.checkMember(ctx, m.ServerID, check.evidence, view.NextNodePolicy); err != nil {
-			r.refused, r.refusedAt = entry, time.Now()
+			r.refused = entry
+			r.refusedAt = time.Now()
 			r.log.Info("a member does not satisfy the pending node policy yet", "member", m.Slot, "reason", err)
 			return nil
 		}
@@ -81,13 +87,15 @@ func (r *rollout) finishIfAllSatisfy(ctx context.Context) error {
 // votersMatchSlots reports whether the voters are exactly the holders of the slots. While they differ, a replaced boot may
 // still hold the last copy of the roots.
 func votersMatchSlots(view state.View, members []raftstore.Member) bool {
-	return len(members) == len(view.Members) && !slices.ContainsFunc(view.Members, func(m state.Member) bool { return !isVoter(members, m.ServerID) })
+	hasNoVote := func(m state.Member) bool { return !isVoter(members, m.ServerID) }
+	return len(members) == len(view.Members) && !slices.ContainsFunc(view.Members, hasNoVote)
 }
 
 // checkMember checks a member's last evidence against the constraints. For this node, it uses the evidence of this boot.
 func (r *rollout) checkMember(ctx context.Context, id raftstore.ServerID, ev ratls.Evidence, constraints []string) (err error) {
 	if id == r.replica.id {
-		if ev, err = r.prover.boot.Evidence(ctx); err != nil {
+		ev, err = r.prover.boot.Evidence(ctx)
+		if err != nil {
 			return err
 		}
 	}

@@ -10,8 +10,8 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// The size of each room (see rooms). Apps that use a constraint and no policy never leave the room for enclaves. This room
-// must therefore hold one request from each app of a large installation.
+// These are the budgets of the rooms (see rooms). Apps that use a constraint and no policy always count against the budget for
+// enclaves. That budget must therefore allow one request from each app of a large installation.
 const (
 	roomConns    = 1024
 	roomBytes    = 32 << 20
@@ -23,23 +23,40 @@ const (
 // HTTP/1 server allows 4 KiB more than this.
 const maxHeader = 4 << 10
 
-// rooms limit the connections and memory that unknown clients use, on all attested listeners together. A room is a budget
-// for one class of clients. Anybody can rent a production enclave. So an enclave's connection also stays in a room, until
-// the service finds that the enclave satisfies a policy. AWS's machines cost cents, so they have a room of the strangers' size,
-// and cannot crowd out other enclaves. The host's health checks have their own room.
-type rooms struct{ strangers, debug, aws, enclaves, admin *httpserver.Room }
+// rooms limit the connections and memory that unknown clients use, on all attested listeners together. A room is the budget
+// for one class of clients. Anybody can rent a production enclave, so an enclave's connection also counts against a budget,
+// until the service finds that the enclave satisfies a policy.
+type rooms struct {
+	unauthenticated *httpserver.Room // clients without evidence
+	debug           *httpserver.Room // debug enclaves
+	// AWS machines cost only cents to rent. So they get their own budget, as small as that of unauthenticated clients, and cannot
+	// crowd out other enclaves.
+	aws      *httpserver.Room
+	enclaves *httpserver.Room // all other enclaves
+	admin    *httpserver.Room // the host's health checks
+}
 
 func newRooms(log *slog.Logger) rooms {
+	smallRoom := func(name string) *httpserver.Room {
+		return &httpserver.Room{Name: name, Conns: roomConns, Bytes: roomBytes, Body: api.MaxAttestBody, Log: log}
+	}
 	return rooms{
-		strangers: &httpserver.Room{Name: "clients without evidence", Conns: roomConns, Bytes: roomBytes, Body: api.MaxAttestBody, Log: log},
-		debug:     &httpserver.Room{Name: "debug enclaves", Conns: roomConns, Bytes: roomBytes, Body: api.MaxAttestBody, Log: log},
-		aws:       &httpserver.Room{Name: "AWS machines without a policy", Conns: roomConns, Bytes: roomBytes, Body: api.MaxAttestBody, Log: log},
-		enclaves:  &httpserver.Room{Name: "enclaves without a policy", Conns: enclaveConns, Bytes: roomBytes, Each: enclaveBytes, Body: api.MaxAttestBody, Log: log},
-		admin:     &httpserver.Room{Name: "clients of the admin listener", Conns: roomConns, Bytes: roomBytes, Log: log},
+		unauthenticated: smallRoom("clients without evidence"),
+		debug:           smallRoom("debug enclaves"),
+		aws:             smallRoom("AWS machines without a policy"),
+		enclaves: &httpserver.Room{
+			Name:  "enclaves without a policy",
+			Conns: enclaveConns,
+			Bytes: roomBytes,
+			Each:  enclaveBytes,
+			Body:  api.MaxAttestBody,
+			Log:   log,
+		},
+		admin: &httpserver.Room{Name: "clients of the admin listener", Conns: roomConns, Bytes: roomBytes, Log: log},
 	}
 }
 
-// guardServer puts the connections of a server for attested TLS into their rooms.
+// guardServer makes each connection of a server for attested TLS count against the budget of its class.
 func (r rooms) guardServer(s *http.Server) *http.Server {
 	s.MaxHeaderBytes = maxHeader
 	return httpserver.Guard(s, r.roomOf)
@@ -53,7 +70,7 @@ func (r rooms) roomOf(ctx context.Context) *httpserver.Room {
 	}
 	switch {
 	case verified == nil:
-		return r.strangers
+		return r.unauthenticated
 	case verified.Claims().Debug:
 		return r.debug
 	case verified.Claims().TEE.OnAWS():

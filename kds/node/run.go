@@ -9,15 +9,15 @@ import (
 	"github.com/claviger/claviger/raftstore"
 )
 
-// Run founds, recovers or joins the cluster, and then serves. It blocks until the node fails or ctx ends. The end of ctx is
-// a graceful stop, and returns nil. Run can be called only once.
+// Run bootstraps, recovers or joins the cluster, and then serves. It blocks until the node fails or ctx ends. The end of ctx is a
+// graceful stop, and returns nil. Run can be called only once.
 func (n *Node) Run(ctx context.Context) error {
 	life := n.life
 	if life.running.Swap(true) {
 		return fmt.Errorf("%w: a node runs once", ErrClosed)
 	}
-	interrupt := context.AfterFunc(ctx, func() { life.cancel(nil) })
-	defer interrupt()
+	stopWatchingCtx := context.AfterFunc(ctx, func() { life.cancel(nil) })
+	defer stopWatchingCtx()
 	defer n.teardown()
 	if life.ctx.Err() != nil {
 		return life.runResult(nil)
@@ -26,9 +26,10 @@ func (n *Node) Run(ctx context.Context) error {
 	if err := n.enterCluster(life.ctx); err != nil {
 		return life.runResult(err)
 	}
+
 	n.metrics.rejoinSeconds.Set(time.Since(n.started).Seconds())
 	close(life.ready)
-	life.work.Go(func() { n.clock.keepComparing(life.ctx, n.prover.quotes) })
+	life.work.Go(func() { n.clock.keepCorrected(life.ctx, n.prover.quotes) })
 	life.work.Go(func() { n.rememberPeers(life.ctx) })
 	life.work.Go(func() {
 		if why := n.departure.awaitRemoval(life.ctx, n.survivorServer.fence.raised); why != nil {
@@ -36,8 +37,9 @@ func (n *Node) Run(ctx context.Context) error {
 		}
 	})
 	n.log.Info("ready", "server", n.boot.id, "api", n.listeners.apiAddr, "peer", n.listeners.peerAddr)
+
 	// From here on, the end of ctx no longer cancels the node at once. The node first hands over leadership.
-	interrupt()
+	stopWatchingCtx()
 	n.waitUntilStop(ctx)
 	if ctx.Err() != nil && life.ctx.Err() == nil {
 		n.handOverLeadership()
@@ -52,7 +54,7 @@ func (n *Node) Run(ctx context.Context) error {
 func (n *Node) enterCluster(ctx context.Context) (err error) {
 	switch {
 	case n.cfg.Genesis != nil:
-		err = n.foundCluster(ctx)
+		err = n.bootstrapCluster(ctx)
 	case n.cfg.Recovery != nil:
 		err = n.runRecovery(ctx)
 	default:

@@ -18,6 +18,7 @@ import (
 	"github.com/claviger/claviger/kds/httpapi"
 )
 
+// httpServers runs the node's HTTP servers, and stops them together.
 type httpServers struct {
 	life     *lifecycle
 	rooms    rooms
@@ -74,10 +75,20 @@ func (s *httpServers) startServer(what string, srv httpServer, l net.Listener, d
 
 // serveAPI starts the key derivation service. A boot may serve it only after it has become a voter.
 func (n *Node) serveAPI() error {
-	m, store := n.replica.member.Load(), n.replica.store.Load()
-	service, err := kds.New(kds.Config{Slot: n.cfg.Slot, Store: forwardingStore{store, n.survivorServer.fence, n.disk}, Judge: n.gate.judge, Secrets: n.replica.secrets,
-		Peers: func() kds.Peers { return replicationOf(store) }, Logger: n.log, Registerer: n.registry, Leaves: n.disk.leaves.From, Report: n.reportForOperators,
-		CannotJudge: n.cannotJudge})
+	m := n.replica.member.Load()
+	store := n.replica.store.Load()
+	service, err := kds.New(kds.Config{
+		Slot:        n.cfg.Slot,
+		Store:       forwardingStore{store: store, fence: n.survivorServer.fence, disk: n.disk},
+		Judge:       n.gate.judge,
+		Secrets:     n.replica.secrets,
+		Peers:       func() kds.Peers { return replicationOf(store) },
+		Logger:      n.log,
+		Registerer:  n.registry,
+		Leaves:      n.disk.leaves.From,
+		Report:      n.reportForOperators,
+		CannotJudge: n.cannotJudge,
+	})
 	if err != nil {
 		return err
 	}
@@ -86,17 +97,36 @@ func (n *Node) serveAPI() error {
 		return err
 	}
 	n.api.Store(&handler)
+
 	bounds := n.cfg.Limits.connectionBounds()
 	bounded, use := bounds.ListenCounted(n.listeners.api.startServing(), n.log)
 	newConnectionMetrics(n.registry, bounds, use)
-	l := ratls.NewListener(bounded, &ratls.Config{
-		Protocols: []string{protocolApp, protocolFrames}, ClusterID: m.clusterID, Epoch: m.Epoch, Key: n.boot.key,
-		Attest: n.prover.proveToOlderApps, Boot: n.prover.boot, Clock: n.cfg.Clock, PeerOptional: true, AttestedOnly: []string{protocolFrames},
+	l := ratls.NewListener(bounded, n.apiChannelConfig(m, service))
+	server := n.servers.rooms.guardServer(withClientAddress(httpapi.Server(handler, n.log)))
+	n.servers.startServer("api", httpapi.InFrames(server, protocolFrames), l, n.servers.draining, n.servers.drained)
+	n.serveEGo(handler, service)
+	n.servers.running.Go(func() { n.answerClocks(n.life.ctx, service) })
+	return nil
+}
+
+// apiChannelConfig configures attested TLS for the API listener.
+func (n *Node) apiChannelConfig(m *membership, service *kds.Service) *ratls.Config {
+	return &ratls.Config{
+		Protocols:            []string{protocolApp, protocolFrames},
+		ClusterID:            m.clusterID,
+		Epoch:                m.Epoch,
+		Key:                  n.boot.key,
+		Attest:               n.prover.proveToOlderApps,
+		Boot:                 n.prover.boot,
+		Clock:                n.cfg.Clock,
+		PeerOptional:         true,
+		AttestedOnly:         []string{protocolFrames},
 		AllowClassicalUnsafe: n.cfg.ClassicalClientsUnsafe,
 		OnRefused: func(remote net.Addr, err error) {
 			n.recent.recordRefusedHandshake(remote, err)
-			// Earlier clients try frames first, even without evidence. That refusal is expected, so do not report it.
-			if !errors.Is(err, ratls.ErrProtocol) || !errors.Is(err, ratls.ErrNoEvidence) {
+			// Clients of earlier builds try frames first, even without evidence. That refusal is expected, so do not report it.
+			expected := errors.Is(err, ratls.ErrProtocol) && errors.Is(err, ratls.ErrNoEvidence)
+			if !expected {
 				n.noteRefusedConnection(remote, err)
 			}
 		},
@@ -104,11 +134,7 @@ func (n *Node) serveAPI() error {
 			v, err := service.Verify(ctx, api.Evidence{Quote: ev.Quote, Collateral: ev.Collateral, Binding: hello.ReportData})
 			return v, asRefusal(err)
 		},
-	})
-	n.servers.startServer("api", httpapi.InFrames(n.servers.rooms.guardServer(withClientAddress(httpapi.Server(handler, n.log))), protocolFrames), l, n.servers.draining, n.servers.drained)
-	n.serveEGo(handler, service)
-	n.servers.running.Go(func() { n.answerClocks(n.life.ctx, service) })
-	return nil
+	}
 }
 
 // cannotJudge returns an error if this node's own collateral has expired or its clock is ahead. Either could cause a wrong
@@ -126,7 +152,8 @@ const clockEvery = 250 * time.Millisecond
 
 // answerClocks reports this node's clock when another node needs it for a certificate.
 func (n *Node) answerClocks(ctx context.Context, service *kds.Service) {
-	for wait := clockEvery; pause.For(ctx, wait) == nil; {
+	wait := clockEvery
+	for pause.For(ctx, wait) == nil {
 		limited, cancel := context.WithTimeout(ctx, httpapi.DefaultTimeout)
 		if err := service.AnswerClock(limited); err != nil {
 			n.log.Debug("this node could not report its clock to the cluster", "reason", err)
@@ -157,9 +184,11 @@ func (e refusedProblem) Unwrap() []error { return []error{e.error, e.problem} }
 
 // serveAdmin starts the plain listener for the host's health checks.
 func (n *Node) serveAdmin() {
-	if n.listeners.admin != nil {
-		l := httpserver.Bounds{Conns: 2 * roomConns}.Listen(n.listeners.admin, n.log)
-		server := httpapi.Server(n.inspector.admin, n.log)
-		n.servers.startServer("admin", httpserver.Guard(server, func(context.Context) *httpserver.Room { return n.servers.rooms.admin }), l, nil, nil)
+	if n.listeners.admin == nil {
+		return
 	}
+	l := httpserver.Bounds{Conns: 2 * roomConns}.Listen(n.listeners.admin, n.log)
+	adminRoom := func(context.Context) *httpserver.Room { return n.servers.rooms.admin }
+	server := httpserver.Guard(httpapi.Server(n.inspector.admin, n.log), adminRoom)
+	n.servers.startServer("admin", server, l, nil, nil)
 }

@@ -14,12 +14,12 @@ func (s wakeup) notify() {
 	}
 }
 
-// turnLock is a mutex whose lock method gives up when a context ends.
-type turnLock chan struct{}
+// contextLock is a mutex whose lock method gives up when a context ends.
+type contextLock chan struct{}
 
-func newTurnLock() turnLock { return make(turnLock, 1) }
+func newContextLock() contextLock { return make(contextLock, 1) }
 
-func (t turnLock) lock(ctx context.Context) error {
+func (t contextLock) lock(ctx context.Context) error {
 	select {
 	case t <- struct{}{}:
 		return nil
@@ -28,7 +28,7 @@ func (t turnLock) lock(ctx context.Context) error {
 	}
 }
 
-func (t turnLock) tryLock() bool {
+func (t contextLock) tryLock() bool {
 	select {
 	case t <- struct{}{}:
 		return true
@@ -37,7 +37,7 @@ func (t turnLock) tryLock() bool {
 	}
 }
 
-func (t turnLock) unlock() { <-t }
+func (t contextLock) unlock() { <-t }
 
 func isClosed(c <-chan struct{}) bool {
 	select {

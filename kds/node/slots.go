@@ -25,9 +25,9 @@ type slots struct {
 	log         *slog.Logger
 }
 
-// checkAndFindHolder checks that the joiner may have the slot, and returns its holder, or zero for a free slot. A slot
-// belongs to the platform that took it first, or that has a ticket of the operators. The state enforces this rule too. The
-// early check keeps a stranger from raising the clone alarm.
+// checkAndFindHolder checks that the joiner may have the slot, and returns its holder, or zero for a free slot. A slot belongs to the
+// platform that took it first, or that has a ticket from the operators. The state machine enforces this rule too. The early check
+// keeps an unauthorised machine from raising the clone alarm.
 func (s *slots) checkAndFindHolder(slot string, joiner, platform [32]byte) (state.Member, error) {
 	if err := s.checkTicket(slot, joiner, platform); err != nil {
 		return state.Member{}, err
@@ -78,12 +78,13 @@ func (s *slots) checkTicket(slot string, joiner, platform [32]byte) error {
 // checkBootRate makes a new boot wait if its slot has had too many new boots recently. A clone that must wait still raises
 // the alarm at every try.
 func (s *slots) checkBootRate(m state.Member) error {
-	wait := s.rateLimiter.takeToken(m.Slot, s.clock(), s.tune.paceBurst, s.tune.paceRefill)
+	wait := s.rateLimiter.takeToken(m.Slot, s.clock(), s.tune.bootBurst, s.tune.bootRefill)
 	if wait == 0 {
 		return nil
 	}
 	s.metrics.slowedAdmissions.Inc()
-	s.log.Warn("a slot's node is being replaced too often; its next admission is delayed", "claimed", m.Slot, "incarnation", m.Incarnation, "wait", wait)
+	s.log.Warn("a slot's node is being replaced too often; its next admission is delayed",
+		"claimed", m.Slot, "incarnation", m.Incarnation, "wait", wait)
 	if m.ServerID != s.replica.id {
 		s.life.work.Go(func() { s.probeForClone(m) })
 	}
@@ -94,7 +95,7 @@ func (s *slots) checkBootRate(m state.Member) error {
 // probeForClone raises the clone alarm if the older boot of a slot still answers with its own key. The newer boot gets the
 // slot anyway.
 func (s *slots) probeForClone(m state.Member) {
-	ctx, cancel := context.WithTimeout(s.life.ctx, s.tune.cloneProbeLimit)
+	ctx, cancel := context.WithTimeout(s.life.ctx, s.tune.cloneProbeTimeout)
 	defer cancel()
 	if s.peers.probeServer(ctx, m.ServerID, m.RaftAddr) == nil {
 		s.raiseCloneAlarm(m)

@@ -31,8 +31,8 @@ var (
 	ErrApproval = errors.New("node: the operators have not approved")
 )
 
-// Statement is the document that operators sign at genesis. It states that the enclave which made Quote holds the identity
-// key, and founds a cluster with this manifest.
+// Statement is the document that operators sign at genesis. It states that the enclave which made Quote holds the identity key, and
+// bootstraps a cluster with this manifest.
 type Statement struct {
 	Manifest    []byte `json:"manifest"`     // canonical CBOR
 	IdentityKey []byte `json:"identity_key"` // ed25519, made in the enclave
@@ -43,7 +43,7 @@ type Statement struct {
 	Recipients []string `json:"recipients,omitempty"`
 	// Moves is the join key with which the cluster begins, or nil. Operators sign it, too: see Messages.
 	Moves *api.MovesAllowance `json:"moves,omitempty"`
-	// AWS allows evidence of AWS from the start, even if the node policy names no instance. Operators sign it, too: see Messages.
+	// AWS allows AWS evidence from the start, even if the node policy names no AWS instance. Operators sign it, too: see Messages.
 	AWS bool `json:"aws,omitempty"`
 }
 
@@ -167,9 +167,13 @@ func ApproveWith(root attest.Root, clock func() time.Time, keys ...ed25519.Priva
 
 // newManifest encodes the operators' decisions as a canonical manifest.
 func newManifest(g *Genesis, root attest.Root) ([]byte, error) {
-	m := api.Manifest{Version: api.ManifestVersion, Name: g.Name,
+	m := api.Manifest{
+		Version:   api.ManifestVersion,
+		Name:      g.Name,
 		Root:      api.RootOfTrust{ID: root.ID(), Simulated: root.Simulated},
-		Operators: api.Operators{Threshold: g.Operators.Threshold, Keys: slices.Clone(g.Operators.Keys)}, OpenSlots: g.OpenSlots}
+		Operators: api.Operators{Threshold: g.Operators.Threshold, Keys: slices.Clone(g.Operators.Keys)},
+		OpenSlots: g.OpenSlots,
+	}
 	if err := errors.Join(checkJoinKey(g.Moves, &g.Operators), api.CheckSigningKeys(g.Operators.Keys...)); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrConfig, err)
 	}

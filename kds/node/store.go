@@ -27,7 +27,7 @@ func (r forwardingStore) Submit(ctx context.Context, entry []byte) (uint64, any,
 		return 0, nil, r.errorForClient(errNoSpace)
 	}
 	if r.diskHangs() {
-		return 0, nil, r.errorForClient(errAskElsewhere)
+		return 0, nil, r.errorForClient(errDiskUnresponsive)
 	}
 	index, result, err := r.store.Submit(ctx, entry)
 	return index, result, r.errorForClient(err)
@@ -37,12 +37,13 @@ func (r forwardingStore) Submit(ctx context.Context, entry []byte) (uint64, any,
 // index.
 func (r forwardingStore) Read(ctx context.Context) error {
 	if r.diskHangs() {
-		return r.errorForClient(errAskElsewhere)
+		return r.errorForClient(errDiskUnresponsive)
 	}
 	return r.errorForClient(r.store.Read(ctx))
 }
 
-// diskHangs checks twice. After a pause of the whole machine, a healthy write looks late for a moment.
+// diskHangs reports whether a write to the archive is stalled. It checks twice, because after a pause of the whole machine, a
+// healthy write looks late for a moment.
 func (r forwardingStore) diskHangs() bool {
 	if !r.store.DiskHangs() {
 		return false
@@ -53,9 +54,9 @@ func (r forwardingStore) diskHangs() bool {
 
 const diskRecheckPause = 200 * time.Millisecond
 
-// errAskElsewhere is returned at once while the disk hangs. This node applies no entry then, so a request would only wait
+// errDiskUnresponsive is returned at once while the disk hangs. This node applies no entry then, so a request would only wait
 // for its timeout.
-var errAskElsewhere = api.NewProblem(api.CodeNoQuorum, "the disk of this node does not answer, and nothing was released; ask another node")
+var errDiskUnresponsive = api.NewProblem(api.CodeNoQuorum, "the disk of this node does not answer, and nothing was released; ask another node")
 
 // errorForClient replaces every outcome, even a success, once the node is stopped for a recovery. The client then learns
 // only that it must ask a node of the new epoch.

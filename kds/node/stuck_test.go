@@ -52,7 +52,7 @@ func TestBootsThatNeverVoteKeepNobodyOut(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)
-		s.tune = func(n *Node) { n.tune.paceRefill = time.Millisecond }
+		s.tune = func(n *Node) { n.tune.bootRefill = time.Millisecond }
 		s.start("a", "b", "c")
 		l := s.leader()
 		victim, bad := s.others(l)[0], s.others(l)[1]
@@ -71,7 +71,7 @@ func TestSilentJoinersHoldNobodyUp(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	s := newSite(t)
-	s.tune = func(n *Node) { n.tune.reachLimit = patience }
+	s.tune = func(n *Node) { n.tune.reachTimeout = patience }
 	s.start("a", "b", "c")
 	l := s.leader()
 	bad, other := s.others(l)[0].slot, s.others(l)[1].slot
@@ -293,7 +293,7 @@ func TestCrowdAtAJoinersAddress(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer n.Close()
-	for range 2 * maxVisitors {
+	for range 2 * maxPendingConns {
 		conn, err := net.Dial("tcp", n.PeerAddr())
 		if err != nil {
 			t.Fatal(err)

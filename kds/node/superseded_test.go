@@ -54,7 +54,7 @@ func (s *site) halfway(slot string, member *running) *Node {
 		}
 		return true
 	})
-	poll(s.t, "the member has noticed", func() bool { return len(member.admissions.configTurn) == 0 })
+	poll(s.t, "the member has noticed", func() bool { return len(member.admissions.configLock) == 0 })
 	return n
 }
 
@@ -316,7 +316,7 @@ func TestWhoVotesIsNotSuperseded(t *testing.T) {
 			})
 			happened = true
 		}
-		if err := checkPlace(delayed{judge.replica, between}, x.boot.id, x.replica.member.Load().Membership); err != nil {
+		if err := checkStillMember(delayed{judge.replica, between}, x.boot.id, x.replica.member.Load().Membership); err != nil {
 			t.Errorf("a voter hears: %v", err)
 		}
 		if !judge.replica.inConfiguration(x.boot.id) || !happened {

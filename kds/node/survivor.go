@@ -19,18 +19,18 @@ import (
 
 // survivorServer answers recover/1. A cluster that has lost its majority may continue from this server.
 type survivorServer struct {
-	life      *lifecycle
-	replica   *replica
-	judge     recoveringJudge
-	departure *departure
-	fence     *recoveryFence
-	turn      turnLock // one recovering boot at a time
-	tune      *tuning
-	log       *slog.Logger
+	life        *lifecycle
+	replica     *replica
+	verifier    recoveringBootVerifier
+	departure   *departure
+	fence       *recoveryFence
+	requestLock contextLock // one recovering boot at a time
+	tune        *tuning
+	log         *slog.Logger
 }
 
-// recoveringJudge refuses a boot that may not recover the cluster. The gate implements it.
-type recoveringJudge interface {
+// recoveringBootVerifier refuses a boot that may not recover the cluster. The gate implements it.
+type recoveringBootVerifier interface {
 	verifyRecoveringBoot(ctx context.Context, c *ratls.Conn) error
 }
 
@@ -45,7 +45,8 @@ func (s *survivorServer) serveRecover(c *ratls.Conn) {
 		s.log.Warn("recover: bad request", "reason", err)
 		return
 	}
-	if err = s.answerRequest(ctx, c, req); err == nil {
+	err = s.answerRequest(ctx, c, req)
+	if err == nil {
 		return
 	}
 	s.log.Warn("recover: refused", "enclave", api.ID(c.Peer().Key), "reason", err)
@@ -61,15 +62,15 @@ func (s *survivorServer) answerRequest(ctx context.Context, c *ratls.Conn, req *
 		return &frame.Refusal{Text: fmt.Sprintf("version %d of recover/1 is not known here", req.Version)}
 	}
 	// Wait briefly for the lock. The previous request may have been answered, but may not have released the lock yet.
-	patient, cancel := context.WithTimeout(ctx, probeLimit)
+	lockCtx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	if err := s.turn.lock(patient); err != nil {
+	if err := s.requestLock.lock(lockCtx); err != nil {
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
 		return &frame.Refusal{Retry: true, Text: "another recovery is querying this server; try again in a moment"}
 	}
-	defer s.turn.unlock()
+	defer s.requestLock.unlock()
 	if len(req.Statement) > 0 {
 		return s.stopAndHandOver(ctx, c, req)
 	}
@@ -104,7 +105,9 @@ func (s *survivorServer) checkMayTakePart(ctx context.Context) error {
 		return &frame.Refusal{Retry: true, Text: "this boot is not a member yet"}
 	}
 	if s.replica.store.Load().Halted() || s.replica.machine.Halted() != nil {
-		return &frame.Refusal{Text: "this server has halted at an entry that its build does not understand, so it cannot compute its final state. Recover from another server, or from archives"}
+		return &frame.Refusal{
+			Text: "this server has halted at an entry that its build does not understand, so it cannot compute its final state. Recover from another server, or from archives",
+		}
 	}
 	if why := s.departure.reasonToLeave(); why != nil && !errors.Is(why, ErrSuperseded) {
 		return &frame.Refusal{Text: "this server is no longer a member: " + why.Error()}
@@ -113,14 +116,16 @@ func (s *survivorServer) checkMayTakePart(ctx context.Context) error {
 		return nil
 	}
 	if s.reachesQuorum(ctx) {
-		return &frame.Refusal{Text: "the cluster is alive: this server reaches a quorum, so there is nothing to recover. Start a node that joins it; to move it into a new epoch, end this one first (claviger cluster stop)"}
+		return &frame.Refusal{
+			Text: "the cluster is alive: this server reaches a quorum, so there is nothing to recover. Start a node that joins it; to move it into a new epoch, end this one first (claviger cluster stop)",
+		}
 	}
 	return nil
 }
 
 // reachesQuorum reports whether a majority answers. It tries for as long as an election may take.
 func (s *survivorServer) reachesQuorum(ctx context.Context) bool {
-	ctx, cancel := context.WithTimeout(ctx, s.tune.majorityProbeLimit)
+	ctx, cancel := context.WithTimeout(ctx, s.tune.majorityProbeTimeout)
 	defer cancel()
 	store := s.replica.store.Load()
 	tick := time.NewTicker(50 * time.Millisecond)
@@ -144,13 +149,14 @@ func (s *survivorServer) reachesQuorum(ctx context.Context) bool {
 func (s *survivorServer) replayOwnLog() (api.RecoverySource, error) {
 	m := s.replica.member.Load()
 	records := s.replica.store.Load().Export()
-	h, err := history.Collect(func(yield func(raftstore.Record, error) bool) {
+	allRecords := func(yield func(raftstore.Record, error) bool) {
 		for _, r := range records {
 			if !yield(r, nil) {
 				return
 			}
 		}
-	}, raftstore.Chain{ClusterID: m.clusterID, Epoch: m.Epoch, Server: s.replica.id})
+	}
+	h, err := history.Collect(allRecords, raftstore.Chain{ClusterID: m.clusterID, Epoch: m.Epoch, Server: s.replica.id})
 	if err != nil {
 		return api.RecoverySource{}, err
 	}
@@ -168,7 +174,7 @@ func (s *survivorServer) replayOwnLog() (api.RecoverySource, error) {
 // for the roots, it sends the secrets to the enclave that the statement names. The authority comes from the statement. The
 // channel only identifies the sender. The steps are:
 //
-//  1. The signers must reach the threshold, and be more than half of the operators. The statement must name this cluster and
+//  1. The signers must reach the threshold, and be a majority of the operators. The statement must name this cluster and
 //     a higher epoch, list this server as stopped, and name the peer's key as the enclave.
 //  2. If another statement has already stopped this server, that statement must have a lower epoch.
 //  3. This server must not reach a majority, and must be usable as a source.
@@ -189,15 +195,16 @@ func (s *survivorServer) stopAndHandOver(ctx context.Context, c *ratls.Conn, req
 	if err := s.checkMayTakePart(ctx); err != nil {
 		return err
 	}
-	source := st.Source.ServerID == api.ID(s.replica.id)
-	if source {
+	isSource := st.Source.ServerID == api.ID(s.replica.id)
+	if isSource {
 		if err := s.checkSignedSource(st); err != nil {
 			return err
 		}
 	}
-	if err := s.judge.verifyRecoveringBoot(ctx, c); err != nil { // must come before this server stops
+	if err := s.verifier.verifyRecoveringBoot(ctx, c); err != nil { // must come before this server stops
 		return err
 	}
+
 	if err := s.fenceAndStopStore(ctx, req.Statement, st); err != nil {
 		return err
 	}
@@ -206,16 +213,18 @@ func (s *survivorServer) stopAndHandOver(ctx context.Context, c *ratls.Conn, req
 		return err
 	}
 	answer := survivor.Stopped{Head: head}
-	if source && head != st.Source {
+	if isSource && head != st.Source {
 		return &frame.Refusal{Text: "this server has acknowledged new entries since the operators inspected it, and is now stopped: " +
 			"check the recovering enclave's new report, and sign a statement for a higher epoch"}
 	}
-	if source || req.Version == survivor.VersionArchives {
-		if answer.Secrets, err = s.replica.secrets.Reveal(); err != nil {
+	if isSource || req.Version == survivor.VersionArchives {
+		answer.Secrets, err = s.replica.secrets.Reveal()
+		if err != nil {
 			return err
 		}
 		defer clear(answer.Secrets)
-		s.log.Warn("sending this server's roots and history to the recovering enclave that the operators approved", "enclave", st.Enclave, "epoch", st.Epoch)
+		s.log.Warn("sending this server's roots and history to the recovering enclave that the operators approved",
+			"enclave", st.Enclave, "epoch", st.Epoch)
 	}
 	return answer.Answer(c)
 }
@@ -251,8 +260,10 @@ func (s *survivorServer) checkSignedSource(st *api.RecoveryStatement) error {
 		return err
 	}
 	if head != st.Source {
-		return &frame.Refusal{Text: fmt.Sprintf("the statement is about another state of this server: entry %d of term %d with %d releases, and it has entry %d of term %d with %d releases. "+
-			"Nothing was stopped; look at a new report, and sign again", st.Source.Applied, st.Source.Term, st.Source.LogSize, head.Applied, head.Term, head.LogSize)}
+		return &frame.Refusal{Text: fmt.Sprintf(
+			"the statement is about another state of this server: entry %d of term %d with %d releases, and it has entry %d of term %d with %d releases. "+
+				"Nothing was stopped; look at a new report, and sign again",
+			st.Source.Applied, st.Source.Term, st.Source.LogSize, head.Applied, head.Term, head.LogSize)}
 	}
 	if held := s.replica.secrets.Generation(); st.Generation <= held {
 		return &frame.Refusal{Text: fmt.Sprintf("the statement opens root generation %d, and this server has generation %d already", st.Generation, held)}

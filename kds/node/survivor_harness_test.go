@@ -22,7 +22,7 @@ func survivorSite(t *testing.T) *lostSite {
 	l := newLostSite(t)
 	l.tune = func(n *Node) {
 		l.net.attach(n)
-		n.tune.majorityProbeLimit = slow * time.Second
+		n.tune.majorityProbeTimeout = slow * time.Second
 	}
 	return l
 }

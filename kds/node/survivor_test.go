@@ -363,12 +363,12 @@ func TestSurvivorConnectionsAreCut(t *testing.T) {
 
 // slowJudge lets something happen while it judges a recovering boot, once.
 type slowJudge struct {
-	recoveringJudge
+	recoveringBootVerifier
 	then *atomic.Pointer[func()]
 }
 
 func (j slowJudge) verifyRecoveringBoot(ctx context.Context, c *ratls.Conn) error {
-	err := j.recoveringJudge.verifyRecoveringBoot(ctx, c)
+	err := j.recoveringBootVerifier.verifyRecoveringBoot(ctx, c)
 	if then := j.then.Swap(nil); then != nil {
 		(*then)()
 	}
@@ -387,7 +387,7 @@ func TestSurvivorThatWentOn(t *testing.T) {
 		tune := l.tune
 		l.tune = func(n *Node) {
 			tune(n)
-			n.survivorServer.judge = slowJudge{n.survivorServer.judge, &judged}
+			n.survivorServer.verifier = slowJudge{n.survivorServer.verifier, &judged}
 		}
 		l.found("a", "b", "c")
 		l.settled()

@@ -11,7 +11,7 @@ import (
 	"github.com/claviger/claviger/raftstore"
 )
 
-const sweepLimit = time.Minute // for one sweep, including the wait for slow sources of collateral
+const sweepTimeout = time.Minute // for one sweep, including the wait for slow sources of collateral
 
 // sweeper verifies the members' evidence again, because collateral and the node policy change.
 type sweeper struct {
@@ -59,7 +59,7 @@ func (n *Node) runForecasts(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-tick.C:
-			limited, cancel := context.WithTimeout(ctx, sweepLimit)
+			limited, cancel := context.WithTimeout(ctx, sweepTimeout)
 			n.gate.judge.Foretell(limited)
 			cancel()
 		}
@@ -71,21 +71,23 @@ func (n *Node) runForecasts(ctx context.Context) {
 // not be able to break up a quorum. The operators decide on a removal. A leader also replicates newer collateral, so that
 // all nodes get the same result.
 func (s *sweeper) rejudgeMembers(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, sweepLimit)
+	ctx, cancel := context.WithTimeout(ctx, sweepTimeout)
 	defer cancel()
 	m := s.replica.member.Load()
 	policy := s.gate.policies.current(m.manifest)
 	judged := map[raftstore.ServerID]error{}
 	s.judgeSelf(ctx, policy)
-	for id, check := range s.checks.checksOfOthers() { // verify all members first, because refuseUnlessNeeded depends on the results of the others
+	// Verify all members first, because refuseUnlessNeeded depends on the results of the others.
+	for id, check := range s.checks.checksOfOthers() {
 		_, err := s.gate.verifyNodeEvidence(ctx, policy.Constraints, check.evidence, evidence.ForMembers)
 		s.checks.recordVerdict(id, check.evidence, err)
 		judged[id] = err
 	}
-	for id, err := range judged {
-		switch err = s.checks.refuseUnlessNeeded(id, err); {
+	for id, verdict := range judged {
+		switch err := s.checks.refuseUnlessNeeded(id, verdict); {
 		case provesUnfit(err):
-			s.log.Warn("closed the channels of a member", "server", id, "channels", s.channels.closeChannelsTo(id))
+			closed := s.channels.closeChannelsTo(id)
+			s.log.Warn("closed the channels of a member", "server", id, "channels", closed)
 		case err != nil:
 			s.log.Warn("could not verify a member's evidence again", "server", id, "reason", err)
 		}

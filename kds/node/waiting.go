@@ -29,7 +29,8 @@ func (w *waitingBoots) recordRequest(boot api.WaitingNode, now time.Time) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.list = slices.DeleteFunc(w.list, func(b waitingBoot) bool { return b.PlatformID == boot.PlatformID })
-	if w.list = append(w.list, waitingBoot{boot, now}); len(w.list) > maxQueue {
+	w.list = append(w.list, waitingBoot{boot, now})
+	if len(w.list) > maxQueue {
 		w.list = slices.Delete(w.list, 0, 1)
 	}
 }
@@ -39,8 +40,8 @@ func (w *waitingBoots) stillWaiting(view state.View, now time.Time) (list []api.
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, b := range w.list {
-		in := slices.ContainsFunc(view.Members, func(m state.Member) bool { return m.PlatformID == b.PlatformID })
-		if !in && now.Sub(b.askedAt) <= waitingAge {
+		admitted := slices.ContainsFunc(view.Members, func(m state.Member) bool { return m.PlatformID == b.PlatformID })
+		if !admitted && now.Sub(b.askedAt) <= waitingAge {
 			list = append(list, b.WaitingNode)
 		}
 	}

@@ -32,12 +32,15 @@ func (p *recoveryCeremony) quoteDocument(ctx context.Context, reportData func() 
 	return Quoted{Quote: ev.Quote, Collateral: ev.Collateral}, err
 }
 
-func (p *recoveryCeremony) makeRequest(ctx context.Context) (err error) {
-	q := &RecoveryRequest{Manifest: p.Manifest, IdentityKey: p.IdentityKey, Enclave: p.self, HPKEKey: p.key.Public()}
-	if q.Quoted, err = p.quoteDocument(ctx, q.ReportData); err == nil {
-		p.request = q
+func (p *recoveryCeremony) makeRequest(ctx context.Context) error {
+	request := &RecoveryRequest{Manifest: p.Manifest, IdentityKey: p.IdentityKey, Enclave: p.self, HPKEKey: p.key.Public()}
+	quoted, err := p.quoteDocument(ctx, request.ReportData)
+	if err != nil {
+		return err
 	}
-	return err
+	request.Quoted = quoted
+	p.request = request
+	return nil
 }
 
 // collectShares asks until it gets shares that are sealed to this enclave.
@@ -97,8 +100,16 @@ func (p *recoveryCeremony) makeReport(ctx context.Context, f *recovery.Findings)
 	if err != nil {
 		return nil, err
 	}
-	r := &RecoveryReport{Manifest: p.Manifest, IdentityKey: p.IdentityKey, Enclave: p.self, Roots: f.Roots, Newest: f.Newest,
-		Servers: f.Servers, Receipts: f.Receipts, Finals: f.Finals}
+	r := &RecoveryReport{
+		Manifest:    p.Manifest,
+		IdentityKey: p.IdentityKey,
+		Enclave:     p.self,
+		Roots:       f.Roots,
+		Newest:      f.Newest,
+		Servers:     f.Servers,
+		Receipts:    f.Receipts,
+		Finals:      f.Finals,
+	}
 	for _, h := range f.Histories {
 		r.Archives = append(r.Archives, archiveReportOf(h, &m.Operators))
 	}
@@ -110,12 +121,35 @@ func archiveReportOf(h *recovery.History, operators *api.Operators) ArchiveRepor
 	if h.Problem != "" {
 		return ArchiveReport{Path: h.Path, Kind: h.Kind, Problem: h.Problem, Epoch: h.Epoch}
 	}
-	s, v := h.Outcome.Source, h.Outcome.Machine.View()
+	s := h.Outcome.Source
+	v := h.Outcome.Machine.View()
 	r := ArchiveReport{
-		Path: h.Path, Kind: h.Kind, Epoch: h.Epoch, ServerID: h.Server, Begin: h.Begin, Sequence: h.Sequence, Head: h.Head, Torn: h.Torn,
-		Index: h.End.Index, Term: h.End.Term, Applied: s.Applied, AppliedTerm: s.Term, Chain: s.Chain, State: s.StateSHA256,
-		LogSize: s.LogSize, LogRoot: s.LogRoot, NodePolicy: s.NodePolicy, Constraints: v.NodePolicyText, Generation: h.Generation, Ended: v.Ended,
-		Final: h.Final, Verdict: h.Verdict, Refused: h.Refused, Leaves: h.Leaves, Admit: h.Admit, AWS: v.AWS,
+		Path:        h.Path,
+		Kind:        h.Kind,
+		Epoch:       h.Epoch,
+		ServerID:    h.Server,
+		Begin:       h.Begin,
+		Sequence:    h.Sequence,
+		Head:        h.Head,
+		Torn:        h.Torn,
+		Index:       h.End.Index,
+		Term:        h.End.Term,
+		Applied:     s.Applied,
+		AppliedTerm: s.Term,
+		Chain:       s.Chain,
+		State:       s.StateSHA256,
+		LogSize:     s.LogSize,
+		LogRoot:     s.LogRoot,
+		NodePolicy:  s.NodePolicy,
+		Constraints: v.NodePolicyText,
+		Generation:  h.Generation,
+		Ended:       v.Ended,
+		Final:       h.Final,
+		Verdict:     h.Verdict,
+		Refused:     h.Refused,
+		Leaves:      h.Leaves,
+		Admit:       h.Admit,
+		AWS:         v.AWS,
 	}
 	if o := v.Operators; !operators.Equal(&o) {
 		r.Operators = &ReportedOperators{Threshold: o.Threshold}

@@ -20,9 +20,9 @@ var ErrEnded = errors.New("not ready: the operators have ended this epoch; this 
 	"Save its final checkpoint, stop it, and recover the cluster into a new epoch")
 
 const (
-	// finalCheckpointLimit is the longest wait for the state to stop changing. The state can still change after the epoch ends,
+	// finalCheckpointTimeout is the longest wait for the state to stop changing. The state can still change after the epoch ends,
 	// because a refused entry also raises the applied index.
-	finalCheckpointLimit = 10 * time.Second
+	finalCheckpointTimeout = 10 * time.Second
 	// finalRetryPause is the time between two attempts. The disk may be full until people repair it.
 	finalRetryPause = time.Second
 )
@@ -55,10 +55,7 @@ func (e *epochEnd) begin() {
 // stopped. The next epoch must include all entries up to the checkpoint.
 func (e *epochEnd) writeFinalUntilDone() {
 	for e.life.ctx.Err() == nil {
-		c, err := e.takeFinalCheckpoint()
-		if err == nil {
-			err = e.signAndWrite(c)
-		}
+		c, err := e.writeFinalCheckpoint()
 		if err == nil {
 			e.log.Info("the epoch has ended; the final checkpoint of this server is written, and it can be stopped",
 				"file", filepath.Join(e.dataDir, FinalFile(c.ServerID)), "applied", c.Applied)
@@ -71,11 +68,13 @@ func (e *epochEnd) writeFinalUntilDone() {
 
 // takeFinalCheckpoint reads the applied index, the hash chain and the state, all as of the same moment.
 func (e *epochEnd) takeFinalCheckpoint() (api.FinalCheckpoint, error) {
-	store, m := e.replica.store.Load(), e.replica.member.Load()
+	store := e.replica.store.Load()
+	m := e.replica.member.Load()
 	if store == nil || m == nil {
-		return api.FinalCheckpoint{}, errUnjoined
+		return api.FinalCheckpoint{}, errNotJoined
 	}
-	for limit := time.Now().Add(finalCheckpointLimit); time.Now().Before(limit); time.Sleep(time.Millisecond) {
+	deadline := time.Now().Add(finalCheckpointTimeout)
+	for ; time.Now().Before(deadline); time.Sleep(time.Millisecond) {
 		at, chain := store.Chain()
 		raw, err := replay.Snapshot(e.replica.machine)
 		if err != nil {
@@ -88,19 +87,33 @@ func (e *epochEnd) takeFinalCheckpoint() (api.FinalCheckpoint, error) {
 		}
 		// The chain is updated after the state machine. The two match if the chain has reached the state's last entry, and
 		// neither has changed meanwhile.
-		if _, now := store.Chain(); now != chain || v.Applied > at || !bytes.Equal(raw, again) {
+		_, chainAfter := store.Chain()
+		if chainAfter != chain || v.Applied > at || !bytes.Equal(raw, again) {
 			continue
 		}
-		return api.FinalCheckpoint{ClusterID: m.clusterID, Epoch: m.Epoch, ServerID: api.ID(e.replica.id), Applied: v.Applied,
-			Chain: chain, StateSHA256: sha256.Sum256(raw), LogSize: v.Log.Size, LogRoot: v.Log.Root}, nil
+		return api.FinalCheckpoint{
+			ClusterID:   m.clusterID,
+			Epoch:       m.Epoch,
+			ServerID:    api.ID(e.replica.id),
+			Applied:     v.Applied,
+			Chain:       chain,
+			StateSHA256: sha256.Sum256(raw),
+			LogSize:     v.Log.Size,
+			LogRoot:     v.Log.Root,
+		}, nil
 	}
 	return api.FinalCheckpoint{}, errors.New("the state machine is still applying entries")
 }
 
-func (e *epochEnd) signAndWrite(c api.FinalCheckpoint) error {
+// writeFinalCheckpoint takes the final checkpoint, signs it, and writes it to DataDir.
+func (e *epochEnd) writeFinalCheckpoint() (api.FinalCheckpoint, error) {
+	c, err := e.takeFinalCheckpoint()
+	if err != nil {
+		return c, err
+	}
 	signed, err := api.SignFinal(e.replica.secrets.Identity(), c)
 	if err != nil {
-		return err
+		return c, err
 	}
-	return ceremony.WriteJSON(filepath.Join(e.dataDir, FinalFile(c.ServerID)), signed)
+	return c, ceremony.WriteJSON(filepath.Join(e.dataDir, FinalFile(c.ServerID)), signed)
 }

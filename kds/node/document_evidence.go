@@ -14,7 +14,7 @@ import (
 // ErrNodePolicy means that evidence is genuine, but does not satisfy this cluster's node policy.
 var ErrNodePolicy = nodepolicy.ErrRefused
 
-// parseAndVerify verifies the quote of a statement for the operators.
+// parseAndVerify verifies the quote of a document that an enclave has written for the operators.
 func parseAndVerify(v *attest.Verifier, quote, bundle []byte, now time.Time) (*attest.Verified, error) {
 	q, err := attest.ParseEvidence(quote)
 	if err != nil {
@@ -24,9 +24,9 @@ func parseAndVerify(v *attest.Verifier, quote, bundle []byte, now time.Time) (*a
 		if err := q.CheckReportData(); err != nil {
 			return nil, err
 		}
-		if made, _ := q.Timestamp(); now.Sub(made) > nodepolicy.MaxDocumentAge {
+		if issued, _ := q.Timestamp(); now.Sub(issued) > nodepolicy.MaxDocumentAge {
 			return nil, fmt.Errorf("node: the AWS attestation document is dated %s, and is accepted for %d days; restart the node, and use its new files",
-				made.Format(time.DateOnly), nodepolicy.MaxDocumentAge/(24*time.Hour))
+				issued.Format(time.DateOnly), nodepolicy.MaxDocumentAge/(24*time.Hour))
 		}
 		return v.Verify(q, nil, nodepolicy.TimeToJudge(quote, now))
 	}
@@ -45,10 +45,13 @@ var ErrOldCollateral = errors.New("node: the collateral supplied with the eviden
 // Operators need this function, because they verify evidence without a source of collateral.
 func checkCollateralAge(v *attest.Verified, now time.Time) error {
 	claims := v.Claims()
-	p, oldest := claims.Platform, claims.Collateral.Oldest()
+	p := claims.Platform
+	oldest := claims.Collateral.Oldest()
 	if oldest.IsZero() || now.Sub(oldest) <= evidence.RootsAge {
 		return nil
 	}
-	return fmt.Errorf("%w: a part of it was issued on %s, but a node that will hold root secrets needs collateral from the last %d days; fetch it yourself on another machine: claviger collateral fetch --tee %s --fmspc %x --ca %s",
-		ErrOldCollateral, oldest.UTC().Format(time.DateOnly), evidence.RootsAge/(24*time.Hour), state.CollateralTEE(string(claims.TEE)), p.FMSPC, p.CA)
+	return fmt.Errorf(
+		"%w: a part of it was issued on %s, but a node that will hold root secrets needs collateral from the last %d days; fetch it yourself on another machine: claviger collateral fetch --tee %s --fmspc %x --ca %s",
+		ErrOldCollateral, oldest.UTC().Format(time.DateOnly), evidence.RootsAge/(24*time.Hour),
+		state.CollateralTEE(string(claims.TEE)), p.FMSPC, p.CA)
 }

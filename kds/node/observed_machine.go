@@ -11,8 +11,8 @@ import (
 	"github.com/claviger/claviger/kds/state"
 )
 
-// observedMachine wraps the state machine for the store. It tells the other parts of the node about applied entries that
-// concern them. It tells the store when the state machine has halted.
+// observedMachine wraps the state machine for the store. It notifies the other parts of the node of applied entries that concern
+// them. It also lets the store see that the state machine has halted.
 type observedMachine struct {
 	*state.Machine
 	replica             *replica
@@ -35,16 +35,17 @@ func (w *observedMachine) Apply(index uint64, entry []byte) any {
 	case state.Admitted:
 		w.observeAdmission(r.Member)
 	case state.Moved:
-		w.logEvent(slog.LevelWarn, "a node was rescheduled to another machine with the join key", "member", r.Record.Slot, "from", r.Record.From, "to", r.Record.To, "moves_left", r.Left)
+		w.logEvent(slog.LevelWarn, "a node was rescheduled to another machine with the join key",
+			"member", r.Record.Slot, "from", r.Record.From, "to", r.Record.To, "moves_left", r.Left)
 		w.observeAdmission(r.Member)
 	case state.RolloutFinished:
 		w.logEvent(slog.LevelInfo, "all members satisfy the pending node policy, which is now in force", "version", r.NodePolicy)
-		w.followOperators(w.View())
+		w.applyOperatorDecisions(w.View())
 	case state.Put:
 		w.wakeSweeper.notify()
 	case state.Operated:
 		w.logEvent(slog.LevelInfo, "a statement of the operators was carried out", "kind", r.Kind, "sequence", r.Sequence)
-		w.followOperators(w.View())
+		w.applyOperatorDecisions(w.View())
 	case state.Governed:
 		if r.Switched && r.Disabled > 0 {
 			w.logEvent(slog.LevelInfo, "approvers have disabled keys", "policy", api.ID(r.Policy), "up_to_counter", r.Disabled)
@@ -60,9 +61,12 @@ func (w *observedMachine) Apply(index uint64, entry []byte) any {
 // logEvent logs the effect of an entry. Every boot replays the entries from before its own admission. These old entries are
 // logged at debug level, so that they raise no alarm.
 func (w *observedMachine) logEvent(level slog.Level, message string, args ...any) {
-	w.ownAdmissionApplied = w.ownAdmissionApplied || slices.ContainsFunc(w.View().Members, func(m state.Member) bool { return m.ServerID == w.replica.id })
 	if !w.ownAdmissionApplied {
-		level, message = slog.LevelDebug, "replayed: "+message
+		w.ownAdmissionApplied = slices.ContainsFunc(w.View().Members, func(m state.Member) bool { return m.ServerID == w.replica.id })
+	}
+	if !w.ownAdmissionApplied {
+		level = slog.LevelDebug
+		message = "replayed: " + message
 	}
 	w.log.Log(context.Background(), level, message, args...)
 }
@@ -72,12 +76,12 @@ func (w *observedMachine) Halted() bool { return w.Machine.Halted() != nil }
 
 // Restore inspects the whole state, because a snapshot may skip the entry that gave this boot's slot away.
 func (w *observedMachine) Restore(r io.Reader) error {
-	_ = w.leaves.Flush() // the state machine is about to forget them
-	err := w.Machine.Restore(r)
-	if err == nil {
-		w.observeWholeState()
+	_ = w.leaves.Flush() // the state machine is about to forget its recent leaves
+	if err := w.Machine.Restore(r); err != nil {
+		return err
 	}
-	return err
+	w.observeWholeState()
+	return nil
 }
 
 // observeWholeState notifies the other parts of the node after a snapshot or a recovery has replaced the whole state.
@@ -86,11 +90,11 @@ func (w *observedMachine) observeWholeState() {
 	for _, m := range view.Members {
 		w.observeAdmission(m)
 	}
-	w.followOperators(view)
+	w.applyOperatorDecisions(view)
 }
 
-// followOperators carries out the operators' decisions on this node.
-func (w *observedMachine) followOperators(view state.View) {
+// applyOperatorDecisions carries out the operators' decisions on this node.
+func (w *observedMachine) applyOperatorDecisions(view state.View) {
 	w.policies.adoptFromState(view)
 	if slices.Contains(view.Removed, [32]byte(w.replica.id)) {
 		w.departure.markSlotLost(ErrRemoved)

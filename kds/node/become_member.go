@@ -19,7 +19,7 @@ import (
 // again.
 func (n *Node) becomeMember(s *kds.Secrets, m *membership) error {
 	if n.replica.store.Load() != nil {
-		if had := n.replica.member.Load(); had.Membership != m.Membership || had.clusterID != m.clusterID {
+		if existing := n.replica.member.Load(); existing.Membership != m.Membership || existing.clusterID != m.clusterID {
 			return fmt.Errorf("%w: this boot already has another membership", ErrJoin)
 		}
 		return nil
@@ -53,11 +53,19 @@ func (n *Node) becomeMember(s *kds.Secrets, m *membership) error {
 
 // startMember starts the peer listener and the background work of a member.
 func (n *Node) startMember(m *membership) {
-	ctx, work := n.life.ctx, &n.life.work
+	ctx := n.life.ctx
+	work := &n.life.work
 	l := ratls.NewListener(n.listeners.peer.startServing(), &ratls.Config{
-		Protocols: []string{protocolJoin, protocolRaft, protocolRecover}, ClusterID: m.clusterID, Epoch: m.Epoch, Key: n.boot.key,
-		Attest: n.prover.proveForRoots, Boot: n.prover.boot, Fresh: []string{protocolJoin, protocolRecover}, Clock: n.cfg.Clock,
-		Verify: n.gate.verifyInbound, OnRefused: n.noteRefusedConnection,
+		Protocols: []string{protocolJoin, protocolRaft, protocolRecover},
+		ClusterID: m.clusterID,
+		Epoch:     m.Epoch,
+		Key:       n.boot.key,
+		Attest:    n.prover.proveForRoots,
+		Boot:      n.prover.boot,
+		Fresh:     []string{protocolJoin, protocolRecover},
+		Clock:     n.cfg.Clock,
+		Verify:    n.gate.verifyInbound,
+		OnRefused: n.noteRefusedConnection,
 	})
 	// The node waits for this goroutine when it stops. Only the first call of l.Close blocks until the address is free, and
 	// that call may be this one.
@@ -89,9 +97,19 @@ func (n *Node) newStore(m *membership, key, markKey secret.Key) (*raftstore.Stor
 		files.OnFull = n.disk.awaitSpace
 	}
 	store, err := n.openStore(raftstore.Config{
-		ID: n.replica.id, Address: n.listeners.peerAddr, ClusterID: m.clusterID, Epoch: m.Epoch,
-		Machine: n.observedMachine, Dialer: n.peers, Archive: archive, ArchiveKey: key, MarkKey: markKey, NoFsyncUnsafe: n.cfg.NoFsyncUnsafe,
-		Timeouts: n.cfg.Timeouts, Logger: n.log, Registerer: n.registry,
+		ID:            n.replica.id,
+		Address:       n.listeners.peerAddr,
+		ClusterID:     m.clusterID,
+		Epoch:         m.Epoch,
+		Machine:       n.observedMachine,
+		Dialer:        n.peers,
+		Archive:       archive,
+		ArchiveKey:    key,
+		MarkKey:       markKey,
+		NoFsyncUnsafe: n.cfg.NoFsyncUnsafe,
+		Timeouts:      n.cfg.Timeouts,
+		Logger:        n.log,
+		Registerer:    n.registry,
 	})
 	if err != nil {
 		return nil, errors.Join(err, archive.Close())

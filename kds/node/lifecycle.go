@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 )
 
+// lifecycle tracks whether a node runs, is ready or has stopped, and the goroutines that it must wait for.
 type lifecycle struct {
 	ctx      context.Context // ends when the node stops, with the reason as cause
 	cancel   context.CancelCauseFunc
@@ -23,6 +24,7 @@ func newLifecycle() *lifecycle {
 	return l
 }
 
+// runResult returns the result of Run. If the node was stopped for a reason, that reason replaces err.
 func (l *lifecycle) runResult(err error) error {
 	cause := context.Cause(l.ctx)
 	if cause != nil && !errors.Is(cause, context.Canceled) {

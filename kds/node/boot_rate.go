@@ -28,7 +28,8 @@ func (p *bootRateLimiter) takeToken(slot string, now time.Time, burst int, refil
 	if full.Before(now) {
 		full = now
 	}
-	if wait := full.Add(refill).Sub(now) - time.Duration(burst)*refill; wait > 0 {
+	wait := full.Add(refill).Sub(now) - time.Duration(burst)*refill
+	if wait > 0 {
 		return wait
 	}
 	if p.slots == nil {
@@ -48,12 +49,12 @@ func (p *bootRateLimiter) forgetIdleSlots(now time.Time) {
 		}
 	}
 	for len(p.slots) > api.MaxMembers {
-		var least string
+		var fullest string
 		for slot, b := range p.slots {
-			if least == "" || b.fullAt.Before(p.slots[least].fullAt) {
-				least = slot
+			if fullest == "" || b.fullAt.Before(p.slots[fullest].fullAt) {
+				fullest = slot
 			}
 		}
-		delete(p.slots, least)
+		delete(p.slots, fullest)
 	}
 }
