@@ -6,8 +6,8 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// TestNewerWords: a word of a later epoch is newer, whatever its version, and no word is newer than itself.
-func TestNewerWords(t *testing.T) {
+// TestRegisterStatesAreOrderedByEpochThenVersion: a word of a later epoch is newer, whatever its version, and no word is newer than itself.
+func TestRegisterStatesAreOrderedByEpochThenVersion(t *testing.T) {
 	t.Parallel()
 	words := []api.RegisterWord{{Epoch: 1, Version: 8}, {Epoch: 1, Version: 9}, {Epoch: 2, Version: 1}}
 	for i := range words {

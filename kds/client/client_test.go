@@ -95,7 +95,7 @@ func TestConfigDenies(t *testing.T) {
 	}
 }
 
-func TestBadRequestsStayHere(t *testing.T) {
+func TestInvalidRequestsAreNotSent(t *testing.T) {
 	inSite(t, func(s *site) {
 		n := s.node("a:1")
 		c := s.client([]string{"a:1"})

@@ -20,7 +20,7 @@ import (
 )
 
 // An answer to another question is refused, whatever differs; a version that was not asked for may be any.
-func TestMatches(t *testing.T) {
+func TestReplyMustMatchTheRequestedKey(t *testing.T) {
 	t.Parallel()
 	constraint, err := policy.ParseConstraint(keyRequest.Constraint)
 	if err != nil {
@@ -107,7 +107,7 @@ func TestConfigDefaults(t *testing.T) {
 }
 
 // What a node says in the handshake counts only after it has proved itself, and ends the call only if it is a refusal.
-func TestFateOfHandshakes(t *testing.T) {
+func TestHandshakeErrorsAreClassified(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {
 		code   ratls.Code
@@ -142,7 +142,7 @@ func notLeader(to string) error {
 }
 
 // A hint is followed out of turn, unless it leads nowhere, back, to an impostor, or on and on.
-func TestHints(t *testing.T) {
+func TestLeaderHintsAreFollowed(t *testing.T) {
 	t.Parallel()
 	for name, tt := range map[string]struct {
 		err  error
@@ -178,7 +178,7 @@ func TestHints(t *testing.T) {
 }
 
 // Each endpoint is asked once in a round. One that the last round followed a hint to is not asked twice.
-func TestRounds(t *testing.T) {
+func TestEachEndpointIsAskedOncePerRound(t *testing.T) {
 	t.Parallel()
 	tr := newEndpointPicker([]string{"a:1", "b:1"}, nil)
 	tr.nextEndpoint()
@@ -196,7 +196,7 @@ func TestRounds(t *testing.T) {
 }
 
 // The error of a call that ended early says why it ended and, if there was any, what stood in the way.
-func TestEnded(t *testing.T) {
+func TestContextErrorIncludesTheLastFailure(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithCancelCause(t.Context())
 	cancel(ErrClosed)
@@ -256,7 +256,7 @@ func TestAnswersWithoutAProblem(t *testing.T) {
 }
 
 // A swap whose answer says or leaves open that it may have been made is asked about again; one that was refused is not.
-func TestMayHaveDone(t *testing.T) {
+func TestMayHaveExecuted(t *testing.T) {
 	t.Parallel()
 	for code, want := range map[api.Code]bool{
 		api.CodeNoQuorum: true, api.CodeInternal: true, api.CodeHalted: true,

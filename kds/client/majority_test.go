@@ -90,7 +90,7 @@ func TestOneNodesRefusalEndsNothing(t *testing.T) {
 }
 
 // No clock causes the denial of a build. So one node is enough for it, also where collateral has expired besides.
-func TestAShutOutNeedsOneNode(t *testing.T) {
+func TestOneNodesDenialOfABuildIsFinal(t *testing.T) {
 	inSite(t, func(s *site) {
 		s.node("a:1").answers(func(context.Context) error {
 			return denial(api.Failure{Alternative: "allow 1: C:aa", Clause: "C"}, api.Failure{Alternative: "allow 1", Clause: "EXPIRE"})

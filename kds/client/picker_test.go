@@ -9,7 +9,7 @@ import (
 )
 
 // An attempt that the caller's own deadline cuts short must not hide what the endpoint had said before.
-func TestCutAttemptKeepsTheReason(t *testing.T) {
+func TestInterruptedAttemptKeepsTheEarlierError(t *testing.T) {
 	t.Parallel()
 	tr := newEndpointPicker([]string{"a:1", "b:1"}, nil)
 	tr.noteFailure("a:1", api.NewProblem(api.CodeNoQuorum, "too few nodes"))

@@ -110,7 +110,7 @@ func (s *site) anyMember() {
 }
 
 // A member whose code the operators have shut out describes the cluster to them in the form that a node gives it, or not at all.
-func TestDescriptionsHaveTheirForm(t *testing.T) {
+func TestMalformedClusterDescriptionsAreRefused(t *testing.T) {
 	inSite(t, func(s *site) {
 		for name, spoil := range map[string]func(*api.Cluster, *api.Member){
 			"a slot with a line break": func(_ *api.Cluster, m *api.Member) { m.Slot = "a\nb" },

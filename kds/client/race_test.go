@@ -83,7 +83,7 @@ func TestAnOvertakenSwapIsUnknown(t *testing.T) {
 }
 
 // Each node has its own quota. So the first node may have made the register for which the second has no room.
-func TestAnOvertakenSwapStaysUnknownWithoutRoom(t *testing.T) {
+func TestOvertakenSwapStaysUnknownAfterAQuotaRefusal(t *testing.T) {
 	inSite(t, func(s *site) {
 		var movedOn atomic.Bool
 		a, b := s.node("a:1"), s.node("b:1")

@@ -152,7 +152,7 @@ func TestLostAnswerOfASwap(t *testing.T) {
 }
 
 // Swaps of many stores go together, and each gets its own answer.
-func TestSwapsGather(t *testing.T) {
+func TestConcurrentSwapsAreBatched(t *testing.T) {
 	inSite(t, func(s *site) {
 		n := s.node("a:1")
 		n.service.holds = func(st api.RegisterStep) api.RegisterResult {
@@ -222,7 +222,7 @@ func TestWhetherALostSwapWasMade(t *testing.T) {
 }
 
 // A node that says "done" says with it what was asked for, signed or not.
-func TestSwapOfSomethingElse(t *testing.T) {
+func TestSwapReplyMustMatchTheRequest(t *testing.T) {
 	for name, said := range map[string]api.RegisterResult{"version": {Version: 8, Digest: api.ID{1}}, "digest": {Version: 7, Digest: api.ID{2}}} {
 		t.Run(name, func(t *testing.T) {
 			inSite(t, func(s *site) {

@@ -254,7 +254,7 @@ func replace(pairs ...string) func(*nodeConfig) {
 }
 
 // Clients take fields that they do not know, and nothing else that a strict reader refuses.
-func TestGrownReplies(t *testing.T) {
+func TestRepliesMayHaveUnknownFields(t *testing.T) {
 	for name, tt := range map[string]struct {
 		pairs []string
 		good  bool
@@ -278,7 +278,7 @@ func TestGrownReplies(t *testing.T) {
 }
 
 // A refusal may have grown too, and may have a code of later days: then its status says what the client can do.
-func TestGrownRefusals(t *testing.T) {
+func TestRefusalsMayHaveUnknownFieldsAndCodes(t *testing.T) {
 	inSite(t, func(s *site) {
 		n := s.node("a:1", replace(`{"type"`, `{"wait":3,"type"`, `"code":"policy_denied"`, `"code":"quota_spent"`))
 		n.service.before = func(context.Context) error { return api.NewProblem(api.CodePolicyDenied, "no") }

@@ -13,7 +13,7 @@ import (
 var ours = api.Nonce("a nonce of ours")
 
 // A token is fetched once over an attested channel and checked later by somebody who has only the pinned cluster.
-func TestTokenTravels(t *testing.T) {
+func TestTokenIsVerifiedOffline(t *testing.T) {
 	inSite(t, func(s *site) {
 		n := s.node("a:1")
 		c := s.client([]string{"a:1"}, func(cfg *Config) { cfg.Attest = nil })

@@ -16,7 +16,7 @@ func (w *world) verifications() uint64 {
 
 // A client's clock is ahead of the node's, and so is the set that it brings. The set counts from its issue on, also on a channel
 // whose evidence the node knows.
-func TestSetOfTomorrowCountsTomorrow(t *testing.T) {
+func TestFutureSetAppliesFromItsIssueTime(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, nil)
 	q := quote(t, w.platform("one"))
@@ -110,7 +110,7 @@ func TestManyChannelsAtOnce(t *testing.T) {
 }
 
 // A bundle is known by where it lies. Its memory is freed, and another bundle comes to lie there: it is another one.
-func TestOtherBundleAtTheSamePlace(t *testing.T) {
+func TestReusedAddressIsNotTheSameBundle(t *testing.T) {
 	t.Parallel()
 	seen, again := map[uintptr]sliceAddress{}, 0
 	for i := 0; again < 10; i++ {

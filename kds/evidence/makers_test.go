@@ -15,7 +15,7 @@ import (
 )
 
 // The cluster keeps AMD's lists as it keeps Intel's collateral: the newest decides, none comes back, and what a list revokes stays so.
-func TestOtherMakers(t *testing.T) {
+func TestAMDListsAreReplicatedLikeIntelCollateral(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, nil)
 	p := w.platform("one")
@@ -54,7 +54,7 @@ func TestOtherMakers(t *testing.T) {
 
 // While a node of an earlier release is left, nothing goes into the log that it cannot read. A node that is behind still has to believe the members
 // that it hears the rest from.
-func TestOtherMakersWaitForAllNodes(t *testing.T) {
+func TestOtherVendorsAreNotReplicatedUntilAllNodesAreUpdated(t *testing.T) {
 	t.Parallel()
 	src := &amdSource{}
 	w := newWorldAt(t, state.LevelMakers-1, src)
@@ -81,7 +81,7 @@ func TestOtherMakersWaitForAllNodes(t *testing.T) {
 }
 
 // AMD's lists are weeks old, and that is no reason to let every app wait for its service.
-func TestOldListsKeepNobodyWaiting(t *testing.T) {
+func TestOldAMDListsDoNotCauseAQueryPerRequest(t *testing.T) {
 	t.Parallel()
 	src := &amdSource{}
 	w := newWorld(t, src)

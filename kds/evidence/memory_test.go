@@ -10,7 +10,7 @@ import (
 // The same evidence comes again with every request. It is not verified again while the
 // replicated set decides, and is judged all the same: by the time, by the lists, by the
 // collateral that has come since.
-func TestFamiliarEvidenceIsJudgedAnew(t *testing.T) {
+func TestCachedEvidenceIsRecheckedWhenInputsChange(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, nil)
 	p := w.platform("one")
@@ -33,7 +33,7 @@ func TestFamiliarEvidenceIsJudgedAnew(t *testing.T) {
 }
 
 // Platforms that do not exist take no room.
-func TestStrangersAreNotFamiliar(t *testing.T) {
+func TestForgedPlatformsAreNotCached(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, nil)
 	q := bytes.Clone(quote(t, w.platform("one")))

@@ -68,7 +68,7 @@ func TestOutlookIsBounded(t *testing.T) { // not parallel: it counts allocations
 }
 
 // One machine asks with constraints that it makes up. It displaces what is known of itself.
-func TestOneMachineTakesNoRoomOfOthers(t *testing.T) {
+func TestOneMachineCannotEvictOtherSightings(t *testing.T) {
 	t.Parallel()
 	j, start := Judge{outlook: outlook{earlySource: nowhere{}}}, time.Unix(1_800_000_000, 0)
 	see := func(machine byte, asks string, at int) {
@@ -157,7 +157,7 @@ func (s slowOnce) Collateral(ctx context.Context, quote []byte) (*attest.Collate
 }
 
 // A look at the machines waits for its source, and a later look knows more machines. The later one stands.
-func TestTheLaterLookStands(t *testing.T) {
+func TestLaterForecastWins(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, nil)
@@ -180,7 +180,7 @@ func TestTheLaterLookStands(t *testing.T) {
 }
 
 // Whatever is foretold, clients take the reply that it stands in.
-func TestOutlookHasItsForm(t *testing.T) {
+func TestOutlookIsAcceptedByClients(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, nil)
 	w.judge.outlook.earlySource = early{w}
@@ -197,7 +197,7 @@ func TestOutlookHasItsForm(t *testing.T) {
 }
 
 // A warning comes once, outlasts an outage of the source, and ends when its machines are forgotten.
-func TestLifeOfAWarning(t *testing.T) {
+func TestForecastWarnsOnceAndSurvivesAnOutage(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t, nil)
 	var log strings.Builder
@@ -241,7 +241,7 @@ func TestNewEvidenceIsUnseen(t *testing.T) {
 }
 
 // The first level that a machine has not reached gives the day, in whichever order the levels stand.
-func TestInForce(t *testing.T) {
+func TestEstimateRefusalDate(t *testing.T) {
 	t.Parallel()
 	set := &attest.Collateral{TCBInfo: []byte(`{"tcbInfo":{
 		"tcbLevels":[{"tcbDate":"2026-01-01T00:00:00Z"},{"tcbDate":"2023-01-01T00:00:00Z"}],

@@ -52,7 +52,7 @@ func TestGraceOfAnotherPolicy(t *testing.T) {
 }
 
 // Nodes of an earlier release know Intel's evidence.
-func TestIntelWaitsForNobody(t *testing.T) {
+func TestIntelEvidenceNeedsNoNewFeatureLevel(t *testing.T) {
 	t.Parallel()
 	w := newWorldAt(t, state.LevelMakers-1, nil)
 	w.accept("SGX at the level before", quote(t, w.platform("one")), w.bundle(), ForChannel)

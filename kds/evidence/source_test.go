@@ -83,7 +83,7 @@ func TestSourceThatNeverAnswered(t *testing.T) {
 }
 
 // What the source said and the cluster does not hold yet is fresh all the same.
-func TestKeptSetIsFresh(t *testing.T) {
+func TestPendingSetCountsAsFresh(t *testing.T) {
 	t.Parallel()
 	w, src := newSourcedWorld(t)
 	q := quote(t, w.platform("one"))

@@ -480,7 +480,7 @@ func TestRolloutOnAWS(t *testing.T) {
 }
 
 // Each room has two places here. The stranger's instances close each other's connections, and not that of an enclave.
-func TestInstancesOfAStrangerStayInTheirRoom(t *testing.T) {
+func TestAWSInstancesCannotCrowdOutEnclaves(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)

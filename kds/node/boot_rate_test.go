@@ -42,7 +42,7 @@ func TestPaceSlowsAndNeverLocksOut(t *testing.T) {
 	}
 }
 
-func TestPaceIsBounded(t *testing.T) {
+func TestBootRateLimiterMemoryIsBounded(t *testing.T) {
 	t.Parallel()
 	var p bootRateLimiter
 	now := time.Unix(1000, 0)

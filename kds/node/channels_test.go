@@ -125,7 +125,7 @@ func (h *hanging) get(ctx context.Context, quote []byte) (*attest.Collateral, er
 
 // A site without a network goes on with collateral that has run out, as long as the node policy allows. Its files are still not read for each
 // connection.
-func TestOldCollateralIsKeptInHand(t *testing.T) {
+func TestExpiredCollateralIsNotFetchedPerConnection(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		s := newSite(t)

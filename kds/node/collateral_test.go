@@ -340,7 +340,7 @@ func TestRevokedMemberIsCutOff(t *testing.T) {
 }
 
 // With GRACE in the node policy, a node whose source is down goes on showing itself by the bundle in hand for as long as the others take it.
-func TestNodesShowThemselvesInTheGrace(t *testing.T) {
+func TestNodeUsesItsBundleDuringTheGracePeriod(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		s, clock := movedSite(t)

@@ -20,7 +20,7 @@ import (
 )
 
 // A client of three nodes gets a certificate that is valid now, also if one node has started with a clock that is behind.
-func TestANodeThatStartsBehindIssuesNoEndedCertificate(t *testing.T) {
+func TestNodeWithASlowClockIssuesNoExpiredCertificate(t *testing.T) {
 	inFakeTime(t, func(t *testing.T) {
 		s, clock := newSite(t), &offset{}
 		nodes := slices.Clone(s.start("a", "b", "c"))

@@ -53,7 +53,7 @@ func readyz(t *testing.T, n *running) (int, string) {
 }
 
 // Two of three nodes are gone. The third says so, and which page helps, in its log and to the host's probes.
-func TestLostMajorityIsSaid(t *testing.T) {
+func TestLostQuorumIsReported(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
 	s.tune = func(n *Node) { n.tune.supersedeGrace = 200 * time.Millisecond }
@@ -77,7 +77,7 @@ func TestLostMajorityIsSaid(t *testing.T) {
 }
 
 // A power cut restarts all nodes at the same time: none is a member any more, and each waits for the others. Each says so.
-func TestAllRestartedIsSaid(t *testing.T) {
+func TestRestartOfAllNodesIsReported(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
 	before := s.start("a", "b", "c")

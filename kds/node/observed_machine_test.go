@@ -8,7 +8,7 @@ import (
 	"github.com/claviger/claviger/kds/state"
 )
 
-func TestReplayedEntriesAreNoNews(t *testing.T) {
+func TestReplayedEntriesRaiseNoAlarm(t *testing.T) {
 	t.Parallel()
 	var log strings.Builder
 	w := &observedMachine{Machine: state.New(), replica: &replica{id: [32]byte{1}}, log: slog.New(slog.NewTextHandler(&log, nil))}

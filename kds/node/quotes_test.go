@@ -41,7 +41,7 @@ func (s *oneASecond) Quote(_ context.Context, data [64]byte) ([]byte, error) {
 // A crowd of strangers waits behind the members, and those behind who hands over
 // roots. Who gives up costs no quote, and who would not be served in time is told
 // so at once.
-func TestQuotesAreScarce(t *testing.T) {
+func TestQuoteQueueRespectsPrioritiesAndDeadlines(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		tee := &oneASecond{}

@@ -20,7 +20,7 @@ import (
 )
 
 // A node whose source of collateral is away goes on until what it has runs out. Then nobody can verify it, and it says so before that.
-func TestCollateralThatRunsOutIsSaid(t *testing.T) {
+func TestExpiringCollateralIsReported(t *testing.T) {
 	t.Parallel()
 	s, clock := movedSite(t)
 	src := &switched{s: s}
@@ -221,7 +221,7 @@ func (a heldArchive) Sync() error {
 }
 
 // A slot has two servers while its newer boot catches up, and its host decides how long that takes. Their clocks count as one.
-func TestOneSlotSilencesNobody(t *testing.T) {
+func TestClocksOfOneSlotCountOnce(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		s, clock := newSite(t), &offset{}

@@ -19,7 +19,7 @@ import (
 
 // What refused a statement may pass: a survivor that did not answer, a source of collateral that was away. Operators who bring
 // the very same statement again are heard; the file that was refused is not taken twice.
-func TestTheSameApprovalsAreHeardAgain(t *testing.T) {
+func TestRewrittenApprovalsFileIsReadAgain(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	synctest.Test(t, func(t *testing.T) {

@@ -22,7 +22,7 @@ import (
 )
 
 // Text in a revocation list that nobody has signed does not make one node's refusal a verdict.
-func TestTheNameInAListIsNoRevocation(t *testing.T) {
+func TestTextInAnUnsignedCRLIsNotARevocation(t *testing.T) {
 	for _, name := range []string{"somebody", pck.ErrRevoked.Error()} { // the first is the control
 		inFakeTime(t, func(t *testing.T) {
 			key, err := ecdsa.GenerateKey(elliptic.P256(), nil)

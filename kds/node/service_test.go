@@ -192,7 +192,7 @@ func TestFramesAndAStop(t *testing.T) {
 }
 
 // Clients of the first release take a code that they do not know for a final refusal.
-func TestHandshakeRefusalsAreForEverybody(t *testing.T) {
+func TestHandshakeRefusalsUseCodesOfTheFirstRelease(t *testing.T) {
 	t.Parallel()
 	for code, want := range map[api.Code]ratls.Code{api.CodeNoQuorum: "no_quorum", api.CodeNodeOutdated: "bad_request"} {
 		r, ok := errors.AsType[*ratls.RefusedError](asRefusal(api.NewProblem(code, "why")))

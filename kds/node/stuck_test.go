@@ -242,7 +242,7 @@ func TestJoinerThatProvesNothing(t *testing.T) {
 }
 
 // A firewall between the nodes lets TLS pass, and nothing else.
-func TestFirewallThatKnowsTLS(t *testing.T) {
+func TestJoinThroughATLSOnlyFirewall(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	s := newSite(t)

@@ -299,7 +299,7 @@ func (d delayed) inConfiguration(id raftstore.ServerID) bool {
 // A member judges a boot that it has not heard of yet, and its host keeps it from going on until the boot has become a voter and
 // a newer one was admitted to its slot. The answer that it is superseded would be final, and the boot is a voter, whose roots may
 // be the last: it is not given.
-func TestWhoVotesIsNotSuperseded(t *testing.T) {
+func TestVoterIsNeverRefusedAsSuperseded(t *testing.T) {
 	t.Parallel()
 	inFakeTime(t, func(t *testing.T) {
 		s := newSite(t)

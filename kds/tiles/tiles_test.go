@@ -19,7 +19,7 @@ import (
 )
 
 // What is published is read by a client that others have written for logs of this form, over HTTP, at every size.
-func TestPublishedForOthers(t *testing.T) {
+func TestThirdPartyClientReadsThePublishedLog(t *testing.T) {
 	t.Parallel()
 	p, l := newPublisher(t), &log{}
 	server := httptest.NewServer(http.FileServer(http.Dir(p.Dir)))

@@ -27,7 +27,7 @@ func (t *tail) Leaves(from uint64) (uint64, [][32]byte) {
 	return from, leaves
 }
 
-func TestLedger(t *testing.T) {
+func TestLeavesAreServedFromMemoryAndDisk(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "data")
 	boot := func(machine *tail) *Leaves {

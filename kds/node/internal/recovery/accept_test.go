@@ -162,7 +162,7 @@ func TestFates(t *testing.T) {
 }
 
 // Operators accept a loss in words. Archives that were closed then may show another one, and their words are not about that.
-func TestWordsAreAboutTheLossThatWasShown(t *testing.T) {
+func TestOnlyTheReportedLossIsAccepted(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	r := w.recover(w.left(a, 1, 1, 3), w.left(b, 1, 1, 2))

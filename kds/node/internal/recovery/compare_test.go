@@ -73,7 +73,7 @@ func TestForkThatAnotherHistoryShows(t *testing.T) {
 }
 
 // What cannot be used is no loss, unless it shows that more was written than the source has.
-func TestLossBesideWhatCannotBeUsed(t *testing.T) {
+func TestUnusableHistoryIsALossOnlyIfItIsNewer(t *testing.T) {
 	t.Parallel()
 	source := &History{Server: api.ID{1}, Epoch: 2, End: End{Index: 5, Term: 3}}
 	for name, x := range map[string]struct {

@@ -211,7 +211,7 @@ func TestProofsAreKept(t *testing.T) {
 }
 
 // What an earlier look has proved is added unless it is there: one that differs in anything is another one.
-func TestKeepTellsProofsApart(t *testing.T) {
+func TestMergeKeepsDistinctProofs(t *testing.T) {
 	t.Parallel()
 	old := api.Receipt{TreeSize: 1, RootHash: api.ID{1}, Epoch: 1}
 	size, root, epoch := old, old, old

@@ -88,7 +88,7 @@ func TestChainBehindASnapshot(t *testing.T) {
 	}
 }
 
-func TestLogsOfNothing(t *testing.T) {
+func TestUnusableLogsAreRefused(t *testing.T) {
 	t.Parallel()
 	g, id := genesis(t)
 	first := encode(t, g)
