@@ -11,9 +11,9 @@ import (
 	"github.com/claviger/claviger/policy"
 )
 
-// Alternative is one way to satisfy a policy. It names code in an SGX enclave, a TD or an SEV-SNP guest, and the acceptable TCB of
-// the platform. If PCRs is set, it names a VM on Azure. TDX or SNP then describes the VM's paravisor. NitroTPM and Nitro
-// name code on AWS, and no other field goes with them.
+// Alternative is one way to satisfy a policy. It names the code in an SGX enclave, a TD or an SEV-SNP guest, and the
+// acceptable TCB of the platform. If PCRs is set, the alternative names a VM on Azure, and TDX or SNP describes the
+// VM's paravisor. NitroTPM and Nitro name code on AWS, and cannot be combined with any other field.
 type Alternative struct {
 	SGX  *SGX  `json:"sgx,omitempty" yaml:"sgx,omitempty,flow"`
 	TDX  *TDX  `json:"tdx,omitempty" yaml:"tdx,omitempty,flow"`
@@ -61,18 +61,27 @@ type TCB struct {
 	MaxAge        string   `json:"max_age,omitempty" yaml:"max_age,omitempty"`               // maximum age of the TCB info, such as P14D
 }
 
-// tokenFields pairs each measurement field with its token in an inline constraint. So policies and constraints are parsed and
-// judged by the same code.
-func (t *TDX) tokenFields() []struct {
+// tdxField pairs a measurement field of a TDX alternative with its token in an inline constraint.
+type tdxField struct {
 	token string
 	value *string
-} {
-	return []struct {
-		token string
-		value *string
-	}{
-		{"TD", &t.MRTD}, {"RTMR0", &t.RTMR0}, {"RTMR1", &t.RTMR1}, {"RTMR2", &t.RTMR2}, {"RTMR3", &t.RTMR3}, {"SEAM", &t.SEAMSigner},
-		{"MRCONFIGID", &t.ConfigID}, {"MROWNER", &t.Owner}, {"MROWNERCONFIG", &t.OwnerConfig}, {"SERVICETD", &t.ServiceTD}, {"XFAM", &t.XFAM},
+}
+
+// tokenFields returns all measurement fields with their tokens. An alternative is converted into an inline constraint,
+// so that the same code parses and evaluates both policies and constraints.
+func (t *TDX) tokenFields() []tdxField {
+	return []tdxField{
+		{"TD", &t.MRTD},
+		{"RTMR0", &t.RTMR0},
+		{"RTMR1", &t.RTMR1},
+		{"RTMR2", &t.RTMR2},
+		{"RTMR3", &t.RTMR3},
+		{"SEAM", &t.SEAMSigner},
+		{"MRCONFIGID", &t.ConfigID},
+		{"MROWNER", &t.Owner},
+		{"MROWNERCONFIG", &t.OwnerConfig},
+		{"SERVICETD", &t.ServiceTD},
+		{"XFAM", &t.XFAM},
 	}
 }
 
@@ -81,10 +90,12 @@ func normalizeHex(s string) string {
 	return strings.TrimPrefix(strings.ToLower(strings.TrimSpace(s)), "0x")
 }
 
+// normalForm returns the alternative in canonical form. It does not change the values that the receiver points to.
 func (a Alternative) normalForm() Alternative {
 	if a.SGX != nil {
 		x := *a.SGX
-		x.Enclave, x.Signer = normalizeHex(x.Enclave), normalizeHex(x.Signer)
+		x.Enclave = normalizeHex(x.Enclave)
+		x.Signer = normalizeHex(x.Signer)
 		a.SGX = &x
 	}
 	if a.TDX != nil {
@@ -96,8 +107,11 @@ func (a Alternative) normalForm() Alternative {
 	}
 	if a.SNP != nil {
 		x := *a.SNP
-		x.Measurement, x.IDKey, x.HostData = normalizeHex(x.Measurement), normalizeHex(x.IDKey), normalizeHex(x.HostData)
-		x.Processors, x.MinTCB = toLowerAll(x.Processors), toLowerAll(x.MinTCB)
+		x.Measurement = normalizeHex(x.Measurement)
+		x.IDKey = normalizeHex(x.IDKey)
+		x.HostData = normalizeHex(x.HostData)
+		x.Processors = normalizeNames(x.Processors)
+		x.MinTCB = normalizeNames(x.MinTCB)
 		a.SNP = &x
 	}
 	if a.PCRs != nil {
@@ -105,17 +119,21 @@ func (a Alternative) normalForm() Alternative {
 		for n, value := range *a.PCRs {
 			pcrs[n] = normalizeHex(value)
 		}
-		if a.PCRs = &pcrs; len(pcrs) == 0 {
+		a.PCRs = &pcrs
+		if len(pcrs) == 0 {
 			a.PCRs = nil
 		}
 	}
 	if a.TCB != nil {
 		x := *a.TCB
-		x.Accept, x.Advisories, x.MaxAge = orNil(x.Accept), orNil(slices.Clone(x.Advisories)), strings.TrimSpace(x.MaxAge)
+		x.Accept = orNil(x.Accept)
+		x.MaxAge = strings.TrimSpace(x.MaxAge)
+		x.Advisories = orNil(slices.Clone(x.Advisories))
 		for i, s := range x.Advisories {
 			x.Advisories[i] = strings.TrimSpace(s)
 		}
-		if a.TCB = &x; reflect.ValueOf(x).IsZero() {
+		a.TCB = &x
+		if reflect.ValueOf(x).IsZero() {
 			a.TCB = nil
 		}
 	}
@@ -125,10 +143,11 @@ func (a Alternative) normalForm() Alternative {
 
 func (a *Alternative) equal(b *Alternative) bool { return reflect.DeepEqual(a, b) }
 
+// check returns the first fault of an alternative. An alternative that is not in canonical form is invalid.
 func (a *Alternative) check() error {
 	kinds := 0
-	for _, there := range []bool{a.SGX != nil, a.TDX != nil, a.SNP != nil, a.NitroTPM != nil, a.Nitro != nil} {
-		if there {
+	for _, isSet := range []bool{a.SGX != nil, a.TDX != nil, a.SNP != nil, a.NitroTPM != nil, a.Nitro != nil} {
+		if isSet {
 			kinds++
 		}
 	}
@@ -138,6 +157,7 @@ func (a *Alternative) check() error {
 	case kinds > 1:
 		return fmt.Errorf("these are two alternatives: write each of sgx, tdx, snp, nitro_tpm and nitro as a separate list item")
 	}
+
 	if err := a.checkAWS(); err != nil {
 		return err
 	}
@@ -156,6 +176,7 @@ func (a *Alternative) check() error {
 			return fmt.Errorf("tcb: %w", err)
 		}
 	}
+
 	c, err := a.toConstraint()
 	if err != nil {
 		return err
@@ -236,7 +257,8 @@ func (a *Alternative) toConstraint() (policy.Constraint, error) {
 			tokens = append(tokens, "ADVISORY:"+s)
 		}
 	}
-	// White space separates tokens. A value with white space could let in code that no field of the document names.
+	// White space separates tokens, so a value with white space could inject tokens. These could allow code that no
+	// field of the document names.
 	for _, token := range tokens {
 		if strings.ContainsFunc(token, unicode.IsSpace) {
 			return policy.Constraint{}, fmt.Errorf("%.80q: a value must not contain white space", token)

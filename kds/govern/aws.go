@@ -7,7 +7,7 @@ import (
 	"strings"
 )
 
-// NitroTPM names an EC2 instance by the SHA-384 registers that measure what it booted. All of them are required.
+// NitroTPM names an EC2 instance by the SHA-384 measurement registers that record what it booted. All are required.
 type NitroTPM struct {
 	PCR2  string `json:"pcr2" yaml:"pcr2"`   // UEFI drivers
 	PCR4  string `json:"pcr4" yaml:"pcr4"`   // boot loader and kernel
@@ -17,7 +17,7 @@ type NitroTPM struct {
 	PCR12 string `json:"pcr12" yaml:"pcr12"` // command lines from outside the image
 }
 
-// Nitro names a Nitro Enclave by its registers.
+// Nitro names a Nitro Enclave by its measurement registers.
 type Nitro struct {
 	PCR0 string `json:"pcr0" yaml:"pcr0"`                     // the whole image
 	PCR1 string `json:"pcr1" yaml:"pcr1"`                     // kernel and boot
@@ -31,25 +31,32 @@ type awsRegister struct {
 	value       *string
 }
 
-// awsRegisters returns the registers of the alternative's AWS kinds.
+// awsRegisters returns the measurement registers of the fields NitroTPM and Nitro, if these are set.
 func (a *Alternative) awsRegisters() (list []awsRegister) {
 	if x := a.NitroTPM; x != nil {
 		list = []awsRegister{
-			{"PCR2", "NITROTPM_PCR2", &x.PCR2}, {"PCR4", "NITROTPM", &x.PCR4}, {"PCR8", "NITROTPM_PCR8", &x.PCR8},
-			{"PCR9", "NITROTPM_PCR9", &x.PCR9}, {"PCR11", "NITROTPM_PCR11", &x.PCR11}, {"PCR12", "NITROTPM_PCR12", &x.PCR12},
+			{"PCR2", "NITROTPM_PCR2", &x.PCR2},
+			{"PCR4", "NITROTPM", &x.PCR4},
+			{"PCR8", "NITROTPM_PCR8", &x.PCR8},
+			{"PCR9", "NITROTPM_PCR9", &x.PCR9},
+			{"PCR11", "NITROTPM_PCR11", &x.PCR11},
+			{"PCR12", "NITROTPM_PCR12", &x.PCR12},
 		}
 	}
 	if x := a.Nitro; x != nil {
-		list = append(list, []awsRegister{
-			{"PCR0", "NITRO", &x.PCR0}, {"PCR1", "NITRO_PCR1", &x.PCR1}, {"PCR2", "NITRO_PCR2", &x.PCR2}, {"PCR3", "NITRO_PCR3", &x.PCR3},
-		}...)
+		list = append(list,
+			awsRegister{"PCR0", "NITRO", &x.PCR0},
+			awsRegister{"PCR1", "NITRO_PCR1", &x.PCR1},
+			awsRegister{"PCR2", "NITRO_PCR2", &x.PCR2},
+			awsRegister{"PCR3", "NITRO_PCR3", &x.PCR3},
+		)
 	}
 	return list
 }
 
 func (a *Alternative) onAWS() bool { return a.NitroTPM != nil || a.Nitro != nil }
 
-// normalizeAWS replaces the AWS kinds by copies in canonical form.
+// normalizeAWS replaces the fields NitroTPM and Nitro with copies in canonical form.
 func (a *Alternative) normalizeAWS() {
 	if a.NitroTPM != nil {
 		a.NitroTPM = new(*a.NitroTPM)
@@ -71,7 +78,8 @@ func (a *Alternative) awsTokens() (tokens []string) {
 	return tokens
 }
 
-// checkAWS refuses faults that the inline constraint would not show, or would show under other names.
+// checkAWS reports the faults that the parser of inline constraints would miss, or would report with token names
+// instead of the document's field names.
 func (a *Alternative) checkAWS() error {
 	for _, r := range a.awsRegisters() {
 		if *r.value == "" && r.name != "PCR3" {
@@ -84,7 +92,7 @@ func (a *Alternative) checkAWS() error {
 	return nil
 }
 
-func (a *Alternative) awsInWords() string {
+func (a *Alternative) describeAWS() string {
 	parts := []string{"EC2 instances with NitroTPM and"}
 	if a.Nitro != nil {
 		parts = []string{"Nitro Enclaves with"}

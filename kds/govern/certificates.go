@@ -13,7 +13,7 @@ import (
 const (
 	DefaultLifetime = 24 * time.Hour
 	MinLifetime     = 5 * time.Second
-	MaxLifetime     = 7 * 24 * time.Hour // a build that is shut out can use its certificate for up to this long
+	MaxLifetime     = 7 * 24 * time.Hour // a revoked build can use its certificate for up to this long
 	maxDNSNames     = 32
 )
 
@@ -74,7 +74,7 @@ func (c *Certificates) check() error {
 	return err
 }
 
-// Within returns nil if a team may use all DNS names. The receiver may be nil.
+// Within returns nil if the team is allowed to use all of the DNS names. The receiver may be nil.
 func (c *Certificates) Within(team *api.TeamRights) error {
 	for _, name := range c.Names() {
 		if !team.MayUse(name) {
@@ -84,7 +84,7 @@ func (c *Certificates) Within(team *api.TeamRights) error {
 	return nil
 }
 
-func (c *Certificates) inWords() string {
+func (c *Certificates) describe() string {
 	text := "have no DNS name"
 	if names := c.Names(); len(names) > 0 {
 		text = "name " + strings.Join(names, ", ")

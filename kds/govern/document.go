@@ -2,7 +2,6 @@ package govern
 
 import (
 	"bytes"
-	"cmp"
 	"encoding/base64"
 	"errors"
 	"fmt"
@@ -40,7 +39,7 @@ type Document struct {
 	Certificates *Certificates `json:"certificates,omitempty" yaml:"certificates,omitempty"`
 }
 
-// Values of Document.Freshness. They specify how evidence must be bound.
+// Values of Document.Freshness. They specify what the evidence must be bound to.
 const (
 	FreshChannel = "channel" // evidence must be bound to its connection; the default
 	FreshKey     = "key"     // evidence may also be bound to the app's TLS key, as in EGo; it may then be as old as that key
@@ -63,8 +62,9 @@ type Approvers struct {
 	Keys      []string `json:"keys" yaml:"keys"`           // public SSH keys, as in authorized_keys
 }
 
-func documentError(place, format string, args ...any) error {
-	return fmt.Errorf("%w: %s: %s", ErrDocument, place, fmt.Sprintf(format, args...))
+// documentError returns an ErrDocument about one field of the document.
+func documentError(field, format string, args ...any) error {
+	return fmt.Errorf("%w: %s: %s", ErrDocument, field, fmt.Sprintf(format, args...))
 }
 
 // Normal returns the document in canonical form, with lower-case hexadecimal and single spaces in keys. It also runs Check.
@@ -86,22 +86,25 @@ func (d *Document) Normal() (*Document, error) {
 	for i := range n.Keys {
 		n.Keys[i].Purposes = orNil(n.Keys[i].Purposes)
 	}
+
 	var err error
-	if n.Approvers.Keys, err = normalKeys("approvers.keys", d.Approvers.Keys); err != nil {
+	n.Approvers.Keys, err = normalKeys("approvers.keys", d.Approvers.Keys)
+	if err != nil {
 		return nil, err
 	}
-	if n.Writers, err = normalKeys("writers", d.Writers); err != nil {
+	n.Writers, err = normalKeys("writers", d.Writers)
+	if err != nil {
 		return nil, err
 	}
 	return &n, n.Check()
 }
 
-// normalKeys returns public SSH keys in canonical form.
-func normalKeys(place string, list []string) (normal []string, err error) {
+// normalKeys returns public SSH keys in canonical form. An error names the given field of the document.
+func normalKeys(field string, list []string) (normal []string, err error) {
 	for i, text := range list {
 		key, err := ParseKey(text)
 		if err != nil {
-			return nil, documentError(fmt.Sprintf("%s, entry %d", place, i+1), "%v", err)
+			return nil, documentError(fmt.Sprintf("%s, entry %d", field, i+1), "%v", err)
 		}
 		normal = append(normal, key.String())
 	}
@@ -150,7 +153,13 @@ func (d *Document) Check() error {
 	if len(d.Writers) > MaxApprovers {
 		return documentError("writers", "%d keys, the limit is %d", len(d.Writers), MaxApprovers)
 	}
-	return cmp.Or(d.Approvers.check(), checkKeys("writers", d.Writers), d.Certificates.check())
+	if err := d.Approvers.check(); err != nil {
+		return err
+	}
+	if err := checkKeys("writers", d.Writers); err != nil {
+		return err
+	}
+	return d.Certificates.check()
 }
 
 // HasSecretsOrCertificates reports whether a document has fields that need feature level 14.
@@ -165,8 +174,8 @@ func SplitName(s string) (team, name string, ok bool) {
 }
 
 func (k *KeyRule) check() error {
-	begin, _ := strings.CutSuffix(k.Name, "*")
-	if (k.Name != "*" && !api.ValidName(begin)) || strings.Contains(begin, "*") {
+	prefix, _ := strings.CutSuffix(k.Name, "*")
+	if (k.Name != "*" && !api.ValidName(prefix)) || strings.Contains(prefix, "*") {
 		return fmt.Errorf("name %.80q: write the name of a key, or a prefix followed by *", k.Name)
 	}
 	for i, p := range k.Purposes {
@@ -181,8 +190,10 @@ func (k *KeyRule) check() error {
 }
 
 func (k *KeyRule) coversKey(name, purpose string) bool {
-	begin, open := strings.CutSuffix(k.Name, "*")
-	return (name == begin || (open && strings.HasPrefix(name, begin))) && (len(k.Purposes) == 0 || slices.Contains(k.Purposes, purpose))
+	prefix, isWildcard := strings.CutSuffix(k.Name, "*")
+	nameMatches := name == prefix || (isWildcard && strings.HasPrefix(name, prefix))
+	purposeMatches := len(k.Purposes) == 0 || slices.Contains(k.Purposes, purpose)
+	return nameMatches && purposeMatches
 }
 
 func (a *Approvers) check() error {
@@ -195,37 +206,37 @@ func (a *Approvers) check() error {
 	return checkKeys("approvers.keys", a.Keys)
 }
 
-// checkKeys accepts only distinct public SSH keys in canonical form.
-func checkKeys(place string, list []string) error {
+// checkKeys accepts only distinct public SSH keys in canonical form. An error names the given field of the document.
+func checkKeys(field string, list []string) error {
 	var seen []string
 	for i, text := range list {
 		key, err := ParseKey(text)
 		if err != nil {
-			return documentError(fmt.Sprintf("%s, entry %d", place, i+1), "%v", err)
+			return documentError(fmt.Sprintf("%s, entry %d", field, i+1), "%v", err)
 		}
 		if key.String() != text {
-			return documentError(fmt.Sprintf("%s, entry %d", place, i+1), "write %q", key)
+			return documentError(fmt.Sprintf("%s, entry %d", field, i+1), "write %q", key)
 		}
 		if slices.Contains(seen, string(key.Wire)) {
-			return documentError(place, "%s appears twice; each key counts only once", key.Fingerprint())
+			return documentError(field, "%s appears twice; each key counts only once", key.Fingerprint())
 		}
 		seen = append(seen, string(key.Wire))
 	}
 	return nil
 }
 
-// Find returns the approver with this key, as the document writes it.
+// Find looks up an approver by the binary form of the key. It returns the key's text in the document.
 func (a *Approvers) Find(wire []byte) (text string, ok bool) {
 	for _, text := range a.Keys {
-		if bytes.Equal(wireOf(text), wire) {
+		if bytes.Equal(decodeKeyText(text), wire) {
 			return text, true
 		}
 	}
 	return "", false
 }
 
-// wireOf converts a key from its canonical text to its binary form.
-func wireOf(text string) []byte {
+// decodeKeyText converts a key from its canonical text to its binary form. It returns nil for a malformed text.
+func decodeKeyText(text string) []byte {
 	fields := strings.Fields(text)
 	if len(fields) < 2 {
 		return nil
@@ -240,10 +251,10 @@ func wireOf(text string) []byte {
 // checkFixedRules checks the fields that the state machine relies on. Unlike Check, it uses no parser of constraints or keys, so
 // that every build gives the same answer for ever.
 func (d *Document) checkFixedRules() error {
-	_, _, named := SplitName(d.Policy)
+	_, _, validName := SplitName(d.Policy)
 	a := &d.Approvers
 	switch {
-	case !named:
+	case !validName:
 		return documentError("policy", "%.80q is not a name", d.Policy)
 	case len(d.Allow) > MaxAlternatives || len(d.Keys) > MaxKeyRules || len(a.Keys) > MaxApprovers:
 		return documentError("allow, keys, approvers", "too many")
@@ -251,8 +262,9 @@ func (d *Document) checkFixedRules() error {
 		return documentError("approvers.threshold", "%d of %d keys", a.Threshold, len(a.Keys))
 	}
 	for i, text := range a.Keys {
-		wire := wireOf(text)
-		if at := slices.IndexFunc(a.Keys, func(other string) bool { return bytes.Equal(wireOf(other), wire) }); len(wire) == 0 || at != i {
+		wire := decodeKeyText(text)
+		first := slices.IndexFunc(a.Keys, func(other string) bool { return bytes.Equal(decodeKeyText(other), wire) })
+		if len(wire) == 0 || first != i {
 			return documentError("approvers.keys", "entry %d is not a key, or appears twice", i+1)
 		}
 	}

@@ -21,16 +21,20 @@ const Namespace = "claviger-v1"
 
 // Limits of keys and signatures, in bytes.
 const (
-	MaxSignature = 1 << 10
-	maxKey       = 1 << 10
-	maxComment   = 64
+	MaxSignature     = 1 << 10
+	maxSignatureFile = 8 * MaxSignature // leaves room for the armor and for other text encodings
+	maxKey           = 1 << 10
+	maxComment       = 64
 )
 
 // ErrSignature means that a signature is malformed or invalid.
 var ErrSignature = errors.New("signature refused")
 
 // allowedKeyTypes leaves out RSA, because nobody needs a new RSA key and its signatures are long.
-var allowedKeyTypes = []string{ssh.KeyAlgoED25519, ssh.KeyAlgoSKED25519, ssh.KeyAlgoECDSA256, ssh.KeyAlgoECDSA384, ssh.KeyAlgoECDSA521, ssh.KeyAlgoSKECDSA256}
+var allowedKeyTypes = []string{
+	ssh.KeyAlgoED25519, ssh.KeyAlgoSKED25519,
+	ssh.KeyAlgoECDSA256, ssh.KeyAlgoECDSA384, ssh.KeyAlgoECDSA521, ssh.KeyAlgoSKECDSA256,
+}
 
 // Key is a public SSH key.
 type Key struct {
@@ -62,10 +66,10 @@ func ParseKey(text string) (Key, error) {
 	case len(comment) > maxComment || !isPrintable(comment):
 		return Key{}, fmt.Errorf("the comment %.80q must be printable, with at most %d bytes", comment, maxComment)
 	}
-	return Key{key.Marshal(), strings.Join(strings.Fields(comment), " "), key}, nil
+	return Key{Wire: key.Marshal(), Comment: strings.Join(strings.Fields(comment), " "), key: key}, nil
 }
 
-// isPrintable is false for text with characters that an approver would not see.
+// isPrintable reports whether s is valid UTF-8, and has no characters that an approver could not see.
 func isPrintable(s string) bool {
 	return utf8.ValidString(s) && strings.IndexFunc(s, func(r rune) bool { return !unicode.IsPrint(r) }) < 0
 }
@@ -96,7 +100,7 @@ func ParseWire(wire []byte) (Key, error) {
 
 // ParseSignature parses a signature file of ssh-keygen, or the binary content of such a file. It returns the binary form.
 func ParseSignature(raw []byte) ([]byte, error) {
-	if len(raw) > 8*MaxSignature {
+	if len(raw) > maxSignatureFile {
 		return nil, fmt.Errorf("%w: %d bytes", ErrSignature, len(raw))
 	}
 	if !bytes.HasPrefix(raw, []byte("SSHSIG")) {

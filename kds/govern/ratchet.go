@@ -7,10 +7,10 @@ import (
 	"slices"
 )
 
-// MaxFloors bounds the products whose security versions are remembered for one policy.
+// MaxFloors is the maximum number of products whose minimum security versions are remembered for one policy.
 const MaxFloors = 256
 
-// Reasons why a document may not follow another.
+// Reasons why a document may not replace the previous one.
 var (
 	ErrFrozen  = errors.New("the policy is frozen: its document cannot be changed")
 	ErrRatchet = errors.New("min_svn cannot be lowered: a revoked build stays revoked")
@@ -29,12 +29,12 @@ func compareFloors(a, b Floor) int {
 	return cmp.Or(cmp.Compare(a.Signer, b.Signer), cmp.Compare(a.Product, b.Product))
 }
 
-// signerFloor returns the floor of an alternative that names a signer. For SEV-SNP guests, Floor.Signer is the first half of the
-// key's digest.
-func (a *Alternative) signerFloor() (f Floor, signed bool) {
-	const half = 64
-	if x := a.SNP; x != nil && len(x.IDKey) > half {
-		return Floor{Signer: x.IDKey[:half], MinSVN: x.MinGuestSVN}, true
+// signerFloor returns the floor of an alternative that names a signer. For other alternatives it returns false. For
+// SEV-SNP guests, Floor.Signer is the first half of the digest of the ID key.
+func (a *Alternative) signerFloor() (f Floor, namesSigner bool) {
+	const signerDigits = 64 // the length of MRSIGNER in hex
+	if x := a.SNP; x != nil && len(x.IDKey) > signerDigits {
+		return Floor{Signer: x.IDKey[:signerDigits], MinSVN: x.MinGuestSVN}, true
 	}
 	if x := a.SGX; x != nil && x.Signer != "" && x.Product != nil {
 		return Floor{Signer: x.Signer, Product: *x.Product, MinSVN: x.MinSVN}, true
@@ -45,8 +45,8 @@ func (a *Alternative) signerFloor() (f Floor, signed bool) {
 // lowestFloors returns each product's lowest version over all alternatives, sorted.
 func (d *Document) lowestFloors() (list []Floor) {
 	for i := range d.Allow {
-		f, signed := d.Allow[i].signerFloor()
-		if !signed {
+		f, namesSigner := d.Allow[i].signerFloor()
+		if !namesSigner {
 			continue
 		}
 		at, found := slices.BinarySearchFunc(list, f, compareFloors)
@@ -74,7 +74,8 @@ func (d *Document) Follow(old *Document, floors []Floor) ([]Floor, error) {
 		case !found:
 			next = slices.Insert(next, at, f)
 		case f.MinSVN < next[at].MinSVN:
-			return nil, fmt.Errorf("%w: product %d of signer %s is at %d, the document says %d", ErrRatchet, f.Product, f.Signer, next[at].MinSVN, f.MinSVN)
+			return nil, fmt.Errorf("%w: product %d of signer %s is at %d, the document says %d",
+				ErrRatchet, f.Product, f.Signer, next[at].MinSVN, f.MinSVN)
 		}
 		next[at].MinSVN = f.MinSVN
 	}

@@ -11,10 +11,10 @@ import (
 	"github.com/claviger/claviger/policy"
 )
 
-// Rules are a document prepared for judging evidence. They are safe for concurrent use.
+// Rules are a document that has been prepared for evaluating evidence. They are safe for concurrent use.
 type Rules struct {
 	*Document
-	constraints []policy.Constraint // one for each alternative; zero if it is invalid
+	constraints []policy.Constraint // one for each alternative; zero if the alternative is invalid
 	floors      []Floor             // see Above
 }
 
@@ -26,8 +26,8 @@ func (d *Document) Rules() (*Rules, error) {
 	return d.Enforce().Above(d.lowestFloors()), nil
 }
 
-// Enforce prepares a document that is in force. Its approvers may have signed an alternative that Check refuses today. Such an
-// alternative lets nobody in, and the others still count.
+// Enforce prepares a document that is already in force, without checking it. Its approvers may have signed an
+// alternative that Check refuses today. Such an alternative matches no evidence, and the others still apply.
 func (d *Document) Enforce() *Rules {
 	r := &Rules{Document: d, constraints: make([]policy.Constraint, len(d.Allow))}
 	for i := range d.Allow {
@@ -57,7 +57,12 @@ func (a *Alternative) checkedConstraint() (policy.Constraint, error) {
 func (r *Rules) Admit(v *attest.Verified, now time.Time) error {
 	denied := &policy.Denied{}
 	if len(r.Allow) == 0 {
-		denied.Failures = []policy.Failure{{Clause: "allow", Want: "an alternative", Got: "none", Hint: "the policy allows no builds yet; ask its approvers to run 'claviger policy allow'"}}
+		denied.Failures = []policy.Failure{{
+			Clause: "allow",
+			Want:   "an alternative",
+			Got:    "none",
+			Hint:   "the policy allows no builds yet; ask its approvers to run 'claviger policy allow'",
+		}}
 	}
 	for i := range r.Allow {
 		failures := r.failedClauses(i, v, now)
@@ -72,22 +77,29 @@ func (r *Rules) Admit(v *attest.Verified, now time.Time) error {
 	return denied
 }
 
-// Knows reports whether the evidence satisfies an alternative that names all of the code. An alternative with firmware_only_unsafe
-// does not count, because it lets in any kernel.
+// Knows reports whether the evidence satisfies an alternative that names all of the code. An alternative with
+// firmware_only_unsafe does not count, because it allows any kernel.
 func (r *Rules) Knows(v *attest.Verified, now time.Time) bool {
 	for i := range r.Allow {
 		a := &r.Allow[i]
-		if (a.TDX == nil || !a.TDX.FirmwareOnly) && (a.SNP == nil || !a.SNP.FirmwareOnly) && len(r.failedClauses(i, v, now)) == 0 {
+		firmwareOnly := (a.TDX != nil && a.TDX.FirmwareOnly) || (a.SNP != nil && a.SNP.FirmwareOnly)
+		if !firmwareOnly && len(r.failedClauses(i, v, now)) == 0 {
 			return true
 		}
 	}
 	return false
 }
 
+// failedClauses returns the clauses of alternative i that the evidence does not satisfy.
 func (r *Rules) failedClauses(i int, v *attest.Verified, now time.Time) []policy.Failure {
 	if r.constraints[i].IsZero() {
 		_, err := r.Allow[i].checkedConstraint()
-		return []policy.Failure{{Clause: "allow", Want: "a valid alternative", Got: fmt.Sprint(err), Hint: "ask the policy's approvers to correct it"}}
+		return []policy.Failure{{
+			Clause: "allow",
+			Want:   "a valid alternative",
+			Got:    fmt.Sprint(err),
+			Hint:   "ask the policy's approvers to correct it",
+		}}
 	}
 	var failures []policy.Failure
 	if err := r.constraints[i].Check(v, now); err != nil {
@@ -111,25 +123,41 @@ func (r *Rules) checkFloor(c *attest.SGXClaims) []policy.Failure {
 	if c == nil {
 		return nil
 	}
-	at, found := slices.BinarySearchFunc(r.floors, Floor{Signer: hex.EncodeToString(c.MRSigner[:]), Product: c.ISVProdID}, compareFloors)
+	product := Floor{Signer: hex.EncodeToString(c.MRSigner[:]), Product: c.ISVProdID}
+	at, found := slices.BinarySearchFunc(r.floors, product, compareFloors)
 	if !found || c.ISVSVN >= r.floors[at].MinSVN {
 		return nil
 	}
-	return []policy.Failure{{Clause: "min_svn", Want: fmt.Sprintf("ISVSVN of at least %d", r.floors[at].MinSVN), Got: fmt.Sprintf("ISVSVN %d", c.ISVSVN),
-		Hint: "the policy has revoked this build permanently, even if it is listed by measurement; run a newer one"}}
+	return []policy.Failure{{
+		Clause: "min_svn",
+		Want:   fmt.Sprintf("ISVSVN of at least %d", r.floors[at].MinSVN),
+		Got:    fmt.Sprintf("ISVSVN %d", c.ISVSVN),
+		Hint:   "the policy has revoked this build permanently, even if it is listed by measurement; run a newer one",
+	}}
 }
 
-// checkStatus compares a platform's status with the Accept list. An inline constraint checks only the level of a status.
+// checkStatus compares a platform's TCB status with the Accept list. The alternative's inline constraint cannot do
+// that, because it checks only the security level of a status.
 func (t *TCB) checkStatus(c attest.TCBClaims) []policy.Failure {
 	status := string(c.Status)
-	if len(t.Accept) == 0 || slices.Contains(t.Accept, status) || !slices.Contains(policy.Acceptable(), c.Status) {
+	if len(t.Accept) == 0 || slices.Contains(t.Accept, status) {
 		return nil
 	}
-	return []policy.Failure{{Clause: "tcb.accept", Want: strings.Join(t.Accept, " or "), Got: status, Advisories: c.Advisories, TCBDate: c.Date,
-		Hint: "the policy does not accept the platform's TCB status; update its firmware and microcode, or ask the approvers to add the status"}}
+	if !slices.Contains(policy.Acceptable(), c.Status) { // the inline constraint has already reported this status
+		return nil
+	}
+	return []policy.Failure{{
+		Clause:     "tcb.accept",
+		Want:       strings.Join(t.Accept, " or "),
+		Got:        status,
+		Advisories: c.Advisories,
+		TCBDate:    c.Date,
+		Hint:       "the policy does not accept the platform's TCB status; update its firmware and microcode, or ask the approvers to add the status",
+	}}
 }
 
-// Covers decides whether the policy has a key of that name and purpose. It returns nil or a *policy.Denied.
+// Covers decides whether the policy allows requests for a key of this name and purpose. It returns nil or a
+// *policy.Denied.
 func (d *Document) Covers(name, purpose string) error {
 	if len(d.Keys) == 0 || slices.ContainsFunc(d.Keys, func(k KeyRule) bool { return k.coversKey(name, purpose) }) {
 		return nil
@@ -138,12 +166,16 @@ func (d *Document) Covers(name, purpose string) error {
 	for i := range d.Keys {
 		rules[i] = d.Keys[i].String()
 	}
-	return &policy.Denied{Failures: []policy.Failure{{Clause: "keys", Want: strings.Join(rules, ", or "), Got: name + " for " + purpose,
-		Hint: "the policy has no rule for this key; ask for another key, or ask its approvers to add a rule"}}}
+	return &policy.Denied{Failures: []policy.Failure{{
+		Clause: "keys",
+		Want:   strings.Join(rules, ", or "),
+		Got:    name + " for " + purpose,
+		Hint:   "the policy has no rule for this key; ask for another key, or ask its approvers to add a rule",
+	}}}
 }
 
-// Fresh refuses evidence that is bound to a TLS key instead of its connection, unless the document allows that. It checks no time.
-// It returns nil or a *policy.Denied.
+// Fresh refuses evidence that is bound to a TLS key instead of its connection, unless the document allows that. It does
+// not look at any timestamp. It returns nil or a *policy.Denied.
 func (d *Document) Fresh(keyBound bool) error {
 	if !keyBound || d.Freshness == FreshKey {
 		return nil
@@ -154,8 +186,12 @@ func (d *Document) Fresh(keyBound bool) error {
 // NotFresh returns the refusal of evidence that is bound to a TLS key. Its hint suggests another client, or the remedy that the
 // argument describes.
 func NotFresh(otherwise string) error {
-	return &policy.Denied{Failures: []policy.Failure{{Clause: "freshness", Want: "evidence made for this connection", Got: "evidence bound to a TLS key",
-		Hint: "connect with kds/client, or " + otherwise}}}
+	return &policy.Denied{Failures: []policy.Failure{{
+		Clause: "freshness",
+		Want:   "evidence made for this connection",
+		Got:    "evidence bound to a TLS key",
+		Hint:   "connect with kds/client, or " + otherwise,
+	}}}
 }
 
 // String describes the keys that a rule covers.

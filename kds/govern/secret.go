@@ -25,7 +25,7 @@ type SecretStatement struct {
 	Policy     api.ID `json:"policy"`
 	PolicyName string `json:"policy_name"`
 	Secret     string `json:"secret"`
-	Version    uint64 `json:"version"` // one more than the newest
+	Version    uint64 `json:"version"` // one more than the secret's current version
 	Expires    string `json:"expires"` // the last valid day in UTC, such as 2027-01-15
 
 	// A deletion leaves Format, Salt and Ciphertext empty.
@@ -52,45 +52,52 @@ func ParseSecret(text []byte) (*SecretStatement, error) {
 	if err := strictjson.Decode(text, maxDepth, &s); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrStatement, err)
 	}
-	again, err := s.Marshal()
+	canonical, err := s.Marshal()
 	if err != nil {
 		return nil, err
 	}
-	if !bytes.Equal(text, again) {
+	if !bytes.Equal(text, canonical) {
 		return nil, fmt.Errorf("%w: it is not in canonical form; sign the text as 'claviger secret' wrote it", ErrStatement)
 	}
 	return &s, nil
 }
 
 func (s *SecretStatement) check() error {
-	_, _, named := SplitName(s.PolicyName)
-	day, err := time.Parse(dateOnly, s.Expires)
-	stores := (s.Format == api.SecretBytes || s.Format == api.SecretFields) && !s.Salt.IsZero() && !s.Ciphertext.IsZero()
-	switch {
-	case s.Claviger != SecretLabel:
+	if s.Claviger != SecretLabel {
 		return fmt.Errorf("its label is %.40q, not %s", s.Claviger, SecretLabel)
-	case s.Cluster.IsZero() || s.Epoch == 0 || s.Policy.IsZero() || !named || s.Version == 0:
+	}
+	_, _, validPolicyName := SplitName(s.PolicyName)
+	namesCluster := !s.Cluster.IsZero() && s.Epoch > 0
+	namesPolicy := !s.Policy.IsZero() && validPolicyName
+	if !namesCluster || !namesPolicy || s.Version == 0 {
 		return fmt.Errorf("secret %.80q lacks its cluster, epoch, policy or version", s.Secret)
-	case err != nil || day.Format(dateOnly) != s.Expires:
+	}
+	if !isCanonicalDay(s.Expires) {
 		return fmt.Errorf("it expires at %.40q; write a day, as in 2027-01-15", s.Expires)
-	case s.Delete && (s.Format != "" || !s.Salt.IsZero() || !s.Ciphertext.IsZero()), !s.Delete && !stores:
+	}
+
+	knownFormat := s.Format == api.SecretBytes || s.Format == api.SecretFields
+	validWrite := !s.Delete && knownFormat && !s.Salt.IsZero() && !s.Ciphertext.IsZero()
+	validDeletion := s.Delete && s.Format == "" && s.Salt.IsZero() && s.Ciphertext.IsZero()
+	if !validWrite && !validDeletion {
 		return fmt.Errorf("secret %.80q needs either delete, or format, salt and ciphertext_sha256", s.Secret)
 	}
 	return api.CheckSecretName(s.Secret)
 }
 
-// Open reports whether the statement can be carried out at the time now. The rules are the same as for a Statement.
+// Open reports whether the statement can be carried out at the time now. See Statement.Expired and Statement.TooLong.
 func (s *SecretStatement) Open(now time.Time) bool {
-	like := Statement{Expires: s.Expires}
-	return !like.Expired(now) && !like.TooLong(now)
+	statement := Statement{Expires: s.Expires}
+	return !statement.Expired(now) && !statement.TooLong(now)
 }
 
 // IsWriter reports whether the document names a key as a writer of secrets.
 func (d *Document) IsWriter(wire []byte) bool {
-	return slices.ContainsFunc(d.Writers, func(text string) bool { return bytes.Equal(wireOf(text), wire) })
+	return slices.ContainsFunc(d.Writers, func(text string) bool { return bytes.Equal(decodeKeyText(text), wire) })
 }
 
-// MayWrite returns nil if these distinct signers may store a secret. That takes one writer, or a threshold of approvers.
+// MayWrite returns nil if the signers may store a secret. That requires one writer, or a threshold of approvers. The
+// keys must be distinct.
 func (d *Document) MayWrite(keys [][]byte) error {
 	var approvers uint64
 	for _, wire := range keys {

@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/claviger/claviger/internal/strictjson"
@@ -40,14 +39,14 @@ const (
 	MoveHolders    Kind = "move-holders"    // records that the holders' data now uses another key version
 	SettleHandover Kind = "settle-handover" // accepts or rejects the keys that a build has offered
 
-	// ConfirmRegisters has two uses. After a recovery that lost entries, it confirms one or all of the policy's registers as they
-	// are. Or it makes a register accept an earlier state of its store as the newest. It does not change the policy, so the next
-	// statement does not name it in After.
+	// ConfirmRegisters has two uses. After a recovery that lost entries, it confirms the current content of one or all
+	// of the policy's rollback registers. Or it makes a register accept an earlier state of its store as the newest. It
+	// does not change the policy, so the next statement does not name it in After.
 	ConfirmRegisters Kind = "confirm-registers"
 	Read             Kind = "read" // lets its one signer read a policy's usage, or a team's policies; never carried out
 )
 
-// ErrStatement means that a text is no statement of this version.
+// ErrStatement means that a text is not a valid statement in this version of the format.
 var ErrStatement = errors.New("policy statement refused")
 
 // Statement is one step in the life of a policy. Its text is canonical JSON, which people read before they sign it. Each statement
@@ -75,20 +74,27 @@ type Statement struct {
 	// LoseDataUnsafe carries out a RetireKeys even if holders need the keys.
 	LoseDataUnsafe bool `json:"lose_data_unsafe,omitempty"`
 
-	// Holders lists the holders that MoveHolders moves to the key version Generation.Counter. The format is the same as in Gone. In
-	// MoveHolders, Generation defaults to the first generation. In RotateKeys, Generation selects the root for the new counter, and
-	// by default the cluster chooses the root.
-	Holders    string    `json:"holders,omitempty"`
+	// Holders lists the holders that MoveHolders moves to the key version Generation.Counter, in the same format as Gone.
+	Holders string `json:"holders,omitempty"`
+	// Generation is a root generation. In MoveHolders it defaults to the first generation. In RotateKeys it selects the
+	// root for the new counter, and by default the cluster chooses the root.
 	Generation uint64    `json:"generation,omitempty"`
 	Handover   *Handover `json:"handover,omitempty"` // of SettleHandover
 
-	// Repeats is set in a MoveHolders that repeats a lost statement, and names the epoch of that statement. A repetition may be
-	// outdated. So key records do not follow it, and it skips holders that were moved in a later epoch. It needs feature level 17.
+	// Repeats is set in a MoveHolders that repeats a statement which a recovery has lost. It is the epoch of the lost
+	// statement. A repetition may be outdated, so it skips holders that were moved in a later epoch, and workloads do
+	// not update their key records to match it. The field needs feature level 17.
 	Repeats uint64 `json:"repeats,omitempty"`
 }
 
 // dateOnly is the format of Expires.
 const dateOnly = time.DateOnly
+
+// isCanonicalDay reports whether text is a valid date that is written exactly in the format of Expires.
+func isCanonicalDay(text string) bool {
+	day, err := time.Parse(dateOnly, text)
+	return err == nil && day.Format(dateOnly) == text
+}
 
 // Marshal returns the text to sign.
 func (s *Statement) Marshal() ([]byte, error) {
@@ -118,11 +124,11 @@ func Parse(text []byte) (*Statement, error) {
 	if len(text) > MaxStatement {
 		return nil, fmt.Errorf("%w: %d bytes, the limit is %d", ErrStatement, len(text), MaxStatement)
 	}
-	s, again, err := decodeStatement(text)
+	s, canonical, err := decodeStatement(text)
 	if err != nil {
 		return nil, err
 	}
-	if !bytes.Equal(text, again) {
+	if !bytes.Equal(text, canonical) {
 		return nil, fmt.Errorf("%w: it is not in canonical form; sign the file as 'claviger policy' wrote it", ErrStatement)
 	}
 	return s, nil
@@ -144,17 +150,20 @@ func decodeStatement(text []byte) (*Statement, []byte, error) {
 	if err := strictjson.Decode(text, maxDepth, &s); err != nil {
 		return nil, nil, fmt.Errorf("%w: %w", ErrStatement, err)
 	}
-	again, err := s.Marshal()
+	canonical, err := s.Marshal()
 	if err != nil {
 		return nil, nil, err
 	}
-	return &s, again, nil
+	return &s, canonical, nil
 }
 
+// statementError returns an ErrStatement with a reason.
+func statementError(reason string) error { return fmt.Errorf("%w: %s", ErrStatement, reason) }
+
+// check returns the first fault in the form of a statement. It does not need the state of the policy.
 func (s *Statement) check() error {
-	bad := func(why string) error { return fmt.Errorf("%w: %s", ErrStatement, why) }
 	if s.Claviger != Label || s.Cluster.IsZero() {
-		return bad("it names no cluster, or is of another version of claviger")
+		return statementError("it names no cluster, or is of another version of claviger")
 	}
 	if s.Document != nil {
 		if err := s.Document.checkFixedRules(); err != nil {
@@ -162,57 +171,87 @@ func (s *Statement) check() error {
 		}
 	}
 	if s.Register != "" && (s.Kind != ConfirmRegisters || !api.ValidName(s.Register)) {
-		return bad("its register name is invalid, or not allowed in this kind of statement")
+		return statementError("its register name is invalid, or not allowed in this kind of statement")
 	}
 	if !api.ValidAcceptance(s.Register, s.Accept, s.Version) || (!s.Accept.IsZero() && s.Kind != ConfirmRegisters) {
-		return bad("accept either one register's state, with the version that it replaces, or a list of states")
+		return statementError("accept either one register's state, with the version that it replaces, or a list of states")
 	}
 	if err := s.checkHolders(); err != nil {
-		return bad(err.Error())
+		return statementError(err.Error())
 	}
 	if s.Kind == Read {
-		if s.Document != nil || s.Counter != 0 || !s.Proposal.IsZero() || !s.After.IsZero() {
-			return bad("a read statement cannot contain changes")
-		}
-		if s.Policy.IsZero() && api.ValidSlot(s.Name) { // a team
-			return s.checkTime(bad)
-		}
-		return s.checkPolicyAndTime(bad)
+		return s.checkRead()
 	}
-	documented := s.Kind == Create || s.Kind == Change
-	counted := slices.Contains([]Kind{RotateKeys, RetireKeys, DisableKeys, MoveHolders}, s.Kind)
-	switch {
-	case !documented && !counted && !slices.Contains([]Kind{Reject, ConfirmRegisters, EnableKeys, SettleHandover}, s.Kind):
-		return bad(fmt.Sprintf("unknown kind %.40q", s.Kind))
-	case documented != (s.Document != nil) || documented != (s.Name == ""):
-		return bad("it needs a document, or else the name of the policy")
-	case counted != (s.Counter > 0) || (s.Kind == Reject) == s.Proposal.IsZero():
-		return bad("its fields do not match its kind")
-	case s.Kind == Create:
+	if err := s.checkFieldsMatchKind(); err != nil {
+		return err
+	}
+
+	if s.Kind == Create {
 		if !s.Policy.IsZero() || !s.After.IsZero() || s.Expires != "" {
-			return bad("a first statement cannot have a predecessor or an expiry date")
+			return statementError("a first statement cannot have a predecessor or an expiry date")
 		}
 		return nil
-	case s.After.IsZero():
-		return bad("it does not name the previous statement")
 	}
-	return s.checkPolicyAndTime(bad)
+	if s.After.IsZero() {
+		return statementError("it does not name the previous statement")
+	}
+	return s.checkPolicyAndTime()
 }
 
-func (s *Statement) checkPolicyAndTime(bad func(string) error) error {
+// checkRead checks a statement of the kind Read, which names either a policy or a team.
+func (s *Statement) checkRead() error {
+	if s.Document != nil || s.Counter != 0 || !s.Proposal.IsZero() || !s.After.IsZero() {
+		return statementError("a read statement cannot contain changes")
+	}
+	namesTeam := s.Policy.IsZero() && api.ValidSlot(s.Name)
+	if namesTeam {
+		return s.checkTime()
+	}
+	return s.checkPolicyAndTime()
+}
+
+// checkFieldsMatchKind checks that Document, Name, Counter and Proposal are set exactly if the kind uses them.
+func (s *Statement) checkFieldsMatchKind() error {
+	var usesDocument, usesCounter, usesProposal bool
+	switch s.Kind {
+	case Create, Change:
+		usesDocument = true
+	case RotateKeys, RetireKeys, DisableKeys, MoveHolders:
+		usesCounter = true
+	case Reject:
+		usesProposal = true
+	case ConfirmRegisters, EnableKeys, SettleHandover:
+	default:
+		return statementError(fmt.Sprintf("unknown kind %.40q", s.Kind))
+	}
+	usesName := !usesDocument // a document contains the policy's name
+
+	hasDocument := s.Document != nil
+	hasName := s.Name != ""
+	if hasDocument != usesDocument || hasName != usesName {
+		return statementError("it needs a document, or else the name of the policy")
+	}
+	hasCounter := s.Counter > 0
+	hasProposal := !s.Proposal.IsZero()
+	if hasCounter != usesCounter || hasProposal != usesProposal {
+		return statementError("its fields do not match its kind")
+	}
+	return nil
+}
+
+func (s *Statement) checkPolicyAndTime() error {
 	if s.Policy.IsZero() || (s.Name == "" && s.Document == nil) {
-		return bad("it names no policy")
+		return statementError("it names no policy")
 	}
-	return s.checkTime(bad)
+	return s.checkTime()
 }
 
-func (s *Statement) checkTime(bad func(string) error) error {
+func (s *Statement) checkTime() error {
 	if s.Epoch == 0 {
-		return bad("it names no epoch")
+		return statementError("it names no epoch")
 	}
-	day, err := time.Parse(dateOnly, s.Expires)
-	if err != nil || day.Format(dateOnly) != s.Expires {
-		return bad(fmt.Sprintf("it expires at %.40q; write a day, as in 2027-01-15", s.Expires))
+	if !isCanonicalDay(s.Expires) {
+		return statementError(fmt.Sprintf("it expires at %.40q; write a day, as in 2027-01-15", s.Expires))
 	}
 	return nil
 }
@@ -227,6 +266,10 @@ func (s *Statement) Subject() string {
 	}
 	return s.Name
 }
+
+// AcceptsMany reports whether a statement sets many registers at once. A list of the accepted store states is then sent
+// with the statement, and Accept is the hash of that list, as api.EncodeStates returns it.
+func (s *Statement) AcceptsMany() bool { return s.Register == "" && !s.Accept.IsZero() }
 
 // Expired reports whether a statement's last day has passed. Check TooLong too, before carrying a statement out.
 func (s *Statement) Expired(now time.Time) bool {

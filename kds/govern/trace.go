@@ -18,18 +18,19 @@ type Event struct {
 // ErrTrace means that a policy's statements do not lead to its reported state.
 var ErrTrace = errors.New("the policy's statements do not form a valid chain")
 
-// Trace parses the policy's past statements, as far as p contains them. It checks that each statement follows the previous one, and
-// that enough approvers of that time signed it. At the start of the list and after a gap, the approvers are unknown. So Trace
-// counts approvers only after it has seen a document. The last event with a document has the document in force.
+// Trace parses the policy's past statements, as far as p contains them. It checks that each statement follows the
+// previous one, and that enough of the approvers at that time signed it. At the start of the list and after a gap, the
+// approvers are unknown, so Trace counts approvers only after it has seen a document. The last event that contains a
+// document contains the one that is in force.
 func Trace(p *api.Policy) ([]Event, error) {
 	var events []Event
-	var now *Document
+	var inForce *Document
 	for _, s := range p.Steps {
 		e, err := readEvent(s)
 		if err != nil {
 			return nil, err
 		}
-		if (e.Kind != Create && e.Policy != p.ID) || (e.Kind == Create && e.Hash != p.ID) || e.Subject() != p.Name {
+		if e.policyID() != p.ID || e.Subject() != p.Name {
 			return nil, fmt.Errorf("%w: number %d belongs to another policy", ErrTrace, s.Number)
 		}
 		if n := len(events); n > 0 {
@@ -38,23 +39,40 @@ func Trace(p *api.Policy) ([]Event, error) {
 				return nil, fmt.Errorf("%w: number %d does not follow number %d", ErrTrace, s.Number, before.Number)
 			}
 			if s.Number > before.Number+1 {
-				now = nil // the documents in between are missing, so the approvers are unknown
+				inForce = nil // the documents in between are missing, so the approvers are unknown
 			}
 		}
-		if now != nil {
-			if err := now.Approvers.checkThreshold(e.By); err != nil {
+		if inForce != nil {
+			if err := inForce.Approvers.checkThreshold(e.By); err != nil {
 				return nil, fmt.Errorf("%w: number %d: %w", ErrTrace, s.Number, err)
 			}
 		}
 		if e.Document != nil {
-			now = e.Document
+			inForce = e.Document
 		}
 		events = append(events, e)
 	}
-	if n := len(events); n == 0 || events[n-1].Hash != p.Last || events[n-1].Number != p.Accepted || InForce(events) == nil {
+	if !endsAtLastStatement(events, p) || InForce(events) == nil {
 		return nil, fmt.Errorf("%w: the last statement does not match the policy", ErrTrace)
 	}
 	return events, nil
+}
+
+// policyID returns the id of the policy that the event belongs to.
+func (e *Event) policyID() api.ID {
+	if e.Kind == Create {
+		return e.Hash
+	}
+	return e.Policy
+}
+
+// endsAtLastStatement reports whether the last event is the statement that the cluster reports as the policy's last.
+func endsAtLastStatement(events []Event, p *api.Policy) bool {
+	if len(events) == 0 {
+		return false
+	}
+	last := events[len(events)-1]
+	return last.Hash == p.Last && last.Number == p.Accepted
 }
 
 func readEvent(s api.PolicyStep) (Event, error) {

@@ -12,9 +12,9 @@ import (
 	"github.com/claviger/claviger/policy"
 )
 
-// SNP names an SEV-SNP guest by its launch measurement, or by the signer of that measurement. The measurement covers the guest's
-// firmware. KernelHashes means that it covers the kernel too. Without KernelHashes, FirmwareOnly must be set, which accepts any
-// kernel.
+// SNP names an SEV-SNP guest by its launch measurement, or by the signer of that measurement. The measurement covers
+// the guest's firmware. KernelHashes means that it covers the kernel too. Without KernelHashes, FirmwareOnly must be
+// set, which accepts any kernel.
 type SNP struct {
 	Measurement  string   `json:"measurement,omitempty" yaml:"measurement,omitempty"`
 	IDKey        string   `json:"id_key,omitempty" yaml:"id_key,omitempty"`               // ID_KEY_DIGEST
@@ -32,10 +32,14 @@ type PCRs map[int]string
 
 func (x *SNP) constraintTokens() []string {
 	var tokens []string
-	for _, t := range []struct{ token, value string }{{"SNP", x.Measurement}, {"SNPKEY", x.IDKey}, {"HOSTDATA", x.HostData}} {
-		if t.value != "" {
-			tokens = append(tokens, t.token+":"+t.value)
-		}
+	if x.Measurement != "" {
+		tokens = append(tokens, "SNP:"+x.Measurement)
+	}
+	if x.IDKey != "" {
+		tokens = append(tokens, "SNPKEY:"+x.IDKey)
+	}
+	if x.HostData != "" {
+		tokens = append(tokens, "HOSTDATA:"+x.HostData)
 	}
 	if x.MinGuestSVN > 0 {
 		tokens = append(tokens, fmt.Sprintf("GUESTSVN:%d", x.MinGuestSVN))
@@ -66,7 +70,8 @@ func (p PCRs) constraintTokens() []string {
 	return tokens
 }
 
-func toLowerAll(list []string) []string {
+// normalizeNames returns a copy of list in lower case and without surrounding white space, or nil if list is empty.
+func normalizeNames(list []string) []string {
 	list = orNil(slices.Clone(list))
 	for i, s := range list {
 		list[i] = strings.ToLower(strings.TrimSpace(s))
@@ -74,7 +79,8 @@ func toLowerAll(list []string) []string {
 	return list
 }
 
-// OtherMakers reports whether the document names AMD machines or VMs on Azure. Releases before 0.4 cannot read such a document.
+// OtherMakers reports whether the document names AMD machines or VMs on Azure. Software releases before 0.4 cannot read
+// such a document.
 func (d *Document) OtherMakers() bool {
 	return slices.ContainsFunc(d.Allow, func(a Alternative) bool { return a.SNP != nil || a.PCRs != nil })
 }
@@ -83,9 +89,9 @@ func (d *Document) OtherMakers() bool {
 // read such a document.
 func (d *Document) DemandsMitigations() bool {
 	return slices.ContainsFunc(d.Allow, func(a Alternative) bool {
-		return a.SNP != nil && slices.ContainsFunc(a.SNP.MinTCB, func(least string) bool {
-			least = strings.ToLower(least)
-			return strings.Contains(least, "-mit") || strings.Contains(least, "-aliascheck")
+		return a.SNP != nil && slices.ContainsFunc(a.SNP.MinTCB, func(minTCB string) bool {
+			minTCB = strings.ToLower(minTCB)
+			return strings.Contains(minTCB, "-mit") || strings.Contains(minTCB, "-aliascheck")
 		})
 	})
 }
@@ -101,32 +107,49 @@ func (d *Document) FeatureLevel() uint64 {
 	return level
 }
 
-var errNoBuild = errors.New("the constraint must name exactly one build")
+var errNotOneBuild = errors.New("the constraint must name exactly one build")
+
+// parsedTokens holds the tokens of an inline constraint.
+type parsedTokens struct {
+	pcrs       PCRs
+	processors []string
+	values     map[string]string // all other tokens, by name
+}
+
+// splitTokens splits a constraint into its tokens. It returns errNotOneBuild if a token in values appears twice.
+func splitTokens(c policy.Constraint) (parsedTokens, error) {
+	t := parsedTokens{pcrs: make(PCRs), values: make(map[string]string)}
+	for _, token := range strings.Fields(c.String()) {
+		key, value, _ := strings.Cut(token, ":")
+		if _, twice := t.values[key]; twice {
+			return parsedTokens{}, errNotOneBuild
+		}
+		if number, ok := strings.CutPrefix(key, "PCR"); ok {
+			if n, err := strconv.Atoi(number); err == nil {
+				t.pcrs[n] = value
+				continue
+			}
+		}
+		if key == "AMDCPU" {
+			t.processors = append(t.processors, value)
+			continue
+		}
+		t.values[key] = value
+	}
+	return t, nil
+}
 
 // AlternativeOf converts an inline constraint into an alternative. The constraint must name exactly one build, as the result of
 // policy.Recommended does. On Azure, the PCRs name the build. There the constraint may name the paravisor by its signer and a
 // minimum version, instead of its measurement.
 func AlternativeOf(c policy.Constraint) (a Alternative, err error) {
-	values, pcrs := make(map[string]string), make(PCRs)
-	var processors []string
-	for _, token := range strings.Fields(c.String()) {
-		key, value, _ := strings.Cut(token, ":")
-		if _, twice := values[key]; twice {
-			return a, errNoBuild
-		}
-		if number, ok := strings.CutPrefix(key, "PCR"); ok {
-			if n, err := strconv.Atoi(number); err == nil {
-				pcrs[n] = value
-				continue
-			}
-		}
-		if key == "AMDCPU" {
-			processors = append(processors, value)
-			continue
-		}
-		values[key] = value
+	tokens, err := splitTokens(c)
+	if err != nil {
+		return Alternative{}, err
 	}
-	a.PCRs = &pcrs
+	values := tokens.values
+
+	a.PCRs = &tokens.pcrs
 	_, a.StatelessTPM = values["STATELESS_TPM"]
 	_, a.BoundReport = values["BOUND_REPORT"]
 	switch {
@@ -137,10 +160,16 @@ func AlternativeOf(c policy.Constraint) (a Alternative, err error) {
 	case values["C"] != "":
 		a.SGX = &SGX{Enclave: values["C"]}
 	case values["TD"] != "":
-		a.TDX = &TDX{MRTD: values["TD"], RTMR0: values["RTMR0"], RTMR1: values["RTMR1"], RTMR2: values["RTMR2"], ConfigID: values["MRCONFIGID"]}
-	case values["SNPKEY"] != "" && len(pcrs) > 0:
-		least, _ := strconv.ParseUint(values["GUESTSVN"], 10, 16) // 0 if there is none
-		a.SNP = &SNP{IDKey: values["SNPKEY"], MinGuestSVN: uint16(least)}
+		a.TDX = &TDX{
+			MRTD:     values["TD"],
+			RTMR0:    values["RTMR0"],
+			RTMR1:    values["RTMR1"],
+			RTMR2:    values["RTMR2"],
+			ConfigID: values["MRCONFIGID"],
+		}
+	case values["SNPKEY"] != "" && len(tokens.pcrs) > 0:
+		minSVN, _ := strconv.ParseUint(values["GUESTSVN"], 10, 16) // 0 if the token is missing
+		a.SNP = &SNP{IDKey: values["SNPKEY"], MinGuestSVN: uint16(minSVN)}
 	case values["SNP"] != "":
 		a.SNP = &SNP{Measurement: values["SNP"], HostData: values["HOSTDATA"]}
 		_, a.SNP.KernelHashes = values["KERNEL_HASHES"]
@@ -149,15 +178,16 @@ func AlternativeOf(c policy.Constraint) (a Alternative, err error) {
 		}
 	}
 	if a.SNP != nil {
-		a.SNP.Processors = processors
+		a.SNP.Processors = tokens.processors
 	}
 	for _, r := range a.awsRegisters() {
 		*r.value = values[r.token]
 	}
 	a = a.normalForm()
+
 	// Refuse a constraint with tokens that the conversion has lost, such as a signer, an age limit or weaker firmware.
-	if again, err := a.toConstraint(); err != nil || again != c {
-		return Alternative{}, errNoBuild
+	if roundTrip, err := a.toConstraint(); err != nil || roundTrip != c {
+		return Alternative{}, errNotOneBuild
 	}
 	return a, nil
 }

@@ -7,13 +7,14 @@ import (
 	"strings"
 )
 
-// String describes the code and the platforms that an alternative lets in.
+// String describes the code and the platforms that an alternative allows.
 func (a *Alternative) String() string {
 	var parts []string
 	if x := a.SGX; x != nil && x.Enclave != "" {
 		parts = append(parts, "the SGX enclave "+x.Enclave)
 	} else if x != nil && x.Product != nil {
-		parts = append(parts, fmt.Sprintf("SGX enclaves that %s signed as product %d, from security version %d on", x.Signer, *x.Product, x.MinSVN))
+		parts = append(parts, fmt.Sprintf("SGX enclaves that %s signed as product %d, from security version %d on",
+			x.Signer, *x.Product, x.MinSVN))
 	}
 	if x := a.TDX; x != nil {
 		parts = append(parts, "TDs with")
@@ -27,7 +28,7 @@ func (a *Alternative) String() string {
 		}
 	}
 	if a.SNP != nil {
-		parts = append(parts, a.SNP.inWords())
+		parts = append(parts, a.SNP.describe())
 	}
 	if a.PCRs != nil {
 		parts = append(parts, "as the paravisor of a VM on Azure with")
@@ -36,7 +37,7 @@ func (a *Alternative) String() string {
 		}
 	}
 	if a.onAWS() {
-		parts = append(parts, a.awsInWords())
+		parts = append(parts, a.describeAWS())
 	}
 	if a.StatelessTPM {
 		parts = append(parts, "if its virtual TPM has no state from the host")
@@ -61,7 +62,7 @@ func (a *Alternative) String() string {
 	return strings.Join(parts, " ")
 }
 
-func (x *SNP) inWords() string {
+func (x *SNP) describe() string {
 	parts := []string{"SEV-SNP guests with"}
 	if x.Measurement != "" {
 		parts = append(parts, "MEASUREMENT "+x.Measurement)
@@ -102,73 +103,82 @@ func (d *Document) Describe() []string { return Differences(nil, d) }
 // Differences describes the changes from old to d, for approvers. old is nil for the first document.
 func Differences(old, d *Document) []string {
 	var out []string
-	say := func(format string, args ...any) { out = append(out, fmt.Sprintf(format, args...)) }
+	addLine := func(format string, args ...any) { out = append(out, fmt.Sprintf(format, args...)) }
 	before := &Document{}
 	if old != nil {
 		before = old
 	}
+
 	for i := range d.Allow {
 		if !containsAlternative(before.Allow, &d.Allow[i]) {
-			say("allows    %s", &d.Allow[i])
+			addLine("allows    %s", &d.Allow[i])
 		}
 	}
 	for i := range before.Allow {
 		if !containsAlternative(d.Allow, &before.Allow[i]) {
-			say("revokes   %s", &before.Allow[i])
+			addLine("revokes   %s", &before.Allow[i])
 		}
 	}
 	if len(d.Allow) == 0 {
-		say("allows no builds")
+		addLine("allows no builds")
 	}
-	if a, b := ruleText(before.Keys), ruleText(d.Keys); (old == nil && len(d.Keys) > 0) || (old != nil && a != b) {
-		say("has keys  %s", b)
+
+	keyRules := describeKeyRules(d.Keys)
+	if (old == nil && len(d.Keys) > 0) || (old != nil && keyRules != describeKeyRules(old.Keys)) {
+		addLine("has keys  %s", keyRules)
 	}
 	if d.Freshness != before.Freshness {
-		say("evidence  %s", map[bool]string{true: "may be as old as the client's TLS key, as with EGo's own helpers", false: "is made for each connection"}[d.Freshness == FreshKey])
+		addLine("evidence  %s", describeFreshness(d.Freshness))
 	}
-	for _, key := range d.Approvers.Keys {
-		if !slices.Contains(before.Approvers.Keys, key) {
-			say("approver  %s", key)
-		}
+
+	for _, key := range keysNotIn(d.Approvers.Keys, before.Approvers.Keys) {
+		addLine("approver  %s", key)
 	}
-	for _, key := range before.Approvers.Keys {
-		if !slices.Contains(d.Approvers.Keys, key) {
-			say("no longer an approver: %s", key)
-		}
+	for _, key := range keysNotIn(before.Approvers.Keys, d.Approvers.Keys) {
+		addLine("no longer an approver: %s", key)
 	}
-	if a, b := &before.Approvers, &d.Approvers; a.Threshold != b.Threshold || len(a.Keys) != len(b.Keys) {
-		say("changes   need %d of %d approvers%s", b.Threshold, len(b.Keys), formerThresholdText(old))
+	if before.Approvers.Threshold != d.Approvers.Threshold || len(before.Approvers.Keys) != len(d.Approvers.Keys) {
+		addLine("changes   need %d of %d approvers%s", d.Approvers.Threshold, len(d.Approvers.Keys), describeFormerThreshold(old))
 	}
-	if a, b := limitText(before.Limits), limitText(d.Limits); a != b {
-		say("releases  %s", b)
+
+	if limits := describeLimits(d.Limits); limits != describeLimits(before.Limits) {
+		addLine("releases  %s", limits)
 	}
-	for _, key := range d.Writers {
-		if !slices.Contains(before.Writers, key) {
-			say("writer    of secrets, alone: %s", key)
-		}
+	for _, key := range keysNotIn(d.Writers, before.Writers) {
+		addLine("writer    of secrets, alone: %s", key)
 	}
-	for _, key := range before.Writers {
-		if !slices.Contains(d.Writers, key) {
-			say("no longer a writer: %s", key)
-		}
+	for _, key := range keysNotIn(before.Writers, d.Writers) {
+		addLine("no longer a writer: %s", key)
 	}
-	if a, b := before.Certificates.inWords(), d.Certificates.inWords(); a != b {
-		say("certificates %s", b)
+	if certificates := d.Certificates.describe(); certificates != before.Certificates.describe() {
+		addLine("certificates %s", certificates)
 	}
 	if d.Frozen {
-		say("FREEZES the policy: nobody can change it afterwards")
+		addLine("FREEZES the policy: nobody can change it afterwards")
 	}
 	return out
 }
 
-func limitText(l *Limits) string {
+// keysNotIn returns the keys that others does not contain.
+func keysNotIn(keys, others []string) []string {
+	return slices.DeleteFunc(slices.Clone(keys), func(key string) bool { return slices.Contains(others, key) })
+}
+
+func describeFreshness(freshness string) string {
+	if freshness == FreshKey {
+		return "may be as old as the client's TLS key, as with EGo's own helpers"
+	}
+	return "is made for each connection"
+}
+
+func describeLimits(l *Limits) string {
 	if l == nil {
 		return "unlimited"
 	}
 	return fmt.Sprintf("up to %d per minute on each node", l.ReleasesPerMinute)
 }
 
-func formerThresholdText(old *Document) string {
+func describeFormerThreshold(old *Document) string {
 	if old == nil {
 		return ""
 	}
@@ -179,7 +189,7 @@ func containsAlternative(list []Alternative, a *Alternative) bool {
 	return slices.ContainsFunc(list, func(b Alternative) bool { return a.equal(&b) })
 }
 
-func ruleText(list []KeyRule) string {
+func describeKeyRules(list []KeyRule) string {
 	if len(list) == 0 {
 		return "of every name and purpose"
 	}
