@@ -11,22 +11,26 @@ import (
 // LevelAWS is the feature level from which operators can allow instances and enclaves of AWS.
 const LevelAWS = 16
 
-// ErrAWS refuses an entry about evidence of AWS, or a node policy for its instances, while AWS is switched off.
+// ErrAWS means that AWS is switched off. It refuses an entry that rests on evidence from AWS, and a node policy that
+// names EC2 instances.
 var ErrAWS = errors.New("state: this cluster refuses AWS evidence; its operators allow it with 'claviger cluster aws --allow'")
 
-// The names of AWS's two kinds, as package attest spells them. Both have their set under the name of enclaves.
+// The TEE names of Nitro Enclaves and of EC2 instances with NitroTPM, as package attest spells them. The two share one
+// set of collateral, which is stored under teeNitro.
 const (
 	teeNitro    = "nitro"
 	teeNitroTPM = "nitro-tpm"
 )
 
-// awsSetSeconds is how much later a document of AWS must be, to replace the replicated one. Every client brings a newer document, and
-// each replacement voids the decisions that are under way.
-const awsSetSeconds = secondsPerDay
+// awsRefreshSeconds is how much newer an AWS attestation document must be to replace the replicated one, which serves as
+// the collateral for AWS. Every client brings a newer document, and each replacement invalidates the decisions that
+// are in progress.
+const awsRefreshSeconds = secondsPerDay
 
-// Replaces reports whether the entry would replace a set with the values old. They are zero if there is no set.
+// Replaces reports whether the entry would replace the stored set of collateral. The argument old describes that set,
+// and is zero if there is none.
 func (e *PutCollateral) Replaces(old CollateralMeta) bool {
-	return e.Meta.Newer(old) && (e.Key.TEE != teeNitro || e.Meta.LatestIssue-old.LatestIssue >= awsSetSeconds)
+	return e.Meta.Newer(old) && (e.Key.TEE != teeNitro || e.Meta.LatestIssue-old.LatestIssue >= awsRefreshSeconds)
 }
 
 // NamesAWS reports whether a node policy has a constraint for instances of AWS. The constraints must be canonical.
@@ -34,27 +38,31 @@ func NamesAWS(nodePolicy []string) bool {
 	return slices.ContainsFunc(nodePolicy, func(text string) bool { return strings.Contains(" "+text, " NITROTPM:") })
 }
 
-// AllowsAWS returns only the field AWS of the View.
+// AllowsAWS returns the same as View().AWS, without building the whole View.
 func (m *Machine) AllowsAWS() bool {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
 	return m.data.allowsAWS
 }
 
-// ConstraintsHalfFull reports whether constraints have used half of their room for registers, for bindings or for holds. Removed
-// names count as registers, because each register can become one.
+// ConstraintsHalfFull reports whether inline constraints have used half of their capacity for registers, for bindings
+// or for holds. Registers and removed names are counted together, because each register can become a removed name.
 func (m *Machine) ConstraintsHalfFull() bool {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
-	r, use := &m.data.registers, m.data.registers.constraintUse
-	return use.registers+use.removed >= MaxRegisters/4 || use.bindings-min(r.droppedBindings, maxFreedPlaces) >= MaxRegisterBindings/4 ||
-		m.data.holds.constraintBytes >= constraintHoldsRoom/2
+	r := &m.data.registers
+	names := r.constraintUse.registers + r.constraintUse.removed
+	bindings := r.constraintUse.bindings - min(r.droppedBindings, maxUncountedDropped)
+	// Constraints may use half of each limit for registers, so half of their capacity is a quarter of the limit.
+	return names >= MaxRegisters/4 || bindings >= MaxRegisterBindings/4 ||
+		m.data.holds.constraintBytes >= constraintHoldsCapacity/2
 }
 
 // switchAWS allows or refuses AWS. It does not switch AWS off while nodes depend on it, because they could never start again.
 func (d *data) switchAWS(allow bool) error {
-	if i := slices.IndexFunc(d.members, func(m Member) bool { return m.TEE == teeNitroTPM }); i >= 0 && !allow {
-		return fmt.Errorf("%w: node %s runs on AWS; first move it to another kind of machine, or remove its slot", ErrStatement, d.members[i].Slot)
+	if i := slices.IndexFunc(d.members, runsOnAWS); i >= 0 && !allow {
+		return fmt.Errorf("%w: node %s runs on AWS; first move it to another kind of machine, or remove its slot",
+			ErrStatement, d.members[i].Slot)
 	}
 	if NamesAWS(d.nodeConstraints) && !allow {
 		return fmt.Errorf("%w: the node policy names AWS instances; first remove them with 'claviger cluster policy --remove'", ErrStatement)
@@ -63,8 +71,10 @@ func (d *data) switchAWS(allow bool) error {
 	return nil
 }
 
-// checkCollateralCurrent refuses a decision about evidence if its collateral has changed since. It also refuses a decision about
-// evidence of AWS while AWS is switched off.
+func runsOnAWS(m Member) bool { return m.TEE == teeNitroTPM }
+
+// checkCollateralCurrent refuses a decision about evidence if the collateral has changed since the decision. It also
+// refuses a decision about evidence from AWS while AWS is switched off.
 func (d *data) checkCollateralCurrent(key CollateralKey, version uint64) error {
 	switch {
 	case key.TEE == teeNitro && !d.allowsAWS:
@@ -75,7 +85,7 @@ func (d *data) checkCollateralCurrent(key CollateralKey, version uint64) error {
 	return nil
 }
 
-// writeAWS writes the last value of a snapshot, from LevelAWS on.
+// writeAWS writes whether AWS is allowed. From LevelAWS on, this is the last value of a snapshot.
 func (d *data) writeAWS(w io.Writer) (int64, error) {
 	if d.level < LevelAWS {
 		return 0, nil
@@ -85,7 +95,7 @@ func (d *data) writeAWS(w io.Writer) (int64, error) {
 	return out.flush()
 }
 
-// restoreAWS reads the switch. Members and node policy must be restored first.
+// restoreAWS reads whether AWS is allowed. The members and the node policy must be restored first.
 func (d *data) restoreAWS(src *snapshotReader) error {
 	if d.level < LevelAWS {
 		return nil
@@ -93,7 +103,7 @@ func (d *data) restoreAWS(src *snapshotReader) error {
 	if err := src.readValue(1, &d.allowsAWS); err != nil {
 		return err
 	}
-	if !d.allowsAWS && slices.ContainsFunc(d.members, func(m Member) bool { return m.TEE == teeNitroTPM }) {
+	if !d.allowsAWS && slices.ContainsFunc(d.members, runsOnAWS) {
 		return errors.New("a member runs on AWS, and AWS is switched off")
 	}
 	return nil

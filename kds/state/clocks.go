@@ -12,8 +12,8 @@ import (
 
 const kindTellClock = 62
 
-// oldCAsKeptSeconds is how long the CAs of earlier generations stay in the bundle. All certificates that they issued have
-// expired by then.
+// oldCAsKeptSeconds is how long the CAs of earlier root generations stay in the trust bundle. All certificates that they
+// issued have expired by then.
 const oldCAsKeptSeconds = int64(govern.MaxLifetime/time.Second) + 2*3600
 
 // TellClock records the time of a member's clock. A host can set its node's clock. So a node issues certificates only if its clock
@@ -30,16 +30,16 @@ type clockReport struct {
 	_     struct{} `cbor:",toarray"`
 	Slot  string
 	Time  int64
-	Round uint64 // authority.Round after the report
+	Round uint64 // the value of authority.Round after the report
 }
 
-// authority is the state of the cluster's CA.
+// authority is the state of the cluster's certificate authority. Each root generation has its own CA certificate.
 type authority struct {
 	_      struct{}      `cbor:",toarray"`
-	Clocks []clockReport // by slot
-	Round  uint64        // how often members have asked for reports
-	Lead   uint64        // see api.ClockLead; 0: the default
-	Oldest uint64        // generation of the oldest CA in the bundle; 0: no certificate was issued
+	Clocks []clockReport // sorted by slot
+	Round  uint64        // rises each time that a member asks for reports
+	Lead   uint64        // in hours, see api.ClockLead; 0: the default
+	Oldest uint64        // generation of the oldest CA in the trust bundle; 0: no certificate was issued
 	Until  int64         // when the older CAs leave the bundle, in Unix seconds; 0: not set yet in this epoch
 }
 
@@ -48,11 +48,12 @@ type Authority struct {
 	Agreed time.Time     // the latest time that a majority of the members' clocks have reached; zero if too few have reported
 	Lead   time.Duration // see api.ClockLead
 	Oldest uint64        // generation of the oldest CA in the bundle
-	Told   time.Time     // the last report of this member; zero if it has not reported
+	Told   time.Time     // the time in this member's last report; zero if it has not reported
 	Asked  bool          // another member waits for this member's clock
 
-	// AtLeast and AtMost bound the median of the members' clocks, by the reports since the round of this member's last one. An
-	// older report may be from a clock that has been corrected since. Each is zero while too few members have answered.
+	// AtLeast and AtMost are bounds on the median of the members' clocks. They use only the reports from the round of
+	// this member's last report and from later rounds, because an older report may come from a clock that has been
+	// corrected since. Both are zero while too few members have reported.
 	AtLeast, AtMost time.Time
 }
 
@@ -80,18 +81,31 @@ func (d *data) recordClock(e *TellClock) (any, error) {
 		a.Round++
 	}
 	at, found := a.findClock(e.Slot)
-	if a.Clocks = slices.Clone(a.Clocks); !found {
+	a.Clocks = slices.Clone(a.Clocks)
+	if !found {
 		a.Clocks = slices.Insert(a.Clocks, at, clockReport{})
 	}
 	a.Clocks[at] = clockReport{Slot: e.Slot, Time: e.Time, Round: a.Round}
-	switch agreed := d.agreedTime(); {
-	case agreed == 0:
-	case a.Oldest == 0 || (a.Until != 0 && agreed >= a.Until):
+
+	d.updateTrustBundle()
+	return d.authorityFor(e.Slot), nil
+}
+
+// updateTrustBundle starts the period for which the CAs of earlier generations stay in the bundle, and removes these CAs
+// when the period has passed. It does nothing until the members have agreed on a time.
+func (d *data) updateTrustBundle() {
+	a := &d.authority
+	agreed := d.agreedTime()
+	if agreed == 0 {
+		return
+	}
+	oldCAsExpired := a.Until != 0 && agreed >= a.Until
+	switch {
+	case a.Oldest == 0 || oldCAsExpired:
 		a.Oldest = d.generation
 	case a.Until == 0:
 		a.Until = agreed + oldCAsKeptSeconds
 	}
-	return d.authorityFor(e.Slot), nil
 }
 
 // agreedTime returns the latest time that a majority of the members' clocks have reached, according to their reports. It returns 0
@@ -105,15 +119,19 @@ func (d *data) agreedTime() int64 {
 			times = append(times, 0)
 		}
 	}
-	if slices.Sort(times); len(times) == 0 {
+	if len(times) == 0 {
 		return 0
 	}
+	slices.Sort(times)
 	return times[(len(times)-1)/2]
 }
 
-// boundsSince counts the reports of a round and of all later ones. Any host can begin a round, so that must not void the others' reports.
-func (d *data) boundsSince(round uint64) (atLeast, atMost time.Time) {
-	a, members := &d.authority, 0
+// medianBoundsSince returns bounds on the median of the members' clocks, or zero times if too few have reported. It uses
+// the reports of the given round and of all later rounds. Any host can begin a new round, so a new round must not
+// invalidate the reports of the other members.
+func (d *data) medianBoundsSince(round uint64) (atLeast, atMost time.Time) {
+	a := &d.authority
+	members := 0
 	var times []int64
 	for _, m := range d.members {
 		at, found := a.findClock(m.Slot)
@@ -124,24 +142,34 @@ func (d *data) boundsSince(round uint64) (atLeast, atMost time.Time) {
 			times = append(times, a.Clocks[at].Time)
 		}
 	}
-	if slices.Sort(times); len(times) <= members/2 {
-		return atLeast, atMost
+	minority := members / 2 // the largest number of members that is not a majority
+	if len(times) <= minority {
+		return time.Time{}, time.Time{}
 	}
-	return time.Unix(times[len(times)-1-members/2], 0).UTC(), time.Unix(times[members/2], 0).UTC()
+	slices.Sort(times)
+	atLeast = time.Unix(times[len(times)-1-minority], 0).UTC() // a majority has reported this time or a later one
+	atMost = time.Unix(times[minority], 0).UTC()               // a majority has reported this time or an earlier one
+	return atLeast, atMost
 }
 
 func (d *data) authorityFor(slot string) Authority {
 	a := &d.authority
-	out := Authority{Lead: time.Duration(cmp.Or(a.Lead, api.DefaultClockLead)) * time.Hour, Oldest: cmp.Or(a.Oldest, d.generation), Asked: a.Round > 0}
+	out := Authority{
+		Lead:   time.Duration(cmp.Or(a.Lead, api.DefaultClockLead)) * time.Hour,
+		Oldest: cmp.Or(a.Oldest, d.generation),
+		Asked:  a.Round > 0,
+	}
 	if agreed := d.agreedTime(); agreed > 0 {
 		out.Agreed = time.Unix(agreed, 0).UTC()
 	}
 	round := a.Round
 	if at, found := a.findClock(slot); found {
-		out.Told, out.Asked = time.Unix(a.Clocks[at].Time, 0).UTC(), a.Clocks[at].Round < a.Round
-		round = a.Clocks[at].Round
+		report := a.Clocks[at]
+		out.Told = time.Unix(report.Time, 0).UTC()
+		out.Asked = report.Round < a.Round
+		round = report.Round
 	}
-	out.AtLeast, out.AtMost = d.boundsSince(round)
+	out.AtLeast, out.AtMost = d.medianBoundsSince(round)
 	return out
 }
 
@@ -158,21 +186,27 @@ func (a *authority) forgetClock(slot string) {
 
 // afterRecovery returns the CA state that a new epoch begins with. Pass the newest root generation of the old state. If the
 // recovery loses entries, the CA of this generation stays in the bundle. It may have issued certificates whose records were lost.
-func (a authority) afterRecovery(generation uint64, lost bool) authority {
+func (a authority) afterRecovery(generation uint64, losesEntries bool) authority {
 	next := authority{Lead: a.Lead, Oldest: a.Oldest}
-	if lost && a.Oldest == 0 {
+	if losesEntries && a.Oldest == 0 {
 		next.Oldest = generation
 	}
 	return next
 }
 
+// checkRestored refuses values from a snapshot that Apply cannot produce.
 func (a *authority) checkRestored(d *data) error {
-	if a.Oldest > d.generation || a.Until < 0 || (a.Lead != 0 && (&api.ClockLead{Hours: a.Lead}).Check() != nil) {
+	if a.Oldest > d.generation || a.Until < 0 {
+		return errSecretRows
+	}
+	if lead := (api.ClockLead{Hours: a.Lead}); a.Lead != 0 && lead.Check() != nil {
 		return errSecretRows
 	}
 	for i, c := range a.Clocks {
-		_, member := d.findSlot(c.Slot)
-		if !member || (i > 0 && a.Clocks[i-1].Slot >= c.Slot) || c.Round > a.Round || (&TellClock{Slot: c.Slot, Time: c.Time}).checkWellFormed() != nil {
+		_, isMember := d.findSlot(c.Slot)
+		inOrder := i == 0 || a.Clocks[i-1].Slot < c.Slot
+		entry := TellClock{Slot: c.Slot, Time: c.Time}
+		if !isMember || !inOrder || c.Round > a.Round || entry.checkWellFormed() != nil {
 			return errSecretRows
 		}
 	}

@@ -5,7 +5,7 @@ import (
 	"fmt"
 )
 
-// Submit commits an encoded entry through the replication. It returns the index and the result of Apply. After an error, it is
+// Submit commits an encoded entry through Raft. It returns the index and the result of Apply. After an error, it is
 // unknown whether the entry was committed.
 type Submit func(ctx context.Context, entry []byte) (index uint64, result any, err error)
 

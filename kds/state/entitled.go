@@ -5,10 +5,13 @@ import (
 	"slices"
 )
 
-// Entitled checks that a boot may take a slot. The boot must not be removed or superseded, and neither it nor its platform may have
-// another slot. It needs the slot's platform, a ticket, the founder's right or an open slot. The join key does not count here.
-// An error matches ErrTicket, ErrRemoved, ErrSuperseded, ErrServerID or ErrOneSlot. A leader uses Entitled to refuse a stranger
-// before it writes an entry. Apply makes the final decision, and may name another error.
+// Entitled checks that a boot (one start of a node) may take a slot. The boot must not be removed or superseded, and
+// neither it nor its platform may have another slot. In addition, one of these must be true: the slot already belongs
+// to its platform, it has a ticket, it is the first node of the epoch, or an open slot is left. The join key does not
+// count here.
+//
+// An error matches ErrTicket, ErrRemoved, ErrSuperseded, ErrServerID or ErrOneSlot. A leader uses Entitled to refuse an
+// unauthorized node before it writes an entry. Apply makes the final decision, and may return a different error.
 func (m *Machine) Entitled(slot string, server, platform [32]byte) error {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
@@ -24,9 +27,9 @@ func (m *Machine) Entitled(slot string, server, platform [32]byte) error {
 	case slices.Contains(old.Former, server):
 		return ErrSuperseded
 	}
-	for _, m := range d.members {
-		if m.Slot != slot && m.PlatformID == platform {
-			return fmt.Errorf("%w: slot %s", ErrOneSlot, m.Slot)
+	for _, member := range d.members {
+		if member.Slot != slot && member.PlatformID == platform {
+			return fmt.Errorf("%w: slot %s", ErrOneSlot, member.Slot)
 		}
 	}
 	e := &Admit{Slot: slot, ServerID: server, PlatformID: platform}

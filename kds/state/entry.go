@@ -49,6 +49,10 @@ const (
 )
 
 const (
+	// levelFirst is the feature level of the first builds.
+	levelFirst = 1
+	// levelOperators is the feature level from which operators can sign statements, and can recover a cluster.
+	levelOperators = 2
 	// LevelRoots is the feature level from which the state has the ids of the roots.
 	LevelRoots = 3
 	// LevelRTMRs is the feature level from which the measurement of a member on TDX covers more than its firmware.
@@ -118,18 +122,18 @@ var (
 
 // The kinds of entries. The numbers never change.
 const (
-	kindGenesis       = 1
-	kindAdmit         = 2
-	kindPutCollateral = 3
-	kindRelease       = 4
-	kindRaiseLevel    = 5
-	kindOperate       = 6
-	kindRecover       = 7
-	kindRecoverPart   = 8
-	kindCommitRoots   = 9
-	kindGovern        = 10
-	kindGoverned      = 11
-	kindShareOut      = 12
+	kindGenesis         = 1
+	kindAdmit           = 2
+	kindPutCollateral   = 3
+	kindRelease         = 4
+	kindRaiseLevel      = 5
+	kindOperate         = 6
+	kindRecover         = 7
+	kindRecoverPart     = 8
+	kindCommitRoots     = 9
+	kindGovern          = 10
+	kindReleaseGoverned = 11
+	kindShareOut        = 12
 
 	kindRecoverMandated = 13
 	kindStepRegisters   = 14
@@ -148,11 +152,11 @@ const (
 // Entry is one replicated change. Its implementations are in this package.
 type Entry interface {
 	kindNumber() uint64
-	requiredLevel() uint64  // the lowest feature level that supports the entry; a build that knows only lower levels cannot read the entry
+	requiredLevel() uint64  // the lowest feature level that supports the entry; builds below it cannot read the entry
 	checkWellFormed() error // needs no state; in Apply, a failure halts the machine
 }
 
-// Genesis founds a cluster. It is the first entry, and there is only one.
+// Genesis bootstraps a cluster. It is the first entry, and there is only one.
 type Genesis struct {
 	_           struct{} `cbor:",toarray"`
 	Level       uint64
@@ -163,12 +167,12 @@ type Genesis struct {
 	RecoveryKey []byte // public key that roots are wrapped to, see kds.WrapSecrets; empty where there is no recovery
 }
 
-// Admit gives a slot to one boot (one start of a node). A new admission to a slot permanently supersedes the older boot. The
-// slot's current boot may be admitted a second time, and the state does not change then. That entry only proves that the leader
-// has checked the boot against the current policy and collateral.
+// Admit gives a slot to one boot (one start of a node). A new admission to a slot permanently supersedes the older boot.
+// The slot's current boot may be admitted a second time, and the state does not change then. That entry only proves that
+// the leader has checked the boot against the current policy and collateral.
 //
-// An Admit is rejected if the epoch, the node policy or the collateral has changed since the leader checked the boot. The
-// admitted node gets the roots, so a revocation that was committed in between must take effect.
+// An Admit is rejected if the epoch, the node policy or the collateral has changed since the leader checked the boot.
+// The admitted node gets the root secrets, so a revocation that was committed in between must take effect.
 type Admit struct {
 	_                 struct{} `cbor:",toarray"`
 	Epoch             uint64
@@ -178,13 +182,13 @@ type Admit struct {
 	Slot              string   // see api.ValidSlot
 	Incarnation       uint64   // counts the boots of the slot, from 1; a second admission of the same boot keeps its number
 	ServerID          [32]byte // SHA-256 of the boot key
-	PlatformID        [32]byte // attest.Platform.ID; it has at most one slot, and keeps it until a ticket or a Move gives it to another
+	PlatformID        [32]byte // attest.Platform.ID; a platform has at most one slot, until a ticket or a Move reassigns the slot
 	RaftAddr          string
 	APIAddr           string
 	Level             uint64 // highest feature level of the boot's build
 	TEE               string // the name that package attest uses; see CollateralTEE for the key of its collateral
-	// Measurement is MRENCLAVE (32 bytes) or MRTD (48 bytes). From LevelRTMRs on, RTMR0 to RTMR3 follow MRTD (240 bytes in all). For the
-	// TEEs of LevelMakers, see lenSNP and lenAzure. For an instance of AWS, see lenNitroTPM.
+	// Measurement is MRENCLAVE (32 bytes) or MRTD (48 bytes). From LevelRTMRs on, RTMR0 to RTMR3 follow MRTD (240 bytes
+	// in all). For SEV-SNP, Azure and EC2 instances, see lenSNP, lenAzure and lenNitroTPM.
 	Measurement []byte
 	TCBStatus   string // the name that Intel uses
 }
@@ -220,7 +224,7 @@ type CollateralMeta struct {
 	PCKCRLNumber     []byte   // likewise
 	PCKCRLIssue      int64    // Unix seconds
 	RootCRLIssue     int64    // Unix seconds; this list is issued rarely, so Oldest ignores it
-	LatestIssue      int64    // Unix seconds: the latest signed time in the set, which raises the time floor
+	LatestIssue      int64    // Unix seconds: the latest signed time in the set; the cluster's time floor rises to it
 	CollateralSHA256 [32]byte // attest.CollateralClaims.Hash
 }
 
@@ -270,7 +274,7 @@ type Recover struct {
 	IdentityKey []byte
 	Statement   []byte // canonical api.RecoveryStatement
 	Approvals   []api.Approval
-	Size        uint64   // of the snapshot in bytes, at most largestState
+	Size        uint64   // of the snapshot in bytes, at most maxStateSize
 	SHA256      [32]byte // of the snapshot, as in the statement
 }
 
@@ -296,22 +300,23 @@ func (*RecoverPart) kindNumber() uint64   { return kindRecoverPart }
 func (e *Genesis) requiredLevel() uint64       { return e.Level }
 func (e *PutCollateral) requiredLevel() uint64 { return e.Key.requiredLevel() }
 func (e *Release) requiredLevel() uint64       { return e.CollateralKey.requiredLevel() }
-func (*RaiseLevel) requiredLevel() uint64      { return 2 } // raiseLevel checks the new level
-func (*Operate) requiredLevel() uint64         { return 2 }
-func (e *Recover) requiredLevel() uint64       { return max(2, e.Level) }
-func (*RecoverPart) requiredLevel() uint64     { return 2 }
+func (*RaiseLevel) requiredLevel() uint64      { return levelOperators } // raiseLevel checks the new level
+func (*Operate) requiredLevel() uint64         { return levelOperators }
+func (e *Recover) requiredLevel() uint64       { return max(levelOperators, e.Level) }
+func (*RecoverPart) requiredLevel() uint64     { return levelOperators }
 
 func (e *Admit) requiredLevel() uint64 {
-	if needs := requiredLevelOfTEE(e.TEE); needs > 1 || len(e.Measurement) != lenTD {
-		return needs
+	teeLevel := requiredLevelOfTEE(e.TEE)
+	if teeLevel == levelFirst && len(e.Measurement) == lenTD {
+		return LevelRTMRs
 	}
-	return LevelRTMRs
+	return teeLevel
 }
 
 func requiredLevelOfTEE(tee string) uint64 {
 	switch tee {
 	case "sgx", "tdx":
-		return 1
+		return levelFirst
 	case teeNitro, teeNitroTPM:
 		return LevelAWS
 	}
@@ -331,7 +336,8 @@ func Encode(e Entry) ([]byte, error) {
 	if err := e.checkWellFormed(); err != nil {
 		return nil, err
 	}
-	if r, raises := e.(*RaiseLevel); e.requiredLevel() > highestLevel || (raises && r.Level > highestLevel) {
+	raise, isRaise := e.(*RaiseLevel)
+	if e.requiredLevel() > highestLevel || (isRaise && raise.Level > highestLevel) {
 		return nil, fmt.Errorf("%w: it needs a feature level above %d, which is this build's", ErrKind, highestLevel)
 	}
 	body, err := api.MarshalCanonical(e)
@@ -351,6 +357,7 @@ func Encode(e Entry) ([]byte, error) {
 // Decode reads one entry. It returns ErrKind for an entry of a later build, and ErrEntry for bytes that Encode does not write.
 func Decode(raw []byte) (Entry, error) { return decodeAtLevel(raw, highestLevel) }
 
+// decodeAtLevel is Decode for a build whose highest feature level is level.
 func decodeAtLevel(raw []byte, level uint64) (Entry, error) {
 	var env envelope
 	if err := api.UnmarshalCanonical(raw, MaxEntry, &env); err != nil {
@@ -395,7 +402,7 @@ func newEntry(kind uint64) Entry {
 		return new(CommitRoots)
 	case kindGovern:
 		return new(Govern)
-	case kindGoverned:
+	case kindReleaseGoverned:
 		return new(ReleaseGoverned)
 	case kindShareOut:
 		return new(ShareOut)
@@ -458,9 +465,17 @@ func (e *Genesis) checkWellFormed() error {
 
 // measurementLengths lists the valid lengths of a measurement for each TEE, in bytes.
 var measurementLengths = map[string][]int{
-	"sgx": {lenMRENCLAVE}, "tdx": {lenMRTD, lenTD}, "snp": {lenSNP}, "azure-snp": {lenAzure}, "azure-tdx": {lenAzure},
-	teeNitroTPM: {lenNitroTPM}, teeNitro: {lenNitro},
+	"sgx":       {lenMRENCLAVE},
+	"tdx":       {lenMRTD, lenTD},
+	"snp":       {lenSNP},
+	"azure-snp": {lenAzure},
+	"azure-tdx": {lenAzure},
+	teeNitroTPM: {lenNitroTPM},
+	teeNitro:    {lenNitro},
 }
+
+// maxTCBStatus is the maximum length of Admit.TCBStatus in bytes.
+const maxTCBStatus = 64
 
 func (e *Admit) checkWellFormed() error {
 	switch {
@@ -474,14 +489,14 @@ func (e *Admit) checkWellFormed() error {
 		return fmt.Errorf("%w: a measurement of %d bytes for TEE %.16q", ErrEntry, len(e.Measurement), e.TEE)
 	case e.TEE == teeNitro:
 		return fmt.Errorf("%w: a Nitro Enclave cannot be a member", ErrEntry)
-	case e.Level == 0 || len(e.TCBStatus) > 64 || !api.ValidName(e.TCBStatus):
+	case e.Level == 0 || len(e.TCBStatus) > maxTCBStatus || !api.ValidName(e.TCBStatus):
 		return fmt.Errorf("%w: feature level or TCB status", ErrEntry)
 	}
 	return e.CollateralKey.checkWellFormed()
 }
 
 func (e *RaiseLevel) checkWellFormed() error {
-	if e.Epoch == 0 || e.Level < 2 {
+	if e.Epoch == 0 || e.Level < levelOperators {
 		return fmt.Errorf("%w: the epoch must be at least 1, and the feature level at least 2", ErrEntry)
 	}
 	return nil
@@ -507,23 +522,9 @@ func (e *Operate) checkWellFormed() error {
 }
 
 func (e *Recover) checkWellFormed() error {
-	limit := uint64(largestState)
-	switch { // earlier builds have these limits, and all builds must agree
-	case e.Level < LevelPolicies:
-		limit = MaxState
-	case e.Level < LevelRegisters:
-		limit = largestGoverned
-	case e.Level < LevelKeptRoom:
-		limit = LargestState
-	case e.Level < LevelLongLists:
-		limit = largestKept
-	case e.Level < LevelMoves:
-		limit = largestListed
-	case e.Level < LevelSecrets:
-		limit = largestHeld
-	}
+	limit := maxStateSizeAt(e.Level)
 	switch {
-	case e.Level < 2:
+	case e.Level < levelOperators:
 		return fmt.Errorf("%w: recovery needs feature level 2", ErrEntry)
 	case len(e.Statement) == 0 || len(e.Statement) > api.MaxRecovery:
 		return fmt.Errorf("%w: statement of %d bytes, limit %d", ErrEntry, len(e.Statement), api.MaxRecovery)
@@ -550,9 +551,10 @@ func (m CollateralMeta) Oldest() int64 {
 }
 
 func (k CollateralKey) checkWellFormed() error {
-	intel := (k.TEE == "sgx" || k.TEE == "tdx") && (k.CA == "platform" || k.CA == "processor")
-	amd := k.TEE == "snp" && k.FMSPC == [6]byte{} && slices.Contains([]string{"Milan", "Genoa", "Turin"}, k.CA)
-	if !intel && !amd && k != (CollateralKey{TEE: teeNitro}) {
+	isIntel := (k.TEE == "sgx" || k.TEE == "tdx") && (k.CA == "platform" || k.CA == "processor")
+	isAMD := k.TEE == "snp" && k.FMSPC == [6]byte{} && slices.Contains([]string{"Milan", "Genoa", "Turin"}, k.CA)
+	isAWS := k == CollateralKey{TEE: teeNitro}
+	if !isIntel && !isAMD && !isAWS {
 		return fmt.Errorf("%w: collateral for TEE %.16q, CA %.16q", ErrEntry, k.TEE, k.CA)
 	}
 	return nil
@@ -563,12 +565,13 @@ func (e *PutCollateral) checkWellFormed() error {
 		return err
 	}
 	m := e.Meta
+	latestPart := max(m.TCBInfoIssue, m.QEIdentityIssue, m.PCKCRLIssue, m.RootCRLIssue)
 	switch {
 	case len(e.Bundle) == 0 || len(e.Bundle) > api.MaxCollateral:
 		return fmt.Errorf("%w: bundle of %d bytes, limit %d", ErrEntry, len(e.Bundle), api.MaxCollateral)
 	case !validCRLNumber(m.RootCRLNumber) || !validCRLNumber(m.PCKCRLNumber):
 		return fmt.Errorf("%w: CRL number", ErrEntry)
-	case m.Oldest() <= 0 || m.LatestIssue < max(m.TCBInfoIssue, m.QEIdentityIssue, m.PCKCRLIssue, m.RootCRLIssue) || m.RootCRLIssue <= 0:
+	case m.Oldest() <= 0 || m.RootCRLIssue <= 0 || m.LatestIssue < latestPart:
 		return fmt.Errorf("%w: issue times", ErrEntry)
 	case m.LatestIssue > maxUnix:
 		return fmt.Errorf("%w: a time beyond the year 9999", ErrEntry)
@@ -581,6 +584,7 @@ func (e *PutCollateral) checkWellFormed() error {
 // maxUnix is 9999-12-31T23:59:59Z, the latest time that X.509 and RFC 3339 can express.
 const maxUnix = 253402300799
 
+// validCRLNumber accepts a big-endian number of at most 20 bytes (RFC 5280) without leading zeros.
 func validCRLNumber(b []byte) bool { return len(b) <= 20 && (len(b) == 0 || b[0] != 0) }
 
 func (e *Release) checkWellFormed() error {

@@ -12,10 +12,11 @@ import (
 type frontier struct {
 	size       uint64
 	peaks      [][32]byte
-	lastLeaf   [32]byte // zero unless this machine has appended it
+	lastLeaf   [32]byte // zero unless this process has appended that leaf
 	cachedRoot [32]byte // zero if it has not been computed
 }
 
+// peaksFitSize reports whether the size is valid, and there is one peak for each bit that is set in it.
 func (f frontier) peaksFitSize() bool {
 	return f.size <= maxLeaves && len(f.peaks) == bits.OnesCount64(f.size)
 }
@@ -31,19 +32,23 @@ func (f frontier) appendAndProve(leaf [32]byte) (frontier, [][32]byte) {
 	return f.withLeaves([][32]byte{leaf}), proof
 }
 
+// withLeaves returns the frontier with the leaves appended. It does not change the peaks of f.
 func (f frontier) withLeaves(leaves [][32]byte) frontier {
 	if len(leaves) == 0 {
 		return f
 	}
-	peaks := append(make([][32]byte, 0, len(f.peaks)+bits.Len(uint(len(leaves)))), f.peaks...)
+	peaks := make([][32]byte, 0, len(f.peaks)+bits.Len(uint(len(leaves))))
+	peaks = append(peaks, f.peaks...)
 	for _, leaf := range leaves {
 		node := tlog.RecordHash(leaf[:])
+		// Each trailing 1 bit of the size is a peak of the same height as node. Merge them, as in a binary carry.
 		for range bits.TrailingZeros64(^f.size) {
 			last := len(peaks) - 1
 			node = tlog.NodeHash(peaks[last], node)
 			peaks = peaks[:last]
 		}
-		f.size, peaks = f.size+1, append(peaks, node)
+		peaks = append(peaks, node)
+		f.size++
 	}
 	f = frontier{size: f.size, peaks: peaks, lastLeaf: leaves[len(leaves)-1]}
 	f.cachedRoot = f.root()
@@ -65,8 +70,8 @@ func (f frontier) root() [32]byte {
 // rootAtSize returns the head that the tree had at an earlier size. That works only if the first peaks cover exactly that many
 // leaves.
 func (f frontier) rootAtSize(size uint64) ([32]byte, bool) {
-	for n := range f.peaks {
-		if n := n + 1; f.leavesUnderPeaks(n) == size {
+	for n := 1; n <= len(f.peaks); n++ {
+		if f.leavesUnderPeaks(n) == size {
 			return frontier{size: size, peaks: f.peaks[:n]}.root(), true
 		}
 	}
@@ -77,7 +82,7 @@ func (f frontier) rootAtSize(size uint64) ([32]byte, bool) {
 func (f frontier) leavesUnderPeaks(n int) uint64 {
 	rest := f.size
 	for range len(f.peaks) - n {
-		rest &= rest - 1
+		rest &= rest - 1 // clears the lowest set bit, which stands for the smallest peak
 	}
 	return rest
 }

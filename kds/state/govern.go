@@ -42,7 +42,7 @@ type Governed struct {
 
 func (*Govern) kindNumber() uint64          { return kindGovern }
 func (*Govern) requiredLevel() uint64       { return LevelPolicies }
-func (*ReleaseGoverned) kindNumber() uint64 { return kindGoverned }
+func (*ReleaseGoverned) kindNumber() uint64 { return kindReleaseGoverned }
 func (e *ReleaseGoverned) requiredLevel() uint64 {
 	return max(LevelPolicies, e.Release.requiredLevel(), e.Use.requiredLevel())
 }
@@ -75,14 +75,14 @@ func (e *ReleaseGoverned) checkWellFormed() error {
 }
 
 func (u *Use) requiredLevel() uint64 {
-	if u.Counter == 0 {
+	if u.Counter == 0 { // a secret or a certificate
 		return max(LevelSecrets, requiredLevelOfTEE(u.TEE))
 	}
 	return requiredLevelOfTEE(u.TEE)
 }
 
 func (u *Use) checkWellFormed() error {
-	if u.Day > maxUnix/86400 || !slices.Contains(measurementLengths[u.TEE], len(u.Measurement)) {
+	if u.Day > maxUnix/secondsPerDay || !slices.Contains(measurementLengths[u.TEE], len(u.Measurement)) {
 		return fmt.Errorf("%w: it does not say who gets the key", ErrEntry)
 	}
 	return nil
@@ -104,10 +104,11 @@ func (d *data) recordGovernedRelease(e *ReleaseGoverned) (any, error) {
 		return nil, err
 	}
 	released, err := d.recordRelease(&e.Release)
-	if err == nil {
-		d.noteUse(e.Policy, e.Use)
+	if err != nil {
+		return nil, err
 	}
-	return released, err
+	d.noteUse(e.Policy, e.Use)
+	return released, nil
 }
 
 // noteUse records which build got a key of a policy.
@@ -116,18 +117,27 @@ func (d *data) noteUse(policy [32]byte, u Use) {
 	if !ok {
 		return
 	}
-	uses, news := p.usesWith(u)
-	if !news {
+	uses, changed := p.usesWith(u)
+	if !changed {
 		return
 	}
-	next := *p
-	next.Uses = uses
-	if (d.level >= LevelKeptRoom && next.size() > d.policies.roomFor(p, MaxGoverned)) || d.policies.putWithin(&next, MaxGoverned) != nil {
-		uses = p.Uses // there is no room to record the use
+	if !d.storeUses(p, uses) {
+		uses = p.Uses
 	}
 	if d.level >= LevelHolds {
 		d.holds.markUse(p, u, uses)
 	}
+}
+
+// storeUses replaces the uses of a policy. It returns false if there is not enough space for them.
+func (d *data) storeUses(p *Policy, uses []Use) bool {
+	next := *p
+	next.Uses = uses
+	// Below LevelKeptRoom, putWithin may drop the policy's past statements to make space for a use.
+	if d.level >= LevelKeptRoom && next.size() > d.policies.roomFor(p, MaxGoverned) {
+		return false
+	}
+	return d.policies.putWithin(&next, MaxGoverned) == nil
 }
 
 // approval is a signature with the key that made it.
@@ -150,46 +160,15 @@ func (e *Govern) verifySignatures() ([]approval, error) {
 	return list, nil
 }
 
-// applyPolicyStatement adds signatures to a statement, and carries it out if there are enough.
+// applyPolicyStatement adds signatures to a statement, and carries it out if there are enough. The argument states is the
+// list of accepted store states that accompanies the statement, if any.
 func (d *data) applyPolicyStatement(e *Govern, states []byte) (any, error) {
 	s, err := govern.Parse(e.Statement)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrStatement, err)
 	}
-	now := time.Unix(e.Time, 0)
-	switch {
-	case s.Kind == govern.Read:
-		return nil, fmt.Errorf("%w: there is nothing to apply", ErrStatement)
-	case s.Document != nil && s.Document.Freshness != "" && d.level < LevelKeyBound: // earlier builds cannot read it
-		return nil, fmt.Errorf("%w: freshness needs level %d, the cluster is at %d; update all nodes first", ErrLevel, LevelKeyBound, d.level)
-	case s.Document != nil && s.Document.OtherMakers() && d.level < LevelMakers: // likewise
-		return nil, fmt.Errorf("%w: snp and pcrs need level %d, the cluster is at %d; update all nodes first", ErrLevel, LevelMakers, d.level)
-	case s.Document != nil && s.Document.DemandsMitigations() && d.level < LevelMitigations: // likewise
-		return nil, fmt.Errorf("%w: mit and aliascheck in min_tcb need level %d, the cluster is at %d; update all nodes first", ErrLevel, LevelMitigations, d.level)
-	case s.Document != nil && s.Document.NamesAWS() && d.level < LevelAWS: // likewise
-		return nil, fmt.Errorf("%w: nitro_tpm and nitro need level %d, the cluster is at %d; update all nodes first", ErrLevel, LevelAWS, d.level)
-	case s.Document != nil && s.Document.FeatureLevel() >= LevelAzureDemands && d.level < LevelAzureDemands: // likewise
-		return nil, fmt.Errorf("%w: stateless_tpm, bound_report and AMD advisories need level %d, the cluster is at %d; update all nodes first", ErrLevel, LevelAzureDemands, d.level)
-	case s.Document != nil && s.Document.HasSecretsOrCertificates() && d.level < LevelSecrets: // likewise
-		return nil, fmt.Errorf("%w: writers and certificates need level %d, the cluster is at %d; update all nodes first", ErrLevel, LevelSecrets, d.level)
-	case s.Kind == govern.Create && s.Epoch > 0 && d.level < LevelCreationEpoch: // likewise
-		return nil, fmt.Errorf("%w: a creation names its epoch from level %d on, and the cluster is at %d", ErrLevel, LevelCreationEpoch, d.level)
-	case s.Kind == govern.ConfirmRegisters && d.level < LevelRegisters:
-		return nil, fmt.Errorf("%w: there are no registers before feature level %d", ErrStatement, LevelRegisters)
-	case s.AcceptsMany() && d.level < LevelQuotas: // earlier builds cannot read it
-		return nil, ErrOneState
-	case s.GivesUpHolders() && d.level < LevelHolds: // earlier builds cannot read it
-		return nil, fmt.Errorf("%w: holders are recorded from level %d on, and the cluster is at %d; a retirement needs no override", ErrLevel, LevelHolds, d.level)
-	case s.NeedsDisabling() && d.level < LevelDisabling: // likewise
-		return nil, fmt.Errorf("%w: this statement needs level %d, the cluster is at %d; update all nodes first", ErrLevel, LevelDisabling, d.level)
-	case s.Repeats > 0 && d.level < LevelKeyRecords: // likewise
-		return nil, fmt.Errorf("%w: a repeated move needs level %d, the cluster is at %d; update all nodes first", ErrLevel, LevelKeyRecords, d.level)
-	case len(states) > 0 && !s.AcceptsMany():
-		return nil, errUnwantedStates
-	case [32]byte(s.Cluster) != [32]byte(d.clusterID):
-		return nil, fmt.Errorf("%w: it belongs to cluster %s", ErrStatement, s.Cluster)
-	case e.Time < d.timeFloorUnix:
-		return nil, fmt.Errorf("%w: the node's clock is behind", ErrExpired)
+	if err := d.checkStatementAcceptable(e, s, states); err != nil {
+		return nil, err
 	}
 	signers, err := e.verifySignatures()
 	if err != nil {
@@ -198,87 +177,209 @@ func (d *data) applyPolicyStatement(e *Govern, states []byte) (any, error) {
 	if s.Kind == govern.Create {
 		return d.createPolicy(e, s, signers)
 	}
+
 	p, ok := d.policies.get(s.Policy)
-	switch {
-	case !ok:
+	if !ok {
 		return nil, ErrPolicy
-	case p.Last == govern.Hash(e.Statement): // a retry of a statement that has already been carried out
-		return Governed{Policy: p.ID, Done: true}, nil
-	case s.Epoch != d.epoch:
-		return nil, ErrEpoch
-	case s.Subject() != p.Name:
-		return nil, fmt.Errorf("%w: the policy is %s, the statement says %s", ErrPolicyName, p.Name, s.Subject())
-	case s.After != p.Last:
-		return nil, ErrOvertaken
-	case s.Expired(now) || s.TooLong(now):
-		return nil, fmt.Errorf("%w: its expiry date is %s", ErrExpired, s.Expires)
 	}
-	old, err := p.Document()
+	if p.Last == govern.Hash(e.Statement) { // a retry of a statement that has already been carried out
+		return Governed{Policy: p.ID, Done: true}, nil
+	}
+	if err := d.checkStatementIsNext(p, s, time.Unix(e.Time, 0)); err != nil {
+		return nil, err
+	}
+	inForce, err := p.Document()
 	if err != nil {
 		return nil, err
 	}
 	for _, by := range signers {
-		if _, ok := old.Approvers.Find(by.key); !ok {
+		if _, ok := inForce.Approvers.Find(by.key); !ok {
 			return nil, fmt.Errorf("%w: a signer for %s is not one of its approvers", ErrApprover, p.Name)
 		}
 	}
-	if s.Kind == govern.RotateKeys {
+
+	switch s.Kind {
+	case govern.RotateKeys:
 		if err := d.checkRotation(p, s); err != nil {
 			return nil, err
 		}
+	case govern.ConfirmRegisters:
+		return d.approveConfirmation(p, inForce, e, s, signers, states)
 	}
-	var confirmed registers
-	if s.Kind == govern.ConfirmRegisters {
-		var already bool
-		if confirmed, already, err = d.registersAfterConfirmation(derive.Policy(p.ID), &confirmation{s.Register, s.Accept, s.Version, states}, true); err != nil {
-			return nil, fmt.Errorf("%w: %w", ErrStatement, err)
-		}
-		if already {
-			return Governed{Policy: p.ID, Done: true}, nil
-		}
-	}
-	next := *p
-	next.Open = slices.DeleteFunc(slices.Clone(p.Open), func(o Proposal) bool {
-		waiting, err := govern.Parse(o.Statement)
-		return err != nil || waiting.Expired(now)
-	})
-	result := Governed{Policy: p.ID}
-	if s.Kind == govern.Reject {
-		result.Done, err = true, next.rejectProposal(s, &old.Approvers, signers)
-	} else {
-		result.Done, result.Missing, err = next.addApprovals(e, s, old, signers)
-	}
+	result, err := d.recordApprovals(p, inForce, e, s, signers)
 	if err != nil {
 		return nil, err
 	}
-	after, carriedOut := *d, next
-	if err := after.changeHolds(p, &carriedOut, s); err != nil { // runs for each signature, so that the first approver already sees a refusal
+	return result, nil
+}
+
+// checkStatementAcceptable makes the checks that need neither the policy nor the signatures.
+func (d *data) checkStatementAcceptable(e *Govern, s *govern.Statement, states []byte) error {
+	if s.Kind == govern.Read {
+		return fmt.Errorf("%w: there is nothing to apply", ErrStatement)
+	}
+	if s.Document != nil {
+		if err := checkDocumentLevel(s.Document, d.level); err != nil {
+			return err
+		}
+	}
+	if err := checkStatementLevel(s, d.level); err != nil {
+		return err
+	}
+	switch {
+	case len(states) > 0 && !s.AcceptsMany():
+		return errUnwantedStates
+	case s.Cluster != d.clusterID:
+		return fmt.Errorf("%w: it belongs to cluster %s", ErrStatement, s.Cluster)
+	case e.Time < d.timeFloorUnix:
+		return fmt.Errorf("%w: the node's clock is behind", ErrExpired)
+	}
+	return nil
+}
+
+// checkDocumentLevel refuses a document with fields that the cluster's feature level does not have yet. Older builds
+// cannot parse such a document and reject it, so this build must reject it too.
+func checkDocumentLevel(doc *govern.Document, level uint64) error {
+	switch {
+	case doc.Freshness != "" && level < LevelKeyBound:
+		return fmt.Errorf("%w: freshness needs level %d, the cluster is at %d; update all nodes first",
+			ErrLevel, LevelKeyBound, level)
+	case doc.OtherMakers() && level < LevelMakers:
+		return fmt.Errorf("%w: snp and pcrs need level %d, the cluster is at %d; update all nodes first",
+			ErrLevel, LevelMakers, level)
+	case doc.DemandsMitigations() && level < LevelMitigations:
+		return fmt.Errorf("%w: mit and aliascheck in min_tcb need level %d, the cluster is at %d; update all nodes first",
+			ErrLevel, LevelMitigations, level)
+	case doc.NamesAWS() && level < LevelAWS:
+		return fmt.Errorf("%w: nitro_tpm and nitro need level %d, the cluster is at %d; update all nodes first",
+			ErrLevel, LevelAWS, level)
+	case doc.FeatureLevel() >= LevelAzureDemands && level < LevelAzureDemands:
+		return fmt.Errorf("%w: stateless_tpm, bound_report and AMD advisories need level %d, the cluster is at %d; update all nodes first",
+			ErrLevel, LevelAzureDemands, level)
+	case doc.HasSecretsOrCertificates() && level < LevelSecrets:
+		return fmt.Errorf("%w: writers and certificates need level %d, the cluster is at %d; update all nodes first",
+			ErrLevel, LevelSecrets, level)
+	}
+	return nil
+}
+
+// checkStatementLevel is like checkDocumentLevel, for the kind and the other fields of a statement.
+func checkStatementLevel(s *govern.Statement, level uint64) error {
+	switch {
+	case s.Kind == govern.Create && s.Epoch > 0 && level < LevelCreationEpoch:
+		return fmt.Errorf("%w: a creation names its epoch from level %d on, and the cluster is at %d",
+			ErrLevel, LevelCreationEpoch, level)
+	case s.Kind == govern.ConfirmRegisters && level < LevelRegisters:
+		return fmt.Errorf("%w: there are no registers before feature level %d", ErrStatement, LevelRegisters)
+	case s.AcceptsMany() && level < LevelQuotas:
+		return ErrOneState
+	case s.GivesUpHolders() && level < LevelHolds:
+		return fmt.Errorf("%w: holders are recorded from level %d on, and the cluster is at %d; a retirement needs no override",
+			ErrLevel, LevelHolds, level)
+	case s.NeedsDisabling() && level < LevelDisabling:
+		return fmt.Errorf("%w: this statement needs level %d, the cluster is at %d; update all nodes first",
+			ErrLevel, LevelDisabling, level)
+	case s.Repeats > 0 && level < LevelKeyRecords:
+		return fmt.Errorf("%w: a repeated move needs level %d, the cluster is at %d; update all nodes first",
+			ErrLevel, LevelKeyRecords, level)
+	}
+	return nil
+}
+
+// checkStatementIsNext checks that a statement was signed for this epoch and as the policy's next statement, and that it
+// is valid at the time now.
+func (d *data) checkStatementIsNext(p *Policy, s *govern.Statement, now time.Time) error {
+	switch {
+	case s.Epoch != d.epoch:
+		return ErrEpoch
+	case s.Subject() != p.Name:
+		return fmt.Errorf("%w: the policy is %s, the statement says %s", ErrPolicyName, p.Name, s.Subject())
+	case s.After != p.Last:
+		return ErrOvertaken
+	case s.Expired(now) || s.TooLong(now):
+		return fmt.Errorf("%w: its expiry date is %s", ErrExpired, s.Expires)
+	}
+	return nil
+}
+
+// approveConfirmation records the signatures under a ConfirmRegisters, and changes the registers if there are enough. A
+// confirmation that would have no effect is done at once.
+func (d *data) approveConfirmation(p *Policy, inForce *govern.Document, e *Govern, s *govern.Statement, signers []approval, states []byte) (any, error) {
+	c := &confirmation{name: s.Register, accept: s.Accept, version: s.Version, states: states}
+	confirmed, unchanged, err := d.registersAfterConfirmation(derive.Policy(p.ID), c, true)
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", ErrStatement, err)
+	}
+	if unchanged {
+		return Governed{Policy: p.ID, Done: true}, nil
+	}
+	result, err := d.recordApprovals(p, inForce, e, s, signers)
+	if err != nil {
 		return nil, err
 	}
 	if result.Done {
-		next = carriedOut
+		d.registers = confirmed
 	}
-	if s.Kind == govern.Change && result.Done {
+	return result, nil
+}
+
+// recordApprovals stores the verified signatures of approvers in the policy. If there are enough, it carries the
+// statement out on the policy and its holds. After an error, nothing has changed.
+func (d *data) recordApprovals(p *Policy, inForce *govern.Document, e *Govern, s *govern.Statement, signers []approval) (Governed, error) {
+	next := *p
+	next.Open = withoutExpired(p.Open, time.Unix(e.Time, 0))
+	result := Governed{Policy: p.ID}
+	var err error
+	if s.Kind == govern.Reject {
+		result.Done = true
+		err = next.rejectProposal(s, &inForce.Approvers, signers)
+	} else {
+		result.Done, result.Missing, err = next.addApprovals(e, s, inForce, signers)
+	}
+	if err != nil {
+		return Governed{}, err
+	}
+
+	// Change the holds on a copy even if signatures are missing, so that the first approver already sees a refusal.
+	trialState := *d
+	trialPolicy := next
+	if err := trialState.changeHolds(p, &trialPolicy, s); err != nil {
+		return Governed{}, err
+	}
+	if result.Done {
+		next = trialPolicy
+	}
+	if result.Done && s.Kind == govern.Change {
 		next.floorsBindNamedBuilds = d.level >= LevelNamedBuilds
 	}
+
+	// If Last has changed, all older proposals are invalid, and no withdrawal needs to be remembered.
 	if next.Last == p.Last && d.level >= LevelWithdrawals {
 		if err := next.recordWithdrawals(p.Open, e.Statement, s, signers); err != nil {
-			return nil, err
+			return Governed{}, err
 		}
 	}
 	if err := d.putPolicy(&next); err != nil {
-		return nil, err
+		return Governed{}, err
 	}
-	if s.Kind == govern.ConfirmRegisters && result.Done {
-		d.registers = confirmed
+	if !result.Done {
+		return result, nil
 	}
-	if result.Done {
-		d.holds = after.holds
-	}
-	if result.Switched = result.Done && (s.Kind == govern.DisableKeys || s.Kind == govern.EnableKeys); result.Switched {
+
+	d.holds = trialState.holds
+	if s.Kind == govern.DisableKeys || s.Kind == govern.EnableKeys {
+		result.Switched = true
 		result.Disabled = next.Disabled()
 	}
 	return result, nil
+}
+
+// withoutExpired returns a copy of the proposals that leaves out those that have expired.
+func withoutExpired(proposals []Proposal, now time.Time) []Proposal {
+	return slices.DeleteFunc(slices.Clone(proposals), func(o Proposal) bool {
+		s, err := govern.Parse(o.Statement)
+		return err != nil || s.Expired(now)
+	})
 }
 
 // Try returns the error for which Apply would reject a statement now, or nil. It changes nothing.
@@ -291,52 +392,78 @@ func (m *Machine) Try(e *Govern) error {
 
 // createPolicy creates a policy. A repeated creation succeeds and changes nothing.
 func (d *data) createPolicy(e *Govern, s *govern.Statement, signers []approval) (any, error) {
-	id, name := govern.Hash(e.Statement), s.Document.Policy
+	id := govern.Hash(e.Statement)
+	name := s.Document.Policy
 	if _, exists := d.policies.get(id); exists {
 		return Governed{Policy: id, Done: true}, nil
 	}
-	// A recovery may have lost this creation. Its id is part of all its keys, so a policy that took the name since must not block it.
+	// A recovery may have lost this creation. The policy's id is an input of all its keys, so it must be possible to create
+	// the same policy again, even if another policy has taken the name since.
+	mayBeLost := d.level >= LevelKeyRecords && max(s.Epoch, 1) < d.epoch
 	other, taken := d.policies.idOfName(name)
-	if mayBeLost := d.level >= LevelKeyRecords && max(s.Epoch, 1) < d.epoch; taken && !mayBeLost {
+	if taken && !mayBeLost {
 		return nil, fmt.Errorf("%w: %s has id %x", ErrPolicyName, name, other)
 	}
 	if s.Epoch > d.epoch {
 		return nil, ErrEpoch
 	}
-	team, _, _ := govern.SplitName(name)
-	at, found := d.policies.findTeam(team)
-	if !found {
-		return nil, fmt.Errorf("%w: there is no team %s", ErrTeam, team)
-	}
-	t := d.policies.teams[at]
-	for _, by := range signers {
-		if !containsBytes(t.Team.Keys, by.key) {
-			return nil, fmt.Errorf("%w: the signer is not a member of team %s", ErrTeam, team)
-		}
-	}
-	if t.Created >= t.Team.Policies || d.policies.len() >= api.MaxPolicies {
-		return nil, fmt.Errorf("%w: team %s has %d of %d policies", ErrTeam, team, t.Created, t.Team.Policies)
+
+	teamIndex, err := d.policies.checkMayCreate(name, signers)
+	if err != nil {
+		return nil, err
 	}
 	floors, err := s.Document.Follow(nil, nil)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrStatement, err)
 	}
-	p := &Policy{ID: id, Name: name, nameTaken: taken, Accepted: 1, Last: id, Counter: 1, Floors: floors, floorsBindNamedBuilds: d.level >= LevelNamedBuilds,
-		InForce: Step{Number: 1, Time: e.Time, Statement: e.Statement, Signatures: e.Signatures}}
+
+	p := &Policy{
+		ID:                    id,
+		Name:                  name,
+		Accepted:              1,
+		Last:                  id,
+		Counter:               1,
+		Floors:                floors,
+		InForce:               Step{Number: 1, Time: e.Time, Statement: e.Statement, Signatures: e.Signatures},
+		floorsBindNamedBuilds: d.level >= LevelNamedBuilds,
+		nameTaken:             taken,
+	}
 	if d.level >= LevelDisabling {
-		p.versions.NextRoot, p.versions.Checked = d.holds.nextRoot, s.Epoch
+		p.versions.NextRoot = d.holds.nextRoot
+		p.versions.Checked = s.Epoch
 		p.versions.Roots = p.rootsWith(1, 0)
 	}
 	if err := d.putPolicy(p); err != nil {
 		return nil, err
 	}
 	d.policies.teams = slices.Clone(d.policies.teams)
-	d.policies.teams[at].Created++
+	d.policies.teams[teamIndex].Created++
 	d.registers = d.registersWithNewPolicy(id, s.Epoch)
 	return Governed{Policy: id, Done: true}, nil
 }
 
-// addApprovals adds signatures to a proposal, and carries it out if there are enough.
+// checkMayCreate checks that the signers belong to the team in a policy's name, and that this team may create one more
+// policy. It returns the team's index in s.teams.
+func (s *policies) checkMayCreate(name string, signers []approval) (int, error) {
+	team, _, _ := govern.SplitName(name)
+	at, found := s.findTeam(team)
+	if !found {
+		return 0, fmt.Errorf("%w: there is no team %s", ErrTeam, team)
+	}
+	t := s.teams[at]
+	for _, by := range signers {
+		if !containsBytes(t.Team.Keys, by.key) {
+			return 0, fmt.Errorf("%w: the signer is not a member of team %s", ErrTeam, team)
+		}
+	}
+	if t.Created >= t.Team.Policies || s.len() >= api.MaxPolicies {
+		return 0, fmt.Errorf("%w: team %s has %d of %d policies", ErrTeam, team, t.Created, t.Team.Policies)
+	}
+	return at, nil
+}
+
+// addApprovals adds signatures to a proposal, and carries it out if there are enough. The argument old is the document in
+// force. p.Open must be a private copy, because addApprovals changes it in place.
 func (p *Policy) addApprovals(e *Govern, s *govern.Statement, old *govern.Document, signers []approval) (done bool, missing uint64, err error) {
 	floors, err := p.checkStatement(s, old)
 	if err != nil {
@@ -350,7 +477,8 @@ func (p *Policy) addApprovals(e *Govern, s *govern.Statement, old *govern.Docume
 	if at >= 0 {
 		o = p.Open[at]
 	}
-	if o.Signatures, err = mergeSignatures(&o, signers); err != nil {
+	o.Signatures, err = mergeSignatures(&o, signers)
+	if err != nil {
 		return false, 0, err
 	}
 	if have := uint64(len(o.Signatures)); have < old.Approvers.Threshold {
@@ -366,27 +494,38 @@ func (p *Policy) addApprovals(e *Govern, s *govern.Statement, old *govern.Docume
 		p.Open = slices.DeleteFunc(p.Open, func(other Proposal) bool { return bytes.Equal(other.Statement, o.Statement) })
 		return true, 0, nil
 	}
-	step := Step{Number: p.Accepted + 1, Time: e.Time, Statement: e.Statement, Signatures: o.Signatures}
-	p.Accepted, p.Last, p.Floors, p.Open, p.withdrawn = step.Number, govern.Hash(e.Statement), floors, nil, nil
+	p.carryOut(s, Step{Number: p.Accepted + 1, Time: e.Time, Statement: e.Statement, Signatures: o.Signatures}, floors)
+	return true, 0, nil
+}
+
+// carryOut makes an approved statement the policy's last statement, which ends all open proposals.
+func (p *Policy) carryOut(s *govern.Statement, step Step, floors []govern.Floor) {
+	p.Accepted = step.Number
+	p.Last = govern.Hash(step.Statement)
+	p.Floors = floors
+	p.Open = nil
+	p.withdrawn = nil
+
 	switch s.Kind {
 	case govern.Change:
 		p.addToPast(p.InForce)
 		p.InForce = step
-		return true, 0, nil
+		return
 	case govern.RotateKeys:
 		p.versions.Roots = p.rootsWith(s.Counter, s.Generation)
-		if s.Counter > p.Counter {
-			p.Counter, p.versions.NextRoot = s.Counter, max(p.versions.NextRoot, s.Generation)
+		if s.Counter > p.Counter { // otherwise the statement only gives an existing counter another root
+			p.Counter = s.Counter
+			p.versions.NextRoot = max(p.versions.NextRoot, s.Generation)
 		}
 	case govern.RetireKeys:
-		if p.Retired = s.Counter; p.Retired >= p.Disabled() {
+		p.Retired = s.Counter
+		if p.Retired >= p.Disabled() {
 			p.versions.Disabled = 0
 		}
 	case govern.DisableKeys, govern.EnableKeys:
-		p.versions.Disabled = s.Counter
+		p.versions.Disabled = s.Counter // 0 in an EnableKeys
 	}
 	p.addToPast(step)
-	return true, 0, nil
 }
 
 // checkStatement refuses a statement that is not valid for the policy's current state. It returns the policy's floors (the
@@ -401,7 +540,8 @@ func (p *Policy) checkStatement(s *govern.Statement, old *govern.Document) ([]go
 		return floors, nil
 	case govern.RetireKeys:
 		if s.Counter <= p.Retired || s.Counter >= p.Counter {
-			return nil, fmt.Errorf("%w: the current version is %d and cannot be retired, and versions up to %d are already retired", ErrCounter, p.Counter, p.Retired)
+			return nil, fmt.Errorf("%w: the current version is %d and cannot be retired, and versions up to %d are already retired",
+				ErrCounter, p.Counter, p.Retired)
 		}
 	case govern.DisableKeys, govern.EnableKeys:
 		return p.Floors, p.checkDisableOrEnable(s)
@@ -409,11 +549,16 @@ func (p *Policy) checkStatement(s *govern.Statement, old *govern.Document) ([]go
 	return p.Floors, nil
 }
 
+// approvals returns the proposal's signatures with the keys that made them.
+func (o *Proposal) approvals() ([]approval, error) {
+	signed := Govern{Statement: o.Statement, Signatures: o.Signatures}
+	return signed.verifySignatures()
+}
+
 // mergeSignatures returns the proposal's signatures together with the new signatures, sorted by key. It refuses an approver who
 // has rejected the proposal, because other people could replay that approver's old signature.
 func mergeSignatures(o *Proposal, signers []approval) ([][]byte, error) {
-	have := &Govern{Statement: o.Statement, Signatures: o.Signatures}
-	list, err := have.verifySignatures()
+	list, err := o.approvals()
 	if err != nil {
 		return nil, err
 	}
@@ -441,26 +586,29 @@ func (p *Policy) rejectProposal(s *govern.Statement, a *govern.Approvers, signer
 		return ErrProposal
 	}
 	o := p.Open[at]
-	list, err := (&Govern{Statement: o.Statement, Signatures: o.Signatures}).verifySignatures()
+	list, err := o.approvals()
 	if err != nil {
 		return err
 	}
 	o.Rejected = slices.Clone(o.Rejected)
 	withdrawn := false
 	for _, by := range signers {
-		withdrawn = withdrawn || bytes.Equal(by.key, o.Proposer)
+		if bytes.Equal(by.key, o.Proposer) {
+			withdrawn = true
+		}
 		if !containsBytes(o.Rejected, by.key) {
 			o.Rejected = append(o.Rejected, by.key)
 		}
 		list = slices.DeleteFunc(list, func(old approval) bool { return bytes.Equal(old.key, by.key) })
 	}
-	if left := uint64(len(a.Keys) - len(o.Rejected)); withdrawn || left < a.Threshold {
+	possibleSigners := uint64(len(a.Keys) - len(o.Rejected))
+	if withdrawn || possibleSigners < a.Threshold {
 		p.Open = slices.Delete(p.Open, at, at+1)
 		return nil
 	}
 	o.Signatures = nil
-	for _, s := range list {
-		o.Signatures = append(o.Signatures, s.signature)
+	for _, by := range list {
+		o.Signatures = append(o.Signatures, by.signature)
 	}
 	p.Open[at] = o
 	return nil

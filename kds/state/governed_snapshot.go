@@ -10,8 +10,8 @@ import (
 
 const governedLabel = "claviger/state/v4"
 
-// governedSnapshot is the snapshot format from LevelPolicies on. The policies come after it as separate CBOR values, because
-// there may be very many.
+// governedSnapshot is the snapshot format of LevelPolicies. Later formats embed it. The policies come after it as separate
+// CBOR values, because there may be very many.
 type governedSnapshot struct {
 	_        struct{} `cbor:",toarray"`
 	Label    string
@@ -19,13 +19,13 @@ type governedSnapshot struct {
 	Roots    [][32]byte
 	Shares   shares
 	Teams    []Team
-	Policies uint64
+	Policies uint64 // how many policies follow
 }
 
-// parseGoverned parses a snapshot in the format of LevelPolicies.
+// parseGoverned parses a snapshot in the format of LevelPolicies. The argument level is this build's highest feature level.
 func parseGoverned(raw []byte, level uint64) (*data, error) {
 	var s governedSnapshot
-	rest, err := api.UnmarshalFirst(raw, largestState, &s)
+	rest, err := api.UnmarshalFirst(raw, maxStateSize, &s)
 	switch {
 	case err != nil:
 		return nil, err
@@ -42,11 +42,13 @@ func parseGoverned(raw []byte, level uint64) (*data, error) {
 	if err != nil {
 		return nil, err
 	}
-	again, err := d.encodeSnapshotHead()
+
+	// Encoding the state again must give the same bytes. That proves that no field was ignored.
+	reencoded, err := d.encodeSnapshotHead()
 	if err != nil {
 		return nil, err
 	}
-	if len(rest) > 0 || !bytes.Equal(again, head) {
+	if len(rest) > 0 || !bytes.Equal(reencoded, head) {
 		return nil, errExtraData
 	}
 	return d, nil
@@ -57,7 +59,8 @@ var errExtraData = errors.New("it contains unexpected data")
 
 // restoreState builds the state from the snapshot. It calls next to read each policy.
 func (s *governedSnapshot) restoreState(next func(*Policy) error) (*data, error) {
-	if s.Label != governedLabel || s.State.Label != snapshotLabel || s.State.Level < LevelPolicies || len(s.State.Recover) > 0 || len(s.State.Received) > 0 {
+	validLabels := s.Label == governedLabel && s.State.Label == snapshotLabel
+	if !validLabels || s.State.Level < LevelPolicies || s.State.isRecovering() {
 		return nil, fmt.Errorf("label %.40q at level %d", s.Label, s.State.Level)
 	}
 	d, err := s.State.restoreState(s.Roots)
@@ -68,10 +71,10 @@ func (s *governedSnapshot) restoreState(next func(*Policy) error) (*data, error)
 		return nil, err
 	}
 	d.shares = s.Shares
-	all := MaxGoverned
+	capacity := MaxGoverned
 	if d.level >= LevelKeptRoom {
-		all += reservedRoom
+		capacity += reservedPolicyBytes
 	}
-	d.policies, err = restorePolicies(s.Teams, s.Policies, all, next)
+	d.policies, err = restorePolicies(s.Teams, s.Policies, capacity, next)
 	return d, err
 }

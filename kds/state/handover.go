@@ -6,8 +6,9 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// HandOver is like Operate, for a change of the operators. The statement contains only a hash of the recipients, so this
-// entry carries the full list. See api.OperatorsChange.Abridged.
+// HandOver is like Operate, for a change of the operators. The new operators get shares of a new recovery key, encrypted
+// to their age recipients. The statement contains only a hash of the recipients, so this entry carries the full list. See
+// api.OperatorsChange.Abridged.
 type HandOver struct {
 	_          struct{} `cbor:",toarray"`
 	Operate    Operate
@@ -24,13 +25,13 @@ func (e *HandOver) checkWellFormed() error {
 	return e.Operate.checkWellFormed()
 }
 
-// shareRecipients returns the recipients of the shares of a new recovery key. The argument beside is the full list from a
-// HandOver entry.
-func (d *data) shareRecipients(c *api.OperatorsChange, beside []string) ([]string, error) {
+// shareRecipients returns the recipients of the shares of a new recovery key. The argument attached is the full list from
+// a HandOver entry.
+func (d *data) shareRecipients(c *api.OperatorsChange, attached []string) ([]string, error) {
 	if d.level < LevelRecipients {
 		return c.Recipients, nil
 	}
-	full, err := c.Full(beside)
+	full, err := c.Full(attached)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrStatement, err)
 	}

@@ -17,9 +17,9 @@ var (
 	ErrUnseen = errors.New("state: the given checkpoint predates the history")
 )
 
-// Heads is a machine that remembers every head of the release log. A recovery uses it to check a history against the receipts and
-// checkpoints that people show. Replay a history into it, then call Check. Heads uses 32 bytes for each release since the
-// snapshot. It is not safe for concurrent use.
+// Heads is a state machine that remembers every head of the transparency log. A recovery uses it to check a history (a
+// snapshot and the Raft entries after it) against the receipts and checkpoints that people present. Replay a history
+// into it, then call Check. Heads uses 32 bytes for each key release since the snapshot. It is not safe for concurrent use.
 type Heads struct {
 	*Machine
 	startLog        frontier   // the log of the snapshot; empty without a snapshot
@@ -32,10 +32,10 @@ func NewHeads() *Heads { return &Heads{Machine: New()} }
 // Apply applies the entry and remembers the head after it.
 func (h *Heads) Apply(index uint64, entry []byte) any {
 	result := h.Machine.Apply(index, entry)
-	if many, ok := result.(ReleasedTogether); ok {
-		log := many.logBefore
-		for i := range many.leaves {
-			log = log.withLeaves(many.leaves[i : i+1])
+	if batch, ok := result.(ReleasedTogether); ok {
+		log := batch.logBefore
+		for i := range batch.leaves {
+			log = log.withLeaves(batch.leaves[i : i+1])
 			h.rootsAfterStart = append(h.rootsAfterStart, log.root())
 		}
 	}
@@ -44,7 +44,7 @@ func (h *Heads) Apply(index uint64, entry []byte) any {
 	case h.lastLogSize() + 1:
 		h.rootsAfterStart = append(h.rootsAfterStart, log.root())
 	default: // a recovery brought a whole log
-		h.startLog, h.rootsAfterStart = log, nil
+		h.startAt(log)
 	}
 	return result
 }
@@ -54,8 +54,14 @@ func (h *Heads) Restore(r io.Reader) error {
 	if err := h.Machine.Restore(r); err != nil {
 		return err
 	}
-	h.startLog, h.rootsAfterStart = h.releaseLog(), nil
+	h.startAt(h.releaseLog())
 	return nil
+}
+
+// startAt forgets the remembered heads, and continues from log.
+func (h *Heads) startAt(log frontier) {
+	h.startLog = log
+	h.rootsAfterStart = nil
 }
 
 func (h *Heads) lastLogSize() uint64 { return h.startLog.size + uint64(len(h.rootsAfterStart)) }
@@ -75,15 +81,20 @@ func (h *Heads) Check(size uint64, root [32]byte) error {
 	if end := h.lastLogSize(); size > end {
 		return fmt.Errorf("%w: %d leaves, the history has %d", ErrBelow, size, end)
 	}
-	have, seen := h.startLog.rootAtSize(size)
-	if size > h.startLog.size {
-		have, seen = h.rootsAfterStart[size-h.startLog.size-1], true
-	}
+	actual, known := h.rootAtSize(size)
 	switch {
-	case !seen:
+	case !known:
 		return fmt.Errorf("%w: %d leaves, the snapshot has %d", ErrUnseen, size, h.startLog.size)
-	case have != root:
+	case actual != root:
 		return fmt.Errorf("%w: at %d leaves", ErrOtherLog, size)
 	}
 	return nil
+}
+
+// rootAtSize returns the root that the log had at a size up to lastLogSize. It may be unknown for a size before startLog.
+func (h *Heads) rootAtSize(size uint64) (root [32]byte, known bool) {
+	if size > h.startLog.size {
+		return h.rootsAfterStart[size-h.startLog.size-1], true
+	}
+	return h.startLog.rootAtSize(size)
 }

@@ -18,14 +18,14 @@ const (
 	kindPutDebugHold = 63
 )
 
-// Size limits for holds, in bytes. The holds of constraints have their own room (budget), because every genuine enclave can
-// invent constraints. No policy or constraint gets more than an eighth of the free room.
+// Size limits for holds, in bytes. The holds of inline constraints have their own capacity, because every genuine enclave
+// can invent constraints. No policy or constraint gets more than an eighth of the free capacity.
 const (
-	policyHoldsRoom     = 32 << 20
-	constraintHoldsRoom = 16 << 20
-	debugHoldsRoom      = constraintHoldsRoom / debugPart // a part of the constraints' room
-	holdsOfConstraint   = 64 << 10
-	holdOverhead        = 128 // bytes charged for a hold besides its name and wrapped keys; charged again for a Requester
+	policyHoldsCapacity       = 32 << 20
+	constraintHoldsCapacity   = 16 << 20
+	debugHoldsCapacity        = constraintHoldsCapacity / debugShareDivisor // a part of the constraints' capacity
+	maxHoldBytesPerConstraint = 64 << 10
+	holdOverhead              = 128 // bytes charged for a hold besides its name and wrapped keys; charged again for a Requester
 
 	// maxBackups is how many backups of one holder are listed. If the list is full, a new backup replaces the oldest.
 	maxBackups = 32
@@ -67,8 +67,8 @@ type PutHold struct {
 	Measurement []byte // as in Admit
 }
 
-// PutDebugHold is a PutHold from a debug enclave. Anybody can start such an enclave on any machine, so these holds have a small,
-// separate room.
+// PutDebugHold is a PutHold from a debug enclave. Anybody can start such an enclave on any machine, so these holds have a
+// small, separate capacity.
 type PutDebugHold struct {
 	_       struct{} `cbor:",toarray"`
 	PutHold PutHold
@@ -92,7 +92,7 @@ type Holding struct {
 	MovedFrom   uint64 // see api.HoldReply
 	Stamp       api.HoldStamp
 
-	changed bool
+	changed bool // the entry has changed the state
 }
 
 func (*PutHold) kindNumber() uint64    { return kindPutHold }
@@ -102,22 +102,32 @@ func (e *PutHold) checkWellFormed() error {
 	if (e.If != nil && e.Set == nil) || e.Binding == [32]byte{} {
 		return fmt.Errorf("%w: a hold without a binding, or a condition without a hold", ErrEntry)
 	}
+	// The zero Hold makes sure that the kind and the name are checked even if the entry only reads.
 	for _, h := range []*Hold{e.Set, e.If, {}} {
 		if h == nil {
 			continue
 		}
-		if err := errors.Join(e.rowWith(*h).checkWellFormed(), api.Holder{Kind: e.Kind, Name: e.Name}.Check()); err != nil {
+		holder := api.Holder{Kind: e.Kind, Name: e.Name}
+		if err := errors.Join(e.rowWith(*h).checkWellFormed(), holder.Check()); err != nil {
 			return fmt.Errorf("%w: %w", ErrEntry, err)
 		}
 	}
-	if err := (&Use{Counter: 1, TEE: e.TEE, Measurement: e.Measurement}).checkWellFormed(); err != nil {
+	build := Use{Counter: 1, TEE: e.TEE, Measurement: e.Measurement}
+	if err := build.checkWellFormed(); err != nil {
 		return err
 	}
 	return e.Basis.checkWellFormed()
 }
 
+// rowWith returns a new row for the entry's holder, with the given hold.
 func (e *PutHold) rowWith(h Hold) *holdRow {
-	return &holdRow{Owner: ownerOf(e.Basis.Policy, e.Binding), Governed: e.Basis.Policy != [32]byte{}, Kind: e.Kind, Name: e.Name, Hold: h}
+	return &holdRow{
+		Owner:    ownerOf(e.Basis.Policy, e.Binding),
+		Governed: e.Basis.Policy != [32]byte{},
+		Kind:     e.Kind,
+		Name:     e.Name,
+		Hold:     h,
+	}
 }
 
 // ownerOf returns the id under which the holds of a binding are stored. A policy uses its own id, because statements name that id
@@ -133,29 +143,30 @@ func ownerOf(policy, binding [32]byte) [32]byte {
 type holdRow struct {
 	_          struct{} `cbor:",toarray"`
 	Owner      [32]byte // see ownerOf
-	Governed   bool
+	Governed   bool     // the owner is a policy, and not an inline constraint
 	Kind, Name string
 	Hold       Hold
 	Epoch      uint64 // the last epoch in which the hold was known to be correct; 0 if there is no such epoch
 
-	debug bool // the row is charged to debugHoldsRoom; from LevelSecrets on, a snapshot stores this flag after the row
+	debug bool // the row is charged to debugHoldsCapacity; from LevelSecrets on, a snapshot stores this flag after the row
 	note  holdNote
 	stamp holdStamp
 }
 
-// holdNote holds more details of a row. From LevelDisabling on, a snapshot stores it after the row.
+// holdNote contains more details of a row. From LevelDisabling on, a snapshot stores it after the row.
 type holdNote struct {
 	_      struct{}   `cbor:",toarray"`
 	Newest uint64     // the highest counter that was requested for the name; may be below the hold's counter
 	By     *Requester // the enclave that was refused, or that offered the keys
 	Hashes string     // of the keys that were handed over: see api.HoldRequest
-	Former *Hold      // the keys that were handed over, after the name has changed to the policy's own keys
+	Former *Hold      // the handed-over keys, kept here after the name has switched to the policy's own keys
 
 	MovedFrom uint64 // see api.HoldReply
 }
 
 func (r *holdRow) key() []byte { return append(bytes.Clone(r.Owner[:]), r.Kind+":"+r.Name...) }
 
+// size returns how many bytes the row is charged.
 func (r *holdRow) size() int {
 	size := holdOverhead + len(r.Name) + len(r.note.Hashes)
 	if handed := r.handedOverKeys(); handed != nil {
@@ -170,15 +181,19 @@ func (r *holdRow) size() int {
 func (r *holdRow) highestCounter() uint64 { return max(r.Hold.Counter, r.note.Newest) }
 
 func (r *holdRow) checkWellFormed() error {
-	wrapped, offer := len(r.Hold.Wrapped) > 0, r.Kind == api.HolderHandover
-	switch {
-	case r.Kind != api.HolderProgram && (!r.Governed || wrapped != offer):
+	hasWrappedKeys := len(r.Hold.Wrapped) > 0
+	isOffer := r.Kind == api.HolderHandover
+	// Apart from programs, holders exist only under a policy. Of these, offers have wrapped keys, and no others do.
+	if r.Kind != api.HolderProgram && (!r.Governed || hasWrappedKeys != isOffer) {
 		return errors.New("only a program has wrapped keys, or a hold under a constraint")
-	case r.Kind == api.HolderBuild, len(r.note.Hashes) > api.MaxHashes, r.note.By == nil && (offer || r.Kind == api.HolderAsked):
+	}
+	missesRequester := (isOffer || r.Kind == api.HolderAsked) && r.note.By == nil
+	if r.Kind == api.HolderBuild || len(r.note.Hashes) > api.MaxHashes || missesRequester {
 		return errors.New("the holder lacks a part, or is of another kind")
 	}
-	_, err := api.ParseHolder(r.Kind + ":" + r.Name)
-	return errors.Join(err, new(r.Hold.toAPI()).Check())
+	_, holderErr := api.ParseHolder(r.Kind + ":" + r.Name)
+	hold := r.Hold.toAPI()
+	return errors.Join(holderErr, hold.Check())
 }
 
 // holds records which holder needs which version of a key. Like all parts of the state, it is a value: a change never affects a
@@ -187,7 +202,7 @@ type holds struct {
 	rows            tree // of *holdRow, by their keys
 	bytesByOwner    tree // of int
 	buildMarks      tree // of *buildMarks, by policy
-	policyBytes     int  // rows and marks
+	policyBytes     int  // of the policies' rows and build marks
 	constraintBytes int
 	debugBytes      int    // a part of constraintBytes
 	lossEpoch       uint64 // epoch of the last recovery that may have lost holds; 0: there was none
@@ -207,7 +222,8 @@ func (s *holds) rowByKey(key []byte) *holdRow {
 
 // rowsOf returns the rows of an owner whose KIND:NAME begins with prefix, sorted by that text.
 func (s *holds) rowsOf(owner [32]byte, prefix string) iter.Seq[*holdRow] {
-	start, rows := append(owner[:], prefix...), s.rows
+	start := append(owner[:], prefix...)
+	rows := s.rows // a copy, so that the caller may change the holds while it iterates
 	return func(yield func(*holdRow) bool) {
 		for key, row := range rows.iterateFrom(start) {
 			if !bytes.HasPrefix(key, start) || !yield(row.(*holdRow)) {
@@ -249,22 +265,25 @@ func (s *holds) removeRow(r *holdRow) {
 	s.countBytes(r, -r.size())
 }
 
+// hasRoomFor reports whether the row's owner, with the row added, stays within its share of the free capacity.
 func (s *holds) hasRoomFor(r *holdRow) bool {
-	own, free := s.bytesOf(r.Owner)+r.size(), policyHoldsRoom-s.policyBytes
+	free := policyHoldsCapacity - s.policyBytes
 	if !r.Governed {
-		free = min(constraintHoldsRoom-s.constraintBytes, holdsOfConstraint*shareOfFree)
+		free = min(constraintHoldsCapacity-s.constraintBytes, maxHoldBytesPerConstraint*freeShareDivisor)
 	}
 	if r.debug {
-		free = min(free, debugHoldsRoom-s.debugBytes)
+		free = min(free, debugHoldsCapacity-s.debugBytes)
 	}
-	return own*shareOfFree <= free
+	ownerBytes := s.bytesOf(r.Owner) + r.size()
+	return ownerBytes*freeShareDivisor <= free
 }
 
-// replaceRow stores next in place of old, which may be nil. A hold that does not grow always has room.
+// replaceRow stores next in place of old, which may be nil. It returns ErrHoldRoom if next does not fit, and then changes
+// nothing. A hold that does not grow always fits.
 func (s *holds) replaceRow(old, next *holdRow) error {
 	after := *s
 	if old == nil && next.Kind == api.HolderBackup {
-		old = s.backupToForget(next)
+		old = s.backupToEvict(next)
 	}
 	if old != nil {
 		after.removeRow(old)
@@ -277,9 +296,9 @@ func (s *holds) replaceRow(old, next *holdRow) error {
 	return nil
 }
 
-// backupToForget returns the oldest backup of the same holder if the holder has maxBackups already, and otherwise nil. Names end
-// with the time, so they sort by age.
-func (s *holds) backupToForget(next *holdRow) *holdRow {
+// backupToEvict returns the oldest backup of the same holder if the holder has maxBackups already, and otherwise nil. The
+// name of a backup is HOLDER@TIME, so the names sort by age.
+func (s *holds) backupToEvict(next *holdRow) *holdRow {
 	holder := func(r *holdRow) string { return r.Name[:strings.LastIndexByte(r.Name, '@')+1] }
 	var list []*holdRow
 	for r := range s.rowsOf(next.Owner, api.HolderBackup+":"+holder(next)) {
@@ -304,71 +323,123 @@ func (d *data) holdsConfirmed(binding [32]byte, governed bool) bool {
 // such holder.
 func (d *data) readHold(which *holdRow, binding [32]byte) (h Holding, row *holdRow) {
 	var epoch uint64
-	if row = d.holds.rowByKey(which.key()); row != nil {
-		h.Hold, h.MovedFrom, h.Stamp, epoch = row.Hold, row.note.MovedFrom, row.stamp.toAPI(), row.Epoch
+	row = d.holds.rowByKey(which.key())
+	if row != nil {
+		h.Hold = row.Hold
+		h.MovedFrom = row.note.MovedFrom
+		h.Stamp = row.stamp.toAPI()
+		epoch = row.Epoch
 	}
-	h.Unconfirmed = which.Kind == api.HolderProgram && epoch < d.holds.lossEpoch && !d.holdsConfirmed(binding, which.Governed)
+	predatesLoss := epoch < d.holds.lossEpoch
+	h.Unconfirmed = which.Kind == api.HolderProgram && predatesLoss && !d.holdsConfirmed(binding, which.Governed)
 	return h, row
 }
 
+// liveCounters are the counters of a binding that exist and are not retired: those above retired, up to newest.
+type liveCounters struct{ retired, newest uint64 }
+
+// putHold reads a hold, and writes it if the entry has Set. The error rejects the whole entry. If only the write is
+// refused, the reason is in Holding.Err.
 func (d *data) putHold(e *PutHold, debug bool) (Holding, error) {
 	if err := d.checkBasisCurrent(&e.Basis); err != nil {
 		return Holding{}, err
 	}
-	newest, retired, marked := uint64(1), uint64(0), false
+	live := liveCounters{newest: 1} // an inline constraint has only counter 1
+	markedBuild := false
 	if p, ok := d.policies.get(e.Basis.Policy); ok {
-		newest, retired = p.Counter, p.Retired
-		marked = d.holds.markRecording(p, e.TEE, e.Measurement)
+		live = liveCounters{retired: p.Retired, newest: p.Counter}
+		markedBuild = d.holds.markRecording(p, e.TEE, e.Measurement)
 	}
-	now, old := d.readHold(e.rowWith(Hold{}), e.Binding)
-	now.changed = marked
-	if e.Set == nil || (e.Set.equal(&now.Hold) && !now.Unconfirmed && now.MovedFrom == 0 && (old == nil || e.Set.Counter > retired)) {
-		return now, nil
+
+	result, old := d.readHold(e.rowWith(Hold{}), e.Binding)
+	result.changed = markedBuild
+	if e.Set == nil {
+		return result, nil
 	}
+	// A repeated write changes nothing, unless it confirms the hold, acknowledges a move, or names a retired counter.
+	isRepeated := e.Set.equal(&result.Hold) && !result.Unconfirmed && result.MovedFrom == 0
+	if isRepeated && (old == nil || e.Set.Counter > live.retired) {
+		return result, nil
+	}
+
 	next := e.rowWith(*e.Set)
-	next.Epoch, next.Hold.Wrapped, next.debug = d.epoch, orNil(next.Hold.Wrapped), debug
-	var refusal error
-	if next.Governed && d.level >= LevelDisabling && (e.Kind == api.HolderProgram || e.Kind == api.HolderNamed) {
-		if refusal = next.inheritFrom(old); refusal == nil && d.holds.findRow(next.Owner, api.HolderProgram, e.Name) == nil && d.holds.findRow(next.Owner, api.HolderHandover, e.Name) != nil {
-			refusal = ErrHoldOffered // the data may be encrypted with the offered key
-		}
-		if e.Kind == api.HolderProgram && old != nil && e.If != nil && e.Set.Counter > 0 && !e.Set.Kept && len(e.Set.Wrapped) == 0 {
-			// After a restore, the hold may go back to a retired version. Requests for the key are then refused, and do not get a
-			// wrong key.
-			retired = 0
+	next.Epoch = d.epoch
+	next.Hold.Wrapped = orNil(next.Hold.Wrapped)
+	next.debug = debug
+	written, refusal := d.writeHold(e, &result, old, next, live)
+
+	after, _ := d.readHold(next, e.Binding)
+	result.Hold = after.Hold
+	result.Unconfirmed = after.Unconfirmed
+	result.MovedFrom = after.MovedFrom
+	result.Err = refusal
+	result.changed = markedBuild || written
+	return result, nil
+}
+
+// writeHold replaces the row old by next, or removes old if the entry sets the zero Hold. The arguments current and old
+// are the results of readHold.
+func (d *data) writeHold(e *PutHold, current *Holding, old, next *holdRow, live liveCounters) (written bool, refusal error) {
+	signedHandovers := next.Governed && d.level >= LevelDisabling
+	var handoverErr error // returned only if no other reason refuses the write
+	if signedHandovers && (e.Kind == api.HolderProgram || e.Kind == api.HolderNamed) {
+		handoverErr = next.inheritFrom(old)
+		if handoverErr == nil && d.holds.awaitsFirstHandover(next.Owner, e.Name) {
+			handoverErr = ErrHoldOffered // the data may be encrypted with the offered key
 		}
 	}
-	switch {
-	case e.If != nil && !e.If.equal(&now.Hold):
-		now.Err = ErrHoldConflict
-	case e.If != nil && now.Unconfirmed && refusal == nil && (old != nil || !e.Set.equal(&Hold{Generation: 1, Counter: 1})):
-		now.Err = ErrHoldUnconfirmed
-	case e.Set.Counter == 0 && old != nil && old.handedOverKeys() != nil && old.handedOverKeys().Counter > retired && next.Governed && d.level >= LevelDisabling:
-		now.Err = d.holds.offerAgain(old, &Requester{Time: max(d.timeFloorUnix, 1), TEE: e.TEE, Measurement: e.Measurement})
-		now.changed = now.changed || now.Err == nil
-	case e.Set.Counter == 0:
-		if old != nil {
-			d.holds.removeRow(old)
-			now.changed = true
+	if signedHandovers && old != nil && e.mayRestoreRetired() {
+		live.retired = 0
+	}
+
+	if e.If != nil {
+		if !e.If.equal(&current.Hold) {
+			return false, ErrHoldConflict
 		}
-	case next.Hold.Counter <= retired:
-		now.Err = ErrHoldRetired
-	case e.Set.Counter > newest || e.Set.Generation > d.generation:
-		now.Err = ErrHoldVersion
-	case refusal != nil:
-		now.Err = refusal
-	default:
-		// Only a first hold on version 1.1 gets here, because apps begin with that version. The hold protects the version, but
-		// stays unconfirmed.
-		if e.If != nil && now.Unconfirmed {
+		if current.Unconfirmed {
+			// Apps begin with version 1.1, so a first hold on it is allowed. It protects the version, but stays unconfirmed.
+			isFirstHold := old == nil && e.Set.equal(&Hold{Generation: 1, Counter: 1})
+			if !isFirstHold && handoverErr == nil {
+				return false, ErrHoldUnconfirmed
+			}
 			next.Epoch = 0
 		}
-		now.Err = d.holds.replaceRow(old, next)
-		now.changed = now.changed || now.Err == nil
 	}
-	after, _ := d.readHold(next, e.Binding)
-	now.Hold, now.Unconfirmed, now.MovedFrom = after.Hold, after.Unconfirmed, after.MovedFrom
-	return now, nil
+
+	switch {
+	case e.Set.Counter == 0:
+		return d.removeHold(e, old, signedHandovers, live.retired)
+	case next.Hold.Counter <= live.retired:
+		return false, ErrHoldRetired
+	case e.Set.Counter > live.newest || e.Set.Generation > d.generation:
+		return false, ErrHoldVersion
+	case handoverErr != nil:
+		return false, handoverErr
+	}
+	refusal = d.holds.replaceRow(old, next)
+	return refusal == nil, refusal
+}
+
+// mayRestoreRetired reports whether the entry may put a program's existing hold on a retired version. That is needed after
+// older data has been restored. Requests for the key are then refused, and do not get a wrong key.
+func (e *PutHold) mayRestoreRetired() bool {
+	isPlainVersion := e.Set.Counter > 0 && !e.Set.Kept && len(e.Set.Wrapped) == 0
+	return e.Kind == api.HolderProgram && e.If != nil && isPlainVersion
+}
+
+// removeHold removes the row old, which may be nil. If handovers need the approvers' signatures, then handed-over keys that
+// are not retired become an offer again instead.
+func (d *data) removeHold(e *PutHold, old *holdRow, signedHandovers bool, retired uint64) (written bool, refusal error) {
+	if old == nil {
+		return false, nil
+	}
+	if handed := old.handedOverKeys(); signedHandovers && handed != nil && handed.Counter > retired {
+		remover := &Requester{Time: max(d.timeFloorUnix, 1), TEE: e.TEE, Measurement: e.Measurement}
+		refusal = d.holds.offerAgain(old, remover)
+		return refusal == nil, refusal
+	}
+	d.holds.removeRow(old)
+	return true, nil
 }
 
 // TryHold returns the result that Apply would give now, and whether the entry would change the state.
@@ -405,8 +476,8 @@ func (m *Machine) Pinned(policy, binding [32]byte, name string) Holding {
 	return h
 }
 
-// Holders returns up to limit holders whose kind is which.Kind, and whose names begin with which.Name. The list starts after the
-// name in the argument after. The argument policy is zero for a constraint.
+// Holders returns up to limit holders whose kind is which.Kind, and whose names begin with which.Name. It skips the names
+// up to and including after. The argument policy is zero for a constraint.
 func (m *Machine) Holders(policy, binding [32]byte, which api.Holder, after string, limit int) (list []Need) {
 	s := m.frozenData().holds
 	for r := range s.rowsOf(ownerOf(policy, binding), which.String()) {
@@ -417,10 +488,10 @@ func (m *Machine) Holders(policy, binding [32]byte, which api.Holder, after stri
 	return list
 }
 
-// FirstCounter returns the counter for an app's key name that has no hold. That is normally the newest counter, because a build
-// that was shut out may know all older keys. There are two exceptions. If some builds record no holds, the result is the oldest
-// live counter, which those builds used. If a recovery may have lost the hold, the result is the counter that was newest at the
-// loss, because the hold most likely had that counter.
+// FirstCounter returns the counter for an app's key name that has no hold. That is normally the newest counter, because a
+// revoked build may know all older keys. There are two exceptions. If some builds record no holds, the result is the
+// oldest live counter, which those builds used. If a recovery may have lost the hold, the result is the counter that was
+// newest at the loss, because the hold most likely had that counter.
 func (m *Machine) FirstCounter(p *Policy) uint64 {
 	d := m.frozenData()
 	switch {

@@ -9,11 +9,12 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// Earlier releases, and programs that use kds/client directly, record no holds. The cluster knows such builds only from a
-// policy's Uses. To tell them from the other builds, the cluster marks each build that does record holds.
+// Builds of earlier software releases, and programs that use kds/client directly, do not record which key versions they
+// need (their holds). The cluster knows such builds only from a policy's Uses. To distinguish them from the other builds,
+// the cluster marks each build that does record holds.
 const (
 	maxBuildMarks = 2 * MaxUses // of one policy
-	buildMarkSize = 32
+	buildMarkSize = 32          // bytes that one mark is charged
 )
 
 // buildID is the first 16 bytes of a build's hash. Only builds that a policy allows get a buildID.
@@ -26,12 +27,15 @@ func buildIDOf(tee string, measurement []byte) buildID {
 
 func (u *Use) buildID() buildID { return buildIDOf(u.TEE, u.Measurement) }
 
+// holderName returns the name of the build as a holder of the kind api.HolderBuild.
+func (id buildID) holderName() string { return hex.EncodeToString(id[:8]) }
+
 // buildMarks lists the builds that record holds for one policy.
 type buildMarks struct {
 	_      struct{} `cbor:",toarray"`
 	Policy [32]byte
-	// Earlier is the highest counter whose holders may be unknown. Its keys were released below LevelHolds, or their entries were
-	// dropped from Uses.
+	// Earlier is the highest counter whose holders may be unknown, because its keys were released below LevelHolds, or
+	// because its uses were dropped from Policy.Uses.
 	Earlier   uint64
 	Recording []buildID // builds that record holds, oldest first
 }
@@ -50,14 +54,14 @@ func (s *holds) marksOf(p *Policy) (marks buildMarks, stored bool) {
 	return marks, false
 }
 
-// setMarks replaces the marks of a policy, if there is room. Omitting a mark is safe, because a missing mark can only block a
-// retirement.
+// setMarks replaces the marks of a policy. It returns false if they do not fit. Omitting a mark is safe, because a missing
+// mark can only block a retirement.
 func (s *holds) setMarks(next buildMarks) bool {
 	total := s.policyBytes + next.size()
 	if old, ok := s.buildMarks.get(next.Policy[:]); ok {
 		total -= old.(*buildMarks).size()
 	}
-	if total > policyHoldsRoom {
+	if total > policyHoldsCapacity {
 		return false
 	}
 	s.buildMarks.put(next.Policy[:], &next)
@@ -73,7 +77,7 @@ func (s *holds) markRecording(p *Policy, tee string, measurement []byte) bool {
 		return false
 	}
 	marks.Recording = append(slices.Clone(marks.Recording), id)
-	if len(marks.Recording) > maxBuildMarks {
+	if len(marks.Recording) > maxBuildMarks { // drop the oldest mark of a build that is no longer in p.Uses
 		used := map[buildID]bool{}
 		for i := range p.Uses {
 			used[p.Uses[i].buildID()] = true
@@ -89,9 +93,11 @@ func (s *holds) markRecording(p *Policy, tee string, measurement []byte) bool {
 func (s *holds) markUse(p *Policy, u Use, kept []Use) {
 	marks, stored := s.marksOf(p)
 	before := marks.Earlier
-	for _, old := range append([]Use{u}, p.Uses[:min(1, len(p.Uses))]...) { // only the new use or the oldest one can be missing
-		if !slices.ContainsFunc(kept, old.sameKeys) && !slices.Contains(marks.Recording, old.buildID()) {
-			marks.Earlier = max(marks.Earlier, old.Counter)
+	atRisk := append([]Use{u}, p.Uses[:min(1, len(p.Uses))]...) // only the new use or the oldest one can have been dropped
+	for _, use := range atRisk {
+		dropped := !slices.ContainsFunc(kept, use.sameBuildAndCounter)
+		if dropped && !slices.Contains(marks.Recording, use.buildID()) {
+			marks.Earlier = max(marks.Earlier, use.Counter)
 		}
 	}
 	if !stored || marks.Earlier != before {
@@ -108,19 +114,31 @@ func (d *data) endBuildHolder(p *Policy, name string, counter uint64) error {
 		p.versions.Checked = d.epoch
 	case name == api.OtherHolders && p.versions.Unlisted < counter:
 		p.versions.Unlisted = 0
-	case name == api.OtherHolders, name == api.EarlierBuilds && marks.Earlier >= counter:
+	case name == api.OtherHolders || (name == api.EarlierBuilds && marks.Earlier >= counter):
 		return errors.New("it may have this version too, so name a later one")
 	default:
-		p.Uses = orNil(slices.DeleteFunc(slices.Clone(p.Uses), func(u Use) bool {
-			id := u.buildID()
-			return u.Counter > 0 && u.Counter < counter && (name == hex.EncodeToString(id[:8]) || (name == api.EarlierBuilds && u.Counter <= marks.Earlier))
-		}))
+		return d.holds.forgetUses(p, marks, name, counter)
+	}
+	return nil
+}
+
+// forgetUses removes the uses of the counters below counter from a policy. The argument name is the name of one build, or
+// api.EarlierBuilds.
+func (s *holds) forgetUses(p *Policy, marks buildMarks, name string, counter uint64) error {
+	p.Uses = orNil(slices.DeleteFunc(slices.Clone(p.Uses), func(u Use) bool {
+		if u.Counter == 0 || u.Counter >= counter {
+			return false
+		}
 		if name == api.EarlierBuilds {
-			marks.Earlier = 0
+			return u.Counter <= marks.Earlier
 		}
-		if !d.holds.setMarks(marks) {
-			return ErrHoldRoom
-		}
+		return name == u.buildID().holderName()
+	}))
+	if name == api.EarlierBuilds {
+		marks.Earlier = 0
+	}
+	if !s.setMarks(marks) {
+		return ErrHoldRoom
 	}
 	return nil
 }
@@ -136,14 +154,16 @@ func (s *holds) buildsWithoutHolds(p *Policy) (list []Need) {
 		list = append(list, Need{Holder: api.Holder{Kind: api.HolderBuild, Name: api.EarlierBuilds}, Counter: p.Retired + 1})
 	}
 	for i := range p.Uses {
-		u, id := &p.Uses[i], p.Uses[i].buildID()
+		u := &p.Uses[i]
+		id := u.buildID()
 		if u.Counter <= max(p.Retired, marks.Earlier) || slices.Contains(marks.Recording, id) {
 			continue
 		}
-		name := hex.EncodeToString(id[:8])
+		name := id.holderName()
 		at := slices.IndexFunc(list, func(n Need) bool { return n.Holder.Name == name })
 		if at < 0 {
-			at, list = len(list), append(list, Need{Holder: api.Holder{Kind: api.HolderBuild, Name: name}, Counter: u.Counter, Use: u})
+			at = len(list)
+			list = append(list, Need{Holder: api.Holder{Kind: api.HolderBuild, Name: name}, Counter: u.Counter, Use: u})
 		}
 		list[at].Counter = min(list[at].Counter, u.Counter)
 	}

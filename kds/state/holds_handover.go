@@ -22,8 +22,9 @@ var (
 	ErrHoldOffered  = errors.New("state: a handover of the name waits for the approvers")
 )
 
-// OfferKeys begins a handover. It offers a policy the keys that a name had under another constraint. The policy's programs get
-// these keys when the approvers have signed.
+// OfferKeys begins a handover, with which a workload keeps its keys when it changes from an inline constraint to a policy.
+// The entry offers the policy the keys that a key name had under the constraint. The policy's programs get these keys when
+// the approvers have signed.
 type OfferKeys struct {
 	_      struct{} `cbor:",toarray"`
 	Basis  Basis
@@ -37,17 +38,25 @@ func (*OfferKeys) kindNumber() uint64    { return kindOfferKeys }
 func (*OfferKeys) requiredLevel() uint64 { return LevelDisabling }
 
 func (e *OfferKeys) checkWellFormed() error {
-	if err := errors.Join(e.offerRow().checkWellFormed(), e.By.checkWellFormed()); err != nil || e.Basis.Policy == [32]byte{} {
+	if e.offerRow().checkWellFormed() != nil || e.By.checkWellFormed() != nil || e.Basis.Policy == [32]byte{} {
 		return fmt.Errorf("%w: an offer without a policy, keys or a build", ErrEntry)
 	}
 	return e.Basis.checkWellFormed()
 }
 
 func (e *OfferKeys) offerRow() *holdRow {
-	return &holdRow{Owner: e.Basis.Policy, Governed: true, Kind: api.HolderHandover, Name: e.Name, Hold: e.Hold, Epoch: e.Basis.Epoch,
-		note: holdNote{By: &e.By, Hashes: e.Hashes}}
+	return &holdRow{
+		Owner:    e.Basis.Policy,
+		Governed: true,
+		Kind:     api.HolderHandover,
+		Name:     e.Name,
+		Hold:     e.Hold,
+		Epoch:    e.Basis.Epoch,
+		note:     holdNote{By: &e.By, Hashes: e.Hashes},
+	}
 }
 
+// offerKeys stores an offer. Even if it succeeds, the result has ErrHoldOffered, because the offer waits for the approvers.
 func (d *data) offerKeys(e *OfferKeys) (any, error) {
 	if err := d.checkBasisCurrent(&e.Basis); err != nil {
 		return nil, err
@@ -58,8 +67,7 @@ func (d *data) offerKeys(e *OfferKeys) (any, error) {
 	}
 	d.holds.markRecording(p, e.By.TEE, e.By.Measurement)
 	old := d.holds.findRow(p.ID, api.HolderHandover, e.Name)
-	if old != nil && old.note.Hashes == e.Hashes && old.Hold.Counter == e.Hold.Counter && bytes.Equal(old.note.By.Measurement, e.By.Measurement) &&
-		handover.SameKeys(old.Hold.Wrapped, e.Hold.Wrapped) {
+	if old != nil && e.repeatsOffer(old) {
 		return Holding{Err: ErrHoldOffered}, nil // a repeated offer must not invalidate the signatures for the first offer
 	}
 	if err := d.holds.replaceRow(old, e.offerRow()); err != nil {
@@ -68,21 +76,42 @@ func (d *data) offerKeys(e *OfferKeys) (any, error) {
 	return Holding{Err: ErrHoldOffered}, nil
 }
 
+// repeatsOffer reports whether the same build has already offered the same keys in the stored offer old.
+func (e *OfferKeys) repeatsOffer(old *holdRow) bool {
+	return old.note.Hashes == e.Hashes &&
+		old.Hold.Counter == e.Hold.Counter &&
+		bytes.Equal(old.note.By.Measurement, e.By.Measurement) &&
+		handover.SameKeys(old.Hold.Wrapped, e.Hold.Wrapped)
+}
+
+// awaitsFirstHandover reports whether keys have been offered for a name that no program holds yet.
+func (s *holds) awaitsFirstHandover(policy [32]byte, name string) bool {
+	return s.findRow(policy, api.HolderProgram, name) == nil && s.findRow(policy, api.HolderHandover, name) != nil
+}
+
 // offerAgain turns handed-over keys back into an offer when a build wants to remove them. A build must not delete these keys.
 // Only the approvers can do that, by rejecting the offer.
 func (s *holds) offerAgain(program *holdRow, remover *Requester) error {
-	offer := &holdRow{Owner: program.Owner, Governed: true, Kind: api.HolderHandover, Name: program.Name, Hold: *program.handedOverKeys(), Epoch: program.Epoch,
-		note: holdNote{By: cmp.Or(program.note.By, remover), Hashes: program.note.Hashes}}
+	offer := &holdRow{
+		Owner:    program.Owner,
+		Governed: true,
+		Kind:     api.HolderHandover,
+		Name:     program.Name,
+		Hold:     *program.handedOverKeys(),
+		Epoch:    program.Epoch,
+		note:     holdNote{By: cmp.Or(program.note.By, remover), Hashes: program.note.Hashes},
+	}
 	after := *s
 	after.removeRow(program)
-	err := after.replaceRow(after.rowByKey(offer.key()), offer)
-	if err == nil {
-		*s = after
+	if err := after.replaceRow(after.rowByKey(offer.key()), offer); err != nil {
+		return err
 	}
-	return err
+	*s = after
+	return nil
 }
 
-// offerID names an offer in a statement. The wrapped keys are random, so the id reveals nothing about the hashes.
+// offerID returns the id by which a statement refers to an offer. The wrapped keys are random, so the id reveals nothing
+// about the hashes of the keys.
 func (r *holdRow) offerID() api.ID {
 	raw, _ := api.MarshalCanonical([]any{"claviger/offer/v1", r.Name, r.Hold, r.note.Hashes})
 	return sha256.Sum256(raw)
@@ -97,8 +126,8 @@ func (r *holdRow) handedOverKeys() *Hold {
 	return r.note.Former
 }
 
-// counterOfName returns the counter that a program sees for its key. For handed-over keys that is always 1. Their hold's Counter
-// is different, because it names the key that wraps them.
+// counterOfName returns the counter that a program sees for its key. For handed-over keys that is always 1. The Counter of
+// their hold is another number: it identifies the policy's key that wraps them.
 func (h *Hold) counterOfName() uint64 {
 	if len(h.Wrapped) > 0 {
 		return 1
@@ -112,17 +141,25 @@ func (h *Hold) counterOfName() uint64 {
 func (r *holdRow) inheritFrom(old *holdRow) error {
 	var handed *Hold
 	if old != nil {
-		r.note, handed = old.note, old.handedOverKeys()
+		r.note = old.note
 		r.note.Newest = old.highestCounter()
+		handed = old.handedOverKeys()
 	}
-	r.note.Former, r.note.MovedFrom = nil, 0
-	switch {
-	case len(r.Hold.Wrapped) > 0 && (handed == nil || !handover.SameKeys(handed.Wrapped, r.Hold.Wrapped)):
-		return ErrHoldUnsigned
-	case len(r.Hold.Wrapped) > 0 || handed == nil:
-	case r.Hold.Counter > 1:
+	r.note.Former = nil
+	r.note.MovedFrom = 0
+
+	if len(r.Hold.Wrapped) > 0 {
+		if handed == nil || !handover.SameKeys(handed.Wrapped, r.Hold.Wrapped) {
+			return ErrHoldUnsigned
+		}
+		return nil
+	}
+	if handed == nil {
+		return nil
+	}
+	if r.Hold.Counter > 1 { // the name uses the policy's own keys
 		r.note.Former = handed
-	default:
+	} else {
 		r.Hold = *handed
 	}
 	return nil
@@ -131,16 +168,21 @@ func (r *holdRow) inheritFrom(old *holdRow) error {
 // settleOffers carries out a statement that accepts or rejects offers.
 func (d *data) settleOffers(p *Policy, h *govern.Handover) error {
 	for _, key := range h.Keys {
-		offer, old := d.holds.findRow(p.ID, api.HolderHandover, key.Name), d.holds.findRow(p.ID, api.HolderProgram, key.Name)
-		if offer == nil || offer.offerID() != key.Offer || offer.note.By.TEE != h.TEE || hex.EncodeToString(offer.note.By.Measurement) != h.Code ||
-			key.Replaces != d.holds.offerReplacesKey(offer) {
-			return fmt.Errorf("%w: the offer of the key %s is gone or has changed; look at it again with 'claviger key handover %s'", ErrStatement, key.Name, p.Name)
+		offer := d.holds.findRow(p.ID, api.HolderHandover, key.Name)
+		if offer == nil || !d.holds.offerMatches(offer, h, key) {
+			return fmt.Errorf("%w: the offer of the key %s is gone or has changed; look at it again with 'claviger key handover %s'",
+				ErrStatement, key.Name, p.Name)
 		}
-		if d.holds.removeRow(offer); h.Reject {
+		d.holds.removeRow(offer)
+		if h.Reject {
 			continue
 		}
+
+		old := d.holds.findRow(p.ID, api.HolderProgram, key.Name)
 		next := *offer
-		next.Kind, next.Epoch, next.stamp = api.HolderProgram, d.epoch, d.newStamp(key.Replaces)
+		next.Kind = api.HolderProgram
+		next.Epoch = d.epoch
+		next.stamp = d.newStamp(key.Replaces)
 		d.holds.removeReports(p.ID, key.Name, isConflict)
 		if err := d.holds.replaceRow(old, &next); err != nil {
 			return err
@@ -149,25 +191,37 @@ func (d *data) settleOffers(p *Policy, h *govern.Handover) error {
 	return nil
 }
 
+// offerMatches reports whether the stored offer is still the one that the approvers have signed for.
+func (s *holds) offerMatches(offer *holdRow, h *govern.Handover, key govern.OfferedKey) bool {
+	if offer.offerID() != key.Offer {
+		return false
+	}
+	sameBuild := offer.note.By.TEE == h.TEE && hex.EncodeToString(offer.note.By.Measurement) == h.Code
+	return sameBuild && key.Replaces == s.offerReplacesKey(offer)
+}
+
 // offerReplacesKey reports whether the policy's programs have already used a different key with the offer's name.
 func (s *holds) offerReplacesKey(offer *holdRow) bool {
 	program := s.findRow(offer.Owner, api.HolderProgram, offer.Name)
 	if program == nil {
 		return s.findRow(offer.Owner, api.HolderNamed, offer.Name) != nil
 	}
-	return !handover.Extends(program.Hold.Wrapped, offer.Hold.Wrapped) || program.note.Hashes == "" || !strings.HasPrefix(offer.note.Hashes, program.note.Hashes)
+	// An offer replaces nothing if it contains all keys that were handed over before, with the same hashes.
+	keepsKeys := handover.Extends(program.Hold.Wrapped, offer.Hold.Wrapped)
+	keepsHashes := program.note.Hashes != "" && strings.HasPrefix(offer.note.Hashes, program.note.Hashes)
+	return !keepsKeys || !keepsHashes
 }
 
 // Handover returns the keys that were handed over for a name, and the offered keys that wait for the approvers. A result is nil
 // if there are no such keys. Both results are nil below LevelDisabling.
 func (m *Machine) Handover(policy [32]byte, name string) (handed, offered *api.HandedKeys) {
 	d := m.frozenData()
-	s := &d.holds
-	keys := func(r *holdRow) *api.HandedKeys {
+	keysOf := func(kind string) *api.HandedKeys {
+		r := d.holds.findRow(policy, kind, name)
 		if r == nil || r.handedOverKeys() == nil || d.level < LevelDisabling {
 			return nil
 		}
 		return &api.HandedKeys{Hold: r.handedOverKeys().toAPI(), Hashes: r.note.Hashes}
 	}
-	return keys(s.findRow(policy, api.HolderProgram, name)), keys(s.findRow(policy, api.HolderHandover, name))
+	return keysOf(api.HolderProgram), keysOf(api.HolderHandover)
 }

@@ -28,13 +28,17 @@ func (w *Wanted) toAPI() *api.Wanted {
 
 func isConflict(w *Wanted) bool { return w.Reason == api.WantedConflict }
 
-// settles reports whether a program's row, which may be nil, has the version that the report of a conflict asks for.
-func (r *holdRow) settles(w *Wanted) bool {
-	return r != nil && isConflict(w) && !r.stamp.Disputed && r.Hold.Generation == w.Generation && r.Hold.Counter == w.Counter
+// settlesConflict reports whether w is the report of a conflict, and the program's row now has the wanted version and is
+// not disputed. The receiver may be nil.
+func (r *holdRow) settlesConflict(w *Wanted) bool {
+	if r == nil || !isConflict(w) || r.stamp.Disputed {
+		return false
+	}
+	return r.Hold.Generation == w.Generation && r.Hold.Counter == w.Counter
 }
 
-// NoteRefusal reports that a workload cannot get the key of its data. The report is a holder of the kind api.HolderAsked, so
-// approvers see it, and it prevents a retirement. The result is Noted.
+// NoteRefusal reports that a workload cannot get the key that its data is encrypted with. The state stores the report as a
+// holder of the kind api.HolderAsked, so approvers see it, and it prevents a retirement. The result is Noted.
 type NoteRefusal struct {
 	_       struct{} `cbor:",toarray"`
 	Basis   Basis
@@ -70,8 +74,15 @@ func (d *data) noteRefusal(e *NoteRefusal) (any, error) {
 	return Noted{}, nil
 }
 
-// askerDigits is the length of the part after the @ in the name of an api.HolderAsked.
+// askerDigits is the number of hexadecimal digits that identify the requester in the name of an api.HolderAsked.
 const askerDigits = 8
+
+// askedName returns the name of a holder of the kind api.HolderAsked, which is KEY@ASKER. ASKER is a hash of the requester's
+// platform and build, and of the reason. The reason is empty in a request for a disabled version.
+func askedName(key string, by *Requester, reason string) string {
+	asker := sha256.Sum256(slices.Concat(by.Platform[:], by.Measurement, []byte(reason)))
+	return fmt.Sprintf("%s@%x", key, asker[:askerDigits/2])
+}
 
 // addReport stores a report, and returns whether that has changed anything. If the list is full, the report is dropped. The
 // workload reports again at its next attempt.
@@ -80,25 +91,49 @@ func (s *holds) addReport(p *Policy, e *NoteRefusal) (changed bool) {
 		s.updateRow(r, func(r *holdRow) { r.stamp.Disputed = true })
 		changed = true
 	}
-	asker := sha256.Sum256(slices.Concat(e.By.Platform[:], e.By.Measurement, []byte(e.Wanted.Reason)))
-	next := &holdRow{Owner: p.ID, Governed: true, Kind: api.HolderAsked, Name: fmt.Sprintf("%s@%x", e.Name, asker[:askerDigits/2]), Epoch: e.Basis.Epoch,
-		Hold: Hold{Generation: api.FirstGeneration, Counter: min(max(e.Wanted.Counter, p.Retired+1), p.Counter)},
-		note: holdNote{By: &e.By}, stamp: holdStamp{Wanted: &e.Wanted}}
+
+	liveCounter := min(max(e.Wanted.Counter, p.Retired+1), p.Counter) // the nearest counter that exists and is not retired
+	next := &holdRow{
+		Owner:    p.ID,
+		Governed: true,
+		Kind:     api.HolderAsked,
+		Name:     askedName(e.Name, &e.By, e.Wanted.Reason),
+		Hold:     Hold{Generation: api.FirstGeneration, Counter: liveCounter},
+		Epoch:    e.Basis.Epoch,
+		note:     holdNote{By: &e.By},
+		stamp:    holdStamp{Wanted: &e.Wanted},
+	}
 	old := s.rowByKey(next.key())
 	if old == nil && !s.mayAddRow(next) {
 		return changed
 	}
-	// A report stands for a while, and a conflict keeps the oldest counter that any data has needed.
-	if old != nil && old.Hold.Counter <= next.Hold.Counter && ((isConflict(&e.Wanted) && old.Hold.Counter < next.Hold.Counter) || e.By.Time < old.note.By.Time+refusalIntervalSeconds) {
+	if old != nil && !next.supersedesReport(old) {
 		return changed
 	}
-	return s.replaceRow(old, next) == nil || changed
+	if err := s.replaceRow(old, next); err != nil {
+		return changed
+	}
+	return true
+}
+
+// supersedesReport reports whether the new report r replaces the same requester's stored report. A report of an older
+// counter always does. A conflict keeps the oldest counter that any data has needed. Otherwise the stored report stays for
+// refusalIntervalSeconds.
+func (r *holdRow) supersedesReport(old *holdRow) bool {
+	switch {
+	case r.Hold.Counter < old.Hold.Counter:
+		return true
+	case r.Hold.Counter > old.Hold.Counter && isConflict(r.stamp.Wanted):
+		return false
+	}
+	return r.note.By.Time >= old.note.By.Time+refusalIntervalSeconds
 }
 
 // removeReports removes the matching reports about a key name, and returns whether there were any.
 func (s *holds) removeReports(owner [32]byte, name string, matches func(*Wanted) bool) (removed bool) {
 	for r := range s.rowsOf(owner, api.HolderAsked+":"+name+"@") {
-		if len(r.Name) == len(name)+1+askerDigits && r.stamp.Wanted != nil && matches(r.stamp.Wanted) {
+		isAboutName := len(r.Name) == len(name)+1+askerDigits // the prefix also matches longer key names that contain an @
+		if isAboutName && r.stamp.Wanted != nil && matches(r.stamp.Wanted) {
 			s.removeRow(r)
 			removed = true
 		}

@@ -3,7 +3,6 @@ package state
 import (
 	"bytes"
 	"cmp"
-	"crypto/sha256"
 	"fmt"
 	"slices"
 
@@ -15,7 +14,7 @@ const kindNoteRequest = 64
 // Limits of the holders that key requests create. Further holders count as api.OtherHolders.
 const (
 	maxAsked               = 32  // refused requesters for each policy; few enough for one statement to name them all
-	maxNamed               = 256 // of one policy
+	maxNamed               = 256 // holders of the kind api.HolderNamed, for each policy
 	refusalIntervalSeconds = 60  // a repeated refusal is noted again after this time
 )
 
@@ -32,11 +31,12 @@ func (r *Requester) checkWellFormed() error {
 	if r.Time <= 0 || r.Time > maxUnix {
 		return fmt.Errorf("%w: no time", ErrEntry)
 	}
-	return (&Use{TEE: r.TEE, Measurement: r.Measurement}).checkWellFormed()
+	build := Use{TEE: r.TEE, Measurement: r.Measurement}
+	return build.checkWellFormed()
 }
 
-// NoteRequest adds a holder for a client that has requested a key of a policy. So the cluster learns about clients that record
-// no hold, and about clients that need a disabled version.
+// NoteRequest adds a holder for a client that has requested a key of a policy. This is how the cluster learns about clients
+// that do not record their holds, and about clients that need a disabled version.
 type NoteRequest struct {
 	_                   struct{} `cbor:",toarray"`
 	Basis               Basis
@@ -70,20 +70,32 @@ func (m *Machine) IsNews(e *NoteRequest) bool {
 	if !ok || m.data.level < LevelDisabling {
 		return false
 	}
-	s := m.data.holds
-	if (e.marksBuild(p) && s.markRecording(p, e.By.TEE, e.By.Measurement)) || (m.data.level >= LevelKeyRecords && s.noteRelease(p, e)) {
+	s := m.data.holds // a copy, so the calls below do not change the state
+	if e.marksBuild(p) && s.markRecording(p, e.By.TEE, e.By.Measurement) {
+		return true
+	}
+	if m.data.level >= LevelKeyRecords && s.noteRelease(p, e) {
 		return true
 	}
 	old, next := s.rowsForRequest(p, e)
-	return next != nil && (old != nil || e.Counter > p.versions.Unlisted || s.mayAddRow(next))
+	if next == nil {
+		return false
+	}
+	// A new row that does not fit changes nothing, if Unlisted already covers its counter.
+	return old != nil || e.Counter > p.versions.Unlisted || s.mayAddRow(next)
 }
 
-// marksBuild reports whether this request marks its build as a build that records holds. The mark is right if the cluster
-// records every key name that the build uses. So a build gets no mark if it has already received keys that are not retired,
-// because their names were not recorded.
+// marksBuild reports whether this request marks its build as one that records holds. The mark is correct only if the cluster
+// has recorded every key name that the build uses. So a build gets no mark if it has already received keys that are not
+// retired, because their names were not recorded.
 func (e *NoteRequest) marksBuild(p *Policy) bool {
-	return e.Unheld && e.Counter > p.Disabled() &&
-		!slices.ContainsFunc(p.Uses, func(u Use) bool { return u.Counter > p.Retired && bytes.Equal(u.Measurement, e.By.Measurement) })
+	if !e.Unheld || e.Counter <= p.Disabled() {
+		return false
+	}
+	hasLiveKeys := slices.ContainsFunc(p.Uses, func(u Use) bool {
+		return u.Counter > p.Retired && bytes.Equal(u.Measurement, e.By.Measurement)
+	})
+	return !hasLiveKeys
 }
 
 // Records reports whether a build has recorded a hold of a policy.
@@ -109,7 +121,12 @@ func (d *data) noteRequest(e *NoteRequest) (any, error) {
 		d.holds.noteRelease(p, e)
 	}
 	old, next := d.holds.rowsForRequest(p, e)
-	if next != nil && ((old == nil && !d.holds.mayAddRow(next)) || d.holds.replaceRow(old, next) != nil) {
+	if next == nil {
+		return Noted{}, nil
+	}
+	if old == nil && !d.holds.mayAddRow(next) {
+		d.noteUnlisted(p, e.Counter)
+	} else if err := d.holds.replaceRow(old, next); err != nil {
 		d.noteUnlisted(p, e.Counter)
 	}
 	return Noted{}, nil
@@ -125,46 +142,68 @@ func (d *data) noteUnlisted(p *Policy, counter uint64) {
 // rowsForRequest returns the row that represents a request, before and after the request. The result next is nil if nothing
 // changes.
 func (s *holds) rowsForRequest(p *Policy, e *NoteRequest) (old, next *holdRow) {
-	kind, name, by := api.HolderNamed, e.Name, (*Requester)(nil)
-	program := s.findRow(p.ID, api.HolderProgram, name)
-	switch {
-	case e.Counter <= p.Disabled():
-		asker := sha256.Sum256(slices.Concat(e.By.Platform[:], e.By.Measurement))
-		kind, name, by = api.HolderAsked, fmt.Sprintf("%s@%x", name, asker[:askerDigits/2]), &e.By
-	case program != nil && program.Hold.Counter > p.Retired && program.Hold.Counter <= e.Counter && len(program.Hold.Wrapped) == 0:
-		kind = api.HolderProgram
-	// The key needs a holder of the kind api.HolderNamed if the client records no hold, or if its hold is on a retired
-	// version.
-	case e.Unheld, program != nil && program.Hold.Counter <= p.Retired:
-	default: // another holder already protects the key, so only update an existing row of the kind api.HolderNamed
-		if named := s.findRow(p.ID, kind, name); named == nil || named.Hold.Counter > e.Counter {
-			return nil, nil
+	kind, ok := s.holderKindForRequest(p, e)
+	if !ok {
+		return nil, nil
+	}
+	name := e.Name
+	var refused *Requester
+	if kind == api.HolderAsked {
+		name = askedName(e.Name, &e.By, "")
+		refused = &e.By
+	}
+
+	old = s.findRow(p.ID, kind, name)
+	if old != nil && old.Hold.Counter <= e.Counter && e.Counter <= old.highestCounter() {
+		// The row already covers the counter. Only a repeated refusal is noted again, from time to time.
+		if refused == nil || refused.Time < old.note.By.Time+refusalIntervalSeconds {
+			return old, nil
 		}
 	}
-	if old = s.findRow(p.ID, kind, name); old != nil && old.Hold.Counter <= e.Counter && e.Counter <= old.highestCounter() &&
-		(by == nil || by.Time < old.note.By.Time+refusalIntervalSeconds) {
-		return old, nil
-	}
+
 	next = &holdRow{Owner: p.ID, Governed: true, Kind: kind, Name: name, Epoch: e.Basis.Epoch}
 	if old != nil {
 		*next = *old
+		next.note.Newest = max(old.highestCounter(), e.Counter)
 	}
 	if old == nil || e.Counter < old.Hold.Counter {
 		next.Hold = Hold{Generation: e.Generation, Counter: e.Counter}
 	}
-	if next.note.By = cmp.Or(by, next.note.By); old != nil {
-		next.note.Newest = max(old.highestCounter(), e.Counter)
-	}
+	next.note.By = cmp.Or(refused, next.note.By)
 	return old, next
 }
 
-func (s *holds) mayAddRow(next *holdRow) bool {
-	room := maxNamed
-	if next.Kind == api.HolderAsked {
-		room = maxAsked
+// holderKindForRequest returns the kind of the holder that represents a request. It returns false if none is needed.
+func (s *holds) holderKindForRequest(p *Policy, e *NoteRequest) (kind string, ok bool) {
+	if e.Counter <= p.Disabled() {
+		return api.HolderAsked, true
 	}
+	if program := s.findRow(p.ID, api.HolderProgram, e.Name); program != nil {
+		if program.Hold.Counter <= p.Retired { // a hold on a retired version protects nothing
+			return api.HolderNamed, true
+		}
+		if program.Hold.Counter <= e.Counter && len(program.Hold.Wrapped) == 0 {
+			return api.HolderProgram, true
+		}
+	}
+	if e.Unheld {
+		return api.HolderNamed, true
+	}
+	// Another holder already protects the key, so only an existing row of the kind api.HolderNamed is updated.
+	named := s.findRow(p.ID, api.HolderNamed, e.Name)
+	return api.HolderNamed, named != nil && named.Hold.Counter <= e.Counter
+}
+
+// mayAddRow reports whether a policy may have one more holder of the kind api.HolderNamed or api.HolderAsked.
+func (s *holds) mayAddRow(next *holdRow) bool {
+	limit := maxNamed
+	if next.Kind == api.HolderAsked {
+		limit = maxAsked
+	}
+	count := 0
 	for range s.rowsOf(next.Owner, next.Kind+":") {
-		if room--; room == 0 {
+		count++
+		if count == limit {
 			return false
 		}
 	}

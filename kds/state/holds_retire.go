@@ -12,7 +12,7 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// ErrNeeded refuses the retirement of keys that somebody still needs.
+// ErrNeeded refuses the retirement of keys that a holder (a store, disk or program) still needs.
 var ErrNeeded = errors.New("state: the keys are still needed")
 
 // Need is a holder of a policy's keys with the version that it needs.
@@ -54,20 +54,31 @@ func (d *data) listNeeds(p *Policy) []Need {
 	return list
 }
 
+// lostHolders stands for all holders that a recovery may have lost.
 var lostHolders = api.Holder{Kind: api.HolderBuild, Name: api.LostHolders}
 
 func (s *holds) needOf(r *holdRow) Need {
-	n := Need{Holder: api.Holder{Kind: r.Kind, Name: r.Name}, Generation: r.Hold.Generation, Counter: r.Hold.Counter, MovedFrom: r.note.MovedFrom,
-		Stamp: r.stamp.toAPI(), Wanted: r.stamp.Wanted.toAPI()}
+	n := Need{
+		Holder:     api.Holder{Kind: r.Kind, Name: r.Name},
+		Generation: r.Hold.Generation,
+		Counter:    r.Hold.Counter,
+		MovedFrom:  r.note.MovedFrom,
+		Stamp:      r.stamp.toAPI(),
+		Wanted:     r.stamp.Wanted.toAPI(),
+	}
 	switch {
 	case r.Kind == api.HolderHandover:
-		n.By, n.Offer, n.Replaces = r.note.By, r.offerID(), s.offerReplacesKey(r)
+		n.By = r.note.By
+		n.Offer = r.offerID()
+		n.Replaces = s.offerReplacesKey(r)
 	case r.Kind == api.HolderAsked || len(r.Hold.Wrapped) > 0:
-		n.By, n.HandedOver = r.note.By, r.Kind == api.HolderProgram
+		n.By = r.note.By
+		n.HandedOver = r.Kind == api.HolderProgram
 	}
 	return n
 }
 
+// maxHoldersInRefusal is how many holders the error of checkRetirement lists by name.
 const maxHoldersInRefusal = 20
 
 // checkRetirement returns nil if no holder needs the keys that a statement retires, or if the approvers have declared these
@@ -79,7 +90,8 @@ func (d *data) checkRetirement(p *Policy, s *govern.Statement) error {
 	var names []string
 	gone := strings.Fields(s.Gone)
 	for _, n := range d.listNeeds(p) {
-		if n.Counter > p.Retired && n.Counter <= s.Counter && n.Prevents() && !slices.Contains(gone, n.Holder.String()) {
+		losesItsVersion := n.Counter > p.Retired && n.Counter <= s.Counter
+		if losesItsVersion && n.Prevents() && !slices.Contains(gone, n.Holder.String()) {
 			names = append(names, fmt.Sprintf("%s (version %d)", n.Holder, n.Counter))
 		}
 	}
@@ -90,12 +102,14 @@ func (d *data) checkRetirement(p *Policy, s *govern.Statement) error {
 		return fmt.Errorf("%w by %s. See 'claviger key retire --help' for what each kind of holder needs", ErrNeeded, strings.Join(names, ", "))
 	}
 	if !d.policyConfirmed(p) {
-		return fmt.Errorf("%w, possibly: a recovery has lost entries that may have recorded holders. Start all workloads of the policy, then confirm with 'claviger policy registers'", ErrNeeded)
+		return fmt.Errorf("%w, possibly: a recovery has lost entries that may have recorded holders. Start all workloads of the policy, then confirm with 'claviger policy registers'",
+			ErrNeeded)
 	}
 	return nil
 }
 
-// policyConfirmed calls holdsConfirmed for the binding of a policy.
+// policyConfirmed reports whether the approvers have confirmed a policy's registers since the last recovery that lost
+// entries. It is true if there was no such recovery.
 func (d *data) policyConfirmed(p *Policy) bool {
 	if d.holds.lossEpoch == 0 {
 		return true
@@ -108,8 +122,8 @@ func (d *data) policyConfirmed(p *Policy) bool {
 	return err == nil && d.holdsConfirmed(binding, true)
 }
 
-// changeHolds applies a statement to the holds. The argument p is the policy after the statement, and changeHolds may change
-// it further.
+// changeHolds applies a statement to the holds. The arguments before and p are the policy before and after the statement.
+// changeHolds may change p further.
 func (d *data) changeHolds(before, p *Policy, s *govern.Statement) error {
 	switch s.Kind {
 	case govern.RetireKeys:
@@ -129,92 +143,127 @@ func (d *data) changeHolds(before, p *Policy, s *govern.Statement) error {
 	return nil
 }
 
-// retireHolders removes the holders of retired versions. A program's hold stays, so that its key name gets a refusal and never
-// another key. A store's hold stays too, unless the approvers declare the store gone. If a name has also used a later version,
-// it keeps a hold on the later versions.
-func (d *data) retireHolders(p *Policy, retired uint64, st *govern.Statement) {
+// retireHolders removes the holders of the versions that a statement retires. The argument retiredBefore is the highest
+// counter that was retired earlier.
+//
+// A program's hold stays, so that its key name gets a refusal and never another key. A store's hold stays too, unless the
+// approvers declare the store gone. If a name has also used a later version, it keeps a hold on the later versions.
+func (d *data) retireHolders(p *Policy, retiredBefore uint64, st *govern.Statement) {
 	gone := strings.Fields(st.Gone)
 	if d.level >= LevelDisabling && slices.Contains(gone, lostHolders.String()) {
 		p.versions.Checked = d.epoch
 	}
-	var later []*holdRow
+	var usedLater []*holdRow
 	for r := range d.holds.rowsOf(p.ID, "") {
-		// Keep the handed-over keys, because the old build must still see the handover. Reset their counter to 1. Clients then
-		// treat them as the oldest live version.
 		if r.note.Former != nil {
-			next, ended := *r, *r.note.Former
-			ended.Counter, next.note.Former = 1, &ended
-			_ = d.holds.replaceRow(r, &next) // its size stays
+			d.holds.resetFormerKeys(r)
 		}
 		if r.Hold.Counter > st.Counter {
 			continue
 		}
-		if stays := r.Kind == api.HolderProgram || (r.Kind == api.HolderStore && !slices.Contains(gone, r.Kind+":"+r.Name)); !stays {
+		stays := r.Kind == api.HolderProgram || (r.Kind == api.HolderStore && !slices.Contains(gone, r.Kind+":"+r.Name))
+		if !stays {
 			d.holds.removeRow(r)
 		}
-		if r.note.Newest > st.Counter && r.Hold.Counter > retired && len(r.Hold.Wrapped) == 0 {
-			later = append(later, r)
+		if r.note.Newest > st.Counter && r.Hold.Counter > retiredBefore && len(r.Hold.Wrapped) == 0 {
+			usedLater = append(usedLater, r)
 		}
 	}
-	for _, r := range later {
-		next := &holdRow{Owner: p.ID, Governed: true, Kind: api.HolderNamed, Name: r.Name, Epoch: d.epoch,
-			Hold: Hold{Generation: r.Hold.Generation, Counter: st.Counter + 1}, note: holdNote{Newest: r.note.Newest}}
-		if r.Kind == api.HolderAsked {
-			next.Kind, next.note.By = r.Kind, r.note.By
-		}
-		old := d.holds.rowByKey(next.key())
-		if old != nil {
-			next.note.Newest = max(next.note.Newest, old.highestCounter())
-		}
-		if d.holds.replaceRow(old, next) != nil {
-			p.versions.Unlisted = max(p.versions.Unlisted, r.note.Newest)
-		}
+	for _, r := range usedLater {
+		d.holdLaterVersions(p, r, st.Counter+1)
 	}
 }
 
-// setHolderVersions sets the version of the holders in a statement. The approvers confirm that the holders' data uses that
-// version.
+// resetFormerKeys sets the counter of a row's handed-over keys to 1 at a retirement. Clients then treat them as the oldest
+// live version. The keys themselves are kept, because the old build must still see the handover.
+func (s *holds) resetFormerKeys(r *holdRow) {
+	former := *r.note.Former
+	former.Counter = 1
+	next := *r
+	next.note.Former = &former
+	_ = s.replaceRow(r, &next) // cannot fail, because the size stays the same
+}
+
+// holdLaterVersions adds a holder for the counters from oldestLive on, for a name whose row r is on a retired counter.
+func (d *data) holdLaterVersions(p *Policy, r *holdRow, oldestLive uint64) {
+	next := &holdRow{
+		Owner:    p.ID,
+		Governed: true,
+		Kind:     api.HolderNamed,
+		Name:     r.Name,
+		Hold:     Hold{Generation: r.Hold.Generation, Counter: oldestLive},
+		Epoch:    d.epoch,
+		note:     holdNote{Newest: r.note.Newest},
+	}
+	if r.Kind == api.HolderAsked {
+		next.Kind = api.HolderAsked
+		next.note.By = r.note.By
+	}
+	old := d.holds.rowByKey(next.key())
+	if old != nil {
+		next.note.Newest = max(next.note.Newest, old.highestCounter())
+	}
+	if err := d.holds.replaceRow(old, next); err != nil { // the holder does not fit
+		p.versions.Unlisted = max(p.versions.Unlisted, r.note.Newest)
+	}
+}
+
+// setHolderVersions carries out a MoveHolders statement. With it, the approvers confirm that the holders' data uses the
+// version that the statement names.
 func (d *data) setHolderVersions(p *Policy, s *govern.Statement) error {
 	to := Hold{Generation: max(s.Generation, api.FirstGeneration), Counter: s.Counter}
 	if to.Counter > p.Counter || to.Generation > d.generation {
-		return fmt.Errorf("%w: version %d.%d does not exist; the newest is %d.%d", ErrCounter, to.Generation, to.Counter, d.generation, p.Counter)
+		return fmt.Errorf("%w: version %d.%d does not exist; the newest is %d.%d",
+			ErrCounter, to.Generation, to.Counter, d.generation, p.Counter)
 	}
-	before, mayBeLost := d.listNeeds(p), s.Repeats > 0 || p.versions.Checked < d.holds.lossEpoch || !d.policyConfirmed(p)
+	needsBefore := d.listNeeds(p)
+	isRepetition := s.Repeats > 0
+	holdsMayBeLost := isRepetition || p.versions.Checked < d.holds.lossEpoch || !d.policyConfirmed(p)
+
 	for text := range strings.FieldsSeq(s.Holders) {
 		kind, name, _ := strings.Cut(text, ":")
-		old, listed := d.holds.findRow(p.ID, kind, name), slices.ContainsFunc(before, func(n Need) bool { return n.Holder == api.Holder{Kind: kind, Name: name} })
-		if s.Repeats > 0 && old != nil && old.stamp.Moved && old.stamp.Epoch > s.Repeats {
-			continue
+		old := d.holds.findRow(p.ID, kind, name)
+		if isRepetition && old != nil && old.stamp.Moved && old.stamp.Epoch > s.Repeats {
+			continue // the holder was moved again after the lost statement
 		}
-		// A report shows that a hold may be lost or wrong, even if no recovery has admitted a loss.
-		answers := s.Repeats == 0 && kind == api.HolderProgram && d.holds.removeReports(p.ID, name, func(*Wanted) bool { return true })
-		switch afterLoss := mayBeLost || answers; {
-		case listed && kind == api.HolderBuild:
+
+		// A workload's report shows that its hold may be lost or wrong, even if no recovery is known to have lost entries.
+		mayBeLost := holdsMayBeLost
+		if !isRepetition && kind == api.HolderProgram {
+			hadReports := d.holds.removeReports(p.ID, name, func(*Wanted) bool { return true })
+			mayBeLost = mayBeLost || hadReports
+		}
+
+		isListed := slices.ContainsFunc(needsBefore, func(n Need) bool { return n.Holder == api.Holder{Kind: kind, Name: name} })
+		undoesMove := old != nil && old.note.MovedFrom == to.Counter
+		switch {
+		case isListed && kind == api.HolderBuild:
 			if err := d.endBuildHolder(p, name, to.Counter); err != nil {
 				return fmt.Errorf("%w: %s: %w", ErrStatement, text, err)
 			}
-		// Approvers cannot change the version of a key of functions, except after a loss, or to undo an earlier change.
-		case kind == api.HolderProgram && isFunctionsKey(name) && !afterLoss && (old == nil || old.note.MovedFrom != to.Counter):
-			return fmt.Errorf("%w: %s is a function key, and cannot change its version because function hosts keep copies: delete the project, or abandon the key with 'key retire --gone'", ErrStatement, text)
-		case listed:
-		case kind == api.HolderProgram && afterLoss: // the recovery may have lost its hold
+		case kind == api.HolderProgram && isFunctionsKey(name) && !mayBeLost && !undoesMove:
+			return fmt.Errorf("%w: %s is a function key, and cannot change its version because function hosts keep copies: delete the project, or abandon the key with 'key retire --gone'",
+				ErrStatement, text)
+		case !isListed && kind == api.HolderProgram && mayBeLost: // create the hold again
 			old = &holdRow{Owner: p.ID, Governed: true, Kind: kind, Name: name}
-		default:
+		case !isListed:
 			return fmt.Errorf("%w: %s is not a holder; see 'claviger key inventory %s'", ErrStatement, text, p.Name)
 		}
-		if err := d.setHolderVersion(p, old, to, s.Repeats > 0); err != nil {
+		if err := d.setHolderVersion(p, old, to, isRepetition); err != nil {
 			return fmt.Errorf("%w: %s: %w", ErrStatement, text, err)
 		}
 	}
 	return nil
 }
 
-// isFunctionsKey reports whether a key belongs to a project without data, or to a project's code.
+// isFunctionsKey reports whether a function host uses a key for a project without data, or for a project's code. Approvers
+// cannot change the version of such a key, except after a loss, or to undo an earlier change.
 func isFunctionsKey(name string) bool {
 	return strings.HasPrefix(name, "functions/project/") || strings.HasPrefix(name, "functions/code/")
 }
 
-func (d *data) setHolderVersion(p *Policy, old *holdRow, to Hold, repeats bool) error {
+// setHolderVersion moves the holder with the row old to the version to.
+func (d *data) setHolderVersion(p *Policy, old *holdRow, to Hold, isRepetition bool) error {
 	if old == nil { // the holder is a build, or an earlier holder in the statement has removed it
 		return nil
 	}
@@ -225,23 +274,35 @@ func (d *data) setHolderVersion(p *Policy, old *holdRow, to Hold, repeats bool) 
 		d.holds.removeRow(old)
 		return nil
 	}
+
+	isProgram := old.Kind == api.HolderProgram
 	next := *old
-	next.Hold, next.Epoch, next.stamp = to, d.epoch, d.newStamp(!repeats)
-	if repeats { // the lost entries may also have had a later move, so a repetition confirms nothing
-		next.Epoch, next.stamp.Disputed = old.Epoch, old.stamp.Disputed
-		if old.Kind == api.HolderProgram {
-			d.holds.removeReports(p.ID, old.Name, next.settles)
+	next.Hold = to
+	next.Hold.Kept = isProgram
+	next.Epoch = d.epoch
+	next.stamp = d.newStamp(!isRepetition)
+	if isRepetition { // the lost entries may also have had a later move, so a repetition confirms nothing
+		next.Epoch = old.Epoch
+		next.stamp.Disputed = old.stamp.Disputed
+		if isProgram {
+			d.holds.removeReports(p.ID, old.Name, next.settlesConflict)
 		}
 	}
-	next.Hold.Kept = old.Kind == api.HolderProgram
-	if err := next.inheritFrom(old); err != nil || next.Hold.Counter <= p.Retired {
-		return cmp.Or(err, ErrHoldRetired)
+	if err := next.inheritFrom(old); err != nil {
+		return err
 	}
-	if from := cmp.Or(old.note.MovedFrom, old.Hold.counterOfName()); old.Kind == api.HolderProgram && from != to.Counter {
-		next.note.MovedFrom = from
+	if next.Hold.Counter <= p.Retired {
+		return ErrHoldRetired
 	}
-	if named := d.holds.findRow(p.ID, api.HolderNamed, old.Name); old.Kind == api.HolderProgram && named != nil && named.Hold.Counter < to.Counter {
-		d.holds.removeRow(named)
+
+	if isProgram {
+		if from := cmp.Or(old.note.MovedFrom, old.Hold.counterOfName()); from != to.Counter {
+			next.note.MovedFrom = from
+		}
+		// The move also covers the program's requests for older versions by number.
+		if named := d.holds.findRow(p.ID, api.HolderNamed, old.Name); named != nil && named.Hold.Counter < to.Counter {
+			d.holds.removeRow(named)
+		}
 	}
 	return d.holds.replaceRow(d.holds.rowByKey(next.key()), &next)
 }

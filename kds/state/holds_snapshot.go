@@ -4,33 +4,35 @@ import (
 	"bytes"
 	"errors"
 	"io"
-	"slices"
 
 	"github.com/claviger/claviger/kds/api"
 )
 
-// Size limits, in bytes, for the holds section of a snapshot and for one value in it. A hold is charged at least its encoded
-// size, so all holds fit into their rooms.
+// Size limits, in bytes, for the holds section of a snapshot and for the values in it. A hold is charged at least its
+// encoded size, so the capacities for holds also bound the section.
 const (
-	maxHoldsSize  = policyHoldsRoom + constraintHoldsRoom + 64
+	maxHoldsSize  = policyHoldsCapacity + constraintHoldsCapacity + 64
 	maxLossesSize = 16 * MaxGenerations
 	maxHoldsValue = holdOverhead + maxBuildMarks*buildMarkSize
 )
 
 var errHoldRows = errors.New("the holds are inconsistent with the state")
 
-// holdsSnapshot is the header of the holds section, which exists from LevelHolds on. The order in a snapshot is: registers, this
-// header, sorted rows, sorted build marks.
+// holdsSnapshot is the header of the holds section, which exists from LevelHolds on, and follows the registers. After the
+// header come holds.nextRoot (from LevelDisabling on), holds.losses (from LevelKeyRecords on), the sorted rows, and the
+// sorted build marks.
 type holdsSnapshot struct {
-	_                 struct{} `cbor:",toarray"`
-	Lost, Rows, Marks uint64
+	_           struct{} `cbor:",toarray"`
+	Lost        uint64   // the epoch of the last recovery that lost entries
+	Rows, Marks uint64   // how many of each follow
 }
 
 func (d *data) writeHolds(w io.Writer) (int64, error) {
 	if d.level < LevelHolds {
 		return 0, nil
 	}
-	s, out := &d.holds, newValueWriter(w)
+	s := &d.holds
+	out := newValueWriter(w)
 	out.write(holdsSnapshot{Lost: s.lossEpoch, Rows: uint64(s.rows.len()), Marks: uint64(s.buildMarks.len())})
 	if d.level >= LevelDisabling {
 		out.write(s.nextRoot)
@@ -38,15 +40,17 @@ func (d *data) writeHolds(w io.Writer) (int64, error) {
 	if d.level >= LevelKeyRecords {
 		out.write(s.losses)
 	}
-	for _, row := range s.rows.iterateFrom(nil) {
-		if out.write(row); d.level >= LevelSecrets {
-			out.write(row.(*holdRow).debug)
+	for _, value := range s.rows.iterateFrom(nil) {
+		row := value.(*holdRow)
+		out.write(row)
+		if d.level >= LevelSecrets {
+			out.write(row.debug)
 		}
 		if d.level >= LevelDisabling {
-			out.write(row.(*holdRow).note)
+			out.write(row.note)
 		}
 		if d.level >= LevelKeyRecords {
-			out.write(row.(*holdRow).stamp)
+			out.write(row.stamp)
 		}
 	}
 	for _, marks := range s.buildMarks.iterateFrom(nil) {
@@ -77,69 +81,142 @@ func (d *data) restoreHolds(src *snapshotReader) error {
 			return err
 		}
 	}
-	d.holds.lossEpoch, d.holds.losses = head.Lost, orNil(d.holds.losses)
-	if head.Lost > d.epoch || d.holds.nextRoot > d.generation ||
-		slices.ContainsFunc(d.holds.losses, func(l loss) bool { return l.Epoch > head.Lost || max(l.From, l.To) > d.generation }) {
+	d.holds.lossEpoch = head.Lost
+	d.holds.losses = orNil(d.holds.losses)
+	if head.Lost > d.epoch || d.holds.nextRoot > d.generation {
 		return errHoldRows
 	}
-	var last []byte
-	for range head.Rows {
-		r := new(holdRow)
-		if err := src.readValue(maxHoldsValue, r); err != nil {
-			return err
-		}
-		if d.level >= LevelSecrets {
-			if err := src.readValue(1, &r.debug); err != nil {
-				return err
-			}
-		}
-		if d.level >= LevelDisabling {
-			if err := src.readValue(maxHoldsValue, &r.note); err != nil {
-				return err
-			}
-		}
-		if d.level >= LevelKeyRecords {
-			if err := src.readValue(maxHoldsValue, &r.stamp); err != nil {
-				return err
-			}
-		}
-		if bytes.Compare(last, r.key()) >= 0 || !d.validRestoredHold(r) {
+	for _, l := range d.holds.losses {
+		if l.Epoch > head.Lost || max(l.From, l.To) > d.generation {
 			return errHoldRows
 		}
-		last, r.Hold.Wrapped = r.key(), orNil(r.Hold.Wrapped)
-		if d.holds.addRow(r); d.holds.policyBytes > policyHoldsRoom || d.holds.constraintBytes > constraintHoldsRoom {
+	}
+
+	if err := d.restoreHoldRows(src, head.Rows); err != nil {
+		return err
+	}
+	return d.restoreBuildMarks(src, head.Marks)
+}
+
+// restoreHoldRows reads n rows, which must be sorted by their keys.
+func (d *data) restoreHoldRows(src *snapshotReader, n uint64) error {
+	var lastKey []byte
+	for range n {
+		r, err := readHoldRow(src, d.level)
+		if err != nil {
+			return err
+		}
+		if bytes.Compare(lastKey, r.key()) >= 0 || !d.validRestoredHold(r) {
+			return errHoldRows
+		}
+		lastKey = r.key()
+
+		r.Hold.Wrapped = orNil(r.Hold.Wrapped)
+		d.holds.addRow(r)
+		if d.holds.policyBytes > policyHoldsCapacity || d.holds.constraintBytes > constraintHoldsCapacity {
 			return ErrFull
 		}
 	}
-	last = nil
-	for range head.Marks {
+	return nil
+}
+
+// readHoldRow reads one row, together with the values that follow it at the snapshot's feature level.
+func readHoldRow(src *snapshotReader, level uint64) (*holdRow, error) {
+	r := new(holdRow)
+	if err := src.readValue(maxHoldsValue, r); err != nil {
+		return nil, err
+	}
+	if level >= LevelSecrets {
+		if err := src.readValue(boolSize, &r.debug); err != nil {
+			return nil, err
+		}
+	}
+	if level >= LevelDisabling {
+		if err := src.readValue(maxHoldsValue, &r.note); err != nil {
+			return nil, err
+		}
+	}
+	if level >= LevelKeyRecords {
+		if err := src.readValue(maxHoldsValue, &r.stamp); err != nil {
+			return nil, err
+		}
+	}
+	return r, nil
+}
+
+// restoreBuildMarks reads the marks of n policies, which must be sorted by id.
+func (d *data) restoreBuildMarks(src *snapshotReader, n uint64) error {
+	var lastID []byte
+	for range n {
 		b := new(buildMarks)
 		if err := src.readValue(maxHoldsValue, b); err != nil {
 			return err
 		}
 		_, known := d.policies.get(b.Policy)
-		if !known || bytes.Compare(last, b.Policy[:]) >= 0 || len(b.Recording) > maxBuildMarks || !d.holds.setMarks(*b) {
+		if !known || bytes.Compare(lastID, b.Policy[:]) >= 0 || len(b.Recording) > maxBuildMarks {
 			return errHoldRows
 		}
-		last = b.Policy[:]
+		if !d.holds.setMarks(*b) {
+			return errHoldRows
+		}
+		lastID = b.Policy[:]
 	}
 	return nil
 }
 
+// validRestoredHold reports whether Apply could have produced a row that was read from a snapshot.
 func (d *data) validRestoredHold(r *holdRow) bool {
-	newest := uint64(1)
-	p, governed := d.policies.get(r.Owner)
-	if governed {
-		newest = p.Counter
-	}
-	if by, former := r.note.By, r.note.Former; (by != nil && by.checkWellFormed() != nil) ||
-		(former != nil && (r.Kind != api.HolderProgram || len(former.Wrapped) == 0 || former.Counter > newest || new(former.toAPI()).Check() != nil)) {
+	if r.checkWellFormed() != nil {
 		return false
 	}
-	if s := &r.stamp; s.Epoch > d.epoch || s.Root > d.generation || len(s.KeyCheck) > api.MaxKeyCheck ||
-		(s.Wanted != nil && (r.Kind != api.HolderAsked || s.Wanted.toAPI().Check() != nil)) {
+
+	// The row must agree with the state on whether its owner is a policy. Policies never allow debug enclaves.
+	p, ownedByPolicy := d.policies.get(r.Owner)
+	if ownedByPolicy != r.Governed || (ownedByPolicy && r.debug) {
 		return false
 	}
-	return r.checkWellFormed() == nil && max(r.note.Newest, r.note.MovedFrom) <= newest && governed == r.Governed && !(governed && r.debug) && r.Epoch <= d.epoch &&
-		r.Hold.Counter > 0 && r.Hold.Counter <= newest && r.Hold.Generation <= d.generation
+
+	// The row must not name a counter, generation or epoch that does not exist.
+	newestCounter := uint64(1) // an inline constraint has only counter 1
+	if ownedByPolicy {
+		newestCounter = p.Counter
+	}
+	if r.Hold.Counter == 0 || r.Hold.Counter > newestCounter {
+		return false
+	}
+	if r.Hold.Generation > d.generation || r.Epoch > d.epoch {
+		return false
+	}
+
+	return r.validNote(newestCounter) && r.validStamp(d.epoch, d.generation)
+}
+
+// validNote reports whether the note of a restored row is valid, given the owner's newest counter.
+func (r *holdRow) validNote(newestCounter uint64) bool {
+	n := &r.note
+	if n.Newest > newestCounter || n.MovedFrom > newestCounter {
+		return false
+	}
+	if n.By != nil && n.By.checkWellFormed() != nil {
+		return false
+	}
+	if n.Former == nil {
+		return true
+	}
+	// Former holds handed-over keys, which only a program can have.
+	former := n.Former.toAPI()
+	return r.Kind == api.HolderProgram && len(former.Wrapped) > 0 && former.Counter <= newestCounter && former.Check() == nil
+}
+
+// validStamp reports whether the stamp of a restored row is valid, given the cluster's epoch and newest generation.
+func (r *holdRow) validStamp(epoch, generation uint64) bool {
+	s := &r.stamp
+	if s.Epoch > epoch || s.Root > generation || len(s.KeyCheck) > api.MaxKeyCheck {
+		return false
+	}
+	if s.Wanted == nil {
+		return true
+	}
+	// Only the report of a refusal has a wanted version.
+	return r.Kind == api.HolderAsked && s.Wanted.toAPI().Check() == nil
 }

@@ -9,18 +9,25 @@ import (
 
 const kindSwapHold = 66
 
-// holdStamp says when and how a row got its version; see api.HoldStamp. From LevelKeyRecords on, a snapshot stores it after the row.
+// holdStamp records when and how a hold got its version; see api.HoldStamp. From LevelKeyRecords on, a snapshot stores it
+// after the row.
 type holdStamp struct {
-	_               struct{} `cbor:",toarray"`
-	Epoch, Index    uint64
-	Moved, Disputed bool
-	KeyCheck        string
-	Root            uint64  // the generation that derived the held version at its first release; 0 before that release
-	Wanted          *Wanted // set in the report of a refusal
+	_            struct{} `cbor:",toarray"`
+	Epoch, Index uint64   // the revision: the epoch and Raft index of the entry that set the version
+	Moved        bool     // the version was chosen deliberately, by a workload or by the approvers
+	Disputed     bool     // restored data needs another version
+	KeyCheck     string   // see api.HoldRequest
+	Root         uint64   // the generation that derived the held version at its first release; 0 before that release
+	Wanted       *Wanted  // set in the report of a refusal
 }
 
 func (s *holdStamp) toAPI() api.HoldStamp {
-	return api.HoldStamp{Revision: api.HoldRevision{Epoch: s.Epoch, Index: s.Index}, Moved: s.Moved, Disputed: s.Disputed, KeyCheck: s.KeyCheck}
+	return api.HoldStamp{
+		Revision: api.HoldRevision{Epoch: s.Epoch, Index: s.Index},
+		Moved:    s.Moved,
+		Disputed: s.Disputed,
+		KeyCheck: s.KeyCheck,
+	}
 }
 
 // newStamp returns the stamp for a row that the current entry changes.
@@ -38,7 +45,8 @@ func (s *holds) updateRow(row *holdRow, change func(*holdRow)) {
 	s.rows.put(next.key(), &next)
 }
 
-// SwapHold is a PutHold that can name the revision which its sender has read. See api.HoldRequest for the fields.
+// SwapHold is a PutHold that can require the hold to still have the revision that its sender has read. See api.HoldRequest
+// for the fields.
 type SwapHold struct {
 	_        struct{} `cbor:",toarray"`
 	PutHold  PutHold
@@ -68,51 +76,67 @@ func (m *Machine) TrySwapHold(e *SwapHold) (h Holding, changes bool, err error) 
 
 // swapHold checks the revision, writes the hold, and stamps it.
 func (d *data) swapHold(e *SwapHold) (any, error) {
-	put, which := e.PutHold, e.PutHold.rowWith(Hold{})
-	before, old := d.readHold(which, put.Binding)
-	outdated := put.Set != nil && e.Revision != nil && *e.Revision != [2]uint64{before.Stamp.Revision.Epoch, before.Stamp.Revision.Index}
-	if outdated {
-		put.Set, put.If = nil, nil
+	put := e.PutHold
+	holder := put.rowWith(Hold{})
+	before, old := d.readHold(holder, put.Binding)
+
+	revision := [2]uint64{before.Stamp.Revision.Epoch, before.Stamp.Revision.Index}
+	outdated := put.Set != nil && e.Revision != nil && *e.Revision != revision
+	if outdated { // only read the hold
+		put.Set = nil
+		put.If = nil
 	}
-	now, err := d.putHold(&put, e.Debug)
+	result, err := d.putHold(&put, e.Debug)
 	if err != nil {
 		return nil, err
 	}
-	if outdated && !e.PutHold.Set.equal(&now.Hold) { // a repeated request finds its own result, which is no conflict
-		now.Err = ErrHoldConflict
+	if outdated && !e.PutHold.Set.equal(&result.Hold) { // a repeated request finds its own result, which is no conflict
+		result.Err = ErrHoldConflict
 	}
-	if row := d.holds.rowByKey(which.key()); d.level >= LevelKeyRecords && put.Set != nil && now.Err == nil && row != nil {
+
+	writeAccepted := put.Set != nil && result.Err == nil
+	if row := d.holds.rowByKey(holder.key()); row != nil && writeAccepted && d.level >= LevelKeyRecords {
 		stamp := d.stampAfterWrite(e, old, row)
-		now.changed = now.changed || stamp != row.stamp
+		result.changed = result.changed || stamp != row.stamp
 		d.holds.updateRow(row, func(r *holdRow) {
-			if r.stamp = stamp; e.Repeats && before.Unconfirmed {
+			r.stamp = stamp
+			if e.Repeats && before.Unconfirmed { // repeating a lost hold does not confirm it
 				r.Epoch = 0
 			}
 		})
 	}
-	after, _ := d.readHold(which, put.Binding)
-	now.Stamp, now.Unconfirmed = after.Stamp, after.Unconfirmed
-	return now, nil
+
+	after, _ := d.readHold(holder, put.Binding)
+	result.Stamp = after.Stamp
+	result.Unconfirmed = after.Unconfirmed
+	return result, nil
 }
 
-// stampAfterWrite returns the stamp of a row that a workload has written. If the write is a move, it also removes the reports of
-// conflicts that the move answers.
+// stampAfterWrite returns the stamp of a row that a workload has written. The argument old is the row before the write, or
+// nil. If the workload declares which version its data uses, stampAfterWrite also removes the reports of conflicts about
+// the name.
 func (d *data) stampAfterWrite(e *SwapHold, old, row *holdRow) (stamp holdStamp) {
-	declared := row.Kind == api.HolderProgram && row.Hold.Kept && !e.Repeats
+	declaresVersion := row.Kind == api.HolderProgram && row.Hold.Kept && !e.Repeats
 	switch {
 	case old == nil:
-		stamp = d.newStamp(declared)
+		stamp = d.newStamp(declaresVersion)
 	case len(old.Hold.Wrapped) > 0 && len(row.Hold.Wrapped) > 0 && old.Hold.Counter != row.Hold.Counter:
 		return old.stamp // the handed-over keys were only wrapped again
 	case old.Hold.counterOfName() != row.Hold.counterOfName() || old.Hold.Generation != row.Hold.Generation:
 		stamp = d.newStamp(!e.Repeats)
-	default:
-		// A client without revisions cannot see a conflict, and its write may be a second acknowledgement.
-		stamp, declared = old.stamp, declared && e.Revision != nil
+	default: // the version has not changed
+		stamp = old.stamp
+		// A client without revisions cannot see a conflict, and its write may only acknowledge a move a second time.
+		if e.Revision == nil {
+			declaresVersion = false
+		}
 	}
+
 	// A write that only acknowledges a move by the approvers declares nothing.
-	if declared && (old == nil || old.note.MovedFrom == 0) {
-		if answered := d.holds.removeReports(row.Owner, row.Name, isConflict); answered || stamp.Disputed || !stamp.Moved {
+	acknowledgesMove := old != nil && old.note.MovedFrom != 0
+	if declaresVersion && !acknowledgesMove {
+		hadConflicts := d.holds.removeReports(row.Owner, row.Name, isConflict)
+		if hadConflicts || stamp.Disputed || !stamp.Moved {
 			stamp = holdStamp{Epoch: d.epoch, Index: d.applied, Moved: true, Root: stamp.Root}
 		}
 	}
@@ -122,40 +146,54 @@ func (d *data) stampAfterWrite(e *SwapHold, old, row *holdRow) (stamp holdStamp)
 	return stamp
 }
 
-// rootFor returns the generation that derives a version of a policy's keys.
+// rootFor returns the generation of the root secret that a version of a policy's keys is derived from.
 func (p *Policy) rootFor(generation, counter uint64) uint64 {
 	return max(generation, p.RootOf(counter))
 }
 
-// programAt returns the row of a name if a request asks for the version that the name has, and otherwise nil.
-func (s *holds) programAt(p *Policy, name string, generation, counter uint64) *holdRow {
+// programRowWithVersion returns the row of the program with a key name, if it holds the given version of the policy's own
+// keys. Otherwise it returns nil.
+func (s *holds) programRowWithVersion(p *Policy, name string, generation, counter uint64) *holdRow {
 	r := s.findRow(p.ID, api.HolderProgram, name)
-	if r == nil || len(r.Hold.Wrapped) > 0 || r.Hold.Counter != counter || p.rootFor(r.Hold.Generation, counter) != p.rootFor(generation, counter) {
+	if r == nil || len(r.Hold.Wrapped) > 0 || r.Hold.Counter != counter {
+		return nil
+	}
+	if p.rootFor(r.Hold.Generation, counter) != p.rootFor(generation, counter) {
 		return nil
 	}
 	return r
 }
 
-// HeldRoot returns the root generation that has derived a version for the programs that hold it. It returns 0 if the name has
-// another version, or if that key was not released yet.
+// HeldRoot returns the generation of the root that a key was derived from at its first release to the programs that hold
+// it. It returns 0 if the name holds a version other than v, or if that key has not been released yet.
 func (m *Machine) HeldRoot(p *Policy, name string, v api.Version) uint64 {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
-	if r := m.data.holds.programAt(p, name, v.Generation, v.Counter); r != nil {
+	if r := m.data.holds.programRowWithVersion(p, name, v.Generation, v.Counter); r != nil {
 		return r.stamp.Root
 	}
 	return 0
 }
 
-// noteRelease binds a name's hold to the root of its key, and removes the reports that this release settles. It reports whether
-// it has changed anything.
+// noteRelease records in a name's hold which root its key is derived from. It also removes the reports of refusals that
+// this key release resolves. It returns whether it has changed anything.
 func (s *holds) noteRelease(p *Policy, e *NoteRequest) bool {
 	if e.Counter <= p.Disabled() {
 		return false
 	}
-	root, r := p.rootFor(e.Generation, e.Counter), s.programAt(p, e.Name, e.Generation, e.Counter)
+	root := p.rootFor(e.Generation, e.Counter)
+	r := s.programRowWithVersion(p, e.Name, e.Generation, e.Counter)
 	changed := s.removeReports(p.ID, e.Name, func(w *Wanted) bool {
-		return w.Counter == e.Counter && (w.Reason == api.WantedMissing || (w.Reason == api.WantedRoot && w.Generation == root) || r.settles(w))
+		if w.Counter != e.Counter {
+			return false
+		}
+		switch w.Reason {
+		case api.WantedMissing:
+			return true
+		case api.WantedRoot:
+			return w.Generation == root
+		}
+		return r.settlesConflict(w)
 	})
 	if r != nil && r.stamp.Root == 0 {
 		s.updateRow(r, func(r *holdRow) { r.stamp.Root = root })
@@ -164,7 +202,8 @@ func (s *holds) noteRelease(p *Policy, e *NoteRequest) bool {
 	return changed
 }
 
-// bindEarlierHolds binds the holds from below LevelKeyRecords to their root, before approvers change the root of their counter.
+// bindEarlierHolds records the current root in the holds of a counter that were written below LevelKeyRecords, and so name
+// no root. It must run before approvers give that counter another root.
 func (s *holds) bindEarlierHolds(p *Policy, counter uint64) {
 	for r := range s.rowsOf(p.ID, api.HolderProgram+":") {
 		if r.Hold.Counter == counter && r.stamp.Epoch == 0 && r.stamp.Root == 0 {
@@ -179,10 +218,11 @@ type loss struct {
 	Epoch, From, To uint64
 }
 
-// Loss describes the recoveries that may have lost holds of a policy. It is zero once approvers have ended api.LostHolders.
+// Loss describes the recoveries that may have lost holds of a policy. It is zero once the approvers have declared that no
+// holders are missing (see api.LostHolders).
 //
-// For an inline constraint p is nil. Nobody can declare its holds complete, so its new names always get the generation from before
-// the first loss. Losing such a hold again then changes nothing.
+// For an inline constraint, p is nil. A constraint has no approvers who could declare that, so its new names always get the
+// generation from before the first loss. Losing such a hold again then changes nothing.
 func (m *Machine) Loss(p *Policy) api.Loss {
 	d := m.frozenData()
 	losses := d.holds.losses
@@ -194,7 +234,8 @@ func (m *Machine) Loss(p *Policy) api.Loss {
 	}
 	found := api.Loss{From: api.FirstGeneration, To: d.generation - 1, First: p.Counter} // for a loss below LevelKeyRecords
 	if at := slices.IndexFunc(losses, func(l loss) bool { return l.Epoch > p.versions.Checked }); at >= 0 {
-		found.From, found.To = losses[at].From, losses[len(losses)-1].To
+		found.From = losses[at].From
+		found.To = losses[len(losses)-1].To
 	}
 	if len(d.holds.buildsWithoutHolds(p)) > 0 { // see FirstCounter
 		found.First = p.Retired + 1

@@ -9,21 +9,22 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// StatesPart carries one piece of a list that is too long for one entry. The list names the store states that people accept for
-// registers. A StatesPart changes no register. The statement comes after the parts, and contains the hash of the whole list. A
-// node proposes parts only after it has tested the statement with the whole list (see Machine.Plan).
+// StatesPart carries one piece of a list that is too long for one entry. The list names the store states that approvers or
+// operators want rollback registers to accept, for example after backups were restored. A StatesPart changes no register.
+// The statement comes after the parts, and contains the hash of the whole list. A node proposes parts only after it has
+// tested the statement with the whole list (see Machine.Plan).
 type StatesPart struct {
 	_     struct{} `cbor:",toarray"`
 	List  [32]byte // hash, see api.EncodeStates
-	Place uint64   // among the parts, from 0
+	Place uint64   // index among the parts, from 0
 	Data  []byte   // 1 to MaxPart bytes
 }
 
 // PartKept is the result of StatesPart.
 type PartKept struct{}
 
-// ErrParts means that the state lacks parts of a list. Either other lists have replaced the list, or its statement has been
-// carried out.
+// ErrParts means that parts of a list are missing from the state. Either other lists have replaced the list, or its
+// statement has been carried out.
 var ErrParts = errors.New("state: the list of accepted states is incomplete; send the statement again")
 
 const (
@@ -71,10 +72,10 @@ func (d *data) storeListPart(e *StatesPart) (any, error) {
 	return PartKept{}, nil
 }
 
-// keptLists returns the lists that fit into a snapshot. The size limit of a snapshot has space for only one list. It also has
-// space for more than MaxRegisters registers, and further lists borrow that extra space. So only the newest list is kept once
-// there are more than MaxRegisters registers.
-func (d *data) keptLists() partialLists {
+// listsThatFitSnapshot returns the partial lists that the state may keep. The size limit of a snapshot includes space for
+// only one list. Further lists use the space that is meant for the registers beyond MaxRegisters. So once there are more
+// than MaxRegisters registers, only the newest list is kept.
+func (d *data) listsThatFitSnapshot() partialLists {
 	if len(d.partialLists) > 1 && d.registers.live.count > MaxRegisters {
 		return keepLast(1, d.partialLists)
 	}
@@ -82,20 +83,20 @@ func (d *data) keptLists() partialLists {
 }
 
 func (l partialLists) partsOf(hash [32]byte) [][]byte {
-	if at := slices.IndexFunc(l, func(l partialList) bool { return l.Hash == hash }); at >= 0 {
+	if at := slices.IndexFunc(l, func(list partialList) bool { return list.Hash == hash }); at >= 0 {
 		return l[at].Parts
 	}
 	return nil
 }
 
 func (l partialLists) withoutList(hash [32]byte) partialLists {
-	return withoutMatches(l, func(l partialList) bool { return l.Hash == hash })
+	return withoutMatches(l, func(list partialList) bool { return list.Hash == hash })
 }
 
-// assembleList returns the list that came with a statement. If the statement came without a list, it joins the stored parts.
-func (l partialLists) assembleList(hash [32]byte, beside []byte) ([]byte, error) {
-	if len(beside) > 0 {
-		return beside, nil
+// assembleList returns the list that is attached to a statement. If none is attached, it joins the stored parts.
+func (l partialLists) assembleList(hash [32]byte, attached []byte) ([]byte, error) {
+	if len(attached) > 0 {
+		return attached, nil
 	}
 	states := slices.Concat(l.partsOf(hash)...)
 	if len(states) == 0 {
@@ -104,6 +105,7 @@ func (l partialLists) assembleList(hash [32]byte, beside []byte) ([]byte, error)
 	return states, nil
 }
 
+// missingParts returns a StatesPart for each part of the list states that is not stored yet.
 func (l partialLists) missingParts(hash [32]byte, states []byte) (entries []Entry) {
 	have := l.partsOf(hash)
 	for i, part := range slices.Collect(slices.Chunk(states, MaxPart)) {
@@ -119,11 +121,13 @@ func (l partialLists) checkRestored() error {
 		return ErrFull
 	}
 	for i := range l {
-		if len(l[i].Parts) == 0 || l[:i].partsOf(l[i].Hash) != nil {
+		isDuplicate := l[:i].partsOf(l[i].Hash) != nil
+		if len(l[i].Parts) == 0 || isDuplicate {
 			return errors.New("a list of accepted states is empty, or there twice")
 		}
 		for place, part := range l[i].Parts {
-			if err := (&StatesPart{List: l[i].Hash, Place: uint64(place), Data: part}).checkWellFormed(); err != nil {
+			entry := StatesPart{List: l[i].Hash, Place: uint64(place), Data: part}
+			if err := entry.checkWellFormed(); err != nil {
 				return err
 			}
 		}

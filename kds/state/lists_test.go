@@ -130,7 +130,7 @@ func TestListsAreBounded(t *testing.T) {
 	if len(full) != maxLists {
 		t.Errorf("%d lists are kept", len(full))
 	}
-	if borrowed := maxListsSize - maxListSize; borrowed > (mostRegisters-MaxRegisters)*registerRowBytes {
+	if borrowed := maxListsSize - maxListSize; borrowed > (maxTotalRegisters-MaxRegisters)*registerRowBytes {
 		t.Errorf("lists borrow %d bytes that registers do not have", borrowed)
 	}
 	crowded := &Machine{knownLevel: m.knownLevel, data: m.data}

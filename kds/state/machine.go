@@ -19,9 +19,9 @@ const (
 	MaxCollateralSets = 512 // one set for each CollateralKey; Intel publishes fewer sets
 	maxSlots          = api.MaxMembers
 
-	// MaxFormer is how many earlier boots a slot remembers. A forgotten boot could take its slot back, but only if its process
-	// still runs and no node has it in its configuration. It would then count as a normal new boot, and would replace the slot's
-	// current boot.
+	// MaxFormer is how many earlier boots (starts of a node) a slot remembers. A forgotten boot could take its slot back, but
+	// only if its process still runs and no node has it in its Raft configuration. It would then count as a normal new boot,
+	// and would replace the slot's current boot.
 	MaxFormer = 256
 	// MaxRemoved is how many boots of removed slots the state remembers. The same limit applies to their platforms. The oldest
 	// are forgotten, as with MaxFormer.
@@ -141,7 +141,7 @@ type Collateral struct {
 	Bundle  []byte // read only
 }
 
-// Head is the head of the release log.
+// Head is the head of the transparency log of key releases.
 type Head struct {
 	Size uint64
 	Root [32]byte
@@ -159,19 +159,19 @@ type View struct {
 	Generation       uint64
 	GenerationIDs    [][32]byte // ids of the roots, from generation 1 on; the newest ids are missing until CommitRoots; read only
 	Ended            bool       // the operators have ended the epoch
-	Sequence         uint64     // of the last admin statement; the next is one more
-	NodePolicy       uint64     // version
+	Sequence         uint64     // sequence number of the last admin statement
+	NodePolicy       uint64     // version of the node policy
 	NodePolicyText   []string   // the constraints of that version; a node must satisfy one of them
-	NodePolicySigned []byte     // proves the node policy and the operators: see api.ParseMandate; empty while both are still as in the manifest
+	NodePolicySigned []byte     // the operators' signed statements, see api.ParseMandate; empty while node policy and operators are as in the manifest
 	Operators        api.Operators
-	LastStatement    [32]byte // SHA-256 of the last admin statement
-	TimeFloor        time.Time
+	LastStatement    [32]byte  // SHA-256 of the last admin statement
+	TimeFloor        time.Time // the latest signed time in any accepted collateral
 	Log              Head
 	Members          []Member     // by slot
 	Tickets          []api.Ticket // not used yet, oldest first
 	Removed          [][32]byte   // server ids of removed slots, which never return, oldest first
 	Recovering       bool         // a recovery has begun and is not complete
-	Received         uint64       // bytes of its snapshot
+	Received         uint64       // how many bytes of the recovery's snapshot have arrived
 	Moves            api.Moves
 	NextNodePolicy   []string // the node policy that comes into force when all members satisfy it; nil if no policy is waiting
 	AWS              bool     // evidence of AWS is allowed
@@ -187,20 +187,20 @@ type data struct {
 	clusterID         api.ID
 	operators         api.Operators // the current ones
 	shares            shares
-	openSlots         uint64 // of the manifest
+	openSlots         uint64 // how many slots the manifest allows without a ticket
 	epoch             uint64
 	generation        uint64
-	rootIDs           [][32]byte // by generation from 1; see lacksRootID
+	rootIDs           [][32]byte // by generation from 1; see missesRootID
 	epochEnded        bool
 	adminSequence     uint64
 	nodePolicyVersion uint64
 	nodeConstraints   []string
-	mandate           []byte   // proves the node policy and the operators: see api.ParseMandate
+	mandate           []byte   // the signed statements that lead to the current node policy and operators: see api.ParseMandate
 	lastStatementHash [32]byte // SHA-256
 	timeFloorUnix     int64
 	log               frontier
 	members           []Member     // by slot
-	awaitsFounder     bool         // the boot that opened the epoch has not been admitted yet
+	awaitsFounder     bool         // the boot that bootstrapped or recovered the cluster has not been admitted yet
 	founderID         [32]byte     // server id of that boot; zero at genesis, where there is no other boot
 	openSlotsTaken    uint64       // never decreases
 	tickets           []api.Ticket // oldest first
@@ -221,7 +221,7 @@ type data struct {
 	pendingRecovery   *pendingRecovery // while it is set, all other fields except applied are zero
 }
 
-// Machine applies entries. One goroutine, the replication, calls Apply and Restore. Any goroutine may call the other methods.
+// Machine applies entries. Only Raft's apply goroutine calls Apply and Restore. Any goroutine may call the other methods.
 type Machine struct {
 	knownLevel uint64 // the highest feature level of this build
 	mu         sync.RWMutex
@@ -272,19 +272,20 @@ func (m *Machine) Apply(index uint64, entry []byte) (result any) {
 	case err != nil:
 		return &Rejected{err}
 	}
-	m.data.partialLists = m.data.keptLists()
+	m.data.partialLists = m.data.listsThatFitSnapshot()
 	m.updateTail(before.log, out)
 	return out
 }
 
+// updateTail copies the leaves that an entry has appended to the log into m.tail.
 func (m *Machine) updateTail(before frontier, result any) {
 	now := m.data.log
 	if now.size == before.size {
 		return
 	}
 	leaves := [][32]byte{now.lastLeaf}
-	if many, ok := result.(ReleasedTogether); ok {
-		leaves = many.leaves
+	if batch, ok := result.(ReleasedTogether); ok {
+		leaves = batch.leaves
 	}
 	m.tail.addLeaves(now.size, leaves)
 	if now.size != before.size+uint64(len(leaves)) { // a recovery has brought a whole log
@@ -304,6 +305,7 @@ func (m *Machine) Halted() error {
 	return m.halted
 }
 
+// applyEntry applies a well-formed entry. The argument known is this build's highest feature level.
 func (d *data) applyEntry(e Entry, known uint64) (any, error) {
 	switch e := e.(type) {
 	case *Recover:
@@ -317,7 +319,7 @@ func (d *data) applyEntry(e Entry, known uint64) (any, error) {
 		return nil, ErrRecovering
 	}
 	if g, ok := e.(*Genesis); ok {
-		return d.foundCluster(g)
+		return d.bootstrapCluster(g)
 	}
 	switch {
 	case d.clusterID.IsZero():
@@ -327,9 +329,15 @@ func (d *data) applyEntry(e Entry, known uint64) (any, error) {
 	case e.requiredLevel() > d.level:
 		return nil, fmt.Errorf("%w: it needs %d, the cluster is at %d", ErrLevel, e.requiredLevel(), d.level)
 	}
-	if d.awaitsFounder && d.founderID != [32]byte{} && !d.allowedBeforeFounder(e) {
+	awaitsRecoveringBoot := d.awaitsFounder && d.founderID != [32]byte{}
+	if awaitsRecoveringBoot && !d.allowedBeforeFounder(e) {
 		return nil, ErrFounder
 	}
+	return d.applyToRunningCluster(e, known)
+}
+
+// applyToRunningCluster calls the function for the entry's kind.
+func (d *data) applyToRunningCluster(e Entry, known uint64) (any, error) {
 	switch e := e.(type) {
 	case *Admit:
 		return d.admitBoot(e, nil)
@@ -391,8 +399,8 @@ func (d *data) applyEntry(e Entry, known uint64) (any, error) {
 	return nil, ErrKind
 }
 
-// allowedBeforeFounder reports whether an entry belongs to the opening of a recovered epoch. Only the enclave that the recovery
-// statement names can be admitted. So a second enclave that replayed the statement could never serve.
+// allowedBeforeFounder reports whether an entry is allowed between a recovery and the admission of the first node. Only the
+// enclave that the recovery statement names can be admitted. So a second enclave that replayed the statement could never serve.
 func (d *data) allowedBeforeFounder(e Entry) bool {
 	switch e := e.(type) {
 	case *Admit:
@@ -403,12 +411,19 @@ func (d *data) allowedBeforeFounder(e Entry) bool {
 	return false
 }
 
-func (d *data) foundCluster(g *Genesis) (any, error) {
+func (d *data) bootstrapCluster(g *Genesis) (any, error) {
 	if !d.clusterID.IsZero() {
 		return nil, ErrFounded
 	}
-	n := data{applied: d.applied, level: g.Level, epoch: g.Epoch, generation: g.Generation, recoveryKey: g.RecoveryKey,
-		nodePolicyVersion: 1, awaitsFounder: true}
+	n := data{
+		applied:           d.applied,
+		level:             g.Level,
+		epoch:             g.Epoch,
+		generation:        g.Generation,
+		recoveryKey:       g.RecoveryKey,
+		nodePolicyVersion: 1,
+		awaitsFounder:     true,
+	}
 	if err := n.setManifest(g.Manifest, g.IdentityKey); err != nil {
 		return nil, err
 	}
@@ -430,8 +445,11 @@ func (d *data) setManifest(raw, identity []byte) error {
 	if err != nil {
 		return err
 	}
-	d.manifest, d.identityKey, d.clusterID = raw, identity, id
-	d.operators, d.openSlots = m.Operators, m.OpenSlots
+	d.manifest = raw
+	d.identityKey = identity
+	d.clusterID = id
+	d.operators = m.Operators
+	d.openSlots = m.OpenSlots
 	if d.nodePolicyVersion == 1 {
 		d.nodeConstraints = m.NodePolicy
 	}
@@ -480,17 +498,20 @@ func epochLeaf(id api.ID, epoch uint64, old Head) ([32]byte, error) {
 	return sha256.Sum256(raw), nil
 }
 
-// putCollateral replaces a set if no part of the new set is older and some part is newer. It accepts the same set again, which
-// changes nothing. The same holds for a document of AWS that is not a day later than the replicated one.
+// putCollateral replaces a set if no part of the new set is older and some part is newer. It accepts the same set again,
+// which changes nothing. It also accepts and ignores an AWS document that is not a day newer than the replicated one.
 func (d *data) putCollateral(e *PutCollateral) (any, error) {
 	if e.Epoch != d.epoch {
 		return nil, ErrEpoch
 	}
+	isAWS := e.Key.TEE == teeNitro
 	old, have := d.collateral.get(e.Key)
 	switch {
-	case e.Key.TEE == teeNitro && !d.allowsAWS:
+	case isAWS && !d.allowsAWS:
 		return nil, ErrAWS
-	case have && (old.Meta.CollateralSHA256 == e.Meta.CollateralSHA256 || (e.Key.TEE == teeNitro && !e.Replaces(old.Meta))):
+	case have && old.Meta.CollateralSHA256 == e.Meta.CollateralSHA256:
+		return Put{old.Version}, nil
+	case have && isAWS && !e.Replaces(old.Meta):
 		return Put{old.Version}, nil
 	case have && !e.Meta.Newer(old.Meta):
 		return nil, ErrNotNewer
@@ -506,10 +527,14 @@ func (d *data) putCollateral(e *PutCollateral) (any, error) {
 // must increase. In practice the dates order the CRLs, because Intel has given all of them the number 1.
 func (m CollateralMeta) Newer(old CollateralMeta) bool {
 	order := []int{
-		cmp.Compare(m.TCBEvaluation, old.TCBEvaluation), cmp.Compare(m.QEEvaluation, old.QEEvaluation),
-		cmp.Compare(m.TCBInfoIssue, old.TCBInfoIssue), cmp.Compare(m.QEIdentityIssue, old.QEIdentityIssue),
-		compareCRLNumbers(m.RootCRLNumber, old.RootCRLNumber), compareCRLNumbers(m.PCKCRLNumber, old.PCKCRLNumber),
-		cmp.Compare(m.RootCRLIssue, old.RootCRLIssue), cmp.Compare(m.PCKCRLIssue, old.PCKCRLIssue),
+		cmp.Compare(m.TCBEvaluation, old.TCBEvaluation),
+		cmp.Compare(m.QEEvaluation, old.QEEvaluation),
+		cmp.Compare(m.TCBInfoIssue, old.TCBInfoIssue),
+		cmp.Compare(m.QEIdentityIssue, old.QEIdentityIssue),
+		compareCRLNumbers(m.RootCRLNumber, old.RootCRLNumber),
+		compareCRLNumbers(m.PCKCRLNumber, old.PCKCRLNumber),
+		cmp.Compare(m.RootCRLIssue, old.RootCRLIssue),
+		cmp.Compare(m.PCKCRLIssue, old.PCKCRLIssue),
 	}
 	return slices.Min(order) >= 0 && slices.Max(order) > 0
 }
@@ -531,7 +556,7 @@ func (d *data) checkReleaseCurrent(e *Release) error {
 		return ErrNodePolicy
 	case e.Generation == 0 || e.Generation > d.generation:
 		return ErrGeneration
-	case d.lacksRootID():
+	case d.missesRootID():
 		return ErrUncommitted
 	}
 	return d.checkCollateralCurrent(e.CollateralKey, e.CollateralVersion)
@@ -556,7 +581,7 @@ func (m *Machine) Applied() uint64 {
 	return m.data.applied
 }
 
-// TimeFloor returns only the field TimeFloor of the View.
+// TimeFloor returns the same as View().TimeFloor, without building the whole View.
 func (m *Machine) TimeFloor() time.Time {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
@@ -576,17 +601,40 @@ func (m *Machine) View() View {
 	defer m.mu.RUnlock()
 	d := &m.data
 	v := View{
-		Applied: d.applied, Level: d.level, ClusterID: d.clusterID, Manifest: d.manifest, IdentityKey: d.identityKey, RecoveryKey: orNil(d.recoveryKey),
-		Epoch: d.epoch, Generation: d.generation, GenerationIDs: orNil(d.rootIDs), Ended: d.epochEnded, Sequence: d.adminSequence,
-		NodePolicy: d.nodePolicyVersion, NodePolicyText: d.nodeConstraints, NodePolicySigned: orNil(d.mandate), Operators: d.operators, LastStatement: d.lastStatementHash, Log: Head{d.log.size, d.log.root()},
-		Members: d.members, Tickets: orNil(d.tickets), Removed: orNil(d.removedBoots),
-		Moves: api.Moves{Key: d.machineMoves.Key, Left: d.machineMoves.Left, Count: d.machineMoves.Count, Recent: d.machineMoves.Recent}, NextNodePolicy: d.rollout.constraints,
-		AWS: d.allowsAWS,
+		Applied:          d.applied,
+		Level:            d.level,
+		ClusterID:        d.clusterID,
+		Manifest:         d.manifest,
+		IdentityKey:      d.identityKey,
+		RecoveryKey:      orNil(d.recoveryKey),
+		Epoch:            d.epoch,
+		Generation:       d.generation,
+		GenerationIDs:    orNil(d.rootIDs),
+		Ended:            d.epochEnded,
+		Sequence:         d.adminSequence,
+		NodePolicy:       d.nodePolicyVersion,
+		NodePolicyText:   d.nodeConstraints,
+		NodePolicySigned: orNil(d.mandate),
+		Operators:        d.operators,
+		LastStatement:    d.lastStatementHash,
+		TimeFloor:        d.timeFloor(),
+		Log:              Head{d.log.size, d.log.root()},
+		Members:          d.members,
+		Tickets:          orNil(d.tickets),
+		Removed:          orNil(d.removedBoots),
+		Moves: api.Moves{
+			Key:    d.machineMoves.Key,
+			Left:   d.machineMoves.Left,
+			Count:  d.machineMoves.Count,
+			Recent: d.machineMoves.Recent,
+		},
+		NextNodePolicy: d.rollout.constraints,
+		AWS:            d.allowsAWS,
 	}
 	if d.pendingRecovery != nil {
-		v.Recovering, v.Received = true, uint64(len(d.pendingRecovery.received))
+		v.Recovering = true
+		v.Received = uint64(len(d.pendingRecovery.received))
 	}
-	v.TimeFloor = d.timeFloor()
 	return v
 }
 

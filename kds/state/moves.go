@@ -9,11 +9,12 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// ErrMove means that the join key does not allow a boot to take a slot.
+// ErrMove means that the join key does not allow a boot (one start of a node) to take a slot.
 var ErrMove = errors.New("state: the node cannot be rescheduled")
 
-// Move is like Admit, for a boot that uses the join key to take an existing slot on another machine. The slot's current member
-// must have stopped answering. The leader checks that, because the state machine has no clock and no network.
+// Move reschedules a node. It is like Admit, for a boot that takes an existing slot on another machine. Instead of a ticket,
+// the boot has a signature by the join key, which the operators have authorized in advance. The slot's current member must
+// have stopped answering. The leader checks that, because the state machine has no clock and no network.
 type Move struct {
 	_         struct{} `cbor:",toarray"`
 	Admit     Admit
@@ -25,7 +26,7 @@ type Move struct {
 type Moved struct {
 	Member Member
 	Record api.MoveRecord
-	Left   uint64
+	Left   uint64 // how many more moves the join key allows
 }
 
 func (*Move) kindNumber() uint64    { return kindMove }
@@ -40,11 +41,11 @@ func (e *Move) checkWellFormed() error {
 
 // machineMoves holds the join key in force, and the record of machine moves.
 type machineMoves struct {
-	_      struct{} `cbor:",toarray"`
-	Key    api.ID
-	Left   uint64
-	Count  uint64
-	Recent []api.MoveRecord
+	_      struct{}         `cbor:",toarray"`
+	Key    api.ID           // the public join key; zero if none is in force
+	Left   uint64           // how many more moves the key allows
+	Count  uint64           // all moves so far
+	Recent []api.MoveRecord // the last api.MaxMoves moves, oldest first
 }
 
 // setJoinKey replaces the join key and its number of allowed moves. The record of earlier moves stays.
@@ -52,11 +53,15 @@ func (d *data) setJoinKey(a api.MovesAllowance) error {
 	if !a.Key.IsZero() && d.operators.Has(a.Key[:]) {
 		return fmt.Errorf("%w: the join key is an operator's key. Hosts can read a join key, so make a new one", ErrStatement)
 	}
-	d.machineMoves.Key, d.machineMoves.Left = a.Key, a.Allow
+	d.machineMoves.Key = a.Key
+	d.machineMoves.Left = a.Allow
 	return nil
 }
 
-func (d *data) withdrawJoinKey() { d.machineMoves.Key, d.machineMoves.Left = api.ID{}, 0 }
+func (d *data) withdrawJoinKey() {
+	d.machineMoves.Key = api.ID{}
+	d.machineMoves.Left = 0
+}
 
 // checkSlotMovable returns nil if the join key could give a slot to a platform.
 func (d *data) checkSlotMovable(slot string, platform [32]byte) error {
@@ -82,7 +87,7 @@ func (m *Machine) Movable(slot string, platform [32]byte) error {
 	return m.data.checkSlotMovable(slot, platform)
 }
 
-// checkMachineMove returns nil if the join key lets the boot in.
+// checkMachineMove returns nil if the join key allows the boot to take the slot.
 func (d *data) checkMachineMove(e *Move) error {
 	if err := d.checkSlotMovable(e.Admit.Slot, e.Admit.PlatformID); err != nil {
 		return err
@@ -106,15 +111,21 @@ func (d *data) recordMachineMove(old, now Member) Moved {
 	return Moved{Member: now, Record: record, Left: d.machineMoves.Left}
 }
 
+// checkRestored refuses values from a snapshot that Apply cannot produce.
 func (m *machineMoves) checkRestored(operators *api.Operators) error {
-	malformed := func(r api.MoveRecord) bool {
-		return !api.ValidSlot(r.Slot) || r.Incarnation < 2 || r.From.IsZero() || r.To.IsZero() || r.From == r.To
-	}
-	switch {
-	case m.Left > api.MaxMoves || (m.Key.IsZero() && m.Left > 0) || (!m.Key.IsZero() && operators.Has(m.Key[:])):
+	hasKey := !m.Key.IsZero()
+	movesWithoutKey := !hasKey && m.Left > 0
+	isOperatorKey := hasKey && operators.Has(m.Key[:])
+	if m.Left > api.MaxMoves || movesWithoutKey || isOperatorKey {
 		return errors.New("a join key that no statement allows")
-	case uint64(len(m.Recent)) != min(m.Count, api.MaxMoves) || slices.ContainsFunc(m.Recent, malformed):
+	}
+	if uint64(len(m.Recent)) != min(m.Count, api.MaxMoves) || slices.ContainsFunc(m.Recent, isMalformedMove) {
 		return errors.New("the record of moves does not fit their count")
 	}
 	return nil
+}
+
+func isMalformedMove(r api.MoveRecord) bool {
+	changesPlatform := !r.From.IsZero() && !r.To.IsZero() && r.From != r.To
+	return !api.ValidSlot(r.Slot) || r.Incarnation < 2 || !changesPlatform // the first boot of a slot is never a move
 }

@@ -5,7 +5,8 @@ import "github.com/claviger/claviger/kds/api"
 // maxNodesSize bounds an encoded nodesSnapshot in bytes.
 const maxNodesSize = api.MaxSignedAdmin + api.MaxMoves*128 + 1<<10
 
-// nodesSnapshot is the part of a snapshot that LevelMoves adds for the nodes.
+// nodesSnapshot is the part of a snapshot that stores the join key, the record of machine moves, and a pending rollout of a
+// node policy. It exists from LevelMoves on.
 type nodesSnapshot struct {
 	_       struct{} `cbor:",toarray"`
 	Moves   machineMoves

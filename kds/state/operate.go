@@ -39,48 +39,21 @@ func (d *data) applyAdminStatement(e *Operate, with attachments) (any, error) {
 	if err := d.applyAdminBody(e, body, with); err != nil {
 		return nil, err
 	}
-	d.adminSequence, d.lastStatementHash = d.adminSequence+1, sha256.Sum256(e.Statement)
+	d.adminSequence++
+	d.lastStatementHash = sha256.Sum256(e.Statement)
 	return Operated{s.Sequence, s.Kind}, nil
 }
 
+// applyAdminBody makes the change that a verified statement asks for.
 func (d *data) applyAdminBody(e *Operate, body api.AdminBody, with attachments) error {
 	switch b := body.(type) {
 	case *api.NodePolicyChange:
-		if b.Parent != d.nodePolicyVersion {
-			return fmt.Errorf("%w: it is at version %d, the statement replaces %d", ErrNodePolicy, d.nodePolicyVersion, b.Parent)
-		}
-		if d.level >= LevelAWS && !d.allowsAWS && NamesAWS(b.Constraints) {
-			return ErrAWS
-		}
-		signed, err := api.NextMandate(d.mandate, &api.SignedAdmin{Statement: e.Statement, Approvals: e.Approvals})
-		if err != nil {
-			return fmt.Errorf("%w: %w", ErrStatement, err)
-		}
-		d.nodePolicyVersion, d.nodeConstraints, d.mandate = d.nodePolicyVersion+1, b.Constraints, signed
-		d.rollout = rollout{}
-		return nil
+		return d.changeNodePolicy(e, b)
 	case *api.OperatorsChange:
 		if d.level < LevelPolicies {
 			break // earlier builds do not know the kind
 		}
-		signed, err := api.NextMandate(d.mandate, &api.SignedAdmin{Statement: e.Statement, Approvals: e.Approvals})
-		if err != nil {
-			return fmt.Errorf("%w: %w", ErrStatement, err)
-		}
-		recipients, err := d.shareRecipients(b, with.recipients)
-		if err != nil {
-			return err
-		}
-		d.operators, d.mandate = b.Operators, signed
-		if d.level >= LevelWithdrawals { // tickets from former operators must not admit any node
-			d.tickets = nil
-		}
-		d.withdrawJoinKey()
-		d.rollout = rollout{}
-		if len(recipients) > 0 {
-			d.shares = shares{Due: d.adminSequence + 1, Recipients: recipients}
-		}
-		return nil
+		return d.changeOperators(e, b, with.recipients)
 	case *api.Ticket:
 		return d.issueTicket(*b)
 	case *api.RemoveSlot:
@@ -139,7 +112,53 @@ func (d *data) applyAdminBody(e *Operate, body api.AdminBody, with attachments) 
 	return fmt.Errorf("%w: unknown kind", ErrStatement)
 }
 
-// issueTicket stores a ticket until it is used. A newer ticket for the same boot replaces it.
+// changeNodePolicy replaces the node policy, and cancels a pending rollout.
+func (d *data) changeNodePolicy(e *Operate, change *api.NodePolicyChange) error {
+	if change.Parent != d.nodePolicyVersion {
+		return fmt.Errorf("%w: it is at version %d, the statement replaces %d", ErrNodePolicy, d.nodePolicyVersion, change.Parent)
+	}
+	if d.level >= LevelAWS && !d.allowsAWS && NamesAWS(change.Constraints) {
+		return ErrAWS
+	}
+	mandate, err := api.NextMandate(d.mandate, &api.SignedAdmin{Statement: e.Statement, Approvals: e.Approvals})
+	if err != nil {
+		return fmt.Errorf("%w: %w", ErrStatement, err)
+	}
+
+	d.nodePolicyVersion++
+	d.nodeConstraints = change.Constraints
+	d.mandate = mandate
+	d.rollout = rollout{}
+	return nil
+}
+
+// changeOperators replaces the operators. It cancels the tickets, the join key and the rollout that the former operators
+// have signed. If the change names recipients, the new operators are due to get shares of a new recovery key.
+func (d *data) changeOperators(e *Operate, change *api.OperatorsChange, attachedRecipients []string) error {
+	mandate, err := api.NextMandate(d.mandate, &api.SignedAdmin{Statement: e.Statement, Approvals: e.Approvals})
+	if err != nil {
+		return fmt.Errorf("%w: %w", ErrStatement, err)
+	}
+	recipients, err := d.shareRecipients(change, attachedRecipients)
+	if err != nil {
+		return err
+	}
+
+	d.operators = change.Operators
+	d.mandate = mandate
+	if d.level >= LevelWithdrawals { // tickets from former operators must not admit any node
+		d.tickets = nil
+	}
+	d.withdrawJoinKey()
+	d.rollout = rollout{}
+	if len(recipients) > 0 {
+		d.shares = shares{Due: d.adminSequence + 1, Recipients: recipients}
+	}
+	return nil
+}
+
+// issueTicket stores a ticket, which allows one boot (one start of a node) to take a slot, until it is used. A newer ticket
+// for the same boot replaces it.
 func (d *data) issueTicket(t ticket) error {
 	for _, m := range d.members {
 		switch {

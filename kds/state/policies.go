@@ -16,10 +16,10 @@ const (
 	MaxTeams = 1024
 	// MaxGoverned bounds the bytes of all policies together. No team has a reserved share of them.
 	MaxGoverned = 160 << 20
-	// reservedRoom is extra room for changes of existing policies, from LevelKeptRoom on. A policy can grow in it up to
-	// maxSizeInReserve bytes.
-	reservedRoom     = 13 << 20
-	maxSizeInReserve = govern.MaxStatement
+	// reservedPolicyBytes is extra capacity for changes of existing policies, from LevelKeptRoom on. A policy can use it to
+	// grow up to maxSizeInReserve bytes.
+	reservedPolicyBytes = 13 << 20
+	maxSizeInReserve    = govern.MaxStatement
 	// maxPast bounds the earlier statements of one policy, in bytes. The oldest are forgotten first.
 	maxPast = 64 << 10
 	// maxGovernedSize bounds one policy in a snapshot: the statement in force, the earlier ones, and one proposal from each
@@ -32,22 +32,22 @@ type Policy struct {
 	_        struct{} `cbor:",toarray"`
 	ID       [32]byte // hash of its first statement
 	Name     string
-	Accepted uint64   // statements that were carried out
+	Accepted uint64   // how many statements were carried out
 	Last     [32]byte // hash of the last statement that was carried out
 	Counter  uint64   // the newest version of its keys, from 1
 	Retired  uint64   // the keys of this counter and of all earlier counters are retired; 0 if nothing is retired
 	Floors   []govern.Floor
 	InForce  Step       // the statement with the document in force
-	Past     []Step     // other statements that were carried out, oldest first, as far back as there is room
+	Past     []Step     // other statements that were carried out, oldest first, up to maxPast bytes
 	Open     []Proposal // statements that wait for approvals
-	Uses     []Use      // the builds that got keys, by day; the latest last
+	Uses     []Use      // the builds that got keys, sorted by day
 
-	// These two exist from LevelWithdrawals on: see policyExtension.
+	// A snapshot stores these two fields from LevelWithdrawals on: see policyExtension.
 	floorsBindNamedBuilds bool          // the document came into force at LevelNamedBuilds or later
-	withdrawn             []withdrawals // by key
+	withdrawn             []withdrawals // sorted by the approver's key
 
 	versions  keyVersions
-	nameTaken bool // from LevelKeyRecords on
+	nameTaken bool // see NameTaken; from LevelKeyRecords on
 }
 
 // NameTaken reports whether the policy's name belongs to another policy. Such a policy is found only by its id.
@@ -57,7 +57,7 @@ func (p *Policy) NameTaken() bool { return p.nameTaken }
 // such a release.
 type Use struct {
 	_           struct{} `cbor:",toarray"`
-	Day         uint64   // since 1970, in UTC
+	Day         uint64   // days since 1970, in UTC
 	Counter     uint64   // from LevelSecrets on, 0 means secrets or certificates, which do not block a retirement
 	TEE         string
 	Measurement []byte // as in Admit
@@ -96,8 +96,8 @@ func (p *Policy) Document() (*govern.Document, error) {
 	return s.Document, nil
 }
 
-// Held returns the floors (minimum security versions) that also apply to builds which the current document names. It returns nil
-// for a document from before LevelNamedBuilds, so that such a document still allows the same builds.
+// Held returns the floors (minimum security versions) that also apply to the builds that the current document names by
+// MRENCLAVE. It returns nil for a document from before LevelNamedBuilds, so that such a document still allows the same builds.
 func (p *Policy) Held() []govern.Floor {
 	if !p.floorsBindNamedBuilds {
 		return nil
@@ -114,17 +114,26 @@ func totalBytes(list [][]byte) (n int) {
 	return n
 }
 
-// size is how many bytes of MaxGoverned a policy takes.
+// Bytes that a policy is charged for its parts, besides their contents of variable length. All builds must charge the same.
+const (
+	policyOverhead  = 512
+	floorSize       = 80
+	counterRootSize = 16
+	useOverhead     = 32
+)
+
+// size returns how many bytes of MaxGoverned a policy takes.
 func (p *Policy) size() int {
-	n := 512 + p.InForce.size() + 80*len(p.Floors) + 16*len(p.versions.Roots)
+	n := policyOverhead + p.InForce.size() + floorSize*len(p.Floors) + counterRootSize*len(p.versions.Roots)
 	for i := range p.Past {
 		n += p.Past[i].size()
 	}
 	for i := range p.Uses {
-		n += 32 + len(p.Uses[i].Measurement)
+		n += useOverhead + len(p.Uses[i].Measurement)
 	}
 	for i := range p.Open {
-		n += len(p.Open[i].Proposer) + len(p.Open[i].Statement) + totalBytes(p.Open[i].Signatures) + totalBytes(p.Open[i].Rejected)
+		o := &p.Open[i]
+		n += len(o.Proposer) + len(o.Statement) + totalBytes(o.Signatures) + totalBytes(o.Rejected)
 	}
 	for i := range p.withdrawn {
 		n += p.withdrawn[i].size()
@@ -136,8 +145,10 @@ func (p *Policy) size() int {
 func (p *Policy) addToPast(s Step) {
 	past := append(slices.Clone(p.Past), s)
 	slices.SortFunc(past, func(a, b Step) int { return cmp.Compare(a.Number, b.Number) })
-	for size, i := 0, len(past)-1; i >= 0; i-- {
-		if size += past[i].size(); size > maxPast {
+	size := 0
+	for i := len(past) - 1; i >= 0; i-- {
+		size += past[i].size()
+		if size > maxPast {
 			past = past[i+1:]
 			break
 		}
@@ -145,14 +156,14 @@ func (p *Policy) addToPast(s Step) {
 	p.Past = past
 }
 
-// sameKeys reports whether two uses are equal, apart from their day.
-func (u *Use) sameKeys(o Use) bool {
+// sameBuildAndCounter reports whether two uses are equal, apart from their day.
+func (u *Use) sameBuildAndCounter(o Use) bool {
 	return o.Counter == u.Counter && o.TEE == u.TEE && bytes.Equal(o.Measurement, u.Measurement)
 }
 
 // usesWith returns the policy's uses with u added. It returns false if they already contain u, with the same or a later day.
 func (p *Policy) usesWith(u Use) ([]Use, bool) {
-	at := slices.IndexFunc(p.Uses, u.sameKeys)
+	at := slices.IndexFunc(p.Uses, u.sameBuildAndCounter)
 	if at >= 0 && p.Uses[at].Day >= u.Day {
 		return nil, false
 	}
@@ -199,34 +210,37 @@ func (s *policies) idOfName(name string) (id [32]byte, ok bool) {
 
 func (s *policies) len() int { return s.byID.len() }
 
-// roomFor returns how many bytes a new version of p may take. The argument all is the limit for all policies together.
-func (s *policies) roomFor(p *Policy, all int) int {
+// roomFor returns how many bytes a new version of p may take, if all policies together may take capacity bytes.
+func (s *policies) roomFor(p *Policy, capacity int) int {
+	free := capacity - s.usedBytes
 	if old, ok := s.get(p.ID); ok {
-		all += old.size()
+		free += old.size()
 	}
-	return all - s.usedBytes
+	return free
 }
 
-// putWithin adds or replaces a policy. The argument all is as in roomFor. If the policy does not fit, its Past is dropped first.
-func (s *policies) putWithin(p *Policy, all int) error {
-	room := s.roomFor(p, all)
+// putWithin adds or replaces a policy, if all policies together then take at most capacity bytes. If the policy does not
+// fit, putWithin drops its Past, and tries again.
+func (s *policies) putWithin(p *Policy, capacity int) error {
+	room := s.roomFor(p, capacity)
 	if p.size() > room {
 		p.Past = nil
 	}
 	size := p.size()
 	if size > room {
-		return fmt.Errorf("%w: policies take %d bytes", ErrFull, all)
+		return fmt.Errorf("%w: policies take %d bytes", ErrFull, capacity)
 	}
 	s.byID.put(p.ID[:], p)
 	if _, ok := s.idOfName(p.Name); !ok && !p.nameTaken {
 		s.idsByName.put([]byte(p.Name), p.ID)
 	}
-	s.usedBytes = all - room + size
+	otherPolicies := capacity - room
+	s.usedBytes = otherPolicies + size
 	return nil
 }
 
-// putPolicy stores a change that people have signed. From LevelKeptRoom on, existing policies have reserved room. So their
-// approvers can shut a build out, even if one team has filled the rest.
+// putPolicy stores a change that people have signed. From LevelKeptRoom on, existing policies have reserved capacity. So
+// their approvers can revoke a build, even if one team has filled the rest.
 func (d *data) putPolicy(p *Policy) error {
 	err := d.policies.putWithin(p, MaxGoverned)
 	if err == nil || d.level < LevelKeptRoom {
@@ -236,15 +250,15 @@ func (d *data) putPolicy(p *Policy) error {
 	if !ok || p.size() > max(old.size(), maxSizeInReserve) {
 		return fmt.Errorf("%w; existing policies can still be changed, up to %d bytes each", err, maxSizeInReserve)
 	}
-	return d.policies.putWithin(p, MaxGoverned+reservedRoom)
+	return d.policies.putWithin(p, MaxGoverned+reservedPolicyBytes)
 }
 
 func (s *policies) findTeam(name string) (at int, found bool) {
 	return slices.BinarySearchFunc(s.teams, name, func(t Team, name string) int { return cmp.Compare(t.Team.Name, name) })
 }
 
-// restorePolicies reads n policies, sorted by id. The argument all limits their total size in bytes.
-func restorePolicies(teams []Team, n uint64, all int, next func(*Policy) error) (s policies, err error) {
+// restorePolicies calls next to read each of n policies, which must be sorted by id. Together they may take capacity bytes.
+func restorePolicies(teams []Team, n uint64, capacity int, next func(*Policy) error) (s policies, err error) {
 	if len(teams) > MaxTeams || n > api.MaxPolicies {
 		return s, ErrFull
 	}
@@ -275,12 +289,14 @@ func restorePolicies(teams []Team, n uint64, all int, next func(*Policy) error) 
 		}
 		last = p.ID[:]
 		s.byID.put(p.ID[:], p)
-		if twice := !p.nameTaken && s.idsByName.put([]byte(p.Name), p.ID); twice {
-			return s, fmt.Errorf("two policies are called %s", p.Name)
+		if !p.nameTaken {
+			if replaced := s.idsByName.put([]byte(p.Name), p.ID); replaced {
+				return s, fmt.Errorf("two policies are called %s", p.Name)
+			}
 		}
 		s.usedBytes += p.size()
 	}
-	if s.usedBytes > all {
+	if s.usedBytes > capacity {
 		return s, errors.New("too many policies")
 	}
 	if n > 0 {
@@ -311,9 +327,10 @@ func (s *policies) setTeam(t *api.Team) error {
 func (s policies) withoutProposals() policies {
 	next := s
 	_ = s.forEach(func(p *Policy) error {
-		if len(p.Open)+len(p.withdrawn) > 0 {
+		if len(p.Open) > 0 || len(p.withdrawn) > 0 {
 			closed := *p
-			closed.Open, closed.withdrawn = nil, nil
+			closed.Open = nil
+			closed.withdrawn = nil
 			next.usedBytes += closed.size() - p.size()
 			next.byID.put(p.ID[:], &closed)
 		}
@@ -332,15 +349,18 @@ func (s *policies) forEach(f func(*Policy) error) error {
 	return nil
 }
 
-// checkRestored makes only the checks that need no parsing of the documents.
+// checkRestored refuses a policy from a snapshot that Apply cannot produce. It makes only the checks that need no parsing of
+// the statements.
 func (p *Policy) checkRestored() error {
-	team, _, named := govern.SplitName(p.Name)
+	team, _, validName := govern.SplitName(p.Name)
+	hasStatementInForce := len(p.InForce.Statement) > 0 && p.InForce.Number > 0 && p.InForce.Number <= p.Accepted
+	withinLimits := len(p.Open) <= govern.MaxApprovers && len(p.Floors) <= govern.MaxFloors && len(p.Uses) <= MaxUses
 	switch {
-	case p.ID == [32]byte{} || p.Last == [32]byte{} || !named || team == "":
+	case p.ID == [32]byte{} || p.Last == [32]byte{} || !validName || team == "":
 		return errors.New("a policy without an id, a name or a statement")
 	case p.Accepted == 0 || p.Counter == 0 || p.Retired >= p.Counter || p.Counter-1 > p.Accepted:
 		return fmt.Errorf("policy %s: key version %d, retired up to %d, after %d statements", p.Name, p.Counter, p.Retired, p.Accepted)
-	case len(p.InForce.Statement) == 0 || p.InForce.Number == 0 || p.InForce.Number > p.Accepted || len(p.Open) > govern.MaxApprovers || len(p.Floors) > govern.MaxFloors || len(p.Uses) > MaxUses:
+	case !hasStatementInForce || !withinLimits:
 		return fmt.Errorf("policy %s: its statements are inconsistent", p.Name)
 	case p.Accepted == 1 && (p.ID != p.Last || p.ID != [32]byte(govern.Hash(p.InForce.Statement))):
 		return fmt.Errorf("policy %s: its id is not that of its first statement", p.Name)
@@ -377,14 +397,16 @@ func (m *Machine) PolicyNamed(name string) (id [32]byte, ok bool) {
 	return m.data.policies.idOfName(name)
 }
 
-// PoliciesOf returns up to limit policies of a team, sorted by name. Their names sort later than after. They are read only.
+// PoliciesOf returns up to limit policies of a team, sorted by name. It skips the names up to and including after. The
+// policies are read only.
 func (m *Machine) PoliciesOf(team, after string, limit int) (list []*Policy) {
 	m.mu.RLock()
 	policies := m.data.policies
 	m.mu.RUnlock()
-	begin := team + "/"
-	for name, id := range policies.idsByName.iterateFrom([]byte(max(begin, after+"\x00"))) {
-		if len(list) >= limit || !bytes.HasPrefix(name, []byte(begin)) {
+	prefix := team + "/"
+	start := max(prefix, after+"\x00") // appending a zero byte gives the next possible name
+	for name, id := range policies.idsByName.iterateFrom([]byte(start)) {
+		if len(list) >= limit || !bytes.HasPrefix(name, []byte(prefix)) {
 			break
 		}
 		if p, ok := policies.get(id.([32]byte)); ok {

@@ -10,8 +10,8 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// Rationed is like Releases, with a quota. Each release for a constraint counts against the quota of the node that approved it.
-// Below LevelQuotas there are no quotas.
+// Rationed is like Releases, with a quota. Each key release for an inline constraint counts against the quota of the node
+// that approved it. Below LevelQuotas there are no quotas.
 type Rationed struct {
 	_        struct{} `cbor:",toarray"`
 	Slot     string   // of the node
@@ -23,7 +23,7 @@ type Rationed struct {
 // latestClaimableTime). So a host that sets its clock ahead gains at most the quota of a day and a half, and only once.
 const maxSecondsAhead = 36 * 60 * 60
 
-// A quota is for one day, and refills evenly.
+// secondsPerDay is also the period of a quota. A quota is a token bucket that refills evenly over one day.
 const secondsPerDay = 24 * 60 * 60
 
 // NodeUse is the used part of a node's quota for constraints.
@@ -52,8 +52,9 @@ func (q *quotas) inForce() api.ReleaseQuotas {
 // within a day, even if operators have lowered the quota below the use.
 func (u NodeUse) refilledAt(now int64, quota uint64) NodeUse {
 	if now > u.Since {
+		elapsed := uint64(min(now-u.Since, secondsPerDay))
 		u.Used = min(u.Used, quota*secondsPerDay)
-		u.Used -= min(u.Used, uint64(min(now-u.Since, secondsPerDay))*quota)
+		u.Used -= min(u.Used, elapsed*quota)
 		u.Since = now
 	}
 	return u
@@ -73,12 +74,14 @@ func (d *data) useOf(slot string, now int64) NodeUse {
 	if !found { // the quota is still full, so a clock that is ahead gains nothing
 		return NodeUse{Slot: slot, Since: now}
 	}
-	return d.quotas.Uses[at].refilledAt(min(now, d.latestClaimableTime(slot)), d.quotas.inForce().Constraints)
+	now = min(now, d.latestClaimableTime(slot))
+	return d.quotas.Uses[at].refilledAt(now, d.quotas.inForce().Constraints)
 }
 
-// latestClaimableTime bounds the time that a node can claim. Intel issues collateral every day, and the time floor rises with it.
-// But AMD's lists are valid for a year, and sites without a network have old lists. So the clocks of the other nodes count too. A
-// single node has only its own clock.
+// latestClaimableTime returns the latest time up to which a node's quota may be refilled, because the host controls the
+// node's clock. The bound follows the time floor, which rises with the collateral that Intel issues every day. But AMD's
+// revocation lists are valid for a year, and sites without a network have old collateral. So the clocks of the other nodes
+// raise the bound too. A cluster of one node has only that node's clock.
 func (d *data) latestClaimableTime(slot string) int64 {
 	latest := d.timeFloorUnix
 	for i := range d.quotas.Uses {
@@ -107,7 +110,8 @@ func (d *data) recordRationedReleases(e *Rationed) (any, error) {
 	free := use.releasesLeft(d.quotas.inForce().Constraints)
 	out := d.recordReleases(&e.Releases, free)
 	for i, r := range out.Results {
-		if r.Err == nil && !e.Releases.Decisions[e.Releases.Leaves[i].Decision].hasPolicy() {
+		decision := &e.Releases.Decisions[e.Releases.Leaves[i].Decision]
+		if r.Err == nil && !decision.hasPolicy() {
 			use.Used += secondsPerDay
 		}
 	}
@@ -124,6 +128,7 @@ func (q *quotas) forgetSlot(slot string) {
 	q.Uses = withoutMatches(q.Uses, func(u NodeUse) bool { return u.Slot == slot })
 }
 
+// checkRestored refuses values from a snapshot that Apply cannot produce.
 func (q *quotas) checkRestored(d *data) error {
 	if q.Set != (api.ReleaseQuotas{}) {
 		if err := q.Set.Check(); err != nil {
@@ -131,7 +136,10 @@ func (q *quotas) checkRestored(d *data) error {
 		}
 	}
 	for i, u := range q.Uses {
-		if _, member := d.findSlot(u.Slot); !member || (i > 0 && q.Uses[i-1].Slot >= u.Slot) || u.Since <= 0 || u.Since > maxUnix {
+		_, isMember := d.findSlot(u.Slot)
+		inOrder := i == 0 || q.Uses[i-1].Slot < u.Slot
+		validTime := u.Since > 0 && u.Since <= maxUnix
+		if !isMember || !inOrder || !validTime {
 			return errors.New("quotas of no member, not in order, or of no time")
 		}
 	}
@@ -157,7 +165,8 @@ func (m *Machine) ReleaseUse(now time.Time) (list []api.ReleaseUse) {
 	defer m.mu.RUnlock()
 	quota := m.data.quotas.inForce().Constraints
 	for _, u := range m.data.quotas.Uses {
-		if used := quota - min(quota, m.data.useOf(u.Slot, now.Unix()).releasesLeft(quota)); used > 0 {
+		left := m.data.useOf(u.Slot, now.Unix()).releasesLeft(quota)
+		if used := quota - min(quota, left); used > 0 {
 			list = append(list, api.ReleaseUse{Slot: u.Slot, Used: used})
 		}
 	}

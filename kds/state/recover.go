@@ -9,8 +9,8 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// pendingRecovery is a recovery whose snapshot has not fully arrived. Copies of it stay valid, because append writes a new part
-// only beyond the length of their slices.
+// pendingRecovery is a recovery whose snapshot has not fully arrived. Copies of the state may share the array behind
+// received. That is safe, because append writes a new part only beyond the length of their slices.
 type pendingRecovery struct {
 	entry     *Recover
 	mandate   []byte // proves the current operators; nil if they are still as in the manifest
@@ -98,79 +98,108 @@ func (d *data) addRecoveryPart(e *RecoverPart, known uint64) (any, error) {
 	if p == nil {
 		return nil, fmt.Errorf("%w: received a snapshot part before a recovery began", ErrRecovery)
 	}
-	have, size := uint64(len(p.received)), p.entry.Size
+	have := uint64(len(p.received))
+	size := p.entry.Size
 	if e.Offset != have || uint64(len(e.Data)) > size-have {
 		return nil, fmt.Errorf("%w: a part of %d bytes at %d, where %d of %d have been received", ErrRecovery, len(e.Data), e.Offset, have, size)
 	}
-	next := &pendingRecovery{p.entry, p.mandate, p.statement, append(p.received, e.Data...)}
+	next := &pendingRecovery{entry: p.entry, mandate: p.mandate, statement: p.statement, received: append(p.received, e.Data...)}
 	if uint64(len(next.received)) < size {
 		d.pendingRecovery = next
 		return Recovering{uint64(len(next.received))}, nil
 	}
-	n, err := next.buildNewEpoch(known)
+	recovered, err := next.buildNewEpoch(known)
 	if err != nil {
 		*d = data{applied: d.applied}
 		return nil, fmt.Errorf("%w: %w", ErrRecovery, err)
 	}
-	n.applied = d.applied
-	*d = *n
+	recovered.applied = d.applied
+	*d = *recovered
 	return Recovered{d.clusterID, d.epoch, d.generation}, nil
 }
 
+// buildNewEpoch parses and checks the complete snapshot, and returns the state with which the new epoch begins. The argument
+// known is this build's highest feature level.
 func (p *pendingRecovery) buildNewEpoch(known uint64) (*data, error) {
 	if sha256.Sum256(p.received) != p.entry.SHA256 {
 		return nil, fmt.Errorf("the snapshot has another hash than the operators signed")
 	}
-	d, err := parseSnapshot(bytes.NewReader(p.received), largestState, known)
+	d, err := parseSnapshot(bytes.NewReader(p.received), maxStateSize, known)
 	if err != nil {
 		return nil, err
 	}
 	// Below LevelKeptRoom, apply the limits of earlier builds, because all builds must give the same result.
-	if r := &d.registers; p.entry.Level < LevelKeptRoom && (r.live.count > MaxRegisters || r.tombstones.count > MaxRemovedRegisters) {
+	exceedsOldLimits := d.registers.live.count > MaxRegisters || d.registers.tombstones.count > MaxRemovedRegisters
+	if p.entry.Level < LevelKeptRoom && exceedsOldLimits {
 		return nil, ErrFull
 	}
 	if err := p.checkStateMatches(d); err != nil {
 		return nil, err
 	}
-	s := p.statement
-	if p.entry.Level >= LevelSecrets {
-		if d.authority = d.authority.afterRecovery(d.generation, s.AcceptsEntries()); s.AcceptsEntries() {
-			d.secrets.lossEpoch = s.Epoch
-		}
+	d.beginRecoveredEpoch(p.statement, p.entry.Level)
+	return d, d.appendEpochLeaf()
+}
+
+// beginRecoveredEpoch turns the state of the old epoch into the first state of the new one, which has the given feature level.
+func (d *data) beginRecoveredEpoch(s *api.RecoveryStatement, level uint64) {
+	losesEntries := s.AcceptsEntries()
+
+	// These steps read the level and the generation of the old epoch.
+	if level >= LevelSecrets {
+		d.authority = d.authority.afterRecovery(d.generation, losesEntries)
 	}
-	var root uint64 // the root generation for new counters; 0 means no change
-	if !s.AcceptsEntries() {
-		root = s.Generation
-	} else if d.level >= LevelDisabling && s.Generation-1 > d.generation {
-		root = s.Generation - 1
+	var nextRoot uint64 // the root generation for new counters; 0 means no change
+	if !losesEntries {
+		nextRoot = s.Generation
+	} else if d.level >= LevelDisabling && s.Generation-1 > d.generation { // the recovery discards at least one epoch
+		nextRoot = s.Generation - 1
 	}
-	if s.AcceptsEntries() && p.entry.Level >= LevelKeyRecords {
+	if losesEntries && level >= LevelKeyRecords {
 		d.holds.losses = append(slices.Clone(d.holds.losses), loss{Epoch: s.Epoch, From: d.generation, To: s.Generation - 1})
 	}
-	d.level, d.epoch, d.generation, d.epochEnded = p.entry.Level, s.Epoch, s.Generation, false
-	d.awaitsFounder, d.founderID, d.tickets, d.partialLists = true, s.Enclave, nil, nil
+
+	d.level = level
+	d.epoch = s.Epoch
+	d.generation = s.Generation
+	d.epochEnded = false
+	d.awaitsFounder = true
+	d.founderID = s.Enclave
+	d.tickets = nil
+	d.partialLists = nil
 	d.withdrawJoinKey() // a host may have hidden the entries that withdrew the key or used it up: see RecoverTerms
 	d.policies = d.policies.withoutProposals()
-	if d.level >= LevelDisabling {
-		d.recoverVersions(root, s.AcceptsEntries())
-	}
-	if s.AcceptsEntries() && d.level >= LevelRegisters { // the lost entries may have advanced registers
-		d.registers.lossEpoch = s.Epoch
-	}
-	if s.AcceptsEntries() && d.level >= LevelHolds {
-		d.holds.lossEpoch = s.Epoch
-	}
 	d.members = slices.Clone(d.members)
 	for i := range d.members {
-		d.members[i].Admitted = 0 // an index of the old epoch's log
+		d.members[i].Admitted = 0 // it was an index in the Raft log of the old epoch
 	}
-	return d, d.appendEpochLeaf()
+
+	if level >= LevelDisabling {
+		d.recoverVersions(nextRoot, losesEntries) // reads the epochs of the earlier losses, so it comes before recordLoss
+	}
+	if losesEntries {
+		d.recordLoss()
+	}
+}
+
+// recordLoss records that the recovery which began this epoch has lost entries. These entries may have changed registers,
+// holds and secrets, which are now unconfirmed.
+func (d *data) recordLoss() {
+	if d.level >= LevelRegisters {
+		d.registers.lossEpoch = d.epoch
+	}
+	if d.level >= LevelHolds {
+		d.holds.lossEpoch = d.epoch
+	}
+	if d.level >= LevelSecrets {
+		d.secrets.lossEpoch = d.epoch
+	}
 }
 
 // checkStateMatches compares the state with the statement that the operators read and signed. The signed hash proves only that
 // the enclave showed them this snapshot. This check proves that the statement describes the snapshot correctly.
 func (p *pendingRecovery) checkStateMatches(d *data) error {
-	s, src := p.statement, p.statement.Source
+	s := p.statement
+	src := s.Source
 	if err := s.Check(d.clusterID, &d.operators, p.entry.Approvals); err != nil {
 		return err
 	}

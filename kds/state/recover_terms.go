@@ -7,8 +7,9 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// RecoverTerms applies the api.RecoveryTerms that operators have signed. The entry comes after the last RecoverPart. It is
-// refused once the recovering boot is admitted.
+// RecoverTerms applies the api.RecoveryTerms that the operators have signed for a recovery. The terms set the join key of the
+// new epoch, and can assign slots to other machines. The entry comes after the last RecoverPart. It is refused once the
+// recovering boot (the node process that runs the recovery) is admitted.
 type RecoverTerms struct {
 	_         struct{} `cbor:",toarray"`
 	Terms     []byte   // canonical
@@ -34,7 +35,9 @@ func (m *Machine) TryTerms(s *api.RecoveryStatement, e *RecoverTerms) ([]Member,
 	m.mu.RLock()
 	d := m.data // a shallow copy is enough, because shared data never changes
 	m.mu.RUnlock()
-	d.epoch, d.awaitsFounder, d.founderID = s.Epoch, true, s.Enclave
+	d.epoch = s.Epoch
+	d.awaitsFounder = true
+	d.founderID = s.Enclave
 	if _, err := d.applyRecoveryTerms(e); err != nil {
 		return nil, err
 	}
@@ -43,13 +46,14 @@ func (m *Machine) TryTerms(s *api.RecoveryStatement, e *RecoverTerms) ([]Member,
 
 func (d *data) applyRecoveryTerms(e *RecoverTerms) (any, error) {
 	t, err := api.ParseRecoveryTerms(e.Terms)
-	if err == nil {
-		err = d.operators.Check(e.Terms, e.Approvals)
-	}
 	if err != nil {
 		return nil, fmt.Errorf("%w: its terms: %w", ErrRecovery, err)
 	}
-	if !d.awaitsFounder || t.ClusterID != d.clusterID || t.Epoch != d.epoch || t.Enclave != d.founderID {
+	if err := d.operators.Check(e.Terms, e.Approvals); err != nil {
+		return nil, fmt.Errorf("%w: its terms: %w", ErrRecovery, err)
+	}
+	isThisRecovery := t.ClusterID == d.clusterID && t.Epoch == d.epoch && t.Enclave == d.founderID
+	if !d.awaitsFounder || !isThisRecovery {
 		return nil, fmt.Errorf("%w: the terms are of another recovery, or of one that is over", ErrRecovery)
 	}
 	next := *d

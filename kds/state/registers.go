@@ -7,28 +7,31 @@ import (
 	"math"
 )
 
-// Limits of registers. The first three are for the whole cluster. Constraints may use only half of each limit, because every
-// genuine enclave can invent constraints. Policies belong to teams that the operators know, so they may use all room that
-// constraints have not used. Constraints can still fill their half afterwards, so the total can reach one and a half times the
-// limit.
+// Limits of rollback registers. Each register belongs to a binding, which is a policy or an inline constraint. The first
+// three limits are for the whole cluster.
+//
+// Constraints may use only half of each limit, because every genuine enclave can invent constraints. Policies belong to teams
+// that the operators know, so they may use all capacity that constraints have not used. Constraints can still fill their half
+// afterwards, so the total can reach one and a half times the limit.
 const (
 	MaxRegisters        = 1 << 20
 	MaxRemovedRegisters = 1 << 20 // names that cannot be used again
 	MaxRegisterBindings = 1 << 19 // bindings that have registers or removed names
 	// MaxRegistersOf is how many registers one binding may have. The limit is lower in a full cluster, because no binding gets
-	// more than an eighth of the free room.
+	// more than an eighth of the free capacity.
 	MaxRegistersOf = 1 << 14
 
-	shareOfFree = 8
-	// From LevelKeptRoom on, the last eighth of the room is reserved for bindings with fewer than smallBindingRegisters
-	// registers. Otherwise a team with a few hundred policies could take all the room.
+	freeShareDivisor = 8 // a binding may use this fraction of the free capacity: one eighth
+	// From LevelKeptRoom on, the last eighth of the capacity is reserved for bindings with fewer than smallBindingRegisters
+	// registers. Otherwise a team with a few hundred policies could take all of it.
 	smallBindingRegisters = 16
 
-	mostRegisters        = MaxRegisters + MaxRegisters/2
-	mostRemovedRegisters = MaxRemovedRegisters + MaxRemovedRegisters/2
+	// The highest totals that constraints and policies can reach together.
+	maxTotalRegisters        = MaxRegisters + MaxRegisters/2
+	maxTotalRemovedRegisters = MaxRemovedRegisters + MaxRemovedRegisters/2
 )
 
-// Reasons why a step of a register is not made.
+// Errors of register operations, and of restoring registers from a snapshot.
 var (
 	ErrRegister     = errors.New("state: the register holds another version")
 	ErrUnconfirmed  = errors.New("state: the register predates a recovery that lost entries, so it may be outdated")
@@ -53,6 +56,7 @@ type Register struct {
 // RegisterCount counts the registers of a binding.
 type RegisterCount struct{ Registers, Unconfirmed, Removed uint64 }
 
+// registerRow is a register in the state.
 type registerRow struct {
 	version       uint64
 	bindingNumber uint32
@@ -73,11 +77,11 @@ type bindingRow struct {
 	id             [32]byte
 	number         uint32 // bindings are numbered in the order of their arrival
 	confirmedEpoch uint32 // the last epoch in which people confirmed all its registers
-	live           uint32
-	removed        uint32
-	governed       bool
-	debug          bool // the binding is charged to the room of debug enclaves
-	dropped        bool // all its names are removed
+	live           uint32 // number of registers
+	removed        uint32 // number of tombstones
+	governed       bool   // the binding is a policy
+	debug          bool   // the binding is charged to the capacity for debug enclaves
+	dropped        bool   // the operators have removed all its names
 }
 
 func (c registerRow) key() (k [keySize]byte) {
@@ -97,48 +101,55 @@ func (h bindingRow) key() (k [keySize]byte) {
 	return k
 }
 
-type roomUse struct{ registers, removed, bindings uint64 }
+// registerUsage counts registers, removed names and bindings.
+type registerUsage struct{ registers, removed, bindings uint64 }
 
-// registers are the rollback counters of apps. They tell a store which of its states is the newest.
+// registers are the rollback counters of workloads. A store reads its register to learn which of its states is the newest.
 type registers struct {
 	bindings                              rows[bindingRow]
 	live                                  rows[registerRow]
 	tombstones                            rows[tombstone]
-	constraintUse                         roomUse
-	debugUse                              roomUse // a part of constraintUse
-	lossEpoch                             uint64  // epoch of the last recovery in which the operators accepted lost entries; 0: there was none
-	constraintsConfirmedEpoch             uint64  // the epoch in which the operators last confirmed the registers of all constraints
-	droppedBindings, droppedDebugBindings uint64  // parts of constraintUse.bindings and debugUse.bindings
+	constraintUse                         registerUsage
+	debugUse                              registerUsage // a part of constraintUse
+	lossEpoch                             uint64        // epoch of the last recovery in which the operators accepted lost entries; 0: there was none
+	constraintsConfirmedEpoch             uint64        // the epoch in which the operators last confirmed the registers of all constraints
+	droppedBindings, droppedDebugBindings uint64        // parts of constraintUse.bindings and debugUse.bindings
 
 	// useRulesOfLevel sets these.
 	reservesLastEighth    bool // see smallBindingRegisters
 	countsDroppedBindings bool
 }
 
-// hasRoom reports whether a binding may add one more item, such as a register. The argument own is the binding's number of items,
-// used is the total from useCountedFor, and all is the limit for the cluster.
-func (s *registers) hasRoom(own, used, all uint64, governed bool) bool {
+// hasRoom reports whether a binding may add one more item, such as a register. The argument own is the binding's number of
+// items, used is the total from useCountedFor, and limit is the limit for the cluster.
+func (s *registers) hasRoom(own, used, limit uint64, governed bool) bool {
 	if !governed {
-		all /= 2
+		limit /= 2
 	}
-	if used >= all || own*shareOfFree >= all-used {
+	if used >= limit {
 		return false
 	}
-	return !s.reservesLastEighth || own < smallBindingRegisters || all-used > all/shareOfFree
+	free := limit - used
+	if own*freeShareDivisor >= free {
+		return false
+	}
+	onlyReserveLeft := s.reservesLastEighth && free <= limit/freeShareDivisor
+	return !onlyReserveLeft || own < smallBindingRegisters
 }
 
 // useCountedFor returns the use that counts against a binding's limits. For a constraint, that is the use of all constraints. For
 // a policy, it is the use of all bindings.
-func (s *registers) useCountedFor(governed bool) roomUse {
+func (s *registers) useCountedFor(governed bool) registerUsage {
 	if !governed {
 		return s.constraintUse
 	}
-	return roomUse{uint64(s.live.count), uint64(s.tombstones.count), uint64(s.bindings.count)}
+	return registerUsage{registers: uint64(s.live.count), removed: uint64(s.tombstones.count), bindings: uint64(s.bindings.count)}
 }
 
 // findBinding returns the row of a binding. For an unknown binding it returns a new row, which is not stored yet.
 func (s *registers) findBinding(id [32]byte, governed bool) (h bindingRow, known bool) {
-	if h, known = s.bindings.get(bindingRow{id: id}.key()); !known {
+	h, known = s.bindings.get(bindingRow{id: id}.key())
+	if !known {
 		h = bindingRow{id: id, number: uint32(s.bindings.count), governed: governed}
 	}
 	return h, known
@@ -181,54 +192,81 @@ func (s *registers) beginBatch() {
 	s.live.beginBatch()
 	s.tombstones.beginBatch()
 }
-func (s *registers) endBatch() { s.bindings.endBatch(); s.live.endBatch(); s.tombstones.endBatch() }
 
+func (s *registers) endBatch() {
+	s.bindings.endBatch()
+	s.live.endBatch()
+	s.tombstones.endBatch()
+}
+
+// applyStep applies one operation. It returns the content of the register afterwards, even if it refuses the operation.
 func (s *registers) applyStep(e *RegisterStep, governed bool, epoch uint64) (Register, error) {
-	now, h, live := s.readRegister(e.Binding, e.Name, governed)
-	same := now.Version == e.Version && now.Digest == e.Digest
-	switch {
-	case now.Removed && e.Kind == StepRemove:
-		return now, nil // a retry of a removal that has succeeded
-	case now.Removed:
-		return now, ErrGone
-	case e.Kind == StepProve:
-		if now.Confirmed {
-			return now, nil
+	current, h, live := s.readRegister(e.Binding, e.Name, governed)
+	if current.Removed {
+		if e.Kind == StepRemove {
+			return current, nil // a retry of a removal that has succeeded
 		}
-		if e.Epoch < now.Epoch || (e.Epoch == now.Epoch && e.Version <= now.Version) {
-			return now, ErrUnconfirmed
-		}
-	case !now.Confirmed:
-		return now, ErrUnconfirmed
-	case e.Kind == StepRemove && same && live:
-		return s.removeRegister(&h, e.Name, now)
-	case e.Kind != StepRemove && same:
-		return now, nil
-	case e.Kind == StepRemove, now.Version == math.MaxUint64, now.Version+1 != e.Version:
-		return now, ErrRegister
+		return current, ErrGone
 	}
+	if !current.Confirmed && e.Kind != StepProve {
+		return current, ErrUnconfirmed
+	}
+
+	sameContent := current.Version == e.Version && current.Digest == e.Digest
+	switch e.Kind {
+	case StepProve:
+		if current.Confirmed {
+			return current, nil
+		}
+		isNewer := e.Epoch > current.Epoch || (e.Epoch == current.Epoch && e.Version > current.Version)
+		if !isNewer {
+			return current, ErrUnconfirmed
+		}
+	case StepRemove:
+		if !sameContent || !live {
+			return current, ErrRegister
+		}
+		return s.removeRegister(&h, e.Name, current)
+	default: // StepSwap and StepDebugSwap
+		if sameContent {
+			return current, nil // a retry of a swap that has succeeded
+		}
+		if current.Version == math.MaxUint64 || current.Version+1 != e.Version {
+			return current, ErrRegister
+		}
+	}
+
 	if !live {
-		debug := s.debugUse
-		var err error
-		if e.Kind == StepDebugSwap {
-			err = s.markDebug(&h)
-		}
-		if err == nil {
-			err = s.allocateRegister(&h)
-		}
-		if err != nil {
-			s.debugUse = debug
-			return now, err
+		if err := s.allocateForStep(&h, e.Kind); err != nil {
+			return current, err
 		}
 	}
 	s.live.put(registerRow{version: e.Version, bindingNumber: h.number, epoch: uint32(epoch), name: e.Name, digest: e.Digest})
 	return Register{Version: e.Version, Digest: e.Digest, Epoch: epoch, Confirmed: true}, nil
 }
 
+// allocateForStep counts the register that a step creates. A StepDebugSwap also charges the binding to the capacity for debug
+// enclaves. After an error, the counts have not changed.
+func (s *registers) allocateForStep(h *bindingRow, kind uint64) error {
+	debugUseBefore := s.debugUse
+	if kind == StepDebugSwap {
+		if err := s.markDebug(h); err != nil {
+			return err
+		}
+	}
+	if err := s.allocateRegister(h); err != nil {
+		s.debugUse = debugUseBefore
+		return err
+	}
+	return nil
+}
+
 // allocateRegister counts a new register, if there is room for it.
 func (s *registers) allocateRegister(h *bindingRow) error {
-	u := s.useCountedFor(h.governed)
-	if h.live >= MaxRegistersOf || !s.hasRoom(uint64(h.live), u.registers, MaxRegisters, h.governed) || !s.hasDebugRoom(h, h.live, s.debugUse.registers, MaxRegisters) {
+	fits := h.live < MaxRegistersOf &&
+		s.hasRoom(uint64(h.live), s.useCountedFor(h.governed).registers, MaxRegisters, h.governed) &&
+		s.hasDebugRoom(h, h.live, s.debugUse.registers, MaxRegisters)
+	if !fits {
 		return fmt.Errorf("%w: it has %d", ErrNoRoom, h.live)
 	}
 	if err := s.addBinding(h); err != nil {
@@ -262,24 +300,28 @@ func (s *registers) addBinding(h *bindingRow) error {
 
 // removeRegister removes a register permanently, and remembers its name. If the name could start again at version 0, the host
 // could replay the store's old versions one after another.
-func (s *registers) removeRegister(h *bindingRow, name [32]byte, now Register) (Register, error) {
-	if u := s.useCountedFor(h.governed); !s.hasRoom(uint64(h.removed), u.removed, MaxRemovedRegisters, h.governed) ||
-		!s.hasDebugRoom(h, h.removed, s.debugUse.removed, MaxRemovedRegisters) {
-		return now, fmt.Errorf("%w: %d names were removed, which is the most that the cluster can track", ErrNoRoom, h.removed)
+func (s *registers) removeRegister(h *bindingRow, name [32]byte, current Register) (Register, error) {
+	fits := s.hasRoom(uint64(h.removed), s.useCountedFor(h.governed).removed, MaxRemovedRegisters, h.governed) &&
+		s.hasDebugRoom(h, h.removed, s.debugUse.removed, MaxRemovedRegisters)
+	if !fits {
+		return current, fmt.Errorf("%w: %d names were removed, which is the most that the cluster can track", ErrNoRoom, h.removed)
 	}
+
 	s.live.remove(registerRow{bindingNumber: h.number, name: name}.key())
 	before := s.tombstones.count
 	s.tombstones.put(tombstoneOf(h, name))
+	added := s.tombstones.count - before // 0 if another name has the same tombstone
+
 	h.live--
-	h.removed += uint32(s.tombstones.count - before)
+	h.removed += uint32(added)
 	s.bindings.put(*h)
 	if !h.governed {
 		s.constraintUse.registers--
-		s.constraintUse.removed += uint64(s.tombstones.count - before)
+		s.constraintUse.removed += uint64(added)
 	}
 	if h.debug {
 		s.debugUse.registers--
-		s.debugUse.removed += uint64(s.tombstones.count - before)
+		s.debugUse.removed += uint64(added)
 	}
 	return Register{Removed: true}, nil
 }
@@ -317,7 +359,8 @@ func (s *registers) acceptState(id, name [32]byte, governed bool, epoch uint64, 
 	case now.Removed:
 		return ErrGone
 	case now.Version != w.version || now.Version == math.MaxUint64:
-		return fmt.Errorf("%w: %d, but the statement replaces version %d; check the register, and sign a new statement", ErrRegister, now.Version, w.version)
+		return fmt.Errorf("%w: %d, but the statement replaces version %d; check the register, and sign a new statement",
+			ErrRegister, now.Version, w.version)
 	}
 	if !live {
 		if err := s.allocateRegister(&h); err != nil {
@@ -333,7 +376,8 @@ func (s *registers) countRegisters(id [32]byte, governed bool) (n RegisterCount)
 	if !known {
 		return n
 	}
-	n.Registers, n.Removed = uint64(h.live), uint64(h.removed)
+	n.Registers = uint64(h.live)
+	n.Removed = uint64(h.removed)
 	if s.lastConfirmedEpoch(&h) >= s.lossEpoch {
 		return n
 	}

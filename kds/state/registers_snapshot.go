@@ -9,10 +9,9 @@ import (
 	"iter"
 	"math"
 	"slices"
-
-	"github.com/claviger/claviger/kds/api"
 )
 
+// The labels of a registersSnapshot. See registersLabelAt for the feature levels that use them.
 const (
 	registersLabel   = "claviger/state/v5"
 	withdrawalsLabel = "claviger/state/v6"
@@ -34,17 +33,17 @@ type registersSnapshot struct {
 	_        struct{} `cbor:",toarray"`
 	Label    string
 	Governed governedSnapshot
-	Lost     uint64
-	Assured  uint64
-	Holders  uint64
-	Cells    uint64
-	Graves   uint64
+	Lost     uint64 // registers.lossEpoch
+	Assured  uint64 // registers.constraintsConfirmedEpoch
+	Holders  uint64 // number of bindings
+	Cells    uint64 // number of registers
+	Graves   uint64 // number of tombstones
 }
 
 // policyExtension holds more fields of a policy. From LevelWithdrawals on, a snapshot stores it after each policy.
 type policyExtension struct {
 	_         struct{} `cbor:",toarray"`
-	Held      bool
+	Held      bool     // Policy.floorsBindNamedBuilds
 	Withdrawn []withdrawals
 }
 
@@ -67,32 +66,31 @@ const maxQuotasSize = 8 << 10
 
 // encodeHead encodes the snapshot up to the first policy.
 func (s *registersSnapshot) encodeHead(q *quotas, l partialLists, nodes *nodesSnapshot) ([]byte, error) {
-	raw, err := api.MarshalCanonical(s)
-	if err != nil || s.Governed.State.Level < LevelQuotas {
-		return raw, err
+	level := s.Governed.State.Level
+	values := []any{s}
+	if level >= LevelQuotas {
+		values = append(values, q)
 	}
-	more, err := api.MarshalCanonical(q)
-	if raw = append(raw, more...); err != nil || s.Governed.State.Level < LevelLongLists {
-		return raw, err
+	if level >= LevelLongLists {
+		values = append(values, l)
 	}
-	more, err = api.MarshalCanonical(l)
-	if raw = append(raw, more...); err != nil || s.Governed.State.Level < LevelMoves {
-		return raw, err
+	if level >= LevelMoves {
+		values = append(values, nodes)
 	}
-	more, err = api.MarshalCanonical(nodes)
-	return append(raw, more...), err
+	return marshalSequence(values)
 }
 
-// arrayOfSeven is the first byte of a registersSnapshot. No other snapshot format begins with this byte.
+// arrayOfSeven is the CBOR head of an array with seven elements, and so the first byte of a registersSnapshot. No other
+// snapshot format begins with this byte.
 const arrayOfSeven = 0x87
 
 // Sizes of records in bytes.
 const (
-	bindingRowBytes  = 32 + 4 + 4 + 1
-	registerRowBytes = 4 + 32 + 8 + 4 + 32
-	tombstoneBytes   = 4 + 8
+	bindingRowBytes  = 32 + 4 + 4 + 1      // id, number, confirmed epoch, flags
+	registerRowBytes = 4 + 32 + 8 + 4 + 32 // binding number, name, version, epoch, digest
+	tombstoneBytes   = 4 + 8               // binding number, name prefix
 
-	maxRegisterBytes = MaxRegisterBindings*bindingRowBytes + mostRegisters*registerRowBytes + mostRemovedRegisters*tombstoneBytes
+	maxRegisterBytes = MaxRegisterBindings*bindingRowBytes + maxTotalRegisters*registerRowBytes + maxTotalRemovedRegisters*tombstoneBytes
 )
 
 func (h bindingRow) appendRecord(b []byte) []byte {
@@ -133,9 +131,15 @@ func (g tombstone) appendRecord(b []byte) []byte {
 }
 
 func parseBindingRow(b []byte) (bindingRow, error) {
-	h := bindingRow{id: [32]byte(b), number: binary.BigEndian.Uint32(b[32:]), confirmedEpoch: binary.BigEndian.Uint32(b[36:])}
 	flags := b[40]
-	h.governed, h.debug, h.dropped = flags == flagGoverned, flags&flagDebug != 0, flags&flagDropped != 0
+	h := bindingRow{
+		id:             [32]byte(b),
+		number:         binary.BigEndian.Uint32(b[32:]),
+		confirmedEpoch: binary.BigEndian.Uint32(b[36:]),
+		governed:       flags == flagGoverned,
+		debug:          flags&flagDebug != 0,
+		dropped:        flags&flagDropped != 0,
+	}
 	if !h.governed && flags&^(flagDebug|flagDropped) != 0 {
 		return h, errRegisterRows
 	}
@@ -143,7 +147,13 @@ func parseBindingRow(b []byte) (bindingRow, error) {
 }
 
 func parseRegisterRow(b []byte) (registerRow, error) {
-	c := registerRow{bindingNumber: binary.BigEndian.Uint32(b), name: [32]byte(b[4:]), version: binary.BigEndian.Uint64(b[36:]), epoch: binary.BigEndian.Uint32(b[44:]), digest: [32]byte(b[48:])}
+	c := registerRow{
+		bindingNumber: binary.BigEndian.Uint32(b),
+		name:          [32]byte(b[4:]),
+		version:       binary.BigEndian.Uint64(b[36:]),
+		epoch:         binary.BigEndian.Uint32(b[44:]),
+		digest:        [32]byte(b[48:]),
+	}
 	if c.epoch == 0 || (c.version == 0 && c.digest != [32]byte{}) {
 		return c, errRegisterRows
 	}
@@ -158,36 +168,41 @@ func parseTombstone(b []byte) (tombstone, error) {
 func writeRows[R interface{ appendRecord([]byte) []byte }](w io.Writer, all iter.Seq[R]) (written int64, err error) {
 	const piece = 64 << 10
 	b := make([]byte, 0, piece+1<<10)
-	flush := func() bool {
-		var n int
-		n, err = w.Write(b)
-		written, b = written+int64(n), b[:0]
-		return err == nil
+	flush := func() error {
+		n, err := w.Write(b)
+		written += int64(n)
+		b = b[:0]
+		return err
 	}
 	for r := range all {
-		if b = r.appendRecord(b); len(b) >= piece && !flush() {
+		b = r.appendRecord(b)
+		if len(b) < piece {
+			continue
+		}
+		if err := flush(); err != nil {
 			return written, err
 		}
 	}
 	if len(b) > 0 {
-		flush()
+		err = flush()
 	}
 	return written, err
 }
 
 func (s *registers) writeTo(w io.Writer) (int64, error) {
-	a, err := writeRows(w, s.bindings.iterateFrom([keySize]byte{}))
+	bindingBytes, err := writeRows(w, s.bindings.iterateFrom([keySize]byte{}))
 	if err != nil {
-		return a, err
+		return bindingBytes, err
 	}
-	b, err := writeRows(w, s.live.iterateFrom([keySize]byte{}))
+	liveBytes, err := writeRows(w, s.live.iterateFrom([keySize]byte{}))
 	if err != nil {
-		return a + b, err
+		return bindingBytes + liveBytes, err
 	}
-	c, err := writeRows(w, s.tombstones.iterateFrom([keySize]byte{}))
-	return a + b + c, err
+	removedBytes, err := writeRows(w, s.tombstones.iterateFrom([keySize]byte{}))
+	return bindingBytes + liveBytes + removedBytes, err
 }
 
+// readRows reads n sorted records of size bytes each.
 func readRows[R row](r io.Reader, n uint64, size int, parse func([]byte) (R, error)) (rows[R], error) {
 	b := make([]byte, size)
 	return collectSortedRows(int(n), func() (R, error) {
@@ -201,23 +216,30 @@ func readRows[R row](r io.Reader, n uint64, size int, parse func([]byte) (R, err
 
 // restoreRegisters reads the records that head announces, and refuses values that Apply cannot produce.
 func restoreRegisters(head *registersSnapshot, epoch uint64, r io.Reader) (s registers, err error) {
-	if head.Cells > mostRegisters || head.Graves > mostRemovedRegisters || head.Holders > MaxRegisterBindings {
+	if head.Cells > maxTotalRegisters || head.Graves > maxTotalRemovedRegisters || head.Holders > MaxRegisterBindings {
 		return s, ErrFull
 	}
-	if head.Lost > epoch || head.Assured > epoch || (epoch > math.MaxUint32 && head.Cells > 0) {
+	epochOverflows := epoch > math.MaxUint32 && head.Cells > 0 // a register stores its epoch in 32 bits
+	if head.Lost > epoch || head.Assured > epoch || epochOverflows {
 		return s, errors.New("registers of an epoch that is still to come")
 	}
-	s.lossEpoch, s.constraintsConfirmedEpoch = head.Lost, head.Assured
-	if s.bindings, err = readRows(r, head.Holders, bindingRowBytes, parseBindingRow); err != nil {
+	s.lossEpoch = head.Lost
+	s.constraintsConfirmedEpoch = head.Assured
+
+	s.bindings, err = readRows(r, head.Holders, bindingRowBytes, parseBindingRow)
+	if err != nil {
 		return s, err
 	}
-	if s.live, err = readRows(r, head.Cells, registerRowBytes, parseRegisterRow); err != nil {
+	s.live, err = readRows(r, head.Cells, registerRowBytes, parseRegisterRow)
+	if err != nil {
 		return s, err
 	}
-	if s.tombstones, err = readRows(r, head.Graves, tombstoneBytes, parseTombstone); err != nil {
+	s.tombstones, err = readRows(r, head.Graves, tombstoneBytes, parseTombstone)
+	if err != nil {
 		return s, err
 	}
-	return s, s.recountBindings(epoch)
+	err = s.recountBindings(epoch)
+	return s, err
 }
 
 // recountBindings counts the registers and removed names of each binding, because its record does not have these counts.
@@ -246,13 +268,13 @@ func (s *registers) recountBindings(epoch uint64) error {
 	return s.replaceBindings(sorted)
 }
 
-// replaceBindings stores the recounted bindings, and adds up their use of the room.
+// replaceBindings stores the recounted bindings, and adds up their use of the capacity.
 func (s *registers) replaceBindings(sorted []bindingRow) (err error) {
 	next := 0
 	s.bindings, err = collectSortedRows(len(sorted), func() (bindingRow, error) {
 		h := sorted[next]
 		next++
-		if h.live > MaxRegistersOf || (h.dropped && h.live+h.removed > 0) || (!h.dropped && h.live+h.removed+h.confirmedEpoch == 0) {
+		if !h.validCounts() {
 			return h, errRegisterRows
 		}
 		if !h.governed {
@@ -269,99 +291,151 @@ func (s *registers) replaceBindings(sorted []bindingRow) (err error) {
 	return err
 }
 
-// parseRegisters parses a snapshot of LevelRegisters or later.
-func parseRegisters(src *snapshotReader, level uint64) (*data, error) {
+// validCounts reports whether Apply can produce a binding with these numbers of registers and removed names.
+func (h *bindingRow) validCounts() bool {
+	if h.live > MaxRegistersOf {
+		return false
+	}
+	names := h.live + h.removed
+	if h.dropped {
+		return names == 0
+	}
+	return names+h.confirmedEpoch != 0 // a binding gets its row with its first register or its first confirmation
+}
+
+// headExtension holds the values that follow a registersSnapshot. A value is zero below the level that added it.
+type headExtension struct {
+	quotas quotas
+	lists  partialLists
+	nodes  nodesSnapshot
+}
+
+func readHeadExtension(src *snapshotReader, level uint64) (*headExtension, error) {
+	x := new(headExtension)
+	if level >= LevelQuotas {
+		if err := src.readValue(maxQuotasSize, &x.quotas); err != nil {
+			return nil, err
+		}
+	}
+	if level >= LevelLongLists {
+		if err := src.readValue(maxListsSize, &x.lists); err != nil {
+			return nil, err
+		}
+		if err := x.lists.checkRestored(); err != nil {
+			return nil, err
+		}
+	}
+	if level >= LevelMoves {
+		if err := src.readValue(maxNodesSize, &x.nodes); err != nil {
+			return nil, err
+		}
+	}
+	return x, nil
+}
+
+// restoreInto copies the values into d, and refuses those that Apply cannot produce. The rest of d must be restored first.
+func (x *headExtension) restoreInto(d *data) error {
+	x.quotas.Uses = orNil(x.quotas.Uses)
+	if err := x.quotas.checkRestored(d); err != nil {
+		return err
+	}
+	d.quotas = x.quotas
+	d.partialLists = orNil(x.lists)
+	if len(d.listsThatFitSnapshot()) != len(x.lists) {
+		return ErrFull
+	}
+	return x.nodes.restoreInto(d)
+}
+
+// readPolicy reads one policy into p, together with the values that follow it at the snapshot's feature level.
+func readPolicy(src *snapshotReader, level uint64, p *Policy) error {
+	if err := src.readValue(maxGovernedSize, p); err != nil {
+		return err
+	}
+	if level >= LevelWithdrawals {
+		var extension policyExtension
+		if err := src.readValue(maxWithdrawalsSize, &extension); err != nil {
+			return err
+		}
+		p.floorsBindNamedBuilds = extension.Held
+		p.withdrawn = orNil(extension.Withdrawn)
+	}
+	if level >= LevelDisabling {
+		if err := src.readValue(maxVersionsSize, &p.versions); err != nil {
+			return err
+		}
+		p.versions.Roots = orNil(p.versions.Roots)
+	}
+	if level >= LevelKeyRecords {
+		if err := src.readValue(boolSize, &p.nameTaken); err != nil {
+			return err
+		}
+	}
+	return checkWithdrawals(p.withdrawn)
+}
+
+// parseRegisters parses a snapshot of LevelRegisters or later. The argument known is this build's highest feature level.
+func parseRegisters(src *snapshotReader, known uint64) (*data, error) {
 	var s registersSnapshot
-	if err := src.readValue(largestState, &s); err != nil {
+	if err := src.readValue(maxStateSize, &s); err != nil {
 		return nil, err
 	}
-	if at := s.Governed.State.Level; at > level {
-		return nil, fmt.Errorf("%w: feature level %d, this build knows %d", ErrKind, at, level)
-	} else if at < LevelRegisters || s.Label != registersLabelAt(at) {
-		return nil, fmt.Errorf("label %.40q at level %d", s.Label, at)
+	level := s.Governed.State.Level
+	if level > known {
+		return nil, fmt.Errorf("%w: feature level %d, this build knows %d", ErrKind, level, known)
 	}
-	var q quotas
-	if s.Governed.State.Level >= LevelQuotas {
-		if err := src.readValue(maxQuotasSize, &q); err != nil {
-			return nil, err
-		}
+	if level < LevelRegisters || s.Label != registersLabelAt(level) {
+		return nil, fmt.Errorf("label %.40q at level %d", s.Label, level)
 	}
-	var l partialLists
-	if s.Governed.State.Level >= LevelLongLists {
-		if err := src.readValue(maxListsSize, &l); err != nil {
-			return nil, err
-		}
-		if err := l.checkRestored(); err != nil {
-			return nil, err
-		}
-	}
-	var nodes nodesSnapshot
-	if s.Governed.State.Level >= LevelMoves {
-		if err := src.readValue(maxNodesSize, &nodes); err != nil {
-			return nil, err
-		}
-	}
-	d, err := s.Governed.restoreState(func(p *Policy) error {
-		if err := src.readValue(maxGovernedSize, p); err != nil || s.Governed.State.Level < LevelWithdrawals {
-			return err
-		}
-		var more policyExtension
-		if err := src.readValue(maxWithdrawalsSize, &more); err != nil {
-			return err
-		}
-		p.floorsBindNamedBuilds, p.withdrawn = more.Held, orNil(more.Withdrawn)
-		if s.Governed.State.Level >= LevelDisabling {
-			if err := src.readValue(maxVersionsSize, &p.versions); err != nil {
-				return err
-			}
-			p.versions.Roots = orNil(p.versions.Roots)
-		}
-		if s.Governed.State.Level >= LevelKeyRecords {
-			if err := src.readValue(1, &p.nameTaken); err != nil {
-				return err
-			}
-		}
-		return checkWithdrawals(p.withdrawn)
-	})
+	extension, err := readHeadExtension(src, level)
 	if err != nil {
 		return nil, err
 	}
-	if d.registers, err = restoreRegisters(&s, d.epoch, src); err != nil {
+
+	d, err := s.Governed.restoreState(func(p *Policy) error { return readPolicy(src, level, p) })
+	if err != nil {
 		return nil, err
 	}
-	if err := d.registers.checkLevel(s.Governed.State.Level); err != nil {
+	if err := d.restoreSectionsAfterPolicies(&s, src); err != nil {
 		return nil, err
+	}
+	if err := extension.restoreInto(d); err != nil {
+		return nil, err
+	}
+
+	// Encoding the state again must give the same head. That proves that no field was ignored.
+	head, err := s.encodeHead(&extension.quotas, extension.lists, &extension.nodes)
+	if err != nil {
+		return nil, err
+	}
+	reencoded, err := d.encodeSnapshotHead()
+	if err != nil {
+		return d, err
+	}
+	if !bytes.Equal(head, reencoded) {
+		return d, errExtraData
+	}
+	return d, nil
+}
+
+// restoreSectionsAfterPolicies reads the registers, the holds, the secrets and the AWS switch, with which the snapshot must end.
+func (d *data) restoreSectionsAfterPolicies(head *registersSnapshot, src *snapshotReader) error {
+	var err error
+	d.registers, err = restoreRegisters(head, d.epoch, src)
+	if err != nil {
+		return err
+	}
+	if err := d.registers.checkLevel(d.level); err != nil {
+		return err
 	}
 	if err := d.restoreHolds(src); err != nil {
-		return nil, err
+		return err
 	}
 	if err := d.restoreSecrets(src); err != nil {
-		return nil, err
+		return err
 	}
 	if err := d.restoreAWS(src); err != nil {
-		return nil, err
+		return err
 	}
-	if err := src.expectEOF(); err != nil {
-		return nil, err
-	}
-	q.Uses = orNil(q.Uses)
-	if err := q.checkRestored(d); err != nil {
-		return nil, err
-	}
-	d.quotas, d.partialLists = q, orNil(l)
-	if len(d.keptLists()) != len(l) {
-		return nil, ErrFull
-	}
-	if err := nodes.restoreInto(d); err != nil {
-		return nil, err
-	}
-	said, err := s.encodeHead(&q, l, &nodes)
-	if err != nil {
-		return nil, err
-	}
-	again, err := d.encodeSnapshotHead()
-	if err == nil && !bytes.Equal(said, again) {
-		err = errExtraData
-	}
-	return d, err
+	return src.expectEOF()
 }

@@ -5,8 +5,8 @@ import (
 	"fmt"
 )
 
-// Releases records releases that arrived together. They are checked in order, each like a single Release or ReleaseGoverned. Each
-// release has its own result, so a refused release does not affect the others.
+// Releases records key releases that arrived together. They are checked in order, each like a single Release or
+// ReleaseGoverned. Each release has its own result, so a refused release does not affect the others.
 type Releases struct {
 	_         struct{}   `cbor:",toarray"`
 	Decisions []Decision // 1 to MaxReleases, distinct
@@ -28,8 +28,8 @@ type DecidedLeaf struct {
 	Leaf     [32]byte // api.Commitment
 }
 
-// MaxReleases is the largest number of releases in one entry. A full entry fits into MaxEntry bytes, even if each release has its
-// own decision. With the longer measurements of AWS's instances, only 200 such releases fit.
+// MaxReleases is the largest number of releases in one entry. A full entry fits into MaxEntry bytes, even if each release has
+// its own decision. The exception is EC2 instances, whose measurements are longer: only 200 of their releases fit in that case.
 const MaxReleases = 224
 
 // ReleasedTogether is the result of Releases.
@@ -72,7 +72,9 @@ func Join(e Entry) (j Joining, err error) {
 		j.setRelease(e)
 	case *ReleaseGoverned:
 		j.setRelease(&e.Release)
-		j.decision.Basis.Policy, j.decision.Basis.Last, j.decision.Use = e.Policy, e.Last, e.Use
+		j.decision.Basis.Policy = e.Policy
+		j.decision.Basis.Last = e.Last
+		j.decision.Use = e.Use
 	default:
 		return j, fmt.Errorf("%w: %T is not a release", ErrEntry, e)
 	}
@@ -84,8 +86,15 @@ func Join(e Entry) (j Joining, err error) {
 
 func (j *Joining) setRelease(e *Release) {
 	j.leaf = e.Leaf
-	j.decision = Decision{Generation: e.Generation, Basis: Basis{
-		Epoch: e.Epoch, NodePolicy: e.NodePolicy, CollateralKey: e.CollateralKey, CollateralVersion: e.CollateralVersion}}
+	j.decision = Decision{
+		Generation: e.Generation,
+		Basis: Basis{
+			Epoch:             e.Epoch,
+			NodePolicy:        e.NodePolicy,
+			CollateralKey:     e.CollateralKey,
+			CollateralVersion: e.CollateralVersion,
+		},
+	}
 }
 
 // Together combines releases into one entry, and keeps their order.
@@ -166,42 +175,54 @@ func (d *data) checkDecisionCurrent(by *Decision) error {
 			return err
 		}
 	}
-	return d.checkReleaseCurrent(&Release{Epoch: b.Epoch, Generation: by.Generation, NodePolicy: b.NodePolicy,
-		CollateralKey: b.CollateralKey, CollateralVersion: b.CollateralVersion})
+	return d.checkReleaseCurrent(&Release{
+		Epoch:             b.Epoch,
+		Generation:        by.Generation,
+		NodePolicy:        b.NodePolicy,
+		CollateralKey:     b.CollateralKey,
+		CollateralVersion: b.CollateralVersion,
+	})
 }
 
-// recordReleases records the releases whose decisions are still current. Its last argument limits the number of releases that have
-// no policy. Each decision is checked only once, because a release cannot invalidate a decision.
-func (d *data) recordReleases(e *Releases, constraints uint64) ReleasedTogether {
-	void := make([]error, len(e.Decisions))
+// recordReleases records the releases whose decisions are still current. It accepts at most quotaLeft releases for inline
+// constraints. Each decision is checked only once, because a release cannot invalidate a decision.
+func (d *data) recordReleases(e *Releases, quotaLeft uint64) ReleasedTogether {
+	decisionErrs := make([]error, len(e.Decisions))
 	for i := range e.Decisions {
-		void[i] = d.checkDecisionCurrent(&e.Decisions[i])
+		decisionErrs[i] = d.checkDecisionCurrent(&e.Decisions[i])
 	}
-	out := ReleasedTogether{Results: make([]ReleaseResult, len(e.Leaves)), logBefore: frontier{size: d.log.size, peaks: d.log.peaks},
-		leaves: make([][32]byte, 0, len(e.Leaves))}
+
+	out := ReleasedTogether{
+		Results:   make([]ReleaseResult, len(e.Leaves)),
+		logBefore: frontier{size: d.log.size, peaks: d.log.peaks},
+		leaves:    make([][32]byte, 0, len(e.Leaves)),
+	}
 	for i := range e.Leaves {
-		r, by := &out.Results[i], &e.Decisions[e.Leaves[i].Decision]
+		release := &e.Leaves[i]
+		decision := &e.Decisions[release.Decision]
+		result := &out.Results[i]
 		index := d.log.size + uint64(len(out.leaves))
-		r.Err = void[e.Leaves[i].Decision]
 		switch {
-		case r.Err != nil:
+		case decisionErrs[release.Decision] != nil:
+			result.Err = decisionErrs[release.Decision]
 		case index >= maxLeaves:
-			r.Err = ErrFull
-		case by.hasPolicy():
-		case constraints == 0:
-			r.Err = ErrQuota
-		default:
-			constraints--
+			result.Err = ErrFull
+		case !decision.hasPolicy() && quotaLeft == 0:
+			result.Err = ErrQuota
 		}
-		if r.Err != nil {
+		if result.Err != nil {
 			continue
 		}
-		r.Index = index
-		out.leaves = append(out.leaves, e.Leaves[i].Leaf)
-		if by.hasPolicy() {
-			d.noteUse(by.Basis.Policy, by.Use)
+
+		result.Index = index
+		out.leaves = append(out.leaves, release.Leaf)
+		if decision.hasPolicy() {
+			d.noteUse(decision.Basis.Policy, decision.Use)
+		} else {
+			quotaLeft--
 		}
 	}
+
 	d.log = d.log.withLeaves(out.leaves)
 	out.Head = Head{d.log.size, d.log.root()}
 	return out

@@ -11,12 +11,12 @@ import (
 // ErrRollout means that the waiting node policy cannot come into force.
 var ErrRollout = errors.New("state: the update of the nodes is not complete")
 
-// BeginRollout begins an update of the nodes. It carries two node policies. The first (Operate) allows the new build, and takes
-// effect at once. The second (Then) shuts the old build out, and waits for FinishRollout.
+// BeginRollout begins an update of the nodes. It carries two node policies. The first (Operate) allows the new build, and
+// takes effect at once. The second (Then) revokes the old build, and waits for FinishRollout.
 //
-// Clients trust only policies that operators have signed, so the second policy is a complete signed statement too. It has the
-// same sequence number as the first statement, and the first policy's version as its parent. An Operate entry never accepts that
-// combination, so nobody can submit the second policy early.
+// Clients trust only policies that operators have signed, so the second policy is a complete signed statement too. It has
+// the same sequence number as the first statement, and the first policy's version as its parent. An Operate entry never
+// accepts that combination, so nobody can submit the second policy early.
 type BeginRollout struct {
 	_       struct{} `cbor:",toarray"`
 	Operate Operate
@@ -68,18 +68,28 @@ func (d *data) beginRollout(e *BeginRollout) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	mandate, err := api.NextMandate(next.mandate, &api.SignedAdmin{Statement: e.Then.Statement, Approvals: e.Then.Approvals})
-	if err == nil {
-		next.rollout, err = next.verifyRollout(mandate)
-	}
-	if err == nil && next.nodePolicyVersion == d.nodePolicyVersion {
-		err = errors.New("the first statement is not a node policy")
-	}
-	if err != nil {
+	if err := next.storeRollout(&e.Then, d.nodePolicyVersion); err != nil {
 		return nil, fmt.Errorf("%w: the follow-up policy: %w", ErrStatement, err)
 	}
 	*d = next
 	return result, nil
+}
+
+// storeRollout verifies and stores the second statement of a BeginRollout. The argument versionBefore is the version of the
+// node policy before the first statement.
+func (d *data) storeRollout(then *Operate, versionBefore uint64) error {
+	mandate, err := api.NextMandate(d.mandate, &api.SignedAdmin{Statement: then.Statement, Approvals: then.Approvals})
+	if err != nil {
+		return err
+	}
+	d.rollout, err = d.verifyRollout(mandate)
+	if err != nil {
+		return err
+	}
+	if d.nodePolicyVersion == versionBefore {
+		return errors.New("the first statement is not a node policy")
+	}
+	return nil
 }
 
 // verifyRollout verifies the operators' signatures for the node policy that will follow the current policy. The new policy can
@@ -89,7 +99,7 @@ func (d *data) verifyRollout(mandate []byte) (rollout, error) {
 	if err != nil {
 		return rollout{}, err
 	}
-	now, err := api.ParseNodePolicy(m, d.clusterID, d.mandate)
+	current, err := api.ParseNodePolicy(m, d.clusterID, d.mandate)
 	if err != nil {
 		return rollout{}, err
 	}
@@ -97,14 +107,17 @@ func (d *data) verifyRollout(mandate []byte) (rollout, error) {
 	if err != nil {
 		return rollout{}, err
 	}
+
 	p := then.Policy
-	switch {
-	case p.Epoch != now.Epoch || p.Sequence != now.Sequence || p.Version != now.Version+1 || !then.Operators.Equal(&d.operators):
+	followsCurrent := p.Epoch == current.Epoch && p.Sequence == current.Sequence && p.Version == current.Version+1
+	if !followsCurrent || !then.Operators.Equal(&d.operators) {
 		return rollout{}, errors.New("it was not signed to follow this policy")
-	case len(p.Constraints) >= len(d.nodeConstraints) || slices.ContainsFunc(p.Constraints, func(c string) bool { return !slices.Contains(d.nodeConstraints, c) }):
+	}
+	addsConstraint := slices.ContainsFunc(p.Constraints, func(c string) bool { return !slices.Contains(d.nodeConstraints, c) })
+	if addsConstraint || len(p.Constraints) >= len(d.nodeConstraints) {
 		return rollout{}, errors.New("it must remove a constraint, and add none")
 	}
-	return rollout{mandate, p.Constraints}, nil
+	return rollout{mandate: mandate, constraints: p.Constraints}, nil
 }
 
 func (d *data) finishRollout(e *FinishRollout) (any, error) {
@@ -118,7 +131,9 @@ func (d *data) finishRollout(e *FinishRollout) (any, error) {
 	case !slices.EqualFunc(d.members, e.Checked, func(m Member, id [32]byte) bool { return m.ServerID == id }):
 		return nil, fmt.Errorf("%w: the members have changed since the decision", ErrRollout)
 	}
-	d.nodePolicyVersion, d.nodeConstraints, d.mandate = d.nodePolicyVersion+1, d.rollout.constraints, d.rollout.mandate
+	d.nodePolicyVersion++
+	d.nodeConstraints = d.rollout.constraints
+	d.mandate = d.rollout.mandate
 	d.rollout = rollout{}
 	d.adminSequence++
 	return RolloutFinished{d.nodePolicyVersion}, nil

@@ -116,14 +116,14 @@ func TestRoomForRegisters(t *testing.T) {
 	if err := swaps(4, 0, true); !errors.Is(err, ErrNoRoom) {
 		t.Errorf("a policy, where policies have all: %v", err)
 	}
-	s.constraintUse.registers, s.live.count = MaxRegisters/2-1, mostRegisters-1
-	if err := swaps(5, 0, false); err != nil || s.live.count != mostRegisters {
+	s.constraintUse.registers, s.live.count = MaxRegisters/2-1, maxTotalRegisters-1
+	if err := swaps(5, 0, false); err != nil || s.live.count != maxTotalRegisters {
 		t.Errorf("the last of the half: %v", err)
 	}
 	if err := swaps(6, 0, false); !errors.Is(err, ErrNoRoom) {
 		t.Errorf("one more than there can be: %v", err)
 	}
-	for n, want := range map[uint64]error{mostRegisters: errRegisterRows, mostRegisters + 1: ErrFull} { // no rows follow
+	for n, want := range map[uint64]error{maxTotalRegisters: errRegisterRows, maxTotalRegisters + 1: ErrFull} { // no rows follow
 		if _, err := restoreRegisters(&registersSnapshot{Cells: n}, 1, bytes.NewReader(nil)); !errors.Is(err, want) {
 			t.Errorf("a snapshot of %d registers: %v, want %v", n, err, want)
 		}

@@ -8,12 +8,12 @@ import (
 // MaxGenerations bounds the root generations of a cluster.
 const MaxGenerations = 256
 
-// CommitRoots permanently records which root belongs to each generation. The state holds only the id of a root, and never the
-// root itself. The id is derived from the root, and reveals nothing about it (kds.Secrets.GenerationIDs). Generation numbers
-// alone cannot tell roots apart, because two recoveries from the same old state make the same number.
+// CommitRoots permanently records which root secret belongs to each generation. The state holds only the id of a root, and
+// never the root itself. The id is derived from the root, and reveals nothing about it (kds.Secrets.GenerationIDs).
+// Generation numbers alone cannot distinguish roots, because two recoveries from the same old state use the same number.
 //
-// The entry comes before the first admission of an epoch. In a cluster that was founded below LevelRoots, it comes when the
-// cluster reaches that level.
+// The entry comes before the first admission of an epoch. In a cluster that was bootstrapped below LevelRoots, it comes when
+// the cluster reaches that level.
 type CommitRoots struct {
 	_     struct{} `cbor:",toarray"`
 	Epoch uint64
@@ -62,8 +62,8 @@ func (d *data) commitRootIDs(e *CommitRoots) (any, error) {
 	return Committed{d.generation}, nil
 }
 
-// lacksRootID reports whether a generation has no id yet, although the feature level requires ids. Until the id is committed, no
+// missesRootID reports whether a generation has no id yet, although the feature level requires ids. Until the id is committed, no
 // node gets the roots and no key is released.
-func (d *data) lacksRootID() bool {
+func (d *data) missesRootID() bool {
 	return d.level >= LevelRoots && uint64(len(d.rootIDs)) < d.generation
 }

@@ -19,15 +19,24 @@ const maxRowsPerLeaf = 48
 type rows[R row] struct {
 	leaves         tree // of []R, by the lowest key that belongs in the leaf
 	count          int
-	unsharedLeaves map[*R]bool // leaves that were made since beginBatch, by their first row
+	unsharedLeaves map[*R]bool // leaves that were made since beginBatch and may change in place, by their first row
 }
 
-// See tree.beginBatch.
-func (s *rows[R]) beginBatch() { s.leaves.beginBatch(); s.unsharedLeaves = map[*R]bool{} }
-func (s *rows[R]) endBatch()   { s.leaves.endBatch(); s.unsharedLeaves = nil }
+// beginBatch makes the changes until endBatch cheaper: see tree.beginBatch.
+func (s *rows[R]) beginBatch() {
+	s.leaves.beginBatch()
+	s.unsharedLeaves = map[*R]bool{}
+}
 
+func (s *rows[R]) endBatch() {
+	s.leaves.endBatch()
+	s.unsharedLeaves = nil
+}
+
+// putLeaf stores a newly allocated leaf under the key where.
 func (s *rows[R]) putLeaf(where []byte, leaf []R) {
-	if s.leaves.put(where, leaf); s.unsharedLeaves != nil {
+	s.leaves.put(where, leaf)
+	if s.unsharedLeaves != nil {
 		s.unsharedLeaves[&leaf[0]] = true
 	}
 }
@@ -70,11 +79,14 @@ func (s *rows[R]) put(r R) {
 		leaf = slices.Clone(leaf)
 		leaf[at] = r
 	} else {
-		next := make([]R, 0, len(leaf)+1)
-		leaf = append(append(append(next, leaf[:at]...), r), leaf[at:]...)
+		grown := make([]R, len(leaf)+1)
+		copy(grown, leaf[:at])
+		grown[at] = r
+		copy(grown[at+1:], leaf[at:])
+		leaf = grown
 		s.count++
 	}
-	if len(leaf) > maxRowsPerLeaf {
+	if len(leaf) > maxRowsPerLeaf { // split the leaf
 		half := len(leaf) / 2
 		s.putLeaf(where, slices.Clone(leaf[:half]))
 		leaf = slices.Clone(leaf[half:])
@@ -110,21 +122,23 @@ func (s *rows[R]) iterateFrom(k [keySize]byte) iter.Seq[R] {
 // collectSortedRows builds rows from n calls of next. It returns errOrder unless the keys are strictly increasing.
 func collectSortedRows[R row](n int, next func() (R, error)) (s rows[R], err error) {
 	var last [keySize]byte
-	where := make([]byte, keySize)
+	where := make([]byte, keySize) // the first leaf is stored under the lowest possible key
 	if n > 0 {
 		s.beginBatch()
 	}
 	for s.count < n {
 		leaf := make([]R, min(n-s.count, maxRowsPerLeaf))
 		for i := range leaf {
-			if leaf[i], err = next(); err != nil {
+			leaf[i], err = next()
+			if err != nil {
 				return rows[R]{}, err
 			}
 			k := leaf[i].key()
 			if s.count+i > 0 && bytes.Compare(last[:], k[:]) >= 0 {
 				return rows[R]{}, errOrder
 			}
-			if last = k; i == 0 && s.count > 0 {
+			last = k
+			if i == 0 && s.count > 0 {
 				where = bytes.Clone(k[:])
 			}
 		}

@@ -19,8 +19,8 @@ const LevelSecrets = 14
 const kindPutSecret = 61
 
 const (
-	secretsRoom    = api.MaxSecretQuota // bytes of all teams together
-	secretOverhead = 128                // bytes charged for a secret besides its name, ciphertext and writers
+	secretsCapacity = api.MaxSecretQuota // bytes of all teams together
+	secretOverhead  = 128                // bytes charged for a secret besides its name, ciphertext and writers
 )
 
 // Reasons why a secret is not written.
@@ -99,9 +99,9 @@ func (s *secrets) replaceSecret(team string, old, next *Secret) {
 	s.usedBytes += next.size() - old.size()
 }
 
-// checkQuota checks a write against the team's quota, and against secretsRoom. The team's quota applies only if the value is new or
-// grows, so that a team with a full quota can still change a password. If such a write has more signers than the last one, their
-// hashes may exceed the team's quota.
+// checkQuota checks a write against the team's quota, and against secretsCapacity. The team's quota applies only if the value
+// is new or grows, so that a team with a full quota can still change a password. If such a write has more signers than the
+// last one, the hashes of their keys may take the team over its quota.
 func (s *secrets) checkQuota(team *api.TeamRights, old, next *Secret) error {
 	grows := old == nil || len(next.Ciphertext) > len(old.Ciphertext)
 	if used := s.usedBy(team.Name); grows && used+next.size()-old.size() > team.SecretQuota {
@@ -109,8 +109,9 @@ func (s *secrets) checkQuota(team *api.TeamRights, old, next *Secret) error {
 			"or ask the operators to raise the quota with 'claviger cluster rights'",
 			ErrSecretQuota, team.Name, used, team.SecretQuota)
 	}
-	if s.usedBytes+next.size()-old.size() > secretsRoom {
-		return fmt.Errorf("%w: the secrets of all teams have %d bytes, and the cluster's limit is %d", ErrSecretQuota, s.usedBytes, secretsRoom)
+	if s.usedBytes+next.size()-old.size() > secretsCapacity {
+		return fmt.Errorf("%w: the secrets of all teams have %d bytes, and the cluster's limit is %d",
+			ErrSecretQuota, s.usedBytes, secretsCapacity)
 	}
 	return nil
 }
@@ -120,17 +121,17 @@ func (d *data) putSecret(e *PutSecret) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	old, newest := d.secrets.rows.get(p.ID, next.Name), uint64(0)
+	old := d.secrets.rows.get(p.ID, next.Name)
+	var newest uint64
 	if old != nil {
 		newest = old.Version
 	}
 	switch {
-	case newest == next.Version && old.Epoch == next.Epoch && old.Format == next.Format && old.Salt == next.Salt && bytes.Equal(old.Ciphertext, next.Ciphertext):
+	case old != nil && old.sameWrite(next):
 		return StoredSecret{Secret: old}, nil // a retry of a write that has succeeded
 	case next.Version != newest+1:
 		return nil, fmt.Errorf("%w: it is at version %d, and the statement is for %d", ErrSecretVersion, newest, next.Version)
-	case next.Deleted() && (old == nil || old.Deleted()) && (d.secretsConfirmed(p.ID) || (old != nil && old.Epoch >= d.secrets.lossEpoch)):
-		// After a recovery that lost entries, a writer may delete a missing secret once, because a lost write may have created it.
+	case next.Deleted() && !d.secretMayExist(p, old):
 		return nil, fmt.Errorf("%w: %s has no secret %s", ErrStatement, p.Name, next.Name)
 	}
 	team := d.rightsOf(p.teamName())
@@ -139,6 +140,23 @@ func (d *data) putSecret(e *PutSecret) (any, error) {
 	}
 	d.secrets.replaceSecret(team.Name, old, next)
 	return StoredSecret{Secret: next, Changed: true}, nil
+}
+
+// sameWrite reports whether two secrets with the same name come from the same write.
+func (s *Secret) sameWrite(o *Secret) bool {
+	sameVersion := s.Version == o.Version && s.Epoch == o.Epoch
+	sameContent := s.Format == o.Format && s.Salt == o.Salt && bytes.Equal(s.Ciphertext, o.Ciphertext)
+	return sameVersion && sameContent
+}
+
+// secretMayExist reports whether there may be a secret to delete. The argument stored is its newest version, or nil. After a
+// recovery that lost entries, a writer may delete a missing secret once, because a lost write may have created it.
+func (d *data) secretMayExist(p *Policy, stored *Secret) bool {
+	if stored != nil && !stored.Deleted() {
+		return true
+	}
+	deletedSinceLoss := stored != nil && stored.Epoch >= d.secrets.lossEpoch
+	return !deletedSinceLoss && !d.secretsConfirmed(p.ID)
 }
 
 // verifySecretWrite verifies an entry, and returns the new version of the secret. The policy's writers must have signed the entry
@@ -158,7 +176,7 @@ func (d *data) verifySecretWrite(e *PutSecret) (*Secret, *Policy, error) {
 		return nil, nil, ErrEpoch
 	case e.Signed.Time < d.timeFloorUnix || !s.Open(time.Unix(e.Signed.Time, 0)):
 		return nil, nil, fmt.Errorf("%w: its expiry date is %s", ErrExpired, s.Expires)
-	case s.Delete && len(e.Ciphertext) > 0, !s.Delete && (len(e.Ciphertext) < api.SecretOverhead || sha256.Sum256(e.Ciphertext) != s.Ciphertext):
+	case !ciphertextMatches(s, e.Ciphertext):
 		return nil, nil, fmt.Errorf("%w: it was signed for another ciphertext", ErrStatement)
 	}
 	signers, err := e.Signed.verifySignatures()
@@ -169,11 +187,22 @@ func (d *data) verifySecretWrite(e *PutSecret) (*Secret, *Policy, error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	next := &Secret{Policy: p.ID, Name: s.Secret, Version: s.Version, Epoch: d.epoch, Generation: d.generation, Time: e.Signed.Time,
-		Format: s.Format, Salt: s.Salt, Ciphertext: orNil(e.Ciphertext)}
+
+	next := &Secret{
+		Policy:     p.ID,
+		Name:       s.Secret,
+		Version:    s.Version,
+		Epoch:      d.epoch,
+		Generation: d.generation,
+		Time:       e.Signed.Time,
+		Format:     s.Format,
+		Salt:       s.Salt,
+		Ciphertext: orNil(e.Ciphertext),
+	}
 	keys := make([][]byte, len(signers))
 	for i, by := range signers {
-		keys[i], next.Writers = by.key, append(next.Writers, sha256.Sum256(by.key))
+		keys[i] = by.key
+		next.Writers = append(next.Writers, sha256.Sum256(by.key))
 	}
 	if err := document.MayWrite(keys); err != nil {
 		return nil, nil, fmt.Errorf("%w: %w", ErrApprover, err)
@@ -181,17 +210,28 @@ func (d *data) verifySecretWrite(e *PutSecret) (*Secret, *Policy, error) {
 	return next, p, nil
 }
 
-// secretsConfirmed reports whether the approvers have confirmed a policy's registers since the last recovery that lost entries. A
-// new write confirms nothing, because the same recovery may have lost a statement that shut a build out.
+// ciphertextMatches reports whether the statement was signed for this ciphertext. A deletion has none.
+func ciphertextMatches(s *govern.SecretStatement, ciphertext []byte) bool {
+	if s.Delete {
+		return len(ciphertext) == 0
+	}
+	return len(ciphertext) >= api.SecretOverhead && sha256.Sum256(ciphertext) == s.Ciphertext
+}
+
+// secretsConfirmed reports whether the approvers have confirmed a policy's registers since the last recovery that lost
+// entries. A new write confirms nothing, because the same recovery may have lost a statement that revoked a build.
 func (d *data) secretsConfirmed(policy [32]byte) bool {
 	if d.secrets.lossEpoch == 0 {
 		return true
 	}
 	for _, realm := range []derive.Realm{derive.Hardware, derive.Simulated} { // a cluster has registers in one of them only
-		if binding, err := derive.Registers(realm, derive.Policy(policy)); err == nil {
-			if h, _ := d.registers.findBinding(binding, true); d.registers.lastConfirmedEpoch(&h) >= d.secrets.lossEpoch {
-				return true
-			}
+		binding, err := derive.Registers(realm, derive.Policy(policy))
+		if err != nil {
+			continue
+		}
+		h, _ := d.registers.findBinding(binding, true)
+		if d.registers.lastConfirmedEpoch(&h) >= d.secrets.lossEpoch {
+			return true
 		}
 	}
 	return false
@@ -222,15 +262,16 @@ func (m *Machine) Secrets(p *Policy, after string, limit int) (page SecretPage) 
 		}
 		page.Secrets = append(page.Secrets, s)
 	}
-	if page.Used = d.secrets.usedBy(p.teamName()); !d.secretsConfirmed(p.ID) {
+	page.Used = d.secrets.usedBy(p.teamName())
+	if !d.secretsConfirmed(p.ID) {
 		page.Doubt = d.secrets.lossEpoch
 	}
 	return page
 }
 
-// SecretBytes returns how much of the room for secrets all teams use.
+// SecretBytes returns how many bytes the secrets of all teams use, and how many they may use.
 func (m *Machine) SecretBytes() (used, room uint64) {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
-	return m.data.secrets.usedBytes, secretsRoom
+	return m.data.secrets.usedBytes, secretsCapacity
 }

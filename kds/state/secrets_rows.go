@@ -47,10 +47,12 @@ func (s *secretRows) put(row *Secret) {
 	} else {
 		s.count++
 	}
-	if leaf = slices.Concat(leaf[:at], []*Secret{row}, rest); len(leaf) > maxRowsPerLeaf {
+	leaf = slices.Concat(leaf[:at], []*Secret{row}, rest)
+	if len(leaf) > maxRowsPerLeaf { // split the leaf
 		half := len(leaf) / 2
 		s.leaves.put(where, slices.Clone(leaf[:half]))
-		where, leaf = secretKey(leaf[half].Policy, leaf[half].Name), slices.Clone(leaf[half:])
+		leaf = slices.Clone(leaf[half:])
+		where = secretKey(leaf[0].Policy, leaf[0].Name)
 	}
 	s.leaves.put(where, leaf)
 }

@@ -10,9 +10,9 @@ import (
 )
 
 // Size limits, in bytes, for the secrets section of a snapshot and for the values in it. A secret is charged at least its
-// encoded size, so all secrets fit into secretsRoom.
+// encoded size, so the encoded secrets take at most secretsCapacity.
 const (
-	maxSecretsSize = maxSecretsHead + MaxTeams*maxRightsValue + secretsRoom
+	maxSecretsSize = maxSecretsHead + MaxTeams*maxRightsValue + secretsCapacity
 	maxSecretsHead = 8 << 10
 	maxRightsValue = 64 + api.MaxTeamDomains*256
 	maxSecretValue = api.MaxSecret + 1<<10
@@ -23,9 +23,10 @@ var errSecretRows = errors.New("the secrets, rights or clocks are inconsistent w
 // secretsSnapshot is the header of the secrets section, which exists from LevelSecrets on. The order in a snapshot is: holds,
 // this header, sorted rights, sorted secrets.
 type secretsSnapshot struct {
-	_                     struct{} `cbor:",toarray"`
-	Authority             authority
-	Lost, Rights, Secrets uint64
+	_               struct{} `cbor:",toarray"`
+	Authority       authority
+	Lost            uint64 // the epoch of the last recovery that lost entries
+	Rights, Secrets uint64 // how many of each follow
 }
 
 func (d *data) writeSecrets(w io.Writer) (int64, error) {
@@ -33,7 +34,12 @@ func (d *data) writeSecrets(w io.Writer) (int64, error) {
 		return 0, nil
 	}
 	out := newValueWriter(w)
-	out.write(secretsSnapshot{Authority: d.authority, Lost: d.secrets.lossEpoch, Rights: uint64(d.teamRights.len()), Secrets: uint64(d.secrets.rows.count)})
+	out.write(secretsSnapshot{
+		Authority: d.authority,
+		Lost:      d.secrets.lossEpoch,
+		Rights:    uint64(d.teamRights.len()),
+		Secrets:   uint64(d.secrets.rows.count),
+	})
 	for _, r := range d.teamRights.iterateFrom(nil) {
 		out.write(r)
 	}
@@ -53,48 +59,84 @@ func (d *data) restoreSecrets(src *snapshotReader) error {
 	if err := src.readValue(maxSecretsHead, &head); err != nil {
 		return err
 	}
-	d.authority, d.secrets.lossEpoch = head.Authority, head.Lost
-	if d.authority.Clocks = orNil(d.authority.Clocks); head.Lost > d.epoch {
+	if head.Lost > d.epoch {
 		return errSecretRows
 	}
+	d.secrets.lossEpoch = head.Lost
+	d.authority = head.Authority
+	d.authority.Clocks = orNil(d.authority.Clocks)
 	if err := d.authority.checkRestored(d); err != nil {
 		return err
 	}
-	var team string
-	for range head.Rights {
+	if err := d.restoreTeamRights(src, head.Rights); err != nil {
+		return err
+	}
+	return d.restoreSecretRows(src, head.Secrets)
+}
+
+// restoreTeamRights reads the rights of n teams, which must be sorted by name.
+func (d *data) restoreTeamRights(src *snapshotReader, n uint64) error {
+	var lastName string
+	for range n {
 		r := new(api.TeamRights)
 		if err := src.readValue(maxRightsValue, r); err != nil {
 			return err
 		}
-		if r.Name <= team || r.Check() != nil || d.setRights(r) != nil {
+		if r.Name <= lastName || r.Check() != nil {
 			return errSecretRows
 		}
-		team = r.Name
+		if err := d.setRights(r); err != nil {
+			return errSecretRows
+		}
+		lastName = r.Name
 	}
-	var last []byte
-	for range head.Secrets {
+	return nil
+}
+
+// restoreSecretRows reads n secrets, which must be sorted by policy and name.
+func (d *data) restoreSecretRows(src *snapshotReader, n uint64) error {
+	var lastKey []byte
+	for range n {
 		s := new(Secret)
 		if err := src.readValue(maxSecretValue, s); err != nil {
 			return err
 		}
 		p, known := d.policies.get(s.Policy)
 		key := secretKey(s.Policy, s.Name)
-		if !known || bytes.Compare(last, key) >= 0 || !d.validRestoredSecret(s) {
+		if !known || bytes.Compare(lastKey, key) >= 0 || !d.validRestoredSecret(s) {
 			return errSecretRows
 		}
-		last, s.Ciphertext = key, orNil(s.Ciphertext)
-		if d.secrets.replaceSecret(p.teamName(), nil, s); d.secrets.usedBytes > secretsRoom {
+		lastKey = key
+
+		s.Ciphertext = orNil(s.Ciphertext)
+		d.secrets.replaceSecret(p.teamName(), nil, s)
+		if d.secrets.usedBytes > secretsCapacity {
 			return ErrFull
 		}
 	}
 	return nil
 }
 
+// validRestoredSecret reports whether Apply could have produced a secret that was read from a snapshot.
 func (d *data) validRestoredSecret(s *Secret) bool {
-	stored := (s.Format == api.SecretBytes || s.Format == api.SecretFields) && s.Salt != [32]byte{} &&
-		len(s.Ciphertext) >= api.SecretOverhead && len(s.Ciphertext) <= api.MaxSecret+api.SecretOverhead
-	deleted := s.Deleted() && s.Salt == [32]byte{} && len(s.Ciphertext) == 0
-	return (stored || deleted) && api.CheckSecretName(s.Name) == nil && s.Version > 0 && s.Time > 0 && s.Time <= maxUnix &&
-		s.Epoch > 0 && s.Epoch <= d.epoch && s.Generation > 0 && s.Generation <= d.generation &&
-		len(s.Writers) > 0 && len(s.Writers) <= govern.MaxApprovers
+	switch {
+	case api.CheckSecretName(s.Name) != nil || s.Version == 0:
+		return false
+	case s.Time <= 0 || s.Time > maxUnix:
+		return false
+	case s.Epoch == 0 || s.Epoch > d.epoch:
+		return false
+	case s.Generation == 0 || s.Generation > d.generation:
+		return false
+	case len(s.Writers) == 0 || len(s.Writers) > govern.MaxApprovers:
+		return false
+	}
+
+	hasSalt := s.Salt != [32]byte{}
+	if s.Deleted() {
+		return !hasSalt && len(s.Ciphertext) == 0
+	}
+	knownFormat := s.Format == api.SecretBytes || s.Format == api.SecretFields
+	validLength := len(s.Ciphertext) >= api.SecretOverhead && len(s.Ciphertext) <= api.MaxSecret+api.SecretOverhead
+	return knownFormat && hasSalt && validLength
 }

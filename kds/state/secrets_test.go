@@ -71,7 +71,7 @@ func TestSecretsInSnapshotsAndRecoveries(t *testing.T) {
 func TestAllTeamsShareTheRoomForSecrets(t *testing.T) {
 	t.Parallel()
 	m := governed(t)
-	m.data.secrets.usedBytes = secretsRoom - 100
+	m.data.secrets.usedBytes = secretsCapacity - 100
 	rejected(t, "a secret in a full cluster", m, secretEntry(t, m, "db", 8), ErrSecretQuota)
 }
 
@@ -127,7 +127,7 @@ func TestDebugEnclavesLeaveRoomForHolds(t *testing.T) {
 		binding++
 	}
 	m = restored(t, m)
-	if got := accept(t, m, debugHold(m, binding, "db")).(Holding); binding == 0 || !errors.Is(got.Err, ErrHoldRoom) || m.data.holds.constraintBytes > debugHoldsRoom {
+	if got := accept(t, m, debugHold(m, binding, "db")).(Holding); binding == 0 || !errors.Is(got.Err, ErrHoldRoom) || m.data.holds.constraintBytes > debugHoldsCapacity {
 		t.Errorf("%d debug bindings take %d bytes, then %v", binding, m.data.holds.constraintBytes, got.Err)
 	}
 	if got := accept(t, m, &debugHold(m, binding, "db").PutHold).(Holding); got.Err != nil {

@@ -5,29 +5,37 @@ import "sync"
 // writeCounts caches the results of SecretWrites until any secret changes. It is not part of the replicated state.
 type writeCounts struct {
 	mu       sync.Mutex
-	rows     tree // that the counts belong to
+	rows     tree // the secrets that were counted; any write replaces this tree
 	byPolicy map[[32]byte]uint64
 }
 
-// SecretWrites counts the writes and deletions of a policy's secrets. Within an epoch the count only rises. For confirmed, see Secret.
+// SecretWrites counts the writes and deletions of a policy's secrets. Within an epoch the count only rises. The result
+// confirmed is the same as that of Machine.Secret.
 func (m *Machine) SecretWrites(policy [32]byte) (writes uint64, confirmed bool) {
 	c := &m.writeCounts
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	m.mu.RLock()
-	rows, confirmed := m.data.secrets.rows, m.data.secretsConfirmed(policy)
+	rows := m.data.secrets.rows
+	confirmed = m.data.secretsConfirmed(policy)
 	m.mu.RUnlock()
+
 	if c.byPolicy == nil || c.rows != rows.leaves {
-		c.rows, c.byPolicy = rows.leaves, map[[32]byte]uint64{}
+		c.rows = rows.leaves
+		c.byPolicy = map[[32]byte]uint64{}
 	}
-	if writes = c.byPolicy[policy]; writes == 0 {
-		for s := range rows.iterateFrom(policy, "") {
-			if s.Policy != policy {
-				break
-			}
-			writes += s.Version
-			c.byPolicy[policy] = writes
+	if cached := c.byPolicy[policy]; cached > 0 {
+		return cached, confirmed
+	}
+	for s := range rows.iterateFrom(policy, "") {
+		if s.Policy != policy {
+			break
 		}
+		writes += s.Version // each write or deletion raises the version by one
+	}
+	if writes > 0 {
+		c.byPolicy[policy] = writes
 	}
 	return writes, confirmed
 }

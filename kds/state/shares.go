@@ -7,8 +7,8 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// shares are the shares of the recovery key after a change of the operators. They are encrypted to the operators, so every node
-// may write them to its disk.
+// shares are the Shamir shares of the new recovery key after a change of the operators. They are encrypted to the operators,
+// so every node may write them to its disk.
 type shares struct {
 	_          struct{} `cbor:",toarray"`
 	Due        uint64   // sequence number of the statement that requested the shares; 0 if there is no such statement
@@ -33,7 +33,10 @@ func (*ShareOut) kindNumber() uint64    { return kindShareOut }
 func (*ShareOut) requiredLevel() uint64 { return LevelPolicies }
 
 func (e *ShareOut) checkWellFormed() error {
-	if e.Epoch == 0 || e.Sequence == 0 || len(e.RecoveryKey) == 0 || len(e.RecoveryKey) > api.MaxRecoveryKey || len(e.Files) == 0 || len(e.Files) > api.MaxOperators {
+	namesStatement := e.Epoch > 0 && e.Sequence > 0
+	validKeySize := len(e.RecoveryKey) > 0 && len(e.RecoveryKey) <= api.MaxRecoveryKey
+	validFileCount := len(e.Files) > 0 && len(e.Files) <= api.MaxOperators
+	if !namesStatement || !validKeySize || !validFileCount {
 		return fmt.Errorf("%w: shares without a key or without recipients", ErrEntry)
 	}
 	for _, f := range e.Files {
@@ -62,9 +65,12 @@ func (d *data) storeShares(e *ShareOut) (any, error) {
 // ErrShares rejects shares that nobody has asked for, or that are already stored.
 var ErrShares = errors.New("state: no statement of the operators waits for these shares")
 
+// checkRestored refuses shares from a snapshot that Apply cannot produce. The argument sequence is the sequence number of the
+// last admin statement.
 func (s *shares) checkRestored(sequence uint64) error {
-	if s.Due > sequence || (s.Due == 0 && len(s.Recipients)+len(s.Files) > 0) || len(s.Recipients) > api.MaxOperators ||
-		(len(s.Files) > 0 && len(s.Files) != len(s.Recipients)) {
+	withoutStatement := s.Due == 0 && (len(s.Recipients) > 0 || len(s.Files) > 0)
+	wrongFileCount := len(s.Files) > 0 && len(s.Files) != len(s.Recipients)
+	if s.Due > sequence || withoutStatement || len(s.Recipients) > api.MaxOperators || wrongFileCount {
 		return errors.New("shares that no operators have asked for")
 	}
 	return nil

@@ -10,24 +10,51 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// Size limits in bytes. largestState is for the snapshot of a running cluster. largestSnapshot is for the snapshot during a
-// recovery, which contains the Recover entry and the part of the old snapshot that has arrived.
+// Size limits of snapshots, in bytes. Feature levels have added sections to the snapshot, so each limit is the limit of the
+// levels before it plus the new sections.
 const (
-	largestState    = largestHeld + maxSecretsSize
-	largestSnapshot = largestState + 2*MaxEntry
+	// maxStateBelowRegisters adds the policies and the teams.
+	maxStateBelowRegisters = MaxState + MaxGoverned + MaxTeams*(api.MaxTeamKeys+1)<<10
+	// maxStateBelowLongLists adds the registers and the reserve for policies.
+	maxStateBelowLongLists = maxStateBelowRegisters + reservedPolicyBytes + maxRegisterBytes + 1<<10
+	// maxStateBelowMoves adds one partial list; see listsThatFitSnapshot.
+	maxStateBelowMoves = maxStateBelowLongLists + maxListSize
+	// maxStateBelowSecrets adds the nodesSnapshot and the holds.
+	maxStateBelowSecrets = maxStateBelowMoves + maxNodesSize + maxHoldsSize
+	// maxStateSize adds the secrets. It bounds the snapshot of a running cluster at this build's highest level.
+	maxStateSize = maxStateBelowSecrets + maxSecretsSize
 
-	largestHeld     = largestListed + maxNodesSize + maxHoldsSize               // below LevelSecrets
-	largestListed   = largestKept + maxListSize                                 // below LevelMoves; see keptLists
-	largestKept     = largestGoverned + reservedRoom + maxRegisterBytes + 1<<10 // below LevelLongLists
-	largestGoverned = MaxState + MaxGoverned + MaxTeams*(api.MaxTeamKeys+1)<<10 // below LevelRegisters
+	// maxSnapshotSize also bounds a snapshot that is taken during a recovery. Such a snapshot contains the Recover entry, and
+	// the part of the old snapshot that has arrived.
+	maxSnapshotSize = maxStateSize + 2*MaxEntry
 )
+
+// maxStateSizeAt returns the size limit for the snapshot that a recovery at a feature level starts from. Released builds
+// enforce these limits, and all builds must accept the same entries. So the limit of an existing level never changes.
+func maxStateSizeAt(level uint64) uint64 {
+	switch {
+	case level < LevelPolicies:
+		return MaxState
+	case level < LevelRegisters:
+		return maxStateBelowRegisters
+	case level < LevelKeptRoom:
+		return LargestState
+	case level < LevelLongLists:
+		return maxStateBelowLongLists
+	case level < LevelMoves:
+		return maxStateBelowMoves
+	case level < LevelSecrets:
+		return maxStateBelowSecrets
+	}
+	return maxStateSize
+}
 
 // Size limits at earlier feature levels, in bytes.
 const (
 	// LargestState bounds a snapshot below LevelKeptRoom.
 	//
 	// Deprecated: use SnapshotLimit.
-	LargestState = largestKept - reservedRoom - MaxRegisters/2*registerRowBytes - MaxRemovedRegisters/2*tombstoneBytes
+	LargestState = maxStateBelowLongLists - reservedPolicyBytes - MaxRegisters/2*registerRowBytes - MaxRemovedRegisters/2*tombstoneBytes
 	// Deprecated: see LargestState.
 	LargestSnapshot = LargestState + 2*MaxEntry
 	// MaxState bounds a snapshot below LevelPolicies.
@@ -39,7 +66,7 @@ const (
 )
 
 // SnapshotLimit returns the size in bytes up to which this build writes and restores snapshots.
-func SnapshotLimit() int { return largestSnapshot }
+func SnapshotLimit() int { return maxSnapshotSize }
 
 // ErrSnapshot means that a snapshot is invalid, or has a format that this build does not support.
 var ErrSnapshot = errors.New("state: snapshot refused")
@@ -58,7 +85,8 @@ type rootsSnapshot struct {
 	Roots [][32]byte
 }
 
-// The first byte of a snapshot identifies its format.
+// The first byte of a snapshot identifies its format, because it is the head of a CBOR array and so contains the number of
+// fields.
 const (
 	arrayOfThree = 0x83 // rootsSnapshot
 	arrayOfSix   = 0x86 // governedSnapshot
@@ -78,29 +106,33 @@ type snapshot struct {
 	Ended         bool
 	Sequence      uint64
 	NodePolicy    uint64
-	Policy        []string
-	PolicySigned  []byte
+	Policy        []string // the constraints of the node policy
+	PolicySigned  []byte   // data.mandate
 	LastStatement [32]byte
 	TimeFloor     int64
 	LogSize       uint64
 	LogPeaks      [][32]byte
 	Members       []Member
-	Founding      bool
-	Founder       [32]byte
-	Opened        uint64
+	Founding      bool     // data.awaitsFounder
+	Founder       [32]byte // data.founderID
+	Opened        uint64   // data.openSlotsTaken
 	Tickets       []api.Ticket
-	Removed       [][32]byte
-	Expelled      [][32]byte
+	Removed       [][32]byte // data.removedBoots
+	Expelled      [][32]byte // data.removedPlatforms
 	Collateral    []Collateral
 	Recover       []byte // an encoded Recover that is not complete; empty if no recovery is in progress
 	Received      []byte // the bytes of its snapshot that have arrived
 }
 
+// isRecovering reports whether the snapshot was taken during a recovery.
+func (s *snapshot) isRecovering() bool { return len(s.Recover) > 0 || len(s.Received) > 0 }
+
+// frozenState is a copy of the state that writes itself as a snapshot.
 type frozenState struct{ data data }
 
-// Snapshot freezes the state. It copies only one struct, because nothing that the struct points to ever changes in place. The
-// returned writer encodes the state, and may run at the same time as Apply. The bytes depend only on the applied entries. A
-// halted machine has no snapshot, because its state lacks an entry.
+// Snapshot freezes the state. It copies only one struct, because nothing that the struct points to ever changes in place.
+// The returned writer encodes the state, and may run at the same time as Apply. The bytes depend only on the applied
+// entries. A halted machine has no snapshot, because it has not applied one of the committed entries.
 func (m *Machine) Snapshot() (io.WriterTo, error) {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
@@ -112,18 +144,39 @@ func (m *Machine) Snapshot() (io.WriterTo, error) {
 
 func (d *data) baseSnapshot() (*snapshot, error) {
 	s := &snapshot{
-		Label: snapshotLabel, Level: d.level, Applied: d.applied, Manifest: d.manifest, IdentityKey: d.identityKey, RecoveryKey: d.recoveryKey,
-		Epoch: d.epoch, Generation: d.generation, Ended: d.epochEnded, Sequence: d.adminSequence, NodePolicy: d.nodePolicyVersion, Policy: d.nodeConstraints, PolicySigned: d.mandate, LastStatement: d.lastStatementHash,
-		TimeFloor: d.timeFloorUnix, LogSize: d.log.size, LogPeaks: d.log.peaks, Members: d.members,
-		Founding: d.awaitsFounder, Founder: d.founderID, Opened: d.openSlotsTaken, Tickets: d.tickets, Removed: d.removedBoots, Expelled: d.removedPlatforms,
-		Collateral: d.collateral,
+		Label:         snapshotLabel,
+		Level:         d.level,
+		Applied:       d.applied,
+		Manifest:      d.manifest,
+		IdentityKey:   d.identityKey,
+		RecoveryKey:   d.recoveryKey,
+		Epoch:         d.epoch,
+		Generation:    d.generation,
+		Ended:         d.epochEnded,
+		Sequence:      d.adminSequence,
+		NodePolicy:    d.nodePolicyVersion,
+		Policy:        d.nodeConstraints,
+		PolicySigned:  d.mandate,
+		LastStatement: d.lastStatementHash,
+		TimeFloor:     d.timeFloorUnix,
+		LogSize:       d.log.size,
+		LogPeaks:      d.log.peaks,
+		Members:       d.members,
+		Founding:      d.awaitsFounder,
+		Founder:       d.founderID,
+		Opened:        d.openSlotsTaken,
+		Tickets:       d.tickets,
+		Removed:       d.removedBoots,
+		Expelled:      d.removedPlatforms,
+		Collateral:    d.collateral,
 	}
 	if d.pendingRecovery != nil {
 		raw, err := Encode(d.pendingRecovery.firstEntry())
 		if err != nil {
 			return nil, err
 		}
-		s.Recover, s.Received = raw, d.pendingRecovery.received
+		s.Recover = raw
+		s.Received = d.pendingRecovery.received
 	}
 	return s, nil
 }
@@ -139,30 +192,64 @@ func (d *data) encodeSnapshotHead() ([]byte, error) {
 	case d.level < LevelPolicies:
 		return api.MarshalCanonical(rootsSnapshot{Label: rootsLabel, State: *s, Roots: d.rootIDs})
 	}
-	governed := governedSnapshot{Label: governedLabel, State: *s, Roots: d.rootIDs,
-		Shares: d.shares, Teams: d.policies.teams, Policies: uint64(d.policies.len())}
+	governed := governedSnapshot{
+		Label:    governedLabel,
+		State:    *s,
+		Roots:    d.rootIDs,
+		Shares:   d.shares,
+		Teams:    d.policies.teams,
+		Policies: uint64(d.policies.len()),
+	}
 	if d.level < LevelRegisters {
 		return api.MarshalCanonical(governed)
 	}
 	r := &d.registers
-	whole := registersSnapshot{Label: registersLabelAt(d.level), Governed: governed, Lost: r.lossEpoch, Assured: r.constraintsConfirmedEpoch,
-		Holders: uint64(r.bindings.count), Cells: uint64(r.live.count), Graves: uint64(r.tombstones.count)}
-	return whole.encodeHead(&d.quotas, d.partialLists, d.nodesSnapshot())
+	head := registersSnapshot{
+		Label:    registersLabelAt(d.level),
+		Governed: governed,
+		Lost:     r.lossEpoch,
+		Assured:  r.constraintsConfirmedEpoch,
+		Holders:  uint64(r.bindings.count),
+		Cells:    uint64(r.live.count),
+		Graves:   uint64(r.tombstones.count),
+	}
+	return head.encodeHead(&d.quotas, d.partialLists, d.nodesSnapshot())
 }
 
 // WriteTo writes the snapshot.
 func (f *frozenState) WriteTo(w io.Writer) (int64, error) {
-	raw, err := f.data.encodeSnapshotHead()
+	d := &f.data
+	sections := []func(io.Writer) (int64, error){
+		d.writeHead,
+		d.writePolicies,
+		d.registers.writeTo,
+		d.writeHolds,
+		d.writeSecrets,
+		d.writeAWS,
+	}
+	var written int64
+	for _, writeSection := range sections {
+		n, err := writeSection(w)
+		written += n
+		if err != nil {
+			return written, err
+		}
+	}
+	return written, nil
+}
+
+func (d *data) writeHead(w io.Writer) (int64, error) {
+	raw, err := d.encodeSnapshotHead()
 	if err != nil {
 		return 0, err
 	}
 	n, err := w.Write(raw)
-	written := int64(n)
-	if err != nil {
-		return written, err
-	}
-	err = f.data.policies.forEach(func(p *Policy) error {
-		raw, err := f.data.encodePolicy(p)
+	return int64(n), err
+}
+
+func (d *data) writePolicies(w io.Writer) (written int64, err error) {
+	err = d.policies.forEach(func(p *Policy) error {
+		raw, err := d.encodePolicy(p)
 		if err != nil {
 			return err
 		}
@@ -170,46 +257,44 @@ func (f *frozenState) WriteTo(w io.Writer) (int64, error) {
 		written += int64(n)
 		return err
 	})
-	if err != nil {
-		return written, err
-	}
-	more, err := f.data.registers.writeTo(w)
-	if written += more; err != nil {
-		return written, err
-	}
-	more, err = f.data.writeHolds(w)
-	if written += more; err != nil {
-		return written, err
-	}
-	more, err = f.data.writeSecrets(w)
-	if written += more; err != nil {
-		return written, err
-	}
-	more, err = f.data.writeAWS(w)
-	return written + more, err
+	return written, err
 }
 
+// encodePolicy encodes a policy, together with the values that follow it at the state's feature level.
 func (d *data) encodePolicy(p *Policy) ([]byte, error) {
-	raw, err := api.MarshalCanonical(p)
-	if err != nil || d.level < LevelWithdrawals {
-		return raw, err
+	values := []any{p}
+	if d.level >= LevelWithdrawals {
+		values = append(values, policyExtension{Held: p.floorsBindNamedBuilds, Withdrawn: p.withdrawn})
 	}
-	more, err := api.MarshalCanonical(policyExtension{Held: p.floorsBindNamedBuilds, Withdrawn: p.withdrawn})
-	if raw = append(raw, more...); err != nil || d.level < LevelDisabling {
-		return raw, err
+	if d.level >= LevelDisabling {
+		values = append(values, p.versions)
 	}
-	more, err = api.MarshalCanonical(p.versions)
-	if raw = append(raw, more...); err != nil || d.level < LevelKeyRecords {
-		return raw, err
+	if d.level >= LevelKeyRecords {
+		values = append(values, p.nameTaken)
 	}
-	more, err = api.MarshalCanonical(p.nameTaken)
-	return append(raw, more...), err
+	return marshalSequence(values)
+}
+
+// marshalSequence returns the canonical encodings of one or more values, one after another.
+func marshalSequence(values []any) ([]byte, error) {
+	out, err := api.MarshalCanonical(values[0])
+	if err != nil {
+		return nil, err
+	}
+	for _, value := range values[1:] {
+		raw, err := api.MarshalCanonical(value)
+		if err != nil {
+			return nil, err
+		}
+		out = append(out, raw...)
+	}
+	return out, nil
 }
 
 // Restore replaces the whole state with a snapshot, and bounds the snapshot's size. After an error the machine is unchanged. A
 // halted machine stays halted.
 func (m *Machine) Restore(r io.Reader) error {
-	d, err := parseSnapshot(r, largestSnapshot, m.knownLevel)
+	d, err := parseSnapshot(r, maxSnapshotSize, m.knownLevel)
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrSnapshot, err)
 	}
@@ -218,11 +303,12 @@ func (m *Machine) Restore(r io.Reader) error {
 	if m.halted != nil {
 		return m.halted
 	}
-	m.data, m.tail = *d, tail{firstIndex: d.log.size, restoredLog: d.log}
+	m.data = *d
+	m.tail = tail{firstIndex: d.log.size, restoredLog: d.log}
 	return nil
 }
 
-// parseSnapshot parses a snapshot. It refuses a snapshot whose feature level is above level.
+// parseSnapshot parses a snapshot of at most limit bytes. It refuses a snapshot whose feature level is above level.
 func parseSnapshot(r io.Reader, limit int, level uint64) (*data, error) {
 	src := &snapshotReader{r: r, bytesLeft: limit}
 	if err := src.fillBuffer(1); err != nil {
@@ -245,7 +331,7 @@ func parseSnapshot(r io.Reader, limit int, level uint64) (*data, error) {
 	switch {
 	case s.Level > level:
 		return nil, fmt.Errorf("%w: feature level %d, this build knows %d", ErrKind, s.Level, level)
-	case len(s.Recover) > 0 || len(s.Received) > 0:
+	case s.isRecovering():
 		return s.restoreRecovering(level)
 	case s.Level == 0:
 		return s.restoreEmpty()
@@ -253,11 +339,11 @@ func parseSnapshot(r io.Reader, limit int, level uint64) (*data, error) {
 	return s.restoreState(roots)
 }
 
-// decodeSnapshot reads the two formats below LevelPolicies. The format must match the level of the state in it.
+// decodeSnapshot reads the two formats below LevelPolicies, and returns the basic snapshot and the ids of the roots. The format
+// must match the level of the state in it.
 func decodeSnapshot(raw []byte, limit int) (*snapshot, [][32]byte, error) {
-	var later rootsSnapshot
 	if len(raw) == 0 || raw[0] != arrayOfThree {
-		s := &later.State
+		s := new(snapshot)
 		if err := api.UnmarshalCanonical(raw, limit, s); err != nil {
 			return nil, nil, err
 		}
@@ -266,13 +352,17 @@ func decodeSnapshot(raw []byte, limit int) (*snapshot, [][32]byte, error) {
 		}
 		return s, nil, nil
 	}
-	if err := api.UnmarshalCanonical(raw, limit, &later); err != nil {
+
+	var s rootsSnapshot
+	if err := api.UnmarshalCanonical(raw, limit, &s); err != nil {
 		return nil, nil, err
 	}
-	if later.Label != rootsLabel || later.State.Label != snapshotLabel || later.State.Level < LevelRoots || later.State.Level >= LevelPolicies {
-		return nil, nil, fmt.Errorf("label %.40q at level %d", later.Label, later.State.Level)
+	validLabels := s.Label == rootsLabel && s.State.Label == snapshotLabel
+	validLevel := s.State.Level >= LevelRoots && s.State.Level < LevelPolicies
+	if !validLabels || !validLevel {
+		return nil, nil, fmt.Errorf("label %.40q at level %d", s.Label, s.State.Level)
 	}
-	return &later.State, later.Roots, nil
+	return &s.State, s.Roots, nil
 }
 
 // restoreEmpty returns a state before genesis, which has only an index.
@@ -290,14 +380,16 @@ func (s *snapshot) restoreRecovering(level uint64) (*data, error) {
 	if err != nil {
 		return nil, err
 	}
-	r, mandate := new(Recover), []byte(nil)
+	var r *Recover // stays nil for any other kind of entry
+	var mandate []byte
 	switch e := e.(type) {
 	case *Recover:
 		r = e
 	case *RecoverMandated:
-		r, mandate = &e.Recover, e.Mandate
+		r = &e.Recover
+		mandate = e.Mandate
 	}
-	if uint64(len(s.Received)) >= r.Size {
+	if r == nil || uint64(len(s.Received)) >= r.Size {
 		return nil, errors.New("the pending recovery is invalid or already complete")
 	}
 	p, err := r.verifyApprovals(mandate)
@@ -311,19 +403,19 @@ func (s *snapshot) restoreRecovering(level uint64) (*data, error) {
 
 // checkRoundTrip checks that d encodes to exactly this snapshot. That proves that no field of the snapshot was ignored.
 func (s *snapshot) checkRoundTrip(d *data) error {
-	form, err := d.baseSnapshot()
+	rebuilt, err := d.baseSnapshot()
 	if err != nil {
 		return err
 	}
-	a, err := api.MarshalCanonical(s)
+	original, err := api.MarshalCanonical(s)
 	if err != nil {
 		return err
 	}
-	b, err := api.MarshalCanonical(form)
+	reencoded, err := api.MarshalCanonical(rebuilt)
 	if err != nil {
 		return err
 	}
-	if !bytes.Equal(a, b) {
+	if !bytes.Equal(original, reencoded) {
 		return errExtraData
 	}
 	return nil
@@ -337,11 +429,27 @@ func (s *snapshot) restoreState(roots [][32]byte) (*data, error) {
 	if uint64(len(roots)) > s.Generation {
 		return nil, fmt.Errorf("ids of %d root generations, and there are %d", len(roots), s.Generation)
 	}
-	d := &data{rootIDs: orNil(roots),
-		applied: s.Applied, level: s.Level, recoveryKey: orNil(s.RecoveryKey), epoch: s.Epoch, generation: s.Generation,
-		epochEnded: s.Ended, adminSequence: s.Sequence, nodePolicyVersion: s.NodePolicy, nodeConstraints: s.Policy, mandate: orNil(s.PolicySigned), lastStatementHash: s.LastStatement, timeFloorUnix: s.TimeFloor,
-		log:           frontier{size: s.LogSize, peaks: s.LogPeaks},
-		awaitsFounder: s.Founding, founderID: s.Founder, openSlotsTaken: s.Opened, tickets: orNil(s.Tickets), removedBoots: orNil(s.Removed), removedPlatforms: orNil(s.Expelled),
+	d := &data{
+		applied:           s.Applied,
+		level:             s.Level,
+		recoveryKey:       orNil(s.RecoveryKey),
+		epoch:             s.Epoch,
+		generation:        s.Generation,
+		rootIDs:           orNil(roots),
+		epochEnded:        s.Ended,
+		adminSequence:     s.Sequence,
+		nodePolicyVersion: s.NodePolicy,
+		nodeConstraints:   s.Policy,
+		mandate:           orNil(s.PolicySigned),
+		lastStatementHash: s.LastStatement,
+		timeFloorUnix:     s.TimeFloor,
+		log:               frontier{size: s.LogSize, peaks: s.LogPeaks},
+		awaitsFounder:     s.Founding,
+		founderID:         s.Founder,
+		openSlotsTaken:    s.Opened,
+		tickets:           orNil(s.Tickets),
+		removedBoots:      orNil(s.Removed),
+		removedPlatforms:  orNil(s.Expelled),
 	}
 	if err := s.checkCluster(d); err != nil {
 		return nil, err
@@ -349,7 +457,7 @@ func (s *snapshot) restoreState(roots [][32]byte) (*data, error) {
 	if err := s.addMembers(d); err != nil {
 		return nil, err
 	}
-	if err := d.checkOperated(); err != nil {
+	if err := d.checkRestoredMembership(); err != nil {
 		return nil, err
 	}
 	return d, s.addCollateral(d)
@@ -409,8 +517,8 @@ func (s *snapshot) addCollateral(d *data) error {
 	return nil
 }
 
-// checkOperated refuses a state that statements of the operators cannot produce.
-func (d *data) checkOperated() error {
+// checkRestoredMembership refuses members, tickets and removals that the operators' statements cannot have produced.
+func (d *data) checkRestoredMembership() error {
 	switch {
 	case len(d.tickets) > MaxTickets || max(len(d.removedBoots), len(d.removedPlatforms)) > MaxRemoved:
 		return ErrFull
@@ -418,15 +526,16 @@ func (d *data) checkOperated() error {
 		return errors.New("more open slots were taken than there are")
 	case !d.awaitsFounder && len(d.members) == 0:
 		return errors.New("the epoch has progressed without its first node")
-	case d.nodePolicyVersion-1 > d.adminSequence || uint64(len(d.tickets)) > d.adminSequence || uint64(len(d.removedPlatforms)) > d.adminSequence || (d.epochEnded && d.adminSequence == 0):
+	case d.hasMoreChangesThanStatements():
 		return errors.New("more was changed than operators have signed")
 	}
-	gone := map[[32]byte]bool{}
+
+	seen := map[[32]byte]bool{} // a server id may appear only once among removed boots, members and tickets
 	for _, id := range d.removedBoots {
-		if id == [32]byte{} || gone[id] {
+		if id == [32]byte{} || seen[id] {
 			return errors.New("a removed boot is listed twice, or is invalid")
 		}
-		gone[id] = true
+		seen[id] = true
 	}
 	for i, p := range d.removedPlatforms {
 		if p == [32]byte{} || slices.Contains(d.removedPlatforms[:i], p) {
@@ -434,18 +543,28 @@ func (d *data) checkOperated() error {
 		}
 	}
 	for _, m := range d.members {
-		if gone[m.ServerID] || slices.Contains(d.removedPlatforms, m.PlatformID) {
+		if seen[m.ServerID] || slices.Contains(d.removedPlatforms, m.PlatformID) {
 			return fmt.Errorf("slot %s is held by a removed node", m.Slot)
 		}
-		gone[m.ServerID] = true
+		seen[m.ServerID] = true
 	}
 	for _, t := range d.tickets {
-		if gone[t.ServerID] || t.Check() != nil {
+		if seen[t.ServerID] || t.Check() != nil {
 			return errors.New("a ticket for a node that has or had a slot")
 		}
-		gone[t.ServerID] = true
+		seen[t.ServerID] = true
 	}
 	return nil
+}
+
+// hasMoreChangesThanStatements reports whether the sequence number is too low for the state. Each new node policy, each
+// ticket, each removed platform and the end of the epoch use up one sequence number.
+func (d *data) hasMoreChangesThanStatements() bool {
+	needed := max(d.nodePolicyVersion-1, uint64(len(d.tickets)), uint64(len(d.removedPlatforms)))
+	if d.epochEnded {
+		needed = max(needed, 1)
+	}
+	return needed > d.adminSequence
 }
 
 // checkRestored refuses a member that no Admit can produce at this level.
@@ -457,9 +576,19 @@ func (m *Member) checkRestored(level uint64) error {
 	case teeNitro:
 		key.CA = ""
 	}
-	e := Admit{CollateralKey: key, Slot: m.Slot, Incarnation: m.Incarnation,
-		ServerID: m.ServerID, PlatformID: m.PlatformID, RaftAddr: m.RaftAddr, APIAddr: m.APIAddr,
-		Level: m.Level, TEE: m.TEE, Measurement: m.Measurement, TCBStatus: m.TCBStatus}
+	e := Admit{
+		CollateralKey: key,
+		Slot:          m.Slot,
+		Incarnation:   m.Incarnation,
+		ServerID:      m.ServerID,
+		PlatformID:    m.PlatformID,
+		RaftAddr:      m.RaftAddr,
+		APIAddr:       m.APIAddr,
+		Level:         m.Level,
+		TEE:           m.TEE,
+		Measurement:   m.Measurement,
+		TCBStatus:     m.TCBStatus,
+	}
 	if err := e.checkWellFormed(); err != nil {
 		return err
 	}
@@ -475,7 +604,14 @@ func (m *Member) checkRestored(level uint64) error {
 // checkCluster checks the snapshot's cluster identity, log and node policy. It also sets the manifest, the cluster id and the
 // operators of d.
 func (s *snapshot) checkCluster(d *data) error {
-	g := Genesis{Level: s.Level, Manifest: s.Manifest, IdentityKey: s.IdentityKey, Epoch: s.Epoch, Generation: s.Generation, RecoveryKey: s.RecoveryKey}
+	g := Genesis{
+		Level:       s.Level,
+		Manifest:    s.Manifest,
+		IdentityKey: s.IdentityKey,
+		Epoch:       s.Epoch,
+		Generation:  s.Generation,
+		RecoveryKey: s.RecoveryKey,
+	}
 	if err := g.checkWellFormed(); err != nil {
 		return err
 	}

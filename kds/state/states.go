@@ -7,8 +7,8 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// GovernStates is like Govern, for a statement that sets many registers to accepted store states (see api.EncodeStates). The
-// change is atomic.
+// GovernStates is like Govern, for a statement that makes many rollback registers accept given states of their stores, for
+// example after backups were restored (see api.EncodeStates). The change is atomic.
 type GovernStates struct {
 	_      struct{} `cbor:",toarray"`
 	Govern Govern
@@ -28,7 +28,7 @@ func (*OperateStates) kindNumber() uint64      { return kindOperateStates }
 func (e *OperateStates) requiredLevel() uint64 { return requiredLevelOfStates(e.States) }
 
 func requiredLevelOfStates(raw []byte) uint64 {
-	if len(raw) == 0 {
+	if len(raw) == 0 { // the list was sent in parts
 		return LevelLongLists
 	}
 	return LevelQuotas
@@ -63,7 +63,8 @@ type attachments struct {
 
 var (
 	// ErrOneState refuses a list of states below LevelQuotas.
-	ErrOneState       = fmt.Errorf("%w: one statement accepts the states of many registers from feature level %d on; update all nodes first", ErrStatement, LevelQuotas)
+	ErrOneState = fmt.Errorf("%w: one statement accepts the states of many registers from feature level %d on; update all nodes first",
+		ErrStatement, LevelQuotas)
 	errUnwantedStates = fmt.Errorf("%w: states are attached to a statement that accepts none", ErrStatement)
 )
 
@@ -72,7 +73,9 @@ func (b *attachments) checkBelongTo(body api.AdminBody) error {
 	if _, ok := body.(*api.OperatorsChange); !ok && len(b.recipients) > 0 {
 		return fmt.Errorf("%w: recipients attached to a statement of kind %s", ErrStatement, body.AdminKind())
 	}
-	if c, ok := body.(*api.RegistersConfirmation); len(b.states) > 0 && (!ok || c.Name != "" || c.Accept.IsZero()) {
+	c, ok := body.(*api.RegistersConfirmation)
+	acceptsList := ok && c.Name == "" && !c.Accept.IsZero()
+	if len(b.states) > 0 && !acceptsList {
 		return errUnwantedStates
 	}
 	return nil
@@ -100,7 +103,10 @@ func (e *OperateStates) listHash() (hash [32]byte) {
 		return hash
 	}
 	body, err := s.Open()
-	if c, ok := body.(*api.RegistersConfirmation); err == nil && ok && c.Name == "" {
+	if err != nil {
+		return hash
+	}
+	if c, ok := body.(*api.RegistersConfirmation); ok && c.Name == "" {
 		hash = c.Accept
 	}
 	return hash
@@ -128,16 +134,17 @@ func (d *data) operateStates(e *OperateStates) (any, error) {
 		return nil, err
 	}
 	result, err := d.applyAdminStatement(&e.Operate, attachments{states: states})
-	if err == nil {
-		d.partialLists = d.partialLists.withoutList(hash)
+	if err != nil {
+		return nil, err
 	}
-	return result, err
+	d.partialLists = d.partialLists.withoutList(hash)
+	return result, nil
 }
 
 // acceptAll sets registers of a binding to the states of a list. Each state names the register version that people saw, so the
 // list cannot be replayed. It returns true if nothing had to change, because all registers were confirmed and had these
 // states.
-func (s *registers) acceptAll(id [32]byte, governed bool, epoch, level uint64, w *confirmation) (already bool, err error) {
+func (s *registers) acceptAll(id [32]byte, governed bool, epoch, level uint64, w *confirmation) (unchanged bool, err error) {
 	list, err := api.OpenStates(w.states, w.accept)
 	if err != nil {
 		return false, err
@@ -146,18 +153,19 @@ func (s *registers) acceptAll(id [32]byte, governed bool, epoch, level uint64, w
 		return false, fmt.Errorf("%w: one statement accepts more than %d registers from level %d on, and the cluster is at %d; update all nodes first",
 			ErrLevel, api.MaxAcceptedStates, LevelLongLists, level)
 	}
-	already = true
+	unchanged = true
 	for i := range list {
 		r, _, _ := s.readRegister(id, list[i].Register, governed)
-		already = already && r.Confirmed && r.Digest == list[i].State
+		unchanged = unchanged && r.Confirmed && r.Digest == list[i].State
 	}
-	if already {
+	if unchanged {
 		return true, nil
 	}
 	s.beginBatch()
 	defer s.endBatch()
 	for i := range list {
-		if err := s.acceptState(id, list[i].Register, governed, epoch, &confirmation{accept: list[i].State, version: list[i].Version}); err != nil {
+		one := &confirmation{accept: list[i].State, version: list[i].Version}
+		if err := s.acceptState(id, list[i].Register, governed, epoch, one); err != nil {
 			return false, fmt.Errorf("state %d of %d: %w", i+1, len(list), err)
 		}
 	}

@@ -10,8 +10,8 @@ import (
 	"github.com/claviger/claviger/kds/derive"
 )
 
-// StepRegisters applies a batch of register operations (steps). Each step has its own result, so a refused step does not
-// affect the others.
+// StepRegisters applies a batch of operations (steps) on rollback registers. Each step has its own result, so a refused step
+// does not affect the others.
 type StepRegisters struct {
 	_     struct{} `cbor:",toarray"`
 	Bases []Basis  // 1 to MaxSteps, distinct
@@ -46,8 +46,8 @@ type RegisterStep struct {
 const (
 	// StepSwap sets the register to the step's version, if the register holds the previous version.
 	StepSwap = 0
-	// StepProve repairs an unconfirmed register. The client shows an answer that the cluster gave before the recovery. If that answer
-	// has a newer state, the register takes it.
+	// StepProve repairs a register that is unconfirmed after a recovery. The client presents a signed answer that the cluster
+	// gave before the recovery. If that answer has a newer state than the register, the register is set to it.
 	StepProve = 1
 	// StepRemove removes the register permanently, if it has exactly the version and digest of the step.
 	StepRemove = 2
@@ -93,42 +93,57 @@ func (e *StepRegisters) checkWellFormed() error {
 		}
 	}
 	for i := range e.Steps {
-		s := &e.Steps[i]
-		if s.Basis >= uint64(len(e.Bases)) || s.Kind > StepDebugSwap || s.Version == 0 || s.Binding == [32]byte{} || s.Name == [32]byte{} || (s.Kind == StepProve) != (s.Epoch > 0) {
+		if !e.Steps[i].isWellFormed(len(e.Bases)) {
 			return fmt.Errorf("%w: step %d of a register", ErrEntry, i)
 		}
 	}
 	return nil
 }
 
+// isWellFormed reports whether a step is valid in an entry with the given number of bases.
+func (s *RegisterStep) isWellFormed(bases int) bool {
+	if s.Basis >= uint64(bases) || s.Kind > StepDebugSwap {
+		return false
+	}
+	if s.Version == 0 || s.Binding == [32]byte{} || s.Name == [32]byte{} {
+		return false
+	}
+	hasEpoch := s.Epoch > 0
+	return hasEpoch == (s.Kind == StepProve)
+}
+
 func (b *Basis) checkWellFormed() error {
-	if b.Epoch == 0 || b.Epoch > math.MaxUint32 || (b.Policy == [32]byte{}) != (b.Last == [32]byte{}) {
+	hasPolicy := b.Policy != [32]byte{}
+	hasLast := b.Last != [32]byte{}
+	if b.Epoch == 0 || b.Epoch > math.MaxUint32 || hasPolicy != hasLast {
 		return fmt.Errorf("%w: a decision without an epoch, or about half a policy", ErrEntry)
 	}
 	return b.CollateralKey.checkWellFormed()
 }
 
+// checkBasisCurrent refuses a request if the state that it was approved under has changed.
 func (d *data) checkBasisCurrent(b *Basis) error {
-	outdated := d.checkCollateralCurrent(b.CollateralKey, b.CollateralVersion)
 	switch {
 	case b.Epoch != d.epoch:
 		return ErrEpoch
 	case b.NodePolicy != d.nodePolicyVersion:
 		return ErrNodePolicy
-	case d.lacksRootID():
+	case d.missesRootID():
 		return ErrUncommitted
-	case outdated != nil:
-		return outdated
-	case b.Policy == [32]byte{}:
+	}
+	if err := d.checkCollateralCurrent(b.CollateralKey, b.CollateralVersion); err != nil {
+		return err
+	}
+	if b.Policy == [32]byte{} {
 		return nil
 	}
 	return d.checkPolicyUnchanged(b.Policy, b.Last)
 }
 
 func (d *data) stepRegisters(e *StepRegisters) (any, error) {
-	void := make([]error, len(e.Bases))
+	basisErrs := make([]error, len(e.Bases))
 	for i := range e.Bases {
-		void[i] = d.checkBasisCurrent(&e.Bases[i])
+		basisErrs[i] = d.checkBasisCurrent(&e.Bases[i])
 	}
 	d.registers.useRulesOfLevel(d.level)
 	if len(e.Steps) > 1 { // a batch saves nothing for a single step
@@ -137,26 +152,31 @@ func (d *data) stepRegisters(e *StepRegisters) (any, error) {
 	}
 	out := Stepped{make([]StepResult, len(e.Steps))}
 	for i := range e.Steps {
-		s, r := &e.Steps[i], &out.Results[i]
-		if r.Err = void[s.Basis]; r.Err != nil {
-			r.Void = true
-		} else {
-			r.Register, r.Err = d.registers.applyStep(s, e.Bases[s.Basis].Policy != [32]byte{}, d.epoch)
+		step := &e.Steps[i]
+		result := &out.Results[i]
+		if err := basisErrs[step.Basis]; err != nil {
+			result.Err = err
+			result.Void = true
+			continue
 		}
+		governed := e.Bases[step.Basis].Policy != [32]byte{}
+		result.Register, result.Err = d.registers.applyStep(step, governed, d.epoch)
 	}
 	return out, nil
 }
 
 // confirmConstraint carries out the operators' confirmation of the registers of one constraint, or of all constraints.
 func (d *data) confirmConstraint(b *api.RegistersConfirmation, states []byte) error {
-	if b.Name == "" && !b.Accept.IsZero() && d.level < LevelQuotas { // earlier builds cannot read it
+	acceptsList := b.Name == "" && !b.Accept.IsZero()
+	if acceptsList && d.level < LevelQuotas { // earlier builds cannot read it
 		return ErrOneState
 	}
 	if b.Constraint == "" {
 		d.registers.constraintsConfirmedEpoch = d.epoch
 		return nil
 	}
-	next, _, err := d.registersAfterConfirmation(derive.Constraint(b.Constraint), &confirmation{b.Name, b.Accept, b.Version, states}, false)
+	c := &confirmation{name: b.Name, accept: b.Accept, version: b.Version, states: states}
+	next, _, err := d.registersAfterConfirmation(derive.Constraint(b.Constraint), c, false)
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrStatement, err)
 	}
@@ -164,16 +184,16 @@ func (d *data) confirmConstraint(b *api.RegistersConfirmation, states []byte) er
 	return nil
 }
 
-// registersWithNewPolicy returns the registers after the creation of a policy. The argument signed is the epoch in the
+// registersWithNewPolicy returns the registers after the creation of a policy. The argument signedEpoch is the epoch in the
 // statement that creates the policy.
 //
-// A recovery may have lost the same policy with its registers, and the host can replay the creation. So the policy's registers
-// start as confirmed only if the creation was signed after the loss.
-func (d *data) registersWithNewPolicy(policy [32]byte, signed uint64) registers {
+// A recovery may have lost the same policy with its registers, and the host can replay the creation. So the policy's
+// registers start as confirmed only if the creation was signed after the loss.
+func (d *data) registersWithNewPolicy(policy [32]byte, signedEpoch uint64) registers {
 	if d.level < LevelCreationEpoch {
-		signed = d.registers.constraintsConfirmedEpoch // earlier builds use the operators' confirmation of all constraints
+		signedEpoch = d.registers.constraintsConfirmedEpoch // earlier builds use the operators' confirmation of all constraints
 	}
-	if d.registers.lossEpoch == 0 || signed < d.registers.lossEpoch {
+	if d.registers.lossEpoch == 0 || signedEpoch < d.registers.lossEpoch {
 		return d.registers
 	}
 	next, _, err := d.registersAfterConfirmation(derive.Policy(policy), new(confirmation), true)
@@ -187,7 +207,8 @@ func (d *data) registersWithNewPolicy(policy [32]byte, signed uint64) registers 
 // applies to all registers of a binding, or to the registers in states.
 type confirmation struct {
 	name string
-	// With a name, accept is the register's new digest, or zero to keep the digest. Without a name, it is the hash of the field states.
+	// With a name, accept is the register's new digest, or zero to keep the digest. Without a name, it is the hash of the
+	// field states, or zero to confirm all registers as they are.
 	accept  [32]byte
 	version uint64 // the version that the accepted state replaces
 	states  []byte // see api.EncodeStates
@@ -211,19 +232,24 @@ func (d *data) registersAfterConfirmation(b derive.Binding, w *confirmation, gov
 		unchanged, err = next.acceptAll(id, governed, d.epoch, d.level, w)
 		return next, unchanged, err
 	}
-	h, _ := next.findBinding(id, governed)
-	unchanged = next.lastConfirmedEpoch(&h) >= next.lossEpoch
-	var hash [32]byte
-	if w.name != "" {
-		hash = api.RegisterName(w.name)
-		r, _, _ := next.readRegister(id, hash, governed)
+
+	var nameHash [32]byte // zero means all registers of the binding
+	if w.name == "" {
+		h, _ := next.findBinding(id, governed)
+		unchanged = next.lastConfirmedEpoch(&h) >= next.lossEpoch
+	} else {
+		nameHash = api.RegisterName(w.name)
+		r, _, _ := next.readRegister(id, nameHash, governed)
 		unchanged = r.Confirmed && (w.accept == [32]byte{} || w.accept == r.Digest)
 	}
 	if unchanged {
 		return next, true, nil
 	}
+
 	if w.accept != [32]byte{} {
-		return next, false, next.acceptState(id, hash, governed, d.epoch, w)
+		err = next.acceptState(id, nameHash, governed, d.epoch, w)
+	} else {
+		err = next.markConfirmed(id, nameHash, governed, d.epoch)
 	}
-	return next, false, next.markConfirmed(id, hash, governed, d.epoch)
+	return next, false, err
 }

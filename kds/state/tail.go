@@ -2,11 +2,11 @@ package state
 
 import "slices"
 
-// A machine keeps at least the newest maxTail leaves that it has seen.
+// maxTail is how many of the newest leaves a tail keeps at least. It keeps up to about twice as many.
 const maxTail = 1 << 13
 
-// tail holds the newest leaves of the release log, for publishing. It is only in this process's memory, and is not part of the
-// replicated state.
+// tail holds the newest leaves of the transparency log, for publishing. It is only in this process's memory, and is not part
+// of the replicated state.
 type tail struct {
 	firstIndex uint64
 	leaves     [][32]byte
@@ -28,8 +28,9 @@ func (t *tail) addLeaves(size uint64, leaves [][32]byte) {
 	t.leaves = append(growByDoubling(t.leaves, len(leaves)), leaves...)
 }
 
-// Leaves returns the recent leaves of the release log, from the index from on. If the machine no longer has that leaf, the result
-// starts at a later leaf. The result first is the index of the first leaf returned. Leaves are commitments, which reveal nothing.
+// Leaves returns the recent leaves of the transparency log, starting at the index from. If the machine no longer has that
+// leaf, the result starts at a later leaf. The result first is the index of the first leaf returned. Leaves are commitments,
+// which reveal nothing.
 func (m *Machine) Leaves(from uint64) (first uint64, leaves [][32]byte) {
 	m.mu.RLock()
 	defer m.mu.RUnlock()

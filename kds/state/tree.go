@@ -17,6 +17,7 @@ type tree struct {
 
 var emptyTree = iradix.New[any]()
 
+// committed returns the tree without the changes of an open batch.
 func (t *tree) committed() *iradix.Tree[any] {
 	if w, ok := t.stored.(*iradix.Tree[any]); ok {
 		return w
@@ -28,7 +29,10 @@ func (t *tree) committed() *iradix.Tree[any] {
 // copy the tree during a batch.
 func (t *tree) beginBatch() { t.batch = t.committed().Txn() }
 
-func (t *tree) endBatch() { t.stored, t.batch = t.batch.(*iradix.Txn[any]).CommitOnly(), nil }
+func (t *tree) endBatch() {
+	t.stored = t.batch.(*iradix.Txn[any]).CommitOnly()
+	t.batch = nil
+}
 
 func (t *tree) len() int { return t.committed().Len() }
 
@@ -36,8 +40,8 @@ func (t *tree) get(key []byte) (value any, ok bool) { return t.committed().Get(k
 
 // put adds a value, or replaces the value with the same key.
 func (t *tree) put(key []byte, value any) (replaced bool) {
-	if many, ok := t.batch.(*iradix.Txn[any]); ok {
-		_, replaced = many.Insert(key, value)
+	if txn, ok := t.batch.(*iradix.Txn[any]); ok {
+		_, replaced = txn.Insert(key, value)
 		return replaced
 	}
 	t.stored, _, replaced = t.committed().Insert(key, value)
@@ -50,8 +54,8 @@ func (t *tree) remove(key []byte) { t.stored, _, _ = t.committed().Delete(key) }
 // findAtOrBelow returns the element with the highest key that is not above key.
 func (t *tree) findAtOrBelow(key []byte) (at []byte, value any, ok bool) {
 	root := t.committed().Root()
-	if many, ok := t.batch.(*iradix.Txn[any]); ok {
-		root = many.Root()
+	if txn, ok := t.batch.(*iradix.Txn[any]); ok {
+		root = txn.Root()
 	}
 	it := root.ReverseIterator()
 	it.SeekReverseLowerBound(key)

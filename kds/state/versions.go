@@ -18,14 +18,15 @@ const (
 	maxVersionsSize = 64 + 16*maxRoots   // size limit of one policy's encoded keyVersions, in bytes
 )
 
-// keyVersions is a policy's record of its key versions, from LevelDisabling on.
+// keyVersions is a policy's record of its key versions, from LevelDisabling on. A version consists of a counter, which each
+// rotation raises, and the generation of the root secret that the keys are derived from.
 type keyVersions struct {
 	_        struct{} `cbor:",toarray"`
 	Disabled uint64   // this counter and all earlier counters are refused; 0 if nothing is disabled
 	NextRoot uint64   // the root generation for new counters; 0: they use the generation that a request names
 	Roots    []counterRoot
 	Unlisted uint64 // the highest counter with a holder that did not fit into the list of holders
-	Checked  uint64 // the last epoch in which approvers confirmed that lost entries hide no holder
+	Checked  uint64 // the last epoch in which approvers confirmed that no recovery has lost a holder
 	LostAt   uint64 // the newest counter when a recovery first lost entries after Checked
 }
 
@@ -62,13 +63,23 @@ func (p *Policy) Roots() (list []api.CounterRoot) {
 // rootsWith returns a copy of the list of roots in which counter uses the given generation. Generation 0 means the generation for
 // new counters.
 func (p *Policy) rootsWith(counter, generation uint64) []counterRoot {
-	list := slices.DeleteFunc(slices.Clone(p.versions.Roots), func(r counterRoot) bool { return r.From == counter || r.From == counter+1 })
-	list = append(list, counterRoot{Generation: api.FirstGeneration}, counterRoot{From: counter, Generation: cmp.Or(generation, p.RootOf(p.Counter+1))})
-	if counter < p.Counter {
+	if generation == 0 {
+		generation = p.RootOf(p.Counter + 1)
+	}
+	list := slices.DeleteFunc(slices.Clone(p.versions.Roots), func(r counterRoot) bool {
+		return r.From == counter || r.From == counter+1
+	})
+	list = append(list, counterRoot{From: counter, Generation: generation})
+	if counter < p.Counter { // the later counters keep their root
 		list = append(list, counterRoot{From: counter + 1, Generation: p.RootOf(counter + 1)})
 	}
+
+	// Drop the elements that do not change the generation. The sentinel makes that work for the first element too.
+	sentinel := counterRoot{From: 0, Generation: api.FirstGeneration}
+	list = append(list, sentinel)
 	slices.SortFunc(list, func(a, b counterRoot) int { return cmp.Compare(a.From, b.From) })
-	return orNil(slices.CompactFunc(list, func(a, b counterRoot) bool { return a.Generation == b.Generation })[1:])
+	list = slices.CompactFunc(list, func(a, b counterRoot) bool { return a.Generation == b.Generation })
+	return orNil(list[1:])
 }
 
 // checkRotation allows a statement that adds the next counter. It also allows a statement that assigns another root to a live
@@ -92,14 +103,14 @@ func (d *data) checkRotation(p *Policy, s *govern.Statement) error {
 //
 // After a recovery without loss, the argument root is the new generation. After a loss, it is the generation of the last discarded
 // epoch, or 0 if no epoch was discarded. The root for new counters does not change while an earlier loss is unconfirmed.
-func (d *data) recoverVersions(root uint64, loses bool) {
+func (d *data) recoverVersions(root uint64, losesEntries bool) {
 	if root > 0 && d.registers.constraintsConfirmedEpoch >= d.registers.lossEpoch {
 		d.holds.nextRoot = root
 	}
 	before := d.policies
 	_ = before.forEach(func(p *Policy) error {
 		next := *p
-		if loses && p.versions.Checked >= d.holds.lossEpoch {
+		if losesEntries && p.versions.Checked >= d.holds.lossEpoch {
 			next.versions.LostAt = p.Counter
 		}
 		if root > 0 && d.policyConfirmed(p) {
@@ -112,18 +123,23 @@ func (d *data) recoverVersions(root uint64, loses bool) {
 
 func (p *Policy) checkDisableOrEnable(s *govern.Statement) error {
 	disabled := p.Disabled()
+	if s.Kind == govern.EnableKeys {
+		if disabled == 0 {
+			return fmt.Errorf("%w: no version of %s is disabled", ErrCounter, p.Name)
+		}
+		return nil
+	}
 	switch {
-	case s.Kind == govern.EnableKeys && disabled == 0:
-		return fmt.Errorf("%w: no version of %s is disabled", ErrCounter, p.Name)
-	case s.Kind == govern.EnableKeys:
 	case s.Counter > p.Counter:
 		return fmt.Errorf("%w: version %d does not exist; the newest is %d", ErrCounter, s.Counter, p.Counter)
 	case s.Counter == p.Counter:
-		return fmt.Errorf("%w: version %d is the newest, and must stay available; run 'claviger key rotate %s' first", ErrCounter, s.Counter, p.Name)
+		return fmt.Errorf("%w: version %d is the newest, and must stay available; run 'claviger key rotate %s' first",
+			ErrCounter, s.Counter, p.Name)
 	case s.Counter <= p.Retired:
 		return fmt.Errorf("%w: version %d is retired already", ErrCounter, s.Counter)
 	case s.Counter <= disabled:
-		return fmt.Errorf("%w: the versions up to %d are disabled already; 'claviger key enable %s' enables them again", ErrCounter, disabled, p.Name)
+		return fmt.Errorf("%w: the versions up to %d are disabled already; 'claviger key enable %s' enables them again",
+			ErrCounter, disabled, p.Name)
 	}
 	return nil
 }
@@ -131,14 +147,25 @@ func (p *Policy) checkDisableOrEnable(s *govern.Statement) error {
 // checkVersions refuses restored versions that Apply cannot produce.
 func (p *Policy) checkVersions(generation, epoch uint64) error {
 	v := &p.versions
-	valid := v.Disabled < p.Counter && (v.Disabled == 0 || v.Disabled > p.Retired) && v.NextRoot <= generation && max(v.Unlisted, v.LostAt) <= p.Counter && v.Checked <= epoch
-	last := counterRoot{Generation: api.FirstGeneration}
-	for _, r := range v.Roots {
-		valid = valid && r.From > last.From && r.From <= p.Counter && r.Generation > 0 && r.Generation != last.Generation && r.Generation <= generation
-		last = r
-	}
-	if !valid {
+	validDisabled := v.Disabled < p.Counter && (v.Disabled == 0 || v.Disabled > p.Retired)
+	nothingInFuture := v.NextRoot <= generation && max(v.Unlisted, v.LostAt) <= p.Counter && v.Checked <= epoch
+	if !validDisabled || !nothingInFuture || !p.validRoots(generation) {
 		return fmt.Errorf("policy %s: the versions of its keys are inconsistent", p.Name)
 	}
 	return nil
+}
+
+// validRoots reports whether the list of roots is sorted by counter, names only existing counters and generations, and changes
+// the generation with each element.
+func (p *Policy) validRoots(newestGeneration uint64) bool {
+	last := counterRoot{Generation: api.FirstGeneration}
+	for _, r := range p.versions.Roots {
+		validCounter := r.From > last.From && r.From <= p.Counter
+		validGeneration := r.Generation > 0 && r.Generation <= newestGeneration
+		if !validCounter || !validGeneration || r.Generation == last.Generation {
+			return false
+		}
+		last = r
+	}
+	return true
 }

@@ -12,8 +12,10 @@ import (
 const (
 	// maxWithdrawals is how many withdrawn approvals of one approver are stored individually.
 	maxWithdrawals = 32
+	// withdrawalSize is how many bytes one withdrawal is charged.
+	withdrawalSize = 64
 	// maxWithdrawalsSize bounds the withdrawals of one policy in a snapshot, in bytes.
-	maxWithdrawalsSize = govern.MaxApprovers * (maxWithdrawals*64 + govern.MaxSignature)
+	maxWithdrawalsSize = govern.MaxApprovers * (maxWithdrawals*withdrawalSize + govern.MaxSignature)
 )
 
 // withdrawals are the approvals of one approver that no longer count. The state must remember them, because the signatures are
@@ -33,7 +35,7 @@ type withdrawal struct {
 	Statement [32]byte // hash
 }
 
-func (w *withdrawals) size() int { return len(w.Key) + 64*(1+len(w.List)) }
+func (w *withdrawals) size() int { return len(w.Key) + withdrawalSize*(1+len(w.List)) }
 
 func (w *withdrawals) covers(s withdrawal) bool {
 	return s.Expires <= w.Until || slices.Contains(w.List, s)
@@ -56,18 +58,19 @@ func findWithdrawals(list []withdrawals, key []byte) (at int, found bool) {
 	return slices.BinarySearchFunc(list, key, func(w withdrawals, key []byte) int { return bytes.Compare(w.Key, key) })
 }
 
-// recordWithdrawals records the withdrawals that statement s causes. The argument before lists the proposals that were open
-// before s. If a proposal has ended without being carried out, everybody who signed or rejected it withdraws it. An approver who
-// rejects a proposal withdraws it even if the proposal stays open.
+// recordWithdrawals records the withdrawals that statement s causes. The argument text is the text of s, and before lists the
+// proposals that were open before s. If a proposal has ended without being carried out, everybody who signed or rejected it
+// withdraws it. An approver who rejects a proposal withdraws it even if the proposal stays open.
 func (p *Policy) recordWithdrawals(before []Proposal, text []byte, s *govern.Statement, signers []approval) error {
 	for i := range before {
 		o := &before[i]
 		if bytes.Equal(o.Statement, text) { // this is statement s itself
 			continue
 		}
-		var keys [][]byte
-		if !slices.ContainsFunc(p.Open, func(open Proposal) bool { return bytes.Equal(open.Statement, o.Statement) }) {
-			list, err := (&Govern{Statement: o.Statement, Signatures: o.Signatures}).verifySignatures()
+		var keys [][]byte // of the approvers who withdraw this proposal
+		stillOpen := slices.ContainsFunc(p.Open, func(open Proposal) bool { return bytes.Equal(open.Statement, o.Statement) })
+		if !stillOpen {
+			list, err := o.approvals()
 			if err != nil {
 				return err
 			}
@@ -77,7 +80,7 @@ func (p *Policy) recordWithdrawals(before []Proposal, text []byte, s *govern.Sta
 			}
 		}
 		id := govern.Hash(o.Statement)
-		if s.Proposal == id {
+		if s.Proposal == id { // s rejects this proposal
 			for _, by := range signers {
 				keys = append(keys, by.key)
 			}
@@ -85,7 +88,8 @@ func (p *Policy) recordWithdrawals(before []Proposal, text []byte, s *govern.Sta
 		if len(keys) == 0 {
 			continue
 		}
-		was, err := govern.Parse(o.Statement)
+
+		proposed, err := govern.Parse(o.Statement)
 		if err != nil {
 			return err
 		}
@@ -95,15 +99,17 @@ func (p *Policy) recordWithdrawals(before []Proposal, text []byte, s *govern.Sta
 			if !found {
 				p.withdrawn = slices.Insert(p.withdrawn, at, withdrawals{Key: key})
 			}
-			p.withdrawn[at].add(withdrawal{Expires: was.Expires, Statement: id})
+			p.withdrawn[at].add(withdrawal{Expires: proposed.Expires, Statement: id})
 		}
 	}
 	return nil
 }
 
+// checkNotWithdrawn returns ErrWithdrawn if one of the signers has withdrawn the statement s, whose text is text.
 func (p *Policy) checkNotWithdrawn(text []byte, s *govern.Statement, signers []approval) error {
 	for _, by := range signers {
-		if at, found := findWithdrawals(p.withdrawn, by.key); found && p.withdrawn[at].covers(withdrawal{Expires: s.Expires, Statement: govern.Hash(text)}) {
+		at, found := findWithdrawals(p.withdrawn, by.key)
+		if found && p.withdrawn[at].covers(withdrawal{Expires: s.Expires, Statement: govern.Hash(text)}) {
 			return ErrWithdrawn
 		}
 	}
@@ -117,7 +123,9 @@ func checkWithdrawals(list []withdrawals) error {
 	}
 	for i := range list {
 		w := &list[i]
-		if (i > 0 && bytes.Compare(list[i-1].Key, w.Key) >= 0) || len(w.List) > maxWithdrawals || (w.Until == "" && len(w.List) == 0) {
+		inOrder := i == 0 || bytes.Compare(list[i-1].Key, w.Key) < 0
+		isEmpty := w.Until == "" && len(w.List) == 0
+		if !inOrder || isEmpty || len(w.List) > maxWithdrawals {
 			return errors.New("withdrawn approvals are inconsistent")
 		}
 	}

@@ -17,13 +17,19 @@ type proofTree struct {
 	hashes         []tlog.Hash         // by tlog's index, from startHashCount on
 }
 
+// newProofTree returns a tree that continues the log with the frontier f.
 func newProofTree(f frontier) *proofTree {
-	r := &proofTree{startSize: f.size, size: f.size, startHashCount: tlog.StoredHashCount(int64(f.size)), startPeaks: make(map[int64]tlog.Hash, len(f.peaks))}
-	done := uint64(0)
+	r := &proofTree{
+		startSize:      f.size,
+		size:           f.size,
+		startHashCount: tlog.StoredHashCount(int64(f.size)),
+		startPeaks:     make(map[int64]tlog.Hash, len(f.peaks)),
+	}
+	covered := uint64(0) // leaves under the peaks so far
 	for _, peak := range f.peaks {
-		level := bits.Len64(f.size-done) - 1
-		r.startPeaks[tlog.StoredHashIndex(level, int64(done>>level))] = peak
-		done += 1 << level
+		level := bits.Len64(f.size-covered) - 1
+		r.startPeaks[tlog.StoredHashIndex(level, int64(covered>>level))] = peak
+		covered += 1 << level
 	}
 	return r
 }
@@ -38,14 +44,15 @@ func (r *proofTree) completeNodeHash(level int, n uint64) (hash tlog.Hash, ok bo
 	return hash, ok
 }
 
-// addLeaves appends leaves, and stores the nodes that the leaves complete.
+// addLeaves appends leaves, and stores the nodes that the leaves complete. It returns false if a sibling's hash is unknown.
 func (r *proofTree) addLeaves(leaves [][32]byte) bool {
 	r.hashes = slices.Grow(r.hashes, 2*len(leaves))
 	for i := range leaves {
 		node := tlog.RecordHash(leaves[i][:])
 		r.hashes = append(r.hashes, node)
-		for level, n := 0, r.size; n&1 == 1; level, n = level+1, n>>1 {
-			left, ok := r.completeNodeHash(level, n-1)
+		// While the node is a right child, which has an odd index in its level, it completes its parent.
+		for level := 0; (r.size>>level)&1 == 1; level++ {
+			left, ok := r.completeNodeHash(level, (r.size>>level)-1)
 			if !ok {
 				return false
 			}
@@ -64,11 +71,14 @@ func (r *proofTree) addLeaves(leaves [][32]byte) bool {
 func (m *Machine) Prove(index, size uint64) (proof [][32]byte, ok bool) {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
-	start, log := m.tail.restoredLog, m.data.log
-	for n := 0; start.size < m.tail.firstIndex && n <= len(log.peaks); n++ { // find the first peak whose leaves are all in the tail
+	// Start from a frontier after which all leaves are in the tail. If the restored log is too old for that, use the shortest
+	// prefix of the current peaks that reaches the tail.
+	log := m.data.log
+	start := m.tail.restoredLog
+	for n := 0; start.size < m.tail.firstIndex && n <= len(log.peaks); n++ {
 		start = frontier{size: log.leavesUnderPeaks(n), peaks: log.peaks[:n]}
 	}
-	skip := start.size - m.tail.firstIndex
+	skip := start.size - m.tail.firstIndex // wraps around to a huge number if no such frontier exists
 	if skip > uint64(len(m.tail.leaves)) {
 		return nil, false
 	}
@@ -82,34 +92,38 @@ func (r *proofTree) proveInclusion(index, size uint64) (proof [][32]byte, ok boo
 	if index < r.startSize || index >= size || size > r.size {
 		return nil, false
 	}
-	proof = make([][32]byte, 0, bits.Len64(size-1))
-	for level, last := 0, size-1; last > 0; level, index, last = level+1, index>>1, last>>1 {
-		if index == last && last&1 == 0 { // this node has no sibling
+	height := bits.Len64(size - 1)
+	proof = make([][32]byte, 0, height)
+	for level := range height {
+		node := index >> level
+		lastNode := (size - 1) >> level
+		if node == lastNode && node&1 == 0 { // the last node of this level is a left child, so it has no sibling
 			continue
 		}
-		beside, ok := r.nodeHash(level, index^1, size)
+		sibling, ok := r.nodeHash(level, node^1, size)
 		if !ok {
 			return nil, false
 		}
-		proof = append(proof, beside)
+		proof = append(proof, sibling)
 	}
 	return proof, true
 }
 
-// nodeHash returns the hash of a node in the tree of size leaves. The node may be incomplete.
+// nodeHash returns the hash of node n of a level, in the tree of size leaves. The node may be incomplete.
 func (r *proofTree) nodeHash(level int, n, size uint64) (tlog.Hash, bool) {
 	if (n+1)<<level <= size {
 		return r.completeNodeHash(level, n)
 	}
 	left, ok := r.nodeHash(level-1, 2*n, size)
-	if !ok || (2*n+1)<<(level-1) >= size {
+	rightIsEmpty := (2*n+1)<<(level-1) >= size
+	if !ok || rightIsEmpty {
 		return left, ok
 	}
 	right, ok := r.nodeHash(level-1, 2*n+1, size)
 	return tlog.NodeHash(left, right), ok
 }
 
-// Head returns the head of the release log, and the epoch that it belongs to.
+// Head returns the head of the transparency log, and the epoch that it belongs to.
 func (m *Machine) Head() (Head, uint64) {
 	m.mu.RLock()
 	defer m.mu.RUnlock()

@@ -28,11 +28,11 @@ func TestDebugEnclavesHaveTheirOwnRoom(t *testing.T) {
 		t.Errorf("a production enclave, and a register in use: %v", err)
 	}
 
-	s = registers{debugUse: roomUse{bindings: MaxRegisterBindings / 2 / debugPart}}
+	s = registers{debugUse: registerUsage{bindings: MaxRegisterBindings / 2 / debugShareDivisor}}
 	if err := swap(StepDebugSwap, 0, 0, 1); !errors.Is(err, ErrNoRoom) {
 		t.Errorf("one binding too many: %v", err)
 	}
-	s = registers{debugUse: roomUse{removed: MaxRemovedRegisters / 2 / debugPart}}
+	s = registers{debugUse: registerUsage{removed: MaxRemovedRegisters / 2 / debugShareDivisor}}
 	if err := errors.Join(swap(StepDebugSwap, 0, 0, 1), swap(StepRemove, 0, 0, 1)); !errors.Is(err, ErrNoRoom) || s.live.count != 1 {
 		t.Errorf("one removed name too many: %v", err)
 	}
@@ -44,7 +44,7 @@ func TestTheDebugRoomOutlastsSnapshotsAndRecoveries(t *testing.T) {
 	makes(t, m, basis(m), step(StepSwap, id, "earlier", 1, 1), step(StepDebugSwap, id, "a", 1, 1), step(StepDebugSwap, id, "b", 1, 1),
 		step(StepRemove, id, "b", 1, 1), step(StepSwap, [32]byte{2}, "a", 1, 1))
 	for name, m := range map[string]*Machine{"running": m, "restored": restored(t, m), "recovered": after(t, m, api.AcceptEntriesSentence)} {
-		if got, want := m.data.registers.debugUse, (roomUse{registers: 2, removed: 1, bindings: 1}); got != want {
+		if got, want := m.data.registers.debugUse, (registerUsage{registers: 2, removed: 1, bindings: 1}); got != want {
 			t.Errorf("%s: %+v, want %+v", name, got, want)
 		}
 	}
@@ -64,7 +64,7 @@ func TestDroppedRegistersNeverBeginAgain(t *testing.T) {
 	operate(t, recovered, &api.RegistersConfirmation{})
 	for name, m := range map[string]*Machine{"running": m, "restored": restored(t, m), "recovered": recovered} {
 		s := &m.data.registers
-		if s.live.count != 1 || s.tombstones.count != 1 || s.constraintUse != (roomUse{1, 1, 2}) || s.debugUse != (roomUse{bindings: 1}) {
+		if s.live.count != 1 || s.tombstones.count != 1 || s.constraintUse != (registerUsage{1, 1, 2}) || s.debugUse != (registerUsage{bindings: 1}) {
 			t.Errorf("%s: %d registers and %d removed names, counted as %+v and %+v", name, s.live.count, s.tombstones.count, s.constraintUse, s.debugUse)
 		}
 		for i, r := range makes(t, m, basis(m), step(StepSwap, id, "0", 1, 1), step(StepSwap, id, "1", 1, 1), step(StepSwap, id, "new", 1, 1), step(StepProve, id, "0", 1, 1)) {
@@ -129,7 +129,7 @@ func TestDroppedPlacesAreFreeFromTheirLevelOn(t *testing.T) {
 			operate(t, m, &api.RegistersDrop{Constraint: text})
 		}
 		for _, m := range []*Machine{restored(t, m), m} {
-			m.data.registers.constraintUse.bindings, m.data.registers.debugUse.bindings = MaxRegisterBindings/2, MaxRegisterBindings/2/debugPart
+			m.data.registers.constraintUse.bindings, m.data.registers.debugUse.bindings = MaxRegisterBindings/2, MaxRegisterBindings/2/debugShareDivisor
 			got := makes(t, m, basis(m), step(StepDebugSwap, [32]byte{1}, "db", 1, 1), step(StepDebugSwap, [32]byte{2}, "db", 1, 1),
 				step(StepSwap, [32]byte{3}, "db", 1, 1), step(StepSwap, [32]byte{4}, "db", 1, 1))
 			for i, want := range []error{want, ErrNoRoom, want, ErrNoRoom} {
@@ -139,7 +139,7 @@ func TestDroppedPlacesAreFreeFromTheirLevelOn(t *testing.T) {
 			}
 		}
 	}
-	s := registers{constraintUse: roomUse{bindings: MaxRegisterBindings/2 + maxFreedPlaces}, droppedBindings: MaxRegisterBindings / 2}
+	s := registers{constraintUse: registerUsage{bindings: MaxRegisterBindings/2 + maxUncountedDropped}, droppedBindings: MaxRegisterBindings / 2}
 	if s.hasRoomForBinding(false) {
 		t.Error("dropped bindings take the places of policies")
 	}

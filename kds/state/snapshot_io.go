@@ -8,6 +8,9 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
+// boolSize is the size of an encoded boolean in bytes.
+const boolSize = 1
+
 // snapshotReader reads a snapshot in pieces. Otherwise the state would be in memory twice.
 type snapshotReader struct {
 	r         io.Reader
@@ -20,21 +23,24 @@ type snapshotReader struct {
 func (s *snapshotReader) fillBuffer(n int) error {
 	const piece = 128 << 10
 	for len(s.buf) < n && !s.atEOF {
-		more := make([]byte, len(s.buf), len(s.buf)+max(n-len(s.buf), piece))
-		copy(more, s.buf)
-		got, err := io.ReadFull(s.r, more[len(more):cap(more)])
-		s.buf = more[:len(more)+got]
-		if s.bytesLeft -= got; s.bytesLeft < 0 {
+		grown := make([]byte, len(s.buf), len(s.buf)+max(n-len(s.buf), piece))
+		copy(grown, s.buf)
+		got, err := io.ReadFull(s.r, grown[len(grown):cap(grown)])
+		s.buf = grown[:len(grown)+got]
+		s.bytesLeft -= got
+		if s.bytesLeft < 0 {
 			return fmt.Errorf("%w: a snapshot has a limit", api.ErrTooLarge)
 		}
-		if s.atEOF = err == io.EOF || err == io.ErrUnexpectedEOF; err != nil && !s.atEOF {
+		s.atEOF = err == io.EOF || err == io.ErrUnexpectedEOF
+		if err != nil && !s.atEOF {
 			return err
 		}
 	}
 	return nil
 }
 
-// readValue reads one canonical value of at most limit bytes.
+// readValue reads one canonical value of at most limit bytes. The length of a value is not known in advance, so readValue tries
+// again with more input until the value decodes.
 func (s *snapshotReader) readValue(limit int, v any) error {
 	for want := 64 << 10; ; want *= 4 {
 		if err := s.fillBuffer(want); err != nil {
@@ -89,12 +95,14 @@ func (v *valueWriter) write(value any) {
 	if v.err != nil {
 		return
 	}
-	var raw []byte
-	if raw, v.err = api.MarshalCanonical(value); v.err == nil {
-		var n int
-		n, v.err = v.out.Write(raw)
-		v.written += int64(n)
+	raw, err := api.MarshalCanonical(value)
+	if err != nil {
+		v.err = err
+		return
 	}
+	n, err := v.out.Write(raw)
+	v.written += int64(n)
+	v.err = err
 }
 
 func (v *valueWriter) flush() (int64, error) {

@@ -12,29 +12,32 @@ import (
 // LevelDebugRoom is the feature level from which debug enclaves have their own room for registers, and operators can drop registers.
 const LevelDebugRoom = 12
 
-// debugPart sets the limits of registers for debug enclaves. They may use a sixteenth of the room for constraints.
-const debugPart = 16
+// debugShareDivisor sets the limits for debug enclaves. They may use a sixteenth of the capacity for inline constraints.
+const debugShareDivisor = 16
 
-// maxFreedPlaces is the maximum number of dropped bindings that no longer count against the constraints' limit. Their rows stay in
-// the state, and use the policies' half of MaxRegisterBindings. That half has spare room, because at most api.MaxPolicies policies
-// exist.
-const maxFreedPlaces = MaxRegisterBindings/2 - api.MaxPolicies
+// maxUncountedDropped is the maximum number of dropped bindings that no longer count against the constraints' limit. Their
+// rows stay in the state, and use the policies' half of MaxRegisterBindings. That half has spare capacity, because at most
+// api.MaxPolicies policies exist.
+const maxUncountedDropped = MaxRegisterBindings/2 - api.MaxPolicies
 
 // useRulesOfLevel selects the rules of a feature level. It must run before each change.
 func (s *registers) useRulesOfLevel(level uint64) {
-	s.reservesLastEighth, s.countsDroppedBindings = level >= LevelKeptRoom, level < LevelDisabling
+	s.reservesLastEighth = level >= LevelKeptRoom
+	s.countsDroppedBindings = level < LevelDisabling
 }
 
+// hasRoomForBinding reports whether one more policy (if governed is true) or constraint may get registers.
 func (s *registers) hasRoomForBinding(governed bool) bool {
 	taken := s.useCountedFor(governed).bindings
 	if !governed && !s.countsDroppedBindings && s.bindings.count < MaxRegisterBindings {
-		taken -= min(s.droppedBindings, maxFreedPlaces)
+		taken -= min(s.droppedBindings, maxUncountedDropped)
 	}
 	return s.hasRoom(0, taken, MaxRegisterBindings, governed)
 }
 
 func (s *registers) countDropped(h *bindingRow) {
-	if s.droppedBindings++; h.debug {
+	s.droppedBindings++
+	if h.debug {
 		s.droppedDebugBindings++
 	}
 }
@@ -47,12 +50,13 @@ func (m *Machine) HasBinding(id [32]byte) bool {
 	return known
 }
 
-// hasDebugRoom is like hasRoom, for the room of debug enclaves. It is always true for a binding that is not marked as debug.
-func (s *registers) hasDebugRoom(h *bindingRow, own uint32, used, all uint64) bool {
-	return !h.debug || s.hasRoom(uint64(own), used, all/debugPart, false)
+// hasDebugRoom is like hasRoom, for the capacity of debug enclaves. It is always true for a binding that is not marked as debug.
+func (s *registers) hasDebugRoom(h *bindingRow, own uint32, used, limit uint64) bool {
+	return !h.debug || s.hasRoom(uint64(own), used, limit/debugShareDivisor, false)
 }
 
-// markDebug charges a binding to the room of debug enclaves. That includes its registers from before LevelDebugRoom.
+// markDebug charges a binding to the capacity for debug enclaves, including its registers from before LevelDebugRoom. After an
+// error, nothing has changed.
 func (s *registers) markDebug(h *bindingRow) error {
 	if h.debug || h.governed {
 		return nil
@@ -61,7 +65,7 @@ func (s *registers) markDebug(h *bindingRow) error {
 	if !s.countsDroppedBindings {
 		taken -= s.droppedDebugBindings
 	}
-	if !s.hasRoom(0, taken, MaxRegisterBindings/debugPart, false) {
+	if !s.hasRoom(0, taken, MaxRegisterBindings/debugShareDivisor, false) {
 		return fmt.Errorf("%w: too many bindings of debug enclaves have registers", ErrNoRoom)
 	}
 	h.debug = true
@@ -69,7 +73,7 @@ func (s *registers) markDebug(h *bindingRow) error {
 	return nil
 }
 
-func (u *roomUse) addBinding(h *bindingRow) {
+func (u *registerUsage) addBinding(h *bindingRow) {
 	u.bindings++
 	u.registers += uint64(h.live)
 	u.removed += uint64(h.removed)
@@ -107,11 +111,14 @@ func (s *registers) dropBinding(id [32]byte) error {
 	if !h.dropped {
 		s.countDropped(&h)
 	}
-	h.live, h.removed, h.dropped = 0, 0, true
+	h.live = 0
+	h.removed = 0
+	h.dropped = true
 	s.bindings.put(h)
 	return nil
 }
 
+// dropRegisters drops the registers of the constraint in the operators' statement.
 func (d *data) dropRegisters(b *api.RegistersDrop) error {
 	m, err := api.ParseManifest(d.manifest)
 	if err != nil {
@@ -153,15 +160,22 @@ func (d *data) dropBindings(b *api.BindingsDrop) error {
 // Bindings returns one page of the constraints that have registers or removed names. It scans at most api.MaxBindings bindings,
 // starting after the given id.
 func (m *Machine) Bindings(after api.ID) (list api.BindingList) {
-	looked := 0
+	scanned := 0
 	for h := range m.frozenData().registers.bindings.iterateFrom(bindingRow{id: after}.key()) {
 		if h.id == after {
 			continue
 		}
-		if !h.governed && h.live+h.removed > 0 {
-			list.Bindings = append(list.Bindings, api.Binding{ID: h.id, Number: uint64(h.number) + 1, Registers: uint64(h.live), Removed: uint64(h.removed), Debug: h.debug})
+		if !h.governed && (h.live > 0 || h.removed > 0) {
+			list.Bindings = append(list.Bindings, api.Binding{
+				ID:        h.id,
+				Number:    uint64(h.number) + 1,
+				Registers: uint64(h.live),
+				Removed:   uint64(h.removed),
+				Debug:     h.debug,
+			})
 		}
-		if looked++; looked == api.MaxBindings {
+		scanned++
+		if scanned == api.MaxBindings {
 			list.Next = h.id
 			break
 		}
