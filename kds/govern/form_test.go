@@ -108,7 +108,7 @@ func TestStatementSize(t *testing.T) {
 	}
 }
 
-func TestLastDay(t *testing.T) {
+func TestExpiryBeyondMaxOpenIsTooLong(t *testing.T) {
 	t.Parallel()
 	now := time.Date(2026, 10, 1, 12, 0, 0, 0, time.UTC)
 	for expires, want := range map[string]bool{now.Add(govern.MaxOpen).Format(time.DateOnly): false, now.Add(govern.MaxOpen + 24*time.Hour).Format(time.DateOnly): true} {
@@ -154,7 +154,7 @@ func TestOtherMakers(t *testing.T) {
 }
 
 // An enclave that is named has nothing beside it that would not be asked for.
-func TestEnclaveAlone(t *testing.T) {
+func TestNamedEnclaveExcludesSignerFields(t *testing.T) {
 	t.Parallel()
 	for name, x := range map[string]govern.SGX{"signer": {Signer: signer}, "product": {Product: product(1)}, "min_svn": {MinSVN: 1}} {
 		x.Enclave = enclave
@@ -187,7 +187,7 @@ func securityKey(n int) []byte {
 }
 
 // A key in binary is one that may approve, in its one encoding.
-func TestWireOfKeys(t *testing.T) {
+func TestParseWireAcceptsOnlySupportedCanonicalKeys(t *testing.T) {
 	t.Parallel()
 	modulus := new(big.Int).SetBit(big.NewInt(1), 2047, 1)
 	curve, err := ecdh.P384().GenerateKey(rand.Reader)
@@ -214,7 +214,7 @@ func TestWireOfKeys(t *testing.T) {
 	}
 }
 
-func TestTextOfKeys(t *testing.T) {
+func TestParseKeyRefusesLongTextAndHiddenCharacters(t *testing.T) {
 	t.Parallel()
 	padded := func(n int) string { // to n characters, in front of the key itself
 		return strings.Replace(alice.Text(), " ", strings.Repeat(" ", 1+n-len(alice.Text())), 1)

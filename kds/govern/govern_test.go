@@ -39,7 +39,7 @@ func document(change ...func(*govern.Document)) *govern.Document {
 }
 
 // What people write has one form, in whatever way they write it.
-func TestOneForm(t *testing.T) {
+func TestNormalGivesOneCanonicalForm(t *testing.T) {
 	t.Parallel()
 	written := document(func(d *govern.Document) {
 		d.Allow[0].SGX.Signer = " 0x" + strings.ToUpper(signer)

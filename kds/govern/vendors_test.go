@@ -49,7 +49,7 @@ func TestAlternativeOf(t *testing.T) {
 }
 
 // Who approves a change reads whom it lets in, whatever the maker of the machine.
-func TestOtherMakersInWords(t *testing.T) {
+func TestDescriptionNamesAMDAndAzureMeasurements(t *testing.T) {
 	t.Parallel()
 	m, r := strings.Repeat("a1", 48), strings.Repeat("b2", 32)
 	pcrs := &govern.PCRs{4: r, 11: r, 12: r}
@@ -73,7 +73,7 @@ func TestOtherMakersInWords(t *testing.T) {
 }
 
 // Whoever approves a policy reads all that it says of a machine of AMD's or on Azure.
-func TestWordsOfOtherMakers(t *testing.T) {
+func TestDescriptionShowsEverySNPField(t *testing.T) {
 	t.Parallel()
 	full := govern.SNP{Measurement: "m1", IDKey: "k1", MinGuestSVN: 7, KernelHashes: true, HostData: "h1", VMPL: 2, FirmwareOnly: true,
 		Processors: []string{"turin"}, MinTCB: []string{"genoa-snp23"}}
@@ -88,7 +88,7 @@ func TestWordsOfOtherMakers(t *testing.T) {
 }
 
 // An alternative that lets in any kernel does not name the code of a guest.
-func TestAnyKernelIsNotKnown(t *testing.T) {
+func TestKnowsIgnoresFirmwareOnlyAlternatives(t *testing.T) {
 	t.Parallel()
 	now := time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
 	pki := must(simpki.New(simpki.Config{Seed: [32]byte{1}, Now: now.AddDate(0, -1, 0)}))

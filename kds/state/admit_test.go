@@ -65,7 +65,7 @@ func TestFormerBootsAreBounded(t *testing.T) {
 
 // The holder of a slot is admitted again after an interruption: the same
 // member, and a decision by collateral of today.
-func TestHolderIsAdmittedAgain(t *testing.T) {
+func TestReadmittingTheCurrentBootChangesNothing(t *testing.T) {
 	t.Parallel()
 	m := run(t, genesis(t), put(1), admit(), put(2))
 	before := m.View().Members

@@ -29,7 +29,7 @@ func successors(n byte) (*api.OperatorsChange, []ed25519.PrivateKey) {
 }
 
 // Operators who take over leave room for those after them, and for a node policy: it is how code that is bad gets expelled.
-func TestOperatorsHandOverOftenAndLeaveRoom(t *testing.T) {
+func TestManyOperatorChangesLeaveSpaceForANodePolicy(t *testing.T) {
 	t.Parallel()
 	m := run(t, genesis(t), put(1), admit())
 	in := []ed25519.PrivateKey{operatorKeys[0]}

@@ -58,7 +58,7 @@ func TestProofsUnderLaterHeads(t *testing.T) {
 }
 
 // The tail is bounded. A proof that needs leaves from before it is refused.
-func TestRecentIsBounded(t *testing.T) {
+func TestProveRefusesLeavesOlderThanTheTail(t *testing.T) {
 	t.Parallel()
 	m := New()
 	if _, ok := m.Prove(0, 1); ok {
@@ -80,7 +80,7 @@ func TestRecentIsBounded(t *testing.T) {
 }
 
 // A recovery brings a whole log at once. Each later leaf can be proven, wherever the peaks of that log end.
-func TestProofsAfterAWholeLog(t *testing.T) {
+func TestLeavesAfterARecoveryCanBeProven(t *testing.T) {
 	t.Parallel()
 	m := New()
 	for i := range 5 {

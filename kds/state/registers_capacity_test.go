@@ -118,7 +118,7 @@ func TestDroppingBindingsMakesRoomForBindings(t *testing.T) {
 }
 
 // Old and new nodes must refuse the same steps.
-func TestDroppedPlacesAreFreeFromTheirLevelOn(t *testing.T) {
+func TestDroppedBindingsStopCountingAtLevelDisabling(t *testing.T) {
 	t.Parallel()
 	for level, want := range map[uint64]error{LevelDisabling - 1: ErrNoRoom, LevelDisabling: nil} {
 		g := genesis(t)

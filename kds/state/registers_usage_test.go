@@ -2,7 +2,7 @@ package state
 
 import "testing"
 
-func TestFiguresOfNothing(t *testing.T) {
+func TestRegisterUseOfAnEmptyMachine(t *testing.T) {
 	t.Parallel()
 	m := New()
 	if c, p := m.RegisterUse(); c != (Used{0, MaxRegisters / 2}) || p != (Used{0, MaxRegisters}) {

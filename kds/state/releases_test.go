@@ -70,7 +70,7 @@ func genReleases(rt *rapid.T, p *Policy) (list []Entry) {
 
 // Releases in one entry come to what they come to one by one: the same state, log and results, and each that counted is proven under the
 // one head.
-func TestPropertyTogetherAsAlone(t *testing.T) {
+func TestPropertyBatchedReleasesEqualSingleReleases(t *testing.T) {
 	t.Parallel()
 	m := governed(t)
 	before, start, p := snap(t, m), m.Applied(), theirs(t, m)

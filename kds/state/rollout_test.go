@@ -132,7 +132,7 @@ func TestRolloutOutlivesARecovery(t *testing.T) {
 
 // The operators sign the next update while a removal waits, and the host lets that removal finish first. The second policy of the next
 // update then has the version in force as its parent. Alone, it would shut out the build that all members run.
-func TestFollowingPolicyIsNoStatementAfterAnEarlierRollout(t *testing.T) {
+func TestSecondPolicyOfARolloutCannotBeSubmittedAlone(t *testing.T) {
 	t.Parallel()
 	m := movingCluster(t, 1)
 	accept(t, m, rolloutTo(t, m, bothBuilds, newBuild))

@@ -80,7 +80,7 @@ func TestTwoRecoveriesMakeTwoRoots(t *testing.T) {
 
 // A cluster of before goes on without ids, in the form that builds of before read; once its level is raised, it commits to its
 // roots before anything else is released. A build of before halts there.
-func TestRaisedClusterCommits(t *testing.T) {
+func TestUpgradedClusterMustCommitItsRootsFirst(t *testing.T) {
 	t.Parallel()
 	low := genesis(t)
 	low.Level = LevelRoots - 1

@@ -7,7 +7,7 @@ import (
 )
 
 // Shares are of a key, for somebody, in answer to a statement.
-func TestSharesAreWhole(t *testing.T) {
+func TestIncompleteShareOutIsMalformed(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
 		change func(*ShareOut)

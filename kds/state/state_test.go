@@ -370,7 +370,7 @@ func (a *atLevel) apply(e Entry) {
 
 // Below a feature level the state is what builds of before have, which run beside this one: every outcome, and every byte of a snapshot.
 // The hash was made by a released build, whose highest level is 6.
-func TestStateOfALevelOfBefore(t *testing.T) {
+func TestEarlierLevelMatchesAReleasedBuild(t *testing.T) {
 	t.Parallel()
 	const level = LevelRegisters
 	first, member := genesis(t), admit()

@@ -278,7 +278,7 @@ func TestNewNamesAfterALoss(t *testing.T) {
 }
 
 // The approvers end build:lost, and by mistake move the pin of a project in the same statement.
-func TestMoveOfAProjectsPinCanBeTakenBack(t *testing.T) {
+func TestMoveOfAProjectKeyCanBeUndone(t *testing.T) {
 	t.Parallel()
 	const pin = "program:functions/project/p"
 	m := after(t, governed(t), api.AcceptEntriesSentence)
