@@ -61,9 +61,10 @@ type TCB struct {
 	MaxAge        string   `json:"max_age,omitempty" yaml:"max_age,omitempty"`               // maximum age of the TCB info, such as P14D
 }
 
-// tdxField pairs a measurement field of a TDX alternative with its token in an inline constraint.
+// tdxField is one measurement field of a TDX alternative.
 type tdxField struct {
-	token string
+	name  string // Intel's name, which approvers read
+	token string // the token in an inline constraint
 	value *string
 }
 
@@ -71,17 +72,17 @@ type tdxField struct {
 // so that the same code parses and evaluates both policies and constraints.
 func (t *TDX) tokenFields() []tdxField {
 	return []tdxField{
-		{"TD", &t.MRTD},
-		{"RTMR0", &t.RTMR0},
-		{"RTMR1", &t.RTMR1},
-		{"RTMR2", &t.RTMR2},
-		{"RTMR3", &t.RTMR3},
-		{"SEAM", &t.SEAMSigner},
-		{"MRCONFIGID", &t.ConfigID},
-		{"MROWNER", &t.Owner},
-		{"MROWNERCONFIG", &t.OwnerConfig},
-		{"SERVICETD", &t.ServiceTD},
-		{"XFAM", &t.XFAM},
+		{"MRTD", "TD", &t.MRTD},
+		{"RTMR0", "RTMR0", &t.RTMR0},
+		{"RTMR1", "RTMR1", &t.RTMR1},
+		{"RTMR2", "RTMR2", &t.RTMR2},
+		{"RTMR3", "RTMR3", &t.RTMR3},
+		{"MRSIGNERSEAM", "SEAM", &t.SEAMSigner},
+		{"MRCONFIGID", "MRCONFIGID", &t.ConfigID},
+		{"MROWNER", "MROWNER", &t.Owner},
+		{"MROWNERCONFIG", "MROWNERCONFIG", &t.OwnerConfig},
+		{"MRSERVICETD", "SERVICETD", &t.ServiceTD},
+		{"XFAM", "XFAM", &t.XFAM},
 	}
 }
 

@@ -20,7 +20,7 @@ func (a *Alternative) String() string {
 		parts = append(parts, "TDs with")
 		for _, t := range x.tokenFields() {
 			if *t.value != "" {
-				parts = append(parts, strings.Replace(t.token, "TD", "MRTD", 1)+" "+*t.value)
+				parts = append(parts, t.name+" "+*t.value)
 			}
 		}
 		if x.FirmwareOnly {
