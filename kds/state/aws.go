@@ -8,9 +8,6 @@ import (
 	"strings"
 )
 
-// LevelAWS is the feature level from which operators can allow instances and enclaves of AWS.
-const LevelAWS = 16
-
 // ErrAWS means that AWS is switched off. It refuses an entry that rests on evidence from AWS, and a node policy that
 // names EC2 instances.
 var ErrAWS = errors.New("state: this cluster refuses AWS evidence; its operators allow it with 'claviger cluster aws --allow'")

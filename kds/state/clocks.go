@@ -10,8 +10,6 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-const kindTellClock = 62
-
 // oldCAsKeptSeconds is how long the CAs of earlier root generations stay in the trust bundle. All certificates that they
 // issued have expired by then.
 const oldCAsKeptSeconds = int64(govern.MaxLifetime/time.Second) + 2*3600

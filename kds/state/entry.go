@@ -16,84 +16,6 @@ import (
 // signatures and some fields.
 const MaxEntry = 96 << 10
 
-// highestLevel is the highest feature level of this build. Genesis sets the first level of a cluster. RaiseLevel raises the level
-// when the builds of all members support the next level. Each level adds:
-//
-//   - 2: RaiseLevel, Operate, Recover and RecoverPart
-//   - 3: CommitRoots, and recoveries in which the operators accept lost entries
-//   - 4: the RTMRs of members
-//   - 5: policies that approvers change, and changes of the operators
-//   - 6: registers, and the freshness of evidence in policies
-//   - 7: withdrawn approvals, creations that name their epoch, hashes of recipients, min_svn for named builds, and reserved room
-//   - 8: AMD machines and Azure
-//   - 9: releases that share an entry
-//   - 10: quotas for releases, and statements that accept many registers
-//   - 11: a long list of accepted register states can span several entries
-//   - 12: machine moves with a join key, node policies that wait for an update of the nodes, and AMD's mitigations in policies
-//   - 13: demands on Azure's virtual TPM and report, and AMD's bulletins as advisories
-//   - 14: stored secrets, certificates, and archive keys that are derived from the root of their epoch
-//   - 15: disabled versions, signed handovers, and new roots for new counters
-//   - 16: instances and enclaves of AWS
-//   - 17: holds with a revision and a root, reports of refused key records, and repeated creations whose name is taken
-const highestLevel = 17
-
-// KnownLevel returns the highest feature level of this build.
-func KnownLevel() uint64 { return highestLevel }
-
-// These constants remain for callers of earlier versions of this package. Their values never change.
-const (
-	// Deprecated: use KnownLevel.
-	Level = LevelRTMRs
-	// Deprecated: use KnownLevel.
-	HighestLevel = LevelRegisters
-)
-
-const (
-	// levelFirst is the feature level of the first builds.
-	levelFirst = 1
-	// levelOperators is the feature level from which operators can sign statements, and can recover a cluster.
-	levelOperators = 2
-	// LevelRoots is the feature level from which the state has the ids of the roots.
-	LevelRoots = 3
-	// LevelRTMRs is the feature level from which the measurement of a member on TDX covers more than its firmware.
-	LevelRTMRs = 4
-	// LevelPolicies is the feature level from which there are teams and policies.
-	LevelPolicies = 5
-	// LevelRegisters is the feature level from which there are registers.
-	LevelRegisters = 6
-	// LevelKeyBound is the feature level from which policies can specify how fresh evidence must be.
-	LevelKeyBound = 6
-	// LevelWithdrawals is the feature level from which withdrawn approvals stay withdrawn, and a change of the operators cancels
-	// all tickets.
-	LevelWithdrawals = 7
-	// LevelRecipients is the feature level from which operators may sign a hash of recipients.
-	LevelRecipients = api.LevelRecipients
-	// LevelCreationEpoch is the feature level from which the creation of a policy can name its epoch.
-	LevelCreationEpoch = 7
-	// LevelNamedBuilds is the feature level from which min_svn also applies to builds that a policy names.
-	LevelNamedBuilds = 7
-	// From LevelKeptRoom on, some space for policies and registers is reserved, so that one team cannot use all of it.
-	LevelKeptRoom = 7
-	// LevelMakers is the feature level from which members and apps can run on AMD machines and on Azure.
-	LevelMakers = 8
-	// LevelBatches is the feature level from which releases that arrive together are one entry.
-	LevelBatches = 9
-	// LevelQuotas is the feature level from which releases have quotas, and one statement can accept many registers.
-	LevelQuotas = 10
-	// LevelLongLists is the feature level from which one statement can accept all registers of a binding.
-	LevelLongLists = 11
-	// LevelMoves is the feature level from which there are machine moves: a node with a join key takes its slot on another
-	// machine.
-	LevelMoves = 12
-	// LevelMitigations is the feature level from which policies can demand AMD's mitigation bits and alias check.
-	LevelMitigations = 12
-	// From LevelAzureDemands on, policies can use stateless_tpm and bound_report. They can also list AMD's security bulletins as
-	// advisories.
-	LevelAzureDemands = 13
-	// LevelKeyRecords is the feature level from which a hold has a revision, and names the root of its key.
-	LevelKeyRecords = 17
-)
-
 // Lengths of Admit.Measurement in bytes.
 const (
 	lenMRENCLAVE = 32
@@ -118,35 +40,6 @@ func MeasurementAt(level uint64, measurement []byte) []byte {
 var (
 	ErrEntry = errors.New("state: malformed entry")
 	ErrKind  = errors.New("state: unknown kind of entry")
-)
-
-// The kinds of entries. The numbers never change.
-const (
-	kindGenesis         = 1
-	kindAdmit           = 2
-	kindPutCollateral   = 3
-	kindRelease         = 4
-	kindRaiseLevel      = 5
-	kindOperate         = 6
-	kindRecover         = 7
-	kindRecoverPart     = 8
-	kindCommitRoots     = 9
-	kindGovern          = 10
-	kindReleaseGoverned = 11
-	kindShareOut        = 12
-
-	kindRecoverMandated = 13
-	kindStepRegisters   = 14
-	kindHandOver        = 15
-	kindReleases        = 16
-	kindRationed        = 17
-	kindGovernStates    = 18
-	kindOperateStates   = 19
-	kindStatesPart      = 20
-	kindMove            = 21
-	kindRecoverTerms    = 22
-	kindBeginRollout    = 23
-	kindFinishRollout   = 24
 )
 
 // Entry is one replicated change. Its implementations are in this package.
@@ -377,77 +270,6 @@ func decodeAtLevel(raw []byte, level uint64) (Entry, error) {
 		return nil, err
 	}
 	return e, nil
-}
-
-// newEntry returns an empty entry of a kind, or nil if this build does not know the kind.
-func newEntry(kind uint64) Entry {
-	switch kind {
-	case kindGenesis:
-		return new(Genesis)
-	case kindAdmit:
-		return new(Admit)
-	case kindPutCollateral:
-		return new(PutCollateral)
-	case kindRelease:
-		return new(Release)
-	case kindRaiseLevel:
-		return new(RaiseLevel)
-	case kindOperate:
-		return new(Operate)
-	case kindRecover:
-		return new(Recover)
-	case kindRecoverPart:
-		return new(RecoverPart)
-	case kindCommitRoots:
-		return new(CommitRoots)
-	case kindGovern:
-		return new(Govern)
-	case kindReleaseGoverned:
-		return new(ReleaseGoverned)
-	case kindShareOut:
-		return new(ShareOut)
-	case kindRecoverMandated:
-		return new(RecoverMandated)
-	case kindStepRegisters:
-		return new(StepRegisters)
-	case kindHandOver:
-		return new(HandOver)
-	case kindReleases:
-		return new(Releases)
-	case kindRationed:
-		return new(Rationed)
-	case kindGovernStates:
-		return new(GovernStates)
-	case kindOperateStates:
-		return new(OperateStates)
-	case kindPutHold:
-		return new(PutHold)
-	case kindPutDebugHold:
-		return new(PutDebugHold)
-	case kindNoteRequest:
-		return new(NoteRequest)
-	case kindSwapHold:
-		return new(SwapHold)
-	case kindNoteRefusal:
-		return new(NoteRefusal)
-	case kindOfferKeys:
-		return new(OfferKeys)
-	case kindPutSecret:
-		return new(PutSecret)
-	case kindTellClock:
-		return new(TellClock)
-	case kindStatesPart:
-		return new(StatesPart)
-	case kindMove:
-		return new(Move)
-	case kindRecoverTerms:
-		return new(RecoverTerms)
-	case kindBeginRollout:
-		return new(BeginRollout)
-	case kindFinishRollout:
-		return new(FinishRollout)
-	}
-	return nil
 }
 
 func (e *Genesis) checkWellFormed() error {

@@ -10,14 +10,6 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// LevelHolds is the feature level from which the cluster records which holder needs which version of a key.
-const LevelHolds = 12
-
-const (
-	kindPutHold      = 60
-	kindPutDebugHold = 63
-)
-
 // Size limits for holds, in bytes. The holds of inline constraints have their own capacity, because every genuine enclave
 // can invent constraints. No policy or constraint gets more than an eighth of the free capacity.
 const (

@@ -14,8 +14,6 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-const kindOfferKeys = 65
-
 // Reasons why the hold of a program is not written.
 var (
 	ErrHoldUnsigned = errors.New("state: a key handover needs an offer that the approvers sign")

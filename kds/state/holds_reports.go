@@ -9,8 +9,6 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-const kindNoteRefusal = 67
-
 // Wanted is a key version that a workload needs and was refused. See api.Wanted.
 type Wanted struct {
 	_                   struct{} `cbor:",toarray"`

@@ -9,8 +9,6 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-const kindNoteRequest = 64
-
 // Limits of the holders that key requests create. Further holders count as api.OtherHolders.
 const (
 	maxAsked               = 32  // refused requesters for each policy; few enough for one statement to name them all

@@ -7,8 +7,6 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-const kindSwapHold = 66
-
 // holdStamp records when and how a hold got its version; see api.HoldStamp. From LevelKeyRecords on, a snapshot stores it
 // after the row.
 type holdStamp struct {

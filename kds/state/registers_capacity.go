@@ -9,9 +9,6 @@ import (
 	"github.com/claviger/claviger/kds/derive"
 )
 
-// LevelDebugRoom is the feature level from which debug enclaves have their own room for registers, and operators can drop registers.
-const LevelDebugRoom = 12
-
 // debugShareDivisor sets the limits for debug enclaves. They may use a sixteenth of the capacity for inline constraints.
 const debugShareDivisor = 16
 

@@ -12,12 +12,6 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// LevelSecrets is the feature level from which there are stored secrets, certificates and rights of teams. From this level on,
-// debug enclaves also have their own room for holds, and operators can drop bindings by their ids.
-const LevelSecrets = 14
-
-const kindPutSecret = 61
-
 const (
 	secretsCapacity = api.MaxSecretQuota // bytes of all teams together
 	secretOverhead  = 128                // bytes charged for a secret besides its name, ciphertext and writers

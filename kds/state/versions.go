@@ -9,10 +9,6 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// LevelDisabling is the feature level from which a version can be disabled, approvers sign handovers, and new counters use new
-// roots.
-const LevelDisabling = 15
-
 const (
 	maxRoots        = 2 * MaxGenerations // of one policy
 	maxVersionsSize = 64 + 16*maxRoots   // size limit of one policy's encoded keyVersions, in bytes

@@ -1,0 +1,93 @@
+package state
+
+import "github.com/claviger/claviger/kds/api"
+
+// highestLevel is the highest feature level of this build.
+const highestLevel = 17
+
+// KnownLevel returns the highest feature level of this build.
+func KnownLevel() uint64 { return highestLevel }
+
+// The feature levels. Old and new builds share one Raft log during an update, so a cluster uses a feature only from the
+// level that adds it. Genesis sets the first level of a cluster. RaiseLevel raises it when the builds of all members support
+// the next level. A level that adds several features has a constant for each.
+const (
+	// levelFirst has the entries Genesis, Admit, PutCollateral and Release, for SGX and TDX.
+	levelFirst = 1
+
+	// levelOperators adds statements of the operators (Operate), recoveries (Recover and RecoverPart), and RaiseLevel.
+	levelOperators = 2
+
+	// LevelRoots adds the ids of the root secrets (CommitRoots), and recoveries in which the operators accept lost entries.
+	LevelRoots = 3
+
+	// LevelRTMRs adds the RTMRs to the measurement of a member on TDX, which covered only the firmware before.
+	LevelRTMRs = 4
+
+	// LevelPolicies adds teams, policies that approvers can change, and changes of the operators.
+	LevelPolicies = 5
+
+	// LevelRegisters adds rollback registers.
+	LevelRegisters = 6
+	// LevelKeyBound lets a policy specify how fresh evidence must be.
+	LevelKeyBound = 6
+
+	// LevelWithdrawals makes withdrawn approvals stay withdrawn, and makes a change of the operators cancel all tickets.
+	LevelWithdrawals = 7
+	// LevelRecipients, which is 7, lets operators sign a hash of the recipients of recovery shares instead of the list.
+	LevelRecipients = api.LevelRecipients
+	// LevelCreationEpoch lets the creation of a policy name its epoch.
+	LevelCreationEpoch = 7
+	// LevelNamedBuilds applies min_svn also to the builds that a policy names by measurement.
+	LevelNamedBuilds = 7
+	// LevelKeptRoom reserves some capacity for policies and registers, so that one team cannot use all of it.
+	LevelKeptRoom = 7
+
+	// LevelMakers lets members and workloads run on AMD machines and on Azure.
+	LevelMakers = 8
+
+	// LevelBatches lets key releases that arrive together share one entry.
+	LevelBatches = 9
+
+	// LevelQuotas adds quotas for key releases, and statements that accept the states of many registers.
+	LevelQuotas = 10
+
+	// LevelLongLists lets a list of accepted register states span several entries, so that one statement can cover all
+	// registers of a binding.
+	LevelLongLists = 11
+
+	// LevelMoves lets a node with the join key take its slot on another machine. It also adds node policies that wait for an
+	// update of the nodes.
+	LevelMoves = 12
+	// LevelMitigations lets a policy require AMD's mitigation bits and alias check.
+	LevelMitigations = 12
+	// LevelHolds adds holds, which record which holder needs which version of a key.
+	LevelHolds = 12
+	// LevelDebugRoom gives debug enclaves their own capacity for registers, and lets operators drop registers.
+	LevelDebugRoom = 12
+
+	// LevelAzureDemands lets a policy use stateless_tpm and bound_report, and list AMD's security bulletins as advisories.
+	LevelAzureDemands = 13
+
+	// LevelSecrets adds stored secrets, certificates, rights of teams, and archive keys that are derived from the root of
+	// their epoch. It also gives debug enclaves their own capacity for holds, and lets operators drop bindings by their ids.
+	LevelSecrets = 14
+
+	// LevelDisabling adds disabled key versions, handovers that approvers sign, and new roots for new counters.
+	LevelDisabling = 15
+
+	// LevelAWS lets operators allow EC2 instances with NitroTPM, and Nitro Enclaves.
+	LevelAWS = 16
+
+	// LevelKeyRecords gives a hold a revision and the root of its key, and lets workloads report keys that they were refused.
+	// It also lets a policy that a recovery has lost be created again if its name is taken.
+	LevelKeyRecords = 17
+)
+
+// These constants remain for callers of earlier versions of this package. Their values never change.
+const (
+	// Deprecated: use KnownLevel.
+	Level = LevelRTMRs
+	// Deprecated: use KnownLevel.
+	HighestLevel = LevelRegisters
+)
