@@ -1,6 +1,10 @@
 package state
 
-import "github.com/claviger/claviger/kds/api"
+import (
+	"math"
+
+	"github.com/claviger/claviger/kds/api"
+)
 
 // highestLevel is the highest feature level of this build.
 const highestLevel = 17
@@ -83,6 +87,33 @@ const (
 	// It also lets a policy that a recovery has lost be created again if its name is taken.
 	LevelKeyRecords = 17
 )
+
+// RequiredLevel returns the lowest feature level at which a cluster accepts this kind of operators' statement. For a kind
+// that this build does not know, it returns a level that no cluster reaches.
+//
+// The result depends only on the type of body, which may be a nil pointer. The content can need a higher level: for example,
+// a list of states in an api.RegistersConfirmation needs LevelQuotas.
+func RequiredLevel(body api.AdminBody) uint64 {
+	switch body.(type) {
+	case *api.NodePolicyChange, *api.Ticket, *api.RemoveSlot, *api.Stop:
+		return levelOperators
+	case *api.OperatorsChange, *api.Team:
+		return LevelPolicies
+	case *api.RegistersConfirmation:
+		return LevelRegisters
+	case *api.ReleaseQuotas:
+		return LevelQuotas
+	case *api.MovesAllowance:
+		return LevelMoves
+	case *api.RegistersDrop:
+		return LevelDebugRoom
+	case *api.BindingsDrop, *api.TeamRights, *api.ClockLead:
+		return LevelSecrets
+	case *api.AWSSwitch:
+		return LevelAWS
+	}
+	return math.MaxUint64
+}
 
 // These constants remain for callers of earlier versions of this package. Their values never change.
 const (

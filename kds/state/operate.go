@@ -10,6 +10,8 @@ import (
 
 type ticket = api.Ticket
 
+var errUnknownAdminKind = fmt.Errorf("%w: unknown kind", ErrStatement)
+
 // applyAdminStatement carries out one statement of the operators. The statement must have the next sequence number of this
 // cluster and epoch, and enough operators must have signed it. The attachments must belong to the statement. A rejected
 // statement uses no sequence number.
@@ -46,13 +48,13 @@ func (d *data) applyAdminStatement(e *Operate, with attachments) (any, error) {
 
 // applyAdminBody makes the change that a verified statement asks for.
 func (d *data) applyAdminBody(e *Operate, body api.AdminBody, with attachments) error {
+	if d.level < RequiredLevel(body) { // builds below that level do not know the kind, and all builds must give the same result
+		return errUnknownAdminKind
+	}
 	switch b := body.(type) {
 	case *api.NodePolicyChange:
 		return d.changeNodePolicy(e, b)
 	case *api.OperatorsChange:
-		if d.level < LevelPolicies {
-			break // earlier builds do not know the kind
-		}
 		return d.changeOperators(e, b, with.recipients)
 	case *api.Ticket:
 		return d.issueTicket(*b)
@@ -62,54 +64,27 @@ func (d *data) applyAdminBody(e *Operate, body api.AdminBody, with attachments) 
 		d.epochEnded = true
 		return nil
 	case *api.Team:
-		if d.level < LevelPolicies {
-			break // earlier builds do not know the kind
-		}
 		return d.policies.setTeam(b)
 	case *api.RegistersConfirmation:
-		if d.level < LevelRegisters {
-			break // likewise
-		}
 		return d.confirmConstraint(b, with.states)
 	case *api.RegistersDrop:
-		if d.level < LevelDebugRoom {
-			break // likewise
-		}
 		return d.dropRegisters(b)
 	case *api.ReleaseQuotas:
-		if d.level < LevelQuotas {
-			break // likewise
-		}
 		d.quotas.Set = *b
 		return nil
 	case *api.MovesAllowance:
-		if d.level < LevelMoves {
-			break // likewise
-		}
 		return d.setJoinKey(*b)
 	case *api.BindingsDrop:
-		if d.level < LevelSecrets {
-			break // likewise
-		}
 		return d.dropBindings(b)
 	case *api.TeamRights:
-		if d.level < LevelSecrets {
-			break // likewise
-		}
 		return d.setRights(b)
 	case *api.ClockLead:
-		if d.level < LevelSecrets {
-			break // likewise
-		}
 		d.authority.Lead = b.Hours
 		return nil
 	case *api.AWSSwitch:
-		if d.level < LevelAWS {
-			break // likewise
-		}
 		return d.switchAWS(b.Allow)
 	}
-	return fmt.Errorf("%w: unknown kind", ErrStatement)
+	return errUnknownAdminKind
 }
 
 // changeNodePolicy replaces the node policy, and cancels a pending rollout.
