@@ -8,8 +8,8 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// Candidates are the versions that a name may have had before a recovery lost its hold. They are all combinations of the generations
-// and counters from Oldest to Newest. As an error, Candidates matches ErrAmbiguous.
+// Candidates is the range of versions that a name may have had before a recovery lost its hold. The range contains every
+// combination of a generation and a counter from Oldest to Newest. As an error, Candidates matches ErrAmbiguous.
 type Candidates struct{ Oldest, Newest api.Version }
 
 func (c Candidates) Error() string {
@@ -18,7 +18,7 @@ func (c Candidates) Error() string {
 
 func (c Candidates) Unwrap() error { return ErrAmbiguous }
 
-// Text returns the range for people, as in "any from 1 to 3".
+// Text formats the range for a message, as in "any from 1 to 3".
 func (c Candidates) Text() string {
 	if c.Newest.Generation == api.FirstGeneration {
 		return fmt.Sprintf("any from %d to %d", c.Oldest.Counter, c.Newest.Counter)
@@ -26,22 +26,30 @@ func (c Candidates) Text() string {
 	return fmt.Sprintf("any from %s to %s", LongVersionText(c.Oldest), LongVersionText(c.Newest))
 }
 
-// rangeLabel marks a report of Candidates. The id of a root is a hash, so it does not begin with these 16 bytes.
+// rangeLabel marks a report that carries Candidates in the place of a root id. A real root id is a hash, so it does not
+// begin with these 16 bytes.
 const rangeLabel = "claviger/range/1"
 
-// Report returns the report that tells the approvers of an ambiguous version.
+// Report encodes the range as a report, which informs the approvers that the version is ambiguous.
 //
-// Key nodes accept only three reasons, and a new one would need a new feature level. So the report is a conflict about the oldest
-// candidate, which it protects from retirement. In place of a root it has rangeLabel, followed by the generation and the counter of
-// the newest candidate as big-endian 64-bit numbers. Nodes store that field of a conflict without interpreting it.
+// Key nodes accept only three reasons for a report, and a fourth would need a new feature level. The range is therefore
+// reported as a conflict about the oldest candidate, which also protects that version from retirement. The Root field
+// contains rangeLabel, followed by the generation and the counter of the newest candidate as big-endian 64-bit numbers.
+// Nodes store the Root field of a conflict without interpreting it.
 func (c Candidates) Report() *api.Wanted {
-	mark := binary.BigEndian.AppendUint64([]byte(rangeLabel), c.Newest.Generation)
-	mark = binary.BigEndian.AppendUint64(mark, c.Newest.Counter)
-	return &api.Wanted{Reason: api.WantedConflict, Generation: c.Oldest.Generation, Counter: c.Oldest.Counter, Root: api.ID(mark)}
+	encoded := binary.BigEndian.AppendUint64([]byte(rangeLabel), c.Newest.Generation)
+	encoded = binary.BigEndian.AppendUint64(encoded, c.Newest.Counter)
+	return &api.Wanted{
+		Reason:     api.WantedConflict,
+		Generation: c.Oldest.Generation,
+		Counter:    c.Oldest.Counter,
+		Root:       api.ID(encoded),
+	}
 }
 
-// ReportedCandidates recognises a report of Candidates.Report. The version and the root of such a report are not those of any data.
-// The range is only a workload's word, so do not iterate over it without a bound.
+// ReportedCandidates decodes a report that Candidates.Report has made. For any other report, ambiguous is false. The
+// version and root fields of an ambiguous report only encode the range, and do not describe any data. The range is an
+// unverified claim by a workload, so do not iterate over it without a bound.
 func ReportedCandidates(w *api.Wanted) (_ Candidates, ambiguous bool) {
 	newest, marked := bytes.CutPrefix(w.Root[:], []byte(rangeLabel))
 	if !marked || w.Reason != api.WantedConflict {
@@ -53,7 +61,8 @@ func ReportedCandidates(w *api.Wanted) (_ Candidates, ambiguous bool) {
 	}, true
 }
 
-// VersionText returns a version for people. The short form "2" stands for "1.2", so any other generation keeps the long form.
+// VersionText formats a version for a message. The short form "2" stands for "1.2", so a version of any other generation
+// keeps the long form.
 func VersionText(v api.Version) string {
 	if v.Generation <= api.FirstGeneration {
 		return fmt.Sprint(v.Counter)

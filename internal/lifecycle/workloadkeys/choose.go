@@ -10,23 +10,25 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// Refusals of Choose.
+// Choose returns these errors when it refuses to select a version.
 var (
 	ErrConflict  = errors.New("the data and the cluster disagree about the key version")
 	ErrAmbiguous = errors.New("a recovery may have lost the record of this key's version")
 )
 
-// Workload is what one user of a key name knows by itself.
+// Workload is what a workload knows about one key name without asking the cluster.
 type Workload struct {
 	Record Record
-	// Authentic means that the host cannot write Record. A record that the host can write only ever causes a refusal.
+	// Authentic means that the host cannot write Record. A record that is not authentic can cause a refusal, but never
+	// selects a version.
 	Authentic bool
-	// RecordsSince is the newest root generation at the time since which the workload has recorded all its names, or 0.
+	// RecordsSince is the root generation that was the newest when the workload began to keep a record of every name that
+	// it uses. It is 0 if the workload keeps no such complete records.
 	RecordsSince uint64
 	// First is the counter that the workload proposes for a new name. With 0, the cluster chooses it.
 	First uint64
-	// NewestGeneration is for the programs of guests, whose names can have any root generation. A new name gets the newest one if it
-	// has no policy. Releases up to 0.10.0 also did that under a policy.
+	// NewestGeneration is set for programs in guests, whose names can have any root generation. Without a policy, a new name
+	// gets the newest generation. Releases up to 0.10.0 also did that under a policy.
 	NewestGeneration bool
 	// InStore means that the workload has opened a store under the same policy, which would have noticed a lost rotation.
 	InStore bool
@@ -47,6 +49,7 @@ type HoldView struct {
 	Loss        api.Loss
 }
 
+// revision returns the hold's revision. If the hold has none, the result contains only the current epoch.
 func (h *HoldView) revision() api.HoldRevision {
 	return cmp.Or(h.Stamp.Revision, api.HoldRevision{Epoch: h.Epoch})
 }
@@ -56,88 +59,116 @@ type Action int
 
 // The actions.
 const (
-	UseHold     Action = iota // the hold has the version
-	CreateHold                // the name is new
-	RestoreHold               // a recovery has lost the hold's last change, and the record repeats it
+	UseHold     Action = iota // the hold already has the version
+	CreateHold                // the name is new, and needs a hold
+	RestoreHold               // a recovery has lost the hold's last change, which must be repeated from the record
 )
 
 // Choose selects the version of a key name, for every kind of workload. The first matching case applies. With ErrConflict, the
 // version is the one that the data most likely needs, for the report to the approvers.
 func Choose(w *Workload, h *HoldView) (api.Version, Action, error) {
 	r := &w.Record
-	first, ambiguous := FirstVersion(w, h)
-	held, recorded := h.Version.Counter > 0, r.Version.Counter > 0
+	first, ambiguityErr := FirstVersion(w, h)
+	hasHold := h.Version.Counter > 0
+	hasRecord := r.Version.Counter > 0
+	recordAgrees := !hasRecord || r.Version == h.Version
+
 	switch {
-	// 1. Restored data has contradicted the hold, and nobody has decided since.
+	// 1. Restored data has contradicted the hold, and nobody has chosen a version since.
 	case h.Stamp.Disputed, r.Conflict > 0 && !r.MissedMove(h):
 		return api.Version{Generation: api.FirstGeneration, Counter: r.Conflict}, 0,
 			fmt.Errorf("%w: after a restore, some data may need a version other than %d", ErrConflict, h.Version.Counter)
 
 	// 2. Keys that were handed over exist only in the hold, so no record can bring them back.
-	case r.HandedOver && !held:
+	case r.HandedOver && !hasHold:
 		return api.Version{}, 0, fmt.Errorf("%w: its handover was lost, so start the old build to offer the key again", ErrOtherKey)
 
-	// 3. The cluster was rolled back behind the record. A revoked build could forge a record, so a record never lowers the version.
-	case w.Authentic && r.Revision.Index > 0 && r.Revision.Epoch < h.Epoch && h.Stamp.Revision.Before(r.Revision) &&
-		r.Version != h.Version && r.Version.Counter >= cmp.Or(h.Version.Counter, h.First):
+	// 3. The cluster was rolled back to a state that is older than the record.
+	case w.Authentic && r.canRestoreHold(h):
 		return r.Version, RestoreHold, nil
 
-	// 4. The lost entries may have had a move.
+	// 4. The log entries that a recovery has lost may have moved the name to another version.
 	case h.Unconfirmed && !safeWhileUnconfirmed(w, h):
 		return api.Version{}, 0, ErrUnconfirmed
 
-	// 5. The hold decides if no record contradicts it, or if somebody has moved it since the record was written.
-	case held && (!recorded || r.Version == h.Version || (w.Authentic && r.MissedMove(h))):
+	// 5. The hold decides if no record contradicts it, or if it was moved after the record was written.
+	case hasHold && recordAgrees, hasHold && w.Authentic && r.MissedMove(h):
 		return h.Version, UseHold, nil
 
-	// 6. The name is new, or gets the version from before the loss of its hold.
-	case !held && !recorded:
-		return first, CreateHold, ambiguous
-	case !held && r.Version == first && (ambiguous == nil || w.Authentic):
+	// 6. The name is new, or gets the version that it had before its hold was lost.
+	case !hasHold && !hasRecord:
+		return first, CreateHold, ambiguityErr
+	case !hasHold && r.Version == first && (ambiguityErr == nil || w.Authentic):
 		return first, CreateHold, nil
 	}
-	has := "none"
-	if held {
-		has = describe(h.Version, api.ID{})
-	}
-	if r.HasReceived(h.Version) {
-		has += ", which is correct only if the data was re-encrypted with it"
-	}
-	return r.Version, 0, fmt.Errorf("%w: the data needs %s, and the cluster has %s", ErrConflict, describe(r.Version, r.rootOf(r.Version)), has)
+	return r.Version, 0, r.conflictError(h)
 }
 
-// MissedMove reports whether somebody has chosen the hold's version after the record was written.
+// canRestoreHold reports whether a recovery has rolled the hold back to a revision before the record's, so that the
+// record's version should be written to the hold again.
+func (r *Record) canRestoreHold(h *HoldView) bool {
+	fromEarlierEpoch := r.Revision.Index > 0 && r.Revision.Epoch < h.Epoch
+	holdIsOutdated := h.Stamp.Revision.Before(r.Revision) && r.Version != h.Version
+	// A revoked build could forge a record, so a record never lowers the version.
+	lowersVersion := r.Version.Counter < cmp.Or(h.Version.Counter, h.First)
+	return fromEarlierEpoch && holdIsOutdated && !lowersVersion
+}
+
+// conflictError returns an ErrConflict that names both the record's version and the hold's.
+func (r *Record) conflictError(h *HoldView) error {
+	held := "none"
+	if h.Version.Counter > 0 {
+		held = describeVersion(h.Version, api.ID{})
+	}
+	if r.HasReceived(h.Version) {
+		held += ", which is correct only if the data was re-encrypted with it"
+	}
+	needed := describeVersion(r.Version, r.rootOf(r.Version))
+	return fmt.Errorf("%w: the data needs %s, and the cluster has %s", ErrConflict, needed, held)
+}
+
+// MissedMove reports whether a workload or the approvers have moved the hold to its version after the record was written.
 func (r *Record) MissedMove(h *HoldView) bool {
 	if h.Stamp.Revision != (api.HoldRevision{}) || r.Revision.Index > 0 {
 		return h.Stamp.Moved && r.Revision.Before(h.Stamp.Revision)
 	}
-	// Below feature level 17 holds have no revision. The cluster is never rolled back within an epoch.
+	// Below feature level 17, holds have no revision. A different version must then come from a move if the epoch is still
+	// the same, because the cluster is never rolled back within an epoch, or if the hold's counter is higher.
 	return h.Version != r.Version && (r.Revision.Epoch == h.Epoch || h.Version.Counter > r.Version.Counter)
 }
 
 // safeWhileUnconfirmed reports whether the workload can rule out that a lost move concerns its data.
 func safeWhileUnconfirmed(w *Workload, h *HoldView) bool {
-	if r := &w.Record; w.Authentic && r.Version == h.Version && r.HasReceived(r.Version) && !r.mayHaveMoved() {
+	r := &w.Record
+	recordAgrees := w.Authentic && r.Version == h.Version && r.HasReceived(r.Version)
+	if recordAgrees && !r.mayHaveMoved() {
 		return true
 	}
-	return (w.InStore || w.InCiphertext) && h.Live.Counter == 1 && cmp.Or(h.Version.Counter, w.First) == 1
+	noticesLostRotation := w.InStore || w.InCiphertext
+	return noticesLostRotation && h.Live.Counter == 1 && cmp.Or(h.Version.Counter, w.First) == 1
 }
 
-// FirstVersion returns the version for a name that has no hold. If a recovery may have lost the hold, it returns the version from
-// before the loss, together with the error Candidates if the name could have had another one.
+// FirstVersion returns the version for a name that has no hold. If a recovery may have lost the hold, it returns the version
+// from before the loss. If the name could have had several versions, it returns the oldest, and an error of type Candidates.
 func FirstVersion(w *Workload, h *HoldView) (api.Version, error) {
-	lost := h.Loss.To > 0 && (w.RecordsSince == 0 || w.RecordsSince > h.Loss.From)
+	recordsPredateLoss := w.RecordsSince != 0 && w.RecordsSince <= h.Loss.From
+	mayBeLost := h.Loss.To > 0 && !recordsPredateLoss
 	switch {
-	case !lost && w.NewestGeneration && h.Governed: // the first generation stands for the root of the counter
+	case !mayBeLost && w.NewestGeneration && h.Governed:
+		// Under a policy, a request for the first generation gets the root that belongs to the counter.
 		return api.Version{Generation: api.FirstGeneration, Counter: h.Live.Counter}, nil
-	case !lost && w.NewestGeneration:
+	case !mayBeLost && w.NewestGeneration:
 		return api.Version{Generation: h.Live.Generation, Counter: h.Live.Counter}, nil
-	case !lost:
+	case !mayBeLost:
 		return FirstOfApp(h.Live, cmp.Or(w.First, h.Loss.First, h.First)), nil
 	}
-	oldest, newest := FirstOfApp(h.Live, min(cmp.Or(w.First, h.First), h.First)), FirstOfApp(h.Live, h.Live.Counter)
+
+	proposed := cmp.Or(w.First, h.First)
+	oldest := FirstOfApp(h.Live, min(proposed, h.First))
+	newest := FirstOfApp(h.Live, h.Live.Counter)
 	if w.NewestGeneration {
-		newest.Generation = h.Loss.To // under a policy too, because a workload of an earlier release may have made the lost hold
+		// This also applies under a policy, because a workload of an earlier release may have created the lost hold.
+		newest.Generation = h.Loss.To
 		if !h.Governed {
 			oldest.Generation = h.Loss.From
 		}
@@ -163,29 +194,42 @@ type StoreState struct {
 	Guessed bool
 }
 
-// ChooseAfterRestore selects the counter of a name after people have accepted a copy of some stores. If the stores and the record do
-// not all need the same counter, ok is false, and the result is the counter to report to the approvers. There must be a state.
+// ChooseAfterRestore selects the counter of a name after people have accepted a restored copy of some stores. If the stores
+// and the record do not all need the same counter, ok is false, and counter is the one to report to the approvers. The slice
+// states must not be empty.
 func ChooseAfterRestore(r *Record, h *HoldView, states []StoreState) (counter uint64, ok bool) {
+	// An up-to-date record says nothing about the restored copy. Any other record may have been restored with it.
+	recordRestored := r.Version.Counter > 0 && (r.Version != h.Version || r.Revision != h.revision())
+
+	// The stores' history is unreliable after a recovery has lost a move. It must then not overrule the record or, if
+	// there is no record, the hold.
+	holdHasRevision := h.Stamp.Revision.Index > 0
+	anyGuessed := slices.ContainsFunc(states, func(s StoreState) bool { return s.Guessed })
+	historyUnreliable := (holdHasRevision && !h.Stamp.Moved) || anyGuessed
+
 	needed := map[uint64]bool{}
-	// A record that is up to date says nothing about the copy. One that was restored with the copy speaks for the idle stores, if a
-	// store confirms it. Alone it could be a replay by the host.
-	restored := r.Version.Counter > 0 && (r.Version != h.Version || r.Revision != h.revision())
-	// The history is unreliable after a recovery has lost a move. It may then not overrule the record, or else the hold.
-	unreliable := (h.Stamp.Revision.Index > 0 && !h.Stamp.Moved) || slices.ContainsFunc(states, func(s StoreState) bool { return s.Guessed })
-	if restored || (unreliable && (r.Version.Counter > 0 || h.Stamp.Revision.Index > 0)) {
+	if recordRestored || (historyUnreliable && (r.Version.Counter > 0 || holdHasRevision)) {
 		needed[cmp.Or(r.Version.Counter, h.Version.Counter)] = true
 	}
-	confirmed := restored && slices.ContainsFunc(states, func(s StoreState) bool { return s.Counter == r.Version.Counter })
+
+	// A restored record also decides for the stores that were not written since the move, but only if some store has
+	// the record's counter. Without that confirmation, the record could be a replay by the host.
+	recordConfirmed := recordRestored &&
+		slices.ContainsFunc(states, func(s StoreState) bool { return s.Counter == r.Version.Counter })
 	for _, s := range states {
-		if !s.AtMove || !confirmed {
+		if !s.AtMove || !recordConfirmed {
 			needed[s.Counter] = true
 		}
 	}
-	// A guess is reason enough to refuse, but the restored record is more likely right: a store's own key lags behind a rotation.
-	if restored && !slices.ContainsFunc(states, func(s StoreState) bool { return !s.Guessed && s.Counter != r.Version.Counter }) {
-		return r.Version.Counter, len(needed) == 1
+	ok = len(needed) == 1
+
+	// A guess that contradicts the restored record is reason enough to refuse. But the record is more likely right, because
+	// a store's own key lags behind a rotation. So if only guesses contradict the record, its counter is reported.
+	contradictsRecord := func(s StoreState) bool { return !s.Guessed && s.Counter != r.Version.Counter }
+	if recordRestored && !slices.ContainsFunc(states, contradictsRecord) {
+		return r.Version.Counter, ok
 	}
-	if ok = len(needed) == 1; !ok {
+	if !ok {
 		delete(needed, h.Version.Counter)
 	}
 	return slices.Min(slices.Collect(maps.Keys(needed))), ok

@@ -30,19 +30,22 @@ func (k *Keys) waitingError(name string) error {
 // Governed reports whether the keys belong to a policy. Only such keys are rotated and retired.
 func (k *Keys) Governed() bool { return strings.HasPrefix(k.constraint, "POLICY:") }
 
-// readOrSwapHold writes a hold if it has not changed since the reply read. If set is nil, it only reads the hold. A conflict is not
-// an error. The reply then contains the holder's current hold.
-func (k *Keys) readOrSwapHold(ctx context.Context, h Holder, set *api.Hold, read *api.HoldReply) (api.HoldReply, error) {
+// readOrSwapHold reads the hold of h if set is nil. Otherwise it replaces the hold with set, provided that the hold has not
+// changed since the reply previous. A conflict is not an error: the reply then contains the holder's current hold.
+func (k *Keys) readOrSwapHold(ctx context.Context, h Holder, set *api.Hold, previous *api.HoldReply) (api.HoldReply, error) {
 	req := api.HoldRequest{Holder: api.Holder{Kind: string(h.Kind), Name: h.Name}, Set: set}
 	if set != nil {
-		req.Revision = &read.Stamp.Revision
+		req.Revision = &previous.Stamp.Revision
 	}
-	if set != nil && h.Kind != Program { // If would be refused for an unconfirmed program, and would allow it a retired version
-		req.If = &read.Hold
+	// The cluster would refuse the condition If for a program whose hold is unconfirmed. With If, it would also let a
+	// program hold a retired version.
+	if set != nil && h.Kind != Program {
+		req.If = &previous.Hold
 	}
 	return k.requestHold(ctx, req)
 }
 
+// requestHold sends a request about a hold of this constraint, and turns a refusal into an error. A conflict is not an error.
 func (k *Keys) requestHold(ctx context.Context, req api.HoldRequest) (api.HoldReply, error) {
 	req.Constraint = k.constraint
 	reply, err := k.cluster.Hold(ctx, req)
@@ -73,10 +76,15 @@ func (k *Keys) requestHold(ctx context.Context, req api.HoldRequest) (api.HoldRe
 // List returns the holders of a kind whose names begin with a prefix, sorted by name. If the nodes run an earlier release,
 // it returns ErrNoHolds.
 func (k *Keys) List(ctx context.Context, kind Kind, prefix string) (all []api.PolicyHolder, _ error) {
-	for after := ""; ; after = all[len(all)-1].Name {
-		reply, err := k.requestHold(ctx, api.HoldRequest{Holder: api.Holder{Kind: string(kind), Name: prefix}, List: true, After: after})
+	after := ""
+	for {
+		reply, err := k.requestHold(ctx, api.HoldRequest{
+			Holder: api.Holder{Kind: string(kind), Name: prefix},
+			List:   true,
+			After:  after,
+		})
 		if errors.Is(err, &api.Problem{Code: api.CodeNodeOutdated}) {
-			err = ErrNoHolds
+			return nil, ErrNoHolds
 		}
 		if err != nil {
 			return nil, err
@@ -85,6 +93,7 @@ func (k *Keys) List(ctx context.Context, kind Kind, prefix string) (all []api.Po
 			return all, nil
 		}
 		all = append(all, reply.Listed...)
+		after = all[len(all)-1].Name
 	}
 }
 
@@ -110,16 +119,20 @@ func (k *Keys) HoldVersion(ctx context.Context, h Holder, v api.Version) error {
 	if !k.Governed() {
 		return nil
 	}
-	// The first attempt assumes that there is no hold. If there is another one, the reply has its revision.
-	var read api.HoldReply
+	// The first attempt assumes that there is no hold. If there is one, the reply contains it for the next attempt.
+	var previous api.HoldReply
 	for range maxHoldWrites {
-		reply, err := k.readOrSwapHold(ctx, h, holdOf(v), &read)
-		if err == nil && v.Counter > 0 && v.Counter <= reply.Live.Retired {
-			err = fmt.Errorf("%s %s: %w", h.Kind, h.Name, ErrRetired)
-		}
-		if read = reply; err != nil || reply.Outcome == api.HoldDone {
+		reply, err := k.readOrSwapHold(ctx, h, holdOf(v), &previous)
+		if err != nil {
 			return err
 		}
+		if v.Counter > 0 && v.Counter <= reply.Live.Retired {
+			return fmt.Errorf("%s %s: %w", h.Kind, h.Name, ErrRetired)
+		}
+		if reply.Outcome == api.HoldDone {
+			return nil
+		}
+		previous = reply
 	}
 	return errContended
 }
@@ -127,14 +140,17 @@ func (k *Keys) HoldVersion(ctx context.Context, h Holder, v api.Version) error {
 // Pin implements Source. It can return a retired version, which At then refuses.
 func (k *Keys) Pin(ctx context.Context, name string, first uint64) (uint64, error) {
 	return k.withName(ctx, name, func(n *Name) (uint64, error) {
-		v, err := (&Workload{First: first, InStore: true}).Select(ctx, n)
+		w := &Workload{First: first, InStore: true}
+		v, err := w.Select(ctx, n)
 		return v.Counter, err
 	})
 }
 
 // ForWriting is like SelectForWriting, for callers that get their keys from At.
 func (k *Keys) ForWriting(ctx context.Context, name string) (uint64, error) {
-	return k.withName(ctx, name, func(n *Name) (uint64, error) { return SelectForWriting(ctx, n, n.Live().Counter) })
+	return k.withName(ctx, name, func(n *Name) (uint64, error) {
+		return SelectForWriting(ctx, n, n.Live().Counter)
+	})
 }
 
 // Moved is like Name.Moved, for callers that get their keys from At.

@@ -17,8 +17,8 @@ type Keys struct {
 
 	mu              sync.Mutex
 	live            Span
-	lastRequest     uint64 // the number of the newest request of Refresh
-	liveFromRequest uint64 // the number of the request that set live, so that a late answer cannot replace a newer answer
+	lastRequest     uint64 // the sequence number of the latest request for the live versions
+	liveFromRequest uint64 // the sequence number of the request that set live
 }
 
 var _ Source = (*Keys)(nil)
@@ -54,7 +54,8 @@ func (k *Keys) Refresh(ctx context.Context) (Span, error) {
 	})
 }
 
-// Poll is like Refresh, and also fails if the cluster no longer allows this workload. See api.PollHolder.
+// Poll is like Refresh, but it returns the cluster's whole reply, and also fails if the policy no longer allows this workload.
+// See api.PollHolder.
 func (k *Keys) Poll(ctx context.Context) (reply api.HoldReply, err error) {
 	_, err = k.updateLive(func() (api.LiveVersions, error) {
 		reply, err = k.readOrSwapHold(ctx, Holder{Kind: Program, Name: api.PollHolder}, nil, nil)
@@ -63,19 +64,23 @@ func (k *Keys) Poll(ctx context.Context) (reply api.HoldReply, err error) {
 	return reply, err
 }
 
-func (k *Keys) updateLive(ask func() (api.LiveVersions, error)) (Span, error) {
+// updateLive calls fetch without the lock, and stores the result. A late answer does not replace the answer to a newer request.
+func (k *Keys) updateLive(fetch func() (api.LiveVersions, error)) (Span, error) {
 	k.mu.Lock()
 	k.lastRequest++
-	question := k.lastRequest
+	request := k.lastRequest
 	k.mu.Unlock()
-	live, err := ask()
+
+	live, err := fetch()
 	if err != nil {
 		return Span{}, err
 	}
+
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if question > k.liveFromRequest {
-		k.live, k.liveFromRequest = Span{live.Retired + 1, live.Counter, live.Disabled}, question
+	if request > k.liveFromRequest {
+		k.live = Span{Oldest: live.Retired + 1, Newest: live.Counter, Disabled: live.Disabled}
+		k.liveFromRequest = request
 	}
 	return k.live, nil
 }
@@ -91,16 +96,22 @@ func (k *Keys) AtVersion(ctx context.Context, name, purpose string, v api.Versio
 	return key, err
 }
 
+// fetchKey requests a key of this constraint, and also returns the id of its root. If the policy does not have the version,
+// the error also matches ErrRetired or ErrNoVersion.
 func (k *Keys) fetchKey(ctx context.Context, req api.KeyRequest) (key secret.Key, root api.ID, _ error) {
-	req.Constraint, req.Held = k.constraint, true
+	req.Constraint = k.constraint
+	req.Held = true
 	key, reply, err := k.cluster.Key(ctx, req)
 	if !errors.Is(err, &api.Problem{Code: api.CodeNotFound}) || !k.Governed() {
 		return key, reply.Root, err
 	}
-	switch live, unknown := k.Refresh(ctx); { // CodeNotFound can also mean that the policy is missing
-	case unknown != nil:
+
+	// CodeNotFound can also mean that the policy is missing. The live versions show whether the version is the cause.
+	live, refreshErr := k.Refresh(ctx)
+	if refreshErr != nil {
 		return key, root, err
-	case req.Version.Counter < live.Oldest:
+	}
+	if req.Version.Counter < live.Oldest {
 		return key, root, versionError{err, ErrRetired}
 	}
 	return key, root, versionError{err, ErrNoVersion}

@@ -10,20 +10,25 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// Name is a copy of the cluster's record of a key name. It is for keys that users' code receives in an app, a function, a guest's
-// program or the transit service. A name has one version, and keeps it until its data is encrypted with another version. A Name is
-// not safe for concurrent use.
+// Name is a local copy of what the cluster records about one key name. It is used for keys that application code receives: in
+// an app, a function, a program in a guest, or the transit service. A Name is not safe for concurrent use.
 //
-// The key names of guests' programs can have any root generation, because they get the newest one without a policy, and
-// did so under a policy in earlier releases. All other names use the first generation.
+// The cluster keeps up to two holds for a name. The hold of kind Program pins the name to one version, which stays until the
+// data is re-encrypted with another one. "The name's hold" and "the name's version" refer to this hold. The hold of kind Named
+// protects the oldest version that code has requested by its number; see Need.
+//
+// After a handover (see HandOver), counter 1 of the name refers to the handed-over keys instead of the policy's own keys.
+//
+// A name of a program in a guest can have any root generation. Without a policy it gets the newest generation, and in earlier
+// releases it did so under a policy too. All other names use the first generation.
 type Name struct {
 	keys      *Keys
 	name      string
-	lastReply api.HoldReply
-	handed    *handedKeys // the keys for counter 1, if a build has handed them over
+	lastReply api.HoldReply // the cluster's latest reply about the name's hold
+	handed    *handedKeys   // the keys for counter 1, if a build has handed them over
 }
 
-// Name looks up the name of a key. It changes nothing.
+// Name looks up a key name in the cluster. It changes nothing there.
 func (k *Keys) Name(ctx context.Context, name string) (*Name, error) {
 	n := &Name{keys: k, name: name}
 	if err := n.requestHold(ctx, api.HoldRequest{}); err != nil && !errors.Is(err, ErrNoHolds) {
@@ -32,7 +37,8 @@ func (k *Keys) Name(ctx context.Context, name string) (*Name, error) {
 	return n, nil
 }
 
-// requestHold sends a request about the name's hold, and updates the Name from the reply. A write names the revision of the last reply.
+// requestHold sends a request about the name's hold, and updates n from the reply. A write carries the revision from the last
+// reply, so that the cluster applies it only if the hold has not changed since.
 func (n *Name) requestHold(ctx context.Context, req api.HoldRequest) error {
 	req.Holder = api.Holder{Kind: api.HolderProgram, Name: n.name}
 	if req.Set != nil {
@@ -42,20 +48,26 @@ func (n *Name) requestHold(ctx context.Context, req api.HoldRequest) error {
 	if err != nil && !errors.Is(err, ErrNoHolds) {
 		return err
 	}
-	// Below feature level 15, the handed-over keys come in Hold.Wrapped instead of Handed.
-	if n.lastReply, n.handed = reply, nil; reply.Handed == nil && len(reply.Hold.Wrapped) > 0 {
-		reply.Handed = &api.HandedKeys{Hold: reply.Hold}
+	n.lastReply = reply
+	n.handed = nil
+
+	handed := reply.Handed
+	if handed == nil && len(reply.Hold.Wrapped) > 0 {
+		// Below feature level 15, the handed-over keys come in Hold.Wrapped instead of Handed.
+		handed = &api.HandedKeys{Hold: reply.Hold}
 	}
-	if reply.Handed != nil {
-		n.handed, err = parseHanded(reply.Handed)
+	if handed != nil {
+		n.handed, err = parseHandedKeys(handed)
 	}
 	return err
 }
 
-// swapHold replaces the hold only if it has not changed since it was read. So it cannot overwrite a handover that came in between.
+// swapHold replaces the name's hold with next, unless the hold has changed since it was read. It therefore cannot overwrite a
+// concurrent handover. The argument hashes is empty unless next offers keys for a handover.
 func (n *Name) swapHold(ctx context.Context, next *api.Hold, hashes string) error {
 	req := api.HoldRequest{Set: next, If: new(n.lastReply.Hold), Hashes: hashes}
-	if n.lastReply.Unconfirmed && hashes == "" { // only a write without If confirms the hold
+	if n.lastReply.Unconfirmed && hashes == "" {
+		// After a recovery that lost entries, only a write without the condition If confirms the hold.
 		req.If = nil
 	}
 	if err := n.requestHold(ctx, req); err != nil {
@@ -70,7 +82,7 @@ func (n *Name) swapHold(ctx context.Context, next *api.Hold, hashes string) erro
 // Recorded reports whether the cluster records the versions of names. That is the case from feature level 12 on.
 func (n *Name) Recorded() bool { return n.lastReply.Outcome != api.HoldUnsupported }
 
-// HandedOver reports whether the name's version is a key that a build has handed over.
+// HandedOver reports whether the name currently uses keys that a build has handed over.
 func (n *Name) HandedOver() bool { return len(n.lastReply.Hold.Wrapped) > 0 }
 
 // Version returns the name's version. It is zero if the name has no version yet.
@@ -81,10 +93,10 @@ func (n *Name) Version() api.Version {
 	return api.Version{Generation: n.lastReply.Hold.Generation, Counter: n.lastReply.Hold.Counter}
 }
 
-// Live returns the versions of the constraint's own keys, without keys that were handed over.
+// Live returns the live versions of the constraint's own keys. It ignores keys that were handed over.
 func (n *Name) Live() api.LiveVersions { return n.lastReply.Live }
 
-// Newest returns the newest version that a caller can request. After a rotation it is never a key that was handed over.
+// Newest returns the newest version that a caller can request. That is a handed-over key only if the policy was never rotated.
 func (n *Name) Newest() api.Version {
 	if n.handed != nil && n.lastReply.Live.Counter == 1 {
 		return api.Version{Generation: n.handed.Generations, Counter: 1}
@@ -92,32 +104,37 @@ func (n *Name) Newest() api.Version {
 	return api.Version{Generation: n.lastReply.Live.Generation, Counter: n.lastReply.Live.Counter}
 }
 
-// Enabled returns up to limit versions that a caller can request, the newest first. The result complete is false if there are more.
+// Enabled returns up to limit versions that a caller can request, newest first. If there are more, complete is false.
 func (n *Name) Enabled(limit int) (list []api.Version, complete bool) {
 	live := n.lastReply.Live
+	newestUnavailable := max(live.Retired, live.Disabled)
+	handedKeysEnabled := n.handed != nil && n.handedKeysCounter() > newestUnavailable
+
 	for generation := live.Generation; generation > 0; generation-- {
-		for counter := live.Counter; counter > max(live.Retired, live.Disabled) && len(list) <= limit; counter-- {
+		// List the constraint's own keys. After a handover, counter 1 is not one of them.
+		for counter := live.Counter; counter > newestUnavailable && len(list) <= limit; counter-- {
 			if counter > 1 || n.handed == nil {
 				list = append(list, api.Version{Generation: generation, Counter: counter})
 			}
 		}
-		if n.handed != nil && generation <= n.handed.Generations && n.handedCounter() > max(live.Retired, live.Disabled) {
+		if handedKeysEnabled && generation <= n.handed.Generations {
 			list = append(list, api.Version{Generation: generation, Counter: 1})
 		}
 	}
 	return list[:min(len(list), limit)], len(list) <= limit
 }
 
-// handedCounter returns a counter of the policy. When approvers retire that counter, they also retire the handed-over keys. After the
-// name has moved to a later version, the result is the oldest live counter.
-func (n *Name) handedCounter() uint64 {
+// handedKeysCounter returns the policy's counter that the handed-over keys are tied to: when the approvers disable or retire
+// that counter, the handed-over keys become unavailable too. While the name uses these keys, it is the counter that wraps
+// them. After the name has moved to a later version, it is the oldest live counter, unless the wrapping counter is lower.
+func (n *Name) handedKeysCounter() uint64 {
 	if n.HandedOver() {
 		return n.lastReply.Hold.Counter
 	}
 	return min(n.handed.wrappedAt.Counter, n.lastReply.Live.Retired+1)
 }
 
-// Confirmed returns nil unless a recovery may have lost the name's version, or its handover.
+// Confirmed returns ErrUnconfirmed if a recovery may have lost the name's version or its handover, and nil otherwise.
 func (n *Name) Confirmed() error {
 	if n.lastReply.Unconfirmed {
 		return ErrUnconfirmed
@@ -125,30 +142,34 @@ func (n *Name) Confirmed() error {
 	return nil
 }
 
-// Pin returns the version of the name. If the name has no version yet, Pin assigns the version first, and sets given to true.
-func (n *Name) Pin(ctx context.Context, first api.Version) (v api.Version, given bool, err error) {
+// Pin returns the name's version. If the name has none yet, Pin sets it to first, and assigned reports whether this call was
+// the one that set it. If the cluster does not record versions, Pin returns first.
+func (n *Name) Pin(ctx context.Context, first api.Version) (v api.Version, assigned bool, err error) {
 	if !n.Recorded() {
 		return first, false, nil
 	}
 	if n.lastReply.Hold.Counter == 0 {
 		if err := n.requestHold(ctx, api.HoldRequest{Set: holdOf(first), If: &api.Hold{}}); err != nil {
-			return v, false, err
+			return api.Version{}, false, err
 		}
-		given = n.lastReply.Outcome == api.HoldDone
+		assigned = n.lastReply.Outcome == api.HoldDone
 	}
-	return n.Version(), given, nil
+	return n.Version(), assigned, nil
 }
 
 func holdOf(v api.Version) *api.Hold { return &api.Hold{Generation: v.Generation, Counter: v.Counter} }
 
-// holdAt returns the hold that gives the name a version.
-func (n *Name) holdAt(v api.Version) (*api.Hold, error) {
-	if n.handed != nil && v.Counter > 1 && n.lastReply.Handed == nil { // below feature level 15, the cluster would lose the handed-over keys
+// holdForVersion returns the hold that would set the name's version to v. If v refers to handed-over keys, the hold contains them.
+func (n *Name) holdForVersion(v api.Version) (*api.Hold, error) {
+	// Below feature level 15, handed-over keys are stored only in the hold, so the cluster would lose them with the new hold.
+	storedOnlyInHold := n.handed != nil && n.lastReply.Handed == nil
+	if storedOnlyInHold && v.Counter > 1 {
 		return nil, fmt.Errorf("%w: this key was handed over from an image, so its version can change only after all cluster nodes are updated", ErrNoVersion)
 	}
 	if n.handed == nil || v.Counter > 1 {
 		return holdOf(v), nil
 	}
+
 	if err := n.handed.checkVersion(v); err != nil {
 		return nil, err
 	}
@@ -157,43 +178,57 @@ func (n *Name) holdAt(v api.Version) (*api.Hold, error) {
 	return wrappedHold(&next, n.handed.wrappedAt)
 }
 
-// Keep sets the name's version. Call it when the holder's data is encrypted with that version.
+// Keep sets the name's version to v, and marks it as deliberately chosen. Call it once the data is encrypted with v.
 func (n *Name) Keep(ctx context.Context, v api.Version) error {
-	next, err := n.holdAt(v)
-	if err != nil || !n.Recorded() {
-		return cmp.Or(err, ErrNoHolds)
+	next, err := n.holdForVersion(v)
+	if err != nil {
+		return err
+	}
+	if !n.Recorded() {
+		return ErrNoHolds
 	}
 	next.Kept = true
 	return n.swapHold(ctx, next, "")
 }
 
-// Moved is like Keep. It also removes the hold on earlier versions that programs have requested by number (see Need).
+// Moved records that all data has been re-encrypted with v. It calls Keep, and then removes the hold of kind Named if that
+// protects an earlier version (see Need).
 func (n *Name) Moved(ctx context.Context, v api.Version) error {
-	if err := n.Keep(ctx, v); err != nil || !n.keys.Governed() {
+	if err := n.Keep(ctx, v); err != nil {
 		return err
 	}
-	now, err := n.keys.readOrSwapHold(ctx, Holder{Named, n.name}, nil, nil)
-	if err == nil && now.Hold.Counter > 0 && now.Hold.Counter < v.Counter {
-		_, err = n.keys.readOrSwapHold(ctx, Holder{Named, n.name}, &api.Hold{}, &now)
+	if !n.keys.Governed() {
+		return nil
 	}
+
+	holder := Holder{Named, n.name}
+	current, err := n.keys.readOrSwapHold(ctx, holder, nil, nil)
+	if err != nil {
+		return err
+	}
+	if current.Hold.Counter == 0 || current.Hold.Counter >= v.Counter {
+		return nil
+	}
+	_, err = n.keys.readOrSwapHold(ctx, holder, &api.Hold{}, &current)
 	return err
 }
 
-// FollowApprovers checks whether approvers have moved the name to another version. If so, it calls note with the earlier counter,
-// and then clears the cluster's notice of the move.
-func (n *Name) FollowApprovers(ctx context.Context, note func(from uint64) error) error {
+// FollowApprovers checks whether the approvers have moved the name to another version. If so, it calls recordMove with the
+// previous counter, and then clears the cluster's notice of the move (api.HoldReply.MovedFrom).
+func (n *Name) FollowApprovers(ctx context.Context, recordMove func(from uint64) error) error {
 	if n.lastReply.MovedFrom == 0 || n.lastReply.Unconfirmed {
 		return nil
 	}
-	if err := note(n.lastReply.MovedFrom); err != nil {
+	if err := recordMove(n.lastReply.MovedFrom); err != nil {
 		return err
 	}
-	// Without Repeats, this write would count as a move if another caller has just cleared the notice.
+	// Writing the unchanged hold clears the notice. Without Repeats, the write would count as a new move if another caller
+	// has just cleared the notice.
 	return n.requestHold(ctx, api.HoldRequest{Set: new(n.lastReply.Hold), If: new(n.lastReply.Hold), Repeats: true})
 }
 
-// SetBack sets the name's counter to the counter that restored data needs. From feature level 15 on, that counter may already be
-// retired. Key then refuses it.
+// SetBack sets the name's counter to the one that restored data needs. From feature level 15 on, the cluster accepts even a
+// retired counter, but Key then refuses to return its key.
 func (n *Name) SetBack(ctx context.Context, counter uint64) error {
 	v := api.Version{Generation: api.FirstGeneration, Counter: counter}
 	if n.Version() == v {
@@ -204,27 +239,40 @@ func (n *Name) SetBack(ctx context.Context, counter uint64) error {
 
 // MovedPast reports whether Keep has given the name a later version than v.
 func (n *Name) MovedPast(v api.Version) bool {
-	now := n.Version()
-	return n.lastReply.Hold.Kept && cmp.Or(cmp.Compare(now.Counter, v.Counter), cmp.Compare(now.Generation, v.Generation)) > 0
+	current := n.Version()
+	order := cmp.Or(cmp.Compare(current.Counter, v.Counter), cmp.Compare(current.Generation, v.Generation))
+	return n.lastReply.Hold.Kept && order > 0
 }
 
-// Need records that a program asks for a version by its number. The cluster keeps the oldest such version until Moved.
+// Need protects a version that a program requests by its number from retirement. The hold of kind Named keeps the oldest such
+// version, until Moved removes it.
 func (n *Name) Need(ctx context.Context, v api.Version) error {
-	if !n.keys.Governed() || !n.Recorded() || (n.HandedOver() && v.Counter == 1) {
+	if !n.keys.Governed() || !n.Recorded() {
 		return nil
 	}
-	if n.handed != nil && v.Counter == 1 {
-		v.Counter = n.handedCounter()
+	if n.HandedOver() && v.Counter == 1 {
+		return nil // the name's own hold already protects the handed-over keys
 	}
-	for have := (api.HoldReply{}); ; {
-		reply, err := n.keys.readOrSwapHold(ctx, Holder{Named, n.name}, holdOf(v), &have)
-		if have = reply; err != nil || (have.Hold.Counter > have.Live.Retired && have.Hold.Counter <= v.Counter) {
+	if n.handed != nil && v.Counter == 1 {
+		v.Counter = n.handedKeysCounter()
+	}
+
+	// The first attempt assumes that there is no hold. If there is one, the reply contains it for the next attempt.
+	var previous api.HoldReply
+	for {
+		reply, err := n.keys.readOrSwapHold(ctx, Holder{Named, n.name}, holdOf(v), &previous)
+		if err != nil {
 			return err
 		}
+		protected := reply.Hold.Counter > reply.Live.Retired && reply.Hold.Counter <= v.Counter
+		if protected {
+			return nil
+		}
+		previous = reply
 	}
 }
 
-// Forget removes the cluster's records of the name. Keys that were handed over become an offer again, which the approvers can reject.
+// Forget removes both holds of the name. The cluster turns handed-over keys back into an offer, which the approvers can reject.
 func (n *Name) Forget(ctx context.Context) error {
 	if err := n.swapHold(ctx, &api.Hold{}, ""); err != nil {
 		return err
@@ -238,22 +286,24 @@ func (n *Name) Key(ctx context.Context, purpose string, v api.Version) (secret.K
 	return key, err
 }
 
-// fetchKey is like Key. It demands a root unless that is zero, and returns the root of the key if the cluster names it.
-func (n *Name) fetchKey(ctx context.Context, purpose string, v api.Version, demanded api.ID) (key secret.Key, root api.ID, err error) {
-	switch {
-	case n.handed != nil && v.Counter == 1:
-		key, err = n.handedKey(ctx, purpose, v)
-		return key, root, err
-	case v.Counter <= n.lastReply.Live.Retired:
-		err = ErrRetired
-	case n.lastReply.Hold.Counter == 0 && n.lastReply.Offered != nil:
-		err = n.Waiting()
-	// The name's hold protects only the version that wraps the handed-over keys. So v needs a hold of its own.
-	case n.HandedOver():
-		err = n.Need(ctx, v)
+// fetchKey is like Key, but also returns the id of the key's root if the cluster reports it. Unless requiredRoot is zero, it
+// asks the cluster to refuse a key from any other root.
+func (n *Name) fetchKey(ctx context.Context, purpose string, v api.Version, requiredRoot api.ID) (secret.Key, api.ID, error) {
+	if n.handed != nil && v.Counter == 1 {
+		key, err := n.fetchHandedKey(ctx, purpose, v)
+		return key, api.ID{}, err
 	}
-	if err != nil {
-		return key, root, err
+	if v.Counter <= n.lastReply.Live.Retired {
+		return secret.Key{}, api.ID{}, ErrRetired
 	}
-	return n.keys.fetchKey(ctx, api.KeyRequest{Name: n.name, Purpose: purpose, Version: v, Root: demanded})
+	if n.lastReply.Hold.Counter == 0 && n.lastReply.Offered != nil {
+		return secret.Key{}, api.ID{}, n.Waiting()
+	}
+	if n.HandedOver() {
+		// The name's hold protects only the version that wraps the handed-over keys, so v needs a hold of its own.
+		if err := n.Need(ctx, v); err != nil {
+			return secret.Key{}, api.ID{}, err
+		}
+	}
+	return n.keys.fetchKey(ctx, api.KeyRequest{Name: n.name, Purpose: purpose, Version: v, Root: requiredRoot})
 }

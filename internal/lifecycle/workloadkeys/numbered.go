@@ -8,7 +8,7 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// OtherVersionError refuses a workload whose settings name another version than its key record has.
+// OtherVersionError means that a workload's settings name a different version than its key record.
 type OtherVersionError struct {
 	// Recorded is the version of the data. It is zero if the record lists several keys, and does not say which one the data has.
 	Recorded api.Version
@@ -21,26 +21,28 @@ func (e *OtherVersionError) Error() string {
 	return "its key record says that the data has version " + VersionText(e.Recorded)
 }
 
-// OtherRootError refuses a workload without a record, if the name's hold has its counter under another root. The data may have either key.
+// OtherRootError means that a workload has no key record, and that the name's hold has the requested counter, but with a
+// different root. The data may be encrypted with either key.
 type OtherRootError struct{ Held api.Version }
 
 func (e *OtherRootError) Error() string {
 	return fmt.Sprintf("the name is pinned to version %s, which is a different key than version %d", VersionText(e.Held), e.Held.Counter)
 }
 
-// SelectNumbered is like Select, for a workload whose settings name the counter. The workload gets that counter under the counter's own
-// root, or a refusal. The name's hold neither decides nor changes. A new record takes the version, and an existing one never changes it,
-// because settings are not restored with the data.
+// SelectNumbered is like Select, for a workload whose settings name the counter. The workload gets that counter with the root
+// that belongs to it, or an error. The name's hold does not select the version, and is not changed. A new record is set to the
+// selected version. An existing record keeps its version, because settings are not restored together with the data.
 func (w *Workload) SelectNumbered(ctx context.Context, n *Name, counter uint64) (api.Version, error) {
 	v := api.Version{Generation: api.FirstGeneration, Counter: counter}
 
-	// 1. The data must have this key. If it has another one, that version must not be retired before people have seen the refusal.
+	// 1. If there is a record, it must describe the requested key. If it describes another one, protect that version, so that
+	// it is not retired before people have seen the refusal.
 	recorded, unique := w.Record.dataVersion()
 	if !unique {
 		return api.Version{}, &OtherVersionError{}
 	}
 	if recorded.Counter > 0 {
-		same, err := n.sameKey(ctx, v, recorded)
+		same, err := n.isSameKey(ctx, v, recorded)
 		if err != nil {
 			return api.Version{}, err
 		}
@@ -48,12 +50,13 @@ func (w *Workload) SelectNumbered(ctx context.Context, n *Name, counter uint64) 
 			_ = n.Need(ctx, recorded) // if this fails, the next attempt repeats it
 			return api.Version{}, &OtherVersionError{Recorded: recorded}
 		}
-		v = recorded // the record has the check value under this spelling
+		v = recorded // the record stores the check value under its own name for this key
 	}
 
-	// 2. Data without a record may have the pinned key, which people could take for this number. A record rules that out.
+	// 2. Without a record, the data may be encrypted with the key that the name's hold pins. Refuse if that key has the same
+	// counter but different bytes, because people could mistake one for the other.
 	if held := n.Version(); recorded.Counter == 0 && held.Counter == counter {
-		same, err := n.sameKey(ctx, v, held)
+		same, err := n.isSameKey(ctx, v, held)
 		if err != nil {
 			return api.Version{}, err
 		}
@@ -62,19 +65,19 @@ func (w *Workload) SelectNumbered(ctx context.Context, n *Name, counter uint64) 
 		}
 	}
 
-	// 3. The approvers learn of the version, or of a lost rotation, before they confirm the holds.
+	// 3. Report a lost rotation, or else protect the version. The approvers must learn of either before they confirm the holds.
 	if counter > n.Live().Counter {
 		if recorded.Counter == 0 {
 			return api.Version{}, ErrNoVersion
 		}
-		root := w.Record.rootOf(v)
-		return api.Version{}, reportRefusal(ctx, n, fmt.Errorf("%w: the data needs %s", ErrNoVersion, describe(v, root)), api.WantedMissing, v, root)
+		return api.Version{}, w.Record.reportMissing(ctx, n, v)
 	}
 	if err := n.Need(ctx, v); err != nil {
 		return api.Version{}, err
 	}
 
-	// 4. A lost handover changes what a number means.
+	// 4. Refuse while the holds are unconfirmed. The recovery may have lost a handover, which changes the key that a counter
+	// refers to.
 	if n.keys.Governed() && n.lastReply.Unconfirmed {
 		return api.Version{}, ErrUnconfirmed
 	}
@@ -82,8 +85,9 @@ func (w *Workload) SelectNumbered(ctx context.Context, n *Name, counter uint64) 
 	return v, nil
 }
 
-// dataVersion returns the version of the record's data, or zero for a new record. A record of a workload that has only requested
-// versions in the long form has no Version. If it lists several, unique is false.
+// dataVersion returns the version that the data is encrypted with, or zero for a new record. If a workload has only requested
+// versions in the long form (GENERATION.COUNTER), its record has no Version, so the result comes from the keys that it has
+// received. If these have several versions, unique is false.
 func (r *Record) dataVersion() (v api.Version, unique bool) {
 	if r.Version.Counter > 0 || len(r.Keys) == 0 {
 		return r.Version, true
@@ -92,8 +96,9 @@ func (r *Record) dataVersion() (v api.Version, unique bool) {
 	return v, !slices.ContainsFunc(r.Keys, func(k KeyCheck) bool { return k.Version != v })
 }
 
-// sameKey reports whether two versions of the name give the same bytes. Under a policy, all generations up to the root of a counter do.
-func (n *Name) sameKey(ctx context.Context, a, b api.Version) (bool, error) {
+// isSameKey reports whether two versions of the name give the same bytes. Under a policy, each counter belongs to a root, and
+// all generations up to that root's give the same key for the counter.
+func (n *Name) isSameKey(ctx context.Context, a, b api.Version) (bool, error) {
 	if a == b {
 		return true, nil
 	}

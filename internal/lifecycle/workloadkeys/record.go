@@ -11,7 +11,7 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// ErrOtherKey refuses a key whose bytes differ from those that the workload's data was encrypted with.
+// ErrOtherKey means that a key's bytes differ from those that the workload's data was encrypted with.
 var ErrOtherKey = errors.New("the cluster would release a different key than the one that encrypted the data")
 
 const (
@@ -22,7 +22,8 @@ const (
 // Record is what a workload stores beside its data about one key name. The zero Record means that there is none.
 type Record struct {
 	Version api.Version `json:"version,omitzero"`
-	// Revision is that of the hold when it last agreed with the record. If the hold had none, only the epoch is set.
+	// Revision is the hold's revision at the time when the hold last agreed with the record. If the hold had no revision, only
+	// the epoch is set.
 	Revision   api.HoldRevision `json:"revision,omitzero"`
 	HandedOver bool             `json:"handed_over,omitempty"` // counter 1 is a key that a build has handed over
 	Conflict   uint64           `json:"conflict,omitempty"`    // the counter that restored data needs instead of Version
@@ -48,7 +49,11 @@ func CheckValue(key secret.Key) string {
 
 // Equal reports whether two records are the same.
 func (r *Record) Equal(o *Record) bool {
-	return r.Version == o.Version && r.Revision == o.Revision && r.HandedOver == o.HandedOver && r.Conflict == o.Conflict && slices.Equal(r.Keys, o.Keys)
+	return r.Version == o.Version &&
+		r.Revision == o.Revision &&
+		r.HandedOver == o.HandedOver &&
+		r.Conflict == o.Conflict &&
+		slices.Equal(r.Keys, o.Keys)
 }
 
 // HasReceived reports whether the workload has received a key of this version.
@@ -56,54 +61,68 @@ func (r *Record) HasReceived(v api.Version) bool {
 	return slices.ContainsFunc(r.Keys, func(k KeyCheck) bool { return k.Version == v })
 }
 
-// mayHaveMoved reports whether the workload has had a later version, and so could have re-encrypted its data.
+// mayHaveMoved reports whether the workload has received a later version than the record's, and so could have re-encrypted
+// its data.
 func (r *Record) mayHaveMoved() bool {
 	return slices.ContainsFunc(r.Keys, func(k KeyCheck) bool { return k.Version.Counter > r.Version.Counter })
 }
 
-// Follow makes the record agree with a hold. It never changes the elements of Keys in place, so copies of a Record are independent.
+// Follow makes the record agree with a hold, and drops the checks of other versions that are retired. It never changes the
+// elements of Keys in place, so copies of a Record are independent.
 func (r *Record) Follow(h *HoldView) {
 	r.Keys = slices.DeleteFunc(slices.Clone(r.Keys), func(k KeyCheck) bool {
 		return k.Version.Counter <= h.Live.Retired && k.Version != h.Version
 	})
-	r.Version, r.Revision, r.Conflict, r.HandedOver = h.Version, h.revision(), 0, r.HandedOver || h.HandedOver
+	r.Version = h.Version
+	r.Revision = h.revision()
+	r.Conflict = 0
+	r.HandedOver = r.HandedOver || h.HandedOver
 }
 
-// Follow is like Record.Follow. An authentic record also accepts a handed-over key that has replaced its own. A record file keeps
-// refusing that key until somebody removes the file.
+// Follow is like Record.Follow. In addition, if a handover has replaced the workload's key, an authentic record drops its
+// checks for counter 1, and so accepts the new key. A record in a file that the host can write keeps refusing the new key
+// until the file is removed.
 func (w *Workload) Follow(h *HoldView) {
-	if r := &w.Record; w.Authentic && h.HandedOver && h.Stamp.Moved && r.Revision.Before(h.Stamp.Revision) {
+	r := &w.Record
+	handedOverSinceRecord := h.HandedOver && h.Stamp.Moved && r.Revision.Before(h.Stamp.Revision)
+	if w.Authentic && handedOverSinceRecord {
 		r.Keys = slices.DeleteFunc(slices.Clone(r.Keys), func(k KeyCheck) bool { return k.Version.Counter == 1 })
 	}
-	w.Record.Follow(h)
+	r.Follow(h)
 }
 
 // Key is like Name.Key. It refuses a key that differs from the workload's record, and adds a new key to the record. The caller
 // stores the record before it uses the key.
 func (w *Workload) Key(ctx context.Context, n *Name, purpose string, v api.Version) (secret.Key, error) {
-	needed := w.Record.rootOf(v)
-	var demanded api.ID
+	recordedRoot := w.Record.rootOf(v)
+	var requiredRoot api.ID
 	if w.Authentic { // the host must not choose the root
-		demanded = needed
+		requiredRoot = recordedRoot
 	}
-	key, root, err := n.fetchKey(ctx, purpose, v, demanded)
+	key, root, err := n.fetchKey(ctx, purpose, v, requiredRoot)
 	if err != nil {
-		return secret.Key{}, fmt.Errorf("%s: %w", describe(v, needed), err)
+		return secret.Key{}, fmt.Errorf("%s: %w", describeVersion(v, recordedRoot), err)
 	}
-	at := slices.IndexFunc(w.Record.Keys, func(k KeyCheck) bool { return k.Version == v && k.Purpose == purpose })
-	got := KeyCheck{v, purpose, root, CheckValue(key)}
-	if otherRoot := !needed.IsZero() && !root.IsZero() && root != needed; otherRoot || (at >= 0 && got.Value != w.Record.Keys[at].Value) {
+
+	index := slices.IndexFunc(w.Record.Keys, func(k KeyCheck) bool { return k.Version == v && k.Purpose == purpose })
+	got := KeyCheck{Version: v, Purpose: purpose, Root: root, Value: CheckValue(key)}
+	otherRoot := !recordedRoot.IsZero() && !root.IsZero() && root != recordedRoot
+	otherBytes := index >= 0 && got.Value != w.Record.Keys[index].Value
+	if otherRoot || otherBytes {
 		key.Destroy()
 		reason := api.WantedConflict
 		if otherRoot {
 			reason = api.WantedRoot
 		}
-		return secret.Key{}, reportRefusal(ctx, n, fmt.Errorf("%w: it needs %s", ErrOtherKey, describe(v, needed)), reason, v, needed)
+		cause := fmt.Errorf("%w: it needs %s", ErrOtherKey, describeVersion(v, recordedRoot))
+		return secret.Key{}, reportRefusal(ctx, n, cause, reason, v, recordedRoot)
 	}
-	if w.Record.Keys = slices.Clone(w.Record.Keys); at < 0 {
+
+	w.Record.Keys = slices.Clone(w.Record.Keys)
+	if index < 0 {
 		w.Record.Keys = append(w.Record.Keys, got)
 	} else if !root.IsZero() {
-		w.Record.Keys[at] = got
+		w.Record.Keys[index] = got
 	}
 	return key, nil
 }
@@ -118,7 +137,8 @@ func (r *Record) rootOf(v api.Version) api.ID {
 	return api.ID{}
 }
 
-func describe(v api.Version, root api.ID) string {
+// describeVersion formats a version for an error message, together with its root if that is known.
+func describeVersion(v api.Version, root api.ID) string {
 	if root.IsZero() {
 		return "version " + VersionText(v)
 	}

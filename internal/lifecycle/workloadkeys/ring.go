@@ -13,7 +13,7 @@ import (
 	"github.com/claviger/claviger/enclave/secret"
 )
 
-// These constants limit Ring.Refresh, because unknown senders can trigger it.
+// These constants limit Ring.Refresh, because unauthenticated clients can trigger it.
 const (
 	refreshGap        = 100 * time.Millisecond // between two requests to the cluster
 	refreshTimeout    = 3 * time.Second
@@ -33,21 +33,29 @@ type Ring[T any] struct {
 	followMu sync.Mutex
 	current  atomic.Pointer[derivedVersions[T]]
 
-	waiterSlots    chan struct{}
+	waiterSlots    chan struct{} // a semaphore that limits the concurrent callers of Refresh
 	refreshLock    chan struct{} // held while the cluster is asked; guards nextRefresh and lastRefreshErr
-	refreshCount   atomic.Uint64
+	refreshCount   atomic.Uint64 // the number of requests that Refresh has started
 	nextRefresh    time.Time
 	lastRefreshErr error
 }
 
+// derivedVersions holds the derived value of each enabled version in span. It is not changed once it is published.
 type derivedVersions[T any] struct {
 	span        Span
 	newestFirst []T
 }
 
-// NewRing fetches the key versions that keys.Live returns. The function derive must not keep the key, because the Ring destroys it.
+// NewRing fetches the key versions that keys.Live returns, and calls derive for each. The function derive must not keep the
+// key, because the Ring destroys it.
 func NewRing[T any](ctx context.Context, keys Source, name string, derive func(context.Context, uint64, secret.Key) (T, error)) (*Ring[T], error) {
-	r := &Ring[T]{keys: keys, name: name, derive: derive, waiterSlots: make(chan struct{}, maxRefreshWaiters), refreshLock: make(chan struct{}, 1)}
+	r := &Ring[T]{
+		keys:        keys,
+		name:        name,
+		derive:      derive,
+		waiterSlots: make(chan struct{}, maxRefreshWaiters),
+		refreshLock: make(chan struct{}, 1),
+	}
 	r.current.Store(&derivedVersions[T]{})
 	if err := r.Follow(ctx); err != nil {
 		return nil, err
@@ -61,31 +69,33 @@ func (r *Ring[T]) All() []T { return r.current.Load().newestFirst }
 // Newest returns the version that senders should encrypt to.
 func (r *Ring[T]) Newest() T { return r.All()[0] }
 
-// Follow gets the versions that the last Refresh of the Source has added, and drops the retired and disabled versions. After an
-// error the Ring is unchanged.
+// Follow fetches the versions that the last Refresh of the Source has added, and drops the retired and disabled versions.
+// After an error the Ring is unchanged.
 func (r *Ring[T]) Follow(ctx context.Context) error {
 	if r.current.Load().span == r.keys.Live() {
 		return nil
 	}
 	r.followMu.Lock()
 	defer r.followMu.Unlock()
-	before, now := r.current.Load(), &derivedVersions[T]{span: r.keys.Live()}
-	if now.span.Oldest == 0 || now.span.OldestEnabled() > now.span.Newest {
+
+	old := r.current.Load()
+	next := &derivedVersions[T]{span: r.keys.Live()}
+	if next.span.Oldest == 0 || next.span.OldestEnabled() > next.span.Newest {
 		return fmt.Errorf("the key %s has no live version", r.name)
 	}
-	for version := now.span.Newest; version >= now.span.OldestEnabled(); version-- {
-		if version >= before.span.OldestEnabled() && version <= before.span.Newest {
-			now.newestFirst = append(now.newestFirst, before.newestFirst[before.span.Newest-version])
+	for version := next.span.Newest; version >= next.span.OldestEnabled(); version-- {
+		if version >= old.span.OldestEnabled() && version <= old.span.Newest {
+			next.newestFirst = append(next.newestFirst, old.newestFirst[old.span.Newest-version])
 			continue
 		}
 		derived, err := r.deriveVersion(ctx, version)
 		if err != nil {
 			return fmt.Errorf("getting version %d of the key %s: %w", version, r.name, err)
 		}
-		now.newestFirst = append(now.newestFirst, derived)
+		next.newestFirst = append(next.newestFirst, derived)
 	}
-	now.newestFirst = slices.Clip(now.newestFirst)
-	r.current.Store(now)
+	next.newestFirst = slices.Clip(next.newestFirst)
+	r.current.Store(next)
 	return nil
 }
 
@@ -105,7 +115,7 @@ func (r *Ring[T]) Refresh(ctx context.Context) error {
 	if !Rotates(r.keys) {
 		return nil
 	}
-	earlier := r.refreshCount.Load()
+	countAtCall := r.refreshCount.Load()
 	select {
 	case r.waiterSlots <- struct{}{}:
 		defer func() { <-r.waiterSlots }()
@@ -118,18 +128,26 @@ func (r *Ring[T]) Refresh(ctx context.Context) error {
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	if r.refreshCount.Load() > earlier {
+	if r.refreshCount.Load() > countAtCall {
+		// Another caller has started a request since this call began, so its result is recent enough.
 		return r.lastRefreshErr
 	}
+
 	time.Sleep(time.Until(r.nextRefresh))
 	r.refreshCount.Add(1)
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), refreshTimeout) // ignore this caller's cancellation, because other callers wait for the same answer
+	// Ignore this caller's cancellation, because other callers wait for the same answer.
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), refreshTimeout)
 	defer cancel()
-	if _, r.lastRefreshErr = r.keys.Refresh(ctx); r.lastRefreshErr == nil {
-		r.lastRefreshErr = r.Follow(ctx)
-	}
+	r.lastRefreshErr = r.refreshAndFollow(ctx)
 	r.nextRefresh = time.Now().Add(refreshGap)
 	return r.lastRefreshErr
+}
+
+func (r *Ring[T]) refreshAndFollow(ctx context.Context) error {
+	if _, err := r.keys.Refresh(ctx); err != nil {
+		return err
+	}
+	return r.Follow(ctx)
 }
 
 // Rotates reports whether keys can have more than one version.

@@ -17,11 +17,22 @@ var errContended = errors.New("another workload changed the key's version concur
 // View returns the name's hold as of the last request.
 func (n *Name) View() *HoldView {
 	r := &n.lastReply
-	return &HoldView{Governed: n.keys.Governed(), Version: n.Version(), HandedOver: n.HandedOver(), Stamp: r.Stamp, Unconfirmed: r.Unconfirmed, Epoch: r.Epoch, Live: r.Live, First: r.First, Loss: r.Loss}
+	return &HoldView{
+		Governed:    n.keys.Governed(),
+		Version:     n.Version(),
+		HandedOver:  n.HandedOver(),
+		Stamp:       r.Stamp,
+		Unconfirmed: r.Unconfirmed,
+		Epoch:       r.Epoch,
+		Live:        r.Live,
+		First:       r.First,
+		Loss:        r.Loss,
+	}
 }
 
-// Select carries out Choose. It writes the hold if necessary, and updates the workload's record, which must have been read before
-// the Name. It reports a refusal to the approvers. Select can return a retired version, which Key then refuses.
+// Select calls Choose and acts on the result. It writes the hold if necessary, and updates the workload's record. The caller
+// must have read that record before it looked up the Name. Select reports a refusal to the approvers. It can return a retired
+// version, which Key then refuses.
 func (w *Workload) Select(ctx context.Context, n *Name) (api.Version, error) {
 	for range maxHoldWrites {
 		v, action, err := Choose(w, n.View())
@@ -43,13 +54,16 @@ func (w *Workload) Select(ctx context.Context, n *Name) (api.Version, error) {
 		case action == UseHold:
 			w.Follow(n.View())
 			return v, nil
-		case action == CreateHold:
+		}
+
+		// Write the hold. The next round then checks the cluster's reply, because another workload may have written first.
+		if action == CreateHold {
 			_, _, err = n.Pin(ctx, v)
-		default:
+		} else {
 			err = n.requestHold(ctx, api.HoldRequest{Set: holdOf(v), Repeats: true})
 		}
-		if root := w.Record.rootOf(v); errors.Is(err, ErrNoVersion) {
-			err = reportRefusal(ctx, n, fmt.Errorf("%w: the data needs %s", ErrNoVersion, describe(v, root)), api.WantedMissing, v, root)
+		if errors.Is(err, ErrNoVersion) {
+			return api.Version{}, w.Record.reportMissing(ctx, n, v)
 		}
 		if err != nil {
 			return api.Version{}, err
@@ -58,81 +72,115 @@ func (w *Workload) Select(ctx context.Context, n *Name) (api.Version, error) {
 	return api.Version{}, errContended
 }
 
-// reportRefusal tells the approvers which version a workload needs, if that is known. It returns the cause with the remedy.
+// reportMissing reports to the approvers that the data needs version v, which the cluster does not have. It returns the refusal.
+func (r *Record) reportMissing(ctx context.Context, n *Name, v api.Version) error {
+	root := r.rootOf(v)
+	cause := fmt.Errorf("%w: the data needs %s", ErrNoVersion, describeVersion(v, root))
+	return reportRefusal(ctx, n, cause, api.WantedMissing, v, root)
+}
+
+// reportRefusal reports to the approvers that a workload needs version v, unless v is zero. It returns cause, extended by
+// advice on how to repair it. Without a policy there are no approvers, so it only returns cause.
 func reportRefusal(ctx context.Context, n *Name, cause error, reason string, v api.Version, root api.ID) error {
 	policy, governed := strings.CutPrefix(n.keys.constraint, "POLICY:")
 	if !governed {
 		return cause
 	}
-	if v.Counter > 0 { // if the report fails, the next attempt repeats it
-		_ = n.requestHold(ctx, api.HoldRequest{Report: &api.Wanted{Reason: reason, Generation: v.Generation, Counter: v.Counter, Root: root}})
+	if v.Counter > 0 {
+		wanted := &api.Wanted{Reason: reason, Generation: v.Generation, Counter: v.Counter, Root: root}
+		_ = n.requestHold(ctx, api.HoldRequest{Report: wanted}) // if the report fails, the next attempt repeats it
 	}
 	return fmt.Errorf("%w. Ask the approvers to run 'claviger repair %s'", cause, policy)
 }
 
-// reportCandidates tells the approvers that the version of a name is ambiguous, and returns the refusal. Only the owner of the data
-// can tell which version it has, or that the name is new. So the refusal has no command that would decide this.
+// reportCandidates reports to the approvers that the version of a name is ambiguous, and returns the refusal. Only the owner of
+// the data can find out its version, or knows that the name is new. So the refusal suggests no command that would pick a version.
 func reportCandidates(ctx context.Context, n *Name, c Candidates) error {
 	policy, governed := strings.CutPrefix(n.keys.constraint, "POLICY:")
 	if !governed {
 		return fmt.Errorf("%w. %s", c, findVersionAdvice)
 	}
 	_ = n.requestHold(ctx, api.HoldRequest{Report: c.Report()}) // if the report fails, the next attempt repeats it
-	return fmt.Errorf("%w. %s. If the name is new, ask the approvers to run 'claviger repair %s', and to finish with its step --all-started", c, findVersionAdvice, policy)
+	return fmt.Errorf(
+		"%w. %s. If the name is new, ask the approvers to run 'claviger repair %s', and to finish with its step --all-started",
+		c, findVersionAdvice, policy)
 }
 
 const findVersionAdvice = "If data is encrypted with this key, try each version on a copy, as docs/reference/key-versions.md describes"
 
-// Report tells the approvers if a record needs another version than the hold has. They see that before they confirm the holds.
+// Report informs the approvers if the record needs a different version than the name's hold has. They see the report before
+// they confirm the holds.
 func (r *Record) Report(ctx context.Context, n *Name) {
-	if first, ambiguous := FirstVersion(&Workload{NewestGeneration: true}, n.View()); r.Version != n.Version() && (n.Version().Counter > 0 || r.Version != first || ambiguous != nil) {
-		_ = reportRefusal(ctx, n, ErrConflict, api.WantedConflict, r.Version, r.rootOf(r.Version))
+	if r.Version == n.Version() {
+		return
 	}
+	// A name without a hold needs no report if it is certain to get the record's version anyway.
+	first, ambiguityErr := FirstVersion(&Workload{NewestGeneration: true}, n.View())
+	if n.Version().Counter == 0 && r.Version == first && ambiguityErr == nil {
+		return
+	}
+	_ = reportRefusal(ctx, n, ErrConflict, api.WantedConflict, r.Version, r.rootOf(r.Version))
 }
 
-// Dispute marks the hold and the record, because restored data needs another counter than the name has. Select then refuses until
-// the next move. Either mark is enough, because the host can delete the record, and a recovery can lose the hold.
+// Dispute marks both the hold and the record as disputed, because restored data needs a different counter than the name has.
+// Select then refuses until the name is next moved. Either mark is enough for that, because the host can delete the record, and
+// a recovery can lose the hold.
 func (r *Record) Dispute(ctx context.Context, n *Name, counter uint64) error {
 	r.Follow(n.View())
 	r.Conflict = counter
 	v := api.Version{Generation: api.FirstGeneration, Counter: counter}
-	return n.requestHold(ctx, api.HoldRequest{Dispute: true, Report: &api.Wanted{Reason: api.WantedConflict, Generation: v.Generation, Counter: counter, Root: r.rootOf(v)}})
+	wanted := &api.Wanted{Reason: api.WantedConflict, Generation: v.Generation, Counter: counter, Root: r.rootOf(v)}
+	return n.requestHold(ctx, api.HoldRequest{Dispute: true, Report: wanted})
 }
 
-// SelectForWriting is like Select, for a caller that writes with the newest version and names it in each ciphertext. Such a caller reads
-// all versions from the name's version to the newest. The hold protects these versions from retirement. If the name's version is
-// already retired, the hold moves to the oldest live version.
+// SelectForWriting is like Select, for a caller that encrypts with the newest version and names it in each ciphertext. Such a
+// caller decrypts with every version from the name's version to the newest. SelectForWriting returns the oldest of these
+// counters, and the hold protects them from retirement. If the name's version is already retired, the hold moves to the oldest
+// live version.
 func SelectForWriting(ctx context.Context, n *Name, first uint64) (uint64, error) {
-	oldest, err := (&Workload{First: first, InCiphertext: true}).Select(ctx, n)
-	if live := n.lastReply.Live; err == nil && n.Recorded() && n.lastReply.Hold.Counter <= live.Retired {
-		oldest = FirstOfApp(live, 0)
-		err = n.requestHold(ctx, api.HoldRequest{Set: holdOf(oldest), If: new(n.lastReply.Hold)}) // a conflict means that another writer has already moved the hold
+	w := &Workload{First: first, InCiphertext: true}
+	oldest, err := w.Select(ctx, n)
+	if err != nil {
+		return oldest.Counter, err
 	}
+	live := n.lastReply.Live
+	if !n.Recorded() || n.lastReply.Hold.Counter > live.Retired {
+		return oldest.Counter, nil
+	}
+
+	// A conflict is not an error here. It means that another writer has already moved the hold.
+	oldest = FirstOfApp(live, 0)
+	err = n.requestHold(ctx, api.HoldRequest{Set: holdOf(oldest), If: new(n.lastReply.Hold)})
 	return oldest.Counter, err
 }
 
-// ForReading is for a ciphertext whose version the name's hold does not cover. It reports whether the caller may decrypt it. After a
-// recovery the hold may be lost, so ForReading also protects that version from retirement.
+// ForReading reports whether the caller may decrypt a ciphertext with the given counter. Call it for a counter that the name's
+// hold is not known to cover. A recovery may have lost the hold, so after one, ForReading also protects the version from
+// retirement.
 func (k *Keys) ForReading(ctx context.Context, name string, counter uint64) (allowed bool, _ error) {
 	n, err := k.Name(ctx, name)
 	if err != nil {
 		return false, err
 	}
-	h, v := n.View(), api.Version{Generation: api.FirstGeneration, Counter: counter}
-	switch recovered := h.Live.Generation > api.FirstGeneration; {
+	h := n.View()
+	v := api.Version{Generation: api.FirstGeneration, Counter: counter}
+	recovered := h.Live.Generation > api.FirstGeneration
+
+	switch {
 	case counter > h.Live.Counter:
 		if recovered {
 			_ = reportRefusal(ctx, n, ErrNoVersion, api.WantedMissing, v, api.ID{})
 		}
 		return false, nil
-	// The hold is a lower bound, because a revoked build could forge data of an older version. But if the name got it by its first use
-	// after a recovery, an older hold may be lost. The approvers then decide.
 	case counter < h.Version.Counter:
-		if !n.lastReply.Hold.Kept && !h.Stamp.Moved && h.Stamp.Revision.Epoch > 1 {
+		// The hold is a lower bound, because a revoked build could forge data of an older version. But if the hold was created
+		// by a first use after a recovery, that recovery may have lost an older hold. The approvers then decide.
+		firstUsedAfterRecovery := !n.lastReply.Hold.Kept && !h.Stamp.Moved && h.Stamp.Revision.Epoch > 1
+		if firstUsedAfterRecovery {
 			_ = reportRefusal(ctx, n, ErrConflict, api.WantedConflict, v, api.ID{})
 		}
 		return false, nil
-	case !recovered || counter <= h.Live.Disabled: // the cluster records the request for a disabled key
+	case !recovered || counter <= h.Live.Disabled: // a disabled version needs no hold, because the cluster records the request for it
 		return true, nil
 	}
 	err = n.Need(ctx, v)

@@ -11,8 +11,8 @@ import (
 // Span is the range of a constraint's key versions that are not retired, from Oldest to Newest. The first version is 1.
 type Span struct {
 	Oldest, Newest uint64
-	// Disabled is the newest version that the cluster refuses for now, or 0. It refuses all older versions, too. Ask for such a version only if
-	// data needs it, because the cluster counts each refused caller as a holder.
+	// Disabled is the newest version that is disabled, or 0. All older versions are disabled too. Request such a version only
+	// if data needs it, because the cluster lists each caller that it refuses as a holder.
 	Disabled uint64
 }
 
@@ -29,7 +29,7 @@ type Kind string
 const (
 	Store   Kind = "store"   // all stores of one app or function host
 	Disk    Kind = "disk"    // an encrypted disk
-	Program Kind = "program" // a key that users' code has received; the holder's name is the key's name
+	Program Kind = "program" // a key that application code has received; the holder's name is the key's name
 	Named   Kind = "named"   // the oldest version of such a key that the code has asked for by its number
 	Backup  Kind = "backup"  // a backup; it does not block a retirement, but approvers are warned that it becomes unreadable
 )
@@ -56,8 +56,8 @@ type Source interface {
 	Held(ctx context.Context, h Holder) (uint64, error)
 	// Hold records the oldest version that a holder needs. Version 0 removes the holder.
 	Hold(ctx context.Context, h Holder, version uint64) error
-	// Pin returns the version that users' code gets for a key name. If the name has no version yet, Pin atomically assigns the
-	// version first. To move the name to another version, call Hold with the kind Program.
+	// Pin returns the version that application code gets for a key name. If the name has no version yet, Pin atomically sets it
+	// to the argument first. To move the name to another version, call Hold with the kind Program.
 	Pin(ctx context.Context, name string, first uint64) (uint64, error)
 }
 
@@ -67,9 +67,9 @@ var ErrNoHolds = errors.New("the cluster is too old to record which key versions
 // watchInterval is the time that a running process may take to notice a rotation or a retirement.
 const watchInterval = 5 * time.Second
 
-// Watch keeps Live up to date until ctx ends. It calls look at once, and again after each answer of the cluster.
-func Watch(ctx context.Context, keys Source, look func(Span)) {
-	look(keys.Live())
+// Watch refreshes the live versions of keys until ctx ends. It calls observe at once, and again after each successful refresh.
+func Watch(ctx context.Context, keys Source, observe func(Span)) {
+	observe(keys.Live())
 	ticks := time.NewTicker(watchInterval)
 	defer ticks.Stop()
 	for {
@@ -78,11 +78,11 @@ func Watch(ctx context.Context, keys Source, look func(Span)) {
 			return
 		case <-ticks.C:
 		}
-		asking, cancel := context.WithTimeout(ctx, 2*watchInterval)
-		live, err := keys.Refresh(asking)
+		refreshCtx, cancel := context.WithTimeout(ctx, 2*watchInterval)
+		live, err := keys.Refresh(refreshCtx)
 		cancel()
 		if err == nil { // the readiness check reports an outage of the cluster
-			look(live)
+			observe(live)
 		}
 	}
 }

@@ -17,7 +17,10 @@ type Stater interface {
 // Statement implements Stater.
 func (k *Keys) Statement(ctx context.Context, name string, version uint64) (json.RawMessage, error) {
 	key, err := k.cluster.PublicKey(ctx, api.PublicKeyRequest{
-		Constraint: k.constraint, Name: name, Purpose: "x25519", Version: api.Version{Generation: api.FirstGeneration, Counter: version},
+		Constraint: k.constraint,
+		Name:       name,
+		Purpose:    "x25519",
+		Version:    api.Version{Generation: api.FirstGeneration, Counter: version},
 	})
 	if err != nil {
 		return nil, fmt.Errorf("asking the cluster for the public key: %w", err)

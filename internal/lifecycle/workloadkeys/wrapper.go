@@ -19,7 +19,9 @@ type keyWrapper struct {
 	live api.LiveVersions
 }
 
-func (n *Name) newWrapper() keyWrapper { return keyWrapper{n.keys, n.name, n.lastReply.Live} }
+func (n *Name) newWrapper() keyWrapper {
+	return keyWrapper{keys: n.keys, name: n.name, live: n.lastReply.Live}
+}
 
 // newCipher returns the cipher that wraps the keys of a purpose. Its key is derived from version v of the policy's key.
 func (w keyWrapper) newCipher(ctx context.Context, purpose string, v api.Version) (cipher.AEAD, error) {
@@ -52,14 +54,18 @@ func (w keyWrapper) unwrapKeys(ctx context.Context, h *handedKeys, p handover.Pu
 		return nil, err
 	}
 	plain, err := aead.Open(nil, nil, p.Sealed, h.From[:])
-	if err != nil || h.Generations == 0 || uint64(len(plain))%h.Generations != 0 || !h.wasOffered(p.Name, plain) {
+	wellFormed := err == nil && h.Generations != 0 && uint64(len(plain))%h.Generations == 0
+	if !wellFormed || !h.wasOffered(p.Name, plain) {
 		return nil, errors.New("the keys that were handed over cannot be decrypted, or a build has replaced them: run the handover again in the old image")
 	}
 	return plain, nil
 }
 
-// wrapKeys encrypts the keys of each purpose with the policy's newest version. It clears the bytes that plain returns.
-func (w keyWrapper) wrapKeys(ctx context.Context, keys handover.Keys, plain func(handover.Purpose) ([]byte, error)) (_ *api.Hold, hashes string, _ error) {
+// wrapKeys encrypts the keys of each purpose with the policy's newest version. It returns the hold that carries them, and their
+// hashes for the approvers to sign. It gets each plaintext from the function plain, and clears it after use.
+func (w keyWrapper) wrapKeys(
+	ctx context.Context, keys handover.Keys, plain func(handover.Purpose) ([]byte, error),
+) (_ *api.Hold, hashes string, _ error) {
 	newest := api.Version{Generation: w.live.Generation, Counter: w.live.Counter}
 	keys.Purposes = slices.Clone(keys.Purposes)
 	for i, p := range keys.Purposes {
@@ -71,7 +77,8 @@ func (w keyWrapper) wrapKeys(ctx context.Context, keys handover.Keys, plain func
 		if err != nil {
 			return nil, "", err
 		}
-		keys.Purposes[i].Sealed, hashes = aead.Seal(nil, nil, raw, keys.From[:]), hashes+hashOf(p.Name, raw)
+		keys.Purposes[i].Sealed = aead.Seal(nil, nil, raw, keys.From[:])
+		hashes += hashHandedKeys(p.Name, raw)
 		clear(raw)
 	}
 	hold, err := wrappedHold(&keys, newest)
