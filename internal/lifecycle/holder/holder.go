@@ -1,5 +1,5 @@
-// Package holder lets a process ask a cluster for keys. It returns the constraint of the running code, and a client of the cluster.
-// The package is separate from package platform, because key nodes need neither the constraint nor the client.
+// Package holder provides what a process needs to request keys from a cluster: the constraint that describes the running code,
+// and a client. It is separate from package platform, because key nodes need neither.
 package holder
 
 import (
@@ -21,9 +21,17 @@ func Constraint(ctx context.Context, p *platform.Place) (string, error) {
 	return own[0], nil
 }
 
-// Client returns a client of the cluster in p. The client refuses epochs below minEpoch. The caller closes it.
+// Client returns a client for the cluster that p describes. The client refuses epochs below minEpoch. The caller closes it.
 func Client(p *platform.Place, minEpoch uint64) (*client.Client, error) {
-	cfg := client.Config{ClusterID: p.Cluster.ClusterID, Endpoints: p.Cluster.Endpoints, Root: p.Root, MinEpoch: minEpoch, Attest: p.Evidence, Clock: p.Clock, Net: p.Dial}
+	cfg := client.Config{
+		ClusterID: p.Cluster.ClusterID,
+		Endpoints: p.Cluster.Endpoints,
+		Root:      p.Root,
+		MinEpoch:  minEpoch,
+		Attest:    p.Evidence,
+		Clock:     p.Clock,
+		Net:       p.Dial,
+	}
 	if p.Data != "" {
 		cfg.MembersFile = filepath.Join(p.Data, addressbook.MembersFile)
 	}
