@@ -1,7 +1,8 @@
-// Package keyroot chooses the root secret for new data whose header names its key exactly: disks and sealed blobs.
+// Package keyroot chooses the root secret for new disks and sealed blobs, whose headers name the exact key that they need.
 //
-// Every recovery adds a root that earlier snapshots lack, and a second restore from such a snapshot abandons that root. So under a
-// policy, new data uses the root of the newest key version. Only a signed creation or rotation changes that root.
+// Every recovery adds a root that is missing from earlier snapshots, so a second restore from such a snapshot abandons that root.
+// Under a policy, new data therefore uses the root of the newest key version instead of the newest root. That root changes only
+// when the approvers sign the creation of the policy or a rotation.
 package keyroot
 
 import (
@@ -12,7 +13,7 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// Source gives keys of the cluster, as *client.Client does.
+// Source fetches keys from the cluster. *client.Client implements it.
 type Source interface {
 	Key(ctx context.Context, req api.KeyRequest) (secret.Key, api.KeyReply, error)
 }
@@ -23,11 +24,12 @@ type Source interface {
 // A constraint without a policy has no rotation, so it gets the newest root. So does a policy in a cluster below feature level 17,
 // whose replies do not name their root.
 func ForNewData(ctx context.Context, source Source, req api.KeyRequest) (secret.Key, api.KeyReply, error) {
-	req.Version, req.Root = api.Version{}, api.ID{}
+	req.Version = api.Version{}
+	req.Root = api.ID{}
 	if !strings.HasPrefix(req.Constraint, "POLICY:") {
 		return source.Key(ctx, req)
 	}
-	// The cluster derives a request for the first generation from the version's own root.
+	// For a request that names the first generation, the cluster uses the root that belongs to the key version.
 	first := req
 	first.Version.Generation = api.FirstGeneration
 	key, reply, err := source.Key(ctx, first)
