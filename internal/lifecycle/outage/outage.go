@@ -22,50 +22,52 @@ const (
 	diskProbeBytes    = 64 << 10
 )
 
-// Watch repeats a check until ctx ends. During an outage it reports each failed check. It reports nil once when the outage is over.
-func Watch(ctx context.Context, look func(context.Context) *readiness.Lack, report func(*readiness.Lack)) {
+// Watch calls check at the interval Every until ctx ends. During an outage, it calls report with each failure. When the outage
+// is over, it calls report once with nil.
+func Watch(ctx context.Context, check func(context.Context) *readiness.Lack, report func(*readiness.Lack)) {
 	tick := time.NewTicker(Every)
 	defer tick.Stop()
-	for failed := 0; ; {
+	failed := 0
+	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-tick.C:
 		}
-		limited, cancel := context.WithTimeout(ctx, checkTimeout)
-		lack := look(limited)
+		checkCtx, cancel := context.WithTimeout(ctx, checkTimeout)
+		failure := check(checkCtx)
 		cancel()
 		if ctx.Err() != nil {
 			return
 		}
-		if lack != nil {
+		if failure != nil {
 			failed++
 		}
 		if failed >= failuresForOutage {
-			report(lack)
+			report(failure)
 		}
-		if lack == nil {
+		if failure == nil {
 			failed = 0
 		}
 	}
 }
 
-// Registers provides the registers of one constraint. A register is a rollback counter in the cluster.
+// Registers provides the rollback registers of one constraint.
 type Registers interface {
 	Register(name string) (*client.Register, error)
 }
 
-// Cluster checks the cluster by reading a register that nobody writes. Like a write, this read needs more than half of the
-// nodes.
+// Cluster checks the cluster by reading a register that is never written. Like a write, this read needs a quorum of the nodes.
 func Cluster(ctx context.Context, registers Registers, name string) *readiness.Lack {
 	r, err := registers.Register(name)
-	if err == nil {
-		_, _, err = r.Read(ctx)
+	if err != nil {
+		return OfCluster(err)
 	}
+	_, _, err = r.Read(ctx)
 	return OfCluster(err)
 }
 
-// OfCluster turns the error of a register request into a readiness.Lack. It returns nil if err is nil, or if the cluster is
+// OfCluster turns the error of a register request into a readiness failure. It returns nil if err is nil, or if the cluster is
 // too old to have registers.
 func OfCluster(err error) *readiness.Lack {
 	switch {
@@ -80,14 +82,19 @@ func OfCluster(err error) *readiness.Lack {
 // Disk checks that a directory is writable, by writing a file there and removing it. It does not sync the file, because a
 // full or read-only disk already refuses the write.
 func Disk(dir string) *readiness.Lack {
-	draft, err := durable.Begin(filepath.Join(dir, "probe"), 0o600)
-	if err == nil {
-		defer draft.Drop()
-		_, err = draft.Write(make([]byte, diskProbeBytes))
-		err = errors.Join(err, draft.Close()) // network file systems report errors only on close
-	}
-	if err != nil {
+	if err := writeProbe(filepath.Join(dir, "probe")); err != nil {
 		return &readiness.Lack{Part: readiness.PartDisk, Err: err}
 	}
 	return nil
+}
+
+// writeProbe writes a temporary file for path, and removes it again.
+func writeProbe(path string) error {
+	draft, err := durable.Begin(path, 0o600)
+	if err != nil {
+		return err
+	}
+	defer draft.Drop()
+	_, err = draft.Write(make([]byte, diskProbeBytes))
+	return errors.Join(err, draft.Close()) // network file systems report errors only on close
 }
