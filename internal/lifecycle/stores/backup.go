@@ -17,19 +17,23 @@ import (
 	"github.com/claviger/claviger/kds/client"
 )
 
-// WriteBackup writes a backup. The manifest m names the backup's owner, and the function fill copies the stores. WriteBackup tells
-// the cluster which key version the backup needs, so that a retirement can warn about the backup.
-func WriteBackup(ctx context.Context, to io.Writer, m backup.Manifest, keys workloadkeys.Source, log *slog.Logger, fill func(*backup.Writer) error) error {
+// WriteBackup writes a signed backup. The manifest m names the backup's owner, and the function fill copies the stores.
+// WriteBackup records in the cluster which key version the backup needs, so that a retirement can warn about the backup.
+func WriteBackup(
+	ctx context.Context, to io.Writer, m backup.Manifest, keys workloadkeys.Source, log *slog.Logger, fill func(*backup.Writer) error,
+) error {
 	live, err := keys.Refresh(ctx)
 	if err != nil {
 		return fmt.Errorf("looking up the key versions: %w", err)
 	}
 	w := backup.NewWriter(to, m)
-	seed, err := keys.At(ctx, w.KeyName(), backup.KeyPurpose, live.Newest) // sign with the newest version, because a shut-out build knows the older ones
+	// Sign with the newest version, because a revoked build knows the older ones.
+	seed, err := keys.At(ctx, w.KeyName(), backup.KeyPurpose, live.Newest)
 	if err != nil {
 		return fmt.Errorf("getting the key that signs backups: %w", err)
 	}
 	defer seed.Destroy()
+
 	if err := fill(w); err != nil {
 		return err
 	}
@@ -42,6 +46,7 @@ func WriteBackup(ctx context.Context, to io.Writer, m backup.Manifest, keys work
 	}
 	stores, _ := w.Size()
 	log.Info("a backup was made", "stores", stores, "left_out", len(w.Left))
+
 	holder := workloadkeys.Holder{Kind: workloadkeys.Backup, Name: w.Owner() + "@" + w.Moment.Format(time.RFC3339)}
 	oldest := w.OldestKey()
 	if w.AppKeys != nil {
@@ -53,17 +58,18 @@ func WriteBackup(ctx context.Context, to io.Writer, m backup.Manifest, keys work
 	return nil
 }
 
-// CopyFiles copies file-based stores into the backup, all as of one moment. It returns the names of the copied stores. It fixes the
-// moment first, and then calls list. The function open must open a store if it is closed, and return the name of the store's
-// register. If a store does not open, the backup omits it and records the reason.
+// CopyFiles copies file-based stores into the backup, all as of the same point in time, and returns the names of the copied
+// stores. It fixes that point first, and then calls list for the names. The function open must open a store if it is closed,
+// and return the name of the store's register. If a store does not open, the backup omits it and records the reason.
 func CopyFiles(ctx context.Context, w *backup.Writer, group *persist.Group, files persist.Files, list func() []string,
 	open func(store string) (register string, err error)) (copied []string, err error) {
-	mo, err := group.Moment()
+	moment, err := group.Moment()
 	if err != nil {
 		return nil, err
 	}
-	defer mo.End()
-	w.Moment = mo.Time
+	defer moment.End()
+	w.Moment = moment.Time
+
 	stores := list()
 	if err := w.Fits(len(stores)); err != nil {
 		return nil, err
@@ -74,14 +80,15 @@ func CopyFiles(ctx context.Context, w *backup.Writer, group *persist.Group, file
 		case ctx.Err() != nil:
 			return nil, ctx.Err()
 		case errors.Is(err, persist.ErrNotFound):
+			// The store no longer exists, so there is nothing to copy.
 		case err != nil:
 			w.LeaveOut(store, err)
-		case mo.Has(store): // otherwise the store was created after the moment
-			whole, err := w.Store(ctx, mo, files, store, register)
+		case moment.Has(store): // otherwise the store was created after the moment
+			complete, err := w.Store(ctx, moment, files, store, register)
 			if err != nil {
 				return nil, err
 			}
-			if whole {
+			if complete {
 				copied = append(copied, store)
 			}
 		}
@@ -92,7 +99,12 @@ func CopyFiles(ctx context.Context, w *backup.Writer, group *persist.Group, file
 // Home returns the description of this process that package backup needs to accept restored stores. The argument app is empty for a
 // function host.
 func Home(cluster *client.Client, id api.ID, app string, constraints ...string) *backup.Home {
-	return &backup.Home{App: app, Cluster: id, Constraints: slices.Compact(constraints), Register: func(constraint, name string) (persist.Register, error) {
-		return cluster.Register(constraint, name)
-	}}
+	return &backup.Home{
+		App:         app,
+		Cluster:     id,
+		Constraints: slices.Compact(constraints),
+		Register: func(constraint, name string) (persist.Register, error) {
+			return cluster.Register(constraint, name)
+		},
+	}
 }

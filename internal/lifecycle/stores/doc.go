@@ -1,14 +1,15 @@
-// Package stores opens, rotates, backs up, hands over and migrates all stores of one owner. An owner is an app or a function host. Package
-// persist implements a single store.
+// Package stores manages the lifecycle of all stores of one owner, which is an app or a function host. Package persist
+// implements a single store. Each task has its own entry point:
 //
-//	open               [Keys] gives a store the versions of its key
-//	rotate             [Rotation] moves all stores to the newest key version, and tells the cluster
-//	after a recovery   [Reopening] opens all stores while their registers are unconfirmed, and sends a [Report]
-//	back up            [WriteBackup], with [CopyFiles] or the Writer's Table
-//	accept a backup    package backup waits for people, in a [Home]; a [History] says which keys the accepted data needs
-//	hand over          people name a policy ([Heir]), and the build gives its stores to it ([Handover])
-//	migrate            [Move] brings a store from files into a database; [ServeMoves] takes the order for that
+//   - Opening: [Keys] gives a store the versions of its key.
+//   - Key rotation: [Rotation] re-encrypts all stores with the newest key version, and records that in the cluster.
+//   - Cluster recovery: [Reopening] opens all stores while their registers are unconfirmed, and sends a [Report].
+//   - Backup: [WriteBackup] writes one, together with [CopyFiles] for files, or with backup.Writer.Table for a database.
+//   - Restore: package backup waits until people accept the restored stores, for which it needs a [Home]. A [History] says
+//     which key versions the accepted data needs.
+//   - Handover: operators name a policy ([Heir]), and the running build transfers its stores to that policy ([Handover]).
+//   - Migration: [Move] migrates a store from files into a database, and [ServeMoves] accepts the request to do so.
 //
-// The owner provides the list of its stores, and the names of their keys and registers. A register is a store's rollback counter in
-// the cluster.
+// The owner provides the list of its stores, and the names of their keys and registers. A register is a store's rollback
+// counter in the cluster.
 package stores

@@ -18,8 +18,8 @@ var ErrOutdated = errors.New("it was handed over to a policy, but its files pred
 // decides whether a process uses registers. The host must not be able to remove a store's rollback protection.
 var ErrRegisterGone = fmt.Errorf("%w: it has a rollback register in the cluster, but this host runs without registers", persist.ErrRolledBack)
 
-// Handover gives a store of the running build to a policy. Only this build can do that, because the keys of a build without a policy are bound
-// to its own code. The store may be in files or in a database. Its copy is always in files.
+// Handover transfers a store from the running build to a policy. Only this build can do that, because the keys of a build
+// without a policy are bound to its own code. The store may be in files or in a database. Its copy is always in files.
 type Handover struct {
 	// From opens the build's store, and To opens the policy's. Either both have a Register, or both have no Register. From.Register
 	// must be removable.
@@ -34,58 +34,85 @@ type Handover struct {
 	Begin, End func(context.Context, *persist.Map) error
 }
 
-// Move hands the store over, or continues an interrupted handover. Its error matches persist.ErrWrongKey if the store does not (or
-// no longer) belong to the build.
+// Move hands the store over, or continues an interrupted handover. Its error matches persist.ErrWrongKey if the store does not
+// (or no longer) belong to the build.
 //
-// The host may run several builds at once, stop them anywhere, and show each of them any file. So the order matters. First, the
-// policy's register is reserved before a copy exists, so that no build accepts a partial copy. Then the digest of the complete copy
-// goes into Copied. Only then is the register of the old store removed. From then on, the policy's register accepts only that copy,
-// and no older copy. Data that the policy already has is not touched.
+// The host may run several builds at once, stop them anywhere, and show each of them any file. So the order of the steps matters:
+//
+//  1. The policy's register is reserved before a copy exists, so that no build accepts a partial copy.
+//  2. The store is copied, and the digest of the complete copy is written to Copied.
+//  3. Only then is the register of the old store removed.
+//  4. The digest is written to the policy's register, which from then on accepts only that copy, and no older one.
+//
+// Data that the policy already has is not touched.
 func (s *Handover) Move(ctx context.Context) error {
-	tries := uint64(0)
-	if s.Copied != nil { // read before opening the old store; the later Swap then detects a concurrent handover
-		var err error
-		if tries, _, err = s.Copied.Read(ctx); err != nil {
-			if wrong := tryOpen(ctx, s.From); errors.Is(wrong, persist.ErrWrongKey) { // the store is not this build's, so the register's error does not matter
-				return wrong
-			}
-			return err
-		}
+	// Read Copied before opening the old store, so that the later Swap detects a concurrent handover.
+	copiedVersion, err := s.readCopiedVersion(ctx)
+	if err != nil {
+		return err
 	}
+
 	old, err := persist.Open(ctx, s.From)
 	switch {
-	case errors.Is(err, persist.ErrRemoved): // the copy is complete
+	case errors.Is(err, persist.ErrRemoved):
+		// An earlier attempt has completed the copy, and removed the old register.
 	case err != nil:
 		return err
 	default:
-		if err := s.copyAndRemoveOld(ctx, old, tries+1); err != nil {
+		if err := s.copyAndRemoveOld(ctx, old, copiedVersion+1); err != nil {
 			return err
 		}
 	}
-	there, err := persist.Exists(s.Arriving, s.To.Name)
-	if err == nil && !there {
-		err = ErrOutdated
-	}
-	if err == nil {
-		err = s.confirmCopy(ctx)
-	}
+
+	copyExists, err := persist.Exists(s.Arriving, s.To.Name)
 	if err != nil {
+		return err
+	}
+	if !copyExists {
+		return ErrOutdated
+	}
+	if err := s.confirmCopy(ctx); err != nil {
 		return err
 	}
 	return errors.Join(s.Arrive(s.To.Name+".a"), s.To.Files.Sync())
 }
+
+// readCopiedVersion returns the version of the register Copied, or 0 if the handover runs without registers.
+func (s *Handover) readCopiedVersion(ctx context.Context) (uint64, error) {
+	if s.Copied == nil {
+		return 0, nil
+	}
+	version, _, err := s.Copied.Read(ctx)
+	if err == nil {
+		return version, nil
+	}
+	// If the store does not belong to this build, the register's error does not matter.
+	if openErr := tryOpen(ctx, s.From); errors.Is(openErr, persist.ErrWrongKey) {
+		return 0, openErr
+	}
+	return 0, err
+}
+
+// The policy's register has these versions during a handover.
+const (
+	reservedVersion  = 1 // with reservedDigest
+	confirmedVersion = 2 // with the digest of the copy
+)
 
 // reservedDigest is in the policy's register during a handover. No state of a store has this digest.
 var reservedDigest = sha256.Sum256([]byte("claviger/handover/expected/v1"))
 
 // reserveRegister reserves the policy's register for the copy, and reports whether the register is still reserved. If not, the
 // policy already has newer or other data. Opening the store then reports that.
-func (s *Handover) reserveRegister(ctx context.Context) (waits bool, err error) {
-	if err := ignoreError(persist.ErrConflict, s.To.Register.Swap(ctx, 1, reservedDigest)); err != nil {
+func (s *Handover) reserveRegister(ctx context.Context) (reserved bool, err error) {
+	if err := ignoreError(persist.ErrConflict, s.To.Register.Swap(ctx, reservedVersion, reservedDigest)); err != nil {
 		return false, err
 	}
-	n, digest, err := s.To.Register.Read(ctx)
-	return err == nil && n == 1 && digest == reservedDigest, err
+	version, digest, err := s.To.Register.Read(ctx)
+	if err != nil {
+		return false, err
+	}
+	return version == reservedVersion && digest == reservedDigest, nil
 }
 
 // confirmCopy writes the digest of the copy into the policy's register.
@@ -98,11 +125,11 @@ func (s *Handover) confirmCopy(ctx context.Context) error {
 		return err
 	}
 	// Reserve the register here too. A build of an earlier release may have made the copy without a reservation.
-	waits, err := s.reserveRegister(ctx)
-	if err != nil || !waits {
+	reserved, err := s.reserveRegister(ctx)
+	if err != nil || !reserved {
 		return err
 	}
-	return ignoreError(persist.ErrConflict, s.To.Register.Swap(ctx, 2, digest))
+	return ignoreError(persist.ErrConflict, s.To.Register.Swap(ctx, confirmedVersion, digest))
 }
 
 func ignoreError(expected, err error) error {
@@ -112,61 +139,86 @@ func ignoreError(expected, err error) error {
 	return err
 }
 
-// copyAndRemoveOld copies the old store, closes it, and removes its register.
-func (s *Handover) copyAndRemoveOld(ctx context.Context, old *persist.Map, try uint64) error {
-	last, err := old.Stats()
-	if err == nil && s.Copied == nil && last.Registered > 0 {
-		err = ErrRegisterGone
-	}
-	if err == nil && s.Copied != nil {
-		_, err = s.reserveRegister(ctx)
-	}
-	var made [32]byte
-	if err == nil {
-		made, err = s.makeCopy(ctx, old)
-	}
-	if err := errors.Join(err, old.Close()); err != nil || s.Copied == nil { // without registers the host can restore any old state anyway
+// copyAndRemoveOld copies the old store and closes it. It then writes the digest of the copy to the register Copied, as the
+// version copiedVersion, and removes the old store's register.
+func (s *Handover) copyAndRemoveOld(ctx context.Context, old *persist.Map, copiedVersion uint64) error {
+	oldStats, copyDigest, err := s.reserveAndCopy(ctx, old)
+	if err := errors.Join(err, old.Close()); err != nil {
 		return err
 	}
-	if err := s.Copied.Swap(ctx, try, made); err != nil {
+	if s.Copied == nil {
+		return nil // without registers, the host can restore any old state anyway
+	}
+
+	if err := s.Copied.Swap(ctx, copiedVersion, copyDigest); err != nil {
 		return err
 	}
-	digest, err := digestOf(&last)
+	oldDigest, err := digestOf(&oldStats)
 	if err != nil {
 		return err
 	}
-	return s.From.Register.(persist.RemovableRegister).Remove(ctx, last.Registered, digest)
+	return s.From.Register.(persist.RemovableRegister).Remove(ctx, oldStats.Registered, oldDigest)
+}
+
+// reserveAndCopy reserves the policy's register, if there is one, and copies the old store.
+func (s *Handover) reserveAndCopy(ctx context.Context, old *persist.Map) (oldStats persist.Stats, copyDigest [32]byte, err error) {
+	oldStats, err = old.Stats()
+	if err != nil {
+		return oldStats, copyDigest, err
+	}
+	if s.Copied == nil && oldStats.Registered > 0 {
+		return oldStats, copyDigest, ErrRegisterGone
+	}
+	if s.Copied != nil {
+		if _, err := s.reserveRegister(ctx); err != nil {
+			return oldStats, copyDigest, err
+		}
+	}
+	copyDigest, err = s.makeCopy(ctx, old)
+	return oldStats, copyDigest, err
 }
 
 // makeCopy copies a store, and returns the digest of the copy. It replaces any partial copy that a crash has left.
 func (s *Handover) makeCopy(ctx context.Context, from *persist.Map) (digest [32]byte, err error) {
 	o := s.To
-	if o.Files = s.Arriving; o.Register != nil {
+	o.Files = s.Arriving
+	if o.Register != nil {
 		o.Register = new(draftRegister)
 	}
 	if err := persist.Remove(o.Files, o.Name); err != nil {
 		return digest, err
 	}
+
 	to, err := persist.Create(ctx, o)
 	if err != nil {
 		return digest, err
 	}
-	for _, step := range []func(context.Context, *persist.Map) error{
-		s.Begin, func(ctx context.Context, to *persist.Map) error { return copyEntries(ctx, to, from) }, s.End,
-	} {
-		if step != nil && err == nil {
-			err = step(ctx, to)
-		}
-	}
-	made, serr := to.Stats()
-	if err := errors.Join(err, serr, to.Close()); err != nil {
+	fillErr := s.fillCopy(ctx, to, from)
+	stats, statsErr := to.Stats()
+	if err := errors.Join(fillErr, statsErr, to.Close()); err != nil {
 		return digest, err
 	}
-	return digestOf(&made)
+	return digestOf(&stats)
 }
 
-// draftRegister is an in-memory register that is used while the copy is made. It makes the copy record that it has a register. So a
-// process without registers refuses to open the copy.
+// fillCopy copies all entries into the empty store to, between the calls of Begin and End.
+func (s *Handover) fillCopy(ctx context.Context, to, from *persist.Map) error {
+	if s.Begin != nil {
+		if err := s.Begin(ctx, to); err != nil {
+			return err
+		}
+	}
+	if err := copyEntries(ctx, to, from); err != nil {
+		return err
+	}
+	if s.End != nil {
+		return s.End(ctx, to)
+	}
+	return nil
+}
+
+// draftRegister is an in-memory register that is used while the copy is made. With it, the copy records that it has a register,
+// so that a process without registers refuses to open the copy.
 type draftRegister struct {
 	version uint64
 	digest  [32]byte
@@ -177,7 +229,8 @@ func (r *draftRegister) Read(context.Context) (uint64, [32]byte, error) {
 }
 
 func (r *draftRegister) Swap(_ context.Context, version uint64, digest [32]byte) error {
-	r.version, r.digest = version, digest
+	r.version = version
+	r.digest = digest
 	return nil
 }
 
@@ -187,7 +240,7 @@ func digestOf(s *persist.Stats) (digest [32]byte, err error) {
 	return digest, err
 }
 
-// copyBatchBytes is about how much one transaction copies.
+// copyBatchBytes is the approximate number of bytes that one transaction copies.
 const copyBatchBytes = 4 << 20
 
 func copyEntries(ctx context.Context, to, from *persist.Map) error {
@@ -201,13 +254,16 @@ func copyEntries(ctx context.Context, to, from *persist.Map) error {
 			}
 			return err
 		})
-		batch, size = batch[:0], 0
+		batch = batch[:0]
+		size = 0
 		return err
 	}
+
 	err := from.View(ctx, func(tx *persist.Tx) error {
 		for key, value := range tx.Prefix(nil) {
 			batch = append(batch, entry{bytes.Clone(key), bytes.Clone(value)})
-			if size += len(key) + len(value); size >= copyBatchBytes {
+			size += len(key) + len(value)
+			if size >= copyBatchBytes {
 				if err := flush(); err != nil {
 					return err
 				}

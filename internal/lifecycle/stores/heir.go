@@ -18,18 +18,20 @@ import (
 const policyPrefix = "POLICY:"
 
 // Heir returns the constraint of the policy that should take over a build's stores, or "" if there is no such policy. Operators
-// choose the policy by writing its id into register r, in place of the digest of a state.
+// choose the policy by writing its id into the register r, in the field that normally holds the digest of a store's state.
 //
-// Operators copy the command for that from a log, which the host may have changed. So the register's name must make the meaning of
-// their signature clear.
+// Operators copy the command for that from a log, which the host may have changed. So the name of r must make clear to them what
+// they are signing.
 func Heir(ctx context.Context, r persist.Register) (string, error) {
-	n, id, err := r.Read(ctx)
+	version, id, err := r.Read(ctx)
 	switch {
-	case n == 0 && errors.Is(err, persist.ErrUnconfirmed): // a recovery has lost entries; that is safe here, because each store checks its own register
+	case version == 0 && errors.Is(err, persist.ErrUnconfirmed):
+		// A recovery has lost entries. It is safe to assume no policy, because each store checks its own register.
 		return "", nil
-	case errors.Is(err, &api.Problem{Code: api.CodeNodeOutdated}): // a cluster without registers
+	case errors.Is(err, &api.Problem{Code: api.CodeNodeOutdated}):
+		// The cluster is too old to have registers.
 		return "", nil
-	case err != nil || n == 0:
+	case err != nil || version == 0:
 		return "", err
 	}
 	return policyPrefix + hex.EncodeToString(id[:]), nil
@@ -37,37 +39,50 @@ func Heir(ctx context.Context, r persist.Register) (string, error) {
 
 // Command returns the command with which operators write a policy's id into a build's register (see Heir).
 func Command(build, register, policy string) string {
-	return fmt.Sprintf("claviger cluster registers --constraint '%s' --name %s --accept %s --key KEY", build, remedy.Word(register), policy)
+	return fmt.Sprintf("claviger cluster registers --constraint '%s' --name %s --accept %s --key KEY",
+		build, remedy.Word(register), policy)
 }
 
-// Admission extends a policy's refusal with the command that fixes it, by creating the policy or by allowing this build. The
-// function own returns the build's constraint. The argument approver is the value of --key in that command.
-func Admission(err error, constraint string, own func() (string, error), approver string) error {
+// Admission adds a remedy to the cluster's refusal of a workload: the command that creates the missing policy, or the one that
+// allows this build. It returns any other error unchanged. The function ownConstraint returns the build's constraint. The argument
+// approver is the value of --key in the command.
+func Admission(err error, constraint string, ownConstraint func() (string, error), approver string) error {
 	problem, refused := errors.AsType[*api.Problem](err)
-	id, bound := strings.CutPrefix(constraint, policyPrefix)
-	if !refused || !bound || errors.Is(err, workloadkeys.ErrRetired) || errors.Is(err, workloadkeys.ErrNoVersion) { // ErrRetired and ErrNoVersion have the same code as a missing policy
+	id, isPolicy := strings.CutPrefix(constraint, policyPrefix)
+	if !refused || !isPolicy {
 		return err
 	}
+	// ErrRetired and ErrNoVersion have the same code as a missing policy.
+	if errors.Is(err, workloadkeys.ErrRetired) || errors.Is(err, workloadkeys.ErrNoVersion) {
+		return err
+	}
+
 	switch problem.Code {
 	case api.CodeNotFound:
-		return fmt.Errorf("%w; if the policy has not been created yet, run: claviger policy propose FILE --key %s", err, remedy.Path(approver))
+		return fmt.Errorf("%w; if the policy has not been created yet, run: claviger policy propose FILE --key %s",
+			err, remedy.Path(approver))
 	case api.CodePolicyDenied:
-		if build, oerr := own(); oerr == nil {
+		if build, ownErr := ownConstraint(); ownErr == nil {
 			code, _, _ := strings.Cut(build, " SEC:")
-			return fmt.Errorf("%w; if this build is missing from the policy, its approvers can allow it: claviger policy allow %s %s --key %s%s", err, id, code, remedy.Path(approver), Weakness(build))
+			return fmt.Errorf(
+				"%w; if this build is missing from the policy, its approvers can allow it: claviger policy allow %s %s --key %s%s",
+				err, id, code, remedy.Path(approver), Weakness(build))
 		}
 	}
 	return err
 }
 
 // WarnWithoutPolicy logs a warning at startup that only the running build can open the data. The warning explains how to hand the
-// data over to a policy. The parameter named "then" is the last step of those instructions.
-func WarnWithoutPolicy(log *slog.Logger, build, register, name, then string) {
+// data over to a policy, and ends these instructions with lastStep.
+func WarnWithoutPolicy(log *slog.Logger, build, register, name, lastStep string) {
 	code, _, _ := strings.Cut(build, " SEC:")
-	log.Warn("only this exact build can decrypt the data. A new build loses access, and in a confidential VM so does this build after a firmware "+
-		"update by the provider. Create a policy that allows this build, have the cluster's operators run the command in this log entry, "+then+Weakness(build), "build", build,
-		"policy", fmt.Sprintf("claviger policy new TEAM/%s --allow '%s' --approver KEY.pub >policy.yaml; claviger policy propose policy.yaml --key KEY", name, code),
-		"command", Command(build, register, "ID-OF-THE-POLICY"))
+	message := "only this exact build can decrypt the data. A new build loses access, and in a confidential VM so does this build after a firmware " +
+		"update by the provider. Create a policy that allows this build, have the cluster's operators run the command in this log entry, " +
+		lastStep + Weakness(build)
+	createPolicy := fmt.Sprintf(
+		"claviger policy new TEAM/%s --allow '%s' --approver KEY.pub >policy.yaml; claviger policy propose policy.yaml --key KEY",
+		name, code)
+	log.Warn(message, "build", build, "policy", createPolicy, "command", Command(build, register, "ID-OF-THE-POLICY"))
 }
 
 // Weakness returns sentences to append to a message about a build's own constraint. The sentences explain why the constraint is

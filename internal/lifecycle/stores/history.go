@@ -9,14 +9,15 @@ import (
 )
 
 // History records which version a key had for each state of a store. The records are kept in registers, so the host cannot change
-// them, and they survive the loss of the store's disk. Each register holds one page of records. A History is a function that
-// returns the register of a page. Pages count from 0.
+// them, and they survive the loss of the store's disk. Each register holds one page of records, and the History itself is the
+// function that returns the register of a page. Pages are numbered from 0.
 type History func(page int) (persist.Register, error)
 
 // Change records that a key changed from version From to another version. At is the version of the store's register at that time.
 type Change struct{ At, From uint64 }
 
-// A page stores four changes of 64 bits each in the digest of its register.
+// A page stores up to four changes in the 32-byte digest of its register, and the register's version is their number. Each
+// change is a big-endian 64-bit word, with From in the low versionBits bits and At in the others.
 const (
 	changesInPage = 4
 	versionBits   = 20
@@ -24,16 +25,17 @@ const (
 
 // Read returns all changes, the oldest first.
 func (h History) Read(ctx context.Context) (changes []Change, err error) {
+	// The first page that is not full is the last one.
 	for page := 0; len(changes) == page*changesInPage; page++ {
 		r, err := h(page)
 		if err != nil {
 			return nil, err
 		}
-		n, raw, err := r.Read(ctx)
+		count, raw, err := r.Read(ctx)
 		if err != nil {
 			return nil, err
 		}
-		for i := range min(n, changesInPage) {
+		for i := range min(count, changesInPage) {
 			packed := binary.BigEndian.Uint64(raw[8*i:])
 			changes = append(changes, Change{At: packed >> versionBits, From: packed % (1 << versionBits)})
 		}
@@ -48,20 +50,24 @@ func (h History) Add(ctx context.Context, c Change) error {
 		return fmt.Errorf("%w: version %d of a key, at version %d of a store", persist.ErrTooLarge, c.From, c.At)
 	}
 	changes, err := h.Read(ctx)
-	if err != nil || (len(changes) > 0 && changes[len(changes)-1].At >= c.At) {
+	if err != nil {
 		return err
 	}
+	if len(changes) > 0 && changes[len(changes)-1].At >= c.At {
+		return nil
+	}
+
 	page := len(changes) / changesInPage
 	r, err := h(page)
 	if err != nil {
 		return err
 	}
 	var raw [32]byte
-	changes = append(changes[page*changesInPage:], c)
-	for i, c := range changes {
-		binary.BigEndian.PutUint64(raw[8*i:], c.At<<versionBits|c.From)
+	inPage := append(changes[page*changesInPage:], c)
+	for i, change := range inPage {
+		binary.BigEndian.PutUint64(raw[8*i:], change.At<<versionBits|change.From)
 	}
-	return r.Swap(ctx, uint64(len(changes)), raw)
+	return r.Swap(ctx, uint64(len(inPage)), raw)
 }
 
 // VersionAt returns the version that the key had for a state of the store, or 0 if the version has not changed since. The state at

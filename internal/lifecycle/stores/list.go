@@ -19,22 +19,28 @@ func InDirectory(dir string) (stores []string, err error) {
 	defer f.Close()
 	names, err := f.Readdirnames(0)
 	for _, name := range names {
-		if store, is := strings.CutSuffix(name, ".a"); is {
+		if store, ok := strings.CutSuffix(name, ".a"); ok {
 			stores = append(stores, store)
 		}
 	}
 	return stores, err
 }
 
-// InTable returns the names of a database's stores, limited to the names that begin with prefix.
+// listPageSize is the number of names that InTable requests at a time.
+const listPageSize = 512
+
+// InTable returns the names of a database's stores that begin with prefix, which must not be empty.
 func InTable(ctx context.Context, table persist.Snapshotter, prefix string) (stores []string, err error) {
 	snapshot, err := table.Snapshot(ctx)
 	if err != nil {
 		return nil, err
 	}
 	defer snapshot.Close()
-	for after := prefix[:len(prefix)-1]; len(stores) <= backup.MaxStores; {
-		names, err := snapshot.Stores(ctx, after, 512)
+
+	// The listing starts after the given name. Without its last byte, prefix sorts before every name that begins with it.
+	after := prefix[:len(prefix)-1]
+	for len(stores) <= backup.MaxStores {
+		names, err := snapshot.Stores(ctx, after, listPageSize)
 		if err != nil || len(names) == 0 {
 			return stores, err
 		}
@@ -44,7 +50,7 @@ func InTable(ctx context.Context, table persist.Snapshotter, prefix string) (sto
 				return nil, fmt.Errorf("%w: the database lists its stores out of order", persist.ErrCorrupt)
 			case strings.HasPrefix(name, prefix):
 				stores = append(stores, name)
-			case name > prefix:
+			case name > prefix: // the listing has passed all names with the prefix
 				return stores, nil
 			}
 			after = name

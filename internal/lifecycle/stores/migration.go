@@ -10,7 +10,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 )
 
-// Departed is the prefix that a store's file gets after the store has migrated into a database. Such a file is an old copy.
+// Departed is the prefix that a store's file gets after the store has migrated into a database. Such a file is an outdated copy.
 const Departed = "moved-"
 
 // ErrNameTaken means that the database already has another owner's store with this name.
@@ -31,14 +31,20 @@ type Move struct {
 // Run migrates a closed store. It also succeeds if the store has already migrated. That can have happened before a crash, or in
 // another process with a copy of the files.
 func (mv *Move) Run(ctx context.Context) error {
-	m, err := persist.Open(ctx, mv.From)
-	if err == nil {
-		err = errors.Join(mv.Continue(ctx, m), m.Close())
-	}
+	err := mv.openAndMigrate(ctx)
 	if WentOn(err) && tryOpen(ctx, mv.To) == nil {
 		return nil
 	}
 	return err
+}
+
+func (mv *Move) openAndMigrate(ctx context.Context) error {
+	m, err := persist.Open(ctx, mv.From)
+	if err != nil {
+		return err
+	}
+	err = mv.Continue(ctx, m)
+	return errors.Join(err, m.Close())
 }
 
 // Continue migrates an open store. Readers are not blocked, but writers must wait. Afterwards the Map is in the database.
@@ -68,23 +74,27 @@ func (mv *Move) removePartialCopy(ctx context.Context, m *persist.Map) error {
 	if err := CommitUnchanged(ctx, m); err != nil {
 		return err
 	}
-	if mv.wasHandedOver(ctx) { // check this first, because opening that store with mv.To would request disabled keys
+	// Check for a handed-over store first, because opening it with mv.To would request disabled keys.
+	if mv.wasHandedOver(ctx) {
 		return mv.To.Table.Remove(ctx, mv.To.Name)
 	}
+
 	switch err := tryOpen(ctx, mv.To); {
-	case err == nil:
-		return persist.ErrConflict // impossible, because the register holds the commit above
 	case errors.Is(err, persist.ErrWrongKey):
 		return ErrNameTaken
-	case !errors.Is(err, persist.ErrRolledBack): // the owner of that store is unknown
-		return err
+	case errors.Is(err, persist.ErrRolledBack):
+		// The store has this owner's key, and is outdated, so it is the partial copy.
+		return mv.To.Table.Remove(ctx, mv.To.Name)
+	case err != nil:
+		return err // the owner of that store is unknown
+	default:
+		return persist.ErrConflict // impossible, because the register holds the commit above
 	}
-	return mv.To.Table.Remove(ctx, mv.To.Name)
 }
 
-// checkNotNewer refuses if the database's store is ahead of its register, or may be. A recovery has then set the register back to the
-// old files, and the database has the newest data. This check must precede any commit, because commits bring the register closer to
-// the database's version, until that store looks outdated.
+// checkNotNewer returns an error if the database's store is ahead of its register, or may be. That happens when a recovery has
+// set the register back to the state of the old files, while the database has the newest data. This check must precede any commit,
+// because each commit brings the register closer to the database's version, until that store looks outdated.
 func (mv *Move) checkNotNewer(ctx context.Context) error {
 	if mv.wasHandedOver(ctx) {
 		return nil
@@ -104,10 +114,10 @@ func (mv *Move) wasHandedOver(ctx context.Context) bool {
 
 // CommitUnchanged gives a store a new state with the same contents.
 func CommitUnchanged(ctx context.Context, m *persist.Map) error {
-	nothing := []byte("claviger/moving/" + rand.Text())
+	scratchKey := []byte("claviger/moving/" + rand.Text())
 	return m.Update(ctx, func(tx *persist.Tx) error {
-		if err := tx.Put(nothing, nil); !errors.Is(err, persist.ErrTooLarge) {
-			return errors.Join(err, tx.Delete(nothing))
+		if err := tx.Put(scratchKey, nil); !errors.Is(err, persist.ErrTooLarge) {
+			return errors.Join(err, tx.Delete(scratchKey))
 		}
 		for key, value := range tx.Scan(nil, nil) { // the store is full, so rewrite an existing entry
 			return tx.Put(key, value)
@@ -118,7 +128,9 @@ func CommitUnchanged(ctx context.Context, m *persist.Map) error {
 
 // tryOpen opens a store read-only, and closes it.
 func tryOpen(ctx context.Context, o persist.Options) error {
-	o.ReadOnly, o.AdoptRegister, o.Stopped = true, false, nil
+	o.ReadOnly = true
+	o.AdoptRegister = false
+	o.Stopped = nil
 	m, err := persist.Open(ctx, o)
 	if err != nil {
 		return err
@@ -126,7 +138,8 @@ func tryOpen(ctx context.Context, o persist.Options) error {
 	return m.Close()
 }
 
-// WentOn reports whether an error of persist.Open means that the register has a later state, or was removed.
+// WentOn reports whether an error of persist.Open means that the store has continued elsewhere: its register has a later state,
+// or was removed.
 func WentOn(err error) bool {
 	return errors.Is(err, persist.ErrRolledBack) || errors.Is(err, persist.ErrRemoved)
 }

@@ -16,10 +16,10 @@ import (
 	"github.com/claviger/claviger/internal/statefile"
 )
 
-// MovePath is the path at which a process accepts a MoveOrder. It uses the same backup.Door as backups.
+// MovePath is the path at which a process accepts a MoveOrder. The same management endpoint (backup.Door) also serves backups.
 const MovePath = "/move"
 
-// MoveOrder tells a running app or function host to migrate its stores into a database.
+// MoveOrder is a request to a running app or function host to migrate its stores into a database.
 type MoveOrder struct {
 	Store   string `json:"store"`   // URL of the database; empty means the database that the process already uses
 	Address string `json:"address"` // the address at which other function hosts reach this host
@@ -28,13 +28,13 @@ type MoveOrder struct {
 	WithoutPolicy bool `json:"without_policy"`
 }
 
-// MoveNews is one line of progress in the answer to a MoveOrder.
+// MoveNews is one progress report in the response to a MoveOrder.
 type MoveNews struct {
-	App    bool       `json:"app,omitempty"`   // the stores are maps, and not projects
+	App    bool       `json:"app,omitempty"`   // the stores are an app's maps, and not a function host's projects
 	Begun  bool       `json:"begun,omitempty"` // the process now uses the database, and will also use it after a restart
-	Moved  int        `json:"moved"`
-	Of     int        `json:"of"`             // stores that were in files
-	Left   *LeftStore `json:"left,omitempty"` // one more store that has not migrated
+	Moved  int        `json:"moved"`           // the number of stores that have migrated
+	Of     int        `json:"of"`              // the number of stores that were in files
+	Left   *LeftStore `json:"left,omitempty"`  // one more store that has not migrated
 	Ended  bool       `json:"ended,omitempty"`
 	Reason string     `json:"reason,omitempty"` // why the migration has ended early
 }
@@ -45,29 +45,37 @@ type LeftStore struct {
 	Reason string `json:"reason"`
 }
 
-// ServeMoves adds 'claviger store move' to a handler, for people who can read the data directory. The function move does the
-// migration. It must keep news up to date, and may call say to send a line of progress. A migration continues even if the command
-// is interrupted.
-func ServeMoves(door *backup.Door, data string, log *slog.Logger, h http.Handler, move func(o *MoveOrder, news *MoveNews, say func(MoveNews)) error) http.Handler {
-	with, err := backup.WithOrders(door, data, MovePath, func(o *MoveOrder, say func(MoveNews)) {
-		var news MoveNews
-		err := move(o, &news, func(line MoveNews) {
+// ServeMoves extends the handler h with the endpoint for 'claviger store move', which is open to people who can read the data
+// directory. The function move does the migration. It must keep progress up to date, and may call send to send a progress
+// report. A migration continues even if the command is interrupted.
+func ServeMoves(
+	door *backup.Door, dataDir string, log *slog.Logger, h http.Handler,
+	move func(o *MoveOrder, progress *MoveNews, send func(MoveNews)) error,
+) http.Handler {
+	handleOrder := func(o *MoveOrder, send func(MoveNews)) {
+		logAndSend := func(line MoveNews) {
 			if line.Left != nil {
 				log.Error("a store could not be migrated into the database", "store", line.Left.Name, "reason", line.Left.Reason)
 			}
-			say(line)
-		})
-		if news.Ended = true; err != nil {
-			news.Reason = err.Error()
-			log.Error("'claviger store move' failed: run it again", "begun", news.Begun, "error", err)
+			send(line)
 		}
-		say(news)
-	}, h)
+
+		var progress MoveNews
+		err := move(o, &progress, logAndSend)
+		progress.Ended = true
+		if err != nil {
+			progress.Reason = err.Error()
+			log.Error("'claviger store move' failed: run it again", "begun", progress.Begun, "error", err)
+		}
+		send(progress)
+	}
+
+	extended, err := backup.WithOrders(door, dataDir, MovePath, handleOrder, h)
 	if err != nil {
 		log.Warn("'claviger store move' is unavailable until this process restarts", "error", err)
 		return h
 	}
-	return with
+	return extended
 }
 
 // Leaving returns a copy of n that reports a store which has not migrated.
@@ -91,12 +99,12 @@ type Note struct {
 }
 
 // Write writes the NoteFile. After an error, the file does not exist.
-func (n Note) Write(data string) error {
+func (n Note) Write(dataDir string) error {
 	raw, err := json.Marshal(n)
 	if err != nil {
 		return err
 	}
-	name := filepath.Join(data, NoteFile)
+	name := filepath.Join(dataDir, NoteFile)
 	if err := durable.Replace(name, append(raw, '\n'), 0o600); err != nil {
 		_ = os.Remove(name) // the file may exist if only the last step of Replace has failed
 		return fmt.Errorf("saving the database setting for the next start: %w", err)
@@ -106,17 +114,26 @@ func (n Note) Write(data string) error {
 
 // ReadNote reads the NoteFile. It returns the zero Note if the file does not exist. After an error the process must not start,
 // because the store files in the directory are outdated.
-func ReadNote(data string) (n Note, err error) {
-	name := filepath.Join(data, NoteFile)
-	raw, err := durable.Read(name, maxNoteBytes)
+func ReadNote(dataDir string) (Note, error) {
+	name := filepath.Join(dataDir, NoteFile)
+	n, err := readNoteFile(name)
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ENOTDIR) {
 		return Note{}, nil
 	}
-	if err == nil && (statefile.Read(raw, 1, &n) != nil || n.Store == "") {
-		err = errors.New("it is damaged") // the parser's error may show the password
-	}
 	if err != nil {
 		return Note{}, fmt.Errorf("cannot read the database setting from %s: %w", name, err)
+	}
+	return n, nil
+}
+
+func readNoteFile(name string) (Note, error) {
+	raw, err := durable.Read(name, maxNoteBytes)
+	if err != nil {
+		return Note{}, err
+	}
+	var n Note
+	if err := statefile.Read(raw, 1, &n); err != nil || n.Store == "" {
+		return Note{}, errors.New("it is damaged") // the parser's error is dropped, because it may show the password
 	}
 	return n, nil
 }

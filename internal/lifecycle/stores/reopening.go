@@ -12,13 +12,13 @@ import (
 	"github.com/claviger/claviger/internal/pause"
 )
 
-// Reopening opens all stores of one owner after a recovery of the cluster that lost entries. Each store then presents its receipt, which
-// brings its register up to date. That must happen before people confirm the registers, because a store that is newer than a confirmed
-// register stays closed until they accept it.
+// Reopening opens all stores of one owner after a cluster recovery that lost log entries. Each store then presents its receipt
+// (the cluster's proof of the store's last register update), which brings its register up to date. That must happen before people
+// confirm the registers, because a store that is newer than a confirmed register stays closed until they accept it.
 type Reopening struct {
 	// Keys must be refreshed by the owner: see workloadkeys.Watch.
 	Keys workloadkeys.Source
-	// Unused is a register that nobody writes. It is unconfirmed from a loss until people confirm all registers.
+	// Unused is a register that is never written. It reads as unconfirmed from such a recovery until people confirm all registers.
 	Unused persist.Register
 	// Holder and List are as in Rotation.
 	Holder func() (string, error)
@@ -28,49 +28,49 @@ type Reopening struct {
 	Open func(ctx context.Context, store string) error
 	Log  *slog.Logger
 
-	confirmedEpoch uint64 // an epoch whose registers are known to be confirmed
-	pass           *pass  // nil while the registers are confirmed
+	confirmedEpoch uint64         // an epoch whose registers are known to be confirmed
+	pass           *reopeningPass // nil while the registers are confirmed
 }
 
-// A pass is the work of a Reopening in one epoch.
-type pass struct {
+// A reopeningPass tracks the progress of a Reopening in one epoch.
+type reopeningPass struct {
 	left      []string // stores that have not presented their receipt yet
 	total     int
-	unchanged uint64
+	unchanged uint64 // see Report.Unchanged
 	epoch     uint64
 	reported  *Report // nil before the first report
 }
 
 const (
-	reopenInterval = 2 * time.Second // for a workload that notices a recovery without asking the cluster
-	probeInterval  = 5 * time.Second // for any other, and after a failure
+	reopenInterval = 2 * time.Second // between checks that need not ask the cluster; see isKnownConfirmed
+	probeInterval  = 5 * time.Second // between checks that ask the cluster, and after a failure
 	probeTimeout   = 15 * time.Second
-	openTimeout    = 5 * time.Minute // one store must not hold up the others for ever
+	openTimeout    = 5 * time.Minute // for one store, so that it cannot block the others forever
 )
 
 // Run calls Check until ctx ends.
 func (r *Reopening) Run(ctx context.Context) {
 	for {
 		r.Check(ctx)
-		rest := probeInterval
-		if r.knowsConfirmed() {
-			rest = reopenInterval
+		interval := probeInterval
+		if r.isKnownConfirmed() {
+			interval = reopenInterval
 		}
-		if pause.For(ctx, rest) != nil {
+		if pause.For(ctx, interval) != nil {
 			return
 		}
 	}
 }
 
-// Check opens the stores that are left, if the registers are unconfirmed. Whatever fails is tried again by the next call. Calls must not
-// overlap with each other, or with Run.
+// Check opens the remaining stores if the registers are unconfirmed. The next call retries whatever fails. Calls must not overlap
+// with each other, or with Run.
 func (r *Reopening) Check(ctx context.Context) {
-	if r.knowsConfirmed() {
+	if r.isKnownConfirmed() {
 		return
 	}
-	epoch := r.epoch()
-	asking, cancel := context.WithTimeout(ctx, probeTimeout)
-	_, _, err := r.Unused.Read(asking)
+	epoch := r.currentEpoch()
+	probeCtx, cancel := context.WithTimeout(ctx, probeTimeout)
+	_, _, err := r.Unused.Read(probeCtx)
 	cancel()
 	switch {
 	case err == nil:
@@ -82,7 +82,9 @@ func (r *Reopening) Check(ctx context.Context) {
 		if err := r.continuePass(ctx); err != nil && ctx.Err() == nil {
 			r.Log.Warn("the cluster was recovered, and does not know yet that this workload has opened its stores; retrying", "error", err)
 		}
-	} // the readiness check reports an outage of the cluster
+	default:
+		// The readiness check reports an outage of the cluster.
+	}
 }
 
 // policyKeys returns nil if the stores do not belong to a policy. Only a policy has holds, and only its keys are refreshed.
@@ -93,35 +95,40 @@ func (r *Reopening) policyKeys() *workloadkeys.Keys {
 	return nil
 }
 
-// epoch returns 0 if the epoch is unknown.
-func (r *Reopening) epoch() uint64 {
+// currentEpoch returns the cluster's highest epoch that this process has seen, or 0 if it is unknown.
+func (r *Reopening) currentEpoch() uint64 {
 	if keys, ok := r.Keys.(*workloadkeys.Keys); ok {
 		return keys.Epoch()
 	}
 	return 0
 }
 
-// knowsConfirmed reports whether the cluster need not be asked. Only a new epoch makes registers unconfirmed.
-func (r *Reopening) knowsConfirmed() bool {
-	return r.policyKeys() != nil && r.confirmedEpoch != 0 && r.confirmedEpoch == r.epoch()
+// isKnownConfirmed reports whether the registers are known to be confirmed, so that the cluster need not be asked. Only a new
+// epoch makes registers unconfirmed, and a workload under a policy learns of a new epoch when its keys are refreshed.
+func (r *Reopening) isKnownConfirmed() bool {
+	return r.policyKeys() != nil && r.confirmedEpoch != 0 && r.confirmedEpoch == r.currentEpoch()
 }
 
+// continuePass opens the stores that are left in this epoch, and reports the result to the cluster if it has changed.
 func (r *Reopening) continuePass(ctx context.Context) error {
-	if epoch := r.epoch(); r.pass == nil || r.pass.epoch != epoch {
+	if epoch := r.currentEpoch(); r.pass == nil || r.pass.epoch != epoch {
 		all, err := r.List(ctx)
 		if err != nil {
 			return fmt.Errorf("listing the stores: %w", err)
 		}
-		r.pass = &pass{left: all, total: len(all), epoch: epoch}
+		r.pass = &reopeningPass{left: all, total: len(all), epoch: epoch}
 	}
 	p := r.pass
-	if p.total == 0 { // instances share one name, so one without a disk must not report for the others
+	if p.total == 0 {
+		// All instances of a workload report under one name, so an instance without stores must not replace the others' report.
 		return nil
 	}
-	failure := r.openStoresLeft(ctx)
+
+	openErr := r.openStoresLeft(ctx)
 	if err := ctx.Err(); err != nil {
 		return err
 	}
+
 	name, err := r.Holder()
 	if err != nil {
 		return err
@@ -130,26 +137,28 @@ func (r *Reopening) continuePass(ctx context.Context) error {
 	if p.reported != nil && *p.reported == report {
 		return nil
 	}
-	if failure != nil {
-		r.Log.Warn("the cluster was recovered, and some stores do not open. Solve that before the registers are confirmed", "left", len(p.left), "error", failure)
+	if openErr != nil {
+		r.Log.Warn("the cluster was recovered, and some stores do not open. Solve that before the registers are confirmed",
+			"left", len(p.left), "error", openErr)
 	}
 	if err := r.replaceReports(ctx, name, &report); err != nil {
 		return err
 	}
 	p.reported = &report
-	if failure == nil {
-		r.Log.Info("the cluster was recovered, and all stores have been checked against their registers", "stores", p.total, "waiting_for_confirmation", p.unchanged)
+	if openErr == nil {
+		r.Log.Info("the cluster was recovered, and all stores have been checked against their registers",
+			"stores", p.total, "waiting_for_confirmation", p.unchanged)
 	}
 	return nil
 }
 
-// openStoresLeft tries each store once, and returns the first failure. A failure can pass, for example when the approvers repeat a lost
-// rotation.
+// openStoresLeft tries each remaining store once, and returns the first failure. A failure can be temporary: for example, it ends
+// when the approvers repeat a lost rotation.
 func (r *Reopening) openStoresLeft(ctx context.Context) (first error) {
 	var failed []string
 	for _, store := range r.pass.left {
-		opening, cancel := context.WithTimeout(ctx, openTimeout)
-		err := r.Open(opening, store)
+		openCtx, cancel := context.WithTimeout(ctx, openTimeout)
+		err := r.Open(openCtx, store)
 		cancel()
 		switch {
 		case err == nil:
@@ -168,7 +177,7 @@ func (r *Reopening) openStoresLeft(ctx context.Context) (first error) {
 
 // withdrawAfterConfirmation removes the reports of this workload, including those of an earlier process.
 func (r *Reopening) withdrawAfterConfirmation(ctx context.Context, epoch uint64) error {
-	if epoch == 1 || r.policyKeys() == nil { // there are no reports
+	if epoch == 1 || r.policyKeys() == nil { // there are no reports before the first recovery, or without a policy
 		return nil
 	}
 	name, err := r.Holder()
@@ -186,7 +195,7 @@ func (r *Reopening) replaceReports(ctx context.Context, workload string, next *R
 	}
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	earlier, err := keys.List(ctx, workloadkeys.Backup, reportsOf(workload))
+	earlier, err := keys.List(ctx, workloadkeys.Backup, reportNamePrefix(workload))
 	if err != nil {
 		return ignoreError(workloadkeys.ErrNoHolds, err)
 	}
@@ -219,8 +228,8 @@ func isUnchanged(err error) bool {
 	return errors.As(err, &unchanged) && unchanged.StoreIsUnchanged()
 }
 
-// IsNewer reports whether a persist.ErrRolledBack refuses a store that is newer than its register. Such a store must not be replaced, so no
-// message may call it outdated.
+// IsNewer reports whether err is a persist.ErrRolledBack for a store that is newer than its register. Such a store must not be
+// replaced, so no message may call it outdated.
 func IsNewer(err error) bool {
 	var refused interface{ StoreIsNewer() bool }
 	return errors.As(err, &refused) && refused.StoreIsNewer()

@@ -5,10 +5,11 @@ import (
 	"strings"
 )
 
-// A Report tells the approvers that a workload has tried all its stores since a recovery that lost entries.
+// A Report informs the approvers that a workload has tried to open all its stores since a recovery that lost entries.
 //
-// An unchanged store cannot tell that through its register, because an unconfirmed register takes only a newer receipt. So the report
-// is the name of a hold of the kind backup. Such a hold prevents no retirement, needs no confirmation, and can be read without evidence.
+// An unchanged store cannot signal that through its register, because an unconfirmed register accepts only a newer receipt. So the
+// report is encoded in the name of a hold of the kind backup. Such a hold prevents no retirement, needs no confirmation, and can be
+// read without evidence.
 type Report struct {
 	Workload  string // as in Rotation.Holder
 	Epoch     uint64
@@ -21,12 +22,12 @@ const (
 	reportCounts = "epoch-%d,unchanged-%d,failed-%d"
 )
 
-// reportsOf returns the prefix of the names of a workload's reports.
-func reportsOf(workload string) string { return reportPrefix + workload + "@" }
+// reportNamePrefix returns the prefix of the names of a workload's reports.
+func reportNamePrefix(workload string) string { return reportPrefix + workload + "@" }
 
 // HolderName returns the name of the hold that carries the report.
 func (r Report) HolderName() string {
-	return reportsOf(r.Workload) + fmt.Sprintf(reportCounts, r.Epoch, r.Unchanged, r.Failed)
+	return reportNamePrefix(r.Workload) + fmt.Sprintf(reportCounts, r.Epoch, r.Unchanged, r.Failed)
 }
 
 // ParseReport is the inverse of HolderName. It returns false for any other name.

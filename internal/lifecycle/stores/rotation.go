@@ -12,16 +12,16 @@ import (
 	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 )
 
-// Rotation moves all stores of one owner to the newest version of their keys, while the owner serves. It tells the cluster which version the
-// stores still need, so that approvers cannot retire that version.
+// Rotation re-encrypts all stores of one owner with the newest version of their keys, while the owner keeps serving. It records in
+// the cluster which version the stores still need, so that approvers cannot retire that version.
 //
 // No file records that a rotation has finished, because older copies of the stores may have been restored since. So each start
 // checks all stores, until the old versions are retired. During that pass, the Rotation holds the oldest live version.
 type Rotation struct {
 	// Keys must be refreshed by the owner: see workloadkeys.Watch.
 	Keys workloadkeys.Source
-	// Holder returns the name under which approvers see these stores. The name must stay the same after a restart, a machine move,
-	// a store migration and a restore.
+	// Holder returns the name under which approvers see these stores. The name must stay the same after a restart, a move to
+	// another machine, a store migration and a restore.
 	Holder func() (string, error)
 	// List returns the names of all stores, including closed stores.
 	List func(context.Context) ([]string, error)
@@ -41,13 +41,15 @@ type Rotation struct {
 }
 
 const (
-	pollInterval   = time.Second // a poll reads only the cached versions, and does not ask the cluster
-	recordInterval = time.Minute // the hold is renewed, because a recovery can lose it, and an old cluster may begin to support holds
+	// pollInterval is the time between two polls. A poll reads only the cached versions, and does not ask the cluster.
+	pollInterval = time.Second
+	// recordInterval is how often the hold is renewed. A recovery can lose it, and an old cluster may begin to support holds.
+	recordInterval = time.Minute
 	maxBackoff     = time.Minute
 )
 
-// Opened must be called when the owner has opened a store. A store can need an old key version because it was restored, or was
-// copied from elsewhere.
+// Opened must be called when the owner has opened a store, with the key version that the store needs. That can be an old version,
+// because the store was restored, or was copied from elsewhere.
 func (r *Rotation) Opened(store string, needs uint64) {
 	if needs >= r.Keys.Live().Newest {
 		return
@@ -69,7 +71,8 @@ func Needs(s *persist.Stats) uint64 {
 	return s.KeyVersion
 }
 
-// Recorded returns the oldest version that the stores need, as far as the cluster knows. Without a record, it returns the oldest live version.
+// Recorded returns the oldest version that the stores need, according to their hold. Without a hold, it returns the oldest live
+// version.
 func (r *Rotation) Recorded(ctx context.Context) (uint64, error) {
 	name, err := r.Holder()
 	if err != nil {
@@ -81,78 +84,100 @@ func (r *Rotation) Recorded(ctx context.Context) (uint64, error) {
 
 // Run rotates the stores and updates the hold, until ctx ends.
 func (r *Rotation) Run(ctx context.Context) {
-	for rest := pollInterval; ; {
-		if err := r.runDueSteps(ctx); err == nil {
-			rest = pollInterval
-		} else if rest = min(2*rest, maxBackoff); rest > 2*pollInterval && ctx.Err() == nil {
+	delay := pollInterval
+	for {
+		err := r.runDueSteps(ctx)
+		if err == nil {
+			delay = pollInterval
+		} else {
 			// The first failure is not logged. If the cluster refuses this process at startup, the process exits with a better
 			// message.
-			r.Log.Warn("the stores have not moved to the newest key version, or the cluster has not recorded that; retrying",
-				"left", len(r.storesLeft), "error", err)
+			firstFailure := delay == pollInterval
+			delay = min(2*delay, maxBackoff)
+			if !firstFailure && ctx.Err() == nil {
+				r.Log.Warn("the stores have not moved to the newest key version, or the cluster has not recorded that; retrying",
+					"left", len(r.storesLeft), "error", err)
+			}
 		}
+
 		select {
 		case <-ctx.Done():
 			return
-		case <-time.After(rest):
+		case <-time.After(delay):
 		}
 	}
 }
 
+// runDueSteps does one round of Run's work.
 func (r *Rotation) runDueSteps(ctx context.Context) error {
-	// 1. Tell the cluster about an old version first. The stores still get the new key if that fails.
+	// 1. First protect any old version that a store needs. If that fails, the stores are re-encrypted anyway.
 	live := r.Keys.Live()
-	found, err := r.updateHold(ctx, live)
-	// 2. Begin a pass if there is a new version, or a store that the last pass has not seen.
+	foundOutdated, holdErr := r.updateHold(ctx, live)
+
+	// 2. Begin a pass if there is a new version, or an outdated store that the last pass has not seen.
 	if r.targetVersion == 0 && live.Oldest == live.Newest {
 		r.targetVersion = live.Newest // skip the pass, because only one version is live and every readable store uses it
 	}
-	if r.targetVersion != live.Newest || (found && len(r.storesLeft) == 0) {
-		list, lerr := r.List(ctx)
-		if lerr != nil {
-			return errors.Join(err, lerr)
+	if r.targetVersion != live.Newest || (foundOutdated && len(r.storesLeft) == 0) {
+		list, err := r.List(ctx)
+		if err != nil {
+			return errors.Join(holdErr, err)
 		}
-		rand.Shuffle(len(list), func(i, j int) { list[i], list[j] = list[j], list[i] }) // processes with one database share the work
-		r.targetVersion, r.storesLeft = live.Newest, list
+		// With a random order, processes that use the same database share the work.
+		rand.Shuffle(len(list), func(i, j int) { list[i], list[j] = list[j], list[i] })
+		r.targetVersion = live.Newest
+		r.storesLeft = list
 	}
+
 	// 3. Rekey each store. A store that fails does not stop the others.
-	began, count := time.Now(), len(r.storesLeft)
-	if rerr := r.rekeyStoresLeft(ctx); rerr != nil || err != nil {
-		return errors.Join(err, rerr)
+	began := time.Now()
+	count := len(r.storesLeft)
+	rekeyErr := r.rekeyStoresLeft(ctx)
+	if err := errors.Join(holdErr, rekeyErr); err != nil {
+		return err
 	}
+
 	// 4. Only now remove the hold on the old versions.
 	if r.oldestNeeded >= r.targetVersion || r.oldestOutdatedVersion() != 0 {
 		return nil
 	}
-	r.oldestNeeded, r.recordedAt = r.targetVersion, time.Time{}
-	_, err = r.updateHold(ctx, live)
+	r.oldestNeeded = r.targetVersion
+	r.recordedAt = time.Time{}
+	_, err := r.updateHold(ctx, live)
 	r.Log.Info("all stores have moved to the newest key version. When 'claviger key inventory' shows no other holder of the old version, "+
 		"make a new backup. Then disable the old version with 'claviger key disable', wait a few weeks, and only then retire it",
 		"version", r.targetVersion, "stores", count, "took", time.Since(began).Round(time.Millisecond))
 	return err
 }
 
-// updateHold updates the cluster's record, and reports whether a store with an old key version was opened.
-func (r *Rotation) updateHold(ctx context.Context, live workloadkeys.Span) (found bool, err error) {
+// updateHold writes the stores' hold if it is missing, too high or due for renewal. It also reports whether a store with an old
+// key version was opened.
+func (r *Rotation) updateHold(ctx context.Context, live workloadkeys.Span) (foundOutdated bool, err error) {
 	oldest := r.oldestOutdatedVersion()
-	if r.oldestNeeded != 0 && (oldest == 0 || max(oldest, live.Oldest) >= r.oldestNeeded) && time.Since(r.recordedAt) < recordInterval {
-		return oldest != 0, nil
+	foundOutdated = oldest != 0
+	coversStores := !foundOutdated || max(oldest, live.Oldest) >= r.oldestNeeded
+	if r.oldestNeeded != 0 && coversStores && time.Since(r.recordedAt) < recordInterval {
+		return foundOutdated, nil
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, recordInterval)
 	defer cancel()
 	name, err := r.Holder()
 	if err != nil {
-		return oldest != 0, err
+		return foundOutdated, err
 	}
-	holder := workloadkeys.Holder{Kind: workloadkeys.Store, Name: name}
-	if oldest != 0 {
+
+	if foundOutdated {
 		r.oldestNeeded = min(r.oldestNeeded, oldest)
 	}
-	r.oldestNeeded, r.recordedAt = min(max(r.oldestNeeded, live.Oldest), live.Newest), time.Time{}
+	r.oldestNeeded = min(max(r.oldestNeeded, live.Oldest), live.Newest) // only a live version can be held
+	r.recordedAt = time.Time{}
+	holder := workloadkeys.Holder{Kind: workloadkeys.Store, Name: name}
 	if err := r.Keys.Hold(ctx, holder, r.oldestNeeded); err != nil && !errors.Is(err, workloadkeys.ErrNoHolds) {
-		return oldest != 0, err
+		return foundOutdated, err
 	}
 	r.recordedAt = time.Now()
-	return oldest != 0, nil
+	return foundOutdated, nil
 }
 
 // oldestOutdatedVersion returns the oldest version in outdatedStores, or 0 if no store is outdated.
@@ -176,18 +201,18 @@ func (r *Rotation) rekeyStoresLeft(ctx context.Context) (first error) {
 		}
 		r.mu.Unlock()
 	}
-	done, failed := map[string]bool{}, []string(nil)
+
+	tried := map[string]bool{}
+	var failed []string
 	for _, store := range r.storesLeft {
-		if done[store] {
+		if tried[store] {
 			continue
 		}
-		done[store] = true
-		err := ctx.Err()
-		if err == nil {
-			err = r.Rekey(ctx, store)
-		}
-		if err != nil { // a store with a retired key also counts as failed, because a newer copy may exist elsewhere
-			if failed = append(failed, store); first == nil {
+		tried[store] = true
+		if err := r.rekeyStore(ctx, store); err != nil {
+			// A store with a retired key also counts as failed, because a newer copy may exist elsewhere.
+			failed = append(failed, store)
+			if first == nil {
 				first = &storeError{store, err}
 			}
 			continue
@@ -200,6 +225,15 @@ func (r *Rotation) rekeyStoresLeft(ctx context.Context) (first error) {
 	return first
 }
 
+// rekeyStore calls Rekey, unless ctx has ended.
+func (r *Rotation) rekeyStore(ctx context.Context, store string) error {
+	if err := ctx.Err(); err != nil {
+		return err
+	}
+	return r.Rekey(ctx, store)
+}
+
+// storeError adds the name of a store to an error.
 type storeError struct {
 	store string
 	err   error
