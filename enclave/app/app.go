@@ -16,6 +16,7 @@ import (
 	"github.com/claviger/claviger/internal/lifecycle/stores"
 	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/internal/platform"
+	"github.com/claviger/claviger/internal/platform/clusterfile"
 	"github.com/claviger/claviger/kds/client"
 	"github.com/claviger/claviger/policy"
 )
@@ -32,7 +33,8 @@ type App struct {
 	Policy string
 	// Box receives letters and stores their answers. It is nil without Config.Topics.
 	Box *mailbox.Box
-	// URL is the address of the web host, as this machine reaches it. It is empty without a web host. Letters go to the path /enclave below it.
+	// URL is the address of the web host, as seen from this machine. It is empty without a web host. Clients send letters to the
+	// path /enclave below it.
 	URL string
 
 	cfg      Config
@@ -40,17 +42,19 @@ type App struct {
 	place    *platform.Place
 	listener net.Listener // nil without a web host
 
-	buildConstraint string // equals Policy if the app accepts no data under the build's own constraint
+	// buildConstraint is the constraint that only this build satisfies. It is set to Policy if the app must not use any data
+	// under that constraint.
+	buildConstraint string
 	policyKeys      *workloadkeys.Keys
 	rotation        *stores.Rotation
 	letterKeys      atomic.Pointer[letterKeys]
 	keys            *appKeys
 	blobKeys        blobKeys
 	started         atomic.Bool // Config.Start has returned
-	whyNotReady     atomic.Pointer[error]
+	notReadyErr     atomic.Pointer[error]
 
 	lifetime context.Context         // ends with the app
-	end      context.CancelCauseFunc // ends the app, for a reason
+	end      context.CancelCauseFunc // ends the app, with the given cause
 
 	maps       mapSet
 	storeNames storeNames
@@ -59,38 +63,55 @@ type App struct {
 
 func newApp(lifetime context.Context, cfg Config, end context.CancelCauseFunc) *App {
 	a := &App{Log: cfg.Logger, cfg: cfg, lifetime: lifetime, end: end}
-	a.maps = mapSet{app: a, cache: persist.NewCache(persist.DefaultCache), stores: map[string]*store{}, acceptanceLock: make(chan struct{}, 1)}
-	a.storeNames.app, a.migration.app = a, a
+	a.maps = mapSet{
+		app:            a,
+		cache:          persist.NewCache(persist.DefaultCache),
+		stores:         map[string]*store{},
+		acceptanceLock: make(chan struct{}, 1),
+	}
+	a.storeNames.app = a
+	a.migration.app = a
 	return a
 }
 
-// openApp finds out where the app runs, and connects to the cluster and the database.
+// openApp detects the platform that the app runs on, and connects to the cluster and the database.
 func openApp(ctx context.Context, cfg Config, end context.CancelCauseFunc) (*App, error) {
 	file, manifest, err := cfg.checkAndParse()
 	if err != nil {
 		return nil, err
 	}
+
 	a := newApp(ctx, cfg, end)
-	if a.dataDir, err = cfg.makeDataDir(); err != nil {
+	a.dataDir, err = cfg.makeDataDir()
+	if err != nil {
 		return nil, err
 	}
-	if a.place, err = cfg.findPlace(file, manifest, a.dataDir); err != nil {
+	a.place, err = cfg.findPlace(file, manifest, a.dataDir)
+	if err != nil {
 		return nil, err
 	}
-	a.TEE, a.place.Data = a.place.TEE, a.dataDir
-	if a.Cluster, err = holder.Client(a.place, cfg.MinEpoch); err != nil {
+	a.TEE = a.place.TEE
+	a.place.Data = a.dataDir
+
+	a.Cluster, err = holder.Client(a.place, cfg.MinEpoch)
+	if err != nil {
 		return nil, errors.Join(err, a.place.Close())
 	}
-	if err = a.awaitCluster(ctx, file); err == nil {
-		err = a.maps.connectDatabase(ctx)
-	}
-	if err == nil {
-		err = a.bindKeys(ctx)
-	}
-	if err != nil {
+	if err := a.connect(ctx, file); err != nil {
 		return nil, errors.Join(err, a.close())
 	}
 	return a, nil
+}
+
+// connect waits for the cluster and the database, and then sets up the app's keys.
+func (a *App) connect(ctx context.Context, file *clusterfile.File) error {
+	if err := a.awaitCluster(ctx, file); err != nil {
+		return err
+	}
+	if err := a.maps.connectDatabase(ctx); err != nil {
+		return err
+	}
+	return a.bindKeys(ctx)
 }
 
 // bindKeys chooses the constraint that the app's keys are bound to.
@@ -105,15 +126,21 @@ func (a *App) bindKeys(ctx context.Context) (err error) {
 	} else if err != nil {
 		return err
 	}
-	if a.Policy = a.cfg.Policy; a.Policy == "" {
-		if a.Policy, err = a.findDataOwner(ctx); err != nil {
-			return err
-		}
-	} else if err := a.distrustBuildUnlessHandedOver(ctx); err != nil {
+
+	a.Policy = a.cfg.Policy
+	if a.Policy == "" {
+		a.Policy, err = a.findDataOwner(ctx)
+	} else {
+		err = a.distrustBuildUnlessHandedOver(ctx)
+	}
+	if err != nil {
 		return err
 	}
+
 	a.policyKeys = workloadkeys.New(a.Cluster, a.Policy)
-	a.rotation, a.keys, a.blobKeys.app = a.newRotation(), a.newAppKeys(), a
+	a.rotation = a.newRotation()
+	a.keys = a.newAppKeys()
+	a.blobKeys.app = a
 	if _, err := a.policyKeys.Refresh(ctx); err != nil {
 		return fmt.Errorf("app: getting the keys of %s: %w", a.Policy, a.addAdmissionHint(ctx, a.Policy, err))
 	}
@@ -133,10 +160,13 @@ func (a *App) close() error {
 	if s := a.blobKeys.current.Load(); s != nil {
 		errs = append(errs, s.Close())
 	}
-	return errors.Join(append(errs, a.Cluster.Close(), a.place.Close())...)
+	errs = append(errs, a.Cluster.Close(), a.place.Close())
+	return errors.Join(errs...)
 }
 
-// addAdmissionHint extends err with the command that admits this build, if err is a refusal by the policy.
+// addAdmissionHint extends err with the command that allows this build, if err is a refusal by the policy. It returns any other
+// error, including nil, unchanged.
 func (a *App) addAdmissionHint(ctx context.Context, constraint string, err error) error {
-	return stores.Admission(err, constraint, func() (string, error) { return holder.Constraint(ctx, a.place) }, cmp.Or(a.place.Approver, "KEY"))
+	ownConstraint := func() (string, error) { return holder.Constraint(ctx, a.place) }
+	return stores.Admission(err, constraint, ownConstraint, cmp.Or(a.place.Approver, "KEY"))
 }

@@ -14,35 +14,41 @@ import (
 	"github.com/claviger/claviger/internal/tcp"
 )
 
-// serveAdminOrders adds the routes for backups and store migration to a handler. Only people who can read the data directory may
-// use these routes. If the app has no web host, a new server on loopback serves them. The returned function waits until that
-// server has stopped. Call it after ctx ends.
-func (a *App) serveAdminOrders(ctx context.Context, handler http.Handler) (with http.Handler, ended func(), err error) {
-	listener, ended := a.listener, func() {}
-	if listener == nil {
-		if listener, err = tcp.Listen("127.0.0.1:0"); err != nil {
+// addAdminRoutes adds the routes for backups and store migration to a handler. Only people who can read the data directory may use
+// these routes. If the app has no web host, a new server on loopback serves them. The function wait blocks until that server has
+// stopped. Call it after ctx ends.
+func (a *App) addAdminRoutes(ctx context.Context, handler http.Handler) (extended http.Handler, wait func(), err error) {
+	hasWebHost := a.listener != nil
+	listener := a.listener
+	if !hasWebHost {
+		listener, err = tcp.Listen("127.0.0.1:0")
+		if err != nil {
 			return nil, nil, err
 		}
 	}
 	door, err := backup.NewDoor(a.dataDir, listener.Addr(), a.writeBackup)
-	if err != nil && a.listener == nil {
-		err = errors.Join(err, listener.Close())
-	}
 	if err != nil {
+		if !hasWebHost {
+			err = errors.Join(err, listener.Close())
+		}
 		return nil, nil, err
 	}
-	with = stores.ServeMoves(door, a.dataDir, a.Log, door.With(handler), func(o *stores.MoveOrder, news *stores.MoveNews, say func(stores.MoveNews)) error {
-		return a.migration.migrateAllMaps(ctx, o, news, say)
-	})
-	if a.listener == nil {
-		done := make(chan struct{})
-		go func() {
-			defer close(done)
-			_ = httpserver.Server{Handler: with, Log: a.Log, Quiet: true}.Serve(ctx, listener) // if this server fails, only backups and store migration are affected
-		}()
-		ended = func() { <-done }
+
+	migrate := func(o *stores.MoveOrder, progress *stores.MoveNews, send func(stores.MoveNews)) error {
+		return a.migration.migrateAllMaps(ctx, o, progress, send)
 	}
-	return with, ended, nil
+	extended = stores.ServeMoves(door, a.dataDir, a.Log, door.With(handler), migrate)
+	if hasWebHost {
+		return extended, func() {}, nil
+	}
+
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		server := httpserver.Server{Handler: extended, Log: a.Log, Quiet: true}
+		_ = server.Serve(ctx, listener) // if this server fails, only backups and store migration are affected
+	}()
+	return extended, func() { <-done }, nil
 }
 
 const acceptanceLogInterval = time.Minute
@@ -52,61 +58,80 @@ func (a *App) awaitAcceptance(ctx context.Context) error {
 	// A restored map may still use the keys of this build's constraint, so include that constraint. The map changes to the policy's
 	// keys when the app opens it.
 	home := stores.Home(a.Cluster, a.place.Cluster.ClusterID, a.cfg.Name, a.Policy, a.buildConstraint)
-	var said time.Time
-	waiting := func(err error) {
-		if time.Since(said) >= acceptanceLogInterval {
-			said = time.Now()
+	var lastLog time.Time
+	logWaiting := func(err error) {
+		if time.Since(lastLog) >= acceptanceLogInterval {
+			lastLog = time.Now()
 			a.Log.Warn("waiting for approval of the restored backup, or for the cluster", "reason", err)
 		}
 	}
-	if err := backup.Await(ctx, a.dataDir, home, waiting); err != nil || a.maps.database() == nil {
+
+	if err := backup.Await(ctx, a.dataDir, home, logWaiting); err != nil {
 		return err
 	}
-	return backup.AwaitTable(ctx, a.maps.database(), home, waiting)
+	if a.maps.database() == nil {
+		return nil
+	}
+	return backup.AwaitTable(ctx, a.maps.database(), home, logWaiting)
 }
 
-// writeBackup copies all maps. It first opens each map that has files in the data directory. If the app has a database, this step
-// migrates these maps into the database.
-func (a *App) writeBackup(ctx context.Context, asked *backup.Request, to io.Writer) error {
+// writeBackup writes a backup of all maps.
+func (a *App) writeBackup(ctx context.Context, req *backup.Request, to io.Writer) error {
 	m := backup.Manifest{App: a.cfg.Name, Cluster: a.place.Cluster.ClusterID, Constraint: a.Policy}
-	err := stores.WriteBackup(ctx, to, m, a.policyKeys, a.Log, func(w *backup.Writer) (err error) {
-		if err := w.Fits(len(asked.Stores)); err != nil {
-			return err
-		}
-		for _, stored := range asked.Stores {
-			name, ok := a.storeNames.mapOfStore(stored)
-			if there, err := persist.Exists(persist.Dir(a.dataDir), stored); !ok || (!there && err == nil) || a.storeNames.takenByOtherApp(ctx, stored) { // opening a missing map would create it
-				continue
-			}
-			if _, err := a.maps.openAndMigrate(ctx, name); err != nil {
-				w.LeaveOut(stored, err)
-			}
-		}
-		if w.AppKeys, err = a.keys.versionsForBackup(ctx); err != nil {
-			return err
-		}
-		if a.keys.syncOrWarn(ctx); a.maps.database() != nil {
-			return a.backupTable(ctx, w)
-		}
-		return a.backupFiles(ctx, w)
+	err := stores.WriteBackup(ctx, to, m, a.policyKeys, a.Log, func(w *backup.Writer) error {
+		return a.fillBackup(ctx, w, req.Stores)
 	})
 	return a.addAdmissionHint(ctx, a.Policy, err)
 }
 
-// backupFiles copies the open maps.
-func (a *App) backupFiles(ctx context.Context, w *backup.Writer) error {
-	list := func() []string { return a.keys.records.addTo(ctx, a.maps.listOpenStores()) }
-	_, err := stores.CopyFiles(ctx, w, &a.maps.backupGroup, persist.Dir(a.dataDir), list, func(stored string) (string, error) {
-		if stored == a.keys.records.storeName() {
-			_, err := a.keys.records.open(ctx, false)
-			return "", err
-		}
-		return a.storeNames.registerOfStore(stored), nil
-	})
-	if err == nil && len(w.Stores)+len(w.Left) == 0 {
-		err = errors.New("the app has no data")
+// fillBackup copies all maps into a backup. It first opens each of the requested stores that has files in the data directory. If the
+// app has a database, that step migrates these maps into the database.
+func (a *App) fillBackup(ctx context.Context, w *backup.Writer, requested []string) error {
+	if err := w.Fits(len(requested)); err != nil {
+		return err
 	}
-	return err
+	for _, storeName := range requested {
+		name, ok := a.storeNames.mapOfStore(storeName)
+		exists, err := persist.Exists(persist.Dir(a.dataDir), storeName)
+		missing := err == nil && !exists // opening a missing map would create it
+		if !ok || missing || a.storeNames.takenByOtherApp(ctx, storeName) {
+			continue
+		}
+		if _, err := a.maps.openAndMigrate(ctx, name); err != nil {
+			w.LeaveOut(storeName, err)
+		}
+	}
+
+	versions, err := a.keys.versionsForBackup(ctx)
+	if err != nil {
+		return err
+	}
+	w.AppKeys = versions
+	a.keys.syncOrWarn(ctx)
+
+	if a.maps.database() != nil {
+		return a.backupTable(ctx, w)
+	}
+	return a.backupFiles(ctx, w)
+}
+
+// backupFiles copies the open maps, and the store of the key records.
+func (a *App) backupFiles(ctx context.Context, w *backup.Writer) error {
+	list := func() []string { return a.keys.records.appendStoreName(ctx, a.maps.listOpenStores()) }
+	open := func(storeName string) (register string, err error) {
+		if storeName == a.keys.records.storeName() {
+			_, err := a.keys.records.openIfNeeded(ctx, false)
+			return "", err // this store has no register
+		}
+		return a.storeNames.registerOfStore(storeName), nil
+	}
+	if _, err := stores.CopyFiles(ctx, w, &a.maps.backupGroup, persist.Dir(a.dataDir), list, open); err != nil {
+		return err
+	}
+	if len(w.Stores) == 0 && len(w.Left) == 0 {
+		return errors.New("the app has no data")
+	}
+	return nil
 }
 
 // backupTable copies the maps in the database, including the maps that this instance has not opened.
@@ -125,31 +150,37 @@ func (a *App) backupTable(ctx context.Context, w *backup.Writer) error {
 		return append(a.maps.listOpenStores(), a.storeNames.storeOf("")), nil
 	}
 	records := a.keys.records.storeName()
-	t.Owns = func(stored string) bool {
-		_, ok := a.storeNames.mapOfStore(stored)
-		return ok || stored == records
+	t.Owns = func(storeName string) bool {
+		_, ok := a.storeNames.mapOfStore(storeName)
+		return ok || storeName == records
 	}
-	t.Register = func(stored string) (persist.Register, error) {
-		if a.cfg.NoFreshnessUnsafe || stored == records {
+	t.Register = func(storeName string) (persist.Register, error) {
+		if a.cfg.NoFreshnessUnsafe || storeName == records {
 			return nil, nil
 		}
-		return a.policyKeys.Register(a.storeNames.registerOfStore(stored))
+		return a.policyKeys.Register(a.storeNames.registerOfStore(storeName))
 	}
-	t.Keys = func(stored string) persist.KeyVersions {
-		if stored == records {
+	t.Keys = func(storeName string) persist.KeyVersions {
+		if storeName == records {
 			return a.keys.records.storeKeys()
 		}
-		if name, _ := a.storeNames.mapOfStore(stored); a.buildConstraint != a.Policy && !a.storeNames.takenByOtherApp(ctx, stored) {
-			_, _ = a.maps.openAndMigrate(ctx, name) // hands this build's map over to the policy; if that fails, copying the map reports an error
+		name, _ := a.storeNames.mapOfStore(storeName)
+		if a.buildConstraint != a.Policy && !a.storeNames.takenByOtherApp(ctx, storeName) {
+			// Opening hands a map of this build over to the policy. If that fails, copying the map reports an error.
+			_, _ = a.maps.openAndMigrate(ctx, name)
 		}
-		return stores.Keys{Source: a.policyKeys, Name: a.storeNames.registerOfStore(stored)}
+		return stores.Keys{Source: a.policyKeys, Name: a.storeNames.registerOfStore(storeName)}
 	}
 	t.Foreign = func(s persist.CopiedStore) bool {
-		if s.Name == records { // the backup is complete without records that the app ignores
-			m, err := a.keys.records.open(ctx, false)
+		if s.Name == records {
+			// If the app ignores its key records, the backup is complete without them.
+			m, err := a.keys.records.openIfNeeded(ctx, false)
 			return m == nil && err == nil
 		}
-		return a.storeNames.takenByOtherApp(ctx, s.Name) || (errors.Is(s.Err, persist.ErrWrongKey) && a.storeNames.isForeignStore(ctx, s.Name))
+		if a.storeNames.takenByOtherApp(ctx, s.Name) {
+			return true
+		}
+		return errors.Is(s.Err, persist.ErrWrongKey) && a.storeNames.isForeignStore(ctx, s.Name)
 	}
 	_, err := w.Table(ctx, &t)
 	return err

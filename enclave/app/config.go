@@ -18,7 +18,7 @@ import (
 	"github.com/claviger/claviger/policy"
 )
 
-// Handlers of letters work with these types. See package mailbox.
+// A letter is an end-to-end encrypted message from a client to the app. Handlers of letters work with these types. See package mailbox.
 type (
 	// Topic defines how the letters on one topic are handled.
 	Topic = mailbox.Topic
@@ -63,8 +63,8 @@ type Config struct {
 	Origins []string
 	// Routes adds plain HTTP routes to the web host. The host and the network can read and change this traffic.
 	Routes func(a *App, mux *http.ServeMux)
-	// Start runs after the app has got its keys, and before it serves. Put longer work into a goroutine that ends with ctx. Stop is called when
-	// ctx ends.
+	// Start runs after the app has received its keys, and before it serves. Put longer work into a goroutine that ends with ctx.
+	// Stop is called when ctx ends.
 	Start func(ctx context.Context, a *App) error
 	// Stop runs after the last letter has been answered, and before the stores are closed.
 	Stop func(a *App) error
@@ -76,7 +76,8 @@ type Config struct {
 	NoFreshnessUnsafe bool
 	// Version is only for the simulator, where the measurement is a hash of Name and Version. Real hardware measures the program itself.
 	Version string
-	// SimSigner names the key that signs the simulated enclave, and sim.Image.MRSigner returns its hash. Real hardware ignores it.
+	// SimSigner names the key that signs the simulated enclave; sim.Image.MRSigner returns the hash of that key. Real hardware
+	// ignores it.
 	SimSigner string
 	// SimProduct and SimSVN are the product id and security version of the simulated SGX enclave. Real hardware takes them from enclave.json.
 	SimProduct, SimSVN uint16
@@ -89,6 +90,7 @@ type Config struct {
 // ErrConfig means that a Config is invalid. The error's text names the field.
 var ErrConfig = errors.New("app: invalid configuration")
 
+// checkAndParse validates the configuration, and makes Policy canonical. It returns the parsed cluster file and its manifest.
 func (c *Config) checkAndParse() (*clusterfile.File, *api.Manifest, error) {
 	if !validName(c.Name) {
 		return nil, nil, fmt.Errorf("%w: Name %.80q: use 1 to 64 characters from a-z, 0-9, - and _", ErrConfig, c.Name)
@@ -104,7 +106,7 @@ func (c *Config) checkAndParse() (*clusterfile.File, *api.Manifest, error) {
 	if err != nil {
 		return nil, nil, fmt.Errorf("%w: Cluster: %w", ErrConfig, err)
 	}
-	if c.Policy != "" && !c.SealToSigner { // otherwise bindToSigner completes it first
+	if c.Policy != "" && !c.SealToSigner { // with SealToSigner, Policy is incomplete until bindToSigner has run
 		p, err := policy.ParseConstraint(c.Policy)
 		if err != nil {
 			return nil, nil, fmt.Errorf("%w: Policy: %w", ErrConfig, err)
@@ -129,7 +131,8 @@ func (c *Config) bindToSigner(ctx context.Context, tee enclave.TEE) error {
 	if err != nil {
 		return fmt.Errorf("app: Config.SealToSigner: %w", err)
 	}
-	// Keys derive from the constraint, so take the one without a security version: an update must not change it. Policy may set SEC.
+	// Keys are derived from the constraint, so an update must not change it. The last constraint is the one without a security
+	// version. Its SEC clause is dropped, so that Policy may set its own.
 	own, _, _ := strings.Cut(constraints[len(constraints)-1], " SEC:")
 	p, err := policy.ParseConstraint(strings.TrimSpace(own + " " + c.Policy))
 	if err != nil {
@@ -139,11 +142,16 @@ func (c *Config) bindToSigner(ctx context.Context, tee enclave.TEE) error {
 	return nil
 }
 
+// maxNameLength is the maximum length of the name of an app or a map.
+const maxNameLength = 64
+
 func validName(s string) bool {
 	for _, c := range []byte(s) {
-		if !(('a' <= c && c <= 'z') || ('0' <= c && c <= '9') || c == '-' || c == '_') {
+		isLetter := 'a' <= c && c <= 'z'
+		isDigit := '0' <= c && c <= '9'
+		if !isLetter && !isDigit && c != '-' && c != '_' {
 			return false
 		}
 	}
-	return len(s) > 0 && len(s) <= 64
+	return len(s) > 0 && len(s) <= maxNameLength
 }

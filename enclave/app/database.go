@@ -12,7 +12,7 @@ import (
 	"github.com/claviger/claviger/internal/lifecycle/stores"
 )
 
-// Several instances of an app can share its maps, in a database.
+// This file connects an app to a database, in which several of its instances can share the maps.
 
 // checkDatabaseURL checks CLAVIGER_STORE without asking the database. Errors never include the URL, because it may contain a
 // password.
@@ -44,18 +44,22 @@ func (ms *mapSet) connectDatabase(ctx context.Context) error {
 		}
 		url = note.Store
 	}
-	if ms.tableURL = url; url == "" {
+	ms.tableURL = url
+	if url == "" {
 		return nil
 	}
-	late, err := a.awaitAnswer(ctx, "the database", "CLAVIGER_STORE", func(ctx context.Context) error {
-		t, err := postgres.Open(ctx, postgres.Config{URL: url, Logger: a.Log})
-		if err == nil {
-			ms.table, ms.closeTable = t, t.Close
+
+	timedOut, err := a.awaitAnswer(ctx, "the database", "CLAVIGER_STORE", func(ctx context.Context) error {
+		table, err := postgres.Open(ctx, postgres.Config{URL: url, Logger: a.Log})
+		if err != nil {
+			return err
 		}
-		return err
+		ms.table = table
+		ms.closeTable = table.Close
+		return nil
 	})
 	switch {
-	case late:
+	case timedOut:
 		return fmt.Errorf("app: the database did not respond: start it, or set CLAVIGER_STORE to another one: %w", err)
 	case errors.Is(err, postgres.ErrConfig):
 		return fmt.Errorf("%w: CLAVIGER_STORE: %w", ErrConfig, err)
@@ -65,15 +69,17 @@ func (ms *mapSet) connectDatabase(ctx context.Context) error {
 	return nil
 }
 
-// database returns nil while the maps are in files.
+// database returns the app's database, or nil while the maps are in files.
 func (ms *mapSet) database() persist.Table {
 	ms.mu.Lock()
 	defer ms.mu.Unlock()
 	return ms.table
 }
 
+// withDatabase returns a copy of o that opens the map in the database instead of in files.
 func (ms *mapSet) withDatabase(o persist.Options) persist.Options {
-	o.Files, o.Table = nil, ms.database()
+	o.Files = nil
+	o.Table = ms.database()
 	return o
 }
 
@@ -86,18 +92,11 @@ func (ms *mapSet) checkDatabaseReads(ctx context.Context) error {
 	if _, err := ms.database().Head(ctx, ms.app.cfg.Name, 0); err != nil {
 		return err
 	}
-	ms.mu.Lock()
-	own := ms.stores[""]
-	ms.mu.Unlock()
-	if own == nil {
+	m, _ := ms.ownMapParts()
+	if m == nil {
 		return nil
 	}
-	if m, _ := ms.openedParts(own); m != nil {
-		if err := m.View(ctx, func(*persist.Tx) error { return nil }); err != nil {
-			return err
-		}
-	}
-	return nil
+	return m.View(ctx, func(*persist.Tx) error { return nil })
 }
 
 // checkDatabaseWrites tests the database with a write that changes nothing: it removes a store that cannot exist.
@@ -105,7 +104,8 @@ func (ms *mapSet) checkDatabaseWrites(ctx context.Context) error {
 	if err := ms.checkDatabaseReads(ctx); err != nil {
 		return err
 	}
-	if t, ok := ms.database().(interface{ RecentlyFull() bool }); ok && t.RecentlyFull() { // the test write needs no space, so it cannot detect a full database
+	// The test write needs no space, so it cannot detect a full database.
+	if t, ok := ms.database().(interface{ RecentlyFull() bool }); ok && t.RecentlyFull() {
 		return persist.ErrNoRoom
 	}
 	return ms.database().Remove(ctx, ms.app.cfg.Name+".ready")
@@ -124,6 +124,8 @@ func (ms *mapSet) switchToDatabase(table *postgres.Table, url string) error {
 	if err := (stores.Note{Store: url}).Write(ms.app.dataDir); err != nil {
 		return err
 	}
-	ms.table, ms.closeTable, ms.tableURL = table, table.Close, url
+	ms.table = table
+	ms.closeTable = table.Close
+	ms.tableURL = url
 	return nil
 }

@@ -16,7 +16,9 @@ var packageDoc string
 func helpText() string {
 	_, text, _ := strings.Cut(packageDoc, "\n// # The environment\n//\n")
 	text, _, _ = strings.Cut(text, "package app\n")
-	return strings.NewReplacer("\n// ", "\n", "\n//", "\n").Replace("\n" + text)[1:]
+	// Remove the comment markers. The temporary leading newline lets the first line match too.
+	uncomment := strings.NewReplacer("\n// ", "\n", "\n//", "\n")
+	return uncomment.Replace("\n" + text)[1:]
 }
 
 var settingPattern = regexp.MustCompile(`CLAVIGER_[A-Z_]+`)

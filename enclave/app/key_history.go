@@ -17,22 +17,23 @@ import (
 	"github.com/claviger/claviger/kds/client"
 )
 
-// keyHistory sets the app's keys back to the right versions when people accept other data, such as a restored backup. In this file, a "name"
-// is the name of a key of App.Key or App.Seal.
+// keyHistory resets the app's keys to the right versions when people accept other data for a map, such as a restored backup. In this
+// file, a "name" is the name of a key of App.Key or App.Seal, and a name "moves" when it changes its key version.
 //
-// When a name changes its key version, keyHistory records the current version of each map's register. An accepted state contains the register
-// version at which it was written. Together they give the key version of that state. The cluster stores the records, and the register
-// authenticates the state. So a disk snapshot works as well as a backup. See key_restore.go for how the records are used.
+// When a name moves, keyHistory records the current version of each map's rollback register. An accepted state of a map contains the
+// register version at which it was written. Together they give the key version that this state needs. The cluster stores the records,
+// and the register authenticates the state, so a disk snapshot works as well as a backup. See key_restore.go for how the records are used.
 type keyHistory struct {
 	app *App
 
-	// applied has the register version of the last acceptance that was applied, by map name. It is guarded by mapSet.acceptanceLock.
+	// applied contains, by map name, the register version of the last acceptance that was applied. It is guarded by mapSet.acceptanceLock.
 	applied map[string]uint64
 
-	rolledBack sync.Map    // the names of the maps that did not open because they are outdated
-	gaveKey    atomic.Bool // App.Key has returned a key of the policy
+	rolledBack  sync.Map    // the names of the maps that did not open because they are outdated
+	returnedKey atomic.Bool // App.Key has returned a key of the policy
 }
 
+// historyOf returns the recorded moves of a name, relative to the register of one map.
 func (h *keyHistory) historyOf(name, mapName string) stores.History {
 	id := sha256.Sum256([]byte(mapName + "/" + name))
 	return func(page int) (persist.Register, error) {
@@ -50,38 +51,46 @@ func (h *keyHistory) recordMove(ctx context.Context, name string, from, to uint6
 	if from != 0 && from != to {
 		return h.recordVersionChange(ctx, name, from)
 	}
-	if r, err := h.firstVersionRegister(to); err == nil && from == 0 && to > 1 && !h.app.cfg.NoFreshnessUnsafe {
-		_ = r.Swap(ctx, 1, [32]byte{1}) // if this fails, a later acceptance may set the name further back than needed
+	if from != 0 || to <= 1 || h.app.cfg.NoFreshnessUnsafe {
+		return nil
+	}
+	// Mark that a name has started at this version. If that fails, a later acceptance may set the name further back than needed.
+	if r, err := h.firstVersionRegister(to); err == nil {
+		_ = r.Swap(ctx, 1, [32]byte{1})
 	}
 	return nil
 }
 
 // forEachRegisteredMap calls use with each map that has a register, and with the version of that register.
-func (h *keyHistory) forEachRegisteredMap(ctx context.Context, use func(mapName string, state uint64) error) error {
+func (h *keyHistory) forEachRegisteredMap(ctx context.Context, use func(mapName string, registerVersion uint64) error) error {
 	a := h.app
 	if a.cfg.NoFreshnessUnsafe {
 		return nil
 	}
 	all, err := a.maps.listAllStores(ctx)
-	if err != nil && !errors.Is(err, errNoList) {
+	if err != nil && !errors.Is(err, errCannotList) {
 		return err
 	}
-	names := []string{""} // this instance may not see the app's own map
-	for _, stored := range all {
-		name, _ := a.storeNames.mapOfStore(stored)
+	names := []string{""} // always include the app's own map, which this instance may not see
+	for _, storeName := range all {
+		name, _ := a.storeNames.mapOfStore(storeName)
 		names = append(names, name)
 	}
 	slices.Sort(names)
+
 	for _, name := range slices.Compact(names) {
 		r, err := a.policyKeys.Register(a.storeNames.registerOfMap(name))
 		if err != nil {
 			return err
 		}
-		state, _, err := r.Read(ctx)
-		if err == nil && state > 0 {
-			err = use(name, state)
-		}
+		registerVersion, _, err := r.Read(ctx)
 		if err != nil && !errors.Is(err, persist.ErrRemoved) {
+			return err
+		}
+		if err != nil || registerVersion == 0 {
+			continue // the register was removed, or never written
+		}
+		if err := use(name, registerVersion); err != nil && !errors.Is(err, persist.ErrRemoved) {
 			return err
 		}
 	}
@@ -90,29 +99,44 @@ func (h *keyHistory) forEachRegisteredMap(ctx context.Context, use func(mapName 
 
 // recordVersionChange records that a name is about to change from the version from to another version.
 func (h *keyHistory) recordVersionChange(ctx context.Context, name string, from uint64) error {
-	room, err := h.app.Cluster.CountRegisters(ctx, api.RegisterCountRequest{Constraint: h.app.Policy})
+	quota, err := h.app.Cluster.CountRegisters(ctx, api.RegisterCountRequest{Constraint: h.app.Policy})
 	if err != nil {
 		return err
 	}
-	var noRoom error
-	err = h.forEachRegisteredMap(ctx, func(mapName string, state uint64) error {
+	usedRegisters := quota.Registers
+	maxRegisters := quota.Limit / 4 // leave three quarters of the registers for the policy's stores
+
+	var quotaErr error
+	err = h.forEachRegisteredMap(ctx, func(mapName string, registerVersion uint64) error {
 		history := h.historyOf(name, mapName)
-		if earlier, err := history.Read(ctx); err != nil {
+		earlier, err := history.Read(ctx)
+		if err != nil {
 			return err
-		} else if len(earlier) == 0 { // an existing history must record every change, or it would give a wrong version
-			if room.Registers++; room.Registers > room.Limit/4 { // leave three quarters of the registers for the policy's stores
-				noRoom = client.ErrRegisterRoom
+		}
+		// Only a new history is skipped. An existing one must record every change, or it would give a wrong version.
+		if len(earlier) == 0 {
+			usedRegisters++
+			if usedRegisters > maxRegisters {
+				quotaErr = client.ErrRegisterRoom
 				return nil
 			}
 		}
-		if err := history.Add(ctx, stores.Change{At: state, From: from}); !errors.Is(err, persist.ErrConflict) {
-			return err
+		err = history.Add(ctx, stores.Change{At: registerVersion, From: from})
+		if errors.Is(err, persist.ErrConflict) {
+			return nil // another call has just recorded it
 		}
-		return nil // another call has just recorded it
+		return err
 	})
-	if err = cmp.Or(err, noRoom); errors.Is(err, client.ErrRegisterRoom) { // only warn, because after an error the app could neither get its key nor start
-		h.app.Log.Warn("the policy's register quota is exhausted, so the change of key version was not recorded. If you restore older data, reset the key's version with 'claviger key moved'", "key", name, "was", from)
-	} else if err != nil {
+
+	err = cmp.Or(err, quotaErr)
+	if errors.Is(err, client.ErrRegisterRoom) {
+		// Only warn, because after an error the app could neither get its key nor start.
+		h.app.Log.Warn(
+			"the policy's register quota is exhausted, so the change of key version was not recorded. If you restore older data, reset the key's version with 'claviger key moved'",
+			"key", name, "was", from)
+		return nil
+	}
+	if err != nil {
 		return fmt.Errorf("app: recording that backups need version %d of %s: %w", from, name, err)
 	}
 	return nil
@@ -124,16 +148,17 @@ func (h *keyHistory) recordApproversChange(ctx context.Context, name string, n *
 	return n.FollowApprovers(ctx, func(from uint64) error { return h.recordVersionChange(ctx, name, from) })
 }
 
+// recordApproversChanges calls recordApproversChange for each of the listed holds that the approvers have moved.
 func (h *keyHistory) recordApproversChanges(ctx context.Context, held []api.PolicyHolder) error {
 	for _, holder := range held {
 		if holder.MovedFrom == 0 {
 			continue
 		}
 		n, err := h.app.policyKeys.Name(ctx, h.app.keyName(holder.Name))
-		if err == nil {
-			err = h.recordApproversChange(ctx, holder.Name, n)
-		}
 		if err != nil {
+			return err
+		}
+		if err := h.recordApproversChange(ctx, holder.Name, n); err != nil {
 			return err
 		}
 	}

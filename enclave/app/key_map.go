@@ -16,8 +16,8 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// keyMap stores the key record of each name of App.Key, in a store beside the app's maps. It cannot use one of those maps, because the app
-// may ask for a key inside a transaction. While the app has no map, the records stay in memory.
+// keyMap stores the key record (workloadkeys.Record) of each name of App.Key, in a separate store beside the app's maps. It cannot use
+// one of those maps, because the app may ask for a key inside a transaction. While the app has no map, the records stay in memory.
 //
 // The store has no rollback register. Records matter when the cluster is rolled back, and a register would be rolled back with it.
 type keyMap struct {
@@ -25,15 +25,16 @@ type keyMap struct {
 
 	mu       sync.Mutex
 	store    *persist.Map                   // nil until it is open
-	inMemory map[string]workloadkeys.Record // while store is nil
-	off      bool                           // the app has ended, or the key of the store is denied or retired
+	inMemory map[string]workloadkeys.Record // the records while store is nil
+	disabled bool                           // the app has ended, or the key of the store is denied or retired
 }
 
-// completeSince is the name of a record without a key. Its generation is workloadkeys.Workload.RecordsSince.
-const completeSince = "since"
+// completeSinceName is the name of a special record that belongs to no key. It exists once the store has a record for every key name,
+// and the generation of its version is the value of workloadkeys.Workload.RecordsSince.
+const completeSinceName = "since"
 
-// recordsInCommit bounds the size of a transaction.
-const recordsInCommit = 256
+// maxRecordsPerCommit bounds the size of a transaction.
+const maxRecordsPerCommit = 256
 
 // errRecordChanged means that another call or instance has written a record first.
 var errRecordChanged = errors.New("app: the key record was changed concurrently")
@@ -44,81 +45,128 @@ func (km *keyMap) storeKeys() stores.Keys {
 	return stores.Keys{Source: km.app.policyKeys, Name: km.app.storeNames.registerOfMap("key.records")}
 }
 
-// appHasMaps reports whether the app has asked for a map. Until then, no rotation would rekey the store, and no holder would protect its version.
+// appHasMaps reports whether the app has asked for a map. Until then the store must not be created, because no rotation would rekey
+// it, and no hold would protect its key version.
 func (km *keyMap) appHasMaps() (has bool) {
 	ms := &km.app.maps
 	ms.updateUnlessClosed(func() { has = len(ms.stores) > 0 })
 	return has
 }
 
-// open returns the store, or nil if there is none. With create, an app that has maps gets one. If the app has a database, open migrates
-// the records there.
-func (km *keyMap) open(ctx context.Context, create bool) (*persist.Map, error) {
+// openIfNeeded returns the open store, or nil if there is none. If create is set and the app has maps, it creates a missing store. If
+// the app has a database, it migrates the records there.
+func (km *keyMap) openIfNeeded(ctx context.Context, create bool) (*persist.Map, error) {
 	a := km.app
 	km.mu.Lock()
 	defer km.mu.Unlock()
+
 	if km.store != nil {
-		if _, stopped := km.store.Stats(); stopped == nil && km.store.Shared() == (a.maps.database() != nil) {
+		_, statsErr := km.store.Stats() // fails if the store has stopped
+		if statsErr == nil && km.store.Shared() == (a.maps.database() != nil) {
 			return km.store, nil
 		}
 		_ = km.store.Close() // it is opened again below
 		km.store = nil
 	}
-	if km.off || !a.policyKeys.Governed() {
+	if km.disabled || !a.policyKeys.Governed() {
 		return nil, nil
 	}
-	err := km.openStore(ctx, (create || len(km.inMemory) > 0) && km.appHasMaps())
-	if errors.Is(err, &api.Problem{Code: api.CodePolicyDenied}) {
-		if _, refused := a.policyKeys.Name(ctx, a.keyName(completeSince)); refused == nil { // the policy allows this build, but lists its keys
-			a.Log.Warn("the app keeps no key records, because its policy does not allow their key", "key", km.storeKeys().Name)
-			km.off, err = true, nil
-		}
+
+	hasRecordsToStore := create || len(km.inMemory) > 0
+	err := km.openStore(ctx, hasRecordsToStore && km.appHasMaps())
+	if err == nil {
+		return km.store, nil
 	}
-	// Release 0.9.0 rotates the maps without this store. After a recovery, the same error can also mean a lost rotation.
-	if errors.Is(err, persist.ErrRetired) {
-		if n, unknown := a.policyKeys.Name(ctx, a.keyName(completeSince)); unknown == nil && n.Live().Generation == api.FirstGeneration {
-			a.Log.Warn("the app keeps no key records, because the key version of their store is retired. Remove that store, and restart the app", "store", km.storeName())
-			km.off, err = true, nil
-		}
+	if km.warnIfStoreKeyUnavailable(ctx, err) {
+		km.disabled = true
+		return nil, nil
 	}
-	if errors.Is(err, persist.ErrCorrupt) || (errors.Is(err, persist.ErrWrongKey) && !errors.Is(err, persist.ErrLostRotation) && !errors.Is(err, workloadkeys.ErrDisabled)) {
+
+	keyMayReturn := errors.Is(err, persist.ErrLostRotation) || errors.Is(err, workloadkeys.ErrDisabled)
+	if errors.Is(err, persist.ErrCorrupt) || (errors.Is(err, persist.ErrWrongKey) && !keyMayReturn) {
 		err = fmt.Errorf("%w. After a recovery, run 'claviger repair'. Otherwise restore this store, or remove it to rely on the cluster alone", err)
 	}
-	if err != nil {
-		return nil, fmt.Errorf("app: the key records in %s: %w", km.storeName(), a.addAdmissionHint(ctx, a.Policy, err))
-	}
-	return km.store, nil
+	return nil, fmt.Errorf("app: the key records in %s: %w", km.storeName(), a.addAdmissionHint(ctx, a.Policy, err))
 }
 
+// warnIfStoreKeyUnavailable reports whether the error from opening the store means that the app has to go on without key records. In
+// that case it logs a warning.
+func (km *keyMap) warnIfStoreKeyUnavailable(ctx context.Context, openErr error) bool {
+	a := km.app
+	if errors.Is(openErr, &api.Problem{Code: api.CodePolicyDenied}) {
+		// If another request succeeds, the policy allows this build, but restricts it to a list of keys.
+		if _, err := a.policyKeys.Name(ctx, a.keyName(completeSinceName)); err == nil {
+			a.Log.Warn("the app keeps no key records, because its policy does not allow their key", "key", km.storeKeys().Name)
+			return true
+		}
+	}
+	if errors.Is(openErr, persist.ErrRetired) {
+		// Release 0.9.0 rotates the maps without this store. After a recovery, the same error can also mean a lost rotation, so it
+		// is tolerated only in a cluster that was never recovered.
+		n, err := a.policyKeys.Name(ctx, a.keyName(completeSinceName))
+		if err == nil && n.Live().Generation == api.FirstGeneration {
+			a.Log.Warn("the app keeps no key records, because the key version of their store is retired. Remove that store, and restart the app",
+				"store", km.storeName())
+			return true
+		}
+	}
+	return false
+}
+
+// openStore opens the store and sets km.store, unless the store does not exist and create is false. The caller holds km.mu.
 func (km *keyMap) openStore(ctx context.Context, create bool) error {
 	a := km.app
-	inFiles := persist.Options{Files: persist.Dir(a.dataDir), Name: km.storeName(), Keys: km.storeKeys(), Cache: a.maps.cache, Group: &a.maps.backupGroup, NoFreshnessUnsafe: true}
-	o, migrates := inFiles, false
-	there, err := storeExists(ctx, o)
-	if a.maps.database() != nil && err == nil {
-		o, migrates = a.maps.withDatabase(o), there
-		there, err = storeExists(ctx, o)
+	inFiles := persist.Options{
+		Files:             persist.Dir(a.dataDir),
+		Name:              km.storeName(),
+		Keys:              km.storeKeys(),
+		Cache:             a.maps.cache,
+		Group:             &a.maps.backupGroup,
+		NoFreshnessUnsafe: true,
 	}
-	if err != nil || (!there && !create && !migrates) {
+	exists, err := storeExists(ctx, inFiles)
+	if err != nil {
 		return err
 	}
+
+	o := inFiles
+	mustMigrate := false
+	if a.maps.database() != nil {
+		o = a.maps.withDatabase(inFiles)
+		mustMigrate = exists
+		exists, err = storeExists(ctx, o)
+		if err != nil {
+			return err
+		}
+	}
+	if !exists && !create && !mustMigrate {
+		return nil
+	}
+
 	m, err := persist.OpenOrCreate(ctx, o)
 	if err != nil {
 		return err
 	}
-	if migrates {
-		err = migrateRecords(ctx, inFiles, m)
-	}
-	if err == nil {
-		err = replaceRecords(ctx, m, nil, km.inMemory)
-	}
-	stats, stopped := m.Stats()
-	if err = errors.Join(err, stopped); err != nil {
+	importErr := km.importRecords(ctx, m, inFiles, mustMigrate)
+	stats, statsErr := m.Stats()
+	if err := errors.Join(importErr, statsErr); err != nil {
 		return errors.Join(err, m.Close())
 	}
+
 	a.rotation.Opened(o.Name, stores.Needs(&stats))
-	km.store, km.inMemory = m, nil
+	km.store = m
+	km.inMemory = nil
 	return nil
+}
+
+// importRecords adds to m the records from the store in files, if mustMigrate is set, and then the records that are in memory.
+func (km *keyMap) importRecords(ctx context.Context, m *persist.Map, inFiles persist.Options, mustMigrate bool) error {
+	if mustMigrate {
+		if err := migrateRecords(ctx, inFiles, m); err != nil {
+			return err
+		}
+	}
+	return replaceRecords(ctx, m, nil, km.inMemory)
 }
 
 // migrateRecords copies the records from their file into the database.
@@ -126,16 +174,18 @@ func migrateRecords(ctx context.Context, from persist.Options, to *persist.Map) 
 	m, err := persist.Open(ctx, from)
 	if errors.Is(err, persist.ErrNotFound) { // another instance has migrated them
 		return nil
-	} else if err != nil {
+	}
+	if err != nil {
 		return err
 	}
 	all, err := readRecords(ctx, m)
-	if err = errors.Join(err, m.Close()); err == nil {
-		err = replaceRecords(ctx, to, nil, all)
+	if err := errors.Join(err, m.Close()); err != nil {
+		return err
 	}
-	if err == nil {
-		_, err = stores.SetAside(from.Files, from.Name, stores.Departed)
+	if err := replaceRecords(ctx, to, nil, all); err != nil {
+		return err
 	}
+	_, err = stores.SetAside(from.Files, from.Name, stores.Departed)
 	return err
 }
 
@@ -147,7 +197,7 @@ func getRecord(tx *persist.Tx, name string) (r workloadkeys.Record, _ error) {
 	return r, err
 }
 
-// swapRecord replaces a record, or returns errRecordChanged if the store does not have the record before.
+// swapRecord replaces the record before with next. It returns errRecordChanged if the stored record is neither of the two.
 func swapRecord(tx *persist.Tx, name string, before, next workloadkeys.Record) error {
 	stored, err := getRecord(tx, name)
 	if err != nil || stored.Equal(&next) {
@@ -161,64 +211,74 @@ func swapRecord(tx *persist.Tx, name string, before, next workloadkeys.Record) e
 }
 
 // readRecords returns all records by their names. A nil store has none.
-func readRecords(ctx context.Context, m *persist.Map) (all map[string]workloadkeys.Record, _ error) {
-	if all = map[string]workloadkeys.Record{}; m == nil {
+func readRecords(ctx context.Context, m *persist.Map) (map[string]workloadkeys.Record, error) {
+	all := map[string]workloadkeys.Record{}
+	if m == nil {
 		return all, nil
 	}
-	return all, m.View(ctx, func(tx *persist.Tx) (err error) {
+	err := m.View(ctx, func(tx *persist.Tx) (err error) {
 		for name := range tx.Keys(nil) {
-			if all[string(name)], err = getRecord(tx, string(name)); err != nil {
-				break
+			all[string(name)], err = getRecord(tx, string(name))
+			if err != nil {
+				return err
 			}
 		}
-		return err
+		return nil
 	})
+	return all, err
 }
 
-// replaceRecords writes many records in the order of their names. It skips those that differ from before.
+// replaceRecords writes the records in next, in the order of their names. It skips a record whose stored value differs from the one
+// in before.
 func replaceRecords(ctx context.Context, m *persist.Map, before, next map[string]workloadkeys.Record) error {
-	for names := range slices.Chunk(slices.Sorted(maps.Keys(next)), recordsInCommit) {
-		if err := m.Update(ctx, func(tx *persist.Tx) error {
+	for names := range slices.Chunk(slices.Sorted(maps.Keys(next)), maxRecordsPerCommit) {
+		err := m.Update(ctx, func(tx *persist.Tx) error {
 			for _, name := range names {
 				if err := swapRecord(tx, name, before[name], next[name]); err != nil && !errors.Is(err, errRecordChanged) {
 					return err
 				}
 			}
 			return nil
-		}); err != nil {
+		})
+		if err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// read returns what the app knows about a name.
-func (km *keyMap) read(ctx context.Context, name string) (*workloadkeys.Workload, error) {
+// readWorkload returns what the app has recorded about a name.
+func (km *keyMap) readWorkload(ctx context.Context, name string) (*workloadkeys.Workload, error) {
 	w := &workloadkeys.Workload{Authentic: true}
-	m, err := km.open(ctx, false)
+	m, err := km.openIfNeeded(ctx, false)
 	if m == nil {
 		km.mu.Lock()
 		defer km.mu.Unlock()
 		w.Record = km.inMemory[name]
 		return w, err
 	}
-	return w, m.View(ctx, func(tx *persist.Tx) error {
-		since, err := getRecord(tx, completeSince)
-		if w.RecordsSince = since.Version.Generation; err == nil {
-			w.Record, err = getRecord(tx, name)
+	err = m.View(ctx, func(tx *persist.Tx) error {
+		since, err := getRecord(tx, completeSinceName)
+		w.RecordsSince = since.Version.Generation
+		if err != nil {
+			return err
 		}
+		w.Record, err = getRecord(tx, name)
 		return err
 	})
+	return w, err
 }
 
-// swap stores a changed record, or returns errRecordChanged.
-func (km *keyMap) swap(ctx context.Context, name string, before, next workloadkeys.Record) error {
-	m, err := km.open(ctx, true)
+// compareAndSwap replaces the record before with next, or returns errRecordChanged.
+func (km *keyMap) compareAndSwap(ctx context.Context, name string, before, next workloadkeys.Record) error {
+	m, err := km.openIfNeeded(ctx, true)
 	if err != nil {
 		return err
-	} else if m != nil {
+	}
+	if m != nil {
 		return m.Update(ctx, func(tx *persist.Tx) error { return swapRecord(tx, name, before, next) })
 	}
+
 	km.mu.Lock()
 	defer km.mu.Unlock()
 	if stored := km.inMemory[name]; km.store != nil || !stored.Equal(&before) {
@@ -231,20 +291,20 @@ func (km *keyMap) swap(ctx context.Context, name string, before, next workloadke
 	return nil
 }
 
-// flush stores the records of the keys that the app has received before it had a map.
-func (km *keyMap) flush(ctx context.Context) (err error) {
+// flushInMemory stores the records of the keys that the app has received before it had a map.
+func (km *keyMap) flushInMemory(ctx context.Context) (err error) {
 	km.mu.Lock()
 	waiting := len(km.inMemory) > 0
 	km.mu.Unlock()
 	if waiting {
-		_, err = km.open(ctx, true)
+		_, err = km.openIfNeeded(ctx, true)
 	}
 	return err
 }
 
-// addTo appends the name of the store to a list of stores, if the store exists. The store is then open, unless there is an error.
-func (km *keyMap) addTo(ctx context.Context, list []string) []string {
-	if m, err := km.open(ctx, false); m != nil || err != nil {
+// appendStoreName appends the store's name to a list of stores, if the store exists or fails to open. It opens the store to find out.
+func (km *keyMap) appendStoreName(ctx context.Context, list []string) []string {
+	if m, err := km.openIfNeeded(ctx, false); m != nil || err != nil {
 		return append(list, km.storeName())
 	}
 	return list
@@ -254,7 +314,9 @@ func (km *keyMap) close() error {
 	km.mu.Lock()
 	defer km.mu.Unlock()
 	m := km.store
-	if km.store, km.off = nil, true; m == nil {
+	km.store = nil
+	km.disabled = true
+	if m == nil {
 		return nil
 	}
 	return m.Close()

@@ -11,11 +11,11 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// withRecord calls use with a key name and its record, and then stores the record. The Name is nil if the key belongs to this build alone.
-// If another caller has changed the record meanwhile, use runs again.
+// withRecord calls use with a key name and its record, and then stores the record if use has changed it. The Name is nil if the key
+// belongs to this build alone. If another caller has changed the record meanwhile, use runs again.
 func (k *appKeys) withRecord(ctx context.Context, name, purpose string, use func(*workloadkeys.Name, *workloadkeys.Workload) error) error {
 	for {
-		w, err := k.records.read(ctx, name)
+		w, err := k.records.readWorkload(ctx, name)
 		if err != nil {
 			return err
 		}
@@ -30,7 +30,7 @@ func (k *appKeys) withRecord(ctx context.Context, name, purpose string, use func
 		if w.Record.Equal(&before) {
 			return nil
 		}
-		if err := k.records.swap(ctx, name, before, w.Record); !errors.Is(err, errRecordChanged) {
+		if err := k.records.compareAndSwap(ctx, name, before, w.Record); !errors.Is(err, errRecordChanged) {
 			return err
 		}
 	}
@@ -38,78 +38,103 @@ func (k *appKeys) withRecord(ctx context.Context, name, purpose string, use func
 
 // selectVersion returns the key version of a name. A new name gets its version here.
 func (k *appKeys) selectVersion(ctx context.Context, name string, n *workloadkeys.Name, w *workloadkeys.Workload) (uint64, error) {
-	if n == nil || !n.Recorded() { // the cluster has no holds; releases up to 0.7.0 also used version 1
-		return 1, nil
+	if n == nil || !n.Recorded() {
+		return 1, nil // without holds, the version is always 1, as it was in releases up to 0.7.0
 	}
-	before, held := w.Record, n.Version().Counter
+
+	before := w.Record
+	oldCounter := n.Version().Counter
 	v, err := w.Select(ctx, n)
-	if now := n.Version().Counter; now != held {
-		if failed := k.history.recordMove(ctx, name, held, now); !errors.Is(failed, persist.ErrUnconfirmed) {
-			err = errors.Join(err, failed)
+	if newCounter := n.Version().Counter; newCounter != oldCounter {
+		recordErr := k.history.recordMove(ctx, name, oldCounter, newCounter)
+		if !errors.Is(recordErr, persist.ErrUnconfirmed) {
+			err = errors.Join(err, recordErr)
 		}
 	}
-	// People may be about to accept a copy. Its record must then still say which version the copy needs.
+
+	// People may be about to accept a restored copy of a map. Keep the old record, which says what version that copy needs.
 	if before.Version.Counter > 0 && k.history.awaitsAcceptance() {
 		w.Record = before
 	}
 	return v.Counter, err
 }
 
-// syncRecords compares all records with the holds, including those of names that the app does not ask for now. So the records have the
-// names and moves of earlier releases, lost holds are restored, and approvers see each conflict.
+// syncRecords compares all records with the holds, including those of names that the app does not currently use. This adds the names
+// and moves that earlier releases did not record, restores lost holds, and reports each conflict to the approvers.
 func (k *appKeys) syncRecords(ctx context.Context) error {
 	a := k.app
 	if !a.policyKeys.Governed() || k.history.awaitsAcceptance() {
 		return nil
 	}
-	m, err := k.records.open(ctx, false)
-	if err != nil || (m == nil && !k.records.appHasMaps()) {
+	m, err := k.records.openIfNeeded(ctx, false)
+	if err != nil {
 		return err
+	}
+	if m == nil && !k.records.appHasMaps() {
+		return nil
 	}
 	before, err := readRecords(ctx, m)
 	if err != nil {
 		return err
 	}
-	holds, policy, err := k.viewHolds(ctx)
-	if err != nil || (m == nil && len(holds) == 0) {
+	holds, baseView, err := k.viewHolds(ctx)
+	if err != nil {
 		return err
 	}
+	if m == nil && len(holds) == 0 {
+		return nil
+	}
+
+	// Update the records whose holds can be used as they are.
 	next := map[string]workloadkeys.Record{}
 	for name, hold := range holds {
 		w := workloadkeys.Workload{Record: before[name], Authentic: true}
-		if _, action, refusal := workloadkeys.Choose(&w, hold); refusal == nil && action == workloadkeys.UseHold {
+		if _, action, err := workloadkeys.Choose(&w, hold); err == nil && action == workloadkeys.UseHold {
 			w.Follow(hold)
 			next[name] = w.Record
 		}
 	}
+
+	// For each other record that disagrees with its hold, select the version. That restores the hold or reports the conflict.
 	for name, r := range before {
-		if _, follows := next[name]; follows || name == completeSince || (holds[name] != nil && holds[name].Version == r.Version && r.Conflict == 0) {
+		_, updated := next[name]
+		agrees := holds[name] != nil && holds[name].Version == r.Version && r.Conflict == 0
+		if updated || agrees || name == completeSinceName {
 			continue
 		}
 		if _, _, err := a.KeyVersions(ctx, strings.TrimPrefix(name, keyPrefix)); err != nil {
 			a.Log.Warn("the app cannot get one of its keys", "reason", err)
 		}
 	}
-	if _, complete := before[completeSince]; !complete && !policy.Unconfirmed {
-		next[completeSince] = workloadkeys.Record{Version: api.Version{Generation: policy.Live.Generation}}
+
+	if _, complete := before[completeSinceName]; !complete && !baseView.Unconfirmed {
+		next[completeSinceName] = workloadkeys.Record{Version: api.Version{Generation: baseView.Live.Generation}}
 	}
-	if m, err = k.records.open(ctx, true); m == nil {
+	m, err = k.records.openIfNeeded(ctx, true)
+	if m == nil {
 		return err
 	}
 	return replaceRecords(ctx, m, before, next)
 }
 
-// viewHolds returns the holds of the names of App.Key, and what the cluster says about a name without a hold.
-func (k *appKeys) viewHolds(ctx context.Context) (holds map[string]*workloadkeys.HoldView, policy *workloadkeys.HoldView, _ error) {
-	unused, err := k.app.policyKeys.Name(ctx, k.app.keyName(completeSince))
+// viewHolds returns the holds of the names of App.Key. It also returns the view of a name without a hold, which has only the fields
+// that all names of the policy share.
+func (k *appKeys) viewHolds(ctx context.Context) (holds map[string]*workloadkeys.HoldView, baseView *workloadkeys.HoldView, _ error) {
+	unheld, err := k.app.policyKeys.Name(ctx, k.app.keyName(completeSinceName)) // no key has this name
 	if err != nil {
 		return nil, nil, err
 	}
 	listed, err := k.listHolds(ctx)
+	if err != nil {
+		return nil, nil, err
+	}
+
 	holds = map[string]*workloadkeys.HoldView{}
 	for _, h := range listed {
-		view := unused.View()
-		view.Version, view.Stamp, view.HandedOver = api.Version{Generation: h.Generation, Counter: h.Counter}, h.Stamp, h.HandedOver
+		view := unheld.View()
+		view.Version = api.Version{Generation: h.Generation, Counter: h.Counter}
+		view.Stamp = h.Stamp
+		view.HandedOver = h.HandedOver
 		if h.HandedOver {
 			view.Version = inFirstGeneration(1)
 		}
@@ -117,7 +142,7 @@ func (k *appKeys) viewHolds(ctx context.Context) (holds map[string]*workloadkeys
 			holds[h.Name] = view
 		}
 	}
-	return holds, unused.View(), err
+	return holds, unheld.View(), nil
 }
 
 // syncOrWarn calls syncRecords. A failure does not stop the app, because App.Key compares the record of its name again.

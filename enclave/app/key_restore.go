@@ -14,8 +14,12 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// noteOpening remembers whether a map waits for people to accept it.
-func (h *keyHistory) noteOpening(mapName string, err error) {
+// A map that is older than its rollback register does not open until people accept its state, as they do after restoring a backup.
+// This file applies such an acceptance: it resets the key names of App.Key and App.Seal to the versions that the accepted data needs.
+// See keyHistory for the records that it uses.
+
+// recordOpenResult remembers whether a map waits for people to accept it, given the error from opening it.
+func (h *keyHistory) recordOpenResult(mapName string, err error) {
 	if errors.Is(err, persist.ErrRolledBack) {
 		h.rolledBack.Store(mapName, nil)
 	} else if err == nil {
@@ -23,6 +27,7 @@ func (h *keyHistory) noteOpening(mapName string, err error) {
 	}
 }
 
+// awaitsAcceptance reports whether any map waits for people to accept it.
 func (h *keyHistory) awaitsAcceptance() bool {
 	for range h.rolledBack.Range {
 		return true
@@ -44,57 +49,71 @@ func (h *keyHistory) applyAllAcceptances(ctx context.Context) error {
 	if len(held) == 0 {
 		return nil
 	}
-	all, err := a.maps.listOwnStores(ctx)
+	all, err := a.maps.listKnownStores(ctx)
 	if err != nil {
 		return fmt.Errorf("app: listing the maps, whose states decide the versions of its keys: %w", err)
 	}
-	moved := slices.ContainsFunc(held, func(h api.PolicyHolder) bool { return h.Counter > 1 })
-	for _, stored := range all {
-		if a.storeNames.isForeignStore(ctx, stored) {
+	anyNameMoved := slices.ContainsFunc(held, func(h api.PolicyHolder) bool { return h.Counter > 1 })
+	for _, storeName := range all {
+		if a.storeNames.isForeignStore(ctx, storeName) {
 			continue
 		}
-		name, _ := a.storeNames.mapOfStore(stored)
-		if err := h.openForAcceptance(ctx, name, moved); err != nil {
+		name, _ := a.storeNames.mapOfStore(storeName)
+		if err := h.openForAcceptance(ctx, name, anyNameMoved); err != nil {
 			return err
 		}
 	}
 	return h.recordApproversChanges(ctx, held)
 }
 
-// openForAcceptance opens a map at the app's start. It fails if it stays unknown whether people have accepted the map, because App.Key might
-// then return another key than the map's data needs. Moved says that a name has left its first version.
-func (h *keyHistory) openForAcceptance(ctx context.Context, name string, moved bool) error {
+// openForAcceptance opens a map at the app's start. It fails if it cannot find out whether people have accepted the map, because App.Key
+// might then return a different key than the map's data needs. The argument anyNameMoved says that some name has a version above 1.
+func (h *keyHistory) openForAcceptance(ctx context.Context, name string, anyNameMoved bool) error {
 	open := func() (*persist.Map, error) { return h.app.maps.openAndMigrate(ctx, name) }
 	_, err := open()
 	if errors.Is(err, workloadkeys.ErrDisabled) {
-		if !moved {
+		if !anyNameMoved {
 			return nil
 		}
 		_, err = awaitEnabled(ctx, h.app, open) // a closed map may need other versions of the names
 	}
-	if !errors.Is(err, workloadkeys.ErrDisabled) && waitsForPeople(err) {
+	if !errors.Is(err, workloadkeys.ErrDisabled) && needsManualAction(err) {
 		return nil // the app gets the error when it asks for the map
 	}
 	return err
 }
 
-// waitsForPeople reports whether an error is a verdict on a map, which stands until people act.
-func waitsForPeople(err error) bool {
-	verdicts := []error{
-		persist.ErrRolledBack, persist.ErrCorrupt, persist.ErrWrongKey, persist.ErrRemoved, persist.ErrExists, persist.ErrUnconfirmed,
-		workloadkeys.ErrUnconfirmed, workloadkeys.ErrRetired, stores.ErrOutdated, stores.ErrNameTaken, ErrConfig, &api.Problem{Code: api.CodePolicyDenied},
+// needsManualAction reports whether an error from opening a map is definite, and lasts until people act.
+func needsManualAction(err error) bool {
+	definite := []error{
+		persist.ErrRolledBack,
+		persist.ErrCorrupt,
+		persist.ErrWrongKey,
+		persist.ErrRemoved,
+		persist.ErrExists,
+		persist.ErrUnconfirmed,
+		workloadkeys.ErrUnconfirmed,
+		workloadkeys.ErrRetired,
+		stores.ErrOutdated,
+		stores.ErrNameTaken,
+		ErrConfig,
+		&api.Problem{Code: api.CodePolicyDenied},
 	}
-	return slices.ContainsFunc(verdicts, func(verdict error) bool { return errors.Is(err, verdict) })
+	return slices.ContainsFunc(definite, func(target error) bool { return errors.Is(err, target) })
 }
 
-// applyAcceptance gives the names the versions of the restored data, if people have accepted the state of a map. The map has just been opened,
-// and no other caller has it yet. The next commit removes the mark of the acceptance. So an acceptance is applied only once, unless the app
-// crashes before that commit.
+// applyAcceptance resets the names to the versions of the restored data, if people have accepted the state of a map. The map has just
+// been opened, and no other caller uses it yet. The commit at the end clears the map's mark of the acceptance (Stats.AcceptedFrom). So
+// an acceptance is applied only once, unless the app crashes before that commit.
 func (h *keyHistory) applyAcceptance(ctx context.Context, mapName string, m *persist.Map) error {
 	stats, err := m.Stats()
-	if err != nil || stats.AcceptedFrom == 0 || !h.app.policyKeys.Governed() {
+	if err != nil {
 		return err
 	}
+	if stats.AcceptedFrom == 0 || !h.app.policyKeys.Governed() {
+		return nil
+	}
+
 	unlock, err := h.app.maps.lockAcceptances(ctx, mapName, stats)
 	if err != nil {
 		return err
@@ -104,14 +123,16 @@ func (h *keyHistory) applyAcceptance(ctx context.Context, mapName string, m *per
 		err = h.restoreNames(ctx, mapName, stats)
 	}
 	if errors.Is(err, workloadkeys.ErrNoHolds) {
-		h.app.Log.Warn("a restored copy of a map was accepted, but App.Key and App.Seal keep their key versions, because the cluster's nodes are too old to list them", "map", mapName)
+		h.app.Log.Warn(
+			"a restored copy of a map was accepted, but App.Key and App.Seal keep their key versions, because the cluster's nodes are too old to list them",
+			"map", mapName)
 	} else if err != nil {
 		return err
 	}
 	return stores.CommitUnchanged(ctx, m)
 }
 
-// restoreNames decides about all names and all maps at once, because the maps share the keys.
+// restoreNames resets all names after the map named accepted was accepted. It considers all maps at once, because they share the keys.
 func (h *keyHistory) restoreNames(ctx context.Context, accepted string, stats persist.Stats) error {
 	held, err := h.app.keys.listHolds(ctx)
 	if err != nil || len(held) == 0 {
@@ -124,22 +145,27 @@ func (h *keyHistory) restoreNames(ctx context.Context, accepted string, stats pe
 	if err := h.recordApproversChanges(ctx, held); err != nil {
 		return err
 	}
-	var changed string
-	for i := 0; i < len(held) && err == nil; i++ {
-		name := held[i].Name
+
+	var changedKey string
+	for _, hold := range held {
 		var differs bool
-		differs, err = h.restoreName(ctx, name, accepted, survey.stats, survey.undecided)
-		if differs && strings.HasPrefix(name, keyPrefix) {
-			changed = name
+		differs, err = h.restoreName(ctx, hold.Name, accepted, survey)
+		if differs && strings.HasPrefix(hold.Name, keyPrefix) {
+			changedKey = hold.Name
+		}
+		if err != nil {
+			break
 		}
 	}
-	if changed != "" && h.gaveKey.Load() {
-		err = fmt.Errorf("an accepted copy of the data needs a different version of %s than this process may be using", changed)
+	// Even after an error, the app must end if it may be using a key whose version has changed.
+	if changedKey != "" && h.returnedKey.Load() {
+		err = fmt.Errorf("an accepted copy of the data needs a different version of %s than this process may be using", changedKey)
 		h.app.end(&mapStoppedError{accepted, err})
 	}
 	if err != nil {
 		return err
 	}
+
 	for mapName, stats := range survey.stats {
 		if stats.AcceptedFrom > 0 {
 			h.applied[mapName] = stats.Registered
@@ -148,16 +174,16 @@ func (h *keyHistory) restoreNames(ctx context.Context, accepted string, stats pe
 	return nil
 }
 
-// A mapSurvey has the states of all maps at the time of an acceptance.
+// A mapSurvey contains the states of all maps at the time of an acceptance.
 type mapSurvey struct {
 	stats     map[string]persist.Stats // by map name
 	undecided error                    // not nil if a map still waits for people to accept or replace it
 }
 
-// surveyMaps finds the state of each map. It fails if a state is unknown for a reason that can pass, such as an outage or a lock.
+// surveyMaps finds the state of each map. It fails if a state is unknown for a temporary reason, such as an outage or a lock.
 func (h *keyHistory) surveyMaps(ctx context.Context, accepted string, stats persist.Stats) (mapSurvey, error) {
 	survey := mapSurvey{stats: map[string]persist.Stats{accepted: stats}}
-	err := h.forEachRegisteredMap(ctx, func(mapName string, state uint64) error {
+	err := h.forEachRegisteredMap(ctx, func(mapName string, registerVersion uint64) error {
 		if mapName == accepted {
 			return nil
 		}
@@ -168,8 +194,10 @@ func (h *keyHistory) surveyMaps(ctx context.Context, accepted string, stats pers
 		case errors.Is(err, persist.ErrRolledBack):
 			survey.undecided = fmt.Errorf("the map %q shares its keys, so it must open first: %w", mapName, err)
 		case errors.Is(err, persist.ErrNotFound):
-		case isUnreadableForGood(err): // people will replace this copy, possibly with the newest one
-			survey.stats[mapName] = persist.Stats{Registered: state}
+			// The map has no data here, so it needs no key version.
+		case isPermanentlyUnreadable(err):
+			// People will replace this copy, possibly with the newest one.
+			survey.stats[mapName] = persist.Stats{Registered: registerVersion}
 		default:
 			return fmt.Errorf("the map %q shares its keys, and its state cannot be read now: %w", mapName, err)
 		}
@@ -181,19 +209,19 @@ func (h *keyHistory) surveyMaps(ctx context.Context, accepted string, stats pers
 	return survey, nil
 }
 
-// isUnreadableForGood reports whether an error shows that this copy of a map will never open.
-func isUnreadableForGood(err error) bool {
+// isPermanentlyUnreadable reports whether an error shows that this copy of a map will never open.
+func isPermanentlyUnreadable(err error) bool {
 	if errors.Is(err, workloadkeys.ErrDisabled) || errors.Is(err, persist.ErrLostRotation) { // the approvers can bring the key back
 		return false
 	}
 	return errors.Is(err, persist.ErrCorrupt) || errors.Is(err, persist.ErrWrongKey)
 }
 
-// restoreName gives a name the version that all maps need. If they disagree, App.Key refuses from then on. It reports whether any data needs
-// another version than the name had. While another map is undecided, it changes nothing, and returns that error.
-func (h *keyHistory) restoreName(ctx context.Context, name, accepted string, all map[string]persist.Stats, undecided error) (differs bool, _ error) {
+// restoreName sets a name to the version that all maps need. If they disagree, App.Key refuses from then on. It reports whether any data
+// needs a different version than the name had. While another map is undecided, it changes no name of App.Key, and returns that error.
+func (h *keyHistory) restoreName(ctx context.Context, name, accepted string, survey mapSurvey) (differs bool, _ error) {
 	a := h.app
-	w, err := a.keys.records.read(ctx, name)
+	w, err := a.keys.records.readWorkload(ctx, name)
 	if err != nil {
 		return false, err
 	}
@@ -201,30 +229,24 @@ func (h *keyHistory) restoreName(ctx context.Context, name, accepted string, all
 	if err != nil {
 		return false, err
 	}
-	before, current := w.Record, n.Version().Counter
-	var states []workloadkeys.StoreState
-	for mapName, stats := range all {
-		changes, err := h.historyOf(name, mapName).Read(ctx)
-		if err != nil || (mapName == accepted && stores.VersionAt(changes, stats.Registered) != 0) { // another instance has applied the acceptance
-			return false, err
-		}
-		state, err := h.stateOfMap(ctx, changes, &stats, current)
-		if err != nil {
-			return false, err
-		}
-		states = append(states, state)
+	before := w.Record
+	current := n.Version().Counter
+
+	states, alreadyApplied, err := h.statesOfMaps(ctx, name, accepted, survey, current)
+	if err != nil || alreadyApplied {
+		return false, err
 	}
 	version, agreed := workloadkeys.ChooseAfterRestore(&w.Record, n.View(), states)
-	isKey := strings.HasPrefix(name, keyPrefix) // blobs name their own version, so their hold only has to cover the oldest
+
+	// The other names belong to App.Seal. Each blob names its own version, so their hold only has to cover the oldest one.
+	isAppKey := strings.HasPrefix(name, keyPrefix)
 	switch {
-	case agreed && version == current, !isKey && !agreed && version >= current:
+	case agreed && version == current, !isAppKey && !agreed && version >= current:
 		return false, nil
-	case undecided != nil && isKey:
-		return false, undecided
-	case agreed || !isKey:
-		if err = h.recordVersionChange(ctx, name, current); err == nil {
-			err = n.SetBack(ctx, version)
-		}
+	case isAppKey && survey.undecided != nil:
+		return false, survey.undecided
+	case agreed || !isAppKey:
+		err = h.resetName(ctx, name, n, version)
 		w.Follow(n.View())
 		a.Log.Warn("restored data was accepted, so a key is reset to the version which that data uses", "key", name, "version", version, "was", current)
 	default:
@@ -232,33 +254,68 @@ func (h *keyHistory) restoreName(ctx context.Context, name, accepted string, all
 		a.Log.Error("after a restore, the maps may need different versions of a key. App.Key fails until the approvers choose one with 'claviger repair'",
 			"key", name, "version", current, "other", version)
 	}
-	if err == nil && isKey {
-		err = a.keys.records.swap(ctx, name, before, w.Record)
+	if err != nil || !isAppKey {
+		return true, err
 	}
-	return true, err
+	return true, a.keys.records.compareAndSwap(ctx, name, before, w.Record)
 }
 
-// stateOfMap returns the version that a name had when a map was last written.
+// resetName records the name's current version in its history, and then sets the name to the given version.
+func (h *keyHistory) resetName(ctx context.Context, name string, n *workloadkeys.Name, version uint64) error {
+	if err := h.recordVersionChange(ctx, name, n.Version().Counter); err != nil {
+		return err
+	}
+	return n.SetBack(ctx, version)
+}
+
+// statesOfMaps calls stateOfMap for each map in the survey. If the name has moved since the map named accepted was accepted, another
+// instance has applied that acceptance, and alreadyApplied is true.
+func (h *keyHistory) statesOfMaps(
+	ctx context.Context, name, accepted string, survey mapSurvey, current uint64,
+) (states []workloadkeys.StoreState, alreadyApplied bool, _ error) {
+	for mapName, stats := range survey.stats {
+		changes, err := h.historyOf(name, mapName).Read(ctx)
+		if err != nil {
+			return nil, false, err
+		}
+		if mapName == accepted && stores.VersionAt(changes, stats.Registered) != 0 {
+			return nil, true, nil
+		}
+		state, err := h.stateOfMap(ctx, changes, &stats, current)
+		if err != nil {
+			return nil, false, err
+		}
+		states = append(states, state)
+	}
+	return states, false, nil
+}
+
+// stateOfMap returns the version that a name had when a map was last written. The argument current is the name's version now.
 func (h *keyHistory) stateOfMap(ctx context.Context, changes []stores.Change, stats *persist.Stats, current uint64) (workloadkeys.StoreState, error) {
-	written := cmp.Or(stats.AcceptedFrom, stats.Registered)
-	if len(changes) == 0 && stats.AcceptedFrom > 0 && stats.KeyVersion < current { // the name is younger than the map, or release 0.8.0 has moved it without a history
+	if len(changes) == 0 && stats.AcceptedFrom > 0 && stats.KeyVersion < current {
+		// Either the name is younger than the map, or release 0.8.0 has moved it without recording a history. If no name is known to
+		// have started at the current version, assume the latter, and guess the version of the map's own key.
 		r, err := h.firstVersionRegister(current)
 		if err != nil {
 			return workloadkeys.StoreState{}, err
 		}
-		began, _, err := r.Read(ctx)
+		marked, _, err := r.Read(ctx)
 		if err != nil {
 			return workloadkeys.StoreState{}, err
 		}
-		if began == 0 {
+		if marked == 0 {
 			return workloadkeys.StoreState{Counter: stats.KeyVersion, Guessed: true}, nil
 		}
 	}
-	return workloadkeys.StoreState{Counter: cmp.Or(stores.VersionAt(changes, written), current),
-		AtMove: slices.ContainsFunc(changes, func(c stores.Change) bool { return c.At == written })}, nil
+
+	written := cmp.Or(stats.AcceptedFrom, stats.Registered) // the register's version at the map's last write
+	return workloadkeys.StoreState{
+		Counter: cmp.Or(stores.VersionAt(changes, written), current),
+		AtMove:  slices.ContainsFunc(changes, func(c stores.Change) bool { return c.At == written }),
+	}, nil
 }
 
-// lockAcceptances takes acceptanceLock for the goroutine that is opening a map. That goroutine has locked the map's files, and the present
+// lockAcceptances takes acceptanceLock for the goroutine that is opening a map. That goroutine has locked the map's files, and the current
 // holder of acceptanceLock may need the map's state. So lockAcceptances offers that state to peekStats while it waits.
 func (ms *mapSet) lockAcceptances(ctx context.Context, name string, stats persist.Stats) (unlock func(), err error) {
 	s, err := ms.getStore(name)
@@ -286,7 +343,8 @@ func (ms *mapSet) peekStats(ctx context.Context, name string) (persist.Stats, er
 	select {
 	case stats := <-s.offeredStats:
 		return stats, nil
-	case <-s.opened: // the opener may keep openLock, and wait for the caller's map: see ledgerOf
+	case <-s.opened:
+		// Do not wait for openLock, because the opener may keep it while it waits for the caller's map. See ledgerOf.
 	case s.openLock <- struct{}{}:
 		defer func() { <-s.openLock }()
 	case <-ctx.Done():
@@ -314,7 +372,9 @@ func (ms *mapSet) readClosedStats(ctx context.Context, name string) (persist.Sta
 	if !inFiles && ms.database() != nil {
 		o = ms.withDatabase(o)
 	}
-	o.ReadOnly, o.Stopped, o.Group = true, nil, nil
+	o.ReadOnly = true
+	o.Stopped = nil
+	o.Group = nil
 	m, err := persist.Open(ctx, o)
 	if err != nil {
 		return persist.Stats{}, err

@@ -13,11 +13,11 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// Key returns the app's key with this name. The key stays the same after a rotation, a recovery and a handover. It changes with 'claviger key
-// moved' or [App.MoveKey]. Until then, approvers cannot retire its version. If people accept an older copy of a map, Key again returns the
-// version that was current when that copy was written.
+// Key returns the app's key with this name. The key stays the same after a rotation, a recovery and a handover. It changes only with
+// 'claviger key moved' or [App.MoveKey], and until then approvers cannot retire its version. One exception is a restore: if people accept
+// an older copy of a map, Key again returns the version that was current when that copy was written.
 //
-// An app with maps records which keys it has received. If a restore or a recovery leaves in doubt which version the data needs, Key returns
+// An app with maps records which keys it has received. If a restore or a recovery makes it unclear which version the data needs, Key returns
 // an error until the approvers or [App.MoveKey] decide.
 //
 // Purposes are aes-256, x25519, ed25519, p256, age and raw/1 to raw/64. The caller destroys the key.
@@ -29,7 +29,8 @@ func (a *App) Key(ctx context.Context, name, purpose string) (secret.Key, error)
 func (a *App) KeyVersions(ctx context.Context, name string) (current, newest uint64, err error) {
 	err = a.keys.withRecord(ctx, keyPrefix+name, "", func(n *workloadkeys.Name, w *workloadkeys.Workload) (err error) {
 		current, err = a.keys.selectVersion(ctx, keyPrefix+name, n, w)
-		if newest = 1; n != nil {
+		newest = 1
+		if n != nil {
 			newest = n.Live().Counter
 		}
 		return err
@@ -49,37 +50,44 @@ func (a *App) KeyAt(ctx context.Context, name, purpose string, version uint64) (
 	return a.keys.getKey(ctx, keyPrefix+name, purpose, version)
 }
 
-// MoveKey declares that no data needs an earlier version of the key of a name. From then on, [App.Key] returns this version at all instances,
-// and approvers can retire the earlier ones. Call it after all data is re-encrypted and committed.
+// MoveKey declares that no data needs an earlier version of the key with this name. From then on, [App.Key] returns this version on all
+// instances, and approvers can retire the earlier ones. Call it after all data is re-encrypted and committed.
 func (a *App) MoveKey(ctx context.Context, name string, version uint64) error {
 	return a.keys.withRecord(ctx, keyPrefix+name, "", func(n *workloadkeys.Name, w *workloadkeys.Workload) error {
-		err := a.keys.moveToVersion(ctx, keyPrefix+name, n, version)
-		if err == nil && n != nil {
+		if err := a.keys.moveToVersion(ctx, keyPrefix+name, n, version); err != nil {
+			return err
+		}
+		if n != nil {
 			w.Follow(n.View())
 		}
-		return err
+		return nil
 	})
 }
 
 // Names of keys. In the cluster, they have the app's name as a prefix.
 const (
-	keyPrefix      = "key/"
-	sealName       = "seal"
+	keyPrefix      = "key/"        // precedes each name of App.Key
+	sealName       = "seal"        // the key of App.Seal
 	handedSealName = "seal/handed" // the key of blobs from before a handover
 )
 
 // appKeys are the keys that the app's own code encrypts with. The methods take key names without the app's name.
 type appKeys struct {
-	app     *App
-	ofBuild buildKeys
-	history keyHistory
-	records keyMap
+	app       *App
+	buildKeys buildKeys
+	history   keyHistory
+	records   keyMap
 }
 
 func (a *App) newAppKeys() *appKeys {
 	return &appKeys{
-		app:     a,
-		ofBuild: buildKeys{app: a, keys: workloadkeys.New(a.Cluster, a.buildConstraint), file: usedKeysFile{app: a}, purposesByName: map[string][]string{}},
+		app: a,
+		buildKeys: buildKeys{
+			app:            a,
+			keys:           workloadkeys.New(a.Cluster, a.buildConstraint),
+			file:           usedKeysFile{app: a},
+			purposesByName: map[string][]string{},
+		},
 		history: keyHistory{app: a, applied: map[string]uint64{}},
 		records: keyMap{app: a},
 	}
@@ -96,11 +104,14 @@ func (k *appKeys) lookUpName(ctx context.Context, name, purpose string) (*worklo
 		return nil, nil
 	}
 	n, err := a.policyKeys.Name(ctx, a.keyName(name))
-	if err == nil {
-		err = k.history.recordApproversChange(ctx, name, n)
-	}
-	if err != nil || k.ofBuild.keepsOwnKey(name, purpose, n) {
+	if err != nil {
 		return nil, a.addAdmissionHint(ctx, a.Policy, err)
+	}
+	if err := k.history.recordApproversChange(ctx, name, n); err != nil {
+		return nil, a.addAdmissionHint(ctx, a.Policy, err)
+	}
+	if k.buildKeys.keepsOwnKey(name, purpose, n) {
+		return nil, nil
 	}
 	return n, nil
 }
@@ -109,26 +120,12 @@ func (k *appKeys) lookUpName(ctx context.Context, name, purpose string) (*worklo
 func (k *appKeys) getKey(ctx context.Context, name, purpose string, version uint64) (secret.Key, error) {
 	return awaitEnabled(ctx, k.app, func() (key secret.Key, _ error) {
 		err := k.withRecord(ctx, name, purpose, func(n *workloadkeys.Name, w *workloadkeys.Workload) (err error) {
-			if key.Destroy(); n == nil {
-				key, err = k.ofBuild.getKey(ctx, name, purpose, max(version, 1))
-				return err
+			key.Destroy() // withRecord may call this function again
+			if n == nil {
+				key, err = k.buildKeys.getKey(ctx, name, purpose, max(version, 1))
+			} else {
+				key, err = k.getPolicyKey(ctx, name, purpose, version, n, w)
 			}
-			current, err := k.selectVersion(ctx, name, n, w)
-			// A caller that names the version needs no decision. It can so re-encrypt its data, and end a conflict with MoveKey.
-			if err != nil && (version == 0 || (!errors.Is(err, workloadkeys.ErrConflict) && !errors.Is(err, workloadkeys.ErrAmbiguous))) {
-				return err
-			}
-			if version == 0 {
-				k.history.gaveKey.Store(true)
-			}
-			v := inFirstGeneration(cmp.Or(version, current))
-			// The name's hold protects only its current version and later ones. So an earlier version needs a hold of its own.
-			if v.Counter > n.Live().Retired && (err != nil || (v.Counter < current && !n.MovedPast(v))) {
-				if err := n.Need(ctx, v); err != nil {
-					return err
-				}
-			}
-			key, err = w.Key(ctx, n, purpose, v)
 			return err
 		})
 		if err != nil {
@@ -139,6 +136,32 @@ func (k *appKeys) getKey(ctx context.Context, name, purpose string, version uint
 	})
 }
 
+// getPolicyKey is the part of getKey for a key that belongs to the policy.
+func (k *appKeys) getPolicyKey(
+	ctx context.Context, name, purpose string, version uint64, n *workloadkeys.Name, w *workloadkeys.Workload,
+) (secret.Key, error) {
+	current, err := k.selectVersion(ctx, name, n, w)
+	// A caller that names the version gets it even while the current version is undecided. That lets the caller re-encrypt its data,
+	// and end the conflict with MoveKey.
+	undecided := errors.Is(err, workloadkeys.ErrConflict) || errors.Is(err, workloadkeys.ErrAmbiguous)
+	if err != nil && (version == 0 || !undecided) {
+		return secret.Key{}, err
+	}
+	if version == 0 {
+		k.history.returnedKey.Store(true)
+	}
+
+	// The name's hold protects only its current version and later ones. So an earlier version needs a hold of its own.
+	v := inFirstGeneration(cmp.Or(version, current))
+	needsOwnHold := undecided || (v.Counter < current && !n.MovedPast(v))
+	if needsOwnHold && v.Counter > n.Live().Retired {
+		if err := n.Need(ctx, v); err != nil {
+			return secret.Key{}, err
+		}
+	}
+	return w.Key(ctx, n, purpose, v)
+}
+
 func inFirstGeneration(counter uint64) api.Version {
 	return api.Version{Generation: api.FirstGeneration, Counter: counter}
 }
@@ -147,14 +170,18 @@ func inFirstGeneration(counter uint64) api.Version {
 func checkVersion(n *workloadkeys.Name, version uint64) error {
 	oldest, newest := uint64(1), uint64(1)
 	if n != nil {
-		oldest, newest = n.Live().Retired+1, n.Live().Counter
+		oldest = n.Live().Retired + 1
+		newest = n.Live().Counter
 	}
-	if (version < oldest || version > newest) && (n == nil || version != 1 || !n.HandedOver()) {
+	isLive := oldest <= version && version <= newest
+	isHandedOverKey := version == 1 && n != nil && n.HandedOver()
+	if !isLive && !isHandedOverKey {
 		return fmt.Errorf("%w: the available key versions are %d to %d, not %d", ErrConfig, oldest, newest, version)
 	}
 	return nil
 }
 
+// moveToVersion moves a name to a version, after recording the move in the key history. A nil name has nothing to move.
 func (k *appKeys) moveToVersion(ctx context.Context, name string, n *workloadkeys.Name, version uint64) error {
 	if err := checkVersion(n, version); err != nil || n == nil {
 		return err
@@ -177,8 +204,8 @@ func (k *appKeys) listHolds(ctx context.Context) (held []api.PolicyHolder, err e
 	return held, err
 }
 
-// versionsForBackup returns the oldest version that any name has, or nil if the cluster cannot list the names. Call it before the copy,
-// because names can move to later versions meanwhile.
+// versionsForBackup returns the oldest version that any name needs. It returns nil if the keys were never rotated, or if the cluster cannot
+// list the names. Call it before copying the maps, because names can move to later versions during the copy.
 func (k *appKeys) versionsForBackup(ctx context.Context) (*backup.AppKeys, error) {
 	live := k.app.policyKeys.Live()
 	if live.Newest == 1 {
@@ -188,22 +215,27 @@ func (k *appKeys) versionsForBackup(ctx context.Context) (*backup.AppKeys, error
 	if errors.Is(err, workloadkeys.ErrNoHolds) {
 		return nil, nil
 	}
-	if err == nil {
-		err = k.history.recordApproversChanges(ctx, held)
+	if err != nil {
+		return nil, err
 	}
-	var numbered []api.PolicyHolder // see KeyAt
-	if err == nil {
-		numbered, err = k.app.policyKeys.List(ctx, api.HolderNamed, k.app.keyName(keyPrefix))
+	if err := k.history.recordApproversChanges(ctx, held); err != nil {
+		return nil, err
 	}
+	numbered, err := k.app.policyKeys.List(ctx, api.HolderNamed, k.app.keyName(keyPrefix)) // the holds that KeyAt has made
+	if err != nil {
+		return nil, err
+	}
+
 	needs := &backup.AppKeys{Oldest: live.Newest}
 	for _, h := range append(held, numbered...) {
-		if h.Counter >= live.Oldest { // skip the holds on retired versions
-			needs.Oldest = min(needs.Oldest, h.Counter)
+		if h.Counter < live.Oldest {
+			continue // the version is already retired
+		}
+		needs.Oldest = min(needs.Oldest, h.Counter)
+		if h.HandedOver {
 			// The name may move to a later version. Retiring the oldest live version then also retires the handed-over key.
-			if h.HandedOver {
-				needs.Oldest = live.Oldest
-			}
+			needs.Oldest = live.Oldest
 		}
 	}
-	return needs, err
+	return needs, nil
 }

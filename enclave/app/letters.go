@@ -15,10 +15,11 @@ import (
 	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 )
 
-// letterKey is one version of the key that decrypts letters. Nothing in the store depends on it, so it needs no hold.
+// letterKey is one version of the key that decrypts letters, which are the encrypted messages of clients. No stored data depends on this
+// key, so it needs no hold against retirement.
 type letterKey struct {
 	identity    *mail.Identity
-	attestation http.Handler
+	attestation http.Handler // serves the attestation of this version's public key
 }
 
 // letterKeys are the live versions of that key.
@@ -38,9 +39,19 @@ func (a *App) openMailbox(ctx context.Context, mux *http.ServeMux) error {
 		return fmt.Errorf("app: getting the mail key: %w", a.addAdmissionHint(ctx, a.Policy, err))
 	}
 	keys := letterKeys{ring}
-	if a.Box, err = mailbox.New(mailbox.Config{Versions: keys.listIdentities, Store: store, Topics: a.durableTopics(), Beside: a.maps.countChangesOutsideLetter, Padding: a.cfg.Padding, Logger: a.Log}); err != nil {
+
+	a.Box, err = mailbox.New(mailbox.Config{
+		Versions: keys.listIdentities,
+		Store:    store,
+		Topics:   a.durableTopics(),
+		Beside:   a.maps.countChangesOutsideLetter,
+		Padding:  a.cfg.Padding,
+		Logger:   a.Log,
+	})
+	if err != nil {
 		return err
 	}
+
 	host, err := webhost.New(webhost.Config{Mailbox: a.Box, Origins: a.cfg.Origins, Ready: a.Ready})
 	if err != nil {
 		return err
@@ -57,12 +68,17 @@ func (a *App) openMailbox(ctx context.Context, mux *http.ServeMux) error {
 }
 
 func (a *App) newLetterKey(_ context.Context, _ uint64, key secret.Key) (k letterKey, err error) {
-	if k.identity, err = mail.NewIdentity(key); err != nil {
+	k.identity, err = mail.NewIdentity(key)
+	if err != nil {
 		return k, err
 	}
-	to := k.identity.Recipient()
+	recipient := k.identity.Recipient()
 	source, err := attested.NewSource(attested.Config{
-		Quote: a.TEE.Quote, Collateral: a.place.Collateral, KeyType: to.Suite().String(), PublicKey: to.Bytes(), Clock: a.place.Clock,
+		Quote:      a.TEE.Quote,
+		Collateral: a.place.Collateral,
+		KeyType:    recipient.Suite().String(),
+		PublicKey:  recipient.Bytes(),
+		Clock:      a.place.Clock,
 	})
 	if err != nil {
 		return k, err
@@ -89,16 +105,16 @@ const letterKeyTimeout = 10 * time.Second
 
 // letterKeyFollower returns a callback for workloadkeys.Watch. The callback updates the letter keys after a rotation.
 func (a *App) letterKeyFollower(ctx context.Context) func(workloadkeys.Span) {
-	var failed workloadkeys.Span // one warning for each change
+	var lastWarned workloadkeys.Span // limits the warnings to one for each change of the versions
 	return func(live workloadkeys.Span) {
 		keys := a.letterKeys.Load()
 		if keys == nil {
 			return
 		}
-		limited, cancel := context.WithTimeout(ctx, letterKeyTimeout)
+		followCtx, cancel := context.WithTimeout(ctx, letterKeyTimeout)
 		defer cancel()
-		if err := keys.Follow(limited); err != nil && ctx.Err() == nil && live != failed {
-			failed = live
+		if err := keys.Follow(followCtx); err != nil && ctx.Err() == nil && live != lastWarned {
+			lastWarned = live
 			a.Log.Warn("the mail key could not be updated after a rotation; retrying", "error", err)
 		}
 	}

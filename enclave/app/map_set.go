@@ -1,7 +1,6 @@
 package app
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -25,7 +24,7 @@ type mapSet struct {
 	// acceptanceLock is held while an acceptance is applied, which concerns all maps. See lockAcceptances.
 	acceptanceLock chan struct{}
 
-	mu         sync.Mutex        // guards the rest
+	mu         sync.Mutex        // guards the following fields
 	stores     map[string]*store // by name; nil once the app has ended
 	usesFiles  bool              // App.Files was called, which forbids a store migration
 	table      persist.Table     // nil while the maps are in files
@@ -33,7 +32,7 @@ type mapSet struct {
 	closeTable func()            // nil unless this package has connected to the database
 }
 
-// A store is an open map, and the file system in it.
+// A store is one map of the app, together with the file system in it. Both are opened on first use.
 type store struct {
 	// openLock is held while the map or the file system is opened. Opening asks the cluster, so each store has its own lock.
 	openLock     chan struct{}
@@ -46,14 +45,17 @@ type store struct {
 
 // getMap implements App.Map.
 func (ms *mapSet) getMap(ctx context.Context, name string) (*persist.Map, error) {
-	s, done, err := ms.lockStore(ctx, name)
+	s, unlock, err := ms.lockStore(ctx, name)
 	if err != nil {
 		return nil, err
 	}
-	defer done()
+	defer unlock()
 	m, err := awaitEnabled(ctx, ms.app, func() (*persist.Map, error) { return ms.openOnce(ctx, s, name) })
-	if err != nil || !ms.updateUnlessClosed(func() { s.givenToApp = true }) {
-		return nil, cmp.Or(err, persist.ErrClosed)
+	if err != nil {
+		return nil, err
+	}
+	if !ms.updateUnlessClosed(func() { s.givenToApp = true }) {
+		return nil, persist.ErrClosed
 	}
 	return m, nil
 }
@@ -61,56 +63,59 @@ func (ms *mapSet) getMap(ctx context.Context, name string) (*persist.Map, error)
 // filesPrefix is the prefix of the map keys under which files are stored.
 const filesPrefix = "files/"
 
-// ledgerOf returns the place in the app's own map that records which letter has changed the file system with this name.
+// ledgerOf returns the entry in the app's own map that records which letter has changed the file system with this name.
 func (ms *mapSet) ledgerOf(name string) files.Ledger {
 	if name == "" {
 		return files.Ledger{} // these files are in the app's own map already
 	}
-	return files.Ledger{Key: []byte("mailbox/files/" + name), Map: func(ctx context.Context) (*persist.Map, error) {
-		ms.mu.Lock()
-		own := ms.stores[""]
-		ms.mu.Unlock()
-		if own != nil {
-			if m, _ := ms.openedParts(own); m != nil {
-				// Do not take openLock. Another goroutine may hold that lock while it opens the files and waits for a letter.
-				return m, nil
-			}
+	getOwnMap := func(ctx context.Context) (*persist.Map, error) {
+		// If the map is open, do not take its openLock. Another goroutine may hold that lock while it opens the files and waits for
+		// a letter.
+		if m, _ := ms.ownMapParts(); m != nil {
+			return m, nil
 		}
 		return ms.getMap(ctx, "")
-	}}
+	}
+	return files.Ledger{Key: []byte("mailbox/files/" + name), Map: getOwnMap}
 }
 
 // getFileSystem implements App.Files.
 func (ms *mapSet) getFileSystem(ctx context.Context, name string) (*files.FS, error) {
-	s, done, err := ms.lockStore(ctx, name)
+	s, unlock, err := ms.lockStore(ctx, name)
 	if err != nil {
 		return nil, err
 	}
-	defer done()
-	shared := false
-	if ms.updateUnlessClosed(func() { shared = ms.table != nil; ms.usesFiles = !shared }); shared {
+	defer unlock()
+
+	inDatabase := false
+	ms.updateUnlessClosed(func() {
+		inDatabase = ms.table != nil
+		ms.usesFiles = !inDatabase
+	})
+	if inDatabase {
 		return nil, errFilesInDatabase
 	}
+
 	m, err := awaitEnabled(ctx, ms.app, func() (*persist.Map, error) { return ms.openOnce(ctx, s, name) })
 	if err != nil {
 		return nil, err
 	}
-	if _, disk := ms.openedParts(s); disk != nil {
-		return disk, nil
+	if _, fsys := ms.openedParts(s); fsys != nil {
+		return fsys, nil
 	}
-	disk, err := files.Open(ctx, m, files.Options{Prefix: []byte(filesPrefix), Ledger: ms.ledgerOf(name)})
+	fsys, err := files.Open(ctx, m, files.Options{Prefix: []byte(filesPrefix), Ledger: ms.ledgerOf(name)})
 	if err != nil {
 		return nil, err
 	}
-	if !ms.updateUnlessClosed(func() { s.fileSystem = disk }) {
-		return nil, errors.Join(persist.ErrClosed, disk.Close())
+	if !ms.updateUnlessClosed(func() { s.fileSystem = fsys }) {
+		return nil, errors.Join(persist.ErrClosed, fsys.Close())
 	}
-	return disk, nil
+	return fsys, nil
 }
 
-// getStore returns the store of a name, which may be closed.
+// getStore returns the store of a map name, and adds it to the set if necessary. It does not open the map.
 func (ms *mapSet) getStore(name string) (*store, error) {
-	if (name != "" && !validName(name)) || strings.HasSuffix(name, ms.app.storeNames.spareSuffix()) {
+	if (name != "" && !validName(name)) || strings.HasSuffix(name, ms.app.storeNames.fallbackSuffix()) {
 		return nil, fmt.Errorf("%w: a map name must have 1 to 64 characters from a-z, 0-9, - and _, not %.80q", ErrConfig, name)
 	}
 	ms.mu.Lock()
@@ -119,13 +124,17 @@ func (ms *mapSet) getStore(name string) (*store, error) {
 		return nil, persist.ErrClosed
 	}
 	if ms.stores[name] == nil {
-		ms.stores[name] = &store{openLock: make(chan struct{}, 1), opened: make(chan struct{}), offeredStats: make(chan persist.Stats)}
+		ms.stores[name] = &store{
+			openLock:     make(chan struct{}, 1),
+			opened:       make(chan struct{}),
+			offeredStats: make(chan persist.Stats),
+		}
 	}
 	return ms.stores[name], nil
 }
 
-// lockStore returns the store of a name, with its openLock held. The caller calls done to release the lock.
-func (ms *mapSet) lockStore(ctx context.Context, name string) (s *store, done func(), err error) {
+// lockStore returns the store of a map name, with its openLock held. The caller calls unlock to release the lock.
+func (ms *mapSet) lockStore(ctx context.Context, name string) (s *store, unlock func(), err error) {
 	s, err = ms.getStore(name)
 	if err != nil {
 		return nil, nil, err
@@ -154,20 +163,32 @@ func (ms *mapSet) openOnce(ctx context.Context, s *store, name string) (*persist
 	return m, nil
 }
 
+// openedParts returns the map and the file system of a store. Each is nil until it is open.
 func (ms *mapSet) openedParts(s *store) (*persist.Map, *files.FS) {
 	ms.mu.Lock()
 	defer ms.mu.Unlock()
 	return s.openMap, s.fileSystem
 }
 
-// updateUnlessClosed calls note with mu held, and returns true. If the app has ended, it only returns false.
-func (ms *mapSet) updateUnlessClosed(note func()) bool {
+// ownMapParts is openedParts for the app's own map, which has the empty name.
+func (ms *mapSet) ownMapParts() (*persist.Map, *files.FS) {
+	ms.mu.Lock()
+	own := ms.stores[""]
+	ms.mu.Unlock()
+	if own == nil {
+		return nil, nil
+	}
+	return ms.openedParts(own)
+}
+
+// updateUnlessClosed calls update with mu held, and returns true. If the app has ended, it only returns false.
+func (ms *mapSet) updateUnlessClosed(update func()) bool {
 	ms.mu.Lock()
 	defer ms.mu.Unlock()
 	if ms.stores == nil {
 		return false
 	}
-	note()
+	update()
 	return true
 }
 
@@ -175,10 +196,10 @@ func (ms *mapSet) updateUnlessClosed(note func()) bool {
 // updateUnlessClosed.
 func (ms *mapSet) closeStores() (errs []error) {
 	ms.mu.Lock()
-	stores := ms.stores
+	all := ms.stores
 	ms.stores = nil
 	ms.mu.Unlock()
-	for _, s := range stores {
+	for _, s := range all {
 		if s.fileSystem != nil {
 			errs = append(errs, s.fileSystem.Close())
 		}
@@ -192,7 +213,8 @@ func (ms *mapSet) closeStores() (errs []error) {
 	return errs
 }
 
-func (ms *mapSet) openMap(ctx context.Context, name string) (m *persist.Map, err error) {
+// openMap opens or creates a map, and prepares it for the app's use. The caller holds the store's openLock.
+func (ms *mapSet) openMap(ctx context.Context, name string) (*persist.Map, error) {
 	a := ms.app
 	if err := a.storeNames.chooseStoreName(ctx, name); err != nil {
 		return nil, fmt.Errorf("app: looking for map %q: %w", name, err)
@@ -201,34 +223,32 @@ func (ms *mapSet) openMap(ctx context.Context, name string) (m *persist.Map, err
 	if err != nil {
 		return nil, err
 	}
-	a.recordFirstMap(ctx)
-	where := a.dataDir
-	if full, err := filepath.Abs(where); err == nil {
-		where = full
-	}
+
+	a.holdBeforeFirstMap(ctx)
 	// Hand the map over before opening it. Otherwise a map that still belongs to this build would request the policy's disabled keys.
 	if a.cfg.Policy == "" && a.policyKeys.Live().Disabled > 0 {
 		_ = a.handOverMap(ctx, name, nil) // opening the map reports any failure
 	}
+
+	location := a.dataDir // for error messages
+	if abs, err := filepath.Abs(location); err == nil {
+		location = abs
+	}
 	if ms.database() != nil {
-		where, o = "the database", ms.withDatabase(o)
-		err = a.migration.migrateClosedMap(ctx, name)
+		location = "the database"
+		o = ms.withDatabase(o)
 	}
-	if err == nil {
-		m, err = ms.openOrHandOver(ctx, name, o)
+	m, err := ms.openOrHandOver(ctx, name, o)
+	a.keys.history.recordOpenResult(name, err)
+	if err != nil {
+		return nil, ms.explainOpenError(ctx, name, location, err)
 	}
-	switch a.keys.history.noteOpening(name, err); {
-	case errors.Is(err, persist.ErrRetired):
-		return nil, fmt.Errorf("app: map %q in %s uses a retired key version, or belongs to another app: restore a newer copy: %w", name, where, err)
-	case errors.Is(err, persist.ErrWrongKey) && !errors.Is(err, persist.ErrLostRotation):
-		return nil, fmt.Errorf("app: map %q in %s belongs to another build, policy, app or cluster. If the build that wrote it has neither Config.Policy nor SealToSigner, start that build: its log explains how to hand the data over to a policy. If a recovery has lost a rotation, run 'claviger repair': %w", name, where, err)
-	case err != nil:
-		return nil, fmt.Errorf("app: map %q in %s: %w", name, where, a.addAdmissionHint(ctx, a.Policy, err))
-	}
+
 	if err := a.keys.history.applyAcceptance(ctx, name, m); err != nil {
-		return nil, errors.Join(fmt.Errorf("app: map %q in %s: resetting key versions to those of the accepted data: %w", name, where, err), m.Close())
+		err = fmt.Errorf("app: map %q in %s: resetting key versions to those of the accepted data: %w", name, location, err)
+		return nil, errors.Join(err, m.Close())
 	}
-	if err := a.keys.records.flush(ctx); err != nil {
+	if err := a.keys.records.flushInMemory(ctx); err != nil {
 		return nil, errors.Join(err, m.Close())
 	}
 	a.storeNames.writeOwnerNote(ctx, name, m.Shared())
@@ -238,28 +258,56 @@ func (ms *mapSet) openMap(ctx context.Context, name string) (m *persist.Map, err
 	return m, nil
 }
 
-// openOrHandOver opens a map. A map that belongs to this build alone is first handed over to the policy, through files.
+// explainOpenError adds the map's name and location, and a remedy if there is one, to the error from opening a map.
+func (ms *mapSet) explainOpenError(ctx context.Context, name, location string, err error) error {
+	switch {
+	case errors.Is(err, persist.ErrRetired):
+		return fmt.Errorf("app: map %q in %s uses a retired key version, or belongs to another app: restore a newer copy: %w", name, location, err)
+	case errors.Is(err, persist.ErrWrongKey) && !errors.Is(err, persist.ErrLostRotation):
+		return fmt.Errorf(
+			"app: map %q in %s belongs to another build, policy, app or cluster. If the build that wrote it has neither Config.Policy nor SealToSigner, start that build: its log explains how to hand the data over to a policy. If a recovery has lost a rotation, run 'claviger repair': %w",
+			name, location, err)
+	default:
+		return fmt.Errorf("app: map %q in %s: %w", name, location, ms.app.addAdmissionHint(ctx, ms.app.Policy, err))
+	}
+}
+
+// openOrHandOver opens or creates a map. A map that belongs to this build alone is first handed over to the policy. If o names a
+// database, a map that is still in files is first migrated there.
 func (ms *mapSet) openOrHandOver(ctx context.Context, name string, o persist.Options) (*persist.Map, error) {
-	m, err := ms.openOrCreate(ctx, o)
-	if !errors.Is(err, persist.ErrWrongKey) {
-		return m, err
+	a := ms.app
+	if o.Table != nil {
+		if err := a.migration.migrateClosedMap(ctx, name); err != nil {
+			return nil, err
+		}
 	}
-	if err = ms.app.handOverMap(ctx, name, err); err == nil && o.Table != nil {
-		err = ms.app.migration.migrateClosedMap(ctx, name)
+	m, openErr := ms.openOrCreate(ctx, o)
+	if !errors.Is(openErr, persist.ErrWrongKey) {
+		return m, openErr
 	}
-	if err != nil {
+
+	if err := a.handOverMap(ctx, name, openErr); err != nil {
 		return nil, err
+	}
+	if o.Table != nil { // a handover leaves its copy in files
+		if err := a.migration.migrateClosedMap(ctx, name); err != nil {
+			return nil, err
+		}
 	}
 	return persist.Open(ctx, o)
 }
 
-// fileOptions returns the options of a map in files. The parameter keys determines the constraint of the map's key and register.
-func (ms *mapSet) fileOptions(name string, keys *workloadkeys.Keys) (o persist.Options, err error) {
+// fileOptions returns the options of a map in files. The argument keys determines the constraint of the map's key and register.
+func (ms *mapSet) fileOptions(name string, keys *workloadkeys.Keys) (persist.Options, error) {
 	a := ms.app
-	o = persist.Options{
-		Files: persist.Dir(a.dataDir), Name: a.storeNames.storeOf(name), Keys: stores.Keys{Source: keys, Name: a.storeNames.registerOfMap(name)},
-		Cache: ms.cache, Group: &ms.backupGroup, NoFreshnessUnsafe: a.cfg.NoFreshnessUnsafe,
-		Stopped: func(reason error) { a.end(&mapStoppedError{name, reason}) },
+	o := persist.Options{
+		Files:             persist.Dir(a.dataDir),
+		Name:              a.storeNames.storeOf(name),
+		Keys:              stores.Keys{Source: keys, Name: a.storeNames.registerOfMap(name)},
+		Cache:             ms.cache,
+		Group:             &ms.backupGroup,
+		NoFreshnessUnsafe: a.cfg.NoFreshnessUnsafe,
+		Stopped:           func(reason error) { a.end(&mapStoppedError{name, reason}) },
 	}
 	if o.NoFreshnessUnsafe {
 		return o, nil
@@ -271,31 +319,35 @@ func (ms *mapSet) fileOptions(name string, keys *workloadkeys.Keys) (o persist.O
 
 // openAndMigrate opens a map if it is closed, and migrates it if the app has a database. It does not set givenToApp.
 func (ms *mapSet) openAndMigrate(ctx context.Context, name string) (*persist.Map, error) {
-	s, done, err := ms.lockStore(ctx, name)
+	s, unlock, err := ms.lockStore(ctx, name)
 	if err != nil {
 		return nil, err
 	}
-	defer done()
+	defer unlock()
 	m, err := ms.openOnce(ctx, s, name)
-	if err == nil && !m.Shared() && ms.database() != nil {
-		err = ms.app.migration.migrateOpenMap(ctx, name, m)
+	if err != nil {
+		return nil, err
 	}
-	return m, err
+	if !m.Shared() && ms.database() != nil {
+		return m, ms.app.migration.migrateOpenMap(ctx, name, m)
+	}
+	return m, nil
 }
 
 // listOpenStores returns the store names of the open maps, sorted.
-func (ms *mapSet) listOpenStores() (stored []string) {
+func (ms *mapSet) listOpenStores() (names []string) {
 	ms.mu.Lock()
 	defer ms.mu.Unlock()
 	for name, s := range ms.stores {
 		if s.openMap != nil {
-			stored = append(stored, ms.app.storeNames.storeOf(name))
+			names = append(names, ms.app.storeNames.storeOf(name))
 		}
 	}
-	slices.Sort(stored)
-	return stored
+	slices.Sort(names)
+	return names
 }
 
+// openOrCreate is persist.OpenOrCreate, with advice in the error for a map whose data is missing or outdated.
 func (ms *mapSet) openOrCreate(ctx context.Context, o persist.Options) (*persist.Map, error) {
 	m, err := persist.OpenOrCreate(ctx, o)
 	if stores.IsNewer(err) {
@@ -307,34 +359,45 @@ func (ms *mapSet) openOrCreate(ctx context.Context, o persist.Options) (*persist
 	return m, err
 }
 
-// explainLostMap returns the error for a map whose register was used, but whose data is missing or old. The error tells people to restore the
-// data, or to start without data. For the second choice, people must accept a state, as they do for a backup. So if the data is missing,
-// explainLostMap creates an empty map without updating the register. Nothing is written to that map until people have accepted it.
-func (ms *mapSet) explainLostMap(ctx context.Context, o persist.Options, err error) error {
-	if there, xerr := storeExists(ctx, o); xerr != nil {
-		return errors.Join(err, xerr)
-	} else if there && o.Table != nil {
-		return fmt.Errorf("if another instance is migrating it into the database, wait until it finishes, or restart that instance; otherwise: %w", err)
-	} else if there {
-		return fmt.Errorf("if the newest data is in another directory, set CLAVIGER_DATA to it; otherwise: %w", err)
+// explainLostMap extends openErr, the error for a map whose register was used, but whose data is missing or outdated. The result tells
+// people to restore the data, or to start without data. For the second choice, people must accept a state, as they do for a backup. So if
+// the data is missing, explainLostMap creates an empty map without updating the register. Nothing is written to that map until people
+// have accepted it.
+func (ms *mapSet) explainLostMap(ctx context.Context, o persist.Options, openErr error) error {
+	exists, err := storeExists(ctx, o)
+	switch {
+	case err != nil:
+		return errors.Join(openErr, err)
+	case exists && o.Table != nil:
+		return fmt.Errorf("if another instance is migrating it into the database, wait until it finishes, or restart that instance; otherwise: %w", openErr)
+	case exists:
+		return fmt.Errorf("if the newest data is in another directory, set CLAVIGER_DATA to it; otherwise: %w", openErr)
 	}
-	empty := o
-	empty.Register, empty.NoFreshnessUnsafe = nil, true
-	m, cerr := persist.Create(ctx, empty)
-	if cerr == nil {
-		cerr = m.Close()
+
+	if err := createUnregistered(ctx, o); err != nil {
+		return errors.Join(openErr, err)
 	}
-	if cerr != nil {
-		return errors.Join(err, cerr)
-	}
-	if m, err = persist.Open(ctx, o); err == nil { // impossible, because the register holds another state
+	// Open the empty map to get the error that says how to accept it.
+	m, err := persist.Open(ctx, o)
+	if err == nil { // impossible, because the register holds another state
 		return errors.Join(persist.ErrRolledBack, m.Close())
 	}
-	missing := "its files are missing: if they are in another directory, set CLAVIGER_DATA to it. Otherwise stop the app, and restore the newest copy"
+	advice := "its files are missing: if they are in another directory, set CLAVIGER_DATA to it. Otherwise stop the app, and restore the newest copy"
 	if o.Table != nil {
-		missing = "it is not in the database. If another instance has it in files, start that instance first so that it migrates them. Otherwise restore the newest copy of the database"
+		advice = "it is not in the database. If another instance has it in files, start that instance first so that it migrates them. Otherwise restore the newest copy of the database"
 	}
-	return fmt.Errorf("%s. If no copy exists, the app can start over with the empty map that it has created: %w", missing, err)
+	return fmt.Errorf("%s. If no copy exists, the app can start over with the empty map that it has created: %w", advice, err)
+}
+
+// createUnregistered creates an empty map without writing its register, and closes it.
+func createUnregistered(ctx context.Context, o persist.Options) error {
+	o.Register = nil
+	o.NoFreshnessUnsafe = true
+	m, err := persist.Create(ctx, o)
+	if err != nil {
+		return err
+	}
+	return m.Close()
 }
 
 func storeExists(ctx context.Context, o persist.Options) (bool, error) {
@@ -353,7 +416,11 @@ func (ms *mapSet) countChangesOutsideLetter() (n uint64) {
 		if s.fileSystem != nil {
 			n += s.fileSystem.Changes()
 		}
-		if name == "" || s.openMap == nil || (s.fileSystem != nil && !s.givenToApp) { // the file system's own commits do not count as changes
+		if name == "" || s.openMap == nil {
+			continue // the app's own map is part of the letter's transaction
+		}
+		if s.fileSystem != nil && !s.givenToApp {
+			// Only the file system writes to this map, and its own commits do not count as changes.
 			continue
 		}
 		n += s.openMap.Commits()
@@ -362,18 +429,18 @@ func (ms *mapSet) countChangesOutsideLetter() (n uint64) {
 }
 
 // syncFiles makes files durable. During a letter's transaction it skips the files in the app's own map, because that map is busy.
-func (ms *mapSet) syncFiles(within bool) error {
-	var disks []*files.FS
+func (ms *mapSet) syncFiles(inLetterTx bool) error {
+	var fileSystems []*files.FS
 	ms.mu.Lock()
 	for name, s := range ms.stores {
-		if s.fileSystem != nil && (name != "" || !within) {
-			disks = append(disks, s.fileSystem)
+		if s.fileSystem != nil && (name != "" || !inLetterTx) {
+			fileSystems = append(fileSystems, s.fileSystem)
 		}
 	}
 	ms.mu.Unlock()
 	var errs []error
-	for _, disk := range disks {
-		errs = append(errs, disk.Sync())
+	for _, fsys := range fileSystems {
+		errs = append(errs, fsys.Sync())
 	}
 	return errors.Join(errs...)
 }
@@ -381,14 +448,8 @@ func (ms *mapSet) syncFiles(within bool) error {
 // announceLetterTx tells the file system in the app's own map that a letter's transaction is running. If a handler syncs these files without
 // files.FS.In, it then gets an error after a while. Otherwise the handler would deadlock.
 func (ms *mapSet) announceLetterTx(tx *Tx) {
-	ms.mu.Lock()
-	own := ms.stores[""]
-	ms.mu.Unlock()
-	if own == nil {
-		return
-	}
-	if _, disk := ms.openedParts(own); disk != nil {
-		_, _ = disk.In(tx) // a handler that uses the files sees the error
+	if _, fsys := ms.ownMapParts(); fsys != nil {
+		_, _ = fsys.In(tx) // a handler that uses the files sees the error
 	}
 }
 
@@ -399,44 +460,52 @@ func (ms *mapSet) isInUse() bool {
 	return ms.table != nil || len(ms.stores) > 0
 }
 
-var errNoList = errors.New("app: Config.Table cannot list its stores, because it does not implement persist.Snapshotter")
+var errCannotList = errors.New("app: Config.Table cannot list its stores, because it does not implement persist.Snapshotter")
 
 // listAllStores returns the stores that may belong to the app. It includes the open stores, the stores in the data directory, and the stores
-// in the database.
+// in the database. Together with an error, it returns the stores that it has found.
 func (ms *mapSet) listAllStores(ctx context.Context) ([]string, error) {
-	names, err := stores.InDirectory(ms.app.dataDir)
-	if table, ok := ms.database().(persist.Snapshotter); ok && err == nil {
-		var shared []string
-		shared, err = stores.InTable(ctx, table, ms.app.cfg.Name)
-		names = append(names, shared...)
-	} else if err == nil && ms.database() != nil {
-		err = errNoList
-	}
+	names, err := ms.listSavedStores(ctx)
 	found := map[string]bool{}
-	for _, stored := range append(names, ms.listOpenStores()...) {
-		if _, ok := ms.app.storeNames.mapOfStore(stored); ok {
-			found[stored] = true
+	for _, storeName := range append(names, ms.listOpenStores()...) {
+		if _, ok := ms.app.storeNames.mapOfStore(storeName); ok {
+			found[storeName] = true
 		}
 	}
 	return slices.Sorted(maps.Keys(found)), err
 }
 
-// rekeyStore moves one map to the newest key version.
-func (ms *mapSet) rekeyStore(ctx context.Context, stored string) error {
-	if records := &ms.app.keys.records; stored == records.storeName() {
-		m, err := records.open(ctx, false)
+// listSavedStores returns the stores in the data directory, and the stores in the database whose names begin with the app's name.
+func (ms *mapSet) listSavedStores(ctx context.Context) ([]string, error) {
+	inFiles, err := stores.InDirectory(ms.app.dataDir)
+	database := ms.database()
+	if err != nil || database == nil {
+		return inFiles, err
+	}
+	table, ok := database.(persist.Snapshotter)
+	if !ok {
+		return inFiles, errCannotList
+	}
+	inDatabase, err := stores.InTable(ctx, table, ms.app.cfg.Name)
+	return append(inFiles, inDatabase...), err
+}
+
+// rekeyStore re-encrypts one store with the newest key version. It skips the stores of other apps.
+func (ms *mapSet) rekeyStore(ctx context.Context, storeName string) error {
+	if records := &ms.app.keys.records; storeName == records.storeName() {
+		m, err := records.openIfNeeded(ctx, false)
 		if m == nil {
 			return err
 		}
 		return m.Rekey(ctx)
 	}
-	if ms.app.storeNames.isForeignStore(ctx, stored) {
+	if ms.app.storeNames.isForeignStore(ctx, storeName) {
 		return nil
 	}
-	name, _ := ms.app.storeNames.mapOfStore(stored)
+	name, _ := ms.app.storeNames.mapOfStore(storeName)
 	m, err := ms.openAndMigrate(ctx, name)
-	if ms.app.cfg.NoFreshnessUnsafe && errors.Is(err, persist.ErrWrongKey) { // without registers, only this error shows that the map belongs to another app
-		return nil
+	if ms.app.cfg.NoFreshnessUnsafe && errors.Is(err, persist.ErrWrongKey) {
+		return nil // without registers, only this error shows that the map belongs to another app
 	}
 	if err != nil {
 		return err

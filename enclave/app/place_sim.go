@@ -14,7 +14,9 @@ import (
 func openSimulatedPlace(c *Config) (*platform.Place, error) {
 	image := sim.App(c.Name)
 	image.Version = cmp.Or(c.Version, image.Version)
-	image.Signer, image.ProdID, image.SVN = c.SimSigner, c.SimProduct, c.SimSVN
+	image.Signer = c.SimSigner
+	image.ProdID = c.SimProduct
+	image.SVN = c.SimSVN
 	p, err := simworld.FromEnvironment(c.Getenv, image)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrConfig, err)

@@ -14,8 +14,8 @@ import (
 )
 
 const (
-	swapTimeout = 15 * time.Second // for each retry of a swap
-	swapPause   = time.Second
+	swapTimeout    = 15 * time.Second // for each retry of a swap
+	swapRetryDelay = time.Second
 )
 
 // clusterRegister has the methods of *client.Register that a map uses.
@@ -25,23 +25,29 @@ type clusterRegister interface {
 	persist.RemovableRegister
 }
 
-// retryingRegister repeats swaps during an outage of the cluster. Without that, a map in files would stop because its new version is not
-// confirmed, and the app would end.
+// retryingRegister is a rollback register that retries swaps during an outage of the cluster. Without that, a map in files would stop because
+// its new version is not confirmed, and the app would end.
 type retryingRegister struct {
 	clusterRegister
 	app *App
 }
 
 // Swap implements persist.Register. It retries even after ctx has ended, until the cluster has decided or the app ends. The same swap is safe
-// to repeat. A map in a database does not retry, because its next transaction finds out what has happened.
+// to repeat. A map in a database does not retry, because its next transaction finds out whether the swap took effect.
 func (r retryingRegister) Swap(ctx context.Context, version uint64, digest [32]byte) error {
-	a, err := r.app, r.clusterRegister.Swap(ctx, version, digest)
-	for said := false; isOutage(err) && a.maps.database() == nil && pause.For(a.lifetime, swapPause) == nil; said = true {
-		if !said {
-			a.Log.Warn("a write is waiting for the cluster", "reason", err)
+	a := r.app
+	err := r.clusterRegister.Swap(ctx, version, digest)
+	warned := false
+	for isOutage(err) && a.maps.database() == nil {
+		if pause.For(a.lifetime, swapRetryDelay) != nil {
+			break
 		}
-		again, cancel := context.WithTimeout(a.lifetime, swapTimeout)
-		err = r.clusterRegister.Swap(again, version, digest)
+		if !warned {
+			a.Log.Warn("a write is waiting for the cluster", "reason", err)
+			warned = true
+		}
+		retryCtx, cancel := context.WithTimeout(a.lifetime, swapTimeout)
+		err = r.clusterRegister.Swap(retryCtx, version, digest)
 		cancel()
 	}
 	return err
@@ -49,7 +55,9 @@ func (r retryingRegister) Swap(ctx context.Context, version uint64, digest [32]b
 
 // isOutage reports whether an error of the cluster's client can go away without a decision by people.
 func isOutage(err error) bool {
-	return errors.Is(err, context.DeadlineExceeded) || refusal.KindOf(err) == refusal.Unproved ||
+	return errors.Is(err, context.DeadlineExceeded) ||
+		refusal.KindOf(err) == refusal.Unproved ||
 		errors.Is(err, client.ErrNode) || // if this machine's clock is wrong, all nodes look expired
-		errors.Is(err, ratls.ErrAttest) || errors.Is(err, &api.Problem{Code: api.CodeInternal})
+		errors.Is(err, ratls.ErrAttest) ||
+		errors.Is(err, &api.Problem{Code: api.CodeInternal})
 }

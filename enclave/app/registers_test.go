@@ -67,7 +67,7 @@ func TestOnlyAVerdictStopsAMap(t *testing.T) {
 			began := time.Now()
 			register.until, register.fault = began.Add(outage), c.fault
 			err = m.Update(t.Context(), func(tx *persist.Tx) error { return tx.Put([]byte("order"), []byte("1")) })
-			if want := c.stopsIn != never; stopped != want || (err != nil) != want || time.Since(began) > min(c.stopsIn, outage+swapPause) {
+			if want := c.stopsIn != never; stopped != want || (err != nil) != want || time.Since(began) > min(c.stopsIn, outage+swapRetryDelay) {
 				t.Errorf("%s: after %v, stopped: %t, error: %v", name, time.Since(began), stopped, err)
 			}
 		})

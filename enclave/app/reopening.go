@@ -8,8 +8,8 @@ import (
 	"github.com/claviger/claviger/internal/lifecycle/stores"
 )
 
-// followRecoveries opens all maps whenever a recovery of the cluster has left their registers unconfirmed, until stop is called. The first
-// check is over when it returns, because an app whose own map waits for the confirmation ends during its start.
+// followRecoveries opens all maps whenever a recovery of the cluster has left their registers unconfirmed, until stop is called. It runs the
+// first check before it returns, because the app exits during startup if its own map still waits for the confirmation.
 func (a *App) followRecoveries(ctx context.Context) (stop func(), err error) {
 	if a.cfg.NoFreshnessUnsafe {
 		return func() {}, nil
@@ -19,12 +19,15 @@ func (a *App) followRecoveries(ctx context.Context) (stop func(), err error) {
 		return nil, err
 	}
 	reopening := &stores.Reopening{
-		Keys: a.policyKeys, Unused: unused, Log: a.Log,
+		Keys:   a.policyKeys,
+		Unused: unused,
+		Log:    a.Log,
 		Holder: func() (string, error) { return a.holderName(), nil },
-		List:   a.maps.listOwnStores,
+		List:   a.maps.listKnownStores,
 		Open:   a.maps.presentReceipt,
 	}
 	reopening.Check(ctx)
+
 	ctx, cancel := context.WithCancel(ctx)
 	var running sync.WaitGroup
 	running.Go(func() { reopening.Run(ctx) })
@@ -34,22 +37,23 @@ func (a *App) followRecoveries(ctx context.Context) (stop func(), err error) {
 	}, nil
 }
 
-// listOwnStores is listAllStores for a caller that can do without the closed maps of a Table that cannot list them.
-func (ms *mapSet) listOwnStores(ctx context.Context) ([]string, error) {
+// listKnownStores is like listAllStores, but does not fail if Config.Table cannot list its stores. The closed maps in that table are then
+// missing from the result.
+func (ms *mapSet) listKnownStores(ctx context.Context) ([]string, error) {
 	all, err := ms.listAllStores(ctx)
-	if err != nil && !errors.Is(err, errNoList) {
+	if err != nil && !errors.Is(err, errCannotList) {
 		return nil, err
 	}
 	return all, nil
 }
 
 // presentReceipt opens a map, so that it brings an unconfirmed register up to date.
-func (ms *mapSet) presentReceipt(ctx context.Context, stored string) error {
+func (ms *mapSet) presentReceipt(ctx context.Context, storeName string) error {
 	names := &ms.app.storeNames
-	if names.isForeignStore(ctx, stored) || names.noteNamesOtherApp(ctx, stored) {
+	if names.isForeignStore(ctx, storeName) || names.hasOtherAppsNote(ctx, storeName) {
 		return nil
 	}
-	name, _ := names.mapOfStore(stored)
+	name, _ := names.mapOfStore(storeName)
 	m, err := ms.openAndMigrate(ctx, name)
 	if err != nil {
 		return err

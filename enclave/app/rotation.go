@@ -13,12 +13,18 @@ import (
 func (a *App) newRotation() *stores.Rotation {
 	list := func(ctx context.Context) ([]string, error) {
 		all, err := a.maps.listAllStores(ctx)
-		return a.keys.records.addTo(ctx, all), err
+		return a.keys.records.appendStoreName(ctx, all), err
 	}
-	return &stores.Rotation{Keys: a.policyKeys, List: list, Rekey: a.maps.rekeyStore, Log: a.Log, Holder: func() (string, error) { return a.holderName(), nil }}
+	return &stores.Rotation{
+		Keys:   a.policyKeys,
+		List:   list,
+		Rekey:  a.maps.rekeyStore,
+		Log:    a.Log,
+		Holder: func() (string, error) { return a.holderName(), nil },
+	}
 }
 
-// followRotations moves the maps and the letter key to the newest version of the keys, until stop is called.
+// followRotations updates the maps and the letter key to the newest key version after each rotation, until stop is called.
 func (a *App) followRotations(ctx context.Context) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	var all sync.WaitGroup
@@ -36,6 +42,7 @@ func (a *App) followRotations(ctx context.Context) (stop func()) {
 	}
 }
 
+// holderName returns the name under which the cluster records the key version that the app's stores need.
 func (a *App) holderName() string { return "app/" + a.cfg.Name }
 
 // awaitFirstMap waits until this instance sees a map. It returns false if ctx ends first. All instances of an app share one holder name.
@@ -55,20 +62,20 @@ func (a *App) awaitFirstMap(ctx context.Context) bool {
 	return true
 }
 
-// recordFirstMap records a holder in the cluster before the first map is created. Otherwise a short first run would leave a map without a
-// holder. If this fails, the rotation records the holder.
-func (a *App) recordFirstMap(ctx context.Context) {
+// holdBeforeFirstMap records a hold in the cluster before the first map is created, which protects the map's key version from retirement.
+// Otherwise a short first run would leave a map without a hold. If this fails, the rotation records the hold later.
+func (a *App) holdBeforeFirstMap(ctx context.Context) {
 	if !workloadkeys.Rotates(a.policyKeys) || len(a.maps.listOpenStores()) > 0 {
 		return
 	}
-	asking, cancel := context.WithTimeout(ctx, requestTimeout)
+	requestCtx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	holder := workloadkeys.Holder{Kind: workloadkeys.Store, Name: a.holderName()}
-	if held, err := a.policyKeys.Held(asking, holder); err != nil || held != 0 {
+	if held, err := a.policyKeys.Held(requestCtx, holder); err != nil || held != 0 {
 		return
 	}
-	if all, err := a.maps.listAllStores(asking); err == nil && len(all) == 0 {
-		_ = a.policyKeys.Hold(asking, holder, a.policyKeys.Live().Oldest)
+	if all, err := a.maps.listAllStores(requestCtx); err == nil && len(all) == 0 {
+		_ = a.policyKeys.Hold(requestCtx, holder, a.policyKeys.Live().Oldest)
 	}
 }
 

@@ -51,14 +51,17 @@ func Main(cfg Config) {
 // showRemedy prints the remedy again on a line of its own, for a person at a terminal. It prints nothing into a log file, where each event
 // must be one line.
 func showRemedy(err error) {
-	if at, unknown := os.Stderr.Stat(); unknown != nil || at.Mode()&os.ModeCharDevice == 0 {
+	info, statErr := os.Stderr.Stat()
+	isTerminal := statErr == nil && info.Mode()&os.ModeCharDevice != 0
+	if !isTerminal {
 		return
 	}
-	if _, remedy := remedy.Split(err.Error()); remedy != "" && !strings.ContainsFunc(remedy, unicode.IsControl) {
-		fmt.Fprintf(os.Stderr, "\n%s\n", remedy)
+	if _, advice := remedy.Split(err.Error()); advice != "" && !strings.ContainsFunc(advice, unicode.IsControl) {
+		fmt.Fprintf(os.Stderr, "\n%s\n", advice)
 	}
 }
 
+// applyDefaults fills in Logger and Getenv. The returned function writes out what the default logger has queued.
 func (c *Config) applyDefaults() (flushLog func()) {
 	queue := &logqueue.Writer{Out: os.Stderr}
 	if c.Logger == nil {
@@ -85,11 +88,13 @@ func Run(ctx context.Context, cfg Config) error {
 	if err != nil {
 		return redact.Error(err, cfg.Getenv("CLAVIGER_ENDPOINTS"))
 	}
-	if err = a.startAndServe(running); ctx.Err() != nil && errors.Is(err, workloadkeys.ErrDisabled) {
+
+	err = a.startAndServe(running)
+	if ctx.Err() != nil && errors.Is(err, workloadkeys.ErrDisabled) {
 		err = nil // asked to end while it waited for the approvers
 	}
-	if why, ended := errors.AsType[*mapStoppedError](context.Cause(running)); ended {
-		err = errors.Join(why, err)
+	if stopped, ok := errors.AsType[*mapStoppedError](context.Cause(running)); ok {
+		err = errors.Join(stopped, err)
 	}
 	return errors.Join(err, a.close())
 }
@@ -107,38 +112,45 @@ func (e *mapStoppedError) Error() string {
 
 func (e *mapStoppedError) Unwrap() error { return e.reason }
 
+// startAndServe brings the app's data and keys up to date, starts the app, and serves until ctx ends.
 func (a *App) startAndServe(ctx context.Context) error {
-	if err := a.awaitAcceptance(ctx); ctx.Err() != nil && errors.Is(err, ctx.Err()) {
+	err := a.awaitAcceptance(ctx)
+	if ctx.Err() != nil && errors.Is(err, ctx.Err()) {
 		return nil // asked to end while it waited
-	} else if err != nil {
-		return err
 	}
-	if err := a.keys.ofBuild.offerAll(ctx); err != nil {
-		return err
-	}
-	stopFollowing, err := a.followRecoveries(ctx)
 	if err != nil {
 		return err
 	}
-	defer stopFollowing()
+	if err := a.keys.buildKeys.offerAll(ctx); err != nil {
+		return err
+	}
+
+	stopRecoveries, err := a.followRecoveries(ctx)
+	if err != nil {
+		return err
+	}
+	defer stopRecoveries()
 	if err := a.keys.history.applyAllAcceptances(ctx); err != nil {
 		return err
 	}
-	defer a.followRotations(ctx)()
+	stopRotations := a.followRotations(ctx)
+	defer stopRotations()
+
 	if err := a.openListener(); err != nil {
 		return err
 	}
 	if a.listener != nil {
 		defer a.listener.Close()
 	}
-	sdk, routes := http.NewServeMux(), http.NewServeMux()
+	sdk := http.NewServeMux()
 	if err := a.openMailbox(ctx, sdk); err != nil {
 		return err
 	}
+	routes := http.NewServeMux()
 	if a.cfg.Routes != nil {
 		a.cfg.Routes(a, routes)
 	}
-	mux := combineRoutes(sdk, routes)
+
 	if a.cfg.Start != nil {
 		if err := a.cfg.Start(ctx, a); err != nil {
 			return err
@@ -146,19 +158,28 @@ func (a *App) startAndServe(ctx context.Context) error {
 	}
 	a.keys.syncOrWarn(ctx)
 	a.started.Store(true)
-	watching, stop := context.WithCancel(ctx)
-	var watch sync.WaitGroup
-	watch.Go(func() { a.watchReadiness(watching) })
-	defer watch.Wait()
-	defer stop()
-	handler, ended, err := a.serveAdminOrders(ctx, mux)
-	if err != nil { // go on without backups: with a full disk, the app can still serve reads
+	return a.serveAndStop(ctx, combineRoutes(sdk, routes))
+}
+
+// serveAndStop serves the routes of a started app until ctx ends, and then calls Config.Stop.
+func (a *App) serveAndStop(ctx context.Context, routes http.Handler) error {
+	watchCtx, stopWatching := context.WithCancel(ctx)
+	var watcher sync.WaitGroup
+	watcher.Go(func() { a.watchReadiness(watchCtx) })
+	defer watcher.Wait()
+	defer stopWatching()
+
+	handler, waitForAdminServer, err := a.addAdminRoutes(ctx, routes)
+	if err != nil {
+		// Go on without backups. With a full disk, the app can still serve reads.
 		a.Log.Warn("'claviger backup create' is unavailable until the app restarts", "error", err)
-		handler, ended = mux, func() {}
+		handler = routes
+		waitForAdminServer = func() {}
 	}
+
 	a.Log.Info("ready", "app", a.cfg.Name, "runs_on", a.TEE.Kind(), "policy", a.Policy)
 	err = a.serveWebHost(ctx, handler)
-	ended()
+	waitForAdminServer()
 	if a.cfg.Stop != nil {
 		err = errors.Join(err, a.cfg.Stop(a))
 	}
@@ -169,16 +190,23 @@ func (a *App) startAndServe(ctx context.Context) error {
 // An app keeps the routes that it explicitly puts at or below /enclave.
 func combineRoutes(sdk, routes *http.ServeMux) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if handler, reserved := sdk.Handler(r); reserved != "" {
-			_, pattern := routes.Handler(r)
-			_, path, _ := strings.Cut(pattern, "/")
-			if first, _, _ := strings.Cut(path, "/"); first != "enclave" && (r.URL.Path != "/enclave" || path == "") {
-				handler.ServeHTTP(w, r)
-				return
-			}
+		if handler, sdkPattern := sdk.Handler(r); sdkPattern != "" && !overridesSDK(routes, r) {
+			handler.ServeHTTP(w, r)
+			return
 		}
 		routes.ServeHTTP(w, r)
 	})
+}
+
+// overridesSDK reports whether one of the app's routes takes precedence for a request that the SDK would also serve.
+func overridesSDK(routes *http.ServeMux, r *http.Request) bool {
+	_, pattern := routes.Handler(r)
+	_, path, _ := strings.Cut(pattern, "/") // drops the method, the host and the leading slash
+	if firstSegment, _, _ := strings.Cut(path, "/"); firstSegment == "enclave" {
+		return true
+	}
+	// The SDK only redirects the bare path /enclave, so any matching route of the app except the catch-all "/" wins there.
+	return r.URL.Path == "/enclave" && path != ""
 }
 
 // webBounds allows enough connections for all letters and polls that the web host accepts. Many of them may come from one proxy.
@@ -189,7 +217,9 @@ func (a *App) openListener() (err error) {
 	if len(a.cfg.Topics) == 0 && a.cfg.Routes == nil {
 		return nil
 	}
-	if a.listener, err = net.Listen("tcp", cmp.Or(a.cfg.Getenv("CLAVIGER_LISTEN"), "127.0.0.1:8080")); err != nil {
+	address := cmp.Or(a.cfg.Getenv("CLAVIGER_LISTEN"), "127.0.0.1:8080")
+	a.listener, err = net.Listen("tcp", address)
+	if err != nil {
 		return fmt.Errorf("%w: CLAVIGER_LISTEN: use a free address of this machine, such as 0.0.0.0:8443: %w", ErrConfig, err)
 	}
 	a.URL = "http://" + a.listener.Addr().String()
@@ -206,10 +236,11 @@ func (a *App) serveWebHost(ctx context.Context, handler http.Handler) error {
 	server := httpserver.Server{Handler: handler, Log: a.Log, Quiet: true, Bounds: webBounds}
 	if a.Box != nil {
 		defer a.Box.Close()
-		server.Ending = a.Box.Close // ends polls
+		server.Ending = a.Box.Close // ends the clients' long polls
 	}
-	if err := server.Serve(ctx, a.listener); ctx.Err() == nil || !errors.Is(err, ctx.Err()) {
-		return err
+	err := server.Serve(ctx, a.listener)
+	if ctx.Err() != nil && errors.Is(err, ctx.Err()) {
+		return nil
 	}
-	return nil
+	return err
 }

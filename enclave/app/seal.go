@@ -13,7 +13,7 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// Seal encrypts a blob. The app, and other code that the policy admits, can open it on any machine with Unseal and the same additional data.
+// Seal encrypts a blob. The app, and other code that the policy allows, can open it on any machine with Unseal and the same additional data.
 // Seal uses the newest version of the key, and asks the cluster for that version at most once a second. Approvers cannot retire a version
 // that blobs may need, until the app calls [App.MoveSealed].
 func (a *App) Seal(ctx context.Context, plaintext, additionalData []byte) ([]byte, error) {
@@ -48,14 +48,20 @@ func (a *App) MoveSealed(ctx context.Context, version uint64) error {
 	}
 	for _, name := range []string{sealName, handedSealName} {
 		n, err := a.policyKeys.Name(ctx, a.keyName(name))
-		if err != nil || (name == handedSealName && n.Version().Counter == 0) {
+		if err != nil {
 			return err
+		}
+		if name == handedSealName && n.Version().Counter == 0 {
+			return nil // no build has handed over a key for blobs
 		}
 		if err := a.keys.history.recordApproversChange(ctx, name, n); err != nil {
 			return err
 		}
-		if name == sealName && n.Version().Counter < version && version > 1 && pause.For(ctx, sealLease) != nil {
-			return context.Cause(ctx)
+		if name == sealName && version > 1 && n.Version().Counter < version {
+			// Wait until the leases of the other instances have expired.
+			if pause.For(ctx, sealVersionLease) != nil {
+				return context.Cause(ctx)
+			}
 		}
 		if err := a.keys.moveToVersion(ctx, name, n, version); err != nil {
 			return err
@@ -64,8 +70,8 @@ func (a *App) MoveSealed(ctx context.Context, version uint64) error {
 	return nil
 }
 
-// sealLease is how long an instance caches the number of the newest key version.
-const sealLease = time.Second
+// sealVersionLease is how long an instance caches the number of the newest key version.
+const sealVersionLease = time.Second
 
 // blobKeys are the keys of App.Seal.
 type blobKeys struct {
@@ -82,65 +88,81 @@ type cachedSealer struct {
 	formerConstraint string // the app's constraint before a handover; empty until Unseal sees it in a blob
 }
 
+// renewLease asks the cluster for the newest key version, unless the last answer is younger than sealVersionLease.
 func (b *blobKeys) renewLease(ctx context.Context) error {
-	if at := b.leaseStart.Load(); at != nil && time.Since(*at) < sealLease {
+	if at := b.leaseStart.Load(); at != nil && time.Since(*at) < sealVersionLease {
 		return nil
 	}
 	began := time.Now()
-	_, err := b.app.policyKeys.Refresh(ctx)
-	if err == nil {
-		b.leaseStart.Store(&began)
+	if _, err := b.app.policyKeys.Refresh(ctx); err != nil {
+		return err
 	}
-	return err
+	b.leaseStart.Store(&began)
+	return nil
 }
 
-// sealerFor returns the Sealer for the newest version. The Sealer also opens the blobs of a constraint that has handed its key over.
+// sealerFor returns the Sealer for the newest version. The argument constraint is that of the blob to open, or empty. If that constraint has
+// handed its key over to the policy, the Sealer also opens its blobs.
 func (b *blobKeys) sealerFor(ctx context.Context, constraint string) (*seal.Sealer, error) {
-	a, before := b.app, b.current.Load()
+	a := b.app
+	before := b.current.Load()
 	next := &cachedSealer{live: a.policyKeys.Live()}
 	if before != nil {
 		next.formerConstraint = before.formerConstraint
 	}
 	if constraint != "" && constraint != a.Policy && constraint != next.formerConstraint {
-		if inherited, err := b.inheritsFrom(ctx, constraint); err != nil {
+		inherited, err := b.inheritsFrom(ctx, constraint)
+		if err != nil {
 			return nil, err
-		} else if inherited {
+		}
+		if inherited {
 			next.formerConstraint = constraint
 		}
 	}
 	if before != nil && before.live == next.live && before.formerConstraint == next.formerConstraint {
 		return before.Sealer, nil
 	}
-	err := b.recordHold(ctx)
+
+	if err := b.recordHold(ctx); err != nil {
+		return nil, err
+	}
 	constraints := []string{a.Policy}
 	if next.formerConstraint != "" {
 		constraints = append(constraints, next.formerConstraint)
 	}
-	if err == nil {
-		next.Sealer, err = seal.New(seal.Config{Keys: b, Constraints: constraints, Name: a.keyName(sealName)})
+	sealer, err := seal.New(seal.Config{Keys: b, Constraints: constraints, Name: a.keyName(sealName)})
+	if err != nil {
+		return nil, err
 	}
-	if err == nil {
-		b.current.CompareAndSwap(before, next) // the previous Sealer stays open for calls that still use it
-	}
-	return next.Sealer, err
+	next.Sealer = sealer
+	b.current.CompareAndSwap(before, next) // the previous Sealer stays open for calls that still use it
+	return sealer, nil
 }
 
-// recordHold tells the cluster that the app has blobs.
+// recordHold records in the cluster that the app has blobs, which protects their key versions from retirement.
 func (b *blobKeys) recordHold(ctx context.Context) error {
 	a := b.app
 	if !a.policyKeys.Governed() {
-		a.keys.ofBuild.recordUse(ctx, sealName, seal.Purpose)
+		a.keys.buildKeys.recordUse(ctx, sealName, seal.Purpose)
 		return nil
 	}
 	n, err := a.policyKeys.Name(ctx, a.keyName(sealName))
-	if err != nil || !n.Recorded() {
+	if err != nil {
 		return a.addAdmissionHint(ctx, a.Policy, err)
 	}
+	if !n.Recorded() {
+		return nil
+	}
+
 	isNew := n.Version().Counter == 0
 	version, err := workloadkeys.SelectForWriting(ctx, n, 0)
-	if err == nil && isNew {
-		err = a.keys.history.recordMove(ctx, sealName, 0, version)
+	if err != nil {
+		return a.addAdmissionHint(ctx, a.Policy, err)
 	}
+	if !isNew {
+		return nil
+	}
+	err = a.keys.history.recordMove(ctx, sealName, 0, version)
 	return a.addAdmissionHint(ctx, a.Policy, err)
 }
 
@@ -151,13 +173,16 @@ func (b *blobKeys) inheritsFrom(ctx context.Context, constraint string) (bool, e
 	if !a.policyKeys.Governed() {
 		return false, nil
 	}
-	if constraint == a.buildConstraint && a.keys.ofBuild.mayHaveData(sealName) {
-		a.keys.ofBuild.recordUse(ctx, sealName, seal.Purpose)
+	if constraint == a.buildConstraint && a.keys.buildKeys.mayHaveData(sealName) {
+		a.keys.buildKeys.recordUse(ctx, sealName, seal.Purpose)
 		return true, nil
 	}
 	n, err := a.policyKeys.Name(ctx, a.keyName(handedSealName))
-	if err != nil || n.Inherits(constraint, seal.Purpose) {
-		return err == nil, a.addAdmissionHint(ctx, a.Policy, err)
+	if err != nil {
+		return false, a.addAdmissionHint(ctx, a.Policy, err)
+	}
+	if n.Inherits(constraint, seal.Purpose) {
+		return true, nil
 	}
 	return false, n.Waiting()
 }
@@ -166,10 +191,13 @@ func (b *blobKeys) inheritsFrom(ctx context.Context, constraint string) (bool, e
 func (b *blobKeys) Key(ctx context.Context, req api.KeyRequest) (secret.Key, api.KeyReply, error) {
 	a := b.app
 	if req.Constraint == a.Policy || req.Constraint == a.buildConstraint {
-		req.Held, req.Root = true, req.Version.GenerationID // a blob's header names the root that has derived its key
+		req.Held = true
+		req.Root = req.Version.GenerationID // a blob's header names the root that has derived its key
 		b.protectVersion(ctx, &req)
 		return a.Cluster.Key(ctx, req)
 	}
+
+	// The blob is from another build, so its key must have been handed over.
 	n, err := a.policyKeys.Name(ctx, a.keyName(handedSealName))
 	if err != nil {
 		return secret.Key{}, api.KeyReply{}, err
@@ -181,14 +209,21 @@ func (b *blobKeys) Key(ctx context.Context, req api.KeyRequest) (secret.Key, api
 	return key, api.KeyReply{ClusterID: a.place.Cluster.ClusterID, Version: req.Version}, err
 }
 
-// protectVersion records that a blob is older than the hold of all blobs, which happens if a recovery has lost an earlier hold. The blob opens
-// even if that fails.
+// protectVersion adds a hold for a blob whose version is older than the common hold of all blobs. That happens if a recovery has lost an
+// earlier hold. The blob opens even if this fails.
 func (b *blobKeys) protectVersion(ctx context.Context, req *api.KeyRequest) {
-	keys, v := b.app.policyKeys, inFirstGeneration(req.Version.Counter)
-	if live := keys.Live(); req.Constraint != b.app.Policy || v.Counter < live.OldestEnabled() || v.Counter >= live.Newest {
+	keys := b.app.policyKeys
+	v := inFirstGeneration(req.Version.Counter)
+	live := keys.Live()
+	isOldButEnabled := live.OldestEnabled() <= v.Counter && v.Counter < live.Newest
+	if req.Constraint != b.app.Policy || !isOldButEnabled {
 		return
 	}
-	if n, err := keys.Name(ctx, req.Name); err == nil && v.Counter < n.Version().Counter && !n.MovedPast(v) {
+	n, err := keys.Name(ctx, req.Name)
+	if err != nil {
+		return
+	}
+	if v.Counter < n.Version().Counter && !n.MovedPast(v) {
 		_ = n.Need(ctx, v)
 	}
 }

@@ -12,24 +12,28 @@ import (
 	"github.com/claviger/claviger/internal/pause"
 )
 
-// storeMigration moves maps from files into the database. A closed map migrates before it is opened. 'claviger store move' also migrates
+// storeMigration migrates maps from files into the database. A closed map migrates before it is opened. 'claviger store move' also migrates
 // the open maps.
 type storeMigration struct{ app *App }
 
 // errFilesInDatabase refuses App.Files for an app with a database. Instances cannot share files, because package files keeps their state
 // in the memory of one process.
-var errFilesInDatabase = fmt.Errorf("%w: App.Files: files and SQLite databases cannot be shared between instances. Unset CLAVIGER_STORE, or keep this data in App.Map", ErrConfig)
+var errFilesInDatabase = fmt.Errorf(
+	"%w: App.Files: files and SQLite databases cannot be shared between instances. Unset CLAVIGER_STORE, or keep this data in App.Map",
+	ErrConfig)
 
+// checkNoFileSystem returns errFilesInDatabase if a map contains a file system of App.Files.
 func checkNoFileSystem(ctx context.Context, m *persist.Map) error {
 	return m.View(ctx, func(tx *persist.Tx) error {
-		files, err := tx.Has([]byte(filesPrefix + "v"))
-		if files {
-			err = errFilesInDatabase
+		hasFileSystem, err := tx.Has([]byte(filesPrefix + "v")) // every file system has this header record
+		if hasFileSystem {
+			return errFilesInDatabase
 		}
 		return err
 	})
 }
 
+// planMigration describes the migration of a map from files into the database.
 func (sm *storeMigration) planMigration(name string) (*stores.Move, error) {
 	a := sm.app
 	o, err := a.maps.fileOptions(name, a.policyKeys)
@@ -37,18 +41,22 @@ func (sm *storeMigration) planMigration(name string) (*stores.Move, error) {
 		return nil, err
 	}
 	if o.Register == nil {
-		return nil, fmt.Errorf("%w: Config.NoFreshnessUnsafe: data without a rollback register cannot be migrated. To start with an empty map in the database, remove %s.a", ErrConfig, o.Name)
+		return nil, fmt.Errorf(
+			"%w: Config.NoFreshnessUnsafe: data without a rollback register cannot be migrated. To start with an empty map in the database, remove %s.a",
+			ErrConfig, o.Name)
 	}
 	o.Stopped = nil
-	mv := &stores.Move{From: o, To: a.maps.withDatabase(o), Check: func(ctx context.Context, m *persist.Map) error {
+
+	check := func(ctx context.Context, m *persist.Map) error {
 		if err := checkNoFileSystem(ctx, m); err != nil {
 			return err
 		}
 		// Apply the acceptance now, because the copy in the database will not show that people have accepted the map.
 		return a.keys.history.applyAcceptance(ctx, name, m)
-	}}
+	}
+	mv := &stores.Move{From: o, To: a.maps.withDatabase(o), Check: check}
 	if a.buildConstraint != a.Policy {
-		former, err := a.maps.fileOptions(name, a.keys.ofBuild.keys)
+		former, err := a.maps.fileOptions(name, a.keys.buildKeys.keys)
 		if err != nil {
 			return nil, err
 		}
@@ -57,46 +65,63 @@ func (sm *storeMigration) planMigration(name string) (*stores.Move, error) {
 	return mv, nil
 }
 
+// lockPollInterval is how often a migration retries while another instance has the map open.
+const lockPollInterval = time.Second / 4
+
 // migrateClosedMap migrates a map that is not open. It does nothing if the map has no files here.
 func (sm *storeMigration) migrateClosedMap(ctx context.Context, name string) error {
 	a := sm.app
-	if here, err := persist.Exists(persist.Dir(a.dataDir), a.storeNames.storeOf(name)); err != nil || !here {
+	if inFiles, err := persist.Exists(persist.Dir(a.dataDir), a.storeNames.storeOf(name)); err != nil || !inFiles {
 		return err
 	}
 	mv, err := sm.planMigration(name)
 	if err != nil {
 		return err
 	}
-	var moved error
-	if _, err := a.awaitAnswer(ctx, "another instance that has the map open", mv.From.Name, func(asking context.Context) error {
-		for moved = mv.Run(ctx); errors.Is(moved, persist.ErrLocked); moved = mv.Run(ctx) {
-			if pause.For(asking, time.Second/4) != nil {
-				return moved
+
+	// awaitAnswer limits and logs the wait for the lock. The migration itself has no timeout, and its result goes to moveErr.
+	var moveErr error
+	migrateOnceUnlocked := func(waitCtx context.Context) error {
+		for {
+			moveErr = mv.Run(ctx)
+			if !errors.Is(moveErr, persist.ErrLocked) {
+				return nil
+			}
+			if pause.For(waitCtx, lockPollInterval) != nil {
+				return moveErr
 			}
 		}
-		return nil
-	}); err != nil {
+	}
+	if _, err := a.awaitAnswer(ctx, "another instance that has the map open", mv.From.Name, migrateOnceUnlocked); err != nil {
 		return err
 	}
-	if errors.Is(moved, persist.ErrWrongKey) && !errors.Is(moved, stores.ErrNameTaken) {
-		if moved = a.handOverMap(ctx, name, moved); moved == nil {
-			moved = mv.Run(ctx)
-		}
+
+	if errors.Is(moveErr, persist.ErrWrongKey) && !errors.Is(moveErr, stores.ErrNameTaken) {
+		moveErr = sm.handOverAndMigrate(ctx, name, mv, moveErr)
 	}
-	if errors.Is(moved, persist.ErrNotFound) { // the other instance has migrated the map
+	if errors.Is(moveErr, persist.ErrNotFound) { // the other instance has migrated the map
 		return nil
 	}
-	return sm.finishMigration(name, moved)
+	return sm.finishMigration(name, moveErr)
+}
+
+// handOverAndMigrate migrates a map that the policy's key did not open (openErr), because it may still belong to this build alone.
+func (sm *storeMigration) handOverAndMigrate(ctx context.Context, name string, mv *stores.Move, openErr error) error {
+	if err := sm.app.handOverMap(ctx, name, openErr); err != nil {
+		return err
+	}
+	return mv.Run(ctx)
 }
 
 // finishMigration sets the file of a map aside, unless the migration has failed.
-func (sm *storeMigration) finishMigration(name string, failed error) error {
+func (sm *storeMigration) finishMigration(name string, moveErr error) error {
 	a := sm.app
-	if failed != nil {
-		return fmt.Errorf("migrating it into the database: %w", failed)
+	if moveErr != nil {
+		return fmt.Errorf("migrating it into the database: %w", moveErr)
 	}
 	prefix := stores.Departed
-	if owner, _ := a.storeNames.readOwnerFile(prefix + a.storeNames.storeOf(name)); owner != "" { // another app has a store with that name
+	if owner, _ := a.storeNames.readOwnerFile(prefix + a.storeNames.storeOf(name)); owner != "" {
+		// The file's new name is taken by a store of another app.
 		prefix += "old."
 	}
 	file, err := stores.SetAside(persist.Dir(a.dataDir), a.storeNames.storeOf(name), prefix)
@@ -110,49 +135,62 @@ func (sm *storeMigration) migrateOpenMap(ctx context.Context, name string, m *pe
 	if err != nil {
 		return err
 	}
-	if err = mv.Continue(ctx, m); err == nil {
+	err = mv.Continue(ctx, m)
+	if err == nil {
 		sm.app.storeNames.writeOwnerNote(ctx, name, true)
 	}
 	return sm.finishMigration(name, err)
 }
 
 // migrateAllMaps carries out 'claviger store move'.
-func (sm *storeMigration) migrateAllMaps(ctx context.Context, o *stores.MoveOrder, news *stores.MoveNews, say func(stores.MoveNews)) error {
+func (sm *storeMigration) migrateAllMaps(ctx context.Context, o *stores.MoveOrder, progress *stores.MoveNews, send func(stores.MoveNews)) error {
 	a := sm.app
-	news.App = true
+	progress.App = true
 	inFiles, err := sm.mapsInFiles(ctx)
-	if err == nil {
-		err = sm.adoptDatabase(ctx, o, inFiles)
-	}
 	if err != nil {
 		return err
 	}
-	if inFiles, err = sm.mapsInFiles(ctx); err != nil { // the app may have created another map meanwhile
+	if err := sm.adoptDatabase(ctx, o, inFiles); err != nil {
 		return err
 	}
-	news.Begun, news.Of = true, len(inFiles)
-	say(*news)
+
+	inFiles, err = sm.mapsInFiles(ctx) // the app may have created another map meanwhile
+	if err != nil {
+		return err
+	}
+	progress.Begun = true
+	progress.Of = len(inFiles)
+	send(*progress)
+
 	for _, name := range inFiles {
-		if _, err := a.maps.openAndMigrate(ctx, name); ctx.Err() != nil {
+		_, err := a.maps.openAndMigrate(ctx, name)
+		if ctx.Err() != nil {
 			return errors.New("the app is shutting down")
-		} else if err != nil {
-			say(news.Leaving(a.storeNames.storeOf(name), err.Error()))
+		}
+		if err != nil {
+			send(progress.Leaving(a.storeNames.storeOf(name), err.Error()))
 			continue
 		}
-		news.Moved++
-		say(*news)
+		progress.Moved++
+		send(*progress)
 	}
-	if _, err := a.keys.records.open(ctx, false); err != nil || a.Box == nil {
+
+	// Opening the key records migrates them too.
+	if _, err := a.keys.records.openIfNeeded(ctx, false); err != nil {
 		return err
 	}
-	return a.Box.Update(ctx, func(*Tx) error { return nil }) // an empty update makes the Box notice that other instances may write
+	if a.Box == nil {
+		return nil
+	}
+	// An empty update makes the Box notice that other instances may now write.
+	return a.Box.Update(ctx, func(*Tx) error { return nil })
 }
 
 // mapsInFiles returns the names of the app's maps in its directory.
 func (sm *storeMigration) mapsInFiles(ctx context.Context) (names []string, err error) {
 	all, err := stores.InDirectory(sm.app.dataDir)
-	for _, stored := range all {
-		if name, ok := sm.app.storeNames.mapOfStore(stored); ok && !sm.app.storeNames.isForeignStore(ctx, stored) {
+	for _, storeName := range all {
+		if name, ok := sm.app.storeNames.mapOfStore(storeName); ok && !sm.app.storeNames.isForeignStore(ctx, storeName) {
 			names = append(names, name)
 		}
 	}
@@ -162,34 +200,37 @@ func (sm *storeMigration) mapsInFiles(ctx context.Context) (names []string, err 
 // connectTimeout bounds the first connection to the database, because a person waits for the answer.
 const connectTimeout = 10 * time.Second
 
-// adoptDatabase switches the app to the database in the order, and saves that choice for the next start. After an error the app is
-// unchanged.
+// adoptDatabase switches the app to the database that the request o names, and saves that choice for the next start. It first checks that
+// each map in inFiles can be migrated. After an error the app is unchanged.
 func (sm *storeMigration) adoptDatabase(ctx context.Context, o *stores.MoveOrder, inFiles []string) error {
 	a := sm.app
-	switch has := a.maps.database() != nil; {
+	hasDatabase := a.maps.database() != nil
+	switch {
 	case o.Address != "":
 		return errors.New("--address applies only to function hosts")
-	case has && o.Store != "" && o.Store != a.maps.tableURL:
+	case hasDatabase && o.Store != "" && o.Store != a.maps.tableURL:
 		return errors.New("the app already uses a database with a different URL. Omit the URL to continue with that database")
-	case has:
+	case hasDatabase:
 		return nil
 	case o.Store == "":
 		return errors.New("the app has no database yet: pass its URL")
 	case a.cfg.NoFreshnessUnsafe:
 		return errors.New("migrating maps requires rollback registers, but this app sets Config.NoFreshnessUnsafe")
 	}
+
 	for _, name := range inFiles {
 		m, err := a.maps.openAndMigrate(ctx, name)
-		if err == nil {
-			err = checkNoFileSystem(ctx, m)
-		}
 		if err != nil {
 			return err
 		}
+		if err := checkNoFileSystem(ctx, m); err != nil {
+			return err
+		}
 	}
-	reaching, cancel := context.WithTimeout(ctx, connectTimeout)
+
+	connectCtx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
-	table, err := postgres.Open(reaching, postgres.Config{URL: o.Store, Logger: a.Log})
+	table, err := postgres.Open(connectCtx, postgres.Config{URL: o.Store, Logger: a.Log})
 	if err != nil {
 		return fmt.Errorf("the database: %w", err)
 	}

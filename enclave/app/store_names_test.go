@@ -51,7 +51,7 @@ func TestTwoAppsWantOneStoreName(t *testing.T) {
 		if first != 3 || second != 2 {
 			t.Errorf("%v has counted %d starts of 3, and %v %d of 2", c.first, first, c.second, second)
 		}
-		one.Version = "next" // another build of the same app must not begin anew under the spare name
+		one.Version = "next" // another build of the same app must not begin anew under the fallback name
 		if err := m.Refused(one); !errors.Is(err, persist.ErrWrongKey) {
 			t.Errorf("another build of %v: %v", c.first, err)
 		}

@@ -20,7 +20,7 @@ const (
 	waitLogInterval = time.Minute
 )
 
-// parseWaitLimit returns how long the app may wait for its cluster or database. 0 means for ever.
+// parseWaitLimit returns how long the app may wait for its cluster or database. 0 means without a limit.
 func (c *Config) parseWaitLimit() (time.Duration, error) {
 	text := c.Getenv("CLAVIGER_WAIT")
 	if text == "" {
@@ -33,31 +33,32 @@ func (c *Config) parseWaitLimit() (time.Duration, error) {
 	return d, nil
 }
 
-// awaitAnswer retries ask after each timeout, because the other machine may still be booting. Any other error is returned at once. The result
-// late is true if CLAVIGER_WAIT has passed without an answer.
-func (a *App) awaitAnswer(ctx context.Context, what, at string, ask func(context.Context) error) (late bool, err error) {
+// awaitAnswer retries ask after each timeout, because the other machine may still be booting. Any other error is returned at once. If
+// CLAVIGER_WAIT passes without an answer, timedOut is true. The arguments what and at describe the other machine in the log.
+func (a *App) awaitAnswer(ctx context.Context, what, at string, ask func(context.Context) error) (timedOut bool, err error) {
 	limit, err := a.cfg.parseWaitLimit()
 	if err != nil {
 		return false, err
 	}
-	began, said := time.Now(), time.Time{}
+	began := time.Now()
+	var lastLog time.Time
 	for {
-		asking, cancel := context.WithTimeout(ctx, requestTimeout)
-		err := ask(asking)
-		silent := asking.Err() != nil
+		attemptCtx, cancel := context.WithTimeout(ctx, requestTimeout)
+		err := ask(attemptCtx)
+		attemptTimedOut := attemptCtx.Err() != nil
 		cancel()
 		switch {
 		case err == nil:
 			return false, nil
 		case ctx.Err() != nil:
 			return false, ctx.Err()
-		case !silent:
+		case !attemptTimedOut:
 			return false, err
 		case limit > 0 && time.Since(began) >= limit:
 			return true, fmt.Errorf("no response within %v: %w", limit, err)
 		}
-		if said.IsZero() || time.Since(said) >= waitLogInterval {
-			said = time.Now()
+		if lastLog.IsZero() || time.Since(lastLog) >= waitLogInterval {
+			lastLog = time.Now()
 			a.Log.Warn("waiting for "+what, "at", at, "reason", err)
 		}
 	}
@@ -73,7 +74,10 @@ func awaitEnabled[T any](ctx context.Context, a *App, get func() (T, error)) (T,
 			return got, err
 		}
 		a.Log.Warn("waiting for the approvers of the policy", "reason", err)
-		for again := time.Now().Add(waitLogInterval); a.policyKeys.Live() == before && time.Now().Before(again) && !a.started.Load(); {
+
+		// Retry when the versions change, when the app has started, or after waitLogInterval.
+		retryAt := time.Now().Add(waitLogInterval)
+		for a.policyKeys.Live() == before && time.Now().Before(retryAt) && !a.started.Load() {
 			if pause.For(ctx, time.Second) != nil {
 				return got, err
 			}
@@ -84,22 +88,22 @@ func awaitEnabled[T any](ctx context.Context, a *App, get func() (T, error)) (T,
 
 // awaitCluster waits until the cluster answers. It fails at once if the servers are not nodes of this cluster, because waiting would not help.
 func (a *App) awaitCluster(ctx context.Context, file *clusterfile.File) error {
-	at := strings.Join(file.Endpoints, ", ")
-	late, err := a.awaitAnswer(ctx, "the cluster", at, func(ctx context.Context) error {
+	endpoints := strings.Join(file.Endpoints, ", ")
+	timedOut, err := a.awaitAnswer(ctx, "the cluster", endpoints, func(ctx context.Context) error {
 		_, err := a.Cluster.Cluster(ctx)
 		return err
 	})
 	switch {
 	case err == nil || ctx.Err() != nil || errors.Is(err, ErrConfig):
 		return err
-	case late:
-		return fmt.Errorf("app: no cluster node responded at %s: start the nodes, or set CLAVIGER_ENDPOINTS to their addresses: %w", at, err)
+	case timedOut:
+		return fmt.Errorf("app: no cluster node responded at %s: start the nodes, or set CLAVIGER_ENDPOINTS to their addresses: %w", endpoints, err)
 	}
-	return a.explainClusterError(err, at, file.ClusterID)
+	return a.explainClusterError(err, endpoints, file.ClusterID)
 }
 
 // explainClusterError adds a remedy to a permanent error.
-func (a *App) explainClusterError(err error, at string, cluster api.ID) error {
+func (a *App) explainClusterError(err error, endpoints string, cluster api.ID) error {
 	_, problem := errors.AsType[*api.Problem](err)
 	_, refused := errors.AsType[*ratls.RefusedError](err)
 	_, denied := errors.AsType[*policy.Denied](err)
@@ -107,10 +111,15 @@ func (a *App) explainClusterError(err error, at string, cluster api.ID) error {
 	case problem || refused:
 		return fmt.Errorf("app: the cluster refuses this app: %w", err)
 	case denied:
-		return fmt.Errorf("app: the code or platform of the nodes at %s is not allowed by the cluster's node policy. The operators must update the nodes, or allow that code with 'claviger cluster policy': %w", at, err)
+		return fmt.Errorf(
+			"app: the code or platform of the nodes at %s is not allowed by the cluster's node policy. The operators must update the nodes, or allow that code with 'claviger cluster policy': %w",
+			endpoints, err)
 	case errors.Is(err, ratls.ErrEpoch):
-		return fmt.Errorf("app: the nodes at %s belong to an epoch before Config.MinEpoch, which a recovery has replaced: set CLAVIGER_ENDPOINTS to the nodes of the current epoch: %w", at, err)
+		return fmt.Errorf(
+			"app: the nodes at %s belong to an epoch before Config.MinEpoch, which a recovery has replaced: set CLAVIGER_ENDPOINTS to the nodes of the current epoch: %w",
+			endpoints, err)
 	}
-	return fmt.Errorf("%w: Cluster: the server at %s is not a node of cluster %s. Embed the cluster file of those nodes, or set CLAVIGER_ENDPOINTS to the nodes of this cluster: %w",
-		ErrConfig, at, cluster, err)
+	return fmt.Errorf(
+		"%w: Cluster: the server at %s is not a node of cluster %s. Embed the cluster file of those nodes, or set CLAVIGER_ENDPOINTS to the nodes of this cluster: %w",
+		ErrConfig, endpoints, cluster, err)
 }
