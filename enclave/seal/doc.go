@@ -6,13 +6,13 @@
 //	plaintext, err = box.Unseal(ctx, sealed, additionalData)  // was: ecrypto.Unseal(sealed, additionalData)
 //
 // It replaces EGo's package ecrypto, whose keys belong to one processor. [Unique] and [Product] return the constraints for the
-// two kinds of keys in ecrypto. A policy, as above, also lets in later builds that people approve: see docs/how-to/policies.md.
+// two kinds of keys in ecrypto. A policy, as above, also allows later builds that its approvers accept: see docs/how-to/policies.md.
 //
 // [Sealer.Writer] and [Sealer.Reader] are for data that does not fit in memory.
 //
-// A blob names its key in plain text: cluster, constraint, name and version. So Unseal asks for the right key, also after a
-// rotation, and [Inspect] shows which one a file needs. Unseal opens only blobs of constraints in [Config]. Otherwise anybody
-// could make a policy that lets this code in, and give it their own blobs.
+// A blob names its key in plain text: cluster, constraint, name and version. So Unseal requests the right key, even after a
+// rotation, and [Inspect] shows which key a file needs. Unseal opens only blobs whose constraint is listed in [Config]. Otherwise
+// an attacker could create a policy that allows both this code and their own, and use it to forge blobs.
 //
-// The host cannot read or change a blob, or make one. It can put back an older one, and it sees the size.
+// The host cannot read, change or forge a blob. It can replace a blob with an older one, and it sees the size.
 package seal

@@ -6,23 +6,25 @@ import (
 )
 
 var (
-	// ErrConfig says that a Config cannot be used.
+	// ErrConfig means that a Config is invalid.
 	ErrConfig = errors.New("seal: invalid configuration")
-	// ErrFormat says that bytes are no blob of this package.
+	// ErrFormat means that the input is not a blob of this package.
 	ErrFormat = errors.New("seal: not a sealed blob")
-	// ErrForeign says that a blob is bound to a constraint or a name that the Sealer does not open, or is of another cluster.
+	// ErrForeign means that a blob is bound to a constraint or a key name that the Sealer does not accept, or belongs to another
+	// cluster.
 	ErrForeign = errors.New("this sealer is not configured to open the blob")
-	// ErrDamaged says that a blob does not open under its key: a byte or the end of it is another one, or the additional data is.
+	// ErrDamaged means that a blob does not decrypt with its key: it was changed or truncated, or the additional data differs.
 	ErrDamaged = errors.New("the blob was changed, or sealed with different additional data")
-	// ErrCut says that the end of a blob is missing. It is an ErrDamaged.
+	// ErrCut means that the end of a blob is missing. It matches ErrDamaged.
 	ErrCut = fmt.Errorf("%w: its end is missing", ErrDamaged)
-	// ErrClosed says that the Sealer was closed.
+	// ErrClosed means that the Sealer was closed.
 	ErrClosed = errors.New("seal: closed")
 )
 
-// BlobError says which key a blob needs, and why it was not opened. What the cluster said is wrapped, such as an *api.Problem.
+// BlobError reports which key a blob needs, and why the blob was not opened. If the cluster refused the key, Err wraps that error,
+// such as an *api.Problem.
 type BlobError struct {
-	Header Header // as the blob has it; proved by nothing
+	Header Header // as read from the blob; not authenticated
 	Err    error
 }
 

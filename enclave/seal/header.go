@@ -10,32 +10,34 @@ import (
 	"github.com/claviger/claviger/policy"
 )
 
-// Magic begins every blob of this version.
+// Magic is the prefix of every blob in this version of the format.
 const Magic = "CLVSEAL1"
 
 const (
-	fixedSize = len(Magic) + 32 + 8 + 8 + 32 + 2 + 2 // up to the texts
+	// fixedSize is the size of the header's fields before the constraint: the magic, the cluster id, the generation, the counter,
+	// the generation's id, and the lengths of the constraint and of the name.
+	fixedSize = len(Magic) + 32 + 8 + 8 + 32 + 2 + 2
 	saltSize  = 32
-	// MaxHeader is the greatest size of a blob's header, in bytes.
+	// MaxHeader is the maximum size of a blob's header, in bytes.
 	MaxHeader = fixedSize + api.MaxConstraint + api.MaxName + saltSize
 )
 
-// Header is what a blob says in the clear: which key opens it.
+// Header is the unencrypted start of a blob. It identifies the key that opens the blob.
 type Header struct {
 	ClusterID  api.ID      `json:"cluster_id"`
-	Constraint string      `json:"constraint"` // canonical
-	Name       string      `json:"name"`       // of the key
+	Constraint string      `json:"constraint"` // in canonical form
+	Name       string      `json:"name"`       // the key's name
 	Version    api.Version `json:"version"`
 
 	salt [saltSize]byte
 }
 
-// String names the key in a line.
+// String describes the key in one line.
 func (h *Header) String() string {
 	return fmt.Sprintf("%.150s, key %s, version %d.%d", h.Constraint, h.Name, h.Version.Generation, h.Version.Counter)
 }
 
-// marshal returns the one encoding of a header.
+// marshal returns the canonical encoding of a header.
 func (h *Header) marshal() []byte {
 	b := make([]byte, 0, fixedSize+len(h.Constraint)+len(h.Name)+saltSize)
 	b = append(b, Magic...)
@@ -50,46 +52,56 @@ func (h *Header) marshal() []byte {
 	return append(b, h.salt[:]...)
 }
 
-// Inspect reads the header of a blob, and nothing behind it. It verifies nothing: whoever wrote the file chose every value.
+// Inspect reads the header of a blob, and nothing after it. The header is not authenticated, so the author of the file may have chosen
+// every value.
 func Inspect(r io.Reader) (Header, error) {
 	h, _, err := readHeader(r)
 	return h, err
 }
 
-// readHeader also returns the bytes that were read.
+// readHeader reads and validates a header. It also returns the header's bytes.
 func readHeader(r io.Reader) (Header, []byte, error) {
-	raw := make([]byte, fixedSize, fixedSize+256)
+	raw := make([]byte, fixedSize, fixedSize+256) // with capacity for the rest of a typical header
 	n, err := io.ReadFull(r, raw)
 	if n < len(Magic) || string(raw[:len(Magic)]) != Magic {
 		if err != nil && err != io.EOF && err != io.ErrUnexpectedEOF {
 			return Header{}, nil, err
 		}
-		return Header{}, nil, notOurs(raw[:n])
+		return Header{}, nil, explainWrongMagic(raw[:n])
 	}
 	if err != nil {
-		return Header{}, nil, cutHeader(err)
+		return Header{}, nil, explainShortHeader(err)
 	}
+
 	var h Header
-	at := raw[len(Magic):]
-	at = at[copy(h.ClusterID[:], at):]
-	h.Version.Generation, h.Version.Counter = binary.BigEndian.Uint64(at), binary.BigEndian.Uint64(at[8:])
-	at = at[16:]
-	at = at[copy(h.Version.GenerationID[:], at):]
-	constraint, name := int(binary.BigEndian.Uint16(at)), int(binary.BigEndian.Uint16(at[2:]))
-	if constraint > api.MaxConstraint || name > api.MaxName {
-		return Header{}, nil, fmt.Errorf("%w: its header says that a constraint of %d bytes and a name of %d follow", ErrFormat, constraint, name)
+	fields := raw[len(Magic):]
+	copy(h.ClusterID[:], fields)
+	fields = fields[len(h.ClusterID):]
+	h.Version.Generation = binary.BigEndian.Uint64(fields)
+	h.Version.Counter = binary.BigEndian.Uint64(fields[8:])
+	fields = fields[16:]
+	copy(h.Version.GenerationID[:], fields)
+	fields = fields[len(h.Version.GenerationID):]
+	constraintLen := int(binary.BigEndian.Uint16(fields))
+	nameLen := int(binary.BigEndian.Uint16(fields[2:]))
+	if constraintLen > api.MaxConstraint || nameLen > api.MaxName {
+		return Header{}, nil, fmt.Errorf("%w: its header says that a constraint of %d bytes and a name of %d follow",
+			ErrFormat, constraintLen, nameLen)
 	}
-	rest := make([]byte, constraint+name+saltSize)
+
+	rest := make([]byte, constraintLen+nameLen+saltSize)
 	if _, err := io.ReadFull(r, rest); err != nil {
-		return Header{}, nil, cutHeader(err)
+		return Header{}, nil, explainShortHeader(err)
 	}
-	h.Constraint, h.Name = string(rest[:constraint]), string(rest[constraint:][:name])
-	copy(h.salt[:], rest[constraint+name:])
-	return h, append(raw, rest...), h.check()
+	saltStart := constraintLen + nameLen
+	h.Constraint = string(rest[:constraintLen])
+	h.Name = string(rest[constraintLen:saltStart])
+	copy(h.salt[:], rest[saltStart:])
+	return h, append(raw, rest...), h.validate()
 }
 
-// check wants what Seal writes: a header has one encoding, and its words can be printed.
-func (h *Header) check() error {
+// validate accepts only a header that Seal could have written. So each header has exactly one encoding, and its strings are safe to print.
+func (h *Header) validate() error {
 	c, err := policy.ParseConstraint(h.Constraint)
 	switch {
 	case err != nil || c.String() != h.Constraint:
@@ -102,21 +114,23 @@ func (h *Header) check() error {
 	return nil
 }
 
-func cutHeader(err error) error {
+// explainShortHeader turns an end of file within the header into ErrFormat. It returns other errors unchanged.
+func explainShortHeader(err error) error {
 	if err == io.EOF || err == io.ErrUnexpectedEOF {
 		return fmt.Errorf("%w: the file ends within its header", ErrFormat)
 	}
 	return err
 }
 
-// notOurs says what bytes may be that are no blob.
-func notOurs(raw []byte) error {
+// explainWrongMagic returns an ErrFormat for input that does not begin with Magic, with a guess at what the input is.
+func explainWrongMagic(raw []byte) error {
 	switch {
 	case len(raw) == 0:
 		return fmt.Errorf("%w: it is empty", ErrFormat)
-	case bytes.HasPrefix(raw, []byte(Magic[:7])):
+	case bytes.HasPrefix(raw, []byte(Magic[:len(Magic)-1])): // only the version digit differs
 		return fmt.Errorf("%w of this version: a later release of claviger made it", ErrFormat)
-	case len(raw) > 4 && raw[1] < 8 && raw[2] == 0 && raw[3] == 0: // the length of SGX key information
+	case len(raw) > 4 && raw[1] < 8 && raw[2] == 0 && raw[3] == 0:
+		// A blob of ecrypto begins with the length of the SGX key information, which is a small little-endian 32-bit number.
 		return fmt.Errorf("%w: if EGo's ecrypto created it, open it with ecrypto.Unseal on the machine that sealed it, then seal it again", ErrFormat)
 	}
 	return fmt.Errorf("%w: it begins with %.8x", ErrFormat, raw)

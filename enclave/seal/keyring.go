@@ -11,44 +11,50 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// maxKeys is how many keys are in memory: whoever hands over blobs chooses which versions are asked for.
+// maxKeys limits the number of cached keys, because the supplier of the blobs chooses which versions are requested.
 const maxKeys = 64
 
-// keyring keeps keys for a while. One caller at a time asks for the same key; others wait for its answer.
+// keyring caches the cluster's keys for a limited time. Only one caller at a time requests a given key, and the others wait for its result.
 type keyring struct {
 	source Keys
-	keep   time.Duration
+	ttl    time.Duration
 	clock  func() time.Time
 
-	mu     sync.Mutex // guards what follows
-	have   map[api.KeyRequest]held
-	asking map[api.KeyRequest]*inquiry
-	closed bool
+	mu         sync.Mutex // guards the following fields
+	cached     map[api.KeyRequest]cachedKey
+	fetchLocks map[api.KeyRequest]*fetchLock
+	closed     bool
 }
 
-// held is a key in memory.
-type held struct {
-	key   secret.Key
-	from  origin
-	until time.Time
+// cachedKey is an entry of the cache.
+type cachedKey struct {
+	key       secret.Key
+	origin    keyOrigin
+	expiresAt time.Time
 }
 
-// origin says which key it is.
-type origin struct {
+// keyOrigin identifies the cluster and the version that a key comes from.
+type keyOrigin struct {
 	cluster api.ID
 	version api.Version
 }
 
-// inquiry is the turn of those who want one key.
-type inquiry struct {
-	turn    chan struct{}
-	waiting int // guarded by keyring.mu
+// fetchLock serializes the requests for one key. It exists only while a goroutine holds it or waits for it.
+type fetchLock struct {
+	held  chan struct{}
+	users int // guarded by keyring.mu
 }
 
 func newKeyring(cfg *Config) *keyring {
-	k := &keyring{source: cfg.Keys, keep: cfg.Keep, clock: cfg.Clock, have: map[api.KeyRequest]held{}, asking: map[api.KeyRequest]*inquiry{}}
-	if k.keep <= 0 {
-		k.keep = DefaultKeep
+	k := &keyring{
+		source:     cfg.Keys,
+		ttl:        cfg.Keep,
+		clock:      cfg.Clock,
+		cached:     map[api.KeyRequest]cachedKey{},
+		fetchLocks: map[api.KeyRequest]*fetchLock{},
+	}
+	if k.ttl <= 0 {
+		k.ttl = DefaultKeep
 	}
 	if k.clock == nil {
 		k.clock = time.Now
@@ -56,28 +62,31 @@ func newKeyring(cfg *Config) *keyring {
 	return k
 }
 
-// get returns a key that the caller destroys.
-func (k *keyring) get(ctx context.Context, req api.KeyRequest) (secret.Key, origin, error) {
-	if key, from, err := k.find(req); err != nil || !key.IsZero() {
-		return key, from, err
+// get returns a copy of a key, from the cache or else from the cluster. The caller destroys it.
+func (k *keyring) get(ctx context.Context, req api.KeyRequest) (secret.Key, keyOrigin, error) {
+	if key, origin, err := k.findCached(req); err != nil || !key.IsZero() {
+		return key, origin, err
 	}
-	leave, err := k.enter(ctx, req)
+	unlock, err := k.lockFetch(ctx, req)
 	if err != nil {
-		return secret.Key{}, origin{}, err
+		return secret.Key{}, keyOrigin{}, err
 	}
-	defer leave()
-	if key, from, err := k.find(req); err != nil || !key.IsZero() { // somebody else has asked meanwhile
-		return key, from, err
+	defer unlock()
+	// Another caller may have fetched the key while this one waited for the lock.
+	if key, origin, err := k.findCached(req); err != nil || !key.IsZero() {
+		return key, origin, err
 	}
+
 	key, reply, err := k.fetch(ctx, req)
 	if err != nil {
-		return secret.Key{}, origin{}, err
+		return secret.Key{}, keyOrigin{}, err
 	}
 	defer key.Destroy()
-	if key.Len() != 32 || reply.ClusterID.IsZero() || reply.Version.Generation == 0 || reply.Version.Counter == 0 {
-		return secret.Key{}, origin{}, errNoKey
+	identified := !reply.ClusterID.IsZero() && reply.Version.Generation != 0 && reply.Version.Counter != 0
+	if key.Len() != keySize || !identified {
+		return secret.Key{}, keyOrigin{}, errNoKey
 	}
-	return k.put(req, key, origin{reply.ClusterID, reply.Version})
+	return k.addToCache(req, key, keyOrigin{reply.ClusterID, reply.Version})
 }
 
 // fetch asks the cluster. A request without a version is for a new blob.
@@ -88,91 +97,99 @@ func (k *keyring) fetch(ctx context.Context, req api.KeyRequest) (secret.Key, ap
 	return k.source.Key(ctx, req)
 }
 
-// enter waits for the turn to ask for a key.
-func (k *keyring) enter(ctx context.Context, req api.KeyRequest) (leave func(), err error) {
+// lockFetch acquires the lock for requesting a key from the cluster.
+func (k *keyring) lockFetch(ctx context.Context, req api.KeyRequest) (unlock func(), err error) {
 	k.mu.Lock()
-	q := k.asking[req]
-	if q == nil {
-		q = &inquiry{turn: make(chan struct{}, 1)}
-		k.asking[req] = q
+	lock := k.fetchLocks[req]
+	if lock == nil {
+		lock = &fetchLock{held: make(chan struct{}, 1)}
+		k.fetchLocks[req] = lock
 	}
-	q.waiting++
+	lock.users++
 	k.mu.Unlock()
-	quit := func() {
+
+	removeUser := func() {
 		k.mu.Lock()
 		defer k.mu.Unlock()
-		if q.waiting--; q.waiting == 0 {
-			delete(k.asking, req)
+		lock.users--
+		if lock.users == 0 {
+			delete(k.fetchLocks, req)
 		}
 	}
 	select {
-	case q.turn <- struct{}{}:
-		return func() { <-q.turn; quit() }, nil
+	case lock.held <- struct{}{}:
+		return func() {
+			<-lock.held
+			removeUser()
+		}, nil
 	case <-ctx.Done():
-		quit()
+		removeUser()
 		return nil, ctx.Err()
 	}
 }
 
-// find returns a copy of a key that is in memory, or a zero one.
-func (k *keyring) find(req api.KeyRequest) (secret.Key, origin, error) {
+// findCached returns a copy of a cached key, or the zero key if it is missing or has expired.
+func (k *keyring) findCached(req api.KeyRequest) (secret.Key, keyOrigin, error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.closed {
-		return secret.Key{}, origin{}, ErrClosed
+		return secret.Key{}, keyOrigin{}, ErrClosed
 	}
-	h, ok := k.have[req]
+	h, ok := k.cached[req]
 	if !ok {
-		return secret.Key{}, origin{}, nil
+		return secret.Key{}, keyOrigin{}, nil
 	}
-	if !k.clock().Before(h.until) {
-		k.drop(req)
-		return secret.Key{}, origin{}, nil
+	if !k.clock().Before(h.expiresAt) {
+		k.evict(req)
+		return secret.Key{}, keyOrigin{}, nil
 	}
-	key, err := clone(h.key)
-	return key, h.from, err
+	key, err := cloneKey(h.key)
+	return key, h.origin, err
 }
 
-// put keeps a key: under the request, and under the version that it turned out to be, which its blobs name.
-func (k *keyring) put(req api.KeyRequest, key secret.Key, from origin) (secret.Key, origin, error) {
+// addToCache caches a key, and returns a copy of it. The key is cached both under the request and under the exact version from the
+// reply, because its blobs name that version.
+func (k *keyring) addToCache(req api.KeyRequest, key secret.Key, origin keyOrigin) (secret.Key, keyOrigin, error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.closed {
-		return secret.Key{}, origin{}, ErrClosed
+		return secret.Key{}, keyOrigin{}, ErrClosed
 	}
 	exact := req
-	exact.Version = from.version
+	exact.Version = origin.version
 	for _, r := range []api.KeyRequest{req, exact} {
-		mine, err := clone(key)
+		cacheCopy, err := cloneKey(key)
 		if err != nil {
-			return secret.Key{}, origin{}, err
+			return secret.Key{}, keyOrigin{}, err
 		}
-		k.drop(r)
-		k.makeRoom()
-		k.have[r] = held{mine, from, k.clock().Add(k.keep)}
+		k.evict(r)
+		k.evictIfFull()
+		k.cached[r] = cachedKey{key: cacheCopy, origin: origin, expiresAt: k.clock().Add(k.ttl)}
 	}
-	out, err := clone(key)
-	return out, from, err
+	out, err := cloneKey(key)
+	return out, origin, err
 }
 
-// makeRoom drops what ends first.
-func (k *keyring) makeRoom() {
-	for len(k.have) >= maxKeys {
-		var first api.KeyRequest
-		var until time.Time
-		for r, h := range k.have {
-			if until.IsZero() || h.until.Before(until) {
-				first, until = r, h.until
+// evictIfFull makes space for one more key, by evicting those that expire first. The caller holds mu.
+func (k *keyring) evictIfFull() {
+	for len(k.cached) >= maxKeys {
+		var victim api.KeyRequest
+		var earliest time.Time
+		for req, entry := range k.cached {
+			if earliest.IsZero() || entry.expiresAt.Before(earliest) {
+				victim = req
+				earliest = entry.expiresAt
 			}
 		}
-		k.drop(first)
+		k.evict(victim)
 	}
 }
 
-func (k *keyring) drop(req api.KeyRequest) {
-	if h, ok := k.have[req]; ok {
+// evict destroys a cached key, if there is one. The caller holds mu.
+func (k *keyring) evict(req api.KeyRequest) {
+	if h, ok := k.cached[req]; ok {
 		h.key.Destroy()
-		delete(k.have, req)
+		delete(k.cached, req)
 	}
 }
 
@@ -180,12 +197,12 @@ func (k *keyring) close() {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.closed = true
-	for r := range k.have {
-		k.drop(r)
+	for r := range k.cached {
+		k.evict(r)
 	}
 }
 
-func clone(key secret.Key) (secret.Key, error) {
+func cloneKey(key secret.Key) (secret.Key, error) {
 	raw := key.Reveal()
 	defer clear(raw)
 	out, err := secret.New(raw)

@@ -16,36 +16,36 @@ import (
 	"github.com/claviger/claviger/policy"
 )
 
-// Defaults.
+// These are the defaults of Config.
 const (
-	// DefaultName is the name of the key where Config has none.
+	// DefaultName is the name of the key if Config.Name is empty.
 	DefaultName = "seal"
-	// DefaultKeep is how long a key stays in memory where Config does not say so.
+	// DefaultKeep is how long a key stays in memory if Config.Keep is zero.
 	DefaultKeep = time.Hour
 )
 
-// Purpose is that of the keys that blobs are sealed under: a policy that lists its keys needs it.
+// Purpose is the purpose of the keys that blobs are sealed with. A policy that lists its keys must include this purpose.
 const Purpose = "aes-256"
 
-// Keys gives keys of the cluster. *client.Client of kds/client does.
+// Keys fetches keys from the cluster. *client.Client of package kds/client implements it.
 type Keys interface {
 	Key(ctx context.Context, req api.KeyRequest) (secret.Key, api.KeyReply, error)
 }
 
-// Config says what blobs are bound to.
+// Config describes what blobs are bound to.
 type Config struct {
-	// Keys is where keys come from. Required.
+	// Keys is the source of the keys. It is required.
 	Keys Keys
-	// Constraints say which code opens the blobs, such as POLICY:<id>. New blobs are bound to the first; the others are those
-	// that blobs of earlier days may be bound to. They belong in measured bytes, or come from Unique or Product: whoever chooses
-	// them chooses who reads the blobs, and who can make some. At least one.
+	// Constraints describe the code that can open the blobs, such as POLICY:<id>. At least one is required. New blobs are bound to
+	// the first, and the others are accepted for older blobs. They must be part of the measured code, or come from Unique or
+	// Product, because they decide who can read the blobs and who can create them.
 	Constraints []string
-	// Name of the key, 1 to 256 visible ASCII characters; empty means DefaultName. Blobs of another name are not opened.
+	// Name is the key's name, 1 to 256 visible ASCII characters; empty means DefaultName. Blobs with another name are not opened.
 	Name string
-	// Keep is how long a key stays in memory before the cluster is asked again; zero means DefaultKeep. New blobs get a rotated
-	// key after that time, and code that a policy shuts out reads no more of them.
+	// Keep is how long a key stays in memory before it is requested again; zero means DefaultKeep. It is the longest delay until new
+	// blobs use a rotated key, and until code that the policy has revoked can no longer open blobs.
 	Keep time.Duration
-	// Clock tells how old a key is; nil means time.Now.
+	// Clock returns the current time, for the age of cached keys; nil means time.Now.
 	Clock func() time.Time
 }
 
@@ -56,7 +56,7 @@ type Sealer struct {
 	keys        *keyring
 }
 
-// New returns a Sealer. It asks the cluster for nothing yet.
+// New returns a Sealer. It does not contact the cluster yet.
 func New(cfg Config) (*Sealer, error) {
 	if cfg.Keys == nil {
 		return nil, fmt.Errorf("%w: Keys is nil; set it to a client from package kds/client", ErrConfig)
@@ -81,33 +81,35 @@ func New(cfg Config) (*Sealer, error) {
 	return s, nil
 }
 
-// Close forgets all keys. Further calls fail with ErrClosed; readers and writers that exist go on.
+// Close destroys all cached keys. Further calls fail with ErrClosed, but existing readers and writers keep working.
 func (s *Sealer) Close() error {
 	s.keys.close()
 	return nil
 }
 
-// Seal encrypts plaintext under the newest key of the first constraint. Additional data, which may be nil, is not in the blob: Unseal
-// needs the same, so that a blob can be bound to its place, such as a file name or a row's id.
+// Seal encrypts plaintext with the newest key of the first constraint. The additional data, which may be nil, is not stored in the blob,
+// and Unseal needs the same value. Use it to bind a blob to its context, such as a file name or a row's id.
 //
 // Under a policy, only a rotation changes the key of new blobs. Under any other constraint, a recovery of the cluster does.
 func (s *Sealer) Seal(ctx context.Context, plaintext, additionalData []byte) ([]byte, error) {
-	header, box, err := s.begin(ctx, additionalData)
+	header, box, err := s.startBlob(ctx, additionalData)
 	if err != nil {
 		return nil, err
 	}
 	chunks := len(plaintext)/stream.ChunkSize + 1
-	return box.SealAll(append(make([]byte, 0, len(header)+len(plaintext)+chunks*stream.Overhead), header...), plaintext), nil
+	blob := make([]byte, 0, len(header)+len(plaintext)+chunks*stream.Overhead)
+	blob = append(blob, header...)
+	return box.SealAll(blob, plaintext), nil
 }
 
-// begin makes the header of a new blob.
-func (s *Sealer) begin(ctx context.Context, additionalData []byte) ([]byte, *stream.Box, error) {
-	key, from, err := s.keys.get(ctx, s.request(s.constraints[0], api.Version{}))
+// startBlob returns the header of a new blob, and the cipher for its chunks.
+func (s *Sealer) startBlob(ctx context.Context, additionalData []byte) ([]byte, *stream.Box, error) {
+	key, origin, err := s.keys.get(ctx, s.keyRequest(s.constraints[0], api.Version{}))
 	if err != nil {
 		return nil, nil, fmt.Errorf("seal: a key of %.150s: %w", s.constraints[0], err)
 	}
 	defer key.Destroy()
-	h := Header{ClusterID: from.cluster, Constraint: s.constraints[0], Name: s.name, Version: from.version}
+	h := Header{ClusterID: origin.cluster, Constraint: s.constraints[0], Name: s.name, Version: origin.version}
 	if _, err := rand.Read(h.salt[:]); err != nil {
 		return nil, nil, err
 	}
@@ -116,43 +118,49 @@ func (s *Sealer) begin(ctx context.Context, additionalData []byte) ([]byte, *str
 	return header, box, err
 }
 
-// Unseal returns what was sealed with the same additional data. An error about a blob of this package is a *BlobError.
+// Unseal decrypts a blob that was sealed with the same additional data. If the input has a valid header but does not open, the error is a
+// *BlobError.
 func (s *Sealer) Unseal(ctx context.Context, sealed, additionalData []byte) ([]byte, error) {
 	rest := bytes.NewReader(sealed)
-	h, box, err := s.resume(ctx, rest, additionalData)
+	h, box, err := s.openBlob(ctx, rest, additionalData)
 	if err != nil {
 		return nil, err
 	}
 	body := sealed[len(sealed)-rest.Len():]
 	out, err := box.OpenAll(make([]byte, 0, max(0, len(body)-stream.Overhead)), body)
 	if err != nil {
-		return nil, h.explain(err)
+		return nil, h.wrapStreamError(err)
 	}
 	return out, nil
 }
 
-// resume reads the header of a blob and gets its key.
-func (s *Sealer) resume(ctx context.Context, r io.Reader, additionalData []byte) (Header, *stream.Box, error) {
+// openBlob reads the header of a blob, fetches its key, and returns the cipher for its chunks.
+func (s *Sealer) openBlob(ctx context.Context, r io.Reader, additionalData []byte) (Header, *stream.Box, error) {
 	h, header, err := readHeader(r)
 	if err != nil {
 		return Header{}, nil, err
 	}
 	if h.Name != s.name || !slices.Contains(s.constraints, h.Constraint) {
-		return h, nil, &BlobError{h, fmt.Errorf("%w: it opens blobs with the key name %s under %.300q; add the blob's constraint only if you trust data from all code that satisfies it", ErrForeign, s.name, s.constraints)}
+		err := fmt.Errorf(
+			"%w: it opens blobs with the key name %s under %.300q; add the blob's constraint only if you trust data from all code that satisfies it",
+			ErrForeign, s.name, s.constraints)
+		return h, nil, &BlobError{h, err}
 	}
-	key, from, err := s.keys.get(ctx, s.request(h.Constraint, h.Version))
+
+	key, origin, err := s.keys.get(ctx, s.keyRequest(h.Constraint, h.Version))
 	if err != nil {
 		return h, nil, &BlobError{h, err}
 	}
 	defer key.Destroy()
-	if from.cluster != h.ClusterID {
-		return h, nil, &BlobError{h, fmt.Errorf("%w: it belongs to cluster %s, but the keys come from cluster %s", ErrForeign, h.ClusterID, from.cluster)}
+	if origin.cluster != h.ClusterID {
+		err := fmt.Errorf("%w: it belongs to cluster %s, but the keys come from cluster %s", ErrForeign, h.ClusterID, origin.cluster)
+		return h, nil, &BlobError{h, err}
 	}
 	box, err := newBox(key, header, additionalData)
 	return h, box, err
 }
 
-func (s *Sealer) request(constraint string, v api.Version) api.KeyRequest {
+func (s *Sealer) keyRequest(constraint string, v api.Version) api.KeyRequest {
 	return api.KeyRequest{Constraint: constraint, Name: s.name, Purpose: Purpose, Version: v}
 }
 

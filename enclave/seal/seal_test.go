@@ -197,16 +197,16 @@ func TestKeysAreKept(t *testing.T) {
 		}
 		for i := range 3 * maxKeys { // versions that exist
 			c.counter = uint64(i + 1)
-			if _, _, err := s.keys.get(t.Context(), s.request(orders, api.Version{Generation: 1, Counter: c.counter, GenerationID: c.id})); err != nil {
+			if _, _, err := s.keys.get(t.Context(), s.keyRequest(orders, api.Version{Generation: 1, Counter: c.counter, GenerationID: c.id})); err != nil {
 				t.Fatal(err)
 			}
 		}
-		if n := len(s.keys.have); n > maxKeys {
+		if n := len(s.keys.cached); n > maxKeys {
 			t.Errorf("%d keys in memory", n)
 		}
 		s.Close()
-		if _, err := s.Seal(t.Context(), nil, nil); !errors.Is(err, ErrClosed) || len(s.keys.have) != 0 {
-			t.Errorf("closed: %v, %d keys", err, len(s.keys.have))
+		if _, err := s.Seal(t.Context(), nil, nil); !errors.Is(err, ErrClosed) || len(s.keys.cached) != 0 {
+			t.Errorf("closed: %v, %d keys", err, len(s.keys.cached))
 		}
 	})
 }

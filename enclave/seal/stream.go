@@ -7,10 +7,10 @@ import (
 	"github.com/claviger/claviger/enclave/internal/stream"
 )
 
-// Writer seals what is written to it, and writes the blob to dst: the same as Seal makes of all of it. Only Close ends the blob; a
-// blob whose writer was not closed does not open. Close does not close dst.
+// Writer returns a writer that seals what is written to it, and writes the blob to dst. The format is the same as that of Seal. The caller
+// must call Close, or the blob is incomplete and does not open. Close does not close dst.
 func (s *Sealer) Writer(ctx context.Context, dst io.Writer, additionalData []byte) (io.WriteCloser, error) {
-	header, box, err := s.begin(ctx, additionalData)
+	header, box, err := s.startBlob(ctx, additionalData)
 	if err != nil {
 		return nil, err
 	}
@@ -20,12 +20,13 @@ func (s *Sealer) Writer(ctx context.Context, dst io.Writer, additionalData []byt
 	return stream.NewWriter(dst, box), nil
 }
 
-// Reader opens a blob as it reads it from src, to its end. What it returns was sealed, in this order; that it is all of it shows
-// only when it returns io.EOF. A blob that was cut or changed ends in a *BlobError.
+// Reader returns a reader that decrypts the blob in src, which must extend to the end of src. The bytes that it returns are authentic and
+// in their original order, but only io.EOF proves that the blob is complete. For a truncated or changed blob, reading fails with a
+// *BlobError.
 func (s *Sealer) Reader(ctx context.Context, src io.Reader, additionalData []byte) (io.Reader, error) {
-	h, box, err := s.resume(ctx, src, additionalData)
+	h, box, err := s.openBlob(ctx, src, additionalData)
 	if err != nil {
 		return nil, err
 	}
-	return stream.NewReader(src, box, false, h.explain), nil
+	return stream.NewReader(src, box, false, h.wrapStreamError), nil
 }
