@@ -15,29 +15,33 @@ import (
 )
 
 const (
-	// MaxDocument is the largest document in bytes.
+	// MaxDocument is the maximum size of a document in bytes.
 	MaxDocument = 512 << 10
-	// MaxChallenges is how many challenges one quote covers.
+	// MaxChallenges is the maximum number of challenges that one quote covers.
 	MaxChallenges = 256
 	// ChallengeSize is the size of a challenge in bytes.
 	ChallengeSize = 32
 
-	version        = 1
-	label          = "claviger/attestation/v1"
-	challengeLabel = "claviger/attestation/challenges/v1"
+	documentVersion = 1
+	keyLabel        = "claviger/attestation/v1"
+	challengeLabel  = "claviger/attestation/challenges/v1"
+
+	// These are the maximum nesting depths of the JSON.
+	maxDocumentDepth   = 8
+	maxCollateralDepth = 2
 )
 
-// What Verify refuses beside evidence (an *attest.Error) and code (a *policy.Denied).
+// Verify returns these errors, in addition to an *attest.Error for invalid evidence and a *policy.Denied for unexpected code.
 var (
-	// ErrDocument: the bytes are no document of a version known here.
+	// ErrDocument means that the input is not an attestation document of a supported version.
 	ErrDocument = errors.New("attested: not an attestation document")
-	// ErrOtherKey: the quote is genuine, and vouches for another key than the one beside it.
+	// ErrOtherKey means that the quote is genuine, but binds a different key than the one in the document.
 	ErrOtherKey = errors.New("attested: the quote does not bind this key")
-	// ErrOld: the document was not made for the challenge, so it may be of any age.
+	// ErrOld means that the document does not cover the challenge, so it may be of any age.
 	ErrOld = errors.New("attested: the document does not cover this challenge")
 )
 
-// document is the JSON form.
+// document is the JSON form of an attestation document.
 type document struct {
 	Version    int             `json:"claviger_attestation"`
 	Quote      []byte          `json:"quote"`
@@ -47,51 +51,55 @@ type document struct {
 	Challenges [][]byte        `json:"challenges,omitempty"`
 }
 
-// reportData is what the quote binds: the key, and the challenges if there are any.
+// reportData returns the report data of a document's quote. It binds the key, and the challenges if there are any.
 func reportData(keyType string, key []byte, challenges [][]byte) [64]byte {
 	if len(challenges) == 0 {
-		return sha512.Sum512(framing.Fields(label, []byte(keyType), key))
+		return sha512.Sum512(framing.Fields(keyLabel, []byte(keyType), key))
 	}
-	return sha512.Sum512(framing.Fields(challengeLabel, append([][]byte{[]byte(keyType), key}, challenges...)...))
+	fields := append([][]byte{[]byte(keyType), key}, challenges...)
+	return sha512.Sum512(framing.Fields(challengeLabel, fields...))
 }
 
-// Expect says what a document has to prove.
+// Expect describes what a document has to prove.
 type Expect struct {
-	// Verifier knows the root of trust. Required.
+	// Verifier verifies the evidence against the root of trust. It is required.
 	Verifier *attest.Verifier
-	// Constraint is the pinned code. The zero Constraint accepts nothing.
+	// Constraint describes the code that the enclave must run. The zero Constraint accepts nothing.
 	Constraint policy.Constraint
-	// Now is the time. Required.
+	// Now is the current time. It is required.
 	Now time.Time
-	// Challenge is what the document was asked for with, ChallengeSize random bytes; nil accepts a document of any age.
+	// Challenge is the ChallengeSize random bytes with which the document was requested. If it is nil, a document of any age
+	// is accepted.
 	Challenge []byte
-	// Collateral, if set, returns what the evidence is judged by, in the place of what came with it. It is not called for AWS's evidence.
+	// Collateral, if set, returns the collateral to use instead of the document's own. It is not called for AWS's evidence.
 	Collateral func(quote []byte) (*attest.Collateral, error)
 }
 
-// Proof is what a verified document says. Verify alone makes one with a key.
+// Proof is the content of a verified document. Trust only a Proof that Verify has returned.
 type Proof struct {
 	KeyType   string // such as "x25519"
 	PublicKey []byte
 	Verified  *attest.Verified
 }
 
-// Verify reads a document and returns what it proves, if that is what is expected.
+// Verify parses a document, checks it against e, and returns the public key that it proves.
 func Verify(raw []byte, e Expect) (*Proof, error) {
-	d, err := parse(raw)
+	d, err := parseDocument(raw)
 	if err != nil {
 		return nil, err
 	}
 	if e.Verifier == nil || e.Now.IsZero() {
 		return nil, fmt.Errorf("%w: set a verifier and the time", attest.ErrConfig)
 	}
+
 	quote, err := attest.ParseEvidence(d.Quote)
 	if err != nil {
 		return nil, err
 	}
 	var collateral *attest.Collateral
 	if !quote.TEE().OnAWS() {
-		if collateral, err = e.findCollateral(d); err != nil {
+		collateral, err = e.findCollateral(d)
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -102,6 +110,7 @@ func Verify(raw []byte, e Expect) (*Proof, error) {
 	if err := e.Constraint.Check(verified, e.Now); err != nil {
 		return nil, err
 	}
+
 	if err := quote.CheckReportData(); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrOtherKey, err)
 	}
@@ -123,22 +132,24 @@ func (e *Expect) findCollateral(d *document) (*attest.Collateral, error) {
 	if e.Collateral == nil {
 		return collateral, nil
 	}
-	if collateral, err = e.Collateral(d.Quote); err != nil {
+	collateral, err = e.Collateral(d.Quote)
+	if err != nil {
 		return nil, fmt.Errorf("attested: fetching collateral: %w", err)
 	}
 	return collateral, nil
 }
 
-// parse reads the JSON. Members that came later are ignored: nothing vouches for them.
-func parse(raw []byte) (*document, error) {
+// parseDocument decodes the JSON of a document. It ignores unknown fields, which later versions may add, because the quote does
+// not cover them.
+func parseDocument(raw []byte) (*document, error) {
 	if len(raw) > MaxDocument {
 		return nil, fmt.Errorf("%w: %d bytes exceed the limit of %d", ErrDocument, len(raw), MaxDocument)
 	}
 	var d document
-	if err := strictjson.DecodeOpen(raw, 8, &d); err != nil {
+	if err := strictjson.DecodeOpen(raw, maxDocumentDepth, &d); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrDocument, err)
 	}
-	if d.Version != version {
+	if d.Version != documentVersion {
 		return nil, fmt.Errorf("%w: version %d; update this program", ErrDocument, d.Version)
 	}
 	if len(d.Challenges) > MaxChallenges || slices.ContainsFunc(d.Challenges, func(c []byte) bool { return len(c) != ChallengeSize }) {
@@ -147,7 +158,8 @@ func parse(raw []byte) (*document, error) {
 	return &d, nil
 }
 
-// parseCollateral reads what attest.Collateral.Marshal writes, in any order of members: proxies may write JSON anew.
+// parseCollateral decodes the output of attest.Collateral.Marshal. It accepts the fields in any order, because proxies may
+// re-encode the JSON.
 func parseCollateral(raw []byte) (*attest.Collateral, error) {
 	var b struct {
 		Version         int    `json:"claviger_collateral"`
@@ -158,13 +170,27 @@ func parseCollateral(raw []byte) (*attest.Collateral, error) {
 		RootCRL         []byte `json:"root_crl"`
 		AMDCRL          []byte `json:"amd_crl"`
 	}
-	if err := strictjson.Decode(raw, 2, &b); err != nil {
+	if err := strictjson.Decode(raw, maxCollateralDepth, &b); err != nil {
 		return nil, err
 	}
-	if (b.Version != 1 && b.Version != 2) || (b.Version == 2) != (len(b.AMDCRL) > 0) {
+
+	// Version 2 is used exactly if there is a CRL from AMD.
+	wantVersion := 1
+	if len(b.AMDCRL) > 0 {
+		wantVersion = 2
+	}
+	if b.Version != wantVersion {
 		return nil, fmt.Errorf("collateral of version %d", b.Version)
 	}
-	c := &attest.Collateral{TCBInfo: b.TCBInfo, QEIdentity: b.QEIdentity, TCBSigningChain: b.TCBSigningChain, PCKCRL: b.PCKCRL, RootCRL: b.RootCRL, AMDCRL: b.AMDCRL}
-	_, err := c.Marshal() // bounds each part
+
+	c := &attest.Collateral{
+		TCBInfo:         b.TCBInfo,
+		QEIdentity:      b.QEIdentity,
+		TCBSigningChain: b.TCBSigningChain,
+		PCKCRL:          b.PCKCRL,
+		RootCRL:         b.RootCRL,
+		AMDCRL:          b.AMDCRL,
+	}
+	_, err := c.Marshal() // checks the size of each part
 	return c, err
 }

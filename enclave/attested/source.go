@@ -15,53 +15,54 @@ import (
 const (
 	// DefaultRenew is the age at which a Source renews its document.
 	DefaultRenew = time.Hour
-	// quoteTimeout bounds what a document waits for: a device that makes quotes, and collateral.
+	// quoteTimeout limits the time to get the quote and the collateral for one document.
 	quoteTimeout = time.Minute
-	// retryPause is how long the old document serves after it could not be renewed.
-	retryPause = time.Minute
+	// renewRetryDelay is how long the old document is served after a failed renewal, before the next attempt.
+	renewRetryDelay = time.Minute
 )
 
-// ErrBusy: too many challenges wait for one quote.
+// ErrBusy means that too many challenges are waiting for the next quote.
 var ErrBusy = errors.New("attested: too many concurrent requests")
 
-// Config says what a Source shows.
+// Config configures a Source.
 type Config struct {
-	// Quote makes a quote over exactly reportData, as that of an enclave.TEE does. Required.
+	// Quote returns a quote over exactly reportData, like the method Quote of an enclave.TEE. It is required.
 	Quote func(ctx context.Context, reportData [64]byte) ([]byte, error)
-	// Collateral fetches what the quote is judged by, as a pcs.Source does. Required. It is not called for AWS's evidence.
+	// Collateral fetches the collateral for a quote, as a pcs.Source does. It is required, but is not called for AWS's evidence.
 	Collateral func(ctx context.Context, quote []byte) (*attest.Collateral, error)
-	// KeyType and PublicKey are what is shown, such as "x25519" and 32 bytes. Required.
+	// KeyType and PublicKey are the key that the documents attest, such as "x25519" and its 32 bytes. Both are required.
 	KeyType   string
 	PublicKey []byte
-	// Renew is the age at which the document is made anew; 0 means DefaultRenew. On AWS, half of the document's life is the limit.
+	// Renew is the age at which the document is renewed; 0 means DefaultRenew. On AWS, a document is renewed after half of its
+	// lifetime at the latest.
 	Renew time.Duration
-	// Clock tells the age; nil means time.Now.
+	// Clock returns the current time; nil means time.Now.
 	Clock func() time.Time
 }
 
-// Source makes documents about one key for as long as the app runs. It is safe for concurrent use.
+// Source creates attestation documents for one key, for as long as the app runs. It is safe for concurrent use.
 type Source struct {
-	cfg  Config
-	turn chan struct{} // one quote at a time
+	cfg       Config
+	quoteLock chan struct{} // allows one quote at a time
 
-	mu         sync.Mutex
-	current    []byte    // the document without challenges; guarded by mu
-	renewAt    time.Time // guarded by mu
-	endAt      time.Time // of current; zero except on AWS; guarded by mu
-	plain      *batch    // who waits for current to be renewed; guarded by mu
-	challenged *batch    // and for the next quote over challenges; guarded by mu
+	mu             sync.Mutex // guards the following fields
+	current        []byte     // the cached document without challenges
+	renewAt        time.Time
+	expiresAt      time.Time // when current expires; zero except on AWS
+	renewalBatch   *batch    // the callers that wait for current to be renewed
+	challengeBatch *batch    // the callers that wait for the next quote over challenges
 }
 
-// batch is what one quote answers.
+// A batch is a group of callers that share one quote.
 type batch struct {
-	challenges [][]byte // guarded by Source.mu until the quote is made
-	done       chan struct{}
-	raw        []byte
-	life       time.Duration // of raw; 0 except on AWS
+	challenges [][]byte      // guarded by Source.mu until the quote is started
+	done       chan struct{} // closed when the following fields are set
+	raw        []byte        // the document
+	lifetime   time.Duration // how long the document is valid; 0 except on AWS
 	err        error
 }
 
-// NewSource checks the configuration. It makes no quote yet.
+// NewSource checks the configuration, and returns a Source. It does not request a quote yet.
 func NewSource(cfg Config) (*Source, error) {
 	if cfg.Quote == nil || cfg.Collateral == nil || cfg.KeyType == "" || len(cfg.PublicKey) == 0 {
 		return nil, errors.New("attested: Quote, Collateral, KeyType and PublicKey are required")
@@ -72,14 +73,15 @@ func NewSource(cfg Config) (*Source, error) {
 	if cfg.Clock == nil {
 		cfg.Clock = time.Now
 	}
-	return &Source{cfg: cfg, turn: make(chan struct{}, 1)}, nil
+	return &Source{cfg: cfg, quoteLock: make(chan struct{}, 1)}, nil
 }
 
-// Document returns the current document, and renews it if it is old. If that fails, the old one serves until its end.
+// Document returns the current document, and renews it if it is old. If the renewal fails, Document returns the old document
+// until that expires.
 func (s *Source) Document(ctx context.Context) ([]byte, error) {
 	s.mu.Lock()
 	now := s.cfg.Clock()
-	if !s.endAt.IsZero() && !now.Before(s.endAt) {
+	if !s.expiresAt.IsZero() && !now.Before(s.expiresAt) {
 		s.current = nil
 	}
 	current := s.current
@@ -87,8 +89,9 @@ func (s *Source) Document(ctx context.Context) ([]byte, error) {
 		s.mu.Unlock()
 		return current, nil
 	}
-	b := s.join(&s.plain)
+	b := s.joinBatch(&s.renewalBatch)
 	s.mu.Unlock()
+
 	raw, err := b.wait(ctx)
 	if err != nil && current != nil && ctx.Err() == nil {
 		return current, nil
@@ -96,13 +99,13 @@ func (s *Source) Document(ctx context.Context) ([]byte, error) {
 	return raw, err
 }
 
-// Challenged returns a document that was made after challenge was known, of ChallengeSize bytes.
+// Challenged returns a new document that covers challenge, which must have ChallengeSize bytes.
 func (s *Source) Challenged(ctx context.Context, challenge []byte) ([]byte, error) {
 	if len(challenge) != ChallengeSize {
 		return nil, fmt.Errorf("%w: a challenge must have %d bytes", ErrDocument, ChallengeSize)
 	}
 	s.mu.Lock()
-	b := s.join(&s.challenged)
+	b := s.joinBatch(&s.challengeBatch)
 	if len(b.challenges) == MaxChallenges {
 		s.mu.Unlock()
 		return nil, ErrBusy
@@ -112,13 +115,13 @@ func (s *Source) Challenged(ctx context.Context, challenge []byte) ([]byte, erro
 	return b.wait(ctx)
 }
 
-// join returns the batch that waits for its turn. The caller holds mu.
-func (s *Source) join(waiting **batch) *batch {
-	if *waiting == nil {
-		*waiting = &batch{done: make(chan struct{})}
-		go s.make(waiting)
+// joinBatch returns the batch in the field that pending points to. If there is none, it starts one. The caller holds mu.
+func (s *Source) joinBatch(pending **batch) *batch {
+	if *pending == nil {
+		*pending = &batch{done: make(chan struct{})}
+		go s.runBatch(pending)
 	}
-	return *waiting
+	return *pending
 }
 
 func (b *batch) wait(ctx context.Context) ([]byte, error) {
@@ -130,58 +133,69 @@ func (b *batch) wait(ctx context.Context) ([]byte, error) {
 	}
 }
 
-// make waits for its turn, closes the batch and answers it, whoever has given up.
-func (s *Source) make(waiting **batch) {
-	s.turn <- struct{}{}
+// runBatch waits for quoteLock, closes the pending batch to new callers, and creates its document. It does so even if all
+// callers have given up.
+func (s *Source) runBatch(pending **batch) {
+	s.quoteLock <- struct{}{}
 	began := time.Now()
 	defer func() {
-		// The device is free for others as long as it was busy, whoever asks without an end.
-		time.AfterFunc(time.Since(began), func() { <-s.turn })
+		// Keep the lock for as long again as the work took. Other users of the quoting device then get half of its time,
+		// even if clients request documents without pause.
+		time.AfterFunc(time.Since(began), func() { <-s.quoteLock })
 	}()
+
 	s.mu.Lock()
-	b := *waiting
-	*waiting = nil
+	b := *pending
+	*pending = nil
 	s.mu.Unlock()
+
 	ctx, cancel := context.WithTimeout(context.Background(), quoteTimeout)
 	defer cancel()
-	b.raw, b.life, b.err = s.document(ctx, b.challenges)
+	b.raw, b.lifetime, b.err = s.makeDocument(ctx, b.challenges)
 	if len(b.challenges) == 0 {
-		s.renewed(b)
+		s.finishRenewal(b)
 	}
 	close(b.done)
 }
 
-func (s *Source) renewed(b *batch) {
+// finishRenewal caches the document of a batch without challenges, and schedules the next renewal.
+func (s *Source) finishRenewal(b *batch) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if b.err != nil {
-		s.renewAt = s.cfg.Clock().Add(retryPause)
+		s.renewAt = s.cfg.Clock().Add(renewRetryDelay)
 		return
 	}
 	now := s.cfg.Clock()
-	s.current, s.renewAt = b.raw, now.Add(s.cfg.Renew)
-	if b.life != 0 {
-		s.renewAt, s.endAt = now.Add(min(s.cfg.Renew, b.life/2)), now.Add(b.life)
+	s.current = b.raw
+	s.renewAt = now.Add(s.cfg.Renew)
+	if b.lifetime != 0 {
+		s.renewAt = now.Add(min(s.cfg.Renew, b.lifetime/2))
+		s.expiresAt = now.Add(b.lifetime)
 	}
 }
 
-// document makes a document. Its life is measured by AWS's clock alone, because the host sets the enclave's.
-func (s *Source) document(ctx context.Context, challenges [][]byte) (raw []byte, life time.Duration, err error) {
-	d := document{Version: version, KeyType: s.cfg.KeyType, PublicKey: s.cfg.PublicKey, Challenges: challenges}
-	if d.Quote, err = s.cfg.Quote(ctx, reportData(d.KeyType, d.PublicKey, challenges)); err != nil {
+// makeDocument creates a document. On AWS it also returns the document's lifetime. That is computed from AWS's timestamps alone,
+// because the host sets the enclave's clock.
+func (s *Source) makeDocument(ctx context.Context, challenges [][]byte) (raw []byte, lifetime time.Duration, err error) {
+	d := document{Version: documentVersion, KeyType: s.cfg.KeyType, PublicKey: s.cfg.PublicKey, Challenges: challenges}
+	d.Quote, err = s.cfg.Quote(ctx, reportData(d.KeyType, d.PublicKey, challenges))
+	if err != nil {
 		return nil, 0, fmt.Errorf("attested: making a quote: %w", err)
 	}
+
 	if aws, err := nitro.Parse(d.Quote); err == nil {
-		life = max(aws.NotAfter().Sub(aws.Timestamp), time.Second)
+		lifetime = max(aws.NotAfter().Sub(aws.Timestamp), time.Second)
 	} else {
 		collateral, err := s.cfg.Collateral(ctx, d.Quote)
 		if err != nil {
 			return nil, 0, fmt.Errorf("attested: fetching collateral: %w", err)
 		}
-		if d.Collateral, err = collateral.Marshal(); err != nil {
+		d.Collateral, err = collateral.Marshal()
+		if err != nil {
 			return nil, 0, fmt.Errorf("attested: collateral: %w", err)
 		}
 	}
 	raw, err = json.Marshal(d)
-	return raw, life, err
+	return raw, lifetime, err
 }
