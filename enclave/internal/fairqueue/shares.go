@@ -1,4 +1,4 @@
-// Package fairqueue lets owners who do not trust each other take turns at a limited number of places.
+// Package fairqueue is a semaphore that shares a limited number of slots fairly among owners that do not trust each other.
 package fairqueue
 
 import (
@@ -7,91 +7,98 @@ import (
 	"sync"
 )
 
-// Shares divides places among owners who do not trust each other. An owner gets another place only while more are free than it has
-// already. So one owner alone has half of them, and there is one for somebody who has none until many others hold some. It is safe
-// for concurrent use, and must be made with NewShares.
+// Shares divides a fixed number of slots among owners that do not trust each other. An owner gets another slot only while the
+// number of free slots exceeds the number that it already holds. So a single owner gets at most half of the slots, rounded up,
+// and a newcomer finds a free slot unless many other owners hold some.
+//
+// Shares is safe for concurrent use, and must be created with NewShares or NewUrgentShares.
 type Shares[K comparable] struct {
-	mu      sync.Mutex
-	free    int
-	urgent  bool // there is a place for urgent claims, which others hold at no time
-	spare   bool // and it is free
-	held    map[K]int
-	waiting []*claim[K] // in the order in which they came, but an owner who leaves goes to the end
+	mu           sync.Mutex
+	free         int          // the number of free slots, without the reserved one
+	hasReserved  bool         // one more slot is reserved for WaitUrgently
+	reservedFree bool         // the reserved slot is free
+	held         map[K]int    // the number of slots that each owner holds
+	waiting      []*waiter[K] // in order of arrival, except that an owner that releases a slot moves to the end
 }
 
-type claim[K comparable] struct {
-	owner  K
-	urgent bool
-	given  chan struct{}
+// A waiter is one pending request for a slot.
+type waiter[K comparable] struct {
+	owner   K
+	urgent  bool
+	granted chan struct{} // closed when the waiter has been given a slot
 }
 
-// NewShares returns so many free places.
-func NewShares[K comparable](places int) *Shares[K] {
-	return &Shares[K]{free: places, held: map[K]int{}}
+// NewShares returns Shares with the given number of slots, all of them free.
+func NewShares[K comparable](slots int) *Shares[K] {
+	return &Shares[K]{free: slots, held: map[K]int{}}
 }
 
-// NewUrgentShares returns so many free places, of which one is for WaitUrgently only.
-func NewUrgentShares[K comparable](places int) *Shares[K] {
-	s := NewShares[K](places - 1)
-	s.urgent, s.spare = true, true
+// NewUrgentShares is like NewShares, but reserves one of the slots for WaitUrgently.
+func NewUrgentShares[K comparable](slots int) *Shares[K] {
+	s := NewShares[K](slots - 1)
+	s.hasReserved = true
+	s.reservedFree = true
 	return s
 }
 
-// Wait takes a place as soon as there is one for the owner, who gives it back with Leave. Who has least goes first.
+// Wait blocks until the owner gets a slot, or ctx ends. The owner releases the slot with Leave. Of the waiting owners, the one
+// that holds the fewest slots goes first.
 func (s *Shares[K]) Wait(ctx context.Context, owner K) error {
-	return s.wait(ctx, &claim[K]{owner, false, make(chan struct{})})
+	return s.wait(ctx, &waiter[K]{owner: owner, granted: make(chan struct{})})
 }
 
-// WaitUrgently is Wait for an owner who holds something else for which those with places may wait: nobody would ever go on if they had
-// all of them.
+// WaitUrgently is like Wait, but may also use the reserved slot. It is for an owner that holds another resource, for which the
+// holders of slots may be waiting. If they could occupy all slots, that would be a deadlock.
 func (s *Shares[K]) WaitUrgently(ctx context.Context, owner K) error {
-	return s.wait(ctx, &claim[K]{owner, true, make(chan struct{})})
+	return s.wait(ctx, &waiter[K]{owner: owner, urgent: true, granted: make(chan struct{})})
 }
 
-func (s *Shares[K]) wait(ctx context.Context, c *claim[K]) error {
+func (s *Shares[K]) wait(ctx context.Context, c *waiter[K]) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
 	s.mu.Lock()
-	if s.take(c) {
+	if s.tryAcquire(c) {
 		s.mu.Unlock()
 		return nil
 	}
 	s.waiting = append(s.waiting, c)
 	s.mu.Unlock()
+
 	select {
-	case <-c.given:
+	case <-c.granted:
 	case <-ctx.Done():
 	}
 	if ctx.Err() == nil {
 		return nil
 	}
+
 	s.mu.Lock()
 	i := slices.Index(s.waiting, c)
 	if i >= 0 {
 		s.waiting = slices.Delete(s.waiting, i, i+1)
 	}
 	s.mu.Unlock()
-	if i < 0 { // both happened
+	if i < 0 { // the slot was granted just as ctx ended
 		s.Leave(c.owner)
 	}
 	return ctx.Err()
 }
 
-// Held returns how many places the owner has.
+// Held returns the number of slots that the owner holds.
 func (s *Shares[K]) Held(owner K) int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.held[owner]
 }
 
-// take takes a place if the owner may have one. The caller holds s.mu.
-func (s *Shares[K]) take(c *claim[K]) bool {
+// tryAcquire gives the waiter a slot if its owner may have one, and reports whether it did. The caller holds s.mu.
+func (s *Shares[K]) tryAcquire(c *waiter[K]) bool {
 	switch {
 	case s.held[c.owner] < s.free:
 		s.free--
-	case c.urgent && s.spare:
-		s.spare = false
+	case c.urgent && s.reservedFree:
+		s.reservedFree = false
 	default:
 		return false
 	}
@@ -99,29 +106,33 @@ func (s *Shares[K]) take(c *claim[K]) bool {
 	return true
 }
 
-// Leave gives back a place of the owner's.
+// Leave releases one of the owner's slots.
 func (s *Shares[K]) Leave(owner K) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.held[owner] == 0 {
 		panic("turns: released a slot that was not acquired")
 	}
-	if s.urgent && !s.spare {
-		s.spare = true
+
+	if s.hasReserved && !s.reservedFree {
+		s.reservedFree = true
 	} else {
 		s.free++
 	}
-	if s.held[owner]--; s.held[owner] == 0 {
+	s.held[owner]--
+	if s.held[owner] == 0 {
 		delete(s.held, owner)
 	}
-	s.sendBack(owner)
-	for s.next() {
+
+	s.moveToBack(owner)
+	for s.grantNext() {
+		// One release can make several waiters eligible.
 	}
 }
 
-// sendBack puts the owner's claims behind all others, so owners with equally many places take turns. The caller holds s.mu.
-func (s *Shares[K]) sendBack(owner K) {
-	var own []*claim[K]
+// moveToBack moves the owner's waiters behind all others, so that owners with equally many slots alternate. The caller holds s.mu.
+func (s *Shares[K]) moveToBack(owner K) {
+	var own []*waiter[K]
 	others := s.waiting[:0]
 	for _, c := range s.waiting {
 		if c.owner == owner {
@@ -133,11 +144,12 @@ func (s *Shares[K]) sendBack(owner K) {
 	s.waiting = append(others, own...)
 }
 
-// next gives a place to the owner with the fewest who may have one, and reports whether there was any. The caller holds s.mu.
-func (s *Shares[K]) next() bool {
+// grantNext gives a slot to the next waiter, and reports whether it could. An urgent waiter is next if the reserved slot is free.
+// Otherwise it is the first waiter among those whose owners hold the fewest slots. The caller holds s.mu.
+func (s *Shares[K]) grantNext() bool {
 	best := -1
 	for i, c := range s.waiting {
-		if c.urgent && s.spare {
+		if c.urgent && s.reservedFree {
 			best = i
 			break
 		}
@@ -145,10 +157,10 @@ func (s *Shares[K]) next() bool {
 			best = i
 		}
 	}
-	if best < 0 || !s.take(s.waiting[best]) {
+	if best < 0 || !s.tryAcquire(s.waiting[best]) {
 		return false
 	}
-	close(s.waiting[best].given)
+	close(s.waiting[best].granted)
 	s.waiting = slices.Delete(s.waiting, best, best+1)
 	return true
 }

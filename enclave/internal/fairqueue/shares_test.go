@@ -142,7 +142,7 @@ func TestUrgentShares(t *testing.T) {
 			t.Error(err)
 		}
 		s.Leave("c")
-		if s.free != 2 || !s.spare || len(s.held) != 0 {
+		if s.free != 2 || !s.reservedFree || len(s.held) != 0 {
 			t.Errorf("%d places are free, %v held", s.free, s.held)
 		}
 	})
