@@ -1,41 +1,41 @@
-// Package queue is for what does few things at a time and cannot be interrupted,
-// such as a device that makes quotes.
+// Package queue limits concurrent access to a resource whose operations cannot be interrupted, such as a device that generates
+// quotes.
 package queue
 
 import "context"
 
-// Device lets few callers in at a time. Who waits for it holds no thread. It must
-// be made with New.
-type Device struct{ turn chan struct{} }
+// Device admits a limited number of callers at a time. A waiting caller does not occupy an operating system thread. A Device must
+// be created with New.
+type Device struct{ slots chan struct{} }
 
-// New returns a device that nobody uses, with places for this many at a time.
-func New(places int) *Device { return &Device{make(chan struct{}, places)} }
+// New returns an idle Device that admits the given number of callers at a time.
+func New(slots int) *Device { return &Device{make(chan struct{}, slots)} }
 
-// Take waits for the device and does work. A caller whose ctx ends returns its
-// error at once: before its turn nothing is done for it, and work that has begun
-// goes on without it, as the device would. The next turn begins after that.
+// Take waits for a free slot of the device, and runs work. If ctx ends, Take returns its error at once. Work that has not started
+// by then never runs. Work that has started continues in the background, as the real device would, and keeps its slot until it ends.
 func Take[T any](ctx context.Context, d *Device, work func() (T, error)) (T, error) {
 	var none T
 	if err := ctx.Err(); err != nil {
 		return none, err
 	}
 	select {
-	case d.turn <- struct{}{}:
+	case d.slots <- struct{}{}:
 	case <-ctx.Done():
 		return none, ctx.Err()
 	}
-	return Finish(ctx, func() { <-d.turn }, work)
+	return Finish(ctx, func() { <-d.slots }, work)
 }
 
-// Finish does work and then leaves its place. A caller whose ctx ends returns its error at once, and the work goes on without it.
-func Finish[T any](ctx context.Context, leave func(), work func() (T, error)) (T, error) {
+// Finish runs work, and then calls release. If ctx ends first, Finish returns its error at once, and both calls continue in the
+// background.
+func Finish[T any](ctx context.Context, release func(), work func() (T, error)) (T, error) {
 	type outcome struct {
 		value T
 		err   error
 	}
 	done := make(chan outcome, 1)
 	go func() {
-		defer leave()
+		defer release()
 		v, err := work()
 		done <- outcome{v, err}
 	}()
