@@ -6,68 +6,79 @@ import (
 	"io"
 )
 
-// Reader opens a stream as it reads it. What it returns was sealed, in this order. Only io.EOF says that this is all of it.
+// Reader decrypts a stream while reading it. The bytes that it returns are authentic and in their original order, but only io.EOF
+// proves that the stream is complete.
 type Reader struct {
-	in      io.Reader
-	box     *Box
-	padded  bool
-	explain func(error) error
-	buf     []byte // a sealed chunk, and the first byte behind it
-	ahead   int    // bytes of the next chunk that were read already: 0 or 1
-	first   byte   // that one
-	plain   []byte // the open chunk
-	data    []byte // contents in it that were not read yet
-	ended   bool   // a padded chunk had room: only padding may follow
-	err     error
+	in            io.Reader
+	box           *Box
+	padded        bool
+	wrapErr       func(error) error
+	buf           []byte // a sealed chunk, and the first byte after it
+	peeked        int    // the number of bytes of the next chunk that were already read: 0 or 1
+	peekedByte    byte   // that byte
+	plain         []byte // the plaintext of the current chunk
+	unread        []byte // the contents of the current chunk that Read has not returned yet
+	contentsEnded bool   // a padded chunk was not full, so only padding may follow
+	err           error
 }
 
-// NewReader returns a reader. Its errors are what explain makes of those of in and of this package.
-func NewReader(in io.Reader, box *Box, padded bool, explain func(error) error) *Reader {
-	return &Reader{in: in, box: box, padded: padded, explain: explain, buf: make([]byte, small+1)}
+// NewReader returns a Reader that decrypts in with box. It passes each error, whether from in or from this package, through wrapErr.
+func NewReader(in io.Reader, box *Box, padded bool, wrapErr func(error) error) *Reader {
+	return &Reader{
+		in:      in,
+		box:     box,
+		padded:  padded,
+		wrapErr: wrapErr,
+		buf:     make([]byte, initialBufferSize+1),
+	}
 }
 
 // Read implements io.Reader.
 func (r *Reader) Read(p []byte) (int, error) {
-	for len(r.data) == 0 && len(p) > 0 {
+	for len(r.unread) == 0 && len(p) > 0 {
 		if r.err != nil {
 			return 0, r.err
 		}
-		last, err := r.next()
+		last, err := r.openNextChunk()
 		if err != nil {
-			r.data, r.err = nil, r.explain(err)
+			r.unread = nil
+			r.err = r.wrapErr(err)
 		} else if last {
 			r.err = io.EOF
 		}
 	}
-	n := copy(p, r.data)
-	r.data = r.data[n:]
+	n := copy(p, r.unread)
+	r.unread = r.unread[n:]
 	return n, nil
 }
 
-// next opens a chunk.
-func (r *Reader) next() (last bool, err error) {
-	sealed, last, err := r.fetch()
+// openNextChunk reads and decrypts one chunk, and sets r.unread to its contents.
+func (r *Reader) openNextChunk() (last bool, err error) {
+	sealed, last, err := r.readSealedChunk()
 	if err != nil {
 		return false, err
 	}
-	if r.plain, err = r.box.Open(r.plain[:0], sealed, last); err != nil {
+	r.plain, err = r.box.Open(r.plain[:0], sealed, last)
+	if err != nil {
 		return false, err
 	}
-	r.data = r.plain
+	r.unread = r.plain
 	if r.padded {
-		r.data, err = r.contents()
+		r.unread, err = r.removePadding()
 	}
 	return last, err
 }
 
-// fetch reads a sealed chunk. Its buffer grows with what arrives, so that silent senders take no memory.
-func (r *Reader) fetch() (sealed []byte, last bool, err error) {
-	const whole = ChunkSize + Overhead
-	r.buf[0] = r.first
-	n := r.ahead
-	for n <= whole {
+// readSealedChunk reads one sealed chunk. It reads one byte more, to find out whether the chunk is the last. The buffer grows only
+// as data arrives, so that idle senders use little memory.
+func (r *Reader) readSealedChunk() (sealed []byte, last bool, err error) {
+	const sealedSize = ChunkSize + Overhead
+	r.buf[0] = r.peekedByte
+	n := r.peeked
+	for n <= sealedSize {
 		if n == len(r.buf) {
-			r.buf = append(r.buf, make([]byte, min(len(r.buf), whole+1-len(r.buf)))...)
+			growth := min(len(r.buf), sealedSize+1-len(r.buf))
+			r.buf = append(r.buf, make([]byte, growth)...)
 		}
 		k, err := r.in.Read(r.buf[n:])
 		n += k
@@ -78,24 +89,26 @@ func (r *Reader) fetch() (sealed []byte, last bool, err error) {
 			return nil, false, err
 		}
 	}
-	r.ahead, r.first = 1, r.buf[whole]
-	return r.buf[:whole], false, nil
+	r.peeked = 1
+	r.peekedByte = r.buf[sealedSize]
+	return r.buf[:sealedSize], false, nil
 }
 
-// contents checks that a padded chunk has the one form that its contents have.
-func (r *Reader) contents() ([]byte, error) {
+// removePadding returns the contents of the current padded chunk. It rejects every encoding of them except the canonical one.
+func (r *Reader) removePadding() ([]byte, error) {
 	if len(r.plain) < lengthSize {
 		return nil, ErrPadding
 	}
-	n, room := int64(binary.BigEndian.Uint32(r.plain)), r.plain[lengthSize:]
-	if n > int64(len(room)) || (n > 0 && r.ended) {
+	length := int64(binary.BigEndian.Uint32(r.plain))
+	body := r.plain[lengthSize:]
+	if length > int64(len(body)) || (length > 0 && r.contentsEnded) {
 		return nil, ErrPadding
 	}
-	for _, c := range room[n:] {
+	for _, c := range body[length:] {
 		if c != 0 {
 			return nil, ErrPadding
 		}
 	}
-	r.ended = n < ChunkSize-lengthSize
-	return room[:n], nil
+	r.contentsEnded = length < ChunkSize-lengthSize
+	return body[:length], nil
 }

@@ -7,60 +7,78 @@ import (
 )
 
 const (
+	// lengthSize is the size of the length field at the start of a padded chunk.
 	lengthSize = 4
-	// small is the room that readers and writers take at first: most padded streams are short.
-	small = 1<<10 + Overhead
+	// initialBufferSize is the size of the buffer with which readers and padded writers start. Most padded streams are short.
+	initialBufferSize = 1<<10 + Overhead
 )
 
 var errEnded = errors.New("the stream has ended")
 
-// Writer seals what is written to it. Only Close ends the stream.
+// Writer encrypts what is written to it. The stream is complete only after Close.
 type Writer struct {
-	out   io.Writer
-	box   *Box
-	size  func(needed int64) int64 // nil without padding
-	front int                      // bytes before the contents of a chunk
-	buf   []byte                   // plaintext of the chunk that is being filled
-	done  int64                    // plaintext of the chunks before
-	err   error
+	out        io.Writer
+	box        *Box
+	paddedSize func(needed int64) int64 // nil without padding
+	prefixSize int                      // the number of bytes before the contents of a chunk: lengthSize, or 0 without padding
+	buf        []byte                   // the plaintext of the chunk that is being filled
+	flushed    int64                    // the number of plaintext bytes in the chunks that are already written
+	err        error
 }
 
-// NewWriter returns a writer of a stream without padding.
+// NewWriter returns a Writer for a stream without padding.
 func NewWriter(out io.Writer, box *Box) *Writer {
 	return &Writer{out: out, box: box, buf: make([]byte, 0, ChunkSize+Overhead)}
 }
 
-// NewPaddedWriter returns a writer of a padded stream. Its plaintext has as many bytes as size says when it is given those that are needed.
-func NewPaddedWriter(out io.Writer, box *Box, size func(needed int64) int64) *Writer {
-	return &Writer{out: out, box: box, size: size, front: lengthSize, buf: make([]byte, lengthSize, small)}
+// NewPaddedWriter returns a Writer for a padded stream. The function paddedSize gets the number of plaintext bytes that the stream
+// needs, and returns the size to pad it to.
+func NewPaddedWriter(out io.Writer, box *Box, paddedSize func(needed int64) int64) *Writer {
+	return &Writer{
+		out:        out,
+		box:        box,
+		paddedSize: paddedSize,
+		prefixSize: lengthSize,
+		buf:        make([]byte, lengthSize, initialBufferSize),
+	}
 }
 
-// Write implements io.Writer. A full chunk waits until it is known whether it is the last.
+// Write implements io.Writer. A full chunk stays in the buffer until it is known whether it is the last one.
 func (w *Writer) Write(p []byte) (n int, err error) {
 	for len(p) > 0 && w.err == nil {
 		if len(w.buf) == ChunkSize {
-			w.flush(ChunkSize, false)
+			w.writeChunk(ChunkSize, false)
 			continue
 		}
 		k := min(len(p), ChunkSize-len(w.buf))
 		w.buf = append(w.buf, p[:k]...)
-		p, n = p[k:], n+k
+		p = p[k:]
+		n += k
 	}
 	return n, w.err
 }
 
 // Close pads and writes the last chunk. Later calls fail.
 func (w *Writer) Close() error {
-	left := int64(len(w.buf))
-	if w.size != nil && w.err == nil {
-		left = max(left, w.size(w.done+left)-w.done)
+	if w.err != nil {
+		return w.err
 	}
-	for ; left > ChunkSize && w.err == nil; left -= ChunkSize {
-		w.flush(ChunkSize, false)
+
+	// remaining is the number of plaintext bytes that are still to be written, including the padding.
+	remaining := int64(len(w.buf))
+	if w.paddedSize != nil {
+		total := w.paddedSize(w.flushed + remaining)
+		remaining = max(remaining, total-w.flushed)
 	}
-	if w.err == nil {
-		w.flush(max(int(left), w.front), true)
+	for remaining > ChunkSize {
+		w.writeChunk(ChunkSize, false)
+		if w.err != nil {
+			return w.err
+		}
+		remaining -= ChunkSize
 	}
+
+	w.writeChunk(max(int(remaining), w.prefixSize), true)
 	if w.err != nil {
 		return w.err
 	}
@@ -68,18 +86,20 @@ func (w *Writer) Close() error {
 	return nil
 }
 
-// flush writes the buffer as a chunk of a size.
-func (w *Writer) flush(size int, last bool) {
+// writeChunk pads the buffer with zeros to size bytes, encrypts it, and writes it as one chunk. It stores any error in w.err.
+func (w *Writer) writeChunk(size int, last bool) {
 	used := len(w.buf)
-	if w.front > 0 {
-		binary.BigEndian.PutUint32(w.buf, uint32(used-w.front))
+	if w.prefixSize > 0 {
+		binary.BigEndian.PutUint32(w.buf, uint32(used-w.prefixSize))
 	}
 	if size+Overhead > cap(w.buf) {
 		w.buf = append(make([]byte, 0, size+Overhead), w.buf...)
 	}
 	w.buf = w.buf[:size]
 	clear(w.buf[used:])
-	_, w.err = w.out.Write(w.box.Seal(w.buf[:0], w.buf, last))
-	w.done += int64(size)
-	w.buf = w.buf[:w.front]
+
+	sealed := w.box.Seal(w.buf[:0], w.buf, last)
+	_, w.err = w.out.Write(sealed)
+	w.flushed += int64(size)
+	w.buf = w.buf[:w.prefixSize]
 }
