@@ -17,64 +17,68 @@ import (
 	"github.com/claviger/claviger/policy"
 )
 
-// Config says which app to trust and how to reach it. Host is required, and either Verifier and Constraint or Recipient.
+// Config describes which app to trust and how to reach it. Host is required. So is either Recipient, or both Verifier and Constraint.
 type Config struct {
 	Host Host
-	// Verifier knows the root of trust, and Constraint the app's code: pin it where your users trust it.
+	// Verifier verifies the app's evidence against the root of trust, and Constraint describes the code that the app must run. Pin
+	// the constraint in a place that your users trust.
 	Verifier   *attest.Verifier
 	Constraint policy.Constraint
-	// Collateral, if set, fetches collateral from a source of your own; else the one that the host shows is used.
+	// Collateral, if set, fetches collateral from a source of your own. Otherwise the client uses the collateral from the host.
 	Collateral func(ctx context.Context, quote []byte) (*attest.Collateral, error)
-	// Recipient is the app's key if it comes from the key service, signed. No evidence is asked for then: the service gives the
-	// key to nobody but the code that its policy names.
+	// Recipient is the app's public key, as signed by the key service. With it, the client requests no evidence, because the service
+	// releases the private key only to code that the key's policy allows.
 	Recipient *mail.Recipient
-	// AskKey gets the newest Recipient from the key service. With it, the client follows rotations of the app's key: it asks before a letter if it
-	// has not for a minute, and when the app has a newer key. While the service does not answer, letters go to the last key. Open sets it.
+	// AskKey gets the newest Recipient from the key service. With it, the client follows rotations of the app's key. It calls AskKey
+	// before a letter (a message to the app) if the last call was over a minute ago, and when the app reports a newer key. While the
+	// service does not answer, the client keeps using the last key. Open sets this field.
 	AskKey func(ctx context.Context) (*mail.Recipient, error)
 
-	// Sender is who writes; nil is a new one, whom the app has never seen. It needs no State then.
+	// Sender is the client's identity. If it is nil, the client gets a new random identity, and needs no State.
 	Sender *mail.Sender
-	// State is what Save was last given, nil at first.
+	// State is the value that was last passed to Save, or nil for the first run.
 	State []byte
-	// Save keeps the state. Letters are sent and posts are done only after it has succeeded. Nil keeps nothing.
+	// Save stores the client's state. The client sends a letter, or marks a post as done, only after Save has succeeded. If Save is
+	// nil, the state is not stored.
 	Save func(state []byte) error
-	// Envelope is what everybody on the way can read of each letter, and nobody can change, such as for routing.
+	// Envelope is attached to each letter unencrypted, for example for routing. Intermediaries can read it, but cannot change it.
 	Envelope []byte
 	// Padding hides the size of letters; nil means mail.PowersOfTwo.
 	Padding mail.Padding
-	// Clock is the local clock if it is nil.
+	// Clock returns the current time; nil means time.Now.
 	Clock func() time.Time
 }
 
-// renewAfter is the age at which the app's evidence is asked for anew, since what is known of its machine may change.
-const renewAfter = time.Hour
+// evidenceMaxAge is the age at which the app's evidence is requested again, because the TCB status of its machine may change.
+const evidenceMaxAge = time.Hour
 
 const (
-	keyTime    = time.Minute     // how long a client relies on a key from Config.AskKey
-	askKeyTime = 5 * time.Second // for that function
+	keyMaxAge     = time.Minute     // how long a client relies on a key from Config.AskKey
+	askKeyTimeout = 5 * time.Second // for one call of Config.AskKey
 )
 
-// Client is one sender's way to an app. It is safe for concurrent use.
+// Client connects one sender to an app. It is safe for concurrent use.
 type Client struct {
 	cfg Config
 
-	mu      sync.Mutex
-	state   *state                 // guarded by mu
-	topics  map[string]*topicLock  // one letter at a time on each; guarded by mu
-	posts   []*Post                // that have arrived and were not given to anybody; guarded by mu
-	seen    uint64                 // the last post that has arrived, with all before it; guarded by mu
-	calls   map[mail.LetterID]bool // letters whose answer a Call waits for; guarded by mu
-	count   int                    // how often the numbers of posts have begun anew; guarded by mu
-	changed chan struct{}          // closed when posts have come; guarded by mu
-	polling chan struct{}          // one at a time
+	pollLock      chan struct{} // allows one poll for posts at a time
+	recipientLock chan struct{} // allows one update of recipient at a time
 
-	proving  chan struct{}   // one at a time
-	to       *mail.Recipient // guarded by mu
-	proof    *attested.Proof // guarded by mu
-	provedAt time.Time       // guarded by mu
+	mu           sync.Mutex // guards the following fields
+	state        *state
+	topicLocks   map[string]*topicLock  // each allows one letter at a time on its topic
+	inbox        []*Post                // posts that have arrived, and were not returned to a caller yet
+	lastReceived uint64                 // the number up to which all posts have arrived
+	activeCalls  map[mail.LetterID]bool // the letters whose answer a Call is waiting for
+	numbering    int                    // incremented whenever the numbering of posts restarts
+	postsChanged chan struct{}          // closed and replaced when posts are added to inbox
+
+	recipient     *mail.Recipient // the app's public key
+	proof         *attested.Proof // the verified evidence for recipient; nil with Config.Recipient
+	recipientTime time.Time       // when recipient was last verified or requested
 }
 
-// New checks the configuration. It does not connect.
+// New checks the configuration, and returns a Client. It does not connect.
 func New(cfg Config) (*Client, error) {
 	switch {
 	case cfg.Host == nil:
@@ -89,10 +93,11 @@ func New(cfg Config) (*Client, error) {
 		return nil, fmt.Errorf("%w: State requires Sender", ErrConfig)
 	}
 	if cfg.Sender == nil {
-		var err error
-		if cfg.Sender, err = mail.NewRandomSender(); err != nil {
+		sender, err := mail.NewRandomSender()
+		if err != nil {
 			return nil, err
 		}
+		cfg.Sender = sender
 	}
 	if cfg.Clock == nil {
 		cfg.Clock = time.Now
@@ -105,24 +110,28 @@ func New(cfg Config) (*Client, error) {
 		return nil, err
 	}
 	return &Client{
-		cfg: cfg, state: s, topics: map[string]*topicLock{}, calls: map[mail.LetterID]bool{}, changed: make(chan struct{}),
-		polling: make(chan struct{}, 1), proving: make(chan struct{}, 1), to: cfg.Recipient, provedAt: cfg.Clock(), seen: s.Post.Number,
+		cfg:           cfg,
+		pollLock:      make(chan struct{}, 1),
+		recipientLock: make(chan struct{}, 1),
+		state:         s,
+		topicLocks:    map[string]*topicLock{},
+		lastReceived:  s.Post.Number,
+		activeCalls:   map[mail.LetterID]bool{},
+		postsChanged:  make(chan struct{}),
+		recipient:     cfg.Recipient,
+		recipientTime: cfg.Clock(),
 	}, nil
 }
 
-// save keeps what change does to the state, or changes nothing. The caller holds mu.
-func (c *Client) save(change func(s *state)) error {
+// updateState applies change to the state, and saves the result. If saving fails, it undoes the change. The caller holds mu.
+func (c *Client) updateState(change func(s *state)) error {
 	before, err := c.state.marshal()
 	if err != nil {
 		return err
 	}
 	change(c.state)
-	raw, err := c.state.marshal()
-	if err == nil && !bytes.Equal(raw, before) {
-		err = c.cfg.Save(raw)
-	}
-	if err != nil {
-		if old, bad := readState(before, c.cfg.Sender.Key()); bad == nil {
+	if err := c.saveIfChanged(before); err != nil {
+		if old, readErr := readState(before, c.cfg.Sender.Key()); readErr == nil {
 			c.state = old
 		}
 		return fmt.Errorf("client: saving the state: %w", err)
@@ -130,38 +139,59 @@ func (c *Client) save(change func(s *state)) error {
 	return nil
 }
 
-// Connect verifies the app's evidence, unless that was done lately, and returns what it proves: nil for a Config with Recipient.
-// All other methods do so by themselves.
+// saveIfChanged calls Config.Save, unless the state's encoding still equals before. The caller holds mu.
+func (c *Client) saveIfChanged(before []byte) error {
+	raw, err := c.state.marshal()
+	if err != nil {
+		return err
+	}
+	if bytes.Equal(raw, before) {
+		return nil
+	}
+	return c.cfg.Save(raw)
+}
+
+// Connect verifies the app's evidence, unless that was done recently, and returns the proof. The proof is nil for a Config with Recipient.
+// Calling Connect is optional, because the other methods verify the evidence when they need to.
 func (c *Client) Connect(ctx context.Context) (*attested.Proof, error) {
-	_, err := c.recipient(ctx, nil)
+	_, err := c.currentRecipient(ctx, nil)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.proof, err
 }
 
-// recipient returns the key to seal to. If it is the one that did not do, the evidence or the key service is asked again.
-func (c *Client) recipient(ctx context.Context, wrong *mail.Recipient) (*mail.Recipient, error) {
+// currentRecipient returns the app's public key, and refreshes it if it is old. The argument rejected is nil, or a key for which the host
+// has reported that the app cannot decrypt. If that is still the current key, it is refreshed too.
+func (c *Client) currentRecipient(ctx context.Context, rejected *mail.Recipient) (*mail.Recipient, error) {
 	if c.cfg.Recipient != nil && c.cfg.AskKey == nil {
 		return c.cfg.Recipient, nil
 	}
 	select {
-	case c.proving <- struct{}{}:
-		defer func() { <-c.proving }()
+	case c.recipientLock <- struct{}{}:
+		defer func() { <-c.recipientLock }()
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
+
 	c.mu.Lock()
-	to, age := c.to, c.cfg.Clock().Sub(c.provedAt)
+	cached := c.recipient
+	age := c.cfg.Clock().Sub(c.recipientTime)
 	c.mu.Unlock()
-	if c.cfg.AskKey != nil && (to == wrong || age >= keyTime) {
-		return c.askKey(ctx, to == wrong)
+	if c.cfg.AskKey != nil && (cached == rejected || age >= keyMaxAge) {
+		return c.refreshKey(ctx, cached == rejected)
 	}
-	if to != nil && to != wrong && age < renewAfter {
-		return to, nil
+	if cached != nil && cached != rejected && age < evidenceMaxAge {
+		return cached, nil
 	}
-	proof, err := c.prove(ctx)
-	for n := 1; errors.Is(err, ErrCollateral) && n < attempts; n++ { // another instance of the app may have the newest
-		proof, err = c.prove(ctx)
+	return c.refreshEvidence(ctx)
+}
+
+// refreshEvidence verifies new evidence of the app, and makes its key the current one. The caller holds recipientLock.
+func (c *Client) refreshEvidence(ctx context.Context) (*mail.Recipient, error) {
+	proof, err := c.attestApp(ctx)
+	// If the collateral is outdated, try again, because another instance of the app may have the newest.
+	for attempt := 1; errors.Is(err, ErrCollateral) && attempt < maxAttempts; attempt++ {
+		proof, err = c.attestApp(ctx)
 	}
 	if err != nil {
 		return nil, err
@@ -170,82 +200,108 @@ func (c *Client) recipient(ctx context.Context, wrong *mail.Recipient) (*mail.Re
 	if err != nil {
 		return nil, err
 	}
-	if to, err = mail.ParseRecipientOf(suite, proof.PublicKey); err != nil {
+	recipient, err := mail.ParseRecipientOf(suite, proof.PublicKey)
+	if err != nil {
 		return nil, err
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if claims := proof.Verified.Claims(); claims.SNP == nil && claims.Nitro == nil {
-		if err := c.save(func(s *state) { s.Evaluation = claims.Collateral.TCBEvaluation }); err != nil {
+	if evaluation, ok := tcbEvaluation(proof); ok {
+		if err := c.updateState(func(s *state) { s.Evaluation = evaluation }); err != nil {
 			return nil, err
 		}
 	}
-	c.to, c.proof, c.provedAt = to, proof, c.cfg.Clock()
-	return to, nil
+	c.recipient = recipient
+	c.proof = proof
+	c.recipientTime = c.cfg.Clock()
+	return recipient, nil
 }
 
-// askKey asks the key service. Without an answer the last key stays, unless that has failed.
-func (c *Client) askKey(ctx context.Context, failed bool) (*mail.Recipient, error) {
-	limited, cancel := context.WithTimeout(ctx, askKeyTime)
+// refreshKey requests the newest key from the key service. If the service does not answer, the last key stays in use, unless the app
+// has rejected it.
+func (c *Client) refreshKey(ctx context.Context, rejected bool) (*mail.Recipient, error) {
+	askCtx, cancel := context.WithTimeout(ctx, askKeyTimeout)
 	defer cancel()
-	to, err := c.cfg.AskKey(limited)
-	if err != nil && (failed || ctx.Err() != nil) {
+	recipient, err := c.cfg.AskKey(askCtx)
+	if err != nil && (rejected || ctx.Err() != nil) {
 		return nil, err
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.provedAt = c.cfg.Clock(); err == nil {
-		c.to = to
+	c.recipientTime = c.cfg.Clock()
+	if err == nil {
+		c.recipient = recipient
 	}
-	return c.to, nil
+	return c.recipient, nil
 }
 
-// recent refuses older collateral than the host has shown before. Intel's numbers do not concern AMD's or AWS's machines.
-func (c *Client) recent(proof *attested.Proof) error {
+// tcbEvaluation returns Intel's TCB evaluation number of the collateral in a proof. Evidence from AMD or AWS has no such number.
+func tcbEvaluation(proof *attested.Proof) (evaluation int, ok bool) {
+	claims := proof.Verified.Claims()
+	return claims.Collateral.TCBEvaluation, claims.SNP == nil && claims.Nitro == nil
+}
+
+// checkCollateralRecent returns ErrCollateral if a proof has older collateral than the host has shown before.
+func (c *Client) checkCollateralRecent(proof *attested.Proof) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	claims := proof.Verified.Claims()
-	if now, before := claims.Collateral.TCBEvaluation, c.state.Evaluation; claims.SNP == nil && claims.Nitro == nil && now < before {
-		return fmt.Errorf("%w: TCB evaluation %d, previously %d", ErrCollateral, now, before)
+	if evaluation, ok := tcbEvaluation(proof); ok && evaluation < c.state.Evaluation {
+		return fmt.Errorf("%w: TCB evaluation %d, previously %d", ErrCollateral, evaluation, c.state.Evaluation)
 	}
 	return nil
 }
 
-// prove asks for evidence that covers a new challenge, so that no older evidence does.
-func (c *Client) prove(ctx context.Context) (*attested.Proof, error) {
-	e := attested.Expect{Verifier: c.cfg.Verifier, Constraint: c.cfg.Constraint, Challenge: make([]byte, attested.ChallengeSize)}
-	_, _ = rand.Read(e.Challenge) // never fails
+// attestApp requests and verifies the app's evidence. The evidence must cover a new challenge, so that the host cannot replay older
+// evidence.
+func (c *Client) attestApp(ctx context.Context) (*attested.Proof, error) {
+	expect := attested.Expect{
+		Verifier:   c.cfg.Verifier,
+		Constraint: c.cfg.Constraint,
+		Challenge:  make([]byte, attested.ChallengeSize),
+	}
+	_, _ = rand.Read(expect.Challenge) // never fails
+
 	var raw []byte
-	err := c.again(ctx, func() (err error) {
-		raw, err = c.cfg.Host.Attestation(ctx, e.Challenge)
+	err := c.withRetries(ctx, func() (err error) {
+		raw, err = c.cfg.Host.Attestation(ctx, expect.Challenge)
 		return err
 	})
 	if err != nil {
 		return nil, fmt.Errorf("client: asking for evidence: %w", err)
 	}
+
 	if c.cfg.Collateral != nil {
-		e.Collateral = func(quote []byte) (*attest.Collateral, error) { return c.cfg.Collateral(ctx, quote) }
+		expect.Collateral = func(quote []byte) (*attest.Collateral, error) { return c.cfg.Collateral(ctx, quote) }
 	}
-	e.Now = c.cfg.Clock() // after all retries, because AWS's evidence is refused before its beginning
-	proof, err := attested.Verify(raw, e)
-	if err == nil {
-		err = c.recent(proof)
+	// Read the clock after all retries, because AWS's evidence is not valid before the time of its creation.
+	expect.Now = c.cfg.Clock()
+	proof, err := attested.Verify(raw, expect)
+	if err != nil {
+		return nil, err
 	}
-	return proof, err
+	return proof, c.checkCollateralRecent(proof)
 }
 
-const attempts = 5
+const (
+	maxAttempts    = 5
+	initialBackoff = 250 * time.Millisecond
+	maxRetryAfter  = 30 * time.Second // the longest delay that the host can request
+)
 
-// again repeats what fails for reasons that may pass.
-func (c *Client) again(ctx context.Context, work func() error) error {
-	for pause, n := 250*time.Millisecond, 1; ; pause, n = 2*pause, n+1 {
+// withRetries calls work, and retries it with exponential backoff after a temporary error.
+func (c *Client) withRetries(ctx context.Context, work func() error) error {
+	backoff := initialBackoff
+	for attempt := 1; ; attempt++ {
 		err := work()
-		if err == nil || n == attempts || !passing(err) {
+		if err == nil || attempt == maxAttempts || !isTemporary(err) {
 			return err
 		}
-		wait := pause
+
+		wait := backoff
 		if p, ok := errors.AsType[*Problem](err); ok {
-			wait = max(wait, min(p.RetryAfter, 30*time.Second))
+			wait = max(wait, min(p.RetryAfter, maxRetryAfter))
 		}
 		timer := time.NewTimer(wait)
 		select {
@@ -254,16 +310,17 @@ func (c *Client) again(ctx context.Context, work func() error) error {
 			timer.Stop()
 			return err
 		}
+		backoff *= 2
 	}
 }
 
-// ask sends a letter about something that may be asked any number of times, and returns the enclave's answer.
-func (c *Client) ask(ctx context.Context, p wire.Poll) (reply *wire.Reply, err error) {
+// sendPoll sends a poll, which is safe to repeat any number of times, and returns the enclave's reply.
+func (c *Client) sendPoll(ctx context.Context, p wire.Poll) (reply *wire.Reply, err error) {
 	raw, err := wire.Marshal(&p)
 	if err != nil {
 		return nil, err
 	}
-	err = c.sealed(ctx, func(to *mail.Recipient) error {
+	err = c.withRecipient(ctx, func(to *mail.Recipient) error {
 		var letter bytes.Buffer
 		w, err := c.cfg.Sender.Write(&letter, to, []byte(wire.PollInfo), mail.NewHeading(wire.PollTopic), c.cfg.Padding)
 		if err != nil {
@@ -283,47 +340,53 @@ func (c *Client) ask(ctx context.Context, p wire.Poll) (reply *wire.Reply, err e
 		reply, _, err = c.readAnswer(w.Answers(), body)
 		return err
 	})
-	if err == nil && reply.Code != wire.OK && reply.Code != wire.Forked {
-		err = &Refused{reply.Code, reply.Detail}
+	if err != nil {
+		return reply, err
 	}
-	return reply, err
+	if reply.Code != wire.OK && reply.Code != wire.Forked {
+		return reply, &Refused{reply.Code, reply.Detail}
+	}
+	return reply, nil
 }
 
-// sealed runs work with the app's key, again if the app has another key now or the host fails for reasons that may pass.
-func (c *Client) sealed(ctx context.Context, work func(to *mail.Recipient) error) error {
-	var wrong *mail.Recipient
-	var last error
-	for range attempts {
-		to, err := c.recipient(ctx, wrong)
+// withRecipient calls work with the app's public key. It calls work again if the app has changed its key, or after a temporary failure.
+func (c *Client) withRecipient(ctx context.Context, work func(to *mail.Recipient) error) error {
+	var rejected *mail.Recipient
+	var lastErr error
+	for range maxAttempts {
+		to, err := c.currentRecipient(ctx, rejected)
 		if err != nil {
 			return err
 		}
-		if wrong != nil && bytes.Equal(wrong.Bytes(), to.Bytes()) {
-			return c.explainKey(last) // only the host has said that the letter does not open
+		if rejected != nil && bytes.Equal(rejected.Bytes(), to.Bytes()) {
+			// The key is still the same. Only the untrusted host has claimed that the app cannot decrypt with it.
+			return c.explainRejectedKey(lastErr)
 		}
-		last = c.again(ctx, func() error { return work(to) })
-		if p, ok := errors.AsType[*Problem](last); !ok || p.Code != "cannot_open" {
-			return last
+		lastErr = c.withRetries(ctx, func() error { return work(to) })
+		if p, ok := errors.AsType[*Problem](lastErr); !ok || p.Code != "cannot_open" {
+			return lastErr
 		}
-		wrong = to
+		rejected = to
 	}
-	return last
+	return lastErr
 }
 
-// explainKey says what to do about a key from the key service that the app does not take.
-func (c *Client) explainKey(err error) error {
+// explainRejectedKey adds a remedy to the error for a key from the key service that the app does not accept.
+func (c *Client) explainRejectedKey(err error) error {
 	switch {
 	case c.cfg.AskKey != nil:
 		return fmt.Errorf("%w; the message was encrypted to the policy's newest key: check the app name and the policy. An "+
 			"app whose SDK predates key rotation has only version 1: update the app, or request that version", err)
 	case c.cfg.Recipient != nil:
-		return fmt.Errorf("%w; if the policy's keys were retired, or this sender has used a newer version, ask the cluster for Config.Recipient again, or set Config.AskKey", err)
+		return fmt.Errorf(
+			"%w; if the policy's keys were retired, or this sender has used a newer version, ask the cluster for Config.Recipient again, or set Config.AskKey",
+			err)
 	}
 	return err
 }
 
-// begin writes a letter up to its contents.
-func (c *Client) begin(out io.Writer, to *mail.Recipient, h mail.Heading) (*mail.LetterWriter, error) {
+// startLetter writes the part of a letter that precedes the contents, and returns the writer for the contents.
+func (c *Client) startLetter(out io.Writer, to *mail.Recipient, h mail.Heading) (*mail.LetterWriter, error) {
 	h.Envelope = c.cfg.Envelope
 	w, err := c.cfg.Sender.Write(out, to, []byte(wire.LetterInfo), h, c.cfg.Padding)
 	if err != nil {
@@ -335,17 +398,20 @@ func (c *Client) begin(out io.Writer, to *mail.Recipient, h mail.Heading) (*mail
 	return w, wire.Write(w, &front)
 }
 
-// readAnswer reads what the enclave says, and returns what it may have streamed behind that.
+// readAnswer decrypts the enclave's response. It returns the reply, and a reader for any data that the app streams after it.
 func (c *Client) readAnswer(answers *mail.Answers, in io.Reader) (*wire.Reply, *mail.Answer, error) {
 	a, err := answers.Open(in)
 	if err != nil {
 		return nil, nil, fmt.Errorf("client: the host returned something other than the enclave's response: %w", err)
 	}
 	reply, err := wire.ReadReply(a)
-	if err == nil && reply.OldKey {
+	if err != nil {
+		return reply, a, err
+	}
+	if reply.OldKey {
 		c.mu.Lock()
-		c.provedAt = time.Time{} // the next letter asks for the key first
+		c.recipientTime = time.Time{} // the app has a newer key, so refresh the key before the next letter
 		c.mu.Unlock()
 	}
-	return reply, a, err
+	return reply, a, nil
 }

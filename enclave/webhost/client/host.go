@@ -17,25 +17,26 @@ import (
 	"github.com/claviger/claviger/internal/gateway"
 )
 
-// Host carries letters to an app and answers back. It is not trusted. Its errors are a *Problem where the other end says why.
+// Host transports letters (encrypted messages) to an app, and returns the app's responses. It is not trusted. If the server gives a reason
+// for a failure, the error is a *Problem.
 type Host interface {
-	// Attestation returns a document that covers a challenge.
+	// Attestation returns an attestation document that covers a challenge.
 	Attestation(ctx context.Context, challenge []byte) ([]byte, error)
-	// Deliver and Poll carry a letter and return the answer as it arrives. They may return before the letter was read to its end.
+	// Deliver and Poll send a letter, and return the response as a stream. They may return before they have read the whole letter.
 	Deliver(ctx context.Context, letter io.Reader) (io.ReadCloser, error)
 	Poll(ctx context.Context, letter io.Reader) (io.ReadCloser, error)
 }
 
-// Problem is what the host says where there is no answer of the enclave. It proves nothing.
+// Problem is the host's error response when there is no response from the enclave. It is not authenticated, and proves nothing.
 type Problem struct {
 	Status int    `json:"status"`
-	Code   string `json:"code"` // as webhost.Code
+	Code   string `json:"code"` // see webhost.Code
 	Detail string `json:"detail"`
 
-	RetryAfter time.Duration `json:"-"` // when the host says so
+	RetryAfter time.Duration `json:"-"` // zero unless the host has sent Retry-After
 }
 
-// Is matches ErrBusy if that is what the host says.
+// Is matches ErrBusy if the host reports that the app is busy or unavailable.
 func (p *Problem) Is(target error) bool {
 	return target == ErrBusy && (p.Code == "busy" || p.Code == "unavailable")
 }
@@ -45,17 +46,17 @@ func (p *Problem) Error() string {
 	return fmt.Sprintf("the host returned status %d, %.64s: %.256s", p.Status, p.Code, p.Detail)
 }
 
-// HTTP is the Host that package webhost serves.
+// HTTP is the Host for a server of package webhost.
 type HTTP struct {
-	// URL is where the app has mounted it, such as https://shop.example.org/enclave.
+	// URL is where the app has mounted the server, such as https://shop.example.org/enclave.
 	URL string
-	// Client is used if it is set. It must not have a timeout shorter than a minute, which polls take.
+	// Client is optional. It must not have a timeout shorter than a minute, because polls can take that long.
 	Client *http.Client
 }
 
 // Attestation implements Host.
 func (h *HTTP) Attestation(ctx context.Context, challenge []byte) ([]byte, error) {
-	body, err := h.do(ctx, http.MethodGet, "attestation?challenge="+hex.EncodeToString(challenge), nil)
+	body, err := h.doRequest(ctx, http.MethodGet, "attestation?challenge="+hex.EncodeToString(challenge), nil)
 	if err != nil {
 		return nil, err
 	}
@@ -65,15 +66,15 @@ func (h *HTTP) Attestation(ctx context.Context, challenge []byte) ([]byte, error
 
 // Deliver implements Host.
 func (h *HTTP) Deliver(ctx context.Context, letter io.Reader) (io.ReadCloser, error) {
-	return h.do(ctx, http.MethodPost, "deliver", letter)
+	return h.doRequest(ctx, http.MethodPost, "deliver", letter)
 }
 
 // Poll implements Host.
 func (h *HTTP) Poll(ctx context.Context, letter io.Reader) (io.ReadCloser, error) {
-	return h.do(ctx, http.MethodPost, "poll", letter)
+	return h.doRequest(ctx, http.MethodPost, "poll", letter)
 }
 
-func (h *HTTP) do(ctx context.Context, method, path string, body io.Reader) (io.ReadCloser, error) {
+func (h *HTTP) doRequest(ctx context.Context, method, path string, body io.Reader) (io.ReadCloser, error) {
 	r, err := gateway.NewRequest(ctx, method, gateway.Join(h.URL, "/"+path), body)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrConfig, err)
@@ -92,12 +93,16 @@ func (h *HTTP) do(ctx context.Context, method, path string, body io.Reader) (io.
 	return nil, readProblem(response)
 }
 
-// readProblem makes the most of whatever a server or a proxy says.
+// maxProblemBytes limits the size of an error response.
+const maxProblemBytes = 16 << 10
+
+// readProblem converts an error response into a Problem, even if it comes from a proxy or an unrelated server.
 func readProblem(response *http.Response) *Problem {
 	p := new(Problem)
-	raw, err := io.ReadAll(io.LimitReader(response.Body, 16<<10))
+	raw, err := io.ReadAll(io.LimitReader(response.Body, maxProblemBytes))
 	if err != nil || json.Unmarshal(raw, p) != nil || p.Code == "" {
-		p = &Problem{Code: "unknown", Detail: cmp.Or(gateway.Explain(response), "the server is not an enclave app, or a gateway failed: check the URL")}
+		detail := cmp.Or(gateway.Explain(response), "the server is not an enclave app, or a gateway failed: check the URL")
+		p = &Problem{Code: "unknown", Detail: detail}
 	}
 	p.Status = response.StatusCode
 	if seconds, err := strconv.ParseUint(response.Header.Get("Retry-After"), 10, 16); err == nil {
@@ -106,13 +111,25 @@ func readProblem(response *http.Response) *Problem {
 	return p
 }
 
-// passing reports whether an error of a Host may pass by itself.
-func passing(err error) bool {
-	for _, final := range []error{context.Canceled, context.DeadlineExceeded, ErrConfig, mail.ErrOpen, mail.ErrFormat, mail.ErrKey, errContents} {
-		if errors.Is(err, final) {
+// isTemporary reports whether a request to a Host may succeed when it is retried.
+func isTemporary(err error) bool {
+	permanent := []error{
+		context.Canceled,
+		context.DeadlineExceeded,
+		ErrConfig,
+		mail.ErrOpen,
+		mail.ErrFormat,
+		mail.ErrKey,
+		errNotRepeatable,
+	}
+	for _, target := range permanent {
+		if errors.Is(err, target) {
 			return false
 		}
 	}
 	p, ok := errors.AsType[*Problem](err)
-	return !ok || p.Status >= 500 || p.Status == http.StatusRequestTimeout || p.Status == http.StatusTooManyRequests
+	if !ok {
+		return true // for example, a network error
+	}
+	return p.Status >= http.StatusInternalServerError || p.Status == http.StatusRequestTimeout || p.Status == http.StatusTooManyRequests
 }

@@ -20,28 +20,30 @@ import (
 	"github.com/claviger/claviger/policy"
 )
 
-// Options say which app to talk to, and whom to trust with the letters. All but Sender, KeyVersion and Root are required.
+// Options describe which app to contact, and which code to trust with the messages. All fields but Sender, KeyVersion and Root are required.
 type Options struct {
-	// Cluster is the file that says which cluster to believe. The first node of a cluster writes it, and so does 'claviger dev'.
+	// Cluster is the path of the cluster file, which identifies the cluster to trust. The first node of a cluster writes it, and so
+	// does 'claviger dev'.
 	Cluster string
-	// URL is where the app's web host is, such as https://notes.example.org. It is not trusted.
+	// URL is the address of the app's web host, such as https://notes.example.org. That host is not trusted.
 	URL string
 	// App is the name in the app's Config.
 	App string
 	// Policy is the constraint that the app's data is bound to, as in its Config: POLICY:<id>, for example. Only code that satisfies it can
-	// open the letters.
+	// decrypt the messages.
 	Policy string
-	// Sender is the file with the key by which the app knows this client again; see ReadSender. Without one the client is new each time.
+	// Sender is the path of the file with this client's key, by which the app recognizes it; see ReadSender. If it is empty, the client
+	// gets a new identity each time.
 	Sender string
-	// KeyVersion is the counter of the app's key; default the newest. It is for an app of a release that does not follow rotations, which has
-	// version 1. Builds that a rotation has shut out can read letters to an older version.
+	// KeyVersion is the counter of the app's key; the default is the newest. Set it to 1 for an app from a release that does not follow
+	// rotations. Builds that were revoked before a rotation can still read messages to an older version.
 	KeyVersion uint64
-	// Root is for a simulated cluster: that of its world. See sim.OpenWorld.
+	// Root is needed only for a simulated cluster, and is the root of trust of its world. See sim.OpenWorld.
 	Root attest.Root
 }
 
-// Open asks the cluster for the key that only the trusted code has, and returns a client that seals letters to it. The client follows rotations
-// of that key; see Config.AskKey.
+// Open asks the cluster for the app's public key, whose private key only the trusted code can get. It returns a client that encrypts
+// messages to that key, and follows its rotations; see Config.AskKey.
 func Open(ctx context.Context, o Options) (*Client, error) {
 	switch {
 	case o.Policy == "":
@@ -49,18 +51,19 @@ func Open(ctx context.Context, o Options) (*Client, error) {
 	case o.URL == "" || o.App == "":
 		return nil, fmt.Errorf("%w: set URL and App", ErrConfig)
 	}
-	bound, err := policy.ParseConstraint(o.Policy)
+	constraint, err := policy.ParseConstraint(o.Policy)
 	if err != nil {
 		return nil, fmt.Errorf("%w: Policy: %w", ErrConfig, err)
 	}
 	cfg := Config{Host: &HTTP{URL: gateway.Join(o.URL, "/enclave")}}
-	request := KeyRequest(o.App, bound.String())
+	request := KeyRequest(o.App, constraint.String())
 	request.Version.Counter = o.KeyVersion
-	if cfg.Recipient, err = o.askKey(ctx, request); err != nil {
+	cfg.Recipient, err = o.fetchKey(ctx, request)
+	if err != nil {
 		return nil, err
 	}
-	if _, governed := bound.Governed(); governed && o.KeyVersion == 0 {
-		cfg.AskKey = func(ctx context.Context) (*mail.Recipient, error) { return o.askKey(ctx, request) }
+	if _, governed := constraint.Governed(); governed && o.KeyVersion == 0 {
+		cfg.AskKey = func(ctx context.Context) (*mail.Recipient, error) { return o.fetchKey(ctx, request) }
 	}
 	if o.Sender != "" {
 		if err := cfg.ReadSender(o.Sender); err != nil {
@@ -70,8 +73,8 @@ func Open(ctx context.Context, o Options) (*Client, error) {
 	return New(cfg)
 }
 
-// askKey keeps no connection, because a Client is never closed.
-func (o *Options) askKey(ctx context.Context, request api.PublicKeyRequest) (*mail.Recipient, error) {
+// fetchKey requests the app's public key from the cluster. It closes the connection each time, because a Client is never closed.
+func (o *Options) fetchKey(ctx context.Context, request api.PublicKeyRequest) (*mail.Recipient, error) {
 	cluster, err := kds.Open(o.Cluster, kds.Config{Root: o.Root})
 	if err != nil {
 		return nil, err
@@ -84,36 +87,30 @@ func (o *Options) askKey(ctx context.Context, request api.PublicKeyRequest) (*ma
 	return mail.ParseRecipient(key.PublicKey)
 }
 
-// KeyRequest asks a cluster for the newest public key that letters to an app of package enclave/app are sealed to, by the name and the policy in
-// the app's Config.
+// KeyRequest returns the request for the newest public key to which messages for an app of package enclave/app are encrypted. The arguments
+// are the name and the policy in the app's Config.
 func KeyRequest(app, policy string) api.PublicKeyRequest {
-	return api.PublicKeyRequest{Constraint: policy, Name: app + "/letters", Purpose: "x25519", Version: api.Version{Generation: api.FirstGeneration}}
+	return api.PublicKeyRequest{
+		Constraint: policy,
+		Name:       app + "/letters",
+		Purpose:    "x25519",
+		Version:    api.Version{Generation: api.FirstGeneration},
+	}
 }
 
-// SenderMemory is the end of the name of the file with the state, beside that with the key.
+// SenderMemory is appended to the name of a sender's key file to form the name of its state file.
 const SenderMemory = ".state"
 
-// ReadSender sets Sender, State and Save to those of a file, as 'claviger app call' uses it too. The file has the sender's key, and is made
-// if there is none. What the client remembers is in a file beside it. Only one client at a time may use them.
+// ReadSender sets Sender, State and Save from a sender file, in the format that 'claviger app call' also uses. The file contains the
+// sender's key, and is created if it does not exist. The client's state is stored in a second file beside it. Only one client at a time may
+// use these files.
 func (c *Config) ReadSender(file string) error {
-	text, err := read(file, 256)
-	if errors.Is(err, fs.ErrNotExist) {
-		seed := make([]byte, ed25519.SeedSize)
-		_, _ = rand.Read(seed) // never fails
-		text = fmt.Appendf(nil, "%x\n", seed)
-		err = durable.Create(file, text, 0o600)
-	}
-	if err == nil {
-		text, err = textfile.Text(text)
-	}
+	seed, err := readOrCreateSeed(file)
 	if err != nil {
 		return err
 	}
-	seed, err := hex.DecodeString(strings.TrimSpace(string(text)))
-	if err != nil || len(seed) != ed25519.SeedSize {
-		return fmt.Errorf("%w: %s is not a sender key", ErrConfig, file)
-	}
-	if c.State, err = read(file+SenderMemory, maxState); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	c.State, err = readLimited(file+SenderMemory, maxState)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	c.Save = func(state []byte) error { return durable.Replace(file+SenderMemory, state, 0o600) }
@@ -121,10 +118,41 @@ func (c *Config) ReadSender(file string) error {
 	return err
 }
 
-func read(file string, most int64) ([]byte, error) {
-	raw, err := durable.ReadStart(file, most+1)
-	if err == nil && int64(len(raw)) > most {
-		err = fmt.Errorf("%w: %s has more than %d bytes", ErrConfig, file, most)
+// maxSenderFileBytes limits the size of a sender's key file.
+const maxSenderFileBytes = 256
+
+// readOrCreateSeed returns the Ed25519 seed in a sender's key file. If the file does not exist, it creates one with a random seed.
+func readOrCreateSeed(file string) ([]byte, error) {
+	raw, err := readLimited(file, maxSenderFileBytes)
+	if errors.Is(err, fs.ErrNotExist) {
+		seed := make([]byte, ed25519.SeedSize)
+		_, _ = rand.Read(seed) // never fails
+		raw = fmt.Appendf(nil, "%x\n", seed)
+		err = durable.Create(file, raw, 0o600)
 	}
-	return raw, err
+	if err != nil {
+		return nil, err
+	}
+
+	text, err := textfile.Text(raw)
+	if err != nil {
+		return nil, err
+	}
+	seed, err := hex.DecodeString(strings.TrimSpace(string(text)))
+	if err != nil || len(seed) != ed25519.SeedSize {
+		return nil, fmt.Errorf("%w: %s is not a sender key", ErrConfig, file)
+	}
+	return seed, nil
+}
+
+// readLimited reads a file, and fails if it has more than limit bytes.
+func readLimited(file string, limit int64) ([]byte, error) {
+	raw, err := durable.ReadStart(file, limit+1)
+	if err != nil {
+		return raw, err
+	}
+	if int64(len(raw)) > limit {
+		return raw, fmt.Errorf("%w: %s has more than %d bytes", ErrConfig, file, limit)
+	}
+	return raw, nil
 }

@@ -10,65 +10,66 @@ import (
 	"github.com/claviger/claviger/enclave/mailbox/wire"
 )
 
-// Post is what the app has sent.
+// Post is a message from the app to this client.
 type Post struct {
 	// Number counts the app's posts to this sender from 1.
 	Number uint64
 	Topic  string
-	// Answers is the letter that the post answers; zero for none.
+	// Answers is the id of the letter (the client's message) that the post answers, or zero.
 	Answers mail.LetterID
-	// Posted is when, by the enclave's clock.
+	// Posted is when the app created the post, by the enclave's clock.
 	Posted time.Time
 	Body   []byte
 
-	id     id
-	had    int64 // mark.Had
-	client *Client
-	count  int // Client.count
+	id         id
+	receivedAt int64 // see postMark.Had
+	client     *Client
+	numbering  int // the value of Client.numbering when the post arrived
 }
 
-// Done says that the post was acted on. Without it the post comes again after a restart, and the app keeps it.
+// Done records that the caller has processed the post. Until then the app keeps the post, and it is delivered again after a restart.
 func (p *Post) Done() error {
 	c := p.client
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if p.count != c.count { // the numbers have begun anew since
+	if p.numbering != c.numbering { // the numbering has restarted since, so the post's number is obsolete
 		return nil
 	}
-	return c.save(func(s *state) { p.done(s) })
+	return c.updateState(func(s *state) { p.markDone(s) })
 }
 
-func (p *Post) done(s *state) {
-	s.hungUp(id(p.Answers))
-	s.done(mark{p.Number, p.id, p.Posted.Unix(), p.had})
+func (p *Post) markDone(s *state) {
+	s.removeCall(id(p.Answers))
+	s.markDone(postMark{Number: p.Number, ID: p.id, At: p.Posted.Unix(), Had: p.receivedAt})
 }
 
-// pollTime is how long the enclave is asked to wait for a post. Proxies often end what is silent for a minute.
-const pollTime = 40 * time.Second
+// pollWait is how long the enclave is asked to wait for a post. Proxies often close a connection that is idle for a minute.
+const pollWait = 40 * time.Second
 
-// Next waits for the next post that nobody has got from this Client, in their order. Call its method Done once you have acted on
-// it. After ErrMissed it goes on with what there is.
+// Next returns the next post that this Client has not returned yet, in order, and waits for one if necessary. Call the post's method Done
+// once you have processed it. After ErrMissed, the next call continues with the posts that remain.
 func (c *Client) Next(ctx context.Context) (*Post, error) {
-	return c.await(ctx, func(*Post) bool { return true })
+	return c.awaitPost(ctx, func(*Post) bool { return true })
 }
 
-// await waits for the first post that is wanted.
-func (c *Client) await(ctx context.Context, wanted func(*Post) bool) (*Post, error) {
+// awaitPost removes the first wanted post from the inbox, and returns it. While there is none, one of the waiting callers polls the app.
+func (c *Client) awaitPost(ctx context.Context, wanted func(*Post) bool) (*Post, error) {
 	for {
 		c.mu.Lock()
-		changed := c.changed
-		if i := slices.IndexFunc(c.posts, wanted); i >= 0 {
-			p := c.posts[i]
-			c.posts = slices.Delete(c.posts, i, i+1)
+		changed := c.postsChanged
+		if i := slices.IndexFunc(c.inbox, wanted); i >= 0 {
+			p := c.inbox[i]
+			c.inbox = slices.Delete(c.inbox, i, i+1)
 			c.mu.Unlock()
 			return p, nil
 		}
 		c.mu.Unlock()
+
 		select {
 		case <-changed:
-		case c.polling <- struct{}{}:
-			err := c.poll(ctx, changed)
-			<-c.polling
+		case c.pollLock <- struct{}{}:
+			err := c.pollPosts(ctx, changed)
+			<-c.pollLock
 			if err != nil {
 				return nil, err
 			}
@@ -78,108 +79,133 @@ func (c *Client) await(ctx context.Context, wanted func(*Post) bool) (*Post, err
 	}
 }
 
-// poll asks for posts, unless some have come since changed was current.
-func (c *Client) poll(ctx context.Context, changed <-chan struct{}) error {
+// pollPosts asks the app for new posts, unless changed shows that some have arrived in the meantime.
+func (c *Client) pollPosts(ctx context.Context, changed <-chan struct{}) error {
 	select {
 	case <-changed:
 		return nil
 	default:
 	}
+
 	c.mu.Lock()
-	q := wire.Poll{After: c.state.Post.Number, AfterID: wire.ID(c.state.Post.ID), Seen: c.seen, Wait: uint64(pollTime / time.Second)}
+	q := wire.Poll{
+		After:   c.state.Post.Number,
+		AfterID: wire.ID(c.state.Post.ID),
+		Seen:    c.lastReceived,
+		Wait:    uint64(pollWait / time.Second),
+	}
 	c.mu.Unlock()
-	reply, err := c.ask(ctx, q)
+	reply, err := c.sendPoll(ctx, q)
 	if err != nil {
 		return err
 	}
+
 	if reply.Code == wire.Forked {
-		if again, err := c.forgotPosts(reply); again || err != nil {
+		// The enclave does not know the last post that this client has processed.
+		if reset, err := c.resetPostsIfForgotten(reply); reset || err != nil {
 			return err
 		}
 		return fmt.Errorf("%w: it has no record of its message %d", ErrRolledBack, q.After)
 	}
-	if err := c.missed(reply); err != nil {
+	if err := c.skipDroppedPosts(reply); err != nil {
 		return err
 	}
-	c.arrived(reply.Posts)
+	c.receivePosts(reply.Posts)
 	return nil
 }
 
-// missed goes on behind posts that are gone, and says so once.
-func (c *Client) missed(reply *wire.Reply) error {
+// skipDroppedPosts advances the client past posts that the app no longer has. It returns ErrMissed once for each such gap.
+func (c *Client) skipDroppedPosts(reply *wire.Reply) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if reply.Dropped <= c.seen {
+	if reply.Dropped <= c.lastReceived {
 		return nil
 	}
-	from := c.seen + 1
-	if err := c.save(func(s *state) { s.Post, s.Done = c.dropped(reply), nil }); err != nil {
+	from := c.lastReceived + 1
+	if err := c.restartPostsAt(c.droppedMark(reply)); err != nil {
 		return err
 	}
-	c.seen = reply.Dropped
+	c.lastReceived = reply.Dropped
 	return fmt.Errorf("%w: %d to %d", ErrMissed, from, reply.Dropped)
 }
 
-// dropped is the newest post that is gone. When it was posted is not known.
-func (c *Client) dropped(reply *wire.Reply) mark {
-	return mark{Number: reply.Dropped, ID: id(reply.DroppedID), Had: c.cfg.Clock().Unix()}
+// restartPostsAt saves that all posts up to last count as processed, and no later ones. The caller holds mu.
+func (c *Client) restartPostsAt(last postMark) error {
+	return c.updateState(func(s *state) {
+		s.Post = last
+		s.Done = nil
+	})
 }
 
-// arrived takes posts that follow on those before. Others come with the next poll. Nobody waits for the answer to a Call that has
-// ended, so that is done.
-func (c *Client) arrived(posts []wire.Post) {
+// droppedMark returns the mark of the newest post that the app no longer has. The time at which it was posted is unknown.
+func (c *Client) droppedMark(reply *wire.Reply) postMark {
+	return postMark{Number: reply.Dropped, ID: id(reply.DroppedID), Had: c.cfg.Clock().Unix()}
+}
+
+// receivePosts adds posts to the inbox if they continue the sequence. It ignores the others, which the next poll fetches again. The answer to
+// a Call that has already ended is marked as done instead, because no caller is waiting for it.
+func (c *Client) receivePosts(posts []wire.Post) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	var late []*Post
-	before := len(c.posts)
+	var unwanted []*Post
+	before := len(c.inbox)
 	for _, p := range posts {
-		if p.Number != c.seen+1 {
+		if p.Number != c.lastReceived+1 {
 			continue
 		}
-		if c.seen++; c.state.has(p.Number) {
+		c.lastReceived++
+		if c.state.isDone(p.Number) {
 			continue
 		}
 		post := &Post{
-			Number: p.Number, Topic: p.Topic, Answers: mail.LetterID(p.Answers), Posted: time.Unix(p.Posted, 0), Body: p.Body,
-			id: id(p.ID), had: c.cfg.Clock().Unix(), client: c, count: c.count,
+			Number:     p.Number,
+			Topic:      p.Topic,
+			Answers:    mail.LetterID(p.Answers),
+			Posted:     time.Unix(p.Posted, 0),
+			Body:       p.Body,
+			id:         id(p.ID),
+			receivedAt: c.cfg.Clock().Unix(),
+			client:     c,
+			numbering:  c.numbering,
 		}
-		if slices.Contains(c.state.Calls, id(p.Answers)) && !c.calls[post.Answers] {
-			late = append(late, post)
+		answersEndedCall := slices.Contains(c.state.Calls, id(p.Answers)) && !c.activeCalls[post.Answers]
+		if answersEndedCall {
+			unwanted = append(unwanted, post)
 			continue
 		}
-		c.posts = append(c.posts, post)
+		c.inbox = append(c.inbox, post)
 	}
-	if len(c.posts) > before {
-		close(c.changed)
-		c.changed = make(chan struct{})
+	if len(c.inbox) > before {
+		close(c.postsChanged)
+		c.postsChanged = make(chan struct{})
 	}
-	c.drop(late)
+	c.discardPosts(unwanted)
 }
 
-// drop marks posts that nobody wants as done. The caller holds mu. If that cannot be saved they come again after a restart.
-func (c *Client) drop(posts []*Post) {
+// discardPosts marks unwanted posts as done. If saving that fails, they are delivered again after a restart. The caller holds mu.
+func (c *Client) discardPosts(posts []*Post) {
 	if len(posts) == 0 {
 		return
 	}
-	_ = c.save(func(s *state) {
+	_ = c.updateState(func(s *state) {
 		for _, p := range posts {
-			p.done(s)
+			p.markDone(s)
 		}
 	})
 }
 
-// hangUp ends the wait for the answer to a letter.
-func (c *Client) hangUp(letter mail.LetterID) {
+// endCall stops waiting for the answer to a letter, and discards any answers to it that are in the inbox.
+func (c *Client) endCall(letter mail.LetterID) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	delete(c.calls, letter)
-	var late []*Post
-	c.posts = slices.DeleteFunc(c.posts, func(p *Post) bool {
+	delete(c.activeCalls, letter)
+	var unwanted []*Post
+	c.inbox = slices.DeleteFunc(c.inbox, func(p *Post) bool {
 		if p.Answers != letter {
 			return false
 		}
-		late = append(late, p)
+		unwanted = append(unwanted, p)
 		return true
 	})
-	c.drop(late)
+	c.discardPosts(unwanted)
 }

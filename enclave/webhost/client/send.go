@@ -15,36 +15,37 @@ import (
 	"github.com/claviger/claviger/enclave/mailbox/wire"
 )
 
-// Send delivers a letter and returns its id once the enclave says that it has taken it. What the app posts in answer comes with
-// Next. After ErrUnknown, Taken tells; after any other *Refused nothing has happened.
+// Send delivers a letter (a message to the app), and returns its id once the enclave confirms that it has accepted it. Use Next to receive
+// what the app posts in answer. After ErrUnknown, call Taken to find out whether the letter was accepted. After a *Refused that does not match
+// ErrUnknown, the letter has had no effect.
 func (c *Client) Send(ctx context.Context, topic string, body []byte) (mail.LetterID, error) {
-	return c.send(ctx, topic, false, c.whole(body))
+	return c.send(ctx, topic, false, c.deliverBytes(body))
 }
 
-// Call sends a letter and waits for the app's answer to it, until ctx ends if the app has none. An answer that comes later is
-// dropped.
+// Call sends a letter, and waits for the app's answer to it. If the app never answers, Call waits until ctx ends. An answer that arrives
+// after Call has returned is dropped.
 func (c *Client) Call(ctx context.Context, topic string, body []byte) ([]byte, error) {
-	id, err := c.send(ctx, topic, true, c.whole(body))
+	id, err := c.send(ctx, topic, true, c.deliverBytes(body))
 	if err != nil {
 		return nil, err
 	}
-	defer c.hangUp(id)
-	post, err := c.await(ctx, func(p *Post) bool { return p.Answers == id })
+	defer c.endCall(id)
+	post, err := c.awaitPost(ctx, func(p *Post) bool { return p.Answers == id })
 	if err != nil {
 		return nil, err
 	}
 	return post.Body, post.Done()
 }
 
-// delivery carries a letter with this heading, and returns what the enclave says.
+// A delivery sends a letter with the given heading, and returns the enclave's reply.
 type delivery func(ctx context.Context, h mail.Heading) (*wire.Reply, error)
 
-// whole delivers contents that are in memory.
-func (c *Client) whole(body []byte) delivery {
+// deliverBytes returns the delivery for contents that are in memory.
+func (c *Client) deliverBytes(body []byte) delivery {
 	return func(ctx context.Context, h mail.Heading) (reply *wire.Reply, err error) {
-		err = c.sealed(ctx, func(to *mail.Recipient) error {
+		err = c.withRecipient(ctx, func(to *mail.Recipient) error {
 			var letter bytes.Buffer
-			w, err := c.begin(&letter, to, h)
+			w, err := c.startLetter(&letter, to, h)
 			if err != nil {
 				return err
 			}
@@ -66,252 +67,287 @@ func (c *Client) whole(body []byte) delivery {
 	}
 }
 
-// Stream delivers contents of any size, and returns what the app streams back. The caller reads that to io.EOF, which says that
-// nothing is missing, and closes it. An app that streams nothing back posts its answer, if it has one.
+// Stream delivers contents of any size, and returns the app's streamed response. The caller reads it until io.EOF, which proves that it is
+// complete, and then closes it. An app that streams no response sends its answer as a post, if it has one.
 //
-// Contents that are an io.Seeker are sent again when that helps; others only once. If the app has taken the letter and its first answer
-// got lost, reading fails with ErrAnswerLost.
+// A failed delivery is retried only if contents is an io.Seeker. If the app has accepted the letter but its first response was lost, reading
+// fails with ErrAnswerLost.
 func (c *Client) Stream(ctx context.Context, topic string, contents io.Reader) (io.ReadCloser, error) {
-	var back *stream
-	again, first := rewind(contents), true
-	_, err := c.send(ctx, topic, false, func(ctx context.Context, h mail.Heading) (reply *wire.Reply, err error) {
-		err = c.sealed(ctx, func(to *mail.Recipient) error {
-			if !first {
-				if err := again(); err != nil {
+	var response *answerStream
+	rewind := newRewinder(contents)
+	firstAttempt := true
+	deliver := func(ctx context.Context, h mail.Heading) (reply *wire.Reply, err error) {
+		err = c.withRecipient(ctx, func(to *mail.Recipient) error {
+			if !firstAttempt {
+				if err := rewind(); err != nil {
 					return err
 				}
 			}
-			first = false
-			if back != nil { // of a delivery that the app has refused
-				back.Close()
+			firstAttempt = false
+			if response != nil { // left over from an earlier delivery that the app has refused
+				response.Close()
 			}
-			reply, back, err = c.upload(ctx, to, h, contents)
+			reply, response, err = c.upload(ctx, to, h, contents)
 			return err
 		})
 		return reply, err
-	})
-	if err != nil {
-		if back != nil {
-			back.Close()
+	}
+
+	if _, err := c.send(ctx, topic, false, deliver); err != nil {
+		if response != nil {
+			response.Close()
 		}
 		return nil, err
 	}
-	return back, nil
+	return response, nil
 }
 
-// errContents ends attempts, because the contents cannot be read again.
-var errContents = errors.New("client: the contents cannot be sent again")
+// errNotRepeatable stops the retries of a delivery, because its contents cannot be read again.
+var errNotRepeatable = errors.New("client: the contents cannot be sent again")
 
-// rewind returns what puts contents back to where they are now.
-func rewind(contents io.Reader) func() error {
+// newRewinder returns a function that seeks contents back to their current position.
+func newRewinder(contents io.Reader) func() error {
 	seeker, ok := contents.(io.Seeker)
-	start, err := int64(0), error(nil)
+	var start int64
+	var err error
 	if ok {
 		start, err = seeker.Seek(0, io.SeekCurrent)
 	}
 	return func() error {
 		if !ok || err != nil {
-			return fmt.Errorf("%w: they do not implement io.Seeker", errContents)
+			return fmt.Errorf("%w: they do not implement io.Seeker", errNotRepeatable)
 		}
 		if _, err := seeker.Seek(start, io.SeekStart); err != nil {
-			return fmt.Errorf("%w: %w", errContents, err)
+			return fmt.Errorf("%w: %w", errNotRepeatable, err)
 		}
 		return nil
 	}
 }
 
-// stream is an answer that is being read.
-type stream struct {
+// answerStream is the app's streamed response. Closing it closes the host's response body.
+type answerStream struct {
 	io.Reader
 	body io.Closer
 }
 
-func (s *stream) Close() error { return s.body.Close() }
+func (s *answerStream) Close() error { return s.body.Close() }
 
-// lost is the stream of a letter that an earlier delivery has brought.
-type lost struct{}
+// lostAnswer stands in for the response to a letter that an earlier delivery attempt had already delivered.
+type lostAnswer struct{}
 
-func (lost) Read([]byte) (int, error) { return 0, ErrAnswerLost }
+func (lostAnswer) Read([]byte) (int, error) { return 0, ErrAnswerLost }
 
-// upload seals contents while they are sent.
-func (c *Client) upload(ctx context.Context, to *mail.Recipient, h mail.Heading, contents io.Reader) (*wire.Reply, *stream, error) {
+// upload encrypts contents while it sends them, and returns the enclave's reply and the response that follows it.
+func (c *Client) upload(ctx context.Context, to *mail.Recipient, h mail.Heading, contents io.Reader) (*wire.Reply, *answerStream, error) {
 	in, out := io.Pipe()
-	answers, sealed := make(chan *mail.Answers, 1), make(chan struct{})
+	answers := make(chan *mail.Answers, 1)
+	writerDone := make(chan struct{})
 	go func() {
-		defer close(sealed)
-		out.CloseWithError(c.pour(out, to, h, contents, answers))
+		defer close(writerDone)
+		out.CloseWithError(c.writeLetter(out, to, h, contents, answers))
 	}()
-	// The host may answer before the letter has ended. Contents belong to the caller again once this returns.
-	defer func() { in.Close(); <-sealed }()
+	// The host may respond before the letter has ended. Stop the writer, because contents belongs to the caller again after the return.
+	defer func() {
+		in.Close()
+		<-writerDone
+	}()
+
 	body, err := c.cfg.Host.Deliver(ctx, in)
 	if err != nil {
 		return nil, nil, err
 	}
 	answer := bufio.NewReader(body)
-	if _, err := answer.Peek(1); err != nil { // Deliver may return before the letter has begun
+	// Wait for the first byte of the response, because Deliver may return before the letter has even begun.
+	if _, err := answer.Peek(1); err != nil {
 		body.Close()
 		return nil, nil, fmt.Errorf("client: no response from the host: %w", err)
 	}
-	var opener *mail.Answers
+
+	var answerKeys *mail.Answers
 	select {
-	case opener = <-answers:
-	default: // who could read the letter cannot have answered yet
+	case answerKeys = <-answers:
+	default:
+		// The letter has not begun, so the response cannot be from the enclave. readAnswer rejects it.
 	}
-	reply, rest, err := c.readAnswer(opener, answer)
+	reply, rest, err := c.readAnswer(answerKeys, answer)
 	if err != nil {
 		body.Close()
 		return nil, nil, err
 	}
-	if reply.Code != wire.OK { // an app streams back only to the delivery that it takes
-		return reply, &stream{lost{}, body}, nil
+	if reply.Code != wire.OK { // the app streams its response only to the delivery attempt that it accepts
+		return reply, &answerStream{lostAnswer{}, body}, nil
 	}
-	return reply, &stream{rest, body}, nil
+	return reply, &answerStream{rest, body}, nil
 }
 
-// pour writes a letter, and says what opens its answers before its contents are read.
-func (c *Client) pour(out io.Writer, to *mail.Recipient, h mail.Heading, contents io.Reader, answers chan<- *mail.Answers) error {
-	w, err := c.begin(out, to, h)
+// writeLetter encrypts contents to out. Before it reads contents, it sends the keys that decrypt the response on the channel answers.
+func (c *Client) writeLetter(out io.Writer, to *mail.Recipient, h mail.Heading, contents io.Reader, answers chan<- *mail.Answers) error {
+	w, err := c.startLetter(out, to, h)
 	if err != nil {
 		return err
 	}
 	answers <- w.Answers()
 	if _, err := io.Copy(w, contents); err != nil {
-		return fmt.Errorf("%w: %w", errContents, err)
+		return fmt.Errorf("%w: %w", errNotRepeatable, err)
 	}
 	return w.Close()
 }
 
-// send has a letter delivered. Where the enclave has forgotten this sender after a long silence, it begins anew.
-func (c *Client) send(ctx context.Context, topic string, call bool, deliver delivery) (none mail.LetterID, _ error) {
-	leave, err := c.enter(ctx, topic)
+// send delivers the next letter on a topic. If the enclave has forgotten this sender after a long idle time, send restarts the numbering
+// and tries again.
+func (c *Client) send(ctx context.Context, topic string, isCall bool, deliver delivery) (none mail.LetterID, _ error) {
+	unlock, err := c.lockTopic(ctx, topic)
 	if err != nil {
 		return none, err
 	}
-	defer leave()
+	defer unlock()
 	for {
-		last, err := c.settle(ctx, topic)
+		last, err := c.resolveLastLetter(ctx, topic)
 		if err != nil {
 			return none, err
 		}
-		letter, again, err := c.attempt(ctx, topic, last, call, deliver)
-		if err == nil && !again {
+		letter, retry, err := c.sendOnce(ctx, topic, last, isCall, deliver)
+		if err == nil && !retry {
 			return letter, nil
 		}
-		c.hangUp(letter)
+		c.endCall(letter)
 		if err != nil {
 			return none, err
 		}
 	}
 }
 
-// attempt numbers a letter, has it delivered and acts on what the enclave says.
-func (c *Client) attempt(ctx context.Context, topic string, last place, call bool, deliver delivery) (_ mail.LetterID, again bool, _ error) {
+// sendOnce creates the letter that follows last, delivers it, and records the outcome. If retry is true, the client has reset its
+// state, and the letter must be sent again.
+func (c *Client) sendOnce(
+	ctx context.Context, topic string, last letterRecord, isCall bool, deliver delivery,
+) (_ mail.LetterID, retry bool, _ error) {
 	h := mail.NewHeading(topic)
 	if last.Sequence > 0 {
-		h = mail.Heading{Topic: topic, Sequence: last.Sequence, ID: mail.LetterID(last.ID)}.Next()
+		previous := mail.Heading{Topic: topic, Sequence: last.Sequence, ID: mail.LetterID(last.ID)}
+		h = previous.Next()
 	}
-	next := place{Sequence: h.Sequence, ID: id(h.ID), Previous: id(h.Previous), Open: true, At: c.cfg.Clock().Unix()}
-	if err := c.write(topic, next, call); err != nil {
+	next := letterRecord{Sequence: h.Sequence, ID: id(h.ID), Previous: id(h.Previous), Open: true, At: c.cfg.Clock().Unix()}
+	if err := c.recordOutgoing(topic, next, isCall); err != nil {
 		return h.ID, false, err
 	}
+
 	reply, err := deliver(ctx, h)
 	if err != nil {
 		return h.ID, false, fmt.Errorf("%w: %w", ErrUnknown, err)
 	}
 	if reply.Code == wire.Gap || reply.Code == wire.Forked {
-		if again, err := c.forgotten(topic, last, reply); again || err != nil {
-			return h.ID, again, err
+		if reset, err := c.resetIfForgotten(topic, last, reply); reset || err != nil {
+			return h.ID, reset, err
 		}
 	}
-	return h.ID, false, c.conclude(topic, next, reply)
+	return h.ID, false, c.recordOutcome(topic, next, reply)
 }
 
-// write keeps the place of a letter before it leaves.
-func (c *Client) write(topic string, next place, call bool) error {
+// recordOutgoing saves the record of a letter before the letter is sent.
+func (c *Client) recordOutgoing(topic string, next letterRecord, isCall bool) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if call {
-		c.calls[mail.LetterID(next.ID)] = true
+	if isCall {
+		c.activeCalls[mail.LetterID(next.ID)] = true
 	}
-	return c.save(func(s *state) {
+	return c.updateState(func(s *state) {
 		s.Topics[topic] = next
-		if call {
-			s.called(next.ID)
+		if isCall {
+			s.addCall(next.ID)
 		}
 	})
 }
 
-// conclude keeps what became of a letter, and returns why it was not taken.
-func (c *Client) conclude(topic string, next place, reply *wire.Reply) error {
-	placed := reply.Last == next.Sequence && id(reply.LastID) == next.ID
-	next.Open, next.Void = false, reply.LastVoid
-	switch code := reply.Code; {
-	case code == wire.Unknown:
+// recordOutcome saves whether the enclave has accepted a letter. It returns nil if so, and otherwise the reason.
+func (c *Client) recordOutcome(topic string, sent letterRecord, reply *wire.Reply) error {
+	recorded := reply.Last == sent.Sequence && id(reply.LastID) == sent.ID // the enclave's last letter on the topic is this one
+	sent.Open = false
+	sent.Void = reply.LastVoid
+
+	switch {
+	case reply.Code == wire.Unknown:
 		return fmt.Errorf("%w: %s", ErrUnknown, reply.Detail)
-	case code == wire.Gap, code == wire.Forked, !placed && (code == wire.OK || code == wire.Duplicate): // or a duplicate of another letter
-		return misplaced(topic, next, reply)
-	case !placed: // the app has not noted its refusal, so its host can deliver the letter later. The next one gives it up
+	case reply.Code == wire.Gap || reply.Code == wire.Forked:
+		return sequenceError(topic, sent, reply)
+	case !recorded && (reply.Code == wire.OK || reply.Code == wire.Duplicate):
+		// The enclave knows a different letter as the last one.
+		return sequenceError(topic, sent, reply)
+	case !recorded:
+		// The app has not recorded its refusal, so the host can still deliver the letter later. The next letter cancels it.
 		return fmt.Errorf("%w: %w", ErrUnknown, &Refused{reply.Code, reply.Detail})
-	case !reply.LastVoid: // whatever the code: the host may show the refusal of a second delivery, by another build
-		c.arrived(reply.Posts)
-		return c.put(topic, next)
+	case !reply.LastVoid:
+		// The letter was accepted, regardless of the code. The host may be showing the refusal of a second delivery, by another build.
+		c.receivePosts(reply.Posts)
+		return c.saveLastLetter(topic, sent)
 	}
-	if err := c.put(topic, next, next.ID); err != nil {
+
+	// The enclave has refused the letter for good.
+	if err := c.saveLastLetter(topic, sent, sent.ID); err != nil {
 		return err
 	}
 	return &Refused{reply.Code, reply.Detail}
 }
 
-// forgotten reports whether the enclave does not know the last letter, or the last post, because both are older than what it
-// remembers. Then the client forgets it too.
-func (c *Client) forgotten(topic string, last place, reply *wire.Reply) (bool, error) {
+// resetIfForgotten handles a reply in which the enclave does not know the client's last letter, or its last post. If the enclave may have
+// expired that record because the sender was idle, the client forgets it too, and the result is true.
+func (c *Client) resetIfForgotten(topic string, last letterRecord, reply *wire.Reply) (bool, error) {
 	if reply.Last == last.Sequence && id(reply.LastID) == last.ID {
-		return c.forgotPosts(reply)
+		return c.resetPostsIfForgotten(reply) // the letters agree, so the mismatch is about the posts
 	}
-	if reply.Last > 0 || last.Sequence == 0 || !c.mayForget(reply, last.At, last.At) {
+	if reply.Last > 0 || last.Sequence == 0 || !c.mayHaveForgotten(reply, last.At, last.At) {
 		return false, nil
 	}
-	return true, c.put(topic, place{})
+	return true, c.saveLastLetter(topic, letterRecord{})
 }
 
-// mayForget reports whether the enclave may have forgotten what is from a time. It goes by a clock that its host sets, so this
-// client has to have been silent for long enough by its own clock, too: since is when it last heard of the enclave's memory.
-func (c *Client) mayForget(reply *wire.Reply, from, since int64) bool {
-	return from < reply.Forgotten && since <= c.cfg.Clock().Unix()-reply.Idle
+// mayHaveForgotten reports whether the enclave may have expired a record that was created at the Unix time createdAt. The enclave's
+// clock is set by its host. So this client's own clock must also show a long enough idle time since confirmedAt, which is when the
+// client last knew that the enclave had the record.
+func (c *Client) mayHaveForgotten(reply *wire.Reply, createdAt, confirmedAt int64) bool {
+	return createdAt < reply.Forgotten && confirmedAt <= c.cfg.Clock().Unix()-reply.Idle
 }
 
-func (c *Client) forgotPosts(reply *wire.Reply) (bool, error) {
+// resetPostsIfForgotten restarts the numbering of posts if the enclave may have expired its record of them, and reports whether it did.
+func (c *Client) resetPostsIfForgotten(reply *wire.Reply) (bool, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if post := c.state.Post; post.Number == 0 || !c.mayForget(reply, post.At, post.Had) {
+	if post := c.state.Post; post.Number == 0 || !c.mayHaveForgotten(reply, post.At, post.Had) {
 		return false, nil
 	}
-	c.posts, c.seen, c.count = nil, 0, c.count+1
-	return true, c.save(func(s *state) { s.Post, s.Done = mark{}, nil })
+	c.inbox = nil
+	c.lastReceived = 0
+	c.numbering++
+	return true, c.restartPostsAt(postMark{})
 }
 
-// enter lets one letter at a time go out on a topic.
-func (c *Client) enter(ctx context.Context, topic string) (leave func(), err error) {
+// lockTopic acquires the lock that allows one letter at a time on a topic.
+func (c *Client) lockTopic(ctx context.Context, topic string) (unlock func(), err error) {
 	c.mu.Lock()
-	turn := c.topics[topic]
-	if turn == nil {
-		turn = &topicLock{held: make(chan struct{}, 1)}
-		c.topics[topic] = turn
+	lock := c.topicLocks[topic]
+	if lock == nil {
+		lock = &topicLock{held: make(chan struct{}, 1)}
+		c.topicLocks[topic] = lock
 	}
-	turn.users++
+	lock.users++
 	c.mu.Unlock()
-	forget := func() {
+
+	removeUser := func() {
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		if turn.users--; turn.users == 0 {
-			delete(c.topics, topic)
+		lock.users--
+		if lock.users == 0 {
+			delete(c.topicLocks, topic)
 		}
 	}
 	select {
-	case turn.held <- struct{}{}:
-		return func() { <-turn.held; forget() }, nil
+	case lock.held <- struct{}{}:
+		return func() {
+			<-lock.held
+			removeUser()
+		}, nil
 	case <-ctx.Done():
-		forget()
+		removeUser()
 		return nil, ctx.Err()
 	}
 }
@@ -322,138 +358,161 @@ type topicLock struct {
 	users int // guarded by Client.mu
 }
 
-// put keeps the last letter on a topic. There will be no answer to those that were refused.
-func (c *Client) put(topic string, p place, refused ...id) error {
+// saveLastLetter saves the record of the last letter on a topic. The zero record removes the topic. It also stops expecting answers to
+// the letters in refused.
+func (c *Client) saveLastLetter(topic string, last letterRecord, refused ...id) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.save(func(s *state) {
+	return c.updateState(func(s *state) {
 		for _, letter := range refused {
-			s.hungUp(letter)
+			s.removeCall(letter)
 		}
-		if s.Topics[topic] = p; p == (place{}) {
+		if last == (letterRecord{}) {
 			delete(s.Topics, topic)
+		} else {
+			s.Topics[topic] = last
 		}
 	})
 }
 
-// noPosts asks for none.
+// noPosts is the value of wire.Poll.Seen that requests no posts.
 const noPosts = math.MaxUint64
 
-// settle returns the last letter on a topic. Where it is not known whether it was taken, it asks the enclave, which will not take
-// it any more if it has not.
-func (c *Client) settle(ctx context.Context, topic string) (place, error) {
+// resolveLastLetter returns the record of the last letter on a topic. If it is unknown whether that letter was accepted, it asks the enclave.
+// The request also cancels the letter, so that the enclave cannot accept it later.
+func (c *Client) resolveLastLetter(ctx context.Context, topic string) (letterRecord, error) {
 	c.mu.Lock()
 	last := c.state.Topics[topic]
 	c.mu.Unlock()
 	if !last.Open {
 		return last, nil
 	}
-	open := &wire.Letter{Sequence: last.Sequence, ID: wire.ID(last.ID), Previous: wire.ID(last.Previous), At: last.At}
-	if c.ahead(last) { // the enclave takes nothing of that day
-		open.At = c.cfg.Clock().Unix()
+
+	giveUp := &wire.Letter{Sequence: last.Sequence, ID: wire.ID(last.ID), Previous: wire.ID(last.Previous), At: last.At}
+	if c.isFutureDated(last) { // the enclave would refuse a request with that date
+		giveUp.At = c.cfg.Clock().Unix()
 	}
-	reply, err := c.ask(ctx, wire.Poll{Topic: topic, GiveUp: open, Seen: noPosts})
+	reply, err := c.sendPoll(ctx, wire.Poll{Topic: topic, GiveUp: giveUp, Seen: noPosts})
 	if err != nil {
 		return last, err
 	}
-	// A first letter of a day that the enclave has forgotten is never taken, and nothing was confirmed that a rollback could hide.
-	if reply.Last == 0 && (c.mayForget(reply, last.At, last.At) || (last.Sequence == 1 && last.At < reply.Forgotten)) {
-		return place{}, c.put(topic, place{})
+
+	// A topic's first letter needs no check of the idle time if it dates from the period that the enclave has forgotten. The enclave
+	// never accepts such a letter, and no earlier letter was confirmed that a rollback could hide.
+	expiredFirstLetter := last.Sequence == 1 && last.At < reply.Forgotten
+	if reply.Last == 0 && (c.mayHaveForgotten(reply, last.At, last.At) || expiredFirstLetter) {
+		return letterRecord{}, c.saveLastLetter(topic, letterRecord{})
 	}
 	if reply.Last != last.Sequence || id(reply.LastID) != last.ID {
-		return last, misplaced(topic, last, reply)
+		return last, sequenceError(topic, last, reply)
 	}
-	last.Open, last.Void = false, reply.LastVoid
-	return last, c.put(topic, last)
+	last.Open = false
+	last.Void = reply.LastVoid
+	return last, c.saveLastLetter(topic, last)
 }
 
-// ahead reports whether a letter is dated more than a day from now: the clock was wrong, and has been set right.
-func (c *Client) ahead(letter place) bool { return letter.At > c.cfg.Clock().Unix()+24*60*60 }
-
-// misplaced says whose memory is older.
-func misplaced(topic string, here place, reply *wire.Reply) error {
-	why := ErrRolledBack
-	if reply.Last > here.Sequence {
-		why = ErrStale
-	}
-	return fmt.Errorf("%w: message %d was sent on %q, but the last one that the enclave knows is %d: %s", why, here.Sequence, topic, reply.Last, reply.Detail)
+// isFutureDated reports whether a letter is dated more than a day from now. That happens if the clock was wrong, and has been corrected.
+func (c *Client) isFutureDated(letter letterRecord) bool {
+	const secondsPerDay = 24 * 60 * 60
+	return letter.At > c.cfg.Clock().Unix()+secondsPerDay
 }
 
-// Taken reports whether the enclave has taken the last letter on a topic, which is unknown after ErrUnknown and may be after a
-// restart. A letter that was not taken never will be, so that it is safe to send the same again. Where the enclave cannot promise that, the
-// error matches ErrUnknown.
+// sequenceError returns the error for an enclave that disagrees about the last letter: ErrStale if the enclave is ahead of the client, and
+// otherwise ErrRolledBack.
+func sequenceError(topic string, local letterRecord, reply *wire.Reply) error {
+	cause := ErrRolledBack
+	if reply.Last > local.Sequence {
+		cause = ErrStale
+	}
+	return fmt.Errorf("%w: message %d was sent on %q, but the last one that the enclave knows is %d: %s",
+		cause, local.Sequence, topic, reply.Last, reply.Detail)
+}
+
+// Taken reports whether the enclave has accepted the last letter on a topic. That is unknown after ErrUnknown, and may be unknown after a
+// restart. If the result is false, the letter will never be accepted, so it is safe to send the same contents again. If the enclave cannot
+// guarantee that, the error matches ErrUnknown.
 func (c *Client) Taken(ctx context.Context, topic string) (bool, error) {
-	leave, err := c.enter(ctx, topic)
+	unlock, err := c.lockTopic(ctx, topic)
 	if err != nil {
 		return false, err
 	}
-	defer leave()
+	defer unlock()
 	c.mu.Lock()
 	before := c.state.Topics[topic]
 	c.mu.Unlock()
-	last, err := c.settle(ctx, topic)
-	switch _, refused := errors.AsType[*Refused](err); {
-	case refused: // the question, and not the letter
-		err = fmt.Errorf("%w: %w", ErrUnknown, err)
-	case err != nil:
-	case last.Sequence < before.Sequence:
-		err = fmt.Errorf("%w: the enclave's record of this sender has since expired", ErrUnknown)
-	case last.Sequence == 1 && last.Void && c.ahead(last):
-		err = fmt.Errorf("%w: it is dated in the future, and the enclave's record of this sender may expire before then", ErrUnknown)
+
+	last, err := c.resolveLastLetter(ctx, topic)
+	if _, refused := errors.AsType[*Refused](err); refused {
+		// The enclave has refused the query, which says nothing about the letter.
+		return false, fmt.Errorf("%w: %w", ErrUnknown, err)
 	}
-	return err == nil && last.Sequence > 0 && !last.Void, err
+	if err != nil {
+		return false, err
+	}
+	if last.Sequence < before.Sequence {
+		return false, fmt.Errorf("%w: the enclave's record of this sender has since expired", ErrUnknown)
+	}
+	if last.Sequence == 1 && last.Void && c.isFutureDated(last) {
+		return false, fmt.Errorf("%w: it is dated in the future, and the enclave's record of this sender may expire before then", ErrUnknown)
+	}
+	return last.Sequence > 0 && !last.Void, nil
 }
 
-// Topics returns the topics on which this client remembers a letter, in order.
+// Topics returns the sorted names of the topics on which this client has a record of a letter.
 func (c *Client) Topics() []string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return slices.Sorted(maps.Keys(c.state.Topics))
 }
 
-// Recall takes over what the enclave remembers of this sender on a topic of which this client remembers nothing, as after a loss of its
-// state. What it does remember has to fit later on, too. On other topics it does nothing.
+// Recall adopts the enclave's record of this sender for a topic of which the client has no record, for example after it has lost its state. It
+// does nothing for a topic that the client knows. Whatever the client still remembers stays, and must continue to match the enclave's records.
 func (c *Client) Recall(ctx context.Context, topic string) error {
 	c.mu.Lock()
 	_, known := c.state.Topics[topic]
-	blank := len(c.state.Topics) == 0 && c.state.Post.Number == 0 && len(c.state.Done) == 0
+	stateIsEmpty := len(c.state.Topics) == 0 && c.state.Post.Number == 0 && len(c.state.Done) == 0
 	c.mu.Unlock()
 	switch {
 	case known:
 		return nil
-	case blank:
+	case stateIsEmpty:
 		return c.Resume(ctx, topic)
 	}
-	return c.resume(ctx, topic)
+	return c.resumeTopic(ctx, topic)
 }
 
-// Resume goes on with what the enclave remembers, after ErrRolledBack or ErrStale, on these topics and with posts. What was lost
-// stays lost: find out why first.
+// Resume adopts the enclave's records of the given topics and of the posts, so that the client can continue after ErrRolledBack or ErrStale.
+// It does not bring back what was lost, so find out the cause first.
 func (c *Client) Resume(ctx context.Context, topics ...string) error {
 	for _, topic := range topics {
-		if err := c.resume(ctx, topic); err != nil {
+		if err := c.resumeTopic(ctx, topic); err != nil {
 			return err
 		}
 	}
-	reply, err := c.ask(ctx, wire.Poll{}) // only a question for posts tells which ones have expired, as in an old backup
+	// Only a poll for posts reports which ones have expired, as they may have in an old backup.
+	reply, err := c.sendPoll(ctx, wire.Poll{})
 	if err != nil {
 		return err
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.posts, c.seen, c.count = nil, reply.Dropped, c.count+1
-	return c.save(func(s *state) { s.Post, s.Done = c.dropped(reply), nil })
+	c.inbox = nil
+	c.lastReceived = reply.Dropped
+	c.numbering++
+	return c.restartPostsAt(c.droppedMark(reply))
 }
 
-func (c *Client) resume(ctx context.Context, topic string) error {
-	leave, err := c.enter(ctx, topic)
+// resumeTopic replaces the client's record of the last letter on a topic with the enclave's.
+func (c *Client) resumeTopic(ctx context.Context, topic string) error {
+	unlock, err := c.lockTopic(ctx, topic)
 	if err != nil {
 		return err
 	}
-	defer leave()
-	reply, err := c.ask(ctx, wire.Poll{Topic: topic, Seen: noPosts})
+	defer unlock()
+	reply, err := c.sendPoll(ctx, wire.Poll{Topic: topic, Seen: noPosts})
 	if err != nil {
 		return err
 	}
-	return c.put(topic, place{Sequence: reply.Last, ID: id(reply.LastID), Void: reply.LastVoid, At: c.cfg.Clock().Unix()})
+	last := letterRecord{Sequence: reply.Last, ID: id(reply.LastID), Void: reply.LastVoid, At: c.cfg.Clock().Unix()}
+	return c.saveLastLetter(topic, last)
 }

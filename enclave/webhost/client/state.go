@@ -12,38 +12,41 @@ import (
 )
 
 const (
-	stateVersion = 1
-	maxState     = 16 << 20
+	stateVersion  = 1
+	maxState      = 16 << 20 // bytes
+	maxStateDepth = 8        // of the JSON's nesting
 )
 
-// state is what a client keeps. Ids are in hexadecimal.
+// state is what a client saves between runs, as JSON. It tracks the letters that the client has sent, and the posts that it has received.
 type state struct {
-	Version    int              `json:"claviger_client"`
-	Sender     string           `json:"sender"`
-	Topics     map[string]place `json:"topics"`
-	Post       mark             `json:"post"`            // all posts up to this one were acted on
-	Done       []mark           `json:"done,omitempty"`  // and these
-	Calls      []id             `json:"calls,omitempty"` // letters whose answers are for Call alone
-	Evaluation int              `json:"evaluation"`      // the highest TCB evaluation number of collateral
+	Version    int                     `json:"claviger_client"`
+	Sender     string                  `json:"sender"`
+	Topics     map[string]letterRecord `json:"topics"`
+	Post       postMark                `json:"post"`            // all posts up to this one have been processed
+	Done       []postMark              `json:"done,omitempty"`  // later posts that have been processed out of order
+	Calls      []id                    `json:"calls,omitempty"` // letters that Call has sent, whose answers Next must not return
+	Evaluation int                     `json:"evaluation"`      // the highest TCB evaluation number seen in collateral
 }
 
-type mark struct {
+// postMark identifies a post that has been processed.
+type postMark struct {
 	Number uint64 `json:"number"`
 	ID     id     `json:"id"`
 	At     int64  `json:"at,omitempty"`  // when it was posted, by the enclave's clock
-	Had    int64  `json:"had,omitempty"` // when it arrived, by this client's clock; states of the first release do not say it
+	Had    int64  `json:"had,omitempty"` // when it arrived, by this client's clock; missing in states of the first release
 }
 
-// place is the last letter on a topic. If it is open, it is not known whether it was taken; if it is void, it was not.
-type place struct {
+// letterRecord describes the last letter that was sent on a topic.
+type letterRecord struct {
 	Sequence uint64 `json:"sequence"`
 	ID       id     `json:"id"`
 	Previous id     `json:"previous"`
-	At       int64  `json:"at"` // when it was written
-	Open     bool   `json:"open,omitempty"`
-	Void     bool   `json:"void,omitempty"`
+	At       int64  `json:"at"`             // when it was written
+	Open     bool   `json:"open,omitempty"` // it is unknown whether the enclave has accepted it
+	Void     bool   `json:"void,omitempty"` // the enclave has not accepted it, and never will
 }
 
+// id is the id of a letter or a post. It is hexadecimal in JSON.
 type id wire.ID
 
 // MarshalText implements encoding.TextMarshaler.
@@ -58,17 +61,18 @@ func (i *id) UnmarshalText(text []byte) error {
 	return err
 }
 
-// readState reads a saved state, which has to be that of the sender. No state is that of a new client.
+// readState parses a saved state, which must belong to sender. For empty input, it returns the state of a new client.
 func readState(raw []byte, sender mail.SenderKey) (*state, error) {
-	s := &state{Version: stateVersion, Sender: sender.String(), Topics: map[string]place{}}
+	s := &state{Version: stateVersion, Sender: sender.String(), Topics: map[string]letterRecord{}}
 	if len(raw) == 0 {
 		return s, nil
 	}
 	if len(raw) > maxState {
 		return nil, fmt.Errorf("%w: it has %d bytes", ErrState, len(raw))
 	}
-	// Topics are names of the app's, which strictjson.Decode would not take as members.
-	if err := strictjson.Check(raw, 8); err != nil {
+	// The app chooses the names of the topics, and strictjson.Decode would not accept all of them as JSON keys. So check and decode
+	// separately.
+	if err := strictjson.Check(raw, maxStateDepth); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrState, err)
 	}
 	if err := json.Unmarshal(raw, s); err != nil {
@@ -81,7 +85,7 @@ func readState(raw []byte, sender mail.SenderKey) (*state, error) {
 		return nil, fmt.Errorf("%w: it belongs to the sender %.64s, and not to %v", ErrState, s.Sender, sender)
 	}
 	if s.Topics == nil {
-		s.Topics = map[string]place{}
+		s.Topics = map[string]letterRecord{}
 	}
 	return s, nil
 }
@@ -91,8 +95,8 @@ func (s *state) marshal() ([]byte, error) {
 	return append(raw, '\n'), err
 }
 
-// has reports whether a post was acted on.
-func (s *state) has(number uint64) bool {
+// isDone reports whether a post has been processed.
+func (s *state) isDone(number uint64) bool {
 	if number <= s.Post.Number {
 		return true
 	}
@@ -104,16 +108,17 @@ func (s *state) has(number uint64) bool {
 	return false
 }
 
-// maxCalls is how many letters of Call are remembered that have no answer.
+// maxCalls limits how many unanswered letters of Call the state remembers.
 const maxCalls = 1000
 
-// called remembers a letter whose answer is for Call alone.
-func (s *state) called(letter id) {
-	s.Calls = append(s.Calls[max(0, len(s.Calls)-maxCalls+1):], letter)
+// addCall remembers a letter that Call has sent. If the list is full, it drops the oldest entry.
+func (s *state) addCall(letter id) {
+	excess := max(0, len(s.Calls)+1-maxCalls)
+	s.Calls = append(s.Calls[excess:], letter)
 }
 
-// hungUp forgets such a letter, and reports whether it was one.
-func (s *state) hungUp(letter id) bool {
+// removeCall forgets a letter that Call has sent, and reports whether it was in the list.
+func (s *state) removeCall(letter id) bool {
 	i := slices.Index(s.Calls, letter)
 	if i >= 0 {
 		s.Calls = slices.Delete(s.Calls, i, i+1)
@@ -121,23 +126,22 @@ func (s *state) hungUp(letter id) bool {
 	return i >= 0
 }
 
-// done remembers that a post was acted on.
-func (s *state) done(m mark) {
-	if s.has(m.Number) {
+// markDone records that a post has been processed.
+func (s *state) markDone(m postMark) {
+	if s.isDone(m.Number) {
 		return
 	}
 	s.Done = append(s.Done, m)
-	for again := true; again; {
-		again = false
-		for i, m := range s.Done {
-			if m.Number <= s.Post.Number+1 {
-				if m.Number > s.Post.Number {
-					s.Post = m
-				}
-				s.Done = append(s.Done[:i], s.Done[i+1:]...)
-				again = true
-				break
-			}
+
+	// Advance s.Post over all processed posts that follow it without a gap, and remove them from s.Done.
+	for {
+		i := slices.IndexFunc(s.Done, func(done postMark) bool { return done.Number <= s.Post.Number+1 })
+		if i < 0 {
+			return
 		}
+		if s.Done[i].Number > s.Post.Number {
+			s.Post = s.Done[i]
+		}
+		s.Done = slices.Delete(s.Done, i, i+1)
 	}
 }

@@ -12,9 +12,9 @@ import (
 // TestHas: a client acts on no post twice, and on every post once.
 func TestHas(t *testing.T) {
 	t.Parallel()
-	s := &state{Post: mark{Number: 3}, Done: []mark{{Number: 5}}}
+	s := &state{Post: postMark{Number: 3}, Done: []postMark{{Number: 5}}}
 	for number, want := range map[uint64]bool{0: true, 3: true, 4: false, 5: true, 6: false} {
-		if got := s.has(number); got != want {
+		if got := s.isDone(number); got != want {
 			t.Errorf("post %d was acted on: %t", number, got)
 		}
 	}
@@ -40,7 +40,7 @@ func TestMayForget(t *testing.T) {
 		{"the first release", wire.Reply{Forgotten: 100 * day}, 99 * day, 99 * day, true},
 		{"the first release, which remembers", wire.Reply{Forgotten: 99 * day}, 99 * day, 99 * day, false},
 	} {
-		if got := c.mayForget(&tc.reply, tc.from, tc.since); got != tc.want {
+		if got := c.mayHaveForgotten(&tc.reply, tc.from, tc.since); got != tc.want {
 			t.Errorf("%s: %t", tc.name, got)
 		}
 	}
@@ -56,8 +56,8 @@ func FuzzState(f *testing.F) {
 	if err != nil {
 		f.Fatal(err)
 	}
-	first.Topics["a topic"] = place{Sequence: 2, ID: id{1}, Previous: id{2}, Open: true}
-	first.Done = []mark{{3, id{3}, 5, 6}}
+	first.Topics["a topic"] = letterRecord{Sequence: 2, ID: id{1}, Previous: id{2}, Open: true}
+	first.Done = []postMark{{3, id{3}, 5, 6}}
 	raw, err := first.marshal()
 	if err != nil {
 		f.Fatal(err)
@@ -68,7 +68,7 @@ func FuzzState(f *testing.F) {
 		if err != nil {
 			return
 		}
-		s.done(mark{s.Post.Number + 1, id{}, 0, 0})
+		s.markDone(postMark{s.Post.Number + 1, id{}, 0, 0})
 		once, err := s.marshal()
 		if err != nil {
 			t.Fatal(err)

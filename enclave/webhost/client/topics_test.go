@@ -6,14 +6,14 @@ import (
 )
 
 func TestUnusedTopicLocksAreForgotten(t *testing.T) {
-	c := &Client{topics: map[string]*topicLock{}}
-	leave, _ := c.enter(t.Context(), "a")
+	c := &Client{topicLocks: map[string]*topicLock{}}
+	leave, _ := c.lockTopic(t.Context(), "a")
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
-	if _, err := c.enter(ended, "a"); err == nil || len(c.topics) != 1 {
-		t.Errorf("while the lock is held: %v, %d locks", err, len(c.topics))
+	if _, err := c.lockTopic(ended, "a"); err == nil || len(c.topicLocks) != 1 {
+		t.Errorf("while the lock is held: %v, %d locks", err, len(c.topicLocks))
 	}
-	if leave(); len(c.topics) != 0 {
+	if leave(); len(c.topicLocks) != 0 {
 		t.Error("the lock stays")
 	}
 }
