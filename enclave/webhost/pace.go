@@ -7,25 +7,25 @@ import (
 	"github.com/claviger/claviger/internal/httpserver"
 )
 
-// pace is the time that a caller has for so many bytes. It grows with what was sent, so that large letters may take long, and
-// silent callers may not.
+// pace returns the minimum transfer rate for a client. The time allowed grows with the bytes transferred, so that a large message may take
+// long, but an idle client times out.
 func (l *Limits) pace() httpserver.Pace { return httpserver.Pace{Grace: l.Grace, Rate: l.Rate} }
 
-// pacedWriter begins the answer with the first byte, and ends with callers who do not read it.
+// pacedWriter writes an encrypted response. It sets the headers before the first byte, and times out if the client does not read.
 type pacedWriter struct {
-	to    http.ResponseWriter
-	pace  httpserver.Pace
-	begun bool
+	response http.ResponseWriter
+	pace     httpserver.Pace
+	started  bool
 }
 
 func (w *pacedWriter) Write(p []byte) (int, error) {
-	if !w.begun {
-		w.begun = true
-		w.to.Header().Set("Content-Type", "application/octet-stream")
-		w.to.Header().Set("Cache-Control", "no-store")
-		w.to.Header().Set("X-Content-Type-Options", "nosniff")
+	if !w.started {
+		w.started = true
+		w.response.Header().Set("Content-Type", "application/octet-stream")
+		w.response.Header().Set("Cache-Control", "no-store")
+		w.response.Header().Set("X-Content-Type-Options", "nosniff")
 	}
-	// Writers without deadlines are those of tests.
-	_ = http.NewResponseController(w.to).SetWriteDeadline(time.Now().Add(w.pace.Time(int64(len(p)))))
-	return w.to.Write(p)
+	deadline := time.Now().Add(w.pace.Time(int64(len(p))))
+	_ = http.NewResponseController(w.response).SetWriteDeadline(deadline) // only the writers of tests do not support deadlines
+	return w.response.Write(p)
 }

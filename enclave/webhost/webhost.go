@@ -20,36 +20,38 @@ import (
 	"github.com/claviger/claviger/internal/httpserver"
 )
 
-// ErrConfig: the Config is incomplete; the message names the field.
+// ErrConfig means that a Config is invalid. The error's text names the field.
 var ErrConfig = errors.New("webhost: invalid configuration")
 
-// Mailbox takes letters and answers questions for posts, as a *mailbox.Box does. Both write a sealed answer, or return an error
-// before they have written anything.
+// Mailbox accepts letters (messages from clients), and answers polls for posts (messages to clients). *mailbox.Box implements it. Both
+// methods write an encrypted response, or return an error before they have written anything.
 type Mailbox interface {
 	Deliver(ctx context.Context, in io.Reader, out io.Writer) error
 	Poll(ctx context.Context, in io.Reader, out io.Writer) error
 }
 
-// Config says what is served. Attestation or Mailbox may be nil: then it is not there.
+// Config describes what a Host serves. Either Attestation or Mailbox may be nil, and its routes then do not exist.
 type Config struct {
 	Attestation *attested.Source
 	Mailbox     Mailbox
-	// Origins are the pages that may call from browsers, such as "https://shop.example.org" or "http://localhost:*"; "*" is all.
+	// Origins are the web origins that may call from browsers, such as "https://shop.example.org" or "http://localhost:*". The value
+	// "*" allows all origins.
 	Origins []string
 	Limits  Limits
-	// Ready says why the app cannot take letters now, in words that everybody may read, or nil. A nil Ready means that it always can.
+	// Ready returns nil, or the reason why the app cannot accept letters now. Unauthenticated clients can read the error's text. If
+	// Ready is nil, the app is always ready.
 	Ready func() error
-	// Logger gets why there is no evidence; nil means none.
+	// Logger gets the reason when evidence is unavailable. If it is nil, nothing is logged.
 	Logger *slog.Logger
 }
 
-// Limits bounds what callers take. Zero fields have the defaults in brackets.
+// Limits bounds the resources that clients can use. A zero field has the default in brackets.
 type Limits struct {
-	Letter     int64         // bytes of a sealed letter; the mailbox has limits of its own for contents [5 GiB]
-	Deliveries int           // letters at a time [1024]
-	Polls      int           // questions at a time, most of which wait [4096]
-	Grace      time.Duration // how long a caller may take beside Rate [10 s]
-	Rate       int64         // bytes per second that a caller has to send and read at least [16 KiB]
+	Letter     int64         // size of an encrypted letter in bytes; the mailbox has its own limits for the contents [5 GiB]
+	Deliveries int           // concurrent deliveries [1024]
+	Polls      int           // concurrent polls, most of which are waiting [4096]
+	Grace      time.Duration // the time that a client gets in addition to what Rate allows [10 s]
+	Rate       int64         // the minimum rate at which a client must send and read, in bytes per second [16 KiB]
 }
 
 func (l Limits) withDefaults() Limits {
@@ -71,20 +73,20 @@ func (l Limits) withDefaults() Limits {
 	return l
 }
 
-// Code says in one word why there is no sealed answer. It is the word of whoever carries it.
+// Code identifies the reason why there is no encrypted response. It is not authenticated, so any proxy can change it.
 type Code string
 
-// The codes. New ones may come.
+// These are the codes. Later releases may add more.
 const (
 	CodeNotFound    Code = "not_found"   // no such resource
-	CodeMethod      Code = "method"      // the resource has no such method
-	CodeMalformed   Code = "malformed"   // not a letter, or not a whole one
-	CodeCannotOpen  Code = "cannot_open" // sealed to another key: ask for the attestation again
+	CodeMethod      Code = "method"      // the resource does not support the method
+	CodeMalformed   Code = "malformed"   // the body is not a letter, or is truncated
+	CodeCannotOpen  Code = "cannot_open" // the letter is encrypted to another key: fetch the attestation again
 	CodeTooLarge    Code = "too_large"
-	CodeTimeout     Code = "timeout"     // it came too slowly
+	CodeTimeout     Code = "timeout"     // the request arrived too slowly
 	CodeBusy        Code = "busy"        // try again after Retry-After
-	CodeUnavailable Code = "unavailable" // the app is stopping, or has no store or no evidence now
-	CodeInternal    Code = "internal"    // it may have been taken: send the same letter again
+	CodeUnavailable Code = "unavailable" // the app is stopping, or cannot reach its store or get evidence now
+	CodeInternal    Code = "internal"    // the letter may have been accepted: send the same letter again
 )
 
 //go:embed openapi.json
@@ -94,10 +96,10 @@ var openAPI []byte
 type Host struct {
 	cfg               Config
 	handler           http.Handler
-	deliveries, polls chan struct{}
+	deliveries, polls chan struct{} // semaphores for Limits.Deliveries and Limits.Polls
 }
 
-// New checks the configuration.
+// New checks the configuration, and returns a Host.
 func New(cfg Config) (*Host, error) {
 	if cfg.Attestation == nil && cfg.Mailbox == nil {
 		return nil, fmt.Errorf("%w: set Attestation or Mailbox", ErrConfig)
@@ -109,7 +111,11 @@ func New(cfg Config) (*Host, error) {
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
-	h := &Host{cfg: cfg, deliveries: make(chan struct{}, cfg.Limits.Deliveries), polls: make(chan struct{}, cfg.Limits.Polls)}
+	h := &Host{
+		cfg:        cfg,
+		deliveries: make(chan struct{}, cfg.Limits.Deliveries),
+		polls:      make(chan struct{}, cfg.Limits.Polls),
+	}
 	h.handler = cors.Allow(cfg.Origins, nil, nil, http.HandlerFunc(h.route))
 	return h, nil
 }
@@ -117,26 +123,30 @@ func New(cfg Config) (*Host, error) {
 // ServeHTTP implements http.Handler.
 func (h *Host) ServeHTTP(w http.ResponseWriter, r *http.Request) { h.handler.ServeHTTP(w, r) }
 
-// route looks at the last part of the path only, so that it works under any prefix, whether a proxy has cut it or not.
+// route dispatches on the last element of the path only. So it works under any prefix, whether or not a proxy has removed it.
 func (h *Host) route(w http.ResponseWriter, r *http.Request) {
-	method, serve := http.MethodGet, http.HandlerFunc(nil)
+	method := http.MethodGet
+	var serve http.HandlerFunc
 	switch name := path.Base(r.URL.Path); {
 	case name == "attestation" && h.cfg.Attestation != nil:
-		serve = h.attestation
+		serve = h.serveAttestation
 	case name == "openapi.json":
 		serve = func(w http.ResponseWriter, _ *http.Request) {
 			httpserver.Write(w, http.StatusOK, "application/json", openAPI)
 		}
 	case name == "readyz":
-		serve = h.ready
+		serve = h.serveReadiness
 	case name == "deliver" && h.cfg.Mailbox != nil:
-		method, serve = http.MethodPost, h.letters(h.deliveries, h.cfg.Mailbox.Deliver)
+		method = http.MethodPost
+		serve = h.mailboxHandler(h.deliveries, h.cfg.Mailbox.Deliver)
 	case name == "poll" && h.cfg.Mailbox != nil:
-		method, serve = http.MethodPost, h.letters(h.polls, h.cfg.Mailbox.Poll)
+		method = http.MethodPost
+		serve = h.mailboxHandler(h.polls, h.cfg.Mailbox.Poll)
 	default:
 		httpserver.Refuse(w, http.StatusNotFound, CodeNotFound, "there is no such resource")
 		return
 	}
+
 	if r.Method == method || (r.Method == http.MethodHead && method == http.MethodGet) {
 		serve(w, r)
 		return
@@ -149,7 +159,7 @@ func (h *Host) route(w http.ResponseWriter, r *http.Request) {
 	httpserver.Refuse(w, http.StatusMethodNotAllowed, CodeMethod, "this method is not allowed for the resource")
 }
 
-func (h *Host) ready(w http.ResponseWriter, _ *http.Request) {
+func (h *Host) serveReadiness(w http.ResponseWriter, _ *http.Request) {
 	if h.cfg.Ready != nil {
 		if err := h.cfg.Ready(); err != nil {
 			httpserver.Refuse(w, http.StatusServiceUnavailable, CodeUnavailable, err.Error())
@@ -159,70 +169,78 @@ func (h *Host) ready(w http.ResponseWriter, _ *http.Request) {
 	httpserver.Write(w, http.StatusOK, "text/plain; charset=utf-8", []byte("ready\n"))
 }
 
-func (h *Host) attestation(w http.ResponseWriter, r *http.Request) {
+func (h *Host) serveAttestation(w http.ResponseWriter, r *http.Request) {
 	var raw []byte
 	var err error
 	if text := r.URL.Query().Get("challenge"); text == "" {
 		raw, err = h.cfg.Attestation.Document(r.Context())
 	} else {
-		challenge, bad := hex.DecodeString(text)
-		if bad != nil || len(challenge) != attested.ChallengeSize {
-			httpserver.Refuse(w, http.StatusBadRequest, CodeMalformed, fmt.Sprintf("a challenge must be %d hexadecimal digits", 2*attested.ChallengeSize))
+		challenge, decodeErr := hex.DecodeString(text)
+		if decodeErr != nil || len(challenge) != attested.ChallengeSize {
+			httpserver.Refuse(w, http.StatusBadRequest, CodeMalformed,
+				fmt.Sprintf("a challenge must be %d hexadecimal digits", 2*attested.ChallengeSize))
 			return
 		}
 		raw, err = h.cfg.Attestation.Challenged(r.Context(), challenge)
 	}
 	switch {
 	case errors.Is(err, attested.ErrBusy):
-		busy(w)
+		refuseBusy(w)
 	case err != nil:
 		h.cfg.Logger.ErrorContext(r.Context(), "attestation evidence is unavailable", "error", err)
-		httpserver.Refuse(w, http.StatusServiceUnavailable, CodeUnavailable, "the app cannot provide attestation evidence at the moment; see its log for the cause")
+		httpserver.Refuse(w, http.StatusServiceUnavailable, CodeUnavailable,
+			"the app cannot provide attestation evidence at the moment; see its log for the cause")
 	default:
 		httpserver.Write(w, http.StatusOK, "application/json", raw)
 	}
 }
 
-// letters serves a function of the mailbox, to so many callers at a time as places has room for.
-func (h *Host) letters(places chan struct{}, run func(context.Context, io.Reader, io.Writer) error) http.HandlerFunc {
+// mailboxHandler returns a handler that calls run, which is a method of the mailbox. The semaphore slots limits the concurrent calls.
+func (h *Host) mailboxHandler(slots chan struct{}, run func(context.Context, io.Reader, io.Writer) error) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		if r.ContentLength > h.cfg.Limits.Letter {
-			httpserver.Refuse(w, http.StatusRequestEntityTooLarge, CodeTooLarge, fmt.Sprintf("a message can have at most %d bytes", h.cfg.Limits.Letter))
+			httpserver.Refuse(w, http.StatusRequestEntityTooLarge, CodeTooLarge,
+				fmt.Sprintf("a message can have at most %d bytes", h.cfg.Limits.Letter))
 			return
 		}
 		select {
-		case places <- struct{}{}:
-			defer func() { <-places }()
+		case slots <- struct{}{}:
+			defer func() { <-slots }()
 		default:
-			busy(w)
+			refuseBusy(w)
 			return
 		}
 		pace := h.cfg.Limits.pace()
 		in := http.MaxBytesReader(w, pace.Body(w, r), h.cfg.Limits.Letter)
-		out := &pacedWriter{to: w, pace: pace}
+		out := &pacedWriter{response: w, pace: pace}
 		if err := run(r.Context(), in, out); err != nil {
-			h.failed(w, out.begun, err)
+			h.writeMailboxError(w, out.started, err)
 		}
 	}
 }
 
-// failed says why there is no sealed answer. One that has begun is cut off, which its reader notices.
-func (h *Host) failed(w http.ResponseWriter, begun bool, err error) {
-	if begun {
+// writeMailboxError reports why there is no encrypted response. If the response has already started, it aborts the connection instead,
+// and the client notices the truncation.
+func (h *Host) writeMailboxError(w http.ResponseWriter, started bool, err error) {
+	if started {
 		panic(http.ErrAbortHandler)
 	}
 	switch {
-	case errors.Is(err, mailbox.ErrUnavailable): // before the others: it wraps how the connection to the store has ended
+	case errors.Is(err, mailbox.ErrUnavailable):
+		// This case must come first. The error wraps the failure of the connection to the store, which could match a later case.
 		w.Header().Set("Retry-After", "1")
-		httpserver.Refuse(w, http.StatusServiceUnavailable, CodeUnavailable, "this instance of the app cannot reach its data or its keys; send the same message again")
+		httpserver.Refuse(w, http.StatusServiceUnavailable, CodeUnavailable,
+			"this instance of the app cannot reach its data or its keys; send the same message again")
 	case errors.Is(err, mailbox.ErrBusy):
-		busy(w)
+		refuseBusy(w)
 	case errors.Is(err, mail.ErrOpen):
-		httpserver.Refuse(w, http.StatusBadRequest, CodeCannotOpen, "the message cannot be decrypted: fetch the attestation document again, and encrypt to its key")
+		httpserver.Refuse(w, http.StatusBadRequest, CodeCannotOpen,
+			"the message cannot be decrypted: fetch the attestation document again, and encrypt to its key")
 	case errors.Is(err, mail.ErrSender), errors.Is(err, mail.ErrFormat), errors.Is(err, mail.ErrCut), errors.Is(err, io.ErrUnexpectedEOF):
 		httpserver.Refuse(w, http.StatusBadRequest, CodeMalformed, "the message is truncated, or has an unsupported format")
 	case errors.Is(err, mail.ErrTooLarge), isTooLarge(err):
-		httpserver.Refuse(w, http.StatusRequestEntityTooLarge, CodeTooLarge, fmt.Sprintf("a message can have at most %d bytes", h.cfg.Limits.Letter))
+		httpserver.Refuse(w, http.StatusRequestEntityTooLarge, CodeTooLarge,
+			fmt.Sprintf("a message can have at most %d bytes", h.cfg.Limits.Letter))
 	case errors.Is(err, os.ErrDeadlineExceeded):
 		w.Header().Set("Connection", "close")
 		httpserver.Refuse(w, http.StatusRequestTimeout, CodeTimeout, "timed out reading the message")
@@ -238,7 +256,7 @@ func isTooLarge(err error) bool {
 	return ok
 }
 
-func busy(w http.ResponseWriter) {
+func refuseBusy(w http.ResponseWriter) {
 	w.Header().Set("Retry-After", "1")
 	httpserver.Refuse(w, http.StatusServiceUnavailable, CodeBusy, "too many concurrent requests; try again")
 }
