@@ -276,8 +276,8 @@ func relay(l net.Listener, to string, open <-chan struct{}) {
 	}
 }
 
-// TestEvidenceIsNew: whoever asks gets evidence that was made for him, as long as the app runs.
-func TestEvidenceIsNew(t *testing.T) {
+// TestEachClientGetsFreshEvidence: whoever asks gets evidence that was made for him, as long as the app runs.
+func TestEachClientGetsFreshEvidence(t *testing.T) {
 	t.Parallel()
 	cfg := app.Config{Name: "shown", Topics: map[string]app.Topic{"a": {Handle: func(context.Context, *app.Tx, *app.Letter) error { return nil }}}}
 	running := apptest.New(t).Machine("m").Start(cfg)

@@ -15,9 +15,9 @@ import (
 	"github.com/claviger/claviger/enclave/webhost/client"
 )
 
-// TestChangesBesideALetter: files and other maps keep what a letter did that failed, and its sender is not told that nothing happened. What
+// TestChangesOutsideTheLetterTransactionPersist: files and other maps keep what a letter did that failed, and its sender is not told that nothing happened. What
 // a letter wrote into files that was taken is there after a crash.
-func TestChangesBesideALetter(t *testing.T) {
+func TestChangesOutsideTheLetterTransactionPersist(t *testing.T) {
 	t.Parallel()
 	var disk *files.FS
 	var other *persist.Map
@@ -77,8 +77,8 @@ func TestChangesBesideALetter(t *testing.T) {
 	}
 }
 
-// TestFilesOfALetter: what a handler does with files of its letter happens with the letter, or not at all, also when a crash follows at once.
-func TestFilesOfALetter(t *testing.T) {
+// TestFilesCommitAtomicallyWithTheLetter: what a handler does with files of its letter happens with the letter, or not at all, also when a crash follows at once.
+func TestFilesCommitAtomicallyWithTheLetter(t *testing.T) {
 	t.Parallel()
 	disks := map[string]*files.FS{"": nil, "files": nil}
 	write := func(tx *app.Tx, body []byte) error {

@@ -11,8 +11,8 @@ import (
 	"github.com/claviger/claviger/enclave/secret"
 )
 
-// TestStoresWaitForNoOther: while the cluster does not answer for one store, others open, callers may give up, and the app can end.
-func TestStoresWaitForNoOther(t *testing.T) {
+// TestOpeningOneStoreDoesNotBlockOthers: while the cluster does not answer for one store, others open, callers may give up, and the app can end.
+func TestOpeningOneStoreDoesNotBlockOthers(t *testing.T) {
 	t.Parallel()
 	a := newApp(t.Context(), Config{}, nil)
 	slow, done, err := a.maps.lockStore(t.Context(), "slow")

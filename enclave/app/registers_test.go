@@ -38,7 +38,7 @@ func (r *faultyRegister) Swap(ctx context.Context, version uint64, digest [32]by
 	return r.Register.Swap(ctx, version, digest)
 }
 
-func TestOnlyAVerdictStopsAMap(t *testing.T) {
+func TestMapStopsOnRefusalButNotOnOutage(t *testing.T) {
 	t.Parallel()
 	const outage, never = time.Hour, 1000 * time.Hour
 	for name, c := range map[string]struct {

@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-func TestSettingsOfFiles(t *testing.T) {
+func TestSettingsFromEnvFilesAreCleaned(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	for text, want := range map[string]string{

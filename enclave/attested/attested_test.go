@@ -228,9 +228,9 @@ func TestOneQuoteForManyChallenges(t *testing.T) {
 	}
 }
 
-// TestDeviceHasTimeForOthers: somebody who asks without an end does not take all the time of a slow device. The times are those of
+// TestChallengesDoNotMonopolizeTheQuotingDevice: somebody who asks without an end does not take all the time of a slow device. The times are those of
 // a bubble.
-func TestDeviceHasTimeForOthers(t *testing.T) {
+func TestChallengesDoNotMonopolizeTheQuotingDevice(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t)

@@ -83,7 +83,7 @@ func TestDocumentsOfAWSAreRenewed(t *testing.T) {
 	})
 }
 
-func TestDocumentOfAWSEnds(t *testing.T) {
+func TestAWSDocumentExpires(t *testing.T) {
 	onAWS(t, nil, func(t *testing.T, a *awsApp) {
 		kept, err := a.Document(t.Context())
 		if err := a.verify(kept, err); err != nil {

@@ -167,7 +167,7 @@ func TestRotation(t *testing.T) {
 }
 
 // The cluster records who gets a key: a Sealer asks once in a while, and not for each blob.
-func TestKeysAreKept(t *testing.T) {
+func TestKeysAreCached(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster("production")
@@ -228,7 +228,7 @@ func TestConfig(t *testing.T) {
 }
 
 // A key service that answers something else gives no blob.
-func TestAnswersWithoutKey(t *testing.T) {
+func TestSealFailsOnReplyWithoutValidKey(t *testing.T) {
 	t.Parallel()
 	short, err := secret.New(make([]byte, 16))
 	if err != nil {

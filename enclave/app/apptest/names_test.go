@@ -41,7 +41,7 @@ func backUp(t *testing.T, m *apptest.Machine) *backup.Backup {
 }
 
 // The app "shop-orders" was first, so the map "orders" of "shop" has a fallback name.
-func TestLifeOfASpareName(t *testing.T) {
+func TestLifecycleOfAFallbackStoreName(t *testing.T) {
 	t.Parallel()
 	site, first, shop := apptest.New(t), app.Config{Name: "shop-orders"}, app.Config{Name: "shop"}
 	m, p := site.Machine("m"), site.Policy(shop)

@@ -132,7 +132,7 @@ func TestChangedStreams(t *testing.T) {
 }
 
 // An empty chunk is only ever all there is, or a stream would have two encodings.
-func TestEmptyEnd(t *testing.T) {
+func TestEmptyLastChunkIsRejected(t *testing.T) {
 	t.Parallel()
 	b := box(t, 1)
 	sealed := b.Seal(b.Seal(nil, content(ChunkSize), false), nil, true)

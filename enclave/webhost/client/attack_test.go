@@ -314,8 +314,8 @@ func TestHostPutsTheStoreBack(t *testing.T) {
 	w.call(reader, "3")
 }
 
-// TestStateIsPutBack: somebody restores an older backup of a client, or runs it twice.
-func TestStateIsPutBack(t *testing.T) {
+// TestRolledBackClientStateIsDetected: somebody restores an older backup of a client, or runs it twice.
+func TestRolledBackClientStateIsDetected(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	ada := w.user(nil, nil)

@@ -70,8 +70,8 @@ func isRefused(err error, code wire.Code) bool {
 	return ok && r.Code == code
 }
 
-// TestNobodyWaitsForTheAnswer: answers to calls that were given up do not pile up in the app's store, also after a restart.
-func TestNobodyWaitsForTheAnswer(t *testing.T) {
+// TestAnswersToAbandonedCallsAreDiscarded: answers to calls that were given up do not pile up in the app's store, also after a restart.
+func TestAnswersToAbandonedCallsAreDiscarded(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	ada := w.user(nil, nil)
@@ -107,7 +107,7 @@ func TestNobodyWaitsForTheAnswer(t *testing.T) {
 	}
 }
 
-func TestManyAtOnce(t *testing.T) {
+func TestConcurrentCalls(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	ada := w.user(nil, nil)
@@ -224,9 +224,9 @@ func TestConfigAndState(t *testing.T) {
 	}
 }
 
-// TestInstancesDiffer: instances of an app learn at different times what Intel has published. A client that has seen the newest goes on until it
+// TestClientRetriesInstancesWithOlderCollateral: instances of an app learn at different times what Intel has published. A client that has seen the newest goes on until it
 // reaches one that knows it, too. What Intel publishes does not concern an instance on a machine of AMD's or AWS's.
-func TestInstancesDiffer(t *testing.T) {
+func TestClientRetriesInstancesWithOlderCollateral(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	if err := w.sim.PKI().Announce(now.Add(-time.Hour), now.AddDate(1, 0, 0)); err != nil {

@@ -57,8 +57,8 @@ func (c *courier) Poll(ctx context.Context, letter io.Reader) (io.ReadCloser, er
 	return c.carry(ctx, c.box.Poll, letter)
 }
 
-// TestAttempts: what fails for a while is sent again and happens once. The times are those of a bubble.
-func TestAttempts(t *testing.T) {
+// TestTemporaryFailuresAreRetried: what fails for a while is sent again and happens once. The times are those of a bubble.
+func TestTemporaryFailuresAreRetried(t *testing.T) {
 	t.Parallel()
 	busy := &client.Problem{Status: http.StatusServiceUnavailable, Code: "busy", RetryAfter: 7 * time.Second}
 	gone, lost := &client.Problem{Status: http.StatusNotFound, Code: "not_found"}, errors.New("connection reset")

@@ -9,8 +9,8 @@ import (
 	"github.com/claviger/claviger/enclave/mailbox/wire"
 )
 
-// TestHas: a client acts on no post twice, and on every post once.
-func TestHas(t *testing.T) {
+// TestIsDone: a client acts on no post twice, and on every post once.
+func TestIsDone(t *testing.T) {
 	t.Parallel()
 	s := &state{Post: postMark{Number: 3}, Done: []postMark{{Number: 5}}}
 	for number, want := range map[uint64]bool{0: true, 3: true, 4: false, 5: true, 6: false} {
@@ -20,9 +20,9 @@ func TestHas(t *testing.T) {
 	}
 }
 
-// TestMayForget: a mailbox that says for how long it forgets nobody is believed as far as this clock agrees, and one of the first
+// TestMayHaveForgotten: a mailbox that says for how long it forgets nobody is believed as far as this clock agrees, and one of the first
 // release, which does not say it, as ever.
-func TestMayForget(t *testing.T) {
+func TestMayHaveForgotten(t *testing.T) {
 	t.Parallel()
 	const day = 24 * 60 * 60
 	c := &Client{cfg: Config{Clock: func() time.Time { return time.Unix(100*day, 0) }}}

@@ -132,7 +132,7 @@ func TestHostShowsARefusalOfATakenLetter(t *testing.T) {
 }
 
 // A sender whose clock was wrong goes on when it is right.
-func TestClockIsSetRight(t *testing.T) {
+func TestSenderContinuesAfterClockCorrection(t *testing.T) {
 	t.Parallel()
 	const year = 365 * 24 * time.Hour
 	for name, wrong := range map[string]time.Duration{"ahead": year, "behind": -year} {

@@ -42,7 +42,7 @@ func TestWatch(t *testing.T) {
 	})
 }
 
-func TestSilenceIsAnOutage(t *testing.T) {
+func TestTimeoutIsAnOutage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, end := context.WithCancel(t.Context())
 		defer end()

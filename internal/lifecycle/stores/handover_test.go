@@ -11,9 +11,9 @@ import (
 	"github.com/claviger/claviger/internal/lifecycle/stores"
 )
 
-// TestPolicyHasData: the policy has data of its own already, which its register knows since the cluster has registers. What a build hands over
+// TestHandoverDoesNotReplaceThePolicysData: the policy has data of its own already, which its register knows since the cluster has registers. What a build hands over
 // does not take its place.
-func TestPolicyHasData(t *testing.T) {
+func TestHandoverDoesNotReplaceThePolicysData(t *testing.T) {
 	t.Parallel()
 	check := func(errs ...error) {
 		t.Helper()

@@ -218,7 +218,7 @@ func TestHandedKeyThatIsAskedForByNumberHasAHolder(t *testing.T) {
 	s.refuses(1, "named:db")
 }
 
-func TestHandedKeyEndsWithTheOldestVersion(t *testing.T) {
+func TestHandedKeyIsRetiredWithTheOldestVersion(t *testing.T) {
 	s, ctx := newSite(t), t.Context()
 	s.offers("raw/32", false)
 	s.ok(s.follow(s.waiting()), s.count(govern.RotateKeys, 2, false), s.name(s.policy).Rewrap(ctx)) // the start that moves the data

@@ -65,7 +65,7 @@ func TestRingTakesNoAnswerFromBeforeTheCall(t *testing.T) {
 	})
 }
 
-func TestStrangersCauseFewQuestions(t *testing.T) {
+func TestRingRefreshIsRateLimited(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		keys := &slowKeys{Source: workloadkeystest.NewPolicy("p").Keys()}
 		r := newRing(t, keys)
