@@ -13,11 +13,15 @@ import (
 // Name is a local copy of what the cluster records about one key name. It is used for keys that application code receives: in
 // an app, a function, a program in a guest, or the transit service. A Name is not safe for concurrent use.
 //
-// The cluster keeps up to two holds for a name. The hold of kind Program pins the name to one version, which stays until the
-// data is re-encrypted with another one. "The name's hold" and "the name's version" refer to this hold. The hold of kind Named
-// protects the oldest version that code has requested by its number; see Need.
+// A key version consists of a generation, which selects one of the cluster's root secrets, and a counter, which grows with each
+// rotation. A hold is an entry in the cluster that protects a version from retirement. A name has up to two holds:
 //
-// After a handover (see HandOver), counter 1 of the name refers to the handed-over keys instead of the policy's own keys.
+//   - The hold of kind Program pins the name to one version, which stays until the data is re-encrypted with another one. "The
+//     name's hold" and "the name's version" refer to this hold.
+//   - The hold of kind Named protects the oldest version that code has requested by its number; see Need.
+//
+// A build without a policy can hand its keys over to a policy (see HandOver). The cluster stores them encrypted, and counter 1 of
+// the name then refers to these handed-over keys instead of the policy's own keys.
 //
 // A name of a program in a guest can have any root generation. Without a policy it gets the newest generation, and in earlier
 // releases it did so under a policy too. All other names use the first generation.
