@@ -18,7 +18,7 @@ import (
 
 // The store of a map is called APP-MAP. Names of apps may contain a dash, too. So the map "orders" of "shop" and the app "shop-orders" would
 // get the same store name if they share a directory or a database. The first app keeps the name, and writes its own name into an owner note
-// beside the store. The other app reads that note, and uses a fallback name, which ends with a hash of that app's name.
+// beside the store. The other app reads that note, and uses a fallback name, which ends with a hash of its own name.
 //
 // The host can forge a note. So a note never changes the store name of a map whose register was already used. The names of keys and registers
 // are never ambiguous.
