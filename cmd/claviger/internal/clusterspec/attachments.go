@@ -13,42 +13,54 @@ import (
 	"github.com/claviger/claviger/internal/durable"
 )
 
-// Attachments returns what a machine's configuration refers to: PEM files and offline collateral. A PEM file in the machine's own
-// folder takes precedence over the one in dir.
+// Attachments returns the files that a machine's configuration refers to: PEM files and offline collateral. A PEM file
+// in the machine's own folder takes precedence over the one in dir.
 func Attachments(s *cli.Streams, dir, machine string, configuration []byte) (stage manageapi.Stage, err error) {
 	var c Settings
-	if err := decode(configuration, &c); err != nil {
+	if err := decodeYAML(configuration, &c); err != nil {
 		return stage, err
 	}
-	public, collateral := section(c, "public"), section(c, "collateral")
-	named := map[string]any{manageapi.PublicCertFile: public["certificate"], manageapi.PublicKeyFile: public["key"], manageapi.PCCSCAFile: collateral["ca_file"]}
-	if strings.Contains(fmt.Sprint(c["store"]), manageapi.StoreCAFile) {
-		named[manageapi.StoreCAFile] = manageapi.StoreCAFile
+
+	public := sectionOf(c, "public")
+	collateral := sectionOf(c, "collateral")
+	// configured maps each file name that a machine accepts to the name that the settings give for that file.
+	configured := map[string]any{
+		manageapi.PublicCertFile: public["certificate"],
+		manageapi.PublicKeyFile:  public["key"],
+		manageapi.PCCSCAFile:     collateral["ca_file"],
 	}
+	if strings.Contains(fmt.Sprint(c["store"]), manageapi.StoreCAFile) {
+		configured[manageapi.StoreCAFile] = manageapi.StoreCAFile
+	}
+
 	stage.Files = map[string][]byte{}
-	for name, value := range named {
+	for name, value := range configured {
 		if value == nil || value == "" {
 			continue
 		}
 		if value != name {
-			return stage, cli.Usagef("the settings name the file %q, but a machine accepts it only as %s. Write that name, and copy or link the file to %s", value, name, filepath.Join(dir, name))
+			return stage, cli.Usagef("the settings name the file %q, but a machine accepts it only as %s. Write that name, and copy or link the file to %s",
+				value, name, filepath.Join(dir, name))
 		}
 		path := filepath.Join(dir, machine, name)
 		if _, err := os.Lstat(path); err != nil {
 			path = filepath.Join(dir, name)
 		}
-		if stage.Files[name], err = s.ReadText(path, manageapi.MaxStagedFile); err != nil {
+		stage.Files[name], err = s.ReadText(path, manageapi.MaxStagedFile)
+		if err != nil {
 			return stage, err
 		}
 	}
+
 	var typed struct{ Collateral struct{ Offline bool } }
-	if decode(configuration, &typed) == nil && typed.Collateral.Offline {
+	if decodeYAML(configuration, &typed) == nil && typed.Collateral.Offline {
 		stage.Collateral, err = readBundles(filepath.Join(dir, manageapi.CollateralDir))
 	}
 	return stage, err
 }
 
-// readBundles reads a folder of 'claviger collateral fetch'. The machines verify its content.
+// readBundles reads the collateral bundles that 'claviger collateral fetch' has written to dir. It does not verify
+// them, because the machines do.
 func readBundles(dir string) (bundles []manageapi.Bundle, err error) {
 	names, _ := fs.Glob(os.DirFS(dir), "*.json")
 	if len(names) == 0 {
@@ -56,14 +68,15 @@ func readBundles(dir string) (bundles []manageapi.Bundle, err error) {
 	}
 	for _, name := range names {
 		var b manageapi.Bundle
-		var noIssuer error
+		var issuerErr error
 		for _, ca := range []string{"platform", "processor"} {
 			if strings.Contains(name, "-"+ca) {
-				b.Issuer, noIssuer = durable.Read(filepath.Join(dir, "pck-"+ca+".pem"), manageapi.MaxStagedFile)
+				b.Issuer, issuerErr = durable.Read(filepath.Join(dir, "pck-"+ca+".pem"), manageapi.MaxStagedFile)
 			}
 		}
-		if b.Bundle, err = durable.Read(filepath.Join(dir, name), manageapi.MaxMessage); err != nil || noIssuer != nil {
-			return nil, errors.Join(err, noIssuer)
+		b.Bundle, err = durable.Read(filepath.Join(dir, name), manageapi.MaxMessage)
+		if err != nil || issuerErr != nil {
+			return nil, errors.Join(err, issuerErr)
 		}
 		bundles = append(bundles, b)
 	}

@@ -14,17 +14,18 @@ import (
 	"github.com/claviger/claviger/enclave/sim"
 )
 
-// Image says which code may run, from sources other than the machines themselves.
+// Image pins the code that the machines may run. Its values come from sources other than the machines themselves.
 type Image struct {
 	Registers   string   `yaml:"registers,omitempty"`   // file with the output of 'claviger measure --json'
 	Firmware    []string `yaml:"firmware,omitempty"`    // files with the vendor's endorsements
-	Constraints []string `yaml:"constraints,omitempty"` // the whole policy, in place of the other two
+	Constraints []string `yaml:"constraints,omitempty"` // the complete node policy; it replaces Registers and Firmware
 }
 
 // IsZero reports whether the image pins nothing.
 func (i Image) IsZero() bool { return i.Registers == "" && len(i.Firmware)+len(i.Constraints) == 0 }
 
-// Renamed returns the image with fixed file names, for a copy in another folder. It adds the source of each name to sources.
+// Renamed returns the image with standard file names that begin with prefix, so that its files can be copied to another
+// folder. It adds an entry to sources that maps each new name to the original one.
 func (i Image) Renamed(prefix string, sources map[string]string) Image {
 	renamed := Image{Constraints: i.Constraints}
 	if i.Registers != "" {
@@ -33,7 +34,8 @@ func (i Image) Renamed(prefix string, sources map[string]string) Image {
 	}
 	for n, source := range i.Firmware {
 		name := fmt.Sprintf("%sfirmware-%d.binarypb", prefix, n+1)
-		renamed.Firmware, sources[name] = append(renamed.Firmware, name), source
+		renamed.Firmware = append(renamed.Firmware, name)
+		sources[name] = source
 	}
 	return renamed
 }
@@ -43,27 +45,29 @@ const MaxImageFile = 4 << 20
 
 // Pins are the measurements that an Image allows.
 type Pins struct {
-	Constraints []string // if set, these are the policy
+	Constraints []string // if set, these constraints are the complete policy
 
-	measured map[string]string // values by the name of their token in a constraint
-	endorsed []string          // whole tokens
+	measured map[string]string // expected measurements, by the name of their token in a constraint, such as "RTMR1"
+	endorsed []string          // tokens of endorsed firmware, with name and value, such as "TD:9f31…"
 }
 
 // measurementToken matches the names of the tokens that identify code.
 var measurementToken = regexp.MustCompile(`^(C|TD|SNP|NITROTPM|RTMR\d|(NITROTPM_)?PCR\d+)$`)
 
-// measurements returns the tokens of a canonical constraint that identify code.
-func measurements(constraint string) map[string]string {
+// measurementsOf returns the values of the tokens in a canonical constraint that identify code, by token name.
+func measurementsOf(constraint string) map[string]string {
 	values := map[string]string{}
 	for token := range strings.FieldsSeq(constraint) {
-		if name, value, _ := strings.Cut(token, ":"); measurementToken.MatchString(name) {
+		name, value, _ := strings.Cut(token, ":")
+		if measurementToken.MatchString(name) {
 			values[name] = value
 		}
 	}
 	return values
 }
 
-// Load reads the image's files, relative to dir, and verifies the endorsements. World is nil unless the cluster is simulated.
+// Load reads the image's files, whose names are relative to dir, and verifies the endorsements. The argument world is nil
+// unless the cluster is simulated.
 func (i Image) Load(s *cli.Streams, dir string, world *sim.World) (*Pins, error) {
 	p := &Pins{}
 	if len(i.Constraints) > 0 && (i.Registers != "" || len(i.Firmware) > 0) {
@@ -86,7 +90,17 @@ func (i Image) Load(s *cli.Streams, dir string, world *sim.World) (*Pins, error)
 	if i.Registers == "" {
 		return p, nil
 	}
-	raw, err := s.ReadText(cli.Below(dir, i.Registers), MaxImageFile)
+	measured, err := readMeasurements(s, dir, i.Registers)
+	if err != nil {
+		return nil, err
+	}
+	p.measured = measured
+	return p, nil
+}
+
+// readMeasurements reads the output of 'claviger measure --json', and returns its measurements by token name.
+func readMeasurements(s *cli.Streams, dir, file string) (map[string]string, error) {
+	raw, err := s.ReadText(cli.Below(dir, file), MaxImageFile)
 	if err != nil {
 		return nil, err
 	}
@@ -94,33 +108,56 @@ func (i Image) Load(s *cli.Streams, dir string, world *sim.World) (*Pins, error)
 		Constraint string
 		Registers  []struct{ Name, Value string }
 	}
-	if json.Unmarshal(raw, &output) != nil || (len(output.Registers) == 0 && output.Constraint == "") {
-		return nil, cli.Usagef("%s has no measurements; write it with 'claviger measure --json'", i.Registers)
+	err = json.Unmarshal(raw, &output)
+	if err != nil || (len(output.Registers) == 0 && output.Constraint == "") {
+		return nil, cli.Usagef("%s has no measurements; write it with 'claviger measure --json'", file)
 	}
-	p.measured = measurements(output.Constraint)
+
+	measured := measurementsOf(output.Constraint)
 	for _, r := range output.Registers {
 		if !hexDigits.MatchString(r.Value) {
-			return nil, cli.Usagef("%s: the value of %.20q is not hexadecimal", i.Registers, r.Name)
+			return nil, cli.Usagef("%s: the value of %.20q is not hexadecimal", file, r.Name)
 		}
-		p.measured[cmp.Or(map[string]string{"MRTD": "TD", "MEASUREMENT": "SNP"}[r.Name], r.Name)] = strings.ToLower(r.Value)
+		measured[tokenNameOf(r.Name)] = strings.ToLower(r.Value)
 	}
-	return p, nil
+	return measured, nil
 }
 
 var hexDigits = regexp.MustCompile(`^[0-9a-fA-F]+$`)
 
-// Check refuses a canonical constraint that names code which is not pinned. Only RTMR0 may come from the machines, because it
-// depends on their size. The firmware matters most: it writes the other registers, and so can forge them.
+// tokenNameOf returns the name that a measurement register has in constraints.
+func tokenNameOf(register string) string {
+	switch register {
+	case "MRTD":
+		return "TD"
+	case "MEASUREMENT":
+		return "SNP"
+	}
+	return register
+}
+
+// Check returns an error if a canonical constraint allows code that is not pinned. Only RTMR0 may be taken from the
+// machines, because it depends on their size. The firmware matters most: it writes the other measurement registers, and
+// so it can forge them.
 func (p *Pins) Check(constraint string) error {
 	if slices.Contains(p.Constraints, constraint) {
 		return nil
 	}
-	if p.Constraints != nil || len(measurements(constraint)) == 0 {
+	if p.Constraints != nil || len(measurementsOf(constraint)) == 0 {
 		return fmt.Errorf("image.constraints does not list %q", constraint)
 	}
 	for token := range strings.FieldsSeq(constraint) {
-		switch name, value, _ := strings.Cut(token, ":"); {
-		case !measurementToken.MatchString(name), value == p.measured[name], slices.Contains(p.endorsed, token), name == "RTMR0" && p.measured[name] == "":
+		name, value, _ := strings.Cut(token, ":")
+		if !measurementToken.MatchString(name) {
+			continue
+		}
+		isPinned := value == p.measured[name] || slices.Contains(p.endorsed, token)
+		isLeftToMachine := name == "RTMR0" && p.measured[name] == ""
+		if isPinned || isLeftToMachine {
+			continue
+		}
+
+		switch {
 		case name == "TD" || name == "SNP":
 			return fmt.Errorf("the firmware %s is not pinned: neither the output of 'claviger measure' nor an endorsement has this MRTD or MEASUREMENT", token)
 		case p.measured[name] == "":
@@ -132,27 +169,31 @@ func (p *Pins) Check(constraint string) error {
 	return nil
 }
 
-// NodePolicy returns the policy that allows the pinned image. It changes only measurements in the current lines, so that their other
-// conditions stay. Each of the constraints in seen, which machines have proved, adds a line if it is pinned.
+// NodePolicy returns the node policy that allows the pinned image. It changes only the measurements in the current
+// constraints, so that their other conditions are preserved. The constraints in seen describe machines that have been
+// attested, and each of them adds a line if its code is pinned. If no line results, the error says why.
 func (p *Pins) NodePolicy(current, seen []string) (lines []string, refused error) {
 	if p.Constraints != nil {
 		return slices.Compact(slices.Sorted(slices.Values(p.Constraints))), nil
 	}
 	for _, line := range current {
-		old := measurements(line)
-		next := substitute(line, func(name, token string) string {
-			// Another firmware also changes RTMR0, which only a machine can tell.
-			if slices.Contains(p.endorsed, token) || (name == "TD" && old["RTMR0"] != "" && p.measured["RTMR0"] == "") {
+		old := measurementsOf(line)
+		next := replaceMeasurements(line, func(name, token string) string {
+			// A different firmware also changes RTMR0. If RTMR0 is not pinned, only a machine can report the new
+			// value, so this line keeps its firmware.
+			needsNewRTMR0 := name == "TD" && old["RTMR0"] != "" && p.measured["RTMR0"] == ""
+			if slices.Contains(p.endorsed, token) || needsNewRTMR0 {
 				return ""
 			}
 			return p.measured[name]
 		})
-		if refused = p.Check(next); refused == nil {
+		refused = p.Check(next)
+		if refused == nil {
 			lines = append(lines, next)
 		}
 	}
 	for _, constraint := range seen {
-		next := substitute(current[0], func(name, _ string) string { return measurements(constraint)[name] })
+		next := replaceMeasurements(current[0], func(name, _ string) string { return measurementsOf(constraint)[name] })
 		if p.Check(constraint) == nil && p.Check(next) == nil {
 			lines = append(lines, next)
 		}
@@ -164,11 +205,13 @@ func (p *Pins) NodePolicy(current, seen []string) (lines []string, refused error
 	return slices.Compact(lines), nil
 }
 
-// substitute replaces each measurement of a constraint for which valueOf is not empty.
-func substitute(constraint string, valueOf func(name, token string) string) string {
+// replaceMeasurements replaces each measurement in a constraint with the result of valueOf. If that result is empty, the
+// measurement stays unchanged.
+func replaceMeasurements(constraint string, valueOf func(name, token string) string) string {
 	tokens := strings.Fields(constraint)
 	for i, token := range tokens {
-		if name, value, _ := strings.Cut(token, ":"); measurementToken.MatchString(name) {
+		name, value, _ := strings.Cut(token, ":")
+		if measurementToken.MatchString(name) {
 			tokens[i] = name + ":" + cmp.Or(valueOf(name, token), value)
 		}
 	}

@@ -2,6 +2,7 @@ package clusterspec
 
 import (
 	"maps"
+	"math"
 	"net"
 	"net/netip"
 	"regexp"
@@ -12,15 +13,18 @@ import (
 	"github.com/claviger/claviger/cmd/internal/manageapi"
 )
 
-// A key node's address names its peer port, and its other ports are at fixed distances.
+// A key node's address contains its peer port. Its other ports are at fixed offsets above the peer port.
 const (
-	PeerPort   = 7101
+	PeerPort   = 7101 // the default
 	APIAbove   = 100
 	AdminAbove = 200
 )
 
-// A function host's address names its API port.
-const functionsPort = 7401
+// A function host's address contains its API port.
+const (
+	functionsPort       = 7401 // the default
+	functionsAdminAbove = 1    // offset of the admin port
+)
 
 // Machine is a key node or a function host.
 type Machine struct {
@@ -32,20 +36,34 @@ type Machine struct {
 
 var hostName = regexp.MustCompile(`^[A-Za-z0-9_][A-Za-z0-9_.-]{0,200}$`)
 
-// SplitAddress splits HOST or HOST:PORT. The host is empty if others could not call the address.
+// SplitAddress splits HOST or HOST:PORT. It returns an empty host if the address is malformed, or if other machines
+// could not connect to it.
 func SplitAddress(address string, defaultPort int) (host string, port int) {
 	host, text, err := net.SplitHostPort(address)
 	if err != nil {
-		host, text = strings.Trim(address, "[]"), strconv.Itoa(defaultPort)
+		host = strings.Trim(address, "[]")
+		text = strconv.Itoa(defaultPort)
 	}
-	ip, noIP := netip.ParseAddr(host)
-	if port, err = strconv.Atoi(text); err != nil || port < 1 || port > 65535-AdminAbove || ip.IsUnspecified() || ip.Zone() != "" || (noIP != nil && !hostName.MatchString(host)) {
+	port, err = strconv.Atoi(text)
+	if err != nil || port < 1 || port > math.MaxUint16-AdminAbove {
+		return "", 0
+	}
+	if !isUsableHost(host) {
 		return "", 0
 	}
 	return strings.ToLower(host), port
 }
 
-func (s *Spec) node(slot string) Machine {
+// isUsableHost reports whether host is a DNS name, or an IP address that means the same on every machine.
+func isUsableHost(host string) bool {
+	ip, err := netip.ParseAddr(host)
+	if err != nil {
+		return hostName.MatchString(host)
+	}
+	return !ip.IsUnspecified() && ip.Zone() == ""
+}
+
+func (s *Spec) keyNode(slot string) Machine {
 	host, port := SplitAddress(s.Nodes[slot], PeerPort)
 	return Machine{Name: slot, Host: host, Port: port}
 }
@@ -53,7 +71,7 @@ func (s *Spec) node(slot string) Machine {
 // KeyNodes returns the key nodes, sorted by slot.
 func (s *Spec) KeyNodes() (list []Machine) {
 	for _, slot := range s.Slots() {
-		list = append(list, s.node(slot))
+		list = append(list, s.keyNode(slot))
 	}
 	return list
 }
@@ -68,24 +86,28 @@ func (s *Spec) Machines() []Machine {
 	return list
 }
 
-func (m Machine) on(host string, above int) string {
-	return net.JoinHostPort(host, strconv.Itoa(m.Port+above))
+// addressOn joins host with the port that is offset above the machine's own port.
+func (m Machine) addressOn(host string, offset int) string {
+	return net.JoinHostPort(host, strconv.Itoa(m.Port+offset))
 }
 
-func (m Machine) listen(above int) string {
+// listenAddress returns the address on which the daemon listens for the port at offset. A machine with a loopback
+// address listens only there, and any other machine listens on all interfaces.
+func (m Machine) listenAddress(offset int) string {
 	if ip, _ := netip.ParseAddr(m.Host); ip.IsLoopback() || m.Host == "localhost" {
-		return m.on(m.Host, above)
+		return m.addressOn(m.Host, offset)
 	}
-	return m.on("0.0.0.0", above)
+	return m.addressOn("0.0.0.0", offset)
 }
 
-// API is the address of a key node's API. Bootstraps and recoveries use it before the node serves.
-func (m Machine) API() string { return m.on(m.Host, APIAbove) }
+// API returns the address of a key node's API. Until the node serves, its setup endpoint listens there for bootstraps
+// and recoveries.
+func (m Machine) API() string { return m.addressOn(m.Host, APIAbove) }
 
-// Management is the address of the management API.
+// Management returns the address of the management API.
 func (m Machine) Management() string {
 	if m.Functions {
-		return m.on(m.Host, manageapi.ManagementPort-functionsPort)
+		return m.addressOn(m.Host, manageapi.ManagementPort-functionsPort)
 	}
-	return m.on(m.Host, manageapi.ManagementAbove)
+	return m.addressOn(m.Host, manageapi.ManagementAbove)
 }

@@ -14,7 +14,8 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// SavedPolicy is the content of PolicyFile: the node policy that was last seen in force. A recovery needs it when no node can tell.
+// SavedPolicy is the content of PolicyFile: the node policy that was last seen in force. A recovery needs this copy when
+// no node is left to report the policy.
 type SavedPolicy struct {
 	ClusterID api.ID `json:"cluster_id"`
 	Epoch     uint64 `json:"epoch"`
@@ -29,38 +30,48 @@ func ReadPolicy(name string, manifest []byte) (policy api.NodePolicy, epoch uint
 		return policy, 0, err
 	}
 	var saved SavedPolicy
-	if raw, err = textfile.Text(raw); err != nil || json.Unmarshal(raw, &saved) != nil || !bytes.Equal(saved.Manifest, manifest) {
-		return policy, 0, fmt.Errorf("%s is damaged, or belongs to another cluster. Get it from another operator's cluster folder, and never from a snapshot", name)
+	raw, err = textfile.Text(raw)
+	if err != nil || json.Unmarshal(raw, &saved) != nil || !bytes.Equal(saved.Manifest, manifest) {
+		return policy, 0, fmt.Errorf(
+			"%s is damaged, or belongs to another cluster. Get it from another operator's cluster folder, and never from a snapshot", name)
 	}
+
 	m, err := api.ParseManifest(manifest)
-	if err == nil {
-		policy, err = api.ParseNodePolicy(m, saved.ClusterID, saved.Signed)
+	if err != nil {
+		return policy, 0, fmt.Errorf("%s: %w", name, err)
 	}
+	policy, err = api.ParseNodePolicy(m, saved.ClusterID, saved.Signed)
 	if err != nil {
 		return policy, 0, fmt.Errorf("%s: %w", name, err)
 	}
 	return policy, saved.Epoch, nil
 }
 
-// CheckPolicy refuses a cluster that is behind the PolicyFile in dir. Such an answer can come from revoked code.
+// CheckPolicy returns an error if the cluster state c is older than the PolicyFile in dir. Such a state may have been
+// reported by revoked code.
 func CheckPolicy(dir string, c *api.Cluster) error {
 	name := filepath.Join(dir, PolicyFile)
 	saved, epoch, err := ReadPolicy(name, c.Manifest)
-	switch {
-	case errors.Is(err, fs.ErrNotExist):
+	if errors.Is(err, fs.ErrNotExist) {
 		return nil
-	case err == nil && (c.Epoch < epoch || (c.Epoch == epoch && c.NodePolicy < saved.Version)):
-		return fmt.Errorf("an outdated node has answered: it has epoch %d and node policy %d, but %s has epoch %d and node policy %d", c.Epoch, c.NodePolicy, name, epoch, saved.Version)
 	}
-	return err
+	if err != nil {
+		return err
+	}
+	isOutdated := c.Epoch < epoch || (c.Epoch == epoch && c.NodePolicy < saved.Version)
+	if isOutdated {
+		return fmt.Errorf("an outdated node has answered: it has epoch %d and node policy %d, but %s has epoch %d and node policy %d",
+			c.Epoch, c.NodePolicy, name, epoch, saved.Version)
+	}
+	return nil
 }
 
-// SavePolicy writes the PolicyFile in dir, unless it is newer.
+// SavePolicy writes the node policy of c to the PolicyFile in dir. It returns an error if the file is newer than c.
 func SavePolicy(dir string, c *api.Cluster) error {
 	if err := CheckPolicy(dir, c); err != nil {
 		return err
 	}
-	raw, _ := json.Marshal(SavedPolicy{c.ClusterID, c.Epoch, c.Manifest, c.PolicySigned})
+	raw, _ := json.Marshal(SavedPolicy{ClusterID: c.ClusterID, Epoch: c.Epoch, Manifest: c.Manifest, Signed: c.PolicySigned})
 	return Write(dir, PolicyFile, append(raw, '\n'))
 }
 

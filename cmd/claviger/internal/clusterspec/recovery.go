@@ -18,8 +18,9 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// WriteNodeConfigs brings each node.yaml up to date with the description, for a recovery: 'cluster apply' does that only while the
-// cluster has a quorum. A file with the right settings keeps its bytes. So does a file that somebody has edited; the result names those slots.
+// WriteNodeConfigs regenerates each node.yaml in dir from s. A recovery needs this, because 'cluster apply' updates the
+// files only while the cluster has a quorum. A file that already has the right settings is not rewritten. Neither is a
+// file that was edited by hand, and the result lists the slots of those files.
 func (s *Spec) WriteNodeConfigs(dir string) (edited []string, err error) {
 	for _, slot := range s.Slots() {
 		folder := manageapi.Folder(filepath.Join(dir, slot))
@@ -31,11 +32,12 @@ func (s *Spec) WriteNodeConfigs(dir string) (edited []string, err error) {
 		if old != nil && SameSettings(old, generated, false) {
 			continue
 		}
-		if sum, _ := folder.Read(SumFile); old != nil && string(bytes.TrimSpace(sum)) != Sum(old) {
+		sum, _ := folder.Read(SumFile)
+		if old != nil && string(bytes.TrimSpace(sum)) != Sum(old) {
 			edited = append(edited, slot)
 			continue
 		}
-		// After an interruption between the two writes, the file has the right settings and is left alone.
+		// If the command is interrupted between the two writes, the next run finds the right settings and skips the file.
 		if err := Write(string(folder), NodeFile, generated); err != nil {
 			return nil, err
 		}
@@ -46,21 +48,24 @@ func (s *Spec) WriteNodeConfigs(dir string) (edited []string, err error) {
 	return edited, nil
 }
 
-// startedFile maps the SHA-256 of a configuration with which a node may run to the Sum of its successor, which differs only in
-// min_epoch. That setting matters only when a node joins, so a member needs no restart for it.
+// startedFile records the configurations that RaiseMinEpoch has superseded. It maps the SHA-256 of a configuration that
+// a node may be running with to the Sum of the new configuration, which differs only in min_epoch. That setting matters
+// only when a node joins, so a member need not restart for it.
 const startedFile = "recovery/started.json"
 
-// DiffersOnlyInMinEpoch reports whether RaiseMinEpoch has turned the configuration with the hash started into this one.
+// DiffersOnlyInMinEpoch reports whether configuration is the result of applying RaiseMinEpoch to the configuration whose
+// SHA-256 is started.
 func DiffersOnlyInMinEpoch(dir string, started api.ID, configuration []byte) bool {
 	var successors map[string]string
 	raw, err := manageapi.Folder(dir).Read(startedFile)
 	if err != nil || json.Unmarshal(raw, &successors) != nil {
-		return false // this costs only a restart
+		return false // the only consequence is an unnecessary restart
 	}
 	return successors[started.String()] == Sum(configuration)
 }
 
-// RaiseMinEpoch sets settings.min_epoch in cluster.yaml, so that no node joins what is left of an earlier epoch.
+// RaiseMinEpoch sets settings.min_epoch in cluster.yaml, so that no node joins the surviving nodes of an earlier epoch.
+// It never lowers the setting.
 func RaiseMinEpoch(dir string, epoch uint64) error {
 	name := filepath.Join(dir, File)
 	raw, err := durable.Read(name, config.MaxFile)
@@ -72,9 +77,13 @@ func RaiseMinEpoch(dir string, epoch uint64) error {
 		return fmt.Errorf("%s: %w", name, err)
 	}
 	node, err := ParseNode(before.NodeConfig(before.Slots()[0], false))
-	if err != nil || node.MinEpoch >= epoch {
+	if err != nil {
 		return err
 	}
+	if node.MinEpoch >= epoch {
+		return nil
+	}
+
 	raised, err := withMinEpoch(raw, epoch)
 	if err != nil {
 		return fmt.Errorf("%s: %w", name, err)
@@ -89,7 +98,7 @@ func RaiseMinEpoch(dir string, epoch uint64) error {
 	return Write(dir, File, raised)
 }
 
-// recordStarted writes startedFile.
+// recordStarted writes startedFile, for the nodes whose node.yaml matches the Spec from before the change.
 func recordStarted(dir string, before, after *Spec) error {
 	configs, err := ReadConfigs(dir)
 	if err != nil {
@@ -112,10 +121,10 @@ func recordStarted(dir string, before, after *Spec) error {
 	return Write(dir, startedFile, append(raw, '\n'))
 }
 
-// withMinEpoch edits a description that Parse has accepted. The operators' comments stay.
+// withMinEpoch sets settings.min_epoch in a cluster.yaml that Parse has accepted. It preserves the operators' comments.
 func withMinEpoch(raw []byte, epoch uint64) ([]byte, error) {
 	var document yaml.Node
-	if err := decode(raw, &document); err != nil {
+	if err := decodeYAML(raw, &document); err != nil {
 		return nil, err
 	}
 	settings := valueOf(document.Content[0], "settings")

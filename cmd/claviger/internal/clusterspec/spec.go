@@ -25,14 +25,14 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// Names in the operators' folder.
+// Names of files and directories in the cluster folder, which the operators keep.
 const (
 	File         = "cluster.yaml"
 	NodeFile     = "node.yaml" // in the folder of each slot
 	SumFile      = "node.sum"  // beside NodeFile; see Sum
 	PolicyFile   = "node-policy.json"
 	SetupKeyFile = "setup.key"
-	CollectedDir = "collected" // shares, wrapped roots and the first archive, which must outlast the node that made them
+	CollectedDir = "collected" // shares, wrapped roots and the first archive; they are kept when their node is removed
 	SnapshotsDir = "snapshots"
 
 	RecoverySectionFile = "recovery/section.yaml" // what the last recovery appended to its node's configuration
@@ -41,7 +41,8 @@ const (
 // GitIgnore keeps the secrets and the large files of an operators' folder out of version control.
 const GitIgnore = "join.key\nsetup.key\ndata/\ndata.*/\ncollateral/\npublic.key\nsnapshots/\n"
 
-// DefaultMoves is the number of moves that a join key allows, unless the operators choose another.
+// DefaultMoves is how many times a join key may reschedule nodes to other machines, unless the operators choose another
+// number.
 const DefaultMoves = 20
 
 const maxNodes = 9
@@ -49,12 +50,14 @@ const maxNodes = 9
 // Settings is part of a daemon's configuration, with only the keys that the operators have written.
 type Settings = map[string]any
 
-// layout is decoded twice: with the daemons' types, to report mistakes by line, and with Settings, to pass on only what is written.
+// layout is the structure of cluster.yaml. Parse decodes the file twice. The first pass uses the daemons' configuration
+// types as Node and FunctionHost, so that it can report mistakes with their line numbers. The second pass uses Settings,
+// so that only the keys that the operators have written reach the machines.
 type layout[Node, FunctionHost any] struct {
 	Nodes       map[string]string `yaml:"nodes"` // addresses by slot
 	Image       Image             `yaml:"image,omitempty"`
 	Access      map[string]Grant  `yaml:"access"`
-	Moves       uint64            `yaml:"moves"` // that a new join key allows; 0 means no join key
+	Moves       uint64            `yaml:"moves"` // how many times a new join key may reschedule nodes; 0 means no join key
 	Settings    Node              `yaml:"settings,omitempty"`
 	TimeServers []string          `yaml:"time_servers,omitempty"`
 	Hooks       Hooks             `yaml:"hooks,omitempty"`
@@ -84,17 +87,18 @@ type Grant struct {
 // Hooks are programs that restart a machine through its provider.
 type Hooks struct {
 	Reboot  string `yaml:"reboot,omitempty"`
-	Replace string `yaml:"replace,omitempty"` // with the new image
+	Replace string `yaml:"replace,omitempty"` // restarts the machine with the new image
 }
 
-// Load reads the description in dir. For a folder without one, it derives one in which adminKey is the only management key.
+// Load reads the cluster.yaml in dir. If there is none, Load derives a Spec from the node.yaml files in dir, with adminKey
+// as the only management key.
 func Load(dir, adminKey string) (*Spec, error) {
 	name := filepath.Join(dir, File)
 	raw, err := durable.Read(name, config.MaxFile)
 	if errors.Is(err, fs.ErrNotExist) {
-		configs, failed := ReadConfigs(dir)
-		if failed != nil {
-			return nil, failed
+		configs, err := ReadConfigs(dir)
+		if err != nil {
+			return nil, err
 		}
 		if len(configs) > 0 {
 			return Derive(configs, adminKey)
@@ -110,26 +114,27 @@ func Load(dir, adminKey string) (*Spec, error) {
 	return s, nil
 }
 
-// Parse parses and checks a description.
+// Parse parses and checks the content of cluster.yaml.
 func Parse(raw []byte) (*Spec, error) {
 	if _, err := config.Parse[layout[kdsd.Config, fnd.Config]](raw); err != nil {
 		return nil, err
 	}
 	var s Spec
-	if err := decode(raw, &s); err != nil {
+	if err := decodeYAML(raw, &s); err != nil {
 		return nil, err
 	}
-	_, badServers := timeservers.Parse(timeservers.Marshal(s.TimeServers))
-	_, badAccess := s.Grants()
-	if err := errors.Join(s.checkMachines(), s.checkSettings(), badServers, badAccess); err != nil {
+	_, timeServersErr := timeservers.Parse(timeservers.Marshal(s.TimeServers))
+	_, accessErr := s.Grants()
+	if err := errors.Join(s.checkMachines(), s.checkSettings(), timeServersErr, accessErr); err != nil {
 		return nil, err
 	}
 	_, err := ParseNode(s.NodeConfig(s.Slots()[0], false))
 	return &s, err
 }
 
-// decode reads YAML that config.Parse has accepted, so bytes of an unknown encoding can only be in comments.
-func decode(raw []byte, v any) error {
+// decodeYAML decodes YAML that config.Parse has accepted. Bytes of an unknown encoding can therefore occur only in
+// comments, and it is safe to drop them.
+func decodeYAML(raw []byte, v any) error {
 	text, err := textfile.Text(raw)
 	if err != nil {
 		text = bytes.ToValidUTF8(raw, nil)
@@ -137,22 +142,24 @@ func decode(raw []byte, v any) error {
 	return yaml.Unmarshal(text, v)
 }
 
-func encode(comment string, v any) []byte {
+// encodeYAML returns v as YAML, below a comment line.
+func encodeYAML(comment string, v any) []byte {
 	out := bytes.NewBufferString("# " + comment + "\n")
 	encoder := yaml.NewEncoder(out)
 	encoder.SetIndent(2)
-	_ = encoder.Encode(v) // v was decoded from YAML, or is of our own types
+	_ = encoder.Encode(v) // cannot fail: v was decoded from YAML, or consists of our own types
 	return out.Bytes()
 }
 
-// Marshal returns the content of the file.
+// Marshal returns the content of cluster.yaml.
 func (s *Spec) Marshal() []byte {
-	return encode("Edit this file, and run 'claviger cluster apply'. Paths are relative to this file.", s)
+	return encodeYAML("Edit this file, and run 'claviger cluster apply'. Paths are relative to this file.", s)
 }
 
 // Slots returns the names of the key nodes, sorted. The first one bootstraps the cluster.
 func (s *Spec) Slots() []string { return slices.Sorted(maps.Keys(s.Nodes)) }
 
+// reservedNames are the directories of the cluster folder that a machine's folder must not collide with.
 var reservedNames = []string{CollectedDir, manageapi.CollateralDir, "pending", "prometheus", "receipts", "recovery", SnapshotsDir}
 
 func (s *Spec) checkMachines() error {
@@ -162,7 +169,7 @@ func (s *Spec) checkMachines() error {
 	if len(s.Functions.Hosts) > 0 && s.Functions.Image.IsZero() {
 		return errors.New("functions.image is missing, so the function hosts cannot be verified")
 	}
-	users := map[string]string{}
+	nameAt := map[string]string{} // machine names by management address
 	for _, m := range s.Machines() {
 		switch {
 		case !api.ValidSlot(m.Name) || slices.Contains(reservedNames, m.Name) || m.Name[0] == '-':
@@ -171,15 +178,15 @@ func (s *Spec) checkMachines() error {
 			return fmt.Errorf("the address of %s is not a HOST or HOST:PORT that others can reach", m.Name)
 		case m.Functions && s.Nodes[m.Name] != "":
 			return fmt.Errorf("%s names both a node and a function host", m.Name)
-		case users[m.Management()] != "":
-			return fmt.Errorf("%s and %s have the same address", users[m.Management()], m.Name)
+		case nameAt[m.Management()] != "":
+			return fmt.Errorf("%s and %s have the same address", nameAt[m.Management()], m.Name)
 		}
-		users[m.Management()] = m.Name
+		nameAt[m.Management()] = m.Name
 	}
 	return nil
 }
 
-// generatedKeys are the keys of a configuration that follow from the rest of the description.
+// generatedKeys are the keys of a daemon's configuration that are derived from other parts of cluster.yaml.
 var generatedKeys = []string{"slot", "advertise", "data", "cluster", "join", "join_key", "genesis", "recovery", "sim", "address"}
 
 func (s *Spec) checkSettings() error {
@@ -189,7 +196,7 @@ func (s *Spec) checkSettings() error {
 				return fmt.Errorf("settings.%s is generated for each machine; remove it", key)
 			}
 		}
-		if listen := section(settings, "listen"); listen["peer"] != nil || listen["api"] != nil {
+		if listen := sectionOf(settings, "listen"); listen["peer"] != nil || listen["api"] != nil {
 			return errors.New("settings.listen.peer and settings.listen.api follow from each machine's address; remove them")
 		}
 	}

@@ -107,7 +107,7 @@ func TestEveryNitroTPMRegisterIsPinned(t *testing.T) {
 	const image = "NITROTPM:04 NITROTPM_PCR2:02 NITROTPM_PCR8:08 NITROTPM_PCR9:09 NITROTPM_PCR11:11 NITROTPM_PCR12:12 SEC:STALE"
 	const otherCommandLine = "NITROTPM:04 NITROTPM_PCR2:02 NITROTPM_PCR8:08 NITROTPM_PCR9:09 NITROTPM_PCR11:11 NITROTPM_PCR12:ee SEC:STALE"
 	const earlierImage = "NITROTPM:a4 NITROTPM_PCR2:02 NITROTPM_PCR8:08 NITROTPM_PCR9:a9 NITROTPM_PCR11:a1 NITROTPM_PCR12:12 SEC:STALE"
-	pins := &Pins{measured: measurements(image)}
+	pins := &Pins{measured: measurementsOf(image)}
 	if err := pins.Check(image); err != nil {
 		t.Error(err)
 	}
