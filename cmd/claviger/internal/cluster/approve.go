@@ -36,10 +36,11 @@ const (
 	maxApprovalsFile = 64 << 10
 )
 
+// approveFlags are the flags of 'cluster approve'.
 type approveFlags struct {
 	statement, out string
-	node           string // its address, in place of both files
-	clusterID      string // what the operator has read
+	node           string // address of the first node; it replaces statement and out
+	clusterID      string // the id that the operator has reviewed
 	keys, with     []string
 	trust          collateral.TrustFlags
 }
@@ -80,7 +81,8 @@ With --statement, your signature and those from --with are written to --out. At 
 	return cmd
 }
 
-// genesisView is a statement in words. Nothing in it is verified unless Evidence.OK is true.
+// genesisView is the output of 'cluster approve'. It describes a genesis statement. Nothing in it is verified unless
+// Evidence.OK is true.
 type genesisView struct {
 	ClusterID    string              `json:"cluster_id"`
 	Name         string              `json:"name"`
@@ -89,20 +91,21 @@ type genesisView struct {
 	NodePolicy   []string            `json:"node_policy"`
 	Threshold    uint64              `json:"threshold"`
 	Operators    []string            `json:"operators"`            // public keys, hex
-	Recipients   []string            `json:"recipients,omitempty"` // age's, of the recovery key's shares, in the order of the operators
-	OpenSlots    uint64              `json:"open_slots"`           // machines that join without a ticket
+	Recipients   []string            `json:"recipients,omitempty"` // age recipients of the recovery shares, in the order of the operators
+	OpenSlots    uint64              `json:"open_slots"`           // how many machines may join without a ticket
 	Moves        *api.MovesAllowance `json:"moves,omitempty"`      // the join key
-	AWS          bool                `json:"aws,omitempty"`        // evidence of AWS is allowed from the start
+	AWS          bool                `json:"aws,omitempty"`        // AWS evidence is allowed from the start
 	IdentityKey  string              `json:"identity_key"`
 	ManifestHash string              `json:"manifest_sha256"`
 	Evidence     *quote.Verdict      `json:"evidence"`
-	Approved     []string            `json:"approved,omitempty"` // by these operators
-	Approvals    string              `json:"approvals,omitempty"`
-	AtNode       int                 `json:"signatures_at_node,omitempty"` // by its own word
+	Approved     []string            `json:"approved,omitempty"`           // public keys of the operators who have signed
+	Approvals    string              `json:"approvals,omitempty"`          // file to which the approvals were written
+	AtNode       int                 `json:"signatures_at_node,omitempty"` // as the node reports it; not verified
 }
 
-// readStatement returns the statement of --statement or --node, and the door in the second case.
-func (f *approveFlags) readStatement(ctx context.Context, s *cli.Streams) (raw json.RawMessage, c *doorClient, err error) {
+// readStatement reads the genesis statement from the file of --statement, or fetches it from the node of --node. In the
+// second case it also returns the client for that node.
+func (f *approveFlags) readStatement(ctx context.Context, s *cli.Streams) (raw json.RawMessage, c *machineClient, err error) {
 	if f.node == "" {
 		raw, err = s.ReadText(f.statement, maxStatementFile)
 		return raw, nil, err
@@ -111,9 +114,11 @@ func (f *approveFlags) readStatement(ctx context.Context, s *cli.Streams) (raw j
 		return nil, nil, cli.Usagef("--node cannot be combined with --statement or --out: the node keeps both files")
 	}
 	f.statement = "the statement of " + f.node
-	if c, err = doorOf(f.node); err == nil {
-		err = c.call(ctx, manageapi.StatementPath, nil, &raw)
+	c, err = newSetupClient(f.node)
+	if err != nil {
+		return nil, c, err
 	}
+	err = c.callJSON(ctx, manageapi.StatementPath, nil, &raw)
 	return raw, c, err
 }
 
@@ -127,7 +132,8 @@ func (f *approveFlags) run(ctx context.Context, s *cli.Streams) error {
 	if err := files.Keeps(f.out, slices.Concat(f.keys, journal.Paths(f.keys...))); err != nil {
 		return err
 	}
-	raw, founder, err := f.readStatement(ctx, s)
+
+	raw, firstNode, err := f.readStatement(ctx, s)
 	if err != nil {
 		return err
 	}
@@ -135,7 +141,7 @@ func (f *approveFlags) run(ctx context.Context, s *cli.Streams) error {
 	if err := api.DecodeJSON(raw, maxStatementFile, &st); err != nil {
 		return fmt.Errorf("%s is not a genesis statement: %w", f.statement, err)
 	}
-	view, m, err := viewGenesis(&st)
+	view, m, err := newGenesisView(&st)
 	if err != nil {
 		return fmt.Errorf("%s is not a genesis statement: %w", f.statement, err)
 	}
@@ -143,36 +149,59 @@ func (f *approveFlags) run(ctx context.Context, s *cli.Streams) error {
 	if err != nil {
 		return err
 	}
-	if same, err := meant(f.clusterID, id); err != nil {
-		return err
-	} else if !same {
-		return fmt.Errorf("%s belongs to cluster %s, not the one that you reviewed: somebody has put another file here. Review it again and check with the other operators", f.statement, view.ClusterID)
-	}
-	t, err := f.trust.OpenFor(s, m)
+	same, err := matchesClusterID(f.clusterID, id)
 	if err != nil {
 		return err
 	}
-	now := t.Now()
-	view.Evidence = judgeGenesis(&st, m, t, now)
+	if !same {
+		return fmt.Errorf(
+			"%s belongs to cluster %s, not the one that you reviewed: somebody has put another file here. Review it again and check with the other operators",
+			f.statement, view.ClusterID)
+	}
+
+	trust, err := f.trust.OpenFor(s, m)
+	if err != nil {
+		return err
+	}
+	now := trust.Now()
+	view.Evidence = verifyGenesis(&st, m, trust, now)
 	if view.Evidence.OK && len(f.keys)+len(f.with) > 0 {
-		list, err := f.sign(s, &st, m, t, now, view)
-		if err == nil && founder != nil {
-			err = founder.call(ctx, manageapi.ApprovalsPath, list, &view.AtNode)
-		} else if err == nil {
-			out := answer{document: f.statement, awaited: node.ApprovalsFile, out: f.out, got: len(view.Approved), needed: int(m.Operators.Threshold), unit: "approvals", next: "operator"}
-			view.Approvals, err = out.write(list)
-		}
+		approvals, err := f.collectApprovals(s, &st, m, trust, now, view)
 		if err != nil {
 			return err
 		}
+		if err := f.deliverApprovals(ctx, firstNode, approvals, view); err != nil {
+			return err
+		}
 	}
+
 	if err := s.Print(view, view.write); err != nil {
 		return err
 	}
-	return t.SimulatedRemedy(m, view.Evidence.Err)
+	return trust.SimulatedRemedy(m, view.Evidence.Err)
 }
 
-func viewGenesis(st *node.Statement) (*genesisView, *api.Manifest, error) {
+// deliverApprovals sends the approvals to firstNode, or writes them to a file if firstNode is nil. It records the
+// outcome in view.
+func (f *approveFlags) deliverApprovals(ctx context.Context, firstNode *machineClient, approvals []api.Approval, view *genesisView) (err error) {
+	if firstNode != nil {
+		return firstNode.callJSON(ctx, manageapi.ApprovalsPath, approvals, &view.AtNode)
+	}
+	out := responseFile{
+		document:    f.statement,
+		awaitedName: node.ApprovalsFile,
+		out:         f.out,
+		got:         len(view.Approved),
+		needed:      int(view.Threshold),
+		unit:        "approvals",
+		nextPerson:  "operator",
+	}
+	view.Approvals, err = out.write(approvals)
+	return err
+}
+
+// newGenesisView parses a statement for display, and returns its manifest too. It verifies nothing.
+func newGenesisView(st *node.Statement) (*genesisView, *api.Manifest, error) {
 	m, err := api.ParseManifest(st.Manifest)
 	if err != nil {
 		return nil, nil, err
@@ -183,9 +212,18 @@ func viewGenesis(st *node.Statement) (*genesisView, *api.Manifest, error) {
 	}
 	hash := sha256.Sum256(st.Manifest)
 	v := &genesisView{
-		ClusterID: id.String(), Name: m.Name, RootID: hex.EncodeToString(m.Root.ID[:]), Simulated: m.Root.Simulated, NodePolicy: m.NodePolicy,
-		Threshold: m.Operators.Threshold, IdentityKey: hex.EncodeToString(st.IdentityKey), ManifestHash: hex.EncodeToString(hash[:]), OpenSlots: m.OpenSlots,
-		Recipients: st.Recipients, Moves: st.Moves, AWS: st.AWS || state.NamesAWS(m.NodePolicy),
+		ClusterID:    id.String(),
+		Name:         m.Name,
+		RootID:       hex.EncodeToString(m.Root.ID[:]),
+		Simulated:    m.Root.Simulated,
+		NodePolicy:   m.NodePolicy,
+		Threshold:    m.Operators.Threshold,
+		Recipients:   st.Recipients,
+		OpenSlots:    m.OpenSlots,
+		Moves:        st.Moves,
+		AWS:          st.AWS || state.NamesAWS(m.NodePolicy),
+		IdentityKey:  hex.EncodeToString(st.IdentityKey),
+		ManifestHash: hex.EncodeToString(hash[:]),
 	}
 	for _, k := range m.Operators.Keys {
 		v.Operators = append(v.Operators, hex.EncodeToString(k))
@@ -195,9 +233,10 @@ func viewGenesis(st *node.Statement) (*genesisView, *api.Manifest, error) {
 
 var errGenesisPolicy = errors.New("the node policy has a line that is not a canonical constraint for nodes")
 
-// judgeGenesis says whether an operator may sign, and shows the enclave that made the identity key.
-func judgeGenesis(st *node.Statement, m *api.Manifest, t *collateral.Trust, now time.Time) *quote.Verdict {
-	// The claims are for people to read, also when the verdict is no.
+// verifyGenesis decides whether an operator may sign the statement. The verdict also describes the enclave that generated
+// the identity key.
+func verifyGenesis(st *node.Statement, m *api.Manifest, t *collateral.Trust, now time.Time) *quote.Verdict {
+	// Judge the quote on its own first, so that the operator can read its claims even if the statement is refused.
 	j := &quote.Judge{Verifier: t.Verifier}
 	c, err := attest.ParseCollateral(st.Collateral)
 	if err != nil {
@@ -205,12 +244,13 @@ func judgeGenesis(st *node.Statement, m *api.Manifest, t *collateral.Trust, now 
 	}
 	v := j.Decide(st.Quote, c, nodepolicy.TimeToJudge(st.Quote, now))
 	if _, err := st.Verify(t.Verifier, now); err != nil {
-		v.Deny(stageOr(v, "statement"), err)
+		v.Deny(refusalStageOr(v, "statement"), err)
 		return v
 	}
-	// A node may satisfy one constraint while another lets anybody in, or is there to confuse whoever reads it.
+	// Check every line. The node may satisfy one constraint, while another one allows any code, or is written to
+	// mislead the reader.
 	for _, text := range m.NodePolicy {
-		if c, err := policy.ParseConstraint(text); err != nil || c.Insecure() || c.String() != text || c.AWSKind() == attest.Nitro {
+		if !isCanonicalNodeConstraint(text) {
 			v.Deny("policy", fmt.Errorf("%w: %q", errGenesisPolicy, text))
 			break
 		}
@@ -218,18 +258,31 @@ func judgeGenesis(st *node.Statement, m *api.Manifest, t *collateral.Trust, now 
 	return v
 }
 
-// stageOr returns the stage at which evidence was refused, or another name if it was not.
-func stageOr(v *quote.Verdict, other string) string {
+// isCanonicalNodeConstraint reports whether text is a constraint in canonical form that allows neither debug enclaves
+// nor Nitro Enclaves.
+func isCanonicalNodeConstraint(text string) bool {
+	c, err := policy.ParseConstraint(text)
+	if err != nil {
+		return false
+	}
+	return !c.Insecure() && c.String() == text && c.AWSKind() != attest.Nitro
+}
+
+// refusalStageOr returns the stage at which the evidence was refused, or other if it was accepted.
+func refusalStageOr(v *quote.Verdict, other string) string {
 	if v.Stage != "" {
 		return v.Stage
 	}
 	return other
 }
 
-// sign gathers approvals.
-func (f *approveFlags) sign(s *cli.Streams, st *node.Statement, m *api.Manifest, t *collateral.Trust, now time.Time, view *genesisView) ([]api.Approval, error) {
+// collectApprovals returns the approvals from the files of --with, together with new ones by the keys of --key. It
+// records the signers in view.
+func (f *approveFlags) collectApprovals(
+	s *cli.Streams, st *node.Statement, m *api.Manifest, t *collateral.Trust, now time.Time, view *genesisView,
+) ([]api.Approval, error) {
 	for _, text := range m.NodePolicy {
-		if err := checkNewLine(text); err != nil {
+		if err := checkNewConstraint(text); err != nil {
 			return nil, err
 		}
 	}
@@ -241,24 +294,24 @@ func (f *approveFlags) sign(s *cli.Streams, st *node.Statement, m *api.Manifest,
 	if err != nil {
 		return nil, err
 	}
-	signed := newSeveral(&m.Operators, messages)
+
+	signed := newSeveralSignatures(&m.Operators, messages)
 	for _, name := range f.with {
 		raw, err := s.ReadText(name, maxApprovalsFile)
 		if err != nil {
 			return nil, err
 		}
 		var theirs []api.Approval
-		if err = api.DecodeJSON(raw, maxApprovalsFile, &theirs); err != nil {
-			err = fmt.Errorf("%w: %w", errSignature, err)
-		} else {
-			err = signed.Add(theirs...)
+		if err := api.DecodeJSON(raw, maxApprovalsFile, &theirs); err != nil {
+			return nil, fmt.Errorf("%s: %w: %w", name, errInvalidApproval, err)
 		}
-		if err != nil {
+		if err := signed.Add(theirs...); err != nil {
 			return nil, fmt.Errorf("%s: %w", name, err)
 		}
 	}
+
 	for _, name := range f.keys {
-		key, err := keyOf(s, name, &m.Operators, "statement")
+		key, err := readKeyOfOperator(s, name, &m.Operators, "statement")
 		if err != nil {
 			return nil, err
 		}
@@ -277,15 +330,19 @@ func (f *approveFlags) sign(s *cli.Streams, st *node.Statement, m *api.Manifest,
 	return signed.List(), nil
 }
 
-// recipientText is a recipient that people can compare. Those with post-quantum keys fill a page, so their hash stands for them.
+// maxRecipientShown is the length of the longest age recipient that is printed in full.
+const maxRecipientShown = 120
+
+// recipientText formats an age recipient so that operators can compare it. A post-quantum recipient would fill a page,
+// so it is abbreviated and shown with its hash.
 func recipientText(r string) string {
-	if len(r) <= 120 {
+	if len(r) <= maxRecipientShown {
 		return r
 	}
 	return fmt.Sprintf("%.20s… (%d characters, SHA-256 %x)", r, len(r), sha256.Sum256([]byte(r)))
 }
 
-// writeStatement shows all that an operator reads before signing.
+// writeStatement prints everything that an operator must review before signing.
 func (v *genesisView) writeStatement(w io.Writer) {
 	table := cli.Rows{W: w}
 	if v.Simulated {
@@ -296,7 +353,7 @@ func (v *genesisView) writeStatement(w io.Writer) {
 	table.Add("cluster", "%q, id %s", v.Name, v.ClusterID)
 	for i, text := range v.NodePolicy {
 		table.Add(fmt.Sprintf("node policy %d", i+1), "%q", text)
-		table.List("", warningsOf(text))
+		table.List("", weaknessWarnings(text))
 	}
 	table.Add("operators", "%d of %d must sign", v.Threshold, len(v.Operators))
 	for i, key := range v.Operators {
@@ -330,24 +387,29 @@ func (v *genesisView) writeStatement(w io.Writer) {
 func (v *genesisView) write(w io.Writer) {
 	v.writeStatement(w)
 	if slices.ContainsFunc(v.NodePolicy, func(line string) bool { return strings.Contains(line, " RTMR0:") }) {
-		fmt.Fprintln(w, "RTMR0 covers ACPI code that the host chooses. Unless you have computed it, it is what the machines reported, so sign only if you trust their hosts now.")
+		fmt.Fprintln(w,
+			"RTMR0 covers ACPI code that the host chooses. Unless you have computed it, it is what the machines reported, so sign only if you trust their hosts now.")
 	}
-	switch missing := int(v.Threshold) - len(v.Approved); {
+	missing := int(v.Threshold) - len(v.Approved)
+	switch {
 	case !v.Evidence.OK:
 		fmt.Fprintln(w, "Nothing was signed: this statement failed verification. Do not sign it.")
 	case v.Approvals == "" && len(v.Approved) > 0:
-		fmt.Fprintf(w, "Signed. The node reports %d of %d approvals. Once it has enough, continue with 'claviger cluster apply' or 'setup'.\n", v.AtNode, v.Threshold)
+		fmt.Fprintf(w, "Signed. The node reports %d of %d approvals. Once it has enough, continue with 'claviger cluster apply' or 'setup'.\n",
+			v.AtNode, v.Threshold)
 	case v.Approvals == "":
 		fmt.Fprintln(w, "Nothing was signed, so nothing has changed. If the statement is correct, sign it with --key and --cluster-id "+v.ClusterID+".")
 	case missing > 0:
-		fmt.Fprintf(w, "Wrote %d of %d approvals to %s. The next operator adds theirs with --with %s.\n", len(v.Approved), v.Threshold, v.Approvals, remedy.Path(v.Approvals))
+		fmt.Fprintf(w, "Wrote %d of %d approvals to %s. The next operator adds theirs with --with %s.\n",
+			len(v.Approved), v.Threshold, v.Approvals, remedy.Path(v.Approvals))
 	default:
 		fmt.Fprintf(w, "Wrote %s to %s, which is enough. The node waits for %s next to its statement.\n",
 			cli.Count(len(v.Approved), "approval"), v.Approvals, node.ApprovalsFile)
 	}
 }
 
-// MarshalJSON adds the names that other commands have for the same. The released ones stay.
+// MarshalJSON repeats some values under the field names that other commands use for them. The original names remain,
+// because they have been released.
 func (v *genesisView) MarshalJSON() ([]byte, error) {
 	type released genesisView
 	return json.Marshal(struct {

@@ -13,16 +13,17 @@ import (
 	"github.com/claviger/claviger/kds/state"
 )
 
-// awsAllowed is what operators read before they allow AWS, and afterwards.
-var awsAllowed = []string{
+// awsAllowedNotice explains what allowing AWS means. It is shown before the operators sign, and for as long as AWS is
+// allowed.
+var awsAllowedNotice = []string{
 	"AWS instances and enclaves are accepted. AWS itself is trusted for their evidence",
 	"any AWS customer can request keys for their own code, within the quotas for constraints",
 }
 
-// writeAWS shows the switch if it is on.
+// writeAWS prints awsAllowedNotice if AWS is allowed.
 func writeAWS(table cli.Rows, allowed bool) {
 	if allowed {
-		table.List("AWS", awsAllowed)
+		table.List("AWS", awsAllowedNotice)
 	}
 }
 
@@ -44,7 +45,7 @@ and Nitro Enclaves. Allowing AWS does not expose existing keys: a workload must 
 				return cli.Usagef("specify either --allow or --refuse; 'claviger cluster status' shows the current setting")
 			}
 			return f.run(cmd, s, func(now api.Cluster, _ *api.Manifest) (api.AdminBody, []string, error) {
-				says := awsAllowed
+				says := awsAllowedNotice
 				if refuse {
 					says = []string{"AWS instances and enclaves are refused: apps there no longer receive keys, secrets or certificates"}
 				}
@@ -58,7 +59,7 @@ and Nitro Enclaves. Allowing AWS does not expose existing keys: a workload must 
 	return cmd
 }
 
-// checkAWSSwitch finds what the cluster would refuse, before anybody signs.
+// checkAWSSwitch returns an error if the cluster would refuse the change, so that the operators learn it before they sign.
 func checkAWSSwitch(now api.Cluster, allow bool) error {
 	onAWS := slices.IndexFunc(now.Members, func(m api.Member) bool { return attest.TEE(m.TEE).OnAWS() })
 	switch {

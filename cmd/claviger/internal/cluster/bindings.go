@@ -18,10 +18,14 @@ import (
 	"github.com/claviger/claviger/kds/derive"
 )
 
+// maxBindingLine is the allowance for one line in the file of --drop-unsafe, in bytes.
+const maxBindingLine = 256
+
+// bindingsFlags are the flags of 'cluster bindings'. A binding is a constraint that has rollback registers.
 type bindingsFlags struct {
 	statementFlags
-	keep []string
-	drop string // file
+	keep     []string
+	dropFile string
 }
 
 func clusterBindingsCommand(s *cli.Streams) *cobra.Command {
@@ -38,10 +42,10 @@ To free capacity, save the list, delete every line that may belong to a legitima
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			drops := cmd.Flags().Changed("drop-unsafe")
-			if !drops && (len(f.keys)+len(f.with) > 0 || f.out != "") {
+			if !drops && f.hasSigningFlags() {
 				return cli.Usagef("there is nothing to sign without --drop-unsafe")
 			}
-			list, err := f.list(cmd)
+			list, err := f.listBindings(cmd)
 			if err != nil {
 				return err
 			}
@@ -52,13 +56,13 @@ To free capacity, save the list, delete every line that may belong to a legitima
 		},
 	}
 	cmd.Flags().StringArrayVar(&f.keep, "keep", nil, "`constraint` that is neither listed nor dropped; may be repeated")
-	cmd.Flags().StringVar(&f.drop, "drop-unsafe", "", "`file` whose lines begin with the ids to drop permanently")
+	cmd.Flags().StringVar(&f.dropFile, "drop-unsafe", "", "`file` whose lines begin with the ids to drop permanently")
 	f.register(s, cmd.Flags())
 	return cmd
 }
 
-// list returns the bindings without those of --keep, the oldest first.
-func (f *bindingsFlags) list(cmd *cobra.Command) (list []api.Binding, err error) {
+// listBindings returns the cluster's bindings, oldest first, without those of --keep.
+func (f *bindingsFlags) listBindings(cmd *cobra.Command) (list []api.Binding, err error) {
 	var simulated bool
 	err = f.cluster.Believe(cmd.Context(), func(ctx context.Context, v *connect.View) (err error) {
 		simulated = v.Manifest.Root.Simulated
@@ -78,7 +82,7 @@ func (f *bindingsFlags) list(cmd *cobra.Command) (list []api.Binding, err error)
 			return nil, err
 		}
 		at := slices.IndexFunc(list, func(b api.Binding) bool { return b.ID == id })
-		if at < 0 { // a mistake would leave the real one unprotected
+		if at < 0 { // ignoring a mistyped constraint would leave the intended one in the list
 			return nil, cli.Usagef("--keep %s: this constraint has no rollback registers, or is listed twice; compare it with the app's", c)
 		}
 		list = slices.Delete(list, at, at+1)
@@ -90,13 +94,17 @@ func (f *bindingsFlags) list(cmd *cobra.Command) (list []api.Binding, err error)
 func writeBindings(w io.Writer, list []api.Binding) {
 	fmt.Fprintf(w, "# %d constraints have registers\n", len(list))
 	for _, b := range list {
-		fmt.Fprintf(w, "%s  number %d, %d registers, %d removed%s\n", b.ID, b.Number, b.Registers, b.Removed, map[bool]string{true: ", DEBUG"}[b.Debug])
+		debug := ""
+		if b.Debug {
+			debug = ", DEBUG"
+		}
+		fmt.Fprintf(w, "%s  number %d, %d registers, %d removed%s\n", b.ID, b.Number, b.Registers, b.Removed, debug)
 	}
 }
 
-// dropListed makes the statement for the ids in the file. Each must be in the list.
+// dropListed creates the statement that drops the bindings in the file of --drop-unsafe. Each of them must be in list.
 func (f *bindingsFlags) dropListed(cmd *cobra.Command, s *cli.Streams, list []api.Binding) error {
-	text, err := s.ReadText(f.drop, 256*api.MaxBindings)
+	text, err := s.ReadText(f.dropFile, maxBindingLine*api.MaxBindings)
 	if err != nil {
 		return err
 	}
@@ -104,6 +112,7 @@ func (f *bindingsFlags) dropListed(cmd *cobra.Command, s *cli.Streams, list []ap
 	for _, b := range list {
 		known[b.ID] = b
 	}
+
 	var drop api.BindingsDrop
 	var registers, production uint64
 	for i, line := range strings.Split(string(text), "\n") {
@@ -114,22 +123,23 @@ func (f *bindingsFlags) dropListed(cmd *cobra.Command, s *cli.Streams, list []ap
 		id, err := api.ParseID(strings.ToLower(words[0]))
 		b, listed := known[id]
 		if err != nil || !listed {
-			return cli.Usagef("%s, line %d: %.64q is not in the list, belongs to --keep, or is listed twice", f.drop, i+1, words[0])
+			return cli.Usagef("%s, line %d: %.64q is not in the list, belongs to --keep, or is listed twice", f.dropFile, i+1, words[0])
 		}
 		delete(known, id)
-		drop.IDs, registers = append(drop.IDs, id), registers+b.Registers
+		drop.IDs = append(drop.IDs, id)
+		registers += b.Registers
 		if !b.Debug {
 			production++
 		}
 	}
 	slices.SortFunc(drop.IDs, func(a, b api.ID) int { return bytes.Compare(a[:], b[:]) })
 	if err := drop.Check(); err != nil {
-		return cli.Usagef("%s: %w", f.drop, err)
+		return cli.Usagef("%s: %w", f.dropFile, err)
 	}
 	return f.run(cmd, s, func(c api.Cluster, _ *api.Manifest) (api.AdminBody, []string, error) {
 		return &drop, []string{
 			fmt.Sprintf("removes ALL %d registers of %d constraints permanently; %d of them are not for debug enclaves", registers, len(drop.IDs), production),
 			"their stores and backups can never be opened again, and they cannot create new ones",
-		}, needsSecrets(c)
+		}, checkSecretsLevel(c)
 	})
 }

@@ -10,7 +10,8 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// BuildText tells builds apart in a line: by the enclave, or by the firmware of a guest and what it has started.
+// BuildText identifies a build in one line. It shows the measurement of an enclave, or the measurements of a VM's firmware
+// and of the software that the firmware has booted.
 func BuildText(b api.Build) string {
 	if attest.TEE(b.TEE).OnAWS() {
 		return b.TEE + " " + strings.Join(pcrTexts(b, slices.Sorted(maps.Keys(b.PCRs))), ", ")
@@ -32,7 +33,7 @@ func BuildText(b api.Build) string {
 	return strings.Join(append(parts, pcrTexts(b, attest.AzureBootPCRs())...), ", ")
 }
 
-// pcrTexts leaves out the registers that are zero.
+// pcrTexts formats the PCRs with the given numbers. It omits those that are zero.
 func pcrTexts(b api.Build, numbers []int) (parts []string) {
 	for _, n := range numbers {
 		if value := b.PCRs[n]; strings.Trim(value, "0") != "" {

@@ -1,4 +1,8 @@
-// Package cluster has 'claviger cluster': what operators do to found, look at, change and recover a cluster.
+// Package cluster implements 'claviger cluster', with which operators bootstrap, inspect, change and recover a cluster.
+//
+// Several of its commands work on the cluster folder: the directory that 'cluster init' writes, and that the operators
+// share. They reach a node that does not serve yet through its setup endpoint, which listens on the node's API port.
+// cmd/internal/manageapi/DESIGN.md describes that endpoint and the management API.
 package cluster
 
 import (
@@ -7,10 +11,32 @@ import (
 	"github.com/claviger/claviger/cmd/internal/cli"
 )
 
-// Command returns the group with all its commands.
+// Command returns 'claviger cluster' with its subcommands.
 func Command(s *cli.Streams) *cobra.Command {
 	return cli.Group("cluster", "Bootstrap, inspect, change and recover a cluster",
-		clusterStatusCommand(s), clusterMayStopCommand(s), clusterOperatorKeyCommand(s), clusterNodeCommand(s), clusterInitCommand(s), clusterSetupCommand(s), clusterApproveCommand(s), clusterCollectCommand(s),
-		clusterJoinCommand(s), clusterMovesCommand(s), clusterRemoveCommand(s), clusterPolicyCommand(s), clusterTeamCommand(s), clusterQuotasCommand(s), clusterOperatorsCommand(s), clusterRegistersCommand(s), clusterStopCommand(s), clusterPruneCommand(s),
-		clusterRightsCommand(s), clusterClockLeadCommand(s), clusterBindingsCommand(s), clusterFirmwareCommand(s), clusterAWSCommand(s), clusterRecoverCommand(s))
+		clusterStatusCommand(s),
+		clusterMayStopCommand(s),
+		clusterOperatorKeyCommand(s),
+		clusterNodeCommand(s),
+		clusterInitCommand(s),
+		clusterSetupCommand(s),
+		clusterApproveCommand(s),
+		clusterCollectCommand(s),
+		clusterJoinCommand(s),
+		clusterMovesCommand(s),
+		clusterRemoveCommand(s),
+		clusterPolicyCommand(s),
+		clusterTeamCommand(s),
+		clusterQuotasCommand(s),
+		clusterOperatorsCommand(s),
+		clusterRegistersCommand(s),
+		clusterStopCommand(s),
+		clusterPruneCommand(s),
+		clusterRightsCommand(s),
+		clusterClockLeadCommand(s),
+		clusterBindingsCommand(s),
+		clusterFirmwareCommand(s),
+		clusterAWSCommand(s),
+		clusterRecoverCommand(s),
+	)
 }

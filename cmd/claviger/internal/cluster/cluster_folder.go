@@ -32,47 +32,52 @@ import (
 )
 
 const (
-	setupKeyFile = clusterspec.SetupKeyFile
-	maxCollected = 64 << 30 // bytes from one node
+	setupKeyFile      = clusterspec.SetupKeyFile
+	maxCollectedBytes = 64 << 30 // the most that is downloaded from one node
 )
 
-// clusterFolder is the folder that 'cluster init' has written, with the nodes in it.
+// clusterFolder is an opened cluster folder, as 'cluster init' writes it, together with the flags of the command that uses
+// it.
 type clusterFolder struct {
-	doorFlags
-	constraints []string // the node policy in force; empty is the last one that the folder knows
-	takeOver    bool
-	confirmed   bool   // the genesis statement is signed without a question
-	keyFile     string // empty is the folder's setup.key
+	setupFlags
+	constraints []string // the node policy in force; empty means the latest one that the folder records
+	takeOver    bool     // claim a node without data even if it has another setup key
+	confirmed   bool     // sign without asking the operator
+	keyFile     string   // file with the management key; empty means the folder's setup.key
 
-	streams *cli.Streams
-	key     tls.Certificate
-	nodes   []*folderNode
-	founder *folderNode // nil if no configuration has a genesis section
+	streams   *cli.Streams
+	key       tls.Certificate // the management key, as a TLS client certificate
+	nodes     []*folderNode
+	firstNode *folderNode // the node that bootstraps the cluster; nil if no node.yaml has a genesis section
 }
 
-// folderNode is a node, and its folder on this machine.
+// folderNode is a node of a clusterFolder: a client for its setup endpoint, and its subfolder on this machine.
 type folderNode struct {
-	*doorClient
-	folder manageapi.Folder
-	raw    []byte // the configuration
-	config kdsd.SetupConfig
+	*machineClient
+	folder    manageapi.Folder
+	rawConfig []byte // content of node.yaml
+	config    kdsd.SetupConfig
 }
 
-// registerOrders adds the flags of commands that configure nodes.
-func (t *clusterFolder) registerOrders(cmd *cobra.Command) {
+// registerOrderFlags adds the flags of the commands that configure nodes with a manageapi.Order.
+func (t *clusterFolder) registerOrderFlags(cmd *cobra.Command) {
 	t.register(cmd)
-	cmd.Flags().StringArrayVar(&t.constraints, "constraint", nil, "`constraint` that a node must satisfy before it gets the join key; default the last node policy recorded in DIR; may be repeated")
+	cmd.Flags().StringArrayVar(&t.constraints, "constraint", nil,
+		"`constraint` that a node must satisfy before it gets the join key; default the last node policy recorded in DIR; may be repeated")
 	cmd.Flags().StringVar(&t.keyFile, "management-key", "", "`file` with your management key; default DIR/setup.key")
 	cmd.Flags().BoolVar(&t.takeOver, "take-over", false, "take over a node that has no data and was configured with another setup key")
 }
 
+// open reads the management key and the nodes' configurations from dir.
 func (t *clusterFolder) open(s *cli.Streams, dir string) error {
-	t.streams, t.dir = s, dir
+	t.streams = s
+	t.dir = dir
 	key, err := ReadOperator(s, cmp.Or(t.keyFile, filepath.Join(dir, setupKeyFile)))
 	if err != nil {
 		return fmt.Errorf("%w; specify the folder that 'claviger cluster init' has written", err)
 	}
-	if t.key, err = manageapi.Certificate(key); err != nil {
+	t.key, err = manageapi.Certificate(key)
+	if err != nil {
 		return err
 	}
 	return t.readNodes()
@@ -80,33 +85,45 @@ func (t *clusterFolder) open(s *cli.Streams, dir string) error {
 
 func (t *clusterFolder) readNodes() error {
 	t.nodes = nil
-	configs, err := clusterspec.ReadConfigs(t.dir)
+	configs, readErr := clusterspec.ReadConfigs(t.dir)
 	for _, name := range slices.Sorted(maps.Keys(configs)) {
 		folder := manageapi.Folder(filepath.Join(t.dir, name))
 		n, err := t.parseNode(folder, configs[name])
 		if err != nil {
 			return cli.Usagef("%s: %w", filepath.Join(string(folder), nodeFile), err)
 		}
-		if t.nodes = append(t.nodes, n); n.config.Genesis != nil {
-			t.founder = n
+		t.nodes = append(t.nodes, n)
+		if n.config.Genesis != nil {
+			t.firstNode = n
 		}
 	}
-	if err == nil && len(t.nodes) == 0 {
+	if readErr != nil {
+		return readErr
+	}
+	if len(t.nodes) == 0 {
 		return cli.Usagef("%s has no folder with a %s", t.dir, nodeFile)
 	}
-	return err
+	return nil
 }
 
-func (t *clusterFolder) parseNode(folder manageapi.Folder, raw []byte) (n *folderNode, err error) {
-	n = &folderNode{folder: folder, raw: raw}
-	if n.config, err = config.Parse[kdsd.SetupConfig](raw); err == nil {
-		err = n.config.Resolve(string(folder))
+// parseNode parses a node.yaml, whose paths are relative to folder, and creates the client for that node.
+func (t *clusterFolder) parseNode(folder manageapi.Folder, raw []byte) (*folderNode, error) {
+	parsed, err := config.Parse[kdsd.SetupConfig](raw)
+	if err != nil {
+		return nil, err
 	}
-	n.doorClient = newDoorClient(n.config.Advertise.API, t.key)
-	return n, err
+	if err := parsed.Resolve(string(folder)); err != nil {
+		return nil, err
+	}
+	return &folderNode{
+		machineClient: newMachineClient(parsed.Advertise.API, t.key),
+		folder:        folder,
+		rawConfig:     raw,
+		config:        parsed,
+	}, nil
 }
 
-func (t *clusterFolder) node(slot string) (*folderNode, error) {
+func (t *clusterFolder) nodeInSlot(slot string) (*folderNode, error) {
 	if i := slices.IndexFunc(t.nodes, func(n *folderNode) bool { return n.config.Slot == slot }); i >= 0 {
 		return t.nodes[i], nil
 	}
@@ -115,20 +132,25 @@ func (t *clusterFolder) node(slot string) (*folderNode, error) {
 
 func (t *clusterFolder) clusterFile() string { return filepath.Join(t.dir, manageapi.ClusterFile) }
 
-// nodePolicy is that of --constraint, or else the newest that the folder knows.
+// nodePolicy returns the constraints of --constraint, or else the latest node policy that the folder records.
 func (t *clusterFolder) nodePolicy() ([]string, error) {
 	file, err := clusterfile.Read(t.clusterFile())
-	if len(t.constraints) > 0 || (err != nil && t.founder == nil) {
+	hasClusterFile := err == nil
+	if len(t.constraints) > 0 || (!hasClusterFile && t.firstNode == nil) {
 		return nodeConstraints("--constraint", t.constraints)
-	} else if err != nil {
-		return nodeConstraints("genesis.node_policy", t.founder.config.Genesis.NodePolicy)
 	}
+	if !hasClusterFile {
+		return nodeConstraints("genesis.node_policy", t.firstNode.config.Genesis.NodePolicy)
+	}
+
 	saved, _, err := clusterspec.ReadPolicy(filepath.Join(t.dir, clusterspec.PolicyFile), file.Manifest)
 	if !errors.Is(err, fs.ErrNotExist) {
 		return saved.Constraints, err
 	}
-	if t.founder != nil {
-		return nodeConstraints("genesis.node_policy", t.founder.config.Genesis.NodePolicy)
+
+	// No policy has been saved yet, so the folder knows only the policy of the genesis.
+	if t.firstNode != nil {
+		return nodeConstraints("genesis.node_policy", t.firstNode.config.Genesis.NodePolicy)
 	}
 	m, err := file.ManifestOf()
 	if err != nil {
@@ -137,45 +159,63 @@ func (t *clusterFolder) nodePolicy() ([]string, error) {
 	return m.NodePolicy, nil
 }
 
-// verify refuses a node that does not satisfy the node policy. The node's word cannot make a real cluster a simulated one.
-func (t *clusterFolder) verify(ctx context.Context, n *folderNode) error {
+// verifyNode attests a node against the node policy. The node must also agree with its node.yaml about whether it is
+// simulated, so that it cannot turn a real cluster into a simulated one merely by claiming so.
+func (t *clusterFolder) verifyNode(ctx context.Context, n *folderNode) error {
 	lines, err := t.nodePolicy()
-	if err != nil || len(lines) == 0 {
-		return cmp.Or(err, cli.Usagef("--constraint is missing; no %s in %s has the node policy", nodeFile, t.dir))
+	if err != nil {
+		return err
 	}
-	view, err := t.examine(ctx, t.streams, n.doorClient, false, lines)
-	switch {
-	case errors.Is(err, node.ErrNodePolicy):
-		return fmt.Errorf("%w\nIf the node policy has changed since the genesis, specify the current constraints with --constraint", err)
-	case err == nil && view.Simulated != (n.config.Sim != nil):
-		return fmt.Errorf("%s: the node and its %s disagree about whether the cluster is simulated", n.address, nodeFile)
+	if len(lines) == 0 {
+		return cli.Usagef("--constraint is missing; no %s in %s has the node policy", nodeFile, t.dir)
 	}
-	return err
-}
 
-// order starts a verified node with its files. More is added to its configuration.
-func (t *clusterFolder) order(ctx context.Context, n *folderNode, start manageapi.State, more []byte) error {
-	err := t.verify(ctx, n)
-	o := manageapi.Order{Start: start, TakeOver: t.takeOver}
-	if start != manageapi.Waiting {
-		o.Config = slices.Concat(n.raw, more)
-	}
-	if err == nil && start != manageapi.Waiting && start != manageapi.Founding {
-		o.Cluster, err = t.streams.ReadFile(t.clusterFile(), manageapi.MaxMessage)
-	}
-	if err == nil && start != manageapi.Waiting && n.config.JoinKey != "" {
-		o.JoinKey, err = readJoinKey(n.config.JoinKey)
-	}
-	if err == nil && start != manageapi.Waiting {
-		err = t.sendAttachments(ctx, n)
+	view, err := t.attestMachine(ctx, t.streams, n.machineClient, false, lines)
+	if errors.Is(err, node.ErrNodePolicy) {
+		return fmt.Errorf("%w\nIf the node policy has changed since the genesis, specify the current constraints with --constraint", err)
 	}
 	if err != nil {
 		return err
 	}
-	return n.call(ctx, manageapi.OrderPath, o, new(bool))
+	configuredAsSimulated := n.config.Sim != nil
+	if view.Simulated != configuredAsSimulated {
+		return fmt.Errorf("%s: the node and its %s disagree about whether the cluster is simulated", n.address, nodeFile)
+	}
+	return nil
 }
 
-// readJoinKey returns nothing for a missing file, because a clone of the folder has no secrets. The node then keeps the key that it has.
+// sendOrder verifies a node, and orders it to enter the state start. An order to wait carries no files. Any other order
+// carries the node's files, with extraConfig appended to its configuration.
+func (t *clusterFolder) sendOrder(ctx context.Context, n *folderNode, start manageapi.State, extraConfig []byte) (err error) {
+	if err := t.verifyNode(ctx, n); err != nil {
+		return err
+	}
+	order := manageapi.Order{Start: start, TakeOver: t.takeOver}
+	if start == manageapi.Waiting {
+		return n.callJSON(ctx, manageapi.OrderPath, order, new(bool))
+	}
+
+	order.Config = slices.Concat(n.rawConfig, extraConfig)
+	if start != manageapi.Founding { // before the bootstrap there is no cluster file
+		order.Cluster, err = t.streams.ReadFile(t.clusterFile(), manageapi.MaxMessage)
+		if err != nil {
+			return err
+		}
+	}
+	if n.config.JoinKey != "" {
+		order.JoinKey, err = readJoinKey(n.config.JoinKey)
+		if err != nil {
+			return err
+		}
+	}
+	if err := t.sendAttachments(ctx, n); err != nil {
+		return err
+	}
+	return n.callJSON(ctx, manageapi.OrderPath, order, new(bool))
+}
+
+// readJoinKey reads a join key file. It returns nil if the file is missing, because a git clone of the cluster folder has
+// no secrets. A node that receives no join key keeps its current one.
 func readJoinKey(name string) ([]byte, error) {
 	key, err := durable.Read(name, manageapi.MaxMessage)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -184,21 +224,28 @@ func readJoinKey(name string) ([]byte, error) {
 	return key, err
 }
 
-// sendAttachments gives a verified node the certificates and the collateral that its configuration needs.
+// sendAttachments uploads the certificates and the collateral that the configuration of a verified node refers to.
 func (t *clusterFolder) sendAttachments(ctx context.Context, n *folderNode) error {
-	stage, err := clusterspec.Attachments(t.streams, t.dir, n.config.Slot, n.raw)
-	if err != nil || len(stage.Files)+len(stage.Collateral) == 0 {
+	stage, err := clusterspec.Attachments(t.streams, t.dir, n.config.Slot, n.rawConfig)
+	if err != nil {
 		return err
 	}
-	if err := n.call(ctx, manageapi.OrderPath, manageapi.Order{Start: manageapi.Waiting, TakeOver: t.takeOver}, new(bool)); err != nil {
+	if len(stage.Files)+len(stage.Collateral) == 0 {
+		return nil
+	}
+
+	// Claim the node first, so that its management API accepts our key.
+	claim := manageapi.Order{Start: manageapi.Waiting, TakeOver: t.takeOver}
+	if err := n.callJSON(ctx, manageapi.OrderPath, claim, new(bool)); err != nil {
 		return err
 	}
-	management := managementOf(n.address, t.key)
+	// Both ports use the same TLS key, so the attestation of the setup endpoint also covers the management API.
+	management := newManagementClient(n.address, t.key)
 	management.c.pinned.Store(n.pinned.Load())
 	return management.Stage(ctx, stage)
 }
 
-// archiveOf is the folder of the archive that a file belongs to, or empty.
+// archiveOf returns the directory of the archive that a file belongs to, or "" if the file is not part of an archive.
 func archiveOf(name string) string {
 	if strings.HasSuffix(name, ".records") || path.Base(name) == "first" {
 		return path.Dir(name)
@@ -206,23 +253,31 @@ func archiveOf(name string) string {
 	return ""
 }
 
-// lasting returns the files that outlast a ceremony, with those of so many of the newest archives. Left is the number of the other archives.
-// The archives of preferred come first, because copying a folder changes the times of its files.
-func lasting(all, preferred []manageapi.Entry, archives int) (list []manageapi.Entry, left int) {
+// filesToKeep selects the files in all that are still needed after a bootstrap or recovery has ended: shares, wrapped
+// roots, final checkpoints, and the files of the newest maxArchives archives. It also returns the number of archives
+// that it has omitted. The archives in preferred count as the newest, because copying a folder changes the modification
+// times of its files. The function sorts all in place.
+func filesToKeep(all, preferred []manageapi.Entry, maxArchives int) (list []manageapi.Entry, omitted int) {
 	slices.SortStableFunc(all, func(a, b manageapi.Entry) int { return b.Modified.Compare(a.Modified) })
+
+	// Rank the archives from 1, newest first. Files outside any archive have rank 0, so they are always selected.
 	rank := map[string]int{"": 0}
 	for _, e := range slices.Concat(preferred, all) {
 		if _, seen := rank[archiveOf(e.Name)]; !seen {
 			rank[archiveOf(e.Name)] = len(rank)
 		}
 	}
+
 	for _, e := range all {
-		passing := e.Name == manageapi.ClusterFile || strings.HasPrefix(e.Name, manageapi.RecoveryDir) || strings.HasPrefix(e.Name, manageapi.GenesisDir)
-		if manageapi.Readable.MatchString(e.Name) && !passing && rank[archiveOf(e.Name)] <= archives {
+		isForCeremony := e.Name == manageapi.ClusterFile ||
+			strings.HasPrefix(e.Name, manageapi.RecoveryDir) ||
+			strings.HasPrefix(e.Name, manageapi.GenesisDir)
+		if manageapi.Readable.MatchString(e.Name) && !isForCeremony && rank[archiveOf(e.Name)] <= maxArchives {
 			list = append(list, e)
 		}
 	}
-	return list, max(0, len(rank)-1-archives)
+	archives := len(rank) - 1
+	return list, max(0, archives-maxArchives)
 }
 
 func hasArchive(list []manageapi.Entry) bool { return len(lastSegments(list)) > 0 }
@@ -238,11 +293,12 @@ func lastSegments(list []manageapi.Entry) map[string]manageapi.Entry {
 	return last
 }
 
-// setAsideMark follows the server id in the name of a copy that was set aside.
+// setAsideMark follows the server id in the directory name of an archive copy that setAsideDiffering has renamed.
 const setAsideMark = ".until-"
 
-// setAsideDiffering renames the copies of archives that differ in size from those on the node. Mixing their files could leave a gap,
-// and deleting them would trust the node's disk. A recovery reads both. The result is the archives whose copy stays.
+// setAsideDiffering renames each local copy of an archive that differs in size from the same archive on the node. Mixing
+// the files of the two versions could leave a gap, and deleting the local copy would mean trusting the node's disk. A
+// recovery reads both versions. The result lists the archives whose local copy matches the node's, and was not renamed.
 func (n *folderNode) setAsideDiffering(onNode []manageapi.Entry) (kept []string, err error) {
 	copies, err := n.folder.List()
 	if err != nil {
@@ -276,29 +332,32 @@ func (n *folderNode) setAsideDiffering(onNode []manageapi.Entry) (kept []string,
 	return kept, nil
 }
 
-// archivesEach is how many archives of each node a recovery can take.
-func (t *clusterFolder) archivesEach() int { return node.MaxArchives / len(t.nodes) }
+// archivesPerNode returns how many archives of each node fit into one recovery.
+func (t *clusterFolder) archivesPerNode() int { return node.MaxArchives / len(t.nodes) }
 
-// collect copies a node's shares, wrapped roots and newest archives into its folder. It replaces no copy: that may be the only good one.
-func (t *clusterFolder) collect(ctx context.Context, n *folderNode, archives int) ([]manageapi.Entry, error) {
+// collectFiles downloads a node's shares, wrapped roots and newest archives into its folder, and returns the list of these
+// files. It never replaces a local file, because that may be the only good copy.
+func (t *clusterFolder) collectFiles(ctx context.Context, n *folderNode, archives int) ([]manageapi.Entry, error) {
 	disk, err := t.copyDisk(ctx, n, archives)
 	return disk.listed, err
 }
 
+// copyDisk does the work of collectFiles, and also reports which archives the folder already had.
 func (t *clusterFolder) copyDisk(ctx context.Context, n *folderNode, archives int) (diskCopy, error) {
 	var list []manageapi.Entry
-	if err := n.call(ctx, manageapi.FilesPath, nil, &list); err != nil {
+	if err := n.callJSON(ctx, manageapi.FilesPath, nil, &list); err != nil {
 		return diskCopy{}, err
 	}
-	list, left := lasting(list, nil, archives)
-	if left > 0 && archives > 0 {
-		t.streams.Notice(fmt.Sprintf("node %s has %d older archives, which were not copied", n.config.Slot, left))
+	list, omitted := filesToKeep(list, nil, archives)
+	if omitted > 0 && archives > 0 {
+		t.streams.Notice(fmt.Sprintf("node %s has %d older archives, which were not copied", n.config.Slot, omitted))
 	}
 	kept, err := n.setAsideDiffering(list)
 	if err != nil {
 		return diskCopy{}, err
 	}
-	remaining := int64(maxCollected)
+
+	remaining := int64(maxCollectedBytes)
 	for _, e := range list {
 		remaining -= e.Size
 		if e.Size < 0 || e.Size > manageapi.MaxFile || remaining < 0 {
@@ -311,6 +370,7 @@ func (t *clusterFolder) copyDisk(ctx context.Context, n *folderNode, archives in
 	return diskCopy{listed: list, kept: kept}, nil
 }
 
+// downloadMissing downloads a file unless the node's folder already has it.
 func (t *clusterFolder) downloadMissing(ctx context.Context, n *folderNode, e manageapi.Entry) error {
 	local, err := n.folder.Path(e.Name)
 	if err != nil {
@@ -318,31 +378,34 @@ func (t *clusterFolder) downloadMissing(ctx context.Context, n *folderNode, e ma
 	}
 	info, err := os.Stat(local)
 	if err == nil && info.Size() != e.Size {
-		t.streams.Notice(fmt.Sprintf("warning: %s has %d bytes, and %d on the node. Your copy is kept, because the node's disk may be damaged", local, info.Size(), e.Size))
+		t.streams.Notice(fmt.Sprintf("warning: %s has %d bytes, and %d on the node. Your copy is kept, because the node's disk may be damaged",
+			local, info.Size(), e.Size))
 	}
 	if !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	if err := n.download(ctx, e, n.folder); err != nil {
+	if err := n.downloadFile(ctx, e, n.folder); err != nil {
 		return err
 	}
-	_ = os.Chtimes(local, time.Time{}, e.Modified) // it only orders the archives
+	_ = os.Chtimes(local, time.Time{}, e.Modified) // the time is used only to sort the archives
 	return nil
 }
 
-func (n *folderNode) download(ctx context.Context, e manageapi.Entry, to manageapi.Folder) error {
-	return n.exchange(ctx, http.MethodGet, manageapi.FilesPath+e.Name, nil, e.Size, func(r *http.Response) error {
-		// The HTTP client holds the body to ContentLength. The archive of a running node may have grown since the listing.
-		if r.ContentLength < e.Size || (r.ContentLength > e.Size && archiveOf(e.Name) == "") {
+func (n *folderNode) downloadFile(ctx context.Context, e manageapi.Entry, to manageapi.Folder) error {
+	return n.roundTrip(ctx, http.MethodGet, manageapi.FilesPath+e.Name, nil, e.Size, func(r *http.Response) error {
+		// The HTTP client enforces ContentLength. Only an archive may be longer than listed, because a running node
+		// keeps appending to it.
+		mayHaveGrown := archiveOf(e.Name) != ""
+		if r.ContentLength < e.Size || (r.ContentLength > e.Size && !mayHaveGrown) {
 			return errors.New("the file's size differs from what the node reported; repeat the command")
 		}
 		return to.Write(e.Name, io.LimitReader(r.Body, e.Size))
 	})
 }
 
-// read returns a small file of a node.
-func (c *doorClient) read(ctx context.Context, name string) (raw []byte, err error) {
-	err = c.exchange(ctx, http.MethodGet, manageapi.FilesPath+name, nil, 0, func(r *http.Response) (err error) {
+// readFile downloads a file of at most manageapi.MaxMessage bytes from the node.
+func (c *machineClient) readFile(ctx context.Context, name string) (raw []byte, err error) {
+	err = c.roundTrip(ctx, http.MethodGet, manageapi.FilesPath+name, nil, 0, func(r *http.Response) (err error) {
 		if r.ContentLength < 0 || r.ContentLength > manageapi.MaxMessage {
 			return cli.ErrTooLarge
 		}
@@ -352,24 +415,26 @@ func (c *doorClient) read(ctx context.Context, name string) (raw []byte, err err
 	return raw, err
 }
 
-// progress is the result of a command that takes nodes some steps further.
+// progress is the output of a command that advances a bootstrap or a recovery.
 type progress struct {
-	State     string   `json:"state"` // approvals, shares, running, recovered, rehearsed or collected; the first two are awaited
+	// State is "approvals" or "shares" if the node waits for those. Otherwise it is "running", "recovered", "rehearsed"
+	// or "collected".
+	State     string   `json:"state"`
 	ClusterID api.ID   `json:"cluster_id,omitzero"`
-	Files     []string `json:"files,omitempty"` // on this machine
+	Files     []string `json:"files,omitempty"` // paths on this machine
 
-	text string // for people
+	text string // printed unless --json is set
 }
 
-func (t *clusterFolder) print(p progress) error {
+func (t *clusterFolder) printProgress(p progress) error {
 	return t.streams.Print(p, func(w io.Writer) {
 		cli.Rows{W: w}.List("collected", p.Files)
 		fmt.Fprintln(w, p.text)
 	})
 }
 
-// keyFiles returns the paths of the shares and the wrapped roots in a list.
-func (n *folderNode) keyFiles(list []manageapi.Entry) (paths []string) {
+// keyFilePaths returns the local paths of the files in list that belong to no archive, such as shares and wrapped roots.
+func (n *folderNode) keyFilePaths(list []manageapi.Entry) (paths []string) {
 	for _, e := range list {
 		if archiveOf(e.Name) == "" {
 			paths = append(paths, filepath.Join(string(n.folder), e.Name))
@@ -395,7 +460,7 @@ Existing files in DIR are never replaced. Rehearse a recovery to verify that the
 			if err := t.open(s, args[0]); err != nil {
 				return err
 			}
-			n, err := t.node(args[1])
+			n, err := t.nodeInSlot(args[1])
 			if err != nil {
 				return err
 			}
@@ -403,19 +468,14 @@ Existing files in DIR are never replaced. Rehearse a recovery to verify that the
 				return err
 			}
 			t.sim = cmp.Or(connect.WorldFile(s, t.sim), n.config.Sim["world"])
-			if err = t.verify(cmd.Context(), n); errors.Is(err, node.ErrNodePolicy) {
-				if _, failed := t.savePolicy(cmd.Context()); failed == nil { // the folder may not know the last update
-					err = t.verify(cmd.Context(), n)
-				}
+			if err := t.verifyNodeWithPolicyRefresh(cmd.Context(), n); err != nil {
+				return err
 			}
+			list, err := t.collectFiles(cmd.Context(), n, t.archivesPerNode())
 			if err != nil {
 				return err
 			}
-			list, err := t.collect(cmd.Context(), n, t.archivesEach())
-			if err != nil {
-				return err
-			}
-			return t.print(progress{State: "collected", Files: n.keyFiles(list), text: "The archives are next to these files."})
+			return t.printProgress(progress{State: "collected", Files: n.keyFilePaths(list), text: "The archives are next to these files."})
 		},
 	}
 	cmd.Flags().StringArrayVar(&t.constraints, "constraint", nil, "`constraint` that the node must satisfy; default the node policy; may be repeated")
@@ -424,12 +484,26 @@ Existing files in DIR are never replaced. Rehearse a recovery to verify that the
 	return cmd
 }
 
-// awaitRestart waits for the door of a node that may still serve.
+// verifyNodeWithPolicyRefresh is like verifyNode. If the node does not satisfy the folder's node policy, it fetches the
+// current policy from the cluster and tries again, because the folder may have missed the last update.
+func (t *clusterFolder) verifyNodeWithPolicyRefresh(ctx context.Context, n *folderNode) error {
+	refusal := t.verifyNode(ctx, n)
+	if !errors.Is(refusal, node.ErrNodePolicy) {
+		return refusal
+	}
+	if _, err := t.savePolicy(ctx); err != nil {
+		return refusal
+	}
+	return t.verifyNode(ctx, n)
+}
+
+// awaitRestart waits until a node's setup endpoint answers. If the node is still serving, it asks the operator to
+// restart the machine, and keeps waiting.
 func (t *clusterFolder) awaitRestart(ctx context.Context, n *folderNode) (*manageapi.Status, error) {
-	status, err := n.await(ctx, t.timeout, false, anyStatus)
-	if errors.Is(err, errServes) {
+	status, err := n.awaitStatus(ctx, t.timeout, false, anyStatus)
+	if errors.Is(err, errServing) {
 		t.streams.Notice(fmt.Sprintf("node %s is serving. Check 'claviger cluster may-stop', then restart its machine; this command waits", n.config.Slot))
-		return n.await(ctx, t.timeout, true, anyStatus)
+		return n.awaitStatus(ctx, t.timeout, true, anyStatus)
 	}
 	return status, err
 }

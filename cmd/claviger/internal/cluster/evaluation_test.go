@@ -17,8 +17,8 @@ func TestNextEvaluationInTheStatus(t *testing.T) {
 			Status: []string{"OutOfDate"}, Advisories: []string{"INTEL-SA-01314"}}
 	}
 	v := seen(3)
-	v.Health[0].next = []api.NextEvaluation{at("00806f050000", 2, 30), at("90c06f000000", 0, 4)}
-	v.Health[1].next = []api.NextEvaluation{at("00806f050000", 7, 22, "b")}
+	v.Health[0].nextEvaluations = []api.NextEvaluation{at("00806f050000", 2, 30), at("90c06f000000", 0, 4)}
+	v.Health[1].nextEvaluations = []api.NextEvaluation{at("00806f050000", 7, 22, "b")}
 	v.NextEvaluations = mergeEvaluations(v.Health)
 	if len(v.NextEvaluations) != 2 || v.NextEvaluations[0].Refused != 7 {
 		t.Fatalf("%+v", v.NextEvaluations)
@@ -46,7 +46,7 @@ func TestNextBulletinsInTheStatus(t *testing.T) {
 	v := seen(3)
 	for i, product := range []string{"Milan", "Genoa", "Genoa"} {
 		v.Health[i].Collateral = new(time.Now().Add(1000 * time.Hour))
-		v.Health[i].next = []api.NextEvaluation{{TEE: "snp", FMSPC: "000000000000", Product: product, From: time.Date(2027, 3, 1, 0, 0, 0, 0, time.UTC),
+		v.Health[i].nextEvaluations = []api.NextEvaluation{{TEE: "snp", FMSPC: "000000000000", Product: product, From: time.Date(2027, 3, 1, 0, 0, 0, 0, time.UTC),
 			Machines: 4, Refused: 1, Status: []string{"OutOfDate"}, Advisories: []string{"AMD-SB-3020"}}}
 	}
 	v.NextEvaluations = mergeEvaluations(v.Health)

@@ -49,39 +49,49 @@ Google rolls out the firmware, so that restarted nodes are not refused.
 	return cmd
 }
 
-// addFirmware adds lines that differ from lines in force by their firmware alone. So they may be as weak as those.
+// addFirmware builds the statement that adds the entries to the node policy. Each entry differs from a constraint in force
+// only in its firmware, so it is allowed to be as weak as that constraint.
 func (f *policyFlags) addFirmware(c api.Cluster, m *api.Manifest, added []firmware.Entry) (api.AdminBody, []string, error) {
 	for _, e := range added {
-		f.add = append(f.add, constraintOf(e))
+		f.add = append(f.add, firmwareConstraint(e))
 	}
 	f.acceptWeak = true
-	return f.change(c, m)
+	return f.buildChange(c, m)
 }
 
-// checkFirmware warns of each firmware of the policy that a new build does not get. It refuses to end such a firmware by --then-remove: nodes
-// that restart on it would stay out, and nobody sees that before it arrives.
+// checkFirmware warns about each firmware in the node policy on which a new build would not be allowed. It returns an
+// error if --then-remove would drop such a firmware from the policy. A node that restarted on that firmware could not
+// rejoin, and the operators would not notice until the provider rolled it out.
 func (f *policyFlags) checkFirmware(old, next []string) (says []string, err error) {
-	var ending []string
-	then, waits := f.then.(*api.NodePolicyChange)
+	var missingAdds []string
+	then, hasThenRemove := f.then.(*api.NodePolicyChange)
 	for _, e := range firmware.Lacking(firmwareEntries(old), firmwareEntries(next)) {
-		if waits && e.FirmwareIn(firmwareEntries(next)) && !e.FirmwareIn(firmwareEntries(then.Constraints)) {
-			ending = append(ending, fmt.Sprintf("--add %q", constraintOf(e)))
+		isDroppedLater := hasThenRemove && e.FirmwareIn(firmwareEntries(next)) && !e.FirmwareIn(firmwareEntries(then.Constraints))
+		if isDroppedLater {
+			missingAdds = append(missingAdds, fmt.Sprintf("--add %q", firmwareConstraint(e)))
 		}
-		says = append(says, fmt.Sprintf("ATTENTION: the new build is refused on firmware %.16s…; if a machine can still get that firmware, also --add %q", e.Firmware, constraintOf(e)))
+		says = append(says, fmt.Sprintf("ATTENTION: the new build is refused on firmware %.16s…; if a machine can still get that firmware, also --add %q",
+			e.Firmware, firmwareConstraint(e)))
 	}
-	if len(ending) > 0 {
-		return nil, cli.Usagef("the new build is not allowed on every firmware in the node policy, so a node that restarts on another firmware could not rejoin. "+
-			"Also give %s. If no machine will run that firmware, use --remove instead of --then-remove for its constraints", strings.Join(ending, " "))
+	if len(missingAdds) > 0 {
+		return nil, cli.Usagef(
+			"the new build is not allowed on every firmware in the node policy, so a node that restarts on another firmware could not rejoin. "+
+				"Also give %s. If no machine will run that firmware, use --remove instead of --then-remove for its constraints",
+			strings.Join(missingAdds, " "))
 	}
 	return says, nil
 }
 
-func constraintOf(e firmware.Entry) string { return firmwareTokens[e.TEE] + e.Firmware + " " + e.Build }
+// firmwareConstraint returns the constraint that allows the build of e on its firmware.
+func firmwareConstraint(e firmware.Entry) string {
+	return firmwareTokens[e.TEE] + e.Firmware + " " + e.Build
+}
 
+// firmwareTokens holds the prefix of the constraint token that pins the firmware on each kind of TEE.
 var firmwareTokens = map[attest.TEE]string{attest.TDX: "TD:", attest.SNP: "SNP:"}
 
-// firmwareEntries returns the parts of canonical constraints that could run on Google's firmware. Build is the constraint without its
-// firmware of that kind.
+// firmwareEntries splits canonical constraints into pairs of a firmware and a build. It skips the constraints that cannot
+// apply to Google's firmware. The Build of an entry is its constraint without the firmware tokens of the entry's TEE.
 func firmwareEntries(constraints []string) (entries []firmware.Entry) {
 	for _, text := range constraints {
 		for _, tee := range []attest.TEE{attest.TDX, attest.SNP} {
@@ -92,7 +102,12 @@ func firmwareEntries(constraints []string) (entries []firmware.Entry) {
 			rest := slices.DeleteFunc(slices.Clone(tokens), func(t string) bool { return strings.HasPrefix(t, firmwareTokens[tee]) })
 			for _, token := range tokens {
 				if value, ok := strings.CutPrefix(token, firmwareTokens[tee]); ok {
-					entries = append(entries, firmware.Entry{TEE: tee, Firmware: value, Build: strings.Join(rest, " "), RTMR0: strings.Contains(text, "RTMR0:")})
+					entries = append(entries, firmware.Entry{
+						TEE:      tee,
+						Firmware: value,
+						Build:    strings.Join(rest, " "),
+						RTMR0:    strings.Contains(text, "RTMR0:"),
+					})
 				}
 			}
 		}

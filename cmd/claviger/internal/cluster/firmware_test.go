@@ -49,7 +49,7 @@ func TestFirmwareExtendsAWeakLine(t *testing.T) {
 	if got := body.(*api.NodePolicyChange).Constraints; !slices.Equal(got, []string{old, next}) || strings.Count(strings.Join(says, "\n"), "WEAK") != 2 {
 		t.Errorf("%q, %q", got, says)
 	}
-	if _, _, err := (&policyFlags{add: []string{next}}).change(c, m); err == nil || !strings.Contains(err.Error(), "AMDCPU") {
+	if _, _, err := (&policyFlags{add: []string{next}}).buildChange(c, m); err == nil || !strings.Contains(err.Error(), "AMDCPU") {
 		t.Errorf("the same line by --add: %v", err)
 	}
 }
@@ -76,7 +76,7 @@ func TestReleaseKeepsAnnouncedFirmware(t *testing.T) {
 		"a third firmware replaces both":   {policyFlags{add: []string{line("c3", "0b")}, thenRemove: old}, false, false},
 		"only a removal":                   {policyFlags{thenRemove: old[:1]}, false, false},
 	} {
-		_, says, err := test.flags.change(c, m)
+		_, says, err := test.flags.buildChange(c, m)
 		advice := fmt.Sprintf("--add %q", announced)
 		if (err != nil) != test.refused || err != nil && !strings.Contains(err.Error(), advice) {
 			t.Errorf("%s: %v", name, err)

@@ -23,6 +23,7 @@ import (
 	"github.com/claviger/claviger/kds/state"
 )
 
+// initFlags are the flags of 'cluster init'.
 type initFlags struct {
 	name, sim                           string
 	nodes, operators, here, constraints []string
@@ -52,7 +53,8 @@ each machine. With --moves 0 alone, any machine that satisfies the node policy c
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if f.fromNodes && len(f.here)+len(f.constraints) > 0 {
-				return cli.Usagef("--from-nodes would add whatever answers to your node policy; leave it out, because 'claviger cluster setup' checks the nodes against --constraint and --here")
+				return cli.Usagef(
+					"--from-nodes would add whatever answers to your node policy; leave it out, because 'claviger cluster setup' checks the nodes against --constraint and --here")
 			}
 			if !cmd.Flags().Changed("threshold") {
 				f.threshold = uint64(len(f.operators)/2 + 1)
@@ -61,7 +63,8 @@ each machine. With --moves 0 alone, any machine that satisfies the node policy c
 		},
 	}
 	flags := cmd.Flags()
-	flags.StringArrayVar(&f.nodes, "node", nil, "`address` at which others reach a node, HOST or HOST:PORT; once for each node. PORT is for peers, default 7101; the API is 100 above it, admin 200")
+	flags.StringArrayVar(&f.nodes, "node", nil,
+		"`address` at which others reach a node, HOST or HOST:PORT; once for each node. PORT is for peers, default 7101; the API is 100 above it, admin 200")
 	flags.StringArrayVar(&f.operators, "operator", nil, "`file` with an operator's public keys; once for each operator")
 	flags.BoolVar(&f.fromNodes, "from-nodes", false, "ask the nodes, which run with 'clavigerd --setup', for their constraints")
 	flags.StringVar(&f.image.Registers, "expected", "", "`file` with the output of 'claviger measure --json' for the nodes' image")
@@ -70,15 +73,17 @@ each machine. With --moves 0 alone, any machine that satisfies the node policy c
 	flags.StringArrayVar(&f.constraints, "constraint", nil, "`constraint` for the node policy, as from 'claviger measure'; may be repeated")
 	flags.StringVar(&f.name, "name", "", "`name` of the cluster; default taken from DIR")
 	flags.Uint64Var(&f.threshold, "threshold", 0, "`number` of operators who must sign; default a majority")
-	flags.Uint64Var(&f.moves, "moves", clusterspec.DefaultMoves, "`number` of times that the join key may reschedule nodes to other machines; 0 creates no join key")
+	flags.Uint64Var(&f.moves, "moves", clusterspec.DefaultMoves,
+		"`number` of times that the join key may reschedule nodes to other machines; 0 creates no join key")
 	flags.BoolVar(&f.tickets, "tickets", false, "require 'claviger cluster join' for each node after the first")
 	flags.BoolVar(&f.aws, "aws", false, "accept apps on AWS from the start, as 'claviger cluster aws --allow' would later; nodes on AWS imply it")
 	flags.StringVar(&f.sim, "sim", "", connect.WorldHelp+", if the machines of --here are simulated")
 	return cmd
 }
 
-// founding is what the files of the nodes say.
-type founding struct {
+// bootstrapPlan describes the new cluster whose files 'cluster init' generates. Its exported fields are the command's
+// output.
+type bootstrapPlan struct {
 	Dir        string              `json:"dir"`
 	Name       string              `json:"name"`
 	Nodes      []newNode           `json:"nodes"`
@@ -88,20 +93,20 @@ type founding struct {
 	Recipients []string            `json:"recipients"`
 	OpenSlots  uint64              `json:"open_slots"`
 	Moves      *api.MovesAllowance `json:"moves,omitempty"`
-	AWS        bool                `json:"aws,omitempty"`   // evidence of AWS is allowed
-	World      string              `json:"world,omitempty"` // file; only on the simulator
+	AWS        bool                `json:"aws,omitempty"`   // AWS evidence is allowed
+	World      string              `json:"world,omitempty"` // world file of a simulated cluster
 	Files      []string            `json:"files"`
-	Warnings   []string            `json:"warnings,omitempty"` // about values that only the machines vouch for
+	Warnings   []string            `json:"warnings,omitempty"` // about values that the machines have reported, and that nothing has checked
 
-	reporters   map[string][]string // for a line of the node policy, the nodes or files that reported it
+	reporters   map[string][]string // for each line of the node policy, the nodes or files that reported it
 	image       clusterspec.Image
-	overNetwork bool   // the node policy comes from the doors of the nodes
-	kind        string // of the simulated machines
-	joinKey     string // content of the secret file
+	overNetwork bool   // the node policy was fetched from the nodes, with --from-nodes
+	kind        string // kind of the simulated machines
+	joinKey     string // content of the secret join key file
 }
 
 func (f *initFlags) run(ctx context.Context, s *cli.Streams, dir string) error {
-	c, err := f.plan(ctx, s, dir)
+	c, err := f.makePlan(ctx, s, dir)
 	if err != nil {
 		return err
 	}
@@ -112,23 +117,31 @@ func (f *initFlags) run(ctx context.Context, s *cli.Streams, dir string) error {
 	if len(c.reporters) > 0 {
 		c.Warnings = reportedValueWarnings(s, c.NodePolicy, f.image, ".")
 	}
-	list, err := c.files()
+	list, err := c.folderFiles()
 	if err != nil {
 		return err
 	}
 	list = append(list, copies...)
-	if _, err := files.CreateAll(dir, list); errors.Is(err, fs.ErrExist) {
+	_, err = files.CreateAll(dir, list)
+	if errors.Is(err, fs.ErrExist) {
 		return fmt.Errorf("%w; specify another folder", err)
-	} else if err != nil {
+	}
+	if err != nil {
 		return err
 	}
 	c.Files = files.Names(list)
 	return s.Print(c, c.write)
 }
 
-// plan reads all inputs, and refuses what the founding node or 'cluster approve' would refuse later.
-func (f *initFlags) plan(ctx context.Context, s *cli.Streams, dir string) (*founding, error) {
-	c := &founding{Dir: dir, Name: f.name, Threshold: f.threshold, overNetwork: f.fromNodes, reporters: map[string][]string{}}
+// makePlan reads all inputs. It rejects anything that the first node or 'cluster approve' would reject later.
+func (f *initFlags) makePlan(ctx context.Context, s *cli.Streams, dir string) (*bootstrapPlan, error) {
+	c := &bootstrapPlan{
+		Dir:         dir,
+		Name:        f.name,
+		Threshold:   f.threshold,
+		overNetwork: f.fromNodes,
+		reporters:   map[string][]string{},
+	}
 	full, err := filepath.Abs(dir)
 	if err != nil {
 		return nil, err
@@ -136,13 +149,15 @@ func (f *initFlags) plan(ctx context.Context, s *cli.Streams, dir string) (*foun
 	if c.Name == "" {
 		c.Name = filepath.Base(full)
 	}
-	if c.Nodes, err = parseNodes(f.nodes); err != nil {
+	c.Nodes, err = parseNodes(f.nodes)
+	if err != nil {
 		return nil, err
 	}
 	if !f.tickets {
 		c.OpenSlots = uint64(len(c.Nodes) - 1)
 	}
-	if err := f.readMachines(ctx, s, c); err != nil {
+
+	if err := f.buildNodePolicy(ctx, s, c); err != nil {
 		return nil, err
 	}
 	c.AWS = f.aws || state.NamesAWS(c.NodePolicy)
@@ -159,66 +174,50 @@ func (f *initFlags) plan(ctx context.Context, s *cli.Streams, dir string) (*foun
 		}
 		c.Moves = &moves
 	}
-	g := node.Genesis{Name: c.Name, NodePolicy: c.NodePolicy, Operators: operators, OpenSlots: c.OpenSlots, Moves: c.Moves,
-		Recipients: c.Recipients, ShareFiles: func([]node.ShareFile) error { return nil }}
-	if err := g.Check(attest.IntelRoot()); err != nil { // the root plays no part in the check
+
+	g := node.Genesis{
+		Name:       c.Name,
+		NodePolicy: c.NodePolicy,
+		Operators:  operators,
+		OpenSlots:  c.OpenSlots,
+		Moves:      c.Moves,
+		Recipients: c.Recipients,
+		ShareFiles: func([]node.ShareFile) error { return nil },
+	}
+	if err := g.Check(attest.IntelRoot()); err != nil { // any root of trust gives the same result
 		return nil, &cli.UsageError{Err: err}
 	}
 	return c, nil
 }
 
-// readMachines makes the node policy. Simulated and real machines never share one.
-func (f *initFlags) readMachines(ctx context.Context, s *cli.Streams, c *founding) (err error) {
+// buildNodePolicy sets the node policy of c from --constraint and from the machines. If the machines are simulated, it
+// also sets the world.
+func (f *initFlags) buildNodePolicy(ctx context.Context, s *cli.Streams, c *bootstrapPlan) (err error) {
 	if len(f.here)+len(f.constraints) == 0 && !f.fromNodes {
 		return cli.Usagef("--here is missing; run 'claviger here >here.txt' on a machine with the nodes' image, or give --from-nodes or --constraint")
 	}
-	if c.NodePolicy, err = nodeConstraints("--constraint", f.constraints); err != nil {
+	c.NodePolicy, err = nodeConstraints("--constraint", f.constraints)
+	if err != nil {
 		return err
 	}
-	simulated := f.sim != ""
-	names := f.here
-	if f.fromNodes {
-		names = f.nodes
+	simulated, err := f.addMachineConstraints(ctx, s, c)
+	if err != nil {
+		return err
 	}
-	answered := map[[64]byte]string{}
-	for i, name := range names {
-		var m machine
-		if f.fromNodes {
-			m, err = askMachine(ctx, s, name, f.sim, c.Dir)
-		} else {
-			m, err = readMachine(s, name)
-		}
-		if err != nil {
-			return err
-		}
-		if earlier := answered[m.process]; f.fromNodes && earlier != "" {
-			return cli.Usagef("%s and %s lead to the same machine; specify each node once", earlier, name)
-		}
-		answered[m.process] = name
-		if i == 0 && m.Simulated {
-			simulated, c.kind = true, m.Kind
-		}
-		if m.Simulated != simulated {
-			return cli.Usagef("%s: a cluster cannot have both simulated and real machines; use only one kind, and pass --sim only with simulated ones", name)
-		}
-		line, err := nodeConstraints(name, []string{m.Constraint})
-		if err != nil {
-			return err
-		}
-		c.NodePolicy = append(c.NodePolicy, line...)
-		c.reporters[line[0]] = append(c.reporters[line[0]], name)
-	}
+
 	slices.Sort(c.NodePolicy)
 	c.NodePolicy = slices.Compact(c.NodePolicy)
 	for _, line := range c.NodePolicy {
-		if err := checkNewLine(line); err != nil {
+		if err := checkNewConstraint(line); err != nil {
 			return err
 		}
 	}
 	if !simulated {
 		return nil
 	}
-	if c.World, err = connect.FindWorld(s, f.sim); err != nil {
+
+	c.World, err = connect.FindWorld(s, f.sim)
+	if err != nil {
 		return err
 	}
 	if _, err := (&connect.Flags{Streams: s, Sim: c.World}).World(); err != nil {
@@ -228,7 +227,52 @@ func (f *initFlags) readMachines(ctx context.Context, s *cli.Streams, c *foundin
 	return err
 }
 
-func (f *initFlags) readOperators(s *cli.Streams, c *founding) (api.Operators, error) {
+// addMachineConstraints adds the constraint of each machine to the node policy, from the files of --here or from the
+// nodes themselves. It reports whether the cluster is simulated, and refuses a mix of simulated and real machines.
+func (f *initFlags) addMachineConstraints(ctx context.Context, s *cli.Streams, c *bootstrapPlan) (simulated bool, err error) {
+	simulated = f.sim != ""
+	names := f.here
+	if f.fromNodes {
+		names = f.nodes
+	}
+	nameOfProcess := map[[64]byte]string{}
+	for i, name := range names {
+		var m machine
+		if f.fromNodes {
+			m, err = queryMachine(ctx, s, name, f.sim, c.Dir)
+		} else {
+			m, err = readMachine(s, name)
+		}
+		if err != nil {
+			return false, err
+		}
+		if earlier := nameOfProcess[m.process]; f.fromNodes && earlier != "" {
+			return false, cli.Usagef("%s and %s lead to the same machine; specify each node once", earlier, name)
+		}
+		nameOfProcess[m.process] = name
+
+		if i == 0 && m.Simulated {
+			simulated = true
+			c.kind = m.Kind
+		}
+		if m.Simulated != simulated {
+			return false, cli.Usagef(
+				"%s: a cluster cannot have both simulated and real machines; use only one kind, and pass --sim only with simulated ones", name)
+		}
+
+		lines, err := nodeConstraints(name, []string{m.Constraint})
+		if err != nil {
+			return false, err
+		}
+		line := lines[0]
+		c.NodePolicy = append(c.NodePolicy, line)
+		c.reporters[line] = append(c.reporters[line], name)
+	}
+	return simulated, nil
+}
+
+// readOperators reads the files of --operator, and adds the operators' keys and share recipients to c.
+func (f *initFlags) readOperators(s *cli.Streams, c *bootstrapPlan) (api.Operators, error) {
 	o := api.Operators{Threshold: c.Threshold}
 	if len(f.operators) == 0 {
 		return o, cli.Usagef("--operator is missing; ask each operator for the output of 'claviger cluster operator-key --out KEY --share-key SHARE-KEY'")
@@ -244,30 +288,28 @@ func (f *initFlags) readOperators(s *cli.Streams, c *founding) (api.Operators, e
 		if slices.Contains(c.Operators, key.String()) || slices.Contains(c.Recipients, recipient) {
 			return o, cli.Usagef("%s repeats a key from an earlier --operator, so that person would count twice; list each operator once", name)
 		}
-		o.Keys, c.Operators, c.Recipients = append(o.Keys, key[:]), append(c.Operators, key.String()), append(c.Recipients, recipient)
+		o.Keys = append(o.Keys, key[:])
+		c.Operators = append(c.Operators, key.String())
+		c.Recipients = append(c.Recipients, recipient)
 	}
 	return o, nil
 }
 
-func (c *founding) write(w io.Writer) {
+func (c *bootstrapPlan) write(w io.Writer) {
 	table := cli.Rows{W: w}
-	daemon, sim := "clavigerd", ""
 	if c.World != "" {
 		table.Add("root of trust", "SIMULATED: such a cluster protects nothing")
-		daemon, sim = "clavigerd-sim", " --sim "+remedy.Path(c.World)
 	}
 	table.Add("cluster", "%q", c.Name)
 	for i, text := range c.NodePolicy {
 		table.Add(fmt.Sprintf("node policy %d", i+1), "%s", text)
-		table.List("", warningsOf(text))
+		table.List("", weaknessWarnings(text))
 		if names := c.reporters[text]; len(c.Warnings) > 0 && names != nil {
 			table.Add("", "  reported by %s", strings.Join(names, ", "))
 		}
 	}
 	table.List("", c.Warnings)
-	next := "apply"
 	if c.image.IsZero() {
-		next = "setup"
 		table.Add("", "NOT PINNED: nothing has checked the firmware (MRTD), which can forge all other measurements. Use --expected and --firmware.")
 	}
 	if c.overNetwork && c.image.IsZero() {
@@ -283,27 +325,43 @@ func (c *founding) write(w io.Writer) {
 	if len(c.Nodes) < 3 {
 		table.Add("", "WEAK: with fewer than three nodes, the loss of one stops the cluster")
 	}
-	in := func(n newNode, name ...string) string {
-		return remedy.Path(filepath.Join(c.Dir, n.Slot, filepath.Join(name...)))
+	c.writeNextSteps(w)
+}
+
+// writeNextSteps prints the commands that bootstrap the cluster.
+func (c *bootstrapPlan) writeNextSteps(w io.Writer) {
+	daemon := "clavigerd"
+	simFlag := ""
+	if c.World != "" {
+		daemon = "clavigerd-sim"
+		simFlag = " --sim " + remedy.Path(c.World)
 	}
-	first := c.Nodes[0]
+	command := "apply"
+	if c.image.IsZero() {
+		command = "setup" // 'cluster apply' refuses to bootstrap without a pinned image
+	}
 	fmt.Fprintf(w, "\nGive each operator a copy of %s. For nodes that run with --setup, continue with:\n\n  claviger cluster %s %s%s\n",
-		remedy.Path(filepath.Join(c.Dir, setupKeyFile)), next, remedy.Path(c.Dir), sim)
+		remedy.Path(filepath.Join(c.Dir, setupKeyFile)), command, remedy.Path(c.Dir), simFlag)
 	if c.overNetwork {
 		return
 	}
+
+	pathOf := func(n newNode, name ...string) string {
+		return remedy.Path(filepath.Join(c.Dir, n.Slot, filepath.Join(name...)))
+	}
+	first := c.Nodes[0]
 	fmt.Fprintf(w, "\nOr copy each folder to its machine. Start the first node, and let the operators read and sign its statement:\n\n")
-	fmt.Fprintf(w, "  %s --genesis %s\n", daemon, in(first, nodeFile))
-	fmt.Fprintf(w, "  claviger cluster approve --statement %s%s\n", in(first, "data", "genesis", node.StatementFile), sim)
+	fmt.Fprintf(w, "  %s --genesis %s\n", daemon, pathOf(first, nodeFile))
+	fmt.Fprintf(w, "  claviger cluster approve --statement %s%s\n", pathOf(first, "data", "genesis", node.StatementFile), simFlag)
 	if len(c.Nodes) > 1 {
-		fmt.Fprintf(w, "\nThen copy %s into the other folders, and start their nodes:\n\n", in(first, "cluster.json"))
+		fmt.Fprintf(w, "\nThen copy %s into the other folders, and start their nodes:\n\n", pathOf(first, "cluster.json"))
 	}
 	for _, n := range c.Nodes[1:] {
-		fmt.Fprintf(w, "  %s %s\n", daemon, in(n, nodeFile))
+		fmt.Fprintf(w, "  %s %s\n", daemon, pathOf(n, nodeFile))
 	}
 }
 
-// writeAdmission shows which machines a genesis lets in without a ticket, and what that gives away.
+// writeAdmission prints which machines the genesis allows to join without a ticket, and what those machines receive.
 func writeAdmission(table cli.Rows, open uint64, moves *api.MovesAllowance) {
 	if moves == nil {
 		table.Add("open slots", "%d machines may join without a ticket of the operators", open)

@@ -12,11 +12,12 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// maxOutputFile bounds the saved output of a command, in bytes. A report of 'claviger here' has evidence in it.
+// maxOutputFile bounds the saved output of a command, in bytes. It is large because the output of 'claviger here' contains
+// evidence.
 const maxOutputFile = 1 << 20
 
-// readOutput reads the saved output of a command. JSON goes into v. Of text it returns the rows with the given names, each of which may
-// stand there once.
+// readOutput reads the saved output of a command, which may be JSON or text. It decodes JSON into v, and then returns nil
+// rows. For text, it returns the values of the rows with the given names. Each of these rows may occur only once.
 func readOutput(s *cli.Streams, file string, v any, names ...string) (rows map[string]string, err error) {
 	raw, err := s.ReadText(file, maxOutputFile)
 	if err != nil {
@@ -32,17 +33,19 @@ func readOutput(s *cli.Streams, file string, v any, names ...string) (rows map[s
 	for line := range strings.Lines(string(raw)) {
 		for _, name := range names {
 			value, found := strings.CutPrefix(strings.Join(strings.Fields(line), " "), name+" ")
-			if _, twice := rows[name]; found && twice {
-				return nil, cli.Usagef("%s has the line %q twice; save each output in a file of its own", file, name)
-			} else if found {
-				rows[name] = strings.TrimSpace(value)
+			if !found {
+				continue
 			}
+			if _, twice := rows[name]; twice {
+				return nil, cli.Usagef("%s has the line %q twice; save each output in a file of its own", file, name)
+			}
+			rows[name] = strings.TrimSpace(value)
 		}
 	}
 	return rows, nil
 }
 
-// machine is what 'claviger here' has said.
+// machine describes a machine on which nodes will run. Its exported fields match the JSON output of 'claviger here'.
 type machine struct {
 	Verified   bool   `json:"verified"`
 	Simulated  bool   `json:"simulated"`
@@ -50,10 +53,10 @@ type machine struct {
 	Constraint string `json:"constraint"`
 	NoNodes    bool   `json:"no_nodes"`
 
-	process [64]byte // identifies the daemon that has answered
+	process [64]byte // identifies the daemon that has answered; set only by queryMachine
 }
 
-// readMachine refuses a machine on which no node could run.
+// readMachine reads the saved output of 'claviger here'. It returns an error if no node could run on that machine.
 func readMachine(s *cli.Streams, file string) (m machine, err error) {
 	rows, err := readOutput(s, file, &m, "machine", "verified", "constraint", "nodes")
 	if err != nil {
@@ -61,7 +64,9 @@ func readMachine(s *cli.Streams, file string) (m machine, err error) {
 	}
 	if rows != nil {
 		m.Kind, m.Simulated = strings.CutPrefix(rows["machine"], "SIMULATED machine of kind ")
-		m.Verified, m.NoNodes, m.Constraint = strings.HasPrefix(rows["verified"], "yes"), rows["nodes"] != "", rows["constraint"]
+		m.Verified = strings.HasPrefix(rows["verified"], "yes")
+		m.NoNodes = rows["nodes"] != "" // this row is printed only if the machine cannot run nodes
+		m.Constraint = rows["constraint"]
 	}
 	switch {
 	case !m.Verified:
@@ -75,23 +80,26 @@ func readMachine(s *cli.Streams, file string) (m machine, err error) {
 	return m, nil
 }
 
-// askMachine is readMachine for a node that waits at its door.
-func askMachine(ctx context.Context, s *cli.Streams, address, sim, dir string) (machine, error) {
-	c, err := doorOf(address)
+// queryMachine is like readMachine, but attests a node through its setup endpoint.
+func queryMachine(ctx context.Context, s *cli.Streams, address, sim, dir string) (machine, error) {
+	c, err := newSetupClient(address)
 	if err != nil {
 		return machine{}, err
 	}
-	view, err := (&doorFlags{sim: sim, timeout: doorPatience, dir: dir}).examine(ctx, s, c, false, nil)
+	flags := setupFlags{sim: sim, timeout: defaultNodeTimeout, dir: dir}
+	view, err := flags.attestMachine(ctx, s, c, false, nil)
 	if err != nil {
 		return machine{}, err
 	}
 	if view.Constraint == "" {
-		return machine{}, cli.Usagef("%s has no constraint that names its code: %s. See 'claviger cluster node --help', and specify one with --constraint", address, view.Unnamed)
+		return machine{}, cli.Usagef("%s has no constraint that names its code: %s. See 'claviger cluster node --help', and specify one with --constraint",
+			address, view.Unnamed)
 	}
 	return machine{Simulated: view.Simulated, Constraint: view.Constraint, process: *c.pinned.Load()}, nil
 }
 
-// readPublicKeys reads what 'cluster operator-key' has printed. Errors do not repeat the file: it may be a secret key.
+// readPublicKeys reads the saved output of 'cluster operator-key'. Its errors never quote the file's content, because the
+// user may have passed a secret key by mistake.
 func readPublicKeys(s *cli.Streams, file string) (key api.ID, recipient string, err error) {
 	var o operatorKeys
 	rows, err := readOutput(s, file, &o, "public key", "recipient")
@@ -99,13 +107,17 @@ func readPublicKeys(s *cli.Streams, file string) (key api.ID, recipient string, 
 		return key, "", err
 	}
 	if rows != nil {
-		o.PublicKey, o.Recipient = rows["public key"], rows["recipient"]
+		o.PublicKey = rows["public key"]
+		o.Recipient = rows["recipient"]
 	}
-	if key, err = api.ParseID(o.PublicKey); err != nil {
-		return key, "", cli.Usagef("%s has no line 'public key' with 64 hex digits; specify a file with the output of 'claviger cluster operator-key', and never the secret key", file)
+	key, err = api.ParseID(o.PublicKey)
+	if err != nil {
+		return key, "", cli.Usagef(
+			"%s has no line 'public key' with 64 hex digits; specify a file with the output of 'claviger cluster operator-key', and never the secret key", file)
 	}
 	if o.Recipient == "" {
-		return key, "", cli.Usagef("%s names no key for the operator's share of the recovery key; add the line 'recipient age1…', or make the keys with --share-key", file)
+		return key, "", cli.Usagef(
+			"%s names no key for the operator's share of the recovery key; add the line 'recipient age1…', or make the keys with --share-key", file)
 	}
 	if err := kds.CheckRecipient(o.Recipient); err != nil {
 		return key, "", &cli.UsageError{Err: fmt.Errorf("%s: %w", file, err)}

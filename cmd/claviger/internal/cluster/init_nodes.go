@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"fmt"
+	"math"
 	"net"
 	"net/netip"
 	"strconv"
@@ -14,28 +15,28 @@ import (
 )
 
 const (
-	newSlots = "abcdefghi"
-	nodeFile = clusterspec.NodeFile
+	slotNames = "abcdefghi" // one letter for each node of a new cluster
+	nodeFile  = clusterspec.NodeFile
 
 	defaultPeerPort = clusterspec.PeerPort
 	apiAbove        = clusterspec.APIAbove
 	adminAbove      = clusterspec.AdminAbove
 )
 
-// newNode is a node of a cluster to found.
+// newNode is a node of a cluster that has not been bootstrapped yet.
 type newNode struct {
 	Slot string `json:"slot"`
 	Peer string `json:"peer"`
 	API  string `json:"api"`
 
-	listen string // host
-	port   int    // for peers
+	listen string // the host part of the node's listen addresses
+	port   int    // the peer port
 }
 
-// parseNodes gives each address a slot, in their order.
+// parseNodes parses the addresses of --node, and assigns slots to them in order.
 func parseNodes(addresses []string) (nodes []newNode, err error) {
-	if len(addresses) < 1 || len(addresses) > len(newSlots) {
-		return nil, cli.Usagef("a cluster has 1 to %d nodes; give --node once for each, as in --node kds-a.example", len(newSlots))
+	if len(addresses) < 1 || len(addresses) > len(slotNames) {
+		return nil, cli.Usagef("a cluster has 1 to %d nodes; give --node once for each, as in --node kds-a.example", len(slotNames))
 	}
 	taken := map[string]bool{}
 	for i, address := range addresses {
@@ -50,7 +51,13 @@ func parseNodes(addresses []string) (nodes []newNode, err error) {
 			}
 			taken[at] = true
 		}
-		n := newNode{Slot: newSlots[i : i+1], Peer: hostPort(host, port), API: hostPort(host, port+apiAbove), listen: "0.0.0.0", port: port}
+		n := newNode{
+			Slot:   slotNames[i : i+1],
+			Peer:   hostPort(host, port),
+			API:    hostPort(host, port+apiAbove),
+			listen: "0.0.0.0",
+			port:   port,
+		}
 		if ip, _ := netip.ParseAddr(host); ip.IsLoopback() || host == "localhost" {
 			n.listen = host
 		}
@@ -60,24 +67,31 @@ func parseNodes(addresses []string) (nodes []newNode, err error) {
 }
 
 func parseNodeAddress(address string) (host string, port int, err error) {
-	if host, port = clusterspec.SplitAddress(address, defaultPeerPort); host == "" {
-		return "", 0, cli.Usagef("--node %q is not an address that other nodes can reach; write HOST or HOST:PORT, with a port up to %d", address, 65535-adminAbove)
+	host, port = clusterspec.SplitAddress(address, defaultPeerPort)
+	if host == "" {
+		return "", 0, cli.Usagef("--node %q is not an address that other nodes can reach; write HOST or HOST:PORT, with a port up to %d",
+			address, math.MaxUint16-adminAbove)
 	}
 	return host, port, nil
 }
 
 func hostPort(host string, port int) string { return net.JoinHostPort(host, strconv.Itoa(port)) }
 
-// files are those of all nodes.
-func (c *founding) files() ([]files.New, error) {
+// folderFiles returns the files of the new cluster folder. It generates the setup key.
+func (c *bootstrapPlan) folderFiles() ([]files.New, error) {
 	public, setupKey := NewKey()
 	configs := map[string][]byte{}
-	list := []files.New{{Name: files.Ignore, Content: clusterspec.GitIgnore}, {Name: setupKeyFile, Content: setupKey, Secret: true}}
+	list := []files.New{
+		{Name: files.Ignore, Content: clusterspec.GitIgnore},
+		{Name: setupKeyFile, Content: setupKey, Secret: true},
+	}
 	for i, n := range c.Nodes {
-		configs[n.Slot] = []byte(c.configuration(n, i == 0))
-		list = append(list, files.New{Name: n.Slot + "/" + nodeFile, Content: string(configs[n.Slot])},
+		configs[n.Slot] = []byte(c.nodeConfigText(n, i == 0))
+		list = append(list,
+			files.New{Name: n.Slot + "/" + nodeFile, Content: string(configs[n.Slot])},
 			files.New{Name: n.Slot + "/" + clusterspec.SumFile, Content: clusterspec.Sum(configs[n.Slot])},
-			files.New{Name: n.Slot + "/" + manageapi.SetupKeyFile, Content: public + "\n"})
+			files.New{Name: n.Slot + "/" + manageapi.SetupKeyFile, Content: public + "\n"},
+		)
 		if c.Moves != nil {
 			list = append(list, files.New{Name: n.Slot + "/join.key", Content: c.joinKey, Secret: true})
 		}
@@ -90,14 +104,19 @@ func (c *founding) files() ([]files.New, error) {
 	return append(list, files.New{Name: clusterspec.File, Content: string(spec.Marshal())}), nil
 }
 
-// configuration is the node.yaml of a node.
-func (c *founding) configuration(n newNode, founds bool) string {
+// nodeConfigText returns the node.yaml of a node. Only the first node gets a genesis section.
+func (c *bootstrapPlan) nodeConfigText(n newNode, isFirst bool) string {
 	var peers, endpoints []string
 	for _, other := range c.Nodes {
 		if other != n {
-			peers, endpoints = append(peers, other.Peer), append(endpoints, other.API)
+			peers = append(peers, other.Peer)
+			endpoints = append(endpoints, other.API)
 		}
 	}
+	listenPeer := hostPort(n.listen, n.port)
+	listenAPI := hostPort(n.listen, n.port+apiAbove)
+	listenAdmin := hostPort("127.0.0.1", n.port+adminAbove)
+
 	var b strings.Builder
 	fmt.Fprintf(&b, `# Key node configuration, generated by 'claviger cluster init'. Paths are relative to this file.
 slot: %s
@@ -106,7 +125,7 @@ advertise: {peer: %q, api: %q}
 data: data
 cluster: cluster.json # the first node writes it, and the others get a copy
 join: %s
-`, n.Slot, hostPort(n.listen, n.port), hostPort(n.listen, n.port+apiAbove), hostPort("127.0.0.1", n.port+adminAbove), n.Peer, n.API, yamlList(peers))
+`, n.Slot, listenPeer, listenAPI, listenAdmin, n.Peer, n.API, yamlList(peers))
 	if c.Moves != nil {
 		b.WriteString("join_key: join.key\n")
 	}
@@ -115,9 +134,10 @@ join: %s
 	} else {
 		fmt.Fprintf(&b, "sim: {world: %q, machine: kds-%s, kind: %q}\n", c.World, n.Slot, c.kind)
 	}
-	if !founds {
+	if !isFirst {
 		return b.String()
 	}
+
 	fmt.Fprintf(&b, `genesis: # read only with --genesis, once
   name: %q
   node_policy: %s

@@ -12,17 +12,21 @@ import (
 	"github.com/claviger/claviger/enclave/sim"
 )
 
-// pinImage compares the node policy with --expected and --firmware. It returns copies of these files for the new folder.
-func (f *initFlags) pinImage(s *cli.Streams, c *founding) (copies []files.New, err error) {
+// pinImage checks the node policy against --expected and --firmware, and records the pinned image in c. It returns copies
+// of those files for the new cluster folder.
+func (f *initFlags) pinImage(s *cli.Streams, c *bootstrapPlan) (copies []files.New, err error) {
 	if f.image.IsZero() {
+		// If the operators have written every constraint themselves, those constraints are the pin.
 		if !f.fromNodes && len(f.here) == 0 {
 			c.image.Constraints = c.NodePolicy
 		}
 		return nil, nil
 	}
+
 	var world *sim.World
 	if c.World != "" {
-		if world, err = (&connect.Flags{Streams: s, Sim: c.World}).World(); err != nil {
+		world, err = (&connect.Flags{Streams: s, Sim: c.World}).World()
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -32,9 +36,11 @@ func (f *initFlags) pinImage(s *cli.Streams, c *founding) (copies []files.New, e
 	}
 	for _, line := range c.NodePolicy {
 		if err := pins.Check(line); err != nil {
-			return nil, fmt.Errorf("a node does not run the expected code: %w\nCheck the machines with 'claviger cluster node', and the files of --expected and --firmware", err)
+			return nil, fmt.Errorf(
+				"a node does not run the expected code: %w\nCheck the machines with 'claviger cluster node', and the files of --expected and --firmware", err)
 		}
 	}
+
 	sources := map[string]string{}
 	c.image = f.image.Renamed("", sources)
 	for _, name := range slices.Sorted(maps.Keys(sources)) {

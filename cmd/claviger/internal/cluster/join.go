@@ -25,25 +25,17 @@ A node that restarts before it has joined needs a new ticket.` + howToSign,
   claviger cluster join --cluster cluster.json --slot d --server 5b1d… --platform 90ac… --key bob.key --with d.json`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			ticket := &api.Ticket{Slot: slot}
-			for _, id := range []struct {
-				flag, text string
-				to         *api.ID
-			}{{"server", server, &ticket.ServerID}, {"platform", platform, &ticket.PlatformID}} {
-				var err error
-				if *id.to, err = api.ParseID(id.text); err != nil {
-					return cli.Usagef("--%s: %w; copy it from the log of the waiting node", id.flag, err)
-				}
-			}
-			if !api.ValidSlot(slot) {
-				return cli.Usagef("--slot %q: use 1 to %d of a-z, 0-9 and '-', as in the waiting node's configuration", slot, api.MaxSlot)
+			ticket, err := parseTicket(slot, server, platform)
+			if err != nil {
+				return err
 			}
 			return f.run(cmd, s, func(c api.Cluster, _ *api.Manifest) (api.AdminBody, []string, error) {
 				says := []string{
-					fmt.Sprintf("server %s", ticket.ServerID), fmt.Sprintf("on platform %s", ticket.PlatformID),
+					fmt.Sprintf("server %s", ticket.ServerID),
+					fmt.Sprintf("on platform %s", ticket.PlatformID),
 					fmt.Sprintf("may take slot %s, once", slot),
 				}
-				if m, err := memberIn(c, slot); err == nil {
+				if m, err := memberInSlot(c, slot); err == nil {
 					says = append(says, fmt.Sprintf("this replaces server %s, incarnation %d, which holds the slot now", m.ServerID, m.Incarnation))
 				}
 				return ticket, says, nil
@@ -56,4 +48,28 @@ A node that restarts before it has joined needs a new ticket.` + howToSign,
 	flags.StringVar(&platform, "platform", "", "`id` of its platform, 64 hex digits")
 	f.register(s, flags)
 	return cmd
+}
+
+// parseTicket builds a join ticket from the values of --slot, --server and --platform.
+func parseTicket(slot, server, platform string) (*api.Ticket, error) {
+	serverID, err := parseTicketID("server", server)
+	if err != nil {
+		return nil, err
+	}
+	platformID, err := parseTicketID("platform", platform)
+	if err != nil {
+		return nil, err
+	}
+	if !api.ValidSlot(slot) {
+		return nil, cli.Usagef("--slot %q: use 1 to %d of a-z, 0-9 and '-', as in the waiting node's configuration", slot, api.MaxSlot)
+	}
+	return &api.Ticket{Slot: slot, ServerID: serverID, PlatformID: platformID}, nil
+}
+
+func parseTicketID(flag, text string) (api.ID, error) {
+	id, err := api.ParseID(text)
+	if err != nil {
+		return id, cli.Usagef("--%s: %w; copy it from the log of the waiting node", flag, err)
+	}
+	return id, nil
 }

@@ -20,7 +20,7 @@ import (
 func clusterMayStopCommand(s *cli.Streams) *cobra.Command {
 	var cluster connect.Flags
 	var wait bool
-	most := 1
+	maxUnavailable := 1
 	cmd := &cobra.Command{
 		Use: "may-stop SLOT", Short: "Check whether a node can be stopped safely",
 		Long: `A node can be stopped safely if the cluster has a leader, and all other nodes are reachable, up-to-date voters that form
@@ -37,180 +37,231 @@ minutes off this machine's. The command cannot predict whether the node will sat
   claviger cluster may-stop a --cluster cluster.json --max-unavailable 2    # of five nodes, when one is broken`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if most < 1 || most > api.MaxMembers {
-				return cli.Usagef("--max-unavailable %d: specify 1 to %d nodes, including the one to stop", most, api.MaxMembers)
+			if maxUnavailable < 1 || maxUnavailable > api.MaxMembers {
+				return cli.Usagef("--max-unavailable %d: specify 1 to %d nodes, including the one to stop", maxUnavailable, api.MaxMembers)
 			}
 			if wait {
-				return awaitStop(cmd.Context(), &cluster, args[0], most)
+				return awaitMayStop(cmd.Context(), &cluster, args[0], maxUnavailable)
 			}
-			return answerStop(cmd.Context(), &cluster, args[0], most)
+			return printMayStop(cmd.Context(), &cluster, args[0], maxUnavailable)
 		},
 	}
 	cluster.Register(s, cmd.Flags())
 	cmd.Flags().BoolVar(&wait, "wait", false, "wait until the node may be stopped")
-	cmd.Flags().IntVar(&most, "max-unavailable", most, "`number` of nodes that may be unavailable at once, including the one to stop")
+	cmd.Flags().IntVar(&maxUnavailable, "max-unavailable", maxUnavailable, "`number` of nodes that may be unavailable at once, including the one to stop")
 	return cmd
 }
 
-// Stop is whether the node of a slot may be stopped.
+// Stop says whether the node in a slot can be stopped safely. It is the output of 'cluster may-stop'.
 type Stop struct {
 	Slot     string     `json:"slot"`
 	May      bool       `json:"may_stop"`
 	Reason   stopReason `json:"reason"`
-	Text     string     `json:"text,omitempty"` // the reason for people, and what to wait for
+	Text     string     `json:"text,omitempty"` // the reason in words, and what to wait for
 	Leads    bool       `json:"leads"`
-	Away     []string   `json:"away"`             // other slots whose node does not count now
-	Survives int        `json:"survives_loss_of"` // so many more nodes after the stop
+	Away     []string   `json:"away"`             // the other slots whose nodes are unavailable
+	Survives int        `json:"survives_loss_of"` // how many more nodes may fail after the stop
 }
 
-// stopReason is the reason for programs.
+// stopReason is the machine-readable reason for the decision in a Stop.
 type stopReason string
 
 const (
-	stopFine     stopReason = "ready"
-	stopEnded    stopReason = "ended"     // the epoch: the roots are in the processes only
-	stopNoLeader stopReason = "no_leader" // nothing can be decided now
-	stopChange   stopReason = "membership_changes"
-	stopSilent   stopReason = "no_answer"
-	stopBehind   stopReason = "behind"
-	stopMajority stopReason = "majority" // would be lost
+	stopReady            stopReason = "ready"
+	stopEnded            stopReason = "ended"     // the epoch has ended, and only the running nodes hold the root secrets in memory
+	stopNoLeader         stopReason = "no_leader" // without a leader, the state of the other nodes is unknown
+	stopMembershipChange stopReason = "membership_changes"
+	stopNoAnswer         stopReason = "no_answer"
+	stopBehind           stopReason = "behind"
+	stopQuorum           stopReason = "majority" // the cluster would lose its quorum
 
-	stopCollateral stopReason = "collateral_old" // so it would not be admitted when it starts again
-	stopClocks     stopReason = "clocks_wrong"   // the same
+	// For these two reasons, the node might not be admitted when it starts again.
+	stopCollateral stopReason = "collateral_old"
+	stopClocks     stopReason = "clocks_wrong"
 )
 
-// farBehind is a lag that a node does not have under load, in entries. It catches up with so many in less than an election takes.
-const farBehind = 1000
+// maxHealthyLag is the largest replication lag of a healthy node, in log entries. Load alone does not cause a larger
+// lag, and a node catches up on this many entries in less time than an election takes.
+const maxHealthyLag = 1000
 
-// answerStop prints the answer, and ends with the exit code that belongs to it.
-func answerStop(ctx context.Context, f *connect.Flags, slot string, most int) error {
+// mayStopPollInterval is the time between two checks of --wait.
+const mayStopPollInterval = time.Second
+
+// printMayStop prints whether the node can be stopped. If it cannot, the returned error sets the exit code.
+func printMayStop(ctx context.Context, f *connect.Flags, slot string, maxUnavailable int) error {
 	return f.Believe(ctx, func(ctx context.Context, v *connect.View) error {
-		now, err := MayStop(Status(ctx, v), slot, most)
+		stop, err := MayStop(Status(ctx, v), slot, maxUnavailable)
 		if err != nil {
 			return err
 		}
-		if err := f.Streams.Print(now, now.write); err != nil || now.May {
+		if err := f.Streams.Print(stop, stop.write); err != nil {
 			return err
 		}
-		return cli.Ended(cli.ExitFailed)
+		if !stop.May {
+			return cli.Ended(cli.ExitFailed)
+		}
+		return nil
 	})
 }
 
-// awaitStop returns when the node may be stopped, or when the time is up.
-func awaitStop(ctx context.Context, f *connect.Flags, slot string, most int) error {
+// awaitMayStop waits until the node can be stopped. It returns an error if the timeout expires first.
+func awaitMayStop(ctx context.Context, f *connect.Flags, slot string, maxUnavailable int) error {
 	ctx, cancel, err := f.Limited(ctx)
 	if err != nil {
 		return err
 	}
 	defer cancel()
-	look := *f
-	look.Streams = &cli.Streams{Env: f.Streams.Env, Err: f.Streams.Err, JSON: true} // what is waited for is said here
-	for said := ""; ; {
-		var now Stop
-		err := look.Believe(ctx, func(ctx context.Context, v *connect.View) (err error) {
-			now, err = MayStop(Status(ctx, v), slot, most)
+
+	// JSON mode suppresses the progress messages of each attempt, because the loop prints its own.
+	quiet := *f
+	quiet.Streams = &cli.Streams{Env: f.Streams.Env, Err: f.Streams.Err, JSON: true}
+	var lastReason string
+	for {
+		var stop Stop
+		err := quiet.Believe(ctx, func(ctx context.Context, v *connect.View) (err error) {
+			stop, err = MayStop(Status(ctx, v), slot, maxUnavailable)
 			return err
 		})
-		text := now.Text
-		if _, usage := errors.AsType[*cli.UsageError](err); usage {
+		if _, isUsage := errors.AsType[*cli.UsageError](err); isUsage {
 			return err
-		} else if err != nil {
-			text = err.Error()
-		} else if now.May {
-			return f.Streams.Print(now, now.write)
 		}
-		if said != "" && ctx.Err() != nil {
-			text = said // a look that was cut short takes every node for silent
+		if err == nil && stop.May {
+			return f.Streams.Print(stop, stop.write)
 		}
-		if text != said && !f.Streams.JSON {
-			fmt.Fprintf(f.Streams.Err, "waiting, up to %s: %s\n", f.Timeout, cli.Plain(text))
+
+		reason := stop.Text
+		if err != nil {
+			reason = err.Error()
 		}
-		said = text
-		if pause.For(ctx, stopInterval) != nil {
-			return fmt.Errorf("after %s, do not stop %s: %s", f.Timeout, slot, text)
+		if lastReason != "" && ctx.Err() != nil {
+			reason = lastReason // in an attempt that the timeout has cut short, every node seems unreachable
+		}
+		if reason != lastReason && !f.Streams.JSON {
+			fmt.Fprintf(f.Streams.Err, "waiting, up to %s: %s\n", f.Timeout, cli.Plain(reason))
+		}
+		lastReason = reason
+		if pause.For(ctx, mayStopPollInterval) != nil {
+			return fmt.Errorf("after %s, do not stop %s: %s", f.Timeout, slot, reason)
 		}
 	}
 }
 
-// stopInterval is between two looks of who waits.
-const stopInterval = time.Second
-
-// MayStop decides by what the members have shown. At most so many nodes may be away at the same time, the one of slot included.
-func MayStop(c *View, slot string, most int) (Stop, error) {
-	m, err := memberIn(c.Cluster, slot)
+// MayStop decides from a cluster's status whether the node in slot can be stopped safely. At most maxUnavailable nodes
+// may be unavailable at the same time, including that node.
+func MayStop(c *View, slot string, maxUnavailable int) (Stop, error) {
+	m, err := memberInSlot(c.Cluster, slot)
 	if err != nil {
 		return Stop{}, err
 	}
-	answer := Stop{Slot: slot, Leads: m.Leader, Away: []string{}}
-	no := func(reason stopReason, format string, args ...any) (Stop, error) {
-		answer.Reason, answer.Text = reason, fmt.Sprintf(format, args...)
-		return answer, nil
+	others := c.classifyOthers(slot)
+	leaving := c.countLeavingVoters(m)
+	// The node in slot counts as a voter even if it is still joining, because it may get its vote before it is stopped.
+	voters := max(len(c.Voters), len(c.Members)-len(others.joining))
+	quorum := voters/2 + 1
+
+	stop := Stop{Slot: slot, Leads: m.Leader, Away: others.unavailable(), Survives: max(0, others.healthy-quorum)}
+	refuse := func(reason stopReason, format string, args ...any) (Stop, error) {
+		stop.Reason = reason
+		stop.Text = fmt.Sprintf(format, args...)
+		return stop, nil
 	}
-	left, joining, silent, alone, behind := 0, []string{}, []string{}, []string{}, []string{} // left: voters that count without the node
-	for i, o := range c.Members {
-		switch {
-		case o.Slot == slot:
-			continue
-		case !o.Voter:
-			joining = append(joining, o.Slot)
-		case !c.Health[i].Answers:
-			silent = append(silent, o.Slot)
-		case c.Health[i].Alone, c.Health[i].Stuck: // its lag does not grow while nobody writes
-			alone = append(alone, o.Slot)
-		case o.Lag == nil || *o.Lag > farBehind:
-			behind = append(behind, o.Slot)
-		default:
-			left++
-		}
-	}
-	answer.Away = append(answer.Away, slices.Concat(joining, silent, alone, behind)...)
-	slices.Sort(answer.Away)
-	leaving := slices.DeleteFunc(slices.Clone(c.Voters), func(id api.ID) bool {
-		return slices.ContainsFunc(c.Members, func(m api.Member) bool { return m.ServerID == id })
-	})
-	if !m.Voter && len(leaving) > 0 {
-		leaving = leaving[1:] // its own older start, which votes until this one does
-	}
-	// A node that joins can get its vote between this answer and its stop.
-	voters := max(len(c.Voters), len(c.Members)-len(joining))
-	answer.Survives = max(0, left-voters/2-1)
-	led := slices.ContainsFunc(c.Members, func(m api.Member) bool { return m.Leader && m.Lag != nil })
-	old := c.collateralOld(c.now())
-	clocks := c.clocksAgainst(slot)
-	counts := m.Voter && !slices.ContainsFunc(c.Health, func(h MemberHealth) bool { return h.Slot == slot && !h.Counts() })
-	wait := waitFor(joining, silent, alone, behind)
-	switch away := len(answer.Away) + len(leaving); {
+
+	// Whether the node would be admitted again matters only if the cluster has its vote now.
+	isWorkingVoter := m.Voter && !slices.ContainsFunc(c.Health, func(h MemberHealth) bool { return h.Slot == slot && !h.Counts() })
+	staleDays := c.staleCollateralDays(c.clusterTime())
+	wrongClocks := c.slotsWithBlockingClocks(slot)
+	wait := others.describeWait()
+	switch {
 	case c.Ended:
-		return no(stopEnded, "the operators have ended this epoch, and a recovery needs the root secrets from a running node; see %s", connect.RecoveryPage)
-	case !led:
-		return no(stopNoLeader, "no leader answers; wait for an election. If this persists, the quorum is lost: do not stop any running node, and see %s", connect.RecoveryPage)
-	case left <= voters/2:
-		return no(stopMajority, "without it %d of %d voters are left, and the cluster needs %d%s", left, voters, voters/2+1, wait)
-	case old > 0 && counts:
-		return no(stopCollateral, "it would not be admitted when it starts again, because the newest collateral is %d days old. Check the nodes' connection to the collateral service", old)
-	case len(clocks) > 0 && counts:
-		return no(stopClocks, "it might not be admitted when it starts again, because the clocks of %s are two minutes or more off. %s", strings.Join(clocks, ", "), clockAdvice)
-	case away < most:
-		answer.May, answer.Reason = true, stopFine
-		return answer, nil
-	case len(silent)+len(alone) > 0:
-		return no(stopSilent, "another node is unavailable%s", wait)
-	case len(joining)+len(leaving) > 0:
-		return no(stopChange, "a membership change is in progress; wait until every node votes and its previous boot has been removed%s", wait)
+		return refuse(stopEnded, "the operators have ended this epoch, and a recovery needs the root secrets from a running node; see %s", connect.RecoveryPage)
+	case !slices.ContainsFunc(c.Members, isAnsweringLeader):
+		return refuse(stopNoLeader, "no leader answers; wait for an election. If this persists, the quorum is lost: do not stop any running node, and see %s",
+			connect.RecoveryPage)
+	case others.healthy < quorum:
+		return refuse(stopQuorum, "without it %d of %d voters are left, and the cluster needs %d%s", others.healthy, voters, quorum, wait)
+	case staleDays > 0 && isWorkingVoter:
+		return refuse(stopCollateral,
+			"it would not be admitted when it starts again, because the newest collateral is %d days old. Check the nodes' connection to the collateral service",
+			staleDays)
+	case len(wrongClocks) > 0 && isWorkingVoter:
+		return refuse(stopClocks, "it might not be admitted when it starts again, because the clocks of %s are two minutes or more off. %s",
+			strings.Join(wrongClocks, ", "), clockAdvice)
+	case len(stop.Away)+leaving < maxUnavailable:
+		stop.May = true
+		stop.Reason = stopReady
+		return stop, nil
+	case len(others.silent)+len(others.notReplicating) > 0:
+		return refuse(stopNoAnswer, "another node is unavailable%s", wait)
+	case len(others.joining)+leaving > 0:
+		return refuse(stopMembershipChange, "a membership change is in progress; wait until every node votes and its previous boot has been removed%s", wait)
 	}
-	return no(stopBehind, "another node is behind%s", wait)
+	return refuse(stopBehind, "another node is behind%s", wait)
 }
 
-// waitFor names the nodes that must come back first.
-func waitFor(joining, silent, alone, behind []string) (text string) {
-	for _, p := range []struct {
-		what  string
-		slots []string
-	}{{"an answer from", silent}, {"the vote of", joining}, {"the disk or the network of", alone}, {"the log to reach", behind}} {
-		if len(p.slots) > 0 {
-			text += "; wait for " + p.what + " " + strings.Join(p.slots, ", ")
+// otherMembers groups the slots of all members by their condition, except for the member that is to be stopped.
+type otherMembers struct {
+	healthy        int      // number of voters that answer and are up to date
+	joining        []string // do not vote yet
+	silent         []string // do not answer
+	notReplicating []string // answer, but follow no leader or append no entries
+	behind         []string // have a lag that is too large or unknown
+}
+
+func (c *View) classifyOthers(slot string) otherMembers {
+	var others otherMembers
+	for i, m := range c.Members {
+		switch {
+		case m.Slot == slot:
+			continue
+		case !m.Voter:
+			others.joining = append(others.joining, m.Slot)
+		case !c.Health[i].Answers:
+			others.silent = append(others.silent, m.Slot)
+		case c.Health[i].Alone, c.Health[i].Stuck: // in an idle cluster, the lag of such a node stays small
+			others.notReplicating = append(others.notReplicating, m.Slot)
+		case m.Lag == nil || *m.Lag > maxHealthyLag:
+			others.behind = append(others.behind, m.Slot)
+		default:
+			others.healthy++
 		}
 	}
+	return others
+}
+
+// countLeavingVoters counts the servers that still vote, although they no longer hold a slot. If m is joining, one of
+// them is assumed to be its own previous boot, which votes until m does, and is not counted.
+func (c *View) countLeavingVoters(m api.Member) int {
+	leaving := 0
+	for _, id := range c.Voters {
+		if !slices.ContainsFunc(c.Members, func(other api.Member) bool { return other.ServerID == id }) {
+			leaving++
+		}
+	}
+	if !m.Voter && leaving > 0 {
+		leaving--
+	}
+	return leaving
+}
+
+// unavailable returns the sorted slots of the members that are not healthy. It never returns nil, so that the JSON
+// output has an empty list.
+func (o *otherMembers) unavailable() []string {
+	slots := append([]string{}, slices.Concat(o.joining, o.silent, o.notReplicating, o.behind)...)
+	slices.Sort(slots)
+	return slots
+}
+
+// describeWait returns the end of a message, which names the nodes that must recover first.
+func (o *otherMembers) describeWait() (text string) {
+	add := func(what string, slots []string) {
+		if len(slots) > 0 {
+			text += "; wait for " + what + " " + strings.Join(slots, ", ")
+		}
+	}
+	add("an answer from", o.silent)
+	add("the vote of", o.joining)
+	add("the disk or the network of", o.notReplicating)
+	add("the log to reach", o.behind)
 	return text
 }
 

@@ -56,34 +56,34 @@ func TestMayStop(t *testing.T) {
 		want  stopReason
 		says  string
 	}{
-		"a follower":                                {3, nil, "b", 1, stopFine, ""},
-		"the leader":                                {3, nil, "a", 1, stopFine, ""},
-		"itself does not answer":                    {3, silent(1), "b", 1, stopFine, ""},
-		"the only node":                             {1, nil, "a", 1, stopMajority, "0 of 1 voters"},
-		"one of two":                                {2, nil, "b", 1, stopMajority, "1 of 2 voters"},
-		"another of three is silent":                {3, silent(2), "b", 3, stopMajority, "wait for an answer from c"},
-		"another of three follows no leader":        {3, func(c *View) { c.Health[2].Alone = true }, "b", 3, stopMajority, "the disk or the network of c"},
-		"another of five follows no leader":         {5, func(c *View) { c.Health[2].Alone = true }, "b", 1, stopSilent, "the disk or the network of c"},
-		"another of five is silent":                 {5, silent(2), "b", 1, stopSilent, "wait for an answer from c"},
-		"another of five is broken, and that is so": {5, silent(2), "b", 2, stopFine, ""},
-		"two others of five are silent":             {5, silent(2, 3), "b", 5, stopMajority, "wait for an answer from c, d"},
-		"another of five joins":                     {5, joins(4), "b", 1, stopChange, "the vote of e"},
-		"itself joins":                              {5, joins(1), "b", 1, stopFine, ""},
-		"itself joins a cluster of three":           {3, joins(1), "b", 1, stopFine, ""},
-		"a new slot gets its vote soon":             {4, func(c *View) { added(c); silent(2)(c) }, "d", 2, stopMajority, "2 of 4 voters"},
-		"a new slot, and all others are well":       {4, added, "d", 1, stopFine, ""},
-		"the second node gets its vote soon":        {2, added, "b", 1, stopMajority, "1 of 2 voters"},
-		"itself joins, and another":                 {5, func(c *View) { joins(1)(c); joins(2)(c) }, "b", 1, stopChange, "the vote of c"},
-		"a removed slot still votes":                {5, func(c *View) { c.Members, c.Health = c.Members[:4], c.Health[:4] }, "b", 1, stopChange, "previous boot"},
-		"another is behind":                         {5, func(c *View) { c.Members[3].Lag = new(uint64(farBehind + 1)) }, "b", 1, stopBehind, "reach d"},
+		"a follower":                                {3, nil, "b", 1, stopReady, ""},
+		"the leader":                                {3, nil, "a", 1, stopReady, ""},
+		"itself does not answer":                    {3, silent(1), "b", 1, stopReady, ""},
+		"the only node":                             {1, nil, "a", 1, stopQuorum, "0 of 1 voters"},
+		"one of two":                                {2, nil, "b", 1, stopQuorum, "1 of 2 voters"},
+		"another of three is silent":                {3, silent(2), "b", 3, stopQuorum, "wait for an answer from c"},
+		"another of three follows no leader":        {3, func(c *View) { c.Health[2].Alone = true }, "b", 3, stopQuorum, "the disk or the network of c"},
+		"another of five follows no leader":         {5, func(c *View) { c.Health[2].Alone = true }, "b", 1, stopNoAnswer, "the disk or the network of c"},
+		"another of five is silent":                 {5, silent(2), "b", 1, stopNoAnswer, "wait for an answer from c"},
+		"another of five is broken, and that is so": {5, silent(2), "b", 2, stopReady, ""},
+		"two others of five are silent":             {5, silent(2, 3), "b", 5, stopQuorum, "wait for an answer from c, d"},
+		"another of five joins":                     {5, joins(4), "b", 1, stopMembershipChange, "the vote of e"},
+		"itself joins":                              {5, joins(1), "b", 1, stopReady, ""},
+		"itself joins a cluster of three":           {3, joins(1), "b", 1, stopReady, ""},
+		"a new slot gets its vote soon":             {4, func(c *View) { added(c); silent(2)(c) }, "d", 2, stopQuorum, "2 of 4 voters"},
+		"a new slot, and all others are well":       {4, added, "d", 1, stopReady, ""},
+		"the second node gets its vote soon":        {2, added, "b", 1, stopQuorum, "1 of 2 voters"},
+		"itself joins, and another":                 {5, func(c *View) { joins(1)(c); joins(2)(c) }, "b", 1, stopMembershipChange, "the vote of c"},
+		"a removed slot still votes":                {5, func(c *View) { c.Members, c.Health = c.Members[:4], c.Health[:4] }, "b", 1, stopMembershipChange, "previous boot"},
+		"another is behind":                         {5, func(c *View) { c.Members[3].Lag = new(uint64(maxHealthyLag + 1)) }, "b", 1, stopBehind, "reach d"},
 		"another has told nothing":                  {5, func(c *View) { c.Members[3].Lag = nil }, "b", 1, stopBehind, "reach d"},
 		"nobody leads":                              {3, func(c *View) { c.Members[0].Leader = false }, "b", 1, stopNoLeader, "election"},
 		"the leader's word is missing":              {3, func(c *View) { c.Members[0].Lag = nil }, "b", 1, stopNoLeader, "election"},
 		"collateral is a week old":                  {3, aged(7), "b", 3, stopCollateral, "7 days old"},
 		"a week later in a simulated world":         {3, func(c *View) { aged(0)(c); c.Ahead = 7 * 24 * time.Hour }, "b", 3, stopCollateral, "7 days old"},
-		"collateral is a day old":                   {3, aged(1), "b", 1, stopFine, ""},
-		"one node has recent collateral":            {3, func(c *View) { aged(7)(c); c.Health[2].Issued = new(time.Now()) }, "b", 1, stopFine, ""},
-		"old collateral, and it is away already":    {3, func(c *View) { aged(7)(c); silent(1)(c) }, "b", 1, stopFine, ""},
+		"collateral is a day old":                   {3, aged(1), "b", 1, stopReady, ""},
+		"one node has recent collateral":            {3, func(c *View) { aged(7)(c); c.Health[2].Issued = new(time.Now()) }, "b", 1, stopReady, ""},
+		"old collateral, and it is away already":    {3, func(c *View) { aged(7)(c); silent(1)(c) }, "b", 1, stopReady, ""},
 		"the epoch has ended":                       {3, func(c *View) { c.Ended = true }, "b", 1, stopEnded, "root secrets"},
 	} {
 		v := seen(c.nodes)
@@ -91,7 +91,7 @@ func TestMayStop(t *testing.T) {
 			c.as(v)
 		}
 		got, err := MayStop(v, c.slot, c.most)
-		if err != nil || got.Reason != c.want || got.May != (c.want == stopFine) || !strings.Contains(got.Text, c.says) || got.May != (got.Text == "") {
+		if err != nil || got.Reason != c.want || got.May != (c.want == stopReady) || !strings.Contains(got.Text, c.says) || got.May != (got.Text == "") {
 			t.Errorf("%s: %+v, %v", name, got, err)
 		}
 	}

@@ -14,9 +14,11 @@ import (
 	"github.com/claviger/claviger/kds/state"
 )
 
-// FewMoves is the count below which status warns, as the alert does: five nodes could not all move once more.
+// FewMoves is the number of remaining moves below which the status shows a warning, as the monitoring alert does. With
+// fewer, the nodes of a five-node cluster could not all be rescheduled once more.
 const FewMoves = 5
 
+// movesFlags are the flags of 'cluster moves'. A move reschedules a node to another machine.
 type movesFlags struct {
 	statementFlags
 	by       string
@@ -43,19 +45,22 @@ Each statement replaces the previous key and count. --withdraw, a change of oper
   claviger cluster moves --cluster cluster.json --withdraw --key alice.key --key bob.key`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) (err error) {
-			var allowance api.MovesAllowance
-			switch named := cmd.Flags().Changed("by") || cmd.Flags().Changed("allow"); {
-			case named && f.withdraw:
+			setsKey := cmd.Flags().Changed("by") || cmd.Flags().Changed("allow")
+			if setsKey && f.withdraw {
 				return cli.Usagef("--withdraw cannot be combined with --by or --allow")
-			case named:
-				if allowance, err = parseAllowance("--by", f.by, "--allow", f.allow); err != nil {
+			}
+			if !setsKey && !f.withdraw {
+				return f.showMoves(cmd, s)
+			}
+			var allowance api.MovesAllowance // the zero value withdraws the join key
+			if setsKey {
+				allowance, err = parseAllowance("--by", f.by, "--allow", f.allow)
+				if err != nil {
 					return err
 				}
-			case !f.withdraw:
-				return f.show(cmd, s)
 			}
 			return f.run(cmd, s, func(c api.Cluster, m *api.Manifest) (api.AdminBody, []string, error) {
-				says, err := movesChange(c, m, allowance)
+				says, err := describeMovesChange(c, m, allowance)
 				return &allowance, says, err
 			})
 		},
@@ -68,7 +73,7 @@ Each statement replaces the previous key and count. --withdraw, a change of oper
 	return cmd
 }
 
-// parseAllowance reads the two flags that name a join key and its moves.
+// parseAllowance parses a public join key and the number of moves that it allows. The flag names are for error messages.
 func parseAllowance(keyFlag, key, allowFlag string, allow uint64) (api.MovesAllowance, error) {
 	id, err := api.ParseID(strings.ToLower(strings.TrimSpace(key)))
 	if err != nil || id.IsZero() {
@@ -82,8 +87,8 @@ func parseAllowance(keyFlag, key, allowFlag string, allow uint64) (api.MovesAllo
 
 var errOperatorAsJoinKey = cli.Usagef("the join key is an operator's key. Hosts can read a join key, so make a new one with 'claviger cluster operator-key'")
 
-// movesChange says what an allowance does to the cluster.
-func movesChange(c api.Cluster, m *api.Manifest, a api.MovesAllowance) (says []string, err error) {
+// describeMovesChange checks a new allowance against the cluster's state, and describes its effect.
+func describeMovesChange(c api.Cluster, m *api.Manifest, a api.MovesAllowance) (says []string, err error) {
 	now, err := c.Mandate(m)
 	switch {
 	case err != nil:
@@ -97,19 +102,23 @@ func movesChange(c api.Cluster, m *api.Manifest, a api.MovesAllowance) (says []s
 	case a.Key.IsZero():
 		return []string{fmt.Sprintf("join key %s is withdrawn", c.Moves.Key), "a node on another machine needs a ticket again"}, nil
 	}
-	says = []string{fmt.Sprintf("nodes with join key %s", a.Key), fmt.Sprintf("may take the slots of unreachable nodes on any machine that satisfies the node policy, %d times in total", a.Allow)}
+	says = []string{
+		fmt.Sprintf("nodes with join key %s", a.Key),
+		fmt.Sprintf("may take the slots of unreachable nodes on any machine that satisfies the node policy, %d times in total", a.Allow),
+	}
 	if !c.Moves.Key.IsZero() {
 		says = append(says, fmt.Sprintf("this replaces join key %s, which has %d moves left", c.Moves.Key, c.Moves.Left))
 	}
 	return says, nil
 }
 
-func (f *movesFlags) show(cmd *cobra.Command, s *cli.Streams) error {
-	if len(f.keys)+len(f.with) > 0 || f.out != "" {
+func (f *movesFlags) showMoves(cmd *cobra.Command, s *cli.Streams) error {
+	if f.hasSigningFlags() {
 		return cli.Usagef("--key, --with and --out require --by and --allow, or --withdraw")
 	}
 	return f.cluster.Look(cmd.Context(), func(ctx context.Context, v *connect.View) error {
 		moves := v.FromLeader(ctx).Moves
+		// The conversion only changes the JSON tags.
 		view := struct {
 			Key    api.ID           `json:"key,omitzero"`
 			Left   uint64           `json:"left"`
@@ -127,6 +136,7 @@ func (f *movesFlags) show(cmd *cobra.Command, s *cli.Streams) error {
 	})
 }
 
+// writeJoinKey prints the join key and its remaining moves, with a warning if few are left.
 func writeJoinKey(table cli.Rows, m api.Moves) {
 	switch {
 	case m.Key.IsZero():
@@ -142,7 +152,7 @@ func writeJoinKey(table cli.Rows, m api.Moves) {
 	}
 }
 
-// writeWaiting names the boots that have asked a leader for a slot and need a ticket.
+// writeWaiting prints the nodes that have asked a leader for a slot, and that need a join ticket.
 func (c *View) writeWaiting(table cli.Rows) {
 	seen := map[api.WaitingNode]bool{}
 	for _, h := range c.Health {

@@ -20,7 +20,7 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// operatorKeys is the result of operator-key. It has no secret, and 'cluster init' reads it.
+// operatorKeys is the output of 'cluster operator-key', which 'cluster init' reads. It contains no secrets.
 type operatorKeys struct {
 	File      string `json:"file"`
 	PublicKey string `json:"public_key"`
@@ -46,11 +46,13 @@ The command also generates join keys for 'claviger cluster moves'. Never use an 
 			if o.File == "" {
 				return cli.Usagef("--out is missing; specify the file to write the key to")
 			}
-			load := o.create
+			var err error
 			if show {
-				load = func() error { return o.read(s) }
+				err = o.readExistingKeys(s)
+			} else {
+				err = o.generateKeys()
 			}
-			if err := load(); err != nil {
+			if err != nil {
 				return err
 			}
 			return s.Print(o, o.write)
@@ -62,13 +64,14 @@ The command also generates join keys for 'claviger cluster moves'. Never use an 
 	return cmd
 }
 
-// read finds the public halves of keys that exist. Errors do not repeat a file.
-func (o *operatorKeys) read(s *cli.Streams) error {
+// readExistingKeys derives the public keys from existing secret key files. Its errors never quote a file's content.
+func (o *operatorKeys) readExistingKeys(s *cli.Streams) error {
 	key, err := ReadOperator(s, o.File)
 	if err != nil {
 		return err
 	}
-	if o.PublicKey = hex.EncodeToString(key.Public().(ed25519.PublicKey)); o.ShareFile == "" {
+	o.PublicKey = hex.EncodeToString(key.Public().(ed25519.PublicKey))
+	if o.ShareFile == "" {
 		return nil
 	}
 	raw, err := s.ReadText(o.ShareFile, maxOutputFile)
@@ -89,26 +92,37 @@ func (o *operatorKeys) read(s *cli.Streams) error {
 	return nil
 }
 
-// create writes both secret keys, or none.
-func (o *operatorKeys) create() (err error) {
-	inUse := func(name string, err error) error {
-		if errors.Is(err, fs.ErrExist) {
-			return cli.Usagef("%s exists and is not overwritten: it may be a key that is in use; --show prints its public key", name)
-		}
-		return err
-	}
-	if o.PublicKey, err = WriteOperator(o.File); err != nil || o.ShareFile == "" {
-		return inUse(o.File, err)
-	}
-	identity, err := age.GenerateHybridIdentity()
-	if err == nil {
-		o.Recipient = identity.Recipient().String()
-		err = files.WriteNew(o.ShareFile, fmt.Appendf(nil, "# public key: %s\n%s%s\n%s\n", o.Recipient, ownerComment, o.PublicKey, identity))
-	}
+// generateKeys writes a new operator key, and a new share key if ShareFile is set. If it cannot write the share key, it
+// removes the operator key again.
+func (o *operatorKeys) generateKeys() (err error) {
+	o.PublicKey, err = WriteOperator(o.File)
 	if err != nil {
-		return errors.Join(inUse(o.ShareFile, err), os.Remove(o.File))
+		return explainKeyExists(o.File, err)
+	}
+	if o.ShareFile == "" {
+		return nil
+	}
+	if err := o.generateShareKey(); err != nil {
+		return errors.Join(explainKeyExists(o.ShareFile, err), os.Remove(o.File))
 	}
 	return nil
+}
+
+func (o *operatorKeys) generateShareKey() error {
+	identity, err := age.GenerateHybridIdentity()
+	if err != nil {
+		return err
+	}
+	o.Recipient = identity.Recipient().String()
+	return files.WriteNew(o.ShareFile, fmt.Appendf(nil, "# public key: %s\n%s%s\n%s\n", o.Recipient, ownerComment, o.PublicKey, identity))
+}
+
+// explainKeyExists replaces the error for an existing key file with advice. It returns other errors unchanged.
+func explainKeyExists(name string, err error) error {
+	if errors.Is(err, fs.ErrExist) {
+		return cli.Usagef("%s exists and is not overwritten: it may be a key that is in use; --show prints its public key", name)
+	}
+	return err
 }
 
 func (o *operatorKeys) write(w io.Writer) {
@@ -121,7 +135,8 @@ func (o *operatorKeys) write(w io.Writer) {
 	}
 }
 
-// classicalSharesWarning is empty unless the shares without post-quantum encryption are enough to open the root secrets.
+// classicalSharesWarning returns a warning if the shares without post-quantum encryption are enough to reach the
+// threshold, and so to decrypt the root secrets. Otherwise it returns nil.
 func classicalSharesWarning(recipients []string, threshold uint64) (lines []string) {
 	var classical uint64
 	for _, r := range recipients {
@@ -132,24 +147,29 @@ func classicalSharesWarning(recipients []string, threshold uint64) (lines []stri
 	if classical < threshold {
 		return nil
 	}
-	return []string{fmt.Sprintf("WARNING: %d of %d share keys are not post-quantum. With a copy of a node's disk, a quantum computer could later open the root secrets.", classical, len(recipients)),
-		"'claviger cluster operator-key --share-key' makes post-quantum keys."}
+	return []string{
+		fmt.Sprintf("WARNING: %d of %d share keys are not post-quantum. With a copy of a node's disk, a quantum computer could later open the root secrets.",
+			classical, len(recipients)),
+		"'claviger cluster operator-key --share-key' makes post-quantum keys.",
+	}
 }
 
-// WriteOperator makes an operator's key, writes its seed to a new file and returns its public half in hex.
+// WriteOperator generates an operator key, writes its seed to a new file, and returns the public key in hex.
 func WriteOperator(name string) (string, error) {
 	public, seed := NewKey()
 	return public, files.WriteNew(name, []byte(seed))
 }
 
-// NewKey makes an operator's key or a join key. It returns the public half in hex, and the content of the secret file.
+// NewKey generates an Ed25519 key, such as an operator key or a join key. It returns the public key in hex, and the
+// content of the secret key file.
 func NewKey() (public, file string) {
 	seed := make([]byte, ed25519.SeedSize)
 	rand.Read(seed)
-	return hex.EncodeToString(ed25519.NewKeyFromSeed(seed).Public().(ed25519.PublicKey)), hex.EncodeToString(seed) + "\n"
+	key := ed25519.NewKeyFromSeed(seed)
+	return hex.EncodeToString(key.Public().(ed25519.PublicKey)), hex.EncodeToString(seed) + "\n"
 }
 
-// ReadOperator reads what WriteOperator wrote.
+// ReadOperator reads a secret key file, as WriteOperator writes it.
 func ReadOperator(s *cli.Streams, name string) (ed25519.PrivateKey, error) {
 	seed, err := files.ReadKey(s, name, "%s is not an operator's key: want 64 hex digits, as 'claviger cluster operator-key' writes")
 	if err != nil {
@@ -158,14 +178,15 @@ func ReadOperator(s *cli.Streams, name string) (ed25519.PrivateKey, error) {
 	return ed25519.NewKeyFromSeed(seed), nil
 }
 
-// keyOf reads the key of one of these operators. By is what names them: a statement or the cluster.
-func keyOf(s *cli.Streams, name string, operators *api.Operators, by string) (ed25519.PrivateKey, error) {
+// readKeyOfOperator reads a secret key file, and checks that the key belongs to one of the operators. For the error
+// message, listedBy says where that list comes from: "statement" or "cluster".
+func readKeyOfOperator(s *cli.Streams, name string, operators *api.Operators, listedBy string) (ed25519.PrivateKey, error) {
 	key, err := ReadOperator(s, name)
 	if err != nil {
 		return nil, err
 	}
 	if public := key.Public().(ed25519.PublicKey); !operators.Has(public) {
-		return nil, fmt.Errorf("%s: the %s does not name this key (%x) as an operator's; nothing was signed", name, by, public)
+		return nil, fmt.Errorf("%s: the %s does not name this key (%x) as an operator's; nothing was signed", name, listedBy, public)
 	}
 	return key, nil
 }

@@ -2,7 +2,6 @@ package cluster
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"encoding/hex"
 	"fmt"
@@ -19,6 +18,7 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
+// operatorsFlags are the flags of 'cluster operators'.
 type operatorsFlags struct {
 	statementFlags
 	add, remove, recipients []string
@@ -45,8 +45,9 @@ Apps built with Claviger 0.1.0 know only the original operators, and connect onl
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if len(f.add)+len(f.remove)+len(f.recipients) == 0 && f.threshold == 0 {
-				return f.show(cmd, s)
+				return f.showOperators(cmd, s)
 			}
+			// Convert each --recipient that names a file to the form KEY=age1….
 			for i, file := range f.recipients {
 				if _, err := os.Stat(file); err != nil {
 					continue
@@ -57,29 +58,31 @@ Apps built with Claviger 0.1.0 know only the original operators, and connect onl
 				}
 				f.recipients[i] = key.String() + "=" + recipient
 			}
-			return f.run(cmd, s, f.change)
+			return f.run(cmd, s, f.buildChange)
 		},
 	}
 	flags := cmd.Flags()
 	flags.StringArrayVar(&f.add, "add", nil, "public `key` of a new operator, 64 hex digits; may be repeated")
 	flags.StringArrayVar(&f.remove, "remove", nil, "public `key` of an operator who leaves, 8 or more digits of it; may be repeated")
 	flags.Uint64Var(&f.threshold, "threshold", 0, "number of operators who must sign; default unchanged")
-	flags.StringArrayVar(&f.recipients, "recipient", nil, "recipient of an operator's recovery share: `KEY=age1…`, or the output file of 'operator-key'; once for each operator")
+	flags.StringArrayVar(&f.recipients, "recipient", nil,
+		"recipient of an operator's recovery share: `KEY=age1…`, or the output file of 'operator-key'; once for each operator")
 	flags.BoolVar(&f.oldShares, "old-shares", false, "keep the existing recovery key and its shares")
 	f.register(s, flags)
 	return cmd
 }
 
-// operatorsView are the operators as they were proved.
+// operatorsView is the output of 'cluster operators'. It lists the operators, as verified by the chain of signatures.
 type operatorsView struct {
 	ClusterID string   `json:"cluster_id"`
 	Threshold uint64   `json:"threshold"`
 	Operators []string `json:"operators"`
-	First     bool     `json:"first"` // they are those of the genesis
+	First     bool     `json:"first"` // the operators are still those of the genesis
 }
 
-func (f *operatorsFlags) show(cmd *cobra.Command, s *cli.Streams) error {
-	if err := cli.Unused(cmd, "without a change: specify one with --add, --remove, --recipient or a --threshold above 0", "key", "with", "out", "old-shares", "threshold"); err != nil {
+func (f *operatorsFlags) showOperators(cmd *cobra.Command, s *cli.Streams) error {
+	const reason = "without a change: specify one with --add, --remove, --recipient or a --threshold above 0"
+	if err := cli.Unused(cmd, reason, "key", "with", "out", "old-shares", "threshold"); err != nil {
 		return err
 	}
 	return f.cluster.Look(cmd.Context(), func(ctx context.Context, v *connect.View) error {
@@ -88,7 +91,11 @@ func (f *operatorsFlags) show(cmd *cobra.Command, s *cli.Streams) error {
 		if err != nil {
 			return err
 		}
-		view := &operatorsView{ClusterID: v.Now.ClusterID.String(), Threshold: now.Operators.Threshold, First: now.Operators.Equal(&v.Manifest.Operators)}
+		view := &operatorsView{
+			ClusterID: v.Now.ClusterID.String(),
+			Threshold: now.Operators.Threshold,
+			First:     now.Operators.Equal(&v.Manifest.Operators),
+		}
 		for _, k := range now.Operators.Keys {
 			view.Operators = append(view.Operators, hex.EncodeToString(k))
 		}
@@ -105,8 +112,8 @@ func (f *operatorsFlags) show(cmd *cobra.Command, s *cli.Streams) error {
 	})
 }
 
-// change makes the new list of operators from the one in force.
-func (f *operatorsFlags) change(c api.Cluster, m *api.Manifest) (api.AdminBody, []string, error) {
+// buildChange applies the flags to the current operators, and returns the statement body with its description.
+func (f *operatorsFlags) buildChange(c api.Cluster, m *api.Manifest) (api.AdminBody, []string, error) {
 	now, err := c.Mandate(m)
 	if err != nil {
 		return nil, nil, err
@@ -130,17 +137,29 @@ func (f *operatorsFlags) change(c api.Cluster, m *api.Manifest) (api.AdminBody, 
 		next.Keys = append(next.Keys, key[:])
 	}
 	slices.SortFunc(next.Keys, bytes.Compare)
+
 	change := &api.OperatorsChange{Operators: next}
-	if change.Recipients, err = f.recipientsOf(next.Keys); err != nil {
+	change.Recipients, err = f.recipientsOf(next.Keys)
+	if err != nil {
 		return nil, nil, err
 	}
-	if err := cmp.Or(change.Check(), api.CheckSigningKeys(next.Keys...)); err != nil {
+	if err := change.Check(); err != nil {
 		return nil, nil, &cli.UsageError{Err: err}
 	}
-	says := []string{fmt.Sprintf("%d of %d operators must sign from now on, before %d of %d:", next.Threshold, len(next.Keys), now.Operators.Threshold, len(now.Operators.Keys))}
+	if err := api.CheckSigningKeys(next.Keys...); err != nil {
+		return nil, nil, &cli.UsageError{Err: err}
+	}
+	return change, f.describeChange(c, now.Operators, change), nil
+}
+
+// describeChange lists the operators who stay, join and leave, followed by the side effects of the change.
+func (f *operatorsFlags) describeChange(c api.Cluster, current api.Operators, change *api.OperatorsChange) []string {
+	next := change.Operators
+	says := []string{fmt.Sprintf("%d of %d operators must sign from now on, before %d of %d:",
+		next.Threshold, len(next.Keys), current.Threshold, len(current.Keys))}
 	for i, k := range next.Keys {
 		mark := "stays"
-		if !slices.ContainsFunc(now.Operators.Keys, func(o []byte) bool { return bytes.Equal(o, k) }) {
+		if !containsKey(current.Keys, k) {
 			mark = "NEW"
 		}
 		says = append(says, fmt.Sprintf("%-6s %x", mark, k))
@@ -148,11 +167,12 @@ func (f *operatorsFlags) change(c api.Cluster, m *api.Manifest) (api.AdminBody, 
 			says = append(says, "       gets a share of a new recovery key at "+recipientText(change.Recipients[i]))
 		}
 	}
-	for _, k := range now.Operators.Keys {
-		if !slices.ContainsFunc(next.Keys, func(o []byte) bool { return bytes.Equal(o, k) }) {
+	for _, k := range current.Keys {
+		if !containsKey(next.Keys, k) {
 			says = append(says, fmt.Sprintf("%-6s %x", "LEAVES", k))
 		}
 	}
+
 	says = append(says, classicalSharesWarning(change.Recipients, next.Threshold)...)
 	if f.oldShares {
 		says = append(says, "THE OLD SHARES STAY VALID: the previous threshold of them can still recover the root secrets")
@@ -163,13 +183,19 @@ func (f *operatorsFlags) change(c api.Cluster, m *api.Manifest) (api.AdminBody, 
 	if len(c.NextNodePolicy) > 0 {
 		says = append(says, "THE PENDING REMOVAL IS CANCELLED: the new operators remove the old build with 'claviger cluster policy'")
 	}
-	return change, says, nil
+	return says
 }
 
-// recipientsOf puts the recipients into the order of the operators.
+func containsKey(keys [][]byte, key []byte) bool {
+	return slices.ContainsFunc(keys, func(k []byte) bool { return bytes.Equal(k, key) })
+}
+
+// recipientsOf returns the age recipients of --recipient in the order of the operators' keys, or nil with --old-shares.
 func (f *operatorsFlags) recipientsOf(keys [][]byte) ([]string, error) {
-	if f.oldShares != (len(f.recipients) == 0) {
-		return nil, cli.Usagef("specify a --recipient for each of the %d operators to create new recovery shares, or keep the existing ones with --old-shares", len(keys))
+	hasRecipients := len(f.recipients) > 0
+	if hasRecipients == f.oldShares { // exactly one of the two flags is required
+		return nil, cli.Usagef(
+			"specify a --recipient for each of the %d operators to create new recovery shares, or keep the existing ones with --old-shares", len(keys))
 	}
 	if f.oldShares {
 		return nil, nil
@@ -195,12 +221,17 @@ func (f *operatorsFlags) recipientsOf(keys [][]byte) ([]string, error) {
 	return list, nil
 }
 
-// findOperator finds a key by some of its digits.
+// minKeyDigits is the length of the shortest hex prefix that can identify an operator's key.
+const minKeyDigits = 4
+
+// findOperator returns the index of the only key that begins with the given hex digits.
 func findOperator(flag string, keys [][]byte, digits string) (int, error) {
 	digits = strings.ToLower(strings.TrimSpace(digits))
-	named := func(k []byte) bool { return len(digits) >= 4 && strings.HasPrefix(hex.EncodeToString(k), digits) }
-	i := slices.IndexFunc(keys, named)
-	if i < 0 || slices.ContainsFunc(keys[i+1:], named) {
+	matches := func(k []byte) bool {
+		return len(digits) >= minKeyDigits && strings.HasPrefix(hex.EncodeToString(k), digits)
+	}
+	i := slices.IndexFunc(keys, matches)
+	if i < 0 || slices.ContainsFunc(keys[i+1:], matches) {
 		return 0, cli.Usagef("%s %.70q names no operator, or several; 'claviger cluster operators' lists them", flag, digits)
 	}
 	return i, nil

@@ -17,10 +17,11 @@ import (
 	"github.com/claviger/claviger/kds/state"
 )
 
+// policyFlags are the flags of 'cluster policy'.
 type policyFlags struct {
 	statementFlags
 	add, remove, thenRemove []string
-	acceptWeak              bool // weak lines in add only get a warning
+	acceptWeak              bool // a weak constraint in add causes a warning instead of an error
 }
 
 func clusterPolicyCommand(s *cli.Streams) *cobra.Command {
@@ -45,9 +46,9 @@ If the policy lists several firmware versions, --add the new build once for each
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if len(f.add)+len(f.remove)+len(f.thenRemove) == 0 {
-				return f.show(cmd, s)
+				return f.showPolicy(cmd, s)
 			}
-			return f.run(cmd, s, f.change)
+			return f.run(cmd, s, f.buildChange)
 		},
 	}
 	flags := cmd.Flags()
@@ -58,52 +59,43 @@ If the policy lists several firmware versions, --add the new build once for each
 	return cmd
 }
 
-// change makes the new list from the one in force, whose version the statement names.
-func (f *policyFlags) change(c api.Cluster, m *api.Manifest) (api.AdminBody, []string, error) {
+// buildChange applies the flags to the current node policy, and returns the statement body with its description. The
+// statement names the version of the policy that it replaces.
+func (f *policyFlags) buildChange(c api.Cluster, m *api.Manifest) (api.AdminBody, []string, error) {
 	now, err := c.Policy(m)
 	if err != nil {
 		return nil, nil, err
 	}
-	list := slices.Clone(now.Constraints)
-	says := []string{fmt.Sprintf("the node policy becomes version %d:", now.Version+1)}
-	for _, text := range f.add {
-		constraint, err := userinput.ParseConstraint("--add", text)
-		if err != nil {
-			return nil, nil, err
-		}
-		if constraint.Insecure() {
-			return nil, nil, cli.Usagef("--add %q: it accepts debug enclaves, whose host can read their memory", text)
-		}
-		if slices.Contains(list, constraint.String()) {
-			return nil, nil, cli.Usagef("--add %q: the policy already contains it", text)
-		}
-		if err := checkNewLine(constraint.String()); err != nil && !f.acceptWeak {
-			return nil, nil, err
-		}
-		list = append(list, constraint.String())
+	list, err := f.addConstraints(slices.Clone(now.Constraints))
+	if err != nil {
+		return nil, nil, err
 	}
-	if list, err = removeConstraints("--remove", list, f.remove); err != nil {
+	list, err = removeConstraints("--remove", list, f.remove)
+	if err != nil {
 		return nil, nil, err
 	}
 	if state.NamesAWS(list) && !c.AWS {
 		return nil, nil, errors.New("this cluster does not accept AWS evidence; first run 'claviger cluster aws --allow'")
 	}
 	slices.Sort(list)
+
+	says := []string{fmt.Sprintf("the node policy becomes version %d:", now.Version+1)}
 	for _, text := range list {
 		mark := "keeps"
 		if !slices.Contains(now.Constraints, text) {
 			mark = "adds"
 		}
 		says = append(says, fmt.Sprintf("%-7s %q", mark, text))
-		says = append(says, warningsOf(text)...)
+		says = append(says, weaknessWarnings(text)...)
 	}
 	for _, text := range now.Constraints {
 		if !slices.Contains(list, text) {
 			says = append(says, fmt.Sprintf("%-7s %q", "removes", text))
 		}
 	}
+
 	change := &api.NodePolicyChange{Parent: now.Version, Constraints: list}
-	later, err := f.follow(c, change)
+	later, err := f.buildFollowingPolicy(c, change)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -111,8 +103,31 @@ func (f *policyFlags) change(c api.Cluster, m *api.Manifest) (api.AdminBody, []s
 	return change, slices.Concat(says, later, warnings), err
 }
 
-// follow makes the policy of --then-remove, and says what becomes of it and of one that waits already.
-func (f *policyFlags) follow(c api.Cluster, first *api.NodePolicyChange) (says []string, err error) {
+// addConstraints checks the constraints of --add, and appends them to list in canonical form.
+func (f *policyFlags) addConstraints(list []string) ([]string, error) {
+	for _, text := range f.add {
+		constraint, err := userinput.ParseConstraint("--add", text)
+		if err != nil {
+			return nil, err
+		}
+		if constraint.Insecure() {
+			return nil, cli.Usagef("--add %q: it accepts debug enclaves, whose host can read their memory", text)
+		}
+		if slices.Contains(list, constraint.String()) {
+			return nil, cli.Usagef("--add %q: the policy already contains it", text)
+		}
+		if err := checkNewConstraint(constraint.String()); err != nil && !f.acceptWeak {
+			return nil, err
+		}
+		list = append(list, constraint.String())
+	}
+	return list, nil
+}
+
+// buildFollowingPolicy sets f.then to the policy that results from --then-remove, if that flag is given. The cluster
+// applies it after first, once all members satisfy it. The result describes that policy, and says whether an earlier
+// pending removal is cancelled.
+func (f *policyFlags) buildFollowingPolicy(c api.Cluster, first *api.NodePolicyChange) (says []string, err error) {
 	if len(c.NextNodePolicy) > 0 {
 		says = append(says, "the pending removal is cancelled")
 	}
@@ -120,7 +135,8 @@ func (f *policyFlags) follow(c api.Cluster, first *api.NodePolicyChange) (says [
 		return says, nil
 	}
 	if c.Level < state.LevelMoves {
-		return nil, fmt.Errorf("--then-remove needs feature level %d, but the cluster is at %d; this time, --remove the old constraint after the update", state.LevelMoves, c.Level)
+		return nil, fmt.Errorf("--then-remove needs feature level %d, but the cluster is at %d; this time, --remove the old constraint after the update",
+			state.LevelMoves, c.Level)
 	}
 	list, err := removeConstraints("--then-remove", slices.Clone(first.Constraints), f.thenRemove)
 	if err != nil {
@@ -136,7 +152,8 @@ func (f *policyFlags) follow(c api.Cluster, first *api.NodePolicyChange) (says [
 	return says, nil
 }
 
-// removeConstraints takes the constraints of a flag out of a list, in place. One must be left.
+// removeConstraints removes the constraints in texts from list, in place. It returns an error if none would remain. The
+// flag name is for error messages.
 func removeConstraints(flag string, list, texts []string) ([]string, error) {
 	for _, text := range texts {
 		constraint, err := userinput.ParseConstraint(flag, text)
@@ -155,7 +172,7 @@ func removeConstraints(flag string, list, texts []string) ([]string, error) {
 	return list, nil
 }
 
-// writeNextPolicy shows the constraints that a waiting policy will remove.
+// writeNextPolicy prints the constraints that the pending node policy next will remove from the current one.
 func writeNextPolicy(table cli.Rows, now, next []string) {
 	for _, text := range now {
 		if len(next) > 0 && !slices.Contains(next, text) {
@@ -164,17 +181,17 @@ func writeNextPolicy(table cli.Rows, now, next []string) {
 	}
 }
 
-// policyView is the node policy as it was proved.
+// policyView is the output of 'cluster policy'. It shows the node policy, as verified by the operators' signatures.
 type policyView struct {
 	ClusterID   string   `json:"cluster_id"`
 	Version     uint64   `json:"version"`
-	Epoch       uint64   `json:"epoch"` // of the statement; 0 for the manifest's own
+	Epoch       uint64   `json:"epoch"` // of the statement that set the policy; 0 for the policy of the manifest
 	Constraints []string `json:"constraints"`
-	Next        []string `json:"next_node_policy,omitempty"` // waits until all members satisfy it; the node's word
+	Next        []string `json:"next_node_policy,omitempty"` // takes effect once all members satisfy it; not verified
 }
 
-func (f *policyFlags) show(cmd *cobra.Command, s *cli.Streams) error {
-	if len(f.keys)+len(f.with) > 0 || f.out != "" {
+func (f *policyFlags) showPolicy(cmd *cobra.Command, s *cli.Streams) error {
+	if f.hasSigningFlags() {
 		return cli.Usagef("--key, --with and --out require --add or --remove")
 	}
 	return f.cluster.Look(cmd.Context(), func(ctx context.Context, v *connect.View) error {
@@ -183,7 +200,13 @@ func (f *policyFlags) show(cmd *cobra.Command, s *cli.Streams) error {
 		if err != nil {
 			return err
 		}
-		view := policyView{v.Now.ClusterID.String(), p.Version, p.Epoch, p.Constraints, v.Now.NextNodePolicy}
+		view := policyView{
+			ClusterID:   v.Now.ClusterID.String(),
+			Version:     p.Version,
+			Epoch:       p.Epoch,
+			Constraints: p.Constraints,
+			Next:        v.Now.NextNodePolicy,
+		}
 		return s.Print(view, view.write)
 	})
 }
@@ -198,12 +221,13 @@ func (v policyView) write(w io.Writer) {
 	table.Add("node policy", "version %d, by %s", v.Version, by)
 	for _, text := range v.Constraints {
 		table.Add("", "%q", text)
-		table.List("", warningsOf(text))
+		table.List("", weaknessWarnings(text))
 	}
 	writeNextPolicy(table, v.Constraints, v.Next)
 }
 
-// MarshalJSON adds the names that other commands have for the same. The released ones stay.
+// MarshalJSON repeats some values under the field names that other commands use for them. The original names remain,
+// because they have been released.
 func (v policyView) MarshalJSON() ([]byte, error) {
 	type released policyView
 	return json.Marshal(struct {

@@ -49,13 +49,13 @@ type pruneFlags struct {
 	idle    time.Duration
 }
 
-// pruning is what the command found and did.
-type pruning struct {
+// pruneResult is the output of 'cluster prune'.
+type pruneResult struct {
 	Directory string          `json:"directory"`
 	Epoch     uint64          `json:"epoch"`
 	Archives  []prune.Archive `json:"archives"`
-	Ended     int             `json:"ended"`       // archives that no recovery can need
-	Bytes     int64           `json:"ended_bytes"` // in them
+	Ended     int             `json:"ended"`       // number of archives that no recovery can need
+	Bytes     int64           `json:"ended_bytes"` // total size of those archives
 	Deleted   bool            `json:"deleted"`
 }
 
@@ -71,35 +71,40 @@ func (f *pruneFlags) run(ctx context.Context, s *cli.Streams, dir string) error 
 		return cli.Usagef("there is no archive in %s: specify the data directory of a node, or of claviger-archive", dir)
 	}
 	return f.cluster.Believe(ctx, func(ctx context.Context, v *connect.View) error {
-		now, err := ruling(v.FromLeader(ctx))
+		now, err := requireSettled(v.FromLeader(ctx))
 		if err != nil {
 			return err
 		}
-		p := &pruning{Directory: dir, Epoch: now.Epoch, Archives: archives}
-		if err := p.judge(now.Members, time.Now().Add(-f.idle)); err != nil {
+		p := &pruneResult{Directory: dir, Epoch: now.Epoch, Archives: archives}
+		if err := p.classifyArchives(now.Members, time.Now().Add(-f.idle)); err != nil {
 			return err
 		}
-		if p.Deleted = f.remove; p.Deleted {
+		if f.remove {
 			if err := prune.Remove(p.Archives); err != nil {
 				return err
 			}
+			p.Deleted = true
 		}
 		return s.Print(p, p.write)
 	})
 }
 
-// ruling returns what the cluster says if old archives are superfluous by it: the word of a leader, in an epoch that goes on,
-// in which every slot has a voter and every voter a slot.
-func ruling(c api.Cluster) (api.Cluster, error) {
+// requireSettled returns c, and an error unless c shows that the archives of earlier boots are no longer needed. That
+// requires a report from the leader of an epoch that has not ended, in which every slot has a voter and every voter has a
+// slot.
+func requireSettled(c api.Cluster) (api.Cluster, error) {
+	// Only the leader reports lags, so a lag shows that c comes from the leader itself.
 	if !c.Ended && !slices.ContainsFunc(c.Members, func(m api.Member) bool { return m.Leader && m.Lag != nil }) {
 		return c, errors.New("the leader does not answer, so the current members are unknown; nothing was deleted")
 	}
 	return c, prune.CheckSettled(c)
 }
 
-// judge says of each archive why it stays, if it does.
-func (p *pruning) judge(members []api.Member, idleSince time.Time) error {
-	if !prune.Judge(p.Archives, members, func(a prune.Archive) bool { return a.Written.After(idleSince) }) {
+// classifyArchives records for each archive why it must be kept, and counts the archives that can be deleted.
+func (p *pruneResult) classifyArchives(members []api.Member, idleSince time.Time) error {
+	isRecent := func(a prune.Archive) bool { return a.Written.After(idleSince) }
+	belongsToCluster := prune.Judge(p.Archives, members, isRecent)
+	if !belongsToCluster {
 		return cli.Usagef("no archive in %s belongs to a running member; check that the directory belongs to this cluster. Nothing was deleted", p.Directory)
 	}
 	for _, a := range p.Archives {
@@ -111,13 +116,13 @@ func (p *pruning) judge(members []api.Member, idleSince time.Time) error {
 	return nil
 }
 
-func (p *pruning) write(w io.Writer) {
+func (p *pruneResult) write(w io.Writer) {
 	for _, a := range p.Archives {
-		word := a.Keep
-		if word == "" {
-			word = "ended"
+		status := a.Keep
+		if status == "" {
+			status = "ended"
 		}
-		fmt.Fprintf(w, "%-64s %10.1f MiB  written %s  %s\n", a.Name, float64(a.Bytes)/(1<<20), a.Written.UTC().Format(time.RFC3339), word)
+		fmt.Fprintf(w, "%-64s %10.1f MiB  written %s  %s\n", a.Name, float64(a.Bytes)/(1<<20), a.Written.UTC().Format(time.RFC3339), status)
 	}
 	done := "give --delete"
 	switch {

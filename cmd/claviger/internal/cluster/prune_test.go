@@ -20,7 +20,7 @@ func TestRuling(t *testing.T) {
 	sound := func() api.Cluster {
 		return api.Cluster{Members: []api.Member{{Slot: "a", Voter: true, Lag: &lag}, {Slot: "b", Voter: true, Leader: true, Lag: &lag}}, Voters: make([]api.ID, 2)}
 	}
-	if _, err := ruling(sound()); err != nil {
+	if _, err := requireSettled(sound()); err != nil {
 		t.Errorf("a sound cluster: %v", err)
 	}
 	for name, c := range map[string]struct {
@@ -36,7 +36,7 @@ func TestRuling(t *testing.T) {
 	} {
 		now := sound()
 		c.change(&now)
-		if _, err := ruling(now); err == nil || !strings.Contains(err.Error(), c.says) || !strings.Contains(err.Error(), "nothing was deleted") {
+		if _, err := requireSettled(now); err == nil || !strings.Contains(err.Error(), c.says) || !strings.Contains(err.Error(), "nothing was deleted") {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
@@ -48,13 +48,13 @@ func TestJudgeArchives(t *testing.T) {
 	now := time.Now()
 	id := func(b byte) raftstore.ServerID { return raftstore.ServerID{b} }
 	members := []api.Member{{Slot: "a", ServerID: api.ID(id(1))}}
-	p := &pruning{Directory: "data", Archives: []prune.Archive{
+	p := &pruneResult{Directory: "data", Archives: []prune.Archive{
 		{Name: remote.Name{Attempt: 1, Server: id(1)}, Bytes: 1}, {Name: remote.Name{Attempt: 2, Server: id(1)}, Bytes: 2},
 		{Name: remote.Name{Attempt: 1, Server: id(2)}, Bytes: 4, Written: now.Add(-2 * time.Hour)},
 		{Name: remote.Name{Attempt: 2, Server: id(2)}, Bytes: 8, Written: now.Add(-30 * time.Minute)},
 		{Name: remote.Name{Attempt: 1, Server: id(3)}, Bytes: 16, Written: now.Add(time.Hour)}, // by a clock that was ahead
 	}}
-	if err := p.judge(members, now.Add(-time.Hour)); err != nil || p.Ended != 1 || p.Bytes != 4 {
+	if err := p.classifyArchives(members, now.Add(-time.Hour)); err != nil || p.Ended != 1 || p.Bytes != 4 {
 		t.Fatalf("%+v, %v", p, err)
 	}
 	for i, want := range []string{"runs in slot a", "runs in slot a", "", "recently modified", "recently modified"} {
@@ -67,8 +67,8 @@ func TestJudgeArchives(t *testing.T) {
 	if !strings.Contains(out.String(), "1 of 5 archives are from earlier boots") || !strings.Contains(out.String(), "--delete") {
 		t.Errorf("it says:\n%s", &out)
 	}
-	foreign := &pruning{Directory: "data", Archives: p.Archives[2:]}
-	if err := foreign.judge(members, now); err == nil || !strings.Contains(err.Error(), "belongs to this cluster") {
+	foreign := &pruneResult{Directory: "data", Archives: p.Archives[2:]}
+	if err := foreign.classifyArchives(members, now); err == nil || !strings.Contains(err.Error(), "belongs to this cluster") {
 		t.Errorf("a directory of nobody here: %v", err)
 	}
 }

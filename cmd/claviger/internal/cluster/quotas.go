@@ -25,16 +25,17 @@ you omit are unchanged. 'claviger cluster status' warns when the shared quota is
   claviger cluster quotas --machine 50000 --cluster cluster.json --key operator.key`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			named := 0
+			anyGiven := false
 			for name, keys := range map[string]uint64{"machine": set.Machine, "binding": set.Binding, "constraints": set.Constraints} {
 				if !cmd.Flags().Changed(name) {
 					continue
 				}
-				if named++; keys == 0 {
+				if keys == 0 {
 					return cli.Usagef("--%s 0: a quota is at least 1", name)
 				}
+				anyGiven = true
 			}
-			if named == 0 {
+			if !anyGiven {
 				return cli.Usagef("specify a quota with --machine, --binding or --constraints")
 			}
 			return f.run(cmd, s, func(now api.Cluster, _ *api.Manifest) (api.AdminBody, []string, error) {
@@ -61,7 +62,11 @@ you omit are unchanged. 'claviger cluster status' warns when the shared quota is
 	return cmd
 }
 
-// changedQuotas are those in force, with what is set in place of them.
+// changedQuotas returns the current quotas, with each one replaced by its value in set unless that is zero.
 func changedQuotas(now, set api.ReleaseQuotas) api.ReleaseQuotas {
-	return api.ReleaseQuotas{Machine: cmp.Or(set.Machine, now.Machine), Binding: cmp.Or(set.Binding, now.Binding), Constraints: cmp.Or(set.Constraints, now.Constraints)}
+	return api.ReleaseQuotas{
+		Machine:     cmp.Or(set.Machine, now.Machine),
+		Binding:     cmp.Or(set.Binding, now.Binding),
+		Constraints: cmp.Or(set.Constraints, now.Constraints),
+	}
 }

@@ -46,48 +46,53 @@ To detect such a rollback, provide every available archive and your clients' lat
 	return cmd
 }
 
-// recoverFlags are common to all three steps.
+// recoverFlags are common to 'recover return', 'recover inspect' and 'recover approve'. They say what the documents of a
+// recovering enclave are verified against.
 type recoverFlags struct {
-	clusterID   string // what the operator means to recover
+	clusterID   string // the cluster that the operator intends to recover
 	constraints []string
 	policyFile  string
-	admit       []string // a build that no policy names yet
-	bundle      string   // collateral of the operator's own
+	admit       []string // constraints for a build that no node policy allows yet
+	bundle      string   // file with collateral that the operator has fetched
 	trust       collateral.TrustFlags
 
-	named api.NodePolicy // by the flags, once judge has run; version 0 for --constraint
+	namedPolicy api.NodePolicy // the node policy that the flags select; set by newJudge; its version is 0 for --constraint
 }
 
 func (f *recoverFlags) register(flags *pflag.FlagSet) {
 	flags.StringVar(&f.clusterID, "cluster-id", "", "`id` of your cluster, as your clients pin it; needed to sign or to return a share")
 	flags.StringArrayVar(&f.constraints, "constraint", nil, "`constraint` of the current node policy, where it has changed since the genesis; may be repeated")
 	flags.StringVar(&f.policyFile, "node-policy", "", "`file` node-policy.json from your own copy of the cluster's folder, in place of --constraint")
-	flags.StringArrayVar(&f.admit, "admit", nil, "`constraint` of a newer build that runs the recovery, to add to the node policy; verify it first; may be repeated")
-	flags.StringVar(&f.bundle, "bundle", "", "collateral bundle for verifying the enclave's platform; required if the supplied collateral is older than three days")
+	flags.StringArrayVar(&f.admit, "admit", nil,
+		"`constraint` of a newer build that runs the recovery, to add to the node policy; verify it first; may be repeated")
+	flags.StringVar(&f.bundle, "bundle", "",
+		"collateral bundle for verifying the enclave's platform; required if the supplied collateral is older than three days")
 	f.trust.Register(flags)
 	f.trust.RegisterSim(flags)
 }
 
-// admitted returns the constraints of --admit. They become new lines of the node policy, and their enclaves get shares.
-func (f *recoverFlags) admitted() ([]string, error) {
+// admittedConstraints returns the constraints of --admit. It checks them like any new line of the node policy, because
+// they will be added to it, and because the enclaves that satisfy them receive recovery shares.
+func (f *recoverFlags) admittedConstraints() ([]string, error) {
 	lines, err := nodeConstraints("--admit", f.admit)
 	if err != nil {
 		return nil, err
 	}
 	for _, line := range lines {
-		if err := checkNewLine(line); err != nil {
+		if err := checkNewConstraint(line); err != nil {
 			return nil, err
 		}
 	}
 	return lines, nil
 }
 
-// nodePolicy is what the operator says is in force; nil means the manifest's.
+// nodePolicy returns the constraints of --constraint. Nil means that the policy of the manifest applies.
 func (f *recoverFlags) nodePolicy() ([]string, error) {
 	return nodeConstraints("--constraint", f.constraints)
 }
 
-// nodeConstraints reads constraints that name code of nodes.
+// nodeConstraints parses constraints for a node policy, and returns them in canonical form. The flag name is for error
+// messages.
 func nodeConstraints(flag string, texts []string) ([]string, error) {
 	var list []string
 	for _, text := range texts {
@@ -96,25 +101,29 @@ func nodeConstraints(flag string, texts []string) ([]string, error) {
 			return nil, err
 		}
 		if _, governed := c.Governed(); governed || c.Insecure() {
-			return nil, cli.Usagef("%s %q cannot be used in a node policy: it must identify code and exclude debug enclaves, whose host can read their memory", flag, text)
+			return nil, cli.Usagef(
+				"%s %q cannot be used in a node policy: it must identify code and exclude debug enclaves, whose host can read their memory", flag, text)
 		}
 		list = append(list, c.String())
 	}
 	return list, nil
 }
 
-// checkCluster compares what a file is about with what the operator means.
+// checkCluster returns an error if id, which was read from file, differs from --cluster-id.
 func (f *recoverFlags) checkCluster(file string, id api.ID) error {
-	same, err := meant(f.clusterID, id)
-	if err == nil && !same {
-		err = fmt.Errorf("%s belongs to cluster %s, not yours: somebody has put another file here", file, id)
+	same, err := matchesClusterID(f.clusterID, id)
+	if err != nil {
+		return err
 	}
-	return err
+	if !same {
+		return fmt.Errorf("%s belongs to cluster %s, not yours: somebody has put another file here", file, id)
+	}
+	return nil
 }
 
-// meant reports whether an operator who names a cluster means this one; no name is for any. It takes the whole id only: a host can found
-// clusters until two ids begin alike, and put the file of one in the place of the other.
-func meant(clusterID string, id api.ID) (bool, error) {
+// matchesClusterID reports whether the value of --cluster-id equals id. An empty value matches every cluster. It does not
+// accept a prefix, because a host could bootstrap clusters until two ids share one, and then swap their files.
+func matchesClusterID(clusterID string, id api.ID) (bool, error) {
 	if clusterID == "" {
 		return true, nil
 	}
@@ -137,7 +146,7 @@ which servers 'approve' must account for. The quote must verify under the root o
 		Example: "  claviger cluster recover inspect --report recovery-report.json",
 		Args:    cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {
-			l, err := f.open(s, report)
+			l, err := f.openReport(s, report)
 			if err != nil {
 				return err
 			}
@@ -149,16 +158,16 @@ which servers 'approve' must account for. The quote must verify under the root o
 	return cmd
 }
 
-// loaded is a report that was verified.
-type loaded struct {
+// verifiedReport is a recovery report whose evidence has been verified.
+type verifiedReport struct {
 	report   *node.RecoveryReport
 	manifest *api.Manifest
 	id       api.ID
 	view     *recoveryView
-	judge    node.Judge // that has verified it
+	judge    node.Judge // the inputs with which it was verified
 }
 
-// recoveryView is a verified report in words.
+// recoveryView is the output of 'recover inspect'.
 type recoveryView struct {
 	ClusterID string `json:"cluster_id"`
 	Name      string `json:"name"`
@@ -168,8 +177,8 @@ type recoveryView struct {
 	*node.RecoveryReport
 }
 
-// open reads and verifies a report.
-func (f *recoverFlags) open(s *cli.Streams, name string) (*loaded, error) {
+// openReport reads and verifies a recovery report.
+func (f *recoverFlags) openReport(s *cli.Streams, name string) (*verifiedReport, error) {
 	if name == "" {
 		return nil, cli.Usagef("--report is missing; it is in data/recovery/%s of the recovering node", node.RecoveryReportFile)
 	}
@@ -177,7 +186,7 @@ func (f *recoverFlags) open(s *cli.Streams, name string) (*loaded, error) {
 	if err := readJSON(s, name, &r); err != nil {
 		return nil, err
 	}
-	j, explain, err := f.judge(s, r.Manifest)
+	j, explain, err := f.newJudge(s, r.Manifest)
 	if err != nil {
 		return nil, err
 	}
@@ -192,49 +201,64 @@ func (f *recoverFlags) open(s *cli.Streams, name string) (*loaded, error) {
 	if err := f.checkCluster(name, id); err != nil {
 		return nil, err
 	}
-	l := &loaded{report: &r, manifest: m, id: id, judge: j}
+
+	l := &verifiedReport{report: &r, manifest: m, id: id, judge: j}
 	operators := l.operatorsOf(r.Archive(r.Newest))
-	l.view = &recoveryView{ClusterID: id.String(), Name: m.Name, Threshold: signaturesNeeded(operators),
-		Operators: len(operators.Keys), Simulated: m.Root.Simulated, RecoveryReport: &r}
+	l.view = &recoveryView{
+		ClusterID:      id.String(),
+		Name:           m.Name,
+		Threshold:      signaturesNeeded(operators),
+		Operators:      len(operators.Keys),
+		Simulated:      m.Root.Simulated,
+		RecoveryReport: &r,
+	}
 	return l, nil
 }
 
-// judge verifies evidence about the cluster of a manifest. Explain adds the remedy to a refusal.
-func (f *recoverFlags) judge(s *cli.Streams, manifest []byte) (j node.Judge, explain func(error) error, err error) {
+// newJudge returns the inputs for verifying a recovering enclave of the cluster with this manifest, and sets
+// f.namedPolicy. The returned function explain adds advice to a verification error.
+func (f *recoverFlags) newJudge(s *cli.Streams, manifest []byte) (j node.Judge, explain func(error) error, err error) {
 	m, err := api.ParseManifest(manifest)
 	if err != nil {
-		m = &api.Manifest{} // verifying refuses it
+		m = &api.Manifest{} // the caller's verification will reject the malformed manifest
 	}
 	t, err := f.trust.OpenFor(s, m)
 	if err != nil {
 		return j, nil, err
 	}
-	j, err = f.judgeUnder(s, t)
+	j, err = f.newJudgeWithTrust(s, t)
 	if err != nil {
 		return j, nil, err
 	}
+
 	switch {
 	case f.policyFile != "" && len(f.constraints) > 0:
 		return j, nil, cli.Usagef("give either --node-policy or --constraint")
 	case f.policyFile != "":
-		f.named, _, err = clusterspec.ReadPolicy(f.policyFile, manifest)
-		j.Constraints = f.named.Constraints
+		f.namedPolicy, _, err = clusterspec.ReadPolicy(f.policyFile, manifest)
+		j.Constraints = f.namedPolicy.Constraints
 	case len(f.constraints) > 0:
-		f.named = api.NodePolicy{Constraints: j.Constraints}
+		f.namedPolicy = api.NodePolicy{Constraints: j.Constraints}
 	default:
-		f.named = m.FirstNodePolicy()
+		f.namedPolicy = m.FirstNodePolicy()
 	}
-	return j, func(err error) error { return t.SimulatedRemedy(m, withRemedy(err)) }, err
+	explain = func(err error) error { return t.SimulatedRemedy(m, withRemedy(err)) }
+	return j, explain, err
 }
 
-func (f *recoverFlags) judgeUnder(s *cli.Streams, t *collateral.Trust) (node.Judge, error) {
-	var err error
-	j := node.Judge{Verifier: t.Verifier, Now: t.Now()}
-	if j.Constraints, err = f.nodePolicy(); err != nil {
+// newJudgeWithTrust combines a root of trust with --constraint, --admit and --bundle.
+func (f *recoverFlags) newJudgeWithTrust(s *cli.Streams, t *collateral.Trust) (j node.Judge, err error) {
+	j = node.Judge{Verifier: t.Verifier, Now: t.Now()}
+	j.Constraints, err = f.nodePolicy()
+	if err != nil {
 		return j, err
 	}
-	if j.Admit, err = f.admitted(); err != nil || f.bundle == "" {
+	j.Admit, err = f.admittedConstraints()
+	if err != nil {
 		return j, err
+	}
+	if f.bundle == "" {
+		return j, nil
 	}
 	c, err := files.Read(s, f.bundle, files.Bundle)
 	if err != nil {
@@ -244,22 +268,27 @@ func (f *recoverFlags) judgeUnder(s *cli.Streams, t *collateral.Trust) (node.Jud
 	return j, err
 }
 
-// withRemedy says what to do where an enclave of a later node policy asks, or after some days.
+// withRemedy adds advice to two common verification errors: the collateral is too old, or the enclave satisfies only a
+// later node policy than the one that was given.
 func withRemedy(err error) error {
 	if errors.Is(err, node.ErrOldCollateral) {
+		// The message of err ends with the command that fetches collateral, so this completes that command.
 		return fmt.Errorf("%w --out bundle.json, and specify it with --bundle", err)
 	}
 	if errors.Is(err, node.ErrNodePolicy) {
-		return fmt.Errorf("%w\nIf the node policy has changed since the genesis, specify the current constraints with --constraint. To allow a newer build for the recovery, use --admit", err)
+		return fmt.Errorf(
+			"%w\nIf the node policy has changed since the genesis, specify the current constraints with --constraint. To allow a newer build for the recovery, use --admit",
+			err)
 	}
 	return err
 }
 
-// signaturesNeeded is the threshold, and more than half: with half, an epoch could be opened twice.
+// signaturesNeeded returns how many operators must sign a recovery: the threshold, but at least a majority. Without a
+// majority, two separate groups of operators could each open the same epoch.
 func signaturesNeeded(o *api.Operators) int { return max(int(o.Threshold), len(o.Keys)/2+1) }
 
-// operatorsOf are those who have to sign for a recovery from an archive.
-func (l *loaded) operatorsOf(a *node.ArchiveReport) *api.Operators {
+// operatorsOf returns the operators who must sign a recovery from an archive.
+func (l *verifiedReport) operatorsOf(a *node.ArchiveReport) *api.Operators {
 	if a == nil || a.Operators == nil {
 		return &l.manifest.Operators
 	}
@@ -288,7 +317,7 @@ func (v *recoveryView) write(w io.Writer) {
 	}
 	table.Add("cluster", "%q, id %s", v.Name, v.ClusterID)
 	table.Add("enclave", "%s, which satisfies the node policy and has read what follows", v.Enclave)
-	table.List("roots", v.roots())
+	table.List("roots", v.describeRoots())
 	fmt.Fprintln(w)
 	v.writeArchives(w)
 	if a := v.Archive(v.Newest); a != nil {
@@ -303,8 +332,8 @@ func (v *recoveryView) write(w io.Writer) {
 	v.writeServers(w)
 }
 
-// roots says whether the roots of the newest history are there.
-func (v *recoveryView) roots() []string {
+// describeRoots says whether the enclave has the root secrets of the newest history.
+func (v *recoveryView) describeRoots() []string {
 	a := v.Archive(v.Newest)
 	switch {
 	case !v.Roots:
@@ -326,28 +355,37 @@ func (v *recoveryView) writeArchives(w io.Writer) {
 	for _, a := range v.Archives {
 		if a.Problem != "" {
 			what := "UNREADABLE"
-			if !v.Roots && a.Kind == node.KindArchive && a.Epoch == 0 {
+			if isClosedArchive(v.RecoveryReport, a) {
 				what = "CLOSED"
 			}
-			fmt.Fprintf(w, "%-8s  %-5s  %s: %s\n          %s\n", "?", epochOf(a), what, cli.OneLine(a.Problem), cli.OneLine(a.Path)) // the host has named it
+			// The host chooses the path, so it must be escaped.
+			fmt.Fprintf(w, "%-8s  %-5s  %s: %s\n          %s\n", "?", epochText(a), what, cli.OneLine(a.Problem), cli.OneLine(a.Path))
 			continue
 		}
-		fmt.Fprintf(w, "%-8s  %-5d  %-7d  %-5d  %-8d  %-6d  %.16s  %-16.16s  %s\n", a.Slot, a.Epoch, a.Index, a.Term, a.LogSize, a.NodePolicy, a.Chain, recordsOf(a), a.Verdict)
-		fmt.Fprintf(w, "          server %s%s\n", a.ServerID, note(a))
+		fmt.Fprintf(w, "%-8s  %-5d  %-7d  %-5d  %-8d  %-6d  %.16s  %-16.16s  %s\n",
+			a.Slot, a.Epoch, a.Index, a.Term, a.LogSize, a.NodePolicy, a.Chain, recordsText(a), a.Verdict)
+		fmt.Fprintf(w, "          server %s%s\n", a.ServerID, archiveNotes(a))
 	}
 	fmt.Fprintln(w)
 }
 
-// epochOf is the epoch of an archive, as far as a record has opened.
-func epochOf(a node.ArchiveReport) string {
+// isClosedArchive reports whether the enclave cannot decrypt an archive yet, because only the surviving servers have the
+// root secrets.
+func isClosedArchive(report *node.RecoveryReport, a node.ArchiveReport) bool {
+	return !report.Roots && a.Kind == node.KindArchive && a.Epoch == 0
+}
+
+// epochText returns the epoch of an archive, or "?" if none of its records could be decrypted.
+func epochText(a node.ArchiveReport) string {
 	if a.Epoch == 0 {
 		return "?"
 	}
 	return fmt.Sprint(a.Epoch)
 }
 
-// recordsOf is the head of an archive's chain of records; a live server shows its memory.
-func recordsOf(a node.ArchiveReport) string {
+// recordsText returns the hash of an archive's last record. If the history was read from a server's memory, it returns the
+// state of that server instead.
+func recordsText(a node.ArchiveReport) string {
 	switch a.Kind {
 	case node.KindAlive:
 		return "ALIVE"
@@ -357,8 +395,8 @@ func recordsOf(a node.ArchiveReport) string {
 	return a.Head.String()
 }
 
-// note is what else there is to say of an archive.
-func note(a node.ArchiveReport) (text string) {
+// archiveNotes returns further remarks on an archive. Each begins with a line break.
+func archiveNotes(a node.ArchiveReport) (text string) {
 	if a.Kind == node.KindAlive {
 		text += "\n          still running (read from its memory); it stops permanently if the statement lists it as stopped"
 	}
@@ -380,6 +418,7 @@ func note(a node.ArchiveReport) (text string) {
 	return text
 }
 
+// writeProofs lists the receipts and final checkpoints, which would expose a rollback of the archives.
 func (v *recoveryView) writeProofs(w io.Writer) {
 	if len(v.Receipts)+len(v.Finals) == 0 {
 		fmt.Fprint(w, "No receipts or final checkpoints were provided. Without them, a rollback of all archives cannot be detected.\n\n")
@@ -402,12 +441,14 @@ func (v *recoveryView) writeProofs(w io.Writer) {
 	fmt.Fprintln(w)
 }
 
+// writeServers lists the old servers that the statement must account for, newest epoch first.
 func (v *recoveryView) writeServers(w io.Writer) {
 	if v.Newest.IsZero() {
 		fmt.Fprintln(w, "There is nothing to recover from: no archive could be read.")
 		return
 	}
-	fmt.Fprintln(w, "The signed statement must list each of these servers as stopped (it is still running, or its final checkpoint was provided), destroyed or lost:")
+	fmt.Fprintln(w,
+		"The signed statement must list each of these servers as stopped (it is still running, or its final checkpoint was provided), destroyed or lost:")
 	servers := slices.Clone(v.Servers)
 	slices.SortStableFunc(servers, func(a, b node.ReportedServer) int {
 		return cmp.Or(cmp.Compare(b.Epoch, a.Epoch), strings.Compare(a.Slot, b.Slot))
@@ -416,19 +457,19 @@ func (v *recoveryView) writeServers(w io.Writer) {
 	if a := v.Archive(v.Newest); a != nil {
 		newest = a.Epoch
 	}
-	said := newest
+	headingEpoch := newest
 	for _, o := range servers {
-		if o.Epoch < newest && o.Epoch != said {
-			said = o.Epoch
-			fmt.Fprintf(w, "and these too, if you choose a --source of epoch %d or below:\n", said)
+		if o.Epoch < newest && o.Epoch != headingEpoch {
+			headingEpoch = o.Epoch
+			fmt.Fprintf(w, "and these too, if you choose a --source of epoch %d or below:\n", headingEpoch)
 		}
-		fmt.Fprintf(w, "  %-8s  %s  %s\n", o.Slot, o.ServerID, v.fateOf(o))
+		fmt.Fprintf(w, "  %-8s  %s  %s\n", o.Slot, o.ServerID, v.fateHint(o))
 	}
 	fmt.Fprintf(w, "\n%d of %d operators must sign. The newest archive is that of server %s.\n", v.Threshold, v.Operators, v.Newest)
 }
 
-// fateOf is what is known of a server's fate.
-func (v *recoveryView) fateOf(o node.ReportedServer) string {
+// fateHint says what the report shows about an old server, and suggests --stopped where that applies.
+func (v *recoveryView) fateHint(o node.ReportedServer) string {
 	switch {
 	case o.Stopped:
 		return "it has confirmed that it stopped permanently: --stopped"
@@ -444,11 +485,11 @@ func (v *recoveryView) fateOf(o node.ReportedServer) string {
 	return "no archive was provided"
 }
 
-// oldServer finds one of the servers by slot, server id or the beginning of one.
-func oldServer(servers []node.ReportedServer, name string) (node.ReportedServer, error) {
+// findOldServer returns the only server that name identifies, as namesServer defines it.
+func findOldServer(servers []node.ReportedServer, name string) (node.ReportedServer, error) {
 	var found []node.ReportedServer
 	for _, o := range servers {
-		if named(name, o.Slot, o.ServerID) {
+		if namesServer(name, o.Slot, o.ServerID) {
 			found = append(found, o)
 		}
 	}
@@ -456,19 +497,21 @@ func oldServer(servers []node.ReportedServer, name string) (node.ReportedServer,
 	case 1:
 		return found[0], nil
 	case 0:
-		return node.ReportedServer{}, cli.Usagef("%q is not among the servers to account for; specify a slot, or at least 8 digits of a server id from 'claviger cluster recover inspect'", name)
+		return node.ReportedServer{}, cli.Usagef(
+			"%q is not among the servers to account for; specify a slot, or at least 8 digits of a server id from 'claviger cluster recover inspect'", name)
 	}
 	return node.ReportedServer{}, cli.Usagef("%d servers of the report are called %q: specify one by its server id", len(found), name)
 }
 
-// sourceArchive finds the one readable archive of a slot or server id; without a name, the newest.
-func (l *loaded) sourceArchive(name string) (*node.ArchiveReport, error) {
+// sourceArchive returns the only readable archive of the server that name identifies. An empty name selects the newest
+// archive.
+func (l *verifiedReport) sourceArchive(name string) (*node.ArchiveReport, error) {
 	if name == "" {
 		name = l.report.Newest.String()
 	}
 	var found []*node.ArchiveReport
 	for i := range l.report.Archives {
-		if a := &l.report.Archives[i]; a.Problem == "" && named(name, a.Slot, a.ServerID) {
+		if a := &l.report.Archives[i]; a.Problem == "" && namesServer(name, a.Slot, a.ServerID) {
 			found = append(found, a)
 		}
 	}
@@ -481,7 +524,10 @@ func (l *loaded) sourceArchive(name string) (*node.ArchiveReport, error) {
 	return nil, cli.Usagef("%d archives of the report are of slot %q: specify one by its server id", len(found), name)
 }
 
-// named reports whether a name is that of a slot, or the beginning of a server id.
-func named(name, slot string, id api.ID) bool {
-	return name == slot || (len(name) >= 8 && strings.HasPrefix(id.String(), name))
+// minServerIDDigits is the length of the shortest hex prefix that can identify a server.
+const minServerIDDigits = 8
+
+// namesServer reports whether name is a server's slot, or a prefix of its id.
+func namesServer(name, slot string, id api.ID) bool {
+	return name == slot || (len(name) >= minServerIDDigits && strings.HasPrefix(id.String(), name))
 }

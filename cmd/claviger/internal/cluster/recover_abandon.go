@@ -3,6 +3,7 @@ package cluster
 import (
 	"fmt"
 	"maps"
+	"math"
 	"slices"
 	"strings"
 
@@ -13,9 +14,10 @@ import (
 	"github.com/claviger/claviger/kds/node"
 )
 
-// checkAbandonedRoot refuses a statement that gives up the root secret of a later epoch, unless --abandon-root names that epoch.
-// Every recovery makes a root, and whatever was created or rotated under a root is lost with it.
-func (f *recoverApproveFlags) checkAbandonedRoot(s *cli.Streams, l *loaded, st *api.RecoveryStatement) error {
+// checkAbandonedRoot refuses a statement that would give up the root secret of an epoch after the source's, unless
+// --abandon-root names that epoch. Every recovery generates a new root secret. If that root is lost, so are all keys that
+// were created or rotated under it.
+func (f *recoverApproveFlags) checkAbandonedRoot(s *cli.Streams, l *verifiedReport, st *api.RecoveryStatement) error {
 	entries := journal.ReadIntact(s, append(journal.Paths(f.keys...), f.journals...), l.id)
 	last, err := f.lastKnownEpoch(s, l, entries)
 	if err != nil {
@@ -36,8 +38,8 @@ func (f *recoverApproveFlags) checkAbandonedRoot(s *cli.Streams, l *loaded, st *
 		last, describeDependents(entries, st.Source.Epoch), generationOf(entries, last, st.Generation), earlier)
 }
 
-// describeEarlierAbandoned names the other known epochs whose roots the enclave lacks, or returns nothing. The last epoch may never
-// have opened, while an earlier one has data.
+// describeEarlierAbandoned returns a warning about the known epochs between the source's and last whose roots the enclave
+// does not have, or "" if there are none. The last epoch may never have been opened, while an earlier one has data.
 func describeEarlierAbandoned(report *node.RecoveryReport, st *api.RecoveryStatement, folderEpoch uint64, entries []journal.Entry, last uint64) string {
 	known := []uint64{folderEpoch}
 	for _, e := range entries {
@@ -56,11 +58,13 @@ func describeEarlierAbandoned(report *node.RecoveryReport, st *api.RecoveryState
 	if len(lacking) == 0 {
 		return ""
 	}
-	return ".\nWARNING: --abandon-root also gives up the roots of these earlier epochs: " + strings.Join(lacking, ", ") + ". If one of them was opened, bring its file instead"
+	return ".\nWARNING: --abandon-root also gives up the roots of these earlier epochs: " + strings.Join(lacking, ", ") +
+		". If one of them was opened, bring its file instead"
 }
 
-// lastKnownEpoch returns the highest epoch that another enclave has opened, or may have opened with a signer's approval.
-func (f *recoverApproveFlags) lastKnownEpoch(s *cli.Streams, l *loaded, entries []journal.Entry) (uint64, error) {
+// lastKnownEpoch returns the highest epoch that another enclave has opened, or may have opened because an operator signed
+// for it. It consults the cluster folder, the journals and the signers' KEY.epochs files.
+func (f *recoverApproveFlags) lastKnownEpoch(s *cli.Streams, l *verifiedReport, entries []journal.Entry) (uint64, error) {
 	last := f.folderEpoch
 	for _, e := range entries {
 		last = max(last, e.Epoch)
@@ -80,8 +84,9 @@ func (f *recoverApproveFlags) lastKnownEpoch(s *cli.Streams, l *loaded, entries 
 	return last, nil
 }
 
-// holdsRootOf reports whether the new epoch inherits the root of an epoch that is later than its source. The enclave then has more
-// roots than the source's history, and lists that epoch, at least by the name of its wrapped roots.
+// holdsRootOf reports whether the new epoch inherits the root of an epoch that is later than its source. Two things must
+// be true. The enclave has more root generations than the source's history knows. And the report shows a readable archive
+// or a file of wrapped roots from that epoch or a later one.
 func holdsRootOf(report *node.RecoveryReport, st *api.RecoveryStatement, epoch uint64) bool {
 	source := report.Archive(st.Source.ServerID)
 	if source.Generation <= uint64(len(source.IDs)) {
@@ -93,7 +98,8 @@ func holdsRootOf(report *node.RecoveryReport, st *api.RecoveryStatement, epoch u
 	})
 }
 
-// generationOf returns the generation of an epoch's root, if a journal has the statement that opened it.
+// generationOf returns the generation of an epoch's root, if a journal has the statement that opened that epoch. If not,
+// it returns otherwise.
 func generationOf(entries []journal.Entry, epoch, otherwise uint64) uint64 {
 	for _, e := range entries {
 		if signed, err := api.ParseRecovery(e.Recovery); err == nil && signed.Epoch == epoch {
@@ -103,9 +109,10 @@ func generationOf(entries []journal.Entry, epoch, otherwise uint64) uint64 {
 	return otherwise
 }
 
-// describeDependents names the policies that the journals show under a root of an epoch after the source's.
+// describeDependents lists the policies that, according to the journals, were created or rotated under the root of an
+// epoch after sourceEpoch.
 func describeDependents(entries []journal.Entry, sourceEpoch uint64) string {
-	firstAbandoned := ^uint64(0)
+	firstAbandoned := uint64(math.MaxUint64) // the lowest root generation that is given up
 	names := map[api.ID]string{}
 	for _, e := range entries {
 		if signed, err := api.ParseRecovery(e.Recovery); err == nil && signed.Epoch > sourceEpoch {

@@ -22,21 +22,22 @@ import (
 	"github.com/claviger/claviger/kds/node"
 )
 
+// recoverApproveFlags are the flags of 'recover approve'.
 type recoverApproveFlags struct {
 	recoverFlags
-	after                    termsFlags
+	rejoinTerms              termsFlags
 	report, source, out      string
-	read                     string // the hash of what the operator has read
+	reviewedHash             string // prefix of the hash of the statement that the operator has reviewed
 	epoch                    uint64
 	stopped, destroyed, lost []string
-	acceptServers            bool // that lost servers may go on
-	acceptEntries            bool // that another history is lost
+	acceptLostServers        bool // accept that lost servers may still be serving
+	acceptLostEntries        bool // accept the loss of entries that the source does not have
 	keys, with, journals     []string
-	ended                    []string // enclaves that were signed for and run no more
+	ended                    []string // enclaves that the operator approved earlier, and that no longer run
 	abandonRoot              uint64   // the epoch whose root secret may be given up
 
-	// 'cluster restore' takes these from the operators' folder.
-	folderEpoch   uint64
+	// 'cluster restore' sets these from the cluster folder.
+	folderEpoch   uint64   // the last epoch that the folder has recorded
 	currentPolicy []string // replaces the source's node policy, if that does not allow the recovering build
 }
 
@@ -84,21 +85,24 @@ that epoch's wrapped roots, the command refuses until you provide them or name t
 	flags.StringSliceVar(&f.stopped, "stopped", nil, "`server` whose final checkpoint was provided, or that is running and must stop; may be repeated")
 	flags.StringSliceVar(&f.destroyed, "destroyed", nil, "`server` that you know is no longer running; may be repeated")
 	flags.StringSliceVar(&f.lost, "lost", nil, "`server` whose state is unknown; may be repeated")
-	flags.BoolVar(&f.acceptServers, "accept-lost-servers", false, "accept that a --lost server may still be serving clients")
-	flags.BoolVar(&f.acceptEntries, "accept-lost-entries", false, "accept that writes which the source lacks are lost; always give it for backup copies")
-	flags.StringSliceVar(&f.ended, "ended", nil, "`enclave` (16 or more digits) that you approved for an earlier epoch and that no longer runs; required if the source predates that epoch")
+	flags.BoolVar(&f.acceptLostServers, "accept-lost-servers", false, "accept that a --lost server may still be serving clients")
+	flags.BoolVar(&f.acceptLostEntries, "accept-lost-entries", false, "accept that writes which the source lacks are lost; always give it for backup copies")
+	flags.StringSliceVar(&f.ended, "ended", nil,
+		"`enclave` (16 or more digits) that you approved for an earlier epoch and that no longer runs; required if the source predates that epoch")
 	flags.Uint64Var(&f.abandonRoot, "abandon-root", 0, abandonRootHelp)
-	flags.StringVar(&f.read, "statement", "", "`hash` of the statement that you have read, as printed without --key, 16 or more digits of it; needed to sign")
+	flags.StringVar(&f.reviewedHash, "statement", "",
+		"`hash` of the statement that you have read, as printed without --key, 16 or more digits of it; needed to sign")
 	flags.StringArrayVar(&f.keys, "key", nil, "`file` with an operator's secret key")
 	flags.StringArrayVar(&f.with, "with", nil, "`file` with approvals of other operators; may be repeated")
-	flags.StringArrayVar(&f.journals, "journal", nil, "`file` of an operator's or approver's journal, which may reveal that the source is outdated; may be repeated")
+	flags.StringArrayVar(&f.journals, "journal", nil,
+		"`file` of an operator's or approver's journal, which may reveal that the source is outdated; may be repeated")
 	flags.StringVar(&f.out, "out", "", "`file` to write the approvals to")
-	f.after.register(flags)
+	f.rejoinTerms.register(flags)
 	f.register(flags)
 	return cmd
 }
 
-// statementView is what is signed, in words.
+// statementView is the output of 'recover approve'. It shows everything that the operators sign.
 type statementView struct {
 	SHA256    string                 `json:"statement_sha256"`
 	Statement *api.RecoveryStatement `json:"statement"`
@@ -106,62 +110,68 @@ type statementView struct {
 	Approved  []string               `json:"approved"`
 	Out       string                 `json:"out,omitempty"`
 
-	// Admits is the node policy of the new epoch, where it has to let in the build that recovers.
-	Admits *api.NodePolicyChange `json:"admits,omitempty"`
-	admin  []byte                // the statement that does it
+	// Admits is the node policy of the new epoch. It is set only if the source's policy does not allow the recovering build.
+	Admits          *api.NodePolicyChange `json:"admits,omitempty"`
+	policyStatement []byte                // Admits, encoded as an operator statement
 
-	Terms *api.RecoveryTerms `json:"terms,omitempty"`
-	terms []byte             // encoded
+	Terms    *api.RecoveryTerms `json:"terms,omitempty"`
+	rawTerms []byte             // Terms, encoded
 }
 
 func (f *recoverApproveFlags) run(s *cli.Streams) error {
 	if f.clusterID == "" {
 		return cli.Usagef("--cluster-id is missing; specify your cluster, as your clients pin it")
 	}
-	if len(f.keys) > 0 && len(f.read) < minRead {
-		return cli.Usagef("--key requires --statement: run the command without --key, review the statement, and pass at least %d digits of its hash", minRead)
+	if len(f.keys) > 0 && len(f.reviewedHash) < minHashDigits {
+		return cli.Usagef("--key requires --statement: run the command without --key, review the statement, and pass at least %d digits of its hash",
+			minHashDigits)
 	}
 	for _, key := range f.keys {
-		if err := files.Keeps(f.out, slices.Concat([]string{key, memoryFile(key), key + ".epochs"}, journal.Paths(key), f.journals)); err != nil {
+		protected := slices.Concat([]string{key, memoryFile(key), key + ".epochs"}, journal.Paths(key), f.journals)
+		if err := files.Keeps(f.out, protected); err != nil {
 			return err
 		}
 	}
-	l, err := f.open(s, f.report)
+
+	l, err := f.openReport(s, f.report)
 	if err != nil {
 		return err
 	}
-	view, raw, err := f.prepare(s, l)
+	view, raw, err := f.prepareStatement(s, l)
 	if err != nil {
 		return err
 	}
-	if f.read != "" && !strings.HasPrefix(view.SHA256, f.read) {
-		return fmt.Errorf("%s: %w: %s", f.report, errNotRead, view.SHA256)
+	if f.reviewedHash != "" && !strings.HasPrefix(view.SHA256, f.reviewedHash) {
+		return fmt.Errorf("%s: %w: %s", f.report, errNotReviewed, view.SHA256)
 	}
 	if len(f.keys)+len(f.with) == 0 {
 		return s.Print(view, view.write)
 	}
+
 	if err := f.checkMemories(s, l, raw, view.Statement); err != nil {
 		return err
 	}
 	if err := f.checkAbandonedRoot(s, l, view.Statement); err != nil {
 		return err
 	}
-	if err := f.sign(s, l, raw, view); err != nil {
+	if err := f.signAndWrite(s, l, raw, view); err != nil {
 		return err
 	}
 	return s.Print(view, view.write)
 }
 
-// prepare makes the statement of the flags, and returns it in words and encoded.
-func (f *recoverApproveFlags) prepare(s *cli.Streams, l *loaded) (*statementView, []byte, error) {
-	statement, err := f.statement(l)
+// prepareStatement builds the recovery statement from the flags and the report. It returns the statement both for display
+// and in its encoded form.
+func (f *recoverApproveFlags) prepareStatement(s *cli.Streams, l *verifiedReport) (*statementView, []byte, error) {
+	statement, err := f.buildStatement(l)
 	if err != nil {
 		return nil, nil, err
 	}
 	if err := f.checkJournals(s, l, statement); err != nil {
 		return nil, nil, err
 	}
-	view := &statementView{Statement: statement, Needed: signaturesNeeded(l.operatorsOf(l.report.Archive(statement.Source.ServerID)))}
+	operators := l.operatorsOf(l.report.Archive(statement.Source.ServerID))
+	view := &statementView{Statement: statement, Needed: signaturesNeeded(operators)}
 	if err := f.admitBuild(l, view); err != nil {
 		return nil, nil, err
 	}
@@ -172,21 +182,21 @@ func (f *recoverApproveFlags) prepare(s *cli.Streams, l *loaded) (*statementView
 	if err != nil {
 		return nil, nil, err
 	}
-	hash := sha256.Sum256(slices.Concat(raw, view.admin))
+	hash := sha256.Sum256(slices.Concat(raw, view.policyStatement))
 	view.SHA256 = hex.EncodeToString(hash[:])
 	return view, raw, nil
 }
 
-// checkJournals demands --accept-lost-entries if a journal is ahead of the source. A closed archive may still have the missing
-// entries, and the flag would discard it. So then this is only a warning.
-func (f *recoverApproveFlags) checkJournals(s *cli.Streams, l *loaded, st *api.RecoveryStatement) error {
+// checkJournals requires --accept-lost-entries if a journal is ahead of the source. If the report lists a closed archive,
+// it only warns, because that archive may still contain the missing entries, and the flag would discard them.
+func (f *recoverApproveFlags) checkJournals(s *cli.Streams, l *verifiedReport, st *api.RecoveryStatement) error {
 	for _, name := range f.journals {
 		if len(journal.ReadIntact(s, []string{name}, l.id)) == 0 {
 			s.Notice("warning: --journal " + name + " is missing, or has no entry of this cluster")
 		}
 	}
 	err := journal.CheckRecovery(s, append(journal.Paths(f.keys...), f.journals...), st)
-	isClosed := func(a node.ArchiveReport) bool { return !l.report.Roots && a.Kind == node.KindArchive && a.Epoch == 0 }
+	isClosed := func(a node.ArchiveReport) bool { return isClosedArchive(l.report, a) }
 	if err != nil && slices.ContainsFunc(l.report.Archives, isClosed) {
 		s.Notice("warning: a journal is ahead of the source; unless a CLOSED archive is newer, run 'claviger repair' after the recovery")
 		return nil
@@ -194,55 +204,67 @@ func (f *recoverApproveFlags) checkJournals(s *cli.Streams, l *loaded, st *api.R
 	return err
 }
 
-// minRead is how much of a hash names the statement that an operator has read.
-const minRead = 16
+// minHashDigits is the length of the shortest hex prefix that can identify a statement or an enclave.
+const minHashDigits = 16
 
-var errNotRead = errors.New("the statement differs from the one that you reviewed, because the report was replaced or your flags differ. " +
+var errNotReviewed = errors.New("the statement differs from the one that you reviewed, because the report was replaced or your flags differ. " +
 	"Review it again without --key. Nothing was signed; the statement would have been")
 
-// statement is what the flags say about the report.
-func (f *recoverApproveFlags) statement(l *loaded) (*api.RecoveryStatement, error) {
-	r := l.report
-	newest := uint64(0)
-	a, err := l.sourceArchive(f.source)
+// buildStatement derives the recovery statement from the flags and the report.
+func (f *recoverApproveFlags) buildStatement(l *verifiedReport) (*api.RecoveryStatement, error) {
+	source, err := l.sourceArchive(f.source)
 	if err != nil {
 		return nil, err
 	}
-	if a.Refused != "" {
-		return nil, fmt.Errorf("that archive cannot be the source: %s", a.Refused)
+	if source.Refused != "" {
+		return nil, fmt.Errorf("that archive cannot be the source: %s", source.Refused)
 	}
-	for _, b := range r.Archives {
-		newest = max(newest, b.Epoch)
+	st := &api.RecoveryStatement{
+		Label:      api.RecoveryLabel,
+		ClusterID:  l.id,
+		Epoch:      f.epoch,
+		Generation: source.Generation + 1,
+		Source:     source.Source(),
+		Enclave:    l.report.Enclave,
 	}
-	st := &api.RecoveryStatement{Label: api.RecoveryLabel, ClusterID: l.id, Epoch: f.epoch, Generation: a.Generation + 1, Source: a.Source(), Enclave: r.Enclave}
+
+	var newestEpoch uint64
+	for _, a := range l.report.Archives {
+		newestEpoch = max(newestEpoch, a.Epoch)
+	}
 	if st.Epoch == 0 {
-		st.Epoch = newest + 1
+		st.Epoch = newestEpoch + 1
 	}
-	if st.Epoch <= newest {
-		return nil, cli.Usagef("--epoch %d: epoch %d was already used; choose a higher one", st.Epoch, newest)
+	if st.Epoch <= newestEpoch {
+		return nil, cli.Usagef("--epoch %d: epoch %d was already used; choose a higher one", st.Epoch, newestEpoch)
 	}
-	if st.Old, err = f.fates(node.AccountFor(l.report.Servers, a.Epoch)); err != nil {
+
+	st.Old, err = f.assignFates(node.AccountFor(l.report.Servers, source.Epoch))
+	if err != nil {
 		return nil, err
 	}
-	st.Accept = api.AcceptSentence(f.acceptServers, f.acceptEntries)
-	return st, f.checkAccepted(st.Old, a)
+	st.Accept = api.AcceptSentence(f.acceptLostServers, f.acceptLostEntries)
+	return st, f.checkAccepted(st.Old, source)
 }
 
-// admitBuild makes the statement that lets in the build which recovers, if the node policy of the source does not name it.
-func (f *recoverApproveFlags) admitBuild(l *loaded, view *statementView) error {
+// admitBuild adds a node policy change to view if the source's node policy does not allow the recovering build.
+func (f *recoverApproveFlags) admitBuild(l *verifiedReport, view *statementView) error {
 	at := slices.IndexFunc(l.report.Archives, func(a node.ArchiveReport) bool {
 		return a.Problem == "" && a.ServerID == view.Statement.Source.ServerID
 	})
-	a := &l.report.Archives[at] // statement has found it
+	a := &l.report.Archives[at] // buildStatement has already found this archive
+	isAllowed := a.Admit == 0   // otherwise Admit is the sequence number for the policy change
 	switch {
-	case a.Admit == 0 && len(f.admit) == 0:
+	case isAllowed && len(f.admit) == 0:
 		return nil
-	case a.Admit == 0:
+	case isAllowed:
 		return cli.Usagef("--admit: version %d of the node policy already allows the recovering build; leave the flag out", a.NodePolicy)
 	case len(f.admit) == 0 && f.currentPolicy == nil:
-		return cli.Usagef("version %d of the node policy does not allow the recovering build, so the new epoch would not open. Recover with an allowed build, or pass this build's constraint to 'claviger cluster recover approve' with --admit", a.NodePolicy)
+		return cli.Usagef(
+			"version %d of the node policy does not allow the recovering build, so the new epoch would not open. Recover with an allowed build, or pass this build's constraint to 'claviger cluster recover approve' with --admit",
+			a.NodePolicy)
 	}
-	added, err := f.admitted()
+	added, err := f.admittedConstraints()
 	if err != nil {
 		return err
 	}
@@ -252,76 +274,58 @@ func (f *recoverApproveFlags) admitBuild(l *loaded, view *statementView) error {
 	}
 	slices.Sort(view.Admits.Constraints)
 	view.Admits.Constraints = slices.Compact(view.Admits.Constraints)
-	view.admin, err = api.NewAdmin(l.id, view.Statement.Epoch, a.Admit, view.Admits)
+	view.policyStatement, err = api.NewAdmin(l.id, view.Statement.Epoch, a.Admit, view.Admits)
 	return err
 }
 
-// addTerms makes the terms on which the other nodes come back, if the flags ask for any, and binds the statement to them.
-func (f *recoverApproveFlags) addTerms(l *loaded, view *statementView) (err error) {
+// addTerms adds the terms on which the other nodes rejoin, if the flags specify any, and binds the statement to them.
+func (f *recoverApproveFlags) addTerms(l *verifiedReport, view *statementView) (err error) {
 	source := l.report.Archive(view.Statement.Source.ServerID)
-	if view.Terms, err = f.after.terms(view.Statement, source, l.operatorsOf(source)); err != nil || view.Terms == nil {
+	view.Terms, err = f.rejoinTerms.buildTerms(view.Statement, source, l.operatorsOf(source))
+	if err != nil || view.Terms == nil {
 		return err
 	}
-	if view.terms, err = view.Terms.Marshal(); err == nil {
-		view.Statement.BindTerms(view.terms)
+	view.rawTerms, err = view.Terms.Marshal()
+	if err != nil {
+		return err
 	}
-	return err
+	view.Statement.BindTerms(view.rawTerms)
+	return nil
 }
 
 // checkAccepted requires a flag for each loss that the report shows. Lost entries may be accepted without such evidence, because only
 // the operators know whether the archives are backup copies.
 func (f *recoverApproveFlags) checkAccepted(old []api.OldServer, source *node.ArchiveReport) error {
-	at := slices.IndexFunc(old, func(o api.OldServer) bool { return o.Fate == api.FateLost })
+	lost := slices.IndexFunc(old, func(o api.OldServer) bool { return o.Fate == api.FateLost })
 	switch {
-	case at >= 0 && !f.acceptServers:
-		return cli.Usagef("server %.16s of slot %s is lost and may still serve clients that have not seen the new epoch; accept this with --accept-lost-servers", old[at].ServerID, old[at].Slot)
-	case at < 0 && f.acceptServers:
+	case lost >= 0 && !f.acceptLostServers:
+		return cli.Usagef(
+			"server %.16s of slot %s is lost and may still serve clients that have not seen the new epoch; accept this with --accept-lost-servers",
+			old[lost].ServerID, old[lost].Slot)
+	case lost < 0 && f.acceptLostServers:
 		return cli.Usagef("--accept-lost-servers: no server is listed as lost; to accept writes that the source lacks, use --accept-lost-entries")
-	case !f.acceptEntries && isFromSnapshot(folderOf(f.report)):
-		return errSnapshotLoses
-	case source.Leaves != "" && !f.acceptEntries:
+	case !f.acceptLostEntries && isFromSnapshot(folderOfDocument(f.report)):
+		return errSnapshotLosesWrites
+	case source.Leaves != "" && !f.acceptLostEntries:
 		return cli.Usagef("%s; choose another --source, or pass --accept-lost-entries to accept the loss of the writes that the source lacks", source.Leaves)
 	}
 	return nil
 }
 
-// everyServer stands for all that no flag names.
+// everyServer is the value of --stopped, --destroyed or --lost that stands for all servers that no flag names.
 const everyServer = "all"
 
-// fates says of each server what became of it.
-func (f *recoverApproveFlags) fates(servers []node.ReportedServer) ([]api.OldServer, error) {
-	said, rest := map[api.ID]string{}, ""
-	for _, group := range []struct {
-		fate  string
-		names []string
-	}{{api.FateStopped, f.stopped}, {api.FateDestroyed, f.destroyed}, {api.FateLost, f.lost}} {
-		for _, name := range group.names {
-			if name == everyServer {
-				if rest != "" {
-					return nil, cli.Usagef("\"all\" is given twice")
-				}
-				rest = group.fate
-				continue
-			}
-			o, err := oldServer(servers, name)
-			if err != nil {
-				return nil, err
-			}
-			if before, twice := said[o.ServerID]; twice {
-				return nil, cli.Usagef("%s is listed as both %s and %s", name, before, group.fate)
-			}
-			said[o.ServerID] = group.fate
-		}
+// assignFates declares each old server as stopped, destroyed or lost. The result is sorted by server id.
+func (f *recoverApproveFlags) assignFates(servers []node.ReportedServer) ([]api.OldServer, error) {
+	declared, defaultFate, err := f.parseFates(servers)
+	if err != nil {
+		return nil, err
 	}
 	var list []api.OldServer
 	for _, o := range servers {
-		fate, ok := said[o.ServerID]
-		switch {
-		case ok:
-		case o.Alive && rest != api.FateLost, o.Final && rest == "": // the enclave has the proof, or gets it
-			fate = api.FateStopped
-		default:
-			fate = rest
+		fate, isDeclared := declared[o.ServerID]
+		if !isDeclared {
+			fate = impliedFate(o, defaultFate)
 		}
 		if err := checkFate(o, fate); err != nil {
 			return nil, err
@@ -332,73 +336,170 @@ func (f *recoverApproveFlags) fates(servers []node.ReportedServer) ([]api.OldSer
 	return list, nil
 }
 
+// parseFates returns the fates that --stopped, --destroyed and --lost declare for individual servers. The default fate
+// is that of the flag with the value everyServer, or "" if there is none.
+func (f *recoverApproveFlags) parseFates(servers []node.ReportedServer) (declared map[api.ID]string, defaultFate string, err error) {
+	groups := []struct {
+		fate  string
+		names []string
+	}{
+		{api.FateStopped, f.stopped},
+		{api.FateDestroyed, f.destroyed},
+		{api.FateLost, f.lost},
+	}
+	declared = map[api.ID]string{}
+	for _, group := range groups {
+		for _, name := range group.names {
+			if name == everyServer {
+				if defaultFate != "" {
+					return nil, "", cli.Usagef("\"all\" is given twice")
+				}
+				defaultFate = group.fate
+				continue
+			}
+			o, err := findOldServer(servers, name)
+			if err != nil {
+				return nil, "", err
+			}
+			if before, twice := declared[o.ServerID]; twice {
+				return nil, "", cli.Usagef("%s is listed as both %s and %s", name, before, group.fate)
+			}
+			declared[o.ServerID] = group.fate
+		}
+	}
+	return declared, defaultFate, nil
+}
+
+// impliedFate returns the fate of a server that no flag names individually.
+func impliedFate(o node.ReportedServer, defaultFate string) string {
+	if o.Alive && defaultFate != api.FateLost {
+		return api.FateStopped // the enclave will stop it, and obtain proof of that
+	}
+	if o.Final && defaultFate == "" {
+		return api.FateStopped // its final checkpoint proves that it has stopped
+	}
+	return defaultFate
+}
+
+// checkFate returns an error if a server has no fate, or one that contradicts the report.
 func checkFate(o node.ReportedServer, fate string) error {
 	switch {
 	case fate == "":
-		return cli.Usagef("server %.16s of slot %s is not accounted for. Make sure that no old node is running except the survivors in the report, and pass --destroyed all. If you cannot, pass --lost all", o.ServerID, o.Slot)
+		return cli.Usagef(
+			"server %.16s of slot %s is not accounted for. Make sure that no old node is running except the survivors in the report, and pass --destroyed all. If you cannot, pass --lost all",
+			o.ServerID, o.Slot)
 	case fate == api.FateDestroyed && o.Alive && !o.Stopped:
 		return cli.Usagef("server %.16s of slot %s has answered the enclave, so it is not destroyed: list it with --stopped to stop it", o.ServerID, o.Slot)
 	case fate == api.FateStopped && !o.Final && !o.Alive:
-		return cli.Usagef("there is no proof that server %.16s of slot %s has stopped: it does not answer, and the enclave lacks its final checkpoint. Provide the checkpoint, or list the server with --destroyed or --lost", o.ServerID, o.Slot)
+		return cli.Usagef(
+			"there is no proof that server %.16s of slot %s has stopped: it does not answer, and the enclave lacks its final checkpoint. Provide the checkpoint, or list the server with --destroyed or --lost",
+			o.ServerID, o.Slot)
 	}
 	return nil
 }
 
 var errOtherStatement = errors.New("the previous operators signed a statement that does not match your flags")
 
-// sign gathers approvals of this very statement, adds those of the keys, and writes them.
-func (f *recoverApproveFlags) sign(s *cli.Streams, l *loaded, raw []byte, view *statementView) error {
+// recoverySignatures holds the signatures of a recovery statement, and of the two optional messages that are signed
+// together with it.
+type recoverySignatures struct {
+	statement  signatures
+	nodePolicy *companionSignatures
+	terms      *companionSignatures
+}
+
+// addFromFile adds the approvals from another operator's file, which must be for exactly the statement ours.
+func (r *recoverySignatures) addFromFile(theirs node.RecoveryApprovals, ours *api.RecoveryStatement) error {
+	if !bytes.Equal(theirs.Statement, r.statement.Message) {
+		return fmt.Errorf("%w: %s", errOtherStatement, describeRecoveryDifference(theirs.Statement, ours))
+	}
+	if err := r.statement.Add(theirs.Approvals...); err != nil {
+		return err
+	}
+	policy := cmp.Or(theirs.NodePolicy, &api.AdminRequest{})
+	if err := r.nodePolicy.addFromFile(policy.Statement, policy.Approvals); err != nil {
+		return fmt.Errorf("%w: they allow another build: %w", errOtherStatement, err)
+	}
+	terms := cmp.Or(theirs.Terms, &api.SignedAdmin{})
+	if err := r.terms.addFromFile(terms.Statement, terms.Approvals); err != nil {
+		return fmt.Errorf("%w: they name another join key or other machines: %w", errOtherStatement, err)
+	}
+	return nil
+}
+
+// sign adds the approvals of key for all messages.
+func (r *recoverySignatures) sign(key ed25519.PrivateKey) error {
+	return errors.Join(
+		r.statement.Add(api.Approve(r.statement.Message, key)...),
+		r.nodePolicy.sign(key),
+		r.terms.sign(key),
+	)
+}
+
+// toApprovals returns the messages and their signatures in the format that the enclave reads.
+func (r *recoverySignatures) toApprovals() node.RecoveryApprovals {
+	approvals := node.RecoveryApprovals{Statement: r.statement.Message, Approvals: r.statement.List()}
+	if r.nodePolicy.Message != nil {
+		approvals.NodePolicy = &api.AdminRequest{Statement: r.nodePolicy.Message, Approvals: r.nodePolicy.List()}
+	}
+	if r.terms.Message != nil {
+		approvals.Terms = &api.SignedAdmin{Statement: r.terms.Message, Approvals: r.terms.List()}
+	}
+	return approvals
+}
+
+// signAndWrite collects the approvals of the encoded statement raw from --with, adds those of --key, and writes them
+// all to a file. It records the signers and the file in view.
+func (f *recoverApproveFlags) signAndWrite(s *cli.Streams, l *verifiedReport, raw []byte, view *statementView) (err error) {
 	operators := l.operatorsOf(l.report.Archive(view.Statement.Source.ServerID))
-	signed := signatures{Operators: operators, Message: raw}
-	admitted, terms := newCompanion(operators, view.admin), newCompanion(operators, view.terms)
+	signed := recoverySignatures{
+		statement:  signatures{Operators: operators, Message: raw},
+		nodePolicy: newCompanionSignatures(operators, view.policyStatement),
+		terms:      newCompanionSignatures(operators, view.rawTerms),
+	}
 	for _, name := range f.with {
-		var brought node.RecoveryApprovals
-		if err := readJSON(s, name, &brought); err != nil {
+		var theirs node.RecoveryApprovals
+		if err := readJSON(s, name, &theirs); err != nil {
 			return err
 		}
-		if !bytes.Equal(brought.Statement, raw) {
-			return fmt.Errorf("%s: %w: %s", name, errOtherStatement, difference(brought.Statement, view.Statement))
-		}
-		if err := signed.Add(brought.Approvals...); err != nil {
+		if err := signed.addFromFile(theirs, view.Statement); err != nil {
 			return fmt.Errorf("%s: %w", name, err)
-		}
-		policy, theirs := cmp.Or(brought.NodePolicy, &api.AdminRequest{}), cmp.Or(brought.Terms, &api.SignedAdmin{})
-		if err := admitted.take(policy.Statement, policy.Approvals); err != nil {
-			return fmt.Errorf("%s: %w: they allow another build: %w", name, errOtherStatement, err)
-		}
-		if err := terms.take(theirs.Statement, theirs.Approvals); err != nil {
-			return fmt.Errorf("%s: %w: they name another join key or other machines: %w", name, errOtherStatement, err)
 		}
 	}
 	for _, name := range f.keys {
-		key, err := f.maySign(s, l, name, operators, raw, view.Statement)
+		key, err := f.readKeyAndRecordEpoch(s, l, name, operators, raw, view.Statement)
 		if err != nil {
 			return err
 		}
-		if err := errors.Join(signed.Add(api.Approve(raw, key)...), admitted.sign(key), terms.sign(key)); err != nil {
+		if err := signed.sign(key); err != nil {
 			return err
 		}
 	}
-	view.Approved = signed.Keys()
-	brought := node.RecoveryApprovals{Statement: raw, Approvals: signed.List()}
-	if view.admin != nil {
-		brought.NodePolicy = &api.AdminRequest{Statement: view.admin, Approvals: admitted.List()}
+
+	view.Approved = signed.statement.Keys()
+	approvals := signed.toApprovals()
+	out := responseFile{
+		document:    f.report,
+		awaitedName: node.RecoveryApprovalsFile,
+		out:         f.out,
+		got:         len(approvals.Approvals),
+		needed:      view.Needed,
+		unit:        "approvals",
+		nextPerson:  "operator",
 	}
-	if view.terms != nil {
-		brought.Terms = &api.SignedAdmin{Statement: view.terms, Approvals: terms.List()}
-	}
-	out := answer{document: f.report, awaited: node.RecoveryApprovalsFile, out: f.out, got: len(brought.Approvals), needed: view.Needed, unit: "approvals", next: "operator"}
-	var err error
-	view.Out, err = out.write(brought)
+	view.Out, err = out.write(approvals)
 	return err
 }
 
-// maySign returns a key that has signed no other statement for the epoch, and remembers this one beside it before there is a signature.
-func (f *recoverApproveFlags) maySign(s *cli.Streams, l *loaded, name string, operators *api.Operators, raw []byte, st *api.RecoveryStatement) (ed25519.PrivateKey, error) {
+// readKeyAndRecordEpoch reads an operator's key, and checks that it has signed no other statement for the epoch. It
+// records the statement in KEY.epochs and in the journal before it returns the key, so before any signature exists.
+func (f *recoverApproveFlags) readKeyAndRecordEpoch(
+	s *cli.Streams, l *verifiedReport, name string, operators *api.Operators, raw []byte, st *api.RecoveryStatement,
+) (ed25519.PrivateKey, error) {
 	if name == "-" {
 		return nil, cli.Usagef("--key -: the key must be in a file, because the signed epochs are recorded next to it")
 	}
-	key, err := keyOf(s, name, operators, "cluster")
+	key, err := readKeyOfOperator(s, name, operators, "cluster")
 	if err != nil {
 		return nil, err
 	}
@@ -406,28 +507,37 @@ func (f *recoverApproveFlags) maySign(s *cli.Streams, l *loaded, name string, op
 	if err != nil {
 		return nil, err
 	}
-	if err := memory.remember(name, r); err != nil {
+	if err := memory.recordSignature(name, r); err != nil {
 		return nil, err
 	}
 	journal.RecordOperator(s, map[string]ed25519.PrivateKey{name: key}, journal.Entry{Cluster: l.id, Recovery: raw})
 	return key, nil
 }
 
-// checkMemory refuses what a key must not sign. It returns the key's memory, and the entry to add.
-func (f *recoverApproveFlags) checkMemory(s *cli.Streams, l *loaded, key string, raw []byte, st *api.RecoveryStatement) (*epochMemory, rememberedEpoch, error) {
-	r := rememberedEpoch{ClusterID: l.id, Epoch: st.Epoch, Statement: sha256.Sum256(raw), NodePolicy: st.Source.NodePolicy, Enclave: st.Enclave}
+// checkMemory returns an error if the KEY.epochs file of a key forbids it to sign the statement. Otherwise it returns
+// the content of that file, and the entry to add to it.
+func (f *recoverApproveFlags) checkMemory(
+	s *cli.Streams, l *verifiedReport, key string, raw []byte, st *api.RecoveryStatement,
+) (*epochMemory, rememberedEpoch, error) {
+	r := rememberedEpoch{
+		ClusterID:  l.id,
+		Epoch:      st.Epoch,
+		Statement:  sha256.Sum256(raw),
+		NodePolicy: st.Source.NodePolicy,
+		Enclave:    st.Enclave,
+	}
 	memory, err := readMemory(s, key)
 	if err != nil {
 		return nil, r, err
 	}
-	if err := memory.allow(r, st.Source.Epoch, f.ended); err != nil {
+	if err := memory.checkMaySign(r, st.Source.Epoch, f.ended); err != nil {
 		return nil, r, fmt.Errorf("%s: %w; nothing was signed", key, err)
 	}
 	return memory, r, nil
 }
 
-// checkMemories checks all keys before the first one signs.
-func (f *recoverApproveFlags) checkMemories(s *cli.Streams, l *loaded, raw []byte, st *api.RecoveryStatement) error {
+// checkMemories calls checkMemory for all keys, so that none of them signs unless all of them may.
+func (f *recoverApproveFlags) checkMemories(s *cli.Streams, l *verifiedReport, raw []byte, st *api.RecoveryStatement) error {
 	for _, key := range f.keys {
 		if _, _, err := f.checkMemory(s, l, key, raw, st); err != nil {
 			return err
@@ -436,8 +546,8 @@ func (f *recoverApproveFlags) checkMemories(s *cli.Streams, l *loaded, raw []byt
 	return nil
 }
 
-// difference says in what two statements differ, as far as a few words go.
-func difference(raw []byte, ours *api.RecoveryStatement) string {
+// describeRecoveryDifference explains briefly how another operator's encoded statement differs from ours.
+func describeRecoveryDifference(raw []byte, ours *api.RecoveryStatement) string {
 	theirs, err := api.ParseRecovery(raw)
 	switch {
 	case err != nil:
@@ -457,7 +567,8 @@ func difference(raw []byte, ours *api.RecoveryStatement) string {
 }
 
 func (v *statementView) write(w io.Writer) {
-	table, st := cli.Rows{W: w}, v.Statement
+	table := cli.Rows{W: w}
+	st := v.Statement
 	table.Add("cluster", "%s", st.ClusterID)
 	table.Add("new epoch", "%d, root generation %d", st.Epoch, st.Generation)
 	table.Add("continues", "server %s of epoch %d", st.Source.ServerID, st.Source.Epoch)
@@ -479,7 +590,7 @@ func (v *statementView) write(w io.Writer) {
 		table.Add("ALLOWS", "the recovering build: the node policy becomes version %d", v.Admits.Parent+1)
 		for _, text := range v.Admits.Constraints {
 			table.Add("", "%q", text)
-			for _, warning := range warningsOf(text) {
+			for _, warning := range weaknessWarnings(text) {
 				table.Add("", "%s", warning)
 			}
 		}
@@ -489,12 +600,14 @@ func (v *statementView) write(w io.Writer) {
 	}
 	table.Add("statement", "SHA-256 %s", v.SHA256)
 	fmt.Fprintln(w)
-	switch n := len(v.Approved); {
+	n := len(v.Approved)
+	switch {
 	case v.Out == "":
 		fmt.Fprintf(w, "Nothing was signed, so nothing has changed. If the statement is correct, sign it with --key and --statement %.16s.\n", v.SHA256)
 	case n < v.Needed:
 		fmt.Fprintf(w, "Wrote %d of %d approvals to %s. The next operator adds theirs with --with %s.\n", n, v.Needed, v.Out, remedy.Path(v.Out))
 	default:
-		fmt.Fprintf(w, "Wrote %s to %s, which is enough. The enclave waits for %s next to its report.\n", cli.Count(n, "approval"), v.Out, node.RecoveryApprovalsFile)
+		fmt.Fprintf(w, "Wrote %s to %s, which is enough. The enclave waits for %s next to its report.\n",
+			cli.Count(n, "approval"), v.Out, node.RecoveryApprovalsFile)
 	}
 }

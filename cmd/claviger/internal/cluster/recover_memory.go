@@ -16,16 +16,18 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// epochMemory is what an operator remembers beside a key: per cluster the highest epoch ever signed, by which statement and for
-// which enclave, and the highest version of the node policy ever seen. An operator who forgets signs an epoch twice, and then two enclaves open
-// it: see raftstore/model, "operator signs an epoch twice".
+// epochMemory is the content of KEY.epochs, the file beside an operator's key that records which recoveries the key has
+// signed. Without this record, an operator could sign the same epoch twice, and two enclaves would then open it. See
+// "operator signs an epoch twice" in raftstore/model.
 //
-// KEY.epochs is written by whichever program signs next: it keeps to the rules of package statefile.
+// Any release of this program may be the next to rewrite the file, so its format follows the rules of package statefile.
 type epochMemory struct {
 	Clusters []rememberedEpoch `json:"clusters"`
-	rest     statefile.Rest
+	rest     statefile.Rest    // fields that only later releases know
 }
 
+// rememberedEpoch describes the last recovery that a key has signed for one cluster. Epoch and NodePolicy are therefore
+// the highest epoch and the highest node policy version that the key has signed.
 type rememberedEpoch struct {
 	ClusterID  api.ID `json:"cluster_id"`
 	Epoch      uint64 `json:"epoch"`
@@ -66,7 +68,8 @@ const (
 	memoryVersion = 1 // of the format, see package statefile
 )
 
-// memoryFile lies beside the key itself, whatever link leads there: every way to the key has the same memory.
+// memoryFile returns the path of KEY.epochs for a key file. It resolves symbolic links, so that all paths to a key share
+// the same file.
 func memoryFile(key string) string {
 	if real, err := filepath.EvalSymlinks(key); err == nil {
 		key = real
@@ -74,18 +77,22 @@ func memoryFile(key string) string {
 	return key + ".epochs"
 }
 
-// readMemory reads what is remembered of a key. Earlier releases kept it beside a link.
+// readMemory reads the KEY.epochs file of a key. If the key's path is a symbolic link, it also reads the file beside the
+// link, which is where earlier releases kept it.
 func readMemory(s *cli.Streams, key string) (*epochMemory, error) {
 	m, err := readMemoryFile(s, memoryFile(key))
-	if beside := key + ".epochs"; err == nil && beside != memoryFile(key) {
-		var more *epochMemory
-		if more, err = readMemoryFile(s, beside); err == nil {
-			m.Clusters = append(m.Clusters, more.Clusters...)
-		}
-	}
 	if err != nil {
 		return nil, err
 	}
+	besideLink := key + ".epochs"
+	if besideLink == memoryFile(key) {
+		return m, nil
+	}
+	more, err := readMemoryFile(s, besideLink)
+	if err != nil {
+		return nil, err
+	}
+	m.Clusters = append(m.Clusters, more.Clusters...)
 	return m, nil
 }
 
@@ -115,60 +122,81 @@ func readMemoryFile(s *cli.Streams, name string) (*epochMemory, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := statefile.Read(raw, memoryVersion, &m); errors.Is(err, statefile.ErrLater) {
+	err = statefile.Read(raw, memoryVersion, &m)
+	if errors.Is(err, statefile.ErrLater) {
 		return nil, fmt.Errorf("%s: %w; nothing was signed", name, err)
-	} else if err != nil {
+	}
+	if err != nil {
 		return nil, fmt.Errorf("cannot read from %s which epochs this key has signed; restore the file before you sign: %w", name, err)
 	}
 	return &m, nil
 }
 
-// allow refuses what this key must not sign: an epoch that is not above the highest signed, unless it is the very same
-// statement; a node policy below one that was seen; and a second enclave while the first may have opened the epoch that it was
-// signed for, which a history of an earlier epoch (source) does not show: unless the operator says that it has ended.
-func (m *epochMemory) allow(r rememberedEpoch, source uint64, ended []string) error {
+// checkMaySign returns an error if the key must not sign the recovery r, whose source archive is from sourceEpoch. The
+// list ended names the enclaves that the operator has declared to be stopped.
+func (m *epochMemory) checkMaySign(r rememberedEpoch, sourceEpoch uint64, ended []string) error {
 	for _, old := range m.Clusters {
-		switch {
-		case old.ClusterID != r.ClusterID:
-		case r.Epoch < old.Epoch, r.Epoch == old.Epoch && r.Statement != old.Statement:
-			return fmt.Errorf("this key has already signed a different statement for epoch %d, and an epoch can be signed only once; if that epoch was never opened, use --epoch %d or higher",
+		if old.ClusterID != r.ClusterID {
+			continue
+		}
+
+		// The epoch must be above the last one signed, unless the statement is exactly the same.
+		if r.Epoch < old.Epoch || (r.Epoch == old.Epoch && r.Statement != old.Statement) {
+			return fmt.Errorf(
+				"this key has already signed a different statement for epoch %d, and an epoch can be signed only once; if that epoch was never opened, use --epoch %d or higher",
 				old.Epoch, old.Epoch+1)
-		case r.NodePolicy < old.NodePolicy:
-			return fmt.Errorf("this key has seen version %d of the node policy, but that archive has version %d: it is an outdated copy", old.NodePolicy, r.NodePolicy)
-		case source < old.Epoch && !old.Enclave.IsZero() && old.Enclave != r.Enclave && !namesEnclave(ended, old.Enclave):
+		}
+
+		// The node policy must not be rolled back.
+		if r.NodePolicy < old.NodePolicy {
+			return fmt.Errorf("this key has seen version %d of the node policy, but that archive has version %d: it is an outdated copy",
+				old.NodePolicy, r.NodePolicy)
+		}
+
+		// The enclave that the key approved last may have opened its epoch, and an archive from an earlier epoch would
+		// not show that. The operator must then confirm that this enclave has stopped.
+		approvedOtherEnclave := !old.Enclave.IsZero() && old.Enclave != r.Enclave
+		if sourceEpoch < old.Epoch && approvedOtherEnclave && !namesEnclave(ended, old.Enclave) {
 			return fmt.Errorf("this key has signed epoch %d for another enclave, which may have opened it and still be serving, "+
-				"but your source is from epoch %d. Recover from that enclave's archive, or make sure that it has stopped and pass --ended %.16s", old.Epoch, source, old.Enclave)
+				"but your source is from epoch %d. Recover from that enclave's archive, or make sure that it has stopped and pass --ended %.16s",
+				old.Epoch, sourceEpoch, old.Enclave)
 		}
 	}
 	return nil
 }
 
-// namesEnclave reports whether an id is in a list, by minRead digits of it or more.
+// namesEnclave reports whether list contains a prefix of id with at least minHashDigits digits.
 func namesEnclave(list []string, id api.ID) bool {
-	return slices.ContainsFunc(list, func(name string) bool { return len(name) >= minRead && strings.HasPrefix(id.String(), name) })
+	return slices.ContainsFunc(list, func(name string) bool { return len(name) >= minHashDigits && strings.HasPrefix(id.String(), name) })
 }
 
-// remember writes the memory before the signature leaves this process.
-func (m *epochMemory) remember(key string, r rememberedEpoch) error {
-	m.Clusters = slices.DeleteFunc(m.Clusters, func(old rememberedEpoch) bool {
+// recordSignature replaces the cluster's entry with r, and writes KEY.epochs. It must be called before the signature
+// leaves this process.
+func (m *epochMemory) recordSignature(key string, r rememberedEpoch) error {
+	for _, old := range m.Clusters {
 		if old.ClusterID == r.ClusterID {
-			r.rest = old.rest // what a later program remembers of the cluster
+			r.rest = old.rest // preserve the fields that a later release has written
 		}
-		return old.ClusterID == r.ClusterID
-	})
+	}
+	m.Clusters = slices.DeleteFunc(m.Clusters, func(old rememberedEpoch) bool { return old.ClusterID == r.ClusterID })
 	m.Clusters = append(m.Clusters, r)
 	raw, err := json.MarshalIndent(m, "", "  ")
 	if err != nil {
 		return err
 	}
 	raw = append(raw, '\n')
-	err = files.Replace(memoryFile(key), raw)
-	beside := key + ".epochs"
-	if beside == memoryFile(key) {
-		return err
+
+	writeErr := files.Replace(memoryFile(key), raw)
+	besideLink := key + ".epochs"
+	if besideLink == memoryFile(key) {
+		return writeErr
 	}
-	if _, none := os.Lstat(beside); err == nil && errors.Is(none, fs.ErrNotExist) {
+
+	// The key's path is a symbolic link. Write the file beside the link too if it exists, because an earlier release reads
+	// only that one. Do the same if the first write has failed, because the key may be on a read-only disk.
+	_, statErr := os.Lstat(besideLink)
+	if writeErr == nil && errors.Is(statErr, fs.ErrNotExist) {
 		return nil
 	}
-	return files.Replace(beside, raw) // a command of an earlier release reads this one only, or the key lies on a disk that nobody writes to
+	return files.Replace(besideLink, raw)
 }

@@ -28,7 +28,7 @@ func TestMemoryOfALaterProgram(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := m.remember(key, rememberedEpoch{ClusterID: one, Epoch: 4, Statement: api.ID{9}, NodePolicy: 1, Enclave: one}); err != nil {
+	if err := m.recordSignature(key, rememberedEpoch{ClusterID: one, Epoch: 4, Statement: api.ID{9}, NodePolicy: 1, Enclave: one}); err != nil {
 		t.Fatal(err)
 	}
 	compact := strings.Join(strings.Fields(clitest.Read(t, memoryFile(key))), "")
@@ -47,7 +47,7 @@ func TestMemoryOfALaterProgram(t *testing.T) {
 func TestTheFirstReleaseReadsTheMemory(t *testing.T) {
 	t.Parallel()
 	key := filepath.Join(t.TempDir(), "op.key")
-	if err := new(epochMemory).remember(key, rememberedEpoch{ClusterID: api.ID{1}, Epoch: 4, Statement: api.ID{9}, NodePolicy: 1, Enclave: api.ID{1}}); err != nil {
+	if err := new(epochMemory).recordSignature(key, rememberedEpoch{ClusterID: api.ID{1}, Epoch: 4, Statement: api.ID{9}, NodePolicy: 1, Enclave: api.ID{1}}); err != nil {
 		t.Fatal(err)
 	}
 	var memory struct {
@@ -77,7 +77,7 @@ func TestMemoryBesideALink(t *testing.T) {
 		t.Helper()
 		m, err := readMemory(s, link)
 		if err == nil {
-			err = m.remember(link, rememberedEpoch{ClusterID: api.ID{1}, Epoch: epoch, Statement: api.ID{byte(epoch)}, NodePolicy: 1})
+			err = m.recordSignature(link, rememberedEpoch{ClusterID: api.ID{1}, Epoch: epoch, Statement: api.ID{byte(epoch)}, NodePolicy: 1})
 		}
 		if err != nil {
 			t.Fatal(err)

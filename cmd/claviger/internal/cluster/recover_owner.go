@@ -19,8 +19,9 @@ import (
 	"github.com/claviger/claviger/kds/node"
 )
 
-// ownerFlags name the keys of the operators who run a command. A share names no cluster, and whoever stores a snapshot can rewrite the
-// cluster id and the node policy in it. So these operators' own journals must agree before an enclave gets a share.
+// ownerFlags name the keys of the operators who run a command, and who own the recovery shares. A share does not identify
+// its cluster, and an attacker who stores a snapshot can change the cluster id and the node policy in it. So an enclave
+// gets a share only if these operators' own journals do not contradict its cluster and its build.
 type ownerFlags struct {
 	operatorKeys, shareKeys []string
 	ignoreJournal           bool
@@ -32,12 +33,12 @@ func (f *ownerFlags) registerIgnoreJournal(flags *pflag.FlagSet) {
 	flags.BoolVar(&f.ignoreJournal, ignoreJournalFlag, false, "continue although your journal contradicts the cluster or its node policy")
 }
 
-// ownerComment is the line of a share key's file that names the public operator key of its owner.
+// ownerComment begins the line in a share key file that contains the public operator key of its owner.
 const ownerComment = "# operator key: "
 
 var ownerLine = regexp.MustCompile(`(?m)^` + ownerComment + `([0-9a-f]{64})\s*$`)
 
-// unconfirmedWarning is shown if no journal of an owner knows the cluster.
+// unconfirmedWarning is shown if no journal of a share's owner confirms the cluster.
 const unconfirmedWarning = "WARNING: nothing has confirmed this cluster and its node policy, because no journal of yours was found.\n" +
 	"Both must come from your own records, and never from a snapshot. If you have a journal, specify the key beside it with --key"
 
@@ -50,7 +51,7 @@ func (f *ownerFlags) readJournals(s *cli.Streams) ([]journal.Signer, error) {
 			return nil, err
 		}
 		signed, err := journal.ReadSigner(s, journal.Paths(name), key.Public().(ed25519.PublicKey))
-		if err := checkUnread(s, err, f.ignoreJournal); err != nil {
+		if err := checkJournalError(s, err, f.ignoreJournal); err != nil {
 			return nil, err
 		}
 		signers = append(signers, signed)
@@ -58,7 +59,7 @@ func (f *ownerFlags) readJournals(s *cli.Streams) ([]journal.Signer, error) {
 	for _, name := range f.shareKeys {
 		signed, err := readShareOwner(s, name)
 		foundOwn := len(signed) > 0 // then an unreadable journal is probably another person's
-		if err := checkUnread(s, err, foundOwn || f.ignoreJournal); err != nil {
+		if err := checkJournalError(s, err, foundOwn || f.ignoreJournal); err != nil {
 			return nil, err
 		}
 		signers = append(signers, signed)
@@ -66,26 +67,27 @@ func (f *ownerFlags) readJournals(s *cli.Streams) ([]journal.Signer, error) {
 	return signers, nil
 }
 
-// checkUnread keeps a journal that cannot be read from counting as a missing one, which would let any cluster pass.
-func checkUnread(s *cli.Streams, unread error, tolerable bool) error {
-	if unread == nil {
+// checkJournalError handles an error from reading a journal. If the error is tolerable, it only prints a warning.
+// Otherwise it returns an error, because treating an unreadable journal as a missing one would let any cluster pass.
+func checkJournalError(s *cli.Streams, readErr error, tolerable bool) error {
+	if readErr == nil {
 		return nil
 	}
 	if tolerable {
-		s.Notice(fmt.Sprintf("warning: %v", unread))
+		s.Notice(fmt.Sprintf("warning: %v", readErr))
 		return nil
 	}
 	return fmt.Errorf("%w.\nYour journal confirms the cluster and its node policy. Make it readable, or restore a copy of it. "+
-		"If the file is another person's, move it to another folder", unread)
+		"If the file is another person's, move it to another folder", readErr)
 }
 
-// readShareOwner returns what the owner of a share key has signed. Only the owner's own files say who that is: the comment in the share
-// key, and its name, which leads from NAME-share.key to NAME.key. A cluster's list of recipients does not, because anybody can bootstrap
-// a cluster with another person's recipient.
+// readShareOwner returns the journal entries that the owner of a share key has signed. It identifies the owner only from
+// the owner's own files: by the comment in the share key file, and by the key NAME.key beside NAME-share.key. It does not
+// use a cluster's list of recipients, because anybody can bootstrap a cluster with another person's recipient.
 func readShareOwner(s *cli.Streams, shareKey string) (journal.Signer, error) {
 	target, err := filepath.EvalSymlinks(shareKey)
 	if err != nil || !isRegularFile(target) {
-		return nil, nil // a pipe cannot be read twice
+		return nil, nil // the share key may be a pipe, which cannot be read twice
 	}
 	var keys [][]byte
 	if text, err := s.ReadText(shareKey, maxOutputFile); err == nil {
@@ -115,7 +117,7 @@ func isRegularFile(name string) bool {
 	return err == nil && info.Mode().IsRegular()
 }
 
-// journalsIn lists the journals in some folders.
+// journalsIn returns the paths of the journals in the given directories.
 func journalsIn(dirs ...string) []string {
 	var paths []string
 	for _, dir := range dirs {
@@ -135,15 +137,16 @@ type attestedDocument interface {
 	ClusterID() (api.ID, error)
 }
 
-// confirm compares a document with the owners' journals. The document must already verify under j, whose node policy is named.
-// The result is the place of an entry that confirms the cluster, or empty.
-func (f *ownerFlags) confirm(s *cli.Streams, document attestedDocument, j node.Judge, named api.NodePolicy) (confirmedBy string, err error) {
+// confirmByJournals checks a document against the journals of the shares' owners. The caller must already have verified
+// the document with j, which uses the node policy namedPolicy. The result is the location of a journal entry that confirms
+// the cluster, or "" if there is none.
+func (f *ownerFlags) confirmByJournals(s *cli.Streams, document attestedDocument, j node.Judge, namedPolicy api.NodePolicy) (confirmedBy string, err error) {
 	signers, err := f.readJournals(s)
 	if err != nil {
 		return "", err
 	}
 	for _, signed := range signers {
-		origin, err := checkAgainstJournal(signed, document, j, named)
+		origin, err := checkAgainstJournal(signed, document, j, namedPolicy)
 		if err != nil && !f.ignoreJournal {
 			return "", fmt.Errorf("%w.\nIf you have made sure that the journal is wrong or incomplete, add --%s", err, ignoreJournalFlag)
 		}
@@ -158,7 +161,10 @@ func (f *ownerFlags) confirm(s *cli.Streams, document attestedDocument, j node.J
 	return confirmedBy, nil
 }
 
-func checkAgainstJournal(signed journal.Signer, document attestedDocument, j node.Judge, named api.NodePolicy) (origin string, err error) {
+// checkAgainstJournal returns an error if an operator's journal knows only other clusters, or shows that the operator
+// has revoked the enclave's build. Otherwise it returns the location of an entry about the cluster, or "" if the journal
+// knows no cluster at all.
+func checkAgainstJournal(signed journal.Signer, document attestedDocument, j node.Judge, namedPolicy api.NodePolicy) (origin string, err error) {
 	id, err := document.ClusterID()
 	if err != nil {
 		return "", err
@@ -171,6 +177,7 @@ func checkAgainstJournal(signed journal.Signer, document attestedDocument, j nod
 		return "", fmt.Errorf("the enclave belongs to cluster %.16s, but your journal knows only %s.\n"+
 			"Somebody may have replaced the snapshot with one of another cluster, in order to obtain your share", id, describeClusters(clusters))
 	}
+
 	manifest, err := document.Verify(j)
 	if err != nil {
 		return "", err
@@ -179,11 +186,13 @@ func checkAgainstJournal(signed journal.Signer, document attestedDocument, j nod
 	if last == nil {
 		return clusters[id], nil
 	}
-	j.Constraints = last.Restrict(named)
-	if _, err := document.Verify(j); errors.Is(err, node.ErrNodePolicy) {
+	j.Constraints = last.Restrict(namedPolicy)
+	_, err = document.Verify(j)
+	if errors.Is(err, node.ErrNodePolicy) {
 		return "", fmt.Errorf("the enclave runs a build that you have revoked (%s), so the node policy that you have named is outdated.\n"+
 			"Boot the machine with the current image, and use the node policy of your own cluster folder", last.Origin)
-	} else if err != nil {
+	}
+	if err != nil {
 		return "", err
 	}
 	return clusters[id], nil

@@ -17,12 +17,13 @@ import (
 	"github.com/claviger/claviger/kds/node"
 )
 
+// returnFlags are the flags of 'recover return'.
 type returnFlags struct {
 	recoverFlags
 	ownerFlags
-	request, out string
-	genesis      bool // the policy of the genesis is in force
-	shares, with []string
+	request, out  string
+	genesisPolicy bool // the operator confirms that the node policy is still that of the genesis
+	shares, with  []string
 }
 
 func recoverReturnCommand(s *cli.Streams) *cobra.Command {
@@ -51,9 +52,10 @@ At the threshold, --out defaults to ` + node.RecoverySharesFile + ` next to the 
 	}
 	flags := cmd.Flags()
 	flags.StringVar(&f.request, "request", "", "`file` that the recovering enclave wrote")
-	flags.BoolVar(&f.genesis, "genesis-policy", false, "confirm that the node policy has not changed since the genesis")
+	flags.BoolVar(&f.genesisPolicy, "genesis-policy", false, "confirm that the node policy has not changed since the genesis")
 	flags.StringArrayVar(&f.shares, "share", nil, "`file` with a share of the recovery key; may be repeated")
-	flags.StringArrayVar(&f.shareKeys, "share-key", nil, "`file` with the age key that decrypts your share in memory; without --share, the share is taken from the cluster's folder; may be repeated")
+	flags.StringArrayVar(&f.shareKeys, "share-key", nil,
+		"`file` with the age key that decrypts your share in memory; without --share, the share is taken from the cluster's folder; may be repeated")
 	flags.StringArrayVar(&f.operatorKeys, "key", nil, "`file` with your operator key, whose journal confirms the cluster; nothing is signed with it")
 	f.registerIgnoreJournal(flags)
 	flags.StringArrayVar(&f.with, "with", nil, "`file` with encrypted shares of others; may be repeated")
@@ -62,27 +64,29 @@ At the threshold, --out defaults to ` + node.RecoverySharesFile + ` next to the 
 	return cmd
 }
 
-// requestView is a verified request in words.
+// requestView is the output of 'recover return'. It describes the verified request of a recovering enclave.
 type requestView struct {
 	ClusterID  string   `json:"cluster_id"`
 	Name       string   `json:"name"`
 	Enclave    api.ID   `json:"enclave"`
 	Simulated  bool     `json:"simulated"`
-	Genesis    bool     `json:"genesis_policy"` // the enclave was judged by the policy of the genesis
-	NodePolicy []string `json:"node_policy"`    // that it was judged by
-	Needed     uint64   `json:"shares_needed"`  // as a share says that was sealed; without one, the threshold of the genesis
+	Genesis    bool     `json:"genesis_policy"` // the enclave was verified against the node policy of the genesis
+	NodePolicy []string `json:"node_policy"`    // the policy that the enclave was verified against
+	Needed     uint64   `json:"shares_needed"`  // the threshold in a returned share, or else the threshold of the genesis
 	Sealed     int      `json:"shares_sealed"`
 	Out        string   `json:"out,omitempty"`
-	Confirmed  string   `json:"confirmed_by,omitempty"` // the journal entry by which the owner of the share knows this cluster
+	Confirmed  string   `json:"confirmed_by,omitempty"` // location of the journal entry that confirms the cluster
 
-	certain bool // a share has said Needed: operators who came later may have shares of another threshold
+	// neededIsExact is true if Needed comes from a share. The threshold of the genesis may be outdated, because later
+	// operators may have shares with another threshold.
+	neededIsExact bool
 }
 
 func (f *returnFlags) run(s *cli.Streams) error {
 	if f.request == "" {
 		return cli.Usagef("--request is missing; it is in data/recovery/%s of the recovering node", node.RecoveryRequestFile)
 	}
-	if err := f.findShares(s, folderOf(f.request)); err != nil {
+	if err := f.findShares(s, folderOfDocument(f.request)); err != nil {
 		return err
 	}
 	if err := f.checkFlags(); err != nil {
@@ -96,14 +100,14 @@ func (f *returnFlags) run(s *cli.Streams) error {
 		s.Notice(unconfirmedWarning)
 	}
 	if len(f.shares)+len(f.with) > 0 {
-		if err := f.seal(s, r, view); err != nil {
+		if err := f.writeSealedShares(s, r, view); err != nil {
 			return err
 		}
 	}
 	return s.Print(view, view.write)
 }
 
-// findShares sets the share of each share key from these folders, unless --share has named shares.
+// findShares searches dirs for the share that belongs to each share key. It does nothing if --share was given.
 func (f *returnFlags) findShares(s *cli.Streams, dirs ...string) error {
 	if len(f.shares) > 0 {
 		return nil
@@ -124,12 +128,13 @@ func (f *returnFlags) checkFlags() error {
 	if len(f.shares) > 0 && f.clusterID == "" {
 		return cli.Usagef("--share requires --cluster-id: specify the cluster that your share belongs to, from your own cluster.json and not from a snapshot")
 	}
-	if f.genesis && f.namesPolicy() {
+	if f.genesisPolicy && f.namesPolicy() {
 		return cli.Usagef("--genesis-policy and --constraint contradict each other: use only one")
 	}
-	if len(f.shares) > 0 && !f.genesis && !f.namesPolicy() {
-		return cli.Usagef("--share requires the current node policy, so that a revoked build cannot obtain your share. Pass each constraint with --constraint, " +
-			"as 'claviger cluster policy' last showed them, or use --node-policy with the file of your own cluster folder, or --genesis-policy if it never changed")
+	if len(f.shares) > 0 && !f.genesisPolicy && !f.namesPolicy() {
+		return cli.Usagef(
+			"--share requires the current node policy, so that a revoked build cannot obtain your share. Pass each constraint with --constraint, " +
+				"as 'claviger cluster policy' last showed them, or use --node-policy with the file of your own cluster folder, or --genesis-policy if it never changed")
 	}
 	return files.Keeps(f.out, slices.Concat(f.shares, f.shareKeys, f.operatorKeys, journal.Paths(f.operatorKeys...)))
 }
@@ -140,7 +145,7 @@ func (f *returnFlags) verifyRequest(s *cli.Streams) (*node.RecoveryRequest, *req
 	if err := readJSON(s, f.request, &r); err != nil {
 		return nil, nil, err
 	}
-	j, explain, err := f.judge(s, r.Manifest)
+	j, explain, err := f.newJudge(s, r.Manifest)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -155,15 +160,24 @@ func (f *returnFlags) verifyRequest(s *cli.Streams) (*node.RecoveryRequest, *req
 	if err := f.checkCluster(f.request, id); err != nil {
 		return nil, nil, err
 	}
-	confirmedBy, err := f.confirm(s, &r, j, f.named)
+	confirmedBy, err := f.confirmByJournals(s, &r, j, f.namedPolicy)
 	if err != nil {
 		return nil, nil, fmt.Errorf("no share was returned: %w", err)
 	}
-	return &r, &requestView{ClusterID: id.String(), Name: m.Name, NodePolicy: f.named.Constraints, Genesis: !f.namesPolicy(), Enclave: r.Enclave,
-		Simulated: m.Root.Simulated, Needed: m.Operators.Threshold, Confirmed: confirmedBy}, nil
+	view := &requestView{
+		ClusterID:  id.String(),
+		Name:       m.Name,
+		Enclave:    r.Enclave,
+		Simulated:  m.Root.Simulated,
+		Genesis:    !f.namesPolicy(),
+		NodePolicy: f.namedPolicy.Constraints,
+		Needed:     m.Operators.Threshold,
+		Confirmed:  confirmedBy,
+	}
+	return &r, view, nil
 }
 
-// returnedShare is a share that is encrypted for one enclave, with what its owner knows of it.
+// returnedShare is a recovery share that is encrypted for one enclave, together with the share's public metadata.
 type returnedShare struct {
 	Enclave     api.ID `json:"enclave"`
 	RecoveryKey api.ID `json:"recovery_key_sha256"`
@@ -196,13 +210,20 @@ func (f *returnFlags) encryptShares(s *cli.Streams, r *node.RecoveryRequest) ([]
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", name, err)
 		}
-		list = append(list, returnedShare{r.Enclave, share.Key, share.Index, share.Threshold, node.SealedShare{Sealed: sealed}})
+		list = append(list, returnedShare{
+			Enclave:     r.Enclave,
+			RecoveryKey: share.Key,
+			Index:       share.Index,
+			Threshold:   share.Threshold,
+			SealedShare: node.SealedShare{Sealed: sealed},
+		})
 	}
 	return list, nil
 }
 
-// seal seals shares to the enclave and writes them with those of others.
-func (f *returnFlags) seal(s *cli.Streams, r *node.RecoveryRequest, view *requestView) error {
+// writeSealedShares encrypts the operator's shares for the enclave, and writes them to a file together with those of
+// --with. It records the result in view.
+func (f *returnFlags) writeSealedShares(s *cli.Streams, r *node.RecoveryRequest, view *requestView) error {
 	var list []node.SealedShare
 	for _, name := range f.with {
 		var more []node.SealedShare
@@ -218,11 +239,19 @@ func (f *returnFlags) seal(s *cli.Streams, r *node.RecoveryRequest, view *reques
 	for _, share := range own {
 		list = append(list, share.SealedShare)
 		view.Needed = share.Threshold
-		view.certain = true
+		view.neededIsExact = true
 	}
 	view.Sealed = len(list)
-	out := answer{document: f.request, awaited: node.RecoverySharesFile, out: f.out, got: len(list), unit: "shares", next: "holder"}
-	if view.certain {
+
+	out := responseFile{
+		document:    f.request,
+		awaitedName: node.RecoverySharesFile,
+		out:         f.out,
+		got:         len(list),
+		unit:        "shares",
+		nextPerson:  "holder",
+	}
+	if view.neededIsExact {
 		out.needed = int(view.Needed)
 	}
 	view.Out, err = out.write(list)
@@ -246,7 +275,7 @@ func (v *requestView) write(w io.Writer) {
 	for _, text := range v.NodePolicy {
 		table.Add("", "%q", text)
 	}
-	if v.certain {
+	if v.neededIsExact {
 		table.Add("shares", "%d needed to recover the root secrets", v.Needed)
 	} else {
 		table.Add("shares", "%d needed to recover the root secrets, unless the operators have changed since the genesis", v.Needed)
@@ -254,13 +283,16 @@ func (v *requestView) write(w io.Writer) {
 	fmt.Fprintln(w)
 	switch {
 	case v.Out == "":
-		fmt.Fprintln(w, "No share was returned, so nothing has changed. If this is your cluster and you want to recover it, repeat the command with --share-key (or --share), --cluster-id and the current node policy.\n"+
-			"Take those two from your own cluster folder, and not from this request or from a snapshot.")
-	case !v.certain:
-		fmt.Fprintf(w, "Wrote %s to %s. The enclave waits for %s next to its request, and reports if it needs more.\n", cli.Count(v.Sealed, "encrypted share"), v.Out, node.RecoverySharesFile)
+		fmt.Fprintln(w,
+			"No share was returned, so nothing has changed. If this is your cluster and you want to recover it, repeat the command with --share-key (or --share), --cluster-id and the current node policy.\n"+
+				"Take those two from your own cluster folder, and not from this request or from a snapshot.")
+	case !v.neededIsExact:
+		fmt.Fprintf(w, "Wrote %s to %s. The enclave waits for %s next to its request, and reports if it needs more.\n",
+			cli.Count(v.Sealed, "encrypted share"), v.Out, node.RecoverySharesFile)
 	case uint64(v.Sealed) < v.Needed:
 		fmt.Fprintf(w, "Wrote %d of %d encrypted shares to %s. The next operator adds theirs with --with %s.\n", v.Sealed, v.Needed, v.Out, remedy.Path(v.Out))
 	default:
-		fmt.Fprintf(w, "Wrote %s to %s, which is enough. The enclave waits for %s next to its request.\n", cli.Count(v.Sealed, "encrypted share"), v.Out, node.RecoverySharesFile)
+		fmt.Fprintf(w, "Wrote %s to %s, which is enough. The enclave waits for %s next to its request.\n",
+			cli.Count(v.Sealed, "encrypted share"), v.Out, node.RecoverySharesFile)
 	}
 }

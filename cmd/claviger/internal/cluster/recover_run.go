@@ -26,20 +26,29 @@ import (
 	"github.com/claviger/claviger/kds/node"
 )
 
-// recoveryRun carries the files of a recovery between the operators' folder and the door of one node.
+// recoveryRun is one run of 'recover run'. It transfers the files of a recovery between the cluster folder and the setup
+// endpoint of the recovering node.
 type recoveryRun struct {
 	clusterFolder
 	on, from                     string
 	survivors, without, receipts []string
 	rehearse, again, withShares  bool
-	section                      kdsd.Recovery
+	section                      kdsd.Recovery // the recovery section that is appended to the target's configuration
 
-	target    *folderNode
-	documents manageapi.Folder // what people read and answer
+	target    *folderNode      // the node that runs the recovering enclave
+	documents manageapi.Folder // local directory for the enclave's request and report, and for the operators' responses
 
-	snapshotSources []copySource // of a snapshot that is restored into the operators' own folder
-	diskArchives    []string     // the archives of the section that begin has read from the nodes' disks
+	snapshotSources []copySource // the folders of a snapshot that 'cluster restore' has unpacked
+	diskArchives    []string     // the archives in section that this run has read from the nodes' disks
 }
+
+var errSnapshotLosesWrites = cli.Usagef("this recovery starts from a snapshot, so all later writes are lost; sign with --accept-lost-entries")
+
+// isFromSnapshot reports whether the cluster folder dir was unpacked from a snapshot, instead of being the operators' own.
+func isFromSnapshot(dir string) bool { return manageapi.Folder(dir).Has(snapshot.Marker) }
+
+// folderOfDocument returns the cluster folder DIR for a document that 'recover run' has saved in DIR/recovery.
+func folderOfDocument(document string) string { return filepath.Join(filepath.Dir(document), "..") }
 
 func recoverRunCommand(s *cli.Streams) *cobra.Command {
 	var r recoveryRun
@@ -62,7 +71,8 @@ A rehearsal uses only the files in DIR. Run it on a spare machine: on a restarte
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if r.rehearse {
-				if err := cli.Unused(cmd, "with --rehearse: it reads only the files in DIR", "survivor", "without", "receipt", "with-shares", "min-node-policy"); err != nil {
+				const reason = "with --rehearse: it reads only the files in DIR"
+				if err := cli.Unused(cmd, reason, "survivor", "without", "receipt", "with-shares", "min-node-policy"); err != nil {
 					return err
 				}
 			}
@@ -74,13 +84,13 @@ A rehearsal uses only the files in DIR. Run it on a spare machine: on a restarte
 					return err
 				}
 			}
-			if err := r.openDescribed(s, args[0]); err != nil {
+			if err := r.openWithSpec(s, args[0]); err != nil {
 				return err
 			}
 			return r.run(cmd.Context())
 		},
 	}
-	r.registerOrders(cmd)
+	r.registerOrderFlags(cmd)
 	flags := cmd.Flags()
 	flags.StringVar(&r.on, "on", "", "`slot` of the node that recovers; for a rehearsal also the address of a spare machine")
 	flags.BoolVar(&r.rehearse, "rehearse", false, "test the shares and archives without recovering")
@@ -94,8 +104,9 @@ A rehearsal uses only the files in DIR. Run it on a spare machine: on a restarte
 	return cmd
 }
 
-// openDescribed opens the folder with the addresses and settings that cluster.yaml has now.
-func (r *recoveryRun) openDescribed(s *cli.Streams, dir string) error {
+// openWithSpec opens the cluster folder. It first updates the node.yaml files with the current addresses and settings in
+// cluster.yaml, unless the folder has no such file or was unpacked from a snapshot.
+func (r *recoveryRun) openWithSpec(s *cli.Streams, dir string) error {
 	r.documents = manageapi.Folder(filepath.Join(dir, "recovery"))
 	if !manageapi.Folder(dir).Has(clusterspec.File) || isFromSnapshot(dir) {
 		return r.open(s, dir)
@@ -109,95 +120,135 @@ func (r *recoveryRun) openDescribed(s *cli.Streams, dir string) error {
 		return err
 	}
 	for _, slot := range edited {
-		s.Notice(fmt.Sprintf("warning: %s was edited by hand, so it is used instead of the settings in %s", filepath.Join(dir, slot, nodeFile), clusterspec.File))
+		s.Notice(fmt.Sprintf("warning: %s was edited by hand, so it is used instead of the settings in %s",
+			filepath.Join(dir, slot, nodeFile), clusterspec.File))
 	}
 	return r.open(s, dir)
 }
 
+// run advances the recovery or rehearsal until the enclave needs the operators again, and prints the next step.
 func (r *recoveryRun) run(ctx context.Context) error {
 	file, err := clusterfile.Read(r.clusterFile())
 	if err != nil {
 		return err
 	}
-	if err := r.choose(); err != nil {
+	if err := r.chooseTarget(); err != nil {
 		return err
 	}
 	if err := addEndpoints(&r.clusterFolder, file); err != nil { // the machines may have new addresses
 		return err
 	}
-	n, wanted := r.target, manageapi.Recovering
-	var s *manageapi.Status
-	if r.rehearse {
-		if !r.rehearsesArchives() {
-			wanted = manageapi.Rehearsing
-		}
-		s, err = r.awaitRestart(ctx, n)
-	} else if s, err = n.await(ctx, r.timeout, false, anyStatus); errors.Is(err, errServes) {
-		err = fmt.Errorf("%w. If the cluster is not recovered yet, LEAVE THAT NODE RUNNING: specify it with --survivor, and another one with --on", err)
+
+	wanted := manageapi.Recovering
+	if r.rehearse && !r.rehearsesArchives() {
+		wanted = manageapi.Rehearsing // this state tests only the shares
 	}
-	switch {
-	case err != nil || s.State == manageapi.Holding:
-	case s.State != wanted || !s.Yours || r.again:
-		err = r.begin(ctx, wanted)
-	case !r.rehearse || s.Awaits == node.RecoverySharesFile:
-		err = r.bringAnswer(ctx, s.Awaits)
-	}
-	if err == nil {
-		s, err = n.await(ctx, r.timeout, false, needsPeople)
-	}
-	switch {
-	case err != nil:
+	if err := r.advanceTarget(ctx, wanted); err != nil {
 		return err
+	}
+
+	s, err := r.target.awaitStatus(ctx, r.timeout, false, needsOperators)
+	if err != nil {
+		return err
+	}
+	switch {
 	case r.rehearse && s.Awaits == node.RecoveryApprovalsFile:
 		return r.endRehearsal(ctx, file)
-	case !s.Rehearsed.IsZero() && r.rehearse:
-		if err := r.verify(ctx, n); err != nil { // else anybody on the way could say so
-			return err
-		}
-		if s, err = n.await(ctx, r.timeout, false, anyStatus); err != nil || s.Rehearsed != file.ClusterID {
-			return errors.Join(fmt.Errorf("the verified node has not rehearsed cluster %s; repeat this command", file.ClusterID), err)
-		}
-		return r.print(progress{State: "rehearsed", ClusterID: file.ClusterID, text: "REHEARSED: the shares recover the root secrets. NO ARCHIVE WAS READ, and a recovery needs one.\n" +
-			"Take a snapshot, and rehearse with it on a spare machine: see 'claviger cluster restore --help'."})
-	case s.State == manageapi.Holding && !s.Unfinished && !r.rehearse:
-		return r.finish(ctx, file)
+	case r.rehearse && !s.Rehearsed.IsZero():
+		return r.endSharesRehearsal(ctx, file)
+	case !r.rehearse && s.State == manageapi.Holding && !s.Unfinished:
+		return r.finishRecovery(ctx, file)
 	case s.State == wanted:
 		return r.fetchDocument(ctx, s)
 	}
-	return n.problem(s)
+	return r.target.statusError(s)
 }
 
-// choose finds the node of --on. A spare machine has no peers to ask, so it never joins.
-func (r *recoveryRun) choose() (err error) {
+// advanceTarget starts the target's enclave in the state wanted. If that enclave is already running, it uploads the
+// operators' response instead.
+func (r *recoveryRun) advanceTarget(ctx context.Context, wanted manageapi.State) error {
+	s, err := r.awaitTarget(ctx)
+	if err != nil {
+		return err
+	}
+	switch {
+	case s.State == manageapi.Holding:
+		return nil // the node has the keys already, and only waits for its files to be collected
+	case s.State != wanted || !s.Yours || r.again:
+		return r.startRecovery(ctx, wanted)
+	case r.rehearse && s.Awaits != node.RecoverySharesFile:
+		return nil // a rehearsal must never deliver approvals
+	}
+	return r.uploadResponse(ctx, s.Awaits)
+}
+
+// awaitTarget waits until the target's setup endpoint answers. Only a rehearsal asks the operator to restart a serving
+// node. A real recovery may need the root secrets in that node's memory.
+func (r *recoveryRun) awaitTarget(ctx context.Context) (*manageapi.Status, error) {
+	if r.rehearse {
+		return r.awaitRestart(ctx, r.target)
+	}
+	s, err := r.target.awaitStatus(ctx, r.timeout, false, anyStatus)
+	if errors.Is(err, errServing) {
+		return nil, fmt.Errorf("%w. If the cluster is not recovered yet, LEAVE THAT NODE RUNNING: specify it with --survivor, and another one with --on", err)
+	}
+	return s, err
+}
+
+// endSharesRehearsal prints the result of a rehearsal that has tested only the shares. It attests the node and fetches
+// the status again, because anybody on the network path could have forged the first one.
+func (r *recoveryRun) endSharesRehearsal(ctx context.Context, file *clusterfile.File) error {
+	if err := r.verifyNode(ctx, r.target); err != nil {
+		return err
+	}
+	s, err := r.target.awaitStatus(ctx, r.timeout, false, anyStatus)
+	if err != nil || s.Rehearsed != file.ClusterID {
+		return errors.Join(fmt.Errorf("the verified node has not rehearsed cluster %s; repeat this command", file.ClusterID), err)
+	}
+	const text = "REHEARSED: the shares recover the root secrets. NO ARCHIVE WAS READ, and a recovery needs one.\n" +
+		"Take a snapshot, and rehearse with it on a spare machine: see 'claviger cluster restore --help'."
+	return r.printProgress(progress{State: "rehearsed", ClusterID: file.ClusterID, text: text})
+}
+
+// chooseTarget sets r.target to the node of --on. In a rehearsal, --on may also be the address of a spare machine.
+func (r *recoveryRun) chooseTarget() (err error) {
 	for _, slot := range slices.Concat(r.survivors, r.without) {
-		if _, err := r.node(slot); err != nil {
+		if _, err := r.nodeInSlot(slot); err != nil {
 			return err
-		} else if slot == r.on {
+		}
+		if slot == r.on {
 			return cli.Usagef("node %s runs the recovery, so it cannot be listed in --survivor or --without", slot)
 		}
 	}
 	if r.on == "" {
 		return cli.Usagef("--on is missing; specify the slot of a node that is waiting in setup mode")
 	}
-	if r.target, err = r.node(r.on); err == nil || !r.rehearse {
-		return err
+	r.target, err = r.nodeInSlot(r.on)
+	if err != nil && r.rehearse {
+		r.target, err = r.newSpareNode(r.on)
 	}
-	if _, _, err := parseNodeAddress(r.on); err != nil {
-		return err
-	}
-	spec, err := r.describe()
-	if err != nil {
-		return err
-	}
-	spec.Nodes, spec.Moves = map[string]string{"spare": r.on}, 0
-	maps.DeleteFunc(spec.Settings, func(key string, _ any) bool { return key != "collateral" })
-	r.target, err = r.parseNode("", spec.NodeConfig("spare", false))
 	return err
 }
 
-// begin gathers all files on the target, and starts its enclave.
-func (r *recoveryRun) begin(ctx context.Context, start manageapi.State) error {
-	if err := r.order(ctx, r.target, manageapi.Waiting, nil); err != nil {
+// newSpareNode configures a spare machine for a rehearsal. The configuration lists no peers, so the machine never joins
+// the cluster.
+func (r *recoveryRun) newSpareNode(address string) (*folderNode, error) {
+	if _, _, err := parseNodeAddress(address); err != nil {
+		return nil, err
+	}
+	spec, err := r.deriveSpec()
+	if err != nil {
+		return nil, err
+	}
+	spec.Nodes = map[string]string{"spare": address}
+	spec.Moves = 0
+	maps.DeleteFunc(spec.Settings, func(key string, _ any) bool { return key != "collateral" })
+	return r.parseNode("", spec.NodeConfig("spare", false))
+}
+
+// startRecovery uploads all files that the enclave needs to the target, and starts the enclave in the state start.
+func (r *recoveryRun) startRecovery(ctx context.Context, start manageapi.State) error {
+	if err := r.sendOrder(ctx, r.target, manageapi.Waiting, nil); err != nil {
 		return err
 	}
 	disks, err := r.copyDisks(ctx)
@@ -214,10 +265,10 @@ func (r *recoveryRun) begin(ctx context.Context, start manageapi.State) error {
 	if err != nil {
 		return err
 	}
-	return r.order(ctx, r.target, start, section)
+	return r.sendOrder(ctx, r.target, start, section)
 }
 
-// copyDisks copies the files of all nodes that wait, and names the survivors in the recovery section.
+// copyDisks downloads the files of all nodes that wait in setup mode. It also adds the survivors to the recovery section.
 func (r *recoveryRun) copyDisks(ctx context.Context) (map[*folderNode]diskCopy, error) {
 	disks := map[*folderNode]diskCopy{}
 	for _, n := range r.nodes {
@@ -231,37 +282,42 @@ func (r *recoveryRun) copyDisks(ctx context.Context) (map[*folderNode]diskCopy, 
 		}
 		disk, err := r.copyAnyDisk(ctx, n)
 		if err != nil {
-			return nil, fmt.Errorf("node %s: %w\nIf it still runs, leave it running, and add --survivor %[1]s. If its disk is gone, add --without %[1]s", slot, err)
+			return nil, fmt.Errorf("node %s: %w\nIf it still runs, leave it running, and add --survivor %[1]s. If its disk is gone, add --without %[1]s",
+				slot, err)
 		}
 		disks[n] = disk
 	}
 	return disks, nil
 }
 
-// copyAnyDisk accepts every build, because the enclave authenticates the archives.
+// copyAnyDisk downloads a node's files. The node may run any build, because the recovering enclave authenticates the
+// archives itself.
 func (r *recoveryRun) copyAnyDisk(ctx context.Context, n *folderNode) (diskCopy, error) {
 	if n == r.target {
-		return r.copyDisk(ctx, n, r.archivesEach())
+		return r.copyDisk(ctx, n, r.archivesPerNode())
 	}
-	view, err := r.examine(ctx, r.streams, n.doorClient, false, nil)
+	view, err := r.attestMachine(ctx, r.streams, n.machineClient, false, nil)
 	if err != nil {
 		return diskCopy{}, err
 	}
 	if !view.Status.Yours { // a new machine lists its files only after an order has claimed it
-		if err := r.order(ctx, n, manageapi.Waiting, nil); err != nil {
+		if err := r.sendOrder(ctx, n, manageapi.Waiting, nil); err != nil {
 			return diskCopy{}, err
 		}
 	}
-	return r.copyDisk(ctx, n, r.archivesEach())
+	return r.copyDisk(ctx, n, r.archivesPerNode())
 }
 
+// uploadAll uploads the receipts, archives, wrapped roots and final checkpoints to the target.
 func (r *recoveryRun) uploadAll(ctx context.Context, disks map[*folderNode]diskCopy, start manageapi.State) error {
-	// The target may have tried to join meanwhile, and a healthy cluster would admit it.
-	if err := errors.Join(r.order(ctx, r.target, manageapi.Waiting, nil), r.uploadReceipts(ctx)); err != nil {
+	// Stop the target again. It may have started to join in the meantime, and a healthy cluster would admit it.
+	stopErr := r.sendOrder(ctx, r.target, manageapi.Waiting, nil)
+	receiptsErr := r.uploadReceipts(ctx)
+	if err := errors.Join(stopErr, receiptsErr); err != nil {
 		return err
 	}
-	for _, source := range r.sources(disks) {
-		if err := r.upload(ctx, source, start); err != nil {
+	for _, source := range r.copySources(disks) {
+		if err := r.uploadSource(ctx, source, start); err != nil {
 			return err
 		}
 	}
@@ -276,10 +332,11 @@ func (r *recoveryRun) uploadAll(ctx context.Context, disks map[*folderNode]diskC
 	return nil
 }
 
-// saveSection removes the documents of an earlier enclave, and returns what to append to the target's configuration.
+// saveSection returns the recovery section as text to append to the target's configuration, and saves it in the cluster
+// folder unless this is a rehearsal. It also removes the documents of any earlier enclave.
 func (r *recoveryRun) saveSection() ([]byte, error) {
 	if len(r.survivors) > 0 && !r.withShares {
-		r.section.Wrapped = nil
+		r.section.Wrapped = nil // the survivors provide the root secrets, so the enclave need not ask for shares
 	}
 	if err := r.removeDocuments(); err != nil {
 		return nil, err
@@ -292,7 +349,7 @@ func (r *recoveryRun) saveSection() ([]byte, error) {
 	if r.rehearse {
 		return section, nil
 	}
-	// 'cluster apply' must not take this section for a changed setting.
+	// 'cluster apply' reads this copy, so that it does not mistake the section for a changed setting.
 	return section, clusterspec.Write(r.dir, clusterspec.RecoverySectionFile, section)
 }
 
@@ -307,53 +364,93 @@ func (r *recoveryRun) removeDocuments() error {
 	return nil
 }
 
-// bringAnswer sends the file that the enclave waits for, if people have written it.
-func (r *recoveryRun) bringAnswer(ctx context.Context, name string) error {
-	var answer any = new(node.RecoveryApprovals)
-	if name == node.RecoverySharesFile {
-		answer = new([]node.SealedShare)
-	} else if name != node.RecoveryApprovalsFile {
+// uploadResponse uploads the file name that the enclave waits for, if the operators have written it.
+func (r *recoveryRun) uploadResponse(ctx context.Context, name string) error {
+	var response any
+	switch name {
+	case node.RecoverySharesFile:
+		response = new([]node.SealedShare)
+	case node.RecoveryApprovalsFile:
+		response = new(node.RecoveryApprovals)
+	default:
 		return nil
 	}
 	if !r.documents.Has(name) {
 		return nil
 	}
+
 	local := r.documentPath(name)
 	raw, err := r.streams.ReadText(local, node.MaxRecoveryFile)
-	if err == nil {
-		err = api.DecodeJSON(raw, node.MaxRecoveryFile, answer) // the enclave would wait for the rest of it without a word
-	}
 	if err != nil {
 		return fmt.Errorf("%s: %w", local, err)
 	}
-	if signed, ok := answer.(*node.RecoveryApprovals); ok && isFromSnapshot(r.dir) {
+	// The enclave would treat a malformed file as one that is still being written, and wait silently.
+	if err := api.DecodeJSON(raw, node.MaxRecoveryFile, response); err != nil {
+		return fmt.Errorf("%s: %w", local, err)
+	}
+	if signed, ok := response.(*node.RecoveryApprovals); ok && isFromSnapshot(r.dir) {
 		if st, err := api.ParseRecovery(signed.Statement); err == nil && !st.AcceptsEntries() {
-			return fmt.Errorf("%s: %w, and with the next --epoch", local, errSnapshotLoses)
+			return fmt.Errorf("%s: %w, and with the next --epoch", local, errSnapshotLosesWrites)
 		}
 	}
-	return r.target.put(ctx, manageapi.RecoveryDir+name, bytes.NewReader(raw), int64(len(raw)))
+	return r.target.putFile(ctx, manageapi.RecoveryDir+name, bytes.NewReader(raw), int64(len(raw)))
 }
 
-// fetchDocument gets what people must answer next. The commands that read it verify it.
+// fetchDocument downloads the request or report that the operators must answer next, and prints the command to run.
+// It does not verify the document, because that command does.
 func (r *recoveryRun) fetchDocument(ctx context.Context, s *manageapi.Status) error {
-	state, name, command := "approvals", node.RecoveryReportFile, "inspect --report"
+	state := "approvals"
+	name := node.RecoveryReportFile
+	command := "inspect --report"
 	if s.Awaits == node.RecoverySharesFile {
-		state, name, command = "shares", node.RecoveryRequestFile, "return --request"
+		state = "shares"
+		name = node.RecoveryRequestFile
+		command = "return --request"
 	}
-	local, err := r.download(ctx, name)
+	local, err := r.downloadDocument(ctx, name)
 	if err != nil {
 		return err
 	}
 	if s.Problem != "" {
-		return fmt.Errorf("%w\nIt waits for other %s. Its present document is %s", r.target.problem(s), state, local)
+		return fmt.Errorf("%w\nIt waits for other %s. Its present document is %s", r.target.statusError(s), state, local)
 	}
-	return r.print(progress{State: state, Files: []string{local}, text: fmt.Sprintf(
-		"The enclave waits for %s. Begin with:\n\n  claviger cluster recover %s %s\n\nWhen the response is saved next to that file, repeat this command.", state, command, remedy.Path(local)+r.nextFlags(name == node.RecoveryReportFile))})
+
+	hint := r.nextCommandHint(name == node.RecoveryReportFile)
+	text := fmt.Sprintf(
+		"The enclave waits for %s. Begin with:\n\n  claviger cluster recover %s %s\n\nWhen the response is saved next to that file, repeat this command.",
+		state, command, remedy.Path(local)+hint)
+	return r.printProgress(progress{State: state, Files: []string{local}, text: text})
 }
 
-// download copies a document of the enclave to this machine, and returns its path.
-func (r *recoveryRun) download(ctx context.Context, name string) (string, error) {
-	raw, err := r.target.read(ctx, manageapi.RecoveryDir+name)
+// nextCommandHint returns the text to print after the operators' next command: a further flag, or advice on which flags
+// to add. The argument signsNext is true if the operators must now sign the recovery statement.
+//
+// The hint never suggests the node policy file of a snapshot, because an attacker who stores the snapshot can replace it.
+func (r *recoveryRun) nextCommandHint(signsNext bool) string {
+	if !isFromSnapshot(r.dir) {
+		if len(r.constraints) == 0 && manageapi.Folder(r.dir).Has(clusterspec.PolicyFile) {
+			return " --node-policy " + remedy.Path(filepath.Join(r.dir, clusterspec.PolicyFile))
+		}
+		return ""
+	}
+
+	text := "\n\nAdd --cluster-id and --node-policy from your own cluster folder. Do not take them from " + remedy.Path(r.dir) +
+		": whoever stores the snapshot can change those files."
+	if !signsNext {
+		return text
+	}
+	text += "\n\nWrites after the snapshot are lost, so 'recover approve' needs: --accept-lost-entries"
+	// A join key file has the same format as an operator's key file.
+	joinKeyPath := filepath.Join(string(r.target.folder), manageapi.JoinKeyFile)
+	if joinKey, err := ReadOperator(r.streams, joinKeyPath); err == nil {
+		text += fmt.Sprintf(" --moves-by %x --moves-allow %d", joinKey.Public(), clusterspec.DefaultMoves)
+	}
+	return text
+}
+
+// downloadDocument saves a document of the enclave in r.documents, and returns its path.
+func (r *recoveryRun) downloadDocument(ctx context.Context, name string) (string, error) {
+	raw, err := r.target.readFile(ctx, manageapi.RecoveryDir+name)
 	if err != nil {
 		return "", err
 	}
@@ -364,31 +461,36 @@ func (r *recoveryRun) documentPath(name string) string {
 	return filepath.Join(string(r.documents), name)
 }
 
-// releaseTarget collects the roots and the archive of the new epoch, and lets the node serve.
+// releaseTarget downloads the wrapped roots and the archive of the new epoch, and then allows the node to serve. It returns
+// the list of the node's files.
 func (r *recoveryRun) releaseTarget(ctx context.Context, file *clusterfile.File) ([]manageapi.Entry, error) {
-	if _, err := r.examine(ctx, r.streams, r.target.doorClient, false, nil); err != nil {
+	if _, err := r.attestMachine(ctx, r.streams, r.target.machineClient, false, nil); err != nil {
 		return nil, err
 	}
-	list, err := r.collect(ctx, r.target, r.archivesEach())
+	list, err := r.collectFiles(ctx, r.target, r.archivesPerNode())
 	if err != nil {
 		return nil, err
 	}
-	newest, _ := lasting(list, nil, 1)
-	if err := errors.Join(r.target.keepCollected(r.dir, newest), manageapi.Folder(r.dir).Remove(snapshot.Marker)); err != nil {
+	newest, _ := filesToKeep(list, nil, 1)
+	keepErr := r.target.keepCollected(r.dir, newest)
+	unmarkErr := manageapi.Folder(r.dir).Remove(snapshot.Marker)
+	if err := errors.Join(keepErr, unmarkErr); err != nil {
 		return nil, err
 	}
-	return list, r.target.release(ctx, file)
+	return list, r.target.allowServing(ctx, file)
 }
 
-func (r *recoveryRun) finish(ctx context.Context, file *clusterfile.File) error {
+// finishRecovery lets the target serve the new epoch, and waits until it answers.
+func (r *recoveryRun) finishRecovery(ctx context.Context, file *clusterfile.File) error {
 	list, err := r.releaseTarget(ctx, file)
 	if err != nil {
 		return err
 	}
-	if err := await(ctx, &connect.Flags{Streams: r.streams, Cluster: r.clusterFile(), Sim: r.sim, Timeout: r.timeout}, 1); err != nil {
+	cluster := &connect.Flags{Streams: r.streams, Cluster: r.clusterFile(), Sim: r.sim, Timeout: r.timeout}
+	if err := awaitVoters(ctx, cluster, 1); err != nil {
 		return err
 	}
-	return r.print(progress{State: "recovered", ClusterID: file.ClusterID, Files: r.target.keyFiles(list),
-		text: "RECOVERED: a new epoch is open. Nodes in setup mode join automatically.\n" +
-			"Run 'claviger cluster apply', which starts empty nodes, restarts the survivors and takes a snapshot. Back up that snapshot now.\nEarlier backups lack the new root secret, which later key versions need."})
+	const text = "RECOVERED: a new epoch is open. Nodes in setup mode join automatically.\n" +
+		"Run 'claviger cluster apply', which starts empty nodes, restarts the survivors and takes a snapshot. Back up that snapshot now.\nEarlier backups lack the new root secret, which later key versions need."
+	return r.printProgress(progress{State: "recovered", ClusterID: file.ClusterID, Files: r.target.keyFilePaths(list), text: text})
 }

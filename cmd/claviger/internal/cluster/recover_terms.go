@@ -11,7 +11,7 @@ import (
 	"github.com/claviger/claviger/kds/node"
 )
 
-// termsFlags say how the other nodes come back after a recovery.
+// termsFlags set the terms on which the other nodes may rejoin after a recovery: with a join key, or on named machines.
 type termsFlags struct {
 	movesBy    string
 	movesAllow uint64
@@ -26,29 +26,57 @@ func (f *termsFlags) register(flags *pflag.FlagSet) {
 	flags.StringArrayVar(&f.machines, "machine", nil, "assign a slot to a machine, as `slot=platform`; the node logs its platform id; may be repeated")
 }
 
-// terms returns the terms for a statement, or nil if the flags ask for none.
-func (f *termsFlags) terms(st *api.RecoveryStatement, source *node.ArchiveReport, operators *api.Operators) (t *api.RecoveryTerms, err error) {
-	t = &api.RecoveryTerms{Label: api.RecoveryTermsLabel, ClusterID: st.ClusterID, Epoch: st.Epoch, Enclave: st.Enclave}
-	switch named := f.movesBy != "" || f.movesAllow != 0; {
-	case named && f.noMoves:
-		return nil, cli.Usagef("--no-moves cannot be combined with --moves-by or --moves-allow")
-	case named:
-		if t.Moves, err = parseAllowance("--moves-by", f.movesBy, "--moves-allow", f.movesAllow); err != nil {
-			return nil, err
-		}
-		if operators.Has(t.Moves.Key[:]) {
-			return nil, errOperatorAsJoinKey
-		}
-	case source.JoinKey != nil && !f.noMoves:
-		return nil, cli.Usagef("a recovery revokes the join key, because entries that withdrew it or used it up may be lost. The source has one with %d moves left. "+
-			"If you still trust it, add --moves-by %s --moves-allow %[1]d. Otherwise specify a new key, or add --no-moves", source.JoinKey.Allow, source.JoinKey.Key)
-	}
-	if t.Machines, err = parseMachines(f.machines); err != nil || (t.Moves.Key.IsZero() && len(t.Machines) == 0) {
+// buildTerms returns the terms for a recovery statement, or nil if the flags specify none.
+func (f *termsFlags) buildTerms(st *api.RecoveryStatement, source *node.ArchiveReport, operators *api.Operators) (*api.RecoveryTerms, error) {
+	moves, err := f.parseMoves(source, operators)
+	if err != nil {
 		return nil, err
 	}
-	return t, nil
+	machines, err := parseMachines(f.machines)
+	if err != nil {
+		return nil, err
+	}
+	if moves.Key.IsZero() && len(machines) == 0 {
+		return nil, nil
+	}
+	return &api.RecoveryTerms{
+		Label:     api.RecoveryTermsLabel,
+		ClusterID: st.ClusterID,
+		Epoch:     st.Epoch,
+		Enclave:   st.Enclave,
+		Moves:     moves,
+		Machines:  machines,
+	}, nil
 }
 
+// parseMoves returns the join key of the new epoch, or the zero value for none. If the source has a join key, the
+// operators must decide explicitly whether the new epoch gets one.
+func (f *termsFlags) parseMoves(source *node.ArchiveReport, operators *api.Operators) (api.MovesAllowance, error) {
+	setsKey := f.movesBy != "" || f.movesAllow != 0
+	if !setsKey {
+		if source.JoinKey == nil || f.noMoves {
+			return api.MovesAllowance{}, nil
+		}
+		return api.MovesAllowance{}, cli.Usagef(
+			"a recovery revokes the join key, because entries that withdrew it or used it up may be lost. The source has one with %d moves left. "+
+				"If you still trust it, add --moves-by %s --moves-allow %[1]d. Otherwise specify a new key, or add --no-moves",
+			source.JoinKey.Allow, source.JoinKey.Key)
+	}
+
+	if f.noMoves {
+		return api.MovesAllowance{}, cli.Usagef("--no-moves cannot be combined with --moves-by or --moves-allow")
+	}
+	moves, err := parseAllowance("--moves-by", f.movesBy, "--moves-allow", f.movesAllow)
+	if err != nil {
+		return api.MovesAllowance{}, err
+	}
+	if operators.Has(moves.Key[:]) {
+		return api.MovesAllowance{}, errOperatorAsJoinKey
+	}
+	return moves, nil
+}
+
+// parseMachines parses the values of --machine, and sorts them by slot.
 func parseMachines(flags []string) (list []api.SlotMachine, err error) {
 	for _, text := range flags {
 		slot, id, _ := strings.Cut(text, "=")

@@ -23,10 +23,10 @@ func TestEpochMemory(t *testing.T) {
 	first, second := api.ID{31}, api.ID{32}
 	signed := rememberedEpoch{ClusterID: one, Epoch: 3, Statement: api.ID{7}, NodePolicy: 2, Enclave: first}
 	m, err := readMemory(s, key)
-	if err != nil || m.allow(signed, 1, nil) != nil {
+	if err != nil || m.checkMaySign(signed, 1, nil) != nil {
 		t.Fatalf("a fresh key: %v", err)
 	}
-	if err := m.remember(key, signed); err != nil {
+	if err := m.recordSignature(key, signed); err != nil {
 		t.Fatal(err)
 	}
 	if m, err = readMemory(s, key); err != nil || len(m.Clusters) != 1 {
@@ -55,11 +55,11 @@ func TestEpochMemory(t *testing.T) {
 		if c.ended != "" {
 			ended = []string{c.ended}
 		}
-		if err := m.allow(c.r, c.source, ended); (err == nil) != c.ok {
+		if err := m.checkMaySign(c.r, c.source, ended); (err == nil) != c.ok {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
-	if err := m.remember(key, rememberedEpoch{other, 1, api.ID{8}, 1, second, nil}); err != nil {
+	if err := m.recordSignature(key, rememberedEpoch{other, 1, api.ID{8}, 1, second, nil}); err != nil {
 		t.Fatal(err)
 	}
 	if m, err = readMemory(s, key); err != nil || len(m.Clusters) != 2 {
@@ -95,11 +95,11 @@ func TestEpochMemoryOfALinkedKey(t *testing.T) {
 	again.Statement = api.ID{8}
 	refused := func(name string) {
 		t.Helper()
-		if m, err := readMemory(s, name); err != nil || m.allow(again, 3, nil) == nil {
+		if m, err := readMemory(s, name); err != nil || m.checkMaySign(again, 3, nil) == nil {
 			t.Errorf("%s: the epoch can be signed again (%v)", name, err)
 		}
 	}
-	if err := new(epochMemory).remember(link, signed); err != nil {
+	if err := new(epochMemory).recordSignature(link, signed); err != nil {
 		t.Fatal(err)
 	}
 	refused(key)
@@ -133,7 +133,7 @@ func TestAcceptedLosses(t *testing.T) {
 		"backup copies":                    {api.FateStopped, whole, false, true, ""},
 		"backup copies, and a lost server": {api.FateLost, whole, true, true, ""},
 	} {
-		f := recoverApproveFlags{acceptServers: c.servers, acceptEntries: c.entries}
+		f := recoverApproveFlags{acceptLostServers: c.servers, acceptLostEntries: c.entries}
 		err := f.checkAccepted([]api.OldServer{{Slot: "a", Fate: api.FateDestroyed}, {Slot: "b", Fate: c.fate}}, c.source)
 		if (err == nil) != (c.say == "") || err != nil && !strings.Contains(err.Error(), c.say) {
 			t.Errorf("%s: %v", name, err)
@@ -180,15 +180,15 @@ func TestFatesOfAnOlderEpoch(t *testing.T) {
 		Servers: []node.ReportedServer{{Slot: "a", ServerID: api.ID{1}, Epoch: 1}, {Slot: "b", ServerID: api.ID{2}, Epoch: 2}, {Slot: "a", ServerID: api.ID{3}, Epoch: 2}}}
 	for epoch, want := range map[uint64]int{1: 3, 2: 2} {
 		f := recoverApproveFlags{destroyed: []string{everyServer}}
-		if list, err := f.fates(node.AccountFor(r.Servers, epoch)); err != nil || len(list) != want {
+		if list, err := f.assignFates(node.AccountFor(r.Servers, epoch)); err != nil || len(list) != want {
 			t.Errorf("from epoch %d: %+v, %v", epoch, list, err)
 		}
 	}
 	f := recoverApproveFlags{destroyed: []string{"a", "b"}}
-	if list, err := f.fates(node.AccountFor(r.Servers, 2)); err != nil || list[1].ServerID != r.Newest {
+	if list, err := f.assignFates(node.AccountFor(r.Servers, 2)); err != nil || list[1].ServerID != r.Newest {
 		t.Errorf("slot a, of epoch 2: %+v, %v", list, err)
 	}
-	if _, err := f.fates(node.AccountFor(r.Servers, 1)); err == nil || !strings.Contains(err.Error(), "2 servers of the report are called") {
+	if _, err := f.assignFates(node.AccountFor(r.Servers, 1)); err == nil || !strings.Contains(err.Error(), "2 servers of the report are called") {
 		t.Errorf("slot a, from epoch 1: %v", err)
 	}
 	var out bytes.Buffer

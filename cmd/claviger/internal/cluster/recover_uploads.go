@@ -18,40 +18,49 @@ import (
 	"github.com/claviger/claviger/kds/node"
 )
 
-// copySource is a folder on this machine with copies from a node's disk.
+// copySource is a local folder with files that were copied from a node's disk, and that a recovery can upload.
 type copySource struct {
-	name     string // of its folder on the recovering node
+	name     string // name of the directory on the recovering node that receives the files
 	folder   manageapi.Folder
-	archives int // how many of its newest archives a recovery takes
+	archives int // how many of its newest archives to upload
 
 	disk       diskCopy // zero unless the node's disk was read in this run
-	isTarget   bool     // the recovering node, which can read that disk itself
-	isFallback bool     // a node's folder has the longer copy of each of its archives
+	isTarget   bool     // the files come from the recovering node, which can also read them from its own disk
+	isFallback bool     // upload an archive only if no earlier source has it, because a node's folder has the longer copy
 }
 
-// diskCopy is what was read from a node's disk.
+// diskCopy is the result of downloading a node's files.
 type diskCopy struct {
-	listed []manageapi.Entry
-	kept   []string // archives that the folder already had, in the same size
+	listed []manageapi.Entry // the files on the node that were selected for the download
+	kept   []string          // archives of which the local folder already had a copy of the same size
 }
 
-// sources returns the folders whose files the enclave reads, the most current first. The enclave chooses the newest history itself.
-func (r *recoveryRun) sources(disks map[*folderNode]diskCopy) []copySource {
+// copySources returns the folders whose files the enclave should read, the most current first. The enclave chooses the
+// newest history itself.
+func (r *recoveryRun) copySources(disks map[*folderNode]diskCopy) []copySource {
 	if r.rehearse && len(r.snapshotSources) > 0 {
 		return r.snapshotSources // the rehearsal must show that the snapshot is enough
 	}
 	var list []copySource
 	for _, n := range r.nodes {
-		list = append(list, copySource{name: n.config.Slot, folder: n.folder, archives: r.archivesEach(), disk: disks[n], isTarget: n == r.target})
+		list = append(list, copySource{
+			name:     n.config.Slot,
+			folder:   n.folder,
+			archives: r.archivesPerNode(),
+			disk:     disks[n],
+			isTarget: n == r.target,
+		})
 	}
 	list = append(list, r.snapshotSources...)
+
 	for _, name := range foldersWithData(r.dir) {
-		if _, err := r.node(name); err == nil {
+		if _, err := r.nodeInSlot(name); err == nil {
 			continue
 		}
-		other := copySource{name: name, folder: manageapi.Folder(filepath.Join(r.dir, name))} // of a former node, only the wrapped roots count
+		// The archives in the folder of a former node are not uploaded, but its wrapped roots are.
+		other := copySource{name: name, folder: manageapi.Folder(filepath.Join(r.dir, name))}
 		if name == clusterspec.CollectedDir {
-			other.archives = r.archivesEach()
+			other.archives = r.archivesPerNode()
 			other.isFallback = true
 		}
 		list = append(list, other)
@@ -59,7 +68,7 @@ func (r *recoveryRun) sources(disks map[*folderNode]diskCopy) []copySource {
 	return list
 }
 
-// foldersWithData lists the subfolders of an operators' folder that have copies from a node.
+// foldersWithData lists the subfolders of a cluster folder that contain files from a node.
 func foldersWithData(dir string) []string {
 	matches, _ := fs.Glob(os.DirFS(dir), "*/"+manageapi.DataDir)
 	var names []string
@@ -71,34 +80,39 @@ func foldersWithData(dir string) []string {
 	return names
 }
 
-// archivesEach leaves room for the archives of a snapshot.
-func (r *recoveryRun) archivesEach() int {
+// archivesPerNode is like clusterFolder.archivesPerNode, but also counts each folder of a snapshot as a node.
+func (r *recoveryRun) archivesPerNode() int {
 	return node.MaxArchives / (len(r.nodes) + len(r.snapshotSources))
 }
 
-// upload brings a source's files to the target, and names them in the recovery section.
-func (r *recoveryRun) upload(ctx context.Context, source copySource, start manageapi.State) error {
+// uploadSource uploads a source's files to the target, and lists them in the recovery section.
+func (r *recoveryRun) uploadSource(ctx context.Context, source copySource, start manageapi.State) error {
 	list, err := source.folder.List()
 	if err != nil {
 		return err
 	}
-	list = slices.DeleteFunc(list, func(e manageapi.Entry) bool { return source.isFallback && r.hasNodeCopyOf(archiveOf(e.Name)) })
+	if source.isFallback {
+		list = slices.DeleteFunc(list, func(e manageapi.Entry) bool { return r.hasNodeCopyOf(archiveOf(e.Name)) })
+	}
 	archives := min(source.archives, node.MaxArchives-len(r.section.Archives))
 	if start == manageapi.Rehearsing {
 		archives = 0
 	}
-	list, _ = lasting(list, source.disk.listed, archives)
+	list, _ = filesToKeep(list, source.disk.listed, archives)
+
 	for _, e := range list {
 		name := path.Join(manageapi.CopiesDir, source.name, strings.TrimPrefix(e.Name, manageapi.DataDir))
 		if !manageapi.Writable.MatchString(name) {
-			continue // shares
+			continue // the node does not accept this file, which is a recovery share
 		}
 		archive := archiveOf(e.Name)
 		isOnDisk := archive != "" && slices.ContainsFunc(source.disk.listed, func(o manageapi.Entry) bool { return archiveOf(o.Name) == archive })
 		if source.isTarget && isOnDisk {
+			// The enclave reads this archive from its own disk. Upload the local copy too only if it was made in an
+			// earlier run, because the disk may have been damaged since then.
 			r.addToSection(e.Name, true)
 			if !slices.Contains(source.disk.kept, archive) {
-				continue // the copy has just come from there; an earlier one may be better than the disk
+				continue
 			}
 		}
 		if err := r.uploadFile(ctx, source.folder, e, name); err != nil {
@@ -109,12 +123,12 @@ func (r *recoveryRun) upload(ctx context.Context, source copySource, start manag
 	return nil
 }
 
-// hasNodeCopyOf reports whether the enclave already gets an archive of the same server.
+// hasNodeCopyOf reports whether the recovery section already lists an archive of the same server.
 func (r *recoveryRun) hasNodeCopyOf(archive string) bool {
 	return slices.ContainsFunc(r.section.Archives, func(a string) bool { return path.Base(a) == path.Base(archive) })
 }
 
-// addToSection names a file of the target, or its archive, in the recovery section.
+// addToSection lists a file on the target in the recovery section. For a file of an archive, it lists the archive.
 func (r *recoveryRun) addToSection(name string, isFromDisk bool) {
 	archive := archiveOf(name)
 	switch {
@@ -130,14 +144,16 @@ func (r *recoveryRun) addToSection(name string, isFromDisk bool) {
 	}
 }
 
-// uploadSetAside uploads the copies that a node's disk has displaced. Only the enclave can tell which of two copies is genuine.
+// uploadSetAside uploads the archive copies that setAsideDiffering has renamed because they differed from the node's disk.
+// Only the enclave can tell which of two copies is genuine.
 func (r *recoveryRun) uploadSetAside(ctx context.Context, n *folderNode) error {
 	root := os.DirFS(string(n.folder))
 	direct, _ := fs.Glob(root, manageapi.DataDir+"/*"+setAsideMark+"*")
 	ofAttempts, _ := fs.Glob(root, manageapi.DataDir+"/attempt-*/*"+setAsideMark+"*")
 	for _, dir := range slices.Concat(direct, ofAttempts) {
 		if len(r.section.Archives) == node.MaxArchives {
-			r.streams.Notice(fmt.Sprintf("warning: %s is not read, because a recovery takes only %d archives", filepath.Join(string(n.folder), dir), node.MaxArchives))
+			r.streams.Notice(fmt.Sprintf("warning: %s is not read, because a recovery takes only %d archives",
+				filepath.Join(string(n.folder), dir), node.MaxArchives))
 			continue
 		}
 		entries, err := fs.ReadDir(root, dir)
@@ -155,7 +171,8 @@ func (r *recoveryRun) uploadSetAside(ctx context.Context, n *folderNode) error {
 			if err != nil {
 				return err
 			}
-			if err := r.uploadFile(ctx, n.folder, manageapi.Entry{Name: path.Join(dir, entry.Name()), Size: info.Size()}, name); err != nil {
+			file := manageapi.Entry{Name: path.Join(dir, entry.Name()), Size: info.Size()}
+			if err := r.uploadFile(ctx, n.folder, file, name); err != nil {
 				return err
 			}
 			r.addToSection(name, false)
@@ -170,7 +187,7 @@ func (r *recoveryRun) uploadFile(ctx context.Context, from manageapi.Folder, e m
 		return err
 	}
 	defer file.Close()
-	return r.target.put(ctx, name, file, e.Size)
+	return r.target.putFile(ctx, name, file, e.Size)
 }
 
 // receiptName returns the name of a receipt on the recovering node.
@@ -185,7 +202,7 @@ func (r *recoveryRun) uploadReceipts(ctx context.Context) error {
 			return err
 		}
 		name := receiptName(raw)
-		if err := r.target.put(ctx, name, bytes.NewReader(raw), int64(len(raw))); err != nil {
+		if err := r.target.putFile(ctx, name, bytes.NewReader(raw), int64(len(raw))); err != nil {
 			return err
 		}
 		r.section.Receipts = append(r.section.Receipts, name)

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -20,7 +21,7 @@ import (
 	"github.com/claviger/claviger/kds/state"
 )
 
-// WhatConfirming is what people have to know before they confirm registers.
+// WhatConfirming is the help text that explains rollback registers, and what it means to confirm or accept them.
 const WhatConfirming = `A rollback register records the latest version of an enclave's store. After a recovery with --accept-lost-entries,
 registers may be outdated, so the cluster does not trust them until they are confirmed. A store with newer data confirms
 its register when it opens. First repeat any lost statements, such as rotations and handovers, then start every app and
@@ -31,13 +32,14 @@ A store restored from a backup is refused, because it looks like a rollback atta
 --accept-all resets the registers of all its stores. --accept resets one register to the digest shown in the refusal.
 Everything written after the backup is permanently lost.`
 
+// registersFlags are the flags of 'cluster registers'.
 type registersFlags struct {
 	statementFlags
-	constraint, name string
-	accept           StateFlag
-	acceptAll        string // file
-	every, confirm   bool
-	drop             bool
+	constraint, name         string
+	accept                   StateFlag
+	acceptAll                string // file with a backup or its manifest
+	everyConstraint, confirm bool
+	drop                     bool
 }
 
 func clusterRegistersCommand(s *cli.Streams) *cobra.Command {
@@ -60,36 +62,19 @@ Operators confirm the registers of constraints. For a policy, its approvers use 
 			if f.acceptAll != "" {
 				return f.acceptBackup(cmd, s)
 			}
-			if err := f.check(); err != nil {
+			if err := f.checkFlags(); err != nil {
 				return err
 			}
-			if !f.signs() {
+			if !f.confirmsOrAccepts() {
 				return ShowRegisters(cmd, s, &f.cluster, f.constraint, f.name)
 			}
-			body, err := f.body(cmd)
-			if err != nil {
-				return err
-			}
-			warning, err := f.warnOfUnopened(cmd)
-			if err != nil {
-				return err
-			}
-			return f.run(cmd, s, func(now api.Cluster, _ *api.Manifest) (api.AdminBody, []string, error) {
-				says := append(RegistersText(f.name, f.owner(), body.Accept, body.Version), warning...)
-				if body.Accept.IsZero() {
-					says = append(says, "CONFIRM LAST: first sign lost handovers again, and open every store")
-				}
-				if f.every && now.Level < state.LevelCreationEpoch {
-					says = append(says, "policies that are created from then on have new registers")
-				}
-				return body, says, nil
-			})
+			return f.confirmOrAccept(cmd, s)
 		},
 	}
 	flags := cmd.Flags()
 	flags.StringVar(&f.constraint, "constraint", "", "`constraint` that the registers belong to, as the app's keys do")
 	flags.StringVar(&f.name, "name", "", "`name` of one register")
-	flags.BoolVar(&f.every, "every-constraint", false, "with --confirm: confirm the registers of all constraints, but not those of existing policies")
+	flags.BoolVar(&f.everyConstraint, "every-constraint", false, "with --confirm: confirm the registers of all constraints, but not those of existing policies")
 	flags.BoolVar(&f.confirm, "confirm", false, "declare that the registers hold the latest state")
 	flags.Var(&f.accept, "accept", AcceptHelp)
 	flags.StringVar(&f.acceptAll, "accept-all", "", AcceptAllHelp)
@@ -98,14 +83,20 @@ Operators confirm the registers of constraints. For a policy, its approvers use 
 	return cmd
 }
 
-// AcceptHelp says what the flag is for, in both commands that have it.
+// AcceptHelp is the help text of --accept, in 'cluster registers' and 'policy registers'.
 const AcceptHelp = "with --name: accept the restored state with this `digest` as the latest"
 
-// StateFlag is the digest of a store's state, as its refusal and 'claviger store stats' name it.
+// StateFlag is the value of --accept: the digest of a store's state. The store's error message and 'claviger store stats'
+// both show this digest.
 type StateFlag struct{ ID api.ID }
 
+// Given reports whether the flag was set.
 func (f *StateFlag) Given() bool { return !f.ID.IsZero() }
-func (*StateFlag) Type() string  { return "digest" }
+
+// Type implements pflag.Value.
+func (*StateFlag) Type() string { return "digest" }
+
+// String implements pflag.Value.
 func (f *StateFlag) String() string {
 	if f.Given() {
 		return f.ID.String()
@@ -122,7 +113,7 @@ func (f *StateFlag) Set(text string) (err error) {
 	return nil
 }
 
-// Check wants one register, and one thing to say of it.
+// Check returns a usage error if the flag was set without --name, or together with --confirm.
 func (f *StateFlag) Check(name string, confirm bool) error {
 	if f.Given() && (name == "" || confirm) {
 		return cli.Usagef("--accept applies to one register: it requires --name and cannot be combined with --confirm")
@@ -130,8 +121,31 @@ func (f *StateFlag) Check(name string, confirm bool) error {
 	return nil
 }
 
-// body is what the operators say. Only members that the node policy accepts are believed in which version is given up.
-func (f *registersFlags) body(cmd *cobra.Command) (*api.RegistersConfirmation, error) {
+// confirmOrAccept creates the statement for --confirm or --accept.
+func (f *registersFlags) confirmOrAccept(cmd *cobra.Command, s *cli.Streams) error {
+	body, err := f.buildConfirmation(cmd)
+	if err != nil {
+		return err
+	}
+	warning, err := f.warnOfUnopened(cmd)
+	if err != nil {
+		return err
+	}
+	return f.run(cmd, s, func(now api.Cluster, _ *api.Manifest) (api.AdminBody, []string, error) {
+		says := append(RegistersText(f.name, f.ownerText(), body.Accept, body.Version), warning...)
+		if body.Accept.IsZero() {
+			says = append(says, "CONFIRM LAST: first sign lost handovers again, and open every store")
+		}
+		if f.everyConstraint && now.Level < state.LevelCreationEpoch {
+			says = append(says, "policies that are created from then on have new registers")
+		}
+		return body, says, nil
+	})
+}
+
+// buildConfirmation returns the body of the statement. With --accept, the body names the register's current version,
+// which will be discarded. That version is taken only from a member that satisfies the node policy.
+func (f *registersFlags) buildConfirmation(cmd *cobra.Command) (*api.RegistersConfirmation, error) {
 	b := &api.RegistersConfirmation{Constraint: f.constraint, Name: f.name, Accept: f.accept.ID}
 	if !f.accept.Given() {
 		return b, nil
@@ -146,7 +160,7 @@ func (f *registersFlags) warnOfUnopened(cmd *cobra.Command) (warning []string, e
 	if f.name != "" {
 		return nil, nil
 	}
-	if f.every {
+	if f.everyConstraint {
 		return append([]string{"stores that have not been opened are counted only with --constraint"}, unopenedWarning...), nil
 	}
 	err = f.cluster.Believe(cmd.Context(), func(ctx context.Context, v *connect.View) error {
@@ -157,9 +171,10 @@ func (f *registersFlags) warnOfUnopened(cmd *cobra.Command) (warning []string, e
 	return warning, err
 }
 
-// dropAll removes all registers of a constraint.
+// dropAll creates the statement that removes all registers of a constraint.
 func (f *registersFlags) dropAll(cmd *cobra.Command, s *cli.Streams) error {
-	if f.constraint == "" || f.name != "" || f.every || f.signs() || f.acceptAll != "" {
+	hasOtherSelection := f.name != "" || f.everyConstraint || f.confirmsOrAccepts() || f.acceptAll != ""
+	if f.constraint == "" || hasOtherSelection {
 		return cli.Usagef("--drop-unsafe requires --constraint and no other selection: it removes all registers of that constraint")
 	}
 	c, err := userinput.ParseConstraint("--constraint", f.constraint)
@@ -170,14 +185,17 @@ func (f *registersFlags) dropAll(cmd *cobra.Command, s *cli.Streams) error {
 		return cli.Usagef("operators cannot drop the registers of a policy")
 	}
 	return f.run(cmd, s, func(api.Cluster, *api.Manifest) (api.AdminBody, []string, error) {
-		return &api.RegistersDrop{Constraint: c.String()}, []string{"removes ALL registers of " + c.String() + " permanently",
-			"its stores and backups can never be opened again, and it cannot create new ones"}, nil
+		says := []string{
+			"removes ALL registers of " + c.String() + " permanently",
+			"its stores and backups can never be opened again, and it cannot create new ones",
+		}
+		return &api.RegistersDrop{Constraint: c.String()}, says, nil
 	})
 }
 
-// acceptBackup lets the registers of all stores in a backup take their states.
+// acceptBackup creates the statement that resets the registers of a backup's stores to the states in that backup.
 func (f *registersFlags) acceptBackup(cmd *cobra.Command, s *cli.Streams) error {
-	if f.constraint != "" || f.name != "" || f.every || f.signs() {
+	if f.constraint != "" || f.name != "" || f.everyConstraint || f.confirmsOrAccepts() {
 		return cli.Usagef("--accept-all cannot be combined with --constraint, --name, --accept or --confirm: the backup lists its registers")
 	}
 	m, err := backup.ReadManifest(f.acceptAll)
@@ -191,35 +209,38 @@ func (f *registersFlags) acceptBackup(cmd *cobra.Command, s *cli.Streams) error 
 	if id, governed := c.Governed(); governed {
 		return cli.Usagef("its registers are managed by the approvers of a policy: claviger policy registers %x --accept-all %s", id, remedy.Path(f.acceptAll))
 	}
-	begun, err := f.begunLists(s)
+
+	pending, err := f.pendingListHashes(s)
 	if err != nil {
 		return err
 	}
 	AllowForStores(cmd, &f.cluster, m)
 	var a *Acceptance
 	err = f.cluster.Believe(cmd.Context(), func(ctx context.Context, v *connect.View) (err error) {
-		a, err = AcceptAll(ctx, v, m, begun...)
+		a, err = AcceptAll(ctx, v, m, pending...)
 		return err
 	})
 	if err != nil {
 		return err
 	}
+
 	f.states = a.States
 	return f.run(cmd, s, func(api.Cluster, *api.Manifest) (api.AdminBody, []string, error) {
-		return &api.RegistersConfirmation{Constraint: c.String(), Accept: a.Hash}, append([]string{"for the registers of " + c.String()}, a.Says...), nil
+		says := append([]string{"for the registers of " + c.String()}, a.Says...)
+		return &api.RegistersConfirmation{Constraint: c.String(), Accept: a.Hash}, says, nil
 	})
 }
 
-// begunLists returns the hashes of the lists that the statements of --with accept.
-func (f *registersFlags) begunLists(s *cli.Streams) (hashes []api.ID, err error) {
-	signed, err := f.others(s)
+// pendingListHashes returns the hashes of the state lists that other operators have signed in the files of --with.
+func (f *registersFlags) pendingListHashes(s *cli.Streams) (hashes []api.ID, err error) {
+	signed, err := f.readOthersRequests(s)
 	if err != nil {
 		return nil, err
 	}
 	for _, theirs := range signed {
 		st, err := api.ParseAdmin(theirs.Statement)
 		if err != nil {
-			continue // gather says so
+			continue // gatherSignatures reports this file later
 		}
 		if body, err := st.Open(); err == nil {
 			if c, ok := body.(*api.RegistersConfirmation); ok {
@@ -230,13 +251,14 @@ func (f *registersFlags) begunLists(s *cli.Streams) (hashes []api.ID, err error)
 	return hashes, nil
 }
 
-func (f *registersFlags) signs() bool { return f.confirm || f.accept.Given() }
+func (f *registersFlags) confirmsOrAccepts() bool { return f.confirm || f.accept.Given() }
 
-func (f *registersFlags) check() error {
+// checkFlags checks the combination of flags, and rewrites f.constraint in canonical form.
+func (f *registersFlags) checkFlags() error {
 	if err := f.accept.Check(f.name, f.confirm); err != nil {
 		return err
 	}
-	if f.every {
+	if f.everyConstraint {
 		if f.constraint != "" || f.name != "" || !f.confirm {
 			return cli.Usagef("--every-constraint requires --confirm, and cannot be combined with --constraint or --name")
 		}
@@ -249,16 +271,17 @@ func (f *registersFlags) check() error {
 	if err != nil {
 		return err
 	}
-	if _, governed := c.Governed(); governed && f.signs() {
+	if _, governed := c.Governed(); governed && f.confirmsOrAccepts() {
 		return cli.Usagef("its registers are managed by the approvers of a policy: claviger policy registers POLICY, with --confirm or --accept")
 	}
-	if !f.signs() && len(f.keys)+len(f.with) > 0 {
+	if !f.confirmsOrAccepts() && len(f.keys)+len(f.with) > 0 {
 		return cli.Usagef("there is nothing to sign without --confirm or --accept")
 	}
 	f.constraint = c.String()
 	return CheckRegisterName(f.name)
 }
 
+// CheckRegisterName returns a usage error if the value of --name is neither empty nor a valid register name.
 func CheckRegisterName(name string) error {
 	if name != "" && !api.ValidName(name) {
 		return cli.Usagef("--name %.40q: the name of a register is 1 to %d visible ASCII characters", name, api.MaxName)
@@ -266,55 +289,82 @@ func CheckRegisterName(name string) error {
 	return nil
 }
 
-func (f *registersFlags) owner() string {
-	if f.every {
+func (f *registersFlags) ownerText() string {
+	if f.everyConstraint {
 		return "every constraint"
 	}
 	return f.constraint
 }
 
-// RegistersText says in words what people say of registers, or of the one with a name, which may take a state in place of a version.
+// RegistersText describes a statement about the rollback registers of owner, which is a constraint or a policy. An
+// empty name means all of its registers. If accept is zero, the statement confirms the registers. Otherwise, accept is
+// the hash of a backup's list of states, the policy that inherits the data in a handover, or the state that replaces
+// the given version of the named register.
 func RegistersText(name, owner string, accept api.ID, version uint64) []string {
-	newer := "a store that is newer stays closed from then on, until it is accepted"
-	heir, hands := strings.CutPrefix(name, app.HeirRegister)
-	heir = "the data of the app " + heir
-	if name == functions.HeirRegister {
-		heir, hands = "all projects of function hosts", true
+	if accept.IsZero() {
+		return confirmationText(name, owner)
 	}
-	switch {
-	case name == "" && !accept.IsZero():
-		return []string{"the registers of " + owner + " are reset to the states in a backup whose manifest has hash " + accept.String(),
-			"to review the manifest and sign, run the command that created this statement with the same backup: --accept-all BACKUP"}
-	case hands && !accept.IsZero():
-		return []string{fmt.Sprintf("migrates %s, build %s, to policy %s", heir, owner, accept),
-			"EVERY build that this policy allows can READ all of it: see 'claviger policy show " + accept.String() + "'"}
-	case !accept.IsZero():
-		now := fmt.Sprintf("this discards its current version %d", version)
-		if version == 0 {
-			now = "it was never used: if that is unexpected, check the name and the constraint"
+	if name == "" {
+		return []string{
+			"the registers of " + owner + " are reset to the states in a backup whose manifest has hash " + accept.String(),
+			"to review the manifest and sign, run the command that created this statement with the same backup: --accept-all BACKUP",
 		}
-		return []string{fmt.Sprintf("register %s of %s accepts state %s as the latest", name, owner, accept), now,
-			"ALL data written after this state is permanently lost"}
-	case name != "":
-		return []string{fmt.Sprintf("register %s of %s is confirmed as current", name, owner), newer}
 	}
-	return []string{fmt.Sprintf("the registers of %s are confirmed as current, and unknown registers count as new", owner), newer,
-		"each program key keeps the version that the cluster has recorded"}
+	if data, isHandover := handoverSubject(name); isHandover {
+		return []string{
+			fmt.Sprintf("migrates %s, build %s, to policy %s", data, owner, accept),
+			"EVERY build that this policy allows can READ all of it: see 'claviger policy show " + accept.String() + "'",
+		}
+	}
+
+	current := fmt.Sprintf("this discards its current version %d", version)
+	if version == 0 {
+		current = "it was never used: if that is unexpected, check the name and the constraint"
+	}
+	return []string{
+		fmt.Sprintf("register %s of %s accepts state %s as the latest", name, owner, accept),
+		current,
+		"ALL data written after this state is permanently lost",
+	}
 }
 
-// registersView is what a cluster says of registers.
+// confirmationText describes the confirmation of one register, or of all registers if name is empty.
+func confirmationText(name, owner string) []string {
+	const newer = "a store that is newer stays closed from then on, until it is accepted"
+	if name != "" {
+		return []string{fmt.Sprintf("register %s of %s is confirmed as current", name, owner), newer}
+	}
+	return []string{
+		fmt.Sprintf("the registers of %s are confirmed as current, and unknown registers count as new", owner),
+		newer,
+		"each program key keeps the version that the cluster has recorded",
+	}
+}
+
+// handoverSubject reports whether name is a special register that hands a workload's data over to a policy. If so, it
+// also describes that data.
+func handoverSubject(name string) (data string, isHandover bool) {
+	if name == functions.HeirRegister {
+		return "all projects of function hosts", true
+	}
+	appName, isHandover := strings.CutPrefix(name, app.HeirRegister)
+	return "the data of the app " + appName, isHandover
+}
+
+// registersView is the output of ShowRegisters.
 type registersView struct {
 	api.RegisterCount
 	Name string `json:"name,omitempty"`
 }
 
-// ShowRegisters counts the registers of a constraint. Only members that the node policy accepts are believed.
+// ShowRegisters prints how many registers a constraint has, and whether they are confirmed. It asks only members that
+// satisfy the node policy.
 func ShowRegisters(cmd *cobra.Command, s *cli.Streams, cluster *connect.Flags, constraint, name string) error {
 	n, err := countRegisters(cmd, cluster, constraint, name)
 	if err != nil {
 		return err
 	}
-	view := &registersView{n, name}
+	view := &registersView{RegisterCount: n, Name: name}
 	return s.Print(view, view.write)
 }
 
@@ -332,14 +382,15 @@ func (v *registersView) write(w io.Writer) {
 	table.Add("registers", "%d of %d", v.Registers, v.Limit)
 	table.Add("unconfirmed", "%d", v.Unconfirmed)
 	table.Add("removed", "%d", v.Removed)
-	which, state := "new ones", "can be created"
-	if v.Name != "" {
-		which, state = v.Name, fmt.Sprintf("is confirmed, at version %d", v.Version)
+	label := cmp.Or(v.Name, "new ones")
+	switch {
+	case v.Name != "" && v.Confirmed:
+		table.Add(label, "is confirmed, at version %d", v.Version)
+	case v.Name != "":
+		table.Add(label, "is unconfirmed: open its store if that has newer data, or use --confirm")
+	case v.Confirmed:
+		table.Add(label, "can be created")
+	default:
+		table.Add(label, "are blocked until --confirm, because nobody knows whether they existed before the loss")
 	}
-	if !v.Confirmed && v.Name != "" {
-		state = "is unconfirmed: open its store if that has newer data, or use --confirm"
-	} else if !v.Confirmed {
-		state = "are blocked until --confirm, because nobody knows whether they existed before the loss"
-	}
-	table.Add(which, "%s", state)
 }

@@ -16,18 +16,27 @@ import (
 	"github.com/claviger/claviger/internal/platform/clusterfile"
 )
 
-// Errors of a Remote.
+// Errors that the methods of Remote return.
 var (
-	ErrRejected = errServes // on the management port the key is unknown; on the API port the node serves
-	ErrSilent   = errSilent
-	ErrRefused  = errors.New("refuses") // an HTTP status other than success
+	// ErrRejected means that the server has refused the TLS handshake. On the management port, it does not know the
+	// client's key. On the API port, the node is serving, so its setup endpoint is closed.
+	ErrRejected = errServing
+	// ErrSilent means that the server has not answered.
+	ErrSilent = errNoAnswer
+	// ErrRefused means that the server has answered with an HTTP error status.
+	ErrRefused = errors.New("refuses")
+)
+
+const (
+	managementDialTimeout = 5 * time.Second
+	keptLogFiles          = 2 // how many log files a machine keeps
 )
 
 // ErrForeign describes a machine that rejects the operator's management key.
 var ErrForeign = errors.New("it does not accept your management key.\nIf another operator has that key, " +
 	"ask them to add yours to cluster.yaml. Otherwise add a new machine, remove this one, and keep its disk until then")
 
-// Site is an operators' folder, for commands outside this package.
+// Site gives other packages access to a cluster folder and its machines.
 type Site struct {
 	Streams  *cli.Streams
 	Dir, Sim string
@@ -35,16 +44,19 @@ type Site struct {
 	TakeOver bool
 }
 
-func (s *Site) flags() doorFlags { return doorFlags{sim: s.Sim, timeout: s.Timeout, dir: s.Dir} }
+func (s *Site) attestFlags() setupFlags {
+	return setupFlags{sim: s.Sim, timeout: s.Timeout, dir: s.Dir}
+}
 
-func (s *Site) open(key tls.Certificate) (*clusterFolder, error) {
-	t := &clusterFolder{doorFlags: s.flags(), takeOver: s.TakeOver, streams: s.Streams, key: key}
+func (s *Site) openFolder(key tls.Certificate) (*clusterFolder, error) {
+	t := &clusterFolder{setupFlags: s.attestFlags(), takeOver: s.TakeOver, streams: s.Streams, key: key}
 	return t, t.readNodes()
 }
 
-// Bootstrap takes a bootstrap as far as the operators' keys allow, and reports whether more signatures are needed.
+// Bootstrap advances the bootstrap of the cluster as far as the given operator keys allow, and reports whether it needs
+// more signatures. If confirmed is set, it signs without asking.
 func (s *Site) Bootstrap(ctx context.Context, key tls.Certificate, operatorKeys []string, confirmed bool) (waits bool, err error) {
-	t, err := s.open(key)
+	t, err := s.openFolder(key)
 	if err != nil {
 		return false, err
 	}
@@ -55,11 +67,11 @@ func (s *Site) Bootstrap(ctx context.Context, key tls.Certificate, operatorKeys 
 
 // StartNode verifies a node that does not serve yet, and starts it with the files in its folder.
 func (s *Site) StartNode(ctx context.Context, key tls.Certificate, slot string) error {
-	t, err := s.open(key)
+	t, err := s.openFolder(key)
 	if err != nil {
 		return err
 	}
-	n, err := t.node(slot)
+	n, err := t.nodeInSlot(slot)
 	if err != nil {
 		return err
 	}
@@ -67,54 +79,69 @@ func (s *Site) StartNode(ctx context.Context, key tls.Certificate, slot string) 
 	if err != nil {
 		return err
 	}
-	if err := t.startJoining(ctx, n, file); !errors.Is(err, errServes) {
-		return err
+	err = t.startJoining(ctx, n, file)
+	if errors.Is(err, errServing) {
+		return nil
 	}
-	return nil
+	return err
 }
 
 // Remote is a client of one machine's management API. Its answers are unverified until Site.Attest has succeeded.
-type Remote struct{ c *doorClient }
+type Remote struct{ c *machineClient }
 
 // NewRemote returns a client that authenticates with key.
 func NewRemote(address string, key tls.Certificate) Remote {
-	c := newDoorClient(address, key)
-	c.connectTime = 5 * time.Second
+	c := newMachineClient(address, key)
+	c.dialTimeout = managementDialTimeout
 	return Remote{c}
 }
 
-// managementOf returns a client for the management port of the node with this API address.
-func managementOf(apiAddress string, key tls.Certificate) Remote {
+// newManagementClient returns a client for the management port of the node with this API address.
+func newManagementClient(apiAddress string, key tls.Certificate) Remote {
 	host, text, _ := net.SplitHostPort(apiAddress)
 	port, _ := strconv.Atoi(text)
 	return NewRemote(hostPort(host, port-apiAbove+manageapi.ManagementAbove), key)
 }
 
-// Call gets JSON, or posts a message and gets JSON.
+// Call posts message as JSON, or sends a GET request if message is nil. It decodes the JSON response into answer.
 func (r Remote) Call(ctx context.Context, path string, message, answer any) error {
-	return r.c.call(ctx, path, message, answer)
+	return r.c.callJSON(ctx, path, message, answer)
 }
 
-// Probe gets the unverified status over a new Remote. A server rejects a key after the client has finished its handshake, and the
-// alert can get lost in a TCP reset. So a connection that breaks at that point counts as ErrRejected.
+// Probe fetches the unverified status. It must be the first request of r, and returns ErrRejected if the machine does
+// not accept the key.
+//
+// In TLS 1.3, a server rejects a client key only after the client has finished its handshake, and the alert can be lost
+// in a TCP reset. So Probe also returns ErrRejected if the connection breaks at that point twice in a row.
 func (r Remote) Probe(ctx context.Context) (status manageapi.Status, err error) {
-	if err = r.Call(ctx, manageapi.StatusPath, nil, &status); errors.Is(err, errSilent) && r.c.greeted.Load() && ctx.Err() == nil {
-		r.c.greeted.Store(false) // a daemon that has just stopped does not answer a second time
-		if err = r.Call(ctx, manageapi.StatusPath, nil, &status); errors.Is(err, errSilent) && r.c.greeted.Load() && ctx.Err() == nil {
-			err = ErrRejected
-		}
+	brokeAfterHandshake := func(err error) bool {
+		return errors.Is(err, errNoAnswer) && r.c.sawCertificate.Load() && ctx.Err() == nil
+	}
+	err = r.Call(ctx, manageapi.StatusPath, nil, &status)
+	if !brokeAfterHandshake(err) {
+		return status, err
+	}
+
+	// The daemon may just have stopped. In that case it does not answer a second handshake.
+	r.c.sawCertificate.Store(false)
+	err = r.Call(ctx, manageapi.StatusPath, nil, &status)
+	if brokeAfterHandshake(err) {
+		return status, ErrRejected
 	}
 	return status, err
 }
 
-// Stage writes files, and imports collateral. Each bundle has its own request, because messages are bounded.
+// Stage writes files on the machine, and imports collateral. It sends each collateral bundle in a separate request,
+// because the size of a request is limited.
 func (r Remote) Stage(ctx context.Context, stage manageapi.Stage) error {
 	for _, bundle := range stage.Collateral {
-		if err := r.Call(ctx, manageapi.StagePath, manageapi.Stage{Holder: stage.Holder, Collateral: []manageapi.Bundle{bundle}}, new(bool)); err != nil {
+		one := manageapi.Stage{Holder: stage.Holder, Collateral: []manageapi.Bundle{bundle}}
+		if err := r.Call(ctx, manageapi.StagePath, one, new(bool)); err != nil {
 			return err
 		}
 	}
-	if stage.Collateral = nil; len(stage.Files) == 0 {
+	stage.Collateral = nil
+	if len(stage.Files) == 0 {
 		return nil
 	}
 	return r.Call(ctx, manageapi.StagePath, stage, new(bool))
@@ -126,54 +153,70 @@ func (r Remote) Read(ctx context.Context, path string, offset, size int64, use f
 	if offset > 0 {
 		header.Set("Range", fmt.Sprintf("bytes=%d-", offset))
 	}
-	return r.c.exchangeWith(ctx, http.MethodGet, path, header, nil, size, func(answer *http.Response) error { return use(io.LimitReader(answer.Body, size)) })
+	read := func(response *http.Response) error { return use(io.LimitReader(response.Body, size)) }
+	return r.c.roundTripWithHeader(ctx, http.MethodGet, path, header, nil, size, read)
 }
 
-// ReadLog returns the unescaped log after a position, which is a file and the bytes read of it, and advances the position.
+// ReadLog returns the machine's log from position on, and advances position. A position consists of the name of a log file
+// and the number of bytes that have been read from it. The text is untrusted and not escaped.
 func (r Remote) ReadLog(ctx context.Context, position *manageapi.Entry) (text []byte, err error) {
 	var list []manageapi.Entry
 	if err := r.Call(ctx, manageapi.LogsPath, nil, &list); err != nil {
 		return nil, err
 	}
-	if n := len(list); n > 0 && (list[n-1].Name < position.Name || (list[n-1].Name == position.Name && list[n-1].Size < position.Size)) {
-		*position = manageapi.Entry{} // the machine has a new disk
+	if len(list) > 0 {
+		last := list[len(list)-1]
+		logHasShrunk := last.Name < position.Name || (last.Name == position.Name && last.Size < position.Size)
+		if logHasShrunk {
+			*position = manageapi.Entry{} // the machine has a new disk
+		}
 	}
-	for _, e := range list[max(0, len(list)-2):] {
+
+	appendText := func(body io.Reader) error {
+		more, err := io.ReadAll(body)
+		text = append(text, more...)
+		position.Size += int64(len(more))
+		return err
+	}
+	for _, e := range list[max(0, len(list)-keptLogFiles):] {
 		if e.Name > position.Name && manageapi.LogName.MatchString(e.Name) {
 			*position = manageapi.Entry{Name: e.Name}
 		}
 		if e.Name != position.Name || e.Size <= position.Size {
 			continue
 		}
-		if err := r.Read(ctx, manageapi.LogsPath+e.Name, position.Size, min(e.Size-position.Size, manageapi.MaxMessage), func(body io.Reader) error {
-			more, err := io.ReadAll(body)
-			text, position.Size = append(text, more...), position.Size+int64(len(more))
-			return err
-		}); err != nil {
+		size := min(e.Size-position.Size, manageapi.MaxMessage)
+		if err := r.Read(ctx, manageapi.LogsPath+e.Name, position.Size, size, appendText); err != nil {
 			return text, err
 		}
 	}
 	return text, nil
 }
 
-// Attested is a process with genuine evidence. The caller must still check its code.
+// Attested describes a process whose evidence is genuine. The caller must still check that its code is allowed.
 type Attested struct {
 	Process    [64]byte // differs for each start of a daemon
 	Simulated  bool
-	Constraint string // names its code; may be empty
-	Satisfies  func(constraints []string) error
+	Constraint string                           // identifies its code; may be empty
+	Satisfies  func(constraints []string) error // checks the evidence against a node policy
 	Status     manageapi.Status
 }
 
 // Attest verifies a machine's evidence. From then on, r talks only to that process.
 func (s *Site) Attest(ctx context.Context, r Remote) (*Attested, error) {
-	flags := s.flags()
-	view, err := flags.examine(ctx, s.Streams, r.c, false, nil)
+	flags := s.attestFlags()
+	view, err := flags.attestMachine(ctx, s.Streams, r.c, false, nil)
 	if err != nil {
 		return nil, err
 	}
-	a := &Attested{Process: *r.c.pinned.Load(), Simulated: view.Simulated, Constraint: view.Constraint, Satisfies: view.satisfies}
-	if err := r.Call(ctx, manageapi.StatusPath, nil, &a.Status); err != nil { // the first status came before the verification
+	a := &Attested{
+		Process:    *r.c.pinned.Load(),
+		Simulated:  view.Simulated,
+		Constraint: view.Constraint,
+		Satisfies:  view.satisfies,
+	}
+	// Fetch the status again, because view.Status was fetched before the connection was authenticated.
+	if err := r.Call(ctx, manageapi.StatusPath, nil, &a.Status); err != nil {
 		return nil, err
 	}
 	return a, nil

@@ -24,7 +24,7 @@ To replace a machine, add the new one before you remove the old one.` + howToSig
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return f.run(cmd, s, func(c api.Cluster, _ *api.Manifest) (api.AdminBody, []string, error) {
-				m, err := memberIn(c, args[0])
+				m, err := memberInSlot(c, args[0])
 				if err != nil {
 					return nil, nil, err
 				}
@@ -39,7 +39,9 @@ To replace a machine, add the new one before you remove the old one.` + howToSig
 					fmt.Sprintf("server %s, incarnation %d, leaves permanently", m.ServerID, m.Incarnation),
 				}
 				if m.Voter {
-					says = append(says, fmt.Sprintf("%d of %d voters stay; if all of them answer, they survive the loss of %d", voters-1, voters, max(0, (voters-2)/2)))
+					remaining := voters - 1
+					tolerated := max(0, (remaining-1)/2)
+					says = append(says, fmt.Sprintf("%d of %d voters stay; if all of them answer, they survive the loss of %d", remaining, voters, tolerated))
 				}
 				if c.Moves.Left > 0 {
 					says = append(says, "the join key stays valid: if you no longer trust this node's host with it, replace it with 'claviger cluster moves'")

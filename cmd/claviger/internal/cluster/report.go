@@ -26,32 +26,33 @@ import (
 	"github.com/claviger/claviger/kds/client"
 )
 
-const maxMeasured = 4 << 20 // bytes of the output of 'claviger measure'
+const maxMeasured = 4 << 20 // size limit for the output of 'claviger measure', in bytes
 
-// siteReport is for strangers to read, so it must have no secret.
+// siteReport is the output of 'claviger report'. It is meant to be sent to outsiders, so it must contain no secrets.
 type siteReport struct {
 	Time     time.Time         `json:"time"`
 	Claviger cli.Build         `json:"claviger"`
-	Expected map[string]string `json:"expected,omitempty"` // registers by name, in hex
+	Expected map[string]string `json:"expected,omitempty"` // values of measurement registers by name, in hex
 	Nodes    []nodeReport      `json:"nodes"`
 	Cluster  *View             `json:"cluster,omitempty"`
 	Failed   []string          `json:"failed"`
 }
 
+// nodeReport is the part of a siteReport that describes one node.
 type nodeReport struct {
 	Address  string            `json:"address"`
-	Door     *manageapi.Status `json:"unverified_status,omitempty"` // absent if the door is closed
+	Door     *manageapi.Status `json:"unverified_status,omitempty"` // status from the setup endpoint; absent if that is closed
 	Evidence *quote.Verdict    `json:"evidence,omitempty"`
 	Quote    []byte            `json:"quote,omitempty"`
 
 	EventLog      []byte   `json:"unverified_event_log,omitempty"`
-	RejectedQuote []byte   `json:"rejected_quote,omitempty"` // that the node itself could not use
+	RejectedQuote []byte   `json:"rejected_quote,omitempty"` // a quote that the node itself could not use
 	Log           []string `json:"unverified_log,omitempty"`
 
-	err error
+	err error // why the node's evidence could not be fetched or verified
 }
 
-// reportFlags are what the user knows of the nodes.
+// reportFlags are the flags of 'claviger report'.
 type reportFlags struct {
 	cluster                connect.Flags
 	nodes                  []string
@@ -73,14 +74,17 @@ to 1.`,
 			"  claviger report --cluster production/cluster.json --expected registers.json --json >report.json",
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			r, err := f.gather(cmd.Context(), s)
+			r, err := f.gatherReport(cmd.Context(), s)
 			if err != nil {
 				return err
 			}
-			if err := s.Print(r, r.write); err != nil || len(r.Failed) == 0 {
+			if err := s.Print(r, r.write); err != nil {
 				return err
 			}
-			return fmt.Errorf("the report is complete, and lists failures: %d", len(r.Failed))
+			if len(r.Failed) > 0 {
+				return fmt.Errorf("the report is complete, and lists failures: %d", len(r.Failed))
+			}
+			return nil
 		},
 	}
 	f.cluster.Register(s, cmd.Flags())
@@ -90,33 +94,26 @@ to 1.`,
 	return cmd
 }
 
-// gather returns an error only for wrong usage. Whatever else fails is part of the report.
-func (f *reportFlags) gather(ctx context.Context, s *cli.Streams) (*siteReport, error) {
-	r := &siteReport{Time: time.Now().UTC().Truncate(time.Second), Claviger: cli.ReadBuild(), Nodes: []nodeReport{}, Failed: []string{}}
+// gatherReport queries the nodes and the cluster. It returns an error only for wrong usage. Any other failure becomes
+// part of the report.
+func (f *reportFlags) gatherReport(ctx context.Context, s *cli.Streams) (*siteReport, error) {
+	r := &siteReport{
+		Time:     time.Now().UTC().Truncate(time.Second),
+		Claviger: cli.ReadBuild(),
+		Nodes:    []nodeReport{},
+		Failed:   []string{},
+	}
 	setupKey, err := f.readSetupKey(s)
-	r.noteFailure("setup key", err) // a failed 'cluster init' leaves none
-	if r.Expected, err = readMeasured(s, f.expectedFile); err != nil {
+	r.noteFailure("setup key", err) // not a usage error, because there is no key if 'cluster init' has failed
+	r.Expected, err = readMeasured(s, f.expectedFile)
+	if err != nil {
 		return nil, err
 	}
-	for _, address := range f.nodes {
-		c, err := doorOf(address)
-		if err != nil {
-			return nil, err
-		}
-		r.Nodes = append(r.Nodes, nodeReport{Address: c.address})
+	target, err := f.listNodes(r)
+	if err != nil {
+		return nil, err
 	}
-	var target *connect.Target
-	if f.cluster.Cluster != "" || len(f.nodes) == 0 {
-		if target, err = f.cluster.Open(); err != nil && len(f.nodes) == 0 {
-			return nil, err
-		}
-		r.noteFailure("cluster", err) // a founding that has failed leaves no file
-	}
-	if len(f.nodes) == 0 {
-		for _, address := range target.File.Endpoints {
-			r.Nodes = append(r.Nodes, nodeReport{Address: address})
-		}
-	}
+
 	limited, cancel, err := f.cluster.Limited(ctx)
 	if err != nil {
 		return nil, err
@@ -126,9 +123,9 @@ func (f *reportFlags) gather(ctx context.Context, s *cli.Streams) (*siteReport, 
 	for i := range r.Nodes {
 		n := &r.Nodes[i]
 		asked.Go(func() {
-			n.err = f.askNode(limited, n, setupKey, target)
-			n.askEventLog(limited, setupKey)
-			n.askLog(limited, setupKey)
+			n.err = f.fetchEvidence(limited, n, setupKey, target)
+			n.fetchEventLog(limited, setupKey)
+			n.fetchLog(limited, setupKey)
 		})
 	}
 	if target != nil {
@@ -141,6 +138,36 @@ func (f *reportFlags) gather(ctx context.Context, s *cli.Streams) (*siteReport, 
 	return r, nil
 }
 
+// listNodes adds the nodes of --node to r, or else those of the cluster file. It returns the cluster of that file, or nil
+// if there is none.
+func (f *reportFlags) listNodes(r *siteReport) (*connect.Target, error) {
+	if len(f.nodes) == 0 {
+		target, err := f.cluster.Open()
+		if err != nil {
+			return nil, err
+		}
+		for _, address := range target.File.Endpoints {
+			r.Nodes = append(r.Nodes, nodeReport{Address: address})
+		}
+		return target, nil
+	}
+
+	for _, address := range f.nodes {
+		c, err := newSetupClient(address)
+		if err != nil {
+			return nil, err
+		}
+		r.Nodes = append(r.Nodes, nodeReport{Address: c.address})
+	}
+	if f.cluster.Cluster == "" {
+		return nil, nil
+	}
+	target, err := f.cluster.Open()
+	r.noteFailure("cluster", err) // not a usage error, because there is no cluster file if the bootstrap has failed
+	return target, nil
+}
+
+// readSetupKey returns the key of --setup-key as a client certificate. The list is empty if the flag is not set.
 func (f *reportFlags) readSetupKey(s *cli.Streams) ([]tls.Certificate, error) {
 	if f.setupKey == "" {
 		return nil, nil
@@ -153,6 +180,7 @@ func (f *reportFlags) readSetupKey(s *cli.Streams) ([]tls.Certificate, error) {
 	return []tls.Certificate{certificate}, err
 }
 
+// readMeasured reads the output of 'claviger measure --json', and returns the measurement registers by name.
 func readMeasured(s *cli.Streams, file string) (map[string]string, error) {
 	if file == "" {
 		return nil, nil
@@ -176,43 +204,50 @@ func readMeasured(s *cli.Streams, file string) (map[string]string, error) {
 
 const reportLogLines = 100
 
-// askLog reads the end of the log. A node without a management API has told a few lines in its status.
-func (n *nodeReport) askLog(ctx context.Context, setupKey []tls.Certificate) {
+// fetchLog reads the end of the node's log from its management API. If that is not possible, it uses the few lines in the
+// status from the setup endpoint.
+func (n *nodeReport) fetchLog(ctx context.Context, setupKey []tls.Certificate) {
 	if n.Door != nil {
 		n.Log = n.Door.Log
 	}
 	if len(setupKey) == 0 {
 		return
 	}
-	if text, _ := managementOf(n.Address, setupKey[0]).ReadLog(ctx, new(manageapi.Entry)); len(text) > 0 {
+	text, _ := newManagementClient(n.Address, setupKey[0]).ReadLog(ctx, new(manageapi.Entry))
+	if len(text) > 0 {
 		lines := strings.Split(strings.TrimSpace(string(text)), "\n")
 		n.Log = lines[max(0, len(lines)-reportLogLines):]
 	}
 }
 
-// askNode tries the door, and then the API.
-func (f *reportFlags) askNode(ctx context.Context, n *nodeReport, setupKey []tls.Certificate, target *connect.Target) error {
-	c := newDoorClient(n.Address, setupKey...)
+// fetchEvidence gets and verifies a node's evidence through its setup endpoint, or through its API if the node is serving.
+func (f *reportFlags) fetchEvidence(ctx context.Context, n *nodeReport, setupKey []tls.Certificate, target *connect.Target) error {
+	c := newMachineClient(n.Address, setupKey...)
 	defer c.client.CloseIdleConnections()
 	var status manageapi.Status
-	switch err := c.call(ctx, manageapi.StatusPath, nil, &status); {
-	case errors.Is(err, errServes) && target != nil:
-		return n.askAPI(ctx, target)
-	case errors.Is(err, errServes):
+	err := c.callJSON(ctx, manageapi.StatusPath, nil, &status)
+	switch {
+	case errors.Is(err, errServing) && target != nil:
+		return n.fetchEvidenceFromAPI(ctx, target)
+	case errors.Is(err, errServing):
 		return errors.New("the node serves, so its evidence needs the cluster file: specify it with --cluster")
 	case err != nil:
 		return err
 	}
+
 	n.Door = &status
-	view, err := (&doorFlags{sim: f.cluster.Sim, timeout: f.cluster.Timeout}).examine(ctx, f.cluster.Streams, c, false, nil)
+	flags := setupFlags{sim: f.cluster.Sim, timeout: f.cluster.Timeout}
+	view, err := flags.attestMachine(ctx, f.cluster.Streams, c, false, nil)
 	if view != nil {
-		n.Evidence, n.Quote = view.Evidence, view.quote
+		n.Evidence = view.Evidence
+		n.Quote = view.quote
 	}
 	return err
 }
 
-// askAPI keeps the evidence of a handshake, also if that fails. The cluster's status says whether the node is a member.
-func (n *nodeReport) askAPI(ctx context.Context, t *connect.Target) error {
+// fetchEvidenceFromAPI records the evidence that a serving node presents in an RA-TLS handshake, even if the handshake
+// fails. It does not check that the node is a member, because the cluster's status shows that.
+func (n *nodeReport) fetchEvidenceFromAPI(ctx context.Context, t *connect.Target) error {
 	verifier, err := attest.NewVerifier(attest.Config{Root: t.Root})
 	if err != nil {
 		return err
@@ -223,25 +258,37 @@ func (n *nodeReport) askAPI(ctx context.Context, t *connect.Target) error {
 		if err != nil {
 			return nil, err
 		}
-		judge := quote.Judge{Verifier: verifier, Admit: func(v *attest.Verified, _ time.Time) error { verified = v; return nil }}
+		keepVerified := func(v *attest.Verified, _ time.Time) error {
+			verified = v
+			return nil
+		}
+		judge := quote.Judge{Verifier: verifier, Admit: keepVerified}
 		n.Evidence = judge.Decide(ev.Quote, collateral, t.Now())
 		return verified, n.Evidence.Err
 	}
+
 	raw, err := (&net.Dialer{}).DialContext(ctx, "tcp", n.Address)
 	if err != nil {
 		return err
 	}
 	defer raw.Close()
-	_, err = ratls.Client(ctx, raw, &ratls.Config{Protocols: []string{client.Protocol}, ClusterID: t.File.ClusterID, Clock: t.Now, Verify: verify})
+	_, err = ratls.Client(ctx, raw, &ratls.Config{
+		Protocols: []string{client.Protocol},
+		ClusterID: t.File.ClusterID,
+		Clock:     t.Now,
+		Verify:    verify,
+	})
 	return err
 }
 
+// noteFailure adds err to the report, unless it is nil. It avoids repeating the subject if err already begins with it.
 func (r *siteReport) noteFailure(subject string, err error) {
 	if err != nil {
 		r.Failed = append(r.Failed, subject+": "+strings.TrimPrefix(err.Error(), subject+": "))
 	}
 }
 
+// addCluster adds the cluster's status to the report, and notes a failure for each member that is not a working voter.
 func (r *siteReport) addCluster(ctx context.Context, v *connect.View) error {
 	r.Cluster = Status(ctx, v)
 	for i, h := range r.Cluster.Health {
@@ -249,24 +296,25 @@ func (r *siteReport) addCluster(ctx context.Context, v *connect.View) error {
 			r.noteFailure("cluster", fmt.Errorf("the member %s does not answer, or does not vote", h.Slot))
 		}
 	}
-	if r.Cluster.Majority != nil {
+	if r.Cluster.Majority != nil { // it is set only if there is no leader
 		return errors.New("there is no leader, so no keys are released")
 	}
 	return nil
 }
 
+// checkNode notes the failures of one node, including measurements that differ from the expected ones.
 func (r *siteReport) checkNode(n nodeReport) {
 	fail := func(format string, args ...any) { r.noteFailure(n.Address, fmt.Errorf(format, args...)) }
 	r.noteFailure(n.Address, n.err)
 	if n.Door != nil {
-		fail("it is not serving, and reports that it is %s", quoted(string(n.Door.State)))
+		fail("it is not serving, and reports that it is %s", quoteUntrusted(string(n.Door.State)))
 	}
 	if v := n.Evidence; v != nil && (v.Status == attest.StatusRevoked || v.Status == attest.StatusNotSupported) {
 		fail("its TCB status is %s", v.Status)
 	}
 	q, err := attest.ParseEvidence(n.Quote)
 	if err != nil {
-		return // n.err says why
+		return // n.err already explains why there is no usable quote
 	}
 	shown := registersOf(q)
 	for _, name := range slices.Sorted(maps.Keys(r.Expected)) {
@@ -278,7 +326,7 @@ func (r *siteReport) checkNode(n nodeReport) {
 	}
 }
 
-// registersOf names the registers as 'claviger measure' does.
+// registersOf returns the measurement registers of a quote, under the names that 'claviger measure' uses.
 func registersOf(q *attest.Quote) map[string][]byte {
 	registers := map[string][]byte{}
 	if x := q.TDX(); x != nil {
@@ -313,11 +361,12 @@ func (r *siteReport) write(w io.Writer) {
 			n.Evidence.Write(w)
 		}
 		if n.Door != nil && n.Door.Problem != "" {
-			table.Add("node reports", "%s", quoted(n.Door.Problem))
+			table.Add("node reports", "%s", quoteUntrusted(n.Door.Problem))
 		}
 		table.List("its log", n.Log)
 	}
-	if fmt.Fprintln(w); r.Cluster != nil {
+	fmt.Fprintln(w)
+	if r.Cluster != nil {
 		r.Cluster.write(w)
 		fmt.Fprintln(w)
 	}

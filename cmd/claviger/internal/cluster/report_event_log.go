@@ -9,11 +9,12 @@ import (
 	"github.com/claviger/claviger/cmd/internal/manageapi"
 )
 
-// askEventLog adds what explains unexpected registers or an unusable quote. A serving node gives it only on its management port.
-// Earlier releases and some platforms have no event log, so its absence is not a failure.
-func (n *nodeReport) askEventLog(ctx context.Context, setupKey []tls.Certificate) {
+// fetchEventLog adds the node's event log and any rejected quote to the report. They help to explain unexpected
+// measurements or an unusable quote. A serving node offers them only on its management port. Earlier releases and some
+// platforms have no event log, so its absence is not a failure.
+func (n *nodeReport) fetchEventLog(ctx context.Context, setupKey []tls.Certificate) {
 	address := n.Address
-	if n.Door == nil {
+	if n.Door == nil { // the node is serving, or unreachable
 		host, text, _ := net.SplitHostPort(address)
 		port, err := strconv.Atoi(text)
 		if err != nil || len(setupKey) == 0 || n.Quote == nil {
@@ -21,10 +22,11 @@ func (n *nodeReport) askEventLog(ctx context.Context, setupKey []tls.Certificate
 		}
 		address = hostPort(host, port-apiAbove+manageapi.ManagementAbove)
 	}
-	c := newDoorClient(address, setupKey...)
+	c := newMachineClient(address, setupKey...)
 	defer c.client.CloseIdleConnections()
 	var answer manageapi.EventLog
-	if c.call(ctx, manageapi.EventLogPath, nil, &answer) == nil {
-		n.EventLog, n.RejectedQuote = answer.Log, answer.RejectedQuote
+	if c.callJSON(ctx, manageapi.EventLogPath, nil, &answer) == nil {
+		n.EventLog = answer.Log
+		n.RejectedQuote = answer.RejectedQuote
 	}
 }

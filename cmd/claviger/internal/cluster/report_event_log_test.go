@@ -32,7 +32,7 @@ func TestReportHasTheEventLogAfterAFailedInit(t *testing.T) {
 	s := &cli.Streams{}
 	f := reportFlags{cluster: connect.Flags{Streams: s, Timeout: time.Minute}, setupKey: filepath.Join(t.TempDir(), "setup.key"),
 		nodes: []string{hostPort("127.0.0.1", node.Listener.Addr().(*net.TCPAddr).Port-apiAbove)}}
-	r, err := f.gather(t.Context(), s)
+	r, err := f.gatherReport(t.Context(), s)
 	if err != nil || !strings.HasPrefix(r.Failed[0], "setup key") || string(r.Nodes[0].EventLog) != "events" || string(r.Nodes[0].RejectedQuote) != "document" {
 		t.Errorf("%+v, %v", r, err)
 	}

@@ -23,8 +23,9 @@ import (
 	"github.com/claviger/claviger/kds/node"
 )
 
-// restorer is one run of 'cluster restore'. It takes the steps of 'recover run', 'return' and 'approve', as far as its keys allow.
-// The node's status says which step is next, so a run can be repeated after any interruption.
+// restorer is one run of 'cluster restore'. It performs the steps of 'recover run', 'recover return' and 'recover approve',
+// as far as the operator's keys allow. The recovering node's status determines the next step, so a run can be repeated
+// after any interruption.
 type restorer struct {
 	recoveryRun
 	ownerFlags
@@ -43,7 +44,7 @@ type restorer struct {
 	record   restoreRecord
 }
 
-// errOtherOperators ends a run that has done all that its keys allow. It is not a failure.
+// errOtherOperators ends a run that cannot continue without the keys of other operators. It is not a failure.
 var errOtherOperators = errors.New("other operators must continue")
 
 const restoreHelp = `Brings back a cluster that has lost its quorum, with its id and its keys. DIR is the operators' own cluster folder. Boot the
@@ -83,10 +84,11 @@ func RestoreCommand(s *cli.Streams, apply ApplyFunc) *cobra.Command {
 			if err := r.openFolder(s, args[0]); err != nil {
 				return err
 			}
-			if err := r.restore(cmd.Context()); !errors.Is(err, errOtherOperators) {
-				return err
+			err := r.runRestore(cmd.Context())
+			if errors.Is(err, errOtherOperators) {
+				return nil
 			}
-			return nil
+			return err
 		},
 	}
 	r.registerFlags(cmd)
@@ -94,7 +96,7 @@ func RestoreCommand(s *cli.Streams, apply ApplyFunc) *cobra.Command {
 }
 
 func (r *restorer) registerFlags(cmd *cobra.Command) {
-	r.registerOrders(cmd)
+	r.registerOrderFlags(cmd)
 	flags := cmd.Flags()
 	flags.StringArrayVar(&r.operatorKeys, "key", nil, "`file` with your operator key; may be repeated")
 	flags.StringArrayVar(&r.shareKeys, "share-key", nil, "`file` with the age key that decrypts your recovery share; may be repeated")
@@ -134,12 +136,13 @@ func (r *restorer) checkFlags(cmd *cobra.Command) error {
 		"without", "survivor", "with-shares", "source", "accept-lost-entries", "abandon-root", "journal", "receipt")
 }
 
-// openFolder opens the operators' folder, or makes one from the snapshot if it is lost.
+// openFolder opens the cluster folder. If the operators have lost it, openFolder first recreates it from the snapshot.
 func (r *restorer) openFolder(s *cli.Streams, dir string) (err error) {
 	if filepath.Base(dir) == clusterspec.File {
 		dir = filepath.Dir(dir)
 	}
-	r.streams, r.dir = s, dir
+	r.streams = s
+	r.dir = dir
 	if !manageapi.Folder(dir).Has(manageapi.ClusterFile) || isFromSnapshot(dir) {
 		if err := r.makeFolderFromSnapshot(); err != nil {
 			return err
@@ -148,25 +151,31 @@ func (r *restorer) openFolder(s *cli.Streams, dir string) (err error) {
 	if !manageapi.Folder(dir).Has(clusterspec.File) {
 		return cli.Usagef("%s has no %s. For a folder of release 0.9.0, use 'claviger cluster recover run'", dir, clusterspec.File)
 	}
-	if r.file, err = clusterfile.Read(r.clusterFile()); err != nil {
+
+	r.file, err = clusterfile.Read(r.clusterFile())
+	if err != nil {
 		return err
 	}
 	if err := r.checkClusterID(r.clusterFile(), r.file.ClusterID); err != nil {
 		return err
 	}
-	if r.manifest, err = r.file.ManifestOf(); err != nil {
+	r.manifest, err = r.file.ManifestOf()
+	if err != nil {
 		return err
 	}
-	if r.spec, err = clusterspec.Load(dir, ""); err != nil {
+	r.spec, err = clusterspec.Load(dir, "")
+	if err != nil {
 		return err
 	}
-	if r.rehearse { // it must change nothing that a running cluster or a real restore uses
+
+	if r.rehearse { // a rehearsal must change no file that a running cluster or a real restore uses
 		r.documents = manageapi.Folder(filepath.Join(dir, "recovery", "rehearsal"))
 		return r.open(s, dir)
 	}
-	if err := r.openDescribed(s, dir); err != nil {
+	if err := r.openWithSpec(s, dir); err != nil {
 		return err
 	}
+	// Ignore the folders of nodes that cluster.yaml no longer lists.
 	r.nodes = slices.DeleteFunc(r.nodes, func(n *folderNode) bool { return r.spec.Nodes[n.config.Slot] == "" })
 	return addEndpoints(&r.clusterFolder, r.file) // the machines may have new addresses
 }
@@ -175,7 +184,7 @@ func (r *restorer) checkClusterID(file string, id api.ID) error {
 	return (&recoverFlags{clusterID: r.clusterID}).checkCluster(file, id)
 }
 
-func (r *restorer) restore(ctx context.Context) error {
+func (r *restorer) runRestore(ctx context.Context) error {
 	if r.rehearse {
 		return r.runRehearsal(ctx)
 	}
@@ -191,96 +200,106 @@ func (r *restorer) restore(ctx context.Context) error {
 	return r.finishRestore(ctx)
 }
 
-// openEpoch returns when the target serves the new epoch.
+// openEpoch starts the recovering enclave, gives it the shares and the signatures that it asks for, and then allows the
+// target to serve the new epoch.
 func (r *restorer) openEpoch(ctx context.Context) error {
 	status, err := r.startEnclave(ctx)
 	if err != nil {
 		return err
 	}
-	for _, step := range []struct {
-		file   string
-		answer func(context.Context) error
-	}{{node.RecoverySharesFile, r.returnShares}, {node.RecoveryApprovalsFile, r.signStatement}} {
-		if status.Awaits != step.file {
-			continue
+	if status.Awaits == node.RecoverySharesFile {
+		status, err = r.answerEnclave(ctx, status, r.returnShares)
+		if err != nil {
+			return err
 		}
-		status, err = r.answerEnclave(ctx, status, step.answer)
-		if errors.Is(err, errServes) && step.file == node.RecoveryApprovalsFile {
-			return nil // the node waits only a moment for its files to be collected; the snapshot will have them
+	}
+	if status.Awaits == node.RecoveryApprovalsFile {
+		status, err = r.answerEnclave(ctx, status, r.signStatement)
+		if errors.Is(err, errServing) {
+			// The node waits only briefly for its files to be collected, and is already serving. The snapshot at the end
+			// of the restore will contain those files.
+			return nil
 		}
 		if err != nil {
 			return err
 		}
 	}
 	if status.State != manageapi.Holding || status.Unfinished {
-		return r.target.problem(status)
+		return r.target.statusError(status)
 	}
 	_, err = r.releaseTarget(ctx, r.file)
 	return err
 }
 
 func (r *restorer) runRehearsal(ctx context.Context) error {
-	if err := r.choose(); err != nil {
+	if err := r.chooseTarget(); err != nil {
 		return err
 	}
 	if slices.ContainsFunc(r.spec.KeyNodes(), func(m clusterspec.Machine) bool { return m.API() == r.target.address }) {
 		return cli.Usagef("--on %s is a node of the cluster. A rehearsal needs a spare machine, so specify the address of one", r.on)
 	}
 	status, err := r.startEnclave(ctx)
-	if errors.Is(err, errServes) {
+	if errors.Is(err, errServing) {
 		return fmt.Errorf("%w. Leave it running, and specify the address of a spare machine with --on", err)
 	}
 	if err != nil {
 		return err
 	}
 	if status.Awaits == node.RecoverySharesFile {
-		if status, err = r.answerEnclave(ctx, status, r.returnShares); err != nil {
+		status, err = r.answerEnclave(ctx, status, r.returnShares)
+		if err != nil {
 			return err
 		}
 	}
 	if status.Awaits != node.RecoveryApprovalsFile {
-		return r.target.problem(status)
+		return r.target.statusError(status)
 	}
 	return r.endRehearsal(ctx, r.file)
 }
 
-// answerEnclave delivers the file that the enclave awaits, and returns its next status. Answer writes that file, unless a run that
-// was interrupted, or a single step of 'claviger cluster recover', has already written it.
-func (r *restorer) answerEnclave(ctx context.Context, status *manageapi.Status, answer func(context.Context) error) (*manageapi.Status, error) {
+// answerEnclave uploads the file that the enclave waits for, and returns the enclave's next status. It calls
+// writeResponse to create that file, unless an interrupted run or a 'cluster recover' command has already written it.
+func (r *restorer) answerEnclave(ctx context.Context, status *manageapi.Status, writeResponse func(context.Context) error) (*manageapi.Status, error) {
 	awaited := status.Awaits
-	if status.Problem != "" { // it has refused the file
+	if status.Problem != "" { // the enclave has refused the existing file
 		if err := r.documents.Remove(awaited); err != nil {
 			return nil, err
 		}
 	}
 	if !r.documents.Has(awaited) {
-		if err := answer(ctx); err != nil {
+		if err := writeResponse(ctx); err != nil {
 			return nil, err
 		}
 	}
-	if err := r.bringAnswer(ctx, awaited); err != nil {
+	if err := r.uploadResponse(ctx, awaited); err != nil {
 		return nil, err
 	}
-	status, err := r.target.await(ctx, r.timeout, false, needsPeople)
+	status, err := r.target.awaitStatus(ctx, r.timeout, false, needsOperators)
 	if err != nil {
 		return nil, err
 	}
 	if status.Awaits == awaited {
-		return nil, fmt.Errorf("%w\nCorrect the cause, and repeat this command", r.target.problem(status))
+		return nil, fmt.Errorf("%w\nCorrect the cause, and repeat this command", r.target.statusError(status))
 	}
 	return status, nil
 }
 
-// evidenceFlags returns what the enclave's documents are verified against. None of it comes from a snapshot, unless the folder was lost.
+// evidenceFlags returns what the enclave's documents are verified against. None of it comes from a snapshot, unless the
+// cluster folder itself was recreated from one.
 func (r *restorer) evidenceFlags() recoverFlags {
-	f := recoverFlags{clusterID: r.file.ClusterID.String(), constraints: r.constraints, bundle: r.bundle, trust: collateral.TrustOfWorld(r.sim)}
+	f := recoverFlags{
+		clusterID:   r.file.ClusterID.String(),
+		constraints: r.constraints,
+		bundle:      r.bundle,
+		trust:       collateral.TrustOfWorld(r.sim),
+	}
 	if len(r.constraints) == 0 && manageapi.Folder(r.dir).Has(clusterspec.PolicyFile) {
 		f.policyFile = filepath.Join(r.dir, clusterspec.PolicyFile)
 	}
 	return f
 }
 
-// progressWriter is for what the operator reads during a run. With --json, standard output has only the result.
+// progressWriter returns the stream for messages during a run. With --json, standard output is reserved for the result.
 func (r *restorer) progressWriter() io.Writer {
 	if r.streams.JSON {
 		return r.streams.Err
@@ -302,15 +321,19 @@ func (r *restorer) awaitOperators(state, text string) error {
 	if r.snapshotName != "" {
 		words = append(words, remedy.Path(r.snapshotName))
 	}
-	for _, flag := range [][2]string{{"--cluster-id", r.clusterID}, {"--sha256", r.sha256}, {"--management-key", r.keyFile}, {"--sim", r.sim}} {
-		if flag[1] != "" {
-			words = append(words, flag[0], remedy.Path(flag[1]))
+	addFlag := func(name, value string) {
+		if value != "" {
+			words = append(words, name, remedy.Path(value))
 		}
 	}
+	addFlag("--cluster-id", r.clusterID)
+	addFlag("--sha256", r.sha256)
+	addFlag("--management-key", r.keyFile)
+	addFlag("--sim", r.sim)
 	for _, line := range r.constraints {
 		words = append(words, "--constraint", remedy.Word(line))
 	}
-	if r.record.OutdatedDisks { // the record would not outlast a failure of the recovering node
+	if r.record.OutdatedDisks { // repeat the flag, because the record is replaced if the recovering node fails and the restore starts over
 		words = append(words, "--accept-lost-entries")
 	}
 	switch {
@@ -322,11 +345,11 @@ func (r *restorer) awaitOperators(state, text string) error {
 		words = append(words, "--key KEY")
 	}
 	text = fmt.Sprintf("%s The next operator runs, with this folder and their own keys:\n\n  %s", text, strings.Join(words, " "))
-	if err := r.print(progress{State: state, ClusterID: r.file.ClusterID, text: text}); err != nil {
+	if err := r.printProgress(progress{State: state, ClusterID: r.file.ClusterID, text: text}); err != nil {
 		return err
 	}
 	return errOtherOperators
 }
 
-// briefly bounds a wait that the restore can do without.
-func (r *restorer) briefly() time.Duration { return min(r.timeout, time.Minute) }
+// shortTimeout returns the timeout for a wait that is not essential to the restore.
+func (r *restorer) shortTimeout() time.Duration { return min(r.timeout, time.Minute) }

@@ -18,28 +18,29 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// Apply is the run of 'claviger cluster apply' with which a restore ends.
+// Apply holds the arguments for the run of 'claviger cluster apply' with which a restore ends.
 type Apply struct {
 	Site
-	ManagementKey string // a file; empty for the folder's own
+	ManagementKey string // file with the key; empty means the folder's setup.key
 	OperatorKeys  []string
 	Yes           bool
 }
 
-// ApplyFunc carries out an Apply. It returns the file of the snapshot that it has taken, or that it waits for other operators' signatures.
+// ApplyFunc runs 'claviger cluster apply'. It returns the path of the snapshot that it has taken, or reports that it waits
+// for the signatures of other operators.
 type ApplyFunc func(context.Context, Apply) (snapshot string, waits bool, err error)
 
 // restoreResult is the output of a complete restore.
 type restoreResult struct {
-	State       string `json:"state"` // restored
+	State       string `json:"state"` // always "restored"
 	ClusterID   api.ID `json:"cluster_id"`
 	Epoch       uint64 `json:"epoch"`
-	LostEntries bool   `json:"lost_entries"` // 'claviger repair' must follow
+	LostEntries bool   `json:"lost_entries"` // the operators must run 'claviger repair' next
 	Snapshot    string `json:"snapshot,omitempty"`
 }
 
-// finishRestore records the new epoch in the folder, and lets apply start the other nodes. The signed statement stays in the folder
-// until the end, and tells a repeated run to continue here.
+// finishRestore records the new epoch in the cluster folder, and runs 'cluster apply' to start the other nodes. The signed
+// statement stays in the folder until the end, because it tells a repeated run to continue at this step.
 func (r *restorer) finishRestore(ctx context.Context) error {
 	statement, err := r.signedStatement()
 	if err != nil {
@@ -53,37 +54,54 @@ func (r *restorer) finishRestore(ctx context.Context) error {
 	}
 	fmt.Fprintf(r.progressWriter(), "Epoch %d is open.\n", statement.Epoch)
 	r.awaitRejoining(ctx)
-	site := Site{Streams: r.streams, Dir: r.dir, Sim: r.sim, Timeout: r.timeout, TakeOver: r.takeOver}
-	snapshotFile, waits, err := r.apply(ctx, Apply{Site: site, ManagementKey: r.keyFile, OperatorKeys: r.operatorKeys, Yes: r.confirmed})
+
+	snapshotFile, waits, err := r.apply(ctx, Apply{
+		Site:          Site{Streams: r.streams, Dir: r.dir, Sim: r.sim, Timeout: r.timeout, TakeOver: r.takeOver},
+		ManagementKey: r.keyFile,
+		OperatorKeys:  r.operatorKeys,
+		Yes:           r.confirmed,
+	})
 	if err != nil {
-		return fmt.Errorf("the cluster serves again in epoch %d, but the restore is not complete. Correct this, and repeat the command:\n%w", statement.Epoch, err)
+		return fmt.Errorf("the cluster serves again in epoch %d, but the restore is not complete. Correct this, and repeat the command:\n%w",
+			statement.Epoch, err)
 	}
 	if waits {
 		return r.awaitOperators("approvals", "The cluster serves again, but the plan above needs more signatures.")
 	}
+
 	if err := errors.Join(r.documents.Remove(recordFile), r.removeDocuments()); err != nil {
 		return err
 	}
-	result := restoreResult{State: "restored", ClusterID: statement.ClusterID, Epoch: statement.Epoch, LostEntries: statement.AcceptsEntries(), Snapshot: snapshotFile}
+	result := restoreResult{
+		State:       "restored",
+		ClusterID:   statement.ClusterID,
+		Epoch:       statement.Epoch,
+		LostEntries: statement.AcceptsEntries(),
+		Snapshot:    snapshotFile,
+	}
 	return r.streams.Print(result, func(w io.Writer) { r.writeNextSteps(w, statement) })
 }
 
-// recordEpoch waits until the new epoch answers. From then on, neither the folder's commands nor its nodes accept an earlier one.
+// recordEpoch waits until the new epoch answers, and then records it in the cluster folder. From then on, neither the
+// commands that use the folder nor the nodes that it configures accept an earlier epoch.
 func (r *restorer) recordEpoch(ctx context.Context, epoch uint64) error {
 	if err := r.readRecord(); err != nil {
 		return err
 	}
-	if err := await(ctx, r.connection(epoch), 1); err != nil {
+	if err := awaitVoters(ctx, r.connectFlags(epoch), 1); err != nil {
 		return err
 	}
 	view, err := r.readCluster(ctx, epoch)
 	if err != nil {
 		return err
 	}
-	if _, err := view.Policy(r.manifest); err != nil {
+	if _, err := view.Policy(r.manifest); err != nil { // this verifies the operators' signatures
 		return err
 	}
-	if err := errors.Join(clusterspec.SavePolicy(r.dir, &view.Cluster), manageapi.Folder(r.dir).Remove(snapshot.Marker)); err != nil {
+
+	saveErr := clusterspec.SavePolicy(r.dir, &view.Cluster)
+	unmarkErr := manageapi.Folder(r.dir).Remove(snapshot.Marker)
+	if err := errors.Join(saveErr, unmarkErr); err != nil {
 		return err
 	}
 	if err := r.replaceJoinKeys(view.Moves.Key); err != nil {
@@ -92,16 +110,18 @@ func (r *restorer) recordEpoch(ctx context.Context, epoch uint64) error {
 	return clusterspec.RaiseMinEpoch(r.dir, epoch)
 }
 
-// replaceJoinKeys leaves only the join key in force in the nodes' folders. Apply would otherwise overwrite it on the machines with a revoked one.
+// replaceJoinKeys makes sure that the nodes' folders contain no join key other than the one whose public key is inForce.
+// Otherwise 'cluster apply' would replace the valid key on the machines with a revoked one.
 func (r *restorer) replaceJoinKeys(inForce api.ID) error {
 	isInForce := func(name string) bool {
 		key, err := ReadOperator(r.streams, name)
 		return err == nil && fmt.Sprintf("%x", key.Public()) == inForce.String()
 	}
-	var current []byte
+	var current []byte // stays nil if this copy of the folder does not have the new secret key
 	if name := r.documentPath(manageapi.JoinKeyFile); isInForce(name) {
 		var err error
-		if current, err = readJoinKey(name); err != nil {
+		current, err = readJoinKey(name)
+		if err != nil {
 			return err
 		}
 	}
@@ -119,24 +139,27 @@ func (r *restorer) replaceJoinKeys(inForce api.ID) error {
 	return r.documents.Remove(manageapi.JoinKeyFile)
 }
 
-// awaitRejoining gives the nodes that have kept their disks time to join by themselves. An order from apply could stop one that has
-// just got its vote, which a cluster of two voters does not survive.
+// awaitRejoining gives the nodes that have kept their disks time to rejoin on their own. An order from 'cluster apply' could
+// otherwise stop a node that has just become a voter, and a cluster of two voters would then lose its quorum.
 func (r *restorer) awaitRejoining(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, r.briefly())
+	ctx, cancel := context.WithTimeout(ctx, r.shortTimeout())
 	defer cancel()
 	for _, slot := range r.record.Rejoining {
-		n, err := r.node(slot)
+		n, err := r.nodeInSlot(slot)
 		if err != nil {
 			continue
 		}
-		// A visit with the management key would keep the node from trying. The wait ends when the node serves, and apply reports one that does not.
-		_, _ = newDoorClient(n.address).await(ctx, r.briefly(), false, func(*manageapi.Status) bool { return false })
+		// Poll without the management key, because a node that sees this key waits for orders instead of joining. No
+		// status ends the wait, only the node starting to serve. If it does not, 'cluster apply' reports that later.
+		never := func(*manageapi.Status) bool { return false }
+		_, _ = newMachineClient(n.address).awaitStatus(ctx, r.shortTimeout(), false, never)
 	}
 }
 
 func (r *restorer) writeNextSteps(w io.Writer, statement *api.RecoveryStatement) {
 	cluster := "--cluster " + remedy.Path(r.clusterFile())
-	fmt.Fprintf(w, "\nRESTORED: the cluster is in epoch %d. Copy the new snapshot to a safe place, because earlier ones lack this epoch's root secret.\n", statement.Epoch)
+	fmt.Fprintf(w, "\nRESTORED: the cluster is in epoch %d. Copy the new snapshot to a safe place, because earlier ones lack this epoch's root secret.\n",
+		statement.Epoch)
 	if statement.AcceptsEntries() {
 		command := "claviger repair"
 		for _, name := range slices.Concat(journal.Paths(r.operatorKeys...), r.journals) {
@@ -147,7 +170,8 @@ func (r *restorer) writeNextSteps(w io.Writer, statement *api.RecoveryStatement)
 	}
 	if haveSharesChanged(r.dir) {
 		fmt.Fprintf(w, "\nThe recovery shares have been replaced before, and the former ones still reveal the earlier root secrets. After you have stored\n"+
-			"the snapshot and finished any repair, the approvers of each policy move it to the new root:\n\n  claviger key rotate POLICY --generation %d %s\n", statement.Generation, cluster)
+			"the snapshot and finished any repair, the approvers of each policy move it to the new root:\n\n  claviger key rotate POLICY --generation %d %s\n",
+			statement.Generation, cluster)
 	}
 }
 

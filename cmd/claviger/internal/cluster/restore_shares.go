@@ -11,14 +11,16 @@ import (
 	"github.com/claviger/claviger/kds/node"
 )
 
-// returnedSharePattern matches the files with a returnedShare. Each share has its own, so that git can merge two operators' folders.
+// returnedSharePattern matches the files that contain a returnedShare. Each share has its own file, so that git can merge
+// two operators' copies of the cluster folder.
 const returnedSharePattern = "returned-share-*.json"
 
 // returnShares adds this operator's shares to those in the folder. When they are enough, it writes the file that the enclave awaits.
 func (r *restorer) returnShares(ctx context.Context) error {
 	f := returnFlags{recoverFlags: r.evidenceFlags(), ownerFlags: r.ownerFlags, shares: r.shares}
 	var err error
-	if f.request, err = r.download(ctx, node.RecoveryRequestFile); err != nil {
+	f.request, err = r.downloadDocument(ctx, node.RecoveryRequestFile)
+	if err != nil {
 		return err
 	}
 	request, view, err := f.verifyRequest(r.streams)
@@ -33,6 +35,7 @@ func (r *restorer) returnShares(ctx context.Context) error {
 			return err
 		}
 	}
+
 	own, err := f.encryptShares(r.streams, request)
 	if err != nil {
 		return err
@@ -45,7 +48,8 @@ func (r *restorer) returnShares(ctx context.Context) error {
 	return r.gatherShares(request.Enclave)
 }
 
-// confirmNodePolicy asks the operator when both the folder and the journal are lost, and only the snapshot names the node policy.
+// confirmNodePolicy asks the operator to confirm the node policy. This is necessary if both the cluster folder and the
+// journal are lost, so that the snapshot is the only source of the policy.
 func (r *restorer) confirmNodePolicy(ctx context.Context, view *requestView) error {
 	r.streams.Notice("WARNING: nothing has confirmed this cluster's node policy, because no journal of yours was found.\n" +
 		"An old snapshot may allow a build that you have revoked. If you have a journal, specify the key beside it with --key")
@@ -57,7 +61,8 @@ func (r *restorer) confirmNodePolicy(ctx context.Context, view *requestView) err
 	return r.askOperator(ctx, "Type yes if all these builds may still have the root secrets", "no share was returned")
 }
 
-// gatherShares writes the awaited file if the folder has enough shares of one recovery key for this enclave.
+// gatherShares writes the file that the enclave waits for, if the folder has enough shares of one recovery key for this
+// enclave. Otherwise it ends the run, and asks for the next operator.
 func (r *restorer) gatherShares(enclave api.ID) error {
 	names, err := fs.Glob(os.DirFS(string(r.documents)), returnedSharePattern)
 	if err != nil {

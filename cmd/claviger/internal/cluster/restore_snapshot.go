@@ -15,10 +15,11 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// snapshotCopies begins the names of a snapshot's folders on the recovering node.
+// snapshotCopies is the prefix of the directories on the recovering node that receive a snapshot's files.
 const snapshotCopies = "snapshot-"
 
-// makeFolderFromSnapshot replaces a lost cluster folder. Only --cluster-id and the journals can then expose a swapped snapshot.
+// makeFolderFromSnapshot recreates a lost cluster folder. Without the original folder, only --cluster-id and the journals
+// can reveal that the snapshot was swapped.
 func (r *restorer) makeFolderFromSnapshot() error {
 	if r.snapshotName == "" || r.clusterID == "" {
 		return cli.Usagef("%s is not your own cluster folder: it has no %s, or it was made from a snapshot. Specify the folder of 'claviger cluster init'.\n"+
@@ -31,12 +32,15 @@ func (r *restorer) makeFolderFromSnapshot() error {
 	return r.snapshot.MakeFolder(r.streams, r.dir, NewKey)
 }
 
-// readSnapshot unpacks the snapshot below parent. It refuses one of another cluster, and one that --sha256 contradicts.
+// readSnapshot unpacks the snapshot into a directory below parent, and returns that directory. It refuses a snapshot of
+// another cluster, and one that does not match --sha256.
 func (r *restorer) readSnapshot(parent, clusterID string) (unpacked string, err error) {
-	if r.snapshot, err = snapshot.Read(r.streams, r.snapshotName, parent); err != nil {
+	r.snapshot, err = snapshot.Read(r.streams, r.snapshotName, parent)
+	if err != nil {
 		return "", err
 	}
-	if unpacked, err = r.snapshot.Unpack(); err != nil {
+	unpacked, err = r.snapshot.Unpack()
+	if err != nil {
 		return "", err
 	}
 	theirs, err := clusterfile.Read(filepath.Join(unpacked, manageapi.ClusterFile))
@@ -49,6 +53,7 @@ func (r *restorer) readSnapshot(parent, clusterID string) (unpacked string, err 
 	if r.sha256 == "" {
 		return unpacked, nil
 	}
+
 	want, err := api.ParseID(strings.ToLower(strings.TrimSpace(r.sha256)))
 	if err != nil {
 		return "", cli.Usagef("--sha256 %.80q: write the 64 hex digits that 'claviger cluster snapshot' has printed", r.sha256)
@@ -59,8 +64,8 @@ func (r *restorer) readSnapshot(parent, clusterID string) (unpacked string, err 
 	return unpacked, nil
 }
 
-// openSnapshot verifies the snapshot, if there is one, and adds its archives and wrapped roots to the sources. Nothing else of it is used,
-// except for encrypted shares.
+// openSnapshot verifies the snapshot, if one was given, and adds its folders to r.snapshotSources. The restore uses only
+// the archives, the wrapped roots and the encrypted shares in it.
 func (r *restorer) openSnapshot() error {
 	if r.snapshotName == "" || r.snapshot != nil {
 		return nil
@@ -72,7 +77,9 @@ func (r *restorer) openSnapshot() error {
 	if err := r.checkRecords(); err != nil {
 		return err
 	}
-	folders := slices.DeleteFunc(foldersWithData(unpacked), func(name string) bool { return name == clusterspec.CollectedDir }) // it has only shares
+
+	// In a snapshot, CollectedDir contains only shares.
+	folders := slices.DeleteFunc(foldersWithData(unpacked), func(name string) bool { return name == clusterspec.CollectedDir })
 	if len(folders) == 0 || len(folders) > api.MaxMembers {
 		return fmt.Errorf("%s: %w: it has the files of %d nodes", r.snapshotName, snapshot.ErrDamaged, len(folders))
 	}
@@ -80,14 +87,15 @@ func (r *restorer) openSnapshot() error {
 		r.snapshotSources = append(r.snapshotSources, copySource{
 			name:     fmt.Sprintf("%s%.8s-%d", snapshotCopies, r.snapshot.SHA256, i+1),
 			folder:   manageapi.Folder(filepath.Join(unpacked, name)),
-			archives: 1, // a snapshot has each node's current one
+			archives: 1, // a snapshot contains only the current archive of each node
 		})
 	}
 	return nil
 }
 
-// checkRecords compares the snapshot with those that the folder has recorded. The enclave would accept any genuine history, also one
-// that former operators have written, and would give it the folder's newer root secrets.
+// checkRecords refuses a snapshot that the cluster folder has not recorded, unless the operator vouches for it with
+// --sha256. The enclave itself would accept any genuine history, even one that former operators have written, and would
+// add the folder's newer root secrets to it.
 func (r *restorer) checkRecords() error {
 	records, err := snapshot.ReadRecords(r.dir)
 	if err != nil {
@@ -103,20 +111,21 @@ func (r *restorer) checkRecords() error {
 		return nil
 	}
 	fmt.Fprintf(r.progressWriter(), "%s was taken on %s.\n", cli.OneLine(r.snapshotName), records[at].Taken.Format(time.RFC3339))
-	if newest := records[len(records)-1]; at < len(records)-1 {
+	if at < len(records)-1 {
+		newest := records[len(records)-1]
 		r.streams.Notice(fmt.Sprintf("warning: a later snapshot was taken on %s. It has the SHA-256 %s", newest.Taken.Format(time.RFC3339), newest.SHA256))
 	}
 	return nil
 }
 
-// shareFolders returns the folders in which the operators' encrypted shares are looked for.
+// shareFolders returns the folders to search for the operators' encrypted shares.
 func (r *restorer) shareFolders() []string {
 	if len(r.snapshotSources) == 0 {
 		return []string{r.dir}
 	}
 	unpacked := filepath.Dir(string(r.snapshotSources[0].folder))
 	if r.rehearse && len(snapshot.ShareFiles(unpacked)) > 0 {
-		return []string{unpacked} // only they belong to its wrapped roots for certain
+		return []string{unpacked} // only the snapshot's own shares are certain to match its wrapped roots
 	}
 	return []string{r.dir, unpacked}
 }

@@ -17,53 +17,69 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// recordFile, in the folder of the documents, has a restoreRecord.
+// recordFile is the file in recoveryRun.documents that holds a restoreRecord.
 const recordFile = "restore.json"
 
-// restoreRecord is what the run that has started an enclave tells the later runs, so that all operators derive the same statement.
+// restoreRecord describes how the recovering enclave was started. The run that starts the enclave writes it, and later
+// runs read it, so that all operators derive the same statement.
 type restoreRecord struct {
-	Config       api.ID   `json:"config_sha256"` // of the configuration with which the enclave runs
+	Config       api.ID   `json:"config_sha256"` // hash of the configuration with which the enclave runs
 	Snapshot     api.ID   `json:"snapshot_sha256,omitzero"`
-	DiskArchives []string `json:"disk_archives,omitempty"` // on the recovering node
+	DiskArchives []string `json:"disk_archives,omitempty"` // archives that come from the nodes' disks, by their paths on the recovering node
 	Rejoining    []string `json:"rejoining,omitempty"`     // slots of the other nodes that have kept their disks
-	JoinKey      string   `json:"join_key,omitempty"`      // public, hex; git ignores the secret half
-	Receipts     []string `json:"receipts,omitempty"`      // on the recovering node
+	JoinKey      string   `json:"join_key,omitempty"`      // the new public join key, in hex; git ignores the file with the secret key
+	Receipts     []string `json:"receipts,omitempty"`      // paths on the recovering node
 
-	OutdatedDisks bool `json:"outdated_disks,omitempty"` // an operator has given --accept-lost-entries, perhaps in a run that signed nothing
+	// OutdatedDisks records that an operator has given --accept-lost-entries, even if that run signed nothing.
+	OutdatedDisks bool `json:"outdated_disks,omitempty"`
 }
 
-// chooseNodes asks each node once, and sorts the nodes into the target, survivors and absent ones. It reports whether the new epoch
-// is already open.
+// chooseNodes probes each node once, adds those that serve to the survivors, and chooses the target. It reports whether
+// the new epoch is already open, in which case it chooses nothing.
 func (r *restorer) chooseNodes(ctx context.Context) (epochIsOpen bool, err error) {
 	for _, slot := range slices.Concat(r.survivors, r.without) {
-		if _, err := r.node(slot); err != nil {
+		if _, err := r.nodeInSlot(slot); err != nil {
 			return false, err
 		}
 	}
+
 	waiting, serving := r.probeNodes(ctx)
-	busy := slices.IndexFunc(r.nodes, func(n *folderNode) bool { return isRecovering(waiting[n]) })
-	if busy < 0 && len(serving) > 0 {
-		if epochIsOpen, err = r.checkQuorumIsLost(ctx); err != nil || epochIsOpen {
+	var recoveringSlot string
+	if i := slices.IndexFunc(r.nodes, func(n *folderNode) bool { return isRecovering(waiting[n]) }); i >= 0 {
+		recoveringSlot = r.nodes[i].config.Slot
+	}
+	if recoveringSlot == "" && len(serving) > 0 {
+		epochIsOpen, err = r.checkQuorumIsLost(ctx)
+		if err != nil || epochIsOpen {
 			return epochIsOpen, err
 		}
 	}
-	r.survivors = slices.Compact(slices.Sorted(slices.Values(append(r.survivors, serving...))))
-	if busy >= 0 && r.on == "" {
-		r.on = r.nodes[busy].config.Slot
+	r.survivors = append(r.survivors, serving...)
+	slices.Sort(r.survivors)
+	r.survivors = slices.Compact(r.survivors)
+
+	if r.on == "" {
+		r.on = recoveringSlot
 	}
-	if busy >= 0 && r.on != r.nodes[busy].config.Slot && !r.again {
-		return false, cli.Usagef("node %s is already recovering. Leave out --on to continue there, or add --again", r.nodes[busy].config.Slot)
+	if recoveringSlot != "" && r.on != recoveringSlot && !r.again {
+		return false, cli.Usagef("node %s is already recovering. Leave out --on to continue there, or add --again", recoveringSlot)
 	}
 	if r.on == "" {
-		if r.on, err = r.defaultTarget(waiting); err != nil {
+		r.on, err = r.defaultTarget(waiting)
+		if err != nil {
 			return false, err
 		}
 	}
-	return false, r.choose()
+	return false, r.chooseTarget()
 }
 
+// isRecovering reports whether a node runs a recovery, or has completed one and does not serve yet.
 func isRecovering(s *manageapi.Status) bool {
-	return s != nil && (s.State == manageapi.Recovering || (s.State == manageapi.Holding && !s.Unfinished))
+	if s == nil {
+		return false
+	}
+	hasRecovered := s.State == manageapi.Holding && !s.Unfinished // Unfinished would mean a bootstrap
+	return s.State == manageapi.Recovering || hasRecovered
 }
 
 // probeNodes returns the unverified status of the nodes that wait in setup mode, and the slots of those that serve.
@@ -74,56 +90,66 @@ func (r *restorer) probeNodes(ctx context.Context) (waiting map[*folderNode]*man
 			continue
 		}
 		var status manageapi.Status
-		err := n.call(ctx, manageapi.StatusPath, nil, &status)
+		err := n.callJSON(ctx, manageapi.StatusPath, nil, &status)
 		if err == nil {
 			waiting[n] = &status
-		} else if errors.Is(err, errServes) {
+		} else if errors.Is(err, errServing) {
 			serving = append(serving, n.config.Slot)
 		}
 	}
 	return waiting, serving
 }
 
-// defaultTarget prefers a node that answers. Otherwise it returns one that may still be booting.
+// defaultTarget returns the slot of the first node that waits in setup mode. If none does, it returns one that may still be
+// booting.
 func (r *restorer) defaultTarget(waiting map[*folderNode]*manageapi.Status) (string, error) {
 	candidates := slices.DeleteFunc(slices.Clone(r.nodes), func(n *folderNode) bool {
 		return slices.Contains(r.survivors, n.config.Slot) || slices.Contains(r.without, n.config.Slot)
 	})
 	if len(candidates) == 0 {
-		return "", fmt.Errorf("no node waits in setup mode. Leave the running nodes alone, boot another machine with the node image, and add it to %s", clusterspec.File)
+		return "", fmt.Errorf("no node waits in setup mode. Leave the running nodes alone, boot another machine with the node image, and add it to %s",
+			clusterspec.File)
 	}
 	first := slices.IndexFunc(candidates, func(n *folderNode) bool { return waiting[n] != nil })
 	return candidates[max(first, 0)].config.Slot, nil
 }
 
-// checkQuorumIsLost refuses to restore a cluster that works. It reports whether that cluster is the result of this restore.
+// checkQuorumIsLost returns an error if the cluster still has a quorum, because then there is nothing to restore. If that
+// quorum belongs to the epoch that this restore has opened, it reports epochIsOpen instead.
 func (r *restorer) checkQuorumIsLost(ctx context.Context) (epochIsOpen bool, err error) {
 	signed, err := r.signedStatement()
 	if err != nil {
 		return false, err
 	}
-	if signed != nil { // a survivor of the old epoch must not answer for the new one
-		if view, err := r.readCluster(ctx, signed.Epoch); err == nil && hasQuorum(view) && view.Epoch == signed.Epoch {
+	if signed != nil {
+		// Require the new epoch, so that a survivor of the old one cannot answer in its place.
+		view, err := r.readCluster(ctx, signed.Epoch)
+		if err == nil && hasQuorum(view) && view.Epoch == signed.Epoch {
 			return true, nil
 		}
 	}
 	view, err := r.readCluster(ctx, 0)
 	if err != nil || !hasQuorum(view) {
-		// This decides nothing: a survivor that reaches a quorum refuses to take part in a recovery.
+		// It is safe to continue even if this is wrong, because a survivor that can reach a quorum refuses to take part in a
+		// recovery.
 		return false, ctx.Err()
 	}
-	return false, fmt.Errorf("the cluster has a quorum in epoch %d, so nothing was changed. To replace or start nodes, run 'claviger cluster apply'. To test a snapshot, add --rehearse", view.Epoch)
+	return false, fmt.Errorf(
+		"the cluster has a quorum in epoch %d, so nothing was changed. To replace or start nodes, run 'claviger cluster apply'. To test a snapshot, add --rehearse",
+		view.Epoch)
 }
 
+// hasQuorum reports whether the epoch is still open, and has a leader or enough voters to elect one.
 func hasQuorum(view *View) bool { return !view.Ended && (view.Majority == nil || *view.Majority) }
 
-func (r *restorer) connection(minEpoch uint64) *connect.Flags {
+func (r *restorer) connectFlags(minEpoch uint64) *connect.Flags {
 	return &connect.Flags{Streams: r.streams, Cluster: r.clusterFile(), Sim: r.sim, Timeout: r.timeout, MinEpoch: minEpoch}
 }
 
+// readCluster returns the cluster's status from a member whose epoch is at least minEpoch.
 func (r *restorer) readCluster(ctx context.Context, minEpoch uint64) (view *View, err error) {
-	flags := r.connection(minEpoch)
-	flags.Timeout = r.briefly() / 2
+	flags := r.connectFlags(minEpoch)
+	flags.Timeout = r.shortTimeout() / 2
 	err = flags.Look(ctx, func(ctx context.Context, v *connect.View) error {
 		view = Status(ctx, v)
 		return ctx.Err()
@@ -131,9 +157,10 @@ func (r *restorer) readCluster(ctx context.Context, minEpoch uint64) (view *View
 	return view, err
 }
 
-// startEnclave starts the recovering enclave unless it runs, and returns the status at which it needs the operators.
+// startEnclave starts the recovering enclave, unless it is already running. It waits until the enclave needs the
+// operators, and returns that status.
 func (r *restorer) startEnclave(ctx context.Context) (*manageapi.Status, error) {
-	status, err := r.target.await(ctx, r.timeout, false, anyStatus)
+	status, err := r.target.awaitStatus(ctx, r.timeout, false, anyStatus)
 	if err != nil {
 		return nil, fmt.Errorf("node %s: %w", r.target.config.Slot, err)
 	}
@@ -144,18 +171,18 @@ func (r *restorer) startEnclave(ctx context.Context) (*manageapi.Status, error) 
 		return nil, err
 	}
 	if status.State == manageapi.Recovering && status.Yours && !r.again {
-		err = r.resume(status)
+		err = r.resumeRestore(status)
 	} else {
 		err = r.beginRestore(ctx)
 	}
 	if err != nil {
 		return nil, err
 	}
-	return r.target.await(ctx, r.timeout, false, needsPeople)
+	return r.target.awaitStatus(ctx, r.timeout, false, needsOperators)
 }
 
-// resume reads the record of the running enclave.
-func (r *restorer) resume(status *manageapi.Status) error {
+// resumeRestore reads the record of the running enclave, and checks that this run's arguments agree with it.
+func (r *restorer) resumeRestore(status *manageapi.Status) error {
 	if err := r.readRecord(); err != nil {
 		return err
 	}
@@ -164,7 +191,9 @@ func (r *restorer) resume(status *manageapi.Status) error {
 			"If another operator has started it, get the current folder from them. To start anew, add --again", r.target.address, r.dir)
 	}
 	if r.snapshot != nil && r.snapshot.SHA256 != r.record.Snapshot {
-		return cli.Usagef("the running recovery was not started with %s. To continue it, give the same arguments as its first run. To start anew with this snapshot, add --again", r.snapshotName)
+		return cli.Usagef(
+			"the running recovery was not started with %s. To continue it, give the same arguments as its first run. To start anew with this snapshot, add --again",
+			r.snapshotName)
 	}
 	if err := r.checkReceiptsWereRead(); err != nil {
 		return err
@@ -176,7 +205,8 @@ func (r *restorer) resume(status *manageapi.Status) error {
 	return r.writeDocument(recordFile, r.record)
 }
 
-// checkReceiptsWereRead refuses a receipt that the running enclave lacks, because the operator would rely on a check that nobody makes.
+// checkReceiptsWereRead refuses a --receipt that the running enclave was started without. The operator would otherwise rely
+// on a check that never happens.
 func (r *restorer) checkReceiptsWereRead() error {
 	for _, file := range r.receipts {
 		raw, err := r.streams.ReadText(file, manageapi.MaxMessage)
@@ -184,12 +214,14 @@ func (r *restorer) checkReceiptsWereRead() error {
 			return err
 		}
 		if !slices.Contains(r.record.Receipts, receiptName(raw)) {
-			return cli.Usagef("the running recovery was started without the receipt %s, so it does not check it. To start anew, give all receipts, and add --again", file)
+			return cli.Usagef(
+				"the running recovery was started without the receipt %s, so it does not check it. To start anew, give all receipts, and add --again", file)
 		}
 	}
 	return nil
 }
 
+// readRecord reads recordFile into r.record. A missing file is not an error.
 func (r *restorer) readRecord() error {
 	raw, err := r.documents.Read(recordFile)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -204,9 +236,9 @@ func (r *restorer) readRecord() error {
 	return nil
 }
 
-// beginRestore is begin, with a record and a new join key.
+// beginRestore is like startRecovery, but also generates a new join key and writes the restoreRecord.
 func (r *restorer) beginRestore(ctx context.Context) error {
-	if err := r.order(ctx, r.target, manageapi.Waiting, nil); err != nil {
+	if err := r.sendOrder(ctx, r.target, manageapi.Waiting, nil); err != nil {
 		return fmt.Errorf("node %s: %w", r.target.config.Slot, err)
 	}
 	if err := r.skipSilentNodes(ctx); err != nil {
@@ -232,10 +264,11 @@ func (r *restorer) beginRestore(ctx context.Context) error {
 	if err := r.writeRecord(disks, section); err != nil {
 		return err
 	}
-	return r.order(ctx, r.target, manageapi.Recovering, section)
+	return r.sendOrder(ctx, r.target, manageapi.Recovering, section)
 }
 
-// skipSilentNodes lets a restore from a snapshot begin before all machines have booted. Without a snapshot, each disk counts.
+// skipSilentNodes adds the nodes that do not answer to --without, so that a restore from a snapshot can begin before all
+// machines have booted. Without a snapshot it skips no node, because every disk may be needed.
 func (r *restorer) skipSilentNodes(ctx context.Context) error {
 	if r.rehearse || r.snapshot == nil {
 		return nil
@@ -243,7 +276,8 @@ func (r *restorer) skipSilentNodes(ctx context.Context) error {
 	waiting, _ := r.probeNodes(ctx)
 	for _, n := range r.nodes {
 		slot := n.config.Slot
-		if n != r.target && waiting[n] == nil && !slices.Contains(r.survivors, slot) && !slices.Contains(r.without, slot) {
+		isAccountedFor := n == r.target || slices.Contains(r.survivors, slot) || slices.Contains(r.without, slot)
+		if waiting[n] == nil && !isAccountedFor {
 			r.streams.Notice(fmt.Sprintf("warning: node %s does not answer at %s, so its disk is not read", slot, n.address))
 			r.without = append(r.without, slot)
 		}
@@ -251,7 +285,8 @@ func (r *restorer) skipSilentNodes(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// checkSomethingIsLeft refuses to continue only the folder's own copies, which are usually as old as the bootstrap.
+// checkSomethingIsLeft requires a snapshot, a survivor, or a disk with an archive. Without any of these, the restore would
+// continue from the copies in the cluster folder, which are usually as old as the bootstrap.
 func (r *restorer) checkSomethingIsLeft(disks map[*folderNode]diskCopy) error {
 	if r.snapshot != nil || len(r.survivors) > 0 {
 		return nil
@@ -264,8 +299,8 @@ func (r *restorer) checkSomethingIsLeft(disks map[*folderNode]diskCopy) error {
 	return cli.Usagef("no node still runs, and no disk has an archive. Add your newest snapshot after %s", r.dir)
 }
 
-// makeJoinKey replaces the join key, because the entry that withdrew the old one may be lost. The machines get the new key at once:
-// the operator who finishes the restore may have a clone of the folder, which lacks it.
+// makeJoinKey generates a new join key, because the log entry that withdrew the old one may be lost. It sends the key to
+// the machines immediately, because the operator who finishes the restore may work in a git clone, which has no secrets.
 func (r *restorer) makeJoinKey(ctx context.Context, disks map[*folderNode]diskCopy) error {
 	if r.rehearse || r.spec.Moves == 0 {
 		return nil
@@ -277,22 +312,27 @@ func (r *restorer) makeJoinKey(ctx context.Context, disks map[*folderNode]diskCo
 	r.record.JoinKey = public
 	r.target.config.JoinKey = r.documentPath(manageapi.JoinKeyFile)
 	for _, n := range r.nodes {
-		if _, waits := disks[n]; !waits || n == r.target {
+		if _, isWaiting := disks[n]; !isWaiting || n == r.target {
 			continue
 		}
-		err := r.verify(ctx, n)
-		if err == nil {
-			err = n.call(ctx, manageapi.OrderPath, manageapi.Order{Start: manageapi.Waiting, JoinKey: []byte(secret), TakeOver: r.takeOver}, new(bool))
-		}
-		if err != nil {
+		if err := r.sendJoinKey(ctx, n, secret); err != nil {
 			r.streams.Notice(fmt.Sprintf("warning: node %s has not got the new join key: %v", n.config.Slot, err))
 		}
 	}
 	return ctx.Err()
 }
 
+// sendJoinKey verifies a node, and gives it the secret join key.
+func (r *restorer) sendJoinKey(ctx context.Context, n *folderNode, secret string) error {
+	if err := r.verifyNode(ctx, n); err != nil {
+		return err
+	}
+	order := manageapi.Order{Start: manageapi.Waiting, JoinKey: []byte(secret), TakeOver: r.takeOver}
+	return n.callJSON(ctx, manageapi.OrderPath, order, new(bool))
+}
+
 func (r *restorer) writeRecord(disks map[*folderNode]diskCopy, section []byte) error {
-	r.record.Config = sha256.Sum256(slices.Concat(r.target.raw, section))
+	r.record.Config = sha256.Sum256(slices.Concat(r.target.rawConfig, section))
 	r.record.DiskArchives = r.diskArchives
 	r.record.Receipts = r.section.Receipts
 	r.record.OutdatedDisks = r.acceptLostEntries

@@ -17,18 +17,18 @@ import (
 	"github.com/claviger/claviger/kds/node"
 )
 
-// pendingApprovalsFile has the signatures that await the next operator.
+// pendingApprovalsFile holds the signatures that have been collected so far, for the next operator to add to.
 const pendingApprovalsFile = "pending-approvals.json"
 
 // restoreStatement is a recovery statement that 'cluster restore' has derived from a verified report.
 type restoreStatement struct {
 	recoverApproveFlags
-	loaded  *loaded
-	view    *statementView
-	raw     []byte
-	history *node.ArchiveReport // the source
-	loss    string              // why entries count as lost, or empty
-	known   api.NodePolicy      // the folder's; zero if it has none
+	verified     *verifiedReport
+	view         *statementView
+	raw          []byte              // the encoded statement
+	history      *node.ArchiveReport // the source archive, which the new epoch continues
+	lossReason   string              // why entries are assumed to be lost; empty if none are
+	folderPolicy api.NodePolicy      // the node policy that the cluster folder has saved; zero if it has none
 }
 
 // signStatement shows the statement, and adds this operator's signatures to those in the folder. When they are enough, it writes the
@@ -42,17 +42,18 @@ func (r *restorer) signStatement(ctx context.Context) error {
 	if err := r.checkRevokedBuilds(st); err != nil {
 		return err
 	}
-	if err := st.checkAbandonedRoot(r.streams, st.loaded, st.view.Statement); err != nil {
+	if err := st.checkAbandonedRoot(r.streams, st.verified, st.view.Statement); err != nil {
 		return err
 	}
 	if len(r.operatorKeys) == 0 {
 		return r.awaitOperators("approvals", "Nothing was signed.")
 	}
+
 	const question = "Make sure that no old node still runs, except for those that are listed as running.\nType yes to declare that, and to sign"
 	if err := r.askOperator(ctx, question, "nothing was signed"); err != nil {
 		return err
 	}
-	if err := st.sign(r.streams, st.loaded, st.raw, st.view); err != nil {
+	if err := st.signAndWrite(r.streams, st.verified, st.raw, st.view); err != nil {
 		return err
 	}
 	if signed := len(st.view.Approved); signed < st.view.Needed {
@@ -65,45 +66,51 @@ func (r *restorer) signStatement(ctx context.Context) error {
 	return clusterspec.Write(string(r.documents), node.RecoveryApprovalsFile, approvals)
 }
 
-// deriveStatement makes the choices that 'recover approve' takes as flags. Each signer derives the statement from the report. Of an
-// earlier signer's statement it adopts only the epoch, the source and the acceptance of a loss, which are all shown before signing.
+// deriveStatement makes the choices for which 'recover approve' has flags. Each signer derives the statement from the
+// report. From an earlier signer's statement it adopts only the epoch, the source and the acceptance of a loss, and all
+// three are shown before signing.
 func (r *restorer) deriveStatement(ctx context.Context) (*restoreStatement, error) {
 	st, err := r.verifyReport(ctx)
 	if err != nil {
 		return nil, err
 	}
-	pending, err := r.readPending(st.loaded)
+	pending, err := r.readPending(st.verified)
 	if err != nil {
 		return nil, err
 	}
 	if pending != nil && r.source == "" {
 		st.source = pending.statement.Source.ServerID.String()
 	}
-	if st.history, err = st.loaded.sourceArchive(st.source); err != nil {
-		return nil, errors.Join(err, unreadableArchives(st.loaded.report))
+	st.history, err = st.verified.sourceArchive(st.source)
+	if err != nil {
+		return nil, errors.Join(err, unreadableArchives(st.verified.report))
 	}
-	st.loss = r.reasonForLoss(st)
-	if st.loss == "" && pending != nil && pending.statement.AcceptsEntries() {
-		st.loss = "another operator has declared the nodes' disks outdated"
+
+	st.lossReason = r.reasonForLoss(st)
+	if st.lossReason == "" && pending != nil && pending.statement.AcceptsEntries() {
+		st.lossReason = "another operator has declared the nodes' disks outdated"
 	}
-	st.acceptEntries = st.loss != ""
+	st.acceptLostEntries = st.lossReason != ""
 	if r.spec.Moves > 0 && r.record.JoinKey != "" {
-		st.after = termsFlags{movesBy: r.record.JoinKey, movesAllow: r.spec.Moves}
+		st.rejoinTerms = termsFlags{movesBy: r.record.JoinKey, movesAllow: r.spec.Moves}
 	}
-	if st.folderIsLater() { // a history from before an upgrade
-		st.currentPolicy = st.known.Constraints
+	if st.folderIsLater() { // for example, the history predates an upgrade of the nodes
+		st.currentPolicy = st.folderPolicy.Constraints
 	}
 	return st, r.chooseEpoch(st, pending)
 }
 
-// folderIsLater reports whether the folder's node policy was seen after the source's. Versions count only within one history.
+// folderIsLater reports whether the cluster folder has saved a later node policy than the source's. It compares the epochs
+// too, because version numbers are comparable only within one history.
 func (st *restoreStatement) folderIsLater() bool {
-	hasPolicy := len(st.known.Constraints) > 0
-	return hasPolicy && (st.folderEpoch > st.history.Epoch || st.known.Version > st.history.NodePolicy)
+	hasPolicy := len(st.folderPolicy.Constraints) > 0
+	return hasPolicy && (st.folderEpoch > st.history.Epoch || st.folderPolicy.Version > st.history.NodePolicy)
 }
 
-// checkRevokedBuilds refuses a history from the middle of an upgrade, which allows both the recovering build and a revoked one. The
-// report then lacks the sequence number for a new node policy, and a revoked build could join before the operators revoke it again.
+// checkRevokedBuilds refuses a history from the middle of an upgrade, whose node policy allows both the recovering build and
+// a build that was revoked later. The statement cannot replace that policy, because the report offers a sequence number for
+// a policy change only if the recovering build is not allowed. So the revoked build could join the new epoch before the
+// operators revoke it again.
 func (r *restorer) checkRevokedBuilds(st *restoreStatement) error {
 	revoked, err := r.revokedBuilds(st)
 	if err != nil || len(revoked) == 0 {
@@ -126,20 +133,23 @@ func (r *restorer) revokedBuilds(st *restoreStatement) ([]string, error) {
 	if st.view.Admits != nil {
 		allowed = st.view.Admits.Constraints
 	}
-	signers, err := r.readJournals(r.streams) // the folder may be outdated, or made from the snapshot
+
+	// Consult the journals too, because the folder may be outdated, or may have been recreated from the snapshot.
+	signers, err := r.readJournals(r.streams)
 	if err != nil {
 		return nil, err
 	}
 	var removed []string
 	for _, signed := range signers {
 		last := signed.LastNodePolicy(r.file.ClusterID, r.manifest)
-		if last != nil && !st.known.Newer(last.NodePolicy) {
+		if last != nil && !st.folderPolicy.Newer(last.NodePolicy) {
 			removed = append(removed, last.Revoked...)
 		}
 	}
+
 	var revoked []string
 	for _, line := range allowed {
-		folderLacksIt := st.folderIsLater() && !slices.Contains(st.known.Constraints, line)
+		folderLacksIt := st.folderIsLater() && !slices.Contains(st.folderPolicy.Constraints, line)
 		if folderLacksIt || slices.Contains(removed, line) {
 			revoked = append(revoked, line)
 		}
@@ -151,7 +161,7 @@ func (r *restorer) revokedBuilds(st *restoreStatement) ([]string, error) {
 func (r *restorer) verifyReport(ctx context.Context) (*restoreStatement, error) {
 	st := &restoreStatement{recoverApproveFlags: recoverApproveFlags{
 		recoverFlags: r.evidenceFlags(),
-		after:        termsFlags{noMoves: true},
+		rejoinTerms:  termsFlags{noMoves: true},
 		source:       r.source,
 		destroyed:    []string{everyServer},
 		abandonRoot:  r.abandonRoot,
@@ -160,29 +170,31 @@ func (r *restorer) verifyReport(ctx context.Context) (*restoreStatement, error) 
 		out:          r.documentPath(pendingApprovalsFile),
 	}}
 	var err error
-	if st.report, err = r.download(ctx, node.RecoveryReportFile); err != nil {
+	st.report, err = r.downloadDocument(ctx, node.RecoveryReportFile)
+	if err != nil {
 		return nil, err
 	}
-	if st.loaded, err = st.open(r.streams, st.report); err != nil {
+	st.verified, err = st.openReport(r.streams, st.report)
+	if err != nil {
 		return nil, err
 	}
-	if _, err := r.confirm(r.streams, st.loaded.report, st.loaded.judge, st.named); err != nil {
+	if _, err := r.confirmByJournals(r.streams, st.verified.report, st.verified.judge, st.namedPolicy); err != nil {
 		return nil, fmt.Errorf("nothing was signed: %w", err)
 	}
-	st.known, st.folderEpoch, err = clusterspec.ReadPolicy(filepath.Join(r.dir, clusterspec.PolicyFile), r.file.Manifest)
+	st.folderPolicy, st.folderEpoch, err = clusterspec.ReadPolicy(filepath.Join(r.dir, clusterspec.PolicyFile), r.file.Manifest)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
 	return st, nil
 }
 
-// signedApprovals is a file with the signatures of a recovery statement.
+// signedApprovals is the content of an approvals file, together with its parsed statement.
 type signedApprovals struct {
 	node.RecoveryApprovals
 	statement *api.RecoveryStatement
 }
 
-// readApprovals returns nil for a missing file.
+// readApprovals reads an approvals file from r.documents. It returns nil if the file is missing.
 func (r *restorer) readApprovals(name string) (*signedApprovals, error) {
 	if !r.documents.Has(name) {
 		return nil, nil
@@ -192,7 +204,8 @@ func (r *restorer) readApprovals(name string) (*signedApprovals, error) {
 	if err != nil {
 		return nil, err
 	}
-	if signed.statement, err = api.ParseRecovery(signed.Statement); err != nil {
+	signed.statement, err = api.ParseRecovery(signed.Statement)
+	if err != nil {
 		return nil, fmt.Errorf("%s: %w", r.documentPath(name), err)
 	}
 	return &signed, nil
@@ -207,11 +220,14 @@ func (r *restorer) signedStatement() (*api.RecoveryStatement, error) {
 	return signed.statement, nil
 }
 
-// readPending returns what an operator has signed for this enclave, or nil.
-func (r *restorer) readPending(l *loaded) (*signedApprovals, error) {
+// readPending returns the approvals that earlier operators have given for this enclave, or nil if there are none.
+func (r *restorer) readPending(l *verifiedReport) (*signedApprovals, error) {
 	pending, err := r.readApprovals(pendingApprovalsFile)
-	if err != nil || pending == nil || pending.statement.Enclave != l.report.Enclave {
+	if err != nil {
 		return nil, err
+	}
+	if pending == nil || pending.statement.Enclave != l.report.Enclave {
+		return nil, nil
 	}
 	operators := l.operatorsOf(l.report.Archive(pending.statement.Source.ServerID))
 	if len(operators.Collect(pending.Statement, pending.Approvals)) == 0 {
@@ -220,24 +236,26 @@ func (r *restorer) readPending(l *loaded) (*signedApprovals, error) {
 	return pending, nil
 }
 
-// reasonForLoss says why the source may lack entries. An entry is acknowledged once a quorum has it, so only the disks or the memory of
-// a quorum show that nothing is missing. An assumed loss costs a repair, while an unnoticed one can revive a revoked build.
+// reasonForLoss explains why entries may be missing from the source, or returns "" if none can be. An entry is
+// acknowledged once a quorum has it, so only the disks or the memory of a quorum can show that nothing is missing. When in
+// doubt it assumes a loss. That only costs a repair, while an unnoticed loss could allow a revoked build again.
 func (r *restorer) reasonForLoss(st *restoreStatement) string {
 	source := st.history
 	entries := journal.ReadIntact(r.streams, append(journal.Paths(r.operatorKeys...), r.journals...), r.file.ClusterID)
 	ahead := slices.IndexFunc(entries, func(e journal.Entry) bool { return e.IsAheadOf(source.Source()) })
-	current, slots := r.countCurrentNodes(st.loaded.report, source.Epoch)
+	current, slots := r.countCurrentNodes(st.verified.report, source.Epoch)
 	stoppedAsPlanned := source.Ended && source.Final && current > 0
+	folderIsAhead := st.folderEpoch > source.Epoch || (st.folderEpoch == source.Epoch && st.folderPolicy.Version > source.NodePolicy)
 	switch {
 	case current == 0:
 		return "no node's disk or memory is left of that epoch"
 	case source.Leaves != "":
 		return source.Leaves
-	case r.isAheadOfAllNodes(st.loaded.report, source):
+	case r.isAheadOfAllNodes(st.verified.report, source):
 		return "the nodes' disks are older than this history, so they are backup copies"
 	case r.record.OutdatedDisks:
 		return "an operator has declared the nodes' disks outdated"
-	case st.folderEpoch > source.Epoch || (st.folderEpoch == source.Epoch && st.known.Version > source.NodePolicy):
+	case folderIsAhead:
 		return "the cluster folder has seen a later state"
 	case ahead >= 0:
 		return entries[ahead].Origin + " has seen a later state"
@@ -247,11 +265,16 @@ func (r *restorer) reasonForLoss(st *restoreStatement) string {
 	return ""
 }
 
-// countCurrentNodes counts the slots of an epoch, and those whose disk or memory the enclave has read.
+// noSlot is the slot name under which a report lists a server that has lost its slot.
+const noSlot = "none"
+
+// countCurrentNodes returns the number of nodes of an epoch whose disk or memory the enclave has read, and the total
+// number of slots in that epoch.
 func (r *restorer) countCurrentNodes(report *node.RecoveryReport, epoch uint64) (current, slots int) {
-	all, read := map[string]bool{}, map[string]bool{}
+	all := map[string]bool{}
+	read := map[string]bool{}
 	for _, server := range report.Servers {
-		if server.Epoch >= epoch && server.Slot != "none" { // the name for a server that has lost its slot
+		if server.Epoch >= epoch && server.Slot != noSlot {
 			all[server.Slot] = true
 		}
 	}
@@ -279,27 +302,30 @@ func (r *restorer) isFromDisk(a *node.ArchiveReport) bool {
 	return slices.ContainsFunc(r.record.DiskArchives, func(name string) bool { return strings.HasSuffix("/"+a.Path, "/"+name) })
 }
 
-// chooseEpoch takes the lowest epoch that is free, and completes the statement. An operator signs each epoch only once, so a statement
-// that differs from one that somebody has signed needs the next epoch. The earlier signers then sign again.
+// chooseEpoch selects the lowest epoch that is still available, and completes the statement. An operator signs each epoch
+// only once. So if the statement differs from one that was already signed for that epoch, it must use the next epoch, and
+// the earlier signers must sign again.
 func (r *restorer) chooseEpoch(st *restoreStatement, pending *signedApprovals) error {
 	remembered, err := rememberedEpochs(r.streams, r.operatorKeys, r.file.ClusterID)
 	if err != nil {
 		return err
 	}
 	for _, earlier := range remembered {
-		st.ended = append(st.ended, earlier.Enclave.String()) // the operator is asked whether all old nodes are destroyed
+		st.ended = append(st.ended, earlier.Enclave.String()) // signStatement makes the operator confirm that no old node still runs
 	}
 	if pending != nil {
 		remembered = append(remembered, rememberedEpoch{Epoch: pending.statement.Epoch, Statement: sha256.Sum256(pending.Statement)})
 	}
+
 	st.epoch = st.folderEpoch + 1
-	for _, a := range st.loaded.report.Archives {
+	for _, a := range st.verified.report.Archives {
 		st.epoch = max(st.epoch, a.Epoch+1)
 	}
 	for _, earlier := range remembered {
 		st.epoch = max(st.epoch, earlier.Epoch)
 	}
-	if st.view, st.raw, err = st.prepare(r.streams, st.loaded); err != nil {
+	st.view, st.raw, err = st.prepareStatement(r.streams, st.verified)
+	if err != nil {
 		return err
 	}
 	isTaken := slices.ContainsFunc(remembered, func(earlier rememberedEpoch) bool {
@@ -307,14 +333,20 @@ func (r *restorer) chooseEpoch(st *restoreStatement, pending *signedApprovals) e
 	})
 	if isTaken {
 		st.epoch++
-		if st.view, st.raw, err = st.prepare(r.streams, st.loaded); err != nil {
+		st.view, st.raw, err = st.prepareStatement(r.streams, st.verified)
+		if err != nil {
 			return err
 		}
 	}
-	if pending != nil && bytes.Equal(pending.Statement, st.raw) {
+
+	if pending == nil {
+		return nil
+	}
+	if bytes.Equal(pending.Statement, st.raw) {
 		st.with = []string{r.documentPath(pendingApprovalsFile)}
-	} else if pending != nil {
-		r.streams.Notice("your statement differs from the one in the folder: " + difference(pending.Statement, st.view.Statement) + ". If you sign, the earlier signers must sign again")
+	} else {
+		difference := describeRecoveryDifference(pending.Statement, st.view.Statement)
+		r.streams.Notice("your statement differs from the one in the folder: " + difference + ". If you sign, the earlier signers must sign again")
 	}
 	return nil
 }

@@ -13,21 +13,24 @@ import (
 	"github.com/claviger/claviger/kds/node"
 )
 
-// showStatement prints what an operator must know before signing. 'recover inspect' has the whole report.
+// showStatement prints what an operator must know before signing. To see the whole report, an operator can use
+// 'recover inspect'.
 func (r *restorer) showStatement(st *restoreStatement) {
 	w := r.progressWriter()
-	table, statement := cli.Rows{W: w}, st.view.Statement
-	if st.loaded.view.Simulated {
+	table := cli.Rows{W: w}
+	statement := st.view.Statement
+	if st.verified.view.Simulated {
 		table.Add("root of trust", "SIMULATED: such a cluster protects nothing")
 	}
-	table.Add("cluster", "%q, id %s", st.loaded.manifest.Name, statement.ClusterID)
-	table.Add("continues", "epoch %d after %s, from %s", st.history.Epoch, cli.Count(st.history.LogSize, "transparency log record"), r.describeOrigin(st.history))
+	table.Add("cluster", "%q, id %s", st.verified.manifest.Name, statement.ClusterID)
+	table.Add("continues", "epoch %d after %s, from %s",
+		st.history.Epoch, cli.Count(st.history.LogSize, "transparency log record"), r.describeOrigin(st.history))
 	table.Add("new epoch", "%d, beginning on node %s", statement.Epoch, r.target.config.Slot)
-	for _, line := range describeFates(st.loaded.report, statement) {
+	for _, line := range describeFates(st.verified.report, statement) {
 		table.Add("old nodes", "%s", line)
 	}
-	if st.loss != "" {
-		table.Add("LOSS", "later changes are lost until you repair them, because %s", cli.OneLine(st.loss))
+	if st.lossReason != "" {
+		table.Add("LOSS", "later changes are lost until you repair them, because %s", cli.OneLine(st.lossReason))
 	}
 	if st.view.Admits != nil {
 		table.Add("node policy", "becomes the current one of your folder again:")
@@ -63,14 +66,18 @@ func snapshotHistory(report *node.RecoveryReport) *node.ArchiveReport {
 	var longest *node.ArchiveReport
 	for _, copied := range report.Archives {
 		a := historyOf(report, copied.Path)
-		if isSnapshotCopy(&copied) && a != nil && (longest == nil || a.Index > longest.Index) {
+		if !isSnapshotCopy(&copied) || a == nil {
+			continue
+		}
+		if longest == nil || a.Index > longest.Index {
 			longest = a
 		}
 	}
 	return longest
 }
 
-// historyOf returns the usable history of the server that an archive is named after, or nil. It may come from another copy.
+// historyOf returns the usable history of the server whose id is the last element of an archive's path, or nil. That
+// history may come from another copy of the archive.
 func historyOf(report *node.RecoveryReport, archive string) *node.ArchiveReport {
 	id, err := api.ParseID(path.Base(archive))
 	if err != nil {
@@ -86,7 +93,7 @@ func describeFates(report *node.RecoveryReport, statement *api.RecoveryStatement
 		isRunning := slices.ContainsFunc(report.Servers, func(s node.ReportedServer) bool { return s.ServerID == old.ServerID && s.Alive })
 		if isRunning {
 			running = append(running, old.Slot)
-		} else if old.Slot != "none" {
+		} else if old.Slot != noSlot {
 			destroyed = append(destroyed, old.Slot)
 		}
 	}
@@ -104,23 +111,24 @@ func joinSorted(list []string) string {
 	return strings.Join(slices.Compact(slices.Sorted(slices.Values(list))), ", ")
 }
 
-// warnOfSource tells where the result may differ from what the operator expects.
+// warnOfSource prints warnings if the restore may continue from another history than the operator expects.
 func (r *restorer) warnOfSource(st *restoreStatement) {
-	if err := unreadableArchives(st.loaded.report); err != nil {
+	if err := unreadableArchives(st.verified.report); err != nil {
 		r.streams.Notice("warning: " + err.Error())
 	}
-	if a := snapshotHistory(st.loaded.report); a != nil && a.Epoch < st.history.Epoch {
+	if a := snapshotHistory(st.verified.report); a != nil && a.Epoch < st.history.Epoch {
 		r.streams.Notice(fmt.Sprintf("the snapshot is from epoch %d, but the cluster was recovered since, so the restore continues epoch %d.\n"+
 			"To continue the snapshot instead, and lose what epoch %[2]d has recorded, add --source %.16s", a.Epoch, st.history.Epoch, a.ServerID))
 	}
 }
 
-// unreadableArchives describes the archives that the enclave cannot use, unless it has read another copy of them.
+// unreadableArchives returns an error that lists the archives that the enclave cannot use. It omits an archive if the
+// enclave has read another copy of it.
 func unreadableArchives(report *node.RecoveryReport) error {
 	var all error
 	for _, a := range report.Archives {
 		if a.Problem != "" && historyOf(report, a.Path) == nil {
-			all = errors.Join(all, fmt.Errorf("%s was not read: %s", quoted(a.Path), quoted(a.Problem)))
+			all = errors.Join(all, fmt.Errorf("%s was not read: %s", quoteUntrusted(a.Path), quoteUntrusted(a.Problem)))
 		}
 	}
 	return all

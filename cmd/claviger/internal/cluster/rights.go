@@ -15,6 +15,10 @@ import (
 	"github.com/claviger/claviger/kds/state"
 )
 
+// kib is the unit in which the quota for secrets is given and shown.
+const kib = 1 << 10
+
+// rightsFlags are the flags of 'cluster rights'.
 type rightsFlags struct {
 	statementFlags
 	quota       uint64 // KiB
@@ -36,7 +40,7 @@ removed domain receives no certificates until its approvers remove that name.` +
 		RunE: func(cmd *cobra.Command, args []string) error {
 			setsQuota := cmd.Flags().Changed("secrets-kib")
 			changes := setsQuota || len(f.add)+len(f.remove) > 0
-			if !changes && (len(f.keys)+len(f.with) > 0 || f.out != "") {
+			if !changes && f.hasSigningFlags() {
 				return cli.Usagef("there is nothing to sign without --secrets-kib, --domain or --remove-domain")
 			}
 			var now api.TeamUse
@@ -50,37 +54,38 @@ removed domain receives no certificates until its approvers remove that name.` +
 			if !changes {
 				return s.Print(now, func(w io.Writer) { writeRights(w, now) })
 			}
-			next, err := f.changed(now.Rights, setsQuota)
+			next, err := f.applyChanges(now.Rights, setsQuota)
 			if err != nil {
 				return err
 			}
 			return f.run(cmd, s, func(c api.Cluster, _ *api.Manifest) (api.AdminBody, []string, error) {
 				return next, []string{
-					fmt.Sprintf("team %s may store %d KiB of secrets", next.Name, next.SecretQuota>>10),
+					fmt.Sprintf("team %s may store %d KiB of secrets", next.Name, next.SecretQuota/kib),
 					"its certificates may name " + domainsText(next.Domains),
-				}, needsSecrets(c)
+				}, checkSecretsLevel(c)
 			})
 		},
 	}
 	flags := cmd.Flags()
-	flags.Uint64Var(&f.quota, "secrets-kib", 0, fmt.Sprintf("the team's quota for secrets, in `KiB`; a new team has %d", api.DefaultSecretQuota>>10))
+	flags.Uint64Var(&f.quota, "secrets-kib", 0, fmt.Sprintf("the team's quota for secrets, in `KiB`; a new team has %d", api.DefaultSecretQuota/kib))
 	flags.StringArrayVar(&f.add, "domain", nil, "add a DNS `domain`; may be repeated")
 	flags.StringArrayVar(&f.remove, "remove-domain", nil, "remove a DNS `domain`; may be repeated")
 	f.register(s, flags)
 	return cmd
 }
 
-// changed returns the rights in force with the changes of the flags.
-func (f *rightsFlags) changed(next api.TeamRights, setsQuota bool) (*api.TeamRights, error) {
-	if f.quota > api.MaxSecretQuota>>10 {
-		return nil, cli.Usagef("--secrets-kib %d: the cluster has a capacity of %d KiB", f.quota, api.MaxSecretQuota>>10)
+// applyChanges applies the flags to a team's current rights, and returns the result.
+func (f *rightsFlags) applyChanges(current api.TeamRights, setsQuota bool) (*api.TeamRights, error) {
+	if f.quota > api.MaxSecretQuota/kib {
+		return nil, cli.Usagef("--secrets-kib %d: the cluster has a capacity of %d KiB", f.quota, api.MaxSecretQuota/kib)
 	}
+	next := current
 	if setsQuota {
-		next.SecretQuota = f.quota << 10
+		next.SecretQuota = f.quota * kib
 	}
-	normal := func(name string) string { return strings.TrimSuffix(strings.ToLower(name), ".") }
+	normalize := func(name string) string { return strings.TrimSuffix(strings.ToLower(name), ".") }
 	for _, name := range f.remove {
-		at := slices.Index(next.Domains, normal(name))
+		at := slices.Index(next.Domains, normalize(name))
 		if at < 0 {
 			return nil, cli.Usagef("--remove-domain %.80q: team %s has %s", name, next.Name, domainsText(next.Domains))
 		}
@@ -90,7 +95,7 @@ func (f *rightsFlags) changed(next api.TeamRights, setsQuota bool) (*api.TeamRig
 		if below, wildcard := strings.CutPrefix(name, "*."); wildcard {
 			return nil, cli.Usagef("--domain %.80q: a domain includes all names below it, so write %.80q", name, below)
 		}
-		next.Domains = append(next.Domains, normal(name))
+		next.Domains = append(next.Domains, normalize(name))
 	}
 	slices.Sort(next.Domains)
 	next.Domains = slices.Compact(next.Domains)
@@ -110,11 +115,13 @@ func domainsText(domains []string) string {
 func writeRights(w io.Writer, t api.TeamUse) {
 	table := cli.Rows{W: w}
 	table.Add("team", "%s", t.Rights.Name)
-	table.Add("secrets", "%d of %d KiB", (t.Used+1023)>>10, t.Rights.SecretQuota>>10)
+	usedKiB := (t.Used + kib - 1) / kib // rounded up
+	table.Add("secrets", "%d of %d KiB", usedKiB, t.Rights.SecretQuota/kib)
 	table.Add("domains", "%s", domainsText(t.Rights.Domains))
 }
 
-func needsSecrets(c api.Cluster) error {
+// checkSecretsLevel returns an error if the cluster is below the feature level state.LevelSecrets.
+func checkSecretsLevel(c api.Cluster) error {
 	if c.Level < state.LevelSecrets {
 		return fmt.Errorf("this needs feature level %d, but the cluster is at %d; update all nodes first", state.LevelSecrets, c.Level)
 	}
@@ -127,7 +134,8 @@ func clusterClockLeadCommand(s *cli.Streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "clock-lead", Short: "Set how far certificates may be dated after the newest collateral, as an operator",
 		Long: fmt.Sprintf(`Hosts control the nodes' clocks, so an Intel machine receives no certificate that starts more than %d hours after the newest
-collateral. Offline sites need a longer lead. Hosts that advance a quorum's clocks can obtain certificates dated that far ahead.`, api.DefaultClockLead) + howToSign,
+collateral. Offline sites need a longer lead. Hosts that advance a quorum's clocks can obtain certificates dated that far ahead.`,
+			api.DefaultClockLead) + howToSign,
 		Example: `  claviger cluster clock-lead --hours 744 --key operator.key --cluster cluster.json`,
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -135,7 +143,8 @@ collateral. Offline sites need a longer lead. Hosts that advance a quorum's cloc
 				return cli.Usagef("--hours: %w", err)
 			}
 			return f.run(cmd, s, func(c api.Cluster, _ *api.Manifest) (api.AdminBody, []string, error) {
-				return &lead, []string{fmt.Sprintf("certificates may begin up to %d hours after the newest collateral", lead.Hours)}, needsSecrets(c)
+				says := []string{fmt.Sprintf("certificates may begin up to %d hours after the newest collateral", lead.Hours)}
+				return &lead, says, checkSecretsLevel(c)
 			})
 		},
 	}

@@ -46,48 +46,57 @@ A node accepts only the setup.key that configured it. While it has no data, --ta
 		Example: "  claviger cluster setup production\n  claviger cluster setup production --add kds-d.example",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			err := t.open(s, args[0])
-			for _, address := range added {
-				if err == nil {
-					err = t.add(cmd.Context(), address)
-				}
-			}
-			if err != nil {
+			if err := t.open(s, args[0]); err != nil {
 				return err
+			}
+			for _, address := range added {
+				if err := t.addNode(cmd.Context(), address); err != nil {
+					return err
+				}
 			}
 			return t.setUp(cmd.Context(), keys)
 		},
 	}
-	t.registerOrders(cmd)
+	t.registerOrderFlags(cmd)
 	cmd.Flags().StringArrayVar(&keys, "key", nil, "`file` with an operator's secret key, to read and sign the genesis statement in this run; may be repeated")
-	cmd.Flags().StringArrayVar(&added, "add", nil, "`address` of a further node, as for 'claviger cluster init --node'; it gets a folder and the next slot; may be repeated")
+	cmd.Flags().StringArrayVar(&added, "add", nil,
+		"`address` of a further node, as for 'claviger cluster init --node'; it gets a folder and the next slot; may be repeated")
 	return cmd
 }
 
-// bootstrap returns the cluster file, or nil while the first node waits for signatures.
+// bootstrap advances the bootstrap of the cluster, unless the folder already has a cluster file. It returns that file, or
+// nil if the first node still waits for signatures. It also returns the paths of the files that it has collected.
 func (t *clusterFolder) bootstrap(ctx context.Context, keys []string) (file *clusterfile.File, collected []string, err error) {
-	if file, err = clusterfile.Read(t.clusterFile()); !errors.Is(err, fs.ErrNotExist) {
+	file, err = clusterfile.Read(t.clusterFile())
+	if !errors.Is(err, fs.ErrNotExist) {
 		return file, nil, err
 	}
-	waits, err := t.beginFounding(ctx)
-	if err == nil && waits && len(keys) > 0 {
-		waits, err = t.confirmFounding(ctx, keys)
-	}
-	if err != nil || waits {
+	waits, err := t.beginBootstrap(ctx)
+	if err != nil {
 		return nil, nil, err
 	}
-	return t.collectFounding(ctx)
+	if waits && len(keys) > 0 {
+		waits, err = t.confirmGenesis(ctx, keys)
+		if err != nil {
+			return nil, nil, err
+		}
+	}
+	if waits {
+		return nil, nil, nil
+	}
+	return t.collectBootstrap(ctx)
 }
 
-// eachNode runs the steps in turn for all nodes. A node that fails drops out, and does not hold up the others.
-func eachNode(nodes []*folderNode, steps ...func(*folderNode) error) error {
+// forEachNode runs the first step for all nodes, then the second step, and so on. A node for which a step fails skips the
+// remaining steps, while the other nodes continue. It is not a failure if a node is already serving.
+func forEachNode(nodes []*folderNode, steps ...func(*folderNode) error) error {
 	failed := make([]error, len(nodes))
 	for _, step := range steps {
 		for i, n := range nodes {
 			if failed[i] != nil {
 				continue
 			}
-			if err := step(n); err != nil && !errors.Is(err, errServes) {
+			if err := step(n); err != nil && !errors.Is(err, errServing) {
 				failed[i] = fmt.Errorf("node %s of %s: %w", n.config.Slot, n.folder, err)
 			}
 		}
@@ -95,119 +104,153 @@ func eachNode(nodes []*folderNode, steps ...func(*folderNode) error) error {
 	return errors.Join(failed...)
 }
 
+// setUp bootstraps the cluster if necessary, starts all nodes, and checks that each has become a member.
 func (t *clusterFolder) setUp(ctx context.Context, keys []string) error {
 	file, collected, err := t.bootstrap(ctx, keys)
 	if err != nil {
 		return err
 	}
 	if file == nil {
-		return t.print(progress{State: "approvals", text: fmt.Sprintf("Node %s waits for the operators. Each reads and signs on their own machine:\n\n"+
-			"  claviger cluster approve --node %s\n\nThen repeat this command.", t.founder.config.Slot, t.founder.nodeAddress())})
+		text := fmt.Sprintf("Node %s waits for the operators. Each reads and signs on their own machine:\n\n"+
+			"  claviger cluster approve --node %s\n\nThen repeat this command.", t.firstNode.config.Slot, t.firstNode.nodeAddress())
+		return t.printProgress(progress{State: "approvals", text: text})
 	}
 	if err := addEndpoints(t, file); err != nil {
 		return err
 	}
-	if err := eachNode(t.nodes, func(n *folderNode) error { return t.startJoining(ctx, n, file) }, func(n *folderNode) error { return t.awaitJoined(ctx, n) }); err != nil {
+
+	start := func(n *folderNode) error { return t.startJoining(ctx, n, file) }
+	await := func(n *folderNode) error { return t.awaitJoined(ctx, n) }
+	if err := forEachNode(t.nodes, start, await); err != nil {
 		return err
 	}
-	// A closed door proves nothing. The members do, over attested channels.
-	if err := await(ctx, &connect.Flags{Streams: t.streams, Cluster: t.clusterFile(), Sim: t.sim, Timeout: t.timeout}, len(t.nodes)); err != nil {
+
+	// A closed setup endpoint does not prove that a node has joined, so ask the members over attested connections.
+	cluster := &connect.Flags{Streams: t.streams, Cluster: t.clusterFile(), Sim: t.sim, Timeout: t.timeout}
+	if err := awaitVoters(ctx, cluster, len(t.nodes)); err != nil {
 		return fmt.Errorf("%w\nCheck whether two addresses lead to the same node, or whether a node serves another cluster", err)
 	}
 	now, err := t.savePolicy(ctx)
 	if err != nil {
 		return err
 	}
-	if err := eachNode(t.nodes, func(n *folderNode) error { return t.checkMember(ctx, n, now) }); err != nil {
+	if err := forEachNode(t.nodes, func(n *folderNode) error { return t.checkMember(ctx, n, now) }); err != nil {
 		return err
 	}
-	return t.print(progress{State: "running", ClusterID: file.ClusterID, Files: collected, text: fmt.Sprintf(
-		"Cluster %s runs, and %d nodes vote. See its members:\n\n  claviger cluster status --cluster %s", file.ClusterID, len(t.nodes), remedy.Path(t.clusterFile()))})
+
+	text := fmt.Sprintf("Cluster %s runs, and %d nodes vote. See its members:\n\n  claviger cluster status --cluster %s",
+		file.ClusterID, len(t.nodes), remedy.Path(t.clusterFile()))
+	return t.printProgress(progress{State: "running", ClusterID: file.ClusterID, Files: collected, text: text})
 }
 
-// nodeAddress is the address of the door as --node takes it.
+// nodeAddress returns the node's address in the format of --node, which contains the peer port.
 func (n *folderNode) nodeAddress() string {
 	host, text, _ := net.SplitHostPort(n.address) // Resolve has checked it
 	port, _ := strconv.Atoi(text)
 	return strings.TrimSuffix(hostPort(host, port-apiAbove), ":"+strconv.Itoa(defaultPeerPort))
 }
 
-// runs reports whether a node is in a state by the configuration in its folder.
-func (n *folderNode) runs(s *manageapi.Status, state manageapi.State) bool {
-	return s.Yours && s.State == state && s.Config == sha256.Sum256(n.raw)
+// runsWithFolderConfig reports whether the node accepts our setup key, is in the given state, and was started with the
+// node.yaml in its folder.
+func (n *folderNode) runsWithFolderConfig(s *manageapi.Status, state manageapi.State) bool {
+	return s.Yours && s.State == state && s.Config == sha256.Sum256(n.rawConfig)
 }
 
-// beginFounding returns when the first node waits for the operators, or has made the cluster.
-func (t *clusterFolder) beginFounding(ctx context.Context) (waits bool, err error) {
-	n := t.founder
+// beginBootstrap orders the first node to bootstrap the cluster, unless it has already begun. It returns when the node
+// either waits for the operators' signatures, or has created the cluster.
+func (t *clusterFolder) beginBootstrap(ctx context.Context) (waits bool, err error) {
+	n := t.firstNode
 	if n == nil {
 		return false, cli.Usagef("%s is missing, and no %s has a genesis section", t.clusterFile(), nodeFile)
 	}
-	s, err := n.await(ctx, t.timeout, false, anyStatus)
-	if errors.Is(err, errServes) {
-		return false, fmt.Errorf("%w, and %s is missing. If another operator has bootstrapped the cluster, get their folder. Otherwise use another machine, because this one has the data of a cluster", err, t.clusterFile())
-	}
-	if err == nil && !n.runs(s, manageapi.Founding) && (!s.Yours || s.State != manageapi.Holding) {
-		err = t.order(ctx, n, manageapi.Founding, nil)
-	}
-	if err == nil {
-		s, err = n.await(ctx, t.timeout, false, needsPeople)
+	s, err := n.awaitStatus(ctx, t.timeout, false, anyStatus)
+	if errors.Is(err, errServing) {
+		return false, fmt.Errorf(
+			"%w, and %s is missing. If another operator has bootstrapped the cluster, get their folder. Otherwise use another machine, because this one has the data of a cluster",
+			err, t.clusterFile())
 	}
 	if err != nil {
 		return false, err
 	}
+	hasCreatedCluster := s.Yours && s.State == manageapi.Holding
+	if !n.runsWithFolderConfig(s, manageapi.Founding) && !hasCreatedCluster {
+		if err := t.sendOrder(ctx, n, manageapi.Founding, nil); err != nil {
+			return false, err
+		}
+	}
+
+	s, err = n.awaitStatus(ctx, t.timeout, false, needsOperators)
+	if err != nil {
+		return false, err
+	}
 	if !s.Yours || s.State == manageapi.Waiting {
-		return false, n.problem(s)
+		return false, n.statusError(s)
 	}
 	return s.State != manageapi.Holding, nil
 }
 
-// collectFounding takes the files of a new cluster. The cluster file comes last, because it says that the others are here.
-func (t *clusterFolder) collectFounding(ctx context.Context) (*clusterfile.File, []string, error) {
-	n := t.founder
-	if err := t.verify(ctx, n); err != nil {
+// collectBootstrap downloads the shares, the wrapped roots and the archive of a new cluster from the first node. It writes
+// the cluster file last, because later runs take its presence to mean that the other files have been collected.
+func (t *clusterFolder) collectBootstrap(ctx context.Context) (*clusterfile.File, []string, error) {
+	n := t.firstNode
+	if err := t.verifyNode(ctx, n); err != nil {
 		return nil, nil, err
 	}
 	file, operators, err := t.approvedCluster(ctx)
 	if err != nil {
 		return nil, nil, err
 	}
-	// Shares of a founding that was cut have the same names.
+
+	// Set aside the files of any interrupted bootstrap, because its shares have the same names as the new ones.
 	for _, folder := range []string{string(n.folder), filepath.Join(t.dir, clusterspec.CollectedDir)} {
 		if err := kdsd.SetAside(filepath.Join(folder, manageapi.DataDir), slog.New(slog.DiscardHandler)); err != nil {
 			return nil, nil, err
 		}
 	}
-	list, err := t.collect(ctx, n, 1)
+	list, err := t.collectFiles(ctx, n, 1)
 	if err != nil {
 		return nil, nil, err
 	}
-	if !hasArchive(list) {
-		return nil, nil, fmt.Errorf("%s withholds its archive, so its cluster could not be recovered. Restart its machine, and repeat this command", n.address)
-	}
-	wanted := []string{"data/roots-1-"}
-	for i, key := range operators.Keys {
-		wanted = append(wanted, fmt.Sprintf("data/shares/share-%d-%x.age", i+1, key[:4]))
-	}
-	for _, name := range wanted {
-		if !slices.ContainsFunc(list, func(e manageapi.Entry) bool { return strings.HasPrefix(e.Name, name) && e.Size > 0 }) {
-			return nil, nil, fmt.Errorf("%s withholds %s, so its cluster could not be recovered. Restart its machine, and repeat this command", n.address, name)
-		}
-	}
-	if err := errors.Join(n.keepCollected(t.dir, list), manageapi.Folder(t.dir).Remove(clusterspec.PolicyFile)); err != nil {
+	if err := n.checkRecoverable(list, operators); err != nil {
 		return nil, nil, err
 	}
-	return file, append(n.keyFiles(list), t.clusterFile()), file.Create(t.clusterFile())
+
+	keepErr := n.keepCollected(t.dir, list)
+	removeErr := manageapi.Folder(t.dir).Remove(clusterspec.PolicyFile) // it would belong to an earlier cluster
+	if err := errors.Join(keepErr, removeErr); err != nil {
+		return nil, nil, err
+	}
+	collected := append(n.keyFilePaths(list), t.clusterFile())
+	return file, collected, file.Create(t.clusterFile())
 }
 
-// approvedCluster makes the cluster file from a statement that enough of this folder's operators have signed. They may have signed other
-// clusters too, so the statement must also match the genesis section.
+// checkRecoverable returns an error unless the first node has listed an archive, the wrapped roots, and a share for
+// each operator.
+func (n *folderNode) checkRecoverable(list []manageapi.Entry, operators *api.Operators) error {
+	if !hasArchive(list) {
+		return fmt.Errorf("%s withholds its archive, so its cluster could not be recovered. Restart its machine, and repeat this command", n.address)
+	}
+	prefixes := []string{"data/roots-1-"}
+	for i, key := range operators.Keys {
+		prefixes = append(prefixes, fmt.Sprintf("data/shares/share-%d-%x.age", i+1, key[:4]))
+	}
+	for _, prefix := range prefixes {
+		if !slices.ContainsFunc(list, func(e manageapi.Entry) bool { return strings.HasPrefix(e.Name, prefix) && e.Size > 0 }) {
+			return fmt.Errorf("%s withholds %s, so its cluster could not be recovered. Restart its machine, and repeat this command", n.address, prefix)
+		}
+	}
+	return nil
+}
+
+// approvedCluster builds the cluster file from the first node's genesis statement. Enough of the operators in the folder's
+// genesis section must have signed that statement. They may have signed for other clusters too, so the statement must also
+// match the rest of that section.
 func (t *clusterFolder) approvedCluster(ctx context.Context) (*clusterfile.File, *api.Operators, error) {
 	var st node.Statement
 	var approvals []api.Approval
-	n, ours := t.founder, t.founder.config.Genesis.Operators
+	n := t.firstNode
 	for name, v := range map[string]any{node.StatementFile: &st, node.ApprovalsFile: &approvals} {
-		raw, err := n.read(ctx, manageapi.GenesisDir+name)
+		raw, err := n.readFile(ctx, manageapi.GenesisDir+name)
 		if err != nil {
 			return nil, nil, err
 		}
@@ -223,14 +266,20 @@ func (t *clusterFolder) approvedCluster(ctx context.Context) (*clusterfile.File,
 	if err != nil {
 		return nil, nil, err
 	}
-	signers := slices.DeleteFunc(m.Operators.Collect(message, approvals), func(a api.Approval) bool { return !slices.Contains(ours.Keys, hex.EncodeToString(a.Key)) })
+
+	ours := n.config.Genesis.Operators
+	isForeign := func(a api.Approval) bool { return !slices.Contains(ours.Keys, hex.EncodeToString(a.Key)) }
+	signers := slices.DeleteFunc(m.Operators.Collect(message, approvals), isForeign)
 	if uint64(len(signers)) < max(ours.Threshold, 1) {
-		return nil, nil, fmt.Errorf("%s presents a cluster that only %d of the required %d operators have signed; nothing was collected", n.address, len(signers), ours.Threshold)
+		return nil, nil, fmt.Errorf("%s presents a cluster that only %d of the required %d operators have signed; nothing was collected",
+			n.address, len(signers), ours.Threshold)
 	}
-	if field := t.founder.config.Genesis.FirstDifference(&st, m); field != "" {
-		return nil, nil, fmt.Errorf("%s presents a different cluster than its %s describes: genesis.%s differs, and nothing was collected. Restart its machine, and repeat this command",
+	if field := n.config.Genesis.FirstDifference(&st, m); field != "" {
+		return nil, nil, fmt.Errorf(
+			"%s presents a different cluster than its %s describes: genesis.%s differs, and nothing was collected. Restart its machine, and repeat this command",
 			n.address, nodeFile, field)
 	}
+
 	file := &clusterfile.File{Manifest: st.Manifest, IdentityKey: st.IdentityKey}
 	for _, member := range t.nodes {
 		file.Endpoints = append(file.Endpoints, member.address)
@@ -239,41 +288,51 @@ func (t *clusterFolder) approvedCluster(ctx context.Context) (*clusterfile.File,
 	return file, &m.Operators, err
 }
 
-// release lets a node serve that holds the cluster of the file.
-func (n *folderNode) release(ctx context.Context, file *clusterfile.File) error {
-	raw, err := n.read(ctx, manageapi.ClusterFile)
+// allowServing tells a node in the state Holding to start serving, provided that it belongs to the cluster of file.
+func (n *folderNode) allowServing(ctx context.Context, file *clusterfile.File) error {
+	raw, err := n.readFile(ctx, manageapi.ClusterFile)
 	if err != nil {
 		return err
 	}
 	if theirs, err := clusterfile.Parse(raw); err != nil || theirs.ClusterID != file.ClusterID {
 		return fmt.Errorf("%s belongs to a different cluster than %s", n.address, file.ClusterID)
 	}
-	return n.call(ctx, manageapi.ReleasePath, true, new(bool))
+	return n.callJSON(ctx, manageapi.ReleasePath, true, new(bool))
 }
 
-// startJoining leaves a node alone that joins already, because a ticket is for one start.
+// startJoining orders a node to join the cluster. It does not restart a node that is already joining, because a join
+// ticket is valid for only one start.
 func (t *clusterFolder) startJoining(ctx context.Context, n *folderNode, file *clusterfile.File) error {
-	s, err := n.await(ctx, t.timeout, false, anyStatus)
-	switch {
-	case err != nil || (n.runs(s, manageapi.Joining) && !t.lacksJoinKey(ctx, n)) || (s.State == manageapi.Holding && !s.Unfinished):
+	s, err := n.awaitStatus(ctx, t.timeout, false, anyStatus)
+	if err != nil {
 		return err
+	}
+	if n.runsWithFolderConfig(s, manageapi.Joining) && !t.lacksJoinKey(ctx, n) {
+		return nil
+	}
+	switch {
+	case s.State == manageapi.Holding && !s.Unfinished:
+		return nil // the node has completed a recovery, and serves without an order from this command
 	case s.State == manageapi.Holding:
-		return n.release(ctx, file)
+		return n.allowServing(ctx, file)
 	case s.Unfinished:
-		return fmt.Errorf("the bootstrap was interrupted before the cluster started serving. Move %s away, and repeat this command to bootstrap a new one", t.clusterFile())
+		return fmt.Errorf("the bootstrap was interrupted before the cluster started serving. Move %s away, and repeat this command to bootstrap a new one",
+			t.clusterFile())
 	case s.State == manageapi.Recovering || s.State == manageapi.Rehearsing:
 		return fmt.Errorf("it is %s. Continue with 'claviger cluster recover run', or restart its machine", s.State)
 	}
 	if err := n.addPeers(t.nodes); err != nil {
 		return err
 	}
-	return t.order(ctx, n, manageapi.Joining, nil)
+	return t.sendOrder(ctx, n, manageapi.Joining, nil)
 }
 
+// awaitJoined waits for the outcome of a node's attempt to join. It always returns an error: errServing if the node has
+// joined, which forEachNode counts as success, and otherwise the reason for the failure.
 func (t *clusterFolder) awaitJoined(ctx context.Context, n *folderNode) error {
-	s, err := n.await(ctx, t.timeout, false, func(s *manageapi.Status) bool { return s.State == manageapi.Waiting })
+	s, err := n.awaitStatus(ctx, t.timeout, false, func(s *manageapi.Status) bool { return s.State == manageapi.Waiting })
 	if err != nil {
 		return err
 	}
-	return n.problem(s)
+	return n.statusError(s)
 }

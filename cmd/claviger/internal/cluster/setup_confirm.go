@@ -13,48 +13,62 @@ import (
 	"github.com/claviger/claviger/kds/node"
 )
 
-// confirmFounding shows the first node's statement, and signs it with keys if the operator agrees. The statement is fetched once, so
-// nobody can swap it between reading and signing. The result is true if the node waits for further operators.
-func (t *clusterFolder) confirmFounding(ctx context.Context, keys []string) (waits bool, err error) {
+// confirmGenesis shows the first node's genesis statement, and signs it with keys if the operator agrees. It fetches the
+// statement only once, so that an attacker cannot swap it between the review and the signature. It reports whether the
+// node still waits for further operators.
+func (t *clusterFolder) confirmGenesis(ctx context.Context, keys []string) (waits bool, err error) {
 	var st node.Statement
-	n, s := t.founder, t.streams
-	if err := n.call(ctx, manageapi.StatementPath, nil, &st); err != nil {
+	n := t.firstNode
+	s := t.streams
+	if err := n.callJSON(ctx, manageapi.StatementPath, nil, &st); err != nil {
 		return false, err
 	}
-	view, m, err := viewGenesis(&st)
+	view, m, err := newGenesisView(&st)
 	if err != nil {
 		return false, fmt.Errorf("%s shows no genesis statement: %w", n.address, err)
 	}
 	if field := n.config.Genesis.FirstDifference(&st, m); field != "" {
-		return false, fmt.Errorf("%s presents a different cluster than its %s describes: genesis.%s differs, and nothing was signed. Restart its machine, and repeat this command",
+		return false, fmt.Errorf(
+			"%s presents a different cluster than its %s describes: genesis.%s differs, and nothing was signed. Restart its machine, and repeat this command",
 			n.address, nodeFile, field)
 	}
-	verifier, now, err := t.verifier(s, n.config.Sim != nil)
+
+	verifier, now, err := t.newVerifier(s, n.config.Sim != nil)
 	if err != nil {
 		return false, err
 	}
 	trust := &collateral.Trust{Verifier: verifier}
-	view.Evidence = judgeGenesis(&st, m, trust, now)
-	if view.writeStatement(s.Err); !view.Evidence.OK {
+	view.Evidence = verifyGenesis(&st, m, trust, now)
+	view.writeStatement(s.Err)
+	if !view.Evidence.OK {
 		return false, fmt.Errorf("nothing was signed: %w", view.Evidence.Err)
 	}
 	for _, warning := range reportedValueWarnings(s, m.NodePolicy, t.pinnedImage(), t.dir) {
 		fmt.Fprintln(s.Err, warning)
 	}
-	if !t.confirmed && !AskForYes(ctx, s, "Check the operators' keys and each line of the node policy, including its firmware. A bootstrap cannot be changed later.\nType yes to sign") {
-		return false, errors.New("nothing was signed, because the answer was not \"yes\". The node still waits: repeat this command, or use 'claviger cluster approve --node'")
+	const question = "Check the operators' keys and each line of the node policy, including its firmware. A bootstrap cannot be changed later.\nType yes to sign"
+	if !t.confirmed && !AskForYes(ctx, s, question) {
+		return false, errors.New(
+			"nothing was signed, because the answer was not \"yes\". The node still waits: repeat this command, or use 'claviger cluster approve --node'")
 	}
-	list, err := (&approveFlags{keys: keys}).sign(s, &st, m, trust, now, view)
-	if err == nil {
-		err = n.call(ctx, manageapi.ApprovalsPath, list, &view.AtNode)
-	}
-	if err != nil || uint64(view.AtNode) < view.Threshold {
+
+	approvals, err := (&approveFlags{keys: keys}).collectApprovals(s, &st, m, trust, now, view)
+	if err != nil {
 		return true, err
 	}
-	return t.beginFounding(ctx)
+	if err := n.callJSON(ctx, manageapi.ApprovalsPath, approvals, &view.AtNode); err != nil {
+		return true, err
+	}
+	if uint64(view.AtNode) < view.Threshold {
+		return true, nil
+	}
+	return t.beginBootstrap(ctx)
 }
 
-// AskForYes reads one line. An interrupt counts as no.
+// maxAnswerBytes bounds the line that AskForYes reads.
+const maxAnswerBytes = 64
+
+// AskForYes prints a question, reads one line, and reports whether that line is "yes". An interrupt counts as no.
 func AskForYes(ctx context.Context, s *cli.Streams, question string) bool {
 	fmt.Fprintf(s.Err, "%s: ", question)
 	defer fmt.Fprintln(s.Err)
@@ -64,7 +78,8 @@ func AskForYes(ctx context.Context, s *cli.Streams, question string) bool {
 	typed := make(chan string, 1)
 	go func() {
 		var line string
-		if _, err := fmt.Fscanln(io.LimitReader(s.In, 64), &line); err != nil { // it leaves the next answer unread
+		// Fscanln does not read ahead, so the answer to a later question stays in the input.
+		if _, err := fmt.Fscanln(io.LimitReader(s.In, maxAnswerBytes), &line); err != nil {
 			line = ""
 		}
 		typed <- line

@@ -112,11 +112,11 @@ func TestFounderRestartsBeforeItServes(t *testing.T) {
 	s.initFolder("production", a)
 	s.says(0, "waits for the operators", "setup @production")
 	first := s.approve(a)
-	if _, err := a.visitor("production").await(t.Context(), doorPatience, false, func(s *manageapi.Status) bool { return s.State == manageapi.Holding }); err != nil {
+	if _, err := a.visitor("production").awaitStatus(t.Context(), defaultNodeTimeout, false, func(s *manageapi.Status) bool { return s.State == manageapi.Holding }); err != nil {
 		t.Fatal(err)
 	}
 	// No order may end the only holder of the keys. A restart does, and then the cluster is founded anew.
-	wantRefusal(t, a.visitor("production").call(t.Context(), manageapi.OrderPath, manageapi.Order{Start: manageapi.Waiting}, new(bool)), "has the keys of a cluster")
+	wantRefusal(t, a.visitor("production").callJSON(t.Context(), manageapi.OrderPath, manageapi.Order{Start: manageapi.Waiting}, new(bool)), "has the keys of a cluster")
 	a.boot()
 	s.says(0, "waits for the operators", "setup @production")
 	second := s.approve(a)
@@ -146,7 +146,7 @@ func TestTwoPeopleBeginAFounding(t *testing.T) {
 	s.says(0, "1 of 2", "approve --node %s --cluster-id %s --key @alice.key", a, first)
 	s.says(1, "another setup key has begun", "setup @two")
 	s.says(0, "waits for the operators", "setup @two --take-over")
-	if _, err := a.visitor("one").await(t.Context(), doorPatience, false, func(s *manageapi.Status) bool { return !s.Yours && len(s.Log) == 0 }); err != nil {
+	if _, err := a.visitor("one").awaitStatus(t.Context(), defaultNodeTimeout, false, func(s *manageapi.Status) bool { return !s.Yours && len(s.Log) == 0 }); err != nil {
 		t.Fatal(err)
 	}
 
@@ -157,7 +157,7 @@ func TestTwoPeopleBeginAFounding(t *testing.T) {
 	second := s.field("cluster_id", "approve --node %s", a)
 	s.says(0, "1 of 2", "approve --node %s --cluster-id %s --key @bob.key", a, second)
 	s.says(0, "2 of 2", "approve --node %s --cluster-id %s --key @carol.key", a, second)
-	if _, err := a.visitor("two").await(t.Context(), doorPatience, false, func(s *manageapi.Status) bool { return s.State == manageapi.Holding }); err != nil {
+	if _, err := a.visitor("two").awaitStatus(t.Context(), defaultNodeTimeout, false, func(s *manageapi.Status) bool { return s.State == manageapi.Holding }); err != nil {
 		t.Fatal(err)
 	}
 	s.says(1, "does not accept your setup key", "setup @one --take-over")
@@ -167,7 +167,7 @@ func TestTwoPeopleBeginAFounding(t *testing.T) {
 	// A node with data keeps its key and its cluster.
 	a.boot()
 	s.says(1, "does not accept your setup key", "setup @one --take-over")
-	wantRefusal(t, a.visitor("two").call(t.Context(), manageapi.OrderPath, manageapi.Order{Start: manageapi.Founding}, new(bool)), "cannot bootstrap another")
+	wantRefusal(t, a.visitor("two").callJSON(t.Context(), manageapi.OrderPath, manageapi.Order{Start: manageapi.Founding}, new(bool)), "cannot bootstrap another")
 }
 
 func TestDoorRefusesBadInput(t *testing.T) {
@@ -190,16 +190,18 @@ func TestDoorRefusesBadInput(t *testing.T) {
 	s.says(0, "waits for the operators", "setup @production")
 
 	stranger, owner := a.visitor(""), a.visitor("production")
-	order := func(c *doorClient, o manageapi.Order) error { return c.call(ctx, manageapi.OrderPath, o, new(bool)) }
+	order := func(c *machineClient, o manageapi.Order) error {
+		return c.callJSON(ctx, manageapi.OrderPath, o, new(bool))
+	}
 	wantRefusal(t, order(stranger, manageapi.Order{Start: manageapi.Waiting}), "needs a setup key")
 	for _, path := range []string{manageapi.FilesPath, manageapi.FilesPath + manageapi.ClusterFile} {
-		wantRefusal(t, stranger.call(ctx, path, nil, new(any)), "(403)")
+		wantRefusal(t, stranger.callJSON(ctx, path, nil, new(any)), "(403)")
 	}
-	wantRefusal(t, stranger.call(ctx, manageapi.ReleasePath, true, new(bool)), "(403)")
-	wantRefusal(t, stranger.call(ctx, manageapi.ApprovalsPath, []any{}, new(int)), "no operator's signature")
-	wantRefusal(t, stranger.call(ctx, manageapi.ApprovalsPath, strings.Repeat("x", 65<<10), new(int)), "large")
+	wantRefusal(t, stranger.callJSON(ctx, manageapi.ReleasePath, true, new(bool)), "(403)")
+	wantRefusal(t, stranger.callJSON(ctx, manageapi.ApprovalsPath, []any{}, new(int)), "no operator's signature")
+	wantRefusal(t, stranger.callJSON(ctx, manageapi.ApprovalsPath, strings.Repeat("x", 65<<10), new(int)), "large")
 	wantRefusal(t, order(owner, manageapi.Order{Start: "dancing"}), "unknown start mode")
-	wantRefusal(t, owner.call(ctx, manageapi.ReleasePath, true, new(bool)), "no cluster to serve")
+	wantRefusal(t, owner.callJSON(ctx, manageapi.ReleasePath, true, new(bool)), "no cluster to serve")
 	for _, changed := range []string{
 		strings.Replace(config, "data: data", "data: ../elsewhere", 1), strings.Replace(config, "join_key: join.key", "join_key: setup.pub", 1),
 		config + "recovery: {archives: [data/../..]}\n", strings.Replace(config, a.door(), "127.0.0.1:1", 1),
@@ -207,9 +209,9 @@ func TestDoorRefusesBadInput(t *testing.T) {
 		wantRefusal(t, order(owner, manageapi.Order{Start: manageapi.Joining, Config: []byte(changed)}), "over the network must have")
 	}
 	for _, name := range []string{manageapi.JoinKeyFile, nodeFile, "setup.pub", "data/shares/share-1.txt"} {
-		_, err := owner.read(ctx, name)
+		_, err := owner.readFile(ctx, name)
 		wantRefusal(t, err, "cannot be downloaded")
-		wantRefusal(t, owner.put(ctx, name, strings.NewReader("x"), 1), "does not accept the file")
+		wantRefusal(t, owner.putFile(ctx, name, strings.NewReader("x"), 1), "does not accept the file")
 	}
 
 	// No name leads through a link.
@@ -220,9 +222,9 @@ func TestDoorRefusesBadInput(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	_, err := owner.read(ctx, manageapi.ClusterFile)
+	_, err := owner.readFile(ctx, manageapi.ClusterFile)
 	wantRefusal(t, err, "is a link")
-	wantRefusal(t, owner.put(ctx, "old/a/roots-1-ab.wrapped", strings.NewReader("x"), 1), "is a link")
+	wantRefusal(t, owner.putFile(ctx, "old/a/roots-1-ab.wrapped", strings.NewReader("x"), 1), "is a link")
 	if files, _ := os.ReadDir(outside); len(files) != 1 {
 		t.Errorf("the door has written outside: %v", files)
 	}
@@ -241,7 +243,7 @@ func TestSetupRefusesAnotherClusterOfTheSameOperators(t *testing.T) {
 		s.initFolder(folder, m)
 		s.says(0, "waits for the operators", "setup @%s", folder)
 		s.approve(m)
-		if _, err := m.visitor(folder).await(t.Context(), doorPatience, false, func(s *manageapi.Status) bool { return s.State == manageapi.Holding }); err != nil {
+		if _, err := m.visitor(folder).awaitStatus(t.Context(), defaultNodeTimeout, false, func(s *manageapi.Status) bool { return s.State == manageapi.Holding }); err != nil {
 			t.Fatal(err)
 		}
 	}

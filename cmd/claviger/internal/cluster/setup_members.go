@@ -20,35 +20,41 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// describe derives a description from the folder's node configurations, so that it includes edits.
-func (t *clusterFolder) describe() (*clusterspec.Spec, error) {
+// deriveSpec derives a Spec from the folder's node.yaml files instead of cluster.yaml, so that it includes manual edits.
+func (t *clusterFolder) deriveSpec() (*clusterspec.Spec, error) {
 	configs := map[string][]byte{}
 	for _, n := range t.nodes {
-		configs[n.config.Slot] = n.raw
+		configs[n.config.Slot] = n.rawConfig
 	}
 	return clusterspec.Derive(configs, "")
 }
 
-// add writes the folder of a further node, with the settings of the last one. A mistyped address leaves nothing behind.
-func (t *clusterFolder) add(ctx context.Context, address string) error {
-	c, err := doorOf(address)
-	if err != nil || slices.ContainsFunc(t.nodes, func(n *folderNode) bool { return n.address == c.address }) {
+// addNode creates the folder of a new node, with the next slot and the settings of the last node. It writes nothing unless
+// the machine answers, so a mistyped address leaves no files behind.
+func (t *clusterFolder) addNode(ctx context.Context, address string) error {
+	c, err := newSetupClient(address)
+	if err != nil {
 		return err
+	}
+	if slices.ContainsFunc(t.nodes, func(n *folderNode) bool { return n.address == c.address }) {
+		return nil // the folder has this node already
 	}
 	last := t.nodes[len(t.nodes)-1]
 	if len(last.config.Slot) != 1 || last.config.Slot < "a" || last.config.Slot >= "z" {
 		return cli.Usagef("cannot generate a slot name after %q; copy a node's folder and edit its %s", last.config.Slot, nodeFile)
 	}
-	if _, err := c.await(ctx, t.timeout, false, anyStatus); err != nil {
+	if _, err := c.awaitStatus(ctx, t.timeout, false, anyStatus); err != nil {
 		return fmt.Errorf("%s was not added: %w", address, err)
 	}
-	spec, err := t.describe()
+
+	spec, err := t.deriveSpec()
 	if err != nil {
 		return err
 	}
 	slot := string(last.config.Slot[0] + 1)
+	spec.Nodes[slot] = address
 	var list []files.New
-	if spec.Nodes[slot] = address; last.config.JoinKey == "" {
+	if last.config.JoinKey == "" {
 		spec.Moves = 0
 	} else {
 		key, err := t.streams.ReadFile(last.config.JoinKey, manageapi.MaxMessage)
@@ -57,13 +63,15 @@ func (t *clusterFolder) add(ctx context.Context, address string) error {
 		}
 		list = append(list, files.New{Name: slot + "/" + manageapi.JoinKeyFile, Content: string(key), Secret: true})
 	}
-	if _, err := files.CreateAll(t.dir, append(list, files.New{Name: slot + "/" + nodeFile, Content: string(spec.NodeConfig(slot, false))})); err != nil {
+	list = append(list, files.New{Name: slot + "/" + nodeFile, Content: string(spec.NodeConfig(slot, false))})
+	if _, err := files.CreateAll(t.dir, list); err != nil {
 		return err
 	}
 	return t.readNodes()
 }
 
-// addEndpoints lists each node of the folder in the cluster file, and keeps the addresses that are there.
+// addEndpoints adds the address of each node in the folder to the cluster file. It keeps the existing addresses, up to
+// clusterfile.MaxEndpoints in total.
 func addEndpoints(t *clusterFolder, file *clusterfile.File) error {
 	before := len(file.Endpoints)
 	for _, n := range t.nodes {
@@ -79,7 +87,7 @@ func addEndpoints(t *clusterFolder, file *clusterfile.File) error {
 	return files.Replace(t.clusterFile(), append(raw, '\n'))
 }
 
-// addPeers extends the node's join list by the nodes that were added after it.
+// addPeers adds the nodes that are missing from this node's join list, and updates its node.yaml.
 func (n *folderNode) addPeers(all []*folderNode) (err error) {
 	before := len(n.config.Join)
 	for _, other := range all {
@@ -90,21 +98,28 @@ func (n *folderNode) addPeers(all []*folderNode) (err error) {
 	if len(n.config.Join) == before {
 		return nil
 	}
-	if n.raw, err = clusterspec.WithPeers(n.raw, n.config.Join); err != nil {
+	n.rawConfig, err = clusterspec.WithPeers(n.rawConfig, n.config.Join)
+	if err != nil {
 		return err
 	}
-	return clusterspec.Write(string(n.folder), nodeFile, n.raw)
+	return clusterspec.Write(string(n.folder), nodeFile, n.rawConfig)
 }
 
-// lacksJoinKey reports whether the node says that it has another join key than its folder.
+// lacksJoinKey reports whether the node's join key differs from the one in its folder, according to the node's status.
+// It reports false if it cannot tell.
 func (t *clusterFolder) lacksJoinKey(ctx context.Context, n *folderNode) bool {
-	var s manageapi.Status
 	key, err := n.folder.Read(manageapi.JoinKeyFile)
-	return n.config.JoinKey != "" && err == nil && managementOf(n.address, t.key).Call(ctx, manageapi.StatusPath, nil, &s) == nil &&
-		s.Files[manageapi.JoinKeyFile] != sha256.Sum256(key)
+	if err != nil || n.config.JoinKey == "" {
+		return false
+	}
+	var s manageapi.Status
+	if err := newManagementClient(n.address, t.key).Call(ctx, manageapi.StatusPath, nil, &s); err != nil {
+		return false
+	}
+	return s.Files[manageapi.JoinKeyFile] != sha256.Sum256(key)
 }
 
-// savePolicy asks the cluster for its state, and keeps its node policy in the folder.
+// savePolicy fetches the cluster's state, verifies its node policy, and saves that policy in the folder.
 func (t *clusterFolder) savePolicy(ctx context.Context) (now api.Cluster, err error) {
 	flags := &connect.Flags{Streams: t.streams, Cluster: t.clusterFile(), Sim: t.sim, Timeout: t.timeout}
 	err = flags.Look(ctx, func(ctx context.Context, v *connect.View) error {
@@ -117,47 +132,67 @@ func (t *clusterFolder) savePolicy(ctx context.Context) (now api.Cluster, err er
 	return now, err
 }
 
-// checkMember finds a member that somebody else has configured first, and warns of an edit that has not reached a member.
+// checkMember checks that the machine at a node's address is the member in that slot, and that it accepts our management
+// key. This detects a member that an outsider has configured first.
 func (t *clusterFolder) checkMember(ctx context.Context, n *folderNode, now api.Cluster) error {
-	remote := managementOf(n.address, t.key)
-	if _, err := remote.Probe(ctx); errors.Is(err, errSilent) && ctx.Err() == nil {
-		t.streams.Notice(fmt.Sprintf("node %s has no management API at %s, so its management key and its configuration were not checked", n.config.Slot, remote.c.address))
+	remote := newManagementClient(n.address, t.key)
+	_, err := remote.Probe(ctx)
+	if errors.Is(err, errNoAnswer) && ctx.Err() == nil {
+		t.streams.Notice(fmt.Sprintf("node %s has no management API at %s, so its management key and its configuration were not checked",
+			n.config.Slot, remote.c.address))
 		return nil
-	} else if err != nil {
+	}
+	if err != nil {
 		return cmp.Or(ctx.Err(), ErrForeign)
 	}
-	node, err := (&Site{Streams: t.streams, Dir: t.dir, Sim: t.sim, Timeout: t.timeout}).Attest(ctx, remote)
+
+	site := Site{Streams: t.streams, Dir: t.dir, Sim: t.sim, Timeout: t.timeout}
+	attested, err := site.Attest(ctx, remote)
 	if err != nil {
 		return err
 	}
-	if err := node.Satisfies(now.NodePolicyNow); err != nil && !errors.Is(err, nodepolicy.ErrOutdated) {
+	if err := attested.Satisfies(now.NodePolicyNow); err != nil && !errors.Is(err, nodepolicy.ErrOutdated) {
 		return err
 	}
-	if member, _ := memberIn(now, n.config.Slot); node.Status.Role != manageapi.Admin {
+	if attested.Status.Role != manageapi.Admin {
 		return ErrForeign
-	} else if member.ServerID != node.Status.ServerID {
+	}
+	member, _ := memberInSlot(now, n.config.Slot) // a missing member has a zero id
+	if member.ServerID != attested.Status.ServerID {
 		return fmt.Errorf("this slot is held by a machine other than %s; see 'claviger cluster status'", n.address)
 	}
-	if node.Status.SetupKey != fmt.Sprintf("%x", t.key.Leaf.PublicKey) || slices.ContainsFunc(node.Status.Access, func(g manageapi.Grant) bool {
-		return g.Role != manageapi.Metrics && g.Key.String() != node.Status.SetupKey
-	}) {
-		t.streams.Notice(fmt.Sprintf("node %s also accepts other management keys; 'claviger cluster apply --dry-run' names those that cluster.yaml lacks", n.config.Slot))
-	}
-	if node.Status.Started[manageapi.ConfigFile] != sha256.Sum256(n.raw) {
-		t.streams.Notice(fmt.Sprintf("node %s keeps running with another configuration than %s; 'claviger cluster apply' delivers settings and restarts the node",
-			n.config.Slot, filepath.Join(string(n.folder), nodeFile)))
-	}
+	t.warnOfDrift(n, &attested.Status)
 	return nil
 }
 
-// keepCollected copies a node's files to a place where they survive the removal of its folder.
+// warnOfDrift warns if a member accepts management keys other than ours, or does not run with its current node.yaml.
+func (t *clusterFolder) warnOfDrift(n *folderNode, status *manageapi.Status) {
+	hasOtherSetupKey := status.SetupKey != fmt.Sprintf("%x", t.key.Leaf.PublicKey)
+	grantsOtherKeys := slices.ContainsFunc(status.Access, func(g manageapi.Grant) bool {
+		return g.Role != manageapi.Metrics && g.Key.String() != status.SetupKey
+	})
+	if hasOtherSetupKey || grantsOtherKeys {
+		t.streams.Notice(fmt.Sprintf("node %s also accepts other management keys; 'claviger cluster apply --dry-run' names those that cluster.yaml lacks",
+			n.config.Slot))
+	}
+	if status.Started[manageapi.ConfigFile] != sha256.Sum256(n.rawConfig) {
+		t.streams.Notice(fmt.Sprintf(
+			"node %s keeps running with another configuration than %s; 'claviger cluster apply' delivers settings and restarts the node",
+			n.config.Slot, filepath.Join(string(n.folder), nodeFile)))
+	}
+}
+
+// keepCollected copies the listed files from the node's folder to CollectedDir in dir, so that they are not lost if the
+// operators remove the node's folder.
 func (n *folderNode) keepCollected(dir string, list []manageapi.Entry) error {
+	collected := manageapi.Folder(filepath.Join(dir, clusterspec.CollectedDir))
 	for _, e := range list {
 		file, err := n.folder.Open(e.Name)
 		if err != nil {
 			return err
 		}
-		if err := errors.Join(manageapi.Folder(filepath.Join(dir, clusterspec.CollectedDir)).Write(e.Name, file), file.Close()); err != nil {
+		writeErr := collected.Write(e.Name, file)
+		if err := errors.Join(writeErr, file.Close()); err != nil {
 			return err
 		}
 	}

@@ -25,10 +25,10 @@ func TestClusterIsFoundedAndJoinedOverTheNetwork(t *testing.T) {
 	s.says(0, "3 nodes vote", "setup @production")
 
 	// The door of a node that serves is closed, also for the setup key on an old connection.
-	if err := atA.call(t.Context(), manageapi.OrderPath, manageapi.Order{Start: manageapi.Waiting}, new(bool)); err == nil {
+	if err := atA.callJSON(t.Context(), manageapi.OrderPath, manageapi.Order{Start: manageapi.Waiting}, new(bool)); err == nil {
 		t.Fatal("a node that serves has taken an order")
 	}
-	if err := atA.call(t.Context(), manageapi.FilesPath, nil, new([]manageapi.Entry)); !errors.Is(err, errServes) {
+	if err := atA.callJSON(t.Context(), manageapi.FilesPath, nil, new([]manageapi.Entry)); !errors.Is(err, errServing) {
 		t.Fatal(err)
 	}
 	s.says(1, "its setup endpoint is closed", "node %s", b)
@@ -68,7 +68,7 @@ func TestFilesAreCollectedFromAMemberThatRestarts(t *testing.T) {
 
 	// A node that was removed waits at its door, and says why.
 	s.cluster(0, "remove c --cluster @production/cluster.json --key @alice.key --key @bob.key")
-	if _, err := c.visitor("production").await(t.Context(), doorPatience, true, func(s *manageapi.Status) bool {
+	if _, err := c.visitor("production").awaitStatus(t.Context(), defaultNodeTimeout, true, func(s *manageapi.Status) bool {
 		return s.State == manageapi.Waiting && strings.Contains(s.Problem, "no longer a member")
 	}); err != nil {
 		t.Fatal(err)

@@ -7,7 +7,7 @@ import (
 
 func TestShareKeysArePostQuantum(t *testing.T) {
 	made := operatorKeys{File: filepath.Join(t.TempDir(), "key"), ShareFile: filepath.Join(t.TempDir(), "share")}
-	if err := made.create(); err != nil {
+	if err := made.generateKeys(); err != nil {
 		t.Fatal(err)
 	}
 	recipients := []string{made.Recipient, "age1tagpq1x", "age1x", "age1tag1x"}

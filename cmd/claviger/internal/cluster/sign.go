@@ -23,7 +23,7 @@ import (
 	"github.com/claviger/claviger/kds/client"
 )
 
-// howToSign ends the help of every command that makes a statement of the operators.
+// howToSign is appended to the help of every command that creates an operator statement.
 const howToSign = `
 
 Without --key, the command only shows the statement and changes nothing. If more operators must sign, write it to --out.
@@ -31,17 +31,18 @@ The next operator runs the same command with --with, which checks that the file 
 threshold, the statement is submitted. It is valid only for this epoch and sequence number, so sign again if another
 statement is accepted first.`
 
-// errStatement says that a file does not hold the statement that the command line describes.
-var errStatement = errors.New("the statement does not match this command")
+// errStatementMismatch means that a file of --with does not contain the statement that the command line describes.
+var errStatementMismatch = errors.New("the statement does not match this command")
 
-// statementFlags are what all commands that change a cluster have in common.
+// statementFlags are common to all commands that change a cluster with a signed operator statement.
 type statementFlags struct {
 	cluster    connect.Flags
 	keys, with []string
 	out        string
-	states     []byte             // beside the statement: see api.EncodeStates
-	then       api.AdminBody      // signed with the statement: see api.AdminRequest.Then
-	theirs     []api.AdminRequest // of --with, once they are read
+
+	states         []byte             // store states that are sent along with the statement; see api.EncodeStates
+	then           api.AdminBody      // a second statement that is signed together with the first; see api.AdminRequest.Then
+	othersRequests []api.AdminRequest // contents of the files of --with that have been read so far
 }
 
 func (f *statementFlags) register(s *cli.Streams, flags *pflag.FlagSet) {
@@ -51,54 +52,64 @@ func (f *statementFlags) register(s *cli.Streams, flags *pflag.FlagSet) {
 	flags.StringVar(&f.out, "out", "", "`file` for statement and signatures, to hand to the next operator")
 }
 
-// change is one statement on its way.
-type change struct {
+// hasSigningFlags reports whether --key, --with or --out was given.
+func (f *statementFlags) hasSigningFlags() bool {
+	return len(f.keys)+len(f.with) > 0 || f.out != ""
+}
+
+// adminChange is an operator statement that is being signed and submitted. Its exported fields are the command's output.
+type adminChange struct {
 	ClusterID string          `json:"cluster_id"`
 	Name      string          `json:"name"`
 	Epoch     uint64          `json:"epoch"`
 	Sequence  uint64          `json:"sequence"`
 	Kind      string          `json:"kind"`
 	Body      api.AdminBody   `json:"body"`
-	Then      api.AdminBody   `json:"then,omitempty"` // the node policy that follows
-	Says      []string        `json:"says"`           // in words
+	Then      api.AdminBody   `json:"then,omitempty"` // the node policy that takes effect later; see --then-remove
+	Says      []string        `json:"says"`           // description of the statement for the operator
 	Threshold uint64          `json:"threshold"`
 	Signed    []string        `json:"signed,omitempty"` // public keys, hex
 	File      string          `json:"file,omitempty"`
 	Accepted  *api.AdminReply `json:"accepted,omitempty"`
-	Next      string          `json:"next,omitempty"` // what to do now
+	Next      string          `json:"next,omitempty"` // what the operator should do next
 
-	request   api.AdminRequest
-	whole     []byte                        // the statement with all recipients, as builds sign it that know no hash of them
-	operators *api.Operators                // in force
-	signers   map[string]ed25519.PrivateKey // of --key, by file
-	entry     journal.Entry
+	request api.AdminRequest
+	// fullStatement is the statement with its share recipients written out. Older builds sign this form, because they
+	// do not know the abridged one, which contains only a hash of the recipients.
+	fullStatement []byte
+	operators     *api.Operators                // the current operators
+	signers       map[string]ed25519.PrivateKey // the keys of --key, by file name
+	entry         journal.Entry                 // what to record in the signers' journals
 }
 
-// run looks at the cluster, has make say what the statement does to it, and signs and submits it as far as the flags ask.
-func (f *statementFlags) run(cmd *cobra.Command, s *cli.Streams, make func(api.Cluster, *api.Manifest) (api.AdminBody, []string, error)) error {
+// run reads the cluster's state, and calls build to get the body of the statement and the lines that describe it. It
+// then prints the statement, and signs and submits it as far as the flags allow.
+func (f *statementFlags) run(cmd *cobra.Command, s *cli.Streams, build func(api.Cluster, *api.Manifest) (api.AdminBody, []string, error)) error {
 	if err := files.Keeps(f.out, slices.Concat(f.keys, journal.Paths(f.keys...))); err != nil {
 		return err
 	}
 	return f.cluster.Look(cmd.Context(), func(ctx context.Context, v *connect.View) error {
-		v.Now = v.FromLeader(ctx) // others may not have learnt yet of the last statement
-		body, says, err := make(v.Now, v.Manifest)
+		v.Now = v.FromLeader(ctx) // a follower may not have applied the last statement yet
+		body, says, err := build(v.Now, v.Manifest)
 		if err != nil {
 			return err
 		}
-		ch, err := f.prepare(v.Now, v.Manifest, body, says)
+		ch, err := f.prepareChange(v.Now, v.Manifest, body, says)
 		if err != nil {
 			return err
 		}
-		ch.entry.Time, ch.entry.Command = v.Target.Now().UTC(), journal.CommandLine(cmd)
-		if err := f.sign(ctx, s, v.Client, ch); err != nil {
+		ch.entry.Time = v.Target.Now().UTC()
+		ch.entry.Command = journal.CommandLine(cmd)
+		if err := f.signAndSubmit(ctx, s, v.Client, ch); err != nil {
 			return err
 		}
-		ch.Next = f.next(cmd, ch)
+		ch.Next = f.nextStepText(cmd, ch)
 		return s.Print(ch, ch.write)
 	})
 }
 
-func (f *statementFlags) prepare(now api.Cluster, m *api.Manifest, body api.AdminBody, says []string) (*change, error) {
+// prepareChange encodes body as the cluster's next operator statement, without any signatures.
+func (f *statementFlags) prepareChange(now api.Cluster, m *api.Manifest, body api.AdminBody, says []string) (*adminChange, error) {
 	if now.Ended {
 		return nil, api.NewProblem(api.CodeEnded, "the operators have ended this epoch; continue with 'claviger cluster recover'")
 	}
@@ -106,36 +117,59 @@ func (f *statementFlags) prepare(now api.Cluster, m *api.Manifest, body api.Admi
 	if err != nil {
 		return nil, err
 	}
-	ch := &change{ClusterID: now.ClusterID.String(), Name: m.Name, Epoch: now.Epoch, Sequence: now.AdminSequence + 1,
-		Kind: body.AdminKind(), Body: body, Says: says, Threshold: mandate.Operators.Threshold, operators: &mandate.Operators,
-		signers: map[string]ed25519.PrivateKey{}, entry: journal.Entry{Cluster: now.ClusterID, Epoch: now.Epoch, LogSize: now.LogSize, Says: says}}
-	if ch.whole, err = api.NewAdmin(now.ClusterID, ch.Epoch, ch.Sequence, body); err != nil {
+	ch := &adminChange{
+		ClusterID: now.ClusterID.String(),
+		Name:      m.Name,
+		Epoch:     now.Epoch,
+		Sequence:  now.AdminSequence + 1,
+		Kind:      body.AdminKind(),
+		Body:      body,
+		Says:      says,
+		Threshold: mandate.Operators.Threshold,
+		operators: &mandate.Operators,
+		signers:   map[string]ed25519.PrivateKey{},
+		entry:     journal.Entry{Cluster: now.ClusterID, Epoch: now.Epoch, LogSize: now.LogSize, Says: says},
+	}
+	ch.fullStatement, err = api.NewAdmin(now.ClusterID, ch.Epoch, ch.Sequence, body)
+	if err != nil {
 		return nil, err
 	}
-	ch.request.Statement, ch.request.States = ch.whole, f.states
+	ch.request.Statement = ch.fullStatement
+	ch.request.States = f.states
+
 	if f.then != nil {
-		ch.Then, ch.request.Then = f.then, &api.FollowingPolicy{}
+		ch.Then = f.then
+		ch.request.Then = &api.FollowingPolicy{}
 		ch.request.Then.Statement, err = api.NewAdmin(now.ClusterID, ch.Epoch, ch.Sequence, f.then)
+		if err != nil {
+			return ch, err
+		}
 	}
 	if c, ok := body.(*api.OperatorsChange); ok && now.Level >= api.LevelRecipients {
-		body, ch.request.Recipients = c.Abridged()
-		ch.request.Statement, err = api.NewAdmin(now.ClusterID, ch.Epoch, ch.Sequence, body)
+		abridged, recipients := c.Abridged()
+		ch.request.Recipients = recipients
+		ch.request.Statement, err = api.NewAdmin(now.ClusterID, ch.Epoch, ch.Sequence, abridged)
+		if err != nil {
+			return ch, err
+		}
 	}
-	return ch, err
+	return ch, nil
 }
 
-// sign gathers signatures, and submits or keeps what they make.
-func (f *statementFlags) sign(ctx context.Context, s *cli.Streams, c *client.Client, ch *change) error {
+// signAndSubmit collects the signatures of --with and --key, and writes them to --out if that is set. If they reach the
+// threshold, it submits the statement to the cluster.
+func (f *statementFlags) signAndSubmit(ctx context.Context, s *cli.Streams, c *client.Client, ch *adminChange) error {
 	if len(f.keys)+len(f.with) == 0 {
 		return nil
 	}
-	if err := f.gather(s, ch); err != nil {
+	if err := f.gatherSignatures(s, ch); err != nil {
 		return err
 	}
 	enough := uint64(len(ch.request.Approvals)) >= ch.Threshold
 	if !enough && f.out == "" {
 		return cli.Usagef("%d of %d signatures: specify a file for the next operator with --out", len(ch.request.Approvals), ch.Threshold)
 	}
+
 	ch.entry.Operator = ch.request.Statement
 	journal.RecordOperator(s, ch.signers, ch.entry)
 	if f.out != "" {
@@ -151,8 +185,11 @@ func (f *statementFlags) sign(ctx context.Context, s *cli.Streams, c *client.Cli
 	if !enough {
 		return nil
 	}
+
 	reply, err := c.Operate(ctx, ch.request)
-	ch.entry.Done, ch.entry.Refused, ch.entry.Index = err == nil, journal.IsRefusal(err), reply.Index
+	ch.entry.Done = err == nil
+	ch.entry.Refused = journal.IsRefusal(err)
+	ch.entry.Index = reply.Index
 	journal.RecordOperator(s, ch.signers, ch.entry)
 	if err != nil {
 		return err
@@ -161,31 +198,39 @@ func (f *statementFlags) sign(ctx context.Context, s *cli.Streams, c *client.Cli
 	return nil
 }
 
-// gather adds the signatures of --with and --key. One that is not good is an error: it would be missed at the worst time.
-func (f *statementFlags) gather(s *cli.Streams, ch *change) error {
+// gatherSignatures adds the signatures of --with and --key to the request. An invalid signature is an error, because the
+// operators would otherwise learn too late that it does not count.
+func (f *statementFlags) gatherSignatures(s *cli.Streams, ch *adminChange) error {
 	signed := signatures{Operators: ch.operators, Message: ch.request.Statement}
-	then := newCompanion(ch.operators, following(ch.request).Statement)
-	others, err := f.others(s)
+	then := newCompanionSignatures(ch.operators, followingPolicyOf(ch.request).Statement)
+	others, err := f.readOthersRequests(s)
 	if err != nil {
 		return err
 	}
+
 	for i, name := range f.with {
 		theirs := others[i]
-		if i == 0 && bytes.Equal(theirs.Statement, ch.whole) {
-			signed.Message, ch.request.Statement, ch.request.Recipients = ch.whole, ch.whole, nil
+		// If the first signer has used an older build, which signs the full statement, continue with that form.
+		if i == 0 && bytes.Equal(theirs.Statement, ch.fullStatement) {
+			signed.Message = ch.fullStatement
+			ch.request.Statement = ch.fullStatement
+			ch.request.Recipients = nil
 		}
 		if !bytes.Equal(theirs.Statement, signed.Message) {
-			return fmt.Errorf("%s: %w: %s; review it, and ask the operator who wrote it", name, errStatement, differs(theirs.Statement, signed.Message))
+			return fmt.Errorf("%s: %w: %s; review it, and ask the operator who wrote it",
+				name, errStatementMismatch, describeAdminDifference(theirs.Statement, signed.Message))
 		}
 		if err := signed.Add(theirs.Approvals...); err != nil {
 			return fmt.Errorf("%s: %w", name, err)
 		}
-		if err := then.take(following(theirs).Statement, following(theirs).Approvals); err != nil {
-			return fmt.Errorf("%s: %w: --then-remove: %w", name, errStatement, err)
+		theirThen := followingPolicyOf(theirs)
+		if err := then.addFromFile(theirThen.Statement, theirThen.Approvals); err != nil {
+			return fmt.Errorf("%s: %w: --then-remove: %w", name, errStatementMismatch, err)
 		}
 	}
+
 	for _, name := range f.keys {
-		key, err := keyOf(s, name, ch.operators, "cluster")
+		key, err := readKeyOfOperator(s, name, ch.operators, "cluster")
 		if err != nil {
 			return err
 		}
@@ -194,47 +239,49 @@ func (f *statementFlags) gather(s *cli.Streams, ch *change) error {
 			return err
 		}
 	}
-	ch.request.Approvals, ch.Signed = signed.List(), signed.Keys()
+
+	ch.request.Approvals = signed.List()
+	ch.Signed = signed.Keys()
 	if ch.request.Then != nil {
 		ch.request.Then.Approvals = then.List()
 	}
 	return nil
 }
 
-// following is the policy that follows a request, or zero.
-func following(r api.AdminRequest) api.FollowingPolicy {
+// followingPolicyOf returns the second node policy that a request carries, or the zero value if it has none.
+func followingPolicyOf(r api.AdminRequest) api.FollowingPolicy {
 	if r.Then == nil {
 		return api.FollowingPolicy{}
 	}
 	return *r.Then
 }
 
-// others returns what the files of --with hold. Each is read once, because it may be a pipe.
-func (f *statementFlags) others(s *cli.Streams) ([]api.AdminRequest, error) {
-	for _, name := range f.with[len(f.theirs):] {
+// readOthersRequests returns the contents of the files of --with. It reads each file only once, because it may be a pipe.
+func (f *statementFlags) readOthersRequests(s *cli.Streams) ([]api.AdminRequest, error) {
+	for _, name := range f.with[len(f.othersRequests):] {
 		r, err := readSignatures(s, name)
 		if err != nil {
 			return nil, err
 		}
-		f.theirs = append(f.theirs, r)
+		f.othersRequests = append(f.othersRequests, r)
 	}
-	return f.theirs, nil
+	return f.othersRequests, nil
 }
 
-// readSignatures reads a file that --out wrote.
+// readSignatures reads a file that an earlier signer has written with --out.
 func readSignatures(s *cli.Streams, name string) (r api.AdminRequest, err error) {
 	raw, err := s.ReadText(name, api.MaxLongListBody)
 	if err != nil {
 		return r, err
 	}
 	if err := api.DecodeJSON(raw, api.MaxLongListBody, &r); err != nil {
-		return r, fmt.Errorf("%s: %w: %w", name, errStatement, err)
+		return r, fmt.Errorf("%s: %w: %w", name, errStatementMismatch, err)
 	}
 	return r, nil
 }
 
-// differs says in what two statements differ, for a person who has to find out why.
-func differs(theirs, ours []byte) string {
+// describeAdminDifference explains how another operator's statement differs from ours.
+func describeAdminDifference(theirs, ours []byte) string {
 	a, err := api.ParseAdmin(theirs)
 	if err != nil {
 		return "the file holds no statement"
@@ -247,7 +294,8 @@ func differs(theirs, ours []byte) string {
 	case a.ClusterID != b.ClusterID:
 		return fmt.Sprintf("the file is for cluster %s", a.ClusterID)
 	case a.Epoch != b.Epoch || a.Sequence != b.Sequence:
-		return fmt.Sprintf("the file is for statement %d of epoch %d, but the next one is %d of epoch %d: another statement was accepted first, so start again without --with",
+		return fmt.Sprintf(
+			"the file is for statement %d of epoch %d, but the next one is %d of epoch %d: another statement was accepted first, so start again without --with",
 			a.Sequence, a.Epoch, b.Sequence, b.Epoch)
 	case a.Kind != b.Kind:
 		return fmt.Sprintf("the file is a statement of kind %s, this command makes one of kind %s", a.Kind, b.Kind)
@@ -255,8 +303,8 @@ func differs(theirs, ours []byte) string {
 	return fmt.Sprintf("the file is a statement of the same kind, %s, with different content", a.Kind)
 }
 
-// next says what to do after the command, for people.
-func (f *statementFlags) next(cmd *cobra.Command, ch *change) string {
+// nextStepText tells the operator what to do after the command.
+func (f *statementFlags) nextStepText(cmd *cobra.Command, ch *adminChange) string {
 	switch {
 	case ch.Accepted != nil:
 		return "The cluster has accepted it. 'claviger cluster status' shows the result."
@@ -264,14 +312,15 @@ func (f *statementFlags) next(cmd *cobra.Command, ch *change) string {
 		return fmt.Sprintf("Nothing was signed, so nothing has changed. To sign, repeat the command with --key; %d of %d must sign.",
 			ch.Threshold, len(ch.operators.Keys))
 	}
-	next := fmt.Sprintf("%d of %d signatures are in %s. The next operator runs the same command with --with %s and --key.", len(ch.Signed), ch.Threshold, ch.File, remedy.Path(ch.File))
+	next := fmt.Sprintf("%d of %d signatures are in %s. The next operator runs the same command with --with %s and --key.",
+		len(ch.Signed), ch.Threshold, ch.File, remedy.Path(ch.File))
 	if len(ch.request.Recipients) > 0 {
 		next += " Operators with an older claviger cannot read this file: let them sign first, and add your signature to theirs."
 	}
 	return next
 }
 
-func (ch *change) write(w io.Writer) {
+func (ch *adminChange) write(w io.Writer) {
 	table := cli.Rows{W: w}
 	table.Add("cluster", "%q, id %s", ch.Name, ch.ClusterID)
 	table.Add("statement", "number %d of epoch %d, kind %s", ch.Sequence, ch.Epoch, ch.Kind)
@@ -290,8 +339,8 @@ func (ch *change) write(w io.Writer) {
 	fmt.Fprintln(w, ch.Next)
 }
 
-// memberIn finds the holder of a slot.
-func memberIn(c api.Cluster, slot string) (api.Member, error) {
+// memberInSlot returns the member that holds a slot, or a usage error if the cluster has no such slot.
+func memberInSlot(c api.Cluster, slot string) (api.Member, error) {
 	i := slices.IndexFunc(c.Members, func(m api.Member) bool { return m.Slot == slot })
 	if i >= 0 {
 		return c.Members[i], nil
@@ -303,9 +352,10 @@ func memberIn(c api.Cluster, slot string) (api.Member, error) {
 	return api.Member{}, cli.Usagef("the cluster has no slot %q; it has %s", slot, strings.Join(have, ", "))
 }
 
-// MarshalJSON adds the names that other commands have for the same. The released ones stay.
-func (ch *change) MarshalJSON() ([]byte, error) {
-	type released change
+// MarshalJSON repeats some values under the field names that other commands use for them. The original names remain,
+// because they have been released.
+func (ch *adminChange) MarshalJSON() ([]byte, error) {
+	type released adminChange
 	return json.Marshal(struct {
 		*released
 		Needed   uint64   `json:"signatures_needed"`

@@ -7,10 +7,11 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// errSignature says that a file holds a signature which does not count for the message.
-var errSignature = errors.New("not an approval of this statement")
+// errInvalidApproval means that a file contains a signature that is not a valid operator's signature of the message.
+var errInvalidApproval = errors.New("not an approval of this statement")
 
-// signatures are what operators have signed of one message so far. Each operator adds theirs to the file of the one before.
+// signatures collects the operators' signatures of one message. Each operator adds theirs to the file that the previous
+// one has written.
 type signatures struct {
 	Operators *api.Operators
 	Message   []byte
@@ -18,15 +19,15 @@ type signatures struct {
 	list []api.Approval
 }
 
-// Add takes signatures over. One that does not count is an error, because it would be missed when the file is used. A second one of the same
-// operator changes nothing.
+// Add verifies and adds signatures. An invalid signature is an error, because the operators would otherwise learn only
+// when they use the file that it does not count. A second signature by the same operator has no effect.
 func (s *signatures) Add(list ...api.Approval) error {
 	for _, a := range list {
 		switch {
 		case !s.Operators.Has(a.Key):
-			return fmt.Errorf("%w: %x is not an operator", errSignature, a.Key)
+			return fmt.Errorf("%w: %x is not an operator", errInvalidApproval, a.Key)
 		case len(s.Operators.Collect(s.Message, []api.Approval{a})) == 0:
-			return fmt.Errorf("%w: the signature of %x is for a different statement", errSignature, a.Key)
+			return fmt.Errorf("%w: the signature of %x is for a different statement", errInvalidApproval, a.Key)
 		default:
 			s.list = append(s.list, a)
 		}
@@ -34,10 +35,10 @@ func (s *signatures) Add(list ...api.Approval) error {
 	return nil
 }
 
-// List returns the signatures in the one order that nodes accept.
+// List returns the signatures in canonical order, which is the only order that nodes accept.
 func (s *signatures) List() []api.Approval { return s.Operators.Collect(s.Message, s.list) }
 
-// Keys returns the public keys of those who have signed, in hex.
+// Keys returns the public keys of the signers, in hex.
 func (s *signatures) Keys() (keys []string) {
 	for _, a := range s.List() {
 		keys = append(keys, fmt.Sprintf("%x", a.Key))

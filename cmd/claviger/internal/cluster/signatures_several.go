@@ -6,23 +6,25 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// severalSignatures are the signatures of messages that each operator signs together. One list carries them all.
+// severalSignatures collects the signatures of several messages that each operator signs together. In a file, the
+// signatures of all messages form a single list.
 type severalSignatures []signatures
 
-// newSeveral has no signatures yet. There is at least one message.
-func newSeveral(operators *api.Operators, messages [][]byte) (s severalSignatures) {
+// newSeveralSignatures returns an empty collection. There must be at least one message.
+func newSeveralSignatures(operators *api.Operators, messages [][]byte) (s severalSignatures) {
 	for _, message := range messages {
 		s = append(s, signatures{Operators: operators, Message: message})
 	}
 	return s
 }
 
-// Add takes signatures over. One that counts for no message is an error.
+// Add adds each signature to the message that it signs. A signature that is valid for none of the messages is an error.
 func (s severalSignatures) Add(list ...api.Approval) error {
 	for _, a := range list {
 		var err error
 		for i := range s {
-			if err = s[i].Add(a); err == nil {
+			err = s[i].Add(a)
+			if err == nil {
 				break
 			}
 		}
@@ -44,8 +46,8 @@ func (s severalSignatures) List() (list []api.Approval) {
 // Keys returns the public keys of the operators who have signed all messages, in hex.
 func (s severalSignatures) Keys() []string {
 	keys := s[0].Keys()
-	for i := range s[1:] {
-		others := s[i+1].Keys()
+	for _, message := range s[1:] {
+		others := message.Keys()
 		keys = slices.DeleteFunc(keys, func(key string) bool { return !slices.Contains(others, key) })
 	}
 	return keys

@@ -25,7 +25,7 @@ func TestSignatures(t *testing.T) {
 		"for a different statement": api.Approve([]byte("another"), one),
 		"not an approval":           {{}},
 	} {
-		if err := s.Add(list...); !errors.Is(err, errSignature) || !strings.Contains(err.Error(), name) || len(s.List()) != 0 {
+		if err := s.Add(list...); !errors.Is(err, errInvalidApproval) || !strings.Contains(err.Error(), name) || len(s.List()) != 0 {
 			t.Errorf("%s: %v, %d count", name, err, len(s.List()))
 		}
 	}

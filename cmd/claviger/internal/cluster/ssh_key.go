@@ -10,7 +10,8 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// CheckNewSSHKey refuses an Ed25519 key of small order. Parsers accept such a key, because stored policies must stay readable.
+// CheckNewSSHKey refuses an Ed25519 key of small order, for which anybody can forge signatures. The parsers must accept
+// such a key, so that stored policies stay readable. New keys therefore need this separate check.
 func CheckNewSSHKey(key govern.Key) error {
 	parsed, err := ssh.ParsePublicKey(key.Wire)
 	if err != nil {

@@ -44,7 +44,7 @@ The output also counts the keys that a provider's firmware update would destroy 
 				}
 			}
 			if voters != 0 {
-				if err := await(cmd.Context(), &cluster, voters); err != nil {
+				if err := awaitVoters(cmd.Context(), &cluster, voters); err != nil {
 					return err
 				}
 			}
@@ -63,43 +63,52 @@ The output also counts the keys that a provider's firmware update would destroy 
 	return cmd
 }
 
-// View is a cluster as a member sees it, and what its members have shown.
+// View is the status of a cluster: its state as one member reports it, preferably the leader, together with the health of
+// each member. It is the output of 'cluster status'.
 type View struct {
 	api.Cluster
-	Answering []string       `json:"answering,omitempty"` // slots
-	Majority  *bool          `json:"majority,omitempty"`  // where nobody leads; false: too few of the voters are left
-	Survives  int            `json:"survives_loss_of"`    // so many of the voters that answer
-	Health    []MemberHealth `json:"health"`              // in the order of the members
+	Answering []string `json:"answering,omitempty"` // slots of the members that answer
+	// Majority is nil while the cluster has a leader. Otherwise it says whether a quorum of the voters is still available.
+	Majority *bool          `json:"majority,omitempty"`
+	Survives int            `json:"survives_loss_of"` // how many of the working voters may fail before the quorum is lost
+	Health   []MemberHealth `json:"health"`           // in the order of the members
 
 	FirmwareRisk FirmwareRisk `json:"firmware_risk"`
 
-	// Ahead is how far the calendar of a simulated world is before the clock of this machine.
+	// Ahead is how far the clock of a simulated world is ahead of this machine's clock.
 	Ahead time.Duration `json:"-"`
 }
 
-// Status asks the leader and then everybody: a member knows of the others only whether one leads.
+// Status queries the leader, and then every member. It must ask each member, because a member's own report says nothing
+// about the health of the others, except whether one of them is the leader.
 func Status(ctx context.Context, v *connect.View) *View {
-	seen := &View{Cluster: v.FromLeader(ctx), Ahead: time.Until(v.Target.Now()).Round(time.Second)}
-	seen.Node = api.NodeReport{} // Health has that of each member
-	seen.Health = healthOf(ctx, v, seen.Members)
-	seen.findStuck(ctx, v)
-	seen.NextEvaluations = mergeEvaluations(seen.Health)
-	seen.Firmware, seen.FirmwareRisk = api.FirmwareReport{}, firmwareRiskOf(seen.Health)
-	voters, voting := seen.count()
+	status := &View{Cluster: v.FromLeader(ctx), Ahead: time.Until(v.Target.Now()).Round(time.Second)}
+	// These two reports describe only the member that has answered. Health and FirmwareRisk cover all members instead.
+	status.Node = api.NodeReport{}
+	status.Firmware = api.FirmwareReport{}
+
+	status.Health = queryHealth(ctx, v, status.Members)
+	status.findStuck(ctx, v)
+	status.NextEvaluations = mergeEvaluations(status.Health)
+	status.FirmwareRisk = firmwareRiskOf(status.Health)
+
+	voters, working := status.countVoters()
 	switch {
-	case 2*voting <= voters:
-		if !stillLed(ctx, v) {
-			seen.Majority = new(false)
+	case 2*working <= voters:
+		if !stillHasLeader(ctx, v) {
+			status.Majority = new(false)
 		}
-	case !slices.ContainsFunc(seen.Members, func(m api.Member) bool { return m.Leader && m.Lag != nil }):
-		seen.Majority = new(true)
+	case !slices.ContainsFunc(status.Members, isAnsweringLeader):
+		status.Majority = new(true)
 	}
-	return seen
+	return status
 }
 
-// count sets Answering and Survives, and returns how many members are voters, and how many of these count.
-func (c *View) count() (voters, voting int) {
-	writing := 0 // without a leader, a node with a bad disk is neither Alone nor Stuck
+// countVoters returns the number of voters, and the number of those that are working, as MemberHealth.Counts defines it.
+// It also sets Answering and Survives.
+func (c *View) countVoters() (voters, working int) {
+	// Disk problems are counted separately, because without a leader, a node with a bad disk is neither Alone nor Stuck.
+	writing := 0
 	for i, m := range c.Members {
 		h := &c.Health[i]
 		if h.Answers {
@@ -110,53 +119,57 @@ func (c *View) count() (voters, voting int) {
 		}
 		voters++
 		if h.Counts() {
-			voting++
+			working++
 			if h.Node.Disk == "" {
 				writing++
 			}
 		}
 	}
-	c.Survives = max(0, writing-voters/2-1)
-	return voters, voting
+	quorum := voters/2 + 1
+	c.Survives = max(0, writing-quorum)
+	return voters, working
 }
 
-// now is the time where the cluster is.
-func (c *View) now() time.Time { return time.Now().Add(c.Ahead) }
+// clusterTime returns the current time for the cluster. It differs from the real time only in a simulated world.
+func (c *View) clusterTime() time.Time { return time.Now().Add(c.Ahead) }
 
-// beliefTime is longer than a member believes in a leader, itself included, who has lost the majority.
-const beliefTime = 3 * time.Second
+// leaderLossDelay is longer than it takes all members, including the leader, to notice that the leader has lost its quorum.
+const leaderLossDelay = 3 * time.Second
 
-// stillLed reports whether the cluster has a leader, and so a majority, although too few of its members answer here.
-func stillLed(ctx context.Context, v *connect.View) bool {
+// stillHasLeader is called when fewer than a quorum of the voters answer this command. It reports whether the cluster
+// nevertheless has a leader, and therefore a quorum.
+func stillHasLeader(ctx context.Context, v *connect.View) bool {
 	select {
-	case <-time.After(beliefTime):
+	case <-time.After(leaderLossDelay):
 	case <-ctx.Done():
 		return false
 	}
 	ctx, cancel := context.WithTimeout(ctx, connect.LeaderPatience)
 	defer cancel()
 	now, err := v.Client.Cluster(ctx)
-	return err == nil && slices.ContainsFunc(now.Members, func(m api.Member) bool { return m.Leader })
+	return err == nil && slices.ContainsFunc(now.Members, isLeader)
 }
 
-// mergeEvaluations keeps for each kind of platform what the member says that has seen the most machines which will be refused. Members know
-// those that have asked them.
+// mergeEvaluations combines the members' forecasts of upcoming TCB evaluations. Each member knows only the machines that
+// have contacted it. So for each kind of platform, the result has the forecast with the most refused machines.
 func mergeEvaluations(health []MemberHealth) []api.NextEvaluation {
-	most := map[string]api.NextEvaluation{}
+	platformOf := func(e api.NextEvaluation) string { return e.TEE + e.FMSPC + e.Product }
+	worst := map[string]api.NextEvaluation{}
 	for _, h := range health {
-		for _, e := range h.next {
-			kind := e.TEE + e.FMSPC + e.Product
-			if old, known := most[kind]; !known || e.Refused > old.Refused || (e.Refused == old.Refused && e.Machines > old.Machines) {
-				most[kind] = e
+		for _, e := range h.nextEvaluations {
+			old, known := worst[platformOf(e)]
+			isWorse := e.Refused > old.Refused || (e.Refused == old.Refused && e.Machines > old.Machines)
+			if !known || isWorse {
+				worst[platformOf(e)] = e
 			}
 		}
 	}
-	return slices.SortedFunc(maps.Values(most), func(a, b api.NextEvaluation) int {
-		return cmp.Or(b.Refused-a.Refused, strings.Compare(a.TEE+a.FMSPC+a.Product, b.TEE+b.FMSPC+b.Product))
+	return slices.SortedFunc(maps.Values(worst), func(a, b api.NextEvaluation) int {
+		return cmp.Or(b.Refused-a.Refused, strings.Compare(platformOf(a), platformOf(b)))
 	})
 }
 
-// writeEvaluation says who gets no keys soon.
+// writeEvaluation warns if an upcoming TCB evaluation will make the cluster refuse keys to some machines.
 func writeEvaluation(table cli.Rows, e *api.NextEvaluation) {
 	if e.Refused == 0 {
 		return
@@ -169,54 +182,61 @@ func writeEvaluation(table cli.Rows, e *api.NextEvaluation) {
 	if e.TEE == "snp" {
 		cause = "AMD's bulletins"
 	}
-	table.Add("SOON", "From about %s, %d of %d machines will be refused keys: according to %s their TCB is %s%s. Update their firmware before then", e.From.Format("2 January 2006"),
-		e.Refused, e.Machines, cause, strings.Join(e.Status, ", "), advisories)
+	table.Add("SOON", "From about %s, %d of %d machines will be refused keys: according to %s their TCB is %s%s. Update their firmware before then",
+		e.From.Format("2 January 2006"), e.Refused, e.Machines, cause, strings.Join(e.Status, ", "), advisories)
 	if len(e.Slots) > 0 {
 		table.Add("", "this includes the nodes %s, which could then not restart", strings.Join(e.Slots, ", "))
 	}
 }
 
-// MemberHealth is what a member has proved.
+// MemberHealth is the result of querying one member over an attested connection.
 type MemberHealth struct {
 	Slot       string     `json:"slot"`
 	Answers    bool       `json:"answers"`
-	Alone      bool       `json:"alone,omitempty"` // it answers, and follows no leader although there is one
-	Stuck      bool       `json:"stuck,omitempty"` // it follows the leader, and takes none of the entries that it lacks
-	Collateral *time.Time `json:"collateral_until,omitempty"`
-	Issued     *time.Time `json:"collateral_issued,omitempty"` // its oldest part; absent for AMD's, which is for weeks
+	Alone      bool       `json:"alone,omitempty"`             // it answers, but follows no leader, although the cluster has one
+	Stuck      bool       `json:"stuck,omitempty"`             // it follows the leader, but does not catch up on missing entries
+	Collateral *time.Time `json:"collateral_until,omitempty"`  // when its collateral expires
+	Issued     *time.Time `json:"collateral_issued,omitempty"` // when the oldest part of its collateral was issued; absent for AMD's, which lasts for weeks
 
-	ClockAhead int64 `json:"clock_ahead_seconds,omitempty"` // of this machine's clock; negative if it is behind, absent below clockShown
+	// ClockAhead is how many seconds the member's clock is ahead of this machine's. It is negative if the clock is behind,
+	// and zero if the difference is below clockNoticeSeconds.
+	ClockAhead int64 `json:"clock_ahead_seconds,omitempty"`
 
-	Node api.NodeReport `json:"node,omitzero"` // what it says of itself; nothing before release 0.6.0
+	Node api.NodeReport `json:"node,omitzero"` // the member's report about itself; empty before release 0.6.0
 
-	next     []api.NextEvaluation
-	firmware api.FirmwareReport
+	nextEvaluations []api.NextEvaluation
+	firmware        api.FirmwareReport
 }
 
-// Counts reports whether the cluster has the node's vote. One whose disk has failed answers here, and nobody else.
+// Counts reports whether the member is working, so that its vote counts towards the quorum. Answering is not enough: a
+// node whose disk has failed still answers this command, but no longer answers its peers.
 func (h *MemberHealth) Counts() bool { return h.Answers && !h.Alone && !h.Stuck }
 
-// electionTime is longer than most elections. A member follows nobody meanwhile.
+// electionTime is longer than most elections. During an election, even a healthy member follows no leader.
 const electionTime = time.Second
 
-// healthOf asks members at the same time, in as long as one of them may take.
-func healthOf(ctx context.Context, v *connect.View, members []api.Member) []MemberHealth {
-	ctx, cancel := context.WithTimeout(ctx, awaitAttempt)
+// queryHealth queries all members concurrently. It returns within attemptTimeout.
+func queryHealth(ctx context.Context, v *connect.View, members []api.Member) []MemberHealth {
+	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 	defer cancel()
 	all := make([]MemberHealth, len(members))
 	var asked sync.WaitGroup
-	led := slices.ContainsFunc(members, leads)
+	hasLeader := slices.ContainsFunc(members, isLeader)
 	for i, m := range members {
-		asked.Go(func() { all[i] = memberHealthOf(ctx, v, m, led) })
+		asked.Go(func() { all[i] = queryMemberHealth(ctx, v, m, hasLeader) })
 	}
 	asked.Wait()
 	return all
 }
 
-func leads(m api.Member) bool { return m.Leader }
+func isLeader(m api.Member) bool { return m.Leader }
 
-// memberHealthOf asks a member, which must prove to be that one: an address may lead to several.
-func memberHealthOf(ctx context.Context, v *connect.View, m api.Member, led bool) MemberHealth {
+// isAnsweringLeader reports whether m is the leader, and has reported the member list itself. Only the leader reports lags.
+func isAnsweringLeader(m api.Member) bool { return m.Leader && m.Lag != nil }
+
+// queryMemberHealth queries one member. The attested server id must be that of m, because an address may lead to
+// several nodes.
+func queryMemberHealth(ctx context.Context, v *connect.View, m api.Member, hasLeader bool) MemberHealth {
 	h := MemberHealth{Slot: m.Slot}
 	c, err := v.Ask(v.Client.NodePolicy(), m.APIAddr)
 	if err != nil {
@@ -225,35 +245,44 @@ func memberHealthOf(ctx context.Context, v *connect.View, m api.Member, led bool
 	defer c.Close()
 	ctx, cancel := connect.WhileOpen(ctx, m.APIAddr)
 	defer cancel()
-	ask := func() {
-		if reply, err := c.Cluster(ctx); err == nil && c.Server() == m.ServerID {
-			h.Answers, h.next = true, reply.NextEvaluations
-			if until := c.CollateralUntil(); !until.IsZero() { // a node on AWS needs no collateral
-				h.Collateral = &until
-			}
-			if ahead := c.NodeClockAhead(); ahead.Abs() >= clockShown*time.Second {
-				h.ClockAhead = int64(ahead / time.Second)
-			}
-			h.Node, h.firmware = reply.Node, reply.Firmware
-			if at := c.CollateralIssued(); !at.IsZero() {
-				h.Issued = &at
-			}
-			h.Alone = led && !slices.ContainsFunc(reply.Members, leads)
+
+	query := func() {
+		reply, err := c.Cluster(ctx)
+		if err != nil || c.Server() != m.ServerID {
+			return
+		}
+		h.Answers = true
+		h.Alone = hasLeader && !slices.ContainsFunc(reply.Members, isLeader)
+		h.Node = reply.Node
+		h.nextEvaluations = reply.NextEvaluations
+		h.firmware = reply.Firmware
+		if until := c.CollateralUntil(); !until.IsZero() { // a node on AWS needs no collateral
+			h.Collateral = &until
+		}
+		if ahead := c.NodeClockAhead(); ahead.Abs() >= clockNoticeSeconds*time.Second {
+			h.ClockAhead = int64(ahead / time.Second)
+		}
+		if at := c.CollateralIssued(); !at.IsZero() {
+			h.Issued = &at
 		}
 	}
-	if ask(); !h.Alone {
+	query()
+	if !h.Alone {
 		return h
 	}
+
+	// The member may only be in the middle of an election, so ask again afterwards.
 	select {
 	case <-time.After(electionTime):
-		ask()
+		query()
 	case <-ctx.Done():
 	}
 	return h
 }
 
-// collateralSoon is when people must look why nodes get no newer collateral: Intel issues it for 30 days, and nodes ask all the time.
-const collateralSoon = 7 * 24 * time.Hour
+// collateralWarningPeriod is how long before its expiry the status warns about a node's collateral. Intel issues
+// collateral for 30 days, and nodes refresh it continually, so this little time left means that refreshing fails.
+const collateralWarningPeriod = 7 * 24 * time.Hour
 
 func (h *MemberHealth) write(table cli.Rows, now time.Time) {
 	switch {
@@ -266,11 +295,13 @@ func (h *MemberHealth) write(table cli.Rows, now time.Time) {
 	case h.Node.Disk == api.DiskFailed:
 		table.Add("", "          FOLLOWS NO LEADER: its disk is full or broken, or its archive server is unreachable")
 	case h.Alone:
-		table.Add("", "          FOLLOWS NO LEADER: its disk is full or broken, or the other nodes cannot reach it. See 'claviger cluster logs', or /readyz on its admin address")
+		table.Add("",
+			"          FOLLOWS NO LEADER: its disk is full or broken, or the other nodes cannot reach it. See 'claviger cluster logs', or /readyz on its admin address")
 	case h.Stuck:
 		table.Add("", "          NOT REPLICATING: its disk or its archive server hangs, or is very slow")
-	case h.Collateral != nil && h.Collateral.Sub(now) < collateralSoon:
-		table.Add("", "          COLLATERAL EXPIRES: %d days left until it stops releasing keys; check its connection to the collateral service", collateral.DaysLeft(*h.Collateral, now))
+	case h.Collateral != nil && h.Collateral.Sub(now) < collateralWarningPeriod:
+		table.Add("", "          COLLATERAL EXPIRES: %d days left until it stops releasing keys; check its connection to the collateral service",
+			collateral.DaysLeft(*h.Collateral, now))
 	}
 	h.writeClock(table)
 	for _, c := range h.Node.Certificates {
@@ -278,30 +309,33 @@ func (h *MemberHealth) write(table cli.Rows, now time.Time) {
 			table.Add("", "          RENEW ITS CERTIFICATE (%s): it %s", c.Use, ends)
 		}
 	}
-	if r := h.Node; r.MachinesAtQuota+r.BindingsAtQuota > 0 {
-		table.Add("", "          REFUSES KEYS or new rollback registers, because quotas are exhausted for %d machines and %d constraints or policies. Its log names them", r.MachinesAtQuota, r.BindingsAtQuota)
+	if r := h.Node; r.MachinesAtQuota > 0 || r.BindingsAtQuota > 0 {
+		table.Add("",
+			"          REFUSES KEYS or new rollback registers, because quotas are exhausted for %d machines and %d constraints or policies. Its log names them",
+			r.MachinesAtQuota, r.BindingsAtQuota)
 	}
 }
 
-// certificateSoon is when the alarm for certificates begins.
-const certificateSoon = 14 * 24 * time.Hour
+// certificateWarningPeriod is how long before its expiry the status warns about a certificate.
+const certificateWarningPeriod = 14 * 24 * time.Hour
 
-// CertificateEnds says what is wrong with a certificate, such as "has ended". It is empty while there is time. Certificates go by the real
-// calendar, also in a simulated world.
+// CertificateEnds describes a certificate that is missing, has expired or expires soon, in a phrase such as "has expired".
+// It returns "" for any other certificate. The argument now must be the real time, even in a simulated world.
 func CertificateEnds(c api.CertificateEnd, now time.Time) string {
 	switch {
 	case c.Until.IsZero():
 		return "is missing"
 	case !c.Until.After(now):
 		return "has expired"
-	case c.Until.Sub(now) < certificateSoon:
+	case c.Until.Sub(now) < certificateWarningPeriod:
 		return "expires on " + c.Until.UTC().Format("2 January 2006 at 15:04 UTC")
 	}
 	return ""
 }
 
-// collateralOld is how many days old the newest collateral is that a member has shown, where it is too old to admit a node by; else 0.
-func (c *View) collateralOld(now time.Time) int {
+// staleCollateralDays returns the age in days of the newest collateral that any member has, if that is too old to admit a
+// node. Otherwise it returns 0.
+func (c *View) staleCollateralDays(now time.Time) int {
 	var newest time.Time
 	for _, h := range c.Health {
 		if h.Issued != nil && h.Issued.After(newest) {
@@ -329,7 +363,7 @@ func (c *View) write(w io.Writer) {
 	table.Add("node policy", "version %d", c.NodePolicy)
 	for _, text := range c.NodePolicyNow {
 		table.Add("", "%q", text)
-		table.List("", warningsOf(text))
+		table.List("", weaknessWarnings(text))
 	}
 	writeNextPolicy(table, c.NodePolicyNow, c.NextNodePolicy)
 	writeAWS(table, c.AWS)
@@ -339,53 +373,72 @@ func (c *View) write(w io.Writer) {
 	table.Add("log", "%s, head %s", cli.Count(c.LogSize, "key release"), c.LogRoot)
 	for _, u := range c.ReleaseUse {
 		if quota := c.ReleaseQuotas.Constraints; u.Used > quota/2 {
-			table.Add("quota", "NODE %s HAS RELEASED %d OF %d KEYS of its daily quota for constraints. At the limit, apps that use a constraint are blocked, but apps that use a policy are not. The node's log shows who is requesting them", u.Slot, u.Used, quota)
+			table.Add("quota",
+				"NODE %s HAS RELEASED %d OF %d KEYS of its daily quota for constraints. At the limit, apps that use a constraint are blocked, but apps that use a policy are not. The node's log shows who is requesting them",
+				u.Slot, u.Used, quota)
 		}
 	}
-	voters, lack := 0, "ANSWER"
-	var silent []string
-	for i, m := range c.Members {
-		if m.Voter {
-			voters++
-			if !c.Health[i].Counts() {
-				silent = append(silent, m.Slot)
-			}
-			if c.Health[i].Alone || c.Health[i].Stuck {
-				lack = "VOTE"
-			}
-		}
-	}
-	switch {
-	case c.Majority == nil && len(silent) == 0:
-		table.Add("voters", "%d of %d slots, which survive the loss of %d", voters, len(c.Members), c.Survives)
-	case c.Majority == nil && 2*len(silent) >= voters:
-		table.Add("voters", "%d of %d slots. NO %s FROM %s, but there is a leader: the cluster works, but their API addresses cannot be reached from here", voters, len(c.Members), lack, strings.Join(silent, ", "))
-	case c.Majority == nil && c.Survives > 0:
-		table.Add("voters", "%d of %d slots. NO %s FROM %s: the others survive the loss of %d", voters, len(c.Members), lack, strings.Join(silent, ", "), c.Survives)
-	case c.Majority == nil:
-		table.Add("voters", "%d of %d slots. NO %s FROM %s: the next loss stops the cluster, and puts its keys at risk", voters, len(c.Members), lack, strings.Join(silent, ", "))
-	case *c.Majority:
-		table.Add("voters", "%d of %d slots; there is currently no leader, so no keys are released. Try again", voters, len(c.Members))
-		table.Add("", "If this persists, most nodes have full or broken disks, or cannot reach each other. Check their logs or /readyz. Do not stop any node")
-	default:
-		table.Add("voters", "%d of %d slots. QUORUM LOST: only %s answers, so nothing is written and no key is released.", voters, len(c.Members), strings.Join(c.Answering, ", "))
-		table.Add("", "A restarted node cannot join without a quorum. Unless this is only a network partition, see %s", connect.RecoveryPage)
-	}
-	if days := c.collateralOld(c.now()); days > 0 {
-		table.Add("collateral", "IS %d DAYS OLD, so a node that starts now is not admitted: do not restart any node, and check their connection to the collateral service", days)
+
+	c.writeVoters(table)
+	if days := c.staleCollateralDays(c.clusterTime()); days > 0 {
+		table.Add("collateral",
+			"IS %d DAYS OLD, so a node that starts now is not admitted: do not restart any node, and check their connection to the collateral service", days)
 	}
 	for i := range c.NextEvaluations {
 		writeEvaluation(table, &c.NextEvaluations[i])
 	}
 	c.FirmwareRisk.write(table)
+
 	for i, m := range c.Members {
 		writeMember(table, m)
-		c.Health[i].write(table, c.now())
+		c.Health[i].write(table, c.clusterTime())
 	}
 	for _, t := range c.Tickets {
 		table.Add("ticket "+t.Slot, "server %s on platform %.16s…, not used yet", fmt.Sprintf("%.16s…", t.ServerID), t.PlatformID)
 	}
 	c.writeWaiting(table)
+}
+
+// writeVoters prints whether the cluster has a quorum, and how many more failures it tolerates.
+func (c *View) writeVoters(table cli.Rows) {
+	voters := 0
+	var failing []string // slots of the voters that are not working
+	missing := "ANSWER"  // what the cluster does not get from them
+	for i, m := range c.Members {
+		if !m.Voter {
+			continue
+		}
+		voters++
+		if !c.Health[i].Counts() {
+			failing = append(failing, m.Slot)
+		}
+		if c.Health[i].Alone || c.Health[i].Stuck {
+			missing = "VOTE"
+		}
+	}
+
+	slots := len(c.Members)
+	hasLeader := c.Majority == nil
+	switch {
+	case hasLeader && len(failing) == 0:
+		table.Add("voters", "%d of %d slots, which survive the loss of %d", voters, slots, c.Survives)
+	case hasLeader && 2*len(failing) >= voters:
+		table.Add("voters", "%d of %d slots. NO %s FROM %s, but there is a leader: the cluster works, but their API addresses cannot be reached from here",
+			voters, slots, missing, strings.Join(failing, ", "))
+	case hasLeader && c.Survives > 0:
+		table.Add("voters", "%d of %d slots. NO %s FROM %s: the others survive the loss of %d",
+			voters, slots, missing, strings.Join(failing, ", "), c.Survives)
+	case hasLeader:
+		table.Add("voters", "%d of %d slots. NO %s FROM %s: the next loss stops the cluster, and puts its keys at risk",
+			voters, slots, missing, strings.Join(failing, ", "))
+	case *c.Majority:
+		table.Add("voters", "%d of %d slots; there is currently no leader, so no keys are released. Try again", voters, slots)
+		table.Add("", "If this persists, most nodes have full or broken disks, or cannot reach each other. Check their logs or /readyz. Do not stop any node")
+	default:
+		table.Add("voters", "%d of %d slots. QUORUM LOST: only %s answers, so nothing is written and no key is released.",
+			voters, slots, strings.Join(c.Answering, ", "))
+		table.Add("", "A restarted node cannot join without a quorum. Unless this is only a network partition, see %s", connect.RecoveryPage)
+	}
 }
 
 func writeMember(table cli.Rows, m api.Member) {
@@ -404,7 +457,8 @@ func writeMember(table cli.Rows, m api.Member) {
 	if m.Admitted == 0 {
 		admitted = "from the previous epoch"
 	}
-	table.Add("member "+m.Slot, "%-8s  incarnation %d, lag %s, %s, API %s, server %s", role, m.Incarnation, lag, admitted, m.APIAddr, fmt.Sprintf("%.16s…", m.ServerID))
+	table.Add("member "+m.Slot, "%-8s  incarnation %d, lag %s, %s, API %s, server %s",
+		role, m.Incarnation, lag, admitted, m.APIAddr, fmt.Sprintf("%.16s…", m.ServerID))
 	table.Add("", "          %s", BuildText(m.Build()))
 	table.Add("", "          TCB %s at its admission, feature level %d", m.TCBStatus, m.Level)
 }

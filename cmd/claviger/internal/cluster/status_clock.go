@@ -6,13 +6,15 @@ import (
 	"github.com/claviger/claviger/cmd/internal/cli"
 )
 
+// Thresholds for the difference between a member's clock and this machine's.
 const (
-	clockShown = 10  // seconds; a smaller difference may be the delay of the network
-	clockWrong = 120 // seconds; at five minutes, nodes refuse fresh evidence of AWS
+	clockNoticeSeconds = 10  // a smaller difference may be only network delay, and is not shown
+	clockWrongSeconds  = 120 // the clock counts as wrong; at five minutes, nodes refuse fresh AWS evidence
 )
 
 const clockAdvice = "Check this machine's clock first, and then the nodes' time servers: see docs/how-to/troubleshooting.md"
 
+// clockError returns the absolute difference between the member's clock and this machine's, in seconds.
 func (h *MemberHealth) clockError() int64 { return max(h.ClockAhead, -h.ClockAhead) }
 
 func (h *MemberHealth) writeClock(table cli.Rows) {
@@ -20,27 +22,32 @@ func (h *MemberHealth) writeClock(table cli.Rows) {
 	if h.ClockAhead < 0 {
 		direction = "behind"
 	}
-	switch by := time.Duration(h.clockError()) * time.Second; {
-	case h.clockError() >= clockWrong:
+	by := time.Duration(h.clockError()) * time.Second
+	switch {
+	case h.clockError() >= clockWrongSeconds:
 		table.Add("", "          WRONG CLOCK: %s %s this machine's. %s", by, direction, clockAdvice)
-	case h.clockError() >= clockShown:
+	case h.clockError() >= clockNoticeSeconds:
 		table.Add("", "          its clock is %s %s this machine's", by, direction)
 	}
 }
 
-// clocksAgainst returns the other slots with a wrong clock, if they could refuse a node that reboots and so has the right time.
-// They could if one of them leads, or if most clocks are wrong. The only node with a wrong clock may stop, because that corrects it.
-func (c *View) clocksAgainst(slot string) (others []string) {
-	wrong, leads := 0, false
+// slotsWithBlockingClocks returns the other slots whose clocks are wrong, if they could keep the node in slot from
+// rejoining once it has rebooted with the correct time. That is the case if one of them is the leader, or if most clocks
+// are wrong. If only the node in slot has a wrong clock, it may be stopped, because the reboot corrects its clock.
+func (c *View) slotsWithBlockingClocks(slot string) (others []string) {
+	wrong := 0
+	includesLeader := false
 	for i, h := range c.Health {
-		if h.clockError() < clockWrong {
+		if h.clockError() < clockWrongSeconds {
 			continue
 		}
-		if wrong++; h.Slot != slot {
-			others, leads = append(others, h.Slot), leads || c.Members[i].Leader
+		wrong++
+		if h.Slot != slot {
+			others = append(others, h.Slot)
+			includesLeader = includesLeader || c.Members[i].Leader
 		}
 	}
-	if leads || 2*wrong > len(c.Health) {
+	if includesLeader || 2*wrong > len(c.Health) {
 		return others
 	}
 	return nil

@@ -15,19 +15,20 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// FirmwareRisk is what one update of a provider's firmware would do, by what the members have released.
+// FirmwareRisk describes which keys and policies a provider's firmware update would affect, judging by the keys that the
+// members have released.
 type FirmwareRisk struct {
-	// The counts are the highest of one member. After ListFirmware they are those of all together.
+	// Each count is the highest that any single member reports. After ListFirmware, the counts cover all members together.
 	api.FirmwareReport
 	Uncounted []string          `json:"uncounted,omitempty"` // slots that do not answer, or are of an older release
-	Uses      []api.FirmwareUse `json:"uses,omitempty"`      // for operators
-	Unlisted  string            `json:"unlisted,omitempty"`  // why Uses lacks some
+	Uses      []api.FirmwareUse `json:"uses,omitempty"`      // set by ListFirmware, which needs an operator's key
+	Unlisted  string            `json:"unlisted,omitempty"`  // why Uses is incomplete
 
-	Lost    []string `json:"lost,omitempty"`    // the keys of Uses, in words
-	Waiting []string `json:"waiting,omitempty"` // the names of its policies
+	Lost    []string `json:"lost,omitempty"`    // descriptions of the keys in Uses, which an update would destroy
+	Waiting []string `json:"waiting,omitempty"` // names of the policies in Uses, whose VMs would wait for the approvers
 }
 
-// firmwareRiskOf puts the members' reports together. Since is when the last of them began to count.
+// firmwareRiskOf merges the members' reports. In the result, Since is the latest time at which a member began to count.
 func firmwareRiskOf(health []MemberHealth) (r FirmwareRisk) {
 	for _, h := range health {
 		f := h.firmware
@@ -38,15 +39,19 @@ func firmwareRiskOf(health []MemberHealth) (r FirmwareRisk) {
 		if f.Since.After(r.Since) {
 			r.Since = f.Since
 		}
-		r.Keys, r.Policies = max(r.Keys, f.Keys), max(r.Policies, f.Policies)
-		r.NodePolicy, r.Incomplete = r.NodePolicy || f.NodePolicy, r.Incomplete || f.Incomplete
+		r.Keys = max(r.Keys, f.Keys)
+		r.Policies = max(r.Policies, f.Policies)
+		r.NodePolicy = r.NodePolicy || f.NodePolicy
+		r.Incomplete = r.Incomplete || f.Incomplete
 	}
 	return r
 }
 
-// ListFirmware asks every member for the names, as an operator. Only members that the node policy accepts get the signature.
+// ListFirmware asks every member which keys and policies depend on a firmware, and adds them to c.FirmwareRisk. The request
+// is signed with an operator's key, and is sent only to members that satisfy the node policy.
 func (c *View) ListFirmware(ctx context.Context, cluster *connect.Flags, operator ed25519.PrivateKey) {
-	all, r := map[api.ID]api.FirmwareUse{}, &c.FirmwareRisk
+	r := &c.FirmwareRisk
+	all := map[api.ID]api.FirmwareUse{} // the most recent use of each key or policy
 	err := cluster.Believe(ctx, func(ctx context.Context, v *connect.View) error {
 		req, err := api.NewFirmwareRequest(operator, v.Now.ClusterID, v.Now.Epoch, v.Target.Now())
 		if err != nil {
@@ -72,7 +77,7 @@ func (c *View) ListFirmware(ctx context.Context, cluster *connect.Flags, operato
 	if err != nil {
 		r.Unlisted = cli.Plain(err.Error())
 	}
-	r.list(slices.Collect(maps.Values(all)))
+	r.setUses(slices.Collect(maps.Values(all)))
 }
 
 func firmwareUsesOf(ctx context.Context, v *connect.View, m api.Member, req api.FirmwareRequest) ([]api.FirmwareUse, error) {
@@ -82,13 +87,17 @@ func firmwareUsesOf(ctx context.Context, v *connect.View, m api.Member, req api.
 	}
 	defer c.Close()
 	uses, err := c.Firmware(ctx, req)
-	if err == nil && c.Server() != m.ServerID {
-		err = fmt.Errorf("another node answers at %s", m.APIAddr)
+	if err != nil {
+		return uses, err
 	}
-	return uses, err
+	if c.Server() != m.ServerID {
+		return uses, fmt.Errorf("another node answers at %s", m.APIAddr)
+	}
+	return uses, nil
 }
 
-func (r *FirmwareRisk) list(uses []api.FirmwareUse) {
+// setUses sorts and stores uses, and derives Lost, Waiting and the counts from them.
+func (r *FirmwareRisk) setUses(uses []api.FirmwareUse) {
 	slices.SortFunc(uses, func(a, b api.FirmwareUse) int {
 		return cmp.Or(strings.Compare(a.Policy, b.Policy), strings.Compare(a.Key, b.Key), slices.Compare(a.ID[:], b.ID[:]))
 	})
@@ -100,7 +109,8 @@ func (r *FirmwareRisk) list(uses []api.FirmwareUse) {
 			r.Lost = append(r.Lost, fmt.Sprintf("%s (%s), last on %s, of %s", u.Key, u.Purpose, u.Last.Format(time.DateOnly), BuildText(u.Build)))
 		}
 	}
-	r.Keys, r.Policies = max(r.Keys, len(r.Lost)), max(r.Policies, len(r.Waiting))
+	r.Keys = max(r.Keys, len(r.Lost))
+	r.Policies = max(r.Policies, len(r.Waiting))
 }
 
 func (r *FirmwareRisk) write(table cli.Rows) {
@@ -112,7 +122,8 @@ func (r *FirmwareRisk) write(table cli.Rows) {
 	if r.Keys == 0 {
 		table.Add("firmware", "an update affects none of the keys released since %s", since)
 	} else {
-		table.Add("firmware", "AN UPDATE DESTROYS KEYS: at least %d are bound to constraints that pin a VM's firmware. Migrate their data to a policy now", r.Keys)
+		table.Add("firmware", "AN UPDATE DESTROYS KEYS: at least %d are bound to constraints that pin a VM's firmware. Migrate their data to a policy now",
+			r.Keys)
 	}
 	for _, line := range r.Lost {
 		table.Add("", "  %s", line)

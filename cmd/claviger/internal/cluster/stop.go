@@ -20,7 +20,11 @@ operators' recovery shares, so a cluster without shares is lost when its last no
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return f.run(cmd, s, func(api.Cluster, *api.Manifest) (api.AdminBody, []string, error) {
-				return &api.Stop{}, []string{"the epoch ends; nothing is written after this", "only a recovery opens another: from a node that still runs, or with the operators' shares"}, nil
+				says := []string{
+					"the epoch ends; nothing is written after this",
+					"only a recovery opens another: from a node that still runs, or with the operators' shares",
+				}
+				return &api.Stop{}, says, nil
 			})
 		},
 	}

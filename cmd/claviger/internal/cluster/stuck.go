@@ -11,17 +11,17 @@ import (
 )
 
 const (
-	stuckTime  = 3 * time.Second // for as long as a leader waits for its own disk
-	stuckLooks = 30              // within that time
+	stuckTime  = 3 * time.Second // how long a lag is watched; a leader waits as long for its own disk
+	stuckPolls = 30              // how often the leader is asked within stuckTime
 )
 
-// askLeader returns the members as the leader sees them now; none if it does not answer.
-type askLeader func() []api.Member
+// leaderQuery returns the leader's current list of members, or nil if the leader does not answer.
+type leaderQuery func() []api.Member
 
-// findStuck asks the leader again about the members that lag.
+// findStuck polls the leader about the members that lag, and marks those that make no progress.
 func (c *View) findStuck(ctx context.Context, v *connect.View) {
-	i := slices.IndexFunc(c.Members, leads)
-	if i < 0 || len(c.lagging()) == 0 {
+	i := slices.IndexFunc(c.Members, isLeader)
+	if i < 0 || len(c.laggingVoters()) == 0 {
 		return
 	}
 	leader, err := v.Ask(v.Client.NodePolicy(), c.Members[i].APIAddr)
@@ -33,28 +33,30 @@ func (c *View) findStuck(ctx context.Context, v *connect.View) {
 	c.markStuck(ctx, func() []api.Member {
 		ctx, cancel := context.WithTimeout(ctx, connect.LeaderPatience)
 		defer cancel()
-		reply, _ := leader.Cluster(ctx) // an error names nobody
+		reply, _ := leader.Cluster(ctx) // after an error the reply has no members
 		return reply.Members
 	})
 }
 
-// lagging returns the lag of each voter that is behind and seems well, by its place among the members.
-func (c *View) lagging() map[int]uint64 {
+// laggingVoters returns the lag of each voter that is behind but otherwise seems healthy, by its index in c.Members.
+func (c *View) laggingVoters() map[int]uint64 {
 	lags := map[int]uint64{}
 	for i, m := range c.Members {
-		if m.Voter && c.Health[i].Counts() && m.Lag != nil && *m.Lag > 0 {
+		isBehind := m.Lag != nil && *m.Lag > 0
+		if m.Voter && c.Health[i].Counts() && isBehind {
 			lags[i] = *m.Lag
 		}
 	}
 	return lags
 }
 
-// markStuck marks the members whose lag never falls. A node whose disk hangs answers everybody and follows its leader, and a quiet cluster
-// leaves it only a few entries behind. Where the leader stops telling a lag, it is unknown.
-func (c *View) markStuck(ctx context.Context, ask askLeader) {
-	lags := c.lagging()
-	for look := 0; look < stuckLooks && len(lags) > 0; look++ {
-		_ = pause.For(ctx, stuckTime/stuckLooks) // the next step notices the end of ctx
+// markStuck marks the members whose lag does not fall once within stuckTime. This is how a hanging disk is detected: such a
+// node still answers requests and follows its leader, and in an idle cluster it stays only a few entries behind. If the
+// leader stops reporting a member's lag, markStuck sets that lag to unknown.
+func (c *View) markStuck(ctx context.Context, ask leaderQuery) {
+	lags := c.laggingVoters()
+	for poll := 0; poll < stuckPolls && len(lags) > 0; poll++ {
+		_ = pause.For(ctx, stuckTime/stuckPolls) // if ctx has ended, the query fails, which ends the loop
 		now := ask()
 		for i, before := range lags {
 			at := slices.IndexFunc(now, func(m api.Member) bool { return m.ServerID == c.Members[i].ServerID })

@@ -55,7 +55,7 @@ func TestAFailedDiskIsNamedWithoutALeader(t *testing.T) {
 		v.Health[i].Collateral = new(time.Now().Add(1000 * time.Hour))
 	}
 	v.Health[1].Node.Disk, v.Health[2].Node.Disk = api.DiskFailed, api.DiskFailed
-	if v.count(); v.Survives != 0 {
+	if v.countVoters(); v.Survives != 0 {
 		t.Errorf("it survives the loss of %d more", v.Survives)
 	}
 	var text strings.Builder

@@ -54,12 +54,16 @@ command again replaces the team's members and limit.` + howToSign,
 	return cmd
 }
 
-// ReadSSHKey reads a new member's or approver's public key from a .pub file, or takes the text itself.
+// maxSSHKeyFile bounds the size of a public SSH key file, in bytes.
+const maxSSHKeyFile = 4 << 10
+
+// ReadSSHKey returns the public key of a new team member or approver. The argument name is either the key itself, or the
+// path of a .pub file.
 func ReadSSHKey(s *cli.Streams, name string) (govern.Key, error) {
 	if key, err := govern.ParseKey(name); err == nil {
 		return key, CheckNewSSHKey(key)
 	}
-	raw, err := s.ReadText(name, 4<<10)
+	raw, err := s.ReadText(name, maxSSHKeyFile)
 	if err != nil {
 		return govern.Key{}, err
 	}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
+	"slices"
 	"strings"
 	"time"
 
@@ -15,13 +16,13 @@ import (
 )
 
 const (
-	awaitInterval = 200 * time.Millisecond
-	awaitAttempt  = 5 * time.Second // for one look, also at a machine that is busy
+	pollInterval   = 200 * time.Millisecond
+	attemptTimeout = 5 * time.Second // for one query of the cluster; long enough for a busy machine
 )
 
-// await returns when the cluster file is there and so many nodes vote, with one that leads. It says what it waits for, and when the time
-// is up what to do about it.
-func await(ctx context.Context, f *connect.Flags, voters int) error {
+// awaitVoters waits until the cluster file exists, the cluster has a leader, and the given number of voters answer. It
+// prints what it is waiting for. If the timeout expires, the error says what is missing and what to do about it.
+func awaitVoters(ctx context.Context, f *connect.Flags, voters int) error {
 	if voters < 1 || voters > api.MaxMembers {
 		return cli.Usagef("--wait %d: specify the number of voters, 1 to %d", voters, api.MaxMembers)
 	}
@@ -30,20 +31,25 @@ func await(ctx context.Context, f *connect.Flags, voters int) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, f.Timeout)
 	defer cancel()
-	tick := time.NewTicker(awaitInterval)
+	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
-	said, speak := "", time.Now().Add(connect.Silence)
 	deadline, _ := ctx.Deadline()
-	for missing := error(nil); ; {
-		reason, err := awaited(ctx, f, voters)
+	quietUntil := time.Now().Add(connect.Silence)
+
+	var missing error
+	var lastPrinted string
+	for {
+		reason, err := checkVoters(ctx, f, voters)
 		if err != nil || reason == nil {
 			return err
 		}
-		if missing == nil || (ctx.Err() == nil && time.Now().Before(deadline)) { // a request that was cut short says nothing about the cluster
+		// A request that the timeout has cut short says nothing about the cluster, so keep the earlier reason then.
+		wasCutShort := ctx.Err() != nil || !time.Now().Before(deadline)
+		if missing == nil || !wasCutShort {
 			missing = reason
 		}
-		if text := missing.Error(); text != said && !f.Streams.JSON && time.Now().After(speak) {
-			said = text
+		if text := missing.Error(); text != lastPrinted && !f.Streams.JSON && time.Now().After(quietUntil) {
+			lastPrinted = text
 			fmt.Fprintf(f.Streams.Err, "waiting, up to %s: %s\n", f.Timeout, cli.Plain(text))
 		}
 		select {
@@ -54,58 +60,71 @@ func await(ctx context.Context, f *connect.Flags, voters int) error {
 	}
 }
 
-// awaited says what is not there yet, with what to do if it does not come, or returns an error that no waiting mends.
-func awaited(ctx context.Context, f *connect.Flags, voters int) (missing, err error) {
-	t, err := f.Open()
-	if errors.Is(err, connect.ErrDevStopped) {
-		return err, nil
+// checkVoters makes one attempt for awaitVoters. If the cluster is not ready yet, missing says why, and what to do if that
+// does not change. The result err is set for a failure that waiting cannot fix.
+func checkVoters(ctx context.Context, f *connect.Flags, voters int) (missing, err error) {
+	t, openErr := f.Open()
+	if errors.Is(openErr, connect.ErrDevStopped) {
+		return openErr, nil
 	}
 	if _, err := os.Stat(f.ClusterFile()); errors.Is(err, fs.ErrNotExist) {
 		if _, err := f.World(); err != nil {
 			return nil, err
 		}
-		return fmt.Errorf("%s does not exist yet: the first node writes it during bootstrap. Check that a node was started with --genesis, and look in its log for errors such as a port that is in use", f.ClusterFile()), nil
+		missing = fmt.Errorf(
+			"%s does not exist yet: the first node writes it during bootstrap. Check that a node was started with --genesis, and look in its log for errors such as a port that is in use",
+			f.ClusterFile())
+		return missing, nil
 	}
-	if err != nil { // the file may have come since
-		if t, err = f.Open(); err != nil {
+	if openErr != nil { // the cluster file may have been created since the first attempt
+		t, err = f.Open()
+		if err != nil {
 			return nil, err
 		}
 	}
+
 	c, err := t.Client(nil)
 	if err != nil {
 		return nil, err
 	}
 	defer c.Close()
-	ctx, cancel := context.WithTimeout(ctx, awaitAttempt)
+	return missingVoters(ctx, &connect.View{Target: t, Client: c}, voters), nil
+}
+
+// missingVoters returns an error unless the cluster has a leader, and the wanted number of voters answer.
+func missingVoters(ctx context.Context, v *connect.View, wanted int) error {
+	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 	defer cancel()
-	now, err := c.Cluster(ctx)
+	now, err := v.Client.Cluster(ctx)
 	if err != nil {
-		if t.World != nil {
-			return fmt.Errorf("%w\nIf all nodes of this simulated cluster were stopped, it is gone: 'claviger sim init --again DIR' makes a new world", connect.Unreached(err)), nil
+		if v.Target.World != nil {
+			return fmt.Errorf("%w\nIf all nodes of this simulated cluster were stopped, it is gone: 'claviger sim init --again DIR' makes a new world",
+				connect.Unreached(err))
 		}
-		return connect.Unreached(err), nil
+		return connect.Unreached(err)
 	}
-	have, leads := 0, false
+
+	voters := 0
 	for _, m := range now.Members {
 		if m.Voter {
-			have++
+			voters++
 		}
-		leads = leads || m.Leader
 	}
-	switch {
-	case have < voters:
-		return fmt.Errorf("%d of %d nodes vote; the logs of the others say what they wait for", have, voters), nil
-	case !leads:
-		return errors.New("there is no leader yet"), nil
+	if voters < wanted {
+		return fmt.Errorf("%d of %d nodes vote; the logs of the others say what they wait for", voters, wanted)
 	}
+	if !slices.ContainsFunc(now.Members, isLeader) {
+		return errors.New("there is no leader yet")
+	}
+
 	var silent []string
-	for i, h := range healthOf(ctx, &connect.View{Target: t, Client: c}, now.Members) {
+	for i, h := range queryHealth(ctx, v, now.Members) {
 		if now.Members[i].Voter && !h.Counts() {
 			silent = append(silent, fmt.Sprintf("%s at %s", h.Slot, now.Members[i].APIAddr))
 		}
 	}
-	if have-len(silent) < voters {
-		return fmt.Errorf("%d of %d nodes vote and answer; no answer from %s", have-len(silent), voters, strings.Join(silent, ", ")), nil
+	if answering := voters - len(silent); answering < wanted {
+		return fmt.Errorf("%d of %d nodes vote and answer; no answer from %s", answering, wanted, strings.Join(silent, ", "))
 	}
-	return nil, nil
+	return nil
 }

@@ -10,9 +10,9 @@ import (
 	"github.com/claviger/claviger/policy"
 )
 
-// checkNewLine refuses a new line of a node policy that lets AMD's machines in without saying so. It also refuses a line for a
-// Nitro Enclave.
-func checkNewLine(text string) error {
+// checkNewConstraint checks a constraint that is about to be added to a node policy. It refuses one for Nitro Enclaves. It
+// also refuses one for SEV-SNP that does not say which processors it allows, or that leaves the firmware of one open.
+func checkNewConstraint(text string) error {
 	if c, err := policy.ParseConstraint(text); err == nil && c.AWSKind() == attest.Nitro {
 		return cli.Usagef("%q: %w", text, nodepolicy.ErrEnclave)
 	}
@@ -27,7 +27,7 @@ func checkNewLine(text string) error {
 	return nil
 }
 
-// weaknessesOf is nil for a text that is no constraint.
+// weaknessesOf returns the weaknesses of a constraint, or nil if text is not a valid constraint.
 func weaknessesOf(text string) []error {
 	c, err := policy.ParseConstraint(text)
 	if err != nil {
@@ -36,8 +36,8 @@ func weaknessesOf(text string) []error {
 	return c.Weaknesses()
 }
 
-// warningsOf says why a line of a node policy is weak.
-func warningsOf(text string) (says []string) {
+// weaknessWarnings returns a line of output for each weakness of a constraint.
+func weaknessWarnings(text string) (says []string) {
 	for _, weakness := range weaknessesOf(text) {
 		says = append(says, fmt.Sprintf("  WEAK: %v", weakness))
 	}

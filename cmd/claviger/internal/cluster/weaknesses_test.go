@@ -17,15 +17,15 @@ func TestNodePoliciesNameTheirProcessors(t *testing.T) {
 		"": true, " AMDCPU:genoa": false, " AMDCPU:milan": false,
 		" AMDCPU:genoa AMDCPU:turin AMDTCB:turin-snp4": true, " AMDCPU:turin AMDTCB:turin-snp4": false,
 	} {
-		if err := checkNewLine(guest + tokens); (err != nil) != refused {
+		if err := checkNewConstraint(guest + tokens); (err != nil) != refused {
 			t.Errorf("%q: %v", tokens, err)
 		}
-		if _, err := (&recoverFlags{admit: []string{guest + tokens}}).admitted(); (err != nil) != refused {
+		if _, err := (&recoverFlags{admit: []string{guest + tokens}}).admittedConstraints(); (err != nil) != refused {
 			t.Errorf("--admit %q: %v", tokens, err)
 		}
 	}
 	founding := &api.Manifest{NodePolicy: []string{guest}}
-	if _, err := new(approveFlags).sign(nil, nil, founding, nil, time.Time{}, nil); err == nil || !strings.Contains(err.Error(), "AMDCPU") {
+	if _, err := new(approveFlags).collectApprovals(nil, nil, founding, nil, time.Time{}, nil); err == nil || !strings.Contains(err.Error(), "AMDCPU") {
 		t.Errorf("a founding: %v", err)
 	}
 	var shown bytes.Buffer

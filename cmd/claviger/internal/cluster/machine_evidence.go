@@ -22,21 +22,21 @@ import (
 	"github.com/claviger/claviger/policy"
 )
 
-// doorFlags are common to the commands that visit doors.
-type doorFlags struct {
+// setupFlags are common to the commands that contact the setup endpoints of nodes.
+type setupFlags struct {
 	sim     string
 	timeout time.Duration
-	dir     string // the operators' folder, which may have collateral
+	dir     string // the cluster folder, which may contain collateral
 }
 
-const doorPatience = 2 * time.Minute
+const defaultNodeTimeout = 2 * time.Minute
 
-func (f *doorFlags) register(cmd *cobra.Command) {
+func (f *setupFlags) register(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&f.sim, "sim", "", connect.WorldHelp+", if the nodes are simulated")
-	cmd.Flags().DurationVar(&f.timeout, "timeout", doorPatience, "how long to wait for a node")
+	cmd.Flags().DurationVar(&f.timeout, "timeout", defaultNodeTimeout, "how long to wait for a node")
 }
 
-// nodeView is what a door has shown.
+// nodeView is the result of attesting a machine, and the output of 'cluster node'.
 type nodeView struct {
 	Simulated  bool              `json:"simulated"`
 	Constraint string            `json:"constraint,omitempty"`
@@ -45,11 +45,11 @@ type nodeView struct {
 	Status     *manageapi.Status `json:"unverified_status"`
 
 	quote     []byte
-	satisfies func(constraints []string) error
+	satisfies func(constraints []string) error // checks the verified evidence against a node policy
 }
 
 func clusterNodeCommand(s *cli.Streams) *cobra.Command {
-	var f doorFlags
+	var f setupFlags
 	var kernelHashes bool
 	cmd := &cobra.Command{
 		Use: "node ADDRESS", Short: "Show the attestation evidence of a node that is not serving yet",
@@ -61,11 +61,11 @@ ADDRESS as for 'claviger cluster init --node'.`,
 		Example: "  claviger cluster node kds-a.example",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			c, err := doorOf(args[0])
+			c, err := newSetupClient(args[0])
 			if err != nil {
 				return err
 			}
-			view, err := f.examine(cmd.Context(), s, c, kernelHashes, nil)
+			view, err := f.attestMachine(cmd.Context(), s, c, kernelHashes, nil)
 			if view == nil {
 				return err
 			}
@@ -73,27 +73,29 @@ ADDRESS as for 'claviger cluster init --node'.`,
 		},
 	}
 	f.register(cmd)
-	cmd.Flags().BoolVar(&kernelHashes, "kernel-hashes", false, "the host adds the hashes of the kernel to the measurements of SEV-SNP guests, as for 'claviger here'")
+	cmd.Flags().BoolVar(&kernelHashes, "kernel-hashes", false,
+		"the host adds the hashes of the kernel to the measurements of SEV-SNP guests, as for 'claviger here'")
 	return cmd
 }
 
-// examine verifies the evidence of a door, against a node policy if there is one. From then on the client talks to no other door.
-// Evidence that is refused gives a view and an error.
-func (f *doorFlags) examine(ctx context.Context, s *cli.Streams, c *doorClient, kernelHashes bool, nodePolicy []string) (*nodeView, error) {
-	status, err := c.await(ctx, f.timeout, false, anyStatus)
+// attestMachine verifies a machine's evidence, and checks it against nodePolicy unless that is nil. On success it pins c
+// to the attested process. If the evidence is refused, it returns both a view and an error.
+func (f *setupFlags) attestMachine(ctx context.Context, s *cli.Streams, c *machineClient, kernelHashes bool, nodePolicy []string) (*nodeView, error) {
+	status, err := c.awaitStatus(ctx, f.timeout, false, anyStatus)
 	if err != nil {
 		return nil, err
 	}
-	var ev manageapi.Evidence
-	var binding [64]byte
-	if err := c.exchange(ctx, http.MethodGet, manageapi.EvidencePath, nil, 0, func(r *http.Response) error {
-		binding = manageapi.ReportData(r.TLS.PeerCertificates[0])
-		return decodeAnswer(r, &ev)
-	}); err != nil {
+	ev, binding, err := c.getEvidence(ctx)
+	if err != nil {
 		return nil, err
 	}
+	verifier, now, err := f.newVerifier(s, ev.Simulated)
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", c.address, err)
+	}
+
 	view := &nodeView{Simulated: ev.Simulated, Status: status, quote: ev.Quote}
-	judge := &quote.Judge{Admit: func(v *attest.Verified, now time.Time) error {
+	admit := func(v *attest.Verified, now time.Time) error {
 		view.satisfies = func(constraints []string) error { return nodepolicy.Check(constraints, v, now) }
 		switch {
 		case v.Claims().ReportData != binding:
@@ -104,43 +106,61 @@ func (f *doorFlags) examine(ctx context.Context, s *cli.Streams, c *doorClient, 
 			return nil
 		}
 		return nodepolicy.Check(nodePolicy, v, now)
-	}}
-	var now time.Time
-	if judge.Verifier, now, err = f.verifier(s, ev.Simulated); err != nil {
-		return nil, fmt.Errorf("%s: %w", c.address, err)
 	}
-	if collateral, err := f.collateralFor(ctx, ev, judge.Verifier, now); err != nil {
-		view.Evidence = quote.Refused(errors.New("the node has no collateral; it must reach the service of Intel or AMD. Try again in a minute, and then read its console. " +
-			"For a node without that access, run 'claviger collateral fetch --dir DIR/collateral' with the cluster's folder"))
+	judge := &quote.Judge{Verifier: verifier, Admit: admit}
+	if collateral, err := f.collateralFor(ctx, ev, verifier, now); err != nil {
+		view.Evidence = quote.Refused(errors.New(
+			"the node has no collateral; it must reach the service of Intel or AMD. Try again in a minute, and then read its console. " +
+				"For a node without that access, run 'claviger collateral fetch --dir DIR/collateral' with the cluster's folder"))
 	} else {
 		view.Evidence = judge.Decide(ev.Quote, collateral, now)
 	}
 	if !view.Evidence.OK {
 		return view, fmt.Errorf("%s: its evidence is refused: %w", c.address, view.Evidence.Err)
 	}
+
+	// Open connections were not checked against the pin, so they must not be reused.
 	c.pinned.Store(&binding)
 	c.client.CloseIdleConnections()
-	if view.Constraint, err = nodeConstraintOf(ev.Quote, kernelHashes || ev.Simulated); err != nil {
+
+	view.Constraint, err = nodeConstraintOf(ev.Quote, kernelHashes || ev.Simulated)
+	if err != nil {
 		view.Unnamed = err.Error()
 	}
 	return view, nil
 }
 
-// collateralFor falls back on the operator's collateral, because a new node without Internet access has none.
-func (f *doorFlags) collateralFor(ctx context.Context, ev manageapi.Evidence, v *attest.Verifier, now time.Time) (*attest.Collateral, error) {
+// getEvidence downloads the machine's evidence. It also returns the report data that the quote must contain in order to
+// be bound to the server's TLS key.
+func (c *machineClient) getEvidence(ctx context.Context) (ev manageapi.Evidence, binding [64]byte, err error) {
+	err = c.roundTrip(ctx, http.MethodGet, manageapi.EvidencePath, nil, 0, func(r *http.Response) error {
+		binding = manageapi.ReportData(r.TLS.PeerCertificates[0])
+		return decodeResponse(r, &ev)
+	})
+	return ev, binding, err
+}
+
+// collateralFor returns the collateral that came with the evidence. It falls back on the collateral in the cluster folder,
+// because a new node without Internet access has none.
+func (f *setupFlags) collateralFor(ctx context.Context, ev manageapi.Evidence, v *attest.Verifier, now time.Time) (*attest.Collateral, error) {
 	collateral, err := attest.ParseCollateral(ev.Collateral)
 	if err == nil {
 		return collateral, nil
 	}
-	own, err := pcs.OpenDirectory(pcs.DirectoryConfig{Path: filepath.Join(f.dir, manageapi.CollateralDir), Verifier: v, Clock: func() time.Time { return now }})
+	own, err := pcs.OpenDirectory(pcs.DirectoryConfig{
+		Path:     filepath.Join(f.dir, manageapi.CollateralDir),
+		Verifier: v,
+		Clock:    func() time.Time { return now },
+	})
 	if err != nil {
 		return nil, err
 	}
 	return own.Collateral(ctx, ev.Quote)
 }
 
-// verifier has a simulated root only if the user has named a world. The time is then that of the world.
-func (f *doorFlags) verifier(s *cli.Streams, simulated bool) (v *attest.Verifier, now time.Time, err error) {
+// newVerifier returns a verifier and the time at which to verify. It accepts a simulated machine only if the user has
+// named a simulated world. The root of trust and the time then come from that world.
+func (f *setupFlags) newVerifier(s *cli.Streams, simulated bool) (v *attest.Verifier, now time.Time, err error) {
 	if !simulated {
 		v, err = attest.NewVerifier(attest.Config{Root: attest.IntelRoot()})
 		return v, time.Now(), err
@@ -156,18 +176,23 @@ func (f *doorFlags) verifier(s *cli.Streams, simulated bool) (v *attest.Verifier
 	return v, world.Now(), err
 }
 
-// nodeConstraintOf adds RTMR0 to the usual constraint, because the host's ACPI tables contain code that a TDX guest runs.
+// nodeConstraintOf returns the node policy constraint that matches a quote. For a TDX guest without a paravisor, it adds
+// RTMR0 to the recommended constraint, because the host's ACPI tables contain code that the guest runs.
 func nodeConstraintOf(raw []byte, kernelHashes bool) (string, error) {
 	q, err := attest.ParseEvidence(raw)
 	if err != nil {
 		return "", err
 	}
 	c, err := policy.Recommended(q, kernelHashes)
-	if paravisor, _ := q.Azure(); err == nil && paravisor == nil && q.TDX() != nil {
-		c, err = policy.ParseConstraint(fmt.Sprintf("%s RTMR0:%x", c, q.TDX().Body.RTMR[0]))
-	}
 	if err != nil {
 		return "", err
+	}
+	paravisor, _ := q.Azure()
+	if paravisor == nil && q.TDX() != nil {
+		c, err = policy.ParseConstraint(fmt.Sprintf("%s RTMR0:%x", c, q.TDX().Body.RTMR[0]))
+		if err != nil {
+			return "", err
+		}
 	}
 	return configIDToken.ReplaceAllString(c.String(), ""), nil
 }
@@ -189,5 +214,5 @@ func (v *nodeView) write(w io.Writer) {
 	} else if v.Constraint != "" {
 		table.Add("constraint", "%s", v.Constraint)
 	}
-	table.Add("node reports", "%s; has a setup key: %t", quoted(string(v.Status.State)), v.Status.Claimed)
+	table.Add("node reports", "%s; has a setup key: %t", quoteUntrusted(string(v.Status.State)), v.Status.Claimed)
 }

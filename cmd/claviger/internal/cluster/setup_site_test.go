@@ -149,7 +149,7 @@ func (m *doorMachine) boot() *doorMachine {
 	env := []string{"CLAVIGER_SIM=" + m.site.path("world.json"), "CLAVIGER_MACHINE=" + m.name, "CLAVIGER_SIM_IMAGE=" + m.image, "CLAVIGER_SIM_KIND=" + m.site.kind}
 	running.Go(func() {
 		for simnode.Run(ctx, args, env, nil, io.Discard, &m.log) == 1 && ctx.Err() == nil {
-			<-time.After(awaitInterval)
+			<-time.After(pollInterval)
 		}
 	})
 	m.stop = func() { cancel(); running.Wait() }
@@ -157,10 +157,10 @@ func (m *doorMachine) boot() *doorMachine {
 }
 
 // visitor is a client with the setup key of a folder, or with none. The door is open when it returns.
-func (m *doorMachine) visitor(folder string) *doorClient {
+func (m *doorMachine) visitor(folder string) *machineClient {
 	t := m.site.t
 	t.Helper()
-	c := newDoorClient(m.door())
+	c := newMachineClient(m.door())
 	if folder != "" {
 		key, err := ReadOperator(&cli.Streams{}, m.site.path(folder+"/"+setupKeyFile))
 		if err != nil {
@@ -170,9 +170,9 @@ func (m *doorMachine) visitor(folder string) *doorClient {
 		if err != nil {
 			t.Fatal(err)
 		}
-		c = newDoorClient(m.door(), certificate)
+		c = newMachineClient(m.door(), certificate)
 	}
-	if _, err := c.await(t.Context(), time.Minute, true, anyStatus); err != nil {
+	if _, err := c.awaitStatus(t.Context(), time.Minute, true, anyStatus); err != nil {
 		t.Fatal(err)
 	}
 	return c

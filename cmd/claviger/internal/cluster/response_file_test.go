@@ -17,7 +17,7 @@ func TestAnswerFollowsNoLink(t *testing.T) {
 	if err := os.Symlink(mine, filepath.Join(shared, "answer.json")); err != nil {
 		t.Fatal(err)
 	}
-	a := answer{document: filepath.Join(shared, "request.json"), awaited: "answer.json", unit: "shares", next: "holder"}
+	a := responseFile{document: filepath.Join(shared, "request.json"), awaitedName: "answer.json", unit: "shares", nextPerson: "holder"}
 	name, err := a.write([]string{"share"})
 	if raw, readErr := os.ReadFile(mine); readErr != nil || string(raw) != "secret" {
 		t.Errorf("the file behind the link has changed: %q, %v; %s, %v", raw, readErr, name, err)

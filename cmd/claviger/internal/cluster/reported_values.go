@@ -21,7 +21,8 @@ const (
 
 var rtmr0Token = regexp.MustCompile(`RTMR0:\w+`)
 
-// reportedValueWarnings names what a new node policy has taken from the machines, although it decides who can get the root secrets.
+// reportedValueWarnings warns about the values in a new node policy that were taken unchecked from the machines. These
+// values matter, because the node policy decides which code receives the root secrets.
 func reportedValueWarnings(s *cli.Streams, nodePolicy []string, image clusterspec.Image, dir string) (warnings []string) {
 	if len(image.Constraints) > 0 { // the operators have written each line
 		return nil
@@ -35,7 +36,8 @@ func reportedValueWarnings(s *cli.Streams, nodePolicy []string, image clusterspe
 	return warnings
 }
 
-// reportedRTMR0Warnings is for a node policy whose RTMR0 comes from the machines. It is empty if the policy has no RTMR0.
+// reportedRTMR0Warnings returns the warnings for a node policy whose RTMR0 values come from the machines. It returns nil if
+// the policy has no RTMR0.
 func reportedRTMR0Warnings(nodePolicy []string) []string {
 	values := map[string]bool{}
 	for _, line := range nodePolicy {
@@ -52,7 +54,8 @@ func reportedRTMR0Warnings(nodePolicy []string) []string {
 	return []string{reportedRTMR0Warning, fmt.Sprintf(differentRTMR0Warning, len(values))}
 }
 
-// pinnedImage returns the image section of the folder's cluster.yaml. A folder without a readable one, as from release 0.9, pins nothing.
+// pinnedImage returns the image section of the folder's cluster.yaml. If that file is unreadable or missing, as in a folder
+// from release 0.9, it returns an Image that pins nothing.
 func (t *clusterFolder) pinnedImage() clusterspec.Image {
 	raw, err := t.streams.ReadFile(filepath.Join(t.dir, clusterspec.File), clusterspec.MaxImageFile)
 	if err != nil {

@@ -23,14 +23,14 @@ func TestBackupsThatNeedSeveralStatements(t *testing.T) {
 	}
 	now[0].Version, now[0].Holds = 5, true // has not changed since
 	for i, want := range []int{api.MaxAcceptedStates, api.MaxAcceptedStates, 2, 0} {
-		behind := changed(m.Stores, now, true)
+		behind := changedStores(m.Stores, now, true)
 		if len(behind) == 0 {
 			if want != 0 {
 				t.Errorf("statement %d: nothing is left", i+1)
 			}
 			break
 		}
-		a, err := acceptingAt(state.LevelQuotas, m, behind, nil)
+		a, err := acceptanceForLevel(state.LevelQuotas, m, behind, nil)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -64,18 +64,18 @@ func TestRegistersBehindABackup(t *testing.T) {
 	} {
 		s := backup.Store{Register: fmt.Sprint("notes/store/", len(now)), Version: 5, State: api.ID{1}}
 		m.Stores, now = append(m.Stores, s), append(now, c.now)
-		behind := changed([]backup.Store{s}, []api.RegisterCount{c.now}, true)
+		behind := changedStores([]backup.Store{s}, []api.RegisterCount{c.now}, true)
 		if len(behind) == 0 && c.says == "" {
 			continue
 		}
-		if len(behind) != 1 || c.says == "" || !strings.HasPrefix(behind[0].gives(), c.says) {
+		if len(behind) != 1 || c.says == "" || !strings.HasPrefix(behind[0].describeLoss(), c.says) {
 			t.Errorf("%+v: %+v, want %q", c.now, behind, c.says)
 		}
 	}
-	if behind := changed(m.Stores, now, false); len(behind) != 1 || behind[0].Version != 6 {
+	if behind := changedStores(m.Stores, now, false); len(behind) != 1 || behind[0].Version != 6 {
 		t.Errorf("nodes that do not compare states: %+v", behind)
 	}
-	if behind := changed([]backup.Store{{Name: "without"}}, make([]api.RegisterCount, 1), true); len(behind) != 0 {
+	if behind := changedStores([]backup.Store{{Name: "without"}}, make([]api.RegisterCount, 1), true); len(behind) != 0 {
 		t.Errorf("a store without a register: %+v", behind)
 	}
 }
@@ -90,7 +90,7 @@ func TestOneStatementForAllStores(t *testing.T) {
 	}
 	accepts := func(level uint64, want int, last string, begun ...api.ID) api.ID {
 		t.Helper()
-		a, err := acceptingAt(level, m, behind, begun)
+		a, err := acceptanceForLevel(level, m, behind, begun)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -125,7 +125,7 @@ func TestDoubtAboutTheKeysOfAnApp(t *testing.T) {
 		"an earlier release":            {nil, api.LiveVersions{}, ""},
 		"an earlier release, a retired": {nil, api.LiveVersions{Retired: 1}, "may need version 1"},
 	} {
-		got := doubtAt(&backup.Manifest{Constraint: "POLICY:91", AppKeys: c.keys}, c.live)
+		got := describeAppKeyProblem(&backup.Manifest{Constraint: "POLICY:91", AppKeys: c.keys}, c.live)
 		if !strings.Contains(got, c.want) || (got == "") != (c.want == "") {
 			t.Errorf("%s: %q", name, got)
 		}

@@ -46,7 +46,7 @@ func TestDoorBoundsItsConnections(t *testing.T) {
 
 	// The operators come in although all places are taken.
 	s.says(0, "waits for the operators", "setup @production")
-	wantRefusal(t, a.visitor("").call(t.Context(), manageapi.StatusPath+"?"+strings.Repeat("x", 16<<10), nil, new(any)), "(431)")
+	wantRefusal(t, a.visitor("").callJSON(t.Context(), manageapi.StatusPath+"?"+strings.Repeat("x", 16<<10), nil, new(any)), "(431)")
 }
 
 // farListener says that its connections come from another machine. A server has no rate for its own machine.
@@ -84,13 +84,13 @@ func TestManyFilesPassTheDoor(t *testing.T) {
 		var serving sync.WaitGroup
 		serving.Go(func() { _ = server.Serve(t.Context(), farListener{listener}) })
 		t.Cleanup(serving.Wait)
-		c := newDoorClient(listener.Addr().String())
+		c := newMachineClient(listener.Addr().String())
 		c.client.Transport.(*http.Transport).DialContext = network.DialContext
 		defer c.client.CloseIdleConnections()
 		for n := range 2 * manageapi.Burst {
 			const name = "old/a/roots-1-ab.wrapped"
-			_, err := c.read(t.Context(), name)
-			if err := errors.Join(err, c.put(t.Context(), name, strings.NewReader("x"), 1)); err != nil {
+			_, err := c.readFile(t.Context(), name)
+			if err := errors.Join(err, c.putFile(t.Context(), name, strings.NewReader("x"), 1)); err != nil {
 				t.Fatalf("file %d: %v", n, err)
 			}
 		}

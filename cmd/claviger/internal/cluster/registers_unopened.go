@@ -13,19 +13,21 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// Unopened describes the stores that may be newer than their registers, after a recovery that lost entries.
+// Unopened describes the stores that have not been opened since a recovery that lost entries. Such a store may be newer
+// than its rollback register.
 type Unopened struct {
-	Pending bool // the registers wait for the confirmation
-	// Stores counts the unconfirmed registers, without those whose store a workload has found unchanged.
+	Pending bool // the registers have not been confirmed yet
+	// Stores counts the unconfirmed registers, except those whose store a workload has opened and found unchanged.
 	Stores uint64
-	// Workloads names the workloads that have tried all their stores. The cluster has only hashes of the names of stores.
+	// Workloads names the workloads that have tried to open all their stores. The stores themselves cannot be named, because
+	// the cluster has only hashes of their names.
 	Workloads []string
 
 	failing  []string // a sentence for each workload that could not open some stores
-	governed bool     // only the workloads of a policy can report
+	governed bool     // the registers belong to a policy; only then can workloads report on their stores
 }
 
-// FindUnopened counts the stores of a constraint that were not opened since a loss.
+// FindUnopened counts the stores of a constraint that have not been opened since a recovery that lost entries.
 func FindUnopened(ctx context.Context, v *connect.View, constraint string) (Unopened, error) {
 	count, err := v.Client.CountRegisters(ctx, api.RegisterCountRequest{Constraint: constraint})
 	if err != nil {
@@ -34,6 +36,9 @@ func FindUnopened(ctx context.Context, v *connect.View, constraint string) (Unop
 	if count.Confirmed || !strings.HasPrefix(count.Constraint, "POLICY:") {
 		return Unopened{Pending: !count.Confirmed, Stores: count.Unconfirmed}, nil
 	}
+
+	// Workloads publish their reports as the names of backup holds. The cluster lists the holds only when it is asked what
+	// would prevent the retirement of a key version. That query retires nothing.
 	versions, err := v.Client.Versions(ctx, api.VersionsRequest{Constraint: constraint})
 	if err != nil {
 		return Unopened{}, connect.Unreached(err)
@@ -49,7 +54,8 @@ func FindUnopened(ctx context.Context, v *connect.View, constraint string) (Unop
 	return subtractReports(&count, holders), nil
 }
 
-// subtractReports counts the unconfirmed registers of a policy that no report explains. Holders are the names of its backup holds.
+// subtractReports counts the unconfirmed registers of a policy that no workload has reported as unchanged. The argument
+// holders lists the names of the policy's backup holds, some of which encode a stores.Report.
 func subtractReports(count *api.RegisterCount, holders []string) Unopened {
 	reports := map[string]stores.Report{}
 	for _, name := range holders {
@@ -57,18 +63,20 @@ func subtractReports(count *api.RegisterCount, holders []string) Unopened {
 		if !ok || report.Epoch != count.Epoch {
 			continue
 		}
-		if other, twice := reports[report.Workload]; twice { // two instances have reported at once
+		if other, twice := reports[report.Workload]; twice { // two instances of a workload have reported; keep the worse numbers
 			report.Unchanged = min(report.Unchanged, other.Unchanged)
 			report.Failed = max(report.Failed, other.Failed)
 		}
 		reports[report.Workload] = report
 	}
+
 	u := Unopened{Pending: true, Stores: count.Unconfirmed, Workloads: slices.Sorted(maps.Keys(reports)), governed: true}
 	for _, workload := range u.Workloads {
 		report := reports[workload]
 		u.Stores -= min(u.Stores, report.Unchanged)
 		if report.Failed > 0 {
-			u.failing = append(u.failing, fmt.Sprintf("%s could not open %d of its stores: read its log before you confirm", cli.OneLine(workload), report.Failed))
+			u.failing = append(u.failing, fmt.Sprintf("%s could not open %d of its stores: read its log before you confirm",
+				cli.OneLine(workload), report.Failed))
 		}
 	}
 	return u
@@ -85,7 +93,7 @@ func (u Unopened) Summary() string {
 	return fmt.Sprintf("up to %d stores have not been opened since the recovery", u.Stores)
 }
 
-// Warning returns what people must know before they confirm all registers. It is nil if there is nothing to confirm.
+// Warning returns what signers must know before they confirm all registers. It returns nil if there is nothing to confirm.
 func (u Unopened) Warning() []string {
 	if !u.Pending {
 		return nil

@@ -54,7 +54,7 @@ func TestDoorWithAFullDisk(t *testing.T) {
 
 	// A file that does not fit leaves no part of itself.
 	owner := a.boot().visitor("production")
-	wantRefusal(t, owner.put(t.Context(), "old/a/roots-1-ab.wrapped", strings.NewReader(strings.Repeat("x", 4*smallDiskSize)), 4*smallDiskSize), full)
+	wantRefusal(t, owner.putFile(t.Context(), "old/a/roots-1-ab.wrapped", strings.NewReader(strings.Repeat("x", 4*smallDiskSize)), 4*smallDiskSize), full)
 	if left, err := os.ReadDir(filepath.Join(a.disk, manageapi.CopiesDir, "a")); err != nil || len(left) != 0 {
 		t.Error(left, err)
 	}

@@ -1,0 +1,236 @@
+package cluster
+
+import (
+	"bytes"
+	"context"
+	"crypto/tls"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/time/rate"
+
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/cmd/internal/manageapi"
+	"github.com/claviger/claviger/internal/httpserver"
+)
+
+const (
+	setupDialTimeout = time.Second // short, because a restarting node waits only briefly for the setup key before it joins
+	messageTimeout   = time.Minute // for one request, in addition to the transfer time at minTransferRate
+	minTransferRate  = 100 << 10   // bytes per second
+
+	maxProblemBytes = 16 << 10 // of an error response
+	statusLogLines  = 6        // how much of a node's log an error message shows
+)
+
+var (
+	errServing  = errors.New("its setup endpoint is closed, because the node is serving")
+	errNoAnswer = errors.New("nothing answers on this port")
+)
+
+// machineClient is an HTTP client for the setup endpoint or the management API of one machine. Its responses are
+// unauthenticated until attestMachine has pinned the server, unless they carry their own signatures.
+type machineClient struct {
+	address string
+	client  *http.Client
+	limiter *rate.Limiter            // stays below the server's rate limit, to leave capacity for other commands from this address
+	pinned  atomic.Pointer[[64]byte] // report data that binds the attested process to its TLS key; nil before the attestation
+
+	dialTimeout    time.Duration
+	sawCertificate atomic.Bool // a server has presented a certificate in a TLS handshake
+}
+
+// newMachineClient returns a client that authenticates with the setup key, if one is given.
+func newMachineClient(address string, setupKey ...tls.Certificate) *machineClient {
+	c := &machineClient{
+		address:     address,
+		dialTimeout: setupDialTimeout,
+		limiter:     rate.NewLimiter(manageapi.Rate*4/5, manageapi.Burst/2),
+	}
+	config := &tls.Config{
+		MinVersion:         tls.VersionTLS13,
+		ServerName:         manageapi.ServerName,
+		NextProtos:         []string{"http/1.1"},
+		Certificates:       setupKey,
+		InsecureSkipVerify: true, // the server is authenticated by its evidence, and not by a certificate authority
+		VerifyConnection: func(s tls.ConnectionState) error {
+			c.sawCertificate.Store(true)
+			if pinned := c.pinned.Load(); pinned != nil && *pinned != manageapi.ReportData(s.PeerCertificates[0]) {
+				return errors.New("the process that answers is no longer the one that was verified")
+			}
+			return nil
+		},
+	}
+	c.client = &http.Client{
+		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
+		Transport: &http.Transport{
+			TLSClientConfig:        config,
+			DialContext:            c.dial,
+			TLSHandshakeTimeout:    messageTimeout / 4,
+			MaxResponseHeaderBytes: 16 << 10,
+			DisableCompression:     true,
+			IdleConnTimeout:        5 * time.Second,
+		},
+	}
+	return c
+}
+
+// dial resolves the host name before it connects, so that a slow resolver does not use up dialTimeout.
+func (c *machineClient) dial(ctx context.Context, network, address string) (conn net.Conn, err error) {
+	host, port, _ := net.SplitHostPort(address)
+	ips, err := net.DefaultResolver.LookupHost(ctx, host)
+	dialer := &net.Dialer{Timeout: c.dialTimeout}
+	for _, ip := range ips {
+		conn, err = dialer.DialContext(ctx, network, net.JoinHostPort(ip, port))
+		if err == nil {
+			break
+		}
+	}
+	return conn, err
+}
+
+// newSetupClient returns a client for a node's setup endpoint. The address has the format of 'cluster init --node'.
+func newSetupClient(address string) (*machineClient, error) {
+	host, port, err := parseNodeAddress(address)
+	return newMachineClient(hostPort(host, port+apiAbove)), err
+}
+
+// roundTrip sends a request, and passes a successful response to read. The argument size is the length of the request
+// body if there is one, and otherwise the expected length of the response. It extends the timeout.
+func (c *machineClient) roundTrip(ctx context.Context, method, path string, body io.Reader, size int64, read func(*http.Response) error) error {
+	return c.roundTripWithHeader(ctx, method, path, http.Header{}, body, size, read)
+}
+
+// roundTripWithHeader is like roundTrip, with request headers.
+func (c *machineClient) roundTripWithHeader(
+	ctx context.Context, method, path string, header http.Header, body io.Reader, size int64, read func(*http.Response) error,
+) error {
+	if err := c.limiter.Wait(ctx); err != nil {
+		return fmt.Errorf("%s: %w: %w", c.address, errNoAnswer, err)
+	}
+	ctx, cancel := context.WithTimeout(ctx, httpserver.Pace{Grace: messageTimeout, Rate: minTransferRate}.Time(size))
+	defer cancel()
+	request, err := http.NewRequestWithContext(ctx, method, "https://"+c.address+path, body)
+	if err != nil {
+		return err
+	}
+	request.Header = header
+	if body != nil {
+		request.ContentLength = size
+		if size == 0 {
+			request.Body = http.NoBody
+		}
+	}
+
+	response, err := c.client.Do(request)
+	// Once a node serves, its API takes over the port. The API does not accept the ALPN protocol "http/1.1", so it ends
+	// the handshake with a TLS alert.
+	if alert, ok := errors.AsType[*net.OpError](err); ok && alert.Op == "remote error" {
+		return fmt.Errorf("%s: %w", c.address, errServing)
+	}
+	if err != nil {
+		return fmt.Errorf("%s: %w: %s", c.address, errNoAnswer, cli.OneLine(errors.Unwrap(err).Error()))
+	}
+	defer response.Body.Close()
+
+	if response.StatusCode != http.StatusOK && response.StatusCode != http.StatusPartialContent {
+		var problem httpserver.Problem
+		_ = json.NewDecoder(io.LimitReader(response.Body, maxProblemBytes)).Decode(&problem) // the status code is reported even without details
+		return fmt.Errorf("%s %w (%d): %s", c.address, ErrRefused, response.StatusCode, quoteUntrusted(problem.Detail))
+	}
+	if err := read(response); err != nil {
+		return fmt.Errorf("%s%s: %w", c.address, path, err)
+	}
+	return nil
+}
+
+// quoteUntrusted quotes, escapes and truncates text from a node, because an attacker may have chosen it.
+func quoteUntrusted(text string) string { return fmt.Sprintf("%+.1000q", text) }
+
+// callJSON posts message as JSON, or sends a GET request if message is nil. It decodes the JSON response into result.
+func (c *machineClient) callJSON(ctx context.Context, path string, message, result any) error {
+	read := func(r *http.Response) error { return decodeResponse(r, result) }
+	if message == nil {
+		return c.roundTrip(ctx, http.MethodGet, path, nil, 0, read)
+	}
+	raw, err := json.Marshal(message)
+	if err != nil {
+		return err
+	}
+	return c.roundTrip(ctx, http.MethodPost, path, bytes.NewReader(raw), int64(len(raw)), read)
+}
+
+func decodeResponse(r *http.Response, v any) error {
+	if err := json.NewDecoder(io.LimitReader(r.Body, manageapi.MaxMessage)).Decode(v); err != nil {
+		return fmt.Errorf("the response is truncated, too large or malformed: %s", quoteUntrusted(err.Error()))
+	}
+	return nil
+}
+
+// putFile uploads a file to the node.
+func (c *machineClient) putFile(ctx context.Context, name string, content io.Reader, size int64) error {
+	// An unread response would close the connection, and each new connection counts against the server's rate limit.
+	drain := func(r *http.Response) error { return decodeResponse(r, new(bool)) }
+	return c.roundTrip(ctx, http.MethodPut, manageapi.FilesPath+name, content, size, drain)
+}
+
+// awaitStatus polls the node's status until wanted accepts it. If the node is serving, it returns errServing at once,
+// unless expectRestart is set.
+func (c *machineClient) awaitStatus(
+	ctx context.Context, timeout time.Duration, expectRestart bool, wanted func(*manageapi.Status) bool,
+) (*manageapi.Status, error) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	var reason error // why the wait has not ended yet
+	for {
+		var s manageapi.Status
+		err := c.callJSON(ctx, manageapi.StatusPath, nil, &s)
+		switch {
+		case err == nil && wanted(&s):
+			return &s, nil
+		case err == nil:
+			reason = c.statusError(&s)
+		case errors.Is(err, errServing) && !expectRestart:
+			return nil, err
+		case reason == nil || ctx.Err() == nil: // a request that the timeout has cut short says less than the one before
+			reason = err
+		}
+
+		select {
+		case <-ctx.Done():
+			if errors.Is(reason, errNoAnswer) {
+				reason = fmt.Errorf(
+					"%w\nCheck the firewall and the machine's serial console. A node's address names its peer port, and this port is %d above it",
+					reason, apiAbove)
+			}
+			return nil, fmt.Errorf("after %s: %w", timeout, reason)
+		case <-time.After(pollInterval):
+		}
+	}
+}
+
+// anyStatus makes awaitStatus return as soon as the node answers.
+func anyStatus(*manageapi.Status) bool { return true }
+
+// needsOperators reports whether a node cannot continue until the operators act.
+func needsOperators(s *manageapi.Status) bool {
+	return s.Awaits != "" || s.State == manageapi.Waiting || s.State == manageapi.Holding
+}
+
+// statusError describes an unexpected status. It includes the problem that the node reports, or else the end of its log.
+func (c *machineClient) statusError(s *manageapi.Status) error {
+	text := fmt.Sprintf("%s is %s", c.address, quoteUntrusted(string(s.State)))
+	if s.Problem != "" {
+		return errors.New(text + ", and reports: " + quoteUntrusted(s.Problem))
+	}
+	for _, line := range s.Log[max(0, len(s.Log)-statusLogLines):] {
+		text += "\n  its log: " + quoteUntrusted(line)
+	}
+	return errors.New(text)
+}
