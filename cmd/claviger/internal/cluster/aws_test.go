@@ -30,7 +30,7 @@ func (s *doorSite) passADay() {
 	<-time.After(150 * time.Millisecond) // the nodes' worlds read the file again after 100 ms
 }
 
-func TestOperatorsOnAWSNeedADayForEachStep(t *testing.T) {
+func TestCeremoniesOnAWSWorkWithADayBetweenSteps(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	s := newDoorSite(t)
@@ -71,7 +71,7 @@ func TestOperatorsOnAWSNeedADayForEachStep(t *testing.T) {
 	s.says(0, "3 nodes vote", "setup @production")
 }
 
-func TestOneOperatorFoundsInOneRunAndSwitchesAWS(t *testing.T) {
+func TestOneOperatorBootstrapsInOneRunAndSwitchesAWS(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	s := newDoorSite(t)

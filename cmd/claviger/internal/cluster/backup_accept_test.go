@@ -47,7 +47,7 @@ func TestBackupsThatNeedSeveralStatements(t *testing.T) {
 
 // A host waits for each register that holds another state than the backup. So people can accept each of them, also where a recovery has left an
 // earlier version, which people have confirmed.
-func TestRegistersBehindABackup(t *testing.T) {
+func TestEveryRegisterThatDiffersFromABackupCanBeAccepted(t *testing.T) {
 	t.Parallel()
 	m := &backup.Manifest{App: "notes"}
 	var now []api.RegisterCount
@@ -111,7 +111,7 @@ func TestOneStatementForAllStores(t *testing.T) {
 	accepts(state.LevelLongLists, 3000, "2 stores are NOT in this backup")
 }
 
-func TestDoubtAboutTheKeysOfAnApp(t *testing.T) {
+func TestRetiredOrDisabledAppKeysAreReported(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
 		keys *backup.AppKeys

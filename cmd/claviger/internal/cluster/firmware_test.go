@@ -55,7 +55,7 @@ func TestFirmwareExtendsAWeakLine(t *testing.T) {
 }
 
 // The operators have let an announced firmware in, and sign a release before it arrives.
-func TestReleaseKeepsAnnouncedFirmware(t *testing.T) {
+func TestNewBuildMustBeAllowedOnAnnouncedFirmware(t *testing.T) {
 	t.Parallel()
 	line := func(firmware, build string) string {
 		return "TD:" + strings.Repeat(firmware, 48) + " RTMR1:" + strings.Repeat("01", 48) + " RTMR2:" + strings.Repeat(build, 48) + " SEC:STALE"

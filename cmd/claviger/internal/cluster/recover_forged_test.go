@@ -9,7 +9,7 @@ import (
 )
 
 // The report that people read before they sign has the lines that the command writes, and no others.
-func TestHostsWriteNoLinesOfTheReport(t *testing.T) {
+func TestHostCannotInjectLinesIntoTheReport(t *testing.T) {
 	t.Parallel()
 	var out bytes.Buffer
 	forged := "a.receipt\n\n  c         9f31  its final checkpoint was provided: --stopped"

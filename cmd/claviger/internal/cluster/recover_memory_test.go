@@ -16,7 +16,7 @@ import (
 )
 
 // What an operator's key has signed is remembered by whichever program signs next. An older one keeps what it does not know.
-func TestMemoryOfALaterProgram(t *testing.T) {
+func TestEpochsFileKeepsFieldsOfLaterReleases(t *testing.T) {
 	t.Parallel()
 	key, s := filepath.Join(t.TempDir(), "op.key"), &cli.Streams{}
 	one, other := api.ID{1}, api.ID{2}
@@ -44,7 +44,7 @@ func TestMemoryOfALaterProgram(t *testing.T) {
 }
 
 // Commands of the first release refuse a file with anything that they do not know. They read what today's write.
-func TestTheFirstReleaseReadsTheMemory(t *testing.T) {
+func TestFirstReleaseCanReadTheEpochsFile(t *testing.T) {
 	t.Parallel()
 	key := filepath.Join(t.TempDir(), "op.key")
 	if err := new(epochMemory).recordSignature(key, rememberedEpoch{ClusterID: api.ID{1}, Epoch: 4, Statement: api.ID{9}, NodePolicy: 1, Enclave: api.ID{1}}); err != nil {
@@ -65,7 +65,7 @@ func TestTheFirstReleaseReadsTheMemory(t *testing.T) {
 }
 
 // Commands of earlier releases know only the memory beside the name by which they were given the key. One that is there learns what is signed.
-func TestMemoryBesideALink(t *testing.T) {
+func TestEpochsFileBesideALinkIsUpdated(t *testing.T) {
 	t.Parallel()
 	dir, s := t.TempDir(), &cli.Streams{}
 	key, link := filepath.Join(dir, "op.key"), filepath.Join(dir, "link")

@@ -114,7 +114,7 @@ func recoverWithCut(t *testing.T, number int64) bool {
 	return true
 }
 
-func TestRecoveryIsCutAtEachRequest(t *testing.T) {
+func TestRecoveryResumesAfterAnInterruptionAtEachRequest(t *testing.T) {
 	testtier.Release(t)
 	t.Parallel()
 	cutAtEachRequest(t, recoverWithCut)

@@ -7,7 +7,7 @@ import (
 )
 
 // The document comes from a host, and so may a link beside it, in the place of the file that the node waits for. What the link leads to stays.
-func TestAnswerFollowsNoLink(t *testing.T) {
+func TestResponseFileFollowsNoLink(t *testing.T) {
 	t.Parallel()
 	mine := filepath.Join(t.TempDir(), "alice.key")
 	if err := os.WriteFile(mine, []byte("secret"), 0o600); err != nil {

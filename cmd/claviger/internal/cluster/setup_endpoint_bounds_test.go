@@ -20,7 +20,7 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-func TestDoorBoundsItsConnections(t *testing.T) {
+func TestSetupEndpointBoundsItsConnections(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	const places, silent = 128, 300
@@ -62,7 +62,7 @@ func (l farListener) Accept() (net.Conn, error) {
 func (farConn) RemoteAddr() net.Addr { return &net.TCPAddr{IP: net.IPv4(192, 0, 2, 1), Port: 1} }
 
 // A recovery sends one request for each file of an archive, and an old cluster has thousands.
-func TestManyFilesPassTheDoor(t *testing.T) {
+func TestManyTransfersStayWithinTheRateLimit(t *testing.T) {
 	t.Parallel()
 	certificate, err := manageapi.Certificate(ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize)))
 	if err != nil {

@@ -29,7 +29,7 @@ func (m *doorMachine) fillDisk() (makeRoom func()) {
 	}
 }
 
-func TestDoorWithAFullDisk(t *testing.T) {
+func TestSetupEndpointWithAFullDisk(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	s, full := newDoorSite(t), syscall.ENOSPC.Error()

@@ -98,13 +98,13 @@ func foundWithCut(t *testing.T, number int64) bool {
 	return true
 }
 
-func TestFoundingIsCutAtEachRequest(t *testing.T) {
+func TestBootstrapResumesAfterAnInterruptionAtEachRequest(t *testing.T) {
 	testtier.Release(t)
 	t.Parallel()
 	cutAtEachRequest(t, foundWithCut)
 }
 
-func TestFounderRestartsBeforeItServes(t *testing.T) {
+func TestFirstNodeRestartsBeforeItServes(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	s := newDoorSite(t)

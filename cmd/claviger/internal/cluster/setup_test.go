@@ -11,7 +11,7 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-func TestClusterIsFoundedAndJoinedOverTheNetwork(t *testing.T) {
+func TestClusterIsBootstrappedAndJoinedOverTheNetwork(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	s := newDoorSite(t)

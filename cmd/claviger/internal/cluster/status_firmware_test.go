@@ -10,7 +10,7 @@ import (
 )
 
 // A node that does not count, or has no room, never looks like one that has found nothing.
-func TestFirmwareRiskSaysWhatItMisses(t *testing.T) {
+func TestFirmwareRiskReportsIncompleteCounts(t *testing.T) {
 	t.Parallel()
 	since := time.Date(2027, 2, 13, 0, 0, 0, 0, time.UTC)
 	older := MemberHealth{Slot: "a", Answers: true}

@@ -10,7 +10,7 @@ import (
 )
 
 // A lag that never falls is a node that writes nothing. Under load, the lag of a node that is well rises and falls.
-func TestANodeThatStaysBehind(t *testing.T) {
+func TestNodeWhoseLagNeverFallsIsStuck(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
 		lag        func(look uint64) *uint64 // of c, which was 3
