@@ -280,14 +280,16 @@ var house = map[string]rule{
 
 	"cmd/claviger/internal/clusterspec": group("cmd/claviger/internal/firmware", "cmd/internal/manageapi", "cmd/internal/fnd", "cmd/internal/kdsd", "cmd/internal/timeservers"),
 	"cmd/claviger/internal/snapshot":    group("cmd/claviger/internal/clusterspec", "cmd/internal/clearshare", "cmd/internal/manageapi"),
-	"cmd/claviger/internal/operate":     group("cmd/claviger/internal/cluster", "cmd/claviger/internal/clusterspec", "cmd/claviger/internal/snapshot", "cmd/internal/manageapi", "cmd/internal/timeservers"),
+	"cmd/claviger/internal/operate":     group("cmd/claviger/internal/cluster", "cmd/claviger/internal/clusterstatus", "cmd/claviger/internal/clusterspec", "cmd/claviger/internal/snapshot", "cmd/internal/manageapi", "cmd/internal/timeservers"),
 
-	"cmd/claviger/internal/cluster":  group("cmd/claviger/internal/clusterspec", "cmd/claviger/internal/snapshot", "cmd/claviger/internal/firmware", "cmd/claviger/internal/collateral", "cmd/claviger/internal/quote", "cmd/internal/clearshare", "cmd/internal/manageapi", "cmd/internal/kdsd"),
-	"cmd/claviger/internal/policy":   group("cmd/claviger/internal/firmware", "cmd/claviger/internal/collateral", "cmd/claviger/internal/quote", "cmd/claviger/internal/cluster", "cmd/claviger/internal/repair/plan"),
+	"cmd/claviger/internal/clusterstatus": group("cmd/claviger/internal/collateral"),
+
+	"cmd/claviger/internal/cluster":  group("cmd/claviger/internal/clusterspec", "cmd/claviger/internal/clusterstatus", "cmd/claviger/internal/snapshot", "cmd/claviger/internal/firmware", "cmd/claviger/internal/collateral", "cmd/claviger/internal/quote", "cmd/internal/clearshare", "cmd/internal/manageapi", "cmd/internal/kdsd"),
+	"cmd/claviger/internal/policy":   group("cmd/claviger/internal/firmware", "cmd/claviger/internal/collateral", "cmd/claviger/internal/quote", "cmd/claviger/internal/cluster", "cmd/claviger/internal/clusterstatus", "cmd/claviger/internal/repair/plan"),
 	"cmd/claviger/internal/journal":  {may: []string{"*", "cmd/internal/cli"}},
-	"cmd/claviger/internal/repair":   group("cmd/claviger/internal/cluster", "cmd/claviger/internal/policy", "cmd/claviger/internal/repair/plan"),
+	"cmd/claviger/internal/repair":   group("cmd/claviger/internal/cluster", "cmd/claviger/internal/clusterstatus", "cmd/claviger/internal/policy", "cmd/claviger/internal/repair/plan"),
 	"cmd/claviger/internal/backup":   group("cmd/claviger/internal/cluster", "cmd/internal/manageapi"),
-	"cmd/claviger/internal/console":  group("cmd/claviger/internal/cluster", "cmd/claviger/internal/collateral", "cmd/claviger/internal/policy", "cmd/claviger/internal/secret"),
+	"cmd/claviger/internal/console":  group("cmd/claviger/internal/cluster", "cmd/claviger/internal/clusterstatus", "cmd/claviger/internal/collateral", "cmd/claviger/internal/policy", "cmd/claviger/internal/secret"),
 	"cmd/claviger/internal/key":      group("cmd/claviger/internal/policy"),
 	"cmd/claviger/internal/secret":   group("cmd/claviger/internal/dotenv", "cmd/claviger/internal/policy"),
 	"cmd/claviger/internal/store":    group("cmd/claviger/internal/key", "cmd/internal/fnd"),

@@ -14,7 +14,7 @@ import (
 
 	"github.com/spf13/pflag"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/dev"
 	"github.com/claviger/claviger/cmd/internal/cli"
@@ -74,7 +74,7 @@ func TestStatusOfALostMajority(t *testing.T) {
 				v.Now.Members[i].APIAddr = "127.0.0.1:" + strconv.Itoa(closed)
 			}
 		}
-		if seen := cluster.Status(ctx, v); seen.Majority != nil || !slices.Equal(seen.Answering, []string{"a"}) {
+		if seen := clusterstatus.Status(ctx, v); seen.Majority != nil || !slices.Equal(seen.Answering, []string{"a"}) {
 			t.Errorf("%+v", seen)
 		}
 		return nil

@@ -16,6 +16,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/attest"
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/claviger/internal/collateral"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/claviger/internal/journal"
@@ -353,7 +354,7 @@ func (v *genesisView) writeStatement(w io.Writer) {
 	table.Add("cluster", "%q, id %s", v.Name, v.ClusterID)
 	for i, text := range v.NodePolicy {
 		table.Add(fmt.Sprintf("node policy %d", i+1), "%q", text)
-		table.List("", weaknessWarnings(text))
+		table.List("", clusterstatus.WeaknessWarnings(text))
 	}
 	table.Add("operators", "%d of %d must sign", v.Threshold, len(v.Operators))
 	for i, key := range v.Operators {
@@ -372,7 +373,7 @@ func (v *genesisView) writeStatement(w io.Writer) {
 		table.Add("recovery key", "NONE: all keys are permanently lost if the cluster loses its quorum of nodes")
 	}
 	writeAdmission(table, v.OpenSlots, v.Moves)
-	writeAWS(table, v.AWS)
+	clusterstatus.WriteAWS(table, v.AWS)
 	table.Add("identity key", "%s", v.IdentityKey)
 	table.Add("manifest", "SHA-256 %s", v.ManifestHash)
 	fmt.Fprintln(w)

@@ -8,24 +8,11 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/attest"
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/state"
 )
-
-// awsAllowedNotice explains what allowing AWS means. It is shown before the operators sign, and for as long as AWS is
-// allowed.
-var awsAllowedNotice = []string{
-	"AWS instances and enclaves are accepted. AWS itself is trusted for their evidence",
-	"any AWS customer can request keys for their own code, within the quotas for constraints",
-}
-
-// writeAWS prints awsAllowedNotice if AWS is allowed.
-func writeAWS(table cli.Rows, allowed bool) {
-	if allowed {
-		table.List("AWS", awsAllowedNotice)
-	}
-}
 
 func clusterAWSCommand(s *cli.Streams) *cobra.Command {
 	var f statementFlags
@@ -45,7 +32,7 @@ and Nitro Enclaves. Allowing AWS does not expose existing keys: a workload must 
 				return cli.Usagef("specify either --allow or --refuse; 'claviger cluster status' shows the current setting")
 			}
 			return f.run(cmd, s, func(now api.Cluster, _ *api.Manifest) (api.AdminBody, []string, error) {
-				says := awsAllowedNotice
+				says := clusterstatus.AWSAllowedNotice
 				if refuse {
 					says = []string{"AWS instances and enclaves are refused: apps there no longer receive keys, secrets or certificates"}
 				}

@@ -8,6 +8,7 @@ package cluster
 import (
 	"github.com/spf13/cobra"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/internal/cli"
 )
 
@@ -15,7 +16,7 @@ import (
 func Command(s *cli.Streams) *cobra.Command {
 	return cli.Group("cluster", "Bootstrap, inspect, change and recover a cluster",
 		clusterStatusCommand(s),
-		clusterMayStopCommand(s),
+		clusterstatus.MayStopCommand(s),
 		clusterOperatorKeyCommand(s),
 		clusterNodeCommand(s),
 		clusterInitCommand(s),

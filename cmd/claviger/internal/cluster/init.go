@@ -14,6 +14,7 @@ import (
 
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/internal/cli"
@@ -303,7 +304,7 @@ func (c *bootstrapPlan) write(w io.Writer) {
 	table.Add("cluster", "%q", c.Name)
 	for i, text := range c.NodePolicy {
 		table.Add(fmt.Sprintf("node policy %d", i+1), "%s", text)
-		table.List("", weaknessWarnings(text))
+		table.List("", clusterstatus.WeaknessWarnings(text))
 		if names := c.reporters[text]; len(c.Warnings) > 0 && names != nil {
 			table.Add("", "  reported by %s", strings.Join(names, ", "))
 		}
@@ -318,7 +319,7 @@ func (c *bootstrapPlan) write(w io.Writer) {
 	table.Add("operators", "%d of %d must sign", c.Threshold, len(c.Operators))
 	table.List("", c.Operators)
 	writeAdmission(table, c.OpenSlots, c.Moves)
-	writeAWS(table, c.AWS)
+	clusterstatus.WriteAWS(table, c.AWS)
 	for _, n := range c.Nodes {
 		table.Add("node "+n.Slot, "%s, in %s", n.Peer, filepath.Join(c.Dir, n.Slot))
 	}

@@ -5,6 +5,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/api"
 )
@@ -35,7 +36,7 @@ A node that restarts before it has joined needs a new ticket.` + howToSign,
 					fmt.Sprintf("on platform %s", ticket.PlatformID),
 					fmt.Sprintf("may take slot %s, once", slot),
 				}
-				if m, err := memberInSlot(c, slot); err == nil {
+				if m, err := clusterstatus.MemberInSlot(c, slot); err == nil {
 					says = append(says, fmt.Sprintf("this replaces server %s, incarnation %d, which holds the slot now", m.ServerID, m.Incarnation))
 				}
 				return ticket, says, nil

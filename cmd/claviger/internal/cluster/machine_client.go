@@ -25,6 +25,8 @@ const (
 	messageTimeout   = time.Minute // for one request, in addition to the transfer time at minTransferRate
 	minTransferRate  = 100 << 10   // bytes per second
 
+	pollInterval = 200 * time.Millisecond // between two status requests of awaitStatus
+
 	maxProblemBytes = 16 << 10 // of an error response
 	statusLogLines  = 6        // how much of a node's log an error message shows
 )

@@ -8,15 +8,12 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/state"
 )
-
-// FewMoves is the number of remaining moves below which the status shows a warning, as the monitoring alert does. With
-// fewer, the nodes of a five-node cluster could not all be rescheduled once more.
-const FewMoves = 5
 
 // movesFlags are the flags of 'cluster moves'. A move reschedules a node to another machine.
 type movesFlags struct {
@@ -127,42 +124,11 @@ func (f *movesFlags) showMoves(cmd *cobra.Command, s *cli.Streams) error {
 		}(moves)
 		return s.Print(view, func(w io.Writer) {
 			table := cli.Rows{W: w}
-			writeJoinKey(table, moves)
+			clusterstatus.WriteJoinKey(table, moves)
 			for i, r := range moves.Recent {
 				number := moves.Count - uint64(len(moves.Recent)-1-i)
 				table.Add(fmt.Sprint("move ", number), "slot %s, incarnation %d, from platform %.16s… to %s", r.Slot, r.Incarnation, r.From, r.To)
 			}
 		})
 	})
-}
-
-// writeJoinKey prints the join key and its remaining moves, with a warning if few are left.
-func writeJoinKey(table cli.Rows, m api.Moves) {
-	switch {
-	case m.Key.IsZero():
-		table.Add("join key", "none, so a node on another machine needs a ticket. Moves so far: %d", m.Count)
-		return
-	case m.Left == 0:
-		table.Add("join key", "%s IS USED UP, so a node on another machine needs a ticket. Moves so far: %d", m.Key, m.Count)
-	default:
-		table.Add("join key", "%s. Moves left: %d, so far: %d", m.Key, m.Left, m.Count)
-	}
-	if m.Left < FewMoves {
-		table.Add("", "ALLOW MORE MOVES: check the last ones with 'claviger cluster moves', then sign with --by and --allow")
-	}
-}
-
-// writeWaiting prints the nodes that have asked a leader for a slot, and that need a join ticket.
-func (c *View) writeWaiting(table cli.Rows) {
-	seen := map[api.WaitingNode]bool{}
-	for _, h := range c.Health {
-		for _, w := range h.Node.Waiting {
-			if seen[w] {
-				continue
-			}
-			seen[w] = true
-			table.Add("waiting "+w.Slot, "A NODE WAITS FOR A TICKET. Anybody can start one, so compare the platform with your machine before you sign:")
-			table.Add("", "claviger cluster join --slot %s --server %s --platform %s", w.Slot, w.ServerID, w.PlatformID)
-		}
-	}
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/userinput"
@@ -86,7 +87,7 @@ func (f *policyFlags) buildChange(c api.Cluster, m *api.Manifest) (api.AdminBody
 			mark = "adds"
 		}
 		says = append(says, fmt.Sprintf("%-7s %q", mark, text))
-		says = append(says, weaknessWarnings(text)...)
+		says = append(says, clusterstatus.WeaknessWarnings(text)...)
 	}
 	for _, text := range now.Constraints {
 		if !slices.Contains(list, text) {
@@ -172,15 +173,6 @@ func removeConstraints(flag string, list, texts []string) ([]string, error) {
 	return list, nil
 }
 
-// writeNextPolicy prints the constraints that the pending node policy next will remove from the current one.
-func writeNextPolicy(table cli.Rows, now, next []string) {
-	for _, text := range now {
-		if len(next) > 0 && !slices.Contains(next, text) {
-			table.Add("ends", "%q, when no member needs it any more", text)
-		}
-	}
-}
-
 // policyView is the output of 'cluster policy'. It shows the node policy, as verified by the operators' signatures.
 type policyView struct {
 	ClusterID   string   `json:"cluster_id"`
@@ -221,9 +213,9 @@ func (v policyView) write(w io.Writer) {
 	table.Add("node policy", "version %d, by %s", v.Version, by)
 	for _, text := range v.Constraints {
 		table.Add("", "%q", text)
-		table.List("", weaknessWarnings(text))
+		table.List("", clusterstatus.WeaknessWarnings(text))
 	}
-	writeNextPolicy(table, v.Constraints, v.Next)
+	clusterstatus.WriteNextPolicy(table, v.Constraints, v.Next)
 }
 
 // MarshalJSON repeats some values under the field names that other commands use for them. The original names remain,

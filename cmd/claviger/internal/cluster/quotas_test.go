@@ -1,28 +1,10 @@
 package cluster
 
 import (
-	"strings"
 	"testing"
-	"time"
 
 	"github.com/claviger/claviger/kds/api"
 )
-
-// The status shows a quota that is used above half, and no other.
-func TestQuotasInTheStatus(t *testing.T) {
-	t.Parallel()
-	v := seen(3)
-	for i := range v.Health {
-		v.Health[i].Collateral = new(time.Now().Add(1000 * time.Hour))
-	}
-	v.ReleaseQuotas = api.ReleaseQuotas{Machine: 1, Binding: 10, Constraints: 100}
-	v.ReleaseUse = []api.ReleaseUse{{Slot: "a", Used: 50}, {Slot: "b", Used: 51}}
-	var text strings.Builder
-	v.write(&text)
-	if out := text.String(); !strings.Contains(out, "NODE b HAS RELEASED 51 OF 100 KEYS") || strings.Count(out, "HAS RELEASED") != 1 {
-		t.Error(out)
-	}
-}
 
 // Who raises one quota does not lower another that was set before.
 func TestOmittedQuotasAreUnchanged(t *testing.T) {

@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/claviger/internal/collateral"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/internal/cli"
@@ -325,7 +326,7 @@ func (v *recoveryView) write(w io.Writer) {
 		for _, text := range a.Constraints {
 			table.Add("", "%q", text)
 		}
-		writeAWS(table, a.AWS)
+		clusterstatus.WriteAWS(table, a.AWS)
 		fmt.Fprintln(w)
 	}
 	v.writeProofs(w)

@@ -14,6 +14,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/claviger/internal/journal"
 	"github.com/claviger/claviger/cmd/internal/cli"
@@ -590,7 +591,7 @@ func (v *statementView) write(w io.Writer) {
 		table.Add("ALLOWS", "the recovering build: the node policy becomes version %d", v.Admits.Parent+1)
 		for _, text := range v.Admits.Constraints {
 			table.Add("", "%q", text)
-			for _, warning := range weaknessWarnings(text) {
+			for _, warning := range clusterstatus.WeaknessWarnings(text) {
 				table.Add("", "%s", warning)
 			}
 		}

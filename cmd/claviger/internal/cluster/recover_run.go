@@ -15,6 +15,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/snapshot"
 	"github.com/claviger/claviger/cmd/internal/cli"
@@ -487,7 +488,7 @@ func (r *recoveryRun) finishRecovery(ctx context.Context, file *clusterfile.File
 		return err
 	}
 	cluster := &connect.Flags{Streams: r.streams, Cluster: r.clusterFile(), Sim: r.sim, Timeout: r.timeout}
-	if err := awaitVoters(ctx, cluster, 1); err != nil {
+	if err := clusterstatus.AwaitVoters(ctx, cluster, 1); err != nil {
 		return err
 	}
 	const text = "RECOVERED: a new epoch is open. Nodes in setup mode join automatically.\n" +

@@ -5,6 +5,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/api"
 )
@@ -24,7 +25,7 @@ To replace a machine, add the new one before you remove the old one.` + howToSig
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return f.run(cmd, s, func(c api.Cluster, _ *api.Manifest) (api.AdminBody, []string, error) {
-				m, err := memberInSlot(c, args[0])
+				m, err := clusterstatus.MemberInSlot(c, args[0])
 				if err != nil {
 					return nil, nil, err
 				}

@@ -19,6 +19,7 @@ import (
 
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/attest/ratls"
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/quote"
 	"github.com/claviger/claviger/cmd/internal/cli"
@@ -30,12 +31,12 @@ const maxMeasured = 4 << 20 // size limit for the output of 'claviger measure', 
 
 // siteReport is the output of 'claviger report'. It is meant to be sent to outsiders, so it must contain no secrets.
 type siteReport struct {
-	Time     time.Time         `json:"time"`
-	Claviger cli.Build         `json:"claviger"`
-	Expected map[string]string `json:"expected,omitempty"` // values of measurement registers by name, in hex
-	Nodes    []nodeReport      `json:"nodes"`
-	Cluster  *View             `json:"cluster,omitempty"`
-	Failed   []string          `json:"failed"`
+	Time     time.Time           `json:"time"`
+	Claviger cli.Build           `json:"claviger"`
+	Expected map[string]string   `json:"expected,omitempty"` // values of measurement registers by name, in hex
+	Nodes    []nodeReport        `json:"nodes"`
+	Cluster  *clusterstatus.View `json:"cluster,omitempty"`
+	Failed   []string            `json:"failed"`
 }
 
 // nodeReport is the part of a siteReport that describes one node.
@@ -290,7 +291,7 @@ func (r *siteReport) noteFailure(subject string, err error) {
 
 // addCluster adds the cluster's status to the report, and notes a failure for each member that is not a working voter.
 func (r *siteReport) addCluster(ctx context.Context, v *connect.View) error {
-	r.Cluster = Status(ctx, v)
+	r.Cluster = clusterstatus.Status(ctx, v)
 	for i, h := range r.Cluster.Health {
 		if !h.Counts() || !r.Cluster.Members[i].Voter {
 			r.noteFailure("cluster", fmt.Errorf("the member %s does not answer, or does not vote", h.Slot))
@@ -367,7 +368,7 @@ func (r *siteReport) write(w io.Writer) {
 	}
 	fmt.Fprintln(w)
 	if r.Cluster != nil {
-		r.Cluster.write(w)
+		r.Cluster.Write(w)
 		fmt.Fprintln(w)
 	}
 	if len(r.Expected) == 0 {

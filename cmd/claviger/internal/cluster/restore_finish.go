@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/claviger/internal/journal"
 	"github.com/claviger/claviger/cmd/claviger/internal/snapshot"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
@@ -88,7 +89,7 @@ func (r *restorer) recordEpoch(ctx context.Context, epoch uint64) error {
 	if err := r.readRecord(); err != nil {
 		return err
 	}
-	if err := awaitVoters(ctx, r.connectFlags(epoch), 1); err != nil {
+	if err := clusterstatus.AwaitVoters(ctx, r.connectFlags(epoch), 1); err != nil {
 		return err
 	}
 	view, err := r.readCluster(ctx, epoch)

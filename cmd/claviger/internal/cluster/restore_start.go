@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
@@ -140,18 +141,20 @@ func (r *restorer) checkQuorumIsLost(ctx context.Context) (epochIsOpen bool, err
 }
 
 // hasQuorum reports whether the epoch is still open, and has a leader or enough voters to elect one.
-func hasQuorum(view *View) bool { return !view.Ended && (view.Majority == nil || *view.Majority) }
+func hasQuorum(view *clusterstatus.View) bool {
+	return !view.Ended && (view.Majority == nil || *view.Majority)
+}
 
 func (r *restorer) connectFlags(minEpoch uint64) *connect.Flags {
 	return &connect.Flags{Streams: r.streams, Cluster: r.clusterFile(), Sim: r.sim, Timeout: r.timeout, MinEpoch: minEpoch}
 }
 
 // readCluster returns the cluster's status from a member whose epoch is at least minEpoch.
-func (r *restorer) readCluster(ctx context.Context, minEpoch uint64) (view *View, err error) {
+func (r *restorer) readCluster(ctx context.Context, minEpoch uint64) (view *clusterstatus.View, err error) {
 	flags := r.connectFlags(minEpoch)
 	flags.Timeout = r.shortTimeout() / 2
 	err = flags.Look(ctx, func(ctx context.Context, v *connect.View) error {
-		view = Status(ctx, v)
+		view = clusterstatus.Status(ctx, v)
 		return ctx.Err()
 	})
 	return view, err

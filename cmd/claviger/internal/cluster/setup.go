@@ -18,6 +18,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/kdsd"
@@ -127,7 +128,7 @@ func (t *clusterFolder) setUp(ctx context.Context, keys []string) error {
 
 	// A closed setup endpoint does not prove that a node has joined, so ask the members over attested connections.
 	cluster := &connect.Flags{Streams: t.streams, Cluster: t.clusterFile(), Sim: t.sim, Timeout: t.timeout}
-	if err := awaitVoters(ctx, cluster, len(t.nodes)); err != nil {
+	if err := clusterstatus.AwaitVoters(ctx, cluster, len(t.nodes)); err != nil {
 		return fmt.Errorf("%w\nCheck whether two addresses lead to the same node, or whether a node serves another cluster", err)
 	}
 	now, err := t.savePolicy(ctx)

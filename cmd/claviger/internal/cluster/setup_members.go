@@ -11,6 +11,7 @@ import (
 	"slices"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/internal/cli"
@@ -157,7 +158,7 @@ func (t *clusterFolder) checkMember(ctx context.Context, n *folderNode, now api.
 	if attested.Status.Role != manageapi.Admin {
 		return ErrForeign
 	}
-	member, _ := memberInSlot(now, n.config.Slot) // a missing member has a zero id
+	member, _ := clusterstatus.MemberInSlot(now, n.config.Slot) // a missing member has a zero id
 	if member.ServerID != attested.Status.ServerID {
 		return fmt.Errorf("this slot is held by a machine other than %s; see 'claviger cluster status'", n.address)
 	}

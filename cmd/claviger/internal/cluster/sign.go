@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"io"
 	"slices"
-	"strings"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
@@ -337,19 +336,6 @@ func (ch *adminChange) write(w io.Writer) {
 	}
 	fmt.Fprintln(w)
 	fmt.Fprintln(w, ch.Next)
-}
-
-// memberInSlot returns the member that holds a slot, or a usage error if the cluster has no such slot.
-func memberInSlot(c api.Cluster, slot string) (api.Member, error) {
-	i := slices.IndexFunc(c.Members, func(m api.Member) bool { return m.Slot == slot })
-	if i >= 0 {
-		return c.Members[i], nil
-	}
-	var have []string
-	for _, m := range c.Members {
-		have = append(have, m.Slot)
-	}
-	return api.Member{}, cli.Usagef("the cluster has no slot %q; it has %s", slot, strings.Join(have, ", "))
 }
 
 // MarshalJSON repeats some values under the field names that other commands use for them. The original names remain,

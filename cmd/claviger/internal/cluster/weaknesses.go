@@ -2,7 +2,6 @@ package cluster
 
 import (
 	"errors"
-	"fmt"
 
 	"github.com/claviger/claviger/attest"
 	"github.com/claviger/claviger/cmd/internal/cli"
@@ -13,10 +12,14 @@ import (
 // checkNewConstraint checks a constraint that is about to be added to a node policy. It refuses one for Nitro Enclaves. It
 // also refuses one for SEV-SNP that does not say which processors it allows, or that leaves the firmware of one open.
 func checkNewConstraint(text string) error {
-	if c, err := policy.ParseConstraint(text); err == nil && c.AWSKind() == attest.Nitro {
+	c, err := policy.ParseConstraint(text)
+	if err != nil {
+		return nil // the callers check the syntax themselves
+	}
+	if c.AWSKind() == attest.Nitro {
 		return cli.Usagef("%q: %w", text, nodepolicy.ErrEnclave)
 	}
-	for _, weakness := range weaknessesOf(text) {
+	for _, weakness := range c.Weaknesses() {
 		switch {
 		case errors.Is(weakness, policy.ErrAnyProcessor):
 			return cli.Usagef("%q: %v. Add AMDCPU:genoa AMDCPU:turin, and AMDCPU:milan only if you trust that owner with the root secrets", text, weakness)
@@ -25,21 +28,4 @@ func checkNewConstraint(text string) error {
 		}
 	}
 	return nil
-}
-
-// weaknessesOf returns the weaknesses of a constraint, or nil if text is not a valid constraint.
-func weaknessesOf(text string) []error {
-	c, err := policy.ParseConstraint(text)
-	if err != nil {
-		return nil
-	}
-	return c.Weaknesses()
-}
-
-// weaknessWarnings returns a line of output for each weakness of a constraint.
-func weaknessWarnings(text string) (says []string) {
-	for _, weakness := range weaknessesOf(text) {
-		says = append(says, fmt.Sprintf("  WEAK: %v", weakness))
-	}
-	return says
 }

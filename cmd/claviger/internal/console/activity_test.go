@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 )
 
 // drawn writes the last bars of releases: - is a gap, and + marks a count that lacks something.
@@ -144,7 +144,7 @@ func TestRecentOfNodes(t *testing.T) {
 func TestSilentAdminAddress(t *testing.T) {
 	t.Parallel()
 	silent := []reading{{source: "http://a:1", err: errors.New("refused")}, {source: "http://b:1"}}
-	c := &cluster.View{Cluster: members("").Cluster, Answering: []string{"a", "b", "c"}}
+	c := &clusterstatus.View{Cluster: members("").Cluster, Answering: []string{"a", "b", "c"}}
 	if w := adminWaits(c, silent); len(w) != 1 || !strings.Contains(w[0].Why, "a:1") {
 		t.Errorf("%+v", w)
 	}

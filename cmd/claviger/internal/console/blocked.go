@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/policy"
 	"github.com/claviger/claviger/internal/pause"
@@ -88,7 +88,7 @@ func blockedWaits(p *api.Policy, holders []api.PolicyHolder) (all []wait) {
 		if h.Kind != api.HolderAsked || h.Build == nil || h.Counter <= p.Retired {
 			continue
 		}
-		who := fmt.Sprintf("%s:%s, %s, last refused at %s; ", h.Kind, h.Name, cluster.BuildText(*h.Build), h.Time.Format(time.RFC3339))
+		who := fmt.Sprintf("%s:%s, %s, last refused at %s; ", h.Kind, h.Name, clusterstatus.BuildText(*h.Build), h.Time.Format(time.RFC3339))
 		if h.Wanted != nil {
 			lost.For = append(lost.For, who+policy.WantedText(h.Wanted))
 		} else if h.Counter <= p.Disabled { // the holder stays after 'key enable'

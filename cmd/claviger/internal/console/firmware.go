@@ -3,11 +3,11 @@ package console
 import (
 	"fmt"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 )
 
 // firmwareWaits is about keys that a firmware update would end. Policies that would only wait are no fault, and stand with the cluster.
-func firmwareWaits(r *cluster.FirmwareRisk) []wait {
+func firmwareWaits(r *clusterstatus.FirmwareRisk) []wait {
 	if r.Keys == 0 && !r.Incomplete {
 		return nil
 	}

@@ -4,13 +4,15 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/kds/api"
 )
 
 func TestOnlyLostKeysAreAFault(t *testing.T) {
 	t.Parallel()
-	waits := func(r api.FirmwareReport) []wait { return firmwareWaits(&cluster.FirmwareRisk{FirmwareReport: r}) }
+	waits := func(r api.FirmwareReport) []wait {
+		return firmwareWaits(&clusterstatus.FirmwareRisk{FirmwareReport: r})
+	}
 	if got := waits(api.FirmwareReport{Policies: 2, NodePolicy: true}); got != nil {
 		t.Errorf("policies that would wait: %+v", got)
 	}

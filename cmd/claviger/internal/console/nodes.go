@@ -6,14 +6,14 @@ import (
 	"strings"
 	"time"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/claviger/internal/collateral"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/evidence"
 )
 
 // memberWaits is about nodes of a cluster that works.
-func memberWaits(c *cluster.View, now time.Time) (all []wait) {
+func memberWaits(c *clusterstatus.View, now time.Time) (all []wait) {
 	next := fmt.Sprintf("The cluster works, and survives the loss of %d more.", c.Survives)
 	if c.Survives == 0 {
 		next = "The cluster works. The next loss stops it, and puts its keys at risk."
@@ -52,7 +52,7 @@ func memberWaits(c *cluster.View, now time.Time) (all []wait) {
 
 // movesWaits is about a join key that will soon be used up.
 func movesWaits(m api.Moves) []wait {
-	if m.Key.IsZero() || m.Left >= cluster.FewMoves {
+	if m.Key.IsZero() || m.Left >= clusterstatus.FewMoves {
 		return nil
 	}
 	return []wait{{gradeHarms, "The join key allows " + count(int(m.Left), "more move", "more moves") + ".",
@@ -60,7 +60,7 @@ func movesWaits(m api.Moves) []wait {
 }
 
 // adminWaits is about admin addresses of nodes that give no metrics. Nodes that do not answer at all have their own waits.
-func adminWaits(c *cluster.View, nodes []reading) []wait {
+func adminWaits(c *clusterstatus.View, nodes []reading) []wait {
 	var silent []string
 	for _, n := range nodes {
 		if n.err != nil {
@@ -75,7 +75,7 @@ func adminWaits(c *cluster.View, nodes []reading) []wait {
 }
 
 // collateralWaits is one cause, because nodes have the same source as a rule.
-func collateralWaits(c *cluster.View, now time.Time) []wait {
+func collateralWaits(c *clusterstatus.View, now time.Time) []wait {
 	var newest, first time.Time
 	var slots []string
 	for _, h := range c.Health {
@@ -109,7 +109,7 @@ func collateralWaits(c *cluster.View, now time.Time) []wait {
 }
 
 // disksStop reports whether disks are why the cluster does not work: the voters that answer would be enough, and those with a disk are not.
-func disksStop(c *cluster.View) bool {
+func disksStop(c *clusterstatus.View) bool {
 	voters, answer, write := 0, 0, 0
 	for i, m := range c.Members {
 		if h := &c.Health[i]; m.Voter {
@@ -126,7 +126,7 @@ func disksStop(c *cluster.View) bool {
 }
 
 // diskFaults says which nodes cannot write.
-func diskFaults(c *cluster.View) string {
+func diskFaults(c *clusterstatus.View) string {
 	var all []string
 	for _, h := range c.Health {
 		switch {
@@ -150,11 +150,11 @@ var certificateUses = []struct{ use, name, lost, do, command string }{
 }
 
 // certificateWaits names a certificate once, with all nodes that have it.
-func certificateWaits(c *cluster.View, now time.Time) (all []wait) {
+func certificateWaits(c *clusterstatus.View, now time.Time) (all []wait) {
 	for _, u := range certificateUses {
 		for _, h := range c.Health {
 			for _, end := range h.Node.Certificates {
-				ends := cluster.CertificateEnds(end, now)
+				ends := clusterstatus.CertificateEnds(end, now)
 				if end.Use != u.use || ends == "" {
 					continue
 				}
@@ -174,7 +174,7 @@ func certificateWaits(c *cluster.View, now time.Time) (all []wait) {
 }
 
 // ownQuotaWaits is about the quotas of single machines, constraints and policies. An app asks several nodes, so their counts are not added up.
-func ownQuotaWaits(c *cluster.View) (all []wait) {
+func ownQuotaWaits(c *clusterstatus.View) (all []wait) {
 	for _, q := range []struct {
 		flag, one, many string
 		quota           uint64
@@ -204,7 +204,7 @@ func ownQuotaWaits(c *cluster.View) (all []wait) {
 }
 
 // quotaWaits is about the quota that all constraints share.
-func quotaWaits(c *cluster.View) (all []wait) {
+func quotaWaits(c *clusterstatus.View) (all []wait) {
 	quota := c.ReleaseQuotas.Constraints
 	for _, u := range c.ReleaseUse {
 		if u.Used <= quota/2 {

@@ -18,6 +18,7 @@ import (
 	"github.com/gorilla/mux"
 
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/policy"
 	"github.com/claviger/claviger/cmd/claviger/internal/secret"
@@ -101,9 +102,9 @@ func (r *consoleReader) projectNames() map[string]string {
 
 func (r *consoleReader) clusterNow(req *http.Request) (any, error) {
 	out := struct {
-		Cluster *cluster.View          `json:"cluster"`
-		Health  []cluster.MemberHealth `json:"health"`
-		Now     time.Time              `json:"now"` // where the cluster is
+		Cluster *clusterstatus.View          `json:"cluster"`
+		Health  []clusterstatus.MemberHealth `json:"health"`
+		Now     time.Time                    `json:"now"` // where the cluster is
 
 		Operators []string `json:"operators"` // public keys, hex
 		Threshold uint64   `json:"threshold"`
@@ -117,7 +118,7 @@ func (r *consoleReader) clusterNow(req *http.Request) (any, error) {
 		for _, key := range mandate.Operators.Keys {
 			out.Operators = append(out.Operators, hex.EncodeToString(key))
 		}
-		out.Cluster = cluster.Status(ctx, v)
+		out.Cluster = clusterstatus.Status(ctx, v)
 		if r.operator != nil {
 			out.Cluster.ListFirmware(ctx, &r.Cluster, r.operator)
 		}

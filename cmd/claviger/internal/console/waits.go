@@ -11,7 +11,7 @@ import (
 	"unicode"
 	"unicode/utf8"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/enclave/functions"
 	"github.com/claviger/claviger/kds/httpapi"
 )
@@ -35,7 +35,7 @@ type wait struct {
 
 // site is what was found out last. A part that is nil was not asked, or has not answered yet.
 type site struct {
-	cluster    *cluster.View
+	cluster    *clusterstatus.View
 	clusterErr error
 	hosts      []hostView
 	nodes      []reading // of their admin addresses
@@ -179,7 +179,7 @@ func (s *site) clusterWaits() (all []wait, down bool) {
 }
 
 // silent returns the slots of the voters that the cluster does without.
-func silent(c *cluster.View) (slots []string) {
+func silent(c *clusterstatus.View) (slots []string) {
 	for i, m := range c.Members {
 		if m.Voter && !c.Health[i].Counts() {
 			slots = append(slots, m.Slot)

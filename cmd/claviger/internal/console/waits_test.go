@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/enclave/functions"
 	"github.com/claviger/claviger/kds/api"
 )
@@ -15,10 +15,10 @@ import (
 var night = time.Date(2026, 1, 1, 3, 0, 0, 0, time.UTC)
 
 // members returns a cluster of three, of which some do not answer.
-func members(silent string) *cluster.View {
-	c := &cluster.View{Survives: 1}
+func members(silent string) *clusterstatus.View {
+	c := &clusterstatus.View{Survives: 1}
 	for i, slot := range []string{"a", "b", "c"} {
-		h := cluster.MemberHealth{Slot: slot, Answers: !strings.Contains(silent, slot), Collateral: new(night.Add(20 * 24 * time.Hour)), Issued: new(night.Add(-time.Hour))}
+		h := clusterstatus.MemberHealth{Slot: slot, Answers: !strings.Contains(silent, slot), Collateral: new(night.Add(20 * 24 * time.Hour)), Issued: new(night.Add(-time.Hour))}
 		c.Members = append(c.Members, api.Member{Slot: slot, Voter: true, Leader: i == 0})
 		c.Health = append(c.Health, h)
 	}
@@ -175,7 +175,7 @@ func TestWaitsNameTheCause(t *testing.T) {
 	t.Parallel()
 	leaderless := members("")
 	leaderless.Members[0].Leader, leaderless.Majority = false, new(true)
-	quota := func(used uint64) *cluster.View {
+	quota := func(used uint64) *clusterstatus.View {
 		c := members("")
 		c.ReleaseQuotas.Constraints, c.ReleaseUse = 1000, []api.ReleaseUse{{Slot: "a", Used: 10}, {Slot: "b", Used: used}}
 		return c
@@ -184,7 +184,7 @@ func TestWaitsNameTheCause(t *testing.T) {
 		s.Reason = "not ready: database: calls that write data are refused until the database has room"
 	})
 	// reporting is a cluster whose last members say this of themselves.
-	reporting := func(reports ...api.NodeReport) *cluster.View {
+	reporting := func(reports ...api.NodeReport) *clusterstatus.View {
 		c := members("")
 		c.ReleaseQuotas = api.ReleaseQuotas{Machine: 5, Binding: 50, Constraints: 500}
 		for i, r := range reports {
@@ -226,7 +226,7 @@ func TestWaitsNameTheCause(t *testing.T) {
 
 func TestFewMovesLeft(t *testing.T) {
 	t.Parallel()
-	for left, want := range map[uint64]string{0: "allows 0 more moves.", 1: "allows 1 more move.", cluster.FewMoves: ""} {
+	for left, want := range map[uint64]string{0: "allows 0 more moves.", 1: "allows 1 more move.", clusterstatus.FewMoves: ""} {
 		c := members("")
 		c.Moves = api.Moves{Key: api.ID{1}, Left: left}
 		if got := memberWaits(c, night); (len(got) == 1) != (want != "") || want != "" && !strings.HasSuffix(got[0].What, want) {

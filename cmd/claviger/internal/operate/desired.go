@@ -16,6 +16,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/claviger/internal/files"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
@@ -123,7 +124,7 @@ func (d *desired) configOf(m clusterspec.Machine) []byte {
 
 // clusterFile returns cluster.json with the described nodes as its endpoints. It keeps the old endpoints until one of these
 // nodes is known to be a member, so that nobody loses the way to the cluster.
-func (d *desired) clusterFile(view *cluster.View) ([]byte, error) {
+func (d *desired) clusterFile(view *clusterstatus.View) ([]byte, error) {
 	file, err := clusterfile.Read(d.path(manageapi.ClusterFile))
 	if err != nil {
 		return nil, err
@@ -140,7 +141,7 @@ func (d *desired) clusterFile(view *cluster.View) ([]byte, error) {
 	return append(raw, '\n'), err
 }
 
-func (d *desired) writeEndpoints(view *cluster.View) error {
+func (d *desired) writeEndpoints(view *clusterstatus.View) error {
 	raw, err := d.clusterFile(view)
 	if old, _ := os.ReadFile(d.path(manageapi.ClusterFile)); err != nil || bytes.Equal(old, raw) {
 		return err
@@ -187,7 +188,7 @@ func (d *desired) filesOf(m clusterspec.Machine, joinKey api.ID) (manageapi.Stag
 		stage.Files[manageapi.JoinKeyFile] = key
 	}
 	if d.has(manageapi.ClusterFile) {
-		stage.Files[manageapi.ClusterFile], err = d.clusterFile(&cluster.View{})
+		stage.Files[manageapi.ClusterFile], err = d.clusterFile(&clusterstatus.View{})
 	}
 	return stage, err
 }
@@ -215,14 +216,14 @@ func (d *desired) changesOf(m *machine, joinKey api.ID) (now manageapi.Stage, at
 }
 
 // writeFolder updates the generated files. View is nil before the bootstrap.
-func (d *desired) writeFolder(view *cluster.View) (err error) {
+func (d *desired) writeFolder(view *clusterstatus.View) (err error) {
 	write := func(dir, name string, content []byte) {
 		if err == nil && content != nil {
 			err = clusterspec.Write(dir, name, content)
 		}
 	}
 	if view == nil {
-		view = &cluster.View{}
+		view = &clusterstatus.View{}
 	} else {
 		err = errors.Join(clusterspec.SavePolicy(d.Dir, &view.Cluster), d.writeEndpoints(view))
 	}
@@ -246,7 +247,7 @@ func (d *desired) writeFolder(view *cluster.View) (err error) {
 }
 
 // removeObsolete removes signatures that can no longer count, and the configuration of nodes that are gone. Their data stays.
-func (d *desired) removeObsolete(view *cluster.View) error {
+func (d *desired) removeObsolete(view *clusterstatus.View) error {
 	obsolete, _ := fs.Glob(os.DirFS(d.Dir), pendingDir+"/statement-*.json")
 	obsolete = slices.DeleteFunc(obsolete, func(name string) bool {
 		return strings.HasPrefix(name, pendingPrefix(view.Epoch, view.AdminSequence+1))

@@ -9,8 +9,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
 )
@@ -24,7 +24,7 @@ type step struct {
 // plan is the difference between the folder and what the machines have shown.
 type plan struct {
 	*applier
-	view     *cluster.View
+	view     *clusterstatus.View
 	machines []*machine
 	nodes    []*machine // the first of machines
 	policy   []string   // the node policy to reach

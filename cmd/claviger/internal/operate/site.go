@@ -15,6 +15,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
@@ -88,14 +89,14 @@ func (s *site) connection() *connect.Flags {
 }
 
 // readCluster returns the cluster's status, with a verified node policy.
-func (s *site) readCluster(ctx context.Context) (view *cluster.View, err error) {
+func (s *site) readCluster(ctx context.Context) (view *clusterstatus.View, err error) {
 	if s.epoch == 0 {
 		if s.epoch, err = s.findEpoch(ctx); err != nil {
 			return nil, err
 		}
 	}
 	err = s.connection().Look(ctx, func(ctx context.Context, v *connect.View) error {
-		view = cluster.Status(ctx, v)
+		view = clusterstatus.Status(ctx, v)
 		if _, err := view.Policy(v.Manifest); err != nil {
 			return err
 		}
@@ -104,7 +105,7 @@ func (s *site) readCluster(ctx context.Context) (view *cluster.View, err error) 
 	return view, err
 }
 
-func memberOf(view *cluster.View, slot string) api.Member {
+func memberOf(view *clusterstatus.View, slot string) api.Member {
 	for _, m := range view.Members {
 		if m.Slot == slot {
 			return m
@@ -144,7 +145,7 @@ func (m *machine) runs(constraints []string) error {
 }
 
 // checkMember compares a serving node with the cluster's list of members.
-func (m *machine) checkMember(view *cluster.View) error {
+func (m *machine) checkMember(view *clusterstatus.View) error {
 	switch {
 	case m.Status.Cluster != view.ClusterID:
 		return fmt.Errorf("it serves another cluster, %.16s…. Check its address", m.Status.Cluster)

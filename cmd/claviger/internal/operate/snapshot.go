@@ -18,6 +18,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/claviger/internal/snapshot"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
@@ -76,7 +77,7 @@ The command records the snapshot's SHA-256 in DIR, where 'claviger cluster resto
 }
 
 // automaticSnapshot names the snapshot of apply. The signed node policy includes the changes of operators.
-func automaticSnapshot(view *cluster.View) string {
+func automaticSnapshot(view *clusterstatus.View) string {
 	return fmt.Sprintf(clusterspec.SnapshotsDir+"/epoch-%d-policy-%d-%.4x.zip", view.Epoch, view.NodePolicy, sha256.Sum256(slices.Concat(view.ClusterID[:], view.PolicySigned)))
 }
 
@@ -122,7 +123,7 @@ func (s *site) takeSnapshot(ctx context.Context, name string) (*snapshotResult, 
 }
 
 // copyNode leaves a verified copy in dir, or nothing.
-func copyNode(ctx context.Context, m *machine, view *cluster.View, dir string) (err error) {
+func copyNode(ctx context.Context, m *machine, view *clusterstatus.View, dir string) (err error) {
 	if !m.serves() {
 		return m.checkServing(ctx)
 	}
@@ -169,7 +170,7 @@ func copyFiles(ctx context.Context, remote cluster.Remote, to manageapi.Folder) 
 
 // addFolder adds the public files of the operators' folder to a draft. New shares also go the other way, for the operators to pick up,
 // and so do the wrapped root secrets that these shares open.
-func (s *site) addFolder(draft string, view *cluster.View) error {
+func (s *site) addFolder(draft string, view *clusterstatus.View) error {
 	if err := copyShares(s.Dir, draft); err != nil {
 		return err
 	}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/kds/api"
@@ -125,7 +126,7 @@ func (p *plan) awaitReady(ctx context.Context, described clusterspec.Machine) er
 	}
 }
 
-func neededTicket(view *cluster.View, m *machine) *api.WaitingNode {
+func neededTicket(view *clusterstatus.View, m *machine) *api.WaitingNode {
 	for _, h := range view.Health {
 		for _, w := range h.Node.Waiting {
 			if w.Slot == m.Name && w.ServerID == m.Status.ServerID && w.ServerID != memberOf(view, m.Name).ServerID && !slices.Contains(view.Tickets, api.PendingTicket(w)) {
@@ -171,11 +172,11 @@ func (s *site) mayStop(ctx context.Context, m *machine) error {
 		return nil
 	}
 	return s.connection().Believe(ctx, func(ctx context.Context, v *connect.View) error {
-		view := cluster.Status(ctx, v)
+		view := clusterstatus.Status(ctx, v)
 		if m.isSurvivor(view) {
 			return checkSurvivorMayStop(view)
 		}
-		answer, err := cluster.MayStop(view, m.Name, 1)
+		answer, err := clusterstatus.MayStop(view, m.Name, 1)
 		if err == nil && !answer.May {
 			err = fmt.Errorf("it must not stop now: %s", answer.Text)
 		}

@@ -7,13 +7,13 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/kds/api"
 )
 
 // isSurvivor reports whether a node still runs the process from before a recovery. That process holds its slot, and its management
 // API shows it as serving, but it never votes again.
-func (m *machine) isSurvivor(view *cluster.View) bool {
+func (m *machine) isSurvivor(view *clusterstatus.View) bool {
 	if m.Functions || !m.serves() {
 		return false
 	}
@@ -23,8 +23,8 @@ func (m *machine) isSurvivor(view *cluster.View) bool {
 }
 
 // votes reports whether the member in a slot is a voter that answers and follows the leader.
-func votes(view *cluster.View, slot string) bool {
-	counts := slices.ContainsFunc(view.Health, func(h cluster.MemberHealth) bool { return h.Slot == slot && h.Counts() })
+func votes(view *clusterstatus.View, slot string) bool {
+	counts := slices.ContainsFunc(view.Health, func(h clusterstatus.MemberHealth) bool { return h.Slot == slot && h.Counts() })
 	return counts && memberOf(view, slot).Voter
 }
 
@@ -62,7 +62,7 @@ func (p *plan) restartOrder() []*machine {
 
 // checkSurvivorMayStop replaces 'may-stop', which would wait for the other survivors, and for a vote that this one cannot give. The
 // stop costs no vote. It erases a copy of the root secrets, so the new epoch must be able to admit the node again.
-func checkSurvivorMayStop(view *cluster.View) error {
+func checkSurvivorMayStop(view *clusterstatus.View) error {
 	if view.Ended {
 		return errors.New("it must not stop now: the operators have ended this epoch")
 	}
@@ -87,7 +87,7 @@ func (p *plan) awaitVoters(ctx context.Context) error {
 	})
 }
 
-func (p *plan) checkVoters(view *cluster.View) error {
+func (p *plan) checkVoters(view *clusterstatus.View) error {
 	var reasons []error
 	for _, m := range p.nodes {
 		if !votes(view, m.Name) {
@@ -101,7 +101,7 @@ func (p *plan) checkVoters(view *cluster.View) error {
 		len(p.nodes)-len(reasons), len(p.nodes), errors.Join(reasons...))
 }
 
-func whyNoVote(view *cluster.View, m *machine) string {
+func whyNoVote(view *clusterstatus.View, m *machine) string {
 	switch {
 	case !memberOf(view, m.Name).Voter:
 		return "has no vote yet"

@@ -9,6 +9,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/internal/testing/testtier"
 	"github.com/claviger/claviger/kds/api"
@@ -80,11 +81,11 @@ func TestApplyFindsTheNewEpochAndItsSurvivor(t *testing.T) {
 
 // planOfThree returns a plan for the serving nodes a, b and c, which all vote.
 func planOfThree() *plan {
-	p := &plan{view: &cluster.View{}}
+	p := &plan{view: &clusterstatus.View{}}
 	for i, slot := range []string{"a", "b", "c"} {
 		id := api.ID{byte(i + 1)}
 		p.view.Members = append(p.view.Members, api.Member{Slot: slot, ServerID: id, APIAddr: slot + ":7100", Voter: true, Admitted: 5})
-		p.view.Health = append(p.view.Health, cluster.MemberHealth{Slot: slot, Answers: true})
+		p.view.Health = append(p.view.Health, clusterstatus.MemberHealth{Slot: slot, Answers: true})
 		p.view.Answering = append(p.view.Answering, slot)
 		p.nodes = append(p.nodes, &machine{Machine: clusterspec.Machine{Name: slot}, Attested: &cluster.Attested{Status: manageapi.Status{State: manageapi.Serving, ServerID: id}}})
 	}
@@ -97,14 +98,14 @@ func TestNodeWithoutAVoteIsNotCountedAndRestartsFirst(t *testing.T) {
 	must(t, healthy.checkVoters(healthy.view))
 	for _, c := range []struct {
 		name          string
-		spoil         func(*cluster.View)
+		spoil         func(*clusterstatus.View)
 		reason, order string
 	}{
-		{"joining", func(v *cluster.View) { v.Members[2].Voter = false }, "node c has no vote", "[node c node a node b]"},
-		{"silent", func(v *cluster.View) { v.Health[2].Answers, v.Answering = false, v.Answering[:2] }, "node c does not answer at c:7100", "[node c node a node b]"},
-		{"failed disk", func(v *cluster.View) { v.Health[2].Alone = true }, "node c does not follow", "[node c node a node b]"},
-		{"hanging disk", func(v *cluster.View) { v.Health[2].Stuck = true }, "node c does not follow", "[node c node a node b]"},
-		{"survivor", func(v *cluster.View) { v.Members[2].Voter, v.Members[2].Admitted = false, 0 }, "node c has no vote", "[node a node b]"},
+		{"joining", func(v *clusterstatus.View) { v.Members[2].Voter = false }, "node c has no vote", "[node c node a node b]"},
+		{"silent", func(v *clusterstatus.View) { v.Health[2].Answers, v.Answering = false, v.Answering[:2] }, "node c does not answer at c:7100", "[node c node a node b]"},
+		{"failed disk", func(v *clusterstatus.View) { v.Health[2].Alone = true }, "node c does not follow", "[node c node a node b]"},
+		{"hanging disk", func(v *clusterstatus.View) { v.Health[2].Stuck = true }, "node c does not follow", "[node c node a node b]"},
+		{"survivor", func(v *clusterstatus.View) { v.Members[2].Voter, v.Members[2].Admitted = false, 0 }, "node c has no vote", "[node a node b]"},
 	} {
 		p := planOfThree()
 		c.spoil(p.view)

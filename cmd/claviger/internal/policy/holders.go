@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 	"github.com/claviger/claviger/kds/api"
@@ -141,17 +141,17 @@ func holderText(h *api.PolicyHolder) string {
 	case h.Kind == api.HolderBuild && h.Name == api.OtherHolders:
 		return fmt.Sprintf("may be needed by %s: further workloads that exceed the inventory's capacity", name)
 	case h.Build != nil && h.Wanted != nil:
-		return fmt.Sprintf("REFUSED to %s: %s on machine %s, last at %s; %s; see 'claviger repair'", name, cluster.BuildText(*h.Build), h.Platform, h.Time.Format(time.RFC3339), WantedText(h.Wanted))
+		return fmt.Sprintf("REFUSED to %s: %s on machine %s, last at %s; %s; see 'claviger repair'", name, clusterstatus.BuildText(*h.Build), h.Platform, h.Time.Format(time.RFC3339), WantedText(h.Wanted))
 	case h.Build != nil && h.Kind == api.HolderAsked:
-		return fmt.Sprintf("REFUSED to %s: %s on machine %s, last at %s", name, cluster.BuildText(*h.Build), h.Platform, h.Time.Format(time.RFC3339))
+		return fmt.Sprintf("REFUSED to %s: %s on machine %s, last at %s", name, clusterstatus.BuildText(*h.Build), h.Platform, h.Time.Format(time.RFC3339))
 	case h.Build != nil && h.Kind == api.HolderHandover:
-		return fmt.Sprintf("needed by %s, which WAITS for 'claviger key handover': offered by %s at %s", name, cluster.BuildText(*h.Build), h.Time.Format(time.RFC3339))
+		return fmt.Sprintf("needed by %s, which WAITS for 'claviger key handover': offered by %s at %s", name, clusterstatus.BuildText(*h.Build), h.Time.Format(time.RFC3339))
 	case h.Build != nil && h.Signed:
-		return fmt.Sprintf("needed by %s, a signed handover of %s, which knows the key forever", name, cluster.BuildText(*h.Build))
+		return fmt.Sprintf("needed by %s, a signed handover of %s, which knows the key forever", name, clusterstatus.BuildText(*h.Build))
 	case h.HandedOver:
 		return fmt.Sprintf("needed by %s, an UNSIGNED handover: the build that made it knows the key forever", name)
 	case h.Build != nil:
-		return fmt.Sprintf("may be needed by %s, %s, which does not report which version it needs", name, cluster.BuildText(*h.Build))
+		return fmt.Sprintf("may be needed by %s, %s, which does not report which version it needs", name, clusterstatus.BuildText(*h.Build))
 	case h.Kind == api.HolderBackup:
 		return fmt.Sprintf("opens %s", name)
 	}

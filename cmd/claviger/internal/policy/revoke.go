@@ -12,7 +12,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/claviger/internal/repair/plan"
 	"github.com/claviger/claviger/cmd/internal/cli"
@@ -129,7 +129,7 @@ func (f *StepFlags) describeLosses(ctx context.Context, which string, build gove
 		return []string{"cannot list the workloads that lose access: " + err.Error()}
 	}
 	for _, w := range TrialOf(which, seen).Lose {
-		says = append(says, fmt.Sprintf("LOSES access: %s, which last obtained a key at %s", cluster.BuildText(w.Build), w.Last.Format(time.RFC3339)))
+		says = append(says, fmt.Sprintf("LOSES access: %s, which last obtained a key at %s", clusterstatus.BuildText(w.Build), w.Last.Format(time.RFC3339)))
 	}
 	if len(seen.missing) > 0 || seen.More > 0 {
 		return append(says, "more workloads may lose access: a node did not answer, or its list was truncated")

@@ -12,7 +12,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/api"
@@ -112,7 +112,7 @@ func (t *Trial) write(w io.Writer) {
 		list []api.PolicyWitness
 	}{{"LOSES access", t.Lose}, {"gains access", t.Gain}, {"keeps access", t.Keep}} {
 		for _, x := range part.list {
-			table.Add(part.name, "%s, TCB %s, %s, the last at %s", cluster.BuildText(x.Build), x.Status, cli.Count(x.Releases, "key release"), x.Last.Format(time.RFC3339))
+			table.Add(part.name, "%s, TCB %s, %s, the last at %s", clusterstatus.BuildText(x.Build), x.Status, cli.Count(x.Releases, "key release"), x.Last.Format(time.RFC3339))
 			for _, f := range x.Failures {
 				table.Add("", "%s %s: want %s, got %s", f.Alternative, f.Clause, f.Want, f.Got)
 			}
@@ -280,14 +280,14 @@ func printVersions(s *cli.Streams, list []keyVersion, usage *api.Usage) error {
 				table.Add("", "%s", holderText(&v.Holders[i]))
 			}
 			for _, u := range v.Used {
-				table.Add("", "%s", strings.Join([]string{cluster.BuildText(u.Build), "last on " + u.Day}, ", "))
+				table.Add("", "%s", strings.Join([]string{clusterstatus.BuildText(u.Build), "last on " + u.Day}, ", "))
 			}
 		}
 		if len(readers) > 0 {
 			table.Add("no version", "secrets or certificates, which do not block a retirement")
 		}
 		for _, u := range readers {
-			table.Add("", "%s, last on %s", cluster.BuildText(u.Build), u.Day)
+			table.Add("", "%s, last on %s", clusterstatus.BuildText(u.Build), u.Day)
 		}
 		if moreHolders > 0 {
 			fmt.Fprintf(w, "\n%d more holders are not shown; those of the oldest versions come first.\n", moreHolders)

@@ -5,7 +5,7 @@ import (
 	"reflect"
 	"slices"
 
-	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/claviger/internal/policy"
 	"github.com/claviger/claviger/cmd/claviger/internal/repair/plan"
 	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
@@ -27,7 +27,7 @@ func (c *command) reportedRefusals(p *api.Policy, repaired *plan.Plan) (tasks []
 			continue
 		}
 		name := policy.RefusedKeyName(&h)
-		task := plan.Task{Kind: "refusal", Name: name, Says: []string{fmt.Sprintf("the key %s was refused to %s", name, cluster.BuildText(*h.Build))}}
+		task := plan.Task{Kind: "refusal", Name: name, Says: []string{fmt.Sprintf("the key %s was refused to %s", name, clusterstatus.BuildText(*h.Build))}}
 		var open bool
 		if h.Wanted.Reason == api.WantedConflict {
 			open = c.adviseOnConflict(&task, p, h.Wanted)

@@ -1,4 +1,4 @@
-package cluster
+package clusterstatus
 
 import (
 	"strings"
@@ -27,10 +27,10 @@ func TestNextEvaluationInTheStatus(t *testing.T) {
 		v.Health[i].Collateral = new(time.Now().Add(1000 * time.Hour))
 	}
 	var text strings.Builder
-	v.write(&text)
+	v.Write(&text)
 	v.NextEvaluations = []api.NextEvaluation{{Evaluation: 21, From: from, Machines: 1, Refused: 1, Status: []string{"SWHardeningNeeded"}}} // and no advisory
 	var bare strings.Builder
-	v.write(&bare)
+	v.Write(&bare)
 	if out := bare.String(); !strings.Contains(out, "their TCB is SWHardeningNeeded. Update") {
 		t.Error(out)
 	}
@@ -51,7 +51,7 @@ func TestNextBulletinsInTheStatus(t *testing.T) {
 	}
 	v.NextEvaluations = mergeEvaluations(v.Health)
 	var text strings.Builder
-	v.write(&text)
+	v.Write(&text)
 	if out := text.String(); strings.Count(out, "1 March 2027, 1 of 4 machines will be refused keys: according to AMD's bulletins their TCB is OutOfDate (AMD-SB-3020)") != 2 {
 		t.Error(out)
 	}

@@ -1,4 +1,4 @@
-package cluster
+package clusterstatus
 
 import (
 	"context"
@@ -17,7 +17,8 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-func clusterMayStopCommand(s *cli.Streams) *cobra.Command {
+// MayStopCommand returns 'claviger cluster may-stop'.
+func MayStopCommand(s *cli.Streams) *cobra.Command {
 	var cluster connect.Flags
 	var wait bool
 	maxUnavailable := 1
@@ -149,7 +150,7 @@ func awaitMayStop(ctx context.Context, f *connect.Flags, slot string, maxUnavail
 // MayStop decides from a cluster's status whether the node in slot can be stopped safely. At most maxUnavailable nodes
 // may be unavailable at the same time, including that node.
 func MayStop(c *View, slot string, maxUnavailable int) (Stop, error) {
-	m, err := memberInSlot(c.Cluster, slot)
+	m, err := MemberInSlot(c.Cluster, slot)
 	if err != nil {
 		return Stop{}, err
 	}
@@ -274,4 +275,17 @@ func (a *Stop) write(w io.Writer) {
 	default:
 		fmt.Fprintf(w, "yes: %s may be stopped. The others survive the loss of %d\n", a.Slot, a.Survives)
 	}
+}
+
+// MemberInSlot returns the member that holds a slot, or a usage error if the cluster has no such slot.
+func MemberInSlot(c api.Cluster, slot string) (api.Member, error) {
+	i := slices.IndexFunc(c.Members, func(m api.Member) bool { return m.Slot == slot })
+	if i >= 0 {
+		return c.Members[i], nil
+	}
+	var have []string
+	for _, m := range c.Members {
+		have = append(have, m.Slot)
+	}
+	return api.Member{}, cli.Usagef("the cluster has no slot %q; it has %s", slot, strings.Join(have, ", "))
 }

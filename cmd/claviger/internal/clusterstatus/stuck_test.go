@@ -1,4 +1,4 @@
-package cluster
+package clusterstatus
 
 import (
 	"strings"
@@ -38,7 +38,7 @@ func TestNodeWhoseLagNeverFallsIsStuck(t *testing.T) {
 				v.Health[i].Collateral = new(time.Now().Add(1000 * time.Hour))
 			}
 			var text strings.Builder
-			v.write(&text)
+			v.Write(&text)
 			if out := text.String(); strings.Contains(out, "NO VOTE FROM c") != c.stuck || strings.Contains(out, "NOT REPLICATING") != c.stuck {
 				t.Errorf("%s: %s", name, out)
 			}
@@ -59,7 +59,7 @@ func TestAFailedDiskIsNamedWithoutALeader(t *testing.T) {
 		t.Errorf("it survives the loss of %d more", v.Survives)
 	}
 	var text strings.Builder
-	v.write(&text)
+	v.Write(&text)
 	if strings.Count(text.String(), "its disk is full or broken") != 2 {
 		t.Error(text.String())
 	}

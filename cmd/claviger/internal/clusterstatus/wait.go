@@ -1,4 +1,4 @@
-package cluster
+package clusterstatus
 
 import (
 	"context"
@@ -20,9 +20,9 @@ const (
 	attemptTimeout = 5 * time.Second // for one query of the cluster; long enough for a busy machine
 )
 
-// awaitVoters waits until the cluster file exists, the cluster has a leader, and the given number of voters answer. It
+// AwaitVoters waits until the cluster file exists, the cluster has a leader, and the given number of voters answer. It
 // prints what it is waiting for. If the timeout expires, the error says what is missing and what to do about it.
-func awaitVoters(ctx context.Context, f *connect.Flags, voters int) error {
+func AwaitVoters(ctx context.Context, f *connect.Flags, voters int) error {
 	if voters < 1 || voters > api.MaxMembers {
 		return cli.Usagef("--wait %d: specify the number of voters, 1 to %d", voters, api.MaxMembers)
 	}
@@ -60,7 +60,7 @@ func awaitVoters(ctx context.Context, f *connect.Flags, voters int) error {
 	}
 }
 
-// checkVoters makes one attempt for awaitVoters. If the cluster is not ready yet, missing says why, and what to do if that
+// checkVoters makes one attempt for AwaitVoters. If the cluster is not ready yet, missing says why, and what to do if that
 // does not change. The result err is set for a failure that waiting cannot fix.
 func checkVoters(ctx context.Context, f *connect.Flags, voters int) (missing, err error) {
 	t, openErr := f.Open()

@@ -1,4 +1,4 @@
-package cluster
+package clusterstatus
 
 import (
 	"slices"
@@ -21,7 +21,7 @@ func TestMayStopWithWrongClocks(t *testing.T) {
 			}
 		}
 		var out strings.Builder
-		if c.write(&out); strings.Contains(out.String(), "WRONG CLOCK: 6m0s behind") != slices.Contains(ahead[:], -360) {
+		if c.Write(&out); strings.Contains(out.String(), "WRONG CLOCK: 6m0s behind") != slices.Contains(ahead[:], -360) {
 			t.Errorf("clocks %v:\n%s", ahead, &out)
 		}
 	}

@@ -1,0 +1,68 @@
+package clusterstatus
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/policy"
+)
+
+// This file has the rows of the status that other commands print too.
+
+// WeaknessWarnings returns a line of output for each weakness of a constraint. It returns nil if text is not a valid
+// constraint.
+func WeaknessWarnings(text string) (lines []string) {
+	c, err := policy.ParseConstraint(text)
+	if err != nil {
+		return nil
+	}
+	for _, weakness := range c.Weaknesses() {
+		lines = append(lines, fmt.Sprintf("  WEAK: %v", weakness))
+	}
+	return lines
+}
+
+// WriteNextPolicy prints the constraints that the pending node policy next will remove from the current one.
+func WriteNextPolicy(table cli.Rows, now, next []string) {
+	for _, text := range now {
+		if len(next) > 0 && !slices.Contains(next, text) {
+			table.Add("ends", "%q, when no member needs it any more", text)
+		}
+	}
+}
+
+// AWSAllowedNotice explains what allowing AWS means. It is shown before the operators sign, and for as long as AWS is
+// allowed.
+var AWSAllowedNotice = []string{
+	"AWS instances and enclaves are accepted. AWS itself is trusted for their evidence",
+	"any AWS customer can request keys for their own code, within the quotas for constraints",
+}
+
+// WriteAWS prints AWSAllowedNotice if AWS is allowed.
+func WriteAWS(table cli.Rows, allowed bool) {
+	if allowed {
+		table.List("AWS", AWSAllowedNotice)
+	}
+}
+
+// FewMoves is the number of remaining moves below which the status shows a warning, as the monitoring alert does. With
+// fewer, the nodes of a five-node cluster could not all be rescheduled once more.
+const FewMoves = 5
+
+// WriteJoinKey prints the join key and its remaining moves, with a warning if few are left.
+func WriteJoinKey(table cli.Rows, m api.Moves) {
+	switch {
+	case m.Key.IsZero():
+		table.Add("join key", "none, so a node on another machine needs a ticket. Moves so far: %d", m.Count)
+		return
+	case m.Left == 0:
+		table.Add("join key", "%s IS USED UP, so a node on another machine needs a ticket. Moves so far: %d", m.Key, m.Count)
+	default:
+		table.Add("join key", "%s. Moves left: %d, so far: %d", m.Key, m.Left, m.Count)
+	}
+	if m.Left < FewMoves {
+		table.Add("", "ALLOW MORE MOVES: check the last ones with 'claviger cluster moves', then sign with --by and --allow")
+	}
+}

@@ -1,0 +1,435 @@
+package clusterstatus
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/claviger/claviger/cmd/claviger/internal/collateral"
+	"github.com/claviger/claviger/cmd/claviger/internal/connect"
+	"github.com/claviger/claviger/cmd/internal/cli"
+	"github.com/claviger/claviger/kds/api"
+	"github.com/claviger/claviger/kds/evidence"
+)
+
+// View is the status of a cluster: its state as one member reports it, preferably the leader, together with the health of
+// each member. It is the output of 'cluster status'.
+type View struct {
+	api.Cluster
+	Answering []string `json:"answering,omitempty"` // slots of the members that answer
+	// Majority is nil while the cluster has a leader. Otherwise it says whether a quorum of the voters is still available.
+	Majority *bool          `json:"majority,omitempty"`
+	Survives int            `json:"survives_loss_of"` // how many of the working voters may fail before the quorum is lost
+	Health   []MemberHealth `json:"health"`           // in the order of the members
+
+	FirmwareRisk FirmwareRisk `json:"firmware_risk"`
+
+	// Ahead is how far the clock of a simulated world is ahead of this machine's clock.
+	Ahead time.Duration `json:"-"`
+}
+
+// Status queries the leader, and then every member. It must ask each member, because a member's own report says nothing
+// about the health of the others, except whether one of them is the leader.
+func Status(ctx context.Context, v *connect.View) *View {
+	status := &View{Cluster: v.FromLeader(ctx), Ahead: time.Until(v.Target.Now()).Round(time.Second)}
+	// These two reports describe only the member that has answered. Health and FirmwareRisk cover all members instead.
+	status.Node = api.NodeReport{}
+	status.Firmware = api.FirmwareReport{}
+
+	status.Health = queryHealth(ctx, v, status.Members)
+	status.findStuck(ctx, v)
+	status.NextEvaluations = mergeEvaluations(status.Health)
+	status.FirmwareRisk = firmwareRiskOf(status.Health)
+
+	voters, working := status.countVoters()
+	switch {
+	case 2*working <= voters:
+		if !stillHasLeader(ctx, v) {
+			status.Majority = new(false)
+		}
+	case !slices.ContainsFunc(status.Members, isAnsweringLeader):
+		status.Majority = new(true)
+	}
+	return status
+}
+
+// countVoters returns the number of voters, and the number of those that are working, as MemberHealth.Counts defines it.
+// It also sets Answering and Survives.
+func (c *View) countVoters() (voters, working int) {
+	// Disk problems are counted separately, because without a leader, a node with a bad disk is neither Alone nor Stuck.
+	writing := 0
+	for i, m := range c.Members {
+		h := &c.Health[i]
+		if h.Answers {
+			c.Answering = append(c.Answering, m.Slot)
+		}
+		if !m.Voter {
+			continue
+		}
+		voters++
+		if h.Counts() {
+			working++
+			if h.Node.Disk == "" {
+				writing++
+			}
+		}
+	}
+	quorum := voters/2 + 1
+	c.Survives = max(0, writing-quorum)
+	return voters, working
+}
+
+// clusterTime returns the current time for the cluster. It differs from the real time only in a simulated world.
+func (c *View) clusterTime() time.Time { return time.Now().Add(c.Ahead) }
+
+// leaderLossDelay is longer than it takes all members, including the leader, to notice that the leader has lost its quorum.
+const leaderLossDelay = 3 * time.Second
+
+// stillHasLeader is called when fewer than a quorum of the voters answer this command. It reports whether the cluster
+// nevertheless has a leader, and therefore a quorum.
+func stillHasLeader(ctx context.Context, v *connect.View) bool {
+	select {
+	case <-time.After(leaderLossDelay):
+	case <-ctx.Done():
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, connect.LeaderPatience)
+	defer cancel()
+	now, err := v.Client.Cluster(ctx)
+	return err == nil && slices.ContainsFunc(now.Members, isLeader)
+}
+
+// mergeEvaluations combines the members' forecasts of upcoming TCB evaluations. Each member knows only the machines that
+// have contacted it. So for each kind of platform, the result has the forecast with the most refused machines.
+func mergeEvaluations(health []MemberHealth) []api.NextEvaluation {
+	platformOf := func(e api.NextEvaluation) string { return e.TEE + e.FMSPC + e.Product }
+	worst := map[string]api.NextEvaluation{}
+	for _, h := range health {
+		for _, e := range h.nextEvaluations {
+			old, known := worst[platformOf(e)]
+			isWorse := e.Refused > old.Refused || (e.Refused == old.Refused && e.Machines > old.Machines)
+			if !known || isWorse {
+				worst[platformOf(e)] = e
+			}
+		}
+	}
+	return slices.SortedFunc(maps.Values(worst), func(a, b api.NextEvaluation) int {
+		return cmp.Or(b.Refused-a.Refused, strings.Compare(platformOf(a), platformOf(b)))
+	})
+}
+
+// writeEvaluation warns if an upcoming TCB evaluation will make the cluster refuse keys to some machines.
+func writeEvaluation(table cli.Rows, e *api.NextEvaluation) {
+	if e.Refused == 0 {
+		return
+	}
+	advisories := ""
+	if len(e.Advisories) > 0 {
+		advisories = " (" + strings.Join(e.Advisories, ", ") + ")"
+	}
+	cause := fmt.Sprintf("Intel's evaluation %d", e.Evaluation)
+	if e.TEE == "snp" {
+		cause = "AMD's bulletins"
+	}
+	table.Add("SOON", "From about %s, %d of %d machines will be refused keys: according to %s their TCB is %s%s. Update their firmware before then",
+		e.From.Format("2 January 2006"), e.Refused, e.Machines, cause, strings.Join(e.Status, ", "), advisories)
+	if len(e.Slots) > 0 {
+		table.Add("", "this includes the nodes %s, which could then not restart", strings.Join(e.Slots, ", "))
+	}
+}
+
+// MemberHealth is the result of querying one member over an attested connection.
+type MemberHealth struct {
+	Slot       string     `json:"slot"`
+	Answers    bool       `json:"answers"`
+	Alone      bool       `json:"alone,omitempty"`             // it answers, but follows no leader, although the cluster has one
+	Stuck      bool       `json:"stuck,omitempty"`             // it follows the leader, but does not catch up on missing entries
+	Collateral *time.Time `json:"collateral_until,omitempty"`  // when its collateral expires
+	Issued     *time.Time `json:"collateral_issued,omitempty"` // when the oldest part of its collateral was issued; absent for AMD's, which lasts for weeks
+
+	// ClockAhead is how many seconds the member's clock is ahead of this machine's. It is negative if the clock is behind,
+	// and zero if the difference is below clockNoticeSeconds.
+	ClockAhead int64 `json:"clock_ahead_seconds,omitempty"`
+
+	Node api.NodeReport `json:"node,omitzero"` // the member's report about itself; empty before release 0.6.0
+
+	nextEvaluations []api.NextEvaluation
+	firmware        api.FirmwareReport
+}
+
+// Counts reports whether the member is working, so that its vote counts towards the quorum. Answering is not enough: a
+// node whose disk has failed still answers this command, but no longer answers its peers.
+func (h *MemberHealth) Counts() bool { return h.Answers && !h.Alone && !h.Stuck }
+
+// electionTime is longer than most elections. During an election, even a healthy member follows no leader.
+const electionTime = time.Second
+
+// queryHealth queries all members concurrently. It returns within attemptTimeout.
+func queryHealth(ctx context.Context, v *connect.View, members []api.Member) []MemberHealth {
+	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
+	defer cancel()
+	all := make([]MemberHealth, len(members))
+	var asked sync.WaitGroup
+	hasLeader := slices.ContainsFunc(members, isLeader)
+	for i, m := range members {
+		asked.Go(func() { all[i] = queryMemberHealth(ctx, v, m, hasLeader) })
+	}
+	asked.Wait()
+	return all
+}
+
+func isLeader(m api.Member) bool { return m.Leader }
+
+// isAnsweringLeader reports whether m is the leader, and has reported the member list itself. Only the leader reports lags.
+func isAnsweringLeader(m api.Member) bool { return m.Leader && m.Lag != nil }
+
+// queryMemberHealth queries one member. The attested server id must be that of m, because an address may lead to
+// several nodes.
+func queryMemberHealth(ctx context.Context, v *connect.View, m api.Member, hasLeader bool) MemberHealth {
+	h := MemberHealth{Slot: m.Slot}
+	c, err := v.Ask(v.Client.NodePolicy(), m.APIAddr)
+	if err != nil {
+		return h
+	}
+	defer c.Close()
+	ctx, cancel := connect.WhileOpen(ctx, m.APIAddr)
+	defer cancel()
+
+	query := func() {
+		reply, err := c.Cluster(ctx)
+		if err != nil || c.Server() != m.ServerID {
+			return
+		}
+		h.Answers = true
+		h.Alone = hasLeader && !slices.ContainsFunc(reply.Members, isLeader)
+		h.Node = reply.Node
+		h.nextEvaluations = reply.NextEvaluations
+		h.firmware = reply.Firmware
+		if until := c.CollateralUntil(); !until.IsZero() { // a node on AWS needs no collateral
+			h.Collateral = &until
+		}
+		if ahead := c.NodeClockAhead(); ahead.Abs() >= clockNoticeSeconds*time.Second {
+			h.ClockAhead = int64(ahead / time.Second)
+		}
+		if at := c.CollateralIssued(); !at.IsZero() {
+			h.Issued = &at
+		}
+	}
+	query()
+	if !h.Alone {
+		return h
+	}
+
+	// The member may only be in the middle of an election, so ask again afterwards.
+	select {
+	case <-time.After(electionTime):
+		query()
+	case <-ctx.Done():
+	}
+	return h
+}
+
+// collateralWarningPeriod is how long before its expiry the status warns about a node's collateral. Intel issues
+// collateral for 30 days, and nodes refresh it continually, so this little time left means that refreshing fails.
+const collateralWarningPeriod = 7 * 24 * time.Hour
+
+func (h *MemberHealth) write(table cli.Rows, now time.Time) {
+	switch {
+	case !h.Answers:
+		table.Add("", "          DOES NOT ANSWER")
+	case h.Node.Disk == api.DiskFull:
+		table.Add("", "          REFUSES WRITES: its disk is full. It resumes when there is space, without a restart")
+	case h.Node.Disk == api.DiskHangs:
+		table.Add("", "          NOT REPLICATING: a write to its disk or archive server hangs")
+	case h.Node.Disk == api.DiskFailed:
+		table.Add("", "          FOLLOWS NO LEADER: its disk is full or broken, or its archive server is unreachable")
+	case h.Alone:
+		table.Add("",
+			"          FOLLOWS NO LEADER: its disk is full or broken, or the other nodes cannot reach it. See 'claviger cluster logs', or /readyz on its admin address")
+	case h.Stuck:
+		table.Add("", "          NOT REPLICATING: its disk or its archive server hangs, or is very slow")
+	case h.Collateral != nil && h.Collateral.Sub(now) < collateralWarningPeriod:
+		table.Add("", "          COLLATERAL EXPIRES: %d days left until it stops releasing keys; check its connection to the collateral service",
+			collateral.DaysLeft(*h.Collateral, now))
+	}
+	h.writeClock(table)
+	for _, c := range h.Node.Certificates {
+		if ends := CertificateEnds(c, time.Now()); ends != "" {
+			table.Add("", "          RENEW ITS CERTIFICATE (%s): it %s", c.Use, ends)
+		}
+	}
+	if r := h.Node; r.MachinesAtQuota > 0 || r.BindingsAtQuota > 0 {
+		table.Add("",
+			"          REFUSES KEYS or new rollback registers, because quotas are exhausted for %d machines and %d constraints or policies. Its log names them",
+			r.MachinesAtQuota, r.BindingsAtQuota)
+	}
+}
+
+// certificateWarningPeriod is how long before its expiry the status warns about a certificate.
+const certificateWarningPeriod = 14 * 24 * time.Hour
+
+// CertificateEnds describes a certificate that is missing, has expired or expires soon, in a phrase such as "has expired".
+// It returns "" for any other certificate. The argument now must be the real time, even in a simulated world.
+func CertificateEnds(c api.CertificateEnd, now time.Time) string {
+	switch {
+	case c.Until.IsZero():
+		return "is missing"
+	case !c.Until.After(now):
+		return "has expired"
+	case c.Until.Sub(now) < certificateWarningPeriod:
+		return "expires on " + c.Until.UTC().Format("2 January 2006 at 15:04 UTC")
+	}
+	return ""
+}
+
+// staleCollateralDays returns the age in days of the newest collateral that any member has, if that is too old to admit a
+// node. Otherwise it returns 0.
+func (c *View) staleCollateralDays(now time.Time) int {
+	var newest time.Time
+	for _, h := range c.Health {
+		if h.Issued != nil && h.Issued.After(newest) {
+			newest = *h.Issued
+		}
+	}
+	if newest.IsZero() || now.Sub(newest) <= evidence.RootsAge {
+		return 0
+	}
+	return int(now.Sub(newest) / (24 * time.Hour))
+}
+
+// Write prints the status as a table.
+func (c *View) Write(w io.Writer) {
+	table := cli.Rows{W: w}
+	table.Add("cluster", "%s", c.ClusterID)
+	ended := ""
+	if c.Ended {
+		ended = "; ENDED by the operators: the cluster accepts no writes"
+	}
+	table.Add("epoch", "%d, root generation %d, feature level %d%s", c.Epoch, c.Generation, c.Level, ended)
+	if n := len(c.GenerationIDs); n > 0 {
+		table.Add("", "the root has id %s", c.GenerationIDs[n-1])
+	}
+	table.Add("operators", "%s so far", cli.Count(c.AdminSequence, "statement"))
+	table.Add("node policy", "version %d", c.NodePolicy)
+	for _, text := range c.NodePolicyNow {
+		table.Add("", "%q", text)
+		table.List("", WeaknessWarnings(text))
+	}
+	WriteNextPolicy(table, c.NodePolicyNow, c.NextNodePolicy)
+	WriteAWS(table, c.AWS)
+	if !c.Moves.Key.IsZero() || c.Moves.Count > 0 {
+		WriteJoinKey(table, c.Moves)
+	}
+	table.Add("log", "%s, head %s", cli.Count(c.LogSize, "key release"), c.LogRoot)
+	for _, u := range c.ReleaseUse {
+		if quota := c.ReleaseQuotas.Constraints; u.Used > quota/2 {
+			table.Add("quota",
+				"NODE %s HAS RELEASED %d OF %d KEYS of its daily quota for constraints. At the limit, apps that use a constraint are blocked, but apps that use a policy are not. The node's log shows who is requesting them",
+				u.Slot, u.Used, quota)
+		}
+	}
+
+	c.writeVoters(table)
+	if days := c.staleCollateralDays(c.clusterTime()); days > 0 {
+		table.Add("collateral",
+			"IS %d DAYS OLD, so a node that starts now is not admitted: do not restart any node, and check their connection to the collateral service", days)
+	}
+	for i := range c.NextEvaluations {
+		writeEvaluation(table, &c.NextEvaluations[i])
+	}
+	c.FirmwareRisk.write(table)
+
+	for i, m := range c.Members {
+		writeMember(table, m)
+		c.Health[i].write(table, c.clusterTime())
+	}
+	for _, t := range c.Tickets {
+		table.Add("ticket "+t.Slot, "server %s on platform %.16s…, not used yet", fmt.Sprintf("%.16s…", t.ServerID), t.PlatformID)
+	}
+	c.writeWaiting(table)
+}
+
+// writeVoters prints whether the cluster has a quorum, and how many more failures it tolerates.
+func (c *View) writeVoters(table cli.Rows) {
+	voters := 0
+	var failing []string // slots of the voters that are not working
+	missing := "ANSWER"  // what the cluster does not get from them
+	for i, m := range c.Members {
+		if !m.Voter {
+			continue
+		}
+		voters++
+		if !c.Health[i].Counts() {
+			failing = append(failing, m.Slot)
+		}
+		if c.Health[i].Alone || c.Health[i].Stuck {
+			missing = "VOTE"
+		}
+	}
+
+	slots := len(c.Members)
+	hasLeader := c.Majority == nil
+	switch {
+	case hasLeader && len(failing) == 0:
+		table.Add("voters", "%d of %d slots, which survive the loss of %d", voters, slots, c.Survives)
+	case hasLeader && 2*len(failing) >= voters:
+		table.Add("voters", "%d of %d slots. NO %s FROM %s, but there is a leader: the cluster works, but their API addresses cannot be reached from here",
+			voters, slots, missing, strings.Join(failing, ", "))
+	case hasLeader && c.Survives > 0:
+		table.Add("voters", "%d of %d slots. NO %s FROM %s: the others survive the loss of %d",
+			voters, slots, missing, strings.Join(failing, ", "), c.Survives)
+	case hasLeader:
+		table.Add("voters", "%d of %d slots. NO %s FROM %s: the next loss stops the cluster, and puts its keys at risk",
+			voters, slots, missing, strings.Join(failing, ", "))
+	case *c.Majority:
+		table.Add("voters", "%d of %d slots; there is currently no leader, so no keys are released. Try again", voters, slots)
+		table.Add("", "If this persists, most nodes have full or broken disks, or cannot reach each other. Check their logs or /readyz. Do not stop any node")
+	default:
+		table.Add("voters", "%d of %d slots. QUORUM LOST: only %s answers, so nothing is written and no key is released.",
+			voters, slots, strings.Join(c.Answering, ", "))
+		table.Add("", "A restarted node cannot join without a quorum. Unless this is only a network partition, see %s", connect.RecoveryPage)
+	}
+}
+
+func writeMember(table cli.Rows, m api.Member) {
+	role := "nonvoter"
+	switch {
+	case m.Leader:
+		role = "leader"
+	case m.Voter:
+		role = "voter"
+	}
+	lag := "unknown"
+	if m.Lag != nil {
+		lag = fmt.Sprint(*m.Lag)
+	}
+	admitted := fmt.Sprintf("admitted at index %d", m.Admitted)
+	if m.Admitted == 0 {
+		admitted = "from the previous epoch"
+	}
+	table.Add("member "+m.Slot, "%-8s  incarnation %d, lag %s, %s, API %s, server %s",
+		role, m.Incarnation, lag, admitted, m.APIAddr, fmt.Sprintf("%.16s…", m.ServerID))
+	table.Add("", "          %s", BuildText(m.Build()))
+	table.Add("", "          TCB %s at its admission, feature level %d", m.TCBStatus, m.Level)
+}
+
+// writeWaiting prints the nodes that have asked a leader for a slot, and that need a join ticket.
+func (c *View) writeWaiting(table cli.Rows) {
+	seen := map[api.WaitingNode]bool{}
+	for _, h := range c.Health {
+		for _, w := range h.Node.Waiting {
+			if seen[w] {
+				continue
+			}
+			seen[w] = true
+			table.Add("waiting "+w.Slot, "A NODE WAITS FOR A TICKET. Anybody can start one, so compare the platform with your machine before you sign:")
+			table.Add("", "claviger cluster join --slot %s --server %s --platform %s", w.Slot, w.ServerID, w.PlatformID)
+		}
+	}
+}
