@@ -8,55 +8,57 @@ import (
 	"slices"
 )
 
-// ChunkSize is the size of a chunk of the base in bytes, with one bit for each page.
 const (
+	// ChunkSize is the size in bytes of one chunk of the base bitmap, which has one bit for each page.
 	ChunkSize  = 1024
 	chunkPages = ChunkSize * 8
-	words      = ChunkSize / 8
+	chunkWords = ChunkSize / 8
 
-	// maxLoads bounds how many chunks one search for room reads. Where it finds none the file grows.
-	maxLoads = 64
-	// hints is one more than the pages of a usual run.
-	hints = 258
+	// maxChunkLoads bounds how many chunks one search for free pages loads. If the search finds none, the file grows.
+	maxChunkLoads = 64
+	// hintCount is the length of Space.firstWithRoom. It is one more than the number of pages in the largest usual run.
+	hintCount = 258
 	// MaxPages bounds a file: 1 TiB in pages of 4 KiB.
 	MaxPages = 1 << 28
 )
 
-// Run is some pages that follow each other.
+// Run is a range of consecutive pages, of which At is the first.
 type Run struct{ At, Pages uint64 }
 
-// Load returns a chunk of the base, nil for one that has nothing.
+// Load returns one chunk of the base bitmap. It returns nil for a chunk that was never stored, in which all pages are free.
 type Load func(chunk uint64) ([]byte, error)
 
-// Space is the use of one file. One goroutine uses it at a time.
+// Space allocates the pages of one file. It is not safe for concurrent use.
 type Space struct {
 	load    Load
-	end     uint64            // pages of the file
-	chunks  map[uint64]*chunk // those that were needed
-	changed map[uint64][]Run  // in chunks that were not, since the base
-	held    []Held
-	low     [hints]uint64 // by pages: no chunk before this one has room for them
+	end     uint64            // size of the file in pages
+	chunks  map[uint64]*chunk // the chunks that have been loaded
+	changed map[uint64][]Run  // changes to the base, for the chunks that have not been loaded
+	held    []Held            // oldest first
+
+	// firstWithRoom speeds up searches: no chunk before firstWithRoom[n] has n consecutive free pages.
+	firstWithRoom [hintCount]uint64
 }
 
-// Held is a run that is free since a version and not released yet.
+// Held is a run that Version has freed, and that has not been released for reuse yet.
 type Held struct {
 	Version uint64
 	Run
 }
 
-type bitmap [words]uint64
+type bitmap [chunkWords]uint64
 
-// chunk is the use of chunkPages pages.
+// chunk records the use of chunkPages consecutive pages.
 type chunk struct {
-	base  bitmap // as stored
-	now   bitmap // in use by the newest state
-	taken bitmap // or by an earlier one
+	base     bitmap // as stored
+	used     bitmap // pages that the newest version uses
+	reserved bitmap // pages that cannot be allocated: those in used, and those held for earlier versions
 }
 
-// ErrState says that what was stored of a space is none.
+// ErrState means that the stored state of a Space is malformed.
 var ErrState = errors.New("space: malformed state")
 
-// New returns the space of a file with end pages. changes is what State returned with them.
+// New returns the Space of a file that has end pages. changes is the result of [Space.State] for the same version.
 func New(load Load, end uint64, changes []byte) (*Space, error) {
 	s := &Space{load: load, end: end, chunks: map[uint64]*chunk{}, changed: map[uint64][]Run{}}
 	if end > MaxPages {
@@ -64,30 +66,36 @@ func New(load Load, end uint64, changes []byte) (*Space, error) {
 	}
 	for at := uint64(0); len(changes) > 0; {
 		gap, n := binary.Uvarint(changes)
-		if n <= 0 || gap >= MaxPages-at { // the base may know pages behind an end that has come nearer
+		// The limit is MaxPages and not end, because the base can cover pages beyond the end of a file that has shrunk.
+		if n <= 0 || gap >= MaxPages-at {
 			return nil, ErrState
 		}
 		pages, k := binary.Uvarint(changes[n:])
 		if k <= 0 || pages == 0 || pages > MaxPages-at-gap {
 			return nil, ErrState
 		}
-		each(Run{at + gap, pages}, func(c uint64, r Run) { s.changed[c] = append(s.changed[c], r) })
-		at, changes = at+gap+pages, changes[n+k:]
+		forEachChunk(Run{at + gap, pages}, func(index uint64, part Run) {
+			s.changed[index] = append(s.changed[index], part)
+		})
+		at += gap + pages
+		changes = changes[n+k:]
 	}
 	return s, nil
 }
 
-// each calls f with the parts of a run in each chunk, from the beginning of the chunk.
-func each(r Run, f func(c uint64, part Run)) {
+// forEachChunk splits r at the chunk boundaries, and calls f with each chunk's index and its part of r. The position of
+// the part is relative to the start of its chunk.
+func forEachChunk(r Run, f func(index uint64, part Run)) {
 	for r.Pages > 0 {
-		c, at := r.At/chunkPages, r.At%chunkPages
-		n := min(r.Pages, chunkPages-at)
-		f(c, Run{at, n})
+		index := r.At / chunkPages
+		offset := r.At % chunkPages
+		n := min(r.Pages, chunkPages-offset)
+		f(index, Run{offset, n})
 		r = Run{r.At + n, r.Pages - n}
 	}
 }
 
-func (b *bitmap) set(r Run, to bool) {
+func (b *bitmap) setRun(r Run, to bool) {
 	for i := r.At; i < r.At+r.Pages; i++ {
 		if to {
 			b[i/64] |= 1 << (i % 64)
@@ -97,17 +105,19 @@ func (b *bitmap) set(r Run, to bool) {
 	}
 }
 
-func (b *bitmap) toggle(r Run) {
+func (b *bitmap) toggleRun(r Run) {
 	for i := r.At; i < r.At+r.Pages; i++ {
 		b[i/64] ^= 1 << (i % 64)
 	}
 }
 
-func (s *Space) chunk(at uint64) (*chunk, error) {
-	if c := s.chunks[at]; c != nil {
+// loadChunk returns the chunk with the given index. On first use, it loads the base and applies the changes and the held
+// runs to it.
+func (s *Space) loadChunk(index uint64) (*chunk, error) {
+	if c := s.chunks[index]; c != nil {
 		return c, nil
 	}
-	raw, err := s.load(at)
+	raw, err := s.load(index)
 	if err != nil {
 		return nil, err
 	}
@@ -118,77 +128,88 @@ func (s *Space) chunk(at uint64) (*chunk, error) {
 	for i := range len(raw) / 8 {
 		c.base[i] = binary.LittleEndian.Uint64(raw[8*i:])
 	}
-	c.now = c.base
-	for _, r := range s.changed[at] {
-		c.now.toggle(r)
+
+	c.used = c.base
+	for _, r := range s.changed[index] {
+		c.used.toggleRun(r)
 	}
-	delete(s.changed, at)
-	c.taken = c.now
+	delete(s.changed, index)
+
+	c.reserved = c.used
 	for _, h := range s.held {
-		each(h.Run, func(in uint64, r Run) {
-			if in == at {
-				c.taken.set(r, true)
+		forEachChunk(h.Run, func(heldIndex uint64, part Run) {
+			if heldIndex == index {
+				c.reserved.setRun(part, true)
 			}
 		})
 	}
-	s.chunks[at] = c
+	s.chunks[index] = c
 	return c, nil
 }
 
-// Take returns where so many pages that follow each other are free, and takes them. It takes the first that it finds.
+// Take allocates a run with the given number of pages, and returns its first page. It uses the first free run that it
+// finds. If it finds none, it extends the file.
 func (s *Space) Take(pages uint64) (at uint64, err error) {
-	c, loads := uint64(0), 0
-	if pages < hints {
-		c = s.low[pages]
-		defer func() { s.low[pages] = c }()
+	var index uint64
+	if pages < hintCount {
+		index = s.firstWithRoom[pages]
+		defer func() { s.firstWithRoom[pages] = index }()
 	}
-	for ; c*chunkPages < s.end && pages <= chunkPages; c++ {
-		if s.chunks[c] == nil {
-			if loads++; loads > maxLoads {
+
+	loads := 0
+	for ; index*chunkPages < s.end && pages <= chunkPages; index++ {
+		if s.chunks[index] == nil {
+			loads++
+			if loads > maxChunkLoads {
 				break
 			}
 		}
-		chunk, err := s.chunk(c)
+		c, err := s.loadChunk(index)
 		if err != nil {
 			return 0, err
 		}
-		if at, ok := chunk.taken.find(pages, min(chunkPages, s.end-c*chunkPages)); ok {
-			return c*chunkPages + at, s.mark(Run{c*chunkPages + at, pages})
+		start := index * chunkPages
+		if offset, ok := c.reserved.findFreeRun(pages, min(chunkPages, s.end-start)); ok {
+			return start + offset, s.markUsed(Run{start + offset, pages})
 		}
 	}
+
 	at = s.end
 	if pages > MaxPages-at {
 		return 0, errors.New("space: the file has reached its maximum number of pages")
 	}
 	s.end += pages
-	return at, s.mark(Run{at, pages})
+	return at, s.markUsed(Run{at, pages})
 }
 
-func (s *Space) mark(r Run) (err error) {
-	each(r, func(at uint64, part Run) {
-		c, cerr := s.chunk(at)
-		if cerr != nil {
-			err = cerr
+func (s *Space) markUsed(r Run) (err error) {
+	forEachChunk(r, func(index uint64, part Run) {
+		c, loadErr := s.loadChunk(index)
+		if loadErr != nil {
+			err = loadErr
 			return
 		}
-		c.now.set(part, true)
-		c.taken.set(part, true)
+		c.used.setRun(part, true)
+		c.reserved.setRun(part, true)
 	})
 	return err
 }
 
-// find returns the first free run of so many pages before limit.
-func (b *bitmap) find(pages, limit uint64) (at uint64, ok bool) {
+// findFreeRun returns the start of the first free run that has the given number of pages and ends at or before limit.
+func (b *bitmap) findFreeRun(pages, limit uint64) (at uint64, ok bool) {
 	for i := uint64(0); i+pages <= limit; {
+		// Skip a word in which all pages are occupied.
 		if i%64 == 0 && b[i/64] == ^uint64(0) {
 			i += 64
 			continue
 		}
-		if skip := uint64(bits.TrailingZeros64(^(b[i/64] >> (i % 64)))); skip > 0 { // taken ones
-			i += min(skip, 64-i%64)
+		// Skip the occupied pages that begin at i.
+		restOfWord := b[i/64] >> (i % 64)
+		if occupied := uint64(bits.TrailingZeros64(^restOfWord)); occupied > 0 {
+			i += min(occupied, 64-i%64)
 			continue
 		}
-		n := b.free(i, min(pages, limit-i))
+		n := b.countFree(i, min(pages, limit-i))
 		if n >= pages {
 			return i, true
 		}
@@ -197,83 +218,90 @@ func (b *bitmap) find(pages, limit uint64) (at uint64, ok bool) {
 	return 0, false
 }
 
-// free returns how many pages from i on are free, up to most.
-func (b *bitmap) free(i, most uint64) (n uint64) {
-	for n < most {
-		w := b[(i+n)/64] >> ((i + n) % 64)
-		left := 64 - (i+n)%64
-		zeros := min(uint64(bits.TrailingZeros64(w)), left)
+// countFree returns the number of consecutive free pages that begin at start, but at most limit.
+func (b *bitmap) countFree(start, limit uint64) (n uint64) {
+	for n < limit {
+		page := start + n
+		restOfWord := b[page/64] >> (page % 64)
+		bitsLeft := 64 - page%64
+		zeros := min(uint64(bits.TrailingZeros64(restOfWord)), bitsLeft)
 		n += zeros
-		if zeros < left {
+		if zeros < bitsLeft {
 			break
 		}
 	}
-	return min(n, most)
+	return min(n, limit)
 }
 
-// Free says that the state of version and those after it do not use a run. Nobody takes it before Release.
+// Free records that version and its successors no longer use r. The pages are not allocated again until Release is
+// called with this version or a later one.
 func (s *Space) Free(version uint64, r Run) (err error) {
-	each(r, func(at uint64, part Run) {
-		c, cerr := s.chunk(at)
-		if cerr != nil {
-			err = cerr
+	forEachChunk(r, func(index uint64, part Run) {
+		c, loadErr := s.loadChunk(index)
+		if loadErr != nil {
+			err = loadErr
 			return
 		}
-		c.now.set(part, false)
+		c.used.setRun(part, false)
 	})
 	s.held = append(s.held, Held{version, r})
 	return err
 }
 
-// GiveBack undoes a part of a Take whose pages nobody has used.
+// GiveBack returns pages that Take allocated and that the caller has not used. They can be allocated again immediately.
 func (s *Space) GiveBack(r Run) {
-	each(r, func(at uint64, part Run) {
-		c := s.chunks[at] // Take has it
-		c.now.set(part, false)
-		c.taken.set(part, false)
-		s.lower(at)
+	forEachChunk(r, func(index uint64, part Run) {
+		c := s.chunks[index] // Take has loaded the chunk
+		c.used.setRun(part, false)
+		c.reserved.setRun(part, false)
+		s.resetHints(index)
 	})
 	if r.At+r.Pages == s.end {
 		s.end = r.At
 	}
 }
 
-// lower says that a chunk has room again.
-func (s *Space) lower(at uint64) {
-	for i := range s.low {
-		s.low[i] = min(s.low[i], at)
+// resetHints makes later searches start at or before the given chunk, which has free pages again.
+func (s *Space) resetHints(index uint64) {
+	for i := range s.firstWithRoom {
+		s.firstWithRoom[i] = min(s.firstWithRoom[i], index)
 	}
 }
 
-// Release gives away what states from version on do not use: nobody needs an earlier one.
+// Release allows the reuse of the pages that were freed by version or by an earlier one. The caller guarantees that
+// versions older than version are no longer needed.
 func (s *Space) Release(version uint64) {
 	n := 0
 	for ; n < len(s.held) && s.held[n].Version <= version; n++ {
-		each(s.held[n].Run, func(at uint64, part Run) {
-			if c := s.chunks[at]; c != nil {
-				c.taken.set(part, false)
+		forEachChunk(s.held[n].Run, func(index uint64, part Run) {
+			if c := s.chunks[index]; c != nil {
+				c.reserved.setRun(part, false)
 			}
-			s.lower(at)
+			s.resetHints(index)
 		})
 	}
 	s.held = slices.Delete(s.held, 0, n)
 }
 
-// Held returns the runs that are free and not released, the oldest first, for Hold.
+// Held returns the runs that have been freed but not released, oldest first. The result can be passed to Hold.
 func (s *Space) Held() []Held { return s.held }
 
-// Hold takes over from a space of the same file, before any other call.
+// Hold takes over the held runs of an earlier Space of the same file. It must be called before any other method.
 func (s *Space) Hold(list []Held) { s.held = list }
 
 // End returns how many pages the file has.
 func (s *Space) End() uint64 { return s.end }
 
-// Trim gives back free pages at the end of the file, and returns how many the file then has.
+// Trim removes the free pages at the end of the file from the Space, and returns the file's new size in pages.
 func (s *Space) Trim() uint64 {
 	for s.end > 0 {
 		last := s.end - 1
-		c, err := s.chunk(last / chunkPages)
-		if err != nil || c.taken[last%chunkPages/64]&(1<<(last%64)) != 0 {
+		c, err := s.loadChunk(last / chunkPages)
+		if err != nil {
+			break
+		}
+		word := c.reserved[(last%chunkPages)/64]
+		if word&(1<<(last%64)) != 0 {
 			break
 		}
 		s.end--
@@ -281,73 +309,80 @@ func (s *Space) Trim() uint64 {
 	return s.end
 }
 
-// State returns the pages whose use has changed since the base, for New.
+// State encodes the pages whose use differs from the base. The result can be passed to New.
 func (s *Space) State() []byte {
-	at := slices.AppendSeq(slices.Collect(maps.Keys(s.changed)), maps.Keys(s.chunks)) // a chunk is in one of the two
-	slices.Sort(at)
+	// No chunk is in both maps.
+	indexes := slices.Collect(maps.Keys(s.changed))
+	indexes = slices.AppendSeq(indexes, maps.Keys(s.chunks))
+	slices.Sort(indexes)
+
 	var w runWriter
-	for _, at := range at {
-		for _, r := range s.changed[at] {
-			w.add(Run{at*chunkPages + r.At, r.Pages})
+	for _, index := range indexes {
+		for _, r := range s.changed[index] {
+			w.add(Run{index*chunkPages + r.At, r.Pages})
 		}
-		if c := s.chunks[at]; c != nil && c.now != c.base {
-			c.changes(at*chunkPages, &w)
+		if c := s.chunks[index]; c != nil && c.used != c.base {
+			c.writeChanges(index*chunkPages, &w)
 		}
 	}
-	return w.end()
+	return w.flush()
 }
 
-// runWriter encodes runs in their order, as the gap before each and its pages. What touches is one run.
+// runWriter encodes runs, which must be added in ascending order. Each run becomes two varints: the gap since the previous
+// run, and the number of pages. Adjacent runs are merged.
 type runWriter struct {
-	out  []byte
-	last uint64 // end of the run before
-	run  Run    // that may go on
+	out     []byte
+	lastEnd uint64 // end of the last run that was encoded
+	pending Run    // not encoded yet, because the next run may extend it
 }
 
 func (w *runWriter) add(r Run) {
-	if r.At == w.run.At+w.run.Pages && w.run.Pages > 0 {
-		w.run.Pages += r.Pages
+	if r.At == w.pending.At+w.pending.Pages && w.pending.Pages > 0 {
+		w.pending.Pages += r.Pages
 		return
 	}
-	w.out = w.end()
-	w.run = r
+	w.out = w.flush()
+	w.pending = r
 }
 
-func (w *runWriter) end() []byte {
-	if w.run.Pages > 0 {
-		w.out = binary.AppendUvarint(binary.AppendUvarint(w.out, w.run.At-w.last), w.run.Pages)
-		w.last = w.run.At + w.run.Pages
+// flush encodes the pending run, and returns the output so far.
+func (w *runWriter) flush() []byte {
+	if w.pending.Pages > 0 {
+		w.out = binary.AppendUvarint(w.out, w.pending.At-w.lastEnd)
+		w.out = binary.AppendUvarint(w.out, w.pending.Pages)
+		w.lastEnd = w.pending.At + w.pending.Pages
 	}
 	return w.out
 }
 
-func (c *chunk) changes(first uint64, to *runWriter) {
-	for w := range c.now {
-		x := c.now[w] ^ c.base[w]
-		for at := 0; x != 0; {
-			skip := bits.TrailingZeros64(x)
-			x >>= skip
-			n := bits.TrailingZeros64(^x)
-			to.add(Run{first + uint64(64*w+at+skip), uint64(n)})
-			x >>= n // 64 shifts all out
-			at += skip + n
+// writeChanges adds to w the runs in which the chunk differs from its base. firstPage is the chunk's position in the file.
+func (c *chunk) writeChanges(firstPage uint64, w *runWriter) {
+	for word := range c.used {
+		diff := c.used[word] ^ c.base[word]
+		for bit := 0; diff != 0; {
+			unchanged := bits.TrailingZeros64(diff)
+			diff >>= unchanged
+			changed := bits.TrailingZeros64(^diff)
+			w.add(Run{firstPage + uint64(64*word+bit+unchanged), uint64(changed)})
+			diff >>= changed // a shift by 64 yields zero
+			bit += unchanged + changed
 		}
 	}
 }
 
-// Rebase calls store with every chunk that differs from the base, which then is the base. Where it fails the space is of no
-// more use.
+// Rebase makes the current state the new base. It calls store for every chunk that differs from the old base. After an
+// error, the Space must not be used again.
 func (s *Space) Rebase(store func(chunk uint64, raw []byte) error) error {
 	for at := range s.changed {
-		if _, err := s.chunk(at); err != nil {
+		if _, err := s.loadChunk(at); err != nil {
 			return err
 		}
 	}
 	for at, c := range s.chunks {
-		if c.now == c.base {
+		if c.used == c.base {
 			continue
 		}
-		c.base = c.now
+		c.base = c.used
 		raw := make([]byte, 0, ChunkSize)
 		for _, w := range c.base {
 			raw = binary.LittleEndian.AppendUint64(raw, w)
@@ -359,7 +394,7 @@ func (s *Space) Rebase(store func(chunk uint64, raw []byte) error) error {
 	return nil
 }
 
-// Runs reads a list of runs that was written as pairs of numbers: where each begins, and its pages.
+// Runs decodes a list of runs. Each run consists of two varints: its first page, and its number of pages.
 func Runs(raw []byte) (list []Run, err error) {
 	for len(raw) > 0 {
 		at, n := binary.Uvarint(raw)
@@ -370,7 +405,8 @@ func Runs(raw []byte) (list []Run, err error) {
 		if k <= 0 || at >= MaxPages || pages > MaxPages {
 			return nil, ErrState
 		}
-		list, raw = append(list, Run{at, pages}), raw[n+k:]
+		list = append(list, Run{at, pages})
+		raw = raw[n+k:]
 	}
 	return list, nil
 }

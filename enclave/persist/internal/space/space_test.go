@@ -83,12 +83,12 @@ func TestModel(t *testing.T) {
 			},
 		})
 		for at := uint64(0); at < s.End(); at += chunkPages {
-			c, err := s.chunk(at / chunkPages)
+			c, err := s.loadChunk(at / chunkPages)
 			if err != nil {
 				rt.Fatal(err)
 			}
 			for i := range uint64(chunkPages) {
-				if now := c.now[i/64]&(1<<(i%64)) != 0; now != used[at+i] {
+				if now := c.used[i/64]&(1<<(i%64)) != 0; now != used[at+i] {
 					rt.Fatalf("page %d is in use: %v, want %v", at+i, now, used[at+i])
 				}
 			}
@@ -232,7 +232,7 @@ func TestTakeLooksAtFewChunks(t *testing.T) {
 	}
 	for i, want := range []uint64{end, end + 8, room*chunkPages + 56} {
 		loads = 0
-		if at, err := s.Take(8); at != want || err != nil || loads > maxLoads+1 {
+		if at, err := s.Take(8); at != want || err != nil || loads > maxChunkLoads+1 {
 			t.Errorf("search %d: page %d, want %d, after %d loads (%v)", i, at, want, loads, err)
 		}
 	}
