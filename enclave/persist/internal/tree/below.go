@@ -1,15 +1,16 @@
 package tree
 
-// Below is a page of a tree, for callers that walk many trees at once and read the pages themselves. With a Ref alone it is a node, such as a root.
+// Below identifies a page of a tree, for callers that walk many trees at once and read the pages themselves. A Below in
+// which only Ref is set identifies a node, so a walk starts with Below{Ref: root}.
 type Below struct {
-	Ref   Ref
-	value bool
-	size  uint32 // of a value
+	Ref     Ref
+	isValue bool   // the page holds a large value instead of a node
+	size    uint32 // size of that value in bytes
 }
 
-// Next checks the content of the page, and returns the pages that it leads to.
+// Next checks the content of the page, and returns the pages that it references.
 func (b *Below) Next(content []byte) (pages []Below, err error) {
-	if b.value {
+	if b.isValue {
 		if len(content) < int(b.size) {
 			return nil, ErrNode
 		}
@@ -19,12 +20,12 @@ func (b *Below) Next(content []byte) (pages []Below, err error) {
 	if err != nil {
 		return nil, err
 	}
-	for i := range n.kids {
-		pages = append(pages, Below{Ref: n.kids[i].ref})
+	for i := range n.children {
+		pages = append(pages, Below{Ref: n.children[i].ref})
 	}
 	for i := range n.vals {
-		if v := n.vals[i].far; v != nil {
-			pages = append(pages, Below{v.ref, true, v.size})
+		if v := n.vals[i].overflow; v != nil {
+			pages = append(pages, Below{Ref: v.ref, isValue: true, size: v.size})
 		}
 	}
 	return pages, nil

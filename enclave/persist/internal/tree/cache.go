@@ -5,37 +5,40 @@ import (
 	"sync"
 )
 
-// Cache keeps what was read lately, for any number of trees. The zero value keeps nothing.
+// Cache is an LRU cache of nodes and large values, which any number of trees can share. The zero value caches nothing.
 type Cache struct {
-	most int
+	capacity int // in bytes
 
 	mu    sync.Mutex
 	size  int
 	items map[[16]byte]*list.Element
-	order list.List // the latest first
+	order list.List // most recently used first
 }
 
-type item struct {
+// cacheItem holds either a node or the data of a large value.
+type cacheItem struct {
 	id     [16]byte
 	node   *node
-	data   []byte // of a value
-	weight int
+	data   []byte
+	weight int // approximate memory use in bytes
 }
 
-// itemWeight is what an item takes beside its content.
-const itemWeight = 200
+// itemOverhead is the approximate number of bytes that an item uses in addition to its content.
+const itemOverhead = 200
 
-// NewCache returns a cache of about so many bytes.
-func NewCache(most int) *Cache { return &Cache{most: most, items: map[[16]byte]*list.Element{}} }
+// NewCache returns a cache that holds approximately capacity bytes.
+func NewCache(capacity int) *Cache {
+	return &Cache{capacity: capacity, items: map[[16]byte]*list.Element{}}
+}
 
-// Size returns about how many bytes it holds.
+// Size returns the approximate number of bytes in the cache.
 func (c *Cache) Size() int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.size
 }
 
-func (c *Cache) get(id *[16]byte) *item {
+func (c *Cache) get(id *[16]byte) *cacheItem {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	e := c.items[*id]
@@ -43,12 +46,12 @@ func (c *Cache) get(id *[16]byte) *item {
 		return nil
 	}
 	c.order.MoveToFront(e)
-	return e.Value.(*item)
+	return e.Value.(*cacheItem)
 }
 
-func (c *Cache) add(i *item) {
-	i.weight += itemWeight
-	if i.weight > c.most/8 { // one thing does not drive out all others
+func (c *Cache) add(i *cacheItem) {
+	i.weight += itemOverhead
+	if i.weight > c.capacity/8 { // a single large item must not evict all the others
 		return
 	}
 	c.mu.Lock()
@@ -57,22 +60,23 @@ func (c *Cache) add(i *item) {
 		return
 	}
 	c.items[i.id] = c.order.PushFront(i)
-	for c.size += i.weight; c.size > c.most; {
-		c.remove(c.order.Back())
+	c.size += i.weight
+	for c.size > c.capacity {
+		c.removeElement(c.order.Back())
 	}
 }
 
-// drop forgets a page that nobody will ask for again.
-func (c *Cache) drop(id *[16]byte) {
+// evictID removes the page with the given ID, if it is in the cache.
+func (c *Cache) evictID(id *[16]byte) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if e := c.items[*id]; e != nil {
-		c.remove(e)
+		c.removeElement(e)
 	}
 }
 
-func (c *Cache) remove(e *list.Element) {
-	i := c.order.Remove(e).(*item)
+func (c *Cache) removeElement(e *list.Element) {
+	i := c.order.Remove(e).(*cacheItem)
 	delete(c.items, i.id)
 	c.size -= i.weight
 }

@@ -1,9 +1,9 @@
-// Package tree is an ordered map of byte strings in pages that somebody else keeps.
+// Package tree implements an ordered map of byte strings, in pages that the caller stores.
 //
-// A [Tree] is a B+tree that never changes a page: a change copies the nodes on the way down to it, and [Tree.Flush] writes
-// the copies as new pages, children first. So every earlier state stays readable as long as its pages are kept, and a
-// state is known by the [Ref] of its root. What a Ref names has one content only, which is what makes the whole tree
-// authentic once its root is.
+// A [Tree] is a copy-on-write B+tree. A change copies the nodes on the path from the root to the leaf, and [Tree.Flush]
+// writes the copies as new pages, children first. Every earlier state therefore stays readable as long as its pages are
+// kept, and the [Ref] of its root identifies it. A Ref matches exactly one page content, so an authentic root
+// authenticates the whole tree.
 //
-// The package knows neither files nor keys: a [Pages] gives it the contents of pages, and a [Writer] takes new ones.
+// The package does not deal with files or encryption keys. It reads pages through [Pages], and writes them through [Writer].
 package tree

@@ -10,21 +10,21 @@ import (
 // Sizes in bytes.
 const (
 	PageSize = 4096
-	// MaxNodePages is how many pages the largest node takes. Smaller ones take one.
+	// MaxNodePages is the number of pages that the largest node occupies. A node that fits into one page occupies one.
 	MaxNodePages = 2
 
-	maxNode = MaxNodePages * PageSize
-	// minNode is below what a node is joined with the one beside it, where both have room together.
-	minNode   = maxNode / 4
-	maxJoined = maxNode * 3 / 4
-	// maxInline is the largest value that stands in a leaf; larger ones have pages of their own.
+	maxNodeSize = MaxNodePages * PageSize
+	// A node smaller than minNodeSize is merged with a sibling, if the result is no larger than maxMergedSize.
+	minNodeSize   = maxNodeSize / 4
+	maxMergedSize = maxNodeSize * 3 / 4
+	// maxInline is the size of the largest value that is stored in a leaf. Larger values get overflow pages.
 	maxInline = 2000
-	// MaxKey is the largest key. Two of the largest entries fit into a node.
+	// MaxKey is the size of the largest key. It is chosen so that two of the largest entries fit into a node.
 	MaxKey = 2000
 
-	nodeHead  = 1 + 2 // kind, number of keys
-	entryHead = 2 + 4 // sizes of key and value
-	farValue  = 1 << 31
+	nodeHeaderSize  = 1 + 2   // kind, number of keys
+	entryHeaderSize = 2 + 4   // sizes of key and value
+	overflowFlag    = 1 << 31 // set in the encoded size of a value that is stored in overflow pages
 )
 
 const (
@@ -32,124 +32,131 @@ const (
 	kindInner = 2
 )
 
-// IsInner reports whether a [Writer] is given an inner node. What is above that comes next, unless it has other changed children. A value
-// may look like one.
+// IsInner reports whether content, as passed to a [Writer], is an inner node. The next page to be written is then its
+// parent, unless the parent has other changed children. The result is only a hint, because a value can look like an inner
+// node.
 func IsInner(content []byte) bool { return content[0] == kindInner }
 
-// owner is who may change a node in place.
+// owner is a token that identifies the Tree that may change a node in place. It has a field so that pointers to different
+// owners are never equal.
 type owner struct{ _ byte }
 
-// node is a page in memory. One that no owner has is never changed.
+// node is a decoded page. Only a Tree with the same owner may change it, so a node without an owner is immutable.
 type node struct {
-	own  *owner
-	leaf bool
-	size int // encoded
-	keys [][]byte
-	vals []value // of a leaf, by key
-	kids []child // of an inner node: kids[i+1] has the keys from keys[i] on
+	owner    *owner
+	leaf     bool
+	size     int // encoded size in bytes
+	keys     [][]byte
+	vals     []value // in a leaf: vals[i] is the value of keys[i]
+	children []child // in an inner node: children[i+1] holds the keys that are at least keys[i]
 }
 
-// child leads to a node: to one in memory that has not been written, or to a page.
+// child points to a node. It holds either a node in memory that has not been written yet, or the reference to a page.
 type child struct {
 	node *node
 	ref  Ref
 }
 
-func (c *child) none() bool { return c.node == nil && c.ref.IsZero() }
+func (c *child) isEmpty() bool { return c.node == nil && c.ref.IsZero() }
 
 // value is the value of a key.
 type value struct {
-	data []byte
-	far  *far // where it is if it does not stand in the leaf
+	data     []byte
+	overflow *overflow // set instead of data if the value is too large for the leaf
 }
 
-// far is a value with pages of its own.
-type far struct {
+// overflow is a large value, which is stored in pages of its own.
+type overflow struct {
 	ref  Ref
 	size uint32
-	data []byte // until it is written
+	data []byte // nil once the value has been written
 }
 
 func (v *value) len() int {
-	if v.far != nil {
-		return int(v.far.size)
+	if v.overflow != nil {
+		return int(v.overflow.size)
 	}
 	return len(v.data)
 }
 
-// room is what an entry takes in a leaf.
-func (v *value) room(key []byte) int {
-	if v.far != nil {
-		return entryHead + len(key) + RefSize
+// entrySize returns the encoded size of this value and its key in a leaf.
+func (v *value) entrySize(key []byte) int {
+	if v.overflow != nil {
+		return entryHeaderSize + len(key) + RefSize
 	}
-	return entryHead + len(key) + len(v.data)
+	return entryHeaderSize + len(key) + len(v.data)
 }
 
-// step is what a child behind a key takes in an inner node.
-func step(key []byte) int { return 2 + len(key) + RefSize }
+// innerEntrySize returns the encoded size of a key and the child that follows it in an inner node.
+func innerEntrySize(key []byte) int { return 2 + len(key) + RefSize }
 
-// find returns where a key is, or belongs.
-func (n *node) find(key []byte) (at int, found bool) {
+// findKey returns the index of key, or the index at which it would be inserted.
+func (n *node) findKey(key []byte) (at int, found bool) {
 	at = sort.Search(len(n.keys), func(i int) bool { return bytes.Compare(n.keys[i], key) >= 0 })
 	return at, at < len(n.keys) && bytes.Equal(n.keys[at], key)
 }
 
-// way returns which child has a key.
-func (n *node) way(key []byte) int {
+// childIndex returns the index of the child whose range contains key.
+func (n *node) childIndex(key []byte) int {
 	return sort.Search(len(n.keys), func(i int) bool { return bytes.Compare(n.keys[i], key) > 0 })
 }
 
 func (n *node) encode() []byte {
 	b := make([]byte, 0, n.size)
 	if n.leaf {
-		b = binary.BigEndian.AppendUint16(append(b, kindLeaf), uint16(len(n.keys)))
+		b = append(b, kindLeaf)
+		b = binary.BigEndian.AppendUint16(b, uint16(len(n.keys)))
 		for i, key := range n.keys {
-			b = n.vals[i].append(b, key)
+			b = n.vals[i].appendEntry(b, key)
 		}
 		return b
 	}
-	b = binary.BigEndian.AppendUint16(append(b, kindInner), uint16(len(n.keys)))
-	b = n.kids[0].ref.Append(b)
+	b = append(b, kindInner)
+	b = binary.BigEndian.AppendUint16(b, uint16(len(n.keys)))
+	b = n.children[0].ref.Append(b)
 	for i, key := range n.keys {
 		b = binary.BigEndian.AppendUint16(b, uint16(len(key)))
-		b = n.kids[i+1].ref.Append(append(b, key...))
+		b = append(b, key...)
+		b = n.children[i+1].ref.Append(b)
 	}
 	return b
 }
 
-func (v *value) append(b, key []byte) []byte {
+func (v *value) appendEntry(b, key []byte) []byte {
 	b = binary.BigEndian.AppendUint16(b, uint16(len(key)))
-	if v.far != nil {
-		b = append(binary.BigEndian.AppendUint32(b, farValue|v.far.size), key...)
-		return v.far.ref.Append(b)
+	if v.overflow != nil {
+		b = binary.BigEndian.AppendUint32(b, overflowFlag|v.overflow.size)
+		b = append(b, key...)
+		return v.overflow.ref.Append(b)
 	}
-	b = append(binary.BigEndian.AppendUint32(b, uint32(len(v.data))), key...)
+	b = binary.BigEndian.AppendUint32(b, uint32(len(v.data)))
+	b = append(b, key...)
 	return append(b, v.data...)
 }
 
-// ErrNode says that a page's content is no node. Authentic pages are written by this package, so another
-// version wrote it, or a fault.
+// ErrNode means that the content of a page is not a valid node. Only this package writes authentic pages, so the cause is
+// either a different version of the package or a bug.
 var ErrNode = errors.New("tree: the page is not a valid node")
 
-// decode reads a node. It shares raw's memory.
+// decode parses a node, which may be padded with zeros. The result shares memory with raw.
 func decode(raw []byte) (*node, error) {
-	if len(raw) < nodeHead || len(raw) > maxNode {
+	if len(raw) < nodeHeaderSize || len(raw) > maxNodeSize {
 		return nil, ErrNode
 	}
 	count := int(binary.BigEndian.Uint16(raw[1:]))
 	n := &node{leaf: raw[0] == kindLeaf}
-	if (!n.leaf && raw[0] != kindInner) || count > len(raw)/entryHead {
+	if (!n.leaf && raw[0] != kindInner) || count > len(raw)/entryHeaderSize {
 		return nil, ErrNode
 	}
 	n.keys = make([][]byte, count)
-	rest := raw[nodeHead:]
+	rest := raw[nodeHeaderSize:]
 	ok := false
 	if n.leaf {
 		n.vals = make([]value, count)
-		rest, ok = n.readLeaf(rest)
+		rest, ok = n.decodeLeaf(rest)
 	} else {
-		n.kids = make([]child, count+1)
-		rest, ok = n.readInner(rest)
+		n.children = make([]child, count+1)
+		rest, ok = n.decodeInner(rest)
 	}
 	if !ok {
 		return nil, ErrNode
@@ -163,57 +170,72 @@ func decode(raw []byte) (*node, error) {
 	return n, nil
 }
 
-func (n *node) readLeaf(b []byte) (rest []byte, ok bool) {
+func (n *node) decodeLeaf(b []byte) (rest []byte, ok bool) {
 	for i := range n.keys {
-		if len(b) < entryHead {
+		if len(b) < entryHeaderSize {
 			return nil, false
 		}
-		k, v := int(binary.BigEndian.Uint16(b)), binary.BigEndian.Uint32(b[2:])
-		b = b[entryHead:]
-		room := v
-		if v&farValue != 0 {
-			room = RefSize
+		keySize := int(binary.BigEndian.Uint16(b))
+		valueSize := binary.BigEndian.Uint32(b[2:])
+		b = b[entryHeaderSize:]
+
+		// In place of an overflow value, the leaf stores a reference to it.
+		isOverflow := valueSize&overflowFlag != 0
+		storedSize := valueSize
+		if isOverflow {
+			storedSize = RefSize
 		}
-		if uint64(k)+uint64(room) > uint64(len(b)) || !n.set(i, b[:k:k]) {
+		if uint64(keySize)+uint64(storedSize) > uint64(len(b)) {
 			return nil, false
 		}
-		data := b[k : k+int(room) : k+int(room)]
-		if v&farValue != 0 {
-			n.vals[i].far = &far{ref: ReadRef(data), size: v &^ farValue}
+		if !n.setKey(i, b[:keySize:keySize]) {
+			return nil, false
+		}
+
+		end := keySize + int(storedSize)
+		data := b[keySize:end:end]
+		if isOverflow {
+			n.vals[i].overflow = &overflow{ref: ReadRef(data), size: valueSize &^ overflowFlag}
 		} else {
 			n.vals[i].data = data
 		}
-		b = b[k+int(room):]
+		b = b[end:]
 	}
 	return b, true
 }
 
-func (n *node) readInner(b []byte) (rest []byte, ok bool) {
+func (n *node) decodeInner(b []byte) (rest []byte, ok bool) {
 	if len(b) < RefSize {
 		return nil, false
 	}
-	n.kids[0].ref = ReadRef(b)
+	n.children[0].ref = ReadRef(b)
 	b = b[RefSize:]
 	for i := range n.keys {
 		if len(b) < 2 {
 			return nil, false
 		}
-		k := int(binary.BigEndian.Uint16(b))
+		keySize := int(binary.BigEndian.Uint16(b))
 		b = b[2:]
-		if k+RefSize > len(b) || !n.set(i, b[:k:k]) {
+		if keySize+RefSize > len(b) {
 			return nil, false
 		}
-		n.kids[i+1].ref = ReadRef(b[k:])
-		b = b[k+RefSize:]
+		if !n.setKey(i, b[:keySize:keySize]) {
+			return nil, false
+		}
+		n.children[i+1].ref = ReadRef(b[keySize:])
+		b = b[keySize+RefSize:]
 	}
 	return b, true
 }
 
-// set takes the next key, if it follows the one before.
-func (n *node) set(i int, key []byte) bool {
+// setKey stores the key at index i. It reports whether the key is valid: not empty, and greater than the previous key.
+func (n *node) setKey(i int, key []byte) bool {
 	n.keys[i] = key
 	return len(key) > 0 && (i == 0 || bytes.Compare(n.keys[i-1], key) < 0)
 }
 
-// weight is about what a node takes in memory.
-func (n *node) weight() int { return 160 + n.size + len(n.keys)*24 + len(n.vals)*32 + len(n.kids)*56 }
+// memorySize estimates how many bytes of memory the decoded node uses.
+func (n *node) memorySize() int {
+	const perNode, perKey, perValue, perChild = 160, 24, 32, 56
+	return perNode + n.size + len(n.keys)*perKey + len(n.vals)*perValue + len(n.children)*perChild
+}

@@ -5,41 +5,42 @@ import (
 	"slices"
 )
 
-// Tree is one state of the map and what has changed in it since it was opened. It is used by one goroutine at a time.
+// Tree is one state of the map, together with the changes made since it was opened. It is not safe for concurrent use.
 type Tree struct {
 	pages Pages
 	cache *Cache
 	root  child
-	own   *owner
-	freed []Ref // pages that this state needs no more
-	held  int   // bytes in memory that are not written, about
+	owner *owner
+	freed []Ref // pages that the changes have made obsolete
+	held  int   // approximate size in bytes of the changes that have not been written
 }
 
-// Open returns the state whose root is at root, the empty one if that is zero.
+// Open returns the tree with the given root. A zero root yields an empty tree.
 func Open(pages Pages, cache *Cache, root Ref) *Tree {
-	return &Tree{pages: pages, cache: cache, root: child{ref: root}, own: new(owner)}
+	return &Tree{pages: pages, cache: cache, root: child{ref: root}, owner: new(owner)}
 }
 
-// Snapshot returns the present state, which later changes of t leave alone. It must not be changed.
+// Snapshot returns a view of the current state that later changes to t do not affect. The caller must not change the view.
 func (t *Tree) Snapshot() *Tree {
-	t.own = new(owner)
+	t.owner = new(owner) // t must now copy the nodes that it shares with the snapshot before it changes them
 	return &Tree{pages: t.pages, cache: t.cache, root: t.root}
 }
 
-// Fork returns a copy that can be changed apart from t. The copy does not know what t has freed, so it must not be flushed.
+// Fork returns a copy that can be changed independently of t. The copy does not know which pages t has freed, so it must
+// not be flushed.
 func (t *Tree) Fork() *Tree {
 	fork := t.Snapshot()
-	fork.own = new(owner)
+	fork.owner = new(owner)
 	return fork
 }
 
-// Freed returns the pages that were needed when t was opened and are not now.
+// Freed returns the pages that t referenced when it was opened, and no longer references.
 func (t *Tree) Freed() []Ref { return t.freed }
 
-// Held returns about how many bytes of changes are in memory.
+// Held returns the approximate size in bytes of the changes that are only in memory.
 func (t *Tree) Held() int { return t.held }
 
-func (t *Tree) load(ctx context.Context, c *child) (*node, error) {
+func (t *Tree) loadNode(ctx context.Context, c *child) (*node, error) {
 	if c.node != nil {
 		return c.node, nil
 	}
@@ -54,45 +55,53 @@ func (t *Tree) load(ctx context.Context, c *child) (*node, error) {
 	if err != nil {
 		return nil, err
 	}
-	t.cache.add(&item{id: c.ref.ID, node: n, weight: n.weight()})
+	t.cache.add(&cacheItem{id: c.ref.ID, node: n, weight: n.memorySize()})
 	return n, nil
 }
 
-// edit returns the node of c as one that t may change.
-func (t *Tree) edit(ctx context.Context, c *child) (*node, error) {
-	n, err := t.load(ctx, c)
+// loadWritable loads the node of c, and makes it writable for t.
+func (t *Tree) loadWritable(ctx context.Context, c *child) (*node, error) {
+	n, err := t.loadNode(ctx, c)
 	if err != nil {
 		return nil, err
 	}
-	return t.mine(c, n), nil
+	return t.makeWritable(c, n), nil
 }
 
-// mine makes n, the node of c, one that t may change.
-func (t *Tree) mine(c *child, n *node) *node {
-	if n.own == t.own {
+// makeWritable returns a version of n, the node of c, that t may change. Unless t already owns n, it copies n and points c
+// to the copy.
+func (t *Tree) makeWritable(c *child, n *node) *node {
+	if n.owner == t.owner {
 		return n
 	}
-	mine := &node{own: t.own, leaf: n.leaf, size: n.size, keys: slices.Clone(n.keys), vals: slices.Clone(n.vals), kids: slices.Clone(n.kids)}
+	clone := &node{
+		owner:    t.owner,
+		leaf:     n.leaf,
+		size:     n.size,
+		keys:     slices.Clone(n.keys),
+		vals:     slices.Clone(n.vals),
+		children: slices.Clone(n.children),
+	}
 	if c.node == nil {
 		t.freed = append(t.freed, c.ref)
-		t.held += n.weight()
+		t.held += n.memorySize()
 	}
-	*c = child{node: mine}
-	return mine
+	*c = child{node: clone}
+	return clone
 }
 
-// Value is what a key has.
+// Value is a handle to the value of a key. A large value is not read until Bytes is called.
 type Value struct {
 	t *Tree
 	v *value
 }
 
-// Len returns its size in bytes.
+// Len returns the size of the value in bytes.
 func (v Value) Len() int { return v.v.len() }
 
-// Bytes returns it. It is shared: read only.
+// Bytes returns the content of the value. The result is shared, so the caller must not modify it.
 func (v Value) Bytes(ctx context.Context) ([]byte, error) {
-	f := v.v.far
+	f := v.v.overflow
 	if f == nil {
 		return v.v.data, nil
 	}
@@ -110,126 +119,146 @@ func (v Value) Bytes(ctx context.Context) ([]byte, error) {
 		return nil, ErrNode
 	}
 	raw = raw[:f.size:f.size]
-	v.t.cache.add(&item{id: f.ref.ID, data: raw, weight: len(raw)})
+	v.t.cache.add(&cacheItem{id: f.ref.ID, data: raw, weight: len(raw)})
 	return raw, nil
 }
 
 // Get returns the value of key.
 func (t *Tree) Get(ctx context.Context, key []byte) (v Value, found bool, err error) {
-	if t.root.none() {
+	if t.root.isEmpty() {
 		return v, false, nil
 	}
 	for c := &t.root; ; {
-		n, err := t.load(ctx, c)
+		n, err := t.loadNode(ctx, c)
 		if err != nil {
 			return v, false, err
 		}
 		if n.leaf {
-			at, found := n.find(key)
+			at, found := n.findKey(key)
 			if !found {
 				return v, false, nil
 			}
 			return Value{t, &n.vals[at]}, true, nil
 		}
-		c = &n.kids[n.way(key)]
+		c = &n.children[n.childIndex(key)]
 	}
 }
 
-// Put sets the value of key. It keeps both.
+// Put sets the value of key. The tree retains key and data, so the caller must not modify them afterwards.
 func (t *Tree) Put(ctx context.Context, key, data []byte) error {
 	v := value{data: data}
 	if len(data) > maxInline {
-		v = value{far: &far{size: uint32(len(data)), data: data}}
+		v = value{overflow: &overflow{size: uint32(len(data)), data: data}}
 		t.held += len(data)
 	}
-	if t.root.none() {
-		t.root = child{node: &node{own: t.own, leaf: true, size: nodeHead}}
+	if t.root.isEmpty() {
+		t.root = child{node: &node{owner: t.owner, leaf: true, size: nodeHeaderSize}}
 	}
 	right, sep, err := t.put(ctx, &t.root, key, v)
-	if err != nil || right.none() {
+	if err != nil || right.isEmpty() {
 		return err
 	}
-	t.root = child{node: &node{own: t.own, size: nodeHead + RefSize + step(sep), keys: [][]byte{sep}, kids: []child{t.root, right}}}
+
+	// The root was split, so the tree grows by one level.
+	t.root = child{node: &node{
+		owner:    t.owner,
+		size:     nodeHeaderSize + RefSize + innerEntrySize(sep),
+		keys:     [][]byte{sep},
+		children: []child{t.root, right},
+	}}
 	return nil
 }
 
-// put returns a new node to the right of c if c was split, with the key that it begins with.
+// put sets the value of key in the subtree c. If that splits c, it returns the new right sibling and the key that
+// separates the two.
 func (t *Tree) put(ctx context.Context, c *child, key []byte, v value) (right child, sep []byte, err error) {
-	n, err := t.edit(ctx, c)
+	n, err := t.loadWritable(ctx, c)
 	if err != nil {
 		return child{}, nil, err
 	}
 	if n.leaf {
-		at, found := n.find(key)
+		at, found := n.findKey(key)
 		if found {
-			t.free(&n.vals[at])
-			n.size += v.room(key) - n.vals[at].room(key)
+			t.freeValue(&n.vals[at])
+			n.size += v.entrySize(key) - n.vals[at].entrySize(key)
 			n.vals[at] = v
 		} else {
-			n.size += v.room(key)
-			n.keys, n.vals = slices.Insert(n.keys, at, key), slices.Insert(n.vals, at, v)
+			n.size += v.entrySize(key)
+			n.keys = slices.Insert(n.keys, at, key)
+			n.vals = slices.Insert(n.vals, at, v)
 		}
-		t.held += v.room(key)
-		return t.split(n, at)
+		t.held += v.entrySize(key)
+		return t.splitIfTooLarge(n, at)
 	}
-	at := n.way(key)
-	more, first, err := t.put(ctx, &n.kids[at], key, v)
-	if err != nil || more.none() {
+	at := n.childIndex(key)
+	newChild, newKey, err := t.put(ctx, &n.children[at], key, v)
+	if err != nil || newChild.isEmpty() {
 		return child{}, nil, err
 	}
-	n.size += step(first)
-	n.keys, n.kids = slices.Insert(n.keys, at, first), slices.Insert(n.kids, at+1, more)
-	return t.split(n, at)
+	n.size += innerEntrySize(newKey)
+	n.keys = slices.Insert(n.keys, at, newKey)
+	n.children = slices.Insert(n.children, at+1, newChild)
+	return t.splitIfTooLarge(n, at)
 }
 
-// free gives up the pages of a value.
-func (t *Tree) free(v *value) {
-	if v.far != nil && v.far.data == nil {
-		t.freed = append(t.freed, v.far.ref)
+// freeValue records the overflow pages of v as freed, if it has any.
+func (t *Tree) freeValue(v *value) {
+	if v.overflow != nil && v.overflow.data == nil {
+		t.freed = append(t.freed, v.overflow.ref)
 	}
 }
 
-// split halves a node that has become too large. What grows at its end, because keys come in order, is left full instead.
-func (t *Tree) split(n *node, changed int) (right child, sep []byte, err error) {
-	if n.size <= maxNode {
+// splitIfTooLarge splits n if it exceeds maxNodeSize, and returns the new right sibling and the separator key. changed is
+// the index of the entry that was just set.
+//
+// A node is normally split in half. If its last entry changed, keys are probably being inserted in ascending order, so
+// the node is left full instead.
+func (t *Tree) splitIfTooLarge(n *node, changed int) (right child, sep []byte, err error) {
+	if n.size <= maxNodeSize {
 		return child{}, nil, nil
 	}
 	var sizes []int
 	for i, key := range n.keys {
 		if n.leaf {
-			sizes = append(sizes, n.vals[i].room(key))
+			sizes = append(sizes, n.vals[i].entrySize(key))
 		} else {
-			sizes = append(sizes, step(key))
+			sizes = append(sizes, innerEntrySize(key))
 		}
 	}
-	cut := middle(sizes)
-	if last := len(n.keys) - 1; changed == last && n.size-sizes[last] <= maxNode {
+	cut := balancedCut(sizes)
+	last := len(n.keys) - 1
+	if changed == last && n.size-sizes[last] <= maxNodeSize {
 		cut = last
 		if !n.leaf {
-			cut-- // a key goes up, and one stays on the right
+			cut-- // one key moves up to the parent, and the right node needs another
 		}
 	}
-	r := &node{own: t.own, leaf: n.leaf, size: nodeHead}
+
+	r := &node{owner: t.owner, leaf: n.leaf, size: nodeHeaderSize}
 	for _, size := range sizes[cut:] {
 		r.size += size
 	}
-	n.size -= r.size - nodeHead
+	n.size -= r.size - nodeHeaderSize
 	if n.leaf {
-		sep = between(n.keys[cut-1], n.keys[cut])
-		r.keys, r.vals = slices.Clone(n.keys[cut:]), slices.Clone(n.vals[cut:])
+		sep = shortestSeparator(n.keys[cut-1], n.keys[cut])
+		r.keys = slices.Clone(n.keys[cut:])
+		r.vals = slices.Clone(n.vals[cut:])
 		n.vals = slices.Delete(n.vals, cut, len(n.vals))
-	} else { // the key in the middle goes up, and its child is the first on the right
+	} else {
+		// The key at the cut moves up to the parent, and its child becomes the first child of the right node.
 		sep = n.keys[cut]
-		r.size += RefSize - step(sep)
-		r.keys, r.kids = slices.Clone(n.keys[cut+1:]), slices.Clone(n.kids[cut+1:])
-		n.kids = slices.Delete(n.kids, cut+1, len(n.kids))
+		r.size += RefSize - innerEntrySize(sep)
+		r.keys = slices.Clone(n.keys[cut+1:])
+		r.children = slices.Clone(n.children[cut+1:])
+		n.children = slices.Delete(n.children, cut+1, len(n.children))
 	}
 	n.keys = slices.Delete(n.keys, cut, len(n.keys))
 	return child{node: r}, sep, nil
 }
 
-// middle returns where to cut so that the larger part is as small as can be, with at least one on each side.
-func middle(sizes []int) int {
+// balancedCut returns the index at which to split sizes so that the larger part is as small as possible. Each part gets at
+// least one entry.
+func balancedCut(sizes []int) int {
 	total := 0
 	for _, s := range sizes {
 		total += s
@@ -244,8 +273,8 @@ func middle(sizes []int) int {
 	return len(sizes) - 1
 }
 
-// between returns the shortest key that is greater than a and not greater than b.
-func between(a, b []byte) []byte {
+// shortestSeparator returns the shortest key that is greater than a and not greater than b.
+func shortestSeparator(a, b []byte) []byte {
 	n := 0
 	for n < len(a) && a[n] == b[n] {
 		n++
@@ -253,7 +282,7 @@ func between(a, b []byte) []byte {
 	return b[:n+1]
 }
 
-// Delete removes key and reports whether it was there.
+// Delete removes key, and reports whether it existed.
 func (t *Tree) Delete(ctx context.Context, key []byte) (found bool, err error) {
 	if _, found, err := t.Get(ctx, key); err != nil || !found {
 		return false, err
@@ -261,12 +290,13 @@ func (t *Tree) Delete(ctx context.Context, key []byte) (found bool, err error) {
 	if err := t.delete(ctx, &t.root, key); err != nil {
 		return false, err
 	}
+	// Shrink the tree while its root is empty or has only one child.
 	for n := t.root.node; n != nil; n = t.root.node {
 		switch {
-		case n.leaf && len(n.keys) == 0, !n.leaf && len(n.kids) == 0:
+		case n.hasNoEntries():
 			t.root = child{}
-		case !n.leaf && len(n.kids) == 1:
-			t.root = n.kids[0]
+		case !n.leaf && len(n.children) == 1:
+			t.root = n.children[0]
 		default:
 			return true, nil
 		}
@@ -275,72 +305,92 @@ func (t *Tree) Delete(ctx context.Context, key []byte) (found bool, err error) {
 }
 
 func (t *Tree) delete(ctx context.Context, c *child, key []byte) error {
-	n, err := t.edit(ctx, c)
+	n, err := t.loadWritable(ctx, c)
 	if err != nil {
 		return err
 	}
 	if n.leaf {
-		if at, found := n.find(key); found {
-			t.free(&n.vals[at])
-			n.size -= n.vals[at].room(key)
-			n.keys, n.vals = slices.Delete(n.keys, at, at+1), slices.Delete(n.vals, at, at+1)
+		if at, found := n.findKey(key); found {
+			t.freeValue(&n.vals[at])
+			n.size -= n.vals[at].entrySize(key)
+			n.keys = slices.Delete(n.keys, at, at+1)
+			n.vals = slices.Delete(n.vals, at, at+1)
 		}
 		return nil
 	}
-	at := n.way(key)
-	if err := t.delete(ctx, &n.kids[at], key); err != nil {
+	at := n.childIndex(key)
+	if err := t.delete(ctx, &n.children[at], key); err != nil {
 		return err
 	}
-	kid := n.kids[at].node
+	changed := n.children[at].node
 	switch {
-	case kid.leaf && len(kid.keys) == 0, !kid.leaf && len(kid.kids) == 0:
-		n.drop(at)
-	case kid.size < minNode && at > 0:
-		t.join(ctx, n, at-1)
-	case kid.size < minNode && len(n.kids) > 1:
-		t.join(ctx, n, 0)
+	case changed.hasNoEntries():
+		n.removeChild(at)
+	case changed.size < minNodeSize && at > 0:
+		t.mergeChildren(ctx, n, at-1)
+	case changed.size < minNodeSize && len(n.children) > 1:
+		t.mergeChildren(ctx, n, 0)
 	}
 	return nil
 }
 
-// drop removes an empty child. What lies beside it takes over its keys.
-func (n *node) drop(at int) {
-	n.kids = slices.Delete(n.kids, at, at+1)
+// hasNoEntries reports whether n is a leaf without keys, or an inner node without children.
+func (n *node) hasNoEntries() bool {
+	if n.leaf {
+		return len(n.keys) == 0
+	}
+	return len(n.children) == 0
+}
+
+// removeChild removes an empty child. A sibling takes over its range of keys.
+func (n *node) removeChild(at int) {
+	n.children = slices.Delete(n.children, at, at+1)
 	if len(n.keys) == 0 {
-		n.size = nodeHead
+		n.size = nodeHeaderSize
 		return
 	}
 	key := max(at-1, 0)
-	n.size -= step(n.keys[key])
+	n.size -= innerEntrySize(n.keys[key])
 	n.keys = slices.Delete(n.keys, key, key+1)
 }
 
-// join makes one node of the children at and at+1 if both fit. It is housekeeping: a child that cannot be read now stays, and
-// whoever needs it is told.
-func (t *Tree) join(ctx context.Context, n *node, at int) {
-	l, lerr := t.load(ctx, &n.kids[at])
-	r, rerr := t.load(ctx, &n.kids[at+1])
-	if lerr != nil || rerr != nil || l.size+r.size+step(n.keys[at]) > maxJoined {
+// mergeChildren merges the children at and at+1 of n if they fit into one node. Merging is only an optimization, so read
+// errors are ignored: an unreadable child stays in place, and the error surfaces when an operation needs that child.
+func (t *Tree) mergeChildren(ctx context.Context, n *node, at int) {
+	left, leftErr := t.loadNode(ctx, &n.children[at])
+	right, rightErr := t.loadNode(ctx, &n.children[at+1])
+	if leftErr != nil || rightErr != nil {
 		return
 	}
-	l, lerr = t.edit(ctx, &n.kids[at])
-	r, rerr = t.edit(ctx, &n.kids[at+1])
-	if lerr != nil || rerr != nil {
+	sep := n.keys[at]
+	if left.size+right.size+innerEntrySize(sep) > maxMergedSize {
 		return
 	}
-	l.size += r.size - nodeHead
-	if !l.leaf {
-		l.size += step(n.keys[at]) - RefSize
-		l.keys = append(l.keys, n.keys[at])
+
+	// The right node is made writable too, because that frees its page.
+	left, leftErr = t.loadWritable(ctx, &n.children[at])
+	right, rightErr = t.loadWritable(ctx, &n.children[at+1])
+	if leftErr != nil || rightErr != nil {
+		return
 	}
-	l.keys, l.vals, l.kids = append(l.keys, r.keys...), append(l.vals, r.vals...), append(l.kids, r.kids...)
-	n.size -= step(n.keys[at])
-	n.keys, n.kids = slices.Delete(n.keys, at, at+1), slices.Delete(n.kids, at+1, at+2)
+	left.size += right.size - nodeHeaderSize
+	if !left.leaf {
+		left.size += innerEntrySize(sep) - RefSize
+		left.keys = append(left.keys, sep)
+	}
+	left.keys = append(left.keys, right.keys...)
+	left.vals = append(left.vals, right.vals...)
+	left.children = append(left.children, right.children...)
+
+	n.size -= innerEntrySize(sep)
+	n.keys = slices.Delete(n.keys, at, at+1)
+	n.children = slices.Delete(n.children, at+1, at+2)
 }
 
-// Ascend calls yield with the keys from from on, in order, until it returns false. Keys are shared: read only.
+// Ascend calls yield for each key that is at least from, in ascending order, until yield returns false. The keys are
+// shared, so yield must not modify them.
 func (t *Tree) Ascend(ctx context.Context, from []byte, yield func(key []byte, v Value) bool) error {
-	if t.root.none() {
+	if t.root.isEmpty() {
 		return nil
 	}
 	_, err := t.ascend(ctx, &t.root, from, yield)
@@ -348,12 +398,12 @@ func (t *Tree) Ascend(ctx context.Context, from []byte, yield func(key []byte, v
 }
 
 func (t *Tree) ascend(ctx context.Context, c *child, from []byte, yield func([]byte, Value) bool) (more bool, err error) {
-	n, err := t.load(ctx, c)
+	n, err := t.loadNode(ctx, c)
 	if err != nil {
 		return false, err
 	}
 	if n.leaf {
-		at, _ := n.find(from)
+		at, _ := n.findKey(from)
 		for ; at < len(n.keys); at++ {
 			if !yield(n.keys[at], Value{t, &n.vals[at]}) {
 				return false, nil
@@ -361,8 +411,8 @@ func (t *Tree) ascend(ctx context.Context, c *child, from []byte, yield func([]b
 		}
 		return true, nil
 	}
-	for at := n.way(from); at < len(n.kids); at++ {
-		if more, err := t.ascend(ctx, &n.kids[at], from, yield); err != nil || !more {
+	for at := n.childIndex(from); at < len(n.children); at++ {
+		if more, err := t.ascend(ctx, &n.children[at], from, yield); err != nil || !more {
 			return false, err
 		}
 		from = nil
@@ -370,7 +420,7 @@ func (t *Tree) ascend(ctx context.Context, c *child, from []byte, yield func([]b
 	return true, nil
 }
 
-// Flush writes what is only in memory and returns the root. Where it fails t is of no more use.
+// Flush writes all changes that are only in memory, and returns the new root. After an error, t must not be used again.
 func (t *Tree) Flush(w Writer) (Ref, error) {
 	if err := t.flush(w, &t.root); err != nil {
 		return Ref{}, err
@@ -384,13 +434,13 @@ func (t *Tree) flush(w Writer, c *child) error {
 	if n == nil {
 		return nil
 	}
-	for i := range n.kids {
-		if err := t.flush(w, &n.kids[i]); err != nil {
+	for i := range n.children {
+		if err := t.flush(w, &n.children[i]); err != nil {
 			return err
 		}
 	}
 	for i := range n.vals {
-		f := n.vals[i].far
+		f := n.vals[i].overflow
 		if f == nil || f.data == nil {
 			continue
 		}
@@ -398,27 +448,27 @@ func (t *Tree) flush(w Writer, c *child) error {
 		if err != nil {
 			return err
 		}
-		t.cache.add(&item{id: ref.ID, data: f.data, weight: len(f.data)})
-		n.vals[i].far = &far{ref: ref, size: f.size}
+		t.cache.add(&cacheItem{id: ref.ID, data: f.data, weight: len(f.data)})
+		n.vals[i].overflow = &overflow{ref: ref, size: f.size}
 	}
 	raw := n.encode()
 	ref, err := w.Write(raw)
 	if err != nil {
 		return err
 	}
-	// Read back, the node holds on to nothing but its own page.
+	// Cache a freshly decoded node instead of n. It references only its own page, whereas n can keep other buffers alive.
 	clean, err := decode(raw)
 	if err != nil {
 		return err
 	}
-	t.cache.add(&item{id: ref.ID, node: clean, weight: clean.weight()})
+	t.cache.add(&cacheItem{id: ref.ID, node: clean, weight: clean.memorySize()})
 	*c = child{ref: ref}
 	return nil
 }
 
-// Forget takes pages out of the cache that no reader will ask for again.
+// Forget removes pages from the cache that no reader will request again.
 func (c *Cache) Forget(refs []Ref) {
 	for i := range refs {
-		c.drop(&refs[i].ID)
+		c.evictID(&refs[i].ID)
 	}
 }

@@ -185,7 +185,7 @@ func TestShape(t *testing.T) {
 			}
 		}
 		tree = m.commit(t, tree, cache)
-		content := 50000 * (entryHead + 12 + 21)
+		content := 50000 * (entryHeaderSize + 12 + 21)
 		pages := 0
 		for id, raw := range m.pages {
 			if !m.gone[id] {
@@ -245,11 +245,11 @@ func TestReadErrors(t *testing.T) {
 		}
 	}
 	tree = m.commit(t, tree, &Cache{})
-	n, err := tree.load(t.Context(), &tree.root)
+	n, err := tree.loadNode(t.Context(), &tree.root)
 	if err != nil {
 		t.Fatal(err)
 	}
-	lost := n.kids[1].ref.ID
+	lost := n.children[1].ref.ID
 	first := n.keys[0]
 	m.gone[lost] = true
 	_, _, getErr := tree.Get(t.Context(), first)
@@ -294,7 +294,7 @@ func FuzzDecode(f *testing.F) {
 		f.Fatal(err)
 	}
 	for _, raw := range m.pages {
-		if len(raw) <= maxNode {
+		if len(raw) <= maxNodeSize {
 			f.Add(raw)
 		}
 	}
@@ -323,7 +323,7 @@ func TestMoveKeepsToItsBudget(t *testing.T) {
 	}
 	tree = m.commit(t, tree, cache)
 	var lost Ref
-	if err := tree.Ascend(t.Context(), []byte("077"), func(_ []byte, v Value) bool { lost = v.v.far.ref; return false }); err != nil {
+	if err := tree.Ascend(t.Context(), []byte("077"), func(_ []byte, v Value) bool { lost = v.v.overflow.ref; return false }); err != nil {
 		t.Fatal(err)
 	}
 	m.gone[lost.ID] = true
@@ -392,10 +392,10 @@ func TestMalformedNodes(t *testing.T) {
 		}
 	}
 	for name, raw := range map[string][]byte{
-		"nothing": {}, "cut head": {kindLeaf, 0}, "another kind": {3, 0, 0}, "too long": make([]byte, maxNode+1), "an empty key": leaf(1, ""),
+		"nothing": {}, "cut head": {kindLeaf, 0}, "another kind": {3, 0, 0}, "too long": make([]byte, maxNodeSize+1), "an empty key": leaf(1, ""),
 		"keys out of order": leaf(2, "b", "a"), "a key twice": leaf(2, "a", "a"), "fewer entries": leaf(3, "a", "b"), "more entries": leaf(1, "a", "b"),
 		"a value cut": leaf(1, "a")[:10], "a far value cut": far[:len(far)-1], "many entries": leaf(200, "a"),
-		"no child": inner(0)[:RefSize], "a child cut": inner(1, "a")[:len(inner(1, "a"))-1], "half a size": inner(1, "a")[:nodeHead+RefSize+1],
+		"no child": inner(0)[:RefSize], "a child cut": inner(1, "a")[:len(inner(1, "a"))-1], "half a size": inner(1, "a")[:nodeHeaderSize+RefSize+1],
 		"inner keys out of order": inner(2, "b", "a"), "an empty inner key": inner(1, ""),
 	} {
 		if _, err := decode(raw); !errors.Is(err, ErrNode) {

@@ -6,16 +6,16 @@ import (
 	"slices"
 )
 
-// Found is what a walk has seen.
+// Found counts what a walk has visited.
 type Found struct {
-	Entries, Nodes, Values int64 // values with pages of their own
-	Bytes                  int64 // of keys and values
+	Entries, Nodes, Values int64 // Values counts only the values that have pages of their own
+	Bytes                  int64 // total size of the keys and values
 }
 
-// Walk reads the pages that want says, and whatever leads to them has to be wanted, too. It goes past the cache, and fails with
-// the first page that is not as it was written.
+// Walk calls want for each page that it reaches, and reads the page if want returns true. If want rejects a node, Walk skips
+// its whole subtree. Walk bypasses the cache, and fails at the first page that is not authentic or not valid.
 func (t *Tree) Walk(ctx context.Context, want func(*Ref) bool) (f Found, err error) {
-	if t.root.none() {
+	if t.root.isEmpty() {
 		return f, nil
 	}
 	err = t.walk(ctx, &t.root.ref, want, &f)
@@ -35,15 +35,15 @@ func (t *Tree) walk(ctx context.Context, r *Ref, want func(*Ref) bool, f *Found)
 		return err
 	}
 	f.Nodes++
-	for i := range n.kids {
-		if err := t.walk(ctx, &n.kids[i].ref, want, f); err != nil {
+	for i := range n.children {
+		if err := t.walk(ctx, &n.children[i].ref, want, f); err != nil {
 			return err
 		}
 	}
 	for i := range n.vals {
 		f.Entries++
 		f.Bytes += int64(len(n.keys[i]) + n.vals[i].len())
-		v := n.vals[i].far
+		v := n.vals[i].overflow
 		if v == nil {
 			continue
 		}
@@ -62,73 +62,77 @@ func (t *Tree) walk(ctx context.Context, r *Ref, want func(*Ref) bool, f *Found)
 	return nil
 }
 
-// Move makes t write those pages anew that away names, beginning with those that have the key from. It looks at about budget
-// pages and returns where to go on, nil at the end. What cannot be read stays where it is, and is the error.
-func (t *Tree) Move(ctx context.Context, from []byte, budget int, away func(*Ref) bool) (next []byte, err error) {
-	if t.root.none() {
+// Move marks the pages that shouldMove selects as changed, so that the next Flush rewrites them. It starts at the key from
+// and visits approximately budget pages. It returns the key at which to continue, or nil if it has reached the end.
+//
+// A page that cannot be read stays in place. Move continues after it, and returns the first such error.
+func (t *Tree) Move(ctx context.Context, from []byte, budget int, shouldMove func(*Ref) bool) (next []byte, err error) {
+	if t.root.isEmpty() {
 		return nil, nil
 	}
-	m := &mover{t: t, away: away, left: budget}
-	m.move(ctx, &t.root, from)
+	m := &mover{t: t, shouldMove: shouldMove, budget: budget}
+	m.moveSubtree(ctx, &t.root, from)
 	return m.next, m.err
 }
 
+// mover holds the state of one call to Move.
 type mover struct {
-	t    *Tree
-	away func(*Ref) bool
-	left int
-	next []byte
-	err  error // the first
+	t          *Tree
+	shouldMove func(*Ref) bool
+	budget     int    // number of pages that may still be visited
+	next       []byte // the key at which to continue; set when the budget is used up
+	err        error  // the first error
 }
 
-func (m *mover) move(ctx context.Context, c *child, from []byte) {
-	m.left--
-	n, err := m.t.load(ctx, c)
+func (m *mover) moveSubtree(ctx context.Context, c *child, from []byte) {
+	m.budget--
+	n, err := m.t.loadNode(ctx, c)
 	if err != nil {
 		m.err = cmp.Or(m.err, err)
 		return
 	}
-	if c.node == nil && m.away(&c.ref) {
-		n = m.t.mine(c, n)
+	if c.node == nil && m.shouldMove(&c.ref) {
+		n = m.t.makeWritable(c, n)
 	}
 	if n.leaf {
-		m.values(ctx, c, n, from)
+		m.moveValues(ctx, c, n, from)
 		return
 	}
-	for at := n.way(from); at < len(n.kids) && m.next == nil; at++ {
-		kid := n.kids[at]
-		m.move(ctx, &kid, from)
+	for at := n.childIndex(from); at < len(n.children) && m.next == nil; at++ {
+		subtree := n.children[at]
+		m.moveSubtree(ctx, &subtree, from)
 		from = nil
-		if kid.node != n.kids[at].node {
-			n = m.t.mine(c, n)
-			n.kids[at] = kid
+		if subtree.node != n.children[at].node {
+			n = m.t.makeWritable(c, n)
+			n.children[at] = subtree
 		}
-		if m.next == nil && m.left <= 0 && at < len(n.keys) {
+		if m.next == nil && m.budget <= 0 && at < len(n.keys) {
 			m.next = slices.Clone(n.keys[at])
 		}
 	}
 }
 
-func (m *mover) values(ctx context.Context, c *child, n *node, from []byte) {
-	first, _ := n.find(from)
+// moveValues marks the selected overflow values of the leaf n as changed, starting at the key from.
+func (m *mover) moveValues(ctx context.Context, c *child, n *node, from []byte) {
+	first, _ := n.findKey(from)
 	for i := first; i < len(n.vals); i++ {
-		if i > first && m.left <= 0 {
+		if i > first && m.budget <= 0 {
 			m.next = slices.Clone(n.keys[i])
 			return
 		}
-		f := n.vals[i].far
-		if f == nil || f.data != nil || !m.away(&f.ref) {
+		f := n.vals[i].overflow
+		if f == nil || f.data != nil || !m.shouldMove(&f.ref) {
 			continue
 		}
-		m.left -= int(f.ref.Pages)
+		m.budget -= int(f.ref.Pages)
 		data, err := Value{m.t, &n.vals[i]}.Bytes(ctx)
 		if err != nil {
 			m.err = cmp.Or(m.err, err)
 			continue
 		}
-		n = m.t.mine(c, n)
+		n = m.t.makeWritable(c, n)
 		m.t.freed = append(m.t.freed, f.ref)
-		n.vals[i].far = &far{size: f.size, data: data}
+		n.vals[i].overflow = &overflow{size: f.size, data: data}
 		m.t.held += len(data)
 	}
 }
