@@ -17,7 +17,7 @@ type Stats struct {
 	Version    uint64 `json:"version"`    // counts the commits
 	Registered uint64 `json:"registered"` // version of the register; 0 for a store without one
 	Entries    int64  `json:"entries"`
-	Bytes      int64  `json:"bytes"`      // accounted: see Map.Bytes
+	Bytes      int64  `json:"bytes"`      // accounted size, as returned by Map.Bytes
 	FileBytes  int64  `json:"file_bytes"` // on the disk; 0 in a Table
 	UsedBytes  int64  `json:"used_bytes"` // the part of FileBytes that is in use
 	Digest     string `json:"digest"`     // in hexadecimal; identifies this state when signers accept it as the newest
@@ -27,9 +27,9 @@ type Stats struct {
 	AcceptedFrom uint64 `json:"-"`
 
 	// Versions of the key; see KeyVersions. They are 0 for a store that was never rotated and was opened with Options.Key.
-	KeyVersion      uint64 `json:"key_version,omitempty"`       // the one that opens the store
-	FirstKeyVersion uint64 `json:"first_key_version,omitempty"` // the one that the store was made with
-	OlderPages      bool   `json:"older_pages,omitempty"`       // Map.Rekey has not finished
+	KeyVersion      uint64 `json:"key_version,omitempty"`       // the version that opens the store
+	FirstKeyVersion uint64 `json:"first_key_version,omitempty"` // the version that the store was created with
+	OlderPages      bool   `json:"older_pages,omitempty"`       // some pages may use an older key, because Map.Rekey has not finished
 }
 
 // Stats returns the size of the newest confirmed state.
@@ -39,11 +39,18 @@ func (m *Map) Stats() (Stats, error) {
 		return Stats{}, err
 	}
 	return Stats{
-		Version: v.version, Registered: v.registered, Entries: int64(v.entries), Bytes: int64(v.bytes),
-		FileBytes: int64(v.alloc.end) * pageSize, UsedBytes: int64(v.alloc.used) * pageSize,
-		Digest: hex.EncodeToString(v.digest[:]), AcceptedFrom: v.writtenAs,
+		Version:      v.version,
+		Registered:   v.registered,
+		Entries:      int64(v.entries),
+		Bytes:        int64(v.bytes),
+		FileBytes:    int64(v.alloc.end) * pageSize,
+		UsedBytes:    int64(v.alloc.used) * pageSize,
+		Digest:       hex.EncodeToString(v.digest[:]),
+		AcceptedFrom: v.writtenAs,
 
-		KeyVersion: v.seal.version, FirstKeyVersion: v.seal.first, OlderPages: len(v.seal.older) > 0,
+		KeyVersion:      v.seal.version,
+		FirstKeyVersion: v.seal.first,
+		OlderPages:      len(v.seal.older) > 0,
 	}, nil
 }
 
@@ -56,7 +63,10 @@ func (m *Map) Check(ctx context.Context) error {
 	}
 	defer done()
 	var seen space.Census
-	found, err := m.treeAt(v).Walk(ctx, func(r *tree.Ref) bool { seen.Add(runOf(r)); return ctx.Err() == nil })
+	found, err := m.treeAt(v).Walk(ctx, func(r *tree.Ref) bool {
+		seen.Add(runOf(r))
+		return ctx.Err() == nil
+	})
 	if err := errors.Join(err, ctx.Err()); err != nil {
 		if errors.Is(err, tree.ErrNode) {
 			err = fmt.Errorf("%w: %w", ErrCorrupt, err)
@@ -75,22 +85,32 @@ func (m *Map) Check(ctx context.Context) error {
 
 func runOf(r *tree.Ref) space.Run { return space.Run{At: r.At, Pages: uint64(r.Pages)} }
 
-// checkAllocation finds out whether a later version could write over pages that this one needs.
+// checkAllocation returns ErrCorrupt if a later version could overwrite pages that v needs. seen holds the pages of v's
+// entries.
 func (p *fileBackend) checkAllocation(ctx context.Context, v *version, seen *space.Census) error {
 	free, _, err := p.compareWithBitmap(ctx, v, seen)
-	if err == nil && free+seen.Twice > 0 {
-		err = fmt.Errorf("%w: %d pages in use are marked free, and %d are referenced twice", ErrCorrupt, free, seen.Twice)
+	if err != nil {
+		return err
 	}
-	return err
+	if free > 0 || seen.Twice > 0 {
+		return fmt.Errorf("%w: %d pages in use are marked free, and %d are referenced twice", ErrCorrupt, free, seen.Twice)
+	}
+	return nil
 }
 
+// compareWithBitmap adds the reserved pages and the bitmap's own pages to seen, and compares the result with v's
+// allocation bitmap. It returns the results of space.Census.Compare.
 func (p *fileBackend) compareWithBitmap(ctx context.Context, v *version, seen *space.Census) (free, idle uint64, err error) {
 	seen.Add(space.Run{Pages: reservedPages})
 	bitmap := tree.Open(filePages{p, v.seal}, p.cache, v.alloc.bitmap)
-	if _, err := bitmap.Walk(ctx, func(r *tree.Ref) bool { seen.Add(runOf(r)); return true }); err != nil {
+	_, err = bitmap.Walk(ctx, func(r *tree.Ref) bool {
+		seen.Add(runOf(r))
+		return true
+	})
+	if err != nil {
 		return 0, 0, err
 	}
-	s, err := space.New(chunksOf(bitmap), v.alloc.end, v.alloc.changes)
+	s, err := space.New(chunkLoader(bitmap), v.alloc.end, v.alloc.changes)
 	if err != nil {
 		return 0, 0, fmt.Errorf("%w: %w", ErrCorrupt, err)
 	}
@@ -118,10 +138,14 @@ func (f *memoryFile) WriteAt(p []byte, at int64) (int, error) {
 	return copy(f.data[at:], p), nil
 }
 
-func (f *memoryFile) Truncate(size int64) error { f.data = f.data[:size]; return nil }
-func (f *memoryFile) Sync() error               { return nil }
-func (f *memoryFile) Size() (int64, error)      { return int64(len(f.data)), nil }
-func (f *memoryFile) Close() error              { return nil }
+func (f *memoryFile) Truncate(size int64) error {
+	f.data = f.data[:size]
+	return nil
+}
+
+func (f *memoryFile) Sync() error          { return nil }
+func (f *memoryFile) Size() (int64, error) { return int64(len(f.data)), nil }
+func (f *memoryFile) Close() error         { return nil }
 
 // openV1ReadOnly opens a store in the v1 format without changing its files.
 func (m *Map) openV1ReadOnly(ctx context.Context, opts *Options, first head, old *v1.State) error {

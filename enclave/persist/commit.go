@@ -14,41 +14,44 @@ func (m *Map) commitVersion(ctx context.Context, v *version, next head, t *tree.
 	m.group.waitForMoment()
 	next.receipt = receiptOf(m.register)
 	if m.table() != nil {
-		made, err := m.table().commitTree(ctx, v, next, t, jointCommits)
-		if err == nil {
-			m.publishVersion(made)
+		written, err := m.table().commitTree(ctx, v, next, t, jointCommits)
+		if err != nil {
+			return err
 		}
-		return err
+		m.publishVersion(written)
+		return nil
 	}
-	made, err := m.files.commitTree(ctx, v, next, t)
+	written, err := m.files.commitTree(ctx, v, next, t)
 	if errors.Is(err, ErrFailed) || errors.Is(err, ErrConflict) {
 		return m.markFailed(err)
 	}
 	if err != nil {
 		return err
 	}
-	m.files.reclaimPages(m.publishVersion(made))
+	oldestInUse := m.publishVersion(written)
+	m.files.reclaimPages(oldestInUse)
 	return nil
 }
 
-// compactStep is about how many pages one transaction of Compact looks at.
-const compactStep = 256
+// compactStepPages is the approximate number of pages that one transaction of Compact visits.
+const compactStepPages = 256
 
 // Compact returns the space of deleted data to the file system now. Commits do this incrementally whenever less than
 // half of the file is in use. An unreadable page stays in place, and its error is returned.
 func (m *Map) Compact(ctx context.Context) error {
-	var unread error
-	for from, more := []byte(nil), true; more && m.table() == nil; more = from != nil {
+	var firstReadErr error
+	var from []byte // the key at which the next transaction continues
+	for m.table() == nil {
 		tx, err := m.Begin(ctx)
 		if err != nil {
 			return err
 		}
 		if !tx.base.inFile() { // the store has just migrated to a Table
 			tx.Rollback()
-			return unread
+			return firstReadErr
 		}
-		from, err = m.files.compactPages(ctx, tx.base, tx.tree, from, compactStep)
-		unread = cmp.Or(unread, err)
+		from, err = m.files.compactPages(ctx, tx.base, tx.tree, from, compactStepPages)
+		firstReadErr = cmp.Or(firstReadErr, err)
 		next := tx.base.nextHead(m.register != nil)
 		tx.unpinBase()
 		err = m.commitVersion(ctx, tx.base, next, tx.tree)
@@ -56,6 +59,9 @@ func (m *Map) Compact(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
+		if from == nil {
+			break
+		}
 	}
-	return unread
+	return firstReadErr
 }

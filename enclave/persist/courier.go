@@ -8,23 +8,23 @@ import (
 	"github.com/claviger/claviger/internal/canonical"
 )
 
-// The commits of all processes go through the heads store. If the processes take its lock in turn, each additional
-// process makes all of them slower. They can instead forward their steps to one process, and share its commits and
-// register swaps.
+// Under Heads, every commit updates the heads store. Such an update is called a step; see headStep. If the processes take
+// turns at that store's lock, each additional process slows down all of them. They can instead forward their steps to one
+// process, and share its commits and register swaps.
 
-// Courier takes a message to [Heads.Serve] of another process, and returns the answer.
+// Courier delivers a message to [Heads.Serve] in another process, and returns the answer.
 //
 // The answer says that a commit is confirmed, so the Courier must verify that it comes from a process with the same
 // code and belongs to this message. A message may arrive late, twice or never. After an error, the sender commits
 // locally.
 type Courier func(ctx context.Context, message []byte) (answer []byte, err error)
 
-// MaxMessage bounds what a Courier carries, in bytes.
+// MaxMessage is the maximum size in bytes of a Courier's message.
 const MaxMessage = 3 << 20
 
 const (
 	maxForwardedSteps   = 32      // steps in one message
-	maxForwardsInFlight = 4       // concurrent messages; a step that queued here would miss the receiver's next commit
+	maxForwardsInFlight = 4       // concurrent messages; more than one, because a step that waits here misses the receiver's next commit
 	maxFreedPages       = 1 << 10 // pages that a forwarded step may free
 )
 
@@ -42,8 +42,8 @@ type forwardedStep struct {
 	Key     []byte          `cbor:"1,keyasint"`
 	Version uint64          `cbor:"2,keyasint"`
 	Digest  [32]byte        `cbor:"3,keyasint"`
-	Store   string          `cbor:"4,keyasint,omitempty"` // empty: the version is in the Table already
-	Number  uint64          `cbor:"5,keyasint,omitempty"` // of the version in the Table
+	Store   string          `cbor:"4,keyasint,omitempty"` // empty if the version is already in the Table
+	Number  uint64          `cbor:"5,keyasint,omitempty"` // the version's number in the Table; Version is its number in the heads store
 	Head    []byte          `cbor:"6,keyasint,omitempty"`
 	Pages   []forwardedPage `cbor:"7,keyasint,omitempty"`
 	Unused  []PageID        `cbor:"8,keyasint,omitempty"`
@@ -58,7 +58,10 @@ func (s *headStep) toForwarded() forwardedStep {
 	out := forwardedStep{Key: s.key, Version: s.version, Digest: s.digest}
 	if s.jointCommit != nil {
 		c := s.jointCommit.Commit
-		out.Store, out.Number, out.Head, out.Unused = s.jointCommit.Store, c.Head.Version, c.Head.Sealed, c.Unused
+		out.Store = s.jointCommit.Store
+		out.Number = c.Head.Version
+		out.Head = c.Head.Sealed
+		out.Unused = c.Unused
 		for _, p := range c.Pages {
 			out.Pages = append(out.Pages, forwardedPage(p))
 		}
@@ -78,22 +81,38 @@ func (s *forwardedStep) toHeadStep() headStep {
 	return out
 }
 
-// HandOver forwards this process's commits to another process. The function to returns a Courier to that process, or
-// nil while this process should commit locally. Call HandOver before the first commit.
-func (h *Heads) HandOver(to func() Courier) {
-	h.courier = to
-	h.forwards.Do, h.forwards.Most, h.forwards.Width = h.forwardSteps, maxForwardedSteps, maxForwardsInFlight
+// HandOver forwards this process's commits to another process. getCourier returns a Courier to that process, or nil while
+// this process should commit locally. Call HandOver before the first commit.
+func (h *Heads) HandOver(getCourier func() Courier) {
+	h.courier = getCourier
+	h.forwards.Do = h.forwardSteps
+	h.forwards.Most = maxForwardedSteps
+	h.forwards.Width = maxForwardsInFlight
 }
 
-// submitStep commits one step, locally or in another process. Steps are idempotent, so falling back to a local commit is safe.
+// canForward reports whether s can be sent to another process now.
+func (h *Heads) canForward(s headStep) bool {
+	if h.courier == nil || s.migratesFrom != nil {
+		return false
+	}
+	if s.jointCommit != nil && len(s.jointCommit.Commit.Unused) > maxFreedPages {
+		return false
+	}
+	return h.courier() != nil
+}
+
+// submitStep commits one step, in another process if possible. If forwarding fails or its outcome is unknown, it commits
+// the step locally. That is safe because steps are idempotent.
 func (h *Heads) submitStep(ctx context.Context, s headStep) error {
-	if h.courier != nil && s.migratesFrom == nil && (s.jointCommit == nil || len(s.jointCommit.Commit.Unused) <= maxFreedPages) && h.courier() != nil {
-		switch answers, err := h.forwards.Call(ctx, s.toForwarded()); {
-		case err != nil:
-		case answers[0] == stepCommitted:
-			return nil
-		case answers[0] == stepConflict:
-			return fmt.Errorf("%w: version %d was already committed", ErrConflict, s.version)
+	if h.canForward(s) {
+		answers, err := h.forwards.Call(ctx, s.toForwarded())
+		if err == nil {
+			switch answers[0] {
+			case stepCommitted:
+				return nil
+			case stepConflict:
+				return fmt.Errorf("%w: version %d was already committed", ErrConflict, s.version)
+			}
 		}
 	}
 	answers, err := h.commitLocally(ctx, s)
@@ -107,15 +126,15 @@ var errNoCourier = errors.New("persist: there is no process to forward commits t
 
 // forwardSteps sends a batch of steps to the committing process.
 func (h *Heads) forwardSteps(ctx context.Context, steps []forwardedStep) ([]byte, error) {
-	carry := h.courier()
-	if carry == nil {
+	send := h.courier()
+	if send == nil {
 		return nil, errNoCourier
 	}
 	message, err := stepCodec.Marshal(steps)
 	if err != nil {
 		return nil, err
 	}
-	return carry(ctx, message)
+	return send(ctx, message)
 }
 
 // Serve commits the steps in another process's message together with the local ones, and returns the answer for its
@@ -124,18 +143,21 @@ func (h *Heads) Serve(ctx context.Context, message []byte) (answer []byte, err e
 	if len(message) > MaxMessage {
 		return nil, fmt.Errorf("%w: a message of %d bytes", ErrTooLarge, len(message))
 	}
-	var handed []forwardedStep
-	if err := stepCodec.UnmarshalAny(message, &handed); err != nil { // reject unknown fields, which could change a step's meaning
+	var forwarded []forwardedStep
+	// Decoding rejects unknown fields, which could change a step's meaning.
+	if err := stepCodec.UnmarshalAny(message, &forwarded); err != nil {
 		return nil, fmt.Errorf("persist: decoding forwarded commits: %w", err)
 	}
-	if len(handed) > maxForwardedSteps {
-		return nil, fmt.Errorf("%w: %d commits in one message", ErrTooLarge, len(handed))
+	if len(forwarded) > maxForwardedSteps {
+		return nil, fmt.Errorf("%w: %d commits in one message", ErrTooLarge, len(forwarded))
 	}
-	steps := make([]headStep, len(handed))
-	for i := range handed {
-		steps[i] = handed[i].toHeadStep()
+	steps := make([]headStep, len(forwarded))
+	for i := range forwarded {
+		steps[i] = forwarded[i].toHeadStep()
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), tableTimeout) // an interrupted commit would leave work for the next one
+
+	// Ignore the sender's cancellation, because an interrupted commit would leave work for the next one.
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), tableTimeout)
 	defer cancel()
 	outcomes, err := h.commitLocally(ctx, steps...)
 	answer = make([]byte, len(steps))

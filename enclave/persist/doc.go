@@ -7,11 +7,11 @@
 //		return tx.Put([]byte("order/17"), body)
 //	})
 //
-// Keys and values are bytes. The map can be larger than memory. [Map.View] reads one consistent state. [Map.Update] runs one
-// serializable transaction, whose changes become durable together or not at all.
+// Keys and values are bytes. The map can be larger than memory. [Map.View] reads one consistent state. [Map.Update]
+// runs one serializable transaction, whose changes become durable together or not at all.
 //
-// The encryption key usually comes from the key service. Then the store opens on every machine whose enclave may have this key.
-// A store is in a file that one process has open, or in a [Table] that several hosts use at the same time.
+// The encryption key usually comes from the key service. Then the store opens on every machine whose enclave may have
+// this key. A store is in a file that one process has open, or in a [Table] that several hosts use at the same time.
 //
 // # Guarantees
 //

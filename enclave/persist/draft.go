@@ -32,10 +32,11 @@ func (m *Map) Draft(ctx context.Context, timeout time.Duration) (*Tx, error) {
 		}
 	}
 	tx, err := m.startRefreshed(ctx, false)
-	if err == nil {
-		tx.draft = true
+	if err != nil {
+		return nil, err
 	}
-	return tx, err
+	tx.draft = true
+	return tx, nil
 }
 
 // Yield releases the write lock, and the transaction continues as a draft; see [Map.Draft]. A transaction with a

@@ -12,20 +12,19 @@ import (
 	"github.com/claviger/claviger/internal/threads"
 )
 
-// Files is the untrusted file layer: a flat set of names. Implementations need
-// no locking beyond Lock; a Map calls them from one goroutine at a time, unless a File is a [ConcurrentFile].
+// Files is the untrusted file layer: a single directory of named files. An implementation need not be safe for concurrent
+// use, because a Map calls it from one goroutine at a time, unless a File is a [ConcurrentFile].
 type Files interface {
-	// Open opens an existing file for reading and writing, or returns an error
-	// that is fs.ErrNotExist.
+	// Open opens an existing file for reading and writing. If there is none, the error matches fs.ErrNotExist.
 	Open(name string) (File, error)
-	// Create opens a file for reading and writing, empty, made if absent.
+	// Create creates or truncates a file, and opens it for reading and writing.
 	Create(name string) (File, error)
-	// Rename replaces the file to by the file from, atomically.
+	// Rename atomically renames a file, and replaces any file that has the new name.
 	Rename(from, to string) error
 	// Sync makes creations and renames durable.
 	Sync() error
-	// Lock takes the named lock without waiting, or returns ErrLocked. The lock
-	// ends with unlock or with the process.
+	// Lock acquires the named lock without waiting, or returns ErrLocked. The lock is released when unlock is called or the
+	// process exits.
 	Lock(name string) (unlock func() error, err error)
 }
 
@@ -45,9 +44,10 @@ func Dir(path string) Files { return dirFiles(path) }
 
 type dirFiles string
 
-// Directory returns the path, for an owner that has to find all its stores.
+// Directory returns the directory's path, for callers that need to list all the stores in it.
 func (d dirFiles) Directory() string { return string(d) }
 
+// osFile is a File whose blocking system calls run under the process-wide limit of package threads.
 type osFile struct{ *os.File }
 
 // ReadsAtAnyTime implements ConcurrentFile. pread does not use the file offset.
@@ -88,8 +88,8 @@ func (d dirFiles) Create(name string) (File, error) {
 	return d.openWithFlags(name, os.O_RDWR|os.O_CREATE|os.O_TRUNC)
 }
 
-func (d dirFiles) openWithFlags(name string, how int) (File, error) {
-	f, err := threads.Hold(func() (*os.File, error) { return openRenamable(d.path(name), how) })
+func (d dirFiles) openWithFlags(name string, flags int) (File, error) {
+	f, err := threads.Hold(func() (*os.File, error) { return openRenamable(d.path(name), flags) })
 	if err != nil {
 		return nil, err
 	}

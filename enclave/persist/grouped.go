@@ -16,12 +16,13 @@ import (
 // while those are still being committed. DESIGN.md has the rules.
 
 const (
-	// groupBytes is the size of changes, or of the pages that they touch, from which a group takes no more transactions.
-	groupBytes = 4 << 20
-	// trustTime is how long after a confirmation a transaction may begin without a refresh. Correctness does not depend on
-	// it. A refresh detects an outage before anything is sent, so that callers get a definite failure instead of an
-	// unknown outcome.
-	trustTime = time.Second
+	// maxGroupBytes is the size at which a group accepts no more transactions. Each transaction counts with the size of its
+	// changes or of the pages that it touches, whichever is larger.
+	maxGroupBytes = 4 << 20
+	// skipRefreshTime is how long after a confirmation a transaction may begin without a refresh. Correctness does not
+	// depend on it. A refresh detects an outage before anything is sent, so that callers get a definite failure instead
+	// of an unknown outcome.
+	skipRefreshTime = time.Second
 	// lingerTime bounds the wait of a group for more transactions. See commitQueue.lingerForWriters.
 	lingerTime = 10 * time.Millisecond
 )
@@ -31,36 +32,38 @@ type change []byte
 
 // commitGroup is a list of transactions that share one commit.
 type commitGroup struct {
-	baseVersion   uint64 // the version before the group
-	changes       map[string]change
-	count         int    // of transactions
-	awaited       bool   // something other than its own transactions is waiting for the group
-	size          int    // see groupBytes
-	entries, live uint64 // of the store after the group
+	baseVersion    uint64 // the version before the group
+	changes        map[string]change
+	count          int    // number of transactions
+	awaited        bool   // a caller that is not one of its transactions is waiting for the group
+	size           int    // see maxGroupBytes
+	entries        uint64 // number of entries in the store after the group
+	accountedBytes uint64 // accounted size of the store after the group
 
-	// The state after the group, built on the confirmed version treeBase. Only the holder of the write lock uses these fields.
+	// The state after the group, built on the confirmed version treeBase. Only the holder of the write lock uses these
+	// fields.
 	tree     *tree.Tree
 	treeBase *version
 
-	done  chan struct{} // closed when the next two are set
-	began Instant       // of the commit
+	done  chan struct{} // closed when the group has finished; began and err are final then
+	began Instant       // when the commit began
 	err   error
 }
 
 // commitQueue holds the unconfirmed groups: one that is being written, and one that still accepts transactions.
 type commitQueue struct {
-	mu        sync.Mutex
-	groups    []*commitGroup // the oldest first; up to two
-	next      *commitGroup   // the group that will be added next, or nil
-	writing   bool           // the first group is being written
-	confirmed time.Time      // when the Map last knew that it has the newest state; zero after a failure
+	mu          sync.Mutex
+	groups      []*commitGroup // the oldest first; up to two
+	next        *commitGroup   // the group that will be added next, or nil
+	writing     bool           // the first group is being written
+	confirmedAt time.Time      // when the Map last knew that it had the newest state; zero after a failure
 
 	changed chan struct{} // closed to wake lingerForWriters; nil unless it is waiting
 
 	// Only commitGroups uses these.
-	writers int // how many transactions were in the groups when the last commit ended
-	last    lastCommit
-	yielded time.Time // when other hosts last had a chance to commit
+	writers   int // how many transactions were in the groups when the last commit ended
+	last      lastCommit
+	yieldedAt time.Time // when other hosts last had a chance to commit
 }
 
 // pendingGroups returns the groups that are not confirmed.
@@ -78,8 +81,9 @@ func (q *commitQueue) nextGroup() *commitGroup {
 	return q.next
 }
 
-// builtOn reports whether this Map has committed the group right after a version. It waits for the outcome.
-func (q *commitQueue) builtOn(ctx context.Context, g *commitGroup, version uint64) bool {
+// committedAfter reports whether this Map committed g as the direct successor of version. If g was queued as that
+// successor, it waits for the outcome.
+func (q *commitQueue) committedAfter(ctx context.Context, g *commitGroup, version uint64) bool {
 	q.mu.Lock()
 	added := g != q.next && g.baseVersion == version
 	q.mu.Unlock()
@@ -103,12 +107,13 @@ func (q *commitQueue) awaitGroup(ctx context.Context, g *commitGroup) error {
 	return g.waitDone(ctx)
 }
 
-// lingerForWriters delays a commit for the writers of the previous one, which may be about to write again. They would otherwise
-// just miss this commit and need another. The delay is at most the duration of the previous commit, counted from its
-// end. The caller holds q.mu.
+// lingerForWriters delays a commit for the writers of the previous one, which may be about to write again. They would
+// otherwise just miss this commit and need another. The delay is at most the duration of the previous commit, counted
+// from its end. The caller holds q.mu.
 func (q *commitQueue) lingerForWriters(g *commitGroup) {
 	until := q.last.ended.Add(min(q.last.took, lingerTime))
-	for g.count < q.writers && g.size < groupBytes && !g.awaited && time.Now().Before(until) {
+	expectsMore := func() bool { return g.count < q.writers && g.size < maxGroupBytes }
+	for expectsMore() && !g.awaited && time.Now().Before(until) {
 		changed := make(chan struct{})
 		q.changed = changed
 		q.mu.Unlock()
@@ -131,13 +136,13 @@ func (q *commitQueue) wakeLingerer() {
 func (q *commitQueue) noteConfirmed(at time.Time) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.confirmed = at
+	q.confirmedAt = at
 }
 
 func (q *commitQueue) confirmedRecently() bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	return !q.confirmed.IsZero() && time.Since(q.confirmed) < trustTime
+	return !q.confirmedAt.IsZero() && time.Since(q.confirmedAt) < skipRefreshTime
 }
 
 // waitDone waits until the group has finished. It fails only if ctx ends.
@@ -157,12 +162,12 @@ func (g *commitGroup) waitDone(ctx context.Context) error {
 
 // groupedTxState is the additional state of a grouped transaction.
 type groupedTxState struct {
-	after   *commitGroup // the last group whose changes the transaction sees, or nil
-	next    *commitGroup // the first group that is added after the transaction began
-	version uint64       // the version that the transaction's starting state will have once it is committed
-	since   Instant      // the transaction must see all commits before this instant
-	fresh   bool         // it does see them, provided that the group in the field after commits
-	changes map[string]change
+	dependsOn *commitGroup // the last group whose changes the transaction sees, or nil
+	next      *commitGroup // the first group that is added after the transaction began
+	version   uint64       // the version that the transaction's starting state will have once it is committed
+	since     Instant      // the transaction must see all commits before this instant
+	fresh     bool         // the starting state is known to include those commits, provided that dependsOn commits
+	changes   map[string]change
 }
 
 // BeginGrouped is like Begin, but uses group commit, which suits many small transactions. The transaction sees the
@@ -192,38 +197,48 @@ func (m *Map) beginGrouped(ctx context.Context) (*Tx, error) {
 	m.queue.mu.Unlock()
 	for {
 		groups := m.queue.pendingGroups()
-		if t := m.table(); t != nil && len(groups) == 0 && (t.isContended() || !m.queue.confirmedRecently()) {
+		if len(groups) == 0 && m.groupNeedsRefresh() {
 			if _, err := m.refreshes.Call(ctx, true); err != nil {
 				return nil, err
 			}
 		}
 		g.fresh = m.table() == nil || m.refreshedAfter(g.since)
-		tx, err := m.startKnown(ctx)
+		tx, err := m.startOnCached(ctx)
 		if err != nil {
 			return nil, err
 		}
-		tx.grouped, g.version = g, tx.base.version+uint64(len(groups))
+		tx.grouped = g
+		g.version = tx.base.version + uint64(len(groups))
 		if len(groups) == 0 {
 			return tx, nil
 		}
-		g.after = groups[len(groups)-1]
-		if tx.base.version == groups[0].baseVersion && g.after.size < groupBytes {
+
+		g.dependsOn = groups[len(groups)-1]
+		if tx.base.version == groups[0].baseVersion && g.dependsOn.size < maxGroupBytes {
 			if err := tx.buildOn(groups); err != nil {
 				tx.unpin()
 				return nil, err
 			}
 			return tx, nil
 		}
-		// The first group has ended meanwhile, or another host was first, or the last group is full.
+
+		// The first group has finished meanwhile, another host has committed first, or the last group is full. Wait for the
+		// first group, and start over.
 		tx.unpin()
-		g.after = nil
+		g.dependsOn = nil
 		if err := m.queue.awaitGroup(ctx, groups[0]); err != nil {
 			return nil, err
 		}
 	}
 }
 
-// buildOn lets a transaction see the changes of groups that follow its base.
+// groupNeedsRefresh reports whether a grouped transaction that builds on no pending group must begin with a refresh.
+func (m *Map) groupNeedsRefresh() bool {
+	t := m.table()
+	return t != nil && (t.isContended() || !m.queue.confirmedRecently())
+}
+
+// buildOn makes the changes of the pending groups visible to the transaction. The groups must follow its base version.
 func (tx *Tx) buildOn(groups []*commitGroup) error {
 	last := groups[len(groups)-1]
 	if last.treeBase != tx.base {
@@ -232,9 +247,12 @@ func (tx *Tx) buildOn(groups []*commitGroup) error {
 				return err
 			}
 		}
-		last.tree, last.treeBase = tx.tree, tx.base
+		last.tree = tx.tree
+		last.treeBase = tx.base
 	}
-	tx.tree, tx.entries, tx.live = last.tree.Fork(), last.entries, last.live
+	tx.tree = last.tree.Fork()
+	tx.entries = last.entries
+	tx.accountedBytes = last.accountedBytes
 	return nil
 }
 
@@ -253,21 +271,22 @@ func applyChanges(ctx context.Context, t *tree.Tree, changes map[string]change) 
 	return nil
 }
 
-// UpdateGrouped is Update with a transaction as BeginGrouped makes it. It returns the error of fn only if fn has read a confirmed state.
-// Otherwise fn runs again. So fn must have no effects outside of the transaction, unless [Tx.Confirm] has returned nil.
-// Once the changes are in a group, UpdateGrouped waits for the outcome, also if ctx ends.
+// UpdateGrouped is like Update, but uses group commit; see BeginGrouped. It returns fn's error only if the state that fn
+// read was confirmed. Otherwise it runs fn again, so fn must have no effects outside the transaction until [Tx.Confirm]
+// has returned nil. Once the changes are in a group, UpdateGrouped waits for the outcome even if ctx ends.
 func (m *Map) UpdateGrouped(ctx context.Context, fn func(*Tx) error) error {
-	asked := Since(ctx, sinceOf(ctx))
+	sinceCtx := Since(ctx, sinceOf(ctx))
 	for try := 1; ; try++ {
 		if t := m.table(); t != nil && t.isContended() { // hosts that write at the same time must take turns
 			return m.Update(ctx, fn)
 		}
-		tx, err := m.BeginGrouped(asked)
+		tx, err := m.BeginGrouped(sinceCtx)
 		if err != nil {
 			return err
 		}
 		err = tx.runAndCommit(ctx, fn)
-		if (!errors.Is(err, ErrAborted) && !errors.Is(err, errLostRace)) || try == maxTries {
+		retryable := errors.Is(err, ErrAborted) || errors.Is(err, errLostRace)
+		if !retryable || try == maxTries {
 			return err
 		}
 	}
@@ -281,14 +300,17 @@ func (tx *Tx) Confirm(ctx context.Context) error {
 	if g == nil {
 		return nil
 	}
-	if g.after != nil {
-		if err := tx.m.queue.awaitGroup(ctx, g.after); err != nil {
+	if g.dependsOn != nil {
+		if err := tx.m.queue.awaitGroup(ctx, g.dependsOn); err != nil {
 			return err
 		}
-		if g.after.err != nil {
+		if g.dependsOn.err != nil {
 			return ErrAborted
 		}
-		g.fresh = g.fresh || g.after.began.n > g.since.n
+		// If the group's commit began after g.since, its success proves that the starting state was the newest.
+		if g.dependsOn.began.n > g.since.n {
+			g.fresh = true
+		}
 	}
 	if g.fresh {
 		return nil
@@ -297,11 +319,15 @@ func (tx *Tx) Confirm(ctx context.Context) error {
 		return err
 	}
 	now, err := tx.m.currentVersion()
-	if err == nil && now.version != g.version && !tx.m.queue.builtOn(ctx, g.next, g.version) { // a later commit on the same state proves it, too
-		err = errLostRace
+	if err != nil {
+		return err
 	}
-	g.fresh = err == nil
-	return err
+	// The starting state was the newest if it still is, or if this Map has committed the next group directly on top of it.
+	if now.version != g.version && !tx.m.queue.committedAfter(ctx, g.next, g.version) {
+		return errLostRace
+	}
+	g.fresh = true
+	return nil
 }
 
 // leaveGroup makes a grouped transaction an ordinary one, with a commit of its own.
@@ -313,17 +339,21 @@ func (tx *Tx) leaveGroup() error {
 	if err := tx.Confirm(tx.ctx); err != nil {
 		return err
 	}
-	if g.after != nil {
+	if g.dependsOn != nil {
 		base, done, err := tx.m.pinCurrent()
 		if err != nil {
 			return err
 		}
-		before := tx.unpin // an iterator may still be reading the old base
-		tx.unpin = func() { before(); done() }
+		unpinOldBase := tx.unpin // an iterator may still be reading the old base
+		tx.unpin = func() {
+			unpinOldBase()
+			done()
+		}
 		if base.version != g.version {
 			return errLostRace
 		}
-		tx.base, tx.tree = base, tx.m.treeAt(base)
+		tx.base = base
+		tx.tree = tx.m.treeAt(base)
 		if err := applyChanges(tx.ctx, tx.tree, g.changes); err != nil {
 			return err
 		}
@@ -349,12 +379,14 @@ func (tx *Tx) commitGrouped(ctx context.Context) error {
 	return group.err
 }
 
-// enqueueTx returns the group that has taken the changes of tx. It returns nil if tx has read changes whose commit has failed.
+// enqueueTx adds the changes of tx to the open group, and returns that group. It returns nil if tx has read changes whose
+// commit has failed.
 func (m *Map) enqueueTx(tx *Tx) *commitGroup {
-	q, g := &m.queue, tx.grouped
+	q := &m.queue
+	g := tx.grouped
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if g.after != nil && g.after.err != nil {
+	if g.dependsOn != nil && g.dependsOn.err != nil {
 		return nil
 	}
 	if len(q.groups) == 0 {
@@ -362,13 +394,18 @@ func (m *Map) enqueueTx(tx *Tx) *commitGroup {
 	}
 	if len(q.groups) == 0 || (len(q.groups) == 1 && q.writing) {
 		q.nextGroup().baseVersion = g.version
-		q.groups, q.next = append(q.groups, q.next), nil
+		q.groups = append(q.groups, q.next)
+		q.next = nil
 	}
+
 	open := q.groups[len(q.groups)-1]
 	maps.Copy(open.changes, g.changes)
 	open.count++
 	open.size += max(tx.size, tx.tree.Held())
-	open.entries, open.live, open.tree, open.treeBase = tx.entries, tx.live, tx.tree, tx.base
+	open.entries = tx.entries
+	open.accountedBytes = tx.accountedBytes
+	open.tree = tx.tree
+	open.treeBase = tx.base
 	q.wakeLingerer()
 	return open
 }
@@ -379,62 +416,85 @@ func (m *Map) commitGroups() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	for len(q.groups) > 0 {
-		group, ready := q.groups[0], time.Now()
+		group := q.groups[0]
+		ready := time.Now()
 		q.lingerForWriters(group)
-		q.writing, group.began = true, Now()
+		q.writing = true
+		group.began = Now()
 		q.mu.Unlock()
+
 		m.yieldIfBusy(ready)
 		began := time.Now()
 		err := m.commitGroup(group)
-		q.last = commitSince(began)
-		q.mu.Lock()
+		q.last = finishedCommit(began)
 
-		q.writers = 0
-		for _, g := range q.groups {
-			q.writers += g.count
-		}
-		ended := q.groups[:1]
-		q.writing, q.confirmed = false, time.Now()
-		if err != nil {
-			ended, q.confirmed = q.groups, time.Time{}
-		}
-		q.groups = q.groups[len(ended):]
-		for _, g := range ended {
-			g.err, err = err, ErrAborted
-			close(g.done)
-		}
+		q.mu.Lock()
+		q.finishFirstGroup(err)
 	}
 }
 
-// yieldIfBusy periodically lets other hosts commit, since they would always lose against back-to-back groups. The gap
-// between two groups is measured up to the time ready. Lingering is too short and irregular to count as a gap.
+// finishFirstGroup removes the group whose commit has returned err, and wakes its transactions. After a failure it also
+// aborts the group that builds on it. The caller holds q.mu.
+func (q *commitQueue) finishFirstGroup(err error) {
+	q.writers = 0
+	for _, g := range q.groups {
+		q.writers += g.count
+	}
+	q.writing = false
+
+	first := q.groups[0]
+	q.groups = q.groups[1:]
+	first.err = err
+	if err == nil {
+		q.confirmedAt = time.Now()
+		close(first.done)
+		return
+	}
+
+	q.confirmedAt = time.Time{}
+	close(first.done)
+	for _, g := range q.groups {
+		g.err = ErrAborted
+		close(g.done)
+	}
+	q.groups = nil
+}
+
+// yieldIfBusy periodically lets other hosts commit, because they would always lose against back-to-back groups. ready is
+// the time at which the next group was ready, before it lingered. Lingering is too short and irregular to count as a gap in
+// which other hosts can commit.
 func (m *Map) yieldIfBusy(ready time.Time) {
-	q, t := &m.queue, m.table()
+	q := &m.queue
+	t := m.table()
 	if t != nil && q.last.leavesNoGap(ready) {
-		if time.Since(q.yielded) < yieldTime {
+		if time.Since(q.yieldedAt) < yieldTime {
 			return
 		}
 		t.yieldToOtherHosts(q.last)
 	}
-	q.yielded = time.Now()
+	q.yieldedAt = time.Now()
 }
 
+// commitGroup writes the changes of g as one version.
 func (m *Map) commitGroup(g *commitGroup) error {
-	ctx, cancel := context.WithTimeout(context.Background(), tableTimeout) // one caller's cancellation must not abort a shared commit
+	// The commit is shared, so no caller's cancellation may abort it.
+	ctx, cancel := context.WithTimeout(context.Background(), tableTimeout)
 	defer cancel()
-	tx, err := m.startKnown(ctx)
+	tx, err := m.startOnCached(ctx)
 	if err != nil {
-		return ErrAborted // nothing is written, whatever has stopped the Map
+		return ErrAborted // the Map has stopped, and nothing of this group was written
 	}
+	// commitChanges replaces tx.unpin, so it must be looked up when the function returns.
 	defer func() { tx.unpin() }()
-	if tx.base.version != g.baseVersion { // only in a Table
+	if tx.base.version != g.baseVersion { // another host has committed, which is possible only in a Table
 		m.table().lostRaceAt.Store(time.Now().UnixNano())
 		return errLostRace
 	}
 	if err := applyChanges(ctx, tx.tree, g.changes); err != nil {
 		return err
 	}
-	tx.entries, tx.live = g.entries, g.live
+	tx.entries = g.entries
+	tx.accountedBytes = g.accountedBytes
 	if err := tx.commitChanges(ctx); err != nil {
 		return err
 	}

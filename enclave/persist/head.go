@@ -11,10 +11,10 @@ import (
 
 // head is the root record of a version. It has everything that is needed to read that version.
 type head struct {
-	version    uint64   // from 1
-	registered uint64   // version of the register; 0 without one
-	writtenAs  uint64   // in memory only: see Stats.AcceptedFrom
-	prev       [32]byte // digest of the version before
+	version    uint64   // counts the commits, starting at 1
+	registered uint64   // the number under which the rollback register holds this version; 0 without a register
+	writtenAs  uint64   // not stored; see Stats.AcceptedFrom
+	prev       [32]byte // digest of the previous version
 	root       tree.Ref
 	entries    uint64
 	bytes      uint64     // see accountedSize
@@ -25,8 +25,8 @@ type head struct {
 
 // allocation describes which pages of the file a version uses.
 type allocation struct {
-	used         uint64   // pages
-	end          uint64   // pages of the file
+	used         uint64   // number of pages in use
+	end          uint64   // size of the file in pages
 	bitmap       tree.Ref // root of the base bitmap of used pages; see package space
 	changes      []byte   // changes since the base bitmap
 	pagesSynced  bool     // all pages were durable before the head was written
@@ -44,6 +44,10 @@ type version struct {
 // inFile reports whether the version is in a file, and not in a Table.
 func (v *version) inFile() bool { return v.alloc.end > 0 }
 
+// headPage returns the page of the file that holds the head of a version. Consecutive versions alternate between pages 1
+// and 2, so that writing a head never damages its predecessor.
+func headPage(version uint64) uint64 { return 1 + version%2 }
+
 const (
 	headLabel   = "claviger/persist/head/v2"
 	digestLabel = "claviger/persist/version/v2"
@@ -57,21 +61,25 @@ func (h *head) encode() []byte {
 		b = binary.BigEndian.AppendUint64(b, n)
 	}
 	b = h.alloc.bitmap.Append(b)
-	settled := byte(0)
+	synced := byte(0)
 	if h.alloc.pagesSynced {
-		settled = 1
+		synced = 1
 	}
-	b = append(b, settled)
+	b = append(b, synced)
 	for _, list := range [][]byte{h.receipt, h.alloc.changes, h.alloc.unsyncedRuns} {
-		b = append(binary.BigEndian.AppendUint16(b, uint16(len(list))), list...)
+		b = binary.BigEndian.AppendUint16(b, uint16(len(list)))
+		b = append(b, list...)
 	}
 	return b
 }
 
+// fixedHeadSize is the size of the fields of an encoded head that precede its three variable-length fields: registered,
+// prev, two references, four counters, and pagesSynced.
 const fixedHeadSize = 8 + 32 + 2*tree.RefSize + 4*8 + 1
 
 var errHeadFormat = fmt.Errorf("%w: a head has an unknown format", ErrCorrupt)
 
+// decode is the inverse of encode. The input may be padded with zeros.
 func (h *head) decode(b []byte) error {
 	if len(b) < fixedHeadSize {
 		return errHeadFormat
@@ -92,7 +100,8 @@ func (h *head) decode(b []byte) error {
 			return errHeadFormat
 		}
 		n := 2 + int(binary.BigEndian.Uint16(b))
-		*list, b = b[2:n:n], b[n:]
+		*list = b[2:n:n]
+		b = b[n:]
 	}
 	for _, c := range b {
 		if c != 0 {
@@ -102,21 +111,25 @@ func (h *head) decode(b []byte) error {
 	return nil
 }
 
-// sealVersion encrypts the head. It returns the resulting version and the ciphertext, which is padded to a multiple of unit.
+// sealVersion encrypts the head. It returns the resulting version and the ciphertext, which is padded to a multiple of
+// unit.
 func (h *head) sealVersion(unit int) (*version, []byte, error) {
-	raw, err := h.seal.sealRecord(headLabel, h.version, append(h.seal.appendKeys(nil), h.encode()...), unit)
+	plain := append(h.seal.appendKeys(nil), h.encode()...)
+	raw, err := h.seal.sealRecord(headLabel, h.version, plain, unit)
 	return &version{head: *h, digest: digestOf(raw)}, raw, err
 }
 
 func digestOf(raw []byte) [32]byte { return sha256.Sum256(framing.Fields(digestLabel, raw)) }
 
+// openHead decrypts and decodes a head. The version's sealer includes the keys of older pages that the head carries.
 func (s *sealer) openHead(raw []byte) (*version, error) {
 	n, plain, err := s.openRecord(headLabel, raw)
 	if err != nil {
 		return nil, err
 	}
 	if label, labelled := labelOf(raw); labelled {
-		if s, plain, err = s.readKeys(label, plain); err != nil {
+		s, plain, err = s.readKeys(label, plain)
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -124,7 +137,8 @@ func (s *sealer) openHead(raw []byte) (*version, error) {
 	return v, v.decode(plain)
 }
 
-// nextHead is the head that follows v, as far as it is known before its pages are written.
+// nextHead returns the head of v's successor, with the fields that are known before its pages are written. registered says
+// whether the store has a register.
 func (v *version) nextHead(registered bool) head {
 	h := head{version: v.version + 1, prev: v.digest, entries: v.entries, bytes: v.bytes, seal: v.seal}
 	if registered {

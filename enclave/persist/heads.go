@@ -30,7 +30,7 @@ type Heads struct {
 
 	// Only commitSteps uses these fields, and it never runs concurrently.
 	last          lastCommit
-	version       uint64    // of the store after that commit
+	version       uint64    // version of the heads store after the last commit
 	otherWriterAt time.Time // when a commit of another writer was last seen
 
 	courier  func() Courier // nil if this process commits all its steps itself; see HandOver
@@ -38,14 +38,14 @@ type Heads struct {
 }
 
 const (
-	maxStepsPerCommit = 256      // of one commit
+	maxStepsPerCommit = 256      // steps that share one commit of the heads store
 	maxJointBytes     = 64 << 10 // largest version that is written together with its entry; larger ones are written first
 )
 
-// NewHeads returns Heads that keeps its entries in store, under keys with the given prefix. The store must have a
-// Register, and its Table must be a Joint. Stores migrate while may returns true, which it should once all programs
-// that use them support Heads.
-func NewHeads(store *Map, prefix string, may func() bool) (*Heads, error) {
+// NewHeads returns Heads that keeps its entries in store, under keys with the given prefix. The store must have a Register,
+// and its Table must be a Joint. Stores migrate to Heads only while mayMigrate returns true. It should do so once all
+// programs that use the stores support Heads.
+func NewHeads(store *Map, prefix string, mayMigrate func() bool) (*Heads, error) {
 	if store.table() == nil || store.readOnly {
 		return nil, fmt.Errorf("%w: the heads store must be writable and in a Table", ErrOptions)
 	}
@@ -55,29 +55,31 @@ func NewHeads(store *Map, prefix string, may func() bool) (*Heads, error) {
 	if _, ok := store.table().table.(Joint); !ok {
 		return nil, fmt.Errorf("%w: the heads store needs a Table that implements Joint", ErrOptions)
 	}
-	h := &Heads{store: store, prefix: prefix, mayMigrate: may}
-	h.steps.Do, h.steps.Most, h.steps.Width = h.commitSteps, maxStepsPerCommit, 1
+	h := &Heads{store: store, prefix: prefix, mayMigrate: mayMigrate}
+	h.steps.Do = h.commitSteps
+	h.steps.Most = maxStepsPerCommit
+	h.steps.Width = 1
 	return h, nil
 }
 
-// Register returns the register for a store in the same Table. It uses own until the store has migrated. If own is not
-// a RemovableRegister, it is returned unchanged.
+// Register returns the register for a store in the same Table. The result uses own, the store's own register, until the
+// store has migrated. If own is not a RemovableRegister, it is returned unchanged.
 //
-// After the migration own no longer exists, so signers accept an earlier state of the store in a separate register.
-// That register is specific to the version that they replace, so their approval lapses with the next commit. The
-// function accepted returns it for a version's id, and is called only when needed. It is nil if nobody can accept a
-// state.
+// After the migration, own no longer exists. To accept an earlier state of the store, signers then use a separate
+// acceptance register. That register is specific to the version that they replace, so their approval lapses with the
+// next commit. The function accepted returns the acceptance register for a version's id, and is called only when
+// needed. Pass nil if no signers can accept a state.
 func (h *Heads) Register(name string, own Register, accepted func(newest [32]byte) Register) Register {
 	r, ok := own.(RemovableRegister)
 	if !ok {
 		return own
 	}
-	return &headsRegister{heads: h, key: []byte(h.prefix + name), own: r, accepted: accepted}
+	return &headsRegister{heads: h, key: []byte(h.prefix + name), own: r, acceptanceFor: accepted}
 }
 
 // headEntry says which version of a store is the newest.
 type headEntry struct {
-	state   byte
+	state   byte // entryAbsent, entryMigrating or entryActive
 	version uint64
 	digest  [32]byte
 	lead    uint64 // the value of leadOf when the entry was written
@@ -91,13 +93,16 @@ func leadOf(tx *Tx) uint64 { return tx.base.registered - tx.base.version }
 // that a lost version may have had, as a register does. Otherwise a lost version, or a transaction that began on one,
 // would be accepted as the next.
 func (e headEntry) nextEntry(tx *Tx, digest [32]byte) headEntry {
-	lost := int64(leadOf(tx) - e.lead) // negative if a recovered cluster has lost entries
-	return headEntry{entryActive, e.version + 1 + uint64(max(lost, -lost)), digest, leadOf(tx)}
+	lead := leadOf(tx)
+	leadChange := int64(lead - e.lead) // negative if a recovered cluster has lost entries
+	skipped := uint64(max(leadChange, -leadChange))
+	return headEntry{state: entryActive, version: e.version + 1 + skipped, digest: digest, lead: lead}
 }
 
 // versionID identifies the version. A state that is accepted again gets a different id.
 func (e *headEntry) versionID() [32]byte {
-	return sha256.Sum256(framing.Fields("claviger/persist/newest/v1", binary.BigEndian.AppendUint64(nil, e.version), e.digest[:]))
+	number := binary.BigEndian.AppendUint64(nil, e.version)
+	return sha256.Sum256(framing.Fields("claviger/persist/newest/v1", number, e.digest[:]))
 }
 
 const (
@@ -105,23 +110,26 @@ const (
 	entryMigrating = 1 // takes effect once the store's own register has been removed
 	entryActive    = 2
 
-	entrySize = 1 + 8 + 32 // plus 8 if the lead is not 0
+	entrySize = 1 + 8 + 32 // state, version and digest; the lead adds 8 bytes unless it is 0
 )
 
 func (e *headEntry) encode() []byte {
-	b := append(binary.BigEndian.AppendUint64([]byte{e.state}, e.version), e.digest[:]...)
+	b := binary.BigEndian.AppendUint64([]byte{e.state}, e.version)
+	b = append(b, e.digest[:]...)
 	if e.lead != 0 {
 		b = binary.BigEndian.AppendUint64(b, e.lead)
 	}
 	return b
 }
 
+// readEntry reads an entry of the heads store. A missing entry has the state entryAbsent.
 func readEntry(tx *Tx, key []byte) (e headEntry, err error) {
 	b, ok, err := tx.Get(key)
 	if err != nil || !ok {
 		return e, err
 	}
-	if (len(b) != entrySize && len(b) != entrySize+8) || (b[0] != entryMigrating && b[0] != entryActive) {
+	validSize := len(b) == entrySize || len(b) == entrySize+8
+	if !validSize || (b[0] != entryMigrating && b[0] != entryActive) {
 		return e, fmt.Errorf("%w: invalid entry of %d bytes in the heads store", ErrCorrupt, len(b))
 	}
 	e = headEntry{state: b[0], version: binary.BigEndian.Uint64(b[1:]), digest: [32]byte(b[9:])}
@@ -131,6 +139,7 @@ func readEntry(tx *Tx, key []byte) (e headEntry, err error) {
 	return e, nil
 }
 
+// lookupEntry reads an entry from the newest version of the heads store.
 func (h *Heads) lookupEntry(ctx context.Context, key []byte) (e headEntry, err error) {
 	ctx = Since(ctx, Instant{}) // a register read must return the current value
 	err = h.store.View(ctx, func(tx *Tx) (err error) {
@@ -182,26 +191,28 @@ func (h *Heads) commitLocally(ctx context.Context, steps ...headStep) ([]error, 
 // commitSteps commits a batch of steps. The first attempt uses this process's cached state, unless it has to wait for the
 // table lock.
 func (h *Heads) commitSteps(ctx context.Context, steps []headStep) ([]error, error) {
-	out := make([]error, len(steps))
+	outcomes := make([]error, len(steps))
 	busy := h.isBusy(steps[0].requestedAt)
 	for try := 0; ; try++ {
 		tx, refreshed, err := h.beginAttempt(ctx, try > 0, busy)
 		if err == nil {
 			began := time.Now()
-			err = tx.runAndCommit(ctx, func(tx *Tx) error { return h.applySteps(tx, steps, out, refreshed) })
-			h.last = commitSince(began)
+			err = tx.runAndCommit(ctx, func(tx *Tx) error { return h.applySteps(tx, steps, outcomes, refreshed) })
+			h.last = finishedCommit(began)
 		}
-		refused, others := errors.AsType[*Refused](err)
+		refused, isRefused := errors.AsType[*Refused](err)
 		switch {
 		case err == nil:
 			now, _ := h.store.currentVersion() // a store that has stopped still has a version
 			h.version = now.version
-			return out, nil
+			return outcomes, nil
 		case errors.Is(err, errNeedsRefresh), errors.Is(err, errLostRace) && !refreshed:
-		case others:
+			// The cached state was outdated. The next attempt refreshes it.
+		case isRefused:
+			// The Table rejected the versions of some stores. The next attempt leaves out their steps.
 			for i := range steps {
 				if s := steps[i].jointCommit; s != nil && slices.Contains(refused.Stores, s.Store) {
-					out[i] = refused
+					outcomes[i] = refused
 				}
 			}
 		case errors.Is(err, errLostRace) && try < maxTries:
@@ -214,34 +225,39 @@ func (h *Heads) commitSteps(ctx context.Context, steps []headStep) ([]error, err
 	}
 }
 
-// applySteps applies the steps to a transaction, except those that the Table has refused.
-func (h *Heads) applySteps(tx *Tx, steps []headStep, out []error, refreshed bool) error {
+// applySteps applies the steps to a transaction of the heads store, except those that the Table has refused. It sets the
+// outcome of each step.
+func (h *Heads) applySteps(tx *Tx, steps []headStep, outcomes []error, refreshed bool) error {
 	for i := range steps {
 		s := &steps[i]
-		if _, late := out[i].(*Refused); late {
+		if _, refused := outcomes[i].(*Refused); refused {
 			continue
 		}
 		e, err := readEntry(tx, s.key)
 		if err != nil {
 			return err
 		}
-		out[i] = nil
-		switch next := e.state != entryAbsent && e.version+1 == s.version; {
-		case !next && !refreshed:
+		outcomes[i] = nil
+		isSuccessor := e.state != entryAbsent && e.version+1 == s.version
+		switch {
+		case !isSuccessor && !refreshed:
 			return errNeedsRefresh
 		case s.migratesFrom != nil && e != *s.migratesFrom:
-			out[i] = fmt.Errorf("%w: the store is already migrating to the shared register", ErrConflict)
+			outcomes[i] = fmt.Errorf("%w: the store is already migrating to the shared register", ErrConflict)
 			continue
 		case s.migratesFrom != nil:
-			e = headEntry{entryMigrating, s.version, s.digest, leadOf(tx)}
-		case next:
-			if e = e.nextEntry(tx, s.digest); e.version != s.version { // the writer must read the new number, because its next version builds on it
-				out[i] = fmt.Errorf("%w: version %d was renumbered to %d after a restore", ErrConflict, s.version, e.version)
+			e = headEntry{state: entryMigrating, version: s.version, digest: s.digest, lead: leadOf(tx)}
+		case isSuccessor:
+			e = e.nextEntry(tx, s.digest)
+			if e.version != s.version {
+				// The entry is still written. The conflict makes the writer read the new number, on which its next
+				// version builds.
+				outcomes[i] = fmt.Errorf("%w: version %d was renumbered to %d after a restore", ErrConflict, s.version, e.version)
 			}
 		case e.version == s.version && e.digest == s.digest:
-			continue
+			continue // this step was committed before
 		default:
-			out[i] = fmt.Errorf("%w: the newest version is %d, so version %d cannot be committed", ErrConflict, e.version, s.version)
+			outcomes[i] = fmt.Errorf("%w: the newest version is %d, so version %d cannot be committed", ErrConflict, e.version, s.version)
 			continue
 		}
 		if err := tx.Put(s.key, e.encode()); err != nil {
@@ -255,45 +271,45 @@ func (h *Heads) applySteps(tx *Tx, steps []headStep, out []error, refreshed bool
 }
 
 // isBusy reports whether steps arrive so fast that other hosts can commit only if the table lock is used.
-func (h *Heads) isBusy(asked time.Time) bool {
+func (h *Heads) isBusy(requestedAt time.Time) bool {
 	last := h.last
-	if !h.store.table().hasWriteLock() {
-		last.took /= 4 // a busy host then refreshes before each commit, so a single caller must not count as busy
+	if !h.store.table().hasTableLock() {
+		// Without the lock, a busy host refreshes before each commit. Use a stricter threshold, so that a single caller
+		// does not count as busy.
+		last.took /= 4
 	}
-	return last.leavesNoGap(asked)
+	return last.leavesNoGap(requestedAt)
 }
 
-// beginAttempt starts the transaction for one attempt. A busy host takes the table lock, refreshes, and retains the lock, so
-// that its next commits need no refresh. It retains the lock for as long as it has gone without seeing another writer,
-// up to maxLockRetention. If all hosts are writing, they therefore alternate commit by commit.
-func (h *Heads) beginAttempt(ctx context.Context, again, busy bool) (tx *Tx, refreshed bool, err error) {
+// beginAttempt starts the transaction for one attempt. A busy host takes the table lock, refreshes, and retains the
+// lock, so that its next commits need no refresh. It retains the lock for as long as it has gone without seeing another
+// writer, up to maxLockRetention. If all hosts are writing, they therefore alternate commit by commit.
+func (h *Heads) beginAttempt(ctx context.Context, isRetry, busy bool) (tx *Tx, refreshed bool, err error) {
 	m := h.store
 	if err := m.acquireWriteLock(ctx); err != nil {
 		return nil, false, err
 	}
 	m.retained.releaseIfExpired()
-	kept := m.retained.unlock != nil
-	if refreshed = again || (busy && !kept); refreshed {
+	lockRetained := m.retained.unlock != nil
+	refreshed = isRetry || (busy && !lockRetained)
+	if refreshed {
 		tx, err = m.beginWithTableLock(ctx, true, func() (*Tx, error) {
 			if _, err := m.refreshes.Call(ctx, true); err != nil {
 				return nil, err
 			}
-			return m.startKnown(ctx)
+			return m.startOnCached(ctx)
 		})
 	} else {
-		if err = m.queue.awaitAll(ctx); err == nil {
-			tx, err = m.startKnown(ctx)
-		}
-		if err != nil {
-			m.releaseWriteLocks(nil)
-		}
+		tx, err = m.beginWithoutRefresh(ctx)
 	}
 	if err != nil {
 		return nil, refreshed, err
 	}
+
 	if tx.base.version != h.version {
-		h.version, h.otherWriterAt = tx.base.version, time.Now()
-	} else if busy && !kept && m.table().hasWriteLock() { // a retained lock is not extended
+		h.version = tx.base.version
+		h.otherWriterAt = time.Now()
+	} else if busy && !lockRetained && m.table().hasTableLock() { // a retained lock is not extended
 		tx.retainTableLock(min(time.Since(h.otherWriterAt), maxLockRetention))
 	}
 	return tx, refreshed, nil
@@ -304,9 +320,9 @@ type headsRegister struct {
 	heads           *Heads
 	key             []byte
 	own             RemovableRegister
-	accepted        func(newest [32]byte) Register
-	newest          atomic.Pointer[headEntry] // the entry that was last read; nil while own is authoritative
-	migrationFailed atomic.Bool               // own could not be removed; the next Open tries again
+	acceptanceFor   func(newest [32]byte) Register // see Heads.Register; may be nil
+	newest          atomic.Pointer[headEntry]      // the entry that was last read; nil while own is authoritative
+	migrationFailed atomic.Bool                    // own could not be removed; the next Open tries again
 	lastReading     atomic.Pointer[registerReading]
 }
 
@@ -326,13 +342,15 @@ var (
 	_ RemovableRegister = (*headsRegister)(nil)
 )
 
-// entryElsewhere stands in for a store whose register was removed but that has no entry here. No state matches it.
-var entryElsewhere = headEntry{version: 1 << 62, digest: sha256.Sum256([]byte("claviger/persist/elsewhere/v1"))}
+// unmatchableEntry is used for a store whose own register was removed, but that has no entry in this heads store, for
+// example because it migrated in another Table. No state matches it, so the store is refused.
+var unmatchableEntry = headEntry{version: 1 << 62, digest: sha256.Sum256([]byte("claviger/persist/elsewhere/v1"))}
 
-// orElsewhere returns the effective entry of a store whose own register was removed.
-func (e headEntry) orElsewhere() headEntry {
+// orUnmatchable returns the effective entry of a store whose own register was removed: e, or unmatchableEntry if e is
+// absent.
+func (e headEntry) orUnmatchable() headEntry {
 	if e.state == entryAbsent {
-		return entryElsewhere
+		return unmatchableEntry
 	}
 	return e
 }
@@ -348,17 +366,24 @@ func (r *headsRegister) Read(ctx context.Context) (uint64, [32]byte, error) {
 		return r.answerFromEntry(e)
 	}
 	n, digest, err := r.own.Read(ctx)
-	if err == nil && e.state == entryMigrating && (n < e.version || (n == e.version && digest != e.digest)) {
+	if err == nil && e.state == entryMigrating && e.supersedes(n, digest) {
 		return r.answerFromEntry(e) // a recovery has brought back an outdated value of own
 	}
 	if !errors.Is(err, ErrRemoved) {
 		r.lastReading.Store(&registerReading{e, n, digest})
 		return n, digest, err
 	}
-	if e, err = r.heads.lookupEntry(ctx, r.key); err != nil { // the store may have migrated since the first read
+	// The store may have migrated since the first read.
+	e, err = r.heads.lookupEntry(ctx, r.key)
+	if err != nil {
 		return 0, [32]byte{}, err
 	}
-	return r.answerFromEntry(e.orElsewhere())
+	return r.answerFromEntry(e.orUnmatchable())
+}
+
+// supersedes reports whether a register value is older than the entry, or is a different state with the same number.
+func (e headEntry) supersedes(version uint64, digest [32]byte) bool {
+	return version < e.version || (version == e.version && digest != e.digest)
 }
 
 // answerFromEntry remembers e and returns it as the result of Read.
@@ -375,17 +400,18 @@ var removedDigest = sha256.Sum256([]byte("claviger/persist/removed/v1"))
 
 // Remove implements RemovableRegister for a store that has migrated to Heads.
 func (r *headsRegister) Remove(ctx context.Context, version uint64, digest [32]byte) error {
-	n, now, err := r.Read(ctx)
+	n, current, err := r.Read(ctx)
 	switch {
 	case err != nil:
 		return err
 	case !r.isMigrated():
 		return fmt.Errorf("%w: the store still has a register of its own", ErrConflict)
-	case n != version || now != digest:
+	case n != version || current != digest:
 		return fmt.Errorf("%w: version %d is the newest, not %d", ErrConflict, n, version)
 	}
 	err = r.submitStep(ctx, headStep{version: version + 1, digest: removedDigest})
-	if _, _, now := r.Read(ctx); errors.Is(now, ErrRemoved) { // after a restore the step skips numbers, and reports a conflict
+	// After a restore, the step skips numbers and reports a conflict although it took effect. A new read therefore decides.
+	if _, _, readErr := r.Read(ctx); errors.Is(readErr, ErrRemoved) {
 		return nil
 	}
 	return err
@@ -406,14 +432,14 @@ func (r *headsRegister) submitStep(ctx context.Context, s headStep) error {
 	return r.heads.submitStep(ctx, s)
 }
 
-// commitJointly writes a version to the Table. If possible it updates the store's entry in the same commit, which confirms the
-// version.
+// commitJointly writes a version to the Table. If possible it updates the store's entry in the same commit, which
+// confirms the version.
 func (r *headsRegister) commitJointly(ctx context.Context, table Table, store string, c *Commit, v *version) (confirmed bool, err error) {
 	size := 0
 	for _, p := range c.Pages {
 		size += len(p.Data)
 	}
-	if !r.isMigrated() || size > maxJointBytes || !reflect.ValueOf(table).Comparable() || r.heads.store.table().table != table {
+	if !r.isMigrated() || size > maxJointBytes || !r.heads.isInTable(table) {
 		return false, table.Commit(ctx, store, c)
 	}
 	// This caller's cancellation must not abort the other steps of the batch.
@@ -423,27 +449,45 @@ func (r *headsRegister) commitJointly(ctx context.Context, table Table, store st
 	return err == nil, err
 }
 
-// migrateToHeads replaces the store's own register with an entry for v, its newest version. It has no effect if another host
-// commits meanwhile.
+// isInTable reports whether the heads store is in table. It returns false if Go cannot compare the table's type.
+func (h *Heads) isInTable(table Table) bool {
+	return reflect.ValueOf(table).Comparable() && h.store.table().table == table
+}
+
+// migrateToHeads replaces the store's own register with an entry for v, its newest version. It has no effect if another
+// host commits meanwhile.
 func (r *headsRegister) migrateToHeads(ctx context.Context, v *version) {
 	seen := r.lastReading.Load()
-	if r.isMigrated() || r.migrationFailed.Load() || v.registered == 0 || seen == nil || seen.version != v.registered || seen.digest != v.digest || !r.heads.mayMigrate() {
+	if r.isMigrated() || r.migrationFailed.Load() || v.registered == 0 {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, registerTimeout) // a caller that only wants to read is waiting
+	ownHoldsVersion := seen != nil && seen.version == v.registered && seen.digest == v.digest
+	if !ownHoldsVersion || !r.heads.mayMigrate() {
+		return
+	}
+
+	// Limit the time, because a caller that only wants to read may be waiting for this refresh.
+	ctx, cancel := context.WithTimeout(ctx, registerTimeout)
 	defer cancel()
-	err := r.submitStep(ctx, headStep{version: v.registered, digest: v.digest, migratesFrom: &seen.entry})
-	if err == nil {
-		// A host that writes a different entry must have read a later version from own. In that case this Remove fails.
-		err = r.own.Remove(ctx, v.registered, v.digest)
-	}
-	if err == nil {
-		r.newest.Store(&headEntry{state: entryMigrating, version: v.registered, digest: v.digest})
-	}
+	err := r.replaceOwnRegister(ctx, v, &seen.entry)
 	r.migrationFailed.Store(err != nil && !errors.Is(err, ErrConflict))
 }
 
-// Receipt implements Prover. The heads have a receipt of their own.
+// replaceOwnRegister writes the entry for v, provided that the entry still equals previous, and then removes the store's
+// own register.
+func (r *headsRegister) replaceOwnRegister(ctx context.Context, v *version, previous *headEntry) error {
+	if err := r.submitStep(ctx, headStep{version: v.registered, digest: v.digest, migratesFrom: previous}); err != nil {
+		return err
+	}
+	// A host that writes a different entry must have read a later version from own. In that case this Remove fails.
+	if err := r.own.Remove(ctx, v.registered, v.digest); err != nil {
+		return err
+	}
+	r.newest.Store(&headEntry{state: entryMigrating, version: v.registered, digest: v.digest})
+	return nil
+}
+
+// Receipt implements Prover. A migrated store needs no receipt, because the heads store keeps one for its own register.
 func (r *headsRegister) Receipt() []byte {
 	if p, ok := r.own.(Prover); ok && !r.isMigrated() {
 		return p.Receipt()
@@ -461,62 +505,71 @@ func (r *headsRegister) Prove(ctx context.Context, receipt []byte) error {
 
 // HowToAccept implements Acceptor.
 func (r *headsRegister) HowToAccept(state [32]byte) string {
-	of := Register(r.own)
+	target := Register(r.own)
 	if newest := r.newest.Load(); newest != nil {
-		of = r.acceptanceRegister(newest)
+		target = r.acceptanceRegister(newest)
 	}
-	if a, ok := of.(Acceptor); ok {
+	if a, ok := target.(Acceptor); ok {
 		return a.HowToAccept(state)
 	}
 	return ""
 }
 
-// acceptanceRegister returns the register in which signers accept a state in place of the newest version, or nil if there is none.
+// acceptanceRegister returns the register in which signers accept a state in place of the newest version, or nil if
+// there is none.
 func (r *headsRegister) acceptanceRegister(newest *headEntry) Register {
-	if r.accepted == nil {
+	if r.acceptanceFor == nil {
 		return nil
 	}
-	return r.accepted(newest.versionID())
+	return r.acceptanceFor(newest.versionID())
 }
 
 // spentDigest is written to an acceptance register once its approval has been used.
 var spentDigest = sha256.Sum256([]byte("claviger/persist/spent/v1"))
 
-// applyAcceptance makes an outdated state the newest if signers have accepted it, and reports whether the store should be opened
-// again. Each approval is used only once.
-func (r *headsRegister) applyAcceptance(ctx context.Context, refused error) (again bool, err error) {
-	old, ok := errors.AsType[*rollbackError](refused)
+// applyAcceptance handles the error openErr of a failed Open. If the store was refused as outdated and signers have
+// accepted its state, it makes that state the newest. It reports whether the store should be opened again. Each
+// approval is used only once.
+func (r *headsRegister) applyAcceptance(ctx context.Context, openErr error) (reopen bool, err error) {
+	rollback, ok := errors.AsType[*rollbackError](openErr)
 	newest := r.newest.Load()
-	if !ok || isHeadsError(refused) || newest == nil {
+	if !ok || isHeadsError(openErr) || newest == nil {
 		return false, nil
 	}
-	of := r.acceptanceRegister(newest)
-	if of == nil {
+	acceptance := r.acceptanceRegister(newest)
+	if acceptance == nil {
 		return false, nil
 	}
-	asking, cancel := context.WithTimeout(ctx, registerTimeout)
+	readCtx, cancel := context.WithTimeout(ctx, registerTimeout)
 	defer cancel()
-	n, digest, err := of.Read(asking)
+	n, digest, err := acceptance.Read(readCtx)
 	if err != nil {
 		return false, err
 	}
 	now, err := r.heads.lookupEntry(ctx, r.key)
-	if err != nil || now.orElsewhere() != *newest { // another host has applied it meanwhile
-		return err == nil, err
+	if err != nil {
+		return false, err
 	}
-	if n == 0 || digest != old.digest {
+	if now.orUnmatchable() != *newest { // another host has applied the approval meanwhile
+		return true, nil
+	}
+	if n == 0 || digest != rollback.digest { // the signers have not accepted this state
 		return false, nil
 	}
+
 	err = r.heads.store.Update(ctx, func(tx *Tx) error {
 		e, err := readEntry(tx, r.key)
-		if err != nil || e.orElsewhere() != *newest {
+		if err != nil || e.orUnmatchable() != *newest {
 			return err
 		}
 		e = newest.nextEntry(tx, digest)
 		return tx.Put(r.key, e.encode())
 	})
-	if err == nil {
-		err = advanceRegister(ctx, of, n+1, spentDigest)
+	if err != nil {
+		return false, err
 	}
-	return err == nil, err
+	if err := advanceRegister(ctx, acceptance, n+1, spentDigest); err != nil {
+		return false, err
+	}
+	return true, nil
 }

@@ -24,7 +24,7 @@ type tableBackend struct {
 	readOnly   bool
 	closed     atomic.Bool
 	lostRaceAt atomic.Int64 // when this host last lost a commit race, in Unix nanoseconds
-	written    atomic.Int64 // bytes of pages
+	written    atomic.Int64 // total bytes of the pages that were sent to the Table
 	fullAt     atomic.Int64 // when the Table was last out of space, in Unix nanoseconds
 }
 
@@ -35,7 +35,7 @@ const (
 	maxTries        = 1000 // attempts of one Update that conflicts with other hosts
 	maxRounds       = 100  // attempts to find the newest version while other hosts commit
 	maxHistoryDepth = 1000 // how many versions a writer searches for its own commit
-	rowUnit         = 512  // bytes: sizes in a table are multiples of it
+	rowUnit         = 512  // pages and heads in a Table are padded to a multiple of this many bytes
 	tableTimeout    = time.Minute
 
 	contentionWindow   = 10 * time.Second // after a lost race, writers use the table lock for this long, if there is one
@@ -50,8 +50,8 @@ func (p *tableBackend) isContended() bool {
 
 // backOff waits before a retry, with exponential backoff and jitter.
 func (p *tableBackend) backOff(ctx context.Context, try int) error {
-	most := min(time.Millisecond<<min(try, 6), 50*time.Millisecond)
-	timer := time.NewTimer(rand.N(most))
+	maxDelay := min(time.Millisecond<<min(try, 6), 50*time.Millisecond)
+	timer := time.NewTimer(rand.N(maxDelay))
 	defer timer.Stop()
 	select {
 	case <-timer.C:
@@ -64,7 +64,7 @@ func (p *tableBackend) backOff(ctx context.Context, try int) error {
 // tablePages reads the pages of one version from the Table.
 type tablePages struct {
 	*tableBackend
-	of *version
+	v *version
 }
 
 // Read implements tree.Pages.
@@ -73,19 +73,22 @@ func (p tablePages) Read(ctx context.Context, r *tree.Ref) ([]byte, error) {
 		return nil, ErrClosed
 	}
 	page, err := p.fetchPage(ctx, r.ID)
-	if err == nil && page == nil {
-		page, err = p.resolveMissingPage(ctx, r.ID)
-	}
 	if err != nil {
 		return nil, err
+	}
+	if page == nil {
+		page, err = p.resolveMissingPage(ctx, r.ID)
+		if err != nil {
+			return nil, err
+		}
 	}
 	if len(page) > MaxPage {
 		return nil, fmt.Errorf("%w: a page of %d bytes is too large", ErrCorrupt, len(page))
 	}
-	return p.of.seal.openPage(r, append(make([]byte, 0, len(page)+tagSize), page...))
+	return p.v.seal.openPage(r, cloneWithTagSpace(page))
 }
 
-// fetchPage returns nil if the table does not have it.
+// fetchPage returns an encrypted page, or nil if the Table does not have it.
 func (p *tableBackend) fetchPage(ctx context.Context, id PageID) ([]byte, error) {
 	rows, err := p.table.Pages(ctx, p.name, []PageID{id})
 	if err != nil {
@@ -97,17 +100,18 @@ func (p *tableBackend) fetchPage(ctx context.Context, id PageID) ([]byte, error)
 	return rows[0], nil
 }
 
-// resolveMissingPage finds out why the Table lacks a page. The page may have been garbage-collected (ErrGone), the Table may have
-// been rolled back (ErrRolledBack), or the page is lost (ErrCorrupt). If only a replaced primary lacked the page, it is
-// returned.
+// resolveMissingPage finds out why a page is missing from the Table. The page may have been garbage-collected
+// (ErrGone), the Table may have been rolled back (ErrRolledBack), or the page is lost (ErrCorrupt). If the page was
+// missing only on a former primary that a failover has replaced, it is returned.
 func (p tablePages) resolveMissingPage(ctx context.Context, id PageID) ([]byte, error) {
 	h, err := p.table.Head(ctx, p.name, 0)
 	if err != nil {
 		return nil, fmt.Errorf("persist: reading: %w", err)
 	}
-	shown := h.Sealed
-	if h.Version <= p.of.version && p.mayBeReplaced() {
-		if h, err = p.readPrimaryHead(ctx); err != nil {
+	firstHead := h.Sealed
+	if h.Version <= p.v.version && p.canVerifyPrimary() {
+		h, err = p.readPrimaryHead(ctx)
+		if err != nil {
 			return nil, err
 		}
 		if page, err := p.fetchPage(ctx, id); err != nil || page != nil {
@@ -115,20 +119,26 @@ func (p tablePages) resolveMissingPage(ctx context.Context, id PageID) ([]byte, 
 		}
 	}
 	switch {
-	case h.Version > p.of.version, h.Version == p.of.version && string(shown) != string(h.Sealed): // in the second case, the replaced primary may have answered again
+	case h.Version > p.v.version:
 		return nil, ErrGone
-	case h.Version == p.of.version:
+	case h.Version == p.v.version && string(firstHead) != string(h.Sealed):
+		// The first answer came from a former primary. That server may have answered the second request for the page
+		// too, so the page need not be lost.
+		return nil, ErrGone
+	case h.Version == p.v.version:
 		return nil, fmt.Errorf("%w: a page of its newest version is missing", ErrCorrupt)
 	}
+
+	// The Table's newest version is older than the one that is being read.
 	v, err := p.openHead(ctx, h)
 	if err != nil {
 		return nil, err
 	}
-	n, _, err := p.readRegister(ctx)
+	regVersion, _, err := p.readRegister(ctx)
 	if err != nil {
 		return nil, err
 	}
-	return nil, p.refuseRollback(v, n)
+	return nil, p.refuseRollback(v, regVersion)
 }
 
 // rowWriter gathers the pages of one commit.
@@ -165,7 +175,12 @@ func (p *tableBackend) openHead(ctx context.Context, h Head) (*version, error) {
 	return v, nil
 }
 
-func (p *tableBackend) writeVersion(ctx context.Context, next *head, rows []Page, unused []PageID, jointCommits ...StoreCommit) (*version, error) {
+// writeVersion encrypts the head next, and commits it to the Table with its pages. The register has not confirmed the
+// result, unless its field confirmed is set. With ErrConflict, the version is returned too, so that the caller can check
+// whether the Table has stored it after all.
+func (p *tableBackend) writeVersion(
+	ctx context.Context, next *head, rows []Page, unused []PageID, jointCommits ...StoreCommit,
+) (*version, error) {
 	if time.Since(time.Unix(0, p.fullAt.Load())) < fullBackoff {
 		return nil, ErrNoRoom // nothing was sent, so this failure is definite even with a hostile Table
 	}
@@ -187,20 +202,21 @@ func (p *tableBackend) writeVersion(ctx context.Context, next *head, rows []Page
 	// The request or its reply was lost. Ask the Table whether it stored the version.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), tableTimeout)
 	defer cancel()
-	there, herr := p.readDurableHead(ctx, next.version)
+	stored, readErr := p.readDurableHead(ctx, next.version)
 	switch {
-	case herr != nil:
-		return nil, fmt.Errorf("%w: %w", ErrOutcome, errors.Join(err, herr))
-	case string(there.Sealed) == string(raw):
+	case readErr != nil:
+		return nil, fmt.Errorf("%w: %w", ErrOutcome, errors.Join(err, readErr))
+	case string(stored.Sealed) == string(raw):
 		return v, nil
-	case there.Version != 0:
+	case stored.Version != 0:
 		return v, errLostRace
 	}
 	// The Table may still be processing the commit. If the version appears later, some host will confirm it.
 	return nil, fmt.Errorf("%w: %w", ErrOutcome, err)
 }
 
-// sendCommit writes a version to the Table: together with other stores' commits, together with its entry in Heads, or alone.
+// sendCommit writes a version to the Table: together with other stores' commits, together with its entry in Heads, or
+// alone.
 func (p *tableBackend) sendCommit(ctx context.Context, v *version, c *Commit, jointCommits []StoreCommit) (err error) {
 	if len(jointCommits) > 0 {
 		return p.table.(Joint).CommitAll(ctx, append([]StoreCommit{{p.name, c}}, jointCommits...))
@@ -225,7 +241,7 @@ func (m *Map) createInTable(ctx context.Context, opts *Options) error {
 	if err != nil {
 		return err
 	}
-	p := &tableBackend{table: opts.Table, name: opts.Name, keys: keysOf(seal, opts.Keys), cache: m.cache, register: m.register}
+	p := &tableBackend{table: opts.Table, name: opts.Name, keys: newStoreKeys(seal, opts.Keys), cache: m.cache, register: m.register}
 	first := head{version: 1, seal: seal}
 	if m.register != nil {
 		first.registered = 1
@@ -237,7 +253,8 @@ func (m *Map) createInTable(ctx context.Context, opts *Options) error {
 	if err != nil {
 		return fmt.Errorf("persist: creating: %w", err)
 	}
-	if err := advanceRegister(ctx, m.register, v.registered, v.digest); errors.Is(err, ErrConflict) {
+	err = advanceRegister(ctx, m.register, v.registered, v.digest)
+	if errors.Is(err, ErrConflict) {
 		// Another host may have opened the store, confirmed this version, and committed further ones.
 		if _, err := p.checkConfirmed(ctx, v); err != nil {
 			return err
@@ -257,18 +274,21 @@ func (m *Map) openInTable(ctx context.Context, opts *Options) error {
 	if err != nil {
 		return fmt.Errorf("persist: opening: %w", err)
 	}
-	if h.Version == 0 && p.mayBeReplaced() && !p.neverCreated(ctx) {
-		if h, err = p.readPrimaryHead(ctx); err != nil {
+	if h.Version == 0 && p.canVerifyPrimary() && !p.neverCreated(ctx) {
+		h, err = p.readPrimaryHead(ctx)
+		if err != nil {
 			return err
 		}
 	}
 	if h.Version == 0 {
 		return ErrNotFound
 	}
-	if p.keys, err = readHeader(h.Sealed, opts); err != nil {
+	p.keys, err = readHeader(h.Sealed, opts)
+	if err != nil {
 		return err
 	}
-	if _, err := p.openHead(ctx, h); errors.Is(err, ErrWrongKey) || isKeyFailure(err) { // whatever the register says
+	// Report a problem with the key first, regardless of the register. newestConfirmed reports all other problems.
+	if _, err := p.openHead(ctx, h); errors.Is(err, ErrWrongKey) || isKeyFailure(err) {
 		return err
 	}
 	v, err := p.newestConfirmed(ctx, new(version), versionQuery{minVersion: 1, adopt: opts.AdoptRegister})
@@ -288,76 +308,107 @@ type versionQuery struct {
 	readOnly   bool   // the caller will not write, so a commit in progress does not matter
 }
 
-// newestConfirmed returns the newest confirmed version, which is the argument known or a later one.
+// newestConfirmed returns the newest confirmed version, which is the argument known or a later one. Other hosts may commit
+// between the reads of the register and of the Table, so it repeats both until they agree.
 func (p *tableBackend) newestConfirmed(ctx context.Context, known *version, want versionQuery) (*version, error) {
-	own := *known // copy it: compareToRegister may modify it, and other goroutines read it
-	known = &own
+	clone := *known // compareToRegister may modify it, and other goroutines read it
+	known = &clone
 	var v *version
-	var n uint64
+	var regVersion uint64
 	for round := range maxRounds {
-		var digest [32]byte
+		// 1. Read the register. Often its value is enough to identify the result.
+		previousRegVersion := regVersion
+		var regDigest [32]byte
 		var err error
-		before := n
-		n, digest, err = p.readRegister(ctx)
-		behind := errors.Is(err, ErrUnconfirmed) && !p.readOnly
-		switch {
-		case err != nil && !behind:
-			return nil, err
-		case err == nil && p.register != nil && known.version > 0 && known.version >= want.minVersion && known.compareToRegister(n, digest) == versionCurrent:
-			return known, nil
-		case err == nil && want.readOnly && round == 0 && known.registered > 0 && n > known.registered:
-			if held := p.registeredVersion(ctx, known.version+n-known.registered, n, digest); held != nil {
-				return held, nil
-			}
-		}
-		if v, err = p.newestSince(ctx, known, n, digest); err != nil {
+		regVersion, regDigest, err = p.readRegister(ctx)
+		needsReceipt := errors.Is(err, ErrUnconfirmed) && !p.readOnly
+		if err != nil && !needsReceipt {
 			return nil, err
 		}
-		if behind { // only now: the receipt of an earlier version could confirm the register at too low a version
-			if n, digest, err = readRegister(ctx, p.register, v.receipt, receiptOf(p.register)); err != nil {
-				return nil, noteIfUnchanged(err, v, n, digest)
+		if err == nil {
+			if found := p.findByRegister(ctx, known, want, round, regVersion, regDigest); found != nil {
+				return found, nil
 			}
 		}
-		if p.register != nil && round < confirmAfterRounds && v.compareToRegister(n, digest) == versionPending {
-			if err := p.backOff(ctx, round); err != nil { // its host is about to confirm it
+
+		// 2. Read the Table's newest version. An unconfirmed register gets a receipt only now, because the receipt of an
+		// earlier version could confirm it at too low a version.
+		v, err = p.newestSince(ctx, known, regVersion, regDigest)
+		if err != nil {
+			return nil, err
+		}
+		if needsReceipt {
+			regVersion, regDigest, err = readRegister(ctx, p.register, v.receipt, receiptOf(p.register))
+			if err != nil {
+				return nil, noteIfUnchanged(err, v, regVersion, regDigest)
+			}
+		}
+
+		// 3. If the version is pending, its host is probably about to confirm it. Wait for that during the first rounds.
+		if p.register != nil && round < confirmAfterRounds && v.compareToRegister(regVersion, regDigest) == versionPending {
+			if err := p.backOff(ctx, round); err != nil {
 				return nil, err
 			}
 			continue
 		}
-		// If other hosts commit faster than this one reads, the Table's newest version may never match the register value.
-		// Fetch the version that the register named.
-		if round > 0 && n > before && v.registered > n && v.registered-n < v.version {
-			if held := p.registeredVersion(ctx, v.version-(v.registered-n), n, digest); held != nil && held.version >= max(want.minVersion, known.version) {
-				return held, nil
+
+		// 4. If other hosts commit faster than this one reads, the Table's newest version may never match the register
+		// value. Fetch the version that the register named.
+		registerAdvanced := round > 0 && regVersion > previousRegVersion
+		if registerAdvanced && v.registered > regVersion && v.registered-regVersion < v.version {
+			ahead := v.registered - regVersion
+			found := p.registeredVersion(ctx, v.version-ahead, regVersion, regDigest)
+			if found != nil && found.version >= max(want.minVersion, known.version) {
+				return found, nil
 			}
 		}
-		done, err := p.reconcileWithRegister(ctx, v, n, digest, want.adopt)
+
+		// 5. Accept, confirm or refuse the Table's newest version.
+		agree, err := p.reconcileWithRegister(ctx, v, regVersion, regDigest, want.adopt)
 		if err != nil {
 			return nil, err
 		}
-		if done {
+		if agree {
 			return v, nil
 		}
 	}
-	return nil, p.refuseRollback(v, n) // the register never caught up with the Table
+	return nil, p.refuseRollback(v, regVersion) // the register never caught up with the Table
 }
 
-// registeredVersion reads the version with the given number, and returns it if it matches the register value. Otherwise it returns nil.
-func (p *tableBackend) registeredVersion(ctx context.Context, number, n uint64, digest [32]byte) *version {
+// findByRegister tries to find the result of newestConfirmed without reading the Table's newest head. It returns known if
+// the register still holds that version. For a reader's first round, it fetches the later version that the register
+// names. Otherwise it returns nil.
+func (p *tableBackend) findByRegister(
+	ctx context.Context, known *version, want versionQuery, round int, regVersion uint64, regDigest [32]byte,
+) *version {
+	recentEnough := known.version > 0 && known.version >= want.minVersion
+	if p.register != nil && recentEnough && known.compareToRegister(regVersion, regDigest) == versionCurrent {
+		return known
+	}
+	registerAdvanced := known.registered > 0 && regVersion > known.registered
+	if want.readOnly && round == 0 && registerAdvanced {
+		return p.registeredVersion(ctx, known.version+regVersion-known.registered, regVersion, regDigest)
+	}
+	return nil
+}
+
+// registeredVersion reads the version with the given number, and returns it if it matches the register value. Otherwise
+// it returns nil.
+func (p *tableBackend) registeredVersion(ctx context.Context, number, regVersion uint64, regDigest [32]byte) *version {
 	h, err := p.table.Head(ctx, p.name, number)
 	if err != nil {
 		return nil
 	}
 	v, err := p.openHead(ctx, h)
-	if err != nil || v.version != number || v.compareToRegister(n, digest) != versionCurrent {
+	if err != nil || v.version != number || v.compareToRegister(regVersion, regDigest) != versionCurrent {
 		return nil
 	}
 	return v
 }
 
 // refuseRollback returns the ErrRolledBack for v, including the command that accepts that state.
-func (p *tableBackend) refuseRollback(v *version, n uint64) error {
-	return withAcceptAdvice(p.register, newRollbackError(v, n))
+func (p *tableBackend) refuseRollback(v *version, regVersion uint64) error {
+	return withAcceptAdvice(p.register, newRollbackError(v, regVersion))
 }
 
 // readRegister returns the register's value, or zeros if the store has no register.
@@ -371,8 +422,8 @@ func (p *tableBackend) readRegister(ctx context.Context) (n uint64, digest [32]b
 }
 
 // newestSince returns the Table's newest version, and rejects it as a rollback if it is older than known.
-func (p *tableBackend) newestSince(ctx context.Context, known *version, n uint64, digest [32]byte) (*version, error) {
-	v, err := p.newestHead(ctx, known, n, digest)
+func (p *tableBackend) newestSince(ctx context.Context, known *version, regVersion uint64, regDigest [32]byte) (*version, error) {
+	v, err := p.newestHead(ctx, known, regVersion, regDigest)
 	if err != nil {
 		return nil, err
 	}
@@ -385,71 +436,98 @@ func (p *tableBackend) newestSince(ctx context.Context, known *version, n uint64
 	return v, nil
 }
 
-// reconcileWithRegister compares the Table's newest version with the register, and confirms it if it is pending. It reports whether
-// they now agree. False without an error means that the state has changed, and the caller must read again.
-func (p *tableBackend) reconcileWithRegister(ctx context.Context, v *version, n uint64, digest [32]byte, adopt bool) (agree bool, err error) {
+// reconcileWithRegister compares the Table's newest version with the register, and confirms it if it is pending. It
+// reports whether they now agree. False without an error means that the state has changed, and the caller must read
+// again.
+func (p *tableBackend) reconcileWithRegister(ctx context.Context, v *version, regVersion uint64, regDigest [32]byte, adopt bool) (agree bool, err error) {
 	if p.register == nil {
 		return true, nil
 	}
-	switch v.compareToRegister(n, digest) {
+	switch v.compareToRegister(regVersion, regDigest) {
 	case versionCurrent:
 		return true, nil
 	case versionPending:
-		if err := p.checkFollows(ctx, v, n); err != nil {
-			return false, err
-		}
-		if p.readOnly {
-			return true, nil
-		}
-		// The writer may have left this version unconfirmed because it is not durable yet. Wait until it is: if a failover
-		// lost it, the register would be ahead of the Table and the store would be refused.
-		if h, err := p.readDurableHead(ctx, v.version); err != nil {
-			return false, fmt.Errorf("persist: reading: %w", err)
-		} else if same, err := p.openHead(ctx, h); err != nil || same.digest != v.digest {
-			return false, nil
-		}
-		err := advanceRegister(ctx, p.register, v.registered, v.digest)
-		if errors.Is(err, ErrConflict) {
-			return false, nil
-		}
-		return err == nil, err
+		return p.confirmPending(ctx, v, regVersion)
 	case versionAhead:
 		return false, nil
 	case versionUnregistered:
-		if p.readOnly || (!adopt && v.version > 1) {
-			return false, p.refuseRollback(v, n)
+		mayAdopt := adopt || v.version <= 1
+		if p.readOnly || !mayAdopt {
+			return false, p.refuseRollback(v, regVersion)
 		}
-		next := v.nextHead(true)
-		next.root = v.root
-		_, err := p.writeVersion(ctx, &next, nil, nil)
-		if errors.Is(err, ErrConflict) { // another host is adopting the register too
-			err = nil
-		}
-		return false, err
+		return false, p.adoptRegister(ctx, v)
 	}
-	return false, p.refuseRollback(v, n)
+	return false, p.refuseRollback(v, regVersion)
 }
 
-// checkFollows rejects an unconfirmed version that may have been forged with an old key.
-func (p *tableBackend) checkFollows(ctx context.Context, v *version, n uint64) error {
-	var before Head
-	if p.keys.versions != nil && v.version > 1 {
-		var err error
-		if before, err = p.table.Head(ctx, p.name, v.version-1); err != nil {
-			return fmt.Errorf("persist: reading: %w", err)
-		}
+// confirmPending advances the register to v, the direct successor of the register's version. A read-only store accepts v
+// without confirming it. The results are those of reconcileWithRegister.
+func (p *tableBackend) confirmPending(ctx context.Context, v *version, regVersion uint64) (agree bool, err error) {
+	if err := p.checkFollows(ctx, v, regVersion); err != nil {
+		return false, err
 	}
-	ok, err := p.keys.mayFollow(ctx, v, before.Sealed[min(headerSize, len(before.Sealed)):])
-	if err == nil && !ok {
-		err = p.refuseRollback(v, n)
+	if p.readOnly {
+		return true, nil
+	}
+
+	// The writer may have left this version unconfirmed because it is not durable yet. Wait until it is: if a failover
+	// lost it, the register would be ahead of the Table and the store would be refused.
+	h, err := p.readDurableHead(ctx, v.version)
+	if err != nil {
+		return false, fmt.Errorf("persist: reading: %w", err)
+	}
+	stored, err := p.openHead(ctx, h)
+	if err != nil || stored.digest != v.digest {
+		return false, nil
+	}
+
+	err = advanceRegister(ctx, p.register, v.registered, v.digest)
+	if errors.Is(err, ErrConflict) {
+		return false, nil
+	}
+	return err == nil, err
+}
+
+// adoptRegister writes a successor of v that has the same content, and records that the store has a register. The
+// successor is then pending, and is confirmed like any other pending version.
+func (p *tableBackend) adoptRegister(ctx context.Context, v *version) error {
+	next := v.nextHead(true)
+	next.root = v.root
+	_, err := p.writeVersion(ctx, &next, nil, nil)
+	if errors.Is(err, ErrConflict) { // another host is adopting the register too
+		return nil
 	}
 	return err
 }
 
+// checkFollows rejects an unconfirmed version that may have been forged with an old key.
+func (p *tableBackend) checkFollows(ctx context.Context, v *version, regVersion uint64) error {
+	var previous Head
+	if p.keys.versions != nil && v.version > 1 {
+		var err error
+		previous, err = p.table.Head(ctx, p.name, v.version-1)
+		if err != nil {
+			return fmt.Errorf("persist: reading: %w", err)
+		}
+	}
+	ok, err := p.keys.mayFollow(ctx, v, previous.withoutStoreHeader())
+	if err != nil {
+		return err
+	}
+	if !ok {
+		return p.refuseRollback(v, regVersion)
+	}
+	return nil
+}
+
+// withoutStoreHeader returns the encrypted head record, which follows the store's header in h.Sealed.
+func (h Head) withoutStoreHeader() []byte { return h.Sealed[min(headerSize, len(h.Sealed)):] }
+
 // slowTxThreshold is the age at which a transaction refreshes before it writes, to see whether it has already lost.
 const slowTxThreshold = time.Second
 
-// checkNotSuperseded fails a transaction before anything is written, if this host knows that another one has committed first.
+// checkNotSuperseded fails a transaction before anything is written, if this host knows that another one has committed
+// first.
 func (p *tableBackend) checkNotSuperseded(ctx context.Context, tx *Tx) error {
 	if time.Since(tx.began) > slowTxThreshold {
 		if err := tx.m.refreshIfNeeded(ctx, true); err != nil {
@@ -457,72 +535,84 @@ func (p *tableBackend) checkNotSuperseded(ctx context.Context, tx *Tx) error {
 		}
 	}
 	now, err := tx.m.currentVersion()
-	if err == nil && now.version > tx.base.version {
-		p.lostRaceAt.Store(time.Now().UnixNano())
-		err = errLostRace
+	if err != nil {
+		return err
 	}
-	return err
+	if now.version > tx.base.version {
+		p.lostRaceAt.Store(time.Now().UnixNano())
+		return errLostRace
+	}
+	return nil
+}
+
+// freedPageIDs returns the ids of the pages that the changes in t have made obsolete.
+func freedPageIDs(t *tree.Tree) []PageID {
+	ids := make([]PageID, len(t.Freed()))
+	for i, r := range t.Freed() {
+		ids[i] = r.ID
+	}
+	return ids
 }
 
 // commitTree commits the changes in t as the version after v.
-func (p *tableBackend) commitTree(ctx context.Context, v *version, next head, t *tree.Tree, jointCommits []StoreCommit) (*version, error) {
+func (p *tableBackend) commitTree(
+	ctx context.Context, v *version, next head, t *tree.Tree, jointCommits []StoreCommit,
+) (*version, error) {
 	w := &rowWriter{seal: next.seal}
 	var err error
-	if next.root, err = t.Flush(w); err != nil {
+	next.root, err = t.Flush(w)
+	if err != nil {
 		return nil, err
 	}
-	unused := make([]PageID, len(t.Freed()))
-	for i, r := range t.Freed() {
-		unused[i] = r.ID
-	}
-	made, err := p.writeVersion(ctx, &next, w.rows, unused, jointCommits...)
+	written, err := p.writeVersion(ctx, &next, w.rows, freedPageIDs(t), jointCommits...)
 	if refused, ok := errors.AsType[*Refused](err); ok && !slices.Contains(refused.Stores, p.name) {
-		return nil, err
+		return nil, err // only other stores of the joint commit conflicted
 	}
 	if errors.Is(err, ErrConflict) {
 		p.lostRaceAt.Store(time.Now().UnixNano())
-		return p.resolveTableConflict(ctx, v, made)
+		return p.resolveTableConflict(ctx, v, written)
 	}
 	if err != nil {
 		return nil, err
 	}
-	if made.confirmed {
-		return made, nil
+	if written.confirmed {
+		return written, nil
 	}
-	switch err := advanceRegister(ctx, p.register, made.registered, made.digest); {
+	err = advanceRegister(ctx, p.register, written.registered, written.digest)
+	switch {
 	case errors.Is(err, ErrConflict):
-		return p.checkConfirmed(ctx, made)
+		return p.checkConfirmed(ctx, written)
 	case err != nil:
-		return nil, fmt.Errorf("%w: confirming version %d: %w", ErrOutcome, made.registered, registerError{err})
+		return nil, fmt.Errorf("%w: confirming version %d: %w", ErrOutcome, written.registered, registerError{err})
 	}
-	return made, nil
+	return written, nil
 }
 
-// resolveTableConflict finds the real outcome of made, the successor of v, after the Table reported a conflict. A hostile Table
-// could store the version anyway, and reveal it when the transaction is retried. The history that the register confirms
-// therefore decides.
-func (p *tableBackend) resolveTableConflict(ctx context.Context, v, made *version) (*version, error) {
+// resolveTableConflict finds out whether written, the successor of v, was committed although the Table reported a conflict.
+// A hostile Table could store the version anyway, and reveal it when the transaction is retried. The history that the
+// register confirms therefore decides.
+func (p *tableBackend) resolveTableConflict(ctx context.Context, v, written *version) (*version, error) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), tableTimeout)
 	defer cancel()
-	now, err := p.newestConfirmed(ctx, v, versionQuery{minVersion: made.version})
+	now, err := p.newestConfirmed(ctx, v, versionQuery{minVersion: written.version})
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrOutcome, err)
 	}
-	if now.version < made.version {
-		return nil, fmt.Errorf("%w: the database rejected version %d, but has no conflicting version", ErrOutcome, made.version)
+	if now.version < written.version {
+		return nil, fmt.Errorf("%w: the database rejected version %d, but has no conflicting version", ErrOutcome, written.version)
 	}
-	there, err := p.historyIncludes(ctx, now, made)
-	if err == nil && !there {
-		err = errLostRace
-	}
+	included, err := p.historyIncludes(ctx, now, written)
 	if err != nil {
 		return nil, err
+	}
+	if !included {
+		return nil, errLostRace
 	}
 	return now, nil
 }
 
-// checkConfirmed checks that v, which the Table accepted, is part of the history that the register has confirmed. It returns
-// the newest version.
+// checkConfirmed checks that v, which the Table accepted, is part of the history that the register has confirmed. It
+// returns the newest version.
 func (p *tableBackend) checkConfirmed(ctx context.Context, v *version) (*version, error) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), tableTimeout)
 	defer cancel()
@@ -530,19 +620,20 @@ func (p *tableBackend) checkConfirmed(ctx context.Context, v *version) (*version
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrOutcome, err)
 	}
-	there, err := p.historyIncludes(ctx, now, v)
-	if err == nil && !there {
-		err = fmt.Errorf("%w: the database accepted version %d, but now returns a history without it", ErrRolledBack, v.version)
-	}
+	included, err := p.historyIncludes(ctx, now, v)
 	if err != nil {
 		return nil, err
+	}
+	if !included {
+		return nil, fmt.Errorf("%w: the database accepted version %d, but now returns a history without it", ErrRolledBack, v.version)
 	}
 	return now, nil
 }
 
-// historyIncludes reports whether v is the version now or one of its ancestors.
-func (p *tableBackend) historyIncludes(ctx context.Context, now, v *version) (bool, error) {
-	for at, steps := now, 0; steps < maxHistoryDepth; steps++ {
+// historyIncludes reports whether v is newest or one of its ancestors. It follows the chain of digests backwards.
+func (p *tableBackend) historyIncludes(ctx context.Context, newest, v *version) (bool, error) {
+	at := newest
+	for range maxHistoryDepth {
 		if at.version <= v.version {
 			return at.version == v.version && at.digest == v.digest, nil
 		}

@@ -32,7 +32,8 @@ func (tx *Tx) Join(key any, begin func(tx *Tx) (Partner, error)) (Partner, error
 	if p := tx.joined[key]; p != nil {
 		return p, nil
 	}
-	if err := tx.leaveGroup(); err != nil { // a partner hears of the outcome before the next transaction begins
+	// A partner must learn the outcome before the next transaction begins, which group commit does not allow.
+	if err := tx.leaveGroup(); err != nil {
 		return nil, tx.recordError(err)
 	}
 	p, err := begin(tx)
@@ -42,7 +43,8 @@ func (tx *Tx) Join(key any, begin func(tx *Tx) (Partner, error)) (Partner, error
 	if tx.joined == nil {
 		tx.joined = map[any]Partner{}
 	}
-	tx.joined[key], tx.partners = p, append(tx.partners, p)
+	tx.joined[key] = p
+	tx.partners = append(tx.partners, p)
 	return p, nil
 }
 
@@ -59,7 +61,8 @@ func (tx *Tx) preparePartners() error {
 // notifyPartners reports the outcome to the partners, unless that has been done already.
 func (tx *Tx) notifyPartners(outcome error) {
 	partners := tx.partners
-	tx.partners, tx.joined = nil, nil
+	tx.partners = nil
+	tx.joined = nil
 	for _, p := range partners {
 		p.Done(outcome)
 	}

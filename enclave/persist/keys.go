@@ -10,15 +10,17 @@ import (
 	"github.com/claviger/claviger/enclave/secret"
 )
 
-// KeyVersions gives the versions of a store's key, which count from 1. It is safe for concurrent use.
+// KeyVersions provides the versions of a store's key, which count from 1. A version is live until it is retired. An
+// implementation must be safe for concurrent use.
 //
-// A store opens under any live version. Each commit uses the newest one that Known reports, and [Map.Rekey] writes the rest of the store anew.
+// A store can be opened as long as its key version is live. Each commit uses the newest version that Known reports, and
+// [Map.Rekey] re-encrypts the rest of the store.
 type KeyVersions interface {
-	// Known returns the live versions as the last Ask has seen them. It does not wait.
+	// Known returns the range of live versions that the last call to Ask found. It does not block.
 	Known() (oldest, newest uint64)
-	// Ask returns the live versions as they are now.
+	// Ask fetches the current range of live versions.
 	Ask(ctx context.Context) (oldest, newest uint64, err error)
-	// Key returns one version, of at least 32 bytes. The caller destroys it.
+	// Key returns one version of the key, which has at least 32 bytes. The caller destroys it.
 	Key(ctx context.Context, version uint64) (secret.Key, error)
 }
 
@@ -32,8 +34,10 @@ func isKeyFailure(err error) bool {
 	return is
 }
 
+// askVersions calls keys.Ask, and wraps its error in a keyFailure.
 func askVersions(ctx context.Context, keys KeyVersions) (oldest, newest uint64, err error) {
-	if oldest, newest, err = keys.Ask(ctx); err != nil {
+	oldest, newest, err = keys.Ask(ctx)
+	if err != nil {
 		err = keyFailure{fmt.Errorf("persist: fetching the store's key versions: %w", err)}
 	}
 	return oldest, newest, err
@@ -41,23 +45,27 @@ func askVersions(ctx context.Context, keys KeyVersions) (oldest, newest uint64, 
 
 // withKey calls use with one version of the key.
 func withKey(ctx context.Context, keys KeyVersions, version uint64, use func(secret.Key, uint64) error) error {
-	key, err := keys.Key(ctx, version)
-	if err == nil && key.Len() < 32 {
-		err = fmt.Errorf("%w: a key needs at least 32 bytes", ErrOptions)
-	}
-	if err != nil {
+	failure := func(err error) error {
 		return keyFailure{fmt.Errorf("persist: getting version %d of the store's key: %w", version, err)}
+	}
+	key, err := keys.Key(ctx, version)
+	if err != nil {
+		return failure(err)
+	}
+	if key.Len() < minKeySize {
+		return failure(fmt.Errorf("%w: a key needs at least 32 bytes", ErrOptions))
 	}
 	defer key.Destroy()
 	return use(key, version)
 }
 
-// freshSealer returns the sealer of a new store, with the newest key. Options.Key has version 0.
+// freshSealer returns the sealer for a new store, which uses the newest key version. Options.Key counts as version 0.
 func (o *Options) freshSealer(ctx context.Context) (s *sealer, err error) {
 	if o.Keys == nil {
 		return freshSealer(o.Key, 0, o.Name)
 	}
-	_, newest, err := askVersions(ctx, o.Keys) // an older one may be about to be retired
+	// Do not rely on Known, which may report an older version that is about to be retired.
+	_, newest, err := askVersions(ctx, o.Keys)
 	if err != nil {
 		return nil, err
 	}
@@ -68,37 +76,44 @@ func (o *Options) freshSealer(ctx context.Context) (s *sealer, err error) {
 	return s, err
 }
 
-// tryKeys calls use with each live key, the newest first, until it returns something other than ErrWrongKey. A store names the version of its key
-// only after a rotation. A key that is refused does not end the search, because the cluster must learn of the version that the store needs.
+// tryKeys calls use with each live key version, newest first, until it returns something other than ErrWrongKey. The search
+// is necessary because a store records its key version only after its first rotation.
+//
+// If the key service refuses one of the versions during the search, the search continues. The cluster must see a
+// request for the version that the store needs.
 func (o *Options) tryKeys(ctx context.Context, use func(secret.Key, uint64) error) error {
 	if o.Keys == nil {
 		return use(o.Key, 0)
 	}
+	// Usually the newest known version is the right one, and no call to Ask is needed.
 	_, tried := o.Keys.Known()
 	err := withKey(ctx, o.Keys, tried, use)
 	if !errors.Is(err, ErrWrongKey) && !isKeyFailure(err) {
 		return err
 	}
-	oldest, newest, aerr := askVersions(ctx, o.Keys)
-	if aerr != nil {
-		return aerr
+
+	oldest, newest, askErr := askVersions(ctx, o.Keys)
+	if askErr != nil {
+		return askErr
 	}
 	if isKeyFailure(err) && tried >= oldest && tried <= newest {
 		return err
 	}
-	var refused error
+
+	var firstKeyFailure error
 	for version := newest; version >= max(oldest, 1); version-- {
 		if version == tried {
 			continue
 		}
-		if err := withKey(ctx, o.Keys, version, use); isKeyFailure(err) {
-			refused = cmp.Or(refused, err)
+		err := withKey(ctx, o.Keys, version, use)
+		if isKeyFailure(err) {
+			firstKeyFailure = cmp.Or(firstKeyFailure, err)
 		} else if !errors.Is(err, ErrWrongKey) {
 			return err
 		}
 	}
-	if refused != nil {
-		return refused
+	if firstKeyFailure != nil {
+		return firstKeyFailure
 	}
 	if oldest > 1 {
 		return fmt.Errorf("%w, or %w: versions up to %d are retired", ErrWrongKey, ErrRetired, oldest-1)
@@ -116,12 +131,13 @@ type storeKeys struct {
 	known map[keyID]*sealer
 }
 
-// keysOf returns the keys of a store that was just made.
-func keysOf(s *sealer, versions KeyVersions) *storeKeys {
+// newStoreKeys returns the keys of a store that was just created with s.
+func newStoreKeys(s *sealer, versions KeyVersions) *storeKeys {
 	return &storeKeys{name: s.name, header: s.header, versions: versions, known: map[keyID]*sealer{s.keyID: s}}
 }
 
-// readHeader returns the keys of the store that a header begins. The header is verified with the first head.
+// readHeader parses the store header at the start of raw, and returns the storeKeys for that store. It does not
+// authenticate the header. That happens when the first head is opened.
 func readHeader(raw []byte, o *Options) (*storeKeys, error) {
 	if len(raw) < headerSize || string(raw[:len(magic)]) != magic {
 		return nil, fmt.Errorf("%w: no header", ErrCorrupt)
@@ -134,13 +150,15 @@ func readHeader(raw []byte, o *Options) (*storeKeys, error) {
 	return k, err
 }
 
-// deriveSealer returns the sealer of a key, and keeps it.
+// deriveSealer derives the store's sealer for one key version, and caches it.
 func (k *storeKeys) deriveSealer(key secret.Key, version uint64) (*sealer, error) {
 	s, err := newSealer(key, version, k.name, [32]byte(k.header[len(magic):]))
 	if err != nil {
 		return nil, err
 	}
-	s.madeHeader, s.header = string(s.header) == string(k.header), k.header
+	// newSealer computed the header that a store created with this key would have. Replace it with the actual one.
+	s.madeHeader = string(s.header) == string(k.header)
+	s.header = k.header
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.known[s.keyID] = s
@@ -153,11 +171,12 @@ func (k *storeKeys) cachedSealer(id keyID) *sealer {
 	return k.known[id]
 }
 
-// openHead opens a head under the key that it names, or else under the key of the header.
+// openHead decrypts a head with the key that its label identifies. A head without a label uses the key that the store's
+// header identifies.
 func (k *storeKeys) openHead(ctx context.Context, raw []byte) (*version, error) {
 	label, labelled := labelOf(raw)
 	if !labelled {
-		label.id = keyID(k.header[len(magic)+32:])
+		label.id = keyID(k.header[len(magic)+storeIDSize:])
 	}
 	s := k.cachedSealer(label.id)
 	if s == nil {
@@ -169,7 +188,8 @@ func (k *storeKeys) openHead(ctx context.Context, raw []byte) (*version, error) 
 	if !labelled && !s.madeHeader {
 		return nil, fmt.Errorf("%w: the header does not belong to store %q", ErrCorrupt, k.name)
 	}
-	if labelled && s.version != 0 && s.version != label.version { // the holder of an old key could pass it off as the newest
+	// Without this check, the holder of an old key could label it as the newest version.
+	if labelled && s.version != 0 && s.version != label.version {
 		return nil, fmt.Errorf("%w: a head encrypted with key version %d claims version %d", ErrCorrupt, s.version, label.version)
 	}
 	return s.openHead(raw)
@@ -177,70 +197,89 @@ func (k *storeKeys) openHead(ctx context.Context, raw []byte) (*version, error) 
 
 // fetchKey obtains the key that a label identifies. The label's version is 0 if the store does not record it.
 func (k *storeKeys) fetchKey(ctx context.Context, label keyLabel) error {
-	fits := func(key secret.Key, version uint64) error {
+	useIfMatching := func(key secret.Key, version uint64) error {
 		s, err := k.deriveSealer(key, version)
-		if err == nil && s.keyID != label.id {
-			err = ErrWrongKey
+		if err != nil {
+			return err
 		}
-		return err
+		if s.keyID != label.id {
+			return ErrWrongKey
+		}
+		return nil
 	}
 	switch {
 	case k.versions == nil:
 		return ErrWrongKey
 	case label.version == 0:
-		return (&Options{Keys: k.versions}).tryKeys(ctx, fits)
+		opts := Options{Keys: k.versions}
+		return opts.tryKeys(ctx, useIfMatching)
 	}
-	var err error
+
+	// If the version is known to be live, request it directly.
+	var keyErr error
 	if oldest, newest := k.versions.Known(); label.version >= oldest && label.version <= newest {
-		if err = withKey(ctx, k.versions, label.version, fits); !isKeyFailure(err) {
-			return err
+		keyErr = withKey(ctx, k.versions, label.version, useIfMatching)
+		if !isKeyFailure(keyErr) {
+			return keyErr
 		}
 	}
-	switch oldest, newest, aerr := askVersions(ctx, k.versions); {
-	case aerr != nil:
-		return aerr
+
+	// The known range may be outdated.
+	oldest, newest, err := askVersions(ctx, k.versions)
+	switch {
+	case err != nil:
+		return err
 	case label.version < oldest:
 		return fmt.Errorf("%w: %w: it needs version %d", ErrWrongKey, ErrRetired, label.version)
 	case label.version > newest:
-		return fmt.Errorf("%w: it needs version %d, and the newest is %d, so %w: rotate the keys again with 'claviger key rotate'", ErrWrongKey, label.version, newest, ErrLostRotation)
-	case err != nil:
-		return err
+		return fmt.Errorf("%w: it needs version %d, and the newest is %d, so %w: rotate the keys again with 'claviger key rotate'",
+			ErrWrongKey, label.version, newest, ErrLostRotation)
+	case keyErr != nil:
+		return keyErr
 	}
-	return withKey(ctx, k.versions, label.version, fits)
+	return withKey(ctx, k.versions, label.version, useIfMatching)
 }
 
-// forCommit returns the sealer for the next commit, given the current sealer s. It uses the newest key version, and
+// sealerForCommit returns the sealer for the next commit, given the current sealer s. It uses the newest key version, and
 // carries the keys of older pages.
-func (k *storeKeys) forCommit(ctx context.Context, s *sealer) (next *sealer, err error) {
+func (k *storeKeys) sealerForCommit(ctx context.Context, s *sealer) (next *sealer, err error) {
 	if k.versions == nil {
 		return s, nil
 	}
 	_, newest := k.versions.Known()
-	if newest <= s.version || len(s.older) == maxOlderKeys { // Rekey empties the list of older keys
+	// A head has room for only maxOlderKeys keys. If it is full, the store keeps its key until Rekey has emptied the list.
+	if newest <= s.version || len(s.older) == maxOlderKeys {
 		return s, nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, registerTimeout)
 	defer cancel()
 	err = withKey(ctx, k.versions, newest, func(key secret.Key, version uint64) error {
 		fresh, err := k.deriveSealer(key, version)
-		if err == nil {
-			next = fresh.rotatedFrom(s)
+		if err != nil {
+			return err
 		}
-		return err
+		next = fresh.rotatedFrom(s)
+		return nil
 	})
 	return next, err
 }
 
-// mayFollow reports whether the writer of an unconfirmed version could read its predecessor, whose encrypted head the
-// host supplies as before. A revoked build still has its old key. Without this check, it could forge the next version
-// of a store that has rotated to a newer key.
+// mayFollow reports whether the unconfirmed version v may be confirmed. That is the case if its writer could decrypt the
+// previous head, which the host supplies, or if it uses the newest key version. A revoked build still has its old key.
+// Without this check, it could forge the next version of a store that has rotated to a newer key.
 //
 // The first version after a format conversion or a migration to a Table has no preceding head. It is accepted only
 // under the newest key.
-func (k *storeKeys) mayFollow(ctx context.Context, v *version, before []byte) (bool, error) {
-	if k.versions == nil || v.registered == 1 || (digestOf(before) == v.prev && v.seal.canOpenHead(before)) {
+func (k *storeKeys) mayFollow(ctx context.Context, v *version, previousHead []byte) (bool, error) {
+	if k.versions == nil || v.registered == 1 {
+		return true, nil
+	}
+	if digestOf(previousHead) == v.prev && v.seal.canOpenHead(previousHead) {
 		return true, nil
 	}
 	_, newest, err := askVersions(ctx, k.versions)
-	return err == nil && v.seal.version >= newest, err
+	if err != nil {
+		return false, err
+	}
+	return v.seal.version >= newest, nil
 }

@@ -20,8 +20,8 @@ const (
 // Deprecated: use MaxData.
 const MaxStore = 256 << 20
 
-// Limits lowers the hard limits of one Map; zero fields mean the hard limit and
-// larger ones are cut to it. They bind new changes, not what is already stored.
+// Limits lowers the hard limits for one Map. A field that is zero or above the hard limit selects the hard limit. The
+// limits apply to new changes, not to data that is already stored.
 type Limits struct {
 	Key, Value, Txn int   // bytes
 	Store           int64 // bytes of all keys and values, plus 96 for each entry
@@ -43,13 +43,15 @@ func clampLimit[T int | int64](asked, hard T) T {
 	return min(asked, hard)
 }
 
-// checkName admits names that are one plain file name on every system.
+// checkName accepts only names that are valid as a plain file name on every system.
 func checkName(name string) error {
 	if len(name) == 0 || len(name) > maxName {
 		return fmt.Errorf("%w: Name needs 1 to %d characters", ErrOptions, maxName)
 	}
 	for _, c := range []byte(name) {
-		if !(('a' <= c && c <= 'z') || ('0' <= c && c <= '9') || c == '-' || c == '_') {
+		isLetter := 'a' <= c && c <= 'z'
+		isDigit := '0' <= c && c <= '9'
+		if !isLetter && !isDigit && c != '-' && c != '_' {
 			return fmt.Errorf("%w: Name may hold a-z, 0-9, - and _ only", ErrOptions)
 		}
 	}

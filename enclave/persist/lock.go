@@ -7,7 +7,7 @@ import (
 	"github.com/claviger/claviger/internal/durable"
 )
 
-// lockFile is durable.Lock with the error of this package.
+// lockFile calls durable.Lock, and translates its ErrLocked into that of this package.
 func lockFile(f *os.File, shared bool) error {
 	err := durable.Lock(f, shared)
 	if errors.Is(err, durable.ErrLocked) {

@@ -19,11 +19,11 @@ type Map struct {
 	limits   Limits
 	cache    *tree.Cache
 	readOnly bool
-	stopped  func(error) // may be nil
-	unlock   func() error
+	stopped  func(error)                  // Options.Stopped; may be nil
+	unlock   func() error                 // releases the file lock; nil for a store that was opened in a Table
 	group    *Group                       // may be nil
 	files    *fileBackend                 // nil for a store that was opened in a Table
-	shared   atomic.Pointer[tableBackend] // see table
+	shared   atomic.Pointer[tableBackend] // nil while the store is in files; see Map.table
 	keys     *storeKeys
 
 	refreshes batch.Group[bool, struct{}] // see refreshIfNeeded
@@ -40,8 +40,8 @@ type Map struct {
 	stopErr     error          // why the Map no longer serves: ErrFailed, ErrConflict or ErrClosed; guarded by mu
 }
 
-// Create makes an empty store and opens it. It returns ErrExists when the files
-// or the register know one already, and never overwrites anything.
+// Create creates an empty store and opens it. It returns ErrExists if the store exists or its register is already in
+// use. It never overwrites anything.
 func Create(ctx context.Context, opts Options) (*Map, error) {
 	m, err := lockStore(ctx, &opts)
 	if err != nil {
@@ -54,8 +54,8 @@ func Create(ctx context.Context, opts Options) (*Map, error) {
 	return m, nil
 }
 
-// OpenOrCreate opens a store, or makes an empty one where neither the files nor the register know one. In a Table, several hosts may do so at
-// a time: all of them get the same store.
+// OpenOrCreate opens a store, or creates an empty one if the store does not exist and its register is unused. In a Table,
+// several hosts may call it at the same time, and all of them get the same store.
 func OpenOrCreate(ctx context.Context, opts Options) (*Map, error) {
 	m, err := Open(ctx, opts)
 	if !errors.Is(err, ErrNotFound) {
@@ -63,8 +63,9 @@ func OpenOrCreate(ctx context.Context, opts Options) (*Map, error) {
 	}
 	m, err = Create(ctx, opts)
 	if opts.Table != nil && errors.Is(err, ErrExists) {
-		if m, again := Open(ctx, opts); !errors.Is(again, ErrNotFound) {
-			return m, again
+		// Another host may have created the store meanwhile.
+		if m, openErr := Open(ctx, opts); !errors.Is(openErr, ErrNotFound) {
+			return m, openErr
 		}
 	}
 	return m, err
@@ -86,10 +87,12 @@ func Open(ctx context.Context, opts Options) (*Map, error) {
 	}
 	err = m.openStore(ctx, &opts)
 	if r, ok := m.register.(*headsRegister); ok && err != nil && !m.readOnly {
-		if again, aerr := r.applyAcceptance(ctx, err); again {
+		// Under Heads, signers may have accepted the state that was just refused.
+		reopen, acceptErr := r.applyAcceptance(ctx, err)
+		if reopen {
 			err = m.openStore(ctx, &opts)
 		} else {
-			err = errors.Join(err, aerr)
+			err = errors.Join(err, acceptErr)
 		}
 	}
 	if err != nil {
@@ -107,19 +110,29 @@ func Exists(files Files, name string) (bool, error) {
 	return found, err
 }
 
+// lockStore checks the options, and returns a Map that has no backend yet. For a store in files, it acquires the file lock.
 func lockStore(ctx context.Context, opts *Options) (*Map, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
-	if err := opts.check(); err != nil {
+	if err := opts.checkAndSetDefaults(); err != nil {
 		return nil, err
 	}
 	m := &Map{
-		name: opts.Name, readOnly: opts.ReadOnly, register: opts.Register, limits: opts.Limits, cache: opts.Cache.pages, stopped: opts.Stopped, group: opts.Group,
-		writeLock: make(chan struct{}, 1), readers: map[uint64]int{},
+		name:      opts.Name,
+		readOnly:  opts.ReadOnly,
+		register:  opts.Register,
+		limits:    opts.Limits,
+		cache:     opts.Cache.pages,
+		stopped:   opts.Stopped,
+		group:     opts.Group,
+		writeLock: make(chan struct{}, 1),
+		readers:   map[uint64]int{},
 	}
 	m.writeLock <- struct{}{}
-	m.refreshes.Do, m.refreshes.Most, m.refreshes.Width = m.refreshBatch, maxRefreshBatch, 2
+	m.refreshes.Do = m.refreshBatch
+	m.refreshes.Most = maxRefreshBatch
+	m.refreshes.Width = maxConcurrentRefreshes
 	if opts.Table != nil {
 		return m, nil
 	}
@@ -171,9 +184,9 @@ func (m *Map) openStore(ctx context.Context, opts *Options) (err error) {
 	}
 	err = m.openFile(ctx, opts)
 	if errors.Is(err, ErrNotFound) && m.register != nil {
-		n, _, rerr := readRegister(ctx, m.register)
-		if rerr != nil {
-			return rerr
+		n, _, readErr := readRegister(ctx, m.register)
+		if readErr != nil {
+			return readErr
 		}
 		if n != 0 {
 			return fmt.Errorf("%w: its files are missing, but the register holds version %d", ErrRolledBack, n)
@@ -182,13 +195,13 @@ func (m *Map) openStore(ctx context.Context, opts *Options) (err error) {
 	return err
 }
 
-// table is nil while the store is in files.
+// table returns the Table backend, or nil while the store is in files.
 func (m *Map) table() *tableBackend { return m.shared.Load() }
 
 // Shared reports whether other processes can have the store open at the same time, because it is in a Table.
 func (m *Map) Shared() bool { return m.table() != nil }
 
-// Commits counts the transactions that this Map has tried to commit. Those of other processes are not in it.
+// Commits returns the number of commits that this Map has attempted. It does not include those of other processes.
 func (m *Map) Commits() uint64 { return m.commits.Load() }
 
 // Written counts the bytes of the pages that this Map has sent to its Table. Replaced pages stay there for some minutes.
@@ -205,19 +218,19 @@ func (m *Map) Close() error {
 	<-m.writeLock
 	defer func() { m.writeLock <- struct{}{} }()
 	m.retained.release()
-	_ = m.queue.awaitAll(context.Background()) // fails only with its context
+	_ = m.queue.awaitAll(context.Background()) // it fails only if its context ends
 	m.mu.Lock()
-	was := m.stopErr
+	previousErr := m.stopErr
 	m.stopErr = ErrClosed
 	now := m.current
 	m.mu.Unlock()
-	if errors.Is(was, ErrClosed) {
+	if errors.Is(previousErr, ErrClosed) {
 		return nil
 	}
-	if was == nil && now.inFile() && !m.readOnly {
+	if previousErr == nil && now.inFile() && !m.readOnly {
 		m.files.writeCloseMarker(now)
 	}
-	m.group.removeMap(m, was == nil)
+	m.group.removeMap(m, previousErr == nil)
 	return m.releaseResources()
 }
 
@@ -262,7 +275,8 @@ func (m *Map) pinCurrent() (v *version, done func(), err error) {
 	return v, func() {
 		m.mu.Lock()
 		defer m.mu.Unlock()
-		if m.readers[v.version]--; m.readers[v.version] == 0 {
+		m.readers[v.version]--
+		if m.readers[v.version] == 0 {
 			delete(m.readers, v.version)
 		}
 	}, nil

@@ -14,19 +14,20 @@ import (
 // atomically replaces the first of the old files, as the successor of their newest version. A crash before the rename
 // leaves the old store. A crash after it leaves a version that the register has not confirmed yet.
 func (m *Map) openV1(ctx context.Context, opts *Options, files [2]File) error {
-	a, err := sizeOf(files[0])
+	sizeA, err := sizeOf(files[0])
 	if err != nil {
 		return err
 	}
-	b, err := sizeOf(files[1])
+	sizeB, err := sizeOf(files[1])
 	switch {
 	case err != nil:
 		return err
-	case a+b == 0 && files[0] == nil:
+	case sizeA == 0 && sizeB == 0 && files[0] == nil:
 		return ErrNotFound
-	case a+b == 0:
+	case sizeA == 0 && sizeB == 0:
 		return fmt.Errorf("%w: its files are empty", ErrCorrupt)
 	}
+
 	var in [2]v1.File
 	for i, f := range files {
 		if f != nil {
@@ -36,9 +37,11 @@ func (m *Map) openV1(ctx context.Context, opts *Options, files [2]File) error {
 	var old *v1.State
 	var seal *sealer
 	err = opts.tryKeys(ctx, func(key secret.Key, version uint64) (err error) {
-		if old, err = v1.Read(in, key, opts.Name); err == nil {
-			seal, err = freshSealer(key, version, opts.Name)
+		old, err = v1.Read(in, key, opts.Name)
+		if err != nil {
+			return err
 		}
+		seal, err = freshSealer(key, version, opts.Name)
 		return err
 	})
 	if err != nil {
@@ -48,9 +51,11 @@ func (m *Map) openV1(ctx context.Context, opts *Options, files [2]File) error {
 	if err != nil {
 		return err
 	}
-	if first.seal = seal; opts.ReadOnly {
+	first.seal = seal
+	if opts.ReadOnly {
 		return m.openV1ReadOnly(ctx, opts, first, old)
 	}
+
 	v, err := m.writeNewFile(opts, withV1Totals(first, old), fillFromV1(ctx, old))
 	if err != nil {
 		return err
@@ -69,7 +74,8 @@ func (m *Map) openV1(ctx context.Context, opts *Options, files [2]File) error {
 // withV1Totals returns h with the entry count and accounted size of the old store.
 func withV1Totals(h head, old *v1.State) head {
 	old.Ascend(func(key string, value []byte) bool {
-		h.entries, h.bytes = h.entries+1, h.bytes+accountedSize(len(key), len(value))
+		h.entries++
+		h.bytes += accountedSize(len(key), len(value))
 		return true
 	})
 	return h
@@ -88,22 +94,25 @@ func fillFromV1(ctx context.Context, old *v1.State) func(*tree.Tree) error {
 
 // reconcileV1 compares a v1 store with the register by the rules of that format, and returns the head of the next version.
 func (m *Map) reconcileV1(ctx context.Context, opts *Options, old *v1.State) (first head, err error) {
-	seq, hash, before := old.Head()
+	seq, hash, previousHash := old.Head()
 	first = head{version: seq + 1, prev: hash}
 	if m.register == nil {
 		return first, nil
 	}
 	first.registered = seq + 1
-	n, digest, err := readRegister(ctx, m.register)
+	regVersion, regDigest, err := readRegister(ctx, m.register)
 	switch {
 	case err != nil:
 		return first, err
-	case digest == hash:
-		if first.registered = n + 1; n != seq { // signers have accepted this state
+	case regDigest == hash:
+		// The store is current. If the numbers differ, signers have accepted this state.
+		first.registered = regVersion + 1
+		if regVersion != seq {
 			first.writtenAs = seq
 		}
 		return first, nil
-	case n == seq-1 && digest == before:
+	case regVersion == seq-1 && regDigest == previousHash:
+		// The store's newest version was written, but not confirmed.
 		if opts.ReadOnly {
 			return first, nil
 		}
@@ -112,9 +121,9 @@ func (m *Map) reconcileV1(ctx context.Context, opts *Options, old *v1.State) (fi
 			return first, fmt.Errorf("%w: another writer committed version %d", ErrRolledBack, seq)
 		}
 		return first, err
-	case n == 0 && opts.AdoptRegister:
+	case regVersion == 0 && opts.AdoptRegister:
 		first.registered = 1
 		return first, nil
 	}
-	return first, newRollbackError(&version{head: head{registered: seq}, digest: hash}, n)
+	return first, newRollbackError(&version{head: head{registered: seq}, digest: hash}, regVersion)
 }

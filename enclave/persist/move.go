@@ -10,8 +10,8 @@ import (
 	"github.com/claviger/claviger/enclave/secret"
 )
 
-// copyStep is roughly how many bytes one commit of a migration copies.
-const copyStep = 4 << 20
+// copyBatchBytes is the approximate size of one batch when a store is migrated, copied or restored.
+const copyBatchBytes = 4 << 20
 
 // MoveTo migrates a store from files to a Table, where it keeps its name, key and register. Reads continue during the
 // migration, and writers wait. Afterwards the Map returns ErrFailed: close it, and open the store in the Table. The
@@ -32,16 +32,18 @@ func (m *Map) ContinueIn(ctx context.Context, to Table) error {
 		m.group.removeMap(m, true)
 		m.mu.Lock()
 		defer m.mu.Unlock()
-		m.keys, m.current = p.keys, v
+		m.keys = p.keys
+		m.current = v
 		m.shared.Store(p)
 	})
 }
 
-// moveTo calls moved after the register has confirmed the copy, and before the next writer begins.
-func (m *Map) moveTo(ctx context.Context, key secret.Key, to Table, moved func(*tableBackend, *version)) error {
-	errPlace := fmt.Errorf("%w: only a writable store in files with a Register can be migrated", ErrOptions)
+// moveTo implements MoveTo and ContinueIn. It calls onMigrated after the register has confirmed the copy, and before
+// the next writer begins.
+func (m *Map) moveTo(ctx context.Context, key secret.Key, to Table, onMigrated func(*tableBackend, *version)) error {
+	errNotMigratable := fmt.Errorf("%w: only a writable store in files with a Register can be migrated", ErrOptions)
 	if m.files == nil || m.register == nil || m.readOnly {
-		return errPlace
+		return errNotMigratable
 	}
 	tx, err := m.Begin(ctx)
 	if err != nil {
@@ -49,16 +51,20 @@ func (m *Map) moveTo(ctx context.Context, key secret.Key, to Table, moved func(*
 	}
 	defer tx.Rollback()
 	if !tx.base.inFile() {
-		return errPlace
+		return errNotMigratable
 	}
-	seal, err := (&Options{Name: m.name, Key: key, Keys: m.keys.versions}).freshSealer(ctx)
+
+	// The copy gets a new store id and new page keys, but keeps the record of its key versions.
+	opts := Options{Name: m.name, Key: key, Keys: m.keys.versions}
+	seal, err := opts.freshSealer(ctx)
 	if err != nil {
 		return err
 	}
 	seal.version = cmp.Or(seal.version, tx.base.seal.version)
 	seal.first = tx.base.seal.first
 	seal.labelled = seal.first != seal.version
-	p := &tableBackend{table: to, name: m.name, keys: keysOf(seal, m.keys.versions), cache: m.cache, register: m.register}
+	p := &tableBackend{table: to, name: m.name, keys: newStoreKeys(seal, m.keys.versions), cache: m.cache, register: m.register}
+
 	// Every version of the copy records that the store has a register. Otherwise the host could present a partial copy to
 	// a program that uses none.
 	first := head{version: 1, registered: tx.base.registered, seal: seal}
@@ -69,53 +75,59 @@ func (m *Map) moveTo(ctx context.Context, key secret.Key, to Table, moved func(*
 	if err != nil {
 		return err
 	}
-	if v, err = p.copyEntries(ctx, v, tx); err != nil {
+	v, err = p.copyEntries(ctx, v, tx)
+	if err != nil {
 		return fmt.Errorf("persist: migrating: %w", err)
 	}
 	if err := advanceRegister(ctx, m.register, v.registered, v.digest); err != nil {
 		return m.markFailed(fmt.Errorf("%w: the register did not confirm the migration: %w", ErrFailed, err))
 	}
-	moved(p, v)
+	onMigrated(p, v)
 	return nil
 }
 
-// copyEntries copies the contents of tx into versions after v. Only the last one is a successor of tx's version, so a partial
-// copy is never accepted as the store.
+// copyEntries copies the contents of tx into versions after v. Only the last one is a successor of tx's version, so a
+// partial copy is never accepted as the store.
 func (p *tableBackend) copyEntries(ctx context.Context, v *version, tx *Tx) (*version, error) {
-	t, size := tree.Open(tablePages{p, v}, p.cache, v.root), 0
-	step := func(next head) (err error) {
-		w := &rowWriter{seal: next.seal}
-		if next.root, err = t.Flush(w); err != nil {
-			return err
-		}
-		unused := make([]PageID, len(t.Freed()))
-		for i, r := range t.Freed() {
-			unused[i] = r.ID
-		}
-		if v, err = p.writeVersion(ctx, &next, w.rows, unused); err != nil {
-			return err
-		}
-		t, size = tree.Open(tablePages{p, v}, p.cache, v.root), 0
-		return nil
-	}
+	t := tree.Open(tablePages{p, v}, p.cache, v.root)
+	size := 0
 	for key, value := range tx.Scan(nil, nil) {
 		if err := t.Put(ctx, key, value); err != nil {
 			return nil, err
 		}
-		if size += len(key) + len(value); size < copyStep {
+		size += len(key) + len(value)
+		if size < copyBatchBytes {
 			continue
 		}
-		part := v.nextHead(false)
-		part.registered = v.registered
-		if err := step(part); err != nil {
+
+		partial := v.nextHead(false)
+		partial.registered = v.registered
+		var err error
+		v, err = p.writeTree(ctx, partial, t)
+		if err != nil {
 			return nil, err
 		}
+		t = tree.Open(tablePages{p, v}, p.cache, v.root)
+		size = 0
 	}
 	if tx.err != nil {
 		return nil, tx.err
 	}
+
 	last := tx.base.nextHead(true)
-	last.version, last.receipt, last.seal = v.version+1, receiptOf(p.register), v.seal
-	err := step(last)
-	return v, err
+	last.version = v.version + 1
+	last.receipt = receiptOf(p.register)
+	last.seal = v.seal
+	return p.writeTree(ctx, last, t)
+}
+
+// writeTree writes the changes in t to the Table as the version next. It does not advance the store's register.
+func (p *tableBackend) writeTree(ctx context.Context, next head, t *tree.Tree) (*version, error) {
+	w := &rowWriter{seal: next.seal}
+	root, err := t.Flush(w)
+	if err != nil {
+		return nil, err
+	}
+	next.root = root
+	return p.writeVersion(ctx, &next, w.rows, freedPageIDs(t))
 }

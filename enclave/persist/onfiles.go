@@ -20,15 +20,16 @@ const (
 	pageSize      = tree.PageSize
 	reservedPages = 4 // the header, two alternating heads, and the close marker
 
-	maxChanges      = 1500 // bytes of allocation changes in a head before the bitmap is rewritten
-	maxUnsyncedRuns = 32   // runs of new pages that a head can list; with more, the pages are synced first
-	flushAt         = 1 << 20
-	keptBuffer      = 64 << 10 // bytes
+	maxChanges         = 1500     // bytes of allocation changes in a head before the bitmap is rewritten
+	maxUnsyncedRuns    = 32       // runs of new pages that a head can list; with more, the pages are synced first
+	maxWriteBytes      = 1 << 20  // buffered pages are written once they reach this size
+	maxKeptBufferBytes = 64 << 10 // a larger write buffer is not kept for the next commit
+	maxRebases         = 4        // how often one commit may rewrite the bitmap
 
-	// A file is sparse if it has more than twice the pages in use, plus slackPages. Each commit then moves up to moveStep
-	// pages away from its end.
-	slackPages = 1024
-	moveStep   = 16
+	// A file is sparse if its size exceeds twice the pages in use, plus slackPages. Each commit then moves up to
+	// sparseStepPages pages away from its end.
+	slackPages      = 1024
+	sparseStepPages = 16
 )
 
 // fileBackend keeps a store in one file, of which it is the only writer.
@@ -50,10 +51,11 @@ type fileBackend struct {
 	compactFrom []byte     // the key at which compaction of a sparse file continues
 	size        uint64     // upper bound on the file's size, in pages
 	allocated   uint64     // pages that are known to have disk space
-	buf         []byte     // for the pages of the next commit
+	buf         []byte     // write buffer that the next commit reuses
 }
 
-// ConcurrentFile is a File that may be read while other calls run. Others are called by one goroutine at a time.
+// ConcurrentFile is a File that may be read while other calls are running. Any other File is called by one goroutine at a
+// time.
 type ConcurrentFile interface {
 	File
 	// ReadsAtAnyTime reports whether concurrent reads are safe.
@@ -68,7 +70,8 @@ func newFileBackend(o *Options, f File, seal *sealer) *fileBackend {
 	return p
 }
 
-func (p *fileBackend) lockIfSerial() func() {
+// lockIfSerial locks the file unless it allows concurrent calls, and returns the function that unlocks it.
+func (p *fileBackend) lockIfSerial() (unlock func()) {
 	if p.concurrent {
 		return func() {}
 	}
@@ -81,7 +84,7 @@ func (p *fileBackend) Read(ctx context.Context, r *tree.Ref) ([]byte, error) {
 	return filePages{p, p.seal}.Read(ctx, r)
 }
 
-// filePages are the pages of one version.
+// filePages reads the pages of one version from the file.
 type filePages struct {
 	*fileBackend
 	seal *sealer
@@ -139,13 +142,17 @@ func (p *fileBackend) sync() error {
 // resetTo prepares p to write the version after v.
 func (p *fileBackend) resetTo(v *version) (err error) {
 	p.seal = cmp.Or(v.seal, p.seal) // a new file has no version yet
-	p.bitmap, p.bitmapRoot, p.bitmapMoved = tree.Open(p, p.cache, v.alloc.bitmap), v.alloc.bitmap, false
-	p.space, err = space.New(func(chunk uint64) ([]byte, error) { return chunksOf(p.bitmap)(chunk) }, v.alloc.end, v.alloc.changes)
+	p.bitmap = tree.Open(p, p.cache, v.alloc.bitmap)
+	p.bitmapRoot = v.alloc.bitmap
+	p.bitmapMoved = false
+	// rebaseBitmap replaces p.bitmap, so each load must look it up again.
+	load := func(chunk uint64) ([]byte, error) { return chunkLoader(p.bitmap)(chunk) }
+	p.space, err = space.New(load, v.alloc.end, v.alloc.changes)
 	return err
 }
 
-// chunksOf returns a function that loads chunks of the base bitmap.
-func chunksOf(bitmap *tree.Tree) space.Load {
+// chunkLoader returns a function that loads chunks of the base bitmap.
+func chunkLoader(bitmap *tree.Tree) space.Load {
 	return func(chunk uint64) ([]byte, error) {
 		value, found, err := bitmap.Get(context.Background(), binary.BigEndian.AppendUint64(nil, chunk))
 		if err != nil || !found {
@@ -157,6 +164,7 @@ func chunksOf(bitmap *tree.Tree) space.Load {
 
 // undoFailedCommit restores p's state after a commit that failed without leaving a head on disk.
 func (p *fileBackend) undoFailedCommit(v *version) error {
+	// Keep holding the pages that earlier commits freed, but not those that the failed one freed.
 	held := p.space.Held()
 	for len(held) > 0 && held[len(held)-1].Version > v.version {
 		held = held[:len(held)-1]
@@ -171,15 +179,15 @@ func (p *fileBackend) undoFailedCommit(v *version) error {
 // pageWriter allocates and writes the pages of one commit.
 type pageWriter struct {
 	p        *fileBackend
-	buf      []byte // consecutive pages that are not written yet
-	at       uint64 // page number of the start of buf
-	runs     []space.Run
-	pages    uint64
-	reserved space.Run // allocated in advance for the next node
+	buf      []byte      // consecutive pages that are not written yet
+	at       uint64      // page number of the start of buf
+	runs     []space.Run // all pages that were allocated for content
+	pages    uint64      // total number of pages in runs
+	reserved space.Run   // allocated in advance for the next node
 }
 
-// allocatePages returns the location for content. An inner node is usually written together with its parent, and the next commit
-// frees both. They are therefore allocated next to each other, so that one write covers them.
+// allocatePages returns the location for content. An inner node is usually written together with its parent, and the
+// next commit frees both. They are therefore allocated next to each other, so that one write covers them.
 func (w *pageWriter) allocatePages(content []byte) (at, pages uint64, err error) {
 	pages = uint64(len(content)+pageSize-1) / pageSize
 	if w.reserved.Pages < pages {
@@ -188,7 +196,8 @@ func (w *pageWriter) allocatePages(content []byte) (at, pages uint64, err error)
 		if tree.IsInner(content) {
 			more += tree.MaxNodePages
 		}
-		if w.reserved.At, err = w.p.space.Take(more); err != nil {
+		w.reserved.At, err = w.p.space.Take(more)
+		if err != nil {
 			return 0, 0, err
 		}
 		w.reserved.Pages = more
@@ -209,7 +218,8 @@ func (w *pageWriter) Write(content []byte) (tree.Ref, error) {
 	if err != nil {
 		return tree.Ref{}, err
 	}
-	if at != w.at+uint64(len(w.buf)/pageSize) || len(w.buf) >= flushAt {
+	followsBuffer := at == w.at+uint64(len(w.buf)/pageSize)
+	if !followsBuffer || len(w.buf) >= maxWriteBytes {
 		if err := w.flush(); err != nil {
 			return tree.Ref{}, err
 		}
@@ -221,13 +231,16 @@ func (w *pageWriter) Write(content []byte) (tree.Ref, error) {
 		w.runs = append(w.runs, space.Run{At: at, Pages: pages})
 	}
 	w.pages += pages
+
+	// Pad the content to whole pages, and encrypt it in the buffer. sealPage needs temporary space for the tag.
 	start := len(w.buf)
 	w.buf = append(w.buf, content...)
 	w.buf = append(w.buf, make([]byte, int(pages)*pageSize-len(content)+tagSize)...)
 	page := w.buf[start : len(w.buf)-tagSize]
 	ref, err := w.p.seal.sealPage(page)
 	w.buf = w.buf[:start+len(page)]
-	ref.At, ref.Pages = at, uint16(pages)
+	ref.At = at
+	ref.Pages = uint16(pages)
 	return ref, err
 }
 
@@ -236,38 +249,48 @@ func (w *pageWriter) flush() error {
 		return nil
 	}
 	err := w.p.writeAt(w.buf, w.at)
-	w.at, w.buf = w.at+uint64(len(w.buf)/pageSize), w.buf[:0]
+	w.at += uint64(len(w.buf) / pageSize)
+	w.buf = w.buf[:0]
 	return err
 }
 
 // commitTree commits the changes in t as the version after v. After ErrFailed or ErrConflict, the Map must stop.
 func (p *fileBackend) commitTree(ctx context.Context, v *version, next head, t *tree.Tree) (*version, error) {
-	raw, made, err := p.writePages(ctx, v, next, t)
-	if err == nil {
-		err = p.writeHead(made, raw)
-	}
+	written, err := p.writeVersion(ctx, v, next, t)
 	if errors.Is(err, ErrFailed) {
 		return nil, err
 	}
 	if err != nil {
-		if aerr := p.undoFailedCommit(v); aerr != nil {
-			return nil, fmt.Errorf("%w: %w", ErrFailed, errors.Join(err, aerr))
+		if undoErr := p.undoFailedCommit(v); undoErr != nil {
+			return nil, fmt.Errorf("%w: %w", ErrFailed, errors.Join(err, undoErr))
 		}
 		return nil, fmt.Errorf("persist: the transaction was not written: %w", err)
 	}
-	if err := advanceRegister(ctx, p.register, made.registered, made.digest); err != nil {
+	if err := advanceRegister(ctx, p.register, written.registered, written.digest); err != nil {
 		if errors.Is(err, ErrConflict) {
-			return nil, p.classifyConflict(ctx, made)
+			return nil, p.classifyConflict(ctx, written)
 		}
-		return nil, fmt.Errorf("%w: confirming version %d: %w", ErrFailed, made.registered, err)
+		return nil, fmt.Errorf("%w: confirming version %d: %w", ErrFailed, written.registered, err)
 	}
 	p.cache.Forget(t.Freed())
-	return made, nil
+	return written, nil
 }
 
-// classifyConflict returns the error for a version that the register refused. If the register holds another digest for the same
-// number, this version was definitely not committed. Otherwise another writer has continued, possibly from this
-// version.
+// writeVersion durably writes the pages and then the head of the version after v.
+func (p *fileBackend) writeVersion(ctx context.Context, v *version, next head, t *tree.Tree) (*version, error) {
+	raw, written, err := p.writePages(ctx, v, next, t)
+	if err != nil {
+		return nil, err
+	}
+	if err := p.writeHead(written, raw); err != nil {
+		return nil, err
+	}
+	return written, nil
+}
+
+// classifyConflict returns the error for a version that the register refused. If the register holds another digest for
+// the same number, this version was definitely not committed. Otherwise another writer has continued, possibly from
+// this version.
 func (p *fileBackend) classifyConflict(ctx context.Context, v *version) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), registerTimeout)
 	defer cancel()
@@ -277,13 +300,16 @@ func (p *fileBackend) classifyConflict(ctx context.Context, v *version) error {
 	return versionTakenError(v.registered)
 }
 
-// writePages writes all of a version but its head.
-func (p *fileBackend) writePages(ctx context.Context, v *version, next head, t *tree.Tree) (raw []byte, made *version, err error) {
+// writePages writes everything of the version after v except its head. It returns the encrypted head and the version.
+func (p *fileBackend) writePages(ctx context.Context, v *version, next head, t *tree.Tree) (raw []byte, written *version, err error) {
 	next.seal = cmp.Or(next.seal, p.seal)
 	p.seal = next.seal
 	w := &pageWriter{p: p, buf: p.buf[:0]}
+
+	// 1. Write the changed pages of the tree, and free the pages that they replace.
 	p.compactIfSparse(ctx, v, t)
-	if next.root, err = t.Flush(w); err != nil {
+	next.root, err = t.Flush(w)
+	if err != nil {
 		return nil, nil, err
 	}
 	w.releaseReserved()
@@ -291,11 +317,14 @@ func (p *fileBackend) writePages(ctx context.Context, v *version, next head, t *
 	if err != nil {
 		return nil, nil, err
 	}
-	for round := 0; ; round++ {
-		if next.alloc.changes = p.space.State(); len(next.alloc.changes) <= maxChanges && !p.bitmapMoved {
+
+	// 2. Rewrite the bitmap until the remaining allocation changes fit into the head.
+	for rebases := 0; ; rebases++ {
+		next.alloc.changes = p.space.State()
+		if len(next.alloc.changes) <= maxChanges && !p.bitmapMoved {
 			break
 		}
-		if round > 3 {
+		if rebases >= maxRebases {
 			return nil, nil, fmt.Errorf("%w: the file is too fragmented", ErrTooLarge)
 		}
 		n, err := p.rebaseBitmap(ctx, next.version, w)
@@ -307,29 +336,45 @@ func (p *fileBackend) writePages(ctx context.Context, v *version, next head, t *
 	if err := w.flush(); err != nil {
 		return nil, nil, err
 	}
-	if cap(w.buf) <= keptBuffer {
+	if cap(w.buf) <= maxKeptBufferBytes {
 		p.buf = w.buf
 	}
-	if next.alloc.pagesSynced = len(w.runs) > maxUnsyncedRuns; next.alloc.pagesSynced {
-		if err := p.sync(); err != nil {
-			return nil, nil, fmt.Errorf("%w: %w", ErrFailed, err)
-		}
-	} else {
-		for _, r := range w.runs {
-			next.alloc.unsyncedRuns = binary.AppendUvarint(binary.AppendUvarint(next.alloc.unsyncedRuns, r.At), r.Pages)
-		}
+
+	// 3. Complete the head.
+	if err := p.syncOrListRuns(&next.alloc, w.runs); err != nil {
+		return nil, nil, err
 	}
-	next.alloc.bitmap, next.alloc.used, next.alloc.end = p.bitmapRoot, v.alloc.used+w.pages-freed, p.space.End()
+	next.alloc.bitmap = p.bitmapRoot
+	next.alloc.used = v.alloc.used + w.pages - freed
+	next.alloc.end = p.space.End()
 	if next.bytes > v.bytes {
 		if err := p.ensureReserve(next.alloc.used); err != nil {
 			return nil, nil, err
 		}
 	}
-	made, raw, err = next.sealVersion(pageSize)
-	return raw, made, err
+	written, raw, err = next.sealVersion(pageSize)
+	return raw, written, err
 }
 
-// reserveSize returns how many free pages a file keeps, so that entries can be deleted on a full disk. A deletion writes pages too.
+// syncOrListRuns lists the runs of new pages in alloc, so that Open can check them after a crash. If there are too many
+// for a head, it syncs the pages instead.
+func (p *fileBackend) syncOrListRuns(alloc *allocation, runs []space.Run) error {
+	alloc.pagesSynced = len(runs) > maxUnsyncedRuns
+	if alloc.pagesSynced {
+		if err := p.sync(); err != nil {
+			return fmt.Errorf("%w: %w", ErrFailed, err)
+		}
+		return nil
+	}
+	for _, r := range runs {
+		alloc.unsyncedRuns = binary.AppendUvarint(alloc.unsyncedRuns, r.At)
+		alloc.unsyncedRuns = binary.AppendUvarint(alloc.unsyncedRuns, r.Pages)
+	}
+	return nil
+}
+
+// reserveSize returns how many free pages a file keeps, so that entries can be deleted on a full disk. A deletion
+// writes pages too.
 func reserveSize(used uint64) uint64 { return min(4+used/16, 1024) }
 
 // ensureReserve allocates disk space for the reserve, so that a store grows only while later deletions remain possible.
@@ -353,8 +398,8 @@ func (p *fileBackend) freePages(version uint64, t *tree.Tree) (pages uint64, err
 	return pages, nil
 }
 
-// rebaseBitmap rewrites the changed chunks of the base bitmap. The pages that this itself allocates and frees become changes
-// to the new base.
+// rebaseBitmap rewrites the changed chunks of the base bitmap. The pages that this itself allocates and frees become
+// changes to the new base.
 func (p *fileBackend) rebaseBitmap(ctx context.Context, version uint64, w *pageWriter) (freed uint64, err error) {
 	err = p.space.Rebase(func(chunk uint64, raw []byte) error {
 		return p.bitmap.Put(ctx, binary.BigEndian.AppendUint64(nil, chunk), raw)
@@ -362,12 +407,14 @@ func (p *fileBackend) rebaseBitmap(ctx context.Context, version uint64, w *pageW
 	if err != nil {
 		return 0, err
 	}
-	if p.bitmapRoot, err = p.bitmap.Flush(w); err != nil {
+	p.bitmapRoot, err = p.bitmap.Flush(w)
+	if err != nil {
 		return 0, err
 	}
 	w.releaseReserved()
 	freed, err = p.freePages(version, p.bitmap)
-	p.bitmap, p.bitmapMoved = tree.Open(p, p.cache, p.bitmapRoot), false
+	p.bitmap = tree.Open(p, p.cache, p.bitmapRoot)
+	p.bitmapMoved = false
 	return freed, err
 }
 
@@ -375,10 +422,11 @@ func (p *fileBackend) rebaseBitmap(ctx context.Context, version uint64, w *pageW
 // without stopping the Map. A failed fsync is fatal, because the kernel may have dropped the data and cleared the
 // error.
 func (p *fileBackend) writeHead(v *version, raw []byte) error {
-	page := 1 + v.version%2
+	page := headPage(v.version)
 	if err := p.writeAt(raw, page); err != nil {
-		if undo := errors.Join(p.writeAt(make([]byte, pageSize), page), p.sync()); undo != nil {
-			return fmt.Errorf("%w: %w", ErrFailed, errors.Join(err, undo))
+		eraseErr := p.writeAt(make([]byte, pageSize), page)
+		if undoErr := errors.Join(eraseErr, p.sync()); undoErr != nil {
+			return fmt.Errorf("%w: %w", ErrFailed, errors.Join(err, undoErr))
 		}
 		return err
 	}
@@ -396,9 +444,10 @@ func (p *fileBackend) makeDurable(v *version) error {
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrCorrupt, err)
 	}
-	for _, r := range append(runs, space.Run{At: 1 + v.version%2, Pages: 1}) {
+	runs = append(runs, space.Run{At: headPage(v.version), Pages: 1})
+	for _, r := range runs {
 		for r.Pages > 0 {
-			n := min(r.Pages, flushAt/pageSize)
+			n := min(r.Pages, maxWriteBytes/pageSize)
 			buf := make([]byte, n*pageSize)
 			if err := p.readAt(buf, r.At); err != nil {
 				return err
@@ -406,7 +455,8 @@ func (p *fileBackend) makeDurable(v *version) error {
 			if err := p.writeAt(buf, r.At); err != nil {
 				return fmt.Errorf("persist: making the newest version durable: %w", err)
 			}
-			r.At, r.Pages = r.At+n, r.Pages-n
+			r.At += n
+			r.Pages -= n
 		}
 	}
 	if err := p.sync(); err != nil {
@@ -415,17 +465,23 @@ func (p *fileBackend) makeDurable(v *version) error {
 	return nil
 }
 
-// reclaimPages is called when no version before the given one has readers. It makes their pages reusable, and may shrink the file.
+// reclaimPages is called when no version before the given one has readers. It makes their pages reusable, and may
+// shrink the file.
 func (p *fileBackend) reclaimPages(version uint64) {
 	p.space.Release(version)
 	end := p.space.Trim()
-	if p.size > end+slackPages/4 && p.size > end+end/8 {
-		defer p.lockIfSerial()()
-		end += reserveSize(end)
-		if p.file.Truncate(int64(end)*pageSize) == nil { // on failure, a later commit tries again
-			p.size, p.allocated = end, min(p.allocated, end)
-		}
+
+	// Truncate the file only if that saves many pages, both in absolute terms and relative to its size.
+	if p.size <= end+slackPages/4 || p.size <= end+end/8 {
+		return
 	}
+	defer p.lockIfSerial()()
+	end += reserveSize(end)
+	if err := p.file.Truncate(int64(end) * pageSize); err != nil {
+		return // a later commit tries again
+	}
+	p.size = end
+	p.allocated = min(p.allocated, end)
 }
 
 // compactIfSparse moves a few pages from the end of a sparse file towards its start. Errors are ignored: an unreadable page
@@ -435,25 +491,32 @@ func (p *fileBackend) compactIfSparse(ctx context.Context, v *version, t *tree.T
 		p.compactFrom = nil
 		return
 	}
-	p.compactFrom, _ = p.compactPages(ctx, v, t, p.compactFrom, moveStep)
+	p.compactFrom, _ = p.compactPages(ctx, v, t, p.compactFrom, sparseStepPages)
 }
 
+// compactPages marks the pages for rewriting that lie well beyond the size that the file needs. The arguments from and
+// budget and the results are those of tree.Tree.Move.
 func (p *fileBackend) compactPages(ctx context.Context, v *version, t *tree.Tree, from []byte, budget int) (next []byte, err error) {
 	limit := v.alloc.used + v.alloc.used/8 + slackPages/8
 	return p.rewritePages(ctx, t, from, budget, func(r *tree.Ref) bool { return r.At+uint64(r.Pages) > limit })
 }
 
-// rewritePages calls tree.Move on t, and after the last key also on the bitmap.
-func (p *fileBackend) rewritePages(ctx context.Context, t *tree.Tree, from []byte, budget int, shouldMove func(*tree.Ref) bool) (next []byte, err error) {
-	if next, err = t.Move(ctx, from, budget, shouldMove); next != nil {
+// rewritePages calls Move on t. When that has reached the last key, it also moves the selected pages of the whole bitmap.
+func (p *fileBackend) rewritePages(
+	ctx context.Context, t *tree.Tree, from []byte, budget int, shouldMove func(*tree.Ref) bool,
+) (next []byte, err error) {
+	next, err = t.Move(ctx, from, budget, shouldMove)
+	if next != nil {
 		return next, err
 	}
-	_, berr := p.bitmap.Move(ctx, nil, 1<<30, shouldMove)
+	const unlimitedBudget = 1 << 30
+	_, bitmapErr := p.bitmap.Move(ctx, nil, unlimitedBudget, shouldMove)
 	p.bitmapMoved = p.bitmap.Held() > 0
-	return nil, errors.Join(err, berr)
+	return nil, errors.Join(err, bitmapErr)
 }
 
-// closeMarker is written by a clean Close. It says that the version is completely on disk, and holds the register's receipt for it.
+// closeMarker is written by a clean Close. It says that the version is completely on disk, and holds the register's
+// receipt for it.
 type closeMarker struct {
 	version uint64
 	digest  [32]byte
@@ -467,24 +530,28 @@ const (
 
 // writeCloseMarker ignores errors, because a store can be opened without the marker.
 func (p *fileBackend) writeCloseMarker(v *version) {
-	raw, err := v.seal.sealRecord(closeMarkerLabel, v.version, append(v.digest[:], framing.Fields("", receiptOf(p.register))...), pageSize)
-	if err == nil {
-		_ = p.writeAt(raw, closeMarkerPage)
+	plain := append(v.digest[:], framing.Fields("", receiptOf(p.register))...)
+	raw, err := v.seal.sealRecord(closeMarkerLabel, v.version, plain, pageSize)
+	if err != nil {
+		return
 	}
+	_ = p.writeAt(raw, closeMarkerPage)
 }
 
-func (p *fileBackend) readCloseMarker(seal *sealer) (n closeMarker) {
+// readCloseMarker returns the file's close marker, or the zero value if it is missing, unreadable or not authentic.
+func (p *fileBackend) readCloseMarker(seal *sealer) closeMarker {
 	raw := make([]byte, pageSize)
-	if p.readAt(raw, closeMarkerPage) != nil {
+	if err := p.readAt(raw, closeMarkerPage); err != nil {
 		return closeMarker{}
 	}
 	version, plain, err := seal.openRecord(closeMarkerLabel, raw)
-	const head = 32 + 4 + 4 // digest, empty label, size
-	if err != nil || len(plain) < head {
+	const receiptOffset = 32 + 4 + 4 // digest, size of the empty framing label, size of the receipt
+	if err != nil || len(plain) < receiptOffset {
 		return closeMarker{}
 	}
-	size := min(int(binary.BigEndian.Uint32(plain[head-4:])), len(plain)-head)
-	return closeMarker{version, [32]byte(plain), plain[head:][:size]}
+	rest := plain[receiptOffset:]
+	receiptSize := min(int(binary.BigEndian.Uint32(plain[receiptOffset-4:])), len(rest))
+	return closeMarker{version: version, digest: [32]byte(plain), receipt: rest[:receiptSize]}
 }
 
 func (p *fileBackend) close() error {

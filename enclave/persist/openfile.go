@@ -15,25 +15,24 @@ import (
 // createFile writes an empty store under a temporary name and renames it, so that a crash leaves either no store or a
 // complete one.
 func (m *Map) createFile(ctx context.Context, opts *Options) error {
-	both, err := openFiles(opts)
+	files, err := openFiles(opts)
 	if err != nil {
 		return err
 	}
-	used := both[0] != nil
-	if n, serr := sizeOf(both[1]); serr != nil || n > 0 {
-		used, err = true, serr
-	}
-	if err := errors.Join(err, closeAll(both)); err != nil {
+	secondSize, err := sizeOf(files[1])
+	if err := errors.Join(err, closeAll(files)); err != nil {
 		return err
 	}
-	if used {
+	if files[0] != nil || secondSize > 0 {
 		return ErrExists
 	}
+
 	first := head{version: 1}
 	if m.register != nil {
 		first.registered = 1
 	}
-	if first.seal, err = opts.freshSealer(ctx); err != nil {
+	first.seal, err = opts.freshSealer(ctx)
+	if err != nil {
 		return err
 	}
 	v, err := m.writeNewFile(opts, first, func(*tree.Tree) error { return nil })
@@ -56,7 +55,8 @@ func (m *Map) writeNewFile(opts *Options, first head, fill func(*tree.Tree) erro
 	if err != nil {
 		return nil, fmt.Errorf("persist: creating: %w", err)
 	}
-	m.files, m.keys = newFileBackend(opts, f, first.seal), keysOf(first.seal, opts.Keys)
+	m.files = newFileBackend(opts, f, first.seal)
+	m.keys = newStoreKeys(first.seal, opts.Keys)
 	v, err := m.files.writeFirstVersion(first, fill)
 	if err != nil {
 		_ = f.Truncate(0) // the disk may be full
@@ -80,7 +80,8 @@ func (p *fileBackend) writeFirstVersion(first head, fill func(*tree.Tree) error)
 	if _, err := p.space.Take(reservedPages); err != nil {
 		return nil, err
 	}
-	if err := p.writeAt(append(p.seal.header, make([]byte, reservedPages*pageSize-headerSize)...), 0); err != nil {
+	reserved := append(p.seal.header, make([]byte, reservedPages*pageSize-headerSize)...)
+	if err := p.writeAt(reserved, 0); err != nil {
 		return nil, err
 	}
 	t := tree.Open(p, p.cache, tree.Ref{})
@@ -93,45 +94,56 @@ func (p *fileBackend) writeFirstVersion(first head, fill func(*tree.Tree) error)
 	if err != nil {
 		return nil, err
 	}
-	return v, errors.Join(p.writeAt(raw, 1+v.version%2), p.sync())
+	return v, errors.Join(p.writeAt(raw, headPage(v.version)), p.sync())
 }
 
 // openFile opens a store in files, and converts it if it has the v1 format.
 func (m *Map) openFile(ctx context.Context, opts *Options) error {
-	both, err := openFiles(opts)
+	files, err := openFiles(opts)
 	if err != nil {
-		return errors.Join(err, closeAll(both))
+		return errors.Join(err, closeAll(files))
 	}
-	raw := make([]byte, headerSize)
-	if both[0] != nil {
-		if _, err := both[0].ReadAt(raw, 0); err != nil || string(raw[:len(magic)]) != magic {
-			raw = nil
-		}
+	mainFile, v1File := files[0], files[1]
+	header := readFileHeader(mainFile)
+	if header == nil {
+		return errors.Join(m.openV1(ctx, opts, files), closeAll(files))
 	}
-	if both[0] == nil || raw == nil {
-		return errors.Join(m.openV1(ctx, opts, both), closeAll(both))
+
+	err = m.openPages(ctx, opts, mainFile, header)
+	if m.files == nil { // no backend has taken ownership of the file
+		err = errors.Join(err, mainFile.Close())
 	}
-	other := both[1]
-	both[1] = nil
-	err = m.openPages(ctx, opts, both[0], raw)
-	if m.files == nil {
-		err = errors.Join(err, both[0].Close())
-	}
-	if other == nil {
+	if v1File == nil {
 		return err
 	}
-	if err == nil && !opts.ReadOnly { // remove the remains of the v1 format
-		err = truncateAndSync(other, 0)
+	if err != nil || opts.ReadOnly {
+		return errors.Join(err, v1File.Close())
 	}
-	return errors.Join(err, other.Close())
+	// Remove the remains of the v1 format.
+	return errors.Join(truncateAndSync(v1File, 0), v1File.Close())
 }
 
+// readFileHeader returns the store header at the start of f. It returns nil if f is nil, if the header cannot be read, or
+// if it does not have the current format.
+func readFileHeader(f File) []byte {
+	if f == nil {
+		return nil
+	}
+	header := make([]byte, headerSize)
+	if _, err := f.ReadAt(header, 0); err != nil || string(header[:len(magic)]) != magic {
+		return nil
+	}
+	return header
+}
+
+// openPages opens a store from the file f, which has the current format.
 func (m *Map) openPages(ctx context.Context, opts *Options, f File, header []byte) error {
 	keys, err := readHeader(header, opts)
 	if err != nil {
 		return err
 	}
-	m.files, m.keys = newFileBackend(opts, f, nil), keys
+	m.files = newFileBackend(opts, f, nil)
+	m.keys = keys
 	size, err := f.Size()
 	if err != nil {
 		return err
@@ -142,6 +154,9 @@ func (m *Map) openPages(ctx context.Context, opts *Options, f File, header []byt
 	if err != nil {
 		return err
 	}
+
+	// A clean Close wrote the marker under the key of the newest head. If the marker names a version later than v, that
+	// version was complete, so its damage is not the result of a crash.
 	closed := m.files.readCloseMarker(cmp.Or(lost, v).seal)
 	if closed.version > v.version {
 		return fmt.Errorf("%w: its newest version does not authenticate", ErrCorrupt)
@@ -153,25 +168,29 @@ func (m *Map) openPages(ctx context.Context, opts *Options, f File, header []byt
 	return m.reconcileWithRegister(ctx, opts, v, lost, &closed)
 }
 
-// newestIntactVersion returns the newest complete version in the file. A later version that a crash left incomplete, and that was
-// therefore never acknowledged, is returned as lost.
+// newestIntactVersion returns the newest complete version in the file. A later version that a crash left incomplete,
+// and that was therefore never acknowledged, is returned as lost.
 func (p *fileBackend) newestIntactVersion(ctx context.Context, keys *storeKeys) (v, lost *version, err error) {
 	heads, err := p.sealedHeads()
 	if err != nil {
 		return nil, nil, err
 	}
 	var refused error
-	for _, raw := range heads { // request the older head's key only if needed, because it may be retired
+	// The older head is opened only if the newer one is unusable, because its key may be retired.
+	for _, raw := range heads {
 		h, err := keys.openHead(ctx, raw)
 		if err == nil {
-			if err = p.checkIntact(ctx, h); err == nil {
+			err = p.checkIntact(ctx, h)
+			if err == nil {
 				return h, lost, nil
 			}
 			lost = cmp.Or(lost, h)
 		}
+
+		// This head is unusable. Try the other one only if a crash can explain the error.
 		_, labelled := labelOf(raw)
 		switch {
-		case errors.Is(err, ErrWrongKey) && !labelled: // a torn head has no label either
+		case errors.Is(err, ErrWrongKey) && !labelled: // the key may be wrong, but a torn head can also look unlabelled
 			refused = err
 		case !errors.Is(err, ErrCorrupt):
 			return nil, nil, err
@@ -184,17 +203,20 @@ func (p *fileBackend) newestIntactVersion(ctx context.Context, keys *storeKeys) 
 
 // sealedHeads reads the candidate heads without authenticating them, and puts the one that claims to be newer first.
 func (p *fileBackend) sealedHeads() (heads [][]byte, err error) {
-	claims := func(raw []byte) uint64 {
+	claimedVersion := func(raw []byte) uint64 {
 		_, rest := splitLabel(raw)
 		return binary.BigEndian.Uint64(rest)
 	}
 	for page := uint64(1); page <= 2; page++ {
 		raw := make([]byte, pageSize)
-		switch err := p.readAt(raw, page); {
-		case errors.Is(err, ErrCorrupt): // the file is truncated
-		case err != nil:
+		err := p.readAt(raw, page)
+		if errors.Is(err, ErrCorrupt) { // the file is truncated
+			continue
+		}
+		if err != nil {
 			return nil, err
-		case claims(raw) > 0 && 1+claims(raw)%2 == page:
+		}
+		if claimed := claimedVersion(raw); claimed > 0 && headPage(claimed) == page {
 			heads = append(heads, raw)
 		}
 	}
@@ -205,12 +227,13 @@ func (p *fileBackend) sealedHeads() (heads [][]byte, err error) {
 		return len(label)
 	}
 	slices.SortFunc(heads, func(a, b []byte) int {
-		return cmp.Or(cmp.Compare(labelLength(b), labelLength(a)), cmp.Compare(claims(b), claims(a)))
+		return cmp.Or(cmp.Compare(labelLength(b), labelLength(a)), cmp.Compare(claimedVersion(b), claimedVersion(a)))
 	})
 	return heads, nil
 }
 
-// checkIntact checks that all new pages of a version reached the disk before a crash. Pages of earlier versions are already durable.
+// checkIntact checks that all new pages of a version reached the disk before a crash. Pages of earlier versions are
+// already durable.
 func (p *fileBackend) checkIntact(ctx context.Context, v *version) error {
 	if v.alloc.pagesSynced {
 		return nil
@@ -219,7 +242,7 @@ func (p *fileBackend) checkIntact(ctx context.Context, v *version) error {
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrCorrupt, err)
 	}
-	fresh := func(r *tree.Ref) bool {
+	isNewPage := func(r *tree.Ref) bool {
 		for _, run := range runs {
 			if r.At >= run.At && r.At < run.At+run.Pages {
 				return true
@@ -228,7 +251,7 @@ func (p *fileBackend) checkIntact(ctx context.Context, v *version) error {
 		return false
 	}
 	for _, root := range []tree.Ref{v.root, v.alloc.bitmap} {
-		if _, err := tree.Open(filePages{p, v.seal}, p.cache, root).Walk(ctx, fresh); err != nil {
+		if _, err := tree.Open(filePages{p, v.seal}, p.cache, root).Walk(ctx, isNewPage); err != nil {
 			if errors.Is(err, tree.ErrNode) {
 				err = fmt.Errorf("%w: %w", ErrCorrupt, err)
 			}
@@ -238,45 +261,50 @@ func (p *fileBackend) checkIntact(ctx context.Context, v *version) error {
 	return nil
 }
 
-// reconcileWithRegister compares the file's newest version with the register, and refuses a rollback. The file may be exactly one
-// version ahead. That version was written but never confirmed or acknowledged, so it is confirmed now.
+// reconcileWithRegister compares the file's newest version with the register, and refuses a rollback. The file may be
+// exactly one version ahead. That version was written but never confirmed or acknowledged, so it is confirmed now.
 func (m *Map) reconcileWithRegister(ctx context.Context, opts *Options, v, lost *version, closed *closeMarker) error {
-	found, n, err := m.checkFreshness(ctx, v, lost, closed)
+	found, regVersion, err := m.checkFreshness(ctx, v, lost, closed)
 	if err != nil {
 		return err
 	}
-	switch {
-	case found == versionCurrent, found == versionPending:
-	case found == versionUnregistered && !opts.ReadOnly && (opts.AdoptRegister || v.version == 1):
-	default:
-		return newRollbackError(v, n)
+	mayAdopt := !opts.ReadOnly && (opts.AdoptRegister || v.version == 1)
+	acceptable := found == versionCurrent || found == versionPending || (found == versionUnregistered && mayAdopt)
+	if !acceptable {
+		return newRollbackError(v, regVersion)
 	}
 	if opts.ReadOnly {
 		m.publishVersion(v)
 		return nil
 	}
+
 	// The close marker and the register are both written after an fsync, so either proves that v is durable.
-	if closed.digest != v.digest && (m.register == nil || found != versionCurrent) {
+	closedCleanly := closed.digest == v.digest
+	inRegister := m.register != nil && found == versionCurrent
+	if !closedCleanly && !inRegister {
 		if err := m.files.makeDurable(v); err != nil {
 			return err
 		}
 	}
 	if found == versionPending {
-		if err := advanceRegister(ctx, m.register, v.registered, v.digest); errors.Is(err, ErrConflict) {
+		err := advanceRegister(ctx, m.register, v.registered, v.digest)
+		if errors.Is(err, ErrConflict) {
 			return fmt.Errorf("%w: another writer committed version %d", ErrRolledBack, v.registered)
-		} else if err != nil {
+		}
+		if err != nil {
 			return err
 		}
 	}
 	m.publishVersion(v)
 	if found == versionUnregistered {
+		// Adopt the register by committing a version without changes.
 		return m.commitVersion(ctx, v, v.nextHead(true), m.treeAt(v))
 	}
 	return nil
 }
 
-// checkFreshness compares v with the register, if there is one. It also returns the register's version n.
-func (m *Map) checkFreshness(ctx context.Context, v, lost *version, closed *closeMarker) (f freshness, n uint64, err error) {
+// checkFreshness compares v with the register, if there is one. It also returns the register's version.
+func (m *Map) checkFreshness(ctx context.Context, v, lost *version, closed *closeMarker) (f freshness, regVersion uint64, err error) {
 	if m.register == nil {
 		return versionCurrent, 0, nil
 	}
@@ -287,38 +315,45 @@ func (m *Map) checkFreshness(ctx context.Context, v, lost *version, closed *clos
 	if m.readOnly { // presenting a receipt could change the register
 		receipts = nil
 	}
-	n, digest, err := readRegister(ctx, m.register, receipts...)
+	regVersion, regDigest, err := readRegister(ctx, m.register, receipts...)
 	if err != nil {
-		return versionStale, n, noteIfUnchanged(err, v, n, digest)
+		return versionStale, regVersion, noteIfUnchanged(err, v, regVersion, regDigest)
 	}
-	if lost != nil && lost.compareToRegister(n, digest) == versionCurrent { // a confirmed version was complete, so no crash caused this
-		return versionStale, n, fmt.Errorf("%w: pages of its newest version do not authenticate", ErrCorrupt)
+	// A version that the register confirmed was complete on disk, so a crash cannot explain why it is damaged.
+	if lost != nil && lost.compareToRegister(regVersion, regDigest) == versionCurrent {
+		return versionStale, regVersion, fmt.Errorf("%w: pages of its newest version do not authenticate", ErrCorrupt)
 	}
-	if f = v.compareToRegister(n, digest); f != versionPending {
-		return f, n, nil
+	f = v.compareToRegister(regVersion, regDigest)
+	if f != versionPending {
+		return f, regVersion, nil
 	}
-	before := make([]byte, pageSize)
-	if err := m.files.readAt(before, 1+(v.version+1)%2); err != nil && !errors.Is(err, ErrCorrupt) {
-		return versionStale, n, err
+
+	// Check that the pending version was not forged with an old key. The previous head is on the page that the next one
+	// will use.
+	previousHead := make([]byte, pageSize)
+	if err := m.files.readAt(previousHead, headPage(v.version+1)); err != nil && !errors.Is(err, ErrCorrupt) {
+		return versionStale, regVersion, err
 	}
-	if ok, err := m.keys.mayFollow(ctx, v, before); !ok {
-		return versionStale, n, err
+	if ok, err := m.keys.mayFollow(ctx, v, previousHead); !ok {
+		return versionStale, regVersion, err
 	}
-	return versionPending, n, nil
+	return versionPending, regVersion, nil
 }
 
-func openFiles(opts *Options) (both [2]File, err error) {
-	for i := range both {
-		if both[i], err = openOrNil(opts.Files, opts.fileName(i)); err != nil {
-			return both, fmt.Errorf("persist: opening %s: %w", opts.fileName(i), err)
+// openFiles opens the store's two files; see Options.fileName. A file that does not exist is nil.
+func openFiles(opts *Options) (files [2]File, err error) {
+	for i := range files {
+		files[i], err = openOrNil(opts.Files, opts.fileName(i))
+		if err != nil {
+			return files, fmt.Errorf("persist: opening %s: %w", opts.fileName(i), err)
 		}
 	}
-	return both, nil
+	return files, nil
 }
 
-func closeAll(both [2]File) error {
+func closeAll(files [2]File) error {
 	var errs []error
-	for _, f := range both {
+	for _, f := range files {
 		if f != nil {
 			errs = append(errs, f.Close())
 		}
@@ -333,7 +368,7 @@ func sizeOf(f File) (int64, error) {
 	return f.Size()
 }
 
-// truncateAndSync cuts a file durably, if it needs cutting.
+// truncateAndSync durably truncates a file that is larger than size. f may be nil.
 func truncateAndSync(f File, size int64) error {
 	n, err := sizeOf(f)
 	if err != nil || n <= size {

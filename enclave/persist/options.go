@@ -13,8 +13,8 @@ type Options struct {
 	Files Files
 	// Table replaces Files for a store that several hosts use at the same time.
 	Table Table
-	// Name is the store's name, 1 to 128 of a-z, 0-9, - and _. It names the files
-	// and is bound into every version: a store does not open under another name.
+	// Name is the store's name, which has 1 to 128 of the characters a-z, 0-9, - and _. It determines the file names,
+	// and is authenticated with every version, so a store cannot be opened under another name.
 	Name string
 	// Key is the store's key, at least 32 bytes, uniformly random. The Map
 	// derives what it needs and does not keep it.
@@ -30,18 +30,19 @@ type Options struct {
 	AdoptRegister bool
 	// ReadOnly opens a store without changing it or its register.
 	ReadOnly bool
-	// Stopped, if set, is told once why the Map stopped serving before Close: an error that is ErrFailed or ErrConflict. It must not use
-	// the Map.
+	// Stopped, if set, is called once if the Map stops serving before Close. The reason matches ErrFailed or
+	// ErrConflict. The function must not use the Map.
 	Stopped func(reason error)
 	// Limits lowers the hard limits.
 	Limits Limits
-	// Group is for stores that are copied together while they are open: default none.
+	// Group, if set, allows this store to be copied together with the Group's other stores while they are open.
 	Group *Group
-	// Cache is where pages stay in memory. Stores may share one. Default: one of DefaultCache bytes for this store.
+	// Cache keeps pages in memory, and may be shared between stores. If it is nil, the store gets its own cache of
+	// DefaultCache bytes.
 	Cache *Cache
 }
 
-// DefaultCache is the size in bytes of the cache of a store that shares none.
+// DefaultCache is the cache size in bytes for a store that is opened without Options.Cache.
 const DefaultCache = 32 << 20
 
 // Cache keeps the most recently used pages of open stores in memory, decrypted.
@@ -50,7 +51,10 @@ type Cache struct{ pages *tree.Cache }
 // NewCache returns a cache of roughly the given size.
 func NewCache(bytes int) *Cache { return &Cache{tree.NewCache(bytes)} }
 
-func (o *Options) check() error {
+// minKeySize is the minimum size in bytes of a store's key.
+const minKeySize = 32
+
+func (o *Options) checkAndSetDefaults() error {
 	if (o.Files == nil) == (o.Table == nil) {
 		return fmt.Errorf("%w: set exactly one of Files and Table", ErrOptions)
 	}
@@ -60,7 +64,7 @@ func (o *Options) check() error {
 	if o.Keys != nil && !o.Key.IsZero() {
 		return fmt.Errorf("%w: set Key or Keys, not both", ErrOptions)
 	}
-	if o.Keys == nil && o.Key.Len() < 32 {
+	if o.Keys == nil && o.Key.Len() < minKeySize {
 		return fmt.Errorf("%w: Key needs at least 32 bytes", ErrOptions)
 	}
 	if (o.Register == nil) != o.NoFreshnessUnsafe {
@@ -76,4 +80,8 @@ func (o *Options) check() error {
 	return nil
 }
 
-func (o *Options) fileName(i int) string { return o.Name + [2]string{".a", ".b"}[i] }
+// fileName returns the name of the store's file 0 or 1. The current format uses only file 0. The v1 format used both.
+func (o *Options) fileName(i int) string {
+	suffixes := [2]string{".a", ".b"}
+	return o.Name + suffixes[i]
+}

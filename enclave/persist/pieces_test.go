@@ -47,7 +47,7 @@ func TestFileInPieces(t *testing.T) {
 	const chunks = 2048
 	for name, piece := range map[string]byte{"single pages": 0x7f, "pairs": 0x3f, "no room": 0xff} {
 		o := Options{Key: key, Name: "store", NoFreshnessUnsafe: true, Files: Dir(t.TempDir())}
-		if err := o.check(); err != nil {
+		if err := o.checkAndSetDefaults(); err != nil {
 			t.Fatal(err)
 		}
 		seal, err := freshSealer(key, 0, "store")

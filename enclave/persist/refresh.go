@@ -11,8 +11,10 @@ import (
 // Other hosts can change a store in a Table, so a transaction begins with a refresh. A refresh reads the register, and
 // also the Table if the register has changed.
 
-// maxRefreshBatch is how many transactions can share one refresh.
-const maxRefreshBatch = 1 << 12
+const (
+	maxRefreshBatch        = 1 << 12 // transactions that can share one refresh
+	maxConcurrentRefreshes = 2
+)
 
 // Instant is a point in this process's logical time. It is a counter, because the host controls the clocks.
 type Instant struct{ n uint64 }
@@ -37,14 +39,20 @@ func (m *Map) refreshIfNeeded(ctx context.Context, writes bool) error {
 	if m.table() == nil {
 		return nil
 	}
-	if m.refreshedAfter(sinceOf(ctx)) && !(writes && m.table().isContended()) { // a writer that waited for another host knows that its state is outdated
-		return nil
+	if m.refreshedAfter(sinceOf(ctx)) {
+		// A writer of a contended store refreshes anyway. It has waited for another host, so its state is probably
+		// outdated.
+		contendedWriter := writes && m.table().isContended()
+		if !contendedWriter {
+			return nil
+		}
 	}
 	_, err := m.refreshes.Call(ctx, writes)
 	return err
 }
 
-// sinceOf returns the Instant of Since, or the present one.
+// sinceOf returns the Instant that Since has stored in ctx. If there is none, or it is zero, it returns the present
+// Instant.
 func sinceOf(ctx context.Context) Instant {
 	if since, _ := ctx.Value(sinceKey{}).(Instant); since != (Instant{}) {
 		return since
@@ -52,13 +60,14 @@ func sinceOf(ctx context.Context) Instant {
 	return Now()
 }
 
-// refreshedAfter reports whether the newest known state has all commits from before an Instant.
+// refreshedAfter reports whether the newest known state includes all commits from before t.
 func (m *Map) refreshedAfter(t Instant) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.refreshedAt.n > t.n
 }
 
+// recordRefresh records that the newest known state includes all commits from before began.
 func (m *Map) recordRefresh(began Instant) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -84,7 +93,9 @@ func (m *Map) refreshBatch(ctx context.Context, writes []bool) ([]struct{}, erro
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if v.version > m.current.version || (v.version == m.current.version && v.registered > m.current.registered) { // a concurrent refresh may have found a later version
+	// A concurrent refresh may already have found a later version.
+	renumbered := v.version == m.current.version && v.registered > m.current.registered
+	if v.version > m.current.version || renumbered {
 		m.current = v
 	}
 	m.refreshedAt.n = max(m.refreshedAt.n, began.n)
@@ -101,7 +112,7 @@ func (m *Map) Confirm(ctx context.Context) error {
 	if m.table() != nil { // every transaction already checks
 		return nil
 	}
-	same := func() (bool, error) {
+	matchesRegister := func() (bool, error) {
 		v, err := m.currentVersion()
 		if err != nil {
 			return false, err
@@ -109,10 +120,12 @@ func (m *Map) Confirm(ctx context.Context) error {
 		n, digest, err := readRegister(ctx, m.register, receiptOf(m.register))
 		return digest == v.digest, noteIfUnchanged(err, v, n, digest)
 	}
-	if ok, err := same(); ok || err != nil {
+	if ok, err := matchesRegister(); ok || err != nil {
 		return err
 	}
-	select { // the mismatch may come from a concurrent commit of this Map, so check again under the lock
+
+	// The mismatch may come from a concurrent commit of this Map, so check again under the write lock.
+	select {
 	case <-m.writeLock:
 		defer func() { m.writeLock <- struct{}{} }()
 	case <-ctx.Done():
@@ -121,8 +134,11 @@ func (m *Map) Confirm(ctx context.Context) error {
 	if err := m.queue.awaitAll(ctx); err != nil {
 		return err
 	}
-	if ok, err := same(); ok || err != nil || m.table() != nil {
+	if ok, err := matchesRegister(); ok || err != nil {
 		return err
+	}
+	if m.table() != nil { // the store has migrated to a Table meanwhile
+		return nil
 	}
 	return m.markFailed(fmt.Errorf("%w: the register holds another state", ErrConflict))
 }

@@ -13,12 +13,11 @@ import (
 // Register is the rollback register of one store: a cell outside the host's control that holds the number and digest of
 // the newest version. An unused register holds version 0 and a zero digest.
 type Register interface {
-	// Read returns the cell.
+	// Read returns the value of the cell.
 	Read(ctx context.Context) (version uint64, digest [32]byte, err error)
-	// Swap sets the cell to (version, digest) if it holds version-1 now, and
-	// succeeds again when it already holds exactly (version, digest). When the
-	// cell holds anything else it returns an error that is ErrConflict and the
-	// cell is unchanged. After any other error the outcome is unknown.
+	// Swap sets the cell to (version, digest) if it currently holds version-1. It also succeeds if the cell already
+	// holds exactly (version, digest). If the cell holds anything else, Swap leaves it unchanged and returns an error
+	// that matches ErrConflict. After any other error the outcome is unknown.
 	Swap(ctx context.Context, version uint64, digest [32]byte) error
 }
 
@@ -52,8 +51,8 @@ type RemovableRegister interface {
 // MaxReceipt bounds a receipt in bytes.
 const MaxReceipt = register.MaxReceipt
 
-// registerTimeout limits each register call that decides a written transaction. Such calls ignore the caller's
-// cancellation, which would only leave the outcome unknown.
+// registerTimeout limits each register call that decides the outcome of a transaction that is already written. Such calls
+// ignore the caller's cancellation, which would only leave the outcome unknown.
 const registerTimeout = 15 * time.Second
 
 // receiptOf returns the register's latest receipt, or nil.
@@ -76,7 +75,8 @@ func (e registerError) Unwrap() error { return e.error }
 
 // readRegister reads the register, and confirms it with a receipt if it has fallen behind.
 func readRegister(ctx context.Context, r Register, receipts ...[]byte) (uint64, [32]byte, error) {
-	ctx = Since(ctx, Instant{}) // force a current read: the register may be in a Map too, and later transactions rely on the result
+	// Force a current read. The register may itself be stored in a Map, and later transactions rely on the result.
+	ctx = Since(ctx, Instant{})
 	n, digest, err := r.Read(ctx)
 	if p, ok := r.(Prover); ok && errors.Is(err, ErrUnconfirmed) {
 		for _, receipt := range receipts {
@@ -103,24 +103,26 @@ const (
 	versionAhead                         // further ahead: other hosts committed meanwhile, or a recovery has set the register back
 )
 
-// compareToRegister classifies v against the register value (n, digest). If the digests match, it sets v.registered to n, which
-// differs after signers have accepted an earlier state. A pending version must also have the right number, so that the
-// former successors of an accepted state are not taken for its next version.
-func (v *version) compareToRegister(n uint64, digest [32]byte) freshness {
+// compareToRegister classifies v against the register's value.
+//
+// If the digests match, it also modifies v: it sets v.registered to regVersion. The two numbers differ after signers have
+// accepted an earlier state. A pending version must have the right number as well as the right predecessor, so that the
+// former successors of an accepted state are not mistaken for its next version.
+func (v *version) compareToRegister(regVersion uint64, regDigest [32]byte) freshness {
 	switch {
-	case v.digest == digest:
-		if v.registered != n {
+	case v.digest == regDigest:
+		if v.registered != regVersion {
 			v.writtenAs = cmp.Or(v.writtenAs, v.registered)
 		}
-		v.registered = n
+		v.registered = regVersion
 		return versionCurrent
-	case v.registered == 0 && n == 0 && digest == [32]byte{}:
+	case v.registered == 0 && regVersion == 0 && regDigest == [32]byte{}:
 		return versionUnregistered
 	case v.registered == 0:
 		return versionStale
-	case v.registered == n+1 && (n == 0 || v.prev == digest):
+	case v.registered == regVersion+1 && (regVersion == 0 || v.prev == regDigest):
 		return versionPending
-	case v.registered > n+1:
+	case v.registered > regVersion+1:
 		return versionAhead
 	}
 	return versionStale
@@ -133,11 +135,12 @@ type rollbackError struct {
 	advice            string // how to accept the state, including its digest
 }
 
-func newRollbackError(v *version, n uint64) error {
-	return &rollbackError{version: v.registered, register: n, digest: v.digest}
+func newRollbackError(v *version, regVersion uint64) error {
+	return &rollbackError{version: v.registered, register: regVersion, digest: v.digest}
 }
 
-// StoreIsNewer reports whether the store is ahead of its register; see versionAhead. Package stores looks for this method.
+// StoreIsNewer reports whether the store is ahead of its register; see versionAhead. Package internal/lifecycle/stores
+// detects this method with errors.As.
 func (e *rollbackError) StoreIsNewer() bool { return e.version > e.register+1 }
 
 func (e *rollbackError) Error() string {
@@ -156,21 +159,23 @@ func (e *rollbackError) Error() string {
 
 func (e *rollbackError) Unwrap() error { return ErrRolledBack }
 
-// unchangedError is the ErrUnconfirmed of a store that has no newer receipt, and that will open once the register is confirmed.
+// unchangedError is the ErrUnconfirmed of a store that has no newer receipt, and that will open once the register is
+// confirmed.
 type unchangedError struct{ error }
 
-// StoreIsUnchanged is the method that package stores looks for.
+// StoreIsUnchanged marks the error for package internal/lifecycle/stores, which detects this method with errors.As.
 func (unchangedError) StoreIsUnchanged() bool { return true }
 
 func (e unchangedError) Unwrap() error { return e.error }
 
-// noteIfUnchanged turns the ErrUnconfirmed of a register with the value (n, digest) into an unchangedError, if v agrees with that value.
-func noteIfUnchanged(err error, v *version, n uint64, digest [32]byte) error {
-	if !errors.Is(err, ErrUnconfirmed) || isHeadsError(err) || n == 0 {
+// noteIfUnchanged wraps an ErrUnconfirmed in an unchangedError if v agrees with the value of the unconfirmed register. It
+// returns other errors as they are.
+func noteIfUnchanged(err error, v *version, regVersion uint64, regDigest [32]byte) error {
+	if !errors.Is(err, ErrUnconfirmed) || isHeadsError(err) || regVersion == 0 {
 		return err
 	}
-	own := *v // compareToRegister may modify it
-	if found := own.compareToRegister(n, digest); found != versionCurrent && found != versionPending {
+	clone := *v // compareToRegister may modify it
+	if found := clone.compareToRegister(regVersion, regDigest); found != versionCurrent && found != versionPending {
 		return err
 	}
 	return unchangedError{err}
@@ -178,32 +183,33 @@ func noteIfUnchanged(err error, v *version, n uint64, digest [32]byte) error {
 
 // withAcceptAdvice adds instructions for accepting the state to a rollbackError.
 func withAcceptAdvice(r Register, err error) error {
-	old, refused := errors.AsType[*rollbackError](err)
-	if a, ok := r.(Acceptor); ok && refused && old.advice == "" && !isHeadsError(err) {
-		old.advice = a.HowToAccept(old.digest)
+	rollback, isRollback := errors.AsType[*rollbackError](err)
+	if a, ok := r.(Acceptor); ok && isRollback && rollback.advice == "" && !isHeadsError(err) {
+		rollback.advice = a.HowToAccept(rollback.digest)
 	}
 	return err
 }
 
-// advanceRegister confirms a version that is already durable. Swap is idempotent, so it is retried once if the outcome is unknown.
+// advanceRegister confirms a version that is already durable. Swap is idempotent, so it is retried once if the outcome
+// is unknown.
 func advanceRegister(ctx context.Context, r Register, version uint64, digest [32]byte) error {
 	if r == nil {
 		return nil
 	}
-	call := func(do func(context.Context) error) error {
+	withTimeout := func(do func(context.Context) error) error {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), registerTimeout)
 		defer cancel()
 		return do(ctx)
 	}
 	swap := func(ctx context.Context) error { return r.Swap(ctx, version, digest) }
-	err := call(swap)
+	err := withTimeout(swap)
 	if err == nil || errors.Is(err, ErrConflict) {
 		return err
 	}
 	if p, ok := r.(Prover); ok && errors.Is(err, ErrUnconfirmed) {
-		if perr := call(func(ctx context.Context) error { return p.Prove(ctx, p.Receipt()) }); perr != nil {
+		if proveErr := withTimeout(func(ctx context.Context) error { return p.Prove(ctx, p.Receipt()) }); proveErr != nil {
 			return err
 		}
 	}
-	return call(swap)
+	return withTimeout(swap)
 }

@@ -7,8 +7,9 @@ import (
 	"github.com/claviger/claviger/enclave/persist/internal/tree"
 )
 
-// rekeyStep is about how many pages one transaction of Rekey writes. Other writers wait for one step at most.
-const rekeyStep = 256
+// rekeyStepPages is the approximate number of pages that one transaction of Rekey writes. Other writers wait for at
+// most one such step.
+const rekeyStepPages = 256
 
 // Rekey re-encrypts all pages that do not use the newest key version; see [KeyVersions]. It runs in short transactions
 // alongside other ones, and needs disk space for one of them. After a crash or an error, call it again. Several hosts
@@ -17,17 +18,22 @@ const rekeyStep = 256
 // A store needs only the key of its last commit, because that commit carries the keys of older pages. But anyone who
 // has an old key can modify such a page undetected, until Rekey has rewritten it.
 func (m *Map) Rekey(ctx context.Context) error {
-	pass := rekeyPass{budget: rekeyStep}
-	for tries := 0; ; {
+	pass := rekeyPass{budget: rekeyStepPages}
+	tries := 0
+	for {
 		pass.readAhead(ctx, m)
 		done, err := pass.runStep(ctx, m)
+		lostToOtherHost := errors.Is(err, errLostRace) || errors.Is(err, ErrGone)
 		switch {
 		case done:
 			return nil
 		case err == nil:
-			tries, pass.budget = 0, min(2*pass.budget, rekeyStep)
-		case m.table() != nil && (errors.Is(err, errLostRace) || errors.Is(err, ErrGone)) && tries < maxTries: // a shorter step loses less often
-			tries, pass.budget = tries+1, max(pass.budget/2, 1)
+			tries = 0
+			pass.budget = min(2*pass.budget, rekeyStepPages)
+		case m.table() != nil && lostToOtherHost && tries < maxTries:
+			// A shorter step is less likely to lose again.
+			tries++
+			pass.budget = max(pass.budget/2, 1)
 			if err := m.table().backOff(ctx, tries); err != nil {
 				return err
 			}
@@ -37,15 +43,17 @@ func (m *Map) Rekey(ctx context.Context) error {
 	}
 }
 
-// rekeyPass goes through a store once, in the order of its keys. Each commit uses the newest key, so no old page appears behind the pass.
+// rekeyPass is one pass through a store's entries, in ascending order. Every commit uses the newest encryption key, so no
+// page with an older key can appear in the part that the pass has finished.
 type rekeyPass struct {
 	targetKey keyID  // the key that the pass writes with
-	from      []byte // where the next step begins
-	ended     bool   // no old page is left
-	budget    int    // pages of the next step
+	from      []byte // the entry at which the next step begins
+	ended     bool   // no page with an older key is left
+	budget    int    // number of pages that the next step visits
 }
 
-// readAhead brings the pages of the next step into the cache, while others can still write. The step itself reports errors.
+// readAhead loads the pages of the next step into the cache without holding the write lock. It ignores errors, because the
+// step itself reports them.
 func (p *rekeyPass) readAhead(ctx context.Context, m *Map) {
 	v, done, err := m.pinCurrent()
 	if err != nil {
@@ -65,33 +73,48 @@ func (p *rekeyPass) runStep(ctx context.Context, m *Map) (done bool, err error) 
 	}
 	defer tx.Rollback()
 	next := tx.base.nextHead(m.register != nil)
-	if next.seal, err = m.keys.forCommit(ctx, tx.base.seal); err != nil {
+	next.seal, err = m.keys.sealerForCommit(ctx, tx.base.seal)
+	if err != nil {
 		return false, err
 	}
 	if len(next.seal.older) == 0 {
 		return true, nil
 	}
 	if next.seal.keyID != p.targetKey { // the first step, or the keys were rotated again
-		p.targetKey, p.from, p.ended = next.seal.keyID, nil, false
+		p.targetKey = next.seal.keyID
+		p.from = nil
+		p.ended = false
 	}
-	var rest []byte
+
+	var resumeAt []byte
 	if p.ended {
+		// All pages use the newest key, so the last commit drops the older keys from the head.
 		next.seal = next.seal.withoutOlder()
-	} else if rest, err = m.rewritePages(ctx, tx.tree, p.from, p.budget, next.seal.usesOlderKey); err != nil {
-		return false, err
+	} else {
+		resumeAt, err = m.rewritePages(ctx, tx.tree, p.from, p.budget, next.seal.usesOlderKey)
+		if err != nil {
+			return false, err
+		}
 	}
-	if next.seal != tx.base.seal || tx.tree.Held() > 0 || (tx.base.inFile() && m.files.bitmapMoved) {
+
+	keysChanged := next.seal != tx.base.seal
+	pagesChanged := tx.tree.Held() > 0 || (tx.base.inFile() && m.files.bitmapMoved)
+	if keysChanged || pagesChanged {
 		tx.unpinBase()
 		if err := m.commitVersion(ctx, tx.base, next, tx.tree); err != nil {
 			return false, err
 		}
 	}
-	p.from, p.ended = rest, rest == nil
+	p.from = resumeAt
+	p.ended = resumeAt == nil
 	return false, nil
 }
 
-// rewritePages is tree.Move for all pages of a store. The caller is the writer.
-func (m *Map) rewritePages(ctx context.Context, t *tree.Tree, from []byte, budget int, shouldMove func(*tree.Ref) bool) (rest []byte, err error) {
+// rewritePages is like tree.Tree.Move, but also covers the allocation bitmap of a store in files. The caller holds the
+// write lock.
+func (m *Map) rewritePages(
+	ctx context.Context, t *tree.Tree, from []byte, budget int, shouldMove func(*tree.Ref) bool,
+) (next []byte, err error) {
 	if m.table() == nil {
 		return m.files.rewritePages(ctx, t, from, budget, shouldMove)
 	}

@@ -11,13 +11,13 @@ import (
 	"github.com/claviger/claviger/internal/threads"
 )
 
-// Remover is a file layer that can remove files, as that of Dir can.
+// Remover is a file layer that can remove files. The result of Dir implements it.
 type Remover interface {
-	// Remove removes a file, or returns an error that is fs.ErrNotExist.
+	// Remove removes a file. If there is none, the error matches fs.ErrNotExist.
 	Remove(name string) error
 }
 
-// ErrNoRemover: the file layer does not implement Remover.
+// ErrNoRemover means that the file layer does not implement Remover.
 var ErrNoRemover = errors.New("persist: this file layer cannot remove files")
 
 // Remove deletes the files of a store. It returns ErrLocked if the store is open, and nil if it does not exist. After a
@@ -39,7 +39,8 @@ func Remove(files Files, name string) error {
 	}
 	unfinished, err := openOrNil(files, name+tempSuffix)
 	if unfinished != nil {
-		found, err = true, unfinished.Close()
+		found = true
+		err = unfinished.Close()
 	}
 	if err != nil || !found {
 		return err
@@ -48,15 +49,16 @@ func Remove(files Files, name string) error {
 	if err != nil {
 		return fmt.Errorf("persist: locking %q: %w", name, err)
 	}
-	err = r.Remove(name + tempSuffix)
-	if err == nil || errors.Is(err, fs.ErrNotExist) {
-		err = removeFiles(files, r, name)
-	}
-	return errors.Join(err, unlock())
+	return errors.Join(removeFiles(files, r, name), unlock())
 }
 
-// removeFiles removes the smaller file first, because an empty file without the other would look like a damaged store.
+// removeFiles removes a store's temporary file, and then its two files. It removes the smaller of those first, because an
+// empty file without the other would look like a damaged store.
 func removeFiles(files Files, r Remover, name string) error {
+	if err := r.Remove(name + tempSuffix); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+
 	type file struct {
 		name string
 		size int64

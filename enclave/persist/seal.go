@@ -24,7 +24,7 @@ type sealer struct {
 	name       string
 	storeID    [32]byte
 	header     []byte // the store's header, authenticated with its first key
-	madeHeader bool   // this sealer's key is that first key
+	madeHeader bool   // this sealer's key is that first key, and the header's tag is valid
 
 	keyID   keyID
 	version uint64 // key version; 0 if the caller's key has no versions
@@ -33,14 +33,14 @@ type sealer struct {
 	// After a key rotation, heads carry a key label and the following fields.
 	labelled bool
 	first    uint64    // the key version that the store was created with
-	era      uint8     // marks the pages under this key
+	era      uint8     // stored in the reference to each page that is encrypted with this key
 	older    []pageKey // keys of earlier eras, newest first, while pages of those eras remain
 }
 
 // keyID distinguishes a wrong key from corrupt data.
 type keyID [16]byte
 
-// pageKey seals pages and heads.
+// pageKey is the derived key that encrypts pages and heads.
 type pageKey struct {
 	raw  []byte
 	aead cipher.AEAD
@@ -51,17 +51,19 @@ func newPageKey(raw []byte) (pageKey, error) {
 	return pageKey{raw, aead}, err
 }
 
-// magic begins a store's header. That of the first format ends with another digit.
+// magic begins a store's header. The v1 format uses "CLVPRST1".
 const magic = "CLVPRST2"
 
 const (
-	headerSize = len(magic) + 32 + 16 + 32 // magic, store id, key id, tag
-	tagSize    = 16
+	storeIDSize = 32
+	headerSize  = len(magic) + storeIDSize + len(keyID{}) + sha256.Size // magic, store id, key id, HMAC
+	tagSize     = 16                                                    // of Poly1305
 
+	// maxOlderKeys is the number of keys of earlier eras that a head can carry.
 	maxOlderKeys = 7
 )
 
-// newSealer returns the sealer of a store that begins with this key.
+// newSealer derives a sealer from key, with the header that a store has if it is created with this key.
 func newSealer(key secret.Key, version uint64, name string, storeID [32]byte) (*sealer, error) {
 	s := &sealer{name: name, storeID: storeID, madeHeader: true, version: version, first: version}
 	derive := func(label string, size int) ([]byte, error) {
@@ -106,19 +108,21 @@ func freshSealer(key secret.Key, version uint64, name string) (*sealer, error) {
 // rotatedFrom returns a copy of s that succeeds old: it starts the next era, and carries old's keys.
 func (s *sealer) rotatedFrom(old *sealer) *sealer {
 	next := *s
-	next.labelled, next.first, next.era = true, old.first, (old.era+1)%tree.Eras
+	next.labelled = true
+	next.first = old.first
+	next.era = (old.era + 1) % tree.Eras
 	next.older = append([]pageKey{old.pageKey}, old.older...)
 	return &next
 }
 
-// withoutOlder returns s for a store that has no older pages any more.
+// withoutOlder returns a copy of s without the keys of earlier eras, for a store in which no page uses them any more.
 func (s *sealer) withoutOlder() *sealer {
 	next := *s
 	next.older = nil
 	return &next
 }
 
-// usesOlderKey reports whether a page is under an older key.
+// usesOlderKey reports whether a page is encrypted with the key of an earlier era.
 func (s *sealer) usesOlderKey(r *tree.Ref) bool { return r.Era != s.era }
 
 // sealPage encrypts a page in place. The slice must have spare capacity for the tag.
@@ -132,18 +136,28 @@ func (s *sealer) sealPage(page []byte) (r tree.Ref, err error) {
 	return r, nil
 }
 
-// pageNonce makes the id the nonce: HChaCha20 turns its 16 random bytes into a key for this page alone.
+// pageNonce returns the page's id, padded with zeros. XChaCha20 passes those 16 random bytes through HChaCha20, so each
+// page is in effect encrypted with a key of its own.
 func pageNonce(r *tree.Ref) []byte {
-	return append(append(make([]byte, 0, chacha20poly1305.NonceSizeX), r.ID[:]...), make([]byte, 8)...)
+	nonce := make([]byte, chacha20poly1305.NonceSizeX)
+	copy(nonce, r.ID[:])
+	return nonce
+}
+
+// cloneWithTagSpace returns a copy of an encrypted page with the spare capacity that openPage needs.
+func cloneWithTagSpace(page []byte) []byte {
+	return append(make([]byte, 0, len(page)+tagSize), page...)
 }
 
 // openPage decrypts a page in place. The slice must have spare capacity for the tag.
 func (s *sealer) openPage(r *tree.Ref, sealed []byte) ([]byte, error) {
-	aead := s.aead
-	if back := int((s.era - r.Era) % tree.Eras); back > len(s.older) {
+	erasAgo := int((s.era - r.Era) % tree.Eras)
+	if erasAgo > len(s.older) {
 		return nil, fmt.Errorf("%w: a page is encrypted with a key that the store does not have", ErrCorrupt)
-	} else if back > 0 {
-		aead = s.older[back-1].aead
+	}
+	aead := s.aead
+	if erasAgo > 0 {
+		aead = s.older[erasAgo-1].aead
 	}
 	page, err := aead.Open(sealed[:0], pageNonce(r), append(sealed, r.Tag[:]...), nil)
 	if err != nil {
@@ -159,16 +173,18 @@ type keyLabel struct {
 }
 
 const (
-	labelMagic = "CLVPRST3" // an unlabelled head starts with its version number, which never gets this large
-	labelSize  = len(labelMagic) + 8 + len(keyID{})
-	sealedHead = 8 + chacha20poly1305.NonceSizeX // version, nonce
+	labelMagic       = "CLVPRST3" // an unlabelled head starts with its version number, which never gets this large
+	labelSize        = len(labelMagic) + 8 + len(keyID{})
+	recordPrefixSize = 8 + chacha20poly1305.NonceSizeX // the plaintext between a record's label and its ciphertext: version and nonce
 )
 
+// labelOf parses the label of an encrypted head, and reports whether it has one.
 func labelOf(raw []byte) (l keyLabel, labelled bool) {
 	if len(raw) < labelSize || string(raw[:len(labelMagic)]) != labelMagic {
 		return l, false
 	}
-	return keyLabel{binary.BigEndian.Uint64(raw[len(labelMagic):]), keyID(raw[len(labelMagic)+8:])}, true
+	fields := raw[len(labelMagic):]
+	return keyLabel{version: binary.BigEndian.Uint64(fields), id: keyID(fields[8:])}, true
 }
 
 // splitLabel returns the label of a sealed head, which may be empty, and the rest.
@@ -184,21 +200,24 @@ func splitLabel(raw []byte) (label, rest []byte) {
 func (s *sealer) sealRecord(purpose string, version uint64, plain []byte, unit int) ([]byte, error) {
 	var label []byte
 	if s.labelled {
-		label = append(binary.BigEndian.AppendUint64([]byte(labelMagic), s.version), s.keyID[:]...)
+		label = binary.BigEndian.AppendUint64([]byte(labelMagic), s.version)
+		label = append(label, s.keyID[:]...)
 	}
-	head := len(label) + sealedHead
-	size := (head + len(plain) + tagSize + unit - 1) / unit * unit
-	b := binary.BigEndian.AppendUint64(append(make([]byte, 0, size), label...), version)
-	nonce := b[len(b):head]
+	prefixSize := len(label) + recordPrefixSize
+	size := (prefixSize + len(plain) + tagSize + unit - 1) / unit * unit
+
+	b := append(make([]byte, 0, size), label...)
+	b = binary.BigEndian.AppendUint64(b, version)
+	nonce := b[len(b):prefixSize] // generated in place, in b's spare capacity
 	if _, err := rand.Read(nonce); err != nil {
 		return nil, err
 	}
-	text := append(plain, make([]byte, size-head-len(plain)-tagSize)...)
-	return s.aead.Seal(b[:head], nonce, text, s.associatedData(purpose, version, label)), nil
+	text := append(plain, make([]byte, size-prefixSize-len(plain)-tagSize)...)
+	return s.aead.Seal(b[:prefixSize], nonce, text, s.associatedData(purpose, version, label)), nil
 }
 
-// associatedData returns the AEAD's associated data. A later key cannot verify the header's own tag, so a labelled head also
-// covers the header.
+// associatedData returns the AEAD's associated data. A later key cannot verify the header's own tag, so a labelled head
+// also covers the header.
 func (s *sealer) associatedData(purpose string, version uint64, label []byte) []byte {
 	fields := [][]byte{[]byte(s.name), s.storeID[:], binary.BigEndian.AppendUint64(nil, version)}
 	if label != nil {
@@ -214,11 +233,11 @@ func (s *sealer) openRecord(purpose string, raw []byte) (version uint64, plain [
 
 func (s *sealer) openRecordWith(aead cipher.AEAD, purpose string, raw []byte) (version uint64, plain []byte, err error) {
 	label, raw := splitLabel(raw)
-	if len(raw) < sealedHead+tagSize {
+	if len(raw) < recordPrefixSize+tagSize {
 		return 0, nil, fmt.Errorf("%w: a head is truncated", ErrCorrupt)
 	}
 	version = binary.BigEndian.Uint64(raw)
-	plain, err = aead.Open(nil, raw[8:sealedHead], raw[sealedHead:], s.associatedData(purpose, version, label))
+	plain, err = aead.Open(nil, raw[8:recordPrefixSize], raw[recordPrefixSize:], s.associatedData(purpose, version, label))
 	if err != nil {
 		return 0, nil, fmt.Errorf("%w: a head does not authenticate", ErrCorrupt)
 	}
@@ -238,23 +257,35 @@ func (s *sealer) appendKeys(b []byte) []byte {
 	if !s.labelled {
 		return b
 	}
-	b = append(binary.BigEndian.AppendUint64(b, s.first), s.era, byte(len(s.older)))
+	b = binary.BigEndian.AppendUint64(b, s.first)
+	b = append(b, s.era, byte(len(s.older)))
 	for _, k := range s.older {
 		b = append(b, k.raw...)
 	}
 	return b
 }
 
-// readKeys is the inverse of appendKeys, for the sealer that has opened the head.
-func (s *sealer) readKeys(label keyLabel, b []byte) (of *sealer, rest []byte, err error) {
-	const fixed, size = 8 + 1 + 1, chacha20poly1305.KeySize
-	if len(b) < fixed || b[8] >= tree.Eras || b[9] > maxOlderKeys || len(b) < fixed+int(b[9])*size {
+// readKeys is the inverse of appendKeys. s is the sealer that has decrypted the head. It returns a copy of s with the
+// head's key information, and the rest of the plaintext.
+func (s *sealer) readKeys(label keyLabel, b []byte) (withKeys *sealer, rest []byte, err error) {
+	const fixedSize = 8 + 1 + 1 // first key version, era, number of older keys
+	if len(b) < fixedSize {
 		return nil, nil, errHeadFormat
 	}
+	era := b[8]
+	olderKeys := int(b[9])
+	end := fixedSize + olderKeys*chacha20poly1305.KeySize
+	if era >= tree.Eras || olderKeys > maxOlderKeys || len(b) < end {
+		return nil, nil, errHeadFormat
+	}
+
 	next := *s
-	next.labelled, next.version, next.first, next.era, next.older = true, label.version, binary.BigEndian.Uint64(b), b[8], nil
-	end := fixed + int(b[9])*size
-	for raw := range slices.Chunk(b[fixed:end], size) {
+	next.labelled = true
+	next.version = label.version
+	next.first = binary.BigEndian.Uint64(b)
+	next.era = era
+	next.older = nil
+	for raw := range slices.Chunk(b[fixedSize:end], chacha20poly1305.KeySize) {
 		k, err := newPageKey(raw)
 		if err != nil {
 			return nil, nil, err

@@ -15,14 +15,18 @@ func Size(files Files, name string) (bytes int64, found bool, err error) {
 			continue
 		}
 		size, err := f.Size()
-		if cerr := f.Close(); err == nil {
-			err = cerr
-		}
+		closeErr := f.Close()
 		if err != nil {
 			return 0, false, err
 		}
+		if closeErr != nil {
+			return 0, false, closeErr
+		}
 		bytes += size
-		found = found || size > 0 || i == 0
+		// An empty second file is only a leftover of the v1 format, and does not count as a store.
+		if i == 0 || size > 0 {
+			found = true
+		}
 	}
 	return bytes, found, nil
 }
@@ -34,8 +38,9 @@ func (m *Map) Bytes() int64 {
 	return int64(m.current.bytes)
 }
 
-// Bytes is what Map.Bytes returns once the transaction is committed.
-func (tx *Tx) Bytes() int64 { return int64(tx.live) }
+// Bytes returns the value that Map.Bytes will have once the transaction is committed.
+func (tx *Tx) Bytes() int64 { return int64(tx.accountedBytes) }
 
-// Exceed lets the transaction make the store up to n bytes larger than Limits.Store. It is for records that a full store must still take.
+// Exceed allows the transaction to make the store up to n bytes larger than Limits.Store. It is meant for records that must
+// be written even if the store is full.
 func (tx *Tx) Exceed(n uint32) { tx.extraQuota = uint64(n) }

@@ -23,7 +23,7 @@ type Group struct {
 	moment *Moment // the copy in progress, or nil
 }
 
-// ErrCopying: the stores of the Group are being copied already.
+// ErrCopying means that the stores of the Group are already being copied.
 var ErrCopying = errors.New("persist: another copy of these stores is being made")
 
 // Moment is a point-in-time snapshot of all stores of a Group. A store that was closed at that time is included when it
@@ -34,22 +34,22 @@ type Moment struct {
 
 	group    *Group
 	pinned   map[string]*pinnedState // by the name of the store
-	excluded map[string]bool         // stores that were made later, or have been copied
+	excluded map[string]bool         // stores that were created after the Moment, or have already been copied
 }
 
 // pinnedState is the state of one store in a Moment.
 type pinnedState struct {
 	v    *version
-	head []byte // sealed
+	head []byte // the encrypted head of v
 	err  error  // why the store cannot be copied
 
-	owner *Map         // the Map that pins the pages; nil while the store is closed
-	last  [32]byte     // digest of the newest version when the store was closed
-	held  []space.Held // freed pages that must not be reused until the store is copied
+	owner        *Map         // the Map that pins the pages; nil while the store is closed
+	closedDigest [32]byte     // digest of the newest version when the store was closed
+	held         []space.Held // freed pages that must not be reused until the store is copied
 }
 
-// Moment pins the current states of the open stores. No commit begins while it runs. A commit in progress may or may
-// not be included, but a commit that waited for that one to finish is not.
+// Moment pins the current states of the open stores. No commit begins while it runs. A commit that is already in progress
+// may or may not be included. A commit that begins after that one has finished is never included.
 func (g *Group) Moment() (*Moment, error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -66,13 +66,14 @@ func (g *Group) Moment() (*Moment, error) {
 // waitForMoment delays the start of a commit while Moment is pinning the stores.
 func (g *Group) waitForMoment() {
 	if g != nil {
+		// Moment holds the mutex while it pins the stores, so acquiring it is all that is needed.
 		g.mu.Lock()
 		defer g.mu.Unlock()
 	}
 }
 
-// addMap adds a Map that was just opened, or created if fresh is set.
-func (g *Group) addMap(m *Map, fresh bool) {
+// addMap adds a Map that was just opened or created.
+func (g *Group) addMap(m *Map, created bool) {
 	if g == nil || m.files == nil {
 		return
 	}
@@ -82,11 +83,14 @@ func (g *Group) addMap(m *Map, fresh bool) {
 		g.open = map[*Map]struct{}{}
 	}
 	g.open[m] = struct{}{}
-	switch mo := g.moment; {
-	case mo == nil:
-	case fresh: // any store that had this name at the time of the Moment is gone
+
+	mo := g.moment
+	if mo == nil {
+		return
+	}
+	if created { // any store that had this name at the time of the Moment is gone
 		mo.unpinStore(m.name)
-	case !mo.excluded[m.name] && mo.pinned[m.name] == nil:
+	} else if !mo.excluded[m.name] && mo.pinned[m.name] == nil {
 		mo.pinStore(m)
 	}
 }
@@ -95,24 +99,28 @@ func (g *Group) addMap(m *Map, fresh bool) {
 // because only reopening it decides which state is the newest.
 func (mo *Moment) pinStore(m *Map) {
 	m.mu.Lock()
-	v, down := m.current, m.stopErr
-	if down == nil {
+	v := m.current
+	stopped := m.stopErr != nil
+	if !stopped {
 		m.readers[v.version]++
 	}
 	m.mu.Unlock()
-	if down != nil {
+	if stopped {
 		return
 	}
-	// The next commit writes the other head, and the one after it has not begun.
-	k := &pinnedState{v: v, head: make([]byte, pageSize), owner: m}
-	if k.err = m.files.readAt(k.head, 1+v.version%2); k.err == nil && digestOf(k.head) != v.digest {
-		k.err = fmt.Errorf("%w: the head of its newest version was modified", ErrCorrupt)
+
+	// The head of v is still in the file: a commit in progress writes the other head page, and no later one has begun.
+	pinned := &pinnedState{v: v, head: make([]byte, pageSize), owner: m}
+	if err := m.files.readAt(pinned.head, headPage(v.version)); err != nil {
+		pinned.err = err
+	} else if digestOf(pinned.head) != v.digest {
+		pinned.err = fmt.Errorf("%w: the head of its newest version was modified", ErrCorrupt)
 	}
-	mo.pinned[m.name] = k
+	mo.pinned[m.name] = pinned
 }
 
-// removeMap removes a Map that is closing. Its pinned pages stay pinned, even if the store is reopened. The caller holds
-// the write lock.
+// removeMap removes a Map that is closing. Its pinned pages stay pinned, even if the store is reopened. clean is false
+// if the Map has failed. The caller holds the write lock.
 func (g *Group) removeMap(m *Map, clean bool) {
 	if g == nil {
 		return
@@ -123,24 +131,26 @@ func (g *Group) removeMap(m *Map, clean bool) {
 	if g.moment == nil {
 		return
 	}
-	k := g.moment.pinned[m.name]
-	if k == nil || k.owner != m {
+	pinned := g.moment.pinned[m.name]
+	if pinned == nil || pinned.owner != m {
 		return
 	}
-	k.owner = nil
+	pinned.owner = nil
 	m.mu.Lock()
 	now := m.current
 	m.mu.Unlock()
 	switch {
-	case now == nil: // it did not open, and has written nothing
+	case now == nil: // the Map failed to open, and has written nothing
 	case clean:
-		k.last, k.held = now.digest, slices.Clone(m.files.space.Held())
+		pinned.closedDigest = now.digest
+		pinned.held = slices.Clone(m.files.space.Held())
 	default:
-		k.err = fmt.Errorf("%w: it failed while it was being copied; try again", ErrFailed)
+		pinned.err = fmt.Errorf("%w: it failed while it was being copied; try again", ErrFailed)
 	}
 }
 
-// repinOnReopen makes a reopened store preserve the pages of the current Moment. It must be called before anything is written.
+// repinOnReopen makes a reopened store preserve the pages of the current Moment. It must be called before anything is
+// written.
 func (g *Group) repinOnReopen(m *Map, v *version) {
 	if g == nil {
 		return
@@ -150,20 +160,20 @@ func (g *Group) repinOnReopen(m *Map, v *version) {
 	if g.moment == nil {
 		return
 	}
-	k := g.moment.pinned[m.name]
-	if k == nil || k.owner != nil || k.err != nil {
+	pinned := g.moment.pinned[m.name]
+	if pinned == nil || pinned.owner != nil || pinned.err != nil {
 		return
 	}
-	if k.last != v.digest {
-		k.err = fmt.Errorf("%w: its files were replaced while it was being copied", ErrCorrupt)
+	if pinned.closedDigest != v.digest {
+		pinned.err = fmt.Errorf("%w: its files were replaced while it was being copied", ErrCorrupt)
 		return
 	}
-	k.owner = m
-	m.files.space.Hold(k.held)
-	m.readers[k.v.version]++ // nobody else has the Map yet
+	pinned.owner = m
+	m.files.space.Hold(pinned.held)
+	m.readers[pinned.v.version]++ // m.mu is not needed, because no other goroutine has the Map yet
 }
 
-// Has reports whether a store can be copied: it was open at the moment, or since then.
+// Has reports whether a store can be copied, because it was open at the Moment or has been opened since.
 func (mo *Moment) Has(name string) bool {
 	mo.group.mu.Lock()
 	defer mo.group.mu.Unlock()
@@ -184,54 +194,60 @@ func (mo *Moment) End() {
 
 // unpinStore releases the state of one store. The caller holds the Group's mu.
 func (mo *Moment) unpinStore(name string) {
-	k := mo.pinned[name]
+	pinned := mo.pinned[name]
 	delete(mo.pinned, name)
 	mo.excluded[name] = true
-	if k == nil || k.owner == nil {
+	if pinned == nil || pinned.owner == nil {
 		return
 	}
-	k.owner.mu.Lock()
-	defer k.owner.mu.Unlock()
-	if k.owner.readers[k.v.version]--; k.owner.readers[k.v.version] == 0 {
-		delete(k.owner.readers, k.v.version)
+	pinned.owner.mu.Lock()
+	defer pinned.owner.mu.Unlock()
+	readers := pinned.owner.readers
+	readers[pinned.v.version]--
+	if readers[pinned.v.version] == 0 {
+		delete(readers, pinned.v.version)
 	}
 }
 
-// Copied says which state of a store a copy has, as its register knew it at the moment.
+// Copied identifies the state of a store that a copy contains, by the values that its register held for that state.
 type Copied struct {
 	Registered uint64 // 0 for a store without a register
 	Digest     [32]byte
 	KeyVersion uint64 // the key version that opens the copy, as in Stats
 }
 
-// Copy writes a store's state at the Moment in the format of [Restore], and releases that state. The store is read from
-// files. It must have been open at the Moment or since, or the error is ErrNotFound, but it may be closed by now. Copy
-// succeeds only if every page is authentic.
+// Copy writes a store's state at the Moment in the format that [Restore] reads, and releases that state. It reads the pages
+// through the file layer files. The store may be closed by now, but it must have been open at the Moment or since.
+// Otherwise the error is ErrNotFound. Copy succeeds only if every page is authentic.
 func (mo *Moment) Copy(ctx context.Context, files Files, name string, to io.Writer) (Copied, error) {
 	g := mo.group
 	g.mu.Lock()
-	k, err := mo.pinned[name], ErrNotFound
-	if k != nil {
-		err = k.err
+	pinned := mo.pinned[name]
+	if pinned == nil {
+		g.mu.Unlock()
+		return Copied{}, fmt.Errorf("%w: %q was not open", ErrNotFound, name)
 	}
+	err := pinned.err
 	g.mu.Unlock()
-	if k == nil {
-		return Copied{}, fmt.Errorf("%w: %q was not open", err, name)
-	}
+
 	if err == nil {
-		err = k.writeCopy(ctx, files, name, to)
+		err = pinned.writeCopy(ctx, files, name, to)
 	}
+
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if err != nil && k.err != nil {
-		err = k.err
+	// If the store failed or was replaced during the copy, report that cause instead of its consequence.
+	if err != nil && pinned.err != nil {
+		err = pinned.err
 	}
 	mo.unpinStore(name)
-	return Copied{k.v.registered, k.v.digest, k.v.seal.version}, err
+	return Copied{Registered: pinned.v.registered, Digest: pinned.v.digest, KeyVersion: pinned.v.seal.version}, err
 }
 
+// writeCopy writes the size of the file in pages, then each page of the pinned state as a run, and finally an empty run.
 func (k *pinnedState) writeCopy(ctx context.Context, files Files, name string, to io.Writer) error {
-	f, err := files.Open((&Options{Name: name}).fileName(0))
+	opts := Options{Name: name}
+	f, err := files.Open(opts.fileName(0))
 	if err != nil {
 		return err
 	}
@@ -240,10 +256,11 @@ func (k *pinnedState) writeCopy(ctx context.Context, files Files, name string, t
 	if _, err := to.Write(binary.BigEndian.AppendUint64(nil, k.v.alloc.end)); err != nil {
 		return err
 	}
-	first := append(k.v.seal.header, make([]byte, pageSize-headerSize)...)
-	if err := errors.Join(c.writeRun(0, first), c.writeRun(1+k.v.version%2, k.head)); err != nil {
+	headerPage := append(k.v.seal.header, make([]byte, pageSize-headerSize)...)
+	if err := errors.Join(c.writeRun(0, headerPage), c.writeRun(headPage(k.v.version), k.head)); err != nil {
 		return err
 	}
+	// Walking the trees copies them, because c writes every page that it reads.
 	for _, root := range []tree.Ref{k.v.root, k.v.alloc.bitmap} {
 		_, err := tree.Open(c, nil, root).Walk(ctx, func(*tree.Ref) bool { return true })
 		if errors.Is(err, tree.ErrNode) {
@@ -278,12 +295,14 @@ func (c *copier) Read(ctx context.Context, r *tree.Ref) ([]byte, error) {
 	return c.seal.openPage(r, sealed)
 }
 
-// runHeaderSize is the size of the header before each run of consecutive pages in a copy: the first page number and the count.
+// runHeaderSize is the size of the header before each run of consecutive pages in a copy: the first page number and the
+// count.
 const runHeaderSize = 8 + 2
 
 func (c *copier) writeRun(at uint64, pages []byte) error {
-	head := binary.BigEndian.AppendUint16(binary.BigEndian.AppendUint64(nil, at), uint16(len(pages)/pageSize))
-	if _, err := c.to.Write(head); err != nil {
+	header := binary.BigEndian.AppendUint64(nil, at)
+	header = binary.BigEndian.AppendUint16(header, uint16(len(pages)/pageSize))
+	if _, err := c.to.Write(header); err != nil {
 		return err
 	}
 	_, err := c.to.Write(pages)
@@ -303,57 +322,71 @@ func Restore(files Files, name string, from io.Reader) (err error) {
 	if err != nil {
 		return err
 	}
-	if err := errors.Join(fillFrom(from, f), f.Close()); err != nil {
+	if err := errors.Join(restoreFile(from, f), f.Close()); err != nil {
 		return err
 	}
-	return errors.Join(files.Rename(name+tempSuffix, (&Options{Name: name}).fileName(0)), files.Sync())
+	opts := Options{Name: name}
+	return errors.Join(files.Rename(name+tempSuffix, opts.fileName(0)), files.Sync())
 }
 
-func fillFrom(from io.Reader, f File) error {
-	cut := func(err error) error {
+// restoreFile reads the output of writeCopy, and writes each page to its original position in f.
+func restoreFile(from io.Reader, f File) error {
+	malformed := func(err error) error {
 		return fmt.Errorf("%w: the copy is incomplete or malformed: %w", ErrCorrupt, err)
 	}
-	head := make([]byte, runHeaderSize)
-	if _, err := io.ReadFull(from, head[:8]); err != nil {
-		return cut(err)
+	header := make([]byte, runHeaderSize)
+	if _, err := io.ReadFull(from, header[:8]); err != nil {
+		return malformed(err)
 	}
-	end := binary.BigEndian.Uint64(head)
+	end := binary.BigEndian.Uint64(header)
 	if end < reservedPages || end > space.MaxPages {
-		return cut(space.ErrState)
+		return malformed(space.ErrState)
 	}
-	taken, used := make([]uint64, end/64+1), uint64(0) // a bit for each page
+
+	written := make([]uint64, end/64+1) // one bit for each page
+	var used uint64
 	buf := make([]byte, MaxPage)
 	for {
-		if _, err := io.ReadFull(from, head); err != nil {
-			return cut(err)
+		if _, err := io.ReadFull(from, header); err != nil {
+			return malformed(err)
 		}
-		at, pages := binary.BigEndian.Uint64(head), uint64(binary.BigEndian.Uint16(head[8:]))
+		at := binary.BigEndian.Uint64(header)
+		pages := uint64(binary.BigEndian.Uint16(header[8:]))
 		if pages == 0 {
 			break
 		}
 		if pages > MaxPage/pageSize || at >= end || pages > end-at {
-			return cut(space.ErrState)
+			return malformed(space.ErrState)
 		}
 		if _, err := io.ReadFull(from, buf[:pages*pageSize]); err != nil {
-			return cut(err)
+			return malformed(err)
 		}
 		if _, err := f.WriteAt(buf[:pages*pageSize], int64(at)*pageSize); err != nil {
 			return err
 		}
 		for i := at; i < at+pages; i++ {
-			taken[i/64] |= 1 << (i % 64)
+			written[i/64] |= 1 << (i % 64)
 		}
 		used += pages
 	}
-	// Unused pages stay holes in the file, except for the reserve that allows deletions on a full disk.
-	for at, room := uint64(0), reserveSize(used); at < end && room > 0; at++ {
-		if taken[at/64]&(1<<(at%64)) != 0 {
+
+	if err := allocateReserve(f, written, end, reserveSize(used)); err != nil {
+		return err
+	}
+	return errors.Join(f.Truncate(int64(end)*pageSize), f.Sync())
+}
+
+// allocateReserve writes zeros to up to count unused pages before end, so that entries can be deleted on a full disk. The
+// bitmap written marks the used pages. All other unused pages stay holes in the file.
+func allocateReserve(f File, written []uint64, end, count uint64) error {
+	for at := uint64(0); at < end && count > 0; at++ {
+		if written[at/64]&(1<<(at%64)) != 0 {
 			continue
 		}
 		if _, err := f.WriteAt(make([]byte, pageSize), int64(at)*pageSize); err != nil {
 			return err
 		}
-		room--
+		count--
 	}
-	return errors.Join(f.Truncate(int64(end)*pageSize), f.Sync())
+	return nil
 }

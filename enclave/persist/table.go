@@ -11,11 +11,13 @@ type Table interface {
 	// Head returns the head of a version, or of the newest if version is 0. The Table keeps a head at least as long as
 	// that version's pages. A missing version yields the zero Head and no error.
 	Head(ctx context.Context, store string, version uint64) (Head, error)
-	// Pages returns pages in the order of their ids, nil for one that is not there.
+	// Pages returns the requested pages in the order of ids. The entry for a missing page is nil.
 	Pages(ctx context.Context, store string, ids []PageID) ([][]byte, error)
-	// Commit adds pages and makes c's head the newest: all of it, durably, or nothing. It returns an error that is
-	// ErrConflict, and has changed nothing, unless c.Head.Version is one more than the newest version, which is 0 before the
-	// first. After any other error the outcome is unknown. ErrNoRoom says that further changes will be refused, too.
+	// Commit adds c's pages and makes c's head the newest, atomically and durably. c.Head.Version must be one more than
+	// the newest version, which is 0 for a store that does not exist. Otherwise Commit changes nothing, and returns an
+	// error that matches ErrConflict.
+	//
+	// After any other error the outcome is unknown. ErrNoRoom also indicates that further commits will be refused.
 	Commit(ctx context.Context, store string, c *Commit) error
 	// Remove deletes a store and all its data. A missing store is not an error.
 	Remove(ctx context.Context, store string) error
@@ -64,7 +66,7 @@ func (e *Refused) Unwrap() error { return ErrConflict }
 // PageID names a page. It is random and never used again.
 type PageID [16]byte
 
-// Page is a sealed page of up to MaxPage bytes.
+// Page is an encrypted page of up to MaxPage bytes.
 type Page struct {
 	ID   PageID
 	Data []byte
@@ -85,7 +87,7 @@ type Commit struct {
 	Unused []PageID
 }
 
-// Limits of what a Table is given.
+// Size limits for the pages and heads that are passed to a Table.
 const (
 	MaxPage = MaxValue + 4<<10 // bytes
 	MaxHead = 4 << 10          // bytes

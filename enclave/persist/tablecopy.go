@@ -19,11 +19,12 @@ import (
 // complete. Pages of a store without a head are garbage.
 const (
 	recordStore = 'S' // the name of the store that the next records belong to
-	recordPage  = 'P' // id, sealed page
-	recordHead  = 'H' // version (8 bytes), sealed head
+	recordPage  = 'P' // page id, encrypted page
+	recordHead  = 'H' // version (8 bytes), encrypted head
 	recordEnd   = 'E' // empty body
 
-	pagesPerQuery = 1024 // fewer if they add up to copyStep bytes
+	pagesPerQuery    = 1024 // a query requests fewer pages if they add up to copyBatchBytes
+	recordBufferSize = 64 << 10
 )
 
 // CopiedStore is the result of copying one store of a Table. Registered is 0 unless the store has its own register.
@@ -45,17 +46,24 @@ func (c *TableCopy) Copy(ctx context.Context, to io.Writer) (moment time.Time, s
 		return time.Time{}, nil, err
 	}
 	defer t.snapshot.Close()
-	w := &recordWriter{to: bufio.NewWriterSize(to, 64<<10)}
+	w := &recordWriter{to: bufio.NewWriterSize(to, recordBufferSize)}
 	stores = make([]CopiedStore, 0, len(t.states))
 	for part := range slices.Chunk(t.states, storesPerQuery) {
-		if err := t.copyStores(ctx, slices.DeleteFunc(slices.Clone(part), func(s *copyState) bool { return s.Err != nil }), w); err != nil {
+		copyable := slices.DeleteFunc(slices.Clone(part), func(s *copyState) bool { return s.Err != nil })
+		if err := t.copyStores(ctx, copyable, w); err != nil {
 			return time.Time{}, nil, err
 		}
 		for _, s := range part {
-			if s.Err != nil && c.Common != nil && s.Name == c.Common.name { // the others cannot be opened without it
-				return time.Time{}, nil, fmt.Errorf("persist: the store %q, which tracks the newest versions of the other stores: %w", s.Name, s.Err)
+			// Without the heads store, the other stores cannot be opened, so the whole copy fails.
+			if s.Err != nil && c.Common != nil && s.Name == c.Common.name {
+				return time.Time{}, nil, fmt.Errorf(
+					"persist: the store %q, which tracks the newest versions of the other stores: %w", s.Name, s.Err)
 			}
-			stores, s.keys, s.seal, s.head = append(stores, s.CopiedStore), nil, nil, nil
+			stores = append(stores, s.CopiedStore)
+			// Release the memory that was needed only for copying.
+			s.keys = nil
+			s.seal = nil
+			s.head = nil
 		}
 	}
 	if err := errors.Join(w.writeRecord(recordEnd, nil, nil), w.to.Flush()); err != nil {
@@ -67,31 +75,49 @@ func (c *TableCopy) Copy(ctx context.Context, to io.Writer) (moment time.Time, s
 // pendingPage is a page that has to be copied.
 type pendingPage struct {
 	tree.Below
-	of *copyState
+	store *copyState
 }
 
-// copyStores writes a batch of stores. It reads their pages together, so the number of queries depends on their size and not
-// on their number.
+// copyStores writes a batch of stores. It reads their pages together, so the number of queries depends on their size
+// and not on their number.
 func (t *tableSnapshot) copyStores(ctx context.Context, stores []*copyState, w *recordWriter) error {
-	todo, err := t.rootPages(ctx, stores)
-	for err == nil && len(todo) > 0 {
-		from := len(todo) // depth first, or the list would grow to a whole level of a tree
-		for size := 0; from > 0 && len(todo)-from < pagesPerQuery && size < copyStep; size += int(todo[from].Ref.Pages) * pageSize {
-			from--
-		}
-		var below []pendingPage
-		below, err = t.copyPages(ctx, todo[from:], w)
-		todo = append(todo[:from], below...)
+	stack, err := t.rootPages(ctx, stores)
+	if err != nil {
+		return err
 	}
+	// Go depth first. Otherwise the list of pending pages would grow to a whole level of a tree.
+	for len(stack) > 0 {
+		start := startOfNextQuery(stack)
+		children, err := t.copyPages(ctx, stack[start:], w)
+		if err != nil {
+			return err
+		}
+		stack = append(stack[:start], children...)
+	}
+
 	for _, s := range stores {
-		if err == nil && s.Err == nil {
-			err = w.writeStoreRecord(s.Name, recordHead, binary.BigEndian.AppendUint64(nil, s.version), s.head)
+		if s.Err != nil {
+			continue
+		}
+		if err := w.writeStoreRecord(s.Name, recordHead, binary.BigEndian.AppendUint64(nil, s.version), s.head); err != nil {
+			return err
 		}
 	}
-	return err
+	return nil
 }
 
-// rootPages opens the heads of stores, and returns the pages that they lead to.
+// startOfNextQuery returns the index from which the pages at the top of the stack fit into one query.
+func startOfNextQuery(stack []pendingPage) int {
+	start := len(stack)
+	size := 0
+	for start > 0 && len(stack)-start < pagesPerQuery && size < copyBatchBytes {
+		start--
+		size += int(stack[start].Ref.Pages) * pageSize
+	}
+	return start
+}
+
+// rootPages opens the heads of the stores, and returns the root page of each store that is not empty.
 func (t *tableSnapshot) rootPages(ctx context.Context, stores []*copyState) (roots []pendingPage, err error) {
 	asked := make([]StoreVersion, len(stores))
 	for i, s := range stores {
@@ -126,21 +152,27 @@ func (t *tableSnapshot) openHead(ctx context.Context, s *copyState, h Head) (*ve
 			return nil, err
 		}
 		defer o.Key.Destroy()
-		if s.keys, s.Err = readHeader(h.Sealed, &o); s.Err != nil {
+		s.keys, s.Err = readHeader(h.Sealed, &o)
+		if s.Err != nil {
 			return nil, nil
 		}
 	}
-	v, err := (&tableBackend{keys: s.keys}).openHead(ctx, h)
+	backend := &tableBackend{keys: s.keys}
+	v, err := backend.openHead(ctx, h)
 	if isKeyFailure(err) {
 		return nil, err
 	}
-	if err == nil && (v.digest != s.Digest || v.version != s.version) {
-		err = fmt.Errorf("%w: the database returned two different heads for one version", ErrCorrupt)
-	}
-	if s.Err = err; err != nil {
+	if err != nil {
+		s.Err = err
 		return nil, nil
 	}
-	s.head, s.seal, s.KeyVersion = h.Sealed, v.seal, v.seal.version
+	if v.digest != s.Digest || v.version != s.version {
+		s.Err = fmt.Errorf("%w: the database returned two different heads for one version", ErrCorrupt)
+		return nil, nil
+	}
+	s.head = h.Sealed
+	s.seal = v.seal
+	s.KeyVersion = v.seal.version
 	return v, nil
 }
 
@@ -148,28 +180,29 @@ func (t *tableSnapshot) openHead(ctx context.Context, s *copyState, h Head) (*ve
 func (t *tableSnapshot) copyPages(ctx context.Context, pages []pendingPage, w *recordWriter) (below []pendingPage, err error) {
 	asked := make([]StorePage, len(pages))
 	for i := range pages {
-		asked[i] = StorePage{pages[i].of.Name, pages[i].Ref.ID}
+		asked[i] = StorePage{pages[i].store.Name, pages[i].Ref.ID}
 	}
 	rows, err := readRows(ctx, t.snapshot, asked...)
 	if err != nil {
 		return nil, err
 	}
 	for i := range pages {
-		p, s := &pages[i], pages[i].of
+		p := &pages[i]
+		s := p.store
 		if s.Err != nil {
 			continue
 		}
-		var more []tree.Below
 		content, err := s.seal.openRow(&p.Ref, rows[i])
-		if err == nil {
-			if more, err = p.Next(content); err != nil {
-				err = fmt.Errorf("%w: %w", ErrCorrupt, err)
-			}
-		}
-		if s.Err = err; err != nil {
+		if err != nil {
+			s.Err = err
 			continue
 		}
-		for _, b := range more {
+		children, err := p.Next(content)
+		if err != nil {
+			s.Err = fmt.Errorf("%w: %w", ErrCorrupt, err)
+			continue
+		}
+		for _, b := range children {
 			below = append(below, pendingPage{b, s})
 		}
 		if err := w.writeStoreRecord(s.Name, recordPage, p.Ref.ID[:], rows[i]); err != nil {
@@ -179,23 +212,27 @@ func (t *tableSnapshot) copyPages(ctx context.Context, pages []pendingPage, w *r
 	return below, nil
 }
 
+// readRows reads encrypted pages from a Snapshot, and checks that it returned one result for each.
 func readRows(ctx context.Context, from Snapshot, asked ...StorePage) ([][]byte, error) {
 	rows, err := from.Pages(ctx, asked)
-	if err == nil && len(rows) != len(asked) {
-		err = fmt.Errorf("%w: the database returned %d of %d requested pages", ErrCorrupt, len(rows), len(asked))
+	if err != nil {
+		return nil, err
 	}
-	return rows, err
+	if len(rows) != len(asked) {
+		return nil, fmt.Errorf("%w: the database returned %d of %d requested pages", ErrCorrupt, len(rows), len(asked))
+	}
+	return rows, nil
 }
 
-// openRow returns the content of a page that a Snapshot has given, and leaves the row as it is.
+// openRow decrypts a page that was read from a Snapshot. It does not modify row.
 func (s *sealer) openRow(r *tree.Ref, row []byte) ([]byte, error) {
 	if row == nil || len(row) > MaxPage {
 		return nil, fmt.Errorf("%w: a page is missing in the database, or too long", ErrCorrupt)
 	}
-	return s.openPage(r, append(make([]byte, 0, len(row)+tagSize), row...))
+	return s.openPage(r, cloneWithTagSpace(row))
 }
 
-// snapshotPages are the pages of one store in a Snapshot.
+// snapshotPages reads the pages of one store from a Snapshot.
 type snapshotPages struct {
 	from Snapshot
 	seal *sealer
@@ -210,13 +247,13 @@ func (p snapshotPages) Read(ctx context.Context, r *tree.Ref) ([]byte, error) {
 	return p.seal.openRow(r, rows[0])
 }
 
-// recordWriter writes records.
+// recordWriter writes the records of a copy.
 type recordWriter struct {
-	to    *bufio.Writer // keeps its first error
-	store string        // of the last record
+	to    *bufio.Writer // after an error, every later write returns that error too
+	store string        // the store that the last record belongs to
 }
 
-// writeStoreRecord writes a record of a store.
+// writeStoreRecord writes a record that belongs to a store, preceded by a recordStore if the store has changed.
 func (w *recordWriter) writeStoreRecord(store string, kind byte, first, rest []byte) error {
 	if store != w.store {
 		w.store = store
@@ -225,8 +262,10 @@ func (w *recordWriter) writeStoreRecord(store string, kind byte, first, rest []b
 	return w.writeRecord(kind, first, rest)
 }
 
+// writeRecord writes a record whose body is the concatenation of first and rest.
 func (w *recordWriter) writeRecord(kind byte, first, rest []byte) error {
-	_, _ = w.to.Write(append(binary.BigEndian.AppendUint32([]byte{kind}, uint32(len(first)+len(rest))), first...))
+	header := binary.BigEndian.AppendUint32([]byte{kind}, uint32(len(first)+len(rest)))
+	_, _ = w.to.Write(append(header, first...))
 	_, err := w.to.Write(rest)
 	return err
 }
@@ -238,20 +277,27 @@ func (w *recordWriter) writeRecord(kind byte, first, rest []byte) error {
 // batch has its head, and the earlier ones have version 0. A store that never gets a head was omitted from the copy,
 // and its pages are garbage.
 func RestoreRows(from io.Reader, put func([]StoreCommit) error) (stores int, err error) {
-	in := bufio.NewReaderSize(from, 64<<10)
-	var part []StoreCommit
-	name, size, commits := "", 0, map[string]*Commit{}
+	in := bufio.NewReaderSize(from, recordBufferSize)
+	var (
+		name      string // the store that the next records belong to
+		batch     []StoreCommit
+		batchSize int
+		commits   = map[string]*Commit{} // the commits in batch, by store
+	)
 	for {
 		kind, body, err := readRecord(in)
 		if err != nil {
 			return 0, err
 		}
-		if kind == recordEnd || size >= copyStep || len(part) >= storesPerQuery {
-			if err := put(part); err != nil {
+		if kind == recordEnd || batchSize >= copyBatchBytes || len(batch) >= storesPerQuery {
+			if err := put(batch); err != nil {
 				return 0, err
 			}
-			part, size, commits = nil, 0, map[string]*Commit{}
+			batch = nil
+			batchSize = 0
+			commits = map[string]*Commit{}
 		}
+
 		switch {
 		case kind == recordEnd && len(body) == 0:
 			if _, err := in.ReadByte(); err != io.EOF {
@@ -262,46 +308,60 @@ func RestoreRows(from io.Reader, put func([]StoreCommit) error) (stores int, err
 			name = string(body)
 			continue
 		}
+
+		// Any other record must be a page or a head of the current store.
 		c := commits[name]
 		if c == nil {
 			c = new(Commit)
-			part, commits[name] = append(part, StoreCommit{name, c}), c
+			batch = append(batch, StoreCommit{name, c})
+			commits[name] = c
 		}
 		if name == "" || !c.addRecord(kind, body) {
 			return 0, fmt.Errorf("%w: the copy has an invalid record", ErrCorrupt)
 		}
-		if size += max(len(body), rowUnit); kind == recordHead {
+		batchSize += max(len(body), rowUnit)
+		if kind == recordHead {
 			stores++
 		}
 	}
 }
 
 func readRecord(in io.Reader) (kind byte, body []byte, err error) {
-	var head [5]byte
-	if _, err = io.ReadFull(in, head[:]); err == nil {
-		size := binary.BigEndian.Uint32(head[1:])
-		if size > uint32(len(PageID{})+MaxPage) {
-			return 0, nil, fmt.Errorf("%w: the copy has an oversized record of %d bytes", ErrCorrupt, size)
-		}
-		body = make([]byte, size)
-		_, err = io.ReadFull(in, body)
+	var header [1 + 4]byte // kind, size of the body
+	if err := readRecordPart(in, header[:]); err != nil {
+		return 0, nil, err
 	}
+	size := binary.BigEndian.Uint32(header[1:])
+	if size > uint32(len(PageID{})+MaxPage) {
+		return 0, nil, fmt.Errorf("%w: the copy has an oversized record of %d bytes", ErrCorrupt, size)
+	}
+	body = make([]byte, size)
+	if err := readRecordPart(in, body); err != nil {
+		return 0, nil, err
+	}
+	return header[0], body, nil
+}
+
+// readRecordPart fills buf. A complete copy ends with a recordEnd, so the end of the input is ErrCorrupt.
+func readRecordPart(in io.Reader, buf []byte) error {
+	_, err := io.ReadFull(in, buf)
 	if err == io.EOF || err == io.ErrUnexpectedEOF {
-		err = fmt.Errorf("%w: the end of the copy is missing", ErrCorrupt)
+		return fmt.Errorf("%w: the end of the copy is missing", ErrCorrupt)
 	}
-	return head[0], body, err
+	return err
 }
 
 // addRecord adds a page or the head to c, and reports whether the record was valid.
 func (c *Commit) addRecord(kind byte, body []byte) bool {
-	switch id := len(PageID{}); {
-	case c.Head.Version != 0:
+	const idSize, versionSize = len(PageID{}), 8
+	switch {
+	case c.Head.Version != 0: // the head must be the last record of its store
 		return false
-	case kind == recordPage && len(body) > id:
-		c.Pages = append(c.Pages, Page{PageID(body), body[id:]})
+	case kind == recordPage && len(body) > idSize:
+		c.Pages = append(c.Pages, Page{ID: PageID(body), Data: body[idSize:]})
 		return true
-	case kind == recordHead && len(body) > 8 && len(body) <= 8+MaxHead:
-		c.Head = Head{binary.BigEndian.Uint64(body), body[8:]}
+	case kind == recordHead && len(body) > versionSize && len(body) <= versionSize+MaxHead:
+		c.Head = Head{Version: binary.BigEndian.Uint64(body), Sealed: body[versionSize:]}
 		return c.Head.Version > 0 && c.Head.Version < 1<<63
 	}
 	return false

@@ -13,27 +13,28 @@ import (
 	"github.com/claviger/claviger/enclave/persist/internal/tree"
 )
 
-// Tx is one transaction. It is used by one goroutine and ends with the function
-// it was given to, or with Commit or Rollback.
+// Tx is one transaction. It is not safe for concurrent use. A transaction from View or Update ends when the callback
+// returns. Any other transaction ends with Commit or Rollback.
 type Tx struct {
 	m           *Map
 	ctx         context.Context // for reads
-	base        *version
+	base        *version        // the confirmed version on which the transaction began
 	tree        *tree.Tree
 	write       bool
 	draft       bool // it does not hold the write lock; see Map.Draft
-	managed     bool // Update commits it
+	managed     bool // Update commits it, so the callback must not
 	done        bool
-	unpin       func()
+	unpin       func() // releases the pin on base
 	unlockTable func() // releases the table lock; nil if it is not held
 	began       time.Time
 	err         error // the first read error, which aborts the transaction
 
-	entries, live uint64
-	extraQuota    uint64         // see Exceed
-	size          int            // encoded bytes of changes
-	changes       map[string]int // encoded bytes of each change, by key
-	jointCommits  []StoreCommit  // commits of other stores that must be atomic with this one; see Heads
+	entries        uint64         // number of entries in the store, including the transaction's changes
+	accountedBytes uint64         // accounted size of the store, including the transaction's changes
+	extraQuota     uint64         // see Exceed
+	size           int            // encoded bytes of changes
+	changes        map[string]int // encoded bytes of each change, by key
+	jointCommits   []StoreCommit  // commits of other stores that must be atomic with this one; see Heads
 
 	joined   map[any]Partner
 	partners []Partner // the values of joined, in order of joining
@@ -41,8 +42,8 @@ type Tx struct {
 	grouped *groupedTxState // nil unless the transaction is from BeginGrouped
 }
 
-// View runs fn on the newest confirmed state, which does not change meanwhile.
-// Any number of Views run at once, beside a writer. It returns fn's error.
+// View runs fn on the newest confirmed state, and returns fn's error. The state does not change while fn runs. Any
+// number of Views can run concurrently with each other and with a writer.
 func (m *Map) View(ctx context.Context, fn func(*Tx) error) error {
 	if err := ctx.Err(); err != nil {
 		return err
@@ -56,7 +57,8 @@ func (m *Map) View(ctx context.Context, fn func(*Tx) error) error {
 	return tx.withReadError(fn(tx))
 }
 
-// withReadError combines a callback's error with the transaction's read error. Without a read error it returns err unchanged.
+// withReadError combines a callback's error with the transaction's read error. Without a read error it returns err
+// unchanged.
 func (tx *Tx) withReadError(err error) error {
 	switch {
 	case err == nil:
@@ -92,24 +94,27 @@ func (m *Map) updateOnce(ctx context.Context, fn func(*Tx) error) error {
 	return tx.runAndCommit(ctx, fn)
 }
 
-// runAndCommit gives a writing transaction to fn, and commits it unless fn fails.
+// runAndCommit passes a writing transaction to fn, and commits it unless fn fails.
 func (tx *Tx) runAndCommit(ctx context.Context, fn func(*Tx) error) error {
 	defer tx.Rollback()
-	tx.managed, tx.ctx = true, ctx
+	tx.managed = true
+	tx.ctx = ctx
 	if err := tx.withReadError(fn(tx)); err != nil {
 		tx.Rollback()
-		return cmp.Or(tx.Confirm(ctx), err) // the error may reveal what fn read
+		// The error may reveal what fn has read, so it is returned only if that state is confirmed.
+		return cmp.Or(tx.Confirm(ctx), err)
 	}
 	tx.managed = false
 	if tx.grouped != nil && len(tx.changes) > 0 && ctx.Err() == nil {
-		ctx = context.WithoutCancel(ctx) // the group is written anyway, and the caller may have to act on that
+		// The group is written even if ctx ends, and the caller may have to act on the outcome. So wait for it.
+		ctx = context.WithoutCancel(ctx)
 	}
 	return tx.Commit(ctx)
 }
 
-// Begin starts a writing transaction for callers that cannot use Update. It waits
-// for the writer before it or for ctx. The caller must end it with Commit or
-// Rollback: until then no other writer starts and Close waits.
+// Begin starts a writing transaction, for callers that cannot use Update. It waits until the previous writer has
+// finished or ctx ends. The caller must end the transaction with Commit or Rollback. Until then, other writers and
+// Close block.
 func (m *Map) Begin(ctx context.Context) (*Tx, error) {
 	if err := m.acquireWriteLock(ctx); err != nil {
 		return nil, err
@@ -140,13 +145,13 @@ func (m *Map) beginLocked(ctx context.Context) (*Tx, error) {
 
 // beginWithTableLock waits for all groups, calls acquireTableLock, and then start. On error it releases m.writeLock.
 func (m *Map) beginWithTableLock(ctx context.Context, always bool, start func() (*Tx, error)) (*Tx, error) {
-	var unlockTable func()
-	err := m.queue.awaitAll(ctx)
-	if err == nil {
-		unlockTable, err = m.acquireTableLock(ctx, always)
+	if err := m.queue.awaitAll(ctx); err != nil {
+		m.releaseWriteLocks(nil)
+		return nil, err
 	}
+	unlockTable, err := m.acquireTableLock(ctx, always)
 	if err != nil {
-		m.writeLock <- struct{}{}
+		m.releaseWriteLocks(nil)
 		return nil, err
 	}
 	tx, err := start()
@@ -158,23 +163,46 @@ func (m *Map) beginWithTableLock(ctx context.Context, always bool, start func() 
 	return tx, nil
 }
 
+// beginWithoutRefresh waits for all groups, and starts a transaction on the cached state. The caller holds m.writeLock. On
+// error, the lock is released.
+func (m *Map) beginWithoutRefresh(ctx context.Context) (*Tx, error) {
+	if err := m.queue.awaitAll(ctx); err != nil {
+		m.releaseWriteLocks(nil)
+		return nil, err
+	}
+	tx, err := m.startOnCached(ctx)
+	if err != nil {
+		m.releaseWriteLocks(nil)
+		return nil, err
+	}
+	return tx, nil
+}
+
 // startRefreshed starts a transaction on the newest state.
 func (m *Map) startRefreshed(ctx context.Context, writes bool) (*Tx, error) {
 	if err := m.refreshIfNeeded(ctx, writes); err != nil {
 		return nil, err
 	}
-	return m.startKnown(ctx)
+	return m.startOnCached(ctx)
 }
 
-// startKnown starts a transaction on the newest state that this process knows.
-func (m *Map) startKnown(ctx context.Context) (*Tx, error) {
+// startOnCached starts a transaction on the newest state that this process knows.
+func (m *Map) startOnCached(ctx context.Context) (*Tx, error) {
 	v, done, err := m.pinCurrent()
 	if err != nil {
 		return nil, err
 	}
 	return &Tx{
-		m: m, ctx: context.WithoutCancel(ctx), base: v, tree: m.treeAt(v), write: true, unpin: done, began: time.Now(),
-		entries: v.entries, live: v.bytes, changes: map[string]int{},
+		m:              m,
+		ctx:            context.WithoutCancel(ctx),
+		base:           v,
+		tree:           m.treeAt(v),
+		write:          true,
+		unpin:          done,
+		began:          time.Now(),
+		entries:        v.entries,
+		accountedBytes: v.bytes,
+		changes:        map[string]int{},
 	}, nil
 }
 
@@ -199,26 +227,30 @@ func (tx *Tx) Commit(ctx context.Context) error {
 	if tx.draft {
 		return errDraft
 	}
-	err := errors.Join(ctx.Err(), tx.err)
-	if err == nil {
-		err = tx.preparePartners()
+	if err := errors.Join(ctx.Err(), tx.err); err != nil {
+		return err
 	}
-	if err != nil {
+	if err := tx.preparePartners(); err != nil {
 		return err
 	}
 	if tx.grouped != nil {
 		return tx.commitGrouped(ctx)
 	}
+
+	var err error
 	if len(tx.changes) > 0 {
 		err = tx.commitChanges(ctx)
 	}
-	if errors.Is(err, errLostRace) { // the winner writes without the table lock; see tableBackend.yieldToOtherHosts
+	if errors.Is(err, errLostRace) {
+		// Keep the table lock for the retry. The winner commits without the lock, but periodically waits for it; see
+		// tableBackend.yieldToOtherHosts.
 		tx.retainTableLock(maxLockRetention)
 	}
 	tx.notifyPartners(err)
 	return err
 }
 
+// commitChanges commits the transaction's tree as the next version.
 func (tx *Tx) commitChanges(ctx context.Context) (err error) {
 	if t := tx.m.table(); t != nil {
 		if err := t.checkNotSuperseded(ctx, tx); err != nil {
@@ -226,8 +258,10 @@ func (tx *Tx) commitChanges(ctx context.Context) (err error) {
 		}
 	}
 	next := tx.base.nextHead(tx.m.register != nil)
-	next.entries, next.bytes = tx.entries, tx.live
-	if next.seal, err = tx.m.keys.forCommit(ctx, next.seal); err != nil {
+	next.entries = tx.entries
+	next.bytes = tx.accountedBytes
+	next.seal, err = tx.m.keys.sealerForCommit(ctx, next.seal)
+	if err != nil {
 		return err
 	}
 	tx.unpinBase()
@@ -242,14 +276,15 @@ func (tx *Tx) unpinBase() {
 	tx.unpin = func() {}
 }
 
-// Rollback ends a transaction; what it changed is dropped unless it was
-// committed. Calling it again is harmless.
+// Rollback ends the transaction, and discards its changes unless they were committed. Calling it again has no effect.
 func (tx *Tx) Rollback() {
 	if tx.done {
 		return
 	}
 	tx.notifyPartners(errTxRolledBack)
-	tx.done, tx.tree, tx.changes = true, nil, nil
+	tx.done = true
+	tx.tree = nil
+	tx.changes = nil
 	tx.unpin()
 	if tx.write && !tx.draft {
 		tx.m.releaseWriteLocks(tx.unlockTable)
@@ -310,9 +345,8 @@ func (tx *Tx) Len() (int, error) {
 	return int(tx.entries), nil
 }
 
-// Put sets the value of key, 1 to MaxKey bytes, to a copy of value, up to
-// MaxValue bytes, nil being empty. A size over a limit is ErrTooLarge and changes
-// nothing.
+// Put sets the value of key to a copy of value. The key must have 1 to MaxKey bytes, and the value at most MaxValue
+// bytes. A nil value is stored as an empty one. If a limit is exceeded, Put returns ErrTooLarge and changes nothing.
 func (tx *Tx) Put(key, value []byte) error {
 	if err := tx.checkWritable(); err != nil {
 		return err
@@ -332,25 +366,30 @@ func (tx *Tx) Put(key, value []byte) error {
 	if err != nil {
 		return tx.recordError(err)
 	}
-	entries, live := tx.entries, tx.live+accountedSize(len(key), len(value))
+	entries := tx.entries
+	accountedBytes := tx.accountedBytes + accountedSize(len(key), len(value))
 	if found {
-		live -= accountedSize(len(key), old.Len())
+		accountedBytes -= accountedSize(len(key), old.Len())
 	} else {
 		entries++
 	}
-	if live > uint64(l.Store)+tx.extraQuota && live > tx.live {
+	// A change that does not grow the store is allowed even if the store is over its limit.
+	if accountedBytes > uint64(l.Store)+tx.extraQuota && accountedBytes > tx.accountedBytes {
 		return fmt.Errorf("%w: the store may hold at most %d bytes", ErrTooLarge, l.Store)
 	}
+
+	// The copy is never nil, because a nil change would mean a deletion.
 	value = append(make([]byte, 0, len(value)), value...)
 	if err := tx.tree.Put(tx.ctx, bytes.Clone(key), value); err != nil {
 		return tx.recordError(err)
 	}
 	tx.recordChange(key, value, size)
-	tx.entries, tx.live = entries, live
+	tx.entries = entries
+	tx.accountedBytes = accountedBytes
 	return nil
 }
 
-// Delete removes key; a key that is not there is fine.
+// Delete removes key. A missing key is not an error.
 func (tx *Tx) Delete(key []byte) error {
 	if err := tx.checkWritable(); err != nil {
 		return err
@@ -368,7 +407,8 @@ func (tx *Tx) Delete(key []byte) error {
 		return tx.recordError(err)
 	}
 	tx.recordChange(key, nil, size)
-	tx.entries, tx.live = tx.entries-1, tx.live-freed
+	tx.entries--
+	tx.accountedBytes -= freed
 	return nil
 }
 
@@ -386,8 +426,8 @@ func (tx *Tx) checkWritable() error {
 const changeOverhead = 7
 
 // checkChangeSize returns the size of a change, or ErrTooLarge if the transaction would exceed its limits.
-func (tx *Tx) checkChangeSize(key []byte, value int) (size int, err error) {
-	size = changeOverhead + len(key) + value
+func (tx *Tx) checkChangeSize(key []byte, valueSize int) (size int, err error) {
+	size = changeOverhead + len(key) + valueSize
 	if tx.size+size-tx.changes[string(key)] > tx.m.limits.Txn {
 		return 0, fmt.Errorf("%w: a transaction may change at most %d bytes", ErrTooLarge, tx.m.limits.Txn)
 	}
@@ -405,7 +445,10 @@ func (tx *Tx) recordChange(key []byte, value change, size int) {
 	tx.changes[string(key)] = size
 }
 
-func accountedSize(key, value int) uint64 { return uint64(key) + uint64(value) + entryCost }
+// accountedSize returns how many bytes an entry counts towards Limits.Store.
+func accountedSize(keySize, valueSize int) uint64 {
+	return uint64(keySize) + uint64(valueSize) + entryCost
+}
 
 // Scan yields copies of the entries with from ≤ key < to in ascending order. A nil to means no upper bound. The loop
 // sees the transaction as it was when the loop began, and may modify it. A finished transaction yields nothing. A read
@@ -433,9 +476,10 @@ func (tx *Tx) ascendFrom(from []byte, yield func([]byte, tree.Value) bool) {
 	if tx.write {
 		t = t.Snapshot() // the loop's body may change tx.tree
 	}
-	_ = tx.recordError(t.Ascend(tx.ctx, from, func(key []byte, v tree.Value) bool {
+	err := t.Ascend(tx.ctx, from, func(key []byte, v tree.Value) bool {
 		return yield(key, v) && !tx.done // once the transaction has ended, its pages may be reused
-	}))
+	})
+	_ = tx.recordError(err)
 }
 
 // Prefix yields copies of the entries whose keys begin with prefix, as Scan does.
@@ -447,8 +491,7 @@ func (tx *Tx) Prefix(prefix []byte) iter.Seq2[[]byte, []byte] {
 // without the values.
 func (tx *Tx) Keys(prefix []byte) iter.Seq[[]byte] { return tx.KeysAfter(prefix, nil) }
 
-// KeysAfter yields those of Keys that are greater than after, which need not be a
-// key of the store.
+// KeysAfter is like Keys, but yields only the keys that are greater than after. The store need not contain after.
 func (tx *Tx) KeysAfter(prefix, after []byte) iter.Seq[[]byte] {
 	return func(yield func(key []byte) bool) {
 		from := prefix
@@ -469,11 +512,12 @@ func (tx *Tx) KeysAfter(prefix, after []byte) iter.Seq[[]byte] {
 func prefixEnd(prefix []byte) []byte {
 	end := slices.Clone(prefix)
 	for len(end) > 0 {
-		if last := len(end) - 1; end[last] == 0xff {
+		last := len(end) - 1
+		if end[last] == 0xff {
 			end = end[:last]
 			continue
 		}
-		end[len(end)-1]++
+		end[last]++
 		return end
 	}
 	return nil

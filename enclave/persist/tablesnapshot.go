@@ -19,11 +19,12 @@ type Snapshotter interface {
 	Snapshot(ctx context.Context) (Snapshot, error)
 }
 
-// Snapshot is a Table at one moment. It keeps all pages until it is closed, however long that takes. One goroutine uses it at a time.
+// Snapshot is the state of a Table at one point in time. It keeps all pages until it is closed, however long that takes. It
+// is not safe for concurrent use.
 type Snapshot interface {
-	// Stores returns the next names greater than after, in bytewise order, and no more than most. An empty result marks the end.
-	Stores(ctx context.Context, after string, most int) ([]string, error)
-	// Heads is Table.Head for several stores, in the order in which they are asked for.
+	// Stores returns up to limit store names that are greater than after, in bytewise order. An empty result marks the end.
+	Stores(ctx context.Context, after string, limit int) ([]string, error)
+	// Heads is like Table.Head for several stores. The results are in the order of asked.
 	Heads(ctx context.Context, asked []StoreVersion) ([]Head, error)
 	// Pages is Table.Pages for several stores.
 	Pages(ctx context.Context, asked []StorePage) ([][]byte, error)
@@ -42,16 +43,16 @@ type StorePage struct {
 	ID    PageID
 }
 
-// TableCopy says which stores of a Table are copied at one moment, and how they are opened: see [TableCopy.Copy]. Register and Key are called from
-// several goroutines.
+// TableCopy describes a point-in-time copy of a Table: which stores to copy, and how to open them. See [TableCopy.Copy].
+// Register and Key are called from several goroutines.
 type TableCopy struct {
 	Table Table // must be a Snapshotter
-	// Common is the open store that has the Heads of the others; nil without one. It is copied, too.
+	// Common is the open heads store, or nil if Heads is not used. It is copied too.
 	Common *Map
-	// Expected returns the stores that the Table must contain, unless their registers are unused. The transaction reads
-	// Common in the snapshot, and is nil without Common. Expected is called once for each snapshot.
+	// Expected returns the stores that the Table must contain, unless their registers are unused. Its argument is a
+	// transaction that reads Common in the snapshot, or nil without Common. Expected is called once for each snapshot.
 	Expected func(common *Tx) ([]string, error)
-	// Owns reports whether a store that the Table shows is to be copied.
+	// Owns reports whether a store that the Table lists should be copied.
 	Owns func(store string) bool
 	// Register returns Options.Register of a store, which is nil for a store without one.
 	Register func(store string) (Register, error)
@@ -59,7 +60,7 @@ type TableCopy struct {
 	Key func(ctx context.Context, store string) (secret.Key, error)
 	// Keys returns Options.Keys of a store. It is set instead of Key.
 	Keys func(store string) KeyVersions
-	// AdoptRegister is as in Options.
+	// AdoptRegister is used as Options.AdoptRegister when a store is opened.
 	AdoptRegister bool
 }
 
@@ -87,8 +88,10 @@ var (
 )
 
 // tableSnapshot finds the confirmed version of each store at one point in time, without trusting the Table. It accepts a
-// version if the confirmed heads store in the snapshot names it, or if the store's own register confirmed it and held
-// no later one before the snapshot.
+// version in two cases:
+//   - The heads store in the snapshot is confirmed, and its entry names that version.
+//   - The store's own register has confirmed that version, and held no later one before the snapshot. A baseline
+//     establishes the second part.
 type tableSnapshot struct {
 	*TableCopy
 	baselines map[string]*baseline // for stores that the heads store does not vouch for
@@ -113,11 +116,12 @@ type copyState struct {
 	CopiedStore
 	version uint64
 	keys    *storeKeys // nil until the store's key was needed
-	head    []byte     // while it is copied
-	seal    *sealer    // of that head
+	head    []byte     // the encrypted head; set only while the store is being copied
+	seal    *sealer    // the sealer of that head
 }
 
-// findVersions takes snapshots until no store lacks a baseline. On success, the caller closes the last snapshot.
+// findVersions takes snapshots until every store that needs a baseline has one, or until maxSnapshotAttempts is reached. On
+// success, the caller closes the last snapshot.
 func (t *tableSnapshot) findVersions(ctx context.Context) error {
 	table, ok := t.Table.(Snapshotter)
 	if !ok {
@@ -134,16 +138,16 @@ func (t *tableSnapshot) findVersions(ctx context.Context) error {
 			return nil
 		}
 		t.snapshot.Close()
-		seen := make([]*baseline, len(t.needBaseline))
-		err := inParallel(ctx, len(seen), func(ctx context.Context, i int) (err error) {
-			seen[i], err = t.takeBaseline(ctx, t.needBaseline[i])
+		taken := make([]*baseline, len(t.needBaseline))
+		err := inParallel(ctx, len(taken), func(ctx context.Context, i int) (err error) {
+			taken[i], err = t.takeBaseline(ctx, t.needBaseline[i])
 			return err
 		})
 		if err != nil {
 			return err
 		}
-		for i, w := range seen {
-			t.baselines[t.needBaseline[i]] = w
+		for i, base := range taken {
+			t.baselines[t.needBaseline[i]] = base
 		}
 	}
 }
@@ -152,24 +156,31 @@ func (t *tableSnapshot) findVersions(ctx context.Context) error {
 func (t *tableSnapshot) takeSnapshot(ctx context.Context, table Snapshotter) (err error) {
 	var common *baseline
 	if t.Common != nil {
-		if common, err = baselineOf(ctx, t.Common); err != nil {
+		common, err = baselineOf(ctx, t.Common)
+		if err != nil {
 			return err
 		}
 	}
-	if t.snapshot, err = table.Snapshot(ctx); err != nil {
+	t.snapshot, err = table.Snapshot(ctx)
+	if err != nil {
 		return err
 	}
-	t.time, t.states, t.needBaseline = time.Now(), nil, nil
-	if err = t.selectVersions(ctx, common); err != nil {
+	t.time = time.Now()
+	t.states = nil
+	t.needBaseline = nil
+	if err := t.selectVersions(ctx, common); err != nil {
 		t.snapshot.Close()
+		return err
 	}
-	return err
+	return nil
 }
 
+// selectVersions adds each store to t.states or t.needBaseline. common is the baseline of Common, or nil.
 func (t *tableSnapshot) selectVersions(ctx context.Context, common *baseline) (err error) {
 	var tx *Tx
 	if common != nil {
-		if tx, err = t.readCommon(ctx, common); err != nil {
+		tx, err = t.readCommon(ctx, common)
+		if err != nil {
 			return fmt.Errorf("persist: the store %q, which tracks the newest versions of the other stores: %w", t.Common.name, err)
 		}
 	}
@@ -183,11 +194,13 @@ func (t *tableSnapshot) selectVersions(ctx context.Context, common *baseline) (e
 			asked[i].Store = name
 		}
 		heads, err := t.readHeads(ctx, asked...)
-		for i := 0; err == nil && i < len(part); i++ {
-			err = t.selectVersion(ctx, tx, part[i], heads[i])
-		}
 		if err != nil {
 			return err
+		}
+		for i, name := range part {
+			if err := t.selectVersion(ctx, tx, name, heads[i]); err != nil {
+				return err
+			}
 		}
 	}
 	return nil
@@ -195,26 +208,36 @@ func (t *tableSnapshot) selectVersions(ctx context.Context, common *baseline) (e
 
 func (t *tableSnapshot) readHeads(ctx context.Context, asked ...StoreVersion) ([]Head, error) {
 	heads, err := t.snapshot.Heads(ctx, asked)
-	if err == nil && len(heads) != len(asked) {
-		err = fmt.Errorf("%w: the database returned %d of %d requested stores", ErrCorrupt, len(heads), len(asked))
+	if err != nil {
+		return nil, err
 	}
-	return heads, err
+	if len(heads) != len(asked) {
+		return nil, fmt.Errorf("%w: the database returned %d of %d requested stores", ErrCorrupt, len(heads), len(asked))
+	}
+	return heads, nil
 }
 
 // readCommon verifies the state of Common in the snapshot, and returns a transaction that reads it. It runs first,
 // while few versions separate the snapshot from the register.
-func (t *tableSnapshot) readCommon(ctx context.Context, w *baseline) (*Tx, error) {
+func (t *tableSnapshot) readCommon(ctx context.Context, base *baseline) (*Tx, error) {
 	heads, err := t.readHeads(ctx, StoreVersion{Store: t.Common.name})
 	if err != nil {
 		return nil, err
 	}
-	v, err := w.verifyHead(ctx, heads[0])
+	v, err := base.verifyHead(ctx, heads[0])
 	if err != nil {
 		return nil, err
 	}
-	t.states = append(t.states, w.stateOf(v))
+	t.states = append(t.states, base.stateOf(v))
 	pages := snapshotPages{t.snapshot, v.seal}
-	return &Tx{m: t.Common, ctx: ctx, base: v, tree: tree.Open(pages, t.Common.cache, v.root), entries: v.entries, unpin: func() {}}, nil
+	return &Tx{
+		m:       t.Common,
+		ctx:     ctx,
+		base:    v,
+		tree:    tree.Open(pages, t.Common.cache, v.root),
+		entries: v.entries,
+		unpin:   func() {},
+	}, nil
 }
 
 // storeNames returns the sorted names of the stores that the snapshot contains or should contain, except Common.
@@ -226,7 +249,10 @@ func (t *tableSnapshot) storeNames(ctx context.Context, common *Tx) ([]string, e
 	if err != nil {
 		return nil, err
 	}
-	for after, shown := "", 0; ; {
+
+	after := ""
+	listed := 0
+	for {
 		more, err := t.snapshot.Stores(ctx, after, storesPerQuery)
 		if err != nil {
 			return nil, err
@@ -236,55 +262,65 @@ func (t *tableSnapshot) storeNames(ctx context.Context, common *Tx) ([]string, e
 			return slices.Compact(names), nil
 		}
 		for _, name := range more {
-			if shown++; name <= after || shown > maxTableStores {
+			listed++
+			if name <= after || listed > maxTableStores {
 				return nil, fmt.Errorf("%w: the table lists its stores out of order, or has more than %d", ErrCorrupt, maxTableStores)
 			}
 			after = name
-			if checkName(name) == nil && (t.Common == nil || name != t.Common.name) && t.Owns(name) {
+			isCommon := t.Common != nil && name == t.Common.name
+			if checkName(name) == nil && !isCommon && t.Owns(name) {
 				names = append(names, name)
 			}
 		}
 	}
 }
 
-// selectVersion decides which version of a store is copied, given its newest head h in the snapshot. A returned error affects
-// all stores.
+// selectVersion decides which version of a store is copied, given its newest head h in the snapshot. A returned error
+// affects all stores.
 func (t *tableSnapshot) selectVersion(ctx context.Context, common *Tx, name string, h Head) error {
 	r, err := t.Register(name)
 	if err != nil {
 		return err
 	}
-	w := t.baselines[name]
+	base := t.baselines[name]
 	e, err := entryOf(common, r)
 	if err != nil {
 		return err
 	}
-	var s *copyState
-	if e.state == entryActive || (e.state == entryMigrating && w != nil && w.migrated) {
-		s, err = t.stateForEntry(ctx, e, w, name, h)
+
+	// A store under Heads is copied in the version that its entry names.
+	migrated := base != nil && base.migrated
+	if e.state == entryActive || (e.state == entryMigrating && migrated) {
+		s, err := t.stateForEntry(ctx, e, base, name, h)
+		if err != nil {
+			return err
+		}
+		if s != nil {
+			t.states = append(t.states, s)
+			return nil
+		}
 	}
+
+	var s *copyState
 	switch {
-	case err != nil:
-		return err
-	case s != nil:
 	case r == nil && h.Version > 0: // without a register there is nothing to check against
 		s = claimedState(name, h)
-	case w == nil, w.unused && h.Version > 0, e.state == entryActive && (w.unused || (w.err == nil && !w.migrated)): // no baseline, or created or migrated since
+	case needsNewBaseline(base, e, h):
 		t.needBaseline = append(t.needBaseline, name)
 		return nil
-	case w.unused:
+	case base.unused:
 		return nil
-	case w.err != nil:
-		s = failedState(name, w.err)
+	case base.err != nil:
+		s = failedState(name, base.err)
 	case h.Version == 0:
 		s = failedState(name, errAbsent)
-	case w.migrated:
+	case base.migrated:
 		s = failedState(name, fmt.Errorf("%w: the database shows version %d, which is not the confirmed one", ErrRolledBack, h.Version))
 	default:
-		v, err := w.verifyHead(ctx, h)
+		v, err := base.verifyHead(ctx, h)
 		switch {
 		case err == nil:
-			s = w.stateOf(v)
+			s = base.stateOf(v)
 		case affectsAllStores(ctx, err):
 			return err
 		default:
@@ -295,19 +331,33 @@ func (t *tableSnapshot) selectVersion(ctx context.Context, common *Tx, name stri
 	return nil
 }
 
+// needsNewBaseline reports whether a store has no baseline, or was created or migrated to Heads after its baseline was
+// taken. e and h are the store's entry and newest head in the snapshot.
+func needsNewBaseline(base *baseline, e headEntry, h Head) bool {
+	if base == nil {
+		return true
+	}
+	underHeads := e.state == entryActive
+	if base.unused {
+		return h.Version > 0 || underHeads
+	}
+	return underHeads && base.err == nil && !base.migrated
+}
+
 // entryOf returns the entry in the snapshot's heads store for the store whose register is r.
 func entryOf(common *Tx, r Register) (headEntry, error) {
-	g, ok := r.(*headsRegister)
+	underHeads, ok := r.(*headsRegister)
 	if !ok || common == nil {
 		return headEntry{}, nil
 	}
-	return readEntry(common, g.key)
+	return readEntry(common, underHeads.key)
 }
 
-// stateForEntry returns the version that an entry of the heads names. It is nil if the snapshot lacks that version.
-func (t *tableSnapshot) stateForEntry(ctx context.Context, e headEntry, w *baseline, name string, h Head) (*copyState, error) {
+// stateForEntry returns the version that the entry e of the heads store names, or nil if the snapshot does not contain it.
+func (t *tableSnapshot) stateForEntry(ctx context.Context, e headEntry, base *baseline, name string, h Head) (*copyState, error) {
 	s := claimedState(name, h)
-	if s.Digest != e.digest && h.Version > 1 { // a large commit is in the table before it is in the heads
+	// A large commit is written to the Table before its entry is updated, so the entry may name the previous version.
+	if s.Digest != e.digest && h.Version > 1 {
 		heads, err := t.readHeads(ctx, StoreVersion{name, h.Version - 1})
 		if err != nil {
 			return nil, err
@@ -317,15 +367,15 @@ func (t *tableSnapshot) stateForEntry(ctx context.Context, e headEntry, w *basel
 	if s.Digest != e.digest {
 		return nil, nil
 	}
-	if w != nil && w.backend != nil && w.newest.digest == e.digest {
-		s.keys = w.backend.keys
+	if base != nil && base.backend != nil && base.newest.digest == e.digest {
+		s.keys = base.backend.keys
 	}
 	return s, nil
 }
 
 // State returns the digest that a register stores for this version. It does not authenticate the head, which needs the
 // store's key.
-func (h Head) State() [32]byte { return digestOf(h.Sealed[min(headerSize, len(h.Sealed)):]) }
+func (h Head) State() [32]byte { return digestOf(h.withoutStoreHeader()) }
 
 // claimedState returns the unverified state of a head. The head is authenticated when it is copied.
 func claimedState(name string, h Head) *copyState {
@@ -338,7 +388,15 @@ func failedState(name string, err error) *copyState {
 
 // affectsAllStores reports whether err is not specific to one store, so that the next store would fail too.
 func affectsAllStores(ctx context.Context, err error) bool {
-	return ctx.Err() != nil || isKeyFailure(err) || (errors.Is(err, ErrRegister) && (isHeadsError(err) || (!errors.Is(err, ErrUnconfirmed) && !errors.Is(err, ErrRemoved))))
+	if ctx.Err() != nil || isKeyFailure(err) {
+		return true
+	}
+	if !errors.Is(err, ErrRegister) {
+		return false
+	}
+	// An unconfirmed or removed register affects only its own store, unless that is the heads store.
+	ownRegisterOnly := errors.Is(err, ErrUnconfirmed) || errors.Is(err, ErrRemoved)
+	return isHeadsError(err) || !ownRegisterOnly
 }
 
 // takeBaseline opens a store in the ordinary way. That confirms a version left by a crashed host, and migrates the store to
@@ -353,24 +411,27 @@ func (t *tableSnapshot) takeBaseline(ctx context.Context, name string) (*baselin
 	if err != nil && !errors.Is(err, ErrCorrupt) {
 		return nil, err
 	}
-	w := &baseline{err: err}
+	var base *baseline
 	switch {
 	case err != nil:
+		base = &baseline{err: err}
 	case h.Version == 0:
-		w = baselineOfMissing(ctx, r)
+		base = baselineOfMissing(ctx, r)
 	default:
 		o, err := t.storeOptions(ctx, name)
 		if err != nil {
 			return nil, err
 		}
 		defer o.Key.Destroy()
-		o.Register, o.NoFreshnessUnsafe, o.Cache = r, r == nil, NewCache(0)
-		w = openForBaseline(ctx, o)
+		o.Register = r
+		o.NoFreshnessUnsafe = r == nil
+		o.Cache = NewCache(0)
+		base = openForBaseline(ctx, o)
 	}
-	if w.err != nil && affectsAllStores(ctx, w.err) {
-		return nil, fmt.Errorf("persist: %s: %w", name, w.err)
+	if base.err != nil && affectsAllStores(ctx, base.err) {
+		return nil, fmt.Errorf("persist: %s: %w", name, base.err)
 	}
-	return w, nil
+	return base, nil
 }
 
 // baselineOfMissing returns the baseline of a store that the Table does not list.
@@ -389,17 +450,21 @@ func openForBaseline(ctx context.Context, o Options) *baseline {
 		return &baseline{err: err}
 	}
 	defer m.Close()
-	w, err := baselineOf(ctx, m)
-	if _, moves := o.Register.(*headsRegister); err == nil && moves && !w.migrated { // another host may have migrated it first
-		w, err = baselineOf(ctx, m)
-	}
+	base, err := baselineOf(ctx, m)
 	if err != nil {
 		return &baseline{err: err}
 	}
-	return w
+	if _, usesHeads := o.Register.(*headsRegister); usesHeads && !base.migrated {
+		// This host's attempt to migrate the store may have lost against another host's. A second refresh shows that.
+		base, err = baselineOf(ctx, m)
+		if err != nil {
+			return &baseline{err: err}
+		}
+	}
+	return base
 }
 
-// baselineOf asks for the newest confirmed state of an open store.
+// baselineOf refreshes an open store, and returns its newest confirmed state as a baseline.
 func baselineOf(ctx context.Context, m *Map) (*baseline, error) {
 	if m.table() == nil {
 		return nil, fmt.Errorf("%w: %q is not stored in a Table", ErrOptions, m.name)
@@ -409,37 +474,42 @@ func baselineOf(ctx context.Context, m *Map) (*baseline, error) {
 		return nil, err
 	}
 	defer done()
-	g, ok := m.register.(*headsRegister)
-	return &baseline{backend: m.table(), newest: v, migrated: ok && g.isMigrated()}, nil
+	underHeads, ok := m.register.(*headsRegister)
+	return &baseline{backend: m.table(), newest: v, migrated: ok && underHeads.isMigrated()}, nil
 }
 
 // verifyHead returns the version in h if it is the baseline's version, or a later one that the register has confirmed.
-func (w *baseline) verifyHead(ctx context.Context, h Head) (*version, error) {
-	v, err := w.backend.openHead(ctx, h)
+func (b *baseline) verifyHead(ctx context.Context, h Head) (*version, error) {
+	v, err := b.backend.openHead(ctx, h)
 	switch {
 	case err != nil:
 		return nil, err
-	case v.digest == w.newest.digest:
-		return w.newest, nil // with the number that the register has for it
-	case v.version <= w.newest.version:
-		return nil, fmt.Errorf("%w: the database returned version %d, but version %d was already confirmed", ErrRolledBack, v.version, w.newest.version)
+	case v.digest == b.newest.digest:
+		return b.newest, nil // unlike v, it has the number under which the register holds it
+	case v.version <= b.newest.version:
+		return nil, fmt.Errorf("%w: the database returned version %d, but version %d was already confirmed", ErrRolledBack, v.version, b.newest.version)
 	}
-	if _, err := w.backend.checkConfirmed(ctx, v); err != nil {
+	if _, err := b.backend.checkConfirmed(ctx, v); err != nil {
 		return nil, fmt.Errorf("persist: the database returned version %d, which the register has not confirmed: %w", v.version, err)
 	}
 	return v, nil
 }
 
-// stateOf returns the state of a store that has a register of its own, or none.
-func (w *baseline) stateOf(v *version) *copyState {
-	s := &copyState{CopiedStore: CopiedStore{Name: w.backend.name, Copied: Copied{Digest: v.digest}}, version: v.version, keys: w.backend.keys}
-	if w.backend.register != nil {
+// stateOf returns the copyState for version v of a store that is not under Heads.
+func (b *baseline) stateOf(v *version) *copyState {
+	s := &copyState{
+		CopiedStore: CopiedStore{Name: b.backend.name, Copied: Copied{Digest: v.digest}},
+		version:     v.version,
+		keys:        b.backend.keys,
+	}
+	if b.backend.register != nil {
 		s.Registered = v.registered
 	}
 	return s
 }
 
-// inParallel calls do for the numbers below n, some at a time, and returns the first error.
+// inParallel calls do for each i from 0 to n-1, in up to maxParallelLookups goroutines. The first error cancels the other
+// calls, and is returned.
 func inParallel(ctx context.Context, n int, do func(ctx context.Context, i int) error) error {
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)

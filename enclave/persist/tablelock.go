@@ -12,12 +12,14 @@ import (
 const (
 	// maxLockRetention is the longest that a host retains the table lock between transactions.
 	maxLockRetention = 100 * time.Millisecond
-	// yieldTime is how long groups are committed without a break, and the longest that the break waits for other hosts.
+	// yieldTime is how long a host commits groups back to back before it lets other hosts commit. It is also the
+	// longest that the host then waits for them.
 	yieldTime = 250 * time.Millisecond
 )
 
-// hasWriteLock reports whether the Table's lock works. A Queue can say that it does not, for example behind a connection pooler.
-func (p *tableBackend) hasWriteLock() bool {
+// hasTableLock reports whether the Table has a working lock. A Queue can report through a method HasTurns that its lock
+// does not work, for example behind a connection pooler.
+func (p *tableBackend) hasTableLock() bool {
 	if q, ok := p.table.(interface{ HasTurns() bool }); ok {
 		return q.HasTurns()
 	}
@@ -25,8 +27,9 @@ func (p *tableBackend) hasWriteLock() bool {
 	return ok
 }
 
-// acquireTableLock returns the table lock that this host has retained. Otherwise it waits for the lock, if always is set or the
-// store is contended. The result done is nil if no lock was taken. The caller holds m.writeLock.
+// acquireTableLock takes over the table lock if this host has retained it. Otherwise it waits for the lock, but only if
+// always is set or the store is contended. It returns the function that releases the lock, or nil if it took none. The
+// caller holds m.writeLock.
 func (m *Map) acquireTableLock(ctx context.Context, always bool) (done func(), err error) {
 	if done := m.retained.takeOver(); done != nil {
 		return done, nil
@@ -52,16 +55,23 @@ func (tx *Tx) retainTableLock(d time.Duration) {
 		return
 	}
 	m := tx.m
-	m.retained = retainedLock{unlock: tx.unlockTable, until: time.Now().Add(d), timer: time.AfterFunc(d, func() {
+	releaseOnExpiry := func() {
 		<-m.writeLock
 		m.retained.releaseIfExpired()
 		m.writeLock <- struct{}{}
-	})}
+	}
+	m.retained = retainedLock{
+		unlock: tx.unlockTable,
+		until:  time.Now().Add(d),
+		timer:  time.AfterFunc(d, releaseOnExpiry),
+	}
 	tx.unlockTable = nil
 }
 
+// takeOver passes the retained lock to the caller, who must call done to release it. It returns nil if no lock is retained.
 func (k *retainedLock) takeOver() (done func()) {
-	if done = k.unlock; done != nil {
+	done = k.unlock
+	if done != nil {
 		k.timer.Stop()
 		k.unlock = nil
 	}
@@ -80,22 +90,25 @@ func (k *retainedLock) releaseIfExpired() {
 	}
 }
 
-// lastCommit says when the last commit of a writer has ended, and how long it took.
+// lastCommit records when a writer's last commit ended, and how long it took.
 type lastCommit struct {
 	ended time.Time
 	took  time.Duration
 }
 
-func commitSince(began time.Time) lastCommit { return lastCommit{time.Now(), time.Since(began)} }
+// finishedCommit describes a commit that started at began and has just ended.
+func finishedCommit(began time.Time) lastCommit {
+	return lastCommit{ended: time.Now(), took: time.Since(began)}
+}
 
 // leavesNoGap reports whether the next commit follows so soon that another host cannot commit in between.
 func (c lastCommit) leavesNoGap(next time.Time) bool { return next.Sub(c.ended) < c.took }
 
-// yieldToOtherHosts lets other hosts commit. A host that lost a race retains the table lock for its retry, so waiting for the lock
-// is enough. Without a lock, it pauses for the duration of two commits.
+// yieldToOtherHosts lets other hosts commit. A host that lost a race retains the table lock for its retry, so waiting
+// for the lock is enough. Without a lock, it pauses for the duration of two commits.
 func (p *tableBackend) yieldToOtherHosts(last lastCommit) {
 	q, ok := p.table.(Queue)
-	if !ok || !p.hasWriteLock() {
+	if !ok || !p.hasTableLock() {
 		time.Sleep(min(2*last.took, yieldTime))
 		return
 	}

@@ -1,0 +1,71 @@
+package persist
+
+import (
+	"context"
+	"fmt"
+)
+
+// After a database failover, the former primary can serve stale reads for a while if it was frozen or partitioned. That
+// looks like a restored backup, and signers would be asked to accept it. But no standby follows such a server, so it cannot
+// complete [Replicated.Lasting], which waits for the standbys. Whatever looks outdated or missing in a Replicated table is
+// therefore read again with Lasting.
+
+// canVerifyPrimary reports whether a stale answer can be checked with Lasting. A read-only store cannot do that, because
+// Lasting may write.
+func (p *tableBackend) canVerifyPrimary() bool {
+	_, replicated := p.table.(Replicated)
+	return replicated && !p.readOnly
+}
+
+// readPrimaryHead reads the newest head from a server that proves to be the primary. A restored database cannot prove that
+// either while it is read-only or has no standby, so the error names both possible causes.
+func (p *tableBackend) readPrimaryHead(ctx context.Context) (Head, error) {
+	h, err := p.readDurableHead(ctx, 0)
+	if err != nil {
+		return h, fmt.Errorf(
+			"persist: the database returned outdated or incomplete data and cannot confirm a write; it may be a replaced primary, or a restored backup: %w",
+			err)
+	}
+	return h, nil
+}
+
+// neverCreated reports whether the register says that no such store was ever confirmed.
+func (p *tableBackend) neverCreated(ctx context.Context) bool {
+	n, _, err := p.readRegister(ctx)
+	return p.register != nil && err == nil && n == 0
+}
+
+// newestHead reads the Table's newest head. If that head is invalid, or older than known or than the register's value, it
+// reads the head again with readPrimaryHead.
+func (p *tableBackend) newestHead(ctx context.Context, known *version, regVersion uint64, regDigest [32]byte) (*version, error) {
+	h, err := p.table.Head(ctx, p.name, 0)
+	if err != nil {
+		return nil, fmt.Errorf("persist: reading: %w", err)
+	}
+	v, err := p.openHead(ctx, h)
+	if !p.canVerifyPrimary() {
+		return v, err
+	}
+	if err == nil && !p.looksOutdated(v, known, regVersion, regDigest) {
+		return v, nil
+	}
+	h, err = p.readPrimaryHead(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return p.openHead(ctx, h)
+}
+
+// looksOutdated reports whether v is older than known or than the register's value, or belongs to another history.
+func (p *tableBackend) looksOutdated(v, known *version, regVersion uint64, regDigest [32]byte) bool {
+	if !v.isAtLeast(known) {
+		return true
+	}
+	clone := *v // compareToRegister may modify it
+	return p.register != nil && clone.compareToRegister(regVersion, regDigest) == versionStale
+}
+
+// isAtLeast reports whether v equals known or has a higher version number.
+func (v *version) isAtLeast(known *version) bool {
+	return v.version > known.version || (v.version == known.version && v.digest == known.digest)
+}
