@@ -5,5 +5,6 @@
 // kept, and the [Ref] of its root identifies it. A Ref matches exactly one page content, so an authentic root
 // authenticates the whole tree.
 //
-// The package does not deal with files or encryption keys. It reads pages through [Pages], and writes them through [Writer].
+// The package does not deal with files or encryption keys. It reads pages through [Pages], and writes them through
+// [Writer].
 package tree

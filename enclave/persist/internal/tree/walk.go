@@ -12,8 +12,8 @@ type Found struct {
 	Bytes                  int64 // total size of the keys and values
 }
 
-// Walk calls want for each page that it reaches, and reads the page if want returns true. If want rejects a node, Walk skips
-// its whole subtree. Walk bypasses the cache, and fails at the first page that is not authentic or not valid.
+// Walk calls want for each page that it reaches, and reads the page if want returns true. If want rejects a node, Walk
+// skips its whole subtree. Walk bypasses the cache, and fails at the first page that is not authentic or not valid.
 func (t *Tree) Walk(ctx context.Context, want func(*Ref) bool) (f Found, err error) {
 	if t.root.isEmpty() {
 		return f, nil
