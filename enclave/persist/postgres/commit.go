@@ -16,55 +16,61 @@ import (
 )
 
 const (
-	// sendBytes bounds the pages of one statement, unless a single one is larger.
-	sendBytes = 4 << 20
-	// unusedPages is how many pages one row of unused names. They are removed together.
-	unusedPages = 256
+	// maxSendBytes bounds the total size of the pages in one statement, unless a single page is larger.
+	maxSendBytes = 4 << 20
+	// pagesPerUnusedRow is the number of page ids in one row of the table "unused". Those pages are deleted together.
+	pagesPerUnusedRow = 256
 )
 
-// Commit implements [persist.Table]. Commits to one store wait for each other, and who comes too late learns it before
-// sending pages. A commit whose answer got lost is looked for and, if it did not happen, repeated: so ErrConflict, or no
-// error, is the truth in these cases too. [ErrUnknown] is the answer only where time ran out before the server was back.
+// Commit implements [persist.Table]. Commits to one store wait for each other, and a writer that loses the race finds out
+// before it sends any pages.
+//
+// If the server's response to a commit is lost, Commit checks whether the commit took effect, and repeats it if not. A
+// nil error and ErrConflict are therefore reliable in that case too. Commit returns [ErrUnknown] only if time ran out
+// before the server was available again.
 func (t *Table) Commit(ctx context.Context, store string, c *persist.Commit) error {
 	return t.CommitAll(ctx, []persist.StoreCommit{{Store: store, Commit: c}})
 }
 
-// CommitAll implements [persist.Joint], as one transaction. The first store is the one that all such commits have in common: there they wait
-// for each other, and not at the others, which would be a deadlock.
+// CommitAll implements [persist.Joint] with one database transaction. All joint commits must list the same store first.
+// They then wait for each other at that store. Waiting at the other stores could deadlock.
 func (t *Table) CommitAll(ctx context.Context, all []persist.StoreCommit) error {
 	for _, s := range all {
-		if err := check(&s); err != nil {
+		if err := checkCommit(&s); err != nil {
 			return err
 		}
 	}
 	if len(all) > 1 {
 		t.mu.Lock()
-		t.common = all[0].Store
+		t.commonStore = all[0].Store
 		t.mu.Unlock()
 	}
-	w := writer{t: t, all: all, ids: make([]int64, len(all)), token: pgtype.UUID{Valid: true}}
+
+	w := committer{t: t, all: all, storeIDs: make([]int64, len(all)), token: pgtype.UUID{Valid: true}}
 	rand.Read(w.token.Bytes[:])
-	if err := t.run(ctx, w.attempt); err != nil {
+	if err := t.runWithRetry(ctx, w.tryCommit); err != nil {
 		if errors.Is(err, ErrFull) {
-			t.full.Store(new(time.Now()))
+			t.fullAt.Store(new(time.Now()))
 		}
-		if w.unknown && !errors.Is(err, persist.ErrConflict) {
+		if w.outcomeUnknown && !errors.Is(err, persist.ErrConflict) {
 			return fmt.Errorf("%w: %w", ErrUnknown, err)
 		}
 		return err
 	}
-	t.full.Store(nil)
-	t.tidy()
+	t.fullAt.Store(nil)
+	t.startSweep()
 	return nil
 }
 
-// RecentlyFull reports whether the server has refused a commit with ErrFull in the last 30 seconds, and has taken none since.
+// RecentlyFull reports whether the server has refused a commit with ErrFull in the last 30 seconds, and has accepted none
+// since.
 func (t *Table) RecentlyFull() bool {
-	at := t.full.Load()
+	at := t.fullAt.Load()
 	return at != nil && time.Since(*at) < 30*time.Second
 }
 
-func check(s *persist.StoreCommit) error {
+// checkCommit rejects a commit whose version number cannot be stored, or whose head or pages are too large.
+func checkCommit(s *persist.StoreCommit) error {
 	c := s.Commit
 	if c.Head.Version == 0 || c.Head.Version > math.MaxInt64 {
 		return &persist.Refused{Stores: []string{s.Store}}
@@ -80,129 +86,164 @@ func check(s *persist.StoreCommit) error {
 	return nil
 }
 
-// writer is one commit of one or more stores, through all its attempts.
-type writer struct {
-	t     *Table
-	all   []persist.StoreCommit
-	ids   []int64     // numbers of the stores; 0 for one whose version is not to be had
-	token pgtype.UUID // tells this commit from others that want the same version
+// committer holds the state of one commit, of one or more stores, across all its attempts.
+type committer struct {
+	t        *Table
+	all      []persist.StoreCommit
+	storeIDs []int64     // the database id of each store in all; 0 if its version could not be claimed
+	token    pgtype.UUID // random; distinguishes this commit from others that claim the same version
 
-	unknown bool // an earlier attempt may have happened
+	outcomeUnknown bool // an earlier attempt may have been committed
 }
 
-// attempt claims the versions, and only then sends pages.
-func (w *writer) attempt(ctx context.Context, c *pgx.Conn) error {
-	if err := w.claim(ctx, c); err != nil {
+// tryCommit makes one attempt. It claims the versions first, and sends the pages only if it got all of them.
+func (w *committer) tryCommit(ctx context.Context, c *pgx.Conn) error {
+	if err := w.claimVersions(ctx, c); err != nil {
 		return err
 	}
-	if slices.Contains(w.ids, 0) {
-		return w.late(ctx, c)
+	if slices.Contains(w.storeIDs, 0) {
+		return w.resolveFailedClaim(ctx, c)
 	}
-	var last [][]any // arguments of the statements that go with the end
-	size := 0
-	for i, s := range w.all {
-		for _, pages := range chunksOf(s.Commit.Pages) {
-			for _, p := range pages {
-				size += len(p.Data)
-			}
-			if last = append(last, addPages(w.ids[i], pages)); size <= sendBytes {
-				continue
-			}
-			// Each in a message of its own: while the server waits for one, it watches the time.
-			for _, args := range last {
-				if _, err := c.Exec(ctx, w.t.sql.addPages, args...); err != nil {
-					return err
-				}
-			}
-			last, size = nil, 0
-		}
+	unsent, err := w.sendPages(ctx, c)
+	if err != nil {
+		return err
 	}
-	err := w.t.commit(ctx, c, func(b *pgx.Batch) {
-		for _, args := range last {
+
+	err = w.t.commitTx(ctx, c, func(b *pgx.Batch) {
+		for _, args := range unsent {
 			b.Queue(w.t.sql.addPages, args...)
 		}
 		for i, s := range w.all {
-			w.finish(b, w.ids[i], s.Commit)
+			w.queueVersionUpdate(b, w.storeIDs[i], s.Commit)
 		}
 	})
-	if err != nil && !aborted(err) && !errors.Is(err, errRolledBack) {
-		w.unknown = true
+	if isOutcomeUnknown(err) {
+		w.outcomeUnknown = true
 	}
 	return err
 }
 
-// claim begins the transaction and inserts the heads.
-func (w *writer) claim(ctx context.Context, c *pgx.Conn) error {
-	clear(w.ids)
-	return batch(ctx, c, func(b *pgx.Batch) {
-		w.t.begin(b)
+// sendPages inserts the pages of all stores, except for a remainder of up to maxSendBytes. It returns the arguments of the
+// addPages statements for that remainder, which the caller sends in the same round trip as the COMMIT.
+func (w *committer) sendPages(ctx context.Context, c *pgx.Conn) (unsent [][]any, err error) {
+	unsentBytes := 0
+	for i, s := range w.all {
+		for _, pages := range splitPages(s.Commit.Pages) {
+			for _, p := range pages {
+				unsentBytes += len(p.Data)
+			}
+			unsent = append(unsent, addPagesArgs(w.storeIDs[i], pages))
+			if unsentBytes <= maxSendBytes {
+				continue
+			}
+			// Send each statement separately instead of in a batch. The server then applies its idle timeout while it waits
+			// for the next one.
+			for _, args := range unsent {
+				if _, err := c.Exec(ctx, w.t.sql.addPages, args...); err != nil {
+					return nil, err
+				}
+			}
+			unsent = nil
+			unsentBytes = 0
+		}
+	}
+	return unsent, nil
+}
+
+// claimVersions begins the transaction and inserts the heads. It sets w.storeIDs for each head that it could insert.
+func (w *committer) claimVersions(ctx context.Context, c *pgx.Conn) error {
+	clear(w.storeIDs)
+	return sendBatch(ctx, c, func(b *pgx.Batch) {
+		w.t.queueBegin(b)
 		for i, s := range w.all {
 			if s.Commit.Head.Version == 1 {
 				b.Queue(w.t.sql.create, s.Store)
 			}
-			b.Queue(w.t.sql.claim, s.Store, int64(s.Commit.Head.Version), w.token, nonNil(s.Commit.Head.Sealed)).Query(func(rows pgx.Rows) error {
-				_, err := pgx.ForEachRow(rows, []any{&w.ids[i]}, func() error { return nil })
+			claim := b.Queue(w.t.sql.claim, s.Store, int64(s.Commit.Head.Version), w.token, nonNil(s.Commit.Head.Sealed))
+			claim.Query(func(rows pgx.Rows) error {
+				_, err := pgx.ForEachRow(rows, []any{&w.storeIDs[i]}, func() error { return nil })
 				return err
 			})
 		}
 	})
 }
 
-// begin queues the beginning of a transaction that ends in time and is durable.
-func (t *Table) begin(b *pgx.Batch) {
-	b.Queue(begin)
-	b.Queue(t.sql.settings, duration(t.timeout/attemptsInTime))
+// queueBegin queues the start of a transaction, with settings that limit its duration and make its commit durable.
+func (t *Table) queueBegin(b *pgx.Batch) {
+	b.Queue(beginReadCommitted)
+	b.Queue(t.sql.settings, formatDuration(t.timeout/attemptsPerTimeout))
 }
 
-// late ends an attempt that did not get its version: it is somebody else's, or an earlier attempt did write it.
-func (w *writer) late(ctx context.Context, c *pgx.Conn) error {
-	// An earlier attempt has written all versions or none. If one can be had now, it was none.
-	if w.unknown && !slices.ContainsFunc(w.ids, func(id int64) bool { return id != 0 }) {
-		mine, s := false, w.all[0]
-		err := w.t.commit(ctx, c, func(b *pgx.Batch) {
-			b.Queue(w.t.sql.mine, s.Store, int64(s.Commit.Head.Version), w.token).QueryRow(func(row pgx.Row) error { return row.Scan(&mine) })
-			w.t.follow(c, b)
-		})
-		if err != nil || mine {
+// resolveFailedClaim ends an attempt that could not claim all its versions. Either another writer has committed one of
+// them, or an earlier attempt of this commit succeeded. It returns nil in the second case, and a *persist.Refused in
+// the first.
+func (w *committer) resolveFailedClaim(ctx context.Context, c *pgx.Conn) error {
+	// An earlier attempt wrote either all versions or none. If this attempt could claim any of them, it wrote none.
+	claimedAny := slices.ContainsFunc(w.storeIDs, func(id int64) bool { return id != 0 })
+	if w.outcomeUnknown && !claimedAny {
+		committed, err := w.findEarlierAttempt(ctx, c)
+		if err != nil {
 			return err
 		}
+		if committed {
+			return nil
+		}
 	} else if _, err := c.Exec(ctx, "rollback"); err != nil {
-		_ = c.Close(ctx) // the answer is known
+		_ = c.Close(ctx) // this ends the transaction too, and the result is a conflict either way
 	}
+
 	refused := &persist.Refused{}
 	for i, s := range w.all {
-		if w.ids[i] == 0 {
+		if w.storeIDs[i] == 0 {
 			refused.Stores = append(refused.Stores, s.Store)
 		}
 	}
 	return refused
 }
 
-// finish queues all that makes a version.
-func (w *writer) finish(b *pgx.Batch, id int64, c *persist.Commit) {
+// findEarlierAttempt reports whether the stored head has this commit's token. It ends the open transaction, and waits until
+// the head that it has seen is durable.
+func (w *committer) findEarlierAttempt(ctx context.Context, c *pgx.Conn) (committed bool, err error) {
+	first := w.all[0]
+	err = w.t.commitTx(ctx, c, func(b *pgx.Batch) {
+		lookup := b.Queue(w.t.sql.hasToken, first.Store, int64(first.Commit.Head.Version), w.token)
+		lookup.QueryRow(func(row pgx.Row) error { return row.Scan(&committed) })
+		w.t.queueDurabilityBarrier(c, b)
+	})
+	return committed, err
+}
+
+// queueVersionUpdate queues the statements that make c's head the newest of the store with the given id, and that
+// record the pages which it no longer uses.
+func (w *committer) queueVersionUpdate(b *pgx.Batch, id int64, c *persist.Commit) {
 	version := int64(c.Head.Version)
 	b.Queue(w.t.sql.advance, id, version)
 	if version > 1 || len(c.Unused) > 0 {
 		part := 0
-		for ids := range slices.Chunk(c.Unused, unusedPages) {
-			b.Queue(w.t.sql.addUnused, id, version, part, uuids(ids))
+		for ids := range slices.Chunk(c.Unused, pagesPerUnusedRow) {
+			b.Queue(w.t.sql.addUnused, id, version, part, toUUIDs(ids))
 			part++
 		}
+		// Every version after the first gets a row, even an empty one. The row's age decides when the previous head is
+		// deleted.
 		if part == 0 {
-			b.Queue(w.t.sql.addUnused, id, version, part, uuids(nil))
+			b.Queue(w.t.sql.addUnused, id, version, part, toUUIDs(nil))
 		}
 	}
 }
 
-func addPages(store int64, pages []persist.Page) []any {
-	ids, data := make([]pgtype.UUID, len(pages)), make([][]byte, len(pages))
+// addPagesArgs returns the arguments of the statement addPages.
+func addPagesArgs(store int64, pages []persist.Page) []any {
+	ids := make([]pgtype.UUID, len(pages))
+	data := make([][]byte, len(pages))
 	for i, p := range pages {
-		ids[i], data[i] = uuid(p.ID), nonNil(p.Data)
+		ids[i] = toUUID(p.ID)
+		data[i] = nonNil(p.Data)
 	}
 	return []any{store, ids, data}
 }
 
-// nonNil keeps no bytes apart from NULL.
+// nonNil replaces nil, which pgx would send as NULL, with an empty slice.
 func nonNil(data []byte) []byte {
 	if data == nil {
 		return []byte{}
@@ -210,13 +251,16 @@ func nonNil(data []byte) []byte {
 	return data
 }
 
-// chunksOf cuts pages into pieces of sendBytes.
-func chunksOf(pages []persist.Page) [][]persist.Page {
+// splitPages splits pages into chunks of at most maxSendBytes. Each chunk has at least one page.
+func splitPages(pages []persist.Page) [][]persist.Page {
 	var chunks [][]persist.Page
-	from, size := 0, 0
+	var from, size int
 	for i, p := range pages {
-		if size += len(p.Data); size > sendBytes && i > from {
-			chunks, from, size = append(chunks, pages[from:i]), i, len(p.Data)
+		size += len(p.Data)
+		if size > maxSendBytes && i > from {
+			chunks = append(chunks, pages[from:i])
+			from = i
+			size = len(p.Data)
 		}
 	}
 	if from < len(pages) {

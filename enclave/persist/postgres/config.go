@@ -19,37 +19,45 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 )
 
-// Config says where the stores are. URL or Pool is needed.
+// Config describes the database that holds the stores. Exactly one of URL and Pool must be set.
 type Config struct {
-	// URL names the server, as libpq and pgx read it: postgres://role:password@host:5432/database?sslmode=verify-full&sslrootcert=ca.pem.
-	// Several hosts are tried in turn. Settings of the pool stand there too, such as pool_max_conns=8, and
-	// default_query_exec_mode=cache_describe for a PgBouncer that shares connections between transactions.
+	// URL is a connection string in the format of libpq and pgx, for example
+	// postgres://role:password@host:5432/database?sslmode=verify-full&sslrootcert=ca.pem. If it lists several hosts,
+	// they are tried in turn.
+	//
+	// The URL can also contain pgx's settings, such as pool_max_conns=8. A PgBouncer that shares connections between
+	// transactions needs default_query_exec_mode=cache_describe.
 	URL string
-	// Pool, made by pgxpool.ParseConfig, takes the place of URL.
+	// Pool is an alternative to URL. It must come from pgxpool.ParseConfig.
 	Pool *pgxpool.Config
-	// Schema holds the tables; "claviger" if empty. It is created where it is missing and the role may do that.
+	// Schema is the name of the schema that holds the tables. The default is "claviger". Open creates a missing schema
+	// if the role is allowed to.
 	Schema string
-	// Timeout bounds each call, with all that it repeats; 30 seconds if zero. Reading takes as long again for each further 256 pages.
+	// Timeout limits each call, including its retries. The default is 30 seconds. When pages are read, it applies
+	// separately to each batch of 256 pages.
 	Timeout time.Duration
-	// Keep is how long pages and heads stay after a version that needs them no more; 10 minutes if zero. It is a minute and
-	// two Timeouts at least, so that a commit whose answer got lost is still found.
+	// Keep is how long pages and heads are retained after a version has made them obsolete. The default is 10 minutes.
+	// It must be at least one minute plus twice the Timeout, so that a commit whose response was lost can still be
+	// found.
 	Keep time.Duration
-	// Logger hears of failures to remove what is unused. Nil: nothing is logged.
+	// Logger receives warnings, for example if unused pages cannot be deleted. If it is nil, nothing is logged.
 	Logger *slog.Logger
 }
 
-// Defaults of [Config].
+// Defaults and limits of [Config].
 const (
 	defaultSchema  = "claviger"
 	defaultTimeout = 30 * time.Second
 	defaultKeep    = 10 * time.Minute
-	leastKeep      = time.Minute
+	minKeep        = time.Minute
 )
 
-// maxMessage bounds what one message of the server may take in memory: a page, also as the text of a simple query.
+// maxMessage bounds the size in bytes of one message from the server. It has room for the largest page, even in the
+// hexadecimal text form that a simple query returns.
 const maxMessage = 2*persist.MaxPage + 64<<10
 
-// maxSchema is how much of a name PostgreSQL keeps. It would cut a longer one, and two hosts would share a schema.
+// maxSchema is PostgreSQL's limit in bytes for an identifier. The server would truncate a longer name, so two hosts with
+// different names could end up sharing a schema.
 const maxSchema = 63
 
 func (c Config) withDefaults() (Config, error) {
@@ -64,23 +72,25 @@ func (c Config) withDefaults() (Config, error) {
 		return c, fmt.Errorf("%w: Schema needs 1 to %d bytes and must not begin with pg_", ErrConfig, maxSchema)
 	case c.Timeout < 0 || c.Timeout > math.MaxInt32*time.Millisecond:
 		return c, fmt.Errorf("%w: Timeout must be positive, and less than 24 days", ErrConfig)
-	case c.Keep < leastKeep+2*c.Timeout:
-		return c, fmt.Errorf("%w: Keep must be at least %s (one minute plus twice the Timeout)", ErrConfig, leastKeep+2*c.Timeout)
+	case c.Keep < minKeep+2*c.Timeout:
+		return c, fmt.Errorf("%w: Keep must be at least %s (one minute plus twice the Timeout)", ErrConfig, minKeep+2*c.Timeout)
 	}
 	return c, nil
 }
 
-// Check finds what Open would refuse without asking the server. It reads the files that the URL names, and connects to nothing.
+// Check returns the configuration errors that Open can find without contacting the server. It reads the files that the URL
+// names, but makes no connection.
 func (c Config) Check() error {
 	c, err := c.withDefaults()
-	if err == nil {
-		_, err = c.pool()
+	if err != nil {
+		return err
 	}
+	_, err = c.poolConfig()
 	return err
 }
 
-// pool returns the settings of the connections.
-func (c Config) pool() (*pgxpool.Config, error) {
+// poolConfig returns the configuration of the connection pool.
+func (c Config) poolConfig() (*pgxpool.Config, error) {
 	var p *pgxpool.Config
 	switch {
 	case c.Pool != nil && c.URL != "":
@@ -91,23 +101,29 @@ func (c Config) pool() (*pgxpool.Config, error) {
 		return nil, fmt.Errorf("%w: URL is missing: postgres://role@host:5432/database?sslmode=verify-full", ErrConfig)
 	default:
 		var err error
-		if p, err = parseURL(c.URL); err != nil {
+		p, err = parseURL(c.URL)
+		if err != nil {
 			return nil, err
 		}
 	}
+
 	if p.ConnConfig.RuntimeParams["application_name"] == "" {
 		p.ConnConfig.RuntimeParams["application_name"] = "claviger"
 	}
-	if limit := c.Timeout / attemptsInTime; p.ConnConfig.ConnectTimeout <= 0 || p.ConnConfig.ConnectTimeout > limit {
-		p.ConnConfig.ConnectTimeout = limit
+	attemptTimeout := c.Timeout / attemptsPerTimeout
+	if p.ConnConfig.ConnectTimeout <= 0 || p.ConnConfig.ConnectTimeout > attemptTimeout {
+		p.ConnConfig.ConnectTimeout = attemptTimeout
 	}
-	p.ConnConfig.OnNotice = onNotice(p.ConnConfig.OnNotice)
-	if p.ConnConfig.OnNotification == nil { // pgx would keep what nobody has asked for
+	p.ConnConfig.OnNotice = recordWarnings(p.ConnConfig.OnNotice)
+
+	// The server is untrusted, so limit the memory that it can make this process use. Without a handler, pgx would buffer
+	// unsolicited notifications.
+	if p.ConnConfig.OnNotification == nil {
 		p.ConnConfig.OnNotification = func(*pgconn.PgConn, *pgconn.Notification) {}
 	}
 	build := p.ConnConfig.BuildFrontend
 	p.ConnConfig.BuildFrontend = func(r io.Reader, w io.Writer) *pgproto3.Frontend {
-		f := build(&parameters{Reader: r}, w)
+		f := build(&parameterLimiter{Reader: r}, w)
 		f.SetMaxBodyLen(maxMessage)
 		return f
 	}
@@ -116,24 +132,28 @@ func (c Config) pool() (*pgxpool.Config, error) {
 
 // Table keeps stores in PostgreSQL. It is safe for concurrent use.
 type Table struct {
-	pool    *pgxpool.Pool
-	turns   *pgxpool.Pool // for Turn
-	first   *pgxpool.Pool // for that of the common store: the others wait for its end while they have theirs
+	pool *pgxpool.Pool
+	// lockPool holds the connections on which Turn waits for and holds locks.
+	lockPool *pgxpool.Pool
+	// commonLockPool is used instead for the lock of commonStore. Writers of other stores wait for that store's commit
+	// while they hold their own locks, so they could occupy all of lockPool.
+	commonLockPool *pgxpool.Pool
+
 	sql     statements
 	timeout time.Duration
 	keep    time.Duration
 	log     *slog.Logger
 
-	full   atomic.Pointer[time.Time] // when a commit was last refused with ErrFull; nil after one that succeeded
-	pooled atomic.Bool               // see HasTurns
+	fullAt       atomic.Pointer[time.Time] // when a commit was last refused with ErrFull; nil after one that succeeded
+	behindPooler atomic.Bool               // see HasTurns
 
-	mu       sync.Mutex // guards the three below it
-	sweeping bool       // one goroutine removes what is unused
-	rest     time.Time  // when it was last done
-	sweeper  sync.WaitGroup
-	common   string // the store that others are committed with
-	closing  context.Context
-	close    context.CancelFunc
+	mu            sync.Mutex // guards sweeping, lastSweep and commonStore; also held to start a sweep and to cancel closing
+	sweeping      bool       // a goroutine is deleting unused pages
+	lastSweep     time.Time  // when the last sweep ended
+	sweeper       sync.WaitGroup
+	commonStore   string          // the first store of the last joint commit, which is the heads store
+	closing       context.Context // is cancelled by Close
+	cancelClosing context.CancelFunc
 }
 
 var _ persist.Table = (*Table)(nil)
@@ -144,7 +164,7 @@ func Open(ctx context.Context, c Config) (*Table, error) {
 	if err != nil {
 		return nil, err
 	}
-	settings, err := c.pool()
+	settings, err := c.poolConfig()
 	if err != nil {
 		return nil, err
 	}
@@ -152,37 +172,50 @@ func Open(ctx context.Context, c Config) (*Table, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrConfig, err)
 	}
-	waiting := settings.Copy()
-	waiting.MinConns, waiting.MinIdleConns, waiting.MaxConns = 0, 0, turnConns
-	turns, err := pgxpool.NewWithConfig(ctx, waiting)
+
+	lockConfig := settings.Copy()
+	lockConfig.MinConns = 0
+	lockConfig.MinIdleConns = 0
+	lockConfig.MaxConns = maxLockConns
+	lockPool, err := pgxpool.NewWithConfig(ctx, lockConfig)
 	if err != nil {
 		pool.Close()
 		return nil, fmt.Errorf("%w: %w", ErrConfig, err)
 	}
-	waiting = waiting.Copy()
-	waiting.MaxConns = 1
-	first, err := pgxpool.NewWithConfig(ctx, waiting)
+	commonLockConfig := lockConfig.Copy()
+	commonLockConfig.MaxConns = 1
+	commonLockPool, err := pgxpool.NewWithConfig(ctx, commonLockConfig)
 	if err != nil {
 		pool.Close()
-		turns.Close()
+		lockPool.Close()
 		return nil, fmt.Errorf("%w: %w", ErrConfig, err)
 	}
-	t := &Table{pool: pool, turns: turns, first: first, sql: statementsFor(c.Schema), timeout: c.Timeout, keep: c.Keep, log: c.Logger}
-	t.closing, t.close = context.WithCancel(context.Background())
+
+	t := &Table{
+		pool:           pool,
+		lockPool:       lockPool,
+		commonLockPool: commonLockPool,
+		sql:            statementsFor(c.Schema),
+		timeout:        c.Timeout,
+		keep:           c.Keep,
+		log:            c.Logger,
+	}
+	t.closing, t.cancelClosing = context.WithCancel(context.Background())
 	if err := t.prepareSchema(ctx, c.Schema); err != nil {
 		t.Close()
-		return nil, hideParameter(c.URL, withGrants(err, c.Schema, settings.ConnConfig.User))
+		err = withPrivilegeAdvice(err, c.Schema, settings.ConnConfig.User)
+		return nil, redactParameterError(c.URL, err)
 	}
 	return t, nil
 }
 
-// Close waits for calls under way and ends the connections.
+// Close waits for running calls to finish, and closes the connections.
 func (t *Table) Close() {
 	t.mu.Lock()
-	t.close()
+	t.cancelClosing()
 	t.mu.Unlock()
 	t.sweeper.Wait()
-	t.first.Close()
-	t.turns.Close()
+	t.commonLockPool.Close()
+	t.lockPool.Close()
 	t.pool.Close()
 }

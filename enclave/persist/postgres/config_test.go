@@ -20,8 +20,8 @@ func TestConfigLimits(t *testing.T) {
 		"the server's own":   {Config{Schema: "pg_claviger"}, false},
 		"a zero byte":        {Config{Schema: "a\x00b"}, false},
 		"no time":            {Config{Timeout: -1}, false},
-		"kept long enough":   {Config{Timeout: time.Second, Keep: leastKeep + 2*time.Second}, true},
-		"kept too briefly":   {Config{Timeout: time.Second, Keep: leastKeep + 2*time.Second - 1}, false},
+		"kept long enough":   {Config{Timeout: time.Second, Keep: minKeep + 2*time.Second}, true},
+		"kept too briefly":   {Config{Timeout: time.Second, Keep: minKeep + 2*time.Second - 1}, false},
 	} {
 		if _, err := c.cfg.withDefaults(); c.good && err != nil || !c.good && !errors.Is(err, ErrConfig) {
 			t.Errorf("%s: %v", name, err)

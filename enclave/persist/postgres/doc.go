@@ -1,4 +1,4 @@
-// Package postgres keeps the pages of encrypted stores in PostgreSQL, where several hosts work on one store at a time.
+// Package postgres keeps the pages of encrypted stores in PostgreSQL, so that several hosts can use a store concurrently.
 //
 //	table, err := postgres.Open(ctx, postgres.Config{
 //		URL: "postgres://claviger@db.example/claviger?sslmode=verify-full&sslrootcert=ca.pem",
@@ -6,19 +6,23 @@
 //	defer table.Close()
 //	m, err := persist.Open(ctx, persist.Options{Table: table, Name: "orders", Key: key, Register: register})
 //
-// A [Table] is a [persist.Table]. The database belongs to the host like a disk: it sees sealed pages, their sizes and
-// times, and can put back an older state, which only a freshness register reveals.
+// A [Table] implements [persist.Table]. Like a disk, the database is controlled by the host. It sees the encrypted pages,
+// their sizes, and when they are accessed. It can restore an older state, which only a rollback register detects.
 //
-// # What it guarantees
+// # Guarantees
 //
-// As long as the server does what PostgreSQL promises, an acknowledged commit is on its disk and with its synchronous standbys,
-// and each version of a store has one writer, who was told so. A lost connection, a restart or a failover is waited for, within
-// [Config.Timeout]. A commit whose answer got lost is looked for, not guessed: it ends without an error, with persist.ErrConflict,
-// or, if the server or its standby does not come back in time, with [ErrUnknown]. A standby is refused, because it may not know
-// the newest version.
+// The following holds as long as the server behaves as PostgreSQL documents:
 //
-// # How
+//   - An acknowledged commit is on the server's disk and on its synchronous standbys.
+//   - Each version of a store is committed by exactly one writer, and only that writer is told that it succeeded.
+//   - After a lost connection, a restart or a failover, a call retries for up to [Config.Timeout].
+//   - If the response to a commit is lost, the Table asks the server for the outcome. The commit then returns nil or
+//     persist.ErrConflict. It returns [ErrUnknown] if the server or its standby does not come back in time.
+//   - The Table refuses to read from a standby, which may not have the newest version.
 //
-// DESIGN.md in the directory enclave has the tables and their reasons; docs/reference/configuration.md says how to set up the database.
-// Connections are those of pgx: its URL parameters and environment variables apply, TLS included.
+// # Further reading
+//
+// enclave/DESIGN.md describes the tables and the reasons for them. docs/reference/configuration.md explains how to set up
+// the database. The package connects with pgx, whose URL parameters and environment variables apply, including those for
+// TLS.
 package postgres

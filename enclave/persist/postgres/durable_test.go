@@ -68,7 +68,7 @@ func TestCommitsWaitForTheStandby(t *testing.T) {
 	primary.Exec(t, "alter role "+postgrestest.Role+" set client_min_messages = error") // it must not hide the warning
 	standby := primary.Follow(t)
 	table, short := open(t, Config{URL: primary.URL()}), hurried(t, Config{URL: primary.URL()})
-	table.rest, short.rest = never, never
+	table.lastSweep, short.lastSweep = never, never
 	for _, store := range []string{"short", "cancelled", "removed"} {
 		commit(t, table, store, newCommit(1, "me", 10))
 	}

@@ -2,7 +2,6 @@ package postgres
 
 import (
 	"context"
-	"errors"
 	"fmt"
 
 	"github.com/jackc/pgx/v5"
@@ -11,51 +10,63 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 )
 
-// listStores is how many names one statement lists.
-const listStores = 1024
+// storesPerQuery is the number of store names that one query lists.
+const storesPerQuery = 1024
 
-// Fill takes the stores that [persist.RestoreRows] gives to put. It is one transaction, so nobody ever sees a part of them, and nothing stays if read
-// returns an error. It refuses with persist.ErrExists if there is a store that is in the way. All stores that read brings must be of that kind.
-func (t *Table) Fill(ctx context.Context, inTheWay func(store string) bool, read func(put func([]persist.StoreCommit) error) error) error {
-	l, err := t.beginLong(ctx, begin)
+// Fill restores stores from a backup. It calls read with a function put, which accepts the batches that
+// [persist.RestoreRows] produces. Everything happens in one transaction, so other hosts never see a partial restore, and
+// nothing is written if read returns an error.
+//
+// Fill returns persist.ErrExists if the schema already has a store for which conflicts returns true. conflicts must return
+// true for every store that read passes to put.
+func (t *Table) Fill(
+	ctx context.Context, conflicts func(store string) bool, read func(put func([]persist.StoreCommit) error) error,
+) error {
+	l, err := t.beginLong(ctx, beginReadCommitted)
 	if err != nil {
 		return err
 	}
 	defer l.Close()
-	if err := l.free(ctx, inTheWay); err != nil {
+	if err := l.checkCanFill(ctx, conflicts); err != nil {
 		return err
 	}
-	if err := read(func(part []persist.StoreCommit) error { return l.put(ctx, part) }); err != nil {
+	if err := read(func(part []persist.StoreCommit) error { return l.insertBatch(ctx, part) }); err != nil {
 		return err
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, t.timeout)
 	defer cancel()
-	err = t.commit(ctx, l.c, func(b *pgx.Batch) { // hosts delete the pages of stores that got no head
-		b.Queue(inSchema(t.sql.schema, `with gone as (delete from SCHEMA.store where version = 0 returning id) insert into SCHEMA.removed select id from gone`))
+	err = t.commitTx(ctx, l.c, func(b *pgx.Batch) {
+		// A store that got no head is incomplete. Mark it as removed, so that a later sweep deletes its pages.
+		b.Queue(inSchema(t.sql.schema,
+			`with gone as (delete from SCHEMA.store where version = 0 returning id) insert into SCHEMA.removed select id from gone`))
 	})
-	if err != nil && !aborted(err) && !errors.Is(err, errRolledBack) {
+	if isOutcomeUnknown(err) {
 		return fmt.Errorf("%w: %w", ErrUnknown, err)
 	}
-	return l.explain(err)
+	return l.wrapError(err)
 }
 
-// free refuses a schema that has a store which is in the way, or that is being filled.
-func (l *long) free(ctx context.Context, inTheWay func(store string) bool) error {
-	alone := false
-	err := l.query(ctx, `select pg_try_advisory_xact_lock(hashtextextended('claviger/fill/' || $1::text, 0))`, []any{l.t.sql.schema}, 1, []any{&alone}, func() {})
-	if err != nil {
+// checkCanFill acquires the schema's restore lock for this transaction. It fails if another restore holds the lock, or if
+// the schema has a conflicting store.
+func (l *longTx) checkCanFill(ctx context.Context, conflicts func(store string) bool) error {
+	const tryLock = `select pg_try_advisory_xact_lock(hashtextextended('claviger/fill/' || $1::text, 0))`
+	locked := false
+	if err := l.queryRows(ctx, tryLock, []any{l.t.sql.schema}, 1, []any{&locked}, func() {}); err != nil {
 		return err
 	}
-	if !alone {
+	if !locked {
 		return fmt.Errorf("%w: another restore is writing to schema %q: wait until it has finished", ErrUnavailable, l.t.sql.schema)
 	}
-	for after := ""; ; {
-		names, err := l.Stores(ctx, after, listStores)
+
+	after := ""
+	for {
+		names, err := l.Stores(ctx, after, storesPerQuery)
 		if err != nil || len(names) == 0 {
 			return err
 		}
 		for _, name := range names {
-			if inTheWay(name) {
+			if conflicts(name) {
 				return fmt.Errorf("%w: schema %q contains %.128q", persist.ErrExists, l.t.sql.schema, name)
 			}
 			if name <= after {
@@ -66,31 +77,51 @@ func (l *long) free(ctx context.Context, inTheWay func(store string) bool) error
 	}
 }
 
-// put writes a part in one round trip. A store has version 0 until its head comes.
-func (l *long) put(ctx context.Context, part []persist.StoreCommit) error {
-	var stores, ofPages, ofHeads []string
-	var ids []pgtype.UUID
-	var versions []int64
-	var pages, heads [][]byte
-	for _, s := range part {
+// insertBatch writes one batch of a restore in one round trip. A store has version 0 until its head is written.
+func (l *longTx) insertBatch(ctx context.Context, batch []persist.StoreCommit) error {
+	// Each statement gets its rows as one array for each column.
+	var (
+		stores []string
+
+		pageStores []string
+		pageIDs    []pgtype.UUID
+		pages      [][]byte
+
+		headStores   []string
+		headVersions []int64
+		heads        [][]byte
+	)
+	for _, s := range batch {
 		stores = append(stores, s.Store)
 		for _, p := range s.Commit.Pages {
-			ofPages, ids, pages = append(ofPages, s.Store), append(ids, uuid(p.ID)), append(pages, nonNil(p.Data))
+			pageStores = append(pageStores, s.Store)
+			pageIDs = append(pageIDs, toUUID(p.ID))
+			pages = append(pages, nonNil(p.Data))
 		}
 		if h := s.Commit.Head; h.Version > 0 {
-			ofHeads, versions, heads = append(ofHeads, s.Store), append(versions, int64(h.Version)), append(heads, nonNil(h.Sealed))
+			headStores = append(headStores, s.Store)
+			headVersions = append(headVersions, int64(h.Version))
+			heads = append(heads, nonNil(h.Sealed))
 		}
 	}
-	// A store that a host has made meanwhile has a version. Its number is null here, which the tables refuse.
-	const number = `(select s.id from SCHEMA.store s where s.name = given.name and s.version = 0)`
-	in := func(sql string) string { return inSchema(l.t.sql.schema, sql) }
-	return l.do(ctx, func(b *pgx.Batch) {
-		b.Queue(in(`insert into SCHEMA.store (name, version) select unnest($1::text[]), 0 on conflict (name) do nothing`), stores)
-		b.Queue(in(`insert into SCHEMA.page (store, id, data) select `+number+`, given.id, given.data
-			from unnest($1::text[], $2::uuid[], $3::bytea[]) given (name, id, data)`), ofPages, ids, pages)
-		b.Queue(in(`with heads as (insert into SCHEMA.head (store, version, token, sealed) select `+number+`, given.version, $4::uuid, given.sealed
+
+	// If a host has created one of the stores meanwhile, its version is not 0. storeID then yields NULL, which violates a
+	// NOT NULL constraint and fails the restore.
+	const (
+		storeID = `(select s.id from SCHEMA.store s where s.name = given.name and s.version = 0)`
+
+		insertStores = `insert into SCHEMA.store (name, version) select unnest($1::text[]), 0 on conflict (name) do nothing`
+		insertPages  = `insert into SCHEMA.page (store, id, data) select ` + storeID + `, given.id, given.data
+			from unnest($1::text[], $2::uuid[], $3::bytea[]) given (name, id, data)`
+		insertHeads = `with heads as (insert into SCHEMA.head (store, version, token, sealed) select ` + storeID + `, given.version, $4::uuid, given.sealed
 				from unnest($1::text[], $2::bigint[], $3::bytea[]) given (name, version, sealed) returning store, version)
-			update SCHEMA.store s set version = (select version from heads where store = s.id) where s.id = any(array(select store from heads))`),
-			ofHeads, versions, heads, pgtype.UUID{Valid: true})
+			update SCHEMA.store s set version = (select version from heads where store = s.id) where s.id = any(array(select store from heads))`
+	)
+	schema := l.t.sql.schema
+	zeroToken := pgtype.UUID{Valid: true}
+	return l.sendBatch(ctx, func(b *pgx.Batch) {
+		b.Queue(inSchema(schema, insertStores), stores)
+		b.Queue(inSchema(schema, insertPages), pageStores, pageIDs, pages)
+		b.Queue(inSchema(schema, insertHeads), headStores, headVersions, heads, zeroToken)
 	})
 }

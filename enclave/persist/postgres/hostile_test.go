@@ -42,7 +42,7 @@ func askReader(t testing.TB, answers io.Reader, do func(context.Context, *Table,
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 	defer cancel()
-	c, err := Config{URL: "postgres://me@192.0.2.1/x?sslmode=disable&default_query_exec_mode=exec", Timeout: time.Minute}.pool()
+	c, err := Config{URL: "postgres://me@192.0.2.1/x?sslmode=disable&default_query_exec_mode=exec", Timeout: time.Minute}.poolConfig()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -192,13 +192,13 @@ func TestFloods(t *testing.T) {
 func TestWarningsOfOthers(t *testing.T) {
 	url, schema := postgrestest.Schema(t)
 	table := hurried(t, Config{URL: url, Schema: schema})
-	err := table.run(t.Context(), func(ctx context.Context, c *pgx.Conn) error {
-		if err := batch(ctx, c, table.begin); err != nil {
+	err := table.runWithRetry(t.Context(), func(ctx context.Context, c *pgx.Conn) error {
+		if err := sendBatch(ctx, c, table.queueBegin); err != nil {
 			return err
 		}
-		return table.commit(ctx, c, func(b *pgx.Batch) {
+		return table.commitTx(ctx, c, func(b *pgx.Batch) {
 			b.Queue("do $$ begin raise warning 'vacuum me'; end $$")
-			table.follow(c, b)
+			table.queueDurabilityBarrier(c, b)
 		})
 	})
 	if err != nil {

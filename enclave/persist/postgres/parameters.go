@@ -6,41 +6,53 @@ import (
 	"io"
 )
 
-// maxParameters bounds what a server may report of its settings on one connection, in bytes. pgx keeps them all. PostgreSQL has some
-// fifteen, and reports those that change.
-const maxParameters = 1 << 20
+// maxParameterBytes bounds the total size of the ParameterStatus messages on one connection. pgx keeps every parameter
+// in memory, so a hostile server could otherwise exhaust it. PostgreSQL reports about fifteen parameters, and reports
+// one again when it changes.
+const maxParameterBytes = 1 << 20
 
-var errParameters = errors.New("postgres: the server sent too many parameter status messages")
+var errTooManyParameters = errors.New("postgres: the server sent too many parameter status messages")
 
-// parameters is what a server says, up to the first message that has too much of its settings.
-type parameters struct {
+// parameterStatusType is the type byte of a ParameterStatus message in PostgreSQL's wire protocol.
+const parameterStatusType = 'S'
+
+// parameterLimiter passes on the server's byte stream, and follows the message boundaries in it. It fails once the
+// ParameterStatus messages exceed maxParameterBytes.
+type parameterLimiter struct {
 	io.Reader
-	head [5]byte // type and length of a message
-	have int     // bytes of head
-	skip int     // bytes of the message that are still to come
-	size int     // of the settings so far
+	header    [5]byte // type (1 byte) and length (4 bytes) of the current message
+	headerLen int     // bytes of header that have been read
+	bodyLeft  int     // bytes of the current message's body that have not been read
+	total     int     // size of all ParameterStatus messages so far
 }
 
 // Read implements io.Reader.
-func (m *parameters) Read(p []byte) (int, error) {
-	n, err := m.Reader.Read(p)
+func (l *parameterLimiter) Read(p []byte) (int, error) {
+	n, err := l.Reader.Read(p)
 	for rest := p[:n]; len(rest) > 0; {
-		if m.skip > 0 {
-			step := min(m.skip, len(rest))
-			m.skip, rest = m.skip-step, rest[step:]
+		if l.bodyLeft > 0 {
+			skipped := min(l.bodyLeft, len(rest))
+			l.bodyLeft -= skipped
+			rest = rest[skipped:]
 			continue
 		}
-		step := copy(m.head[m.have:], rest)
-		m.have, rest = m.have+step, rest[step:]
-		if m.have < len(m.head) {
+
+		copied := copy(l.header[l.headerLen:], rest)
+		l.headerLen += copied
+		rest = rest[copied:]
+		if l.headerLen < len(l.header) {
 			break
 		}
-		m.have, m.skip = 0, max(int(binary.BigEndian.Uint32(m.head[1:]))-4, 0) // the length counts itself
-		if m.head[0] != 'S' {
+
+		l.headerLen = 0
+		length := int(binary.BigEndian.Uint32(l.header[1:]))
+		l.bodyLeft = max(length-4, 0) // the length includes its own 4 bytes
+		if l.header[0] != parameterStatusType {
 			continue
 		}
-		if m.size += len(m.head) + m.skip; m.size > maxParameters {
-			return 0, errParameters
+		l.total += len(l.header) + l.bodyLeft
+		if l.total > maxParameterBytes {
+			return 0, errTooManyParameters
 		}
 	}
 	return n, err

@@ -67,7 +67,7 @@ func TestModes(t *testing.T) {
 			p := poolConfig(t, url)
 			p.ConnConfig.DefaultQueryExecMode = mode
 			table, store := open(t, Config{Pool: p, Schema: schema}), mode.String()
-			table.rest = never
+			table.lastSweep = never
 			first := newCommit(1, "\x00\xff'\\", 0)
 			first.Pages = []persist.Page{{ID: newID(), Data: []byte("\x00\xff'\\x41")}, {ID: newID(), Data: nil}}
 			commit(t, table, store, first)
@@ -80,7 +80,7 @@ func TestModes(t *testing.T) {
 				t.Errorf("got %q, %v", got, err)
 			}
 			age(t, table, schema, "1 day")
-			if err := table.sweep(t.Context()); err != nil {
+			if err := table.sweepAll(t.Context()); err != nil {
 				t.Error(err)
 			}
 			wantHead(t, table, store, 1, "")

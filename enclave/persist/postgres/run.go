@@ -16,69 +16,87 @@ import (
 )
 
 const (
-	// attemptsInTime is how many attempts have time to wait for an answer that never comes.
-	attemptsInTime = 3
-	firstPause     = 5 * time.Millisecond
-	longestPause   = 500 * time.Millisecond
+	// attemptsPerTimeout divides Config.Timeout into the time limit of one attempt. A call therefore gets this many
+	// attempts even if the server never responds.
+	attemptsPerTimeout = 3
+	firstPause         = 5 * time.Millisecond
+	longestPause       = 500 * time.Millisecond
 )
 
-// run does work on a connection, and again where that helps, until the call's time is up. Work must bear repetition.
-func (t *Table) run(ctx context.Context, work func(context.Context, *pgx.Conn) error) error {
-	whole, cancel := context.WithTimeout(ctx, t.timeout)
+// runWithRetry calls work on a pooled connection. It retries transient errors with exponential backoff, until
+// Config.Timeout has passed. work must be safe to repeat.
+func (t *Table) runWithRetry(ctx context.Context, work func(context.Context, *pgx.Conn) error) error {
+	callCtx, cancel := context.WithTimeout(ctx, t.timeout)
 	defer cancel()
-	pause := firstPause
-	var told error // what the server said last: it explains more than an answer that did not come
-	for n := 1; ; n++ {
-		err, broken := t.attempt(whole, work)
+	delay := firstPause
+	var informative error // see isMoreInformative
+	for attempt := 1; ; attempt++ {
+		broken, err := t.runOnce(callCtx, work)
 		if err == nil {
 			return nil
 		}
 		if t.closing.Err() != nil && errors.Is(err, puddle.ErrClosedPool) {
 			return persist.ErrClosed
 		}
-		v := judge(err, broken)
-		// Later attempts may wait for the locks of a commit that has no answer.
-		if _, said := errors.AsType[*pgconn.PgError](err); errors.Is(err, errUnanswered) || (said && !errors.Is(told, errUnanswered)) {
-			told = err
-		} else if told != nil {
-			err = fmt.Errorf("%w; before that: %w", err, told)
+		class := classifyError(err, broken)
+		if isMoreInformative(err, informative) {
+			informative = err
+		} else if informative != nil {
+			err = fmt.Errorf("%w; before that: %w", err, informative)
 		}
-		if n >= v.attempts {
-			return v.explain(err)
+		if attempt >= class.maxAttempts {
+			return class.wrap(err)
 		}
-		switch again := sleep(whole, pause); {
-		case ctx.Err() != nil: // the caller's own end
+
+		timeLeft := sleepWithJitter(callCtx, delay)
+		if ctx.Err() != nil { // the caller's context has ended, as opposed to Config.Timeout
 			return fmt.Errorf("postgres: %w: %w", context.Cause(ctx), err)
-		case !again:
-			return v.explain(err)
 		}
-		if v.is == ErrReadOnly && n == 1 {
-			t.pool.Reset() // after a failover all connections lead to the old primary
-			t.turns.Reset()
-			t.first.Reset()
+		if !timeLeft {
+			return class.wrap(err)
 		}
-		pause = min(2*pause, longestPause)
+		if class.sentinel == ErrReadOnly && attempt == 1 {
+			// After a failover, all pooled connections lead to the former primary.
+			t.pool.Reset()
+			t.lockPool.Reset()
+			t.commonLockPool.Reset()
+		}
+		delay = min(2*delay, longestPause)
 	}
 }
 
-// attempt does work once, and tells whether the connection broke or could not be had.
-func (t *Table) attempt(ctx context.Context, work func(context.Context, *pgx.Conn) error) (err error, broken bool) {
-	ctx, cancel := context.WithTimeout(ctx, t.timeout/attemptsInTime)
+// isMoreInformative reports whether err should replace previous as the error that is quoted if later attempts fail without
+// an explanation. An error from the server explains more than a missing response. A commit timeout explains the most,
+// because later attempts may only be waiting for the locks of that commit.
+func isMoreInformative(err, previous error) bool {
+	if errors.Is(err, errCommitTimeout) {
+		return true
+	}
+	_, fromServer := errors.AsType[*pgconn.PgError](err)
+	return fromServer && !errors.Is(previous, errCommitTimeout)
+}
+
+// runOnce makes one attempt. It also reports whether the connection broke or could not be acquired.
+func (t *Table) runOnce(ctx context.Context, work func(context.Context, *pgx.Conn) error) (broken bool, err error) {
+	ctx, cancel := context.WithTimeout(ctx, t.timeout/attemptsPerTimeout)
 	defer cancel()
 	c, err := t.pool.Acquire(ctx)
 	if err != nil {
-		return err, true
+		return true, err
 	}
 	defer c.Release()
 	err = work(ctx, c.Conn())
-	return err, c.Conn().IsClosed()
+	return c.Conn().IsClosed(), err
 }
 
-// sleep pauses for about d, so that many hosts do not return at once. It says false when ctx ends before.
-func sleep(ctx context.Context, d time.Duration) bool { return pause.For(ctx, d/2+rand.N(d)) == nil }
+// sleepWithJitter sleeps for a random time around d, so that many hosts do not retry at once. It returns false if ctx ends
+// first.
+func sleepWithJitter(ctx context.Context, d time.Duration) bool {
+	return pause.For(ctx, d/2+rand.N(d)) == nil
+}
 
-// batch sends statements together and waits for all results.
-func batch(ctx context.Context, c *pgx.Conn, queue func(*pgx.Batch)) error {
+// sendBatch sends the statements that queue adds in one round trip, and waits for all their results.
+func sendBatch(ctx context.Context, c *pgx.Conn, queue func(*pgx.Batch)) error {
 	b := &pgx.Batch{}
 	queue(b)
 	return c.SendBatch(ctx, b).Close()

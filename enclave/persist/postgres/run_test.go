@@ -65,12 +65,12 @@ func TestJudge(t *testing.T) {
 		{"lost connection", errRefused, true, ErrUnavailable, true},
 		{"a mistake of this program", errRefused, false, nil, false},
 	} {
-		if v := judge(c.err, c.broken); !errors.Is(v.is, c.is) || (v.attempts > 1) != c.again {
-			t.Errorf("%s: got %v, %d attempts", c.name, v.is, v.attempts)
+		if v := classifyError(c.err, c.broken); !errors.Is(v.sentinel, c.is) || (v.maxAttempts > 1) != c.again {
+			t.Errorf("%s: got %v, %d attempts", c.name, v.sentinel, v.maxAttempts)
 		}
 	}
 	for severity, want := range map[string]bool{"ERROR": true, "FATAL": false, "PANIC": false} {
-		if got := aborted(&pgconn.PgError{Code: "57P01", SeverityUnlocalized: severity}); got != want {
+		if got := serverAborted(&pgconn.PgError{Code: "57P01", SeverityUnlocalized: severity}); got != want {
 			t.Errorf("%s: aborted is %t", severity, got)
 		}
 	}

@@ -8,17 +8,18 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// migrations are schema/1.sql, schema/2.sql and so on. One that was released never changes. Hosts of the build before may be
-// at work while one runs and afterwards, so it leaves alone what they use.
+// migrations holds schema/1.sql, schema/2.sql and so on. A migration must never change once it has been released. Hosts
+// that run the previous build may use the database during and after a migration, so it must not alter anything they use.
 //
 //go:embed schema
 var migrations embed.FS
 
 const newestSchema = 1
 
-// prepareSchema creates or updates the tables, once, whoever else starts at the same time.
+// prepareSchema checks that the server is a primary with fsync enabled, and creates or updates the tables. Several
+// hosts may call it at the same time, and each migration still runs only once.
 func (t *Table) prepareSchema(ctx context.Context, schema string) error {
-	return t.run(ctx, func(ctx context.Context, c *pgx.Conn) error {
+	return t.runWithRetry(ctx, func(ctx context.Context, c *pgx.Conn) error {
 		var standby bool
 		var fsync string
 		if err := c.QueryRow(ctx, `select pg_is_in_recovery(), current_setting('fsync')`).Scan(&standby, &fsync); err != nil {
@@ -26,7 +27,7 @@ func (t *Table) prepareSchema(ctx context.Context, schema string) error {
 		}
 		switch {
 		case standby:
-			return errStandby
+			return errServerIsStandby
 		case fsync == "off":
 			return ErrNotDurable
 		}
@@ -34,18 +35,23 @@ func (t *Table) prepareSchema(ctx context.Context, schema string) error {
 		if err != nil || version == newestSchema {
 			return err
 		}
-		return pgx.BeginTxFunc(ctx, c, pgx.TxOptions{BeginQuery: begin}, func(tx pgx.Tx) error { return migrate(ctx, tx.Conn(), schema) })
+		return pgx.BeginTxFunc(ctx, c, pgx.TxOptions{BeginQuery: beginReadCommitted}, func(tx pgx.Tx) error {
+			return migrate(ctx, tx.Conn(), schema)
+		})
 	})
 }
 
-// migrate runs what is missing, under a lock that ends with the transaction.
+// migrate runs the migrations that have not been applied, under an advisory lock that is held until the transaction ends.
 func migrate(ctx context.Context, c *pgx.Conn, schema string) error {
 	if _, err := c.Exec(ctx, `select pg_advisory_xact_lock(hashtextextended('claviger/' || $1::text, 0))`, schema); err != nil {
 		return err
 	}
 	version, err := schemaVersion(ctx, c, schema)
-	if err != nil || version == newestSchema {
-		return err // another host was faster
+	if err != nil {
+		return err
+	}
+	if version == newestSchema { // another host has migrated the schema meanwhile
+		return nil
 	}
 	if version == 0 {
 		if err := createSchema(ctx, c, schema); err != nil {
@@ -67,7 +73,8 @@ func migrate(ctx context.Context, c *pgx.Conn, schema string) error {
 	return nil
 }
 
-// createSchema makes the schema itself only where it is missing: PostgreSQL asks for the right to create one even if it exists.
+// createSchema creates the schema if it is missing, and the table that records the migrations. It does not use CREATE
+// SCHEMA IF NOT EXISTS, because that requires the privilege to create schemas even if the schema exists.
 func createSchema(ctx context.Context, c *pgx.Conn, schema string) error {
 	var exists bool
 	if err := c.QueryRow(ctx, `select exists (select from pg_namespace where nspname = $1::text)`, schema).Scan(&exists); err != nil {
@@ -82,11 +89,12 @@ func createSchema(ctx context.Context, c *pgx.Conn, schema string) error {
 	return err
 }
 
-// schemaVersion returns 0 where there are no tables yet, and refuses those of a later build.
+// schemaVersion returns the number of the last migration that was applied, or 0 if the tables do not exist yet. It returns
+// ErrSchema if a later build has migrated the schema.
 func schemaVersion(ctx context.Context, c *pgx.Conn, schema string) (int, error) {
 	var exists bool
-	const table = `select exists (select from pg_class c join pg_namespace n on n.oid = c.relnamespace where n.nspname = $1::text and c.relname = 'migration')`
-	if err := c.QueryRow(ctx, table, schema).Scan(&exists); err != nil || !exists {
+	const migrationTableExists = `select exists (select from pg_class c join pg_namespace n on n.oid = c.relnamespace where n.nspname = $1::text and c.relname = 'migration')`
+	if err := c.QueryRow(ctx, migrationTableExists, schema).Scan(&exists); err != nil || !exists {
 		return 0, err
 	}
 	var version int

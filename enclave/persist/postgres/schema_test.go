@@ -114,7 +114,7 @@ func TestRights(t *testing.T) {
 	if err := table.Remove(t.Context(), "new"); err != nil {
 		t.Error(err)
 	}
-	if err := table.sweep(t.Context()); err != nil {
+	if err := table.sweepAll(t.Context()); err != nil {
 		t.Error(err)
 	}
 }
@@ -179,8 +179,8 @@ func TestDurability(t *testing.T) {
 			t.Fatal(err)
 		}
 		var in, after string
-		err = batch(t.Context(), conn.Conn(), func(b *pgx.Batch) {
-			table.begin(b)
+		err = sendBatch(t.Context(), conn.Conn(), func(b *pgx.Batch) {
+			table.queueBegin(b)
 			for _, got := range []*string{&in, &after} {
 				b.Queue("show synchronous_commit").QueryRow(func(row pgx.Row) error { return row.Scan(got) })
 				b.Queue("commit")

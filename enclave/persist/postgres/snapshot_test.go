@@ -27,7 +27,7 @@ func directAndPooled(t *testing.T, test func(t *testing.T, table *Table, schema 
 				url = postgrestest.Shared(t).Pooler(t) + "&default_query_exec_mode=cache_describe"
 			}
 			table := open(t, Config{URL: url, Schema: schema})
-			table.rest = never
+			table.lastSweep = never
 			test(t, table, schema)
 		})
 	}
@@ -51,7 +51,7 @@ func TestSnapshotOutlastsUnusedPages(t *testing.T) {
 		commit(t, table, "a", second)
 		commit(t, table, "later", first)
 		age(t, table, schema, "1 day")
-		if err := errors.Join(table.sweep(ctx), table.Remove(ctx, "b")); err != nil {
+		if err := errors.Join(table.sweepAll(ctx), table.Remove(ctx, "b")); err != nil {
 			t.Fatal(err)
 		}
 		if gone, err := table.Pages(ctx, "a", second.Unused); err != nil || gone[0] != nil {
@@ -84,7 +84,7 @@ func TestSnapshotEndsWithItsConnection(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer s.Close()
-	if err := s.(*long).c.PgConn().Conn().Close(); err != nil {
+	if err := s.(*longTx).c.PgConn().Conn().Close(); err != nil {
 		t.Fatal(err)
 	}
 	for range 2 {
@@ -131,7 +131,7 @@ func TestFill(t *testing.T) {
 			t.Errorf("pages: %v, %v", pages, err)
 		}
 		commit(t, table, "a", newCommit(8, "host", 0))
-		if err := table.sweep(ctx); err != nil {
+		if err := table.sweepAll(ctx); err != nil {
 			t.Fatal(err)
 		}
 		if got := rows(t, table, schema); got["store"] != 3 || got["page"] != 2 {

@@ -12,19 +12,20 @@ import (
 )
 
 const (
-	// sweepRows and sweepPages bound one step of removal: short transactions, in whose way nobody waits.
-	sweepRows  = 64
-	sweepPages = 512
-	// sweepPause is how long a host that found nothing to remove does not look again.
-	sweepPause = 10 * time.Second
+	// maxSweepRows and maxSweepPages bound one step of deletion. They keep its transaction short, so that it delays no
+	// writer.
+	maxSweepRows  = 64
+	maxSweepPages = 512
+	// sweepInterval is the minimum time between the end of one sweep and the start of the next on the same host.
+	sweepInterval = 10 * time.Second
 )
 
-// Remove implements [persist.Table]. The store is gone at once. What it held is deleted in small steps; what is left of
-// that when the time is up, or ctx ends, falls to the hosts that commit.
+// Remove implements [persist.Table]. The store disappears at once, and its rows are then deleted in small steps. If the
+// timeout expires or ctx ends first, the remaining rows are deleted by the sweeps that follow later commits on any host.
 func (t *Table) Remove(ctx context.Context, store string) error {
 	var id int64
-	err := t.run(ctx, func(ctx context.Context, c *pgx.Conn) error {
-		rows, err := c.Query(ctx, t.sql.find, store)
+	err := t.runWithRetry(ctx, func(ctx context.Context, c *pgx.Conn) error {
+		rows, err := c.Query(ctx, t.sql.findStore, store)
 		if err != nil {
 			return err
 		}
@@ -34,94 +35,99 @@ func (t *Table) Remove(ctx context.Context, store string) error {
 	if err != nil {
 		return err
 	}
-	// By its number: when this is repeated, somebody may have made a new store of that name. A store that is not there is one whose
-	// removal may have to be waited for.
-	err = t.run(ctx, func(ctx context.Context, c *pgx.Conn) error {
-		return t.commit(ctx, c, func(b *pgx.Batch) {
-			t.begin(b)
+
+	// Remove the store by its id, because a retry could otherwise remove a new store of the same name. The transaction
+	// runs even if the store was not found: an earlier removal may not be durable yet, and the barrier waits for it.
+	err = t.runWithRetry(ctx, func(ctx context.Context, c *pgx.Conn) error {
+		return t.commitTx(ctx, c, func(b *pgx.Batch) {
+			t.queueBegin(b)
 			b.Queue(t.sql.remove, store, id)
-			t.follow(c, b)
+			t.queueDurabilityBarrier(c, b)
 		})
 	})
 	if err != nil || id == 0 {
 		return err
 	}
-	t.clear(ctx, id)
+	t.purgeStore(ctx, id)
 	return nil
 }
 
-// clear deletes what a removed store held.
-func (t *Table) clear(ctx context.Context, id int64) {
+// purgeStore deletes the rows of a removed store. If it fails, it leaves the rest to a sweep.
+func (t *Table) purgeStore(ctx context.Context, id int64) {
 	ctx, cancel := context.WithTimeout(ctx, t.timeout)
 	defer cancel()
-	for more := true; more; {
-		err := t.run(ctx, func(ctx context.Context, c *pgx.Conn) (err error) {
-			more, err = t.clearStep(ctx, c, t.sql.left, id)
-			return err
-		})
-		if err != nil {
-			t.tidy()
-			return
-		}
+	err := t.repeatStep(ctx, func(ctx context.Context, c *pgx.Conn) (bool, error) {
+		return t.purgeStep(ctx, c, t.sql.lockRemoved, id)
+	})
+	if err != nil {
+		t.startSweep()
 	}
 }
 
-// tidy lets one goroutine remove what is due, unless this host has just looked.
-func (t *Table) tidy() {
+// repeatStep runs step, with retries, until it reports that no work is left or fails.
+func (t *Table) repeatStep(ctx context.Context, step func(context.Context, *pgx.Conn) (more bool, err error)) error {
+	for more := true; more; {
+		err := t.runWithRetry(ctx, func(ctx context.Context, c *pgx.Conn) (err error) {
+			more, err = step(ctx, c)
+			return err
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// startSweep runs sweepAll in the background, unless a sweep is running, has just ended, or the Table is closing.
+func (t *Table) startSweep() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.sweeping || t.closing.Err() != nil || time.Since(t.rest) < sweepPause {
+	if t.sweeping || t.closing.Err() != nil || time.Since(t.lastSweep) < sweepInterval {
 		return
 	}
 	t.sweeping = true
 	t.sweeper.Go(func() {
-		if err := t.sweep(t.closing); err != nil && t.closing.Err() == nil {
+		if err := t.sweepAll(t.closing); err != nil && t.closing.Err() == nil {
 			t.log.Warn("postgres: unused pages could not be removed; the next commits try again", "error", err)
 		}
 		t.mu.Lock()
 		defer t.mu.Unlock()
-		t.sweeping, t.rest = false, time.Now()
+		t.sweeping = false
+		t.lastSweep = time.Now()
 	})
 }
 
-// sweep removes, step by step, all that is due: pages and heads that are unused for long enough, whatever store they belong
-// to, and what removed stores have left behind. It leaves that to another host which is at it.
-func (t *Table) sweep(ctx context.Context) error {
-	for _, step := range []func(context.Context, *pgx.Conn) (bool, error){t.sweepStep, func(ctx context.Context, c *pgx.Conn) (bool, error) {
-		return t.clearStep(ctx, c, t.sql.removed)
-	}} {
-		for more := true; more; {
-			err := t.run(ctx, func(ctx context.Context, c *pgx.Conn) (err error) {
-				more, err = step(ctx, c)
-				return err
-			})
-			if err != nil {
-				return err
-			}
-		}
+// sweepAll deletes the pages and heads of all stores that have been obsolete for Config.Keep, and then the remaining
+// rows of removed stores. It skips work that another host is doing at the same time.
+func (t *Table) sweepAll(ctx context.Context) error {
+	if err := t.repeatStep(ctx, t.sweepStep); err != nil {
+		return err
 	}
-	return nil
+	return t.repeatStep(ctx, func(ctx context.Context, c *pgx.Conn) (bool, error) {
+		return t.purgeStep(ctx, c, t.sql.lockAnyRemoved)
+	})
 }
 
-// due is one row of unused.
-type due struct {
+// unusedRow is one row of the table "unused". It lists some of the pages that a version has made obsolete.
+type unusedRow struct {
 	store, version int64
 	part           int
 	pages          []pgtype.UUID
 }
 
-// sweepStep removes some unused pages and the heads that go with them, and tells whether there may be more.
+// sweepStep deletes some obsolete pages and the heads that depend on them. It reports whether more may be left.
 func (t *Table) sweepStep(ctx context.Context, c *pgx.Conn) (more bool, err error) {
-	var rows []due
-	err = batch(ctx, c, func(b *pgx.Batch) {
-		t.begin(b)
-		b.Queue(t.sql.due, duration(t.keep), sweepRows, t.sql.schema).Query(func(r pgx.Rows) error {
-			var d due
+	var rows []unusedRow
+	err = sendBatch(ctx, c, func(b *pgx.Batch) {
+		t.queueBegin(b)
+		b.Queue(t.sql.dueUnused, formatDuration(t.keep), maxSweepRows, t.sql.schema).Query(func(r pgx.Rows) error {
+			var d unusedRow
 			_, err := pgx.ForEachRow(r, []any{&d.store, &d.version, &d.part, &d.pages}, func() error {
-				if len(rows) == sweepRows || len(d.pages) > unusedPages {
+				if len(rows) == maxSweepRows || len(d.pages) > pagesPerUnusedRow {
 					return fmt.Errorf("%w: the server returned more data than requested", persist.ErrCorrupt)
 				}
-				rows, d.pages = append(rows, d), nil
+				rows = append(rows, d)
+				d.pages = nil // the next row must not be scanned into the same slice
 				return nil
 			})
 			return err
@@ -134,11 +140,14 @@ func (t *Table) sweepStep(ctx context.Context, c *pgx.Conn) (more bool, err erro
 		_, err := c.Exec(ctx, "rollback")
 		return false, err
 	}
-	return true, batch(ctx, c, func(b *pgx.Batch) {
-		stores, pages := map[int64]bool{}, 0
+
+	return true, sendBatch(ctx, c, func(b *pgx.Batch) {
+		stores := map[int64]bool{}
+		pages := 0
 		for _, d := range rows {
-			if pages += len(d.pages); pages > sweepPages && len(stores) > 0 {
-				break // the rest stays for the next step
+			pages += len(d.pages)
+			if pages > maxSweepPages && len(stores) > 0 {
+				break // leave the remaining rows for the next step
 			}
 			b.Queue(t.sql.dropPages, d.store, d.pages)
 			b.Queue(t.sql.dropUnused, d.store, d.version, d.part)
@@ -151,12 +160,13 @@ func (t *Table) sweepStep(ctx context.Context, c *pgx.Conn) (more bool, err erro
 	})
 }
 
-// clearStep deletes some rows of a removed store, which find locks, and tells whether there may be more.
-func (t *Table) clearStep(ctx context.Context, c *pgx.Conn, find string, args ...any) (more bool, err error) {
+// purgeStep deletes some rows of a removed store, and reports whether more may be left. The statement lockSQL, with args,
+// selects and locks that store.
+func (t *Table) purgeStep(ctx context.Context, c *pgx.Conn, lockSQL string, args ...any) (more bool, err error) {
 	var id int64
-	err = batch(ctx, c, func(b *pgx.Batch) {
-		t.begin(b)
-		b.Queue(find, args...).Query(func(r pgx.Rows) error {
+	err = sendBatch(ctx, c, func(b *pgx.Batch) {
+		t.queueBegin(b)
+		b.Queue(lockSQL, args...).Query(func(r pgx.Rows) error {
 			_, err := pgx.ForEachRow(r, []any{&id}, func() error { return nil })
 			return err
 		})
@@ -168,11 +178,11 @@ func (t *Table) clearStep(ctx context.Context, c *pgx.Conn, find string, args ..
 		_, err := c.Exec(ctx, "rollback")
 		return false, err
 	}
-	return true, batch(ctx, c, func(b *pgx.Batch) {
-		for _, sql := range []string{t.sql.clearPages, t.sql.clearHeads, t.sql.clearUnused} {
-			b.Queue(sql, id, sweepPages)
+	return true, sendBatch(ctx, c, func(b *pgx.Batch) {
+		for _, sql := range []string{t.sql.purgePages, t.sql.purgeHeads, t.sql.purgeUnused} {
+			b.Queue(sql, id, maxSweepPages)
 		}
-		b.Queue(t.sql.dropped, id)
+		b.Queue(t.sql.forgetRemoved, id)
 		b.Queue("commit")
 	})
 }

@@ -53,7 +53,7 @@ func ids(pages []persist.Page) (ids []persist.PageID) {
 func TestUnusedGoes(t *testing.T) {
 	url, schema := postgrestest.Schema(t)
 	table, other := open(t, Config{URL: url, Schema: schema}), open(t, Config{URL: url, Schema: schema})
-	table.rest, other.rest = never, never // this test says when
+	table.lastSweep, other.lastSweep = never, never // this test says when
 
 	const each = 700 // takes several steps
 	first := newCommit(1, "me", 0)
@@ -70,7 +70,7 @@ func TestUnusedGoes(t *testing.T) {
 	last.Unused = ids(first.Pages[each:])
 	commit(t, table, "s", last)
 
-	if err := table.sweep(t.Context()); err != nil {
+	if err := table.sweepAll(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	wantRows(t, table, schema, map[string]int{"store": 1, "head": 4, "page": 2*each + 3, "unused": 3 + 3 + 1 - 0, "removed": 0})
@@ -95,7 +95,7 @@ func TestUnusedGoes(t *testing.T) {
 func TestOthersHideNothing(t *testing.T) {
 	url, schema := postgrestest.Schema(t)
 	table := open(t, Config{URL: url, Schema: schema})
-	table.rest = never
+	table.lastSweep = never
 	first, second := newCommit(1, "me", 10), newCommit(2, "me", 10)
 	second.Unused = ids(first.Pages)
 	commit(t, table, "s", first)
@@ -111,7 +111,7 @@ func TestOthersHideNothing(t *testing.T) {
 		return tx
 	}
 	due := func(tx pgx.Tx) int {
-		rows, err := tx.Query(t.Context(), table.sql.due, "1 hour", sweepRows, schema)
+		rows, err := tx.Query(t.Context(), table.sql.dueUnused, "1 hour", maxSweepRows, schema)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -143,7 +143,7 @@ func TestOthersHideNothing(t *testing.T) {
 func TestLongRowsOfUnusedPages(t *testing.T) {
 	url, schema := postgrestest.Schema(t)
 	table := open(t, Config{URL: url, Schema: schema})
-	table.rest = never
+	table.lastSweep = never
 	commit(t, table, "s", newCommit(1, "me", 10))
 	commit(t, table, "s", newCommit(2, "me", 10))
 	age(t, table, schema, "1 day")
@@ -153,12 +153,12 @@ func TestLongRowsOfUnusedPages(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	fill(unusedPages + 1)
-	if err := table.sweep(t.Context()); !errors.Is(err, persist.ErrCorrupt) {
+	fill(pagesPerUnusedRow + 1)
+	if err := table.sweepAll(t.Context()); !errors.Is(err, persist.ErrCorrupt) {
 		t.Errorf("got %v, want ErrCorrupt", err)
 	}
-	fill(unusedPages)
-	if err := table.sweep(t.Context()); err != nil {
+	fill(pagesPerUnusedRow)
+	if err := table.sweepAll(t.Context()); err != nil {
 		t.Error(err)
 	}
 }
@@ -168,7 +168,7 @@ func sweepTogether(t *testing.T, hosts ...*Table) {
 	var all sync.WaitGroup
 	for _, h := range hosts {
 		all.Go(func() {
-			if err := h.sweep(t.Context()); err != nil {
+			if err := h.sweepAll(t.Context()); err != nil {
 				t.Error(err)
 			}
 		})
@@ -180,7 +180,7 @@ func sweepTogether(t *testing.T, hosts ...*Table) {
 func TestCommitsTidy(t *testing.T) {
 	url, schema := postgrestest.Schema(t)
 	table := open(t, Config{URL: url, Schema: schema})
-	table.rest = never
+	table.lastSweep = never
 	first := newCommit(1, "me", 10)
 	commit(t, table, "s", first)
 	second := newCommit(2, "me", 10)
@@ -224,9 +224,9 @@ func TestRemovedStoresLeaveNothing(t *testing.T) {
 
 	fill()
 	table.sweeper.Wait()
-	table.rest = never
+	table.lastSweep = never
 	var id int64
-	if err := table.pool.QueryRow(t.Context(), table.sql.find, "s").Scan(&id); err != nil {
+	if err := table.pool.QueryRow(t.Context(), table.sql.findStore, "s").Scan(&id); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := table.pool.Exec(t.Context(), table.sql.remove, "s", id); err != nil {
@@ -234,11 +234,11 @@ func TestRemovedStoresLeaveNothing(t *testing.T) {
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	table.clear(ctx, id)
+	table.purgeStore(ctx, id)
 	if rows(t, table, schema)["page"] == 0 {
 		t.Fatal("nothing is left to others: this tests nothing")
 	}
-	if err := table.sweep(t.Context()); err != nil {
+	if err := table.sweepAll(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	wantRows(t, table, schema, nothing)
@@ -254,7 +254,7 @@ func TestRemoveWhileOthersCommit(t *testing.T) {
 	var all sync.WaitGroup
 	for h := range hosts {
 		table := open(t, Config{URL: url, Schema: schema})
-		table.rest = never
+		table.lastSweep = never
 		all.Go(func() {
 			for {
 				select {
@@ -278,7 +278,7 @@ func TestRemoveWhileOthersCommit(t *testing.T) {
 		})
 	}
 	table := open(t, Config{URL: url, Schema: schema})
-	table.rest = never
+	table.lastSweep = never
 	for range removals {
 		<-founded
 		if err := table.Remove(t.Context(), "s"); err != nil {

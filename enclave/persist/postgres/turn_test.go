@@ -59,14 +59,14 @@ func TestWritersQueue(t *testing.T) {
 func TestTurnsOfOtherStoresHoldUpNoWriter(t *testing.T) {
 	server := postgrestest.Shared(t)
 	table := open(t, Config{URL: server.URL(), Schema: server.Schema(t)})
-	for range turnConns {
-		c, err := table.turns.Acquire(t.Context())
+	for range maxLockConns {
+		c, err := table.lockPool.Acquire(t.Context())
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer c.Release()
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), turnWait)
+	ctx, cancel := context.WithTimeout(t.Context(), lockWaitTimeout)
 	defer cancel()
 	give, err := table.Turn(ctx, "s")
 	if err != nil {

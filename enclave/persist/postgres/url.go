@@ -18,90 +18,133 @@ import (
 	"github.com/claviger/claviger/internal/redact"
 )
 
-var errUnreadable = fmt.Errorf("%w: URL cannot be read: write postgres://role@host:5432/database?sslmode=verify-full. "+
+var errInvalidURL = fmt.Errorf("%w: URL cannot be read: write postgres://role@host:5432/database?sslmode=verify-full. "+
 	"In a password or name, write %%40 for @, %%2F for /, %%3F for ?, %%26 for &, %%25 for %% and %%20 for a space", ErrConfig)
 
-// parseURL reads a URL or libpq's keyword form. No error shows a password, now or when a connection fails.
+// parseURL parses a connection string, which is either a URL or in libpq's keyword/value format. It makes sure that no
+// error reveals the password, neither its own nor that of a later connection attempt.
 func parseURL(text string) (*pgxpool.Config, error) {
 	if misplacesPassword(text) {
-		return nil, errUnreadable
+		return nil, errInvalidURL
 	}
 	p, err := pgxpool.ParseConfig(text)
 	if err != nil {
-		return nil, badURL(text, err)
+		return nil, explainURLError(text, err)
 	}
 	c := &p.ConnConfig.Config
-	if passwordKey.MatchString(c.Host + " " + c.User + " " + c.Database) { // a separator is wrong, as in /shop&password=
-		return nil, errUnreadable
+	// A wrong separator, as in /shop&password=, makes the password part of a field that error messages show.
+	if passwordKey.MatchString(c.Host + " " + c.User + " " + c.Database) {
+		return nil, errInvalidURL
 	}
-	return p, takeClientParameters(c)
+	return p, applyClientParameters(c)
 }
 
 var (
 	passwordKey = regexp.MustCompile(`(?i)password\s*=`)
-	// Parameters whose values may have an @.
-	textParameter = regexp.MustCompile(`^(user|password|dbname|database|host|options|(fallback_)?application_name|passfile|service(file)?|ssl\w+|krb\w+|role|search_path)=`)
+	// textParameter matches the parameters whose values may legitimately contain an @.
+	textParameter = regexp.MustCompile(
+		`^(user|password|dbname|database|host|options|(fallback_)?application_name|passfile|service(file)?|ssl\w+|krb\w+|role|search_path)=`)
 )
 
-// misplacesPassword reports whether a piece of the password may be read as host, port, database or parameter. Errors show those.
-// Like libpq, pgx ends the password at its first @, and sees none behind a /.
+// misplacesPassword reports whether pgx might parse part of the password as a host, port, database or parameter, all of
+// which appear in error messages. That happens if the password contains an unescaped @ or /. Like libpq, pgx ends the
+// credentials at the first @, and recognises no credentials if a / comes first.
 func misplacesPassword(text string) bool {
 	scheme, rest, isURL := strings.Cut(text, "://")
-	if !isURL || (scheme != "postgres" && scheme != "postgresql") {
-		return isURL && !strings.Contains(scheme, "=") // a URL with another scheme would be read as keywords
-	}
-	if at := strings.LastIndexByte(rest, '@'); at < 0 || !strings.ContainsAny(rest[:at], ":=") {
+	if !isURL {
 		return false
 	}
+	if scheme != "postgres" && scheme != "postgresql" {
+		// pgx parses this in the keyword/value format. That is intended only if the :// is inside a value.
+		return !strings.Contains(scheme, "=")
+	}
+
+	// A password can be misplaced only if a : or = precedes an @.
+	lastAt := strings.LastIndexByte(rest, '@')
+	if lastAt < 0 || !strings.ContainsAny(rest[:lastAt], ":=") {
+		return false
+	}
+
+	// Skip what pgx parses as the credentials.
 	if i := strings.IndexAny(rest, "@/"); rest[i] == '@' {
 		if passwordKey.MatchString(rest[:i]) {
 			return true
 		}
 		rest = rest[i+1:]
 	}
-	place, query, _ := strings.Cut(rest, "?")
-	return strings.Contains(place, "@") || slices.ContainsFunc(strings.Split(query, "&"), func(pair string) bool {
+
+	// Any remaining @ suggests that the real credentials end there, unless it is in a parameter that allows one.
+	hostAndPath, query, _ := strings.Cut(rest, "?")
+	if strings.Contains(hostAndPath, "@") {
+		return true
+	}
+	return slices.ContainsFunc(strings.Split(query, "&"), func(pair string) bool {
 		return strings.Contains(pair, "@") && !textParameter.MatchString(pair)
 	})
 }
 
-// badURL explains a URL that pgx refused. Its words may quote pieces of a broken password, so they are passed on only where they cannot.
-func badURL(text string, err error) error {
+// explainURLError returns the error for a connection string that pgx rejected with err. pgx's message may quote parts of a
+// malformed password. It is therefore included only for a well-formed URL without a password parameter.
+func explainURLError(text string, err error) error {
 	if file, ok := errors.AsType[*fs.PathError](err); ok {
 		return fmt.Errorf("%w: URL: %w", ErrConfig, file)
 	}
 	refusal, ok := errors.AsType[*pgconn.ParseConfigError](err)
-	if u, bad := url.Parse(text); !ok || bad != nil || u.Host == "" || passwordKey.MatchString(text) || u.Query().Has("password") {
-		return errUnreadable
+	if !ok {
+		return errInvalidURL
+	}
+	u, parseErr := url.Parse(text)
+	if parseErr != nil || u.Host == "" {
+		return errInvalidURL
+	}
+	if passwordKey.MatchString(text) || u.Query().Has("password") {
+		return errInvalidURL
 	}
 	refusal.ConnString = redact.URL(text)
 	return fmt.Errorf("%w: URL: %s", ErrConfig, refusal)
 }
 
-// hideParameter replaces the server's refusal of a parameter that stands behind password=. It may be the rest of a password with an & or a space.
-func hideParameter(text string, err error) error {
+// redactParameterError replaces err if the server has rejected a parameter that follows password= in the connection string
+// text. Such a parameter may really be the rest of a password that contains an & or a space.
+func redactParameterError(text string, err error) error {
 	server, ok := errors.AsType[*pgconn.PgError](err)
-	at := passwordKey.FindStringIndex(text)
-	if !ok || at == nil || !errors.Is(err, errParameter) {
+	match := passwordKey.FindStringIndex(text)
+	if !ok || match == nil || !errors.Is(err, errParameter) {
 		return err
 	}
-	if quoted := strings.Split(server.Message, `"`); len(quoted) > 2 && !strings.Contains(text[at[1]:], quoted[1]) {
+	// The server's message names the parameter in double quotes. It is safe to show if that name does not follow the
+	// password.
+	afterPassword := text[match[1]:]
+	parts := strings.Split(server.Message, `"`)
+	if len(parts) > 2 && !strings.Contains(afterPassword, parts[1]) {
 		return err
 	}
 	return fmt.Errorf("%w. It is not shown, because it follows the password and may be part of it. In a password, write %%26 for &", errParameter)
 }
 
-// unsupported lists libpq's parameters that pgx lacks, with the values that ask for nothing.
-var unsupported = map[string][]string{
-	"gssencmode": {"disable", "prefer"}, "gssdelegation": {"0"}, "gsslib": nil, "sslcompression": {"0"}, "sslcrl": nil, "sslcrldir": nil,
-	"ssl_min_protocol_version": {"TLSv1", "TLSv1.1", "TLSv1.2"}, "ssl_max_protocol_version": {"TLSv1.3"}, "sslkeylogfile": nil, "requiressl": {"0"},
-	"requirepeer": nil, "hostaddr": nil, "load_balance_hosts": {"disable"},
+// unsupportedParameters lists the parameters of libpq that pgx does not support. Each maps to the values that can be
+// ignored safely, because they request nothing that pgx does not do anyway.
+var unsupportedParameters = map[string][]string{
+	"gssencmode":               {"disable", "prefer"},
+	"gssdelegation":            {"0"},
+	"gsslib":                   nil,
+	"sslcompression":           {"0"},
+	"sslcrl":                   nil,
+	"sslcrldir":                nil,
+	"ssl_min_protocol_version": {"TLSv1", "TLSv1.1", "TLSv1.2"},
+	"ssl_max_protocol_version": {"TLSv1.3"},
+	"sslkeylogfile":            nil,
+	"requiressl":               {"0"},
+	"requirepeer":              nil,
+	"hostaddr":                 nil,
+	"load_balance_hosts":       {"disable"},
 }
 
-// takeClientParameters handles the parameters that libpq reads itself. pgx would send them to the server, which refuses them.
-func takeClientParameters(c *pgconn.Config) error {
+// applyClientParameters handles the parameters that libpq interprets on the client, and removes them from
+// c.RuntimeParams. pgx would send them to the server, which rejects them.
+func applyClientParameters(c *pgconn.Config) error {
 	params := c.RuntimeParams
-	for name, harmless := range unsupported {
+	for name, harmless := range unsupportedParameters {
 		value, given := params[name]
 		if given && value != "" && !slices.Contains(harmless, value) {
 			return fmt.Errorf("%w: URL: psql knows the parameter %s, but this program does not support it: leave it out", ErrConfig, name)
@@ -112,10 +155,11 @@ func takeClientParameters(c *pgconn.Config) error {
 		params["application_name"] = name
 	}
 	delete(params, "fallback_application_name")
-	return takeKeepalives(c)
+	return applyKeepalives(c)
 }
 
-func takeKeepalives(c *pgconn.Config) error {
+// applyKeepalives implements libpq's TCP keepalive parameters with a custom dialer.
+func applyKeepalives(c *pgconn.Config) error {
 	given := map[string]int{}
 	for _, name := range []string{"keepalives", "keepalives_idle", "keepalives_interval", "keepalives_count"} {
 		text, ok := c.RuntimeParams[name]
@@ -132,11 +176,14 @@ func takeKeepalives(c *pgconn.Config) error {
 	if len(given) == 0 {
 		return nil
 	}
-	dialer := &net.Dialer{KeepAlive: -1}
-	if on, said := given["keepalives"]; on != 0 || !said {
+
+	dialer := &net.Dialer{KeepAlive: -1} // disabled, unless KeepAliveConfig enables them
+	if enabled, isSet := given["keepalives"]; !isSet || enabled != 0 {
 		dialer.KeepAliveConfig = net.KeepAliveConfig{
-			Enable: true, Count: given["keepalives_count"],
-			Idle: time.Duration(given["keepalives_idle"]) * time.Second, Interval: time.Duration(given["keepalives_interval"]) * time.Second,
+			Enable:   true,
+			Count:    given["keepalives_count"],
+			Idle:     time.Duration(given["keepalives_idle"]) * time.Second,
+			Interval: time.Duration(given["keepalives_interval"]) * time.Second,
 		}
 	}
 	c.DialFunc = dialer.DialContext

@@ -55,15 +55,15 @@ func TestURLsThatPsqlTakes(t *testing.T) {
 func TestRefusalsNameTheirCause(t *testing.T) {
 	t.Parallel()
 	unknown := &pgconn.PgError{Severity: "FATAL", Code: "42704", Message: `unrecognized configuration parameter "Secret"`}
-	err := judge(unknown, true).explain(unknown)
-	if !errors.Is(err, ErrConfig) || errors.Is(err, ErrSchema) || !strings.Contains(hideParameter("postgres://db?Secret=1&password=a", err).Error(), "Secret") {
+	err := classifyError(unknown, true).wrap(unknown)
+	if !errors.Is(err, ErrConfig) || errors.Is(err, ErrSchema) || !strings.Contains(redactParameterError("postgres://db?Secret=1&password=a", err).Error(), "Secret") {
 		t.Errorf("a misspelt parameter: %v", err)
 	}
-	if err := hideParameter("postgres://db?password=a&Secret=1", err); strings.Contains(err.Error(), "Secret") {
+	if err := redactParameterError("postgres://db?password=a&Secret=1", err); strings.Contains(err.Error(), "Secret") {
 		t.Errorf("the rest of a password: %v", err)
 	}
 	denied := &pgconn.PgError{Severity: "ERROR", Code: "42501", Message: "permission denied for database shop"}
-	err = withGrants(judge(denied, false).explain(denied), "claviger_functions", "shop")
+	err = withPrivilegeAdvice(classifyError(denied, false).wrap(denied), "claviger_functions", "shop")
 	if !errors.Is(err, ErrSchema) || strings.Contains(err.Error(), "does not fit") || !strings.Contains(err.Error(), `"claviger_functions" authorization "shop"`) {
 		t.Errorf("a missing right: %v", err)
 	}
