@@ -23,17 +23,17 @@ const (
 	databaseName = "database"
 )
 
-// Writer writes a backup.
+// Writer writes a backup. Add the stores with Store or Table, and then call Close.
 type Writer struct {
 	Manifest
 	zip       *zip.Writer
-	oldestKey uint64 // that a store needs; 0 before the first
+	oldestKey uint64 // the oldest key version that the backup needs so far; 0 until Needs is called
 }
 
-// NewWriter returns a Writer. The manifest says whose backup it is.
+// NewWriter returns a Writer. m identifies the backup's owner, and the Writer fills in its contents.
 func NewWriter(to io.Writer, m Manifest) *Writer { return &Writer{Manifest: m, zip: zip.NewWriter(to)} }
 
-// Fits refuses more stores in files than a manifest lists. Ask before the first one is copied.
+// Fits returns an error if a manifest cannot list that many file-based stores. Call it before copying the first store.
 func (w *Writer) Fits(stores int) error {
 	if stores > MaxStores {
 		return fmt.Errorf("a backup can hold at most %d file-based stores, but there are %d: migrate them into a database", MaxStores, stores)
@@ -41,16 +41,19 @@ func (w *Writer) Fits(stores int) error {
 	return nil
 }
 
-// Store copies a store as it was at a moment. The register has a name, unless the store has none. A store that cannot be copied is left out, and
-// the others go on.
+// Store copies a file-based store in the state that it had at mo. register is the name of the store's rollback
+// register, and is ignored for a store that has none.
+//
+// If the store cannot be copied, Store records it as left out and returns false, and the backup can continue. An error
+// means that the whole backup has failed.
 func (w *Writer) Store(ctx context.Context, mo *persist.Moment, files persist.Files, name, register string) (copied bool, err error) {
 	member, err := w.zip.CreateHeader(&zip.FileHeader{Name: storePrefix + name, Method: zip.Store})
 	if err != nil {
 		return false, err
 	}
-	sum := &measured{Writer: member, hash: sha256.New()}
+	sum := &hashingWriter{Writer: member, hash: sha256.New()}
 	state, err := mo.Copy(ctx, files, name, sum)
-	if err := cmp.Or(sum.err, ctx.Err()); err != nil {
+	if err := cmp.Or(sum.err, ctx.Err()); err != nil { // these errors are not the store's fault
 		return false, err
 	}
 	if err != nil {
@@ -61,34 +64,43 @@ func (w *Writer) Store(ctx context.Context, mo *persist.Moment, files persist.Fi
 		register = ""
 	}
 	w.Needs(state.KeyVersion)
-	w.Stores = append(w.Stores, Store{Name: name, Register: register, Version: state.Registered, State: state.Digest, Bytes: sum.bytes, SHA256: api.ID(sum.hash.Sum(nil))})
+	w.Stores = append(w.Stores, Store{
+		Name:     name,
+		Register: register,
+		Version:  state.Registered,
+		State:    state.Digest,
+		Bytes:    sum.bytes,
+		SHA256:   api.ID(sum.hash.Sum(nil)),
+	})
 	return true, nil
 }
 
-// Needs notes a version of the keys that the backup needs. A store that was opened with one fixed key says 0.
+// Needs records that the backup depends on a key version. Version 0, which a store with a fixed key reports, counts as 1.
 func (w *Writer) Needs(version uint64) {
 	version = max(version, 1)
 	w.oldestKey = min(cmp.Or(w.oldestKey, version), version)
 }
 
-// LeaveOut notes why a store is not in the backup.
+// LeaveOut records that a store is missing from the backup, and why.
 func (w *Writer) LeaveOut(name string, why error) {
-	reason := strings.ToValidUTF8(why.Error(), "?") // other bytes do not come back from JSON as they were signed
-	w.Left = append(w.Left, Left{name, strings.Join(strings.Fields(reason), " ")})
+	// Invalid UTF-8 would not survive the round trip through JSON, and the signature would then not verify.
+	reason := strings.ToValidUTF8(why.Error(), "?")
+	oneLine := strings.Join(strings.Fields(reason), " ")
+	w.Left = append(w.Left, Left{Name: name, Reason: oneLine})
 }
 
-// measured counts and hashes what is written.
-type measured struct {
+// hashingWriter counts and hashes the bytes that it passes to its Writer.
+type hashingWriter struct {
 	io.Writer
 	hash interface {
 		io.Writer
 		Sum([]byte) []byte
 	}
 	bytes int64
-	err   error // of the Writer
+	err   error // the first error of the Writer
 }
 
-func (m *measured) Write(p []byte) (int, error) {
+func (m *hashingWriter) Write(p []byte) (int, error) {
 	_, _ = m.hash.Write(p)
 	m.bytes += int64(len(p))
 	n, err := m.Writer.Write(p)
@@ -96,45 +108,46 @@ func (m *measured) Write(p []byte) (int, error) {
 	return n, err
 }
 
-// Close signs the manifest with a version of its key, and ends the backup.
+// Close signs the manifest with key, and finishes the backup. version is the key version of that signing key.
 func (w *Writer) Close(key ed25519.PrivateKey, version uint64) error {
-	if w.Needs(version); version > 1 {
+	w.Needs(version)
+	if version > 1 {
 		w.Keys = &KeyVersions{Oldest: w.oldestKey, Signer: version}
 	}
 	if err := w.Sign(key); err != nil {
 		return err
 	}
-	return w.end()
+	return w.writeManifest()
 }
 
-// end writes the manifest.
-func (w *Writer) end() error {
-	size, err := w.size("\n")
+// writeManifest writes the manifest as the last member, and closes the archive.
+func (w *Writer) writeManifest() error {
+	size, err := w.encodedSize("\n")
 	if err != nil {
 		return err
 	}
 	if size > MaxManifest {
 		return fmt.Errorf("the manifest has %d bytes, the limit is %d", size, MaxManifest)
 	}
-	last, err := w.zip.CreateHeader(&zip.FileHeader{Name: manifestName, Method: zip.Store})
-	if err == nil {
-		err = w.Encode(last)
+	member, err := w.zip.CreateHeader(&zip.FileHeader{Name: manifestName, Method: zip.Store})
+	if err != nil {
+		return errors.Join(err, w.zip.Close())
 	}
-	return errors.Join(err, w.zip.Close())
+	return errors.Join(w.Encode(member), w.zip.Close())
 }
 
-// Backup is a backup that is read.
+// Backup is a backup file that is open for reading.
 type Backup struct {
 	*Manifest
 	file    *os.File
 	members map[nameKey]member
-	stores  int   // in the list
-	bytes   int64 // of these
+	stores  int   // number of stores in the manifest
+	bytes   int64 // total size of those stores
 }
 
 var errPipe = errors.New("a backup cannot be read from a pipe, because its manifest is at the end: save it to a file first")
 
-// Open is Scan and Load.
+// Open opens a backup and loads its whole manifest. It is Scan followed by Load.
 func Open(name string) (*Backup, error) {
 	b, err := Scan(name)
 	if err != nil {
@@ -146,8 +159,8 @@ func Open(name string) (*Backup, error) {
 	return b, nil
 }
 
-// Scan checks the manifest of a backup, and leaves its stores and files on the disk. Only a hash and a place stay in memory for each store.
-// Close the backup when done.
+// Scan opens a backup and validates its manifest, but does not load the manifest's lists of stores and files. For each
+// store, it keeps only a hash of the name and the position in the archive. The caller must close the Backup.
 func Scan(name string) (*Backup, error) {
 	f, err := os.Open(name)
 	if name == "-" && err != nil {
@@ -156,14 +169,15 @@ func Scan(name string) (*Backup, error) {
 	if err != nil {
 		return nil, err
 	}
-	b, err := open(f)
+	b, err := scanFile(f)
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("%s: %w", name, err), f.Close())
 	}
 	return b, nil
 }
 
-func open(f *os.File) (*Backup, error) {
+// scanFile implements Scan for an open file.
+func scanFile(f *os.File) (*Backup, error) {
 	info, err := f.Stat()
 	if err != nil {
 		return nil, err
@@ -174,82 +188,117 @@ func open(f *os.File) (*Backup, error) {
 	if info.Mode()&(os.ModeNamedPipe|os.ModeSocket) != 0 {
 		return nil, errPipe
 	}
-	begin := make([]byte, 4)
-	if _, err := f.ReadAt(begin, 0); err != nil || string(begin) != "PK\x03\x04" {
+	magic := make([]byte, len(localHeaderSignature))
+	if _, err := f.ReadAt(magic, 0); err != nil || string(magic) != localHeaderSignature {
 		return nil, ErrNone
 	}
-	whole := io.NewSectionReader(f, 0, info.Size())
+
+	archive := io.NewSectionReader(f, 0, info.Size())
 	b := &Backup{file: f, members: map[nameKey]member{}}
-	err = eachMember(whole, func(name string, m member) error {
-		if _, twice := b.members[keyOf(name)]; twice {
-			return foreignMember(name)
+	if err := b.indexMembers(archive); err != nil {
+		return nil, err
+	}
+	if err := b.readManifestHeader(); err != nil {
+		return nil, err
+	}
+	countStore := func(s *Store) error {
+		b.stores++
+		b.bytes += s.Bytes
+		return nil
+	}
+	listed, err := b.eachEntry(countStore, nil)
+	if err != nil {
+		return nil, err
+	}
+	if err := b.checkMembersListed(archive, listed.isStore); err != nil {
+		return nil, err
+	}
+
+	// The manifest of a database backup is short, and a restore needs all of it to write it in one transaction.
+	if b.Database != nil {
+		if err := b.Load(); err != nil {
+			return nil, err
+		}
+	}
+	return b, nil
+}
+
+// indexMembers fills b.members from the archive's directory. It rejects duplicate names.
+func (b *Backup) indexMembers(archive *io.SectionReader) error {
+	return eachMember(archive, func(name string, m member) error {
+		if _, duplicate := b.members[keyOf(name)]; duplicate {
+			return foreignMemberError(name)
 		}
 		b.members[keyOf(name)] = m
 		return nil
 	})
-	if err != nil {
-		return nil, err
+}
+
+// checkMembersListed rejects an archive with a member that the manifest does not account for. isStore holds the stores
+// that the manifest lists. The stores that were left out are added to it, because their members may have been partly
+// written.
+func (b *Backup) checkMembersListed(archive *io.SectionReader, isStore map[nameKey]bool) error {
+	for _, l := range b.Left {
+		isStore[keyOf(l.Name)] = true
 	}
-	if err := b.readHead(); err != nil {
-		return nil, err
-	}
-	listed, err := b.eachEntry(func(s *Store) error { b.stores, b.bytes = b.stores+1, b.bytes+s.Bytes; return nil }, nil)
-	if err != nil {
-		return nil, err
-	}
-	for _, l := range b.Left { // a part of it may be there
-		listed.isStore[keyOf(l.Name)] = true
-	}
-	err = eachMember(whole, func(name string, _ member) error {
+	isListed := func(name string) bool {
+		if name == manifestName {
+			return true
+		}
+		if b.Database != nil {
+			return name == databaseName
+		}
 		store, ok := strings.CutPrefix(name, storePrefix)
-		if name == manifestName || (b.Database != nil && name == databaseName) || (b.Database == nil && ok && listed.isStore[keyOf(store)]) {
+		return ok && isStore[keyOf(store)]
+	}
+	return eachMember(archive, func(name string, _ member) error {
+		if isListed(name) {
 			return nil
 		}
 		return fmt.Errorf("%w: its manifest does not list %.100q, so it was assembled from several backups", ErrDamaged, name)
 	})
-	if err == nil && b.Database != nil { // that list is short, and a restore writes it in one transaction
-		err = b.Load()
-	}
-	return b, err
 }
 
-// readHead reads the manifest without its stores and files.
-func (b *Backup) readHead() error {
-	list, ok := b.members[keyOf(manifestName)]
+// readManifestHeader sets b.Manifest to the manifest without its lists of stores and files.
+func (b *Backup) readManifestHeader() error {
+	manifest, ok := b.members[keyOf(manifestName)]
 	if !ok {
 		return ErrNone
 	}
-	if list.size > MaxManifest {
-		return unreadableList(errors.New("it is too large"))
+	if manifest.size > MaxManifest {
+		return unreadableManifestError(errors.New("it is too large"))
 	}
-	r, err := b.openList()
+	r, err := b.openManifest()
 	if err != nil {
 		return err
 	}
-	head, err := splitList(r, func(string, []byte) error { return nil })
-	if err == nil {
-		b.Manifest, err = ParseManifest(head)
+	header, err := streamManifest(r, func(string, []byte) error { return nil })
+	if err != nil {
+		return err
 	}
+	b.Manifest, err = ParseManifest(header)
 	return err
 }
 
-// ReadManifest reads the manifest of a backup, which may be in a file of its own.
+// ReadManifest reads a manifest from the named file, which is either a backup or just the manifest's JSON.
 func ReadManifest(name string) (*Manifest, error) {
 	b, err := Open(name)
 	if err == nil {
 		return b.Manifest, b.Close()
 	}
-	if !errors.Is(err, ErrNone) && !errors.Is(err, errPipe) { // the list alone may come from a pipe
+	if !errors.Is(err, ErrNone) && !errors.Is(err, errPipe) {
 		return nil, err
 	}
-	if info, serr := os.Stat(name); serr == nil && info.Size() > MaxManifest {
+
+	// The file may be a bare manifest. Unlike a backup, that can be read from a pipe.
+	if info, statErr := os.Stat(name); statErr == nil && info.Size() > MaxManifest {
 		return nil, err
 	}
-	raw, rerr := durable.Read(name, MaxManifest)
-	if rerr != nil {
-		return nil, rerr
+	raw, readErr := durable.Read(name, MaxManifest)
+	if readErr != nil {
+		return nil, readErr
 	}
-	if m, perr := ParseManifest(raw); perr == nil {
+	if m, parseErr := ParseManifest(raw); parseErr == nil {
 		return m, nil
 	}
 	return nil, err
@@ -258,23 +307,27 @@ func ReadManifest(name string) (*Manifest, error) {
 // Close closes the file.
 func (b *Backup) Close() error { return b.file.Close() }
 
-// Check reads all stores, and compares them with the manifest.
+// Check reads all stores in the backup, and compares their sizes and hashes with the manifest.
 func (b *Backup) Check(ctx context.Context) error {
 	if b.Database != nil {
-		return b.rows(ctx, func([]persist.StoreCommit) error { return nil })
+		return b.readRows(ctx, func([]persist.StoreCommit) error { return nil })
 	}
-	_, err := b.eachEntry(func(s *Store) error { return b.store(ctx, s, func(io.Reader) error { return nil }) }, nil)
+	ignoreContent := func(io.Reader) error { return nil }
+	_, err := b.eachEntry(func(s *Store) error { return b.readStore(ctx, s, ignoreContent) }, nil)
 	return err
 }
 
-// store gives the content of a store to use, and fails if it is not what the manifest says.
-func (b *Backup) store(ctx context.Context, s *Store, use func(io.Reader) error) error {
-	return b.member(ctx, storePrefix+s.Name, "store "+s.Name, s.Bytes, s.SHA256, use)
+// readStore calls readMember for a file-based store.
+func (b *Backup) readStore(ctx context.Context, s *Store, use func(io.Reader) error) error {
+	return b.readMember(ctx, storePrefix+s.Name, "store "+s.Name, s.Bytes, s.SHA256, use)
 }
 
-// member is store for any member. What names it for people.
-func (b *Backup) member(ctx context.Context, name, what string, bytes int64, hash api.ID, use func(io.Reader) error) error {
-	damaged := func(why error) error { return fmt.Errorf("%w: %s: %w", ErrDamaged, what, why) }
+// readMember passes the content of the named member to use. Afterwards it returns ErrDamaged unless the content has the
+// given size and hash, so use sees data that is not verified yet. description names the member in error messages.
+func (b *Backup) readMember(
+	ctx context.Context, name, description string, bytes int64, hash api.ID, use func(io.Reader) error,
+) error {
+	damaged := func(why error) error { return fmt.Errorf("%w: %s: %w", ErrDamaged, description, why) }
 	m, ok := b.members[keyOf(name)]
 	if !ok {
 		return damaged(errors.New("it is missing"))
@@ -283,12 +336,9 @@ func (b *Backup) member(ctx context.Context, name, what string, bytes int64, has
 	if err != nil {
 		return damaged(err)
 	}
-	sum := &measured{Writer: until{ctx}, hash: sha256.New()}
-	from := io.TeeReader(r, sum)
-	err = use(from)
-	if err == nil {
-		_, err = io.Copy(io.Discard, from)
-	}
+
+	sum := &hashingWriter{Writer: cancellableDiscard{ctx}, hash: sha256.New()}
+	err = useAndDrain(io.TeeReader(r, sum), use)
 	switch {
 	case ctx.Err() != nil:
 		return ctx.Err()
@@ -302,12 +352,21 @@ func (b *Backup) member(ctx context.Context, name, what string, bytes int64, has
 	return nil
 }
 
-// until takes everything until its context ends.
-type until struct{ context.Context }
+// useAndDrain passes r to use, and then reads whatever use has left unread.
+func useAndDrain(r io.Reader, use func(io.Reader) error) error {
+	if err := use(r); err != nil {
+		return err
+	}
+	_, err := io.Copy(io.Discard, r)
+	return err
+}
 
-func (u until) Write(p []byte) (int, error) { return len(p), u.Err() }
+// cancellableDiscard is a writer that discards its input, and fails once its context has ended.
+type cancellableDiscard struct{ context.Context }
 
-// Restore puts all files into a directory, which has to be empty or new.
+func (d cancellableDiscard) Write(p []byte) (int, error) { return len(p), d.Err() }
+
+// Restore writes the backup's stores and files into dir, which must be empty or not exist yet.
 func (b *Backup) Restore(ctx context.Context, dir string) error {
 	if b.Database != nil {
 		return errors.New("this is a database backup, which must be restored into a database")
@@ -316,10 +375,12 @@ func (b *Backup) Restore(ctx context.Context, dir string) error {
 		return err
 	}
 	files := persist.Dir(dir)
-	_, err := b.eachEntry(func(s *Store) error {
-		return b.store(ctx, s, func(r io.Reader) error { return persist.Restore(files, s.Name, r) })
-	}, func(f *File) error {
+	restoreStore := func(s *Store) error {
+		return b.readStore(ctx, s, func(r io.Reader) error { return persist.Restore(files, s.Name, r) })
+	}
+	restoreFile := func(f *File) error {
 		return durable.Create(dir+string(os.PathSeparator)+f.Name, f.Content, 0o600)
-	})
+	}
+	_, err := b.eachEntry(restoreStore, restoreFile)
 	return err
 }

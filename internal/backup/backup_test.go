@@ -324,7 +324,7 @@ func members(t *testing.T, whole []byte) []byte {
 		err = errors.Join(err, w.Copy(m))
 	}
 	comment := strings.Repeat(" ", 1<<16-1)
-	for i := range maxMembers>>16 + 1 {
+	for i := range maxDirectoryBytes>>16 + 1 {
 		_, merr := w.CreateHeader(&zip.FileHeader{Name: fmt.Sprint(i), Comment: comment})
 		err = errors.Join(err, merr)
 	}
@@ -360,7 +360,7 @@ func mix(t *testing.T, first, second string, fitting bool) []byte {
 			t.Fatal(err)
 		}
 	}
-	if err := w.end(); err != nil { // with the signature that it has
+	if err := w.writeManifest(); err != nil { // with the signature that it has
 		t.Fatal(err)
 	}
 	return out.Bytes()
@@ -482,7 +482,7 @@ func TestBackupPlantsNoFiles(t *testing.T) {
 		project + ".lock": ErrDamaged, "../runtime": ErrDamaged, "runtime\n": ErrDamaged,
 	} {
 		var raw bytes.Buffer
-		if err := NewWriter(&raw, Manifest{Cluster: api.ID{1}, Constraint: "C:aa", Files: []File{{name, []byte("{}")}}}).end(); err != nil {
+		if err := NewWriter(&raw, Manifest{Cluster: api.ID{1}, Constraint: "C:aa", Files: []File{{name, []byte("{}")}}}).writeManifest(); err != nil {
 			t.Fatal(err)
 		}
 		b, err := Open(keep(t, "b", raw.Bytes()))

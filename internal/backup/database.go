@@ -19,23 +19,24 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// Table says which stores of a database go into a backup.
+// Table describes which stores of a database go into a backup.
 type Table struct {
 	persist.TableCopy
-	// RegisterOf names the register that a store has of its own.
+	// RegisterOf returns the name of a store's own rollback register.
 	RegisterOf func(store string) string
-	// Foreign, if it is set, reports whether a store that was not copied belongs to somebody else. Then it does not count as left out.
+	// Foreign, if set, reports whether a store that could not be copied belongs to another app or build. Such a store
+	// is listed in Database.Others instead of being reported as left out.
 	Foreign func(persist.CopiedStore) bool
 }
 
-// Table copies the stores of a database as they are at one moment, and returns what has become of each. A store that cannot be copied is left out.
-// A backup has one database, and no stores in files beside it.
+// Table makes a point-in-time copy of the stores of a database, and returns the result for each store. A store that
+// cannot be copied is recorded as left out. A backup contains either one database or file-based stores, never both.
 func (w *Writer) Table(ctx context.Context, t *Table) ([]persist.CopiedStore, error) {
 	member, err := w.zip.CreateHeader(&zip.FileHeader{Name: databaseName, Method: zip.Store})
 	if err != nil {
 		return nil, err
 	}
-	sum := &measured{Writer: member, hash: sha256.New()}
+	sum := &hashingWriter{Writer: member, hash: sha256.New()}
 	moment, stores, err := t.Copy(ctx, sum)
 	if err != nil {
 		return nil, err
@@ -50,10 +51,10 @@ func (w *Writer) Table(ctx context.Context, t *Table) ([]persist.CopiedStore, er
 			d.Others = append(d.Others, s.Name)
 		case s.Err != nil:
 			w.LeaveOut(s.Name, s.Err)
-		case s.Registered > 0:
-			w.Stores = append(w.Stores, Store{Name: s.Name, Register: t.RegisterOf(s.Name), Version: s.Registered, State: s.Digest})
-			fallthrough
 		default:
+			if s.Registered > 0 {
+				w.Stores = append(w.Stores, Store{Name: s.Name, Register: t.RegisterOf(s.Name), Version: s.Registered, State: s.Digest})
+			}
 			d.Stores++
 			w.Needs(s.KeyVersion)
 		}
@@ -64,94 +65,125 @@ func (w *Writer) Table(ctx context.Context, t *Table) ([]persist.CopiedStore, er
 	if d.Stores == 0 {
 		return nil, fmt.Errorf("%s has no data in the database", w.What())
 	}
-	w.Moment, w.Database = moment, d
+	w.Moment = moment
+	w.Database = d
 	return stores, nil
 }
 
-// rows gives the rows of the database to put, and fails at the end if they are not what the manifest says.
-func (b *Backup) rows(ctx context.Context, put func([]persist.StoreCommit) error) error {
+// readRows passes the rows of the database copy to put in batches. It can verify them against the manifest only after
+// the last batch, so the caller must discard all of them after an error.
+func (b *Backup) readRows(ctx context.Context, put func([]persist.StoreCommit) error) error {
 	d := b.Database
-	var refused error // by put, which says nothing about the backup
-	err := b.member(ctx, databaseName, "the copy of the database", d.Bytes, d.SHA256, func(r io.Reader) error {
-		stores, err := persist.RestoreRows(r, func(part []persist.StoreCommit) error {
-			if i := slices.IndexFunc(part, func(s persist.StoreCommit) bool { return !b.mayHave(s.Store) }); i >= 0 {
-				return fmt.Errorf("%w: %s is not a store of %s", persist.ErrCorrupt, part[i].Store, b.What())
+	var putErr error // kept separately, so that it is not reported as damage to the backup
+	checkAndPut := func(batch []persist.StoreCommit) error {
+		for _, s := range batch {
+			if !b.mayOwnStore(s.Store) {
+				return fmt.Errorf("%w: %s is not a store of %s", persist.ErrCorrupt, s.Store, b.What())
 			}
-			refused = put(part)
-			return refused
-		})
-		if err == nil && stores != d.Stores {
-			err = fmt.Errorf("%w: it has %d stores, but the manifest lists %d", persist.ErrCorrupt, stores, d.Stores)
 		}
-		return err
+		putErr = put(batch)
+		return putErr
+	}
+	err := b.readMember(ctx, databaseName, "the copy of the database", d.Bytes, d.SHA256, func(r io.Reader) error {
+		stores, err := persist.RestoreRows(r, checkAndPut)
+		if err != nil {
+			return err
+		}
+		if stores != d.Stores {
+			return fmt.Errorf("%w: it has %d stores, but the manifest lists %d", persist.ErrCorrupt, stores, d.Stores)
+		}
+		return nil
 	})
-	return cmp.Or(refused, err)
+	return cmp.Or(putErr, err)
 }
 
-// mayHave reports whether a store in the same schema can be one of the backup's owner. Apps share a schema, and function hosts have their own.
-func (m *Manifest) mayHave(store string) bool {
-	return m.App == "" || store == m.App || strings.HasPrefix(store, m.App+"-") || store == listIn(m.App)
+// mayOwnStore reports whether a store with this name could belong to the backup's owner. Apps share a schema, and their
+// stores' names begin with the app's name. Function hosts have a schema to themselves.
+func (m *Manifest) mayOwnStore(store string) bool {
+	if m.App == "" {
+		return true
+	}
+	return store == m.App || strings.HasPrefix(store, m.App+"-") || store == manifestStoreName(m.App)
 }
 
 const keyMapInfix = "-key-records-"
 
-// KeyMapName returns the name of the store with an app's key records. The part after the app's name is too long for a map, so earlier
-// releases ignore the store.
+// KeyMapName returns the name of the store that holds an app's key records. The part after the app's name is longer
+// than the name of an app's map may be, so earlier releases ignore the store.
 func KeyMapName(app string) string {
-	return fmt.Sprintf("%.128s", fmt.Sprintf("%s%s%.27x", app, keyMapInfix, sha256.Sum256([]byte(app))))
+	name := fmt.Sprintf("%s%s%.27x", app, keyMapInfix, sha256.Sum256([]byte(app)))
+	return fmt.Sprintf("%.128s", name) // the limit for a store's name
 }
 
-// Filler is a database that takes the stores of a backup, all or none, as postgres.Table does.
+// Filler is a database into which the stores of a backup can be restored atomically. See postgres.Table.Fill.
 type Filler interface {
-	Fill(ctx context.Context, inTheWay func(store string) bool, read func(put func([]persist.StoreCommit) error) error) error
+	Fill(ctx context.Context, conflicts func(store string) bool, read func(put func([]persist.StoreCommit) error) error) error
 }
 
-// Fill puts the backup of a database into one that has no stores of its owner; otherwise the error is persist.ErrExists. Processes that start
-// there wait for people: see AwaitTable. They name the backup as file.
+// Fill restores a database backup. It returns persist.ErrExists if the database already has stores of the backup's owner.
+//
+// Processes that start on the restored database wait until signers have accepted the backup; see AwaitTable. file is the
+// backup's file name, which those processes show in the command that accepts it.
 func (b *Backup) Fill(ctx context.Context, to Filler, file string) error {
 	if b.Database == nil {
 		return errors.New("this is a backup of files, which must be restored into a directory")
 	}
-	list, err := b.list(filepath.Base(file))
+	manifest, err := b.asCommit(filepath.Base(file))
 	if err != nil {
 		return err
 	}
 	others := slices.Sorted(slices.Values(b.Database.Others))
-	inTheWay := func(store string) bool { // the app "shop" is restored beside "shop-admin"
-		_, other := slices.BinarySearch(others, store)
-		if app := store[:max(strings.LastIndex(store, keyMapInfix), 0)]; b.App != "" && store == KeyMapName(app) {
-			other = app != b.App
-		}
-		return b.mayHave(store) && !other && (store == listIn(b.App) || !strings.Contains(store, "."))
-	}
-	return to.Fill(ctx, inTheWay, func(put func([]persist.StoreCommit) error) error {
-		if err := b.rows(ctx, put); err != nil {
+	conflicts := func(store string) bool { return b.conflictsWith(store, others) }
+	return to.Fill(ctx, conflicts, func(put func([]persist.StoreCommit) error) error {
+		if err := b.readRows(ctx, put); err != nil {
 			return err
 		}
-		return put([]persist.StoreCommit{{Store: listIn(b.App), Commit: list}})
+		return put([]persist.StoreCommit{{Store: manifestStoreName(b.App), Commit: manifest}})
 	})
 }
 
-// A restored database has the manifest as rows of one more store, so that every host finds it. The head has the number of pages and the name of the
-// backup's file. The pages are the pieces of the manifest, in the clear.
+// conflictsWith reports whether a store that already exists in the database belongs to the backup's owner, and therefore
+// prevents a restore. A matching name is not enough, because the app "shop" can be restored next to "shop-admin". others is
+// Database.Others in sorted order.
+func (m *Manifest) conflictsWith(store string, others []string) bool {
+	if !m.mayOwnStore(store) {
+		return false
+	}
+	if strings.Contains(store, ".") && store != manifestStoreName(m.App) { // the restored manifest of another app
+		return false
+	}
+	// The name of a key map identifies its app exactly.
+	app := store[:max(strings.LastIndex(store, keyMapInfix), 0)]
+	if m.App != "" && store == KeyMapName(app) {
+		return app == m.App
+	}
+	_, foreign := slices.BinarySearch(others, store)
+	return !foreign
+}
+
+// A restore writes the manifest into the database as one more store, so that every host finds it. That store is not
+// encrypted. Its pages hold the manifest's JSON in pieces. Its head holds the number of pages (4 bytes), followed by
+// the name of the backup's file.
 const (
-	listPiece = 1 << 20 // bytes
-	anyFile   = "BACKUP"
+	manifestPageSize    = 1 << 20  // bytes
+	placeholderFileName = "BACKUP" // shown instead of a file name that does not match safeFileName
 )
 
-// listIn names that store. No store with data has a dot in its name.
-func listIn(app string) string { return strings.TrimPrefix(app+"."+ListName, ".") }
+// manifestStoreName returns the name of the store that holds a restored manifest. It contains a dot, which the name of an
+// ordinary store cannot.
+func manifestStoreName(app string) string { return strings.TrimPrefix(app+"."+ListName, ".") }
 
-// plainFile is a name that can go into a command which people copy.
-var plainFile = regexp.MustCompile(`^[A-Za-z0-9_][A-Za-z0-9_.:+-]{0,127}$`)
+// safeFileName matches the file names that are safe to include in a shell command which an operator will copy.
+var safeFileName = regexp.MustCompile(`^[A-Za-z0-9_][A-Za-z0-9_.:+-]{0,127}$`)
 
-func listPage(n int) (id persist.PageID) {
+func manifestPageID(n int) (id persist.PageID) {
 	binary.BigEndian.PutUint32(id[:], uint32(n))
 	return id
 }
 
-func (m *Manifest) list(file string) (*persist.Commit, error) {
-	size, err := m.size("")
+// asCommit returns the head and the pages of the store that holds the manifest in a restored database.
+func (m *Manifest) asCommit(file string) (*persist.Commit, error) {
+	size, err := m.encodedSize("")
 	if err != nil {
 		return nil, err
 	}
@@ -160,66 +192,82 @@ func (m *Manifest) list(file string) (*persist.Commit, error) {
 		return nil, err
 	}
 	c := new(persist.Commit)
-	for piece := range slices.Chunk(raw.Bytes(), listPiece) {
-		c.Pages = append(c.Pages, persist.Page{ID: listPage(len(c.Pages)), Data: piece})
+	for piece := range slices.Chunk(raw.Bytes(), manifestPageSize) {
+		c.Pages = append(c.Pages, persist.Page{ID: manifestPageID(len(c.Pages)), Data: piece})
 	}
-	c.Head = persist.Head{Version: 1, Sealed: append(binary.BigEndian.AppendUint32(nil, uint32(len(c.Pages))), file...)}
+	pageCount := binary.BigEndian.AppendUint32(nil, uint32(len(c.Pages)))
+	c.Head = persist.Head{Version: 1, Sealed: append(pageCount, file...)}
 	return c, nil
 }
 
-// readList returns the manifest of the backup that was restored into a database, nil if there is none, and what to call its file.
-func readList(ctx context.Context, table persist.Table, name string) (m *Manifest, file string, err error) {
+// readRestoredManifest reads the manifest that a restore has left in the named store, and the backup's file name for use in
+// messages. It returns a nil manifest if there is none.
+func readRestoredManifest(ctx context.Context, table persist.Table, name string) (m *Manifest, file string, err error) {
 	h, err := table.Head(ctx, name, 0)
 	if err != nil || h.Version == 0 {
 		return nil, "", err
 	}
-	if len(h.Sealed) < 4 || binary.BigEndian.Uint32(h.Sealed) > MaxManifest/listPiece {
+	if len(h.Sealed) < 4 || binary.BigEndian.Uint32(h.Sealed) > MaxManifest/manifestPageSize {
 		return nil, "", fmt.Errorf("%w: its manifest", ErrDamaged)
 	}
-	if file = string(h.Sealed[4:]); !plainFile.MatchString(file) {
-		file = anyFile
+	file = string(h.Sealed[4:])
+	if !safeFileName.MatchString(file) {
+		file = placeholderFileName
 	}
 	var raw []byte
 	for n := range int(binary.BigEndian.Uint32(h.Sealed)) {
-		pages, err := table.Pages(ctx, name, []persist.PageID{listPage(n)})
+		pages, err := table.Pages(ctx, name, []persist.PageID{manifestPageID(n)})
 		if err != nil {
 			return nil, "", err
 		}
-		if len(pages) != 1 || pages[0] == nil { // another host has just removed it. Opening the stores decides
+		if len(pages) != 1 || pages[0] == nil {
+			// Another host has just removed the manifest. Continuing is safe, because opening a store checks its register.
 			return nil, "", nil
 		}
-		raw = append(raw, pages[0][:min(len(pages[0]), listPiece)]...)
+		page := pages[0]
+		raw = append(raw, page[:min(len(page), manifestPageSize)]...)
 	}
 	m, err = ParseManifest(raw)
 	return m, file, err
 }
 
-// AwaitTable is Await for a database. Any number of processes may wait there.
+// readOwnManifest is like readRestoredManifest, but also checks that the backup belongs to this process.
+func (h *Home) readOwnManifest(ctx context.Context, table persist.Table, name string) (m *Manifest, file string, err error) {
+	m, file, err = readRestoredManifest(ctx, table, name)
+	if err != nil || m == nil {
+		return nil, "", err
+	}
+	return m, file, h.checkBelongsHere(m)
+}
+
+// AwaitTable is like Await for a database. Any number of processes may wait on the same database.
 func AwaitTable(ctx context.Context, table persist.Table, h *Home, waiting func(error)) error {
-	name := listIn(h.App)
-	m, file, err := readList(ctx, table, name)
-	if err == nil && m == nil {
-		return nil
-	}
-	if err == nil {
-		err = h.takes(m)
-	}
+	name := manifestStoreName(h.App)
+	m, file, err := h.readOwnManifest(ctx, table, name)
 	if errors.Is(err, ErrDamaged) {
 		err = fmt.Errorf("%w: restore it again, into a new database", err)
 	}
 	if err != nil {
 		return fmt.Errorf("looking for a restored backup in the database: %w", err)
 	}
-	left := m.Stores
+	if m == nil {
+		return nil
+	}
+
+	pending := m.Stores
 	err = poll(ctx, waiting, func() error {
-		still, err := h.behind(ctx, m, left)
-		if err == nil {
-			still, err = untouched(ctx, table, still)
-		}
-		if err != nil || len(still) == 0 {
+		unaccepted, err := h.unacceptedStores(ctx, m, pending)
+		if err != nil {
 			return err
 		}
-		left = still
+		unaccepted, err = unchangedSinceRestore(ctx, table, unaccepted)
+		if err != nil {
+			return err
+		}
+		if len(unaccepted) == 0 {
+			return nil
+		}
+		pending = unaccepted
 		return fmt.Errorf("%w. If no newer data exists, stop all processes that use the old database. Then accept the backup with one signed statement: %s",
 			ErrNotAccepted, m.AcceptCommand(file))
 	})
@@ -229,17 +277,18 @@ func AwaitTable(ctx context.Context, table persist.Table, h *Home, waiting func(
 	return table.Remove(ctx, name)
 }
 
-// untouched returns the stores that are still as they were restored. The register of any other has gone on because a process was faster than this
-// one after people had accepted. To accept the backup once more would lose that work.
-func untouched(ctx context.Context, table persist.Table, stores []Store) (left []Store, err error) {
+// unchangedSinceRestore returns those of the stores that still have the state from the backup. Any other store was
+// accepted, and a faster process has already written to it, which is why its register differs from the backup. Asking
+// the signers to accept the backup again would lose those writes.
+func unchangedSinceRestore(ctx context.Context, table persist.Table, stores []Store) (unchanged []Store, err error) {
 	for _, s := range stores {
 		h, err := table.Head(ctx, s.Name, 0)
 		if err != nil {
 			return nil, err
 		}
 		if api.ID(h.State()) == s.State {
-			left = append(left, s)
+			unchanged = append(unchanged, s)
 		}
 	}
-	return left, nil
+	return unchanged, nil
 }

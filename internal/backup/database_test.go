@@ -52,7 +52,7 @@ func (s *site) backup() []byte {
 	var out bytes.Buffer
 	w := NewWriter(&out, Manifest{App: "shop", Cluster: api.ID{1}, Constraint: "C:aa"})
 	_, err := w.Table(s.t.Context(), &Table{RegisterOf: registerOf, TableCopy: persist.TableCopy{
-		Table: s.table, Owns: w.mayHave,
+		Table: s.table, Owns: w.mayOwnStore,
 		Expected: func(*persist.Tx) ([]string, error) { return nil, nil },
 		Register: func(name string) (persist.Register, error) { return s.options(name).Register, nil },
 		Key:      func(_ context.Context, name string) (secret.Key, error) { return s.options(name).Key, nil },
@@ -85,7 +85,7 @@ func TestRestoredDatabaseWaitsForPeople(t *testing.T) {
 		}
 		home := &Home{App: "shop", Cluster: api.ID{1}, Constraints: []string{"C:aa"}}
 		home.Register = func(_, name string) (persist.Register, error) { return s.registers[name], nil }
-		for file, said := range map[string]string{"/backups/monday.backup": "monday.backup", "x; reboot": anyFile} {
+		for file, said := range map[string]string{"/backups/monday.backup": "monday.backup", "x; reboot": placeholderFileName} {
 			s.table = new(persisttest.Table)
 			if err := b.Fill(ctx, s.table, file); err != nil {
 				t.Fatal(err)
@@ -116,7 +116,7 @@ func TestRestoredDatabaseWaitsForPeople(t *testing.T) {
 		if err := <-late; err != nil {
 			t.Error(err)
 		}
-		if h, err := s.table.Head(ctx, listIn("shop"), 0); err != nil || h.Version != 0 {
+		if h, err := s.table.Head(ctx, manifestStoreName("shop"), 0); err != nil || h.Version != 0 {
 			t.Errorf("the list is still there: %v", err)
 		}
 	})
@@ -134,7 +134,7 @@ func TestBadBackupsOfADatabase(t *testing.T) {
 		var out bytes.Buffer
 		w := NewWriter(&out, *tuesday.Manifest)
 		change(&w.Manifest)
-		if err := errors.Join(w.zip.Copy(zipMember(t, opened(t, monday), databaseName)), w.end()); err != nil {
+		if err := errors.Join(w.zip.Copy(zipMember(t, opened(t, monday), databaseName)), w.writeManifest()); err != nil {
 			t.Fatal(err)
 		}
 		return out.Bytes()
@@ -177,7 +177,7 @@ func TestRestoreBesideAnotherApp(t *testing.T) {
 	t.Parallel()
 	b := opened(t, newSite(t).backup())
 	b.Database.Others = []string{"shop-admin"}
-	for there, want := range map[string]error{"shop-admin": nil, listIn("shop-admin"): nil, "shop-unknown": persist.ErrExists, listIn("shop"): persist.ErrExists} {
+	for there, want := range map[string]error{"shop-admin": nil, manifestStoreName("shop-admin"): nil, "shop-unknown": persist.ErrExists, manifestStoreName("shop"): persist.ErrExists} {
 		table := new(persisttest.Table)
 		if err := table.Commit(t.Context(), there, &persist.Commit{Head: persist.Head{Version: 1, Sealed: []byte("head")}}); err != nil {
 			t.Fatal(err)
@@ -259,7 +259,7 @@ func TestManyStoresInFiles(t *testing.T) {
 	if w.Fits(100_000) != nil || w.Fits(MaxStores+1) == nil {
 		t.Error("the limit is elsewhere")
 	}
-	const stores = firstMost + 1
+	const stores = maxOriginalEntries + 1
 	for i := range stores {
 		s := Store{Name: fmt.Sprintf("project-%064x", i), Register: fmt.Sprintf("functions/store/%064x", i), Version: 1, State: api.ID{1}, Bytes: 1, SHA256: api.ID{2}}
 		if _, err := w.zip.CreateHeader(&zip.FileHeader{Name: storePrefix + s.Name}); err != nil {
@@ -276,7 +276,7 @@ func TestManyStoresInFiles(t *testing.T) {
 	}
 	const zip64 = 28 // bytes that a member has more in a large file
 	list, members := int(b.members[keyOf(manifestName)].size), out.Len()-bytes.Index(out.Bytes(), []byte("PK\x01\x02"))
-	if 2*list/stores*MaxStores > MaxManifest || (members/stores+zip64)*MaxStores > maxMembers {
+	if 2*list/stores*MaxStores > MaxManifest || (members/stores+zip64)*MaxStores > maxDirectoryBytes {
 		t.Errorf("%d stores take %d bytes in the list, and %d as members", stores, list, members)
 	}
 }

@@ -24,37 +24,40 @@ import (
 	"github.com/claviger/claviger/internal/tcp"
 )
 
-// Path is where a Door is on the listener of its process.
+// Path is the URL path of the backup endpoint.
 const Path = "/backup"
 
-// accessName is the file in the data directory of a running process that says how to reach its Door.
+// accessName is the file in the data directory that tells clients how to reach the backup endpoint of the running process.
 const accessName = "backup-access.json"
 
-// access is its content. It is written by a process at each start. Who can read it can read the encrypted data as well.
+// access is the content of that file, which a process rewrites at each start. The token grants nothing new: anyone who
+// can read this file can also read the encrypted data next to it.
 type access struct {
 	URL   string `json:"url"`
 	Token string `json:"token"`
 }
 
-// outcomeTrailer says after a backup why it is not whole. It is empty for one that is.
+// outcomeTrailer is the HTTP trailer that explains why a backup is incomplete. It is absent after a complete backup.
 const outcomeTrailer = "Claviger-Backup-Failed"
 
-// maxRequest bounds the names of stores in a request, in bytes.
+// maxRequest bounds the size in bytes of a request's body, which lists the names of stores.
 const maxRequest = 32 << 20
 
-// Request asks for a backup.
+// Request is the body of a request for a backup.
 type Request struct {
-	Stores []string `json:"stores"` // names of those whose files are there
+	Stores []string `json:"stores"` // the stores whose files the client has found in the data directory
 }
 
-// Door makes backups for whoever can read the data directory: strangers on the network do not know the token in it. It makes one at a time.
+// Door is the HTTP endpoint at which a running app or function host serves backups. A client must present a token from
+// the data directory, so only those who can read that directory can use it. It makes one backup at a time.
 type Door struct {
 	token string
 	busy  atomic.Bool
 	write func(context.Context, *Request, io.Writer) error
 }
 
-// NewDoor writes into the data directory how the Door is reached, which is at an address of this process. Write makes a backup.
+// NewDoor creates a Door with a new token, and writes its URL and token to the data directory dir. at is the address on
+// which the caller will serve it. The Door calls write to make a backup.
 func NewDoor(dir string, at net.Addr, write func(context.Context, *Request, io.Writer) error) (*Door, error) {
 	d := &Door{token: rand.Text(), write: write}
 	host, port, err := net.SplitHostPort(at.String())
@@ -64,17 +67,19 @@ func NewDoor(dir string, at net.Addr, write func(context.Context, *Request, io.W
 	if ip := net.ParseIP(host); ip == nil || ip.IsUnspecified() {
 		host = "127.0.0.1"
 	}
-	raw, err := json.Marshal(access{"http://" + net.JoinHostPort(host, port) + Path, d.token})
+	url := "http://" + net.JoinHostPort(host, port) + Path
+	raw, err := json.Marshal(access{URL: url, Token: d.token})
 	if err != nil {
 		return nil, err
 	}
 	return d, durable.Replace(filepath.Join(dir, accessName), append(raw, '\n'), 0o600)
 }
 
-// With serves the Door at Path to who may use it, and the handler elsewhere: an app may have a page of that name.
+// With returns a handler that passes authorized requests for Path to the Door, and all other requests to h. That includes
+// requests for Path without the token, because an app may have a page of its own there.
 func (d *Door) With(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.URL.Path == Path && d.knows(r) {
+		if r.URL.Path == Path && d.isAuthorized(r) {
 			d.ServeHTTP(w, r)
 			return
 		}
@@ -82,19 +87,22 @@ func (d *Door) With(h http.Handler) http.Handler {
 	})
 }
 
-// knows reports whether a request shows the token.
-func (d *Door) knows(r *http.Request) bool {
-	shown, _ := strings.CutPrefix(r.Header.Get("Authorization"), "Bearer ")
-	return (r.Method == http.MethodPost || r.Method == http.MethodHead) && subtle.ConstantTimeCompare([]byte(shown), []byte(d.token)) == 1
+// isAuthorized reports whether r is a POST or HEAD request with the Door's token.
+func (d *Door) isAuthorized(r *http.Request) bool {
+	if r.Method != http.MethodPost && r.Method != http.MethodHead {
+		return false
+	}
+	token, _ := strings.CutPrefix(r.Header.Get("Authorization"), "Bearer ")
+	return subtle.ConstantTimeCompare([]byte(token), []byte(d.token)) == 1
 }
 
 // ServeHTTP implements http.Handler.
 func (d *Door) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	if !d.knows(r) {
+	if !d.isAuthorized(r) {
 		httpserver.Refuse(w, http.StatusNotFound, "not_found", "not found")
 		return
 	}
-	if r.Method == http.MethodHead { // see Running
+	if r.Method == http.MethodHead { // a liveness probe; see Running
 		w.WriteHeader(http.StatusNoContent)
 		return
 	}
@@ -108,55 +116,73 @@ func (d *Door) ServeAuthorized(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	defer d.busy.Store(false)
-	body, err := httpserver.ReadBody(w, r, maxRequest, nil)
-	var asked Request
-	if err == nil {
-		err = json.Unmarshal(body, &asked)
-	}
+	request, err := readRequest(w, r)
 	if err != nil {
 		httpserver.Refuse(w, http.StatusBadRequest, "bad_request", err.Error())
 		return
 	}
-	// It lasts as long as the reader takes it: see httpserver.Stall.
-	c := http.NewResponseController(w)
-	_, _ = c.SetReadDeadline(time.Time{}), c.SetWriteDeadline(time.Time{})
-	out := &begun{w: w}
-	if err := d.write(r.Context(), &asked, out); err != nil {
-		if !out.any {
+
+	clearDeadlines(http.NewResponseController(w))
+	out := &lazyResponse{w: w}
+	if err := d.write(r.Context(), request, out); err != nil {
+		if !out.started {
 			httpserver.Refuse(w, http.StatusServiceUnavailable, "failed", err.Error())
 			return
 		}
+		// The status has been sent, so report the error in a trailer, on one line.
 		w.Header().Set(http.TrailerPrefix+outcomeTrailer, strings.Join(strings.Fields(err.Error()), " "))
 	}
 }
 
-const contentType = "application/zip"
-
-// begun sends the header with the first bytes, so that until then there can be a refusal.
-type begun struct {
-	w   http.ResponseWriter
-	any bool
+func readRequest(w http.ResponseWriter, r *http.Request) (*Request, error) {
+	body, err := httpserver.ReadBody(w, r, maxRequest, nil)
+	if err != nil {
+		return nil, err
+	}
+	var request Request
+	if err := json.Unmarshal(body, &request); err != nil {
+		return nil, err
+	}
+	return &request, nil
 }
 
-func (b *begun) Write(p []byte) (int, error) {
-	if !b.any {
-		b.any = true
+// clearDeadlines lets a response take any amount of time. A client that stops reading still times out; see
+// httpserver.Stall.
+func clearDeadlines(c *http.ResponseController) {
+	_ = c.SetReadDeadline(time.Time{})
+	_ = c.SetWriteDeadline(time.Time{})
+}
+
+const contentType = "application/zip"
+
+// lazyResponse sends the response header together with the first bytes of the backup. Until then, the handler can still
+// respond with an error status.
+type lazyResponse struct {
+	w       http.ResponseWriter
+	started bool
+}
+
+func (b *lazyResponse) Write(p []byte) (int, error) {
+	if !b.started {
+		b.started = true
 		b.w.Header().Set("Content-Type", contentType)
 		b.w.Header().Set("Cache-Control", "no-store")
 		b.w.WriteHeader(http.StatusOK)
-		if err := http.NewResponseController(b.w).Flush(); err != nil { // else a short answer has no trailer
+		// Flushing forces chunked encoding. Otherwise a short response could not have a trailer.
+		if err := http.NewResponseController(b.w).Flush(); err != nil {
 			return 0, err
 		}
 	}
 	return b.w.Write(p)
 }
 
-// ErrNotRunning says that no process answers for a data directory.
+// ErrNotRunning means that no running process that uses the data directory could be reached.
 var ErrNotRunning = errors.New("no running app or function host uses that data directory")
 
-// accessTo reads how the process is reached that has its data in a directory.
-func accessTo(dir, url string) (*access, error) {
-	raw, err := durable.Read(filepath.Join(dir, accessName), 4<<10)
+// readAccess reads the endpoint's URL and token from the data directory. If url is not empty, it replaces the address.
+func readAccess(dir, url string) (*access, error) {
+	const maxAccessBytes = 4 << 10
+	raw, err := durable.Read(filepath.Join(dir, accessName), maxAccessBytes)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("%w: it has no %s", ErrNotRunning, accessName)
 	}
@@ -173,9 +199,10 @@ func accessTo(dir, url string) (*access, error) {
 	return &a, nil
 }
 
-// ask sends a request to the process that has its data in a directory, or says with ErrNotRunning that there is none.
-func ask(ctx context.Context, dir, url, method string, body io.Reader) (*http.Response, error) {
-	a, err := accessTo(dir, url)
+// sendToDoor sends an authorized request to the backup endpoint of the process that uses the data directory. It returns
+// ErrNotRunning if there is no such process.
+func sendToDoor(ctx context.Context, dir, url, method string, body io.Reader) (*http.Response, error) {
+	a, err := readAccess(dir, url)
 	if err != nil {
 		return nil, err
 	}
@@ -187,8 +214,10 @@ func ask(ctx context.Context, dir, url, method string, body io.Reader) (*http.Re
 	return a.send(ctx, req, contentType)
 }
 
-// send sends a request whose answer is of a kind.
-func (a *access) send(ctx context.Context, req *http.Request, kind string) (*http.Response, error) {
+// send sends a request without following redirects. It returns ErrNotRunning if the connection fails, or if the
+// response comes from an unrelated process: it has status 404, or is successful but does not have the content type
+// wantType.
+func (a *access) send(ctx context.Context, req *http.Request, wantType string) (*http.Response, error) {
 	client := http.Client{
 		Transport:     &http.Transport{DialContext: tcp.Dialer{}.DialContext, DisableCompression: true, DisableKeepAlives: true},
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
@@ -200,54 +229,62 @@ func (a *access) send(ctx context.Context, req *http.Request, kind string) (*htt
 	if err != nil {
 		return nil, fmt.Errorf("%w: nothing answers at %s", ErrNotRunning, redact.URL(a.URL))
 	}
-	if res.StatusCode == http.StatusNotFound || (res.StatusCode == http.StatusOK && res.Header.Get("Content-Type") != kind) {
-		return nil, errors.Join(fmt.Errorf("%w: another process answers at %s", ErrNotRunning, redact.URL(a.URL)), res.Body.Close())
+	wrongType := res.StatusCode == http.StatusOK && res.Header.Get("Content-Type") != wantType
+	if res.StatusCode == http.StatusNotFound || wrongType {
+		err := fmt.Errorf("%w: another process answers at %s", ErrNotRunning, redact.URL(a.URL))
+		return nil, errors.Join(err, res.Body.Close())
 	}
 	return res, nil
 }
 
-// runningTime bounds the question whether a process runs.
-const runningTime = 5 * time.Second
+// runningTimeout is how long Running waits for a response.
+const runningTimeout = 5 * time.Second
 
-// Running reports whether a process answers that has its data in a directory.
+// Running reports whether a process that uses the data directory dir responds at its backup endpoint.
 func Running(ctx context.Context, dir string) bool {
-	ctx, cancel := context.WithTimeout(ctx, runningTime)
+	ctx, cancel := context.WithTimeout(ctx, runningTimeout)
 	defer cancel()
-	res, err := ask(ctx, dir, "", http.MethodHead, nil)
+	res, err := sendToDoor(ctx, dir, "", http.MethodHead, nil)
 	if err != nil {
 		return false
 	}
 	return res.Body.Close() == nil && res.StatusCode == http.StatusNoContent
 }
 
-// Fetch asks the process that has its data in a directory for a backup. URL may be empty: it is for processes whose address is another one from
-// here.
+// Fetch requests a backup from the process that uses the data directory dir, and writes it to to. url is usually empty.
+// Set it if the caller must use a different address than the one that the process has recorded in the directory.
 func Fetch(ctx context.Context, dir, url string, r Request, to io.Writer) error {
 	body, err := json.Marshal(r)
 	if err != nil {
 		return err
 	}
-	res, err := ask(ctx, dir, url, http.MethodPost, bytes.NewReader(body))
+	res, err := sendToDoor(ctx, dir, url, http.MethodPost, bytes.NewReader(body))
 	if err != nil {
 		return err
 	}
 	defer res.Body.Close()
-	switch res.StatusCode {
-	case http.StatusOK:
-	default:
-		var p httpserver.Problem
-		if raw, err := io.ReadAll(io.LimitReader(res.Body, 16<<10)); err != nil || json.Unmarshal(raw, &p) != nil || p.Detail == "" {
-			p.Detail = strings.TrimSuffix(res.Status+": "+gateway.Explain(res), ": ")
-		}
-		return errors.New(p.Detail)
+	if res.StatusCode != http.StatusOK {
+		return responseError(res)
 	}
 	return Receive(res, to)
 }
 
-// Receive copies the backup in a successful response, and fails unless it is complete.
+// responseError returns the error for an unsuccessful response. It uses the server's explanation if the body has one, and
+// otherwise the status.
+func responseError(res *http.Response) error {
+	const maxProblemBytes = 16 << 10
+	var p httpserver.Problem
+	raw, err := io.ReadAll(io.LimitReader(res.Body, maxProblemBytes))
+	if err != nil || json.Unmarshal(raw, &p) != nil || p.Detail == "" {
+		return errors.New(strings.TrimSuffix(res.Status+": "+gateway.Explain(res), ": "))
+	}
+	return errors.New(p.Detail)
+}
+
+// Receive copies the backup from the body of a successful response. It returns an error unless the backup is complete.
 func Receive(res *http.Response, to io.Writer) error {
 	_, err := io.Copy(to, res.Body)
-	if _, here := errors.AsType[*fs.PathError](err); here { // the disk for the backup is full
+	if _, local := errors.AsType[*fs.PathError](err); local { // writing the file failed, for example because the disk is full
 		return err
 	}
 	if err != nil {

@@ -8,29 +8,41 @@ import (
 	"io"
 )
 
-// Encode writes the manifest as JSON, with one line for each entry of its lists. It keeps one entry in memory at a time.
+// Encode writes the manifest as JSON, with one line for each entry of its lists. It encodes one entry at a time, so the
+// whole text is never in memory.
 func (m *Manifest) Encode(w io.Writer) error { return m.encode(w, "\n") }
 
-// encode writes what json.Marshal returns, with a separator before each entry of a list. Signatures are over the form without one.
+// encode writes the same bytes as json.Marshal, except that it inserts separator before each entry of a list and at the
+// end. Signatures cover the encoding with an empty separator.
 func (m *Manifest) encode(w io.Writer, separator string) error {
-	head := *m
-	head.Stores, head.Files, head.Left, head.Keys, head.Signature, head.AppKeys = nil, nil, nil, nil, nil, nil
-	front, errFront := json.Marshal(&head)
-	back, errBack := json.Marshal(&Manifest{Keys: m.Keys, Signature: m.Signature, AppKeys: m.AppKeys})
+	// The three long lists are adjacent fields. json.Marshal encodes the fields before them and the fields after them.
+	leading := *m
+	leading.Stores = nil
+	leading.Files = nil
+	leading.Left = nil
+	leading.Keys = nil
+	leading.Signature = nil
+	leading.AppKeys = nil
+	trailing := Manifest{Keys: m.Keys, Signature: m.Signature, AppKeys: m.AppKeys}
+	front, errFront := json.Marshal(&leading)
+	back, errBack := json.Marshal(&trailing)
 	if err := errors.Join(errFront, errBack); err != nil {
 		return err
 	}
-	const stores = `"stores":null`
-	front, ok := bytes.CutSuffix(front, []byte(stores+"}"))
+
+	// Both encodings contain nullStores, which marks the position of the lists.
+	const nullStores = `"stores":null`
+	front, ok := bytes.CutSuffix(front, []byte(nullStores+"}"))
 	if !ok {
 		return errors.New("backup: encode does not know a member of the manifest")
 	}
-	_, back, _ = bytes.Cut(back, []byte(stores))
-	out := bufio.NewWriter(w) // keeps its first error for Flush
+	_, back, _ = bytes.Cut(back, []byte(nullStores))
+
+	out := bufio.NewWriter(w) // Flush returns the first write error
 	_, _ = out.Write(front)
 	var err error
 	if m.Stores == nil {
-		_, _ = out.WriteString(stores)
+		_, _ = out.WriteString(nullStores)
 	} else {
 		err = encodeList(out, `"stores":`, m.Stores, separator)
 	}
@@ -45,6 +57,7 @@ func (m *Manifest) encode(w io.Writer, separator string) error {
 	return errors.Join(err, out.Flush())
 }
 
+// encodeList writes key, which includes its JSON punctuation, followed by list as a JSON array.
 func encodeList[T any](out *bufio.Writer, key string, list []T, separator string) error {
 	_, _ = out.WriteString(key + "[")
 	var entry bytes.Buffer
@@ -63,16 +76,17 @@ func encodeList[T any](out *bufio.Writer, key string, list []T, separator string
 	return out.WriteByte(']')
 }
 
-// size returns how many bytes encode writes.
-func (m *Manifest) size(separator string) (int, error) {
-	var n counter
+// encodedSize returns how many bytes encode writes.
+func (m *Manifest) encodedSize(separator string) (int, error) {
+	var n byteCounter
 	err := m.encode(&n, separator)
 	return int(n), err
 }
 
-type counter int
+// byteCounter is a writer that only counts its input.
+type byteCounter int
 
-func (c *counter) Write(p []byte) (int, error) {
-	*c += counter(len(p))
+func (c *byteCounter) Write(p []byte) (int, error) {
+	*c += byteCounter(len(p))
 	return len(p), nil
 }

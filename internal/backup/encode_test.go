@@ -38,7 +38,7 @@ func TestSignedFormIsThatOfMarshal(t *testing.T) {
 		if want, _ := json.Marshal(&m); err != nil || !bytes.Equal(whole.Bytes(), want) {
 			t.Errorf("got %s, want %s: %v", &whole, want, err)
 		}
-		got, err := m.message()
+		got, err := m.signedMessage()
 		m.Signature, m.AppKeys = nil, nil
 		if raw, _ := json.Marshal(&m); err != nil || !bytes.Equal(got, framing.Fields("claviger/backup/v1", raw)) {
 			t.Errorf("the message is %q: %v", got, err)

@@ -10,96 +10,110 @@ import (
 	"github.com/claviger/claviger/internal/strictjson"
 )
 
-// entryDepth bounds the nesting of an entry, as package statefile bounds that of the whole list.
-const entryDepth = 30
+// maxEntryDepth bounds the JSON nesting of one entry of the manifest, as package statefile does for a whole manifest.
+const maxEntryDepth = 30
 
-func unreadableList(why error) error {
+func unreadableManifestError(why error) error {
 	return fmt.Errorf("%w: its manifest cannot be read: %w", ErrDamaged, why)
 }
 
-// splitList reads a manifest, and gives each entry of "stores" and "files" to use. It returns the manifest with these two lists empty.
-func splitList(r io.Reader, use func(list string, entry []byte) error) (head []byte, err error) {
+// streamManifest reads a manifest's JSON without holding its long lists in memory. It calls use for each entry of the lists
+// "stores" and "files", and returns the JSON of the manifest with those two lists emptied.
+func streamManifest(r io.Reader, use func(list string, entry []byte) error) (header []byte, err error) {
 	in := json.NewDecoder(bufio.NewReaderSize(r, 64<<10))
 	if t, err := in.Token(); t != json.Delim('{') {
-		return nil, unreadableList(errors.Join(strictjson.ErrForm, err))
+		return nil, unreadableManifestError(errors.Join(strictjson.ErrForm, err))
 	}
-	head = []byte("{")
-	var value json.RawMessage
+	header = []byte("{")
 	for in.More() {
 		key, err := in.Token()
 		if err != nil {
-			return nil, unreadableList(err)
+			return nil, unreadableManifestError(err)
 		}
-		if len(head) > 1 {
-			head = append(head, ',')
-		}
-		quoted, _ := json.Marshal(key) // a string
-		head = append(append(head, quoted...), ':')
-		if key != "stores" && key != "files" {
-			if err := in.Decode(&value); err != nil {
-				return nil, unreadableList(err)
-			}
-			head = append(head, value...)
-			continue
-		}
-		switch t, err := in.Token(); {
-		case err == nil && t == nil:
-			head = append(head, "null"...)
-			continue
-		case t != json.Delim('['):
-			return nil, unreadableList(errors.Join(strictjson.ErrForm, err))
-		}
-		for in.More() {
-			if err := in.Decode(&value); err != nil {
-				return nil, unreadableList(err)
-			}
-			if err := use(key.(string), value); err != nil {
+		var value json.RawMessage
+		if key == "stores" || key == "files" {
+			value, err = streamList(in, key.(string), use)
+			if err != nil {
 				return nil, err
 			}
+		} else if err := in.Decode(&value); err != nil {
+			return nil, unreadableManifestError(err)
 		}
-		if _, err := in.Token(); err != nil {
-			return nil, unreadableList(err)
+
+		if len(header) > 1 { // not the first field
+			header = append(header, ',')
 		}
-		head = append(head, "[]"...)
+		quotedKey, _ := json.Marshal(key) // a string always encodes
+		header = append(header, quotedKey...)
+		header = append(header, ':')
+		header = append(header, value...)
 	}
-	if _, err := in.Token(); err != nil {
-		return nil, unreadableList(err)
+	if _, err := in.Token(); err != nil { // the closing brace
+		return nil, unreadableManifestError(err)
 	}
-	if _, err := in.Token(); err != io.EOF { // the checksum is compared here
-		return nil, unreadableList(errors.Join(strictjson.ErrForm, err))
+	// Reading to the end also makes the ZIP member's reader verify its checksum.
+	if _, err := in.Token(); err != io.EOF {
+		return nil, unreadableManifestError(errors.Join(strictjson.ErrForm, err))
 	}
-	return append(head, '}'), nil
+	return append(header, '}'), nil
 }
 
-// openList returns the text of the manifest.
-func (b *Backup) openList() (io.Reader, error) {
+// streamList reads a JSON array or null, and calls use for each entry. It returns the JSON that replaces the list in the
+// manifest's header: an empty array, or null.
+func streamList(in *json.Decoder, list string, use func(list string, entry []byte) error) (json.RawMessage, error) {
+	t, err := in.Token()
+	if err == nil && t == nil {
+		return json.RawMessage("null"), nil
+	}
+	if t != json.Delim('[') {
+		return nil, unreadableManifestError(errors.Join(strictjson.ErrForm, err))
+	}
+	var entry json.RawMessage
+	for in.More() {
+		if err := in.Decode(&entry); err != nil {
+			return nil, unreadableManifestError(err)
+		}
+		if err := use(list, entry); err != nil {
+			return nil, err
+		}
+	}
+	if _, err := in.Token(); err != nil { // the closing bracket
+		return nil, unreadableManifestError(err)
+	}
+	return json.RawMessage("[]"), nil
+}
+
+// openManifest returns a reader for the manifest's JSON.
+func (b *Backup) openManifest() (io.Reader, error) {
 	r, err := b.members[keyOf(manifestName)].open(b.file)
 	if err != nil {
-		return nil, unreadableList(err)
+		return nil, unreadableManifestError(err)
 	}
 	return r, nil
 }
 
-// eachEntry reads the manifest's stores and files from the backup, one at a time. It checks each of them every time, because the file may change.
+// eachEntry reads the manifest's stores and files from the backup one at a time, and passes them to the callbacks,
+// which may be nil. Every call validates the entries again, because the file may have changed since the last one.
 func (b *Backup) eachEntry(store func(*Store) error, file func(*File) error) (*entryCheck, error) {
-	r, err := b.openList()
+	r, err := b.openManifest()
 	if err != nil {
 		return nil, err
 	}
 	check := newEntryCheck(b.Manifest)
-	_, err = splitList(r, func(list string, entry []byte) error {
+	_, err = streamManifest(r, func(list string, entry []byte) error {
 		if list == "files" {
-			return useEntry(entry, check.file, file)
+			return useEntry(entry, check.checkFile, file)
 		}
-		return useEntry(entry, check.store, store)
+		return useEntry(entry, check.checkStore, store)
 	})
 	return check, err
 }
 
+// useEntry decodes and checks one entry, and then passes it to use, unless that is nil.
 func useEntry[T any](raw []byte, check, use func(*T) error) error {
 	var entry T
-	if err := strictjson.DecodeOpen(raw, entryDepth, &entry); err != nil {
-		return unreadableList(err)
+	if err := strictjson.DecodeOpen(raw, maxEntryDepth, &entry); err != nil {
+		return unreadableManifestError(err)
 	}
 	if err := check(&entry); err != nil || use == nil {
 		return err
@@ -107,18 +121,29 @@ func useEntry[T any](raw []byte, check, use func(*T) error) error {
 	return use(&entry)
 }
 
-// Load puts the stores and files into the Manifest. Verify needs them, because Ed25519 signs the whole list.
+// Load reads the lists of stores and files into the Manifest. Verify needs them, because the Ed25519 signature covers
+// the whole manifest.
 func (b *Backup) Load() error {
-	stores, files := b.Stores[:0:0], []File(nil) // the signature tells an empty list from none
+	stores := b.Stores[:0:0] // stays nil if it was nil, because the signature distinguishes null from an empty list
 	if b.stores > 0 {
 		stores = make([]Store, 0, b.stores)
 	}
-	_, err := b.eachEntry(func(s *Store) error { stores = append(stores, *s); return nil }, func(f *File) error { files = append(files, *f); return nil })
-	b.Stores, b.Files = stores, files
+	var files []File
+	addStore := func(s *Store) error {
+		stores = append(stores, *s)
+		return nil
+	}
+	addFile := func(f *File) error {
+		files = append(files, *f)
+		return nil
+	}
+	_, err := b.eachEntry(addStore, addFile)
+	b.Stores = stores
+	b.Files = files
 	return err
 }
 
-// Size is Manifest.Size, also without Load.
+// Size is like Manifest.Size, but does not require Load.
 func (b *Backup) Size() (stores int, bytes int64) {
 	if b.Database != nil {
 		return b.Manifest.Size()
@@ -126,11 +151,12 @@ func (b *Backup) Size() (stores int, bytes int64) {
 	return b.stores, b.bytes
 }
 
-// Encode writes the manifest as the backup has it, also without Load.
+// Encode writes the manifest exactly as it is stored in the backup. It does not require Load.
 func (b *Backup) Encode(w io.Writer) error {
-	r, err := b.openList()
-	if err == nil {
-		_, err = io.Copy(w, r)
+	r, err := b.openManifest()
+	if err != nil {
+		return err
 	}
+	_, err = io.Copy(w, r)
 	return err
 }

@@ -92,7 +92,7 @@ func TestSplitList(t *testing.T) {
 		`[]`:                         "", `{"stores":{}}`: "", `{"stores":[{}`: "", `{"stores":[]`: "", `{} {}`: "", ``: "",
 	} {
 		got := ""
-		head, err := splitList(strings.NewReader(text), func(_ string, entry []byte) error { got += string(entry); return nil })
+		head, err := streamManifest(strings.NewReader(text), func(_ string, entry []byte) error { got += string(entry); return nil })
 		if want == "" && !errors.Is(err, ErrDamaged) || want != "" && got+string(head) != want {
 			t.Errorf("%s: %s%s, %v", text, got, head, err)
 		}

@@ -1,9 +1,14 @@
-// Package backup is the form of backups of apps and function hosts. A backup is a ZIP file without compression: one member for each store, as
-// package persist copies it, and last the manifest, which the enclave has signed. A backup that was cut has no manifest. The stores of a database are
-// one member, and the manifest lists only those that have a register of their own. So it stays small with any number of projects.
+// Package backup implements the backups of apps and function hosts: their file format, the endpoint that serves them,
+// and the steps of a restore.
 //
-// The enclave has opened every page that it copied, and signs the hashes of all members. So whoever can verify the signature knows without a key
-// that the data is whole.
+// A backup is an uncompressed ZIP file. It has one member for each store, in the format in which package persist copies
+// it. The last member is the manifest, which the enclave has signed, so a truncated backup has no manifest.
+//
+// In a database backup, all stores share one member, and the manifest lists only the stores that have their own rollback
+// register. The manifest therefore stays small with any number of projects.
+//
+// The enclave authenticates every page that it copies, and signs the hashes of all members. Anyone who can verify the
+// signature therefore knows that the data is intact, without needing the encryption key.
 package backup
 
 import (
@@ -24,123 +29,132 @@ import (
 
 // Limits of a manifest.
 const (
-	MaxStores   = 1 << 18   // that it lists
+	MaxStores   = 1 << 18   // stores that it lists
 	MaxManifest = 256 << 20 // bytes
 	maxFiles    = MaxStores + 16
-	maxCommas   = 12 * MaxStores // an empty entry has three bytes, and takes forty times that in memory
+
+	// maxCommas bounds the number of JSON values before they are parsed. An empty entry has only three bytes of JSON, but
+	// uses forty times as much memory.
+	maxCommas = 12 * MaxStores
 )
 
-// A manifest has the lowest version that fits, so that older releases can read it. Most have none.
+// Format versions. A manifest uses the lowest version that can express it, so that older releases can read it. Most
+// manifests have the original format, and no version field.
 const (
-	largeVersion  = 2 // with a database, or with a longer list than firstMost
-	newestVersion = 3 // with Keys
-	firstMost     = 1 << 14
+	largeVersion  = 2 // needed for a database, or for a list with more than maxOriginalEntries entries
+	newestVersion = 3 // needed for Manifest.Keys
+
+	maxOriginalEntries = 1 << 14
 )
 
-// Errors of reading.
+// Errors from reading and verifying a backup.
 var (
-	// ErrNone says that a file is no backup.
+	// ErrNone means that a file is not a backup.
 	ErrNone = errors.New("not a backup: create one with 'claviger backup create'")
-	// ErrDamaged says that a backup is not as it was written.
+	// ErrDamaged means that a backup is truncated, malformed, or has changed since it was written.
 	ErrDamaged = errors.New("the backup is damaged")
-	// ErrSignature says that a manifest is not the word of the enclaves that it names.
+	// ErrSignature means that a manifest was not signed by an enclave that satisfies the manifest's constraint.
 	ErrSignature = errors.New("the enclave's signature on the backup's manifest is invalid: it was changed, or assembled from several backups")
 )
 
-// policyPrefix begins the constraint of data that belongs to a policy. Its id follows.
+// policyPrefix begins a constraint that refers to a policy. It is followed by the policy's ID.
 const policyPrefix = "POLICY:"
 
-// Manifest says what a backup has.
+// Manifest describes the owner and the contents of a backup.
 type Manifest struct {
-	Version    uint64       `json:"version,omitempty"` // of the format; see package statefile
-	App        string       `json:"app,omitempty"`     // name; empty: a function host
+	Version    uint64       `json:"version,omitempty"` // format version; see package statefile
+	App        string       `json:"app,omitempty"`     // the app's name; empty for function hosts
 	Cluster    api.ID       `json:"cluster"`
-	Constraint string       `json:"constraint"`          // that keys and registers belong to
-	Moment     time.Time    `json:"moment"`              // by the machine's clock
-	Database   *Database    `json:"database,omitempty"`  // nil: the stores are files
-	Stores     []Store      `json:"stores"`              // of a database, only those with a register of their own
-	Files      []File       `json:"files,omitempty"`     // that lie beside the stores
+	Constraint string       `json:"constraint"`          // the constraint that the keys and registers are bound to
+	Moment     time.Time    `json:"moment"`              // when the copy was made, by the host's clock
+	Database   *Database    `json:"database,omitempty"`  // nil if the stores are file-based
+	Stores     []Store      `json:"stores"`              // for a database, only those with their own register
+	Files      []File       `json:"files,omitempty"`     // small files from the data directory
 	Left       []Left       `json:"left_out,omitempty"`  // stores that could not be copied
-	Keys       *KeyVersions `json:"keys,omitempty"`      // nil: all keys are of version 1
-	Signature  []byte       `json:"signature,omitempty"` // Ed25519, by the key of KeyRequest
-	AppKeys    *AppKeys     `json:"app_keys,omitempty"`  // only with Keys; nil: the backup does not say
+	Keys       *KeyVersions `json:"keys,omitempty"`      // nil if all keys have version 1
+	Signature  []byte       `json:"signature,omitempty"` // Ed25519, by the key that KeyRequest identifies
+	AppKeys    *AppKeys     `json:"app_keys,omitempty"`  // set only with Keys; nil if the backup does not record it
 }
 
-// AppKeys says which versions of App.Key and App.Seal the data in the stores may need. The stores open without them. Earlier releases verify a
-// manifest without this member, so it has a signature of its own.
+// AppKeys records the oldest key version of App.Key and App.Seal that the app's data in the stores may need. The stores
+// themselves can be opened without that version.
+//
+// Earlier releases do not know this field and verify the manifest without it, so it has a separate signature.
 type AppKeys struct {
 	Oldest    uint64 `json:"oldest"`
 	Signature []byte `json:"signature"`
 }
 
+// appKeysMessage returns the message that AppKeys.Signature signs. It includes the manifest's signature, which binds
+// the two.
 func (m *Manifest) appKeysMessage() []byte {
 	return framing.Fields("claviger/backup/app-keys/v1", m.Signature, binary.BigEndian.AppendUint64(nil, m.AppKeys.Oldest))
 }
 
-// KeyVersions says which versions of a policy's keys a backup needs. It ends when Oldest is retired.
+// KeyVersions records which versions of a policy's keys a backup needs. The backup becomes unusable when Oldest is retired.
 type KeyVersions struct {
-	Oldest uint64 `json:"oldest"` // that opens a store, or has signed
-	Signer uint64 `json:"signer"`
+	Oldest uint64 `json:"oldest"` // the oldest version that is needed to open a store or to verify the signature
+	Signer uint64 `json:"signer"` // the version of the key that signed the manifest
 }
 
-// OldestKey returns the version whose retirement ends the backup's stores.
+// OldestKey returns the oldest key version that the backup needs. Retiring that version makes the backup unusable.
 func (m *Manifest) OldestKey() uint64 { return m.keyVersions().Oldest }
 
 func (m *Manifest) keyVersions() KeyVersions {
 	if m.Keys == nil {
-		return KeyVersions{1, 1}
+		return KeyVersions{Oldest: 1, Signer: 1}
 	}
 	return *m.Keys
 }
 
-// Store is a store as it was at the moment.
+// Store describes the state of one store at the time of the backup.
 type Store struct {
-	Name     string `json:"name"`               // of its file
-	Register string `json:"register,omitempty"` // name; empty for a store without one
-	Version  uint64 `json:"version,omitempty"`  // that the register had
-	State    api.ID `json:"state"`              // digest of the newest version
-	Bytes    int64  `json:"bytes,omitzero"`     // of its member; none in a database
-	SHA256   api.ID `json:"sha256,omitzero"`
+	Name     string `json:"name"`               // the store's name, from which its file is named
+	Register string `json:"register,omitempty"` // name of its rollback register; empty if it has none
+	Version  uint64 `json:"version,omitempty"`  // the version that the register held
+	State    api.ID `json:"state"`              // digest of the store's newest version
+	Bytes    int64  `json:"bytes,omitzero"`     // size of its member; 0 in a database backup
+	SHA256   api.ID `json:"sha256,omitzero"`    // hash of its member; zero in a database backup
 }
 
-// Database is the member with the stores of a database.
+// Database describes the archive member that holds the stores of a database.
 type Database struct {
-	Schema string   `json:"schema,omitempty"` // of PostgreSQL; empty for another kind of table
+	Schema string   `json:"schema,omitempty"` // the PostgreSQL schema; empty for other kinds of table
 	Stores int      `json:"stores"`
 	Bytes  int64    `json:"bytes"`
 	SHA256 api.ID   `json:"sha256"`
-	Others []string `json:"others,omitempty"` // stores with a name that the app could have, which belong to another app or build
+	Others []string `json:"others,omitempty"` // stores whose names match the app's, but that belong to another app or build
 }
 
-// File is a small file beside the stores.
+// File is a small file from the data directory. Its content is stored in the manifest.
 type File struct {
 	Name    string `json:"name"`
 	Content []byte `json:"content"`
 }
 
-// Left is a store that is not in the backup.
+// Left is a store that was left out of the backup because it could not be copied.
 type Left struct {
 	Name   string `json:"name"`
 	Reason string `json:"reason"`
 }
 
-// Owner names the app, or all function hosts.
+// Owner returns the app's name, or "functions" for a backup of function hosts.
 func (m *Manifest) Owner() string { return cmp.Or(m.App, "functions") }
 
-// What says in words whose backup it is.
+// What describes the backup's owner, for use in messages.
 func (m *Manifest) What() string {
 	switch {
 	case m.App != "":
 		return "the app " + m.App
 	case m.Database == nil:
 		return "a function host"
-	case m.Database.Stores == 2: // one is the hosts' own
+	case m.Database.Stores == 2: // one store is shared by the hosts, and each other one is a project
 		return "the function hosts with 1 project"
 	}
 	return fmt.Sprintf("the function hosts with %d projects", m.Database.Stores-1)
 }
 
-// Size returns how many stores the backup has, and their bytes.
+// Size returns the number of stores in the backup, and their total size in bytes.
 func (m *Manifest) Size() (stores int, bytes int64) {
 	if d := m.Database; d != nil {
 		return d.Stores, d.Bytes
@@ -151,162 +165,199 @@ func (m *Manifest) Size() (stores int, bytes int64) {
 	return len(m.Stores), bytes
 }
 
-// RegisterPrefix begins the names of the registers that stores of this owner have. Other registers hold other things than states: one of them
-// says who may read all data.
+// RegisterPrefix returns the prefix of the register names of the owner's stores. A manifest may name no other register,
+// because other registers do not hold the states of stores. One of them controls who may read all the data.
 func (m *Manifest) RegisterPrefix() string { return m.Owner() + "/store/" }
 
-// KeyName names the key that signs manifests.
+// KeyName returns the name of the key that signs the owner's manifests.
 func (m *Manifest) KeyName() string { return m.Owner() + "/backup" }
 
-// KeyPurpose is the purpose of that key.
+// KeyPurpose is the purpose under which the signing key is requested.
 const KeyPurpose = "ed25519"
 
-// KeyRequest asks a cluster for the public half of the key that signs.
+// KeyRequest returns the request that fetches the manifest's public verification key from a cluster.
 func (m *Manifest) KeyRequest() api.PublicKeyRequest {
-	return api.PublicKeyRequest{Constraint: m.Constraint, Name: m.KeyName(), Purpose: KeyPurpose, Version: api.Version{Generation: api.FirstGeneration, Counter: m.keyVersions().Signer}}
+	return api.PublicKeyRequest{
+		Constraint: m.Constraint,
+		Name:       m.KeyName(),
+		Purpose:    KeyPurpose,
+		Version:    api.Version{Generation: api.FirstGeneration, Counter: m.keyVersions().Signer},
+	}
 }
 
-func (m *Manifest) message() ([]byte, error) {
+// signedMessage returns the message that Signature signs: a label and the manifest's JSON without Signature and AppKeys.
+func (m *Manifest) signedMessage() ([]byte, error) {
 	unsigned := *m
-	unsigned.Signature, unsigned.AppKeys = nil, nil
-	size, err := unsigned.size("")
+	unsigned.Signature = nil
+	unsigned.AppKeys = nil
+	size, err := unsigned.encodedSize("")
 	if err != nil {
 		return nil, err
 	}
-	// This is framing.Fields without a second copy of the list. Ed25519 needs the whole message in memory.
+	// Ed25519 needs the whole message in memory. This builds the same bytes as framing.Fields would, but without a
+	// second copy of the JSON.
 	front := binary.BigEndian.AppendUint32(framing.Fields("claviger/backup/v1"), uint32(size))
 	text := bytes.NewBuffer(append(make([]byte, 0, len(front)+size), front...))
 	err = unsigned.encode(text, "")
 	return text.Bytes(), err
 }
 
-// Sign signs the manifest.
+// Sign sets the manifest's format version, validates the manifest, and signs it.
 func (m *Manifest) Sign(key ed25519.PrivateKey) error {
 	m.Moment = m.Moment.UTC().Truncate(time.Second)
-	if m.Database != nil || max(len(m.Stores), len(m.Files), len(m.Left)) > firstMost {
+	if m.Database != nil || max(len(m.Stores), len(m.Files), len(m.Left)) > maxOriginalEntries {
 		m.Version = largeVersion
 	}
 	if m.Keys != nil {
 		m.Version = newestVersion
 	}
-	if err := m.check(); err != nil {
+	if err := m.validate(); err != nil {
 		return err
 	}
-	text, err := m.message()
+	text, err := m.signedMessage()
 	if err != nil {
 		return err
 	}
-	if m.Signature = ed25519.Sign(key, text); m.AppKeys != nil {
+	m.Signature = ed25519.Sign(key, text)
+	if m.AppKeys != nil {
 		m.AppKeys.Signature = ed25519.Sign(key, m.appKeysMessage())
 	}
 	return nil
 }
 
-// Verify wants the signature of a key.
+// Verify returns ErrSignature unless key has signed the manifest, including its AppKeys.
 func (m *Manifest) Verify(key ed25519.PublicKey) error {
-	text, err := m.message()
+	text, err := m.signedMessage()
 	if err != nil {
 		return err
 	}
-	if len(key) != ed25519.PublicKeySize || !ed25519.Verify(key, text, m.Signature) ||
-		(m.AppKeys != nil && !ed25519.Verify(key, m.appKeysMessage(), m.AppKeys.Signature)) {
+	if len(key) != ed25519.PublicKeySize || !ed25519.Verify(key, text, m.Signature) {
+		return ErrSignature
+	}
+	if m.AppKeys != nil && !ed25519.Verify(key, m.appKeysMessage(), m.AppKeys.Signature) {
 		return ErrSignature
 	}
 	return nil
 }
 
-// ParseManifest reads a manifest. It proves nothing.
+// ParseManifest parses and validates a manifest. It does not verify the signature.
 func ParseManifest(raw []byte) (*Manifest, error) {
 	if bytes.Count(raw, []byte(",")) > maxCommas {
 		return nil, fmt.Errorf("%w: its manifest has too many entries", ErrDamaged)
 	}
 	var m Manifest
-	if err := statefile.Read(raw, newestVersion, &m); errors.Is(err, statefile.ErrLater) {
+	err := statefile.Read(raw, newestVersion, &m)
+	if errors.Is(err, statefile.ErrLater) {
 		return nil, err
-	} else if err != nil {
+	}
+	if err != nil {
 		return nil, fmt.Errorf("%w: its manifest: %w", ErrDamaged, err)
 	}
-	return &m, m.check()
+	return &m, m.validate()
 }
 
-// storeName is the name of a store, which may begin with any of its characters: so may the name of an app.
-var storeName = regexp.MustCompile(`^[a-z0-9_-]{1,128}$`)
+// storeNamePattern matches the name of a store. It does not restrict the first character, because an app's name may
+// also begin with any of these characters.
+var storeNamePattern = regexp.MustCompile(`^[a-z0-9_-]{1,128}$`)
 
-// fileName names the files that a function host keeps beside its stores. A restore verifies no signature, so any other name would let a made-up
-// backup write files that processes and commands believe. A further name needs a new version of the manifest.
-var fileName = regexp.MustCompile(`^(runtime|projects|projects\.json|project-[0-9a-f]{64}\.branch)$`)
+// fileNamePattern matches the files that a function host keeps next to its stores. A restore does not verify the
+// signature. If other names were allowed, a forged backup could create files that processes and commands trust. Adding
+// a name requires a new format version.
+var fileNamePattern = regexp.MustCompile(`^(runtime|projects|projects\.json|project-[0-9a-f]{64}\.branch)$`)
 
-// appName is as app.Config has it. People read it in what they sign.
-var appName = regexp.MustCompile(`^[a-z0-9_-]{0,64}$`)
+// appNamePattern matches the names that app.Config allows. The name must be plain, because signers read it in the
+// statement that accepts a backup.
+var appNamePattern = regexp.MustCompile(`^[a-z0-9_-]{0,64}$`)
 
-func (m *Manifest) check() error {
-	if m.Cluster.IsZero() || m.Constraint == "" || len(m.Stores) > MaxStores || len(m.Files) > maxFiles || len(m.Left) > MaxStores {
-		return badList("no cluster or constraint, or too many stores")
+// validate checks that the manifest is well-formed and within the limits.
+func (m *Manifest) validate() error {
+	tooLong := len(m.Stores) > MaxStores || len(m.Files) > maxFiles || len(m.Left) > MaxStores
+	if m.Cluster.IsZero() || m.Constraint == "" || tooLong {
+		return invalidManifestError("no cluster or constraint, or too many stores")
 	}
-	if k := m.keyVersions(); k.Oldest == 0 || k.Oldest > k.Signer || (m.AppKeys != nil && m.AppKeys.Oldest == 0) {
-		return badList("key versions")
+	keys := m.keyVersions()
+	badAppKeys := m.AppKeys != nil && m.AppKeys.Oldest == 0
+	if keys.Oldest == 0 || keys.Oldest > keys.Signer || badAppKeys {
+		return invalidManifestError("key versions")
 	}
-	if !appName.MatchString(m.App) {
-		return badList("app %.80q", m.App)
+	if !appNamePattern.MatchString(m.App) {
+		return invalidManifestError("app %.80q", m.App)
 	}
-	if id, governed := strings.CutPrefix(m.Constraint, policyPrefix); governed { // it goes into a command that people copy
+	// The policy's ID becomes part of a shell command that an operator copies; see AcceptCommand.
+	if id, isPolicy := strings.CutPrefix(m.Constraint, policyPrefix); isPolicy {
 		if _, err := api.ParseID(id); err != nil {
-			return badList("policy %.80q", id)
+			return invalidManifestError("policy %.80q", id)
 		}
 	}
-	if d := m.Database; d != nil && (d.Stores <= 0 || d.Stores < len(m.Stores) || d.Bytes <= 0 || len(m.Files) > 0 || len(d.Others) > MaxStores) {
-		return badList("its database")
+	if d := m.Database; d != nil {
+		validCounts := d.Stores > 0 && d.Stores >= len(m.Stores) && len(d.Others) <= MaxStores
+		if !validCounts || d.Bytes <= 0 || len(m.Files) > 0 {
+			return invalidManifestError("its database")
+		}
 	}
+
 	entries := newEntryCheck(m)
 	for i := range m.Stores {
-		if err := entries.store(&m.Stores[i]); err != nil {
+		if err := entries.checkStore(&m.Stores[i]); err != nil {
 			return err
 		}
 	}
 	for i := range m.Files {
-		if err := entries.file(&m.Files[i]); err != nil {
+		if err := entries.checkFile(&m.Files[i]); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func badList(what string, args ...any) error {
+func invalidManifestError(what string, args ...any) error {
 	return fmt.Errorf("%w: its manifest: %s", ErrDamaged, fmt.Sprintf(what, args...))
 }
 
 // entryCheck checks the stores and files of a manifest, one at a time.
 type entryCheck struct {
-	of            *Manifest
-	isStore       map[nameKey]bool // false for a file
-	stores, files int
+	manifest      *Manifest
+	isStore       map[nameKey]bool // the names seen so far: true for a store, false for a file
+	stores, files int              // how many of each have been seen
 }
 
-func newEntryCheck(m *Manifest) *entryCheck { return &entryCheck{of: m, isStore: map[nameKey]bool{}} }
+func newEntryCheck(m *Manifest) *entryCheck {
+	return &entryCheck{manifest: m, isStore: map[nameKey]bool{}}
+}
 
-func (c *entryCheck) fresh(form *regexp.Regexp, name string, isStore bool) bool {
+// recordName records the name of a store or file. It reports whether the name is new and matches pattern.
+func (c *entryCheck) recordName(pattern *regexp.Regexp, name string, isStore bool) bool {
 	key := keyOf(name)
 	_, seen := c.isStore[key]
 	c.isStore[key] = isStore
-	return !seen && form.MatchString(name)
+	return !seen && pattern.MatchString(name)
 }
 
-func (c *entryCheck) store(s *Store) error {
-	d := c.of.Database
-	switch c.stores++; {
-	case c.stores > MaxStores || (d != nil && c.stores > d.Stores):
-		return badList("too many stores")
-	case !c.fresh(storeName, s.Name, true) || s.State.IsZero() || (s.Bytes > 0) != (d == nil) || (s.Register == "") != (s.Version == 0):
-		return badList("store %.80q", s.Name)
-	case s.Register != "" && (!strings.HasPrefix(s.Register, c.of.RegisterPrefix()) || !api.ValidName(s.Register)):
-		return badList("register %.80q does not contain a store's state", s.Register)
+func (c *entryCheck) checkStore(s *Store) error {
+	d := c.manifest.Database
+	c.stores++
+	if c.stores > MaxStores || (d != nil && c.stores > d.Stores) {
+		return invalidManifestError("too many stores")
+	}
+
+	validName := c.recordName(storeNamePattern, s.Name, true)
+	fileBased := d == nil
+	hasMember := s.Bytes > 0 // required for a file-based store, and not allowed otherwise
+	hasRegister := s.Register != ""
+	hasVersion := s.Version != 0
+	if !validName || s.State.IsZero() || hasMember != fileBased || hasRegister != hasVersion {
+		return invalidManifestError("store %.80q", s.Name)
+	}
+	if hasRegister && (!strings.HasPrefix(s.Register, c.manifest.RegisterPrefix()) || !api.ValidName(s.Register)) {
+		return invalidManifestError("register %.80q does not contain a store's state", s.Register)
 	}
 	return nil
 }
 
-func (c *entryCheck) file(f *File) error {
-	if c.files++; c.files > maxFiles || c.of.Database != nil || !c.fresh(fileName, f.Name, false) {
-		return badList("file %.80q", f.Name)
+func (c *entryCheck) checkFile(f *File) error {
+	c.files++
+	if c.files > maxFiles || c.manifest.Database != nil || !c.recordName(fileNamePattern, f.Name, false) {
+		return invalidManifestError("file %.80q", f.Name)
 	}
 	return nil
 }

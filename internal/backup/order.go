@@ -13,12 +13,12 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"net/http"
 	"path/filepath"
 	"strings"
 	"sync"
-	"time"
 
 	"github.com/claviger/claviger/internal/durable"
 	"github.com/claviger/claviger/internal/framing"
@@ -27,60 +27,63 @@ import (
 	"github.com/claviger/claviger/internal/redact"
 )
 
-// A Door also takes orders for other work on the stores, from the same people. An order may have a password. So order and answer are sealed with
-// a secret that is never sent: neither the network nor a stranger who has taken the port of an ended process can read or make them. The token of
-// backups would not do, because requests show it.
+// Besides backups, a Door accepts commands for other work on the stores, such as a migration into a database. This
+// package calls them orders. Like backups, they are available to anyone who can read the data directory.
+//
+// An order may contain a password. The order and its response are therefore encrypted and authenticated with a secret
+// from the data directory that is never transmitted. Neither an attacker on the network nor a process that has taken
+// over the port of an exited one can read or forge them. The Door's token cannot serve as that secret, because backup
+// requests send it in the clear.
 
-// secretName is the file in the data directory that has the secret. A process writes it at each start. No backup can bring it: see fileName.
+// secretName is the file in the data directory that holds the secret. A process rewrites it at each start. Restoring a
+// backup cannot create this file; see fileNamePattern.
 const secretName = "orders.access.key"
 
 const (
 	maxSecret = 1 << 10  // bytes
 	maxOrder  = 16 << 10 // bytes
-	maxLine   = 64 << 10 // bytes of one line of the answer
+	maxLine   = 64 << 10 // bytes in one line of the response
 	linesType = "application/jsonl"
 )
 
-// ErrBusy says that the Door makes a backup or follows another order.
+// ErrBusy means that the Door is making a backup or running another order.
 var ErrBusy = errors.New("a backup or an earlier command is still running")
 
-// orderKey seals the orders for one path.
-func orderKey(secret, path string) cipher.AEAD {
+// orderCipher returns the AEAD for the orders to one URL path, and for their responses.
+func orderCipher(secret, path string) cipher.AEAD {
 	key := sha256.Sum256(framing.Fields("claviger/door/order/v1", []byte(secret), []byte(path)))
-	block, _ := aes.NewCipher(key[:])              // the size is right
-	aead, _ := cipher.NewGCMWithRandomNonce(block) // and it is AES
+	block, _ := aes.NewCipher(key[:])              // cannot fail: the key has a valid size
+	aead, _ := cipher.NewGCMWithRandomNonce(block) // cannot fail: the cipher is AES
 	return aead
 }
 
-// lineLabel binds a line of the answer to its place, and to the hash of the sealed order.
-func lineLabel(order [sha256.Size]byte, line uint64) []byte {
+// lineAssociatedData binds a line of the response to its line number, and to the hash of the encrypted order.
+func lineAssociatedData(order [sha256.Size]byte, line uint64) []byte {
 	return binary.BigEndian.AppendUint64(order[:], line)
 }
 
-// WithOrders serves orders at a path, and the handler elsewhere. Dir is that of the Door. Do follows an order once, while no backup is made. Each
-// value that it says reaches the sender as one line, as long as the sender listens.
-func WithOrders[Order, Line any](d *Door, dir, path string, do func(order *Order, say func(Line)), h http.Handler) (http.Handler, error) {
+// WithOrders returns a handler that accepts orders at path, and passes all other requests to h. dir is the Door's data
+// directory.
+//
+// The handler calls do at most once for each order, and never during a backup or another order. Each value that do
+// passes to respond is sent to the client as one line, as long as the client is still listening.
+func WithOrders[Order, Line any](
+	d *Door, dir, path string, do func(order *Order, respond func(Line)), h http.Handler,
+) (http.Handler, error) {
 	secret := rand.Text()
 	if err := durable.Replace(filepath.Join(dir, secretName), []byte(secret), 0o600); err != nil {
 		return nil, err
 	}
-	key := orderKey(secret, path)
-	var heard sync.Map // hashes of orders; only who has the secret adds one
+	key := orderCipher(secret, path)
+	var seen sync.Map // see receiveOrder
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path != path || r.Method != http.MethodPost {
 			h.ServeHTTP(w, r)
 			return
 		}
-		raw, err := httpserver.ReadBody(w, r, maxOrder, nil)
-		id, again := sha256.Sum256(raw), false
-		if err == nil {
-			raw, err = key.Open(nil, nil, raw, nil)
-		}
-		if err == nil {
-			_, again = heard.LoadOrStore(id, nil)
-		}
+		plain, id, ok := receiveOrder(w, r, key, &seen)
 		var order Order
-		if err != nil || again || json.Unmarshal(raw, &order) != nil {
+		if !ok || json.Unmarshal(plain, &order) != nil {
 			httpserver.Refuse(w, http.StatusNotFound, "not_found", "not found")
 			return
 		}
@@ -89,23 +92,55 @@ func WithOrders[Order, Line any](d *Door, dir, path string, do func(order *Order
 			return
 		}
 		defer d.busy.Store(false)
+
 		c := http.NewResponseController(w)
-		_, _ = c.SetReadDeadline(time.Time{}), c.SetWriteDeadline(time.Time{}) // see httpserver.Stall
+		clearDeadlines(c)
 		w.Header().Set("Content-Type", linesType)
-		said := uint64(0)
+		var lineNumber uint64
 		do(&order, func(line Line) {
-			raw, err := json.Marshal(line)
-			if err == nil && json.NewEncoder(w).Encode(key.Seal(nil, nil, raw, lineLabel(id, said))) == nil {
+			// Errors are ignored, because the order continues even if the client has gone.
+			if err := writeLine(w, key, lineAssociatedData(id, lineNumber), line); err == nil {
 				_ = c.Flush()
 			}
-			said++
+			lineNumber++
 		})
 	}), nil
 }
 
-// Give gives an order to the process that has its data in a directory, and calls each with the lines of the answer. URL is as for Fetch.
-func Give[Order, Line any](ctx context.Context, dir, url, path string, order *Order, each func(Line)) error {
-	a, err := accessTo(dir, url)
+// receiveOrder reads and decrypts the order in r. It returns the plaintext and the order's id, which is the hash of its
+// ciphertext. ok is false if the order is not authentic or is a replay.
+//
+// seen holds the ids of earlier orders. Only authentic orders are added, so a client without the secret cannot make it
+// grow.
+func receiveOrder(
+	w http.ResponseWriter, r *http.Request, key cipher.AEAD, seen *sync.Map,
+) (plain []byte, id [sha256.Size]byte, ok bool) {
+	sealed, err := httpserver.ReadBody(w, r, maxOrder, nil)
+	if err != nil {
+		return nil, id, false
+	}
+	plain, err = key.Open(nil, nil, sealed, nil)
+	if err != nil {
+		return nil, id, false
+	}
+	id = sha256.Sum256(sealed)
+	_, replayed := seen.LoadOrStore(id, nil)
+	return plain, id, !replayed
+}
+
+// writeLine writes one line of a response: the encrypted JSON of value, as a JSON string in base64.
+func writeLine(w io.Writer, key cipher.AEAD, associatedData []byte, value any) error {
+	plain, err := json.Marshal(value)
+	if err != nil {
+		return err
+	}
+	return json.NewEncoder(w).Encode(key.Seal(nil, nil, plain, associatedData))
+}
+
+// Give sends an order to the process that uses the data directory dir, and calls onLine for each line of the response.
+// url is as for Fetch.
+func Give[Order, Line any](ctx context.Context, dir, url, path string, order *Order, onLine func(Line)) error {
+	a, err := readAccess(dir, url)
 	if err != nil {
 		return err
 	}
@@ -116,16 +151,18 @@ func Give[Order, Line any](ctx context.Context, dir, url, path string, order *Or
 	if err != nil {
 		return err
 	}
-	key := orderKey(string(secret), path)
-	raw, err := json.Marshal(order)
+	key := orderCipher(string(secret), path)
+	plain, err := json.Marshal(order)
 	if err != nil {
 		return err
 	}
-	if raw = key.Seal(nil, nil, raw, nil); len(raw) > maxOrder {
-		return fmt.Errorf("the command has %d bytes, and the limit is %d", len(raw), maxOrder)
+	sealed := key.Seal(nil, nil, plain, nil)
+	if len(sealed) > maxOrder {
+		return fmt.Errorf("the command has %d bytes, and the limit is %d", len(sealed), maxOrder)
 	}
+
 	a.URL = strings.TrimSuffix(a.URL, Path) + path
-	req, err := gateway.NewRequest(ctx, http.MethodPost, a.URL, bytes.NewReader(raw))
+	req, err := gateway.NewRequest(ctx, http.MethodPost, a.URL, bytes.NewReader(sealed))
 	if err != nil {
 		return err
 	}
@@ -143,22 +180,27 @@ func Give[Order, Line any](ctx context.Context, dir, url, path string, order *Or
 	if res.StatusCode != http.StatusOK {
 		return fmt.Errorf("%w: %s returned status %d", ErrNotRunning, redact.URL(a.URL), res.StatusCode)
 	}
-	lines := bufio.NewScanner(res.Body)
+	return readLines(res.Body, a.URL, key, sha256.Sum256(sealed), onLine)
+}
+
+// readLines decrypts the response to the order with the given id, and calls onLine for each line. url is used in errors.
+func readLines[Line any](body io.Reader, url string, key cipher.AEAD, id [sha256.Size]byte, onLine func(Line)) error {
+	lines := bufio.NewScanner(body)
 	lines.Buffer(nil, maxLine)
-	for id, heard := sha256.Sum256(raw), uint64(0); lines.Scan(); heard++ {
+	for lineNumber := uint64(0); lines.Scan(); lineNumber++ {
 		var sealed []byte
 		if err := json.Unmarshal(lines.Bytes(), &sealed); err != nil {
 			return fmt.Errorf("the response is truncated: %w", cmp.Or(lines.Err(), err))
 		}
-		plain, err := key.Open(nil, nil, sealed, lineLabel(id, heard))
+		plain, err := key.Open(nil, nil, sealed, lineAssociatedData(id, lineNumber))
 		if err != nil {
-			return fmt.Errorf("%w: another process answers at %s", ErrNotRunning, redact.URL(a.URL))
+			return fmt.Errorf("%w: another process answers at %s", ErrNotRunning, redact.URL(url))
 		}
 		var line Line
 		if err := json.Unmarshal(plain, &line); err != nil {
 			return err
 		}
-		each(line)
+		onLine(line)
 	}
 	if err := lines.Err(); err != nil {
 		return fmt.Errorf("the response is truncated: %w", err)

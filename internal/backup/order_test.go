@@ -124,7 +124,7 @@ func TestTokenOfBackupsIsNoKeyToOrders(t *testing.T) {
 	if _, err := n.give(t); err != nil || !Running(t.Context(), n.dir) {
 		t.Fatal(err)
 	}
-	key := orderKey(*n.token.Load(), tappedPath)
+	key := orderCipher(*n.token.Load(), tappedPath)
 	if order, err := key.Open(nil, nil, *n.last.Load(), nil); err == nil {
 		t.Errorf("the network reads %s", order)
 	}

@@ -16,46 +16,54 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// ListName is the file beside restored stores that says which states they have. A process that finds it in its data directory waits until the
-// registers have these states, and removes it. So no store changes before people have accepted all of them.
+// ListName is the file in which a restore leaves the backup's manifest, next to the restored stores. A process that
+// finds it in its data directory waits until the rollback registers hold the states that the manifest lists, and then
+// removes it. No store is therefore modified before signers have accepted all of them.
 const ListName = "backup.json"
 
 // IsRestoredName reports whether a restore can create a file of this name.
 func IsRestoredName(name string) bool {
+	if name == ListName || fileNamePattern.MatchString(name) {
+		return true
+	}
 	store, extension, _ := strings.Cut(name, ".")
-	return name == ListName || fileName.MatchString(name) || (storeName.MatchString(store) && (extension == "a" || extension == "b"))
+	return storeNamePattern.MatchString(store) && (extension == "a" || extension == "b")
 }
 
-// Unfinished is in this file until all stores are there.
+// Unfinished is the content of the file ListName until all stores have been restored.
 const Unfinished = "restoring\n"
 
-// ErrUnfinished says that restoring a backup was interrupted.
+// ErrUnfinished means that a restore is still running or was interrupted.
 var ErrUnfinished = errors.New("a restore is in progress or was interrupted. If it was interrupted, delete the partial data and restore the backup again")
 
-// ErrNotAccepted says that a restored backup waits for people.
+// ErrNotAccepted means that a restored backup is older than its rollback registers, and that signers have not accepted
+// it yet.
 var ErrNotAccepted = errors.New("the data is from a backup, and some of it has changed since")
 
-// AcceptCommand is what people type to accept a backup, or the list that a file has.
+// AcceptCommand returns the command with which signers accept the backup. file is the backup or its manifest.
 func (m *Manifest) AcceptCommand(file string) string {
-	if id, governed := strings.CutPrefix(m.Constraint, policyPrefix); governed {
+	if id, isPolicy := strings.CutPrefix(m.Constraint, policyPrefix); isPolicy {
 		return "claviger policy registers " + id + " --accept-all " + remedy.Path(file)
 	}
 	return "claviger cluster registers --accept-all " + remedy.Path(file)
 }
 
-// pollEvery is how often a process asks whether people have accepted its backup.
-const pollEvery = 2 * time.Second
+// pollInterval is how often a process checks whether its restored backup has been accepted.
+const pollInterval = 2 * time.Second
 
-// Home is the process that a backup was restored for.
+// Home describes the app or function host that starts on restored data.
 type Home struct {
 	App         string // as in Manifest
 	Cluster     api.ID
-	Constraints []string // data of these can be opened there
-	Register    func(constraint, name string) (persist.Register, error)
+	Constraints []string // the constraints whose data the process can open
+
+	// Register returns the rollback register with the given name.
+	Register func(constraint, name string) (persist.Register, error)
 }
 
-// takes refuses a backup that the process has no use for: waiting for it would not end, or end with a directory that has nothing for it.
-func (h *Home) takes(m *Manifest) error {
+// checkBelongsHere rejects a backup of another app, cluster or constraint. The process would wait for it forever, or would
+// start on a directory with no data that it can use.
+func (h *Home) checkBelongsHere(m *Manifest) error {
 	here := Manifest{App: h.App}
 	switch {
 	case m.App != h.App:
@@ -68,8 +76,11 @@ func (h *Home) takes(m *Manifest) error {
 	return nil
 }
 
-// Await returns when a directory has no restored backup that people still have to accept. Waiting is told why it takes longer, again and again;
-// without it, that is the error.
+// Await blocks while the data directory dir holds a restored backup that signers have not accepted. It returns at once
+// if there is no restored backup.
+//
+// After each unsuccessful check, it calls waiting with the reason. If waiting is nil, Await returns that reason as an
+// error instead of blocking.
 func Await(ctx context.Context, dir string, h *Home, waiting func(error)) error {
 	name := filepath.Join(dir, ListName)
 	raw, err := durable.Read(name, MaxManifest)
@@ -83,21 +94,26 @@ func Await(ctx context.Context, dir string, h *Home, waiting func(error)) error 
 		return fmt.Errorf("%s: %w", name, ErrUnfinished)
 	}
 	m, err := ParseManifest(raw)
-	if err == nil {
-		err = h.takes(m)
-	}
 	if err != nil {
 		return fmt.Errorf("%s: %w", name, err)
 	}
-	left := m.Stores
+	if err := h.checkBelongsHere(m); err != nil {
+		return fmt.Errorf("%s: %w", name, err)
+	}
+
+	pending := m.Stores
 	err = poll(ctx, waiting, func() error {
-		still, err := h.behind(ctx, m, left)
-		if err != nil || len(still) == 0 { // the cluster does not answer, or all is accepted
+		unaccepted, err := h.unacceptedStores(ctx, m, pending)
+		if err != nil {
 			return err
 		}
-		left = still
-		return fmt.Errorf("%w: %d of %d stores. If no newer data exists, accept the backup with one signed statement: %s. If you remove %s instead, only the unchanged stores open",
-			ErrNotAccepted, len(left), len(m.Stores), m.AcceptCommand(name), name)
+		if len(unaccepted) == 0 {
+			return nil
+		}
+		pending = unaccepted
+		return fmt.Errorf(
+			"%w: %d of %d stores. If no newer data exists, accept the backup with one signed statement: %s. If you remove %s instead, only the unchanged stores open",
+			ErrNotAccepted, len(pending), len(m.Stores), m.AcceptCommand(name), name)
 	})
 	if err != nil {
 		return err
@@ -105,24 +121,24 @@ func Await(ctx context.Context, dir string, h *Home, waiting func(error)) error 
 	return durable.Remove(name)
 }
 
-// poll asks until there is no error.
-func poll(ctx context.Context, waiting func(error), ask func() error) error {
+// poll calls try until it succeeds or ctx ends, and reports each error to waiting. If waiting is nil, it tries only once.
+func poll(ctx context.Context, waiting func(error), try func() error) error {
 	for {
-		err := ask()
+		err := try()
 		if err == nil || waiting == nil {
 			return err
 		}
 		waiting(err)
 		select {
-		case <-time.After(pollEvery):
+		case <-time.After(pollInterval):
 		case <-ctx.Done():
 			return ctx.Err()
 		}
 	}
 }
 
-// behind returns the stores whose registers hold other states.
-func (h *Home) behind(ctx context.Context, m *Manifest, stores []Store) (left []Store, err error) {
+// unacceptedStores returns those of the stores whose rollback register holds a different state than the backup.
+func (h *Home) unacceptedStores(ctx context.Context, m *Manifest, stores []Store) (unaccepted []Store, err error) {
 	for _, s := range stores {
 		if s.Register == "" {
 			continue
@@ -132,12 +148,15 @@ func (h *Home) behind(ctx context.Context, m *Manifest, stores []Store) (left []
 			return nil, err
 		}
 		_, digest, err := r.Read(ctx)
-		if err != nil && !errors.Is(err, persist.ErrUnconfirmed) && !errors.Is(err, persist.ErrRemoved) { // opening the store says more
+		if errors.Is(err, persist.ErrUnconfirmed) || errors.Is(err, persist.ErrRemoved) {
+			continue // opening the store will report this with more detail
+		}
+		if err != nil {
 			return nil, err
 		}
-		if err == nil && api.ID(digest) != s.State {
-			left = append(left, s)
+		if api.ID(digest) != s.State {
+			unaccepted = append(unaccepted, s)
 		}
 	}
-	return left, nil
+	return unaccepted, nil
 }
