@@ -297,8 +297,8 @@ type acceptable struct{ persist.Register }
 
 func (acceptable) HowToAccept([32]byte) string { return "type this" }
 
-// TestPutBackUnderOpenMaps puts back an older state while hosts have the store open. Whatever they do next, they say that it is old.
-func TestPutBackUnderOpenMaps(t *testing.T) {
+// TestOpenMapsDetectRollback puts back an older state while hosts have the store open. Whatever they do next, they say that it is old.
+func TestOpenMapsDetectRollback(t *testing.T) {
 	t.Parallel()
 	table, register := new(persisttest.Table), acceptable{new(persisttest.Register)}
 	writer := mustCreate(t, tableOptions(t, table, register))

@@ -153,8 +153,8 @@ func TestScribeSeesAnotherTable(t *testing.T) {
 	}
 }
 
-// TestOnlyYesConfirms: after any other answer, the host makes the commit itself.
-func TestOnlyYesConfirms(t *testing.T) {
+// TestUnclearCourierAnswerFallsBackToLocalCommit: after any other answer, the host makes the commit itself.
+func TestUnclearCourierAnswerFallsBackToLocalCommit(t *testing.T) {
 	t.Parallel()
 	for _, answer := range [][]byte{nil, {0}, {3}, {200}, {1, 1}} {
 		g := newGatherer(t, new(persisttest.Table))

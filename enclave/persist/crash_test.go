@@ -152,9 +152,9 @@ func TestFailedOperationAtEveryStep(t *testing.T) {
 	}
 }
 
-// TestFullDiskRefusesAndGoesOn: a write that fails and can be undone costs one
+// TestFullDiskFailsOnlyTheTransaction: a write that fails and can be undone costs one
 // transaction, not the store.
-func TestFullDiskRefusesAndGoesOn(t *testing.T) {
+func TestFullDiskFailsOnlyTheTransaction(t *testing.T) {
 	t.Parallel()
 	files := persisttest.NewFiles()
 	o := unsafeOptions(t, files)
@@ -182,8 +182,8 @@ func TestFullDiskRefusesAndGoesOn(t *testing.T) {
 	}
 }
 
-// TestFailedCompactionCostsNothing fails each step of a compaction; a reader finds every commit.
-func TestFailedCompactionCostsNothing(t *testing.T) {
+// TestFailedCompactionLosesNoData fails each step of a compaction; a reader finds every commit.
+func TestFailedCompactionLosesNoData(t *testing.T) {
 	t.Parallel()
 	failed := 0
 	for step := 1; step <= 6; step++ {
@@ -257,7 +257,7 @@ func TestSpaceIsReturned(t *testing.T) {
 	}
 }
 
-func TestCompactionByItself(t *testing.T) {
+func TestCommitsKeepTheFileSmall(t *testing.T) {
 	t.Parallel()
 	files, register := persisttest.NewFiles(), new(persisttest.Register)
 	o := freshOptions(t, files, register)
@@ -403,9 +403,9 @@ func TestOpeningWritesNothing(t *testing.T) {
 	}
 }
 
-// TestSeenIsDurable: a process ends within a commit, by itself or because its fsync failed, and the machine goes on. What the next process
+// TestStateReadAfterACrashIsDurable: a process ends within a commit, by itself or because its fsync failed, and the machine goes on. What the next process
 // reads survives a power loss from then on, and so does what it builds on it.
-func TestSeenIsDurable(t *testing.T) {
+func TestStateReadAfterACrashIsDurable(t *testing.T) {
 	t.Parallel()
 	for name, died := range map[string]bool{"the process died": true, "the fsync failed": false} {
 		for _, closes := range []bool{true, false} {

@@ -115,7 +115,7 @@ func TestAMissingPageIsJudgedByThePrimary(t *testing.T) {
 }
 
 // The replaced primary knows nothing of a store that was made after the failover.
-func TestANewStoreIsNotAbsent(t *testing.T) {
+func TestStoreMissingOnAFormerPrimaryIsFound(t *testing.T) {
 	t.Parallel()
 	table := &replaced{Table: new(persisttest.Table)}
 	options := tableOptions(t, table, new(persisttest.Register))

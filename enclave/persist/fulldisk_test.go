@@ -69,9 +69,9 @@ func TestFullDiskCanBeEmptied(t *testing.T) {
 	}
 }
 
-// TestUnfinishedMoveTakesNoRoom: where a store of the first release finds no room for its present format, it stays, and what was
+// TestFailedV1ConversionFreesItsDiskSpace: where a store of the first release finds no room for its present format, it stays, and what was
 // written is given back.
-func TestUnfinishedMoveTakesNoRoom(t *testing.T) {
+func TestFailedV1ConversionFreesItsDiskSpace(t *testing.T) {
 	t.Parallel()
 	disk := &smallDisk{persisttest.NewFiles(), 30_000}
 	register := new(persisttest.Register)

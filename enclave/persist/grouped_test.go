@@ -148,7 +148,7 @@ func TestWritersWhoReturnShareOneCommit(t *testing.T) {
 	})
 }
 
-func TestFailedGroupTakesItsReadersAlong(t *testing.T) {
+func TestFailedGroupAbortsDependentTransactions(t *testing.T) {
 	inFilesAndTable(t, func(t *testing.T, o persist.Options, r *countingRegister) {
 		m := mustCreate(t, o)
 		r.away.Store(true)

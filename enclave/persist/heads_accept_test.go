@@ -81,8 +81,8 @@ func TestAcceptedForOneVersion(t *testing.T) {
 	refused(t, g.at(g.mustHost(), "a"))
 }
 
-// TestHostsTakeAnAcceptedState: hosts that find an accepted state at the same time all go on with it.
-func TestHostsTakeAnAcceptedState(t *testing.T) {
+// TestConcurrentHostsOpenAnAcceptedState: hosts that find an accepted state at the same time all go on with it.
+func TestConcurrentHostsOpenAnAcceptedState(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for range 20 {
 			table := new(persisttest.Table)

@@ -98,8 +98,8 @@ func (g *gatherer) accept(name string) {
 	letTake(g.t, g.register(g.accepting), state)
 }
 
-// TestCommitsGather: commits that arrive while another one is under way share the next swap, and a lonely one waits for nobody.
-func TestCommitsGather(t *testing.T) {
+// TestConcurrentCommitsShareARegisterSwap: commits that arrive while another one is under way share the next swap, and a lonely one waits for nobody.
+func TestConcurrentCommitsShareARegisterSwap(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := newGatherer(t, new(persisttest.Table))
 		h := g.mustHost()
@@ -543,8 +543,8 @@ func (r slowRegister) Remove(ctx context.Context, version uint64, digest [32]byt
 	return r.Register.Remove(ctx, version, digest)
 }
 
-// TestMoveBesideOthers: several hosts move a store at the same time, while others that know nothing of heads write to it. No commit is lost.
-func TestMoveBesideOthers(t *testing.T) {
+// TestMigrationToHeadsLosesNoConcurrentCommit: several hosts move a store at the same time, while others that know nothing of heads write to it. No commit is lost.
+func TestMigrationToHeadsLosesNoConcurrentCommit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for range 20 {
 			g := newGatherer(t, new(persisttest.Table))

@@ -149,7 +149,7 @@ func TestOpenNeverInitialises(t *testing.T) {
 	}
 }
 
-func TestOptionsDeny(t *testing.T) {
+func TestInvalidOptionsAreRefused(t *testing.T) {
 	t.Parallel()
 	short, err := secret.New(make([]byte, 31))
 	if err != nil {

@@ -62,9 +62,9 @@ func releasedAfter(n int) string {
 	return strings.Join(list, " ")
 }
 
-// TestReleasedStoreIsMoved stops the move of a store of the first release at each changing operation, as by power loss, and
+// TestV1ConversionSurvivesCrashes stops the move of a store of the first release at each changing operation, as by power loss, and
 // opens what several disks could hold: all of the store is there, and the register goes on from where it was.
-func TestReleasedStoreIsMoved(t *testing.T) {
+func TestV1ConversionSurvivesCrashes(t *testing.T) {
 	t.Parallel()
 	steps := 1
 	for step := 0; step <= steps; step++ {
@@ -100,8 +100,8 @@ func TestReleasedStoreIsMoved(t *testing.T) {
 	}
 }
 
-// TestReleasedStoreAgainstItsRegister: a store of the first release is judged by that release's rules before it is moved.
-func TestReleasedStoreAgainstItsRegister(t *testing.T) {
+// TestV1StoreIsCheckedAgainstItsRegister: a store of the first release is judged by that release's rules before it is moved.
+func TestV1StoreIsCheckedAgainstItsRegister(t *testing.T) {
 	t.Parallel()
 	files, register := persisttest.NewFiles(), new(persisttest.Register)
 	released(t, files, register)

@@ -59,8 +59,8 @@ func TestTableDeniesACommit(t *testing.T) {
 	}
 }
 
-// TestLongTransactionIsLate: a transaction that others have overtaken long ago is told so, however far they went on.
-func TestLongTransactionIsLate(t *testing.T) {
+// TestLongOvertakenTransactionConflicts: a transaction that others have overtaken long ago is told so, however far they went on.
+func TestLongOvertakenTransactionConflicts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		table, register := new(persisttest.Table), new(persisttest.Register)
 		a := mustCreate(t, tableOptions(t, table, register))

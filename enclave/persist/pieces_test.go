@@ -36,8 +36,8 @@ func (f *holes) Sync() error          { return nil }
 func (f *holes) Size() (int64, error) { return 1 << 40, nil }
 func (f *holes) Close() error         { return nil }
 
-// TestFileInPieces: commits find room for the bitmap itself in a file of 64 GiB whose free room lies in pieces all over it.
-func TestFileInPieces(t *testing.T) {
+// TestCommitsInAFragmentedFile: commits find room for the bitmap itself in a file of 64 GiB whose free room lies in pieces all over it.
+func TestCommitsInAFragmentedFile(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	key, err := secret.New(bytes.Repeat([]byte{7}, 32))

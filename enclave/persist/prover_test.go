@@ -169,8 +169,8 @@ func TestRecoveredRegister(t *testing.T) {
 	}
 }
 
-// TestRecoveredRegisterOfMany: a host that has not looked for a while does not make the register believe in what it knows.
-func TestRecoveredRegisterOfMany(t *testing.T) {
+// TestOutdatedHostDoesNotConfirmARecoveredRegister: a host that has not looked for a while does not make the register believe in what it knows.
+func TestOutdatedHostDoesNotConfirmARecoveredRegister(t *testing.T) {
 	t.Parallel()
 	for _, back := range []uint64{0, 1, 5} {
 		recoveredOfMany(t, back)
@@ -197,8 +197,8 @@ func recoveredOfMany(t *testing.T, back uint64) {
 	}
 }
 
-// TestReadOnlyProvesNothing: looking at a store leaves its register as it is, also one that waits for a receipt.
-func TestReadOnlyProvesNothing(t *testing.T) {
+// TestReadOnlyOpenPresentsNoReceipt: looking at a store leaves its register as it is, also one that waits for a receipt.
+func TestReadOnlyOpenPresentsNoReceipt(t *testing.T) {
 	t.Parallel()
 	for where, o := range map[string]persist.Options{"files": {Files: persisttest.NewFiles()}, "table": {Table: new(persisttest.Table)}} {
 		c := new(cell)
@@ -217,8 +217,8 @@ func TestReadOnlyProvesNothing(t *testing.T) {
 	}
 }
 
-// TestSilentRegister: a register that takes a version and does not answer in time is asked once more.
-func TestSilentRegister(t *testing.T) {
+// TestRegisterTimeoutIsRetriedOnce: a register that takes a version and does not answer in time is asked once more.
+func TestRegisterTimeoutIsRetriedOnce(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		register := &silent{Register: new(persisttest.Register)}
@@ -256,7 +256,7 @@ func (r unproved) Read(ctx context.Context) (uint64, [32]byte, error) {
 	return n, digest, persist.ErrUnconfirmed
 }
 
-func TestUnconfirmedForGood(t *testing.T) {
+func TestOpenFailsWhileRegisterStaysUnconfirmed(t *testing.T) {
 	t.Parallel()
 	for _, o := range []persist.Options{{Files: persisttest.NewFiles()}, {Table: new(persisttest.Table)}} {
 		register := new(persisttest.Register)

@@ -169,8 +169,8 @@ func (r reading) Read(ctx context.Context) (uint64, [32]byte, error) {
 	return r.Register.Read(ctx)
 }
 
-// TestSinceEndsAtTheRegister: later transactions rely on a look. So a register in another Map does not answer from an earlier one.
-func TestSinceEndsAtTheRegister(t *testing.T) {
+// TestSinceDoesNotApplyToRegisterReads: later transactions rely on a look. So a register in another Map does not answer from an earlier one.
+func TestSinceDoesNotApplyToRegisterReads(t *testing.T) {
 	t.Parallel()
 	o := tableOptions(t, new(persisttest.Table), new(persisttest.Register))
 	writer, kept := mustCreate(t, o), mustOpen(t, o)

@@ -83,8 +83,8 @@ func TestSizeAndBytes(t *testing.T) {
 	}
 }
 
-// TestCommitWritesFewPieces: in a tree of three levels, a commit writes a leaf, what is above it in one piece, and the head.
-func TestCommitWritesFewPieces(t *testing.T) {
+// TestCommitMakesFewWrites: in a tree of three levels, a commit writes a leaf, what is above it in one piece, and the head.
+func TestCommitMakesFewWrites(t *testing.T) {
 	t.Parallel()
 	files := persisttest.NewFiles()
 	m := mustCreate(t, unsafeOptions(t, files))

@@ -182,7 +182,7 @@ func TestCopyOutlivesClosing(t *testing.T) {
 }
 
 // What the disk has damaged does not get into a copy, and a damaged copy makes no store.
-func TestCopyOfDamage(t *testing.T) {
+func TestDamagedDataIsNeitherCopiedNorRestored(t *testing.T) {
 	t.Parallel()
 	l := newLedgers(t, 2)
 	for n := range 40 {

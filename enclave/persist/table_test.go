@@ -238,8 +238,8 @@ func TestForkedTable(t *testing.T) {
 	}
 }
 
-// TestTableGoesBack: a host that has seen a version takes no earlier one, and no other in its place, even without a register.
-func TestTableGoesBack(t *testing.T) {
+// TestTableRollbackIsDetectedWithoutARegister: a host that has seen a version takes no earlier one, and no other in its place, even without a register.
+func TestTableRollbackIsDetectedWithoutARegister(t *testing.T) {
 	t.Parallel()
 	table := new(persisttest.Table)
 	o := persist.Options{Table: table, Name: "store", Key: testKey(t, 'k'), NoFreshnessUnsafe: true}

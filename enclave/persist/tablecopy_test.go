@@ -346,7 +346,7 @@ func TestTableCopyDoesNotBelieveTheTable(t *testing.T) {
 }
 
 // A store comes under the heads after the copy has looked at it, and before the moment. The snapshot has these heads, and hides what they name.
-func TestTableCopyBelievesTheHeadsOfTheMoment(t *testing.T) {
+func TestTableCopyChecksStoresAgainstTheSnapshotsHeads(t *testing.T) {
 	for want, before := range map[error][]string{persist.ErrNotFound: nil, persist.ErrRolledBack: {"victim"}} {
 		synctest.Test(t, func(t *testing.T) {
 			c, snapshots := newCopying(t, false, before...), 0

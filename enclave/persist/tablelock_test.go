@@ -113,7 +113,7 @@ func slowestPut(t *testing.T, m *persist.Map) (slowest time.Duration) {
 }
 
 // A busy host needs hardly more than its commits. Direct commits of other hosts, and its own, still get through soon.
-func TestBusyHeadsKeepTheTurn(t *testing.T) {
+func TestBusyHeadsRetainTheTableLock(t *testing.T) {
 	t.Parallel()
 	for _, n := range []int{1, 4} {
 		synctest.Test(t, func(t *testing.T) {

@@ -13,8 +13,8 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
-// TestOwnErrors: programs compare what View and Update return with the very error that their function gave.
-func TestOwnErrors(t *testing.T) {
+// TestCallbackErrorsAreReturnedUnwrapped: programs compare what View and Update return with the very error that their function gave.
+func TestCallbackErrorsAreReturnedUnwrapped(t *testing.T) {
 	t.Parallel()
 	m := mustCreate(t, unsafeOptions(t, persisttest.NewFiles()))
 	stop := errors.New("stop")

@@ -116,7 +116,7 @@ func check(name string) error {
 }
 
 // A restored backup opens as soon as its registers have taken its states, and a process waits for that.
-func TestRestoredBackupWaitsForPeople(t *testing.T) {
+func TestRestoredBackupWaitsForAcceptance(t *testing.T) {
 	t.Parallel()
 	m := newMachine(t, t.TempDir())
 	m.put("old")
@@ -458,7 +458,7 @@ func TestDoor(t *testing.T) {
 }
 
 // The reason why a store is left out may name a path that is not UTF-8. The signature holds all the same.
-func TestReasonOfAnyBytes(t *testing.T) {
+func TestInvalidUTF8InAReasonKeepsTheSignatureValid(t *testing.T) {
 	t.Parallel()
 	var raw bytes.Buffer
 	w := NewWriter(&raw, Manifest{App: "shop", Cluster: api.ID{1}, Constraint: "C:aa"})

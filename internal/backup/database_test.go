@@ -74,7 +74,7 @@ func opened(t *testing.T, raw []byte) *Backup {
 }
 
 // Processes on a restored database wait until all its stores are accepted. One that looks late does not wait for what the others have done since.
-func TestRestoredDatabaseWaitsForPeople(t *testing.T) {
+func TestRestoredDatabaseWaitsForAcceptance(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, ctx := newSite(t), t.Context()
 		s.put("old")
@@ -209,7 +209,7 @@ func (broken) Fill(_ context.Context, _ func(string) bool, read func(func([]pers
 
 // A backup that release 0.5.0 has written is read. Backups of files have no member that it does not know, so its signature check passes. Backups
 // of a database tell it to update.
-func TestBackupsOfTheRelease(t *testing.T) {
+func TestCompatibilityWithRelease050(t *testing.T) {
 	t.Parallel()
 	raw, err := os.ReadFile("testdata/0.5.0.backup")
 	if err := errors.Join(err, check("testdata/0.5.0.backup")); err != nil {

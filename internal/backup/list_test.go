@@ -40,7 +40,7 @@ func zipMember(t *testing.T, b *Backup, name string) *zip.File {
 }
 
 // The test is not parallel, because it looks at the heap of the process.
-func TestScanLeavesTheListOnTheDisk(t *testing.T) {
+func TestScanDoesNotLoadTheManifestLists(t *testing.T) {
 	const stores = 4096
 	name := filepath.Join(t.TempDir(), "large.backup")
 	var out bytes.Buffer
@@ -84,7 +84,7 @@ func TestScanLeavesTheListOnTheDisk(t *testing.T) {
 	}
 }
 
-func TestSplitList(t *testing.T) {
+func TestStreamManifest(t *testing.T) {
 	t.Parallel()
 	for text, want := range map[string]string{
 		`{"app":"a","stores":[{"n":1}, {}],"files":null,"keys":{"a":[1]}}` + "\n": `{"n":1}{}{"app":"a","stores":[],"files":null,"keys":{"a":[1]}}`,

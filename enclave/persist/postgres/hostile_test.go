@@ -188,8 +188,8 @@ func TestFloods(t *testing.T) {
 	}
 }
 
-// TestWarningsOfOthers has the server warn before it commits, as it does when it must be vacuumed. That says nothing about a standby.
-func TestWarningsOfOthers(t *testing.T) {
+// TestUnrelatedWarningsDoNotFailACommit has the server warn before it commits, as it does when it must be vacuumed. That says nothing about a standby.
+func TestUnrelatedWarningsDoNotFailACommit(t *testing.T) {
 	url, schema := postgrestest.Schema(t)
 	table := hurried(t, Config{URL: url, Schema: schema})
 	err := table.runWithRetry(t.Context(), func(ctx context.Context, c *pgx.Conn) error {

@@ -58,8 +58,8 @@ func TestPgBouncer(t *testing.T) {
 	})
 }
 
-// TestModes uses each way in which pgx can send statements.
-func TestModes(t *testing.T) {
+// TestAllQueryExecModes uses each way in which pgx can send statements.
+func TestAllQueryExecModes(t *testing.T) {
 	url, schema := postgrestest.Schema(t)
 	for _, mode := range []pgx.QueryExecMode{pgx.QueryExecModeCacheStatement, pgx.QueryExecModeCacheDescribe, pgx.QueryExecModeDescribeExec,
 		pgx.QueryExecModeExec, pgx.QueryExecModeSimpleProtocol} {

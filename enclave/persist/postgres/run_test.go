@@ -13,8 +13,8 @@ import (
 
 var errRefused = errors.New("connection refused")
 
-// TestPatience waits for a server that is not there, until the call's time is up or the caller's.
-func TestPatience(t *testing.T) {
+// TestRetriesUntilTimeout waits for a server that is not there, until the call's time is up or the caller's.
+func TestRetriesUntilTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := poolConfig(t, "postgres://me@192.0.2.1/x?sslmode=disable")
 		tries := 0

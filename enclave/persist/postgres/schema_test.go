@@ -84,8 +84,8 @@ func TestSchemasAreApart(t *testing.T) {
 	wantHead(t, b, "s", 0, "b/1")
 }
 
-// TestRights opens a schema that an administrator made, with the rights that docs/reference/configuration.md names and with fewer.
-func TestRights(t *testing.T) {
+// TestRequiredPrivileges opens a schema that an administrator made, with the rights that docs/reference/configuration.md names and with fewer.
+func TestRequiredPrivileges(t *testing.T) {
 	server := postgrestest.Shared(t)
 	server.Exec(t, "create database rights")
 	server.Exec(t, "create role app login")

@@ -49,8 +49,8 @@ func ids(pages []persist.Page) (ids []persist.PageID) {
 	return ids
 }
 
-// TestUnusedGoes removes pages and heads when they are old enough, and no others.
-func TestUnusedGoes(t *testing.T) {
+// TestSweepDeletesOnlyOldUnusedPages removes pages and heads when they are old enough, and no others.
+func TestSweepDeletesOnlyOldUnusedPages(t *testing.T) {
 	url, schema := postgrestest.Schema(t)
 	table, other := open(t, Config{URL: url, Schema: schema}), open(t, Config{URL: url, Schema: schema})
 	table.lastSweep, other.lastSweep = never, never // this test says when
@@ -91,8 +91,8 @@ func TestUnusedGoes(t *testing.T) {
 	commit(t, table, "s", newCommit(5, "me", 10))
 }
 
-// TestOthersHideNothing: a host that finds another at work does not keep the unused rows from it.
-func TestOthersHideNothing(t *testing.T) {
+// TestSecondSweeperLocksNoRows: a host that finds another at work does not keep the unused rows from it.
+func TestSecondSweeperLocksNoRows(t *testing.T) {
 	url, schema := postgrestest.Schema(t)
 	table := open(t, Config{URL: url, Schema: schema})
 	table.lastSweep = never
@@ -176,8 +176,8 @@ func sweepTogether(t *testing.T, hosts ...*Table) {
 	all.Wait()
 }
 
-// TestCommitsTidy has a commit remove what is due, and one that follows at once leave it.
-func TestCommitsTidy(t *testing.T) {
+// TestCommitStartsASweep has a commit remove what is due, and one that follows at once leave it.
+func TestCommitStartsASweep(t *testing.T) {
 	url, schema := postgrestest.Schema(t)
 	table := open(t, Config{URL: url, Schema: schema})
 	table.lastSweep = never
