@@ -153,3 +153,21 @@ func TestDamageIsLocal(t *testing.T) {
 		t.Errorf("%d damaged pages were needed", felt)
 	}
 }
+
+// TestFailedHeaderReadIsNotCorruption fails the first read of Open, which is that of the header. ErrCorrupt would tell the
+// operator to replace an intact store with a backup.
+func TestFailedHeaderReadIsNotCorruption(t *testing.T) {
+	t.Parallel()
+	files := persisttest.NewFiles()
+	m := mustCreate(t, unsafeOptions(t, files))
+	mustPut(t, m, "a", "1")
+	m.Close()
+
+	o := unsafeOptions(t, &badReads{Files: files, left: 1})
+	if _, err := persist.Open(t.Context(), o); !errors.Is(err, errRead) || errors.Is(err, persist.ErrCorrupt) {
+		t.Errorf("Open returned %v, want the read error", err)
+	}
+	if got := contents(t, mustOpen(t, o)); got != "a=1" {
+		t.Errorf("the second Open found %q", got)
+	}
+}

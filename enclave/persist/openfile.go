@@ -6,6 +6,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"io"
 	"slices"
 
 	"github.com/claviger/claviger/enclave/persist/internal/space"
@@ -103,8 +104,12 @@ func (m *Map) openFile(ctx context.Context, opts *Options) error {
 	if err != nil {
 		return errors.Join(err, closeAll(files))
 	}
-	mainFile, v1File := files[0], files[1]
-	header := readFileHeader(mainFile)
+	mainFile := files[0]
+	v1File := files[1]
+	header, err := readFileHeader(mainFile)
+	if err != nil {
+		return errors.Join(err, closeAll(files))
+	}
 	if header == nil {
 		return errors.Join(m.openV1(ctx, opts, files), closeAll(files))
 	}
@@ -123,17 +128,24 @@ func (m *Map) openFile(ctx context.Context, opts *Options) error {
 	return errors.Join(truncateAndSync(v1File, 0), v1File.Close())
 }
 
-// readFileHeader returns the store header at the start of f. It returns nil if f is nil, if the header cannot be read, or
-// if it does not have the current format.
-func readFileHeader(f File) []byte {
+// readFileHeader returns the store header at the start of f. It returns nil if f is nil, is too short, or does not have
+// the current format. A read error says nothing about the format, so it is returned.
+func readFileHeader(f File) ([]byte, error) {
 	if f == nil {
-		return nil
+		return nil, nil
 	}
 	header := make([]byte, headerSize)
-	if _, err := f.ReadAt(header, 0); err != nil || string(header[:len(magic)]) != magic {
-		return nil
+	_, err := f.ReadAt(header, 0)
+	if errors.Is(err, io.EOF) {
+		return nil, nil
 	}
-	return header
+	if err != nil {
+		return nil, fmt.Errorf("persist: reading the header: %w", err)
+	}
+	if string(header[:len(magic)]) != magic {
+		return nil, nil
+	}
+	return header, nil
 }
 
 // openPages opens a store from the file f, which has the current format.
