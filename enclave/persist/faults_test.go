@@ -171,3 +171,43 @@ func TestFailedHeaderReadIsNotCorruption(t *testing.T) {
 		t.Errorf("the second Open found %q", got)
 	}
 }
+
+// secondFileUnreadable is a file layer that cannot open a store's second file. It counts the files that are open.
+type secondFileUnreadable struct {
+	*persisttest.Files
+	open int
+}
+
+type countedFile struct {
+	persist.File
+	files *secondFileUnreadable
+}
+
+func (f *secondFileUnreadable) Open(name string) (persist.File, error) {
+	if strings.HasSuffix(name, ".b") {
+		return nil, errRead
+	}
+	file, err := f.Files.Open(name)
+	if err != nil {
+		return nil, err
+	}
+	f.open++
+	return &countedFile{file, f}, nil
+}
+
+func (f *countedFile) Close() error {
+	f.files.open--
+	return f.File.Close()
+}
+
+func TestFailedCreateClosesItsFiles(t *testing.T) {
+	t.Parallel()
+	files := &secondFileUnreadable{Files: persisttest.NewFiles()}
+	mustCreate(t, unsafeOptions(t, files.Files)).Close()
+	if _, err := persist.Create(t.Context(), unsafeOptions(t, files)); !errors.Is(err, errRead) {
+		t.Errorf("Create returned %v, want the error from opening the file", err)
+	}
+	if files.open != 0 {
+		t.Errorf("%d files are still open", files.open)
+	}
+}

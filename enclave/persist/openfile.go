@@ -18,7 +18,7 @@ import (
 func (m *Map) createFile(ctx context.Context, opts *Options) error {
 	files, err := openFiles(opts)
 	if err != nil {
-		return err
+		return errors.Join(err, closeAll(files))
 	}
 	secondSize, err := sizeOf(files[1])
 	if err := errors.Join(err, closeAll(files)); err != nil {
