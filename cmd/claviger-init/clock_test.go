@@ -66,9 +66,9 @@ func TestClockMovesNoFasterThanItsBound(t *testing.T) {
 		"short":             {[]string{fakeTimeServer(t, time.Hour, func(r []byte) []byte { return r[:47] })}, 0, true},
 	} {
 		var moved time.Duration
-		k := clockKeeper{file: filepath.Join(t.TempDir(), timeservers.File), cards: t.TempDir(), slew: func(by time.Duration) error { moved += by; return nil }}
-		check(t, os.WriteFile(k.file, timeservers.Marshal(c.servers), 0o600))
-		err := k.correct(t.Context())
+		k := clockKeeper{serversFile: filepath.Join(t.TempDir(), timeservers.File), cardsFolder: t.TempDir(), slew: func(by time.Duration) error { moved += by; return nil }}
+		check(t, os.WriteFile(k.serversFile, timeservers.Marshal(c.servers), 0o600))
+		err := k.correctDrift(t.Context())
 		if inADay := moved * (24 * time.Hour / clockPoll); inADay != c.want || (err != nil) != c.fails {
 			t.Errorf("%s: %v in a day, want %v; error %v", name, inADay, c.want, err)
 		}
@@ -77,11 +77,11 @@ func TestClockMovesNoFasterThanItsBound(t *testing.T) {
 
 // chooseServers only reads files, and asks nobody.
 func TestTimeServerFollowsTheCard(t *testing.T) {
-	k := clockKeeper{file: filepath.Join(t.TempDir(), timeservers.File), cards: t.TempDir()}
-	check(t, os.MkdirAll(k.cards+"/eth0/device", 0o700))
-	check(t, os.Symlink("../../drivers/ena", k.cards+"/eth0/device/driver"))
+	k := clockKeeper{serversFile: filepath.Join(t.TempDir(), timeservers.File), cardsFolder: t.TempDir()}
+	check(t, os.MkdirAll(k.cardsFolder+"/eth0/device", 0o700))
+	check(t, os.Symlink("../../drivers/ena", k.cardsFolder+"/eth0/device/driver"))
 	for content, want := range map[string]string{"": cloudTimeServers["ena"], "off\n": "", "::1\n": "[::1]:123"} {
-		check(t, os.WriteFile(k.file, []byte(content), 0o600))
+		check(t, os.WriteFile(k.serversFile, []byte(content), 0o600))
 		if got, err := k.chooseServers(); err != nil || strings.Join(got, " ") != want {
 			t.Errorf("%q: %q, %v", content, got, err)
 		}

@@ -18,34 +18,39 @@ import (
 	"github.com/claviger/claviger/internal/pause"
 )
 
-// This file does what the units in deploy/systemd say.
+// The init runs the daemon in the same way as the units in deploy/systemd do. These values mirror theirs.
 const (
-	daemonUser   = 900 // also its group
+	daemonUser   = 900 // the daemon's user ID and group ID
 	restartDelay = 30 * time.Second
 	stopTimeout  = 90 * time.Second
 )
 
-// daemonDevices are all that the daemon finds in /dev. With CAP_DAC_OVERRIDE it could open any disk or console there.
+// daemonDevices are the only devices in the daemon's /dev. It has CAP_DAC_OVERRIDE, so it could open any disk or console
+// that it found there.
 var daemonDevices = []string{"/dev/null", "/dev/urandom", "/dev/tdx_guest", "/dev/sev-guest", "/dev/tpmrm0", "/dev/tpm0"}
 
-// runDaemon keeps the daemon running until ctx ends. It needs a goroutine of its own, because it confines that goroutine's thread for good.
+// runDaemon keeps the daemon running until ctx ends. Call it in a goroutine of its own, because it permanently confines
+// that goroutine's thread.
 func runDaemon(ctx context.Context, p profile) error {
 	runtime.LockOSThread()
 	console, err := os.OpenFile("/dev/console", os.O_WRONLY|unix.O_NOCTTY, 0)
-	if err == nil {
-		err = errors.Join(confineFiles(p.folder), confineRights(p.compiles))
-	}
 	if err != nil {
 		return fmt.Errorf("the daemon cannot be confined: %w", err)
 	}
-	supervise(ctx, p.command[0], func() (int, error) {
+	if err := errors.Join(confineFiles(p.folder), dropPrivileges(p.usesJIT)); err != nil {
+		return fmt.Errorf("the daemon cannot be confined: %w", err)
+	}
+
+	superviseDaemon(ctx, p.command[0], func() (int, error) {
 		daemon := exec.CommandContext(ctx, p.command[0], p.command[1:]...)
-		daemon.Dir, daemon.Stdout, daemon.Stderr = p.folder, console, &tracebackFilter{console: console}
-		daemon.Env = []string{"GOTRACEBACK=crash"} // without it, a crash has the exit code 2
+		daemon.Dir = p.folder
+		daemon.Stdout = console
+		daemon.Stderr = &tracebackFilter{console: console}
+		daemon.Env = []string{"GOTRACEBACK=crash"} // otherwise a crash exits with code 2, which counts as final
 		daemon.SysProcAttr = &syscall.SysProcAttr{
 			Setsid:      true,
 			Credential:  &syscall.Credential{Uid: daemonUser, Gid: daemonUser},
-			AmbientCaps: []uintptr{unix.CAP_DAC_OVERRIDE}, // the kernel makes quotes for root only
+			AmbientCaps: []uintptr{unix.CAP_DAC_OVERRIDE}, // the kernel's interface for quotes is accessible to root only
 		}
 		daemon.Cancel = func() error { return daemon.Process.Signal(unix.SIGTERM) }
 		daemon.WaitDelay = stopTimeout
@@ -56,36 +61,46 @@ func runDaemon(ctx context.Context, p profile) error {
 	return nil
 }
 
-// supervise calls run again after each failure that may pass. It returns when ctx has ended, and run has returned.
-func supervise(ctx context.Context, name string, run func() (exitCode int, err error)) {
-	final := map[int]string{0: "it has finished", 2: "its configuration is invalid", 3: "the node is no longer a member of the cluster"}
+// superviseDaemon calls run, and calls it again after each failure that may be temporary. It returns when ctx has ended
+// and run has returned.
+func superviseDaemon(ctx context.Context, name string, run func() (exitCode int, err error)) {
+	finalExits := map[int]string{
+		0: "it has finished",
+		2: "its configuration is invalid",
+		3: "the node is no longer a member of the cluster",
+	}
 	for ctx.Err() == nil {
 		log.Printf("starting %s", name)
 		code, err := run()
-		if reason, isFinal := final[code]; ctx.Err() != nil {
+		reason, isFinal := finalExits[code]
+		switch {
+		case ctx.Err() != nil:
 			log.Printf("%s has stopped, with exit code %d", name, code)
-		} else if isFinal {
+		case isFinal:
 			log.Printf("%s exited with code %d: %s. Reboot the machine to start it again", name, code, reason)
 			<-ctx.Done()
-		} else {
+		default:
 			log.Printf("%s has failed: %v. Restarting it in %v", name, err, restartDelay)
 			_ = pause.For(ctx, restartDelay)
 		}
 	}
 }
 
-// reapOrphans ends all other processes of the machine. Only the daemon can have left one.
+// reapOrphans kills all other processes of the machine, and waits for them. Only the daemon can have left any behind.
 func reapOrphans() {
-	for err := unix.Kill(-1, unix.SIGKILL); err == nil || err == unix.EINTR; {
+	err := unix.Kill(-1, unix.SIGKILL)
+	for err == nil || err == unix.EINTR {
 		_, err = unix.Wait4(-1, nil, 0, nil)
 	}
 }
 
-// confineFiles gives this thread its own mounts. Only the data, /tmp and the folder for quotes are writable there.
+// confineFiles moves this thread into its own mount namespace. There, /dev contains only daemonDevices, and only the data
+// folder, /tmp and configfs (for quotes) are writable.
 func confineFiles(folder string) error {
 	devices := map[string]uint64{}
 	for _, name := range daemonDevices {
-		if stat := new(unix.Stat_t); unix.Stat(name, stat) == nil {
+		var stat unix.Stat_t
+		if err := unix.Stat(name, &stat); err == nil {
 			devices[name] = stat.Rdev
 		}
 	}
@@ -101,18 +116,19 @@ func confineFiles(folder string) error {
 		unix.MountSetattr(unix.AT_FDCWD, "/", unix.AT_RECURSIVE, &unix.MountAttr{Attr_set: unix.MOUNT_ATTR_RDONLY}),
 		unix.MountSetattr(unix.AT_FDCWD, folder, 0, writable),
 		unix.MountSetattr(unix.AT_FDCWD, "/sys/kernel/config", 0, writable),
-		mount("tmpfs", "/tmp", "tmpfs", inert, ""))
+		mount("tmpfs", "/tmp", "tmpfs", noExecMountFlags, ""))
 }
 
-// confineRights limits what the children of this thread can ever get.
-func confineRights(compiles bool) error {
+// dropPrivileges limits the privileges that the children of this thread can ever gain. Unless usesJIT is set, they also
+// cannot make writable memory executable.
+func dropPrivileges(usesJIT bool) error {
 	err := unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0)
 	for capability := range uintptr(unix.CAP_LAST_CAP + 1) {
 		if capability != unix.CAP_DAC_OVERRIDE {
 			err = errors.Join(err, unix.Prctl(unix.PR_CAPBSET_DROP, capability, 0, 0, 0))
 		}
 	}
-	if !compiles {
+	if !usesJIT {
 		err = errors.Join(err, unix.Prctl(unix.PR_SET_MDWE, unix.PR_MDWE_REFUSE_EXEC_GAIN, 0, 0, 0))
 	}
 	return err

@@ -21,40 +21,43 @@ import (
 )
 
 const (
-	// hostWritten are the flags for what the host writes. Its links could lead the daemon anywhere, with CAP_DAC_OVERRIDE.
-	hostWritten = inert | unix.MS_NOSYMFOLLOW
-	// ext4Options overrule the superblock, which may ask for a panic of the kernel.
-	ext4Options = "errors=remount-ro"
-	inboxFolder = "/run/claviger-in"
-	fullBelow   = 1 << 20 // free bytes
+	// untrustedMountFlags are for file systems that the host can write. A symbolic link there could redirect the daemon,
+	// which has CAP_DAC_OVERRIDE, to any file.
+	untrustedMountFlags = noExecMountFlags | unix.MS_NOSYMFOLLOW
+	// ext4Options override the superblock, which could ask for a kernel panic on errors.
+	ext4Options  = "errors=remount-ro"
+	inboxFolder  = "/run/claviger-in"
+	minFreeBytes = 1 << 20 // with less free space, the data disk counts as full
 )
 
-// dataFolder has the daemon's configuration and data.
+// dataFolder is the mounted folder that holds the daemon's configuration and data.
 type dataFolder struct {
 	profile
 	disks   diskFolders
 	mounted bool
 }
 
-// open mounts the data and gives it to the daemon's user. It waits until the owner has mended each problem, or ctx ends.
+// open mounts the data and makes the daemon's user its owner. After a failure it retries until the VM's owner has fixed
+// the problem. It returns false if ctx ends first.
 func (f *dataFolder) open(ctx context.Context) bool {
 	chooser := &diskChooser{templateFile: templateFile}
-	f.mounted = retry(ctx, func() error { return f.mount(ctx, chooser) })
-	return f.mounted && retry(ctx, func() error { return adoptFiles(f.folder, daemonUser) })
+	f.mounted = retryUntilSuccess(ctx, func() error { return f.mountData(ctx, chooser) })
+	return f.mounted && retryUntilSuccess(ctx, func() error { return adoptFiles(f.folder, daemonUser) })
 }
 
-func (f *dataFolder) mount(ctx context.Context, chooser *diskChooser) error {
-	if f.sharedByTag {
-		if err := mount(dataLabel, f.folder, "virtiofs", hostWritten, ""); err != nil {
+// mountData mounts the host's shared folder or the data disk, depending on the profile.
+func (f *dataFolder) mountData(ctx context.Context, chooser *diskChooser) error {
+	if f.usesVirtiofs {
+		if err := mount(dataLabel, f.folder, "virtiofs", untrustedMountFlags, ""); err != nil {
 			return fmt.Errorf("no data: share a folder by virtiofs with the tag %s (%w)", dataLabel, err)
 		}
 		return nil
 	}
-	d, err := chooser.choose(ctx, f.disks.list)
+	d, err := chooser.chooseDataDisk(ctx, f.disks.listDisks)
 	if err != nil {
 		return err
 	}
-	if err := mount(d.path, f.folder, "ext4", hostWritten, ext4Options); err != nil {
+	if err := mount(d.path, f.folder, "ext4", untrustedMountFlags, ext4Options); err != nil {
 		return fmt.Errorf("the data disk is damaged or read-only: check it with e2fsck on another machine (%w)", err)
 	}
 	if err := growFileSystem(f.folder, d.size); err != nil {
@@ -64,62 +67,65 @@ func (f *dataFolder) mount(ctx context.Context, chooser *diskChooser) error {
 	return nil
 }
 
-// close leaves a clean file system. An unmount would not, because the daemon's thread has the mount too.
+// close remounts the data read-only, which leaves a clean file system. An unmount would not, because the mount namespace
+// of the daemon's thread still holds the mount.
 func (f *dataFolder) close() {
 	if f.mounted {
-		new(lastProblem).report(mount("", f.folder, "", unix.MS_REMOUNT|unix.MS_RDONLY|hostWritten, ""))
+		new(errorThrottle).report(mount("", f.folder, "", unix.MS_REMOUNT|unix.MS_RDONLY|untrustedMountFlags, ""))
 	}
 }
 
-// adoptFiles refuses a folder with links or special files, and gives all other files to a user.
+// adoptFiles makes user the owner of all files in a folder. It refuses a folder that contains links or special files.
 func adoptFiles(folder string, user int) error {
-	var unowned error
+	var chownErr error
 	err := walkPlainFiles(folder, func(path string, info fs.FileInfo) error {
-		if info.Sys().(*syscall.Stat_t).Uid != uint32(user) && unowned == nil {
-			unowned = os.Lchown(path, user, user)
+		if info.Sys().(*syscall.Stat_t).Uid != uint32(user) && chownErr == nil {
+			chownErr = os.Lchown(path, user, user)
 		}
 		return nil
 	})
 	if err != nil {
 		return fmt.Errorf("the data cannot be used: %w", err)
 	}
-	// A host may keep the owners of its shared folder. The daemon can work all the same.
-	if err := errors.Join(unowned, os.Chmod(folder, 0o700)); err != nil {
+	// A host may forbid changes of ownership in its shared folder. The daemon still works in that case.
+	if err := errors.Join(chownErr, os.Chmod(folder, 0o700)); err != nil {
 		log.Printf("could not change the owner or mode of the data: %q", err)
 	}
 	return nil
 }
 
-// walkPlainFiles visits folders and regular files, and fails at anything else. Errors quote names, because the host has chosen them.
+// walkPlainFiles visits folders and regular files, and fails on any other kind of file. Its errors are quoted, because
+// the host chose the file names in them.
 func walkPlainFiles(folder string, visit func(path string, info fs.FileInfo) error) error {
 	return filepath.Walk(folder, func(path string, info fs.FileInfo, err error) error {
-		if err == nil && !info.IsDir() && !info.Mode().IsRegular() {
+		if err != nil {
+			return fmt.Errorf("%q", err)
+		}
+		if !info.IsDir() && !info.Mode().IsRegular() {
 			return fmt.Errorf("%q is a link or a special file: remove it", path)
 		}
-		if err == nil {
-			err = visit(path, info)
-		}
-		if err != nil {
+		if err := visit(path, info); err != nil {
 			return fmt.Errorf("%q", err)
 		}
 		return nil
 	})
 }
 
-// watch looks at the inbox and the free space now, and then until ctx ends.
-func (f *dataFolder) watch(ctx context.Context) {
-	var space lastProblem
+// startWatching checks for new inbox disks and for a full data disk. It does so once before it returns, and then in the
+// background until ctx ends.
+func (f *dataFolder) startWatching(ctx context.Context) {
+	var space errorThrottle
 	var seen []disk
-	look := func() {
+	poll := func() {
 		if f.hasInbox {
-			seen = forNewInboxes(f.disks.list(), seen, f.readInbox)
+			seen = readNewInboxes(f.disks.listDisks(), seen, f.copyInbox)
 		}
 		space.report(checkSpace(f.folder))
 	}
-	look()
+	poll()
 	go func() {
 		for pause.For(ctx, pollInterval) == nil {
-			look()
+			poll()
 		}
 	}()
 }
@@ -133,14 +139,17 @@ func checkSpace(folder string) error {
 }
 
 func checkFree(stat *unix.Statfs_t) error {
-	if stat.Bavail*uint64(stat.Bsize) < fullBelow || (stat.Files > 0 && stat.Ffree == 0) {
+	outOfBlocks := stat.Bavail*uint64(stat.Bsize) < minFreeBytes
+	outOfInodes := stat.Files > 0 && stat.Ffree == 0
+	if outOfBlocks || outOfInodes {
 		return errors.New("the data disk is full: enlarge it and reboot. Reboot a key node only after 'claviger cluster may-stop' says yes")
 	}
 	return nil
 }
 
-// forNewInboxes reads each inbox once for each time that it is attached. It returns the inboxes that it has seen.
-func forNewInboxes(disks, seen []disk, read func(disk) error) []disk {
+// readNewInboxes calls read for each inbox disk that is not in seen, so an inbox is read once each time it is attached.
+// It returns seen with the new inboxes added.
+func readNewInboxes(disks, seen []disk, read func(disk) error) []disk {
 	for _, d := range disks {
 		if d.label != inboxLabel || slices.Contains(seen, d) {
 			continue
@@ -155,14 +164,20 @@ func forNewInboxes(disks, seen []disk, read func(disk) error) []disk {
 	return seen
 }
 
-func (f *dataFolder) readInbox(d disk) error {
-	if err := errors.Join(os.MkdirAll(inboxFolder, 0o700), mount(d.path, inboxFolder, "ext4", hostWritten|unix.MS_RDONLY, ext4Options)); err != nil {
+// copyInbox mounts an inbox disk read-only, and copies its folder "files" into the data folder.
+func (f *dataFolder) copyInbox(d disk) error {
+	mkdirErr := os.MkdirAll(inboxFolder, 0o700)
+	mountErr := mount(d.path, inboxFolder, "ext4", untrustedMountFlags|unix.MS_RDONLY, ext4Options)
+	if err := errors.Join(mkdirErr, mountErr); err != nil {
 		return err
 	}
-	return errors.Join(copyFiles(inboxFolder+"/files", f.folder, daemonUser), unix.Unmount(inboxFolder, unix.MNT_DETACH))
+	copyErr := copyFiles(inboxFolder+"/files", f.folder, daemonUser)
+	unmountErr := unix.Unmount(inboxFolder, unix.MNT_DETACH)
+	return errors.Join(copyErr, unmountErr)
 }
 
-// copyFiles copies a folder over another. The daemon never sees a part of a file.
+// copyFiles copies the contents of one folder into another, and makes user their owner. Each file is replaced atomically,
+// so the daemon never sees a partial file.
 func copyFiles(from, to string, user int) error {
 	return walkPlainFiles(from, func(path string, info fs.FileInfo) (err error) {
 		target := to + path[len(from):]

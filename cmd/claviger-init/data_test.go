@@ -53,7 +53,7 @@ func TestInboxIsReadOnceForEachAttachment(t *testing.T) {
 	var seen []disk
 	var read []string
 	for _, disks := range [][]disk{{{label: dataLabel}}, {first}, {first}, nil, {first}, {again}, {again}} {
-		seen = forNewInboxes(disks, seen, func(d disk) error {
+		seen = readNewInboxes(disks, seen, func(d disk) error {
 			read = append(read, d.sequence)
 			return map[disk]error{again: unix.ENOSPC}[d]
 		})

@@ -41,7 +41,7 @@ func newFakeMachine(t *testing.T) *fakeMachine {
 	_, err := writer.Write(fileSystem(dataLabel))
 	m.chooser.templateFile = filepath.Join(t.TempDir(), "empty.gz")
 	check(t, errors.Join(err, writer.Close(), os.WriteFile(m.chooser.templateFile, packed.Bytes(), 0o600)))
-	m.attach("vda", smallestDisk, superblockOffset, []byte(espType))
+	m.attach("vda", minDiskSize, superblockOffset, []byte(espType))
 	return m
 }
 
@@ -54,9 +54,9 @@ func (m *fakeMachine) attach(name string, size, offset int64, content []byte) {
 
 // chooseSettled looks twice, as the init does.
 func (m *fakeMachine) chooseSettled() (string, error) {
-	d, err := m.chooser.choose(m.t.Context(), m.list)
+	d, err := m.chooser.chooseDataDisk(m.t.Context(), m.listDisks)
 	if err != nil {
-		d, err = m.chooser.choose(m.t.Context(), m.list)
+		d, err = m.chooser.chooseDataDisk(m.t.Context(), m.listDisks)
 	}
 	return filepath.Base(d.path), err
 }
@@ -76,7 +76,7 @@ func TestChoiceOfTheDataDisk(t *testing.T) {
 		size, offset int64
 		content      []byte
 	}
-	empty, data := fakeDisk{size: smallestDisk}, fakeDisk{smallestDisk, 0, fileSystem(dataLabel)}
+	empty, data := fakeDisk{size: minDiskSize}, fakeDisk{minDiskSize, 0, fileSystem(dataLabel)}
 	for name, c := range map[string]struct {
 		disks           []fakeDisk // vdb, vdc
 		chosen, problem string
@@ -84,13 +84,13 @@ func TestChoiceOfTheDataDisk(t *testing.T) {
 		"no disk":            {problem: "no data disk: attach"},
 		"empty":              {disks: []fakeDisk{empty}, chosen: "vdb"},
 		"label before empty": {disks: []fakeDisk{empty, data}, chosen: "vdc"},
-		"inbox and empty":    {disks: []fakeDisk{{smallestDisk, 0, fileSystem(inboxLabel)}, empty}, chosen: "vdc"},
-		"foreign and empty":  {disks: []fakeDisk{{smallestDisk, 0, []byte("x")}, empty}, chosen: "vdc"},
+		"inbox and empty":    {disks: []fakeDisk{{minDiskSize, 0, fileSystem(inboxLabel)}, empty}, chosen: "vdc"},
+		"foreign and empty":  {disks: []fakeDisk{{minDiskSize, 0, []byte("x")}, empty}, chosen: "vdc"},
 		"two labels":         {disks: []fakeDisk{data, data}, problem: "both have the label"},
 		"two empty":          {disks: []fakeDisk{empty, empty}, problem: "both empty"},
-		"another label":      {disks: []fakeDisk{{smallestDisk, 0, fileSystem("photos")}}, problem: "vdb is not empty"},
-		"one last byte":      {disks: []fakeDisk{{smallestDisk + 4096, smallestDisk + 4095, []byte{1}}}, problem: "vdb is not empty"},
-		"one byte changed":   {disks: []fakeDisk{{smallestDisk, 8 * sectorSize, []byte{8, 1}}}, problem: "vdb is not empty"},
+		"another label":      {disks: []fakeDisk{{minDiskSize, 0, fileSystem("photos")}}, problem: "vdb is not empty"},
+		"one last byte":      {disks: []fakeDisk{{minDiskSize + 4096, minDiskSize + 4095, []byte{1}}}, problem: "vdb is not empty"},
+		"one byte changed":   {disks: []fakeDisk{{minDiskSize, 8 * sectorSize, []byte{8, 1}}}, problem: "vdb is not empty"},
 		"small":              {disks: []fakeDisk{{size: 1 << 20}}, problem: "vdb has less than 64 MiB"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -118,7 +118,7 @@ func TestChoiceOfTheDataDisk(t *testing.T) {
 func TestDisksOfEC2(t *testing.T) {
 	m := newFakeMachine(t)
 	attach := func(name, model string, content []byte) {
-		m.attach(name, smallestDisk, 0, content)
+		m.attach(name, minDiskSize, 0, content)
 		folder := filepath.Join(m.sys, name, "device")
 		check(t, errors.Join(os.Mkdir(folder, 0o700), os.WriteFile(folder+"/model", fmt.Appendf(nil, "%-40s\n", model), 0o600)))
 	}
@@ -136,10 +136,10 @@ func TestDisksOfEC2(t *testing.T) {
 
 func TestDataDiskThatComesAfterAnEmptyOne(t *testing.T) {
 	m := newFakeMachine(t)
-	m.attach("vdb", smallestDisk, 0, nil)
-	_, err := m.chooser.choose(t.Context(), m.list)
+	m.attach("vdb", minDiskSize, 0, nil)
+	_, err := m.chooser.chooseDataDisk(t.Context(), m.listDisks)
 	wantError(t, err, "looking for")
-	m.attach("vdc", smallestDisk, 0, fileSystem(dataLabel))
+	m.attach("vdc", minDiskSize, 0, fileSystem(dataLabel))
 	if chosen, err := m.chooseSettled(); err != nil || chosen != "vdc" {
 		t.Fatalf("chose %s: %v", chosen, err)
 	}
@@ -147,13 +147,13 @@ func TestDataDiskThatComesAfterAnEmptyOne(t *testing.T) {
 
 func TestUnreadableDataDiskIsNotReplacedByAnEmptyOne(t *testing.T) {
 	m := newFakeMachine(t)
-	m.attach("vdb", smallestDisk, 0, nil)
+	m.attach("vdb", minDiskSize, 0, nil)
 	check(t, errors.Join(os.Mkdir(m.sys+"/vdc", 0o700), os.Mkdir(m.dev+"/vdc", 0o700))) // reading a folder fails
 	_, err := m.chooseSettled()
 	wantError(t, err, "vdc cannot be read")
 
 	check(t, errors.Join(os.Remove(m.sys+"/vdc"), os.Remove(m.dev+"/vdc")))
-	m.attach("vdc", smallestDisk, 0, fileSystem(dataLabel))
+	m.attach("vdc", minDiskSize, 0, fileSystem(dataLabel))
 	if chosen, err := m.chooseSettled(); err != nil || chosen != "vdc" {
 		t.Fatalf("chose %s: %v", chosen, err)
 	}
@@ -163,7 +163,7 @@ func TestDevicesWithoutAMediumDoNotPreventFormatting(t *testing.T) {
 	m := newFakeMachine(t)
 	m.attach("loop0", 0, 0, nil)
 	check(t, os.Mkdir(m.sys+"/nvme0c0n1", 0o700))
-	m.attach("vdb", smallestDisk, 0, nil)
+	m.attach("vdb", minDiskSize, 0, nil)
 	if chosen, err := m.chooseSettled(); err != nil || chosen != "vdb" {
 		t.Fatalf("chose %s: %v", chosen, err)
 	}
@@ -171,15 +171,15 @@ func TestDevicesWithoutAMediumDoNotPreventFormatting(t *testing.T) {
 
 func TestDisksThatChangeWhileAnEmptyOneIsRead(t *testing.T) {
 	for name, change := range map[string]func(*fakeMachine){
-		"the data disk comes": func(m *fakeMachine) { m.attach("vdc", smallestDisk, 0, fileSystem(dataLabel)) },
+		"the data disk comes": func(m *fakeMachine) { m.attach("vdc", minDiskSize, 0, fileSystem(dataLabel)) },
 		"another disk takes the name": func(m *fakeMachine) {
 			check(t, errors.Join(os.Remove(m.dev+"/vdb"), os.Remove(m.sys+"/vdb")))
-			m.attach("vdb", smallestDisk, 0, []byte("photos"))
+			m.attach("vdb", minDiskSize, 0, []byte("photos"))
 			check(t, os.WriteFile(m.sys+"/vdb/diskseq", []byte("9\n"), 0o600))
 		},
 	} {
 		m := newFakeMachine(t)
-		m.attach("vdb", smallestDisk, 0, nil)
+		m.attach("vdb", minDiskSize, 0, nil)
 		log.SetOutput(onLine(func(line []byte) {
 			if bytes.Contains(line, []byte("reading")) {
 				change(m)
@@ -201,7 +201,7 @@ func (f onLine) Write(line []byte) (int, error) {
 func TestPartitionsAreUsedButNeverFormatted(t *testing.T) {
 	m := newFakeMachine(t)
 	partition := func(name string, content []byte) {
-		m.attach(name, smallestDisk, 0, content)
+		m.attach(name, minDiskSize, 0, content)
 		check(t, os.WriteFile(filepath.Join(m.sys, name, "partition"), nil, 0o600))
 	}
 	partition("vda2", nil)
@@ -248,7 +248,7 @@ func TestPowerCutWhileFormatting(t *testing.T) {
 	}
 	for i, state := range device.cuts {
 		m := newFakeMachine(t)
-		m.attach("vdb", smallestDisk, 0, state)
+		m.attach("vdb", minDiskSize, 0, state)
 		if _, err := m.chooseSettled(); err != nil || !bytes.Equal(m.beginning("vdb"), template) {
 			t.Errorf("after cut %d the next boot has no whole file system: %v", i, err)
 		}

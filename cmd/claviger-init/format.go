@@ -16,8 +16,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The image has no mkfs. The init writes a small empty file system, the template, and the kernel grows it to the size of the disk.
+// The image has no mkfs. Instead, the init writes a small empty file system, the template, and the kernel grows it to the
+// size of the disk.
 
+// readTemplate reads and decompresses the template.
 func readTemplate(name string) ([]byte, error) {
 	packed, err := os.ReadFile(name)
 	if err != nil {
@@ -34,10 +36,11 @@ func readTemplate(name string) ([]byte, error) {
 	return template, nil
 }
 
-// checkEmpty reads a whole disk. Each sector must have only zeros, or equal the template's. A power cut in formatDisk leaves such a mix.
+// checkEmpty reads a whole disk, and returns errNotEmpty unless each sector either contains only zeros or equals the
+// template's sector at that offset. A power cut during formatDisk leaves such a mix.
 func checkEmpty(ctx context.Context, d disk, template []byte) error {
-	if d.size < smallestDisk {
-		return fmt.Errorf("has less than %d MiB", smallestDisk>>20)
+	if d.size < minDiskSize {
+		return fmt.Errorf("has less than %d MiB", minDiskSize>>20)
 	}
 	device, err := os.Open(d.path)
 	if err != nil {
@@ -45,8 +48,10 @@ func checkEmpty(ctx context.Context, d disk, template []byte) error {
 	}
 	defer device.Close()
 	log.Printf("reading %s (%d MiB) to see whether it is empty", d.path, d.size>>20)
-	_, _ = unix.FcntlInt(device.Fd(), unix.F_SETFL, unix.O_DIRECT) // faster, where it works; a buffer of this size begins at a page
-	buffer, zeros := make([]byte, 1<<20), make([]byte, 1<<20)
+	// Direct I/O is faster, but optional. It needs a page-aligned buffer, and Go aligns an allocation of this size.
+	_, _ = unix.FcntlInt(device.Fd(), unix.F_SETFL, unix.O_DIRECT)
+	buffer := make([]byte, 1<<20)
+	zeros := make([]byte, 1<<20)
 	for offset := int64(0); offset < d.size && ctx.Err() == nil; offset += int64(len(buffer)) {
 		chunk := buffer[:min(int64(len(buffer)), d.size-offset)]
 		if _, err := device.ReadAt(chunk, offset); err != nil {
@@ -57,7 +62,8 @@ func checkEmpty(ctx context.Context, d disk, template []byte) error {
 		}
 		for i := 0; i < len(chunk); i += sectorSize {
 			sector := chunk[i:min(i+sectorSize, len(chunk))]
-			if !bytes.HasPrefix(zeros, sector) && !bytes.HasPrefix(template[min(offset+int64(i), int64(len(template))):], sector) {
+			templateOffset := min(offset+int64(i), int64(len(template)))
+			if !bytes.HasPrefix(zeros, sector) && !bytes.HasPrefix(template[templateOffset:], sector) {
 				return errNotEmpty
 			}
 		}
@@ -67,11 +73,11 @@ func checkEmpty(ctx context.Context, d disk, template []byte) error {
 
 func formatDisk(path string, template []byte) error {
 	device, err := os.OpenFile(path, os.O_WRONLY|unix.O_EXCL, 0)
-	if err == nil {
-		defer device.Close()
-		err = writeTemplate(device, template)
-	}
 	if err != nil {
+		return fmt.Errorf("%s cannot be formatted: %w", path, err)
+	}
+	defer device.Close()
+	if err := writeTemplate(device, template); err != nil {
 		return fmt.Errorf("%s cannot be formatted: %w", path, err)
 	}
 	log.Printf("%s was empty, and has a file system now", path)
@@ -83,14 +89,17 @@ type syncWriter interface {
 	Sync() error
 }
 
-// writeTemplate writes to a disk that checkEmpty has accepted. The label comes last, so a disk with the label has the whole template.
+// writeTemplate writes the template to a disk that checkEmpty has accepted. It writes the sector with the label last, so
+// a disk that has the label also has the whole template.
 func writeTemplate(device syncWriter, template []byte) error {
 	zeros := make([]byte, sectorSize)
 	for offset := 0; offset < len(template); offset += sectorSize {
-		if sector := template[offset:][:sectorSize]; offset != superblockOffset && !bytes.Equal(sector, zeros) {
-			if _, err := device.WriteAt(sector, int64(offset)); err != nil {
-				return err
-			}
+		sector := template[offset:][:sectorSize]
+		if offset == superblockOffset || bytes.Equal(sector, zeros) {
+			continue
+		}
+		if _, err := device.WriteAt(sector, int64(offset)); err != nil {
+			return err
 		}
 	}
 	if err := device.Sync(); err != nil {
@@ -102,16 +111,17 @@ func writeTemplate(device syncWriter, template []byte) error {
 	return device.Sync()
 }
 
-// growFileSystem makes a mounted ext4 as large as its disk. The journal covers a power cut, and the next boot goes on.
+// growFileSystem grows a mounted ext4 file system to the size of its disk. The journal protects it against a power cut,
+// and the next boot continues the resize.
 func growFileSystem(folder string, size int64) error {
 	const resizeFS = 0x40086610 // EXT4_IOC_RESIZE_FS
-	var stat unix.Statfs_t
 	root, err := os.Open(folder)
-	if err == nil {
-		defer root.Close()
-		err = unix.Statfs(folder, &stat)
-	}
 	if err != nil {
+		return err
+	}
+	defer root.Close()
+	var stat unix.Statfs_t
+	if err := unix.Statfs(folder, &stat); err != nil {
 		return err
 	}
 	blocks := uint64(size) / uint64(stat.Bsize)

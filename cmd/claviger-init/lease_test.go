@@ -59,12 +59,12 @@ type fakeCard struct {
 
 func (c *fakeCard) second() int { return int(time.Since(c.begin).Seconds()) }
 
-func (c *fakeCard) request(context.Context, *nclient4.Lease) (*nclient4.Lease, error) {
+func (c *fakeCard) requestLease(context.Context, *nclient4.Lease) (*nclient4.Lease, error) {
 	ack, err := c.answer(c.second())
 	return &nclient4.Lease{ACK: ack}, err
 }
 
-func (c *fakeCard) configure(s *settings) error {
+func (c *fakeCard) configure(s *leaseSettings) error {
 	address := "none"
 	if s != nil {
 		address = s.address.IP.String()
@@ -79,7 +79,7 @@ type silentCard struct {
 	silence time.Duration
 }
 
-func (c *silentCard) request(ctx context.Context, _ *nclient4.Lease) (*nclient4.Lease, error) {
+func (c *silentCard) requestLease(ctx context.Context, _ *nclient4.Lease) (*nclient4.Lease, error) {
 	if c.second() == 0 {
 		return &nclient4.Lease{ACK: acknowledgement("10.0.0.2", nil)}, nil
 	}

@@ -1,10 +1,11 @@
 //go:build linux
 
-// Command claviger-init is the first process in the images of key nodes and function hosts. It prepares the kernel, gets an address,
-// mounts the data, and runs one daemon. docs/how-to/images.md describes the images.
+// Command claviger-init is the first process in the images of key nodes and function hosts. It prepares the kernel, gets
+// an address, mounts the data, and runs one daemon. docs/how-to/images.md describes the images.
 //
-// The owner of the VM is the adversary. So the init takes no arguments, no environment and no input from the console or the firmware.
-// It reads numbers from DHCP and NTP, and disks. It starts no program but the daemon.
+// The owner of the VM is the adversary. So the init accepts no arguments, no environment, and no input from the console or
+// the firmware. Its only inputs are the disks, and numeric values from DHCP and NTP. The daemon is the only program that
+// it starts.
 package main
 
 import (
@@ -32,24 +33,29 @@ const (
 
 const (
 	pollInterval = 2 * time.Second  // for new disks and network cards
-	addressWait  = 30 * time.Second // after it, the daemon starts without an address
+	addressWait  = 30 * time.Second // after this time, the daemon starts without an address
 )
 
-// profile is what differs between the images.
+// profile holds the settings that differ between the images.
 type profile struct {
-	command     []string
-	folder      string // the mount point of the data
-	sharedByTag bool   // the data is a folder of the host, and not a disk
-	hasInbox    bool
-	compiles    bool // the daemon writes machine code
+	command      []string
+	folder       string // the mount point of the data
+	usesVirtiofs bool   // the data is a shared folder of the host, and not a disk
+	hasInbox     bool   // files from inbox disks are copied into the data folder
+	usesJIT      bool   // the daemon generates machine code at run time
 }
 
 var nodeCommand = []string{"/usr/bin/clavigerd", "--setup", "/var/lib/clavigerd/node.yaml"}
 
 var profiles = map[string]profile{
-	"node":      {command: nodeCommand, folder: "/var/lib/clavigerd", sharedByTag: true},
+	"node":      {command: nodeCommand, folder: "/var/lib/clavigerd", usesVirtiofs: true},
 	"node-disk": {command: nodeCommand, folder: "/var/lib/clavigerd", hasInbox: true},
-	"functions": {command: []string{"/usr/bin/claviger-fn", "--setup", "/var/lib/claviger-fn/fn.yaml"}, folder: "/var/lib/claviger-fn", hasInbox: true, compiles: true},
+	"functions": {
+		command:  []string{"/usr/bin/claviger-fn", "--setup", "/var/lib/claviger-fn/fn.yaml"},
+		folder:   "/var/lib/claviger-fn",
+		hasInbox: true,
+		usesJIT:  true,
+	},
 }
 
 func main() {
@@ -62,7 +68,7 @@ func main() {
 		}
 		return
 	}
-	new(lastProblem).report(ignoreInput(unix.Stderr))
+	new(errorThrottle).report(ignoreInput(unix.Stderr))
 	if err := runMachine(); err != nil {
 		log.Print(err)
 	}
@@ -71,7 +77,8 @@ func main() {
 	log.Fatal(unix.Reboot(unix.LINUX_REBOOT_CMD_POWER_OFF))
 }
 
-// runMachine returns after the power button, or when the machine cannot be made safe.
+// runMachine boots the machine and runs the daemon. It returns after the power button was pressed, or with an error if the
+// machine cannot be secured.
 func runMachine() error {
 	name, err := os.ReadFile(profileFile)
 	p, known := profiles[strings.TrimSpace(string(name))]
@@ -81,10 +88,11 @@ func runMachine() error {
 	if err := prepareKernel(); err != nil {
 		return err
 	}
+
 	ctx, powerOff := context.WithCancel(context.Background())
 	defer powerOff()
 	watchPowerButtons(powerOff)
-	online, setOnline := context.WithCancel(ctx)
+	online, setOnline := context.WithCancel(ctx) // ends when the first card has an address
 	defer setOnline()
 	go runNetwork(setOnline)
 
@@ -93,19 +101,26 @@ func runMachine() error {
 	if !data.open(ctx) {
 		return nil
 	}
-	data.watch(ctx)
+	data.startWatching(ctx)
 	if pause.For(online, addressWait) == nil {
 		log.Print("the machine has no address yet; the daemon starts without one")
 	}
-	go clockKeeper{file: filepath.Join(p.folder, timeservers.File), cards: "/sys/class/net", slew: slewKernelClock}.run(ctx)
+
+	clock := clockKeeper{
+		serversFile: filepath.Join(p.folder, timeservers.File),
+		cardsFolder: "/sys/class/net",
+		slew:        slewKernelClock,
+	}
+	go clock.run(ctx)
+
 	ended := make(chan error)
 	go func() { ended <- runDaemon(ctx, p) }()
 	return <-ended
 }
 
-// retry repeats a step until it succeeds, and reports whether it did.
-func retry(ctx context.Context, step func() error) bool {
-	var problem lastProblem
+// retryUntilSuccess repeats a step until it succeeds, and logs its errors. It returns false if ctx ends first.
+func retryUntilSuccess(ctx context.Context, step func() error) bool {
+	var problem errorThrottle
 	for problem.report(step()) {
 		if pause.For(ctx, pollInterval) != nil {
 			return false
@@ -114,19 +129,21 @@ func retry(ctx context.Context, step func() error) bool {
 	return true
 }
 
-// lastProblem keeps a lasting error from filling the console.
-type lastProblem struct {
+// errorThrottle keeps a persistent error from flooding the console.
+type errorThrottle struct {
 	text    string
 	printed time.Time
 }
 
-// report prints an error that is new, or a minute old. It reports whether there is an error.
-func (p *lastProblem) report(err error) bool {
+// report logs err, unless it has logged the same error within the last minute. It returns whether err is non-nil.
+func (p *errorThrottle) report(err error) bool {
 	if err == nil {
-		*p = lastProblem{}
-	} else if err.Error() != p.text || time.Since(p.printed) >= time.Minute {
-		*p = lastProblem{err.Error(), time.Now()}
+		*p = errorThrottle{}
+		return false
+	}
+	if err.Error() != p.text || time.Since(p.printed) >= time.Minute {
+		*p = errorThrottle{text: err.Error(), printed: time.Now()}
 		log.Print(err)
 	}
-	return err != nil
+	return true
 }

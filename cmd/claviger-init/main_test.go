@@ -49,7 +49,7 @@ func TestRetryPrintsALastingProblemOnceAMinute(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 151*time.Second)
 		defer cancel()
-		if retry(ctx, func() error { return errors.New("no disk") }) {
+		if retryUntilSuccess(ctx, func() error { return errors.New("no disk") }) {
 			t.Error("a step that always fails has succeeded")
 		}
 	})
@@ -66,7 +66,7 @@ func TestDaemonRestartsAsInTheUnit(t *testing.T) {
 			defer cancel()
 			begin, codes := time.Now(), []int{1, -1, final} // -1 is an end by a signal
 			var starts []time.Duration
-			supervise(ctx, "daemon", func() (int, error) {
+			superviseDaemon(ctx, "daemon", func() (int, error) {
 				starts = append(starts, time.Since(begin))
 				return codes[len(starts)-1], errors.New("ended")
 			})
@@ -81,7 +81,7 @@ func TestDaemonRestartsAsInTheUnit(t *testing.T) {
 func TestDaemonIsNotRestartedAfterThePowerButton(t *testing.T) {
 	console := captureConsole(t)
 	ctx, press := context.WithCancel(t.Context())
-	supervise(ctx, "daemon", func() (int, error) {
+	superviseDaemon(ctx, "daemon", func() (int, error) {
 		press()
 		return 1, errors.New("ended")
 	})
@@ -114,7 +114,7 @@ func TestProfilesFollowTheUnits(t *testing.T) {
 				t.Errorf("%s: the unit has %s=%q, and the init %q", name, key, got, want)
 			}
 		}
-		if p.compiles == slices.Contains(values("MemoryDenyWriteExecute"), "yes") {
+		if p.usesJIT == slices.Contains(values("MemoryDenyWriteExecute"), "yes") {
 			t.Errorf("%s differs from the unit in MemoryDenyWriteExecute", name)
 		}
 		for _, device := range values("DeviceAllow") {

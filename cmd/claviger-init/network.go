@@ -24,14 +24,17 @@ import (
 // resolverFile is the target of the link /etc/resolv.conf.
 const resolverFile = "/run/resolv.conf"
 
-// runNetwork keeps an address on each Ethernet card, also while the daemon stops. It calls online for each new address.
+// runNetwork keeps a DHCP lease on each Ethernet card. It never returns, so the network stays up while the daemon shuts
+// down. It calls online whenever a card has obtained or renewed a lease.
 func runNetwork(online func()) {
-	// The library only polls for random numbers. A processor without RDRAND has none until somebody waits for them.
+	// Block until the kernel's random generator is ready. The DHCP library only polls it, and on a processor without RDRAND
+	// the kernel gathers no entropy until a caller blocks.
 	rand.Text()
-	var problem lastProblem
+	var problem errorThrottle
 	problem.report(netlink.LinkSetUp(&netlink.Device{LinkAttrs: netlink.LinkAttrs{Name: "lo"}}))
 	names := &resolver{file: resolverFile, byCard: map[int][]net.IP{}}
-	for known := map[int]bool{}; ; time.Sleep(pollInterval) {
+	known := map[int]bool{} // by interface index
+	for {
 		links, err := netlink.LinkList()
 		for _, link := range links {
 			if attrs := link.Attrs(); attrs.EncapType == "ether" && !known[attrs.Index] {
@@ -43,6 +46,7 @@ func runNetwork(online func()) {
 			err = errors.New("no network card: the image has drivers for virtio, gVNIC, ENA and Hyper-V")
 		}
 		problem.report(err)
+		time.Sleep(pollInterval)
 	}
 }
 
@@ -53,7 +57,7 @@ type ethernetCard struct {
 
 var leaseOptions = dhcpv4.WithRequestedOptions(dhcpv4.OptionClasslessStaticRoute, dhcpv4.OptionInterfaceMTU)
 
-func (c ethernetCard) request(ctx context.Context, old *nclient4.Lease) (*nclient4.Lease, error) {
+func (c ethernetCard) requestLease(ctx context.Context, old *nclient4.Lease) (*nclient4.Lease, error) {
 	if err := netlink.LinkSetUp(c.link); err != nil {
 		return nil, err
 	}
@@ -62,14 +66,14 @@ func (c ethernetCard) request(ctx context.Context, old *nclient4.Lease) (*nclien
 			return lease, nil
 		}
 	}
-	// The client gets a copy of each packet, so it exists only for this exchange.
+	// This client receives a copy of every packet on the card, so it is kept open only for this exchange.
 	client, err := nclient4.New(c.link.Attrs().Name, nclient4.WithTimeout(time.Second), nclient4.WithRetry(4))
 	if err != nil {
 		return nil, err
 	}
 	defer client.Close()
 	if old != nil {
-		// After silence, any server may answer.
+		// Broadcast the renewal. If nobody responds, ask any server for a new lease.
 		if lease, err := client.Renew(ctx, old, leaseOptions); !errors.Is(err, nclient4.ErrNoResponse) {
 			return lease, err
 		}
@@ -77,7 +81,8 @@ func (c ethernetCard) request(ctx context.Context, old *nclient4.Lease) (*nclien
 	return client.Request(ctx, leaseOptions)
 }
 
-// renewByUnicast asks the lease's own server from the leased address, as RFC 2131, section 4.4.5, demands before a broadcast.
+// renewByUnicast sends a renewal from the leased address to the server that granted the lease. RFC 2131, section 4.4.5,
+// requires this attempt before a broadcast.
 func renewByUnicast(ctx context.Context, old *nclient4.Lease, clientPort, serverPort int) (*nclient4.Lease, error) {
 	conn, err := net.ListenUDP("udp4", &net.UDPAddr{IP: old.ACK.YourIPAddr, Port: clientPort})
 	if err != nil {
@@ -85,7 +90,8 @@ func renewByUnicast(ctx context.Context, old *nclient4.Lease, clientPort, server
 	}
 	defer conn.Close()
 	server := &net.UDPAddr{IP: old.ACK.ServerIdentifier(), Port: serverPort}
-	client, err := nclient4.NewWithConn(conn, old.ACK.ClientHWAddr, nclient4.WithServerAddr(server), nclient4.WithTimeout(time.Second), nclient4.WithRetry(2))
+	client, err := nclient4.NewWithConn(conn, old.ACK.ClientHWAddr,
+		nclient4.WithServerAddr(server), nclient4.WithTimeout(time.Second), nclient4.WithRetry(2))
 	if err != nil {
 		return nil, err
 	}
@@ -93,8 +99,8 @@ func renewByUnicast(ctx context.Context, old *nclient4.Lease, clientPort, server
 	return client.Renew(ctx, old, leaseOptions)
 }
 
-func (c ethernetCard) configure(s *settings) error {
-	// The routes of a card go with its last address.
+func (c ethernetCard) configure(s *leaseSettings) error {
+	// Remove the old addresses. The kernel removes a card's routes together with its last address.
 	addresses, err := netlink.AddrList(c.link, netlink.FAMILY_V4)
 	for _, address := range addresses {
 		err = errors.Join(err, netlink.AddrDel(c.link, &address))
@@ -102,6 +108,7 @@ func (c ethernetCard) configure(s *settings) error {
 	if err != nil || s == nil {
 		return errors.Join(err, c.resolver.setServers(c.link.Attrs().Index, nil))
 	}
+
 	if s.mtu != 0 {
 		if err := netlink.LinkSetMTU(c.link, s.mtu); err != nil {
 			log.Printf("%s refuses the MTU %d: %v", c.link.Attrs().Name, s.mtu, err)
@@ -111,10 +118,14 @@ func (c ethernetCard) configure(s *settings) error {
 		return err
 	}
 	for _, r := range s.routes {
-		// The first card has the best routes. Google gives a /32, so its router is on the link and outside of the subnet.
-		route := &netlink.Route{LinkIndex: c.link.Attrs().Index, Priority: c.link.Attrs().Index, Dst: r.Dest, Scope: netlink.SCOPE_LINK}
+		// The interface index is the metric, so the first card's routes are preferred.
+		index := c.link.Attrs().Index
+		route := &netlink.Route{LinkIndex: index, Priority: index, Dst: r.Dest, Scope: netlink.SCOPE_LINK}
 		if !r.Router.IsUnspecified() {
-			route.Gw, route.Scope, route.Flags = r.Router, netlink.SCOPE_UNIVERSE, int(netlink.FLAG_ONLINK)
+			route.Gw = r.Router
+			route.Scope = netlink.SCOPE_UNIVERSE
+			// Google Cloud assigns a /32, so its router is on the link but outside of the subnet.
+			route.Flags = int(netlink.FLAG_ONLINK)
 		}
 		if err := netlink.RouteReplace(route); err != nil {
 			log.Printf("%s refuses the %v: %v", c.link.Attrs().Name, r, err)
@@ -123,7 +134,7 @@ func (c ethernetCard) configure(s *settings) error {
 	return c.resolver.setServers(c.link.Attrs().Index, s.nameServers)
 }
 
-// resolver lists the name servers of all cards. Those of the first card come first, as its routes do.
+// resolver writes the name servers of all cards to resolv.conf. As with routes, those of the first card take precedence.
 type resolver struct {
 	file   string
 	mu     sync.Mutex

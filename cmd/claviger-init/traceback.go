@@ -8,11 +8,12 @@ import (
 	"regexp"
 )
 
-// machineWord also matches the memory dumps of the runtime, which have no prefix, and the text that follows them.
+// machineWord matches a hexadecimal number with the prefix 0x. It also matches a line of the Go runtime's memory dumps,
+// from the address, which has no prefix, to the end of the line.
 var machineWord = regexp.MustCompile(`0x[0-9a-f]+|\b[0-9a-f]{8,16}: .*`)
 
-// tracebackFilter masks the numbers in a crash report of the daemon. Go prints the registers and arguments of all threads, which can
-// be parts of keys, and the host reads the console. Log lines, function names and line numbers stay.
+// tracebackFilter masks the numbers in a crash report of the daemon. Go prints the registers and arguments of all threads,
+// which can contain parts of keys, and the host reads the console. Log lines, function names and line numbers are kept.
 type tracebackFilter struct {
 	console io.Writer
 	line    []byte
@@ -24,10 +25,13 @@ const maxConsoleLine = 16 << 10 // bytes; the rest is dropped
 func (f *tracebackFilter) Write(p []byte) (int, error) {
 	for piece := range bytes.Lines(p) {
 		text, ended := bytes.CutSuffix(piece, []byte("\n"))
-		if f.line = append(f.line, text[:min(len(text), maxConsoleLine-len(f.line))]...); !ended {
+		space := maxConsoleLine - len(f.line)
+		f.line = append(f.line, text[:min(len(text), space)]...)
+		if !ended {
 			break
 		}
-		if !bytes.HasPrefix(f.line, []byte("time=")) && !bytes.HasPrefix(f.line, []byte(`{"time":`)) {
+		isLogLine := bytes.HasPrefix(f.line, []byte("time=")) || bytes.HasPrefix(f.line, []byte(`{"time":`))
+		if !isLogLine {
 			f.line = machineWord.ReplaceAll(f.line, []byte("0x_"))
 		}
 		_, _ = f.console.Write(append(f.line, '\n'))
