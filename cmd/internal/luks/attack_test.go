@@ -101,7 +101,7 @@ func TestHeaderWithoutCipher(t *testing.T) {
 		in(m, "keyslots", "0", "area")["encryption"] = "cipher_null-ecb"
 		d := in(m, "digests", "0")
 		salt, _ := base64.StdEncoding.DecodeString(d["salt"].(string))
-		sum, err := pbkdf2.Key(sha256.New, string(merged(cipherKey)), salt, int(d["iterations"].(float64)), 32)
+		sum, err := pbkdf2.Key(sha256.New, string(merged(cipherKeySize)), salt, int(d["iterations"].(float64)), 32)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -113,8 +113,8 @@ func TestHeaderWithoutCipher(t *testing.T) {
 	}
 	defer h.Close()
 	// What cryptsetup says alone depends on its release, and on whether the kernel has a device mapper. Some open it with any key.
-	t.Logf("cryptsetup alone, with the guest's key: %v", h.opens(t.Context(), victim, "0"))
-	t.Logf("cryptsetup alone, with any other key: %v", h.opens(t.Context(), key(t), "0"))
+	t.Logf("cryptsetup alone, with the guest's key: %v", h.testKey(t.Context(), victim, "0"))
+	t.Logf("cryptsetup alone, with any other key: %v", h.testKey(t.Context(), key(t), "0"))
 	if _, err := h.Check(t.Context()); !errors.Is(err, ErrHeader) {
 		t.Errorf("accepted: %v", err)
 	}

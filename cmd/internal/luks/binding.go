@@ -3,6 +3,7 @@
 package luks
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -14,30 +15,30 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// tokenType marks the tokens of this package.
+// tokenType is the type of the LUKS2 tokens that this package writes.
 const tokenType = "claviger"
 
 // tokenFormat is the version of a token's content.
 const tokenFormat = 1
 
-// ErrNoBinding says that a volume was made by somebody else: no token says which of the cluster's keys opens it.
+// ErrNoBinding means that another tool formatted the volume: it has no token that names a key of the cluster.
 var ErrNoBinding = errors.New("this LUKS2 volume has no Claviger key slot: it was not formatted by 'claviger disk'")
 
-// ErrLater says that a later release has made a volume.
+// ErrLater means that a later release of Claviger formatted the volume.
 var ErrLater = errors.New("this disk was made by a later release of Claviger: update this program")
 
-// Binding says which key opens a volume. The host can write it.
+// Binding identifies the cluster key that opens a volume. It is untrusted, because the host can write it.
 type Binding struct {
 	ClusterID  api.ID      `json:"cluster_id"`
 	Constraint string      `json:"constraint"`
 	Name       string      `json:"name"`
 	Purpose    string      `json:"purpose"`
 	Version    api.Version `json:"version"`
-	// Unfinished is true until a new volume has been opened for the first time. Nobody has written anything to it.
+	// Unfinished is true until a new volume has been opened for the first time. Such a volume contains no data yet.
 	Unfinished bool `json:"unfinished,omitempty"`
 }
 
-// token is a Binding in its form in the header. LUKS2 wants type and keyslots.
+// token is a Binding as the header stores it. LUKS2 requires the members type and keyslots.
 type token struct {
 	Type     string   `json:"type"`
 	Keyslots []string `json:"keyslots"`
@@ -51,15 +52,16 @@ type Slot struct {
 	slot, token string
 }
 
-// slots lists the slots that keys of clusters open, the newest version first. Other tokens and slots are other people's.
-func (m *metadata) slots() ([]Slot, error) {
+// boundSlots returns the slots that are bound to cluster keys, the newest key version first. It ignores the tokens and
+// slots of other tools.
+func (m *metadata) boundSlots() ([]Slot, error) {
 	var all []Slot
 	for _, name := range slices.Sorted(maps.Keys(m.Tokens)) {
 		var kind struct {
 			Type   string `json:"type"`
 			Format int    `json:"format"`
 		}
-		if err := strictjson.DecodeOpen(m.Tokens[name], depth, &kind); err != nil {
+		if err := strictjson.DecodeOpen(m.Tokens[name], maxJSONDepth, &kind); err != nil {
 			return nil, fmt.Errorf("%w: token %.10s: %w", ErrHeader, name, err)
 		}
 		if kind.Type != tokenType {
@@ -69,13 +71,13 @@ func (m *metadata) slots() ([]Slot, error) {
 			return nil, ErrLater
 		}
 		var t token
-		if err := strictjson.Decode(m.Tokens[name], depth, &t); err != nil {
+		if err := strictjson.Decode(m.Tokens[name], maxJSONDepth, &t); err != nil {
 			return nil, fmt.Errorf("%w: token %.10s: %w", ErrHeader, name, err)
 		}
 		if len(t.Keyslots) != 1 || m.Keyslots[t.Keyslots[0]].Type == "" {
-			continue // its slot is gone: a change was interrupted
+			continue // its slot was removed by a change that was then interrupted
 		}
-		if err := errors.Join(t.check(), m.Keyslots[t.Keyslots[0]].KDF.quick()); err != nil {
+		if err := errors.Join(t.check(), m.Keyslots[t.Keyslots[0]].KDF.checkCost()); err != nil {
 			return nil, fmt.Errorf("%w: token %.10s: %w", ErrHeader, name, err)
 		}
 		all = append(all, Slot{Binding: t.Binding, slot: t.Keyslots[0], token: name})
@@ -83,11 +85,12 @@ func (m *metadata) slots() ([]Slot, error) {
 	if len(all) == 0 {
 		return nil, ErrNoBinding
 	}
-	slices.SortStableFunc(all, func(a, b Slot) int { return newer(b.Version, a.Version) })
+	slices.SortStableFunc(all, func(a, b Slot) int { return compareVersions(b.Version, a.Version) })
 	return all, nil
 }
 
-// check refuses text that no key has. People read it, and more lines could say something else.
+// check refuses a binding that is not a valid key request. It also refuses control characters in the constraint: commands
+// print it, and extra lines could mislead the reader.
 func (b *Binding) check() error {
 	if strings.ContainsFunc(b.Constraint, unicode.IsControl) {
 		return errors.New("its constraint has control characters")
@@ -95,17 +98,10 @@ func (b *Binding) check() error {
 	return (&api.KeyRequest{Constraint: b.Constraint, Name: b.Name, Purpose: b.Purpose}).Check()
 }
 
-// newer compares versions: more than zero if a is newer than b.
-func newer(a, b api.Version) int {
+// compareVersions orders key versions by generation and then by counter. The result is positive if a is newer than b.
+func compareVersions(a, b api.Version) int {
 	if a.Generation != b.Generation {
-		return 2*btoi(a.Generation > b.Generation) - 1
+		return cmp.Compare(a.Generation, b.Generation)
 	}
-	return btoi(a.Counter > b.Counter) - btoi(a.Counter < b.Counter)
-}
-
-func btoi(b bool) int {
-	if b {
-		return 1
-	}
-	return 0
+	return cmp.Compare(a.Counter, b.Counter)
 }

@@ -20,32 +20,36 @@ import (
 )
 
 var (
-	// ErrNotEmpty says that a device holds something, so that it is not formatted.
+	// ErrNotEmpty means that a device contains data, and therefore must not be formatted.
 	ErrNotEmpty = errors.New("this device is not empty, so it was not formatted")
-	// ErrInUse says that somebody has mounted or opened a device.
+	// ErrInUse means that a device is mounted, or that another program has opened it exclusively.
 	ErrInUse = errors.New("this device is in use")
 )
 
-// Parts of a device that are read to see whether it is empty, in bytes.
+// Only some regions of a device are read to decide whether it is empty. Sizes are in bytes.
 const (
-	edge    = HeaderSize // at either end: file systems, partitions, volumes and RAID have their marks there
-	sample  = 4 << 10    // in between: data that nothing marks, such as a database's or an older encryption's
-	samples = 1024
+	// edgeSize is read at both ends, where file systems, partition tables, volumes and RAID put their signatures.
+	edgeSize = HeaderSize
+	// Samples are spread over the device. They find data without a signature, such as a raw database or an older encryption.
+	sampleSize  = 4 << 10
+	sampleCount = 1024
 )
 
-// Empty returns nil if a device has nothing but zeros where it was looked at. Other errors than ErrNotEmpty and ErrInUse say that it
-// could not be read.
-func Empty(ctx context.Context, device string) error { return empty(ctx, device, 0) }
+// Empty returns nil if both ends of a device, and samples in between, contain only zeros. An error other than ErrNotEmpty
+// and ErrInUse means that the device could not be read or is too small.
+func Empty(ctx context.Context, device string) error { return checkEmptyFrom(ctx, device, 0) }
 
-// Torn reports whether a header is all that a device has, and one without key slots. A loss of power leaves that while Format writes, and
-// nobody can have data there.
-func Torn(ctx context.Context, device string) bool { return empty(ctx, device, 2*metadataSize) == nil }
+// Torn reports whether a device is empty apart from the metadata of a header, so that it has no key slots. A power loss
+// during Format leaves this state, and such a device cannot contain data.
+func Torn(ctx context.Context, device string) bool {
+	return checkEmptyFrom(ctx, device, 2*metadataSize) == nil
+}
 
-// empty looks from an offset on.
-func empty(ctx context.Context, device string, from int64) error {
+// checkEmptyFrom is like Empty, but ignores the bytes before the offset from.
+func checkEmptyFrom(ctx context.Context, device string, from int64) error {
 	flags := os.O_RDONLY
-	if at, err := os.Stat(device); err == nil && at.Mode()&os.ModeDevice != 0 {
-		flags |= unix.O_EXCL // which a mounted device refuses
+	if info, err := os.Stat(device); err == nil && info.Mode()&os.ModeDevice != 0 {
+		flags |= unix.O_EXCL // fails with EBUSY if the device is mounted
 	}
 	f, err := os.OpenFile(device, flags, 0)
 	if errors.Is(err, unix.EBUSY) {
@@ -62,31 +66,40 @@ func empty(ctx context.Context, device string, from int64) error {
 	if size <= HeaderSize {
 		return fmt.Errorf("%s has %d bytes: a volume must be larger than its header of %d bytes", device, size, HeaderSize)
 	}
-	for _, p := range places(size) {
-		skip := max(0, min(from-p[0], p[1]))
-		at, err := filled(f, p[0]+skip, p[1]-skip)
+
+	for _, r := range regionsToCheck(size) {
+		skip := max(0, min(from-r.offset, r.length))
+		at, err := findNonZero(f, r.offset+skip, r.length-skip)
 		if err != nil {
 			return err
 		}
 		if at >= 0 {
-			return fmt.Errorf("%s: %w: %s. If you do not need that data, erase it with 'blkdiscard --zeroout %s'", device, ErrNotEmpty, content(ctx, device, at), remedy.Path(device))
+			return fmt.Errorf("%s: %w: %s. If you do not need that data, erase it with 'blkdiscard --zeroout %s'",
+				device, ErrNotEmpty, describeContent(ctx, device, at), remedy.Path(device))
 		}
 	}
 	return nil
 }
 
-// places lists where to look, as offsets and lengths.
-func places(size int64) [][2]int64 {
-	all := [][2]int64{{0, min(edge, size)}, {max(0, size-edge), min(edge, size)}}
-	for i := range int64(samples) {
-		at := size / samples * i / sample * sample
-		all = append(all, [2]int64{at, min(sample, size-at)})
+// region is a range of bytes on a device.
+type region struct{ offset, length int64 }
+
+// regionsToCheck returns both ends of a device of the given size, and evenly spaced samples.
+func regionsToCheck(size int64) []region {
+	regions := []region{
+		{offset: 0, length: min(edgeSize, size)},
+		{offset: max(0, size-edgeSize), length: min(edgeSize, size)},
 	}
-	return all
+	for i := range int64(sampleCount) {
+		offset := size / sampleCount * i
+		offset -= offset % sampleSize
+		regions = append(regions, region{offset: offset, length: min(sampleSize, size-offset)})
+	}
+	return regions
 }
 
-// filled returns where the first byte is that is not zero, or -1.
-func filled(f io.ReaderAt, from, length int64) (int64, error) {
+// findNonZero returns the offset of the first non-zero byte in a range, or -1 if there is none.
+func findNonZero(f io.ReaderAt, from, length int64) (int64, error) {
 	buf := make([]byte, min(length, 1<<20))
 	for at := from; at < from+length; at += int64(len(buf)) {
 		n, err := f.ReadAt(buf[:min(int64(len(buf)), from+length-at)], at)
@@ -100,8 +113,9 @@ func filled(f io.ReaderAt, from, length int64) (int64, error) {
 	return -1, nil
 }
 
-// content says in words what is on a device, as far as blkid knows it.
-func content(ctx context.Context, device string, at int64) string {
+// describeContent describes what blkid finds on a device. If blkid recognizes nothing, the description names the offset
+// at, where data was found.
+func describeContent(ctx context.Context, device string, at int64) string {
 	out, err := exec.CommandContext(ctx, "blkid", "--probe", "--output", "export", "--", device).Output()
 	if err == nil {
 		for line := range bytes.Lines(out) {
@@ -117,26 +131,27 @@ func content(ctx context.Context, device string, at int64) string {
 	return fmt.Sprintf("it contains unrecognized data at byte %d", at)
 }
 
-// Mapped returns the names below /dev/mapper that a device is open as.
+// Mapped returns the names in /dev/mapper under which a device is open.
 func Mapped(device string) ([]string, error) {
-	at, err := os.Stat(device)
-	if err != nil || at.Mode()&os.ModeDevice == 0 {
+	info, err := os.Stat(device)
+	if err != nil || info.Mode()&os.ModeDevice == 0 {
 		return nil, err
 	}
 	var st unix.Stat_t
 	if err := unix.Stat(device, &st); err != nil {
 		return nil, err
 	}
-	return holders(fmt.Sprintf("/sys/dev/block/%d:%d", unix.Major(st.Rdev), unix.Minor(st.Rdev)), 2), nil
+	return mappedNames(fmt.Sprintf("/sys/dev/block/%d:%d", unix.Major(st.Rdev), unix.Minor(st.Rdev)), 2), nil
 }
 
-// holders lists what is on top of a device, up to depth layers above it: with integrity, there is one between the disk and the data.
-// What is itself on top of the data, such as LVM, is not followed.
-func holders(dir string, depth int) (names []string) {
+// mappedNames returns the names of the topmost device-mapper devices that are stacked on the device with the sysfs folder
+// dir. It follows at most depth layers. Mapped passes 2, because with integrity protection there is one layer between the
+// disk and the decrypted device. Further layers, such as LVM, are not followed.
+func mappedNames(dir string, depth int) (names []string) {
 	above, _ := filepath.Glob(filepath.Join(dir, "holders", "*"))
 	for _, holder := range above {
 		if depth > 1 {
-			if higher := holders(holder, depth-1); len(higher) > 0 {
+			if higher := mappedNames(holder, depth-1); len(higher) > 0 {
 				names = append(names, higher...)
 				continue
 			}

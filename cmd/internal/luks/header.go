@@ -16,74 +16,87 @@ import (
 	"github.com/claviger/claviger/enclave/secret"
 )
 
-// HeaderSize is the part of a disk before its data, in bytes.
+// HeaderSize is the number of bytes on a disk that precede its data.
 const HeaderSize = 16 << 20
 
-// metadataSize is one of the two copies of the metadata with which a header begins; key slots follow.
+// metadataSize is the size of one copy of the metadata. A header begins with two copies, and the key slots follow.
 const metadataSize = 16 << 10
 
-// magic begins a LUKS header.
-const magic = "LUKS\xba\xbe"
+// The magic numbers that begin the first and the second copy of the metadata.
+const (
+	magic       = "LUKS\xba\xbe"
+	secondMagic = "SKUL\xba\xbe"
+)
 
-// ErrNoVolume says that a disk has no LUKS header.
+// ErrNoVolume means that a disk has no LUKS header.
 var ErrNoVolume = errors.New("there is no LUKS2 volume on it")
 
-// Header is the header of a volume in memory. The disk is read once: what its owner writes there later changes nothing.
+// Header is an in-memory copy of a volume's header. The disk is read only once, so the host's later writes have no effect.
 type Header struct {
 	device string
-	copy   *os.File
+	memory *os.File // a memfd with the copy
 }
 
-// Read copies the header of a device. Close it when done.
+// Read copies the header of a device into memory. The caller must close the result.
 func Read(device string) (*Header, error) {
 	f, err := os.Open(device)
 	if err != nil {
 		return nil, err
 	}
 	defer f.Close()
-	h, err := blank(device)
+	h, err := newBlankHeader(device)
 	if err != nil {
 		return nil, err
 	}
-	n, err := io.Copy(h.copy, io.LimitReader(f, HeaderSize))
-	if err == nil && n < HeaderSize {
-		err = fmt.Errorf("%s: %w: it has only %d bytes", device, ErrNoVolume, n)
-	}
-	first, second := make([]byte, len(magic)), make([]byte, len(magic))
-	if err == nil {
-		_, err1 := h.copy.ReadAt(first, 0)
-		_, err2 := h.copy.ReadAt(second, metadataSize)
-		err = errors.Join(err1, err2)
-	}
-	// The second copy begins with the same letters the other way round.
-	if err == nil && string(first) != magic && string(second) != "SKUL\xba\xbe" {
-		err = fmt.Errorf("%s: %w", device, ErrNoVolume)
-	}
-	if err != nil {
+	if err := h.copyFrom(f); err != nil {
 		return nil, errors.Join(err, h.Close())
 	}
 	return h, nil
 }
 
-// blank returns a header of zeros in memory that no disk ever sees.
-func blank(device string) (*Header, error) {
+// copyFrom fills the header from a disk, and checks that at least one copy of the metadata has its magic number.
+func (h *Header) copyFrom(disk io.Reader) error {
+	n, err := io.Copy(h.memory, io.LimitReader(disk, HeaderSize))
+	if err != nil {
+		return err
+	}
+	if n < HeaderSize {
+		return fmt.Errorf("%s: %w: it has only %d bytes", h.device, ErrNoVolume, n)
+	}
+
+	first := make([]byte, len(magic))
+	second := make([]byte, len(secondMagic))
+	_, firstErr := h.memory.ReadAt(first, 0)
+	_, secondErr := h.memory.ReadAt(second, metadataSize)
+	if err := errors.Join(firstErr, secondErr); err != nil {
+		return err
+	}
+	if string(first) != magic && string(second) != secondMagic {
+		return fmt.Errorf("%s: %w", h.device, ErrNoVolume)
+	}
+	return nil
+}
+
+// newBlankHeader returns a header of zeros, in memory that is not backed by any disk.
+func newBlankHeader(device string) (*Header, error) {
 	fd, err := unix.MemfdCreate("luks-header", unix.MFD_CLOEXEC)
 	if err != nil {
 		return nil, fmt.Errorf("allocating memory for the LUKS2 header: %w", err)
 	}
-	h := &Header{device, os.NewFile(uintptr(fd), "luks-header")}
-	if err := h.copy.Truncate(HeaderSize); err != nil {
+	h := &Header{device: device, memory: os.NewFile(uintptr(fd), "luks-header")}
+	if err := h.memory.Truncate(HeaderSize); err != nil {
 		return nil, errors.Join(err, h.Close())
 	}
 	return h, nil
 }
 
-// Close forgets the copy.
-func (h *Header) Close() error { return h.copy.Close() }
+// Close releases the in-memory copy.
+func (h *Header) Close() error { return h.memory.Close() }
 
-// Check refuses a header that protects the data less than those of Format, with ErrHeader. Nothing else may use the header before.
+// Check returns the volume that the header describes. It fails with ErrHeader if the header protects the data less than one
+// from Format does. The header must not be used for anything else before this check.
 func (h *Header) Check(ctx context.Context) (*Volume, error) {
-	raw, err := cryptsetup{}.with(h.copy).output(ctx, "luksDump", "--dump-json-metadata", inherited(0))
+	raw, err := cryptsetup{}.withFile(h.memory).output(ctx, "luksDump", "--dump-json-metadata", inheritedPath(0))
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", h.device, err)
 	}
@@ -91,31 +104,33 @@ func (h *Header) Check(ctx context.Context) (*Volume, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", h.device, err)
 	}
-	slots, err := m.slots()
+	slots, err := m.boundSlots()
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", h.device, err)
 	}
-	return &Volume{h, m, slots}, nil
+	return &Volume{header: h, meta: m, Slots: slots}, nil
 }
 
-// parts are the pieces of a header that a change writes one after another, each of them on the disk before the next.
-type parts []struct{ from, to int64 }
+// writeOrder lists the byte ranges of a header in the order in which they are written. Each range is synced to the disk
+// before the next one is written.
+type writeOrder []struct{ from, to int64 }
 
 var (
-	// keysFirst is for new slots: the metadata that names one are written when it is there.
-	keysFirst = parts{{2 * metadataSize, HeaderSize}, {metadataSize, 2 * metadataSize}, {0, metadataSize}}
-	// keysLast is for slots that go: nothing names them any more when they are wiped.
-	keysLast = parts{{metadataSize, 2 * metadataSize}, {0, metadataSize}, {2 * metadataSize, HeaderSize}}
+	// keysFirst is for adding a slot. The slot is on the disk before any metadata refers to it.
+	keysFirst = writeOrder{{2 * metadataSize, HeaderSize}, {metadataSize, 2 * metadataSize}, {0, metadataSize}}
+	// keysLast is for removing a slot. No metadata refers to the slot any more when it is wiped.
+	keysLast = writeOrder{{metadataSize, 2 * metadataSize}, {0, metadataSize}, {2 * metadataSize, HeaderSize}}
 )
 
-// store writes the copy back to the disk. Of two copies of the metadata cryptsetup takes the newer one that is whole.
-func (h *Header) store(order parts) error {
+// writeToDisk writes the in-memory header back to the disk. An interruption is safe, because cryptsetup uses the newest
+// intact copy of the metadata.
+func (h *Header) writeToDisk(order writeOrder) error {
 	f, err := os.OpenFile(h.device, os.O_WRONLY, 0)
 	if err != nil {
 		return err
 	}
 	for _, p := range order {
-		_, err := io.Copy(io.NewOffsetWriter(f, p.from), io.NewSectionReader(h.copy, p.from, p.to-p.from))
+		_, err := io.Copy(io.NewOffsetWriter(f, p.from), io.NewSectionReader(h.memory, p.from, p.to-p.from))
 		if err := errors.Join(err, f.Sync()); err != nil {
 			return errors.Join(fmt.Errorf("writing the header of %s: %w", h.device, err), f.Close())
 		}
@@ -130,26 +145,29 @@ func (h *Header) metadataIsStored() bool {
 		return false
 	}
 	defer f.Close()
-	stored, wanted := make([]byte, 2*metadataSize), make([]byte, 2*metadataSize)
+	stored := make([]byte, 2*metadataSize)
+	wanted := make([]byte, 2*metadataSize)
 	_, diskErr := f.ReadAt(stored, 0)
-	_, copyErr := h.copy.ReadAt(wanted, 0)
+	_, copyErr := h.memory.ReadAt(wanted, 0)
 	return errors.Join(diskErr, copyErr, f.Sync()) == nil && bytes.Equal(stored, wanted)
 }
 
-// opens reports whether a key opens a slot of the copy.
-func (h *Header) opens(ctx context.Context, key secret.Key, slot string) error {
-	return cryptsetup{}.with(h.copy).key(key).run(ctx, "open", "--test-passphrase", "--key-slot", slot, "--key-file", inherited(1), inherited(0))
+// testKey returns nil if key opens a slot of the in-memory header.
+func (h *Header) testKey(ctx context.Context, key secret.Key, slot string) error {
+	return cryptsetup{}.withFile(h.memory).withKey(key).run(ctx,
+		"open", "--test-passphrase", "--key-slot", slot, "--key-file", inheritedPath(1), inheritedPath(0))
 }
 
-// bind puts a token into the copy, in place of the one with a number if there is one.
-func (h *Header) bind(ctx context.Context, b Binding, slot, replace string) error {
+// importToken adds a token for a slot to the in-memory header. If replace is not empty, the new token replaces the token
+// with that number.
+func (h *Header) importToken(ctx context.Context, b Binding, slot, replace string) error {
 	raw, err := json.Marshal(token{Type: tokenType, Keyslots: []string{slot}, Format: tokenFormat, Binding: b})
 	if err != nil {
 		return err
 	}
-	args := []string{"token", "import", "--json-file", "-", inherited(0)}
+	args := []string{"token", "import", "--json-file", "-", inheritedPath(0)}
 	if replace != "" {
 		args = append(args, "--token-id", replace, "--token-replace")
 	}
-	return cryptsetup{stdin: raw}.with(h.copy).run(ctx, args...)
+	return cryptsetup{stdin: raw}.withFile(h.memory).run(ctx, args...)
 }

@@ -124,10 +124,10 @@ func TestStoredToken(t *testing.T) {
 	id := strings.Repeat("01", 32)
 	text := `{"type":"claviger","keyslots":["0"],"format":1,"cluster_id":"` + id + `","constraint":"POLICY:x","name":"disk/data","purpose":"raw/32",` +
 		`"version":{"generation":1,"counter":2,"generation_id":"` + id + `"}}`
-	m := metadata{Keyslots: map[string]keyslot{"0": {Type: "luks2", KDF: kdf{Type: "pbkdf2", Iterations: leastRounds}}}, Tokens: map[string]json.RawMessage{
+	m := metadata{Keyslots: map[string]keyslot{"0": {Type: "luks2", KDF: kdf{Type: "pbkdf2", Iterations: minIterations}}}, Tokens: map[string]json.RawMessage{
 		"0": json.RawMessage(text), "1": json.RawMessage(`{"type":"systemd-recovery","keyslots":["1"]}`), "2": json.RawMessage(strings.Replace(text, `["0"]`, `["3"]`, 1)),
 	}}
-	slots, err := m.slots()
+	slots, err := m.boundSlots()
 	if err != nil || len(slots) != 1 {
 		t.Fatalf("%+v, %v", slots, err)
 	}
@@ -136,7 +136,7 @@ func TestStoredToken(t *testing.T) {
 		t.Errorf("written as %s (%v)", raw, err)
 	}
 	m.Tokens["0"] = json.RawMessage(strings.Replace(text, `"format":1`, `"format":2,"more":true`, 1))
-	if _, err := m.slots(); !errors.Is(err, ErrLater) {
+	if _, err := m.boundSlots(); !errors.Is(err, ErrLater) {
 		t.Errorf("a later format: %v", err)
 	}
 }

@@ -14,23 +14,33 @@ import (
 	"github.com/claviger/claviger/internal/strictjson"
 )
 
-// ErrHeader says that a header describes something else than this package makes. The host may have written it.
+// ErrHeader means that a header has settings that this package does not produce. The host may have written it.
 var ErrHeader = errors.New("the disk's LUKS2 header has unexpected settings, so the disk was not opened; the host may have changed it")
 
-// The one way in which volumes are encrypted, and the two in which they are protected against changes.
+// The only settings that a volume may have. Integrity protection is optional.
 const (
-	cipher       = "aes-xts-plain64"
-	cipherKey    = 64 // bytes: two AES-256 keys
-	integrity    = "hmac(sha256)"
-	integrityKey = 32
-	hash         = "sha256"
-	offset       = "16777216" // where data begin: HeaderSize
-	depth        = 8          // of nested JSON
-	leastRounds  = 1000       // of PBKDF2; keys have 256 bits, so more would only take time
-	mostRounds   = 1 << 24    // seconds; cryptsetup chooses the rounds of a digest by the speed of the machine
+	cipher           = "aes-xts-plain64"
+	cipherKeySize    = 64 // bytes: two AES-256 keys
+	integrity        = "hmac(sha256)"
+	integrityKeySize = 32
+	hash             = "sha256"
+	dataOffset       = "16777216" // HeaderSize, as the metadata spells it
+	afStripes        = 4000       // of the anti-forensic splitter
+	digestSize       = 32
+	minSaltSize      = 16
+
+	// minIterations is enough for PBKDF2, because the keys have 256 bits of entropy. More would only cost time.
+	minIterations = 1000
+	// maxIterations takes some seconds. It is this high because cryptsetup chooses the iterations of a digest by the speed
+	// of the machine.
+	maxIterations = 1 << 24
 )
 
-// metadata is the JSON part of a header as cryptsetup prints it. Members that are not here are refused: each may weaken the volume.
+// maxJSONDepth limits the nesting of the metadata and of tokens.
+const maxJSONDepth = 8
+
+// metadata is the JSON part of a header, as cryptsetup prints it. Unknown members are refused, because any of them could
+// weaken the volume.
 type metadata struct {
 	Keyslots map[string]keyslot         `json:"keyslots"`
 	Tokens   map[string]json.RawMessage `json:"tokens"`
@@ -95,11 +105,12 @@ type digest struct {
 	Digest     string   `json:"digest"`
 }
 
-// parseMetadata reads what cryptsetup prints of a header, and refuses all that would protect the data less than Format does.
+// parseMetadata parses the metadata that cryptsetup prints. It refuses any setting that protects the data less than Format
+// does.
 func parseMetadata(raw []byte) (*metadata, error) {
-	// Strictly: encoding/json would take "Segments" for "segments", which cryptsetup does not.
+	// Decode strictly: encoding/json would accept "Segments" for "segments", but cryptsetup does not.
 	var m metadata
-	if err := strictjson.Decode(raw, depth, &m); err != nil {
+	if err := strictjson.Decode(raw, maxJSONDepth, &m); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrHeader, err)
 	}
 	if err := m.check(); err != nil {
@@ -109,20 +120,23 @@ func parseMetadata(raw []byte) (*metadata, error) {
 }
 
 func (m *metadata) check() error {
-	s, one := m.Segments["0"]
-	if !one || len(m.Segments) != 1 {
+	s, found := m.Segments["0"]
+	if !found || len(m.Segments) != 1 {
 		return fmt.Errorf("it has %d segments, want one", len(m.Segments))
 	}
-	if s.Type != "crypt" || s.Offset != offset || s.Size != "dynamic" || s.IVTweak != "0" || s.Encryption != cipher {
-		return fmt.Errorf("data are encrypted with %.40q at %.20q, want %s at %s", s.Encryption, s.Offset, cipher, offset)
+	expectedLayout := s.Offset == dataOffset && s.Size == "dynamic"
+	expectedCipher := s.Type == "crypt" && s.IVTweak == "0" && s.Encryption == cipher
+	if !expectedLayout || !expectedCipher {
+		return fmt.Errorf("data are encrypted with %.40q at %.20q, want %s at %s", s.Encryption, s.Offset, cipher, dataOffset)
 	}
-	size := cipherKey
+	size := cipherKeySize
 	if i := s.Integrity; i != nil {
 		if i.Type != integrity || i.JournalEncryption != "none" || i.JournalIntegrity != "none" {
 			return fmt.Errorf("integrity by %.40q, want %s", i.Type, integrity)
 		}
-		size += integrityKey
+		size += integrityKeySize
 	}
+
 	if len(m.Keyslots) == 0 {
 		return errors.New("it has no key slots")
 	}
@@ -131,38 +145,41 @@ func (m *metadata) check() error {
 			return fmt.Errorf("key slot %.10s: %w", name, err)
 		}
 	}
-	d, one := m.Digests["0"]
-	if !one || len(m.Digests) != 1 || !slices.Equal(d.Segments, []string{"0"}) {
+
+	d, found := m.Digests["0"]
+	if !found || len(m.Digests) != 1 || !slices.Equal(d.Segments, []string{"0"}) {
 		return fmt.Errorf("it has %d digests, want one of the segment", len(m.Digests))
 	}
 	return d.check()
 }
 
-// check refuses slots whose content somebody could make without the key that opens them.
+// check refuses a slot whose content an attacker could forge without the key that opens it. The argument is the expected
+// size of the volume key, in bytes.
 func (k keyslot) check(size int) error {
 	switch {
 	case k.Type != "luks2" || k.KeySize != size:
 		return fmt.Errorf("it is of type %.20q with %d bytes, want luks2 with %d", k.Type, k.KeySize, size)
-	case k.AF.Type != "luks1" || k.AF.Stripes != 4000 || k.AF.Hash != hash:
+	case k.AF.Type != "luks1" || k.AF.Stripes != afStripes || k.AF.Hash != hash:
 		return errors.New("it has unexpected anti-forensic splitter settings")
-	case k.Area.Type != "raw" || k.Area.Encryption != cipher || k.Area.KeySize != cipherKey:
+	case k.Area.Type != "raw" || k.Area.Encryption != cipher || k.Area.KeySize != cipherKeySize:
 		return fmt.Errorf("it is encrypted with %.40q, want %s", k.Area.Encryption, cipher)
 	}
 	switch k.KDF.Type {
 	case "pbkdf2":
-		if (k.KDF.Hash != hash && k.KDF.Hash != "sha512") || k.KDF.Iterations < leastRounds {
+		if (k.KDF.Hash != hash && k.KDF.Hash != "sha512") || k.KDF.Iterations < minIterations {
 			return fmt.Errorf("its key is derived with %d rounds of %.20q", k.KDF.Iterations, k.KDF.Hash)
 		}
-	case "argon2i", "argon2id": // of people's passphrases
+	case "argon2i", "argon2id": // used by slots with a person's passphrase
 	default:
 		return fmt.Errorf("its key is derived with %.20q", k.KDF.Type)
 	}
-	return salted(k.KDF.Salt)
+	return checkSalt(k.KDF.Salt)
 }
 
-// quick refuses work that the host could choose for the guest: hours, or gigabytes of memory.
-func (k kdf) quick() error {
-	if k.Type != "pbkdf2" || k.Iterations > mostRounds {
+// checkCost refuses an expensive key derivation. Otherwise the host could make the guest spend hours of time or gigabytes
+// of memory.
+func (k kdf) checkCost() error {
+	if k.Type != "pbkdf2" || k.Iterations > maxIterations {
 		return fmt.Errorf("the key of its slot is derived with %d rounds of %.20q", k.Iterations, k.Type)
 	}
 	return nil
@@ -170,21 +187,24 @@ func (k kdf) quick() error {
 
 func (d digest) check() error {
 	sum, err := base64.StdEncoding.DecodeString(d.Digest)
-	if err != nil || len(sum) != 32 || d.Type != "pbkdf2" || d.Hash != hash || d.Iterations < leastRounds || d.Iterations > mostRounds {
+	wellFormed := err == nil && len(sum) == digestSize
+	expectedKDF := d.Type == "pbkdf2" && d.Hash == hash
+	iterationsInRange := minIterations <= d.Iterations && d.Iterations <= maxIterations
+	if !wellFormed || !expectedKDF || !iterationsInRange {
 		return errors.New("the volume key's digest has an unexpected type")
 	}
-	return salted(d.Salt)
+	return checkSalt(d.Salt)
 }
 
-func salted(text string) error {
-	if salt, err := base64.StdEncoding.DecodeString(text); err != nil || len(salt) < 16 {
+func checkSalt(text string) error {
+	if salt, err := base64.StdEncoding.DecodeString(text); err != nil || len(salt) < minSaltSize {
 		return errors.New("it has a short salt")
 	}
 	return nil
 }
 
-// slot returns the number of a slot for cryptsetup's flags.
-func slot(name string) (string, error) {
+// slotNumber checks that a slot's name is a number from 0 to 31, and returns it in the form for cryptsetup's flags.
+func slotNumber(name string) (string, error) {
 	n, err := strconv.ParseUint(name, 10, 5)
 	if err != nil {
 		return "", fmt.Errorf("%w: there is no key slot %.10q", ErrHeader, name)
