@@ -16,23 +16,26 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The entries of the directory. The agent touches no others.
+// The entries of the directory. The agent does not touch any others.
 const (
 	secretsDir = "secrets"
 	tlsLink    = "tls"
-	ownDir     = ".claviger" // has the targets of tlsLink, and files that are not complete; it marks the other two as the agent's
+	// ownDir contains the targets of tlsLink, and files that are still being written. Its presence shows that an agent created
+	// the other two entries.
+	ownDir = ".claviger"
 )
 
-// directory is the place of the files. One goroutine may change the secrets while another changes the certificate.
+// directory is the directory that --files names. One goroutine may change the secrets while another changes the certificate.
 type directory struct {
 	root              *os.Root
 	lock              *os.File
-	group             int // or -1
+	group             int // the group ID for all entries, or -1 for none
 	fileMode, dirMode fs.FileMode
-	generation        int // of the certificate
+	generation        int // counts the certificates that were written
 }
 
-// openDirectory takes a directory in memory for this agent alone. It removes the files of an agent that was killed.
+// openDirectory creates or opens a directory on an in-memory file system, and locks it for this agent. It removes the files
+// that a killed agent has left behind.
 func openDirectory(name string, group int) (*directory, error) {
 	if err := makeInMemory(name); err != nil {
 		return nil, err
@@ -43,37 +46,41 @@ func openDirectory(name string, group int) (*directory, error) {
 	}
 	d := &directory{root: root, group: group, fileMode: 0o400, dirMode: 0o700}
 	if group >= 0 {
-		d.fileMode, d.dirMode = 0o440, 0o750
+		d.fileMode = 0o440
+		d.dirMode = 0o750
 	}
-	if err := d.take(); err != nil {
-		d.lock.Close() // it may be nil
+	if err := d.claim(); err != nil {
+		d.lock.Close() // safe if lock is nil
 		return nil, errors.Join(err, root.Close())
 	}
 	return d, nil
 }
 
+// makeInMemory creates a directory and its parents if they are missing. It refuses a path that is not on an in-memory file
+// system, or that other users can change.
 func makeInMemory(name string) error {
 	var stat unix.Statfs_t
 	err := unix.Statfs(name, &stat)
-	if parent := filepath.Dir(filepath.Clean(name)); errors.Is(err, fs.ErrNotExist) && parent != name {
+	parent := filepath.Dir(filepath.Clean(name))
+	if errors.Is(err, fs.ErrNotExist) && parent != name {
 		if err := makeInMemory(parent); err != nil {
 			return err
 		}
 		if err := os.Mkdir(name, 0o755); err != nil {
 			return err
 		}
-		return os.Chmod(name, 0o755) // against the umask; the entries have their own modes
+		return os.Chmod(name, 0o755) // overrides the umask; the entries have stricter modes of their own
 	}
 	if err != nil {
 		return &fs.PathError{Op: "statfs", Path: name, Err: err}
 	}
-	if err := inMemory(name, &stat); err != nil {
+	if err := checkInMemory(name, &stat); err != nil {
 		return err
 	}
 	return checkPath(name)
 }
 
-// checkPath refuses a path that another user can lead elsewhere. Programs would then read that user's secrets and CAs.
+// checkPath refuses a path that another user could redirect. Programs would then read that user's secrets and CAs.
 func checkPath(name string) error {
 	name, err := filepath.Abs(name)
 	if err != nil {
@@ -84,11 +91,14 @@ func checkPath(name string) error {
 		return &fs.PathError{Op: "lstat", Path: name, Err: err}
 	}
 	isLink := stat.Mode&unix.S_IFMT == unix.S_IFLNK
-	if (stat.Uid != 0 && int(stat.Uid) != os.Geteuid()) || (!isLink && stat.Mode&0o022 != 0 && stat.Mode&unix.S_ISVTX == 0) {
-		return othersCanChange(name, &stat)
+	ownedByOther := stat.Uid != 0 && int(stat.Uid) != os.Geteuid()
+	isSticky := stat.Mode&unix.S_ISVTX != 0
+	writableByOthers := !isLink && stat.Mode&0o022 != 0 && !isSticky
+	if ownedByOther || writableByOthers {
+		return writableByOthersError(name, &stat)
 	}
 	if isLink {
-		if err := checkTarget(name); err != nil {
+		if err := checkLinkTarget(name); err != nil {
 			return err
 		}
 	}
@@ -98,8 +108,9 @@ func checkPath(name string) error {
 	return checkPath(filepath.Dir(name))
 }
 
-// checkTarget checks each step to a link's target. A step can be another user's link, which leads to a safe place only for now.
-func checkTarget(link string) error {
+// checkLinkTarget checks each path element on the way to a link's target. An element can be another user's link, which points
+// to a safe place now, but could be changed later.
+func checkLinkTarget(link string) error {
 	target, err := os.Readlink(link)
 	if err != nil {
 		return err
@@ -109,11 +120,13 @@ func checkTarget(link string) error {
 		at = "/"
 	}
 	for step := range strings.SplitSeq(target, "/") {
-		if at, err = filepath.EvalSymlinks(at); err != nil { // so that ".." means what it means to the kernel
+		// Resolve links first, so that ".." has the same meaning as for the kernel.
+		at, err = filepath.EvalSymlinks(at)
+		if err != nil {
 			return err
 		}
 		at = filepath.Join(at, step)
-		if _, err := os.Stat(at); err != nil { // also for a loop of links
+		if _, err := os.Stat(at); err != nil { // also fails for a loop of links
 			return err
 		}
 		if err := checkPath(at); err != nil {
@@ -123,19 +136,21 @@ func checkTarget(link string) error {
 	return nil
 }
 
-func othersCanChange(name string, stat *unix.Stat_t) error {
-	return fmt.Errorf("other users can change %s (owner %d, mode %o): choose a directory that only the agent's user can write", name, stat.Uid, stat.Mode&0o7777)
+func writableByOthersError(name string, stat *unix.Stat_t) error {
+	return fmt.Errorf("other users can change %s (owner %d, mode %o): choose a directory that only the agent's user can write",
+		name, stat.Uid, stat.Mode&0o7777)
 }
 
-func inMemory(name string, stat *unix.Statfs_t) error {
+func checkInMemory(name string, stat *unix.Statfs_t) error {
 	if kind := uint32(stat.Type); kind != unix.TMPFS_MAGIC && kind != unix.RAMFS_MAGIC {
 		return fmt.Errorf("%s is not in memory, and the host can read disks: choose a directory on a tmpfs, such as /run/claviger-agent/files", name)
 	}
 	return nil
 }
 
-// take checks the open directory, because its path may lead elsewhere by now.
-func (d *directory) take() error {
+// claim checks, locks and empties the directory. It repeats the checks on the open directory, because the path may have been
+// redirected since makeInMemory checked it.
+func (d *directory) claim() error {
 	name := d.root.Name()
 	top, err := d.root.Open(".")
 	if err != nil {
@@ -144,12 +159,15 @@ func (d *directory) take() error {
 	defer top.Close()
 	var system unix.Statfs_t
 	var stat unix.Stat_t
-	if err := errors.Join(unix.Fstatfs(int(top.Fd()), &system), unix.Fstat(int(top.Fd()), &stat), inMemory(name, &system)); err != nil {
+	statfsErr := unix.Fstatfs(int(top.Fd()), &system)
+	statErr := unix.Fstat(int(top.Fd()), &stat)
+	if err := errors.Join(statfsErr, statErr, checkInMemory(name, &system)); err != nil {
 		return err
 	}
 	if int(stat.Uid) != os.Geteuid() || stat.Mode&0o022 != 0 {
-		return othersCanChange(name, &stat)
+		return writableByOthersError(name, &stat)
 	}
+
 	if _, err := d.root.Lstat(ownDir); err != nil {
 		for _, entry := range []string{secretsDir, tlsLink} {
 			if _, err := d.root.Lstat(entry); err == nil {
@@ -160,22 +178,27 @@ func (d *directory) take() error {
 	if err := d.mkdir(ownDir); err != nil {
 		return err
 	}
-	// Only the agent's user can open this file. Any reader could lock a directory, and keep the agent from starting.
-	if d.lock, err = d.root.OpenFile(ownDir+"/lock", os.O_RDWR|os.O_CREATE, 0o600); err != nil {
+
+	// Lock a file that only the agent's user can open. If the lock were on the directory, any reader could take it, and so keep
+	// the agent from starting.
+	d.lock, err = d.root.OpenFile(ownDir+"/lock", os.O_RDWR|os.O_CREATE, 0o600)
+	if err != nil {
 		return err
 	}
 	if err := unix.Flock(int(d.lock.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
 		return fmt.Errorf("another agent uses %s: %w", name, err)
 	}
-	return d.empty()
+	return d.removeAllFiles()
 }
 
-// empty removes all secrets and keys.
-func (d *directory) empty() error {
+// removeAllFiles removes all secrets and keys.
+func (d *directory) removeAllFiles() error {
 	return errors.Join(d.setTLS(nil), d.root.RemoveAll(secretsDir), d.root.RemoveAll(ownDir+"/secret"))
 }
 
-func (d *directory) close() error { return errors.Join(d.empty(), d.lock.Close(), d.root.Close()) }
+func (d *directory) close() error {
+	return errors.Join(d.removeAllFiles(), d.lock.Close(), d.root.Close())
+}
 
 // mkdir makes a directory and its parents, and sets their group and mode.
 func (d *directory) mkdir(name string) error {
@@ -187,7 +210,7 @@ func (d *directory) mkdir(name string) error {
 	if err := d.root.Mkdir(name, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
 		return err
 	}
-	if d.group >= 0 { // the unit for systemd forbids chown, unless it is changed for a group
+	if d.group >= 0 { // the systemd unit forbids chown, unless the operator allows it in order to use a group
 		if err := d.root.Chown(name, -1, d.group); err != nil {
 			return err
 		}
@@ -195,52 +218,65 @@ func (d *directory) mkdir(name string) error {
 	return d.root.Chmod(name, d.dirMode)
 }
 
-// write makes a file, or writes over it in place. No reader may have it open.
-func (d *directory) write(name string, content []byte) error {
-	_ = d.root.Chmod(name, 0o600) // if the file exists, OpenFile reports the failure
+// writeFile creates a file, or overwrites it in place. That is not atomic, so no reader may have the file open.
+func (d *directory) writeFile(name string, content []byte) error {
+	_ = d.root.Chmod(name, 0o600) // make an existing file writable; if that fails, OpenFile reports it
 	f, err := d.root.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o400)
 	if err != nil {
 		return err
 	}
-	if _, err = f.Write(content); err == nil && d.group >= 0 {
-		err = f.Chown(-1, d.group)
-	}
-	if err == nil {
-		err = f.Chmod(d.fileMode)
-	}
+	err = d.setContentAndAccess(f, content)
 	return errors.Join(err, f.Close())
 }
 
+// setContentAndAccess writes an open file, and then sets its group and mode.
+func (d *directory) setContentAndAccess(f *os.File, content []byte) error {
+	if _, err := f.Write(content); err != nil {
+		return err
+	}
+	if d.group >= 0 {
+		if err := f.Chown(-1, d.group); err != nil {
+			return err
+		}
+	}
+	return f.Chmod(d.fileMode)
+}
+
+// putSecret atomically creates or replaces a secret's file.
 func (d *directory) putSecret(name string, value []byte) error {
 	name = path.Join(secretsDir, name)
-	if err := errors.Join(d.mkdir(path.Dir(name)), d.write(ownDir+"/secret", value)); err != nil {
+	if err := errors.Join(d.mkdir(path.Dir(name)), d.writeFile(ownDir+"/secret", value)); err != nil {
 		return err
 	}
 	return d.root.Rename(ownDir+"/secret", name)
 }
 
-// removeSecret also removes the folders that become empty, because a secret may need the name of one.
+// removeSecret removes a secret's file. It also removes the folders that become empty, because a new secret may need the name
+// of such a folder.
 func (d *directory) removeSecret(name string) error {
 	for ; name != "."; name = path.Dir(name) {
-		if err := d.root.Remove(path.Join(secretsDir, name)); errors.Is(err, syscall.ENOTEMPTY) {
+		err := d.root.Remove(path.Join(secretsDir, name))
+		if errors.Is(err, syscall.ENOTEMPTY) {
 			break
-		} else if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		}
+		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
 	}
 	return nil
 }
 
-// inTheWay reports whether a secret's path needs a file where a folder is, or a folder where a file is.
-func (d *directory) inTheWay(name string) bool {
+// hasPathConflict reports whether a secret's path is an existing folder, or leads through an existing file.
+func (d *directory) hasPathConflict(name string) bool {
 	info, err := d.root.Lstat(path.Join(secretsDir, name))
 	return errors.Is(err, syscall.ENOTDIR) || (err == nil && info.IsDir())
 }
 
-// setTLS replaces all files below tlsLink in one step. Nil removes all. Two folders take turns, so the files before stay until the next
-// change, for a reader that has followed the link already.
+// setTLS atomically replaces all files below tlsLink, or removes them if files is nil. The link alternates between two
+// folders. The previous files therefore remain until the next change, for a reader that has already followed the link.
 //
-// A watch of inotify follows the link once, and then sticks to that folder or file. So both folders keep their files, and all are touched.
+// An inotify watch resolves the link only once, and then stays on that folder or file. So the files of both folders are never
+// replaced by new inodes, and all of them are touched at each change.
 func (d *directory) setTLS(files map[string][]byte) error {
 	const all = ownDir + "/tls"
 	if files == nil {
@@ -253,7 +289,7 @@ func (d *directory) setTLS(files map[string][]byte) error {
 		return err
 	}
 	for name, content := range files {
-		if err := d.write(next+"/"+name, content); err != nil {
+		if err := d.writeFile(next+"/"+name, content); err != nil {
 			return err
 		}
 	}
@@ -267,7 +303,7 @@ func (d *directory) setTLS(files map[string][]byte) error {
 	return err
 }
 
-// touch sets only the time of modification, which inotify reports as a write. The file may be missing.
+// touch updates only a file's modification time, which inotify reports as a write. A missing file is not an error.
 func (d *directory) touch(name string) error {
 	if err := d.root.Chtimes(name, time.Time{}, time.Now()); !errors.Is(err, fs.ErrNotExist) {
 		return err

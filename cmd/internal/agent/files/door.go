@@ -20,7 +20,7 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// Door implements agent.Door.
+// Door is the --files endpoint. It implements agent.Door.
 type Door struct {
 	certificates  *renewal.Source
 	path          string
@@ -28,7 +28,7 @@ type Door struct {
 	only, signals []string
 }
 
-// NewDoor returns a door that writes the secrets of the agent's policy, and the certificates of a source.
+// NewDoor returns an endpoint that writes the secrets of the agent's policy, and the certificates from a source.
 func NewDoor(certificates *renewal.Source) *Door { return &Door{certificates: certificates} }
 
 // Register implements agent.Door.
@@ -42,33 +42,35 @@ func (d *Door) Register(flags *pflag.FlagSet) {
 // Wanted implements agent.Door.
 func (d *Door) Wanted() (bool, error) {
 	if d.path == "" {
-		if d.group.Given() || len(d.only)+len(d.signals) > 0 {
+		if d.group.Given() || len(d.only) > 0 || len(d.signals) > 0 {
 			return false, errors.New("--files-group, --files-only and --files-signal need --files")
 		}
 		return false, nil
 	}
-	_, _, badPart := d.parts()
+	_, _, badPart := d.parseSelection()
 	_, badSignal := parsePrograms(d.signals)
 	return true, errors.Join(badPart, badSignal)
 }
 
-// selection lists names of secrets, and folders with a last slash. The empty string is the folder of all.
+// selection lists names of secrets, and folders, which end with a slash. The empty string selects all secrets.
 type selection []string
 
 func isFolder(choice string) bool { return choice == "" || strings.HasSuffix(choice, "/") }
 
-func (s selection) has(name string) bool {
+func (s selection) includes(name string) bool {
 	return slices.ContainsFunc(s, func(choice string) bool {
 		return name == choice || (isFolder(choice) && strings.HasPrefix(name, choice))
 	})
 }
 
-func (d *Door) parts() (tls bool, secrets selection, err error) {
+// parseSelection parses --files-only. It returns whether the certificate is selected, and which secrets are.
+func (d *Door) parseSelection() (tls bool, secrets selection, err error) {
 	if len(d.only) == 0 {
 		return true, selection{""}, nil
 	}
 	for _, part := range d.only {
-		switch top, name, _ := strings.Cut(part, "/"); {
+		top, name, _ := strings.Cut(part, "/")
+		switch {
 		case top == tlsLink && name == "":
 			tls = true
 		case top != secretsDir:
@@ -83,7 +85,7 @@ func (d *Door) parts() (tls bool, secrets selection, err error) {
 	return tls, secrets, nil
 }
 
-// Open implements agent.Door. It returns when the first files are there.
+// Open implements agent.Door. It returns after it has written the initial files.
 func (d *Door) Open(ctx context.Context, a *agent.Agent) (func(context.Context) error, error) {
 	if !strings.HasPrefix(a.Policy, "POLICY:") {
 		return nil, errors.New("--files: secrets and certificates belong to a policy, and the agent has none: start it with --policy POLICY:<id>")
@@ -92,10 +94,11 @@ func (d *Door) Open(ctx context.Context, a *agent.Agent) (func(context.Context) 
 	if err != nil {
 		return nil, fmt.Errorf("--files: %w", d.group.Explain(err))
 	}
-	if swaps, _ := os.ReadFile("/proc/swaps"); strings.Count(string(swaps), "\n") > 1 {
+	swaps, _ := os.ReadFile("/proc/swaps")
+	if strings.Count(string(swaps), "\n") > 1 { // the first line is a heading
 		a.Log.Warn("--files: this guest has swap, so the files can reach a disk; turn it off, or encrypt it")
 	}
-	tasks, err := d.fill(ctx, a, dir)
+	tasks, err := d.writeInitialFiles(ctx, a, dir)
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("--files: %w", err), dir.close())
 	}
@@ -104,7 +107,7 @@ func (d *Door) Open(ctx context.Context, a *agent.Agent) (func(context.Context) 
 		for _, task := range tasks {
 			group.Go(func() error { return task(ctx) })
 		}
-		// A file that cannot be written or removed ends the agent, because an old file would look like a current one.
+		// If a file cannot be written or removed, the agent exits. Otherwise programs would mistake an outdated file for a current one.
 		if err := errors.Join(group.Wait(), dir.close()); err != nil {
 			return fmt.Errorf("--files: %w", err)
 		}
@@ -112,20 +115,20 @@ func (d *Door) Open(ctx context.Context, a *agent.Agent) (func(context.Context) 
 	}, nil
 }
 
-// fill writes the first files, and returns the tasks that keep them current.
-func (d *Door) fill(ctx context.Context, a *agent.Agent, dir *directory) (tasks []func(context.Context) error, err error) {
-	tls, selected, _ := d.parts() // Wanted has checked both
+// writeInitialFiles writes the selected files, and returns the tasks that keep them up to date.
+func (d *Door) writeInitialFiles(ctx context.Context, a *agent.Agent, dir *directory) (tasks []func(context.Context) error, err error) {
+	tls, selected, _ := d.parseSelection() // Wanted has validated both flags
 	programs, _ := parsePrograms(d.signals)
 	for i, p := range programs {
-		p.record = filepath.Join(d.path, ownDir, fmt.Sprint("program-", i))
+		p.recordFile = filepath.Join(d.path, ownDir, fmt.Sprint("program-", i))
 	}
 	signals := &signaller{programs: programs, log: a.Log, changes: make(chan struct{}, 1)}
 	if len(selected) > 0 {
-		s := &secrets{agent: a, dir: dir, selected: selected, held: map[string]*secretFile{}}
-		if err := s.first(ctx); err != nil {
+		s := &secretSyncer{agent: a, dir: dir, selected: selected, files: map[string]*secretFile{}}
+		if err := s.syncInitially(ctx); err != nil {
 			return nil, err
 		}
-		tasks = append(tasks, func(ctx context.Context) error { return s.follow(ctx, signals.changed) })
+		tasks = append(tasks, func(ctx context.Context) error { return s.keepInSync(ctx, signals.notifyChange) })
 	}
 	if tls {
 		renew, err := d.certificates.Open(ctx, a)
@@ -137,13 +140,19 @@ func (d *Door) fill(ctx context.Context, a *agent.Agent, dir *directory) (tasks 
 			return nil, err
 		}
 		tasks = append(tasks,
-			func(ctx context.Context) error { renew(ctx); return nil },
-			func(ctx context.Context) error { return d.followTLS(ctx, dir, first, signals.changed) })
+			func(ctx context.Context) error {
+				renew(ctx)
+				return nil
+			},
+			func(ctx context.Context) error { return d.followTLS(ctx, dir, first, signals.notifyChange) },
+		)
 	}
-	signals.first()
+	signals.signalRunningPrograms()
 	return append(tasks, signals.run), nil
 }
 
+// followTLS rewrites the TLS files and calls changed whenever the certificate changes, until ctx ends. The argument written is
+// the state that the files have at the start.
 func (d *Door) followTLS(ctx context.Context, dir *directory, written renewal.State, changed func()) error {
 	for {
 		select {
@@ -164,9 +173,15 @@ func (d *Door) followTLS(ctx context.Context, dir *directory, written renewal.St
 	}
 }
 
+// tlsFiles returns the contents of the TLS files by name, or nil if there is no certificate.
 func tlsFiles(s *svid.SVID) map[string][]byte {
 	if s == nil {
 		return nil
 	}
-	return map[string][]byte{"key.pem": s.KeyPEM(), "cert.pem": s.ChainPEM(), "both.pem": append(s.ChainPEM(), s.KeyPEM()...), "bundle.pem": s.BundlePEM()}
+	return map[string][]byte{
+		"key.pem":    s.KeyPEM(),
+		"cert.pem":   s.ChainPEM(),
+		"both.pem":   append(s.ChainPEM(), s.KeyPEM()...),
+		"bundle.pem": s.BundlePEM(),
+	}
 }

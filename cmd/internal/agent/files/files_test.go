@@ -54,7 +54,7 @@ func (w *world) start(args ...string) *agenttest.Running {
 // has waits for the next list, and wants exactly these secrets. They come as name, value, name, value.
 func (w *world) has(pairs ...string) {
 	w.t.Helper()
-	time.Sleep(listEvery + lookEvery)
+	time.Sleep(listInterval + checkInterval)
 	synctest.Wait()
 	got, want, top := map[string]string{}, map[string]string{}, os.DirFS(w.dir+"/secrets")
 	for i := 0; i < len(pairs); i += 2 {
@@ -360,7 +360,7 @@ func TestWhatAStrangerTries(t *testing.T) {
 	} {
 		p := &program{pidFile: t.TempDir() + "/pid"}
 		agenttest.Must(0, errors.Join(os.WriteFile(p.pidFile, fmt.Appendln(nil, os.Getpid()), 0o644), c.prepare(p.pidFile)))(t)
-		p.look()
+		p.refreshProcess()
 		refused(t, attempt, p.problem, c.text)
 	}
 }

@@ -16,55 +16,60 @@ import (
 )
 
 const (
-	listEvery = 10 * time.Second // without a tag from the agent's poll, or after a problem
-	lookEvery = time.Second      // at the agent's status, and at pid files
+	listInterval  = 10 * time.Second // between two listings, if the agent's poll has no change tag or the last sync had a problem
+	checkInterval = time.Second      // between two checks of the agent's status, and of pid files
 )
 
-// secrets keeps the files of the selected secrets equal to the cluster's list. It keeps no values.
-type secrets struct {
+// secretSyncer keeps the files of the selected secrets in sync with the cluster. It does not keep their values in memory.
+type secretSyncer struct {
 	agent    *agent.Agent
 	dir      *directory
 	selected selection
-	held     map[string]*secretFile
-	changed  bool
-	tag      string          // of the last pass, if it had no problem
-	reported map[string]bool // the problems of the last pass
+	files    map[string]*secretFile // by the name of the secret
+	changed  bool                   // a file has changed since programs were last notified
+	tag      string                 // the change tag of the last sync, or empty if that sync had a problem
+	reported map[string]bool        // the problems of the last sync, which are already in the log
 }
 
-// secretFile is what is known of one secret.
+// secretFile is the state of one secret's file.
 type secretFile struct {
-	written stamp  // the version in the file; zero without a file
-	epoch   uint64 // of that read
-	asked   stamp  // the entry of the list that caused the last read; zero if another read is due
-	problem error  // why that read did not reach the file
+	written   versionStamp // the version in the file; zero if there is no file
+	epoch     uint64       // the cluster's epoch when that version was read
+	requested versionStamp // the listed version that caused the last read; zero if another read is due
+	problem   error        // why the result of that read was not written to the file
 }
 
-// stamp tells versions apart. After a recovery that lost entries, a number can come again with another value.
-type stamp struct {
+// versionStamp identifies a version of a secret. The number alone is not enough: after a recovery that lost log entries, the
+// same number can be used again for another value.
+type versionStamp struct {
 	version uint64
 	time    int64
 }
 
-func stampOf(info api.SecretInfo) stamp { return stamp{info.Version, info.Time.UnixNano()} }
+func stampOf(info api.SecretInfo) versionStamp {
+	return versionStamp{version: info.Version, time: info.Time.UnixNano()}
+}
 
-func passing(err error) bool { return errors.Is(err, agent.ErrAway) || errors.Is(err, agent.ErrLimit) }
+func isTransient(err error) bool {
+	return errors.Is(err, agent.ErrAway) || errors.Is(err, agent.ErrLimit)
+}
 
-// first writes all files. It waits for an absent cluster, and fails if a file would be missing.
-func (s *secrets) first(ctx context.Context) error {
+// syncInitially writes all selected files. It retries while the cluster is unavailable, and fails if any file would be missing.
+func (s *secretSyncer) syncInitially(ctx context.Context) error {
 	if err := s.dir.mkdir(secretsDir); err != nil {
 		return err
 	}
-	problems, err := s.pass(ctx)
-	for passing(err) && ctx.Err() == nil {
-		s.report([]error{err})
+	problems, err := s.syncOnce(ctx)
+	for isTransient(err) && ctx.Err() == nil {
+		s.logNewProblems([]error{err})
 		select {
 		case <-ctx.Done():
-		case <-time.After(listEvery):
-			problems, err = s.pass(ctx)
+		case <-time.After(listInterval):
+			problems, err = s.syncOnce(ctx)
 		}
 	}
 	for _, name := range s.selected {
-		if err == nil && !isFolder(name) && s.held[name] == nil {
+		if err == nil && !isFolder(name) && s.files[name] == nil {
 			problems = append(problems, fmt.Errorf("the policy has no secret %s; for a folder, write --files-only secrets/%[1]s/", name))
 		}
 	}
@@ -72,28 +77,32 @@ func (s *secrets) first(ctx context.Context) error {
 	return errors.Join(append(problems, err)...)
 }
 
-// follow runs until ctx ends, or until the directory fails.
-func (s *secrets) follow(ctx context.Context, changed func()) error {
+// keepInSync updates the files until ctx ends, or until an operation on the directory fails. It calls notify after each round
+// that has changed a file.
+func (s *secretSyncer) keepInSync(ctx context.Context, notify func()) error {
 	daily := time.Tick(agent.RereadEvery)
-	for due := time.Now().Add(listEvery); ; {
+	due := time.Now().Add(listInterval)
+	for {
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-daily:
+			// Read all secrets again, so that the transparency log records their use.
 			s.tag = ""
-			for _, f := range s.held {
-				f.asked = stamp{}
+			for _, f := range s.files {
+				f.requested = versionStamp{}
 			}
-		case <-time.After(lookEvery):
+		case <-time.After(checkInterval):
 		}
+
 		var problems []error
 		err := s.agent.Status()
 		if !errors.Is(err, agent.ErrRefused) {
 			if !agent.MustRead(s.tag, s.agent.Changes().Secrets, due) {
 				continue
 			}
-			problems, err = s.pass(ctx)
-			due = time.Now().Add(listEvery)
+			problems, err = s.syncOnce(ctx)
+			due = time.Now().Add(listInterval)
 		}
 		switch {
 		case ctx.Err() != nil:
@@ -102,73 +111,94 @@ func (s *secrets) follow(ctx context.Context, changed func()) error {
 			if err := s.removeIf(func(string, *secretFile) bool { return true }); err != nil {
 				return err
 			}
-			due, s.tag = time.Now(), ""
-		case passing(err), errors.Is(err, agent.ErrInvalid):
+			due = time.Now()
+			s.tag = ""
+		case isTransient(err), errors.Is(err, agent.ErrInvalid):
 			problems = append(problems, err)
 		case err != nil:
 			return err
 		}
-		if s.report(problems); s.changed {
+
+		s.logNewProblems(problems)
+		if s.changed {
 			s.changed = false
-			changed()
+			notify()
 		}
 	}
 }
 
-// report logs each problem when it begins.
-func (s *secrets) report(problems []error) {
+// logNewProblems logs the problems that the previous call did not have.
+func (s *secretSyncer) logNewProblems(problems []error) {
 	now := map[string]bool{}
 	for _, p := range problems {
-		if now[p.Error()] = true; !s.reported[p.Error()] {
+		now[p.Error()] = true
+		if !s.reported[p.Error()] {
 			s.agent.Log.Error("--files: secrets may be outdated or missing", "error", p)
 		}
 	}
 	s.reported = now
 }
 
-// pass asks for the list, and reads only the secrets that have changed. A problem concerns one secret, and an error ends the pass.
-func (s *secrets) pass(ctx context.Context) (problems []error, err error) {
+// syncOnce lists the secrets, and reads only those that have changed. Each of the problems affects a single secret. An error
+// means that the sync was aborted.
+func (s *secretSyncer) syncOnce(ctx context.Context) (problems []error, err error) {
 	tag := s.agent.Changes().Secrets
 	s.tag = ""
 	var list api.SecretList
-	if err := s.agent.Ask(ctx, func(ctx context.Context) (err error) {
+	err = s.agent.Ask(ctx, func(ctx context.Context) (err error) {
 		list, err = s.agent.Cluster.Secrets(ctx)
 		return err
-	}); err != nil {
+	})
+	if err != nil {
 		return nil, err
 	}
-	// Deletions come first, because they can make room for a name.
-	err = s.removeIf(func(name string, f *secretFile) bool {
-		at, listed := slices.BinarySearchFunc(list.Secrets, name, func(info api.SecretInfo, name string) int { return cmp.Compare(info.Name, name) })
-		if !listed { // a recovery has lost it; the file stays until people confirm the list
-			return !list.Unconfirmed
-		}
-		info := list.Secrets[at]
-		return info.Deleted && (!info.Unconfirmed || info.Version > f.written.version)
-	})
+
+	// Remove files first, because that can free the path for a new secret.
+	err = s.removeIf(func(name string, f *secretFile) bool { return isDeleted(list, name, f) })
+	if err != nil {
+		return nil, err
+	}
+
 	for _, info := range list.Secrets {
-		if err != nil {
-			break
+		if info.Deleted || !s.selected.includes(info.Name) {
+			continue
 		}
-		if !info.Deleted && s.selected.has(info.Name) {
-			var problem error
-			if problem, err = s.update(ctx, info); problem != nil {
-				problems = append(problems, fmt.Errorf("the secret %s: %w", info.Name, problem))
-			}
+		problem, err := s.updateFile(ctx, info)
+		if problem != nil {
+			problems = append(problems, fmt.Errorf("the secret %s: %w", info.Name, problem))
+		}
+		if err != nil {
+			return problems, err
 		}
 	}
-	if err == nil && len(problems) == 0 {
+	if len(problems) == 0 {
 		s.tag = tag
 	}
-	return problems, err
+	return problems, nil
 }
 
-func (s *secrets) removeIf(gone func(string, *secretFile) bool) error {
-	for name, f := range s.held {
+// isDeleted reports whether the list shows that a secret's file must be removed.
+func isDeleted(list api.SecretList, name string, f *secretFile) bool {
+	at, listed := slices.BinarySearchFunc(list.Secrets, name, func(info api.SecretInfo, name string) int {
+		return cmp.Compare(info.Name, name)
+	})
+	if !listed {
+		// A recovery has lost the secret. Keep the file until the approvers confirm the list.
+		return !list.Unconfirmed
+	}
+	// An unconfirmed deletion counts only if it is newer than the file.
+	info := list.Secrets[at]
+	return info.Deleted && (!info.Unconfirmed || info.Version > f.written.version)
+}
+
+// removeIf forgets each secret for which gone returns true, and removes its file.
+func (s *secretSyncer) removeIf(gone func(string, *secretFile) bool) error {
+	for name, f := range s.files {
 		if !gone(name, f) {
 			continue
 		}
-		if delete(s.held, name); f.written == (stamp{}) {
+		delete(s.files, name)
+		if f.written == (versionStamp{}) {
 			continue
 		}
 		if err := s.dir.removeSecret(name); err != nil {
@@ -180,50 +210,61 @@ func (s *secrets) removeIf(gone func(string, *secretFile) bool) error {
 	return nil
 }
 
-func (s *secrets) update(ctx context.Context, listed api.SecretInfo) (problem, err error) {
-	f := s.held[listed.Name]
+// updateFile reads a listed secret and writes its file, unless the file is up to date. A problem affects only this secret, and
+// an error aborts the sync.
+func (s *secretSyncer) updateFile(ctx context.Context, listed api.SecretInfo) (problem, err error) {
+	f := s.files[listed.Name]
 	if f == nil {
 		f = new(secretFile)
-		s.held[listed.Name] = f
+		s.files[listed.Name] = f
 	}
+	rereadDue := f.requested == versionStamp{}
 	switch {
-	case stampOf(listed) == f.written && (f.asked != stamp{} || listed.Unconfirmed):
+	case stampOf(listed) == f.written && (!rereadDue || listed.Unconfirmed):
 		return nil, nil
 	case listed.Unconfirmed:
-		f.asked = stamp{} // the new epoch can bring back a version that was refused
+		f.requested = versionStamp{} // read it again after the confirmation: the new epoch can make a refused version valid
 		return errors.New("a recovery has lost entries, so it may be outdated; the approvers must confirm it with 'claviger policy registers'"), nil
-	case stampOf(listed) == f.asked:
+	case stampOf(listed) == f.requested:
 		return f.problem, nil
-	case s.dir.inTheWay(listed.Name):
+	case s.dir.hasPathConflict(listed.Name):
 		return errors.New("one path cannot be a file and a folder, as for the secrets a and a/b; delete one of them, or choose with --files-only"), nil
 	}
+
+	// Bypass the agent's cache, which could still have the previous version.
 	var got *client.Secret
-	err = s.agent.Ask(ctx, func(ctx context.Context) (err error) { // the agent's cache could have the version before
+	err = s.agent.Ask(ctx, func(ctx context.Context) (err error) {
 		got, err = s.agent.Cluster.Secret(ctx, listed.Name)
 		return err
 	})
 	switch {
-	case errors.Is(err, client.ErrSecretValue): // only a new version helps
-		f.asked, f.problem = stampOf(listed), err
+	case errors.Is(err, client.ErrSecretValue): // another read is pointless until there is a new version
+		f.requested = stampOf(listed)
+		f.problem = err
 		return err, nil
-	case errors.Is(err, agent.ErrNotFound), errors.Is(err, agent.ErrInvalid): // the next list says more
+	case errors.Is(err, agent.ErrNotFound), errors.Is(err, agent.ErrInvalid): // the next list will show what happened
 		return err, nil
 	case err != nil:
 		return nil, err
 	}
 	defer clear(got.Value)
-	f.asked, f.problem = stampOf(listed), nil
-	if cmp.Or(cmp.Compare(got.Epoch, f.epoch), cmp.Compare(got.Version, f.written.version)) < 0 {
+
+	f.requested = stampOf(listed)
+	f.problem = nil
+	isRollback := cmp.Or(cmp.Compare(got.Epoch, f.epoch), cmp.Compare(got.Version, f.written.version)) < 0
+	if isRollback {
 		f.problem = fmt.Errorf("version %d was refused, because the file has version %d", got.Version, f.written.version)
 		return f.problem, nil
 	}
-	if stampOf(got.SecretInfo) == f.written { // the daily read must not make services reload
+	if stampOf(got.SecretInfo) == f.written { // the daily reread must not make services reload
 		return nil, nil
 	}
 	if err := s.dir.putSecret(listed.Name, got.Value); err != nil {
 		return nil, err
 	}
-	f.written, f.epoch, s.changed = stampOf(got.SecretInfo), got.Epoch, true
+	f.written = stampOf(got.SecretInfo)
+	f.epoch = got.Epoch
+	s.changed = true
 	s.agent.Log.Info("--files: wrote a secret", "secret", listed.Name, "version", got.Version)
 	return nil, nil
 }

@@ -23,30 +23,31 @@ import (
 
 const (
 	clockTick = 10 * time.Millisecond // the unit of times in /proc
-	timeSlack = 5 * clockTick         // the times of files and of processes are coarse
-	forkTime  = 2 * time.Second       // a daemon reads its files, and then forks the process of its pid file
+	timeSlack = 5 * clockTick         // allows for the coarse timestamps of files and processes
+	forkTime  = 2 * time.Second       // how long a daemon may take between reading its files and forking the process in its pid file
 )
 
 var realUser = regexp.MustCompile(`(?m)^Uid:\s+(\d+)`)
 
 // program is the process that a pid file names.
 //
-// The agent looks at the file every second, and holds the process by a pidfd while the file stays the same. So a process that gets the
-// same id later gets no signal. At the first look, the process must be older than the file. Only that check needs the wall clock,
-// and NTP can step it forward. So a record tells the next agent which process has passed.
+// The agent checks the pid file every second. While the file stays the same, the agent refers to the process by a pidfd, so a
+// later process that reuses the ID gets no signal. When the agent first sees the file, the process must be older than the file.
+// That is the only check that needs the wall clock, which NTP can step forward. So the agent records which process has passed
+// the check, and a restarted agent trusts that record.
 type program struct {
-	signal  syscall.Signal
-	pidFile string
-	record  string // a file that only the agent's user can write
+	signal     syscall.Signal
+	pidFile    string
+	recordFile string // holds that record; only the agent's user can write it
 
-	file    pidFile // at the last look
-	process *os.Process
-	started time.Duration // since the boot
-	verdict error         // why process is nil; it stands as long as the file does
-	problem error         // the verdict, or why the file cannot be read
+	file      pidFile // as of the last check
+	process   *os.Process
+	started   time.Duration // the start of process, as time since boot
+	lookupErr error         // why process is nil; valid until the pid file changes
+	problem   error         // lookupErr, or why the pid file cannot be read
 
-	pending  time.Duration // the time of a change that it has not heard of, since the boot; or 0
-	reported bool          // the log says that it has not
+	pending  time.Duration // the time since boot of a change that has not been signalled yet, or 0
+	reported bool          // the failure to signal that change has been logged
 }
 
 // pidFile is the content and the identity of a pid file.
@@ -68,26 +69,27 @@ func parsePrograms(flags []string) (programs []*program, err error) {
 	return programs, nil
 }
 
-// signaller tells programs of changes. Changes that come quickly share one signal.
+// signaller signals programs when files have changed. Changes in quick succession result in one signal.
 type signaller struct {
 	programs []*program
 	log      *slog.Logger
 	changes  chan struct{}
 }
 
-func (s *signaller) changed() {
+func (s *signaller) notifyChange() {
 	select {
 	case s.changes <- struct{}{}:
 	default:
 	}
 }
 
-// first signals the programs that run already. They have the files of an agent before this one.
-func (s *signaller) first() {
+// signalRunningPrograms signals the programs that were started before this agent. They have loaded a previous agent's files.
+func (s *signaller) signalRunningPrograms() {
 	for _, p := range s.programs {
-		if p.look(); !errors.Is(p.problem, fs.ErrNotExist) {
+		p.refreshProcess()
+		if !errors.Is(p.problem, fs.ErrNotExist) {
 			p.pending = sinceBoot()
-			s.deliver(p)
+			s.sendPendingSignal(p)
 			p.pending = 0
 		}
 	}
@@ -101,38 +103,54 @@ func (s *signaller) run(ctx context.Context) error {
 			return nil
 		case <-s.changes:
 			change = sinceBoot()
-		case <-time.After(lookEvery):
+		case <-time.After(checkInterval):
 		}
 		for _, p := range s.programs {
-			if p.look(); change != 0 {
-				p.pending, p.reported = change, false
+			p.refreshProcess()
+			if change != 0 {
+				p.pending = change
+				p.reported = false
 			}
-			s.deliver(p)
+			s.sendPendingSignal(p)
 		}
 	}
 	return nil
 }
 
-// deliver sends a pending signal. The signal stays pending without a process, because a program may be between its read and its pid file.
-func (s *signaller) deliver(p *program) {
+// sendPendingSignal signals a program if a change is pending. If there is no process, the change stays pending, because a
+// starting program may have read the old files, but not yet written its pid file.
+func (s *signaller) sendPendingSignal(p *program) {
 	if p.pending == 0 {
 		return
 	}
-	err := p.problem
-	if err == nil && p.started <= p.pending+forkTime { // a later process has read the new files
-		if err = p.process.Signal(p.signal); err == nil {
-			s.log.Info("--files: a program was signalled", "signal", unix.SignalName(p.signal), "pid", p.file.pid)
-		}
-	}
+	err := s.signalIfOutdated(p)
 	if err == nil {
 		p.pending = 0
-	} else if !p.reported {
+		return
+	}
+	if !p.reported {
 		p.reported = true
 		s.log.Warn("--files: files have changed, but a program could not be signalled", "pid_file", p.pidFile, "error", err)
 	}
 }
 
-func (p *program) look() {
+// signalIfOutdated signals a program, unless it started so long after the pending change that it has read the new files.
+func (s *signaller) signalIfOutdated(p *program) error {
+	if p.problem != nil {
+		return p.problem
+	}
+	if p.started > p.pending+forkTime {
+		return nil
+	}
+	if err := p.process.Signal(p.signal); err != nil {
+		return err
+	}
+	s.log.Info("--files: a program was signalled", "signal", unix.SignalName(p.signal), "pid", p.file.pid)
+	return nil
+}
+
+// refreshProcess reads the pid file, and looks the process up again if the file has changed.
+func (p *program) refreshProcess() {
 	file, err := readPIDFile(p.pidFile)
 	if err != nil {
 		p.problem = err
@@ -143,16 +161,17 @@ func (p *program) look() {
 			p.process.Release()
 		}
 		p.file = file
-		p.process, p.started, p.verdict = p.findProcess()
+		p.process, p.started, p.lookupErr = p.findProcess()
 	}
-	p.problem = p.verdict
+	p.problem = p.lookupErr
 }
 
 func readPIDFile(name string) (pidFile, error) {
 	f, err := os.OpenFile(name, os.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0)
 	if errors.Is(err, unix.ELOOP) {
 		return pidFile{}, errors.New("the pid file is a link")
-	} else if err != nil {
+	}
+	if err != nil {
 		return pidFile{}, err
 	}
 	defer f.Close()
@@ -166,50 +185,73 @@ func readPIDFile(name string) (pidFile, error) {
 	}
 	text, err := io.ReadAll(io.LimitReader(f, 64))
 	line, _, _ := strings.Cut(string(text), "\n") // PostgreSQL writes more lines
-	pid, bad := strconv.ParseUint(strings.TrimSpace(line), 10, 31)
-	if err != nil || bad != nil || pid == 0 {
+	pid, parseErr := strconv.ParseUint(strings.TrimSpace(line), 10, 31)
+	if err != nil || parseErr != nil || pid == 0 {
 		return pidFile{}, errors.New("the pid file does not begin with a process id")
 	}
 	return pidFile{pid: int(pid), owner: stat.Uid, written: info.ModTime().UnixNano()}, nil
 }
 
-// findProcess returns the process that has written the pid file, and the time of its start.
+// findProcess returns the process that wrote the pid file, and its start as time since boot.
 func (p *program) findProcess() (*os.Process, time.Duration, error) {
-	file := p.file
-	process, err := os.FindProcess(file.pid) // first the pidfd: if /proc then shows a later process, no signal arrives
+	// Open the pidfd before reading /proc. If the ID is reused in between, the pidfd refers to the dead process, and nobody
+	// receives the signal.
+	process, err := os.FindProcess(p.file.pid)
 	if err != nil {
 		return nil, 0, err
 	}
-	started, user, err := describe(file.pid)
-	identity := fmt.Append(nil, p.pidFile, file, started)
-	passed, _ := os.ReadFile(p.record)
-	switch {
-	case err != nil:
-		err = fmt.Errorf("process %d is not running, or the agent cannot see it: %v", file.pid, err)
-	case process.WithHandle(func(uintptr) {}) != nil: // package os would signal by the id, which another process can get
-		err = fmt.Errorf("the agent cannot open a pidfd for %d: it is a thread, or Linux is older than 5.4", file.pid)
-	case file.owner != 0 && strconv.Itoa(int(file.owner)) != user: // the agent sends no signal that the owner could not send
-		err = fmt.Errorf("the pid file belongs to user %d, and process %d to user %s", file.owner, file.pid, user)
-	case !bytes.Equal(passed, identity) && sinceBoot()-started+timeSlack < wallClock()-time.Duration(file.written):
-		err = fmt.Errorf("process %d started after the pid file was written, so it is another program", file.pid)
-	default:
-		_ = os.WriteFile(p.record, identity, 0o600) // without it, the next agent goes by the clock
-		return process, started, nil
+	started, err := p.verifyProcess(process)
+	if err != nil {
+		process.Release()
+		return nil, 0, err
 	}
-	process.Release()
-	return nil, 0, err
+	return process, started, nil
 }
 
-// describe reads the start and the real user of a process. See proc_pid_stat(5).
-func describe(pid int) (started time.Duration, user string, err error) {
-	stat, noStat := os.ReadFile(fmt.Sprint("/proc/", pid, "/stat"))
-	status, noStatus := os.ReadFile(fmt.Sprint("/proc/", pid, "/status"))
-	fields := strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:])) // from field 3 on; the name before can have any bytes
-	owner := realUser.FindSubmatch(status)
-	if len(fields) < 20 || owner == nil {
-		return 0, "", cmp.Or(noStat, noStatus, errors.New("/proc has an unknown format"))
+// verifyProcess checks that process is the one that wrote the pid file, and records that it has passed. It returns the start of
+// the process.
+func (p *program) verifyProcess(process *os.Process) (time.Duration, error) {
+	file := p.file
+	started, user, err := readProcessInfo(file.pid)
+	if err != nil {
+		return 0, fmt.Errorf("process %d is not running, or the agent cannot see it: %v", file.pid, err)
 	}
-	ticks, err := strconv.ParseInt(fields[22-3], 10, 64)
+	// Without a pidfd, package os would signal by ID, which another process can reuse.
+	if err := process.WithHandle(func(uintptr) {}); err != nil {
+		return 0, fmt.Errorf("the agent cannot open a pidfd for %d: it is a thread, or Linux is older than 5.4", file.pid)
+	}
+	// The agent sends no signal that the file's owner could not send.
+	if file.owner != 0 && strconv.Itoa(int(file.owner)) != user {
+		return 0, fmt.Errorf("the pid file belongs to user %d, and process %d to user %s", file.owner, file.pid, user)
+	}
+
+	identity := fmt.Append(nil, p.pidFile, file, started)
+	recorded, _ := os.ReadFile(p.recordFile)
+	if !bytes.Equal(recorded, identity) {
+		processAge := sinceBoot() - started
+		fileAge := wallClock() - time.Duration(file.written)
+		if processAge+timeSlack < fileAge {
+			return 0, fmt.Errorf("process %d started after the pid file was written, so it is another program", file.pid)
+		}
+	}
+	_ = os.WriteFile(p.recordFile, identity, 0o600) // if this fails, the next agent relies on the clock
+	return started, nil
+}
+
+// readProcessInfo returns the start of a process, as time since boot, and its real user ID. See proc_pid_stat(5).
+func readProcessInfo(pid int) (started time.Duration, user string, err error) {
+	stat, statErr := os.ReadFile(fmt.Sprint("/proc/", pid, "/stat"))
+	status, statusErr := os.ReadFile(fmt.Sprint("/proc/", pid, "/status"))
+
+	// Field 2 is the name in parentheses, which can contain any bytes. So split only the text after it, which begins with
+	// field 3. Field 22 is the start time.
+	const startTimeIndex = 22 - 3
+	fields := strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:]))
+	owner := realUser.FindSubmatch(status)
+	if len(fields) <= startTimeIndex || owner == nil {
+		return 0, "", cmp.Or(statErr, statusErr, errors.New("/proc has an unknown format"))
+	}
+	ticks, err := strconv.ParseInt(fields[startTimeIndex], 10, 64)
 	return time.Duration(ticks) * clockTick, string(owner[1]), err
 }
 

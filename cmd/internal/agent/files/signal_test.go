@@ -51,17 +51,17 @@ func TestNoSignalToAnotherProcess(t *testing.T) {
 	s := &signaller{programs: []*program{p}, log: slog.New(slog.DiscardHandler)}
 	other, earlier := child(t, p.pidFile), time.Now().Add(-time.Minute)
 	agenttest.Must(0, os.Chtimes(p.pidFile, earlier, earlier))(t)
-	s.first()
+	s.signalRunningPrograms()
 	refused(t, "the id in an old pid file belongs to a new process", p.problem, "started after the pid file")
 	if other.Process.Kill(); endedBy(other) != syscall.SIGKILL {
 		t.Error("it got the signal")
 	}
 
 	held := child(t, p.pidFile)
-	p.look()
+	p.refreshProcess()
 	held.Process.Kill()
 	endedBy(held)
-	if p.look(); p.process.WithHandle(func(uintptr) {}) != nil || !errors.Is(p.process.Signal(syscall.Signal(0)), os.ErrProcessDone) {
+	if p.refreshProcess(); p.process.WithHandle(func(uintptr) {}) != nil || !errors.Is(p.process.Signal(syscall.Signal(0)), os.ErrProcessDone) {
 		t.Error("the agent does not hold the process that has ended by a pidfd")
 	}
 }
@@ -72,7 +72,7 @@ func TestNoSignalToTheIDOfAThread(t *testing.T) {
 		if thread.Name() != fmt.Sprint(os.Getpid()) {
 			p := &program{pidFile: t.TempDir() + "/pid"}
 			agenttest.Must(0, os.WriteFile(p.pidFile, []byte(thread.Name()), 0o644))(t)
-			p.look()
+			p.refreshProcess()
 			refused(t, "the pid file names a thread", p.problem, "cannot open a pidfd")
 			return
 		}
@@ -85,19 +85,19 @@ func TestSignalsOutlastAStepOfTheClock(t *testing.T) {
 	testtier.Long(t)
 	dir := t.TempDir()
 	running := child(t, dir+"/pid")
-	first := &program{pidFile: dir + "/pid", record: dir + "/record"}
-	first.look()
+	first := &program{pidFile: dir + "/pid", recordFile: dir + "/record"}
+	first.refreshProcess()
 	step := time.Unix(0, first.file.written).Add(-time.Minute)
 	agenttest.Must(0, os.Chtimes(first.pidFile, step, step))(t)
 	restart := func() *program {
-		p := &program{signal: syscall.SIGUSR1, pidFile: first.pidFile, record: first.record}
-		(&signaller{programs: []*program{p}, log: slog.New(slog.DiscardHandler)}).first()
+		p := &program{signal: syscall.SIGUSR1, pidFile: first.pidFile, recordFile: first.recordFile}
+		(&signaller{programs: []*program{p}, log: slog.New(slog.DiscardHandler)}).signalRunningPrograms()
 		return p
 	}
 	refused(t, "the record is of another pid file", restart().problem, "started after the pid file")
 
-	record := strings.Replace(string(agenttest.Must(os.ReadFile(first.record))(t)), fmt.Sprint(first.file.written), fmt.Sprint(step.UnixNano()), 1)
-	agenttest.Must(0, os.WriteFile(first.record, []byte(record), 0o600))(t)
+	record := strings.Replace(string(agenttest.Must(os.ReadFile(first.recordFile))(t)), fmt.Sprint(first.file.written), fmt.Sprint(step.UnixNano()), 1)
+	agenttest.Must(0, os.WriteFile(first.recordFile, []byte(record), 0o600))(t)
 	if p := restart(); p.problem != nil || endedBy(running) != syscall.SIGUSR1 {
 		t.Errorf("the next agent gave no signal: %v", p.problem)
 	}
