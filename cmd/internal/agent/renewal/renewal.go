@@ -1,7 +1,8 @@
-// Package renewal keeps the current certificate of an agent, for all doors.
+// Package renewal keeps an agent's certificate up to date. All endpoints of the agent share that certificate.
 //
-// Each renewal has a new key. All deadlines are elapsed times, because the host sets the guest's wall clock. That clock only chooses between
-// two certificates, or brings a renewal forward. A certificate serves until its end, also while the cluster is away. A refusal ends it at once.
+// Each renewal generates a new key. All deadlines use the monotonic clock, because the host controls the guest's wall clock.
+// The wall clock is only used to choose between two certificates, or to renew earlier. A certificate is served until it
+// expires, even while the cluster is unavailable. If the cluster refuses the guest, the certificate is withdrawn at once.
 package renewal
 
 import (
@@ -22,16 +23,16 @@ import (
 )
 
 const (
-	statusEvery = time.Second      // between two looks at the agent's status
-	bundleEvery = 10 * time.Second // between two questions for the CAs, without a tag from the agent's poll
-	firstRetry  = 250 * time.Millisecond
-	lastRetry   = 30 * time.Second
+	statusInterval = time.Second      // between two checks of the agent's status
+	bundleInterval = 10 * time.Second // between two requests for the CAs, if the agent's poll has no change tag
+	minRetryWait   = 250 * time.Millisecond
+	maxRetryWait   = 30 * time.Second
 )
 
-// ErrNames says that the cluster lets the guest in, but refuses the DNS names of its policy.
+// ErrNames means that the cluster allows the guest, but refuses the DNS names in its policy.
 var ErrNames = errors.New("the cluster refuses the names in the policy's certificates")
 
-// Authority is the cluster's CA. A *client.Client is one.
+// Authority is the cluster's CA. It is implemented by *client.Client.
 type Authority interface {
 	svid.Issuer
 	Bundle(ctx context.Context) ([]*x509.Certificate, error)
@@ -44,30 +45,31 @@ type State struct {
 	Changed <-chan struct{} // closed when another State replaces this one
 }
 
-// Refused reports whether the cluster has refused the certificate. Any other error can pass without a person.
+// Refused reports whether the cluster has refused the certificate. Any other error may resolve without an operator.
 func (s State) Refused() bool {
 	return errors.Is(s.Err, agent.ErrRefused) || errors.Is(s.Err, ErrNames)
 }
 
-// issued is a certificate with the time of its request. The lifetime counts from there, because the host can delay the answer.
+// issued is a certificate with the time at which it was requested. Its lifetime counts from that time, because the host can
+// delay the reply.
 type issued struct {
 	*svid.SVID
 	asked time.Time
 }
 
-// Source has the current certificate. The zero value asks the agent's client.
+// Source provides the current certificate. If Authority is nil, it uses the agent's client.
 type Source struct {
 	Authority Authority
 
 	agent *agent.Agent
-	// Only the goroutine of run uses these.
-	due      time.Time           // of the next request
-	retry    time.Duration       // the wait after the last failure
-	lifetime time.Duration       // of the last certificate
-	keep     time.Time           // until then the current certificate may stay in place of one that is not valid
-	early    *issued             // the next certificate, while it is not valid yet
-	bundle   []*x509.Certificate // the last answer to the question for the CAs
-	tag      string              // of that answer
+	// After Open, only the goroutine of run uses these fields.
+	due       time.Time           // when the next renewal is due
+	retryWait time.Duration       // the wait after the last failure
+	lifetime  time.Duration       // of the last certificate
+	keepUntil time.Time           // until then, the current certificate is preferred to a new one that is not valid
+	pending   *issued             // the next certificate, while it is not valid yet
+	bundle    []*x509.Certificate // the CAs that the cluster last returned
+	tag       string              // the change tag of bundle
 
 	mu      sync.Mutex
 	state   State
@@ -75,8 +77,8 @@ type Source struct {
 	expiry  *time.Timer
 }
 
-// Open waits for the first certificate. Run renews it until its context ends. Doors open one after another, and each calls Open: only the
-// first one gets a run that does the work.
+// Open waits for the first certificate, and returns a function that renews it until its context ends. Each endpoint calls Open,
+// one after another. Only the first caller gets a function that does the work; the others get one that returns at once.
 func (s *Source) Open(ctx context.Context, a *agent.Agent) (run func(context.Context), err error) {
 	if s.agent != nil {
 		return func(context.Context) {}, nil
@@ -84,7 +86,8 @@ func (s *Source) Open(ctx context.Context, a *agent.Agent) (run func(context.Con
 	if !strings.HasPrefix(a.Policy, "POLICY:") {
 		return nil, errors.New("certificates belong to a policy, and the agent has none: start it with --policy POLICY:<id>")
 	}
-	if s.agent = a; s.Authority == nil {
+	s.agent = a
+	if s.Authority == nil {
 		s.Authority = a.Client
 	}
 	for {
@@ -92,7 +95,8 @@ func (s *Source) Open(ctx context.Context, a *agent.Agent) (run func(context.Con
 		if err == nil {
 			return s.run, nil
 		}
-		if (!errors.Is(err, agent.ErrAway) && !errors.Is(err, agent.ErrLimit)) || pause.For(ctx, time.Until(s.due)) != nil {
+		transient := errors.Is(err, agent.ErrAway) || errors.Is(err, agent.ErrLimit)
+		if !transient || pause.For(ctx, time.Until(s.due)) != nil {
 			return nil, fmt.Errorf("no certificate: %w", err)
 		}
 	}
@@ -106,24 +110,26 @@ func (s *Source) Current() State {
 }
 
 func (s *Source) run(ctx context.Context) {
-	defer s.set(nil, errors.New("the agent has stopped"), time.Time{})
-	for bundleDue := time.Now().Add(bundleEvery); pause.For(ctx, min(statusEvery, time.Until(s.due))) == nil; {
+	defer s.setState(nil, errors.New("the agent has stopped"), time.Time{})
+	bundleDue := time.Now().Add(bundleInterval)
+	for pause.For(ctx, min(statusInterval, time.Until(s.due))) == nil {
 		if err := s.agent.Status(); errors.Is(err, agent.ErrRefused) {
-			s.refuse(err)
-			s.due = time.Now().Add(statusEvery) // the agent finds out when the cluster lets it in again
+			s.recordRefusal(err)
+			s.due = time.Now().Add(statusInterval) // the agent's own polls detect when the guest is allowed again
 			continue
 		}
 		if time.Until(s.due) > 0 && agent.MustRead(s.tag, s.agent.Changes().Bundle, bundleDue) {
 			s.checkBundle(ctx)
-			bundleDue = time.Now().Add(bundleEvery)
+			bundleDue = time.Now().Add(bundleInterval)
 		}
 		if time.Until(s.due) <= 0 {
-			_ = s.renew(ctx) // it logs, and sets the time of the next attempt
+			_ = s.renew(ctx) // renew logs a failure, and schedules the next attempt
 		}
 	}
 }
 
-// checkBundle makes a renewal due when the cluster has other CAs. A recovery adds a CA, and can lose the one of the current certificate.
+// checkBundle schedules an immediate renewal if the cluster's CAs have changed. A recovery adds a CA, and can lose the CA that
+// issued the current certificate.
 func (s *Source) checkBundle(ctx context.Context) {
 	tag := s.agent.Changes().Bundle
 	s.tag = ""
@@ -132,43 +138,65 @@ func (s *Source) checkBundle(ctx context.Context) {
 		bundle, err = s.Authority.Bundle(ctx)
 		return err
 	})
-	if err != nil { // the agent reports an absent cluster
+	if err != nil { // the agent already logs an outage
 		return
 	}
 	differs := func(other []*x509.Certificate) bool {
 		return !slices.EqualFunc(bundle, other, (*x509.Certificate).Equal)
 	}
-	// Nodes drop an old CA at different times. The same answer causes only one renewal, because renewals count against a quota.
+	// Nodes drop an old CA at different times, so the bundle can keep differing from the certificate's. Renew only once for the same
+	// bundle, because renewals count against a quota.
 	if held := s.Current().SVID; held != nil && differs(held.Bundle) && differs(s.bundle) {
-		s.due, s.early = time.Now(), nil
+		s.due = time.Now()
+		s.pending = nil
 	}
-	s.bundle, s.tag = bundle, tag
+	s.bundle = bundle
+	s.tag = tag
 }
 
-// renew gets one certificate, and sets the time of the next attempt.
+// renew obtains one certificate, and schedules the next attempt.
 func (s *Source) renew(ctx context.Context) error {
-	got, err := s.fetch(ctx)
-	held := s.Current().SVID
-	trusted := held != nil && validNow(held) // the guest's clock fits the cluster's
-	if err == nil && trusted && !validNow(got.SVID) && time.Until(s.keep) > 0 {
-		if wait := time.Until(got.Chain[0].NotBefore); wait > 0 {
-			s.early, s.due = got, time.Now().Add(min(wait, time.Until(s.keep)))
-			s.agent.Log.Warn("the new certificate is not valid yet, so the previous one remains in use; compare the clocks of the nodes", "for", wait.Round(time.Second))
-			return nil
-		}
-		err = fmt.Errorf("%w: the new certificate has already expired; compare the clocks of the nodes", agent.ErrAway)
-	}
+	got, err := s.nextCertificate(ctx)
 	if err != nil {
-		s.failed(ctx, err)
+		s.scheduleRetry(ctx, err)
 		return err
 	}
-	left := got.Lifetime
-	if trusted && validNow(got.SVID) { // a node whose clock is behind gives less time
-		left = max(min(left, got.Chain[0].NotAfter.Sub(got.asked)), left/20)
+
+	// If the current certificate is valid, the guest's wall clock agrees with the cluster, and can judge the new one.
+	current := s.Current().SVID
+	clockTrusted := current != nil && validNow(current)
+	if clockTrusted && !validNow(got.SVID) && time.Until(s.keepUntil) > 0 {
+		return s.keepCurrent(ctx, got)
 	}
-	s.retry, s.lifetime, s.due, s.keep = 0, left, got.asked.Add(jitter(left/2)), got.asked.Add(left-left/10)
-	s.set(got.SVID, nil, got.asked.Add(got.Lifetime))
+
+	left := got.Lifetime
+	if clockTrusted && validNow(got.SVID) {
+		// A certificate from a node whose clock is behind expires sooner. The lower bound limits the rate of renewals.
+		untilExpiry := got.Chain[0].NotAfter.Sub(got.asked)
+		left = max(min(left, untilExpiry), left/20)
+	}
+	s.retryWait = 0
+	s.lifetime = left
+	s.due = got.asked.Add(withJitter(left / 2))
+	s.keepUntil = got.asked.Add(left - left/10)
+	s.setState(got.SVID, nil, got.asked.Add(got.Lifetime))
 	s.agent.Log.Info("new certificate", "id", got.ID(), "serial", got.Chain[0].SerialNumber.Text(16), "lifetime", got.Lifetime.Round(time.Second))
+	return nil
+}
+
+// keepCurrent handles a new certificate that is not valid now, while the current one still is. If the new one is not valid yet,
+// it is saved for later. If it has already expired, the renewal has failed.
+func (s *Source) keepCurrent(ctx context.Context, got *issued) error {
+	wait := time.Until(got.Chain[0].NotBefore)
+	if wait <= 0 {
+		err := fmt.Errorf("%w: the new certificate has already expired; compare the clocks of the nodes", agent.ErrAway)
+		s.scheduleRetry(ctx, err)
+		return err
+	}
+	s.pending = got
+	s.due = time.Now().Add(min(wait, time.Until(s.keepUntil)))
+	s.agent.Log.Warn("the new certificate is not valid yet, so the previous one remains in use; compare the clocks of the nodes",
+		"for", wait.Round(time.Second))
 	return nil
 }
 
@@ -177,25 +205,29 @@ func validNow(s *svid.SVID) bool {
 	return time.Until(s.Chain[0].NotBefore) <= 0 && time.Until(s.Chain[0].NotAfter) > 0
 }
 
-// fetch returns the certificate that has waited for its start, or asks for one.
-func (s *Source) fetch(ctx context.Context) (*issued, error) {
-	if got := s.early; got != nil {
-		if s.early = nil; time.Since(got.asked) < got.Lifetime {
+// nextCertificate returns the pending certificate if its lifetime is not over, and otherwise requests a new one.
+func (s *Source) nextCertificate(ctx context.Context) (*issued, error) {
+	if got := s.pending; got != nil {
+		s.pending = nil
+		if time.Since(got.asked) < got.Lifetime {
 			return got, nil
 		}
 	}
 	got := &issued{asked: time.Now()}
 	err := s.agent.Ask(ctx, func(ctx context.Context) (err error) {
 		got.SVID, err = svid.Get(ctx, s.Authority, s.agent.Policy)
-		if refusesNames(err) { // keys and secrets go on, so this is no ErrRefused
+		if refusesNames(err) { // not ErrRefused, because keys and secrets remain available
 			return fmt.Errorf("%w: %w: %w", agent.ErrInvalid, ErrNames, err)
 		}
 		return err
 	})
-	if err == nil && time.Since(got.asked) >= got.Lifetime {
-		err = fmt.Errorf("%w: the certificate expired before it arrived", agent.ErrAway)
+	if err != nil {
+		return got, err
 	}
-	return got, err
+	if time.Since(got.asked) >= got.Lifetime {
+		return got, fmt.Errorf("%w: the certificate expired before it arrived", agent.ErrAway)
+	}
+	return got, nil
 }
 
 func refusesNames(err error) bool {
@@ -203,31 +235,36 @@ func refusesNames(err error) bool {
 	return ok && slices.ContainsFunc(p.Failures, func(f api.Failure) bool { return f.Clause == "certificates.dns" })
 }
 
-func (s *Source) failed(ctx context.Context, err error) {
-	longest := lastRetry
+// scheduleRetry logs a failed renewal, and schedules the next attempt with exponential backoff. After a refusal, it also
+// withdraws the certificate.
+func (s *Source) scheduleRetry(ctx context.Context, err error) {
+	longest := maxRetryWait
 	if (State{Err: err}).Refused() {
-		s.refuse(err)
+		s.recordRefusal(err)
 	} else if s.Current().SVID != nil {
-		longest = min(longest, s.lifetime/20) // ten attempts before the end
+		longest = min(longest, s.lifetime/20) // allows ten attempts in the second half of the lifetime
 	}
-	s.retry = max(firstRetry, min(2*s.retry, longest))
-	s.due = time.Now().Add(jitter(s.retry))
+	s.retryWait = max(minRetryWait, min(2*s.retryWait, longest))
+	s.due = time.Now().Add(withJitter(s.retryWait))
 	if ctx.Err() == nil {
-		s.agent.Log.Warn("could not renew the certificate", "again_in", s.retry, "error", err)
+		s.agent.Log.Warn("could not renew the certificate", "again_in", s.retryWait, "error", err)
 	}
 }
 
-func (s *Source) refuse(why error) {
-	if s.early = nil; !s.Current().Refused() {
-		s.set(nil, why, time.Time{})
+// recordRefusal withdraws the current and the pending certificate. An earlier refusal stays in place.
+func (s *Source) recordRefusal(why error) {
+	s.pending = nil
+	if !s.Current().Refused() {
+		s.setState(nil, why, time.Time{})
 	}
 }
 
-// set replaces the State. A timer ends a certificate, because run may wait for the cluster at that time.
-func (s *Source) set(next *svid.SVID, why error, end time.Time) {
+// setState replaces the State. It starts a timer that withdraws the certificate at the time end, because run may be blocked in a
+// call to the cluster at that time.
+func (s *Source) setState(next *svid.SVID, why error, end time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.replace(next, why)
+	s.replaceStateLocked(next, why)
 	if next == nil {
 		return
 	}
@@ -235,13 +272,13 @@ func (s *Source) set(next *svid.SVID, why error, end time.Time) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		if s.state.SVID == next {
-			s.replace(nil, fmt.Errorf("%w: the certificate has expired and could not be renewed", agent.ErrAway))
+			s.replaceStateLocked(nil, fmt.Errorf("%w: the certificate has expired and could not be renewed", agent.ErrAway))
 			s.agent.Log.Error("the certificate has expired and could not be renewed")
 		}
 	})
 }
 
-func (s *Source) replace(next *svid.SVID, why error) {
+func (s *Source) replaceStateLocked(next *svid.SVID, why error) {
 	if s.expiry != nil {
 		s.expiry.Stop()
 	}
@@ -252,5 +289,5 @@ func (s *Source) replace(next *svid.SVID, why error) {
 	s.state = State{SVID: next, Err: why, Changed: s.changed}
 }
 
-// jitter takes up to a fifth off, so that guests that started together do not ask together.
-func jitter(d time.Duration) time.Duration { return d - rand.N(d/5+1) }
+// withJitter shortens d by up to a fifth, so that guests that started together do not all renew at the same time.
+func withJitter(d time.Duration) time.Duration { return d - rand.N(d/5+1) }

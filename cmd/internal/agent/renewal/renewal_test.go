@@ -80,7 +80,7 @@ func TestClusterAwayForAnHour(t *testing.T) {
 			t.Fatalf("after %s: %v", took, now.Err)
 		}
 		f.Change(func(s *state) { s.Err = nil })
-		if now, took := d.next(); now.Err != nil || took > lastRetry {
+		if now, took := d.next(); now.Err != nil || took > maxRetryWait {
 			t.Fatalf("after %s: %v", took, now.Err)
 		}
 	})
@@ -127,7 +127,7 @@ func TestNewCABringsARenewal(t *testing.T) {
 		f := agenttest.NewFake()
 		d := start(t, f)
 		f.Change(func(s *state) { s.Bundle = append([]*x509.Certificate{{Raw: []byte("CA 2")}}, s.Bundle...) })
-		if now, took := d.next(); len(now.SVID.Bundle) != 2 || took > bundleEvery+statusEvery {
+		if now, took := d.next(); len(now.SVID.Bundle) != 2 || took > bundleInterval+statusInterval {
 			t.Fatalf("%d CAs after %s", len(now.SVID.Bundle), took)
 		}
 		if time.Sleep(10 * time.Minute); f.Change(nil).Issued != 2 {
