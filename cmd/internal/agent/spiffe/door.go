@@ -26,17 +26,17 @@ const (
 	maxHeader     = 8 << 10
 )
 
-// Door implements agent.Door.
+// Door is the --spiffe endpoint. It implements agent.Door.
 type Door struct {
 	certificates *renewal.Source
 	socket       string
 	group        agent.Group
-	patience     time.Duration // for a request to arrive, and for a reader to take a message
+	ioTimeout    time.Duration // for receiving a request, and for sending a message
 }
 
-// NewDoor returns a door that serves the certificates of a source.
+// NewDoor returns an endpoint that serves the certificates from a source.
 func NewDoor(certificates *renewal.Source) *Door {
-	return &Door{certificates: certificates, patience: 10 * time.Second}
+	return &Door{certificates: certificates, ioTimeout: 10 * time.Second}
 }
 
 // Register implements agent.Door.
@@ -47,12 +47,13 @@ func (d *Door) Register(flags *pflag.FlagSet) {
 
 // Wanted implements agent.Door.
 func (d *Door) Wanted() (bool, error) {
-	switch path := d.path(); {
+	path := d.socketPath()
+	switch {
 	case d.socket == "" && d.group.Given():
 		return false, errors.New("--spiffe-group needs --spiffe")
 	case d.socket == "":
 		return false, nil
-	case path == "" || path[0] == '@' || strings.Contains(path, "://"): // an abstract socket has no mode
+	case path == "" || path[0] == '@' || strings.Contains(path, "://"): // an abstract socket (@) has no file mode to protect it
 		return false, fmt.Errorf("--spiffe %s: give the path of a socket, as in /run/claviger-agent/spiffe.sock", d.socket)
 	case len(path) > maxSocketPath:
 		return false, fmt.Errorf("--spiffe: the path of a socket has at most %d bytes, and this has %d", maxSocketPath, len(path))
@@ -60,8 +61,8 @@ func (d *Door) Wanted() (bool, error) {
 	return true, nil
 }
 
-// path also takes the forms of SPIFFE_ENDPOINT_SOCKET.
-func (d *Door) path() string {
+// socketPath returns the path in --spiffe. The flag also accepts the URI forms of SPIFFE_ENDPOINT_SOCKET.
+func (d *Door) socketPath() string {
 	return strings.TrimPrefix(strings.TrimPrefix(d.socket, "unix://"), "unix:")
 }
 
@@ -76,11 +77,16 @@ func (d *Door) Open(ctx context.Context, a *agent.Agent) (func(context.Context) 
 		return nil, errors.Join(fmt.Errorf("--spiffe: %w", err), socket.Close())
 	}
 	server := &http.Server{
-		Handler:           &workloadAPI{certificates: d.certificates, patience: d.patience},
-		Protocols:         new(http.Protocols),
-		HTTP2:             &http.HTTP2Config{MaxConcurrentStreams: maxStreams, WriteByteTimeout: d.patience, MaxReadFrameSize: 16 << 10, MaxReceiveBufferPerConnection: 64 << 10},
+		Handler:   &workloadAPI{certificates: d.certificates, ioTimeout: d.ioTimeout},
+		Protocols: new(http.Protocols),
+		HTTP2: &http.HTTP2Config{
+			MaxConcurrentStreams:          maxStreams,
+			WriteByteTimeout:              d.ioTimeout,
+			MaxReadFrameSize:              16 << 10,
+			MaxReceiveBufferPerConnection: 64 << 10,
+		},
 		MaxHeaderBytes:    maxHeader,
-		ReadHeaderTimeout: d.patience,
+		ReadHeaderTimeout: d.ioTimeout,
 		IdleTimeout:       time.Minute,
 		ErrorLog:          slog.NewLogLogger(a.Log.Handler(), slog.LevelDebug),
 		ConnContext:       func(ctx context.Context, c net.Conn) context.Context { return context.WithValue(ctx, callerKey{}, c) },
@@ -94,9 +100,9 @@ func (d *Door) Open(ctx context.Context, a *agent.Agent) (func(context.Context) 
 		running.Go(func() { renew(ctx) })
 		running.Go(func() {
 			<-ctx.Done()
-			server.Close() // streams never end by themselves, and clients connect again
+			server.Close() // a graceful shutdown would wait forever for the streams; clients reconnect
 		})
-		if err := server.Serve(newGate(socket, d.group, a.Log)); !errors.Is(err, http.ErrServerClosed) {
+		if err := server.Serve(newAuthListener(socket, d.group, a.Log)); !errors.Is(err, http.ErrServerClosed) {
 			return fmt.Errorf("--spiffe: %w", err)
 		}
 		return nil
@@ -104,15 +110,20 @@ func (d *Door) Open(ctx context.Context, a *agent.Agent) (func(context.Context) 
 }
 
 func (d *Door) listen() (*net.UnixListener, error) {
-	socket, err := agent.ListenUnix(d.path(), 0o600)
+	socket, err := agent.ListenUnix(d.socketPath(), 0o600)
 	if err != nil || !d.group.Given() {
 		return socket, err
 	}
-	if err = os.Lchown(d.path(), -1, d.group.ID()); err == nil {
-		err = os.Chmod(d.path(), 0o660)
-	}
-	if err != nil {
+	if err := d.grantGroupAccess(); err != nil {
 		return nil, errors.Join(d.group.Explain(err), socket.Close())
 	}
 	return socket, nil
+}
+
+// grantGroupAccess lets the members of --spiffe-group connect to the socket.
+func (d *Door) grantGroupAccess() error {
+	if err := os.Lchown(d.socketPath(), -1, d.group.ID()); err != nil {
+		return err
+	}
+	return os.Chmod(d.socketPath(), 0o660)
 }

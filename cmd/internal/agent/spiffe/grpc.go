@@ -16,7 +16,7 @@ import (
 // The protocol is in doc/PROTOCOL-HTTP2.md of github.com/grpc/grpc.
 
 const (
-	maxRequest = 16 << 10 // bytes of a request's message; those for X.509 are empty
+	maxRequest = 16 << 10 // bytes of a request message; the requests for X.509 are empty
 	maxStatus  = 1 << 10  // bytes of a status message, before it is escaped
 )
 
@@ -31,18 +31,18 @@ const (
 	unavailable       code = 14
 )
 
-// status ends a call. No call of this server ends with success.
+// status is the result of a gRPC call. It is always an error, because this server's streams never end successfully.
 type status struct {
 	code    code
 	message string
 }
 
-// call is one request and its stream of answers.
+// call is one request and its stream of responses.
 type call struct {
-	w        http.ResponseWriter
-	r        *http.Request
-	patience time.Duration
-	answered bool
+	w         http.ResponseWriter
+	r         *http.Request
+	ioTimeout time.Duration
+	answered  bool // at least one message has been sent
 }
 
 func isGRPC(r *http.Request) bool {
@@ -50,12 +50,13 @@ func isGRPC(r *http.Request) bool {
 	return r.Method == http.MethodPost && (kind == "application/grpc" || kind == "application/grpc+proto")
 }
 
-// receive takes the request's one message. Its content does not matter, because Protobuf ignores unknown fields.
-func (c *call) receive() *status {
+// discardRequest reads and discards the request's single message. The supported requests have no fields, and Protobuf ignores
+// unknown ones, so the content does not matter.
+func (c *call) discardRequest() *status {
 	control := http.NewResponseController(c.w)
-	_ = control.SetReadDeadline(time.Now().Add(c.patience)) // HTTP/2 has deadlines
+	_ = control.SetReadDeadline(time.Now().Add(c.ioTimeout)) // cannot fail, because HTTP/2 supports deadlines
 	defer control.SetReadDeadline(time.Time{})
-	var prefix [5]byte
+	var prefix [5]byte // a compression flag, and the message's length
 	if _, err := io.ReadFull(c.r.Body, prefix[:]); err != nil {
 		return &status{invalidArgument, "the request has no message"}
 	}
@@ -72,17 +73,19 @@ func (c *call) receive() *status {
 	return nil
 }
 
-// send writes one message. The deadline holds only meanwhile, because a stream may be silent for days.
-func (c *call) send(message []byte) error {
+// sendMessage writes one message. It clears the deadline afterwards, because a stream may be idle for days.
+func (c *call) sendMessage(message []byte) error {
 	control := http.NewResponseController(c.w)
-	_ = control.SetWriteDeadline(time.Now().Add(c.patience))
+	_ = control.SetWriteDeadline(time.Now().Add(c.ioTimeout))
 	c.answered = true
-	_, err := c.w.Write(append(binary.BigEndian.AppendUint32([]byte{0}, uint32(len(message))), message...))
+	prefix := binary.BigEndian.AppendUint32([]byte{0}, uint32(len(message))) // not compressed, and the length
+	_, err := c.w.Write(append(prefix, message...))
 	return errors.Join(err, control.Flush(), control.SetWriteDeadline(time.Time{}))
 }
 
-// end writes the status: in the trailer, or in the header if the call has no messages.
-func (c *call) end(s *status) {
+// writeStatus ends the call. The status goes into the trailer, or into the header if no message was sent. Its text is
+// percent-encoded.
+func (c *call) writeStatus(s *status) {
 	prefix := ""
 	if c.answered {
 		prefix = http.TrailerPrefix

@@ -126,7 +126,7 @@ func TestBadRequests(t *testing.T) {
 	if r := w.fetch(w.dial(), "Content-Type", "text/plain"); r.StatusCode != http.StatusUnsupportedMediaType {
 		t.Errorf("no gRPC: %s", r.Status)
 	}
-	other := field(1, []byte("spiffe://fake.claviger/acme/bank"))
+	other := protoField(1, []byte("spiffe://fake.claviger/acme/bank"))
 	got := w.message(w.ask(w.dial(), "FetchX509SVID", bytes.NewReader(append([]byte{0, 0, 0, 0, byte(len(other))}, other...))))
 	if !bytes.Contains(got, []byte("/acme/shop")) || bytes.Contains(got, []byte("bank")) {
 		t.Error("a request has chosen the name")
@@ -162,7 +162,7 @@ func TestStreamsEndWithTheCertificate(t *testing.T) {
 	t.Parallel()
 	for cause, want := range map[error]code{agenttest.ErrShutOut: permissionDenied, agenttest.ErrAway: unavailable} {
 		w := newWorld(t)
-		w.door.patience = time.Second
+		w.door.ioTimeout = time.Second
 		w.Change(func(s *agenttest.FakeState) { s.Lifetime = 4 * time.Second })
 		agenttest.Must(w.open())(t)
 		svids, bundles := w.fetch(w.dial()), w.ask(w.dial(), "FetchX509Bundles", strings.NewReader(emptyMessage))
@@ -179,7 +179,7 @@ func TestSlowCallers(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	w := newWorld(t)
-	w.door.patience = time.Second
+	w.door.ioTimeout = time.Second
 	w.Change(func(s *agenttest.FakeState) {
 		s.Lifetime, s.Bundle = 4*time.Second, []*x509.Certificate{{Raw: make([]byte, 5<<20)}} // more than the window of Go's client
 	})
@@ -227,12 +227,12 @@ func TestWhatAStrangerTries(t *testing.T) {
 	for _, c := range []struct {
 		who           string
 		limit, member int
-	}{{"a stranger", maxStrangerConns, 1}, {"a member of the group", maxUserConns, group}} {
+	}{{"a stranger", maxUnauthorizedConns, 1}, {"a member of the group", maxUserConns, group}} {
 		var last net.Conn
 		for range c.limit + 1 {
 			last = agenttest.Must(w.dialAsNobody(c.member))(t)
 		}
-		if began := time.Now(); !closed(last) || time.Since(began) >= strangerTime {
+		if began := time.Now(); !closed(last) || time.Since(began) >= unauthorizedTimeout {
 			t.Errorf("%s has more than %d connections", c.who, c.limit)
 		}
 		w.message(w.fetch(w.dial()))

@@ -17,7 +17,7 @@ import (
 // workloadAPI follows standards/SPIFFE_Workload_API.md and SPIFFE_Workload_Endpoint.md of github.com/spiffe/spiffe.
 type workloadAPI struct {
 	certificates *renewal.Source
-	patience     time.Duration
+	ioTimeout    time.Duration
 }
 
 func (api *workloadAPI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
@@ -26,37 +26,39 @@ func (api *workloadAPI) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	w.Header().Set("Content-Type", "application/grpc")
-	c := &call{w: w, r: r, patience: api.patience}
-	c.end(api.serve(c))
+	c := &call{w: w, r: r, ioTimeout: api.ioTimeout}
+	c.writeStatus(api.serve(c))
 }
 
 func (api *workloadAPI) serve(c *call) *status {
-	// A program that is tricked into a request does not set this header.
+	// The standard requires this header as a defense against SSRF: a program that is tricked into sending a request does not set it.
 	if !slices.Equal(c.r.Header.Values("workload.spiffe.io"), []string{"true"}) {
 		return &status{invalidArgument, "the request lacks the metadata workload.spiffe.io: true"}
 	}
 	if !c.r.Context().Value(callerKey{}).(*caller).allowed {
 		return &status{permissionDenied, "this user is not authorized; use the agent's --spiffe-group to allow a group"}
 	}
-	if refusal := c.receive(); refusal != nil {
+	if refusal := c.discardRequest(); refusal != nil {
 		return refusal
 	}
 	switch c.r.URL.Path {
 	case "/SpiffeWorkloadAPI/FetchX509SVID":
-		return api.stream(c, x509SVIDResponse)
+		return api.streamUpdates(c, x509SVIDResponse)
 	case "/SpiffeWorkloadAPI/FetchX509Bundles":
-		return api.stream(c, x509BundlesResponse)
+		return api.streamUpdates(c, x509BundlesResponse)
 	case "/SpiffeWorkloadAPI/FetchJWTBundles":
-		return api.stream(c, jwtBundlesResponse)
+		return api.streamUpdates(c, jwtBundlesResponse)
 	case "/SpiffeWorkloadAPI/FetchJWTSVID", "/SpiffeWorkloadAPI/ValidateJWTSVID":
 		return &status{unimplemented, "the agent does not issue JWT-SVIDs; use X.509"}
 	}
 	return &status{unimplemented, "the agent does not know this method"}
 }
 
-// stream sends at once, and again at each change. It has no queue: a slow reader gets the newest answer next.
-func (api *workloadAPI) stream(c *call, response func(*svid.SVID) []byte) *status {
-	for sent := []byte(nil); ; {
+// streamUpdates sends the current response, and a new one whenever it changes. Responses are not queued, so a slow reader skips
+// to the newest one.
+func (api *workloadAPI) streamUpdates(c *call, response func(*svid.SVID) []byte) *status {
+	var sent []byte
+	for {
 		now := api.certificates.Current()
 		if now.Refused() {
 			return &status{permissionDenied, now.Err.Error()}
@@ -65,7 +67,8 @@ func (api *workloadAPI) stream(c *call, response func(*svid.SVID) []byte) *statu
 			return &status{unavailable, now.Err.Error()}
 		}
 		if message := response(now.SVID); !bytes.Equal(message, sent) {
-			if sent = message; c.send(message) != nil {
+			sent = message
+			if err := c.sendMessage(message); err != nil {
 				return &status{unavailable, "the caller is not reading responses"}
 			}
 		}
@@ -77,18 +80,25 @@ func (api *workloadAPI) stream(c *call, response func(*svid.SVID) []byte) *statu
 	}
 }
 
+// x509SVIDResponse encodes the message X509SVIDResponse of workload.proto.
 func x509SVIDResponse(s *svid.SVID) []byte {
-	return field(1, field(1, []byte(s.ID())), field(2, concatDER(s.Chain)), field(3, s.KeyDER()), field(4, concatDER(s.Bundle)))
+	return protoField(1, // svids
+		protoField(1, []byte(s.ID())),      // spiffe_id
+		protoField(2, concatDER(s.Chain)),  // x509_svid
+		protoField(3, s.KeyDER()),          // x509_svid_key
+		protoField(4, concatDER(s.Bundle)), // bundle
+	)
 }
 
+// x509BundlesResponse encodes the message X509BundlesResponse. Its field 2 maps trust domains to their CAs.
 func x509BundlesResponse(s *svid.SVID) []byte {
-	return field(2, field(1, trustDomain(s)), field(2, concatDER(s.Bundle)))
+	return protoField(2, protoField(1, trustDomain(s)), protoField(2, concatDER(s.Bundle)))
 }
 
-// jwtBundlesResponse says that no key signs JWTs in this trust domain. It is no refusal, because go-spiffe's BundleSource waits for both
-// kinds of bundle.
+// jwtBundlesResponse encodes a JWTBundlesResponse with an empty key set for the trust domain. The agent does not refuse this
+// call, because go-spiffe's BundleSource waits for both kinds of bundle.
 func jwtBundlesResponse(s *svid.SVID) []byte {
-	return field(1, field(1, trustDomain(s)), field(2, []byte(`{"keys":[]}`)))
+	return protoField(1, protoField(1, trustDomain(s)), protoField(2, []byte(`{"keys":[]}`)))
 }
 
 func trustDomain(s *svid.SVID) []byte { return []byte("spiffe://" + s.Chain[0].URIs[0].Host) }
@@ -100,8 +110,11 @@ func concatDER(list []*x509.Certificate) (der []byte) {
 	return der
 }
 
-// field encodes a Protobuf field with a length: a string, bytes, a message or an entry of a map. The number is below 16.
-func field(number byte, parts ...[]byte) []byte {
+// protoField encodes a length-delimited Protobuf field: a string, bytes, a message or a map entry. The field number must be below
+// 16, so that the tag fits into one byte.
+func protoField(number byte, parts ...[]byte) []byte {
+	const lengthDelimited = 2 // the wire type
 	content := slices.Concat(parts...)
-	return append(binary.AppendUvarint([]byte{number<<3 | 2}, uint64(len(content))), content...)
+	header := binary.AppendUvarint([]byte{number<<3 | lengthDelimited}, uint64(len(content)))
+	return append(header, content...)
 }
