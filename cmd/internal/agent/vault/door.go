@@ -1,5 +1,5 @@
-// Package vault serves a part of HashiCorp Vault's HTTP API from an agent: KV version 2 under secret/, for reading, and transit.
-// docs/reference/agent.md has the routes.
+// Package vault implements the agent's --vault endpoint, which serves a subset of HashiCorp Vault's HTTP API: read-only KV
+// version 2 under secret/, and transit. docs/reference/agent.md lists the routes.
 package vault
 
 import (
@@ -22,14 +22,14 @@ import (
 	"github.com/claviger/claviger/internal/tcp"
 )
 
-// Door implements agent.Door.
+// Door is the --vault endpoint. It implements agent.Door.
 type Door struct {
 	address    string
 	tokenFile  string
 	anyAddress bool
 	keyFlags   []string
 
-	socket string // the path of a Unix socket; otherwise tcp counts
+	socket string // the path of a Unix socket; if it is empty, tcp is used
 	tcp    netip.AddrPort
 	keys   map[string]keyKind
 }
@@ -40,7 +40,8 @@ func (d *Door) Register(flags *pflag.FlagSet) {
 	flags.StringVar(&d.tokenFile, "vault-token-file", "", "`file` to which the agent writes the client token; keep it in memory, for example under /run")
 	flags.StringArrayVar(&d.keyFlags, "vault-key", nil, "`NAME=TYPE` of a transit key: ecdsa-p256, ed25519, or aes256-gcm96,derived to demand a context; "+
 		"other names are aes256-gcm96; may be repeated")
-	flags.BoolVar(&d.anyAddress, "vault-any-address-unsafe", false, "allow an address that is not loopback; there is no TLS, so the host can read the token and all secrets")
+	flags.BoolVar(&d.anyAddress, "vault-any-address-unsafe", false,
+		"allow an address that is not loopback; there is no TLS, so the host can read the token and all secrets")
 }
 
 // Wanted implements agent.Door.
@@ -53,13 +54,15 @@ func (d *Door) Wanted() (_ bool, err error) {
 	case d.tokenFile == "":
 		return false, errors.New("--vault needs --vault-token-file FILE: the agent writes the token there, and your programs read it")
 	}
-	if d.keys, err = parseKeyFlags(d.keyFlags); err != nil {
+	d.keys, err = parseKeyFlags(d.keyFlags)
+	if err != nil {
 		return false, err
 	}
 	return true, d.parseAddress()
 }
 
-// parseAddress takes no names but localhost, and does not look that up: the host answers DNS.
+// parseAddress parses --vault. The only host name that it accepts is localhost. It does not resolve even that name, because the
+// host controls DNS.
 func (d *Door) parseAddress() (err error) {
 	if path, ok := strings.CutPrefix(d.address, "unix://"); ok && strings.HasPrefix(path, "/") {
 		d.socket = path
@@ -69,7 +72,8 @@ func (d *Door) parseAddress() (err error) {
 	if port, ok := strings.CutPrefix(address, "localhost:"); ok {
 		address = "127.0.0.1:" + port
 	}
-	if d.tcp, err = netip.ParseAddrPort(address); err != nil {
+	d.tcp, err = netip.ParseAddrPort(address)
+	if err != nil {
 		return fmt.Errorf("--vault %q: write an IP address with a port, such as 127.0.0.1:8200, or unix:///PATH; there is no TLS", d.address)
 	}
 	if !d.tcp.Addr().IsLoopback() && !d.anyAddress {
@@ -81,7 +85,7 @@ func (d *Door) parseAddress() (err error) {
 
 func (d *Door) listen() (net.Listener, error) {
 	if d.socket != "" {
-		return agent.ListenUnix(d.socket, 0o666) // the token guards it, as it guards a port
+		return agent.ListenUnix(d.socket, 0o666) // as with a TCP port, the token controls access
 	}
 	return tcp.Listen(d.tcp.String())
 }
@@ -92,7 +96,7 @@ func (d *Door) Open(_ context.Context, a *agent.Agent) (func(context.Context) er
 	if err != nil {
 		return nil, fmt.Errorf("--vault: %w", err)
 	}
-	token, err := openToken(d.tokenFile)
+	token, err := loadOrCreateToken(d.tokenFile)
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("--vault-token-file: %w", err), l.Close())
 	}
@@ -107,8 +111,9 @@ const tokenPrefix = "claviger."
 
 var tokenForm = regexp.MustCompile(`^` + regexp.QuoteMeta(tokenPrefix) + `[A-Z2-7]{26,}$`)
 
-// openToken makes a token, or takes over that of the last run: programs that outlive a restart of the agent still have it.
-func openToken(name string) (string, error) {
+// loadOrCreateToken returns the token in a file, or creates the file with a new token. It reuses the previous run's token,
+// because programs that keep running during a restart of the agent still use it.
+func loadOrCreateToken(name string) (string, error) {
 	info, err := os.Lstat(name)
 	if errors.Is(err, fs.ErrNotExist) {
 		token := tokenPrefix + rand.Text()
@@ -117,12 +122,15 @@ func openToken(name string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	if !info.Mode().IsRegular() || !private(info) {
+	if !info.Mode().IsRegular() || !isPrivateFile(info) {
 		return "", fmt.Errorf("%s is not a regular file owned by this user, or is accessible to all users: remove it, and the agent writes a new token", name)
 	}
 	token, err := durable.ReadStart(name, 256)
-	if err == nil && !tokenForm.Match(token) {
-		err = fmt.Errorf("%s does not contain an agent token: remove it, or name another file", name)
+	if err != nil {
+		return string(token), err
 	}
-	return string(token), err
+	if !tokenForm.Match(token) {
+		return string(token), fmt.Errorf("%s does not contain an agent token: remove it, or name another file", name)
+	}
+	return string(token), nil
 }

@@ -35,8 +35,8 @@ func TestTokenFile(t *testing.T) {
 		return // guests run Linux
 	}
 	name := filepath.Join(t.TempDir(), "token")
-	first, err := openToken(name)
-	if again, _ := openToken(name); err != nil || again != first {
+	first, err := loadOrCreateToken(name)
+	if again, _ := loadOrCreateToken(name); err != nil || again != first {
 		t.Fatalf("a restart changes the token: %v", err)
 	}
 	for what, plant := range map[string]func(string) error{
@@ -51,7 +51,7 @@ func TestTokenFile(t *testing.T) {
 		if err := plant(planted); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := openToken(planted); err == nil {
+		if _, err := loadOrCreateToken(planted); err == nil {
 			t.Errorf("%s is taken as the token", what)
 		}
 	}

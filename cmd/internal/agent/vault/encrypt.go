@@ -12,21 +12,23 @@ import (
 	"github.com/claviger/claviger/enclave/secret"
 )
 
-// Ciphertext is a random salt and the output of AES-256-GCM. Guests share a key and cannot count its uses, so each message has a key of
-// its own: HKDF-Expand (SHA-512) of the label, the salt and the context. Only the last of these varies in length. The nonce can then be zero.
+// A ciphertext is a random salt, followed by the output of AES-256-GCM. Several guests share a key and cannot count how often it
+// is used, so each message gets its own key, and the nonce can be zero. The message key is derived by HKDF-Expand (SHA-512) from
+// the label, the salt and the context. That input is unambiguous, because only its last part varies in length.
 const (
 	messageLabel = "claviger/transit/v1\x00"
 	saltSize     = 24
+	tagSize      = 16 // of GCM
 )
 
 var zeroNonce [12]byte
 
-// binding is what ciphertext is bound to, beside its key.
+// binding holds the inputs, other than the key, that a ciphertext is bound to.
 type binding struct{ context, associated []byte }
 
-// readBinding also checks that the key encrypts.
+// readBinding reads the context and the associated data from the options. It also checks that the key supports encryption.
 func (k *transitKey) readBinding(o *options) binding {
-	b := binding{o.bytes("context"), o.bytes("associated_data")}
+	b := binding{context: o.takeBytes("context"), associated: o.takeBytes("associated_data")}
 	switch {
 	case k.typ != typeAES:
 		o.fail("key type %s does not support encryption", k.typ)
@@ -36,17 +38,18 @@ func (k *transitKey) readBinding(o *options) binding {
 	return b
 }
 
+// messageCipher derives the key of one message, and returns its cipher.
 func (k *transitKey) messageCipher(ctx context.Context, version uint64, salt []byte, b binding) (cipher.AEAD, error) {
-	key, err := agent.Key(ctx, k.agent, k.id(), "aes-256", version, func(key secret.Key) (secret.Key, error) { return key, nil })
+	key, err := agent.Key(ctx, k.agent, k.clusterName(), "aes-256", version, func(key secret.Key) (secret.Key, error) { return key, nil })
 	if err != nil {
 		return nil, err
 	}
-	own, err := key.Expand(slices.Concat([]byte(messageLabel), salt, b.context), 32)
+	messageKey, err := key.Expand(slices.Concat([]byte(messageLabel), salt, b.context), 32)
 	if err != nil {
 		return nil, err
 	}
-	defer own.Destroy()
-	raw := own.Reveal()
+	defer messageKey.Destroy()
+	raw := messageKey.Reveal()
 	defer clear(raw)
 	block, err := aes.NewCipher(raw)
 	if err != nil {
@@ -55,13 +58,13 @@ func (k *transitKey) messageCipher(ctx context.Context, version uint64, salt []b
 	return cipher.NewGCM(block)
 }
 
-// seal encrypts under a version, or under the newest for 0.
-func (k *transitKey) seal(ctx context.Context, version uint64, plaintext []byte, b binding) (object, error) {
-	version, err := k.writing(ctx, version)
+// encryptMessage encrypts plaintext with the given key version, or with the newest one if version is 0.
+func (k *transitKey) encryptMessage(ctx context.Context, version uint64, plaintext []byte, b binding) (object, error) {
+	version, err := k.versionForWriting(ctx, version)
 	if err != nil {
 		return nil, err
 	}
-	salt := make([]byte, saltSize, saltSize+len(plaintext)+16)
+	salt := make([]byte, saltSize, saltSize+len(plaintext)+tagSize) // with capacity for Seal to append
 	rand.Read(salt)
 	aead, err := k.messageCipher(ctx, version, salt, b)
 	if err != nil {
@@ -71,17 +74,17 @@ func (k *transitKey) seal(ctx context.Context, version uint64, plaintext []byte,
 	return object{"ciphertext": withVersion(version, base64.StdEncoding.EncodeToString(sealed)), "key_version": version}, nil
 }
 
-// open decrypts the member ciphertext. All other options must have been read.
-func (k *transitKey) open(ctx context.Context, o *options, b binding) ([]byte, error) {
-	version, text := o.versioned("ciphertext")
+// decryptMessage decrypts the option ciphertext. It calls o.finish, so the caller must have read all other options.
+func (k *transitKey) decryptMessage(ctx context.Context, o *options, b binding) ([]byte, error) {
+	version, text := o.takeVersioned("ciphertext")
 	sealed, err := base64.StdEncoding.DecodeString(text)
 	if err != nil || len(sealed) < saltSize {
 		o.fail("invalid ciphertext: it is truncated, or not base64")
 	}
-	if err := o.done(); err != nil {
+	if err := o.finish(); err != nil {
 		return nil, err
 	}
-	if err := k.usable(ctx, version); err != nil {
+	if err := k.checkVersion(ctx, version); err != nil {
 		return nil, err
 	}
 	aead, err := k.messageCipher(ctx, version, sealed[:saltSize], b)
@@ -96,37 +99,43 @@ func (k *transitKey) open(ctx context.Context, o *options, b binding) ([]byte, e
 }
 
 func (k *transitKey) encrypt(ctx context.Context, o *options) (object, error) {
-	b, plaintext, version := k.readBinding(o), o.required("plaintext"), o.number("key_version")
-	if typ := o.text("type"); typ != "" && typ != typeAES {
+	b := k.readBinding(o)
+	plaintext := o.takeRequiredBytes("plaintext")
+	version := o.takeNumber("key_version")
+	if typ := o.takeText("type"); typ != "" && typ != typeAES {
 		o.fail("the option type must be %s", typeAES)
 	}
-	if err := o.done(); err != nil {
+	if err := o.finish(); err != nil {
 		return nil, err
 	}
-	return k.seal(ctx, version, plaintext, b)
+	return k.encryptMessage(ctx, version, plaintext, b)
 }
 
 func (k *transitKey) decrypt(ctx context.Context, o *options) (object, error) {
-	o.ignore("key_version") // programs send a result of encrypt back whole, and the ciphertext names its version
-	plaintext, err := k.open(ctx, o, k.readBinding(o))
+	o.ignore("key_version") // programs send the whole result of encrypt back; the ciphertext names its own version
+	plaintext, err := k.decryptMessage(ctx, o, k.readBinding(o))
 	return object{"plaintext": plaintext}, err
 }
 
 func (k *transitKey) rewrap(ctx context.Context, o *options) (object, error) {
-	b, version := k.readBinding(o), o.number("key_version")
-	plaintext, err := k.open(ctx, o, b)
-	if err == nil {
-		err = k.agent.Refresh(ctx) // people rewrap right after a rotation
-	}
+	b := k.readBinding(o)
+	version := o.takeNumber("key_version")
+	plaintext, err := k.decryptMessage(ctx, o, b)
 	if err != nil {
 		return nil, err
 	}
+	// A rewrap usually follows right after a rotation, which the agent may not have seen yet.
+	if err := k.agent.Refresh(ctx); err != nil {
+		return nil, err
+	}
 	defer clear(plaintext)
-	return k.seal(ctx, version, plaintext, b)
+	return k.encryptMessage(ctx, version, plaintext, b)
 }
 
 func (k *transitKey) dataKey(ctx context.Context, o *options, withPlaintext bool) (object, error) {
-	b, version, bits := k.readBinding(o), o.number("key_version"), o.number("bits")
+	b := k.readBinding(o)
+	version := o.takeNumber("key_version")
+	bits := o.takeNumber("bits")
 	switch bits {
 	case 0:
 		bits = 256
@@ -134,12 +143,12 @@ func (k *transitKey) dataKey(ctx context.Context, o *options, withPlaintext bool
 	default:
 		o.fail("bits must be 128, 256 or 512")
 	}
-	if err := o.done(); err != nil {
+	if err := o.finish(); err != nil {
 		return nil, err
 	}
 	key := make([]byte, bits/8)
 	rand.Read(key)
-	result, err := k.seal(ctx, version, key, b)
+	result, err := k.encryptMessage(ctx, version, key, b)
 	if err == nil && withPlaintext {
 		result["plaintext"] = key
 	}

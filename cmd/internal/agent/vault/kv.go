@@ -41,21 +41,22 @@ func metadataOf(info *api.SecretInfo) versionMetadata {
 	return m
 }
 
-// kv serves a path below secret/.
-func (s *server) kv(r *http.Request, path string) (reply, error) {
+// serveKV serves a path below secret/.
+func (s *server) serveKV(r *http.Request, path string) (reply, error) {
 	kind, name, _ := strings.Cut(path, "/")
 	query := r.URL.Query()
 	list, badList := strconv.ParseBool(cmp.Or(query.Get("list"), "false"))
 	version, badVersion := strconv.ParseInt(cmp.Or(query.Get("version"), "0"), 10, 64)
 	list = list || r.Method == "LIST"
 	for option := range query {
-		if option != "list" && (option != "version" || kind != "data") {
+		supported := option == "list" || (option == "version" && kind == "data")
+		if !supported {
 			return reply{}, badRequest("the Claviger agent does not support the option %.64q here", option)
 		}
 	}
 	switch {
 	case r.Method != http.MethodGet && r.Method != "LIST":
-		return reply{}, refuse(http.StatusForbidden, "permission denied: a guest only reads secrets. "+
+		return reply{}, httpErrorf(http.StatusForbidden, "permission denied: a guest only reads secrets. "+
 			"A writer of the policy changes them with 'claviger secret put' and 'claviger secret delete'")
 	case badList != nil:
 		return reply{}, badRequest("list is neither true nor false")
@@ -65,60 +66,67 @@ func (s *server) kv(r *http.Request, path string) (reply, error) {
 		if name != "" && !strings.HasSuffix(name, "/") {
 			name += "/"
 		}
-		return s.resolve(r.Context(), name, s.list)
+		return s.resolveSecretPath(r.Context(), name, s.listFolder)
 	case (kind != "data" && kind != "metadata") || list:
 		return reply{}, badRequest("secret/ is KV version 2: read secret/data/NAME or secret/metadata/NAME, or list secret/metadata/")
 	}
-	return s.resolve(r.Context(), name, func(ctx context.Context, name string) (reply, error) {
+	return s.resolveSecretPath(r.Context(), name, func(ctx context.Context, name string) (reply, error) {
 		switch {
-		case api.CheckSecretName(name) != nil: // Spring asks for names such as application,prod, and goes on after a 404
+		case api.CheckSecretName(name) != nil: // Spring asks for names such as application,prod, and continues only after a 404
 			return reply{}, cmp.Or(s.agent.Status(), agent.ErrNotFound)
 		case kind == "metadata":
-			return s.metadata(ctx, name)
+			return s.readMetadata(ctx, name)
 		}
-		return s.read(ctx, name, uint64(max(version, 0)))
+		return s.readSecret(ctx, name, uint64(max(version, 0)))
 	})
 }
 
-// resolve looks up a secret, or a folder with its last slash. The path may begin with the name of the guest's policy, as in
-// 'claviger secret put'. Below the name of another policy, a missing secret is a refusal.
-func (s *server) resolve(ctx context.Context, path string, look func(context.Context, string) (reply, error)) (reply, error) {
+// resolveSecretPath calls lookUp for the path of a secret, or of a folder, which ends with a slash. As with 'claviger secret put',
+// the path may begin with the name of the guest's policy. If it begins with the name of another policy and nothing is found, the
+// result is 403 instead of 404.
+func (s *server) resolveSecretPath(ctx context.Context, path string, lookUp func(context.Context, string) (reply, error)) (reply, error) {
 	parts := strings.SplitN(path, "/", 3)
 	if len(parts) < 3 {
-		return look(ctx, path)
+		return lookUp(ctx, path)
 	}
-	first, below := parts[0]+"/"+parts[1], parts[2]
-	if _, _, ok := govern.SplitName(first); !ok {
-		return look(ctx, path)
+	prefix := parts[0] + "/" + parts[1] // possibly the name of a policy, as team/name
+	below := parts[2]
+	if _, _, ok := govern.SplitName(prefix); !ok {
+		return lookUp(ctx, path)
 	}
+
 	own, err := s.agent.PolicyName(ctx, s.agent.Policy)
 	if err != nil {
 		return reply{}, err
 	}
-	if first == own {
-		if answer, err := look(ctx, below); !errors.Is(err, agent.ErrNotFound) {
+	if prefix == own {
+		if answer, err := lookUp(ctx, below); !errors.Is(err, agent.ErrNotFound) {
 			return answer, err
 		}
 	}
-	if answer, err := look(ctx, path); first == own || !errors.Is(err, agent.ErrNotFound) {
+	if answer, err := lookUp(ctx, path); prefix == own || !errors.Is(err, agent.ErrNotFound) {
 		return answer, err
 	}
-	switch other, err := s.agent.PolicyName(ctx, first); {
-	case err != nil:
+
+	other, err := s.agent.PolicyName(ctx, prefix)
+	if err != nil {
 		return reply{}, err
-	case other != "":
-		return reply{}, refuse(http.StatusForbidden, "permission denied: %s is another policy, and this guest reads only the secrets of %s", other, own)
+	}
+	if other != "" {
+		return reply{}, httpErrorf(http.StatusForbidden, "permission denied: %s is another policy, and this guest reads only the secrets of %s", other, own)
 	}
 	return reply{}, agent.ErrNotFound
 }
 
-// read answers for a version, or for the newest with 0.
-func (s *server) read(ctx context.Context, name string, version uint64) (reply, error) {
+// readSecret answers a read of one version of a secret, or of the newest one if version is 0.
+func (s *server) readSecret(ctx context.Context, name string, version uint64) (reply, error) {
 	secret, err := s.agent.SecretAtLeast(ctx, name, version)
 	switch {
 	case errors.Is(err, agent.ErrNotFound):
-		if info, _ := s.info(ctx, name); info != nil && info.Deleted && version <= info.Version { // without the list, the plain 404 is still true
-			return reply{http.StatusNotFound, &envelope{Data: secretData{nil, metadataOf(info)}}}, nil
+		// For a deleted secret, Vault's 404 includes the metadata. If the list is unavailable, a plain 404 is still correct.
+		info, _ := s.secretInfo(ctx, name)
+		if info != nil && info.Deleted && version <= info.Version {
+			return reply{status: http.StatusNotFound, body: &envelope{Data: secretData{Metadata: metadataOf(info)}}}, nil
 		}
 		return reply{}, err
 	case err != nil:
@@ -126,15 +134,16 @@ func (s *server) read(ctx context.Context, name string, version uint64) (reply, 
 	case version != 0 && version < secret.Version:
 		return reply{}, badRequest("the cluster keeps only the newest version of a secret, which is %d", secret.Version)
 	}
-	return data(secretData{fieldsOf(secret.Value), metadataOf(&secret.SecretInfo)}), nil
+	return dataReply(secretData{Data: fieldsOf(secret.Value), Metadata: metadataOf(&secret.SecretInfo)}), nil
 }
 
-// fieldsOf gives a value the form of Vault's secrets, which are JSON objects.
+// fieldsOf converts a secret's value into a JSON object, as Vault's clients expect. A value that is already a JSON object is
+// returned as it is. Any other value becomes the member value, or value_base64 if it is not UTF-8.
 func fieldsOf(value []byte) any {
-	if text, err := textfile.Text(value); err == nil && bytes.HasPrefix(bytes.TrimSpace(text), []byte("{")) && utf8.Valid(text) && json.Valid(text) {
+	if text, err := textfile.Text(value); err == nil && isJSONObject(text) {
 		return json.RawMessage(text)
 	}
-	if !utf8.Valid(value) { // a JSON string would change it
+	if !utf8.Valid(value) { // a JSON string would corrupt it
 		return struct {
 			Value []byte `json:"value_base64"`
 		}{value}
@@ -144,19 +153,26 @@ func fieldsOf(value []byte) any {
 	}{string(value)}
 }
 
-// secrets is the list of all secrets. A list that may lack some is refused, because a missing name means 404.
-func (s *server) secrets(ctx context.Context) ([]api.SecretInfo, error) {
-	list, err := s.agent.Secrets(ctx)
-	if err == nil && list.Unconfirmed {
-		err = refuse(http.StatusServiceUnavailable, "a recovery of the cluster has lost entries, so secrets may be missing: "+
-			"the approvers confirm them with 'claviger policy registers'")
-	}
-	return list.Secrets, err
+func isJSONObject(text []byte) bool {
+	return bytes.HasPrefix(bytes.TrimSpace(text), []byte("{")) && utf8.Valid(text) && json.Valid(text)
 }
 
-// info describes a secret, also a deleted one.
-func (s *server) info(ctx context.Context, name string) (*api.SecretInfo, error) {
-	all, err := s.secrets(ctx)
+// allSecrets lists all secrets. It refuses a list that may be incomplete, because a missing name would result in a false 404.
+func (s *server) allSecrets(ctx context.Context) ([]api.SecretInfo, error) {
+	list, err := s.agent.Secrets(ctx)
+	if err != nil {
+		return list.Secrets, err
+	}
+	if list.Unconfirmed {
+		return list.Secrets, httpErrorf(http.StatusServiceUnavailable, "a recovery of the cluster has lost entries, so secrets may be missing: "+
+			"the approvers confirm them with 'claviger policy registers'")
+	}
+	return list.Secrets, nil
+}
+
+// secretInfo describes a secret, even if it is deleted.
+func (s *server) secretInfo(ctx context.Context, name string) (*api.SecretInfo, error) {
+	all, err := s.allSecrets(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -167,19 +183,28 @@ func (s *server) info(ctx context.Context, name string) (*api.SecretInfo, error)
 	return &all[i], nil
 }
 
-func (s *server) metadata(ctx context.Context, name string) (reply, error) {
-	info, err := s.info(ctx, name)
+func (s *server) readMetadata(ctx context.Context, name string) (reply, error) {
+	info, err := s.secretInfo(ctx, name)
 	if err != nil {
 		return reply{}, err
 	}
 	m := metadataOf(info)
-	return data(object{"current_version": m.Version, "oldest_version": m.Version, "max_versions": 1, "cas_required": false, "custom_metadata": nil,
-		"delete_version_after": "0s", "created_time": m.CreatedTime, "updated_time": m.CreatedTime, "versions": object{strconv.FormatUint(m.Version, 10): m}}), nil
+	return dataReply(object{
+		"current_version":      m.Version,
+		"oldest_version":       m.Version,
+		"max_versions":         1,
+		"cas_required":         false,
+		"custom_metadata":      nil,
+		"delete_version_after": "0s",
+		"created_time":         m.CreatedTime,
+		"updated_time":         m.CreatedTime,
+		"versions":             object{strconv.FormatUint(m.Version, 10): m},
+	}), nil
 }
 
-// list names the secrets and folders in a folder.
-func (s *server) list(ctx context.Context, folder string) (reply, error) {
-	all, err := s.secrets(ctx)
+// listFolder answers with the names of the secrets and subfolders in a folder.
+func (s *server) listFolder(ctx context.Context, folder string) (reply, error) {
+	all, err := s.allSecrets(ctx)
 	if err != nil {
 		return reply{}, err
 	}
@@ -193,5 +218,5 @@ func (s *server) list(ctx context.Context, folder string) (reply, error) {
 		return reply{}, agent.ErrNotFound
 	}
 	slices.Sort(keys)
-	return data(object{"keys": slices.Compact(keys)}), nil
+	return dataReply(object{"keys": slices.Compact(keys)}), nil
 }

@@ -15,34 +15,42 @@ import (
 const (
 	maxBody  = 4 << 20
 	maxBatch = 10_000
-	// maxBodyWithProducts lets all ciphertext and signatures come back. Each item has grown by some 130 bytes, and clients escape "/" and "+".
-	maxBodyWithProducts = 6 << 20
+	// maxBodyWithResults is the limit for requests that contain ciphertexts or signatures. It lets a client send back all results of
+	// a request of maxBody. Each item has grown by about 130 bytes, and some clients escape "/" and "+".
+	maxBodyWithResults = 6 << 20
+	// maxSharedBytes limits the total size of the options that are copied into the items of a batch. Each copied option counts
+	// as its size plus memberOverhead.
+	maxSharedBytes = 4 * maxBody
+	memberOverhead = 32
 )
 
-// options are the members of a request's body. Each getter takes its member away, so done can refuse those that nobody has read.
+// options holds the members of a request's JSON body. Each take method removes the member that it reads, so that finish can refuse
+// the members that nothing has read. A method that finds an invalid value records an error, which finish returns.
 type options struct {
 	members map[string]json.RawMessage
-	err     error // the first
+	err     error // the first error, unless failRequest has replaced it
 }
 
 func readOptions(w http.ResponseWriter, r *http.Request, limit int64) (*options, error) {
 	if r.URL.RawQuery != "" {
 		return nil, badRequest("transit takes its options in the body, and none in the query")
 	}
-	room, taken := httpserver.GuestOf(r.Context()), 0 // the server's room bounds the large bodies that arrive at one time
-	defer func() { room.Give(taken) }()
+	// The body counts against the server's memory budget, which limits how many large bodies are read at the same time.
+	budget := httpserver.GuestOf(r.Context())
+	taken := 0
+	defer func() { budget.Give(taken) }()
 	raw, err := httpserver.ReadBody(w, r, limit, func(more int64) bool {
-		ok := room.Take(int(more))
+		ok := budget.Take(int(more))
 		if ok {
 			taken += int(more)
 		}
 		return ok
 	})
 	if errors.Is(err, httpserver.ErrTooLarge) {
-		return nil, refuse(http.StatusRequestEntityTooLarge, "%v: encrypt large data with a key of transit/datakey", err)
+		return nil, httpErrorf(http.StatusRequestEntityTooLarge, "%v: encrypt large data with a key of transit/datakey", err)
 	}
-	if errors.Is(err, httpserver.ErrNoRoom) { // the request is good, and clients repeat it after 503
-		return nil, refuse(http.StatusServiceUnavailable, "%v", err)
+	if errors.Is(err, httpserver.ErrNoRoom) { // the request is valid, and clients retry after a 503
+		return nil, httpErrorf(http.StatusServiceUnavailable, "%v", err)
 	}
 	if err != nil {
 		return nil, badRequest("%v", err)
@@ -54,18 +62,19 @@ func readOptions(w http.ResponseWriter, r *http.Request, limit int64) (*options,
 	return o, nil
 }
 
+// fail records an error, unless there already is one.
 func (o *options) fail(format string, args ...any) {
 	if o.err == nil {
 		o.err = badRequest(format, args...)
 	}
 }
 
-// failWhole is fail for a fault that no item of a batch is to blame for.
-func (o *options) failWhole(format string, args ...any) {
-	o.err = &refusal{http.StatusBadRequest, fmt.Sprintf(format, args...), true}
+// failRequest records an error that is not the fault of a single item, and so fails a whole batch. It replaces any earlier error.
+func (o *options) failRequest(format string, args ...any) {
+	o.err = &httpError{status: http.StatusBadRequest, text: fmt.Sprintf(format, args...), failsBatch: true}
 }
 
-// ignore takes members away that change nothing here.
+// ignore removes members that have no effect in the agent.
 func (o *options) ignore(names ...string) {
 	for _, name := range names {
 		delete(o.members, name)
@@ -77,8 +86,8 @@ func (o *options) has(name string) bool {
 	return ok && string(raw) != "null"
 }
 
-// text returns a string, a number or a boolean as text. The vault command sends them all as strings.
-func (o *options) text(name string) (text string) {
+// takeText returns a string, a number or a boolean as text, because the vault CLI sends all of them as strings.
+func (o *options) takeText(name string) (text string) {
 	raw := o.members[name]
 	delete(o.members, name)
 	switch {
@@ -86,7 +95,7 @@ func (o *options) text(name string) (text string) {
 	case raw[0] == '"' && !slices.Contains(raw, '\\'):
 		text = string(raw[1 : len(raw)-1])
 	case raw[0] == '"':
-		_ = json.Unmarshal(raw, &text) // readOptions has checked it
+		_ = json.Unmarshal(raw, &text) // readOptions has validated the JSON
 	case raw[0] == '{' || raw[0] == '[':
 		o.fail("%s must be a single value", name)
 	default:
@@ -95,24 +104,25 @@ func (o *options) text(name string) (text string) {
 	return text
 }
 
-func (o *options) bytes(name string) []byte {
-	raw, err := base64.StdEncoding.DecodeString(o.text(name))
+func (o *options) takeBytes(name string) []byte {
+	raw, err := base64.StdEncoding.DecodeString(o.takeText(name))
 	if err != nil {
 		o.fail("%s is not base64 with padding", name)
 	}
 	return raw
 }
 
-// required is bytes for a member that may be empty, but not absent. Go's clients write an empty slice as null.
-func (o *options) required(name string) []byte {
+// takeRequiredBytes is like takeBytes, for a member that may be empty, but not absent. It accepts null, because Go clients encode
+// an empty slice that way.
+func (o *options) takeRequiredBytes(name string) []byte {
 	if o.members[name] == nil {
 		o.fail("missing %s", name)
 	}
-	return o.bytes(name)
+	return o.takeBytes(name)
 }
 
-func (o *options) number(name string) uint64 {
-	text := o.text(name)
+func (o *options) takeNumber(name string) uint64 {
+	text := o.takeText(name)
 	n, err := strconv.ParseUint(text, 10, 32)
 	if err != nil && text != "" {
 		o.fail("%s must be a non-negative integer", name)
@@ -120,8 +130,8 @@ func (o *options) number(name string) uint64 {
 	return n
 }
 
-func (o *options) flag(name string) bool {
-	text := o.text(name)
+func (o *options) takeBool(name string) bool {
+	text := o.takeText(name)
 	yes, err := strconv.ParseBool(text)
 	if err != nil && text != "" {
 		o.fail("%s is neither true nor false", name)
@@ -129,8 +139,9 @@ func (o *options) flag(name string) bool {
 	return yes
 }
 
-// batch returns the items of batch_input, or nil. Each also has the remaining options of the request, unless it has its own.
-func (o *options) batch() (items []*options) {
+// takeBatch returns the items of batch_input, or nil if there is none. Each item inherits the request's remaining options, unless
+// it sets them itself.
+func (o *options) takeBatch() (items []*options) {
 	if !o.has("batch_input") {
 		return nil
 	}
@@ -139,10 +150,12 @@ func (o *options) batch() (items []*options) {
 		o.fail("batch_input must be a list of 1 to %d objects", maxBatch)
 		return nil
 	}
-	o.ignore("batch_input", "plaintext", "ciphertext", "input", "signature") // hvac must send these, and they belong to no item
+	// The client hvac requires these arguments even for a batch, where they belong to no item.
+	o.ignore("batch_input", "plaintext", "ciphertext", "input", "signature")
 	shared := 0
 	for name, raw := range o.members {
-		if shared += len(name) + len(raw) + 32; shared*len(list) > 4*maxBody {
+		shared += len(name) + len(raw) + memberOverhead
+		if shared*len(list) > maxSharedBytes {
 			o.fail("the options outside batch_input are too large for this many items")
 			return nil
 		}
@@ -161,16 +174,17 @@ func (o *options) batch() (items []*options) {
 	return items
 }
 
-// unset are the values by which clients say that they do not use an option.
-var unset = []string{`null`, `""`, `false`, `"false"`, `0`, `"0"`, `"0s"`, `[]`, `{}`}
+// unsetValues are the values that clients send for an option that they do not use.
+var unsetValues = []string{`null`, `""`, `false`, `"false"`, `0`, `"0"`, `"0s"`, `[]`, `{}`}
 
-// done returns the first fault, or refuses an option that was not read. Vault ignores those, so a misspelt context binds nothing there.
-func (o *options) done() error {
+// finish returns the recorded error, or refuses an option that nothing has read. Vault ignores unknown options, with the result that
+// a misspelled "context" silently binds the ciphertext to nothing.
+func (o *options) finish() error {
 	o.ignore("name", "mount_point", "requestOptions")      // node-vault sends all its arguments
-	o.ignore("reference", "partial_failure_response_code") // VaultSharp has the same members in a request and in an item
+	o.ignore("reference", "partial_failure_response_code") // VaultSharp sends the same members in a request and in each item
 	for name, raw := range o.members {
-		if o.err == nil && !slices.Contains(unset, string(raw)) {
-			o.failWhole("the Claviger agent does not support the option %.64q here", name)
+		if o.err == nil && !slices.Contains(unsetValues, string(raw)) {
+			o.failRequest("the Claviger agent does not support the option %.64q here", name)
 		}
 	}
 	return o.err

@@ -4,5 +4,5 @@ package vault
 
 import "io/fs"
 
-// private is false where files have no Unix owner. Guests run Linux.
-func private(fs.FileInfo) bool { return false }
+// isPrivateFile always returns false on systems without Unix file ownership. Guests run Linux.
+func isPrivateFile(fs.FileInfo) bool { return false }

@@ -8,8 +8,9 @@ import (
 	"syscall"
 )
 
-// private reports whether a file is this user's, and closed to strangers. Its group may read it.
-func private(info fs.FileInfo) bool {
+// isPrivateFile reports whether a file belongs to this user and is inaccessible to other users. Its group may read it, but not
+// write it.
+func isPrivateFile(info fs.FileInfo) bool {
 	stat, ok := info.Sys().(*syscall.Stat_t)
 	return ok && int(stat.Uid) == os.Geteuid() && info.Mode().Perm()&0o027 == 0
 }

@@ -30,7 +30,7 @@ type reply struct {
 	body   any
 }
 
-// envelope is the body of most replies. Typed clients demand the members beside data.
+// envelope is the body of most replies. Statically typed clients require the members other than data.
 type envelope struct {
 	Data          any       `json:"data"`
 	RequestID     string    `json:"request_id"`
@@ -43,7 +43,8 @@ type envelope struct {
 	MountType     string    `json:"mount_type"`
 }
 
-func data(v any) reply { return reply{http.StatusOK, &envelope{Data: v}} }
+// dataReply returns a successful reply with v in an envelope.
+func dataReply(v any) reply { return reply{status: http.StatusOK, body: &envelope{Data: v}} }
 
 var mountTypes = map[string]string{"secret": "kv", "transit": "transit", "auth": "token"}
 
@@ -53,26 +54,27 @@ func newUUID() string {
 	return fmt.Sprintf("%x-%x-%x-%x-%x", id[:4], id[4:6], id[6:8], id[8:10], id[10:])
 }
 
-// refusal is an error with its status. Its text never has a value of a request's body.
-type refusal struct {
-	status int
-	text   string
-	whole  bool // in a batch, the fault is that of the request and not of one item
+// httpError is an error with an HTTP status. Its text never contains a value from a request's body.
+type httpError struct {
+	status     int
+	text       string
+	failsBatch bool // the error fails a whole batch, and not just one item
 }
 
-func (r *refusal) Error() string { return r.text }
+func (r *httpError) Error() string { return r.text }
 
-func refuse(status int, format string, args ...any) error {
-	return &refusal{status: status, text: fmt.Sprintf(format, args...)}
+func httpErrorf(status int, format string, args ...any) error {
+	return &httpError{status: status, text: fmt.Sprintf(format, args...)}
 }
 
 func badRequest(format string, args ...any) error {
-	return refuse(http.StatusBadRequest, format, args...)
+	return httpErrorf(http.StatusBadRequest, format, args...)
 }
 
-// statusOf gives 404 only for a secret that does not exist, because clients then go on without it.
+// statusOf returns the HTTP status for an error. It returns 404 only for a secret that does not exist, because clients then continue
+// without the secret.
 func statusOf(err error) int {
-	if r, ok := errors.AsType[*refusal](err); ok {
+	if r, ok := errors.AsType[*httpError](err); ok {
 		return r.status
 	}
 	switch {
@@ -80,7 +82,7 @@ func statusOf(err error) int {
 		return http.StatusNotFound
 	case errors.Is(err, agent.ErrRefused):
 		return http.StatusForbidden
-	case errors.Is(err, agent.ErrUnconfirmed): // the request is good, and works later
+	case errors.Is(err, agent.ErrUnconfirmed): // the request is valid, and will succeed later
 		return http.StatusServiceUnavailable
 	case errors.Is(err, agent.ErrInvalid):
 		return http.StatusBadRequest
@@ -97,17 +99,19 @@ func (s *server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if err != nil {
 		texts := []string{err.Error()}
 		if errors.Is(err, agent.ErrNotFound) {
-			texts = texts[:0] // Vault's Go client takes only an empty list for "no such secret"
+			texts = texts[:0] // Vault's Go client recognizes "no such secret" only by an empty list
 		}
-		answer = reply{statusOf(err), object{"errors": texts}}
+		answer = reply{status: statusOf(err), body: object{"errors": texts}}
 	}
 	if e, ok := answer.body.(*envelope); ok {
 		mount, _, _ := strings.Cut(strings.TrimPrefix(r.URL.Path, "/v1/"), "/")
-		e.RequestID, e.MountType = newUUID(), mountTypes[mount]
+		e.RequestID = newUUID()
+		e.MountType = mountTypes[mount]
 	}
 	body, err := json.Marshal(answer.body)
-	if err != nil { // the cause could quote a secret
-		answer.status, body = http.StatusInternalServerError, []byte(`{"errors":["the reply could not be encoded"]}`)
+	if err != nil { // do not report err, because it could quote a secret
+		answer.status = http.StatusInternalServerError
+		body = []byte(`{"errors":["the reply could not be encoded"]}`)
 	}
 	httpserver.Write(w, answer.status, "application/json", body)
 }
@@ -116,26 +120,27 @@ func (s *server) route(w http.ResponseWriter, r *http.Request) (reply, error) {
 	path, ok := strings.CutPrefix(r.URL.Path, "/v1/")
 	switch {
 	case ok && statusMembers[path] != nil:
-		return s.status(r, path)
+		return s.serveStatus(r, path)
 	case !slices.Contains([]string{"", "root"}, strings.Trim(r.Header.Get("X-Vault-Namespace"), "/")):
 		return reply{}, badRequest("the Claviger agent has no namespaces: unset VAULT_NAMESPACE")
 	case !slices.Contains([]string{"", "0", "0s"}, r.Header.Get("X-Vault-Wrap-Ttl")):
 		return reply{}, badRequest("the Claviger agent does not wrap responses: leave X-Vault-Wrap-TTL out")
-	case !s.authentic(r):
-		return reply{}, refuse(http.StatusForbidden, "permission denied: send the token that the agent has written to its --vault-token-file")
+	case !s.hasValidToken(r):
+		return reply{}, httpErrorf(http.StatusForbidden, "permission denied: send the token that the agent has written to its --vault-token-file")
 	case strings.Contains(path, "//"):
 		return reply{}, badRequest("the path has an empty part")
 	}
-	switch mount, rest, _ := strings.Cut(path, "/"); mount {
+	mount, rest, _ := strings.Cut(path, "/")
+	switch mount {
 	case "secret":
-		return s.kv(r, rest)
+		return s.serveKV(r, rest)
 	case "transit":
-		return s.transit(w, r, rest)
+		return s.serveTransit(w, r, rest)
 	}
-	return s.system(r, path)
+	return s.serveSystem(r, path)
 }
 
-func (s *server) authentic(r *http.Request) bool {
+func (s *server) hasValidToken(r *http.Request) bool {
 	token := r.Header.Get("X-Vault-Token")
 	if token == "" {
 		token, _ = strings.CutPrefix(r.Header.Get("Authorization"), "Bearer ")

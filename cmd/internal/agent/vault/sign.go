@@ -23,23 +23,31 @@ import (
 
 const defaultHash = "sha2-256"
 
+const (
+	p256Size = 32 // bytes of r and of s in a JWS signature
+
+	// Bounds for a prehashed input, in bytes.
+	minHashSize = 20
+	maxHashSize = 64
+)
+
 var hashes = map[string]crypto.Hash{
 	"sha2-224": crypto.SHA224, "sha2-256": crypto.SHA256, "sha2-384": crypto.SHA384, "sha2-512": crypto.SHA512,
 	"sha3-224": crypto.SHA3_224, "sha3-256": crypto.SHA3_256, "sha3-384": crypto.SHA3_384, "sha3-512": crypto.SHA3_512,
 }
 
-// signer is one version of a signing key. It has p256 or ed.
+// signer is one version of a signing key. Exactly one of p256 and ed is set.
 type signer struct {
 	p256          *ecdsa.PrivateKey
 	ed            ed25519.PrivateKey
-	curve, public string // as Vault writes them
+	curve, public string // the curve's name and the public key, in Vault's format
 }
 
-func (k *transitKey) signer(ctx context.Context, version uint64) (*signer, error) {
+func (k *transitKey) loadSigner(ctx context.Context, version uint64) (*signer, error) {
 	if k.typ == typeP256 {
-		return agent.Key(ctx, k.agent, k.id(), "p256", version, newP256)
+		return agent.Key(ctx, k.agent, k.clusterName(), "p256", version, newP256)
 	}
-	return agent.Key(ctx, k.agent, k.id(), "ed25519", version, newEd25519)
+	return agent.Key(ctx, k.agent, k.clusterName(), "ed25519", version, newEd25519)
 }
 
 func newP256(key secret.Key) (*signer, error) {
@@ -51,7 +59,8 @@ func newP256(key secret.Key) (*signer, error) {
 		return nil, err
 	}
 	der, err := x509.MarshalPKIXPublicKey(private.Public())
-	return &signer{p256: private, curve: "P-256", public: string(pem.EncodeToMemory(&pem.Block{Type: "PUBLIC KEY", Bytes: der}))}, err
+	public := pem.EncodeToMemory(&pem.Block{Type: "PUBLIC KEY", Bytes: der})
+	return &signer{p256: private, curve: "P-256", public: string(public)}, err
 }
 
 func newEd25519(key secret.Key) (*signer, error) {
@@ -59,7 +68,8 @@ func newEd25519(key secret.Key) (*signer, error) {
 	seed := key.Reveal()
 	defer clear(seed)
 	private := ed25519.NewKeyFromSeed(seed)
-	return &signer{ed: private, curve: "ed25519", public: base64.StdEncoding.EncodeToString(private.Public().(ed25519.PublicKey))}, nil
+	public := private.Public().(ed25519.PublicKey)
+	return &signer{ed: private, curve: "ed25519", public: base64.StdEncoding.EncodeToString(public)}, nil
 }
 
 // message is what a request signs or verifies.
@@ -68,30 +78,47 @@ type message struct {
 	jws   bool   // the signature is r and s in base64url, not DER in base64
 }
 
-// readMessage also checks that the key signs. The path can name the hash, and old clients call it algorithm.
+// readMessage reads the input and the signature format from the options. It also checks that the key supports signing. The hash
+// can be named in the request's path, in the option hash_algorithm, or, by old clients, in the option algorithm.
 func (k *transitKey) readMessage(o *options, pathHash string) message {
-	m := message{input: o.required("input")}
-	hashName, prehashed := cmp.Or(pathHash, o.text("hash_algorithm"), o.text("algorithm"), defaultHash), o.flag("prehashed")
+	m := message{input: o.takeRequiredBytes("input")}
+	hashOption := o.takeText("hash_algorithm")
+	legacyHashOption := o.takeText("algorithm")
+	hashName := cmp.Or(pathHash, hashOption, legacyHashOption, defaultHash)
+	prehashed := o.takeBool("prehashed")
 	o.ignore("signature_algorithm", "salt_length") // Vault reads them for RSA only
 	hash, known := hashes[hashName]
-	form := o.text("marshaling_algorithm")
+	form := o.takeText("marshaling_algorithm")
 	m.jws = form == "jws"
-	switch {
-	case k.typ == typeAES:
-		o.failWhole("key type %s does not support signing: start the agent with --vault-key %s=%s or %[2]s=%[4]s", k.typ, k.name, typeP256, typeEd25519)
-	case form != "" && form != "asn1" && !m.jws:
-		o.failWhole("marshaling_algorithm must be asn1 or jws")
-	case k.typ == typeEd25519:
+
+	if k.typ == typeAES {
+		o.failRequest("key type %s does not support signing: start the agent with --vault-key %s=%s or %[2]s=%[4]s", k.typ, k.name, typeP256, typeEd25519)
+		return m
+	}
+	if form != "" && form != "asn1" && !m.jws {
+		o.failRequest("marshaling_algorithm must be asn1 or jws")
+		return m
+	}
+	if k.typ == typeEd25519 {
 		if prehashed || hashName != defaultHash {
-			o.failWhole("ed25519 signs the input itself: leave prehashed and hash_algorithm out")
+			o.failRequest("ed25519 signs the input itself: leave prehashed and hash_algorithm out")
 		}
-	case !known && (hashName != "none" || !prehashed):
-		o.failWhole("hash_algorithm must be sha2 or sha3 with 224, 256, 384 or 512 bits, such as sha2-256")
-	case !prehashed:
+		return m
+	}
+
+	// ECDSA signs a hash.
+	unnamedPrehash := prehashed && hashName == "none"
+	if !known && !unnamedPrehash {
+		o.failRequest("hash_algorithm must be sha2 or sha3 with 224, 256, 384 or 512 bits, such as sha2-256")
+		return m
+	}
+	if !prehashed {
 		h := hash.New()
 		h.Write(m.input)
 		m.input = h.Sum(nil)
-	case len(m.input) < 20 || len(m.input) > 64: // ECDSA would sign only the start of a longer text
+		return m
+	}
+	if len(m.input) < minHashSize || len(m.input) > maxHashSize { // ECDSA would sign only the start of a longer text
 		o.fail("prehashed input must be a hash, of 20 to 64 bytes")
 	}
 	return m
@@ -111,11 +138,11 @@ func (s *signer) sign(m message) ([]byte, error) {
 	case !m.jws:
 		return ecdsa.SignASN1(rand.Reader, s.p256, m.input)
 	}
-	first, second, err := ecdsa.Sign(rand.Reader, s.p256, m.input)
+	sigR, sigS, err := ecdsa.Sign(rand.Reader, s.p256, m.input)
 	if err != nil {
 		return nil, err
 	}
-	return append(first.FillBytes(make([]byte, 32)), second.FillBytes(make([]byte, 32))...), nil
+	return append(sigR.FillBytes(make([]byte, p256Size)), sigS.FillBytes(make([]byte, p256Size))...), nil
 }
 
 func (s *signer) verify(m message, signature []byte) bool {
@@ -125,19 +152,25 @@ func (s *signer) verify(m message, signature []byte) bool {
 	case !m.jws:
 		return ecdsa.VerifyASN1(&s.p256.PublicKey, m.input, signature)
 	}
-	return len(signature) == 64 && ecdsa.Verify(&s.p256.PublicKey, m.input, new(big.Int).SetBytes(signature[:32]), new(big.Int).SetBytes(signature[32:]))
+	if len(signature) != 2*p256Size {
+		return false
+	}
+	sigR := new(big.Int).SetBytes(signature[:p256Size])
+	sigS := new(big.Int).SetBytes(signature[p256Size:])
+	return ecdsa.Verify(&s.p256.PublicKey, m.input, sigR, sigS)
 }
 
 func (k *transitKey) sign(ctx context.Context, o *options, pathHash string) (object, error) {
-	m, version := k.readMessage(o, pathHash), o.number("key_version")
-	if err := o.done(); err != nil {
+	m := k.readMessage(o, pathHash)
+	version := o.takeNumber("key_version")
+	if err := o.finish(); err != nil {
 		return nil, err
 	}
-	version, err := k.writing(ctx, version)
+	version, err := k.versionForWriting(ctx, version)
 	if err != nil {
 		return nil, err
 	}
-	key, err := k.signer(ctx, version)
+	key, err := k.loadSigner(ctx, version)
 	if err != nil {
 		return nil, err
 	}
@@ -146,12 +179,12 @@ func (k *transitKey) sign(ctx context.Context, o *options, pathHash string) (obj
 }
 
 func (k *transitKey) verify(ctx context.Context, o *options, pathHash string) (object, error) {
-	if o.text("hmac") != "" {
-		o.failWhole("the Claviger agent does not support the option hmac")
+	if o.takeText("hmac") != "" {
+		o.failRequest("the Claviger agent does not support the option hmac")
 	}
 	o.ignore("key_version") // the signature names its version
 	m := k.readMessage(o, pathHash)
-	version, text := o.versioned("signature")
+	version, text := o.takeVersioned("signature")
 	signature, err := m.encoding().DecodeString(text)
 	if err != nil {
 		o.fail("invalid signature: it is not base64")
@@ -159,13 +192,13 @@ func (k *transitKey) verify(ctx context.Context, o *options, pathHash string) (o
 	if _, err := asn1.Unmarshal(signature, new(struct{ R, S *big.Int })); err != nil && k.typ == typeP256 && !m.jws {
 		o.fail("invalid signature: it is not ASN.1; see marshaling_algorithm")
 	}
-	if err := o.done(); err != nil {
+	if err := o.finish(); err != nil {
 		return nil, err
 	}
-	if err := k.usable(ctx, version); err != nil {
+	if err := k.checkVersion(ctx, version); err != nil {
 		return nil, err
 	}
-	key, err := k.signer(ctx, version)
+	key, err := k.loadSigner(ctx, version)
 	if err != nil {
 		return nil, err
 	}
