@@ -1,4 +1,4 @@
-// Package svid gets X.509 certificates of the cluster's CA, each with a new key. SPIFFE calls such a certificate an SVID.
+// Package svid obtains X.509 certificates from the cluster's CA, each with a new key. SPIFFE calls such a certificate an SVID.
 package svid
 
 import (
@@ -13,21 +13,21 @@ import (
 	"github.com/claviger/claviger/kds/client"
 )
 
-// Issuer certifies public keys. A *client.Client is one.
+// Issuer certifies public keys. It is implemented by *client.Client.
 type Issuer interface {
 	Certificate(ctx context.Context, constraint string, key *ecdsa.PublicKey) (*client.Certificate, error)
 }
 
-// SVID is a private key with its certificate. It is never changed. Formatting it does not print the key.
+// SVID is a private key with its certificate. It is immutable. Formatting it does not print the key.
 type SVID struct {
 	Chain    []*x509.Certificate // the leaf first; a peer needs all of them
 	Bundle   []*x509.Certificate // the CAs to trust, the newest first
-	Lifetime time.Duration       // from the issue to the leaf's end
+	Lifetime time.Duration       // from the time of issue until the leaf expires
 
-	key func() []byte // a closure, where no printer looks
+	key func() []byte // a closure, so that fmt and other printers cannot reach the key
 }
 
-// Get makes a P-256 key and gets a certificate for it. The constraint is POLICY:<id>.
+// Get generates a P-256 key and obtains a certificate for it. The constraint has the form POLICY:<id>.
 func Get(ctx context.Context, from Issuer, constraint string) (*SVID, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
@@ -41,7 +41,12 @@ func Get(ctx context.Context, from Issuer, constraint string) (*SVID, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &SVID{Chain: c.Chain, Bundle: c.Bundle, Lifetime: c.Chain[0].NotAfter.Sub(c.Issued), key: func() []byte { return der }}, nil
+	return &SVID{
+		Chain:    c.Chain,
+		Bundle:   c.Bundle,
+		Lifetime: c.Chain[0].NotAfter.Sub(c.Issued),
+		key:      func() []byte { return der },
+	}, nil
 }
 
 // ID returns the SPIFFE id, as in spiffe://DOMAIN/acme/shop.
