@@ -15,74 +15,78 @@ import (
 )
 
 const (
-	checkEvery = 4850 * time.Millisecond // between two polls; with a node's delay, a revocation arrives within 5 seconds
-	callTime   = 5 * time.Second         // for one call to the cluster that the agent repeats by itself
+	// pollInterval is the time between two polls. Together with a node's delay, it lets a revocation arrive within 5 seconds.
+	pollInterval = 4850 * time.Millisecond
+	// callTimeout limits a call to the cluster that the agent will repeat by itself.
+	callTimeout = 5 * time.Second
 
-	// hiccup is how long a program waits for a silent cluster. Clouds pause a VM for up to 20 seconds, and distant nodes then need
-	// up to 7 more to elect a leader and answer. Many HTTP clients give up after 30.
-	hiccup = 29 * time.Second
+	// maxOutageWait is how long a program waits for a cluster that does not respond. Clouds pause a VM for up to 20 seconds,
+	// and distant nodes then need up to 7 more to elect a leader and respond. Many HTTP clients time out after 30.
+	maxOutageWait = 29 * time.Second
 
 	// DefaultOffline is the default of the flag for Config.Offline.
 	DefaultOffline = 15 * time.Minute
-	// MinOffline leaves time for two checks.
+	// MinOffline is the smallest value for Config.Offline. It leaves time for two polls.
 	MinOffline = 20 * time.Second
 )
 
-// Cluster is what the agent needs of a cluster, for one policy.
+// Cluster is the part of a cluster's API that the agent uses, for one policy.
 type Cluster interface {
 	workloadkeys.Source
-	// ForWriting, ForReading and Moved are those of workloadkeys.Keys.
+	// ForReading, ForWriting and Moved work like the methods of workloadkeys.Keys.
 	ForReading(ctx context.Context, name string, counter uint64) (allowed bool, err error)
 	ForWriting(ctx context.Context, name string) (oldest uint64, err error)
 	Moved(ctx context.Context, name string, version uint64) error
-	// Poll fails unless the cluster allows this build, and updates Live. The answer is not older than the call.
+	// Poll fails unless the cluster allows this build. It also updates the result of Live. The reply reflects a state that is
+	// at least as recent as the start of the call.
 	Poll(ctx context.Context) (api.HoldReply, error)
 	// Secret reads the newest version of a secret.
 	Secret(ctx context.Context, name string) (*client.Secret, error)
-	// Secrets lists the secrets, also the deleted ones.
+	// Secrets lists the secrets, including deleted ones.
 	Secrets(ctx context.Context) (api.SecretList, error)
 	// PolicyName returns the name of the policy with this id or name, or "" if there is none.
 	PolicyName(ctx context.Context, which string) (string, error)
 }
 
-// Config is what an Agent works with.
+// Config configures an Agent.
 type Config struct {
 	Cluster Cluster
-	// Client is for doors that make other calls, with Agent.Ask. It is nil beside a fake Cluster.
+	// Client is for endpoints that make other calls through Agent.Ask. It is nil if Cluster is a fake.
 	Client *client.Client
 	// Policy is the constraint that keys, secrets and certificates belong to.
 	Policy string
-	// Offline is how long the agent serves from its cache after the cluster has last let it in.
+	// Offline is how long the agent serves from its cache after the cluster last confirmed that this build is allowed.
 	Offline time.Duration
 	Log     *slog.Logger
 }
 
-// Agent serves the doors of one guest. It is safe for concurrent use.
+// Agent fetches and caches keys and secrets for the endpoints of one guest. It is safe for concurrent use.
 type Agent struct {
 	Config
 
-	mu    sync.Mutex // held to change state
-	state atomic.Pointer[state]
-	seen  sync.Map // the name of a secret -> the newest edition that was read; it outlives the cache
+	mu         sync.Mutex // serializes changes of admission
+	admission  atomic.Pointer[admission]
+	newestSeen sync.Map // secret name -> the newest secretVersion that was read; it outlives the cache
 
-	outage   atomic.Pointer[outage]        // nil while the cluster answers the checks
-	lastPoll atomic.Pointer[api.HoldReply] // zero after a failed check
+	outage   atomic.Pointer[outage]        // nil while the cluster answers the polls
+	lastPoll atomic.Pointer[api.HoldReply] // points to a zero reply after a failed poll
 }
 
-// outage is a row of checks without an answer.
+// outage describes a series of consecutive polls that the cluster has not answered.
 type outage struct {
 	since time.Time
-	err   error // of the last check
+	err   error // of the last poll
 }
 
-// state is the cluster's last word about this build. It is never changed, only replaced.
-type state struct {
-	until time.Time // the end of the admission
-	err   error     // why the agent serves nothing; then cache is nil
+// admission is the cluster's latest decision on whether this build is allowed. A value is immutable; the agent replaces it
+// as a whole.
+type admission struct {
+	until time.Time // when the admission expires
+	err   error     // why the agent serves nothing; if it is set, cache is nil
 	cache *cache
 }
 
-// New returns an Agent when the cluster has let this build in.
+// New polls the cluster once, and returns an Agent if the cluster allows this build.
 func New(ctx context.Context, cfg Config) (*Agent, error) {
 	reply, err := cfg.Cluster.Poll(ctx)
 	if err != nil {
@@ -90,57 +94,59 @@ func New(ctx context.Context, cfg Config) (*Agent, error) {
 	}
 	a := &Agent{Config: cfg}
 	a.lastPoll.Store(&reply)
-	a.state.Store(&state{until: time.Now().Add(cfg.Offline), cache: newCache()})
+	a.admission.Store(&admission{until: time.Now().Add(cfg.Offline), cache: newCache()})
 	return a, nil
 }
 
-// Status returns nil while the agent serves. Otherwise the error is ErrRefused or ErrAway. It does not wait.
+// Status returns nil while the agent is serving. Otherwise the error matches ErrRefused or ErrAway. It does not block.
 func (a *Agent) Status() error {
-	_, err := a.current()
+	_, err := a.currentCache()
 	return err
 }
 
-func (a *Agent) current() (*cache, error) {
-	s := a.state.Load()
+// currentCache returns the cache, or the reason why the agent is not serving.
+func (a *Agent) currentCache() (*cache, error) {
+	s := a.admission.Load()
 	if s.err == nil && time.Until(s.until) <= 0 {
 		return nil, fmt.Errorf("%w: it has not answered for %s", ErrAway, a.Offline)
 	}
 	return s.cache, s.err
 }
 
-// Ask makes one call to the cluster, with a time limit. It returns one of the agent's errors. A refusal empties the cache only if the
-// cluster refuses the build, too: a policy can refuse a single key.
+// Ask makes one call to the cluster, with a timeout. Its error matches one of this package's errors. After a refusal it
+// polls, and empties the cache only if the cluster refuses the build as well, because a policy can refuse a single key.
 func (a *Agent) Ask(ctx context.Context, call func(context.Context) error) error {
-	return a.askWithin(ctx, callTime, call)
+	return a.askWithin(ctx, callTimeout, call)
 }
 
 func (a *Agent) askWithin(ctx context.Context, limit time.Duration, call func(context.Context) error) error {
-	err := limited(ctx, limit, call)
+	err := callWithTimeout(ctx, limit, call)
 	if errors.Is(err, ErrRefused) {
-		if _, polled := a.poll(context.WithoutCancel(ctx)); errors.Is(polled, ErrRefused) {
-			a.stop(err)
+		if _, pollErr := a.pollCluster(context.WithoutCancel(ctx)); errors.Is(pollErr, ErrRefused) {
+			a.stopServing(err)
 		}
 	}
 	return err
 }
 
-func (a *Agent) poll(ctx context.Context) (api.HoldReply, error) {
-	ctx, cancel := context.WithTimeout(ctx, callTime)
+func (a *Agent) pollCluster(ctx context.Context) (api.HoldReply, error) {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	before := a.Cluster.Live()
 	reply, err := a.Cluster.Poll(ctx)
 	if err != nil {
-		return api.HoldReply{}, classify(err)
+		return api.HoldReply{}, classifyError(err)
 	}
 	a.noticeLostVersions(before, a.Cluster.Live())
 	return reply, nil
 }
 
-// Changes returns the tags of the last poll. They are empty if it has failed, or if the nodes are too old.
+// Changes returns the change tags of the last poll. A tag changes whenever the content that it stands for changes. The tags
+// are empty if the poll failed, or if the nodes are too old to send them.
 func (a *Agent) Changes() api.Changes { return a.lastPoll.Load().Changes }
 
-// MustRead reports whether content must be read again. The arguments are its tag before the last read, and its tag now. Without a
-// tag, the content is read when it is due.
+// MustRead reports whether content must be read again. The arguments are its change tag from before the last read, and its
+// current tag. If either tag is missing, the content must be read once the time due is reached.
 func MustRead(read, now string, due time.Time) bool {
 	if read == "" || now == "" {
 		return time.Until(due) <= 0
@@ -148,82 +154,94 @@ func MustRead(read, now string, due time.Time) bool {
 	return read != now
 }
 
-func limited(ctx context.Context, limit time.Duration, call func(context.Context) error) error {
+func callWithTimeout(ctx context.Context, limit time.Duration, call func(context.Context) error) error {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	return classify(call(ctx))
+	return classifyError(call(ctx))
 }
 
-// stop empties the cache. The agent answers with why until the cluster lets it in again.
-func (a *Agent) stop(why error) {
+// stopServing drops the cache. The agent fails all requests with why, until the cluster allows this build again.
+func (a *Agent) stopServing(why error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	before := a.state.Swap(&state{err: why})
+	before := a.admission.Swap(&admission{err: why})
 	if before.err == nil || errors.Is(before.err, ErrRefused) != errors.Is(why, ErrRefused) {
 		a.Log.Error("the agent has stopped serving and cleared its cache", "error", why)
 	}
 }
 
-// admit extends the admission. The time counts from the question, because the host can delay the answer.
-func (a *Agent) admit(before *state, asked time.Time) {
+// extendAdmission records a successful poll, which started at the time asked, when the admission was before. The new
+// admission counts from that start, because the host can delay the reply.
+func (a *Agent) extendAdmission(before *admission, asked time.Time) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.state.Load() != before { // a refusal came in between
+	if a.admission.Load() != before { // a refusal arrived during the poll
 		return
 	}
-	next := &state{until: asked.Add(a.Offline), cache: before.cache}
+	next := &admission{until: asked.Add(a.Offline), cache: before.cache}
 	if before.err != nil || asked.After(before.until) {
 		next.cache = newCache()
 		a.Log.Info("the cluster allows this guest again")
 	}
-	a.state.Store(next)
+	a.admission.Store(next)
 }
 
-// watch follows the cluster's word about this build, and the versions of its keys, until ctx ends.
-func (a *Agent) watch(ctx context.Context) {
-	ticks := time.NewTicker(checkEvery)
+// watchCluster polls the cluster until ctx ends, to track whether this build is allowed and which key versions exist.
+func (a *Agent) watchCluster(ctx context.Context) {
+	ticks := time.NewTicker(pollInterval)
 	defer ticks.Stop()
-	for silent := false; ; {
+	wasFailing := false
+	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-ticks.C:
 		}
-		err := a.check(ctx)
-		switch s := a.state.Load(); {
+
+		err := a.checkAdmission(ctx)
+		s := a.admission.Load()
+		switch {
 		case ctx.Err() != nil, s.err != nil:
+		// The agent is shutting down, or stopServing has already logged the reason.
 		case err != nil && time.Until(s.until) <= 0:
-			a.stop(a.Status())
-		case err != nil && !silent:
+			a.stopServing(a.Status())
+		case err != nil && !wasFailing:
 			a.Log.Warn("the cluster does not answer, and the agent serves from its cache", "for", time.Until(s.until).Round(time.Second), "error", err)
-		case err == nil && silent:
+		case err == nil && wasFailing:
 			a.Log.Info("the cluster answers again")
 		}
-		silent = err != nil
-		if c, _ := a.current(); c != nil {
-			c.sweep(a.Offline)
+		wasFailing = err != nil
+
+		if c, _ := a.currentCache(); c != nil {
+			c.removeExpired(a.Offline)
 		}
 	}
 }
 
-func (a *Agent) check(ctx context.Context) error {
-	before, asked := a.state.Load(), time.Now()
-	reply, err := a.poll(ctx)
+// checkAdmission polls the cluster once, and updates the cache, the outage and the admission with the result.
+func (a *Agent) checkAdmission(ctx context.Context) error {
+	before := a.admission.Load()
+	asked := time.Now()
+	reply, err := a.pollCluster(ctx)
 	a.lastPoll.Store(&reply)
 	if tag := reply.Changes.Secrets; tag != "" && before.cache != nil {
 		before.cache.applyTag(tag, asked)
 	}
-	if earlier := a.outage.Load(); !errors.Is(err, ErrAway) {
+
+	earlier := a.outage.Load()
+	switch {
+	case !errors.Is(err, ErrAway):
 		a.outage.Store(nil)
-	} else if earlier == nil {
-		a.outage.Store(&outage{asked, err})
-	} else {
-		a.outage.Store(&outage{earlier.since, err})
+	case earlier == nil:
+		a.outage.Store(&outage{since: asked, err: err})
+	default:
+		a.outage.Store(&outage{since: earlier.since, err: err})
 	}
+
 	if err == nil {
-		a.admit(before, asked)
+		a.extendAdmission(before, asked)
 	} else if errors.Is(err, ErrRefused) {
-		a.stop(err)
+		a.stopServing(err)
 	}
 	return err
 }

@@ -12,25 +12,29 @@ import (
 
 const (
 	cacheBytes = 64 << 20
-	entryBytes = 512         // counted for each entry, beside its content
-	patience   = time.Second // how long a reader waits for the cluster if the cache has an older answer that is no secret
+	entryBytes = 512 // overhead that is counted for each entry, in addition to its content
+
+	// staleFallbackWait is how long a reader waits for the cluster before it falls back to a stale entry. For secrets, the
+	// wait is callTimeout instead.
+	staleFallbackWait = time.Second
 )
 
-// cacheKey names an answer of the cluster.
+// cacheKey identifies a cached reply of the cluster.
 type cacheKey struct {
 	kind    string // "secret", "list", "policy", "hold", "pin", "live", or the purpose of a key
 	name    string
 	version uint64
-	strict  bool // no older answer serves while the cluster is away
+	strict  bool // a stale entry must not be used, even during an outage
 }
 
 type entry struct {
-	value any
-	size  int
-	stale time.Time // from then on the cluster is asked again
+	value   any
+	size    int
+	staleAt time.Time // after this time, readers ask the cluster again
 }
 
-// cache has the answers of one admission. A refusal drops it whole, with the calls that would still fill it.
+// cache holds the cluster's replies for one admission. A refusal drops the whole cache, so calls that are still in flight
+// store their results only in the dropped cache.
 type cache struct {
 	calls singleflight.Group
 
@@ -47,7 +51,7 @@ func (c *cache) get(key cacheKey) *entry {
 	return c.entries[key]
 }
 
-// put replaces an entry, or removes it for nil. A full cache drops entries at random.
+// put replaces an entry, or removes it if e is nil. If the cache is full, it evicts entries at random.
 func (c *cache) put(key cacheKey, e *entry) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -65,30 +69,35 @@ func (c *cache) put(key cacheKey, e *entry) {
 	c.size += e.size
 }
 
-// expire makes the next reader ask the cluster. The entry still serves in an outage.
-func (c *cache) expire(key cacheKey) {
+// markStale makes the next reader ask the cluster. The entry can still be used during an outage.
+func (c *cache) markStale(key cacheKey) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if e := c.entries[key]; e != nil && time.Until(e.stale) > 0 {
-		c.entries[key] = &entry{value: e.value, size: e.size, stale: time.Now()}
+	if e := c.entries[key]; e != nil && time.Until(e.staleAt) > 0 {
+		c.entries[key] = &entry{value: e.value, size: e.size, staleAt: time.Now()}
 	}
 }
 
-// applyTag keeps the secrets fresh that were read under the tag of a poll, and expires the others.
+// applyTag applies the change tag from a poll that started at the time asked. Secrets that were read under the same tag
+// stay fresh until their daily reread is due. All other secrets become stale.
 func (c *cache) applyTag(tag string, asked time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for key, e := range c.entries {
-		switch s, ok := e.value.(taggedSecret); {
-		case !ok:
-		case s.tag == tag && asked.Sub(s.released) < RereadEvery-secretFresh:
-			c.entries[key] = &entry{value: e.value, size: e.size, stale: asked.Add(secretFresh)}
-		case s.tag != tag && e.stale.After(asked):
-			c.entries[key] = &entry{value: e.value, size: e.size, stale: asked}
+		s, isSecret := e.value.(taggedSecret)
+		if !isSecret {
+			continue
+		}
+		switch {
+		case s.tag == tag && asked.Sub(s.readAt) < RereadEvery-secretTTL:
+			c.entries[key] = &entry{value: e.value, size: e.size, staleAt: asked.Add(secretTTL)}
+		case s.tag != tag && e.staleAt.After(asked):
+			c.entries[key] = &entry{value: e.value, size: e.size, staleAt: asked}
 		}
 	}
 }
 
+// remove deletes an entry. The caller holds c.mu.
 func (c *cache) remove(key cacheKey) {
 	if e := c.entries[key]; e != nil {
 		c.size -= e.size
@@ -103,76 +112,94 @@ func (c *cache) clear() {
 	c.size = 0
 }
 
-// sweep removes the entries that have been stale for too long.
-func (c *cache) sweep(offline time.Duration) {
+// removeExpired removes the entries that have been stale for at least the duration offline.
+func (c *cache) removeExpired(offline time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for key, e := range c.entries {
-		if time.Since(e.stale) >= offline {
+		if time.Since(e.staleAt) >= offline {
 			c.remove(key)
 		}
 	}
 }
 
-// cached returns an answer of the cluster that is not older than fresh. Concurrent readers share one call of fetch, which also returns
-// the answer's size. While the cluster does not answer, an older answer serves for Config.Offline more.
-func cached[V any](ctx context.Context, a *Agent, key cacheKey, fresh time.Duration, fetch func(context.Context) (V, int, error)) (none V, err error) {
-	c, err := a.current()
+// getOrFetch returns the cached value for key if it is younger than ttl, and otherwise calls fetch, which returns the value
+// and its size. Concurrent readers share one call of fetch. While the cluster is unavailable, a stale value is used for up
+// to Config.Offline, unless the key is strict.
+func getOrFetch[V any](ctx context.Context, a *Agent, key cacheKey, ttl time.Duration, fetch func(context.Context) (V, int, error)) (V, error) {
+	var none V
+	c, err := a.currentCache()
 	if err != nil {
 		return none, err
 	}
 	old := c.get(key)
-	if old != nil && time.Until(old.stale) > 0 {
+	if old != nil && time.Until(old.staleAt) > 0 {
 		return old.value.(V), nil
 	}
-	usable, limit := old != nil && !key.strict && time.Since(old.stale) < a.Offline, hiccup
+
+	// During a known outage, use the stale value at once. Without one, wait only for the rest of maxOutageWait.
+	canUseStale := old != nil && !key.strict && time.Since(old.staleAt) < a.Offline
+	timeout := maxOutageWait
 	if o := a.outage.Load(); o != nil {
-		if usable {
+		if canUseStale {
 			return old.value.(V), nil
 		}
-		if limit -= time.Since(o.since); limit <= 0 {
+		timeout -= time.Since(o.since)
+		if timeout <= 0 {
 			return none, o.err
 		}
 	}
-	answer := c.calls.DoChan(fmt.Sprint(key), func() (any, error) {
-		if e := c.get(key); e != nil && e != old { // another call has ended meanwhile
+
+	result := c.calls.DoChan(fmt.Sprint(key), func() (any, error) {
+		if e := c.get(key); e != nil && e != old { // another call has stored a result in the meantime
 			return e.value, nil
 		}
-		e := &entry{stale: time.Now().Add(fresh)}
-		err := a.askWithin(context.WithoutCancel(ctx), max(limit, callTime), func(ctx context.Context) (err error) {
-			e.value, e.size, err = fetch(ctx)
-			return err
-		})
-		if e.size += entryBytes; err == nil {
-			c.put(key, e)
-		} else if !passing(err) {
-			c.put(key, nil)
-		}
-		return e.value, err
+		return fetchAndStore(context.WithoutCancel(ctx), a, c, key, ttl, max(timeout, callTimeout), fetch)
 	})
-	var impatient <-chan time.Time
-	if usable && key.kind == "secret" { // it may be replaced, and a slow cluster still answers
-		impatient = time.After(callTime)
-	} else if usable {
-		impatient = time.After(patience)
+
+	var fallback <-chan time.Time
+	if canUseStale && key.kind == "secret" {
+		// The secret may have been replaced, so give a slow cluster more time.
+		fallback = time.After(callTimeout)
+	} else if canUseStale {
+		fallback = time.After(staleFallbackWait)
 	}
 	select {
-	case r := <-answer:
+	case r := <-result:
 		if r.Err == nil {
 			return r.Val.(V), nil
 		}
-		if !usable || !passing(r.Err) {
+		if !canUseStale || !isTransient(r.Err) {
 			return none, r.Err
 		}
-	case <-impatient:
+	case <-fallback:
 	case <-ctx.Done():
-		return none, classify(ctx.Err())
+		return none, classifyError(ctx.Err())
 	}
+
+	// Use the stale value, unless the agent has stopped serving during the wait.
 	if err := a.Status(); err != nil {
 		return none, err
 	}
 	return old.value.(V), nil
 }
 
-// passing reports whether an error says nothing about the thing that was asked for.
-func passing(err error) bool { return errors.Is(err, ErrAway) || errors.Is(err, ErrLimit) }
+// fetchAndStore calls fetch and stores its value in c. A permanent error removes the old entry, and a transient one keeps it.
+func fetchAndStore[V any](ctx context.Context, a *Agent, c *cache, key cacheKey, ttl, timeout time.Duration,
+	fetch func(context.Context) (V, int, error)) (any, error) {
+	e := &entry{staleAt: time.Now().Add(ttl)}
+	err := a.askWithin(ctx, timeout, func(ctx context.Context) (err error) {
+		e.value, e.size, err = fetch(ctx)
+		return err
+	})
+	e.size += entryBytes
+	if err == nil {
+		c.put(key, e)
+	} else if !isTransient(err) {
+		c.put(key, nil)
+	}
+	return e.value, err
+}
+
+// isTransient reports whether err is an outage or a limit. Such an error says nothing about the requested value.
+func isTransient(err error) bool { return errors.Is(err, ErrAway) || errors.Is(err, ErrLimit) }

@@ -1,7 +1,8 @@
-// Package agent is the core of 'claviger agent'. It gets secrets and keys from a cluster, and keeps them for the programs of one guest.
-// The packages below it are doors: each serves the programs in the protocol of another product.
+// Package agent is the core of 'claviger agent'. It fetches secrets and keys from a cluster, and caches them for the
+// programs of one guest. Its subpackages files, spiffe and vault are endpoints (see [Door]). Each endpoint serves the
+// programs through an interface that they already support.
 //
-// The agent asks the cluster every 5 seconds whether its build is still let in. A refusal empties the cache at once. Silence is no
-// refusal: the agent serves from its cache for Config.Offline, and then empties it. The host can cut the network, so that time is the
-// longest that a shut-out build goes on.
+// The agent asks the cluster every 5 seconds whether its build is still allowed. A refusal empties the cache at once. If
+// the cluster does not respond, the agent keeps serving from its cache for Config.Offline, and then empties it. The host
+// can cut the network, so Config.Offline is the longest time for which a revoked build keeps working.
 package agent

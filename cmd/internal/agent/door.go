@@ -13,22 +13,25 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// Door serves programs in one protocol.
+// Door is an endpoint of the agent. It serves the guest's programs in one protocol.
 type Door interface {
-	// Register adds the door's flags.
+	// Register adds the endpoint's flags.
 	Register(flags *pflag.FlagSet)
-	// Wanted checks the flags, and reports whether they ask for this door. It changes nothing.
+	// Wanted validates the flags, and reports whether they enable this endpoint. It changes nothing on the system.
 	Wanted() (bool, error)
-	// Open prepares all that programs need at their start, such as sockets and files. The agent is ready when all doors are open.
-	// Serve runs until its context ends, and releases what Open took. It is always called, perhaps with a context that has ended.
+	// Open creates everything that programs need when they start, such as sockets and files. The agent is ready when all
+	// endpoints are open.
+	//
+	// The returned function serve runs until its context ends, and then releases what Open acquired. It is always called,
+	// possibly with a context that has already ended.
 	Open(ctx context.Context, a *Agent) (serve func(context.Context) error, err error)
 }
 
-// Run opens the doors, calls ready, and serves until ctx ends or a door fails.
+// Run opens the endpoints, calls ready, and serves until ctx ends or an endpoint fails.
 func (a *Agent) Run(ctx context.Context, doors []Door, ready func() error) error {
 	group, running := errgroup.WithContext(ctx)
 	group.Go(func() error {
-		a.watch(running)
+		a.watchCluster(running)
 		return nil
 	})
 	group.Go(func() error {
@@ -41,13 +44,15 @@ func (a *Agent) Run(ctx context.Context, doors []Door, ready func() error) error
 		}
 		return ready()
 	})
-	if err := group.Wait(); ctx.Err() == nil {
-		return err
+	err := group.Wait()
+	if ctx.Err() != nil {
+		return nil // a regular shutdown
 	}
-	return nil
+	return err
 }
 
-// ListenUnix makes a socket with a mode. It replaces the socket of a process that was killed, but no other file.
+// ListenUnix listens on a Unix socket with the given mode. It replaces a socket that a killed process has left behind, but
+// no other file.
 func ListenUnix(path string, mode fs.FileMode) (*net.UnixListener, error) {
 	if info, err := os.Lstat(path); err == nil {
 		if info.Mode().Type() != fs.ModeSocket {
@@ -59,7 +64,7 @@ func ListenUnix(path string, mode fs.FileMode) (*net.UnixListener, error) {
 			return nil, fmt.Errorf("another process listens at %s: stop it, or choose another name", path)
 		}
 		if errors.Is(err, syscall.ECONNREFUSED) {
-			_ = os.Remove(path) // ListenUnix reports a socket that stays
+			_ = os.Remove(path) // if this fails, net.ListenUnix reports the problem
 		}
 	}
 	l, err := net.ListenUnix("unix", &net.UnixAddr{Name: path, Net: "unix"})

@@ -10,7 +10,7 @@ import (
 	"github.com/claviger/claviger/kds/client"
 )
 
-// Every error of an Agent matches one of these. A door turns them into the codes of its protocol.
+// Every error of an Agent matches one of these. An endpoint translates them into the status codes of its protocol.
 var (
 	ErrRefused  = errors.New("the cluster refuses this guest")
 	ErrNotFound = errors.New("there is no such secret")
@@ -19,16 +19,18 @@ var (
 	ErrAway     = errors.New("the cluster is not available")
 )
 
-// ErrUnconfirmed is the ErrInvalid of a secret or a key that a recovery may have set back. It lasts until people confirm the policy's data.
-var ErrUnconfirmed error = unconfirmed{}
+// ErrUnconfirmed means that a recovery may have rolled back a secret or a key. It persists until the approvers confirm the
+// policy's data. It also matches ErrInvalid.
+var ErrUnconfirmed error = unconfirmedError{}
 
-type unconfirmed struct{}
+type unconfirmedError struct{}
 
-func (unconfirmed) Error() string { return "the cluster is waiting for the policy's approvers" }
-func (unconfirmed) Unwrap() error { return ErrInvalid }
+func (unconfirmedError) Error() string { return "the cluster is waiting for the policy's approvers" }
+func (unconfirmedError) Unwrap() error { return ErrInvalid }
 
-// classify adds one of the agent's errors to an error of the cluster's client.
-func classify(err error) error {
+// classifyError wraps an error of the cluster's client in the matching error of this package. It returns nil, and errors that
+// already match one, unchanged.
+func classifyError(err error) error {
 	for _, class := range []error{nil, ErrRefused, ErrNotFound, ErrInvalid, ErrLimit, ErrAway} {
 		if errors.Is(err, class) {
 			return err
@@ -43,12 +45,13 @@ func classOf(err error) error {
 		return ErrLimit
 	case errors.Is(err, workloadkeys.ErrUnconfirmed):
 		return ErrUnconfirmed
-	case errors.Is(err, workloadkeys.ErrRetired), errors.Is(err, workloadkeys.ErrNoVersion), errors.Is(err, workloadkeys.ErrDisabled), errors.Is(err, workloadkeys.ErrWaiting),
+	case errors.Is(err, workloadkeys.ErrRetired), errors.Is(err, workloadkeys.ErrNoVersion),
+		errors.Is(err, workloadkeys.ErrDisabled), errors.Is(err, workloadkeys.ErrWaiting),
 		errors.Is(err, client.ErrSecretValue),
 		errors.Is(err, api.ErrMalformed), errors.Is(err, api.ErrTooLarge):
 		return ErrInvalid
 	}
-	// The client makes a Problem only from the words of a node that has proved itself.
+	// The client returns a Problem only if it comes from an authenticated node, so the host cannot forge one.
 	p, ok := errors.AsType[*api.Problem](err)
 	if !ok {
 		return ErrAway
@@ -63,7 +66,7 @@ func classOf(err error) error {
 		return ErrUnconfirmed
 	case api.CodeQuota:
 		return ErrLimit
-	case api.CodeBadRequest, api.CodeTooLarge, api.CodeNotFound: // not_found is also the answer for a policy, a route or a key's version
+	case api.CodeBadRequest, api.CodeTooLarge, api.CodeNotFound: // not_found refers to a policy, a route or a key version, and not to a secret
 		return ErrInvalid
 	}
 	return ErrAway

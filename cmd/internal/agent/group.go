@@ -17,7 +17,7 @@ type Group struct {
 // Given reports whether the flag was given.
 func (g Group) Given() bool { return g.name != "" }
 
-// ID returns the group's number, or -1 without the flag.
+// ID returns the group ID, or -1 if the flag was not given.
 func (g Group) ID() int {
 	if !g.Given() {
 		return -1
@@ -25,7 +25,7 @@ func (g Group) ID() int {
 	return g.id
 }
 
-// Explain adds the remedy to an error of chown. The agent's unit for systemd does not allow that call.
+// Explain adds a remedy to a permission error from chown. By default, the agent's systemd unit does not allow that call.
 func (g Group) Explain(err error) error {
 	if !g.Given() || !errors.Is(err, syscall.EPERM) {
 		return err
@@ -43,7 +43,7 @@ func (g *Group) Set(name string) error {
 	if err != nil {
 		return errors.New("this guest has no such group")
 	}
-	*g = Group{name, int(id)}
+	*g = Group{name: name, id: int(id)}
 	return nil
 }
 

@@ -10,61 +10,84 @@ import (
 )
 
 const (
-	keyFresh  = time.Hour   // a key never changes; each release is a record in the cluster's log
-	holdFresh = time.Minute // another guest may have moved the hold
-	keyBytes  = 1024        // counted for a key and its prepared form
+	keyTTL   = time.Hour   // a key never changes, and each key release adds a record to the transparency log
+	holdTTL  = time.Minute // another guest may have advanced the hold
+	keyBytes = 1024        // counted in the cache for a key and its prepared form
 )
 
-// Versions returns the versions of a key that its data may have: from the one that its name holds to the newest. With pin, the
-// cluster holds the newest version afterwards. Pin before a key makes ciphertext or signatures.
+// Versions returns the range of versions that a key's data may use: from the version of the key's hold to the newest. A hold
+// is the cluster's record of the oldest version that a key name still needs.
+//
+// With pin, Versions first makes sure that a hold covers the newest version. Set pin before the key encrypts or signs.
 func (a *Agent) Versions(ctx context.Context, name string, pin bool) (workloadkeys.Span, error) {
-	key := cacheKey{kind: "hold", name: name}
 	held, err := a.heldVersion(ctx, name)
-	if err == nil && held < a.Cluster.Live().Oldest && pin {
-		held, err = cached(ctx, a, cacheKey{kind: "pin", name: name, strict: true}, 0, func(ctx context.Context) (uint64, int, error) {
-			held, err := a.Cluster.ForWriting(ctx, name)
-			if c, _ := a.current(); c != nil && err == nil {
-				c.put(key, &entry{value: held, size: entryBytes, stale: time.Now().Add(holdFresh)})
-			}
-			return held, 0, err
-		})
+	if err != nil {
+		return a.versionsFrom(held), err
 	}
-	live := a.Cluster.Live()
-	return workloadkeys.Span{Oldest: max(held, live.Oldest), Newest: max(held, live.Newest), Disabled: live.Disabled}, err
+	if held < a.Cluster.Live().Oldest && pin {
+		held, err = a.placeHold(ctx, name)
+	}
+	return a.versionsFrom(held), err
 }
 
+// versionsFrom returns the live versions that are not older than held.
+func (a *Agent) versionsFrom(held uint64) workloadkeys.Span {
+	live := a.Cluster.Live()
+	return workloadkeys.Span{Oldest: max(held, live.Oldest), Newest: max(held, live.Newest), Disabled: live.Disabled}
+}
+
+// placeHold asks the cluster to record a hold for a key, and caches and returns the held version.
+func (a *Agent) placeHold(ctx context.Context, name string) (uint64, error) {
+	return getOrFetch(ctx, a, cacheKey{kind: "pin", name: name, strict: true}, 0, func(ctx context.Context) (uint64, int, error) {
+		held, err := a.Cluster.ForWriting(ctx, name)
+		if c, _ := a.currentCache(); c != nil && err == nil {
+			c.put(cacheKey{kind: "hold", name: name}, &entry{value: held, size: entryBytes, staleAt: time.Now().Add(holdTTL)})
+		}
+		return held, 0, err
+	})
+}
+
+// heldVersion returns the version of a key's hold, or 0 if it has none.
 func (a *Agent) heldVersion(ctx context.Context, name string) (uint64, error) {
-	return cached(ctx, a, cacheKey{kind: "hold", name: name}, holdFresh, func(ctx context.Context) (uint64, int, error) {
+	return getOrFetch(ctx, a, cacheKey{kind: "hold", name: name}, holdTTL, func(ctx context.Context) (uint64, int, error) {
 		held, err := a.Cluster.Held(ctx, workloadkeys.Holder{Kind: workloadkeys.Program, Name: name})
 		return held, 0, err
 	})
 }
 
-// maxLostRotations bounds the missing versions that are reported to the cluster, because anybody may have written a ciphertext.
+// maxLostRotations limits how far beyond the newest version a missing version is still reported to the cluster. The version
+// comes from a ciphertext, which anybody may have written.
 const maxLostRotations = 8
 
-// MayRead reports whether data of this version may be decrypted or verified. If the name's hold does not cover the version, the
-// cluster learns that it is needed.
+// MayRead reports whether data of this key version may be decrypted or verified. If the key's hold does not cover the
+// version, MayRead reports to the cluster that the version is needed.
 func (a *Agent) MayRead(ctx context.Context, name string, version uint64) (bool, error) {
 	held, err := a.heldVersion(ctx, name)
-	live := a.Cluster.Live()
-	switch newest := max(held, live.Newest); {
-	case err != nil || version < live.Oldest || version > newest+maxLostRotations:
+	if err != nil {
 		return false, err
-	case held > 0 && held <= version && version <= newest:
+	}
+	live := a.Cluster.Live()
+	newest := max(held, live.Newest)
+	if version < live.Oldest || version > newest+maxLostRotations {
+		return false, nil
+	}
+	if held > 0 && held <= version && version <= newest {
 		return true, nil
 	}
+
+	// The cache key includes the hold and the live versions, so that a change of either causes a new request.
 	key := cacheKey{kind: fmt.Sprint("read", held, live), name: name, version: version}
-	return cached(ctx, a, key, holdFresh, func(ctx context.Context) (bool, int, error) {
+	return getOrFetch(ctx, a, key, holdTTL, func(ctx context.Context) (bool, int, error) {
 		allowed, err := a.Cluster.ForReading(ctx, name, version)
 		return allowed, 0, err
 	})
 }
 
-// Refresh asks the cluster for the newest version of the keys. It is for data of a version that Versions lacks: another guest may have
-// seen a rotation first. The cluster gets ten such questions a second at most, so the answer can be 100 ms old.
+// Refresh asks the cluster for the newest key version. Call it for data with a version beyond those of Versions, because
+// another guest may have seen a rotation first. The agent sends at most ten such requests per second, so the result can be
+// 100 ms old.
 func (a *Agent) Refresh(ctx context.Context) error {
-	_, err := cached(ctx, a, cacheKey{kind: "live", strict: true}, 100*time.Millisecond, func(ctx context.Context) (workloadkeys.Span, int, error) {
+	_, err := getOrFetch(ctx, a, cacheKey{kind: "live", strict: true}, 100*time.Millisecond, func(ctx context.Context) (workloadkeys.Span, int, error) {
 		before := a.Cluster.Live()
 		live, err := a.Cluster.Refresh(ctx)
 		if err == nil {
@@ -75,36 +98,40 @@ func (a *Agent) Refresh(ctx context.Context) error {
 	return err
 }
 
-// noticeLostVersions empties the cache if the versions fall. A recovery has then lost entries, and every answer must be asked for again.
+// noticeLostVersions empties the cache if the live versions have decreased. That means that a recovery has lost log entries,
+// so any cached reply may be wrong.
 func (a *Agent) noticeLostVersions(before, live workloadkeys.Span) {
-	if c, _ := a.current(); c != nil && (live.Newest < before.Newest || live.Oldest < before.Oldest) {
+	if c, _ := a.currentCache(); c != nil && (live.Newest < before.Newest || live.Oldest < before.Oldest) {
 		a.Log.Error("a recovery has lost a rotation or a retirement: the approvers must sign it again", "newest", live.Newest, "was", before.Newest)
 		c.clear()
 	}
 }
 
-// Keep records that the data of a key has no version below oldest any more. The approvers can then retire those versions.
+// Keep records that a key's data no longer uses any version below oldest. The approvers can then retire those versions.
 func (a *Agent) Keep(ctx context.Context, name string, oldest uint64) error {
-	c, err := a.current()
+	c, err := a.currentCache()
 	if err != nil {
 		return err
 	}
 	defer c.put(cacheKey{kind: "hold", name: name}, nil)
-	return a.askWithin(ctx, hiccup, func(ctx context.Context) error { return a.Cluster.Moved(ctx, name, oldest) })
+	return a.askWithin(ctx, maxOutageWait, func(ctx context.Context) error { return a.Cluster.Moved(ctx, name, oldest) })
 }
 
-// Key returns a version of a key in the form that prepare gives it. All callers with one name and purpose must use the same prepare.
-// The key stays the same after a recovery.
+// Key returns a version of a key, as converted by prepare. The converted value is cached, so all callers with the same name
+// and purpose must use the same prepare. A recovery does not change the key.
 func Key[V any](ctx context.Context, a *Agent, name, purpose string, version uint64, prepare func(secret.Key) (V, error)) (none V, _ error) {
 	live := a.Cluster.Live()
 	if version < live.Oldest {
-		return none, classify(fmt.Errorf("version %d: %w", version, workloadkeys.ErrRetired))
+		return none, classifyError(fmt.Errorf("version %d: %w", version, workloadkeys.ErrRetired))
 	}
-	which, fresh := cacheKey{kind: purpose, name: name, version: version}, keyFresh
-	if version <= live.Disabled { // the cluster must refuse it, and so learn of this user
-		which.strict, fresh = true, 0
+	which := cacheKey{kind: purpose, name: name, version: version}
+	ttl := keyTTL
+	if version <= live.Disabled {
+		// Bypass the cache. The cluster must refuse the request itself, and so learn that this workload needs the version.
+		which.strict = true
+		ttl = 0
 	}
-	return cached(ctx, a, which, fresh, func(ctx context.Context) (V, int, error) {
+	return getOrFetch(ctx, a, which, ttl, func(ctx context.Context) (V, int, error) {
 		key, err := a.Cluster.At(ctx, name, purpose, version)
 		if err != nil {
 			return none, 0, err

@@ -1,4 +1,4 @@
-// Package agenttest runs doors of the agent in tests: beside a Fake, for testing/synctest, or beside a simulated Cluster.
+// Package agenttest runs endpoints of the agent in tests, against either a Fake, for testing/synctest, or a simulated Cluster.
 package agenttest
 
 import (
@@ -35,7 +35,7 @@ func (r *Running) Log() string {
 	return r.log.String()
 }
 
-// Start runs an agent with one door and its flags. It returns when the agent is ready, or has failed.
+// Start runs an agent with one endpoint and its flags. It returns when the agent is ready, or has failed.
 func Start(t testing.TB, cfg agent.Config, door agent.Door, args ...string) (*Running, error) {
 	flags := pflag.NewFlagSet("agent", pflag.ContinueOnError)
 	door.Register(flags)
