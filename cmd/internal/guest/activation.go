@@ -14,14 +14,15 @@ import (
 	"github.com/claviger/claviger/cmd/internal/cli"
 )
 
-// firstSocket is the descriptor at which systemd hands over sockets.
-const firstSocket = 3
+// firstSocketFD is the first file descriptor of systemd's socket activation (SD_LISTEN_FDS_START).
+const firstSocketFD = 3
 
-// credentialsSocket returns the socket that systemd has made, or makes one. Behind its own socket systemd hands over the connections that
-// it has kept for a process that was killed.
+// credentialsSocket returns the listener from systemd's socket activation, or else creates a socket at the path name. With socket
+// activation, it also returns the connections that systemd has stored for a previous process that was killed.
 func credentialsSocket(s *cli.Streams, name string) (*net.UnixListener, []*net.UnixConn, error) {
-	if n, err := strconv.Atoi(s.Getenv("LISTEN_FDS")); err == nil && n > 0 && s.Getenv("LISTEN_PID") == strconv.Itoa(os.Getpid()) {
-		return inheritedSockets(n)
+	count, err := strconv.Atoi(s.Getenv("LISTEN_FDS"))
+	if err == nil && count > 0 && s.Getenv("LISTEN_PID") == strconv.Itoa(os.Getpid()) {
+		return inheritedSockets(count)
 	}
 	l, err := net.ListenUnix("unix", &net.UnixAddr{Name: name, Net: "unix"})
 	if err != nil {
@@ -33,21 +34,21 @@ func credentialsSocket(s *cli.Streams, name string) (*net.UnixListener, []*net.U
 	return l, nil, nil
 }
 
-// inheritedSockets takes over the n sockets of systemd, the first of which listens.
+// inheritedSockets takes over n sockets from systemd. The first is the listener, and the others are stored connections.
 func inheritedSockets(n int) (*net.UnixListener, []*net.UnixConn, error) {
-	first := os.NewFile(firstSocket, "systemd")
+	first := os.NewFile(firstSocketFD, "systemd")
 	defer first.Close()
-	at, err := net.FileListener(first)
+	listener, err := net.FileListener(first)
 	if err != nil {
 		return nil, nil, err
 	}
-	l, ok := at.(*net.UnixListener)
+	l, ok := listener.(*net.UnixListener)
 	if !ok {
-		return nil, nil, cli.Usagef("systemd listens at %s: ListenStream= needs the path of a socket", at.Addr())
+		return nil, nil, cli.Usagef("systemd listens at %s: ListenStream= needs the path of a socket", listener.Addr())
 	}
 	var kept []*net.UnixConn
 	for i := 1; i < n; i++ {
-		f := os.NewFile(uintptr(firstSocket+i), "kept")
+		f := os.NewFile(uintptr(firstSocketFD+i), "kept")
 		conn, err := net.FileConn(f)
 		f.Close()
 		if conn, ok := conn.(*net.UnixConn); ok && err == nil {
@@ -57,9 +58,11 @@ func inheritedSockets(n int) (*net.UnixListener, []*net.UnixConn, error) {
 	return l, kept, nil
 }
 
-// keep has systemd hold a connection, too, and hand it to the next process if this one is killed. Otherwise the connection would end then, and the
-// service would start with an empty credential. notify is systemd's socket for notifications; without one nobody keeps anything.
-func keep(conn *net.UnixConn, notify string) error {
+// storeInSystemd puts a connection into systemd's file descriptor store. If this process is killed, systemd passes the connection to
+// the next process. Otherwise the connection would close, and the service would start with an empty credential.
+//
+// The argument notify is systemd's notification socket. If it is empty, nothing is stored.
+func storeInSystemd(conn *net.UnixConn, notify string) error {
 	if notify == "" {
 		return nil
 	}
@@ -72,11 +75,11 @@ func keep(conn *net.UnixConn, notify string) error {
 	if err != nil {
 		return err
 	}
-	var sent error
+	var sendErr error
 	err = raw.Control(func(fd uintptr) {
-		sent = unix.Sendmsg(to, []byte("FDSTORE=1\nFDNAME=asked"), unix.UnixRights(int(fd)), &unix.SockaddrUnix{Name: notify}, 0)
+		sendErr = unix.Sendmsg(to, []byte("FDSTORE=1\nFDNAME=asked"), unix.UnixRights(int(fd)), &unix.SockaddrUnix{Name: notify}, 0)
 	})
-	if err := errors.Join(err, sent); err != nil {
+	if err := errors.Join(err, sendErr); err != nil {
 		return fmt.Errorf("systemd cannot keep the connection: %w", err)
 	}
 	return nil

@@ -5,6 +5,7 @@ package guest
 import (
 	"context"
 	"fmt"
+	"log/slog"
 	"net"
 	"time"
 
@@ -15,11 +16,12 @@ import (
 	"github.com/claviger/claviger/cmd/internal/daemon"
 )
 
-// AgentCommand serves secrets, keys and certificates to programs, in the protocols of other products.
+// AgentCommand returns the command 'agent'. It serves secrets, keys and certificates to programs, through interfaces that they
+// already support.
 func AgentCommand(s *cli.Streams, source func() Source) *cobra.Command {
 	var f flags
 	var offline time.Duration
-	doors := agentDoors()
+	endpoints := agentEndpoints()
 	cmd := &cobra.Command{
 		Use: "agent", Short: "Serve secrets, keys and certificates to programs in any language",
 		Long: `The agent attests to the cluster, and serves the secrets, keys and certificates of its policy to the programs in the same VM or pod.
@@ -33,7 +35,7 @@ delay a revocation by that long. Certificates stay valid until they expire, and 
   claviger agent --spiffe /run/claviger-agent/spiffe.sock`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			wanted, err := wantedDoors(doors)
+			enabled, err := enabledEndpoints(endpoints)
 			if err != nil {
 				return err
 			}
@@ -43,68 +45,82 @@ delay a revocation by that long. Certificates stay valid until they expire, and 
 			if offline < agent.MinOffline {
 				return cli.Usagef("--offline %s is too short: use at least %s", offline, agent.MinOffline)
 			}
-			defer s.QueueLog()()
+			flushLog := s.QueueLog()
+			defer flushLog()
 			log, err := daemon.Log{}.Logger(s)
 			if err != nil {
 				return err
 			}
-			return f.open(cmd.Context(), func(ctx context.Context, k *session) error {
-				k.warn = func(text string) { log.Warn(text) }
-				if !k.keys.Governed() {
-					log.Warn("this guest has no policy: it has no secrets, and a new image or new firmware gets other keys")
-				}
-				var a *agent.Agent
-				err := k.within(ctx, func(ctx context.Context) (err error) {
-					a, err = agent.New(ctx, agent.Config{Cluster: agent.Connected(k.client, k.keys), Client: k.client, Policy: k.policy, Offline: offline, Log: log})
-					return err
-				})
-				if err != nil {
-					return err
-				}
-				return a.Run(ctx, wanted, func() error {
-					log.Info("ready", "policy", k.policy)
-					return notifyReady(s.Getenv("NOTIFY_SOCKET"))
-				})
+			return f.withSession(cmd.Context(), func(ctx context.Context, k *session) error {
+				return runAgent(ctx, k, enabled, offline, log, s.Getenv("NOTIFY_SOCKET"))
 			})
 		},
 	}
 	f.register(s, source(), cmd, startTimeout)
 	f.sandbox.registerFlags(cmd)
 	cmd.Flags().DurationVar(&offline, "offline", agent.DefaultOffline, "how long to serve from the cache while the cluster is unreachable")
-	for _, door := range doors {
-		door.Register(cmd.Flags())
+	for _, endpoint := range endpoints {
+		endpoint.Register(cmd.Flags())
 	}
 	return cmd
 }
 
-// wantedDoors returns the doors that the flags ask for.
-func wantedDoors(doors []agent.Door) (wanted []agent.Door, _ error) {
-	for _, door := range doors {
-		yes, err := door.Wanted()
+// runAgent waits until the cluster allows this guest, and then serves the endpoints until ctx ends.
+func runAgent(ctx context.Context, k *session, endpoints []agent.Door, offline time.Duration, log *slog.Logger, notifySocket string) error {
+	k.warn = func(text string) { log.Warn(text) }
+	if !k.keys.Governed() {
+		log.Warn("this guest has no policy: it has no secrets, and a new image or new firmware gets other keys")
+	}
+
+	var a *agent.Agent
+	err := k.withTimeout(ctx, func(ctx context.Context) (err error) {
+		a, err = agent.New(ctx, agent.Config{
+			Cluster: agent.Connected(k.client, k.keys),
+			Client:  k.client,
+			Policy:  k.policy,
+			Offline: offline,
+			Log:     log,
+		})
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	return a.Run(ctx, endpoints, func() error {
+		log.Info("ready", "policy", k.policy)
+		return notifyReady(notifySocket)
+	})
+}
+
+// enabledEndpoints returns the endpoints that the flags enable. It fails if there are none.
+func enabledEndpoints(endpoints []agent.Door) ([]agent.Door, error) {
+	var enabled []agent.Door
+	for _, endpoint := range endpoints {
+		wanted, err := endpoint.Wanted()
 		if err != nil {
 			return nil, &cli.UsageError{Err: err}
 		}
-		if yes {
-			wanted = append(wanted, door)
+		if wanted {
+			enabled = append(enabled, endpoint)
 		}
 	}
-	if len(wanted) == 0 {
+	if len(enabled) == 0 {
 		return nil, cli.Usagef("nothing to serve; pass --vault, --files or --spiffe, as in --vault 127.0.0.1:8200 --vault-token-file FILE")
 	}
-	return wanted, nil
+	return enabled, nil
 }
 
-// notifyReady lets systemd start the services that come after this one. Without systemd the socket is empty.
+// notifyReady tells systemd that it can start the services that depend on this one. Without systemd, socket is empty.
 func notifyReady(socket string) error {
 	if socket == "" {
 		return nil
 	}
 	conn, err := net.Dial("unixgram", socket)
-	if err == nil {
-		defer conn.Close()
-		_, err = conn.Write([]byte("READY=1"))
-	}
 	if err != nil {
+		return fmt.Errorf("telling systemd that the agent is ready: %w", err)
+	}
+	defer conn.Close()
+	if _, err := conn.Write([]byte("READY=1")); err != nil {
 		return fmt.Errorf("telling systemd that the agent is ready: %w", err)
 	}
 	return nil

@@ -19,13 +19,14 @@ import (
 	"github.com/claviger/claviger/cmd/internal/daemon"
 )
 
-// farewell is how long everybody is refused before a failure ends the command: who has asked already, and who asks at the same time.
-const farewell = time.Second
+// refuseAllDuration is how long the command keeps refusing requests after a failure, before it exits. That covers the requests that
+// are already waiting, and those that arrive at about the same time.
+const refuseAllDuration = time.Second
 
-// CredentialsCommand gives keys to systemd, which gives them to services.
+// CredentialsCommand returns the command 'credentials'. It serves keys and secrets to systemd, which passes them to services.
 func CredentialsCommand(s *cli.Streams, source func() Source) *cobra.Command {
 	var f flags
-	var keys, stored []string
+	var keyFlags, secretFlags []string
 	var socket string
 	cmd := &cobra.Command{
 		Use: "credentials", Short: "Serve keys and secrets to systemd services through LoadCredential=",
@@ -36,18 +37,12 @@ Under systemd the socket comes from claviger-credentials.socket; see docs/how-to
 		Example: "  claviger credentials --key db=db.key,version=1,record=/srv/db/key.record\n\n  # in the service\n  LoadCredential=db.key:/run/claviger/credentials",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			given, err := parseWanted("--key", "raw", keys)
+			keys, secrets, err := parseCredentialFlags(keyFlags, secretFlags)
 			if err != nil {
 				return err
 			}
-			secrets, err := parseSecrets("--secret", stored, false)
-			if err := errors.Join(err, oneEach("--key", given), relate(given), distinct("--secret", placesOf(given, secrets))); err != nil {
-				return err
-			}
-			if len(given)+len(secrets) == 0 {
-				return cli.Usagef("nothing to deliver; pass --key (as in --key db=db.key) or --secret")
-			}
-			defer s.QueueLog()()
+			flushLog := s.QueueLog()
+			defer flushLog()
 			log, err := daemon.Log{}.Logger(s)
 			if err != nil {
 				return err
@@ -57,15 +52,17 @@ Under systemd the socket comes from claviger-credentials.socket; see docs/how-to
 				return err
 			}
 			defer l.Close()
-			c := &credentials{given: given, secrets: secrets, log: log, kept: kept, notify: s.Getenv("NOTIFY_SOCKET")}
-			err = f.open(cmd.Context(), func(ctx context.Context, k *session) error {
-				if err := k.needPolicy(); err != nil && len(secrets) > 0 {
+
+			c := &credentialServer{keys: keys, secrets: secrets, log: log, kept: kept, notify: s.Getenv("NOTIFY_SOCKET")}
+			err = f.withSession(cmd.Context(), func(ctx context.Context, k *session) error {
+				if err := k.checkHasPolicy(); err != nil && len(secrets) > 0 {
 					return err
 				}
 				k.warn = func(text string) { log.Warn(text) }
-				k.warnOfImage(given)
-				log.Info("ready", "socket", l.Addr(), "keys", len(given), "secrets", len(secrets))
-				c.get, c.getSecret = k.get, k.secretValue
+				k.warnIfKeysHaveNoPolicy(keys)
+				log.Info("ready", "socket", l.Addr(), "keys", len(keys), "secrets", len(secrets))
+				c.getKey = k.fetchKey
+				c.getSecret = k.fetchSecretValue
 				return c.serve(ctx, l)
 			})
 			if err != nil {
@@ -75,30 +72,53 @@ Under systemd the socket comes from claviger-credentials.socket; see docs/how-to
 		},
 	}
 	f.register(s, source(), cmd, startTimeout)
-	cmd.Flags().StringArrayVar(&keys, "key", nil, "`NAME=ID`: serve a key as the credential ID. "+wantedHelp+"; may be repeated")
-	cmd.Flags().StringArrayVar(&stored, "secret", nil, "`NAME=ID`: serve a stored secret as the credential ID. "+secretHelp)
+	cmd.Flags().StringArrayVar(&keyFlags, "key", nil, "`NAME=ID`: serve a key as the credential ID. "+keySpecHelp+"; may be repeated")
+	cmd.Flags().StringArrayVar(&secretFlags, "secret", nil, "`NAME=ID`: serve a stored secret as the credential ID. "+secretHelp)
 	cmd.Flags().StringVar(&socket, "socket", "/run/claviger/credentials", "`file` to listen on without socket activation")
 	return cmd
 }
 
-type credentials struct {
-	given     []wanted
-	get       func(context.Context, wanted) ([]byte, error)
-	secrets   []wantedSecret
-	getSecret func(context.Context, wantedSecret) ([]byte, error)
-	log       *slog.Logger
-	kept      []*net.UnixConn // of a process that was killed
-	notify    string          // systemd's socket for notifications, or empty
+// parseCredentialFlags parses and checks the values of --key and --secret.
+func parseCredentialFlags(keyFlags, secretFlags []string) ([]keySpec, []secretSpec, error) {
+	keys, err := parseKeySpecs("--key", "raw", keyFlags)
+	if err != nil {
+		return nil, nil, err
+	}
+	secrets, secretsErr := parseSecrets("--secret", secretFlags, false)
+	err = errors.Join(
+		secretsErr,
+		checkSingleVersions("--key", keys),
+		linkKeySpecs(keys),
+		checkDistinct("--secret", destinationsOf(keys, secrets)),
+	)
+	if err != nil {
+		return nil, nil, err
+	}
+	if len(keys) == 0 && len(secrets) == 0 {
+		return nil, nil, cli.Usagef("nothing to deliver; pass --key (as in --key db=db.key) or --secret")
+	}
+	return keys, secrets, nil
 }
 
-// serve answers until ctx ends. Readers are few: systemd, once for each start of a service.
-func (c *credentials) serve(ctx context.Context, l *net.UnixListener) error {
+// credentialServer answers systemd's requests for LoadCredential=.
+type credentialServer struct {
+	keys      []keySpec
+	getKey    func(context.Context, keySpec) ([]byte, error)
+	secrets   []secretSpec
+	getSecret func(context.Context, secretSpec) ([]byte, error)
+	log       *slog.Logger
+	kept      []*net.UnixConn // unanswered connections of a previous process that was killed
+	notify    string          // systemd's notification socket, or empty
+}
+
+// serve answers requests until ctx ends. It needs no connection limit, because systemd only connects when it starts a service.
+func (c *credentialServer) serve(ctx context.Context, l *net.UnixListener) error {
 	stop := context.AfterFunc(ctx, func() { l.Close() })
 	defer stop()
 	var running sync.WaitGroup
 	defer running.Wait()
 	for _, conn := range c.kept {
-		running.Go(func() { c.handle(conn, func(string) error { return errKilled }) })
+		running.Go(func() { c.handleConnection(conn, func(string) error { return errKilled }) })
 	}
 	for {
 		conn, err := l.AcceptUnix()
@@ -108,47 +128,58 @@ func (c *credentials) serve(ctx context.Context, l *net.UnixListener) error {
 		if err != nil {
 			return err
 		}
-		running.Go(func() { c.handle(conn, func(id string) error { return c.answer(ctx, conn, id) }) })
+		running.Go(func() { c.handleConnection(conn, func(id string) error { return c.sendCredential(ctx, conn, id) }) })
 	}
 }
 
 var errKilled = errors.New("the credentials server was killed during the request: restart the service")
 
-// handle sees to it that a connection ends with a key or with a refusal.
-func (c *credentials) handle(conn *net.UnixConn, answer func(id string) error) {
+// handleConnection makes sure that a connection ends with either a credential or a refusal.
+func (c *credentialServer) handleConnection(conn *net.UnixConn, answer func(id string) error) {
 	defer conn.Close()
-	defer conn.CloseWrite() // systemd may have the connection, too
-	unit, id, err := requested(conn.RemoteAddr())
-	if err == nil {
-		err = keep(conn, c.notify)
-	}
-	if err == nil {
-		err = answer(id)
-	}
+	defer conn.CloseWrite() // Close alone would not end the stream, because systemd may hold a copy of the connection
+	unit, id, err := c.answerRequest(conn, answer)
 	if err != nil {
 		c.log.Error("no credential", "unit", unit, "credential", id, "error", err)
-		refuse(conn)
+		refuseCredential(conn)
 		return
 	}
 	c.log.Info("credential given", "unit", unit, "credential", id)
 }
 
-// refuse makes systemd fail the service. For systemd a connection without data is an empty credential, and the service would start with it. All
-// releases fail for more than 1 MiB (CREDENTIAL_SIZE_MAX). So this writes until systemd hangs up. There is no time limit: the host can stop
-// systemd for as long as it likes, and then a part would be the credential. The data are random, so that nobody knows such a key.
-func refuse(conn *net.UnixConn) { _, _ = io.Copy(conn, rand.Reader) }
-
-// refuseAll refuses who waits for a command that has failed. Nobody else would answer, and their services would wait for ever.
-func (c *credentials) refuseAll(ctx context.Context, l *net.UnixListener, why error) {
-	c.get = func(context.Context, wanted) ([]byte, error) { return nil, why }
-	c.getSecret = func(context.Context, wantedSecret) ([]byte, error) { return nil, why }
-	ctx, cancel := context.WithTimeout(ctx, farewell)
-	defer cancel()
-	_ = c.serve(ctx, l) // what matters is why it failed before
+// answerRequest identifies a request, stores its connection in systemd, and calls answer. It returns the unit and the credential
+// ID for the log, even with an error.
+func (c *credentialServer) answerRequest(conn *net.UnixConn, answer func(id string) error) (unit, id string, err error) {
+	unit, id, err = parseCredentialRequest(conn.RemoteAddr())
+	if err != nil {
+		return unit, id, err
+	}
+	if err := storeInSystemd(conn, c.notify); err != nil {
+		return unit, id, err
+	}
+	return unit, id, answer(id)
 }
 
-// requested reads the name that systemd gives its end of the connection: @<random>/unit/<unit>/<credential>.
-func requested(from net.Addr) (unit, id string, err error) {
+// refuseCredential makes systemd fail the service. Closing the connection is not enough: systemd would treat that as an empty
+// credential, and start the service. But every version of systemd rejects a credential of more than 1 MiB (CREDENTIAL_SIZE_MAX).
+// So this function writes until systemd hangs up.
+//
+// There is no timeout, because the host can pause systemd for any time, and the part written so far would then become the
+// credential. The data is random, so that nobody would know such a key.
+func refuseCredential(conn *net.UnixConn) { _, _ = io.Copy(conn, rand.Reader) }
+
+// refuseAll refuses the pending requests after the command has failed. Nothing else would answer them, so their services would wait
+// forever.
+func (c *credentialServer) refuseAll(ctx context.Context, l *net.UnixListener, why error) {
+	c.getKey = func(context.Context, keySpec) ([]byte, error) { return nil, why }
+	c.getSecret = func(context.Context, secretSpec) ([]byte, error) { return nil, why }
+	ctx, cancel := context.WithTimeout(ctx, refuseAllDuration)
+	defer cancel()
+	_ = c.serve(ctx, l) // the caller reports the original failure
+}
+
+// parseCredentialRequest parses the address that systemd gives its end of the connection: @<random>/unit/<unit>/<credential>.
+func parseCredentialRequest(from net.Addr) (unit, id string, err error) {
 	parts := strings.Split(from.String(), "/")
 	if len(parts) != 4 || !strings.HasPrefix(parts[0], "@") || parts[1] != "unit" {
 		return "", "", errors.New("the connection is not a credential request from systemd: use LoadCredential= with the path of the socket")
@@ -156,8 +187,8 @@ func requested(from net.Addr) (unit, id string, err error) {
 	return parts[2], parts[3], nil
 }
 
-func (c *credentials) answer(ctx context.Context, conn *net.UnixConn, id string) error {
-	content, err := c.content(ctx, id)
+func (c *credentialServer) sendCredential(ctx context.Context, conn *net.UnixConn, id string) error {
+	content, err := c.fetchCredential(ctx, id)
 	if err != nil {
 		return err
 	}
@@ -166,14 +197,14 @@ func (c *credentials) answer(ctx context.Context, conn *net.UnixConn, id string)
 	return err
 }
 
-func (c *credentials) content(ctx context.Context, id string) ([]byte, error) {
-	for _, w := range c.given {
-		if w.place == id {
-			return c.get(ctx, w)
+func (c *credentialServer) fetchCredential(ctx context.Context, id string) ([]byte, error) {
+	for _, w := range c.keys {
+		if w.destination == id {
+			return c.getKey(ctx, w)
 		}
 	}
 	for _, w := range c.secrets {
-		if w.place == id {
+		if w.destination == id {
 			return c.getSecret(ctx, w)
 		}
 	}

@@ -19,16 +19,22 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// diskPurpose is that of the keys of disks. cryptsetup takes them for a passphrase.
+// diskPurpose is the purpose of disk keys. cryptsetup uses such a key as a passphrase.
 const diskPurpose = "raw/32"
 
-// DiskCommand opens encrypted disks with keys of a cluster.
+// DiskCommand returns the command group 'disk', which manages disks that are encrypted with a cluster's keys.
 func DiskCommand(s *cli.Streams, source func() Source) *cobra.Command {
 	return cli.Group("disk", "Manage a guest's encrypted disks",
-		diskOpenCommand(s, source()), diskFormatCommand(s, source()), diskTestCommand(s, source()), diskRekeyCommand(s, source()), diskStatusCommand(s), diskCloseCommand(s))
+		diskOpenCommand(s, source()),
+		diskFormatCommand(s, source()),
+		diskTestCommand(s, source()),
+		diskRekeyCommand(s, source()),
+		diskStatusCommand(s),
+		diskCloseCommand(s),
+	)
 }
 
-// diskFlags are those of commands that need a disk's key.
+// diskFlags are the flags of the commands that need a disk's key.
 type diskFlags struct {
 	flags
 	key string
@@ -50,7 +56,7 @@ func (f *diskFlags) keyName(name string) (string, error) {
 	return "disk/" + name, nil
 }
 
-// diskResult is what the commands print.
+// diskResult is the output of the disk commands.
 type diskResult struct {
 	Device    string      `json:"device"`
 	Key       string      `json:"key"`
@@ -60,13 +66,23 @@ type diskResult struct {
 	Integrity bool        `json:"integrity"`
 	Others    int         `json:"other_key_slots"`
 	Formatted bool        `json:"formatted,omitempty"`
-	Open      []string    `json:"open"` // below /dev/mapper
+	Open      []string    `json:"open"` // the paths in /dev/mapper at which the disk is open
 }
 
-func printDisk(s *cli.Streams, v *luks.Volume, device, done string, formatted bool) error {
+// printDisk prints a volume's description. The argument outcome says what the command has done or found.
+func printDisk(s *cli.Streams, v *luks.Volume, device, outcome string, formatted bool) error {
 	b := v.Slots[0]
-	out := diskResult{Device: device, Key: b.Name, BoundTo: b.Constraint, Version: b.Version, ClusterID: b.ClusterID,
-		Integrity: v.Integrity(), Others: v.Others(), Formatted: formatted, Open: []string{}}
+	out := diskResult{
+		Device:    device,
+		Key:       b.Name,
+		BoundTo:   b.Constraint,
+		Version:   b.Version,
+		ClusterID: b.ClusterID,
+		Integrity: v.Integrity(),
+		Others:    v.Others(),
+		Formatted: formatted,
+		Open:      []string{},
+	}
 	names, err := luks.Mapped(device)
 	if err != nil {
 		return err
@@ -78,7 +94,7 @@ func printDisk(s *cli.Streams, v *luks.Volume, device, done string, formatted bo
 		row := func(name, format string, args ...any) {
 			fmt.Fprintf(w, "%-15s %s\n", name, fmt.Sprintf(format, args...))
 		}
-		row("disk", "%s: %s", device, done)
+		row("disk", "%s: %s", device, outcome)
 		row("key", "%s, version %d.%d, of cluster %s", b.Name, b.Version.Generation, b.Version.Counter, b.ClusterID)
 		row("bound to", "%s", b.Constraint)
 		if out.Integrity {
@@ -95,7 +111,7 @@ func printDisk(s *cli.Streams, v *luks.Volume, device, done string, formatted bo
 	})
 }
 
-// openFlags say how to open a disk, and what to do about a new one.
+// openFlags are the flags of 'disk open'.
 type openFlags struct {
 	diskFlags
 	form            formatFlags
@@ -154,6 +170,7 @@ func retryUntilReleased(ctx context.Context, log io.Writer, open func() error) e
 	}
 }
 
+// run opens a device as /dev/mapper/<mapped>, and formats it first if the flags ask for that.
 func (f *openFlags) run(ctx context.Context, device, mapped string) error {
 	if f.form.mkfs != "" && !f.format {
 		return cli.Usagef("--mkfs is for a new disk, so it must go with --format-if-empty")
@@ -162,17 +179,18 @@ func (f *openFlags) run(ctx context.Context, device, mapped string) error {
 	if err := errors.Join(err, f.form.check()); err != nil {
 		return err
 	}
-	open, err := luks.Mapped(device)
+	openAs, err := luks.Mapped(device)
 	if err != nil {
-		return missingDevice(device, err)
+		return explainDeviceError(device, err)
 	}
-	return f.open(ctx, func(ctx context.Context, k *session) error {
-		if slices.Contains(open, mapped) {
+	return f.withSession(ctx, func(ctx context.Context, k *session) error {
+		if slices.Contains(openAs, mapped) {
 			return withVolume(ctx, device, func(v *luks.Volume) error { return f.reportOpenDisk(k, v, device, name) })
 		}
 		formatted := false
 		if f.format {
-			if formatted, err = f.form.prepare(ctx, f.s, k, device, mapped, name, true); err != nil {
+			formatted, err = f.form.formatIfEmpty(ctx, f.s, k, device, mapped, name, true)
+			if err != nil {
 				return err
 			}
 		}
@@ -180,11 +198,11 @@ func (f *openFlags) run(ctx context.Context, device, mapped string) error {
 			if err := requireIntegrity(f.form.integrity, v, device); err != nil {
 				return err
 			}
-			err := k.unlock(ctx, v, device, name, func(s luks.Slot, key secret.Key) error {
+			err := k.withSlotKey(ctx, v, device, name, func(s luks.Slot, key secret.Key) error {
 				if err := v.Open(ctx, s, key, mapped, f.discard); err != nil {
 					return err
 				}
-				k.warnOfDisk(&s.Binding, device, mapped)
+				k.warnIfDiskHasNoPolicy(&s.Binding, device, mapped)
 				return nil
 			})
 			if err != nil {
@@ -195,10 +213,12 @@ func (f *openFlags) run(ctx context.Context, device, mapped string) error {
 	})
 }
 
-// reportOpenDisk succeeds only for a disk that this command would accept. An earlier command may have opened it with weaker options.
+// reportOpenDisk prints the description of a disk that is already open. It fails unless this command would have accepted the disk,
+// because an earlier command may have opened it with weaker options.
 func (f *openFlags) reportOpenDisk(k *session, v *luks.Volume, device, name string) (err error) {
 	for _, s := range v.Slots {
-		if err = k.judge(&s.Binding, device, name); err == nil {
+		err = k.checkBinding(&s.Binding, device, name)
+		if err == nil {
 			break
 		}
 	}
@@ -217,19 +237,21 @@ func diskTestCommand(s *cli.Streams, source Source) *cobra.Command {
 a disk image file. The cluster records which key version the disk needs.`,
 		Example: "  claviger disk test /dev/vdb data", Args: cobra.ExactArgs(2),
 		RunE: func(cmd *cobra.Command, args []string) error {
+			device := args[0]
 			name, err := f.keyName(args[1])
 			if err != nil {
 				return err
 			}
-			return f.open(cmd.Context(), func(ctx context.Context, k *session) error {
-				return withVolume(ctx, args[0], func(v *luks.Volume) error {
-					if err := requireIntegrity(integrity, v, args[0]); err != nil {
+			return f.withSession(cmd.Context(), func(ctx context.Context, k *session) error {
+				return withVolume(ctx, device, func(v *luks.Volume) error {
+					if err := requireIntegrity(integrity, v, device); err != nil {
 						return err
 					}
-					if err := k.unlock(ctx, v, args[0], name, func(s luks.Slot, key secret.Key) error { return v.Test(ctx, s, key) }); err != nil {
+					testKey := func(slot luks.Slot, key secret.Key) error { return v.Test(ctx, slot, key) }
+					if err := k.withSlotKey(ctx, v, device, name, testKey); err != nil {
 						return err
 					}
-					return printDisk(s, v, args[0], "its key opens it", false)
+					return printDisk(s, v, device, "its key opens it", false)
 				})
 			})
 		},
@@ -264,11 +286,11 @@ func diskCloseCommand(s *cli.Streams) *cobra.Command {
 	}
 }
 
-// withVolume reads and checks the header of a device.
+// withVolume reads and checks the header of a device, and calls use with the volume.
 func withVolume(ctx context.Context, device string, use func(*luks.Volume) error) error {
 	h, err := luks.Read(device)
 	if err != nil {
-		return missingDevice(device, err)
+		return explainDeviceError(device, err)
 	}
 	defer h.Close()
 	v, err := h.Check(ctx)
@@ -278,11 +300,11 @@ func withVolume(ctx context.Context, device string, use func(*luks.Volume) error
 	return use(v)
 }
 
-// unlock gets the key of the first slot that this guest may use, the newest first, and hands both on.
-func (k *session) unlock(ctx context.Context, v *luks.Volume, device, name string, use func(luks.Slot, secret.Key) error) error {
+// withSlotKey finds the newest slot that this guest accepts, fetches its key, and calls use with both.
+func (k *session) withSlotKey(ctx context.Context, v *luks.Volume, device, name string, use func(luks.Slot, secret.Key) error) error {
 	var refused error
 	for _, s := range v.Slots {
-		if err := k.judge(&s.Binding, device, name); err != nil {
+		if err := k.checkBinding(&s.Binding, device, name); err != nil {
 			refused = errors.Join(refused, err)
 			continue
 		}

@@ -166,7 +166,7 @@ func TestRetryOutlastsAnHourButNotAForeignDisk(t *testing.T) {
 			if time.Since(began) > time.Hour {
 				return errOtherCluster
 			}
-			return k.within(t.Context(), func(ctx context.Context) error { <-ctx.Done(); return ctx.Err() })
+			return k.withTimeout(t.Context(), func(ctx context.Context) error { <-ctx.Done(); return ctx.Err() })
 		})
 		if err != errOtherCluster || strings.Count(log.String(), "did not answer at kds.example:7201") != 4 {
 			t.Errorf("%v\n%s", err, &log)

@@ -16,74 +16,95 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// holdDisk tells the cluster which version of its key a disk needs. The zero version says that it needs none of this binding.
+// holdDisk sets a disk's hold. A hold is the cluster's record of the key version that the disk needs. The zero version releases the
+// hold under the binding's constraint.
 func (k *session) holdDisk(ctx context.Context, v *luks.Volume, b *luks.Binding, version api.Version) error {
-	return k.within(ctx, func(ctx context.Context) error {
-		return k.onHold(v, b, func(keys *workloadkeys.Keys, h workloadkeys.Holder) error { return keys.HoldVersion(ctx, h, version) })
+	return k.withTimeout(ctx, func(ctx context.Context) error {
+		return k.updateHold(v, b, func(keys *workloadkeys.Keys, h workloadkeys.Holder) error {
+			return keys.HoldVersion(ctx, h, version)
+		})
 	})
 }
 
-// lowerHold makes sure that the hold of a disk covers a binding's version. It never raises the hold, because clones share it, and one of
-// them may still need the older version.
+// lowerHold makes sure that a disk's hold covers a binding's version. It never raises the hold, because clones of a disk share it,
+// and one of them may still need the older version.
 func (k *session) lowerHold(ctx context.Context, v *luks.Volume, b *luks.Binding) error {
-	return k.onHold(v, b, func(keys *workloadkeys.Keys, h workloadkeys.Holder) error {
+	return k.updateHold(v, b, func(keys *workloadkeys.Keys, h workloadkeys.Holder) error {
 		held, err := keys.Held(ctx, h)
-		if err != nil || (held != 0 && held <= b.Version.Counter) {
+		if err != nil {
 			return err
+		}
+		if held != 0 && held <= b.Version.Counter {
+			return nil
 		}
 		return keys.HoldVersion(ctx, h, b.Version)
 	})
 }
 
-// onHold does something to the hold of a disk. Disks with one name differ by their UUID.
-func (k *session) onHold(v *luks.Volume, b *luks.Binding, do func(*workloadkeys.Keys, workloadkeys.Holder) error) error {
+// updateHold calls update with the holder that identifies a disk. The holder's name includes the UUID, because several disks can
+// use the same key name.
+func (k *session) updateHold(v *luks.Volume, b *luks.Binding, update func(*workloadkeys.Keys, workloadkeys.Holder) error) error {
 	id, err := v.UUID()
 	if err != nil {
 		return err
 	}
-	err = do(workloadkeys.New(k.client, b.Constraint), workloadkeys.Holder{Kind: workloadkeys.Disk, Name: b.Name + "@" + id})
-	if err == nil || errors.Is(err, workloadkeys.ErrNoHolds) { // 'key retire' says that such a cluster knows no holders
+	err = update(workloadkeys.New(k.client, b.Constraint), workloadkeys.Holder{Kind: workloadkeys.Disk, Name: b.Name + "@" + id})
+	// A cluster that does not support holds is no error here, because 'key retire' warns about it.
+	if err == nil || errors.Is(err, workloadkeys.ErrNoHolds) {
 		return nil
 	}
 	return fmt.Errorf("the cluster has not recorded which version the disk needs: %w", err)
 }
 
-// slotKey records the disk's hold, and gets the key of a slot. A disk opens without a hold, too: the cluster then notes the key's name.
+// slotKey records the disk's hold, and fetches the key of a slot. If the hold cannot be recorded, it warns and still fetches the
+// key. The cluster then records the request under the key's name.
 func (k *session) slotKey(ctx context.Context, v *luks.Volume, b *luks.Binding, device string) (key secret.Key, err error) {
-	var unrecorded error
-	for again := true; again; {
-		err = k.within(ctx, func(ctx context.Context) (err error) {
-			if unrecorded = k.lowerHold(ctx, v, b); unrecorded != nil && ctx.Err() != nil {
-				return unrecorded
+	var holdErr error
+	for {
+		err = k.withTimeout(ctx, func(ctx context.Context) (err error) {
+			holdErr = k.lowerHold(ctx, v, b)
+			if holdErr != nil && ctx.Err() != nil {
+				return holdErr
 			}
-			key, _, err = k.client.Key(ctx, slotRequest(b, unrecorded == nil))
+			key, _, err = k.client.Key(ctx, slotRequest(b, holdErr == nil))
 			return err
 		})
-		// A boot waits for the approvers without a limit, because nothing would start its unit again.
-		again = errors.Is(err, workloadkeys.ErrDisabled) && k.timeout >= startTimeout && ctx.Err() == nil
+		// At boot, wait without a limit for the approvers to enable the version, because nothing would restart a failed unit.
+		keepWaiting := errors.Is(err, workloadkeys.ErrDisabled) && k.timeout >= startTimeout && ctx.Err() == nil
+		if !keepWaiting {
+			break
+		}
 	}
-	if err == nil && unrecorded != nil {
-		k.warn(fmt.Sprintf("%s: %v", device, unrecorded))
+	if err == nil && holdErr != nil {
+		k.warn(fmt.Sprintf("%s: %v", device, holdErr))
 	}
 	return key, err
 }
 
-// slotRequest demands the root that a slot names, which is always the one that has derived its key.
+// slotRequest returns the request for a slot's key. It requires the root key that the slot names, which is always the root from
+// which the slot's key was derived. The argument held says whether the disk's hold is recorded.
 func slotRequest(b *luks.Binding, held bool) api.KeyRequest {
-	return api.KeyRequest{Constraint: b.Constraint, Name: b.Name, Purpose: b.Purpose, Version: b.Version, Root: b.Version.GenerationID, Held: held}
+	return api.KeyRequest{
+		Constraint: b.Constraint,
+		Name:       b.Name,
+		Purpose:    b.Purpose,
+		Version:    b.Version,
+		Root:       b.Version.GenerationID,
+		Held:       held,
+	}
 }
 
-// newDiskKey gets the newest version of a disk's key. The caller records the hold before any data depends on that key.
+// newDiskKey fetches the newest version of a disk's key. The caller must record the hold before any data depends on that key.
 func (k *session) newDiskKey(ctx context.Context, name string) (key secret.Key, reply api.KeyReply, err error) {
-	err = k.within(ctx, func(ctx context.Context) (err error) {
+	err = k.withTimeout(ctx, func(ctx context.Context) (err error) {
 		key, reply, err = keyroot.ForNewData(ctx, k.client, api.KeyRequest{Constraint: k.policy, Name: name, Purpose: diskPurpose, Held: true})
 		return err
 	})
 	return key, reply, err
 }
 
-// warnOfDisk warns if the next image or firmware would end the key of a disk.
-func (k *session) warnOfDisk(b *luks.Binding, device, mapped string) {
+// warnIfDiskHasNoPolicy warns if a disk's key is not bound to a policy. A new image or new firmware could then not obtain the key.
+func (k *session) warnIfDiskHasNoPolicy(b *luks.Binding, device, mapped string) {
 	if strings.HasPrefix(b.Constraint, "POLICY:") {
 		return
 	}
@@ -91,6 +112,6 @@ func (k *session) warnOfDisk(b *luks.Binding, device, mapped string) {
 	if b.Name != "disk/"+mapped {
 		command += " --key " + remedy.Word(b.Name)
 	}
-	k.warn(k.withoutPolicy("disk "+device, b.Constraint, command))
+	k.warn(k.noPolicyWarning("disk "+device, b.Constraint, command))
 	k.warn("'disk rekey' keeps the volume key, which the host may know. It is safer to copy the data to a new disk, as SECURITY.md describes")
 }

@@ -1,5 +1,6 @@
-// Package guest gives a cluster's keys to programs that know nothing of Claviger, in a virtual machine that can attest itself:
-// [DiskCommand] opens an encrypted disk, [RunCommand] starts a program with keys as files, and [CredentialsCommand] serves systemd.
+// Package guest provides a cluster's keys to unmodified programs in a confidential VM. [DiskCommand] opens an encrypted disk,
+// [RunCommand] starts a program with keys as files, [CredentialsCommand] serves keys to systemd, and [AgentCommand] runs the agent.
+// [RunKeyCommand] manages the versions of programs' keys.
 //
-// What differs between a TDX guest and the simulator is the [Source] of evidence. That of hardware is [Hardware].
+// A real guest and the simulator differ only in their [Source] of evidence. [Hardware] is the source for real guests.
 package guest

@@ -20,20 +20,20 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// formatFlags say how a new disk is protected.
+// formatFlags are the options for formatting a new disk.
 type formatFlags struct {
 	integrity bool
-	mkfs      string // type of its file system; empty: none
+	mkfs      string // the type of file system to create; empty for none
 }
 
-var fileSystem = regexp.MustCompile(`^[a-z][a-z0-9]{1,15}$`)
+var fileSystemType = regexp.MustCompile(`^[a-z][a-z0-9]{1,15}$`)
 
-// check finds what is wrong or missing before anything is formatted.
+// check validates --mkfs, so that a mistake is found before anything is formatted.
 func (f *formatFlags) check() error {
 	if f.mkfs == "" {
 		return nil
 	}
-	if !fileSystem.MatchString(f.mkfs) {
+	if !fileSystemType.MatchString(f.mkfs) {
 		return cli.Usagef("--mkfs %q: write the type of a file system, such as ext4", f.mkfs)
 	}
 	if _, err := exec.LookPath("mkfs." + f.mkfs); err != nil {
@@ -43,7 +43,8 @@ func (f *formatFlags) check() error {
 }
 
 func (f *formatFlags) register(cmd *cobra.Command) {
-	cmd.Flags().BoolVar(&f.integrity, "integrity", false, "require checksums that detect changes by the host; formatting writes the whole disk, and each later write goes to it twice")
+	cmd.Flags().BoolVar(&f.integrity, "integrity", false,
+		"require checksums that detect changes by the host; formatting writes the whole disk, and each later write goes to it twice")
 	cmd.Flags().StringVar(&f.mkfs, "mkfs", "", "`type` of the file system to make on a new disk, such as ext4; default none")
 }
 
@@ -59,17 +60,18 @@ To reuse a disk, erase it first.
 still roll back single sectors or the whole disk.`,
 		Example: "  claviger disk format /dev/vdb data", Args: cobra.ExactArgs(2),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			name, err := f.keyName(args[1])
+			device, mapped := args[0], args[1]
+			name, err := f.keyName(mapped)
 			if err := errors.Join(err, form.check()); err != nil {
 				return err
 			}
-			return f.open(cmd.Context(), func(ctx context.Context, k *session) error {
-				if _, err := form.prepare(ctx, s, k, args[0], args[1], name, false); err != nil {
+			return f.withSession(cmd.Context(), func(ctx context.Context, k *session) error {
+				if _, err := form.formatIfEmpty(ctx, s, k, device, mapped, name, false); err != nil {
 					return err
 				}
-				return withVolume(ctx, args[0], func(v *luks.Volume) error {
-					k.warnOfDisk(&v.Slots[0].Binding, args[0], args[1])
-					return printDisk(s, v, args[0], "formatted", true)
+				return withVolume(ctx, device, func(v *luks.Volume) error {
+					k.warnIfDiskHasNoPolicy(&v.Slots[0].Binding, device, mapped)
+					return printDisk(s, v, device, "formatted", true)
 				})
 			})
 		},
@@ -79,39 +81,47 @@ still roll back single sectors or the whole disk.`,
 	return cmd
 }
 
-// prepare makes a volume of a device that is empty, or whose formatting was interrupted. A volume that is there stays as it is, and is
-// an error unless it may be there.
-func (f *formatFlags) prepare(ctx context.Context, s *cli.Streams, k *session, device, mapped, name string, mayBe bool) (formatted bool, err error) {
+// formatIfEmpty formats a device that is empty, or whose formatting was interrupted. It never changes an existing volume. Such a
+// volume is an error, unless allowExisting is set.
+func (f *formatFlags) formatIfEmpty(ctx context.Context, s *cli.Streams, k *session, device, mapped, name string,
+	allowExisting bool) (formatted bool, err error) {
 	h, err := luks.Read(device)
-	switch {
-	case err == nil:
-		v, err := h.Check(ctx)
+	if err != nil && !errors.Is(err, luks.ErrNoVolume) {
+		return false, explainDeviceError(device, err)
+	}
+	hasHeader := err == nil
+	if hasHeader {
+		v, checkErr := h.Check(ctx)
 		if err := h.Close(); err != nil {
 			return false, err
 		}
-		if (err == nil && v.Slots[0].Unfinished) || (err != nil && luks.Torn(ctx, device)) {
+		unfinished := checkErr == nil && v.Slots[0].Unfinished
+		torn := checkErr != nil && luks.Torn(ctx, device)
+		if unfinished || torn {
 			return true, f.format(ctx, s, k, device, mapped, name)
 		}
-		if mayBe {
-			return false, nil // if something is wrong with it, opening it says what
+		if allowExisting {
+			return false, nil // opening the volume will report checkErr
 		}
-	case !errors.Is(err, luks.ErrNoVolume):
-		return false, missingDevice(device, err)
 	}
+
 	if err := luks.Empty(ctx, device); err != nil {
 		return false, err
 	}
 	return true, f.format(ctx, s, k, device, mapped, name)
 }
 
+// format creates a volume on a device with the newest version of the key called name, and records the disk's hold.
 func (f *formatFlags) format(ctx context.Context, s *cli.Streams, k *session, device, mapped, name string) error {
-	// The disk gets its own name only when it is finished. systemd would mount it at once, and give up when it is closed again.
+	// Map the disk under a temporary name until it is finished. Under its real name, systemd would mount it at once, and would give up
+	// when it is closed again.
 	unfinished := mapped + ".unfinished"
-	if open, _ := luks.Mapped(device); slices.Contains(open, unfinished) { // a command was killed here
+	if open, _ := luks.Mapped(device); slices.Contains(open, unfinished) { // left by a command that was killed
 		if err := luks.Close(ctx, unfinished); err != nil {
 			return err
 		}
 	}
+
 	key, reply, err := k.newDiskKey(ctx, name)
 	if err != nil {
 		return fmt.Errorf("%s: %w: %w", device, errNoDiskKey, err)
@@ -129,11 +139,14 @@ func (f *formatFlags) format(ctx context.Context, s *cli.Streams, k *session, de
 	if err := v.Test(ctx, v.Slots[0], key); err != nil {
 		return err
 	}
+
 	if f.integrity || f.mkfs != "" {
 		if err := v.Open(ctx, v.Slots[0], key, unfinished, false); err != nil {
 			return err
 		}
-		if err := errors.Join(f.fill(ctx, s, "/dev/mapper/"+unfinished), luks.Close(context.WithoutCancel(ctx), unfinished)); err != nil {
+		initErr := f.initializeData(ctx, s, "/dev/mapper/"+unfinished)
+		closeErr := luks.Close(context.WithoutCancel(ctx), unfinished)
+		if err := errors.Join(initErr, closeErr); err != nil {
 			return err
 		}
 	}
@@ -143,29 +156,31 @@ func (f *formatFlags) format(ctx context.Context, s *cli.Streams, k *session, de
 	return v.Finish(ctx)
 }
 
-// fill writes what a new disk begins with. Until that is done, the disk counts as unfinished.
-func (f *formatFlags) fill(ctx context.Context, s *cli.Streams, data string) error {
+// initializeData writes the checksums and the file system of a new volume, which is open at the path data. The disk stays marked as
+// unfinished until that is done.
+func (f *formatFlags) initializeData(ctx context.Context, s *cli.Streams, data string) error {
 	if f.integrity {
-		if err := zero(ctx, s, data); err != nil {
+		if err := writeZeros(ctx, s, data); err != nil {
 			return err
 		}
 	}
 	if f.mkfs == "" {
 		return nil
 	}
-	if said, err := exec.CommandContext(ctx, "mkfs."+f.mkfs, "-q", data).CombinedOutput(); err != nil {
-		return fmt.Errorf("mkfs.%s: %w: %.500s", f.mkfs, err, said)
+	if output, err := exec.CommandContext(ctx, "mkfs."+f.mkfs, "-q", data).CombinedOutput(); err != nil {
+		return fmt.Errorf("mkfs.%s: %w: %.500s", f.mkfs, err, output)
 	}
 	return nil
 }
 
-// bindingOf says which key a reply has.
+// bindingOf returns the binding that identifies the key in a reply.
 func bindingOf(r *api.KeyReply) luks.Binding {
 	return luks.Binding{ClusterID: r.ClusterID, Constraint: r.Constraint, Name: r.Name, Purpose: r.Purpose, Version: r.Version}
 }
 
-// zero writes a device once: a sector without a checksum cannot be read.
-func zero(ctx context.Context, s *cli.Streams, device string) error {
+// writeZeros fills a device with zeros, and prints its progress. With integrity protection, a sector has no checksum until it is
+// written, and so cannot be read.
+func writeZeros(ctx context.Context, s *cli.Streams, device string) error {
 	f, err := os.OpenFile(device, os.O_WRONLY, 0)
 	if err != nil {
 		return err
@@ -175,7 +190,8 @@ func zero(ctx context.Context, s *cli.Streams, device string) error {
 	if err != nil {
 		return err
 	}
-	buf, said := make([]byte, 1<<20), int64(0)
+	buf := make([]byte, 1<<20)
+	var printedTenths int64
 	for at := int64(0); at < size; {
 		if err := ctx.Err(); err != nil {
 			return err
@@ -185,9 +201,9 @@ func zero(ctx context.Context, s *cli.Streams, device string) error {
 			return err
 		}
 		at += int64(n)
-		if part := at * 10 / size; part > said && !s.JSON {
-			said = part
-			fmt.Fprintf(s.Err, "%s: initializing checksums, %d%% done\n", device, 10*part)
+		if tenths := at * 10 / size; tenths > printedTenths && !s.JSON {
+			printedTenths = tenths
+			fmt.Fprintf(s.Err, "%s: initializing checksums, %d%% done\n", device, 10*tenths)
 		}
 	}
 	return f.Sync()

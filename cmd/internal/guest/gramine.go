@@ -15,26 +15,28 @@ import (
 	"github.com/claviger/claviger/kds/derive"
 )
 
-// mountPurpose gives the key size of Gramine's encrypted files. Stored data depends on it.
+// mountPurpose yields the key size of Gramine's encrypted files. It must never change, because stored data depends on it.
 const mountPurpose = "raw/16"
 
 // parseMountKeys reads the values of --mount-key.
-func parseMountKeys(values []string) ([]wanted, error) {
-	mounts, err := parseWanted("--mount-key", "raw", values)
+func parseMountKeys(values []string) ([]keySpec, error) {
+	mounts, err := parseKeySpecs("--mount-key", "raw", values)
 	for i, w := range mounts {
 		switch {
 		case strings.Contains(values[i], ",purpose=") || strings.Contains(values[i], ",format="):
 			return nil, cli.Usagef("--mount-key %q: a mount key is always 16 raw bytes; remove purpose= and format=", values[i])
-		case w.place[0] == '_' || !variableName.MatchString(w.place): // Gramine reserves the underscore for sealing keys
-			return nil, cli.Usagef("--mount-key %q: expected the mount's key_name after '='. It must start with a letter, and contain only letters, digits, '_', '.' and '-'", values[i])
+		case w.destination[0] == '_' || !variableName.MatchString(w.destination): // Gramine reserves the underscore for sealing keys
+			return nil, cli.Usagef(
+				"--mount-key %q: expected the mount's key_name after '='. It must start with a letter, and contain only letters, digits, '_', '.' and '-'",
+				values[i])
 		}
 		mounts[i].purpose, err = derive.ParsePurpose(mountPurpose)
 	}
-	return mounts, errors.Join(err, oneEach("--mount-key", mounts))
+	return mounts, errors.Join(err, checkSingleVersions("--mount-key", mounts))
 }
 
 // checkGramine compares the flags with the enclave's manifest, before any key is requested.
-func (f *runFlags) checkGramine(o *order) error {
+func (f *runFlags) checkGramine(o *runRequest) error {
 	switch {
 	case !f.sandbox.Gramine && len(o.mounts) > 0:
 		return cli.Usagef("--mount-key requires --gramine")
@@ -44,38 +46,44 @@ func (f *runFlags) checkGramine(o *order) error {
 		return cli.Usagef("--user is not supported with --gramine; set loader.uid and loader.gid in the Gramine manifest")
 	}
 	// Gramine does not report the type of a file system, so we can only check that the directory exists.
-	if _, err := os.Stat(f.sandbox.Enclave.Root + keysDir); err != nil && (o.certificate || len(o.files)+len(o.secretFiles) > 0) {
-		return cli.Usagef(`the directory for keys and secrets is missing: %w; add { type = "tmpfs", path = %q } to fs.mounts in the Gramine manifest`, err, keysDir)
+	writesFiles := o.certificate || len(o.files) > 0 || len(o.secretFiles) > 0
+	if _, err := os.Stat(f.sandbox.Enclave.Root + keysDir); err != nil && writesFiles {
+		return cli.Usagef(`the directory for keys and secrets is missing: %w; add { type = "tmpfs", path = %q } to fs.mounts in the Gramine manifest`,
+			err, keysDir)
 	}
-	return f.sandbox.Enclave.CheckMounts(placesOf(o.mounts, nil))
+	return f.sandbox.Enclave.CheckMounts(destinationsOf(o.mounts, nil))
 }
 
 // unlockMounts sets the keys of encrypted mounts.
-func (k *session) unlockMounts(ctx context.Context, e gramine.Enclave, mounts []wanted) error {
+func (k *session) unlockMounts(ctx context.Context, e gramine.Enclave, mounts []keySpec) error {
 	for _, w := range mounts {
-		key, err := k.get(ctx, w)
-		if err == nil {
-			err = e.SetKey(w.place, key)
+		key, err := k.fetchKey(ctx, w)
+		if err != nil {
+			return err
 		}
-		if clear(key); err != nil {
+		err = e.SetKey(w.destination, key)
+		clear(key)
+		if err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// warnOfLockedMounts names the encrypted mounts that have got no key. The program still starts, because it may set these keys itself.
-// No data is lost either: Gramine refuses to open a file of such a mount.
-func (f *runFlags) warnOfLockedMounts(o *order) {
+// warnOfLockedMounts warns about encrypted mounts that have no key. The program still starts, because it may set these keys itself.
+// No data can be lost, because Gramine refuses to open a file on such a mount.
+func (f *runFlags) warnOfLockedMounts(o *runRequest) {
 	for _, name := range o.enclave.UnsetKeys() {
-		fmt.Fprintf(f.s.Err, "claviger: the encrypted mounts with key_name %q stay locked, so the program cannot open their files; add a --mount-key for them\n", name)
+		fmt.Fprintf(f.s.Err,
+			"claviger: the encrypted mounts with key_name %q stay locked, so the program cannot open their files; add a --mount-key for them\n", name)
 	}
 }
 
 // execInGramine replaces this process with the program. A child process would be a new enclave, which does not inherit a tmpfs.
 func (d *delivery) execInGramine(e gramine.Enclave) error {
-	if err := d.write(e.Root + keysDir); err != nil {
+	if err := d.writeFiles(e.Root + keysDir); err != nil {
 		return err
 	}
-	return fmt.Errorf("cannot start %s: %w; check that the Gramine manifest mounts it and lists it in sgx.trusted_files", d.program, syscall.Exec(d.program, d.args, d.env))
+	err := syscall.Exec(d.program, d.args, d.env) // returns only on failure
+	return fmt.Errorf("cannot start %s: %w; check that the Gramine manifest mounts it and lists it in sgx.trusted_files", d.program, err)
 }

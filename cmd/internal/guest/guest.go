@@ -25,20 +25,23 @@ import (
 	"github.com/claviger/claviger/policy"
 )
 
-// Source finds out about the machine. Every command has one of its own, which may add flags.
+// Source provides the platform on which a command runs: real hardware or the simulator. Each command has its own Source.
 type Source interface {
+	// Register adds the source's flags to a command.
 	Register(cmd *cobra.Command)
-	// Open returns where the command runs, and what keys are bound to as the machine's configuration says; empty: exactly this image.
+	// Open returns the platform, and the constraint to which the machine's configuration binds keys. An empty constraint means that
+	// keys are bound to exactly this image.
 	Open(ctx context.Context) (p *platform.Place, bound string, err error)
 }
 
-// startTimeout is how long a disk or a program waits for its cluster at the start: long enough for the nodes to boot after a loss of power.
+// startTimeout is the default timeout of the commands that run at boot. It is long enough for the cluster's nodes to boot after a
+// power loss. With this timeout or a longer one, a command also waits for the policy's approvers.
 const startTimeout = 15 * time.Minute
 
-// silentWait is how long a command waits for its cluster before it says so.
-const silentWait = 30 * time.Second
+// warnAfter is how long a command with such a long timeout waits for the cluster before it prints a warning.
+const warnAfter = 30 * time.Second
 
-// flags are those of all commands that ask for keys.
+// flags are the flags of all commands that request keys.
 type flags struct {
 	s       *cli.Streams
 	source  Source
@@ -50,33 +53,36 @@ type flags struct {
 }
 
 func (f *flags) register(s *cli.Streams, source Source, cmd *cobra.Command, timeout time.Duration) {
-	f.s, f.source, f.sandbox = s, source, sandboxOf(source)
+	f.s = s
+	f.source = source
+	f.sandbox = sandboxOf(source)
 	source.Register(cmd)
-	cmd.Flags().StringVar(&f.policy, "policy", "", "constraint that keys are bound to, such as `POLICY:<id>`; defaults to the configured policy, or else to exactly this image")
+	cmd.Flags().StringVar(&f.policy, "policy", "",
+		"constraint that keys are bound to, such as `POLICY:<id>`; defaults to the configured policy, or else to exactly this image")
 	cmd.Flags().BoolVar(&f.requirePolicy, "require-policy", false, "refuse to work without a policy, because a new image or new firmware would lose the data")
 	cmd.Flags().DurationVar(&f.timeout, "timeout", timeout, "how long to try to reach the cluster")
 }
 
-// session asks a cluster for the keys of a guest.
+// session is a guest's connection to its cluster, for the duration of one command.
 type session struct {
 	client    *client.Client
 	timeout   time.Duration // for one key
 	endpoints []string
-	keys      *workloadkeys.Keys // of policy
+	keys      *workloadkeys.Keys // the keys that are bound to policy
 	warn      func(string)
 	moves     ownMoves
 
-	id     api.ID
-	image  string // the constraint that exactly this image satisfies
-	policy string // what new keys are bound to
-	from   string // what else a disk may be bound to that gets a new key; usually nothing
+	clusterID api.ID
+	image     string // the constraint that exactly this image satisfies
+	policy    string // the constraint that new keys are bound to
+	from      string // the value of 'disk rekey --from': another constraint that a disk may be bound to
 
-	pod      bool // the evidence may be that of another guest, so image is empty
+	pod      bool // in a pod, the evidence may be that of another guest, so image is empty
 	rekeying bool // the user has asked to bind a disk to policy, so the disk may still be bound to image
 }
 
-// open calls use with a session.
-func (f *flags) open(ctx context.Context, use func(context.Context, *session) error) error {
+// withSession opens the platform, connects to the cluster, and calls use with the session.
+func (f *flags) withSession(ctx context.Context, use func(context.Context, *session) error) error {
 	if f.timeout <= 0 {
 		return cli.Usagef("--timeout %s: write a duration above zero, such as 1m", f.timeout)
 	}
@@ -86,6 +92,7 @@ func (f *flags) open(ctx context.Context, use func(context.Context, *session) er
 	if f.sandbox.Pod != "" {
 		fmt.Fprintf(f.s.Err, "claviger: WARNING: %s\n", podWarning)
 	}
+
 	place, bound, err := f.source.Open(ctx)
 	if err != nil {
 		return err
@@ -94,28 +101,23 @@ func (f *flags) open(ctx context.Context, use func(context.Context, *session) er
 	if err := f.sandbox.checkCluster(place.Cluster.ClusterID); err != nil {
 		return err
 	}
-	bound = cmp.Or(f.policy, bound)
-	s := &session{id: place.Cluster.ClusterID, endpoints: place.Cluster.Endpoints, timeout: f.timeout, pod: f.sandbox.Pod != ""}
-	if !s.pod {
-		s.image, err = holder.Constraint(ctx, place)
+
+	s := &session{
+		clusterID: place.Cluster.ClusterID,
+		endpoints: place.Cluster.Endpoints,
+		timeout:   f.timeout,
+		pod:       f.sandbox.Pod != "",
 	}
-	// An SEV-SNP guest cannot name its own image, and needs no such name with a policy.
-	if err != nil && (bound == "" || !errors.Is(err, policy.ErrUnknownKernel)) {
+	if err := s.setConstraints(ctx, place, cmp.Or(f.policy, bound)); err != nil {
 		return err
-	}
-	s.policy = s.image
-	if bound != "" {
-		c, err := userinput.ParseConstraint("policy", bound)
-		if err != nil {
-			return err
-		}
-		s.policy = c.String()
 	}
 	if f.requirePolicy && !strings.HasPrefix(s.policy, "POLICY:") {
 		return cli.Usagef("this guest has no policy, so a new image or new firmware would lose its data: write 'policy: POLICY:<id>' into %s. "+
 			"To continue without a policy, pass --require-policy=false", configFile)
 	}
-	if s.client, err = holder.Client(place, 0); err != nil {
+
+	s.client, err = holder.Client(place, 0)
+	if err != nil {
 		return err
 	}
 	defer s.client.Close()
@@ -129,54 +131,90 @@ func (f *flags) open(ctx context.Context, use func(context.Context, *session) er
 	return use(ctx, s)
 }
 
-// explained says what to do about a cluster that does not answer.
-func explained(err error, endpoints []string) error {
+// setConstraints sets s.image and s.policy. The argument bound is the constraint from the flags or the configuration. If it is
+// empty, keys are bound to exactly this image.
+func (s *session) setConstraints(ctx context.Context, place *platform.Place, bound string) error {
+	if !s.pod {
+		image, err := holder.Constraint(ctx, place)
+		// An SEV-SNP guest cannot identify its own image. With a policy, it does not need to.
+		imageOptional := bound != "" && errors.Is(err, policy.ErrUnknownKernel)
+		if err != nil && !imageOptional {
+			return err
+		}
+		s.image = image
+	}
+	if bound == "" {
+		s.policy = s.image
+		return nil
+	}
+	c, err := userinput.ParseConstraint("policy", bound)
+	if err != nil {
+		return err
+	}
+	s.policy = c.String()
+	return nil
+}
+
+// explainTimeout adds a remedy to the error for a cluster that did not answer in time. It returns other errors unchanged.
+func explainTimeout(err error, endpoints []string) error {
 	if !errors.Is(err, context.DeadlineExceeded) {
 		return err
 	}
-	do := "check that its nodes are running, and that this machine can reach them"
+	advice := "check that its nodes are running, and that this machine can reach them"
 	if errors.Is(err, syscall.ECONNREFUSED) {
-		do = "nothing listens there: check that its nodes are running, and that the cluster file has their addresses"
+		advice = "nothing listens there: check that its nodes are running, and that the cluster file has their addresses"
 	}
-	return fmt.Errorf("no keys: the cluster did not answer at %s: %w; %s", strings.Join(endpoints, ", "), err, do)
+	return fmt.Errorf("no keys: the cluster did not answer at %s: %w; %s", strings.Join(endpoints, ", "), err, advice)
 }
 
-// within gives calls to the cluster the timeout.
-func (s *session) within(ctx context.Context, call func(context.Context) error) error {
+// withTimeout runs a call to the cluster under the session's timeout, and adds a remedy to its error. If the timeout is at least
+// startTimeout, it repeats a refused call until the policy's approvers have lifted the refusal.
+func (s *session) withTimeout(ctx context.Context, call func(context.Context) error) error {
 	ctx, cancel := context.WithTimeout(ctx, s.timeout)
 	defer cancel()
-	attempt := func() error {
-		if s.timeout >= startTimeout {
-			defer time.AfterFunc(silentWait, func() {
-				s.warn(fmt.Sprintf("waiting for the cluster at %s, for up to %s", strings.Join(s.endpoints, ", "), s.timeout))
-			}).Stop()
-		}
-		return call(ctx)
-	}
-	err := attempt()
+	err := s.callAndWarnIfSlow(ctx, call)
 	if s.timeout >= startTimeout && waitsForApprovers(err) {
 		s.warn(fmt.Sprintf("%v; waiting for up to %s", err, s.timeout))
-		for again := err; waitsForApprovers(again) && ctx.Err() == nil; {
-			select {
-			case <-ctx.Done():
-			case <-time.After(askApproversEvery):
-				if again = attempt(); again == nil || ctx.Err() == nil { // the end of the wait must not hide its cause
-					err = again
-				}
+		err = s.retryUntilApproved(ctx, call, err)
+	}
+	return s.addAllowHint(explainTimeout(err, s.endpoints))
+}
+
+// callAndWarnIfSlow makes one call. With a long timeout, it warns if the call takes more than warnAfter.
+func (s *session) callAndWarnIfSlow(ctx context.Context, call func(context.Context) error) error {
+	if s.timeout >= startTimeout {
+		warning := time.AfterFunc(warnAfter, func() {
+			s.warn(fmt.Sprintf("waiting for the cluster at %s, for up to %s", strings.Join(s.endpoints, ", "), s.timeout))
+		})
+		defer warning.Stop()
+	}
+	return call(ctx)
+}
+
+// retryUntilApproved repeats a call that has failed with err, for as long as it waits for the approvers and ctx has not ended.
+func (s *session) retryUntilApproved(ctx context.Context, call func(context.Context) error, err error) error {
+	for waitsForApprovers(err) && ctx.Err() == nil {
+		select {
+		case <-ctx.Done():
+		case <-time.After(approvalPollInterval):
+			retryErr := s.callAndWarnIfSlow(ctx, call)
+			// If the deadline cut the call short, keep the earlier error, which says what the command was waiting for.
+			if retryErr == nil || ctx.Err() == nil {
+				err = retryErr
 			}
 		}
 	}
-	return s.withAdmission(explained(err, s.endpoints))
+	return err
 }
 
-// withAdmission adds the command that lets this image in, if the policy's lines refuse it.
-func (s *session) withAdmission(err error) error {
+// addAllowHint extends an error with the command that would allow this image, if the policy has refused the image's measurements.
+func (s *session) addAllowHint(err error) error {
 	id, governed := strings.CutPrefix(s.policy, "POLICY:")
 	p, refused := errors.AsType[*api.Problem](err)
 	if s.pod && refused && slices.ContainsFunc(p.Failures, identifiesPod) {
 		return fmt.Errorf("%w; %s", err, podRemedy)
 	}
-	if !governed || !refused || !namesOtherImages(p.Failures) {
+	if !governed || !refused || !failsOnMeasurements(p.Failures) {
 		return err
 	}
 	build, _, _ := strings.Cut(cmp.Or(s.image, "MEASUREMENTS-OF-THE-IMAGE"), " SEC:")
@@ -185,23 +223,35 @@ func (s *session) withAdmission(err error) error {
 
 var measurementClause = regexp.MustCompile(`^(allow|TEE|C|S|TD|SNP|SNPKEY|RTMR\d|PCR\d+|NITRO(TPM)?(_PCR\d+)?)$`)
 
-// namesOtherImages reports whether each line of a policy fails for a measurement. If one fails only for the machine, no new line helps.
-func namesOtherImages(failures []api.Failure) bool {
-	line := func(f api.Failure) string { return strings.SplitN(f.Alternative, ":", 2)[0] } // as in "allow 2: C:…"
-	return len(failures) > 0 && !slices.ContainsFunc(failures, func(f api.Failure) bool {
-		return !slices.ContainsFunc(failures, func(g api.Failure) bool { return line(g) == line(f) && measurementClause.MatchString(g.Clause) })
-	})
+// failsOnMeasurements reports whether every 'allow' entry of a policy fails on a measurement. If an entry fails only because of the
+// machine, it already allows this image, and a new entry would not help.
+func failsOnMeasurements(failures []api.Failure) bool {
+	hasMeasurementFailure := map[string]bool{} // by entry
+	for _, f := range failures {
+		entry := strings.SplitN(f.Alternative, ":", 2)[0] // as in "allow 2: C:…"
+		hasMeasurementFailure[entry] = hasMeasurementFailure[entry] || measurementClause.MatchString(f.Clause)
+	}
+	for _, found := range hasMeasurementFailure {
+		if !found {
+			return false
+		}
+	}
+	return len(failures) > 0
 }
 
-const askApproversEvery = 3 * time.Second
+const approvalPollInterval = 3 * time.Second
 
-// waitsForApprovers reports whether one statement of the policy's approvers ends a refusal.
+// waitsForApprovers reports whether err is a refusal that the policy's approvers can lift with a single signed statement.
 func waitsForApprovers(err error) bool {
 	return errors.Is(err, workloadkeys.ErrDisabled) || errors.Is(err, workloadkeys.ErrWaiting)
 }
 
-// trusts reports whether this guest accepts a disk that is bound to a constraint. A guest with a policy does not trust the constraint of its
-// own image. That constraint omits RTMR0, and PCR2 on Azure, so the host can obtain its keys on a machine that the policy refuses.
-func (s *session) trusts(constraint string) bool {
-	return constraint != "" && (constraint == s.policy || constraint == s.from || (s.rekeying && constraint == s.image))
+// trustsConstraint reports whether this guest accepts a disk that is bound to a constraint. A guest with a policy does not trust the
+// constraint of its own image, except when the user rekeys the disk. That constraint omits RTMR0, and PCR2 on Azure, so the host can
+// obtain its keys on a machine that the policy refuses.
+func (s *session) trustsConstraint(constraint string) bool {
+	if constraint == "" {
+		return false
+	}
+	return constraint == s.policy || constraint == s.from || (s.rekeying && constraint == s.image)
 }

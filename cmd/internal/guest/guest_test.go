@@ -27,9 +27,9 @@ import (
 // The host offers disks whose key it may have, too, or another disk of the guest.
 func TestJudge(t *testing.T) {
 	t.Parallel()
-	k := &session{id: api.ID{1}, image: "TD:aa RTMR1:bb RTMR2:cc SEC:STALE", policy: "POLICY:ours"}
+	k := &session{clusterID: api.ID{1}, image: "TD:aa RTMR1:bb RTMR2:cc SEC:STALE", policy: "POLICY:ours"}
 	good := luks.Binding{ClusterID: api.ID{1}, Constraint: k.policy, Name: "disk/data", Purpose: diskPurpose, Version: api.Version{Generation: 1, Counter: 1}}
-	if err := k.judge(&good, "/dev/vdb", "disk/data"); err != nil {
+	if err := k.checkBinding(&good, "/dev/vdb", "disk/data"); err != nil {
 		t.Error(err)
 	}
 	for name, change := range map[string]func(*luks.Binding){
@@ -46,13 +46,13 @@ func TestJudge(t *testing.T) {
 	} {
 		b := good
 		change(&b)
-		if err := k.judge(&b, "/dev/vdb", "disk/data"); err == nil {
+		if err := k.checkBinding(&b, "/dev/vdb", "disk/data"); err == nil {
 			t.Errorf("%s: accepted", name)
 		}
 	}
 	other := good
 	other.Constraint = "TD:aa RTMR1:bb RTMR2:dd SEC:STALE"
-	err := k.judge(&other, "/dev/vdb", "disk/data")
+	err := k.checkBinding(&other, "/dev/vdb", "disk/data")
 	if e, ok := errors.AsType[*OtherPolicyError](err); !ok || e.Disk != other.Constraint || !strings.Contains(err.Error(), "RTMR2") || strings.Contains(err.Error(), "RTMR1 (") {
 		t.Errorf("%v", err)
 	}
@@ -60,13 +60,13 @@ func TestJudge(t *testing.T) {
 
 // A process without the right to mount stays beside the program: keys, exit code, signals, and nothing left.
 func TestSupervise(t *testing.T) {
-	if _, err := memory(); err != nil {
+	if _, err := makeMemoryDir(); err != nil {
 		t.Skipf("SKIPPED: %v", err)
 	}
 	where := filepath.Join(t.TempDir(), "where")
 	d := &delivery{program: "/bin/sh", env: []string{"PATH=" + os.Getenv("PATH"), "WHERE=" + where}, files: map[string][]byte{"db.key": []byte("secret")},
 		args: []string{"sh", "-c", `[ "$(cat $CLAVIGER_KEYS/db.key)" = secret ] && echo "$CREDENTIALS_DIRECTORY" >$WHERE && exit 7`}}
-	if err := d.supervise(); !errors.Is(err, cli.Ended(7)) {
+	if err := d.runAsChild(); !errors.Is(err, cli.Ended(7)) {
 		t.Errorf("%v, want exit code 7", err)
 	}
 	dir, err := os.ReadFile(where)
@@ -78,19 +78,19 @@ func TestSupervise(t *testing.T) {
 	}
 	d.files = map[string][]byte{}
 	d.args = []string{"sh", "-c", `trap 'exit 3' USR1; kill -USR1 $PPID; while :; do sleep 0.01; done`}
-	if err := d.supervise(); !errors.Is(err, cli.Ended(3)) {
+	if err := d.runAsChild(); !errors.Is(err, cli.Ended(3)) {
 		t.Errorf("%v, want the signal to reach the program", err)
 	}
 	if os.Geteuid() == 0 { // in a container without the right to mount
 		d.user = &account{uid: 4, gid: 5, groups: []uint32{5, 6}}
 		d.args = []string{"sh", "-c", `[ "$(id -u) $(id -G)" = "4 5 6" ]`}
-		if err := d.supervise(); err != nil {
+		if err := d.runAsChild(); err != nil {
 			t.Errorf("the program runs as somebody else: %v", err)
 		}
 		d.user = nil
 	}
 	d.args = []string{"sh", "-c", `kill -KILL $$`}
-	if err := d.supervise(); !errors.Is(err, cli.Ended(128+int(syscall.SIGKILL))) {
+	if err := d.runAsChild(); !errors.Is(err, cli.Ended(128+int(syscall.SIGKILL))) {
 		t.Errorf("%v, want 137", err)
 	}
 }
@@ -125,21 +125,21 @@ func found(conn *net.UnixConn) (string, error) {
 }
 
 // serving answers requests on a socket, until stop.
-func serving(t *testing.T, get func(context.Context, wanted) ([]byte, error)) (socket string, stop func()) {
+func serving(t *testing.T, get func(context.Context, keySpec) ([]byte, error)) (socket string, stop func()) {
 	t.Helper()
 	socket = filepath.Join(t.TempDir(), "s")
 	l, _, err := credentialsSocket(&cli.Streams{}, socket)
 	if err != nil {
 		t.Fatal(err)
 	}
-	given, err := parseWanted("--key", "raw", []string{"db=db.key"})
+	given, err := parseKeySpecs("--key", "raw", []string{"db=db.key"})
 	if err != nil {
 		t.Fatal(err)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	ended := make(chan error, 1)
 	go func() {
-		ended <- (&credentials{given: given, log: slog.New(slog.DiscardHandler), get: get}).serve(ctx, l)
+		ended <- (&credentialServer{keys: given, log: slog.New(slog.DiscardHandler), getKey: get}).serve(ctx, l)
 	}()
 	return socket, func() {
 		t.Helper()
@@ -154,7 +154,7 @@ func serving(t *testing.T, get func(context.Context, wanted) ([]byte, error)) (s
 func TestCredentials(t *testing.T) {
 	t.Parallel()
 	var asked atomic.Int32
-	socket, stop := serving(t, func(_ context.Context, w wanted) ([]byte, error) {
+	socket, stop := serving(t, func(_ context.Context, w keySpec) ([]byte, error) {
 		if asked.Add(1) > 1 {
 			return nil, errors.New("the host has cut the network")
 		}
@@ -181,7 +181,7 @@ func TestCredentials(t *testing.T) {
 func TestCredentialsStopped(t *testing.T) {
 	t.Parallel()
 	asked := make(chan bool)
-	socket, stop := serving(t, func(ctx context.Context, _ wanted) ([]byte, error) {
+	socket, stop := serving(t, func(ctx context.Context, _ keySpec) ([]byte, error) {
 		asked <- true
 		<-ctx.Done()
 		return nil, ctx.Err()
@@ -217,7 +217,7 @@ func TestCredentialsKept(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := errors.Join(keep(conn, systemd.LocalAddr().String()), conn.Close()); err != nil { // as when the process is killed
+	if err := errors.Join(storeInSystemd(conn, systemd.LocalAddr().String()), conn.Close()); err != nil { // as when the process is killed
 		t.Fatal(err)
 	}
 	text, rights := make([]byte, 100), make([]byte, 100)
@@ -238,7 +238,7 @@ func TestCredentialsKept(t *testing.T) {
 	if err := errors.Join(err, f.Close()); err != nil {
 		t.Fatal(err)
 	}
-	go (&credentials{log: slog.New(slog.DiscardHandler)}).handle(next.(*net.UnixConn), func(string) error { return errKilled })
+	go (&credentialServer{log: slog.New(slog.DiscardHandler)}).handleConnection(next.(*net.UnixConn), func(string) error { return errKilled })
 	if got, err := found(waiting); err == nil {
 		t.Errorf("the service starts with %q", got)
 	}
@@ -279,15 +279,15 @@ func TestCredentialsWithoutQuotes(t *testing.T) {
 func TestWanted(t *testing.T) {
 	t.Parallel()
 	for _, value := range []string{"", "=", "db", "db=", "=x", "db=x,y", "db=x,purpose=", "db=x,format=xml", "db=x,purpose=aes-256,format=pem"} {
-		if _, err := parseWanted("--key", "raw", []string{value}); err == nil {
+		if _, err := parseKeySpecs("--key", "raw", []string{value}); err == nil {
 			t.Errorf("%q: accepted", value)
 		}
 	}
-	if _, err := parseWanted("--key", "raw", make([]string, maxKeys+1)); err == nil {
+	if _, err := parseKeySpecs("--key", "raw", make([]string, maxKeys+1)); err == nil {
 		t.Error("any number of keys is accepted")
 	}
 	for _, place := range []string{"a/b", "/a", "..", ".", strings.Repeat("x", 256)} {
-		if err := fileName("--key", []string{place}); err == nil {
+		if err := checkFileNames("--key", []string{place}); err == nil {
 			t.Errorf("%q: accepted", place)
 		}
 	}
@@ -302,7 +302,7 @@ func TestPinned(t *testing.T) {
 		want           api.ID
 		ok             bool
 	}{{"", "", api.ID{}, true}, {one, "", api.ID{1}, true}, {"", two, api.ID{2}, true}, {one, one, api.ID{1}, true}, {one, two, api.ID{}, false}, {"x", "", api.ID{}, false}, {"", "x", api.ID{}, false}} {
-		if got, err := (&Hardware{Pinned: c.binary}).pinned(c.config); (err == nil) != c.ok || c.ok && got != c.want {
+		if got, err := (&Hardware{Pinned: c.binary}).pinnedClusterID(c.config); (err == nil) != c.ok || c.ok && got != c.want {
 			t.Errorf("%.4s and %.4s: %v, %v", c.binary, c.config, got, err)
 		}
 	}

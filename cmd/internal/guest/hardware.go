@@ -26,39 +26,41 @@ import (
 	"github.com/claviger/claviger/policy"
 )
 
-// configFile is where the configuration is if no flag names another one.
+// configFile is the default path of the configuration.
 const configFile = "/etc/claviger/guest.yaml"
 
-// Config is a guest's configuration. It decides whom the guest trusts with its data, so it has to be in the measured image. Paths are
-// relative to its directory.
+// Config is a guest's configuration. It decides which cluster and policy the guest trusts with its data, so it must be part of the
+// measured image. Paths are relative to its directory.
 type Config struct {
-	// Cluster is the cluster file; default cluster.json.
+	// Cluster is the path of the cluster file. The default is cluster.json.
 	Cluster string `yaml:"cluster"`
-	// ClusterID pins the cluster. It is needed where the cluster file is not in the measured image, such as on a disk of the host.
+	// ClusterID pins the cluster. It is needed if the cluster file is outside the measured image, for example on a disk of the host.
 	ClusterID string `yaml:"cluster_id"`
-	// Policy is what keys are bound to: POLICY:<id> for every image that people let in. Empty: exactly this image.
+	// Policy is the constraint that keys are bound to. With POLICY:<id>, every image that the approvers allow gets the keys. If it is
+	// empty, only this exact image does.
 	Policy string `yaml:"policy"`
-	// Data is a directory that outlives a restart. The guest remembers the members' addresses there. It need not be measured or secret.
+	// Data is a directory that survives a restart. The guest stores the addresses of the cluster's members there. It need not be
+	// measured or secret.
 	Data string `yaml:"data"`
-	// Collateral is where an SEV-SNP guest gets the certificate of its chip, if its host gives none. Others need no such section.
+	// Collateral says where an SEV-SNP guest gets its chip's certificate if the host provides none. Other guests do not need it.
 	Collateral *platform.Collateral `yaml:"collateral"`
-	// Vsock is for a Nitro Enclave. It has the address of each node, with the vsock port that the parent instance forwards to it.
+	// Vsock is for a Nitro Enclave. It maps each node's address to the vsock port that the parent instance forwards to that node.
 	Vsock vsock.Ports `yaml:"vsock"`
 }
 
 // RestrictingKeys implements daemon.Restricting.
 func (*Config) RestrictingKeys() []string { return []string{"cluster_id"} }
 
-// Hardware is the source of a binary for real guests.
+// Hardware is the Source for real guests.
 type Hardware struct {
 	Sandbox
-	Pinned string // a cluster id in the measured binary, or empty
-	// Machine is zero in every released binary. Tests put a fake machine there.
+	Pinned string // a cluster ID that is compiled into the measured binary, or empty
+	// Machine is zero in every released binary. Tests set it to a fake machine.
 	Machine platform.Options
-	// Parent is nil in every released binary. Tests put the parent of a fake enclave there.
+	// Parent is nil in every released binary. Tests set it to the parent instance of a fake enclave.
 	Parent vsock.Dialer
 
-	config string
+	config string         // the path of the configuration
 	cmd    *cobra.Command // for warnings
 }
 
@@ -70,23 +72,19 @@ func (h *Hardware) Register(cmd *cobra.Command) {
 
 // Open implements Source.
 func (h *Hardware) Open(context.Context) (*platform.Place, string, error) {
-	// The host chooses the CPU model. Without any one of these features, Go falls back to lookup tables for AES or GCM.
-	if x := &cpu.X86; runtime.GOARCH == "amd64" && !(x.HasAES && x.HasPCLMULQDQ && x.HasSSE41 && x.HasSSSE3) {
-		return nil, "", errors.New("the processor has no AES instructions, so keys could leak to the host through its caches: choose a CPU model with AES-NI, PCLMULQDQ, SSSE3 and SSE4.1")
+	if !hasConstantTimeAES() {
+		return nil, "", errors.New(
+			"the processor has no AES instructions, so keys could leak to the host through its caches: choose a CPU model with AES-NI, PCLMULQDQ, SSSE3 and SSE4.1")
 	}
-	var c Config
-	var err error
-	if !h.selected() || h.cmd.Flags().Changed("config") { // the host could add a guest.yaml to the volume that has the cluster file
-		c, _, err = config.Load[Config](h.config)
-	}
-	if err != nil && (h.config != configFile || !errors.Is(err, fs.ErrNotExist)) {
-		return nil, "", &cli.UsageError{Err: err}
-	}
-	file, err := h.cluster(&c)
+	c, err := h.loadConfig()
 	if err != nil {
 		return nil, "", err
 	}
-	if h.cmd != nil && h.forgotID() {
+	file, err := h.readClusterFile(&c)
+	if err != nil {
+		return nil, "", err
+	}
+	if h.cmd != nil && h.hasEmptyClusterID() {
 		h.cmd.PrintErrf("warning: %s: cluster_id: %v\n", h.config, daemon.ErrEmptyValue)
 	}
 	if c.Collateral != nil {
@@ -94,6 +92,7 @@ func (h *Hardware) Open(context.Context) (*platform.Place, string, error) {
 			return nil, "", &cli.UsageError{Err: err}
 		}
 	}
+
 	machine := h.Machine
 	machine.Collateral = c.Collateral
 	place, err := h.openPlatform(machine)
@@ -115,20 +114,46 @@ func (h *Hardware) Open(context.Context) (*platform.Place, string, error) {
 	return place, c.Policy, nil
 }
 
-// forgotID reports whether the configuration has cluster_id without a value.
-func (h *Hardware) forgotID() bool { return len(config.Empty(h.config, "cluster_id")) > 0 }
+// hasConstantTimeAES checks the CPU features, because the host chooses the CPU model. If any of them is missing, Go falls back to
+// lookup tables for AES or GCM.
+func hasConstantTimeAES() bool {
+	if runtime.GOARCH != "amd64" {
+		return true
+	}
+	return cpu.X86.HasAES && cpu.X86.HasPCLMULQDQ && cpu.X86.HasSSE41 && cpu.X86.HasSSSE3
+}
 
-// cluster reads the cluster file of a configuration.
-func (h *Hardware) cluster(c *Config) (*clusterfile.File, error) {
-	pinned, err := h.pinned(c.ClusterID)
+// loadConfig reads the configuration. The default file may be missing.
+func (h *Hardware) loadConfig() (Config, error) {
+	// In a pod or an enclave, ignore the default file. The host could add a guest.yaml to the volume with the cluster file.
+	if h.isSandboxed() && !h.cmd.Flags().Changed("config") {
+		return Config{}, nil
+	}
+	c, _, err := config.Load[Config](h.config)
+	defaultIsMissing := h.config == configFile && errors.Is(err, fs.ErrNotExist)
+	if err != nil && !defaultIsMissing {
+		return Config{}, &cli.UsageError{Err: err}
+	}
+	return c, nil
+}
+
+// hasEmptyClusterID reports whether the configuration contains cluster_id without a value.
+func (h *Hardware) hasEmptyClusterID() bool { return len(config.Empty(h.config, "cluster_id")) > 0 }
+
+// readClusterFile reads the cluster file that a configuration names, and checks it against the pinned cluster ID.
+func (h *Hardware) readClusterFile(c *Config) (*clusterfile.File, error) {
+	pinned, err := h.pinnedClusterID(c.ClusterID)
 	if err != nil {
 		return nil, err
 	}
 	dir := filepath.Dir(h.config)
 	name := cli.Below(dir, cmp.Or(c.Cluster, "cluster.json"))
-	// A file beside the configuration is measured with it. A file elsewhere may be the host's.
-	if rel, err := filepath.Rel(dir, name); pinned.IsZero() && (err != nil || !filepath.IsLocal(rel)) && h.forgotID() {
-		return nil, cli.Usagef("%s: cluster_id is empty, so %s chooses the cluster: write the id, or leave the key out if that file is in the measured image", h.config, name)
+	// A file within the configuration's directory is measured together with it. A file elsewhere may come from the host.
+	rel, err := filepath.Rel(dir, name)
+	isElsewhere := err != nil || !filepath.IsLocal(rel)
+	if pinned.IsZero() && isElsewhere && h.hasEmptyClusterID() {
+		return nil, cli.Usagef("%s: cluster_id is empty, so %s chooses the cluster: write the id, or leave the key out if that file is in the measured image",
+			h.config, name)
 	}
 	file, err := clusterfile.ReadPinned(name, pinned)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -140,7 +165,7 @@ func (h *Hardware) cluster(c *Config) (*clusterfile.File, error) {
 	return file, nil
 }
 
-// Resolve implements daemon.Config. Open resolves by itself: it does with less.
+// Resolve implements daemon.Config. Only Check uses it; Open resolves the paths that it needs itself.
 func (c *Config) Resolve(dir string) error {
 	if c.Collateral == nil {
 		return nil
@@ -148,16 +173,18 @@ func (c *Config) Resolve(dir string) error {
 	return daemon.At("collateral", c.Collateral.Resolve(dir))
 }
 
-// Check prints what the commands would find wrong with a configuration, wherever it runs. It writes nothing and asks nobody.
+// Check prints the problems that the commands would find in a configuration. It works on any machine, writes nothing, and makes no
+// network requests.
 func (h *Hardware) Check(s *cli.Streams, name string) error {
-	return daemon.Check(s, name, func(*Config) daemon.Log { return daemon.Log{} }, func(c *Config, f *daemon.Faults) {
-		at := Hardware{Pinned: h.Pinned, config: name}
+	defaultLog := func(*Config) daemon.Log { return daemon.Log{} }
+	return daemon.Check(s, name, defaultLog, func(c *Config, f *daemon.Faults) {
+		source := Hardware{Pinned: h.Pinned, config: name}
 		p := platform.Place{Root: attest.IntelRoot()}
-		file, err := at.cluster(c)
-		if err == nil {
-			err = p.Join(file)
+		if file, err := source.readClusterFile(c); err != nil {
+			f.Add("cluster", err)
+		} else {
+			f.Add("cluster", p.Join(file))
 		}
-		f.Add("cluster", err)
 		f.Add("vsock", c.Vsock.Check())
 		if c.Policy != "" {
 			_, err := policy.ReadConstraint(c.Policy)
@@ -169,20 +196,20 @@ func (h *Hardware) Check(s *cli.Streams, name string) error {
 	})
 }
 
-// pinned returns the cluster id that the binary or the configuration pins, or zero.
-func (h *Hardware) pinned(configured string) (id api.ID, err error) {
+// pinnedClusterID returns the cluster ID that the binary or the configuration pins, or zero. If both pin one, they must agree.
+func (h *Hardware) pinnedClusterID(configured string) (id api.ID, err error) {
 	for where, text := range map[string]string{"this binary": h.Pinned, h.config + ": cluster_id": configured} {
 		if text == "" {
 			continue
 		}
-		one, err := api.ParseID(text)
+		parsed, err := api.ParseID(text)
 		if err != nil {
 			return id, cli.Usagef("%s: %w", where, err)
 		}
-		if !id.IsZero() && id != one {
+		if !id.IsZero() && id != parsed {
 			return id, cli.Usagef("%s: %w", h.config, clusterfile.ErrPinned)
 		}
-		id = one
+		id = parsed
 	}
 	return id, nil
 }

@@ -38,7 +38,7 @@ func TestEmptyClusterID(t *testing.T) {
 		if _, _, err := config.Load[Config](name); err != nil {
 			t.Fatal(err)
 		}
-		_, err := (&Hardware{Pinned: c.pinned, config: name}).cluster(&Config{Cluster: c.cluster}) // fails in any case: there is no such file
+		_, err := (&Hardware{Pinned: c.pinned, config: name}).readClusterFile(&Config{Cluster: c.cluster}) // fails in any case: there is no such file
 		if strings.Contains(err.Error(), "cluster_id is empty") != c.refused {
 			t.Errorf("%+v: %v", c, err)
 		}

@@ -23,29 +23,34 @@ import (
 	"github.com/claviger/claviger/kds/derive"
 )
 
-// MaxKeys is how many keys one command gives.
+// maxKeys limits the number of values of each flag for keys or secrets.
 const maxKeys = 64
 
-// wanted is a key that a program shall have, as NAME=PLACE[,purpose=…][,format=…][,version=…|,keep=…][,record=…].
-type wanted struct {
-	name     string
-	place    string // a file name, a variable or the id of a credential
-	purpose  derive.Purpose
-	format   string
-	variable bool   // the place is a variable
-	record   string // the path of the key record; empty if there is none
+// keySpec describes a key for a program. Its syntax is NAME=DESTINATION[,purpose=…][,format=…][,version=…|,keep=…][,record=…].
+type keySpec struct {
+	name        string
+	destination string // a file name, an environment variable or a credential ID
+	purpose     derive.Purpose
+	format      string
+	variable    bool   // the destination is an environment variable
+	record      string // the path of the key record; empty if there is none
 
-	selection     selection
-	version       api.Version // of numberedVersion and keptVersion
-	shortForm     bool        // of numberedVersion: the setting has no generation, and must agree with the key record
-	recordsOfName []string    // of keptVersion: the records of the same command's keys with this name
-	stillNumbered bool        // of keptVersion: the same command also asks for a version of the name by its number
-	kept          *wanted     // the key of the same command that says which version the name keeps; usually nil
+	selection selection
+	// version is set for numberedVersion and keptVersion.
+	version api.Version
+	// shortForm is set for a numberedVersion without a generation. Such a version must agree with the key record.
+	shortForm bool
+
+	// linkKeySpecs sets the remaining fields, from the command's keys that have the same name.
+
+	recordsOfName []string // for keptVersion: the record paths of all those keys
+	stillNumbered bool     // for keptVersion: one of those keys is a numberedVersion
+	kept          *keySpec // for pinnedVersion and allVersions: the key with keep=, if there is one
 }
 
 const defaultPurpose = "raw/32"
 
-// versionsHelp ends the help of the commands that give keys to programs.
+// versionsHelp is appended to the help of the commands that provide keys to programs.
 const versionsHelp = `
 
 Give each key the settings version= and record=, as in --key db=db.key,version=1,record=/srv/db/key.record.
@@ -60,40 +65,41 @@ docs/reference/key-versions.md describes such keys, the setting keep=, and the o
 
 A file with purpose=age contains the identities of all versions, starting with the selected one.`
 
-const wantedHelp = "NAME is the key's name. Settings: ',version=', ',record=', ',purpose=' as in 'claviger key' (default raw/32), and ',format=' raw, hex, base64 or pem"
+const keySpecHelp = "NAME is the key's name. Settings: ',version=', ',record=', ',purpose=' as in 'claviger key' (default raw/32), and ',format=' raw, hex, base64 or pem"
 
-// formats of keys. PEM is PKCS #8, for purposes that have one.
+// formats lists the encodings of a key. PEM is PKCS #8, and is available only for asymmetric keys.
 var formats = []string{"raw", "hex", "base64", "pem"}
 
-// parseWanted reads the values of a flag.
-func parseWanted(flag, format string, values []string) ([]wanted, error) {
+// parseKeySpecs parses the values of a flag. The argument format is the default for format=.
+func parseKeySpecs(flag, format string, values []string) ([]keySpec, error) {
 	if len(values) > maxKeys {
 		return nil, cli.Usagef("%s: %d keys requested, but the limit is %d", flag, len(values), maxKeys)
 	}
-	var all []wanted
+	var all []keySpec
 	for _, value := range values {
-		w, err := parseOne(value, format)
+		w, err := parseKeySpec(value, format)
 		if err != nil {
 			return nil, cli.Usagef("%s %q: %w", flag, value, err)
 		}
-		if slices.ContainsFunc(all, func(other wanted) bool { return other.place == w.place }) {
-			return nil, cli.Usagef("%s %q: %s is used twice", flag, value, w.place)
+		if slices.ContainsFunc(all, func(other keySpec) bool { return other.destination == w.destination }) {
+			return nil, cli.Usagef("%s %q: %s is used twice", flag, value, w.destination)
 		}
 		all = append(all, w)
 	}
 	return all, nil
 }
 
-func parseOne(value, format string) (w wanted, err error) {
+func parseKeySpec(value, format string) (w keySpec, err error) {
 	parts := strings.Split(value, ",")
-	name, place, found := strings.Cut(parts[0], "=")
-	if !found || name == "" || place == "" {
+	name, destination, found := strings.Cut(parts[0], "=")
+	if !found || name == "" || destination == "" {
 		return w, fmt.Errorf("expected NAME=FILE, as in db=db.key")
 	}
 	purpose := defaultPurpose
-	w = wanted{name: name, place: place, format: format}
+	w = keySpec{name: name, destination: destination, format: format}
 	for _, part := range parts[1:] {
-		switch key, value, _ := strings.Cut(part, "="); key {
+		setting, value, _ := strings.Cut(part, "=")
+		switch setting {
 		case "purpose":
 			purpose = value
 		case "format":
@@ -103,7 +109,7 @@ func parseOne(value, format string) (w wanted, err error) {
 				return w, err
 			}
 		case "version", "keep":
-			if err := w.selectVersion(key, value); err != nil {
+			if err := w.selectVersion(setting, value); err != nil {
 				return w, err
 			}
 		default:
@@ -114,36 +120,44 @@ func parseOne(value, format string) (w wanted, err error) {
 		return w, fmt.Errorf("unknown format %q; use one of %s", w.format, strings.Join(formats, ", "))
 	}
 	w.purpose, err = derive.ParsePurpose(purpose)
-	if err == nil && w.format == "pem" && w.purpose != derive.X25519 && w.purpose != derive.Ed25519 && w.purpose != derive.P256 {
-		err = fmt.Errorf("format=pem needs purpose=p256, ed25519 or x25519")
+	if err != nil {
+		return w, err
 	}
-	return w, err
+	supportsPEM := w.purpose == derive.X25519 || w.purpose == derive.Ed25519 || w.purpose == derive.P256
+	if w.format == "pem" && !supportsPEM {
+		return w, fmt.Errorf("format=pem needs purpose=p256, ed25519 or x25519")
+	}
+	return w, nil
 }
 
-// fileName refuses places that are no plain file names.
-func fileName(flag string, places []string) error {
-	for _, place := range places {
-		if place != filepath.Base(place) || place == "." || place == ".." || place == "/" || len(place) > 255 {
-			return cli.Usagef("%s: %q is not a plain file name: all files go into $CLAVIGER_KEYS, so omit the directory", flag, place)
+// checkFileNames refuses names that are not plain file names.
+func checkFileNames(flag string, names []string) error {
+	const maxFileName = 255 // bytes
+	for _, name := range names {
+		isDirectory := name == "." || name == ".." || name == "/"
+		if name != filepath.Base(name) || isDirectory || len(name) > maxFileName {
+			return cli.Usagef("%s: %q is not a plain file name: all files go into $CLAVIGER_KEYS, so omit the directory", flag, name)
 		}
 	}
 	return nil
 }
 
-// oneEach refuses version=all where a key is not a file.
-func oneEach(flag string, all []wanted) error {
+// checkSingleVersions refuses version=all. It is for flags whose destination can hold only one key.
+func checkSingleVersions(flag string, all []keySpec) error {
 	for _, w := range all {
 		if w.selection == allVersions {
-			return cli.Usagef("%s: version=all writes several files, so only 'claviger run --key' supports it; list each version that %s needs", flag, w.place)
+			return cli.Usagef("%s: version=all writes several files, so only 'claviger run --key' supports it; list each version that %s needs",
+				flag, w.destination)
 		}
 	}
 	return nil
 }
 
-// files asks for a key within the timeout, and returns its files as the program shall see them. Clear them after use.
-func (k *session) files(ctx context.Context, w wanted) (files map[string][]byte, err error) {
-	err = k.within(ctx, func(ctx context.Context) (err error) {
-		files, err = k.contents(ctx, &w)
+// fetchKeyFiles requests a key under the session's timeout, and returns the contents of its files by name. The caller should clear
+// them after use.
+func (k *session) fetchKeyFiles(ctx context.Context, w keySpec) (files map[string][]byte, err error) {
+	err = k.withTimeout(ctx, func(ctx context.Context) (err error) {
+		files, err = k.buildKeyFiles(ctx, &w)
 		return err
 	})
 	if err != nil {
@@ -152,13 +166,14 @@ func (k *session) files(ctx context.Context, w wanted) (files map[string][]byte,
 	return files, nil
 }
 
-// get is files for a key that has one place.
-func (k *session) get(ctx context.Context, w wanted) ([]byte, error) {
-	files, err := k.files(ctx, w)
-	return files[w.place], err
+// fetchKey is like fetchKeyFiles, for a key that has a single destination.
+func (k *session) fetchKey(ctx context.Context, w keySpec) ([]byte, error) {
+	files, err := k.fetchKeyFiles(ctx, w)
+	return files[w.destination], err
 }
 
-func (w *wanted) write(key secret.Key) ([]byte, error) {
+// encodeKey returns a key in the requested format. An age key is always encoded as an age identity.
+func (w *keySpec) encodeKey(key secret.Key) ([]byte, error) {
 	if w.purpose == derive.Age {
 		id, err := derive.AgeIdentity(key)
 		if err != nil {
@@ -176,12 +191,12 @@ func (w *wanted) write(key secret.Key) ([]byte, error) {
 		return base64.StdEncoding.AppendEncode(nil, raw), nil
 	case "pem":
 		defer clear(raw)
-		return w.pem(raw)
+		return w.encodePEM(raw)
 	}
 	return raw, nil
 }
 
-func (w *wanted) pem(raw []byte) ([]byte, error) {
+func (w *keySpec) encodePEM(raw []byte) ([]byte, error) {
 	var private any
 	var err error
 	switch w.purpose {

@@ -18,7 +18,8 @@ import (
 const podWarning = "pods are an experiment, because Kata 4.1 does not protect a pod's keys from its host: " +
 	"the host can replace the pod's program or its agent policy without changing the evidence. See docs/how-to/kubernetes.md"
 
-// podRemedy follows a policy's refusal of a pod. It suggests no measurements, because the evidence may be that of the host's own pod.
+// podRemedy is appended to the error when a policy refuses a pod. It suggests no measurements, because the evidence may come from the
+// host's own pod.
 const podRemedy = "to allow this pod, compute the hash of its init data with 'claviger measure --init-data FILE', and follow docs/how-to/kubernetes.md. " +
 	"Do not copy measurements from this message, because the host can substitute a pod's evidence"
 
@@ -27,7 +28,7 @@ func identifiesPod(f api.Failure) bool {
 	return f.Clause == "MRCONFIGID" || f.Clause == "HOSTDATA" || measurementClause.MatchString(f.Clause)
 }
 
-// checkPod detects the mistakes that would give a pod's keys to other pods, before the pod encrypts anything with them.
+// checkPod detects mistakes that would let other pods obtain this pod's keys. It runs before the pod encrypts anything with them.
 func (k *session) checkPod(ctx context.Context, tee enclave.TEE) error {
 	probe, cancel := context.WithTimeout(ctx, k.timeout)
 	defer cancel()
@@ -39,15 +40,17 @@ func (k *session) checkPod(ctx context.Context, tee enclave.TEE) error {
 	if err != nil {
 		return err
 	}
-	if (q.TDX() != nil && q.TDX().Body.MRConfigID == [48]byte{}) || (q.SNP() != nil && q.SNP().HostData == [32]byte{}) {
+	tdxLacksInitData := q.TDX() != nil && q.TDX().Body.MRConfigID == [48]byte{}
+	snpLacksInitData := q.SNP() != nil && q.SNP().HostData == [32]byte{}
+	if tdxLacksInitData || snpLacksInitData {
 		return errors.New("this pod has no init data, so its evidence does not identify its containers; set the annotation " +
 			"io.katacontainers.config.hypervisor.cc_init_data (on the simulator, pass --init-data)")
 	}
-	return k.within(ctx, k.checkInitDataPinned)
+	return k.withTimeout(ctx, k.checkInitDataPinned)
 }
 
-// checkInitDataPinned checks every entry of the policy, because a pod cannot know which entry describes its guest.
-// A hash of zeros matches every pod that has no init data.
+// checkInitDataPinned refuses a policy with an 'allow' entry that does not pin init data. It checks every entry, because a pod cannot
+// know which one describes its guest. A hash of zeros does not count, because it matches every pod that has no init data.
 func (k *session) checkInitDataPinned(ctx context.Context) error {
 	p, err := k.client.Policy(ctx, k.policy)
 	if err != nil {
@@ -58,7 +61,9 @@ func (k *session) checkInitDataPinned(ctx context.Context) error {
 		return err
 	}
 	for i, a := range govern.InForce(events).Allow {
-		if a.PCRs == nil && ((a.TDX != nil && strings.Trim(a.TDX.ConfigID, "0") == "") || (a.SNP != nil && strings.Trim(a.SNP.HostData, "0") == "")) {
+		tdxUnpinned := a.TDX != nil && strings.Trim(a.TDX.ConfigID, "0") == ""
+		snpUnpinned := a.SNP != nil && strings.Trim(a.SNP.HostData, "0") == ""
+		if a.PCRs == nil && (tdxUnpinned || snpUnpinned) {
 			return fmt.Errorf("entry %d of 'allow' in the policy %s does not pin init data, so any pod with that guest image can obtain the keys. "+
 				"Add mrconfigid or host_data from 'claviger measure --init-data FILE', and then rotate the policy's keys and secrets", i+1, p.Name)
 		}

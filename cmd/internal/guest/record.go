@@ -24,7 +24,8 @@ const (
 	maxRecordDepth = 6
 )
 
-// recordFile is the file of the setting record=. It has no secret. The host may be able to write it, so it can only cause a refusal.
+// recordFile is the content of the key record, the file that record= names. It says which key version the program's data uses, and
+// contains no secret. The host may be able to write the file, so its content is only ever a reason to refuse a key.
 type recordFile struct {
 	Claviger string              `json:"claviger"` // recordLabel
 	Name     string              `json:"name"`
@@ -33,8 +34,8 @@ type recordFile struct {
 
 const recordExample = "record= needs a file beside the program's data, as in record=/srv/db/key.record"
 
-// setRecord reads the setting record=.
-func (w *wanted) setRecord(path string) error {
+// setRecord parses the setting record=.
+func (w *keySpec) setRecord(path string) error {
 	switch {
 	case w.record != "":
 		return errors.New("use only one record= setting")
@@ -45,8 +46,8 @@ func (w *wanted) setRecord(path string) error {
 	return nil
 }
 
-// readRecord returns the zero record if the key has no record file, or if that does not exist yet.
-func (w *wanted) readRecord() (workloadkeys.Record, error) {
+// readRecord reads the key record. It returns the zero record if the key has no record= setting, or if the file does not exist yet.
+func (w *keySpec) readRecord() (workloadkeys.Record, error) {
 	if w.record == "" {
 		return workloadkeys.Record{}, nil
 	}
@@ -58,10 +59,12 @@ func (w *wanted) readRecord() (workloadkeys.Record, error) {
 	if err != nil {
 		return workloadkeys.Record{}, fmt.Errorf("cannot read the key record: %w", err)
 	}
-	// The path may name a file of the data by mistake, so no message advises removing it.
+	// The path may name one of the program's data files by mistake, so no message suggests removing the file.
 	file, err := parseRecord(raw)
 	if err != nil {
-		return workloadkeys.Record{}, fmt.Errorf("the key record %s: %w. Check that record= names the right file. If it does, the file is damaged. Restore it together with the data", w.record, err)
+		return workloadkeys.Record{}, fmt.Errorf(
+			"the key record %s: %w. Check that record= names the right file. If it does, the file is damaged. Restore it together with the data",
+			w.record, err)
 	}
 	if file.Name != w.name {
 		return workloadkeys.Record{}, fmt.Errorf("the key record %s: it belongs to the key %.80q, and each name needs its own file", w.record, file.Name)
@@ -69,21 +72,22 @@ func (w *wanted) readRecord() (workloadkeys.Record, error) {
 	return file.Record, nil
 }
 
-// checkRecordPath reports whether a record file exists, and fails if the path is unfit for one.
+// checkRecordPath reports whether a record file exists. It fails if the path cannot be used for one.
 func checkRecordPath(path string) (exists bool, _ error) {
 	info, err := os.Lstat(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		if _, err := os.Stat(filepath.Dir(path)); err != nil {
-			return false, fmt.Errorf("the key record %s has no directory: %w. Mount the data's volume or create the directory before this command starts", path, err)
+			return false, fmt.Errorf("the key record %s has no directory: %w. Mount the data's volume or create the directory before this command starts",
+				path, err)
 		}
 		return false, nil
 	}
 	switch {
 	case err != nil:
 		return false, fmt.Errorf("cannot read the key record: %w", err)
-	// Writing would replace the link, and leave the data without a record. Following it would let the owner of the directory, which is
-	// often the program's user, choose a file that root writes.
 	case info.Mode()&fs.ModeSymlink != 0:
+		// Writing would replace the link, and leave the data without a record. Following the link would let the directory's owner,
+		// which is often the program's user, choose a file for root to overwrite.
 		return false, fmt.Errorf("the key record %s is a symbolic link: set record= to the link's target, beside the data", path)
 	case info.IsDir():
 		return false, fmt.Errorf("%s is a directory: %s", path, recordExample)
@@ -109,11 +113,11 @@ func parseRecord(raw []byte) (*recordFile, error) {
 }
 
 // writeRecord stores a record if it has changed.
-func (w *wanted) writeRecord(before, now *workloadkeys.Record) error {
+func (w *keySpec) writeRecord(before, now *workloadkeys.Record) error {
 	if w.record == "" || now.Equal(before) {
 		return nil
 	}
-	raw, err := json.MarshalIndent(recordFile{recordLabel, w.name, *now}, "", "  ")
+	raw, err := json.MarshalIndent(recordFile{Claviger: recordLabel, Name: w.name, Record: *now}, "", "  ")
 	if err != nil {
 		return fmt.Errorf("encoding the key record: %w", err)
 	}

@@ -36,11 +36,12 @@ retire the old key version. Run the command for each clone of the disk.`,
 		Example: "  claviger key rotate acme/orders --key ~/.ssh/id_ed25519    # by an approver\n  claviger disk rekey /dev/vdb data",
 		Args:    cobra.ExactArgs(2),
 		RunE: func(cmd *cobra.Command, args []string) error {
+			device := args[0]
 			name, err := f.keyName(args[1])
 			if err != nil {
 				return err
 			}
-			return f.open(cmd.Context(), func(ctx context.Context, k *session) error {
+			return f.withSession(cmd.Context(), func(ctx context.Context, k *session) error {
 				k.rekeying = !samePolicy
 				if from != "" {
 					c, err := policy.ReadConstraint(from)
@@ -49,18 +50,19 @@ retire the old key version. Run the command for each clone of the disk.`,
 					}
 					k.from = c.String()
 				}
-				if err := k.rekey(ctx, args[0], name); err != nil {
+				if err := k.rekeyDisk(ctx, device, name); err != nil {
 					return err
 				}
-				k.warn(args[0] + ": the data is not re-encrypted, so a build that could once open this disk can still read it, including later writes; " +
+				k.warn(device + ": the data is not re-encrypted, so a build that could once open this disk can still read it, including later writes; " +
 					"to revoke that access, copy the data to a new disk with a new key name")
-				return withVolume(ctx, args[0], func(v *luks.Volume) error { return printDisk(s, v, args[0], "only its newest key opens it", false) })
+				return withVolume(ctx, device, func(v *luks.Volume) error { return printDisk(s, v, device, "only its newest key opens it", false) })
 			})
 		},
 	}
 	f.register(s, source, cmd, time.Minute)
 	cmd.Flags().StringVar(&from, "from", "", "`POLICY:<id>` of the disk's current policy, to migrate the disk from another of your policies")
-	cmd.Flags().BoolVar(&samePolicy, "same-policy", false, "refuse a disk that is not already bound to this guest's policy; use it whenever the command runs unattended")
+	cmd.Flags().BoolVar(&samePolicy, "same-policy", false,
+		"refuse a disk that is not already bound to this guest's policy; use it whenever the command runs unattended")
 	cmd.MarkFlagsMutuallyExclusive("from", "same-policy")
 	return cmd
 }
@@ -69,19 +71,22 @@ retire the old key version. Run the command for each clone of the disk.`,
 type diskRekey struct {
 	*session
 	device, name string
-	newest       luks.Binding // what a new disk would get
+	newest       luks.Binding // the binding that a new disk would get
 	newestKey    secret.Key
 }
 
-// rekey adds a slot for the newest key version unless the disk has one, and then removes the others.
-func (k *session) rekey(ctx context.Context, device, name string) error {
+// rekeyDisk adds a slot for the newest key version unless the disk has one, and then removes the others.
+func (k *session) rekeyDisk(ctx context.Context, device, name string) error {
 	key, reply, err := k.newDiskKey(ctx, name)
 	if err != nil {
 		return fmt.Errorf("%s: no new key for this disk: %w", device, err)
 	}
 	defer key.Destroy()
 	r := &diskRekey{session: k, device: device, name: name, newest: bindingOf(&reply), newestKey: key}
-	for range 2 { // to add it, and then to remove the others from what the disk has kept
+
+	// The first round adds the slot if necessary. The second reads the header again, so the other slots are removed only if the
+	// disk has really stored the new one.
+	for range 2 {
 		done := false
 		err := withVolume(ctx, device, func(v *luks.Volume) error {
 			at := slices.IndexFunc(v.Slots, r.isCurrent)
@@ -89,8 +94,8 @@ func (k *session) rekey(ctx context.Context, device, name string) error {
 				return r.addSlot(ctx, v)
 			}
 			done = true
-			stays := v.Slots[at]
-			return r.withKey(ctx, stays.Binding, func(key secret.Key) error { return k.keepOnly(ctx, v, stays, key) })
+			kept := v.Slots[at]
+			return r.withKey(ctx, kept.Binding, func(key secret.Key) error { return k.keepOnly(ctx, v, kept, key) })
 		})
 		if err != nil || done {
 			return err
@@ -99,10 +104,11 @@ func (k *session) rekey(ctx context.Context, device, name string) error {
 	return fmt.Errorf("%s did not store the new key slot, so the old key still opens it; check the disk, and run the command again", device)
 }
 
-// isCurrent reports whether a slot has the guest's policy and the newest key version. The root does not count: a recovery adds a
-// root that earlier snapshots lack, and nobody has signed that this disk may depend on it.
+// isCurrent reports whether a slot is bound to the guest's policy and has the newest key version. It ignores which root key the slot
+// uses. A recovery adds a root that earlier snapshots do not contain, and no approver has agreed that this disk may depend on it.
 //
-// A disk without a policy has no rotation. Its only way to leave an old root is this command, if a person runs it.
+// The exception is a disk without a policy. Its key cannot be rotated, so its only way to leave an old root is this command, when a
+// person runs it without --same-policy.
 func (r *diskRekey) isCurrent(s luks.Slot) bool {
 	wantsNewestRoot := r.rekeying && !strings.HasPrefix(r.policy, "POLICY:")
 	if wantsNewestRoot {
@@ -111,15 +117,17 @@ func (r *diskRekey) isCurrent(s luks.Slot) bool {
 	return s.Binding == withRootOf(r.newest, s.Version)
 }
 
-// withRootOf returns a binding with the root that another version names.
+// withRootOf returns b with its root key replaced by that of another version.
 func withRootOf(b luks.Binding, other api.Version) luks.Binding {
-	b.Version.Generation, b.Version.GenerationID = other.Generation, other.GenerationID
+	b.Version.Generation = other.Generation
+	b.Version.GenerationID = other.GenerationID
 	return b
 }
 
-// addSlot adds the newest key version. It never takes an older root than the disk has, because former operators may know that root.
+// addSlot adds a slot for the newest key version. It never switches the disk to an older root key, because former operators may know
+// that root.
 func (r *diskRekey) addSlot(ctx context.Context, v *luks.Volume) error {
-	return r.unlock(ctx, v, r.device, r.name, func(s luks.Slot, oldKey secret.Key) error {
+	return r.withSlotKey(ctx, v, r.device, r.name, func(s luks.Slot, oldKey secret.Key) error {
 		if s.Constraint == r.image && r.policy != r.image {
 			r.warn(r.device + " was bound only to this image, so the host may have created it and may know its volume key. " +
 				"All guests of the policy will accept it. SECURITY.md describes how to replace it with a new disk")
@@ -128,20 +136,22 @@ func (r *diskRekey) addSlot(ctx context.Context, v *luks.Volume) error {
 		if s.Version.Generation > next.Version.Generation {
 			next = withRootOf(next, s.Version)
 		}
-		if err := r.within(ctx, func(ctx context.Context) error { return r.lowerHold(ctx, v, &next) }); err != nil { // it may be another policy's
+		// Record a hold before the disk depends on the new key. The existing hold may belong to another policy.
+		err := r.withTimeout(ctx, func(ctx context.Context) error { return r.lowerHold(ctx, v, &next) })
+		if err != nil {
 			return err
 		}
 		return r.withKey(ctx, next, func(nextKey secret.Key) error { return v.Add(ctx, oldKey, next, nextKey) })
 	})
 }
 
-// withKey passes the key of a binding to use. The binding differs from the newest one at most in its root.
+// withKey calls use with the key of a binding. The binding must equal r.newest, except possibly for its root key.
 func (r *diskRekey) withKey(ctx context.Context, b luks.Binding, use func(secret.Key) error) error {
 	if b == r.newest {
 		return use(r.newestKey)
 	}
 	var key secret.Key
-	err := r.within(ctx, func(ctx context.Context) (err error) {
+	err := r.withTimeout(ctx, func(ctx context.Context) (err error) {
 		key, _, err = r.client.Key(ctx, slotRequest(&b, true))
 		return err
 	})
@@ -152,18 +162,19 @@ func (r *diskRekey) withKey(ctx context.Context, b luks.Binding, use func(secret
 	return use(key)
 }
 
-// keepOnly removes all other keys of clusters from a disk, and moves its hold to the key that stays.
-func (k *session) keepOnly(ctx context.Context, v *luks.Volume, stays luks.Slot, key secret.Key) error {
-	if err := v.Keep(ctx, stays, key); err != nil {
+// keepOnly removes the slots of all other cluster keys from a disk, and moves the disk's hold to the version of the kept slot. After
+// a migration with --from, it also releases the hold under the old policy.
+func (k *session) keepOnly(ctx context.Context, v *luks.Volume, kept luks.Slot, key secret.Key) error {
+	if err := v.Keep(ctx, kept, key); err != nil {
 		return err
 	}
-	if err := k.holdDisk(ctx, v, &stays.Binding, stays.Version); err != nil {
+	if err := k.holdDisk(ctx, v, &kept.Binding, kept.Version); err != nil {
 		return err
 	}
-	if k.from == "" || k.from == stays.Constraint {
+	if k.from == "" || k.from == kept.Constraint {
 		return nil
 	}
-	if err := k.holdDisk(ctx, v, &luks.Binding{Constraint: k.from, Name: stays.Name}, api.Version{}); err != nil {
+	if err := k.holdDisk(ctx, v, &luks.Binding{Constraint: k.from, Name: kept.Name}, api.Version{}); err != nil {
 		k.warn(fmt.Sprintf("%s may still list the disk; 'claviger key retire --gone' removes it: %v", k.from, err))
 	}
 	return nil

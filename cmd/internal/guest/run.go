@@ -19,13 +19,14 @@ import (
 	"github.com/claviger/claviger/internal/platform/gramine"
 )
 
-// KeysVariable tells a program where its keys are. CREDENTIALS_DIRECTORY does too, unless systemd has given the program others.
+// KeysVariable is the environment variable that names the directory with a program's keys. CREDENTIALS_DIRECTORY names the same
+// directory, unless systemd has already set it for other credentials.
 const (
 	KeysVariable        = "CLAVIGER_KEYS"
 	credentialsVariable = "CREDENTIALS_DIRECTORY"
 )
 
-// runFlags say which program to run, with which keys.
+// runFlags are the flags of 'run'.
 type runFlags struct {
 	flags
 	files, variables, mounts     []string
@@ -34,7 +35,7 @@ type runFlags struct {
 	user                         string
 }
 
-// RunCommand starts a program with keys of a cluster.
+// RunCommand returns the command 'run', which starts a program with keys from a cluster.
 func RunCommand(s *cli.Streams, source func() Source) *cobra.Command {
 	var f runFlags
 	cmd := &cobra.Command{
@@ -54,22 +55,25 @@ cluster. Neither is renewed while the program runs; use 'claviger agent --files'
 		Args: cobra.MinimumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error { return f.run(cmd.Context(), args) },
 	}
-	cmd.Flags().SetInterspersed(false) // what follows the program is the program's
+	cmd.Flags().SetInterspersed(false) // flags after the program's name are passed to the program
 	f.register(s, source(), cmd, startTimeout)
 	f.sandbox.registerFlags(cmd)
 	flags := cmd.Flags()
 	flags.BoolVar(&f.sandbox.Gramine, "gramine", false, "run as the entry point of a Gramine enclave; requires --cluster-id and --policy")
-	flags.StringArrayVar(&f.mounts, "mount-key", nil, "`NAME=KEY_NAME`: use the key NAME for the encrypted Gramine mounts with this key_name. Accepts ',version=' and ',record='; may be repeated")
-	flags.StringArrayVar(&f.files, "key", nil, "`NAME=FILE`: write a key to a file. "+wantedHelp+"; may be repeated")
-	flags.StringArrayVar(&f.variables, "env-unsafe", nil, "`NAME=VARIABLE`: put a key in an environment variable. Child processes inherit it, and crash reports often include it")
+	flags.StringArrayVar(&f.mounts, "mount-key", nil,
+		"`NAME=KEY_NAME`: use the key NAME for the encrypted Gramine mounts with this key_name. Accepts ',version=' and ',record='; may be repeated")
+	flags.StringArrayVar(&f.files, "key", nil, "`NAME=FILE`: write a key to a file. "+keySpecHelp+"; may be repeated")
+	flags.StringArrayVar(&f.variables, "env-unsafe", nil,
+		"`NAME=VARIABLE`: put a key in an environment variable. Child processes inherit it, and crash reports often include it")
 	flags.StringArrayVar(&f.secretFiles, "secret", nil, "`NAME=FILE`: write a stored secret to a file. "+secretHelp)
-	flags.StringArrayVar(&f.secretVariables, "secret-env-unsafe", nil, "`NAME=VARIABLE`: put a stored secret in an environment variable; NAME,fields=A,B sets the variables A and B from a .env file. "+secretHelp)
+	flags.StringArrayVar(&f.secretVariables, "secret-env-unsafe", nil,
+		"`NAME=VARIABLE`: put a stored secret in an environment variable; NAME,fields=A,B sets the variables A and B from a .env file. "+secretHelp)
 	flags.BoolVar(&f.certificate, "certificate", false, "write tls/key.pem, tls/cert.pem and tls/bundle.pem; they are not renewed")
 	flags.StringVar(&f.user, "user", "", "run the program as this `user`, or USER:GROUP; each is a name or a number")
 	return cmd
 }
 
-// delivery is a program with its keys.
+// delivery is a program to start, with the files and the environment that it receives.
 type delivery struct {
 	program string
 	args    []string // the first is the program's name
@@ -78,43 +82,52 @@ type delivery struct {
 	files   map[string][]byte
 }
 
-// order is what the flags ask for.
-type order struct {
-	files, variables, mounts     []wanted
-	secretFiles, secretVariables []wantedSecret
-	enclave                      gramine.Enclave // has the mounts
+// runRequest is the parsed form of runFlags.
+type runRequest struct {
+	files, variables, mounts     []keySpec
+	secretFiles, secretVariables []secretSpec
+	enclave                      gramine.Enclave // the enclave that the mounts belong to
 	certificate                  bool
 }
 
-func (o *order) needsPolicy() bool {
-	return o.certificate || len(o.secretFiles)+len(o.secretVariables) > 0
+func (o *runRequest) needsPolicy() bool {
+	return o.certificate || len(o.secretFiles) > 0 || len(o.secretVariables) > 0
 }
 
-func (f *runFlags) parse() (*order, error) {
-	o := &order{certificate: f.certificate, enclave: f.sandbox.Enclave}
+func (f *runFlags) parse() (*runRequest, error) {
+	o := &runRequest{certificate: f.certificate, enclave: f.sandbox.Enclave}
 	var errs [5]error
-	o.files, errs[0] = parseWanted("--key", "raw", f.files)
-	o.variables, errs[1] = parseWanted("--env-unsafe", "hex", f.variables)
+	o.files, errs[0] = parseKeySpecs("--key", "raw", f.files)
+	o.variables, errs[1] = parseKeySpecs("--env-unsafe", "hex", f.variables)
 	o.secretFiles, errs[2] = parseSecrets("--secret", f.secretFiles, false)
 	o.secretVariables, errs[3] = parseSecrets("--secret-env-unsafe", f.secretVariables, true)
 	o.mounts, errs[4] = parseMountKeys(f.mounts)
 	if err := errors.Join(errs[:]...); err != nil {
 		return nil, err
 	}
-	if len(o.files)+len(o.variables)+len(o.mounts) == 0 && !o.needsPolicy() {
+
+	hasKeys := len(o.files) > 0 || len(o.variables) > 0 || len(o.mounts) > 0
+	if !hasKeys && !o.needsPolicy() {
 		return nil, cli.Usagef("nothing to deliver; pass --key (as in --key db=db.key), --secret or --certificate")
 	}
-	files := placesOf(o.files, o.secretFiles)
+	files := destinationsOf(o.files, o.secretFiles)
 	if o.certificate && slices.Contains(files, certificateDir) {
 		return nil, cli.Usagef("--certificate writes the directory %s, so no file can have that name", certificateDir)
 	}
-	for _, name := range placesOf(nil, o.secretVariables) {
+	for _, name := range destinationsOf(nil, o.secretVariables) {
 		if !variableName.MatchString(name) {
 			return nil, cli.Usagef("--secret-env-unsafe: %q is not a valid variable name", name)
 		}
 	}
-	return o, errors.Join(fileName("--key", placesOf(o.files, nil)), fileName("--secret", placesOf(nil, o.secretFiles)), distinct("--secret", files),
-		distinct("--secret-env-unsafe", placesOf(o.variables, o.secretVariables)), oneEach("--env-unsafe", o.variables), relate(o.files, o.variables, o.mounts), f.checkGramine(o))
+	return o, errors.Join(
+		checkFileNames("--key", destinationsOf(o.files, nil)),
+		checkFileNames("--secret", destinationsOf(nil, o.secretFiles)),
+		checkDistinct("--secret", files),
+		checkDistinct("--secret-env-unsafe", destinationsOf(o.variables, o.secretVariables)),
+		checkSingleVersions("--env-unsafe", o.variables),
+		linkKeySpecs(o.files, o.variables, o.mounts),
+		f.checkGramine(o),
+	)
 }
 
 func (f *runFlags) run(ctx context.Context, args []string) error {
@@ -123,21 +136,26 @@ func (f *runFlags) run(ctx context.Context, args []string) error {
 		return err
 	}
 	d := &delivery{args: args, env: f.s.Env, files: map[string][]byte{}}
-	if d.program, err = exec.LookPath(args[0]); err != nil {
+	d.program, err = exec.LookPath(args[0])
+	if err != nil {
 		return cli.Usagef("%s cannot be run, so no keys were requested: %w", args[0], err)
 	}
-	if d.user, err = lookUp(f.user); err != nil {
+	d.user, err = lookUpAccount(f.user)
+	if err != nil {
 		return err
 	}
 	if u := d.user; u != nil {
-		d.set("HOME", u.home)
-		d.set("USER", u.name)
-		d.set("LOGNAME", u.name)
+		d.setVariable("HOME", u.home)
+		d.setVariable("USER", u.name)
+		d.setVariable("LOGNAME", u.name)
 	}
-	if err := f.open(ctx, func(ctx context.Context, k *session) error { return k.deliver(ctx, d, o) }); err != nil {
+
+	err = f.withSession(ctx, func(ctx context.Context, k *session) error { return k.fillDelivery(ctx, d, o) })
+	if err != nil {
 		return err
 	}
-	if inProcess, ok := f.source.(program); ok {
+
+	if inProcess, ok := f.source.(inProcessProgram); ok {
 		return inProcess.Start(d.files)
 	}
 	if f.sandbox.Gramine {
@@ -147,58 +165,63 @@ func (f *runFlags) run(ctx context.Context, args []string) error {
 	return d.start()
 }
 
-// program is a Source that is also the program of 'run'. A test in fake time cannot become another process.
-type program interface {
+// inProcessProgram is a Source that also stands in for the program that 'run' starts. It exists for tests that use fake time, which
+// cannot exec another program.
+type inProcessProgram interface {
 	Start(files map[string][]byte) error
 }
 
-// deliver gets all that a program shall have.
-func (k *session) deliver(ctx context.Context, d *delivery, o *order) error {
-	if err := k.needPolicy(); err != nil && o.needsPolicy() {
+// fillDelivery fetches all keys and secrets, and the certificate, that the program is to receive.
+func (k *session) fillDelivery(ctx context.Context, d *delivery, o *runRequest) error {
+	if err := k.checkHasPolicy(); err != nil && o.needsPolicy() {
 		return err
 	}
-	if err := k.unlockMounts(ctx, o.enclave, o.mounts); err != nil { // first, because the records of other keys may be on these mounts
+	// Unlock the mounts first, because the records of other keys may be stored on them.
+	if err := k.unlockMounts(ctx, o.enclave, o.mounts); err != nil {
 		return err
 	}
-	if err := k.fill(ctx, d, o.files, o.variables); err != nil {
+	if err := k.fillKeys(ctx, d, o.files, o.variables); err != nil {
 		return err
 	}
-	if err := k.fillSecrets(ctx, d, o.secretFiles, o.secretVariables); err != nil || !o.certificate {
+	if err := k.fillSecrets(ctx, d, o.secretFiles, o.secretVariables); err != nil {
 		return err
+	}
+	if !o.certificate {
+		return nil
 	}
 	return k.fillCertificate(ctx, d)
 }
 
-// fill gets all keys of a delivery.
-func (k *session) fill(ctx context.Context, d *delivery, files, variables []wanted) error {
+// fillKeys fetches the keys for the program's files and environment variables.
+func (k *session) fillKeys(ctx context.Context, d *delivery, files, variables []keySpec) error {
 	for _, w := range files {
-		contents, err := k.files(ctx, w)
+		contents, err := k.fetchKeyFiles(ctx, w)
 		if err != nil {
 			return err
 		}
 		for name, key := range contents {
-			if err := d.add(name, key); err != nil {
+			if err := d.addFile(name, key); err != nil {
 				return err
 			}
 		}
 	}
 	for _, w := range variables {
 		w.variable = true
-		key, err := k.get(ctx, w)
+		key, err := k.fetchKey(ctx, w)
 		if err != nil {
 			return err
 		}
 		if w.format == "raw" {
-			return cli.Usagef("--env-unsafe %s: a variable cannot hold raw bytes; use format=hex or base64", w.place)
+			return cli.Usagef("--env-unsafe %s: a variable cannot hold raw bytes; use format=hex or base64", w.destination)
 		}
-		d.set(w.place, strings.TrimSpace(string(key)))
+		d.setVariable(w.destination, strings.TrimSpace(string(key)))
 	}
-	k.warnOfImage(files, variables)
+	k.warnIfKeysHaveNoPolicy(files, variables)
 	return nil
 }
 
-// add gives the program a file.
-func (d *delivery) add(name string, content []byte) error {
+// addFile adds a file for the program. It refuses a name that is already in use.
+func (d *delivery) addFile(name string, content []byte) error {
 	if _, twice := d.files[name]; twice {
 		return cli.Usagef("--key: the file name %s is used twice, once by version=all; rename one of them", name)
 	}
@@ -206,12 +229,12 @@ func (d *delivery) add(name string, content []byte) error {
 	return nil
 }
 
-// set changes a variable of the program.
-func (d *delivery) set(name, value string) {
-	d.env = append(without(d.env, name), name+"="+value)
+// setVariable sets an environment variable of the program.
+func (d *delivery) setVariable(name, value string) {
+	d.env = append(withoutVariable(d.env, name), name+"="+value)
 }
 
-func without(env []string, name string) (left []string) {
+func withoutVariable(env []string, name string) (left []string) {
 	for _, pair := range env {
 		if !strings.HasPrefix(pair, name+"=") {
 			left = append(left, pair)
@@ -220,8 +243,8 @@ func without(env []string, name string) (left []string) {
 	return left
 }
 
-// write puts the keys into a directory in memory.
-func (d *delivery) write(dir string) error {
+// writeFiles writes the program's files into the in-memory directory dir, and sets the environment variables that name it.
+func (d *delivery) writeFiles(dir string) error {
 	for name, key := range d.files {
 		if err := os.MkdirAll(filepath.Dir(dir+"/"+name), 0o700); err != nil {
 			return err
@@ -239,7 +262,8 @@ func (d *delivery) write(dir string) error {
 			return err
 		}
 	}
-	if d.user != nil { // last, so that the user cannot put links into it while root writes
+	// Change the owner of the directories last, so that the user cannot place links there while root is writing.
+	if d.user != nil {
 		if err := os.Lchown(dir+"/"+certificateDir, d.user.uid, d.user.gid); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
@@ -247,9 +271,10 @@ func (d *delivery) write(dir string) error {
 			return err
 		}
 	}
-	d.set(KeysVariable, dir)
-	if (&cli.Streams{Env: d.env}).Getenv(credentialsVariable) == "" {
-		d.set(credentialsVariable, dir)
+	d.setVariable(KeysVariable, dir)
+	programEnv := &cli.Streams{Env: d.env}
+	if programEnv.Getenv(credentialsVariable) == "" {
+		d.setVariable(credentialsVariable, dir)
 	}
 	return nil
 }

@@ -21,33 +21,34 @@ import (
 	"github.com/claviger/claviger/policy"
 )
 
-// RunKeyCommand manages the keys that programs get from run and credentials.
+// RunKeyCommand returns the command group 'run-key'. It manages the keys that programs get from 'run' and 'credentials'.
 func RunKeyCommand(s *cli.Streams, source func() Source) *cobra.Command {
 	return cli.Group("run-key", "Move a key of 'run' or 'credentials' to another version, or to a policy",
 		runKeyStatusCommand(s, source()), runKeyKeepCommand(s, source()), runKeyHandOverCommand(s, source()), runKeyForgetCommand(s, source()))
 }
 
-// runKeyResult is what the commands print.
+// runKeyResult is the output of the run-key commands.
 type runKeyResult struct {
 	Key         string           `json:"key"`
 	BoundTo     string           `json:"bound_to"`
-	Version     api.Version      `json:"version,omitzero"` // absent: the name has none
+	Version     api.Version      `json:"version,omitzero"` // the pinned version; absent if there is none
 	Live        api.LiveVersions `json:"live"`
 	HandedOver  bool             `json:"handed_over"`
 	Unconfirmed bool             `json:"unconfirmed"`
-	Waiting     string           `json:"waiting,omitempty"` // says that a handover waits for signatures
-	Refused     string           `json:"refused,omitempty"` // why even a program without a record gets no key
+	Waiting     string           `json:"waiting,omitempty"` // set while a handover waits for signatures
+	Refused     string           `json:"refused,omitempty"` // why even a program without a key record is refused
 }
 
-// refusalOf returns why programs are refused a name after a restore or a recovery, or "".
+// refusalOf returns the reason why programs are refused a key after a restore or a recovery, or "" if they are not.
 func refusalOf(hold *workloadkeys.HoldView) string {
-	if _, _, err := workloadkeys.Choose(&workloadkeys.Workload{NewestGeneration: true}, hold); errors.Is(err, workloadkeys.ErrConflict) || errors.Is(err, workloadkeys.ErrAmbiguous) {
+	_, _, err := workloadkeys.Choose(&workloadkeys.Workload{NewestGeneration: true}, hold)
+	if errors.Is(err, workloadkeys.ErrConflict) || errors.Is(err, workloadkeys.ErrAmbiguous) {
 		return err.Error()
 	}
 	return ""
 }
 
-func (r *runKeyResult) write(w io.Writer) {
+func (r *runKeyResult) printTable(w io.Writer) {
 	table := cli.Rows{W: w}
 	table.Add("key", "%s", r.Key)
 	table.Add("bound to", "%s", r.BoundTo)
@@ -82,49 +83,66 @@ func (r *runKeyResult) write(w io.Writer) {
 	}
 }
 
-// onName makes a command that does something to the name of a key, and then prints what the name has.
-func onName(s *cli.Streams, source Source, cmd *cobra.Command, change func(ctx context.Context, k *session, n *workloadkeys.Name, args []string) error) *cobra.Command {
+// nameAction is the work of a run-key command on the key name n, which is args[0].
+type nameAction func(ctx context.Context, k *session, n *workloadkeys.Name, args []string) error
+
+// keyNameCommand completes cmd, so that it applies action to a key name, and then prints the name's new state.
+func keyNameCommand(s *cli.Streams, source Source, cmd *cobra.Command, action nameAction) *cobra.Command {
 	var f flags
 	f.register(s, source, cmd, time.Minute)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if !api.ValidName(args[0]) {
 			return cli.Usagef("%q is not a valid key name: use the NAME of '--key NAME=FILE'", args[0])
 		}
-		return f.open(cmd.Context(), func(ctx context.Context, k *session) error {
-			return k.within(ctx, func(ctx context.Context) error {
-				n, err := k.keys.Name(ctx, args[0])
-				if err == nil && !n.Recorded() {
-					err = workloadkeys.ErrNoHolds
-				}
-				if err == nil {
-					err = change(ctx, k, n, args)
-				}
-				if err == nil {
-					n, err = k.keys.Name(ctx, args[0])
-				}
+		return f.withSession(cmd.Context(), func(ctx context.Context, k *session) error {
+			return k.withTimeout(ctx, func(ctx context.Context) error {
+				n, err := k.applyNameAction(ctx, action, args)
 				if err != nil {
 					return fmt.Errorf("key %s: %w", args[0], err)
 				}
-				out := &runKeyResult{args[0], k.policy, n.Version(), n.Live(), n.HandedOver(), n.Confirmed() != nil, "", refusalOf(n.View())}
+				out := &runKeyResult{
+					Key:         args[0],
+					BoundTo:     k.policy,
+					Version:     n.Version(),
+					Live:        n.Live(),
+					HandedOver:  n.HandedOver(),
+					Unconfirmed: n.Confirmed() != nil,
+					Refused:     refusalOf(n.View()),
+				}
 				if err := n.Waiting(); err != nil {
 					out.Waiting = err.Error()
 				}
-				return s.Print(out, out.write)
+				return s.Print(out, out.printTable)
 			})
 		})
 	}
 	return cmd
 }
 
+// applyNameAction looks up the key name args[0] and applies action to it. It returns the name's state afterwards.
+func (k *session) applyNameAction(ctx context.Context, action nameAction, args []string) (*workloadkeys.Name, error) {
+	n, err := k.keys.Name(ctx, args[0])
+	if err != nil {
+		return nil, err
+	}
+	if !n.Recorded() {
+		return nil, workloadkeys.ErrNoHolds
+	}
+	if err := action(ctx, k, n, args); err != nil {
+		return nil, err
+	}
+	return k.keys.Name(ctx, args[0])
+}
+
 func runKeyStatusCommand(s *cli.Streams, source Source) *cobra.Command {
-	return onName(s, source, &cobra.Command{
+	return keyNameCommand(s, source, &cobra.Command{
 		Use: "status NAME", Short: "Show the version that programs get for a key",
 		Example: "  claviger run-key status db", Args: cobra.ExactArgs(1),
 	}, func(context.Context, *session, *workloadkeys.Name, []string) error { return nil })
 }
 
 func runKeyKeepCommand(s *cli.Streams, source Source) *cobra.Command {
-	return onName(s, source, &cobra.Command{
+	return keyNameCommand(s, source, &cobra.Command{
 		Use: "keep NAME VERSION", Short: "Pin a key to another version after re-encrypting its data",
 		Long: `Programs then get this version of the key, in every guest that shares it, and earlier versions can be retired.
 Re-encrypt the data first. A key with the setting version= has no pin, and does not need this command.
@@ -136,7 +154,7 @@ See docs/reference/key-versions.md.`,
 		if err != nil {
 			return &cli.UsageError{Err: err}
 		}
-		if err := keepVersion(ctx, n, &wanted{version: v}); err != nil {
+		if err := keepVersion(ctx, n, &keySpec{version: v}); err != nil {
 			return err
 		}
 		return n.Rewrap(ctx)
@@ -145,7 +163,7 @@ See docs/reference/key-versions.md.`,
 
 func runKeyForgetCommand(s *cli.Streams, source Source) *cobra.Command {
 	var loseData bool
-	cmd := onName(s, source, &cobra.Command{
+	cmd := keyNameCommand(s, source, &cobra.Command{
 		Use: "forget NAME", Short: "Unpin a key that no data depends on",
 		Long: `The key name no longer blocks the retirement of its version. A program that requests it again gets the newest version, which may be a
 different key. A handed-over key becomes a pending offer again, which the approvers can discard with 'claviger key handover --reject'.`,
@@ -163,7 +181,7 @@ different key. A handed-over key becomes a pending offer again, which the approv
 func runKeyHandOverCommand(s *cli.Streams, source Source) *cobra.Command {
 	var purpose, from string
 	var replace bool
-	cmd := onName(s, source, &cobra.Command{
+	cmd := keyNameCommand(s, source, &cobra.Command{
 		Use: "handover NAME", Short: "Offer a key that is bound to this image to a policy",
 		Long: `Run this command in the old image, which the policy must allow, once for each purpose that the key name is used with. The policy's
 approvers then accept the offer with 'claviger key handover'. Afterwards, every image that the policy allows gets the same key as this
@@ -172,7 +190,7 @@ image, even after a firmware update.
 The cluster stores the key encrypted with one of the policy's keys. It becomes version 1 of the name, and this image can always derive it.
 Later versions belong to the policy alone, so rotate the key and re-encrypt the data.`,
 		Example: "  claviger run-key handover db --policy POLICY:<id>", Args: cobra.ExactArgs(1),
-	}, func(ctx context.Context, k *session, heir *workloadkeys.Name, args []string) error {
+	}, func(ctx context.Context, k *session, target *workloadkeys.Name, args []string) error {
 		if !k.keys.Governed() {
 			return cli.Usagef("--policy POLICY:<id> is missing: name the policy that gets the key")
 		}
@@ -187,53 +205,58 @@ Later versions belong to the policy alone, so rotate the key and re-encrypt the 
 		if err != nil {
 			return err
 		}
-		if _, err := k.pin(ctx, old, args[0], &workloadkeys.Workload{NewestGeneration: true}); err != nil {
+		if _, err := k.pinVersion(ctx, old, args[0], &workloadkeys.Workload{NewestGeneration: true}); err != nil {
 			return err
 		}
-		switch err = old.HandOver(ctx, purpose, heir, replace); {
+		err = old.HandOver(ctx, purpose, target, replace)
+		switch {
 		case errors.Is(err, workloadkeys.ErrTaken):
 			return fmt.Errorf("%w. If no data is encrypted with that key, add --replace-unsafe", err)
-		case errors.Is(err, workloadkeys.ErrWaiting): // the result says so
+		case errors.Is(err, workloadkeys.ErrWaiting): // the printed result shows that the handover is waiting
 			return nil
 		}
 		return err
 	})
 	cmd.Flags().StringVar(&purpose, "purpose", defaultPurpose, "`purpose` of the key, as in --key")
 	cmd.Flags().StringVar(&from, "from", "", "`constraint` that the key is currently bound to (default: this exact image)")
-	cmd.Flags().BoolVar(&replace, "replace-unsafe", false, "hand the key over even if the policy's workloads have already received a different key with this name")
+	cmd.Flags().BoolVar(&replace, "replace-unsafe", false,
+		"hand the key over even if the policy's workloads have already received a different key with this name")
 	return cmd
 }
 
-// warnOfImage says which keys the next image or firmware would end, and names the command that prevents it.
-func (k *session) warnOfImage(lists ...[]wanted) {
+// warnIfKeysHaveNoPolicy warns about each key that a new image or new firmware could not obtain, and names the command that prevents
+// the loss.
+func (k *session) warnIfKeysHaveNoPolicy(lists ...[]keySpec) {
 	if k.keys.Governed() {
 		return
 	}
-	said := map[string]bool{}
+	warned := map[string]bool{}
 	for _, list := range lists {
 		for _, w := range list {
 			command := "claviger run-key handover " + remedy.Word(w.name)
 			if w.purpose.String() != defaultPurpose {
 				command += " --purpose " + w.purpose.String()
 			}
-			if !said[command] {
-				k.warn(k.withoutPolicy("key "+w.name, k.policy, command))
+			if !warned[command] {
+				k.warn(k.noPolicyWarning("key "+w.name, k.policy, command))
 			}
-			said[command] = true
+			warned[command] = true
 		}
 	}
 }
 
-// withoutPolicy is the warning for a key that is bound to an inline constraint.
-func (k *session) withoutPolicy(what, constraint, command string) string {
+// noPolicyWarning returns the warning for a key that is bound to an inline constraint, and not to a policy.
+func (k *session) noPolicyWarning(what, constraint, command string) string {
 	if constraint != k.image {
 		command += " --from '" + constraint + "'"
 	}
-	return fmt.Sprintf("%s has no policy, so a new image or new firmware can make its data permanently unreadable. To prevent that, run in this image: %s --policy POLICY:<id>%s", what, command, weakness(constraint))
+	return fmt.Sprintf(
+		"%s has no policy, so a new image or new firmware can make its data permanently unreadable. To prevent that, run in this image: %s --policy POLICY:<id>%s",
+		what, command, weaknessSuffix(constraint))
 }
 
-// weakness is empty, or the end of a message that says why a constraint is weak.
-func weakness(constraint string) (text string) {
+// weaknessSuffix returns text to append to a message, which says why a constraint is weak. It is empty for a sound constraint.
+func weaknessSuffix(constraint string) (text string) {
 	c, err := policy.ParseConstraint(constraint)
 	if err != nil {
 		return ""

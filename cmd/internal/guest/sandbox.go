@@ -19,9 +19,10 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// Sandbox has the flags of a command that runs in a pod or in a Gramine enclave. A Source embeds it to support them.
+// Sandbox holds the flags of a command that runs in a pod or in a Gramine enclave. A Source embeds it to support these environments.
 //
-// In both, the command line is measured, while the host can supply or hide files. So flags select the kind of TEE, the cluster and the policy.
+// In both, the command line is measured, but the host can supply or hide files. So the kind of TEE, the cluster and the policy come
+// from flags, and not from a configuration file.
 type Sandbox struct {
 	Pod     string // tdx or snp; empty outside a pod
 	Gramine bool
@@ -40,52 +41,62 @@ func sandboxOf(source Source) *Sandbox {
 	return new(Sandbox)
 }
 
-func (b *Sandbox) selected() bool { return b.Pod != "" || b.Gramine }
+func (b *Sandbox) isSandboxed() bool { return b.Pod != "" || b.Gramine }
 
 // registerFlags adds the flags that 'run' and 'agent' share.
 func (b *Sandbox) registerFlags(cmd *cobra.Command) {
-	cmd.Flags().StringVar(&b.Pod, "pod", "", "run in a Confidential Containers pod on this `kind` of TEE: tdx or snp; requires --cluster-id and --policy. WARNING: "+podWarning)
+	cmd.Flags().StringVar(&b.Pod, "pod", "",
+		"run in a Confidential Containers pod on this `kind` of TEE: tdx or snp; requires --cluster-id and --policy. WARNING: "+podWarning)
 	cmd.Flags().StringVar(&b.clusterID, "cluster-id", "", "trust only the cluster with this `id`, whatever the cluster file says")
 	cli.Choices(cmd, "pod", string(enclave.TDX), string(enclave.SNP))
 }
 
 // checkFlags checks the flags together with the value of --policy.
 func (b *Sandbox) checkFlags(policy string) error {
-	switch kind := enclave.Kind(b.Pod); {
-	case !b.selected():
+	kind := enclave.Kind(b.Pod)
+	switch {
+	case !b.isSandboxed():
 		return nil
 	case b.Pod != "" && b.Gramine:
 		return cli.Usagef("--pod and --gramine cannot be combined")
 	case !b.Gramine && kind != enclave.TDX && kind != enclave.SNP:
 		return cli.Usagef("--pod %.40q is not supported; use tdx or snp", b.Pod)
 	case b.clusterID == "" || policy == "":
-		return cli.Usagef("a pod or a Gramine enclave needs both --cluster-id and --policy POLICY:<id> on its command line, because the host controls its files")
+		return cli.Usagef(
+			"a pod or a Gramine enclave needs both --cluster-id and --policy POLICY:<id> on its command line, because the host controls its files")
 	}
-	// A pod cannot identify its own code. An enclave with a fixed command line could never hand its keys over to the next build.
+
+	// Keys must be bound to a policy. A pod cannot identify its own code. An enclave has a fixed command line, so it could never
+	// run a handover of its keys to the next build.
 	c, err := userinput.ParseConstraint("--policy", policy)
-	if err == nil && !strings.HasPrefix(c.String(), "POLICY:") {
-		return cli.Usagef("a pod or a Gramine enclave cannot use an inline constraint; create a policy with 'claviger policy new', and pass --policy POLICY:<id>")
+	if err != nil {
+		return err
 	}
-	return err
+	if !strings.HasPrefix(c.String(), "POLICY:") {
+		return cli.Usagef(
+			"a pod or a Gramine enclave cannot use an inline constraint; create a policy with 'claviger policy new', and pass --policy POLICY:<id>")
+	}
+	return nil
 }
 
-// checkCluster compares the id in the cluster file with --cluster-id.
+// checkCluster compares the ID in the cluster file with --cluster-id, if that flag is set.
 func (b *Sandbox) checkCluster(found api.ID) error {
 	pinned, err := api.ParseID(cmp.Or(b.clusterID, found.String()))
 	if err != nil {
 		return cli.Usagef("--cluster-id: %w; copy cluster_id from your cluster.json", err)
 	}
 	if pinned != found {
-		return cli.Usagef("the cluster file belongs to cluster %.16s…, but --cluster-id is %.16s…; supply the cluster.json of your own cluster", found.String(), pinned.String())
+		return cli.Usagef("the cluster file belongs to cluster %.16s…, but --cluster-id is %.16s…; supply the cluster.json of your own cluster",
+			found.String(), pinned.String())
 	}
 	return nil
 }
 
-// openPlatform opens the TEE that the flags select. Without them, it detects the kind of VM. Pods and enclaves send no collateral,
-// so the cluster verifies their evidence with its own.
+// openPlatform opens the TEE that the flags select. Without such flags, it detects the kind of VM. Pods and enclaves send no
+// collateral, so the cluster verifies their evidence with the collateral that it has.
 func (b *Sandbox) openPlatform(o platform.Options) (*platform.Place, error) {
-	if !b.selected() {
-		// The host of an enclave could imitate the devices of a VM.
+	if !b.isSandboxed() {
+		// Under Gramine, do not detect the platform: the host could imitate the devices of a VM.
 		if _, err := os.Stat(b.Enclave.Root + gramine.Dir); err == nil {
 			return nil, errors.New("this process runs under Gramine, where only 'run --gramine' is supported")
 		}

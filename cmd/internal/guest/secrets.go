@@ -18,73 +18,77 @@ import (
 	"github.com/claviger/claviger/kds/client"
 )
 
-// wantedSecret is a stored secret that a program shall have, as NAME=PLACE[,field=FIELD].
-type wantedSecret struct {
-	name  string
-	place string // a file name, a variable or the id of a credential
-	field string // empty: the whole value, which is JSON for a secret with fields
+// secretSpec describes a stored secret for a program. Its syntax is NAME=DESTINATION[,field=FIELD].
+type secretSpec struct {
+	name        string
+	destination string // a file name, an environment variable or a credential ID
+	field       string // if empty, the whole value, which is JSON for a secret with fields
 }
 
 const secretHelp = "NAME omits the team and policy; ',field=NAME' selects one field of a .env file; may be repeated"
 
-// variableName also allows the dots and hyphens that .env files and Java's settings have.
+// variableName matches the name of an environment variable. It allows dots and hyphens, which .env files and Java settings use.
 var variableName = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_.-]{0,255}$`)
 
-// parseSecrets reads the values of a flag. For variables, NAME,fields=A,B is short for NAME=A,field=A and NAME=B,field=B.
+// parseSecrets parses the values of a flag. For variables, NAME,fields=A,B is short for NAME=A,field=A and NAME=B,field=B.
 //
-// The command names every variable. A writer of secrets who chose a name, such as LD_PRELOAD, would run code in the guest.
-func parseSecrets(flag string, values []string, variables bool) (all []wantedSecret, err error) {
+// The command line must name every variable. If the writer of a secret could choose a name such as LD_PRELOAD, they could run code in
+// the guest.
+func parseSecrets(flag string, values []string, variables bool) (all []secretSpec, err error) {
 	if len(values) > maxKeys {
 		return nil, cli.Usagef("%s: %d secrets requested, but the limit is %d", flag, len(values), maxKeys)
 	}
 	for _, value := range values {
 		names, setting, hasSetting := strings.Cut(value, ",")
-		name, place, hasPlace := strings.Cut(names, "=")
+		name, destination, hasDestination := strings.Cut(names, "=")
 		field, isField := strings.CutPrefix(setting, "field=")
 		fields, isList := strings.CutPrefix(setting, "fields=")
-		switch err := api.CheckSecretName(name); {
-		case err != nil:
+		if err := api.CheckSecretName(name); err != nil {
 			return nil, cli.Usagef("%s %q: %w", flag, value, err)
-		case variables && isList && !hasPlace:
+		}
+
+		isSingleField := isField && field != "" && !strings.Contains(field, ",")
+		switch {
+		case variables && isList && !hasDestination:
 			for field := range strings.SplitSeq(fields, ",") {
-				all = append(all, wantedSecret{name, field, field})
+				all = append(all, secretSpec{name: name, destination: field, field: field})
 			}
-		case variables && (place == "" || isList):
+		case variables && (destination == "" || isList):
 			return nil, cli.Usagef("%s %q: name the variables, as in %s=PASSWORD or %[3]s,fields=DB_USER,DB_PASSWORD", flag, value, name)
-		case place == "":
+		case destination == "":
 			return nil, cli.Usagef("%s %q: the destination is missing; add it, as in %s=password", flag, value, name)
-		case hasSetting && (!isField || field == "" || strings.Contains(field, ",")):
+		case hasSetting && !isSingleField:
 			return nil, cli.Usagef("%s %q: the only setting of a secret is field=NAME; a program always gets the newest version", flag, value)
 		default:
-			all = append(all, wantedSecret{name, place, field})
+			all = append(all, secretSpec{name: name, destination: destination, field: field})
 		}
 	}
 	return all, nil
 }
 
-// placesOf lists where a program finds keys and secrets.
-func placesOf(keys []wanted, secrets []wantedSecret) (places []string) {
+// destinationsOf lists the destinations of keys and secrets.
+func destinationsOf(keys []keySpec, secrets []secretSpec) (destinations []string) {
 	for _, w := range keys {
-		places = append(places, w.place)
+		destinations = append(destinations, w.destination)
 	}
 	for _, w := range secrets {
-		places = append(places, w.place)
+		destinations = append(destinations, w.destination)
 	}
-	return places
+	return destinations
 }
 
-// distinct refuses a place that is named twice.
-func distinct(flag string, places []string) error {
-	for i, place := range places {
-		if slices.Contains(places[:i], place) {
-			return cli.Usagef("%s: %s is used twice", flag, place)
+// checkDistinct refuses a destination that appears twice.
+func checkDistinct(flag string, destinations []string) error {
+	for i, destination := range destinations {
+		if slices.Contains(destinations[:i], destination) {
+			return cli.Usagef("%s: %s is used twice", flag, destination)
 		}
 	}
 	return nil
 }
 
-// of returns the part of a secret that is wanted, in a new slice.
-func (w wantedSecret) of(s *client.Secret) ([]byte, error) {
+// extractValue returns a copy of the requested field of a secret, or of its whole value.
+func (w secretSpec) extractValue(s *client.Secret) ([]byte, error) {
 	if w.field == "" {
 		return bytes.Clone(s.Value), nil
 	}
@@ -99,17 +103,17 @@ func (w wantedSecret) of(s *client.Secret) ([]byte, error) {
 	return []byte(value), nil
 }
 
-// needPolicy refuses a guest that asks for secrets or certificates without a policy.
-func (k *session) needPolicy() error {
+// checkHasPolicy fails if the guest has no policy. Secrets and certificates require one.
+func (k *session) checkHasPolicy() error {
 	if k.keys.Governed() {
 		return nil
 	}
 	return cli.Usagef("secrets and certificates belong to a policy, and this guest has none: write 'policy: POLICY:<id>' into %s, or give --policy", configFile)
 }
 
-// secret reads the newest version of a secret within the timeout. Clear its value after use.
-func (k *session) secret(ctx context.Context, name string) (s *client.Secret, err error) {
-	err = k.within(ctx, func(ctx context.Context) (err error) {
+// fetchSecret reads the newest version of a secret under the session's timeout. The caller should clear its value after use.
+func (k *session) fetchSecret(ctx context.Context, name string) (s *client.Secret, err error) {
+	err = k.withTimeout(ctx, func(ctx context.Context) (err error) {
 		s, err = k.client.Secret(ctx, k.policy, name)
 		return err
 	})
@@ -122,73 +126,81 @@ func (k *session) secret(ctx context.Context, name string) (s *client.Secret, er
 	return s, nil
 }
 
-// secretValue is secret for one place.
-func (k *session) secretValue(ctx context.Context, w wantedSecret) ([]byte, error) {
-	s, err := k.secret(ctx, w.name)
+// fetchSecretValue reads a secret, and returns the part that w selects.
+func (k *session) fetchSecretValue(ctx context.Context, w secretSpec) ([]byte, error) {
+	s, err := k.fetchSecret(ctx, w.name)
 	if err != nil {
 		return nil, err
 	}
 	defer clear(s.Value)
-	return w.of(s)
+	return w.extractValue(s)
 }
 
-// fillSecrets reads each secret once, so that all its fields are of one version.
-func (k *session) fillSecrets(ctx context.Context, d *delivery, files, variables []wantedSecret) (err error) {
+// fillSecrets adds secrets to the program's files and environment. It reads each secret only once, so that all of its fields come
+// from the same version.
+func (k *session) fillSecrets(ctx context.Context, d *delivery, files, variables []secretSpec) (err error) {
 	read := map[string]*client.Secret{}
 	for _, w := range slices.Concat(files, variables) {
 		if read[w.name] != nil {
 			continue
 		}
-		if read[w.name], err = k.secret(ctx, w.name); err != nil {
+		read[w.name], err = k.fetchSecret(ctx, w.name)
+		if err != nil {
 			return err
 		}
 		defer clear(read[w.name].Value)
 	}
 	for _, w := range files {
-		value, err := w.of(read[w.name])
-		if err == nil {
-			err = d.add(w.place, value)
-		}
+		value, err := w.extractValue(read[w.name])
 		if err != nil {
+			return err
+		}
+		if err := d.addFile(w.destination, value); err != nil {
 			return err
 		}
 	}
 	return d.setSecrets(variables, read, k.warn)
 }
 
-// setSecrets sets the variables that the command names.
-func (d *delivery) setSecrets(variables []wantedSecret, read map[string]*client.Secret, warn func(string)) error {
+// setSecrets sets environment variables from the secrets in read.
+func (d *delivery) setSecrets(variables []secretSpec, read map[string]*client.Secret, warn func(string)) error {
 	for _, w := range variables {
-		value, err := w.of(read[w.name])
+		value, err := w.extractValue(read[w.name])
 		if err != nil {
 			return err
 		}
 		if bytes.IndexByte(value, 0) >= 0 {
-			return fmt.Errorf("the secret %s has a NUL byte, which the variable %s cannot hold; give it as a file with --secret", w.name, w.place)
+			return fmt.Errorf("the secret %s has a NUL byte, which the variable %s cannot hold; give it as a file with --secret", w.name, w.destination)
 		}
 		if bytes.HasSuffix(value, []byte("\n")) {
-			warn(fmt.Sprintf("the variable %s ends with a newline, because the secret %s does", w.place, w.name))
+			warn(fmt.Sprintf("the variable %s ends with a newline, because the secret %s does", w.destination, w.name))
 		}
-		d.set(w.place, string(value))
+		d.setVariable(w.destination, string(value))
 	}
 	return nil
 }
 
-// certificateDir has the files of --certificate. The agent uses the same names.
+// certificateDir is the folder for the files of --certificate. The agent uses the same names.
 const certificateDir = "tls"
 
-// fillCertificate makes a key, and gets a certificate for it.
+// fillCertificate generates a key, obtains a certificate for it, and adds both and the CA bundle to the program's files.
 func (k *session) fillCertificate(ctx context.Context, d *delivery) error {
 	var got *svid.SVID
-	err := k.within(ctx, func(ctx context.Context) (err error) {
+	err := k.withTimeout(ctx, func(ctx context.Context) (err error) {
 		got, err = svid.Get(ctx, k.client, k.policy)
 		return err
 	})
 	if err != nil {
 		return fmt.Errorf("certificate: %w", err)
 	}
+
+	leaf := got.Chain[0]
+	names := append([]string{got.ID()}, leaf.DNSNames...)
 	k.warn(fmt.Sprintf("the certificate for %s expires at %s, and 'run' does not renew it. Restart the program before that, or use 'claviger agent --files'.",
-		strings.Join(append([]string{got.ID()}, got.Chain[0].DNSNames...), ", "), got.Chain[0].NotAfter.UTC().Format(time.RFC3339)))
-	return errors.Join(d.add(certificateDir+"/key.pem", got.KeyPEM()), d.add(certificateDir+"/cert.pem", got.ChainPEM()),
-		d.add(certificateDir+"/bundle.pem", got.BundlePEM()))
+		strings.Join(names, ", "), leaf.NotAfter.UTC().Format(time.RFC3339)))
+	return errors.Join(
+		d.addFile(certificateDir+"/key.pem", got.KeyPEM()),
+		d.addFile(certificateDir+"/cert.pem", got.ChainPEM()),
+		d.addFile(certificateDir+"/bundle.pem", got.BundlePEM()),
+	)
 }

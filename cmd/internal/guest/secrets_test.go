@@ -71,7 +71,7 @@ func TestOnlyANewImageIsAdvisedToBeLetIn(t *testing.T) {
 		"a key that is unnamed":  {[]api.Failure{{Clause: "keys"}}, false},
 		"no clause":              {nil, false},
 	} {
-		err := s.withAdmission(&api.Problem{Code: api.CodePolicyDenied, Failures: c.failures})
+		err := s.addAllowHint(&api.Problem{Code: api.CodePolicyDenied, Failures: c.failures})
 		if strings.HasSuffix(err.Error(), "claviger policy allow ab TD:1 RTMR2:2 --key KEY") != c.advised {
 			t.Errorf("%s: %v", name, err)
 		}

@@ -21,7 +21,7 @@ import (
 	"github.com/claviger/claviger/internal/interrupt"
 )
 
-// keysDir is where a program of root finds its keys. Each program sees its own.
+// keysDir is where a program finds its keys if root has started it. Each program has its own mount there.
 const keysDir = "/run/claviger/keys"
 
 // account is a user that a program runs as.
@@ -32,8 +32,8 @@ type account struct {
 	name     string
 }
 
-// lookUp reads USER or USER:GROUP, each a name or a number. It returns nil for an empty text.
-func lookUp(text string) (*account, error) {
+// lookUpAccount resolves USER or USER:GROUP, where each is a name or a number. It returns nil for an empty text.
+func lookUpAccount(text string) (*account, error) {
 	if text == "" {
 		return nil, nil
 	}
@@ -49,27 +49,33 @@ func lookUp(text string) (*account, error) {
 	if err != nil {
 		return nil, cli.Usagef("--user: /etc/group has no group %q; write a name or a number", group)
 	}
-	a.gid, a.groups = int(id), nil
+	a.gid = int(id)
+	a.groups = nil
 	return a, nil
 }
 
-// lookUpUser gives a number without an account the group of the same number. Docker would give it root's group.
+// lookUpUser resolves a user's name or number. A number without an account gets the group with the same number, and not root's group
+// as in Docker.
 func lookUpUser(name string) (*account, error) {
 	u, err := user.Lookup(name)
 	if err != nil {
-		id, invalid := strconv.ParseUint(name, 10, 31)
-		if invalid != nil {
+		id, parseErr := strconv.ParseUint(name, 10, 31)
+		if parseErr != nil {
 			return nil, cli.Usagef("--user: %w; write a name from /etc/passwd or a number, as USER or USER:GROUP", err)
 		}
-		if u, err = user.LookupId(name); err != nil {
+		u, err = user.LookupId(name)
+		if err != nil {
 			return &account{uid: int(id), gid: int(id), home: "/", name: name}, nil
 		}
 	}
+
 	a := &account{home: u.HomeDir, name: u.Username}
-	if a.uid, err = strconv.Atoi(u.Uid); err != nil {
+	a.uid, err = strconv.Atoi(u.Uid)
+	if err != nil {
 		return nil, err
 	}
-	if a.gid, err = strconv.Atoi(u.Gid); err != nil {
+	a.gid, err = strconv.Atoi(u.Gid)
+	if err != nil {
 		return nil, err
 	}
 	groups, err := u.GroupIds()
@@ -84,18 +90,19 @@ func lookUpUser(name string) (*account, error) {
 	return a, nil
 }
 
-// start hands over to the program. With the rights for it, this process becomes the program, so signals, exit code and process id are
-// the program's, and the kernel removes the keys after it. Without them, this process stays to do so.
+// start runs the program. If this process may mount file systems, it replaces itself with the program. The program then keeps the
+// process ID and receives signals directly, and the kernel frees the keys when it exits. Otherwise this process stays as the parent,
+// in order to remove the keys afterwards.
 func (d *delivery) start() error {
-	runtime.LockOSThread() // the file system of this thread alone changes, until it becomes the program's
-	err := private(keysDir)
+	runtime.LockOSThread() // the new mount namespace applies only to this thread, until the exec
+	err := mountPrivateRamfs(keysDir)
 	if errors.Is(err, unix.EPERM) || errors.Is(err, unix.EACCES) || errors.Is(err, unix.EROFS) {
-		return d.supervise() // from this thread: it may have left the others' mounts
+		return d.runAsChild() // on this thread, which may already be in its own mount namespace
 	}
 	if err != nil {
 		return fmt.Errorf("cannot mount an in-memory directory for the keys: %w", err)
 	}
-	if err := d.write(keysDir); err != nil {
+	if err := d.writeFiles(keysDir); err != nil {
 		return err
 	}
 	if err := unix.Mount("", keysDir, "", unix.MS_REMOUNT|unix.MS_BIND|unix.MS_RDONLY|unix.MS_NOSUID|unix.MS_NODEV|unix.MS_NOEXEC, ""); err != nil {
@@ -110,11 +117,13 @@ func (d *delivery) start() error {
 			return fmt.Errorf("--user %s: %w", u.name, err)
 		}
 	}
-	return fmt.Errorf("%s: %w", d.program, syscall.Exec(d.program, d.args, d.env))
+	err = syscall.Exec(d.program, d.args, d.env) // returns only on failure
+	return fmt.Errorf("%s: %w", d.program, err)
 }
 
-// private mounts memory that is never swapped on a directory, for this thread and what it becomes.
-func private(dir string) error {
+// mountPrivateRamfs mounts a ramfs, which is never swapped, on dir. The mount is in a new namespace, so only this thread and the
+// program that it executes can see it.
+func mountPrivateRamfs(dir string) error {
 	if os.Geteuid() != 0 {
 		return unix.EPERM
 	}
@@ -130,14 +139,14 @@ func private(dir string) error {
 	return unix.Mount("claviger", dir, "ramfs", unix.MS_NOSUID|unix.MS_NODEV|unix.MS_NOEXEC, "mode=0500")
 }
 
-// supervise runs the program as a child and removes the keys after it.
-func (d *delivery) supervise() (err error) {
-	dir, err := memory()
+// runAsChild runs the program as a child process, forwards signals to it, and removes the keys when it has exited.
+func (d *delivery) runAsChild() (err error) {
+	dir, err := makeMemoryDir()
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
-	if err := d.write(dir); err != nil {
+	if err := d.writeFiles(dir); err != nil {
 		return err
 	}
 	cmd := &exec.Cmd{Path: d.program, Args: d.args, Env: d.env, Stdin: os.Stdin, Stdout: os.Stdout, Stderr: os.Stderr}
@@ -145,7 +154,9 @@ func (d *delivery) supervise() (err error) {
 	if u := d.user; u != nil {
 		cmd.SysProcAttr.Credential = &syscall.Credential{Uid: uint32(u.uid), Gid: uint32(u.gid), Groups: u.groups}
 	}
-	defer interrupt.Hold()()
+
+	releaseInterrupts := interrupt.Hold()
+	defer releaseInterrupts()
 	signals := make(chan os.Signal, 16)
 	signal.Notify(signals)
 	defer signal.Stop(signals)
@@ -158,8 +169,8 @@ func (d *delivery) supervise() (err error) {
 	for {
 		select {
 		case sig := <-signals:
-			if forwarded(sig) {
-				_ = cmd.Process.Signal(sig) // it may have ended
+			if shouldForward(sig) {
+				_ = cmd.Process.Signal(sig) // fails only if the program has already exited
 			}
 		case err := <-ended:
 			return err
@@ -167,8 +178,9 @@ func (d *delivery) supervise() (err error) {
 	}
 }
 
-// forwarded leaves out signals that are about this process, and those that a terminal sends to the program, too.
-func forwarded(sig os.Signal) bool {
+// shouldForward reports whether to forward a signal to the program. It excludes signals that concern only this process, and those that
+// the terminal has already sent to the program as part of the foreground process group.
+func shouldForward(sig os.Signal) bool {
 	switch sig {
 	case syscall.SIGCHLD, syscall.SIGURG, syscall.SIGPIPE:
 		return false
@@ -179,20 +191,23 @@ func forwarded(sig os.Signal) bool {
 	return true
 }
 
-// waitForProgram returns the program's exit code as an error. The first process of a container inherits all orphans, so it reaps them too.
+// waitForProgram waits for the program, and returns a non-zero exit code as an error. The first process of a container inherits all
+// orphans, and must set reapOrphans to reap them too.
 func waitForProgram(program int, reapOrphans bool) error {
 	children := program
 	if reapOrphans {
-		children = -1
+		children = -1 // any child
 	}
 	for {
 		var status syscall.WaitStatus
-		switch pid, err := syscall.Wait4(children, &status, 0, nil); {
+		pid, err := syscall.Wait4(children, &status, 0, nil)
+		switch {
 		case err != nil && err != syscall.EINTR:
 			return err
 		case pid != program:
+			// An orphan has exited, or the call was interrupted. Keep waiting.
 		case status.Signaled():
-			return cli.Ended(128 + int(status.Signal()))
+			return cli.Ended(128 + int(status.Signal())) // as shells report a signal
 		case status.ExitStatus() != 0:
 			return cli.Ended(status.ExitStatus())
 		default:
@@ -201,11 +216,10 @@ func waitForProgram(program int, reapOrphans bool) error {
 	}
 }
 
-// memory makes a directory that is on no disk.
-func memory() (string, error) {
+// makeMemoryDir creates a temporary directory on an in-memory file system.
+func makeMemoryDir() (string, error) {
 	for _, parent := range []string{os.Getenv("XDG_RUNTIME_DIR"), "/dev/shm", "/run"} {
-		var fs unix.Statfs_t
-		if parent == "" || unix.Statfs(parent, &fs) != nil || (fs.Type != unix.TMPFS_MAGIC && fs.Type != unix.RAMFS_MAGIC) {
+		if parent == "" || !isInMemory(parent) {
 			continue
 		}
 		if dir, err := os.MkdirTemp(parent, "claviger-keys-"); err == nil {
@@ -213,4 +227,13 @@ func memory() (string, error) {
 		}
 	}
 	return "", errors.New("no writable in-memory directory for the keys: run as root, or with XDG_RUNTIME_DIR on a tmpfs")
+}
+
+// isInMemory reports whether a directory exists on a tmpfs or a ramfs.
+func isInMemory(dir string) bool {
+	var fs unix.Statfs_t
+	if err := unix.Statfs(dir, &fs); err != nil {
+		return false
+	}
+	return fs.Type == unix.TMPFS_MAGIC || fs.Type == unix.RAMFS_MAGIC
 }

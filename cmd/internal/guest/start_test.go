@@ -18,13 +18,13 @@ import (
 
 func TestUserAndGroupByNameOrNumber(t *testing.T) {
 	for text, want := range map[string][2]int{"root": {0, 0}, "0:7": {0, 7}, "1765532": {1765532, 1765532}, "1765532:root": {1765532, 0}} {
-		if a, err := lookUp(text); err != nil || [2]int{a.uid, a.gid} != want {
+		if a, err := lookUpAccount(text); err != nil || [2]int{a.uid, a.gid} != want {
 			t.Errorf("%s: %+v, %v", text, a, err)
 		}
 	}
 	// The kernel reads -1 as "keep the current id".
 	for _, text := range []string{"no-such-user", "0:no-such-group", "0:", ":0", "-1", "4294967295", "4294967296", "0:4294967295"} {
-		if a, err := lookUp(text); err == nil {
+		if a, err := lookUpAccount(text); err == nil {
 			t.Errorf("%s is accepted as %+v", text, a)
 		}
 	}
@@ -34,7 +34,7 @@ func TestWaitForApproversDoesNotBlameTheCluster(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var said []string
 		s := &session{timeout: startTimeout, warn: func(text string) { said = append(said, text) }}
-		err := s.within(t.Context(), func(context.Context) error { return fmt.Errorf("version 1 is disabled%w", workloadkeys.ErrDisabled) })
+		err := s.withTimeout(t.Context(), func(context.Context) error { return fmt.Errorf("version 1 is disabled%w", workloadkeys.ErrDisabled) })
 		if !errors.Is(err, workloadkeys.ErrDisabled) || len(said) != 1 || !strings.Contains(said[0], "disabled") {
 			t.Errorf("%v, after %q", err, said)
 		}
@@ -62,7 +62,7 @@ func TestKeyStatusShowsADispute(t *testing.T) {
 		var hold workloadkeys.HoldView
 		hold.Version.Counter, hold.Stamp.Disputed = 1, disputed
 		var out strings.Builder
-		(&runKeyResult{Version: hold.Version, Refused: refusalOf(&hold)}).write(&out)
+		(&runKeyResult{Version: hold.Version, Refused: refusalOf(&hold)}).printTable(&out)
 		if strings.Contains(out.String(), "REFUSED") != disputed {
 			t.Errorf("disputed %t:\n%s", disputed, &out)
 		}

@@ -20,21 +20,22 @@ import (
 type selection int
 
 const (
-	pinnedVersion   selection = iota // the version that the name has
-	numberedVersion                  // version=C or version=G.C
+	pinnedVersion   selection = iota // no setting: the version that the key name is pinned to
+	numberedVersion                  // version=COUNTER or version=GENERATION.COUNTER
 	newestVersion                    // version=newest
-	allVersions                      // version=all: the pinned one, and a file for each live one
-	keptVersion                      // keep=C or keep=G.C: the name gets this version
+	allVersions                      // version=all: the pinned version, and an extra file for each live version
+	keptVersion                      // keep=COUNTER or keep=GENERATION.COUNTER: pins the key name to this version
 )
 
-// maxVersions is how many versions of one key a program gets. Each is a release in the cluster's log.
+// maxVersions limits how many versions of one key a program gets. Each is a key release with a record in the transparency log.
 const maxVersions = 256
 
 // parseVersion reads GENERATION.COUNTER, or COUNTER for the first generation.
 func parseVersion(text string) (api.Version, error) {
-	generationText, counterText, long := strings.Cut(text, ".")
-	if !long {
-		generationText, counterText = "1", text
+	generationText, counterText, hasGeneration := strings.Cut(text, ".")
+	if !hasGeneration {
+		generationText = "1"
+		counterText = text
 	}
 	generation, generationErr := strconv.ParseUint(generationText, 10, 32)
 	counter, counterErr := strconv.ParseUint(counterText, 10, 32)
@@ -44,8 +45,8 @@ func parseVersion(text string) (api.Version, error) {
 	return api.Version{Generation: generation, Counter: counter}, nil
 }
 
-// selectVersion reads the setting version= or keep=.
-func (w *wanted) selectVersion(setting, value string) (err error) {
+// selectVersion parses the setting version= or keep=.
+func (w *keySpec) selectVersion(setting, value string) (err error) {
 	switch {
 	case w.selection != pinnedVersion:
 		return fmt.Errorf("use only one version= or keep= setting")
@@ -65,9 +66,9 @@ func (w *wanted) selectVersion(setting, value string) (err error) {
 	return err
 }
 
-// relate compares the keys of one command that have the same name.
-func relate(lists ...[]wanted) error {
-	var all []*wanted
+// linkKeySpecs calls linkTo for each pair of a command's keys that have the same name. It modifies the lists' elements.
+func linkKeySpecs(lists ...[]keySpec) error {
+	var all []*keySpec
 	for _, list := range lists {
 		for i := range list {
 			all = append(all, &list[i])
@@ -78,7 +79,7 @@ func relate(lists ...[]wanted) error {
 			if w.name != other.name {
 				continue
 			}
-			if err := w.relateTo(other); err != nil {
+			if err := w.linkTo(other); err != nil {
 				return err
 			}
 		}
@@ -86,8 +87,9 @@ func relate(lists ...[]wanted) error {
 	return nil
 }
 
-// relateTo compares a key with one of the same name, which may be the key itself.
-func (w *wanted) relateTo(other *wanted) error {
+// linkTo refuses settings of w that contradict those of other, a key with the same name, which may be w itself. If w has the setting
+// keep=, it also records how the two keys affect each other.
+func (w *keySpec) linkTo(other *keySpec) error {
 	sharesRecord := w.record != "" && w.record == other.record
 	if w.shortForm && sharesRecord && other.selection == numberedVersion && other.version.Counter != w.version.Counter {
 		return cli.Usagef("key %s: a key record has one version; keep record= only on the key that the data has now", w.name)
@@ -109,22 +111,26 @@ func (w *wanted) relateTo(other *wanted) error {
 	return nil
 }
 
-// resolve looks up the name of a key, and decides which version the program gets. The cluster has recorded that version afterwards.
-func (k *session) resolve(ctx context.Context, w *wanted, program *workloadkeys.Workload) (n *workloadkeys.Name, v api.Version, err error) {
-	if n, err = k.keys.Name(ctx, w.name); err != nil {
+// resolveVersion looks up a key name, and decides which version the program gets. When it returns, the cluster has recorded that the
+// program needs this version.
+func (k *session) resolveVersion(ctx context.Context, w *keySpec, program *workloadkeys.Workload) (n *workloadkeys.Name, v api.Version, err error) {
+	n, err = k.keys.Name(ctx, w.name)
+	if err != nil {
 		return nil, v, err
 	}
 	if w.shortForm {
 		v, err = k.selectNumbered(ctx, n, w, program)
 		return n, v, err
 	}
-	if k.keys.Governed() { // a lost handover changes what a number means, too
+	// After a recovery, even an explicit version needs confirmation, because a lost handover changes which key a number refers to.
+	if k.keys.Governed() {
 		if err := n.Confirmed(); err != nil {
 			program.Record.Report(ctx, n)
 			return nil, v, err
 		}
 	}
-	k.rewrap(ctx, n, w.name)
+	k.rewrapOrWarn(ctx, n, w.name)
+
 	switch w.selection {
 	case numberedVersion:
 		return n, w.version, n.Need(ctx, w.version)
@@ -136,31 +142,35 @@ func (k *session) resolve(ctx context.Context, w *wanted, program *workloadkeys.
 	if w.kept != nil {
 		return n, w.kept.version, k.keepAtStart(ctx, n, w.kept, &program.Record, w.record)
 	}
-	if live := n.Live(); w.everyVersion() && n.Version().Counter == 0 && live.Retired+1 < live.Counter {
-		// The name gets the newest version, but the program may read data of older ones, such as letters to a public key.
+
+	live := n.Live()
+	unpinned := n.Version().Counter == 0
+	if w.needsAllVersions() && unpinned && live.Retired+1 < live.Counter {
+		// The name will be pinned to the newest version. But the program may also read data of older versions, such as messages
+		// that were encrypted to an older public key.
 		if err := n.Need(ctx, api.Version{Generation: api.FirstGeneration, Counter: live.Retired + 1}); err != nil {
 			return nil, v, err
 		}
 	}
-	v, err = k.pin(ctx, n, w.name, program)
+	v, err = k.pinVersion(ctx, n, w.name, program)
 	return n, v, err
 }
 
-// rewrap encrypts handed-over keys with the policy's newest version. A failure does not stop the program.
-func (k *session) rewrap(ctx context.Context, n *workloadkeys.Name, name string) {
+// rewrapOrWarn re-encrypts handed-over keys with the policy's newest key version. A failure does not stop the program.
+func (k *session) rewrapOrWarn(ctx context.Context, n *workloadkeys.Name, name string) {
 	if err := n.Rewrap(ctx); err != nil {
 		k.warn(fmt.Sprintf("key %s still needs an old version of the policy's keys: %v", name, err))
 	}
 }
 
-// selectNumbered carries out the short form of version=.
-func (k *session) selectNumbered(ctx context.Context, n *workloadkeys.Name, w *wanted, program *workloadkeys.Workload) (api.Version, error) {
+// selectNumbered selects the version for the setting version=COUNTER, which has no generation.
+func (k *session) selectNumbered(ctx context.Context, n *workloadkeys.Name, w *keySpec, program *workloadkeys.Workload) (api.Version, error) {
 	newRecord := w.record != "" && program.Record.Equal(&workloadkeys.Record{})
 	v, err := program.SelectNumbered(ctx, n, w.version.Counter)
 	if err != nil {
 		return v, explainNumbered(err, w, n.Live())
 	}
-	k.rewrap(ctx, n, w.name)
+	k.rewrapOrWarn(ctx, n, w.name)
 	if pinned := n.Version(); newRecord && pinned.Counter > 0 && pinned.Counter != v.Counter {
 		k.warn(fmt.Sprintf("key %s: the new key record %s says version %d, but programs without version= get version %s. "+
 			"That is correct only if this data is new, or was encrypted with version %[3]d", w.name, w.record, v.Counter, workloadkeys.VersionText(pinned)))
@@ -168,15 +178,18 @@ func (k *session) selectNumbered(ctx context.Context, n *workloadkeys.Name, w *w
 	return v, nil
 }
 
-// explainNumbered adds the remedy to a refusal of the short form.
-func explainNumbered(err error, w *wanted, live api.LiveVersions) error {
+// explainNumbered adds a remedy to an error of selectNumbered.
+func explainNumbered(err error, w *keySpec, live api.LiveVersions) error {
 	counter := w.version.Counter
 	if other, found := errors.AsType[*workloadkeys.OtherRootError](err); found {
-		return fmt.Errorf("%w. For data that a program without version= has encrypted, use version=%s. For data that a program with version=%d has encrypted, use version=1.%[3]d",
+		return fmt.Errorf(
+			"%w. For data that a program without version= has encrypted, use version=%s. For data that a program with version=%d has encrypted, use version=1.%[3]d",
 			err, workloadkeys.VersionText(other.Held), counter)
 	}
 	if errors.Is(err, workloadkeys.ErrNoVersion) && counter > live.Counter {
-		return fmt.Errorf("the setting is version=%d, but the newest version is %d, because the approvers have not rotated yet or a recovery has lost their rotation: %w", counter, live.Counter, err)
+		return fmt.Errorf(
+			"the setting is version=%d, but the newest version is %d, because the approvers have not rotated yet or a recovery has lost their rotation: %w",
+			counter, live.Counter, err)
 	}
 	other, found := errors.AsType[*workloadkeys.OtherVersionError](err)
 	switch {
@@ -185,23 +198,27 @@ func explainNumbered(err error, w *wanted, live api.LiveVersions) error {
 	case other.Recorded.Counter == 0:
 		return fmt.Errorf("%w. Keep the setting that wrote %s, or see \"Switch to version=\" in docs/reference/key-versions.md", err, w.record)
 	case other.Recorded.Counter <= live.Retired:
-		return fmt.Errorf("%w, which is retired, and the setting is version=%d. Restore a backup that was made after the data was re-encrypted, together with its record", err, counter)
+		return fmt.Errorf(
+			"%w, which is retired, and the setting is version=%d. Restore a backup that was made after the data was re-encrypted, together with its record",
+			err, counter)
 	case other.Recorded.Counter >= counter:
 		return fmt.Errorf("%w, but the setting is version=%d. Start the program with version=%s", err, counter, workloadkeys.VersionText(other.Recorded))
 	}
-	// A backup from during the re-encryption has data of both versions, so the old key alone would be wrong too.
-	return fmt.Errorf("%w, but the setting is version=%d. Run the deployment with both versions, which keeps the record with version=%s, and re-encrypts the data: see docs/how-to/rotation.md",
+	// A backup that was made during the re-encryption contains data of both versions, so the old key alone would be wrong too.
+	return fmt.Errorf(
+		"%w, but the setting is version=%d. Run the deployment with both versions, which keeps the record with version=%s, and re-encrypts the data: see docs/how-to/rotation.md",
 		err, counter, workloadkeys.VersionText(other.Recorded))
 }
 
-// identities reports whether the key is a file with the age identities of all versions.
-func (w *wanted) identities() bool { return w.purpose == derive.Age && !w.variable }
+// isAgeIdentityFile reports whether the key is a file with the age identities of all versions.
+func (w *keySpec) isAgeIdentityFile() bool { return w.purpose == derive.Age && !w.variable }
 
-// everyVersion reports whether the program gets all versions that are not retired.
-func (w *wanted) everyVersion() bool { return w.identities() || w.selection == allVersions }
+// needsAllVersions reports whether the program gets all versions that are not retired.
+func (w *keySpec) needsAllVersions() bool { return w.isAgeIdentityFile() || w.selection == allVersions }
 
-// pin returns the version of a name, and tells people when that is decided.
-func (k *session) pin(ctx context.Context, n *workloadkeys.Name, name string, program *workloadkeys.Workload) (api.Version, error) {
+// pinVersion returns the version that a key name is pinned to, and pins the name if it has no version yet. It warns when it creates
+// the pin, and when the cluster cannot record one.
+func (k *session) pinVersion(ctx context.Context, n *workloadkeys.Name, name string, program *workloadkeys.Workload) (api.Version, error) {
 	before := n.View()
 	v, err := program.Select(ctx, n)
 	switch {
@@ -214,11 +231,14 @@ func (k *session) pin(ctx context.Context, n *workloadkeys.Name, name string, pr
 	case err != nil:
 		return v, err
 	}
+
 	version := workloadkeys.VersionText(v)
-	switch first := before.Version.Counter == 0; {
+	first := before.Version.Counter == 0
+	switch {
 	case !n.Recorded():
-		k.warn(fmt.Sprintf("key %s has version %s now, and can get another one after a rotation or a recovery, because the cluster cannot pin versions until all its nodes are upgraded. "+
-			"To prevent that, add the settings version= and record= to the key.", name, version))
+		k.warn(fmt.Sprintf(
+			"key %s has version %s now, and can get another one after a rotation or a recovery, because the cluster cannot pin versions until all its nodes are upgraded. "+
+				"To prevent that, add the settings version= and record= to the key.", name, version))
 	case first && before.Loss.To > 0:
 		k.warn(fmt.Sprintf("key %s gets version %s, as it would have before a recovery lost entries, and keeps it from now on.", name, version))
 	case first:
@@ -228,32 +248,23 @@ func (k *session) pin(ctx context.Context, n *workloadkeys.Name, name string, pr
 	return v, nil
 }
 
-// contents asks for a key, and returns its files by their names. The caller clears them.
-func (k *session) contents(ctx context.Context, w *wanted) (files map[string][]byte, err error) {
+// buildKeyFiles fetches the versions of a key that the program needs, and updates the key record. It returns the contents of the
+// key's files by name. The caller should clear them after use.
+func (k *session) buildKeyFiles(ctx context.Context, w *keySpec) (files map[string][]byte, err error) {
 	recorded, err := w.readRecord()
 	if err != nil {
 		return nil, err
 	}
 	program := &workloadkeys.Workload{Record: recorded, NewestGeneration: true}
-	n, selected, err := k.resolve(ctx, w, program)
+	n, selected, err := k.resolveVersion(ctx, w, program)
 	if err != nil {
 		return nil, err
 	}
-	versions := []api.Version{selected}
-	if w.everyVersion() {
-		live, complete := n.Enabled(maxVersions)
-		if disabled := n.Live().Disabled; disabled > 0 && selected.Counter > disabled {
-			k.warn(fmt.Sprintf("key %s: versions up to %d are omitted, because they are disabled until the approvers run 'claviger key enable %s'",
-				w.name, disabled, strings.TrimPrefix(k.policy, "POLICY:")))
-		}
-		if !complete && w.selection == allVersions {
-			return nil, fmt.Errorf("it has more than %d versions: name those that the program needs", maxVersions)
-		}
-		if !complete {
-			k.warn(fmt.Sprintf("key %s has more than %d versions: its file lacks the identities of the oldest", w.name, maxVersions))
-		}
-		versions = append(versions, slices.DeleteFunc(live, func(v api.Version) bool { return v == selected })...)
+	versions, err := k.versionsToDeliver(n, w, selected)
+	if err != nil {
+		return nil, err
 	}
+
 	texts := make([][]byte, len(versions))
 	defer func() {
 		for _, text := range texts {
@@ -265,8 +276,9 @@ func (k *session) contents(ctx context.Context, w *wanted) (files map[string][]b
 		if err != nil {
 			return nil, err
 		}
-		texts[i], err = w.write(key)
-		if key.Destroy(); err != nil {
+		texts[i], err = w.encodeKey(key)
+		key.Destroy()
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -274,15 +286,37 @@ func (k *session) contents(ctx context.Context, w *wanted) (files map[string][]b
 		return nil, err
 	}
 	k.moves.remove(w.record)
-	files = map[string][]byte{w.place: slices.Clone(texts[0])}
-	if w.identities() {
-		clear(files[w.place])
-		files[w.place] = slices.Concat(texts...)
+
+	files = map[string][]byte{w.destination: slices.Clone(texts[0])}
+	if w.isAgeIdentityFile() {
+		clear(files[w.destination])
+		files[w.destination] = slices.Concat(texts...)
 	}
 	if w.selection == allVersions {
 		for i, v := range versions {
-			files[w.place+"."+workloadkeys.LongVersionText(v)] = slices.Clone(texts[i])
+			files[w.destination+"."+workloadkeys.LongVersionText(v)] = slices.Clone(texts[i])
 		}
 	}
 	return files, nil
+}
+
+// versionsToDeliver returns the selected version. If the program needs all versions, the other enabled ones follow.
+func (k *session) versionsToDeliver(n *workloadkeys.Name, w *keySpec, selected api.Version) ([]api.Version, error) {
+	versions := []api.Version{selected}
+	if !w.needsAllVersions() {
+		return versions, nil
+	}
+	enabled, complete := n.Enabled(maxVersions)
+	if disabled := n.Live().Disabled; disabled > 0 && selected.Counter > disabled {
+		k.warn(fmt.Sprintf("key %s: versions up to %d are omitted, because they are disabled until the approvers run 'claviger key enable %s'",
+			w.name, disabled, strings.TrimPrefix(k.policy, "POLICY:")))
+	}
+	if !complete && w.selection == allVersions {
+		return nil, fmt.Errorf("it has more than %d versions: name those that the program needs", maxVersions)
+	}
+	if !complete {
+		k.warn(fmt.Sprintf("key %s has more than %d versions: its file lacks the identities of the oldest", w.name, maxVersions))
+	}
+	others := slices.DeleteFunc(enabled, func(v api.Version) bool { return v == selected })
+	return append(versions, others...), nil
 }

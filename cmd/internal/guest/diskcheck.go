@@ -14,12 +14,12 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// OtherPolicyError says that a disk belongs to other code than this guest's.
+// OtherPolicyError means that a disk's key is bound to a constraint that this guest does not trust.
 type OtherPolicyError struct {
 	Device string
-	Disk   string // what its key is bound to
-	Guest  string // what this guest's keys are bound to
-	Image  string // the constraint that exactly this image satisfies; empty if the machine cannot tell
+	Disk   string // the constraint that the disk's key is bound to
+	Guest  string // the constraint that this guest's keys are bound to
+	Image  string // the constraint that exactly this image satisfies; empty if the guest cannot determine it
 }
 
 func (e *OtherPolicyError) Error() string {
@@ -33,30 +33,40 @@ func (e *OtherPolicyError) Error() string {
 		return fmt.Sprintf(start+". If that policy is yours, name it in the configuration or with --policy. If it is not, the host has given you another disk",
 			e.Device, e.Disk, e.Guest)
 	}
-	return fmt.Sprintf("%s belongs to exactly one image, which is not this one: %s. Start that image, and copy the data to a disk that is bound to a policy (see SECURITY.md); this one is %s",
-		e.Device, differences(e.Disk, e.Image), e.Image)
+	return fmt.Sprintf(
+		"%s belongs to exactly one image, which is not this one: %s. Start that image, and copy the data to a disk that is bound to a policy (see SECURITY.md); this one is %s",
+		e.Device, describeDifferences(e.Disk, e.Image), e.Image)
 }
 
 // Reason implements cli.Reasoned.
 func (e *OtherPolicyError) Reason() string { return "other_policy" }
 
-// measured says what the registers of a guest stand for.
-var measured = map[string]string{
-	"TD": "firmware", "RTMR0": "the firmware's configuration", "RTMR1": "kernel", "RTMR2": "kernel command line or initial file system", "C": "program",
-	"NITROTPM": "boot image", "NITROTPM_PCR12": "kernel command line", "NITRO": "enclave image", "NITRO_PCR1": "kernel", "NITRO_PCR2": "program",
+// registerMeanings says what each measurement in a constraint covers.
+var registerMeanings = map[string]string{
+	"TD":             "firmware",
+	"RTMR0":          "the firmware's configuration",
+	"RTMR1":          "kernel",
+	"RTMR2":          "kernel command line or initial file system",
+	"C":              "program",
+	"NITROTPM":       "boot image",
+	"NITROTPM_PCR12": "kernel command line",
+	"NITRO":          "enclave image",
+	"NITRO_PCR1":     "kernel",
+	"NITRO_PCR2":     "program",
 }
 
-// differences names the registers in which an image is another one than a constraint wants.
-func differences(want, got string) string {
-	has := map[string]string{}
+// describeDifferences lists the measurements in which the constraint got, of this image, differs from the constraint want.
+func describeDifferences(want, got string) string {
+	actual := map[string]string{}
 	for _, clause := range strings.Fields(got) {
 		name, value, _ := strings.Cut(clause, ":")
-		has[name] = value
+		actual[name] = value
 	}
 	var out []string
 	for _, clause := range strings.Fields(want) {
-		if name, value, _ := strings.Cut(clause, ":"); measured[name] != "" && has[name] != value {
-			out = append(out, fmt.Sprintf("%s (%s) was %.16s… and is %.16s…", name, measured[name], value, has[name]))
+		name, value, _ := strings.Cut(clause, ":")
+		if registerMeanings[name] != "" && actual[name] != value {
+			out = append(out, fmt.Sprintf("%s (%s) was %.16s… and is %.16s…", name, registerMeanings[name], value, actual[name]))
 		}
 	}
 	if len(out) == 0 {
@@ -71,15 +81,17 @@ var (
 	errUnfinished   = errors.New("formatting this disk was interrupted, so it has no data yet: run 'claviger disk open --format-if-empty' to format it again")
 )
 
-// judge refuses a disk whose key the host may have, too, or that is not the one that was asked for.
-func (k *session) judge(b *luks.Binding, device, name string) error {
+// checkBinding refuses a disk whose key the host may also know, and a disk other than the requested one. The host can write the
+// binding, so none of its fields is trusted.
+func (k *session) checkBinding(b *luks.Binding, device, name string) error {
 	switch {
-	case b.ClusterID != k.id:
-		return fmt.Errorf("%s: %w: the disk's cluster is %s, but this guest's cluster is %s", device, errOtherCluster, b.ClusterID, k.id)
-	case !k.trusts(b.Constraint):
+	case b.ClusterID != k.clusterID:
+		return fmt.Errorf("%s: %w: the disk's cluster is %s, but this guest's cluster is %s", device, errOtherCluster, b.ClusterID, k.clusterID)
+	case !k.trustsConstraint(b.Constraint):
 		return &OtherPolicyError{Device: device, Disk: b.Constraint, Guest: k.policy, Image: k.image}
 	case b.Name != name:
-		return fmt.Errorf("%s: %w: its key is %s, but %s was expected. The host may have swapped two disks; if not, open it with --key %s", device, errOtherDisk, b.Name, name, remedy.Word(b.Name))
+		return fmt.Errorf("%s: %w: its key is %s, but %s was expected. The host may have swapped two disks; if not, open it with --key %s",
+			device, errOtherDisk, b.Name, name, remedy.Word(b.Name))
 	case b.Unfinished:
 		return fmt.Errorf("%s: %w", device, errUnfinished)
 	case b.Purpose != diskPurpose || b.Version == api.Version{}:
@@ -88,7 +100,8 @@ func (k *session) judge(b *luks.Binding, device, name string) error {
 	return nil
 }
 
-// requireIntegrity refuses a volume without checksums if the user wants them. The host can attach a disk that an earlier image has formatted.
+// requireIntegrity refuses a volume without checksums if the user has asked for them. The host could attach a disk that an earlier
+// image formatted without them.
 func requireIntegrity(wanted bool, v *luks.Volume, device string) error {
 	if !wanted || v.Integrity() {
 		return nil
@@ -97,8 +110,8 @@ func requireIntegrity(wanted bool, v *luks.Volume, device string) error {
 		"Format a new disk with --integrity and copy the data, or omit --integrity to use this disk", device)
 }
 
-// missingDevice says what to do about a device that is not there.
-func missingDevice(device string, err error) error {
+// explainDeviceError adds a remedy to the error for a device that does not exist or has no volume.
+func explainDeviceError(device string, err error) error {
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		return cli.Usagef("%s does not exist: 'lsblk' shows the disks of this machine", device)

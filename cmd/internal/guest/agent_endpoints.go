@@ -10,8 +10,8 @@ import (
 	"github.com/claviger/claviger/cmd/internal/agent/vault"
 )
 
-// agentDoors are the protocols of the agent.
-func agentDoors() []agent.Door {
+// agentEndpoints returns all endpoints of the agent. The endpoints for files and for SPIFFE share one certificate.
+func agentEndpoints() []agent.Door {
 	certificates := new(renewal.Source)
 	return []agent.Door{new(vault.Door), files.NewDoor(certificates), spiffe.NewDoor(certificates)}
 }
