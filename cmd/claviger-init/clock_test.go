@@ -76,7 +76,7 @@ func TestClockMovesNoFasterThanItsBound(t *testing.T) {
 }
 
 // chooseServers only reads files, and asks nobody.
-func TestTimeServerFollowsTheCard(t *testing.T) {
+func TestNetworkDriverSelectsTheDefaultTimeServer(t *testing.T) {
 	k := clockKeeper{serversFile: filepath.Join(t.TempDir(), timeservers.File), cardsFolder: t.TempDir()}
 	check(t, os.MkdirAll(k.cardsFolder+"/eth0/device", 0o700))
 	check(t, os.Symlink("../../drivers/ena", k.cardsFolder+"/eth0/device/driver"))

@@ -18,7 +18,7 @@ func TestConsoleLevelIsSetAfterSysRqIsOff(t *testing.T) {
 	}
 }
 
-func TestKeysDoNotStopTheConsole(t *testing.T) {
+func TestKeyboardInputDoesNotStopTheConsole(t *testing.T) {
 	owner, err := os.OpenFile("/dev/ptmx", os.O_RDWR|unix.O_NOCTTY, 0)
 	check(t, err)
 	defer owner.Close()

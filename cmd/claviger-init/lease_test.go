@@ -102,7 +102,7 @@ func TestAddressEndsWithItsLeaseWhileTheServerIsSilent(t *testing.T) {
 	}
 }
 
-func TestLifeOfALease(t *testing.T) {
+func TestLeaseLifecycle(t *testing.T) {
 	refusal := &nclient4.ErrNak{Nak: acknowledgement("0.0.0.0", map[uint8][]byte{56: []byte("text of the server")})}
 	for name, c := range map[string]struct {
 		from, to int // in these seconds, the server fails

@@ -91,8 +91,8 @@ func TestDaemonIsNotRestartedAfterThePowerButton(t *testing.T) {
 	}
 }
 
-// TestProfilesFollowTheUnits: a change of a unit is also a change of the images.
-func TestProfilesFollowTheUnits(t *testing.T) {
+// TestProfilesMatchTheSystemdUnits: a change of a unit is also a change of the images.
+func TestProfilesMatchTheSystemdUnits(t *testing.T) {
 	for name, unit := range map[string]string{"node": "clavigerd", "node-disk": "clavigerd", "functions": "claviger-fn"} {
 		text, err := os.ReadFile("../../deploy/systemd/" + unit + ".service")
 		check(t, err)

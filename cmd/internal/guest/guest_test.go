@@ -59,7 +59,7 @@ func TestJudge(t *testing.T) {
 }
 
 // A process without the right to mount stays beside the program: keys, exit code, signals, and nothing left.
-func TestSupervise(t *testing.T) {
+func TestRunAsChild(t *testing.T) {
 	if _, err := makeMemoryDir(); err != nil {
 		t.Skipf("SKIPPED: %v", err)
 	}
@@ -178,7 +178,7 @@ func TestCredentials(t *testing.T) {
 }
 
 // A service that waits for its key when the command is stopped does not start without one.
-func TestCredentialsStopped(t *testing.T) {
+func TestStoppingCredentialsRefusesWaitingServices(t *testing.T) {
 	t.Parallel()
 	asked := make(chan bool)
 	socket, stop := serving(t, func(ctx context.Context, _ keySpec) ([]byte, error) {
@@ -199,7 +199,7 @@ func TestCredentialsStopped(t *testing.T) {
 }
 
 // systemd has the connection of a service that waits, too: it does not end with this process.
-func TestCredentialsKept(t *testing.T) {
+func TestCredentialConnectionIsStoredInSystemd(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	systemd, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: filepath.Join(dir, "notify"), Net: "unixgram"})
@@ -276,7 +276,7 @@ func TestCredentialsWithoutQuotes(t *testing.T) {
 	}
 }
 
-func TestWanted(t *testing.T) {
+func TestParseKeySpecs(t *testing.T) {
 	t.Parallel()
 	for _, value := range []string{"", "=", "db", "db=", "=x", "db=x,y", "db=x,purpose=", "db=x,format=xml", "db=x,purpose=aes-256,format=pem"} {
 		if _, err := parseKeySpecs("--key", "raw", []string{value}); err == nil {
@@ -294,7 +294,7 @@ func TestWanted(t *testing.T) {
 }
 
 // Binary and configuration may both pin the cluster, and then have to agree.
-func TestPinned(t *testing.T) {
+func TestPinnedClusterIDsMustAgree(t *testing.T) {
 	t.Parallel()
 	one, two := api.ID{1}.String(), api.ID{2}.String()
 	for _, c := range []struct {
@@ -309,7 +309,7 @@ func TestPinned(t *testing.T) {
 }
 
 // An SEV-SNP guest cannot name its image, so it cannot say that a disk is another image's.
-func TestOtherDiskInAGuestWithoutAName(t *testing.T) {
+func TestOtherPolicyErrorWhenTheImageIsUnknown(t *testing.T) {
 	t.Parallel()
 	e := &OtherPolicyError{Device: "/dev/vdb", Disk: "SNP:a1 KERNEL_HASHES SEC:STALE", Guest: "POLICY:b2"}
 	if text := e.Error(); strings.Contains(text, "not this one") || !strings.Contains(text, e.Disk) || !strings.Contains(text, e.Guest) {

@@ -58,7 +58,7 @@ func TestBadVariables(t *testing.T) {
 	}
 }
 
-func TestOnlyANewImageIsAdvisedToBeLetIn(t *testing.T) {
+func TestAllowHintIsOnlyForANewImage(t *testing.T) {
 	s := &session{policy: "POLICY:ab", image: "TD:1 RTMR2:2 SEC:STALE"}
 	image, machine := api.Failure{Alternative: "allow 1", Clause: "RTMR2"}, api.Failure{Alternative: "allow 2", Clause: "SEC"}
 	for name, c := range map[string]struct {

@@ -172,7 +172,7 @@ func TestFailedReadsKeepTheFile(t *testing.T) {
 	})
 }
 
-func TestOldVersions(t *testing.T) {
+func TestOutdatedVersionDoesNotReplaceAFile(t *testing.T) {
 	inFakeTime(t, func(t *testing.T, w *world) {
 		w.Put("a", "1")
 		old := w.Change(nil).Secrets["a"]
@@ -235,7 +235,7 @@ func TestFileAndFolderOfOneName(t *testing.T) {
 }
 
 // The watches are set once, as with Node's fs.watch. Each renewal must reach them.
-func TestWatchersHearEveryRenewal(t *testing.T) {
+func TestInotifyWatchesSeeEveryRenewal(t *testing.T) {
 	inFakeTime(t, func(t *testing.T, w *world) {
 		w.start()
 		watches := map[string]int{}

@@ -106,7 +106,7 @@ func TestRefusalEndsTheCertificate(t *testing.T) {
 	})
 }
 
-func TestRefusedNamesLeaveTheOtherDoorsOpen(t *testing.T) {
+func TestRefusedDNSNamesDoNotStopTheAgent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := agenttest.NewFake()
 		d := start(t, f)
@@ -148,7 +148,7 @@ func TestStartWaitsForTheCluster(t *testing.T) {
 }
 
 // A policy refuses a single key, and the cluster is silent a moment later.
-func TestARefusedKeyAndAPauseAreNoShutOut(t *testing.T) {
+func TestRefusedKeyDuringAnOutageKeepsTheCertificate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := agenttest.NewFake()
 		d := start(t, f)

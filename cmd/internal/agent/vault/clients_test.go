@@ -86,14 +86,14 @@ func TestProbesOfClients(t *testing.T) {
 // escapeAsClients escapes "/" and "+" in JSON, as PHP and .NET do.
 var escapeAsClients = strings.NewReplacer("/", `\/`, "+", `\u002B`).Replace
 
-func TestTheLargestCiphertextComesBack(t *testing.T) {
+func TestLargestCiphertextCanBeDecrypted(t *testing.T) {
 	inWorld(t, func(w *world) {
 		text := w.want(200, "", `PUT transit/encrypt/k {"plaintext":"`+strings.Repeat("A", maxBody-len(`{"plaintext":""}`))+`"}`)["ciphertext"]
 		w.want(200, "", fmt.Sprintf(`PUT transit/decrypt/k {"ciphertext":"%s"}`, escapeAsClients(text.(string))))
 	})
 }
 
-func TestTheLargestBatchComesBack(t *testing.T) {
+func TestResultsOfTheLargestBatchCanBeSentBack(t *testing.T) {
 	testtier.Release(t)
 	inWorld(t, func(w *world) {
 		for _, trip := range [][3]string{{"encrypt/k", "plaintext", "rewrap/k"}, {"sign/ed", "input", "verify/ed"}} {

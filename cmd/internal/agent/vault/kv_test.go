@@ -234,7 +234,7 @@ func TestNoOldSecretAfterAShortOutage(t *testing.T) {
 }
 
 // Spring asks for several paths at its start, and most of them do not exist.
-func TestAnAbsentClusterIsSaidAtOnce(t *testing.T) {
+func TestKnownOutageFailsRequestsAtOnce(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.change(func() { w.away = true })
 		time.Sleep(5 * time.Minute)
@@ -285,7 +285,7 @@ func TestRequestsOutlastAPause(t *testing.T) {
 }
 
 // The list is 10 seconds old at most, and a value a minute.
-func TestAVersionThatMetadataNamesIsNo404(t *testing.T) {
+func TestVersionListedInMetadataCanBeRead(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.put("db", 1, "one")
 		w.want(200, "one", "GET secret/data/db")
@@ -321,7 +321,7 @@ func TestEveryListedSecretCanBeRead(t *testing.T) {
 }
 
 // The path that 'claviger secret put' has got reads that secret, also beside a secret whose name begins with the policy's.
-func TestThePathOfSecretPutKeepsItsValue(t *testing.T) {
+func TestPathWithPolicyPrefixReadsTheSameSecretAsPut(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.put("db", 1, "short")
 		w.put("acme/shop/db", 1, "long")

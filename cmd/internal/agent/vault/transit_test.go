@@ -42,7 +42,7 @@ func TestFormatOfCiphertext(t *testing.T) {
 	})
 }
 
-func TestHabitsOfClients(t *testing.T) {
+func TestQuirksOfVaultClientsAreAccepted(t *testing.T) {
 	inWorld(t, func(w *world) {
 		// Spring makes a key, and names the hash in two ways.
 		w.want(200, typeAES, `POST transit/keys/k {"type":"aes256-gcm96","derived":false,"convergent_encryption":false,"exportable":false}`)
