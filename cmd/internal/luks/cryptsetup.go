@@ -94,10 +94,10 @@ func (c cryptsetup) output(ctx context.Context, args ...string) ([]byte, error) 
 
 	err = cmd.Run()
 	if exit, ok := errors.AsType[*exec.ExitError](err); ok && ctx.Err() == nil {
-		oneLine := strings.Join(strings.Fields(stderr.String()), " ")
+		oneLine := strings.Join(strings.Fields(stderr.kept.String()), " ")
 		return nil, &Error{Action: args[0], Code: exit.ExitCode(), Said: oneLine}
 	}
-	return stdout.Bytes(), errors.Join(err, ctx.Err())
+	return stdout.kept.Bytes(), errors.Join(err, ctx.Err())
 }
 
 // pipeWithKey writes a key into a new pipe, and returns the read end. The write does not block, because the whole key fits
@@ -118,13 +118,14 @@ func pipeWithKey(key secret.Key) (*os.File, error) {
 
 // boundedBuffer keeps the first limit bytes that are written to it, and silently discards the rest.
 type boundedBuffer struct {
-	bytes.Buffer
+	// The buffer must not be embedded: io.Copy would then call its method ReadFrom, and bypass the limit.
+	kept  bytes.Buffer
 	limit int
 }
 
 func (b *boundedBuffer) Write(p []byte) (int, error) {
-	if space := b.limit - b.Len(); space > 0 {
-		b.Buffer.Write(p[:min(space, len(p))])
+	if space := b.limit - b.kept.Len(); space > 0 {
+		b.kept.Write(p[:min(space, len(p))])
 	}
 	return len(p), nil
 }
