@@ -15,21 +15,37 @@ import (
 // that ends with a slash stands for all packages below it.
 var (
 	trustedByAll = []string{
-		"attest", "attest/azure", "attest/internal/dcap", "attest/nitro", "attest/oereport", "attest/pck", "attest/pcs", "attest/sgx", "attest/snp", "attest/tcb", "attest/tdx",
-		"attest/ear", "attest/ratls", "attest/paste", "policy", "enclave", "enclave/awsnitro", "enclave/azurevm", "enclave/ego", "enclave/internal/queue", "enclave/secret", "enclave/snpguest", "enclave/tdxguest",
-		"kds/api", "kds/derive", "kds/govern", "cmd/internal/cli", "cmd/internal/config", "cmd/internal/daemon", "internal/platform/addressbook", "internal/platform/clusterfile", "internal/platform", "internal/refusal",
+		"attest", "attest/azure", "attest/internal/dcap", "attest/nitro", "attest/oereport", "attest/pck",
+		"attest/pcs", "attest/sgx", "attest/snp", "attest/tcb", "attest/tdx", "attest/ear", "attest/ratls",
+		"attest/paste", "policy", "enclave", "enclave/awsnitro", "enclave/azurevm", "enclave/ego",
+		"enclave/internal/queue", "enclave/secret", "enclave/snpguest", "enclave/tdxguest", "kds/api",
+		"kds/derive", "kds/govern", "cmd/internal/cli", "cmd/internal/config", "cmd/internal/daemon",
+		"internal/platform/addressbook", "internal/platform/clusterfile", "internal/platform",
+		"internal/refusal",
 	}
-	trustedByHolders = []string{"enclave/internal/stream", "enclave/seal", "internal/lifecycle/holder", "internal/lifecycle/workloadkeys", "internal/lifecycle/keyroot", "kds/client"}
-	trustedBy        = map[string][]string{
+	trustedByHolders = []string{
+		"enclave/internal/stream", "enclave/seal", "internal/lifecycle/holder",
+		"internal/lifecycle/workloadkeys", "internal/lifecycle/keyroot", "kds/client",
+	}
+	trustedBy = map[string][]string{
 		"cmd/clavigerd": {
-			"cmd/internal/manageapi", "cmd/internal/kdsd", "cmd/internal/manage", "cmd/internal/timeservers", "internal/prune", "internal/ceremony", "internal/nodepolicy", "kds", "kds/evidence", "kds/httpapi", "kds/internal/authority", "kds/internal/rootsecrets", "kds/node", "kds/node/internal/", "kds/state",
-			"raftstore", "raftstore/archive/file", "raftstore/archive/remote", "raftstore/history", "internal/readiness",
+			"cmd/internal/kdsd", "cmd/internal/manage", "cmd/internal/manageapi", "cmd/internal/timeservers",
+			"internal/ceremony", "internal/nodepolicy", "internal/prune", "internal/readiness",
+			"kds", "kds/evidence", "kds/httpapi", "kds/internal/authority",
+			"kds/internal/rootsecrets", "kds/node", "kds/node/internal/", "kds/state",
+			"raftstore", "raftstore/archive/file", "raftstore/archive/remote", "raftstore/history",
 		},
 		"cmd/claviger-fn": append([]string{
-			"cmd/internal/manageapi", "cmd/internal/fnd", "cmd/internal/manage", "cmd/internal/timeservers", "enclave/functions", "enclave/functions/", "enclave/mail", "enclave/persist", "enclave/persist/internal/", "enclave/persist/postgres",
-			"internal/backup", "internal/lifecycle/outage", "internal/python", "internal/readiness", "internal/lifecycle/stores", "enclave/internal/fairqueue",
+			"cmd/internal/manageapi", "cmd/internal/fnd", "cmd/internal/manage", "cmd/internal/timeservers",
+			"enclave/functions", "enclave/functions/", "enclave/mail", "enclave/persist",
+			"enclave/persist/internal/", "enclave/persist/postgres", "internal/backup",
+			"internal/lifecycle/outage", "internal/python", "internal/readiness", "internal/lifecycle/stores",
+			"enclave/internal/fairqueue",
 		}, trustedByHolders...),
-		"cmd/claviger-guest": append([]string{"cmd/internal/agent", "cmd/internal/agent/", "cmd/internal/guest", "cmd/internal/luks", "cmd/internal/userinput", "internal/platform/gramine", "internal/platform/pod", "internal/vsock"}, trustedByHolders...),
+		"cmd/claviger-guest": append([]string{
+			"cmd/internal/agent", "cmd/internal/agent/", "cmd/internal/guest", "cmd/internal/luks",
+			"cmd/internal/userinput", "internal/platform/gramine", "internal/platform/pod", "internal/vsock",
+		}, trustedByHolders...),
 	}
 )
 
