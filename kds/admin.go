@@ -197,61 +197,58 @@ func checkFollowingPolicy(view state.View, st *api.AdminStatement, then *api.Fol
 	return nil
 }
 
-// checkContent makes the checks that Apply does not make. It refuses unusable keys and recipients, and constraints that are not
-// valid in a node policy. It also checks the feature level.
+// checkContent refuses a statement whose kind the cluster's feature level does not have yet, or whose values are invalid.
 func checkContent(body api.AdminBody, level uint64) error {
-	var err error
+	if required := state.RequiredLevel(body); level < required {
+		return refuseStatement(stageContent, fmt.Errorf(
+			"a statement of kind %s needs feature level %d, the cluster is at %d; update all nodes first", body.AdminKind(), required, level))
+	}
+	if err := checkValues(body, level); err != nil {
+		return refuseStatement(stageContent, err)
+	}
+	return nil
+}
+
+// checkValues makes the checks that Apply does not make. It refuses unusable keys and recipients, and constraints that are
+// not valid in a node policy.
+func checkValues(body api.AdminBody, level uint64) error {
 	switch b := body.(type) {
 	case *api.Team:
 		for _, wire := range b.Keys {
-			if _, err = govern.ParseWire(wire); err != nil {
-				break
+			if _, err := govern.ParseWire(wire); err != nil {
+				return err
 			}
 		}
 	case *api.OperatorsChange:
-		for i, r := range b.Recipients {
-			if err = CheckRecipient(r); err != nil {
-				err = fmt.Errorf("recipient %d: %w", i+1, err)
-				break
-			}
-		}
-		err = errors.Join(err, api.CheckSigningKeys(b.Operators.Keys...))
+		recipientsErr := checkEachRecipient(b.Recipients)
+		keysErr := api.CheckSigningKeys(b.Operators.Keys...)
+		return errors.Join(recipientsErr, keysErr)
 	case *api.RegistersConfirmation:
-		if level < state.LevelRegisters {
-			err = errNoRegisters
-		} else if b.Constraint != "" {
-			err = checkRegistersOf(b.Constraint)
+		if b.Constraint != "" {
+			return checkRegistersOf(b.Constraint)
 		}
 	case *api.RegistersDrop:
-		if level < state.LevelDebugRoom {
-			err = fmt.Errorf("dropping registers needs feature level %d, the cluster is at %d; update all nodes first", state.LevelDebugRoom, level)
-		} else {
-			err = checkRegistersOf(b.Constraint)
-		}
-	case *api.BindingsDrop, *api.TeamRights, *api.ClockLead:
-		if level < state.LevelSecrets {
-			err = fmt.Errorf("a statement of kind %s needs feature level %d, the cluster is at %d; update all nodes first",
-				b.AdminKind(), state.LevelSecrets, level)
-		}
-	case *api.AWSSwitch:
-		if level < state.LevelAWS {
-			err = fmt.Errorf("AWS needs feature level %d, the cluster is at %d; update all nodes first", state.LevelAWS, level)
-		}
+		return checkRegistersOf(b.Constraint)
 	case *api.MovesAllowance:
-		if level < state.LevelMoves {
-			err = fmt.Errorf("a join key needs feature level %d, the cluster is at %d; update all nodes first", state.LevelMoves, level)
-		} else if !b.Key.IsZero() { // zero withdraws the key
-			err = api.CheckSigningKeys(b.Key[:])
+		if !b.Key.IsZero() { // zero withdraws the key
+			return api.CheckSigningKeys(b.Key[:])
 		}
 	case *api.NodePolicyChange:
 		for _, text := range b.Constraints {
-			if err = checkNodeConstraint(text, level); err != nil {
-				break
+			if err := checkNodeConstraint(text, level); err != nil {
+				return err
 			}
 		}
 	}
-	if err != nil {
-		return refuseStatement(stageContent, err)
+	return nil
+}
+
+// checkEachRecipient returns an error for the first recipient that a share cannot be encrypted to.
+func checkEachRecipient(recipients []string) error {
+	for i, recipient := range recipients {
+		if err := CheckRecipient(recipient); err != nil {
+			return fmt.Errorf("recipient %d: %w", i+1, err)
+		}
 	}
 	return nil
 }

@@ -28,7 +28,7 @@ func TestStatementsWaitForTheirLevel(t *testing.T) {
 		body  api.AdminBody
 		level uint64 // from which on it is good; 0: never
 	}{
-		"nodes":                        {nodes(code), 1},
+		"nodes":                        {nodes(code), 2},
 		"nodes by recent tokens":       {nodes(code + " EVALUATION:17"), state.LevelPolicies},
 		"nodes on machines of AMD's":   {nodes("SNP:" + measurement + " KERNEL_HASHES"), state.LevelMakers},
 		"nodes with a mitigation":      {nodes("SNP:" + measurement + " KERNEL_HASHES AMDTCB:genoa-mit1"), state.LevelMitigations},
@@ -39,7 +39,7 @@ func TestStatementsWaitForTheirLevel(t *testing.T) {
 		"nodes with a bound report":    {nodes(vm + " BOUND_REPORT"), state.LevelAzureDemands},
 		"nodes by a policy":            {nodes(policy.Governed([32]byte{1}).String()), 0},
 		"a debug build beside another": {&api.NodePolicyChange{Parent: 1, Constraints: []string{"C:0" + constraint[3:66] + " SEC:INSECURE", nodePolicy}}, 0},
-		"a team":                       {&api.Team{Name: "acme", Keys: [][]byte{alice.Wire()}, Policies: 1}, 1},
+		"a team":                       {&api.Team{Name: "acme", Keys: [][]byte{alice.Wire()}, Policies: 1}, state.LevelPolicies},
 		"a team with a key of nobody":  {&api.Team{Name: "acme", Keys: [][]byte{{0}, bob.Wire()}, Policies: 1}, 0},
 		"all registers":                {registers(""), state.LevelRegisters},
 		"registers of code":            {registers(constraint), state.LevelRegisters},

@@ -15,6 +15,7 @@ import (
 const usedKeyPrefix = "used/"
 
 // levelWithOffers is the feature level from which a handover is only an offer until the approvers sign it.
+// It repeats state.LevelDisabling, because apps do not link the replicated state.
 const levelWithOffers = 15
 
 // buildKeys are the keys that are bound to exactly this build. The build records each key that it uses, and once it has a policy, it

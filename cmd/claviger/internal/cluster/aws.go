@@ -50,8 +50,6 @@ and Nitro Enclaves. Allowing AWS does not expose existing keys: a workload must 
 func checkAWSSwitch(now api.Cluster, allow bool) error {
 	onAWS := slices.IndexFunc(now.Members, func(m api.Member) bool { return attest.TEE(m.TEE).OnAWS() })
 	switch {
-	case now.Level < state.LevelAWS:
-		return fmt.Errorf("AWS needs feature level %d, but the cluster is at %d; update all nodes first", state.LevelAWS, now.Level)
 	case !allow && onAWS >= 0:
 		return fmt.Errorf("node %s runs on AWS; first reschedule it to another platform, or remove its slot", now.Members[onAWS].Slot)
 	case !allow && state.NamesAWS(now.NodePolicyNow):

@@ -136,10 +136,10 @@ func (f *bindingsFlags) dropListed(cmd *cobra.Command, s *cli.Streams, list []ap
 	if err := drop.Check(); err != nil {
 		return cli.Usagef("%s: %w", f.dropFile, err)
 	}
-	return f.run(cmd, s, func(c api.Cluster, _ *api.Manifest) (api.AdminBody, []string, error) {
+	return f.run(cmd, s, func(api.Cluster, *api.Manifest) (api.AdminBody, []string, error) {
 		return &drop, []string{
 			fmt.Sprintf("removes ALL %d registers of %d constraints permanently; %d of them are not for debug enclaves", registers, len(drop.IDs), production),
 			"their stores and backups can never be opened again, and they cannot create new ones",
-		}, checkSecretsLevel(c)
+		}, nil
 	})
 }

@@ -12,7 +12,6 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/api"
-	"github.com/claviger/claviger/kds/state"
 )
 
 // movesFlags are the flags of 'cluster moves'. A move reschedules a node to another machine.
@@ -90,8 +89,6 @@ func describeMovesChange(c api.Cluster, m *api.Manifest, a api.MovesAllowance) (
 	switch {
 	case err != nil:
 		return nil, err
-	case c.Level < state.LevelMoves:
-		return nil, fmt.Errorf("a join key needs feature level %d, but the cluster is at %d; update all nodes first", state.LevelMoves, c.Level)
 	case !a.Key.IsZero() && now.Operators.Has(a.Key[:]):
 		return nil, errOperatorAsJoinKey
 	case a.Key.IsZero() && c.Moves.Key.IsZero():

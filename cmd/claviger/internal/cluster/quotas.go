@@ -8,7 +8,6 @@ import (
 
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/api"
-	"github.com/claviger/claviger/kds/state"
 )
 
 func clusterQuotasCommand(s *cli.Streams) *cobra.Command {
@@ -39,9 +38,6 @@ you omit are unchanged. 'claviger cluster status' warns when the shared quota is
 				return cli.Usagef("specify a quota with --machine, --binding or --constraints")
 			}
 			return f.run(cmd, s, func(now api.Cluster, _ *api.Manifest) (api.AdminBody, []string, error) {
-				if now.Level < state.LevelQuotas {
-					return nil, nil, fmt.Errorf("quotas need feature level %d, but the cluster is at %d; update all nodes first", state.LevelQuotas, now.Level)
-				}
 				quotas := changedQuotas(now.ReleaseQuotas, set)
 				if err := quotas.Check(); err != nil {
 					return nil, nil, &cli.UsageError{Err: err}

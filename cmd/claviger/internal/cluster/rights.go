@@ -12,7 +12,6 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/connect"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/kds/api"
-	"github.com/claviger/claviger/kds/state"
 )
 
 // kib is the unit in which the quota for secrets is given and shown.
@@ -58,11 +57,11 @@ removed domain receives no certificates until its approvers remove that name.` +
 			if err != nil {
 				return err
 			}
-			return f.run(cmd, s, func(c api.Cluster, _ *api.Manifest) (api.AdminBody, []string, error) {
+			return f.run(cmd, s, func(api.Cluster, *api.Manifest) (api.AdminBody, []string, error) {
 				return next, []string{
 					fmt.Sprintf("team %s may store %d KiB of secrets", next.Name, next.SecretQuota/kib),
 					"its certificates may name " + domainsText(next.Domains),
-				}, checkSecretsLevel(c)
+				}, nil
 			})
 		},
 	}
@@ -120,14 +119,6 @@ func writeRights(w io.Writer, t api.TeamUse) {
 	table.Add("domains", "%s", domainsText(t.Rights.Domains))
 }
 
-// checkSecretsLevel returns an error if the cluster is below the feature level state.LevelSecrets.
-func checkSecretsLevel(c api.Cluster) error {
-	if c.Level < state.LevelSecrets {
-		return fmt.Errorf("this needs feature level %d, but the cluster is at %d; update all nodes first", state.LevelSecrets, c.Level)
-	}
-	return nil
-}
-
 func clusterClockLeadCommand(s *cli.Streams) *cobra.Command {
 	var f statementFlags
 	var lead api.ClockLead
@@ -142,9 +133,9 @@ collateral. Offline sites need a longer lead. Hosts that advance a quorum's cloc
 			if err := lead.Check(); err != nil {
 				return cli.Usagef("--hours: %w", err)
 			}
-			return f.run(cmd, s, func(c api.Cluster, _ *api.Manifest) (api.AdminBody, []string, error) {
+			return f.run(cmd, s, func(api.Cluster, *api.Manifest) (api.AdminBody, []string, error) {
 				says := []string{fmt.Sprintf("certificates may begin up to %d hours after the newest collateral", lead.Hours)}
-				return &lead, says, checkSecretsLevel(c)
+				return &lead, says, nil
 			})
 		},
 	}

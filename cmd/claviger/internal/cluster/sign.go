@@ -20,6 +20,7 @@ import (
 	"github.com/claviger/claviger/internal/remedy"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/client"
+	"github.com/claviger/claviger/kds/state"
 )
 
 // howToSign is appended to the help of every command that creates an operator statement.
@@ -111,6 +112,9 @@ func (f *statementFlags) run(cmd *cobra.Command, s *cli.Streams, build func(api.
 func (f *statementFlags) prepareChange(now api.Cluster, m *api.Manifest, body api.AdminBody, says []string) (*adminChange, error) {
 	if now.Ended {
 		return nil, api.NewProblem(api.CodeEnded, "the operators have ended this epoch; continue with 'claviger cluster recover'")
+	}
+	if required := state.RequiredLevel(body); now.Level < required {
+		return nil, fmt.Errorf("this needs feature level %d, but the cluster is at %d; update all nodes first", required, now.Level)
 	}
 	mandate, err := now.Mandate(m)
 	if err != nil {

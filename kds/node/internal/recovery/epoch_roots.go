@@ -8,6 +8,7 @@ import (
 	"github.com/claviger/claviger/kds"
 	"github.com/claviger/claviger/kds/api"
 	"github.com/claviger/claviger/kds/node/internal/wrapped"
+	"github.com/claviger/claviger/kds/state"
 	"github.com/claviger/claviger/raftstore"
 )
 
@@ -17,7 +18,7 @@ import (
 
 // levelEpochRoots is the feature level from which a recovery makes a root that encrypts the archives of the new epoch. Older builds
 // cannot join that epoch.
-const levelEpochRoots = 14
+const levelEpochRoots = state.LevelSecrets
 
 // epochOfRoots returns the last epoch that has a root of its own in s, or 0.
 func epochOfRoots(s *kds.Secrets) uint64 { return slices.Max(s.RootEpochs()) }
