@@ -33,11 +33,14 @@ func Bundle(raw []byte) (*attest.Collateral, error) {
 	}
 
 	// Version 1 is Intel's collateral, 2 is AMD's, and 3 is AWS's.
-	knownVersion := b.Version >= 1 && b.Version <= 3
-	amdConsistent := (b.Version == 2) == (len(b.AMDCRL) > 0)
-	awsConsistent := (b.Version == 3) == (len(b.Nitro) > 0)
-	if !knownVersion || !amdConsistent || !awsConsistent {
+	if b.Version < 1 || b.Version > 3 {
 		return nil, formatError("version %d of bundles; this program reads versions 1 to 3", b.Version)
+	}
+	if (b.Version == 2) != (len(b.AMDCRL) > 0) {
+		return nil, formatError("a bundle of version %d; amd_crl is required in version 2, and not allowed in the others", b.Version)
+	}
+	if (b.Version == 3) != (len(b.Nitro) > 0) {
+		return nil, formatError("a bundle of version %d; nitro is required in version 3, and not allowed in the others", b.Version)
 	}
 
 	c := &attest.Collateral{

@@ -329,6 +329,20 @@ func TestBundle(t *testing.T) {
 	}
 }
 
+func TestBundleNamesThePartThatItsVersionRequires(t *testing.T) {
+	t.Parallel()
+	for file, want := range map[string]string{
+		`{"claviger_collateral":2}`:                  "amd_crl is required in version 2",
+		`{"claviger_collateral":1,"amd_crl":"AA=="}`: "amd_crl is required in version 2",
+		`{"claviger_collateral":3}`:                  "nitro is required in version 3",
+		`{"claviger_collateral":4}`:                  "reads versions 1 to 3",
+	} {
+		if _, err := paste.Bundle([]byte(file)); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%s: got %v, want %q", file, err, want)
+		}
+	}
+}
+
 func TestToken(t *testing.T) {
 	t.Parallel()
 	const token = "eyJhbGciOiJFZERTQSJ9.eyJpYXQiOjF9.c2lnbmF0dXJl-_"
