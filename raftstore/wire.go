@@ -258,7 +258,8 @@ func decodeConfiguration(data []byte) (c raft.Configuration, err error) {
 	voters := 0
 	for _, s := range c.Servers {
 		id, _, err := parseRaftAddress(s.Address)
-		if err != nil || id.raftID() != s.ID || seen[id] || s.Suffrage > raft.Nonvoter {
+		knownSuffrage := s.Suffrage == raft.Voter || s.Suffrage == raft.Nonvoter
+		if err != nil || id.raftID() != s.ID || seen[id] || !knownSuffrage {
 			return raft.Configuration{}, fmt.Errorf("%w: malformed server in a configuration", ErrPeer)
 		}
 		seen[id] = true
