@@ -50,8 +50,8 @@ type batch struct {
 
 // These errors report a mistake of the caller and of Do, respectively.
 var (
-	errTooManyRequests = errors.New("gather: a call has more requests than fit in a batch")
-	errResponseCount   = errors.New("gather: the numbers of responses and requests differ")
+	errTooManyRequests = errors.New("batch: a call has more requests than fit in a batch")
+	errResponseCount   = errors.New("batch: the numbers of responses and requests differ")
 )
 
 // Call submits requests and waits for their responses. If ctx ends first, the outcome of the requests is unknown. If a
@@ -193,7 +193,7 @@ func (g *Group[Q, A]) abandonCall(c *call[Q, A]) {
 
 // ErrPanic reports that Do panicked. The process keeps running, as it does after a panic in a request handler, because it
 // may hold the only copy of some secrets.
-var ErrPanic = errors.New("gather: a batch panicked")
+var ErrPanic = errors.New("batch: a batch panicked")
 
 // runBatch calls Do, turns a panic into an error, and checks the number of responses.
 func (g *Group[Q, A]) runBatch(ctx context.Context, requests []Q) (responses []A, err error) {

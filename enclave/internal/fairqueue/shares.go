@@ -111,7 +111,7 @@ func (s *Shares[K]) Leave(owner K) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.held[owner] == 0 {
-		panic("turns: released a slot that was not acquired")
+		panic("fairqueue: released a slot that was not acquired")
 	}
 
 	if s.hasReserved && !s.reservedFree {
