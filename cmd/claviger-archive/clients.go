@@ -11,14 +11,14 @@ import (
 	"github.com/claviger/claviger/cmd/internal/daemon"
 )
 
-// parseClients reads addresses and networks.
+// parseClients parses a list of IP addresses and networks. A single address becomes a network that contains only itself.
 func parseClients(list []string) (networks []netip.Prefix, err error) {
 	if list != nil && len(list) == 0 {
 		return nil, fmt.Errorf("%w: clients is empty: name the nodes' addresses, or leave the key out", daemon.ErrConfig)
 	}
 	for _, text := range list {
 		network, err := netip.ParsePrefix(text)
-		if address, notOne := netip.ParseAddr(text); notOne == nil {
+		if address, addressErr := netip.ParseAddr(text); addressErr == nil {
 			network, err = address.Unmap().Prefix(address.Unmap().BitLen())
 		}
 		if err != nil {
@@ -29,17 +29,19 @@ func parseClients(list []string) (networks []netip.Prefix, err error) {
 	return networks, nil
 }
 
-// clientListener closes connections from other networks. The protocol has no authentication, and the server cannot close a writer to make
-// room, because that stops a node. So only the address keeps strangers from the places for writers.
+// clientListener closes connections that come from outside the allowed networks. The protocol has no authentication, and
+// the server cannot evict a writer to free a connection, because that would stop a node. So the source address is the only
+// thing that keeps other clients from using up the writer connections.
 type clientListener struct {
 	net.Listener
-	networks []netip.Prefix
-	log      *slog.Logger
-	logged   time.Time
+	networks    []netip.Prefix
+	log         *slog.Logger
+	lastWarning time.Time
 }
 
-// onlyClients returns l itself if no networks are named.
-func onlyClients(l net.Listener, networks []netip.Prefix, log *slog.Logger) net.Listener {
+// restrictClients wraps l in a clientListener. If no networks are given, it returns l itself, and warns unless l is on
+// loopback.
+func restrictClients(l net.Listener, networks []netip.Prefix, log *slog.Logger) net.Listener {
 	if len(networks) > 0 {
 		return &clientListener{Listener: l, networks: networks, log: log}
 	}
@@ -50,7 +52,7 @@ func onlyClients(l net.Listener, networks []netip.Prefix, log *slog.Logger) net.
 }
 
 func addressOf(a net.Addr) netip.Addr {
-	at, _ := netip.ParseAddrPort(a.String()) // the zero address is in no network
+	at, _ := netip.ParseAddrPort(a.String()) // an error gives the zero address, which no network contains
 	return at.Addr().Unmap().WithZone("")
 }
 
@@ -65,8 +67,8 @@ func (l *clientListener) Accept() (net.Conn, error) {
 			return conn, nil
 		}
 		conn.Close()
-		if time.Since(l.logged) > time.Minute {
-			l.logged = time.Now()
+		if time.Since(l.lastWarning) > time.Minute {
+			l.lastWarning = time.Now()
 			l.log.Warn("refused a connection from an address that is not in clients; this is logged once a minute", "from", from)
 		}
 	}

@@ -38,7 +38,7 @@ func TestStrangersGetNoPlace(t *testing.T) {
 	}
 	for ip, client := range map[string]bool{"192.0.2.5": true, "::ffff:192.0.2.5": true, "2001:db8::9": true, "192.0.2.6": false, "2001:db8:1::9": false} {
 		near, far := net.Pipe()
-		_, err := onlyClients(&arriving{conns: []net.Conn{connFrom{near, ip}}}, networks, slog.New(slog.DiscardHandler)).Accept()
+		_, err := restrictClients(&arriving{conns: []net.Conn{connFrom{near, ip}}}, networks, slog.New(slog.DiscardHandler)).Accept()
 		if (err == nil) != client {
 			t.Fatalf("%s: %v", ip, err)
 		}

@@ -19,24 +19,25 @@ const (
 	kindFile = "file"
 )
 
-// Config is the YAML file of the server. Every key is listed here; others are refused.
+// Config is the YAML configuration of the server. Unknown keys are refused.
 type Config struct {
-	// Listen is where nodes connect, host:port. The protocol is plain TCP: loopback, or a network of the hosts' own.
+	// Listen is the host:port to which nodes connect. The protocol is plain TCP, so use loopback or a private network.
 	Listen string `yaml:"listen"`
-	// Clients are the addresses or networks of the nodes, and of machines that recover. Without the key everybody may connect.
+	// Clients lists the addresses or networks of the nodes, and of machines that run a recovery. If it is not set, any
+	// client may connect.
 	Clients []string `yaml:"clients"`
-	// Data is the directory below which each boot gets its own; it is made when missing. It is for one cluster. The server never
-	// removes anything in it: 'claviger cluster prune' does.
+	// Data is the directory for the archives of one cluster, with a subdirectory for each boot. It is created if it is
+	// missing. The server never removes anything from it; 'claviger cluster prune' does.
 	Data string `yaml:"data"`
 	// Archive is how archives are stored: "bolt" (the default) or "file".
 	Archive string `yaml:"archive"`
 	// Log says how to log.
 	Log daemon.Log `yaml:"log"`
 
-	networks []netip.Prefix // of Clients
+	networks []netip.Prefix // parsed from Clients
 }
 
-// Resolve checks c and makes its paths absolute, relative ones starting from dir.
+// Resolve validates c, fills in defaults, and makes its paths absolute. Relative paths start at dir.
 func (c *Config) Resolve(dir string) error {
 	if err := daemon.Address("listen", c.Listen); err != nil {
 		return err
@@ -49,19 +50,22 @@ func (c *Config) Resolve(dir string) error {
 		return fmt.Errorf("%w: archive %q: write %s or %s", daemon.ErrConfig, c.Archive, kindBolt, kindFile)
 	}
 	var err error
-	if c.networks, err = parseClients(c.Clients); err != nil {
+	c.networks, err = parseClients(c.Clients)
+	if err != nil {
 		return err
 	}
 	c.Data, err = daemon.Path("data", c.Data, dir)
 	return err
 }
 
+// backend returns the storage for the configured kind of archive. It reads bolt databases in child processes, at most
+// maxReaders at a time.
 func (c *Config) backend() remote.Directory {
 	if c.Archive == kindFile {
 		return remote.Directory{
 			Root: c.Data,
 			Make: func(root string, id raftstore.ServerID) (raftstore.Archive, error) {
-				return archive(file.Create(root, id))
+				return asArchive(file.Create(root, id))
 			},
 			Read: func(_ context.Context, dir string) iter.Seq2[[]byte, error] { return file.Records(dir) },
 		}
@@ -70,7 +74,7 @@ func (c *Config) backend() remote.Directory {
 	return remote.Directory{
 		Root: c.Data,
 		Make: func(root string, id raftstore.ServerID) (raftstore.Archive, error) {
-			return archive(bolt.Create(root, id))
+			return asArchive(bolt.Create(root, id))
 		},
 		Read: func(ctx context.Context, dir string) iter.Seq2[[]byte, error] {
 			return func(yield func([]byte, error) bool) {
@@ -86,14 +90,16 @@ func (c *Config) backend() remote.Directory {
 					yield(nil, err)
 					return
 				}
-				isolated(ctx, maxReaderIdle, self, "read-bolt", dir)(yield)
+				records := recordsFromProcess(ctx, maxReaderIdle, self, "read-bolt", dir)
+				records(yield)
 			}
 		},
 	}
 }
 
-// archive keeps a nil pointer out of the interface.
-func archive[A raftstore.Archive](a A, err error) (raftstore.Archive, error) {
+// asArchive converts the result of a constructor to the interface type. After an error, it returns a nil interface instead
+// of one that contains a nil pointer.
+func asArchive[A raftstore.Archive](a A, err error) (raftstore.Archive, error) {
 	if err != nil {
 		return nil, err
 	}

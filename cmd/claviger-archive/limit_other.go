@@ -2,5 +2,5 @@
 
 package main
 
-// limitMemory has no way to do it here.
+// limitMemory does nothing, because this system has no setrlimit.
 func limitMemory(uint64) error { return nil }

@@ -1,5 +1,5 @@
-// Command claviger-archive keeps the sealed archives of key nodes on the host's side of the boundary: nodes inside enclaves
-// write to it over TCP, and it writes a raft-boltdb database, or plain files, for each boot. It is trusted with nothing.
+// Command claviger-archive stores the encrypted archives of key nodes on the host, outside their enclaves. Nodes write to
+// it over TCP, and it keeps a raft-boltdb database, or plain files, for each boot. The nodes do not trust it.
 package main
 
 import (
@@ -60,11 +60,11 @@ func serve(ctx context.Context, s *cli.Streams, file string) error {
 		return err
 	}
 	log.Info("ready", "listen", l.Addr().String(), "archive", c.Archive, "data", c.Data)
-	return remote.NewServer(c.backend(), log).Serve(ctx, onlyClients(l, c.networks, log))
+	return remote.NewServer(c.backend(), log).Serve(ctx, restrictClients(l, c.networks, log))
 }
 
-// listed is one line of the list, for programs.
-type listed struct {
+// listEntry is one archive in the JSON output of the list command.
+type listEntry struct {
 	Server  string `json:"server"`
 	Attempt uint16 `json:"attempt"`
 }
@@ -85,9 +85,9 @@ The list is not authenticated: an archive is verified only when a recovery opens
 			if err != nil {
 				return err
 			}
-			out := make([]listed, len(names))
+			out := make([]listEntry, len(names))
 			for i, n := range names {
-				out[i] = listed{n.Server.String(), n.Attempt}
+				out[i] = listEntry{Server: n.Server.String(), Attempt: n.Attempt}
 			}
 			return s.Print(out, func(w io.Writer) {
 				for _, n := range names {
@@ -100,7 +100,8 @@ The list is not authenticated: an archive is verified only when a recovery opens
 	return cmd
 }
 
-// readCommand is how the server reads a database: in a process that may crash. See isolated.
+// readCommand returns the hidden command that the server runs as a child process to read a database. See
+// recordsFromProcess.
 func readCommand(s *cli.Streams) *cobra.Command {
 	return &cobra.Command{
 		Use: "read-bolt DIR", Short: "Print the records of one database, framed", Hidden: true, Args: cobra.ExactArgs(1),

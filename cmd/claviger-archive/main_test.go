@@ -140,8 +140,8 @@ func TestWriteListRead(t *testing.T) {
 			if code := run(t.Context(), []string{"list", "--json", address}, nil, nil, &out, &errs); code != 0 {
 				t.Fatalf("list: %d %s", code, &errs)
 			}
-			var list []listed
-			if err := json.Unmarshal(out.Bytes(), &list); err != nil || len(list) != 1 || list[0] != (listed{name(1).Server.String(), 1}) {
+			var list []listEntry
+			if err := json.Unmarshal(out.Bytes(), &list); err != nil || len(list) != 1 || list[0] != (listEntry{name(1).Server.String(), 1}) {
 				t.Errorf("listed %s, %v", &out, err)
 			}
 		})
@@ -226,7 +226,7 @@ func TestReadersThatMisbehave(t *testing.T) {
 				idle = 100 * time.Millisecond
 			}
 			n, last := 0, error(nil)
-			for _, err := range isolated(t.Context(), idle, os.Args[0]) {
+			for _, err := range recordsFromProcess(t.Context(), idle, os.Args[0]) {
 				if last = err; err == nil {
 					n++
 				}
@@ -239,7 +239,7 @@ func TestReadersThatMisbehave(t *testing.T) {
 	t.Run("endless", func(t *testing.T) {
 		t.Setenv(asCommand, "endless")
 		n := 0
-		for _, err := range isolated(t.Context(), patience, os.Args[0]) {
+		for _, err := range recordsFromProcess(t.Context(), patience, os.Args[0]) {
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -19,14 +19,15 @@ import (
 	"github.com/claviger/claviger/raftstore/archive/remote"
 )
 
-// A damaged database can also make its reader turn in circles and take gigabytes.
+// Limits of the child processes that read databases. A damaged database can make its reader loop forever, or allocate
+// gigabytes.
 const (
 	maxReaderMemory = 1 << 30          // bytes
-	maxReaderIdle   = 30 * time.Second // without a record
-	maxReaders      = 8                // at once: who reaches the port can ask for as many as there are connections
+	maxReaderIdle   = 30 * time.Second // longest wait for the next record
+	maxReaders      = 8                // concurrent readers; otherwise a client could start one for each connection
 )
 
-// printRecords writes each record of a database behind its length, 4 bytes, big endian: file.Frames reads that.
+// printRecords writes each record of a database, prefixed by its length in 4 big-endian bytes. file.Frames reads that format.
 func printRecords(w io.Writer, dir string) error {
 	out := bufio.NewWriterSize(w, 1<<20)
 	for record, err := range bolt.Records(dir) {
@@ -43,52 +44,53 @@ func printRecords(w io.Writer, dir string) error {
 	return out.Flush()
 }
 
-// isolated reads records from a process: bbolt maps its file and follows the pointers in it, so a damaged file can crash
-// whoever reads it, and this server is what other nodes write to meanwhile.
-func isolated(ctx context.Context, idle time.Duration, name string, args ...string) iter.Seq2[[]byte, error] {
+// recordsFromProcess runs a child process, and yields the records that it prints. It kills the child if no record arrives
+// for the duration idle. A separate process is needed because bbolt maps its file into memory and follows the pointers in
+// it. A damaged file can therefore crash the reader, which must not take down the server while other nodes write to it.
+func recordsFromProcess(ctx context.Context, idle time.Duration, name string, args ...string) iter.Seq2[[]byte, error] {
 	return func(yield func([]byte, error) bool) {
 		ctx, cancel := context.WithCancel(ctx)
+		defer cancel()
 		cmd := exec.CommandContext(ctx, name, args...)
-		var said head
-		cmd.Stderr = &said
-		stdout, err := cmd.StdoutPipe()
-		if err == nil {
-			err = cmd.Start()
-		}
+		var stderr prefixBuffer
+		cmd.Stderr = &stderr
+		stdout, err := startWithStdout(cmd)
 		if err != nil {
-			cancel()
 			yield(nil, err)
 			return
 		}
-		var late atomic.Bool
-		watch := time.AfterFunc(idle, func() {
-			late.Store(true)
+
+		var timedOut atomic.Bool
+		watchdog := time.AfterFunc(idle, func() {
+			timedOut.Store(true)
 			cancel()
 		})
-		more := true
-		for record, bad := range file.Frames(bufio.NewReaderSize(stdout, 1<<20)) {
-			if err = bad; err != nil {
+		wantsMore := true
+		for record, frameErr := range file.Frames(bufio.NewReaderSize(stdout, 1<<20)) {
+			if frameErr != nil {
+				err = frameErr
 				break
 			}
-			watch.Stop() // whoever takes the record may take its time
-			if more = yield(record, nil); !more {
+			watchdog.Stop() // the time that the consumer takes does not count
+			wantsMore = yield(record, nil)
+			if !wantsMore {
 				break
 			}
-			watch.Reset(idle)
+			watchdog.Reset(idle)
 		}
-		watch.Stop()
-		if !more || err != nil {
-			cancel() // it may be waiting to write more
+		watchdog.Stop()
+
+		if !wantsMore || err != nil {
+			cancel() // the child may be blocked writing further records
 		}
-		exit := cmd.Wait()
-		cancel()
-		if !more {
+		exitErr := cmd.Wait()
+		if !wantsMore {
 			return
 		}
-		if late.Load() {
+		if timedOut.Load() {
 			err = fmt.Errorf("the database reader produced no record for %s", idle)
-		} else if (err == nil && exit != nil) || errors.Is(err, io.ErrUnexpectedEOF) {
-			err = fmt.Errorf("the database reader exited: %w: %s", exit, said.line())
+		} else if (err == nil && exitErr != nil) || errors.Is(err, io.ErrUnexpectedEOF) {
+			err = fmt.Errorf("the database reader exited: %w: %s", exitErr, stderr.firstLine())
 		}
 		if err != nil {
 			yield(nil, err)
@@ -96,16 +98,25 @@ func isolated(ctx context.Context, idle time.Duration, name string, args ...stri
 	}
 }
 
-// head keeps the begin of what is written to it.
-type head struct{ b []byte }
+// startWithStdout starts cmd, and returns its standard output.
+func startWithStdout(cmd *exec.Cmd) (io.Reader, error) {
+	stdout, err := cmd.StdoutPipe()
+	if err != nil {
+		return nil, err
+	}
+	return stdout, cmd.Start()
+}
 
-func (h *head) Write(p []byte) (int, error) {
+// prefixBuffer keeps the first 1024 bytes that are written to it, and discards the rest.
+type prefixBuffer struct{ b []byte }
+
+func (h *prefixBuffer) Write(p []byte) (int, error) {
 	h.b = append(h.b, p[:min(len(p), 1024-len(h.b))]...)
 	return len(p), nil
 }
 
-// line is the first line that says something.
-func (h *head) line() string {
+// firstLine returns the first line that is not blank.
+func (h *prefixBuffer) firstLine() string {
 	line, _, _ := bytes.Cut(bytes.TrimSpace(h.b), []byte("\n"))
 	return strings.ToValidUTF8(string(line), ".")
 }
