@@ -19,7 +19,7 @@ import (
 )
 
 const (
-	// SimVariable is the environment variable that spares --sim.
+	// SimVariable is the environment variable that provides a default for --sim.
 	SimVariable = "CLAVIGER_SIM"
 	// DevDirectory is where 'claviger dev' keeps its world unless told otherwise.
 	DevDirectory = simworld.DevDirectory
@@ -27,13 +27,13 @@ const (
 	clusterName = "cluster.json"
 )
 
-// The help of --cluster, and of --sim in commands that work on the simulator only.
+// Help texts for --cluster, and for --sim in commands that work only with the simulator.
 const (
 	ClusterHelp = "cluster `file` that pins the cluster; default " + clusterName + " next to the world file, else in this folder, else that of 'claviger dev'"
 	WorldHelp   = "world `file` of the simulator; default $" + SimVariable + ", else that of 'claviger dev'"
 )
 
-// ErrDevStopped says that a command has found the directory of 'claviger dev', and its cluster does not run.
+// ErrDevStopped means that a command has found the directory of 'claviger dev', but its cluster is not running.
 var ErrDevStopped = errors.New("'claviger dev' is not running, or is still starting")
 
 // WorldFile returns the world file that is named by a flag or the environment.
@@ -44,7 +44,8 @@ func WorldFile(s *cli.Streams, flag string) string {
 	return s.Getenv(SimVariable)
 }
 
-// FindWorld is WorldFile for commands that work on the simulator only. They take the world of 'claviger dev' if none is named.
+// FindWorld is like WorldFile, for commands that work only with the simulator. If no world is named, it returns that of
+// 'claviger dev'.
 func FindWorld(s *cli.Streams, flag string) (string, error) {
 	if name := WorldFile(s, flag); name != "" {
 		return name, nil
@@ -53,11 +54,11 @@ func FindWorld(s *cli.Streams, flag string) (string, error) {
 	if dir == "" {
 		return "", cli.Usagef("--sim is missing; start 'claviger dev' in this folder, or specify a world that 'claviger sim init' has made")
 	}
-	saySimulated(s, dir)
+	warnSimulated(s, dir)
 	return filepath.Join(dir, simworld.WorldFile), nil
 }
 
-func saySimulated(s *cli.Streams, dir string) {
+func warnSimulated(s *cli.Streams, dir string) {
 	s.Notice("using the simulator in " + dir + ", which protects nothing")
 }
 
@@ -67,14 +68,14 @@ func (f *Flags) ClusterFile() string {
 	return name
 }
 
-// IsDev reports whether the cluster is one of 'claviger dev', in any directory.
+// IsDev reports whether the cluster was created by 'claviger dev', in whichever directory.
 func (f *Flags) IsDev() bool {
 	_, err := os.Stat(filepath.Join(filepath.Dir(f.ClusterFile()), "dev-operator.key"))
 	return err == nil && f.Simulated()
 }
 
-// findCluster has the one order in which all commands look for the cluster file. Dev is the directory of 'claviger dev', if the file is there
-// and nobody has named it.
+// findCluster returns the name of the cluster file. All commands search in this order: --cluster, beside the named world
+// file, the working directory, and the directory of 'claviger dev'. Only in the last case, dev is that directory.
 func (f *Flags) findCluster() (name, dev string) {
 	if f.Cluster != "" {
 		return f.Cluster, ""
@@ -82,47 +83,54 @@ func (f *Flags) findCluster() (name, dev string) {
 	if world := WorldFile(f.Streams, f.Sim); world != "" {
 		return filepath.Join(filepath.Dir(world), clusterName), ""
 	}
-	if _, err := os.Lstat(clusterName); errors.Is(err, fs.ErrNotExist) { // a broken file is still meant
+	if _, err := os.Lstat(clusterName); errors.Is(err, fs.ErrNotExist) { // a broken file or link does not fall back
 		dev = simworld.FindDev()
 	}
 	return filepath.Join(dev, clusterName), dev
 }
 
-// Pinned reads the cluster file, without any network.
+// Pinned reads the cluster file. It does not use the network.
 func (f *Flags) Pinned() (*clusterfile.File, error) {
 	name, dev := f.findCluster()
 	if info, err := os.Stat(name); err == nil && info.IsDir() {
 		return nil, fmt.Errorf("%s is a directory; --cluster takes a file, such as %s", name, filepath.Join(name, clusterName))
 	}
 	file, err := clusterfile.Read(name)
-	switch missing := errors.Is(err, fs.ErrNotExist); {
+	missing := errors.Is(err, fs.ErrNotExist)
+	switch {
 	case missing && dev != "":
-		return nil, devStopped(dev)
+		return nil, devStoppedError(dev)
 	case missing && f.Cluster != "":
 		return nil, cli.Usagef("%s does not exist; specify the cluster file with --cluster", name)
 	case missing && name != clusterName:
-		return nil, cli.Usagef("%s does not exist; start 'claviger dev' or a node with --genesis in this world, or specify the cluster file with --cluster", name)
+		return nil, cli.Usagef(
+			"%s does not exist; start 'claviger dev' or a node with --genesis in this world, or specify the cluster file with --cluster", name)
 	case missing:
-		return nil, cli.Usagef("%s does not exist; specify the cluster file with --cluster. For a simulated cluster, start 'claviger dev' in this folder, or specify its world with --sim or %s",
+		return nil, cli.Usagef(
+			"%s does not exist; specify the cluster file with --cluster. For a simulated cluster, start 'claviger dev' in this folder, or specify its world with --sim or %s",
 			name, SimVariable)
 	case err != nil || dev == "":
 		return file, err
 	}
+
+	// The file was found in the directory of 'claviger dev', which may have come with somebody else's repository.
+	// Accept the file only if it describes that directory's simulated cluster.
 	m, err := file.ManifestOf()
 	if err != nil {
 		return nil, err
 	}
-	if world, _ := DevWorld(f.Streams, m); world == nil { // the directory may have come with a checkout
+	if world, _ := DevWorld(f.Streams, m); world == nil {
 		return nil, cli.Usagef("%s does not belong to the simulator in %s; specify the cluster with --cluster", name, dev)
 	}
 	return file, nil
 }
 
-// PinnedOffline is Pinned for commands whose answer rests on the file alone. It says which file it has taken from the working directory,
-// because that file may have come with the thing that is checked.
+// PinnedOffline is like Pinned, for commands whose result depends only on the cluster file. If it takes the file from the
+// working directory, it prints a notice, because that file may have arrived together with the data that is being verified.
 func (f *Flags) PinnedOffline() (*clusterfile.File, error) {
 	file, err := f.Pinned()
-	if _, dev := f.findCluster(); err != nil || f.Named() || dev != "" {
+	_, dev := f.findCluster()
+	if err != nil || f.Named() || dev != "" {
 		return file, err
 	}
 	m, err := file.ManifestOf()
@@ -146,39 +154,45 @@ func (f *Flags) Simulated() bool {
 	return dev != "" || WorldFile(f.Streams, f.Sim) != ""
 }
 
-// DevWorld opens the world of 'claviger dev' for a manifest that names this very world as its simulated root of trust. It returns nil for
-// every other manifest, so a real cluster never gets a simulated root.
+// DevWorld opens the world of 'claviger dev', if the manifest names exactly that world as its simulated root of trust. It
+// returns nil for every other manifest, so a real cluster never gets a simulated root.
 func DevWorld(s *cli.Streams, m *api.Manifest) (world *sim.World, dir string) {
-	if dir = simworld.FindDev(); dir == "" || !m.Root.Simulated {
+	dir = simworld.FindDev()
+	if dir == "" || !m.Root.Simulated {
 		return nil, ""
 	}
 	world, err := sim.OpenWorld(filepath.Join(dir, simworld.WorldFile))
 	if err != nil || world.Root().ID() != m.Root.ID {
 		return nil, ""
 	}
-	saySimulated(s, dir)
+	warnSimulated(s, dir)
 	return world, dir
 }
 
-// findWorld gives a simulated cluster the world of 'claviger dev', where nobody has named one.
-func (f *Flags) findWorld(t *Target, m *api.Manifest) error {
+// useDevWorld sets the target's world to that of 'claviger dev'. It is called for a simulated cluster when the user has
+// named no world, and requires that the cluster runs on this machine.
+func (f *Flags) useDevWorld(t *Target, m *api.Manifest) error {
 	world, dir := DevWorld(f.Streams, m)
 	if world == nil {
-		return cli.Usagef("%s belongs to a SIMULATED cluster, which protects nothing; if you mean it, name its world file with --sim or %s", f.ClusterFile(), SimVariable)
+		return cli.Usagef("%s belongs to a SIMULATED cluster, which protects nothing; if you mean it, name its world file with --sim or %s",
+			f.ClusterFile(), SimVariable)
 	}
 	for _, e := range t.File.Endpoints {
-		if host, _, _ := net.SplitHostPort(e); !isLocal(host) {
-			return cli.Usagef("the SIMULATED cluster of %s has a node on another machine, %q; if you mean it, name its world file with --sim or %s", f.ClusterFile(), e, SimVariable)
+		if host, _, _ := net.SplitHostPort(e); !isLocalHost(host) {
+			return cli.Usagef("the SIMULATED cluster of %s has a node on another machine, %q; if you mean it, name its world file with --sim or %s",
+				f.ClusterFile(), e, SimVariable)
 		}
 	}
-	t.World, t.Root, t.unnamed = world, world.Root(), true
+	t.World = world
+	t.Root = world.Root()
+	t.implicitWorld = true
 	if !Listens(t.File.Endpoints) {
-		return devStopped(dir)
+		return devStoppedError(dir)
 	}
 	return nil
 }
 
-func devStopped(dir string) error {
+func devStoppedError(dir string) error {
 	where := "this folder"
 	if above := filepath.Dir(dir); above != "." {
 		where = "the folder " + above
@@ -186,7 +200,7 @@ func devStopped(dir string) error {
 	return fmt.Errorf("%w; start it in %s, or specify another cluster with --cluster", ErrDevStopped, where)
 }
 
-// Listens reports whether one of the addresses takes a connection.
+// Listens reports whether one of the addresses accepts a TCP connection.
 func Listens(endpoints []string) bool {
 	for _, e := range endpoints {
 		if conn, err := net.DialTimeout("tcp", e, 5*time.Second); err == nil {
@@ -196,25 +210,29 @@ func Listens(endpoints []string) bool {
 	return false
 }
 
-// MaySend refuses to seal to a key of a simulator that nobody has named, if the message leaves this machine. The user has forgotten --cluster then.
+// MaySend returns an error if a message to the URL would leave this machine, encrypted to a key of a simulator that was
+// selected only by default. In that case, the user has probably forgotten --cluster.
 func (t *Target) MaySend(to string) error {
 	u, err := url.Parse(to)
-	if !t.unnamed || err != nil || isLocal(u.Hostname()) {
+	if !t.implicitWorld || err != nil || isLocalHost(u.Hostname()) {
 		return nil
 	}
-	return cli.Usagef("%s is on another machine, and the cluster is a simulated one; specify a real cluster's file with --cluster, or the simulator with --sim", u.Host)
+	return cli.Usagef(
+		"%s is on another machine, and the cluster is a simulated one; specify a real cluster's file with --cluster, or the simulator with --sim", u.Host)
 }
 
-// MayJudge refuses a verdict on somebody's evidence by a simulator that nobody has named. Its world may have come with the evidence.
+// MayJudge returns an error if evidence from a file would be verified against a simulator that was selected only by
+// default. The simulator's world may have arrived together with the evidence.
 func (t *Target) MayJudge() error {
-	if t.unnamed {
-		return cli.Usagef("the simulator is not used by default for evidence from a file; specify a cluster with --cluster, or the simulator with --sim or %s", SimVariable)
+	if t.implicitWorld {
+		return cli.Usagef(
+			"the simulator is not used by default for evidence from a file; specify a cluster with --cluster, or the simulator with --sim or %s", SimVariable)
 	}
 	return nil
 }
 
-// isLocal reports whether a host is this machine.
-func isLocal(host string) bool {
+// isLocalHost reports whether a host is this machine.
+func isLocalHost(host string) bool {
 	ip, err := netip.ParseAddr(host)
 	return host == "localhost" || (err == nil && (ip.IsLoopback() || ip.IsUnspecified()))
 }

@@ -35,7 +35,7 @@ func TestUnnamedSimulatorSealsForThisMachineOnly(t *testing.T) {
 	for to, local := range map[string]bool{
 		"http://127.0.0.1:7401": true, "http://localhost": true, "http://[::1]:80": true, "https://fn.example": false, "http://localhost@fn.example": false, "http://192.0.2.1": false,
 	} {
-		if err := (&Target{unnamed: true}).MaySend(to); (err == nil) != local {
+		if err := (&Target{implicitWorld: true}).MaySend(to); (err == nil) != local {
 			t.Errorf("%s: %v", to, err)
 		}
 		if err := new(Target).MaySend(to); err != nil {

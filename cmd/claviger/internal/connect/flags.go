@@ -1,4 +1,4 @@
-// Package connect has the flags that name a cluster or a simulated enclave, and opens clients with them.
+// Package connect defines the flags that select a cluster or a simulated enclave, and opens clients from them.
 package connect
 
 import (
@@ -30,6 +30,7 @@ type Flags struct {
 	MinEpoch  uint64
 }
 
+// Register adds the flags of a command that connects to a cluster.
 func (f *Flags) Register(s *cli.Streams, flags *pflag.FlagSet) {
 	f.Streams = s
 	flags.StringVar(&f.Cluster, "cluster", "", ClusterHelp)
@@ -39,21 +40,21 @@ func (f *Flags) Register(s *cli.Streams, flags *pflag.FlagSet) {
 	flags.DurationVar(&f.Timeout, "timeout", 30*time.Second, "give up after this long")
 }
 
-// RegisterOffline is Register for commands that only read the cluster file: see Pinned.
+// RegisterOffline adds the flags of a command that only reads the cluster file, with Pinned.
 func (f *Flags) RegisterOffline(s *cli.Streams, flags *pflag.FlagSet) {
 	f.Streams = s
 	flags.StringVar(&f.Cluster, "cluster", "", ClusterHelp)
 	flags.StringVar(&f.Sim, "sim", "", "world `file` of the simulator, beside which the cluster file is; default $"+SimVariable)
 }
 
-// Target is a cluster as the command line named it.
+// Target is the cluster that the command line selects.
 type Target struct {
-	File  *clusterfile.File
-	World *sim.World // nil: real hardware
-	Root  attest.Root
-	epoch uint64 // the lowest to accept
+	File     *clusterfile.File
+	World    *sim.World // nil for real hardware
+	Root     attest.Root
+	minEpoch uint64 // the lowest epoch to accept
 
-	unnamed bool // World is that of 'claviger dev', and no flag or variable names it
+	implicitWorld bool // World defaulted to that of 'claviger dev'; no flag or variable names it
 }
 
 // World opens the simulated world, if one is named.
@@ -69,16 +70,19 @@ func (f *Flags) World() (*sim.World, error) {
 	return world, nil
 }
 
+// Open reads the cluster file, and selects the root of trust: that of real hardware, or of a simulated world.
 func (f *Flags) Open() (*Target, error) {
-	t := &Target{Root: attest.IntelRoot(), epoch: f.MinEpoch}
+	t := &Target{Root: attest.IntelRoot(), minEpoch: f.MinEpoch}
 	var err error
-	if t.World, err = f.World(); err != nil {
+	t.World, err = f.World()
+	if err != nil {
 		return nil, err
 	}
 	if t.World != nil {
 		t.Root = t.World.Root()
 	}
-	if t.File, err = f.Pinned(); err != nil {
+	t.File, err = f.Pinned()
+	if err != nil {
 		return nil, err
 	}
 	if len(f.endpoints) > 0 {
@@ -92,17 +96,19 @@ func (f *Flags) Open() (*Target, error) {
 		return nil, err
 	}
 	if f.Sim == "" && !m.Root.Simulated {
-		t.World, t.Root = nil, attest.IntelRoot() // the variable is for other clusters than this one
+		// The environment variable does not apply to a real cluster.
+		t.World = nil
+		t.Root = attest.IntelRoot()
 	}
 	if t.World == nil && m.Root.Simulated {
-		if err := f.findWorld(t, m); err != nil {
+		if err := f.useDevWorld(t, m); err != nil {
 			return nil, err
 		}
 	}
 	return t, nil
 }
 
-// Now is the time in the simulated world, or that of this machine.
+// Now returns the time of the simulated world, or of this machine if the cluster is real.
 func (t *Target) Now() time.Time {
 	if t.World == nil {
 		return time.Now()
@@ -110,7 +116,7 @@ func (t *Target) Now() time.Time {
 	return t.World.Now()
 }
 
-// Now is the time where the cluster of the flags is.
+// Now returns the time of the selected target, or of this machine if the target cannot be opened.
 func (f *Flags) Now() time.Time {
 	t, err := f.Open()
 	if err != nil {
@@ -119,16 +125,16 @@ func (f *Flags) Now() time.Time {
 	return t.Now()
 }
 
-// Client returns a client that shows no evidence, or that of a simulated enclave.
+// Client returns a client of the target. It presents the evidence of the simulated enclave tee, or none if tee is nil.
 func (t *Target) Client(tee enclave.TEE) (*client.Client, error) {
-	config := client.Config{ClusterID: t.File.ClusterID, Endpoints: t.File.Endpoints, Root: t.Root, MinEpoch: t.epoch, Clock: t.Now}
+	config := client.Config{ClusterID: t.File.ClusterID, Endpoints: t.File.Endpoints, Root: t.Root, MinEpoch: t.minEpoch, Clock: t.Now}
 	if tee != nil {
 		config.Attest = simworld.Attest(t.World, tee)
 	}
 	return client.New(config)
 }
 
-// Call uses a client of the target within the timeout of the flags.
+// Call opens a client of the target and passes it to use, with a context that ends after --timeout.
 func (f *Flags) Call(ctx context.Context, t *Target, tee enclave.TEE, use func(context.Context, *client.Client) error) error {
 	ctx, cancel, err := f.Bounded(ctx)
 	if err != nil {
@@ -143,38 +149,41 @@ func (f *Flags) Call(ctx context.Context, t *Target, tee enclave.TEE, use func(c
 	return Unreached(use(ctx, c))
 }
 
-// LeaderPatience bounds the second question, to the leader.
+// LeaderPatience is the timeout of a follow-up request, such as one to the leader after a follower has responded.
 const LeaderPatience = 5 * time.Second
 
 // View is a cluster as an operator sees it through one of its members.
 type View struct {
-	Target   *Target
-	any      bool           // members that the node policy shuts out are believed, too
-	Client   *client.Client // releases nothing
-	Now      api.Cluster    // what the member says; proved as far as client.Cluster does it
-	Manifest *api.Manifest  // of now
+	Target    *Target
+	anyMember bool           // also accept members that do not satisfy the node policy
+	Client    *client.Client // presents no evidence, so it cannot obtain keys
+	Now       api.Cluster    // the member's response, verified as far as client.Client.Cluster does
+	Manifest  *api.Manifest  // the verified manifest from Now
 
-	answered func() // stops the notice of what the command waits for
+	stopNotice func() // cancels the notice that says what the command is waiting for
 }
 
-// WaitsFor says that the cluster has answered, and that the command now waits for something else.
+// WaitsFor replaces the pending "waiting for" notice, once the cluster has responded and the command waits for something
+// else.
 func (f *Flags) WaitsFor(v *View, what string) {
-	v.answered()
-	v.answered = Patiently(f.Streams, what, f.Timeout)
+	v.stopNotice()
+	v.stopNotice = Patiently(f.Streams, what, f.Timeout)
 }
 
-// Look asks a member of the target about the cluster, and uses what it says within the timeout of the flags. It reaches members
-// that the node policy shuts out, too: operators must be able to mend a policy that none of them satisfies.
+// Look fetches the cluster's status from one member and passes it to use, with a context that ends after --timeout. It also
+// accepts members that do not satisfy the node policy, because operators must be able to repair a policy that no member
+// satisfies.
 func (f *Flags) Look(ctx context.Context, use func(context.Context, *View) error) error {
-	return f.lookAt(ctx, true, use)
+	return f.withView(ctx, true, use)
 }
 
-// Believe is look where something is done by the word of the members: only those that the node policy accepts have one.
+// Believe is like Look, but accepts only members that satisfy the node policy. Use it when the command acts on what the
+// members report.
 func (f *Flags) Believe(ctx context.Context, use func(context.Context, *View) error) error {
-	return f.lookAt(ctx, false, use)
+	return f.withView(ctx, false, use)
 }
 
-func (f *Flags) lookAt(ctx context.Context, anyMember bool, use func(context.Context, *View) error) error {
+func (f *Flags) withView(ctx context.Context, anyMember bool, use func(context.Context, *View) error) error {
 	t, err := f.Open()
 	if err != nil {
 		return err
@@ -184,42 +193,60 @@ func (f *Flags) lookAt(ctx context.Context, anyMember bool, use func(context.Con
 		return err
 	}
 	defer cancel()
-	v := &View{Target: t, any: anyMember, answered: Patiently(f.Streams, "the cluster to answer", f.Timeout)}
-	defer func() { v.answered() }()
-	if v.Client, err = v.Ask(0, t.File.Endpoints...); err != nil {
+	v := &View{Target: t, anyMember: anyMember, stopNotice: Patiently(f.Streams, "the cluster to answer", f.Timeout)}
+	defer func() { v.stopNotice() }() // WaitsFor may replace the function
+	v.Client, err = v.Ask(0, t.File.Endpoints...)
+	if err != nil {
 		return err
 	}
 	defer v.Client.Close()
-	if v.Now, err = v.Client.Cluster(ctx); err != nil {
+	v.Now, err = v.Client.Cluster(ctx)
+	if err != nil {
 		return Unreached(err)
 	}
-	if v.Manifest, err = v.Now.Verify(t.File.ClusterID); err != nil {
+	v.Manifest, err = v.Now.Verify(t.File.ClusterID)
+	if err != nil {
 		return err
 	}
 	return use(ctx, v)
 }
 
-// Ask returns a client of members that know the node policy up to a version at least, and of the epoch that was seen.
+// Ask returns a client for the given endpoints. It accepts only members that know at least version nodePolicy of the node
+// policy, and whose epoch is not older than the one that the view has seen.
 func (v *View) Ask(nodePolicy uint64, endpoints ...string) (*client.Client, error) {
-	t, epoch := v.Target, v.Target.epoch
+	t := v.Target
+	epoch := t.minEpoch
 	if v.Client != nil {
 		epoch = max(epoch, v.Client.Epoch())
 	}
-	return client.New(client.Config{ClusterID: t.File.ClusterID, Endpoints: endpoints, Root: t.Root, MinEpoch: epoch, Clock: t.Now,
-		MinNodePolicy: nodePolicy, AnyMember: v.any, NoMembers: true})
+	return client.New(client.Config{
+		ClusterID:     t.File.ClusterID,
+		Endpoints:     endpoints,
+		Root:          t.Root,
+		MinEpoch:      epoch,
+		Clock:         t.Now,
+		MinNodePolicy: nodePolicy,
+		AnyMember:     v.anyMember,
+		NoMembers:     true,
+	})
 }
 
-// Bounded returns a context that ends after the timeout of the flags, for a command that asks the cluster alone.
+// Bounded returns a context that ends after --timeout, for a command that waits only for the cluster. If the wait is long,
+// it prints a notice that says so.
 func (f *Flags) Bounded(ctx context.Context) (context.Context, context.CancelFunc, error) {
 	ctx, cancel, err := f.Limited(ctx)
 	if err != nil {
 		return nil, nil, err
 	}
-	answered := Patiently(f.Streams, "the cluster to answer", f.Timeout)
-	return ctx, func() { answered(); cancel() }, nil
+	stopNotice := Patiently(f.Streams, "the cluster to answer", f.Timeout)
+	stop := func() {
+		stopNotice()
+		cancel()
+	}
+	return ctx, stop, nil
 }
 
-// Limited is bounded without a word about what the command waits for.
+// Limited is like Bounded, but never prints a notice.
 func (f *Flags) Limited(ctx context.Context) (context.Context, context.CancelFunc, error) {
 	if f.Timeout <= 0 {
 		return nil, nil, cli.Usagef("--timeout %s: use a duration above zero, such as 30s", f.Timeout)
@@ -228,7 +255,7 @@ func (f *Flags) Limited(ctx context.Context) (context.Context, context.CancelFun
 	return ctx, cancel, nil
 }
 
-// ImageFlags describe the simulated enclave that a command plays.
+// ImageFlags describe the simulated enclave that a command acts as.
 type ImageFlags struct {
 	Machine   string
 	Kind      string
@@ -238,13 +265,15 @@ type ImageFlags struct {
 	cmd *cobra.Command // nil unless the flags are registered
 }
 
+// Register adds the flags to cmd.
 func (f *ImageFlags) Register(cmd *cobra.Command) {
 	f.cmd = cmd
 	flags := cmd.Flags()
 	flags.StringVar(&f.Machine, "machine", "", "`name` of the simulated machine that the enclave runs on")
 	flags.StringVar(&f.Kind, "kind", "sgx", "`kind` of the simulated enclave: sgx, tdx, snp, azure-snp, azure-tdx, nitro-tpm or nitro")
 	flags.StringVar(&f.Image.Name, "image", "", "`name` of the image: its measurement is a hash of name and version; sim.App(name) in Go")
-	flags.StringVar(&f.Image.Version, "image-version", sim.App("").Version, "`version` of the image; \"\" is an image without one, as sim.Image{Name: name} in Go")
+	flags.StringVar(&f.Image.Version, "image-version", sim.App("").Version,
+		"`version` of the image; \"\" is an image without one, as sim.Image{Name: name} in Go")
 	cli.MayBeEmpty(flags, "image-version")
 	flags.StringVar(&f.Image.Signer, "signer", "", "`name` of the image's signer (sgx)")
 	flags.Uint16Var(&f.Image.ProdID, "prod", 0, "product id of the image (sgx)")
@@ -284,53 +313,55 @@ func (f *ImageFlags) Launch(t *Target) (*sim.Enclave, error) {
 	return tee, err
 }
 
-// FromLeader asks the leader, who knows more, if it can be reached; else the first answer does.
+// FromLeader returns the cluster's status as the leader reports it, which includes the members' lag. If the leader cannot
+// be reached, it returns the status from another member.
 func (v *View) FromLeader(ctx context.Context) api.Cluster {
 	ctx, cancel := context.WithTimeout(ctx, LeaderPatience)
 	defer cancel()
 	now := v.Now
-	if leaderOf(now) < 0 {
+	if leaderIndex(now) < 0 {
 		now = v.fromFollower(ctx)
 	}
-	i := leaderOf(now)
-	if i < 0 || now.Members[i].Lag != nil {
+	i := leaderIndex(now)
+	if i < 0 || now.Members[i].Lag != nil { // a status that includes the lag already comes from the leader
 		return now
 	}
-	if reply, err := v.cluster(ctx, now.Members[i].APIAddr); err == nil {
+	if reply, err := v.askMember(ctx, now.Members[i].APIAddr); err == nil {
 		return reply
 	}
 	return now
 }
 
-func leaderOf(c api.Cluster) int {
+// leaderIndex returns the index of the leader in c.Members, or -1.
+func leaderIndex(c api.Cluster) int {
 	return slices.IndexFunc(c.Members, func(m api.Member) bool { return m.Leader })
 }
 
-// followerPatience bounds the wait for members that may all have ended.
-const followerPatience = 2 * time.Second
+// followerTimeout limits the wait for the other members, which may all be down.
+const followerTimeout = 2 * time.Second
 
-// fromFollower asks all members, and returns the first answer that names a leader; without one, what is known. A member whose disk has failed,
-// or that is cut off from the others, knows no leader.
+// fromFollower asks all members, and returns the first response that names a leader, or v.Now if none does. A member whose
+// disk has failed, or that is cut off from the others, knows no leader.
 func (v *View) fromFollower(ctx context.Context) api.Cluster {
-	ctx, cancel := context.WithTimeout(ctx, followerPatience)
+	ctx, cancel := context.WithTimeout(ctx, followerTimeout)
 	defer cancel()
 	replies := make(chan api.Cluster, len(v.Now.Members))
 	for _, m := range v.Now.Members {
 		go func() {
-			reply, _ := v.cluster(ctx, m.APIAddr) // an error names nobody
+			reply, _ := v.askMember(ctx, m.APIAddr) // after an error, the reply names no leader
 			replies <- reply
 		}()
 	}
 	for range v.Now.Members {
-		if reply := <-replies; leaderOf(reply) >= 0 {
+		if reply := <-replies; leaderIndex(reply) >= 0 {
 			return reply
 		}
 	}
 	return v.Now
 }
 
-// cluster asks the member at an address.
-func (v *View) cluster(ctx context.Context, address string) (api.Cluster, error) {
+// askMember fetches the cluster's status from the member at an address.
+func (v *View) askMember(ctx context.Context, address string) (api.Cluster, error) {
 	c, err := v.Ask(v.Client.NodePolicy(), address)
 	if err != nil {
 		return api.Cluster{}, err

@@ -9,15 +9,16 @@ import (
 	"github.com/claviger/claviger/internal/pause"
 )
 
-// closedAfter is longer than a node takes to answer that is well.
-const closedAfter = time.Second / 2
+// probeDelay is how long WhileOpen waits before it probes the address. A healthy node responds sooner.
+const probeDelay = time.Second / 2
 
-// WhileOpen returns a context that ends when nobody listens at an address. A client tries such an address again until its time is over,
-// because the node may be about to start. Who wants to know how a cluster is now need not wait for that.
+// WhileOpen returns a context that is canceled if, after a short delay, the address refuses connections. A client normally
+// retries such an address until its timeout, because the node may be about to start. A command that only reports the
+// cluster's current state need not wait for that.
 func WhileOpen(ctx context.Context, address string) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(ctx)
 	go func() {
-		if pause.For(ctx, closedAfter) != nil {
+		if pause.For(ctx, probeDelay) != nil {
 			return
 		}
 		conn, err := new(net.Dialer).DialContext(ctx, "tcp", address)

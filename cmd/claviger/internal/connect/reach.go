@@ -11,10 +11,10 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// Silence is how long a command waits without a word.
+// Silence is how long a command waits before it prints what it is waiting for.
 const Silence = 1500 * time.Millisecond
 
-// Patiently tells people what a command waits for, unless it ends before that or the function is called.
+// Patiently prints what the command is waiting for, unless done is called within Silence. It prints nothing with --json.
 func Patiently(s *cli.Streams, what string, timeout time.Duration) (done func()) {
 	if s.JSON || timeout <= Silence {
 		return func() {}
@@ -23,22 +23,26 @@ func Patiently(s *cli.Streams, what string, timeout time.Duration) (done func())
 	return func() { t.Stop() }
 }
 
-// RecoveryPage is where to go on when a majority is gone.
+// RecoveryPage is the guide to which errors refer when the quorum is lost.
 const RecoveryPage = "docs/how-to/recovery.md"
 
-// Unreached adds to the error of a call that got no answer in time what to do about its cause.
+// Unreached adds advice to the error of a call that timed out, depending on its cause. It returns other errors unchanged.
 func Unreached(err error) error {
 	if !errors.Is(err, context.DeadlineExceeded) {
 		return err
 	}
 	if p, ok := errors.AsType[*api.Problem](err); ok && p.Code == api.CodeNoQuorum {
-		return fmt.Errorf("%w\nThe cluster has no quorum. 'claviger cluster status' shows which nodes answer. If the others do not come back, see %s", err, RecoveryPage)
+		return fmt.Errorf("%w\nThe cluster has no quorum. 'claviger cluster status' shows which nodes answer. If the others do not come back, see %s",
+			err, RecoveryPage)
 	}
 	switch {
 	case errors.Is(err, io.EOF):
-		return fmt.Errorf("%w\nThe nodes are running, but none is a member of the cluster; check their logs. If most nodes were restarted at once, see %s", err, RecoveryPage)
+		return fmt.Errorf("%w\nThe nodes are running, but none is a member of the cluster; check their logs. If most nodes were restarted at once, see %s",
+			err, RecoveryPage)
 	case cli.IsConnectionRefused(err):
-		return fmt.Errorf("%w\nCheck that the nodes are running with 'claviger cluster status', or try other addresses with --endpoint. If the quorum is permanently lost, see %s", err, RecoveryPage)
+		return fmt.Errorf(
+			"%w\nCheck that the nodes are running with 'claviger cluster status', or try other addresses with --endpoint. If the quorum is permanently lost, see %s",
+			err, RecoveryPage)
 	}
 	return err
 }
