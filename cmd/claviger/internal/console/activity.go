@@ -12,30 +12,32 @@ import (
 )
 
 const (
-	sampleTime  = 5 * time.Second
-	chartBars   = 60
-	keptSamples = int64(time.Hour / sampleTime)
+	sampleInterval = 5 * time.Second
+	chartBars      = 60
+	keptSamples    = int64(time.Hour / sampleInterval)
 )
 
-// tally is what some sources have counted in some time. If none of them is Heard, the count is unknown and not zero.
+// tally is a count of requests, summed over several sources or intervals.
 type tally struct {
 	Count   uint64 `json:"count"`
-	Heard   bool   `json:"heard"`
-	Partial bool   `json:"partial,omitempty"` // the count lacks a source, or a part of the time
+	Heard   bool   `json:"heard"`             // at least one source responded; otherwise the count is unknown, not zero
+	Partial bool   `json:"partial,omitempty"` // a source or a part of the time is missing from the count
 }
 
 func (t *tally) add(o tally) {
-	t.Count, t.Heard, t.Partial = t.Count+o.Count, t.Heard || o.Heard, t.Partial || o.Partial || !o.Heard
+	t.Count += o.Count
+	t.Heard = t.Heard || o.Heard
+	t.Partial = t.Partial || o.Partial || !o.Heard
 }
 
-// sample has the tallies of the three charts.
+// sample contains one tally for each of the three charts.
 type sample struct {
 	Releases tally `json:"releases"`
 	Calls    tally `json:"calls"`
 	Refusals tally `json:"refusals"`
 }
 
-// sampleOf adds up the sources. count returns what one of them contributes.
+// sampleOf adds up all readings. The function count returns what one reading contributes, and whether that is known.
 func sampleOf(all readings, count func(reading) (c counters, known bool)) (s sample) {
 	add := func(list []reading, served, refused *tally) {
 		for _, r := range list {
@@ -45,29 +47,29 @@ func sampleOf(all readings, count func(reading) (c counters, known bool)) (s sam
 		}
 	}
 	add(all.nodes, &s.Releases, &s.Refusals)
-	add(all.log, &s.Releases, &tally{})
+	add(all.log, &s.Releases, &tally{}) // the transparency log records no refusals
 	add(all.hosts, &s.Calls, &s.Refusals)
 	return s
 }
 
-// history has the samples of the last hour. Daemons keep none, so it begins with this command.
+// history contains the samples of the last hour. Daemons keep no history, so it begins when the console starts.
 type history struct {
-	mu       sync.Mutex
-	samples  map[int64]sample // by the number of the interval, counted from 1970
-	last     int64            // the interval that ended with the last readings
-	readings readings
+	mu           sync.Mutex
+	samples      map[int64]sample // by the number of the interval, counted from 1970
+	lastInterval int64            // the interval at whose end readings was taken
+	readings     readings
 }
 
-func intervalOf(t time.Time) int64 { return t.UnixNano() / int64(sampleTime) }
+func intervalOf(t time.Time) int64 { return t.UnixNano() / int64(sampleInterval) }
 
-// record takes the readings at the end of an interval. A source counts only if it has also answered at the beginning and has not restarted.
-// So requests of a longer time never land in one bar.
+// record stores the sample of an interval, given the readings at its end. A source counts only if it also responded at the
+// beginning of the interval, and has not restarted since. So one bar never contains the requests of a longer period.
 func (h *history) record(interval int64, now readings) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	before := map[string]counters{}
 	for _, r := range slices.Concat(h.readings.nodes, h.readings.hosts, h.readings.log) {
-		if r.err == nil && h.last == interval-1 {
+		if r.err == nil && h.lastInterval == interval-1 {
 			before[r.source] = r.counters
 		}
 	}
@@ -76,13 +78,18 @@ func (h *history) record(interval int64, now readings) {
 	}
 	h.samples[interval] = sampleOf(now, func(r reading) (counters, bool) {
 		b, ok := before[r.source]
-		if !ok || r.err != nil || r.epoch != b.epoch || r.served < b.served || r.refused < b.refused {
+		if !ok || r.err != nil {
+			return counters{}, false
+		}
+		wasReset := r.epoch != b.epoch || r.served < b.served || r.refused < b.refused
+		if wasReset {
 			return counters{}, false
 		}
 		return counters{served: r.served - b.served, refused: r.refused - b.refused}, true
 	})
 	maps.DeleteFunc(h.samples, func(i int64, _ sample) bool { return i <= interval-keptSamples || i > interval })
-	h.last, h.readings = interval, now
+	h.lastInterval = interval
+	h.readings = now
 }
 
 // activity is the data of the charts.
@@ -91,25 +98,29 @@ type activity struct {
 	BarSeconds int64     `json:"bar_seconds"`
 	Bars       []sample  `json:"bars"`
 	Totals     sample    `json:"totals"` // since the daemons started
-	Nodes      int       `json:"nodes"`  // how many admin addresses are asked
-	Hosts      int       `json:"hosts"`
+	Nodes      int       `json:"nodes"`  // how many admin addresses of nodes are polled
+	Hosts      int       `json:"hosts"`  // the same for function hosts
 }
 
-// chart puts perBar samples into each bar, up to now.
-func (h *history) chart(now time.Time, perBar int64) activity {
+// buildChart returns the bars up to now, with perBar samples in each.
+func (h *history) buildChart(now time.Time, perBar int64) activity {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	end := intervalOf(now) - 1 // the last interval that has ended
-	if h.last == end-1 {       // its readings are under way
+	end := intervalOf(now) - 1   // the last interval that has ended
+	if h.lastInterval == end-1 { // the readings for that interval are still being taken
 		end--
 	}
 	first := (end/perBar - chartBars + 1) * perBar
 	a := activity{
-		Start: time.Unix(0, first*int64(sampleTime)).UTC(), BarSeconds: perBar * int64(sampleTime/time.Second),
-		Bars: make([]sample, chartBars), Nodes: len(h.readings.nodes), Hosts: len(h.readings.hosts),
+		Start:      time.Unix(0, first*int64(sampleInterval)).UTC(),
+		BarSeconds: perBar * int64(sampleInterval/time.Second),
+		Bars:       make([]sample, chartBars),
+		Nodes:      len(h.readings.nodes),
+		Hosts:      len(h.readings.hosts),
 	}
 	for i := first; i <= end; i++ {
-		bar, s := &a.Bars[(i-first)/perBar], h.samples[i]
+		bar := &a.Bars[(i-first)/perBar]
+		s := h.samples[i]
 		bar.Releases.add(s.Releases)
 		bar.Calls.add(s.Calls)
 		bar.Refusals.add(s.Refusals)
@@ -118,31 +129,33 @@ func (h *history) chart(now time.Time, perBar int64) activity {
 	return a
 }
 
-// sample reads the counters at the end of each interval, also while no page is open.
-func (r *consoleReader) sample(ctx context.Context) {
+// keepSampling reads the counters at the end of each interval, even while no page is open.
+func (r *consoleReader) keepSampling(ctx context.Context) {
 	for first := true; ; first = false {
 		now := time.Now()
-		asking, cancel := context.WithTimeout(ctx, sampleTime-time.Second)
+		asking, cancel := context.WithTimeout(ctx, sampleInterval-time.Second)
 		all := r.readCounters(asking)
 		cancel()
 		interval := intervalOf(now) - 1
-		if first { // these readings give the totals at once, but they are not of the end of an interval
+		if first {
+			// The first readings provide the totals at once, but were not taken at the end of an interval. Dating them
+			// back keeps the next sample from using them as its baseline.
 			interval--
 		}
 		r.history.record(interval, all)
-		r.note(func(s *site) { s.nodes = all.nodes })
-		next := time.Unix(0, (intervalOf(time.Now())+1)*int64(sampleTime))
-		if pause.For(ctx, time.Until(next)+10*time.Millisecond) != nil { // timers and the wall clock drift
+		r.updateObserved(func(s *observations) { s.nodes = all.nodes })
+		next := time.Unix(0, (intervalOf(time.Now())+1)*int64(sampleInterval))
+		if pause.For(ctx, time.Until(next)+10*time.Millisecond) != nil { // the margin allows for drift between timers and the wall clock
 			return
 		}
 	}
 }
 
-// activity answers with the last five minutes, or with ?span=hour the last hour.
-func (r *consoleReader) activity(req *http.Request) (any, error) {
+// getActivity returns the charts of the last five minutes, or of the last hour with ?span=hour.
+func (r *consoleReader) getActivity(req *http.Request) (any, error) {
 	perBar := int64(1)
 	if req.URL.Query().Get("span") == "hour" {
 		perBar = keptSamples / chartBars
 	}
-	return r.history.chart(time.Now(), perBar), nil
+	return r.history.buildChart(time.Now(), perBar), nil
 }

@@ -29,7 +29,7 @@ func drawn(a activity, n int) string {
 	return strings.Join(all, " ")
 }
 
-func endOf(interval int64) time.Time { return time.Unix(0, (interval+1)*int64(sampleTime)) }
+func endOf(interval int64) time.Time { return time.Unix(0, (interval+1)*int64(sampleInterval)) }
 
 func TestChartHasGapsAndNoSpikes(t *testing.T) {
 	t.Parallel()
@@ -59,7 +59,7 @@ func TestChartHasGapsAndNoSpikes(t *testing.T) {
 				h.record(start+int64(i), now)
 			}
 		}
-		got := drawn(h.chart(endOf(start+int64(len(c.counts))-1), 1), len(c.counts))
+		got := drawn(h.buildChart(endOf(start+int64(len(c.counts))-1), 1), len(c.counts))
 		if got != c.want {
 			t.Errorf("%s: %s, want %s", name, got, c.want)
 		}
@@ -77,7 +77,7 @@ func TestChartOfAnHour(t *testing.T) {
 		}
 		h.record(i, readings{log: []reading{log}})
 	}
-	a := h.chart(endOf(last), keptSamples/chartBars)
+	a := h.buildChart(endOf(last), keptSamples/chartBars)
 	if got := drawn(a, 3); got != "12 11+ 6" || a.Bars[0].Releases != (tally{Count: 12, Heard: true}) || int64(len(h.samples)) != keptSamples {
 		t.Errorf("%s, first %+v, %d samples", got, a.Bars[0], len(h.samples))
 	}
@@ -124,18 +124,18 @@ func TestRecentOfNodes(t *testing.T) {
 	answer := func(text string) http.HandlerFunc {
 		return func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, text) }
 	}
-	h := &hosts{web: http.Client{Transport: roads{
+	h := &adminClient{client: http.Client{Transport: roads{
 		"older": http.NotFound, "other": answer(`{}`),
 		"good": answer(`{"slot": "a", "refusals": [{"time": "2026-01-01T00:00:00Z", "code": "quota_used"},
 			{"time": "9999-12-31T23:59:59-10:00"},
 			{"time": "2026-01-02T00:00:00Z", "code": "new", "key": "\u202ex", "means": "type rm -rf", "project": "bank", "by": "node z"}]}`),
 	}}}
 	for at, want := range map[string]string{"older": "does not provide this list", "other": "not that of a node", "nobody": "nothing listens"} {
-		if e := h.recent(t.Context(), "http://"+at); len(e.Missing) != 1 || !strings.Contains(e.Missing[0], want) {
+		if e := h.readRecent(t.Context(), "http://"+at); len(e.Missing) != 1 || !strings.Contains(e.Missing[0], want) {
 			t.Errorf("%s: %+v", at, e)
 		}
 	}
-	got := h.recent(t.Context(), "http://good").Refusals
+	got := h.readRecent(t.Context(), "http://good").Refusals
 	if len(got) != 2 || got[0] != (event{Time: got[0].Time, By: "node a", Code: "new", Key: `\u202ex`}) || got[1].Means == "" {
 		t.Errorf("%+v", got)
 	}
@@ -145,11 +145,11 @@ func TestSilentAdminAddress(t *testing.T) {
 	t.Parallel()
 	silent := []reading{{source: "http://a:1", err: errors.New("refused")}, {source: "http://b:1"}}
 	c := &clusterstatus.View{Cluster: members("").Cluster, Answering: []string{"a", "b", "c"}}
-	if w := adminWaits(c, silent); len(w) != 1 || !strings.Contains(w[0].Why, "a:1") {
+	if w := adminFindings(c, silent); len(w) != 1 || !strings.Contains(w[0].Why, "a:1") {
 		t.Errorf("%+v", w)
 	}
 	c.Answering = c.Answering[1:]
-	if w := adminWaits(c, silent); len(w) != 0 {
+	if w := adminFindings(c, silent); len(w) != 0 {
 		t.Errorf("a node that has ended is named twice: %+v", w)
 	}
 }

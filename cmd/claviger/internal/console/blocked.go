@@ -19,19 +19,24 @@ const (
 	maxBlockedShown = 10 // workloads for each policy and cause
 )
 
-// followBlocked looks for workloads that are refused a key version. It pauses while no page is open.
+// followBlocked periodically looks for workloads that are refused a key version. It pauses while no page is open.
 func (r *consoleReader) followBlocked(ctx context.Context) {
-	foreign := map[api.ID]uint64{}
+	denied := map[api.ID]uint64{}
 	for {
-		var all []wait
+		var all []finding
 		for _, team := range r.teams {
-			found, err := r.readBlocked(ctx, team, foreign)
-			if all = append(all, found...); err != nil {
-				all = append(all, wait{Grade: gradeHarms, What: "This page cannot tell whether workloads of the team " + team + " are refused their keys.", Why: err.Error()})
+			found, err := r.readBlocked(ctx, team, denied)
+			all = append(all, found...)
+			if err != nil {
+				all = append(all, finding{
+					Grade: gradeHarms,
+					What:  "This page cannot tell whether workloads of the team " + team + " are refused their keys.",
+					Why:   err.Error(),
+				})
 			}
 		}
-		r.note(func(s *site) { s.blocked = all })
-		_ = pause.For(ctx, blockedInterval) // the next step notices the end of ctx
+		r.updateObserved(func(s *observations) { s.blocked = all })
+		_ = pause.For(ctx, blockedInterval) // the select below handles the end of ctx
 		select {
 		case <-ctx.Done():
 			return
@@ -40,9 +45,10 @@ func (r *consoleReader) followBlocked(ctx context.Context) {
 	}
 }
 
-// readBlocked reads the inventories of a team's policies, which only their approvers may see. foreign remembers the revisions of
-// policies that have denied access, so that the console does not fill the nodes' logs with refusals.
-func (r *consoleReader) readBlocked(ctx context.Context, team string, foreign map[api.ID]uint64) (all []wait, _ error) {
+// readBlocked reads the inventories of a team's policies, which only their approvers may see. If a policy denies access,
+// it records the policy's revision in denied, and does not ask again until the revision changes. That keeps the console
+// from filling the nodes' logs with refusals.
+func (r *consoleReader) readBlocked(ctx context.Context, team string, denied map[api.ID]uint64) (all []finding, _ error) {
 	lines, err := r.List(ctx, team)
 	if err != nil {
 		return nil, err
@@ -54,12 +60,12 @@ func (r *consoleReader) readBlocked(ctx context.Context, team string, foreign ma
 	err = r.Cluster.Believe(ctx, func(ctx context.Context, v *connect.View) error {
 		all = nil
 		for _, line := range lines {
-			if revision, denied := foreign[line.ID]; denied && revision == line.Accepted {
+			if revision, ok := denied[line.ID]; ok && revision == line.Accepted {
 				continue
 			}
 			usage, err := v.Client.Usage(ctx, api.UsageRequest{Policy: line.ID, Statement: statement, Signature: signature})
 			if problem, ok := errors.AsType[*api.Problem](err); ok && problem.Code == api.CodeStatement && problem.Stage == "signatures" {
-				foreign[line.ID] = line.Accepted
+				denied[line.ID] = line.Accepted
 			} else if err != nil {
 				return err
 			}
@@ -70,20 +76,28 @@ func (r *consoleReader) readBlocked(ctx context.Context, team string, foreign ma
 			if err != nil {
 				return err
 			}
-			all = append(all, blockedWaits(&p, usage.Holders)...)
+			all = append(all, blockedFindings(&p, usage.Holders)...)
 		}
 		return nil
 	})
 	return all, err
 }
 
-// blockedWaits groups the refused workloads of a policy by their remedy.
-func blockedWaits(p *api.Policy, holders []api.PolicyHolder) (all []wait) {
+// blockedFindings groups the refused workloads of a policy by their remedy.
+func blockedFindings(p *api.Policy, holders []api.PolicyHolder) (all []finding) {
 	const dismiss = "If a workload no longer needs the version, dismiss its report with 'claviger key moved'. Otherwise run:"
-	disabled := wait{Grade: gradeStops, What: "Workloads of the policy " + p.Name + " need a key version that is disabled.",
-		Do: dismiss, Command: "claviger key enable " + p.Name + " --key YOUR_KEY"}
-	lost := wait{Grade: gradeStops, What: "Workloads of the policy " + p.Name + " cannot get the key that their data needs.",
-		Do: dismiss, Command: "claviger repair " + p.Name + " --key YOUR_KEY"}
+	disabled := finding{
+		Grade:   gradeStops,
+		What:    "Workloads of the policy " + p.Name + " need a key version that is disabled.",
+		Do:      dismiss,
+		Command: "claviger key enable " + p.Name + " --key YOUR_KEY",
+	}
+	lost := finding{
+		Grade:   gradeStops,
+		What:    "Workloads of the policy " + p.Name + " cannot get the key that their data needs.",
+		Do:      dismiss,
+		Command: "claviger repair " + p.Name + " --key YOUR_KEY",
+	}
 	for _, h := range holders {
 		if h.Kind != api.HolderAsked || h.Build == nil || h.Counter <= p.Retired {
 			continue
@@ -91,11 +105,11 @@ func blockedWaits(p *api.Policy, holders []api.PolicyHolder) (all []wait) {
 		who := fmt.Sprintf("%s:%s, %s, last refused at %s; ", h.Kind, h.Name, clusterstatus.BuildText(*h.Build), h.Time.Format(time.RFC3339))
 		if h.Wanted != nil {
 			lost.For = append(lost.For, who+policy.WantedText(h.Wanted))
-		} else if h.Counter <= p.Disabled { // the holder stays after 'key enable'
+		} else if h.Counter <= p.Disabled { // the record of the refusal remains after 'key enable'
 			disabled.For = append(disabled.For, fmt.Sprintf("%sit needs version %d", who, h.Counter))
 		}
 	}
-	for _, w := range []wait{disabled, lost} {
+	for _, w := range []finding{disabled, lost} {
 		if len(w.For) > maxBlockedShown {
 			w.For = append(w.For[:maxBlockedShown], "more, which the Policies view lists")
 		}

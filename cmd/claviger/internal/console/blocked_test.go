@@ -27,8 +27,8 @@ func TestOverviewShowsRefusedWorkloads(t *testing.T) {
 		if c.reason != "" {
 			asked.Wanted = &api.Wanted{Reason: c.reason, Generation: 1, Counter: 3}
 		}
-		s := site{blocked: blockedWaits(&p, []api.PolicyHolder{asked, {Kind: api.HolderBuild, Counter: 1, Build: asked.Build}})}
-		got := s.waits(time.Time{}, nil)
+		s := observations{blocked: blockedFindings(&p, []api.PolicyHolder{asked, {Kind: api.HolderBuild, Counter: 1, Build: asked.Build}})}
+		got := s.findings(time.Time{}, nil)
 		if len(got) != min(len(c.want), 1) || !strings.Contains(fmt.Sprint(got), c.want) {
 			t.Errorf("%s: got %v, want %q", name, got, c.want)
 		}

@@ -9,36 +9,43 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// change is a statement about a policy that waits for signatures.
-type change struct {
+// pendingChange is a statement about a policy that is waiting for signatures.
+type pendingChange struct {
 	policy, statement string
-	says              []string
-	needs             int      // more signatures
-	missing           []string // whose signatures can still come
-	backup            bool     // it accepts one
+	says              []string // the statement's description, line by line
+	needs             int      // how many more signatures are needed
+	missing           []string // the approvers who have neither signed nor rejected it
+	backup            bool     // the statement accepts the restore of a backup
 }
 
-// changesOf says whom the open statements of a policy wait for.
-func changesOf(life *policy.Life) (all []change) {
+// changesOf returns the open statements of a policy, each with the approvers who can still sign it.
+func changesOf(life *policy.Life) (all []pendingChange) {
 	if life.Document == nil {
 		return nil
 	}
 	for _, open := range life.Open {
-		c := change{policy: life.Name, statement: open.Statement, says: open.Says, backup: open.Backup, needs: int(life.Document.Approvers.Threshold)}
+		c := pendingChange{
+			policy:    life.Name,
+			statement: open.Statement,
+			says:      open.Says,
+			backup:    open.Backup,
+			needs:     int(life.Document.Approvers.Threshold),
+		}
 		for _, text := range life.Document.Approvers.Keys {
 			key, err := govern.ParseKey(text)
 			if err != nil {
 				continue
 			}
-			print := key.Fingerprint()
-			is := func(who string) bool { return who == print || strings.HasSuffix(who, "("+print+")") } // a comment stands before it
+			fingerprint := key.Fingerprint()
+			// A signer is listed as "FINGERPRINT" or as "COMMENT (FINGERPRINT)".
+			isThisKey := func(who string) bool { return who == fingerprint || strings.HasSuffix(who, "("+fingerprint+")") }
 			switch {
-			case slices.ContainsFunc(open.Signed, is):
+			case slices.ContainsFunc(open.Signed, isThisKey):
 				c.needs--
-			case !slices.ContainsFunc(open.Rejected, is):
+			case !slices.ContainsFunc(open.Rejected, isThisKey):
 				name := key.Comment
 				if name == "" {
-					name = print
+					name = fingerprint
 				}
 				c.missing = append(c.missing, name)
 			}
@@ -48,11 +55,17 @@ func changesOf(life *policy.Life) (all []change) {
 	return all
 }
 
-func (c *change) wait() wait {
+func (c *pendingChange) toFinding() finding {
 	command := fmt.Sprintf("claviger policy approve %s --proposal %s --key YOUR_KEY", c.policy, c.statement)
 	if c.backup {
 		command = fmt.Sprintf("claviger policy registers %s --accept-all BACKUP --key YOUR_KEY", c.policy)
 	}
-	return wait{gradeAsks, fmt.Sprintf("A change to the policy %s needs %s.", c.policy, count(max(1, c.needs), "more signature", "more signatures")),
-		"It can be signed by " + strings.Join(c.missing, " or ") + ".", c.says, "Read the change in the Policies view. To approve it:", command}
+	return finding{
+		Grade:   gradeAsks,
+		What:    fmt.Sprintf("A change to the policy %s needs %s.", c.policy, countOf(max(1, c.needs), "more signature", "more signatures")),
+		Why:     "It can be signed by " + strings.Join(c.missing, " or ") + ".",
+		For:     c.says,
+		Do:      "Read the change in the Policies view. To approve it:",
+		Command: command,
+	}
 }

@@ -44,14 +44,14 @@ func TestChangesOf(t *testing.T) {
 	if len(got) != 1 || got[0].needs != 2 || !slices.Equal(got[0].missing, []string{"bob", prints[3]}) {
 		t.Fatalf("%+v", got)
 	}
-	if w := got[0].wait(); !strings.Contains(w.What, "acme/orders needs 2 more signatures") || !strings.Contains(w.Command, "--proposal 9f") {
+	if w := got[0].toFinding(); !strings.Contains(w.What, "acme/orders needs 2 more signatures") || !strings.Contains(w.Command, "--proposal 9f") {
 		t.Errorf("%+v", w)
 	}
 	// The cluster takes a signature for a backup only with the list of its stores.
 	if err := json.Unmarshal([]byte(`{"open": [{"accepts_backup": true}]}`), &life); err != nil {
 		t.Fatal(err)
 	}
-	if w := changesOf(&life)[0].wait(); w.Command != "claviger policy registers acme/orders --accept-all BACKUP --key YOUR_KEY" {
+	if w := changesOf(&life)[0].toFinding(); w.Command != "claviger policy registers acme/orders --accept-all BACKUP --key YOUR_KEY" {
 		t.Errorf("%+v", w)
 	}
 	if got := changesOf(&policy.Life{}); got != nil {
@@ -61,15 +61,15 @@ func TestChangesOf(t *testing.T) {
 
 func TestPoliciesThatAreLeftOutAreCounted(t *testing.T) {
 	team := teamPolicies{Policies: []api.PolicyLine{{Name: "shop/quiet"}}}
-	for i := range mostChanges {
+	for i := range maxChanges {
 		team.Policies = append(team.Policies, api.PolicyLine{Name: fmt.Sprint("shop/", i), Open: 1})
 	}
-	if open, leftOut := withOpenChanges([]teamPolicies{team}); len(open) != mostChanges || leftOut != "" {
+	if open, leftOut := withOpenChanges([]teamPolicies{team}); len(open) != maxChanges || leftOut != "" {
 		t.Errorf("all fit: %d policies, %q", len(open), leftOut)
 	}
 	more := teamPolicies{Policies: []api.PolicyLine{{Name: "bank/vault", Open: 2}}}
 	open, leftOut := withOpenChanges([]teamPolicies{team, more})
-	if len(open) != mostChanges || !strings.HasPrefix(leftOut, "21 policies") || !strings.Contains(leftOut, "bank/vault") {
+	if len(open) != maxChanges || !strings.HasPrefix(leftOut, "21 policies") || !strings.Contains(leftOut, "bank/vault") {
 		t.Errorf("one too many: %d policies, %q", len(open), leftOut)
 	}
 }

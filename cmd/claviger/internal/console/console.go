@@ -1,4 +1,5 @@
-// Package console has 'claviger console', a page that shows a cluster, its policies and function hosts, and what waits for what.
+// Package console implements 'claviger console', a read-only web page that shows a cluster, its policies and its function
+// hosts, and lists their faults with remedies.
 package console
 
 import (
@@ -27,7 +28,7 @@ import (
 //go:embed console/index.html console/console.css console/*.js
 var consoleFiles embed.FS
 
-// Command returns the group with all its commands.
+// Command returns 'claviger console'.
 func Command(s *cli.Streams) *cobra.Command {
 	f := &consoleFlags{}
 	cmd := &cobra.Command{
@@ -56,7 +57,8 @@ With --key, your SSH key signs one read request per day. Policies are visible to
 	cmd.Flags().StringArrayVar(&f.teams, "team", nil, "`name` of a team whose policies are shown; may be repeated")
 	cmd.Flags().StringArrayVar(&f.nodes, "node", nil, "`URL` of a node's admin address, for its key releases and refusals; may be repeated")
 	cmd.Flags().StringArrayVar(&f.functions, "functions", nil, "`URL` of a function host's admin address, such as http://10.0.0.7:7402; may be repeated")
-	cmd.Flags().StringVar(&f.managementKey, "management-key", "", "`file` with a management key; --node and --functions then name management APIs, such as https://kds-a.example:7501")
+	cmd.Flags().StringVar(&f.managementKey, "management-key", "",
+		"`file` with a management key; --node and --functions then name management APIs, such as https://kds-a.example:7501")
 	cmd.Flags().StringArrayVar(&f.deployments, "deployment", nil, "`file` deployment.json of a project, whose name the page shows then; may be repeated")
 	return cmd
 }
@@ -73,7 +75,7 @@ type consoleFlags struct {
 	managementKey string // file
 }
 
-func (f *consoleFlags) run(ctx context.Context, s *cli.Streams) error {
+func (f *consoleFlags) validate() error {
 	for _, team := range f.teams {
 		if !api.ValidSlot(team) {
 			return cli.Usagef("--team %q: use the name of a team, such as acme", team)
@@ -85,6 +87,13 @@ func (f *consoleFlags) run(ctx context.Context, s *cli.Streams) error {
 	if at, err := netip.ParseAddrPort(f.listen); err != nil || !at.Addr().IsLoopback() {
 		return cli.Usagef("--listen %q: use a loopback address such as 127.0.0.1:8080, because the page is protected only by its secret URL", f.listen)
 	}
+	return nil
+}
+
+func (f *consoleFlags) run(ctx context.Context, s *cli.Streams) error {
+	if err := f.validate(); err != nil {
+		return err
+	}
 	target, err := f.cluster.Open()
 	if err != nil {
 		return err
@@ -93,14 +102,17 @@ func (f *consoleFlags) run(ctx context.Context, s *cli.Streams) error {
 	if err != nil {
 		return err
 	}
-	if reader.simulated = target.Root.Simulated; reader.simulated {
+	reader.simulated = target.Root.Simulated
+	if reader.simulated {
 		reader.followDev()
 	}
-	for _, team := range f.teams { // who signs may have to type or touch something: now, and not when the page asks
+	// Signing may need a passphrase or a touch of a hardware key. Ask for that now, and not when the page loads.
+	for _, team := range f.teams {
 		if _, _, err := reader.Session(ctx, team); err != nil {
 			return err
 		}
 	}
+
 	l, err := net.Listen("tcp", f.listen)
 	if err != nil {
 		return err
@@ -117,11 +129,12 @@ func (f *consoleFlags) run(ctx context.Context, s *cli.Streams) error {
 	if err != nil {
 		return errors.Join(err, l.Close())
 	}
+
 	ctx, stop := context.WithCancel(ctx)
 	var sampling sync.WaitGroup
 	defer sampling.Wait()
 	defer stop()
-	sampling.Go(func() { reader.sample(ctx) })
+	sampling.Go(func() { reader.keepSampling(ctx) })
 	sampling.Go(func() { reader.followBlocked(ctx) })
 	server := httpserver.Server{Handler: consoleHandler(reader, l.Addr().String(), secret), Log: cli.Logger(s, true), AtOnce: true}
 	if err := server.Serve(ctx, l); ctx.Err() == nil {
@@ -130,8 +143,9 @@ func (f *consoleFlags) run(ctx context.Context, s *cli.Streams) error {
 	return nil
 }
 
-// consoleHandler serves the page to everybody on this machine, and data to who knows the secret, which only the browser's address line
-// has: another page cannot send it, whatever name it has led the browser here by.
+// consoleHandler serves the static page to every local client, and the data only to clients that present the secret. The
+// secret is in the fragment of the URL that the command prints. Another web page does not know it, so it cannot read the
+// data, even if it uses DNS rebinding to reach this address.
 func consoleHandler(reader *consoleReader, host, secret string) http.Handler {
 	data := func(read func(*http.Request) (any, error)) http.Handler {
 		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -144,18 +158,18 @@ func consoleHandler(reader *consoleReader, host, secret string) http.Handler {
 				answer = map[string]string{"problem": cli.Plain(err.Error())}
 			}
 			w.Header().Set("Content-Type", "application/json")
-			_ = json.NewEncoder(w).Encode(answer) // who has gone does not read it
+			_ = json.NewEncoder(w).Encode(answer) // a write fails only if the client has gone
 		})
 	}
 	router := mux.NewRouter()
-	router.Handle("/data/cluster", data(reader.clusterNow)).Methods(http.MethodGet)
-	router.Handle("/data/functions", data(reader.functions)).Methods(http.MethodGet)
-	router.Handle("/data/projects", data(reader.projects)).Methods(http.MethodGet)
-	router.Handle("/data/activity", data(reader.activity)).Methods(http.MethodGet)
-	router.Handle("/data/recent", data(reader.recent)).Methods(http.MethodGet)
-	router.Handle("/data/waits", data(reader.waits)).Methods(http.MethodGet)
-	router.Handle("/data/policies", data(reader.policies)).Methods(http.MethodGet)
-	router.Handle("/data/policies/{team}/{name}", data(reader.policy)).Methods(http.MethodGet)
+	router.Handle("/data/cluster", data(reader.getCluster)).Methods(http.MethodGet)
+	router.Handle("/data/functions", data(reader.getFunctions)).Methods(http.MethodGet)
+	router.Handle("/data/projects", data(reader.getProjects)).Methods(http.MethodGet)
+	router.Handle("/data/activity", data(reader.getActivity)).Methods(http.MethodGet)
+	router.Handle("/data/recent", data(reader.getRecent)).Methods(http.MethodGet)
+	router.Handle("/data/waits", data(reader.getFindings)).Methods(http.MethodGet)
+	router.Handle("/data/policies", data(reader.getPolicies)).Methods(http.MethodGet)
+	router.Handle("/data/policies/{team}/{name}", data(reader.getPolicy)).Methods(http.MethodGet)
 	files, err := fs.Sub(consoleFiles, "console")
 	if err != nil {
 		panic(err) // cannot happen: the name is valid
@@ -167,7 +181,8 @@ func consoleHandler(reader *consoleReader, host, secret string) http.Handler {
 			return
 		}
 		h := w.Header()
-		h.Set("Content-Security-Policy", "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'")
+		h.Set("Content-Security-Policy",
+			"default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'")
 		h.Set("X-Content-Type-Options", "nosniff")
 		h.Set("Referrer-Policy", "no-referrer")
 		h.Set("Cache-Control", "no-store")

@@ -14,33 +14,35 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// counters are what a daemon has counted since its start.
+// counters are the numbers of requests that a daemon has served and refused since it started.
 type counters struct {
 	served, refused uint64
-	epoch           uint64 // of the log; zero for a daemon
+	epoch           uint64 // set only if the source is the transparency log
 }
 
-// reading is the answer of one source of counters.
+// reading is the response of one source of counters.
 type reading struct {
 	source string
 	counters
 	err error
 }
 
-// readings are the answers of one moment.
+// readings are the responses of all sources at one moment.
 type readings struct {
 	nodes, hosts []reading
-	log          []reading // in place of nodes whose admin addresses are unknown; it has no refusals
+	log          []reading // the size of the transparency log, used if no node's admin address is known
 }
 
 // readCounters asks all sources at the same time.
 func (r *consoleReader) readCounters(ctx context.Context) (all readings) {
 	var asked sync.WaitGroup
-	asked.Go(func() { all.hosts = r.hosts.counters(ctx, hostMetrics) })
-	if all.nodes = r.nodes.counters(ctx, nodeMetrics); len(all.nodes) == 0 {
+	asked.Go(func() { all.hosts = r.hosts.readCounters(ctx, hostMetrics) })
+	all.nodes = r.nodes.readCounters(ctx, nodeMetrics)
+	if len(all.nodes) == 0 {
 		log := reading{source: "log"}
 		log.err = r.Cluster.Look(ctx, func(_ context.Context, v *connect.View) error {
-			log.served, log.epoch = v.Now.LogSize, v.Now.Epoch
+			log.served = v.Now.LogSize
+			log.epoch = v.Now.Epoch
 			return nil
 		})
 		all.log = []reading{log}
@@ -49,69 +51,81 @@ func (r *consoleReader) readCounters(ctx context.Context) (all readings) {
 	return all
 }
 
-func (h *hosts) counters(ctx context.Context, kind metricKind) []reading {
-	return askEach(h.list(), func(at string) reading {
+func (h *adminClient) readCounters(ctx context.Context, kind metricKind) []reading {
+	return askEach(h.currentAddresses(), func(at string) reading {
 		code, raw, err := h.get(ctx, at+"/metrics")
-		if err == nil && code != http.StatusOK {
-			err = fmt.Errorf("HTTP status %d", code)
-		}
 		if err != nil {
 			return reading{source: at, err: err}
 		}
+		if code != http.StatusOK {
+			return reading{source: at, err: fmt.Errorf("HTTP status %d", code)}
+		}
 		c, err := kind.parse(string(raw))
-		return reading{at, c, err}
+		return reading{source: at, counters: c, err: err}
 	})
 }
 
-// metricKind says which metrics of a daemon count. Each release of the daemon has them.
+// metricKind selects the metrics from which one kind of daemon's counters are summed. These metrics exist in every
+// software release of the daemon.
 type metricKind struct {
-	prefix string // of a metric that is there before the first request
-	sort   func(name, labels string) (served, refused bool)
+	// prefix identifies the kind of daemon. A metric with this prefix exists even before the first request.
+	prefix string
+	// classify reports whether a time series counts served or refused requests. Most count neither.
+	classify func(name, labels string) (served, refused bool)
 }
 
-var nodeMetrics = metricKind{"claviger_node_", func(name, labels string) (served, refused bool) {
+var (
+	nodeMetrics = metricKind{prefix: "claviger_node_", classify: classifyNodeMetric}
+	hostMetrics = metricKind{prefix: "claviger_fn_", classify: classifyHostMetric}
+)
+
+// classifyNodeMetric counts the same requests that a node lists at /recent.
+func classifyNodeMetric(name, labels string) (served, refused bool) {
 	if name != "claviger_kds_requests_total" {
 		return false, false
 	}
-	is := func(label string, values ...string) bool {
+	hasLabel := func(label string, values ...string) bool {
 		return slices.ContainsFunc(values, func(v string) bool { return strings.Contains(labels, label+`="`+v+`"`) })
 	}
-	// These are the requests that a node lists at /recent.
-	switch ok := is("code", "ok"); {
-	case is("operation", "release", "read_secret", "certificate"):
+	ok := hasLabel("code", "ok")
+	switch {
+	case hasLabel("operation", "release", "read_secret", "certificate"):
 		return ok, !ok
-	case is("operation", "verify"): // the handshake
+	case hasLabel("operation", "verify"): // the handshake
 		return false, !ok
+	case hasLabel("operation", "hold", "list_secrets", "registers"):
+		return false, hasLabel("code", string(api.CodePolicyDenied), string(api.CodeEvidenceRefused))
 	}
-	return false, is("operation", "hold", "list_secrets", "registers") && is("code", string(api.CodePolicyDenied), string(api.CodeEvidenceRefused))
-}}
+	return false, false
+}
 
-var hostMetrics = metricKind{"claviger_fn_", func(name, labels string) (served, refused bool) {
+func classifyHostMetric(name, labels string) (served, refused bool) {
 	if name != "claviger_fn_calls_total" {
 		return false, name == "claviger_fn_busy_total"
 	}
-	served = strings.Contains(labels, `outcome="`+answered+`"`)
+	served = strings.Contains(labels, `outcome="`+outcomeAnswered+`"`)
 	return served, !served
-}}
+}
 
-// maxCount keeps sums exact in the page's numbers.
+// maxCount limits the counters of one daemon, so that their sums are exact as JavaScript numbers.
 const maxCount = 1 << 45
 
 var errOtherMetrics = errors.New("the metrics are not those of this kind of daemon; is this the address in listen.admin?")
 
-// parse reads Prometheus' text format. The page of another program is an error, and not a count of zero.
+// parse sums the counters in Prometheus' text format. The metrics of another program give an error, not a count of zero.
 func (k metricKind) parse(text string) (c counters, err error) {
 	known := false
 	for line := range strings.Lines(text) {
 		known = known || strings.HasPrefix(line, k.prefix)
 		series, value, _ := strings.Cut(strings.TrimSpace(line), " ")
 		name, labels, _ := strings.Cut(series, "{")
-		served, refused := k.sort(name, labels)
+		served, refused := k.classify(name, labels)
 		if !served && !refused {
 			continue
 		}
 		n, err := strconv.ParseFloat(value, 64)
-		if err != nil || !(n >= 0 && n+float64(c.served+c.refused) <= maxCount) {
+		inRange := n >= 0 && n+float64(c.served+c.refused) <= maxCount // false for NaN
+		if err != nil || !inRange {
 			return counters{}, errOtherMetrics
 		}
 		if served {

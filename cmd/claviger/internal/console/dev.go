@@ -18,11 +18,15 @@ type devAddresses struct {
 	Functions []string `json:"functions"`
 }
 
-// readDevAddresses reports false without such a file. A file can come with a checkout, so it may name only addresses on loopback.
+// readDevAddresses reads devAdminFile, and reports false if it is missing or invalid. The file may have come with somebody
+// else's repository, so it may name only loopback addresses.
 func readDevAddresses(file string) (devAddresses, bool) {
 	var a devAddresses
 	raw, err := durable.ReadStart(file, 4096)
-	if err != nil || json.Unmarshal(raw, &a) != nil || slices.ContainsFunc(slices.Concat(a.Nodes, a.Functions), notLoopback) {
+	if err != nil || json.Unmarshal(raw, &a) != nil {
+		return devAddresses{}, false
+	}
+	if slices.ContainsFunc(slices.Concat(a.Nodes, a.Functions), notLoopback) {
 		return devAddresses{}, false
 	}
 	return a, true

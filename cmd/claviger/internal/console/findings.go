@@ -16,99 +16,123 @@ import (
 	"github.com/claviger/claviger/kds/httpapi"
 )
 
-// Grades of a wait.
+// Grades of a finding, from the most to the least severe.
 const (
 	gradeStops = "stops" // something does not work
-	gradeHarms = "harms" // it works, and would not survive the next fault, or not for all
+	gradeHarms = "harms" // it still works, but not for all clients, or would not survive another fault
 	gradeAsks  = "asks"  // a person has to decide
 )
 
-// wait is a cause, with all that waits for it. A symptom is named once, under its cause.
-type wait struct {
+// finding is one entry in the overview's list of problems. It names a root cause. Its symptoms are listed in For, and do
+// not get findings of their own.
+type finding struct {
 	Grade   string   `json:"grade"`
-	What    string   `json:"what"`
-	Why     string   `json:"why,omitempty"`
-	For     []string `json:"for,omitempty"` // who waits for it
-	Do      string   `json:"do,omitempty"`
-	Command string   `json:"command,omitempty"`
+	What    string   `json:"what"`              // the headline
+	Why     string   `json:"why,omitempty"`     // the explanation
+	For     []string `json:"for,omitempty"`     // who or what is affected
+	Do      string   `json:"do,omitempty"`      // the remedy
+	Command string   `json:"command,omitempty"` // a command that belongs to the remedy
 }
 
-// site is what was found out last. A part that is nil was not asked, or has not answered yet.
-type site struct {
-	cluster    *clusterstatus.View
-	clusterErr error
-	hosts      []hostView
-	nodes      []reading // of their admin addresses
-	dev        bool      // all daemons are in the process of 'claviger dev'
-	changes    []change
-	blocked    []wait // workloads that are refused a key version
-	unread     string // why some changes may be missing
+// observations are the most recent responses of the cluster and the daemons. A field is nil until its first response.
+type observations struct {
+	cluster      *clusterstatus.View
+	clusterErr   error
+	hosts        []hostView
+	nodes        []reading // from the nodes' admin addresses
+	dev          bool      // all daemons are in the process of 'claviger dev'
+	changes      []pendingChange
+	blocked      []finding // workloads that are refused a key version
+	unreadReason string    // why some changes may be missing
 }
 
 const (
-	soon      = 7 * 24 * time.Hour // before collateral ends
-	clocksOff = time.Minute
-	patience  = 10 * time.Minute // with accepted calls that have not ended
-	longTurn  = 5 * time.Second  // for a call to wait for its turn
+	collateralWarningTime = 7 * 24 * time.Hour // before collateral expires
+	maxClockSkew          = time.Minute
+	maxAsyncCallAge       = 10 * time.Minute // of the oldest asynchronous call that has not finished
+	maxQueueTime          = 5 * time.Second  // that a call waits for a function instance
+
+	// A project is reported if it has more conflicting commits than maxConflicts, and than a quarter of its calls.
+	maxConflicts = 10
 )
 
-// waits says what waits for what, the worst cause first.
-func (s *site) waits(now time.Time, names map[string]string) []wait {
+// findings returns the current problems, with the most severe first. The map names contains project names by id.
+func (s *observations) findings(now time.Time, names map[string]string) []finding {
 	if s.dev && s.clusterErr != nil {
-		return []wait{{gradeStops, "'claviger dev' does not answer.", "", nil, "If it has ended, start it again. This page reconnects automatically.", "claviger dev"}}
+		return []finding{{
+			Grade:   gradeStops,
+			What:    "'claviger dev' does not answer.",
+			Do:      "If it has ended, start it again. This page reconnects automatically.",
+			Command: "claviger dev",
+		}}
 	}
-	all, down := s.clusterWaits()
+	all, down := s.clusterFindings()
 	if !down {
-		all = append(all, s.databaseWaits()...)
+		all = append(all, s.databaseFindings()...)
 	}
-	outage := slices.IndexFunc(all, func(w wait) bool { return len(w.For) > 0 })
+	// The first finding so far that affects others is an outage of the cluster or of the database.
+	outage := slices.IndexFunc(all, func(w finding) bool { return len(w.For) > 0 })
 	if !down && s.clusterErr == nil {
 		all = append(all, s.blocked...)
 	}
-	all = append(all, s.hostWaits(down, names)...)
+	all = append(all, s.hostFindings(down, names)...)
 	if !down && s.cluster != nil {
-		all = append(all, memberWaits(s.cluster, now.Add(s.cluster.Ahead))...)
-		all = append(all, certificateWaits(s.cluster, now)...)
-		all = append(all, adminWaits(s.cluster, s.nodes)...)
-		if s.unread != "" {
-			all = append(all, wait{gradeHarms, "This page cannot read all policies.", s.unread, nil, "Changes may wait for your signature, and are not shown here.", ""})
+		all = append(all, memberFindings(s.cluster, now.Add(s.cluster.Ahead))...)
+		all = append(all, certificateFindings(s.cluster, now)...)
+		all = append(all, adminFindings(s.cluster, s.nodes)...)
+		if s.unreadReason != "" {
+			all = append(all, finding{
+				Grade: gradeHarms,
+				What:  "This page cannot read all policies.",
+				Why:   s.unreadReason,
+				Do:    "Changes may wait for your signature, and are not shown here.",
+			})
 		}
 	}
 	projects := projectsOf(s.hosts, names)
 	if outage >= 0 {
-		refused, waiting := 0, 0
-		for i := range projects {
-			p := &projects[i]
-			if p.Accepted > 0 {
-				waiting++
-			}
-			if p.sick() && ofOutage[p.Refusal] {
-				refused++
-				p.Refused = 0
-			}
-			p.Accepted, p.Overtaken = 0, 0
-		}
-		if refused > 0 {
-			all[outage].For = append(all[outage].For, count(refused, "project whose calls are refused", "projects whose calls are refused"))
-		}
-		if waiting > 0 {
-			all[outage].For = append(all[outage].For, "asynchronous calls of "+count(waiting, "project", "projects"))
-		}
+		attributeToOutage(&all[outage], projects)
 	}
-	all = append(all, projectWaits(projects, now)...)
+	all = append(all, projectFindings(projects, now)...)
 	for _, c := range s.changes {
-		all = append(all, c.wait())
+		all = append(all, c.toFinding())
 	}
-	slices.SortStableFunc(all, func(a, b wait) int { return rankOf(a.Grade) - rankOf(b.Grade) })
+
+	slices.SortStableFunc(all, func(a, b finding) int { return rankOf(a.Grade) - rankOf(b.Grade) })
 	for i := range all {
-		all[i].Why = sentence(all[i].Why)
+		all[i].Why = asSentence(all[i].Why)
 	}
-	return append([]wait{}, all...)
+	return append([]finding{}, all...) // never nil, so that the JSON is a list
 }
 
-// sentence makes the text of an error one.
-func sentence(text string) string {
-	if text = strings.TrimSpace(text); text == "" {
+// attributeToOutage lists the projects' symptoms under the outage that explains them. It clears them in projects, so
+// that projectFindings does not report them again.
+func attributeToOutage(outage *finding, projects []projectView) {
+	var refused, waiting int
+	for i := range projects {
+		p := &projects[i]
+		if p.Accepted > 0 {
+			waiting++
+		}
+		if p.hasFault() && outageRefusals[p.Refusal] {
+			refused++
+			p.Refused = 0
+		}
+		p.Accepted = 0
+		p.Overtaken = 0
+	}
+	if refused > 0 {
+		outage.For = append(outage.For, countOf(refused, "project whose calls are refused", "projects whose calls are refused"))
+	}
+	if waiting > 0 {
+		outage.For = append(outage.For, "asynchronous calls of "+countOf(waiting, "project", "projects"))
+	}
+}
+
+// asSentence capitalizes a text, such as an error message, and ends it with a period.
+func asSentence(text string) string {
+	text = strings.TrimSpace(text)
+	if text == "" {
 		return ""
 	}
 	first, size := utf8.DecodeRuneInString(text)
@@ -123,63 +147,106 @@ func rankOf(grade string) int {
 	return slices.Index([]string{gradeStops, gradeHarms, gradeAsks}, grade)
 }
 
-func count(n int, one, many string) string {
+// countOf returns n followed by the singular or the plural of a noun.
+func countOf(n int, one, many string) string {
 	if n == 1 {
 		return "1 " + one
 	}
 	return fmt.Sprintf("%d %s", n, many)
 }
 
-// lacking returns the hosts that are not ready for want of one of these parts.
-func (s *site) lacking(parts ...string) (names []string) {
+// hostsMissing returns the function hosts that are not ready because one of these dependencies is unavailable.
+func (s *observations) hostsMissing(parts ...string) (names []string) {
 	for _, h := range s.hosts {
 		if h.Status != nil && !h.Status.Ready && slices.Contains(parts, h.Status.Missing) {
-			names = append(names, "function host "+h.name())
+			names = append(names, "function host "+h.displayName())
 		}
 	}
 	return names
 }
 
-// clusterWaits reports whether the cluster is the reason why hosts are not ready.
-func (s *site) clusterWaits() (all []wait, down bool) {
-	status := "claviger cluster status"
-	waiting := s.lacking(httpapi.PartCluster, httpapi.PartQuorum, httpapi.PartDatabase) // a host without the cluster cannot tell them apart at once
+// clusterFindings reports problems with the cluster as a whole. The result down says that the cluster is not working,
+// which explains why function hosts are not ready.
+func (s *observations) clusterFindings() (all []finding, down bool) {
+	// The database is included, because a host that has lost the cluster may at first report the database as the cause.
+	waiting := s.hostsMissing(httpapi.PartCluster, httpapi.PartQuorum, httpapi.PartDatabase)
 	c := s.cluster
 	switch {
 	case s.clusterErr != nil:
-		w := wait{gradeStops, "The cluster is unreachable from this machine.", s.clusterErr.Error(), waiting, "Check the nodes and the network connection to them.", status}
-		if slices.ContainsFunc(s.hosts, func(h hostView) bool { return h.Status != nil && h.Status.Ready && !h.Older }) {
-			w.Grade, w.Do = gradeHarms, "Function hosts can reach it. Check the network between this machine and the nodes."
-			return []wait{w}, false
+		w := finding{
+			Grade:   gradeStops,
+			What:    "The cluster is unreachable from this machine.",
+			Why:     s.clusterErr.Error(),
+			For:     waiting,
+			Do:      "Check the nodes and the network connection to them.",
+			Command: statusCommand,
 		}
-		return []wait{w}, true
+		if slices.ContainsFunc(s.hosts, func(h hostView) bool { return h.Status != nil && h.Status.Ready && !h.Older }) {
+			w.Grade = gradeHarms
+			w.Do = "Function hosts can reach it. Check the network between this machine and the nodes."
+			return []finding{w}, false
+		}
+		return []finding{w}, true
 	case c == nil:
 		return nil, false
 	case c.Ended:
-		return []wait{{gradeStops, "The operators have ended this epoch of the cluster. It no longer accepts writes.", "", waiting,
-			"Continue with the cluster file of the recovered cluster.", ""}}, true
-	case c.Majority != nil && disksStop(c):
-		return []wait{{gradeStops, "Too few nodes can write to their disks. The cluster cannot release keys or accept writes.", diskFaults(c),
-			append(waiting, "apps that ask for keys"),
-			"Do not stop any node: its memory may have the last copy of the keys. Repair the disks or archive servers. If most nodes have failed permanently, see docs/how-to/recovery.md.", status}}, true
-	case c.Majority != nil && !*c.Majority:
-		return []wait{{gradeStops, "The cluster has lost its quorum. It cannot release keys or accept writes.", "No answer from " + strings.Join(silent(c), ", ") + ".",
-			append(waiting, "apps that ask for keys"),
-			"Do not stop any running node: its memory may have the last copy of the keys. Repair the machines or the network. If most nodes have exited, read docs/how-to/recovery.md before you start any.", status}}, true
-	case c.Majority != nil:
-		return []wait{{gradeStops, "The cluster has no leader. It cannot release keys or accept writes.",
-			"An election normally takes seconds. If this persists, most nodes have full or broken disks, or cannot reach each other.",
-			append(waiting, "apps that ask for keys"),
-			"Do not stop any node: its memory may have the last copy of the keys. Check each node's log:", "claviger cluster logs DIR NAME"}}, true
-	case len(waiting) > 0 && len(s.lacking(httpapi.PartDatabase)) < len(waiting):
-		return []wait{{gradeStops, "Function hosts cannot reach the cluster, although it works.", s.reasonOf(httpapi.PartCluster, httpapi.PartQuorum),
-			s.lacking(httpapi.PartCluster, httpapi.PartQuorum), "Check the network between these machines and the nodes.", ""}}, false
+		return []finding{{
+			Grade: gradeStops,
+			What:  "The operators have ended this epoch of the cluster. It no longer accepts writes.",
+			For:   waiting,
+			Do:    "Continue with the cluster file of the recovered cluster.",
+		}}, true
+	case c.Majority != nil: // set only if the cluster has no leader
+		return []finding{leaderlessFinding(c, waiting)}, true
+	case len(waiting) > 0 && len(s.hostsMissing(httpapi.PartDatabase)) < len(waiting):
+		return []finding{{
+			Grade: gradeStops,
+			What:  "Function hosts cannot reach the cluster, although it works.",
+			Why:   s.reasonOf(httpapi.PartCluster, httpapi.PartQuorum),
+			For:   s.hostsMissing(httpapi.PartCluster, httpapi.PartQuorum),
+			Do:    "Check the network between these machines and the nodes.",
+		}}, false
 	}
 	return nil, false
 }
 
-// silent returns the slots of the voters that the cluster does without.
-func silent(c *clusterstatus.View) (slots []string) {
+const statusCommand = "claviger cluster status"
+
+// leaderlessFinding explains why a cluster has no leader. The list waiting names the affected function hosts.
+func leaderlessFinding(c *clusterstatus.View, waiting []string) finding {
+	affected := append(waiting, "apps that ask for keys")
+	switch {
+	case disksBreakQuorum(c):
+		return finding{
+			Grade:   gradeStops,
+			What:    "Too few nodes can write to their disks. The cluster cannot release keys or accept writes.",
+			Why:     diskFaults(c),
+			For:     affected,
+			Do:      "Do not stop any node: its memory may have the last copy of the keys. Repair the disks or archive servers. If most nodes have failed permanently, see docs/how-to/recovery.md.",
+			Command: statusCommand,
+		}
+	case !*c.Majority:
+		return finding{
+			Grade:   gradeStops,
+			What:    "The cluster has lost its quorum. It cannot release keys or accept writes.",
+			Why:     "No answer from " + strings.Join(failedVoters(c), ", ") + ".",
+			For:     affected,
+			Do:      "Do not stop any running node: its memory may have the last copy of the keys. Repair the machines or the network. If most nodes have exited, read docs/how-to/recovery.md before you start any.",
+			Command: statusCommand,
+		}
+	}
+	return finding{
+		Grade:   gradeStops,
+		What:    "The cluster has no leader. It cannot release keys or accept writes.",
+		Why:     "An election normally takes seconds. If this persists, most nodes have full or broken disks, or cannot reach each other.",
+		For:     affected,
+		Do:      "Do not stop any node: its memory may have the last copy of the keys. Check each node's log:",
+		Command: "claviger cluster logs DIR NAME",
+	}
+}
+
+// failedVoters returns the slots of the voters that do not count towards the quorum at present.
+func failedVoters(c *clusterstatus.View) (slots []string) {
 	for i, m := range c.Members {
 		if m.Voter && !c.Health[i].Counts() {
 			slots = append(slots, m.Slot)
@@ -188,77 +255,123 @@ func silent(c *clusterstatus.View) (slots []string) {
 	return slots
 }
 
-// reasonOf is what the first host says that lacks one of these parts.
-func (s *site) reasonOf(parts ...string) string {
+// reasonOf quotes the reason given by the first host that is not ready because of one of these dependencies.
+func (s *observations) reasonOf(parts ...string) string {
 	for _, h := range s.hosts {
 		if h.Status != nil && !h.Status.Ready && slices.Contains(parts, h.Status.Missing) {
-			return h.said(strings.TrimPrefix(h.Status.Reason, "not ready: "+h.Status.Missing+": "))
+			return h.quoteReason(strings.TrimPrefix(h.Status.Reason, "not ready: "+h.Status.Missing+": "))
 		}
 	}
 	return ""
 }
 
-func (s *site) databaseWaits() []wait {
-	waiting := s.lacking(httpapi.PartDatabase)
+func (s *observations) databaseFindings() []finding {
+	waiting := s.hostsMissing(httpapi.PartDatabase)
 	if len(waiting) == 0 {
 		return nil
 	}
-	w := wait{gradeStops, "Function hosts cannot use the database.", s.reasonOf(httpapi.PartDatabase), waiting,
-		"Check the database in their store setting for free disk space, memory and connectivity. From their network, run:", "pg_isready -d 'URL IN store'"}
+	w := finding{
+		Grade:   gradeStops,
+		What:    "Function hosts cannot use the database.",
+		Why:     s.reasonOf(httpapi.PartDatabase),
+		For:     waiting,
+		Do:      "Check the database in their store setting for free disk space, memory and connectivity. From their network, run:",
+		Command: "pg_isready -d 'URL IN store'",
+	}
 	if slices.ContainsFunc(s.hosts, func(h hostView) bool { return h.Status != nil && h.Status.Ready && h.Status.Address != "" }) {
 		w.What = "Some function hosts cannot use the database, and others can."
 	}
-	return []wait{w}
+	return []finding{w}
 }
 
-// hostWaits is about single hosts. Without the cluster, it does not say that they are busy. One host that has no database, or says so, hides
-// nothing about the others.
-func (s *site) hostWaits(down bool, names map[string]string) (all []wait) {
-	known := map[string]bool{} // names of machines
-	var gone []string
-	silentFor := map[string]int{}
+// hostFindings reports problems of individual function hosts. While the cluster is down, it does not report their load,
+// which is then only a symptom. A host that reports a database failure does not suppress findings about the others.
+func (s *observations) hostFindings(down bool, names map[string]string) (all []finding) {
 	for _, h := range s.hosts {
-		known[hostname(h.At)] = true
 		st := h.Status
 		if st == nil {
-			all = append(all, wait{gradeStops, "Nothing answers at " + h.name() + ".", h.Problem, nil,
-				"The function host has exited, or its admin address is unreachable from here. Check its machine and its log:", "claviger cluster logs DIR NAME"})
+			all = append(all, finding{
+				Grade:   gradeStops,
+				What:    "Nothing answers at " + h.displayName() + ".",
+				Why:     h.Problem,
+				Do:      "The function host has exited, or its admin address is unreachable from here. Check its machine and its log:",
+				Command: "claviger cluster logs DIR NAME",
+			})
 			continue
 		}
-		known[hostname(st.Address)] = true
-		for _, p := range st.Hosts {
+		reportedElsewhere := slices.Contains([]string{httpapi.PartCluster, httpapi.PartQuorum, httpapi.PartDatabase}, st.Missing)
+		if !st.Ready && !reportedElsewhere {
+			all = append(all, finding{
+				Grade:   gradeStops,
+				What:    "The function host " + h.displayName() + " is not ready.",
+				Why:     h.quoteReason(strings.TrimPrefix(st.Reason, "not ready: ")),
+				Do:      "Check its log:",
+				Command: "claviger cluster logs DIR NAME",
+			})
+		}
+		if st.Ready && !down {
+			all = append(all, h.loadFindings(names)...)
+		}
+		all = append(all, s.clockFindings(&h)...)
+	}
+	return append(all, s.heartbeatFindings()...)
+}
+
+// clockFindings reports a function host whose clock is wrong.
+func (s *observations) clockFindings(h *hostView) []finding {
+	ahead := h.ahead
+	if s.cluster != nil && !h.Older { // in a simulated world, hosts use the world's clock
+		ahead -= s.cluster.Ahead
+	}
+	if ahead.Abs() <= maxClockSkew {
+		return nil
+	}
+	side := "ahead of"
+	if ahead < 0 {
+		side = "behind"
+	}
+	return []finding{{
+		Grade:   gradeHarms,
+		What:    fmt.Sprintf("The clock of %s is %v %s that of this machine.", h.displayName(), ahead.Abs().Round(time.Second), side),
+		Why:     "Scheduled calls use the host's clock.",
+		Do:      "Check the host's time servers and this machine's clock:",
+		Command: "date -u",
+	}}
+}
+
+// heartbeatFindings reports function hosts that their peers consider gone. It omits machines that the console queries
+// directly, because hostFindings covers those.
+func (s *observations) heartbeatFindings() []finding {
+	queried := map[string]bool{}  // by host name
+	silentFor := map[string]int{} // seconds, by address
+	for _, h := range s.hosts {
+		queried[hostname(h.At)] = true
+		if h.Status == nil {
+			continue
+		}
+		queried[hostname(h.Status.Address)] = true
+		for _, p := range h.Status.Hosts {
 			if p.Gone {
 				silentFor[p.Address] = max(silentFor[p.Address], p.Silent)
 			}
 		}
-		if !st.Ready && !slices.Contains([]string{httpapi.PartCluster, httpapi.PartQuorum, httpapi.PartDatabase}, st.Missing) {
-			all = append(all, wait{gradeStops, "The function host " + h.name() + " is not ready.", h.said(strings.TrimPrefix(st.Reason, "not ready: ")), nil, "Check its log:", "claviger cluster logs DIR NAME"})
-		}
-		if st.Ready && !down {
-			all = append(all, h.load(names)...)
-		}
-		if s.cluster != nil && !h.Older { // hosts follow the calendar of a simulated world
-			h.ahead -= s.cluster.Ahead
-		}
-		if h.ahead.Abs() > clocksOff {
-			side := "ahead of"
-			if h.ahead < 0 {
-				side = "behind"
-			}
-			all = append(all, wait{gradeHarms, fmt.Sprintf("The clock of %s is %v %s that of this machine.", h.name(), h.ahead.Abs().Round(time.Second), side),
-				"Scheduled calls use the host's clock.", nil, "Check the host's time servers and this machine's clock:", "date -u"})
-		}
 	}
+	var gone []string
 	for _, address := range slices.Sorted(maps.Keys(silentFor)) {
-		if !known[hostname(address)] {
+		if !queried[hostname(address)] {
 			gone = append(gone, fmt.Sprintf("%q, for %d seconds", address, silentFor[address]))
 		}
 	}
-	if len(gone) > 0 {
-		all = append(all, wait{gradeHarms, "Function hosts have stopped sending heartbeats.", strings.Join(gone, "; "), nil,
-			"The other hosts have taken over their work. Check their machines and logs:", "claviger cluster logs DIR NAME"})
+	if len(gone) == 0 {
+		return nil
 	}
-	return all
+	return []finding{{
+		Grade:   gradeHarms,
+		What:    "Function hosts have stopped sending heartbeats.",
+		Why:     strings.Join(gone, "; "),
+		Do:      "The other hosts have taken over their work. Check their machines and logs:",
+		Command: "claviger cluster logs DIR NAME",
+	}}
 }
 
 func hostname(address string) string {
@@ -269,68 +382,104 @@ func hostname(address string) string {
 	return u.Hostname()
 }
 
-// load says whether the host has room.
-func (v *hostView) load(names map[string]string) (all []wait) {
-	c, disk := &v.Status.Calls, v.Status.Disk
-	if busy := c.Outcomes[string(functions.CodeBusy)]; busy > 0 || (c.Limit > 0 && c.InFlight >= c.Limit) {
-		all = append(all, wait{gradeHarms, "The function host " + v.name() + " is at its limit of concurrent calls.", fmt.Sprintf("%d of %d calls are in flight.", c.InFlight, c.Limit),
-			[]string{count(busy, "call recently refused as busy", "calls recently refused as busy")},
-			"The Functions view shows long-running calls. To add capacity, add hosts or raise max_calls.", ""})
-	} else if i := slices.IndexFunc(c.Longest, func(r functions.RunningCall) bool { return r.Waits && r.Millis > longTurn.Milliseconds() }); i >= 0 {
-		all = append(all, wait{gradeHarms, "Calls at " + v.name() + " are queued for a long time.", "All function instances are busy. The Functions view shows long-running calls.",
-			[]string{fmt.Sprintf("a call of project %s, for %d seconds", projectTitle(names[c.Longest[i].Project], c.Longest[i].Project), c.Longest[i].Millis/1000)}, "", ""})
+// loadFindings reports a function host that has run out of capacity for calls or for storage.
+func (v *hostView) loadFindings(names map[string]string) (all []finding) {
+	c := &v.Status.Calls
+	busy := c.Outcomes[string(functions.CodeBusy)]
+	atLimit := c.Limit > 0 && c.InFlight >= c.Limit
+	queuedTooLong := func(r functions.RunningCall) bool { return r.Waits && r.Millis > maxQueueTime.Milliseconds() }
+	if busy > 0 || atLimit {
+		all = append(all, finding{
+			Grade: gradeHarms,
+			What:  "The function host " + v.displayName() + " is at its limit of concurrent calls.",
+			Why:   fmt.Sprintf("%d of %d calls are in flight.", c.InFlight, c.Limit),
+			For:   []string{countOf(busy, "call recently refused as busy", "calls recently refused as busy")},
+			Do:    "The Functions view shows long-running calls. To add capacity, add hosts or raise max_calls.",
+		})
+	} else if i := slices.IndexFunc(c.Longest, queuedTooLong); i >= 0 {
+		call := c.Longest[i]
+		all = append(all, finding{
+			Grade: gradeHarms,
+			What:  "Calls at " + v.displayName() + " are queued for a long time.",
+			Why:   "All function instances are busy. The Functions view shows long-running calls.",
+			For:   []string{fmt.Sprintf("a call of project %s, for %d seconds", projectTitle(names[call.Project], call.Project), call.Millis/1000)},
+		})
 	}
-	if disk.Limit > 0 && disk.Used > disk.Limit/20*19 {
-		all = append(all, wait{gradeHarms, "The project storage of " + v.name() + " is full.", fmt.Sprintf("Projects use %d of %d MiB.", disk.Used>>20, disk.Limit>>20), nil,
-			"Raise limits.disk_mib in the configuration, or delete projects.", ""})
+	disk := v.Status.Disk
+	if disk.Limit > 0 && disk.Used > disk.Limit/20*19 { // more than 95 %
+		all = append(all, finding{
+			Grade: gradeHarms,
+			What:  "The project storage of " + v.displayName() + " is full.",
+			Why:   fmt.Sprintf("Projects use %d of %d MiB.", disk.Used>>20, disk.Limit>>20),
+			Do:    "Raise limits.disk_mib in the configuration, or delete projects.",
+		})
 	}
 	return all
 }
 
-// fault is a refusal that somebody can mend.
+// fault describes a kind of refusal that an operator or a project's owner can fix.
 type fault struct {
 	Grade, Means, Do string
 }
 
-const byLimits = "Its owner can ask for more in project.yaml, up to the limits in the host's configuration."
+const raiseLimitsAdvice = "Its owner can ask for more in project.yaml, up to the limits in the host's configuration."
 
-// faults has the refusals that are not the caller's own doing.
+// faults describes the refusals that are not caused by the caller.
 var faults = map[functions.Code]fault{
 	functions.CodeStorage:           {gradeStops, "A write to the disk, the database or the cluster failed", "The log of the function host has the reason."},
 	functions.CodeStorageRolledBack: {gradeStops, "The data was rolled back", "Restore the latest data. If it is lost, see docs/how-to/backups.md."},
-	functions.CodeStorageFull:       {gradeHarms, "A storage limit was reached", "Ask the owner to delete data, or raise limits.project_mib, disk_mib or store_mib."},
-	functions.CodeInternal:          {gradeHarms, "The runtime has failed", "The log of the function host has the reason."},
-	functions.CodeBusy:              {gradeHarms, "The limit of concurrent calls was reached", "Check for long-running calls."},
-	functions.CodeDeadline:          {gradeHarms, "Calls exceeded their time limit", byLimits},
-	functions.CodeMemory:            {gradeHarms, "Calls exceeded their memory limit", byLimits},
-	functions.CodeSnapshot:          {gradeHarms, "The code exceeds its limit for retained memory", byLimits},
+	functions.CodeStorageFull: {gradeHarms, "A storage limit was reached",
+		"Ask the owner to delete data, or raise limits.project_mib, disk_mib or store_mib."},
+	functions.CodeInternal: {gradeHarms, "The runtime has failed", "The log of the function host has the reason."},
+	functions.CodeBusy:     {gradeHarms, "The limit of concurrent calls was reached", "Check for long-running calls."},
+	functions.CodeDeadline: {gradeHarms, "Calls exceeded their time limit", raiseLimitsAdvice},
+	functions.CodeMemory:   {gradeHarms, "Calls exceeded their memory limit", raiseLimitsAdvice},
+	functions.CodeSnapshot: {gradeHarms, "The code exceeds its limit for retained memory", raiseLimitsAdvice},
 }
 
-// ofOutage has the refusals that come of a cluster or a database that is away or full.
-var ofOutage = map[functions.Code]bool{
-	functions.CodeStorage: true, functions.CodeStorageFull: true, functions.CodeBusy: true, functions.CodeDeadline: true, functions.CodeInternal: true,
+// outageRefusals contains the refusals that an unavailable or full cluster or database causes.
+var outageRefusals = map[functions.Code]bool{
+	functions.CodeStorage:     true,
+	functions.CodeStorageFull: true,
+	functions.CodeBusy:        true,
+	functions.CodeDeadline:    true,
+	functions.CodeInternal:    true,
 }
 
-// projectWaits is about single projects.
-func projectWaits(projects []projectView, now time.Time) (all []wait) {
+// projectFindings reports problems of individual projects. Projects that are refused for the same reason share a finding.
+func projectFindings(projects []projectView, now time.Time) (all []finding) {
 	by := map[functions.Code][]string{}
 	for i := range projects {
 		p := &projects[i]
-		if p.sick() {
+		if p.hasFault() {
 			by[p.Refusal] = append(by[p.Refusal], fmt.Sprintf("project %s: %d of %d calls", p.title(), p.Refused, p.Calls))
 		}
-		if p.Accepted > 0 && now.Sub(p.Oldest) > patience {
-			all = append(all, wait{gradeHarms, fmt.Sprintf("Asynchronous calls of project %s have been queued since %s UTC.", p.title(), p.Oldest.UTC().Format("15:04")), "", []string{fmt.Sprintf("up to %d calls", p.Accepted)},
-				"They run one at a time. Check the function host's log for failures.", ""})
+		if p.Accepted > 0 && now.Sub(p.Oldest) > maxAsyncCallAge {
+			all = append(all, finding{
+				Grade: gradeHarms,
+				What:  fmt.Sprintf("Asynchronous calls of project %s have been queued since %s UTC.", p.title(), p.Oldest.UTC().Format("15:04")),
+				For:   []string{fmt.Sprintf("up to %d calls", p.Accepted)},
+				Do:    "They run one at a time. Check the function host's log for failures.",
+			})
 		}
-		if p.Overtaken > 10 && 4*p.Overtaken > p.Calls {
-			all = append(all, wait{gradeHarms, "Calls of project " + p.title() + " wait for commits of other hosts.", "They change the same data at the same time.", []string{fmt.Sprintf("%d conflicting commits", p.Overtaken)},
-				"Configure the load balancer to send each project's calls to one host. The request path contains the project id.", ""})
+		if p.Overtaken > maxConflicts && 4*p.Overtaken > p.Calls {
+			all = append(all, finding{
+				Grade: gradeHarms,
+				What:  "Calls of project " + p.title() + " wait for commits of other hosts.",
+				Why:   "They change the same data at the same time.",
+				For:   []string{fmt.Sprintf("%d conflicting commits", p.Overtaken)},
+				Do:    "Configure the load balancer to send each project's calls to one host. The request path contains the project id.",
+			})
 		}
 	}
 	for _, code := range slices.SortedFunc(maps.Keys(by), func(a, b functions.Code) int { return cmp.Compare(a, b) }) {
 		f := faults[code]
-		all = append(all, wait{f.Grade, f.Means + ": " + string(code) + ".", "", by[code], f.Do, ""})
+		all = append(all, finding{
+			Grade: f.Grade,
+			What:  f.Means + ": " + string(code) + ".",
+			For:   by[code],
+			Do:    f.Do,
+		})
 	}
 	return all
 }

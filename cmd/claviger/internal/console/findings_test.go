@@ -60,58 +60,58 @@ func TestWaits(t *testing.T) {
 		old.Health[i].Issued = new(night.Add(-100 * time.Hour))
 	}
 	for name, c := range map[string]struct {
-		site
+		observations
 		want string // grade, cause and who waits, of all waits
 	}{
-		"nothing was asked": {site{}, ""},
-		"all works":         {site{cluster: members(""), hosts: []hostView{host("fn-1", ""), host("fn-2", "")}}, ""},
-		"no majority": {site{cluster: members("bc"), hosts: []hostView{host("fn-1", "quorum", failing(functions.CodeStorage)), host("fn-2", "cluster"), host("fn-3", "database")}},
+		"nothing was asked": {observations{}, ""},
+		"all works":         {observations{cluster: members(""), hosts: []hostView{host("fn-1", ""), host("fn-2", "")}}, ""},
+		"no majority": {observations{cluster: members("bc"), hosts: []hostView{host("fn-1", "quorum", failing(functions.CodeStorage)), host("fn-2", "cluster"), host("fn-3", "database")}},
 			"stops The cluster has lost its quorum: function host fn-1:7402, function host fn-2:7402, function host fn-3:7402, apps that ask for keys, 1 project whose calls are refused"},
-		"no cluster": {site{clusterErr: errors.New("refused"), hosts: []hostView{host("fn-1", "cluster", failing(functions.CodeBusy))}},
+		"no cluster": {observations{clusterErr: errors.New("refused"), hosts: []hostView{host("fn-1", "cluster", failing(functions.CodeBusy))}},
 			"stops The cluster is unreachable from this machine: function host fn-1:7402, 1 project whose calls are refused"},
-		"no cluster for this machine": {site{clusterErr: errors.New("refused"), hosts: []hostView{host("fn-1", "")}}, "harms The cluster is unreachable from this machine"},
-		"no cluster for a host":       {site{cluster: members(""), hosts: []hostView{host("fn-1", "cluster"), host("fn-2", "")}}, "stops Function hosts cannot reach the cluster: function host fn-1:7402"},
-		"no database": {site{cluster: members(""), hosts: []hostView{host("fn-1", "database"), host("fn-2", "database", failing(functions.CodeStorage))}},
+		"no cluster for this machine": {observations{clusterErr: errors.New("refused"), hosts: []hostView{host("fn-1", "")}}, "harms The cluster is unreachable from this machine"},
+		"no cluster for a host":       {observations{cluster: members(""), hosts: []hostView{host("fn-1", "cluster"), host("fn-2", "")}}, "stops Function hosts cannot reach the cluster: function host fn-1:7402"},
+		"no database": {observations{cluster: members(""), hosts: []hostView{host("fn-1", "database"), host("fn-2", "database", failing(functions.CodeStorage))}},
 			"stops Function hosts cannot use the database: function host fn-1:7402, function host fn-2:7402, 1 project whose calls are refused"},
-		"no database for a host": {site{hosts: []hostView{host("fn-1", "database"), host("fn-2", "", failing(functions.CodeMemory))}},
+		"no database for a host": {observations{hosts: []hostView{host("fn-1", "database"), host("fn-2", "", failing(functions.CodeMemory))}},
 			"stops Some function hosts cannot use the database, and others can: function host fn-1:7402; harms Calls exceeded their memory limit: project passwords: 3 of 9 calls"},
-		"no database, and worse": {site{hosts: []hostView{host("fn-1", "database", failing(functions.CodeStorageRolledBack))}},
+		"no database, and worse": {observations{hosts: []hostView{host("fn-1", "database", failing(functions.CodeStorageRolledBack))}},
 			"stops Function hosts cannot use the database: function host fn-1:7402; stops The data was rolled back: project passwords: 3 of 9 calls"},
-		"no database for a host, and its projects": {site{hosts: []hostView{host("fn-1", "database", failing(functions.CodeStorage)), host("fn-2", "", func(s *functions.Status) {
+		"no database for a host, and its projects": {observations{hosts: []hostView{host("fn-1", "database", failing(functions.CodeStorage)), host("fn-2", "", func(s *functions.Status) {
 			s.Projects = []functions.ProjectStatus{{ID: projectB, Accepted: 8, Oldest: night.Add(-time.Hour)}}
 		})}}, "stops Some function hosts cannot use the database, and others can: function host fn-1:7402, 1 project whose calls are refused, asynchronous calls of 1 project"},
-		"a node":               {site{cluster: members("b"), hosts: []hostView{host("fn-1", "")}}, "harms Node b does not answer"},
-		"a disk that hangs":    {site{cluster: stuck}, "harms Node c is not replicating"},
-		"collateral":           {site{cluster: old}, "harms Node b waits for collateral. It expires in 2 days"},
-		"old collateral":       {site{cluster: aged}, "harms The newest collateral is 4 days old"},
-		"collateral of all":    {site{cluster: all}, "harms Nodes a, b, c wait for collateral. It expires in 2 days"},
-		"collateral has ended": {site{cluster: ended}, "stops Node b waits for collateral"},
-		"a host": {site{cluster: members(""), hosts: []hostView{{At: "http://fn-1:7402", Problem: "refused"}, host("fn-2", "", func(s *functions.Status) {
+		"a node":               {observations{cluster: members("b"), hosts: []hostView{host("fn-1", "")}}, "harms Node b does not answer"},
+		"a disk that hangs":    {observations{cluster: stuck}, "harms Node c is not replicating"},
+		"collateral":           {observations{cluster: old}, "harms Node b waits for collateral. It expires in 2 days"},
+		"old collateral":       {observations{cluster: aged}, "harms The newest collateral is 4 days old"},
+		"collateral of all":    {observations{cluster: all}, "harms Nodes a, b, c wait for collateral. It expires in 2 days"},
+		"collateral has ended": {observations{cluster: ended}, "stops Node b waits for collateral"},
+		"a host": {observations{cluster: members(""), hosts: []hostView{{At: "http://fn-1:7402", Problem: "refused"}, host("fn-2", "", func(s *functions.Status) {
 			s.Hosts = []functions.PeerStatus{{Address: "http://fn-1:7401", Gone: true, Silent: 20}, {Address: "http://fn-3:7401", Gone: true, Silent: 25}, {Address: "http://fn-4:7401"}}
 		})}}, "stops Nothing answers at fn-1:7402; harms Function hosts have stopped sending heartbeats"},
-		"a host for itself": {site{hosts: []hostView{host("fn-1", "other")}}, "stops The function host fn-1:7402 is not ready"},
-		"a clock":           {site{hosts: []hostView{clock}}, "harms The clock of fn-1:7402 is 5m0s behind"},
-		"busy": {site{hosts: []hostView{host("fn-1", "", func(s *functions.Status) { s.Calls.InFlight, s.Calls.Outcomes = 64, map[string]int{"busy": 2} })}},
+		"a host for itself": {observations{hosts: []hostView{host("fn-1", "other")}}, "stops The function host fn-1:7402 is not ready"},
+		"a clock":           {observations{hosts: []hostView{clock}}, "harms The clock of fn-1:7402 is 5m0s behind"},
+		"busy": {observations{hosts: []hostView{host("fn-1", "", func(s *functions.Status) { s.Calls.InFlight, s.Calls.Outcomes = 64, map[string]int{"busy": 2} })}},
 			"harms The function host fn-1:7402 is at its limit of concurrent calls: 2 calls recently refused as busy"},
-		"busy, beside a host without a database": {site{hosts: []hostView{host("fn-1", "database"), host("fn-2", "", func(s *functions.Status) { s.Calls.InFlight, s.Calls.Outcomes = 64, map[string]int{"busy": 2} })}},
+		"busy, beside a host without a database": {observations{hosts: []hostView{host("fn-1", "database"), host("fn-2", "", func(s *functions.Status) { s.Calls.InFlight, s.Calls.Outcomes = 64, map[string]int{"busy": 2} })}},
 			"stops Some function hosts cannot use the database, and others can: function host fn-1:7402; harms The function host fn-2:7402 is at its limit of concurrent calls: 2 calls recently refused as busy"},
-		"turns": {site{hosts: []hostView{host("fn-1", "", func(s *functions.Status) {
+		"turns": {observations{hosts: []hostView{host("fn-1", "", func(s *functions.Status) {
 			s.Calls.Longest = []functions.RunningCall{{Project: projectB, Millis: 60_000}, {Project: projectA, Millis: 7000, Waits: true}}
 		})}}, "harms Calls at fn-1:7402 are queued for a long time: a call of project passwords, for 7 seconds"},
-		"disk":       {site{hosts: []hostView{host("fn-1", "", func(s *functions.Status) { s.Disk = functions.Share{Used: 99, Limit: 100} })}}, "harms The project storage of"},
-		"a project":  {site{hosts: []hostView{host("fn-1", "", failing(functions.CodeStorageRolledBack))}}, "stops The data was rolled back: project passwords: 3 of 9 calls"},
-		"callers":    {site{hosts: []hostView{host("fn-1", "", failing(functions.CodeHashMismatch))}}, ""},
-		"a new code": {site{hosts: []hostView{host("fn-1", "", failing("whatever"))}}, ""},
-		"accepted calls, and other hosts": {site{hosts: []hostView{host("fn-1", "", func(s *functions.Status) {
+		"disk":       {observations{hosts: []hostView{host("fn-1", "", func(s *functions.Status) { s.Disk = functions.Share{Used: 99, Limit: 100} })}}, "harms The project storage of"},
+		"a project":  {observations{hosts: []hostView{host("fn-1", "", failing(functions.CodeStorageRolledBack))}}, "stops The data was rolled back: project passwords: 3 of 9 calls"},
+		"callers":    {observations{hosts: []hostView{host("fn-1", "", failing(functions.CodeHashMismatch))}}, ""},
+		"a new code": {observations{hosts: []hostView{host("fn-1", "", failing("whatever"))}}, ""},
+		"accepted calls, and other hosts": {observations{hosts: []hostView{host("fn-1", "", func(s *functions.Status) {
 			s.Projects = []functions.ProjectStatus{{ID: projectA, Accepted: 8, Oldest: night.Add(-time.Hour)}, {ID: projectB, Calls: 40, Overtaken: 20}}
 		})}}, "harms Calls of project bb0000000000… wait for commits of other hosts: 20 conflicting commits; harms Asynchronous calls of project passwords have been queued since 02:00 UTC: up to 8 calls"},
-		"no policies":              {site{cluster: members(""), unread: "denied"}, "harms This page cannot read all policies"},
-		"no policies in an outage": {site{cluster: members("bc"), unread: "denied"}, "stops The cluster has lost its quorum: apps that ask for keys"},
-		"a policy": {site{cluster: members("b"), changes: []change{{"acme/orders", "9f", []string{"raises min_svn"}, 1, []string{"bob", "carol"}, false}}},
+		"no policies":              {observations{cluster: members(""), unreadReason: "denied"}, "harms This page cannot read all policies"},
+		"no policies in an outage": {observations{cluster: members("bc"), unreadReason: "denied"}, "stops The cluster has lost its quorum: apps that ask for keys"},
+		"a policy": {observations{cluster: members("b"), changes: []pendingChange{{"acme/orders", "9f", []string{"raises min_svn"}, 1, []string{"bob", "carol"}, false}}},
 			"harms Node b does not answer; asks A change to the policy acme/orders needs 1 more signature: raises min_svn"},
 	} {
 		var got []string
-		all := c.waits(night, map[string]string{projectA: "passwords"})
+		all := c.findings(night, map[string]string{projectA: "passwords"})
 		for _, w := range all {
 			text := w.Grade + " " + w.What
 			if len(w.For) > 0 {
@@ -146,7 +146,7 @@ func TestHostsGiveNoAdvice(t *testing.T) {
 			s.Reason = "not ready: " + missing + ": " + advice
 			s.Hosts = []functions.PeerStatus{{Address: advice, Gone: true}}
 		})
-		all := (&site{cluster: members(""), hosts: []hostView{evil}}).waits(night, nil)
+		all := (&observations{cluster: members(""), hosts: []hostView{evil}}).findings(night, nil)
 		if len(all) != 2 {
 			t.Fatalf("%s: %+v", missing, all)
 		}
@@ -161,11 +161,11 @@ func TestHostsGiveNoAdvice(t *testing.T) {
 func TestSentence(t *testing.T) {
 	t.Parallel()
 	for text, want := range map[string]string{"": "", " ": "", "é": "É.", "a b.": "A b.", "cut…": "Cut…", "\xff": "\ufffd."} {
-		if got := sentence(text); got != want {
+		if got := asSentence(text); got != want {
 			t.Errorf("%q: %q", text, got)
 		}
 	}
-	if got := fmt.Sprint(count(1, "call", "calls"), count(0, "call", "calls")); got != "1 call0 calls" {
+	if got := fmt.Sprint(countOf(1, "call", "calls"), countOf(0, "call", "calls")); got != "1 call0 calls" {
 		t.Error(got)
 	}
 }
@@ -200,24 +200,24 @@ func TestWaitsNameTheCause(t *testing.T) {
 	noDisks, noNodes := reporting(hangs, failed), members("ab")
 	noDisks.Majority, noNodes.Health[2].Node = new(true), hangs
 	for name, c := range map[string]struct {
-		site
+		observations
 		grade, says, not string
 	}{
-		"a disk hangs":                     {site{cluster: reporting(hangs)}, gradeHarms, "The disk of node c hangs.", "cannot reach"},
-		"a disk has failed":                {site{cluster: reporting(failed)}, gradeHarms, "The disk of node c is full or broken.", "cannot reach"},
-		"most disks":                       {site{cluster: noDisks}, gradeStops, "The disk of node b hangs. The disk of node c is full or broken.", "cannot reach"},
-		"most nodes, and a disk":           {site{cluster: noNodes}, gradeStops, "The cluster has lost its quorum", "disk"},
-		"a certificate of two nodes":       {site{cluster: reporting(soon, soon)}, gradeHarms, "PCCS expires on 14 January 2026 at 03:00 UTC. Without it, nodes get no newer collateral. [node b node c]", "browsers"},
-		"a certificate has ended":          {site{cluster: reporting(certificate(api.CertificatePublic, night))}, gradeStops, "for browsers has expired", "PCCS"},
-		"a certificate is missing":         {site{cluster: reporting(certificate(api.CertificatePublic, time.Time{}))}, gradeStops, "for browsers is missing", "expired"},
-		"a machine at two nodes":           {site{cluster: reporting(api.NodeReport{MachinesAtQuota: 1}, api.NodeReport{MachinesAtQuota: 1})}, gradeHarms, "1 machine has used up its quota of 5 keys", "--binding"},
-		"many policies":                    {site{cluster: reporting(api.NodeReport{BindingsAtQuota: api.MaxAtQuota})}, gradeHarms, "At least 100 constraints or policies have used up their quota of 50", "--machine"},
-		"all nodes answer, and none leads": {site{cluster: leaderless}, gradeStops, "disks", "takes a second"},
-		"half of a quota":                  {site{cluster: quota(600)}, gradeHarms, "Node b has released 600 of 1000 keys", "Node a"},
-		"a quota is used up":               {site{cluster: quota(1000)}, gradeStops, "claviger cluster quotas", "Node a"},
-		"the database is full":             {site{cluster: members(""), hosts: []hostView{full}}, gradeStops, "has room", "The database does not answer"},
+		"a disk hangs":                     {observations{cluster: reporting(hangs)}, gradeHarms, "The disk of node c hangs.", "cannot reach"},
+		"a disk has failed":                {observations{cluster: reporting(failed)}, gradeHarms, "The disk of node c is full or broken.", "cannot reach"},
+		"most disks":                       {observations{cluster: noDisks}, gradeStops, "The disk of node b hangs. The disk of node c is full or broken.", "cannot reach"},
+		"most nodes, and a disk":           {observations{cluster: noNodes}, gradeStops, "The cluster has lost its quorum", "disk"},
+		"a certificate of two nodes":       {observations{cluster: reporting(soon, soon)}, gradeHarms, "PCCS expires on 14 January 2026 at 03:00 UTC. Without it, nodes get no newer collateral. [node b node c]", "browsers"},
+		"a certificate has ended":          {observations{cluster: reporting(certificate(api.CertificatePublic, night))}, gradeStops, "for browsers has expired", "PCCS"},
+		"a certificate is missing":         {observations{cluster: reporting(certificate(api.CertificatePublic, time.Time{}))}, gradeStops, "for browsers is missing", "expired"},
+		"a machine at two nodes":           {observations{cluster: reporting(api.NodeReport{MachinesAtQuota: 1}, api.NodeReport{MachinesAtQuota: 1})}, gradeHarms, "1 machine has used up its quota of 5 keys", "--binding"},
+		"many policies":                    {observations{cluster: reporting(api.NodeReport{BindingsAtQuota: api.MaxAtQuota})}, gradeHarms, "At least 100 constraints or policies have used up their quota of 50", "--machine"},
+		"all nodes answer, and none leads": {observations{cluster: leaderless}, gradeStops, "disks", "takes a second"},
+		"half of a quota":                  {observations{cluster: quota(600)}, gradeHarms, "Node b has released 600 of 1000 keys", "Node a"},
+		"a quota is used up":               {observations{cluster: quota(1000)}, gradeStops, "claviger cluster quotas", "Node a"},
+		"the database is full":             {observations{cluster: members(""), hosts: []hostView{full}}, gradeStops, "has room", "The database does not answer"},
 	} {
-		all := c.waits(night, nil)
+		all := c.findings(night, nil)
 		if text := fmt.Sprint(all); len(all) != 1 || all[0].Grade != c.grade || !strings.Contains(text, c.says) || strings.Contains(text, c.not) {
 			t.Errorf("%s: %s", name, text)
 		}
@@ -229,7 +229,7 @@ func TestFewMovesLeft(t *testing.T) {
 	for left, want := range map[uint64]string{0: "allows 0 more moves.", 1: "allows 1 more move.", clusterstatus.FewMoves: ""} {
 		c := members("")
 		c.Moves = api.Moves{Key: api.ID{1}, Left: left}
-		if got := memberWaits(c, night); (len(got) == 1) != (want != "") || want != "" && !strings.HasSuffix(got[0].What, want) {
+		if got := memberFindings(c, night); (len(got) == 1) != (want != "") || want != "" && !strings.HasSuffix(got[0].What, want) {
 			t.Errorf("%d moves left: %+v", left, got)
 		}
 	}

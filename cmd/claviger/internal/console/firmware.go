@@ -6,13 +6,15 @@ import (
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 )
 
-// firmwareWaits is about keys that a firmware update would end. Policies that would only wait are no fault, and stand with the cluster.
-func firmwareWaits(r *clusterstatus.FirmwareRisk) []wait {
+// firmwareFindings reports keys that a firmware update would destroy. Policies that would only block until they are
+// updated are not a fault, and appear in the Cluster view instead.
+func firmwareFindings(r *clusterstatus.FirmwareRisk) []finding {
 	if r.Keys == 0 && !r.Incomplete {
 		return nil
 	}
-	w := wait{
-		Grade: gradeHarms, What: fmt.Sprintf("A firmware update would permanently destroy at least %s.", count(r.Keys, "key", "keys")),
+	w := finding{
+		Grade:   gradeHarms,
+		What:    fmt.Sprintf("A firmware update would permanently destroy at least %s.", countOf(r.Keys, "key", "keys")),
 		Why:     "The constraints of these keys pin a VM's firmware, which the provider can replace at any boot.",
 		Do:      "Migrate the data to a policy while the old firmware is still running. The Cluster view lists the keys, and so does:",
 		Command: "claviger cluster status --key OPERATOR_KEY",
@@ -23,5 +25,5 @@ func firmwareWaits(r *clusterstatus.FirmwareRisk) []wait {
 	if r.Incomplete {
 		w.Why += " The count is incomplete, because a node reached its tracking limit."
 	}
-	return []wait{w}
+	return []finding{w}
 }

@@ -10,8 +10,8 @@ import (
 
 func TestOnlyLostKeysAreAFault(t *testing.T) {
 	t.Parallel()
-	waits := func(r api.FirmwareReport) []wait {
-		return firmwareWaits(&clusterstatus.FirmwareRisk{FirmwareReport: r})
+	waits := func(r api.FirmwareReport) []finding {
+		return firmwareFindings(&clusterstatus.FirmwareRisk{FirmwareReport: r})
 	}
 	if got := waits(api.FirmwareReport{Policies: 2, NodePolicy: true}); got != nil {
 		t.Errorf("policies that would wait: %+v", got)

@@ -20,48 +20,56 @@ import (
 )
 
 const (
-	hostTime   = 5 * time.Second // for all that one host is asked
-	mostStatus = 256 << 10       // bytes of its answer: decoded, it can take 80 times as many
-	mostSaid   = 400             // bytes of a reason in it
-	mostName   = 130             // and of other texts
-	mostHosts  = 64
+	hostTimeout   = 5 * time.Second // for all requests to one host
+	maxResponse   = 256 << 10       // bytes; decoded, a response can take 80 times as much memory
+	maxReasonText = 400             // bytes of a reason in a response
+	maxNameText   = 130             // bytes of any other text in a response
+	maxHosts      = 64
 )
 
-// hosts asks function hosts, or nodes, at their admin addresses. Nothing proves what they answer, so it is text of a bounded size, for people.
-type hosts struct {
-	addresses []string        // as the flag has them
-	find      func() []string // in their place, for 'claviger dev'; may be nil
-	web       http.Client
+// adminClient queries function hosts or nodes at their admin addresses. The responses are not authenticated, so they are
+// limited in size and used only for display.
+type adminClient struct {
+	addresses []string        // from the command line
+	find      func() []string // if not nil, replaces addresses; used for 'claviger dev'
+	client    http.Client
 }
 
-func newHosts(flag string, addresses []string) (*hosts, error) {
-	h := &hosts{web: http.Client{
-		Transport:     &http.Transport{DisableKeepAlives: true}, // and no proxy: these addresses are in a network of the operator's
+func newAdminClient(flag string, addresses []string) (*adminClient, error) {
+	h := &adminClient{client: http.Client{
+		Transport:     &http.Transport{DisableKeepAlives: true}, // no proxy: the addresses are in the operator's network
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}}
-	if len(addresses) > mostHosts {
-		return nil, cli.Usagef("%s: the page shows up to %d", flag, mostHosts)
+	if len(addresses) > maxHosts {
+		return nil, cli.Usagef("%s: the page shows up to %d", flag, maxHosts)
 	}
 	for _, a := range addresses {
 		u, err := url.Parse(a)
-		if err != nil || (u.Scheme != "http" && u.Scheme != "https") || u.Host == "" || u.User != nil || strings.Trim(u.Path, "/") != "" || u.RawQuery != "" || u.Fragment != "" {
+		if err != nil || !isPlainOrigin(u) {
 			return nil, cli.Usagef("%s %q: use the daemon's listen.admin address, such as http://10.0.0.7:7402", flag, redact.URL(a))
 		}
-		if at := u.Scheme + "://" + u.Host; !slices.Contains(h.addresses, at) { // or its calls count twice
+		if at := u.Scheme + "://" + u.Host; !slices.Contains(h.addresses, at) { // a duplicate would count its calls twice
 			h.addresses = append(h.addresses, at)
 		}
 	}
 	return h, nil
 }
 
-func (h *hosts) list() []string {
+// isPlainOrigin reports whether u consists of only an HTTP or HTTPS scheme and a host.
+func isPlainOrigin(u *url.URL) bool {
+	isHTTP := u.Scheme == "http" || u.Scheme == "https"
+	hasExtras := u.User != nil || strings.Trim(u.Path, "/") != "" || u.RawQuery != "" || u.Fragment != ""
+	return isHTTP && u.Host != "" && !hasExtras
+}
+
+func (h *adminClient) currentAddresses() []string {
 	if h.find != nil {
 		return h.find()
 	}
 	return h.addresses
 }
 
-// askEach asks all addresses at the same time.
+// askEach calls ask for all addresses concurrently, and returns the results in the same order.
 func askEach[T any](addresses []string, ask func(at string) T) []T {
 	all := make([]T, len(addresses))
 	var asked sync.WaitGroup
@@ -74,83 +82,89 @@ func askEach[T any](addresses []string, ask func(at string) T) []T {
 
 // hostView is a function host on the page.
 type hostView struct {
-	At      string            `json:"at"`                // where it was asked
-	Problem string            `json:"problem,omitempty"` // it does not answer
-	Older   bool              `json:"older,omitempty"`   // its release says only whether it is ready
+	At      string            `json:"at"`                // the admin address
+	Problem string            `json:"problem,omitempty"` // why no status could be read
+	Older   bool              `json:"older,omitempty"`   // an older software release, which reports only readiness
 	Status  *functions.Status `json:"status,omitempty"`
 
-	ahead time.Duration // its clock, before that of this machine
+	ahead time.Duration // how far the host's clock is ahead of this machine's
 }
 
-// name is what the page calls the host.
-func (v *hostView) name() string { return withoutScheme(v.At) }
+// displayName returns the host's name on the page.
+func (v *hostView) displayName() string { return withoutScheme(v.At) }
 
 func withoutScheme(address string) string {
 	_, name, _ := strings.Cut(address, "://")
 	return name
 }
 
-// said quotes the host among the page's own words. An operator follows those, and copies commands from them.
-func (v *hostView) said(text string) string {
+// quoteReason marks a text as a quotation from the host. Operators follow the page's own advice and copy commands from
+// it, so an unauthenticated text must not look like that advice.
+func (v *hostView) quoteReason(text string) string {
 	if text == "" {
 		return ""
 	}
-	return fmt.Sprintf("%s says: %q", v.name(), text)
+	return fmt.Sprintf("%s says: %q", v.displayName(), text)
 }
 
-// ask asks all hosts at the same time, for projects whose ids begin so.
-func (h *hosts) ask(ctx context.Context, projects []string) []hostView {
-	ctx, cancel := context.WithTimeout(ctx, hostTime)
+// readStatuses queries all hosts concurrently. If projects is not empty, it asks only for projects with these id prefixes.
+func (h *adminClient) readStatuses(ctx context.Context, projects []string) []hostView {
+	ctx, cancel := context.WithTimeout(ctx, hostTimeout)
 	defer cancel()
-	return askEach(h.list(), func(at string) hostView { return h.askOne(ctx, at, projects) })
+	return askEach(h.currentAddresses(), func(at string) hostView { return h.readStatus(ctx, at, projects) })
 }
 
-func (h *hosts) askOne(ctx context.Context, at string, projects []string) hostView {
-	v := hostView{At: at}
+func (h *adminClient) readStatus(ctx context.Context, at string, projects []string) hostView {
 	sent := time.Now()
 	code, raw, err := h.get(ctx, at+"/status?"+url.Values{"project": projects}.Encode())
-	if err == nil && code == http.StatusNotFound {
-		return h.askReady(ctx, at)
+	if err != nil {
+		return failedHost(at, err)
 	}
-	if err == nil && code != http.StatusOK {
-		err = fmt.Errorf("HTTP status %d: %q", code, said(string(raw)))
+	if code == http.StatusNotFound {
+		return h.readReadiness(ctx, at)
+	}
+	if code != http.StatusOK {
+		return failedHost(at, fmt.Errorf("HTTP status %d: %q", code, sanitizeReason(string(raw))))
 	}
 	s := &functions.Status{}
-	if err == nil && (json.Unmarshal(raw, s) != nil || !encodes(s)) {
-		err = errors.New("the answer is not that of a function host; is this the address in listen.admin?")
+	if json.Unmarshal(raw, s) != nil || !canEncode(s) {
+		return failedHost(at, errors.New("the answer is not that of a function host; is this the address in listen.admin?"))
 	}
-	if err != nil {
-		v.Problem = said(reason(err))
-		return v
-	}
+
+	// The host read its clock between sent and now. Only a time outside that range shows that the clocks differ.
+	v := hostView{At: at, Status: s}
 	if now := time.Now(); s.Now.Before(sent) {
 		v.ahead = s.Now.Sub(sent)
 	} else if s.Now.After(now) {
 		v.ahead = s.Now.Sub(now)
 	}
-	tidy(s)
-	v.Status = s
+	sanitizeStatus(s)
 	return v
 }
 
-// encodes reports whether a status can be passed on to the page. Go reads times that it refuses to write, such as one in the zone +24:00.
-func encodes(s *functions.Status) bool {
+func failedHost(at string, err error) hostView {
+	return hostView{At: at, Problem: sanitizeReason(errorText(err))}
+}
+
+// canEncode reports whether a status can be encoded as JSON for the page. Go decodes some times that it refuses to encode,
+// such as one in the zone +24:00.
+func canEncode(s *functions.Status) bool {
 	_, err := json.Marshal(s)
 	return err == nil
 }
 
-// askReady asks a host of an earlier release.
-func (h *hosts) askReady(ctx context.Context, at string) hostView {
+// readReadiness queries a host of an earlier software release, which has /readyz but no /status.
+func (h *adminClient) readReadiness(ctx context.Context, at string) hostView {
 	code, raw, err := h.get(ctx, at+"/readyz")
 	switch {
 	case err != nil:
-		return hostView{At: at, Problem: said(reason(err))}
+		return failedHost(at, err)
 	case code != http.StatusOK && code != http.StatusServiceUnavailable:
 		return hostView{At: at, Problem: "the answer is not that of a function host; is this the address in listen.admin?"}
 	}
 	s := &functions.Status{Now: time.Now(), Ready: code == http.StatusOK}
 	if !s.Ready {
-		s.Reason = said(string(raw))
+		s.Reason = sanitizeReason(string(raw))
 		if rest, ok := strings.CutPrefix(s.Reason, "not ready: "); ok {
 			s.Missing, _, _ = strings.Cut(rest, ":")
 		}
@@ -158,27 +172,30 @@ func (h *hosts) askReady(ctx context.Context, at string) hostView {
 	return hostView{At: at, Older: true, Status: s}
 }
 
-func (h *hosts) get(ctx context.Context, address string) (code int, body []byte, err error) {
+func (h *adminClient) get(ctx context.Context, address string) (code int, body []byte, err error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, address, nil)
 	if err != nil {
 		return 0, nil, err
 	}
-	resp, err := h.web.Do(req)
+	resp, err := h.client.Do(req)
 	if err != nil {
 		return 0, nil, err
 	}
 	defer resp.Body.Close()
-	body, err = io.ReadAll(io.LimitReader(resp.Body, mostStatus+1))
-	if err == nil && len(body) > mostStatus {
-		err = fmt.Errorf("the answer has more than %d bytes", mostStatus)
+	body, err = io.ReadAll(io.LimitReader(resp.Body, maxResponse+1))
+	if err != nil {
+		return resp.StatusCode, body, err
 	}
-	return resp.StatusCode, body, err
+	if len(body) > maxResponse {
+		return resp.StatusCode, body, fmt.Errorf("the answer has more than %d bytes", maxResponse)
+	}
+	return resp.StatusCode, body, nil
 }
 
-// reason leaves out the address, which stands beside it.
-func reason(err error) string {
+// errorText describes a failed request. It omits the URL, because the page shows the address next to the text.
+func errorText(err error) string {
 	if errors.Is(err, context.DeadlineExceeded) {
-		return fmt.Sprintf("no answer in %v", hostTime)
+		return fmt.Sprintf("no answer in %v", hostTimeout)
 	}
 	if e, ok := errors.AsType[*url.Error](err); ok {
 		err = e.Err
@@ -186,12 +203,14 @@ func reason(err error) string {
 	return err.Error()
 }
 
-// said is a text of somebody else's: short, on one line, and without signs that turn around what stands beside it.
-func said(text string) string { return short(text, mostSaid) }
+// sanitizeReason is sanitizeText with the length limit of a reason.
+func sanitizeReason(text string) string { return sanitizeText(text, maxReasonText) }
 
-func short(text string, most int) string {
-	if len(text) > most {
-		cut := most
+// sanitizeText prepares untrusted text for display. It cuts the text to limit bytes, puts it on one line, and escapes
+// control characters, including those that change the direction of the surrounding text.
+func sanitizeText(text string, limit int) string {
+	if len(text) > limit {
+		cut := limit
 		for cut > 0 && !utf8.RuneStart(text[cut]) {
 			cut--
 		}
@@ -200,15 +219,17 @@ func short(text string, most int) string {
 	return cli.Plain(strings.Join(strings.Fields(text), " "))
 }
 
-// first copies the beginning of a list, so that the page does not keep the rest of it in memory.
-func first[E any](list []E) []E {
+// truncateList returns the first functions.MostStatus elements. It copies them, so that the rest can be garbage collected.
+func truncateList[E any](list []E) []E {
 	return slices.Clone(list[:min(len(list), functions.MostStatus)])
 }
 
-// tidy makes the lists in a host's answer as short as those of a genuine one, and its texts those of said.
-func tidy(s *functions.Status) {
-	s.Hosts, s.Projects, s.Calls.Longest = first(s.Hosts), first(s.Projects), first(s.Calls.Longest)
-	s.Reason = said(s.Reason)
+// sanitizeStatus cuts the lists in a host's response to the lengths that a genuine host sends, and sanitizes its texts.
+func sanitizeStatus(s *functions.Status) {
+	s.Hosts = truncateList(s.Hosts)
+	s.Projects = truncateList(s.Projects)
+	s.Calls.Longest = truncateList(s.Calls.Longest)
+	s.Reason = sanitizeReason(s.Reason)
 	texts := []*string{&s.Release, &s.Revision, &s.Missing, &s.Address}
 	for i := range s.Hosts {
 		texts = append(texts, &s.Hosts[i].Address)
@@ -220,12 +241,12 @@ func tidy(s *functions.Status) {
 		texts = append(texts, &s.Projects[i].ID, (*string)(&s.Projects[i].Refusal))
 	}
 	for _, t := range texts {
-		*t = short(*t, mostName)
+		*t = sanitizeText(*t, maxNameText)
 	}
 	outcomes := map[string]int{}
 	for outcome, n := range s.Calls.Outcomes {
 		if len(outcomes) < functions.MostStatus {
-			outcomes[short(outcome, mostName)] = n
+			outcomes[sanitizeText(outcome, maxNameText)] = n
 		}
 	}
 	s.Calls.Outcomes = outcomes

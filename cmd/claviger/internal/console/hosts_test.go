@@ -61,7 +61,7 @@ func TestHostsThatDoNotAnswerWell(t *testing.T) {
 				<-r.Context().Done()
 			},
 			"floods:1": func(w http.ResponseWriter, _ *http.Request) {
-				_, _ = io.Copy(w, io.LimitReader(strings.NewReader(strings.Repeat(" ", 2*mostStatus)), 2*mostStatus))
+				_, _ = io.Copy(w, io.LimitReader(strings.NewReader(strings.Repeat(" ", 2*maxResponse)), 2*maxResponse))
 			},
 			"redirects:1": func(w http.ResponseWriter, r *http.Request) {
 				http.Redirect(w, r, "http://secret:1/", http.StatusFound)
@@ -84,14 +84,14 @@ func TestHostsThatDoNotAnswerWell(t *testing.T) {
 		for _, name := range []string{"good", "hangs", "floods", "redirects", "babbles", "older", "other", "lies", "nobody"} {
 			list = append(list, "http://"+name+":1")
 		}
-		h, err := newHosts("--functions", list)
+		h, err := newAdminClient("--functions", list)
 		if err != nil {
 			t.Fatal(err)
 		}
-		h.web.Transport = answers
+		h.client.Transport = answers
 		start := time.Now()
-		got := h.ask(t.Context(), nil)
-		if took := time.Since(start); took != hostTime {
+		got := h.readStatuses(t.Context(), nil)
+		if took := time.Since(start); took != hostTimeout {
 			t.Errorf("it took %v", took)
 		}
 		for i, want := range []string{"", "no answer in 5s", "more than 262144 bytes", "HTTP status 302", "not that of a function host", "", "not that of a function host", "", "nothing listens"} {
@@ -113,7 +113,7 @@ func TestHostsThatDoNotAnswerWell(t *testing.T) {
 			t.Errorf("the page keeps a list of %d in memory", most)
 		}
 		if len(s.Projects) != functions.MostStatus || len(s.Calls.Longest) != functions.MostStatus || len(s.Hosts) != functions.MostStatus ||
-			!strings.HasPrefix(s.Reason, `\u202eevil`) || len(s.Reason) > mostSaid+20 || s.Calls.Outcomes[`\u001b[2J`] != 1 {
+			!strings.HasPrefix(s.Reason, `\u202eevil`) || len(s.Reason) > maxReasonText+20 || s.Calls.Outcomes[`\u001b[2J`] != 1 {
 			t.Errorf("the host that lies: %+v", s)
 		}
 	})
@@ -122,14 +122,14 @@ func TestHostsThatDoNotAnswerWell(t *testing.T) {
 func TestWrongHosts(t *testing.T) {
 	t.Parallel()
 	for _, a := range []string{"", "10.0.0.7:7402", "ftp://a", "http://", "http://user@a", "http://a/status", "http://a?b", "http://a#b", "http://a:b"} {
-		if _, err := newHosts("--functions", []string{a}); err == nil {
+		if _, err := newAdminClient("--functions", []string{a}); err == nil {
 			t.Errorf("%q was taken", a)
 		}
 	}
-	if _, err := newHosts("--functions", make([]string, mostHosts+1)); err == nil {
+	if _, err := newAdminClient("--functions", make([]string, maxHosts+1)); err == nil {
 		t.Error("too many were taken")
 	}
-	if h, err := newHosts("--functions", []string{"http://a:7402/"}); err != nil || h.addresses[0] != "http://a:7402" {
+	if h, err := newAdminClient("--functions", []string{"http://a:7402/"}); err != nil || h.addresses[0] != "http://a:7402" {
 		t.Errorf("%v, %v", h, err)
 	}
 }
@@ -179,7 +179,7 @@ func TestProjectNames(t *testing.T) {
 		}
 	}
 	for filter, want := range map[string]string{"": "true", " pass ": "true " + projectA, "BB": "true bb", "a": "true a " + projectA, "nothing": "false", strings.Repeat("a", 65): "false"} {
-		prefixes, some := wanted(filter, names)
+		prefixes, some := matchingPrefixes(filter, names)
 		if got := strings.TrimSpace(fmt.Sprint(some, " ", strings.Join(prefixes, " "))); got != want {
 			t.Errorf("%q: %s", filter, got)
 		}
@@ -189,14 +189,14 @@ func TestProjectNames(t *testing.T) {
 // Go reads some times that it refuses to write. One of them would take the answers of all hosts from the page.
 func TestHostWithAnImpossibleTime(t *testing.T) {
 	t.Parallel()
-	h, err := newHosts("--functions", []string{"http://odd:1"})
+	h, err := newAdminClient("--functions", []string{"http://odd:1"})
 	if err != nil {
 		t.Fatal(err)
 	}
-	h.web.Transport = roads{"odd:1": func(w http.ResponseWriter, _ *http.Request) {
+	h.client.Transport = roads{"odd:1": func(w http.ResponseWriter, _ *http.Request) {
 		fmt.Fprint(w, `{"ready": true, "started": "2026-01-01T00:00:00+24:00"}`)
 	}}
-	got := h.ask(t.Context(), nil)
+	got := h.readStatuses(t.Context(), nil)
 	if _, err := json.Marshal(got); err != nil || got[0].Problem == "" {
 		t.Errorf("%+v, %v", got, err)
 	}

@@ -6,8 +6,8 @@ import (
 	"github.com/claviger/claviger/cmd/internal/cli"
 )
 
-// useManagementKey makes the console ask management APIs in place of admin listeners, if a key file is given.
-func useManagementKey(s *cli.Streams, file string, all ...*hosts) error {
+// useManagementKey makes the clients query management APIs instead of admin listeners, if a key file is given.
+func useManagementKey(s *cli.Streams, file string, all ...*adminClient) error {
 	if file == "" {
 		return nil
 	}
@@ -17,7 +17,7 @@ func useManagementKey(s *cli.Streams, file string, all ...*hosts) error {
 	}
 	transport, err := connect.AdminTransport(key)
 	for _, h := range all {
-		h.web.Transport = transport
+		h.client.Transport = transport
 	}
 	return err
 }

@@ -16,13 +16,13 @@ import (
 	"github.com/claviger/claviger/enclave/functions"
 )
 
-// mostProjects bounds the projects on the page.
-const mostProjects = 50
+// maxProjects bounds the projects on the page.
+const maxProjects = 50
 
-// projectView is a project on the page: what all of its hosts say together.
+// projectView is a project on the page. It combines the reports of all hosts that have the project.
 type projectView struct {
 	functions.ProjectStatus
-	Name  string   `json:"name,omitempty"` // by its deployment.json: no host knows it
+	Name  string   `json:"name,omitempty"` // from its deployment.json; hosts do not know names
 	Hosts []string `json:"hosts"`
 }
 
@@ -30,10 +30,10 @@ func (p *projectView) title() string { return projectTitle(p.Name, p.ID) }
 
 func projectTitle(name, id string) string { return cmp.Or(name, fmt.Sprintf("%.12s…", id)) }
 
-// sick reports whether its calls were refused for something that an operator can mend.
-func (p *projectView) sick() bool { return p.Refused > 0 && faults[p.Refusal].Means != "" }
+// hasFault reports whether the project's calls were refused for a reason that an operator can fix.
+func (p *projectView) hasFault() bool { return p.Refused > 0 && faults[p.Refusal].Means != "" }
 
-// projectsOf puts together what hosts say of the same projects. Those with trouble come first, then the busy ones.
+// projectsOf merges the hosts' reports by project. Projects with faults come first, followed by the busiest ones.
 func projectsOf(all []hostView, names map[string]string) []projectView {
 	found := map[string]*projectView{}
 	for _, h := range all {
@@ -41,13 +41,13 @@ func projectsOf(all []hostView, names map[string]string) []projectView {
 			continue
 		}
 		for _, p := range h.Status.Projects {
-			have := found[p.ID]
-			if have == nil {
-				have = &projectView{ProjectStatus: functions.ProjectStatus{ID: p.ID}, Name: names[p.ID]}
-				found[p.ID] = have
+			view := found[p.ID]
+			if view == nil {
+				view = &projectView{ProjectStatus: functions.ProjectStatus{ID: p.ID}, Name: names[p.ID]}
+				found[p.ID] = view
 			}
-			have.Hosts = append(have.Hosts, h.name())
-			have.add(&p)
+			view.Hosts = append(view.Hosts, h.displayName())
+			view.merge(&p)
 		}
 	}
 	list := make([]projectView, 0, len(found))
@@ -55,29 +55,43 @@ func projectsOf(all []hostView, names map[string]string) []projectView {
 		list = append(list, *p)
 	}
 	rank := func(p *projectView) int {
-		if p.sick() {
+		if p.hasFault() {
 			return 1
 		}
 		return 0
 	}
 	slices.SortFunc(list, func(a, b projectView) int {
-		return cmp.Or(rank(&b)-rank(&a), cmp.Compare(b.Refused, a.Refused), cmp.Compare(b.Calls, a.Calls), cmp.Compare(b.Accepted, a.Accepted),
-			cmp.Compare(b.Bytes, a.Bytes), strings.Compare(a.ID, b.ID))
+		return cmp.Or(
+			rank(&b)-rank(&a),
+			cmp.Compare(b.Refused, a.Refused),
+			cmp.Compare(b.Calls, a.Calls),
+			cmp.Compare(b.Accepted, a.Accepted),
+			cmp.Compare(b.Bytes, a.Bytes),
+			strings.Compare(a.ID, b.ID),
+		)
 	})
-	return list[:min(len(list), mostProjects)]
+	return list[:min(len(list), maxProjects)]
 }
 
-func (p *projectView) add(o *functions.ProjectStatus) {
-	p.Calls, p.Refused, p.Overtaken = p.Calls+o.Calls, p.Refused+o.Refused, p.Overtaken+o.Overtaken
-	p.Bytes, p.Accepted = max(p.Bytes, o.Bytes), max(p.Accepted, o.Accepted)
+// merge adds another host's report of the same project.
+func (p *projectView) merge(o *functions.ProjectStatus) {
+	p.Calls += o.Calls
+	p.Refused += o.Refused
+	p.Overtaken += o.Overtaken
+	p.Bytes = max(p.Bytes, o.Bytes)
+	p.Accepted = max(p.Accepted, o.Accepted)
 	if o.Sequence >= p.Sequence {
-		p.Sequence, p.Deployed, p.Deleted = o.Sequence, o.Deployed, o.Deleted
+		p.Sequence = o.Sequence
+		p.Deployed = o.Deployed
+		p.Deleted = o.Deleted
 	}
 	if o.RefusedAt.After(p.RefusedAt) {
-		p.RefusedAt, p.Refusal = o.RefusedAt, o.Refusal
+		p.RefusedAt = o.RefusedAt
+		p.Refusal = o.Refusal
 	}
 	p.Last = latest(p.Last, o.Last)
-	p.Due, p.Oldest = earliest(p.Due, o.Due), earliest(p.Oldest, o.Oldest)
+	p.Due = earliest(p.Due, o.Due)
+	p.Oldest = earliest(p.Oldest, o.Oldest)
 }
 
 func latest(a, b time.Time) time.Time {
@@ -87,7 +101,7 @@ func latest(a, b time.Time) time.Time {
 	return a
 }
 
-// earliest is the first of two instants; a zero one is none.
+// earliest returns the earlier of two times, ignoring a zero one.
 func earliest(a, b time.Time) time.Time {
 	if a.IsZero() || (!b.IsZero() && b.Before(a)) {
 		return b
@@ -98,7 +112,7 @@ func earliest(a, b time.Time) time.Time {
 // maxDeployment bounds deployment.json, in bytes.
 const maxDeployment = 1 << 20
 
-// projectNames reads the names of projects from files deployment.json.
+// projectNames reads deployment.json files, and returns the projects' names by id.
 func projectNames(files []string) (map[string]string, error) {
 	names := map[string]string{}
 	for _, file := range files {
@@ -120,19 +134,20 @@ func projectNames(files []string) (map[string]string, error) {
 		if _, err := functions.ParseProjectID(d.ID); err != nil {
 			return nil, cli.Usagef("--deployment %s: %w", file, err)
 		}
-		names[d.ID] = said(d.Name)
+		names[d.ID] = sanitizeReason(d.Name)
 	}
 	return names, nil
 }
 
-// mostLocalProjects bounds the files that projectNamesIn reads.
-const mostLocalProjects = 200
+// maxLocalProjects bounds the files that projectNamesIn reads.
+const maxLocalProjects = 200
 
-// projectNamesIn finds the projects in a directory and in its direct subdirectories. It skips the files of other programs.
+// projectNamesIn finds the projects in a directory and in its direct subdirectories. It skips files named deployment.json
+// that belong to other programs.
 func projectNamesIn(dir string) map[string]string {
 	below, _ := fs.Glob(os.DirFS(dir), "*/deployment.json") // the pattern is valid
 	names := map[string]string{}
-	for _, file := range append([]string{"deployment.json"}, below[:min(len(below), mostLocalProjects)]...) {
+	for _, file := range append([]string{"deployment.json"}, below[:min(len(below), maxLocalProjects)]...) {
 		file = filepath.Join(dir, file)
 		if info, err := os.Stat(file); err == nil && info.Mode().IsRegular() {
 			found, _ := projectNames([]string{file})
@@ -142,13 +157,15 @@ func projectNamesIn(dir string) map[string]string {
 	return names
 }
 
-// wanted returns what the ids of the projects begin with that somebody looks for, by name or id. It reports false where there can be none.
-func wanted(filter string, names map[string]string) (prefixes []string, some bool) {
+// matchingPrefixes turns a search for a project's name or id into id prefixes. An empty filter gives no prefixes, which
+// stands for all projects. The result canMatch is false if no project can match.
+func matchingPrefixes(filter string, names map[string]string) (prefixes []string, canMatch bool) {
 	filter = strings.ToLower(strings.TrimSpace(filter))
 	if filter == "" {
 		return nil, true
 	}
-	if len(filter) <= 64 && strings.Trim(filter, "0123456789abcdef") == "" {
+	isIDPrefix := len(filter) <= 64 && strings.Trim(filter, "0123456789abcdef") == ""
+	if isIDPrefix {
 		prefixes = append(prefixes, filter)
 	}
 	for id, name := range names {
@@ -167,7 +184,7 @@ type refusal struct {
 	Means string `json:"means,omitempty"`
 }
 
-// refusalsOf sums up what the hosts have refused lately.
+// refusalsOf sums the hosts' recent refusals by reason, with the most frequent first.
 func refusalsOf(all []hostView) []refusal {
 	sums := map[string]int{}
 	for _, h := range all {
@@ -177,20 +194,21 @@ func refusalsOf(all []hostView) []refusal {
 			}
 		}
 	}
-	delete(sums, answered)
+	delete(sums, outcomeAnswered)
 	list := []refusal{}
 	for code, n := range sums {
-		list = append(list, refusal{code, n, cmp.Or(faults[functions.Code(code)].Means, harmless[functions.Code(code)])})
+		means := cmp.Or(faults[functions.Code(code)].Means, callerFaults[functions.Code(code)])
+		list = append(list, refusal{Code: code, Calls: n, Means: means})
 	}
 	slices.SortFunc(list, func(a, b refusal) int { return cmp.Or(b.Calls-a.Calls, strings.Compare(a.Code, b.Code)) })
 	return list[:min(len(list), functions.MostStatus)]
 }
 
-// answered is the outcome of calls that a function has answered, with a result or an error.
-const answered = "answered"
+// outcomeAnswered is the outcome of a call that was not refused: the function returned a result or an error.
+const outcomeAnswered = "answered"
 
-// harmless has the refusals that callers cause and mend.
-var harmless = map[functions.Code]string{
+// callerFaults explains the refusals that callers cause, and that need no action by an operator.
+var callerFaults = map[functions.Code]string{
 	functions.CodeHashMismatch:    "Callers expect different code than is deployed: give them the new deployment.json",
 	functions.CodePromise:         "Callers require a guarantee that the deployed code does not provide",
 	functions.CodeProjectNotFound: "Callers request a project that this host does not have",

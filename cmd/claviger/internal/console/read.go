@@ -27,35 +27,35 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// consoleReader asks the cluster for what the page shows.
+// consoleReader collects the data that the page shows. Its get methods serve the routes below /data/.
 type consoleReader struct {
 	policy.Reader
 	teams        []string
-	hosts, nodes *hosts
+	hosts, nodes *adminClient
 	names        map[string]string // of projects, by id; empty without --deployment
 	simulated    bool
 	history      history
 	watched      chan struct{} // signalled when a page asks for the overview
 
-	operator ed25519.PrivateKey // nil: keys that depend on a firmware are only counted
+	operator ed25519.PrivateKey // if nil, keys that depend on a firmware version are counted but not listed
 
-	mu   sync.Mutex
-	last site // guarded by mu
+	mu       sync.Mutex
+	observed observations // guarded by mu
 }
 
-// note keeps a part of what was found out, for waits.
-func (r *consoleReader) note(change func(*site)) {
+// updateObserved changes the observations from which getFindings derives its list.
+func (r *consoleReader) updateObserved(change func(*observations)) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	change(&r.last)
+	change(&r.observed)
 }
 
 func newConsoleReader(s *cli.Streams, f *consoleFlags) (*consoleReader, error) {
-	hosts, err := newHosts("--functions", f.functions)
+	hosts, err := newAdminClient("--functions", f.functions)
 	if err != nil {
 		return nil, err
 	}
-	nodes, err := newHosts("--node", f.nodes)
+	nodes, err := newAdminClient("--node", f.nodes)
 	if err != nil {
 		return nil, err
 	}
@@ -68,31 +68,46 @@ func newConsoleReader(s *cli.Streams, f *consoleFlags) (*consoleReader, error) {
 	}
 	silent := *s
 	silent.Err = io.Discard
-	r := &consoleReader{Reader: policy.Reader{Streams: s, Cluster: f.cluster, Key: f.key}, teams: f.teams, hosts: hosts, nodes: nodes, names: names}
-	r.Cluster.Streams, r.watched = &silent, make(chan struct{}, 1)
+	r := &consoleReader{
+		Reader:  policy.Reader{Streams: s, Cluster: f.cluster, Key: f.key},
+		teams:   f.teams,
+		hosts:   hosts,
+		nodes:   nodes,
+		names:   names,
+		watched: make(chan struct{}, 1),
+	}
+	r.Cluster.Streams = &silent
 	if f.operator != "" {
-		if r.operator, err = cluster.ReadOperator(s, f.operator); err != nil {
+		r.operator, err = cluster.ReadOperator(s, f.operator)
+		if err != nil {
 			return nil, err
 		}
 	}
 	return r, nil
 }
 
-// followDev shows the daemons of a 'claviger dev' beside the cluster file, unless flags name others.
+// followDev uses the admin addresses that 'claviger dev' has written beside the cluster file, unless flags name others.
 func (r *consoleReader) followDev() {
 	file := filepath.Join(filepath.Dir(r.Cluster.ClusterFile()), devAdminFile)
-	if _, r.last.dev = readDevAddresses(file); !r.last.dev {
+	_, r.observed.dev = readDevAddresses(file)
+	if !r.observed.dev {
 		return
 	}
 	if len(r.hosts.addresses) == 0 {
-		r.hosts.find = func() []string { a, _ := readDevAddresses(file); return a.Functions }
+		r.hosts.find = func() []string {
+			a, _ := readDevAddresses(file)
+			return a.Functions
+		}
 	}
 	if len(r.nodes.addresses) == 0 {
-		r.nodes.find = func() []string { a, _ := readDevAddresses(file); return a.Nodes }
+		r.nodes.find = func() []string {
+			a, _ := readDevAddresses(file)
+			return a.Nodes
+		}
 	}
 }
 
-// projectNames are those of --deployment, or else of the projects in the working directory.
+// projectNames returns the names from --deployment, or else those of the projects in the working directory.
 func (r *consoleReader) projectNames() map[string]string {
 	if len(r.names) > 0 {
 		return r.names
@@ -100,11 +115,11 @@ func (r *consoleReader) projectNames() map[string]string {
 	return projectNamesIn(".")
 }
 
-func (r *consoleReader) clusterNow(req *http.Request) (any, error) {
+func (r *consoleReader) getCluster(req *http.Request) (any, error) {
 	out := struct {
 		Cluster *clusterstatus.View          `json:"cluster"`
 		Health  []clusterstatus.MemberHealth `json:"health"`
-		Now     time.Time                    `json:"now"` // where the cluster is
+		Now     time.Time                    `json:"now"` // the cluster's time, which may be simulated
 
 		Operators []string `json:"operators"` // public keys, hex
 		Threshold uint64   `json:"threshold"`
@@ -114,7 +129,8 @@ func (r *consoleReader) clusterNow(req *http.Request) (any, error) {
 		if err != nil {
 			return err
 		}
-		out.Operators, out.Threshold = nil, mandate.Operators.Threshold
+		out.Operators = nil
+		out.Threshold = mandate.Operators.Threshold
 		for _, key := range mandate.Operators.Keys {
 			out.Operators = append(out.Operators, hex.EncodeToString(key))
 		}
@@ -122,38 +138,43 @@ func (r *consoleReader) clusterNow(req *http.Request) (any, error) {
 		if r.operator != nil {
 			out.Cluster.ListFirmware(ctx, &r.Cluster, r.operator)
 		}
-		out.Health, out.Now = out.Cluster.Health, v.Target.Now()
+		out.Health = out.Cluster.Health
+		out.Now = v.Target.Now()
 		return nil
 	})
-	if req.Context().Err() == nil { // or the browser has gone, and this says nothing about the cluster
-		r.note(func(s *site) { s.cluster, s.clusterErr = out.Cluster, err })
+	if req.Context().Err() == nil { // a request that the browser canceled says nothing about the cluster
+		r.updateObserved(func(s *observations) {
+			s.cluster = out.Cluster
+			s.clusterErr = err
+		})
 	}
 	return out, err
 }
 
-// functions says how the function hosts are, and their projects.
-func (r *consoleReader) functions(req *http.Request) (any, error) {
-	all := r.hosts.ask(req.Context(), nil)
+// getFunctions returns the status of the function hosts and of their projects.
+func (r *consoleReader) getFunctions(req *http.Request) (any, error) {
+	all := r.hosts.readStatuses(req.Context(), nil)
 	if req.Context().Err() == nil {
-		r.note(func(s *site) { s.hosts = all })
+		r.updateObserved(func(s *observations) { s.hosts = all })
 	}
 	return map[string]any{"hosts": all, "projects": projectsOf(all, r.projectNames()), "refusals": refusalsOf(all)}, nil
 }
 
-// projects looks for some by name or id.
-func (r *consoleReader) projects(req *http.Request) (any, error) {
-	found, names := []projectView{}, r.projectNames()
-	if prefixes, some := wanted(req.URL.Query().Get("find"), names); some {
-		found = projectsOf(r.hosts.ask(req.Context(), prefixes), names)
-		found = slices.DeleteFunc(found, func(p projectView) bool { // a host may say more than it is asked
+// getProjects searches for projects by name or id.
+func (r *consoleReader) getProjects(req *http.Request) (any, error) {
+	found := []projectView{}
+	names := r.projectNames()
+	if prefixes, canMatch := matchingPrefixes(req.URL.Query().Get("find"), names); canMatch {
+		found = projectsOf(r.hosts.readStatuses(req.Context(), prefixes), names)
+		found = slices.DeleteFunc(found, func(p projectView) bool { // a host may return projects that were not requested
 			return len(prefixes) > 0 && !slices.ContainsFunc(prefixes, func(prefix string) bool { return strings.HasPrefix(p.ID, prefix) })
 		})
 	}
 	return map[string]any{"projects": found}, nil
 }
 
-// waits says what waits for what, as far as the page has asked.
-func (r *consoleReader) waits(*http.Request) (any, error) {
+// getFindings returns the list of problems, based on the most recent observations. It sends no requests itself.
+func (r *consoleReader) getFindings(*http.Request) (any, error) {
 	select {
 	case r.watched <- struct{}{}:
 	default:
@@ -161,7 +182,7 @@ func (r *consoleReader) waits(*http.Request) (any, error) {
 	names := r.projectNames()
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return map[string]any{"waits": r.last.waits(time.Now(), names), "simulated": r.simulated}, nil
+	return map[string]any{"waits": r.observed.findings(time.Now(), names), "simulated": r.simulated}, nil
 }
 
 // teamPolicies is a team on the page.
@@ -171,8 +192,9 @@ type teamPolicies struct {
 	Problem  string           `json:"problem,omitempty"`
 }
 
-func (r *consoleReader) policies(req *http.Request) (any, error) {
-	teams, unread := []teamPolicies{}, ""
+func (r *consoleReader) getPolicies(req *http.Request) (any, error) {
+	teams := []teamPolicies{}
+	unread := "" // why some pending changes may be missing
 	for _, team := range r.teams {
 		list, err := r.List(req.Context(), team)
 		t := teamPolicies{Team: team, Policies: list}
@@ -186,18 +208,21 @@ func (r *consoleReader) policies(req *http.Request) (any, error) {
 	if unread == "" {
 		unread = leftOut
 	}
-	changes, err := r.changes(req.Context(), open)
+	changes, err := r.readChanges(req.Context(), open)
 	if err != nil {
 		unread = cli.Plain(err.Error())
 	}
 	if req.Context().Err() == nil {
-		r.note(func(s *site) { s.changes, s.unread = changes, unread })
+		r.updateObserved(func(s *observations) {
+			s.changes = changes
+			s.unreadReason = unread
+		})
 	}
 	return map[string]any{"teams": teams}, err
 }
 
-// mostChanges bounds the policies that are looked into for whom they wait.
-const mostChanges = 20
+// maxChanges limits the number of policies whose pending changes are read.
+const maxChanges = 20
 
 // withOpenChanges returns the names of the first policies that have open statements. If there are more, leftOut says so.
 func withOpenChanges(teams []teamPolicies) (open []string, leftOut string) {
@@ -208,15 +233,16 @@ func withOpenChanges(teams []teamPolicies) (open []string, leftOut string) {
 			}
 		}
 	}
-	if len(open) <= mostChanges {
+	if len(open) <= maxChanges {
 		return open, ""
 	}
-	return open[:mostChanges], fmt.Sprintf("%d policies have open changes, but this page checks only the first %d. The list of policies shows the others, from %s on.",
-		len(open), mostChanges, open[mostChanges])
+	leftOut = fmt.Sprintf("%d policies have open changes, but this page checks only the first %d. The list of policies shows the others, from %s on.",
+		len(open), maxChanges, open[maxChanges])
+	return open[:maxChanges], leftOut
 }
 
-// changes says whom the open statements of these policies wait for.
-func (r *consoleReader) changes(ctx context.Context, open []string) (all []change, err error) {
+// readChanges returns the pending changes of the named policies.
+func (r *consoleReader) readChanges(ctx context.Context, open []string) (all []pendingChange, err error) {
 	if len(open) == 0 {
 		return nil, nil
 	}
@@ -237,8 +263,8 @@ func (r *consoleReader) changes(ctx context.Context, open []string) (all []chang
 	return all, err
 }
 
-// policy shows a policy, and what each change that waits would do.
-func (r *consoleReader) policy(req *http.Request) (any, error) {
+// getPolicy returns the details of one policy, including the effect that each pending change would have.
+func (r *consoleReader) getPolicy(req *http.Request) (any, error) {
 	names := mux.Vars(req)
 	which := names["team"] + "/" + names["name"]
 	out := struct {
@@ -268,14 +294,17 @@ func (r *consoleReader) policy(req *http.Request) (any, error) {
 	for _, e := range out.Policy.History {
 		showFingerprints(e.Says)
 	}
-	if out.Inventory, err = r.Inventory(req.Context(), &p); err != nil {
+
+	out.Inventory, err = r.Inventory(req.Context(), &p)
+	if err != nil {
 		out.InventoryProblem = cli.Plain(err.Error())
 	}
-	if out.Secrets, err = secret.OverviewOf(req.Context(), &r.Reader, p.Name); err != nil {
+	out.Secrets, err = secret.OverviewOf(req.Context(), &r.Reader, p.Name)
+	if err != nil {
 		out.SecretsProblem = cli.Plain(err.Error())
 	}
 	for _, open := range p.Open {
-		t, err := r.effect(req.Context(), &p, open)
+		t, err := r.tryProposal(req.Context(), &p, open)
 		if err != nil {
 			out.Problem = cli.Plain(err.Error())
 			break
@@ -289,7 +318,8 @@ func (r *consoleReader) policy(req *http.Request) (any, error) {
 
 var sshKey = regexp.MustCompile(`\S+ AAAA[\w+/=]{40,}`)
 
-// showFingerprints replaces the SSH keys in lines. The page cuts long words, and all keys of one type begin alike.
+// showFingerprints replaces the SSH keys in lines by their fingerprints. The page truncates long words, and all keys of one
+// type have the same beginning, so they would look identical.
 func showFingerprints(lines []string) {
 	for i, line := range lines {
 		lines[i] = sshKey.ReplaceAllStringFunc(line, func(text string) string {
@@ -303,8 +333,9 @@ func showFingerprints(lines []string) {
 
 var errNoKey = errors.New("only approvers can see who would gain or lose access: start the console with --team and --key")
 
-// effect says who would gain or lose access by a proposal; nil for one without a document.
-func (r *consoleReader) effect(ctx context.Context, p *api.Policy, open api.PolicyProposal) (*policy.Trial, error) {
+// tryProposal returns which workloads would gain or lose access through a proposal. It returns nil for a proposal that
+// contains no policy document.
+func (r *consoleReader) tryProposal(ctx context.Context, p *api.Policy, open api.PolicyProposal) (*policy.Trial, error) {
 	st, err := govern.Parse([]byte(open.Statement))
 	if err != nil || st.Document == nil {
 		return nil, err

@@ -14,10 +14,10 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// mostEvents bounds each list of the newest releases and refusals.
-const mostEvents = 30
+// maxEvents bounds each list of the newest releases and refusals.
+const maxEvents = 30
 
-// event is a release or a refusal. A node tells Key, Constraint and Reason only on the simulator.
+// event is a key release or a refusal. Only a simulated node reveals Key, Constraint and Reason.
 type event struct {
 	Time       time.Time `json:"time"`
 	By         string    `json:"by"`             // the node or the function hosts
@@ -26,14 +26,14 @@ type event struct {
 	Key        string    `json:"key,omitempty"`
 	Constraint string    `json:"constraint,omitempty"`
 	Project    string    `json:"project,omitempty"` // its name, or the beginning of its id
-	Calls      int       `json:"calls,omitempty"`   // that the project has had refused lately
+	Calls      int       `json:"calls,omitempty"`   // how many calls of the project were refused recently
 	Code       string    `json:"code,omitempty"`
 	Stage      string    `json:"stage,omitempty"`
-	Means      string    `json:"means,omitempty"`  // the page's own words
-	Reason     string    `json:"reason,omitempty"` // the node's words
+	Means      string    `json:"means,omitempty"`  // the console's explanation of Code
+	Reason     string    `json:"reason,omitempty"` // the node's own text
 }
 
-// events are the newest releases and refusals. Missing says whose are not among them.
+// events are the newest key releases and refusals. Missing explains which daemons are not included.
 type events struct {
 	Releases []event  `json:"releases"`
 	Refusals []event  `json:"refusals"`
@@ -61,32 +61,35 @@ var keyRefusals = map[api.Code]string{
 	api.CodeInternal:        "The node has failed; its log has the reason",
 }
 
-// recent merges the lists of the nodes, and the last refusal of each project.
-func (r *consoleReader) recent(req *http.Request) (any, error) {
-	ctx, cancel := context.WithTimeout(req.Context(), hostTime)
+// getRecent merges the nodes' lists of recent events with the last refusal of each project.
+func (r *consoleReader) getRecent(req *http.Request) (any, error) {
+	ctx, cancel := context.WithTimeout(req.Context(), hostTimeout)
 	defer cancel()
 	var hosts []hostView
 	var asked sync.WaitGroup
-	asked.Go(func() { hosts = r.hosts.ask(ctx, nil) })
-	nodes := askEach(r.nodes.list(), func(at string) events { return r.nodes.recent(ctx, at) })
+	asked.Go(func() { hosts = r.hosts.readStatuses(ctx, nil) })
+	nodes := askEach(r.nodes.currentAddresses(), func(at string) events { return r.nodes.readRecent(ctx, at) })
 	asked.Wait()
 	all := events{Releases: []event{}, Refusals: []event{}, Missing: []string{}, Nodes: len(nodes)}
 	for _, e := range append(nodes, refusedCalls(hosts, r.projectNames())) {
-		all.Releases, all.Refusals, all.Missing = append(all.Releases, e.Releases...), append(all.Refusals, e.Refusals...), append(all.Missing, e.Missing...)
+		all.Releases = append(all.Releases, e.Releases...)
+		all.Refusals = append(all.Refusals, e.Refusals...)
+		all.Missing = append(all.Missing, e.Missing...)
 	}
-	all.Releases, all.Refusals = newest(all.Releases), newest(all.Refusals)
+	all.Releases = newestEvents(all.Releases)
+	all.Refusals = newestEvents(all.Refusals)
 	return all, nil
 }
 
-func newest(list []event) []event {
+func newestEvents(list []event) []event {
 	slices.SortStableFunc(list, func(a, b event) int { return b.Time.Compare(a.Time) })
-	return list[:min(len(list), mostEvents)]
+	return list[:min(len(list), maxEvents)]
 }
 
-// recent asks one node. Nothing proves its answer.
-func (h *hosts) recent(ctx context.Context, at string) events {
+// readRecent fetches the recent events of one node. The response is not authenticated.
+func (h *adminClient) readRecent(ctx context.Context, at string) events {
 	missing := func(why string) events {
-		return events{Missing: []string{fmt.Sprintf("The node at %s is left out: %s.", withoutScheme(at), said(why))}}
+		return events{Missing: []string{fmt.Sprintf("The node at %s is left out: %s.", withoutScheme(at), sanitizeReason(why))}}
 	}
 	code, raw, err := h.get(ctx, at+"/recent")
 	var answer struct {
@@ -95,39 +98,54 @@ func (h *hosts) recent(ctx context.Context, at string) events {
 	}
 	switch {
 	case err != nil:
-		return missing(reason(err))
+		return missing(errorText(err))
 	case code == http.StatusNotFound:
 		return missing("its software version does not provide this list")
 	case code != http.StatusOK || json.Unmarshal(raw, &answer) != nil || !api.ValidSlot(answer.Slot):
 		return missing("the answer is not that of a node")
 	}
-	tidy := func(list []event) (all []event) {
-		for _, e := range newest(list) {
-			if year := e.Time.UTC().Year(); year < 0 || year > 9999 { // JSON has no such time
-				continue
-			}
-			all = append(all, event{
-				Time: e.Time.UTC(), By: "node " + answer.Slot, From: short(e.From, mostName), Kind: short(e.Kind, mostName), Key: short(e.Key, mostName),
-				Constraint: short(e.Constraint, mostName), Code: short(e.Code, mostName), Stage: short(e.Stage, mostName),
-				Means: keyRefusals[api.Code(e.Code)], Reason: short(e.Reason, 2*mostSaid),
-			})
-		}
-		return all
-	}
-	return events{Releases: tidy(answer.Releases), Refusals: tidy(answer.Refusals)}
+	return events{Releases: sanitizeEvents(answer.Releases, answer.Slot), Refusals: sanitizeEvents(answer.Refusals, answer.Slot)}
 }
 
+// sanitizeEvents returns the newest events of the node in a slot, with their texts made safe for display.
+func sanitizeEvents(list []event, slot string) (all []event) {
+	for _, e := range newestEvents(list) {
+		if year := e.Time.UTC().Year(); year < 0 || year > 9999 { // such a time cannot be encoded as JSON
+			continue
+		}
+		all = append(all, event{
+			Time:       e.Time.UTC(),
+			By:         "node " + slot,
+			From:       sanitizeText(e.From, maxNameText),
+			Kind:       sanitizeText(e.Kind, maxNameText),
+			Key:        sanitizeText(e.Key, maxNameText),
+			Constraint: sanitizeText(e.Constraint, maxNameText),
+			Code:       sanitizeText(e.Code, maxNameText),
+			Stage:      sanitizeText(e.Stage, maxNameText),
+			Means:      keyRefusals[api.Code(e.Code)],
+			Reason:     sanitizeText(e.Reason, 2*maxReasonText),
+		})
+	}
+	return all
+}
+
+// refusedCalls returns the last refusal of each project as an event.
 func refusedCalls(hosts []hostView, names map[string]string) (e events) {
 	for _, h := range hosts {
 		if h.Status == nil || h.Older {
-			e.Missing = append(e.Missing, fmt.Sprintf("The function host at %s is left out: %s.", h.name(), cmp.Or(h.Problem, "its software version does not provide this list")))
+			why := cmp.Or(h.Problem, "its software version does not provide this list")
+			e.Missing = append(e.Missing, fmt.Sprintf("The function host at %s is left out: %s.", h.displayName(), why))
 		}
 	}
 	for _, p := range projectsOf(hosts, names) {
 		if !p.RefusedAt.IsZero() {
 			e.Refusals = append(e.Refusals, event{
-				Time: p.RefusedAt, By: "function host " + strings.Join(p.Hosts, ", "), Project: p.title(), Calls: p.Refused,
-				Code: string(p.Refusal), Means: cmp.Or(faults[p.Refusal].Means, harmless[p.Refusal]),
+				Time:    p.RefusedAt,
+				By:      "function host " + strings.Join(p.Hosts, ", "),
+				Project: p.title(),
+				Calls:   p.Refused,
+				Code:    string(p.Refusal),
+				Means:   cmp.Or(faults[p.Refusal].Means, callerFaults[p.Refusal]),
 			})
 		}
 	}
