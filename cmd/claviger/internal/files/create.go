@@ -12,38 +12,38 @@ import (
 	"github.com/claviger/claviger/internal/durable"
 )
 
-// New is a file that a command makes together with others.
+// New describes one of the files that CreateAll creates.
 type New struct {
-	Name, Content string // the name has slashes, and is relative to the folder
+	Name, Content string // Name is slash-separated, and relative to the folder
 	Secret        bool   // only its owner may read it
 }
 
-// Ignore is the name of git's list of ignored files. CreateAll adds to such a file if it is there.
+// Ignore is the name of git's list of ignored files. If that file exists, CreateAll appends to it.
 const Ignore = ".gitignore"
 
 const maxIgnore = 1 << 20 // bytes
 
-// CreateAll makes a folder if need be, and all of the files in it or none. It overwrites nothing: the error then matches fs.ErrExist.
-// Undo takes everything back, for a caller whose next step fails.
+// CreateAll creates all of the files in dir, or none of them. It creates missing directories. It overwrites nothing: if a
+// file exists, the error matches fs.ErrExist. The function undo reverts all changes, for a caller whose next step fails.
 func CreateAll(dir string, list []New) (undo func() error, err error) {
-	var there []string
+	var existing []string
 	for _, f := range list {
 		name := filepath.Join(dir, filepath.FromSlash(f.Name))
 		if at, err := os.Lstat(name); err == nil && (f.Name != Ignore || !at.Mode().IsRegular()) {
-			there = append(there, name)
+			existing = append(existing, name)
 		}
 	}
-	if len(there) > 0 {
-		return nil, existError(there)
+	if len(existing) > 0 {
+		return nil, existError(existing)
 	}
 	var c creation
-	// Git ignores a key before the key exists.
+	// Write .gitignore in a first pass, so that git ignores a key before the key exists.
 	for _, ignores := range []bool{true, false} {
 		for _, f := range list {
 			if (f.Name == Ignore) != ignores {
 				continue
 			}
-			if err := c.write(dir, f); err != nil {
+			if err := c.writeFile(dir, f); err != nil {
 				return nil, errors.Join(fmt.Errorf("nothing was written: %w", err), c.undo())
 			}
 		}
@@ -51,7 +51,7 @@ func CreateAll(dir string, list []New) (undo func() error, err error) {
 	return c.undo, nil
 }
 
-// Names lists the names of files.
+// Names returns the names of the files in list.
 func Names(list []New) (names []string) {
 	for _, f := range list {
 		names = append(names, f.Name)
@@ -59,7 +59,7 @@ func Names(list []New) (names []string) {
 	return names
 }
 
-// existError names the files that are in the way.
+// existError lists the files that already exist.
 type existError []string
 
 func (e existError) Error() string {
@@ -69,20 +69,20 @@ func (e existError) Error() string {
 // Is matches fs.ErrExist.
 func (existError) Is(target error) bool { return target == fs.ErrExist }
 
-// creation remembers how to take back each step.
-type creation struct{ steps []func() error }
+// creation records how to undo each change of CreateAll.
+type creation struct{ undoSteps []func() error }
 
 func (c *creation) undo() error {
 	var errs []error
-	for _, step := range slices.Backward(c.steps) {
+	for _, step := range slices.Backward(c.undoSteps) {
 		errs = append(errs, step())
 	}
 	return errors.Join(errs...)
 }
 
-func (c *creation) write(dir string, f New) error {
+func (c *creation) writeFile(dir string, f New) error {
 	name := filepath.Join(dir, filepath.FromSlash(f.Name))
-	if err := c.mkdir(filepath.Dir(name)); err != nil {
+	if err := c.mkdirAll(filepath.Dir(name)); err != nil {
 		return err
 	}
 	if dir != "" {
@@ -91,7 +91,7 @@ func (c *creation) write(dir string, f New) error {
 		}
 	}
 	if at, err := os.Lstat(name); err == nil && f.Name == Ignore {
-		return c.extend(name, f.Content, at.Mode().Perm())
+		return c.appendLines(name, f.Content, at.Mode().Perm())
 	}
 	mode := fs.FileMode(0o644)
 	if f.Secret {
@@ -100,12 +100,12 @@ func (c *creation) write(dir string, f New) error {
 	if err := durable.Create(name, []byte(f.Content), mode); err != nil {
 		return err
 	}
-	c.steps = append(c.steps, func() error { return durable.Remove(name) })
+	c.undoSteps = append(c.undoSteps, func() error { return durable.Remove(name) })
 	return nil
 }
 
-// extend adds lines at the end of a file, where they win over the earlier ones.
-func (c *creation) extend(name, lines string, mode fs.FileMode) error {
+// appendLines adds lines at the end of a .gitignore, where they take precedence over the earlier ones.
+func (c *creation) appendLines(name, lines string, mode fs.FileMode) error {
 	old, err := durable.Read(name, maxIgnore)
 	if err != nil {
 		return err
@@ -116,20 +116,20 @@ func (c *creation) extend(name, lines string, mode fs.FileMode) error {
 	if err := durable.Replace(name, slices.Concat(old, []byte(lines)), mode); err != nil {
 		return err
 	}
-	c.steps = append(c.steps, func() error { return durable.Replace(name, old, mode) })
+	c.undoSteps = append(c.undoSteps, func() error { return durable.Replace(name, old, mode) })
 	return nil
 }
 
-func (c *creation) mkdir(dir string) error {
+func (c *creation) mkdirAll(dir string) error {
 	if _, err := os.Stat(dir); !errors.Is(err, fs.ErrNotExist) || dir == filepath.Dir(dir) {
 		return err
 	}
-	if err := c.mkdir(filepath.Dir(dir)); err != nil {
+	if err := c.mkdirAll(filepath.Dir(dir)); err != nil {
 		return err
 	}
 	if err := durable.Mkdir(dir, 0o755); err != nil {
 		return err
 	}
-	c.steps = append(c.steps, func() error { return os.Remove(dir) })
+	c.undoSteps = append(c.undoSteps, func() error { return os.Remove(dir) })
 	return nil
 }

@@ -1,5 +1,5 @@
-// Package files is how commands read evidence and keys, and write their results: as a whole or not at all, and never through a link of somebody
-// else.
+// Package files reads evidence and keys for commands, and writes their results. It writes files atomically, and does not
+// follow symbolic links that another user may have planted.
 package files
 
 import (
@@ -17,21 +17,21 @@ import (
 	"github.com/claviger/claviger/internal/durable"
 )
 
-// Output is a file that a command writes at its end. Opening it early shows what would be in the way: a folder that is missing, a disk
-// that is full. What the command does in between may not be done twice. A nil output is a file that nobody wants.
+// Output is a file that a command writes when it finishes. The command opens it first, so that a missing directory or a
+// full disk is detected before the command does work that cannot be repeated. A nil Output discards what is written.
 type Output struct {
-	draft  *durable.Draft // of a regular file
+	draft  *durable.Draft // set for a regular file
 	name   string
-	device *os.File // what is no regular file, such as /dev/stdout
+	device *os.File // set for anything else, such as /dev/stdout
 }
 
-// outputSpace is taken on the disk before it is needed, in bytes.
-const outputSpace = 64 << 10
+// reservedSpace is the number of bytes that Open reserves on the disk.
+const reservedSpace = 64 << 10
 
-// descriptor matches the names of files that a process has open.
-var descriptor = regexp.MustCompile(`^(/dev/std(out|err)|/(dev|proc/self)/fd/[0-9]+)$`)
+// descriptorName matches the names of a process's open file descriptors.
+var descriptorName = regexp.MustCompile(`^(/dev/std(out|err)|/(dev|proc/self)/fd/[0-9]+)$`)
 
-// Open prepares a file with a name; the empty name is none. The file that is there stays until write.
+// Open prepares to write a file. It returns nil for the empty name. An existing file is unchanged until Write.
 func Open(name string) (*Output, error) {
 	if name == "" {
 		return nil, nil
@@ -39,19 +39,20 @@ func Open(name string) (*Output, error) {
 	if name == "-" {
 		return nil, cli.Usagef("a file cannot be called -; standard output is for the result of the command, and /dev/stdout for the file")
 	}
-	if descriptor.MatchString(name) { // the shell has opened it, perhaps with >>, so it must not be replaced
+	if descriptorName.MatchString(name) { // the shell has opened it, perhaps with >>, so it must not be replaced
 		f, err := os.OpenFile(name, os.O_WRONLY|os.O_APPEND, 0)
 		return &Output{device: f}, err
 	}
-	if foreignLink(name) {
+	if isForeignLink(name) {
 		return nil, fmt.Errorf("%s is a link that another user has put into a shared directory: specify a file elsewhere", name)
 	}
 	if to, err := filepath.EvalSymlinks(name); err == nil {
 		name = to
 	}
 	mode := os.FileMode(0o644)
-	switch at, err := os.Stat(name); {
-	case err != nil: // it will be new, or Begin says why not
+	at, err := os.Stat(name)
+	switch {
+	case err != nil: // the file is new, or durable.Begin will report the problem
 	case at.IsDir():
 		return nil, cli.Usagef("%s is a directory; specify a file", name)
 	case !at.Mode().IsRegular():
@@ -67,14 +68,14 @@ func Open(name string) (*Output, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%s cannot be written: %w", name, err)
 	}
-	if _, err := draft.Write(make([]byte, outputSpace)); err != nil {
+	if _, err := draft.Write(make([]byte, reservedSpace)); err != nil {
 		draft.Drop()
 		return nil, fmt.Errorf("%s cannot be written: %w", name, err)
 	}
 	return &Output{draft: draft, name: name}, nil
 }
 
-// Drop removes what was prepared, unless it has been written.
+// Drop discards the prepared file, unless it has been written.
 func (o *Output) Drop() {
 	switch {
 	case o == nil:
@@ -85,7 +86,8 @@ func (o *Output) Drop() {
 	}
 }
 
-// Write writes the file as a whole, readable by everybody unless it was not before: readers see the old one or the new one.
+// Write replaces the file atomically, so that readers see either the old or the new contents. An existing file keeps its
+// permissions, and a new one is readable by everybody.
 func (o *Output) Write(raw []byte) error {
 	if o == nil {
 		return nil
@@ -95,17 +97,20 @@ func (o *Output) Write(raw []byte) error {
 		_, err := o.device.Write(raw)
 		return err
 	}
-	_, err := o.draft.WriteAt(raw, 0)
-	if err = errors.Join(err, o.draft.Truncate(int64(len(raw)))); err != nil {
+	_, writeErr := o.draft.WriteAt(raw, 0)
+	truncateErr := o.draft.Truncate(int64(len(raw)))
+	if err := errors.Join(writeErr, truncateErr); err != nil {
 		return err
 	}
-	if err = o.draft.Replace(); errors.Is(err, syscall.EBUSY) {
+	err := o.draft.Replace()
+	if errors.Is(err, syscall.EBUSY) {
 		return overwrite(o.name, raw)
 	}
 	return err
 }
 
-// overwrite writes a file that is a mount point, as single files are in containers. Readers may see a part of it.
+// overwrite writes a file in place. It is for a file that cannot be replaced because it is a mount point, as is common in
+// containers. Readers may see partial contents.
 func overwrite(name string, raw []byte) error {
 	f, err := os.OpenFile(name, os.O_WRONLY, 0)
 	if err != nil {
@@ -115,7 +120,7 @@ func overwrite(name string, raw []byte) error {
 	return errors.Join(err, f.Truncate(int64(len(raw))), f.Sync(), f.Close())
 }
 
-// Replace is Open and write.
+// Replace calls Open and Write.
 func Replace(name string, raw []byte) error {
 	o, err := Open(name)
 	if err != nil {
@@ -124,43 +129,46 @@ func Replace(name string, raw []byte) error {
 	return o.Write(raw)
 }
 
-// realPath returns where a file is, or would be if it is new, without links.
+// realPath returns the absolute path of a file with all links resolved. The file need not exist.
 func realPath(name string) (string, error) {
 	name, err := filepath.Abs(name)
 	if err != nil {
 		return "", err
 	}
-	real, err := filepath.EvalSymlinks(name)
-	if above := filepath.Dir(name); errors.Is(err, fs.ErrNotExist) && above != name {
-		real, err = realPath(above)
-		real = filepath.Join(real, filepath.Base(name))
+	resolved, err := filepath.EvalSymlinks(name)
+	if parent := filepath.Dir(name); errors.Is(err, fs.ErrNotExist) && parent != name {
+		resolved, err = realPath(parent)
+		resolved = filepath.Join(resolved, filepath.Base(name))
 	}
-	return real, err
+	return resolved, err
 }
 
-// Outside returns where a file really is, if that is not below a folder.
-func Outside(dir, name string) (real string, yes bool) {
-	below, err := realPath(dir)
+// Outside resolves the links in name, and reports whether the result is outside dir. A path that cannot be resolved counts
+// as outside.
+func Outside(dir, name string) (resolved string, outside bool) {
+	resolvedDir, err := realPath(dir)
 	if err != nil {
 		return dir, true
 	}
-	if real, err = realPath(name); err != nil {
+	resolved, err = realPath(name)
+	if err != nil {
 		return name, true
 	}
-	rel, err := filepath.Rel(below, real)
-	return real, err != nil || !filepath.IsLocal(rel)
+	rel, err := filepath.Rel(resolvedDir, resolved)
+	return resolved, err != nil || !filepath.IsLocal(rel)
 }
 
-// StaysBelow refuses a file that a command names by itself, in a folder that others may have made: a project, or a disk with a
-// statement. A link in it would otherwise choose which file of ours is replaced.
+// StaysBelow returns an error if name resolves to a path outside dir. Use it when a command chooses a file name in a
+// folder that somebody else may have prepared, such as a project or a disk with a statement. A link in that folder could
+// otherwise make the command replace any of the user's files.
 func StaysBelow(dir, name string) error {
-	if real, yes := Outside(dir, name); yes {
-		return fmt.Errorf("%s leads to %s, which is outside of %s: nothing was written there; if a link is in the way, delete it", name, real, dir)
+	if resolved, outside := Outside(dir, name); outside {
+		return fmt.Errorf("%s leads to %s, which is outside of %s: nothing was written there; if a link is in the way, delete it", name, resolved, dir)
 	}
 	return nil
 }
 
-// OpenBelow is Open for a file that StaysBelow.
+// OpenBelow calls StaysBelow and Open.
 func OpenBelow(dir, name string) (*Output, error) {
 	if err := StaysBelow(dir, name); err != nil {
 		return nil, err
@@ -168,7 +176,7 @@ func OpenBelow(dir, name string) (*Output, error) {
 	return Open(name)
 }
 
-// ReplaceBelow is OpenBelow and write.
+// ReplaceBelow calls OpenBelow and Write.
 func ReplaceBelow(dir, name string, raw []byte) error {
 	o, err := OpenBelow(dir, name)
 	if err != nil {
@@ -180,12 +188,12 @@ func ReplaceBelow(dir, name string, raw []byte) error {
 // WriteNew writes a file that must not exist yet, readable by its owner only.
 func WriteNew(name string, raw []byte) error { return durable.Create(name, raw, 0o600) }
 
-// Keeps refuses to write to one of the files that a command reads and that cannot be made again: an operator's key, what is
-// remembered beside it, a share of a recovery key. Replace would leave nothing of it.
+// Keeps returns an error if out is the same file as one in precious. Those are inputs that cannot be recreated, such as an
+// operator's key, its journal, or a share of the recovery key. Replace would destroy them.
 func Keeps(out string, precious []string) error {
 	to, err := os.Stat(out)
 	if err != nil {
-		return nil // nothing is there to be lost
+		return nil // out does not exist, so nothing can be lost
 	}
 	for _, name := range precious {
 		if from, err := os.Stat(name); err == nil && os.SameFile(from, to) {
@@ -198,8 +206,8 @@ func Keeps(out string, precious []string) error {
 // maxKeyText bounds a file with a secret key, in bytes.
 const maxKeyText = 4 << 10
 
-// ReadKey reads a secret key of 32 bytes, which other commands have written in hex. The refusal has a place for the name of the file. Errors
-// do not repeat the key.
+// ReadKey reads a secret key of 32 bytes in hex. If the file is malformed, the error is the format string refusal, applied
+// to the file's name. Errors never contain the key.
 func ReadKey(s *cli.Streams, name, refusal string) ([]byte, error) {
 	text, err := s.ReadText(name, maxKeyText)
 	if err != nil {

@@ -11,8 +11,8 @@ import (
 	"github.com/claviger/claviger/internal/textfile"
 )
 
-// Kind says what a file is, in the words of an error message. The empty kind is unknown. A kind only improves a refusal: nothing is
-// accepted because of it.
+// Kind describes the type of a file, as a phrase for an error message. The empty Kind means unknown. A Kind is used only to
+// explain why a file is refused, and never to accept one.
 type Kind string
 
 // Kinds of evidence and collateral.
@@ -66,32 +66,67 @@ func (k Kind) IsDisk() bool {
 	return slices.Contains([]Kind{RawDisk, Disk4K, ISO, QCOW2, VHD, VHDX, VMDK, VDI}, k)
 }
 
-// magics are bytes at fixed offsets. The first match counts.
+// magics identify files by bytes at a fixed offset. The first match wins.
 var magics = []struct {
 	at    int
 	magic string
 	kind  Kind
 }{
-	{0, "claviger/evidence/", WholeQuote}, {0, "HCLA", HCLReport}, {0, "\xffTCG", TPMMessage}, {2, "\xffTCG", TPMMessage},
-	{0, "\x84\x44\xa1\x01\x38\x22", AWSDocument}, {0, "\xd2\x84\x44\xa1\x01\x38\x22", AWSDocument}, // COSE_Sign1 with ES384
-	{0, "QFI\xfb", QCOW2}, {0, "conectix", VHD}, {0, "vhdxfile", VHDX}, {0, "KDMV", VMDK}, {0, "# Disk DescriptorFile", VMDK}, {0x40, "\x7f\x10\xda\xbe", VDI},
-	{0, "\x1f\x8b\x08", "compressed with gzip" + unpack}, {0, "\xfd7zXZ\x00", "compressed with xz" + unpack}, {0, "\x28\xb5\x2f\xfd", "compressed with zstd" + unpack},
-	{4, "1AY&SY", "compressed with bzip2" + unpack}, {0, "PK\x03\x04", "a zip archive" + unpack}, {257, "ustar", "a tar archive" + unpack},
-	{0, "\x7fELF", ELF}, {0, "IGVM", IGVM}, {0, ".eif", EIF}, {0x202, "HdrS", Program}, {40, "_FVH", Firmware}, {32, "Spec ID Event03", EventLog},
-	{0, "CCEL", TDXTable}, {0, "TDEL", TDXTable}, {0, "TPM2", TPMTable}, {0, "TCPA", TPMTable}, {24, "\x06\x00\x00\x00ima-ng", IMALog}, {24, "\x07\x00\x00\x00ima-sig", IMALog},
-	{512, "EFI PART", RawDisk}, {4096, "EFI PART", Disk4K}, {0x8001, "CD001", ISO},
+	{0, "claviger/evidence/", WholeQuote},
+	{0, "HCLA", HCLReport},
+	{0, "\xffTCG", TPMMessage},
+	{2, "\xffTCG", TPMMessage},
+	{0, "\x84\x44\xa1\x01\x38\x22", AWSDocument},     // COSE_Sign1 with ES384
+	{0, "\xd2\x84\x44\xa1\x01\x38\x22", AWSDocument}, // the same with its CBOR tag
+
+	{0, "QFI\xfb", QCOW2},
+	{0, "conectix", VHD},
+	{0, "vhdxfile", VHDX},
+	{0, "KDMV", VMDK},
+	{0, "# Disk DescriptorFile", VMDK},
+	{0x40, "\x7f\x10\xda\xbe", VDI},
+
+	{0, "\x1f\x8b\x08", "compressed with gzip" + unpack},
+	{0, "\xfd7zXZ\x00", "compressed with xz" + unpack},
+	{0, "\x28\xb5\x2f\xfd", "compressed with zstd" + unpack},
+	{4, "1AY&SY", "compressed with bzip2" + unpack},
+	{0, "PK\x03\x04", "a zip archive" + unpack},
+	{257, "ustar", "a tar archive" + unpack},
+
+	{0, "\x7fELF", ELF},
+	{0, "IGVM", IGVM},
+	{0, ".eif", EIF},
+	{0x202, "HdrS", Program},
+	{40, "_FVH", Firmware},
+	{32, "Spec ID Event03", EventLog},
+	{0, "CCEL", TDXTable},
+	{0, "TDEL", TDXTable},
+	{0, "TPM2", TPMTable},
+	{0, "TCPA", TPMTable},
+	{24, "\x06\x00\x00\x00ima-ng", IMALog},
+	{24, "\x07\x00\x00\x00ima-sig", IMALog},
+
+	{512, "EFI PART", RawDisk},
+	{4096, "EFI PART", Disk4K},
+	{0x8001, "CD001", ISO},
 }
 
-// phrases stand somewhere in a text. The first match counts.
+// phrases identify text files by a string at any position. The first match wins.
 var phrases = []struct {
 	phrase string
 	kind   Kind
 }{
-	{"PRIVATE KEY-----", PrivateKey}, {"BEGIN X509 CRL-", RevocationList}, {"BEGIN CERTIFICATE-", Certificate}, {"PUBLIC KEY-----", PublicKey},
-	{"Attestation Report", SNPDisplay}, {"<html", WebPage}, {"<HTML", WebPage}, {"git-lfs.github.com/spec", LFSPointer},
+	{"PRIVATE KEY-----", PrivateKey},
+	{"BEGIN X509 CRL-", RevocationList},
+	{"BEGIN CERTIFICATE-", Certificate},
+	{"PUBLIC KEY-----", PublicKey},
+	{"Attestation Report", SNPDisplay},
+	{"<html", WebPage},
+	{"<HTML", WebPage},
+	{"git-lfs.github.com/spec", LFSPointer},
 }
 
-// KindOf recognises a file, or its first MiB, in binary or as text.
+// KindOf identifies a file by its first MiB. It also recognizes binary data that is encoded as text, such as hex or base64.
 func KindOf(raw []byte) Kind {
 	raw = raw[:min(len(raw), paste.MaxFile)]
 	if kind := binaryKind(raw); kind != "" {
@@ -109,42 +144,88 @@ func KindOf(raw []byte) Kind {
 	if bytes.HasPrefix(text, []byte("eyJ")) && bytes.Count(text, []byte(".")) == 2 {
 		return Token
 	}
-	decoded, _ := Binary(raw, "file") // nil is of no kind
+	decoded, _ := Binary(raw, "file") // after an error, decoded is nil and its kind is unknown
 	return binaryKind(decoded)
 }
 
 func binaryKind(raw []byte) Kind {
-	has := func(at int, magic string) bool { return len(raw) >= at && bytes.HasPrefix(raw[at:], []byte(magic)) }
-	sized := func(at int) bool { return len(raw) > at+2 && int(binary.BigEndian.Uint16(raw[at:])) == len(raw)-at-2 }
-	isSNP := func(at int) bool { // version, and the algorithm of the signature
-		return len(raw) >= at+0x4A0 && raw[at] >= 2 && raw[at] < 9 && has(at+1, "\x00\x00\x00") && has(at+0x34, "\x01\x00\x00\x00")
-	}
 	switch {
-	case len(raw) > 48 && raw[0] >= 3 && raw[0] < 9 && has(1, "\x00\x02\x00"): // version, and the type of the attestation key
+	case isDCAPQuote(raw):
 		return WholeQuote
-	case isSNP(0), has(0, "\x00\x00\x00\x00\xa0\x04\x00\x00") && isSNP(32):
+	case isSNPReport(raw, 0), isSNPResponse(raw):
 		return SNPReport
-	case len(raw) == 1024 && has(0, "\x81\x00"):
+	case len(raw) == 1024 && hasMagic(raw, 0, "\x81\x00"): // the size and the type of a TDREPORT
 		return TDReport
-	case has(0, "\x00\x14\x00") && sized(4), has(0, "\x00\x16\x00") && sized(4):
+	case isTPMSignature(raw):
 		return TPMSignature
-	case sized(0) && (has(2, "\x00\x01\x00") || has(2, "\x00\x23\x00")):
+	case isTPMPublic(raw):
 		return TPMPublic
 	}
 	for _, m := range magics {
-		if has(m.at, m.magic) {
+		if hasMagic(raw, m.at, m.magic) {
 			return m.kind
 		}
 	}
 	switch {
-	case has(0, "MZ") && len(raw) > 0x40 && has(int(binary.LittleEndian.Uint16(raw[0x3C:])), "PE\x00\x00"):
+	case isPEImage(raw):
 		return Program
-	case len(raw) >= paste.MaxFile && has(510, "\x55\xaa"):
+	case len(raw) >= paste.MaxFile && hasMagic(raw, 510, "\x55\xaa"): // the boot signature, in a large file
 		return MBRDisk
-	case has(0, "\x30"):
+	case hasMagic(raw, 0, "\x30"): // an ASN.1 SEQUENCE
 		return derKind(raw)
 	}
 	return ""
+}
+
+func hasMagic(raw []byte, at int, magic string) bool {
+	return len(raw) >= at && bytes.HasPrefix(raw[at:], []byte(magic))
+}
+
+// isDCAPQuote checks the version and the type of the attestation key in the header of an SGX or TDX quote.
+func isDCAPQuote(raw []byte) bool {
+	const headerSize = 48
+	return len(raw) > headerSize && raw[0] >= 3 && raw[0] < 9 && hasMagic(raw, 1, "\x00\x02\x00")
+}
+
+// isSNPReport checks the version and the signature algorithm of an SEV-SNP report that begins at the offset at.
+func isSNPReport(raw []byte, at int) bool {
+	const reportSize, algorithmOffset = 0x4A0, 0x34
+	if len(raw) < at+reportSize {
+		return false
+	}
+	plausibleVersion := raw[at] >= 2 && raw[at] < 9 && hasMagic(raw, at+1, "\x00\x00\x00")
+	return plausibleVersion && hasMagic(raw, at+algorithmOffset, "\x01\x00\x00\x00")
+}
+
+// isSNPResponse recognizes the firmware's response message: a header with the status and the size, and then a report.
+func isSNPResponse(raw []byte) bool {
+	const headerSize = 32
+	return hasMagic(raw, 0, "\x00\x00\x00\x00\xa0\x04\x00\x00") && isSNPReport(raw, headerSize)
+}
+
+// isTPMSignature recognizes a TPMT_SIGNATURE with the scheme RSASSA or RSAPSS.
+func isTPMSignature(raw []byte) bool {
+	isRSA := hasMagic(raw, 0, "\x00\x14\x00") || hasMagic(raw, 0, "\x00\x16\x00")
+	return isRSA && endsWithTPM2B(raw, 4)
+}
+
+// isTPMPublic recognizes a TPM2B_PUBLIC with an RSA or ECC key.
+func isTPMPublic(raw []byte) bool {
+	return endsWithTPM2B(raw, 0) && (hasMagic(raw, 2, "\x00\x01\x00") || hasMagic(raw, 2, "\x00\x23\x00"))
+}
+
+// endsWithTPM2B reports whether the 16-bit length at the offset at covers exactly the rest of raw.
+func endsWithTPM2B(raw []byte, at int) bool {
+	return len(raw) > at+2 && int(binary.BigEndian.Uint16(raw[at:])) == len(raw)-at-2
+}
+
+// isPEImage recognizes a DOS header that points to a PE signature.
+func isPEImage(raw []byte) bool {
+	const dosHeaderSize, peOffsetField = 0x40, 0x3C
+	if !hasMagic(raw, 0, "MZ") || len(raw) <= dosHeaderSize {
+		return false
+	}
+	return hasMagic(raw, int(binary.LittleEndian.Uint16(raw[peOffsetField:])), "PE\x00\x00")
 }
 
 func derKind(raw []byte) Kind {
@@ -160,7 +241,8 @@ func derKind(raw []byte) Kind {
 	return ""
 }
 
-// Binary decodes a file that holds bytes as text, in any form that package paste knows. Any other file is returned as it is.
+// Binary decodes binary data that is encoded as text, in any form that package paste knows. It returns a file that is not
+// text unchanged. The argument what names the data in errors.
 func Binary(raw []byte, what string) ([]byte, error) {
 	decoded, err := paste.Binary(raw, what, "\x00") // no text begins with a NUL
 	if err != nil && !IsText(raw) {
@@ -169,13 +251,14 @@ func Binary(raw []byte, what string) ([]byte, error) {
 	return decoded, err
 }
 
-// IsText reports whether a file has some text, and no control characters beside white space.
+// IsText reports whether a file is non-empty text without control characters other than white space.
 func IsText(raw []byte) bool {
 	text, err := textfile.Text(raw)
-	return err == nil && len(text) > 0 && !bytes.ContainsFunc(text, func(r rune) bool { return r < '\t' || r > '\r' && r < ' ' })
+	isControl := func(r rune) bool { return r < '\t' || (r > '\r' && r < ' ') }
+	return err == nil && len(text) > 0 && !bytes.ContainsFunc(text, isControl)
 }
 
-// Expect names a file that is of a known kind, and not of the wanted one.
+// Expect returns an error that names the file's kind, if that kind is known and differs from want.
 func Expect(raw []byte, want Kind) error {
 	if kind := KindOf(raw); kind != "" && kind != want {
 		return fmt.Errorf("%w: it is %s", paste.ErrForm, kind)

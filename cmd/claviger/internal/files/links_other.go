@@ -2,8 +2,8 @@
 
 package files
 
-// foreignLink is for systems with directories in which everybody may make links.
-func foreignLink(string) bool { return false }
+// isForeignLink always reports false, because the check applies only to the sticky directories of Unix.
+func isForeignLink(string) bool { return false }
 
-// IsMountPoint is for systems that tell the device of a file.
+// IsMountPoint always reports false, because it needs the device numbers of Unix.
 func IsMountPoint(string) bool { return false }

@@ -9,9 +9,10 @@ import (
 	"syscall"
 )
 
-// foreignLink reports whether a name is a link that another user has put where everybody may, as in /tmp. Linux does not follow such
-// links by itself (fs.protected_symlinks); Open resolves links, so it has to look.
-func foreignLink(name string) bool {
+// isForeignLink reports whether name is a symbolic link that another user has created in a sticky, world-writable
+// directory such as /tmp. Linux refuses to follow such links (fs.protected_symlinks). Open resolves links itself, so it
+// must make the same check.
+func isForeignLink(name string) bool {
 	link, err := os.Lstat(name)
 	if err != nil || link.Mode()&fs.ModeSymlink == 0 {
 		return false
@@ -23,12 +24,16 @@ func foreignLink(name string) bool {
 	if dir.Mode()&fs.ModeSticky == 0 || dir.Mode()&0o002 == 0 {
 		return false
 	}
-	its, ok := link.Sys().(*syscall.Stat_t)
-	above, known := dir.Sys().(*syscall.Stat_t)
-	return !ok || !known || (int(its.Uid) != os.Geteuid() && its.Uid != above.Uid)
+	linkStat, linkOK := link.Sys().(*syscall.Stat_t)
+	dirStat, dirOK := dir.Sys().(*syscall.Stat_t)
+	if !linkOK || !dirOK {
+		return true
+	}
+	return int(linkStat.Uid) != os.Geteuid() && linkStat.Uid != dirStat.Uid
 }
 
-// IsMountPoint reports whether a directory is on another device than the one above it. It misses a bind mount within one device.
+// IsMountPoint reports whether a directory is on a different device than its parent. It does not detect a bind mount
+// within one device.
 func IsMountPoint(dir string) bool {
 	var here, above syscall.Stat_t
 	return syscall.Stat(dir, &here) == nil && syscall.Stat(dir+"/..", &above) == nil && here.Dev != above.Dev

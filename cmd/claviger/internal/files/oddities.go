@@ -2,7 +2,8 @@ package files
 
 import "bytes"
 
-// Oddities names what people seldom mean to have in the value of a secret. Each note completes a sentence about the value.
+// Oddities returns warnings about a secret's value that is probably not what the user intended, such as one with a trailing
+// newline. Each note completes a sentence whose subject is the value.
 func Oddities(value []byte) (notes []string) {
 	begins := func(mark string) bool { return bytes.HasPrefix(value, []byte(mark)) }
 	for _, o := range []struct {

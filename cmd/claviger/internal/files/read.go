@@ -9,12 +9,11 @@ import (
 	"github.com/claviger/claviger/cmd/internal/cli"
 )
 
-// Form is how a kind of file is read, and the stage of a verification at which a malformed one is refused, if
-// it takes part in one.
+// Form describes how to decode one kind of input file.
 type Form[T any] struct {
-	As    func([]byte) (T, error)
-	stage attest.Stage
-	kind  Kind // of the right file, if it has one
+	As    func([]byte) (T, error) // decodes the file
+	stage attest.Stage            // the verification stage that Read reports for a malformed file; may be empty
+	kind  Kind                    // the kind that KindOf returns for a correct file; may be empty
 }
 
 // The forms of evidence and collateral.
@@ -26,19 +25,27 @@ var (
 	Chain    = Form[[]byte]{paste.Chain, attest.StageCollateral, Certificate}
 )
 
-// Decode is As, and names a file of another kind for what it is.
+// Decode calls f.As. If the file is recognizably of another kind, it returns an error that names that kind.
 func (f Form[T]) Decode(raw []byte) (none T, _ error) {
 	v, err := f.As(raw)
-	if err == nil && (f.kind != WholeQuote || KindOf(raw) != SNPReport) { // As may have cut a report to the size of a quote
-		raw, _ = any(v).([]byte) // a wrong file may have the right encoding
+	wantsQuote := f.kind == WholeQuote
+
+	// A wrong file may have the right encoding, so identify the decoded bytes if there are any. The exception is a bare
+	// SEV-SNP report, which As may have cut to the size of a quote.
+	content := raw
+	if err == nil && (!wantsQuote || KindOf(raw) != SNPReport) {
+		content, _ = any(v).([]byte)
 	}
-	if wrong := Expect(raw, f.kind); wrong != nil && (f.kind != WholeQuote || KindOf(raw) != AWSDocument) {
-		return none, wrong
+	if wrong := Expect(content, f.kind); wrong != nil {
+		isAWSEvidence := wantsQuote && KindOf(content) == AWSDocument // it may stand in for a quote
+		if !isAWSEvidence {
+			return none, wrong
+		}
 	}
 	return v, err
 }
 
-// Read reads evidence or collateral as people save it.
+// Read reads a file with evidence or collateral, and decodes it from any of the encodings in which users commonly save it.
 func Read[T any](s *cli.Streams, name string, f Form[T]) (T, error) {
 	var none T
 	raw, err := s.ReadFile(name, paste.MaxFile)
