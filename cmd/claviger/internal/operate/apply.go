@@ -12,6 +12,7 @@ import (
 
 	"github.com/claviger/claviger/cmd/claviger/internal/cluster"
 	"github.com/claviger/claviger/cmd/claviger/internal/clusterspec"
+	"github.com/claviger/claviger/cmd/claviger/internal/clusterstatus"
 	"github.com/claviger/claviger/cmd/internal/cli"
 	"github.com/claviger/claviger/cmd/internal/manageapi"
 	"github.com/claviger/claviger/internal/remedy"
@@ -20,7 +21,7 @@ import (
 
 // applier is one run of 'cluster apply'.
 type applier struct {
-	desired
+	desiredState
 	operatorKeys            []string
 	dryRun, yes, newJoinKey bool
 	hookTimeout             time.Duration
@@ -36,11 +37,11 @@ type applyResult struct {
 	Snapshot  string   `json:"snapshot,omitempty"`
 }
 
-// errSignatures ends a run that needs other operators. It is not a failure.
-var errSignatures = errors.New("more signatures are needed")
+// errNeedsSignatures ends a run that needs the signatures of other operators. It is not a failure.
+var errNeedsSignatures = errors.New("more signatures are needed")
 
-// maxRounds bounds how often one run plans. A later round finds what an earlier one could not see, such as the settings of a node
-// whose old image had no management API.
+// maxRounds limits how many plans one run makes. A later round finds differences that an earlier one could not see, such
+// as the settings of a node whose old image had no management API.
 const maxRounds = 4
 
 const defaultHookTimeout = 30 * time.Minute
@@ -62,22 +63,24 @@ For a folder of an earlier software release, the first run writes cluster.yaml.`
 		Example: "  claviger cluster apply production --dry-run\n  claviger cluster apply production --key alice.key",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if err := a.load(args[0]); err != nil {
+			if err := a.loadFolder(args[0]); err != nil {
 				return err
 			}
 			if a.newJoinKey && a.spec.Moves == 0 {
 				return cli.Usagef("--new-join-key needs moves above 0 in %s", clusterspec.File)
 			}
-			a.lease, a.result.Plan = newLease(&a.site), []string{}
+			a.lease = newLease(&a.site)
+			a.result.Plan = []string{}
 			defer a.lease.release(cmd.Context())
 			err := a.run(cmd.Context())
-			if errors.Is(err, errSignatures) {
-				return a.print("approvals", "Waiting for signatures. The next operator runs, with this folder:\n\n  claviger cluster apply %s --key KEY", remedy.Path(a.Dir))
+			if errors.Is(err, errNeedsSignatures) {
+				return a.printResult("approvals",
+					"Waiting for signatures. The next operator runs, with this folder:\n\n  claviger cluster apply %s --key KEY", remedy.Path(a.Dir))
 			}
 			return err
 		},
 	}
-	a.register(s, cmd)
+	a.registerFlags(s, cmd)
 	flags := cmd.Flags()
 	flags.StringArrayVar(&a.operatorKeys, "key", nil, "`file` with an operator's secret key, for steps that need signatures; may be repeated")
 	flags.BoolVar(&a.dryRun, "dry-run", false, "print the plan, and change nothing")
@@ -88,13 +91,14 @@ For a folder of an earlier software release, the first run writes cluster.yaml.`
 	return cmd
 }
 
-func (a *applier) print(state, format string, values ...any) error {
+func (a *applier) printResult(state, format string, values ...any) error {
 	a.result.State = state
 	return a.Streams.Print(a.result, func(w io.Writer) { fmt.Fprintf(w, format+"\n", values...) })
 }
 
-// say reports progress. With --json it is left out, unless the operator must read it to answer a question.
-func (a *applier) say(format string, values ...any) {
+// printProgress prints a line of progress. With --json it prints nothing, unless the operator will be asked to confirm
+// and so must read the line. The line then goes to standard error.
+func (a *applier) printProgress(format string, values ...any) {
 	text := cli.Plain(fmt.Sprintf(format, values...))
 	if !a.Streams.JSON {
 		fmt.Fprintln(a.Streams.Out, text)
@@ -110,36 +114,37 @@ func (a *applier) confirm(ctx context.Context, action string) error {
 	return errors.New(`stopped, because the answer was not "yes". In a script, use --yes`)
 }
 
-func (a *applier) show(steps []step) {
+func (a *applier) showPlan(steps []step) {
 	for i, s := range steps {
 		if i == 0 {
-			a.say("Plan:")
+			a.printProgress("Plan:")
 		}
-		a.say("  %d. %s", i+1, strings.ReplaceAll(s.text, "\n", "\n       "))
+		a.printProgress("  %d. %s", i+1, strings.ReplaceAll(s.text, "\n", "\n       "))
 		a.result.Plan = append(a.result.Plan, s.text)
 	}
 }
 
+// run bootstraps the cluster if necessary. It then makes and executes plans until a plan is empty.
 func (a *applier) run(ctx context.Context) error {
-	isNew := !a.has(manageapi.ClusterFile)
+	isNew := !a.hasFile(manageapi.ClusterFile)
 	if isNew {
 		if err := a.bootstrap(ctx); err != nil || a.dryRun {
 			return err
 		}
 	}
 	for round := range maxRounds {
-		p, err := a.survey(ctx, round == 0)
+		p, err := a.makePlan(ctx, round == 0)
 		if err != nil {
 			return err
 		}
-		a.show(p.steps)
+		a.showPlan(p.steps)
 		problems := problemsOf(p.machines)
 		if problems == nil && len(p.steps) == 0 {
 			problems = p.awaitVoters(ctx)
 		}
 		a.result.ClusterID = p.view.ClusterID
 		if a.dryRun {
-			return errors.Join(a.print("planned", "Dry run: %d steps are planned, and nothing was changed.", len(p.steps)), problems)
+			return errors.Join(a.printResult("planned", "Dry run: %d steps are planned, and nothing was changed.", len(p.steps)), problems)
 		}
 		if len(p.steps) == 0 {
 			return a.finish(ctx, p, problems)
@@ -152,15 +157,15 @@ func (a *applier) run(ctx context.Context) error {
 				return err
 			}
 		}
-		if err := a.execute(ctx, p); err != nil {
+		if err := a.executePlan(ctx, p); err != nil {
 			return err
 		}
 	}
 	return errors.New("the machines keep changing, or do not keep their files. Read 'claviger cluster logs', and repeat this command")
 }
 
-func (a *applier) execute(ctx context.Context, p *plan) error {
-	if _, err := a.lease.take(ctx); err != nil {
+func (a *applier) executePlan(ctx context.Context, p *plan) error {
+	if _, err := a.lease.acquire(ctx); err != nil {
 		return err
 	}
 	if err := a.writeFolder(p.view); err != nil {
@@ -168,7 +173,7 @@ func (a *applier) execute(ctx context.Context, p *plan) error {
 	}
 	for i, s := range p.steps {
 		title, _, _ := strings.Cut(s.text, "\n")
-		a.say("[%d/%d] %s", i+1, len(p.steps), title)
+		a.printProgress("[%d/%d] %s", i+1, len(p.steps), title)
 		if err := s.run(ctx); err != nil {
 			return fmt.Errorf("%s: %w\nNo later step has run. Correct the cause, and repeat this command", title, err)
 		}
@@ -176,13 +181,15 @@ func (a *applier) execute(ctx context.Context, p *plan) error {
 	return nil
 }
 
-// finish takes a snapshot for each epoch, set of operators and node policy. The file's name says which, so no other record is needed.
+// finish ends a run whose plan is empty. It takes one snapshot for each combination of epoch, operators and node policy.
+// The snapshot's file name identifies that combination, so the existence of the file shows whether one is due.
 func (a *applier) finish(ctx context.Context, p *plan, problems error) error {
 	if err := a.writeFolder(p.view); err != nil {
 		return err
 	}
-	if name := automaticSnapshot(p.view); !a.has(name) {
-		switch taken, err := a.takeSnapshot(ctx, a.path(name)); {
+	if name := automaticSnapshotName(p.view); !a.hasFile(name) {
+		taken, err := a.takeSnapshot(ctx, a.path(name))
+		switch {
 		case errors.Is(err, errNoRoots):
 			a.Streams.Notice(err.Error())
 		case err != nil && problems != nil:
@@ -191,19 +198,25 @@ func (a *applier) finish(ctx context.Context, p *plan, problems error) error {
 			return err
 		default:
 			a.result.Snapshot = a.path(name)
-			a.say("Wrote the snapshot %s. Keep a copy elsewhere.\nSHA-256 %s", a.result.Snapshot, taken.SHA256)
+			a.printProgress("Wrote the snapshot %s. Keep a copy elsewhere.\nSHA-256 %s", a.result.Snapshot, taken.SHA256)
 		}
 	}
 	if problems != nil {
 		return problems
 	}
-	if a.spec.Moves > 0 && (p.view.Moves.Left == 0 || keyID(a.joinKey(p.view.Moves.Key)) != p.view.Moves.Key) {
+	if a.spec.Moves > 0 && !a.hasUsableJoinKey(p.view) {
 		a.Streams.Notice("this folder has no usable join key, so a node on another machine may need signatures. Make one with --new-join-key")
 	}
-	return a.print("applied", "Cluster %s matches %s, and %d nodes vote.", p.view.ClusterID, clusterspec.File, len(p.nodes))
+	return a.printResult("applied", "Cluster %s matches %s, and %d nodes vote.", p.view.ClusterID, clusterspec.File, len(p.nodes))
 }
 
-// bootstrap returns nil when the first node has made the cluster, and its files are in the folder.
+// hasUsableJoinKey reports whether the folder contains the cluster's join key, and that key has moves left.
+func (a *applier) hasUsableJoinKey(view *clusterstatus.View) bool {
+	return view.Moves.Left != 0 && publicKeyOfSeedFile(a.findJoinKey(view.Moves.Key)) == view.Moves.Key
+}
+
+// bootstrap creates the cluster on the first node, and collects the new cluster's files into the folder. It returns
+// errNeedsSignatures if other operators must sign first. In a dry run, it only prints the plan.
 func (a *applier) bootstrap(ctx context.Context) error {
 	genesis := a.spec.Genesis
 	if genesis == nil {
@@ -214,18 +227,21 @@ func (a *applier) bootstrap(ctx context.Context) error {
 	}
 	nodes, err := a.inspectAll(ctx, a.spec.KeyNodes(), manageapi.Admin)
 	for _, m := range nodes {
-		if m.serves() {
+		if m.isServing() {
 			m.problem = fmt.Errorf("it already serves a cluster. Get %s from the operator who has bootstrapped it", manageapi.ClusterFile)
 		} else if m.problem == nil {
-			m.problem = m.runs(genesis.NodePolicy)
+			m.problem = m.checkConstraints(genesis.NodePolicy)
 		}
 	}
 	if err := errors.Join(err, problemsOf(nodes)); err != nil {
 		return err
 	}
-	a.show([]step{{text: fmt.Sprintf("bootstrap the cluster %q on %s, with %s, and then start the other machines", genesis.Name, nodes[0], cli.Count(int(genesis.Operators.Threshold), "signature"))}})
+
+	signatures := cli.Count(int(genesis.Operators.Threshold), "signature")
+	text := fmt.Sprintf("bootstrap the cluster %q on %s, with %s, and then start the other machines", genesis.Name, nodes[0], signatures)
+	a.showPlan([]step{{text: text}})
 	if a.dryRun {
-		return a.print("planned", "Dry run: nothing was changed.")
+		return a.printResult("planned", "Dry run: nothing was changed.")
 	}
 	if err := a.writeFolder(nil); err != nil {
 		return err
@@ -234,9 +250,9 @@ func (a *applier) bootstrap(ctx context.Context) error {
 	if err != nil || !waits {
 		return err
 	}
-	// The next operator may have a management key of their own.
+	// Send the list of management keys now, because the next operator may connect with a different key.
 	if err := a.deliverTo(ctx, nodes[0].Machine, genesis.NodePolicy, api.ID{}); err != nil {
 		return err
 	}
-	return errSignatures
+	return errNeedsSignatures
 }

@@ -44,7 +44,7 @@ func TestBootstrapNeedsPinnedFirmwareAndEachOperator(t *testing.T) {
 	l.says(0, "1 of 2", "cluster apply @production --new-join-key --key @alice.key")
 	old := l.vms["b"].read("join.key")
 	l.says(0, "2 nodes vote", "cluster apply @production --key @bob.key")
-	if now := l.vms["b"].read("join.key"); now == old || !strings.Contains(l.says(0, "", "cluster moves --cluster @production/cluster.json"), keyID([]byte(now)).String()) {
+	if now := l.vms["b"].read("join.key"); now == old || !strings.Contains(l.says(0, "", "cluster moves --cluster @production/cluster.json"), publicKeyOfSeedFile([]byte(now)).String()) {
 		t.Error("the node lacks the new join key")
 	}
 	l.edit(func(s *clusterspec.Spec) { s.Settings = clusterspec.Settings{"min_epoch": 1} })

@@ -26,8 +26,8 @@ func TestHostsRTMR0IsNotTrustedUnattended(t *testing.T) {
 	l := newCluster(t, "a")
 	a := &applier{yes: true, operatorKeys: []string{l.path("alice.key"), l.path("bob.key")}}
 	a.Site = cluster.Site{Streams: &cli.Streams{Out: &output{}, Err: &output{}}, Sim: l.path("world.json"), Timeout: 2 * time.Minute}
-	must(t, a.load(l.path("production")))
-	p, err := a.survey(t.Context(), true)
+	must(t, a.loadFolder(l.path("production")))
+	p, err := a.makePlan(t.Context(), true)
 	must(t, err)
 	m := p.nodes[0]
 	m.Constraint = regexp.MustCompile(`RTMR0:\w+`).ReplaceAllString(m.Constraint, "RTMR0:"+strings.Repeat("ee", 48))
@@ -38,7 +38,7 @@ func TestHostsRTMR0IsNotTrustedUnattended(t *testing.T) {
 		return nil
 	}
 	must(t, p.choosePolicy())
-	if p.checkMachines(); m.serves() {
+	if p.checkMachines(); m.isServing() {
 		t.Error("code that nobody has signed for passes as a member, and would get the join key")
 	}
 	if p.planPolicy(); len(p.steps) != 1 {

@@ -14,10 +14,11 @@ import (
 	"github.com/claviger/claviger/kds/client"
 )
 
-// findEpoch returns the cluster's present epoch. After a recovery, a survivor still answers for the old epoch, in which the cluster
-// has no quorum. The folder may not know of the recovery yet, so an answer without a leader is compared with those of the other nodes.
+// findEpoch returns the cluster's current epoch. After a recovery, a survivor still responds for the old epoch, in which
+// the cluster has no quorum. The folder may not record the recovery yet. So if the first response names no leader,
+// findEpoch also asks the other nodes, and uses the highest epoch that any of them proves.
 func (s *site) findEpoch(ctx context.Context) (uint64, error) {
-	flags := s.connection()
+	flags := s.connectFlags()
 	recorded, source, err := s.folderEpoch()
 	if err != nil {
 		return 0, err
@@ -39,9 +40,9 @@ func (s *site) findEpoch(ctx context.Context) (uint64, error) {
 
 func isLeader(m api.Member) bool { return m.Leader }
 
-// folderEpoch returns the highest epoch that the folder names, and where it does so.
+// folderEpoch returns the highest epoch that the folder records, and the file or setting that records it.
 func (s *site) folderEpoch() (epoch uint64, source string, err error) {
-	file, err := s.connection().Pinned()
+	file, err := s.connectFlags().Pinned()
 	if err != nil {
 		return 0, "", err
 	}
@@ -73,10 +74,17 @@ func newestProvenEpoch(ctx context.Context, target *connect.Target) uint64 {
 	return slices.Max(epochs)
 }
 
-// epochAt returns the epoch that the node at an address proves, or 0. Like Look, it accepts a member whose TCB has fallen behind.
+// epochAt returns the epoch that the node at an address proves, or 0. Like connect.Flags.Look, it accepts a member whose
+// TCB is out of date.
 func epochAt(ctx context.Context, target *connect.Target, address string) uint64 {
-	c, err := client.New(client.Config{ClusterID: target.File.ClusterID, Endpoints: []string{address}, Root: target.Root, Clock: target.Now,
-		AnyMember: true, NoMembers: true})
+	c, err := client.New(client.Config{
+		ClusterID: target.File.ClusterID,
+		Endpoints: []string{address},
+		Root:      target.Root,
+		Clock:     target.Now,
+		AnyMember: true,
+		NoMembers: true,
+	})
 	if err != nil {
 		return 0
 	}

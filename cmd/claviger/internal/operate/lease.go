@@ -14,66 +14,80 @@ import (
 )
 
 const (
-	leaseSeconds = 120 // how long a killed run blocks the next one
-	leaseRenewal = 15 * time.Second
-	leaseRequest = 10 * time.Second
+	leaseSeconds         = 120 // how long a killed run blocks the next one
+	leaseRenewalInterval = 15 * time.Second
+	leaseRequestTimeout  = 10 * time.Second
 )
 
-// lease keeps two runs of apply apart. It guards against accidents only, so the nodes' answers need no attestation.
+// lease prevents two runs of apply from changing a cluster at the same time. It guards only against accidents, so the
+// nodes' responses need no attestation.
 type lease struct {
 	site   *site
 	holder string
 
-	stop     context.CancelFunc // ends the renewals; nil before the first take
+	stop     context.CancelFunc // ends the renewals; nil before the first acquire
 	renewing sync.WaitGroup
 }
 
 func newLease(s *site) *lease { return &lease{site: s, holder: rand.Text()} }
 
-// take gets or renews the lease on each node that answers, and renews it in the background until release.
-func (l *lease) take(ctx context.Context) (hasQuorum bool, err error) {
+// acquire takes or renews the lease on each node that responds, and keeps renewing it in the background until release.
+func (l *lease) acquire(ctx context.Context) (hasQuorum bool, err error) {
 	if l.stop == nil {
 		background, stop := context.WithCancel(ctx)
 		l.stop = stop
 		l.renewing.Go(func() {
-			for pause.For(background, leaseRenewal) == nil {
-				_, _ = l.request(background, leaseSeconds) // the next take reports a loss
+			for pause.For(background, leaseRenewalInterval) == nil {
+				_, _ = l.requestFromAll(background, leaseSeconds) // the next acquire reports a lost lease
 			}
 		})
 	}
-	return l.request(ctx, leaseSeconds)
+	return l.requestFromAll(ctx, leaseSeconds)
 }
 
-// request asks the nodes in a fixed order, so that one of two simultaneous runs gets all leases.
-func (l *lease) request(ctx context.Context, seconds int) (hasQuorum bool, err error) {
-	granted, nodes := 0, l.site.spec.KeyNodes()
+// requestFromAll requests the lease from every node, or releases it if seconds is 0. It asks the nodes in a fixed order,
+// so that one of two simultaneous runs gets all leases.
+func (l *lease) requestFromAll(ctx context.Context, seconds int) (hasQuorum bool, err error) {
+	nodes := l.site.spec.KeyNodes()
+	granted := 0
 	for _, described := range nodes {
-		limited, cancel := context.WithTimeout(ctx, min(leaseRequest, l.site.Timeout))
 		m := &machine{Machine: described}
-		if err = l.site.connect(limited, m, manageapi.Admin); err == nil {
-			err = l.send(ctx, m, seconds)
-		}
-		if cancel(); err == nil {
+		err := l.requestFrom(ctx, m, seconds)
+		if err == nil {
 			granted++
-		} else if m.obeys && seconds > 0 && errors.Is(err, cluster.ErrRefused) {
+			continue
+		}
+		heldByOther := m.authorized && errors.Is(err, cluster.ErrRefused)
+		if heldByOther && seconds > 0 {
 			return false, fmt.Errorf("another 'cluster apply' is running. Wait for it, or for %d seconds if it was killed: %w", leaseSeconds, err)
 		}
 	}
 	return 2*granted > len(nodes), ctx.Err()
 }
 
-// send waits for the answer even after an interrupt. An abandoned request could reach the node after the release, and block the next run.
-func (l *lease) send(ctx context.Context, m *machine, seconds int) error {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), min(leaseRequest, l.site.Timeout))
+// requestFrom connects to one node, and requests or releases its lease.
+func (l *lease) requestFrom(ctx context.Context, m *machine, seconds int) error {
+	limited, cancel := context.WithTimeout(ctx, min(leaseRequestTimeout, l.site.Timeout))
+	defer cancel()
+	if err := l.site.connectWithRole(limited, m, manageapi.Admin); err != nil {
+		return err
+	}
+	return l.sendRequest(ctx, m, seconds)
+}
+
+// sendRequest waits for the response even after an interrupt. An abandoned request could reach the node after the
+// release, and block the next run.
+func (l *lease) sendRequest(ctx context.Context, m *machine, seconds int) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), min(leaseRequestTimeout, l.site.Timeout))
 	defer cancel()
 	return m.remote.Call(ctx, manageapi.LeasePath, manageapi.Lease{Holder: l.holder, Seconds: seconds}, new(bool))
 }
 
-// release also works after an interrupt.
+// release stops the renewals and releases the lease, even if ctx was canceled by an interrupt.
 func (l *lease) release(ctx context.Context) {
 	if l.stop != nil {
 		l.stop()
 		l.renewing.Wait()
-		_, _ = l.request(context.WithoutCancel(ctx), 0) // a lease that stays behind expires
+		_, _ = l.requestFromAll(context.WithoutCancel(ctx), 0) // a lease that is not released expires by itself
 	}
 }

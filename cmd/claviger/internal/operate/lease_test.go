@@ -19,11 +19,11 @@ func TestInterruptedLeaseRequestEndsBeforeTheRelease(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	s := &site{Site: cluster.Site{Streams: new(cli.Streams), Timeout: time.Minute}}
-	must(t, s.open(newCluster(t, "a").path("production")))
+	must(t, s.openFolder(newCluster(t, "a").path("production")))
 	ctx, interrupt := context.WithCancel(t.Context())
 	defer interrupt()
 	first := newLease(s)
-	granted, err := first.take(httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{WroteHeaderField: func(name string, _ []string) {
+	granted, err := first.acquire(httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{WroteHeaderField: func(name string, _ []string) {
 		if strings.EqualFold(name, "Content-Length") { // only the request for the lease has a body
 			interrupt()
 		}
@@ -35,7 +35,7 @@ func TestInterruptedLeaseRequestEndsBeforeTheRelease(t *testing.T) {
 
 	second := newLease(s)
 	defer second.release(t.Context())
-	if granted, err := second.take(t.Context()); !granted || err != nil {
+	if granted, err := second.acquire(t.Context()); !granted || err != nil {
 		t.Errorf("the next run: granted: %v, error: %v", granted, err)
 	}
 }

@@ -30,40 +30,45 @@ With --json, each line is one object.`,
 		Example: "  claviger cluster logs production a\n  claviger cluster logs production a --tail 20 --follow",
 		Args:    cobra.ExactArgs(2),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if err := s.open(args[0]); err != nil {
+			if err := s.openFolder(args[0]); err != nil {
 				return err
 			}
 			var known []string
 			for _, m := range s.spec.Machines() {
-				if known = append(known, m.Name); m.Name == args[1] {
+				known = append(known, m.Name)
+				if m.Name == args[1] {
 					return printLog(cmd.Context(), &s, &machine{Machine: m}, tail, follow)
 				}
 			}
 			return cli.Usagef("%s has no machine %q; it has %s", clusterspec.File, args[1], strings.Join(known, ", "))
 		},
 	}
-	s.register(streams, cmd)
+	s.registerFlags(streams, cmd)
 	cmd.Flags().BoolVarP(&follow, "follow", "f", false, "keep printing new lines, also across restarts")
 	cmd.Flags().UintVar(&tail, "tail", 0, "start with only this `number` of lines")
 	return cmd
 }
 
-// printLog does not attest the machine, because a log is most needed when attestation fails.
+// printLog prints a machine's log. It does not attest the machine, because the log is most needed when attestation fails.
+// With follow, it tolerates failed reads for up to the timeout, so that it continues across a restart.
 func printLog(ctx context.Context, s *site, m *machine, tail uint, follow bool) error {
 	limited, cancel := context.WithTimeout(ctx, s.Timeout)
 	defer cancel()
-	if err := s.connect(limited, m, manageapi.Admin); err != nil {
+	if err := s.connectWithRole(limited, m, manageapi.Admin); err != nil {
 		return err
 	}
 	var position manageapi.Entry
-	for answered := time.Now(); ; tail = 0 {
+	lastResponse := time.Now()
+	for {
 		text, err := m.remote.ReadLog(ctx, &position)
-		if failed := printLines(s.Streams, text, tail); failed != nil || !follow {
-			return errors.Join(err, failed)
+		printErr := printLines(s.Streams, text, tail)
+		if printErr != nil || !follow {
+			return errors.Join(err, printErr)
 		}
+		tail = 0 // only the first read is shortened
 		if err == nil {
-			answered = time.Now()
-		} else if time.Since(answered) > s.Timeout {
+			lastResponse = time.Now()
+		} else if time.Since(lastResponse) > s.Timeout {
 			return err
 		}
 		if pause.For(ctx, pollInterval) != nil {
@@ -72,13 +77,15 @@ func printLog(ctx context.Context, s *site, m *machine, tail uint, follow bool) 
 	}
 }
 
+// printLines prints the lines of text. If tail is not 0, it prints only that many, from the end.
 func printLines(s *cli.Streams, text []byte, tail uint) error {
 	lines := bytes.FieldsFunc(text, func(r rune) bool { return r == '\n' })
 	if count := uint(len(lines)); tail > 0 && tail < count {
 		lines = lines[count-tail:]
 	}
 	for _, line := range lines {
-		if err := s.Print(map[string]string{"line": string(line)}, func(w io.Writer) { fmt.Fprintln(w, cli.OneLine(string(line))) }); err != nil {
+		printText := func(w io.Writer) { fmt.Fprintln(w, cli.OneLine(string(line))) }
+		if err := s.Print(map[string]string{"line": string(line)}, printText); err != nil {
 			return err
 		}
 	}

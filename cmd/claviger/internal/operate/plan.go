@@ -15,37 +15,41 @@ import (
 	"github.com/claviger/claviger/cmd/internal/manageapi"
 )
 
-// step is one line of a plan. Further lines of its text are details.
+// step is one action of a plan. The first line of its text is the title, and any further lines are details.
 type step struct {
 	text string
 	run  func(context.Context) error
 }
 
-// plan is the difference between the folder and what the machines have shown.
+// plan lists the steps that bring the machines and the cluster into the state that the folder describes.
 type plan struct {
 	*applier
 	view     *clusterstatus.View
-	machines []*machine
-	nodes    []*machine // the first of machines
-	policy   []string   // the node policy to reach
+	machines []*machine // the key nodes, followed by the function hosts
+	nodes    []*machine // the prefix of machines that contains the key nodes
+	policy   []string   // the desired node policy
 	steps    []step
 }
 
-func (p *plan) add(run func(context.Context) error, format string, values ...any) {
-	p.steps = append(p.steps, step{fmt.Sprintf(format, values...), run})
+func (p *plan) addStep(run func(context.Context) error, format string, values ...any) {
+	p.steps = append(p.steps, step{text: fmt.Sprintf(format, values...), run: run})
 }
 
-// survey reads the machines and the cluster, and makes the plan.
-func (a *applier) survey(ctx context.Context, first bool) (p *plan, err error) {
+func (p *plan) functionHosts() []*machine { return p.machines[len(p.nodes):] }
+
+// makePlan inspects the machines and the cluster, and plans the steps. The flag first marks the first plan of a run.
+func (a *applier) makePlan(ctx context.Context, first bool) (p *plan, err error) {
 	p = &plan{applier: a}
-	if p.machines, err = a.inspectAll(ctx, a.spec.Machines(), manageapi.Admin); err != nil {
+	p.machines, err = a.inspectAll(ctx, a.spec.Machines(), manageapi.Admin)
+	if err != nil {
 		return nil, err
 	}
 	p.nodes = p.machines[:len(a.spec.Nodes)]
-	if err := p.releaseFounder(ctx); err != nil {
+	if err := p.releaseFirstNode(ctx); err != nil {
 		return nil, err
 	}
-	if p.view, err = a.readCluster(ctx); err != nil {
+	p.view, err = a.readCluster(ctx)
+	if err != nil {
 		return nil, errors.Join(err, problemsOf(p.nodes))
 	}
 	if p.view.Ended || (p.view.Majority != nil && !*p.view.Majority) {
@@ -56,41 +60,46 @@ func (a *applier) survey(ctx context.Context, first bool) (p *plan, err error) {
 	}
 	p.checkMachines()
 
-	// 1. Keys and files come first, so that the removal of a stolen key waits for nobody's signature.
+	// 1. Send keys and files first, so that revoking a stolen management key does not wait for any signature.
 	err = p.planFiles(first)
 	// 2. New code and a new join key must be allowed before a node needs them.
 	p.planPolicy()
 	p.planJoinKey()
-	// 3. Nodes join before others leave, and a dead node leaves before restarts need its vote. The survivors of a recovery join
-	// last, because their memory has a copy of the root secrets until then.
+	// 3. New nodes join before others leave, and a dead node is removed before restarts depend on its vote. Survivors
+	// of a recovery restart after the empty nodes have joined, because a restart erases their copy of the root secrets.
 	p.planStarts(p.nodes)
 	p.planSurvivors()
 	p.planRemovals()
 	// 4. Restarts come last, because only they put the quorum at risk.
-	p.planStarts(p.machines[len(p.nodes):])
+	p.planStarts(p.functionHosts())
 	return p, errors.Join(err, p.planRestarts())
 }
 
-// releaseFounder lets the first node serve, which waits for that after a bootstrap.
-func (p *plan) releaseFounder(ctx context.Context) error {
+// releaseFirstNode completes a bootstrap. The first node waits in the state Holding until it is told to serve.
+func (p *plan) releaseFirstNode(ctx context.Context) error {
 	for i, m := range p.nodes {
-		if m.problem != nil || (m.Status.State != manageapi.Holding && !m.Status.Unfinished) || p.dryRun {
+		if m.problem != nil || p.dryRun {
+			continue
+		}
+		awaitsRelease := m.Status.State == manageapi.Holding || m.Status.Unfinished
+		if !awaitsRelease {
 			continue
 		}
 		if err := p.StartNode(ctx, m.key, m.Name); err != nil {
 			return err
 		}
-		if err := p.poll(ctx, func() error {
-			p.nodes[i] = p.inspect(ctx, m.Machine, manageapi.Admin)
+		err := p.pollUntilTimeout(ctx, func() error {
+			p.nodes[i] = p.inspectMachine(ctx, m.Machine, manageapi.Admin)
 			return p.nodes[i].checkServing(ctx)
-		}); err != nil {
+		})
+		if err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// signedPolicy is the node policy that the cluster reaches without another statement.
+// signedPolicy returns the node policy that the operators have already signed, including a pending change.
 func (p *plan) signedPolicy() []string {
 	if len(p.view.NextNodePolicy) > 0 {
 		return p.view.NextNodePolicy
@@ -98,64 +107,74 @@ func (p *plan) signedPolicy() []string {
 	return p.view.NodePolicyNow
 }
 
+// choosePolicy sets the desired node policy. If cluster.yaml pins no image, that is the signed policy. Otherwise it is
+// derived from the pinned image, the current policy, and the measurements of nodes that need a further constraint.
 func (p *plan) choosePolicy() (err error) {
-	if p.policy = p.signedPolicy(); p.spec.Image.IsZero() {
+	p.policy = p.signedPolicy()
+	if p.spec.Image.IsZero() {
 		return nil
 	}
-	p.policy, _ = p.pins.NodePolicy(p.view.NodePolicyNow, nil) // a new machine may still add a line
+	p.policy, _ = p.pins.NodePolicy(p.view.NodePolicyNow, nil) // an error may disappear once the machines' measurements are added
 	var seen []string
 	for _, m := range p.nodes {
-		if m.problem == nil && m.runs(p.policy) != nil {
+		if m.problem == nil && m.checkConstraints(p.policy) != nil {
 			seen = append(seen, m.Constraint)
 		}
 	}
-	if p.policy, err = p.pins.NodePolicy(p.view.NodePolicyNow, seen); err != nil {
+	p.policy, err = p.pins.NodePolicy(p.view.NodePolicyNow, seen)
+	if err != nil {
 		return fmt.Errorf("the image section of %s does not match the node policy: %w\nAdd the missing measurement or endorsement", clusterspec.File, err)
 	}
 	return nil
 }
 
-// allowed is the code that gets files: that of the present node policy, and that of the pinned image.
-func (p *plan) allowed() []string { return slices.Concat(p.view.NodePolicyNow, p.policy) }
+// allowedConstraints lists the builds that may receive files: those of the current node policy and of the desired one.
+func (p *plan) allowedConstraints() []string { return slices.Concat(p.view.NodePolicyNow, p.policy) }
 
-// checkCode compares a node with a node policy, and a function host with its pinned image.
+// checkCode verifies what a machine runs: a node against nodePolicy, and a function host against its pinned image.
 func (a *applier) checkCode(m *machine, nodePolicy []string) error {
 	switch {
 	case m.problem != nil:
 		return m.problem
 	case !m.Functions:
-		return m.runs(nodePolicy)
+		return m.checkConstraints(nodePolicy)
 	case a.functionPins.Constraints != nil:
-		return m.runs(a.functionPins.Constraints)
+		return m.checkConstraints(a.functionPins.Constraints)
 	}
 	return a.functionPins.Check(m.Constraint)
 }
 
+// checkMachines records a problem for each machine that runs the wrong code, or is not the member that it should be.
 func (p *plan) checkMachines() {
 	for _, m := range p.machines {
-		if m.problem != nil || (m.Functions && m.serves()) { // an outdated function host gets no files, but a new image
+		if m.problem != nil {
 			continue
 		}
-		lines := p.allowed()
-		if m.serves() { // it gets files before anybody signs, and a real member needs no new line
+		if m.Functions && m.isServing() { // if it runs the wrong code, planRestarts gives it the new image
+			continue
+		}
+		lines := p.allowedConstraints()
+		if m.isServing() {
+			// A serving node receives files before the operators sign anything, and a real member satisfies the current policy.
 			lines = p.view.NodePolicyNow
 		}
 		if err := p.checkCode(m, lines); err != nil {
 			m.problem = fmt.Errorf("it does not run the pinned image and firmware: %w", err)
-		} else if m.serves() {
+		} else if m.isServing() {
 			m.problem = m.checkMember(p.view)
 		}
 	}
 }
 
-func names(files map[string][]byte) string {
+func joinFileNames(files map[string][]byte) string {
 	return strings.Join(slices.Sorted(maps.Keys(files)), ", ")
 }
 
-// planFiles sends offline collateral once in each run, because a machine does not say which it has.
+// planFiles plans to send the files that need no restart. A machine does not report which offline collateral it has, so
+// the caller sets withCollateral once in each run.
 func (p *plan) planFiles(withCollateral bool) error {
 	for _, m := range p.machines {
-		if !m.serves() || p.checkCode(m, p.allowed()) != nil {
+		if !m.isServing() || p.checkCode(m, p.allowedConstraints()) != nil {
 			continue
 		}
 		stage, _, err := p.changesOf(m, p.view.Moves.Key)
@@ -163,17 +182,20 @@ func (p *plan) planFiles(withCollateral bool) error {
 			return err
 		}
 		if withCollateral && len(stage.Collateral) > 0 {
-			stage.Files[manageapi.CollateralDir] = nil
+			stage.Files[manageapi.CollateralDir] = nil // only adds the name to the step's text
 		}
 		if len(stage.Files) > 0 {
-			p.add(func(ctx context.Context) error { return p.deliverTo(ctx, m.Machine, p.allowed(), p.view.Moves.Key) },
-				"send %s to %s%s", names(stage.Files), m, describeAccess(m.Status, p.access))
+			deliver := func(ctx context.Context) error {
+				return p.deliverTo(ctx, m.Machine, p.allowedConstraints(), p.view.Moves.Key)
+			}
+			p.addStep(deliver, "send %s to %s%s", joinFileNames(stage.Files), m, describeAccess(m.Status, p.access))
 		}
 	}
 	return nil
 }
 
-// describeAccess names each key whose role changes. A key that the operators do not know shows that somebody else has managed the machine.
+// describeAccess lists each management key whose role will change. If the operators see a key that they do not know,
+// somebody else has managed the machine.
 func describeAccess(status manageapi.Status, wanted manageapi.Access) (text string) {
 	roles := map[string]manageapi.Role{}
 	for _, g := range status.Access {
@@ -193,31 +215,36 @@ func describeAccess(status manageapi.Status, wanted manageapi.Access) (text stri
 	return text
 }
 
+// planPolicy plans a statement that changes the signed node policy into the desired one.
 func (p *plan) planPolicy() {
 	if slices.Equal(p.policy, p.signedPolicy()) {
 		return
 	}
-	args, details := []string{"policy"}, ""
+	args := []string{"policy"}
+	details := ""
 	pinned, _ := p.pins.NodePolicy(p.view.NodePolicyNow, nil)
-	hostChosen := false
-	for _, line := range p.allowed() {
+	hostChosen := false // a new constraint contains an RTMR0 that only a machine has reported
+	for _, line := range p.allowedConstraints() {
 		if !slices.Contains(p.view.NodePolicyNow, line) {
-			args, details = append(args, "--add", line), details+"\nallow "+line
+			args = append(args, "--add", line)
+			details += "\nallow " + line
 			if !slices.Contains(pinned, line) && strings.Contains(line, " RTMR0:") {
-				hostChosen, details = true, details+"\n"+rtmr0Warning
+				hostChosen = true
+				details += "\n" + rtmr0Warning
 			}
 		} else if !slices.Contains(p.policy, line) {
-			args, details = append(args, "--then-remove", line), details+"\nrevoke after the update "+line
+			args = append(args, "--then-remove", line)
+			details += "\nrevoke after the update " + line
 		}
 	}
 	if details == "" {
-		return // only a pending removal differs, and no statement cancels that alone
+		return // only a pending revocation differs, and there is no statement that merely cancels one
 	}
-	p.add(func(ctx context.Context) error {
+	p.addStep(func(ctx context.Context) error {
 		if hostChosen && p.yes && len(p.operatorKeys) > 0 {
 			return errors.New("--yes does not sign an RTMR0 that a machine has reported. Review the plan without --yes, or list the policy in image.constraints")
 		}
-		return p.sign(ctx, args...)
+		return p.signStatement(ctx, args...)
 	}, "sign a new node policy%s", details)
 }
 
@@ -225,65 +252,79 @@ const rtmr0Warning = "WARNING: this RTMR0 comes from a machine. It covers the ho
 
 func (p *plan) planJoinKey() {
 	pending, _ := manageapi.Folder(p.Dir).Read(pendingJoinKey)
+	hasUnsignedKey := pending != nil && publicKeyOfSeedFile(pending) != p.view.Moves.Key
 	switch {
 	case p.spec.Moves == 0 && !p.view.Moves.Key.IsZero():
-		p.add(func(ctx context.Context) error { return p.sign(ctx, "moves", "--withdraw") }, "sign the withdrawal of the join key")
-	case p.spec.Moves > 0 && (p.newJoinKey || (pending != nil && keyID(pending) != p.view.Moves.Key)):
-		p.add(p.replaceJoinKey, "sign a new join key for %d moves, and send it to the nodes", p.spec.Moves)
+		p.addStep(func(ctx context.Context) error { return p.signStatement(ctx, "moves", "--withdraw") }, "sign the withdrawal of the join key")
+	case p.spec.Moves > 0 && (p.newJoinKey || hasUnsignedKey):
+		p.addStep(p.replaceJoinKey, "sign a new join key for %d moves, and send it to the nodes", p.spec.Moves)
 	}
 }
 
 func (p *plan) planStarts(machines []*machine) {
 	for _, m := range machines {
-		if m.problem == nil && !m.serves() {
-			p.add(func(ctx context.Context) error { return p.start(ctx, m) }, "configure and start %s at %s", m, m.Host)
+		if m.problem == nil && !m.isServing() {
+			p.addStep(func(ctx context.Context) error { return p.startMachine(ctx, m) }, "configure and start %s at %s", m, m.Host)
 		}
 	}
 }
 
-// planRemovals removes only what the file no longer lists. A host can silence a node, so silence removes none.
+// planRemovals plans to remove the members that cluster.yaml no longer lists. It never removes a node for not responding,
+// because a host can silence any node.
 func (p *plan) planRemovals() {
 	for _, member := range p.view.Members {
 		if p.spec.Nodes[member.Slot] == "" {
-			p.add(func(ctx context.Context) error { return p.remove(ctx, member.Slot) }, "sign the removal of node %s", member.Slot)
+			p.addStep(func(ctx context.Context) error { return p.removeNode(ctx, member.Slot) }, "sign the removal of node %s", member.Slot)
 		}
 	}
 }
 
-// planRestarts gives machines a new image or new settings.
+// planRestarts plans a restart for each machine that needs a new image or new settings.
 func (p *plan) planRestarts() (err error) {
-	updates := slices.ContainsFunc(p.view.NodePolicyNow, func(line string) bool { return !slices.Contains(p.policy, line) })
-	awaitsImage := func(m *machine) bool { return updates && errors.Is(m.problem, errUnmanaged) }
+	const minNodes = 3 // with fewer nodes, a restart would break the quorum
+	revokesImage := slices.ContainsFunc(p.view.NodePolicyNow, func(line string) bool { return !slices.Contains(p.policy, line) })
+	// A node without a management API is not counted as broken during an update, because the new image adds that API.
+	awaitsImage := func(m *machine) bool { return revokesImage && errors.Is(m.problem, errUnmanaged) }
 	degraded := slices.ContainsFunc(p.nodes, func(m *machine) bool { return m.problem != nil && !awaitsImage(m) })
 	for _, m := range p.restartOrder() {
 		var files map[string][]byte
-		if m.serves() {
-			if _, files, err = p.changesOf(m, p.view.Moves.Key); err != nil {
+		if m.isServing() {
+			_, files, err = p.changesOf(m, p.view.Moves.Key)
+			if err != nil {
 				return err
 			}
 		}
-		hook, reason := p.spec.Hooks.Reboot, "reboot %s for its new "+names(files)
-		if awaitsImage(m) || (m.serves() && p.checkCode(m, p.policy) != nil) {
-			hook, reason = p.spec.Hooks.Replace, "restart %s with the new image"
+		hook := p.spec.Hooks.Reboot
+		reason := "reboot %s for its new " + joinFileNames(files)
+		if awaitsImage(m) || (m.isServing() && p.checkCode(m, p.policy) != nil) {
+			hook = p.spec.Hooks.Replace
+			reason = "restart %s with the new image"
 		} else if len(files) == 0 {
 			continue
 		}
+
+		peersUnhealthy := degraded
+		if m.Functions {
+			peersUnhealthy = problemsOf(p.functionHosts()) != nil
+		}
 		switch {
-		case !m.Functions && degraded, m.Functions && problemsOf(p.machines[len(p.nodes):]) != nil:
+		case peersUnhealthy:
 			p.Streams.Notice(fmt.Sprintf("%s needs a restart, which must wait until the other machines are healthy", m))
-		case !m.Functions && len(p.nodes) < 3:
+		case !m.Functions && len(p.nodes) < minNodes:
 			m.problem = errors.New("it needs a restart, which would break the quorum. Add nodes until there are three")
 		default:
-			p.add(func(ctx context.Context) error { return p.restart(ctx, m, hook) }, reason+", by %s", m, cmp.Or(hook, "hand"))
+			p.addStep(func(ctx context.Context) error { return p.restartMachine(ctx, m, hook) }, reason+", by %s", m, cmp.Or(hook, "hand"))
 		}
 	}
-	if updates && !degraded && len(p.nodes) >= 3 && !slices.ContainsFunc(p.nodes, p.joinsOutdated) {
-		p.add(p.awaitRevocation, "wait until the cluster has revoked the old image")
+
+	canRestartNodes := !degraded && len(p.nodes) >= minNodes
+	if revokesImage && canRestartNodes && !slices.ContainsFunc(p.nodes, p.joinsOutdated) {
+		p.addStep(p.awaitRevocation, "wait until the cluster has revoked the old image")
 	}
 	return nil
 }
 
 // joinsOutdated reports whether a node joins with the old image, so that the next round must restart it.
 func (p *plan) joinsOutdated(m *machine) bool {
-	return m.problem == nil && !m.serves() && m.runs(p.policy) != nil
+	return m.problem == nil && !m.isServing() && m.checkConstraints(p.policy) != nil
 }

@@ -24,9 +24,10 @@ scrape_configs:
     static_configs:
 `
 
-// scrapeFiles returns the files to write for Prometheus, and its public key. It makes a new key only if the folder has no certificate.
-func scrapeFiles(s *site) (files map[string][]byte, public api.ID, err error) {
-	job := "claviger" // the alerts need this prefix, and one job for each cluster
+// makePrometheusFiles returns the files with which Prometheus scrapes the machines, and the public key of its client
+// certificate. It generates a new key only if the folder has no certificate yet.
+func makePrometheusFiles(s *site) (files map[string][]byte, public api.ID, err error) {
+	job := "claviger" // the alert rules expect this prefix, and a separate job for each cluster
 	if s.spec.Genesis != nil {
 		job += "-" + s.spec.Genesis.Name
 	}
@@ -35,11 +36,11 @@ func scrapeFiles(s *site) (files map[string][]byte, public api.ID, err error) {
 		config = fmt.Appendf(config, "      - {targets: [%q], labels: {machine: %q}}\n", m.Management(), m.Name)
 	}
 	files = map[string][]byte{"scrape.yaml": config, ".gitignore": []byte("client.key\n")}
-	if name := prometheusDir + "/" + scraperCert; s.has(name) {
-		public, err = readScraper(s, s.path(name))
+	if name := prometheusDir + "/" + scraperCert; s.hasFile(name) {
+		public, err = readScraperKey(s, s.path(name))
 		return files, public, err
 	}
-	half, key, _ := ed25519.GenerateKey(nil) // crypto/rand does not fail
+	newPublic, key, _ := ed25519.GenerateKey(nil) // crypto/rand does not fail
 	certificate, err := manageapi.Certificate(key)
 	if err != nil {
 		return nil, public, err
@@ -47,10 +48,10 @@ func scrapeFiles(s *site) (files map[string][]byte, public api.ID, err error) {
 	der, err := x509.MarshalPKCS8PrivateKey(key)
 	files["client.key"] = pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der})
 	files[scraperCert] = pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: certificate.Leaf.Raw})
-	return files, api.ID(half), err
+	return files, api.ID(newPublic), err
 }
 
-func readScraper(s *site, name string) (api.ID, error) {
+func readScraperKey(s *site, name string) (api.ID, error) {
 	raw, err := s.Streams.ReadText(name, manageapi.MaxStagedFile)
 	if err != nil {
 		return api.ID{}, err

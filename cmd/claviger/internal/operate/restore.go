@@ -20,13 +20,13 @@ func applyAfterRestore(ctx context.Context, order cluster.Apply) (snapshot strin
 		quiet.Out = io.Discard
 		a.Streams = &quiet
 	}
-	if err := a.load(order.Dir); err != nil {
+	if err := a.loadFolder(order.Dir); err != nil {
 		return "", false, err
 	}
 	a.lease = newLease(&a.site)
 	defer a.lease.release(ctx)
 	err = a.run(ctx)
-	if errors.Is(err, errSignatures) {
+	if errors.Is(err, errNeedsSignatures) {
 		return "", true, nil
 	}
 	return a.result.Snapshot, false, err

@@ -1,5 +1,5 @@
-// Package operate has the commands that manage a cluster through its machines' management API: 'cluster apply', 'snapshot' and 'logs'.
-// DESIGN.md explains how apply keeps the quorum.
+// Package operate implements the commands that manage a cluster through its machines' management API: 'cluster apply',
+// 'cluster snapshot' and 'cluster logs'. DESIGN.md explains how apply keeps the quorum.
 package operate
 
 import (
@@ -32,21 +32,21 @@ func Command(s *cli.Streams) *cobra.Command {
 }
 
 const (
-	answerTime   = 45 * time.Second // for a machine's status and evidence, and for the cluster's status
-	pollInterval = 500 * time.Millisecond
+	responseTimeout = 45 * time.Second // for a machine's status and evidence, and for the cluster's status
+	pollInterval    = 500 * time.Millisecond
 )
 
-// site is an operators' folder with its description and its management keys.
+// site is an opened operators' folder, with its parsed cluster.yaml and the management keys to connect with.
 type site struct {
 	cluster.Site
 	keyFiles []string
 
 	keys  []tls.Certificate // the first one claims new machines
 	spec  *clusterspec.Spec
-	epoch uint64 // the lowest to accept; 0 until the cluster was read
+	epoch uint64 // the lowest epoch to accept; 0 until the cluster has been read
 }
 
-func (s *site) register(streams *cli.Streams, cmd *cobra.Command) {
+func (s *site) registerFlags(streams *cli.Streams, cmd *cobra.Command) {
 	s.Streams = streams
 	cmd.Flags().StringArrayVar(&s.keyFiles, "management-key", nil, "`file` with a management key, which is tried before DIR/setup.key; may be repeated")
 	cmd.Flags().StringVar(&s.Sim, "sim", "", connect.WorldHelp+", if the machines are simulated")
@@ -55,22 +55,26 @@ func (s *site) register(streams *cli.Streams, cmd *cobra.Command) {
 
 func (s *site) path(name string) string { return filepath.Join(s.Dir, name) }
 
-func (s *site) has(name string) bool { return manageapi.Folder(s.Dir).Has(name) }
+func (s *site) hasFile(name string) bool { return manageapi.Folder(s.Dir).Has(name) }
 
-func (s *site) open(dir string) (err error) {
-	if s.Dir = dir; filepath.Base(dir) == clusterspec.File {
+// openFolder reads the management keys and cluster.yaml. The argument may name the folder, or cluster.yaml in it.
+func (s *site) openFolder(dir string) (err error) {
+	s.Dir = dir
+	if filepath.Base(dir) == clusterspec.File {
 		s.Dir = filepath.Dir(dir)
 	}
 	if s.Timeout <= 0 {
 		return cli.Usagef("--timeout must be above zero")
 	}
-	if len(s.keyFiles) == 0 || s.has(clusterspec.SetupKeyFile) {
+	if len(s.keyFiles) == 0 || s.hasFile(clusterspec.SetupKeyFile) {
 		s.keyFiles = append(s.keyFiles, s.path(clusterspec.SetupKeyFile))
 	}
 	for _, name := range s.keyFiles {
 		key, err := cluster.ReadOperator(s.Streams, name)
 		if err != nil {
-			return fmt.Errorf("%w\nSpecify the folder of 'claviger cluster init', and your key with --management-key. If all admin keys are lost, see docs/how-to/nodes.md", err)
+			return fmt.Errorf(
+				"%w\nSpecify the folder of 'claviger cluster init', and your key with --management-key. If all admin keys are lost, see docs/how-to/nodes.md",
+				err)
 		}
 		certificate, err := manageapi.Certificate(key)
 		if err != nil {
@@ -78,24 +82,31 @@ func (s *site) open(dir string) (err error) {
 		}
 		s.keys = append(s.keys, certificate)
 	}
-	s.spec, err = clusterspec.Load(s.Dir, publicKey(s.keys[0]))
+	s.spec, err = clusterspec.Load(s.Dir, publicKeyHex(s.keys[0]))
 	return err
 }
 
-func publicKey(key tls.Certificate) string { return fmt.Sprintf("%x", key.Leaf.PublicKey) }
+func publicKeyHex(key tls.Certificate) string { return fmt.Sprintf("%x", key.Leaf.PublicKey) }
 
-func (s *site) connection() *connect.Flags {
-	return &connect.Flags{Streams: s.Streams, Cluster: s.path(manageapi.ClusterFile), Sim: s.Sim, Timeout: min(s.Timeout, answerTime), MinEpoch: s.epoch}
+func (s *site) connectFlags() *connect.Flags {
+	return &connect.Flags{
+		Streams:  s.Streams,
+		Cluster:  s.path(manageapi.ClusterFile),
+		Sim:      s.Sim,
+		Timeout:  min(s.Timeout, responseTimeout),
+		MinEpoch: s.epoch,
+	}
 }
 
 // readCluster returns the cluster's status, with a verified node policy.
 func (s *site) readCluster(ctx context.Context) (view *clusterstatus.View, err error) {
 	if s.epoch == 0 {
-		if s.epoch, err = s.findEpoch(ctx); err != nil {
+		s.epoch, err = s.findEpoch(ctx)
+		if err != nil {
 			return nil, err
 		}
 	}
-	err = s.connection().Look(ctx, func(ctx context.Context, v *connect.View) error {
+	err = s.connectFlags().Look(ctx, func(ctx context.Context, v *connect.View) error {
 		view = clusterstatus.Status(ctx, v)
 		if _, err := view.Policy(v.Manifest); err != nil {
 			return err
@@ -105,6 +116,7 @@ func (s *site) readCluster(ctx context.Context) (view *clusterstatus.View, err e
 	return view, err
 }
 
+// memberOf returns the member in a slot, or the zero Member.
 func memberOf(view *clusterstatus.View, slot string) api.Member {
 	for _, m := range view.Members {
 		if m.Slot == slot {
@@ -116,15 +128,15 @@ func memberOf(view *clusterstatus.View, slot string) api.Member {
 
 var errUnmanaged = errors.New("it serves, but its management API does not answer. Open that port in the firewall, or update an image of release 0.9 or earlier")
 
-// machine is what one machine has proved. Attested is nil if there is a problem.
+// machine is the result of inspecting one machine. Attested may be used only if problem is nil.
 type machine struct {
 	clusterspec.Machine
 	*cluster.Attested
 	problem error
 
-	remote cluster.Remote
-	key    tls.Certificate // of remote
-	obeys  bool            // remote is the management API, and the key has the wanted role
+	remote     cluster.Remote
+	key        tls.Certificate // the management key that remote presents
+	authorized bool            // remote is the management API, and key has the required role there
 }
 
 func (m *machine) String() string {
@@ -134,10 +146,11 @@ func (m *machine) String() string {
 	return "node " + m.Name
 }
 
-func (m *machine) serves() bool { return m.problem == nil && m.Status.State == manageapi.Serving }
+func (m *machine) isServing() bool { return m.problem == nil && m.Status.State == manageapi.Serving }
 
-// runs checks the machine's code. A machine whose TCB has fallen behind must stay manageable.
-func (m *machine) runs(constraints []string) error {
+// checkConstraints verifies that the machine satisfies one of the constraints. It tolerates an outdated TCB, because such
+// a machine must remain manageable.
+func (m *machine) checkConstraints(constraints []string) error {
 	if err := m.Satisfies(constraints); !errors.Is(err, nodepolicy.ErrOutdated) {
 		return err
 	}
@@ -155,26 +168,32 @@ func (m *machine) checkMember(view *clusterstatus.View) error {
 	return nil
 }
 
-// connect finds the first key that has a role on the machine. Its error wraps cluster.ErrSilent or cluster.ErrForeign.
-func (s *site) connect(ctx context.Context, m *machine, role manageapi.Role) error {
-	for _, m.key = range s.keys {
+// connectWithRole connects to the machine's management API with the first key that has the role there. Its error wraps
+// cluster.ErrSilent or cluster.ErrForeign.
+func (s *site) connectWithRole(ctx context.Context, m *machine, role manageapi.Role) error {
+	for _, key := range s.keys {
+		m.key = key
 		m.remote = cluster.NewRemote(m.Management(), m.key)
 		status, err := m.remote.Probe(ctx)
-		if m.obeys = err == nil && status.Role.Includes(role); m.obeys || errors.Is(err, cluster.ErrSilent) {
+		m.authorized = err == nil && status.Role.Includes(role)
+		if m.authorized || errors.Is(err, cluster.ErrSilent) {
 			return err
 		}
 	}
 	return fmt.Errorf("your key lacks the role %s at %s: %w", role, m.Management(), cluster.ErrForeign)
 }
 
-// connectUnclaimed reaches a machine that is still open to its first order. Cause is why connect has failed.
+// connectUnclaimed connects to a machine that may still be waiting for its first order: to the setup endpoint of a node,
+// or to the management API of a function host. The argument cause is the error of connectWithRole.
 func (s *site) connectUnclaimed(ctx context.Context, m *machine, cause error) error {
 	address := m.API()
 	if m.Functions {
 		address = m.Management()
 	}
-	m.key, m.remote = s.keys[0], cluster.NewRemote(address, s.keys[0])
-	switch status, err := m.remote.Probe(ctx); {
+	m.key = s.keys[0]
+	m.remote = cluster.NewRemote(address, m.key)
+	status, err := m.remote.Probe(ctx)
+	switch {
 	case errors.Is(cause, cluster.ErrSilent) && errors.Is(err, cluster.ErrRejected):
 		return fmt.Errorf("%s: %w", m.Management(), errUnmanaged)
 	case errors.Is(cause, cluster.ErrSilent):
@@ -187,28 +206,32 @@ func (s *site) connectUnclaimed(ctx context.Context, m *machine, cause error) er
 	return nil
 }
 
-// inspect attests a machine, and reads its status.
-func (s *site) inspect(ctx context.Context, described clusterspec.Machine, role manageapi.Role) *machine {
-	ctx, cancel := context.WithTimeout(ctx, min(s.Timeout, answerTime))
+// inspectMachine attests a machine and reads its status. It records any failure in the result's problem.
+func (s *site) inspectMachine(ctx context.Context, described clusterspec.Machine, role manageapi.Role) *machine {
+	ctx, cancel := context.WithTimeout(ctx, min(s.Timeout, responseTimeout))
 	defer cancel()
 	m := &machine{Machine: described}
-	if m.problem = s.connect(ctx, m, role); m.problem != nil {
+	m.problem = s.connectWithRole(ctx, m, role)
+	if m.problem != nil {
 		m.problem = s.connectUnclaimed(ctx, m, m.problem)
 	}
-	if m.problem == nil {
-		m.Attested, m.problem = s.Attest(ctx, m.remote)
+	if m.problem != nil {
+		return m
 	}
+	m.Attested, m.problem = s.Attest(ctx, m.remote)
 	if m.problem == nil && m.Simulated != (s.spec.Sim != nil) {
-		m.Attested, m.problem = nil, errors.New("a cluster cannot mix simulated and real machines")
+		m.Attested = nil
+		m.problem = errors.New("a cluster cannot mix simulated and real machines")
 	}
 	return m
 }
 
+// inspectAll inspects the machines concurrently. It fails if two addresses lead to the same process.
 func (s *site) inspectAll(ctx context.Context, described []clusterspec.Machine, role manageapi.Role) ([]*machine, error) {
 	machines := make([]*machine, len(described))
 	var inspecting sync.WaitGroup
 	for i := range described {
-		inspecting.Go(func() { machines[i] = s.inspect(ctx, described[i], role) })
+		inspecting.Go(func() { machines[i] = s.inspectMachine(ctx, described[i], role) })
 	}
 	inspecting.Wait()
 	seen := map[[64]byte]*machine{}
@@ -233,14 +256,15 @@ func problemsOf(machines []*machine) (all error) {
 	return all
 }
 
-// poll repeats check until it returns nil. After the timeout it returns the last reason. The timeout never cuts a check short, so
-// that reason is a real one.
-func (s *site) poll(ctx context.Context, check func() error) error {
+// pollUntilTimeout repeats check until it returns nil. After the timeout, it returns the last error of check. The timeout
+// never interrupts a check, so that error names the actual cause.
+func (s *site) pollUntilTimeout(ctx context.Context, check func() error) error {
 	return pollFor(ctx, s.Timeout, check)
 }
 
 func pollFor(ctx context.Context, timeout time.Duration, check func() error) error {
-	for deadline := time.Now().Add(timeout); ; {
+	deadline := time.Now().Add(timeout)
+	for {
 		reason := check()
 		if reason == nil {
 			return nil

@@ -37,9 +37,10 @@ type snapshotResult struct {
 
 var errNoRoots = errors.New("it has no wrapped root secrets. Either the cluster has no recovery key, or it is still making a new one")
 
-var errDisk = errors.New("its disk differs from what it has written. Restart the node, and replace the disk if that happens again")
+var errDamagedDisk = errors.New("its disk differs from what it has written. Restart the node, and replace the disk if that happens again")
 
-// copyAttempts bounds the copies of one node. A copy fails if the node trims its archive meanwhile, or renews the recovery key.
+// copyAttempts limits the attempts to copy one node. An attempt fails if the node trims its archive or renews the recovery
+// key during the copy.
 const copyAttempts = 4
 
 func snapshotCommand(streams *cli.Streams) *cobra.Command {
@@ -60,7 +61,7 @@ The command records the snapshot's SHA-256 in DIR, where 'claviger cluster resto
 			if _, err := os.Lstat(args[1]); err == nil {
 				return cli.Usagef("%s exists, and a snapshot replaces no file; choose another name", args[1])
 			}
-			if err := s.open(args[0]); err != nil {
+			if err := s.openFolder(args[0]); err != nil {
 				return err
 			}
 			r, err := s.takeSnapshot(cmd.Context(), args[1])
@@ -68,27 +69,32 @@ The command records the snapshot's SHA-256 in DIR, where 'claviger cluster resto
 				return err
 			}
 			return errors.Join(err, streams.Print(r, func(w io.Writer) {
-				fmt.Fprintf(w, "Wrote %s, with verified copies of epoch %d from the nodes %s.\nSHA-256 %s\n", r.File, r.Epoch, strings.Join(r.Nodes, ", "), r.SHA256)
+				fmt.Fprintf(w, "Wrote %s, with verified copies of epoch %d from the nodes %s.\nSHA-256 %s\n",
+					r.File, r.Epoch, strings.Join(r.Nodes, ", "), r.SHA256)
 			}))
 		},
 	}
-	s.register(streams, cmd)
+	s.registerFlags(streams, cmd)
 	return cmd
 }
 
-// automaticSnapshot names the snapshot of apply. The signed node policy includes the changes of operators.
-func automaticSnapshot(view *clusterstatus.View) string {
-	return fmt.Sprintf(clusterspec.SnapshotsDir+"/epoch-%d-policy-%d-%.4x.zip", view.Epoch, view.NodePolicy, sha256.Sum256(slices.Concat(view.ClusterID[:], view.PolicySigned)))
+// automaticSnapshotName returns the file name of the snapshot that apply takes. The name also changes with the set of
+// operators, because it contains a hash of the signed node policy, which includes the changes of operators.
+func automaticSnapshotName(view *clusterstatus.View) string {
+	hash := sha256.Sum256(slices.Concat(view.ClusterID[:], view.PolicySigned))
+	return fmt.Sprintf(clusterspec.SnapshotsDir+"/epoch-%d-policy-%d-%.4x.zip", view.Epoch, view.NodePolicy, hash)
 }
 
-// takeSnapshot returns a result if it has written the file, and then an error only for a damaged disk.
+// takeSnapshot writes a snapshot to the file name. The result is nil unless the file was written. A non-nil result comes
+// with an error only if a node's disk is damaged.
 func (s *site) takeSnapshot(ctx context.Context, name string) (*snapshotResult, error) {
 	nodes, err := s.inspectAll(ctx, s.spec.KeyNodes(), manageapi.Backup)
 	if err != nil {
 		return nil, err
 	}
-	view, err := s.readCluster(ctx)
-	if err := errors.Join(err, durable.MkdirAll(filepath.Dir(name), 0o700)); err != nil {
+	view, readErr := s.readCluster(ctx)
+	mkdirErr := durable.MkdirAll(filepath.Dir(name), 0o700)
+	if err := errors.Join(readErr, mkdirErr); err != nil {
 		return nil, err
 	}
 	draft, err := os.MkdirTemp(filepath.Dir(name), ".snapshot-")
@@ -96,45 +102,52 @@ func (s *site) takeSnapshot(ctx context.Context, name string) (*snapshotResult, 
 		return nil, err
 	}
 	defer os.RemoveAll(draft)
+
 	r := &snapshotResult{File: name, ClusterID: view.ClusterID, Epoch: view.Epoch}
 	for _, m := range nodes {
-		if m.problem = copyNode(ctx, m, view, filepath.Join(draft, m.Name)); m.problem == nil {
+		m.problem = copyNode(ctx, m, view, filepath.Join(draft, m.Name))
+		if m.problem == nil {
 			r.Nodes = append(r.Nodes, m.Name)
 		}
 	}
 	problems := problemsOf(nodes)
-	if 2*len(r.Nodes) <= len(view.Members) || ctx.Err() != nil {
-		return nil, errors.Join(fmt.Errorf("no snapshot was written, because only %d of %d nodes gave a verified copy", len(r.Nodes), len(view.Members)), problems, ctx.Err())
+	hasQuorum := 2*len(r.Nodes) > len(view.Members)
+	if !hasQuorum || ctx.Err() != nil {
+		tooFew := fmt.Errorf("no snapshot was written, because only %d of %d nodes gave a verified copy", len(r.Nodes), len(view.Members))
+		return nil, errors.Join(tooFew, problems, ctx.Err())
 	}
+
 	if err := s.addFolder(draft, view); err != nil {
 		return nil, err
 	}
-	if r.SHA256, err = snapshot.Pack(draft, name); err != nil {
+	r.SHA256, err = snapshot.Pack(draft, name)
+	if err != nil {
 		return nil, err
 	}
 	if err := snapshot.AddRecord(s.Dir, snapshot.Record{SHA256: r.SHA256, Taken: time.Now()}); err != nil {
 		s.Streams.Notice(fmt.Sprintf("the snapshot was not recorded in %s, so a restore will need --sha256 %s: %v", s.Dir, r.SHA256, err))
 	}
-	if problems == nil || errors.Is(problems, errDisk) {
+	if problems == nil || errors.Is(problems, errDamagedDisk) {
 		return r, problems
 	}
 	s.Streams.Notice("the snapshot lacks " + problems.Error())
 	return r, nil
 }
 
-// copyNode leaves a verified copy in dir, or nothing.
+// copyNode copies a node's recovery files into dir, and verifies them. If it fails, it removes the partial copy.
 func copyNode(ctx context.Context, m *machine, view *clusterstatus.View, dir string) (err error) {
-	if !m.serves() {
+	if !m.isServing() {
 		return m.checkServing(ctx)
 	}
-	if err := errors.Join(m.runs(view.NodePolicyNow), m.checkMember(view)); err != nil {
+	if err := errors.Join(m.checkConstraints(view.NodePolicyNow), m.checkMember(view)); err != nil {
 		return err
 	}
-	for attempt := range time.Duration(copyAttempts) {
-		if err := pause.For(ctx, attempt*pollInterval); err != nil {
+	for attempt := range copyAttempts {
+		if err := pause.For(ctx, time.Duration(attempt)*pollInterval); err != nil {
 			return err
 		}
-		if err = copyFiles(ctx, m.remote, manageapi.Folder(dir)); err == nil {
+		err = copyFiles(ctx, m.remote, manageapi.Folder(dir))
+		if err == nil {
 			break
 		}
 		err = errors.Join(err, os.RemoveAll(dir))
@@ -158,39 +171,44 @@ func copyFiles(ctx context.Context, remote cluster.Remote, to manageapi.Folder) 
 			return fmt.Errorf("it lists %+.100q, which does not belong in a snapshot", f.Name)
 		}
 		hash := sha256.New()
-		err := remote.Read(ctx, manageapi.FilesPath+f.Name, 0, f.Size, func(body io.Reader) error { return to.Write(f.Name, io.TeeReader(body, hash)) })
-		if errors.Is(err, cluster.ErrRefused) || (err == nil && api.ID(hash.Sum(nil)) != f.SHA256) {
-			return errors.Join(fmt.Errorf("%s: %w", f.Name, errDisk), err)
-		} else if err != nil {
+		store := func(body io.Reader) error { return to.Write(f.Name, io.TeeReader(body, hash)) }
+		err := remote.Read(ctx, manageapi.FilesPath+f.Name, 0, f.Size, store)
+		wrongHash := err == nil && api.ID(hash.Sum(nil)) != f.SHA256
+		if wrongHash || errors.Is(err, cluster.ErrRefused) {
+			return errors.Join(fmt.Errorf("%s: %w", f.Name, errDamagedDisk), err)
+		}
+		if err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// addFolder adds the public files of the operators' folder to a draft. New shares also go the other way, for the operators to pick up,
-// and so do the wrapped root secrets that these shares open.
+// addFolder adds the non-secret files of the operators' folder to the draft of a snapshot. It also copies new encrypted
+// shares from the draft into the folder, where the operators pick them up, together with the wrapped root secrets that
+// these shares decrypt.
 func (s *site) addFolder(draft string, view *clusterstatus.View) error {
 	if err := copyShares(s.Dir, draft); err != nil {
 		return err
 	}
 	if err := errors.Join(copyShares(draft, s.Dir), copyWrappedRoots(draft, s.Dir), clusterspec.SavePolicy(s.Dir, &view.Cluster)); err != nil {
-		s.Streams.Notice(fmt.Sprintf("%s was not updated: %v", s.Dir, err)) // a backup job may have it read-only
+		s.Streams.Notice(fmt.Sprintf("%s was not updated: %v", s.Dir, err)) // the folder may be read-only for a backup job
 	}
 	if len(snapshot.ShareFiles(draft)) == 0 {
 		s.Streams.Notice(s.Dir + " has no encrypted recovery shares, so a restore needs the operators' own copies")
 	}
+
 	spec := *s.spec
-	if spec.Functions.Settings = maps.Clone(spec.Functions.Settings); spec.Functions.Settings["store"] != nil {
+	spec.Functions.Settings = maps.Clone(spec.Functions.Settings)
+	if spec.Functions.Settings["store"] != nil {
 		spec.Functions.Settings["store"] = "REMOVED, because it may contain a password"
 	}
+	// The map sources gives the file in the operators' folder for each name in the snapshot. Renamed adds the images' files.
 	sources := map[string]string{manageapi.ClusterFile: manageapi.ClusterFile, manageapi.PCCSCAFile: manageapi.PCCSCAFile}
-	spec.Image, spec.Functions.Image = spec.Image.Renamed("", sources), spec.Functions.Image.Renamed("functions-", sources)
+	spec.Image = spec.Image.Renamed("", sources)
+	spec.Functions.Image = spec.Functions.Image.Renamed("functions-", sources)
 	for name, source := range sources {
-		raw, err := durable.Read(cli.Below(s.Dir, source), clusterspec.MaxImageFile)
-		if err == nil {
-			err = clusterspec.Write(draft, name, raw)
-		}
+		err := copyFile(cli.Below(s.Dir, source), draft, name, clusterspec.MaxImageFile)
 		if err != nil && !errors.Is(err, fs.ErrNotExist) { // a recovery needs none of the optional files
 			return err
 		}
@@ -198,7 +216,7 @@ func (s *site) addFolder(draft string, view *clusterstatus.View) error {
 	return errors.Join(clusterspec.Write(draft, clusterspec.File, spec.Marshal()), clusterspec.SavePolicy(draft, &view.Cluster))
 }
 
-// copyShares gathers the encrypted shares of one folder in another, and replaces none.
+// copyShares copies the encrypted shares from one folder into another. It never replaces a file.
 func copyShares(from, to string) error { return collectFiles(from, to, snapshot.ShareFiles(from)) }
 
 func copyWrappedRoots(from, to string) error {
@@ -214,13 +232,18 @@ func collectFiles(from, to string, names []string) error {
 		if !snapshot.Allows(name) || manageapi.Folder(to).Has(name) {
 			continue
 		}
-		raw, err := durable.Read(filepath.Join(from, source), manageapi.MaxMessage)
-		if err == nil {
-			err = clusterspec.Write(to, name, raw)
-		}
-		if err != nil {
+		if err := copyFile(filepath.Join(from, source), to, name, manageapi.MaxMessage); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// copyFile copies the file source, of at most limit bytes, to name in dir.
+func copyFile(source, dir, name string, limit int64) error {
+	raw, err := durable.Read(source, limit)
+	if err != nil {
+		return err
+	}
+	return clusterspec.Write(dir, name, raw)
 }

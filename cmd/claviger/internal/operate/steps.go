@@ -17,18 +17,21 @@ import (
 
 // deliverTo verifies a machine, and sends the files that need no restart.
 func (a *applier) deliverTo(ctx context.Context, to clusterspec.Machine, nodePolicy []string, joinKey api.ID) error {
-	m := a.inspect(ctx, to, manageapi.Admin)
+	m := a.inspectMachine(ctx, to, manageapi.Admin)
 	if err := a.checkCode(m, nodePolicy); err != nil {
 		return err
 	}
-	// A key is revoked only over a connection with one that stays. So the old key first adds the new one.
-	if old := publicKey(m.key); a.access.RoleOf(old) != manageapi.Admin {
+	// A machine does not let a key revoke itself. If the connection uses a key that is about to be revoked, first grant
+	// the new keys while keeping the old one, and then connect again.
+	if old := publicKeyHex(m.key); a.access.RoleOf(old) != manageapi.Admin {
 		id, _ := api.ParseID(old)
-		both := append(slices.DeleteFunc(slices.Clone(a.access), func(g manageapi.Grant) bool { return g.Key == id }), manageapi.Grant{Role: manageapi.Admin, Key: id})
-		if err := m.remote.Stage(ctx, manageapi.Stage{Holder: a.lease.holder, Files: map[string][]byte{manageapi.AccessFile: both.Marshal()}}); err != nil {
+		both := slices.DeleteFunc(slices.Clone(a.access), func(g manageapi.Grant) bool { return g.Key == id })
+		both = append(both, manageapi.Grant{Role: manageapi.Admin, Key: id})
+		interim := manageapi.Stage{Holder: a.lease.holder, Files: map[string][]byte{manageapi.AccessFile: both.Marshal()}}
+		if err := m.remote.Stage(ctx, interim); err != nil {
 			return err
 		}
-		m = a.inspect(ctx, to, manageapi.Admin)
+		m = a.inspectMachine(ctx, to, manageapi.Admin)
 		if err := a.checkCode(m, nodePolicy); err != nil {
 			return err
 		}
@@ -41,8 +44,8 @@ func (a *applier) deliverTo(ctx context.Context, to clusterspec.Machine, nodePol
 	return m.remote.Stage(ctx, stage)
 }
 
-// refresh reads the cluster after a change, and updates the folder.
-func (p *plan) refresh(ctx context.Context) error {
+// refreshView reads the cluster after a change, and updates the folder.
+func (p *plan) refreshView(ctx context.Context) error {
 	view, err := p.readCluster(ctx)
 	if err != nil {
 		return err
@@ -51,85 +54,108 @@ func (p *plan) refresh(ctx context.Context) error {
 	return p.writeFolder(p.view)
 }
 
+// replaceJoinKey generates a join key unless one is pending, has the operators allow it, and sends it to the nodes.
 func (p *plan) replaceJoinKey(ctx context.Context) error {
-	if !p.has(pendingJoinKey) {
+	if !p.hasFile(pendingJoinKey) {
 		_, secret := cluster.NewKey()
 		if err := clusterspec.Write(p.Dir, pendingJoinKey, []byte(secret)); err != nil {
 			return err
 		}
 	}
-	key, err := cluster.ReadOperator(p.Streams, p.path(pendingJoinKey))
-	if err == nil {
-		err = p.sign(ctx, "moves", "--by", fmt.Sprintf("%x", key.Public()), "--allow", fmt.Sprint(p.spec.Moves))
+	err := p.signPendingJoinKey(ctx)
+	p.newJoinKey = false // a later round must not replace the key again
+	if err != nil {
+		return err
 	}
-	p.newJoinKey = false
 	for _, m := range p.nodes {
-		if err == nil && m.serves() {
-			err = p.deliverTo(ctx, m.Machine, p.allowed(), p.view.Moves.Key)
+		if !m.isServing() {
+			continue
+		}
+		if err := p.deliverTo(ctx, m.Machine, p.allowedConstraints(), p.view.Moves.Key); err != nil {
+			return err
 		}
 	}
-	return err
+	return nil
 }
 
-func (p *plan) start(ctx context.Context, m *machine) (err error) {
+func (p *plan) signPendingJoinKey(ctx context.Context) error {
+	key, err := cluster.ReadOperator(p.Streams, p.path(pendingJoinKey))
+	if err != nil {
+		return err
+	}
+	return p.signStatement(ctx, "moves", "--by", fmt.Sprintf("%x", key.Public()), "--allow", fmt.Sprint(p.spec.Moves))
+}
+
+// startMachine claims a machine that is not serving, sends its files, and waits until it is ready.
+func (p *plan) startMachine(ctx context.Context, m *machine) (err error) {
 	if m.Functions {
 		err = m.remote.Call(ctx, manageapi.OrderPath, manageapi.Order{Start: manageapi.Waiting, TakeOver: p.TakeOver}, new(bool))
 	} else {
 		err = p.StartNode(ctx, m.key, m.Name)
 	}
-	if err == nil {
-		err = p.deliverTo(ctx, m.Machine, p.allowed(), p.view.Moves.Key)
-	}
 	if err != nil {
+		return err
+	}
+	if err := p.deliverTo(ctx, m.Machine, p.allowedConstraints(), p.view.Moves.Key); err != nil {
 		return err
 	}
 	if err := p.awaitReady(ctx, m.Machine); err != nil {
 		return err
 	}
-	return p.refresh(ctx) // the folder must learn a new member's address while an old one still answers
+	return p.refreshView(ctx) // record the new member's address in the folder while an old member still responds
 }
 
-// checkServing says why a machine is not ready.
+// checkServing returns nil if the machine is ready, and otherwise the reason why it is not.
 func (m *machine) checkServing(ctx context.Context) error {
 	if m.problem != nil {
 		return m.problem
 	}
-	if !m.serves() {
+	if !m.isServing() {
 		return fmt.Errorf("%s is %+.20q, and reports %+.1000q; see 'claviger cluster logs'", m, m.Status.State, m.Status.Problem)
 	}
 	return m.remote.Read(ctx, "/readyz", 0, 0, func(io.Reader) error { return nil })
 }
 
-// awaitReady waits until a machine serves. If a node needs a ticket, it signs one for the attested process at the node's address.
+// awaitReady waits until a machine is ready. If a node needs a join ticket, awaitReady has the operators sign one for the
+// process that it has attested at the node's address.
 func (p *plan) awaitReady(ctx context.Context, described clusterspec.Machine) error {
 	for {
 		var ticket *api.WaitingNode
-		err := p.poll(ctx, func() error {
-			m := p.inspect(ctx, described, manageapi.Admin)
+		err := p.pollUntilTimeout(ctx, func() error {
+			m := p.inspectMachine(ctx, described, manageapi.Admin)
 			reason := m.checkServing(ctx)
-			if reason == nil || m.Functions || p.checkCode(m, p.allowed()) != nil {
+			if reason == nil || m.Functions || p.checkCode(m, p.allowedConstraints()) != nil {
 				return reason
 			}
-			if view, err := p.readCluster(ctx); err == nil {
-				if ticket = neededTicket(view, m); ticket != nil {
-					return nil
-				}
+			view, err := p.readCluster(ctx)
+			if err != nil {
+				return reason
 			}
-			return reason
+			ticket = neededTicket(view, m)
+			if ticket == nil {
+				return reason
+			}
+			return nil
 		})
 		if err != nil || ticket == nil {
 			return err
 		}
-		if err := p.sign(ctx, "join", "--slot", ticket.Slot, "--server", ticket.ServerID.String(), "--platform", ticket.PlatformID.String()); err != nil {
+		err = p.signStatement(ctx, "join", "--slot", ticket.Slot, "--server", ticket.ServerID.String(), "--platform", ticket.PlatformID.String())
+		if err != nil {
 			return err
 		}
 	}
 }
 
+// neededTicket returns the machine's request to join, if it is waiting for a ticket that has not been signed yet.
 func neededTicket(view *clusterstatus.View, m *machine) *api.WaitingNode {
 	for _, h := range view.Health {
 		for _, w := range h.Node.Waiting {
-			if w.Slot == m.Name && w.ServerID == m.Status.ServerID && w.ServerID != memberOf(view, m.Name).ServerID && !slices.Contains(view.Tickets, api.PendingTicket(w)) {
+			if w.Slot != m.Name || w.ServerID != m.Status.ServerID {
+				continue
+			}
+			isMember := w.ServerID == memberOf(view, m.Name).ServerID
+			if !isMember && !slices.Contains(view.Tickets, api.PendingTicket(w)) {
 				return &w
 			}
 		}
@@ -137,9 +163,10 @@ func neededTicket(view *clusterstatus.View, m *machine) *api.WaitingNode {
 	return nil
 }
 
-// remove gives up a slot, once all described nodes have joined and a quorum of them is healthy.
-func (p *plan) remove(ctx context.Context, slot string) error {
-	if err := p.refresh(ctx); err != nil {
+// removeNode removes the member in a slot. It requires that all nodes of cluster.yaml have joined, and that a quorum of
+// them is healthy.
+func (p *plan) removeNode(ctx context.Context, slot string) error {
+	if err := p.refreshView(ctx); err != nil {
 		return err
 	}
 	healthy := 0
@@ -147,7 +174,7 @@ func (p *plan) remove(ctx context.Context, slot string) error {
 		if !memberOf(p.view, m.Name).Voter {
 			return errors.Join(fmt.Errorf("%s must join first", m), m.problem)
 		}
-		if votes(p.view, m.Name) {
+		if isHealthyVoter(p.view, m.Name) {
 			healthy++
 		}
 	}
@@ -155,47 +182,60 @@ func (p *plan) remove(ctx context.Context, slot string) error {
 		return fmt.Errorf("only %d of the %d remaining nodes are healthy, which is not a quorum", healthy, len(p.nodes))
 	}
 	leaving := memberOf(p.view, slot).ServerID
-	if err := p.sign(ctx, "remove", slot); err != nil {
+	if err := p.signStatement(ctx, "remove", slot); err != nil {
 		return err
 	}
-	return p.poll(ctx, func() error {
-		if err := p.refresh(ctx); err != nil || !slices.Contains(p.view.Voters, leaving) {
+	return p.pollUntilTimeout(ctx, func() error {
+		if err := p.refreshView(ctx); err != nil {
 			return err
+		}
+		if !slices.Contains(p.view.Voters, leaving) {
+			return nil
 		}
 		return errors.New("the node still votes")
 	})
 }
 
-// mayStop is the decision of 'claviger cluster may-stop'.
-func (s *site) mayStop(ctx context.Context, m *machine) error {
+// checkMayStop returns an error unless the machine may stop now. It decides as 'claviger cluster may-stop' does.
+func (s *site) checkMayStop(ctx context.Context, m *machine) error {
 	if m.Functions {
 		return nil
 	}
-	return s.connection().Believe(ctx, func(ctx context.Context, v *connect.View) error {
+	return s.connectFlags().Believe(ctx, func(ctx context.Context, v *connect.View) error {
 		view := clusterstatus.Status(ctx, v)
 		if m.isSurvivor(view) {
 			return checkSurvivorMayStop(view)
 		}
 		answer, err := clusterstatus.MayStop(view, m.Name, 1)
-		if err == nil && !answer.May {
-			err = fmt.Errorf("it must not stop now: %s", answer.Text)
+		if err != nil {
+			return err
 		}
-		return err
+		if !answer.May {
+			return fmt.Errorf("it must not stop now: %s", answer.Text)
+		}
+		return nil
 	})
 }
 
-func (p *plan) restart(ctx context.Context, m *machine, hook string) error {
-	// 1. Without leases from a quorum, another run could stop a second node at the same time.
-	if hasQuorum, err := p.lease.take(ctx); err != nil {
+// restartMachine sends a machine its new settings, restarts it through the hook, and waits until it is ready again.
+func (p *plan) restartMachine(ctx context.Context, m *machine, hook string) error {
+	// 1. Renew the leases. Without leases from a quorum, another run could stop a second node at the same time. Nodes
+	// without a management API cannot grant a lease, so the requirement is waived while there are any.
+	hasQuorum, err := p.lease.acquire(ctx)
+	if err != nil {
 		return err
-	} else if !hasQuorum && !slices.ContainsFunc(p.nodes, func(n *machine) bool { return errors.Is(n.problem, errUnmanaged) }) {
+	}
+	anyUnmanaged := slices.ContainsFunc(p.nodes, func(n *machine) bool { return errors.Is(n.problem, errUnmanaged) })
+	if !hasQuorum && !anyUnmanaged {
 		return errors.New("too few nodes have granted the lease that excludes a second 'cluster apply'")
 	}
-	// 2. Only this machine gets the configuration now, so a bad one cannot spoil the next start of the others.
-	if m = p.inspect(ctx, m.Machine, manageapi.Admin); m.problem != nil && !errors.Is(m.problem, errUnmanaged) {
+
+	// 2. Send the configuration to this machine only, so that a bad one cannot break the next start of the others.
+	m = p.inspectMachine(ctx, m.Machine, manageapi.Admin)
+	if m.problem != nil && !errors.Is(m.problem, errUnmanaged) {
 		return m.problem
 	}
-	if p.checkCode(m, p.allowed()) == nil {
+	if p.checkCode(m, p.allowedConstraints()) == nil {
 		_, files, err := p.changesOf(m, p.view.Moves.Key)
 		if err != nil {
 			return err
@@ -208,16 +248,9 @@ func (p *plan) restart(ctx context.Context, m *machine, hook string) error {
 			return err
 		}
 	}
-	// 3. The quorum is checked last, so that the answer is fresh.
-	said := false
-	if err := p.poll(ctx, func() error {
-		err := p.mayStop(ctx, m)
-		if err != nil && !said {
-			p.say("      waiting up to %s, because %v", p.Timeout, err)
-			said = true
-		}
-		return err
-	}); err != nil {
+
+	// 3. Check the quorum last, so that the result is fresh.
+	if err := p.awaitMayStop(ctx, m); err != nil {
 		return err
 	}
 	if err := p.runHook(ctx, hook, m); err != nil {
@@ -226,30 +259,52 @@ func (p *plan) restart(ctx context.Context, m *machine, hook string) error {
 	return p.awaitRestart(ctx, m)
 }
 
-// awaitRestart waits for another process than the old one, because a hook may return before the machine has stopped.
+// awaitMayStop waits until the machine may stop. If it has to wait, it prints the reason once.
+func (p *plan) awaitMayStop(ctx context.Context, m *machine) error {
+	printed := false
+	return p.pollUntilTimeout(ctx, func() error {
+		err := p.checkMayStop(ctx, m)
+		if err != nil && !printed {
+			p.printProgress("      waiting up to %s, because %v", p.Timeout, err)
+			printed = true
+		}
+		return err
+	})
+}
+
+// awaitRestart waits until a new process responds at the machine's address, and is ready. A hook may return before the old
+// process has stopped.
 func (p *plan) awaitRestart(ctx context.Context, old *machine) error {
 	var m *machine
-	if err := p.poll(ctx, func() error {
-		if m = p.inspect(ctx, old.Machine, manageapi.Admin); m.problem == nil && old.Attested != nil && m.Process == old.Process {
+	err := p.pollUntilTimeout(ctx, func() error {
+		m = p.inspectMachine(ctx, old.Machine, manageapi.Admin)
+		if m.problem != nil {
+			return m.problem
+		}
+		if old.Attested != nil && m.Process == old.Process {
 			return errors.New("the machine has not restarted")
 		}
-		return m.problem
-	}); err != nil {
+		return nil
+	})
+	if err != nil {
 		return err
 	}
 	if err := p.checkCode(m, p.policy); err != nil {
 		return fmt.Errorf("the machine has restarted, but not with the pinned image: %w", err)
 	}
-	if !m.obeys { // it has a new disk
-		return p.start(ctx, m)
+	if !m.authorized { // the machine no longer knows our key, so it has a new disk
+		return p.startMachine(ctx, m)
 	}
 	return p.awaitReady(ctx, m.Machine)
 }
 
 func (p *plan) awaitRevocation(ctx context.Context) error {
-	return p.poll(ctx, func() error {
-		if err := p.refresh(ctx); err != nil || len(p.view.NextNodePolicy) == 0 {
+	return p.pollUntilTimeout(ctx, func() error {
+		if err := p.refreshView(ctx); err != nil {
 			return err
+		}
+		if len(p.view.NextNodePolicy) == 0 {
+			return nil
 		}
 		return errors.New("a member still needs the old image; see 'claviger cluster status'")
 	})

@@ -14,7 +14,7 @@ import (
 // isSurvivor reports whether a node still runs the process from before a recovery. That process holds its slot, and its management
 // API shows it as serving, but it never votes again.
 func (m *machine) isSurvivor(view *clusterstatus.View) bool {
-	if m.Functions || !m.serves() {
+	if m.Functions || !m.isServing() {
 		return false
 	}
 	member := memberOf(view, m.Name)
@@ -22,8 +22,8 @@ func (m *machine) isSurvivor(view *clusterstatus.View) bool {
 	return fromEarlierEpoch && member.ServerID == m.Status.ServerID
 }
 
-// votes reports whether the member in a slot is a voter that answers and follows the leader.
-func votes(view *clusterstatus.View, slot string) bool {
+// isHealthyVoter reports whether the member in a slot is a voter that answers and follows the leader.
+func isHealthyVoter(view *clusterstatus.View, slot string) bool {
 	counts := slices.ContainsFunc(view.Health, func(h clusterstatus.MemberHealth) bool { return h.Slot == slot && h.Counts() })
 	return counts && memberOf(view, slot).Voter
 }
@@ -34,24 +34,26 @@ func (p *plan) planSurvivors() {
 		if !m.isSurvivor(p.view) {
 			continue
 		}
-		hook, action := p.spec.Hooks.Reboot, "reboot %s"
+		hook := p.spec.Hooks.Reboot
+		action := "reboot %s"
 		if p.checkCode(m, p.policy) != nil {
-			hook, action = p.spec.Hooks.Replace, "restart %s with the new image"
+			hook = p.spec.Hooks.Replace
+			action = "restart %s with the new image"
 		}
-		p.add(func(ctx context.Context) error { return p.restart(ctx, m, hook) },
+		p.addStep(func(ctx context.Context) error { return p.restartMachine(ctx, m, hook) },
 			action+", by %s\nit is a survivor of the recovery, and votes only after a restart", m, cmp.Or(hook, "hand"))
 	}
 }
 
-// restartOrder lists the machines that planSurvivors leaves. Nodes that do not vote come first, because no other node may stop before
-// they are back. The rest keep the order of their names, so after an interrupt the next run begins with the machine whose reboot may
-// be under way.
+// restartOrder returns the machines, other than survivors, in the order in which to restart them. Nodes that do not vote
+// come first, because no other node may stop before they are back. The rest stay sorted by name, so that after an
+// interrupt the next run begins with the machine whose reboot may be under way.
 func (p *plan) restartOrder() []*machine {
 	var first, later []*machine
 	for _, m := range p.machines {
 		switch {
-		case m.isSurvivor(p.view):
-		case !m.Functions && !votes(p.view, m.Name):
+		case m.isSurvivor(p.view): // planSurvivors restarts it
+		case !m.Functions && !isHealthyVoter(p.view, m.Name):
 			first = append(first, m)
 		default:
 			later = append(later, m)
@@ -60,8 +62,9 @@ func (p *plan) restartOrder() []*machine {
 	return slices.Concat(first, later)
 }
 
-// checkSurvivorMayStop replaces 'may-stop', which would wait for the other survivors, and for a vote that this one cannot give. The
-// stop costs no vote. It erases a copy of the root secrets, so the new epoch must be able to admit the node again.
+// checkSurvivorMayStop is used for a survivor instead of 'may-stop', which would wait forever for the votes of survivors.
+// Stopping a survivor costs no vote. It does erase a copy of the root secrets, so the new epoch must have a leader that
+// can admit the node again.
 func checkSurvivorMayStop(view *clusterstatus.View) error {
 	if view.Ended {
 		return errors.New("it must not stop now: the operators have ended this epoch")
@@ -73,12 +76,13 @@ func checkSurvivorMayStop(view *clusterstatus.View) error {
 	return nil
 }
 
-// awaitVoters waits briefly until all nodes vote. A slot alone proves nothing, because a node keeps it when it fails.
+// awaitVoters waits briefly until all nodes vote. That a node occupies its slot is not enough, because a failed node keeps
+// its slot.
 func (p *plan) awaitVoters(ctx context.Context) error {
 	if p.checkVoters(p.view) == nil {
 		return nil
 	}
-	return pollFor(ctx, min(p.Timeout, answerTime), func() error {
+	return pollFor(ctx, min(p.Timeout, responseTimeout), func() error {
 		view, err := p.readCluster(ctx)
 		if err != nil {
 			return err
@@ -90,7 +94,7 @@ func (p *plan) awaitVoters(ctx context.Context) error {
 func (p *plan) checkVoters(view *clusterstatus.View) error {
 	var reasons []error
 	for _, m := range p.nodes {
-		if !votes(view, m.Name) {
+		if !isHealthyVoter(view, m.Name) {
 			reasons = append(reasons, fmt.Errorf("%s %s", m, whyNoVote(view, m)))
 		}
 	}
