@@ -18,7 +18,8 @@ import (
 // zipMagic begins every snapshot.
 const zipMagic = "PK\x03\x04"
 
-// File is a private copy of a snapshot. The input may be a pipe, or a file that its store changes after it was hashed.
+// File is a private, temporary copy of a snapshot. A copy is needed because the input may be a pipe, or a file that its
+// storage provider changes after it was hashed.
 type File struct {
 	Name   string // as the user has given it
 	SHA256 api.ID

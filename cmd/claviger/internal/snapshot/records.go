@@ -48,7 +48,7 @@ func ReadRecords(dir string) ([]Record, error) {
 		sum, badSum := api.ParseID(strings.ToLower(fields[0]))
 		taken, badTime := time.Parse(time.RFC3339, fields[1])
 		if badSum == nil && badTime == nil {
-			records = append(records, Record{sum, taken})
+			records = append(records, Record{SHA256: sum, Taken: taken})
 		}
 	}
 	slices.SortStableFunc(records, func(a, b Record) int { return a.Taken.Compare(b.Taken) })

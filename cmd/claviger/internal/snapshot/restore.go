@@ -13,10 +13,10 @@ import (
 	"github.com/claviger/claviger/internal/durable"
 )
 
-// Marker exists in a folder while it is being restored, and has the SHA-256 of the snapshot.
+// Marker is a file that exists in a folder while it is being restored. It contains the SHA-256 of the snapshot.
 const Marker = "recovery/snapshot.sha256"
 
-// originalFile keeps the snapshot's whole description for the operators to review.
+// originalFile keeps the snapshot's complete cluster.yaml, for the operators to review.
 const originalFile = "recovery/snapshot-cluster.yaml"
 
 // Restore reads a snapshot, and calls MakeFolder.
@@ -29,12 +29,12 @@ func Restore(s *cli.Streams, name, dir string, newKey func() (public, secret str
 	return file.MakeFolder(s, dir, newKey)
 }
 
-// MakeFolder makes an operators' folder from the snapshot, as a whole or not at all. Read must have copied it beside dir. If dir was
-// made from this snapshot, MakeFolder only follows edits of cluster.yaml, such as new addresses.
-// NewKey makes the folder's management key and join key.
+// MakeFolder atomically creates the operators' folder dir from the snapshot. Read must have copied the snapshot into the
+// parent of dir. If dir was already created from this snapshot, MakeFolder only regenerates the nodes' configurations,
+// to apply edits of cluster.yaml such as new addresses. It calls newKey to generate the management key and the join key.
 func (f *File) MakeFolder(s *cli.Streams, dir string, newKey func() (public, secret string)) error {
 	if marker, _ := manageapi.Folder(dir).Read(Marker); string(marker) == f.SHA256.String() {
-		return writeNodes(dir)
+		return writeNodeConfigs(dir)
 	}
 	dir = filepath.Clean(dir)
 	if dir == "." {
@@ -45,7 +45,9 @@ func (f *File) MakeFolder(s *cli.Streams, dir string, newKey func() (public, sec
 		return err
 	}
 	if len(entries) > 0 {
-		return cli.Usagef("the snapshot is unpacked into a new folder, but %s is in use. Specify another folder, or run 'claviger cluster restore' with your own cluster folder", dir)
+		return cli.Usagef(
+			"the snapshot is unpacked into a new folder, but %s is in use. Specify another folder, or run 'claviger cluster restore' with your own cluster folder",
+			dir)
 	}
 	draft, err := f.Unpack()
 	if err != nil {
@@ -55,7 +57,8 @@ func (f *File) MakeFolder(s *cli.Streams, dir string, newKey func() (public, sec
 		return err
 	}
 	s.Notice(fmt.Sprintf("the snapshot has the SHA-256 %s. %s gets a new setup.key and a new join key.\n"+
-		"Its cluster.yaml lacks image, hooks, functions and your other access keys. Check them in %s, and copy them back", f.SHA256, dir, filepath.Join(dir, originalFile)))
+		"Its cluster.yaml lacks image, hooks, functions and your other access keys. Check them in %s, and copy them back",
+		f.SHA256, dir, filepath.Join(dir, originalFile)))
 	_ = os.Remove(dir) // it is empty or missing
 	return durable.Rename(draft, dir)
 }
@@ -68,11 +71,23 @@ func completeFolder(dir string, newKey func() (public, secret string)) error {
 	if err != nil {
 		return err
 	}
-	// Whoever stores the snapshot can rewrite its description, and must not choose programs, allowed code or keys that way.
+	// The snapshot's storage provider can rewrite its cluster.yaml. Leave out the fields that would let the provider
+	// choose hooks, allowed builds or management keys.
 	original := spec.Marshal()
-	spec = &clusterspec.Spec{Nodes: spec.Nodes, Moves: spec.Moves, Settings: spec.Settings, TimeServers: spec.TimeServers, Sim: spec.Sim,
-		Access: map[string]clusterspec.Grant{"setup": {Key: public, Role: string(manageapi.Admin)}}}
-	contents := map[string]string{originalFile: string(original), clusterspec.File: string(spec.Marshal()), clusterspec.SetupKeyFile: setupKey, ".gitignore": clusterspec.GitIgnore}
+	spec = &clusterspec.Spec{
+		Nodes:       spec.Nodes,
+		Moves:       spec.Moves,
+		Settings:    spec.Settings,
+		TimeServers: spec.TimeServers,
+		Sim:         spec.Sim,
+		Access:      map[string]clusterspec.Grant{"setup": {Key: public, Role: string(manageapi.Admin)}},
+	}
+	contents := map[string]string{
+		originalFile:             string(original),
+		clusterspec.File:         string(spec.Marshal()),
+		clusterspec.SetupKeyFile: setupKey,
+		".gitignore":             clusterspec.GitIgnore,
+	}
 	for _, slot := range spec.Slots() {
 		if spec.Moves > 0 {
 			contents[slot+"/"+manageapi.JoinKeyFile] = joinKey
@@ -81,18 +96,22 @@ func completeFolder(dir string, newKey func() (public, secret string)) error {
 	for name, content := range contents {
 		err = errors.Join(err, clusterspec.Write(dir, name, []byte(content)))
 	}
-	return errors.Join(err, writeNodes(dir))
+	return errors.Join(err, writeNodeConfigs(dir))
 }
 
-func writeNodes(dir string) error {
+// writeNodeConfigs generates each node's configuration and its checksum from the cluster.yaml in dir.
+func writeNodeConfigs(dir string) error {
 	spec, err := clusterspec.Load(dir, "")
 	if err != nil {
 		return err
 	}
 	spec.DropPublicListener()
 	for _, slot := range spec.Slots() {
-		config, folder := spec.NodeConfig(slot, false), filepath.Join(dir, slot)
-		err = errors.Join(err, clusterspec.Write(folder, clusterspec.NodeFile, config), clusterspec.Write(folder, clusterspec.SumFile, []byte(clusterspec.Sum(config))))
+		config := spec.NodeConfig(slot, false)
+		folder := filepath.Join(dir, slot)
+		configErr := clusterspec.Write(folder, clusterspec.NodeFile, config)
+		sumErr := clusterspec.Write(folder, clusterspec.SumFile, []byte(clusterspec.Sum(config)))
+		err = errors.Join(err, configErr, sumErr)
 	}
 	return err
 }

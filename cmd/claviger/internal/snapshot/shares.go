@@ -28,7 +28,8 @@ func ShareFiles(dir string) []string {
 	return names
 }
 
-// FindShare returns the newest share that a share key decrypts in some operators' folders. Of equal ones it prefers the first folder's.
+// FindShare searches operators' folders for the shares that the age key in keyFile decrypts, and returns the path of the
+// newest. Among equally new shares, it prefers the one in the earliest of dirs.
 func FindShare(s *cli.Streams, keyFile string, dirs ...string) (found string, err error) {
 	if _, err := readIdentities(s, []string{keyFile}); err != nil {
 		return "", err
@@ -36,11 +37,13 @@ func FindShare(s *cli.Streams, keyFile string, dirs ...string) (found string, er
 	var newest uint64
 	for _, dir := range slices.Backward(dirs) {
 		for _, name := range ShareFiles(dir) {
-			number, _ := strconv.ParseUint(strings.TrimPrefix(path.Base(path.Dir(name)), "shares-"), 10, 64) // 0 for the genesis
+			// Renewed shares are in a directory shares-N. Those of the bootstrap are in shares, and get the number 0.
+			number, _ := strconv.ParseUint(strings.TrimPrefix(path.Base(path.Dir(name)), "shares-"), 10, 64)
 			share, err := ReadShare(s, filepath.Join(dir, name), []string{keyFile})
 			clear(share)
 			if err == nil && number >= newest {
-				found, newest = filepath.Join(dir, name), number
+				found = filepath.Join(dir, name)
+				newest = number
 			}
 		}
 	}
@@ -64,9 +67,10 @@ func ReadShare(s *cli.Streams, name string, keyFiles []string) ([]byte, error) {
 		return nil, err
 	}
 	plain, err := age.Decrypt(armor.NewReader(bytes.NewReader(bytes.TrimSpace(raw))), identities...)
-	if _, other := errors.AsType[*age.NoIdentityMatchError](err); other {
+	if _, wrongKey := errors.AsType[*age.NoIdentityMatchError](err); wrongKey {
 		return nil, fmt.Errorf("%s is encrypted for another share key; the name of your share has the first digits of your operator key", name)
-	} else if err != nil {
+	}
+	if err != nil {
 		return nil, fmt.Errorf("%s is damaged: %w", name, err)
 	}
 	return io.ReadAll(io.LimitReader(plain, clearshare.MaxFile))
@@ -79,7 +83,7 @@ func readIdentities(s *cli.Streams, keyFiles []string) (all []age.Identity, err 
 			return nil, err
 		}
 		identities, err := age.ParseIdentities(bytes.NewReader(raw))
-		if err != nil { // the error could quote a secret
+		if err != nil { // err is not shown, because it could quote a secret
 			return nil, cli.Usagef("%s has no plain age key. For a hardware key or a passphrase, pipe the output of 'age --decrypt' to --share -", name)
 		}
 		all = append(all, identities...)

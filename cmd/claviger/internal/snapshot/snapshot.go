@@ -26,8 +26,11 @@ import (
 )
 
 const (
-	indexName = "snapshot.index"
-	format    = 1
+	indexName     = "snapshot.index"
+	formatVersion = 1
+
+	maxIndexSize = 16 << 20 // bytes
+	sizeSlack    = 16 << 20 // bytes by which the unpacked members may exceed the size of the snapshot
 )
 
 // MaxSize bounds the sum of all members, in bytes.
@@ -38,24 +41,26 @@ type index struct {
 	Files  map[string]api.ID `json:"files"`
 }
 
-var topLevel = regexp.MustCompile(`^(cluster\.(yaml|json)|node-policy\.json|pccs-ca\.pem|(functions-)?(registers\.json|firmware-\d{1,4}\.binarypb))$`)
+var topLevelName = regexp.MustCompile(`^(cluster\.(yaml|json)|node-policy\.json|pccs-ca\.pem|(functions-)?(registers\.json|firmware-\d{1,4}\.binarypb))$`)
 
-// Allows reports whether a snapshot may have a member of this name. No such name is a key or a program, or leaves the folder.
+// Allows reports whether a snapshot may contain a member with this name. It allows no private key, no program, and no path
+// that leads out of the folder.
 func Allows(name string) bool {
 	folder, rest, _ := strings.Cut(name, "/")
-	return topLevel.MatchString(name) || (api.ValidSlot(folder) && manageapi.Readable.MatchString(rest))
+	return topLevelName.MatchString(name) || (api.ValidSlot(folder) && manageapi.Readable.MatchString(rest))
 }
 
-// Pack writes all files of a folder into a new snapshot, as a whole or not at all. It returns the SHA-256 of the snapshot.
+// Pack atomically writes all files of the folder dir into a new snapshot. It returns the SHA-256 of the snapshot.
 func Pack(dir, name string) (sum api.ID, err error) {
 	file, err := durable.Begin(name, 0o600)
 	if err != nil {
 		return sum, err
 	}
 	defer file.Drop()
-	hash, list := sha256.New(), index{format, map[string]api.ID{}}
+	hash := sha256.New()
+	list := index{Format: formatVersion, Files: map[string]api.ID{}}
 	archive := zip.NewWriter(io.MultiWriter(file, hash))
-	if err := fs.WalkDir(os.DirFS(dir), ".", func(member string, e fs.DirEntry, err error) error {
+	err = fs.WalkDir(os.DirFS(dir), ".", func(member string, e fs.DirEntry, err error) error {
 		if err != nil || e.IsDir() {
 			return err
 		}
@@ -69,7 +74,8 @@ func Pack(dir, name string) (sum api.ID, err error) {
 		defer content.Close()
 		list.Files[member], err = addMember(archive, member, content)
 		return err
-	}); err != nil {
+	})
+	if err != nil {
 		return sum, err
 	}
 	raw, _ := json.Marshal(list)
@@ -80,13 +86,14 @@ func Pack(dir, name string) (sum api.ID, err error) {
 	return api.ID(hash.Sum(nil)), file.Create()
 }
 
-// addMember does not compress, because most of the content is encrypted.
+// addMember adds a file to the archive, and returns its SHA-256. It does not compress, because most content is encrypted.
 func addMember(archive *zip.Writer, name string, content io.Reader) (api.ID, error) {
 	hash := sha256.New()
 	member, err := archive.CreateHeader(&zip.FileHeader{Name: name, Modified: time.Now()})
-	if err == nil {
-		_, err = io.Copy(io.MultiWriter(member, hash), content)
+	if err != nil {
+		return api.ID{}, err
 	}
+	_, err = io.Copy(io.MultiWriter(member, hash), content)
 	return api.ID(hash.Sum(nil)), err
 }
 
@@ -101,13 +108,18 @@ func Unpack(file io.ReaderAt, size int64, to manageapi.Folder) error {
 	}
 	var list index
 	member, err := archive.Open(indexName)
-	if err != nil || json.NewDecoder(io.LimitReader(member, 16<<20)).Decode(&list) != nil {
+	if err != nil {
 		return ErrDamaged
 	}
-	if list.Format != format {
+	if err := json.NewDecoder(io.LimitReader(member, maxIndexSize)).Decode(&list); err != nil {
+		return ErrDamaged
+	}
+	if list.Format != formatVersion {
 		return fmt.Errorf("the snapshot has format %d, which needs a newer claviger", list.Format)
 	}
-	capacity := uint64(min(size, MaxSize)) + 16<<20 // encrypted members cannot be compressed
+
+	// Encrypted members cannot be compressed, so a genuine snapshot never unpacks to much more than its own size.
+	capacity := uint64(min(size, MaxSize)) + sizeSlack
 	for _, f := range archive.File {
 		if f.Name == indexName {
 			continue

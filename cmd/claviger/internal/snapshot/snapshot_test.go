@@ -53,7 +53,7 @@ func TestRepackedSnapshotIsRefused(t *testing.T) {
 	} {
 		var file bytes.Buffer
 		archive := zip.NewWriter(&file)
-		list, _ := json.Marshal(index{format, listed})
+		list, _ := json.Marshal(index{formatVersion, listed})
 		_, first := addMember(archive, name, strings.NewReader(content))
 		_, second := addMember(archive, indexName, bytes.NewReader(list))
 		if err := errors.Join(first, second, archive.Close()); err != nil {
