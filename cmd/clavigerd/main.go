@@ -1,5 +1,5 @@
-// Command clavigerd is a key node: it runs in an SGX enclave (build tag ego, started by ego run) or in a confidential
-// VM. It trusts the roots of Intel and AMD, and cannot be told otherwise. clavigerd-sim is the same on the simulator.
+// Command clavigerd is a key node. It runs in an SGX enclave (build tag ego, started by ego run) or in a confidential VM.
+// It trusts the roots of Intel and AMD, and no configuration can change that. For the simulator, see clavigerd-sim.
 package main
 
 import (
@@ -25,7 +25,7 @@ func main() {
 
 func run(ctx context.Context, args, env []string, stdin io.Reader, stdout, stderr io.Writer) int {
 	s := &cli.Streams{Env: env, In: stdin, Out: stdout, Err: stderr}
-	var begin kdsd.ModeFlags
+	var modeFlags kdsd.ModeFlags
 	cmd := daemon.Command(s, "clavigerd CONFIG", "Run a key node in an enclave",
 		`Runs a key node inside a TEE. By default it joins the cluster in the configuration's cluster file. With --genesis it
 bootstraps a new cluster: it writes `+node.StatementFile+` under data/genesis and waits for the
@@ -40,14 +40,14 @@ With --setup the node is managed over the network, for machines without a login:
 
 It refuses to start outside a TEE. To try it without TEE hardware, use clavigerd-sim or 'claviger dev'.`,
 		"  clavigerd /etc/claviger/node.yaml\n  clavigerd --genesis /etc/claviger/node.yaml",
-		func(ctx context.Context, file string) error { return start(ctx, s, file, &begin) },
-		func(s *cli.Streams, file string) error { return check(s, file, &begin) })
-	begin.Register(cmd.Flags())
+		func(ctx context.Context, file string) error { return start(ctx, s, file, &modeFlags) },
+		func(s *cli.Streams, file string) error { return check(s, file, &modeFlags) })
+	modeFlags.Register(cmd.Flags())
 	return cli.Run(ctx, cmd, s, args)
 }
 
-func start(ctx context.Context, s *cli.Streams, file string, begin *kdsd.ModeFlags) error {
-	mode, err := begin.Mode()
+func start(ctx context.Context, s *cli.Streams, file string, modeFlags *kdsd.ModeFlags) error {
+	mode, err := modeFlags.Mode()
 	if err != nil {
 		return err
 	}
@@ -55,14 +55,14 @@ func start(ctx context.Context, s *cli.Streams, file string, begin *kdsd.ModeFla
 	if err != nil {
 		return err
 	}
-	if begin.Setup {
-		return kdsd.Setup(ctx, s, file, begin, kdsd.Hardware(file, attest.Root{}, pinned))
+	if modeFlags.Setup {
+		return kdsd.Setup(ctx, s, file, modeFlags, kdsd.Hardware(file, attest.Root{}, pinned))
 	}
 	return kdsd.Start(ctx, s, file, attest.Root{}, pinned, mode)
 }
 
-func check(s *cli.Streams, file string, begin *kdsd.ModeFlags) error {
-	mode, err := begin.Mode()
+func check(s *cli.Streams, file string, modeFlags *kdsd.ModeFlags) error {
+	mode, err := modeFlags.Mode()
 	if err != nil {
 		return err
 	}
@@ -78,8 +78,9 @@ func pinnedID() (id api.ID, err error) {
 	if clusterID == "" {
 		return id, nil
 	}
-	if id, err = api.ParseID(clusterID); err != nil {
-		err = fmt.Errorf("this binary was built with a malformed cluster id: %w", err)
+	id, err = api.ParseID(clusterID)
+	if err != nil {
+		return id, fmt.Errorf("this binary was built with a malformed cluster id: %w", err)
 	}
-	return id, err
+	return id, nil
 }
