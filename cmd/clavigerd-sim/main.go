@@ -1,5 +1,5 @@
-// Command clavigerd-sim is a key node on the simulator: clavigerd in all but the machine, the root of trust and the
-// operators' signatures. It protects nothing.
+// Command clavigerd-sim is a key node on the simulator. It runs the same code as clavigerd, except for the machine, the
+// root of trust and the operators' signatures. It protects nothing.
 package main
 
 import (
