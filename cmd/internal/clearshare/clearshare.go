@@ -14,13 +14,13 @@ import (
 	"github.com/claviger/claviger/kds"
 )
 
-// MaxFile bounds a file with one share of a recovery key, in bytes.
+// MaxFile is the size limit of a file with one share, in bytes.
 const MaxFile = 4 << 10
 
-// errFile does not repeat what is in the file.
+// errFile deliberately does not quote the file, which may contain a secret.
 var errFile = errors.New("not a share of a recovery key: want the hexadecimal digits that were written at bootstrap")
 
-// Parse reads one share as Write writes it.
+// Parse decodes one share in the format of Write.
 func Parse(text []byte) (kds.Share, error) {
 	if len(text) > MaxFile {
 		return kds.Share{}, errFile
@@ -34,8 +34,8 @@ func Parse(text []byte) (kds.Share, error) {
 	return kds.ParseShare(raw)
 }
 
-// Write returns a genesis' Shares that writes each share in the clear to a file of its own below dir. It is for
-// simulated clusters: whoever reads enough of the files has the roots of the cluster.
+// Write returns a function for node.Genesis.Shares that writes each share, unencrypted, to its own file in dir. Use it only
+// for simulated clusters, because anyone who reads a threshold of the files can decrypt the cluster's root secrets.
 func Write(dir string, log *slog.Logger) func([]kds.Share) error {
 	return func(shares []kds.Share) error {
 		if err := kdsd.SetAside(dir, log); err != nil {
@@ -49,7 +49,8 @@ func Write(dir string, log *slog.Logger) func([]kds.Share) error {
 				return err
 			}
 		}
-		log.Info("wrote the shares of the recovery key unencrypted (simulator only); give each to a different operator", "directory", dir, "shares", len(shares))
+		log.Info("wrote the shares of the recovery key unencrypted (simulator only); give each to a different operator",
+			"directory", dir, "shares", len(shares))
 		return nil
 	}
 }
