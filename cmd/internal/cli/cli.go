@@ -27,12 +27,13 @@ import (
 // Exit codes of every binary.
 const (
 	ExitDone   = 0
-	ExitFailed = 1 // refused, or failed while doing it
+	ExitFailed = 1 // the operation was refused, or failed
 	ExitUsage  = 2 // the command line or a configuration file is wrong; nothing was attempted
-	ExitFinal  = 3 // of a daemon: it must not start again before people have decided something
+	ExitFinal  = 3 // a daemon must not be restarted until an operator has intervened
 )
 
-// Streams is the world a command sees: nothing in the tree reads os.Stdin, os.Args or the environment itself.
+// Streams contains a command's environment and standard streams. Commands use it instead of reading os.Stdin, os.Args or
+// the process's environment themselves.
 type Streams struct {
 	Env  []string
 	In   io.Reader
@@ -40,10 +41,10 @@ type Streams struct {
 	Err  io.Writer
 	JSON bool // set by --json
 
-	noticed *sync.Map // texts of Notice; set by Run
+	noticed *sync.Map // the texts that Notice has printed; set by Run
 }
 
-// Getenv returns a variable of the environment; one that is not set is empty.
+// Getenv returns the value of an environment variable, or "" if it is not set.
 func (s *Streams) Getenv(name string) string {
 	for _, pair := range slices.Backward(s.Env) {
 		if value, found := strings.CutPrefix(pair, name+"="); found {
@@ -53,30 +54,32 @@ func (s *Streams) Getenv(name string) string {
 	return ""
 }
 
-// UsageError marks an error as the caller's: exit code 2.
+// UsageError marks an error as a mistake in the command line or the configuration. It causes exit code 2.
 type UsageError struct{ Err error }
 
 func (e *UsageError) Error() string { return e.Err.Error() }
 func (e *UsageError) Unwrap() error { return e.Err }
 
-// FinalError marks an error that no other start of the same daemon mends: exit code 3.
+// FinalError marks an error that restarting the daemon will not fix. It causes exit code 3.
 type FinalError struct{ Err error }
 
 func (e *FinalError) Error() string { return e.Err.Error() }
 func (e *FinalError) Unwrap() error { return e.Err }
 
-// Usagef makes a UsageError. The sentence says what to do.
+// Usagef returns a UsageError. Its message should tell the user what to do.
 func Usagef(format string, args ...any) error { return &UsageError{fmt.Errorf(format, args...)} }
 
-// Ended is the exit code of a program that a command has run. It is no error of the command, so nothing is said about it.
+// Ended is an error that makes the command exit with the given code, without printing a message. A command uses it to pass
+// on the exit code of a program that it has run.
 type Ended int
 
 func (e Ended) Error() string { return fmt.Sprintf("the program ended with exit code %d", int(e)) }
 
-// Main runs a binary with the world of its process until SIGINT, SIGTERM or SIGHUP, and exits with its code.
+// Main calls run with the process's arguments, environment and streams, and exits with the code that run returns. SIGINT,
+// SIGTERM and SIGHUP cancel the context.
 func Main(run func(ctx context.Context, args, env []string, stdin io.Reader, stdout, stderr io.Writer) int) {
 	stops := []os.Signal{os.Interrupt, syscall.SIGTERM}
-	if !signal.Ignored(syscall.SIGHUP) { // as nohup has it
+	if !signal.Ignored(syscall.SIGHUP) { // under nohup, SIGHUP stays ignored
 		stops = append(stops, syscall.SIGHUP)
 	}
 	ctx, stop := interrupt.Context(func() { fmt.Fprintln(os.Stderr, interrupt.Notice) }, stops...)
@@ -85,22 +88,26 @@ func Main(run func(ctx context.Context, args, env []string, stdin io.Reader, std
 	os.Exit(code)
 }
 
-// Run executes the command tree below root with args and returns the exit code. It adds the flags --json and --version, reports the
-// error if there is one, and treats everything that is refused before a command starts as wrong usage.
+// Run executes the command tree below root with args, prints the error if there is one, and returns the exit code. It adds
+// the flags --json and --version. Any error that occurs before a command starts counts as wrong usage.
 func Run(ctx context.Context, root *cobra.Command, s *Streams, args []string) int {
 	started := false
 	s.noticed = new(sync.Map)
-	out := &result{w: s.Out}
-	s.Out, s.Err = out, &shared{w: s.Err}
-	root.SilenceErrors, root.SilenceUsage = true, true
+	out := &resultWriter{w: s.Out}
+	s.Out = out
+	s.Err = &lockedWriter{w: s.Err}
+
+	root.SilenceErrors = true
+	root.SilenceUsage = true
 	root.PersistentFlags().BoolVar(&s.JSON, "json", false, "print results and errors as JSON")
 	root.PersistentPreRun = func(cmd *cobra.Command, _ []string) {
 		started = true
 		cmd.Flags().Visit(func(f *pflag.Flag) {
-			if v, ok := f.Value.(*overridable); ok && v.overridden {
+			if v, ok := f.Value.(*overridableValue); ok && v.overridden {
 				s.Notice("warning: --" + f.Name + " is given more than once, and only its last value is used")
 			}
-			if IsStdout(f.Value.String()) { // the file has standard output to itself
+			// If a flag directs a file to standard output, print the result on standard error, so that they do not mix.
+			if IsStdout(f.Value.String()) {
 				out.w = s.Err
 			}
 		})
@@ -110,21 +117,17 @@ func Run(ctx context.Context, root *cobra.Command, s *Streams, args []string) in
 	root.SetIn(s.In)
 	root.SetOut(s.Out)
 	root.SetErr(s.Err)
-	strict(root)
-	if len(args) > 0 && strings.HasPrefix(args[0], cobra.ShellCompRequestCmd) { // the shell asks, and nobody else needs it
-		completed(root)
+	addStrictChecks(root)
+	if len(args) > 0 && strings.HasPrefix(args[0], cobra.ShellCompRequestCmd) { // only a completion request from the shell needs them
+		addCompletions(root)
 	}
-	versioned(root, slices.Contains(args, "--json"))
-	cmd, err := root.ExecuteContextC(ctx)
-	if err == nil && !cmd.Runnable() { // as in 'completion bsh', for which cobra prints the help
-		err = NoCommand(cmd, cmd.Flags().Args())
-	}
-	if err == nil && cmd != root && cmd.Flags().Changed("version") && slices.Contains(args, "-v") {
-		s.Notice("warning: -v means --version, so the command has not run")
-	}
-	if _, usage := errors.AsType[*UsageError](err); out.err != nil && (err == nil || !started) {
-		err = out.err
-	} else if err != nil && !started && !usage {
+	addVersionSupport(root, slices.Contains(args, "--json"))
+
+	cmd, err := executeCommand(ctx, root, s, args)
+	_, isUsage := errors.AsType[*UsageError](err)
+	if out.err != nil && (err == nil || !started) {
+		err = out.err // the result or the help text could not be written
+	} else if err != nil && !started && !isUsage {
 		err = &UsageError{err}
 	}
 	if err == nil {
@@ -133,8 +136,25 @@ func Run(ctx context.Context, root *cobra.Command, s *Streams, args []string) in
 	if code, ok := errors.AsType[Ended](err); ok {
 		return int(code)
 	}
-	s.JSON = s.JSON || (!started && slices.Contains(args, "--json")) // it may stand behind the fault
-	return s.report(cmd, redact.Error(err, values(args)...))
+	s.JSON = s.JSON || (!started && slices.Contains(args, "--json")) // parsing may have failed before it reached --json
+	return s.reportError(cmd, redact.Error(err, possibleURLs(args)...))
+}
+
+// executeCommand runs the command that args select, and handles two cases in which cobra succeeds without running one.
+func executeCommand(ctx context.Context, root *cobra.Command, s *Streams, args []string) (*cobra.Command, error) {
+	cmd, err := root.ExecuteContextC(ctx)
+	if err != nil {
+		return cmd, err
+	}
+	if !cmd.Runnable() { // for a mistyped subcommand such as 'completion bsh', cobra only prints the help
+		if err := NoCommand(cmd, cmd.Flags().Args()); err != nil {
+			return cmd, err
+		}
+	}
+	if cmd != root && cmd.Flags().Changed("version") && slices.Contains(args, "-v") {
+		s.Notice("warning: -v means --version, so the command has not run")
+	}
+	return cmd, nil
 }
 
 // IsStdout reports whether a file name stands for standard output.
@@ -142,8 +162,9 @@ func IsStdout(name string) bool {
 	return name == "/dev/stdout" || name == "/dev/fd/1" || name == "/proc/self/fd/1"
 }
 
-// values returns the arguments that may be URLs, without the flag in --flag=value.
-func values(args []string) (list []string) {
+// possibleURLs returns the arguments that may be URLs, whose credentials must be redacted from errors. Of an argument
+// --flag=value, it returns only the value.
+func possibleURLs(args []string) (list []string) {
 	for _, arg := range args {
 		if strings.HasPrefix(arg, "-") {
 			_, arg, _ = strings.Cut(arg, "=")
@@ -155,22 +176,24 @@ func values(args []string) (list []string) {
 	return list
 }
 
-// Group is a command that only holds others: alone it prints its help, with an unknown word it is wrong usage.
+// Group returns a command that only contains subcommands. Without arguments it prints its help. An unknown subcommand is
+// wrong usage.
 func Group(use, short string, commands ...*cobra.Command) *cobra.Command {
 	group := &cobra.Command{Use: use, Short: short, Args: NoCommand, RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() }}
 	group.AddCommand(commands...)
 	return group
 }
 
-// NoCommand refuses the arguments of a command that has others below it: none of them was meant.
+// NoCommand is the argument check of a command with subcommands. Any argument that reaches it is an unknown subcommand, so
+// it returns a usage error that suggests similar names.
 func NoCommand(cmd *cobra.Command, args []string) error {
 	if len(args) == 0 {
 		return nil
 	}
 	var names []string
-	for _, below := range cmd.Commands() {
-		if below.IsAvailableCommand() {
-			names = append(names, below.Name())
+	for _, sub := range cmd.Commands() {
+		if sub.IsAvailableCommand() {
+			names = append(names, sub.Name())
 		}
 	}
 	return &UsageError{Suggest(fmt.Errorf("unknown command %q; '%s --help' lists the commands", args[0], cmd.CommandPath()), "", args[0], names)}
@@ -185,36 +208,36 @@ type Failure struct {
 	Reason   string        `json:"reason,omitempty"` // when the error has a name: see Reasoned
 	Failures []api.Failure `json:"failures,omitempty"`
 
-	// Outcome says whether a request to a function host has happened.
+	// Outcome says whether a failed request to a function host has taken effect.
 	Outcome string `json:"outcome,omitempty"`
 
-	// What a function had to say that failed.
+	// The stack trace and the log of a function that has failed.
 	Stack     string `json:"stack,omitempty"`
 	Logs      any    `json:"logs,omitempty"`
 	Truncated bool   `json:"logs_truncated,omitempty"`
 
-	// What is wrong with the sources of a function, place by place.
+	// The errors in a function's source code, each with its position.
 	Messages any `json:"messages,omitempty"`
 
-	// What every line of a log has, for the last one of a daemon.
+	// The standard fields of a log line. They are set for the error with which a daemon exits, which ends its log.
 	Time    string `json:"time,omitempty"`
 	Level   string `json:"level,omitempty"`
 	Message string `json:"msg,omitempty"`
 }
 
-// Detailed is an error that knows more than its text.
+// Detailed is an error that adds further fields to its Failure.
 type Detailed interface {
 	error
 	Detail(*Failure)
 }
 
-// Reasoned is an error with a name for programs, which stays the same when its text changes.
+// Reasoned is an error with a machine-readable name, which stays the same when its text changes.
 type Reasoned interface {
 	error
 	Reason() string // lower case, words joined by underscores
 }
 
-// Describe sorts err into its JSON form: stage and failed clauses are there when the error carries them.
+// Describe converts err to its JSON form. It includes the stage and the failed clauses if the error carries them.
 func Describe(err error) Failure {
 	f := Failure{Error: err.Error(), Exit: ExitFailed}
 	if _, ok := errors.AsType[*UsageError](err); ok || errors.Is(err, durable.ErrDash) {
@@ -233,7 +256,9 @@ func Describe(err error) Failure {
 		f.Failures = Clauses(d)
 	}
 	if p, ok := errors.AsType[*api.Problem](err); ok {
-		f.Code, f.Stage, f.Failures = p.Code, p.Stage, p.Failures
+		f.Code = p.Code
+		f.Stage = p.Stage
+		f.Failures = p.Failures
 	}
 	if d, ok := errors.AsType[Detailed](err); ok {
 		d.Detail(&f)
@@ -250,7 +275,8 @@ func Clauses(d *policy.Denied) []api.Failure {
 	return out
 }
 
-func (s *Streams) report(cmd *cobra.Command, err error) int {
+// reportError prints err on standard error, and returns the exit code for it.
+func (s *Streams) reportError(cmd *cobra.Command, err error) int {
 	if IsAddressInUse(err) {
 		err = fmt.Errorf("%w; another process listens there, perhaps an earlier run of this one: stop it, or choose another address", err)
 	}
@@ -261,7 +287,7 @@ func (s *Streams) report(cmd *cobra.Command, err error) int {
 		}
 		return f.Exit
 	}
-	fmt.Fprintf(s.Err, "%s: %s\n", cmd.CommandPath(), Plain(f.lines()))
+	fmt.Fprintf(s.Err, "%s: %s\n", cmd.CommandPath(), Plain(f.formatText()))
 	for line := range strings.Lines(f.Stack) {
 		fmt.Fprintf(s.Err, "    %s\n", Plain(strings.TrimSpace(line)))
 	}

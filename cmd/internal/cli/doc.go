@@ -1,6 +1,6 @@
-// Package cli is what every binary of the project does the same way: run a cobra command tree against given streams,
-// print results for people or as JSON, and turn errors into sentences and exit codes.
+// Package cli contains what all binaries of the project share. It runs a cobra command tree against given streams, prints
+// results as text or as JSON, and turns errors into messages and exit codes.
 //
-// Exit codes: 0 done, 1 refused or failed, 2 wrong usage. Results go to standard output and nothing else does; errors
-// go to standard error, with --json as one object {"error", "exit", "code", "stage", "reason", "failures"}.
+// The exit code is 0 for success, 1 for a refusal or failure, and 2 for wrong usage. Only results go to standard output.
+// Errors go to standard error, with --json as one object {"error", "exit", "code", "stage", "reason", "failures"}.
 package cli

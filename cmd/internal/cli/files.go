@@ -16,8 +16,8 @@ import (
 // ErrTooLarge reports a file over its limit.
 var ErrTooLarge = errors.New("file is too large")
 
-// ReadFile reads at most limit bytes of a file; "-" is standard input. A longer file is ErrTooLarge: what is read here
-// comes from outside and is bounded before anything looks at it. A missing file is wrong usage.
+// ReadFile reads a file of at most limit bytes. The name "-" means standard input. The file is untrusted, so its size is
+// checked before anything parses it: a longer one gives ErrTooLarge. A missing file is a usage error.
 func (s *Streams) ReadFile(name string, limit int64) ([]byte, error) {
 	in, size, err := s.Open(name, limit)
 	if err != nil {
@@ -27,7 +27,7 @@ func (s *Streams) ReadFile(name string, limit int64) ([]byte, error) {
 	return readAll(name, in, size)
 }
 
-// ReadStart is ReadFile for the first n bytes of a file, which may have more.
+// ReadStart is like ReadFile, but returns the first n bytes of a file of any size.
 func (s *Streams) ReadStart(name string, n int64) ([]byte, error) {
 	in, size, err := s.Open(name, math.MaxInt64)
 	if err != nil {
@@ -37,8 +37,8 @@ func (s *Streams) ReadStart(name string, n int64) ([]byte, error) {
 	return readAll(name, io.LimitReader(in, n), min(size, n))
 }
 
-// Open is ReadFile as a stream. The size is 0 if it is not known, as for a pipe. A file that is too large is refused unread, and a
-// pipe fails at the limit.
+// Open is like ReadFile, but returns a stream. The size is 0 if it is unknown, as for a pipe. A regular file that is too
+// large is refused at once. Reading from a pipe fails when the limit is exceeded.
 func (s *Streams) Open(name string, limit int64) (_ io.ReadCloser, size int64, err error) {
 	if name == "-" {
 		return &limitedFile{ReadCloser: io.NopCloser(s.In), limit: limit}, 0, nil
@@ -55,12 +55,12 @@ func (s *Streams) Open(name string, limit int64) (_ io.ReadCloser, size int64, e
 	}
 	if size > limit {
 		f.Close()
-		return nil, 0, fmt.Errorf("%s: %w", name, tooLarge(limit))
+		return nil, 0, fmt.Errorf("%s: %w", name, tooLargeError(limit))
 	}
 	return &limitedFile{ReadCloser: f, limit: limit}, size, nil
 }
 
-func tooLarge(limit int64) error {
+func tooLargeError(limit int64) error {
 	return fmt.Errorf("%w: at most %d bytes are read", ErrTooLarge, limit)
 }
 
@@ -72,13 +72,15 @@ type limitedFile struct {
 
 func (f *limitedFile) Read(b []byte) (int, error) {
 	n, err := f.ReadCloser.Read(b)
-	if f.read += int64(n); f.read > f.limit {
-		return 0, tooLarge(f.limit)
+	f.read += int64(n)
+	if f.read > f.limit {
+		return 0, tooLargeError(f.limit)
 	}
 	return n, err
 }
 
-// readAll allocates once if the size is known. A buffer that grows takes several times the size of the file.
+// readAll reads in to its end. If the size is known, it allocates only once, because a growing buffer would use several
+// times the size of the file.
 func readAll(name string, in io.Reader, size int64) (raw []byte, err error) {
 	if size == 0 {
 		raw, err = io.ReadAll(in)
@@ -96,7 +98,7 @@ func readAll(name string, in io.Reader, size int64) (raw []byte, err error) {
 	return raw, nil
 }
 
-// ReadText is ReadFile for text, however an editor has saved it: see package textfile.
+// ReadText is like ReadFile, but normalizes the text encodings that editors produce. See package textfile.
 func (s *Streams) ReadText(name string, limit int64) ([]byte, error) {
 	raw, err := s.ReadFile(name, limit)
 	if err != nil {

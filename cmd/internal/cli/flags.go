@@ -10,15 +10,15 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// errEmpty is an empty value. A script that forgot to set a variable would otherwise get what no flag at all means, and a check would
-// pass that it has asked for.
+// errEmpty refuses an empty flag value or argument. Otherwise, a script that forgot to set a variable would behave as if
+// the flag were absent, and would silently skip the check that it asked for.
 var errEmpty = errors.New("it is empty; leave it out, or check for an unset shell variable")
 
-// filled is a flag whose value is never empty. Where empty means something, say it with another flag.
-type filled struct{ pflag.Value }
+// nonEmptyValue wraps a flag's value, and refuses empty text. If "none" is a meaningful choice, offer a separate flag.
+type nonEmptyValue struct{ pflag.Value }
 
 // Set implements pflag.Value.
-func (v filled) Set(text string) error {
+func (v nonEmptyValue) Set(text string) error {
 	parts := []string{text}
 	if v.Type() == "stringSlice" {
 		parts = strings.Split(text, ",")
@@ -31,57 +31,60 @@ func (v filled) Set(text string) error {
 	return v.Value.Set(text)
 }
 
-// listed is filled for a flag with a list, which completion has to know.
-type listed struct {
-	filled
+// nonEmptyList is nonEmptyValue for a list. It keeps the pflag.SliceValue methods, which shell completion looks for.
+type nonEmptyList struct {
+	nonEmptyValue
 	pflag.SliceValue
 }
 
-// checks are the flags that name a check, a thing to be checked, or an input that other tools add up.
-// Of two values the last would win, and the answer would look like one for both. Other flags may be overridden, as wrapper scripts do.
-// COMMAND:FLAG counts in that command only.
-var checks = strings.Fields(`constraint policy runtime nonce report-data cluster-id generation-id min-epoch statement proposal witnesses
+// singleValueFlags are the flags that must not be given twice with different values. They name a check, an input to verify,
+// or an input that other tools accumulate. If the last value silently won, the result would seem to cover both values.
+// Other flags may be overridden, as wrapper scripts do. An entry COMMAND:FLAG applies only to that command.
+var singleValueFlags = strings.Fields(`constraint policy runtime nonce report-data cluster-id generation-id min-epoch statement proposal witnesses
 	check register batch quote evidence root bundle collateral tcb-info qe-identity tcb-chain pck-crl root-crl amd-crl
 	log good-log machine-log firmware initrd cmdline disk env-file file fetch:data`)
 
 var errTwice = errors.New("the flag is given twice, but takes only one value")
 
-// once is a flag that refuses a second, different value.
-type once struct {
+// singleValue wraps a flag's value, and refuses a second, different one.
+type singleValue struct {
 	pflag.Value
 	first *string
 }
 
 // Set implements pflag.Value.
-func (v *once) Set(text string) error {
+func (v *singleValue) Set(text string) error {
 	if v.first != nil && *v.first != text {
 		return errTwice
 	}
 	v.first = &text
-	return filled{v.Value}.Set(text)
+	return nonEmptyValue{v.Value}.Set(text)
 }
 
 var (
 	// scalarTypes are the types of flags whose last value wins.
 	scalarTypes = strings.Fields("string int int64 uint uint16 uint32 uint64")
-	// settings are the flags that wrapper scripts commonly override, so they cause no warning.
-	settings = strings.Fields("sim cluster dir host machine image image-version kind")
+	// quietlyOverridable are the flags that wrapper scripts commonly override, so overriding them causes no warning.
+	quietlyOverridable = strings.Fields("sim cluster dir host machine image image-version kind")
 )
 
-// overridable is a flag that notes whether a later value has replaced a different one.
-type overridable struct {
+// overridableValue wraps a flag's value, and records whether a later value has replaced a different one.
+type overridableValue struct {
 	pflag.Value
 	last       string
 	overridden bool
 }
 
 // Set implements pflag.Value.
-func (v *overridable) Set(text string) error {
-	v.last, v.overridden = text, v.overridden || (v.last != "" && v.last != text)
+func (v *overridableValue) Set(text string) error {
+	if v.last != "" && v.last != text {
+		v.overridden = true
+	}
+	v.last = text
 	return v.Value.Set(text)
 }
 
-// Unused refuses the first of these flags that was given. The reason completes the sentence "--NAME has no effect".
+// Unused returns a usage error if any of the named flags was given. The reason completes the sentence "--NAME has no effect".
 func Unused(cmd *cobra.Command, reason string, names ...string) error {
 	for _, name := range names {
 		if cmd.Flags().Changed(name) {
@@ -91,7 +94,7 @@ func Unused(cmd *cobra.Command, reason string, names ...string) error {
 	return nil
 }
 
-// mayBeEmpty marks flags whose empty value means something else than none.
+// mayBeEmpty is the annotation of flags for which an empty value differs from leaving the flag out.
 const mayBeEmpty = "claviger_may_be_empty"
 
 // MayBeEmpty lets a flag be empty. Its help says what that means.
@@ -101,43 +104,50 @@ func MayBeEmpty(flags *pflag.FlagSet, name string) {
 	}
 }
 
-// strict makes every flag and argument of a command and those below it refuse to be empty, and errors name what is missing.
-func strict(cmd *cobra.Command) {
+// addStrictChecks makes cmd and its subcommands refuse empty flags and arguments, and name missing arguments in errors.
+func addStrictChecks(cmd *cobra.Command) {
 	for _, flags := range []*pflag.FlagSet{cmd.Flags(), cmd.PersistentFlags()} {
-		flags.VisitAll(func(f *pflag.Flag) {
-			if f.DefValue == "[]" {
-				f.DefValue = "" // the help would show it: it knows its own types only
-			}
-			if f.Annotations[mayBeEmpty] != nil {
-				return
-			}
-			if list, ok := f.Value.(pflag.SliceValue); ok {
-				f.Value = listed{filled{f.Value}, list}
-			} else if (slices.Contains(checks, f.Name) || slices.Contains(checks, cmd.Name()+":"+f.Name)) && f.Value.Type() != "bool" {
-				f.Value = &once{Value: f.Value}
-			} else if f.Value.Type() == "string" {
-				f.Value = filled{f.Value}
-			}
-			if slices.Contains(scalarTypes, f.Value.Type()) && !slices.Contains(settings, f.Name) {
-				f.Value = &overridable{Value: f.Value}
-			}
-		})
+		flags.VisitAll(func(f *pflag.Flag) { wrapFlagValue(cmd, f) })
 	}
-	cmd.Args = arguments(cmd.Use, cmd.Args)
-	for _, below := range cmd.Commands() {
-		strict(below)
+	cmd.Args = checkArguments(cmd.Use, cmd.Args)
+	for _, sub := range cmd.Commands() {
+		addStrictChecks(sub)
 	}
 }
 
-// Choices completes the values of a flag that takes one of a few.
+// wrapFlagValue adds the checks for empty and repeated values to one flag.
+func wrapFlagValue(cmd *cobra.Command, f *pflag.Flag) {
+	if f.DefValue == "[]" {
+		f.DefValue = "" // pflag omits an empty default from the help only for its own, unwrapped types
+	}
+	if f.Annotations[mayBeEmpty] != nil {
+		return
+	}
+	list, isList := f.Value.(pflag.SliceValue)
+	isSingle := slices.Contains(singleValueFlags, f.Name) || slices.Contains(singleValueFlags, cmd.Name()+":"+f.Name)
+	switch {
+	case isList:
+		f.Value = nonEmptyList{nonEmptyValue{f.Value}, list}
+	case isSingle && f.Value.Type() != "bool":
+		f.Value = &singleValue{Value: f.Value}
+	case f.Value.Type() == "string":
+		f.Value = nonEmptyValue{f.Value}
+	}
+	if slices.Contains(scalarTypes, f.Value.Type()) && !slices.Contains(quietlyOverridable, f.Name) {
+		f.Value = &overridableValue{Value: f.Value}
+	}
+}
+
+// Choices registers a fixed list of values for the shell completion of a flag.
 func Choices(cmd *cobra.Command, flag string, values ...string) {
 	if err := cmd.RegisterFlagCompletionFunc(flag, cobra.FixedCompletions(values, cobra.ShellCompDirectiveNoFileComp)); err != nil {
-		panic(err) // there is no such flag, or it has its choices
+		panic(err) // there is no such flag, or it already has a completion
 	}
 }
 
-// completed offers files for the flags of a command and those below it that take them, as the help says, and nothing for other values.
-func completed(cmd *cobra.Command) {
+// addCompletions sets up shell completion for the flags of cmd and its subcommands. It offers files or directories for a
+// flag whose help text names a `file` or a `directory`, and nothing for other flags.
+func addCompletions(cmd *cobra.Command) {
 	cmd.LocalFlags().VisitAll(func(f *pflag.Flag) {
 		if _, chosen := cmd.GetFlagCompletionFunc(f.Name); chosen || f.NoOptDefVal != "" {
 			return
@@ -149,15 +159,16 @@ func completed(cmd *cobra.Command) {
 		case "directory":
 			directive = cobra.ShellCompDirectiveFilterDirs
 		}
-		_ = cmd.RegisterFlagCompletionFunc(f.Name, cobra.FixedCompletions(nil, directive)) // it has none, as was just seen
+		_ = cmd.RegisterFlagCompletionFunc(f.Name, cobra.FixedCompletions(nil, directive)) // cannot fail: the flag has no completion yet
 	})
-	for _, below := range cmd.Commands() {
-		completed(below)
+	for _, sub := range cmd.Commands() {
+		addCompletions(sub)
 	}
 }
 
-// arguments checks what a usage line says, as in "call FUNCTION [JSON...]", before the command's own check.
-func arguments(use string, own cobra.PositionalArgs) cobra.PositionalArgs {
+// checkArguments returns an argument check that is derived from a usage line such as "call FUNCTION [JSON...]". It refuses
+// missing and empty arguments by name, and then runs the command's own check, if there is one.
+func checkArguments(use string, own cobra.PositionalArgs) cobra.PositionalArgs {
 	names := strings.Fields(use)[1:]
 	return func(cmd *cobra.Command, args []string) error {
 		for i, name := range names {
@@ -179,7 +190,7 @@ func arguments(use string, own cobra.PositionalArgs) cobra.PositionalArgs {
 	}
 }
 
-// flagError says which flags there are for one that there is not.
+// flagError adds suggestions to the error for an unknown flag.
 func flagError(cmd *cobra.Command, err error) error {
 	unknown, ok := errors.AsType[*pflag.NotExistError](err)
 	if !ok {
@@ -190,8 +201,9 @@ func flagError(cmd *cobra.Command, err error) error {
 	return Suggest(err, "--", unknown.GetSpecifiedName(), names)
 }
 
-// Suggest adds to an error which of the names somebody may have meant by a word.
+// Suggest adds "did you mean" to an error, with those of names that are similar to word. Each is printed after prefix.
 func Suggest(err error, prefix, word string, names []string) error {
+	// Cobra offers its similarity search only for subcommands, so turn the names into commands.
 	all := &cobra.Command{SuggestionsMinimumDistance: 2}
 	for _, name := range names {
 		all.AddCommand(&cobra.Command{Use: name, Run: func(*cobra.Command, []string) {}})

@@ -7,7 +7,7 @@ import (
 	"github.com/claviger/claviger/internal/redact"
 )
 
-// Logger writes to standard error, or nowhere.
+// Logger returns a logger that writes to standard error if verbose is set, and otherwise discards everything.
 func Logger(s *Streams, verbose bool) *slog.Logger {
 	if !verbose {
 		return slog.New(slog.DiscardHandler)
@@ -19,8 +19,8 @@ func Logger(s *Streams, verbose bool) *slog.Logger {
 	return slog.New(slog.NewTextHandler(s.Err, options))
 }
 
-// QueueLog makes writes to standard error return at once, for a command that serves requests. The result flushes the queue and
-// restores the stream.
+// QueueLog makes writes to standard error non-blocking, for a command that serves requests. The returned function flushes
+// the queue and restores the stream.
 func (s *Streams) QueueLog() (restore func()) {
 	queue := &logqueue.Writer{Out: s.Err}
 	s.Err = queue

@@ -8,14 +8,14 @@ import (
 	"sync"
 )
 
-// result is where the results of a command go. It remembers the first failure: a result that nobody has got is none, whether the
-// command looked or not.
-type result struct {
+// resultWriter wraps standard output, and remembers the first failed write. Run then fails the command, even if the
+// command ignored the error, because its result was not delivered.
+type resultWriter struct {
 	w   io.Writer
 	err error
 }
 
-func (r *result) Write(b []byte) (int, error) {
+func (r *resultWriter) Write(b []byte) (int, error) {
 	n, err := r.w.Write(b)
 	if err != nil && r.err == nil {
 		r.err = fmt.Errorf("the result could not be written to standard output: %w", err)
@@ -23,24 +23,25 @@ func (r *result) Write(b []byte) (int, error) {
 	return n, err
 }
 
-// shared is standard error: a command may say there that it waits while it works.
-type shared struct {
+// lockedWriter wraps standard error, to which a command may write from several goroutines, such as a "waiting for" notice.
+type lockedWriter struct {
 	mu sync.Mutex
 	w  io.Writer
 }
 
-func (s *shared) Write(b []byte) (int, error) {
+func (s *lockedWriter) Write(b []byte) (int, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.w.Write(b)
 }
 
-// Print writes a result: v as one line of JSON under --json, else what human writes, without orders to the terminal: see Plain.
+// Print writes a command's result. With --json, it writes v as one line of JSON. Otherwise it calls human with a writer
+// that escapes terminal control characters, as Plain does.
 func (s *Streams) Print(v any, human func(w io.Writer)) error {
 	if s.JSON {
 		return s.PrintJSON(v)
 	}
-	human(plain{s.Out})
+	human(escapingWriter{s.Out})
 	return nil
 }
 
@@ -54,7 +55,7 @@ func writeJSON(w io.Writer, v any) error {
 	if err := enc.Encode(v); err != nil {
 		return err
 	}
-	_, err := plain{w}.Write(line.Bytes())
+	_, err := escapingWriter{w}.Write(line.Bytes())
 	return err
 }
 

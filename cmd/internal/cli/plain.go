@@ -7,13 +7,13 @@ import (
 	"unicode/utf8"
 )
 
-// plain writes text for people: what files, reports, functions and peers put into it moves no cursor, changes no colour and reverses no
-// line of the terminal that an operator reads before signing.
-type plain struct{ w io.Writer }
+// escapingWriter applies Plain to everything that is written. Output may contain text from files, reports, functions and
+// peers. That text must not move the cursor, change colors or reverse a line that an operator reads before signing.
+type escapingWriter struct{ w io.Writer }
 
-// Write takes whole strings, as package fmt writes them.
-func (p plain) Write(b []byte) (int, error) {
-	if ordinary(b) {
+// Write expects that b does not end in the middle of a UTF-8 sequence, which holds for the output of package fmt.
+func (p escapingWriter) Write(b []byte) (int, error) {
+	if isPlainASCII(b) {
 		return p.w.Write(b)
 	}
 	if _, err := io.WriteString(p.w, Plain(string(b))); err != nil {
@@ -22,8 +22,8 @@ func (p plain) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// ordinary reports whether b is ASCII that no terminal obeys: nearly all output is.
-func ordinary(b []byte) bool {
+// isPlainASCII reports whether b contains only printable ASCII, newlines and tabs. Nearly all output does.
+func isPlainASCII(b []byte) bool {
 	for _, c := range b {
 		if c > '~' || (c < ' ' && c != '\n' && c != '\t') {
 			return false
@@ -32,17 +32,19 @@ func ordinary(b []byte) bool {
 	return true
 }
 
-// Plain writes what a terminal would obey as \u001b and so on, and leaves everything else as it is. JSON stays the same JSON.
+// Plain replaces terminal control characters by escapes such as \u001b, and invalid UTF-8 by escapes such as \xff. Applied
+// to JSON, it does not change the encoded value.
 func Plain(s string) string {
-	if strings.IndexFunc(s, obeyed) < 0 && utf8.ValidString(s) {
+	if strings.IndexFunc(s, isTerminalControl) < 0 && utf8.ValidString(s) {
 		return s
 	}
 	var b strings.Builder
 	for i, r := range s {
-		switch _, size := utf8.DecodeRuneInString(s[i:]); {
+		_, size := utf8.DecodeRuneInString(s[i:])
+		switch {
 		case r == utf8.RuneError && size == 1:
 			fmt.Fprintf(&b, `\x%02x`, s[i])
-		case obeyed(r):
+		case isTerminalControl(r):
 			fmt.Fprintf(&b, `\u%04x`, r)
 		default:
 			b.WriteRune(r)
@@ -51,9 +53,9 @@ func Plain(s string) string {
 	return b.String()
 }
 
-// obeyed reports whether r is an order to a terminal and not text: control characters except line breaks and tabs, the separators
-// that some take for line breaks, and what turns the direction of the text around it.
-func obeyed(r rune) bool {
+// isTerminalControl reports whether a terminal may interpret r instead of displaying it. That covers control characters
+// other than newline and tab, the Unicode line and paragraph separators, and the bidirectional formatting characters.
+func isTerminalControl(r rune) bool {
 	switch {
 	case r == '\n' || r == '\t':
 		return false

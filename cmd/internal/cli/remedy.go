@@ -7,37 +7,46 @@ import (
 	"github.com/claviger/claviger/internal/remedy"
 )
 
-// lines is the error for people: each remedy begins a line. All commands print their errors through it.
-func (f *Failure) lines() string {
-	if f.Stack != "" || f.Messages != nil { // the words of a function or of a compiler
+// formatText returns the error as text in which each remedy starts on a new line. All commands print their errors this way.
+func (f *Failure) formatText() string {
+	if f.Stack != "" || f.Messages != nil { // the text comes from a function or a compiler, so leave it as it is
 		return f.Error
 	}
 	text := f.Error
 	for _, clause := range f.Failures {
 		text = strings.ReplaceAll(text, ", got "+clause.Got+"; ", ", got "+clause.Got+"\n")
 		if clause.Hint != "" {
-			said, own := " ("+clause.Hint+")", "\n"+OneLine(clause.Hint)
-			text = strings.NewReplacer(said+"; ", own+"\n", said, own).Replace(text)
+			// Move the hint out of its parentheses onto a line of its own.
+			inline := " (" + clause.Hint + ")"
+			ownLine := "\n" + OneLine(clause.Hint)
+			text = strings.NewReplacer(inline+"; ", ownLine+"\n", inline, ownLine).Replace(text)
 		}
 	}
 	lines := strings.Split(text, "\n")
 	for i, line := range lines {
-		if i > 0 && !isRefusal(line) {
+		if i > 0 && !isErrorLine(line) {
 			continue
 		}
-		if refusal, remedy := remedy.Split(line); remedy != "" {
-			lines[i] = refusal + "\n" + remedy
+		if problem, advice := remedy.Split(line); advice != "" {
+			lines[i] = problem + "\n" + advice
 		}
 	}
 	return strings.Join(lines, "\n")
 }
 
-// isRefusal reports whether a later line of an error is one more refusal. Sentences of advice begin in upper case, and commands are indented.
-func isRefusal(line string) bool {
-	return line != "" && !strings.HasPrefix(line, "if ") && line[0] != ' ' && (line[0] < 'A' || line[0] > 'Z')
+// isErrorLine reports whether a later line of an error message is a further error. The other lines are advice, which
+// begins with a capital letter or with "if", and commands, which are indented.
+func isErrorLine(line string) bool {
+	if line == "" {
+		return false
+	}
+	isAdvice := strings.HasPrefix(line, "if ") || (line[0] >= 'A' && line[0] <= 'Z')
+	isCommand := line[0] == ' '
+	return !isAdvice && !isCommand
 }
 
-// Notice says something on standard error that is neither a result nor an error, once for a command. With --json it is a line as in a log.
+// Notice prints a message that is neither a result nor an error on standard error. Each text is printed only once per
+// command. With --json, it has the form of a log line.
 func (s *Streams) Notice(text string) {
 	if s.noticed != nil {
 		if _, said := s.noticed.LoadOrStore(text, true); said {
@@ -45,7 +54,7 @@ func (s *Streams) Notice(text string) {
 		}
 	}
 	if s.JSON {
-		_ = writeJSON(s.Err, map[string]string{"level": "WARN", "msg": text}) // the command goes on without a reader
+		_ = writeJSON(s.Err, map[string]string{"level": "WARN", "msg": text}) // a failed write does not stop the command
 		return
 	}
 	fmt.Fprintln(s.Err, OneLine(text))

@@ -18,8 +18,8 @@ func TestRefusalLeadsWithCauseAndRemedy(t *testing.T) {
 	problem.Failures = Clauses(denied)
 	const rest = "\nthe build differs\nadd it\nallow 1: C: want aa, got cc\nallow 2: C: want bb, got cc"
 	for title, err := range map[string]error{"policy: denied": denied, "policy denied": problem} {
-		if f := Describe(err); f.lines() != title+rest {
-			t.Errorf("got %q, want %q", f.lines(), title+rest)
+		if f := Describe(err); f.formatText() != title+rest {
+			t.Errorf("got %q, want %q", f.formatText(), title+rest)
 		}
 	}
 }

@@ -6,7 +6,8 @@ import (
 	"time"
 )
 
-// Repeat runs a step once or, with an interval, until ctx ends: then what goes wrong is told, once, and tried again.
+// Repeat runs step once if every is zero. Otherwise it runs step at that interval until ctx ends, and returns the result
+// of the last completed step. It prints a failure and continues, but does not print the same failure twice in a row.
 func Repeat(ctx context.Context, s *Streams, every time.Duration, step func() error) error {
 	if every == 0 {
 		return step()
@@ -20,10 +21,10 @@ func Repeat(ctx context.Context, s *Streams, every time.Duration, step func() er
 	for {
 		err := step()
 		if ctx.Err() != nil {
-			return last // whoever stops it must not read success where the last look has failed
+			return last // stopping must not look like success if the last completed step failed
 		}
 		if err != nil && (last == nil || err.Error() != last.Error()) {
-			complain(s, err)
+			printError(s, err)
 		}
 		last = err
 		select {
@@ -34,12 +35,12 @@ func Repeat(ctx context.Context, s *Streams, every time.Duration, step func() er
 	}
 }
 
-// complain writes an error that does not end the command.
-func complain(s *Streams, err error) {
+// printError prints an error that does not end the command.
+func printError(s *Streams, err error) {
 	if s.JSON {
-		_ = (&Streams{Out: s.Err}).PrintJSON(Describe(err)) // it goes on without a reader
+		_ = (&Streams{Out: s.Err}).PrintJSON(Describe(err)) // a failed write does not stop the command
 		return
 	}
 	f := Describe(err)
-	fmt.Fprintln(s.Err, Plain(f.lines()))
+	fmt.Fprintln(s.Err, Plain(f.formatText()))
 }

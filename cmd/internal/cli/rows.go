@@ -6,18 +6,19 @@ import (
 	"strings"
 )
 
-// Rows prints names and values in two columns. Others have written parts of what people read there before they sign, so a value is one
-// line: it neither looks like further rows nor moves them off the screen.
+// Rows prints names and values in two columns. Users read these rows before they sign, and the values may be untrusted. So
+// each value is kept on one line, where it can neither imitate further rows nor push them off the screen.
 type Rows struct{ W io.Writer }
 
+// Add prints one row.
 func (r Rows) Add(name string, format string, args ...any) {
 	fmt.Fprintf(r.W, "%-15s %s\n", OneLine(name), OneLine(fmt.Sprintf(format, args...)))
 }
 
-// OneLine keeps a text on its line.
+// OneLine escapes text as Plain does, and replaces newlines by spaces.
 func OneLine(text string) string { return strings.ReplaceAll(Plain(text), "\n", " ") }
 
-// List adds a row for each line, the first of them with a name.
+// List prints a row for each element of list. Only the first row shows the name.
 func (r Rows) List(name string, list []string) {
 	for i, line := range list {
 		if i > 0 {

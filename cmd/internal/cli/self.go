@@ -7,7 +7,7 @@ import (
 	"os"
 )
 
-// openSelf opens the file of this binary. Linux has it also when another one has taken its name since, as in an update.
+// openSelf opens the executable of this process. On Linux, that works even if an update has since replaced the file.
 func openSelf() (io.ReadCloser, error) {
 	if f, err := os.Open("/proc/self/exe"); err == nil {
 		return f, nil

@@ -7,7 +7,8 @@ import (
 	"io"
 )
 
-// openSelf refuses: 'ego sign' writes into the file, and inside the enclave the host says what is in it.
+// openSelf always fails under EGo, where a hash of the file would mean nothing: 'ego sign' modifies the file, and the host
+// controls what the enclave reads from it.
 func openSelf() (io.ReadCloser, error) {
 	return nil, errors.New("an SGX enclave is known by its MRENCLAVE, which 'ego uniqueid' prints")
 }

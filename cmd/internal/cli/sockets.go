@@ -11,12 +11,12 @@ const (
 	winsockConnectionRefused syscall.Errno = 10061
 )
 
-// IsConnectionRefused reports whether nothing listens at an address.
+// IsConnectionRefused reports whether err means that nothing listens at the dialed address.
 func IsConnectionRefused(err error) bool {
 	return errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, winsockConnectionRefused)
 }
 
-// IsAddressInUse reports whether another program listens at an address.
+// IsAddressInUse reports whether err means that another program already listens at the address.
 func IsAddressInUse(err error) bool {
 	return errors.Is(err, syscall.EADDRINUSE) || errors.Is(err, winsockAddressInUse)
 }

@@ -2,10 +2,10 @@ package cli
 
 import "os"
 
-// OutIsTerminal reports whether standard output may be a terminal, and is no file or pipe.
+// OutIsTerminal reports whether standard output is a character device, such as a terminal, and not a file or a pipe.
 func (s *Streams) OutIsTerminal() bool {
 	w := s.Out
-	if r, ok := w.(*result); ok {
+	if r, ok := w.(*resultWriter); ok {
 		w = r.w
 	}
 	file, ok := w.(*os.File)

@@ -15,23 +15,28 @@ import (
 	"github.com/claviger/claviger/internal/buildinfo"
 )
 
-// Build says what a binary is and what it was built from.
+// Build describes a binary's version and the source that it was built from.
 type Build struct {
-	Release  string `json:"release"` // as the change log names it: 0.6.0, or 0.7.0-dev on the way to the next one
-	Version  string `json:"version"` // as the go command names it
+	Release  string `json:"release"` // as in the change log: 0.6.0, or 0.7.0-dev between releases
+	Version  string `json:"version"` // the module version, as the go command reports it
 	Revision string `json:"revision,omitempty"`
 	Modified bool   `json:"modified,omitempty"`
 	Go       string `json:"go"`
 	Platform string `json:"platform"`
 	SHA256   string `json:"sha256,omitempty"`       // of the binary's file, as in the SHA256SUMS of a release
-	NoSHA256 string `json:"sha256_error,omitempty"` // why it is not there
+	NoSHA256 string `json:"sha256_error,omitempty"` // why SHA256 is empty
 }
 
-// ReadBuild returns what is noted in this binary, and reads its file for the hash.
+// ReadBuild returns the build information of this binary, including the hash of its file.
 func ReadBuild() Build {
 	o := buildinfo.Read()
 	b := Build{
-		Release: buildinfo.Release, Version: o.Version, Revision: o.Revision, Modified: o.Modified, Go: runtime.Version(), Platform: runtime.GOOS + "/" + runtime.GOARCH,
+		Release:  buildinfo.Release,
+		Version:  o.Version,
+		Revision: o.Revision,
+		Modified: o.Modified,
+		Go:       runtime.Version(),
+		Platform: runtime.GOOS + "/" + runtime.GOARCH,
 	}
 	sum, err := ownHash()
 	if err != nil {
@@ -41,7 +46,7 @@ func ReadBuild() Build {
 	return b
 }
 
-// ownHash reads the file once: it does not change while the process runs.
+// ownHash returns the SHA-256 of this binary. It reads the file only once, because it does not change while the process runs.
 var ownHash = sync.OnceValues(func() (string, error) { return hashOf(openSelf) })
 
 func hashOf(open func() (io.ReadCloser, error)) (string, error) {
@@ -57,10 +62,10 @@ func hashOf(open func() (io.ReadCloser, error)) (string, error) {
 	return hex.EncodeToString(h.Sum(nil)), nil
 }
 
-// Write prints it for people, under the name of the binary.
+// Write prints b as text, beginning with the name of the binary.
 func (b Build) Write(w io.Writer, name string) {
 	fmt.Fprintf(w, "%s %s (%s, %s)\n", name, b.Release, b.Go, b.Platform)
-	if strings.HasPrefix(b.Version, "v") { // "(devel)" says nothing
+	if strings.HasPrefix(b.Version, "v") { // omit "(devel)"
 		fmt.Fprintf(w, "module %s\n", b.Version)
 	}
 	if b.Revision != "" {
@@ -73,11 +78,11 @@ func (b Build) Write(w io.Writer, name string) {
 	}
 }
 
-// versioned gives every command the flag --version, which the help of the root alone mentions.
+// addVersionSupport adds the flag --version to every command. Only the help of the root command mentions it.
 //
-// The help function prints the version, because cobra could print it in our format only through text/template. That package looks up
-// methods by name, so the linker would have to keep every exported method in every daemon.
-func versioned(root *cobra.Command, asJSON bool) {
+// The version is printed by the help function, because cobra could print it in our format only through text/template. That
+// package looks up methods by name, so the linker would have to keep every exported method in every daemon.
+func addVersionSupport(root *cobra.Command, asJSON bool) {
 	addVersionFlag(root)
 	help := root.HelpFunc()
 	root.SetHelpFunc(func(cmd *cobra.Command, args []string) {
@@ -93,28 +98,29 @@ func versioned(root *cobra.Command, asJSON bool) {
 }
 
 func addVersionFlag(cmd *cobra.Command) {
-	// Cobra defines the flag only for a command that has a version, and would print that version if it stayed.
+	// Cobra defines the flag only for a command that has a version. Clear the version afterwards, or cobra would print it.
 	cmd.Version = buildinfo.Release
 	cmd.InitDefaultVersionFlag()
 	cmd.Version = ""
 	flag := cmd.Flags().Lookup("version")
 	flag.Hidden = cmd.HasParent()
-	check := cmd.Args // set by strict
+	check := cmd.Args // set by addStrictChecks
 	cmd.Args = func(cmd *cobra.Command, args []string) error {
 		switch {
 		case asksForVersion(cmd):
-			return pflag.ErrHelp
+			return pflag.ErrHelp // makes cobra call the help function
 		case flag.Changed && asksForWork(cmd):
 			return versionWithArguments(cmd)
 		}
 		return check(cmd, args)
 	}
-	for _, below := range cmd.Commands() {
-		addVersionFlag(below)
+	for _, sub := range cmd.Commands() {
+		addVersionFlag(sub)
 	}
 }
 
-// asksForVersion is false if the command was meant to run. Otherwise 'key disable POLICY --version 1' would succeed and do nothing.
+// asksForVersion reports whether the command line asks only for the version. It reports false if the user evidently meant
+// to run the command. Otherwise 'key disable POLICY --version 1' would succeed and do nothing.
 func asksForVersion(cmd *cobra.Command) bool {
 	version, _ := cmd.Flags().GetBool("version") // cobra's own commands lack the flag
 	help, _ := cmd.Flags().GetBool("help")
@@ -126,7 +132,10 @@ func asksForVersion(cmd *cobra.Command) bool {
 func asksForWork(cmd *cobra.Command) bool {
 	asks := cmd.Flags().NArg() > 0
 	cmd.Flags().Visit(func(f *pflag.Flag) {
-		asks = asks || (cmd.HasParent() && f.Name != "version" && f.Name != "json" && f.Name != "cluster" && f.Name != "sim")
+		isGeneral := f.Name == "version" || f.Name == "json" || f.Name == "cluster" || f.Name == "sim"
+		if cmd.HasParent() && !isGeneral {
+			asks = true
+		}
 	})
 	return asks
 }
