@@ -1,7 +1,6 @@
 package config
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"math"
@@ -15,16 +14,16 @@ import (
 	"github.com/claviger/claviger/internal/textfile"
 )
 
-// fitter goes through a file and the type that it is decoded into at the same time: what a scalar is depends on who reads it. It goes
-// no deeper than the type does.
-type fitter struct {
+// checker walks a YAML document together with the Go type that it will be decoded into, because the meaning of a scalar
+// depends on its destination. It descends only as deep as the type does.
+type checker struct {
 	restrictions []string // see Restricted
 
-	reread []Reread
-	shell  []asShell
+	reread      []Reread     // strings that early software releases read differently
+	shellValues []shellValue // strings that look as if a shell should expand them
 }
 
-// Names of the types that a scalar has in YAML.
+// YAML tags.
 const (
 	nullTag  = "!!null"
 	mergeTag = "!!merge"
@@ -32,54 +31,58 @@ const (
 
 func isNull(n *yaml.Node) bool { return n.Kind == yaml.ScalarNode && n.ShortTag() == nullTag }
 
-// fit refuses what does not fit the type, and leaves a node that decodes into it.
-func (f *fitter) fit(n *yaml.Node, t reflect.Type, key string) error {
+// checkNode verifies that n can be decoded into the type t, and normalizes the integers in it. The key is n's dotted path,
+// for error messages.
+func (f *checker) checkNode(n *yaml.Node, t reflect.Type, key string) error {
 	for t.Kind() == reflect.Pointer {
 		t = t.Elem()
 	}
-	if err := plain(n); err != nil || isNull(n) {
+	if err := checkFeatures(n); err != nil {
 		return err
 	}
+	if isNull(n) {
+		return nil
+	}
 	if reflect.PointerTo(t).Implements(reflect.TypeFor[yaml.Unmarshaler]()) {
-		return allPlain(n)
+		return checkFeaturesRecursively(n)
 	}
 	switch t.Kind() {
 	case reflect.Struct, reflect.Map:
-		return f.mapping(n, t, key)
+		return f.checkMapping(n, t, key)
 	case reflect.Slice:
 		if n.Kind != yaml.SequenceNode {
-			return wrong(n, key, "want a list, as in [a, b]")
+			return invalidAt(n, key, "want a list, as in [a, b]")
 		}
 		for _, element := range n.Content {
 			if isNull(element) {
-				return wrong(element, key, "an entry is empty; write it or leave its line out") // the decoder would leave it out
+				return invalidAt(element, key, "an entry is empty; write it or leave its line out") // the decoder would silently drop it
 			}
-			if err := f.fit(element, t.Elem(), key); err != nil {
+			if err := f.checkNode(element, t.Elem(), key); err != nil {
 				return err
 			}
 		}
 		return nil
 	}
 	if n.Kind != yaml.ScalarNode {
-		return wrong(n, key, "want one value, not a list or keys")
+		return invalidAt(n, key, "want one value, not a list or keys")
 	}
 	switch t.Kind() {
 	case reflect.String:
-		return f.text(n, key)
+		return f.checkString(n, key)
 	case reflect.Bool:
 		var b bool
 		if n.Decode(&b) != nil {
-			return wrong(n, key, "%s is neither true nor false", n.Value)
+			return invalidAt(n, key, "%s is neither true nor false", n.Value)
 		}
 	case reflect.Int, reflect.Int8, reflect.Int16, reflect.Int32, reflect.Int64,
 		reflect.Uint, reflect.Uint8, reflect.Uint16, reflect.Uint32, reflect.Uint64:
-		return wholeNumber(n, t, key)
+		return checkInteger(n, t, key)
 	}
 	return nil
 }
 
-// plain refuses the features that let a file mean something other than what it shows.
-func plain(n *yaml.Node) error {
+// checkFeatures refuses the YAML features that let a file mean something other than what it shows.
+func checkFeatures(n *yaml.Node) error {
 	what := ""
 	switch {
 	case n.Anchor != "":
@@ -96,64 +99,79 @@ func plain(n *yaml.Node) error {
 	return fmt.Errorf("%w: line %d: %s; write the value out where it is used", ErrFeature, n.Line, what)
 }
 
-// allPlain is plain for a value of any form, which a type reads by itself.
-func allPlain(n *yaml.Node) error {
-	if err := plain(n); err != nil {
+// checkFeaturesRecursively applies checkFeatures to a whole subtree. It is used for types that decode themselves.
+func checkFeaturesRecursively(n *yaml.Node) error {
+	if err := checkFeatures(n); err != nil {
 		return err
 	}
-	for _, below := range n.Content {
-		if err := allPlain(below); err != nil {
+	for _, child := range n.Content {
+		if err := checkFeaturesRecursively(child); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func wrong(n *yaml.Node, key, format string, args ...any) error {
+// invalidAt returns an ErrInvalid for the line of n. It redacts credentials in n's value from the message.
+func invalidAt(n *yaml.Node, key, format string, args ...any) error {
 	if key != "" {
 		key += ": "
 	}
 	return fmt.Errorf("%w: line %d: %s%s", ErrInvalid, n.Line, key, redact.Text(fmt.Sprintf(format, args...), n.Value))
 }
 
-func (f *fitter) mapping(n *yaml.Node, t reflect.Type, key string) error {
+func (f *checker) checkMapping(n *yaml.Node, t reflect.Type, key string) error {
 	if n.Kind != yaml.MappingNode {
-		return wrong(n, key, "want keys and their values, as in %s", strings.Join(keysOf(t), ": …, ")+": …")
+		return invalidAt(n, key, "want keys and their values, as in %s", strings.Join(keysOf(t), ": …, ")+": …")
 	}
 	lines := map[string]int{}
 	for i := 0; i+1 < len(n.Content); i += 2 {
-		name, value := n.Content[i], n.Content[i+1]
-		if err := plain(name); err != nil {
+		name := n.Content[i]
+		value := n.Content[i+1]
+		if err := checkFeatures(name); err != nil {
 			return err
 		}
-		if t.Kind() == reflect.Map && t.Key().Kind() == reflect.Int { // JSON has such keys in quotes, and 04 would replace 4
-			var number int
-			if err := wholeNumber(name, t.Key(), key); err != nil || name.Decode(&number) != nil {
-				return cmp.Or(err, wrong(name, key, "want a number as the key"))
+		if t.Kind() == reflect.Map && t.Key().Kind() == reflect.Int {
+			if err := normalizeIntegerKey(name, t.Key(), key); err != nil {
+				return err
 			}
-			name.Value, name.Tag = strconv.Itoa(number), "!!int"
 		}
-		below := strings.TrimPrefix(key+"."+name.Value, ".")
-		if before := lines[name.Value]; before != 0 {
-			return wrong(name, below, "the key is already defined in line %d", before)
+		childKey := strings.TrimPrefix(key+"."+name.Value, ".")
+		if earlier := lines[name.Value]; earlier != 0 {
+			return invalidAt(name, childKey, "the key is already defined in line %d", earlier)
 		}
 		lines[name.Value] = name.Line
-		valueType := typeOf(t, name.Value)
+		valueType := valueTypeOf(t, name.Value)
 		if valueType == nil || name.Kind != yaml.ScalarNode {
-			return wrong(name, "", "there is no key %.100q; the keys here are %s", name.Value, strings.Join(keysOf(t), ", "))
+			return invalidAt(name, "", "there is no key %.100q; the keys here are %s", name.Value, strings.Join(keysOf(t), ", "))
 		}
-		if err := f.fit(value, valueType, below); err != nil {
+		if err := f.checkNode(value, valueType, childKey); err != nil {
 			return err
 		}
-		if err := f.filled(name, value, below); err != nil {
+		if err := f.checkRestriction(name, value, childKey); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// typeOf returns the type of what a key holds, or nil.
-func typeOf(t reflect.Type, name string) reflect.Type {
+// normalizeIntegerKey rewrites an integer map key in its canonical form. That accepts the quoted keys of JSON, and lets
+// the check for duplicates see that 04 and 4 are the same key.
+func normalizeIntegerKey(name *yaml.Node, t reflect.Type, key string) error {
+	if err := checkInteger(name, t, key); err != nil {
+		return err
+	}
+	var number int
+	if name.Decode(&number) != nil {
+		return invalidAt(name, key, "want a number as the key")
+	}
+	name.Value = strconv.Itoa(number)
+	name.Tag = "!!int"
+	return nil
+}
+
+// valueTypeOf returns the type of the value under the key name in a struct or map type, or nil if there is no such key.
+func valueTypeOf(t reflect.Type, name string) reflect.Type {
 	if t.Kind() == reflect.Map {
 		return t.Elem()
 	}
@@ -161,7 +179,7 @@ func typeOf(t reflect.Type, name string) reflect.Type {
 		tag, options, _ := strings.Cut(field.Tag.Get("yaml"), ",")
 		switch {
 		case options == "inline":
-			if found := typeOf(field.Type, name); found != nil {
+			if found := valueTypeOf(field.Type, name); found != nil {
 				return found
 			}
 		case tag != "" && tag != "-" && tag == name:
@@ -171,7 +189,7 @@ func typeOf(t reflect.Type, name string) reflect.Type {
 	return nil
 }
 
-// keysOf lists the keys of a struct.
+// keysOf lists the YAML keys of a struct, for error messages. For a map, it returns an example key.
 func keysOf(t reflect.Type) (keys []string) {
 	if t.Kind() != reflect.Struct {
 		return []string{"a"}
@@ -188,38 +206,51 @@ func keysOf(t reflect.Type) (keys []string) {
 	return keys
 }
 
-// text notes a scalar that has been read as something else.
-func (f *fitter) text(n *yaml.Node, key string) error {
+// checkString refuses invalid UTF-8 in a string. It also records the string in f.shellValues or f.reread, if it belongs there.
+func (f *checker) checkString(n *yaml.Node, key string) error {
 	if strings.Contains(n.Value, string(replacement)) {
-		return wrong(n, key, "%s has characters that are not UTF-8: save the file as UTF-8", n.Value)
+		return invalidAt(n, key, "%s has characters that are not UTF-8: save the file as UTF-8", n.Value)
 	}
 	if textfile.ForShell(n.Value) {
-		f.shell = append(f.shell, asShell{n, key})
+		f.shellValues = append(f.shellValues, shellValue{node: n, key: key})
 	}
-	if before := before(n); before != n.Value {
-		f.reread = append(f.reread, Reread{Key: key, Line: n.Line, Text: n.Value, Before: before})
+	if legacy := legacyText(n); legacy != n.Value {
+		f.reread = append(f.reread, Reread{Key: key, Line: n.Line, Text: n.Value, Before: legacy})
 	}
 	return nil
 }
 
-// maxExact is the largest number up to which a float64 tells all whole numbers apart.
+// maxExact is the limit up to which a float64 represents every integer exactly.
 const maxExact = 1 << 53
 
-// wholeNumber refuses what the decoder would cut down to a whole number, and what can be read in two ways.
-func wholeNumber(n *yaml.Node, t reflect.Type, key string) error {
+// checkInteger refuses a number that the decoder would truncate to an integer, and one that could be octal or decimal.
+func checkInteger(n *yaml.Node, t reflect.Type, key string) error {
 	digits := strings.TrimLeft(strings.ReplaceAll(n.Value, "_", ""), "+-")
-	octal, err := strconv.ParseInt(digits, 8, 64)
-	if decimal, e := strconv.ParseInt(digits, 10, 64); digits != "" && digits[0] == '0' && err == nil && e == nil && octal != decimal {
-		return wrong(n, key, "%s may mean %d or %d; write it without the leading zero", n.Value, decimal, octal)
+	if strings.HasPrefix(digits, "0") {
+		octal, octalErr := strconv.ParseInt(digits, 8, 64)
+		decimal, decimalErr := strconv.ParseInt(digits, 10, 64)
+		if octalErr == nil && decimalErr == nil && octal != decimal {
+			return invalidAt(n, key, "%s may mean %d or %d; write it without the leading zero", n.Value, decimal, octal)
+		}
 	}
-	if n.Style&(yaml.SingleQuotedStyle|yaml.DoubleQuotedStyle) != 0 {
-		n.Style, n.Tag = 0, "" // "7" is 7 where a number is wanted
+	if n.Style&(yaml.SingleQuotedStyle|yaml.DoubleQuotedStyle) != 0 { // accept "7" for 7
+		n.Style = 0
+		n.Tag = ""
 	}
 	if n.Decode(reflect.New(t).Interface()) != nil {
-		return wrong(n, key, "%s is not a whole number in its range", n.Value)
+		return invalidAt(n, key, "%s is not a whole number in its range", n.Value)
 	}
-	if v, err := strconv.ParseFloat(n.Value, 64); n.ShortTag() == "!!float" && ((err != nil && !errors.Is(err, strconv.ErrRange)) || v != math.Trunc(v) || math.Abs(v) > maxExact) {
-		return wrong(n, key, "%s is not a whole number in its range", n.Value)
+	if n.ShortTag() == "!!float" && !isExactInteger(n.Value) {
+		return invalidAt(n, key, "%s is not a whole number in its range", n.Value)
 	}
 	return nil
+}
+
+// isExactInteger reports whether a floating-point literal, such as 1e3, is an integer that a float64 represents exactly.
+func isExactInteger(text string) bool {
+	v, err := strconv.ParseFloat(text, 64)
+	if err != nil && !errors.Is(err, strconv.ErrRange) {
+		return false
+	}
+	return v == math.Trunc(v) && math.Abs(v) <= maxExact
 }

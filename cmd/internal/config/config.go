@@ -18,7 +18,7 @@ import (
 // MaxFile is the largest configuration file that is read, in bytes.
 const MaxFile = 256 << 10
 
-// Errors of Parse and Load. Each is wrapped with the place in the file.
+// Errors of Parse and Load. They are wrapped with the position in the file, where there is one.
 var (
 	ErrTooLarge = errors.New("configuration file is too large")
 	ErrEmpty    = errors.New("configuration file is empty")
@@ -26,33 +26,34 @@ var (
 	ErrInvalid  = errors.New("invalid configuration file")
 )
 
-// Load reads and parses the file into a T. Reread lists the values that releases before this one have read as another text.
+// Load reads a file and parses it into a T. The result reread lists the values that early software releases read
+// differently; see Reread.
 func Load[T any](name string) (v T, reread []Reread, err error) {
 	var zero T
 	raw, err := durable.ReadStart(name, MaxFile+1)
 	if err != nil {
 		return zero, nil, err
 	}
-	v, read, err := parse[T](raw)
-	if err == nil {
-		err = literal(read.shell, filepath.Dir(name))
-	}
+	v, checked, err := parse[T](raw)
 	if err != nil {
 		return zero, nil, fmt.Errorf("%s: %w", name, err)
 	}
-	return v, read.reread, nil
+	if err := checkShellValues(checked.shellValues, filepath.Dir(name)); err != nil {
+		return zero, nil, fmt.Errorf("%s: %w", name, err)
+	}
+	return v, checked.reread, nil
 }
 
-// Parse decodes exactly one YAML document into a T; every key must be a field of T and occur once. Text is what the file shows,
-// also where it looks like a number.
+// Parse decodes exactly one YAML document into a T. Every key must be a field of T, and may occur only once. A string
+// field receives the text exactly as it is written, even if it looks like a number.
 func Parse[T any](raw []byte) (T, error) {
 	v, _, err := parse[T](raw)
 	return v, err
 }
 
-func parse[T any](raw []byte) (T, fitter, error) {
+func parse[T any](raw []byte) (T, checker, error) {
 	var v, zero T
-	var f fitter
+	var f checker
 	if r, ok := any(&v).(Restricted); ok {
 		f.restrictions = r.Restrictions()
 	}
@@ -61,17 +62,19 @@ func parse[T any](raw []byte) (T, fitter, error) {
 	}
 	text, err := textfile.Text(raw)
 	if errors.Is(err, textfile.ErrEncoding) {
-		text, err = bytes.ToValidUTF8(raw, replacement), nil // good enough for a comment; fit refuses it elsewhere
+		// Invalid UTF-8 is tolerated in comments. In a value, checkString refuses the replacement character.
+		text = bytes.ToValidUTF8(raw, replacement)
+		err = nil
 	}
 	if err != nil {
 		return zero, f, fmt.Errorf("%w: %w", ErrInvalid, err)
 	}
-	document, err := only(text)
+	document, err := parseSingleDocument(text)
 	if err != nil {
-		return zero, f, hint(adviseQuotes(err, text), text)
+		return zero, f, adviseWhitespace(adviseQuotes(err, text), text)
 	}
-	if err := f.fit(document, reflect.TypeFor[T](), ""); err != nil {
-		return zero, f, hint(err, text)
+	if err := f.checkNode(document, reflect.TypeFor[T](), ""); err != nil {
+		return zero, f, adviseWhitespace(err, text)
 	}
 	if err := document.Decode(&v); err != nil {
 		return zero, f, fmt.Errorf("%w: %w", ErrInvalid, err)
@@ -79,12 +82,14 @@ func parse[T any](raw []byte) (T, fitter, error) {
 	return v, f, nil
 }
 
-// hint adds what nobody sees to an error: spaces that are none for YAML.
-func hint(err error, text []byte) error {
+// adviseWhitespace adds a hint to err if the text contains a mistake that is invisible in an editor: a non-breaking space,
+// or a tab in the indentation.
+func adviseWhitespace(err error, text []byte) error {
 	n := 0
 	for line := range bytes.Lines(text) {
 		n++
-		switch indent := line[:len(line)-len(bytes.TrimLeft(line, " \t"))]; {
+		indent := line[:len(line)-len(bytes.TrimLeft(line, " \t"))]
+		switch {
 		case bytes.Contains(line, []byte("\u00a0")):
 			return fmt.Errorf("%w; line %d has a non-breaking space: replace it with a plain space", err, n)
 		case bytes.IndexByte(indent, '\t') >= 0 && len(bytes.TrimSpace(line)) > 0:
@@ -94,10 +99,10 @@ func hint(err error, text []byte) error {
 	return err
 }
 
-// unquoted matches a line with a value that YAML takes for syntax: *.example.org, @daily, or the * of a schedule.
+// unquoted matches a line with a value that YAML parses as syntax, such as *.example.org, @daily, or the * of a schedule.
 var unquoted = regexp.MustCompile("^[^#\"']*?(^|: |- |\\[|,) *([*@`%])")
 
-// adviseQuotes adds to an error of syntax the first line that lacks quotes.
+// adviseQuotes adds a hint to a syntax error, which names the first line whose value needs quotes.
 func adviseQuotes(err error, text []byte) error {
 	n := 0
 	for line := range bytes.Lines(text) {
@@ -112,9 +117,9 @@ func adviseQuotes(err error, text []byte) error {
 // replacement stands for bytes that are not UTF-8.
 var replacement = []byte("\ufffd")
 
-// only returns the content of the one document in a file.
-func only(text []byte) (*yaml.Node, error) {
-	if line := directive(text); line > 0 {
+// parseSingleDocument returns the root node of a file that must contain exactly one YAML document.
+func parseSingleDocument(text []byte) (*yaml.Node, error) {
+	if line := directiveLine(text); line > 0 {
 		return nil, fmt.Errorf("%w: line %d: directives; leave the line out", ErrFeature, line)
 	}
 	var first, second yaml.Node
@@ -137,12 +142,13 @@ func only(text []byte) (*yaml.Node, error) {
 	return first.Content[0], nil
 }
 
-// directive returns the line of a directive, which can only be before all content, or 0.
-func directive(text []byte) int {
+// directiveLine returns the line number of a YAML directive, or 0 if there is none. Directives must precede all content.
+func directiveLine(text []byte) int {
 	n := 0
 	for line := range bytes.Lines(text) {
 		n++
-		if line = bytes.TrimSpace(line); len(line) == 0 || line[0] == '#' {
+		line = bytes.TrimSpace(line)
+		if len(line) == 0 || line[0] == '#' {
 			continue
 		}
 		if line[0] == '%' {

@@ -1,4 +1,5 @@
-// Package config reads the project's YAML files strictly. What a file decides must be visible in the file: unknown and
-// duplicate keys, anchors, aliases, merges, tags, directives and second documents are refused, and so is anything over the
-// size limit. Host-given configuration sets addresses, paths and log levels; nothing in it can widen what is trusted.
+// Package config reads the project's YAML files strictly, so that a file means what it appears to mean. It refuses unknown
+// and duplicate keys, anchors, aliases, merges, tags, directives, further documents, and files over the size limit.
+//
+// A configuration that the host supplies sets addresses, paths and log levels. Nothing in it can extend what is trusted.
 package config

@@ -6,22 +6,22 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// Restricted is a configuration with keys that restrict something. An empty value reads like a missing key, so a template that forgot
-// a value would lift the restriction. Parse and Load refuse that.
+// Restricted is a configuration with keys that restrict something. An empty value decodes like a missing key, so a template
+// that omitted a value would silently lift the restriction. Parse and Load therefore refuse empty values for these keys.
 type Restricted interface {
-	// Restrictions are keys, as in "limits". Each must have a value if it is written, and so must all keys below it.
-	// A key that ends in a dot stands for the keys below it alone.
+	// Restrictions returns the keys, such as "limits". If such a key is present, it must have a value, and so must all keys
+	// below it. A key that ends in a dot covers only the keys below it.
 	Restrictions() []string
 }
 
-// filled refuses a restriction without a value.
-func (f *fitter) filled(name, value *yaml.Node, key string) error {
+// checkRestriction returns an error if key is a restriction and its value is empty.
+func (f *checker) checkRestriction(name, value *yaml.Node, key string) error {
 	if !isEmpty(value) {
 		return nil
 	}
 	for _, r := range f.restrictions {
 		if key == r || strings.HasPrefix(key, strings.TrimSuffix(r, ".")+".") {
-			return wrong(name, key, "the value is empty, so it restricts nothing; write a value, or leave the key out")
+			return invalidAt(name, key, "the value is empty, so it restricts nothing; write a value, or leave the key out")
 		}
 	}
 	return nil
@@ -32,5 +32,5 @@ func isEmpty(n *yaml.Node) bool {
 		return len(n.Content) == 0
 	}
 	text := strings.TrimSpace(n.Value)
-	return isNull(n) || text == "" || strings.EqualFold(text, "0x") // what is left of 0x$HASH
+	return isNull(n) || text == "" || strings.EqualFold(text, "0x") // 0x$HASH with an unset variable leaves 0x
 }

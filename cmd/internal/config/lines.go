@@ -10,14 +10,15 @@ import (
 	"github.com/claviger/claviger/internal/textfile"
 )
 
-// Lines returns the line of each key in a file, as in "listen.peer". It is empty where the file cannot be read.
+// Lines returns the line number of each key in a file, by its dotted path, such as "listen.peer". The map is empty if the
+// file cannot be read.
 func Lines(name string) map[string]int {
 	lines := map[string]int{}
 	eachKey(name, func(key string, line int, _ *yaml.Node) { lines[key] = line })
 	return lines
 }
 
-// Empty returns those of the keys that a file has without a value.
+// Empty returns those of keys that are present in the file, but have no value.
 func Empty(name string, keys ...string) (empty []string) {
 	eachKey(name, func(key string, _ int, value *yaml.Node) {
 		if isEmpty(value) && slices.Contains(keys, key) {
@@ -37,18 +38,19 @@ func eachKey(name string, visit func(key string, line int, value *yaml.Node)) {
 	if err != nil {
 		return
 	}
-	if document, err := only(text); err == nil {
-		below(visit, document, "")
+	if document, err := parseSingleDocument(text); err == nil {
+		walkKeys(visit, document, "")
 	}
 }
 
-func below(visit func(string, int, *yaml.Node), n *yaml.Node, key string) {
+// walkKeys visits all keys below n, whose own dotted path is key.
+func walkKeys(visit func(string, int, *yaml.Node), n *yaml.Node, key string) {
 	if n.Kind != yaml.MappingNode {
 		return
 	}
 	for i := 0; i+1 < len(n.Content); i += 2 {
 		name := strings.TrimPrefix(key+"."+n.Content[i].Value, ".")
 		visit(name, n.Content[i].Line, n.Content[i+1])
-		below(visit, n.Content[i+1], name)
+		walkKeys(visit, n.Content[i+1], name)
 	}
 }

@@ -8,24 +8,26 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// Reread is a text without quotes that looks like a number or a truth value. It is taken as it stands; releases up to 9879491
-// made the value first and the text from that, so what they have named after it has another name.
+// Reread describes an unquoted string value that looks like a number or a boolean, such as 1.10. It is now read exactly as
+// written. Software releases up to commit 9879491 parsed it and then formatted it again, which gives 1.1. Anything that
+// those releases named after the value therefore has a different name.
 type Reread struct {
-	Key    string // with those above it: sim.image
+	Key    string // the dotted path, such as sim.image
 	Line   int
-	Text   string // as it stands, and is read
-	Before string // as those releases have read it
+	Text   string // the value as it is written, and now read
+	Before string // the value as those releases read it
 }
 
-// String says what to write for either meaning.
+// String returns a warning that shows how to write either of the two values.
 func (r Reread) String() string {
 	key := r.Key[strings.LastIndexByte(r.Key, '.')+1:]
-	return fmt.Sprintf("line %d: %s: %s has no quotes, and software releases up to 9879491 read it as %s: write %[2]s: '%[4]s' to keep their behaviour, or %[2]s: '%[3]s' for the literal value",
+	return fmt.Sprintf(
+		"line %d: %s: %s has no quotes, and software releases up to 9879491 read it as %s: write %[2]s: '%[4]s' to keep their behaviour, or %[2]s: '%[3]s' for the literal value",
 		r.Line, key, r.Text, r.Before)
 }
 
-// before returns what those releases have read for a text.
-func before(n *yaml.Node) string {
+// legacyText returns the string that software releases up to commit 9879491 read from a scalar.
+func legacyText(n *yaml.Node) string {
 	var value any
 	if n.Style != 0 || n.Decode(&value) != nil {
 		return n.Value
@@ -40,7 +42,7 @@ func before(n *yaml.Node) string {
 	case bool:
 		return strconv.FormatBool(v)
 	case float64:
-		if strings.Contains(n.Value, ".") { // 1e3 was text to them
+		if strings.Contains(n.Value, ".") { // they kept a value without a dot, such as 1e3, as it was
 			return fmt.Sprint(v)
 		}
 	}
