@@ -15,42 +15,45 @@ import (
 )
 
 const (
-	maxPEM      = 256 << 10        // bytes of a certificate with its chain, or of a key
-	lookAgain   = 30 * time.Second // for a renewed certificate
-	expiresSoon = 7 * 24 * time.Hour
-	tellAgain   = 24 * time.Hour // that nobody renews it
+	maxPEM                = 256 << 10        // bytes of a certificate with its chain, or of a key
+	reloadInterval        = 30 * time.Second // how often the files are checked for a renewed certificate
+	expiresSoon           = 7 * 24 * time.Hour
+	expiryWarningInterval = 24 * time.Hour // how often the warning about the expiry is repeated
 )
 
-// Certificate is a certificate in files, which whoever renews it replaces while the program runs.
+// Certificate is a TLS certificate that is loaded from files. It picks up a renewed certificate without a restart.
 type Certificate struct {
 	chain, key string // names of the files
 	log        *slog.Logger
 	clock      func() time.Time
 
-	mu      sync.Mutex // guards what follows
-	read    []byte     // the content of the files
-	current *tls.Certificate
-	looked  time.Time
-	looking bool
-	told    time.Time
+	mu        sync.Mutex // guards what follows
+	content   []byte     // of both files, as last loaded
+	current   *tls.Certificate
+	checkedAt time.Time // when the files were last read
+	reloading bool      // a goroutine is reading the files
+	loggedAt  time.Time // when the expiry was last logged
 }
 
-// OpenCertificate reads a certificate with its chain, and its key, both PEM. It can be used with an error, too: then it looks for the
-// files whenever somebody connects, and refuses them until there is a certificate.
+// OpenCertificate reads a certificate chain and its key from PEM files. The result is usable even if there is an error. It
+// then tries the files again for each connection, and refuses connections until it has a certificate.
 func OpenCertificate(chain, key string, log *slog.Logger) (*Certificate, error) {
 	c := &Certificate{chain: chain, key: key, log: log, clock: time.Now}
-	return c, c.look()
+	return c, c.reload()
 }
 
-// get is for tls.Config. Now and then a caller looks for a newer certificate; the others have the one at hand meanwhile.
-func (c *Certificate) get(*tls.ClientHelloInfo) (*tls.Certificate, error) {
+// getCertificate implements tls.Config.GetCertificate. When a reload is due, one caller performs it, while the other
+// callers get the current certificate.
+func (c *Certificate) getCertificate(*tls.ClientHelloInfo) (*tls.Certificate, error) {
 	c.mu.Lock()
-	none := c.current == nil
-	due := !c.looking && (none || c.clock().Sub(c.looked) >= lookAgain)
-	c.looking = c.looking || due
+	missing := c.current == nil
+	due := !c.reloading && (missing || c.clock().Sub(c.checkedAt) >= reloadInterval)
+	if due {
+		c.reloading = true
+	}
 	c.mu.Unlock()
 	if due {
-		c.renew(none)
+		c.reloadAndLog(missing)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -60,28 +63,29 @@ func (c *Certificate) get(*tls.ClientHelloInfo) (*tls.Certificate, error) {
 	return c.current, nil
 }
 
-// renew is for the caller that has set looking. With none, there was no certificate before.
-func (c *Certificate) renew(none bool) {
-	if err := c.look(); err != nil && !none { // half of it may be there: whoever renews it writes two files
+// reloadAndLog calls reload, and logs a failure unless there was no certificate before. The caller has set c.reloading.
+func (c *Certificate) reloadAndLog(missing bool) {
+	if err := c.reload(); err != nil && !missing { // a renewal may have replaced only one of the two files so far
 		c.log.Warn("the renewed certificate cannot be used; still serving the previous one", "reason", err)
 	}
 }
 
 var errNoCertificate = errors.New("there is no certificate for the public address yet")
 
-// look reads the files, and takes what is in them if it is new and whole.
-func (c *Certificate) look() error {
-	chain, key, err := c.files()
+// reload reads the files. If they have changed and form a valid pair, it replaces the current certificate.
+func (c *Certificate) reload() error {
+	chain, key, err := c.readFiles()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.looked, c.looking = c.clock(), false
+	c.checkedAt = c.clock()
+	c.reloading = false
 	content := bytes.Join([][]byte{chain, key}, []byte{0})
 	if err != nil {
 		return err
 	}
-	if bytes.Equal(content, c.read) {
-		if c.current.Leaf.NotAfter.Sub(c.looked) < expiresSoon && c.looked.Sub(c.told) >= tellAgain {
-			c.tell()
+	if bytes.Equal(content, c.content) {
+		if c.current.Leaf.NotAfter.Sub(c.checkedAt) < expiresSoon && c.checkedAt.Sub(c.loggedAt) >= expiryWarningInterval {
+			c.logExpiry()
 		}
 		return nil
 	}
@@ -89,25 +93,26 @@ func (c *Certificate) look() error {
 	if err != nil {
 		return fmt.Errorf("%s and %s: %w", c.chain, c.key, err)
 	}
-	c.read, c.current = content, &pair
-	c.tell()
+	c.content = content
+	c.current = &pair
+	c.logExpiry()
 	return nil
 }
 
-// tell says how long the certificate lasts.
-func (c *Certificate) tell() {
-	c.told = c.looked
+// logExpiry logs when the certificate expires, as a warning if that is soon. The caller holds c.mu.
+func (c *Certificate) logExpiry() {
+	c.loggedAt = c.checkedAt
 	leaf := c.current.Leaf
-	if leaf.NotAfter.Sub(c.looked) < expiresSoon {
+	if leaf.NotAfter.Sub(c.checkedAt) < expiresSoon {
 		c.log.Warn("the certificate for the public address has to be renewed", "file", c.chain, "expires", leaf.NotAfter)
 		return
 	}
 	c.log.Info("loaded the certificate for the public address", "file", c.chain, "names", leaf.DNSNames, "expires", leaf.NotAfter)
 }
 
-// pair reads the files for once.
-func (c *Certificate) pair() (*tls.Certificate, error) {
-	chain, key, err := c.files()
+// loadKeyPair reads and parses the files, without changing the current certificate.
+func (c *Certificate) loadKeyPair() (*tls.Certificate, error) {
+	chain, key, err := c.readFiles()
 	if err != nil {
 		return nil, err
 	}
@@ -118,10 +123,12 @@ func (c *Certificate) pair() (*tls.Certificate, error) {
 	return &pair, nil
 }
 
-func (c *Certificate) files() (chain, key []byte, err error) {
-	if chain, err = readPEM(c.chain); err == nil {
-		key, err = readPEM(c.key)
+func (c *Certificate) readFiles() (chain, key []byte, err error) {
+	chain, err = readPEM(c.chain)
+	if err != nil {
+		return chain, nil, err
 	}
+	key, err = readPEM(c.key)
 	return chain, key, err
 }
 
@@ -140,22 +147,23 @@ func readPEM(name string) ([]byte, error) {
 	return text, nil
 }
 
-// End is when the certificate ends that a caller would get now; zero while there is none.
+// End returns the expiry of the certificate that a client would get now, or the zero time if there is none. It may read
+// the files.
 func (c *Certificate) End() time.Time {
-	current, err := c.get(nil)
+	current, err := c.getCertificate(nil)
 	if err != nil {
 		return time.Time{}
 	}
 	return current.Leaf.NotAfter
 }
 
-// LastEnd is End for callers that must not wait for the disk. A renewal shows in a later call.
+// LastEnd is like End, but never waits for the disk. It reloads in the background, so a renewal appears in a later call.
 func (c *Certificate) LastEnd() time.Time {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if !c.looking && c.clock().Sub(c.looked) >= lookAgain {
-		c.looking = true
-		go c.renew(c.current == nil)
+	if !c.reloading && c.clock().Sub(c.checkedAt) >= reloadInterval {
+		c.reloading = true
+		go c.reloadAndLog(c.current == nil)
 	}
 	if c.current == nil {
 		return time.Time{}

@@ -21,26 +21,27 @@ import (
 	"github.com/claviger/claviger/internal/redact"
 )
 
-// keyed is an error about a key of a configuration file.
-type keyed struct {
+// keyError is an error about one key of a configuration file.
+type keyError struct {
 	key string
 	error
 }
 
-func (e *keyed) Unwrap() error { return e.error }
+func (e *keyError) Unwrap() error { return e.error }
 
-// At says which key of the file an error is about, as in "listen.peer", unless the error knows that. No error stays none.
+// At attaches a configuration key, such as "listen.peer", to an error. It returns err unchanged if it is nil or already
+// has a key.
 func At(key string, err error) error {
-	if _, known := errors.AsType[*keyed](err); err == nil || known {
+	if _, known := errors.AsType[*keyError](err); err == nil || known {
 		return err
 	}
-	return &keyed{key, err}
+	return &keyError{key, err}
 }
 
-// Fault is one thing for which a start would fail, or of which it would only warn.
+// Fault is one error or warning about a configuration.
 type Fault struct {
 	File  string `json:"file"`
-	Line  int    `json:"line,omitempty"` // of the key, where the file has it
+	Line  int    `json:"line,omitempty"` // the line of the key, or else of its section
 	Key   string `json:"key,omitempty"`
 	Error string `json:"error"`
 }
@@ -52,178 +53,206 @@ type Faults struct {
 	list      []Fault
 	warnings  []Fault
 	addresses []listener
-	forStart  bool // see AddTolerated
+	forStart  bool // only errors that make a start fail are wanted; see AddTolerated
 }
 
-// listener is an address on which a key wants to listen.
+// listener is a listen address, together with the configuration key that sets it.
 type listener struct{ key, address, host, port string }
 
-// Warn notes what does not keep the process from its work, and what people should know. No error is none.
+// Warn records a problem that does not prevent the daemon from running. It ignores a nil error.
 func (f *Faults) Warn(key string, err error) {
 	if err != nil {
-		f.warnings = append(f.warnings, f.fault(key, err))
+		f.warnings = append(f.warnings, f.newFault(key, err))
 	}
 }
 
-// Add notes an error about a key. A more exact key in the error counts. No error is none.
+// Add records an error about a key. If err already has a key from At, that one is used. Add ignores a nil error.
 func (f *Faults) Add(key string, err error) {
 	if err != nil {
-		f.list = append(f.list, f.fault(key, err))
+		f.list = append(f.list, f.newFault(key, err))
 	}
 }
 
-// AddTolerated is Add for a fault that a start only logs, or that may pass while a machine boots. It is never the reason for the exit code
-// of a start, so systemd tries again.
+// AddTolerated is like Add, for a fault that a start only logs, or that may disappear while the machine boots. --check
+// reports it, but it never changes the exit code of a failed start, so systemd keeps restarting the daemon.
 func (f *Faults) AddTolerated(key string, err error) {
 	if !f.forStart {
 		f.Add(key, err)
 	}
 }
 
-func (f *Faults) fault(key string, err error) Fault {
-	if at, ok := errors.AsType[*keyed](At(key, err)); ok {
+func (f *Faults) newFault(key string, err error) Fault {
+	if at, ok := errors.AsType[*keyError](At(key, err)); ok {
 		key = at.key
 	}
+	// If the key is not in the file, use the line of the closest section that contains it.
 	line := 0
-	for at := key; at != "" && line == 0; { // of the section, where the key is missing
+	for at := key; at != "" && line == 0; {
 		line = f.lines[at]
 		at = at[:max(0, strings.LastIndexByte(at, '.'))]
 	}
-	return Fault{f.file, line, key, strings.TrimPrefix(redact.Text(err.Error()), f.file+": ")} // Load names the file, too
+	message := strings.TrimPrefix(redact.Text(err.Error()), f.file+": ") // the errors of Load begin with the file's name
+	return Fault{File: f.file, Line: line, Key: key, Error: message}
 }
 
-// Directory notes a directory that a start could neither write to nor make.
+// Directory records a fault if the daemon could neither write to the directory nor create it.
 func (f *Faults) Directory(key, path string) {
-	for at := path; ; at = filepath.Dir(at) {
-		info, err := os.Stat(at)
-		add := f.Add
-		switch {
-		case errors.Is(err, fs.ErrNotExist) && at != filepath.Dir(at):
-			if _, missing := os.Lstat(at); missing != nil {
-				continue
-			}
-			add, err = f.AddTolerated, fmt.Errorf("%s is a broken symbolic link", at) // its disk may be mounted later
-		case err == nil && !info.IsDir():
-			err = fmt.Errorf("%s is not a directory", at)
-		case err == nil:
-			err = writable(at)
-		}
-		if errors.Is(err, syscall.EROFS) || errors.Is(err, syscall.EIO) { // the disk is at fault, and not the file
-			add = f.AddTolerated
-		}
-		if err != nil {
-			add(key, fmt.Errorf("%s cannot be used by this user: %w", path, err))
-		}
+	brokenLink, err := checkDirectory(path)
+	if err == nil {
 		return
 	}
-}
-
-// Listen notes an address on which this machine cannot listen, and one that is there twice. Names are not resolved.
-func (f *Faults) Listen(key, address string) {
-	if err := f.listens(key, address); errors.Is(err, errNoAddress) {
+	// The target of a broken link may be mounted later. A read-only or failing disk is not the configuration's fault.
+	tolerated := brokenLink || errors.Is(err, syscall.EROFS) || errors.Is(err, syscall.EIO)
+	err = fmt.Errorf("%s cannot be used by this user: %w", path, err)
+	if tolerated {
 		f.AddTolerated(key, err)
 	} else {
 		f.Add(key, err)
 	}
 }
 
-// errNoAddress may pass: DHCP, a VPN or a failover gives addresses late.
+// checkDirectory verifies that path, or else its closest existing ancestor, is a writable directory.
+func checkDirectory(path string) (brokenLink bool, err error) {
+	for at := path; ; at = filepath.Dir(at) {
+		info, err := os.Stat(at)
+		switch {
+		case errors.Is(err, fs.ErrNotExist) && at != filepath.Dir(at):
+			if _, err := os.Lstat(at); err == nil {
+				return true, fmt.Errorf("%s is a broken symbolic link", at)
+			}
+		case err != nil:
+			return false, err
+		case !info.IsDir():
+			return false, fmt.Errorf("%s is not a directory", at)
+		default:
+			return false, checkWritable(at)
+		}
+	}
+}
+
+// Listen records a fault if this machine cannot listen on the address, or if another key uses it too. It does not resolve
+// host names.
+func (f *Faults) Listen(key, address string) {
+	if err := f.checkListenAddress(key, address); errors.Is(err, errNoAddress) {
+		f.AddTolerated(key, err)
+	} else {
+		f.Add(key, err)
+	}
+}
+
+// errNoAddress may be temporary, because DHCP, a VPN or a failover can assign an address late.
 var errNoAddress = errors.New("this machine has no such address")
 
-// ListenLater is Listen for an address without which a process serves the others, and tries again.
-func (f *Faults) ListenLater(key, address string) { f.Warn(key, f.listens(key, address)) }
+// ListenLater is like Listen, but records only a warning. It is for an optional listener, which the daemon keeps retrying
+// while it serves on its other addresses.
+func (f *Faults) ListenLater(key, address string) { f.Warn(key, f.checkListenAddress(key, address)) }
 
-func (f *Faults) listens(key, address string) error {
+func (f *Faults) checkListenAddress(key, address string) error {
 	host, port, err := net.SplitHostPort(address)
 	if address == "" || err != nil {
-		return nil // absent, or refused when the file was read
+		return nil // the address is not set, or Resolve has already refused it
 	}
 	number, err := net.LookupPort("tcp", port)
 	if err != nil {
 		return fmt.Errorf("%s: %w", address, err)
 	}
-	here := listener{key, address, host, strconv.Itoa(number)}
+	wanted := listener{key: key, address: address, host: host, port: strconv.Itoa(number)}
 	for _, l := range f.addresses {
-		if number != 0 && l.port == here.port && overlap(l.host, host) {
+		if number != 0 && l.port == wanted.port && hostsOverlap(l.host, host) {
 			return fmt.Errorf("%s is also the address of %s, which is %s", address, l.key, l.address)
 		}
 	}
-	f.addresses = append(f.addresses, here)
+	f.addresses = append(f.addresses, wanted)
+
 	ip, err := netip.ParseAddr(host)
 	if err != nil || ip.IsUnspecified() || ip.IsLoopback() {
 		return nil
 	}
-	have, err := net.InterfaceAddrs()
-	for _, a := range have {
+	local, err := net.InterfaceAddrs()
+	for _, a := range local {
 		if p, err := netip.ParsePrefix(a.String()); err == nil && p.Addr().Unmap() == ip.Unmap().WithZone("") {
 			return nil
 		}
 	}
-	if err != nil { // inside an enclave nobody may know them
+	if err != nil { // an enclave may be unable to list the interfaces
 		return nil
 	}
 	return fmt.Errorf("%s: %w", address, errNoAddress)
 }
 
-// overlap reports whether one port cannot serve both hosts. Go listens on every address of IPv4 and IPv6 for an empty one, 0.0.0.0 and [::].
-func overlap(a, b string) bool {
+// hostsOverlap reports whether two listeners on these hosts would conflict on the same port. For an empty host, 0.0.0.0 and
+// [::], Go listens on all IPv4 and IPv6 addresses.
+func hostsOverlap(a, b string) bool {
 	x, errX := netip.ParseAddr(strings.Replace(a, "localhost", "127.0.0.1", 1))
 	y, errY := netip.ParseAddr(strings.Replace(b, "localhost", "127.0.0.1", 1))
-	x, y = x.Unmap(), y.Unmap()
-	return a == b || a == "" || b == "" || x.IsUnspecified() || y.IsUnspecified() || (errX == nil && errY == nil && x == y)
+	x = x.Unmap()
+	y = y.Unmap()
+	anyWildcard := a == "" || b == "" || x.IsUnspecified() || y.IsUnspecified()
+	sameIP := errX == nil && errY == nil && x == y
+	return a == b || anyWildcard || sameIP
 }
 
-// Certificate warns of a certificate that does not serve, or has ended. The process starts without it, and reads it when it is there.
+// Certificate records a warning if a certificate cannot be loaded or has expired. That is not an error, because the daemon
+// starts without the certificate, and loads it once it exists.
 func (f *Faults) Certificate(key, chain, private string, now time.Time) {
 	c := &Certificate{chain: chain, key: private}
-	pair, err := c.pair()
-	if err == nil && now.After(pair.Leaf.NotAfter) {
-		err = fmt.Errorf("%s expired on %s: renew it", chain, pair.Leaf.NotAfter.Format(time.DateOnly))
+	pair, err := c.loadKeyPair()
+	if err != nil {
+		f.Warn(key, err)
+		return
 	}
-	f.Warn(key, err)
+	if now.After(pair.Leaf.NotAfter) {
+		f.Warn(key, fmt.Errorf("%s expired on %s: renew it", chain, pair.Leaf.NotAfter.Format(time.DateOnly)))
+	}
 }
 
-// Collateral notes a source of collateral that cannot be opened, and warns of certificates without which nothing newer is fetched.
+// Collateral records a fault if the source of collateral cannot be opened. It records a warning if the certificates in
+// collateral.ca_file have expired, because no newer collateral can then be fetched.
 func (f *Faults) Collateral(c *platform.Collateral, root attest.Root, now time.Time) {
 	f.Add("collateral", c.Check(root))
 	if end := c.AuthoritiesEnd(); !end.IsZero() && now.After(end) {
-		f.Warn("collateral.ca_file", fmt.Errorf("the last certificate in %s expired on %s, so collateral cannot be fetched: use the new certificate of the PCCS, or its CA", c.CAFile, end.Format(time.DateOnly)))
+		f.Warn("collateral.ca_file", fmt.Errorf(
+			"the last certificate in %s expired on %s, so collateral cannot be fetched: use the new certificate of the PCCS, or its CA",
+			c.CAFile, end.Format(time.DateOnly)))
 	}
 	if c.Dir != "" && !c.Offline {
 		f.Directory("collateral.dir", c.Dir)
 	}
 }
 
-// Checked is what a check prints.
+// Checked is the result of --check.
 type Checked struct {
 	File     string  `json:"file"`
 	OK       bool    `json:"ok"`
 	Faults   []Fault `json:"faults"`
-	Warnings []Fault `json:"warnings,omitempty"` // a start succeeds all the same
+	Warnings []Fault `json:"warnings,omitempty"` // these do not prevent a start
 }
 
-// Check prints what is wrong with a configuration file: what Load refuses, or else what look finds. The exit code is that of wrong usage
-// if there is anything.
+// Check implements --check. It loads the configuration file, calls inspect if that succeeds, and prints all faults. If
+// there are any, it returns an error that causes the exit code for wrong usage.
 func Check[T any, P interface {
 	*T
 	Config
-}](s *cli.Streams, name string, section func(*T) Log, look func(*T, *Faults)) error {
-	asked := s.JSON
+}](s *cli.Streams, name string, section func(*T) Log, inspect func(*T, *Faults)) error {
+	wantsJSON := s.JSON
 	f := &Faults{file: name, lines: config.Lines(name)}
 	_, f.forStart = s.Out.(*startFaults)
 	c, _, err := Load[T, P](s, name, section)
-	s.JSON = asked // log.format is for the log
-	if f.Add("", err); err == nil {
-		for _, key := range emptyKeys(name, c) {
-			f.Warn(key, ErrEmptyValue)
-		}
-		look(c, f)
+	s.JSON = wantsJSON // Load applies log.format, which must not affect this report
+	if err != nil {
+		f.Add("", err)
+		return f.printReport(s)
 	}
-	return f.print(s)
+	for _, key := range emptyKeys(name, c) {
+		f.Warn(key, ErrEmptyValue)
+	}
+	inspect(c, f)
+	return f.printReport(s)
 }
 
 func (f *Fault) write(w io.Writer, kind string) {
-	place, key := f.File, f.Key
+	place := f.File
+	key := f.Key
 	if f.Line > 0 {
 		place = fmt.Sprintf("%s:%d", place, f.Line)
 	}
@@ -233,9 +262,9 @@ func (f *Fault) write(w io.Writer, kind string) {
 	fmt.Fprintf(w, "%s: %s%s%s\n", place, kind, key, cli.OneLine(f.Error))
 }
 
-// print prints the faults, and returns the exit code.
-func (f *Faults) print(s *cli.Streams) error {
-	done := Checked{f.file, len(f.list) == 0, append([]Fault{}, f.list...), f.warnings}
+// printReport prints the faults and warnings. If there are faults, it returns an error that only sets the exit code.
+func (f *Faults) printReport(s *cli.Streams) error {
+	done := Checked{File: f.file, OK: len(f.list) == 0, Faults: append([]Fault{}, f.list...), Warnings: f.warnings}
 	err := s.Print(done, func(w io.Writer) {
 		if done.OK {
 			fmt.Fprintf(w, "%s: ok\n", f.file)

@@ -134,7 +134,7 @@ func TestAt(t *testing.T) {
 		t.Error("an error out of nothing")
 	}
 	why := errors.New("why")
-	e, ok := errors.AsType[*keyed](At("a", At("a.b", why)))
+	e, ok := errors.AsType[*keyError](At("a", At("a.b", why)))
 	if !ok || e.key != "a.b" || !errors.Is(e, why) || e.Error() != "why" {
 		t.Errorf("%+v", e)
 	}

@@ -1,5 +1,5 @@
-// Package daemon is what the long-running binaries share: one YAML file on the command line, a logger, and a graceful stop
-// at the end of the context.
+// Package daemon contains what the long-running binaries share: a YAML file named on the command line, a logger, --check,
+// and a graceful stop when the context ends.
 package daemon
 
 import (
@@ -51,50 +51,53 @@ func (l Log) Logger(s *cli.Streams) (*slog.Logger, error) {
 		return nil, fmt.Errorf("%w: log.level %q: write debug, info, warn or error", ErrConfig, l.Level)
 	}
 	options := &slog.HandlerOptions{Level: level, ReplaceAttr: redact.Attr}
-	switch {
-	case l.Format == "json", l.Format == "" && s.JSON, l.Format == "text" && s.JSON:
-		options.ReplaceAttr = asText
-		return logqueue.Limit(slog.NewJSONHandler(s.Err, options)), nil
-	case l.Format == "", l.Format == "text":
+	isText := l.Format == "" || l.Format == "text"
+	if !isText && l.Format != "json" {
+		return nil, fmt.Errorf("%w: log.format %q: write text or json", ErrConfig, l.Format)
+	}
+	if isText && !s.JSON {
 		return logqueue.Limit(slog.NewTextHandler(s.Err, options)), nil
 	}
-	return nil, fmt.Errorf("%w: log.format %q: write text or json", ErrConfig, l.Format)
+	options.ReplaceAttr = stringersAsText
+	return logqueue.Limit(slog.NewJSONHandler(s.Err, options)), nil
 }
 
-// text is a value of a log line that has a form for people, such as an id or an address.
-type text struct{ fmt.Stringer }
+// stringerText makes the JSON log handler encode a value, such as an id or an address, by its String method.
+type stringerText struct{ fmt.Stringer }
 
-func (t text) MarshalText() ([]byte, error) { return []byte(t.String()), nil }
+func (t stringerText) MarshalText() ([]byte, error) { return []byte(t.String()), nil }
 
-// asText gives ids and addresses in JSON the form that they have everywhere else, so that a search finds them.
-func asText(groups []string, a slog.Attr) slog.Attr {
-	if a = redact.Attr(groups, a); a.Value.Kind() != slog.KindAny {
+// stringersAsText redacts an attribute of a JSON log. It also gives ids and addresses the same text form that they have
+// everywhere else, so that a search finds them.
+func stringersAsText(groups []string, a slog.Attr) slog.Attr {
+	a = redact.Attr(groups, a)
+	if a.Value.Kind() != slog.KindAny {
 		return a
 	}
 	switch v := a.Value.Any().(type) {
-	case json.Marshaler, encoding.TextMarshaler, error:
+	case json.Marshaler, encoding.TextMarshaler, error: // these already have a suitable form
 	case fmt.Stringer:
-		a.Value = slog.AnyValue(text{v})
+		a.Value = slog.AnyValue(stringerText{v})
 	}
 	return a
 }
 
 // Config is a configuration that a daemon can be started with.
 type Config interface {
-	// Resolve checks the configuration and makes its paths absolute, relative ones starting from dir.
+	// Resolve validates the configuration and makes its paths absolute. Relative paths start at dir.
 	Resolve(dir string) error
 }
 
-// Restricting is a Config with keys that restrict something. An empty value reads like a missing key. Released files may have one, so it is
-// a warning.
+// Restricting is a Config with keys that restrict something. An empty value for such a key decodes like a missing key, and
+// so restricts nothing. That causes only a warning, because files for earlier software releases may contain such values.
 type Restricting interface {
 	RestrictingKeys() []string
 }
 
-// ErrEmptyValue is that warning.
+// ErrEmptyValue is the warning about an empty value for a key of a Restricting configuration.
 var ErrEmptyValue = errors.New("the value is empty, so it restricts nothing; write a value, or leave the key out")
 
-// emptyKeys returns the restricting keys that the file of a configuration has without a value.
+// emptyKeys returns the restricting keys of c that are present in the file name, but have no value.
 func emptyKeys(name string, c any) []string {
 	if r, ok := c.(Restricting); ok {
 		return config.Empty(name, r.RestrictingKeys()...)
@@ -102,8 +105,8 @@ func emptyKeys(name string, c any) []string {
 	return nil
 }
 
-// Load reads the file strictly, resolves it, and returns the logger that its log section describes. Every fault of the file is wrong
-// usage.
+// Load reads a configuration file strictly, and resolves it. It also returns the logger for the log section, which the
+// function section selects. Every fault in the file is a usage error.
 func Load[T any, P interface {
 	*T
 	Config
@@ -115,7 +118,7 @@ func Load[T any, P interface {
 	if err != nil {
 		return nil, nil, &cli.UsageError{Err: err}
 	}
-	s.JSON = s.JSON || section(&c).Format == "json" // the last line, too, which says why the daemon ends
+	s.JSON = s.JSON || section(&c).Format == "json" // the error with which the daemon exits must be JSON too
 	dir, err := filepath.Abs(filepath.Dir(name))
 	if err != nil {
 		return nil, nil, err
@@ -159,45 +162,55 @@ func Address(key, value string) error {
 	return nil
 }
 
-// Command returns the root command of a daemon: NAME CONFIG. Start blocks until ctx ends or the daemon fails. With --check the command calls
-// check instead, which says what start would find wrong: see [Check]. A start that fails has the exit code of a check that fails.
-func Command(s *cli.Streams, use, short, long, example string, start func(ctx context.Context, file string) error, check func(s *cli.Streams, file string) error) *cobra.Command {
-	checks := false
+// Command returns the root command of a daemon, whose only argument is the configuration file. The function start blocks
+// until ctx ends or the daemon fails. With --check, the command calls check instead; see [Check]. If start fails and
+// check finds a fault in the configuration, the exit code is that for wrong usage.
+func Command(
+	s *cli.Streams, use, short, long, example string,
+	start func(ctx context.Context, file string) error,
+	check func(s *cli.Streams, file string) error,
+) *cobra.Command {
+	checkOnly := false
 	cmd := &cobra.Command{
 		Use: use, Short: short, Long: long, Example: example, Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if checks {
+			if checkOnly {
 				return check(s, args[0])
 			}
-			// Logrotate, closed terminals and a log whose reader has ended must not take a node and its keys away.
+			// Logrotate, a closed terminal or a broken log pipe must not kill a node, whose keys are only in memory.
 			signal.Ignore(syscall.SIGHUP, syscall.SIGPIPE)
-			defer s.QueueLog()()
+			restoreLog := s.QueueLog()
+			defer restoreLog()
+
 			err := start(cmd.Context(), args[0])
 			if cmd.Context().Err() != nil {
-				err = besidesStopping(err)
+				err = withoutCancellation(err)
 			} else if err != nil && check != nil && cli.Describe(err).Exit == cli.ExitFailed {
 				err = blameConfig(err, func(quiet *cli.Streams) error { return check(quiet, args[0]) })
 			}
 			if err == nil {
 				return nil
 			}
-			return ended{err}
+			return exitError{err}
 		},
 	}
-	cmd.Flags().BoolVar(&checks, "check", false, "validate the configuration and the files that it names, then exit; uses no network and writes nothing")
+	cmd.Flags().BoolVar(&checkOnly, "check", false,
+		"validate the configuration and the files that it names, then exit; uses no network and writes nothing")
 	return cmd
 }
 
-// startFaults takes the report of a check that only asks what stops a start.
+// startFaults collects the output of the check that blameConfig runs. Check recognizes this type, and then leaves out the
+// faults that a start tolerates.
 type startFaults struct{ strings.Builder }
 
 // ErrNoCluster says that a binary was built without the id of its cluster.
 var ErrNoCluster = errors.New("this binary pins no cluster")
 
-// blameConfig makes err wrong usage if the check finds a fault, too. Another start would fail again, so systemd must not try one.
-// The check does not run before the start, because a file may appear while a daemon waits.
+// blameConfig turns the error of a failed start into a usage error, if the check also finds a fault in the configuration.
+// Another start would fail again, so systemd must not attempt one. The check runs after the start and not before, because
+// a missing file may appear while the daemon waits.
 func blameConfig(err error, check func(*cli.Streams) error) error {
-	if errors.Is(err, enclave.ErrUnsupported) || errors.Is(err, ErrNoCluster) { // no configuration can mend the machine or the binary
+	if errors.Is(err, enclave.ErrUnsupported) || errors.Is(err, ErrNoCluster) { // the machine or the binary is at fault
 		return err
 	}
 	var faults startFaults
@@ -207,30 +220,33 @@ func blameConfig(err error, check func(*cli.Streams) error) error {
 	return cli.Usagef("%w\n--check reports: %s", err, strings.TrimSpace(faults.String()))
 }
 
-// ended is why a daemon ends. In JSON it is a line of the log.
-type ended struct{ error }
+// exitError is the error with which a daemon exits. In JSON, it has the fields of a log line.
+type exitError struct{ error }
 
-func (e ended) Unwrap() error { return e.error }
+func (e exitError) Unwrap() error { return e.error }
 
 // Detail implements cli.Detailed.
-func (e ended) Detail(f *cli.Failure) {
-	f.Time, f.Level, f.Message = time.Now().Format(time.RFC3339Nano), slog.LevelError.String(), "ended"
+func (e exitError) Detail(f *cli.Failure) {
+	f.Time = time.Now().Format(time.RFC3339Nano)
+	f.Level = slog.LevelError.String()
+	f.Message = "ended"
 }
 
-// joined is the type of what errors.Join makes.
-var joined = reflect.TypeOf(errors.Join(context.Canceled))
+// joinErrorType is the type of the errors that errors.Join returns.
+var joinErrorType = reflect.TypeOf(errors.Join(context.Canceled))
 
-// besidesStopping returns what has gone wrong with a daemon that was told to stop: what is joined to the end of its context.
-func besidesStopping(err error) error {
+// withoutCancellation removes context.Canceled from the error of a daemon that was told to stop. It keeps any other errors
+// that were joined to it.
+func withoutCancellation(err error) error {
 	if !errors.Is(err, context.Canceled) {
 		return err
 	}
-	if reflect.TypeOf(err) != joined {
-		return nil // told to stop, and stopped
+	if reflect.TypeOf(err) != joinErrorType {
+		return nil // a normal shutdown
 	}
 	var rest []error
 	for _, e := range err.(interface{ Unwrap() []error }).Unwrap() {
-		rest = append(rest, besidesStopping(e))
+		rest = append(rest, withoutCancellation(e))
 	}
 	return errors.Join(rest...)
 }

@@ -8,8 +8,8 @@ import (
 	"github.com/claviger/claviger/internal/platform"
 )
 
-// OpenPlace finds out where a daemon for real hardware runs. The configuration file names the source of collateral; simulated is the
-// binary for machines without a TEE. The caller closes the place.
+// OpenPlace opens the TEE platform of a daemon for real hardware. The caller closes the result. The arguments file and
+// simulated appear only in errors: they name the configuration file, and the binary to use on a machine without a TEE.
 func OpenPlace(file string, machine platform.Options, simulated string) (*platform.Place, error) {
 	place, err := platform.Open(machine)
 	if _, missing := errors.AsType[*platform.MissingError](err); missing {

@@ -61,7 +61,7 @@ func TestRenewedCertificate(t *testing.T) {
 		t.Errorf("no files: %v", err)
 	}
 	late, _ := OpenCertificate(chain, key, slog.New(slog.DiscardHandler))
-	if got, err := late.get(nil); err == nil || got != nil {
+	if got, err := late.getCertificate(nil); err == nil || got != nil {
 		t.Errorf("before there is one: %v, %v", got, err)
 	}
 	a, ka := pair(t, 1, now.AddDate(0, 0, 3))
@@ -74,21 +74,21 @@ func TestRenewedCertificate(t *testing.T) {
 	if !strings.Contains(log.String(), "has to be renewed") {
 		t.Errorf("nobody is told of a certificate that ends soon: %s", &log)
 	}
-	if got, err := late.get(nil); err != nil || got.Leaf.SerialNumber.Int64() != 1 {
+	if got, err := late.getCertificate(nil); err != nil || got.Leaf.SerialNumber.Int64() != 1 {
 		t.Errorf("a certificate that came late: %v, %v", got, err)
 	}
 	c.clock = func() time.Time { return now }
 	serial := func() int64 {
 		t.Helper()
-		now = now.Add(2 * lookAgain)
-		got, err := c.get(nil)
+		now = now.Add(2 * reloadInterval)
+		got, err := c.getCertificate(nil)
 		if err != nil {
 			t.Fatal(err)
 		}
 		return got.Leaf.SerialNumber.Int64()
 	}
 	for day := 1; day <= 2; day++ {
-		now = now.Add(tellAgain)
+		now = now.Add(expiryWarningInterval)
 		for range 2 {
 			serial()
 		}
@@ -102,7 +102,7 @@ func TestRenewedCertificate(t *testing.T) {
 		t.Errorf("half-way: certificate %d, %s", got, &log)
 	}
 	write(t, key, kb)
-	now = now.Add(2 * lookAgain)
+	now = now.Add(2 * reloadInterval)
 	if end := c.End(); end.Before(now.AddDate(0, 2, 0)) {
 		t.Errorf("renewed, and nobody has connected since: the metric says %v", end)
 	}
@@ -136,7 +136,7 @@ func TestLastEnd(t *testing.T) {
 			if got := c.LastEnd(); !got.Equal(want) {
 				t.Errorf("%v, want %v", got, want)
 			}
-			time.Sleep(lookAgain)
+			time.Sleep(reloadInterval)
 		}
 	})
 }

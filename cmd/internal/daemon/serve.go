@@ -11,37 +11,47 @@ import (
 	"github.com/claviger/claviger/internal/httpserver"
 )
 
-// Bounds of whole requests. A handler that reads a large body or writes a large answer sets deadlines of its own
-// through http.ResponseController, below the server's.
+// Timeouts for whole requests. A handler that reads a large body or writes a large response sets its own, shorter deadlines
+// through http.ResponseController.
 const (
 	readTimeout  = 45 * time.Second
-	writeTimeout = 2 * time.Minute // from the header on: body, handler and answer
+	writeTimeout = 2 * time.Minute // starts after the header, and covers the body, the handler and the response
 )
 
-// Serve runs a plain HTTP server on a listener until ctx ends, as package httpserver does it.
+// Serve runs a plain HTTP server on a listener until ctx ends.
 func Serve(ctx context.Context, l net.Listener, h http.Handler, log *slog.Logger) error {
 	return httpserver.Server{Handler: h, Log: log, Read: readTimeout, Write: writeTimeout}.Serve(ctx, l)
 }
 
-// ServeCalls is Serve for a function host that takes so many calls at a time. A load balancer may keep thousands of connections beside them.
+// ServeCalls is like Serve, for a function host that runs the given number of calls at a time. It allows thousands of
+// further connections, because a load balancer may keep that many open.
 func ServeCalls(ctx context.Context, l net.Listener, h http.Handler, calls int, frames httpserver.Upgrades, log *slog.Logger) error {
 	return httpserver.Server{
-		Handler: h, Log: log, Read: readTimeout, Write: writeTimeout, Upgrades: &frames,
-		Bounds: httpserver.Bounds{Conns: 4096 + calls}, Memory: 128<<20 + int64(calls)*2*httpserver.Own,
+		Handler:  h,
+		Log:      log,
+		Read:     readTimeout,
+		Write:    writeTimeout,
+		Upgrades: &frames,
+		Bounds:   httpserver.Bounds{Conns: 4096 + calls},
+		Memory:   128<<20 + int64(calls)*2*httpserver.Own,
 	}.Serve(ctx, l)
 }
 
-// ServePublic is Serve for the whole world, beside a server that matters more: over TLS with a certificate, or without one for a proxy on
-// this machine. Fewer connections are open at a time, and each address may come and ask so many times in a second; the proxy bounds its
-// own clients.
+// ServePublic is like Serve, for a listener that is open to the internet and must not starve the daemon's main server. It
+// allows fewer connections, and limits the rate of each client address. It serves TLS with the certificate c. If c is nil,
+// it serves plain HTTP for a proxy on this machine, which must limit its own clients.
 func ServePublic(ctx context.Context, l net.Listener, h http.Handler, c *Certificate, log *slog.Logger) error {
 	s := httpserver.Server{
-		Handler: h, Log: log, Quiet: true, Read: readTimeout, Write: writeTimeout,
-		Bounds: httpserver.Bounds{Conns: 512, Rate: 20, Burst: 100},
+		Handler: h,
+		Log:     log,
+		Quiet:   true,
+		Read:    readTimeout,
+		Write:   writeTimeout,
+		Bounds:  httpserver.Bounds{Conns: 512, Rate: 20, Burst: 100},
 	}
 	if c != nil {
-		s.Header = 8 << 10 // a room cannot count an unfinished header above TLS
-		s.TLS = &tls.Config{GetCertificate: c.get, NextProtos: []string{"http/1.1"}, MinVersion: tls.VersionTLS12}
+		s.Header = 8 << 10 // kept small, because over TLS an incomplete header does not count against the memory limit
+		s.TLS = &tls.Config{GetCertificate: c.getCertificate, NextProtos: []string{"http/1.1"}, MinVersion: tls.VersionTLS12}
 	}
 	return s.Serve(ctx, l)
 }

@@ -2,5 +2,5 @@
 
 package daemon
 
-// writable has no way to find out without writing.
-func writable(string) error { return nil }
+// checkWritable always succeeds, because this system offers no way to check without writing.
+func checkWritable(string) error { return nil }

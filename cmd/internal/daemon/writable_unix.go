@@ -4,5 +4,5 @@ package daemon
 
 import "golang.org/x/sys/unix"
 
-// writable reports whether this process may make files in a directory.
-func writable(dir string) error { return unix.Access(dir, unix.W_OK|unix.X_OK) }
+// checkWritable returns an error unless this process may create files in the directory.
+func checkWritable(dir string) error { return unix.Access(dir, unix.W_OK|unix.X_OK) }
