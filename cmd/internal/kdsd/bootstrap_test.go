@@ -49,14 +49,14 @@ func TestFoundingNeedsAPlaceForTheClusterFile(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	c := &Config{Cluster: filepath.Join(dir, "etc", "cluster.json"), Genesis: &Genesis{}}
-	_, err := c.found(Platform{}, FoundDoomed, slog.New(slog.DiscardHandler))
+	_, err := c.prepareGenesis(Platform{}, FoundDoomed, slog.New(slog.DiscardHandler))
 	if _, usage := errors.AsType[*cli.UsageError](err); !usage || !strings.Contains(err.Error(), "etc") {
 		t.Errorf("a folder that is missing: %v", err)
 	}
 	if err := os.Mkdir(filepath.Join(dir, "etc"), 0o700); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := c.found(Platform{}, FoundDoomed, slog.New(slog.DiscardHandler)); err != nil {
+	if _, err := c.prepareGenesis(Platform{}, FoundDoomed, slog.New(slog.DiscardHandler)); err != nil {
 		t.Error(err)
 	}
 	if list, err := os.ReadDir(filepath.Join(dir, "etc")); err != nil || len(list) != 0 {

@@ -16,7 +16,7 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// Check is clavigerd --check: it prints what Start would find wrong, wherever it runs.
+// Check implements clavigerd --check. It prints the faults that Start would find, and does not need a TEE.
 func Check(s *cli.Streams, file string, pinned api.ID, mode Mode) error {
 	return daemon.Check(s, file, func(c *Config) daemon.Log { return c.Log }, func(c *Config, f *daemon.Faults) {
 		root := attest.IntelRoot()
@@ -25,7 +25,8 @@ func Check(s *cli.Streams, file string, pinned api.ID, mode Mode) error {
 	})
 }
 
-// Check notes what a start in the mode would find wrong. Of the place only the root of trust counts.
+// Check adds to f the faults that a start in the given mode would find. It needs no open TEE: p.Place has to contain
+// only the root of trust.
 func (c *Config) Check(f *daemon.Faults, p Platform, mode Mode) {
 	f.Listen("listen.peer", c.Listen.Peer)
 	f.Listen("listen.api", c.Listen.API)
@@ -42,25 +43,21 @@ func (c *Config) Check(f *daemon.Faults, p Platform, mode Mode) {
 	}
 	switch mode {
 	case Found, FoundDoomed:
-		if _, err := os.Stat(filepath.Dir(c.Cluster)); err != nil { // a start makes none for it
+		if _, err := os.Stat(filepath.Dir(c.Cluster)); err != nil { // a start does not create the directory of the cluster file
 			f.Add("cluster", fmt.Errorf("the cluster file could not be written: %w", err))
 		} else {
 			f.Directory("cluster", filepath.Dir(c.Cluster))
 		}
-		g, err := c.plan(p, mode, slog.New(slog.DiscardHandler))
-		if err == nil {
-			err = g.Check(p.Root)
-		}
-		f.Add("genesis", err)
+		f.Add("genesis", c.checkGenesis(p, mode))
 		return
 	case Recover, Rehearse:
-		_, _, err := c.recovery(p, mode)
+		_, _, err := c.planRecovery(p, mode)
 		f.Add("recovery", err)
 	default:
 		if len(c.Join) == 0 {
 			f.Add("join", errors.New("join is missing: a node that joins a cluster needs the peer address of at least one member"))
 		}
-		if _, err := c.pin(p.Pinned); err != nil {
+		if _, err := c.clusterToJoin(p.Pinned); err != nil {
 			f.Add("cluster", err)
 			return
 		}
@@ -68,4 +65,13 @@ func (c *Config) Check(f *daemon.Faults, p Platform, mode Mode) {
 	if file, err := clusterfile.Read(c.Cluster); err == nil {
 		f.Add("cluster", p.Join(file))
 	}
+}
+
+// checkGenesis validates the genesis section without writing anything.
+func (c *Config) checkGenesis(p Platform, mode Mode) error {
+	g, err := c.planGenesis(p, mode, slog.New(slog.DiscardHandler))
+	if err != nil {
+		return err
+	}
+	return g.Check(p.Root)
 }

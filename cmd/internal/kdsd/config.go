@@ -29,105 +29,116 @@ const (
 	maxTimeoutScale = 10
 )
 
-// Archive makes the archive of one boot below dir.
+// Archive creates the Raft archive of one boot below dir.
 type Archive = func(dir string, id raftstore.ServerID) (raftstore.Archive, error)
 
-// Config is the YAML file of a key node. Paths are relative to the file's directory. Every key is listed here; others
-// are refused.
+// Config is the YAML configuration of a key node. Paths are relative to the file's directory. Unknown YAML keys are
+// refused.
 type Config struct {
-	// Slot names this node's place in the cluster: 1 to 32 of a-z, 0-9 and '-'. Each boot is a new incarnation of it.
+	// Slot is the node's name in the cluster: 1 to 32 characters of a-z, 0-9 and '-'. Each boot joins as a new Raft
+	// server that occupies the same slot.
 	Slot string `yaml:"slot"`
-	// Listen has the addresses, each host:port. Peer and api speak attested TLS; admin is plain HTTP for
-	// /healthz, /readyz and /metrics and belongs on a network of the operator's. Two are optional: ego is the API for apps that
-	// speak TLS with EGo's own helpers, and public has what is public and signed, for browsers and curl. See Public.
+	// Listen contains the addresses to listen on, each as host:port.
 	Listen struct {
-		Peer  string `yaml:"peer"`
-		API   string `yaml:"api"`
+		// Peer serves the other nodes, over attested TLS.
+		Peer string `yaml:"peer"`
+		// API serves clients, over attested TLS.
+		API string `yaml:"api"`
+		// Admin serves /healthz, /readyz and /metrics over plain HTTP. It belongs on the operator's own network.
 		Admin string `yaml:"admin"`
-		EGo   string `yaml:"ego"`
-
+		// EGo is optional. It serves the API to apps that set up TLS with EGo's own helpers.
+		EGo string `yaml:"ego"`
+		// Public is optional. It serves the cluster's signed, non-secret documents to ordinary HTTP clients, such as
+		// browsers and curl. Config.Public configures its TLS certificate.
 		Public string `yaml:"public"`
 	} `yaml:"listen"`
-	// Public has the certificate of listen.public. Without one that address speaks plain HTTP, and is one of this machine: a proxy
-	// with a certificate stands in front of it.
+	// Public configures the TLS certificate of listen.public. Without a certificate, that listener speaks plain HTTP and
+	// must use a loopback address, behind a proxy that terminates TLS.
 	Public struct {
-		Certificate string `yaml:"certificate"` // file with the certificate and its chain, PEM; read again when it is renewed
-		Key         string `yaml:"key"`         // file with its key, PEM
+		Certificate string `yaml:"certificate"` // PEM file with the certificate chain; reloaded after a renewal
+		Key         string `yaml:"key"`         // PEM file with the private key
 	} `yaml:"public"`
-	// Advertise has the addresses that others reach this node at, where they differ from Listen.
+	// Advertise contains the addresses at which others reach this node. They default to those in Listen.
 	Advertise struct {
 		Peer string `yaml:"peer"`
 		API  string `yaml:"api"`
 	} `yaml:"advertise"`
-	// Data is the directory of the sealed archives. A boot writes below a fresh directory and never reads an old one.
+	// Data is the directory of the encrypted archives. Each boot writes to a new subdirectory and never reads an old one.
 	Data string `yaml:"data"`
-	// Archive is the kind of archive: "file" (the default), "remote", which is claviger-archive on the host's side, or one
-	// of those in Archives.
+	// Archive is the kind of archive: "file" (the default), "remote" (claviger-archive, running on the host), or a key of
+	// Archives.
 	Archive string `yaml:"archive"`
-	// ArchiveServer is the host:port of claviger-archive; given with "remote" and only then. Inside EGo it is numeric.
+	// ArchiveServer is the host:port of claviger-archive. It is required with "remote", and not allowed otherwise. Under
+	// EGo, the host must be an IP address.
 	ArchiveServer string `yaml:"archive_server"`
-	// Fsync is "always" (the default), or "relaxed": what is acknowledged is in the memory of a majority and not yet on
-	// their disks. If a majority is lost at once, power or kill -9, recovery may then miss what clients were told.
+	// Fsync is "always" (the default) or "relaxed". With "relaxed", a write is acknowledged once it is in the memory of a
+	// quorum, before it is on their disks. If a quorum is lost at once, through a power cut or kill -9, a recovery may
+	// then lose acknowledged writes.
 	Fsync string `yaml:"fsync"`
-	// TimeoutScale multiplies the timeouts of replication, 1 to 10. The default 1 serves nodes that are up to 150 ms apart, each way.
+	// TimeoutScale multiplies the replication timeouts by 1 to 10. The default of 1 suits a one-way latency of up to 150 ms.
 	TimeoutScale int `yaml:"timeout_scale"`
 	// ClassicalClientsUnsafe serves clients that offer no hybrid post-quantum key exchange.
 	ClassicalClientsUnsafe bool `yaml:"classical_clients_unsafe"`
 	// Limits bounds disk space and connections.
 	Limits Limits `yaml:"limits"`
-	// Archives are the kinds that the binary offers besides "file". The binary sets it before Resolve; no file can.
+	// Archives contains additional kinds of archive that the binary offers. The binary sets it before Resolve; the
+	// configuration file cannot.
 	Archives map[string]Archive `yaml:"-"`
-	// Cluster is the cluster file: --genesis writes it, every other start reads it and joins that cluster.
+	// Cluster is the path of the cluster file. --genesis writes it. Every other start reads it and joins that cluster.
 	Cluster string `yaml:"cluster"`
-	// Join lists peer addresses to ask for admission, 1 to 64. Not used by --genesis and --recover.
+	// Join lists peer addresses to ask for admission, 1 to 64. It is used only by a node that joins.
 	Join []string `yaml:"join"`
-	// JoinKey is a file as 'claviger cluster operator-key' writes it. With it this node takes its slot on another machine, if the
-	// operators have allowed that with 'claviger cluster moves'. The file is read each time the key is needed.
+	// JoinKey is the path of a key file as written by 'claviger cluster operator-key'. The key lets this node take over
+	// its slot on another machine, if the operators have allowed that with 'claviger cluster moves'. The file is read
+	// each time the key is needed.
 	JoinKey string `yaml:"join_key"`
-	// MinEpoch is the lowest epoch of the cluster to join, or of survivors to recover from: after a recovery, the new one.
+	// MinEpoch is the lowest epoch that this node accepts in the cluster it joins, or in the survivors it recovers from.
+	// After a recovery, set it to the new epoch.
 	MinEpoch uint64 `yaml:"min_epoch"`
-	// MinNodePolicy is the lowest version of the node policy that members must know of: the one that 'claviger cluster policy'
-	// shows. It keeps a joining node from members of code that the operators have given up since.
+	// MinNodePolicy is the lowest version of the node policy that the members must know. 'claviger cluster policy' shows
+	// the current version. It keeps this node from joining members that run a build which the operators have revoked.
 	MinNodePolicy uint64 `yaml:"min_node_policy"`
 	// Collateral says where collateral comes from. Not used by simulated nodes.
 	Collateral platform.Collateral `yaml:"collateral"`
-	// Genesis describes a cluster to found. It is read only with --genesis.
+	// Genesis describes the cluster to bootstrap. It is read only with --genesis.
 	Genesis *Genesis `yaml:"genesis"`
-	// Recovery says what to recover a cluster from. It is read only with --recover.
+	// Recovery says what to recover a cluster from. It is read only with --recover and --rehearse.
 	Recovery *Recovery `yaml:"recovery"`
 	// Log says how to log.
 	Log daemon.Log `yaml:"log"`
 }
 
-// Genesis is what the operators decide once: everything here goes into the manifest, whose hash is in the cluster id.
+// Genesis contains the operators' initial decisions about a cluster. The cluster id includes the hash of the manifest
+// that is built from them.
 type Genesis struct {
 	// Name is a label for people, 1 to 64 visible ASCII characters.
 	Name string `yaml:"name"`
-	// NodePolicy lists the constraints of which a node must satisfy one.
+	// NodePolicy lists constraints. A node must satisfy at least one of them.
 	NodePolicy []string `yaml:"node_policy"`
-	// Operators are the people whose threshold counts.
+	// Operators are the people who sign changes to the cluster. A change needs Threshold of their signatures.
 	Operators struct {
 		Threshold uint64   `yaml:"threshold"`
 		Keys      []string `yaml:"keys"` // ed25519 public keys, 64 hex digits each
-		// Recipients has an age recipient for each of Keys, in their order: its owner gets a share of the recovery key.
+		// Recipients lists an age recipient for each of Keys, in the same order. Each operator's share of the recovery
+		// key is encrypted to that recipient.
 		Recipients []string `yaml:"recipients"`
 	} `yaml:"operators"`
-	// OpenSlots is how many slots any platform that satisfies the node policy may take without a ticket signed by the
-	// operators, 0 to 9. The default 0 asks them about every machine but the founder's.
+	// OpenSlots is the number of slots, 0 to 9, that any platform which satisfies the node policy may take without a
+	// ticket signed by the operators. With the default of 0, they must approve every machine except the first.
 	OpenSlots uint64 `yaml:"open_slots"`
-	// Moves names a join key that is in force from the start, as 'claviger cluster moves' would later.
+	// Moves allows a join key from the start, as 'claviger cluster moves' would do later.
 	Moves *struct {
 		By    string `yaml:"by"` // its public key, 64 hex digits
 		Allow uint64 `yaml:"allow"`
 	} `yaml:"moves"`
-	// AWS allows instances and enclaves of AWS from the start, as 'claviger cluster aws --allow' would later. A NITROTPM line in
-	// the node policy does that too.
+	// AWS allows AWS instances and enclaves from the start, as 'claviger cluster aws --allow' would do later. A NITROTPM
+	// constraint in the node policy has the same effect.
 	AWS bool `yaml:"aws"`
-	// Endpoints lists the API addresses to put into the cluster file besides this node's own, for clients to start from.
+	// Endpoints lists further API addresses for the cluster file, besides this node's own. Clients contact them first.
 	Endpoints []string `yaml:"endpoints"`
 }
 
-// Resolve checks c and makes its paths absolute, relative ones starting from dir.
+// Resolve validates c, fills in defaults, and makes its paths absolute. Relative paths start at dir.
 func (c *Config) Resolve(dir string) error {
 	if !api.ValidSlot(c.Slot) {
 		return daemon.At("slot", fmt.Errorf("%w: slot %q: use 1 to %d of a-z, 0-9 and '-'", daemon.ErrConfig, c.Slot, api.MaxSlot))
@@ -135,7 +146,7 @@ func (c *Config) Resolve(dir string) error {
 	for _, a := range []struct{ key, value string }{
 		{"listen.peer", c.Listen.Peer}, {"listen.api", c.Listen.API}, {"listen.admin", c.Listen.Admin},
 	} {
-		if err := nodeAddress(a.key, a.value); err != nil {
+		if err := checkNodeAddress(a.key, a.value); err != nil {
 			return err
 		}
 	}
@@ -145,19 +156,19 @@ func (c *Config) Resolve(dir string) error {
 	if err := c.resolvePublic(dir); err != nil {
 		return daemon.At("listen.public", err)
 	}
-	if err := c.advertise(); err != nil {
+	if err := c.resolveAdvertise(); err != nil {
 		return daemon.At("advertise", err)
 	}
 	if len(c.Join) > api.MaxMembers {
 		return daemon.At("join", fmt.Errorf("%w: join has %d addresses, at most %d", daemon.ErrConfig, len(c.Join), api.MaxMembers))
 	}
 	for _, a := range []struct{ key, value string }{{"advertise.peer", c.Advertise.Peer}, {"advertise.api", c.Advertise.API}} {
-		if err := nodeAddress(a.key, a.value); err != nil {
+		if err := checkNodeAddress(a.key, a.value); err != nil {
 			return err
 		}
 	}
 	for _, a := range c.Join {
-		if err := nodeAddress("join", a); err != nil {
+		if err := checkNodeAddress("join", a); err != nil {
 			return err
 		}
 	}
@@ -167,68 +178,81 @@ func (c *Config) Resolve(dir string) error {
 	if c.TimeoutScale < 0 || c.TimeoutScale > maxTimeoutScale {
 		return daemon.At("timeout_scale", fmt.Errorf("%w: timeout_scale %d: write 1 to %d", daemon.ErrConfig, c.TimeoutScale, maxTimeoutScale))
 	}
-	for _, p := range []struct {
-		key  string
-		path *string
-	}{{"data", &c.Data}, {"cluster", &c.Cluster}} {
-		var err error
-		if *p.path, err = daemon.Path(p.key, *p.path, dir); err != nil {
-			return err
-		}
+	if err := c.resolvePaths(dir); err != nil {
+		return err
+	}
+	return daemon.At("collateral", c.Collateral.Resolve(dir))
+}
+
+// resolvePaths makes the paths of the data directory, the cluster file, the join key and the recovery section absolute.
+func (c *Config) resolvePaths(dir string) error {
+	var err error
+	c.Data, err = daemon.Path("data", c.Data, dir)
+	if err != nil {
+		return err
+	}
+	c.Cluster, err = daemon.Path("cluster", c.Cluster, dir)
+	if err != nil {
+		return err
 	}
 	if c.JoinKey != "" {
-		var err error
-		if c.JoinKey, err = daemon.Path("join_key", c.JoinKey, dir); err != nil {
+		c.JoinKey, err = daemon.Path("join_key", c.JoinKey, dir)
+		if err != nil {
 			return err
 		}
 	}
 	if c.Recovery != nil {
 		c.Recovery.resolve(dir)
 	}
-	return daemon.At("collateral", c.Collateral.Resolve(dir))
+	return nil
 }
 
-// nodeAddress checks a host:port as kds/node does, so that --check finds what a start would.
-func nodeAddress(key, value string) error {
-	err := daemon.Address(key, value)
-	if err == nil && !api.ValidAddress(value) {
-		err = daemon.At(key, fmt.Errorf("%w: %s %+q: write host:port in visible ASCII characters", daemon.ErrConfig, key, value))
+// checkNodeAddress validates a host:port by the rules of kds/node, so that --check finds the same faults as a start.
+func checkNodeAddress(key, value string) error {
+	if err := daemon.Address(key, value); err != nil {
+		return err
 	}
-	return err
+	if !api.ValidAddress(value) {
+		return daemon.At(key, fmt.Errorf("%w: %s %+q: write host:port in visible ASCII characters", daemon.ErrConfig, key, value))
+	}
+	return nil
 }
 
-// advertise completes the addresses that others are told, and refuses those that lead nobody here.
-func (c *Config) advertise() error {
-	for _, a := range []struct {
+// resolveAdvertise defaults the advertised addresses to the listen addresses. It refuses wildcard addresses, which
+// other machines cannot connect to.
+func (c *Config) resolveAdvertise() error {
+	for _, addr := range []struct {
 		name, listen string
-		told         *string
+		advertised   *string
 	}{{"peer", c.Listen.Peer, &c.Advertise.Peer}, {"api", c.Listen.API, &c.Advertise.API}} {
-		if *a.told == "" {
-			*a.told = a.listen
+		if *addr.advertised == "" {
+			*addr.advertised = addr.listen
 		}
-		if everywhere(*a.told) {
-			return fmt.Errorf("%w: listen.%s %s is a wildcard address, which others cannot connect to: set advertise.%[2]s to the host:port at which they reach this node",
-				daemon.ErrConfig, a.name, *a.told)
+		if isWildcardAddress(*addr.advertised) {
+			return fmt.Errorf(
+				"%w: listen.%s %s is a wildcard address, which others cannot connect to: set advertise.%[2]s to the host:port at which they reach this node",
+				daemon.ErrConfig, addr.name, *addr.advertised)
 		}
 	}
-	if c.Genesis != nil && slices.ContainsFunc(c.Genesis.Endpoints, everywhere) {
+	if c.Genesis != nil && slices.ContainsFunc(c.Genesis.Endpoints, isWildcardAddress) {
 		return fmt.Errorf("%w: genesis.endpoints goes into the cluster file for clients: write addresses that they can connect to", daemon.ErrConfig)
 	}
 	return nil
 }
 
-// everywhere reports whether an address is one to listen on only, such as 0.0.0.0:7101 or :7101.
-func everywhere(address string) bool {
+// isWildcardAddress reports whether an address stands for all interfaces, such as 0.0.0.0:7101 or :7101.
+func isWildcardAddress(address string) bool {
 	host, _, err := net.SplitHostPort(address)
 	if err != nil {
-		return false // refused elsewhere
+		return false // checkNodeAddress reports malformed addresses
 	}
 	ip, err := netip.ParseAddr(host)
 	return host == "" || (err == nil && ip.Unmap().IsUnspecified())
 }
 
-// checkArchive refuses a kind that this binary does not offer. Inside a TEE that is bolt above all: it maps its file and
-// follows pointers in it, which belong to the host.
+// checkArchive validates fsync and archive, and fills in their defaults. It refuses a kind of archive that this binary
+// does not offer. In particular, a TEE binary does not offer bolt, which maps its file into memory and follows pointers
+// that the host controls.
 func (c *Config) checkArchive() error {
 	switch c.Fsync {
 	case "":
@@ -257,24 +281,25 @@ func (c *Config) checkArchive() error {
 		strings.Join(append([]string{archiveFile, archiveRemote}, slices.Sorted(maps.Keys(c.Archives))...), " or "))
 }
 
-// makeArchive is the constructor of the kind that the configuration names; nil means file.
-func (c *Config) makeArchive() Archive {
+// archiveConstructor returns the constructor for the configured kind of archive. It returns nil for "file", the default.
+func (c *Config) archiveConstructor() Archive {
 	if c.Archive != archiveRemote {
 		return c.Archives[c.Archive]
 	}
-	attempt := uint16(0) // a boot whose store failed to open takes another archive; calls come one after the other
+	// If its store fails to open, a boot creates another archive. The calls are sequential, so the counter needs no lock.
+	attempt := uint16(0)
 	return func(_ string, id raftstore.ServerID) (raftstore.Archive, error) {
 		attempt++
 		a, err := remote.Create(context.Background(), c.ArchiveServer, remote.Name{Attempt: attempt, Server: id}, remote.Options{})
 		if err != nil {
-			return nil, err // not a nil *remote.Archive in an interface
+			return nil, err // avoids returning a nil *remote.Archive in a non-nil interface
 		}
 		return a, nil
 	}
 }
 
-// nodePolicy reads the constraints as people paste them.
-func (g *Genesis) nodePolicy() (list []string, err error) {
+// parseNodePolicy parses the constraints, tolerating the damage of copy and paste, and returns their canonical forms.
+func (g *Genesis) parseNodePolicy() (list []string, err error) {
 	for _, text := range g.NodePolicy {
 		c, err := policy.ReadConstraint(text)
 		if err != nil {
@@ -285,8 +310,8 @@ func (g *Genesis) nodePolicy() (list []string, err error) {
 	return list, nil
 }
 
-// moves decodes the join key; nil is none. The node checks the count.
-func (g *Genesis) moves() (*api.MovesAllowance, error) {
+// parseMoves decodes the moves section, and returns nil if there is none. The node validates the number of moves.
+func (g *Genesis) parseMoves() (*api.MovesAllowance, error) {
 	if g.Moves == nil {
 		return nil, nil
 	}
@@ -297,8 +322,8 @@ func (g *Genesis) moves() (*api.MovesAllowance, error) {
 	return &api.MovesAllowance{Key: key, Allow: g.Moves.Allow}, nil
 }
 
-// operators decodes the operators' keys. Whether threshold and constraints make sense is checked by the node.
-func (g *Genesis) operators() (api.Operators, error) {
+// parseOperators decodes the operators' keys. The node validates the threshold and the constraints.
+func (g *Genesis) parseOperators() (api.Operators, error) {
 	o := api.Operators{Threshold: g.Operators.Threshold}
 	for _, text := range g.Operators.Keys {
 		key, err := hex.DecodeString(text)

@@ -8,11 +8,12 @@ import (
 	"github.com/claviger/claviger/kds/node"
 )
 
-// FirstDifference names a key of g that a statement and its manifest do not follow, or is empty. A malformed value differs.
+// FirstDifference compares g with a genesis statement and its manifest. It returns the first YAML key whose value
+// differs, or "" if all agree. A malformed value counts as a difference.
 func (g *Genesis) FirstDifference(st *node.Statement, m *api.Manifest) string {
-	nodePolicy, badPolicy := g.nodePolicy()
-	moves, badMoves := g.moves()
-	operators, badKeys := g.operators()
+	nodePolicy, badPolicy := g.parseNodePolicy()
+	moves, badMoves := g.parseMoves()
+	operators, badKeys := g.parseOperators()
 	var recipients []string // in the order of the manifest
 	for _, key := range m.Operators.Keys {
 		if i := slices.IndexFunc(operators.Keys, func(k []byte) bool { return bytes.Equal(k, key) }); i >= 0 && i < len(g.Operators.Recipients) {

@@ -25,8 +25,9 @@ func (c *Config) readJoinKey() (ed25519.PrivateKey, error) {
 	return ed25519.NewKeyFromSeed(seed), nil
 }
 
-// joinKey returns node.Config.JoinKey. A bad file does not stop the node, because on its own machine the node needs no key.
-func (c *Config) joinKey(log *slog.Logger) func() (ed25519.PrivateKey, error) {
+// joinKeyReader returns the function for node.Config.JoinKey, or nil if no join key is configured. An unreadable file is
+// only logged, because the node does not need the key as long as it stays on the same machine.
+func (c *Config) joinKeyReader(log *slog.Logger) func() (ed25519.PrivateKey, error) {
 	if c.JoinKey == "" {
 		return nil
 	}

@@ -1,5 +1,6 @@
-// Package kdsd is the key node as a process: a configuration file on one side, kds/node on the other. What differs between
-// hardware and simulator comes in as a Platform, so that the production binary and the simulated one run the same code.
+// Package kdsd runs a key node as a process: it turns a configuration file into a running kds/node. Everything that
+// differs between hardware and the simulator is passed in as a Platform, so that the production binary and the
+// simulated one run the same code.
 package kdsd
 
 import (
@@ -24,53 +25,80 @@ import (
 	"github.com/claviger/claviger/raftstore"
 )
 
-// Platform is where a node runs, and what only some binaries offer there.
+// Platform is the machine on which a node runs, together with the features that only some binaries offer.
 type Platform struct {
 	*platform.Place
 	// Approve gets the operators' signatures for a genesis.
 	Approve func(ctx context.Context, s *node.Statement) ([]node.Approval, error)
-	// Shares takes the shares of a new cluster's recovery key in the clear, where the configuration names no recipients: on
-	// the simulator only.
+	// Shares receives the unencrypted shares of a new cluster's recovery key, if the configuration names no recipients.
+	// Only the simulator sets it.
 	Shares func([]kds.Share) error
-	// Records reads archives of the kinds that the binary offers besides "file".
+	// Records contains the readers for the additional kinds of archive that the binary offers.
 	Records map[string]node.Records
 	// Pinned is the cluster id in the measured binary. If it is set, the cluster file must agree.
 	Pinned api.ID
 
-	beforeAPI func() error                     // see node.Config.BeforeAPI
-	awaits    func(file string, refused error) // hears which file a recovery waits for
-	rehearsed func(cluster api.ID)             // hears that a rehearsal has succeeded
-	managed   func(*node.Node)                 // gets the node before it runs
+	beforeAPI     func() error                     // see node.Config.BeforeAPI
+	onAwaitFile   func(file string, refused error) // called with the file that a recovery is waiting for
+	onRehearsed   func(cluster api.ID)             // called after a successful rehearsal
+	onNodeCreated func(*node.Node)                 // called before the node runs; set only with --setup
+}
+
+// nodeConfig returns the part of the node's configuration that does not depend on the mode.
+func (c *Config) nodeConfig(p Platform, log *slog.Logger) node.Config {
+	return node.Config{
+		TEE:                    p.TEE,
+		Root:                   p.Root,
+		Collateral:             p.Collateral,
+		EarlyCollateral:        p.Early,
+		Slot:                   c.Slot,
+		Join:                   c.Join,
+		JoinKey:                c.joinKeyReader(log),
+		PeerListen:             c.Listen.Peer,
+		APIListen:              c.Listen.API,
+		AdminListen:            c.Listen.Admin,
+		EGoListen:              c.Listen.EGo,
+		PeerAdvertise:          c.Advertise.Peer,
+		APIAdvertise:           c.Advertise.API,
+		BeforeAPI:              p.beforeAPI,
+		RefuseLinkLocalNames:   p.onNodeCreated != nil, // with --setup, the configuration may come from the network
+		DataDir:                c.Data,
+		Archive:                c.archiveConstructor(),
+		NoFsyncUnsafe:          c.Fsync == fsyncRelaxed,
+		Clock:                  p.Clock,
+		Logger:                 log,
+		Registry:               prometheus.NewRegistry(),
+		Timeouts:               raftstore.Timeouts{Scale: uint8(c.TimeoutScale)},
+		ClassicalClientsUnsafe: c.ClassicalClientsUnsafe,
+		Limits:                 c.Limits.forNode(),
+	}
 }
 
 // Run runs the node until ctx ends.
 func Run(ctx context.Context, c *Config, p Platform, mode Mode, log *slog.Logger) error {
-	nc := node.Config{
-		TEE: p.TEE, Root: p.Root, Collateral: p.Collateral, EarlyCollateral: p.Early, Slot: c.Slot, Join: c.Join, JoinKey: c.joinKey(log),
-		PeerListen: c.Listen.Peer, APIListen: c.Listen.API, AdminListen: c.Listen.Admin, EGoListen: c.Listen.EGo,
-		PeerAdvertise: c.Advertise.Peer, APIAdvertise: c.Advertise.API, BeforeAPI: p.beforeAPI, RefuseLinkLocalNames: p.managed != nil,
-		DataDir: c.Data, Archive: c.makeArchive(), NoFsyncUnsafe: c.Fsync == fsyncRelaxed, Clock: p.Clock, Logger: log,
-		Registry: prometheus.NewRegistry(), Timeouts: raftstore.Timeouts{Scale: uint8(c.TimeoutScale)}, ClassicalClientsUnsafe: c.ClassicalClientsUnsafe,
-		Limits: c.Limits.forNode(),
-	}
+	nc := c.nodeConfig(p, log)
 	nc.Registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
-	public := c.openCertificate(log)
-	nc.Certificates = c.showCertificates(public, nc.Registry)
+	publicCertificate := c.openCertificate(log)
+	nc.Certificates = c.reportCertificateExpiry(publicCertificate, nc.Registry)
 	if nc.NoFsyncUnsafe {
 		log.Warn("fsync is relaxed: if a quorum of nodes is lost at once, a recovery may lose acknowledged writes")
 	}
+
 	var err error
 	switch mode {
 	case Found, FoundDoomed:
 		nc.Join = nil
-		nc.Genesis, err = c.found(p, mode, log)
+		nc.Genesis, err = c.prepareGenesis(p, mode, log)
 	case Recover, Rehearse:
 		nc.Join = nil
-		nc.Recovery, nc.ClusterID, err = c.recover(p, mode, log)
-		nc.MinEpoch, nc.MinNodePolicy = c.MinEpoch, c.MinNodePolicy // of survivors, and of what is recovered
+		nc.Recovery, nc.ClusterID, err = c.prepareRecovery(p, mode, log)
+		// These minimums apply both to the survivors and to the recovered state.
+		nc.MinEpoch = c.MinEpoch
+		nc.MinNodePolicy = c.MinNodePolicy
 	default:
-		nc.ClusterID, err = c.pin(p.Pinned)
-		nc.MinEpoch, nc.MinNodePolicy = c.MinEpoch, c.MinNodePolicy
+		nc.ClusterID, err = c.clusterToJoin(p.Pinned)
+		nc.MinEpoch = c.MinEpoch
+		nc.MinNodePolicy = c.MinNodePolicy
 	}
 	if err != nil {
 		return err
@@ -82,22 +110,26 @@ func Run(ctx context.Context, c *Config, p Platform, mode Mode, log *slog.Logger
 	if err != nil {
 		return err
 	}
-	if p.managed != nil {
-		p.managed(n)
+	if p.onNodeCreated != nil {
+		p.onNodeCreated(n)
 	}
-	defer c.servePublic(ctx, n.PublicAPI(), public, log)()
-	if err = n.Run(ctx); errors.Is(err, node.ErrRehearsed) {
-		if p.rehearsed != nil {
-			p.rehearsed(nc.ClusterID)
+
+	stopPublic := c.servePublic(ctx, n.PublicAPI(), publicCertificate, log)
+	defer stopPublic()
+	err = n.Run(ctx)
+	if errors.Is(err, node.ErrRehearsed) {
+		if p.onRehearsed != nil {
+			p.onRehearsed(nc.ClusterID)
 		}
 		return nil
 	}
-	return cmp.Or(lasting(err), mode.unfinished(n.Ready()))
+	return cmp.Or(markFinal(err), mode.unfinishedError(n.Ready()))
 }
 
-// lasting marks the ends after which a node must not start again by itself. It would take its slot back from the newer boot, or be refused for
-// its code. Everything else, such as a network, a disk or a cluster that is away, may pass.
-func lasting(err error) error {
+// markFinal wraps the errors after which a node must not restart automatically in a cli.FinalError. A restart would
+// take the slot back from a newer boot, or be refused because of the node's build. All other errors, such as an outage
+// of the network, the disk or the cluster, may be temporary.
+func markFinal(err error) error {
 	for _, out := range []error{node.ErrSuperseded, node.ErrRemoved, node.ErrExpelled} {
 		if errors.Is(err, out) {
 			return &cli.FinalError{Err: err}
@@ -106,8 +138,8 @@ func lasting(err error) error {
 	return err
 }
 
-// pin reads the id of the cluster to join.
-func (c *Config) pin(pinned api.ID) (api.ID, error) {
+// clusterToJoin returns the cluster id from the cluster file, or the pinned id if that file does not exist.
+func (c *Config) clusterToJoin(pinned api.ID) (api.ID, error) {
 	file, err := clusterfile.ReadPinned(c.Cluster, pinned)
 	if errors.Is(err, fs.ErrNotExist) && !pinned.IsZero() {
 		return pinned, nil
@@ -121,7 +153,8 @@ func (c *Config) pin(pinned api.ID) (api.ID, error) {
 	return file.ClusterID, nil
 }
 
-// ApproveByFile leaves a genesis to people, who sign what lies below the node's data.
+// ApproveByFile returns a function for Platform.Approve. It writes the genesis statement below the node's data
+// directory, and waits until the operators put their approvals beside it.
 func (c *Config) ApproveByFile(log *slog.Logger) func(context.Context, *node.Statement) ([]node.Approval, error) {
 	return c.approveByFile(log, func(string, error) {})
 }
@@ -129,7 +162,8 @@ func (c *Config) ApproveByFile(log *slog.Logger) func(context.Context, *node.Sta
 func (c *Config) approveByFile(log *slog.Logger, awaits func(string, error)) func(context.Context, *node.Statement) ([]node.Approval, error) {
 	files := node.NewGenesisFiles(filepath.Join(c.Data, "genesis"), func(path string) {
 		awaits(node.ApprovalsFile, nil)
-		log.Info("bootstrap is waiting for the operators: claviger cluster approve", "statement", path, "await", filepath.Join(filepath.Dir(path), node.ApprovalsFile))
+		log.Info("bootstrap is waiting for the operators: claviger cluster approve",
+			"statement", path, "await", filepath.Join(filepath.Dir(path), node.ApprovalsFile))
 	})
 	files.Waiting = func(reason error) {
 		log.Warn("the operators' approvals are not sufficient yet; the node is waiting for more in the same file", "reason", reason)
@@ -137,13 +171,13 @@ func (c *Config) approveByFile(log *slog.Logger, awaits func(string, error)) fun
 	return files.Approve
 }
 
-// found prepares the cluster to found.
-func (c *Config) found(p Platform, mode Mode, log *slog.Logger) (*node.Genesis, error) {
-	g, err := c.plan(p, mode, log)
+// prepareGenesis calls planGenesis, and checks that the cluster file can be written.
+func (c *Config) prepareGenesis(p Platform, mode Mode, log *slog.Logger) (*node.Genesis, error) {
+	g, err := c.planGenesis(p, mode, log)
 	if err != nil {
 		return nil, err
 	}
-	draft, err := durable.Begin(c.Cluster, 0o600) // before people come together for it
+	draft, err := durable.Begin(c.Cluster, 0o600) // fail now, before the operators gather to sign
 	if err != nil {
 		return nil, cli.Usagef("cluster: the cluster file is not writable, and bootstrap must write it: %w", err)
 	}
@@ -151,33 +185,43 @@ func (c *Config) found(p Platform, mode Mode, log *slog.Logger) (*node.Genesis, 
 	return g, nil
 }
 
-// plan describes the cluster to found, once: an existing cluster file means that it has been founded. It writes nothing.
-func (c *Config) plan(p Platform, mode Mode, log *slog.Logger) (*node.Genesis, error) {
+// planGenesis describes the cluster to bootstrap, and writes nothing. It fails if the cluster file exists, because the
+// cluster has then been bootstrapped already.
+func (c *Config) planGenesis(p Platform, mode Mode, log *slog.Logger) (*node.Genesis, error) {
 	if c.Genesis == nil {
 		return nil, cli.Usagef("--genesis needs a genesis section in the configuration")
 	}
 	if _, err := clusterfile.Read(c.Cluster); !errors.Is(err, fs.ErrNotExist) {
 		return nil, cli.Usagef("%s exists: this cluster is already bootstrapped; start without --genesis to join it, or move the file away", c.Cluster)
 	}
-	operators, err := c.Genesis.operators()
+	operators, err := c.Genesis.parseOperators()
 	if err != nil {
 		return nil, &cli.UsageError{Err: err}
 	}
-	nodePolicy, err := c.Genesis.nodePolicy()
+	nodePolicy, err := c.Genesis.parseNodePolicy()
 	if err != nil {
 		return nil, &cli.UsageError{Err: err}
 	}
-	moves, err := c.Genesis.moves()
+	moves, err := c.Genesis.parseMoves()
 	if err != nil {
 		return nil, &cli.UsageError{Err: err}
 	}
 	g := &node.Genesis{
-		Name: c.Genesis.Name, NodePolicy: nodePolicy, Operators: operators, OpenSlots: c.Genesis.OpenSlots, Moves: moves, AWS: c.Genesis.AWS, Approve: p.Approve,
+		Name:       c.Genesis.Name,
+		NodePolicy: nodePolicy,
+		Operators:  operators,
+		OpenSlots:  c.Genesis.OpenSlots,
+		Moves:      moves,
+		AWS:        c.Genesis.AWS,
+		Approve:    p.Approve,
 		Founded: func(pins node.Pins) error {
 			endpoints := append([]string{pins.APIAddr}, c.Genesis.Endpoints...)
 			slices.Sort(endpoints)
 			file := &clusterfile.File{
-				ClusterID: pins.ClusterID, Manifest: pins.Manifest, IdentityKey: pins.IdentityKey, Endpoints: slices.Compact(endpoints),
+				ClusterID:   pins.ClusterID,
+				Manifest:    pins.Manifest,
+				IdentityKey: pins.IdentityKey,
+				Endpoints:   slices.Compact(endpoints),
 			}
 			if err := file.Create(c.Cluster); err != nil {
 				return err
@@ -186,5 +230,5 @@ func (c *Config) plan(p Platform, mode Mode, log *slog.Logger) (*node.Genesis, e
 			return nil
 		},
 	}
-	return g, c.shareOut(g, p, mode, log)
+	return g, c.setShareDelivery(g, p, mode, log)
 }

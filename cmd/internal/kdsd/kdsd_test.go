@@ -17,11 +17,11 @@ func TestWhatAnotherStartMends(t *testing.T) {
 		fmt.Errorf("the store has ended: %w", node.ErrSuperseded): cli.ExitFinal, node.ErrRemoved: cli.ExitFinal, node.ErrExpelled: cli.ExitFinal,
 		syscall.EADDRINUSE: cli.ExitFailed, errors.New("no quote service"): cli.ExitFailed, node.ErrNotMember: cli.ExitFailed,
 	} {
-		if got := cli.Describe(lasting(err)).Exit; got != want {
+		if got := cli.Describe(markFinal(err)).Exit; got != want {
 			t.Errorf("%v: exit code %d, want %d", err, got, want)
 		}
 	}
-	if lasting(nil) != nil {
+	if markFinal(nil) != nil {
 		t.Error("a node that was stopped has failed")
 	}
 }

@@ -14,30 +14,33 @@ import (
 
 const (
 	defaultReserveMiB = 64
-	maxLimit          = 1 << 24
-	garbageBytes      = 40 << 20
+	maxLimit          = 1 << 24  // largest value of any field of Limits
+	garbageBytes      = 40 << 20 // how much the heap may grow between two garbage collections
 )
 
 // Limits is the limits section of a node's configuration. A missing key takes the default in brackets.
 type Limits struct {
-	LeavesMiB             int `yaml:"leaves_mib"`              // for the newest leaves of the transparency log [2048]
-	ReserveMiB            int `yaml:"reserve_mib"`             // preallocated for the archive [64]
-	Connections           int `yaml:"connections"`             // to the API [16384]
-	ConnectionsPerAddress int `yaml:"connections_per_address"` // a NAT gateway or load balancer is one address [2048]
+	LeavesMiB             int `yaml:"leaves_mib"`              // disk space for the newest leaves of the transparency log [2048]
+	ReserveMiB            int `yaml:"reserve_mib"`             // disk space preallocated for the archive [64]
+	Connections           int `yaml:"connections"`             // connections to the API [16384]
+	ConnectionsPerAddress int `yaml:"connections_per_address"` // a NAT gateway or load balancer counts as one address [2048]
 }
 
-// LimitGarbage sets the pace of garbage collection after each collection, unless GOGC is set. Call it once, from main.
+// LimitGarbage adjusts the GC percentage to the size of the live heap, now and after every collection. It does nothing
+// if GOGC is set. Call it once, from main.
 func LimitGarbage() {
 	if os.Getenv("GOGC") == "" {
 		sizes := []metrics.Sample{{Name: "/gc/heap/live:bytes"}, {Name: "/gc/scan/stack:bytes"}}
 		metrics.Read(sizes)
 		debug.SetGCPercent(garbagePercent(sizes[0].Value.Uint64() + sizes[1].Value.Uint64()))
+		// The new object is unreachable at once, so its cleanup runs after the next collection.
 		runtime.AddCleanup(new(*byte), func(struct{}) { LimitGarbage() }, struct{}{})
 	}
 }
 
-// garbagePercent lets the heap grow by garbageBytes, but by at least a third and to at most three times its size. A large heap
-// consists of idle channels. A small one with a few hundred busy channels would be collected too often at that pace.
+// garbagePercent returns the GC percentage that lets the heap grow by garbageBytes, limited to between 33 and 200. A
+// large heap consists mostly of idle client connections, and gets the low percentage to save memory. At that
+// percentage, a small heap with a few hundred busy connections would be collected too often.
 func garbagePercent(liveBytes uint64) int {
 	return int(min(max(100*garbageBytes/max(liveBytes, 1), 33), 200))
 }
@@ -52,6 +55,10 @@ func (l Limits) check() error {
 }
 
 func (l Limits) forNode() node.Limits {
-	return node.Limits{LeavesBytes: int64(l.LeavesMiB) << 20, ReserveBytes: int64(cmp.Or(l.ReserveMiB, defaultReserveMiB)) << 20,
-		Connections: l.Connections, ConnectionsPerAddress: l.ConnectionsPerAddress}
+	return node.Limits{
+		LeavesBytes:           int64(l.LeavesMiB) << 20,
+		ReserveBytes:          int64(cmp.Or(l.ReserveMiB, defaultReserveMiB)) << 20,
+		Connections:           l.Connections,
+		ConnectionsPerAddress: l.ConnectionsPerAddress,
+	}
 }

@@ -19,69 +19,75 @@ import (
 )
 
 const (
-	quorumTime = 5 * time.Second // for a quorum to confirm a read
-	firstPrune = time.Minute     // after the node is ready
-	pruneEvery = time.Hour
+	quorumTimeout   = 5 * time.Second // for a quorum to confirm a read
+	firstPruneDelay = time.Minute     // counted from when the node is ready
+	pruneInterval   = time.Hour
 )
 
-// runningNode is the node of the current start.
+// runningNode is a node together with the configuration that it was started with.
 type runningNode struct {
 	*node.Node
 	config *Config
 }
 
-// managedNode implements manage.Daemon. Orders and uploads exist only at the door, which is closed while the node serves.
-type managedNode struct{ door *doorServer }
+// managedNode implements manage.Daemon for a key node. It offers no orders or uploads. Those exist only at the setup
+// endpoint, which is closed while the node serves.
+type managedNode struct{ endpoint *setupEndpoint }
 
-func newManagement(d *doorServer, place *platform.Place) (*manage.Server, error) {
+func newManagementServer(d *setupEndpoint, place *platform.Place) (*manage.Server, error) {
 	m := managedNode{d}
 	server, err := manage.NewServer(m, d.settings, place, d.log)
-	if err == nil {
-		server.Handle("GET "+manageapi.SnapshotPath, manageapi.Backup, m.getSnapshot)
-		server.Handle("GET "+manageapi.FilesPath+"{name...}", manageapi.Backup, d.getFile)
+	if err != nil {
+		return server, err
 	}
-	return server, err
+	server.Handle("GET "+manageapi.SnapshotPath, manageapi.Backup, m.getSnapshot)
+	server.Handle("GET "+manageapi.FilesPath+"{name...}", manageapi.Backup, d.getFile)
+	return server, nil
 }
 
 // Status implements manage.Daemon.
 func (m managedNode) Status() manageapi.Status {
-	s := m.door.current()
-	if s.Kind = manageapi.KindNode; m.door.isClosed() {
+	s := m.endpoint.currentStatus()
+	s.Kind = manageapi.KindNode
+	if m.endpoint.isClosed() {
 		s.State = manageapi.Serving
 	}
-	if n := m.door.node.Load(); n != nil {
+	if n := m.endpoint.node.Load(); n != nil {
 		pins, _ := n.Pins()
-		s.Slot, s.ServerID, s.Cluster = n.config.Slot, api.ID(n.ServerID()), pins.ClusterID
+		s.Slot = n.config.Slot
+		s.ServerID = api.ID(n.ServerID())
+		s.Cluster = pins.ClusterID
 	}
 	return s
 }
 
 // Admin implements manage.Daemon.
 func (m managedNode) Admin() http.Handler {
-	if n := m.door.node.Load(); n != nil {
+	if n := m.endpoint.node.Load(); n != nil {
 		return n.Inspector().Admin()
 	}
 	return nil
 }
 
-// Claimable implements manage.Daemon. A key node is claimed at its door.
+// Claimable implements manage.Daemon. A key node can be claimed only through its setup endpoint.
 func (managedNode) Claimable() bool { return false }
 
-// getSnapshot also answers without a quorum, because operators need a copy most at that time.
+// getSnapshot lists the files that a recovery needs, with their sizes and hashes. It also responds when the cluster has
+// no quorum, because that is when operators need a copy most.
 func (m managedNode) getSnapshot(_ http.ResponseWriter, r *http.Request) (any, error) {
-	n := m.door.node.Load()
-	if n == nil || !m.door.isClosed() {
+	n := m.endpoint.node.Load()
+	if n == nil || !m.endpoint.isClosed() {
 		return nil, errors.New("this node is not serving, so it has no running archive")
 	}
-	if n.config.Archive != archiveFile || n.config.Data != filepath.Join(string(m.door.folder), manageapi.DataDir) {
+	if n.config.Archive != archiveFile || n.config.Data != filepath.Join(string(m.endpoint.folder), manageapi.DataDir) {
 		return nil, errors.New("a snapshot needs 'archive: file' and 'data: data' in the node's configuration")
 	}
-	ctx, cancel := context.WithTimeout(r.Context(), quorumTime)
+	ctx, cancel := context.WithTimeout(r.Context(), quorumTimeout)
 	defer cancel()
 	_, err := n.Inspector().ReadMembers(ctx)
 	snapshot := manageapi.Snapshot{ServerID: api.ID(n.ServerID()), Current: err == nil}
 	for _, f := range n.Inspector().RecoveryFiles() {
-		name, err := filepath.Rel(string(m.door.folder), f.Path)
+		name, err := filepath.Rel(string(m.endpoint.folder), f.Path)
 		if err != nil {
 			return nil, err
 		}
@@ -91,7 +97,7 @@ func (m managedNode) getSnapshot(_ http.ResponseWriter, r *http.Request) (any, e
 }
 
 // getFile lists the readable files, or sends one of them.
-func (d *doorServer) getFile(w http.ResponseWriter, r *http.Request) (any, error) {
+func (d *setupEndpoint) getFile(w http.ResponseWriter, r *http.Request) (any, error) {
 	name := r.PathValue("name")
 	if name == "" {
 		return d.folder.List()
@@ -108,12 +114,19 @@ func (n *runningNode) keepPruning(ctx context.Context, folder manageapi.Folder, 
 	case <-n.Ready():
 	case <-ctx.Done():
 	}
-	own := prune.Node{Data: n.config.Data, Copies: filepath.Join(string(folder), manageapi.CopiesDir), ReadMembers: n.Inspector().ReadMembers}
-	if n.config.Fsync == fsyncRelaxed { // the running archives may lack their end on the disk
-		own.Idle = 24 * time.Hour
+	pruner := prune.Node{
+		Data:        n.config.Data,
+		Copies:      filepath.Join(string(folder), manageapi.CopiesDir),
+		ReadMembers: n.Inspector().ReadMembers,
 	}
-	for wait := firstPrune; n.config.Archive == archiveFile && pause.For(ctx, wait) == nil; wait = pruneEvery {
-		if deleted, err := own.Prune(ctx); err != nil && ctx.Err() == nil {
+	if n.config.Fsync == fsyncRelaxed { // the last records of the current archives may not be on disk yet
+		pruner.Idle = 24 * time.Hour
+	}
+	if n.config.Archive != archiveFile {
+		return
+	}
+	for wait := firstPruneDelay; pause.For(ctx, wait) == nil; wait = pruneInterval {
+		if deleted, err := pruner.Prune(ctx); err != nil && ctx.Err() == nil {
 			log.Warn("old archives were not pruned; the node tries again in an hour", "reason", err)
 		} else if deleted > 0 {
 			log.Info("pruned the archives of earlier boots", "archives", deleted)

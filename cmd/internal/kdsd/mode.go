@@ -15,27 +15,28 @@ import (
 type Mode int
 
 const (
-	Join        Mode = iota // the cluster in the cluster file, which is running
-	Found                   // a new cluster, and write the cluster file
-	FoundDoomed             // the same without a recovery key
-	Recover                 // the cluster in the cluster file, from survivors and archives, in a new epoch
-	Rehearse                // ask for the shares of the recovery key, see that they work, and end
+	Join        Mode = iota // join the running cluster that the cluster file names
+	Found                   // bootstrap a new cluster, and write the cluster file
+	FoundDoomed             // like Found, but without a recovery key
+	Recover                 // recover the cluster from survivors and archives, in a new epoch
+	Rehearse                // ask for the shares of the recovery key, test them, and exit
 )
 
-// ModeFlags are the flags of a daemon that say how it begins.
+// ModeFlags are the command-line flags that select how a node starts.
 type ModeFlags struct {
-	genesis, doomed, recovery, rehearse bool
+	genesis, withoutRecoveryKey, recovery, rehearse bool
 
-	Setup bool   // the node runs behind a door: see Setup
-	Door  string // its address
+	Setup bool   // operators manage the node over the network; see the function Setup
+	Door  string // address of the setup endpoint
 
-	management string
+	management string // address of the management API; empty for the default
 }
 
 // Register adds the flags.
 func (m *ModeFlags) Register(flags *pflag.FlagSet) {
 	flags.BoolVar(&m.genesis, "genesis", false, "bootstrap a new cluster; use this only once, on the first node")
-	flags.BoolVar(&m.doomed, "without-recovery-key", false, "with --genesis: create no recovery key, so all keys are lost permanently if a quorum of nodes is lost at once")
+	flags.BoolVar(&m.withoutRecoveryKey, "without-recovery-key", false,
+		"with --genesis: create no recovery key, so all keys are lost permanently if a quorum of nodes is lost at once")
 	flags.BoolVar(&m.recovery, "recover", false, "recover a cluster that has lost its quorum; needs the operators' approval")
 	flags.BoolVar(&m.rehearse, "rehearse", false, "test the shares of the recovery key without recovering anything")
 	flags.BoolVar(&m.Setup, "setup", false, "for a machine without login: 'claviger cluster apply' manages the node over the network; CONFIG may be missing")
@@ -43,14 +44,15 @@ func (m *ModeFlags) Register(flags *pflag.FlagSet) {
 	flags.StringVar(&m.management, "management", "", "with --setup: `address` of the management API (default: that of --door, 300 ports higher)")
 }
 
-func (m *ModeFlags) managementAddress(doorAddress net.Addr) string {
-	const apiAbove = 100 // the peer port
-	at := *doorAddress.(*net.TCPAddr)
-	at.Port += manageapi.ManagementAbove - apiAbove
+// managementAddress returns the value of --management, or derives the default from the setup endpoint's address.
+func (m *ModeFlags) managementAddress(setupAddress net.Addr) string {
+	const apiPortOffset = 100 // the API port, which the setup endpoint uses, is this far above the peer port
+	at := *setupAddress.(*net.TCPAddr)
+	at.Port += manageapi.ManagementAbove - apiPortOffset
 	return cmp.Or(m.management, at.String())
 }
 
-// Mode checks the flags.
+// Mode returns the mode that the flags select, or a usage error if they contradict each other.
 func (m *ModeFlags) Mode() (Mode, error) {
 	switch {
 	case m.Setup && (m.genesis || m.recovery || m.rehearse):
@@ -59,9 +61,9 @@ func (m *ModeFlags) Mode() (Mode, error) {
 		return Join, cli.Usagef("--genesis bootstraps a new cluster and --recover restores an existing one: give only one of them")
 	case m.rehearse && (m.genesis || m.recovery):
 		return Join, cli.Usagef("--rehearse cannot be combined with another start mode")
-	case m.doomed && !m.genesis:
+	case m.withoutRecoveryKey && !m.genesis:
 		return Join, cli.Usagef("--without-recovery-key requires --genesis: it applies only when a cluster is bootstrapped")
-	case m.doomed:
+	case m.withoutRecoveryKey:
 		return FoundDoomed, nil
 	case m.genesis:
 		return Found, nil
@@ -73,11 +75,12 @@ func (m *ModeFlags) Mode() (Mode, error) {
 	return Join, nil
 }
 
-// Founds reports whether the mode makes a new cluster.
+// Founds reports whether the mode bootstraps a new cluster.
 func (m Mode) Founds() bool { return m == Found || m == FoundDoomed }
 
-// unfinished says what a node that was told to stop has not done, where somebody has asked for more than a member.
-func (m Mode) unfinished(ready <-chan struct{}) error {
+// unfinishedError returns an error if a node was stopped before it completed a bootstrap, recovery or rehearsal. It
+// returns nil if the node had become ready, or was only joining.
+func (m Mode) unfinishedError(ready <-chan struct{}) error {
 	select {
 	case <-ready:
 		return nil

@@ -17,7 +17,8 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// resolvePublic checks the two addresses that a node may do without.
+// resolvePublic validates the optional addresses listen.ego and listen.public, and the public section. It makes the
+// paths in that section absolute.
 func (c *Config) resolvePublic(dir string) error {
 	for _, a := range []struct{ key, value string }{{"listen.ego", c.Listen.EGo}, {"listen.public", c.Listen.Public}} {
 		if a.value == "" {
@@ -33,16 +34,17 @@ func (c *Config) resolvePublic(dir string) error {
 		return fmt.Errorf("%w: public.certificate and public.key must be set together", daemon.ErrConfig)
 	case p.Certificate != "" && c.Listen.Public == "":
 		return fmt.Errorf("%w: public has a certificate, and there is no listen.public to use it", daemon.ErrConfig)
-	case p.Certificate == "" && c.Listen.Public != "" && !here(c.Listen.Public):
+	case p.Certificate == "" && c.Listen.Public != "" && !isLoopbackAddress(c.Listen.Public):
 		return fmt.Errorf("%w: listen.public %s is reachable from other machines and has no certificate: write public: {certificate: FILE, key: FILE}, "+
 			"or listen on 127.0.0.1 behind a proxy that has one", daemon.ErrConfig, c.Listen.Public)
 	}
-	p.Certificate, p.Key = cli.Below(dir, p.Certificate), cli.Below(dir, p.Key)
+	p.Certificate = cli.Below(dir, p.Certificate)
+	p.Key = cli.Below(dir, p.Key)
 	return nil
 }
 
-// here reports whether only this machine reaches an address.
-func here(address string) bool {
+// isLoopbackAddress reports whether a host:port can be reached only from this machine.
+func isLoopbackAddress(address string) bool {
 	host, _, err := net.SplitHostPort(address)
 	if err != nil {
 		return false
@@ -51,26 +53,28 @@ func here(address string) bool {
 	return host == "localhost" || (err == nil && ip.Unmap().IsLoopback())
 }
 
-// openCertificate returns that of listen.public; nil if the configuration names none.
+// openCertificate returns the certificate of listen.public, or nil if none is configured. Missing files are only logged.
 func (c *Config) openCertificate(log *slog.Logger) *daemon.Certificate {
 	if c.Public.Certificate == "" {
 		return nil
 	}
 	certificate, err := daemon.OpenCertificate(c.Public.Certificate, c.Public.Key, log)
 	if err != nil {
-		log.Error("THE CERTIFICATE IS MISSING: listen.public accepts no connections until public.certificate and public.key exist; the node keeps running", "reason", err)
+		log.Error("THE CERTIFICATE IS MISSING: listen.public accepts no connections until public.certificate and public.key exist; the node keeps running",
+			"reason", err)
 	}
 	return certificate
 }
 
-// showCertificates exports when the node's certificates end, and returns what says the same to the console.
-func (c *Config) showCertificates(public *daemon.Certificate, metrics prometheus.Registerer) func() []api.CertificateEnd {
+// reportCertificateExpiry registers metrics for the expiry of the PCCS authorities and of the public certificate. It
+// returns a function that lists the same expiry times for the console.
+func (c *Config) reportCertificateExpiry(public *daemon.Certificate, metrics prometheus.Registerer) func() []api.CertificateEnd {
 	pccs := c.Collateral.AuthoritiesEnd()
 	if !pccs.IsZero() {
-		showEnd(metrics, api.CertificatePCCS, func() time.Time { return pccs })
+		registerExpiryGauge(metrics, api.CertificatePCCS, func() time.Time { return pccs })
 	}
 	if public != nil {
-		showEnd(metrics, api.CertificatePublic, public.End)
+		registerExpiryGauge(metrics, api.CertificatePublic, public.End)
 	}
 	return func() (all []api.CertificateEnd) {
 		if !pccs.IsZero() {
@@ -83,11 +87,12 @@ func (c *Config) showCertificates(public *daemon.Certificate, metrics prometheus
 	}
 }
 
-// publicPause is between two attempts to serve what is public.
-const publicPause = 10 * time.Second
+// publicRetryDelay is the time between two attempts to serve the public API.
+const publicRetryDelay = 10 * time.Second
 
-// servePublic serves what is public beside a node, if the configuration asks for it. It holds no vote up: without its certificate or its
-// port the node goes on, and this is tried again. The caller stops it and waits for it.
+// servePublic serves the public API in the background, if listen.public is set. A missing certificate or a busy port
+// must not cost the cluster a voter, so the node keeps running and servePublic retries. The returned function stops the
+// server and waits for it.
 func (c *Config) servePublic(ctx context.Context, h http.Handler, certificate *daemon.Certificate, log *slog.Logger) (stop func()) {
 	if c.Listen.Public == "" {
 		return func() {}
@@ -97,25 +102,36 @@ func (c *Config) servePublic(ctx context.Context, h http.Handler, certificate *d
 	go func() {
 		defer close(done)
 		for ctx.Err() == nil {
-			l, err := net.Listen("tcp", c.Listen.Public)
-			if err == nil {
-				log.Info("serving the public API", "address", l.Addr().String(), "tls", certificate != nil)
-				err = daemon.ServePublic(ctx, l, h, certificate, log)
-			}
+			err := c.listenAndServePublic(ctx, h, certificate, log)
 			if ctx.Err() != nil {
 				return
 			}
-			log.Error("the public API is unavailable; the node keeps running and will retry", "address", c.Listen.Public, "reason", err, "in", publicPause)
-			_ = pause.For(ctx, publicPause)
+			log.Error("the public API is unavailable; the node keeps running and will retry", "address", c.Listen.Public, "reason", err, "in", publicRetryDelay)
+			_ = pause.For(ctx, publicRetryDelay)
 		}
 	}()
-	return func() { cancel(); <-done }
+	return func() {
+		cancel()
+		<-done
+	}
 }
 
-// showEnd exports how long a certificate lasts, by what it is for. It is 0 where there is none.
-func showEnd(r prometheus.Registerer, use string, end func() time.Time) {
+func (c *Config) listenAndServePublic(ctx context.Context, h http.Handler, certificate *daemon.Certificate, log *slog.Logger) error {
+	l, err := net.Listen("tcp", c.Listen.Public)
+	if err != nil {
+		return err
+	}
+	log.Info("serving the public API", "address", l.Addr().String(), "tls", certificate != nil)
+	return daemon.ServePublic(ctx, l, h, certificate, log)
+}
+
+// registerExpiryGauge registers a gauge of the seconds until a certificate expires, labeled with the certificate's use.
+// The gauge is 0 while the certificate is missing.
+func registerExpiryGauge(r prometheus.Registerer, use string, end func() time.Time) {
 	r.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-		Name: "claviger_certificate_left_seconds", Help: "Seconds until a certificate expires; 0 if it is missing.", ConstLabels: prometheus.Labels{"use": use},
+		Name:        "claviger_certificate_left_seconds",
+		Help:        "Seconds until a certificate expires; 0 if it is missing.",
+		ConstLabels: prometheus.Labels{"use": use},
 	}, func() float64 {
 		if at := end(); !at.IsZero() {
 			return time.Until(at).Seconds()

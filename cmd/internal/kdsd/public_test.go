@@ -59,7 +59,7 @@ func TestPublicServerHoldsNothingUp(t *testing.T) {
 	log, metrics := make(lines, 8), prometheus.NewRegistry()
 	logger := slog.New(slog.NewTextHandler(log, nil))
 	certificate := c.openCertificate(logger)
-	if ends := c.showCertificates(certificate, metrics)(); len(ends) != 1 || ends[0].Use != "public" || !ends[0].Until.IsZero() {
+	if ends := c.reportCertificateExpiry(certificate, metrics)(); len(ends) != 1 || ends[0].Use != "public" || !ends[0].Until.IsZero() {
 		t.Errorf("the node reports %+v", ends)
 	}
 	stop := c.servePublic(t.Context(), http.NotFoundHandler(), certificate, logger)
@@ -78,7 +78,7 @@ func TestPublicServerHoldsNothingUp(t *testing.T) {
 func TestCertificatesAreReportedWithoutTheDisk(t *testing.T) {
 	c := listening("10.0.0.1:7101", "10.0.0.1:7201")
 	c.Public.Certificate, c.Public.Key = "none.pem", "none.key"
-	report := c.showCertificates(c.openCertificate(slog.New(slog.DiscardHandler)), prometheus.NewRegistry())
+	report := c.reportCertificateExpiry(c.openCertificate(slog.New(slog.DiscardHandler)), prometheus.NewRegistry())
 	hangs := make(chan struct{})
 	for range threads.Holding {
 		go threads.HoldFor(func() error { hangs <- struct{}{}; <-t.Context().Done(); return nil })

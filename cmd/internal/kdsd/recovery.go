@@ -20,23 +20,26 @@ import (
 	"github.com/claviger/claviger/raftstore/archive/remote"
 )
 
-// Recovery says what a recovering node reads. It is used only with --recover. Whatever a host writes here decides what the
-// enclave sees, and what the operators are shown; it does not decide what they sign.
+// Recovery lists the sources that a node reads with --recover or --rehearse. The host controls this section, and thus
+// what the enclave reads and shows to the operators. The operators still decide what they sign.
 type Recovery struct {
-	// Survivors lists peer addresses, host:port, of old nodes whose processes still live, at most 16. They come first: one that
-	// the operators name as the source stops for good and hands over the roots, so no shares are asked for, unless Wrapped names
-	// files. Name the archives of the others too: they are opened with those roots, and a newer one is not passed over.
+	// Survivors lists the peer addresses (host:port, at most 16) of old nodes whose processes are still running.
+	// Survivors are preferred to archives. The survivor that the operators choose as the source stops permanently and
+	// hands over the root secrets, so no shares are needed, unless Wrapped names files. List the archives of the other
+	// nodes too: they are decrypted with those root secrets, so that a newer one is not overlooked.
 	Survivors []string `yaml:"survivors"`
-	// Archives lists directories of old nodes: of one archive each, named after its server id, or data directories, of
-	// which all archives are read. Name all there are; without Survivors at least one. A node's own running archive is never among them.
+	// Archives lists directories of old nodes. Each is either one archive, named after its server id, or a data
+	// directory, of which all archives are read. List all that exist. Without Survivors, at least one is required. The
+	// recovering node's own current archive is never among them.
 	Archives []string `yaml:"archives"`
-	// Wrapped lists files with the wrapped roots. Those beside the archives are found without it, where directories can be listed.
+	// Wrapped lists files with the wrapped root secrets. Files beside the archives are found automatically, if the
+	// platform can list directories.
 	Wrapped []string `yaml:"wrapped"`
-	// Receipts lists files with receipts of key releases that clients have kept, or directories of *.json. The new epoch
-	// begins below none.
+	// Receipts lists files with receipts of key releases that clients have kept, or directories of such *.json files. The
+	// new epoch does not begin at a point earlier than any of these receipts.
 	Receipts []string `yaml:"receipts"`
-	// Finals lists files with final checkpoints of a planned stop, or directories of final-*.json. Those beside the archives
-	// are found without it.
+	// Finals lists files with the final checkpoints of a planned stop, or directories of final-*.json files. Files beside
+	// the archives are found automatically.
 	Finals []string `yaml:"finals"`
 	// MinNodePolicy is the lowest version of the node policy to accept.
 	MinNodePolicy uint64 `yaml:"min_node_policy"`
@@ -51,7 +54,7 @@ func (r *Recovery) resolve(dir string) {
 	}
 }
 
-// archiveDirs finds the directories of archives in those that the file names.
+// archiveDirs expands r.Archives into the directories of the individual archives.
 func (r *Recovery) archiveDirs() ([]string, error) {
 	var all []string
 	for _, dir := range r.Archives {
@@ -78,14 +81,14 @@ func (r *Recovery) archiveDirs() ([]string, error) {
 	return all, nil
 }
 
-// beside finds wrapped roots and final checkpoints in the data directories of archives.
-func beside(dirs []string) (wrapped, finals []string) {
+// findFilesBesideArchives finds wrapped roots and final checkpoints in the data directories of archives.
+func findFilesBesideArchives(dirs []string) (wrapped, finals []string) {
 	for _, dir := range dirs {
 		data, archive, ok := remote.Split(dir)
 		if !ok {
 			continue
 		}
-		entries, _ := os.ReadDir(data) // a directory that cannot be listed, or is elsewhere, has none: see Recovery.Wrapped
+		entries, _ := os.ReadDir(data) // if listing fails, Recovery.Wrapped must name the files
 		for _, e := range entries {
 			name := filepath.Join(data, e.Name())
 			if ok, _ := filepath.Match(node.WrappedPattern, e.Name()); ok && !slices.Contains(wrapped, name) {
@@ -104,24 +107,25 @@ func exists(name string) bool {
 	return err == nil
 }
 
-// recover prepares the recovery of the cluster in the cluster file.
-func (c *Config) recover(p Platform, mode Mode, log *slog.Logger) (*node.Recovery, api.ID, error) {
-	r, id, err := c.recovery(p, mode)
+// prepareRecovery calls planRecovery, and sets up the files through which the operators supply approvals and shares.
+func (c *Config) prepareRecovery(p Platform, mode Mode, log *slog.Logger) (*node.Recovery, api.ID, error) {
+	r, id, err := c.planRecovery(p, mode)
 	if err != nil {
 		return nil, api.ID{}, err
 	}
-	files, err := node.NewRecoveryFiles(filepath.Join(c.Data, "recovery"), tell(log, p.awaits))
+	files, err := node.NewRecoveryFiles(filepath.Join(c.Data, "recovery"), recoveryWaitLogger(log, p.onAwaitFile))
 	if err != nil {
 		return nil, api.ID{}, err
 	}
-	if r.Approve = files.Approve; mode == Rehearse || c.Recovery.needsShares() {
+	r.Approve = files.Approve
+	if mode == Rehearse || c.Recovery.needsShares() {
 		r.Shares = files.Shares
 	}
 	return r, id, nil
 }
 
-// recovery describes it, and writes nothing.
-func (c *Config) recovery(p Platform, mode Mode) (*node.Recovery, api.ID, error) {
+// planRecovery describes the recovery or rehearsal, and returns it with the id from the cluster file. It writes nothing.
+func (c *Config) planRecovery(p Platform, mode Mode) (*node.Recovery, api.ID, error) {
 	if c.Recovery == nil {
 		return nil, api.ID{}, cli.Usagef("--recover and --rehearse need a recovery section in the configuration")
 	}
@@ -143,55 +147,70 @@ func (c *Config) recovery(p Platform, mode Mode) (*node.Recovery, api.ID, error)
 		return nil, api.ID{}, cli.Usagef("recovery.survivors has %d addresses, at most %d", n, node.MaxSurvivors)
 	}
 	for _, addr := range c.Recovery.Survivors {
-		if err := nodeAddress("recovery.survivors", addr); err != nil {
+		if err := checkNodeAddress("recovery.survivors", addr); err != nil {
 			return nil, api.ID{}, &cli.UsageError{Err: err}
 		}
 	}
-	r := &node.Recovery{Manifest: cluster.Manifest, IdentityKey: cluster.IdentityKey, Survivors: c.Recovery.Survivors, Archives: dirs, Receipts: c.Recovery.Receipts, MinNodePolicy: c.Recovery.MinNodePolicy}
-	wrapped, finals := beside(dirs)
-	r.Finals = unique(append(finals, c.Recovery.Finals...))
-	shares := mode == Rehearse || c.Recovery.needsShares()
-	if shares {
+
+	r := &node.Recovery{
+		Manifest:      cluster.Manifest,
+		IdentityKey:   cluster.IdentityKey,
+		Survivors:     c.Recovery.Survivors,
+		Archives:      dirs,
+		Receipts:      c.Recovery.Receipts,
+		MinNodePolicy: c.Recovery.MinNodePolicy,
+	}
+	wrapped, finals := findFilesBesideArchives(dirs)
+	r.Finals = sortedUnique(append(finals, c.Recovery.Finals...))
+	needsShares := mode == Rehearse || c.Recovery.needsShares()
+	if needsShares {
 		r.Wrapped = append(wrapped, c.Recovery.Wrapped...)
 	}
-	if shares && len(r.Wrapped) == 0 {
-		return nil, api.ID{}, cli.Usagef("there are no wrapped roots beside the archives (%s): name files in recovery.wrapped. A cluster without a recovery key has none, and can be recovered only from a running node in recovery.survivors",
+	if needsShares && len(r.Wrapped) == 0 {
+		return nil, api.ID{}, cli.Usagef(
+			"there are no wrapped roots beside the archives (%s): name files in recovery.wrapped. A cluster without a recovery key has none, and can be recovered only from a running node in recovery.survivors",
 			node.WrappedPattern)
 	}
-	if r.Records = c.records(p); r.Records == nil {
+	r.Records = c.recordsReader(p)
+	if r.Records == nil {
 		return nil, api.ID{}, cli.Usagef("archives of the kind %q cannot be read by this binary", c.Archive)
 	}
-	if mode == Rehearse { // of archives and survivors only the roots beside them are read
-		r.Rehearse, r.Archives, r.Survivors = true, nil, nil
+	if mode == Rehearse { // a rehearsal reads only the wrapped roots
+		r.Rehearse = true
+		r.Archives = nil
+		r.Survivors = nil
 	}
 	return r, cluster.ClusterID, nil
 }
 
-// needsShares: a survivor has the roots, so shares are for those who want to see into archives before it stops.
+// needsShares reports whether the recovery asks the operators for their shares. A survivor has the root secrets, so
+// shares are then optional. Operators opt in by setting Wrapped, to inspect the archives before the survivor stops.
 func (r *Recovery) needsShares() bool { return len(r.Survivors) == 0 || len(r.Wrapped) > 0 }
 
-// records reads archives of the configured kind. Those of claviger-archive are read from the server in archive_server, under
-// the server id and attempt that their directory would have: recovery.archives then lists names that need not exist here.
-func (c *Config) records(p Platform) node.Records {
+// recordsReader returns the reader for the configured kind of archive, or nil if the binary has none. A remote archive
+// is read from archive_server, by the server id and attempt in its directory name. The directories in recovery.archives
+// then need not exist on this machine.
+func (c *Config) recordsReader(p Platform) node.Records {
 	switch c.Archive {
 	case archiveFile:
 		return file.Records
 	case archiveRemote:
 		return func(dir string) iter.Seq2[[]byte, error] {
-			_, name, _ := remote.Split(dir) // the zero name of anything else is refused
+			_, name, _ := remote.Split(dir) // a malformed dir gives the zero name, which is refused
 			return remote.Records(context.Background(), c.ArchiveServer, name, remote.Options{})
 		}
 	}
 	return p.Records[c.Archive]
 }
 
-func unique(list []string) []string {
+func sortedUnique(list []string) []string {
 	slices.Sort(list)
 	return slices.Compact(list)
 }
 
-// tell logs what the recovery waits for, and what was wrong with the last answer.
-func tell(log *slog.Logger, awaits func(string, error)) func(path, next string, refused error) {
+// recoveryWaitLogger returns a callback that logs which file the recovery is waiting for, and why it refused the last
+// one. The callback also passes both to awaits, unless that is nil.
+func recoveryWaitLogger(log *slog.Logger, awaits func(string, error)) func(path, next string, refused error) {
 	return func(path, next string, refused error) {
 		if awaits != nil {
 			awaits(next, refused)

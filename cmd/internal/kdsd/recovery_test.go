@@ -42,7 +42,7 @@ func TestRecoveryFindsArchives(t *testing.T) {
 	if want := []string{filepath.Join(data, one.String()), filepath.Join(data, "attempt-2", two.String())}; err != nil || !slices.Equal(dirs, want) {
 		t.Fatalf("%q, %v", dirs, err)
 	}
-	wrapped, finals := beside(dirs)
+	wrapped, finals := findFilesBesideArchives(dirs)
 	if len(wrapped) != 3 || len(finals) != 1 || filepath.Base(wrapped[2]) != last {
 		t.Errorf("wrapped %q, finals %q", wrapped, finals)
 	}
@@ -91,10 +91,10 @@ func TestStoppedBeforeItWasDone(t *testing.T) {
 	ready := make(chan struct{})
 	close(ready)
 	for mode := Join; mode <= Rehearse; mode++ {
-		if err := mode.unfinished(nil); (err == nil) != (mode == Join) {
+		if err := mode.unfinishedError(nil); (err == nil) != (mode == Join) {
 			t.Errorf("mode %d, stopped early: %v", mode, err)
 		}
-		if err := mode.unfinished(ready); err != nil {
+		if err := mode.unfinishedError(ready); err != nil {
 			t.Errorf("mode %d, stopped as a member: %v", mode, err)
 		}
 	}
@@ -123,7 +123,7 @@ func TestWhoGetsShares(t *testing.T) {
 		config := &Config{Data: t.TempDir(), Genesis: &Genesis{}}
 		config.Genesis.Operators.Recipients = c.recipients
 		g := new(node.Genesis)
-		err := config.shareOut(g, c.platform, c.mode, log)
+		err := config.setShareDelivery(g, c.platform, c.mode, log)
 		if c.says == "" && err != nil || c.says != "" && (err == nil || !strings.Contains(err.Error(), c.says)) {
 			t.Errorf("%s: %v", name, err)
 		}

@@ -19,211 +19,272 @@ import (
 	"github.com/claviger/claviger/kds/node"
 )
 
-// Files beside the configuration.
+// Marker files beside the configuration.
 const (
 	unfinishedFile = "founding.unfinished" // the cluster on this disk has never served
-	outFile        = "out.once"            // why the last process was put out of the cluster
+	exclusionFile  = "out.once"            // contains the reason why the last process lost its membership
 )
 
 const (
-	knockTime = 2 * time.Second  // before a start, so that the holder of the setup key can reach a healthy node by a restart
-	quietTime = 10 * time.Second // after that holder's last request, before the node goes on by itself
-	retryTime = 30 * time.Second // after a start that has failed
+	// startDelay precedes a start without an order. It lets an admin reach the setup endpoint of a healthy node by
+	// restarting the machine.
+	startDelay = 2 * time.Second
+	// adminIdleTime is how long after an admin's last request the node continues by itself.
+	adminIdleTime = 10 * time.Second
+	// retryDelay follows a start that has failed.
+	retryDelay = 30 * time.Second
 )
 
-var errOut = errors.New("this node is no longer a member of the cluster, and rejoins only on an operator's request or after a restart")
+var errNoLongerMember = errors.New("this node is no longer a member of the cluster, and rejoins only on an operator's request or after a restart")
 
-// SetupConfig is a configuration behind a door. The machine is known before the file, so a sim section is ignored.
+// SetupConfig is the configuration of a node that runs with --setup. The platform is opened before any configuration
+// exists, so a sim section is accepted but ignored.
 type SetupConfig struct {
 	Config `yaml:",inline"`
 	Sim    map[string]string `yaml:"sim"`
 }
 
-// setup starts and stops the node behind a door. One goroutine does that.
-type setup struct {
-	streams *cli.Streams
-	file    string
-	door    *doorServer
+// supervisor starts and stops the node, by itself or on orders from the setup endpoint. Only one goroutine uses it.
+type supervisor struct {
+	streams  *cli.Streams
+	file     string
+	endpoint *setupEndpoint
 
 	open       Opener
 	machine    Platform
-	collateral *platform.Collateral // of machine; nil if none could be opened
+	collateral *platform.Collateral // the source that machine was opened with; nil if none could be opened
 
-	cancel func()     // ends the start
-	ended  chan error // of the start; nil while there is none
+	cancel func()     // stops the running node
+	ended  chan error // receives the result of the running node; nil while none runs
 }
 
-// Setup runs the node of a machine without login. The management API is open all the time. A door is open until the node serves, and stays open whatever fails
-// before that. The configuration file may be missing. After the node has served, Setup ends with the node, so that its keys leave the memory.
+// Setup runs a node on a machine without login. The configuration file may be missing. The management API is open all
+// the time. The setup endpoint is open until the node serves, and stays open after any failure before that. Once the
+// node has served, Setup returns when the node stops, so that the process exits and the keys leave its memory.
 func Setup(ctx context.Context, s *cli.Streams, file string, flags *ModeFlags, open Opener) (err error) {
 	file, err = filepath.Abs(file)
 	if err != nil {
 		return err
 	}
-	d := &doorServer{folder: manageapi.Folder(filepath.Dir(file)), config: filepath.Base(file), orders: make(chan order), status: manageapi.Status{State: manageapi.Waiting}}
+	d := &setupEndpoint{
+		folder:     manageapi.Folder(filepath.Dir(file)),
+		configName: filepath.Base(file),
+		orders:     make(chan order),
+		status:     manageapi.Status{State: manageapi.Waiting},
+	}
 	logFiles := manage.OpenLogFiles(d.folder)
 	defer func() { logFiles.Close(err) }()
-	u := &setup{streams: &cli.Streams{Env: s.Env, Out: s.Out, Err: io.MultiWriter(&d.tail, logFiles, s.Err), JSON: s.JSON}, file: file, door: d, open: open, cancel: func() {}}
-	if d.log, err = (daemon.Log{}).Logger(u.streams); err != nil {
+	u := &supervisor{
+		streams:  &cli.Streams{Env: s.Env, Out: s.Out, Err: io.MultiWriter(&d.tail, logFiles, s.Err), JSON: s.JSON},
+		file:     file,
+		endpoint: d,
+		open:     open,
+		cancel:   func() {},
+	}
+	d.log, err = daemon.Log{}.Logger(u.streams)
+	if err != nil {
 		return err
 	}
-	d.settings = &manage.Settings{Folder: d.folder, Config: d.config, Extra: []string{manageapi.JoinKeyFile, manageapi.PublicKeyFile, manageapi.PublicCertFile}, Log: d.log,
-		CheckConfig: d.checkConfig, HasData: func() bool { return d.isClosed() || d.hasData() }}
+	d.settings = &manage.Settings{
+		Folder:      d.folder,
+		Config:      d.configName,
+		Extra:       []string{manageapi.JoinKeyFile, manageapi.PublicKeyFile, manageapi.PublicCertFile},
+		Log:         d.log,
+		CheckConfig: d.checkConfig,
+		HasData:     func() bool { return d.isClosed() || d.hasData() },
+	}
+
 	if err := u.openMachine(); err != nil {
 		return err
 	}
 	defer u.machine.Close()
-	management, err := newManagement(d, u.machine.Place)
+	management, err := newManagementServer(d, u.machine.Place)
 	if err != nil {
 		return err
 	}
-	if d.listener, err = net.Listen("tcp", flags.Door); err != nil {
+	d.listener, err = net.Listen("tcp", flags.Door)
+	if err != nil {
 		return err
 	}
-	defer management.Start(flags.managementAddress(d.listener.Addr()))()
-	defer d.serve(management)()
+	stopManagement := management.Start(flags.managementAddress(d.listener.Addr()))
+	defer stopManagement()
+	stopEndpoint := d.serve(management)
+	defer stopEndpoint()
 	return u.run(ctx)
 }
 
-func (u *setup) load() (*SetupConfig, *slog.Logger, error) {
-	if !u.door.folder.Has(u.door.config) {
+func (u *supervisor) loadConfig() (*SetupConfig, *slog.Logger, error) {
+	if !u.endpoint.folder.Has(u.endpoint.configName) {
 		return nil, nil, errors.New("this node has no configuration yet: run 'claviger cluster apply'")
 	}
-	if _, err := u.door.folder.Path(u.door.config); err != nil {
+	if _, err := u.endpoint.folder.Path(u.endpoint.configName); err != nil {
 		return nil, nil, err
 	}
 	return daemon.Load(u.streams, u.file, func(c *SetupConfig) daemon.Log { return c.Log })
 }
 
-// openMachine takes the first source of collateral that opens. Neither a wrong section nor a full disk may keep the door shut.
-func (u *setup) openMachine() (err error) {
-	sources := []*platform.Collateral{{Dir: filepath.Join(string(u.door.folder), manageapi.CollateralDir)}, nil}
-	if c, _, err := u.load(); err == nil {
+// openMachine opens the platform with the first source of collateral that works: the configured one, the default
+// directory, or none. Neither a wrong collateral section nor a full disk may prevent the setup endpoint from opening.
+func (u *supervisor) openMachine() (err error) {
+	sources := []*platform.Collateral{{Dir: filepath.Join(string(u.endpoint.folder), manageapi.CollateralDir)}, nil}
+	if c, _, err := u.loadConfig(); err == nil {
 		sources = append([]*platform.Collateral{&c.Collateral}, sources...)
 	}
-	for _, u.collateral = range sources {
-		if u.machine, err = u.open(u.collateral, u.door.log); err == nil {
+	for _, source := range sources {
+		u.collateral = source
+		u.machine, err = u.open(source, u.endpoint.log)
+		if err == nil {
 			break
 		}
 	}
 	return err
 }
 
-func (u *setup) run(ctx context.Context) error {
-	next := time.After(knockTime) // the start without an order; nil is never
-	if why, err := u.door.folder.Read(outFile); err == nil && u.door.folder.Remove(outFile) == nil {
-		u.door.ended(fmt.Errorf("%w: %.500s", errOut, why))
-		next = nil
+// run is the supervisor's event loop. It returns when ctx ends, or when a node that has served stops.
+func (u *supervisor) run(ctx context.Context) error {
+	autoStart := time.After(startDelay) // fires for a start without an order; nil disables that
+	if why, err := u.endpoint.folder.Read(exclusionFile); err == nil && u.endpoint.folder.Remove(exclusionFile) == nil {
+		u.endpoint.noteNodeEnded(fmt.Errorf("%w: %.500s", errNoLongerMember, why))
+		autoStart = nil
 	}
 	for {
 		select {
 		case <-ctx.Done():
-			return u.stop()
-		case <-next:
-			if next = time.After(knockTime); u.door.isQuiet() {
-				next = nil
-				u.start(ctx, "")
+			return u.stopNode()
+
+		case <-autoStart:
+			autoStart = time.After(startDelay)
+			if u.endpoint.isAdminIdle() {
+				autoStart = nil
+				u.startNode(ctx, "")
 			}
-		case o := <-u.door.orders:
-			err := u.door.interrupt(o, u.cancel)
-			if err == nil {
-				_ = u.stop() // it was told to end
-				next = time.After(knockTime)
-				if err = u.door.apply(o); err == nil && o.Start != manageapi.Waiting {
-					next = nil
-					u.start(ctx, o.Start)
-				}
+
+		case o := <-u.endpoint.orders:
+			if err := u.endpoint.cancelNodeForOrder(o, u.cancel); err != nil {
+				o.done <- err
+				continue
+			}
+			_ = u.stopNode() // the node was just canceled, so its error means nothing
+			autoStart = time.After(startDelay)
+			err := u.endpoint.applyOrder(o)
+			if err == nil && o.Start != manageapi.Waiting {
+				autoStart = nil
+				u.startNode(ctx, o.Start)
 			}
 			o.done <- err
+
 		case err := <-u.ended:
 			u.cancel()
-			_, out := errors.AsType[*cli.FinalError](err)
-			if u.door.isClosed() {
-				return u.leave(err, out)
+			_, excluded := errors.AsType[*cli.FinalError](err)
+			if u.endpoint.isClosed() {
+				return u.prepareRestart(err, excluded)
 			}
-			u.ended, next = nil, time.After(retryTime)
-			if out {
-				err, next = fmt.Errorf("%w: %w", errOut, err), nil
+			u.ended = nil
+			autoStart = time.After(retryDelay)
+			if excluded {
+				err = fmt.Errorf("%w: %w", errNoLongerMember, err)
+				autoStart = nil
 			}
-			u.door.ended(err)
+			u.endpoint.noteNodeEnded(err)
 		}
 	}
 }
 
-// leave asks for a restart, which opens the door again. A node that is out must not take its slot back then.
-func (u *setup) leave(err error, out bool) error {
+// prepareRestart turns the error of a node that has served into one that makes the service manager restart the process,
+// which reopens the setup endpoint. If the cluster has excluded the node, it first writes exclusionFile, so that the
+// next process does not take the slot back.
+func (u *supervisor) prepareRestart(err error, excluded bool) error {
 	if err == nil {
 		return nil
 	}
-	if out {
-		if failed := u.door.folder.Write(outFile, strings.NewReader(err.Error())); failed != nil {
+	if excluded {
+		if failed := u.endpoint.folder.Write(exclusionFile, strings.NewReader(err.Error())); failed != nil {
 			return errors.Join(err, failed)
 		}
 	}
-	return errors.New(err.Error()) // exit code 1
+	return errors.New(err.Error()) // drops the error's type, so that the exit code is 1
 }
 
-// stop ends the start, if there is one, and waits for it.
-func (u *setup) stop() (err error) {
-	if u.cancel(); u.ended != nil {
-		err, u.ended = <-u.ended, nil
-		u.door.ended(nil)
+// stopNode stops the node, if one is running, and waits for it.
+func (u *supervisor) stopNode() (err error) {
+	u.cancel()
+	if u.ended != nil {
+		err = <-u.ended
+		u.ended = nil
+		u.endpoint.noteNodeEnded(nil)
 	}
 	return err
 }
 
-// start runs the node in the background. Without an ordered state, the files say how.
-func (u *setup) start(ctx context.Context, ordered manageapi.State) {
+// startNode runs the node in the background. If ordered is empty, the marker files on the disk select the mode.
+func (u *supervisor) startNode(ctx context.Context, ordered manageapi.State) {
 	ctx, u.cancel = context.WithCancel(ctx)
 	ended := make(chan error, 1)
 	u.ended = ended
-	u.door.settings.Lock()
-	hash := u.door.settings.NoteStart()
-	c, log, err := u.load()
-	u.door.settings.Unlock()
-	state := ordered
-	if err == nil && state == "" {
-		state, err = u.stateByFiles()
-	}
+	u.endpoint.settings.Lock()
+	hash := u.endpoint.settings.NoteStart()
+	c, log, err := u.loadConfig()
+	u.endpoint.settings.Unlock()
 	if err != nil {
 		ended <- err
 		return
 	}
-	u.door.started(manageapi.Status{State: state, Config: hash})
+	state := ordered
+	if state == "" {
+		state, err = u.stateFromMarkerFiles()
+		if err != nil {
+			ended <- err
+			return
+		}
+	}
+	u.endpoint.setStatus(manageapi.Status{State: state, Config: hash})
 	go func() { ended <- u.runNode(ctx, &c.Config, log, state, ordered) }()
 }
 
-var modes = map[manageapi.State]Mode{manageapi.Joining: Join, manageapi.Founding: Found, manageapi.Recovering: Recover, manageapi.Rehearsing: Rehearse}
+var modeByState = map[manageapi.State]Mode{
+	manageapi.Joining:    Join,
+	manageapi.Founding:   Found,
+	manageapi.Recovering: Recover,
+	manageapi.Rehearsing: Rehearse,
+}
 
-func (u *setup) runNode(ctx context.Context, c *Config, log *slog.Logger, state, ordered manageapi.State) (err error) {
-	// The node binds this address only after it has its vote, and a failure then could cost the cluster its quorum.
+func (u *supervisor) runNode(ctx context.Context, c *Config, log *slog.Logger, state, ordered manageapi.State) (err error) {
+	// Test the API's host address now. The node binds it only after it has become a voter, and a failure at that point
+	// could cost the cluster its quorum.
 	host, _, _ := net.SplitHostPort(c.Listen.API)
 	trial, err := net.Listen("tcp", net.JoinHostPort(host, "0"))
 	if err != nil {
 		return fmt.Errorf("listen.api: this machine cannot listen on %s: %w", host, err)
 	}
 	trial.Close()
+
+	// Reopen the platform if the source of collateral has changed. A CA file may have been replaced under the same name.
 	p := u.machine
-	if u.collateral == nil || *u.collateral != c.Collateral || c.Collateral.CAFile != "" { // that file may have been staged since
-		if p, err = u.open(&c.Collateral, log); err != nil {
+	if u.collateral == nil || *u.collateral != c.Collateral || c.Collateral.CAFile != "" {
+		p, err = u.open(&c.Collateral, log)
+		if err != nil {
 			return err
 		}
 		defer p.Close()
 	}
-	p.Approve, p.awaits, p.rehearsed = c.approveByFile(log, u.door.awaits), u.door.awaits, u.door.rehearsed
-	p.beforeAPI = func() error { return u.door.closeAfterHold(ctx, ordered) }
-	defer u.door.node.Store(nil)
-	p.managed = func(n *node.Node) {
+
+	p.Approve = c.approveByFile(log, u.endpoint.noteAwaitedFile)
+	p.onAwaitFile = u.endpoint.noteAwaitedFile
+	p.onRehearsed = u.endpoint.noteRehearsal
+	p.beforeAPI = func() error { return u.endpoint.closeAfterHold(ctx, ordered) }
+	defer u.endpoint.node.Store(nil)
+	p.onNodeCreated = func(n *node.Node) {
 		running := &runningNode{n, c}
-		u.door.node.Store(running)
-		go running.keepPruning(ctx, u.door.folder, log) // ends with this start; nobody waits for a disk that hangs
+		u.endpoint.node.Store(running)
+		go running.keepPruning(ctx, u.endpoint.folder, log) // stops with ctx; not awaited, because the disk may hang
 	}
-	return Run(ctx, c, p, modes[state], log)
+	return Run(ctx, c, p, modeByState[state], log)
 }
 
-// stateByFiles takes away a file that asks for one start of another kind.
-func (u *setup) stateByFiles() (manageapi.State, error) {
-	switch folder := u.door.folder; {
+// stateFromMarkerFiles selects the mode of a start without an order. The default is to join. The files genesis.once and
+// recover.once request a single bootstrap or recovery, so it removes the file that it acts on.
+func (u *supervisor) stateFromMarkerFiles() (manageapi.State, error) {
+	switch folder := u.endpoint.folder; {
 	case folder.Has(unfinishedFile):
 		return "", errors.New("bootstrap was interrupted before the cluster started serving: run 'claviger cluster apply' to begin again")
 	case folder.Has("genesis.once"):

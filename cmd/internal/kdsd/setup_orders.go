@@ -19,21 +19,21 @@ import (
 	"github.com/claviger/claviger/internal/platform/clusterfile"
 )
 
-// order is a manageapi.Order on its way to the goroutine that starts the node.
+// order is a manageapi.Order that an HTTP handler passes to the supervisor, which starts and stops the node.
 type order struct {
 	manageapi.Order
-	key  string // of the caller, hex
-	done chan error
+	key  string     // the caller's public key, in hex
+	done chan error // receives the result
 }
 
 var (
-	errTaken = errors.New("this node already has data or a configuration, and does not accept your setup key. " + manage.ReplaceKeyAdvice)
-	errOther = errors.New("another setup key has begun to set up this node. Ask the other operators. If it was none of them, reclaim the node with --take-over")
+	errNotClaimable   = errors.New("this node already has data or a configuration, and does not accept your setup key. " + manage.ReplaceKeyAdvice)
+	errClaimedByOther = errors.New("another setup key has begun to set up this node. Ask the other operators. If it was none of them, reclaim the node with --take-over")
 )
 
-// check refuses an order for its content. A stranger may have sent it.
-func (d *doorServer) check(o *manageapi.Order) error {
-	if _, starts := modes[o.Start]; !starts && o.Start != manageapi.Waiting {
+// checkOrder validates the content of an order, which may come from a client that the node does not know.
+func (d *setupEndpoint) checkOrder(o *manageapi.Order) error {
+	if _, starts := modeByState[o.Start]; !starts && o.Start != manageapi.Waiting {
 		return fmt.Errorf("unknown start mode %.40q", o.Start)
 	}
 	if len(o.JoinKey) > maxJoinKeyFile {
@@ -51,20 +51,25 @@ func (d *doorServer) check(o *manageapi.Order) error {
 	return err
 }
 
-// recoveryPath matches what a recovery section may name.
+// recoveryPath matches the paths that a recovery section from the network may name.
 var recoveryPath = regexp.MustCompile(`^(data|old/[a-z0-9-]+)(/[a-z0-9][a-z0-9.-]*){0,2}$`)
 
-// checkConfig accepts a configuration that names only the door's own files, and no server but other nodes and a source of collateral.
-func (d *doorServer) checkConfig(raw []byte) (needs manage.Needs, err error) {
+// checkConfig validates a configuration that arrives over the network. It may name only the files that the setup
+// endpoint manages, and no servers except other nodes and a source of collateral.
+func (d *setupEndpoint) checkConfig(raw []byte) (needs manage.Needs, err error) {
 	c, err := config.Parse[SetupConfig](raw)
 	if err != nil {
 		return needs, err
 	}
-	peers, paths := c.Join, []string(nil)
+	peers := c.Join
+	var paths []string
 	if r := c.Recovery; r != nil {
-		peers, paths = slices.Concat(peers, r.Survivors), slices.Concat(r.Archives, r.Wrapped, r.Receipts, r.Finals)
+		peers = slices.Concat(peers, r.Survivors)
+		paths = slices.Concat(r.Archives, r.Wrapped, r.Receipts, r.Finals)
 	}
 	_, port, _ := net.SplitHostPort(d.listener.Addr().String())
+	noPublicFiles := c.Public.Certificate == "" && c.Public.Key == ""
+	standardPublicFiles := c.Public.Certificate == manageapi.PublicCertFile && c.Public.Key == manageapi.PublicKeyFile
 	for _, rule := range []struct {
 		holds bool
 		text  string
@@ -73,8 +78,7 @@ func (d *doorServer) checkConfig(raw []byte) (needs manage.Needs, err error) {
 		{c.JoinKey == "" || c.JoinKey == manageapi.JoinKeyFile, "join_key: join.key, or none"},
 		{manage.AllowsCollateral(c.Collateral), manage.CollateralRule},
 		{c.ArchiveServer == "", "no archive_server"},
-		{(c.Public.Certificate == "" && c.Public.Key == "") || (c.Public.Certificate == manageapi.PublicCertFile && c.Public.Key == manageapi.PublicKeyFile),
-			"public: {certificate: public.pem, key: public.key}, or no public section"},
+		{noPublicFiles || standardPublicFiles, "public: {certificate: public.pem, key: public.key}, or no public section"},
 		{strings.HasSuffix(c.Listen.API, ":"+port), "listen.api with the port of --door, " + port},
 		{!slices.ContainsFunc(peers, isLinkLocal), "no link-local address of a peer"},
 		{!slices.ContainsFunc(paths, func(p string) bool { return !recoveryPath.MatchString(p) }), "recovery paths under data or old"},
@@ -88,46 +92,57 @@ func (d *doorServer) checkConfig(raw []byte) (needs manage.Needs, err error) {
 	return needs, errors.Join(err, c.Resolve(string(d.folder)))
 }
 
-// isLinkLocal reports whether an address is in the range of the clouds' metadata services. The node checks names when it dials.
+// isLinkLocal reports whether a host:port is link-local, as the metadata services of clouds are. It looks only at
+// literal IP addresses. The node checks host names when it dials them.
 func isLinkLocal(address string) bool {
 	host, _, _ := net.SplitHostPort(address)
 	return manage.IsLinkLocal(host)
 }
 
-// hasData reports whether the disk has more than the documents of a ceremony: an archive, roots, shares, or copies of them.
-func (d *doorServer) hasData() bool {
+// hasData reports whether the disk contains archives, wrapped roots, shares, or copies of them. The documents of a
+// bootstrap or recovery ceremony do not count. If the disk cannot be read, hasData assumes that there is data.
+func (d *setupEndpoint) hasData() bool {
 	data, err := d.folder.Path(manageapi.DataDir)
 	if err != nil || d.folder.Has(manageapi.CopiesDir) {
 		return true
 	}
 	entries, err := os.ReadDir(data)
-	return (err != nil && !errors.Is(err, fs.ErrNotExist)) ||
-		slices.ContainsFunc(entries, func(e fs.DirEntry) bool { return e.Name() != "genesis" && e.Name() != "recovery" })
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return true
+	}
+	return slices.ContainsFunc(entries, func(e fs.DirEntry) bool { return e.Name() != "genesis" && e.Name() != "recovery" })
 }
 
-// obeys reports whether a key, in hex, is the setup key or another admin key.
-func (d *doorServer) obeys(key string) bool { return d.settings.RoleOf(key) == manageapi.Admin }
+// isAdminKey reports whether a key, in hex, is the setup key or another admin key.
+func (d *setupEndpoint) isAdminKey(key string) bool { return d.settings.RoleOf(key) == manageapi.Admin }
 
-// isFree reports whether anybody may configure this node. A configuration that came by files is not for strangers to replace, and may keep its
-// data in another place.
-func (d *doorServer) isFree() bool {
-	if !d.folder.Has(d.config) {
+// isClaimable reports whether an unknown key may configure this node, which requires that the node has no data. If a
+// configuration exists, it must also look like one from the network: it passes checkConfig, and the node has an admin
+// key. Any other configuration was put on the disk by the operators, and may keep its data in another directory.
+func (d *setupEndpoint) isClaimable() bool {
+	if !d.folder.Has(d.configName) {
 		return !d.hasData()
 	}
-	raw, err := d.folder.Read(d.config)
-	if err == nil {
-		_, err = d.checkConfig(raw)
+	raw, err := d.folder.Read(d.configName)
+	if err != nil {
+		return false
 	}
-	return err == nil && d.settings.Claimed() && !d.hasData()
+	if _, err := d.checkConfig(raw); err != nil {
+		return false
+	}
+	return d.settings.Claimed() && !d.hasData()
 }
 
-// permit decides an order by what the disk has.
-func (d *doorServer) permit(o order) error {
+// authorizeOrder decides whether the order is allowed, given the caller's key and the contents of the disk.
+func (d *setupEndpoint) authorizeOrder(o order) error {
 	// 1. Only a node that has nothing to lose gets another setup key.
-	if obeys := d.obeys(o.key); !obeys && !d.isFree() {
-		return errTaken
-	} else if !obeys && d.settings.Claimed() && !o.TakeOver {
-		return errOther
+	if !d.isAdminKey(o.key) {
+		if !d.isClaimable() {
+			return errNotClaimable
+		}
+		if d.settings.Claimed() && !o.TakeOver {
+			return errClaimedByOther
+		}
 	}
 	// 2. A node with data stays with its cluster, unless that cluster has never served.
 	if !d.hasData() || d.folder.Has(unfinishedFile) {
@@ -142,25 +157,26 @@ func (d *doorServer) permit(o order) error {
 	return nil
 }
 
-// apply writes the files of an order. The node has stopped, and may have got data until then. The order can be repeated after a cut at any step.
-func (d *doorServer) apply(o order) error {
+// applyOrder writes the files of an order, after the node has stopped. It authorizes the order again, because the node
+// may have written data before it stopped. The order can be repeated after an interruption at any step.
+func (d *setupEndpoint) applyOrder(o order) error {
 	d.settings.Lock()
 	defer d.settings.Unlock()
-	if err := d.permit(o); err != nil {
+	if err := d.authorizeOrder(o); err != nil {
 		return err
 	}
-	if !d.obeys(o.key) {
+	if !d.isAdminKey(o.key) {
 		d.tail.clear()
 		if err := d.settings.Claim(o.key); err != nil {
 			return err
 		}
 	}
 	if o.Start == manageapi.Founding || (o.Start != manageapi.Waiting && d.folder.Has(unfinishedFile)) {
-		if err := d.clearFounding(o.Start == manageapi.Founding); err != nil {
+		if err := d.resetBootstrap(o.Start == manageapi.Founding); err != nil {
 			return err
 		}
 	}
-	for name, content := range map[string][]byte{manageapi.JoinKeyFile: o.JoinKey, manageapi.ClusterFile: o.Cluster, d.config: o.Config} {
+	for name, content := range map[string][]byte{manageapi.JoinKeyFile: o.JoinKey, manageapi.ClusterFile: o.Cluster, d.configName: o.Config} {
 		if len(content) == 0 {
 			continue
 		}
@@ -171,8 +187,9 @@ func (d *doorServer) apply(o order) error {
 	return nil
 }
 
-// clearFounding sets aside what a cut founding has left, and notes whether another one begins.
-func (d *doorServer) clearFounding(begins bool) error {
+// resetBootstrap sets aside the data of an interrupted bootstrap, and removes its cluster file. If another bootstrap
+// begins, it writes the marker unfinishedFile. Otherwise it removes the marker.
+func (d *setupEndpoint) resetBootstrap(begins bool) error {
 	if d.hasData() {
 		if err := SetAside(filepath.Join(string(d.folder), manageapi.DataDir), d.log); err != nil {
 			return err

@@ -24,87 +24,109 @@ const (
 	maxApprovals = 64 << 10 // bytes
 )
 
-var errNotYours = errors.New("this node does not accept your setup key")
+var errKeyNotAccepted = errors.New("this node does not accept your setup key")
 
-// doorRoutes answers the requests at a door.
-type doorRoutes struct {
-	*doorServer
-	prover  *manage.Prover
-	merging sync.Mutex // of approvals
+// setupRoutes contains the HTTP handlers of the setup endpoint.
+type setupRoutes struct {
+	*setupEndpoint
+	prover      *manage.Prover
+	approvalsMu sync.Mutex // serializes updates of the approvals file
 }
 
-// serve opens the door. Stop waits until it is closed.
-func (d *doorServer) serve(management *manage.Server) (stop func()) {
-	server := management.HTTPServer((&doorRoutes{doorServer: d, prover: management.Prover}).handler())
-	server.TLS.GetConfigForClient = sendClientsAway
+// serve serves the setup endpoint in the background. The returned function closes the endpoint, and waits for the server.
+func (d *setupEndpoint) serve(management *manage.Server) (stop func()) {
+	server := management.HTTPServer((&setupRoutes{setupEndpoint: d, prover: management.Prover}).handler())
+	server.TLS.GetConfigForClient = rejectAPIClients
 	ctx, cancel := context.WithCancel(context.Background())
 	var serving sync.WaitGroup
-	serving.Go(func() { _ = server.Serve(ctx, d.listener) }) // it ends with the listener
-	d.shut = sync.OnceFunc(func() {
+	serving.Go(func() { _ = server.Serve(ctx, d.listener) }) // Serve returns when the listener is closed
+	d.closeListener = sync.OnceFunc(func() {
 		cancel()
-		d.listener.Close() // now, because the API needs the port
+		d.listener.Close() // close it at once, because the node's API needs the port
 	})
 	d.log.Info("the setup endpoint is listening", "address", d.listener.Addr().String())
-	return func() { d.shut(); serving.Wait() }
+	return func() {
+		d.closeListener()
+		serving.Wait()
+	}
 }
 
-// sendClientsAway closes the connections of the API's clients without a word, as a node without a door does. They ask another node.
-func sendClientsAway(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+// rejectAPIClients closes the connections of API clients without a TLS alert. To them, the node then looks like any
+// other that is not serving yet, and they try another node.
+func rejectAPIClients(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 	if hello.ServerName != manageapi.ServerName {
 		return nil, errors.Join(errors.New("not a client of the setup endpoint"), hello.Conn.Close())
 	}
 	return nil, nil
 }
 
-func (d *doorRoutes) isYours(r *http.Request) bool { return d.obeys(manage.CallerKey(r.TLS)) }
+func (d *setupRoutes) callerIsAdmin(r *http.Request) bool {
+	return d.isAdminKey(manage.CallerKey(r.TLS))
+}
 
-func (d *doorRoutes) handler() http.Handler {
+func (d *setupRoutes) handler() http.Handler {
 	mux := http.NewServeMux()
-	for pattern, answer := range map[string]manage.Route{
-		"GET " + manageapi.StatusPath: d.getStatus, "GET " + manageapi.EvidencePath: d.prover.GetEvidence, "GET " + manageapi.StatementPath: d.getStatement,
-		"POST " + manageapi.ApprovalsPath: d.addApprovals, "POST " + manageapi.OrderPath: d.takeOrder, "GET " + manageapi.EventLogPath: d.prover.GetEventLog,
+	// These routes need no admin key. postOrder checks the caller's key itself.
+	for pattern, route := range map[string]manage.Route{
+		"GET " + manageapi.StatusPath:     d.getStatus,
+		"GET " + manageapi.EvidencePath:   d.prover.GetEvidence,
+		"GET " + manageapi.StatementPath:  d.getStatement,
+		"POST " + manageapi.ApprovalsPath: d.postApprovals,
+		"POST " + manageapi.OrderPath:     d.postOrder,
+		"GET " + manageapi.EventLogPath:   d.prover.GetEventLog,
 	} {
-		mux.Handle(pattern, d.answer(answer, false))
+		mux.Handle(pattern, d.wrapRoute(route, false))
 	}
-	for pattern, answer := range map[string]manage.Route{
-		"GET " + manageapi.FilesPath + "{name...}": d.getFile, "PUT " + manageapi.FilesPath + "{name...}": d.putFile,
-		"POST " + manageapi.ReleasePath: d.release,
+	// These routes need an admin key.
+	for pattern, route := range map[string]manage.Route{
+		"GET " + manageapi.FilesPath + "{name...}": d.getFile,
+		"PUT " + manageapi.FilesPath + "{name...}": d.putFile,
+		"POST " + manageapi.ReleasePath:            d.postRelease,
 	} {
-		mux.Handle(pattern, d.answer(answer, true))
+		mux.Handle(pattern, d.wrapRoute(route, true))
 	}
 	return mux
 }
 
-func (d *doorRoutes) answer(answer manage.Route, needsKey bool) http.HandlerFunc {
+// wrapRoute adds access control to a route, and tracks the requests of admins for isAdminIdle. Once the endpoint is
+// closed, it aborts all requests.
+func (d *setupRoutes) wrapRoute(route manage.Route, needsAdmin bool) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		d.settings.ReloadKeys()
-		yours := d.isYours(r)
-		if yours {
-			d.locked(func() { d.visits++ })
-			defer d.locked(func() { d.visits, d.visited = d.visits-1, time.Now() })
+		isAdmin := d.callerIsAdmin(r)
+		if isAdmin {
+			d.withLock(func() { d.adminRequests++ })
+			defer d.withLock(func() {
+				d.adminRequests--
+				d.lastAdminRequest = time.Now()
+			})
 		}
 		if d.isClosed() {
 			panic(http.ErrAbortHandler)
 		}
-		if needsKey && !yours {
-			httpserver.Refuse(w, http.StatusForbidden, "denied", errNotYours.Error())
-		} else {
-			answer.ServeHTTP(w, r)
+		if needsAdmin && !isAdmin {
+			httpserver.Refuse(w, http.StatusForbidden, "denied", errKeyNotAccepted.Error())
+			return
 		}
+		route.ServeHTTP(w, r)
 	}
 }
 
-func (d *doorRoutes) getStatus(_ http.ResponseWriter, r *http.Request) (any, error) {
-	s := d.current()
-	if !d.isYours(r) {
+func (d *setupRoutes) getStatus(_ http.ResponseWriter, r *http.Request) (any, error) {
+	s := d.currentStatus()
+	if !d.callerIsAdmin(r) {
 		return manageapi.Status{State: s.State, Awaits: s.Awaits, Claimed: d.settings.Claimed()}, nil
 	}
-	s.Claimed, s.Yours, s.Unfinished, s.Log = true, true, d.folder.Has(unfinishedFile), d.tail.read()
+	s.Claimed = true
+	s.Yours = true
+	s.Unfinished = d.folder.Has(unfinishedFile)
+	s.Log = d.tail.read()
 	return s, nil
 }
 
-func (d *doorRoutes) statement() (*node.Statement, error) {
-	if s := d.current(); s.Awaits != node.ApprovalsFile {
+// pendingStatement returns the genesis statement for which the node is awaiting approvals.
+func (d *setupRoutes) pendingStatement() (*node.Statement, error) {
+	if s := d.currentStatus(); s.Awaits != node.ApprovalsFile {
 		return nil, fmt.Errorf("this node is %s, and is not waiting for bootstrap approvals; run 'claviger cluster apply' to see the next step", s.State)
 	}
 	raw, err := d.folder.Read(manageapi.GenesisDir + node.StatementFile)
@@ -115,19 +137,20 @@ func (d *doorRoutes) statement() (*node.Statement, error) {
 	return &st, api.DecodeJSON(raw, manageapi.MaxMessage, &st)
 }
 
-func (d *doorRoutes) getStatement(http.ResponseWriter, *http.Request) (any, error) {
-	return d.statement()
+func (d *setupRoutes) getStatement(http.ResponseWriter, *http.Request) (any, error) {
+	return d.pendingStatement()
 }
 
-// addApprovals adds valid signatures to those in the file, so that nobody can take one away. It answers with the number of signers.
-func (d *doorRoutes) addApprovals(w http.ResponseWriter, r *http.Request) (any, error) {
-	var brought, before, all []api.Approval
-	if err := manage.ReadJSON(w, r, maxApprovals, &brought); err != nil {
+// postApprovals merges the valid signatures of the request into the approvals file. It never removes a valid signature,
+// because anybody may call it. It responds with the number of operators who have signed every message of the statement.
+func (d *setupRoutes) postApprovals(w http.ResponseWriter, r *http.Request) (any, error) {
+	var uploaded, stored, merged []api.Approval
+	if err := manage.ReadJSON(w, r, maxApprovals, &uploaded); err != nil {
 		return nil, err
 	}
-	d.merging.Lock()
-	defer d.merging.Unlock()
-	st, err := d.statement()
+	d.approvalsMu.Lock()
+	defer d.approvalsMu.Unlock()
+	st, err := d.pendingStatement()
 	if err != nil {
 		return nil, err
 	}
@@ -139,49 +162,55 @@ func (d *doorRoutes) addApprovals(w http.ResponseWriter, r *http.Request) (any, 
 	if err != nil {
 		return nil, err
 	}
-	if len(m.Operators.Collect(messages[0], brought)) == 0 {
+	if len(m.Operators.Collect(messages[0], uploaded)) == 0 {
 		return nil, errors.New("the upload has no operator's signature of this node's current statement; fetch the statement again")
 	}
+
 	raw, _ := d.folder.Read(manageapi.GenesisDir + node.ApprovalsFile)
-	_ = json.Unmarshal(raw, &before) // there may be none yet
+	_ = json.Unmarshal(raw, &stored) // the file may not exist yet
 	signers := len(m.Operators.Keys)
 	for _, message := range messages {
-		valid := m.Operators.Collect(message, before, brought)
-		all, signers = append(all, valid...), min(signers, len(valid))
+		valid := m.Operators.Collect(message, stored, uploaded)
+		merged = append(merged, valid...)
+		signers = min(signers, len(valid))
 	}
-	if raw, err = json.Marshal(all); err != nil {
+	raw, err = json.Marshal(merged)
+	if err != nil {
 		return nil, err
 	}
 	if err := d.folder.Write(manageapi.GenesisDir+node.ApprovalsFile, bytes.NewReader(raw)); err != nil {
 		return nil, err
 	}
 	if uint64(signers) >= m.Operators.Threshold {
-		d.answered(node.ApprovalsFile)
+		d.noteFileReceived(node.ApprovalsFile)
 	}
 	return signers, nil
 }
 
-// answered notes that the node has a file to read. Until it asks for the next one, it awaits nothing.
-func (d *doorRoutes) answered(file string) {
-	d.locked(func() {
+// noteFileReceived removes a file from the status, if the node was waiting for it. The status then shows no awaited file
+// until the node asks for the next one.
+func (d *setupRoutes) noteFileReceived(file string) {
+	d.withLock(func() {
 		if d.status.Awaits == file {
-			d.status.Awaits, d.status.Problem = "", ""
+			d.status.Awaits = ""
+			d.status.Problem = ""
 		}
 	})
 }
 
-func (d *doorRoutes) takeOrder(w http.ResponseWriter, r *http.Request) (any, error) {
+// postOrder validates an order, passes it to the supervisor, and waits for the result.
+func (d *setupRoutes) postOrder(w http.ResponseWriter, r *http.Request) (any, error) {
 	o := order{key: manage.CallerKey(r.TLS), done: make(chan error, 1)}
 	if o.key == "" {
 		return nil, errors.New("this request needs a setup key")
 	}
-	if !d.obeys(o.key) && !d.isFree() { // before a stranger's text is parsed
-		return nil, errTaken
+	if !d.isAdminKey(o.key) && !d.isClaimable() { // refuse before parsing an unauthorized body
+		return nil, errNotClaimable
 	}
 	if err := manage.ReadJSON(w, r, maxOrder, &o.Order); err != nil {
 		return nil, err
 	}
-	if err := d.check(&o.Order); err != nil {
+	if err := d.checkOrder(&o.Order); err != nil {
 		return nil, err
 	}
 	select {
@@ -192,11 +221,15 @@ func (d *doorRoutes) takeOrder(w http.ResponseWriter, r *http.Request) (any, err
 	}
 }
 
-func (d *doorRoutes) release(http.ResponseWriter, *http.Request) (_ any, err error) {
-	d.locked(func() {
+// postRelease lets a node in the state Holding start to serve.
+func (d *setupRoutes) postRelease(http.ResponseWriter, *http.Request) (_ any, err error) {
+	d.withLock(func() {
 		if d.status.State != manageapi.Holding {
 			err = fmt.Errorf("this node is %s, and has no cluster to serve", d.status.State)
-		} else if err = d.folder.Remove(unfinishedFile); err == nil && d.released != nil {
+			return
+		}
+		err = d.folder.Remove(unfinishedFile)
+		if err == nil && d.released != nil {
 			close(d.released)
 			d.released = nil
 		}
@@ -204,7 +237,7 @@ func (d *doorRoutes) release(http.ResponseWriter, *http.Request) (_ any, err err
 	return true, err
 }
 
-func (d *doorRoutes) putFile(w http.ResponseWriter, r *http.Request) (any, error) {
+func (d *setupRoutes) putFile(w http.ResponseWriter, r *http.Request) (any, error) {
 	name := r.PathValue("name")
 	if !manageapi.Writable.MatchString(name) {
 		return nil, fmt.Errorf("a node does not accept the file %.100q", name)
@@ -212,11 +245,12 @@ func (d *doorRoutes) putFile(w http.ResponseWriter, r *http.Request) (any, error
 	if r.ContentLength < 0 || r.ContentLength > manageapi.MaxFile {
 		return nil, httpserver.ErrTooLarge
 	}
-	before := d.current()
-	d.answered(path.Base(name)) // first, because the node may refuse the file at once
+	before := d.currentStatus()
+	// Update the status before writing. The node may refuse the file at once, and that reason must not be cleared.
+	d.noteFileReceived(path.Base(name))
 	err := d.folder.Write(name, r.Body)
 	if err != nil && before.Awaits == path.Base(name) {
-		d.awaits(before.Awaits, err)
+		d.noteAwaitedFile(before.Awaits, err)
 	}
 	return true, err
 }

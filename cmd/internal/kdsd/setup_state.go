@@ -16,122 +16,144 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// doorServer is the door of a node. See cmd/internal/manageapi/DESIGN.md.
-type doorServer struct {
-	folder   manageapi.Folder
-	config   string // name of the file
-	listener net.Listener
-	shut     func() // ends the connections
-	settings *manage.Settings
-	node     atomic.Pointer[runningNode] // nil between two starts
-	orders   chan order
-	tail     logTail
-	log      *slog.Logger
+// setupEndpoint is the HTTPS endpoint through which operators bootstrap, join or recover a node. It listens on the API's
+// port until the node serves. See cmd/internal/manageapi/DESIGN.md.
+type setupEndpoint struct {
+	folder        manageapi.Folder
+	configName    string // name of the configuration file in folder
+	listener      net.Listener
+	closeListener func() // closes the listener and its connections
+	settings      *manage.Settings
+	node          atomic.Pointer[runningNode] // nil while no node is running
+	orders        chan order
+	tail          logTail
+	log           *slog.Logger
 
-	mu       sync.Mutex
-	status   manageapi.Status
-	closed   bool
-	released chan struct{} // while the state is Holding
-	visits   int           // requests with the setup key that are in progress
-	visited  time.Time     // when the last one ended
+	mu               sync.Mutex
+	status           manageapi.Status
+	closed           bool
+	released         chan struct{} // non-nil in the state Holding; postRelease closes it
+	adminRequests    int           // number of requests with an admin key that are in progress
+	lastAdminRequest time.Time     // when the last such request ended
 }
 
 var errHolding = errors.New("this node has the keys of a cluster, and is about to serve")
 
-func (d *doorServer) locked(change func()) {
+func (d *setupEndpoint) withLock(change func()) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	change()
 }
 
-func (d *doorServer) current() (s manageapi.Status) {
-	d.locked(func() { s = d.status })
+func (d *setupEndpoint) currentStatus() (s manageapi.Status) {
+	d.withLock(func() { s = d.status })
 	return s
 }
 
-func (d *doorServer) isClosed() (closed bool) {
-	d.locked(func() { closed = d.closed })
+func (d *setupEndpoint) isClosed() (closed bool) {
+	d.withLock(func() { closed = d.closed })
 	return closed
 }
 
-// isQuiet reports whether the holder of the setup key has gone.
-func (d *doorServer) isQuiet() (quiet bool) {
-	d.locked(func() { quiet = d.visits == 0 && time.Since(d.visited) > quietTime })
+// isAdminIdle reports whether no request with an admin key has been in progress for adminIdleTime.
+func (d *setupEndpoint) isAdminIdle() (quiet bool) {
+	d.withLock(func() { quiet = d.adminRequests == 0 && time.Since(d.lastAdminRequest) > adminIdleTime })
 	return quiet
 }
 
-func (d *doorServer) started(s manageapi.Status) { d.locked(func() { d.status = s }) }
+func (d *setupEndpoint) setStatus(s manageapi.Status) { d.withLock(func() { d.status = s }) }
 
-// awaits notes the file that the node waits for, and why it has refused the last one.
-func (d *doorServer) awaits(file string, refused error) {
-	d.locked(func() {
-		if d.status.Awaits, d.status.Problem = file, ""; refused != nil {
+// noteAwaitedFile records which file the node is waiting for, and why it refused the previous upload, if it did.
+func (d *setupEndpoint) noteAwaitedFile(file string, refused error) {
+	d.withLock(func() {
+		d.status.Awaits = file
+		d.status.Problem = ""
+		if refused != nil {
 			d.status.Problem = refused.Error()
 		}
 	})
 }
 
-func (d *doorServer) rehearsed(cluster api.ID) { d.locked(func() { d.status.Rehearsed = cluster }) }
+func (d *setupEndpoint) noteRehearsal(cluster api.ID) {
+	d.withLock(func() { d.status.Rehearsed = cluster })
+}
 
-// ended notes the end of a start. The same problem is logged once.
-func (d *doorServer) ended(problem error) {
-	before := d.current()
+// noteNodeEnded returns the status to Waiting after the node has stopped. It logs the problem, unless the status already
+// showed the same one.
+func (d *setupEndpoint) noteNodeEnded(problem error) {
+	before := d.currentStatus()
 	now := manageapi.Status{State: manageapi.Waiting, Config: before.Config}
 	if problem != nil {
 		now.Problem = problem.Error()
 	} else {
 		now.Rehearsed = before.Rehearsed
 	}
-	if d.started(now); now.Problem != "" && now.Problem != before.Problem {
+	d.setStatus(now)
+	if now.Problem != "" && now.Problem != before.Problem {
 		d.log.Warn("the node is waiting to be set up", "reason", problem)
 	}
 }
 
-// interrupt cancels the node for an order that is permitted. It never cancels a node whose memory may have the only copy of the keys.
-func (d *doorServer) interrupt(o order, cancel func()) error {
-	err := d.permit(o)
-	d.locked(func() {
-		if err == nil && (d.closed || d.status.State == manageapi.Holding) {
-			err = errHolding
-		}
-		if err == nil {
-			cancel()
-		}
-	})
-	return err
+// cancelNodeForOrder stops the node if the order is authorized. It never stops a node that is holding or serving,
+// because its memory may contain the only copy of the keys.
+func (d *setupEndpoint) cancelNodeForOrder(o order, cancel func()) error {
+	if err := d.authorizeOrder(o); err != nil {
+		return err
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.closed || d.status.State == manageapi.Holding {
+		return errHolding
+	}
+	cancel()
+	return nil
 }
 
-// closeAfterHold frees the port for the API. After an order to found or to recover, it first waits until the new shares and roots are collected.
-// A recovered cluster has clients that wait, so it holds only while the holder of the setup key is there.
-func (d *doorServer) closeAfterHold(ctx context.Context, ordered manageapi.State) (err error) {
+// closeAfterHold closes the setup endpoint, which frees its port for the API. If the node was ordered to bootstrap or
+// to recover, it first waits in the state Holding, so that the operators can collect the new shares and wrapped roots.
+func (d *setupEndpoint) closeAfterHold(ctx context.Context, ordered manageapi.State) (err error) {
 	released := make(chan struct{})
-	d.locked(func() {
-		if err = ctx.Err(); err == nil {
-			d.status, d.released = manageapi.Status{State: manageapi.Holding, Config: d.status.Config}, released
+	d.withLock(func() {
+		err = ctx.Err()
+		if err != nil {
+			return
 		}
+		d.status = manageapi.Status{State: manageapi.Holding, Config: d.status.Config}
+		d.released = released
 	})
-	if err == nil && ordered == manageapi.Founding {
-		d.log.Info("the cluster starts serving once its recovery shares are collected: run 'claviger cluster apply'")
-	}
-	for holds := true; err == nil && holds && (ordered == manageapi.Founding || (ordered == manageapi.Recovering && !d.isQuiet())); {
-		select {
-		case <-ctx.Done():
-			err = ctx.Err()
-		case <-released:
-			holds = false
-		case <-time.After(time.Second):
-		}
-	}
 	if err != nil {
 		return err
 	}
-	d.locked(func() { d.closed = true })
-	d.shut()
+	if ordered == manageapi.Founding {
+		d.log.Info("the cluster starts serving once its recovery shares are collected: run 'claviger cluster apply'")
+	}
+	if err := d.waitForRelease(ctx, ordered, released); err != nil {
+		return err
+	}
+
+	d.withLock(func() { d.closed = true })
+	d.closeListener()
 	d.log.Info("the setup endpoint is closed")
 	return nil
 }
 
-// logTail keeps the last lines of the log. Nobody can read a console on a machine without login.
+// waitForRelease blocks a bootstrapped or recovered node until released is closed. A recovered cluster has clients that
+// are waiting, so a recovered node blocks only as long as an admin keeps sending requests.
+func (d *setupEndpoint) waitForRelease(ctx context.Context, ordered manageapi.State, released <-chan struct{}) error {
+	for ordered == manageapi.Founding || (ordered == manageapi.Recovering && !d.isAdminIdle()) {
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-released:
+			return nil
+		case <-time.After(time.Second):
+		}
+	}
+	return nil
+}
+
+// logTail keeps the last lines of the log for the status, because operators cannot read the console of a machine
+// without login.
 type logTail struct {
 	mu    sync.Mutex
 	lines []string
@@ -145,7 +167,9 @@ const (
 func (t *logTail) Write(line []byte) (int, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.lines = append(t.lines[max(0, len(t.lines)+1-tailLines):], strings.TrimSpace(string(line[:min(len(line), tailWidth)])))
+	text := strings.TrimSpace(string(line[:min(len(line), tailWidth)]))
+	excess := max(0, len(t.lines)+1-tailLines)
+	t.lines = append(t.lines[excess:], text)
 	return len(line), nil
 }
 

@@ -13,15 +13,16 @@ import (
 	"github.com/claviger/claviger/kds/node"
 )
 
-// shareOut says who gets the shares of a new cluster's recovery key.
-func (c *Config) shareOut(g *node.Genesis, p Platform, mode Mode, log *slog.Logger) error {
+// setShareDelivery configures in g how the shares of a new cluster's recovery key reach the operators.
+func (c *Config) setShareDelivery(g *node.Genesis, p Platform, mode Mode, log *slog.Logger) error {
 	recipients := c.Genesis.Operators.Recipients
 	switch {
 	case mode == FoundDoomed && len(recipients) > 0:
 		return cli.Usagef("genesis.operators.recipients asks for shares of a recovery key, which contradicts --without-recovery-key: remove one of them")
-	case mode == FoundDoomed:
+	case mode == FoundDoomed: // there is no recovery key, and so there are no shares
 	case len(recipients) > 0:
-		g.Recipients, g.ShareFiles = recipients, WriteShareFiles(filepath.Join(c.Data, "shares"), log)
+		g.Recipients = recipients
+		g.ShareFiles = WriteShareFiles(filepath.Join(c.Data, "shares"), log)
 	case p.Shares != nil:
 		g.Shares = p.Shares
 	default:
@@ -31,8 +32,8 @@ func (c *Config) shareOut(g *node.Genesis, p Platform, mode Mode, log *slog.Logg
 	return nil
 }
 
-// WriteShareFiles returns a genesis' ShareFiles that writes each share to a file of its own below dir. Only the operator whose
-// name it has can read it.
+// WriteShareFiles returns a function for node.Genesis.ShareFiles that writes each share to its own file in dir. Each
+// file is named after an operator's key, and only that operator can decrypt it.
 func WriteShareFiles(dir string, log *slog.Logger) func([]node.ShareFile) error {
 	return func(files []node.ShareFile) error {
 		if err := SetAside(dir, log); err != nil {
@@ -52,12 +53,18 @@ func WriteShareFiles(dir string, log *slog.Logger) func([]node.ShareFile) error 
 	}
 }
 
-// SetAside renames a directory with shares. They are of a founding that has failed, as a rule; nobody can make them again if not.
+// SetAside renames a directory that may contain shares to dir.N, unless it is missing or empty. Such shares usually
+// come from a failed bootstrap. They are never deleted, because they cannot be recreated if they are still needed.
 func SetAside(dir string, log *slog.Logger) error {
-	if list, err := os.ReadDir(dir); errors.Is(err, fs.ErrNotExist) || (err == nil && (len(list) == 0 || (len(list) == 1 && list[0].Name() == "lost+found"))) {
+	list, err := os.ReadDir(dir)
+	if errors.Is(err, fs.ErrNotExist) {
 		return nil
-	} else if err != nil {
+	}
+	if err != nil {
 		return err
+	}
+	if len(list) == 0 || (len(list) == 1 && list[0].Name() == "lost+found") {
+		return nil
 	}
 	for n := 1; ; n++ {
 		aside := fmt.Sprintf("%s.%d", dir, n)

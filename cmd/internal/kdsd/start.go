@@ -12,9 +12,9 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// Start is clavigerd behind its flags: it runs the node that the configuration file describes, with the TEE of this process
-// and collateral from where the file says, until ctx ends. Unless pinned is zero, the node is of that cluster. The zero root is that of
-// real hardware.
+// Start is the body of clavigerd, after the flags are parsed. It runs the node that the configuration file describes,
+// in the TEE of this process, until ctx ends. If pinned is not zero, the node accepts only that cluster. A zero root
+// selects the root of trust of real hardware.
 func Start(ctx context.Context, s *cli.Streams, file string, root attest.Root, pinned api.ID, mode Mode) error {
 	c, log, err := daemon.Load(s, file, func(c *Config) daemon.Log { return c.Log })
 	if err != nil {
@@ -28,7 +28,7 @@ func Start(ctx context.Context, s *cli.Streams, file string, root attest.Root, p
 	return errors.Join(Run(ctx, c, p, mode, log), p.Close())
 }
 
-// Opener opens the machine of this process, with a source of collateral or with none. The caller closes the place.
+// Opener opens the platform of this process. The source of collateral may be nil. The caller closes the Platform.
 type Opener func(*platform.Collateral, *slog.Logger) (Platform, error)
 
 // Hardware is the Opener of clavigerd. Its errors name the configuration file.
