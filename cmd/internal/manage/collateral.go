@@ -15,15 +15,28 @@ import (
 // CollateralRule describes the sections that AllowsCollateral accepts.
 const CollateralRule = "collateral: {dir: collateral}, optionally with offline, or with https URLs and ca_file: " + manageapi.PCCSCAFile
 
-// AllowsCollateral reports whether a configuration from the network may have this section. The clouds' metadata services speak plain
-// HTTP at link-local addresses, so both are refused.
+// AllowsCollateral reports whether a configuration from the network may have this collateral section. The metadata
+// services of clouds use plain HTTP at link-local addresses, so it refuses both plain HTTP and such addresses.
 func AllowsCollateral(c platform.Collateral) bool {
 	for _, text := range []string{c.URL, c.AMDURL} {
-		if u, err := url.Parse(text); text != "" && (err != nil || u.Scheme != "https" || u.Hostname() == "" || IsLinkLocal(u.Hostname())) {
+		if text != "" && !isAllowedURL(text) {
 			return false
 		}
 	}
-	return c == platform.Collateral{} || (c.Dir == manageapi.CollateralDir && !c.PlainHTTPUnsafe && (c.CAFile == "" || c.CAFile == manageapi.PCCSCAFile))
+	if c == (platform.Collateral{}) {
+		return true
+	}
+	allowedCAFile := c.CAFile == "" || c.CAFile == manageapi.PCCSCAFile
+	return c.Dir == manageapi.CollateralDir && !c.PlainHTTPUnsafe && allowedCAFile
+}
+
+// isAllowedURL reports whether text is an HTTPS URL with a host that is not link-local.
+func isAllowedURL(text string) bool {
+	u, err := url.Parse(text)
+	if err != nil {
+		return false
+	}
+	return u.Scheme == "https" && u.Hostname() != "" && !IsLinkLocal(u.Hostname())
 }
 
 // IsLinkLocal reports whether a host is a literal link-local address.
@@ -38,8 +51,9 @@ func importCollateral(folder manageapi.Folder, bundles []manageapi.Bundle, updat
 	if err != nil {
 		return err
 	}
-	verifier, err := attest.NewVerifier(attest.Config{Root: place.Root})
-	if err = errors.Join(err, durable.MkdirAll(path, 0o700)); err != nil {
+	verifier, verifierErr := attest.NewVerifier(attest.Config{Root: place.Root})
+	mkdirErr := durable.MkdirAll(path, 0o700)
+	if err := errors.Join(verifierErr, mkdirErr); err != nil {
 		return err
 	}
 	dir, err := pcs.OpenDirectory(pcs.DirectoryConfig{Path: path, Verifier: verifier, Update: update, Clock: place.Clock})

@@ -18,9 +18,11 @@ import (
 )
 
 // ReplaceKeyAdvice says how operators regain a machine without losing its data.
-const ReplaceKeyAdvice = "Keep its disk. Use another admin key, or put your public key into " + manageapi.SetupKeyFile + " on that disk, as docs/how-to/nodes.md describes"
+const ReplaceKeyAdvice = "Keep its disk. Use another admin key, or put your public key into " + manageapi.SetupKeyFile +
+	" on that disk, as docs/how-to/nodes.md describes"
 
-// CallerKey returns the key that the client has proved in the handshake, in hex, or the empty string.
+// CallerKey returns the Ed25519 public key with which the client authenticated in the TLS handshake, in hex. It returns
+// "" if there is none.
 func CallerKey(c *tls.ConnectionState) string {
 	if len(c.PeerCertificates) == 0 {
 		return ""
@@ -29,7 +31,8 @@ func CallerKey(c *tls.ConnectionState) string {
 	return hex.EncodeToString(key)
 }
 
-// keyring has the keys that a machine obeys. A malformed file grants nothing, and the other file still counts.
+// keyring contains the management keys that a machine accepts: the setup key, and those of the access file. If one of
+// the two files is malformed, it grants nothing, but the other file still applies.
 type keyring struct {
 	setup               string // hex
 	access              manageapi.Access
@@ -38,7 +41,7 @@ type keyring struct {
 
 func parseKeyring(setup, access []byte) *keyring {
 	k := &keyring{}
-	text, _ := textfile.Text(setup) // what is not text is not a key either
+	text, _ := textfile.Text(setup) // a file that is not text fails to parse below
 	if key, err := api.ParseID(strings.ToLower(strings.TrimSpace(string(text)))); err == nil && !key.IsZero() {
 		k.setup = key.String()
 	} else if len(setup) > 0 {
@@ -65,8 +68,8 @@ func (s *Settings) RoleOf(key string) manageapi.Role { return s.keys.Load().role
 // Claimed reports whether the machine has an admin key.
 func (s *Settings) Claimed() bool { return s.keys.Load().hasAdmin() }
 
-// ReloadKeys reads the keys from the disk. If the disk fails, the earlier keys stay in force. At the first call there are none,
-// so a file that can be read counts even if the other cannot.
+// ReloadKeys reads the keys from the disk. If either file cannot be read, the previous keys stay in force. On the first
+// call there are no previous keys, so it uses whichever file it can read.
 func (s *Settings) ReloadKeys() {
 	s.reloading.Lock()
 	defer s.reloading.Unlock()
@@ -113,20 +116,21 @@ func (s *Settings) logKeyReadError(err error) {
 	s.Log.Error("cannot read the management keys, so changes to them have no effect; check the disk and these files", "reason", reason)
 }
 
-// watchKeys notices files from an inbox disk, which is how a lost key is replaced without a restart.
+// watchKeys reloads the keys every second. An operator can therefore replace a lost key without a restart, by attaching
+// an inbox disk whose files the guest copies into the folder.
 func (s *Settings) watchKeys(ctx context.Context) {
 	for pause.For(ctx, time.Second) == nil {
 		s.ReloadKeys()
 	}
 }
 
-// Claim makes a key the only one, and removes all files that an earlier owner may have staged. The caller holds the lock, and has
-// checked that the machine has no data.
+// Claim makes key the machine's only management key, and removes all files that an earlier owner may have staged. The
+// caller holds the lock, and has checked that the machine has no data.
 func (s *Settings) Claim(key string) error {
 	defer s.ReloadKeys()
-	for _, name := range s.names() {
+	for _, name := range s.fileNames() {
 		if name == manageapi.SetupKeyFile {
-			continue // after an interruption, a configuration without this file would obey nobody
+			continue // replaced last, so that an interruption cannot leave a configuration without an admin key
 		}
 		if err := s.Folder.Remove(s.diskName(name)); err != nil {
 			return err

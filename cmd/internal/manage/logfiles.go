@@ -17,11 +17,12 @@ import (
 )
 
 const (
-	logDir       = "log"
-	maxLogFile   = 1 << 20 // bytes
-	maxLogLine   = 4 << 10 // bytes
-	logQueue     = 512     // lines
-	logFlushTime = time.Second
+	logDir          = "log"
+	maxLogFile      = 1 << 20         // bytes
+	maxLogBatch     = maxLogFile / 16 // bytes; a batch stops growing at this size
+	maxLogLine      = 4 << 10         // bytes
+	logQueueLength  = 512             // lines
+	logFlushTimeout = time.Second
 )
 
 // LogFiles copies a daemon's log into two files, so that operators can read why an earlier process ended.
@@ -38,16 +39,13 @@ func OpenLogFiles(folder manageapi.Folder) *LogFiles {
 }
 
 func startLogWriter(write func([]byte) error) *LogFiles {
-	l := &LogFiles{lines: make(chan []byte, logQueue), done: make(chan struct{})}
+	l := &LogFiles{lines: make(chan []byte, logQueueLength), done: make(chan struct{})}
 	go func() {
 		defer close(l.done)
-		for open := true; open; {
+		for closed := false; !closed; {
 			var batch []byte
-			count := int64(0)
-			for ; open && (count == 0 || (len(l.lines) > 0 && len(batch) < maxLogFile/16)); count++ {
-				line := <-l.lines
-				batch, open = append(batch, line...), line != nil
-			}
+			var count int64
+			batch, count, closed = l.nextBatch()
 			dropped := l.dropped.Swap(0)
 			if dropped > 0 {
 				batch = fmt.Appendf(batch, "%d log lines were dropped, because the disk was slow or full\n", dropped)
@@ -60,17 +58,35 @@ func startLogWriter(write func([]byte) error) *LogFiles {
 	return l
 }
 
+// nextBatch waits for a line, and returns it together with the lines that are already queued behind it. It also returns
+// the number of queue entries that it consumed, and whether the last one was the nil from Close.
+func (l *LogFiles) nextBatch() (batch []byte, count int64, closed bool) {
+	for {
+		line := <-l.lines
+		count++
+		if line == nil {
+			return batch, count, true
+		}
+		batch = append(batch, line...)
+		if len(l.lines) == 0 || len(batch) >= maxLogBatch {
+			return batch, count, false
+		}
+	}
+}
+
 // Write queues one line.
 func (l *LogFiles) Write(line []byte) (int, error) {
+	text := bytes.TrimSuffix(line[:min(len(line), maxLogLine)], []byte("\n"))
 	select {
-	case l.lines <- fmt.Appendf(nil, "%s\n", bytes.TrimSuffix(line[:min(len(line), maxLogLine)], []byte("\n"))):
+	case l.lines <- fmt.Appendf(nil, "%s\n", text):
 	default:
 		l.dropped.Add(1)
 	}
 	return len(line), nil
 }
 
-// Close records why the daemon ends, if it has failed, and waits a moment for the queued lines.
+// Close logs the reason why the daemon exits, unless it is nil. It waits up to logFlushTimeout for the queued lines to
+// be written.
 func (l *LogFiles) Close(reason error) {
 	if reason != nil {
 		slog.New(slog.NewTextHandler(l, &slog.HandlerOptions{ReplaceAttr: redact.Attr})).Error("ended", "reason", reason)
@@ -78,7 +94,7 @@ func (l *LogFiles) Close(reason error) {
 	go func() { l.lines <- nil }()
 	select {
 	case <-l.done:
-	case <-time.After(logFlushTime):
+	case <-time.After(logFlushTimeout):
 	}
 }
 
@@ -90,15 +106,17 @@ func appendLog(folder manageapi.Folder, text []byte) error {
 	}
 	number := 1
 	if last := len(files) - 1; last >= 0 {
-		if number, _ = strconv.Atoi(files[last].Name[:8]); files[last].Size+int64(len(text)) > maxLogFile {
+		number, _ = strconv.Atoi(files[last].Name[:8]) // listLogs returns only names that begin with 8 digits
+		if files[last].Size+int64(len(text)) > maxLogFile {
 			number++
 			for _, old := range files[:last] {
 				err = errors.Join(err, folder.Remove(logDir+"/"+old.Name))
 			}
 		}
 	}
-	path, linked := folder.Path(fmt.Sprintf("%s/%08d.log", logDir, number))
-	if err = errors.Join(err, linked, os.MkdirAll(filepath.Dir(path), 0o700)); err != nil {
+	path, pathErr := folder.Path(fmt.Sprintf("%s/%08d.log", logDir, number))
+	mkdirErr := os.MkdirAll(filepath.Dir(path), 0o700)
+	if err := errors.Join(err, pathErr, mkdirErr); err != nil {
 		return err
 	}
 	file, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)

@@ -20,13 +20,13 @@ func TestHangingDiskBlocksNoLogLine(t *testing.T) {
 		l := startLogWriter(func(text []byte) error { <-disk; written.Write(text); return nil })
 		fmt.Fprintln(l, "line")
 		synctest.Wait()
-		for range logQueue + 100 { // a Write or Close that waits for the disk is a deadlock here
+		for range logQueueLength + 100 { // a Write or Close that waits for the disk is a deadlock here
 			fmt.Fprintln(l, "line")
 		}
 		l.Close(nil)
 		close(disk)
 		<-l.done
-		if text := written.String(); strings.Count(text, "line\n") != 1+logQueue || !strings.Contains(text, "100 log lines were dropped") {
+		if text := written.String(); strings.Count(text, "line\n") != 1+logQueueLength || !strings.Contains(text, "100 log lines were dropped") {
 			t.Error(text)
 		}
 	})

@@ -15,9 +15,9 @@ import (
 )
 
 const (
-	evidenceAge  = 10 * time.Second // until the next quote, so that clients cannot use up the quotes that a node needs
-	evidenceTime = 30 * time.Second
-	maxEventLog  = 1 << 20 // bytes
+	evidenceMaxAge  = 10 * time.Second // a quote is reused for this long, so that clients cannot starve the node of quotes
+	evidenceTimeout = 30 * time.Second
+	maxEventLog     = 1 << 20 // bytes
 )
 
 // eventLogs are the kernel's files for a TDX guest and for a TPM.
@@ -29,12 +29,12 @@ type Prover struct {
 	certificate tls.Certificate
 
 	mu       sync.Mutex
-	quoted   time.Time
+	quotedAt time.Time
 	evidence ratls.Evidence
 	err      error
 }
 
-// now follows a simulated world, whose calendar can jump.
+// now returns the platform's time. The clock of a simulated world can jump.
 func (p *Prover) now() time.Time {
 	if p.place.Clock != nil {
 		return p.place.Clock()
@@ -42,20 +42,21 @@ func (p *Prover) now() time.Time {
 	return time.Now()
 }
 
-// GetEvidence is the Route of manageapi.EvidencePath.
+// GetEvidence serves manageapi.EvidencePath. It responds with a cached quote over the TLS key of this process.
 func (p *Prover) GetEvidence(http.ResponseWriter, *http.Request) (any, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.now().Sub(p.quoted).Abs() > evidenceAge {
-		ctx, cancel := context.WithTimeout(context.Background(), evidenceTime)
+	if p.now().Sub(p.quotedAt).Abs() > evidenceMaxAge {
+		ctx, cancel := context.WithTimeout(context.Background(), evidenceTimeout)
 		defer cancel()
 		p.evidence, p.err = p.place.Evidence(ctx, manageapi.ReportData(p.certificate.Leaf))
-		p.quoted = p.now()
+		p.quotedAt = p.now()
 	}
 	return manageapi.Evidence{Quote: p.evidence.Quote, Collateral: p.evidence.Collateral, Simulated: p.place.Root.Simulated}, p.err
 }
 
-// GetEventLog is the Route of manageapi.EventLogPath. A simulated machine does not reveal the log of the real one.
+// GetEventLog serves manageapi.EventLogPath. A simulated machine does not reveal the event log of the real machine on
+// which it runs.
 func (p *Prover) GetEventLog(http.ResponseWriter, *http.Request) (any, error) {
 	var answer manageapi.EventLog
 	for _, name := range eventLogs {
@@ -65,10 +66,11 @@ func (p *Prover) GetEventLog(http.ResponseWriter, *http.Request) (any, error) {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if e := (interface{ RejectedQuote() []byte })(nil); errors.As(p.err, &e) {
-		answer.RejectedQuote = e.RejectedQuote()
+	var rejection interface{ RejectedQuote() []byte }
+	if errors.As(p.err, &rejection) {
+		answer.RejectedQuote = rejection.RejectedQuote()
 	}
-	if len(answer.Log)+len(answer.RejectedQuote) == 0 {
+	if len(answer.Log) == 0 && len(answer.RejectedQuote) == 0 {
 		return nil, errors.New("this machine has no event log")
 	}
 	return answer, nil

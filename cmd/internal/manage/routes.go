@@ -19,11 +19,16 @@ import (
 	"github.com/claviger/claviger/internal/readiness"
 )
 
+// maxLeaseRequest is the size limit of a lease request, in bytes.
+const maxLeaseRequest = 1 << 10
+
 func (s *Server) addRoutes() {
+	// Monitoring requests are forwarded to the daemon's admin handler. Until the daemon runs, this one stands in for it.
 	waiting := readiness.Admin(s.whyWaiting, prometheus.NewRegistry(), slog.New(slog.DiscardHandler))
 	forward := func(w http.ResponseWriter, r *http.Request) (any, error) {
 		r = r.Clone(r.Context())
-		r.URL.Path, r.URL.RawPath = "/"+path.Base(r.URL.Path), ""
+		r.URL.Path = "/" + path.Base(r.URL.Path)
+		r.URL.RawPath = ""
 		cmp.Or(s.daemon.Admin(), waiting).ServeHTTP(w, r)
 		return nil, nil
 	}
@@ -41,19 +46,26 @@ func (s *Server) addRoutes() {
 	s.Handle("POST "+manageapi.LeasePath, manageapi.Admin, s.postLease)
 }
 
-// whyWaiting leaves out the reason, which may quote the configuration.
+// whyWaiting returns the readiness failure of a daemon that has not started. It omits the actual reason, which may
+// quote the configuration.
 func (s *Server) whyWaiting(context.Context) error {
 	return &readiness.Lack{Part: readiness.PartOperators, Err: errors.New("the daemon is waiting to start; 'claviger cluster logs' shows why")}
 }
 
 func (s *Server) getStatus(_ http.ResponseWriter, r *http.Request) (any, error) {
-	status, keys := s.daemon.Status(), s.settings.keys.Load()
-	status.Role, status.Claimed, status.Time = keys.roleOf(CallerKey(r.TLS)), keys.hasAdmin(), s.now()
-	if status.Yours = status.Role == manageapi.Admin; !status.Yours {
+	status := s.daemon.Status()
+	keys := s.settings.keys.Load()
+	status.Role = keys.roleOf(CallerKey(r.TLS))
+	status.Claimed = keys.hasAdmin()
+	status.Time = s.now()
+	status.Yours = status.Role == manageapi.Admin
+	if !status.Yours {
 		status.Problem = ""
 		return status, nil
 	}
-	status.SetupKey, status.Access, status.Files = keys.setup, keys.access, s.settings.hashFiles()
+	status.SetupKey = keys.setup
+	status.Access = keys.access
+	status.Files = s.settings.hashFiles()
 	if started := s.settings.started.Load(); started != nil {
 		status.Started = *started
 	}
@@ -83,33 +95,36 @@ func (s *Server) postStage(w http.ResponseWriter, r *http.Request) (any, error) 
 		return nil, err
 	}
 	caller := CallerKey(r.TLS)
-	if err := s.settings.stage(caller, &stage, s.place); err != nil {
+	if err := s.settings.stageFiles(caller, &stage, s.place); err != nil {
 		return nil, err
 	}
 	s.log.Info("files were staged", "by", caller[:8], "files", slices.Sorted(maps.Keys(stage.Files)), "bundles", len(stage.Collateral))
 	return true, nil
 }
 
-// lease coordinates honest commands. It is no access control.
+// lease keeps two cooperating commands from changing a cluster at the same time. It is not access control.
 type lease struct {
 	sync.Mutex
 	holder, key string
-	ends        time.Time
+	expires     time.Time
 }
 
 func (l *lease) checkFree(holder string) error {
-	if left := time.Until(l.ends); left > 0 && l.holder != holder {
-		return fmt.Errorf("another command is changing this cluster, with the key %.8s. Wait until it finishes; its lease ends in %s", l.key, left.Round(time.Second))
+	if left := time.Until(l.expires); left > 0 && l.holder != holder {
+		return fmt.Errorf("another command is changing this cluster, with the key %.8s. Wait until it finishes; its lease ends in %s",
+			l.key, left.Round(time.Second))
 	}
 	return nil
 }
 
 func (s *Server) postLease(w http.ResponseWriter, r *http.Request) (any, error) {
 	var asked manageapi.Lease
-	if err := ReadJSON(w, r, 1<<10, &asked); err != nil {
+	if err := ReadJSON(w, r, maxLeaseRequest, &asked); err != nil {
 		return nil, err
 	}
-	if asked.Holder == "" || len(asked.Holder) > 64 || asked.Seconds < 0 || asked.Seconds > manageapi.MaxLeaseSeconds {
+	validHolder := asked.Holder != "" && len(asked.Holder) <= 64
+	validDuration := asked.Seconds >= 0 && asked.Seconds <= manageapi.MaxLeaseSeconds
+	if !validHolder || !validDuration {
 		return nil, fmt.Errorf("a lease needs a holder of 1 to 64 bytes, and 0 to %d seconds", manageapi.MaxLeaseSeconds)
 	}
 	l := &s.lease
@@ -118,6 +133,8 @@ func (s *Server) postLease(w http.ResponseWriter, r *http.Request) (any, error) 
 	if err := l.checkFree(asked.Holder); err != nil {
 		return nil, err
 	}
-	l.holder, l.key, l.ends = asked.Holder, CallerKey(r.TLS), time.Now().Add(time.Duration(asked.Seconds)*time.Second)
+	l.holder = asked.Holder
+	l.key = CallerKey(r.TLS)
+	l.expires = time.Now().Add(time.Duration(asked.Seconds) * time.Second)
 	return true, nil
 }

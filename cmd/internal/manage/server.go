@@ -24,13 +24,13 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-const listenRetry = 10 * time.Second
+const listenRetryDelay = 10 * time.Second
 
-// Daemon is what the server needs to know of a key node or a function host.
+// Daemon is the server's view of a key node or a function host.
 type Daemon interface {
 	// Status describes the daemon without reading the disk.
 	Status() manageapi.Status
-	// Admin returns the handler of the admin listener, or nil while the daemon waits.
+	// Admin returns the handler of the admin listener, or nil while the daemon is waiting to start.
 	Admin() http.Handler
 	// Claimable reports whether unknown keys may connect, in order to become the setup key.
 	Claimable() bool
@@ -63,11 +63,23 @@ func NewServer(daemon Daemon, settings *Settings, place *platform.Place, log *sl
 
 // HTTPServer returns a server with this process's attested key and the protocol's limits.
 func (s *Server) HTTPServer(h http.Handler) httpserver.Server {
-	return httpserver.Server{Handler: h, Log: s.log, Quiet: true, Bounds: httpserver.Bounds{Conns: 128, Rate: manageapi.Rate, Burst: manageapi.Burst}, Header: 4 << 10,
-		TLS: &tls.Config{MinVersion: tls.VersionTLS13, Certificates: []tls.Certificate{s.certificate}, ClientAuth: tls.RequestClientCert, SessionTicketsDisabled: true}}
+	return httpserver.Server{
+		Handler: h,
+		Log:     s.log,
+		Quiet:   true,
+		Bounds:  httpserver.Bounds{Conns: 128, Rate: manageapi.Rate, Burst: manageapi.Burst},
+		Header:  4 << 10,
+		TLS: &tls.Config{
+			MinVersion:             tls.VersionTLS13,
+			Certificates:           []tls.Certificate{s.certificate},
+			ClientAuth:             tls.RequestClientCert,
+			SessionTicketsDisabled: true,
+		},
+	}
 }
 
-// Start serves at an address until stop is called. If the port is taken, the daemon runs without it, and the server keeps trying.
+// Start serves the management API in the background until stop is called. If the port is in use, the daemon runs
+// without the API, and the server keeps trying to listen.
 func (s *Server) Start(address string) (stop func()) {
 	server := s.HTTPServer(s.mux)
 	server.AtOnce = true
@@ -80,10 +92,12 @@ func (s *Server) Start(address string) (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	s.settings.ReloadKeys()
 	go s.settings.watchKeys(ctx) // stop does not wait for it, because the disk may hang
+
+	// The first attempt is synchronous, so that the port is open when Start returns.
 	listener, err := net.Listen("tcp", address)
 	var serving sync.WaitGroup
 	serving.Go(func() {
-		for ; ; listener, err = net.Listen("tcp", address) {
+		for {
 			if err == nil {
 				s.log.Info("the management API is listening", "address", listener.Addr().String())
 				err = server.Serve(ctx, listener)
@@ -91,19 +105,25 @@ func (s *Server) Start(address string) (stop func()) {
 			if ctx.Err() == nil {
 				s.log.Error("the management API is unavailable; the daemon continues and tries again", "reason", err)
 			}
-			if pause.For(ctx, listenRetry) != nil {
+			if pause.For(ctx, listenRetryDelay) != nil {
 				return
 			}
+			listener, err = net.Listen("tcp", address)
 		}
 	})
-	return func() { cancel(); serving.Wait() }
+	return func() {
+		cancel()
+		serving.Wait()
+	}
 }
 
-// Handle adds a route for the keys that have a role.
+// Handle adds a route that only keys with at least the given role may use.
 func (s *Server) Handle(pattern string, needs manageapi.Role, route Route) {
 	s.mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
 		// The check runs for each request, so a removed key loses its open connections too.
-		if !s.settings.RoleOf(CallerKey(r.TLS)).Includes(needs) && !(forClaims[pattern] && s.daemon.Claimable()) {
+		hasRole := s.settings.RoleOf(CallerKey(r.TLS)).Includes(needs)
+		allowed := hasRole || (claimRoutes[pattern] && s.daemon.Claimable())
+		if !allowed {
 			httpserver.Refuse(w, http.StatusForbidden, "denied", fmt.Sprintf("this request needs a management key with the role %s", needs))
 			return
 		}
@@ -111,10 +131,14 @@ func (s *Server) Handle(pattern string, needs manageapi.Role, route Route) {
 	})
 }
 
-// forClaims has the routes that any key may use while the daemon is claimable.
-var forClaims = map[string]bool{"GET " + manageapi.StatusPath: true, "GET " + manageapi.EvidencePath: true, "POST " + manageapi.OrderPath: true}
+// claimRoutes contains the routes that any key may use while the daemon is claimable.
+var claimRoutes = map[string]bool{
+	"GET " + manageapi.StatusPath:   true,
+	"GET " + manageapi.EvidencePath: true,
+	"POST " + manageapi.OrderPath:   true,
+}
 
-// Route returns a value to send as JSON, or nil if it has written the response itself.
+// Route handles a request. It returns a value to send as JSON, or nil if it has written the response itself.
 type Route func(http.ResponseWriter, *http.Request) (any, error)
 
 // ServeHTTP implements http.Handler.
@@ -122,18 +146,20 @@ func (route Route) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if v, err := route(w, r); err != nil {
 		httpserver.Refuse(w, http.StatusConflict, "refused", err.Error())
 	} else if v != nil {
-		raw, _ := json.Marshal(v) // of our own types
+		raw, _ := json.Marshal(v) // routes return only types that can be marshaled
 		httpserver.Write(w, http.StatusOK, "application/json", raw)
 	}
 }
 
 // ReadJSON decodes a request body of at most limit bytes.
 func ReadJSON(w http.ResponseWriter, r *http.Request, limit int, v any) error {
-	raw, err := httpserver.ReadBody(w, r, int64(limit), func(more int64) bool { return httpserver.GuestOf(r.Context()).Take(int(more)) })
+	reserveMemory := func(more int64) bool { return httpserver.GuestOf(r.Context()).Take(int(more)) }
+	raw, err := httpserver.ReadBody(w, r, int64(limit), reserveMemory)
 	if err != nil {
 		return err
 	}
-	if _, isStage := v.(*manageapi.Stage); !isStage { // api.DecodeJSON refuses file names as keys of a map
+	// A Stage has a map whose keys are file names, which api.DecodeJSON would refuse.
+	if _, isStage := v.(*manageapi.Stage); !isStage {
 		return api.DecodeJSON(raw, limit, v)
 	}
 	decoder := json.NewDecoder(bytes.NewReader(raw))

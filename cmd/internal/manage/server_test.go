@@ -44,7 +44,7 @@ func startServer(t *testing.T) (*managetest.Client, *Settings) {
 	check(t, settings.Claim(admin.Key))
 	server, err := NewServer(waitingDaemon{}, settings, &platform.Place{Root: attest.Root{Simulated: true}}, settings.Log)
 	check(t, err)
-	server.place.Clock = func() time.Time { return server.quoted } // this place has no TEE, so no quote may be due
+	server.place.Clock = func() time.Time { return server.quotedAt } // this place has no TEE, so no quote may be due
 	t.Cleanup(server.Start(admin.Address))
 	return admin, settings
 }

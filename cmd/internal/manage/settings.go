@@ -26,30 +26,35 @@ import (
 type Settings struct {
 	Folder manageapi.Folder
 	Config string   // name of the configuration in Folder
-	Extra  []string // names that only this kind of daemon accepts
+	Extra  []string // further file names that this kind of daemon accepts
 	Log    *slog.Logger
 	// CheckConfig checks a configuration that has come over the network.
 	CheckConfig func(raw []byte) (Needs, error)
-	// HasData reports whether the machine must stay with its cluster.
+	// HasData reports whether the machine has data of a cluster, and so must not be assigned to another one.
 	HasData func() bool
 
 	sync.Mutex // held while files change
 	reloading  sync.Mutex
 	keys       atomic.Pointer[keyring]
-	started    atomic.Pointer[map[string]api.ID]
+	started    atomic.Pointer[map[string]api.ID] // hashes of the files at the last NoteStart
 
 	keyReadError string // the last one that was logged; guarded by reloading
 }
 
-// Needs is what a configuration expects beside it.
+// Needs describes what a configuration depends on.
 type Needs struct {
-	Files  []string   // empty names are ignored
-	Update pcs.Update // of the collateral
+	Files  []string   // files that must exist in the folder; empty names are ignored
+	Update pcs.Update // the setting collateral.update, which applies to imported collateral
 }
 
-// names lists the files in the order of writing. The configuration is last, so that a start finds the files that it names.
-func (s *Settings) names() []string {
-	return slices.Concat([]string{manageapi.AccessFile, manageapi.SetupKeyFile, timeservers.File, manageapi.PCCSCAFile}, s.Extra, []string{manageapi.ClusterFile, manageapi.ConfigFile})
+// fileNames lists the files that can be staged, in the order in which they are written. The two files with keys come
+// first. The configuration is last, so that the files that it names exist when a start reads it.
+func (s *Settings) fileNames() []string {
+	return slices.Concat(
+		[]string{manageapi.AccessFile, manageapi.SetupKeyFile, timeservers.File, manageapi.PCCSCAFile},
+		s.Extra,
+		[]string{manageapi.ClusterFile, manageapi.ConfigFile},
+	)
 }
 
 func (s *Settings) diskName(name string) string {
@@ -62,7 +67,7 @@ func (s *Settings) diskName(name string) string {
 // readFiles returns the files that can be read. The others count as missing, and may be replaced.
 func (s *Settings) readFiles() map[string][]byte {
 	files := map[string][]byte{}
-	for _, name := range s.names() {
+	for _, name := range s.fileNames() {
 		if raw, err := s.Folder.Read(s.diskName(name)); err == nil {
 			files[name] = raw
 		}
@@ -89,37 +94,41 @@ func (s *Settings) NoteStart() api.ID {
 // ChangedSinceStart reports whether a file has changed since NoteStart.
 func (s *Settings) ChangedSinceStart() bool { return !maps.Equal(*s.started.Load(), s.hashFiles()) }
 
-// stage checks all files, and then writes each one atomically. It can be repeated after an interruption.
-func (s *Settings) stage(caller string, stage *manageapi.Stage, place *platform.Place) error {
+// stageFiles checks all files, and then writes each one atomically. It can be repeated after an interruption.
+func (s *Settings) stageFiles(caller string, stage *manageapi.Stage, place *platform.Place) error {
 	s.Lock()
 	defer s.Unlock()
 	defer s.ReloadKeys()
-	// 1. The key may have been removed while its request body was on the way.
+	// 1. Check the role again, because the key may have been removed while the request body was being received.
 	if s.RoleOf(caller) != manageapi.Admin {
 		return errors.New("your key is no longer an admin key of this machine")
 	}
 	// 2. Names and sizes are fixed, so that no key can fill the disk or replace data.
 	after := s.readFiles()
 	for name, raw := range stage.Files {
-		if !slices.Contains(s.names(), name) || len(raw) > manageapi.MaxStagedFile {
-			return fmt.Errorf("%.100q cannot be staged: this machine accepts %q, of at most %d bytes each", name, s.names(), manageapi.MaxStagedFile)
+		if !slices.Contains(s.fileNames(), name) || len(raw) > manageapi.MaxStagedFile {
+			return fmt.Errorf("%.100q cannot be staged: this machine accepts %q, of at most %d bytes each", name, s.fileNames(), manageapi.MaxStagedFile)
 		}
 		after[name] = raw
 	}
-	// 3. A mistake shows now, and not at the next start.
+	// 3. Validate the contents, so that a mistake is reported now and not at the next start.
 	for name := range stage.Files {
 		if err := s.checkFile(name, after); err != nil {
 			return fmt.Errorf("%s: %w", s.diskName(name), err)
 		}
 	}
-	// 4. The caller has proved that its key works. That key stays an admin after each single write.
-	keys, order := parseKeyring(after[manageapi.SetupKeyFile], after[manageapi.AccessFile]), s.names()
+	// 4. Prevent a lockout. The caller's key is known to work, so it must remain an admin key after each single write.
+	// Of the two files with keys, the one that will contain the caller's key is therefore written first.
+	keys := parseKeyring(after[manageapi.SetupKeyFile], after[manageapi.AccessFile])
+	order := s.fileNames()
 	if keys.roleOf(caller) != manageapi.Admin {
 		return errors.New("this change would remove your own admin key. Add the new key first, and then use it to remove this one")
 	}
 	if keys.setup == caller {
 		slices.Reverse(order[:2])
 	}
+
+	// 5. Write the collateral, and then the files.
 	if len(stage.Collateral) > 0 {
 		needs, _ := s.CheckConfig(after[manageapi.ConfigFile]) // a new machine has no configuration yet
 		if err := importCollateral(s.Folder, stage.Collateral, needs.Update, place); err != nil {
@@ -136,7 +145,7 @@ func (s *Settings) stage(caller string, stage *manageapi.Stage, place *platform.
 	return nil
 }
 
-// checkFile checks one of the files that the folder is about to have.
+// checkFile validates one staged file. The map files contains the folder's contents as they will be after staging.
 func (s *Settings) checkFile(name string, files map[string][]byte) (err error) {
 	switch raw := files[name]; name {
 	case manageapi.AccessFile:
@@ -150,7 +159,7 @@ func (s *Settings) checkFile(name string, files map[string][]byte) (err error) {
 	case manageapi.PCCSCAFile, manageapi.StoreCAFile:
 		_, err = paste.Authorities(raw)
 	case manageapi.PublicCertFile, manageapi.PublicKeyFile:
-		chain, _ := textfile.Text(files[manageapi.PublicCertFile]) // what is not text fails below
+		chain, _ := textfile.Text(files[manageapi.PublicCertFile]) // a file that is not text fails to parse below
 		key, _ := textfile.Text(files[manageapi.PublicKeyFile])
 		_, err = tls.X509KeyPair(chain, key)
 	case manageapi.ClusterFile:
@@ -167,15 +176,19 @@ func (s *Settings) checkFile(name string, files map[string][]byte) (err error) {
 	return err
 }
 
-// CheckCluster refuses the file of another cluster on a machine with data. A lost or broken file may be replaced.
+// CheckCluster validates a cluster file. If the machine has data, it refuses the file of another cluster. If the present
+// file is missing or malformed, it accepts any cluster.
 func (s *Settings) CheckCluster(raw []byte) error {
-	theirs, err := clusterfile.Parse(raw)
+	offered, err := clusterfile.Parse(raw)
 	if err != nil {
 		return err
 	}
-	raw, _ = s.Folder.Read(manageapi.ClusterFile)
-	if ours, err := clusterfile.Parse(raw); err == nil && ours.ClusterID != theirs.ClusterID && s.HasData() {
-		return fmt.Errorf("this machine has the data of cluster %s, so it accepts no other cluster file. Keep its disk, and check the address and your cluster folder", ours.ClusterID)
+	rawPresent, _ := s.Folder.Read(manageapi.ClusterFile)
+	present, err := clusterfile.Parse(rawPresent)
+	if err == nil && present.ClusterID != offered.ClusterID && s.HasData() {
+		return fmt.Errorf(
+			"this machine has the data of cluster %s, so it accepts no other cluster file. Keep its disk, and check the address and your cluster folder",
+			present.ClusterID)
 	}
 	return nil
 }
