@@ -21,7 +21,7 @@ const (
 
 var roles = []Role{Metrics, Backup, Admin}
 
-// Includes reports whether r may do all that other may.
+// Includes reports whether r has all the permissions of other.
 func (r Role) Includes(other Role) bool { return slices.Index(roles, r) >= slices.Index(roles, other) }
 
 // Grant gives a role to an Ed25519 public key.
@@ -47,7 +47,8 @@ func (a Access) Marshal() []byte {
 
 // ParseAccess parses the file. It skips empty lines and lines that begin with #.
 func ParseAccess(raw []byte) (a Access, err error) {
-	if raw, err = textfile.Text(raw); err != nil {
+	raw, err = textfile.Text(raw)
+	if err != nil {
 		return nil, err
 	}
 	for line := range strings.Lines(string(raw)) {
@@ -67,7 +68,7 @@ func ParseAccess(raw []byte) (a Access, err error) {
 		case len(a) == maxGrants:
 			return nil, fmt.Errorf("more than %d keys are listed", maxGrants)
 		}
-		a = append(a, Grant{Role(words[0]), key, strings.Join(words[2:], " ")})
+		a = append(a, Grant{Role: Role(words[0]), Key: key, Name: strings.Join(words[2:], " ")})
 	}
 	return a, nil
 }

@@ -13,10 +13,11 @@ import (
 	"github.com/claviger/claviger/internal/durable"
 )
 
-// Folder has a node's files, or copies of them. Names have slashes, and must be checked by the caller. No method follows a link.
+// Folder is a directory with a node's files, or with copies of them. File names are slash-separated, and the caller must
+// validate them. The methods refuse to read or write through a symbolic link.
 type Folder string
 
-// Path returns where a file is or will be.
+// Path returns the path of a file, which need not exist. It fails if any part of the name is a link or a special file.
 func (f Folder) Path(name string) (string, error) {
 	path := string(f)
 	for part := range strings.SplitSeq(name, "/") {
@@ -28,16 +29,16 @@ func (f Folder) Path(name string) (string, error) {
 	return path, nil
 }
 
-// Has reports whether a name exists. A name that cannot be examined counts as there.
+// Has reports whether a file exists. If that cannot be determined, it reports true.
 func (f Folder) Has(name string) bool {
 	_, err := os.Lstat(filepath.Join(string(f), name))
 	return !errors.Is(err, fs.ErrNotExist)
 }
 
-// Open opens a file for reading. A link that appears after the check cannot lead out of the folder.
+// Open opens a file for reading. A link that is created after the check in Path cannot lead out of the folder.
 //
-// EGo answers EBADF to every openat that is relative to an open directory, so there the file is opened by its path. That loses no
-// protection: an enclave's host resolves every path, and can answer with any file.
+// Under EGo, every openat relative to an open directory fails with EBADF, so Open falls back to the file's path. That
+// loses no protection, because an enclave's host resolves every path and can return any file.
 func (f Folder) Open(name string) (*os.File, error) {
 	path, err := f.Path(name)
 	if err != nil {
@@ -60,7 +61,7 @@ func (f Folder) Read(name string) ([]byte, error) {
 	return io.ReadAll(io.LimitReader(file, MaxMessage))
 }
 
-// Write replaces a file as a whole, or not at all.
+// Write replaces a file atomically.
 func (f Folder) Write(name string, content io.Reader) error {
 	path, err := f.Path(name)
 	if err != nil {
@@ -86,22 +87,33 @@ func (f Folder) Remove(name string) error { return durable.Remove(filepath.Join(
 // List returns the files that are Readable.
 func (f Folder) List() (list []Entry, err error) {
 	err = fs.WalkDir(os.DirFS(string(f)), ".", func(name string, e fs.DirEntry, err error) error {
-		if err == nil && e.IsDir() && name != "." && name != DataDir && !strings.HasPrefix(name, DataDir+"/") {
+		isOtherDir := err == nil && e.IsDir() && !mayContainReadable(name)
+		if isOtherDir {
 			return fs.SkipDir
 		}
-		if name != "." && errors.Is(err, fs.ErrNotExist) { // a serving node trims and prunes meanwhile
+		if name != "." && errors.Is(err, fs.ErrNotExist) { // a serving node may delete old files during the walk
 			return nil
 		}
-		if err != nil || !Readable.MatchString(name) {
+		if err != nil {
 			return err
 		}
-		info, err := e.Info()
-		if err == nil {
-			list = append(list, Entry{Name: name, Size: info.Size(), Modified: info.ModTime()})
-		} else if errors.Is(err, fs.ErrNotExist) {
+		if !Readable.MatchString(name) {
 			return nil
 		}
-		return err
+		info, err := e.Info()
+		if errors.Is(err, fs.ErrNotExist) {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+		list = append(list, Entry{Name: name, Size: info.Size(), Modified: info.ModTime()})
+		return nil
 	})
 	return list, err
+}
+
+// mayContainReadable reports whether a directory is the folder itself, or is in the data directory.
+func mayContainReadable(dir string) bool {
+	return dir == "." || dir == DataDir || strings.HasPrefix(dir, DataDir+"/")
 }

@@ -14,33 +14,34 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// ServerName tells visitors of the door from clients of the API, which use the same port.
+// ServerName is the TLS server name that clients of the setup endpoint send. It distinguishes them from clients of the
+// node's API, which uses the same port.
 const ServerName = "door-1.claviger.invalid"
 
-// Routes. Files and Release need the setup key.
+// Routes of the setup endpoint. FilesPath and ReleasePath need the setup key or another admin key.
 const (
 	StatusPath    = "/status"
 	EvidencePath  = "/evidence"
 	StatementPath = "/statement"
-	ApprovalsPath = "/approvals" // answers how many operators have signed
+	ApprovalsPath = "/approvals" // responds with the number of operators who have signed
 	OrderPath     = "/order"
 	ReleasePath   = "/release" // lets a node in the state Holding serve
 	FilesPath     = "/files/"  // lists the files; with a name it reads or writes one
 )
 
-// Bounds, in bytes.
+// Size limits, in bytes.
 const (
 	MaxMessage = 4 << 20
 	MaxFile    = 1 << 30
 )
 
-// A door answers Burst requests of one address at once, and then Rate in a second.
+// Rate limits for each client address: a burst of Burst requests, and then Rate requests per second.
 const (
 	Rate  = 50
 	Burst = 500
 )
 
-// Names of the node's files, from the folder of its configuration.
+// Names of the node's files, relative to the directory of its configuration.
 const (
 	ClusterFile = "cluster.json"
 	JoinKeyFile = "join.key"
@@ -50,47 +51,48 @@ const (
 	RecoveryDir = DataDir + "/recovery/"
 )
 
-// kept matches what a recovery needs of a data directory.
-const kept = `(roots-[0-9a-f-]{1,64}\.wrapped|final-[0-9a-f]{64}\.json|(attempt-[0-9]{1,5}/)?[0-9a-f]{64}/(first|[0-9]{8}\.records))`
+// recoveryFilePattern matches the files of a data directory that a recovery needs.
+const recoveryFilePattern = `(roots-[0-9a-f-]{1,64}\.wrapped|final-[0-9a-f]{64}\.json|(attempt-[0-9]{1,5}/)?[0-9a-f]{64}/(first|[0-9]{8}\.records))`
 
-// Readable and Writable match all names that pass the door. The node's own archives, roots and shares are not writable.
+// Readable matches the files that operators can download, and Writable those that they can upload to the setup endpoint.
+// The node's own archives, wrapped roots and shares are not writable.
 var (
-	Readable = regexp.MustCompile(`^(cluster\.json|data/(` + kept + `|shares(-[0-9]{1,20})?/share-[0-9]{1,3}-[0-9a-f]{8}\.age|` +
+	Readable = regexp.MustCompile(`^(cluster\.json|data/(` + recoveryFilePattern + `|shares(-[0-9]{1,20})?/share-[0-9]{1,3}-[0-9a-f]{8}\.age|` +
 		`genesis/genesis-(statement|approvals)\.json|recovery/recovery-(request|report)\.json))$`)
-	Writable = regexp.MustCompile(`^(old/[a-z0-9-]{1,32}/(` + kept + `|receipt-[0-9a-f]{16}\.json)|data/recovery/recovery-(shares|approvals)\.json)$`)
+	Writable = regexp.MustCompile(`^(old/[a-z0-9-]{1,32}/(` + recoveryFilePattern + `|receipt-[0-9a-f]{16}\.json)|data/recovery/recovery-(shares|approvals)\.json)$`)
 )
 
-// State is what a node does.
+// State is the phase that a node is in.
 type State string
 
 // The states.
 const (
-	Waiting    State = "waiting" // for an order, or for its next attempt to join
-	Founding   State = "founding"
+	Waiting    State = "waiting"  // waiting for an order, or for the next attempt to join
+	Founding   State = "founding" // bootstrapping a new cluster
 	Joining    State = "joining"
 	Recovering State = "recovering"
 	Rehearsing State = "rehearsing"
-	Holding    State = "holding" // has the keys of a new cluster or epoch, and serves when its files are collected
-	Serving    State = "serving" // only the management port reports it
+	Holding    State = "holding" // has the keys of a new cluster or epoch, and serves once the operators have collected its files
+	Serving    State = "serving" // reported only by the management port
 )
 
-// Status is the word of a node, and proves nothing.
+// Status is what a node reports about itself. It proves nothing.
 type Status struct {
 	State   State  `json:"state"`
-	Awaits  string `json:"awaits,omitempty"` // the file that people must bring
-	Claimed bool   `json:"claimed"`          // the node has a setup key
-	Yours   bool   `json:"yours"`            // the caller has shown that key
+	Awaits  string `json:"awaits,omitempty"` // the file that the node needs from the operators
+	Claimed bool   `json:"claimed"`          // the node has an admin key, such as the setup key
+	Yours   bool   `json:"yours"`            // the caller has authenticated with an admin key
 
-	// Only the holder of the setup key gets the rest.
-	Config     api.ID   `json:"config,omitzero"`      // SHA-256 of the configuration that the node has last started with
-	Problem    string   `json:"problem,omitempty"`    // why that start has ended, or why it has refused a file
-	Unfinished bool     `json:"unfinished,omitempty"` // a founding was ordered, and its cluster has never served
-	Rehearsed  api.ID   `json:"rehearsed,omitzero"`   // the cluster whose roots the last start has opened
-	Log        []string `json:"log,omitempty"`        // its last lines
+	// The setup endpoint sends these fields only to an admin.
+	Config     api.ID   `json:"config,omitzero"`      // SHA-256 of the configuration at the last start
+	Problem    string   `json:"problem,omitempty"`    // why the last start failed, or why the node refused a file
+	Unfinished bool     `json:"unfinished,omitempty"` // a bootstrap was ordered, and its cluster has never served
+	Rehearsed  api.ID   `json:"rehearsed,omitzero"`   // the cluster whose roots the last rehearsal decrypted
+	Log        []string `json:"log,omitempty"`        // the last lines of the log
 
-	// Only the management port sends the rest.
+	// Only the management port sends the remaining fields.
 	Kind     string    `json:"kind,omitempty"` // KindNode or KindFunctions
-	Role     Role      `json:"role,omitempty"` // of the caller
+	Role     Role      `json:"role,omitempty"` // the caller's role
 	Time     time.Time `json:"time,omitzero"`
 	Slot     string    `json:"slot,omitempty"`
 	ServerID api.ID    `json:"server_id,omitzero"`
@@ -103,35 +105,37 @@ type Status struct {
 	Started  map[string]api.ID `json:"started,omitempty"` // Files, when the daemon last loaded its configuration
 }
 
-// Order stops what a node does, writes its files, and starts it again. An empty file stays as it is. The caller's key becomes the setup key.
+// Order tells a node to stop, write the given files, and start again in the state Start. A file whose field is empty is
+// left unchanged. If the caller's key is not an admin key yet, it becomes the setup key.
 type Order struct {
 	Start    State  `json:"start"`
 	Config   []byte `json:"config,omitempty"`
 	Cluster  []byte `json:"cluster,omitempty"`
 	JoinKey  []byte `json:"join_key,omitempty"`
-	TakeOver bool   `json:"take_over,omitempty"` // from another setup key
+	TakeOver bool   `json:"take_over,omitempty"` // replace another operator's setup key
 }
 
-// Evidence is a quote over the ReportData of the door's key.
+// Evidence is a quote over the ReportData of the server's TLS key.
 type Evidence struct {
 	Quote      []byte `json:"quote"`
 	Collateral []byte `json:"collateral,omitempty"`
 	Simulated  bool   `json:"simulated,omitempty"`
 }
 
-// Entry is a file that can be read.
+// Entry describes a file that can be downloaded.
 type Entry struct {
 	Name     string    `json:"name"`
 	Size     int64     `json:"size"`
 	Modified time.Time `json:"modified"`
 }
 
-// ReportData binds a quote to a door. The label keeps the quote from counting for anything else.
+// ReportData returns the report data that binds a quote to the key of a server's certificate. Its label prevents the
+// quote from being used for another purpose.
 func ReportData(c *x509.Certificate) [64]byte {
 	return sha512.Sum512(append([]byte("claviger/door/v1\x00"), c.RawSubjectPublicKeyInfo...))
 }
 
-// Certificate carries a key through TLS. Both sides look at the key alone.
+// Certificate wraps a key in a self-signed TLS certificate. Both sides check only the key, and ignore all other fields.
 func Certificate(key crypto.Signer) (tls.Certificate, error) {
 	template := &x509.Certificate{}
 	raw, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)

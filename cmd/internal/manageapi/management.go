@@ -30,7 +30,8 @@ const (
 	KindFunctions = "functions"
 )
 
-// Names in a Stage, besides ClusterFile, JoinKeyFile and timeservers.File. No route reads the PEM files.
+// Names of the files that a Stage can write, besides ClusterFile, JoinKeyFile and timeservers.File. The PEM files cannot
+// be downloaded.
 const (
 	ConfigFile     = "config" // stands for the daemon's configuration, whatever its name on the disk
 	SetupKeyFile   = "setup.pub"
@@ -53,23 +54,25 @@ const (
 // LogName matches the names of log files. A file only grows, and the next one has a higher number.
 var LogName = regexp.MustCompile(`^[0-9]{8}\.log$`)
 
-// Stage checks and writes files, and restarts nothing. Files that it does not name stay as they are.
+// Stage is a request to validate and write files, without restarting anything. Files that it does not name are left
+// unchanged.
 type Stage struct {
 	Holder     string            `json:"holder,omitempty"` // if set, the request fails while another holder has the Lease
 	Files      map[string][]byte `json:"files,omitempty"`
 	Collateral []Bundle          `json:"collateral,omitempty"`
 }
 
-// Bundle has the arguments of pcs.Directory.Import.
+// Bundle contains the arguments of pcs.Directory.Import.
 type Bundle struct {
 	Bundle []byte `json:"bundle"`
 	Issuer []byte `json:"issuer,omitempty"`
 }
 
-// Lease takes or renews a lock in the daemon's memory, which keeps two commands from changing a cluster at once.
+// Lease is a request to take or renew a lock in the daemon's memory. The lock keeps two commands from changing a cluster
+// at the same time.
 type Lease struct {
-	Holder  string `json:"holder"`  // random, at most 64 bytes
-	Seconds int    `json:"seconds"` // 0 releases it
+	Holder  string `json:"holder"`  // a random id of the command, at most 64 bytes
+	Seconds int    `json:"seconds"` // duration; 0 releases the lock
 }
 
 // Snapshot lists what a recovery needs from a serving node. The hashes come from the node's memory, so they expose a damaged disk.
@@ -89,5 +92,5 @@ type Hashed struct {
 // EventLog is the firmware's log of the measured boot.
 type EventLog struct {
 	Log           []byte `json:"log"`
-	RejectedQuote []byte `json:"rejected_quote,omitempty"` // what the TEE gave for the last Evidence, if the daemon could not use it
+	RejectedQuote []byte `json:"rejected_quote,omitempty"` // the TEE's last quote, if the daemon could not use it
 }
