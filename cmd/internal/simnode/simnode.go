@@ -1,4 +1,4 @@
-// Package simnode is clavigerd-sim, for its command and for tests that start nodes from their own binary.
+// Package simnode implements clavigerd-sim. It is a package so that tests can also start nodes from their own binary.
 package simnode
 
 import (
@@ -24,12 +24,12 @@ import (
 	"github.com/claviger/claviger/kds/node"
 )
 
-// config is a node's configuration and where it is simulated.
+// config is a node's configuration, extended by the settings of the simulator.
 type config struct {
 	kdsd.Config `yaml:",inline"`
 	Sim         simworld.Config `yaml:"sim"`
-	// OperatorKey is a file with the seed of the one simulated operator, 64 hex digits. Read only with --genesis; without it
-	// operators approve by file, as they do for clavigerd.
+	// OperatorKey is the path of a file with the seed of the single simulated operator, as 64 hex digits. It is read only
+	// with --genesis. Without it, operators approve through files, as they do for clavigerd.
 	OperatorKey string `yaml:"operator_key"`
 
 	dir string
@@ -42,10 +42,10 @@ func (c *config) Resolve(dir string) error {
 	return c.Config.Resolve(dir)
 }
 
-// Run runs clavigerd-sim, as cli.Main wants it.
+// Run is the main function of clavigerd-sim, in the form that cli.Main expects.
 func Run(ctx context.Context, args, env []string, stdin io.Reader, stdout, stderr io.Writer) int {
 	s := &cli.Streams{Env: env, In: stdin, Out: stdout, Err: stderr}
-	var begin kdsd.ModeFlags
+	var modeFlags kdsd.ModeFlags
 	cmd := daemon.Command(s, "clavigerd-sim CONFIG", "Run a key node on the simulator",
 		`Runs a key node on a simulated machine. By default it joins the cluster in the configuration's cluster file. With --genesis
 it bootstraps a new cluster and writes that file. It signs as the operator with the key in the file operator_key; without one,
@@ -59,19 +59,22 @@ With --setup it is managed over the network, like clavigerd. The simulated machi
 $CLAVIGER_MACHINE, $CLAVIGER_SIM_IMAGE and $CLAVIGER_SIM_KIND instead of the sim section. $CLAVIGER_SIM_IMAGE is the
 version of the image clavigerd, as in 'claviger here --image-version'.`,
 		"  claviger sim init tour\n  clavigerd-sim --genesis tour/a.yaml\n  clavigerd-sim tour/b.yaml",
-		func(ctx context.Context, file string) error { return start(ctx, s, file, &begin) },
-		func(s *cli.Streams, file string) error { return check(s, file, &begin) })
-	begin.Register(cmd.Flags())
+		func(ctx context.Context, file string) error { return start(ctx, s, file, &modeFlags) },
+		func(s *cli.Streams, file string) error { return check(s, file, &modeFlags) })
+	modeFlags.Register(cmd.Flags())
 	return cli.Run(ctx, cmd, s, args)
 }
 
-func start(ctx context.Context, s *cli.Streams, file string, begin *kdsd.ModeFlags) error {
-	mode, err := begin.Mode()
+func start(ctx context.Context, s *cli.Streams, file string, modeFlags *kdsd.ModeFlags) error {
+	mode, err := modeFlags.Mode()
 	if err != nil {
 		return err
 	}
-	if begin.Setup {
-		return kdsd.Setup(ctx, s, file, begin, func(_ *platform.Collateral, log *slog.Logger) (kdsd.Platform, error) { return fromEnvironment(s, log) })
+	if modeFlags.Setup {
+		open := func(_ *platform.Collateral, log *slog.Logger) (kdsd.Platform, error) {
+			return platformFromEnvironment(s, log)
+		}
+		return kdsd.Setup(ctx, s, file, modeFlags, open)
 	}
 	c, log, err := daemon.Load(s, file, func(c *config) daemon.Log { return c.Log })
 	if err != nil {
@@ -82,8 +85,9 @@ func start(ctx context.Context, s *cli.Streams, file string, begin *kdsd.ModeFla
 		return &cli.UsageError{Err: err}
 	}
 	p := kdsd.Platform{Place: place, Records: map[string]node.Records{"bolt": simcluster.BoltRecords}}
-	if mode.Founds() && c.Genesis != nil { // without the section kdsd refuses, and says so
-		if p.Approve, err = approver(c, place.Root, log); err != nil {
+	if mode.Founds() && c.Genesis != nil { // kdsd.Run reports a missing genesis section
+		p.Approve, err = genesisApprover(c, place.Root, log)
+		if err != nil {
 			return &cli.UsageError{Err: err}
 		}
 		p.Shares = clearshare.Write(filepath.Join(c.Data, "shares"), log)
@@ -92,9 +96,15 @@ func start(ctx context.Context, s *cli.Streams, file string, begin *kdsd.ModeFla
 	return kdsd.Run(ctx, &c.Config, p, mode, log)
 }
 
-// fromEnvironment opens the machine of a node that may have no configuration yet.
-func fromEnvironment(s *cli.Streams, log *slog.Logger) (kdsd.Platform, error) {
-	machine := simworld.Config{World: s.Getenv("CLAVIGER_SIM"), Machine: s.Getenv("CLAVIGER_MACHINE"), Image: s.Getenv("CLAVIGER_SIM_IMAGE"), Kind: s.Getenv("CLAVIGER_SIM_KIND")}
+// platformFromEnvironment opens the simulated machine that environment variables describe. A node with --setup needs that,
+// because it may have no configuration yet.
+func platformFromEnvironment(s *cli.Streams, log *slog.Logger) (kdsd.Platform, error) {
+	machine := simworld.Config{
+		World:   s.Getenv("CLAVIGER_SIM"),
+		Machine: s.Getenv("CLAVIGER_MACHINE"),
+		Image:   s.Getenv("CLAVIGER_SIM_IMAGE"),
+		Kind:    s.Getenv("CLAVIGER_SIM_KIND"),
+	}
 	if machine.World == "" || machine.Machine == "" {
 		return kdsd.Platform{}, cli.Usagef("--setup takes the simulated machine from the environment: set CLAVIGER_SIM and CLAVIGER_MACHINE")
 	}
@@ -106,8 +116,8 @@ func fromEnvironment(s *cli.Streams, log *slog.Logger) (kdsd.Platform, error) {
 	return kdsd.Platform{Place: place}, nil
 }
 
-func check(s *cli.Streams, file string, begin *kdsd.ModeFlags) error {
-	mode, err := begin.Mode()
+func check(s *cli.Streams, file string, modeFlags *kdsd.ModeFlags) error {
+	mode, err := modeFlags.Mode()
 	if err != nil {
 		return err
 	}
@@ -119,20 +129,21 @@ func check(s *cli.Streams, file string, begin *kdsd.ModeFlags) error {
 		}
 		p := kdsd.Platform{Place: &platform.Place{Root: place.World.Root()}, Records: map[string]node.Records{"bolt": simcluster.BoltRecords}}
 		if mode.Founds() && c.Genesis != nil {
-			_, err := approver(c, p.Root, slog.New(slog.DiscardHandler))
+			_, err := genesisApprover(c, p.Root, slog.New(slog.DiscardHandler))
 			f.Add("operator_key", err)
-			p.Shares = clearshare.Write("", nil) // is not called
+			p.Shares = clearshare.Write("", nil) // the check only needs a non-nil function, and never calls it
 		}
 		c.Config.Check(f, p, mode)
 	})
 }
 
-// approver signs with the key in the configuration or, without one, leaves the genesis to people and files as clavigerd does.
-func approver(c *config, root attest.Root, log *slog.Logger) (func(context.Context, *node.Statement) ([]node.Approval, error), error) {
+// genesisApprover returns the function that approves the genesis statement. It signs with operator_key, if that is set.
+// Otherwise it waits for the operators' approvals in a file, as clavigerd does.
+func genesisApprover(c *config, root attest.Root, log *slog.Logger) (func(context.Context, *node.Statement) ([]node.Approval, error), error) {
 	if c.OperatorKey == "" {
 		return c.ApproveByFile(log), nil
 	}
-	key, err := readOperator(c.OperatorKey)
+	key, err := readOperatorKey(c.OperatorKey)
 	if err != nil {
 		return nil, err
 	}
@@ -141,7 +152,7 @@ func approver(c *config, root attest.Root, log *slog.Logger) (func(context.Conte
 
 var errOperator = errors.New("operator_key")
 
-func readOperator(name string) (ed25519.PrivateKey, error) {
+func readOperatorKey(name string) (ed25519.PrivateKey, error) {
 	raw, err := (&cli.Streams{}).ReadText(name, 4096)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", errOperator, err)
