@@ -9,7 +9,7 @@ import (
 	"github.com/claviger/claviger/internal/sim/simcluster"
 )
 
-// ErrStep says that something which must hold did not.
+// ErrStep means that an expectation of the demo was not met, or that 'claviger dev' found its directory locked.
 var ErrStep = errors.New("story")
 
 // Cluster is three simulated key nodes in this process.
@@ -17,7 +17,7 @@ type Cluster = simcluster.Cluster
 
 var slots = simcluster.Slots
 
-// StartCluster founds a cluster on simulated machines and waits until all nodes vote. Archives go below dir.
+// StartCluster bootstraps a cluster on simulated machines, and waits until all nodes vote. Archives are stored below dir.
 func StartCluster(ctx context.Context, world *sim.World, dir string, log *slog.Logger) (*Cluster, error) {
 	return simcluster.Start(ctx, world, dir, slots, log)
 }

@@ -17,30 +17,30 @@ import (
 	"github.com/claviger/claviger/enclave/sim"
 )
 
-// appImage is the app of the demo. Its constraint names exactly this code and accepts no platform that lacks updates.
+// appImage is the app of the demo. Its constraint allows exactly this code, and only on a platform with an up-to-date TCB.
 var appImage = sim.Image{Kind: enclave.SGX, Name: "orders", Version: "1", Signer: "acme", ProdID: 7, SVN: 3}
 
-// demo is the state that the steps hand on.
+// demo is the state that the steps share.
 type demo struct {
 	dir     string
 	log     *slog.Logger
 	cluster *Cluster
 	host    *FunctionHost
 
-	appKey   secret.Key // what the app got on machine A; the later ones must equal it
+	appKey   secret.Key // the key that the app got on machine A; later requests must return the same one
 	owner    ed25519.PrivateKey
 	client   *client.Client
 	recorder *recorder
 	killed   string // slot of the node that was killed
 }
 
-// step is one step of the demo: it returns what was seen, or why it does not hold.
+// step is one step of the demo. Its function returns lines that describe what it observed, or an error.
 type step struct {
 	title string
 	run   func(context.Context) ([]string, error)
 }
 
-// Demo tells the whole story and returns an error if any step of it does not hold.
+// Demo runs all steps of 'claviger demo' and prints their results. It returns an error if a step fails.
 func Demo(ctx context.Context, out io.Writer, asJSON bool, log *slog.Logger) (err error) {
 	dir, err := os.MkdirTemp("", "claviger-demo-")
 	if err != nil {
@@ -49,7 +49,8 @@ func Demo(ctx context.Context, out io.Writer, asJSON bool, log *slog.Logger) (er
 	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
 	d := &demo{dir: dir, log: log}
 	defer func() { err = errors.Join(err, d.close()) }()
-	if _, d.owner, err = ed25519.GenerateKey(rand.Reader); err != nil {
+	_, d.owner, err = ed25519.GenerateKey(rand.Reader)
+	if err != nil {
 		return err
 	}
 	t := NewTeller(out, asJSON)
@@ -74,12 +75,12 @@ func Demo(ctx context.Context, out io.Writer, asJSON bool, log *slog.Logger) (er
 
 func (d *demo) steps() []step {
 	return []step{
-		{"verify a real, Intel-signed TDX quote at its pinned time", d.verifyReal},
+		{"verify a real, Intel-signed TDX quote at its pinned time", d.showRealQuote},
 		{"start three key nodes on three simulated machines", d.startCluster},
 		{"on machine A an app enclave gets its key and seals data", d.sealOnA},
 		{"deploy a password manager as a function; store an entry", d.deployFunction},
 		{"kill the leader and request the same key again", d.killLeader},
-		{"boot the killed node; it rejoins under a new identity", d.rejoin},
+		{"boot the killed node; it rejoins under a new identity", d.rejoinKilledNode},
 		{"migrate the app and function to machine B; read the data", d.moveToB},
 		{"refuse another measurement", d.refuseOtherCode},
 		{"refuse a debug enclave", d.refuseDebug},
@@ -103,8 +104,8 @@ func (d *demo) path(parts ...string) string {
 	return filepath.Join(append([]string{d.dir}, parts...)...)
 }
 
-// must makes a failed expectation an error of the step.
-func must(ok bool, format string, args ...any) error {
+// expect returns an ErrStep with the given message, unless ok is true.
+func expect(ok bool, format string, args ...any) error {
 	if ok {
 		return nil
 	}

@@ -33,12 +33,13 @@ const (
 	token     = "the owner's long token"
 )
 
-func (d *demo) verifyReal(context.Context) ([]string, error) {
+func (d *demo) showRealQuote(context.Context) ([]string, error) {
 	c, err := verifyRealQuote()
 	if err != nil {
 		return nil, err
 	}
-	err = must(c.TEE == attest.TDX && !c.Root.Simulated && !c.Debug && c.TCB.Status == attest.StatusNotSupported,
+	asExpected := c.TEE == attest.TDX && !c.Root.Simulated && !c.Debug && c.TCB.Status == attest.StatusNotSupported
+	err = expect(asExpected,
 		"the sample's claims are %s, root %s, debug %t, status %s", c.TEE, c.Root.Name, c.Debug, c.TCB.Status)
 	return []string{
 		fmt.Sprintf("genuine TDX evidence under Intel's root as of %s, FMSPC %x", realQuoteTime.Format(time.DateOnly), c.Platform.FMSPC),
@@ -77,13 +78,14 @@ func leaderOf(members []api.Member) string {
 	return ""
 }
 
-// appConstraint is what the app's key is bound to: this code, and stricter about the platform than the default.
+// appConstraint returns the constraint of the app's key. It allows exactly this code, and is stricter about the platform's
+// TCB than the default.
 func appConstraint() string {
 	return strings.Replace(appImage.Constraint(), "SEC:STALE", "SEC:SECURE", 1)
 }
 
-// ask launches an image on a machine and asks for the app's key.
-func (d *demo) ask(ctx context.Context, machine string, outOfDate bool, image sim.Image) (secret.Key, api.KeyReply, error) {
+// requestAppKey launches an image on a machine, and requests the app's key from inside that enclave.
+func (d *demo) requestAppKey(ctx context.Context, machine string, outOfDate bool, image sim.Image) (secret.Key, api.KeyReply, error) {
 	place, err := simworld.At(d.cluster.World, machine, outOfDate)
 	if err != nil {
 		return secret.Key{}, api.KeyReply{}, err
@@ -101,7 +103,7 @@ func (d *demo) ask(ctx context.Context, machine string, outOfDate bool, image si
 }
 
 func (d *demo) sealOnA(ctx context.Context) ([]string, error) {
-	key, reply, err := d.ask(ctx, machineA, false, appImage)
+	key, reply, err := d.requestAppKey(ctx, machineA, false, appImage)
 	if err != nil {
 		return nil, err
 	}
@@ -120,7 +122,7 @@ func (d *demo) sealOnA(ctx context.Context) ([]string, error) {
 	if err := store.Close(); err != nil {
 		return nil, err
 	}
-	if err := d.hiddenOnDisk(d.path(machineA, "app"), appRecord); err != nil {
+	if err := d.checkNoPlaintext(d.path(machineA, "app"), appRecord); err != nil {
 		return nil, err
 	}
 	return []string{
@@ -135,8 +137,8 @@ func (d *demo) appStore(machine string, key secret.Key) persist.Options {
 	return persist.Options{Files: persist.Dir(d.path(machine, "app")), Name: "orders", Key: key, NoFreshnessUnsafe: true}
 }
 
-// hiddenOnDisk fails if any file below dir contains the text, or if there is no file at all.
-func (d *demo) hiddenOnDisk(dir, text string) error {
+// checkNoPlaintext fails if a file in dir contains the text, or if dir has no files at all.
+func (d *demo) checkNoPlaintext(dir, text string) error {
 	files := 0
 	root := os.DirFS(dir)
 	entries, err := os.ReadDir(dir)
@@ -154,14 +156,14 @@ func (d *demo) hiddenOnDisk(dir, text string) error {
 			return err
 		}
 		if bytes.Contains(raw, []byte(text)) {
-			return must(false, "%s contains the plain text", e.Name())
+			return expect(false, "%s contains the plain text", e.Name())
 		}
 		files++
 	}
-	return must(files > 0, "nothing was stored in %s", dir)
+	return expect(files > 0, "nothing was stored in %s", dir)
 }
 
-// recorder is the host that carries the calls: it keeps every byte that passes.
+// recorder is an HTTP transport that plays the untrusted host. It records the URLs and bodies of the calls that it relays.
 type recorder struct {
 	mu   sync.Mutex
 	seen bytes.Buffer
@@ -173,7 +175,7 @@ func (r *recorder) RoundTrip(req *http.Request) (*http.Response, error) {
 		if err != nil {
 			return nil, err
 		}
-		r.keep([]byte(req.URL.String()), body)
+		r.record([]byte(req.URL.String()), body)
 		req = req.Clone(req.Context())
 		req.Body = io.NopCloser(bytes.NewReader(body))
 	}
@@ -186,12 +188,12 @@ func (r *recorder) RoundTrip(req *http.Request) (*http.Response, error) {
 	if err != nil {
 		return nil, err
 	}
-	r.keep(body)
+	r.record(body)
 	resp.Body = io.NopCloser(bytes.NewReader(body))
 	return resp, nil
 }
 
-func (r *recorder) keep(parts ...[]byte) {
+func (r *recorder) record(parts ...[]byte) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, p := range parts {
@@ -199,16 +201,17 @@ func (r *recorder) keep(parts ...[]byte) {
 	}
 }
 
-// sawOnlySealed fails if one of the texts passed in the clear, or if nothing passed.
-func (r *recorder) sawOnlySealed(texts ...string) (int, error) {
+// checkNoPlaintext fails if one of the texts was relayed unencrypted, or if nothing was relayed. It returns the number of
+// bytes recorded.
+func (r *recorder) checkNoPlaintext(texts ...string) (int, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, text := range texts {
 		if bytes.Contains(r.seen.Bytes(), []byte(text)) {
-			return 0, must(false, "the host saw %q", text)
+			return 0, expect(false, "the host saw %q", text)
 		}
 	}
-	return r.seen.Len(), must(r.seen.Len() > 0, "no call passed the host")
+	return r.seen.Len(), expect(r.seen.Len() > 0, "no call passed the host")
 }
 
 func (d *demo) deployFunction(ctx context.Context) ([]string, error) {
@@ -225,14 +228,14 @@ func (d *demo) deployFunction(ctx context.Context) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := d.call(ctx, `{"stored":"example.org"}`, "add", token, "example.org", "ada", password); err != nil {
+	if err := d.callAndCompare(ctx, `{"stored":"example.org"}`, "add", token, "example.org", "ada", password); err != nil {
 		return nil, err
 	}
-	seen, err := d.recorder.sawOnlySealed(password, token)
+	seen, err := d.recorder.checkNoPlaintext(password, token)
 	if err != nil {
 		return nil, err
 	}
-	if err := d.hiddenOnDisk(d.path(machineA, "fn"), password); err != nil {
+	if err := d.checkNoPlaintext(d.path(machineA, "fn"), password); err != nil {
 		return nil, err
 	}
 	return []string{
@@ -246,8 +249,8 @@ func (d *demo) dialFunctions(ctx context.Context) (err error) {
 	return err
 }
 
-// call calls a function with text arguments and compares its result.
-func (d *demo) call(ctx context.Context, want, function string, args ...string) error {
+// callAndCompare calls a function with string arguments, and fails unless the result equals want.
+func (d *demo) callAndCompare(ctx context.Context, want, function string, args ...string) error {
 	raw, err := json.Marshal(args)
 	if err != nil {
 		return err
@@ -256,7 +259,7 @@ func (d *demo) call(ctx context.Context, want, function string, args ...string) 
 	if err != nil {
 		return err
 	}
-	return must(string(result.Value) == want, "%s returned %s, want %s", function, result.Value, want)
+	return expect(string(result.Value) == want, "%s returned %s, want %s", function, result.Value, want)
 }
 
 func (d *demo) killLeader(ctx context.Context) ([]string, error) {
@@ -270,7 +273,7 @@ func (d *demo) killLeader(ctx context.Context) ([]string, error) {
 	}
 	d.killed = leader
 	start := time.Now()
-	key, reply, err := d.ask(ctx, machineA, false, appImage)
+	key, reply, err := d.requestAppKey(ctx, machineA, false, appImage)
 	if err != nil {
 		return nil, err
 	}
@@ -278,10 +281,10 @@ func (d *demo) killLeader(ctx context.Context) ([]string, error) {
 	took := time.Since(start)
 	return []string{
 		fmt.Sprintf("node %s was killed; the key was served again after %.2f s, recorded as leaf %d", leader, took.Seconds(), reply.Receipt.Index),
-	}, must(key.Equal(d.appKey), "the key has changed")
+	}, expect(key.Equal(d.appKey), "the key has changed")
 }
 
-func (d *demo) rejoin(ctx context.Context) ([]string, error) {
+func (d *demo) rejoinKilledNode(ctx context.Context) ([]string, error) {
 	if err := d.cluster.Start(ctx, d.killed); err != nil {
 		return nil, err
 	}
@@ -292,7 +295,7 @@ func (d *demo) rejoin(ctx context.Context) ([]string, error) {
 	i := slices.IndexFunc(members, func(m api.Member) bool { return m.Slot == d.killed })
 	return []string{
 		fmt.Sprintf("node %s, incarnation %d: a new server that read nothing from its old disk", d.killed, members[i].Incarnation),
-	}, must(members[i].Incarnation == 2, "the incarnation is %d", members[i].Incarnation)
+	}, expect(members[i].Incarnation == 2, "the incarnation is %d", members[i].Incarnation)
 }
 
 func (d *demo) moveToB(ctx context.Context) ([]string, error) {
@@ -317,10 +320,10 @@ func (d *demo) moveToB(ctx context.Context) ([]string, error) {
 	if err := d.dialFunctions(ctx); err != nil {
 		return nil, err
 	}
-	if err := d.call(ctx, `{"user":"ada","password":"`+password+`"}`, "get", token, "example.org"); err != nil {
+	if err := d.callAndCompare(ctx, `{"user":"ada","password":"`+password+`"}`, "get", token, "example.org"); err != nil {
 		return nil, err
 	}
-	if _, err := d.recorder.sawOnlySealed(password, token); err != nil {
+	if _, err := d.recorder.checkNoPlaintext(password, token); err != nil {
 		return nil, err
 	}
 	return []string{
@@ -329,7 +332,8 @@ func (d *demo) moveToB(ctx context.Context) ([]string, error) {
 	}, nil
 }
 
-// sealingKeysDiffer shows what the move would have cost without the cluster.
+// sealingKeysDiffer verifies that the app's hardware sealing key differs between the two machines. Without the cluster,
+// the migration would therefore have lost the data.
 func (d *demo) sealingKeysDiffer(ctx context.Context) error {
 	var keys []secret.Key
 	for _, machine := range []string{machineA, machineB} {
@@ -348,11 +352,11 @@ func (d *demo) sealingKeysDiffer(ctx context.Context) error {
 		defer key.Destroy()
 		keys = append(keys, key)
 	}
-	return must(!keys[0].Equal(keys[1]), "both machines have the same sealing key")
+	return expect(!keys[0].Equal(keys[1]), "both machines have the same sealing key")
 }
 
 func (d *demo) readOnB(ctx context.Context) error {
-	key, _, err := d.ask(ctx, machineB, false, appImage)
+	key, _, err := d.requestAppKey(ctx, machineB, false, appImage)
 	if err != nil {
 		return err
 	}
@@ -369,25 +373,25 @@ func (d *demo) readOnB(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := must(string(got) == appRecord, "the app read back %q", got); err != nil {
+	if err := expect(string(got) == appRecord, "the app read back %q", got); err != nil {
 		return err
 	}
 	return store.Close()
 }
 
-// refused asks for the app's key, which must be refused by policy with exactly one failed clause.
-func (d *demo) refused(ctx context.Context, outOfDate bool, image sim.Image, clause string) (api.Failure, error) {
-	key, _, err := d.ask(ctx, machineB, outOfDate, image)
+// expectRefusal requests the app's key on machine B. The request must be denied, with clause as the only failed clause.
+func (d *demo) expectRefusal(ctx context.Context, outOfDate bool, image sim.Image, clause string) (api.Failure, error) {
+	key, _, err := d.requestAppKey(ctx, machineB, outOfDate, image)
 	key.Destroy()
 	if err == nil {
-		return api.Failure{}, must(false, "a key was released")
+		return api.Failure{}, expect(false, "a key was released")
 	}
 	problem, ok := errors.AsType[*api.Problem](err)
 	if !ok || problem.Code != api.CodePolicyDenied {
 		return api.Failure{}, fmt.Errorf("%w: refused for another reason: %w", ErrStep, err)
 	}
 	if len(problem.Failures) != 1 || problem.Failures[0].Clause != clause {
-		return api.Failure{}, must(false, "refused by %+v, want clause %s", problem.Failures, clause)
+		return api.Failure{}, expect(false, "refused by %+v, want clause %s", problem.Failures, clause)
 	}
 	return problem.Failures[0], nil
 }
@@ -395,22 +399,23 @@ func (d *demo) refused(ctx context.Context, outOfDate bool, image sim.Image, cla
 func (d *demo) refuseOtherCode(ctx context.Context) ([]string, error) {
 	other := appImage
 	other.Version = "2-with-a-backdoor"
-	f, err := d.refused(ctx, false, other, "C")
+	f, err := d.expectRefusal(ctx, false, other, "C")
 	return []string{fmt.Sprintf("clause %s: want %.16s…, got %.16s…", f.Clause, f.Want, f.Got), f.Hint}, err
 }
 
 func (d *demo) refuseDebug(ctx context.Context) ([]string, error) {
 	debug := appImage
 	debug.Debug = true
-	f, err := d.refused(ctx, false, debug, "SEC:SECURE")
+	f, err := d.expectRefusal(ctx, false, debug, "SEC:SECURE")
 	return []string{fmt.Sprintf("clause %s: want %s, got %s", f.Clause, f.Want, f.Got), f.Hint}, err
 }
 
 func (d *demo) refuseOldTCB(ctx context.Context) ([]string, error) {
-	f, err := d.refused(ctx, true, appImage, "SEC:SECURE")
-	if err == nil {
-		err = must(f.Got == string(attest.StatusOutOfDate) && len(f.Advisories) > 0, "the reason is %q with advisories %v", f.Got, f.Advisories)
+	f, err := d.expectRefusal(ctx, true, appImage, "SEC:SECURE")
+	if err != nil {
+		return nil, err
 	}
+	err = expect(f.Got == string(attest.StatusOutOfDate) && len(f.Advisories) > 0, "the reason is %q with advisories %v", f.Got, f.Advisories)
 	return []string{
 		fmt.Sprintf("clause %s: want %s, got %s since %s (%s)", f.Clause, f.Want, f.Got, f.TCBDate.Format(time.DateOnly), strings.Join(f.Advisories, ", ")),
 		f.Hint,

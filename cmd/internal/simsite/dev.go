@@ -20,47 +20,50 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// devMachine is where the function host of dev runs.
+// devMachine is the simulated machine of the function host.
 const devMachine = "fn-1"
 
-// Dev is a simulated cluster with a function host that stays up. Its directory has the world and the cluster file that the
-// other commands take.
+// Dev is the running environment of 'claviger dev': a simulated cluster and a function host. Its directory contains the
+// world file and the cluster file that other commands use.
 type Dev struct {
 	World     string   `json:"world"`   // file
 	Cluster   string   `json:"cluster"` // file
 	ClusterID api.ID   `json:"cluster_id"`
 	Endpoints []string `json:"endpoints"`
-	Public    string   `json:"public"`    // URL of what is public, over plain HTTP
+	Public    string   `json:"public"`    // URL of the public API, over plain HTTP
 	Functions string   `json:"functions"` // URL
 	Runtime   string   `json:"runtime"`   // constraint of the function runtime
 	Operator  string   `json:"operator"`  // file with the secret key of the cluster's one operator
-	Restored  bool     `json:"restored"`  // the cluster of the last run, with all that it had
+	Restored  bool     `json:"restored"`  // the cluster of the last run was restored, with all its data
 	Note      string   `json:"note,omitempty"`
 
-	cluster *Cluster
-	host    *FunctionHost
-	public  func() error // ends the server of what is public
-	admin   func() error // ends the admin listener of the function host
-	unlock  func() error
+	cluster    *Cluster
+	host       *FunctionHost
+	stopPublic func() error // stops the server of the public API
+	stopAdmin  func() error // stops the admin listener of the function host
+	unlock     func() error
 }
 
-// DevOptions say how to run. Addresses are host:port.
+// DevOptions configure StartDev. Addresses are host:port.
 type DevOptions struct {
-	Dir       string   // for everything that is kept
+	Dir       string   // directory for all persistent data
 	Functions string   // address of the function host
-	Public    string   // address of what is public; another port if it is DefaultPublic and taken
+	Public    string   // address of the public API; see DefaultPublic
 	Fetch     []string // origins that functions may call, which may be on this machine
-	Fresh     bool     // begin a new cluster
+	Fresh     bool     // discard the cluster of the last run, and bootstrap a new one
 	Recover   bool     // start by a recovery, which adds an epoch and a root generation
 
-	Largest     functions.Limits // what projects may ask for; what is less than the defaults counts as they do
-	SnapshotMiB int              // see fnd.Limits, as the next
-	ProjectMiB  int
+	// Largest contains the highest limits that projects may request. Values below the defaults are raised to them.
+	Largest     functions.Limits
+	SnapshotMiB int // see fnd.Limits
+	ProjectMiB  int // see fnd.Limits
 	Log         *slog.Logger
-	Waiting     func(error) // is told again and again why the function host has to wait, as for people who accept its restored backup; see fnd.Params
+	// Waiting is called repeatedly with the reason why the function host cannot start yet, for example because approvers
+	// must accept its restored backup. See fnd.Params.
+	Waiting func(error)
 }
 
-// DefaultPublic is where what is public is served, or at any other port if that one is taken.
+// DefaultPublic is the default address of the public API. If it is in use, StartDev picks a free port instead.
 const DefaultPublic = "127.0.0.1:7443"
 
 // StartDev starts the cluster of the last run in the directory, or a new one, and a function host.
@@ -69,33 +72,41 @@ func StartDev(ctx context.Context, o DevOptions) (*Dev, error) {
 	if err != nil {
 		return nil, err
 	}
-	// First of all: an earlier run that has the address has the cluster file too.
+	// Listen before touching any file. If an earlier run still holds the address, it also still needs its cluster file.
 	listener, err := net.Listen("tcp", o.Functions)
 	if err != nil {
 		return nil, err
 	}
-	open, err := net.Listen("tcp", o.Public)
+	publicListener, err := net.Listen("tcp", o.Public)
 	if err != nil && o.Public == DefaultPublic {
-		open, err = net.Listen("tcp", "127.0.0.1:0")
+		publicListener, err = net.Listen("tcp", "127.0.0.1:0")
 	}
 	if err != nil {
 		return nil, errors.Join(err, listener.Close())
 	}
 	d, err := startDev(ctx, &o, listener, permitted)
 	if err != nil {
-		return nil, errors.Join(err, ignoreClosed(listener.Close()), open.Close())
+		return nil, errors.Join(err, ignoreClosed(listener.Close()), publicListener.Close())
 	}
-	d.servePublic(ctx, open, o.Log)
+	d.servePublic(ctx, publicListener, o.Log)
 	return d, nil
 }
 
-// servePublic serves what is public of the first node.
+// servePublic serves the public API of the first node in the background.
 func (d *Dev) servePublic(ctx context.Context, l net.Listener, log *slog.Logger) {
+	d.stopPublic = serveInBackground(ctx, func(ctx context.Context) error {
+		return daemon.ServePublic(ctx, l, d.cluster.Node(slots[0]).PublicAPI(), nil, log)
+	})
+	d.Public = "http://" + l.Addr().String()
+}
+
+// serveInBackground runs serve until stop is called, even if ctx ends earlier. The function stop waits for serve, and
+// returns its error unless that is the cancellation.
+func serveInBackground(ctx context.Context, serve func(context.Context) error) (stop func() error) {
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	done := make(chan error, 1)
-	go func() { done <- daemon.ServePublic(ctx, l, d.cluster.Node(slots[0]).PublicAPI(), nil, log) }()
-	d.Public = "http://" + l.Addr().String()
-	d.public = func() error {
+	go func() { done <- serve(ctx) }()
+	return func() error {
 		cancel()
 		if err := <-done; !errors.Is(err, context.Canceled) {
 			return err
@@ -111,7 +122,8 @@ func ignoreClosed(err error) error {
 	return err
 }
 
-// MakeDirectory makes the directory of a simulated world. Git ignores a new one, because it gets keys.
+// MakeDirectory creates the directory of a simulated world, unless it exists. A new directory gets a .gitignore, because it
+// will contain keys.
 func MakeDirectory(dir string) error {
 	if _, err := os.Stat(dir); err == nil {
 		return nil
@@ -126,13 +138,15 @@ func startDev(ctx context.Context, o *DevOptions, listener net.Listener, permitt
 	if err := MakeDirectory(o.Dir); err != nil {
 		return nil, err
 	}
-	unlock, err := lock(filepath.Join(o.Dir, "dev.lock"))
+	unlock, err := lockFile(filepath.Join(o.Dir, "dev.lock"))
 	if err != nil {
 		return nil, err
 	}
 	d := &Dev{
-		World: filepath.Join(o.Dir, "world.json"), Cluster: filepath.Join(o.Dir, "cluster.json"),
-		Operator: filepath.Join(o.Dir, "dev-operator.key"), unlock: unlock,
+		World:    filepath.Join(o.Dir, "world.json"),
+		Cluster:  filepath.Join(o.Dir, "cluster.json"),
+		Operator: filepath.Join(o.Dir, "dev-operator.key"),
+		unlock:   unlock,
 	}
 	if err := d.start(ctx, o, listener, permitted); err != nil {
 		return nil, errors.Join(err, d.Close())
@@ -148,53 +162,66 @@ func (d *Dev) start(ctx context.Context, o *DevOptions, listener net.Listener, p
 	if err != nil {
 		return err
 	}
-	// Whoever waits for this file finds a cluster that serves.
+	// Remove the cluster file until the cluster serves, so that scripts can wait for the file to appear.
 	if err := durable.Remove(d.Cluster); err != nil {
 		return err
 	}
 	if err := d.startCluster(ctx, o, world); err != nil {
 		return err
 	}
-	if err := d.keepOperator(d.cluster.Operator.Seed()); err != nil {
+	if err := d.writeOperatorKey(d.cluster.Operator.Seed()); err != nil {
 		return err
 	}
 	file := d.cluster.File()
-	d.ClusterID, d.Endpoints = file.ClusterID, file.Endpoints
+	d.ClusterID = file.ClusterID
+	d.Endpoints = file.Endpoints
 	if err := file.Create(d.Cluster); err != nil {
 		return err
 	}
+
 	stores := filepath.Join(o.Dir, "data", "fn-"+file.ClusterID.String()[:16])
-	if d.host, err = startFunctionHost(ctx, d.cluster, devMachine, stores, listener, permitted, o.Log, func(p *fnd.Params) { p.Limits, p.Waiting = o.limits(), o.Waiting }); err != nil {
+	configure := func(p *fnd.Params) {
+		p.Limits = o.hostLimits()
+		p.Waiting = o.Waiting
+	}
+	d.host, err = startFunctionHost(ctx, d.cluster, devMachine, stores, listener, permitted, o.Log, configure)
+	if err != nil {
 		return err
 	}
-	d.Functions, d.Runtime = d.host.URL, d.host.Constraint
+	d.Functions = d.host.URL
+	d.Runtime = d.host.Constraint
 	return d.serveAdmin(ctx, o)
 }
 
-// limits are those of a function host, whose steps are larger.
-func (o *DevOptions) limits() fnd.Limits {
-	up := func(n, step int64) int { return int((n + step - 1) / step) }
-	d, l := functions.DefaultLimits, o.Largest
+// hostLimits converts o.Largest to the limits of a function host, rounded up to whole MiB and seconds.
+func (o *DevOptions) hostLimits() fnd.Limits {
+	const mib = 1 << 20
+	divideUp := func(n, unit int64) int { return int((n + unit - 1) / unit) }
+	defaults := functions.DefaultLimits
 	return fnd.Limits{
-		CallMemoryMiB: up(max(l.Memory, d.Memory), 1<<20), CallSeconds: up(int64(max(l.Time, d.Time)), int64(time.Second)),
-		BundleMiB: up(max(l.Bundle, d.Bundle), 1<<20), ArgumentsMiB: up(max(l.Arguments, d.Arguments), 1<<20),
-		ResultMiB: up(max(l.Result, d.Result), 1<<20), SnapshotMiB: o.SnapshotMiB, ProjectMiB: o.ProjectMiB,
+		CallMemoryMiB: divideUp(max(o.Largest.Memory, defaults.Memory), mib),
+		CallSeconds:   divideUp(int64(max(o.Largest.Time, defaults.Time)), int64(time.Second)),
+		BundleMiB:     divideUp(max(o.Largest.Bundle, defaults.Bundle), mib),
+		ArgumentsMiB:  divideUp(max(o.Largest.Arguments, defaults.Arguments), mib),
+		ResultMiB:     divideUp(max(o.Largest.Result, defaults.Result), mib),
+		SnapshotMiB:   o.SnapshotMiB,
+		ProjectMiB:    o.ProjectMiB,
 	}
 }
 
-// keepOperator writes the operator's key for the other commands.
-func (d *Dev) keepOperator(seed []byte) error {
+// writeOperatorKey writes the operator's key for the other commands.
+func (d *Dev) writeOperatorKey(seed []byte) error {
 	return durable.Replace(d.Operator, fmt.Appendf(nil, "%x\n", seed), 0o600)
 }
 
 // Close stops everything gracefully.
 func (d *Dev) Close() error {
 	var errs []error
-	if d.public != nil {
-		errs = append(errs, d.public())
+	if d.stopPublic != nil {
+		errs = append(errs, d.stopPublic())
 	}
-	if d.admin != nil {
-		errs = append(errs, d.admin())
+	if d.stopAdmin != nil {
+		errs = append(errs, d.stopAdmin())
 	}
 	if d.host != nil {
 		errs = append(errs, d.host.Close())

@@ -3,7 +3,6 @@ package simsite
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"net"
 	"path/filepath"
 
@@ -20,16 +19,9 @@ func (d *Dev) serveAdmin(ctx context.Context, o *DevOptions) error {
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	done := make(chan error, 1)
-	go func() { done <- daemon.Serve(ctx, l, d.host.service.Admin(), o.Log) }()
-	d.admin = func() error {
-		cancel()
-		if err := <-done; !errors.Is(err, context.Canceled) {
-			return err
-		}
-		return nil
-	}
+	d.stopAdmin = serveInBackground(ctx, func(ctx context.Context) error {
+		return daemon.Serve(ctx, l, d.host.service.Admin(), o.Log)
+	})
 	addresses := map[string][]string{"functions": {"http://" + l.Addr().String()}}
 	for _, slot := range slots {
 		addresses["nodes"] = append(addresses["nodes"], "http://"+d.cluster.Node(slot).AdminAddr())

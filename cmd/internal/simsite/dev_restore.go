@@ -16,20 +16,21 @@ import (
 	"github.com/claviger/claviger/internal/statefile"
 )
 
-// keptFile is what the operator of the simulated cluster keeps: its share opens the disks at the next start. On
-// hardware the key and the shares are with people, away from the machines.
-const keptFile = "dev-recovery.json"
+// recoveryFile stores the simulated operator's key and recovery share, with which the next start decrypts the archives.
+// For a real cluster, the operators keep their keys and shares away from the machines.
+const recoveryFile = "dev-recovery.json"
 
 const (
-	maxKept     = 64 << 10 // bytes
-	keptVersion = 1
+	maxRecoveryFile     = 64 << 10 // bytes
+	recoveryFileVersion = 1
 )
 
-// startCluster brings back the cluster of the last run, or founds one where there is none to bring back.
+// startCluster restores the cluster of the last run, or bootstraps a new one if there is none or o.Fresh is set.
 func (d *Dev) startCluster(ctx context.Context, o *DevOptions, world *sim.World) error {
-	data, name := filepath.Join(o.Dir, "data"), filepath.Join(o.Dir, keptFile)
-	kept, err := readKept(name)
-	var places map[string]simcluster.Place
+	data := filepath.Join(o.Dir, "data")
+	name := filepath.Join(o.Dir, recoveryFile)
+	kept, err := readRecoveryFile(name)
+	var places map[string]simcluster.Place // even a new cluster reuses the addresses of the last run
 	if err == nil {
 		places = kept.Nodes
 	}
@@ -54,22 +55,25 @@ func (d *Dev) startCluster(ctx context.Context, o *DevOptions, world *sim.World)
 			return fmt.Errorf("cannot restore the cluster of the last run; --fresh starts a new one: %w", err)
 		}
 		d.Restored = true
-		return writeKept(name, d.cluster.Memory())
+		return writeRecoveryFile(name, d.cluster.Memory())
 	}
+
 	if o.Recover {
 		return fmt.Errorf("--recover: %s has no cluster of an earlier run", o.Dir)
 	}
-	if err := discard(data, name); err != nil {
+	if err := discardOldCluster(data, name); err != nil {
 		return err
 	}
-	if d.cluster, err = simcluster.StartAt(ctx, world, data, slots, places, o.Log); err != nil {
+	d.cluster, err = simcluster.StartAt(ctx, world, data, slots, places, o.Log)
+	if err != nil {
 		return err
 	}
-	return writeKept(name, d.cluster.Memory())
+	return writeRecoveryFile(name, d.cluster.Memory())
 }
 
-// discard removes what an earlier cluster has left: nobody has its keys any more. Other files in the directory are not dev's.
-func discard(data, kept string) error {
+// discardOldCluster removes the data and the recovery file of an earlier cluster, whose keys are about to be lost. It leaves
+// other files in the directory alone, because 'claviger dev' did not create them.
+func discardOldCluster(data, kept string) error {
 	var old []string
 	for _, pattern := range []string{"kds-*", "fn-*"} {
 		found, err := filepath.Glob(filepath.Join(data, pattern))
@@ -85,22 +89,22 @@ func discard(data, kept string) error {
 	return errors.Join(errs...)
 }
 
-func readKept(name string) (*simcluster.Memory, error) {
-	raw, err := durable.ReadStart(name, maxKept+1)
+func readRecoveryFile(name string) (*simcluster.Memory, error) {
+	raw, err := durable.ReadStart(name, maxRecoveryFile+1)
 	if err != nil {
 		return nil, err
 	}
 	m := new(simcluster.Memory)
-	if len(raw) > maxKept {
-		return nil, fmt.Errorf("%s has more than %d bytes", name, maxKept)
+	if len(raw) > maxRecoveryFile {
+		return nil, fmt.Errorf("%s has more than %d bytes", name, maxRecoveryFile)
 	}
-	if err := statefile.Read(raw, keptVersion, m); err != nil {
+	if err := statefile.Read(raw, recoveryFileVersion, m); err != nil {
 		return nil, fmt.Errorf("%s: %w", name, err)
 	}
 	return m, nil
 }
 
-func writeKept(name string, m *simcluster.Memory) error {
+func writeRecoveryFile(name string, m *simcluster.Memory) error {
 	var text bytes.Buffer
 	e := json.NewEncoder(&text)
 	e.SetIndent("", "  ")

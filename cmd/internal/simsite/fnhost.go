@@ -19,16 +19,18 @@ import (
 // FunctionHost is a function runtime on a simulated machine, serving on loopback.
 type FunctionHost struct {
 	URL        string
-	Constraint string // of the runtime, which callers name
+	Constraint string // identifies the runtime's build to callers
 
 	service *fnd.Service
 	cancel  context.CancelFunc
 	done    chan error
 }
 
-// StartFunctionHost starts the runtime on a machine. Its stores are in dir, which may come from another machine. An empty
-// address takes any free port.
-func StartFunctionHost(ctx context.Context, c *Cluster, machine, dir, address string, log *slog.Logger, options ...func(*fnd.Params)) (*FunctionHost, error) {
+// StartFunctionHost starts the runtime on a simulated machine. Its stores are in dir, which may have been moved from another
+// machine. An empty address selects a free port.
+func StartFunctionHost(
+	ctx context.Context, c *Cluster, machine, dir, address string, log *slog.Logger, options ...func(*fnd.Params),
+) (*FunctionHost, error) {
 	if address == "" {
 		address = "127.0.0.1:0"
 	}
@@ -43,7 +45,10 @@ func StartFunctionHost(ctx context.Context, c *Cluster, machine, dir, address st
 	return h, nil
 }
 
-func startFunctionHost(ctx context.Context, c *Cluster, machine, dir string, listener net.Listener, permitted egress.Permissions, log *slog.Logger, options ...func(*fnd.Params)) (*FunctionHost, error) {
+func startFunctionHost(
+	ctx context.Context, c *Cluster, machine, dir string, listener net.Listener,
+	permitted egress.Permissions, log *slog.Logger, options ...func(*fnd.Params),
+) (*FunctionHost, error) {
 	place, err := simworld.At(c.World, machine, false)
 	if err != nil {
 		return nil, err
@@ -54,9 +59,13 @@ func startFunctionHost(ctx context.Context, c *Cluster, machine, dir string, lis
 	}
 	host.Cluster = c.File()
 	params := fnd.Params{
-		Platform: fnd.Platform{Place: host, Code: engine.KeptCode()}, Data: dir, Mode: engine.Compiler, Log: log,
-		Access: fnd.Access{Anyone: true}, Fetch: permitted, // on loopback, for a demonstration
-		CORS: []string{"http://localhost:*", "http://127.0.0.1:*"},
+		Platform: fnd.Platform{Place: host, Code: engine.KeptCode()},
+		Data:     dir,
+		Mode:     engine.Compiler,
+		Log:      log,
+		Access:   fnd.Access{Anyone: true}, // acceptable for a demonstration on loopback
+		Fetch:    permitted,
+		CORS:     []string{"http://localhost:*", "http://127.0.0.1:*"},
 	}
 	for _, change := range options {
 		change(&params)
@@ -72,12 +81,15 @@ func startFunctionHost(ctx context.Context, c *Cluster, machine, dir string, lis
 	if err != nil {
 		return nil, errors.Join(err, service.Close())
 	}
-	life, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	serveCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	h := &FunctionHost{
-		URL: "http://" + listener.Addr().String(), Constraint: service.Constraint,
-		service: service, cancel: cancel, done: make(chan error, 1),
+		URL:        "http://" + listener.Addr().String(),
+		Constraint: service.Constraint,
+		service:    service,
+		cancel:     cancel,
+		done:       make(chan error, 1),
 	}
-	go func() { h.done <- daemon.Serve(life, listener, handler, log) }()
+	go func() { h.done <- daemon.Serve(serveCtx, listener, handler, log) }()
 	return h, nil
 }
 
@@ -91,9 +103,11 @@ func (h *FunctionHost) Close() error {
 	return errors.Join(err, h.service.Close())
 }
 
-// Caller returns a client of a project on the host. The runtime's key comes from the cluster, under its signature, and
-// not from the host.
-func (h *FunctionHost) Caller(ctx context.Context, c *Cluster, owner ed25519.PublicKey, project string, code []byte, transport http.RoundTripper) (*client.Client, error) {
+// Caller returns a client for a project on the host. It gets the runtime's public key, signed, from the cluster, and does
+// not trust the host for it.
+func (h *FunctionHost) Caller(
+	ctx context.Context, c *Cluster, owner ed25519.PublicKey, project string, code []byte, transport http.RoundTripper,
+) (*client.Client, error) {
 	cl, err := c.Client(nil)
 	if err != nil {
 		return nil, err
@@ -108,9 +122,13 @@ func (h *FunctionHost) Caller(ctx context.Context, c *Cluster, owner ed25519.Pub
 		return nil, err
 	}
 	return &client.Client{
-		Endpoint: h.URL, HTTP: &http.Client{Transport: transport},
+		Endpoint: h.URL,
+		HTTP:     &http.Client{Transport: transport},
 		Target: client.Target{
-			RuntimeKey: key.PublicKey, Runtime: key.Constraint, Project: id, Code: client.HashCode(code),
+			RuntimeKey: key.PublicKey,
+			Runtime:    key.Constraint,
+			Project:    id,
+			Code:       client.HashCode(code),
 		},
 	}, nil
 }

@@ -8,8 +8,9 @@ import (
 	"github.com/claviger/claviger/internal/durable"
 )
 
-// lock keeps a second process out of a directory. It ends with the process, however that ends.
-func lock(name string) (unlock func() error, err error) {
+// lockFile takes an exclusive lock on a file, to keep a second process out of its directory. The operating system releases
+// the lock when the process exits, even after a crash.
+func lockFile(name string) (unlock func() error, err error) {
 	f, err := os.OpenFile(name, os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
 		return nil, err

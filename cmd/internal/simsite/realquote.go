@@ -14,15 +14,15 @@ import (
 	"github.com/claviger/claviger/policy"
 )
 
-// realQuoteTime is when the collateral of the sample was in force; it has run out since.
+// realQuoteTime is a time at which the sample's collateral was valid. It has expired since.
 var realQuoteTime = time.Date(2023, time.July, 1, 1, 0, 0, 0, time.UTC)
 
 var errSample = errors.New("story: the sample of go-tdx-guest has no TCB signing chain")
 
-// verifyRealQuote verifies a quote that a real machine made and Intel's certificates vouch for, at a pinned time. It
-// also sees a quote with one changed bit refused: a verifier that accepts everything would pass without.
+// verifyRealQuote verifies a quote from real hardware against Intel's certificates, at realQuoteTime. It also checks that
+// the quote is refused after one bit is changed, because otherwise a verifier that accepts everything would pass.
 func verifyRealQuote() (attest.Claims, error) {
-	// The sample has a remark behind its last byte, which a strict parser refuses.
+	// The sample has some text appended to the quote, which the strict parser would refuse.
 	size, err := attest.QuoteSize(testdata.RawQuote)
 	if err != nil {
 		return attest.Claims{}, err
@@ -40,18 +40,21 @@ func verifyRealQuote() (attest.Claims, error) {
 	if err != nil {
 		return attest.Claims{}, err
 	}
+
 	forged := append([]byte(nil), raw...)
-	forged[200] ^= 1
-	if _, err := verifyAt(verifier, forged, collateral); err == nil {
+	forged[200] ^= 1 // a byte in the signed report body
+	_, err = verifyAt(verifier, forged, collateral)
+	if err == nil {
 		return attest.Claims{}, fmt.Errorf("%w: a quote with one changed bit was accepted", ErrStep)
-	} else if e, ok := errors.AsType[*attest.Error](err); !ok || e.Stage != attest.StageSignature {
+	}
+	if e, ok := errors.AsType[*attest.Error](err); !ok || e.Stage != attest.StageSignature {
 		return attest.Claims{}, fmt.Errorf("%w: a quote with one changed bit was refused for another reason: %w", ErrStep, err)
 	}
-	return verified.Claims(), refusedByPolicy(verified)
+	return verified.Claims(), checkRefusedByPolicy(verified)
 }
 
-// refusedByPolicy sees that the most lenient constraint for this very TD still refuses the platform's TCB.
-func refusedByPolicy(verified *attest.Verified) error {
+// checkRefusedByPolicy checks that even the most lenient constraint for this TD refuses the platform's TCB.
+func checkRefusedByPolicy(verified *attest.Verified) error {
 	constraint, err := policy.ParseConstraint(fmt.Sprintf("TD:%x FIRMWARE_ONLY_UNSAFE SEC:STALE", verified.Claims().TDX.MRTD))
 	if err != nil {
 		return err
@@ -81,7 +84,10 @@ func sampleCollateral() (*attest.Collateral, error) {
 		return nil, fmt.Errorf("%w: %w", errSample, err)
 	}
 	return &attest.Collateral{
-		TCBInfo: testdata.TcbInfoBody, QEIdentity: testdata.QeIdentityBody, TCBSigningChain: []byte(chain),
-		PCKCRL: testdata.PckCrlBody, RootCRL: testdata.RootCrlBody,
+		TCBInfo:         testdata.TcbInfoBody,
+		QEIdentity:      testdata.QeIdentityBody,
+		TCBSigningChain: []byte(chain),
+		PCKCRL:          testdata.PckCrlBody,
+		RootCRL:         testdata.RootCrlBody,
 	}, nil
 }

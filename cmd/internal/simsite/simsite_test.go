@@ -74,7 +74,7 @@ func TestSecretsOfDevReplaceLinks(t *testing.T) {
 		t.Fatal(err)
 	}
 	d := &Dev{Operator: name}
-	if err := d.keepOperator([]byte{0xab}); err != nil {
+	if err := d.writeOperatorKey([]byte{0xab}); err != nil {
 		t.Fatal(err)
 	}
 	for file, want := range map[string]string{precious: "mine", name: "ab\n"} {
