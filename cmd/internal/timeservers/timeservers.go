@@ -16,28 +16,31 @@ import (
 
 const (
 	File    = "time-servers" // beside the daemon's configuration
-	Off     = "off"          // as the only line, it turns the correction off
+	Off     = "off"          // as the only line, it turns clock correction off
 	MaxFile = 4 << 10        // bytes
 
 	maxServers = 4
+	ntpPort    = "123"
 )
 
 var hostName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9.-]{0,252}$`)
 
-// Marshal returns the content of the file. Parse checks it.
+// Marshal returns the content of the file. It does not validate the servers; Parse does.
 func Marshal(servers []string) []byte { return []byte(strings.Join(servers, "\n") + "\n") }
 
-// Parse returns the servers as host:port, or Off alone.
+// Parse returns the servers as host:port, or a list that contains only Off.
 func Parse(raw []byte) (servers []string, err error) {
 	if len(raw) > MaxFile {
 		return nil, fmt.Errorf("the list of time servers is larger than %d bytes", MaxFile)
 	}
-	if raw, err = textfile.Text(raw); err != nil {
+	raw, err = textfile.Text(raw)
+	if err != nil {
 		return nil, err
 	}
 	for line := range strings.Lines(string(raw)) {
 		line, _, _ = strings.Cut(line, "#")
-		if line = strings.TrimSpace(line); line == Off {
+		line = strings.TrimSpace(line)
+		if line == Off {
 			servers = append(servers, Off)
 		} else if address, ok := withPort(line); ok {
 			servers = append(servers, address)
@@ -51,12 +54,16 @@ func Parse(raw []byte) (servers []string, err error) {
 	return servers, nil
 }
 
+// withPort adds the default port to a server if it has none, and reports whether the host and the port are valid.
 func withPort(server string) (address string, ok bool) {
 	host, port, err := net.SplitHostPort(server)
 	if err != nil {
-		host, port = server, "123"
+		host = server
+		port = ntpPort
 	}
 	ip, _ := netip.ParseAddr(host)
+	validHost := (ip.IsValid() && ip.Zone() == "") || hostName.MatchString(host)
 	number, err := strconv.ParseUint(port, 10, 16)
-	return net.JoinHostPort(host, port), err == nil && number > 0 && ((ip.IsValid() && ip.Zone() == "") || hostName.MatchString(host))
+	validPort := err == nil && number > 0
+	return net.JoinHostPort(host, port), validHost && validPort
 }
