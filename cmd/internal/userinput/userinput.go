@@ -1,4 +1,4 @@
-// Package userinput reads instants, constraints and report data as people type them.
+// Package userinput parses times, constraints and report data in the forms in which users type them.
 package userinput
 
 import (
@@ -11,14 +11,15 @@ import (
 	"github.com/claviger/claviger/policy"
 )
 
-// Seconds since 1970 that somebody can mean: from 1973 to 2286. Fewer digits are a date, more are milliseconds.
+// The range of numbers that are accepted as Unix seconds, from 1973 to 2286. A smaller number is probably a date such as
+// 20260131, and a larger one is probably in milliseconds.
 const (
 	minSeconds = 1e8
 	maxSeconds = 1e10
 )
 
-// ParseInstant reads RFC 3339, a date, which stands for its first moment in UTC, or, as the reference vectors have it, whole seconds
-// since 1970.
+// ParseInstant parses a time in RFC 3339, a date, or whole Unix seconds as the reference vectors use them. A date means
+// midnight UTC at its start.
 func ParseInstant(text string) (time.Time, error) {
 	text = strings.TrimSpace(text)
 	if sec, err := strconv.ParseInt(text, 10, 64); err == nil && sec >= minSeconds && sec < maxSeconds {
@@ -37,19 +38,19 @@ func ParseInstant(text string) (time.Time, error) {
 	return time.Time{}, cli.Usagef("%q is not a time; write RFC 3339, as in 2026-01-31T12:00:00Z, a date, as in 2026-01-31, or whole seconds since 1970", text)
 }
 
-// ParseConstraint reads the constraint that somebody gave to a flag or a key, and returns the form that goes on to others.
+// ParseConstraint parses a constraint from a flag or a configuration key, which where names for error messages.
 func ParseConstraint(where, text string) (policy.Constraint, error) {
 	c, err := policy.ReadConstraint(text)
-	if team, name, _ := strings.Cut(text, "/"); err != nil && api.ValidSlot(team) && api.ValidSlot(name) {
+	if err == nil {
+		return c, nil
+	}
+	if team, name, _ := strings.Cut(text, "/"); api.ValidSlot(team) && api.ValidSlot(name) {
 		return c, cli.Usagef("%s: %s is the name of a policy, and its id is needed: 'claviger policy show %[2]s --constraint' prints that", where, text)
 	}
-	if err != nil {
-		return c, cli.Usagef("%s: %w", where, err)
-	}
-	return c, nil
+	return c, cli.Usagef("%s: %w", where, err)
 }
 
-// ParseReportData reads 128 hex digits; an empty text is no expectation.
+// ParseReportData parses 128 hex digits. For an empty text it returns nil, which means that any report data is accepted.
 func ParseReportData(text string) (*api.ReportData, error) {
 	if text == "" {
 		return nil, nil
