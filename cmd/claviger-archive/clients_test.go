@@ -30,7 +30,7 @@ type connFrom struct {
 
 func (c connFrom) RemoteAddr() net.Addr { return &net.TCPAddr{IP: net.ParseIP(c.ip), Port: 1} }
 
-func TestStrangersGetNoPlace(t *testing.T) {
+func TestUnlistedClientsAreRefused(t *testing.T) {
 	t.Parallel()
 	networks, err := parseClients([]string{"192.0.2.5", "2001:db8::/64"})
 	if err != nil {

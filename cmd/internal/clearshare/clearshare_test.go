@@ -70,7 +70,7 @@ func FuzzShareFile(f *testing.F) {
 }
 
 // A founding that is repeated keeps the shares of the one before: they may be of a cluster that lives.
-func TestSharesOfAnEarlierFoundingAreKept(t *testing.T) {
+func TestSharesOfAnEarlierBootstrapAreKept(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "shares")
 	var before [][]byte

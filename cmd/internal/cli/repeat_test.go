@@ -12,7 +12,7 @@ import (
 )
 
 // Who stops a watcher of a log whose last look has failed does not read success, and programs read its errors as JSON.
-func TestStoppedWhileItFails(t *testing.T) {
+func TestRepeatReturnsTheLastFailureWhenStopped(t *testing.T) {
 	t.Parallel()
 	forked := errors.New("the log was rewritten")
 	for name, c := range map[string]struct {

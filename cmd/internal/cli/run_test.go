@@ -110,7 +110,7 @@ func TestResultThatCannotBeWritten(t *testing.T) {
 	}
 }
 
-func TestVersionEverywhere(t *testing.T) {
+func TestEveryCommandHasVersionFlag(t *testing.T) {
 	t.Parallel()
 	for _, path := range [][]string{nil, {"call"}, {"group", "show"}} {
 		var out bytes.Buffer

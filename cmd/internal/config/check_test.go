@@ -58,7 +58,7 @@ func TestTextStaysAsTyped(t *testing.T) {
 	}
 }
 
-func TestQuotedTextAndNothing(t *testing.T) {
+func TestQuotedAndNullStrings(t *testing.T) {
 	t.Parallel()
 	v, read, err := parse[kinds]([]byte("text: \"1.10\"\nlist: ['007', \"a\\tb\"]\nimage:\nnames: {a: ~}\n"))
 	reread := read.reread
@@ -95,7 +95,7 @@ func TestWholeNumbers(t *testing.T) {
 	}
 }
 
-func TestWhatDoesNotFit(t *testing.T) {
+func TestValuesOfTheWrongTypeAreRefused(t *testing.T) {
 	t.Parallel()
 	for text, says := range map[string]string{
 		"list: a":                             "line 1: list: want a list",

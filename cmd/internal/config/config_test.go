@@ -104,7 +104,7 @@ func TestLoad(t *testing.T) {
 }
 
 // Nobody replaces ~ and variables in a file. Whoever writes them is told, unless an earlier release has made what the name says.
-func TestTextForAShell(t *testing.T) {
+func TestUnexpandedShellSyntaxIsRefused(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	name := filepath.Join(dir, "node.yaml")

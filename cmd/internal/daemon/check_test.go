@@ -141,7 +141,7 @@ func TestAt(t *testing.T) {
 }
 
 // A check as another user than root sees what it may not write.
-func TestCheckOfAForeignDirectory(t *testing.T) {
+func TestCheckReportsAnUnwritableDirectory(t *testing.T) {
 	t.Parallel()
 	if os.Getuid() == 0 {
 		t.Skip("SKIPPED: root may write everywhere")
@@ -153,7 +153,7 @@ func TestCheckOfAForeignDirectory(t *testing.T) {
 	}
 }
 
-func TestStartEndsLikeCheck(t *testing.T) {
+func TestFailedStartHasTheExitCodeOfCheck(t *testing.T) {
 	t.Parallel()
 	run := commandtest.Run(func(ctx context.Context, args, _ []string, _ io.Reader, stdout, stderr io.Writer) int {
 		s, log := &cli.Streams{Out: stdout, Err: stderr}, func(c *served) Log { return c.Log }

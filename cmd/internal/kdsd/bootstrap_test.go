@@ -19,7 +19,7 @@ func listening(peer, api string) *Config {
 }
 
 // Whoever listens on all addresses has to say which one others call.
-func TestAddressesThatNobodyCanCall(t *testing.T) {
+func TestWildcardAddressesAreNotAdvertised(t *testing.T) {
 	t.Parallel()
 	for _, at := range []string{"0.0.0.0:7101", "[::]:7101", ":7101", "[::ffff:0.0.0.0]:7101"} {
 		if err := listening(at, "10.0.0.1:7201").Resolve("/x"); !errors.Is(err, daemon.ErrConfig) || !strings.Contains(err.Error(), "advertise.peer") {
@@ -45,7 +45,7 @@ func TestAddressesThatNobodyCanCall(t *testing.T) {
 }
 
 // People do not come together for a cluster whose file cannot be written.
-func TestFoundingNeedsAPlaceForTheClusterFile(t *testing.T) {
+func TestBootstrapNeedsAWritableClusterFile(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	c := &Config{Cluster: filepath.Join(dir, "etc", "cluster.json"), Genesis: &Genesis{}}

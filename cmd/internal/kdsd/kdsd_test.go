@@ -10,8 +10,8 @@ import (
 	"github.com/claviger/claviger/kds/node"
 )
 
-// TestWhatAnotherStartMends: systemd starts a node again, unless that would take its slot back from a newer boot, or people have shut it out.
-func TestWhatAnotherStartMends(t *testing.T) {
+// TestOnlyLostMembershipIsFinal: systemd starts a node again, unless that would take its slot back from a newer boot, or people have shut it out.
+func TestOnlyLostMembershipIsFinal(t *testing.T) {
 	t.Parallel()
 	for err, want := range map[error]int{
 		fmt.Errorf("the store has ended: %w", node.ErrSuperseded): cli.ExitFinal, node.ErrRemoved: cli.ExitFinal, node.ErrExpelled: cli.ExitFinal,

@@ -47,7 +47,7 @@ func TestPublicAddress(t *testing.T) {
 }
 
 // A port that is taken, and a certificate that comes late, cost the cluster no vote: whoever starts the node goes on.
-func TestPublicServerHoldsNothingUp(t *testing.T) {
+func TestPublicServerFailureDoesNotBlockTheNode(t *testing.T) {
 	t.Parallel()
 	taken, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {

@@ -86,7 +86,7 @@ func TestModes(t *testing.T) {
 }
 
 // Who stops a ceremony must not read in the exit code that it succeeded.
-func TestStoppedBeforeItWasDone(t *testing.T) {
+func TestInterruptedCeremonyIsAnError(t *testing.T) {
 	t.Parallel()
 	ready := make(chan struct{})
 	close(ready)

@@ -30,7 +30,7 @@ func TestDevWorldIsForItsOwnSimulatedCluster(t *testing.T) {
 }
 
 // MaySend only reads the address: nothing is sent here.
-func TestUnnamedSimulatorSealsForThisMachineOnly(t *testing.T) {
+func TestDefaultSimulatorEncryptsOnlyForLocalURLs(t *testing.T) {
 	t.Parallel()
 	for to, local := range map[string]bool{
 		"http://127.0.0.1:7401": true, "http://localhost": true, "http://[::1]:80": true, "https://fn.example": false, "http://localhost@fn.example": false, "http://192.0.2.1": false,

@@ -90,7 +90,7 @@ func TestCopyOfTheClusterFileNamesNoSimulator(t *testing.T) {
 }
 
 // The first endpoint answers, so the second one is never called.
-func TestUnnamedSimulatorHasNodesOnThisMachineOnly(t *testing.T) {
+func TestDefaultSimulatorMustHaveOnlyLocalNodes(t *testing.T) {
 	f, root := plantDev(t)
 	writeCluster(t, DevDirectory, root, listening(t), "kds.example:7201")
 	if _, err := f.Open(); err == nil || !strings.Contains(err.Error(), "another machine") {

@@ -141,7 +141,7 @@ func TestRecentOfNodes(t *testing.T) {
 	}
 }
 
-func TestSilentAdminAddress(t *testing.T) {
+func TestUnreachableAdminAddressIsReportedOnce(t *testing.T) {
 	t.Parallel()
 	silent := []reading{{source: "http://a:1", err: errors.New("refused")}, {source: "http://b:1"}}
 	c := &clusterstatus.View{Cluster: members("").Cluster, Answering: []string{"a", "b", "c"}}

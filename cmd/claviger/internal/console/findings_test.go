@@ -47,7 +47,7 @@ func failing(code functions.Code) func(*functions.Status) {
 }
 
 // A fault is named once, with all that waits for it, and not by its symptoms.
-func TestWaits(t *testing.T) {
+func TestFindings(t *testing.T) {
 	t.Parallel()
 	clock := host("fn-1", "")
 	clock.ahead = -5 * time.Minute
@@ -158,7 +158,7 @@ func TestHostsGiveNoAdvice(t *testing.T) {
 	}
 }
 
-func TestSentence(t *testing.T) {
+func TestAsSentence(t *testing.T) {
 	t.Parallel()
 	for text, want := range map[string]string{"": "", " ": "", "é": "É.", "a b.": "A b.", "cut…": "Cut…", "\xff": "\ufffd."} {
 		if got := asSentence(text); got != want {
@@ -171,7 +171,7 @@ func TestSentence(t *testing.T) {
 }
 
 // The page does not call these states healthy, or send people after another cause.
-func TestWaitsNameTheCause(t *testing.T) {
+func TestFindingsNameTheCause(t *testing.T) {
 	t.Parallel()
 	leaderless := members("")
 	leaderless.Members[0].Leader, leaderless.Majority = false, new(true)

@@ -119,7 +119,7 @@ func TestHostsThatDoNotAnswerWell(t *testing.T) {
 	})
 }
 
-func TestWrongHosts(t *testing.T) {
+func TestMalformedAdminAddressesAreRefused(t *testing.T) {
 	t.Parallel()
 	for _, a := range []string{"", "10.0.0.7:7402", "ftp://a", "http://", "http://user@a", "http://a/status", "http://a?b", "http://a#b", "http://a:b"} {
 		if _, err := newAdminClient("--functions", []string{a}); err == nil {

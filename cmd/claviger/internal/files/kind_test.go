@@ -10,7 +10,7 @@ import (
 )
 
 // An SEV-SNP report begins like a quote of Intel's. It is not a broken one.
-func TestReportIsNoQuote(t *testing.T) {
+func TestSNPReportIsNotMistakenForAQuote(t *testing.T) {
 	t.Parallel()
 	report := []byte{0: 3, 0x34: 1, 0x49F: 0}
 	for _, file := range [][]byte{report, base64.StdEncoding.AppendEncode(nil, report)} {

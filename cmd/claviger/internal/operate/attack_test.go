@@ -54,7 +54,7 @@ func TestHostsRTMR0IsNotTrustedUnattended(t *testing.T) {
 	}
 }
 
-func TestWhoeverStoresASnapshotGainsNothing(t *testing.T) {
+func TestSnapshotStorageProviderGainsNothing(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	l := newCluster(t, "a")

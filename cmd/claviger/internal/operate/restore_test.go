@@ -321,7 +321,7 @@ func restoreWithCut(t *testing.T, number int64) bool {
 	return sent.Load() >= number
 }
 
-func TestRestoreIsCutAtEachRequest(t *testing.T) {
+func TestRestoreIsInterruptedAtEachRequest(t *testing.T) {
 	testtier.Release(t)
 	t.Parallel()
 	number := int64(0)
