@@ -1,4 +1,5 @@
-// Package allowlist parses the list of origins that a project may fetch from. Owners sign such a list, and package egress enforces it.
+// Package allowlist parses the list of origins that a project may fetch from. The project's owner signs the list, and
+// package egress enforces it.
 package allowlist
 
 import (
@@ -7,6 +8,7 @@ import (
 	"net/netip"
 	"strconv"
 	"strings"
+	"unicode/utf8"
 
 	"golang.org/x/net/idna"
 )
@@ -14,25 +16,28 @@ import (
 // MaxOrigins is the largest number of entries in a list.
 const MaxOrigins = 64
 
-// maxHost is the longest name that DNS has.
-const maxHost = 253
+// Limits of DNS names, in bytes.
+const (
+	maxHostLength  = 253
+	maxLabelLength = 63
+)
 
-// ErrList reports a malformed list. The text names the entry and says how to mend it.
+// ErrList reports a malformed list. The wrapping error names the entry and says how to correct it.
 var ErrList = errors.New("fetch")
 
-// Origin is the destination of a request. In a List it may also stand for all names below Host.
+// Origin is the destination of a request. In a List it can also be a wildcard that matches all subdomains of Host.
 type Origin struct {
 	Scheme string // https or http
-	Host   string // a name in lower case and ASCII, or an address without brackets
+	Host   string // a lower-case ASCII name, or an IP address without brackets
 	Port   uint16
-	Below  bool // "*." stands before Host
+	Below  bool // the origin is the wildcard "*." + Host
 }
 
-func (o Origin) defaultPort() bool {
+func (o Origin) hasDefaultPort() bool {
 	return (o.Scheme == "https" && o.Port == 443) || (o.Scheme == "http" && o.Port == 80)
 }
 
-// Authority returns host and port as a URL has them.
+// Authority returns the host and the port as they appear in a URL. It omits the scheme's default port.
 func (o Origin) Authority() string {
 	host := o.Host
 	if strings.Contains(host, ":") {
@@ -41,7 +46,7 @@ func (o Origin) Authority() string {
 	if o.Below {
 		host = "*." + host
 	}
-	if o.defaultPort() {
+	if o.hasDefaultPort() {
 		return host
 	}
 	return host + ":" + strconv.Itoa(int(o.Port))
@@ -49,13 +54,13 @@ func (o Origin) Authority() string {
 
 func (o Origin) String() string { return o.Scheme + "://" + o.Authority() }
 
-// List has the origins that a project may call. The zero List allows none.
+// List holds the origins that a project may fetch from. The zero List allows none.
 type List struct{ origins []Origin }
 
-// Parse reads a list as people write it: "https://api.example.org", with a port
-// if it is not the scheme's own, or "https://*.example.org" for all names below
-// example.org. Letters of any case and script, a byte-order mark, white space
-// around an entry and a slash behind it change nothing.
+// Parse parses a list as people write it. An entry is an origin such as "https://api.example.org", with a port if that
+// is not the scheme's default, or a wildcard such as "https://*.example.org" for all subdomains of example.org.
+// Internationalized names are allowed. Parse ignores letter case, a byte-order mark, surrounding white space and a
+// trailing slash.
 func Parse(entries []string) (List, error) {
 	if len(entries) > MaxOrigins {
 		return List{}, fmt.Errorf("%w: %d entries; the limit is %d", ErrList, len(entries), MaxOrigins)
@@ -71,7 +76,7 @@ func Parse(entries []string) (List, error) {
 	return l, nil
 }
 
-// Strings returns the list's canonical form, which Parse reads to the same List.
+// Strings returns the list in canonical form. Parsing the result yields the same List.
 func (l List) Strings() []string {
 	var out []string
 	for _, o := range l.origins {
@@ -80,7 +85,7 @@ func (l List) Strings() []string {
 	return out
 }
 
-// Find reports whether the list has an origin, and whether it names the origin without a star.
+// Find reports whether the list allows an origin (listed), and whether an entry without a wildcard does so (named).
 func Find(l List, o Origin) (listed, named bool) {
 	for _, entry := range l.origins {
 		if entry == o {
@@ -106,28 +111,31 @@ func parseEntry(text string) (Origin, error) {
 	if path != "" || strings.ContainsAny(authority, "?#") {
 		return Origin{}, errors.New("has more than an origin: remove everything after the host; all paths of a listed origin are allowed")
 	}
-	var below bool
-	if authority, below = strings.CutPrefix(authority, "*."); strings.Contains(authority, "*") {
+	authority, wildcard := strings.CutPrefix(authority, "*.")
+	if strings.Contains(authority, "*") {
 		return Origin{}, errors.New("has a misplaced wildcard: https://*.example.org matches all names below example.org")
 	}
 	o, err := ParseOrigin(strings.ToLower(scheme), authority)
 	if err != nil {
 		return Origin{}, err
 	}
-	if !below {
+	if !wildcard {
 		return o, nil
 	}
-	switch _, err := netip.ParseAddr(o.Host); {
-	case o.Scheme != "https":
+
+	if o.Scheme != "https" {
 		return Origin{}, errors.New("combines a wildcard with plain HTTP, so the machine's host could impersonate any name: list each name")
-	case err == nil || !strings.Contains(o.Host, "."):
+	}
+	_, err = netip.ParseAddr(o.Host)
+	isAddress := err == nil
+	if isAddress || !strings.Contains(o.Host, ".") {
 		return Origin{}, errors.New("is too broad: put at least two labels after the wildcard, as in https://*.example.org")
 	}
 	o.Below = true
 	return o, nil
 }
 
-// ParseOrigin reads the text between "://" and the path of a URL.
+// ParseOrigin parses the scheme and the authority of a URL. The authority is the text between "://" and the path.
 func ParseOrigin(scheme, authority string) (Origin, error) {
 	o := Origin{Scheme: scheme}
 	switch scheme {
@@ -141,9 +149,10 @@ func ParseOrigin(scheme, authority string) (Origin, error) {
 	if strings.Contains(authority, "@") {
 		return Origin{}, errors.New("has a user name or password: send them in a header")
 	}
-	host, port := authority, ""
+	host := authority
 	if i := strings.LastIndexByte(authority, ':'); i > strings.LastIndexByte(authority, ']') {
-		host, port = authority[:i], authority[i+1:]
+		host = authority[:i]
+		port := authority[i+1:]
 		n, err := strconv.ParseUint(port, 10, 16)
 		if err != nil || n == 0 {
 			return Origin{}, fmt.Errorf("has the port %.20q: write 1 to 65535", port)
@@ -155,9 +164,16 @@ func ParseOrigin(scheme, authority string) (Origin, error) {
 	return o, err
 }
 
-// names maps the names of all scripts to ASCII as URLs do.
-var names = idna.New(idna.MapForLookup(), idna.BidiRule(), idna.CheckHyphens(false), idna.StrictDomainName(false), idna.Transitional(false))
+// idnaProfile converts internationalized names to ASCII by the rules that apply to URLs.
+var idnaProfile = idna.New(
+	idna.MapForLookup(),
+	idna.BidiRule(),
+	idna.CheckHyphens(false),
+	idna.StrictDomainName(false),
+	idna.Transitional(false),
+)
 
+// parseHost returns the canonical form of a host name or an IP address.
 func parseHost(text string) (string, error) {
 	if inner, ok := strings.CutPrefix(text, "["); ok {
 		inner, ok = strings.CutSuffix(inner, "]")
@@ -168,20 +184,21 @@ func parseHost(text string) (string, error) {
 		return a.String(), nil
 	}
 	bad := fmt.Errorf("has the invalid host name %.60q", text)
-	if text == "" || len(text) > 4*maxHost {
+	if text == "" || len(text) > utf8.UTFMax*maxHostLength {
 		return "", bad
 	}
-	host, err := names.ToASCII(text)
-	if err != nil || len(host) > maxHost {
+	host, err := idnaProfile.ToASCII(text)
+	if err != nil || len(host) > maxHostLength {
 		return "", bad
 	}
 	labels := strings.Split(host, ".")
 	for _, label := range labels {
-		if label == "" || len(label) > 63 || strings.ContainsFunc(label, outsideName) {
+		if label == "" || len(label) > maxLabelLength || strings.ContainsFunc(label, isInvalidInLabel) {
 			return "", bad
 		}
 	}
-	// A name that ends in a number is an address. No resolver may read 0x7f.1 or 127.1 in its own way.
+	// A name that ends in a number must be a well-formed IP address. Otherwise a resolver could interpret a form such as
+	// 0x7f.1 or 127.1 in its own way.
 	if last := labels[len(labels)-1]; strings.HasPrefix(last, "0x") || strings.Trim(last, "0123456789") == "" {
 		a, err := netip.ParseAddr(host)
 		if err != nil {
@@ -192,6 +209,8 @@ func parseHost(text string) (string, error) {
 	return host, nil
 }
 
-func outsideName(r rune) bool {
-	return !((r >= 'a' && r <= 'z') || (r >= '0' && r <= '9') || r == '-' || r == '_')
+func isInvalidInLabel(r rune) bool {
+	isLetter := r >= 'a' && r <= 'z'
+	isDigit := r >= '0' && r <= '9'
+	return !isLetter && !isDigit && r != '-' && r != '_'
 }
