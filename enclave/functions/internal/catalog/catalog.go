@@ -1,5 +1,9 @@
-// Package catalog knows which projects there are, where their stores are, and how much room they may take. [Files] is the catalog of a single
-// host. [Table] is that of hosts which share a database.
+// Package catalog tracks which projects exist, where their stores are, and how much space they may use. [Files] is the
+// catalog of a single function host that keeps its stores in files. [Table] is the catalog of hosts that share a
+// database.
+//
+// Many functions here take a key id. That is the id which names a store's encryption key and its rollback register. It is
+// the project's id, unless the store is a branch (see [BranchOf]).
 package catalog
 
 import (
@@ -22,36 +26,39 @@ import (
 
 // Catalog is implemented by Files and Table.
 type Catalog interface {
-	// Read returns the entry of a project, or nil.
+	// Read returns the entry of a project, or nil if it is missing or cannot be read.
 	Read(id wire.ProjectID) *Entry
-	// ReadAll is Read for several projects. Entries that do not come in time are nil.
+	// ReadAll is like Read for several projects. Entries that could not be read before ctx ended are nil.
 	ReadAll(ctx context.Context, ids []wire.ProjectID) []*Entry
+	// Write replaces the entry of a project.
 	Write(id wire.ProjectID, e *Entry) error
-	// Owned calls f with the entries of an owner's projects, and counts those that it cannot read.
+	// Owned calls f with the entry of each project of an owner. It returns how many entries it could not read.
 	Owned(ctx context.Context, owner ed25519.PublicKey, f func(wire.ProjectID, *Entry)) (unread int, err error)
-	// Find returns up to most projects for each beginning of an id, beside those that have files on this host.
-	Find(ctx context.Context, prefixes []string, most int) []wire.ProjectID
-	// Stores names all stores, for a rotation.
+	// Find returns the projects whose hexadecimal id starts with one of the prefixes, up to limit for each prefix. It
+	// does not search the projects that have files on this host, which Disk.Projects lists.
+	Find(ctx context.Context, prefixes []string, limit int) []wire.ProjectID
+	// Stores returns the names of all stores, for a key rotation.
 	Stores(ctx context.Context) ([]string, error)
-	// Backup adds all stores to a backup. Open opens a project, and returns the id that names its key.
+	// Backup adds all stores to a backup. The function open must open a project and return its key id.
 	Backup(ctx context.Context, w *backup.Writer, open func(wire.ProjectID) (wire.ProjectID, error)) error
 
-	// Known reports whether a project has a store. It asks the cluster for no key.
+	// Known reports whether a project has a store. It does not request any key from the cluster.
 	Known(ctx context.Context, id wire.ProjectID) (bool, error)
-	// CheckRoom returns ErrProjects if the project is new and there is no room for it.
+	// CheckRoom returns ErrProjects if the project is new and the limit on the number of projects has been reached.
 	CheckRoom(ctx context.Context, id wire.ProjectID) error
-	// Locate returns the id that names the key and the register of a project's store: the project's own, or that of a branch.
-	Locate(ctx context.Context, id wire.ProjectID, mode Mode) (named wire.ProjectID, err error)
-	// Options are those of a project's store. Files is the project's part of the local disk.
-	Options(id, named wire.ProjectID, files persist.Files) persist.Options
-	// Fits refuses a transaction for which the project has no room.
+	// Locate returns the key id of a project's store, which is the project's own id or that of a branch.
+	Locate(ctx context.Context, id wire.ProjectID, mode Mode) (keyID wire.ProjectID, err error)
+	// Options returns the options for opening a project's store. The argument files is the project's part of the local
+	// disk.
+	Options(id, keyID wire.ProjectID, files persist.Files) persist.Options
+	// Fits returns an error if a transaction would exceed the project's quotas.
 	Fits(ctx context.Context, id wire.ProjectID, grant *Grant, tx *persist.Tx) error
-	// Closed counts what a store has written since its last Fits.
+	// Closed accounts for what a store has written between the last call of Fits and being closed.
 	Closed(id wire.ProjectID, grant *Grant, store *persist.Map)
-	// Attended reports whether other hosts would look after the project's jobs now, if this one ended.
+	// Attended reports whether other hosts would run the project's jobs if this host stopped now.
 	Attended(ctx context.Context, id wire.ProjectID) bool
 
-	// Images is where hosts leave evaluated programs for each other. It is nil on a single host.
+	// Images returns the cache through which hosts share evaluated programs. It returns nil on a single host.
 	Images() *Images
 }
 
@@ -60,16 +67,16 @@ type Mode int
 
 // Modes of Locate.
 const (
-	Existing Mode = iota // it returns persist.ErrNotFound
-	Create               // the store will be made
-	Branch               // the store will be made in a branch, because another host has the project
+	Existing Mode = iota // Locate returns persist.ErrNotFound
+	Create               // the caller is going to create the store
+	Branch               // the caller is going to create the store as a branch, because another site has the project
 )
 
-// Config is what both catalogs need.
+// Config is the configuration of Files and Table.
 type Config struct {
 	Files     persist.Files
 	Keys      workloadkeys.Source
-	Registers func(wire.ProjectID) persist.Register // nil without registers
+	Registers func(wire.ProjectID) persist.Register // nil if the host uses no rollback registers
 	Pages     *persist.Cache
 	Clock     func() time.Time
 	Logger    *slog.Logger
@@ -78,19 +85,21 @@ type Config struct {
 	ProjectBytes, DiskBytes, TableBytes int64
 }
 
-// fileBytes bounds the files of one project. Old and new pages are beside each other for a while.
-func (c *Config) fileBytes() int64 { return 4*c.ProjectBytes + 32<<20 }
+// maxFileBytes returns the disk quota for the files of one project. It is well above ProjectBytes, because old and new
+// pages coexist for a while.
+func (c *Config) maxFileBytes() int64 { return 4*c.ProjectBytes + 32<<20 }
 
-// Register returns the register of the cluster that an id names, or nil.
-func (c *Config) Register(named wire.ProjectID) persist.Register {
+// Register returns the rollback register for a key id, or nil if the host uses no registers.
+func (c *Config) Register(keyID wire.ProjectID) persist.Register {
 	if c.Registers == nil {
 		return nil
 	}
-	return c.Registers(named)
+	return c.Registers(keyID)
 }
 
-// OrLostRotation follows a message about a store that no key opens. A store names its version only if a rotation has changed it, so one that
-// began under a lost version looks foreign.
+// OrLostRotation returns a sentence to append to an error message about a store that no key can decrypt. A store records
+// its key version only once a rotation has changed it. So a store that was created under a version which a recovery has
+// lost looks as if it belonged to another runtime.
 func (c *Config) OrLostRotation() string {
 	if !workloadkeys.Rotates(c.Keys) {
 		return ""
@@ -98,16 +107,23 @@ func (c *Config) OrLostRotation() string {
 	return ". If a recovery has lost a rotation, the data is intact, and the approvers must repeat 'claviger key rotate'"
 }
 
-// StoreKeys returns the keys of the store that an id names.
-func (c *Config) StoreKeys(named wire.ProjectID) stores.Keys {
-	return stores.Keys{Source: c.Keys, Name: storeKeyName(named)}
+// StoreKeys returns the encryption keys of the store with the given key id.
+func (c *Config) StoreKeys(keyID wire.ProjectID) stores.Keys {
+	return stores.Keys{Source: c.Keys, Name: storeKeyName(keyID)}
 }
 
-// StoreOptions are those of a store with a register of its own. They lack its place.
-func (c *Config) StoreOptions(store string, named wire.ProjectID) persist.Options {
-	r := c.Register(named)
-	// A store from a host without registers gets one now.
-	return persist.Options{Name: store, Keys: c.StoreKeys(named), Register: r, AdoptRegister: r != nil, NoFreshnessUnsafe: r == nil, Cache: c.Pages}
+// StoreOptions returns the options for a store that has its own rollback register. The caller must still set the store's
+// location, which is either Files or Table.
+func (c *Config) StoreOptions(store string, keyID wire.ProjectID) persist.Options {
+	r := c.Register(keyID)
+	return persist.Options{
+		Name:              store,
+		Keys:              c.StoreKeys(keyID),
+		Register:          r,
+		AdoptRegister:     r != nil, // a store that was created without a register gets one now
+		NoFreshnessUnsafe: r == nil,
+		Cache:             c.Pages,
+	}
 }
 
 // Errors of a catalog.
@@ -116,32 +132,35 @@ var (
 	ErrDisk      = errors.New("functions: the disk quota is used up")
 	ErrTableFull = errors.New("functions: the database quota for all projects is used up")
 	ErrWriteRate = errors.New("functions: the project has exceeded its database write quota for ten minutes")
-	// ErrElsewhere says that this host has no store of a project, and the cluster knows of one.
+	// ErrElsewhere reports that this host has no store for a project, although the cluster knows that one exists.
 	ErrElsewhere = errors.New("functions: another function host has the project, or this one has lost its files")
 )
 
-// Entry describes a project whose store need not be open. Owners list their projects by it, and a host learns at its start which projects have
-// work. A missing or damaged entry is written again from the store. After a deletion, the entry keeps the project's past.
+// Entry describes a project, so that its store does not have to be opened. Entries are used to list an owner's projects,
+// and to find the projects with background work when a host starts. A missing or damaged entry is rebuilt from the store.
+// After a project has been deleted, its entry keeps the remainder of its history.
 type Entry struct {
 	Owner    ed25519.PublicKey `cbor:"1,keyasint"`
 	Project  string            `cbor:"2,keyasint"`
 	Code     wire.CodeHash     `cbor:"3,keyasint"`
 	Sequence uint64            `cbor:"4,keyasint"`
-	Deployed int64             `cbor:"5,keyasint,omitempty"` // Unix milliseconds, if it is known
-	Works    bool              `cbor:"6,keyasint,omitempty"` // it has schedules or jobs
-	Deleted  bool              `cbor:"7,keyasint,omitempty"` // only the deployment is left
-	Past     []byte            `cbor:"8,keyasint,omitempty"` // see history.End
-	Bytes    int64             `cbor:"9,keyasint,omitempty"` // of a store in a Table, rounded up
+	Deployed int64             `cbor:"5,keyasint,omitempty"` // Unix milliseconds; 0 if unknown
+	Works    bool              `cbor:"6,keyasint,omitempty"` // the project has schedules or jobs
+	Deleted  bool              `cbor:"7,keyasint,omitempty"` // the project was deleted, and only its deployment remains
+	Past     []byte            `cbor:"8,keyasint,omitempty"` // the result of history.End
+	Bytes    int64             `cbor:"9,keyasint,omitempty"` // the size of a store in a Table, rounded up
 	Plan
 }
 
-// Plan says when a project has work next, if that is far away and no job waits. No host opens the project for it until then.
+// Plan records when a project's next work is due. It is set only if that time is far away and no job is waiting. Until
+// then, no host opens the project to look for work.
 type Plan struct {
 	Due     int64 `cbor:"10,keyasint,omitempty"` // Unix milliseconds
-	Planned int64 `cbor:"11,keyasint,omitempty"` // when the plan was made. It does not hold if the clock was turned back since
+	Planned int64 `cbor:"11,keyasint,omitempty"` // when the plan was made; it is void if the clock shows an earlier time
 }
 
-// Later returns when there is work, or the zero time if the plan does not say.
+// Later returns the future time at which work is due. It returns the zero time if there is no plan, if the plan is
+// void, or if the work is already due.
 func (p *Plan) Later(now time.Time) (due time.Time) {
 	if ms := now.UnixMilli(); p.Due != 0 && ms >= p.Planned && ms < p.Due {
 		due = time.UnixMilli(p.Due)
@@ -149,7 +168,7 @@ func (p *Plan) Later(now time.Time) (due time.Time) {
 	return due
 }
 
-// StoreName is the name of a project's store.
+// StoreName returns the name of a project's store.
 func StoreName(id wire.ProjectID) string { return "project-" + id.String() }
 
 // ProjectOf is the inverse of StoreName.
@@ -159,14 +178,18 @@ func ProjectOf(store string) (wire.ProjectID, bool) {
 	return id, ok && err == nil
 }
 
-func storeKeyName(named wire.ProjectID) string { return "functions/store/" + named.String() }
+func storeKeyName(keyID wire.ProjectID) string { return "functions/store/" + keyID.String() }
 
-// A project has one register, so its store can be at one site only. Its owner can begin it anew elsewhere, in a branch. There the store has its
-// own key and register. The functions get another project key, because their code must not read what was encrypted at the first site.
-// A branch is 16 random bytes. It is no secret: with other bytes the store does not open.
+// branchSize is the length of a branch in bytes.
 const branchSize = 16
 
-// BranchOf returns the id that names the keys and the register of a branch. Nil is no branch.
+// BranchOf returns the key id of a project's branch. For a nil branch, that is the project's own id.
+//
+// A project has one rollback register, so its store can exist at only one site. The owner can start the project afresh
+// at another site, as a branch. The store of a branch has its own key and register. Its functions also get another
+// project key, because they must not decrypt what was encrypted at the first site.
+//
+// A branch is identified by random bytes. They need no protection, because the store does not open with other bytes.
 func BranchOf(id wire.ProjectID, branch []byte) wire.ProjectID {
 	if branch == nil {
 		return id

@@ -12,31 +12,33 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 )
 
-// ListFile names the projects whose files are here, in 32 bytes each, because a file layer cannot list files. The quotas protect the machine's
-// host, so that host gains nothing from changing the file.
+// ListFile lists the projects that have files on this host, as a sequence of 32-byte ids. It is needed because
+// persist.Files cannot list a directory. The file is not authenticated: the quotas protect the untrusted host, so that
+// host gains nothing by changing it.
 const (
 	ListFile  = "projects"
-	MaxListed = 1 << 20 // projects
+	MaxListed = 1 << 20 // the maximum number of records in ListFile
 )
 
-// Disk counts what projects take on the machine's disk. It enforces three quotas: the number of projects, the bytes of one, and the bytes of all.
+// Disk tracks how much of the local disk the projects use. It enforces three quotas: the number of projects, the bytes of
+// one project, and the bytes of all projects.
 type Disk struct {
-	files     persist.Files
-	each, all int64      // bytes
-	naming    sync.Mutex // guards InfoFile
+	files                    persist.Files
+	projectQuota, totalQuota int64      // bytes
+	infoMu                   sync.Mutex // guards InfoFile
 
-	mu     sync.Mutex // guards the rest
-	most   int        // projects
-	known  map[wire.ProjectID]*usage
-	listed int // records in ListFile
-	used   int64
+	mu          sync.Mutex // guards the fields below
+	maxProjects int
+	known       map[wire.ProjectID]*usage
+	listed      int   // the number of records in ListFile
+	used        int64 // the bytes of all projects
 }
 
-// usage is the bytes of one project's files. Disk.mu guards it.
+// usage is the total size of one project's files, in bytes. Disk.mu guards it.
 type usage struct{ total int64 }
 
-// OpenDisk reads the list of projects and their sizes. Projects whose files were moved away leave the list.
-func OpenDisk(files persist.Files, projects int, each, all int64) (*Disk, error) {
+// OpenDisk reads the list of projects and measures their files. It removes projects from the list whose store is gone.
+func OpenDisk(files persist.Files, maxProjects int, projectQuota, totalQuota int64) (*Disk, error) {
 	if _, _, err := readInfo(files); err != nil {
 		return nil, fmt.Errorf("functions: %s: %w", InfoFile, err)
 	}
@@ -44,7 +46,14 @@ func OpenDisk(files persist.Files, projects int, each, all int64) (*Disk, error)
 	if err != nil {
 		return nil, err
 	}
-	d := &Disk{files: files, most: projects, each: each, all: all, known: map[wire.ProjectID]*usage{}}
+
+	d := &Disk{
+		files:        files,
+		maxProjects:  maxProjects,
+		projectQuota: projectQuota,
+		totalQuota:   totalQuota,
+		known:        map[wire.ProjectID]*usage{},
+	}
 	var live []byte
 	for _, id := range ids {
 		n, found, err := projectSize(files, id)
@@ -52,10 +61,14 @@ func OpenDisk(files persist.Files, projects int, each, all int64) (*Disk, error)
 			return nil, fmt.Errorf("functions: looking for project %s: %w", id, err)
 		}
 		if found && d.known[id] == nil {
-			d.known[id], d.used, live = &usage{n}, d.used+n, append(live, id[:]...)
+			d.known[id] = &usage{n}
+			d.used += n
+			live = append(live, id[:]...)
 		}
 	}
-	if d.listed = len(d.known); d.listed != len(ids) {
+
+	d.listed = len(d.known)
+	if d.listed != len(ids) {
 		if err := replaceFile(files, ListFile, live); err != nil {
 			return nil, fmt.Errorf("functions: writing the catalogue of projects: %w", err)
 		}
@@ -63,7 +76,7 @@ func OpenDisk(files persist.Files, projects int, each, all int64) (*Disk, error)
 	return d, nil
 }
 
-// ReadList returns the projects in ListFile. A last record that a crash has cut short is left out.
+// ReadList returns the projects in ListFile. It ignores a last record that a crash has truncated.
 func ReadList(files persist.Files) (ids []wire.ProjectID, err error) {
 	const size = len(wire.ProjectID{})
 	raw, err := readFile(files, ListFile, MaxListed*int64(size))
@@ -76,10 +89,10 @@ func ReadList(files persist.Files) (ids []wire.ProjectID, err error) {
 	return ids, nil
 }
 
-// ImageFile names the file with a project's evaluated program.
+// ImageFile returns the name of the file that caches a project's evaluated program.
 func ImageFile(id wire.ProjectID) string { return StoreName(id) + ".image" }
 
-// projectSize returns the bytes of a project's store and image, and whether the store is there.
+// projectSize returns the combined size of a project's store and image in bytes, and whether the store exists.
 func projectSize(files persist.Files, id wire.ProjectID) (int64, bool, error) {
 	n, found, err := persist.Size(files, StoreName(id))
 	if err != nil {
@@ -96,54 +109,63 @@ func projectSize(files persist.Files, id wire.ProjectID) (int64, bool, error) {
 	return n + image, found, errors.Join(err, f.Close())
 }
 
-// AllowAny lifts the quota on the number of projects. A Table counts them instead.
+// AllowAny lifts the quota on the number of projects. It is used when a Table enforces that quota instead.
 func (d *Disk) AllowAny() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.most = MaxListed
+	d.maxProjects = MaxListed
 }
 
-func (d *Disk) checkRoom(id wire.ProjectID) error {
+func (d *Disk) checkProjectLimit(id wire.ProjectID) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.known[id] == nil && len(d.known) >= d.most {
-		return fmt.Errorf("%w: %d", ErrProjects, d.most)
+	if d.known[id] == nil && len(d.known) >= d.maxProjects {
+		return fmt.Errorf("%w: %d", ErrProjects, d.maxProjects)
 	}
 	return nil
 }
 
-// Admit adds a project to the list, if it is new and there is room. It returns the project's part of the disk.
+// Admit returns the project's part of the disk. It adds a new project to the list first, if the quotas allow that.
 func (d *Disk) Admit(id wire.ProjectID) (*QuotaFiles, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.known[id] != nil {
 		return &QuotaFiles{d.files, d, id, d.known[id]}, nil
 	}
-	if len(d.known) >= d.most || d.listed >= MaxListed {
-		return nil, fmt.Errorf("%w: %d", ErrProjects, d.most)
+	if len(d.known) >= d.maxProjects || d.listed >= MaxListed {
+		return nil, fmt.Errorf("%w: %d", ErrProjects, d.maxProjects)
 	}
-	n, _, err := projectSize(d.files, id) // files may have come from another machine
+	n, _, err := projectSize(d.files, id) // files may have been copied from another machine
 	if err != nil {
 		return nil, err
 	}
-	if n > d.all-d.used {
+	if n > d.totalQuota-d.used {
 		return nil, fmt.Errorf("%w: the project's files have %d bytes", ErrDisk, n)
 	}
 	if err := d.appendToList(id); err != nil {
 		return nil, fmt.Errorf("functions: writing the catalogue of projects: %w", err)
 	}
-	d.known[id], d.used = &usage{n}, d.used+n
+	d.known[id] = &usage{n}
+	d.used += n
 	return &QuotaFiles{d.files, d, id, d.known[id]}, nil
 }
 
-// appendToList needs d.mu.
-func (d *Disk) appendToList(id wire.ProjectID) error {
+// openList opens ListFile, and creates it if it does not exist.
+func (d *Disk) openList() (persist.File, error) {
 	f, err := d.files.Open(ListFile)
-	if errors.Is(err, fs.ErrNotExist) {
-		if f, err = d.files.Create(ListFile); err == nil {
-			err = d.files.Sync()
-		}
+	if !errors.Is(err, fs.ErrNotExist) {
+		return f, err
 	}
+	f, err = d.files.Create(ListFile)
+	if err != nil {
+		return nil, err
+	}
+	return f, d.files.Sync()
+}
+
+// appendToList adds a project to ListFile. The caller holds d.mu.
+func (d *Disk) appendToList(id wire.ProjectID) error {
+	f, err := d.openList()
 	if err != nil {
 		return err
 	}
@@ -172,18 +194,20 @@ func (d *Disk) Projects() []wire.ProjectID {
 	return slices.Collect(maps.Keys(d.known))
 }
 
-// Totals returns the number of projects and their bytes.
+// Totals returns the number of projects and the total size of their files in bytes.
 func (d *Disk) Totals() (projects int, size int64) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return len(d.known), d.used
 }
 
-// count adds n bytes to a project, or takes some away. Bytes that are written already always count. Others may be refused.
-func (d *Disk) count(u *usage, n int64, written bool) error {
+// addUsage adds n bytes to a project's usage; n may be negative. It returns ErrDisk if growth would exceed a quota,
+// unless written says that the bytes are already on the disk.
+func (d *Disk) addUsage(u *usage, n int64, written bool) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if n > 0 && !written && (n > d.each-u.total || n > d.all-d.used) {
+	overQuota := n > d.projectQuota-u.total || n > d.totalQuota-d.used
+	if n > 0 && !written && overQuota {
 		return ErrDisk
 	}
 	u.total += n
@@ -191,7 +215,7 @@ func (d *Disk) count(u *usage, n int64, written bool) error {
 	return nil
 }
 
-// QuotaFiles is one project's part of the disk. It counts the files that it has opened.
+// QuotaFiles is one project's part of the disk. Each file that is opened through it counts against the quotas.
 type QuotaFiles struct {
 	persist.Files
 	disk  *Disk
@@ -199,7 +223,7 @@ type QuotaFiles struct {
 	usage *usage
 }
 
-// Reset forgets the earlier sizes, because the store is about to open its files.
+// Reset sets the project's usage to zero. Call it before the store opens its files, which counts them again.
 func (q *QuotaFiles) Reset() {
 	q.disk.mu.Lock()
 	defer q.disk.mu.Unlock()
@@ -208,16 +232,17 @@ func (q *QuotaFiles) Reset() {
 }
 
 // Release stops counting the bytes of a file that is about to be replaced or removed.
-func (q *QuotaFiles) Release(size int64) { _ = q.disk.count(q.usage, -size, true) }
+func (q *QuotaFiles) Release(size int64) { _ = q.disk.addUsage(q.usage, -size, true) }
 
-// Abandon measures the files of a store that did not open. A project without files is forgotten. Its record stays until the next start.
+// Abandon measures the project's files again when its store is not open, for example because opening failed. If the
+// project has no files, the Disk forgets it, although its record stays in ListFile until the next start.
 func (q *QuotaFiles) Abandon() {
 	q.Reset()
 	n, found, err := projectSize(q.Files, q.id)
 	if err != nil {
 		return
 	}
-	_ = q.disk.count(q.usage, n, true)
+	_ = q.disk.addUsage(q.usage, n, true)
 	q.disk.mu.Lock()
 	defer q.disk.mu.Unlock()
 	if u := q.disk.known[q.id]; !found && u != nil && u.total == 0 {
@@ -226,12 +251,15 @@ func (q *QuotaFiles) Abandon() {
 }
 
 // Open implements persist.Files.
-func (q *QuotaFiles) Open(name string) (persist.File, error) { return q.track(q.Files.Open(name)) }
+func (q *QuotaFiles) Open(name string) (persist.File, error) { return q.trackFile(q.Files.Open(name)) }
 
 // Create implements persist.Files.
-func (q *QuotaFiles) Create(name string) (persist.File, error) { return q.track(q.Files.Create(name)) }
+func (q *QuotaFiles) Create(name string) (persist.File, error) {
+	return q.trackFile(q.Files.Create(name))
+}
 
-func (q *QuotaFiles) track(f persist.File, err error) (persist.File, error) {
+// trackFile takes the results of Open or Create, counts the file's size, and wraps the file in a quotaFile.
+func (q *QuotaFiles) trackFile(f persist.File, err error) (persist.File, error) {
 	if err != nil {
 		return nil, err
 	}
@@ -239,19 +267,20 @@ func (q *QuotaFiles) track(f persist.File, err error) (persist.File, error) {
 	if err != nil {
 		return nil, errors.Join(err, f.Close())
 	}
-	_ = q.disk.count(q.usage, size, true)
+	_ = q.disk.addUsage(q.usage, size, true)
 	return &quotaFile{File: f, files: q, size: size}, nil
 }
 
-// quotaFile keeps to the quotas. One goroutine writes it at a time.
+// quotaFile is a file whose writes are checked against the quotas. Only one goroutine may write to it at a time.
 type quotaFile struct {
 	persist.File
 	files *QuotaFiles
 	size  int64
 }
 
-func (f *quotaFile) resize(size int64, written bool) error {
-	if err := f.files.disk.count(f.files.usage, size-f.size, written); err != nil {
+// accountSize records that the file has, or is about to have, the given size. See Disk.addUsage for written.
+func (f *quotaFile) accountSize(size int64, written bool) error {
+	if err := f.files.disk.addUsage(f.files.usage, size-f.size, written); err != nil {
 		return err
 	}
 	f.size = size
@@ -266,13 +295,13 @@ func (f *quotaFile) ReadsAtAnyTime() bool {
 
 // WriteAt implements persist.File.
 func (f *quotaFile) WriteAt(b []byte, at int64) (int, error) {
-	if err := f.resize(max(f.size, at+int64(len(b))), false); err != nil {
+	if err := f.accountSize(max(f.size, at+int64(len(b))), false); err != nil {
 		return 0, err
 	}
 	n, err := f.File.WriteAt(b, at)
-	if err != nil {
-		if size, serr := f.File.Size(); serr == nil {
-			_ = f.resize(size, true)
+	if err != nil { // count only what has really been written
+		if size, sizeErr := f.File.Size(); sizeErr == nil {
+			_ = f.accountSize(size, true)
 		}
 	}
 	return n, err
@@ -283,5 +312,5 @@ func (f *quotaFile) Truncate(size int64) error {
 	if err := f.File.Truncate(size); err != nil {
 		return err
 	}
-	return f.resize(size, true)
+	return f.accountSize(size, true)
 }

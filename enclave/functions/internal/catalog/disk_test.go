@@ -51,7 +51,7 @@ func TestPlacesOfProjects(t *testing.T) {
 // TestBytesOfProjects takes exactly what there is, of one project and of all.
 func TestBytesOfProjects(t *testing.T) {
 	t.Parallel()
-	d := &Disk{each: 100, all: 150}
+	d := &Disk{projectQuota: 100, totalQuota: 150}
 	one, two := &usage{}, &usage{}
 	for i, c := range []struct {
 		of      *usage
@@ -62,7 +62,7 @@ func TestBytesOfProjects(t *testing.T) {
 		{one, 101, false, ErrDisk}, {one, 100, false, nil}, {one, 1, false, ErrDisk}, {two, 51, false, ErrDisk}, {two, 50, false, nil},
 		{two, 0, false, nil}, {two, 1, false, ErrDisk}, {two, 1, true, nil}, {two, -1, false, nil}, {one, -100, false, nil}, {two, 50, false, nil},
 	} {
-		if err := d.count(c.of, c.n, c.written); err != c.want {
+		if err := d.addUsage(c.of, c.n, c.written); err != c.want {
 			t.Errorf("step %d, %d bytes: %v, want %v", i, c.n, err, c.want)
 		}
 	}
@@ -86,7 +86,7 @@ func TestFailedWritesAreMeasured(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	d := &Disk{each: 100, all: 100}
+	d := &Disk{projectQuota: 100, totalQuota: 100}
 	q := &quotaFile{File: halfFile{file}, files: &QuotaFiles{disk: d, usage: &usage{}}}
 	if n, err := q.WriteAt(make([]byte, 80), 0); n != 40 || err == nil || d.used != 40 || q.size != 40 {
 		t.Errorf("after %d bytes, %v: %d in use, a file of %d", n, err, d.used, q.size)

@@ -11,29 +11,32 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 )
 
-// No list names the deleted projects, so a rotation cannot seal their entries anew. The host keeps the old keys of entries and marks instead, in one
-// file under the newest key. Under a retired key, only the past in an entry counts.
+// A key rotation cannot re-encrypt the entries of deleted projects, because no list names them. Instead, the host keeps
+// the old entry keys and mark keys in OldKeysFile, which is encrypted with the newest key. From an entry that only a
+// retired key decrypts, nothing but the field Past is used.
 const (
 	OldKeysFile  = "cards.keys"
 	oldKeysLabel = "claviger/functions/old-card-keys/v1"
-	maxSealed    = 2<<10 + 2*keyring.MaxOld*keyring.KeySize // bytes of an entry, or of the old keys
+	maxSealed    = 2<<10 + 2*keyring.MaxOld*keyring.KeySize // the maximum size of an entry file or of OldKeysFile
 )
 
-// EntryFile names the file with a project's entry.
+// EntryFile returns the name of the file that holds a project's entry.
 func EntryFile(id wire.ProjectID) string { return StoreName(id) + ".card" }
 
-// EntryFiles keeps each entry in a small sealed file. These files need no backup.
+// EntryFiles keeps each catalog entry in a small encrypted file. These files do not need to be backed up.
 type EntryFiles struct {
 	files persist.Files
 	keys  *keyring.Ring
 
-	mu       sync.Mutex // guards the files, and the rest
-	old      keyring.Old
-	oldUnder *keyring.Key // the newest key when old was saved
-	oldFrom  *keyring.Key // and the oldest, which an enabled version replaces
+	mu  sync.Mutex // guards the files and the fields below
+	old keyring.Old
+	// syncedNewest and syncedOldest are the newest and the oldest key of the ring when KeepOldKeys last brought
+	// OldKeysFile up to date. The oldest key changes, for example, when a disabled version is enabled again.
+	syncedNewest *keyring.Key
+	syncedOldest *keyring.Key
 }
 
-// NewEntryFiles reads nothing yet.
+// NewEntryFiles returns an EntryFiles. It does not read any file yet.
 func NewEntryFiles(files persist.Files, keys *keyring.Ring) *EntryFiles {
 	return &EntryFiles{files: files, keys: keys}
 }
@@ -43,9 +46,11 @@ func (c *EntryFiles) Read(id wire.ProjectID) *Entry {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	sealed, _ := c.readSealed(EntryFile(id))
-	if e, under := openSealed[Entry](c.keys.All(), sealed, id[:]); under != nil {
+	if e, key := openSealed[Entry](c.keys.All(), sealed, id[:]); key != nil {
 		return &e
 	}
+
+	// The entry of a deleted project may be encrypted with a retired key.
 	var retired []*keyring.Key
 	for key := range slices.Chunk(c.knownOldKeys().Entries, keyring.KeySize) {
 		if aead, err := keyring.NewGCM(key); err == nil {
@@ -65,60 +70,69 @@ func (c *EntryFiles) Write(id wire.ProjectID, e *Entry) error {
 	return c.writeSealed(EntryFile(id), c.keys.Newest(), e, id[:])
 }
 
-// Reseal puts an entry under the newest key.
+// Reseal re-encrypts a project's entry with the newest key.
 func (c *EntryFiles) Reseal(id wire.ProjectID) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	sealed, err := c.readSealed(EntryFile(id))
 	live := c.keys.All()
-	if e, under := openSealed[Entry](live, sealed, id[:]); under != nil && under != live[0] {
-		return c.writeSealed(EntryFile(id), live[0], e, id[:])
+	newest := live[0]
+	if e, key := openSealed[Entry](live, sealed, id[:]); key != nil && key != newest {
+		return c.writeSealed(EntryFile(id), newest, e, id[:])
 	}
 	return err
 }
 
-// KeepOldKeys brings the file of old keys up to date with the live versions, and returns its keys.
+// KeepOldKeys brings OldKeysFile up to date with the live key versions, and returns the old keys.
 func (c *EntryFiles) KeepOldKeys() (keyring.Old, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	live := c.keys.All()
-	if (c.oldUnder == live[0] && c.oldFrom == live[len(live)-1]) || live[0].Version == 1 {
+	newest, oldest := live[0], live[len(live)-1]
+	upToDate := c.syncedNewest == newest && c.syncedOldest == oldest
+	if upToDate || newest.Version == 1 {
 		return c.old, nil
 	}
+
 	sealed, err := c.readSealed(OldKeysFile)
 	if err != nil {
 		return c.old, err
 	}
-	saved, under := openSealed[keyring.Old](live, sealed, []byte(oldKeysLabel))
-	c.old = c.keys.OldBefore(live[0].Version, saved.With(c.old))
-	if len(sealed) > 0 && under == nil && c.keys.LacksDisabled() { // the file may open again
+	saved, savedWith := openSealed[keyring.Old](live, sealed, []byte(oldKeysLabel))
+	c.old = c.keys.OldBefore(newest.Version, saved.With(c.old))
+	undecryptable := len(sealed) > 0 && savedWith == nil
+	if undecryptable && c.keys.LacksDisabled() { // do not overwrite a file whose key may be enabled again
 		return c.old, nil
 	}
-	if len(c.old.Entries) > 0 && (under != live[0] || !bytes.Equal(saved.Entries, c.old.Entries)) {
-		if err := c.writeSealed(OldKeysFile, live[0], c.old, []byte(oldKeysLabel)); err != nil {
+
+	fileOutdated := savedWith != newest || !bytes.Equal(saved.Entries, c.old.Entries)
+	if len(c.old.Entries) > 0 && fileOutdated {
+		if err := c.writeSealed(OldKeysFile, newest, c.old, []byte(oldKeysLabel)); err != nil {
 			return c.old, err
 		}
 	}
-	c.oldUnder, c.oldFrom = live[0], live[len(live)-1]
+	c.syncedNewest = newest
+	c.syncedOldest = oldest
 	return c.old, nil
 }
 
-// OldMarkKeys returns the old keys of marks that this host has seen.
+// OldMarkKeys returns the old mark keys (see package history) that this host has seen.
 func (c *EntryFiles) OldMarkKeys() []byte {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.knownOldKeys().Marks
 }
 
-// knownOldKeys returns the old keys, saved or not. The caller holds c.mu.
+// knownOldKeys returns the old keys, including those that have not been saved yet. The caller holds c.mu.
 func (c *EntryFiles) knownOldKeys() keyring.Old {
-	if newest := c.keys.Newest(); newest != c.oldUnder {
+	if newest := c.keys.Newest(); newest != c.syncedNewest {
 		return c.keys.OldBefore(newest.Version, c.old)
 	}
 	return c.old
 }
 
-// readSealed treats a file that is too large like a damaged one.
+// readSealed returns the content of an encrypted file. For a file that is missing or too large it returns nil and no
+// error, so that callers treat it like a damaged file.
 func (c *EntryFiles) readSealed(name string) ([]byte, error) {
 	sealed, err := readFile(c.files, name, maxSealed)
 	if errors.Is(err, wire.ErrFormat) {
@@ -135,13 +149,17 @@ func (c *EntryFiles) writeSealed(name string, key *keyring.Key, v any, label []b
 	return replaceFile(c.files, name, key.Entries.Seal(nil, nil, raw, label))
 }
 
-// openSealed also returns the key that fits, or nil.
-func openSealed[T any](keys []*keyring.Key, sealed, label []byte) (v T, under *keyring.Key) {
+// openSealed decrypts and decodes a value with the first of the keys that works. It also returns that key, or nil if none
+// works.
+func openSealed[T any](keys []*keyring.Key, sealed, label []byte) (v T, usedKey *keyring.Key) {
 	for _, key := range keys {
-		if raw, err := key.Entries.Open(nil, nil, sealed, label); err == nil {
-			if v, err = wire.DecodeOpen[T](raw); err == nil {
-				return v, key
-			}
+		raw, err := key.Entries.Open(nil, nil, sealed, label)
+		if err != nil {
+			continue
+		}
+		v, err = wire.DecodeOpen[T](raw)
+		if err == nil {
+			return v, key
 		}
 	}
 	return v, nil

@@ -17,17 +17,18 @@ import (
 	"github.com/claviger/claviger/internal/lifecycle/stores"
 )
 
-// Files is the catalog of a host that keeps stores in files. A host with a Table has one, too, for images and for projects that have not moved.
+// Files is the catalog of a host that keeps its stores in files. A host with a Table also has one, for cached images
+// and for projects that have not been migrated into the database.
 type Files struct {
 	Config
 	*EntryFiles
 	Disk  *Disk
-	group persist.Group // of all stores, for backups
+	group persist.Group // contains all open stores, for backups
 }
 
-// OpenFiles reads the list of projects.
+// OpenFiles reads the list of projects, and returns the catalog.
 func OpenFiles(cfg Config, keys *keyring.Ring) (*Files, error) {
-	disk, err := OpenDisk(cfg.Files, cfg.MaxProjects, cfg.fileBytes(), cfg.DiskBytes)
+	disk, err := OpenDisk(cfg.Files, cfg.MaxProjects, cfg.maxFileBytes(), cfg.DiskBytes)
 	return &Files{Config: cfg, EntryFiles: NewEntryFiles(cfg.Files, keys), Disk: disk}, err
 }
 
@@ -45,7 +46,7 @@ func (f *Files) Owned(_ context.Context, owner ed25519.PublicKey, found func(wir
 	return f.OwnedAmong(f.Disk.Projects(), owner, found), nil
 }
 
-// OwnedAmong is Owned for some projects.
+// OwnedAmong is like Owned, but considers only the given projects.
 func (f *Files) OwnedAmong(ids []wire.ProjectID, owner ed25519.PublicKey, found func(wire.ProjectID, *Entry)) (unread int) {
 	for _, id := range ids {
 		if e := f.Read(id); e == nil {
@@ -57,15 +58,16 @@ func (f *Files) OwnedAmong(ids []wire.ProjectID, owner ed25519.PublicKey, found 
 	return unread
 }
 
-// Find implements Catalog. All projects have files here.
+// Find implements Catalog. It finds nothing, because all projects have files on this host.
 func (f *Files) Find(context.Context, []string, int) []wire.ProjectID { return nil }
 
-// Stores implements Catalog. It also finds projects that people have copied from another machine, which are listed only after their first use.
+// Stores implements Catalog. It also searches the directory, because a project that was copied from another machine
+// gets into ListFile only at its first use.
 func (f *Files) Stores(context.Context) (names []string, err error) {
 	if dir, ok := f.Config.Files.(interface{ Directory() string }); ok {
 		names, err = stores.InDirectory(dir.Directory())
 	}
-	names = slices.DeleteFunc(append(names, f.listed()...), func(name string) bool {
+	names = slices.DeleteFunc(append(names, f.listedStores()...), func(name string) bool {
 		_, isProject := ProjectOf(name)
 		return !isProject
 	})
@@ -73,7 +75,7 @@ func (f *Files) Stores(context.Context) (names []string, err error) {
 	return slices.Compact(names), err
 }
 
-func (f *Files) listed() (names []string) {
+func (f *Files) listedStores() (names []string) {
 	for _, id := range f.Disk.Projects() {
 		names = append(names, StoreName(id))
 	}
@@ -81,12 +83,13 @@ func (f *Files) listed() (names []string) {
 	return names
 }
 
-// WithStore lists the projects that have a store in the files.
+// WithStore returns the projects that have a store in the local files.
 func (f *Files) WithStore() []wire.ProjectID {
 	return slices.DeleteFunc(f.Disk.Projects(), func(id wire.ProjectID) bool { return !mayHaveStore(f.Config.Files, id) })
 }
 
-// mayHaveStore returns false only if the files are known to lack a project's store. Opening the store reports any other error.
+// mayHaveStore returns false only if it is certain that the files contain no store of the project. After an error it
+// returns true, so that the attempt to open the store reports the problem.
 func mayHaveStore(files persist.Files, id wire.ProjectID) bool {
 	here, err := persist.Exists(files, StoreName(id))
 	return here || err != nil
@@ -94,14 +97,17 @@ func mayHaveStore(files persist.Files, id wire.ProjectID) bool {
 
 // Backup implements Catalog.
 func (f *Files) Backup(ctx context.Context, w *backup.Writer, open func(wire.ProjectID) (wire.ProjectID, error)) error {
-	copied, err := stores.CopyFiles(ctx, w, &f.group, f.Config.Files, f.listed, func(store string) (register string, err error) {
+	copied, err := stores.CopyFiles(ctx, w, &f.group, f.Config.Files, f.listedStores, func(store string) (register string, err error) {
 		id, _ := ProjectOf(store)
-		named, err := open(id)
-		return storeKeyName(named), err
+		keyID, err := open(id)
+		return storeKeyName(keyID), err
 	})
-	keep := func(name string) {
-		raw, rerr := readFile(f.Config.Files, name, maxInfoFile)
-		if err = cmp.Or(err, rerr); raw != nil {
+
+	// addFile adds a small file to the backup if it exists. The first error is kept in err.
+	addFile := func(name string) {
+		raw, readErr := readFile(f.Config.Files, name, maxInfoFile)
+		err = cmp.Or(err, readErr)
+		if raw != nil {
 			w.Files = append(w.Files, backup.File{Name: name, Content: raw})
 		}
 	}
@@ -109,12 +115,12 @@ func (f *Files) Backup(ctx context.Context, w *backup.Writer, open func(wire.Pro
 	for _, store := range copied {
 		id, _ := ProjectOf(store)
 		list = append(list, id[:]...)
-		keep(BranchFile(id))
+		addFile(BranchFile(id))
 	}
 	if len(list) > 0 {
 		w.Files = append(w.Files, backup.File{Name: ListFile, Content: list})
 	}
-	keep(InfoFile)
+	addFile(InfoFile)
 	return err
 }
 
@@ -124,16 +130,18 @@ func (f *Files) Known(_ context.Context, id wire.ProjectID) (bool, error) {
 }
 
 // CheckRoom implements Catalog.
-func (f *Files) CheckRoom(_ context.Context, id wire.ProjectID) error { return f.Disk.checkRoom(id) }
+func (f *Files) CheckRoom(_ context.Context, id wire.ProjectID) error {
+	return f.Disk.checkProjectLimit(id)
+}
 
-// Locate implements Catalog. A store begins in a branch only in the mode Branch. Otherwise the machine's host could deliver an old deployment to
-// the empty store of a branch.
+// Locate implements Catalog. A store is created in a branch only in the mode Branch. Otherwise the untrusted host could
+// deliver an old deployment to the empty store of a branch.
 func (f *Files) Locate(ctx context.Context, id wire.ProjectID, mode Mode) (wire.ProjectID, error) {
-	there, err := f.Known(ctx, id)
+	exists, err := f.Known(ctx, id)
 	switch {
 	case err != nil:
 		return id, err
-	case there:
+	case exists:
 		return NamedInFiles(f.Config.Files, id)
 	case mode == Existing:
 		return id, persist.ErrNotFound
@@ -142,16 +150,16 @@ func (f *Files) Locate(ctx context.Context, id wire.ProjectID, mode Mode) (wire.
 		return BranchOf(id, branch), replaceFile(f.Config.Files, BranchFile(id), branch)
 	}
 	branch, err := readFile(f.Config.Files, BranchFile(id), branchSize)
-	if branch != nil { // of a store that is gone, or never came to be
+	if branch != nil { // left by a store that is gone, or was never created
 		err = ErrElsewhere
 	}
 	return id, err
 }
 
-// BranchFile names the file with a project's branch.
+// BranchFile returns the name of the file that holds a project's branch.
 func BranchFile(id wire.ProjectID) string { return StoreName(id) + ".branch" }
 
-// NamedInFiles is Locate for a store that is in the files.
+// NamedInFiles returns the key id of a store that exists in the files.
 func NamedInFiles(files persist.Files, id wire.ProjectID) (wire.ProjectID, error) {
 	branch, err := readFile(files, BranchFile(id), branchSize)
 	if branch != nil && len(branch) != branchSize {
@@ -160,7 +168,7 @@ func NamedInFiles(files persist.Files, id wire.ProjectID) (wire.ProjectID, error
 	return BranchOf(id, branch), err
 }
 
-// SetBranch writes the file of a branch, or removes it for nil.
+// SetBranch writes a project's branch file, or removes it if branch is nil.
 func SetBranch(files persist.Files, id wire.ProjectID, branch []byte) error {
 	if branch == nil {
 		return RemoveFile(files, BranchFile(id))
@@ -169,52 +177,66 @@ func SetBranch(files persist.Files, id wire.ProjectID, branch []byte) error {
 }
 
 // Options implements Catalog.
-func (f *Files) Options(id, named wire.ProjectID, files persist.Files) persist.Options {
-	o := f.StoreOptions(StoreName(id), named)
-	o.Files, o.Group = files, &f.group
+func (f *Files) Options(id, keyID wire.ProjectID, files persist.Files) persist.Options {
+	o := f.StoreOptions(StoreName(id), keyID)
+	o.Files = files
+	o.Group = &f.group
 	return o
 }
 
-// Fits implements Catalog. The Disk refuses writes beyond the quotas.
+// Fits implements Catalog. It checks nothing, because the Disk refuses writes that exceed the quotas.
 func (f *Files) Fits(context.Context, wire.ProjectID, *Grant, *persist.Tx) error { return nil }
 
 // Closed implements Catalog.
 func (f *Files) Closed(wire.ProjectID, *Grant, *persist.Map) {}
 
-// Attended implements Catalog. No other host needs to know.
+// Attended implements Catalog. It returns true, because there is no other host that would have to know about the jobs.
 func (f *Files) Attended(context.Context, wire.ProjectID) bool { return true }
 
 // Images implements Catalog.
 func (f *Files) Images() *Images { return nil }
 
-// Foreign reports whether this runtime has never had a project whose files are here. They belong to another runtime then.
+// Foreign reports whether a project's files belong to another runtime, judging by the fact that this runtime has never
+// used the project's register. On a host without registers it always returns true.
 func (f *Files) Foreign(ctx context.Context, id wire.ProjectID) bool {
-	named, err := NamedInFiles(f.Config.Files, id)
-	r := f.Register(named)
+	keyID, err := NamedInFiles(f.Config.Files, id)
+	r := f.Register(keyID)
 	return r == nil || (err == nil && stores.Unused(ctx, r))
 }
 
-// Remove removes the files of a closed project. Its entry keeps the past, and gets it before anything is gone. The store goes first, because
-// the other files mean nothing without it.
+// Remove removes the files of a closed project. Only its entry remains, and holds past, the remainder of its history.
 func (f *Files) Remove(id wire.ProjectID, past []byte) error {
-	files, last := f.Config.Files, cmp.Or(f.Read(id), &Entry{})
-	last.Past = past
-	err := f.Write(id, last)
-	if err == nil {
-		err = persist.Remove(files, StoreName(id))
-	}
-	if err == nil {
-		err = errors.Join(RemoveFile(files, ImageFile(id)), SetBranch(files, id, nil), f.Write(id, &Entry{Past: past}))
-	}
-	quota, aerr := f.Disk.Admit(id)
-	if aerr == nil {
+	removeErr := f.removeFiles(id, past)
+
+	// Measure what is left, even if the removal has failed.
+	quota, admitErr := f.Disk.Admit(id)
+	if admitErr == nil {
 		quota.Abandon()
 	}
-	return errors.Join(err, aerr)
+	return errors.Join(removeErr, admitErr)
 }
 
-// readFile returns a small file, or nil if there is none.
-func readFile(files persist.Files, name string, most int64) ([]byte, error) {
+// removeFiles saves past in the entry before it removes anything. It then removes the store first, because the other
+// files mean nothing without it.
+func (f *Files) removeFiles(id wire.ProjectID, past []byte) error {
+	files := f.Config.Files
+	entry := cmp.Or(f.Read(id), &Entry{})
+	entry.Past = past
+	if err := f.Write(id, entry); err != nil {
+		return err
+	}
+	if err := persist.Remove(files, StoreName(id)); err != nil {
+		return err
+	}
+	return errors.Join(
+		RemoveFile(files, ImageFile(id)),
+		SetBranch(files, id, nil),
+		f.Write(id, &Entry{Past: past}),
+	)
+}
+
+// readFile returns the content of a file of at most maxSize bytes, or nil if the file does not exist.
+func readFile(files persist.Files, name string, maxSize int64) ([]byte, error) {
 	f, err := files.Open(name)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
@@ -227,7 +249,7 @@ func readFile(files persist.Files, name string, most int64) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	if size > most {
+	if size > maxSize {
 		return nil, fmt.Errorf("%w: %s has %d bytes", wire.ErrFormat, name, size)
 	}
 	raw := make([]byte, size)
@@ -237,7 +259,7 @@ func readFile(files persist.Files, name string, most int64) ([]byte, error) {
 	return raw, nil
 }
 
-// replaceFile writes a small file. A crash or a full disk leaves the old one or the new one.
+// replaceFile replaces a small file atomically. A crash or a full disk leaves either the old content or the new one.
 func replaceFile(files persist.Files, name string, content []byte) error {
 	f, err := files.Create(name + ".new")
 	if err != nil {
@@ -250,7 +272,7 @@ func replaceFile(files persist.Files, name string, content []byte) error {
 	return errors.Join(files.Rename(name+".new", name), files.Sync())
 }
 
-// RemoveFile removes a file that may not be there.
+// RemoveFile removes a file. It is not an error if the file does not exist.
 func RemoveFile(files persist.Files, name string) error {
 	r, ok := files.(persist.Remover)
 	if !ok {

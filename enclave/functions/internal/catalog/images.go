@@ -15,47 +15,50 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 )
 
-// Limits of images.
+// Limits and format of images.
 const (
-	MaxImage  = 80 << 20 // bytes
-	ImageTime = 10 * time.Second
+	MaxImage  = 80 << 20         // bytes of one image
+	ImageTime = 10 * time.Second // the timeout of one operation on an image
 
-	prefixImage   = "i/"      // then a project and a part of the image's id → imageRecord
-	imagePiece    = 512 << 10 // bytes of one page
-	mostImages    = 1000      // of all projects
-	mostOfProject = 2         // there are two builds of the engine during an update
-	imagesShare   = 8         // all images may take this part of Config.DiskBytes
-	imageUsedStep = time.Hour
-	imageHeadSize = 16 + 4 // the first page, and the number of pages
+	prefixImage         = "i/"      // + project id + first half of the image id → imageRecord
+	imagePageSize       = 512 << 10 // bytes
+	maxImages           = 1000      // of all projects together
+	maxImagesPerProject = 2         // two builds of the engine run during an update
+	imagesQuotaDivisor  = 8         // all images together may use Config.DiskBytes divided by this
+	imageUsedStep       = time.Hour // the precision of imageRecord.Used
+	imageHeadSize       = 16 + 4    // the id of the first page, and the number of pages
 )
 
-// Images keeps sealed images of evaluated programs in a Table, each as a store with one version. The hosts' store lists them, so that the least
-// recently used ones can go. The database can lose an image or show another one. Then a host evaluates the code itself.
+// Images is a cache of evaluated programs that hosts share through a Table. Each encrypted memory image is kept as a
+// store with a single version. The hosts' store lists the images, so that the least recently used ones can be evicted.
+// If the database loses an image or returns a wrong one, the host evaluates the code itself.
 type Images struct {
 	cfg   *Config
 	table persist.Table
-	list  *persist.Map
+	list  *persist.Map // the hosts' store
 }
 
-// imageRecord says when an image was used, to the hour. The clock decides only which image goes first.
+// imageRecord holds the size of an image and the time of its last use, accurate to imageUsedStep. The untrusted clock
+// affects only the order of eviction.
 type imageRecord struct {
 	Bytes int64 `cbor:"1,keyasint"`
 	Used  int64 `cbor:"2,keyasint"` // Unix seconds
 }
 
-// ImageKey names an image by its project and by the id that the engine gives it.
+// ImageKey identifies an image by its project and by the id that the engine gives it.
 type ImageKey string
 
-// ImageKeyOf makes an ImageKey.
+// ImageKeyOf returns the key of a project's image.
 func ImageKeyOf(id wire.ProjectID, image [32]byte) ImageKey {
 	return ImageKey(prefixImage + string(id[:]) + string(image[:16]))
 }
 
-// Store is the name of the image's store.
+// Store returns the name of the image's store.
 func (k ImageKey) Store() string { return "image-" + hex.EncodeToString([]byte(k[len(prefixImage):])) }
 
-func (k ImageKey) project() ImageKey { return k[:len(prefixImage)+len(wire.ProjectID{})] }
+func (k ImageKey) projectPrefix() ImageKey { return k[:len(prefixImage)+len(wire.ProjectID{})] }
 
+// imagePages returns n consecutive page ids, starting with first. The last four bytes of an id are a counter.
 func imagePages(first persist.PageID, n int) []persist.PageID {
 	ids := make([]persist.PageID, n)
 	for i := range ids {
@@ -65,7 +68,7 @@ func imagePages(first persist.PageID, n int) []persist.PageID {
 	return ids
 }
 
-// Get returns a sealed image, or nil.
+// Get returns an encrypted image, or nil if it is missing or cannot be read.
 func (s *Images) Get(ctx context.Context, key ImageKey) []byte {
 	ctx, cancel := context.WithTimeout(ctx, ImageTime)
 	defer cancel()
@@ -74,34 +77,40 @@ func (s *Images) Get(ctx context.Context, key ImageKey) []byte {
 		return nil
 	}
 	n := binary.BigEndian.Uint32(head.Sealed[16:])
-	if n == 0 || n > MaxImage/imagePiece {
+	if n == 0 || n > MaxImage/imagePageSize {
 		return nil
 	}
 	pages, err := s.table.Pages(ctx, key.Store(), imagePages(persist.PageID(head.Sealed), int(n)))
-	if err != nil || slices.ContainsFunc(pages, func(page []byte) bool { return len(page) > imagePiece }) {
+	if err != nil || slices.ContainsFunc(pages, func(page []byte) bool { return len(page) > imagePageSize }) {
 		return nil
 	}
 	return slices.Concat(pages...)
 }
 
-// Used notes that an image was used, unless that was noted lately. After a failure the image goes earlier.
+// Used records that an image was used, unless that was recorded within imageUsedStep. It ignores errors, because they
+// only cause the image to be evicted earlier.
 func (s *Images) Used(ctx context.Context, key ImageKey) {
 	ctx, cancel := context.WithTimeout(ctx, ImageTime)
 	defer cancel()
 	_ = s.list.Update(ctx, func(tx *persist.Tx) error {
-		r, there, err := records.Get[imageRecord](tx, []byte(key))
-		if now := s.cfg.Clock(); err == nil && there && now.Sub(time.Unix(r.Used, 0)).Abs() > imageUsedStep {
-			return records.Put(tx, []byte(key), imageRecord{r.Bytes, now.Unix()})
+		r, found, err := records.Get[imageRecord](tx, []byte(key))
+		now := s.cfg.Clock()
+		if err != nil || !found {
+			return err
 		}
-		return err
+		if now.Sub(time.Unix(r.Used, 0)).Abs() <= imageUsedStep {
+			return nil
+		}
+		return records.Put(tx, []byte(key), imageRecord{r.Bytes, now.Unix()})
 	})
 }
 
-// Put makes room and keeps an image. Its record comes first, because an image without one would stay for ever.
+// Put stores an image, after evicting others if necessary. It writes the image's record first, because an image without a
+// record would never be evicted.
 func (s *Images) Put(ctx context.Context, key ImageKey, sealed []byte) error {
 	ctx, cancel := context.WithTimeout(ctx, ImageTime)
 	defer cancel()
-	if err := s.makeRoom(ctx, key, int64(len(sealed))); err != nil {
+	if err := s.evictFor(ctx, key, int64(len(sealed))); err != nil {
 		return err
 	}
 	err := s.list.Update(ctx, func(tx *persist.Tx) error {
@@ -110,40 +119,56 @@ func (s *Images) Put(ctx context.Context, key ImageKey, sealed []byte) error {
 	if err != nil {
 		return err
 	}
-	first, pieces := persist.PageID(wire.NewInvocation()), slices.Collect(slices.Chunk(sealed, imagePiece))
+
+	first := persist.PageID(wire.NewInvocation())
 	binary.BigEndian.PutUint32(first[12:], 0)
-	commit := persist.Commit{Head: persist.Head{Version: 1, Sealed: binary.BigEndian.AppendUint32(first[:], uint32(len(pieces)))}}
+	pieces := slices.Collect(slices.Chunk(sealed, imagePageSize))
+	head := binary.BigEndian.AppendUint32(first[:], uint32(len(pieces)))
+	commit := persist.Commit{Head: persist.Head{Version: 1, Sealed: head}}
 	for i, id := range imagePages(first, len(pieces)) {
 		commit.Pages = append(commit.Pages, persist.Page{ID: id, Data: pieces[i]})
 	}
-	if err := s.table.Commit(ctx, key.Store(), &commit); !errors.Is(err, persist.ErrConflict) { // another host may have been first
-		return err
+	err = s.table.Commit(ctx, key.Store(), &commit)
+	if errors.Is(err, persist.ErrConflict) { // another host has stored the image first
+		return nil
 	}
-	return nil
+	return err
 }
 
-// makeRoom removes the image under the key, and the least recently used ones beyond the limits.
-func (s *Images) makeRoom(ctx context.Context, key ImageKey, size int64) error {
-	all, err := s.read(ctx, prefixImage)
+// evictFor makes space for a new image of the given size. It removes any existing image with the same key, and the least
+// recently used images that would exceed the limits.
+func (s *Images) evictFor(ctx context.Context, key ImageKey, size int64) error {
+	all, err := s.readRecords(ctx, prefixImage)
 	if err != nil {
 		return err
 	}
 	delete(all, key)
-	count, ofProject, gone := 1, 1, []ImageKey{key}
-	for _, k := range slices.SortedFunc(maps.Keys(all), func(a, b ImageKey) int { return cmp.Or(cmp.Compare(all[b].Used, all[a].Used), cmp.Compare(a, b)) }) {
-		same := k.project() == key.project()
-		if count == mostImages || (same && ofProject == mostOfProject) || size+all[k].Bytes > s.cfg.DiskBytes/imagesShare {
-			gone = append(gone, k)
+	newestFirst := slices.SortedFunc(maps.Keys(all), func(a, b ImageKey) int {
+		return cmp.Or(cmp.Compare(all[b].Used, all[a].Used), cmp.Compare(a, b))
+	})
+
+	// These totals cover the images that are kept, starting with the new one.
+	kept := 1
+	keptOfProject := 1
+	keptBytes := size
+	evicted := []ImageKey{key}
+	for _, k := range newestFirst {
+		sameProject := k.projectPrefix() == key.projectPrefix()
+		tooMany := kept == maxImages || (sameProject && keptOfProject == maxImagesPerProject)
+		if tooMany || keptBytes+all[k].Bytes > s.cfg.DiskBytes/imagesQuotaDivisor {
+			evicted = append(evicted, k)
 			continue
 		}
-		if count, size = count+1, size+all[k].Bytes; same {
-			ofProject++
+		kept++
+		keptBytes += all[k].Bytes
+		if sameProject {
+			keptOfProject++
 		}
 	}
-	return s.remove(ctx, gone)
+	return s.removeImages(ctx, evicted)
 }
 
-func (s *Images) read(ctx context.Context, prefix string) (map[ImageKey]imageRecord, error) {
+func (s *Images) readRecords(ctx context.Context, prefix string) (map[ImageKey]imageRecord, error) {
 	return records.Read(ctx, s.list, func(tx *persist.Tx) (map[ImageKey]imageRecord, error) {
 		all := map[ImageKey]imageRecord{}
 		for key, raw := range tx.Prefix([]byte(prefix)) {
@@ -157,8 +182,8 @@ func (s *Images) read(ctx context.Context, prefix string) (map[ImageKey]imageRec
 	})
 }
 
-// remove removes images, and then their records.
-func (s *Images) remove(ctx context.Context, keys []ImageKey) error {
+// removeImages removes the images first, and then their records.
+func (s *Images) removeImages(ctx context.Context, keys []ImageKey) error {
 	for _, key := range keys {
 		if err := s.table.Remove(ctx, key.Store()); err != nil {
 			return err
@@ -172,14 +197,14 @@ func (s *Images) remove(ctx context.Context, keys []ImageKey) error {
 	})
 }
 
-// Forget removes the images of a project. Nil has none.
+// Forget removes all images of a project. It does nothing if s is nil.
 func (s *Images) Forget(ctx context.Context, id wire.ProjectID) error {
 	if s == nil {
 		return nil
 	}
-	all, err := s.read(ctx, string(keyOf(prefixImage, id)))
+	all, err := s.readRecords(ctx, string(projectKey(prefixImage, id)))
 	if err != nil || len(all) == 0 {
 		return err
 	}
-	return s.remove(ctx, slices.Collect(maps.Keys(all)))
+	return s.removeImages(ctx, slices.Collect(maps.Keys(all)))
 }

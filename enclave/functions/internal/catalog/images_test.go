@@ -15,7 +15,7 @@ import (
 // Images are bounded in number and size. The least recently used ones go first.
 func TestImagesMakeRoom(t *testing.T) {
 	now, table := time.Unix(1e9, 0), new(persisttest.Table)
-	cfg := &Config{Keys: workloadkeys.Of(workloadkeystest.NewPolicy("p").Keys()), DiskBytes: 10 * imagesShare << 10, Clock: func() time.Time { return now }}
+	cfg := &Config{Keys: workloadkeys.Of(workloadkeystest.NewPolicy("p").Keys()), DiskBytes: 10 * imagesQuotaDivisor << 10, Clock: func() time.Time { return now }}
 	hosts, err := OpenTable(t.Context(), cfg, table, true)
 	if err != nil {
 		t.Fatal(err)
@@ -39,7 +39,7 @@ func TestImagesMakeRoom(t *testing.T) {
 	put(key(0, 1), 1<<10)
 	put(key(0, 2), 1<<10)
 	want := []ImageKey{key(0, 1), key(0, 2), key(4, 0), key(5, 0), key(6, 0), key(7, 0), key(8, 0), key(9, 0), key(10, 0)}
-	all, err := images.read(t.Context(), prefixImage)
+	all, err := images.readRecords(t.Context(), prefixImage)
 	if left := slices.Sorted(maps.Keys(all)); err != nil || !slices.Equal(left, want) {
 		t.Errorf("left are\n%q, %v; want\n%q", left, err, want)
 	}

@@ -10,8 +10,9 @@ import (
 	"github.com/claviger/claviger/internal/statefile"
 )
 
-// InfoFile is a JSON file beside ListFile, by the rules of package statefile. ListFile cannot get more fields, because hosts of the first release
-// drop each record that is no project. They leave InfoFile alone. It can demand a later program.
+// InfoFile is a JSON file next to ListFile that follows the rules of package statefile. It exists because ListFile
+// cannot be extended: hosts of the first software release drop every record there that is not a project, but they leave
+// InfoFile alone. InfoFile can also declare that the directory requires a later software release.
 const (
 	InfoFile    = ListFile + ".json"
 	infoVersion = 1
@@ -19,13 +20,16 @@ const (
 )
 
 type info struct {
-	// Holder tells these files from those of other hosts, in the cluster's list of who needs which version of the keys. Backups have it.
+	// Holder distinguishes this directory from those of other hosts, in the cluster's record of who needs which key
+	// version. It is included in backups.
 	Holder string `json:"holder,omitempty"`
 }
 
-// readInfo refuses files that only a later program can keep. Raw is nil if there is no file.
+// readInfo reads InfoFile, and fails if the directory requires a later software release. The result raw is nil if the
+// file does not exist.
 func readInfo(files persist.Files) (i info, raw []byte, err error) {
-	if raw, err = readFile(files, InfoFile, maxInfoFile); err != nil || raw == nil {
+	raw, err = readFile(files, InfoFile, maxInfoFile)
+	if err != nil || raw == nil {
 		return i, nil, err
 	}
 	err = statefile.Read(raw, infoVersion, &i)
@@ -34,22 +38,34 @@ func readInfo(files persist.Files) (i info, raw []byte, err error) {
 
 var holderID = regexp.MustCompile(`^[a-z0-9]{1,32}$`)
 
-// Holder returns the name that approvers see for the projects in these files. Without create, it is empty if there is none yet.
+// Holder returns the name under which approvers see the projects in this directory as a key holder. If there is no name
+// yet, it generates one if create is set, and returns "" otherwise.
 func (d *Disk) Holder(create bool) (string, error) {
-	d.naming.Lock()
-	defer d.naming.Unlock()
+	d.infoMu.Lock()
+	defer d.infoMu.Unlock()
 	i, raw, err := readInfo(d.files)
-	if err != nil || (!holderID.MatchString(i.Holder) && !create) {
+	if err != nil {
 		return "", err
 	}
 	if !holderID.MatchString(i.Holder) {
-		i.Holder = strings.ToLower(rand.Text()[:12])
-		fields := map[string]json.RawMessage{}
-		_ = json.Unmarshal(raw, &fields) // a later program may have written more
-		fields["holder"] = json.RawMessage(`"` + i.Holder + `"`)
-		if raw, err = json.Marshal(fields); err == nil {
-			err = replaceFile(d.files, InfoFile, raw)
+		if !create {
+			return "", nil
 		}
+		i.Holder = strings.ToLower(rand.Text()[:12])
+		err = writeHolder(d.files, raw, i.Holder)
 	}
 	return "functions/files-" + i.Holder, err
+}
+
+// writeHolder sets the holder in InfoFile, whose current content is previous. It preserves all other fields, because a
+// later software release may have written some.
+func writeHolder(files persist.Files, previous []byte, holder string) error {
+	fields := map[string]json.RawMessage{}
+	_ = json.Unmarshal(previous, &fields) // previous is nil if there is no file yet
+	fields["holder"] = json.RawMessage(`"` + holder + `"`)
+	raw, err := json.Marshal(fields)
+	if err != nil {
+		return err
+	}
+	return replaceFile(files, InfoFile, raw)
 }

@@ -19,31 +19,32 @@ import (
 	"github.com/claviger/claviger/internal/lifecycle/stores"
 )
 
-// Hosts that share a Table have one more store there, the hosts' store. It has the catalog, and the list of hosts (see package site).
+// Hosts that share a Table keep one additional store in it, called the hosts' store. It contains the catalog, and the
+// list of hosts (see package site).
 const (
 	HostsStore = "hosts"
 
-	prefixEntry  = "c/"      // then a project → its Entry
-	prefixOwner  = "o/"      // then an owner's key and a project
-	prefixBranch = "b/"      // then a project that began anew here → its branch
-	prefixHead   = "r/"      // then the id that names a store's register → its newest version; see persist.Heads
-	prefixComing = "coming/" // then a project that is in the files of a host → that host's address
-	keyTotals    = "n"
+	prefixEntry   = "c/"      // + project id → its Entry
+	prefixOwner   = "o/"      // + owner's public key + project id; an index without values
+	prefixBranch  = "b/"      // + id of a project that was started afresh at this site → its branch
+	prefixHead    = "r/"      // + key id of a store → its newest version; see persist.Heads
+	prefixPending = "coming/" // + id of a project that is still in a host's local files → that host's address
+	keyTotals     = "n"       // → Totals
 
-	// StoreTime bounds one transaction of the hosts' store.
+	// StoreTime is the timeout of one transaction on the hosts' store.
 	StoreTime = 10 * time.Second
 	// LookTime is how long a call waits for the database and the cluster before its function runs.
 	LookTime = 15 * time.Second
 )
 
-// HostsID names the key and the register of the hosts' store, in place of a project's id.
+// HostsID is the key id of the hosts' store.
 var HostsID = wire.ProjectID(sha256.Sum256(framing.Fields("claviger/functions/hosts/v1")))
 
 // Table is the catalog of hosts that share a database.
 type Table struct {
 	Store *persist.Map   // the hosts' store
-	Heads *persist.Heads // nil if each project keeps a register of its own
-	// Away, if set, says that the database or the cluster is known to be out of reach.
+	Heads *persist.Heads // nil if each project keeps its own rollback register
+	// Away, if set, returns an error while the database or the cluster is known to be unreachable.
 	Away func() error
 
 	cfg    *Config
@@ -52,32 +53,46 @@ type Table struct {
 	images Images
 }
 
-// OpenTable opens the hosts' store. With create it makes one, if there is none.
+// OpenTable opens the catalog in a database. If create is set, it creates the hosts' store if that does not exist.
 func OpenTable(ctx context.Context, cfg *Config, table persist.Table, create bool) (*Table, error) {
-	o, open := cfg.StoreOptions(HostsStore, HostsID), persist.Open
-	if o.Table = table; create {
-		open = persist.OpenOrCreate
-	}
-	store, err := open(ctx, o)
-	if errors.Is(err, persist.ErrWrongKey) && !errors.Is(err, persist.ErrRetired) && !errors.Is(err, persist.ErrLostRotation) {
-		err = fmt.Errorf("%w: the database belongs to hosts with another runtime; configure the same runtime, or use another database%s", err, cfg.OrLostRotation())
-	}
-	if err == nil {
-		err = CheckRegister(store, o.Register)
-	}
+	o := cfg.StoreOptions(HostsStore, HostsID)
+	o.Table = table
+	store, err := openHostsStore(ctx, cfg, o, create)
 	if err != nil {
 		return nil, fmt.Errorf("functions: opening the shared host store: %w", err)
 	}
+
 	t := &Table{Store: store, cfg: cfg, table: table, images: Images{cfg, table, store}}
 	if _, joint := table.(persist.Joint); joint && o.Register != nil {
-		if t.Heads, err = persist.NewHeads(store, prefixHead, func() bool { return true }); err != nil {
+		t.Heads, err = persist.NewHeads(store, prefixHead, func() bool { return true })
+		if err != nil {
 			return nil, errors.Join(err, store.Close())
 		}
 	}
 	return t, nil
 }
 
-// CheckRegister closes a store that has a register and was opened without it. Its next version would be one that no register confirms.
+func openHostsStore(ctx context.Context, cfg *Config, o persist.Options, create bool) (*persist.Map, error) {
+	open := persist.Open
+	if create {
+		open = persist.OpenOrCreate
+	}
+	store, err := open(ctx, o)
+	if errors.Is(err, persist.ErrWrongKey) && !errors.Is(err, persist.ErrRetired) && !errors.Is(err, persist.ErrLostRotation) {
+		return nil, fmt.Errorf("%w: the database belongs to hosts with another runtime; configure the same runtime, or use another database%s",
+			err, cfg.OrLostRotation())
+	}
+	if err != nil {
+		return nil, err
+	}
+	if err := CheckRegister(store, o.Register); err != nil {
+		return nil, err
+	}
+	return store, nil
+}
+
+// CheckRegister closes the store and returns an error if the store has a rollback register, but was opened without it
+// (r is nil). Otherwise the store's next commit would create a version that no register confirms.
 func CheckRegister(store *persist.Map, r persist.Register) error {
 	if stats, err := store.Stats(); err != nil || (r == nil && stats.Registered > 0) {
 		return errors.Join(cmp.Or(err, stores.ErrRegisterGone), store.Close())
@@ -85,21 +100,23 @@ func CheckRegister(store *persist.Map, r persist.Register) error {
 	return nil
 }
 
-func keyOf(prefix string, id wire.ProjectID) []byte { return append([]byte(prefix), id[:]...) }
+// projectKey returns a key of the hosts' store: the prefix, followed by the project's id.
+func projectKey(prefix string, id wire.ProjectID) []byte { return append([]byte(prefix), id[:]...) }
 
-// idIn is the inverse of keyOf.
-func idIn(key []byte, prefix string) (id wire.ProjectID, ok bool) {
+// projectIDInKey is the inverse of projectKey.
+func projectIDInKey(key []byte, prefix string) (id wire.ProjectID, ok bool) {
 	copy(id[:], key[len(prefix):])
 	return id, len(key) == len(prefix)+len(id)
 }
 
-// readEntry returns nil for an entry that is missing or damaged.
-func readEntry(tx *persist.Tx, id wire.ProjectID) (e *Entry, there bool) {
-	found, there, err := records.Get[Entry](tx, keyOf(prefixEntry, id))
-	if err != nil || !there {
-		return nil, there
+// readEntry returns a project's entry, or nil if it is missing or damaged. The result exists is also true for a damaged
+// entry.
+func readEntry(tx *persist.Tx, id wire.ProjectID) (e *Entry, exists bool) {
+	entry, exists, err := records.Get[Entry](tx, projectKey(prefixEntry, id))
+	if err != nil || !exists {
+		return nil, exists
 	}
-	return &found, true
+	return &entry, true
 }
 
 // Read implements Catalog.
@@ -125,30 +142,35 @@ func (t *Table) ReadAll(ctx context.Context, ids []wire.ProjectID) []*Entry {
 func (t *Table) Write(id wire.ProjectID, e *Entry) error {
 	ctx, cancel := context.WithTimeout(context.Background(), StoreTime)
 	defer cancel()
-	return t.Store.Update(ctx, func(tx *persist.Tx) error { return errors.Join(putWork(tx, id, e), putEntry(tx, id, e)) })
+	return t.Store.Update(ctx, func(tx *persist.Tx) error {
+		return errors.Join(updateWorkIndex(tx, id, e), putEntry(tx, id, e))
+	})
 }
 
-// putEntry replaces an entry, and keeps the totals and the owners' lists in step.
+// putEntry replaces an entry, and updates the totals and the index of owners to match.
 func putEntry(tx *persist.Tx, id wire.ProjectID, e *Entry) error {
-	before, there := readEntry(tx, id)
+	before, existed := readEntry(tx, id)
 	before = cmp.Or(before, &Entry{})
 	totals, err := readTotals(tx)
 	if err != nil {
 		return err
 	}
-	if !there {
+	if !existed {
 		totals.Projects++
 	}
-	if totals.Bytes = max(0, totals.Bytes+e.Bytes-before.Bytes); !there || e.Bytes != before.Bytes {
+	totals.Bytes = max(0, totals.Bytes+e.Bytes-before.Bytes)
+	if !existed || e.Bytes != before.Bytes {
 		err = records.Put(tx, []byte(keyTotals), totals)
 	}
+
 	if len(before.Owner) > 0 && !before.Owner.Equal(e.Owner) { // a deleted project has no owner
-		err = errors.Join(err, tx.Delete(keyOf(prefixOwner+string(before.Owner), id)))
+		err = errors.Join(err, tx.Delete(projectKey(prefixOwner+string(before.Owner), id)))
 	}
-	if key := keyOf(prefixOwner+string(e.Owner), id); len(e.Owner) > 0 && !records.Any(tx, string(key)) {
-		err = errors.Join(err, tx.Put(key, nil))
+	ownerKey := projectKey(prefixOwner+string(e.Owner), id)
+	if len(e.Owner) > 0 && !records.Any(tx, string(ownerKey)) {
+		err = errors.Join(err, tx.Put(ownerKey, nil))
 	}
-	return errors.Join(err, records.Put(tx, keyOf(prefixEntry, id), e))
+	return errors.Join(err, records.Put(tx, projectKey(prefixEntry, id), e))
 }
 
 // Owned implements Catalog.
@@ -156,10 +178,12 @@ func (t *Table) Owned(ctx context.Context, owner ed25519.PublicKey, found func(w
 	prefix := prefixOwner + string(owner)
 	err = t.Store.View(ctx, func(tx *persist.Tx) error {
 		for key := range tx.Keys([]byte(prefix)) {
-			id, _ := idIn(key, prefix)
-			if e, _ := readEntry(tx, id); tx.Err() != nil {
+			id, _ := projectIDInKey(key, prefix)
+			e, _ := readEntry(tx, id)
+			if tx.Err() != nil {
 				break
-			} else if e == nil {
+			}
+			if e == nil {
 				unread++
 			} else if owner.Equal(e.Owner) {
 				found(id, e)
@@ -171,16 +195,17 @@ func (t *Table) Owned(ctx context.Context, owner ed25519.PublicKey, found func(w
 }
 
 // Find implements Catalog.
-func (t *Table) Find(ctx context.Context, prefixes []string, most int) (ids []wire.ProjectID) {
+func (t *Table) Find(ctx context.Context, prefixes []string, limit int) (ids []wire.ProjectID) {
 	if len(prefixes) == 0 {
 		return nil
 	}
 	_ = t.Store.View(ctx, func(tx *persist.Tx) error {
 		for _, prefix := range prefixes {
-			whole, _ := hex.DecodeString(prefix[:len(prefix)&^1])
-			end := len(ids) + most
-			for key := range tx.Keys(append([]byte(prefixEntry), whole...)) {
-				if id, ok := idIn(key, prefixEntry); ok && strings.HasPrefix(id.String(), prefix) {
+			// Scan by the prefix's whole bytes. An odd last digit is compared below.
+			wholeBytes, _ := hex.DecodeString(prefix[:len(prefix)&^1])
+			end := len(ids) + limit
+			for key := range tx.Keys(append([]byte(prefixEntry), wholeBytes...)) {
+				if id, ok := projectIDInKey(key, prefixEntry); ok && strings.HasPrefix(id.String(), prefix) {
 					ids = append(ids, id)
 				}
 				if len(ids) == end {
@@ -193,31 +218,34 @@ func (t *Table) Find(ctx context.Context, prefixes []string, most int) (ids []wi
 	return ids
 }
 
-// Known implements Catalog. A project in this host's files counts, because it moves when it is opened.
+// Known implements Catalog. It includes projects in this host's local files, because they migrate when they are opened.
 func (t *Table) Known(ctx context.Context, id wire.ProjectID) (bool, error) {
-	if here, err := persist.Exists(t.cfg.Files, StoreName(id)); err != nil || here {
-		return here, err
+	if inFiles, err := persist.Exists(t.cfg.Files, StoreName(id)); err != nil || inFiles {
+		return inFiles, err
 	}
-	there, err := t.exists(ctx, id)
+	exists, err := t.storeExists(ctx, id)
 	if err != nil {
 		return false, fmt.Errorf("%w: %w", wire.ErrUnreached, err)
 	}
-	return there, nil
+	return exists, nil
 }
 
-func (t *Table) exists(ctx context.Context, id wire.ProjectID) (bool, error) {
+// storeExists reports whether the database contains a project's store.
+func (t *Table) storeExists(ctx context.Context, id wire.ProjectID) (bool, error) {
 	head, err := t.table.Head(ctx, StoreName(id), 0)
 	table, replicated := t.table.(persist.Replicated)
 	if err != nil || head.Version > 0 || !replicated {
 		return head.Version > 0, err
 	}
-	// A primary that a failover has replaced lacks the newest projects. The question that shows this is a write, so only listed projects get that far.
+
+	// The store seems to be missing, but this could be a former primary that a failover has replaced, and that lacks the
+	// newest projects. Lasting detects that. It costs a write, so it is used only for projects that the catalog lists.
 	if t.Away != nil && t.Away() != nil {
 		return false, wire.ErrUnreached
 	}
 	ctx, cancel := context.WithTimeout(ctx, LookTime)
 	defer cancel()
-	listed, err := records.Read(ctx, t.Store, func(tx *persist.Tx) (bool, error) { return tx.Has(keyOf(prefixEntry, id)) })
+	listed, err := records.Read(ctx, t.Store, func(tx *persist.Tx) (bool, error) { return tx.Has(projectKey(prefixEntry, id)) })
 	if err != nil || !listed {
 		return false, err
 	}
@@ -228,49 +256,55 @@ func (t *Table) exists(ctx context.Context, id wire.ProjectID) (bool, error) {
 // Branch returns the branch of a project, or nil.
 func (t *Table) Branch(ctx context.Context, id wire.ProjectID) ([]byte, error) {
 	return records.Read(ctx, t.Store, func(tx *persist.Tx) (branch []byte, err error) {
-		branch, _, err = tx.Get(keyOf(prefixBranch, id))
+		branch, _, err = tx.Get(projectKey(prefixBranch, id))
 		return branch, err
 	})
 }
 
-// Locate implements Catalog. Call Receive first.
+// Locate implements Catalog. The caller must call Receive first.
 func (t *Table) Locate(ctx context.Context, id wire.ProjectID, mode Mode) (wire.ProjectID, error) {
-	there, err := t.exists(ctx, id)
-	if err == nil && !there && mode == Existing {
-		err = persist.ErrNotFound
-	}
+	exists, err := t.storeExists(ctx, id)
 	if err != nil {
 		return id, err
 	}
+	if !exists && mode == Existing {
+		return id, persist.ErrNotFound
+	}
 	branch, err := t.Branch(ctx, id)
-	switch {
-	case err != nil, there:
+	if err != nil || exists {
 		return BranchOf(id, branch), err
-	case mode == Create && branch != nil: // of a store that is gone, or never came to be
+	}
+
+	if mode == Create && branch != nil { // left by a store that is gone, or was never created
 		return id, ErrElsewhere
-	case mode == Branch && (branch == nil || t.used(ctx, BranchOf(id, branch))): // another host may be making the store of an unused branch
-		if branch, err = t.replaceBranch(ctx, id, branch); err != nil {
+	}
+	// An unused branch is kept, because another host may be creating its store right now.
+	if mode == Branch && (branch == nil || t.mayBeUsed(ctx, BranchOf(id, branch))) {
+		branch, err = t.replaceBranch(ctx, id, branch)
+		if err != nil {
 			return id, err
 		}
 	}
-	return BranchOf(id, branch), t.takeRoom(ctx, id)
+	return BranchOf(id, branch), t.countNewProject(ctx, id)
 }
 
-// replaceBranch begins a new branch, unless another host has just done that.
-func (t *Table) replaceBranch(ctx context.Context, id wire.ProjectID, gone []byte) (branch []byte, err error) {
+// replaceBranch replaces the branch previous with a new one, and returns that. If another host has already replaced it,
+// it returns that host's branch.
+func (t *Table) replaceBranch(ctx context.Context, id wire.ProjectID, previous []byte) (branch []byte, err error) {
 	err = t.Store.Update(ctx, func(tx *persist.Tx) (err error) {
-		if branch, _, err = tx.Get(keyOf(prefixBranch, id)); err != nil || !bytes.Equal(branch, gone) {
+		branch, _, err = tx.Get(projectKey(prefixBranch, id))
+		if err != nil || !bytes.Equal(branch, previous) {
 			return err
 		}
 		branch = newBranch()
-		return tx.Put(keyOf(prefixBranch, id), branch)
+		return tx.Put(projectKey(prefixBranch, id), branch)
 	})
 	return branch, err
 }
 
-// used reports whether a store with this name may have been made.
-func (t *Table) used(ctx context.Context, named wire.ProjectID) bool {
-	r := t.cfg.Register(named)
+// mayBeUsed reports whether a store with this key id may have been created, according to its rollback register.
+func (t *Table) mayBeUsed(ctx context.Context, keyID wire.ProjectID) bool {
+	r := t.cfg.Register(keyID)
 	if r == nil {
 		return false
 	}
@@ -279,19 +313,21 @@ func (t *Table) used(ctx context.Context, named wire.ProjectID) bool {
 }
 
 // Options implements Catalog.
-func (t *Table) Options(id, named wire.ProjectID, _ persist.Files) persist.Options {
-	o := t.cfg.StoreOptions(StoreName(id), named)
-	if o.Table = t.table; o.Register != nil && t.Heads != nil {
-		o.Register = t.Heads.Register(string(named[:]), o.Register, func(newest [32]byte) persist.Register {
-			return t.cfg.Register(acceptedID(named, newest))
+func (t *Table) Options(id, keyID wire.ProjectID, _ persist.Files) persist.Options {
+	o := t.cfg.StoreOptions(StoreName(id), keyID)
+	o.Table = t.table
+	if o.Register != nil && t.Heads != nil {
+		o.Register = t.Heads.Register(string(keyID[:]), o.Register, func(newest [32]byte) persist.Register {
+			return t.cfg.Register(acceptedID(keyID, newest))
 		})
 	}
 	return o
 }
 
-// acceptedID names the register in which people accept an older state of a project in place of its newest version.
-func acceptedID(named wire.ProjectID, newest [32]byte) wire.ProjectID {
-	return sha256.Sum256(framing.Fields("claviger/functions/accepted/v1", named[:], newest[:]))
+// acceptedID returns the id of the register in which signers can accept an older state of a project in place of the
+// version newest.
+func acceptedID(keyID wire.ProjectID, newest [32]byte) wire.ProjectID {
+	return sha256.Sum256(framing.Fields("claviger/functions/accepted/v1", keyID[:], newest[:]))
 }
 
 // Images implements Catalog.

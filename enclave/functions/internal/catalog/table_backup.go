@@ -14,33 +14,43 @@ import (
 	"github.com/claviger/claviger/internal/backup"
 )
 
-// comingAtOnce is how many entries one transaction of Announce changes.
-const comingAtOnce = 8192
+// announceBatchSize is the maximum number of entries that one transaction of Announce changes.
+const announceBatchSize = 8192
 
-// Announce says which projects a host is going to bring from its files, in place of its earlier list. Without that, a backup at another host
-// would lack these projects and not say so.
+// Announce records which projects the host at address still has to migrate from its local files, and replaces that host's
+// earlier list. Without this record, a backup made at another host would silently omit those projects.
 func (t *Table) Announce(ctx context.Context, address string, coming []wire.ProjectID) error {
-	here := map[string]bool{}
-	for _, id := range coming {
-		here[string(keyOf(prefixComing, id))] = true
+	if err := t.replacePending(ctx, address, coming); err != nil {
+		return fmt.Errorf("functions: announcing file-based projects to the other hosts: %w", err)
 	}
-	changes := slices.Collect(maps.Keys(here))
+	return nil
+}
+
+func (t *Table) replacePending(ctx context.Context, address string, ids []wire.ProjectID) error {
+	pending := map[string]bool{}
+	for _, id := range ids {
+		pending[string(projectKey(prefixPending, id))] = true
+	}
+
+	// The keys to change are those of the new list, and those of this host that are no longer in it.
+	changes := slices.Collect(maps.Keys(pending))
 	err := t.Store.View(ctx, func(tx *persist.Tx) error {
-		for key, at := range tx.Prefix([]byte(prefixComing)) {
-			if string(at) == address && !here[string(key)] {
+		for key, host := range tx.Prefix([]byte(prefixPending)) {
+			if string(host) == address && !pending[string(key)] {
 				changes = append(changes, string(key))
 			}
 		}
 		return nil
 	})
+	if err != nil {
+		return err
+	}
+
 	slices.Sort(changes)
-	for part := range slices.Chunk(changes, comingAtOnce) {
-		if err != nil {
-			break
-		}
-		err = t.Store.Update(ctx, func(tx *persist.Tx) (err error) {
-			for _, key := range part {
-				if here[key] {
+	for batch := range slices.Chunk(changes, announceBatchSize) {
+		err := t.Store.Update(ctx, func(tx *persist.Tx) (err error) {
+			for _, key := range batch {
+				if pending[key] {
 					err = errors.Join(err, tx.Put([]byte(key), []byte(address)))
 				} else {
 					err = errors.Join(err, tx.Delete([]byte(key)))
@@ -48,85 +58,96 @@ func (t *Table) Announce(ctx context.Context, address string, coming []wire.Proj
 			}
 			return err
 		})
-	}
-	if err != nil {
-		return fmt.Errorf("functions: announcing file-based projects to the other hosts: %w", err)
+		if err != nil {
+			return err
+		}
 	}
 	return nil
 }
 
-// Stores implements Catalog. The hosts' store is the last.
+// Stores implements Catalog. The hosts' store comes last.
 func (t *Table) Stores(ctx context.Context) ([]string, error) {
-	names, err := records.Read(ctx, t.Store, new(census).read)
+	names, err := records.Read(ctx, t.Store, new(inventory).readStores)
 	return append(names, HostsStore), err
 }
 
-// Backup implements Catalog. Images are left out, because hosts make them again.
+// Backup implements Catalog. It omits images, because hosts can recreate them.
 func (t *Table) Backup(ctx context.Context, w *backup.Writer, _ func(wire.ProjectID) (wire.ProjectID, error)) error {
-	var c census
+	var c inventory
 	copied, err := w.Table(ctx, &backup.Table{
 		TableCopy: persist.TableCopy{
-			Table: t.table, Common: t.Store, Expected: c.read, AdoptRegister: true,
+			Table:         t.table,
+			Common:        t.Store,
+			Expected:      c.readStores,
+			AdoptRegister: true,
 			Register: func(store string) (persist.Register, error) {
-				return t.Options(wire.ProjectID{}, c.named(store), nil).Register, nil
+				return t.Options(wire.ProjectID{}, c.keyIDOf(store), nil).Register, nil
 			},
-			Keys: func(store string) persist.KeyVersions { return t.cfg.StoreKeys(c.named(store)) },
+			Keys: func(store string) persist.KeyVersions { return t.cfg.StoreKeys(c.keyIDOf(store)) },
 			Owns: func(store string) bool {
 				_, ok := ProjectOf(store)
 				return ok
 			},
 		},
-		RegisterOf: func(store string) string { return storeKeyName(c.named(store)) },
+		RegisterOf: func(store string) string { return storeKeyName(c.keyIDOf(store)) },
 	})
 	if err != nil {
 		return err
 	}
+
+	// Report the projects that are missing because they are still in the files of another host.
 	for _, s := range copied {
-		delete(c.coming, s.Name)
+		delete(c.pending, s.Name)
 	}
-	for _, name := range slices.Sorted(maps.Keys(c.coming)) {
-		if id, _ := ProjectOf(name); !t.inFiles(id) { // the host has named its own
-			w.LeaveOut(name, fmt.Errorf("it is still in the files of the host at %.200s: let that host migrate it into the database, and make another backup", c.coming[name]))
+	for _, name := range slices.Sorted(maps.Keys(c.pending)) {
+		id, _ := ProjectOf(name)
+		if t.mayBeInFiles(id) { // the caller reports the projects in this host's own files
+			continue
 		}
+		w.LeaveOut(name, fmt.Errorf("it is still in the files of the host at %.200s: let that host migrate it into the database, and make another backup",
+			c.pending[name]))
 	}
 	return nil
 }
 
-// census is what the hosts' store says of all projects at one moment.
-type census struct {
+// inventory is a snapshot of what the hosts' store records about all projects.
+type inventory struct {
 	branches map[wire.ProjectID][]byte
-	coming   map[string]string // names of stores → the address of the host that has their files
+	pending  map[string]string // store name → the address of the host that still has the store in its files
 }
 
-// read returns the stores of all projects that have an entry. A project gets an empty entry before its store is made. That entry stays if the
-// cluster refuses the store, so it counts only if the heads have the store.
-func (c *census) read(tx *persist.Tx) (names []string, err error) {
+// readStores fills the inventory, and returns the store names of all projects that have an entry. A project gets an
+// empty entry before its store is created, and that entry remains if the cluster refuses the new store. So an empty
+// entry counts only if persist.Heads has recorded a version of the store.
+func (c *inventory) readStores(tx *persist.Tx) (names []string, err error) {
 	idOf := func(key []byte, prefix string) wire.ProjectID {
-		id, ok := idIn(key, prefix)
+		id, ok := projectIDInKey(key, prefix)
 		if !ok {
 			err = fmt.Errorf("%w: a key of the shared host store", wire.ErrFormat)
 		}
 		return id
 	}
-	c.branches, c.coming = map[wire.ProjectID][]byte{}, map[string]string{}
+	c.branches = map[wire.ProjectID][]byte{}
+	c.pending = map[string]string{}
 	for key, branch := range tx.Prefix([]byte(prefixBranch)) {
 		c.branches[idOf(key, prefixBranch)] = branch
 	}
-	for key, at := range tx.Prefix([]byte(prefixComing)) {
-		c.coming[StoreName(idOf(key, prefixComing))] = string(at)
+	for key, host := range tx.Prefix([]byte(prefixPending)) {
+		c.pending[StoreName(idOf(key, prefixPending))] = string(host)
 	}
-	empty, merr := wire.Codec.Marshal(&Entry{})
+
+	empty, marshalErr := wire.Codec.Marshal(&Entry{})
 	for key, entry := range tx.Prefix([]byte(prefixEntry)) {
 		store := StoreName(idOf(key, prefixEntry))
-		if !bytes.Equal(entry, empty) || records.Any(tx, string(keyOf(prefixHead, c.named(store)))) {
+		if !bytes.Equal(entry, empty) || records.Any(tx, string(projectKey(prefixHead, c.keyIDOf(store)))) {
 			names = append(names, store)
 		}
 	}
-	return names, errors.Join(err, merr, tx.Err())
+	return names, errors.Join(err, marshalErr, tx.Err())
 }
 
-// named returns the id that names the key and the register of a store.
-func (c *census) named(store string) wire.ProjectID {
+// keyIDOf returns the key id of the store with the given name.
+func (c *inventory) keyIDOf(store string) wire.ProjectID {
 	if id, ok := ProjectOf(store); ok {
 		return BranchOf(id, c.branches[id])
 	}

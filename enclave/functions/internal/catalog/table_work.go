@@ -11,42 +11,48 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 )
 
-// A site may have very many projects with schedules, and a host reads only what has changed. So the projects with work are in 256 parts, by the
-// first byte of their ids. Each part has a counter of its changes.
+// The hosts' store has an index of the projects with background work. A site may have very many of them, so a host must
+// be able to read only what has changed. The index is therefore split into 256 partitions by the first byte of the
+// project id, and each partition has a change counter.
 const (
-	prefixWork   = "w/" // then a project that has schedules or jobs → the sequence number of its deployment
-	keyCounters  = "g"
+	prefixWork   = "w/" // + id of a project that has schedules or jobs → the sequence number of its deployment
+	keyCounters  = "g"  // → the change counters of all partitions
 	WorkParts    = 256
-	countersSize = 4 * WorkParts
+	counterSize  = 4 // bytes
+	countersSize = counterSize * WorkParts
 )
 
-// WorkPart has projects with work, and the sequence numbers of their deployments.
+// WorkPart is one partition of the work index. It maps each project to the sequence number of its deployment.
 type WorkPart map[wire.ProjectID]uint64
 
-// News is what has changed in the catalog since a host has read it.
+// News is what has changed in the catalog since a host last read it.
 type News struct {
 	Totals   Totals
-	Counters []byte // for the next ReadNews
-	Parts    map[int]WorkPart
+	Counters []byte           // to be passed to the next ReadNews
+	Parts    map[int]WorkPart // the partitions that have changed
 }
 
-// ReadNews reads the parts whose counters differ from the known ones.
+// ReadNews reads the totals, and the partitions of the work index whose counters differ from those in known.
 func ReadNews(tx *persist.Tx, known []byte) (n News, err error) {
 	n.Parts = map[int]WorkPart{}
-	if n.Totals, err = readTotals(tx); err != nil {
+	n.Totals, err = readTotals(tx)
+	if err != nil {
 		return n, err
 	}
-	if n.Counters, _, err = tx.Get([]byte(keyCounters)); err != nil {
+	n.Counters, _, err = tx.Get([]byte(keyCounters))
+	if err != nil {
 		return n, err
 	}
-	all := len(known) != countersSize || len(n.Counters) != countersSize
+
+	haveCounters := len(known) == countersSize && len(n.Counters) == countersSize
 	for part := range WorkParts {
-		if at := 4 * part; !all && bytes.Equal(known[at:at+4], n.Counters[at:at+4]) {
+		at := counterSize * part
+		if haveCounters && bytes.Equal(known[at:at+counterSize], n.Counters[at:at+counterSize]) {
 			continue
 		}
 		n.Parts[part] = WorkPart{}
 		for key, raw := range tx.Prefix(append([]byte(prefixWork), byte(part))) {
-			if id, ok := idIn(key, prefixWork); ok && len(raw) == 8 {
+			if id, ok := projectIDInKey(key, prefixWork); ok && len(raw) == 8 {
 				n.Parts[part][id] = binary.BigEndian.Uint64(raw)
 			}
 		}
@@ -54,7 +60,7 @@ func ReadNews(tx *persist.Tx, known []byte) (n News, err error) {
 	return n, tx.Err()
 }
 
-// MakeCounters stores the counters, if there are none. Without them a host reads all parts each time.
+// MakeCounters creates the change counters if they do not exist. Without them, ReadNews reads all partitions every time.
 func MakeCounters(tx *persist.Tx) error {
 	counters, _, err := tx.Get([]byte(keyCounters))
 	if err != nil || len(counters) == countersSize {
@@ -63,15 +69,16 @@ func MakeCounters(tx *persist.Tx) error {
 	return tx.Put([]byte(keyCounters), make([]byte, countersSize))
 }
 
-// putWork notes whether a project has work.
-func putWork(tx *persist.Tx, id wire.ProjectID, e *Entry) error {
-	key := keyOf(prefixWork, id)
+// updateWorkIndex adds a project to the work index or removes it, according to its entry. If that changes the index, it
+// also increments the partition's counter.
+func updateWorkIndex(tx *persist.Tx, id wire.ProjectID, e *Entry) error {
+	key := projectKey(prefixWork, id)
 	var next []byte
 	if e.Works {
 		next = binary.BigEndian.AppendUint64(nil, e.Sequence)
 	}
-	before, there, err := tx.Get(key)
-	if err != nil || (there == e.Works && bytes.Equal(before, next)) {
+	before, listed, err := tx.Get(key)
+	if err != nil || (listed == e.Works && bytes.Equal(before, next)) {
 		return err
 	}
 	if e.Works {
@@ -79,19 +86,21 @@ func putWork(tx *persist.Tx, id wire.ProjectID, e *Entry) error {
 	} else {
 		err = tx.Delete(key)
 	}
-	counters, _, cerr := tx.Get([]byte(keyCounters))
+
+	counters, _, countersErr := tx.Get([]byte(keyCounters))
 	if len(counters) != countersSize {
 		counters = make([]byte, countersSize)
 	}
-	counter := counters[4*int(id[0]):]
+	counter := counters[counterSize*int(id[0]):]
 	binary.BigEndian.PutUint32(counter, binary.BigEndian.Uint32(counter)+1)
-	return errors.Join(err, cerr, tx.Put([]byte(keyCounters), counters))
+	return errors.Join(err, countersErr, tx.Put([]byte(keyCounters), counters))
 }
 
-// Attended implements Catalog. Another host may have taken back the note that the project has work.
+// Attended implements Catalog. It reads the hosts' store, because another host may have removed the project from the work
+// index, or may have planned its next work for later.
 func (t *Table) Attended(ctx context.Context, id wire.ProjectID) bool {
 	attended, _ := records.Read(ctx, t.Store, func(tx *persist.Tx) (bool, error) {
-		works, err := tx.Has(keyOf(prefixWork, id))
+		works, err := tx.Has(projectKey(prefixWork, id))
 		e, _ := readEntry(tx, id)
 		return works && e != nil && e.Due == 0, err
 	})
