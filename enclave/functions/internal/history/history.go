@@ -1,10 +1,17 @@
-// Package history lets callers notice that a project's data was put back.
+// Package history lets callers detect that a project's data was rolled back.
 //
-// A seal proves that stored data is genuine, but not that it is the newest. So callers keep the newest state that they have seen, and a
-// project's store knows its own history. A caller whose state is not in that history has seen data that is gone.
+// Authenticated encryption proves that stored data is genuine, but not that it is the newest. So each caller keeps the
+// newest state that it has seen, and a project's store records its own history. If a caller's state is not part of that
+// history, the caller has seen data that the store has since lost.
 //
-// Three things name a state. A life lasts from the creation of a project to its deletion. A term is the work of one process on the project.
-// Both are random, so a state after a rollback never passes for one before it. The version counts changes.
+// A state is identified by three values:
+//
+//   - The life identifies the project from its creation to its deletion.
+//   - The term identifies the changes that one process has made to the project.
+//   - The version counts changes.
+//
+// Life and term are random, so a state written after a rollback cannot be mistaken for one from before it. Callers
+// receive states in encrypted form, which is called a mark.
 package history
 
 import (
@@ -19,26 +26,31 @@ import (
 )
 
 const (
-	keyState   = "s/state"  // the newest state
-	prefixTerm = "s/reign/" // then a life and a term that is over → its last version
-	keyLives   = "s/lives"  // see lives
+	keyState   = "s/state"  // → the newest state
+	prefixTerm = "s/reign/" // + life + term → the last version of that term, which has ended
+	keyLives   = "s/lives"  // → the encoded lifeEnds
 
-	// MaxTerms is how many terms a store remembers. States of older terms pass, so that no honest caller is refused. A host that wants to hide
-	// a rollback in this way must start the runtime that often, with a change each time.
+	// MaxTerms is how many ended terms a store remembers. States of older terms are accepted, so that no honest caller
+	// is refused. To hide a rollback in this way, the untrusted host must restart the runtime that many times, with a
+	// change of the data each time.
 	MaxTerms = 1000
+	// maxLives is how many lives a store remembers.
 	maxLives = 32
+
+	// versionSize is the size of an encoded version, in bytes.
+	versionSize = 8
 )
 
 type randomID = [wire.IDSize]byte
 
-// State names one state of a project's data: life, term and version. The zero State is none.
-type State [2*wire.IDSize + 8]byte
+// State identifies one state of a project's data by its life, term and version. The zero State means "no state".
+type State [2*wire.IDSize + versionSize]byte
 
 func newState(life, term randomID, version uint64) State {
 	return State(binary.BigEndian.AppendUint64(append(life[:], term[:]...), version))
 }
 
-// Life returns the random bytes that all states of one life have.
+// Life returns the random id that all states of one life share.
 func (s State) Life() []byte { return s[:wire.IDSize] }
 
 func (s State) life() randomID        { return randomID(s[:]) }
@@ -47,11 +59,13 @@ func (s State) version() uint64       { return binary.BigEndian.Uint64(s[2*wire.
 func (s State) sameTerm(t State) bool { return s.life() == t.life() && s.term() == t.term() }
 func (s State) termKey() []byte       { return append([]byte(prefixTerm), s[:2*wire.IDSize]...) }
 
-// lives has one state without a term for each life, the newest last. All states of that life pass up to that version: the owner has ended the
-// life there, or the store has forgotten their terms.
-type lives []State
+// lifeEnds covers the part of the history for which the store has no terms, either because the owner deleted the project
+// or because the terms were forgotten. It has one State per life, with a zero term, the most recently changed last. Any
+// state of that life is accepted up to that version.
+type lifeEnds []State
 
-func (l lives) last(life randomID) (version uint64) {
+// lastVersion returns the version up to which the states of a life are accepted, or 0 for an unknown life.
+func (l lifeEnds) lastVersion(life randomID) (version uint64) {
 	for _, s := range l {
 		if s.life() == life {
 			version = s.version()
@@ -60,22 +74,22 @@ func (l lives) last(life randomID) (version uint64) {
 	return version
 }
 
-// with lets the states of a life pass up to the version of end.
-func (l lives) with(end State) lives {
-	last := max(end.version(), l.last(end.life()))
+// withEnd returns a copy of l that accepts the states of end's life at least up to end's version.
+func (l lifeEnds) withEnd(end State) lifeEnds {
+	last := max(end.version(), l.lastVersion(end.life()))
 	l = slices.DeleteFunc(slices.Clone(l), func(s State) bool { return s.life() == end.life() })
 	l = append(l, newState(end.life(), randomID{}, last))
 	return l[max(0, len(l)-maxLives):]
 }
 
-func pack(list []State) (raw []byte) {
+func encodeStates(list []State) (raw []byte) {
 	for _, s := range list {
 		raw = append(raw, s[:]...)
 	}
 	return raw
 }
 
-func unpack(raw []byte) (list []State, err error) {
+func decodeStates(raw []byte) (list []State, err error) {
 	if len(raw)%len(State{}) != 0 {
 		return nil, fmt.Errorf("%w: a list of states", wire.ErrFormat)
 	}
@@ -97,27 +111,30 @@ func Current(tx *persist.Tx) (State, error) {
 	return State(raw), nil
 }
 
-// record is the history in a store.
+// record is the history of a store, as one transaction sees it.
 type record struct {
 	tx     *persist.Tx
 	newest State
-	past   lives
+	past   lifeEnds
 }
 
-func read(tx *persist.Tx) (r record, err error) {
+func readRecord(tx *persist.Tx) (r record, err error) {
 	r.tx = tx
 	if r.newest, err = Current(tx); err != nil || r.newest == (State{}) {
 		return r, err
 	}
 	raw, _, err := tx.Get([]byte(keyLives))
-	if err == nil {
-		r.past, err = unpack(raw)
+	if err != nil {
+		return r, err
 	}
+	r.past, err = decodeStates(raw)
 	return r, err
 }
 
-// inTerms reports whether a state is in a term that the store remembers. The states of a term are a chain, so its last version decides.
-func (r *record) inTerms(s State) (found, remembered bool, err error) {
+// findInTerms looks for a state in the terms that the store remembers. It reports whether the state was found, and
+// whether its term is remembered at all. The states of a term form a chain, so it is enough to compare with the term's
+// last version.
+func (r *record) findInTerms(s State) (found, remembered bool, err error) {
 	if r.newest.sameTerm(s) {
 		return s.version() <= r.newest.version(), true, nil
 	}
@@ -125,7 +142,7 @@ func (r *record) inTerms(s State) (found, remembered bool, err error) {
 	if err != nil || !remembered {
 		return false, false, err
 	}
-	if len(raw) != 8 {
+	if len(raw) != versionSize {
 		return false, true, fmt.Errorf("%w: the stored history", wire.ErrFormat)
 	}
 	return s.version() <= binary.BigEndian.Uint64(raw), true, nil
@@ -133,15 +150,16 @@ func (r *record) inTerms(s State) (found, remembered bool, err error) {
 
 // includes reports whether a state is the newest one, or came before it.
 func (r *record) includes(s State) (bool, error) {
-	found, remembered, err := r.inTerms(s)
+	found, remembered, err := r.findInTerms(s)
 	if err != nil || remembered {
 		return found, err
 	}
-	return s.version() <= r.past.last(s.life()), nil
+	return s.version() <= r.past.lastVersion(s.life()), nil
 }
 
-// advance gives the store its next state.
-func (r *record) advance(term randomID, version uint64) (State, error) {
+// writeNextState stores the next state. The first state of a store starts a new life. If the term changes, the previous
+// term is recorded as ended.
+func (r *record) writeNextState(term randomID, version uint64) (State, error) {
 	next := newState(r.newest.life(), term, version)
 	if r.newest == (State{}) {
 		next = newState(wire.NewInvocation(), term, version)
@@ -153,14 +171,15 @@ func (r *record) advance(term randomID, version uint64) (State, error) {
 	return next, r.tx.Put([]byte(keyState), next[:])
 }
 
+// putTerm records that a term has ended with the state last.
 func (r *record) putTerm(last State) error {
 	return r.tx.Put(last.termKey(), binary.BigEndian.AppendUint64(nil, last.version()))
 }
 
-// endedTerms returns the last state of each term that is over.
+// endedTerms returns the last state of each term that has ended.
 func (r *record) endedTerms() (last []State, err error) {
 	for key, raw := range r.tx.Prefix([]byte(prefixTerm)) {
-		if len(key) != len(prefixTerm)+2*wire.IDSize || len(raw) != 8 {
+		if len(key) != len(prefixTerm)+2*wire.IDSize || len(raw) != versionSize {
 			return nil, fmt.Errorf("%w: the stored history", wire.ErrFormat)
 		}
 		last = append(last, State(slices.Concat(key[len(prefixTerm):], raw)))
@@ -168,7 +187,7 @@ func (r *record) endedTerms() (last []State, err error) {
 	return last, nil
 }
 
-// dropOldTerms forgets the terms that ended first, if there are too many.
+// dropOldTerms forgets the oldest terms beyond MaxTerms, and extends r.past so that their states are still accepted.
 func (r *record) dropOldTerms() error {
 	terms, err := r.endedTerms()
 	if err != nil || len(terms) <= MaxTerms {
@@ -176,10 +195,10 @@ func (r *record) dropOldTerms() error {
 	}
 	slices.SortFunc(terms, func(a, b State) int { return cmp.Compare(a.version(), b.version()) })
 	for _, last := range terms[:len(terms)-MaxTerms] {
-		r.past = r.past.with(last)
+		r.past = r.past.withEnd(last)
 		if err := r.tx.Delete(last.termKey()); err != nil {
 			return err
 		}
 	}
-	return r.tx.Put([]byte(keyLives), pack(r.past))
+	return r.tx.Put([]byte(keyLives), encodeStates(r.past))
 }

@@ -17,18 +17,20 @@ import (
 // MarkSize is the size of a mark in bytes.
 const MarkSize = chacha20poly1305.NonceSizeX + len(State{}) + chacha20poly1305.Overhead
 
-// keyOldMarkKeys holds the mark keys of earlier versions, as keyring.Merge lists them. A caller can come back with a mark long after its key
-// was retired. The keys go along into backups and databases, and open nothing but old marks.
+// keyOldMarkKeys holds the mark keys of earlier key versions, in the format of keyring.Merge. They are needed because a
+// caller can return with a mark long after its key version was retired. The keys are copied into backups and databases
+// with the rest of the store, and they decrypt nothing but old marks.
 const keyOldMarkKeys = "s/mark-keys"
 
-// Marks seals states for callers, under a key that all hosts of a runtime have. Each mark differs from all others. A version in the clear, or a
-// mark that stays the same, would tell a caller how much the others write.
+// Marks converts between states and marks. A mark is a state that is encrypted for a caller to keep, with a key that all
+// hosts of a runtime share. The encryption is randomized, because a readable version, or a mark that stays the same,
+// would reveal to a caller how much the other callers write.
 type Marks struct {
 	Keys *keyring.Ring
-	Old  func() []byte // the old mark keys that this host has
+	Old  func() []byte // returns the old mark keys that this host has
 }
 
-// Seal returns a mark of a state, and nil for the zero State.
+// Seal returns a new mark for a state of the project, or nil for the zero State.
 func (m Marks) Seal(id wire.ProjectID, s State) []byte {
 	if s == (State{}) {
 		return nil
@@ -38,7 +40,7 @@ func (m Marks) Seal(id wire.ProjectID, s State) []byte {
 	return m.Keys.Newest().Marks.Seal(nonce, nonce, s[:], id[:])
 }
 
-// Open opens a mark of the project under a live key.
+// Open decrypts a mark of the project with any live key version.
 func (m Marks) Open(id wire.ProjectID, mark []byte) (s State, ok bool) {
 	for _, k := range m.Keys.All() {
 		if s, ok = openMark(k.Marks, id, mark); ok {
@@ -48,22 +50,24 @@ func (m Marks) Open(id wire.ProjectID, mark []byte) (s State, ok bool) {
 	return s, ok
 }
 
-// openAny also tries the old keys in the project's store, and those of this host.
-func (m Marks) openAny(tx *persist.Tx, id wire.ProjectID, mark []byte) (s State, ok bool, err error) {
-	if s, ok = m.Open(id, mark); ok {
+// openWithAnyKey is like Open, but also tries the old mark keys of the project's store and of this host.
+func (m Marks) openWithAnyKey(tx *persist.Tx, id wire.ProjectID, mark []byte) (s State, ok bool, err error) {
+	s, ok = m.Open(id, mark)
+	if ok {
 		return s, true, nil
 	}
-	old, err := MarkKeys(tx, m.Old())
+	old, readErr := MarkKeys(tx, m.Old())
 	for key := range slices.Chunk(old, keyring.KeySize) {
 		aead, err := chacha20poly1305.NewX(key)
 		if err != nil {
 			return s, false, err
 		}
-		if s, ok = openMark(aead, id, mark); ok {
+		s, ok = openMark(aead, id, mark)
+		if ok {
 			break
 		}
 	}
-	return s, ok, err
+	return s, ok, readErr
 }
 
 func openMark(aead cipher.AEAD, id wire.ProjectID, mark []byte) (s State, ok bool) {
@@ -74,7 +78,8 @@ func openMark(aead cipher.AEAD, id wire.ProjectID, mark []byte) (s State, ok boo
 	return s, err == nil
 }
 
-// CatchUp asks for a newer key if a mark does not open. Another host may have noticed a rotation first.
+// CatchUp asks the cluster for new key versions if one of the marks cannot be decrypted. Another host may have noticed a
+// rotation first, and issued the mark under the new version.
 func (m Marks) CatchUp(ctx context.Context, id wire.ProjectID, shown [][]byte) error {
 	for _, mark := range shown {
 		if _, ok := m.Open(id, mark); !ok {
@@ -84,44 +89,48 @@ func (m Marks) CatchUp(ctx context.Context, id wire.ProjectID, shown [][]byte) e
 	return nil
 }
 
-// Check refuses marks of states that are not in the store's history.
+// Check returns a refusal unless every mark that a caller has shown is for a state in the store's history.
 func (m Marks) Check(tx *persist.Tx, id wire.ProjectID, shown [][]byte) (refused *wire.CallError, err error) {
 	if len(shown) == 0 {
 		return nil, nil
 	}
-	r, err := read(tx)
+	r, err := readRecord(tx)
 	if err != nil {
 		return nil, err
 	}
 	for _, mark := range shown {
-		s, ok, err := m.openAny(tx, id, mark)
+		s, ok, err := m.openWithAnyKey(tx, id, mark)
 		if err != nil {
 			return nil, err
 		}
 		if !ok {
-			return wire.Refuse(wire.CodeOlderState, "the caller's saved project state is damaged, belongs to another runtime, or dates from after a rotation that a recovery has lost"), nil
+			return wire.Refuse(wire.CodeOlderState,
+				"the caller's saved project state is damaged, belongs to another runtime, or dates from after a rotation that a recovery has lost"), nil
 		}
-		if there, err := r.includes(s); err != nil {
+		included, err := r.includes(s)
+		if err != nil {
 			return nil, err
-		} else if !there {
-			return r.refusal(s), nil
+		}
+		if !included {
+			return r.rollbackRefusal(s), nil
 		}
 	}
 	return nil, nil
 }
 
-// refusal says how the store differs from a state that a caller has seen.
-func (r *record) refusal(seen State) *wire.CallError {
+// rollbackRefusal returns a refusal that explains how the store differs from a state that a caller has seen.
+func (r *record) rollbackRefusal(seen State) *wire.CallError {
 	switch {
 	case r.newest == State{} || r.newest.life() != seen.life():
-		return wire.Refuse(wire.CodeOlderState, "the caller has seen project data that this host never had: the project has started over here, although its owner did not delete it")
+		return wire.Refuse(wire.CodeOlderState,
+			"the caller has seen project data that this host never had: the project has started over here, although its owner did not delete it")
 	case r.newest.version() < seen.version():
 		return wire.Refuse(wire.CodeOlderState, "the caller has seen newer data of this project: the host has rolled it back")
 	}
 	return wire.Refuse(wire.CodeOlderState, "the caller has seen different data of this project: the host has rolled it back, and it has changed since")
 }
 
-// MarkKeys returns the old mark keys in a project's store, together with more.
+// MarkKeys returns the old mark keys in a project's store, merged with the keys in more.
 func MarkKeys(tx *persist.Tx, more []byte) ([]byte, error) {
 	old, _, err := tx.Get([]byte(keyOldMarkKeys))
 	return keyring.Merge(old, more), err
@@ -130,8 +139,12 @@ func MarkKeys(tx *persist.Tx, more []byte) ([]byte, error) {
 // KeepMarkKeys adds old mark keys to those in a project's store.
 func KeepMarkKeys(tx *persist.Tx, more []byte) error {
 	before, _, err := tx.Get([]byte(keyOldMarkKeys))
-	if after := keyring.Merge(before, more); err == nil && !bytes.Equal(after, before) {
-		return tx.Put([]byte(keyOldMarkKeys), after)
+	if err != nil {
+		return err
 	}
-	return err
+	after := keyring.Merge(before, more)
+	if bytes.Equal(after, before) {
+		return nil
+	}
+	return tx.Put([]byte(keyOldMarkKeys), after)
 }

@@ -9,11 +9,12 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 )
 
-// ErrPutBack says that this process has seen a newer state than the store has.
+// ErrPutBack reports a rollback: this process has seen a state that is missing from the store's history.
 var ErrPutBack = errors.New("functions: the machine's host rolled back the project's data while the runtime was running")
 
-// Terms is what a process remembers of the stores that it has served. A project that is opened again goes on in the same term, so the
-// machine's host cannot make many terms by closing it. The zero Terms is ready.
+// Terms is what a process remembers about the stores that it has served. A project that is reopened continues in the
+// same term, so the untrusted host cannot create many terms by forcing the project to close. The zero value is ready to
+// use.
 type Terms struct {
 	mu     sync.Mutex
 	byLife map[projectLife]term
@@ -24,31 +25,36 @@ type projectLife struct {
 	life    randomID
 }
 
+// term is this process's term in one life of a project.
 type term struct {
-	id    randomID
-	seen  State  // the newest confirmed state
-	tried uint64 // the last version that was to be written. It may be on a disk, so it is not used again
+	id   randomID
+	seen State // the newest confirmed state
+	// lastAttempted is the highest version that this process has tried to write. It is never reused, because it may
+	// have reached the disk even if the commit failed.
+	lastAttempted uint64
 }
 
-// maxProjectLives bounds the memory. A life that is forgotten gets another term.
+// maxProjectLives bounds the memory that Terms uses. A life that has been evicted gets a new term.
 const maxProjectLives = 1 << 16
 
-func (t *Terms) of(project wire.ProjectID, life randomID) term {
+func (t *Terms) lookUp(project wire.ProjectID, life randomID) term {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.byLife[projectLife{project, life}]
 }
 
-func (t *Terms) change(project wire.ProjectID, life randomID, change func(*term)) {
+// updateTerm applies change to the term of a life. If there is no term yet it creates one, and evicts arbitrary other
+// terms to stay within maxProjectLives.
+func (t *Terms) updateTerm(project wire.ProjectID, life randomID, change func(*term)) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.byLife == nil {
 		t.byLife = map[projectLife]term{}
 	}
-	at := projectLife{project, life}
-	is, known := t.byLife[at]
+	key := projectLife{project, life}
+	own, known := t.byLife[key]
 	if !known {
-		is.id = wire.NewInvocation()
+		own.id = wire.NewInvocation()
 		for other := range t.byLife {
 			if len(t.byLife) < maxProjectLives {
 				break
@@ -56,51 +62,61 @@ func (t *Terms) change(project wire.ProjectID, life randomID, change func(*term)
 			delete(t.byLife, other)
 		}
 	}
-	change(&is)
-	t.byLife[at] = is
+	change(&own)
+	t.byLife[key] = own
 }
 
-// Confirmed notes a state that the store has had.
+// Confirmed records that the project's store has reached the committed state s.
 func (t *Terms) Confirmed(project wire.ProjectID, s State) {
 	if s == (State{}) {
 		return
 	}
-	t.change(project, s.life(), func(is *term) {
-		if s.version() > is.seen.version() {
-			is.seen = s
+	t.updateTerm(project, s.life(), func(own *term) {
+		if s.version() > own.seen.version() {
+			own.seen = s
 		}
 	})
 }
 
 // Seen returns the newest state that this process has seen in the life of s.
-func (t *Terms) Seen(project wire.ProjectID, s State) State { return t.of(project, s.life()).seen }
+func (t *Terms) Seen(project wire.ProjectID, s State) State { return t.lookUp(project, s.life()).seen }
 
-// Advance gives the store the state that a transaction makes. It is the transaction's last change.
+// Advance writes and returns the state that results from a transaction. It must be the transaction's last change. It
+// returns ErrPutBack if the store has lost a state that this process has seen.
 func (t *Terms) Advance(ctx context.Context, project wire.ProjectID, tx *persist.Tx) (State, error) {
-	r, err := read(tx)
+	r, err := readRecord(tx)
 	if err != nil {
 		return State{}, err
 	}
-	is := t.of(project, r.newest.life())
-	if err = r.checkHas(is.seen); errors.Is(err, ErrPutBack) {
-		err = blameHost(ctx, tx)
+	own := t.lookUp(project, r.newest.life())
+	err = r.checkIncludes(own.seen)
+	if errors.Is(err, ErrPutBack) {
+		err = confirmRollback(ctx, tx)
 	}
 	if err != nil {
 		return State{}, err
 	}
-	if is.id == (randomID{}) {
-		is.id = wire.NewInvocation()
+
+	if own.id == (randomID{}) {
+		own.id = wire.NewInvocation()
 	}
-	next, err := r.advance(is.id, max(r.newest.version(), is.tried)+1)
-	if err == nil {
-		t.change(project, next.life(), func(is *term) { is.id, is.tried = next.term(), max(is.tried, next.version()) })
+	next, err := r.writeNextState(own.id, max(r.newest.version(), own.lastAttempted)+1)
+	if err != nil {
+		return next, err
 	}
-	return next, err
+	t.updateTerm(project, next.life(), func(stored *term) {
+		stored.id = next.term()
+		stored.lastAttempted = max(stored.lastAttempted, next.version())
+	})
+	return next, nil
 }
 
-// blameHost returns ErrPutBack for a transaction that lacks a state, unless a later commit explains that. The commit of tx then fails by itself.
-func blameHost(ctx context.Context, tx *persist.Tx) error {
-	if err := tx.Confirm(ctx); err != nil { // until then, the version of tx counts commits that may fail
+// confirmRollback decides whether it is due to a rollback that tx does not see a known state, and returns ErrPutBack if
+// so. The other explanation is that the store has committed a later version since tx began. In that case it returns nil,
+// because the commit of tx will fail anyway.
+func confirmRollback(ctx context.Context, tx *persist.Tx) error {
+	// Until tx is confirmed, its version includes commits that may still fail.
+	if err := tx.Confirm(ctx); err != nil {
 		return err
 	}
 	if now, err := tx.Map().Stats(); err != nil || now.Version > tx.Version() {
@@ -109,22 +125,26 @@ func blameHost(ctx context.Context, tx *persist.Tx) error {
 	return ErrPutBack
 }
 
-// CheckHas returns ErrPutBack unless the store's history has a state that this process had seen before tx began.
+// CheckHas returns ErrPutBack unless the store's history includes seen. This process must have seen that state before tx
+// began.
 func CheckHas(tx *persist.Tx, seen State) error {
-	r, err := read(tx)
+	r, err := readRecord(tx)
 	if err != nil {
 		return err
 	}
-	return r.checkHas(seen)
+	return r.checkIncludes(seen)
 }
 
-func (r *record) checkHas(seen State) error {
+func (r *record) checkIncludes(seen State) error {
 	if seen == (State{}) {
 		return nil
 	}
-	there, err := r.includes(seen)
-	if err == nil && !there {
-		err = ErrPutBack
+	included, err := r.includes(seen)
+	if err != nil {
+		return err
 	}
-	return err
+	if !included {
+		return ErrPutBack
+	}
+	return nil
 }

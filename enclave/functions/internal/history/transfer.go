@@ -7,59 +7,65 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 )
 
-// A project that its owner deletes or moves goes on in another store. Its history goes along, or callers would take that for a rollback.
+// A project continues in another store when its owner migrates it, or deletes it and deploys it again. The history has to
+// be carried over, because callers would otherwise mistake the new store for a rollback.
 
-// Export returns the whole history, for Inherit.
+// Export returns the store's whole history, encoded for Inherit.
 func Export(tx *persist.Tx) ([]byte, error) {
-	r, err := read(tx)
+	r, err := readRecord(tx)
 	if err != nil || r.newest == (State{}) {
 		return nil, err
 	}
 	terms, err := r.endedTerms()
-	return pack(slices.Concat(r.past, terms, []State{r.newest})), err
+	return encodeStates(slices.Concat(r.past, terms, []State{r.newest})), err
 }
 
-// ErrNoHistory says that bytes are not from Export.
+// ErrNoHistory reports that the input of Inherit is not a result of Export.
 var ErrNoHistory = errors.New("invalid project history")
 
-// Inherit adds the history of another store, whose data comes here. It changes nothing of this store's own life.
+// Inherit adds the exported history of another store, whose data is migrating into this one. It ignores states of this
+// store's own life.
 func Inherit(tx *persist.Tx, exported []byte) error {
-	list, err := unpack(exported)
+	list, err := decodeStates(exported)
 	if err != nil || len(list) > maxLives+MaxTerms+1 {
 		return ErrNoHistory
 	}
-	r, err := read(tx)
+	r, err := readRecord(tx)
 	if err != nil {
 		return err
 	}
 	for _, last := range list {
-		known, _, err := r.inTerms(last)
-		switch {
-		case err != nil, known, last.life() == r.newest.life():
-		case last.term() == randomID{}:
-			r.past = r.past.with(last)
-		default:
-			err = r.putTerm(last)
-		}
+		known, _, err := r.findInTerms(last)
 		if err != nil {
 			return err
 		}
+		if known || last.life() == r.newest.life() {
+			continue
+		}
+		if last.term() == (randomID{}) {
+			r.past = r.past.withEnd(last)
+			continue
+		}
+		if err := r.putTerm(last); err != nil {
+			return err
+		}
 	}
-	return errors.Join(tx.Put([]byte(keyLives), pack(r.past)), r.dropOldTerms())
+	return errors.Join(tx.Put([]byte(keyLives), encodeStates(r.past)), r.dropOldTerms())
 }
 
-// End returns what a deletion leaves of the history, for Resume: how far each life got. A copy of the files may go on elsewhere.
+// End returns the part of the history that outlives a deletion, encoded for Resume: the last version of each life. Later
+// versions stay unaccepted, because a copy of the project's files may continue elsewhere.
 func End(tx *persist.Tx) ([]byte, error) {
 	exported, err := Export(tx)
-	all, _ := unpack(exported)
-	var past lives
+	all, _ := decodeStates(exported)
+	var past lifeEnds
 	for _, last := range all {
-		past = past.with(last)
+		past = past.withEnd(last)
 	}
-	return pack(past), err
+	return encodeStates(past), err
 }
 
-// Resume begins the history of a new store with the result of End.
+// Resume starts the history of a new store from the result of End. It does nothing if the store already has a state.
 func Resume(tx *persist.Tx, past []byte) error {
 	begun, err := tx.Has([]byte(keyState))
 	if err != nil || begun || len(past) == 0 {
