@@ -1,5 +1,5 @@
-// Package keyring holds the live versions of a function host's invocation key, and the keys that are derived from them. The DESIGN.md of
-// package functions says which version does what.
+// Package keyring holds the live (not yet retired) versions of a function host's invocation key, and the keys that are
+// derived from them. The DESIGN.md of package functions explains which version is used for what.
 package keyring
 
 import (
@@ -22,36 +22,41 @@ import (
 	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 )
 
-// Key is one version of the key that opens requests.
+// Key is one version of the invocation key, which decrypts requests, together with the keys derived from it.
 type Key struct {
 	Version   uint64
-	Statement json.RawMessage // of the cluster, for browsers; nil if the source has none
-	Identity  *mail.Identity
-	Sessions  cipher.Block
-	Peers     cipher.AEAD // seals messages between hosts
-	Entries   cipher.AEAD // seals the catalog's files
-	Marks     cipher.AEAD
-	Moves     cipher.AEAD // seals the pages of a project that moves to another host
+	Statement json.RawMessage // the cluster's statement of the public key, for browsers; nil if the source has none
+	Identity  *mail.Identity  // decrypts calls, deployments and owner commands
+	Sessions  cipher.Block    // encrypts session ids
+	Peers     cipher.AEAD     // encrypts messages between hosts
+	Entries   cipher.AEAD     // encrypts the catalog's files
+	Marks     cipher.AEAD     // encrypts the project states that callers keep; see package history
+	Moves     cipher.AEAD     // encrypts the pages of a project that migrates to another host
 }
 
-// Ring has all live versions that are enabled.
+// Ring holds all live versions of the invocation key that are enabled.
 type Ring struct {
 	*workloadkeys.Ring[*Key]
 	source workloadkeys.Source
 
-	mu  sync.Mutex
-	had map[uint64]Old // each version that this process has had. A retirement can come before they are saved
+	// oldByVersion keeps the entry key and the mark key of every version that this process has held, because a version
+	// can be retired before those keys have been saved.
+	mu           sync.Mutex
+	oldByVersion map[uint64]Old
 }
 
-// Open gets the live versions.
+// Open fetches the live versions from source.
 func Open(ctx context.Context, source workloadkeys.Source) (_ *Ring, err error) {
 	if _, err := source.Refresh(ctx); err != nil {
 		return nil, fmt.Errorf("functions: looking up the key versions: %w", err)
 	}
-	r := &Ring{source: source, had: map[uint64]Old{}}
+	r := &Ring{source: source, oldByVersion: map[uint64]Old{}}
 	r.Ring, err = workloadkeys.NewRing(ctx, source, wire.KeyInvoke, func(ctx context.Context, version uint64, key secret.Key) (*Key, error) {
-		k, err := r.derive(version, key)
-		if stater, ok := source.(workloadkeys.Stater); ok && err == nil {
+		k, err := r.deriveKeys(version, key)
+		if err != nil {
+			return nil, err
+		}
+		if stater, ok := source.(workloadkeys.Stater); ok {
 			k.Statement, err = stater.Statement(ctx, wire.KeyInvoke, version)
 		}
 		return k, err
@@ -62,14 +67,16 @@ func Open(ctx context.Context, source workloadkeys.Source) (_ *Ring, err error) 
 	return r, nil
 }
 
-// LacksDisabled reports whether versions are missing that can come back.
+// LacksDisabled reports whether the ring is missing older versions that are only disabled, and so may be enabled again.
 func (r *Ring) LacksDisabled() bool {
 	all := r.All()
 	return all[len(all)-1].Version > r.source.Live().Oldest
 }
 
-func (r *Ring) derive(version uint64, key secret.Key) (*Key, error) {
-	k, old := &Key{Version: version}, Old{}
+// deriveKeys derives all keys of one version, and records its entry key and its mark key in r.oldByVersion.
+func (r *Ring) deriveKeys(version uint64, key secret.Key) (*Key, error) {
+	k := &Key{Version: version}
+	var old Old
 	var errs [8]error
 	keep := func(raw []byte) ([]byte, error) { return slices.Clone(raw), nil }
 	k.Identity, errs[0] = mail.NewIdentity(key)
@@ -85,11 +92,11 @@ func (r *Ring) derive(version uint64, key secret.Key) (*Key, error) {
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.had[version] = old
+	r.oldByVersion[version] = old
 	return k, nil
 }
 
-// Derive makes a cipher from the key with a label.
+// Derive derives the subkey for a label, and returns the cipher that use builds from it.
 func Derive[C any](from secret.Key, label string, use func([]byte) (C, error)) (c C, err error) {
 	key, err := from.Derive(label, KeySize)
 	if err != nil {
@@ -108,7 +115,8 @@ func NewGCM(key []byte) (cipher.AEAD, error) {
 	return cipher.NewGCMWithRandomNonce(block)
 }
 
-// CatchUp asks the cluster for a version that a caller or another host may have seen first. An error is wire.ErrUnreached.
+// CatchUp asks the cluster for new key versions, because a caller or another host may have seen a rotation first. Any
+// error wraps wire.ErrUnreached.
 func (r *Ring) CatchUp(ctx context.Context) error {
 	if err := r.Refresh(ctx); err != nil {
 		return fmt.Errorf("%w: %w", wire.ErrUnreached, err)
@@ -116,9 +124,10 @@ func (r *Ring) CatchUp(ctx context.Context) error {
 	return nil
 }
 
-// OpenRequest opens a call, a deployment or an order under any live version.
+// OpenRequest decrypts a call, a deployment or an owner command with any live version. If no version fits, it asks the
+// cluster for new versions once, and tries those.
 func (r *Ring) OpenRequest(ctx context.Context, info, sealed []byte) ([]byte, *mail.ReplySealer, error) {
-	var tried uint64 // the newest version that has failed
+	var tried uint64 // the newest version that has been tried without success
 	for refreshed := false; ; refreshed = true {
 		keys := r.All()
 		for _, k := range keys {
@@ -143,24 +152,24 @@ func (r *Ring) OpenRequest(ctx context.Context, info, sealed []byte) ([]byte, *m
 	}
 }
 
-// Sizes of a list of old keys.
+// Limits of a list of old keys.
 const (
-	KeySize = 32
-	MaxOld  = 64 // versions
+	KeySize = 32 // bytes of one key
+	MaxOld  = 64 // keys in one list
 )
 
-// Old are keys of earlier versions. Each list has its keys one after the other, the newest last.
+// Old holds the entry keys and the mark keys of earlier versions. Each list is a concatenation of keys, the newest last.
 type Old struct {
 	Entries []byte `cbor:"1,keyasint,omitempty"`
 	Marks   []byte `cbor:"2,keyasint,omitempty"`
 }
 
-// With adds the keys that o lacks.
+// With returns o extended by the keys of more that it does not contain yet.
 func (o Old) With(more Old) Old {
 	return Old{Merge(o.Entries, more.Entries), Merge(o.Marks, more.Marks)}
 }
 
-// Merge adds the keys that a list lacks, and drops the oldest beyond MaxOld.
+// Merge returns list extended by the keys of more that it does not contain yet. It keeps only the last MaxOld keys.
 func Merge(list, more []byte) []byte {
 	for key := range slices.Chunk(more, KeySize) {
 		if !bytes.Contains(list, key) {
@@ -170,13 +179,13 @@ func Merge(list, more []byte) []byte {
 	return list[max(0, len(list)-MaxOld*KeySize):]
 }
 
-// OldBefore adds the keys of all versions before one that this process has had.
+// OldBefore returns list extended by the keys of all versions below version that this process has held.
 func (r *Ring) OldBefore(version uint64, list Old) Old {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for _, v := range slices.Sorted(maps.Keys(r.had)) {
+	for _, v := range slices.Sorted(maps.Keys(r.oldByVersion)) {
 		if v < version {
-			list = list.With(r.had[v])
+			list = list.With(r.oldByVersion[v])
 		}
 	}
 	return list
