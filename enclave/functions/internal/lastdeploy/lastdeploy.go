@@ -1,7 +1,8 @@
-// Package lastdeploy knows which deployment of a project without data is the newest.
+// Package lastdeploy tracks the newest deployment of a project that is deployed with "data: none".
 //
-// Every site can have such a project, each in a store of its own, and its functions get the same key everywhere. So no host may run code that the
-// owner has replaced. One register of the project holds a digest of the newest deployment.
+// Such a project can run at many sites. Each site keeps it in a separate store, but its functions get the same key
+// everywhere, so no host may run code that the owner has replaced. To ensure that, a rollback register in the cluster
+// holds a digest of the project's newest deployment.
 package lastdeploy
 
 import (
@@ -20,34 +21,41 @@ import (
 // ErrBehind refuses a deployment that is not the newest.
 var ErrBehind = errors.New("functions: another function host has a later deployment of the project, or has deleted it")
 
-// ID names the register, in place of the project's id.
+// ID returns the id that names a project's deployment register. The project's own id names the register of its store.
 func ID(id wire.ProjectID) wire.ProjectID {
 	return sha256.Sum256(framing.Fields("claviger/functions/everywhere/v1", id[:]))
 }
 
-// digest is the value of the register: a sequence number, and a hash of code and settings.
+// digest is the value of the register: an 8-byte sequence number, followed by a truncated hash of code and settings.
 type digest [32]byte
 
-func digestOf(d *wire.Deployment) (n digest) {
+func digestOf(d *wire.Deployment) (value digest) {
 	hash := sha256.Sum256(framing.Fields("claviger/functions/everywhere/v1", d.CodeHash[:], d.Settings))
-	binary.BigEndian.PutUint64(n[:], d.Sequence)
-	copy(n[8:], hash[:])
-	return n
+	binary.BigEndian.PutUint64(value[:], d.Sequence)
+	copy(value[8:], hash[:])
+	return value
 }
 
-// deletedAt is the value after a deletion. No code has the zero hash.
+// deletedAt returns the register's value after a deletion. It uses the zero code hash, which no real code has.
 func deletedAt(sequence uint64) digest {
 	return digestOf(&wire.Deployment{Sequence: sequence})
 }
 
-func (n digest) sequence() uint64 { return binary.BigEndian.Uint64(n[:]) }
+func (d digest) sequence() uint64 { return binary.BigEndian.Uint64(d[:]) }
 
-// sameCode reports whether both have the same code and settings, under any sequence number.
-func (n digest) sameCode(m digest) bool {
-	return [24]byte(n[8:]) == [24]byte(m[8:])
+// sameCode reports whether two digests stand for the same code and settings, regardless of their sequence numbers.
+func (d digest) sameCode(other digest) bool {
+	return [24]byte(d[8:]) == [24]byte(other[8:])
 }
 
-// Register is the register of one project. A host without registers has none.
+// supersedes reports whether d makes it unnecessary to write other: d is the same deployment, its deletion, or a
+// later deployment.
+func (d digest) supersedes(other digest) bool {
+	return d == other || d == deletedAt(other.sequence()) || d.sequence() > other.sequence()
+}
+
+// Register is the deployment register of one project. On a host without rollback registers it is empty, and its methods
+// do nothing.
 type Register struct{ register persist.Register }
 
 // Of returns the register of a project.
@@ -55,22 +63,24 @@ func Of(registers func(wire.ProjectID) persist.Register, id wire.ProjectID) Regi
 	return Register{registers(ID(id))}
 }
 
-// read confirms the register with its last receipt, if a recovery has left it unconfirmed.
-func (r Register) read(ctx context.Context, receipt []byte) (version uint64, now digest, err error) {
-	version, now, err = r.register.Read(ctx)
+// readDigest returns the register's version and value. If a recovery of the cluster has left the register unconfirmed,
+// it first confirms the register by presenting the given receipt.
+func (r Register) readDigest(ctx context.Context, receipt []byte) (version uint64, current digest, err error) {
+	version, current, err = r.register.Read(ctx)
 	if errors.Is(err, persist.ErrUnconfirmed) && len(receipt) > 0 {
 		if err := r.Present(ctx, receipt); err != nil {
 			return 0, digest{}, fmt.Errorf("functions: presenting the receipt of the newest deployment: %w", err)
 		}
-		version, now, err = r.register.Read(ctx)
+		version, current, err = r.register.Read(ctx)
 	}
 	if err != nil {
 		return 0, digest{}, fmt.Errorf("functions: reading which deployment is the newest: %w", err)
 	}
-	return version, now, nil
+	return version, current, nil
 }
 
-// Present brings the register up to date after a recovery. It is no error if the receipt is not newer than the register.
+// Present presents a receipt to bring the register up to date after a recovery of the cluster. It is not an error if the
+// receipt is no newer than the register.
 func (r Register) Present(ctx context.Context, receipt []byte) error {
 	prover, ok := r.register.(persist.Prover)
 	if !ok {
@@ -82,72 +92,95 @@ func (r Register) Present(ctx context.Context, receipt []byte) error {
 	return nil
 }
 
-// State is what Check has found.
+// State is what Check has found in the register.
 type State struct {
-	Unused   bool   // no deployment without data has ever been in force
-	Sequence uint64 // with ErrBehind, the number to exceed
-	Receipt  []byte
+	Unused   bool   // no deployment with "data: none" has ever been active
+	Sequence uint64 // with ErrBehind, the sequence number that a new deployment must exceed
+	Receipt  []byte // the register's latest receipt, for the caller to store
 }
 
-// Check returns ErrBehind for a deployment that is older than the newest. With enter, a newer one becomes the newest.
+// Check returns ErrBehind if the register has a deployment with other code or settings, and with the same or a higher
+// sequence number. If d is newer than the register's deployment and enter is set, Check records d as the newest.
 func (r Register) Check(ctx context.Context, d *wire.Deployment, receipt []byte, enter bool) (s State, err error) {
 	if r.register == nil {
 		return s, nil
 	}
 	settings, _ := wire.ParseSettings(d.Settings)
-	for mine := digestOf(d); ; {
-		n, now, err := r.read(ctx, receipt)
-		s = State{Unused: n == 0, Sequence: now.sequence()}
-		switch later := n > 0 && now.sequence() >= d.Sequence; {
-		case err != nil, n == 0 && settings.Data != wire.DataNone: // a project with data is at one site
+	mine := digestOf(d)
+	for {
+		version, current, err := r.readDigest(ctx, receipt)
+		s = State{Unused: version == 0, Sequence: current.sequence()}
+		if err != nil {
 			return s, err
-		case later && !now.sameCode(mine):
+		}
+		if s.Unused && settings.Data != wire.DataNone { // a project with data exists at only one site
+			return s, nil
+		}
+
+		upToDate := version > 0 && current.sequence() >= d.Sequence
+		if upToDate && !current.sameCode(mine) {
 			return s, ErrBehind
-		case later, !enter:
+		}
+		if upToDate || !enter {
 			if prover, ok := r.register.(persist.Prover); ok {
 				s.Receipt = prover.Receipt()
 			}
 			return s, nil
 		}
-		if err := r.register.Swap(ctx, n+1, mine); err != nil && !errors.Is(err, persist.ErrConflict) {
+
+		if err := r.register.Swap(ctx, version+1, mine); err != nil && !errors.Is(err, persist.ErrConflict) {
 			return s, fmt.Errorf("functions: announcing a deployment: %w", err)
 		}
 	}
 }
 
-// Withdraw ends a deployment at all hosts, and any later one with it. Otherwise a host with an empty disk would take it again.
+// Withdraw records a deletion in the register. That ends the deployment with the given sequence number at all hosts,
+// and also any later one that the register has. Without it, a host with an empty disk would accept the deployment again.
 func (r Register) Withdraw(ctx context.Context, sequence uint64, receipt []byte) error {
-	for r.register != nil {
-		n, now, err := r.read(ctx, receipt)
-		deleted := deletedAt(max(sequence, now.sequence()))
-		if err != nil || now == deleted {
+	if r.register == nil {
+		return nil
+	}
+	for {
+		version, current, err := r.readDigest(ctx, receipt)
+		if err != nil {
 			return err
 		}
-		if err := r.register.Swap(ctx, n+1, deleted); !errors.Is(err, persist.ErrConflict) {
+		deleted := deletedAt(max(sequence, current.sequence()))
+		if current == deleted {
+			return nil
+		}
+		if err := r.register.Swap(ctx, version+1, deleted); !errors.Is(err, persist.ErrConflict) {
 			return err
 		}
 	}
-	return nil
 }
 
-// Pass tells the runtime that a project is handed to which deployment is the newest. Otherwise replaced or deleted code would run again.
+// Pass copies the newest deployment from the register of one runtime to that of another, during a handover of the
+// project. Without it, replaced or deleted code could run again under the new runtime.
 func Pass(ctx context.Context, from, to func(wire.ProjectID) persist.Register, id wire.ProjectID, receipt []byte) error {
-	source, target := Of(from, id), Of(to, id)
+	source := Of(from, id)
+	target := Of(to, id)
 	if source.register == nil {
 		return nil
 	}
-	n, newest, err := source.read(ctx, receipt)
-	if n > 0 && target.register == nil {
+	sourceVersion, newest, err := source.readDigest(ctx, receipt)
+	if err != nil || sourceVersion == 0 {
+		return err
+	}
+	if target.register == nil {
 		return stores.ErrRegisterGone
 	}
-	for err == nil && n > 0 {
-		m, there, err := target.read(ctx, nil)
-		if err != nil || (m > 0 && (there == newest || there == deletedAt(newest.sequence()) || there.sequence() > newest.sequence())) {
+
+	for {
+		version, current, err := target.readDigest(ctx, nil)
+		if err != nil {
 			return err
 		}
-		if err := target.register.Swap(ctx, m+1, newest); err != nil && !errors.Is(err, persist.ErrConflict) {
+		if version > 0 && current.supersedes(newest) {
+			return nil
+		}
+		if err := target.register.Swap(ctx, version+1, newest); err != nil && !errors.Is(err, persist.ErrConflict) {
 			return err
 		}
 	}
-	return err
 }
