@@ -5,15 +5,17 @@ import (
 	"time"
 )
 
-// callTimeout bounds what a call waits for beside its own time: a free instance, the project's writer, the cluster.
+// callTimeout is the time that a call may spend waiting, in addition to its run time: for a free engine instance, for the
+// project's write lock, and for the cluster.
 const callTimeout = time.Minute
 
-// CallTime bounds a whole call, until it sends a request. A call with a long time limit may wait as long for the one before it.
+// CallTime returns the timeout of a whole call, which applies until the call's first fetch. It includes the largest time
+// limit twice, because a call may have to wait for an equally long call before it.
 func (c *Config) CallTime() time.Duration { return callTimeout + 2*c.Largest.Time }
 
 type callTimerKey struct{}
 
-// WithCallTime returns a context that ends after CallTime, unless outlastQueue moves that end.
+// WithCallTime returns a context that is cancelled after CallTime, unless extendCallTime extends it.
 func (c *Config) WithCallTime(ctx context.Context) (context.Context, context.CancelFunc) {
 	ctx, end := context.WithCancelCause(ctx)
 	timer := time.AfterFunc(c.CallTime(), func() { end(context.DeadlineExceeded) })
@@ -23,9 +25,10 @@ func (c *Config) WithCallTime(ctx context.Context) (context.Context, context.Can
 	}
 }
 
-// outlastQueue is for a call that sends its first request, and so cannot run again. The call gets enough time to wait for all other
-// calls of the host, if each uses the project's time limit.
-func (c *Config) outlastQueue(ctx context.Context, limit time.Duration) {
+// extendCallTime extends the timeout of a context from WithCallTime. It is used at a call's first fetch, after which
+// the call cannot be rerun. The new timeout is long enough to wait for all other calls on the host, if each of them
+// runs for the project's time limit.
+func (c *Config) extendCallTime(ctx context.Context, limit time.Duration) {
 	if timer, ok := ctx.Value(callTimerKey{}).(*time.Timer); ok && timer.Stop() {
 		timer.Reset(c.CallTime() + time.Duration(c.MaxCalls)*limit)
 	}

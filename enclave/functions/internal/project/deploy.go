@@ -16,188 +16,263 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 )
 
-// Clients of these revisions have owners who tried their code with an engine that is not engine.Bundle.Lenient, or not ByCodePoint.
+// These are the protocol revisions at which the engine's behavior changed. Code that an older client deploys keeps the
+// old behavior, because its owner has tested it that way.
 const (
-	StrictSince = 7
-	OrderSince  = 8
+	StrictSince = 7 // older clients get engine.Bundle.Lenient
+	OrderSince  = 8 // older clients get engine.Bundle.ByCodePoint
 )
 
 var (
-	// errLoad says that the deployed code does not load any more, perhaps because limits were lowered. The owner can deploy again.
+	// errLoad wraps a failure to load code. Stored code can stop loading, for example because limits were lowered. The
+	// owner can still deploy again then.
 	errLoad     = errors.New("functions: loading the stored deployment")
 	errDeleting = errors.New("functions: the project is being deleted")
 )
 
-// deployment is a verified deployment on its way into the store.
-type deployment struct {
+// pendingDeployment is a verified deployment that is being written to the store.
+type pendingDeployment struct {
 	*wire.DeployMessage
-	project  *Project
-	settings wire.Settings
-	anew     bool            // the owner has ordered to begin the project here, although another site has it
-	arrives  *wire.MoveOrder // set if the project then waits for the data of that site
+	project      *Project
+	settings     wire.Settings
+	startAfresh  bool            // the owner has asked to start the project afresh here, although another site has it
+	incomingMove *wire.MoveOrder // set if the project is then to wait for the data of that site
 
-	stored []byte            // the deployment, encoded
-	last   uint64            // the sequence number that it has to exceed
-	found  records.Installed // what the code gets from the store: keys and secrets
+	stored       []byte            // the deployment, encoded
+	lastSequence uint64            // the sequence number that the deployment must exceed
+	installed    records.Installed // what the code needs from the store: its keys and secrets
 
-	interpreter []byte // the archive, for code in Python
+	interpreter []byte // the archive of the interpreter, if the code is Python
 }
 
-// Deploy puts a verified deployment into force. The first one makes the project's store. Anew is the verified order that has come with it, or nil.
+// Deploy activates a verified deployment. The first deployment creates the project's store. The argument anew is the
+// verified owner command to start the project afresh at this site, or nil if none came with the deployment.
 func (p *Project) Deploy(ctx context.Context, m *wire.DeployMessage, anew *wire.OrderMessage) *wire.ReplyMessage {
-	d := &deployment{DeployMessage: m, project: p, anew: anew != nil}
-	if d.anew {
-		d.arrives = anew.Move
+	d := &pendingDeployment{DeployMessage: m, project: p, startAfresh: anew != nil}
+	if d.startAfresh {
+		d.incomingMove = anew.Move
 	}
-	d.settings, _ = wire.ParseSettings(m.Deployment.Settings) // verified
+	d.settings, _ = wire.ParseSettings(m.Deployment.Settings) // already verified
 
-	// 1. Code that does not load changes nothing.
+	// 1. Load the code first, so that code which does not load changes nothing.
 	var refused *wire.CallError
-	if d.interpreter, refused = p.interpreterFor(ctx, m.Code); refused != nil {
+	d.interpreter, refused = p.interpreterFor(ctx, m.Code)
+	if refused != nil {
 		return wire.ReplyOf(refused)
 	}
 	start := time.Now()
-	bundle := engine.Bundle{Code: m.Code, Limits: engineLimits(d.settings.Limits, p.pool.Largest), Lenient: m.Revision() < StrictSince, ByCodePoint: m.Revision() < OrderSince}
-	bundle.WithoutEnv, bundle.Owner = m.Revision() < wire.SinceSecrets, string(m.Deployment.Owner)
-	bundle.Interpreter = func() ([]byte, error) { return d.interpreter, nil }
-	var inForce int64
-	if _, current := p.loaded(); current != nil {
-		inForce = current.program.Size()
+	bundle := d.engineBundle()
+	var replacedBytes int64
+	if _, current := p.loadedState(); current != nil {
+		replacedBytes = current.program.Size()
 	}
-	program, free, err := p.pool.evaluate(ctx, bundle, inForce)
+	program, free, err := p.pool.evaluateBundle(ctx, bundle, replacedBytes)
 	if err != nil {
-		return wire.ReplyOf(p.refusal(fmt.Errorf("%w: %w", errLoad, err)))
+		return wire.ReplyOf(p.refusalFor(fmt.Errorf("%w: %w", errLoad, err)))
 	}
 	took := time.Since(start)
 
-	// 2. One transaction stores deployment and code.
+	// 2. Store the deployment and its code in one transaction.
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if err := d.install(ctx); err != nil {
+	if err := d.installInStore(ctx); err != nil {
 		free()
 		p.closeUnloaded()
-		if errors.Is(err, lastdeploy.ErrBehind) {
-			err = wire.Refuse(wire.CodeStaleSequence, "another function host has the deployment with sequence %d; sign this one with a higher one", d.last)
-		}
-		reply := wire.ReplyOf(p.ownerRefusal(err))
-		if _, decided := err.(*wire.CallError); decided {
-			reply.Sequence = d.last
-		}
-		return reply
+		return d.failureReply(err)
 	}
-	d.found.Deployment = d.stored
-	p.setCurrent(newDeployed(p.store, m.Deployment, &d.found, program, free))
-	p.store.images.keep(program, bundle, took)
-	if p.store.moving = d.arrives != nil; p.store.moving {
+	d.installed.Deployment = d.stored
+	p.setCurrent(newDeployed(p.store, m.Deployment, &d.installed, program, free))
+	p.store.images.saveImage(program, bundle, took)
+	p.store.moving = d.incomingMove != nil
+	if p.store.moving {
 		p.setCurrent(nil)
 	}
 
-	// 3. Other sites learn of it, if the project has ever been without data.
-	if err := d.announce(ctx); err != nil {
-		p.warn("announcing a deployment failed", err)
-		return wire.ReplyOf(wire.Refuse(wire.CodeStorage, "the deployment is active on this host, but the cluster did not record it, so other function hosts may keep running the previous one: deploy again"))
+	// 3. Announce the deployment to other sites, if the project has ever been deployed with "data: none".
+	if err := d.announceAsNewest(ctx); err != nil {
+		p.warnOnError("announcing a deployment failed", err)
+		return wire.ReplyOf(wire.Refuse(wire.CodeStorage,
+			"the deployment is active on this host, but the cluster did not record it, so other function hosts may keep running the previous one: deploy again"))
 	}
 
-	// 4. The first call would do the rest, if it fails here. A project with schedules may never get a call.
-	if !p.describe(ctx, p.pool.clock()) && !p.store.moving && len(d.settings.Schedules) > 0 {
-		return wire.ReplyOf(wire.Refuse(wire.CodeStorage, "the deployment is active, but the host could not save its schedules, so a restart may stop them: deploy again"))
+	// 4. Update the catalog, and take over the data of earlier code. If that fails, the first call makes up for it. But a
+	// project with schedules may never get a call, so its owner has to be told if the catalog was not updated.
+	written := p.updateCatalog(ctx, p.pool.clock())
+	if !written && !p.store.moving && len(d.settings.Schedules) > 0 {
+		return wire.ReplyOf(wire.Refuse(wire.CodeStorage,
+			"the deployment is active, but the host could not save its schedules, so a restart may stop them: deploy again"))
 	}
 	if p.store.moving {
 		return &wire.ReplyMessage{Sequence: m.Deployment.Sequence}
 	}
-	p.warn("taking over a project's data failed", p.current.takeOverData(ctx))
+	p.warnOnError("taking over a project's data failed", p.current.takeOverData(ctx))
 	p.pool.log.Info("deployed", "project", p.id.String(), "code_hash", m.Deployment.CodeHash.String(), "sequence", m.Deployment.Sequence)
 	return &wire.ReplyMessage{Sequence: m.Deployment.Sequence, Origins: p.current.origins}
 }
 
-// install needs Project.mu.
-func (d *deployment) install(ctx context.Context) (err error) {
+// engineBundle returns the code in the form in which the engine loads it.
+func (d *pendingDeployment) engineBundle() engine.Bundle {
+	return engine.Bundle{
+		Code:        d.Code,
+		Limits:      engineLimits(d.settings.Limits, d.project.pool.Largest),
+		Lenient:     d.Revision() < StrictSince,
+		ByCodePoint: d.Revision() < OrderSince,
+		WithoutEnv:  d.Revision() < wire.SinceSecrets,
+		Owner:       string(d.Deployment.Owner),
+		Interpreter: func() ([]byte, error) { return d.interpreter, nil },
+	}
+}
+
+// failureReply returns the reply for an error of installInStore. A refusal includes the sequence number to exceed.
+func (d *pendingDeployment) failureReply(err error) *wire.ReplyMessage {
+	if errors.Is(err, lastdeploy.ErrBehind) {
+		err = wire.Refuse(wire.CodeStaleSequence, "another function host has the deployment with sequence %d; sign this one with a higher one",
+			d.lastSequence)
+	}
+	reply := wire.ReplyOf(d.project.ownerRefusal(err))
+	if _, isRefusal := err.(*wire.CallError); isRefusal {
+		reply.Sequence = d.lastSequence
+	}
+	return reply
+}
+
+// installInStore opens or creates the project's store, and commits the deployment. The caller holds Project.mu.
+func (d *pendingDeployment) installInStore(ctx context.Context) (err error) {
 	p := d.project
-	found, err := p.newest().Check(ctx, &d.Deployment, nil, false)
-	if err != nil {
-		d.last = found.Sequence
-		return err
-	}
-	// A project that no site has begins without a branch, also by order. Otherwise other sites would not notice it.
-	err = p.open(ctx, catalog.Create)
-	// Without an order, a branch needs a register that knows the newest deployment. An unused one cannot show that this one was replaced.
-	if errors.Is(err, catalog.ErrElsewhere) && (d.anew || (d.settings.Data == wire.DataNone && !found.Unused)) {
-		err = p.open(ctx, catalog.Branch)
-	}
-	if err != nil {
+	if err := d.openOrCreateStore(ctx); err != nil {
 		return err
 	}
 	store := p.store
-	if d.stored, err = wire.Codec.Marshal(&d.Deployment); err != nil {
+	d.stored, err = wire.Codec.Marshal(&d.Deployment)
+	if err != nil {
 		return err
 	}
-	if err := records.FinishDeletion(ctx, store.Map); err != nil { // that another host has begun
+	if err := records.FinishDeletion(ctx, store.Map); err != nil { // another host may have started one
 		return err
 	}
 	reserved := int64(len(d.stored)+len(d.Code)+len(d.interpreter)) + 6*entryBytes
 	if err := p.pool.Reserve(ctx, reserved); err != nil {
 		return err
 	}
-	defer store.settle(reserved)
-	past, beside := cmp.Or(p.site.Read(p.id), &catalog.Entry{}).Past, false
-	_, err = store.update(ctx, func(tx *persist.Tx) (err error) {
-		if len(past) > 0 {
-			err = errors.Join(history.Resume(tx, past), history.KeepMarkKeys(tx, p.pool.Local.OldMarkKeys()))
+	defer store.settleMemory(reserved)
+
+	past := cmp.Or(p.site.Read(p.id), &catalog.Entry{}).Past
+	var beside bool
+	_, err = store.commitChange(ctx, func(tx *persist.Tx) (err error) {
+		if len(past) > 0 { // the project has been deleted before, and its history continues
+			if err := errors.Join(history.Resume(tx, past), history.KeepMarkKeys(tx, p.pool.Local.OldMarkKeys())); err != nil {
+				return err
+			}
 		}
-		if err == nil {
-			beside, err = d.write(tx, store.named != p.id)
+		inBranch := store.keyID != p.id
+		beside, err = d.writeRecords(tx, inBranch)
+		if err != nil || d.incomingMove == nil {
+			return err
 		}
-		if err == nil && d.arrives != nil {
-			err = d.awaitPages(tx)
-		}
-		return err
+		return d.awaitPages(tx)
 	})
-	if err == nil {
-		store.beside = beside
-	} else if store.stopped(err) { // the next use opens the store again, and finds out what is in force
-		err = errors.Join(err, p.detach().close())
+	if store.mustReopen(err) { // the next use reopens the store, and finds out which deployment is active
+		return errors.Join(err, p.detachStore().close())
 	}
-	return err
+	if err != nil {
+		return err
+	}
+	store.beside = beside
+	return nil
 }
 
-// write stores the deployment if it may follow the last one. It returns the value of records.KeyBeside.
-func (d *deployment) write(tx *persist.Tx, inBranch bool) (beside bool, err error) {
-	if begun, err := records.Deleting(tx); err != nil || begun {
+// openOrCreateStore opens the store for the deployment, unless another site has a newer deployment. The caller holds
+// Project.mu.
+func (d *pendingDeployment) openOrCreateStore(ctx context.Context) error {
+	p := d.project
+	newest, err := p.deploymentRegister().Check(ctx, &d.Deployment, nil, false)
+	if err != nil {
+		d.lastSequence = newest.Sequence
+		return err
+	}
+
+	// A project that no site has yet is created without a branch, even if the owner has asked to start afresh. Otherwise
+	// other sites would not notice that it exists.
+	err = p.openAndLoad(ctx, catalog.Create)
+	if !errors.Is(err, catalog.ErrElsewhere) {
+		return err
+	}
+
+	// Without the owner's command, a branch is allowed only for "data: none", and only if the deployment register is in
+	// use. An unused register cannot show whether this deployment has been replaced.
+	knownToBeNewest := d.settings.Data == wire.DataNone && !newest.Unused
+	if !d.startAfresh && !knownToBeNewest {
+		return err
+	}
+	return p.openAndLoad(ctx, catalog.Branch)
+}
+
+// writeRecords stores the deployment if it is a valid successor of the previous one. It reports whether the store has
+// records.KeyBeside afterwards.
+func (d *pendingDeployment) writeRecords(tx *persist.Tx, inBranch bool) (beside bool, err error) {
+	if deleting, err := records.Deleting(tx); err != nil || deleting {
 		return false, cmp.Or(err, errDeleting)
 	}
 	before, err := records.Deployment(tx)
 	if err != nil {
 		return false, err
 	}
-	if d.last = before.Sequence; d.last > 0 {
+	d.lastSequence = before.Sequence
+	if d.lastSequence > 0 {
 		if refused := wire.CheckSuccessor(&d.Deployment, &before); refused != nil {
 			return false, refused
 		}
 	}
-	if before.CodeHash == d.Deployment.CodeHash { // the move of a full project ends with such a deployment
+	// A migration ends by deploying the same code again, and that must work even if the project is full.
+	if before.CodeHash == d.Deployment.CodeHash {
 		tx.Exceed(records.Reserve)
 	}
-	if d.found.Secrets, err = records.ReadSecrets(tx); err != nil {
+	d.installed.Secrets, err = records.ReadSecrets(tx)
+	if err != nil {
 		return false, err
 	}
-	if d.settings.Data == wire.DataNone && len(d.found.Secrets.List) > 0 {
+	if d.settings.Data == wire.DataNone && len(d.installed.Secrets.List) > 0 {
 		return false, refuseSecretsWithoutData()
 	}
-	if d.found.KeyShift, err = records.KeyShift(tx); err == nil && len(before.Owner) > 0 {
-		err = d.noteReplaced(tx, &before)
+
+	keysErr := d.carryOverKeys(tx, &before)
+	d.installed.Adopted, _ = tx.Has([]byte(records.KeyAdopted)) // a read error fails the whole transaction
+	beside, besideErr := d.updateBeside(tx, inBranch)
+	if errors.Is(besideErr, catalog.ErrElsewhere) {
+		return false, besideErr
 	}
-	d.found.Adopted, _ = tx.Has([]byte(records.KeyAdopted)) // an error ends the transaction
-	beside, _ = tx.Has([]byte(records.KeyBeside))
-	switch noData := d.settings.Data == wire.DataNone; {
-	case beside && !noData && !d.anew:
+	return beside, errors.Join(
+		keysErr,
+		besideErr,
+		d.writeEngineOptions(tx),
+		tx.Put([]byte(records.KeyDeployment), d.stored),
+		records.PutCode(tx, d.Code),
+		records.PutInterpreter(tx, d.interpreter),
+	)
+}
+
+// updateBeside sets or clears records.KeyBeside, and reports whether it is set afterwards. It is set by the deployment
+// that creates a branch without the owner's command. Such a branch can get a deployment with data only by that command,
+// and updateBeside returns catalog.ErrElsewhere otherwise.
+func (d *pendingDeployment) updateBeside(tx *persist.Tx, inBranch bool) (beside bool, err error) {
+	beside, _ = tx.Has([]byte(records.KeyBeside)) // a read error fails the whole transaction
+	hasData := d.settings.Data != wire.DataNone
+	createsImplicitBranch := inBranch && d.lastSequence == 0 && !d.startAfresh
+	switch {
+	case beside && hasData && !d.startAfresh:
 		return false, catalog.ErrElsewhere
-	case beside && !noData:
-		beside, err = false, errors.Join(err, tx.Delete([]byte(records.KeyBeside)))
-	case !beside && noData && inBranch && d.last == 0 && !d.anew:
-		beside, err = true, errors.Join(err, tx.Put([]byte(records.KeyBeside), nil))
+	case beside && hasData:
+		return false, tx.Delete([]byte(records.KeyBeside))
+	case !beside && !hasData && createsImplicitBranch:
+		return true, tx.Put([]byte(records.KeyBeside), nil)
 	}
+	return beside, nil
+}
+
+// writeEngineOptions records which of the engine's newer behaviors apply to the deployment.
+func (d *pendingDeployment) writeEngineOptions(tx *persist.Tx) (err error) {
 	if d.Revision() >= StrictSince {
-		err = errors.Join(err, tx.Put([]byte(records.KeyStrict), records.SequenceMark(&d.Deployment)))
+		err = tx.Put([]byte(records.KeyStrict), records.SequenceMark(&d.Deployment))
 	}
 	if d.Revision() >= OrderSince {
 		err = errors.Join(err, tx.Put([]byte(records.KeyOrder), records.SequenceMark(&d.Deployment)))
@@ -205,22 +280,30 @@ func (d *deployment) write(tx *persist.Tx, inBranch bool) (beside bool, err erro
 	if d.Revision() >= wire.SinceSecrets {
 		err = errors.Join(err, tx.Put([]byte(records.KeyEnv), records.SequenceMark(&d.Deployment)))
 	}
-	return beside, errors.Join(err, tx.Put([]byte(records.KeyDeployment), d.stored), records.PutCode(tx, d.Code), records.PutInterpreter(tx, d.interpreter))
+	return err
 }
 
-// noteReplaced lets the next rotation copy the keys that the deployment before may have used.
-func (d *deployment) noteReplaced(tx *persist.Tx, before *wire.Deployment) (err error) {
+// carryOverKeys reads the key shift for the new code. It also records which keys the replaced deployment may have used,
+// so that the next rotation copies them.
+func (d *pendingDeployment) carryOverKeys(tx *persist.Tx, before *wire.Deployment) (err error) {
+	d.installed.KeyShift, err = records.KeyShift(tx)
+	if err != nil || len(before.Owner) == 0 {
+		return err
+	}
 	if before.CodeHash != d.Deployment.CodeHash {
 		err = records.NoteCode(tx, before.CodeHash)
 	}
-	if settings, _ := wire.ParseSettings(before.Settings); settings.Data != wire.DataNone && d.settings.Data == wire.DataNone {
+	settings, _ := wire.ParseSettings(before.Settings)
+	if settings.Data != wire.DataNone && d.settings.Data == wire.DataNone {
 		err = errors.Join(err, tx.Put([]byte(records.KeyHadData), nil))
 	}
 	return err
 }
 
-func (d *deployment) announce(ctx context.Context) error {
-	found, err := d.project.newest().Check(ctx, &d.Deployment, nil, true)
+// announceAsNewest records the deployment in the register of package lastdeploy, if the project uses that register, and
+// stores the register's receipt.
+func (d *pendingDeployment) announceAsNewest(ctx context.Context) error {
+	found, err := d.project.deploymentRegister().Check(ctx, &d.Deployment, nil, true)
 	if err != nil || len(found.Receipt) == 0 {
 		return err
 	}

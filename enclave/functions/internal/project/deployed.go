@@ -21,200 +21,242 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 )
 
-// errRedeployed says that a deployment came between the start of a call and its first kv operation. Old code must not touch the data of newer code.
+// errRedeployed reports that other code was deployed between the start of a call and its first kv operation. Old code
+// must not touch the data of newer code.
 var errRedeployed = errors.New("functions: different code was deployed")
 
-// deployed is a verified deployment with its loaded code, in one open store.
+// deployed is a verified deployment whose code is loaded. It belongs to one open store.
 type deployed struct {
 	wire.Deployment
-	store    *storage
-	stored   []byte // the deployment as the store has it
-	settings wire.Settings
-	place    string // prefix of its functions' keys
-	program  Program
-	free     func()          // closes the program
-	way      *egress.Project // nil if functions cannot fetch
-	callers  callers.List
-	habits   habits
-	keys     userKeys
-	secrets  records.Secrets
-	adopted  atomic.Bool  // the project's key came from another runtime
-	users    atomic.Int32 // running calls, and the Project while this is its current code
+	store        *storage
+	stored       []byte // the deployment as it is encoded in the store
+	settings     wire.Settings
+	keyPrefix    string // the prefix of the store keys that its functions use
+	program      Program
+	closeProgram func()
+	egress       *egress.Project // nil if functions cannot fetch
+	callers      callers.List
+	patterns     accessPatterns
+	keys         userKeys
+	secrets      records.Secrets
+	adopted      atomic.Bool  // the project's key came from another runtime
+	refs         atomic.Int32 // one for each running call, and one while this is Project.current
 
-	// Project.mu guards the rest.
-	ready   bool            // takeOverData is done
-	origins []wire.CodeHash // the versions whose data it has taken over
-	looked  time.Time       // at the register with the newest deployment
-	doubt   error           // the result of that look
+	// Project.mu guards the fields below.
+	dataTakenOver bool            // takeOverData has succeeded
+	origins       []wire.CodeHash // the code versions whose data it has taken over
+	lastCheck     time.Time       // when checkStillNewest last asked the cluster
+	lastCheckErr  error           // the result of that check
 }
 
-// newDeployed needs Project.mu.
-func newDeployed(store *storage, d wire.Deployment, is *records.Installed, program Program, free func()) *deployed {
-	s, _ := wire.ParseSettings(d.Settings) // verified
-	in := &deployed{
-		Deployment: d, store: store, stored: is.Deployment, settings: s, place: records.Place(&s, d.CodeHash), program: program, free: free,
-		callers: callers.New(s.Callers), secrets: is.Secrets, looked: time.Now(),
-		keys: newUserKeys(store),
+// newDeployed returns a deployed with one reference. The caller holds Project.mu.
+func newDeployed(store *storage, deployment wire.Deployment, installed *records.Installed, program Program, closeProgram func()) *deployed {
+	settings, _ := wire.ParseSettings(deployment.Settings) // already verified
+	d := &deployed{
+		Deployment:   deployment,
+		store:        store,
+		stored:       installed.Deployment,
+		settings:     settings,
+		keyPrefix:    records.Place(&settings, deployment.CodeHash),
+		program:      program,
+		closeProgram: closeProgram,
+		callers:      callers.New(settings.Callers),
+		secrets:      installed.Secrets,
+		lastCheck:    time.Now(),
+		keys:         newUserKeys(store),
 	}
-	in.keys.code, in.keys.shift, in.keys.pinned = d.CodeHash, is.KeyShift, s.Data == wire.DataNone
-	if out := store.project.pool.Egress; out != nil {
-		list, _ := egress.ParseList(s.Fetch)
-		in.way = out.Project(list)
+	d.keys.code = deployment.CodeHash
+	d.keys.shift = installed.KeyShift
+	d.keys.pinned = settings.Data == wire.DataNone
+	if client := store.project.pool.Egress; client != nil {
+		allowed, _ := egress.ParseList(settings.Fetch)
+		d.egress = client.Project(allowed)
 	}
-	in.adopted.Store(is.Adopted)
-	in.users.Store(1)
-	return in
+	d.adopted.Store(installed.Adopted)
+	d.refs.Store(1)
+	return d
 }
 
-// release ends one use. The last one closes the program. Nil has none.
+// release drops one reference, and closes the program when the last one is gone. It does nothing if d is nil.
 func (d *deployed) release() {
-	if d == nil || d.users.Add(-1) > 0 {
+	if d == nil || d.refs.Add(-1) > 0 {
 		return
 	}
-	if d.way != nil {
-		d.way.Close()
+	if d.egress != nil {
+		d.egress.Close()
 	}
-	d.free()
+	d.closeProgram()
 }
 
-// checkInForce returns errRedeployed if other code was deployed since, or the project was deleted.
-func (d *deployed) checkInForce(tx *persist.Tx) error {
+// checkStillDeployed returns errRedeployed if the store now has another deployment, or if the project was deleted.
+func (d *deployed) checkStillDeployed(tx *persist.Tx) error {
 	stored, _, err := tx.Get([]byte(records.KeyDeployment))
-	hasCode, herr := records.HasCode(tx) // a sealed project keeps its deployment when it is deleted
-	if err = cmp.Or(err, herr); err == nil && (!hasCode || !bytes.Equal(stored, d.stored)) {
-		err = errRedeployed
+	hasCode, codeErr := records.HasCode(tx) // a project with "data: sealed" keeps its deployment when it is deleted
+	if err := cmp.Or(err, codeErr); err != nil {
+		return err
 	}
-	return err
+	if !hasCode || !bytes.Equal(stored, d.stored) {
+		return errRedeployed
+	}
+	return nil
 }
 
-// same reports whether the store has this deployment, and its functions the same key and secrets. Nil stands for no code.
-func (d *deployed) same(tx *persist.Tx) (bool, error) {
+// matchesStore reports whether the store still has this deployment, with the same project key and the same secrets. If
+// d is nil, it reports whether the store has no code.
+func (d *deployed) matchesStore(tx *persist.Tx) (bool, error) {
 	if d == nil {
 		hasCode, err := records.HasCode(tx)
 		return err == nil && !hasCode, err
 	}
-	adopted, err := tx.Has([]byte(records.KeyAdopted))
-	changes, cerr := records.SecretChanges(tx)
-	if err = cmp.Or(err, cerr, d.checkInForce(tx)); errors.Is(err, errRedeployed) {
+	adopted, adoptedErr := tx.Has([]byte(records.KeyAdopted))
+	changes, secretsErr := records.SecretChanges(tx)
+	deploymentErr := d.checkStillDeployed(tx)
+	err := cmp.Or(adoptedErr, secretsErr, deploymentErr)
+	if errors.Is(err, errRedeployed) {
 		return false, nil
 	}
-	return err == nil && adopted == d.adopted.Load() && changes == d.secrets.Changes, err
+	if err != nil {
+		return false, err
+	}
+	return adopted == d.adopted.Load() && changes == d.secrets.Changes, nil
 }
 
-// takeOverData gives the code the data that it continues, before its first call. After a crash or a deadline, the next call goes on with that.
-// The caller holds Project.mu.
+// takeOverData gives the code the data of the earlier versions that it continues. It must succeed before the code's first
+// call. If a crash or a timeout interrupts it, the next call resumes it. The caller holds Project.mu.
 func (d *deployed) takeOverData(ctx context.Context) (err error) {
-	if d.ready {
+	if d.dataTakenOver {
 		return nil
 	}
-	defer d.store.settle(0)
-	err = records.TakeOver(func(step func(*persist.Tx) error) error {
+	defer d.store.settleMemory(0)
+	update := func(step func(*persist.Tx) error) error {
 		return d.store.Update(ctx, func(tx *persist.Tx) error {
-			if err := d.checkInForce(tx); err != nil { // another host may have deployed while this one was held up
+			if err := d.checkStillDeployed(tx); err != nil { // another host may have deployed while this one was delayed
 				return err
 			}
 			return step(tx)
 		})
-	}, &d.settings, d.CodeHash)
-	if err == nil && wire.OwnData(&d.settings) {
-		d.origins, err = records.Read(ctx, d.store.Map, func(tx *persist.Tx) ([]wire.CodeHash, error) { return records.Origins(tx, d.CodeHash), nil })
 	}
-	if d.ready = err == nil; d.ready && d.keys.pinned {
+	if err := records.TakeOver(update, &d.settings, d.CodeHash); err != nil {
+		return err
+	}
+	if wire.OwnData(&d.settings) {
+		d.origins, err = records.Read(ctx, d.store.Map, func(tx *persist.Tx) ([]wire.CodeHash, error) {
+			return records.Origins(tx, d.CodeHash), nil
+		})
+		if err != nil {
+			return err
+		}
+	}
+	d.dataTakenOver = true
+
+	if d.keys.pinned {
 		ctx, cancel := context.WithTimeout(ctx, catalog.LookTime)
 		defer cancel()
-		d.store.project.warn("pinning the keys of a stateless project failed", d.keys.publish(ctx))
+		d.store.project.warnOnError("pinning the keys of a stateless project failed", d.keys.pinUsedKeys(ctx))
 	}
-	return err
+	return nil
 }
 
-// serves refuses a caller that has pinned other code, a stronger promise about the data, or other origins of the data.
-func (d *deployed) serves(code wire.CodeHash, promise string, trusted []wire.CodeHash) *wire.CallError {
+// checkExpectations refuses a caller that expects something else of the deployment: other code, a stronger data mode
+// (promise), or data that comes only from the trusted code versions.
+func (d *deployed) checkExpectations(code wire.CodeHash, promise string, trusted []wire.CodeHash) *wire.CallError {
 	refuse := func(why wire.Code, format string, args ...any) *wire.CallError {
 		return &wire.CallError{Code: why, InForce: d.CodeHash, Message: fmt.Sprintf(format, args...)}
 	}
-	switch data := d.settings.Data; {
+	data := d.settings.Data
+	metByHavingNoData := data == wire.DataNone && (promise == wire.DataNone || promise == wire.DataCode)
+	switch {
 	case d.CodeHash != code:
 		return refuse(wire.CodeHashMismatch, "the deployed code is %s, with sequence %d", d.CodeHash, d.Sequence)
-	case promise == "", data == wire.DataNone && (promise == wire.DataNone || promise == wire.DataCode):
+	case promise == "", metByHavingNoData:
 		return nil
 	case wire.Promised(promise) < 0 && promise != wire.DataNone:
 		return refuse(wire.CodePromise, "this runtime does not support the data mode %.40q", promise)
 	case promise == wire.DataNone || wire.Promised(promise) > wire.Promised(data):
-		return refuse(wire.CodePromise, "the caller requires data: %s, but the owner deployed this code with data: %s", promise, cmp.Or(data, wire.DataProject))
+		return refuse(wire.CodePromise, "the caller requires data: %s, but the owner deployed this code with data: %s",
+			promise, cmp.Or(data, wire.DataProject))
 	}
 	for _, origin := range d.origins {
-		switch {
-		case slices.Contains(trusted, origin):
-		case origin == wire.CodeHash{}:
-			return refuse(wire.CodePromise, "the code has taken over data that any code of the project could write, which the caller does not trust")
-		default:
-			return refuse(wire.CodePromise, "the code has taken over data of code %s, which the caller does not trust", origin)
+		if slices.Contains(trusted, origin) {
+			continue
 		}
+		if origin == (wire.CodeHash{}) {
+			return refuse(wire.CodePromise, "the code has taken over data that any code of the project could write, which the caller does not trust")
+		}
+		return refuse(wire.CodePromise, "the code has taken over data of code %s, which the caller does not trust", origin)
 	}
 	return nil
 }
 
 // mayFetch reports whether the functions can reach other servers.
-func (d *deployed) mayFetch() bool { return d.way != nil && len(d.settings.Fetch) > 0 }
+func (d *deployed) mayFetch() bool { return d.egress != nil && len(d.settings.Fetch) > 0 }
 
-// harmless reports whether a call leaves no trace but its answer. Then every host may run it, for any host's session.
-func (d *deployed) harmless() bool {
+// hasNoSideEffects reports whether a call can have no effect other than its reply. If so, any host may run the call,
+// regardless of which host issued its session.
+func (d *deployed) hasNoSideEffects() bool {
 	return d.settings.Data == wire.DataNone && len(d.settings.Fetch) == 0
 }
 
-var errCutOff = errors.New("functions: the cluster could not confirm that the project's code is current")
+var errCodeUnconfirmed = errors.New("functions: the cluster could not confirm that the project's code is current")
 
-// LookAgain is how long a host relies on the register with the newest deployment.
+// LookAgain is how long a host relies on its last check that a deployment with "data: none" is the newest.
 const LookAgain = time.Minute
 
-// stillNewest refuses code without data that another host has replaced. Without an answer of the cluster it returns errCutOff. The caller holds
-// Project.mu.
-func (d *deployed) stillNewest(ctx context.Context) error {
-	relies := LookAgain
-	if errors.Is(d.doubt, errCutOff) { // calls are refused at once for a while, or each would wait in vain
-		relies = site.Pulse
+// checkStillNewest refuses a deployment with "data: none" that has been replaced at another site. It caches the cluster's
+// answer, and returns errCodeUnconfirmed if the cluster does not respond. The caller holds Project.mu.
+func (d *deployed) checkStillNewest(ctx context.Context) error {
+	validFor := LookAgain
+	if errors.Is(d.lastCheckErr, errCodeUnconfirmed) { // fail fast for a short time, so that not every call waits in vain
+		validFor = site.Pulse
 	}
-	if d.settings.Data != wire.DataNone || errors.Is(d.doubt, lastdeploy.ErrBehind) || time.Since(d.looked) < relies {
-		return d.doubt
+	replaced := errors.Is(d.lastCheckErr, lastdeploy.ErrBehind)
+	if d.settings.Data != wire.DataNone || replaced || time.Since(d.lastCheck) < validFor {
+		return d.lastCheckErr
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), catalog.LookTime) // the answer is for all calls
+
+	// The answer is cached for all calls, so the cancellation of this call must not abort the check.
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), catalog.LookTime)
 	defer cancel()
-	receipt, _ := records.Read(ctx, d.store.Map, records.Receipt) // a stopped store is no reason to refuse calls that need none
-	_, d.doubt = d.store.project.newest().Check(ctx, &d.Deployment, receipt, false)
-	if d.looked = time.Now(); d.doubt != nil && !errors.Is(d.doubt, lastdeploy.ErrBehind) {
-		d.store.project.warn("calls to a stateless project are refused as busy until the cluster responds", d.doubt)
-		d.doubt = errCutOff
+	receipt, _ := records.Read(ctx, d.store.Map, records.Receipt) // a failed store must not block calls that need no store
+	_, err := d.store.project.deploymentRegister().Check(ctx, &d.Deployment, receipt, false)
+	d.lastCheck = time.Now()
+	if err != nil && !errors.Is(err, lastdeploy.ErrBehind) {
+		d.store.project.warnOnError("calls to a stateless project are refused as busy until the cluster responds", err)
+		err = errCodeUnconfirmed
 	}
-	return d.doubt
+	d.lastCheckErr = err
+	return err
 }
 
-// habit is what a function has done so far. It decides only how the next call begins.
-type habit struct {
-	reads  bool // it has always ended without a change
-	asks   bool // and at least once after a fetch
-	writes bool
+// accessPattern summarizes how a function has used the store so far. It is only a hint for how to start the function's
+// next call.
+type accessPattern struct {
+	readOnly bool // no call has changed anything
+	fetches  bool // readOnly is set, and at least one call has used fetch
+	writes   bool // at least one call has changed something
 }
 
-type habits struct {
+// accessPatterns holds the accessPattern of each function of a deployment.
+type accessPatterns struct {
 	mu         sync.Mutex
-	byFunction map[string]habit
+	byFunction map[string]accessPattern
 }
 
-func (h *habits) of(function string) habit {
+func (h *accessPatterns) lookUp(function string) accessPattern {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.byFunction[function]
 }
 
-func (h *habits) note(function string, wrote, fetched bool) {
+func (h *accessPatterns) recordCall(function string, wrote, fetched bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.byFunction == nil {
-		h.byFunction = map[string]habit{}
+		h.byFunction = map[string]accessPattern{}
 	}
 	if was := h.byFunction[function]; wrote || was.writes {
-		h.byFunction[function] = habit{writes: true}
+		h.byFunction[function] = accessPattern{writes: true}
 	} else {
-		h.byFunction[function] = habit{reads: true, asks: was.asks || fetched}
+		h.byFunction[function] = accessPattern{readOnly: true, fetches: was.fetches || fetched}
 	}
 }

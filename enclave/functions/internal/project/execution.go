@@ -17,14 +17,16 @@ import (
 	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 )
 
-// A run that others have overtaken is followed by another one. The last run keeps the turn to write, so that it cannot be overtaken.
+// A function is rerun if other calls have changed the data that it read. Its last run holds the write lock until the
+// end, so that this cannot happen again. The last run follows after maxRuns runs, or already after maxSlowRuns runs if
+// those have taken slowRunsTime together.
 const (
-	someRuns = 2                      // after which the next run is the last,
-	longRuns = 100 * time.Millisecond // if they took so long
-	manyRuns = 20                     // or however short they were
+	maxRuns      = 20
+	maxSlowRuns  = 2
+	slowRunsTime = 100 * time.Millisecond
 )
 
-// execution is a function that is about to run, for a call or a job.
+// execution is the state that all runs of a function share, for one call or one attempt at a job.
 type execution struct {
 	project  *Project
 	current  *deployed
@@ -32,113 +34,132 @@ type execution struct {
 	args     []byte
 	caller   engine.Caller
 	running  *status.Running
-	came     persist.Instant // the first run must see all commits from before; zero for all
-	guessed  bool            // no look has shown that current is in force
-	// end adds to the transaction of a function that has succeeded. It may be nil.
-	end func(*persist.Tx, *wire.ReplyMessage) error
+	// arrived is when the call arrived. The run must see all commits before that instant, or all commits if it is zero.
+	arrived persist.Instant
+	// optimistic says that it has not been checked whether current is still the newest deployment.
+	optimistic bool
+	// onSuccess, if not nil, adds further changes to the transaction of a function that has succeeded.
+	onSuccess func(*persist.Tx, *wire.ReplyMessage) error
 
-	usage               engine.Usage
-	outdated            bool // the guess may be wrong, and the function has had no effect
+	usage engine.Usage
+	// needsRestart says that an optimistic call may have used outdated state, and has had no effect.
+	needsRestart        bool
 	triedKV, triedFetch atomic.Bool
-	waited              atomic.Int64 // nanoseconds; see beginWait
+	waited              atomic.Int64 // the total waiting time in nanoseconds; see beginWait
 }
 
-// beginWait marks a wait for other calls or for the store. That time is not the function's own.
+// beginWait starts a wait for other calls or for the store. The time until end is called does not count against the
+// function's time limit.
 func (e *execution) beginWait(ctx context.Context) (end func()) {
-	began, start := time.Now(), engineapi.StopDeadline(ctx)
+	began := time.Now()
+	resumeDeadline := engineapi.StopDeadline(ctx)
 	return func() {
 		e.waited.Add(int64(time.Since(began)))
-		start()
+		resumeDeadline()
 	}
 }
 
-// run runs the function until no other call has overtaken it.
+// run runs the function, and reruns it for as long as it conflicts with other calls.
 func (e *execution) run(ctx context.Context) *wire.ReplyMessage {
-	for runs, start := 0, time.Now(); ; runs++ {
+	start := time.Now()
+	for runs := 0; ; runs++ {
 		e.running.Waits.Store(runs == 0)
 		endWait := e.beginWait(ctx)
-		err := e.project.pool.running.Wait(ctx, e.project)
+		err := e.project.pool.callSlots.Wait(ctx, e.project)
 		endWait()
-		if e.running.Waits.Store(false); err != nil {
+		e.running.Waits.Store(false)
+		if err != nil {
 			return wire.ReplyOf(wire.Refuse(wire.CodeDeadline, "the call timed out waiting for other calls to the project"))
 		}
-		reply, again := e.runOnce(ctx, runs >= manyRuns || (runs >= someRuns && time.Since(start) >= longRuns))
+
+		lastRun := runs >= maxRuns || (runs >= maxSlowRuns && time.Since(start) >= slowRunsTime)
+		reply, again := e.runOnce(ctx, lastRun)
 		if !again || ctx.Err() != nil {
 			return reply
 		}
-		e.came = persist.Instant{}
+		e.arrived = persist.Instant{}
 	}
 }
 
-// runOnce needs a place among the running calls, and gives it back.
-func (e *execution) runOnce(ctx context.Context, last bool) (reply *wire.ReplyMessage, again bool) {
-	inv := &invocation{transaction: transaction{execution: e, last: last}}
-	if e.current.way != nil {
-		inv.out = sync.OnceValue(e.current.way.Call)
+// runOnce runs the function once, and reports whether it has to run again. The caller must have acquired a slot of
+// Pool.callSlots, which runOnce releases.
+func (e *execution) runOnce(ctx context.Context, lastRun bool) (reply *wire.ReplyMessage, again bool) {
+	inv := &invocation{transaction: transaction{execution: e, lastRun: lastRun}}
+	if e.current.egress != nil {
+		inv.egressCall = sync.OnceValue(e.current.egress.Call)
 	}
 	defer inv.release()
-	defer inv.leave()
+	defer inv.releaseSlot()
 	result, err := e.current.program.Call(ctx, e.function, e.args, inv)
-	inv.leave() // the next call runs while this one waits for its commit
+	inv.releaseSlot() // the next call can run while this one waits for its commit
 	e.usage = result.Usage
 	reply = &wire.ReplyMessage{Value: result.Value, Logs: logsOf(result.Logs), Truncated: result.LogsTruncated}
 
 	state, confirmed := inv.finish(ctx, reply, err)
 	if err != nil || inv.err != nil {
-		failed := wire.ReplyOf(e.failure(inv, err))
-		if failed.Logs, failed.Truncated = nil, false; confirmed { // logs can tell what the function has read
-			failed.Logs, failed.Truncated = reply.Logs, reply.Truncated
+		failed := wire.ReplyOf(e.failureRefusal(inv, err))
+		failed.Logs = nil
+		failed.Truncated = false
+		if confirmed { // the logs can reveal what the function has read
+			failed.Logs = reply.Logs
+			failed.Truncated = reply.Truncated
 		}
 		reply = failed
 	}
 	reply.State = e.project.pool.Marks.Seal(e.project.id, state)
-	if inv.fetched.Load() { // other servers would hear of a second run
+	if inv.fetched.Load() { // a second run would repeat its requests to other servers
 		if reply.Code != "" && inv.sent.Load() > 0 {
 			noteFetched(reply)
 		}
 		return reply, false
 	}
-	e.outdated = e.guessed && errors.Is(inv.err, errRedeployed)
-	return reply, errors.Is(inv.err, errOvertaken) || inv.mayRedo(inv.err)
+	e.needsRestart = e.optimistic && errors.Is(inv.err, errRedeployed)
+	return reply, errors.Is(inv.err, errOvertaken) || inv.canReplay(inv.err)
 }
 
-// failure is the refusal for a run that has failed.
-func (e *execution) failure(inv *invocation, thrown error) (refused *wire.CallError) {
-	p, err := e.project, inv.err // it stands behind the engine's generic error
-	late := errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded)
+// failureRefusal returns the refusal for a failed run. An error of the store or the keys (inv.err) takes precedence over
+// thrown, because the engine has seen only a generic error in its place.
+func (e *execution) failureRefusal(inv *invocation, thrown error) *wire.CallError {
+	p := e.project
+	err := inv.err
+	cancelled := errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded)
+	mayHaveCommitted := errors.Is(err, persist.ErrOutcome) || errors.Is(err, persist.ErrFailed)
 	switch {
 	case err == nil:
-		refused = p.engineRefusal(thrown)
-	case late && !errors.Is(err, persist.ErrOutcome) && !errors.Is(err, persist.ErrFailed): // or the changes may be there
-		refused = wire.Refuse(wire.CodeDeadline, "the call was cancelled while it waited for the project's data")
+		return p.engineRefusal(thrown)
+	case cancelled && !mayHaveCommitted:
+		return wire.Refuse(wire.CodeDeadline, "the call was cancelled while it waited for the project's data")
 	case errors.Is(err, errKeyRetired), errors.Is(err, errKey) && errors.Is(err, workloadkeys.ErrRetired):
-		refused = wire.Refuse(wire.CodeInternal, "the function requested a key version that is retired, or older than the project")
+		return wire.Refuse(wire.CodeInternal, "the function requested a key version that is retired, or older than the project")
 	case errors.Is(err, errKey) && !waitsForApprovers(err) && !needsRepair(err):
-		p.warn("a function could not get its key", err)
-		refused = wire.Refuse(wire.CodeInternal, "the key cluster did not release the project's key; try again")
-	default:
-		if e.current.store.stopped(err) {
-			p.warn("a failed store could not be closed", p.closeStore(e.current.store))
-		}
-		refused = p.refusal(err)
+		p.warnOnError("a function could not get its key", err)
+		return wire.Refuse(wire.CodeInternal, "the key cluster did not release the project's key; try again")
 	}
-	return refused
+	if e.current.store.mustReopen(err) {
+		p.warnOnError("a failed store could not be closed", p.closeStore(e.current.store))
+	}
+	return p.refusalFor(err)
 }
 
-// noteFetched adds to a refusal that the call has sent requests to other servers.
+// noteFetched marks a refusal to say that the call has sent requests to other servers.
 func noteFetched(refusal *wire.ReplyMessage) {
-	if refusal.Fetched = true; refusal.Code == wire.CodeBusy { // older clients take busy for "nothing has happened"
+	refusal.Fetched = true
+	if refusal.Code == wire.CodeBusy { // older clients assume that a call refused as busy has had no effect
 		refusal.Code = wire.CodeStorage
 		refusal.Message = "the call has stored nothing, but it has sent requests to other servers: " + strings.TrimSuffix(refusal.Message, "; try again")
 	}
 }
 
-// account tells the machine's host what ran and what it cost, rounded up.
-func (e *execution) account(code wire.CodeHash, outcome wire.Code) {
-	pl, id, took := e.project.pool, e.project.id, e.running.End()
+// recordMetrics counts the finished call in the metrics and the debug log. The untrusted host can read both, so
+// duration and memory are rounded up.
+func (e *execution) recordMetrics(code wire.CodeHash, outcome wire.Code) {
+	pl := e.project.pool
+	id := e.project.id
+	took := e.running.End()
 	pl.Calls.Called(outcome, took)
 	pl.Calls.Ended(id, outcome)
 	if pl.log.Enabled(context.Background(), slog.LevelDebug) {
-		pl.log.Debug("call", "project", id.String(), "code_hash", code.String(), "milliseconds", wire.RoundUp(took.Milliseconds()), "memory", wire.RoundUp(int64(e.usage.Memory)))
+		pl.log.Debug("call", "project", id.String(), "code_hash", code.String(),
+			"milliseconds", wire.RoundUp(took.Milliseconds()), "memory", wire.RoundUp(int64(e.usage.Memory)))
 	}
 }

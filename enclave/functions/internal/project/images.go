@@ -16,18 +16,20 @@ import (
 	"github.com/claviger/claviger/internal/lifecycle/stores"
 )
 
-// imageCache keeps the evaluated program of one project, because an interpreter needs seconds for a large bundle. The image is in a file, and
-// with a Table also there, for other hosts. It is sealed and bound to project and code. Without it, the code is evaluated again.
+// imageCache caches the memory image of one project's evaluated program, because an interpreter needs seconds to
+// evaluate a large bundle. The image is kept in a local file, and also in the Table for other hosts, if there is a
+// Table. It is encrypted and bound to the project and its code. If there is no usable image, the code is evaluated
+// again.
 //
-// The engine believes an image, so its key comes from the newest version of the store's key. The store gets its keys through the imageCache, and
-// so the cluster is asked once for both.
+// The engine trusts an image completely, so its key is derived from the newest version of the store's key. The store
+// requests its keys through the imageCache, so that one request to the cluster serves both.
 type imageCache struct {
 	stores.Keys
 	project *Project
 	files   *catalog.QuotaFiles
-	size    int64 // of the file
+	size    int64 // the size of the file, as it is counted against the disk quota
 
-	cipher atomic.Pointer[imageCipher] // the last one that was derived
+	cipher atomic.Pointer[imageCipher] // the most recently derived cipher
 }
 
 type imageCipher struct {
@@ -35,20 +37,22 @@ type imageCipher struct {
 	cipher.AEAD
 }
 
-// Key implements persist.KeyVersions.
+// Key implements persist.KeyVersions. When the newest version is requested, it also derives the cipher for images.
 func (c *imageCache) Key(ctx context.Context, version uint64) (secret.Key, error) {
 	key, err := c.Keys.Key(ctx, version)
 	if _, newest := c.Known(); err != nil || version != newest {
 		return key, err
 	}
 	aead, err := keyring.Derive(key, "claviger/functions/image/v1", keyring.NewGCM)
-	if err == nil {
-		c.cipher.Store(&imageCipher{version, aead})
+	if err != nil {
+		return key, err
 	}
-	return key, err
+	c.cipher.Store(&imageCipher{version, aead})
+	return key, nil
 }
 
-func (c *imageCache) aead() (cipher.AEAD, error) {
+// newestCipher returns the cipher for the newest key version, and requests that key if necessary.
+func (c *imageCache) newestCipher() (cipher.AEAD, error) {
 	for {
 		_, newest := c.Known()
 		if have := c.cipher.Load(); have != nil && have.version == newest {
@@ -57,30 +61,33 @@ func (c *imageCache) aead() (cipher.AEAD, error) {
 		ctx, cancel := context.WithTimeout(context.Background(), catalog.ImageTime)
 		key, err := c.Key(ctx, newest)
 		cancel()
-		if key.Destroy(); err != nil {
+		key.Destroy()
+		if err != nil {
 			return nil, err
 		}
 	}
 }
 
-// purpose is what an image is bound to. An image in the Table is also bound to its id.
-func (c *imageCache) purpose(b engine.Bundle, id []byte) []byte {
+// associatedData returns what the encryption binds an image to: the project and the code. An image in the Table is also
+// bound to its id, which is nil for the local file.
+func (c *imageCache) associatedData(b engine.Bundle, id []byte) []byte {
 	code := wire.HashCode(b.Code)
 	return slices.Concat(c.project.id[:], code[:], id)
 }
 
-// open returns nil for an image that does not open.
-func (c *imageCache) open(sealed, purpose []byte) []byte {
-	aead, err := c.aead()
+// decrypt decrypts an image in place. It returns nil if that fails.
+func (c *imageCache) decrypt(sealed, associatedData []byte) []byte {
+	aead, err := c.newestCipher()
 	if err != nil {
 		return nil
 	}
-	image, _ := aead.Open(sealed[:0], nil, sealed, purpose)
+	image, _ := aead.Open(sealed[:0], nil, sealed, associatedData)
 	return image
 }
 
-// load starts the code from an image, or evaluates it.
-func (c *imageCache) load(ctx context.Context, b engine.Bundle) (Program, func(), error) {
+// loadProgram starts the code from a cached image, or else evaluates it. It also returns the function that closes the
+// program.
+func (c *imageCache) loadProgram(ctx context.Context, b engine.Bundle) (Program, func(), error) {
 	pl := c.project.pool
 	if runner, ok := pl.Runner.(ImageRunner); ok {
 		program, free, err := pl.Load(ctx, func() (Program, error) { return c.loadImage(ctx, runner, b) })
@@ -89,13 +96,15 @@ func (c *imageCache) load(ctx context.Context, b engine.Bundle) (Program, func()
 		}
 	}
 	start := time.Now()
-	program, free, err := pl.evaluate(ctx, b, 0)
+	program, free, err := pl.evaluateBundle(ctx, b, 0)
 	if err == nil {
-		c.keep(program, b, time.Since(start))
+		c.saveImage(program, b, time.Since(start))
 	}
 	return program, free, err
 }
 
+// loadImage starts the code from the local image, or else from the one in the Table. It returns engine.ErrImage if
+// neither is usable.
 func (c *imageCache) loadImage(ctx context.Context, runner ImageRunner, b engine.Bundle) (Program, error) {
 	if image := c.readFile(b); image != nil {
 		if program, err := runner.LoadImage(b, image); !errors.Is(err, engine.ErrImage) {
@@ -111,61 +120,63 @@ func (c *imageCache) loadImage(ctx context.Context, runner ImageRunner, b engine
 		return nil, engine.ErrImage
 	}
 	key := catalog.ImageKeyOf(c.project.id, id)
-	image := c.open(shared.Get(ctx, key), c.purpose(b, id[:]))
+	image := c.decrypt(shared.Get(ctx, key), c.associatedData(b, id[:]))
 	if image == nil {
 		return nil, engine.ErrImage
 	}
 	c.project.pool.Worker.Go(func(ctx context.Context) { shared.Used(ctx, key) })
-	c.note("kept", c.writeFile(b, image)) // first, because LoadImage keeps the bytes
+	c.logFailure("kept", c.writeFile(b, image)) // before LoadImage, which takes ownership of the bytes
 	return runner.LoadImage(b, image)
 }
 
-// keep keeps the image of a program whose evaluation took long.
-func (c *imageCache) keep(program Program, b engine.Bundle, took time.Duration) {
+// saveImage caches the image of a program, if its evaluation took long enough to make that worthwhile.
+func (c *imageCache) saveImage(program Program, b engine.Bundle, took time.Duration) {
 	from, ok := program.(imageProgram)
 	if !ok || took < c.project.pool.WorthKeeping {
 		return
 	}
 	image, err := from.Image()
-	if errors.Is(err, engine.ErrImage) { // a module has none
+	if errors.Is(err, engine.ErrImage) { // a WebAssembly module has no image
 		return
 	}
 	if err == nil {
 		err = c.writeFile(b, image)
-		c.share(b, image)
+		c.shareImage(b, image)
 	}
-	c.note("kept", err)
+	c.logFailure("kept", err)
 }
 
-// share leaves an image in the Table, in the background.
-func (c *imageCache) share(b engine.Bundle, image []byte) {
-	pl, shared := c.project.pool, c.project.site.Images()
+// shareImage stores an image in the Table in the background. It does nothing if there is no Table or not enough memory.
+func (c *imageCache) shareImage(b engine.Bundle, image []byte) {
+	pl := c.project.pool
+	shared := c.project.site.Images()
 	runner, ok := pl.Runner.(ImageRunner)
 	if !ok || shared == nil {
 		return
 	}
 	id, err := runner.ImageID(b)
-	aead, aerr := c.aead()
-	if err != nil || aerr != nil {
+	aead, cipherErr := c.newestCipher()
+	if err != nil || cipherErr != nil {
 		return
 	}
 	size := int64(len(image) + aead.Overhead())
 	if size > catalog.MaxImage || !pl.Budget.Reserve(size) {
 		return
 	}
-	sealed := aead.Seal(nil, nil, image, c.purpose(b, id[:]))
+	sealed := aead.Seal(nil, nil, image, c.associatedData(b, id[:]))
 	pl.Worker.Go(func(ctx context.Context) {
 		defer pl.Budget.Release(size)
-		c.note("shared", shared.Put(ctx, catalog.ImageKeyOf(c.project.id, id), sealed))
+		c.logFailure("shared", shared.Put(ctx, catalog.ImageKeyOf(c.project.id, id), sealed))
 	})
 }
 
-func (c *imageCache) note(what string, err error) {
+func (c *imageCache) logFailure(what string, err error) {
 	if err != nil {
 		c.project.pool.log.Info("an evaluated program could not be "+what, "project", c.project.id.String(), "error", err)
 	}
 }
 
+// readFile returns the decrypted image from the local file, or nil if there is no usable one.
 func (c *imageCache) readFile(b engine.Bundle) []byte {
 	f, err := c.files.Open(catalog.ImageFile(c.project.id))
 	if err != nil {
@@ -173,40 +184,45 @@ func (c *imageCache) readFile(b engine.Bundle) []byte {
 	}
 	defer f.Close()
 	c.files.Release(c.size) // Open has counted the file again
-	if c.size, err = f.Size(); err != nil || c.size > catalog.MaxImage {
+	c.size, err = f.Size()
+	if err != nil || c.size > catalog.MaxImage {
 		return nil
 	}
 	sealed := make([]byte, c.size)
 	if _, err := f.ReadAt(sealed, 0); err != nil {
 		return nil
 	}
-	return c.open(sealed, c.purpose(b, nil))
+	return c.decrypt(sealed, c.associatedData(b, nil))
 }
 
-// writeFile needs no sync. A file that a crash has cut short does not open.
+// writeFile encrypts an image and writes it to the local file. It does not sync the file, because a file that a crash has
+// truncated just fails to decrypt.
 func (c *imageCache) writeFile(b engine.Bundle, image []byte) error {
-	aead, err := c.aead()
+	aead, err := c.newestCipher()
 	if err != nil {
 		return err
 	}
-	sealed := aead.Seal(nil, nil, image, c.purpose(b, nil))
+	sealed := aead.Seal(nil, nil, image, c.associatedData(b, nil))
 	c.files.Release(c.size)
 	c.size = 0
 	f, err := c.files.Create(catalog.ImageFile(c.project.id))
 	if err != nil {
 		return err
 	}
-	if _, err = f.WriteAt(sealed, 0); err == nil {
-		c.size = int64(len(sealed))
-	} else {
-		err = errors.Join(err, f.Truncate(0)) // half an image would only take room
+	if _, err := f.WriteAt(sealed, 0); err != nil {
+		return errors.Join(err, f.Truncate(0), f.Close()) // a partial image would only waste space
 	}
-	return errors.Join(err, f.Close())
+	c.size = int64(len(sealed))
+	return f.Close()
 }
 
-// remove removes the project's images everywhere.
-func (c *imageCache) remove(ctx context.Context) error {
+// removeImages removes the project's images from the local disk and from the Table.
+func (c *imageCache) removeImages(ctx context.Context) error {
 	c.files.Release(c.size)
 	c.size = 0
-	return errors.Join(catalog.RemoveFile(c.files.Files, catalog.ImageFile(c.project.id)), c.project.site.Images().Forget(ctx, c.project.id))
+	id := c.project.id
+	return errors.Join(
+		catalog.RemoveFile(c.files.Files, catalog.ImageFile(id)),
+		c.project.site.Images().Forget(ctx, id),
+	)
 }

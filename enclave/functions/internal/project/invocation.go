@@ -16,21 +16,22 @@ import (
 )
 
 var (
-	errKey      = errors.New("functions: no project key")
-	errNoWayOut = &engine.FetchError{Reason: "the operator of this function host has disabled fetch"}
+	errKey           = errors.New("functions: no project key")
+	errFetchDisabled = &engine.FetchError{Reason: "the operator of this function host has disabled fetch"}
 )
 
-// invocation is all that one run of a function can reach. It implements engine.Host and its extensions.
+// invocation is the interface between one run of a function and the outside. It implements engine.Host and its
+// extensions.
 type invocation struct {
 	transaction
-	out  func() *egress.Call // nil if functions cannot fetch
-	left bool                // it has given up its place among the running calls
+	egressCall   func() *egress.Call // nil if functions cannot fetch
+	slotReleased bool                // the run does not hold a slot of Pool.callSlots
 }
 
 // KVGet implements engine.Host.
 func (i *invocation) KVGet(ctx context.Context, key string) ([]byte, bool, error) {
-	r, err := i.do(ctx, &step{kind: stepGet, key: i.current.place + key})
-	return r.value, r.there, err
+	r, err := i.doStep(ctx, &step{kind: stepGet, key: i.current.keyPrefix + key})
+	return r.value, r.found, err
 }
 
 // KVPut implements engine.Host.
@@ -40,13 +41,13 @@ func (i *invocation) KVPut(ctx context.Context, key string, value []byte) error 
 
 // KVPutUntil implements engine.Expirer.
 func (i *invocation) KVPutUntil(ctx context.Context, key string, value []byte, expires time.Time) error {
-	_, err := i.do(ctx, &step{kind: stepPut, key: i.current.place + key, value: value, expires: expires})
+	_, err := i.doStep(ctx, &step{kind: stepPut, key: i.current.keyPrefix + key, value: value, expires: expires})
 	return err
 }
 
 // KVDelete implements engine.Host.
 func (i *invocation) KVDelete(ctx context.Context, key string) error {
-	_, err := i.do(ctx, &step{kind: stepDelete, key: i.current.place + key})
+	_, err := i.doStep(ctx, &step{kind: stepDelete, key: i.current.keyPrefix + key})
 	return err
 }
 
@@ -57,27 +58,29 @@ func (i *invocation) KVList(ctx context.Context, prefix string, limit int) ([]st
 
 // KVListAfter implements engine.Pager.
 func (i *invocation) KVListAfter(ctx context.Context, prefix, after string, limit int) ([]string, error) {
-	place := i.current.place
-	r, err := i.do(ctx, &step{kind: stepList, key: place + prefix, after: place + after, limit: limit})
+	keyPrefix := i.current.keyPrefix
+	r, err := i.doStep(ctx, &step{kind: stepList, key: keyPrefix + prefix, after: keyPrefix + after, limit: limit})
 	for n, key := range r.keys {
-		r.keys[n] = key[len(place):]
+		r.keys[n] = key[len(keyPrefix):]
 	}
 	return r.keys, err
 }
 
-// KVRelease implements engine.CodeKeeper. Data that all code of a project shares needs no release.
+// KVRelease implements engine.CodeKeeper. It writes nothing if all code of the project shares its data, because such data
+// needs no release.
 func (i *invocation) KVRelease(ctx context.Context, code, prefix string) error {
 	to, err := wire.ParseCodeHash(code)
 	if err == nil && wire.OwnData(&i.current.settings) {
-		_, err = i.do(ctx, &step{kind: stepPut, key: records.ReleaseKey(i.current.CodeHash, to, prefix), value: []byte(prefix)})
+		key := records.ReleaseKey(i.current.CodeHash, to, prefix)
+		_, err = i.doStep(ctx, &step{kind: stepPut, key: key, value: []byte(prefix)})
 		return err
 	}
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	if err != nil {
-		return i.note(err)
+		return i.recordError(err)
 	}
-	return i.begin(ctx)
+	return i.ensureBegun(ctx)
 }
 
 // ProjectKey implements engine.Host.
@@ -88,7 +91,7 @@ func (i *invocation) ProjectKey(ctx context.Context) ([]byte, error) {
 		i.key = key
 	}
 	i.mu.Unlock()
-	return i.reveal(key, err)
+	return i.revealKey(key, err)
 }
 
 // NewestKeyVersion implements engine.KeyVersions.
@@ -96,22 +99,22 @@ func (i *invocation) NewestKeyVersion() uint64 { return i.current.keys.newestVer
 
 // ProjectKeyAt implements engine.KeyVersions.
 func (i *invocation) ProjectKeyAt(ctx context.Context, version uint64) ([]byte, error) {
-	return i.reveal(i.current.keys.projectKeyAt(ctx, version))
+	return i.revealKey(i.current.keys.projectKeyAt(ctx, version))
 }
 
 // CodeKey implements engine.CodeKeeper.
 func (i *invocation) CodeKey(ctx context.Context) ([]byte, error) {
-	return i.reveal(i.current.keys.codeKey(ctx))
+	return i.revealKey(i.current.keys.codeKey(ctx))
 }
 
-// reveal returns a copy, which the engine wipes.
-func (i *invocation) reveal(key secret.Key, err error) ([]byte, error) {
+// revealKey returns a copy of the key's bytes, which the engine wipes. If err is not nil, it fails the run instead.
+func (i *invocation) revealKey(key secret.Key, err error) ([]byte, error) {
 	if err == nil {
 		return key.Reveal(), nil
 	}
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	return nil, i.note(errors.Join(errKey, err))
+	return nil, i.recordError(errors.Join(errKey, err))
 }
 
 // Caller implements engine.Callers.
@@ -123,49 +126,55 @@ func (i *invocation) Random(p []byte) error {
 	return err
 }
 
-// Now implements engine.Host. The machine's host sets the clock.
+// Now implements engine.Host. The untrusted host controls this clock.
 func (i *invocation) Now() time.Time { return i.project.pool.clock() }
 
 // Fetch implements engine.Fetcher. The engine calls it from several goroutines.
 func (i *invocation) Fetch(ctx context.Context, r *engine.FetchRequest) (*engine.FetchResponse, error) {
-	if i.triedFetch.Store(true); i.out == nil {
-		return nil, errNoWayOut
+	i.triedFetch.Store(true)
+	if i.egressCall == nil {
+		return nil, errFetchDisabled
 	}
 	if err := i.Reach(ctx); err != nil {
 		return nil, err
 	}
 	var connected atomic.Bool
-	response, err := i.out().Fetch(httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { connected.Store(true) }}), r)
-	if err != nil && !connected.Load() {
+	trace := &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { connected.Store(true) }}
+	response, err := i.egressCall().Fetch(httptrace.WithClientTrace(ctx, trace), r)
+	if err != nil && !connected.Load() { // the request has certainly not been sent
 		i.sent.Add(-1)
 	}
 	return response, err
 }
 
-// Sleep implements engine.Sleeper. A call with the turn to write keeps its place, because others of its project wait for it. They may
-// have taken all places when it wakes. The same holds for a call whose first request is about to take the turn.
+// Sleep implements engine.Sleeper. It releases the call's slot while the function is idle, and returns the function that
+// acquires a slot again.
+//
+// A call that holds the write lock keeps its slot, and Sleep returns nil. Other calls of the project wait for that
+// lock, and they could occupy all slots by the time this call wakes up. The same applies to a call whose first fetch is
+// about to take the write lock.
 func (i *invocation) Sleep() func(context.Context) error {
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	takesTurn := i.current.mayFetch() && !i.fetched.Load() && i.fetchNeedsTurn()
-	if i.tx != nil && (!i.tx.Drafted() || takesTurn) {
+	willTakeLock := i.current.mayFetch() && !i.fetched.Load() && i.fetchNeedsWriteLock()
+	if i.tx != nil && (!i.tx.Drafted() || willTakeLock) {
 		return nil
 	}
-	i.leave()
+	i.releaseSlot()
 	return func(ctx context.Context) error {
 		defer i.beginWait(ctx)()
-		if i.project.pool.running.Wait(ctx, i.project) != nil {
+		if i.project.pool.callSlots.Wait(ctx, i.project) != nil {
 			return context.Cause(ctx)
 		}
-		i.left = false
+		i.slotReleased = false
 		return nil
 	}
 }
 
-// leave gives up the place among the running calls, if the run has one.
-func (i *invocation) leave() {
-	if !i.left {
-		i.left = true
-		i.project.pool.running.Leave(i.project)
+// releaseSlot releases the run's slot of Pool.callSlots, if it holds one.
+func (i *invocation) releaseSlot() {
+	if !i.slotReleased {
+		i.slotReleased = true
+		i.project.pool.callSlots.Leave(i.project)
 	}
 }

@@ -16,65 +16,75 @@ import (
 )
 
 const (
-	// RetryAfter is the time until a job is tried again that has failed for a fault of the machine.
+	// RetryAfter is the delay before a job is retried that has failed because of the host rather than its function.
 	RetryAfter = 30 * time.Second
-	// longestRetry bounds the pause that grows while a project is refused for another reason.
-	longestRetry = 15 * time.Minute
-	// mostTakeovers is how many processes in a row may take a job over. The job itself may be what ends them.
-	mostTakeovers = 5
-	// planFrom is how far away the next work must be for a catalog.Plan. Noting a plan costs a write.
-	planFrom = 10 * time.Minute
+	// maxRetryDelay bounds the growing delay between attempts while a project fails for a reason that may persist.
+	maxRetryDelay = 15 * time.Minute
+	// maxTakeovers is how many processes in a row may take over a job. There is a limit because the job itself may be
+	// what crashes them.
+	maxTakeovers = 5
+	// minPlanDistance is how far away the next work must be to justify a catalog.Plan, which costs a write.
+	minPlanDistance = 10 * time.Minute
+	// jobOverhead is the memory in bytes that is reserved for a job in addition to its variable-length fields.
+	jobOverhead = 512
 )
 
-// passing are the refusals that come from the machine and not from the function.
-var passing = map[wire.Code]bool{wire.CodeBusy: true, wire.CodeInternal: true, wire.CodeStorage: true}
+// transientCodes are the refusals that are caused by the host rather than by the function.
+var transientCodes = map[wire.Code]bool{wire.CodeBusy: true, wire.CodeInternal: true, wire.CodeStorage: true}
 
-// errTaken says that another host has the job, or that it has ended.
-var errTaken = errors.New("functions: another host has taken over the call")
+// errJobTaken reports that another host has taken over a job, or that the job has already ended.
+var errJobTaken = errors.New("functions: another host has taken over the call")
 
-// acceptJob keeps a call for later. Its reply says that the job is durable.
+// acceptJob stores an asynchronous call. A successful reply means that the job is durable.
 func acceptJob(ctx context.Context, current *deployed, j *records.Job) *wire.ReplyMessage {
-	store, p := current.store, current.store.project
-	reserved := int64(len(j.Args)+len(j.Function)+len(j.Trusted)*len(wire.CodeHash{})) + 512
+	store := current.store
+	p := store.project
+	reserved := int64(len(j.Args)+len(j.Function)+len(j.Trusted)*len(wire.CodeHash{})) + jobOverhead
 	if err := p.pool.Reserve(ctx, reserved); err != nil {
-		return wire.ReplyOf(p.refusal(err))
+		return wire.ReplyOf(p.refusalFor(err))
 	}
-	state, err := store.update(ctx, func(tx *persist.Tx) error {
-		if err := current.checkInForce(tx); err != nil {
+	state, err := store.commitChange(ctx, func(tx *persist.Tx) error {
+		if err := current.checkStillDeployed(tx); err != nil {
 			return err
 		}
 		return j.Accept(tx)
 	})
-	if store.settle(reserved); errors.Is(err, persist.ErrOutcome) { // the job may be in the store
-		p.pool.Worker.describeLater(p.id)
+	store.settleMemory(reserved)
+	if errors.Is(err, persist.ErrOutcome) { // the job may have been stored
+		p.pool.Worker.updateCatalogLater(p.id)
 	}
 	if err != nil {
-		return wire.ReplyOf(p.refusal(err))
+		return wire.ReplyOf(p.refusalFor(err))
 	}
+
+	// The catalog must say that the project has work now, so that the job also runs if this process stops.
 	attended := p.site.Attended(ctx, p.id)
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.store == store && (!attended || !p.entry.Works || p.entry.Due != 0) {
-		p.describe(ctx, time.Time{})
+	catalogOutdated := !attended || !p.entry.Works || p.entry.Due != 0
+	if p.store == store && catalogOutdated {
+		p.updateCatalog(ctx, time.Time{})
 	}
 	p.pool.Worker.Wake(p.id)
 	return &wire.ReplyMessage{State: p.pool.Marks.Seal(p.id, state)}
 }
 
-// jobResult answers with the reply of a job.
+// jobResult returns the stored reply of a job, or a refusal that says why there is none.
 func jobResult(ctx context.Context, store *storage, invocation []byte) *wire.ReplyMessage {
 	if len(invocation) != wire.IDSize {
 		return wire.ReplyOf(wire.Refuse(wire.CodeBadArguments, "an invocation id must have %d bytes", wire.IDSize))
 	}
-	p, id := store.project, wire.Invocation(invocation)
+	p := store.project
+	id := wire.Invocation(invocation)
 	reply, err := records.Read(ctx, store.Map, func(tx *persist.Tx) (*wire.ReplyMessage, error) {
-		state, serr := history.Current(tx)
-		beside, berr := tx.Has([]byte(records.KeyBeside))
-		reply, err := records.Result(tx, id)
-		if err := cmp.Or(serr, berr, err); err != nil {
+		state, stateErr := history.Current(tx)
+		beside, besideErr := tx.Has([]byte(records.KeyBeside))
+		reply, resultErr := records.Result(tx, id)
+		if err := cmp.Or(stateErr, besideErr, resultErr); err != nil {
 			return nil, err
 		}
-		if p.pool.terms.Confirmed(p.id, state); reply != nil {
+		p.pool.terms.Confirmed(p.id, state)
+		if reply != nil {
 			reply.State = p.pool.Marks.Seal(p.id, state)
 			return reply, nil
 		}
@@ -82,17 +92,19 @@ func jobResult(ctx context.Context, store *storage, invocation []byte) *wire.Rep
 			return wire.ReplyOf(wire.Refuse(wire.CodePending, "the call has not finished; ask again later")), nil
 		}
 		if beside {
-			return wire.ReplyOf(wire.Refuse(wire.CodeElsewhere, "this function host does not have the project's data; ask the host that has it for the result")), nil
+			return wire.ReplyOf(wire.Refuse(wire.CodeElsewhere,
+				"this function host does not have the project's data; ask the host that has it for the result")), nil
 		}
-		return wire.ReplyOf(wire.Refuse(wire.CodeNoInvocation, "the runtime has no result for this call: it never arrived, or finished more than %v ago", records.ResultsKept)), nil
+		return wire.ReplyOf(wire.Refuse(wire.CodeNoInvocation,
+			"the runtime has no result for this call: it never arrived, or finished more than %v ago", records.ResultsKept)), nil
 	})
 	if err != nil {
-		return wire.ReplyOf(p.refusal(err))
+		return wire.ReplyOf(p.refusalFor(err))
 	}
 	return reply
 }
 
-// jobRunner does the work of a project that no caller waits for.
+// jobRunner does one round of a project's background work.
 type jobRunner struct {
 	project *Project
 	current *deployed
@@ -100,48 +112,61 @@ type jobRunner struct {
 	clock   func() time.Time
 }
 
-// work does one thing that is due in a project, and returns when the next one is. The zero time is never. Stuck says that the work has failed
-// for a reason that may last.
-func work(ctx context.Context, p *Project) (due time.Time, stuck bool) {
+// doDueWork does one round of a project's background work, in which it runs at most one job. It returns when work is due
+// next, or the zero time if there is none. The result stuck says that the round has failed for a reason that may persist.
+func doDueWork(ctx context.Context, p *Project) (due time.Time, stuck bool) {
 	r := &jobRunner{project: p, clock: p.pool.clock}
-	if now, later := r.hasWork(ctx); !now {
+	if dueNow, later := r.hasWork(ctx); !dueNow {
 		return later, false
 	}
-	err := p.follow(ctx)
-	if err == nil {
-		r.current, err = p.inForce(ctx)
+	if err := p.syncWithStore(ctx); err != nil {
+		return r.handleLoadFailure(err)
+	}
+	current, err := p.acquireCurrent(ctx)
+	if err != nil {
+		return r.handleLoadFailure(err)
+	}
+	defer current.release()
+	r.current = current
+	r.store = current.store
+
+	r.store.flushLog(ctx)
+	p.warnOnError("removing expired entries failed", r.store.sweepExpired(ctx, r.clock()))
+	due, err = r.runNext(ctx)
+	if errors.Is(err, errJobTaken) || errors.Is(err, errMoving) || errors.Is(err, errRedeployed) {
+		return r.clock(), false
 	}
 	if err != nil {
-		code := p.refusal(err).Code
-		if p.pool.Calls.Ended(p.id, code); code == wire.CodeProjectNotFound || errors.Is(err, errMoving) {
-			return due, false // a deployment or the end of the move wakes the project again
-		}
-		if !passing[code] {
-			p.warn("a project's scheduled and asynchronous calls are delayed", errors.New(string(code))) // the error may have text of the script
-		}
-		return r.clock().Add(RetryAfter), !passing[code]
-	}
-	defer r.current.release()
-	r.store = r.current.store
-	r.store.flushLog(ctx)
-	p.warn("removing expired entries failed", r.store.sweep(ctx, r.clock()))
-	if due, err = r.runNext(ctx); errors.Is(err, errTaken) || errors.Is(err, errMoving) || errors.Is(err, errRedeployed) {
-		return r.clock(), false
-	} else if err != nil {
-		p.warn("running a project's scheduled and asynchronous calls failed", err)
-		return r.clock().Add(RetryAfter), lacksRoom(err)
+		p.warnOnError("running a project's scheduled and asynchronous calls failed", err)
+		return r.clock().Add(RetryAfter), isOutOfSpace(err)
 	}
 	return due, false
 }
 
-func lacksRoom(err error) bool {
+// handleLoadFailure reports that the project's deployment is not available, and returns the results of doDueWork.
+func (r *jobRunner) handleLoadFailure(err error) (due time.Time, stuck bool) {
+	p := r.project
+	code := p.refusalFor(err).Code
+	p.pool.Calls.Ended(p.id, code)
+	if code == wire.CodeProjectNotFound || errors.Is(err, errMoving) {
+		return time.Time{}, false // a deployment or the end of the migration wakes the project again
+	}
+	stuck = !transientCodes[code]
+	if stuck { // log only the code, because err may contain text from the script
+		p.warnOnError("a project's scheduled and asynchronous calls are delayed", errors.New(string(code)))
+	}
+	return r.clock().Add(RetryAfter), stuck
+}
+
+func isOutOfSpace(err error) bool {
 	return errors.Is(err, persist.ErrTooLarge) || errors.Is(err, catalog.ErrTableFull) || errors.Is(err, catalog.ErrDisk)
 }
 
-// hasWork reports whether the project's code is needed now, or else when. It costs only the project's entry, if there is one.
+// hasWork reports whether the project may have work now, or else when it will. For a closed project that has a catalog
+// entry, it reads only that entry.
 func (r *jobRunner) hasWork(ctx context.Context) (now bool, due time.Time) {
 	p := r.project
-	if store, _ := p.loaded(); store != nil {
+	if store, _ := p.loadedState(); store != nil {
 		return true, due
 	}
 	if e := p.site.Read(p.id); e != nil {
@@ -149,175 +174,281 @@ func (r *jobRunner) hasWork(ctx context.Context) (now bool, due time.Time) {
 		return e.Works && due.IsZero(), due
 	}
 	err := p.withStore(ctx, func() error {
-		p.describe(ctx, time.Time{})
+		p.updateCatalog(ctx, time.Time{})
 		now = p.entry.Works
 		return nil
 	})
-	p.warn("looking up a project's pending calls failed", err)
-	foreign := !p.site.Shared() && (errors.Is(err, persist.ErrWrongKey) || errors.Is(err, persist.ErrRetired))
-	return now || waitsForApprovers(err) || (err != nil && !foreign && !errors.Is(err, persist.ErrNotFound)), due // disk or database may be away
+	p.warnOnError("looking up a project's pending calls failed", err)
+	if now || waitsForApprovers(err) {
+		return true, due
+	}
+	if err == nil || errors.Is(err, persist.ErrNotFound) {
+		return false, due
+	}
+	// A store of another runtime is skipped. After any other error, the disk or the database may just be unavailable.
+	ofOtherRuntime := !p.site.Shared() && (errors.Is(err, persist.ErrWrongKey) || errors.Is(err, persist.ErrRetired))
+	return !ofOtherRuntime, due
 }
 
-// runNext turns schedules that are due into jobs, and runs the first job of this host.
+// runNext turns due schedules into jobs, and runs this host's first job if that is due. It returns when work is due next.
 func (r *jobRunner) runNext(ctx context.Context) (due time.Time, err error) {
-	p, self := r.project, r.project.site.Self()
-	owns := p.site.Owns(p.id)
+	owns := r.project.site.Owns(r.project.id)
 	if owns {
-		if due, err = r.enqueue(ctx); err != nil {
+		due, err = r.enqueueSchedules(ctx)
+		if err != nil {
 			return due, err
 		}
 	}
-	job, err := records.Read(ctx, r.store.Map, func(tx *persist.Tx) (*records.Job, error) {
+	job, err := r.findNextJob(ctx, owns)
+	if err != nil {
+		return due, err
+	}
+	if job == nil {
+		if owns {
+			r.recordPlan(ctx, due)
+		}
+		return due, nil
+	}
+	if jobDue := time.UnixMilli(job.Due); jobDue.After(r.clock()) {
+		return earlierDue(due, jobDue), nil
+	}
+
+	if err := r.claimJob(ctx, job); err != nil {
+		return r.clock(), err
+	}
+	err = r.runJob(ctx, job)
+	return r.clock(), err
+}
+
+// earlierDue returns the earlier of two due times. The first one is zero if nothing is due so far.
+func earlierDue(soFar, other time.Time) time.Time {
+	if soFar.IsZero() || other.Before(soFar) {
+		return other
+	}
+	return soFar
+}
+
+// findNextJob returns the first job of this process, or nil. If this process owns the project, it also considers the jobs
+// of processes that are gone. It updates the queue's statistics on the way.
+func (r *jobRunner) findNextJob(ctx context.Context, owns bool) (*records.Job, error) {
+	p := r.project
+	self := p.site.Self()
+	return records.Read(ctx, r.store.Map, func(tx *persist.Tx) (*records.Job, error) {
 		_, waiting := records.Waiting(tx, wire.Invocation{})
 		var oldest time.Time
-		defer func() { p.pool.Calls.Waiting(p.id, waiting, oldest) }()
-		return records.NextJob(tx, func(j *records.Job) bool {
+		job, err := records.NextJob(tx, func(j *records.Job) bool {
 			if oldest.IsZero() {
 				oldest = time.UnixMilli(j.Accepted)
 			}
 			return bytes.Equal(j.Host, self) || (owns && !p.site.Alive(j.Host))
 		})
+		p.pool.Calls.Waiting(p.id, waiting, oldest)
+		return job, err
 	})
-	switch {
-	case err != nil:
-		return due, err
-	case job == nil:
-		if owns {
-			r.plan(ctx, due)
-		}
-		return due, nil
-	case time.UnixMilli(job.Due).After(r.clock()):
-		if at := time.UnixMilli(job.Due); due.IsZero() || at.Before(due) {
-			due = at
-		}
-		return due, nil
-	}
-	if err = r.take(ctx, job); err == nil {
-		err = r.run(ctx, job)
-	}
-	return r.clock(), err
 }
 
-// enqueue returns when the next schedule is due.
-func (r *jobRunner) enqueue(ctx context.Context) (next time.Time, err error) {
-	d, now := r.current, r.clock()
+// enqueueSchedules adds a job for each schedule that is due, and returns when the next schedule is due.
+func (r *jobRunner) enqueueSchedules(ctx context.Context) (next time.Time, err error) {
+	d := r.current
+	now := r.clock()
 	if len(d.settings.Schedules) == 0 {
 		return next, nil
 	}
 	err = r.store.Update(ctx, func(tx *persist.Tx) error {
 		next = time.Time{}
-		err := cmp.Or(d.checkInForce(tx), records.ForgetOtherSchedules(tx, d.settings.Schedules))
-		for i := 0; err == nil && i < len(d.settings.Schedules); i++ {
-			var at time.Time
-			if at, err = records.Enqueue(tx, &d.settings.Schedules[i], d.CodeHash, now, r.project.site.Self(), r.project.site.Shared()); next.IsZero() || at.Before(next) {
-				next = at
+		deploymentErr := d.checkStillDeployed(tx)
+		forgetErr := records.ForgetOtherSchedules(tx, d.settings.Schedules)
+		if err := cmp.Or(deploymentErr, forgetErr); err != nil {
+			return err
+		}
+		for i := range d.settings.Schedules {
+			due, err := records.Enqueue(tx, &d.settings.Schedules[i], d.CodeHash, now, r.project.site.Self(), r.project.site.Shared())
+			next = earlierDue(next, due)
+			if err != nil {
+				return err
 			}
 		}
-		return err
+		return nil
 	})
 	return next, err
 }
 
-// plan notes in the catalog when the project has work next.
-func (r *jobRunner) plan(ctx context.Context, due time.Time) {
-	p, now := r.project, r.clock()
-	if due.Sub(now) < planFrom {
+// recordPlan records in the catalog when the project's next work is due, if that is far enough away.
+func (r *jobRunner) recordPlan(ctx context.Context, due time.Time) {
+	p := r.project
+	now := r.clock()
+	if due.Sub(now) < minPlanDistance {
 		return
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.store != nil && (p.entry.Sequence != r.current.Sequence || p.entry.Due != due.UnixMilli()) {
-		p.entry.Plan, p.entry.Sequence = catalog.Plan{Due: due.UnixMilli(), Planned: now.UnixMilli()}, r.current.Sequence
-		if p.writeEntry(ctx, time.Time{}) != nil { // describe would wake the project, which would plan again at once
-			p.pool.Worker.describeLater(p.id)
-		} else if p.entry.Works && p.entry.Due == 0 {
-			p.pool.Worker.Wake(p.id)
-		}
+	alreadyRecorded := p.entry.Sequence == r.current.Sequence && p.entry.Due == due.UnixMilli()
+	if p.store == nil || alreadyRecorded {
+		return
+	}
+	p.entry.Plan = catalog.Plan{Due: due.UnixMilli(), Planned: now.UnixMilli()}
+	p.entry.Sequence = r.current.Sequence
+
+	// Do not use updateCatalog here. It can wake the project even after a failure, and the project would then plan again
+	// immediately.
+	if err := p.writeEntry(ctx, time.Time{}); err != nil {
+		p.pool.Worker.updateCatalogLater(p.id)
+		return
+	}
+	if p.entry.Works && p.entry.Due == 0 {
+		p.pool.Worker.Wake(p.id)
 	}
 }
 
-// take makes a job this host's. If the attempt can fetch, the store says so first, because the process may end before it can tell.
+// claimJob assigns a job to this process. If the attempt can use fetch, it records that in the store beforehand,
+// because the process may stop before it can record it afterwards.
 //
-// From its second takeover on, a job is also put off in the store, and runs now. So it waits behind the others if this process ends, too.
-func (r *jobRunner) take(ctx context.Context, j *records.Job) error {
+// From its second takeover on, the job is also postponed in the store, although it runs now. If this process stops as
+// well, the job then waits behind the others.
+func (r *jobRunner) claimJob(ctx context.Context, j *records.Job) error {
 	self := r.project.site.Self()
-	mayFetch := r.current.mayFetch() && j.Schedule == "" // a schedule has no result
-	if bytes.Equal(j.Host, self) && (j.Fetched || !mayFetch) {
+	isOurs := bytes.Equal(j.Host, self)
+	mayFetch := r.current.mayFetch() && j.Schedule == "" // a scheduled run has no result that could report a fetch
+	if isOurs && (j.Fetched || !mayFetch) {
 		return nil
 	}
-	taken := *j
-	if taken.Host = self; !bytes.Equal(j.Host, self) {
-		if taken.Takeovers++; taken.Takeovers > 1 {
-			wait := RetryAfter << (min(taken.Takeovers, mostTakeovers) - 2)
-			wait += wait * time.Duration(j.ID[0]) / 256 // jobs that have ended together do not start together
-			taken.Due = r.clock().Add(wait).UnixMilli()
+
+	claimed := *j
+	claimed.Host = self
+	if !isOurs {
+		claimed.Takeovers++
+		if claimed.Takeovers > 1 {
+			delay := RetryAfter << (min(claimed.Takeovers, maxTakeovers) - 2)
+			delay += delay * time.Duration(j.ID[0]) / 256 // jitter, so that jobs that were interrupted together restart apart
+			claimed.Due = r.clock().Add(delay).UnixMilli()
 		}
 	}
 	err := r.store.Update(ctx, func(tx *persist.Tx) error {
-		now, there, err := records.Get[records.Job](tx, j.Key())
-		if err != nil || !there || !bytes.Equal(now.Host, j.Host) {
-			return cmp.Or(err, errTaken)
+		stored, err := readUnchangedJob(tx, j)
+		if err != nil {
+			return err
 		}
-		j.Fetched = j.Fetched || now.Fetched
-		taken.Fetched = j.Fetched || (mayFetch && taken.Takeovers <= mostTakeovers)
+		j.Fetched = j.Fetched || stored.Fetched
+		claimed.Fetched = j.Fetched || (mayFetch && claimed.Takeovers <= maxTakeovers)
 		tx.Exceed(records.AnyExcess)
-		return cmp.Or(r.current.checkInForce(tx), tx.Delete(j.Key()), records.Put(tx, taken.Key(), &taken))
+		deploymentErr := r.current.checkStillDeployed(tx)
+		deleteErr := tx.Delete(j.Key())
+		putErr := records.Put(tx, claimed.Key(), &claimed)
+		return cmp.Or(deploymentErr, deleteErr, putErr)
 	})
-	j.Host, j.Takeovers, j.Due = self, taken.Takeovers, taken.Due
+	j.Host = self
+	j.Takeovers = claimed.Takeovers
+	j.Due = claimed.Due
 	return err
 }
 
-// run ends a job, or puts it off. Its requests to other servers may happen again, but its changes happen once.
-func (r *jobRunner) run(ctx context.Context, j *records.Job) error {
-	p, start := r.project, time.Now()
-	end := func(tx *persist.Tx, reply *wire.ReplyMessage) error { return r.end(tx, j, reply, time.Since(start)) }
-	var reply *wire.ReplyMessage
-	givenUp := j.Takeovers > mostTakeovers
-	if givenUp {
-		reply = wire.ReplyOf(wire.Refuse(wire.CodeInternal, "%d function host processes stopped while running this call; it will not be retried", j.Takeovers))
-		p.warn("abandoning an asynchronous call failed", errors.New(reply.Message))
-	} else if refused := r.current.serves(j.Code, j.Promise, j.Trusted); refused != nil {
-		reply = wire.ReplyOf(refused)
-	} else {
-		e := &execution{project: p, current: r.current, function: j.Function, args: j.Args, caller: callerOf(j), running: p.pool.Calls.Begin(p.id, ""), end: end}
-		reply = e.run(ctx)
-		e.account(j.Code, reply.Code)
+// readUnchangedJob reads the stored form of j. It returns errJobTaken if the job is gone, for example because the project
+// was deleted, or if it now belongs to another process than j.Host.
+func readUnchangedJob(tx *persist.Tx, j *records.Job) (records.Job, error) {
+	stored, found, err := records.Get[records.Job](tx, j.Key())
+	if err != nil {
+		return stored, err
 	}
-	if reply.Code == "" || ctx.Err() != nil {
+	if !found || !bytes.Equal(stored.Host, j.Host) {
+		return stored, errJobTaken
+	}
+	return stored, nil
+}
+
+// runJob runs a job, and then either completes or postpones it. The job's requests to other servers may be repeated, but
+// its changes to the store are committed only once.
+func (r *jobRunner) runJob(ctx context.Context, j *records.Job) error {
+	start := time.Now()
+	var reply *wire.ReplyMessage
+	abandoned := j.Takeovers > maxTakeovers
+	if abandoned {
+		reply = wire.ReplyOf(wire.Refuse(wire.CodeInternal,
+			"%d function host processes stopped while running this call; it will not be retried", j.Takeovers))
+		r.project.warnOnError("abandoning an asynchronous call failed", errors.New(reply.Message))
+	} else {
+		reply = r.executeJob(ctx, j, start)
+	}
+	if reply.Code == "" || ctx.Err() != nil { // a successful job was completed in its own transaction
 		return ctx.Err()
 	}
+
 	if j.Fetched {
 		noteFetched(reply)
 	}
-	change := func(do func(*persist.Tx) error) error {
-		_, err := r.store.update(ctx, func(tx *persist.Tx) error {
-			stored, there, err := records.Get[records.Job](tx, j.Key())
-			if err != nil || !there || !bytes.Equal(stored.Host, j.Host) { // the project was deleted, or another host has taken the job
-				return cmp.Or(err, errTaken)
-			}
-			defer tx.Exceed(records.AnyExcess) // for the history
-			return do(tx)
-		})
+	now := r.clock()
+	tooOld := now.Sub(time.UnixMilli(j.Accepted)) > records.ResultsKept
+	if transientCodes[reply.Code] && !abandoned && !tooOld {
+		return r.postponeJob(ctx, j, now.Add(RetryAfter), reply.Fetched)
+	}
+	return r.completeFailedJob(ctx, j, reply, start)
+}
+
+// executeJob runs the job's function, if the deployment is what the job's caller expects.
+func (r *jobRunner) executeJob(ctx context.Context, j *records.Job, start time.Time) *wire.ReplyMessage {
+	if refused := r.current.checkExpectations(j.Code, j.Promise, j.Trusted); refused != nil {
+		return wire.ReplyOf(refused)
+	}
+	p := r.project
+	e := &execution{
+		project:  p,
+		current:  r.current,
+		function: j.Function,
+		args:     j.Args,
+		caller:   callerOf(j),
+		running:  p.pool.Calls.Begin(p.id, ""),
+		onSuccess: func(tx *persist.Tx, reply *wire.ReplyMessage) error {
+			return r.completeJob(tx, j, reply, time.Since(start))
+		},
+	}
+	reply := e.run(ctx)
+	e.recordMetrics(j.Code, reply.Code)
+	return reply
+}
+
+// postponeJob moves a job back in the queue after a transient failure.
+func (r *jobRunner) postponeJob(ctx context.Context, j *records.Job, due time.Time, fetched bool) error {
+	later := *j
+	later.Due = due.UnixMilli()
+	later.Fetched = fetched
+	later.Takeovers = 0
+	return r.changeJob(ctx, j, func(tx *persist.Tx) error {
+		tx.Exceed(records.AnyExcess)
+		return errors.Join(j.Delete(tx), later.Put(tx))
+	})
+}
+
+// completeFailedJob replaces a failed job with its refusal. If there is no space for that, it stores a shorter refusal,
+// or none at all. A job that stayed in the queue would run again, and would keep the jobs behind it waiting.
+func (r *jobRunner) completeFailedJob(ctx context.Context, j *records.Job, reply *wire.ReplyMessage, start time.Time) error {
+	completeWith := func(reply *wire.ReplyMessage) error {
+		return r.changeJob(ctx, j, func(tx *persist.Tx) error { return r.completeJob(tx, j, reply, time.Since(start)) })
+	}
+	err := completeWith(reply)
+	if !isOutOfSpace(err) {
 		return err
 	}
-	if now := r.clock(); passing[reply.Code] && !givenUp && now.Sub(time.UnixMilli(j.Accepted)) <= records.ResultsKept {
-		later := *j
-		later.Due, later.Fetched, later.Takeovers = now.Add(RetryAfter).UnixMilli(), reply.Fetched, 0
-		return change(func(tx *persist.Tx) error {
-			tx.Exceed(records.AnyExcess)
-			return errors.Join(j.Delete(tx), later.Put(tx))
-		})
+	err = completeWith(&wire.ReplyMessage{
+		Code:      reply.Code,
+		Message:   "the project has no storage left for the error message and the log",
+		Fetched:   reply.Fetched,
+		Truncated: true,
+	})
+	if !isOutOfSpace(err) {
+		return err
 	}
-	// A job that stayed for lack of room would run again, and would keep those behind it waiting.
-	err := change(func(tx *persist.Tx) error { return end(tx, reply) })
-	if lacksRoom(err) {
-		short := &wire.ReplyMessage{Code: reply.Code, Message: "the project has no storage left for the error message and the log", Fetched: reply.Fetched, Truncated: true}
-		err = change(func(tx *persist.Tx) error { return end(tx, short) })
-	}
-	if lacksRoom(err) {
-		p.warn("an asynchronous call failed, and no result was stored", err)
-		err = change(j.Delete)
-	}
+	r.project.warnOnError("an asynchronous call failed, and no result was stored", err)
+	return r.changeJob(ctx, j, j.Delete)
+}
+
+// changeJob commits a change, provided that the job is still in the store and still belongs to the same process.
+func (r *jobRunner) changeJob(ctx context.Context, j *records.Job, change func(*persist.Tx) error) error {
+	_, err := r.store.commitChange(ctx, func(tx *persist.Tx) error {
+		if _, err := readUnchangedJob(tx, j); err != nil {
+			return err
+		}
+		defer tx.Exceed(records.AnyExcess) // the commit must be able to update the history, even in a full store
+		return change(tx)
+	})
 	return err
 }
 
@@ -325,18 +456,26 @@ func callerOf(j *records.Job) engine.Caller {
 	return engine.Caller{Name: j.Caller, Schedule: j.Schedule}
 }
 
-// end puts the result of a job in its place.
-func (r *jobRunner) end(tx *persist.Tx, j *records.Job, reply *wire.ReplyMessage, took time.Duration) error {
-	if there, err := tx.Has(j.Key()); err != nil || !there { // others may have taken this host for gone
-		return errors.Join(errTaken, err)
+// completeJob removes a job from the queue. It stores the result of an asynchronous call, and writes to the owner's log
+// if the job is a scheduled run or its caller has agreed.
+func (r *jobRunner) completeJob(tx *persist.Tx, j *records.Job, reply *wire.ReplyMessage, took time.Duration) error {
+	// Another host may have considered this one dead, and taken over the job.
+	if found, err := tx.Has(j.Key()); err != nil || !found {
+		return errors.Join(errJobTaken, err)
 	}
-	err, now := j.Delete(tx), r.clock()
-	if err == nil && j.Schedule == "" {
-		err = records.PutResult(tx, j.ID, reply, now)
+	defer tx.Exceed(records.AnyExcess) // the commit must be able to update the history, even in a full store
+	if err := j.Delete(tx); err != nil {
+		return err
 	}
-	if err == nil && (j.Schedule != "" || j.TellOwner) {
-		err = records.AppendLog(tx, logEntry(j.Function, j.Code, reply, now, took, callerOf(j)))
+	now := r.clock()
+	scheduled := j.Schedule != ""
+	if !scheduled {
+		if err := records.PutResult(tx, j.ID, reply, now); err != nil {
+			return err
+		}
 	}
-	tx.Exceed(records.AnyExcess) // for the history
-	return err
+	if scheduled || j.TellOwner {
+		return records.AppendLog(tx, logEntry(j.Function, j.Code, reply, now, took, callerOf(j)))
+	}
+	return nil
 }

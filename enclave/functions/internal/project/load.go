@@ -9,38 +9,44 @@ import (
 	"github.com/claviger/claviger/internal/pause"
 )
 
-// loadRoom is the part of the budget that one load holds.
-type loadRoom struct {
-	pool    *Pool
-	bytes   int64
-	code    int64 // of bytes: those of the compiled module
-	newCode int64 // of Pool.newCode
-	inForce int64 // bytes of the program that this one is to replace
+// loadReservation is the part of the memory budget that is reserved while one program is being loaded.
+type loadReservation struct {
+	pool          *Pool
+	bytes         int64 // reserved from Pool.Budget
+	code          int64 // the part of bytes that is for a compiled WebAssembly module
+	newCode       int64 // acquired from Pool.newCode
+	replacedBytes int64 // the size of the loaded program that this one is going to replace
 }
 
-// evaluate loads a bundle without an image. The project's program of inForce bytes stays loaded meanwhile.
-func (pl *Pool) evaluate(ctx context.Context, b engine.Bundle, inForce int64) (Program, func(), error) {
-	room, releaseModule := &loadRoom{pool: pl, inForce: inForce}, func() {}
+// evaluateBundle loads a bundle without using an image, and also returns the function that closes the program. The
+// argument replacedBytes is the size of the project's current program, which stays loaded meanwhile.
+func (pl *Pool) evaluateBundle(ctx context.Context, b engine.Bundle, replacedBytes int64) (Program, func(), error) {
+	reservation := &loadReservation{pool: pl, replacedBytes: replacedBytes}
+	releaseModule := func() {}
 	defer func() {
-		room.release()
-		releaseModule() // second, because the engine needs room to keep the module of a failed load
+		// The order matters: the engine needs free memory to cache the module of a failed load.
+		reservation.release()
+		releaseModule()
 	}()
-	// Modules wait for the compiler without a place among the loads, or slow ones would keep all other projects from opening.
+
+	// Compile a module before taking a load slot. Otherwise slow compilations would keep all other projects from opening.
 	if runner, ok := pl.Runner.(compiler); ok {
 		counted := b
-		counted.Reserve = func(kept, compiling int64) error { return room.reserveModule(ctx, kept, compiling) }
+		counted.Reserve = func(kept, compiling int64) error { return reservation.reserveModule(ctx, kept, compiling) }
 		release, err := runner.Compile(ctx, counted)
 		if err != nil {
 			return nil, nil, err
 		}
 		releaseModule = release
 	}
-	if room.newCode > 0 && ctx.Err() != nil { // the caller has left during the compilation, and its next call should find the program
+
+	// If the caller has given up during the compilation, finish loading anyway, so that its next call finds the program.
+	if reservation.newCode > 0 && ctx.Err() != nil {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(context.WithoutCancel(ctx), callTimeout)
 		defer cancel()
 	}
-	return room.load(ctx, func() (Program, error) {
+	return reservation.loadProgram(ctx, func() (Program, error) {
 		if runner, ok := pl.Runner.(ImageRunner); ok {
 			return runner.LoadWithin(ctx, b)
 		}
@@ -48,27 +54,30 @@ func (pl *Pool) evaluate(ctx context.Context, b engine.Bundle, inForce int64) (P
 	})
 }
 
-// Load calls load within the budget, and returns what closes the program.
+// Load calls load within the memory budget. It returns the program, and a function that closes it and releases its
+// memory.
 func (pl *Pool) Load(ctx context.Context, load func() (Program, error)) (program Program, free func(), err error) {
-	room := &loadRoom{pool: pl}
-	defer room.release()
-	return room.load(ctx, load)
+	reservation := &loadReservation{pool: pl}
+	defer reservation.release()
+	return reservation.loadProgram(ctx, load)
 }
 
-// load gives the room to the program. A program's size is known only afterwards. So each load takes room for the largest, and loads beyond
-// half of the budget wait: a crowd after a start is no reason to refuse calls.
-func (r *loadRoom) load(ctx context.Context, load func() (Program, error)) (program Program, free func(), err error) {
+// loadProgram calls load, and transfers the reservation to the resulting program. A program's size is known only once
+// it is loaded, so each load reserves memory for the largest possible program. Loads that would together exceed half of
+// the budget wait for a load slot, so that a burst of loads after a start does not cause calls to be refused.
+func (r *loadReservation) loadProgram(ctx context.Context, load func() (Program, error)) (program Program, free func(), err error) {
 	pl := r.pool
 	select {
-	case pl.loading <- struct{}{}:
-		defer func() { <-pl.loading }()
+	case pl.loadSlots <- struct{}{}:
+		defer func() { <-pl.loadSlots }()
 	case <-ctx.Done():
 		return nil, nil, ctx.Err()
 	}
 	if err := r.resize(ctx, min(r.code+pl.Runner.Largest(), pl.Budget.Limit())); err != nil {
 		return nil, nil, err
 	}
-	if program, err = load(); err != nil {
+	program, err = load()
+	if err != nil {
 		return nil, nil, err
 	}
 	size := program.Size()
@@ -76,47 +85,71 @@ func (r *loadRoom) load(ctx context.Context, load func() (Program, error)) (prog
 		program.Close(context.Background())
 		return nil, nil, err
 	}
-	r.bytes = 0
+	r.bytes = 0 // from here on, free releases the memory
 	return program, func() {
+		// The order matters: the engine needs free memory to cache the program's module.
 		pl.Budget.Release(size)
-		program.Close(context.Background()) // second, because the engine needs room to keep a module
+		program.Close(context.Background())
 	}, nil
 }
 
 const (
-	compileRoomTime = 20 * time.Second // for which a compilation waits until calls have left it room
-	compileRoomStep = 8 << 20          // bytes that it takes at once
+	compileMemoryTimeout = 20 * time.Second // how long a compilation waits for calls to release memory
+	compileMemoryStep    = 8 << 20          // how many bytes it reserves at a time
 )
 
-// reserveModule implements engine.Bundle.Reserve. Modules that are not loaded yet have half of the budget, or one has more alone. A
-// compilation leaves a quarter of the budget to others, and up to another quarter to the program in force. So on a small host it may
-// take more than is counted.
-func (r *loadRoom) reserveModule(ctx context.Context, kept, compiling int64) error {
-	pl, limit := r.pool, r.pool.Budget.Limit()
-	if compiling == 0 || kept > limit {
-		// The compiler's room goes to the load, because the module of a refused load is soon pushed out.
+// reserveModule implements engine.Bundle.Reserve. The module needs kept bytes for its code, and compiling more bytes
+// while it is being compiled.
+//
+// All modules that are not loaded yet share half of the budget. A single module may take more, but is then the only
+// one. A compilation leaves a quarter of the budget to others, and up to another quarter to the program that it
+// replaces. On a small host it may therefore use more memory than it has reserved.
+func (r *loadReservation) reserveModule(ctx context.Context, kept, compiling int64) error {
+	pl := r.pool
+	limit := pl.Budget.Limit()
+	if compiling == 0 || kept > limit { // the compilation is over, or resize is going to refuse the module
+		// Keep as much of the compiler's memory as the load will need. If the load were refused for lack of memory, the
+		// compiled module would soon be evicted.
 		bytes := max(kept, min(r.bytes, kept+pl.Runner.Largest()))
 		pl.newCode.Release(max(0, r.newCode-bytes))
-		r.code, r.newCode = kept, min(r.newCode, bytes)
+		r.code = kept
+		r.newCode = min(r.newCode, bytes)
 		return r.resize(ctx, bytes)
 	}
-	bytes := max(kept, min(kept+compiling, limit/4*3-min(r.inForce, limit/4)))
+
+	available := limit/4*3 - min(r.replacedBytes, limit/4)
+	bytes := max(kept, min(kept+compiling, available))
 	pl.newCode.Release(r.newCode)
-	if r.newCode = 0; pl.newCode.Acquire(ctx, min(bytes, limit/2)) != nil {
+	r.newCode = 0
+	newCode := min(bytes, limit/2)
+	if err := pl.newCode.Acquire(ctx, newCode); err != nil {
 		return fmt.Errorf("%w: other modules were loading: %w", engine.ErrDeadline, ctx.Err())
 	}
-	r.newCode = min(bytes, limit/2)
-	// It keeps each step that it gets. Or new calls would take what ended ones leave.
-	for began := time.Now(); r.bytes != bytes; {
-		err := r.resize(ctx, min(bytes, r.bytes+compileRoomStep))
-		if err != nil && (time.Since(began) > compileRoomTime || pause.For(ctx, roomAgain) != nil) {
+	r.newCode = newCode
+	return r.resizeInSteps(ctx, bytes)
+}
+
+// resizeInSteps is like resize, but waits up to compileMemoryTimeout for memory. It grows in steps and keeps each step,
+// because new calls would otherwise take the memory that finished calls release.
+func (r *loadReservation) resizeInSteps(ctx context.Context, bytes int64) error {
+	began := time.Now()
+	for r.bytes != bytes {
+		err := r.resize(ctx, min(bytes, r.bytes+compileMemoryStep))
+		if err == nil {
+			continue
+		}
+		if time.Since(began) > compileMemoryTimeout {
+			return err
+		}
+		if pause.For(ctx, capacityPollInterval) != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (r *loadRoom) resize(ctx context.Context, bytes int64) error {
+// resize grows or shrinks the reservation to the given number of bytes.
+func (r *loadReservation) resize(ctx context.Context, bytes int64) error {
 	if limit := r.pool.Budget.Limit(); bytes > limit {
 		return programTooLarge{bytes, limit}
 	}
@@ -129,12 +162,12 @@ func (r *loadRoom) resize(ctx context.Context, bytes int64) error {
 	return nil
 }
 
-func (r *loadRoom) release() {
+func (r *loadReservation) release() {
 	r.pool.Budget.Release(r.bytes)
 	r.pool.newCode.Release(r.newCode)
 }
 
-// programTooLarge is an overLimit.
+// programTooLarge reports a program that needs more than the whole memory budget. It implements overLimit.
 type programTooLarge struct{ size, limit int64 }
 
 func (programTooLarge) OverLimit()    {}

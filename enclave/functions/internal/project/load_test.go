@@ -27,7 +27,7 @@ func TestCompiledModuleKeepsRoomForItsLoad(t *testing.T) {
 	pl := testProject(t).pool
 	before, crowd := pl.Budget.Used(), &crowdedCompiler{budget: pl.Budget}
 	pl.Runner = crowd
-	_, free, err := pl.evaluate(t.Context(), engine.Bundle{}, 0)
+	_, free, err := pl.evaluateBundle(t.Context(), engine.Bundle{}, 0)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -14,38 +14,47 @@ import (
 	"github.com/claviger/claviger/internal/pause"
 )
 
-// A host with files can get a Table while it serves. New projects then begin in the Table. The others stay in their files until Move takes them,
-// one by one. So no caller waits for a long call of another project, and a project whose copy fails goes on in its files.
+// A host that keeps its projects in files can be given a Table while it is serving. New projects are then created in
+// the Table. Existing projects stay in their files until Move migrates them, one at a time. That way no caller waits
+// for a long call of another project, and a project whose migration fails continues in its files.
 
 const (
-	waiterShare = 4                    // requests that have waited for a project get this part of Config.MaxCalls
-	drainAgain  = 2 * time.Millisecond // between two looks whether a project is still in use
-	HoldTime    = time.Second          // for which new calls wait for those in flight, in one try
-	holdPause   = 4 * time.Second      // between two tries
+	// resumedCallsDivisor limits the requests that have waited for a migration: Config.MaxCalls divided by this number
+	// may run at once.
+	resumedCallsDivisor = 4
+	// drainPollInterval is the pause between two checks whether a project is still in use.
+	drainPollInterval = 2 * time.Millisecond
+	// HoldTime is how long one attempt at a migration blocks new calls while it waits for the calls in flight.
+	HoldTime = time.Second
+	// holdPause is the pause between two such attempts.
+	holdPause = 4 * time.Second
 )
 
-// hold is where requests wait while their project moves.
-type hold struct {
-	over    chan struct{} // closed at its end
-	resumed chan struct{} // one token for each request that has waited, and runs now
+// moveGate blocks the requests of a project while it migrates.
+type moveGate struct {
+	opened  chan struct{} // closed when requests may continue
+	resumed chan struct{} // a semaphore for the requests that have waited and are now running
 }
 
-func (h *hold) wait(ctx context.Context) error {
+func (h *moveGate) wait(ctx context.Context) error {
 	select {
-	case <-h.over:
+	case <-h.opened:
 		return nil
 	case <-ctx.Done():
 		return ErrHeld
 	}
 }
 
-// SwitchTo makes a site that of new projects. With stay, the projects that are here go on in their files. Otherwise each moves when it is opened.
+// SwitchTo makes shared the site of new projects. If stay is set, existing projects continue in their files until Move is
+// called. Otherwise each of them migrates when it is opened.
 func (pl *Pool) SwitchTo(shared *site.Shared, stay bool) {
 	pl.mu.Lock()
 	defer pl.mu.Unlock()
-	pl.site, pl.staying = shared, map[wire.ProjectID]*hold{}
+	pl.site = shared
+	pl.staying = map[wire.ProjectID]*moveGate{}
 	if stay {
-		for _, id := range slices.AppendSeq(pl.Local.Disk.Projects(), maps.Keys(pl.projects)) { // an open one may be about to get files
+		// Include the open projects, because one of them may be about to get its files.
+		for _, id := range slices.AppendSeq(pl.Local.Disk.Projects(), maps.Keys(pl.projects)) {
 			pl.staying[id] = nil
 		}
 	}
@@ -59,87 +68,105 @@ func (pl *Pool) Staying() []wire.ProjectID {
 	return slices.Collect(maps.Keys(pl.staying))
 }
 
-// Await lets a request wait while its project moves, before the request takes a permit. Requests that have waited go on a few at a time, until
-// done. All at once they would be refused as too many.
+// Await blocks a request while its project migrates. Call it before the request counts against the limit on concurrent
+// calls, and call done when the request has ended. Requests that have waited continue only a few at a time, because
+// they would exceed that limit if they all continued at once.
 func (pl *Pool) Await(ctx context.Context, id wire.ProjectID) (done func(), err error) {
 	pl.mu.Lock()
-	held := pl.staying[id]
+	gate := pl.staying[id]
 	pl.mu.Unlock()
-	if held == nil {
+	if gate == nil {
 		return func() {}, nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, pl.CallTime())
 	defer cancel()
-	if err := held.wait(ctx); err != nil {
+	if err := gate.wait(ctx); err != nil {
 		return nil, err
 	}
 	select {
-	case held.resumed <- struct{}{}:
-		return func() { <-held.resumed }, nil
+	case gate.resumed <- struct{}{}:
+		return func() { <-gate.resumed }, nil
 	case <-ctx.Done():
 		return nil, ErrHeld
 	}
 }
 
-// Move moves a project from the files to the Pool's site, unless it is there. Calls in flight end first, and new ones wait. They are let in again
-// while a long call goes on, unless such calls follow each other for longer than one may last.
+// Move migrates a project from the files to the Pool's site, unless it is already there. It blocks new calls, and waits
+// for the calls in flight. If one of those takes longer than HoldTime, Move admits calls again and retries later. Once
+// it has tried for longer than a single call may run, it blocks new calls until the project is idle.
 func (pl *Pool) Move(ctx context.Context, id wire.ProjectID) error {
 	m := mover{pl, id}
-	for start := time.Now(); m.hold(); {
-		wasOpen, err := m.drain(ctx, time.Since(start) > wire.WithDefaults(pl.Largest).Time)
+	start := time.Now()
+	for m.closeGate() {
+		insist := time.Since(start) > wire.WithDefaults(pl.Largest).Time
+		wasOpen, err := m.drainAndClose(ctx, insist)
 		if err == nil {
-			return m.finish(ctx, m.bring(ctx, wasOpen))
+			err = m.copyToTable(ctx, wasOpen)
+			m.finishMove(ctx, err)
+			return err
 		}
-		if m.release(true); !errors.Is(err, ErrCrowded) {
+		m.openGate(true)
+		if !errors.Is(err, ErrCrowded) {
 			return err
 		}
 		if err := pause.For(ctx, holdPause); err != nil {
 			return err
 		}
 	}
-	return m.bring(ctx, false)
+	return m.copyToTable(ctx, false)
 }
 
-// mover moves one project.
+// mover migrates one project.
 type mover struct {
 	pool *Pool
 	id   wire.ProjectID
 }
 
-// hold keeps further requests from a project that stays in its files, and reports whether it is one.
-func (m mover) hold() bool {
-	for pl := m.pool; ; {
+// closeGate blocks new requests of a project that is still served from its files, and reports whether the project is such
+// a one. If another mover has closed the gate, it waits for that one first.
+func (m mover) closeGate() bool {
+	pl := m.pool
+	for {
 		pl.mu.Lock()
-		held, stays := pl.staying[m.id]
-		if stays && held == nil {
-			pl.staying[m.id] = &hold{make(chan struct{}), make(chan struct{}, max(1, pl.MaxCalls/waiterShare))}
+		otherGate, stays := pl.staying[m.id]
+		if stays && otherGate == nil {
+			pl.staying[m.id] = &moveGate{
+				opened:  make(chan struct{}),
+				resumed: make(chan struct{}, max(1, pl.MaxCalls/resumedCallsDivisor)),
+			}
 		}
 		pl.mu.Unlock()
-		if held == nil {
+		if otherGate == nil {
 			return stays
 		}
-		<-held.over
+		<-otherGate.opened
 	}
 }
 
-func (m mover) release(stays bool) {
+// openGate lets the blocked requests continue. The argument stays says that the project is still served from its files.
+func (m mover) openGate(stays bool) {
 	pl := m.pool
 	pl.mu.Lock()
 	defer pl.mu.Unlock()
-	close(pl.staying[m.id].over)
-	if pl.staying[m.id] = nil; !stays {
+	close(pl.staying[m.id].opened)
+	if stays {
+		pl.staying[m.id] = nil
+	} else {
 		delete(pl.staying, m.id)
 	}
 }
 
-// drain closes a held project when its last use has ended. Unless it insists, it gives up after HoldTime with ErrCrowded.
-func (m mover) drain(ctx context.Context, insist bool) (wasOpen bool, err error) {
-	for pl, start := m.pool, time.Now(); err == nil; err = pause.For(ctx, drainAgain) {
+// drainAndClose waits until the project is idle, and closes it. Unless insist is set, it gives up after HoldTime and
+// returns ErrCrowded. The gate must be closed.
+func (m mover) drainAndClose(ctx context.Context, insist bool) (wasOpen bool, err error) {
+	pl := m.pool
+	start := time.Now()
+	for {
 		pl.mu.Lock()
 		p := pl.projects[m.id]
 		idle := p != nil && p.uses == 0
 		if idle {
-			err = pl.drop(p)
+			err = pl.closeProject(p)
 		}
 		pl.mu.Unlock()
 		if p == nil || idle {
@@ -148,15 +175,18 @@ func (m mover) drain(ctx context.Context, insist bool) (wasOpen bool, err error)
 		if !insist && time.Since(start) >= HoldTime {
 			return false, ErrCrowded
 		}
+		if err := pause.For(ctx, drainPollInterval); err != nil {
+			return false, err
+		}
 	}
-	return false, err
 }
 
-// bring copies the project and writes its entry. With load it also loads the code, because callers wait for it.
-func (m mover) bring(ctx context.Context, load bool) error {
-	p, err := m.pool.acquire(ctx, m.id, math.MaxInt, true)
-	for errors.Is(err, ErrBusy) && pause.For(ctx, drainAgain) == nil {
-		p, err = m.pool.acquire(ctx, m.id, math.MaxInt, true)
+// copyToTable copies the project into the Table, and updates its catalog entry. If load is set, it also loads the code,
+// because callers are waiting for it.
+func (m mover) copyToTable(ctx context.Context, load bool) error {
+	p, err := m.pool.acquireProject(ctx, m.id, math.MaxInt, true)
+	for errors.Is(err, ErrBusy) && pause.For(ctx, drainPollInterval) == nil {
+		p, err = m.pool.acquireProject(ctx, m.id, math.MaxInt, true)
 	}
 	if err != nil {
 		return err
@@ -167,27 +197,32 @@ func (m mover) bring(ctx context.Context, load bool) error {
 	if err := p.site.(*site.Shared).Receive(ctx, m.pool.Local.Files, m.id); err != nil {
 		return err
 	}
-	if load && p.open(ctx, catalog.Existing) == nil {
-		return nil
+	if load {
+		if err := p.openAndLoad(ctx, catalog.Existing); err == nil {
+			return nil
+		}
 	}
-	if _, err := p.openStore(ctx, catalog.Existing); err == nil { // otherwise its entry makes the worker try again
+	// If the store does not open now, the entry that Receive has written makes the worker try again.
+	if _, err := p.openStore(ctx, catalog.Existing); err == nil {
 		defer p.closeUnloaded()
-		p.describe(ctx, time.Time{})
+		p.updateCatalog(ctx, time.Time{})
 	}
 	return nil
 }
 
-// finish releases the project at the site that can serve it.
-func (m mover) finish(ctx context.Context, failure error) error {
-	stays := false
-	if failure != nil {
-		_, err := m.pool.Local.Deployment(ctx, m.id)
-		if stays = err == nil; stays {
-			_, _ = m.drain(context.WithoutCancel(ctx), true) // bring has left it with the new site
-		}
+// finishMove opens the gate after copyToTable has returned copyErr. After a failure, the project stays in its files if
+// they still have its newest state.
+func (m mover) finishMove(ctx context.Context, copyErr error) {
+	if copyErr == nil {
+		m.openGate(false)
+		return
 	}
-	if m.release(stays); failure != nil { // it may have no entry in the Table, and then no host knows of its schedules
-		m.pool.Worker.Wake(m.id)
+	_, err := m.pool.Local.Deployment(ctx, m.id)
+	stays := err == nil
+	if stays {
+		_, _ = m.drainAndClose(context.WithoutCancel(ctx), true) // copyToTable has left the Project bound to the new site
 	}
-	return failure
+	m.openGate(stays)
+	// The project may have no entry in the Table, and then no host would know about its schedules.
+	m.pool.Worker.Wake(m.id)
 }

@@ -16,28 +16,48 @@ import (
 // ProjectKeySize is the size of the key that a project's functions share, in bytes.
 const ProjectKeySize = records.KeySize
 
-// order is an order of the project's owner. Its methods need Project.mu and an open store.
+// order is a signed command from the project's owner. Its methods require that Project.mu is held and the store is open.
 type order struct {
 	*wire.OrderMessage
 	project *Project
 	store   *storage
 }
 
-// Obey carries out a verified order about this project, and returns its result for JSON.
-func (p *Project) Obey(ctx context.Context, m *wire.OrderMessage) (result any, refused *wire.CallError) {
-	do := map[string]func(order, context.Context) (any, error){
-		wire.OrderDelete: order.delete, wire.OrderAdopt: order.adopt, wire.OrderHistory: order.history, wire.OrderInherit: order.inherit, wire.OrderLogs: order.logs,
-		wire.OrderSecrets: order.listSecrets, wire.OrderPutSecrets: order.putSecrets, wire.OrderDeleteSecrets: order.deleteSecrets,
-	}[m.Do]
+// orderHandler returns the function that executes an owner command, or nil if the command is not supported.
+func orderHandler(m *wire.OrderMessage) func(order, context.Context) (any, error) {
 	if step := copyOrders[m.Do]; step != nil && m.Move != nil {
-		do = func(o order, ctx context.Context) (any, error) { return step(copyOrder{o}, ctx) }
+		return func(o order, ctx context.Context) (any, error) { return step(copyOrder{o}, ctx) }
 	}
-	if do == nil {
+	switch m.Do {
+	case wire.OrderDelete:
+		return order.deleteProject
+	case wire.OrderAdopt:
+		return order.adoptKey
+	case wire.OrderHistory:
+		return order.exportHistory
+	case wire.OrderInherit:
+		return order.inheritHistory
+	case wire.OrderLogs:
+		return order.readLogs
+	case wire.OrderSecrets:
+		return order.listSecrets
+	case wire.OrderPutSecrets:
+		return order.putSecrets
+	case wire.OrderDeleteSecrets:
+		return order.deleteSecrets
+	}
+	return nil
+}
+
+// Obey executes a verified owner command for this project. It returns a result that can be encoded as JSON.
+func (p *Project) Obey(ctx context.Context, m *wire.OrderMessage) (result any, refused *wire.CallError) {
+	handle := orderHandler(m)
+	if handle == nil {
 		return nil, wire.Refuse(wire.CodeBadOrder, "this runtime does not support the command %.40q", m.Do)
 	}
 	err := p.withStore(ctx, func() (err error) {
-		defer p.store.settle(0)
-		result, err = do(order{m, p, p.store}, ctx)
+		defer p.store.settleMemory(0)
+		result, err = handle(order{m, p, p.store}, ctx)
 		return err
 	})
 	if err != nil {
@@ -46,29 +66,30 @@ func (p *Project) Obey(ctx context.Context, m *wire.OrderMessage) (result any, r
 	return result, nil
 }
 
-func (o order) logs(ctx context.Context) (any, error) {
+func (o order) readLogs(ctx context.Context) (any, error) {
 	o.store.flushLog(ctx)
 	return records.Read(ctx, o.store.Map, func(tx *persist.Tx) ([]wire.LogEntry, error) { return records.ReadLog(tx, o.After) })
 }
 
-func (o order) history(ctx context.Context) (any, error) {
+func (o order) exportHistory(ctx context.Context) (any, error) {
 	return records.Read(ctx, o.store.Map, history.Export)
 }
 
-func (o order) inherit(ctx context.Context) (any, error) {
-	_, err := o.store.update(ctx, func(tx *persist.Tx) error { return history.Inherit(tx, o.Past) })
+func (o order) inheritHistory(ctx context.Context) (any, error) {
+	_, err := o.store.commitChange(ctx, func(tx *persist.Tx) error { return history.Inherit(tx, o.Past) })
 	if errors.Is(err, history.ErrNoHistory) {
 		err = wire.Refuse(wire.CodeBadOrder, "%v", err)
 	}
 	return struct{}{}, err
 }
 
-// adopt gives a project the key that its functions had on another runtime, before there is any data. The same key again changes nothing.
-func (o order) adopt(ctx context.Context) (any, error) {
+// adoptKey gives a project the key that its functions had on another runtime. That is possible only while the project
+// has no data. Adopting the same key again changes nothing.
+func (o order) adoptKey(ctx context.Context) (any, error) {
 	if len(o.Key) != ProjectKeySize {
 		return nil, wire.Refuse(wire.CodeBadOrder, "a project key must have %d bytes", ProjectKeySize)
 	}
-	_, err := o.store.update(ctx, func(tx *persist.Tx) error {
+	_, err := o.store.commitChange(ctx, func(tx *persist.Tx) error {
 		have, _, err := tx.Get([]byte(records.KeyAdopted))
 		if err != nil || bytes.Equal(have, o.Key) {
 			return err
@@ -85,25 +106,29 @@ func (o order) adopt(ctx context.Context) (any, error) {
 	return struct{}{}, err
 }
 
-// delete deletes the project with its data. Its store stays, empty, if it has to remember which deployments may follow. Otherwise the machine's
-// host could deliver the last one again, and deleted code would run with the project's keys. That needs a register, or a sealed project.
-func (o order) delete(ctx context.Context) (any, error) {
+// deleteProject deletes the project with its data. If the host uses rollback registers or a Table, or if the project
+// has "data: sealed", an empty store remains and remembers which deployments may follow. Otherwise the untrusted host
+// could replay the last deployment, and the deleted code would run with the project's keys.
+func (o order) deleteProject(ctx context.Context) (any, error) {
 	p := o.project
-	tx, err := o.store.Begin(ctx) // calls that are writing end first
+	tx, err := o.store.Begin(ctx) // waits for the calls that are writing
 	if err != nil {
 		return nil, err
 	}
 	d, err := o.deploymentToDelete(tx)
 	tx.Rollback()
-	settings, _ := wire.ParseSettings(d.Settings)
-	if err == nil && settings.Data == wire.DataNone {
-		err = unpinKeys(ctx, o.store)
-	}
 	if err != nil {
 		return nil, err
 	}
+	settings, _ := wire.ParseSettings(d.Settings)
+	if settings.Data == wire.DataNone {
+		if err := unpinKeys(ctx, o.store); err != nil {
+			return nil, err
+		}
+	}
+
 	p.setCurrent(nil)
-	p.log.take()
+	p.log.takeEntries()
 	o.store.moving = false
 	var deleted wire.Deleted
 	if p.pool.Local.Registers != nil || p.site.Shared() || settings.Data == wire.DataSealed {
@@ -117,54 +142,84 @@ func (o order) delete(ctx context.Context) (any, error) {
 	return deleted, err
 }
 
-// deploymentToDelete refuses a deletion that is for another copy. Earlier clients name none. A later client names none only if a host has told it
-// that the runtime is older, and that host may have passed the order on.
-func (o order) deploymentToDelete(tx *persist.Tx) (d wire.Deployment, err error) {
-	if o.Move != nil {
-		_, err = transfer.ReadNamed(tx, o.store.named, o.Move)
-	} else if o.Revision() >= wire.SinceMoves {
-		err = wire.Refuse(wire.CodeBadOrder, "the deletion was prepared for an older software release than this host runs; check the address, and repeat the command")
+// deploymentToDelete returns the stored deployment, unless the command is meant for another copy of the project. Older
+// clients do not name a copy. A newer client omits the name only if a host has told it that the runtime is older. Such a
+// command is refused, because that host may have redirected it here.
+func (o order) deploymentToDelete(tx *persist.Tx) (wire.Deployment, error) {
+	if o.Move == nil && o.Revision() >= wire.SinceMoves {
+		return wire.Deployment{}, wire.Refuse(wire.CodeBadOrder,
+			"the deletion was prepared for an older software release than this host runs; check the address, and repeat the command")
 	}
-	if err != nil {
-		return d, err
+	if o.Move != nil {
+		if _, err := transfer.ReadNamed(tx, o.store.keyID, o.Move); err != nil {
+			return wire.Deployment{}, err
+		}
 	}
 	return records.Deployment(tx)
 }
 
-// emptyStore leaves the deployment of a sealed project, and of any other only the sequence number.
+// emptyStore deletes the project but keeps its store. A project with "data: sealed" keeps its whole deployment, and the
+// result is then true. Any other project keeps only the sequence number.
 func (o order) emptyStore(ctx context.Context) (sealed bool, err error) {
-	p, withdrawn := o.project, false
-	err = o.store.Update(ctx, func(tx *persist.Tx) error {
-		d, err := o.deploymentToDelete(tx) // another host may have just deployed
+	p := o.project
+	withdrawn := false // the deployment register may have been changed
+
+	// retireDeployment withdraws a deployment with "data: none" from all sites, and reduces the stored deployment to
+	// its sequence number unless it is sealed.
+	retireDeployment := func(tx *persist.Tx, d *wire.Deployment) error {
+		receipt, err := records.Receipt(tx)
 		if err != nil {
 			return err
 		}
-		receipt, err := records.Receipt(tx)
 		settings, _ := wire.ParseSettings(d.Settings)
-		if err == nil && settings.Data == wire.DataNone {
-			withdrawn, err = true, p.newest().Withdraw(ctx, d.Sequence, receipt)
+		if settings.Data == wire.DataNone {
+			withdrawn = true
+			if err := p.deploymentRegister().Withdraw(ctx, d.Sequence, receipt); err != nil {
+				return err
+			}
 		}
-		if sealed = settings.Data == wire.DataSealed; err == nil && !sealed {
-			err = records.Put(tx, []byte(records.KeyDeployment), &wire.Deployment{Sequence: d.Sequence})
+		sealed = settings.Data == wire.DataSealed
+		if sealed {
+			return nil
 		}
-		return errors.Join(err, records.DeleteAll(tx, records.KeyCode), records.ForgetInheritedKeys(tx, o.store.named), tx.Put([]byte(records.KeyDeleted), nil))
-	})
-	begun := err == nil || withdrawn
-	if err == nil {
-		err = records.FinishDeletion(ctx, o.store.Map)
+		return records.Put(tx, []byte(records.KeyDeployment), &wire.Deployment{Sequence: d.Sequence})
 	}
-	if err != nil && begun { // a refusal would say that the project is still there
-		p.warn("deleting a project failed", err)
-		return false, wire.Refuse(wire.CodeStorage, "the deletion started but did not finish; run the command again")
+
+	err = o.store.Update(ctx, func(tx *persist.Tx) error {
+		d, err := o.deploymentToDelete(tx) // check again, because another host may just have deployed
+		if err != nil {
+			return err
+		}
+		return errors.Join(
+			retireDeployment(tx, &d),
+			records.DeleteAll(tx, records.KeyCode),
+			records.ForgetInheritedKeys(tx, o.store.keyID),
+			tx.Put([]byte(records.KeyDeleted), nil),
+		)
+	})
+	if err != nil && withdrawn {
+		return false, o.unfinishedDeletion(err)
 	}
 	if err != nil {
 		return false, err
 	}
-	p.warn("removing an evaluated program failed", o.store.images.remove(ctx))
-	p.describe(ctx, time.Time{})
+	if err := records.FinishDeletion(ctx, o.store.Map); err != nil {
+		return false, o.unfinishedDeletion(err)
+	}
+
+	p.warnOnError("removing an evaluated program failed", o.store.images.removeImages(ctx))
+	p.updateCatalog(ctx, time.Time{})
 	return sealed, nil
 }
 
+// unfinishedDeletion logs the cause, and returns the refusal for a deletion that has failed halfway. It uses
+// wire.CodeStorage, because any other code would claim that the project is unchanged.
+func (o order) unfinishedDeletion(cause error) error {
+	o.project.warnOnError("deleting a project failed", cause)
+	return wire.Refuse(wire.CodeStorage, "the deletion started but did not finish; run the command again")
+}
+
+// removeFiles deletes the project together with its store. Only the end of its history remains, in the catalog.
 func (o order) removeFiles(ctx context.Context) error {
 	past, err := records.Read(ctx, o.store.Map, history.End)
 	if err != nil {

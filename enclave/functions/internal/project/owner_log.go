@@ -15,16 +15,26 @@ import (
 
 // Limits of the owner's log.
 const (
-	maxEntryText = 16 << 10 // bytes of lines, message and stack of one entry
-	maxUnwritten = 64 << 10 // bytes of the entries that wait to be written
-	logDelay     = time.Second
+	maxEntryText     = 16 << 10    // bytes of text in one entry: its log lines, and the error's name, message and stack
+	maxUnwritten     = 64 << 10    // bytes of all entries that are waiting to be written
+	logEntryOverhead = 256         // bytes that a waiting entry counts in addition to its text
+	logDelay         = time.Second // how long entries are collected before they are written
 )
 
-// logEntry describes a call for the project's owner.
+// logEntry returns the entry that describes a call to the project's owner. It truncates the text to maxEntryText.
 func logEntry(function string, code wire.CodeHash, reply *wire.ReplyMessage, now time.Time, took time.Duration, by engine.Caller) wire.LogEntry {
 	e := wire.LogEntry{
-		Time: now.UTC().Truncate(time.Millisecond), Function: function, CodeHash: code.String(), Caller: by.Name, Schedule: by.Schedule, Milliseconds: took.Milliseconds(),
-		Code: reply.Code, Name: reply.Name, Message: reply.Message, Stack: reply.Stack, Truncated: reply.Truncated,
+		Time:         now.UTC().Truncate(time.Millisecond),
+		Function:     function,
+		CodeHash:     code.String(),
+		Caller:       by.Name,
+		Schedule:     by.Schedule,
+		Milliseconds: took.Milliseconds(),
+		Code:         reply.Code,
+		Name:         reply.Name,
+		Message:      reply.Message,
+		Stack:        reply.Stack,
+		Truncated:    reply.Truncated,
 	}
 	left := maxEntryText
 	for _, text := range []*string{&e.Name, &e.Message, &e.Stack} {
@@ -34,7 +44,8 @@ func logEntry(function string, code wire.CodeHash, reply *wire.ReplyMessage, now
 		left -= len(*text)
 	}
 	for _, l := range wire.UnpackLogs(reply.Logs) {
-		if left -= len(l.Text) + len(l.Level); left < 0 {
+		left -= len(l.Text) + len(l.Level)
+		if left < 0 {
 			e.Truncated = true
 			break
 		}
@@ -43,27 +54,27 @@ func logEntry(function string, code wire.CodeHash, reply *wire.ReplyMessage, now
 	return e
 }
 
-// ownerLog collects entries for a moment, so that calls without kv do not cost a write each.
+// ownerLog buffers the entries of the owner's log briefly, so that calls which do not use kv do not each cost a write.
 type ownerLog struct {
-	wake func() // makes the worker write them
+	wake func() // makes the worker write the buffered entries
 
 	mu        sync.Mutex
 	unwritten []wire.LogEntry
-	wakes     time.Time // when the last timer fires
+	nextWake  time.Time // when the most recent timer calls wake
 }
 
-// add drops the oldest entries if too many wait.
+// add buffers an entry. It drops the oldest entries if the buffer exceeds maxUnwritten.
 func (l *ownerLog) add(e wire.LogEntry) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if now := time.Now(); !now.Before(l.wakes) {
-		l.wakes = now.Add(logDelay)
+	if now := time.Now(); !now.Before(l.nextWake) {
+		l.nextWake = now.Add(logDelay)
 		time.AfterFunc(logDelay, l.wake)
 	}
 	l.unwritten = append(l.unwritten, e)
 	total := 0
 	for i, e := range slices.Backward(l.unwritten) {
-		total += 256 + len(e.Name) + len(e.Message) + len(e.Stack)
+		total += logEntryOverhead + len(e.Name) + len(e.Message) + len(e.Stack)
 		for _, line := range e.Logs {
 			total += len(line.Level) + len(line.Text)
 		}
@@ -74,7 +85,8 @@ func (l *ownerLog) add(e wire.LogEntry) {
 	}
 }
 
-func (l *ownerLog) take() []wire.LogEntry {
+// takeEntries empties the buffer, and returns its entries.
+func (l *ownerLog) takeEntries() []wire.LogEntry {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	entries := l.unwritten
@@ -82,16 +94,17 @@ func (l *ownerLog) take() []wire.LogEntry {
 	return entries
 }
 
-// flushLog writes the entries that wait. After an error they are lost.
+// flushLog writes the buffered entries of the owner's log. If that fails, they are lost.
 func (s *storage) flushLog(ctx context.Context) {
-	entries := s.project.log.take()
+	entries := s.project.log.takeEntries()
 	if len(entries) == 0 {
 		return
 	}
-	s.project.warn("writing the owner's log failed", s.Update(ctx, func(tx *persist.Tx) error {
+	err := s.Update(ctx, func(tx *persist.Tx) error {
 		if hasCode, err := records.HasCode(tx); err != nil || !hasCode { // the project was deleted, and its log with it
 			return err
 		}
 		return records.AppendLog(tx, entries...)
-	}))
+	})
+	s.project.warnOnError("writing the owner's log failed", err)
 }

@@ -1,5 +1,6 @@
-// Package project runs the projects of a function host: deployments, calls, jobs and owners' orders. A [Pool] has the open projects.
-// [Project.Call] is the way of one call.
+// Package project runs the projects of a function host. It handles deployments, calls, jobs (asynchronous calls and
+// scheduled runs), and the signed commands of project owners, which are called orders. A [Pool] holds the open
+// projects. To follow the path of a call, start at [Project.Call].
 package project
 
 import (
@@ -25,20 +26,20 @@ import (
 	"github.com/claviger/claviger/internal/pause"
 )
 
-// Config is what a Pool needs. Package functions documents the limits.
+// Config is the configuration of a Pool. Package functions documents the limits.
 type Config struct {
 	Runtime           string
 	Runner            Runner
-	Evaluate          func(ctx context.Context, code []byte) (Program, error) // for a Runner that is no ImageRunner
-	Egress            *egress.Client                                          // nil: functions cannot fetch
-	Python            []string                                                // folders with interpreters
-	Largest           wire.Limits
-	Budget            *engine.Budget
+	Evaluate          func(ctx context.Context, code []byte) (Program, error) // loads code if Runner is not an ImageRunner
+	Egress            *egress.Client                                          // nil if functions cannot fetch
+	Python            []string                                                // the directories that contain Python interpreters
+	Largest           wire.Limits                                             // the highest limits that a project may have
+	Budget            *engine.Budget                                          // the memory budget
 	MaxOpen, MaxCalls int
 	Keys              *keyring.Ring
 	Local             *site.Single
 	Calls             *status.Calls
-	// Opened hears which version of the keys a store needs that was just opened.
+	// Opened is called when a store has been opened, with the oldest key version that the project still needs.
 	Opened func(store string, needs uint64)
 }
 
@@ -50,43 +51,51 @@ var (
 	ErrHeld    = errors.New("functions: the project is being migrated into the database")
 )
 
-// Pool has the projects that are open. Lock order: Pool.mu before Project.mu.
+// Pool holds the open projects. Pool.mu must be locked before Project.mu.
 type Pool struct {
 	Config
 	Worker *Worker
 	Marks  history.Marks
-	// WorthKeeping is how long the evaluation of a bundle must take for its image to be kept.
+	// WorthKeeping is how long the evaluation of a bundle must take for its image to be cached.
 	WorthKeeping time.Duration
 
-	log     *slog.Logger
-	clock   func() time.Time
-	terms   history.Terms
-	running *fairqueue.Shares[*Project] // the Runner's instances
-	loading chan struct{}               // one token for each program that is being loaded
-	newCode *semaphore.Weighted         // bytes of modules from their compilation to the end of their load
+	log       *slog.Logger
+	clock     func() time.Time
+	terms     history.Terms
+	callSlots *fairqueue.Shares[*Project] // one slot for each call that the Runner can run at once
+	loadSlots chan struct{}               // one slot for each program that is being loaded
+	newCode   *semaphore.Weighted         // bounds the bytes of modules between the start of their compilation and the end of their load
 
-	mu       sync.Mutex // guards the rest
-	site     site.Site
-	staying  map[wire.ProjectID]*hold // projects that Local serves after SwitchTo. One that is moving has a hold
-	projects map[wire.ProjectID]*Project
-	uses     uint64
-	closed   bool
+	mu   sync.Mutex // guards the fields below
+	site site.Site
+	// staying has the projects that Local still serves after SwitchTo. The gate is nil unless the project is migrating.
+	staying    map[wire.ProjectID]*moveGate
+	projects   map[wire.ProjectID]*Project
+	useCounter uint64 // counts calls of Acquire, to find the least recently used project
+	closed     bool
 }
 
-// NewPool returns a Pool whose projects are at cfg.Local.
+// NewPool returns a Pool whose site is cfg.Local.
 func NewPool(cfg Config) *Pool {
+	loadBudget := cfg.Budget.Limit() / 2
+	maxLoads := max(1, loadBudget/max(1, cfg.Runner.Largest()))
 	pl := &Pool{
-		Config: cfg, Marks: history.Marks{Keys: cfg.Keys, Old: cfg.Local.OldMarkKeys}, WorthKeeping: 50 * time.Millisecond,
-		log: cfg.Local.Logger, clock: cfg.Local.Clock, running: fairqueue.NewShares[*Project](cfg.Runner.Concurrency()),
-		loading: make(chan struct{}, max(1, cfg.Budget.Limit()/2/max(1, cfg.Runner.Largest()))),
-		newCode: semaphore.NewWeighted(cfg.Budget.Limit() / 2),
-		site:    cfg.Local, projects: map[wire.ProjectID]*Project{},
+		Config:       cfg,
+		Marks:        history.Marks{Keys: cfg.Keys, Old: cfg.Local.OldMarkKeys},
+		WorthKeeping: 50 * time.Millisecond,
+		log:          cfg.Local.Logger,
+		clock:        cfg.Local.Clock,
+		callSlots:    fairqueue.NewShares[*Project](cfg.Runner.Concurrency()),
+		loadSlots:    make(chan struct{}, maxLoads),
+		newCode:      semaphore.NewWeighted(loadBudget),
+		site:         cfg.Local,
+		projects:     map[wire.ProjectID]*Project{},
 	}
 	pl.Worker = newWorker(pl)
 	return pl
 }
 
-// Site returns the site of new projects, and of the sessions.
+// Site returns the site that holds new projects and issues the sessions.
 func (pl *Pool) Site() site.Site {
 	pl.mu.Lock()
 	defer pl.mu.Unlock()
@@ -107,74 +116,82 @@ func (pl *Pool) siteOf(id wire.ProjectID) site.Site {
 	return pl.site
 }
 
-// Known reports whether a project is open or has a store. A call of an invented project must neither displace a real one nor cost a key.
+// Known reports whether a project is open or has a store. Check it before Acquire, so that a call to a made-up project
+// neither evicts a real one nor causes a key request to the cluster.
 func (pl *Pool) Known(ctx context.Context, id wire.ProjectID) (bool, error) {
 	for {
 		at, open := pl.SiteOf(id)
 		if open {
 			return true, nil
 		}
-		there, err := at.Known(ctx, id)
-		if now, _ := pl.SiteOf(id); there || err != nil || now == at { // or it has moved meanwhile
-			return there, err
+		known, err := at.Known(ctx, id)
+		siteNow, _ := pl.SiteOf(id)
+		migratedMeanwhile := siteNow != at
+		if known || err != nil || !migratedMeanwhile {
+			return known, err
 		}
 	}
 }
 
-// Acquire returns a project for one use, which ends with Release. It refuses more than most uses at once, so that a crowd of callers keeps out
-// neither other projects nor the project's owner. It waits while the project moves.
-func (pl *Pool) Acquire(ctx context.Context, id wire.ProjectID, most int) (*Project, error) {
-	return pl.acquire(ctx, id, most, false)
+// Acquire returns a project for one use, which must be ended with Release. It refuses more than maxUses concurrent
+// uses, so that a flood of calls locks out neither other projects nor the project's owner. It waits while the project
+// migrates.
+func (pl *Pool) Acquire(ctx context.Context, id wire.ProjectID, maxUses int) (*Project, error) {
+	return pl.acquireProject(ctx, id, maxUses, false)
 }
 
-// acquire ignores the hold of a project for the mover, which gets it at the new site.
-func (pl *Pool) acquire(ctx context.Context, id wire.ProjectID, most int, mover bool) (*Project, error) {
+// acquireProject implements Acquire. If forMove is set, it ignores the project's gate, and opens the project at the new
+// site.
+func (pl *Pool) acquireProject(ctx context.Context, id wire.ProjectID, maxUses int, forMove bool) (*Project, error) {
 	pl.mu.Lock()
 	defer pl.mu.Unlock()
 	for {
-		p, held := pl.projects[id], pl.staying[id]
+		p := pl.projects[id]
+		gate := pl.staying[id]
 		switch {
 		case pl.closed:
 			return nil, ErrClosed
-		case held != nil && !mover:
+		case gate != nil && !forMove:
 			pl.mu.Unlock()
-			err := held.wait(ctx)
-			if pl.mu.Lock(); err != nil {
+			err := gate.wait(ctx)
+			pl.mu.Lock()
+			if err != nil {
 				return nil, err
 			}
 		case p == nil && len(pl.projects) >= pl.MaxOpen:
 			if !pl.closeIdle() {
 				return nil, ErrBusy
 			}
-		case p == nil && mover:
+		case p == nil && forMove:
 			pl.projects[id] = newProject(pl, pl.site, id)
 		case p == nil:
 			pl.projects[id] = newProject(pl, pl.siteOf(id), id)
-		case p.uses >= most:
+		case p.uses >= maxUses:
 			return nil, ErrCrowded
 		default:
-			pl.uses++
-			p.uses, p.lastUse = p.uses+1, pl.uses
+			pl.useCounter++
+			p.uses++
+			p.lastUse = pl.useCounter
 			return p, nil
 		}
 	}
 }
 
-// Release ends a use.
+// Release ends a use that Acquire has started.
 func (p *Project) Release() {
 	p.pool.mu.Lock()
 	defer p.pool.mu.Unlock()
 	p.uses--
 }
 
-// Evict closes the project that has been idle for longest, and reports whether there was one.
+// Evict closes the least recently used idle project, and reports whether there was one.
 func (pl *Pool) Evict() bool {
 	pl.mu.Lock()
 	defer pl.mu.Unlock()
 	return pl.closeIdle()
 }
 
-// closeIdle is Evict for a caller that holds pl.mu. It lets go of the lock meanwhile.
+// closeIdle implements Evict. The caller holds pl.mu, which closeIdle releases temporarily.
 func (pl *Pool) closeIdle() bool {
 	var idle *Project
 	for _, p := range pl.projects {
@@ -186,25 +203,27 @@ func (pl *Pool) closeIdle() bool {
 		return false
 	}
 	pl.Calls.Evicted()
-	idle.warn("closing an idle project failed", pl.drop(idle))
+	idle.warnOnError("closing an idle project failed", pl.closeProject(idle))
 	return true
 }
 
-// drop closes an idle project and forgets it. Closing writes the owner's log, so drop lets go of pl.mu meanwhile. A call that comes in that time
-// waits for p.mu, and opens the project again.
-func (pl *Pool) drop(p *Project) error {
+// closeProject closes an idle project and removes it from the pool. The caller holds pl.mu. Closing writes the owner's
+// log, so closeProject releases pl.mu meanwhile. A call that arrives during that time waits for p.mu and then reopens
+// the project, which stays in the pool.
+func (pl *Pool) closeProject(p *Project) error {
 	p.uses++
-	before := p.lastUse
+	lastUse := p.lastUse
 	p.mu.Lock()
 	pl.mu.Unlock()
-	store := p.detach()
+	store := p.detachStore()
 	err := store.close()
 	if store != nil {
 		p.site.Closed(p.id, &store.grant, store.Map)
 	}
 	p.mu.Unlock()
 	pl.mu.Lock()
-	if p.uses--; p.lastUse == before && pl.projects[p.id] == p {
+	p.uses--
+	if p.lastUse == lastUse && pl.projects[p.id] == p {
 		delete(pl.projects, p.id)
 	}
 	return err
@@ -217,12 +236,14 @@ func (pl *Pool) Open() []wire.ProjectID {
 	return slices.Collect(maps.Keys(pl.projects))
 }
 
-// Close closes all projects. Writing calls end first, and later ones fail. Running jobs run again after the next start.
+// Close closes all projects. It waits for calls that are writing, and later calls fail. Jobs that are interrupted run
+// again after the next start.
 func (pl *Pool) Close() (err error) {
 	pl.Worker.Close()
 	pl.mu.Lock()
 	open := pl.projects
-	pl.closed, pl.projects = true, nil
+	pl.closed = true
+	pl.projects = nil
 	pl.mu.Unlock()
 	for _, p := range open {
 		err = errors.Join(err, p.closeStore(nil))
@@ -231,34 +252,46 @@ func (pl *Pool) Close() (err error) {
 }
 
 const (
-	roomTime  = time.Minute            // for which work on all projects waits for room to open one
-	roomAgain = 100 * time.Millisecond // until it tries again
+	capacityTimeout      = time.Minute            // how long withStore waits for the capacity to open a project
+	capacityPollInterval = 100 * time.Millisecond // the pause between two attempts to get capacity or memory
 )
 
-// withStore calls use with a project whose store is open, and holds p.mu meanwhile. It waits for room.
+// withStore opens a project's store, and calls use while holding the project's lock. If the host has too many open
+// projects or too little memory, it retries for up to capacityTimeout.
 func (pl *Pool) withStore(ctx context.Context, id wire.ProjectID, use func(*Project) error) error {
-	for began := time.Now(); ; {
-		p, err := pl.Acquire(ctx, id, math.MaxInt)
-		if err == nil {
-			err = p.withStore(ctx, func() error { return use(p) })
-			p.Release()
+	began := time.Now()
+	for {
+		err := pl.tryWithStore(ctx, id, use)
+		atCapacity := errors.Is(err, ErrBusy) || errors.Is(err, errMemory)
+		if !atCapacity || time.Since(began) > capacityTimeout {
+			return err
 		}
-		if (!errors.Is(err, ErrBusy) && !errors.Is(err, errMemory)) || time.Since(began) > roomTime || pause.For(ctx, roomAgain) != nil {
+		if pause.For(ctx, capacityPollInterval) != nil {
 			return err
 		}
 	}
 }
 
-// Named opens a project's store, and returns the id that names its key.
-func (pl *Pool) Named(ctx context.Context, id wire.ProjectID) (named wire.ProjectID, err error) {
-	err = pl.withStore(ctx, id, func(p *Project) error {
-		named = p.store.named
-		return nil
-	})
-	return named, err
+func (pl *Pool) tryWithStore(ctx context.Context, id wire.ProjectID, use func(*Project) error) error {
+	p, err := pl.Acquire(ctx, id, math.MaxInt)
+	if err != nil {
+		return err
+	}
+	defer p.Release()
+	return p.withStore(ctx, func() error { return use(p) })
 }
 
-// Stateless reports whether any host may serve an open project: it has no data, and no caller with limits.
+// Named opens a project's store, and returns its key id (see package catalog).
+func (pl *Pool) Named(ctx context.Context, id wire.ProjectID) (keyID wire.ProjectID, err error) {
+	err = pl.withStore(ctx, id, func(p *Project) error {
+		keyID = p.store.keyID
+		return nil
+	})
+	return keyID, err
+}
+
+// Stateless reports whether a project is open and may be served by any host, because it has no data and no caller with
+// limits.
 func (pl *Pool) Stateless(id wire.ProjectID) bool {
 	pl.mu.Lock()
 	p := pl.projects[id]
@@ -266,14 +299,18 @@ func (pl *Pool) Stateless(id wire.ProjectID) bool {
 	return p != nil && p.stateless.Load()
 }
 
-// errMemory says that the memory in use leaves no room.
+// errMemory reports that a reservation does not fit into the memory budget.
 var errMemory = errors.New("functions: the memory budget is exhausted")
 
-// Reserve takes bytes from the budget. To make room, idle instances and modules end, and then idle projects close. The caller may hold the lock of a project
-// that it has acquired.
+// Reserve reserves n bytes of the memory budget. If necessary, it first frees idle instances and modules, and then
+// closes idle projects. The caller may hold the lock of a project that it has acquired.
 func (pl *Pool) Reserve(ctx context.Context, n int64) error {
 	for !pl.Budget.Reserve(n) {
-		if n > pl.Budget.Limit() || (!pl.Runner.Trim(ctx) && !pl.Evict()) {
+		if n > pl.Budget.Limit() {
+			return errMemory
+		}
+		freed := pl.Runner.Trim(ctx) || pl.Evict()
+		if !freed {
 			return errMemory
 		}
 	}

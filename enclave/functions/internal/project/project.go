@@ -24,43 +24,53 @@ type Project struct {
 	site      site.Site
 	id        wire.ProjectID
 	uses      int    // guarded by Pool.mu
-	lastUse   uint64 // Pool.uses at that time; guarded by Pool.mu
+	lastUse   uint64 // Pool.useCounter at the last use; guarded by Pool.mu
 	stateless atomic.Bool
 	log       ownerLog
 
-	mu      lock // guards the rest, and is held while the project opens or gets a deployment
+	mu      chanMutex // guards the fields below, and is held during opening and deployment
 	store   *storage
 	current *deployed     // nil while no code is loaded
-	entry   catalog.Entry // as this host last found or wrote it
+	entry   catalog.Entry // the catalog entry, as this host last read or wrote it
 }
 
-// lock is a mutex that is held while the database or the cluster is asked. Unlike a sync.Mutex, it lets fake time go on in tests while a caller waits.
-type lock chan struct{}
+// chanMutex is a mutex that may be held during requests to the database or the cluster. Unlike with a sync.Mutex, the
+// fake time of testing/synctest advances while a goroutine waits for it.
+type chanMutex chan struct{}
 
-func newLock() lock    { return make(lock, 1) }
-func (l lock) Lock()   { l <- struct{}{} }
-func (l lock) Unlock() { <-l }
+func newChanMutex() chanMutex { return make(chanMutex, 1) }
+func (l chanMutex) Lock()     { l <- struct{}{} }
+func (l chanMutex) Unlock()   { <-l }
 
 func newProject(pl *Pool, at site.Site, id wire.ProjectID) *Project {
-	return &Project{pool: pl, site: at, id: id, mu: newLock(), log: ownerLog{wake: func() { pl.Worker.Wake(id) }}}
+	return &Project{
+		pool: pl,
+		site: at,
+		id:   id,
+		mu:   newChanMutex(),
+		log:  ownerLog{wake: func() { pl.Worker.Wake(id) }},
+	}
 }
 
-// warn logs an error, if there is one.
-func (p *Project) warn(what string, err error) {
+// warnOnError logs a warning unless err is nil.
+func (p *Project) warnOnError(what string, err error) {
 	if err != nil {
 		p.pool.log.Warn(what, "project", p.id.String(), "error", err)
 	}
 }
 
-// setCurrent replaces the loaded code. Running calls keep theirs. The caller holds p.mu.
+// setCurrent replaces the loaded code. Calls that are running keep the code that they started with. The caller holds
+// p.mu.
 func (p *Project) setCurrent(d *deployed) {
 	p.current.release()
 	p.current = d
 	p.stateless.Store(d != nil && d.settings.Data == wire.DataNone && !d.callers.Limited())
 }
 
-// open opens the store, unless it is open, and loads its code. For a deployment, it goes on if the old code does not load. The caller holds p.mu.
-func (p *Project) open(ctx context.Context, mode catalog.Mode) error {
+// openAndLoad opens the store and loads its code, unless the store is already open. The modes other than
+// catalog.Existing are for a deployment. They tolerate old code that fails to load or is outdated, because that code is
+// about to be replaced. The caller holds p.mu.
+func (p *Project) openAndLoad(ctx context.Context, mode catalog.Mode) error {
 	if p.store != nil {
 		return nil
 	}
@@ -68,16 +78,19 @@ func (p *Project) open(ctx context.Context, mode catalog.Mode) error {
 	if err != nil {
 		return err
 	}
-	if err := p.load(ctx, installed); err != nil && (mode == catalog.Existing || (!errors.Is(err, errLoad) && !errors.Is(err, lastdeploy.ErrBehind))) {
+	err = p.loadCode(ctx, installed)
+	tolerated := mode != catalog.Existing && (errors.Is(err, errLoad) || errors.Is(err, lastdeploy.ErrBehind))
+	if err != nil && !tolerated {
 		p.closeUnloaded()
 		return err
 	}
-	p.store.settle(0)
-	p.describe(ctx, time.Time{})
+	p.store.settleMemory(0)
+	p.updateCatalog(ctx, time.Time{})
 	return nil
 }
 
-// openStore opens the store, unless it is open, and loads nothing. The caller holds p.mu.
+// openStore opens the store without loading its code. If the store is already open, it returns zero values. The caller
+// holds p.mu.
 func (p *Project) openStore(ctx context.Context, mode catalog.Mode) (installed records.Installed, err error) {
 	if p.store == nil {
 		p.store, installed, err = openStorage(ctx, p, mode)
@@ -85,113 +98,130 @@ func (p *Project) openStore(ctx context.Context, mode catalog.Mode) (installed r
 	return installed, err
 }
 
-// withStore calls use while the store is open and p.mu is held. A store without loaded code is closed afterwards, unless the next page of a move needs it.
-func (p *Project) withStore(ctx context.Context, use func() error) (err error) {
+// withStore calls use while the store is open and p.mu is held. Afterwards it closes the store if no code is loaded,
+// unless use has succeeded and the project is migrating, in which case the next page needs the store.
+func (p *Project) withStore(ctx context.Context, use func() error) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if _, err := p.openStore(ctx, catalog.Existing); err != nil {
 		return err
 	}
-	if err = use(); err != nil || (p.store != nil && !p.store.moving) {
+	err := use()
+	if err != nil || (p.store != nil && !p.store.moving) {
 		p.closeUnloaded()
 	}
 	return err
 }
 
-// load verifies the stored deployment and loads its code. After an error nothing is loaded. The caller holds p.mu.
-func (p *Project) load(ctx context.Context, is records.Installed) error {
+// loadCode verifies the stored deployment and loads its code. After an error, no code is loaded. The caller holds p.mu.
+func (p *Project) loadCode(ctx context.Context, installed records.Installed) error {
 	p.setCurrent(nil)
-	if p.store.beside, p.store.moving = is.Beside, is.Moving; is.Deployment == nil || is.Code == nil {
+	p.store.beside = installed.Beside
+	p.store.moving = installed.Moving
+	if installed.Deployment == nil || installed.Code == nil {
 		return nil
 	}
-	d, err := wire.Decode[wire.Deployment](is.Deployment)
+
+	d, err := wire.Decode[wire.Deployment](installed.Deployment)
 	if err != nil {
 		return fmt.Errorf("functions: the stored deployment: %w", err)
 	}
 	runtime := p.pool.Runtime
-	if len(is.Former) > 0 && d.Runtime == string(is.Former) { // it was in force when the project was handed over
+	if len(installed.Former) > 0 && d.Runtime == string(installed.Former) { // it was signed for the runtime before a handover
 		runtime = d.Runtime
 	}
-	if refused := wire.VerifyDeployment(&d, p.id, runtime, is.Code); refused != nil {
+	if refused := wire.VerifyDeployment(&d, p.id, runtime, installed.Code); refused != nil {
 		return fmt.Errorf("functions: the stored deployment: %w", refused)
 	}
-	settings, _ := wire.ParseSettings(d.Settings) // verified
+	settings, _ := wire.ParseSettings(d.Settings) // already verified
 	if settings.Data == wire.DataNone {
-		if _, err := p.newest().Check(ctx, &d, is.Receipt, true); err != nil {
+		if _, err := p.deploymentRegister().Check(ctx, &d, installed.Receipt, true); err != nil {
 			return err
 		}
 	}
+
 	mark := records.SequenceMark(&d)
-	program, free, err := p.store.images.load(ctx, engine.Bundle{
-		Code: is.Code, Limits: engineLimits(settings.Limits, p.pool.Largest), Lenient: !bytes.Equal(is.Strict, mark), ByCodePoint: !bytes.Equal(is.Order, mark),
-		WithoutEnv: !bytes.Equal(is.Env, mark), Owner: string(d.Owner),
+	program, free, err := p.store.images.loadProgram(ctx, engine.Bundle{
+		Code:        installed.Code,
+		Limits:      engineLimits(settings.Limits, p.pool.Largest),
+		Lenient:     !bytes.Equal(installed.Strict, mark),
+		ByCodePoint: !bytes.Equal(installed.Order, mark),
+		WithoutEnv:  !bytes.Equal(installed.Env, mark),
+		Owner:       string(d.Owner),
 		Interpreter: func() ([]byte, error) { return records.Read(ctx, p.store.Map, records.Interpreter) },
 	})
 	if err != nil {
 		return fmt.Errorf("%w: %w", errLoad, err)
 	}
-	p.setCurrent(newDeployed(p.store, d, &is, program, free))
+	p.setCurrent(newDeployed(p.store, d, &installed, program, free))
 	return nil
 }
 
-// reload loads what the open store has now. The caller holds p.mu.
-func (p *Project) reload(ctx context.Context) error {
+// reloadCode loads the deployment that the open store has now. The caller holds p.mu.
+func (p *Project) reloadCode(ctx context.Context) error {
 	p.setCurrent(nil)
 	installed, err := records.Read(ctx, p.store.Map, records.ReadInstalled)
 	if err != nil {
 		return err
 	}
-	return p.load(ctx, installed)
+	return p.loadCode(ctx, installed)
 }
 
-func (p *Project) newest() lastdeploy.Register { return lastdeploy.Of(p.pool.Local.Register, p.id) }
+func (p *Project) deploymentRegister() lastdeploy.Register {
+	return lastdeploy.Of(p.pool.Local.Register, p.id)
+}
 
-// loaded returns the store and the code as they are. Either may be nil.
-func (p *Project) loaded() (*storage, *deployed) {
+// loadedState returns the open store and the loaded code. Either may be nil.
+func (p *Project) loadedState() (*storage, *deployed) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.store, p.current
 }
 
-// follow compares the loaded code with the store, and loads what another host has deployed. With a Table, that costs a question to the cluster.
-func (p *Project) follow(ctx context.Context) error {
-	store, current := p.loaded()
-	if store == nil { // opening reads the newest state
+// syncWithStore compares the loaded code with the store, and reloads it if they differ, for example because another
+// host has deployed. With a Table, the comparison costs a request to the cluster.
+func (p *Project) syncWithStore(ctx context.Context) error {
+	store, current := p.loadedState()
+	if store == nil { // opening the store will read the newest state
 		return nil
 	}
-	if !p.site.Shared() && current != nil && current.settings.Data == wire.DataNone { // its calls need no store, so a stopped one must not refuse them
+	// On a single host, calls with "data: none" need no store, so a failed store must not cause them to be refused.
+	if !p.site.Shared() && current != nil && current.settings.Data == wire.DataNone {
 		return nil
 	}
-	looking := ctx
+
+	readCtx := ctx
 	if p.site.Shared() {
 		var cancel context.CancelFunc
-		looking, cancel = context.WithTimeout(ctx, catalog.LookTime)
+		readCtx, cancel = context.WithTimeout(ctx, catalog.LookTime)
 		defer cancel()
 	}
-	same, err := records.Read(looking, store.Map, current.same)
-	if store.stopped(err) { // opening says what is wrong, if it still is
+	same, err := records.Read(readCtx, store.Map, current.matchesStore)
+	if store.mustReopen(err) { // reopening reports the problem, if it persists
 		return p.closeStore(store)
 	}
 	if err != nil || same {
 		return err
 	}
+
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.store != store || p.current != current {
+	if p.store != store || p.current != current { // another goroutine has been faster
 		return nil
 	}
-	return p.reload(ctx)
+	return p.reloadCode(ctx)
 }
 
-// inForce returns the deployment for one call, which ends with release. Call follow first.
-func (p *Project) inForce(ctx context.Context) (*deployed, error) {
+// acquireCurrent returns the current deployment with a new reference, which must be released. It opens the store and
+// loads the code if necessary. Call syncWithStore first.
+func (p *Project) acquireCurrent(ctx context.Context) (*deployed, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	var err error
 	if p.store == nil {
-		err = p.open(ctx, catalog.Existing)
+		err = p.openAndLoad(ctx, catalog.Existing)
 	} else if p.current == nil { // another call may have failed to load the code
-		err = p.reload(ctx)
+		err = p.reloadCode(ctx)
 	}
 	switch {
 	case err != nil:
@@ -201,44 +231,48 @@ func (p *Project) inForce(ctx context.Context) (*deployed, error) {
 	case p.current == nil:
 		return nil, wire.Refuse(wire.CodeProjectNotFound, "deploy the project first")
 	}
-	if err := errors.Join(p.current.stillNewest(ctx), p.current.takeOverData(ctx)); err != nil {
+	if err := errors.Join(p.current.checkStillNewest(ctx), p.current.takeOverData(ctx)); err != nil {
 		return nil, err
 	}
-	p.current.users.Add(1)
+	p.current.refs.Add(1)
 	return p.current, nil
 }
 
-// detach takes the store from the project, for the caller to close. The next use opens it again. The caller holds p.mu.
-func (p *Project) detach() *storage {
+// detachStore removes the store from the project, and returns it for the caller to close. The next use of the project
+// reopens it. The caller holds p.mu.
+func (p *Project) detachStore() *storage {
 	store := p.store
 	p.store = nil
 	p.setCurrent(nil)
 	return store
 }
 
-// closeStore closes the store. With only, it does so if the store is still that one. Other calls wait, because files cannot be opened twice.
+// closeStore closes the project's store. If only is not nil, it does so only if that is still the project's store. It
+// holds p.mu until the store is closed, because the files cannot be open twice.
 func (p *Project) closeStore(only *storage) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if only != nil && p.store != only {
 		return nil
 	}
-	return p.detach().close()
+	return p.detachStore().close()
 }
 
-// closeUnloaded closes the store if no code is loaded. No call has it then. The caller holds p.mu.
+// closeUnloaded closes the store if no code is loaded, in which case no call is using it. The caller holds p.mu.
 func (p *Project) closeUnloaded() {
 	if p.current == nil {
-		p.warn("closing a store failed", p.detach().close())
+		p.warnOnError("closing a store failed", p.detachStore().close())
 	}
 }
 
-// describe brings the project's entry in the catalog up to date, now or later, and wakes the worker if there is work. Deployed is the time of a new
-// deployment, or zero. It reports whether the entry is written. The caller holds p.mu, and the store is open.
-func (p *Project) describe(ctx context.Context, deployed time.Time) (written bool) {
+// updateCatalog brings the project's catalog entry up to date, and wakes the worker if there is work. If the entry
+// cannot be written now, it arranges for a retry and returns false. The argument deployed is the time of a new
+// deployment, or zero. The caller holds p.mu, and the store must be open.
+func (p *Project) updateCatalog(ctx context.Context, deployed time.Time) (written bool) {
 	err := p.writeEntry(ctx, deployed)
-	if p.warn("writing a project's catalog entry failed", err); err != nil {
-		p.pool.Worker.describeLater(p.id)
+	if err != nil {
+		p.warnOnError("writing a project's catalog entry failed", err)
+		p.pool.Worker.updateCatalogLater(p.id)
 	}
 	if p.entry.Works && p.entry.Due == 0 {
 		p.pool.Worker.Wake(p.id)
@@ -246,22 +280,26 @@ func (p *Project) describe(ctx context.Context, deployed time.Time) (written boo
 	return err == nil
 }
 
-// entryTries is how often writeEntry writes while other hosts change the project.
-const entryTries = 10
+// maxEntryWrites bounds how often writeEntry writes while other hosts keep changing the project.
+const maxEntryWrites = 10
 
-// writeEntry looks again after each write, because another host may change the project meanwhile.
+// writeEntry makes the catalog entry match the store. It compares them again after each write, because another host may
+// have changed the project meanwhile.
 func (p *Project) writeEntry(ctx context.Context, deployed time.Time) error {
-	mine := p.entry
-	for range entryTries {
+	cached := p.entry
+	for range maxEntryWrites {
 		before := p.site.Read(p.id)
-		now, err := p.store.entry(ctx, cmp.Or(before, &catalog.Entry{}), &mine, deployed)
+		entry, err := p.store.catalogEntry(ctx, cmp.Or(before, &catalog.Entry{}), &cached, deployed)
 		if err != nil {
 			return err
 		}
-		if p.entry = now; (before == nil && len(now.Owner) == 0) || (before != nil && reflect.DeepEqual(*before, now)) {
+		p.entry = entry
+		needsNoEntry := before == nil && len(entry.Owner) == 0
+		unchanged := before != nil && reflect.DeepEqual(*before, entry)
+		if needsNoEntry || unchanged {
 			break
 		}
-		if err := p.site.Write(p.id, &now); err != nil {
+		if err := p.site.Write(p.id, &entry); err != nil {
 			return err
 		}
 	}

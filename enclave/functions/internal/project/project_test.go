@@ -89,11 +89,11 @@ func TestOldCodeSettlesNothing(t *testing.T) {
 	t.Parallel()
 	p := testProject(t)
 	old := deploy(t, p, "v2", 1, wire.Settings{Data: wire.DataCode, Discards: []wire.CodeHash{wire.HashCode([]byte("v1"))}})
-	key := []byte(deploy(t, p, "v1", 2, wire.Settings{Data: wire.DataCode}).place + "k")
+	key := []byte(deploy(t, p, "v1", 2, wire.Settings{Data: wire.DataCode}).keyPrefix + "k")
 	if err := p.store.Update(t.Context(), func(tx *persist.Tx) error { return tx.Put(key, nil) }); err != nil {
 		t.Fatal(err)
 	}
-	old.ready = false // as if it had been held up since
+	old.dataTakenOver = false // as if it had been held up since
 	if err := old.takeOverData(t.Context()); !errors.Is(err, errRedeployed) {
 		t.Errorf("old code settles: %v", err)
 	}
@@ -107,7 +107,7 @@ func TestLateWorkLeavesNothing(t *testing.T) {
 	t.Parallel()
 	p := testProject(t)
 	current := deploy(t, p, "v1", 1, wire.Settings{Data: wire.DataSealed, Schedules: []wire.Schedule{{Every: time.Hour, Function: "f"}}})
-	if _, err := (order{OrderMessage: &wire.OrderMessage{}, project: p, store: p.store}).delete(t.Context()); err != nil {
+	if _, err := (order{OrderMessage: &wire.OrderMessage{}, project: p, store: p.store}).deleteProject(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	late := &records.Job{Function: "f", Code: current.CodeHash, ID: wire.NewInvocation(), TellOwner: true}
@@ -115,10 +115,10 @@ func TestLateWorkLeavesNothing(t *testing.T) {
 		t.Errorf("a call is accepted: %+v", reply)
 	}
 	r := &jobRunner{project: p, current: current, store: p.store, clock: time.Now}
-	if err := r.run(t.Context(), late); !errors.Is(err, errTaken) {
+	if err := r.runJob(t.Context(), late); !errors.Is(err, errJobTaken) {
 		t.Errorf("a job runs: %v", err)
 	}
-	if _, err := r.enqueue(t.Context()); !errors.Is(err, errRedeployed) {
+	if _, err := r.enqueueSchedules(t.Context()); !errors.Is(err, errRedeployed) {
 		t.Errorf("the schedules begin: %v", err)
 	}
 	err := p.store.View(t.Context(), func(tx *persist.Tx) error {
@@ -138,9 +138,9 @@ func TestLateWorkLeavesNothing(t *testing.T) {
 func TestFailedCallPassesItsTurnOn(t *testing.T) {
 	t.Parallel()
 	p := testProject(t)
-	tx := &transaction{execution: &execution{project: p, current: deploy(t, p, "v1", 1, wire.Settings{})}, last: true}
+	tx := &transaction{execution: &execution{project: p, current: deploy(t, p, "v1", 1, wire.Settings{})}, lastRun: true}
 	defer tx.release()
-	if _, err := tx.do(t.Context(), &step{key: "k"}); err != nil {
+	if _, err := tx.doStep(t.Context(), &step{key: "k"}); err != nil {
 		t.Fatal(err)
 	}
 	tx.err = persist.ErrFailed
@@ -173,7 +173,7 @@ func TestOwnersLogIsBounded(t *testing.T) {
 		for range 500 {
 			p.log.add(e)
 		}
-		if waiting := p.log.take(); len(waiting) == 0 || textBytes(waiting...)+256*len(waiting) > maxUnwritten {
+		if waiting := p.log.takeEntries(); len(waiting) == 0 || textBytes(waiting...)+256*len(waiting) > maxUnwritten {
 			t.Errorf("%d entries of %d bytes wait", len(waiting), textBytes(waiting...))
 		}
 		for range 8 {

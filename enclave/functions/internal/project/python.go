@@ -8,11 +8,12 @@ import (
 	"github.com/claviger/claviger/internal/python"
 )
 
-// A project in Python keeps a copy of its interpreter beside its code. So the project does not depend on the host's files after its
-// deployment: the interpreter follows it into backups, to other hosts, and through updates.
+// A Python project stores a copy of its interpreter next to its code. Once deployed, the project therefore does not
+// depend on the host's files: the interpreter stays with it in backups, on other hosts, and across updates.
 
-// interpreterFor returns the archive for the deployment of code, or nil if the code is not Python. The archive comes from the host's
-// folders, or from the project's last deployment. Owners cannot bring their own, because compiling it has no bounds.
+// interpreterFor returns the interpreter archive for deploying code, or nil if the code is not Python. The archive
+// comes from the host's directories, or from the project's previous deployment. Owners cannot supply their own
+// interpreter, because its compilation is not subject to any limits.
 func (p *Project) interpreterFor(ctx context.Context, code []byte) ([]byte, *wire.CallError) {
 	if !python.IsBundle(code) {
 		return nil, nil
@@ -33,11 +34,13 @@ func (p *Project) interpreterFor(ctx context.Context, code []byte) ([]byte, *wir
 		})
 	}
 	if err != nil {
-		return nil, p.refusal(err)
+		return nil, p.refusalFor(err)
 	}
 	if archive == nil || python.HashOf(archive) != b.Interpreter {
-		p.pool.log.Warn("a deployment needs a Python interpreter that is not installed: put its "+python.File+" into one of the folders", "sha256", b.Interpreter.String(), "folders", p.pool.Python)
-		return nil, wire.Refuse(wire.CodeQuota, "this function host does not have the Python interpreter %s; ask its operator to install that %s", b.Interpreter, python.File)
+		p.pool.log.Warn("a deployment needs a Python interpreter that is not installed: put its "+python.File+" into one of the folders",
+			"sha256", b.Interpreter.String(), "folders", p.pool.Python)
+		return nil, wire.Refuse(wire.CodeQuota, "this function host does not have the Python interpreter %s; ask its operator to install that %s",
+			b.Interpreter, python.File)
 	}
 	return archive, nil
 }

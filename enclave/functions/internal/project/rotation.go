@@ -15,39 +15,52 @@ import (
 	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 )
 
-// rekeyLocked is the size in bytes up to which calls wait for the rotation of a project that is not loaded. Loading its code would take longer.
-const rekeyLocked = 4 << 20
+// maxBlockingRekeyBytes is the store size up to which the re-encryption of a project whose code is not loaded blocks its
+// calls. For such a small store, loading the code would take longer than the re-encryption.
+const maxBlockingRekeyBytes = 4 << 20
 
 var errStaying = errors.New("functions: the project is still in this host's files, and has not been migrated into the database")
 
-// Rekey moves a project to the newest version of the keys. A project that is gone, or belongs to another runtime, is no error.
+// Rekey re-encrypts a project with the newest key version. It is not an error if the project no longer exists, or
+// belongs to another runtime.
 func (pl *Pool) Rekey(ctx context.Context, id wire.ProjectID) error {
 	at, _ := pl.SiteOf(id)
-	if at != pl.Site() { // the Table may have another host's store of the project, and this process would open the files
+	// The Table may contain another host's store of the same project, while this process would open the one in its files.
+	if at != pl.Site() {
 		return errStaying
 	}
-	err := pl.withStore(ctx, id, func(p *Project) error {
-		// 1. The store gets copies of the old keys. Its pages move also if it has no room for them.
-		r := &rotation{store: p.store, cluster: pl.Local.Keys, live: pl.Local.Keys.Live(), fetched: map[keyAt][]byte{}}
-		kept := errors.Join(r.copyUserKeys(ctx), r.copyMarkKeys(ctx))
-		p.store.settle(0)
-
-		// 2. Calls of a large project go on meanwhile.
-		if p.current == nil && p.store.Bytes() > rekeyLocked {
-			_ = p.reload(ctx) // code that does not load has no calls to keep waiting
-		}
-		store := p.store
-		if p.current != nil {
-			p.mu.Unlock()
-			defer p.mu.Lock()
-		}
-		return errors.Join(kept, store.Rekey(ctx))
-	})
-	if errors.Is(err, persist.ErrNotFound) ||
-		(errors.Is(err, persist.ErrWrongKey) && !waitsForApprovers(err) && (pl.Local.Registers == nil || (!at.Shared() && pl.Local.Foreign(ctx, id)))) {
+	err := pl.withStore(ctx, id, func(p *Project) error { return p.rekeyStore(ctx) })
+	if errors.Is(err, persist.ErrNotFound) {
 		return nil
 	}
+	if errors.Is(err, persist.ErrWrongKey) && !waitsForApprovers(err) {
+		ofOtherRuntime := pl.Local.Registers == nil || (!at.Shared() && pl.Local.Foreign(ctx, id))
+		if ofOtherRuntime {
+			return nil
+		}
+	}
 	return err
+}
+
+// rekeyStore does the work of Rekey. The caller holds p.mu, which rekeyStore may release temporarily.
+func (p *Project) rekeyStore(ctx context.Context) error {
+	// 1. Copy the old keys into the store. The store is re-encrypted even if this fails, for example because it is full.
+	cluster := p.pool.Local.Keys
+	r := &rotation{store: p.store, cluster: cluster, live: cluster.Live(), fetched: map[keyVersion][]byte{}}
+	copyErr := errors.Join(r.copyUserKeys(ctx), r.copyMarkKeys(ctx))
+	p.store.settleMemory(0)
+
+	// 2. Re-encrypt the pages. If the code is loaded, release the lock so that calls continue meanwhile. For a large
+	// store, load the code for that purpose.
+	if p.current == nil && p.store.Bytes() > maxBlockingRekeyBytes {
+		_ = p.reloadCode(ctx) // if the code does not load, there are no calls that could be blocked
+	}
+	store := p.store
+	if p.current != nil {
+		p.mu.Unlock()
+		defer p.mu.Lock()
+	}
+	return errors.Join(copyErr, store.Rekey(ctx))
 }
 
 // rotation copies old keys into one store.
@@ -55,15 +68,16 @@ type rotation struct {
 	store   *storage
 	cluster workloadkeys.Source
 	live    workloadkeys.Span
-	pins    map[string]uint64 // names of keys → the pinned version
-	unused  map[string]bool   // names of keys that no function has had at any host
-	fetched map[keyAt][]byte  // nil for a key that a transaction has lacked
+	pins    map[string]uint64     // key name → its pinned version
+	unused  map[string]bool       // the names of the keys that no function has obtained at any host
+	fetched map[keyVersion][]byte // keys from the cluster; nil for a key that is needed but not fetched yet
 }
 
-// errMoreKeys says that a transaction needs keys for which it must not wait.
+// errMoreKeys aborts a transaction that needs keys from the cluster. It must not wait for them while it holds the write
+// lock, so they are fetched outside of it, and the transaction is repeated.
 var errMoreKeys = errors.New("functions: more keys are needed")
 
-// copyUserKeys copies the keys that functions may have been given, but for those of the newest version.
+// copyUserKeys copies all keys that functions may have obtained, except those of the newest version.
 func (r *rotation) copyUserKeys(ctx context.Context) error {
 	defer func() {
 		for _, key := range r.fetched {
@@ -91,50 +105,27 @@ func (r *rotation) copyUserKeys(ctx context.Context) error {
 	}
 }
 
-// readPins finds the pinned versions of the keys that have no copy yet. Only a project without data has pins. Its functions get the pinned
-// version, which can differ from that of this host's store.
+// readPins fills r.pins and r.unused for the keys that have no copy yet. Only a project with "data: none" has pins. Its
+// functions get the pinned version of a key, which can differ from the version that this host's store would use.
 //
-// A key without a pin gets no copy, because a new site would pin another version than the copy has. Release 0.7.0 gives keys without a pin, so a key
-// that the code in force names gets its pin here. A project that has had data may have used any key without a pin, and keeps all.
+// A key without a pin gets no copy, because a new site would pin another version than that of the copy. There are two
+// exceptions. Software release 0.7.0 hands out keys without pinning them, so a key that the deployed code mentions is
+// pinned here. And a project that once had data may have used any key without a pin, so it keeps them all.
 func (r *rotation) readPins(ctx context.Context) error {
-	id := r.store.project.id
-	var from uint64
-	var hadData bool
-	inUse := map[string]bool{} // names of keys → the code in force names the key
-	err := r.store.View(ctx, func(tx *persist.Tx) (err error) {
-		if from, err = records.DerivedVersion(tx); err != nil || from >= r.live.Newest {
-			return err
-		}
-		d, err := records.Deployment(tx)
-		if settings, _ := wire.ParseSettings(d.Settings); err != nil || settings.Data != wire.DataNone {
-			return err
-		}
-		hadData = records.Any(tx, records.KeyHadData) || records.HasEntries(tx)
-		text, terr := records.Code(tx)
-		named, nerr := records.ProjectKeyID(tx, id, r.store.named)
-		codes, err := records.Codes(tx)
-		if !records.Any(tx, string(records.ProjectKeyCopies(named))) {
-			inUse[records.ProjectKeyName(named)] = bytes.Contains(text, []byte("getProjectKey"))
-		}
-		for code := range codes {
-			if copied, _, _ := tx.Get(records.CodeKeyCopy(code)); len(copied) == 0 {
-				inUse[records.CodeKeyName(id, code)] = code == d.CodeHash && bytes.Contains(text, []byte("getCodeKey"))
-			}
-		}
-		for name := range inUse {
-			inUse[name] = inUse[name] || records.Any(tx, records.PrefixKeyRecord+name)
-		}
-		return errors.Join(terr, nerr, err)
-	})
-	if err != nil {
+	usage := keyUsage{inUse: map[string]bool{}}
+	if err := r.store.View(ctx, func(tx *persist.Tx) error { return r.readKeyUsage(tx, &usage) }); err != nil {
 		return err
 	}
-	r.pins, r.unused = map[string]uint64{}, map[string]bool{}
-	for name, used := range inUse {
-		if used && from >= r.live.Oldest {
-			source := keySource{name: name, version: from}
-			_, err = source.pin(ctx, r.store, false)
-			if (errors.Is(err, workloadkeys.ErrAmbiguous) && !hadData) || errors.Is(err, workloadkeys.ErrOnlyInCopy) { // this site's functions do not get the key
+
+	r.pins = map[string]uint64{}
+	r.unused = map[string]bool{}
+	for name, used := range usage.inUse {
+		var err error
+		if used && usage.derivedVersion >= r.live.Oldest {
+			source := keySource{name: name, version: usage.derivedVersion}
+			_, err = source.pinVersion(ctx, r.store, false)
+			ambiguous := errors.Is(err, workloadkeys.ErrAmbiguous) && !usage.hadData
+			if ambiguous || errors.Is(err, workloadkeys.ErrOnlyInCopy) { // the functions at this site cannot get the key
 				r.unused[name] = true
 				continue
 			}
@@ -145,57 +136,121 @@ func (r *rotation) readPins(ctx context.Context) error {
 		if err != nil && !errors.Is(err, workloadkeys.ErrNoHolds) {
 			return fmt.Errorf("functions: looking up a key version: %w", err)
 		}
-		r.unused[name] = err == nil && r.pins[name] == 0 && !used && !hadData
+		hasNoPin := err == nil && r.pins[name] == 0
+		r.unused[name] = hasNoPin && !used && !usage.hadData
 	}
 	return nil
 }
 
-func (r *rotation) writeCopies(tx *persist.Tx) error {
-	from, err := records.DerivedVersion(tx)
-	if err != nil || from >= r.live.Newest {
+// keyUsage is what the store of a project with "data: none" reveals about the keys that its functions may have used.
+type keyUsage struct {
+	derivedVersion uint64 // see records.DerivedVersion
+	hadData        bool   // the project once had data
+	// inUse has the name of each key that has no copy yet. The value says whether the deployed code mentions the key, or
+	// the store has a key record for it.
+	inUse map[string]bool
+}
+
+// readKeyUsage fills usage. It finds no keys if the project has data, or if there is nothing left to copy.
+func (r *rotation) readKeyUsage(tx *persist.Tx, usage *keyUsage) (err error) {
+	usage.derivedVersion, err = records.DerivedVersion(tx)
+	if err != nil || usage.derivedVersion >= r.live.Newest {
 		return err
 	}
-	id, wanted := r.store.project.id, map[string]keyAt{} // by their keys in the store
-	shared, serr := records.ProjectKeyID(tx, id, r.store.named)
-	for _, named := range []wire.ProjectID{r.store.named, shared} {
-		name := records.ProjectKeyName(named)
-		for version := cmp.Or(r.pins[name], from); version < r.live.Newest; version++ {
-			if place := string(records.ProjectKeyCopy(named, version)); !records.Any(tx, place) { // a move may have brought it
-				wanted[place] = keyAt{name, version}
+	d, err := records.Deployment(tx)
+	if err != nil {
+		return err
+	}
+	if settings, _ := wire.ParseSettings(d.Settings); settings.Data != wire.DataNone {
+		return nil
+	}
+
+	id := r.store.project.id
+	usage.hadData = records.Any(tx, records.KeyHadData) || records.HasEntries(tx)
+	text, textErr := records.Code(tx)
+	keyID, keyIDErr := records.ProjectKeyID(tx, id, r.store.keyID)
+	codes, codesErr := records.Codes(tx)
+	if !records.Any(tx, string(records.ProjectKeyCopies(keyID))) {
+		usage.inUse[records.ProjectKeyName(keyID)] = bytes.Contains(text, []byte("getProjectKey"))
+	}
+	for code := range codes {
+		if !hasCodeKeyCopy(tx, code) {
+			usage.inUse[records.CodeKeyName(id, code)] = code == d.CodeHash && bytes.Contains(text, []byte("getCodeKey"))
+		}
+	}
+	for name, mentioned := range usage.inUse {
+		usage.inUse[name] = mentioned || records.Any(tx, records.PrefixKeyRecord+name)
+	}
+	return errors.Join(textErr, keyIDErr, codesErr)
+}
+
+func hasCodeKeyCopy(tx *persist.Tx, code wire.CodeHash) bool {
+	copied, _, _ := tx.Get(records.CodeKeyCopy(code)) // a read error fails the whole transaction
+	return len(copied) > 0
+}
+
+// writeCopies stores the missing copies of keys, and advances records.KeyDerived. If it needs keys that are not in
+// r.fetched yet, it lists them there and returns errMoreKeys.
+func (r *rotation) writeCopies(tx *persist.Tx) error {
+	derivedVersion, err := records.DerivedVersion(tx)
+	if err != nil || derivedVersion >= r.live.Newest {
+		return err
+	}
+	missing, err := r.missingCopies(tx, derivedVersion)
+
+	tx.Exceed(records.Reserve)
+	for storeKey, wanted := range missing {
+		if r.unused[wanted.name] {
+			continue
+		}
+		switch key := r.fetched[wanted]; {
+		case wanted.version < r.live.Oldest:
+			err = errors.Join(err, tx.Put([]byte(storeKey), records.RetiredKey))
+		case key == nil:
+			r.fetched[wanted] = nil // asks copyUserKeys to fetch it
+			err = errors.Join(err, errMoreKeys)
+		default:
+			err = errors.Join(err, tx.Put([]byte(storeKey), key))
+		}
+	}
+	return errors.Join(err, tx.Put([]byte(records.KeyDerived), binary.BigEndian.AppendUint64(nil, r.live.Newest)))
+}
+
+// missingCopies returns the project keys and code keys that have no copy yet, indexed by the store key of that copy.
+func (r *rotation) missingCopies(tx *persist.Tx, derivedVersion uint64) (map[string]keyVersion, error) {
+	id := r.store.project.id
+	missing := map[string]keyVersion{}
+	projectKeyID, keyIDErr := records.ProjectKeyID(tx, id, r.store.keyID)
+	for _, keyID := range []wire.ProjectID{r.store.keyID, projectKeyID} {
+		name := records.ProjectKeyName(keyID)
+		for version := cmp.Or(r.pins[name], derivedVersion); version < r.live.Newest; version++ {
+			storeKey := string(records.ProjectKeyCopy(keyID, version))
+			if !records.Any(tx, storeKey) { // a migration may already have brought a copy
+				missing[storeKey] = keyVersion{name, version}
 			}
 		}
 	}
-	codes, err := records.Codes(tx)
+
+	codes, codesErr := records.Codes(tx)
 	for code := range codes {
-		if copied, _, _ := tx.Get(records.CodeKeyCopy(code)); len(copied) == 0 {
+		if !hasCodeKeyCopy(tx, code) {
 			name := records.CodeKeyName(id, code)
-			wanted[string(records.CodeKeyCopy(code))] = keyAt{name, cmp.Or(r.pins[name], from)}
+			missing[string(records.CodeKeyCopy(code))] = keyVersion{name, cmp.Or(r.pins[name], derivedVersion)}
 		}
 	}
-	tx.Exceed(records.Reserve)
-	for place, at := range wanted {
-		switch key := r.fetched[at]; {
-		case r.unused[at.name]:
-		case at.version < r.live.Oldest:
-			err = errors.Join(err, tx.Put([]byte(place), records.RetiredKey))
-		case key == nil:
-			r.fetched[at], err = nil, errors.Join(err, errMoreKeys)
-		default:
-			err = errors.Join(err, tx.Put([]byte(place), key))
-		}
-	}
-	return errors.Join(serr, err, tx.Put([]byte(records.KeyDerived), binary.BigEndian.AppendUint64(nil, r.live.Newest)))
+	return missing, errors.Join(keyIDErr, codesErr)
 }
 
-// copyMarkKeys makes the project independent of the old versions of the invocation key. Its store gets the keys of old marks, and its entry is
-// sealed anew.
+// copyMarkKeys makes the project independent of the old versions of the invocation key. It copies the old mark keys (see
+// package history) into the store, and re-encrypts the project's catalog entry.
 func (r *rotation) copyMarkKeys(ctx context.Context) error {
-	p, local := r.store.project, r.store.project.pool.Local
-	follow := p.pool.Keys.Follow
-	if r.live.Disabled > 0 && len(r.fetched) > 0 { // this host may not have seen yet that the old version is enabled
-		follow = p.pool.Keys.Refresh
+	p := r.store.project
+	local := p.pool.Local
+	updateKeys := p.pool.Keys.Follow
+	if r.live.Disabled > 0 && len(r.fetched) > 0 { // this host may not know yet that the old version is enabled again
+		updateKeys = p.pool.Keys.Refresh
 	}
-	if err := follow(ctx); err != nil {
+	if err := updateKeys(ctx); err != nil {
 		return err
 	}
 	old, err := local.KeepOldKeys()
@@ -203,8 +258,10 @@ func (r *rotation) copyMarkKeys(ctx context.Context) error {
 		return err
 	}
 	err = r.store.Update(ctx, func(tx *persist.Tx) error { return history.KeepMarkKeys(tx, old.Marks) })
-	if errors.Is(err, persist.ErrTooLarge) { // one owner must not hold up the rotation of all
-		p.pool.log.Warn("a project's storage is full: after the old key version is retired, other hosts may refuse callers that have old saved states with older_state", "project", p.id.String())
+	if errors.Is(err, persist.ErrTooLarge) { // one full project must not block the rotation for all others
+		p.pool.log.Warn(
+			"a project's storage is full: after the old key version is retired, other hosts may refuse callers that have old saved states with older_state",
+			"project", p.id.String())
 	} else if err != nil {
 		return err
 	}

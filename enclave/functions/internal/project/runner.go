@@ -9,11 +9,12 @@ import (
 
 // Runner runs programs.
 type Runner interface {
-	// Largest is the most bytes that a loaded program keeps, beside the compiled code of a module.
+	// Largest returns the maximum memory in bytes that a loaded program retains, not counting the compiled code of a
+	// module.
 	Largest() int64
-	// Concurrency is how many calls run at once. Others wait.
+	// Concurrency returns how many calls can run at once. Further calls wait.
 	Concurrency() int
-	// Trim gives back memory that is kept for later calls, and reports whether there was any.
+	// Trim frees memory that is cached for later calls, and reports whether there was any.
 	Trim(ctx context.Context) bool
 }
 
@@ -21,20 +22,21 @@ type Runner interface {
 type Program interface {
 	Call(ctx context.Context, function string, args []byte, host engine.Host) (engine.Result, error)
 	Exports() []string
-	// Size is the bytes that the program keeps.
+	// Size returns the memory in bytes that the program retains.
 	Size() int64
 	Close(ctx context.Context)
 }
 
-// ImageRunner is a Runner whose programs have limits of their own, and can start from an image without evaluating their code. LoadImage returns
-// engine.ErrImage for an image that does not fit. Runners with the same ImageID take each other's images.
+// ImageRunner is a Runner whose programs have their own limits, and can start from a memory image without evaluating
+// their code. LoadImage returns engine.ErrImage for an image that is not compatible. Runners that return the same
+// ImageID can load each other's images.
 type ImageRunner interface {
 	LoadWithin(ctx context.Context, b engine.Bundle) (Program, error)
 	LoadImage(b engine.Bundle, image []byte) (Program, error)
 	ImageID(b engine.Bundle) ([32]byte, error)
 }
 
-// compiler is a Runner that can do the slow part of a load ahead.
+// compiler is a Runner that can do the slow part of a load in advance.
 type compiler interface {
 	Compile(ctx context.Context, b engine.Bundle) (release func(), err error)
 }
@@ -44,10 +46,10 @@ type imageProgram interface {
 	Image() ([]byte, error)
 }
 
-// programOverhead bounds what a program keeps beside its snapshot: names, log lines and tables.
+// programOverhead bounds the memory that a program retains in addition to its snapshot: names, log lines and tables.
 const programOverhead = 256 << 10
 
-// EngineRunner runs JavaScript.
+// EngineRunner is the Runner that uses package engine.
 type EngineRunner struct{ *engine.Engine }
 
 // LoadWithin implements ImageRunner.
@@ -74,7 +76,7 @@ func asProgram(p *engine.Program, err error) (Program, error) {
 
 func (p engineProgram) Size() int64 { return int64(p.Program.Size()) + programOverhead }
 
-// logsOf converts the engine's lines.
+// logsOf converts the engine's log lines to their wire format.
 func logsOf(lines []engine.LogLine) (logs []wire.LogMessage) {
 	for _, l := range lines {
 		logs = append(logs, wire.LogMessage(l))
@@ -82,11 +84,18 @@ func logsOf(lines []engine.LogLine) (logs []wire.LogMessage) {
 	return logs
 }
 
-// engineLimits are what the Runner enforces. If the operator has set no largest limits, the Runner's own are the defaults.
+// engineLimits converts a project's limits to those that the Runner enforces. If the operator has not configured any
+// largest limits, unset limits stay zero, so that the Runner's own defaults apply.
 func engineLimits(l, largest wire.Limits) engine.Limits {
 	snapshot := int(l.Snapshot)
 	if largest != (wire.Limits{}) {
 		l = wire.WithDefaults(l)
 	}
-	return engine.Limits{Snapshot: snapshot, Memory: int(l.Memory), Deadline: l.Time, Request: int(l.Arguments), Response: int(l.Result)}
+	return engine.Limits{
+		Snapshot: snapshot,
+		Memory:   int(l.Memory),
+		Deadline: l.Time,
+		Request:  int(l.Arguments),
+		Response: int(l.Result),
+	}
 }

@@ -2,7 +2,6 @@ package project
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 
 	"github.com/claviger/claviger/enclave/functions/internal/records"
@@ -10,8 +9,8 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 )
 
-// Secrets are loaded with the code, and deployed.same notices a change. So a function reads them without a transaction, and without the
-// project's turn to write.
+// Secrets are loaded together with the code, and deployed.matchesStore detects when they change. A function can therefore
+// read them without a transaction, and without the project's write lock.
 
 // SecretNames implements engine.Secrets.
 func (i *invocation) SecretNames() (names []string) {
@@ -24,29 +23,37 @@ func (i *invocation) SecretNames() (names []string) {
 // Secret implements engine.Secrets.
 func (i *invocation) Secret(name string) ([]byte, bool) { return i.current.secrets.Find(name) }
 
-// refuseSecretsWithoutData refuses secrets in a project with data: none. The machine's host can deliver such a deployment to an empty
-// disk, and the code would run there without its secrets.
+// refuseSecretsWithoutData returns the refusal for secrets in a project with "data: none". The untrusted host can
+// replay such a deployment to an empty disk, and the code would then run there without its secrets.
 func refuseSecretsWithoutData() *wire.CallError {
-	return wire.Refuse(wire.CodeBadOrder, "a project with data: none cannot have secrets, because separate hosts share no store; use data: code, or no secrets")
+	return wire.Refuse(wire.CodeBadOrder,
+		"a project with data: none cannot have secrets, because separate hosts share no store; use data: code, or no secrets")
 }
 
-// secretState is what an order about secrets finds in the store.
+// secretState is what an owner command about secrets needs from the store.
 type secretState struct {
 	records.Secrets
 	deployment wire.Deployment
 }
 
 func readSecretState(tx *persist.Tx) (s secretState, err error) {
-	if hasCode, err := records.HasCode(tx); err != nil || !hasCode {
-		return s, cmp.Or(err, error(wire.Refuse(wire.CodeProjectNotFound, "deploy the project first")))
+	hasCode, err := records.HasCode(tx)
+	if err != nil {
+		return s, err
 	}
-	if s.deployment, err = records.Deployment(tx); err == nil {
-		s.Secrets, err = records.ReadSecrets(tx)
+	if !hasCode {
+		return s, wire.Refuse(wire.CodeProjectNotFound, "deploy the project first")
 	}
+	s.deployment, err = records.Deployment(tx)
+	if err != nil {
+		return s, err
+	}
+	s.Secrets, err = records.ReadSecrets(tx)
 	return s, err
 }
 
-// version is wire.SecretList.Version. The sequence number makes it rise when a deleted project is deployed again, by a host of any release.
+// version returns the value of wire.SecretList.Version. It includes the sequence number, so that it also increases when a
+// deleted project is deployed again, whichever software release the host runs.
 func (s *secretState) version() uint64 { return s.Changes + s.deployment.Sequence }
 
 func (o order) listSecrets(ctx context.Context) (any, error) {
@@ -59,19 +66,27 @@ func (o order) putSecrets(ctx context.Context) (any, error) {
 		if settings, _ := wire.ParseSettings(before.deployment.Settings); settings.Data == wire.DataNone {
 			return refuseSecretsWithoutData()
 		}
-		if mark, _, err := tx.Get([]byte(records.KeyEnv)); err != nil || !bytes.Equal(mark, records.SequenceMark(&before.deployment)) {
-			return cmp.Or(err, error(wire.Refuse(wire.CodeBadOrder, "the code was deployed by an older software release, so it has no env; deploy it again first")))
+		mark, _, err := tx.Get([]byte(records.KeyEnv))
+		if err != nil {
+			return err
 		}
+		if !bytes.Equal(mark, records.SequenceMark(&before.deployment)) {
+			return wire.Refuse(wire.CodeBadOrder, "the code was deployed by an older software release, so it has no env; deploy it again first")
+		}
+
 		for _, s := range o.Secrets {
 			if err := records.PutSecret(tx, s, o.project.pool.clock()); err != nil {
 				return err
 			}
 		}
 		after, err := records.ReadSecrets(tx)
-		if over := wire.CheckSecrets(after.List); err == nil && over != nil {
-			return wire.Refuse(wire.CodeQuota, "%v", over)
+		if err != nil {
+			return err
 		}
-		return err
+		if err := wire.CheckSecrets(after.List); err != nil {
+			return wire.Refuse(wire.CodeQuota, "%v", err)
+		}
+		return nil
 	})
 }
 
@@ -89,12 +104,13 @@ func (o order) deleteSecrets(ctx context.Context) (any, error) {
 	})
 }
 
-// changeSecrets makes a change in one transaction, if the secrets still have the version that the owner has signed.
+// changeSecrets applies change in one transaction, provided that the secrets still have the version that the owner has
+// signed.
 func (o order) changeSecrets(ctx context.Context, change func(*persist.Tx, *secretState) error) (any, error) {
 	if err := wire.CheckSecrets(o.Secrets); err != nil {
 		return nil, wire.Refuse(wire.CodeBadOrder, "%v", err)
 	}
-	_, err := o.store.update(ctx, func(tx *persist.Tx) error {
+	_, err := o.store.commitChange(ctx, func(tx *persist.Tx) error {
 		before, err := readSecretState(tx)
 		if err != nil {
 			return err

@@ -12,98 +12,131 @@ import (
 	"github.com/claviger/claviger/internal/lifecycle/workloadkeys"
 )
 
-// A project without data runs at several sites that share no store. They agree on its keys through holds in the cluster, which stay until
-// the project is deleted.
+// A project with "data: none" can run at several sites that share no store. The sites agree on the version of each of its
+// keys by pinning it, that is, by recording a hold in the cluster. The holds remain until the project is deleted.
 
 const userKeyPurpose = "raw/32"
 
-// pin agrees on a key with the other sites, and sets its version. If the key is derived and withKey is set, it may also return the key.
-func (s *keySource) pin(ctx context.Context, store *storage, withKey bool) (key secret.Key, err error) {
+// pinVersion agrees on a key with the other sites, and sets s.version to the agreed version. If the cluster derives the
+// key and withKey is set, it may also return the key. Otherwise the result is the zero Key.
+func (s *keySource) pinVersion(ctx context.Context, store *storage, withKey bool) (secret.Key, error) {
 	shared := &workloadkeys.Shared{Source: store.project.pool.Local.Keys, Name: s.name, Purpose: userKeyPurpose, First: s.version}
 	if !workloadkeys.Rotates(shared.Source) || records.IsRetired(s.copy) {
-		return key, nil
+		return secret.Key{}, nil
 	}
-	place := []byte(records.PrefixKeyRecord + s.name)
-	before, err := records.Read(ctx, store.Map, func(tx *persist.Tx) (r workloadkeys.Record, _ error) {
-		raw, found, err := tx.Get(place)
+	before, err := readKeyRecord(ctx, store, s.name)
+	if err != nil {
+		return secret.Key{}, err
+	}
+	shared.Record = before
+	if len(s.copy) > 0 {
+		return secret.Key{}, s.publishCopy(ctx, store.project, shared)
+	}
+
+	version, key, err := shared.Derive(ctx, withKey)
+	if errors.Is(err, workloadkeys.ErrNoHolds) {
+		return secret.Key{}, nil
+	}
+	if err != nil { // without a hold, the key would change at the next rotation
+		return secret.Key{}, fmt.Errorf("functions: looking up a key version: %w", err)
+	}
+	s.version = version
+	if !shared.Record.Equal(&before) {
+		// A failure is only logged. Calls must not depend on a writable store, and the hold protects the key anyway.
+		store.project.warnOnError("storing a key record failed", writeKeyRecord(ctx, store, s.name, shared.Record))
+	}
+	return key, nil
+}
+
+// readKeyRecord returns the stored record of a key, or the zero Record if there is none.
+func readKeyRecord(ctx context.Context, store *storage, name string) (workloadkeys.Record, error) {
+	return records.Read(ctx, store.Map, func(tx *persist.Tx) (r workloadkeys.Record, _ error) {
+		raw, found, err := tx.Get([]byte(records.PrefixKeyRecord + name))
 		if found {
 			err = json.Unmarshal(raw, &r)
 		}
 		return r, err
 	})
-	if shared.Record = before; err != nil {
-		return key, err
-	}
-	if len(s.copy) > 0 {
-		return key, s.publishCopy(ctx, store.project, shared)
-	}
-	version, key, err := shared.Derive(ctx, withKey)
-	if errors.Is(err, workloadkeys.ErrNoHolds) {
-		return secret.Key{}, nil
-	} else if err != nil { // a key without a hold would be another one after the next rotation
-		return secret.Key{}, fmt.Errorf("functions: looking up a key version: %w", err)
-	}
-	if s.version = version; !shared.Record.Equal(&before) { // calls need no writable store, and the hold still protects the key
-		store.project.warn("storing a key record failed", store.Update(ctx, func(tx *persist.Tx) error {
-			raw, err := json.Marshal(shared.Record)
-			tx.Exceed(records.Reserve)
-			return errors.Join(err, tx.Put(place, raw))
-		}))
-	}
-	return key, nil
 }
 
-// publishCopy fails only if another site has another copy. This site's copy is right for its callers even while the cluster is away.
+func writeKeyRecord(ctx context.Context, store *storage, name string, r workloadkeys.Record) error {
+	return store.Update(ctx, func(tx *persist.Tx) error {
+		raw, err := json.Marshal(r)
+		tx.Exceed(records.Reserve)
+		return errors.Join(err, tx.Put([]byte(records.PrefixKeyRecord+name), raw))
+	})
+}
+
+// publishCopy tells the cluster about this site's copy of a key, so that no other site derives a different key. It
+// fails if another site has published a different copy. Other errors of the cluster are only logged, because this
+// site's copy is the right one for its callers even while the cluster is unreachable.
 func (s *keySource) publishCopy(ctx context.Context, p *Project, shared *workloadkeys.Shared) error {
 	own, err := secret.New(s.copy)
 	if err != nil {
 		return err
 	}
 	defer own.Destroy()
-	if err = shared.Publish(ctx, own, s.copyOf); errors.Is(err, workloadkeys.ErrOtherKey) {
+	err = shared.Publish(ctx, own, s.copyVersion)
+	if errors.Is(err, workloadkeys.ErrOtherKey) {
 		return err
 	}
-	p.warn("publishing the check value of a key failed", err)
+	p.warnOnError("publishing the check value of a key failed", err)
 	return nil
 }
 
-// publish pins the keys that functions may have used without a hold, or whose hold a recovery may have lost. It runs when the code is
-// loaded, because this site may get no call before another site does.
-func (k *userKeys) publish(ctx context.Context) (err error) {
-	for _, locate := range []func(*persist.Tx, *keySource) error{k.locateProjectKey, k.codeKeyLocator(k.code)} {
-		used := false
-		from, failed := k.source(ctx, func(tx *persist.Tx, from *keySource) error {
-			err := locate(tx, from)
-			used = len(from.copy) > 0 || records.Any(tx, records.KeyHadData) || records.Any(tx, records.PrefixKeyRecord+from.name)
-			return err
-		})
-		if failed == nil && used {
-			_, failed = from.pin(ctx, k.store, false)
-		}
-		err = errors.Join(err, failed)
+// pinUsedKeys pins the keys that functions may have used without a hold, or whose hold a recovery may have lost. It runs
+// when the code is loaded, because another site may get a call before this one does.
+func (k *userKeys) pinUsedKeys(ctx context.Context) error {
+	return errors.Join(
+		k.pinIfUsed(ctx, k.locateProjectKey),
+		k.pinIfUsed(ctx, k.codeKeyLocator(k.code)),
+	)
+}
+
+// pinIfUsed pins one key if the store shows that it may have been used.
+func (k *userKeys) pinIfUsed(ctx context.Context, locate func(*persist.Tx, *keySource) error) error {
+	used := false
+	from, err := k.locateSource(ctx, func(tx *persist.Tx, from *keySource) error {
+		err := locate(tx, from)
+		used = len(from.copy) > 0 || records.Any(tx, records.KeyHadData) || records.Any(tx, records.PrefixKeyRecord+from.name)
+		return err
+	})
+	if err != nil || !used {
+		return err
 	}
+	_, err = from.pinVersion(ctx, k.store, false)
 	return err
 }
 
-// unpinKeys lets go of the keys of a project without data that is being deleted.
+// unpinKeys releases the pinned keys of a project with "data: none" that is being deleted.
 func unpinKeys(ctx context.Context, store *storage) error {
-	p := store.project
-	names := []string{records.ProjectKeyName(p.id), records.ProjectKeyName(store.named)}
-	codes, err := records.Read(ctx, store.Map, records.Codes)
-	for code := range codes {
-		names = append(names, records.CodeKeyName(p.id, code))
-	}
-	for i := 0; err == nil && i < len(names); i++ {
-		err = p.pool.Local.Keys.Hold(ctx, workloadkeys.Holder{Kind: workloadkeys.Program, Name: names[i]}, 0)
-	}
-	if err == nil {
-		err = p.pool.Local.Keys.Hold(ctx, workloadkeys.Holder{Kind: workloadkeys.Named, Name: records.ProjectKeyName(store.named)}, 0)
-	}
-	if err == nil {
-		err = store.Update(ctx, func(tx *persist.Tx) error { return records.DeleteAll(tx, records.PrefixKeyRecord) })
-	}
+	err := releaseHolds(ctx, store)
 	if errors.Is(err, workloadkeys.ErrNoHolds) {
 		return nil
 	}
 	return err
+}
+
+// releaseHolds removes the cluster's holds for all keys of a project, and then the key records in its store.
+func releaseHolds(ctx context.Context, store *storage) error {
+	p := store.project
+	codes, err := records.Read(ctx, store.Map, records.Codes)
+	if err != nil {
+		return err
+	}
+	names := []string{records.ProjectKeyName(p.id), records.ProjectKeyName(store.keyID)}
+	for code := range codes {
+		names = append(names, records.CodeKeyName(p.id, code))
+	}
+
+	cluster := p.pool.Local.Keys
+	for _, name := range names {
+		if err := cluster.Hold(ctx, workloadkeys.Holder{Kind: workloadkeys.Program, Name: name}, 0); err != nil {
+			return err
+		}
+	}
+	if err := cluster.Hold(ctx, workloadkeys.Holder{Kind: workloadkeys.Named, Name: records.ProjectKeyName(store.keyID)}, 0); err != nil {
+		return err
+	}
+	return store.Update(ctx, func(tx *persist.Tx) error { return records.DeleteAll(tx, records.PrefixKeyRecord) })
 }

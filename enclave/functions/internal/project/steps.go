@@ -8,8 +8,9 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 )
 
-// A call that others have overtaken need not run again, because most often its data has not changed. Its steps are done again on the newest
-// state, and each answer must be the one that the function got.
+// When another call commits first, a function usually does not have to run again, because the data that it read is
+// mostly unchanged. Instead, its kv operations (steps) are replayed on the newest state. The replay is valid if each
+// step returns the same result that the function saw.
 
 type stepKind byte
 
@@ -22,36 +23,38 @@ const (
 
 // step is one kv operation.
 type step struct {
-	kind    stepKind
-	key     string // in the store; of a list, the prefix
-	after   string
-	limit   int
-	value   []byte
-	expires time.Time // zero: the value stays
-	answer  uint64    // the hash of its first result
+	kind       stepKind
+	key        string // the key in the store; for stepList, the prefix
+	after      string // for stepList
+	limit      int    // for stepList
+	value      []byte
+	expires    time.Time // zero if the value does not expire
+	resultHash uint64    // the hash of the result that the function saw
 }
 
 type stepResult struct {
 	value   []byte
-	there   bool
+	found   bool
 	keys    []string
-	hash    uint64 // of what the function learns
+	hash    uint64 // covers everything that the function learns from the step
 	changed bool
 }
 
-// answerSeed is secret, so that nobody can write another value with the same hash.
-var answerSeed = maphash.MakeSeed()
+// resultSeed is secret, so that an attacker cannot construct another value with the same hash.
+var resultSeed = maphash.MakeSeed()
 
-func (s *step) do(tx *persist.Tx) (r stepResult, err error) {
+// apply performs the step in a transaction.
+func (s *step) apply(tx *persist.Tx) (r stepResult, err error) {
 	key := []byte(s.key)
 	switch s.kind {
 	case stepGet:
-		if r.value, r.there, err = tx.Get(key); r.there {
-			r.hash = maphash.Bytes(answerSeed, r.value) | 1
+		r.value, r.found, err = tx.Get(key)
+		if r.found {
+			r.hash = maphash.Bytes(resultSeed, r.value) | 1 // never 0, which stands for a missing key
 		}
 	case stepList:
 		var h maphash.Hash
-		h.SetSeed(answerSeed)
+		h.SetSeed(resultSeed)
 		r.keys = []string{}
 		for k := range tx.KeysAfter(key, []byte(s.after)) {
 			if len(r.keys) >= s.limit {
@@ -60,44 +63,53 @@ func (s *step) do(tx *persist.Tx) (r stepResult, err error) {
 			r.keys = append(r.keys, string(k))
 			maphash.WriteComparable(&h, string(k))
 		}
-		r.hash, err = h.Sum64(), tx.Err() // after an error the list may be short
+		r.hash = h.Sum64()
+		err = tx.Err() // after an error, the list may be incomplete
 	case stepPut:
-		r.changed, err = true, records.Set(tx, key, s.value, s.expires)
+		r.changed = true
+		err = records.Set(tx, key, s.value, s.expires)
 	case stepDelete:
-		if r.changed, err = tx.Has(key); err == nil {
-			err = records.Unset(tx, key)
+		r.changed, err = tx.Has(key)
+		if err != nil {
+			return r, err
 		}
+		err = records.Unset(tx, key)
 	}
 	return r, err
 }
 
-// size is about what the step adds to the store.
-func (s *step) size() int {
+// storedSize estimates how many bytes the step adds to the store.
+func (s *step) storedSize() int {
 	n := len(s.key) + len(s.value)
-	if !s.expires.IsZero() {
+	if !s.expires.IsZero() { // an expiry takes two more entries
 		n += 2 * (len(s.key) + 32 + entryBytes)
 	}
 	return n
 }
 
-// steps are those of one run, in order.
-type steps struct {
-	list    []*step
-	touched map[string]struct{} // keys that the run has read or changed. Reading one again tells nothing new
-	lost    bool                // there was no room for all steps
+// stepLog records the steps of one run in order, for a replay.
+type stepLog struct {
+	list       []*step
+	touched    map[string]struct{} // the keys that the run has read or changed
+	incomplete bool                // there was not enough memory for all steps, so no replay is possible
 }
 
-func (l *steps) needs(s *step) bool {
+// needsRecording reports whether a replay would need the step. Reading a key again that the run has already touched
+// reveals nothing new.
+func (l *stepLog) needsRecording(s *step) bool {
 	_, touched := l.touched[s.key]
-	return !l.lost && (!touched || s.kind != stepGet)
+	repeatedRead := touched && s.kind == stepGet
+	return !l.incomplete && !repeatedRead
 }
 
-func (l *steps) add(s *step, room bool) {
-	if !room {
-		*l = steps{lost: true}
+// add records a step. If no memory could be reserved for it, add discards the whole log instead.
+func (l *stepLog) add(s *step, memoryReserved bool) {
+	if !memoryReserved {
+		*l = stepLog{incomplete: true}
 		return
 	}
-	if l.list = append(l.list, s); l.touched == nil {
+	l.list = append(l.list, s)
+	if l.touched == nil {
 		l.touched = map[string]struct{}{}
 	}
 	if s.kind != stepList {

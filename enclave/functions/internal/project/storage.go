@@ -17,71 +17,84 @@ import (
 	"github.com/claviger/claviger/internal/lifecycle/stores"
 )
 
-// An open store takes its part of the memory budget.
+// These constants determine how much of the memory budget an open store reserves.
 const (
-	entryBytes = 96 // what persist counts for an entry beside its key and value
-	// StoreBytes is what an open store takes beside its entries.
+	// entryBytes is what package persist counts for an entry in addition to its key and value.
+	entryBytes = 96
+	// StoreBytes is what an open store reserves in addition to its entries.
 	StoreBytes = 64 << 10
-	// MostPages is the most that one store counts. The rest of a larger one stays on the disk.
+	// MostPages is the maximum that one store reserves for its entries, in bytes. The rest of a larger store stays on
+	// disk.
 	MostPages = 64 << 20
-	// shareStep is the unit of a store's part. The machine's host sees the budget's sum, and must not learn the length of a value from it.
-	// The part is rounded down, because StoreBytes has room for the rest.
-	shareStep = 4 << 10
-	// expansion is how many times larger a store may be in memory than in its files: an entry has at least 4 bytes there and 97 here.
-	expansion = 25
+	// reservationStep is the granularity of a store's reservation. The untrusted host sees how much of the budget is
+	// used, and must not learn the length of a value from that. The reservation is rounded down, because StoreBytes
+	// covers the remainder.
+	reservationStep = 4 << 10
+	// memoryExpansion is how many times larger a store can be in memory than in its files. The smallest entry takes 4
+	// bytes in a file, and 97 bytes in memory.
+	memoryExpansion = 25
 )
 
 // storage is the open store of a project.
 type storage struct {
 	*persist.Map
-	project *Project
-	named   wire.ProjectID  // names the keys and the register; see catalog.Catalog.Locate
-	beside  bool            // see records.KeyBeside; guarded by Project.mu
-	moving  bool            // see records.Moving; guarded by Project.mu
-	opened  persist.Instant // before the first transaction
-	images  *imageCache
-	grant   catalog.Grant
-	vouched atomic.Bool // it has all that this process saw before it was opened
+	project         *Project
+	keyID           wire.ProjectID  // names the store's key and register; see package catalog
+	beside          bool            // see records.KeyBeside; guarded by Project.mu
+	moving          bool            // see records.Moving; guarded by Project.mu
+	opened          persist.Instant // an instant before the store's first transaction
+	images          *imageCache
+	grant           catalog.Grant
+	rollbackChecked atomic.Bool // checkNotRolledBack has passed, and need not be repeated
 	// confirmed is when the transaction of a call was last confirmed.
 	confirmed atomic.Pointer[time.Time]
 
-	mu       sync.Mutex // guards the next two
-	reserved int64      // of the budget
+	mu       sync.Mutex // guards the fields below
+	reserved int64      // bytes of the memory budget
 	closed   bool
 }
 
-// openStorage also returns what is deployed in the store.
-func openStorage(ctx context.Context, p *Project, mode catalog.Mode) (_ *storage, is records.Installed, err error) {
-	pl, local := p.pool, p.pool.Local
+// openStorage opens or creates a project's store, and also returns what is deployed in it.
+func openStorage(ctx context.Context, p *Project, mode catalog.Mode) (_ *storage, installed records.Installed, err error) {
+	pl := p.pool
+	local := pl.Local
 	s := &storage{project: p, opened: persist.Now()}
-	if s.named, err = p.site.Locate(ctx, p.id, mode); err != nil {
-		return nil, is, err
+	s.keyID, err = p.site.Locate(ctx, p.id, mode)
+	if err != nil {
+		return nil, installed, err
 	}
 	files, err := local.Disk.Admit(p.id)
 	if err != nil {
-		return nil, is, err
+		return nil, installed, err
 	}
-	s.images = &imageCache{project: p, files: files, Keys: local.StoreKeys(s.named)}
-	o := p.site.Options(p.id, s.named, files)
-	o.Keys, o.Limits = s.images, persist.Limits{Store: local.ProjectBytes}
-	if s.reserved = StoreBytes; o.Files != nil { // opening files may read all of them
-		s.reserved += min(MostPages, local.ProjectBytes, expansion*min(local.Disk.Size(p.id), local.ProjectBytes))
+	s.images = &imageCache{project: p, files: files, Keys: local.StoreKeys(s.keyID)}
+	o := p.site.Options(p.id, s.keyID, files)
+	o.Keys = s.images
+	o.Limits = persist.Limits{Store: local.ProjectBytes}
+
+	s.reserved = StoreBytes
+	if o.Files != nil { // opening a store in files may read all of it
+		fileBytes := min(local.Disk.Size(p.id), local.ProjectBytes)
+		s.reserved += min(MostPages, local.ProjectBytes, memoryExpansion*fileBytes)
 	}
 	if err := pl.Reserve(ctx, s.reserved); err != nil {
 		files.Abandon()
-		return nil, is, err
+		return nil, installed, err
 	}
+
 	files.Reset()
-	if s.Map, err = openMap(ctx, p, o, mode); err != nil {
+	s.Map, err = openMap(ctx, p, o, mode)
+	if err != nil {
 		pl.Budget.Release(s.reserved)
 		files.Abandon()
-		return nil, is, err
+		return nil, installed, err
 	}
-	if is, err = s.prepare(ctx); err != nil {
+	installed, err = s.initialize(ctx)
+	if err != nil {
 		pl.Budget.Release(s.reserved)
-		return nil, is, errors.Join(err, s.Close())
+		return nil, installed, errors.Join(err, s.Close())
 	}
-	return s, is, nil
+	return s, installed, nil
 }
 
 func openMap(ctx context.Context, p *Project, o persist.Options, mode catalog.Mode) (*persist.Map, error) {
@@ -91,7 +104,8 @@ func openMap(ctx context.Context, p *Project, o persist.Options, mode catalog.Mo
 	}
 	m, err := open(ctx, o)
 	if mode != catalog.Existing && (stores.WentOn(err) || errors.Is(err, persist.ErrExists)) {
-		if there, err := p.site.Known(ctx, p.id); err == nil && !there { // but the register knows a store
+		// The register knows of a store. If this site does not have it, another site must.
+		if known, err := p.site.Known(ctx, p.id); err == nil && !known {
 			return nil, catalog.ErrElsewhere
 		}
 	}
@@ -101,36 +115,51 @@ func openMap(ctx context.Context, p *Project, o persist.Options, mode catalog.Mo
 	return m, catalog.CheckRegister(m, o.Register)
 }
 
-// prepare makes a store ready that was just opened.
-func (s *storage) prepare(ctx context.Context) (is records.Installed, err error) {
+// initialize prepares a store that was just opened, and returns what is deployed in it. It completes the memory
+// reservation and any unfinished deletion, and reports the key version that the project needs.
+func (s *storage) initialize(ctx context.Context) (installed records.Installed, err error) {
 	pl := s.project.pool
-	if more := StoreBytes + min(MostPages, s.Bytes()) - s.reserved; more > 0 { // it is in a Table, or from the time of a higher limit
+	// The reservation can be too small if the store is in a Table, or was written when the size limit was higher.
+	if more := StoreBytes + min(MostPages, s.Bytes()) - s.reserved; more > 0 {
 		if err := pl.Reserve(ctx, more); err != nil {
-			return is, err
+			return installed, err
 		}
 		s.reserved += more
 	}
-	var derived uint64
-	read := func(tx *persist.Tx) (_ records.Installed, err error) {
-		if derived, err = records.DerivedVersion(tx); err != nil {
-			return is, err
+
+	var derivedVersion uint64
+	read := func(tx *persist.Tx) (err error) {
+		derivedVersion, err = records.DerivedVersion(tx)
+		if err != nil {
+			return err
 		}
-		return records.ReadInstalled(tx)
+		installed, err = records.ReadInstalled(tx)
+		return err
 	}
-	if is, err = records.Read(ctx, s.Map, read); err == nil && is.Deleting {
-		if err = records.FinishDeletion(ctx, s.Map); err == nil {
-			is, err = records.Read(ctx, s.Map, read)
+	if err := s.View(ctx, read); err != nil {
+		return installed, err
+	}
+	if installed.Deleting {
+		if err := records.FinishDeletion(ctx, s.Map); err != nil {
+			return installed, err
+		}
+		if err := s.View(ctx, read); err != nil {
+			return installed, err
 		}
 	}
-	stats, serr := s.Stats()
-	if err = cmp.Or(err, serr); err == nil {
-		s.beside, s.moving = is.Beside, is.Moving
-		pl.Opened(catalog.StoreName(s.project.id), min(stores.Needs(&stats), derived))
+
+	stats, err := s.Stats()
+	if err != nil {
+		return installed, err
 	}
-	return is, err
+	s.beside = installed.Beside
+	s.moving = installed.Moving
+	pl.Opened(catalog.StoreName(s.project.id), min(stores.Needs(&stats), derivedVersion))
+	return installed, nil
 }
 
-// close writes the owner's log, waits for the writer, and gives the memory back. Nil is closed.
+// close flushes the owner's log, closes the store once its current writer is done, and releases its memory. It does
+// nothing if s is nil.
 func (s *storage) close() error {
 	if s == nil {
 		return nil
@@ -142,42 +171,52 @@ func (s *storage) close() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.project.pool.Budget.Release(s.reserved)
-	s.reserved, s.closed = 0, true
+	s.reserved = 0
+	s.closed = true
 	return err
 }
 
-// settle brings the store's part of the budget up to date. Growth comes out of bytes that the caller has reserved, and the rest of them is released.
-func (s *storage) settle(reserved int64) {
+// settleMemory adjusts the store's memory reservation to its current size. The argument is a reservation that the
+// caller hands over. Any growth is paid from it, and the remainder is released.
+func (s *storage) settleMemory(reserved int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	budget := s.project.pool.Budget
 	if !s.closed {
-		grown := StoreBytes + min(MostPages, s.Bytes())&^(shareStep-1) - s.reserved
-		if lacking := grown - reserved; lacking > 0 && budget.Reserve(lacking) { // a few bytes may have filled a page
-			reserved += lacking
+		needed := StoreBytes + (min(MostPages, s.Bytes()) &^ (reservationStep - 1))
+		growth := needed - s.reserved
+		// A few bytes can be enough to cross a reservationStep, so the caller may not have reserved enough.
+		if shortfall := growth - reserved; shortfall > 0 && budget.Reserve(shortfall) {
+			reserved += shortfall
 		}
-		grown = min(grown, reserved&^(shareStep-1))
-		s.reserved, reserved = s.reserved+grown, reserved-grown
+		growth = min(growth, reserved&^(reservationStep-1))
+		s.reserved += growth
+		reserved -= growth
 	}
 	budget.Release(reserved)
 }
 
-// stopped reports whether the store must be opened again after an error.
-func (s *storage) stopped(err error) bool {
-	if s.Shared() { // another host may be first at any time
-		return errors.Is(err, persist.ErrFailed) || errors.Is(err, persist.ErrClosed) || errors.Is(err, persist.ErrRolledBack)
+// mustReopen reports whether an error means that the store is unusable until it is reopened.
+func (s *storage) mustReopen(err error) bool {
+	if errors.Is(err, persist.ErrFailed) || errors.Is(err, persist.ErrClosed) {
+		return true
 	}
-	return errors.Is(err, persist.ErrFailed) || errors.Is(err, persist.ErrClosed) || errors.Is(err, persist.ErrConflict)
+	if s.Shared() { // conflicts are normal here, because another host may commit first at any time
+		return errors.Is(err, persist.ErrRolledBack)
+	}
+	return errors.Is(err, persist.ErrConflict)
 }
 
-// lostToRival reports whether a transaction has not happened because another host was first.
-func lostToRival(at site.Site, err error) bool {
-	return at.Shared() && (errors.Is(err, persist.ErrConflict) || errors.Is(err, persist.ErrGone)) &&
-		!errors.Is(err, persist.ErrFailed) && !errors.Is(err, persist.ErrOutcome)
+// lostToOtherHost reports whether a transaction has certainly not committed, because another host committed first.
+func lostToOtherHost(at site.Site, err error) bool {
+	conflict := errors.Is(err, persist.ErrConflict) || errors.Is(err, persist.ErrGone)
+	mayHaveCommitted := errors.Is(err, persist.ErrFailed) || errors.Is(err, persist.ErrOutcome)
+	return at.Shared() && conflict && !mayHaveCommitted
 }
 
-// seal is the last step of a transaction whose changes callers may see. It checks the quotas, and returns the state that the transaction makes.
-func (s *storage) seal(ctx context.Context, tx *persist.Tx) (history.State, error) {
+// prepareCommit is the last step of a transaction whose changes callers can see. It checks the quotas, advances the
+// history, and returns the state that the transaction creates.
+func (s *storage) prepareCommit(ctx context.Context, tx *persist.Tx) (history.State, error) {
 	p := s.project
 	if err := errors.Join(ctx.Err(), p.site.Fits(ctx, p.id, &s.grant, tx)); err != nil {
 		return history.State{}, err
@@ -185,9 +224,10 @@ func (s *storage) seal(ctx context.Context, tx *persist.Tx) (history.State, erro
 	return p.pool.terms.Advance(ctx, p.id, tx)
 }
 
-// update commits changes that callers may see, and returns the new state. It refuses a copy that moves.
-func (s *storage) update(ctx context.Context, change func(*persist.Tx) error) (history.State, error) {
-	return s.commit(ctx, func(tx *persist.Tx) error {
+// commitChange commits a change that callers can see, and returns the new state. It returns errMoving if this copy of the
+// project is stopped for a migration.
+func (s *storage) commitChange(ctx context.Context, change func(*persist.Tx) error) (history.State, error) {
+	return s.commitEvenIfMoving(ctx, func(tx *persist.Tx) error {
 		if moving, err := records.Moving(tx); err != nil || moving {
 			return cmp.Or(err, errMoving)
 		}
@@ -195,12 +235,13 @@ func (s *storage) update(ctx context.Context, change func(*persist.Tx) error) (h
 	})
 }
 
-// commit is update for any copy.
-func (s *storage) commit(ctx context.Context, change func(*persist.Tx) error) (next history.State, err error) {
+// commitEvenIfMoving is like commitChange, but also works on a copy that is stopped for a migration.
+func (s *storage) commitEvenIfMoving(ctx context.Context, change func(*persist.Tx) error) (next history.State, err error) {
 	err = s.UpdateGrouped(ctx, func(tx *persist.Tx) (err error) {
-		if err = change(tx); err == nil {
-			next, err = s.seal(ctx, tx)
+		if err := change(tx); err != nil {
+			return err
 		}
+		next, err = s.prepareCommit(ctx, tx)
 		return err
 	})
 	if err != nil {
@@ -210,81 +251,111 @@ func (s *storage) commit(ctx context.Context, change func(*persist.Tx) error) (n
 	return next, nil
 }
 
-// sweep deletes expired entries in transactions of its own. So they neither make a call's transaction too large, nor come back when it fails.
-func (s *storage) sweep(ctx context.Context, now time.Time) error {
-	defer s.settle(0)
+// sweepExpired deletes expired entries. It uses separate transactions, so that the deletions neither make a call's
+// transaction too large, nor are undone when that transaction fails.
+func (s *storage) sweepExpired(ctx context.Context, now time.Time) error {
+	defer s.settleMemory(0)
 	for {
 		found, err := records.Read(ctx, s.Map, func(tx *persist.Tx) (bool, error) { return records.Expired(tx, now), nil })
 		if err != nil || !found {
 			return err
 		}
-		if _, err := s.update(ctx, func(tx *persist.Tx) error { return records.Sweep(tx, now) }); err != nil {
+		if _, err := s.commitChange(ctx, func(tx *persist.Tx) error { return records.Sweep(tx, now) }); err != nil {
 			return err
 		}
 	}
 }
 
-// vouch returns history.ErrPutBack if the store lacks a state that this process saw before it opened the store. A store without a register has
-// no other protection. An open store cannot go back, unless it follows other hosts without a register.
-func (s *storage) vouch(ctx context.Context) error {
-	if s.vouched.Load() {
+// checkNotRolledBack returns history.ErrPutBack if the store has lost a state that this process saw before it opened the
+// store. For a store without a rollback register, this is the host's only protection against a rollback.
+//
+// One successful check is enough, because an open store cannot go back. The exception is a store in a Table without a
+// register, which follows the commits of other hosts.
+func (s *storage) checkNotRolledBack(ctx context.Context) error {
+	if s.rollbackChecked.Load() {
 		return nil
 	}
-	now, err := records.Read(ctx, s.Map, history.Current)
-	if seen := s.project.pool.terms.Seen(s.project.id, now); err == nil && seen != now && seen != (history.State{}) {
-		// Other calls may have written since the first transaction. The second one has all of that.
-		err = s.View(ctx, func(tx *persist.Tx) error { return history.CheckHas(tx, seen) })
-	}
-	s.vouched.Store(err == nil && (!s.Shared() || s.project.pool.Local.Registers != nil))
+	err := s.checkHasSeenState(ctx)
+	canGoBack := s.Shared() && s.project.pool.Local.Registers == nil
+	s.rollbackChecked.Store(err == nil && !canGoBack)
 	return err
 }
 
-// checkMarks refuses a caller that has seen a state which the store's history lacks.
+// checkHasSeenState checks that the store's history includes the newest state that this process has seen.
+func (s *storage) checkHasSeenState(ctx context.Context) error {
+	current, err := records.Read(ctx, s.Map, history.Current)
+	if err != nil {
+		return err
+	}
+	seen := s.project.pool.terms.Seen(s.project.id, current)
+	if seen == current || seen == (history.State{}) {
+		return nil
+	}
+	// Other calls may have committed since the first transaction. A second transaction sees all those commits.
+	return s.View(ctx, func(tx *persist.Tx) error { return history.CheckHas(tx, seen) })
+}
+
+// checkMarks refuses a caller that has seen a state which is missing from the store's history. The argument shown has the
+// caller's encrypted states.
 func (s *storage) checkMarks(ctx context.Context, shown [][]byte) error {
 	if len(shown) == 0 {
 		return nil
 	}
-	marks, id := s.project.pool.Marks, s.project.id
+	marks := s.project.pool.Marks
+	id := s.project.id
 	check := func(tx *persist.Tx) (*wire.CallError, error) { return marks.Check(tx, id, shown) }
-	older, err := records.Read(ctx, s.Map, check)
-	if err == nil && older != nil {
-		if marks.CatchUp(ctx, id, shown) != nil { // a mark may be under a key that this host has not got yet
-			return wire.ErrUnreached
-		}
-		older, err = records.Read(ctx, s.Map, check)
+	refused, err := records.Read(ctx, s.Map, check)
+	if err != nil || refused == nil {
+		return err
 	}
-	if err == nil && older != nil {
-		return older
+
+	// A mark may be encrypted with a key version that this host does not have yet. Get the new versions, and check again.
+	if err := marks.CatchUp(ctx, id, shown); err != nil {
+		return wire.ErrUnreached
 	}
-	return err
+	refused, err = records.Read(ctx, s.Map, check)
+	if err != nil || refused == nil {
+		return err
+	}
+	return refused
 }
 
-// beginHistory gives a state to a store from a release that kept none. A full store has none until it has room.
+// beginHistory creates the first state of a store that was written by a software release without histories. If that
+// fails, for example because the store is full, it returns the zero State, and a later call tries again.
 func (s *storage) beginHistory(ctx context.Context) history.State {
-	now, err := s.update(ctx, func(*persist.Tx) error { return nil })
-	if s.project.warn("starting a project's history failed", err); s.stopped(err) {
-		_ = s.project.closeStore(s) // the next call opens it again, and says what is wrong
+	state, err := s.commitChange(ctx, func(*persist.Tx) error { return nil })
+	s.project.warnOnError("starting a project's history failed", err)
+	if s.mustReopen(err) {
+		_ = s.project.closeStore(s) // the next call reopens the store, and reports what is wrong
 	}
-	s.settle(0)
-	return now
+	s.settleMemory(0)
+	return state
 }
 
-// entry describes the store for the catalog. It takes over what the store does not know from the entry before, and a plan from mine.
-func (s *storage) entry(ctx context.Context, before, mine *catalog.Entry, deployed time.Time) (e catalog.Entry, err error) {
+// catalogEntry builds the catalog entry that describes the store. What the store does not know is taken from before, the
+// entry that the catalog has now. A plan can also come from cached, this host's own copy of the entry, which takes
+// precedence. The argument deployed is the time of a new deployment, or zero.
+func (s *storage) catalogEntry(ctx context.Context, before, cached *catalog.Entry, deployed time.Time) (e catalog.Entry, err error) {
 	var hasCode, hasJobs, moving bool
 	d, err := records.Read(ctx, s.Map, func(tx *persist.Tx) (wire.Deployment, error) {
-		hasCode, _ = records.HasCode(tx) // an error ends the transaction
+		hasCode, _ = records.HasCode(tx) // a read error fails the whole transaction
 		moving, _ = records.Moving(tx)
 		hasJobs = records.Any(tx, records.PrefixJob)
 		return records.Deployment(tx)
 	})
-	if err != nil || len(d.Owner) == 0 { // nothing was deployed, or all of it was deleted
+	if err != nil || len(d.Owner) == 0 { // nothing was deployed, or the deployment was deleted
 		return catalog.Entry{Past: before.Past}, err
 	}
+
 	settings, _ := wire.ParseSettings(d.Settings)
+	hasSchedules := hasCode && len(settings.Schedules) > 0
 	e = catalog.Entry{
-		Owner: d.Owner, Project: d.Project, Code: d.CodeHash, Sequence: d.Sequence,
-		Works: !moving && (hasJobs || (hasCode && len(settings.Schedules) > 0)), Deleted: !hasCode,
+		Owner:    d.Owner,
+		Project:  d.Project,
+		Code:     d.CodeHash,
+		Sequence: d.Sequence,
+		Works:    !moving && (hasJobs || hasSchedules),
+		Deleted:  !hasCode,
 	}
 	if s.Shared() {
 		e.Bytes = wire.RoundUp(s.Bytes())
@@ -292,8 +363,9 @@ func (s *storage) entry(ctx context.Context, before, mine *catalog.Entry, deploy
 	}
 	if before.Sequence == e.Sequence {
 		e.Deployed = before.Deployed
-		for _, known := range []*catalog.Entry{before, mine} {
-			if e.Works && !hasJobs && known.Sequence == e.Sequence && !known.Later(s.project.pool.clock()).IsZero() {
+		onlySchedules := e.Works && !hasJobs
+		for _, known := range []*catalog.Entry{before, cached} {
+			if onlySchedules && known.Sequence == e.Sequence && !known.Later(s.project.pool.clock()).IsZero() {
 				e.Plan = known.Plan
 			}
 		}

@@ -16,117 +16,149 @@ import (
 	"github.com/claviger/claviger/internal/pause"
 )
 
-// A call's transaction begins with its first kv operation, and takes the project's turn to write. It sees the changes of the calls before it,
-// whose commit may still be under way. A call that takes long passes the turn on, and does its steps again in the end.
+// A call's transaction begins with its first kv operation, and usually takes the project's write lock. It sees the
+// changes of earlier calls, whose commits may still be in progress. A call that takes long releases the lock, and
+// continues on a draft, which is a transaction without the lock. To commit a draft, the call takes the lock again and
+// replays its steps.
 const (
-	turnTime  = 50 * time.Millisecond  // for which a call keeps the turn
-	waitTurn  = 250 * time.Millisecond // for which a call waits for the turn if it may need none
-	mostRedos = 100                    // of the same steps, before the function runs again
-	// waitBeforeFetch is how long a call may have waited when it first asks another server, unless its time limit is longer.
-	waitBeforeFetch = 25 * time.Second
+	// writeLockHoldTime is how long a call holds the write lock before it continues on a draft.
+	writeLockHoldTime = 50 * time.Millisecond
+	// writeLockTimeout is how long a call that may not need the write lock waits for it.
+	writeLockTimeout = 250 * time.Millisecond
+	// maxReplays is how often the same steps are replayed before the function is rerun instead.
+	maxReplays = 100
+	// maxWaitBeforeFetch is the total time that a call may have spent waiting when it makes its first fetch. If the
+	// call's time limit is longer, that applies instead.
+	maxWaitBeforeFetch = 25 * time.Second
 )
 
 var (
-	errNoData    = errors.New("functions: the project has no storage")
-	errOvertaken = errors.New("functions: other calls changed the project's data first")
-	errWaited    = errors.New("functions: the call timed out waiting for other calls to the project, and has sent no request")
-	// errAdopted says that the project got the key of another runtime after the call had asked for the one before.
+	errNoData        = errors.New("functions: the project has no storage")
+	errOvertaken     = errors.New("functions: other calls changed the project's data first")
+	errWaitedTooLong = errors.New("functions: the call timed out waiting for other calls to the project, and has sent no request")
+	// errAdopted reports that the project adopted the key from another runtime after the call had obtained the previous
+	// key.
 	errAdopted = errors.New("functions: the project's key has changed")
 )
 
-// transaction is the data of one run of a function.
+// transaction is the access to the store by one run of a function. Its methods that do not lock mu require that the
+// caller holds it.
 type transaction struct {
 	*execution
-	last    bool         // it keeps the turn to its end
-	fetched atomic.Bool  // it may have reached other servers
-	sent    atomic.Int64 // requests that Reach has allowed, without those that have failed before they had a connection
+	lastRun bool         // the run holds the write lock until its end
+	fetched atomic.Bool  // the run may have contacted other servers
+	sent    atomic.Int64 // the requests that Reach has allowed, minus those that failed before they had a connection
 
-	mu       sync.Mutex // guards the rest. A timer and the run's requests to servers use it, too
+	mu       sync.Mutex // guards the fields below, which the timer and concurrent fetches also use
 	tx       *persist.Tx
-	timer    *time.Timer
-	over     bool
-	reserved int64 // of the budget
-	steps    steps
+	timer    *time.Timer // calls yieldWriteLock
+	finished bool
+	reserved int64 // bytes of the memory budget
+	steps    stepLog
 	changed  bool
-	key      secret.Key    // of the project, if the function has asked for it
-	state    history.State // that tx has begun on
-	err      error         // the first error of the store or the keys. The script gets a generic one
+	key      secret.Key    // the project's key, if the function has asked for it
+	state    history.State // the state on which tx began, or after a commit the new state
+	err      error         // the first error of the store or the keys; the script sees only a generic error
 }
 
-// note keeps the first error. The caller holds t.mu, like those of all methods that do not take it.
-func (t *transaction) note(err error) error {
+// recordError keeps err in t.err if it is the run's first error, and returns err.
+func (t *transaction) recordError(err error) error {
 	t.err = cmp.Or(t.err, err)
 	return err
 }
 
-// begin starts the transaction, unless it has begun.
-func (t *transaction) begin(ctx context.Context) error {
+// ensureBegun begins the transaction, unless that has already happened.
+func (t *transaction) ensureBegun(ctx context.Context) error {
 	if t.tx != nil {
 		return nil
 	}
 	if t.current.settings.Data == wire.DataNone {
 		t.triedKV.Store(true)
-		return t.note(errNoData)
+		return t.recordError(errNoData)
 	}
+
 	defer t.beginWait(ctx)()
-	habit := t.current.habits.of(t.function)
-	patience := waitTurn
-	switch {
-	case t.last, habit.writes, t.fetched.Load() && t.fetchNeedsTurn():
-		patience = forever
-	case habit.reads:
-		patience = 0
+	if err := t.openTx(ctx, t.lockTimeout()); err != nil {
+		return t.recordError(err)
 	}
-	err := t.open(ctx, patience)
-	if err == nil && t.fetched.Load() { // it cannot run again, so it must not read a state that may never come to be
-		err = t.retry(ctx, func() error { return t.tx.Confirm(ctx) })
-	}
-	if err == nil && !t.tx.Drafted() && !t.last {
-		t.timer = time.AfterFunc(turnTime, t.yield)
-	}
-	return t.note(err)
-}
-
-// forever is a patience without an end.
-const forever = -1
-
-// open sets t.tx. It waits for the turn as long as the patience says, and goes on with a draft otherwise. Expired entries are deleted first, so
-// that they stay gone if the clock is turned back. The call still sees entries that expire later.
-func (t *transaction) open(ctx context.Context, patience time.Duration) error {
-	store, now := t.current.store, t.project.pool.clock()
-	if !t.fetched.Load() { // another server may have told the call of later changes
-		ctx = persist.Since(ctx, t.came)
-	}
-	tx, err := beginWithin(ctx, store, patience)
-	if err == nil && records.Expired(tx, now) {
-		tx.Rollback()
-		_ = tx.Confirm(ctx) // the sweep finds only confirmed entries
-		if err = store.sweep(ctx, now); err == nil {
-			tx, err = beginWithin(ctx, store, patience)
+	// After a fetch the function cannot be rerun, so it must not read a state that may never be committed.
+	if t.fetched.Load() {
+		if err := t.retryWithReplay(ctx, func() error { return t.tx.Confirm(ctx) }); err != nil {
+			return t.recordError(err)
 		}
 	}
+	if !t.tx.Drafted() && !t.lastRun {
+		t.timer = time.AfterFunc(writeLockHoldTime, t.yieldWriteLock)
+	}
+	return nil
+}
+
+// noTimeout is the lock timeout of a transaction that must get the write lock.
+const noTimeout = -1
+
+// lockTimeout returns how long the run waits for the write lock, depending on how likely it is to need the lock.
+func (t *transaction) lockTimeout() time.Duration {
+	pattern := t.current.patterns.lookUp(t.function)
+	switch {
+	case t.lastRun, pattern.writes, t.fetched.Load() && t.fetchNeedsWriteLock():
+		return noTimeout
+	case pattern.readOnly:
+		return 0
+	}
+	return writeLockTimeout
+}
+
+// openTx sets t.tx to a new transaction, and checks that the code is still deployed. It waits up to lockTimeout for the
+// write lock, and otherwise opens a draft.
+func (t *transaction) openTx(ctx context.Context, lockTimeout time.Duration) error {
+	now := t.project.pool.clock()
+	// It is enough to see the commits from before the call arrived, unless another server may have told the function
+	// about later ones.
+	if !t.fetched.Load() {
+		ctx = persist.Since(ctx, t.arrived)
+	}
+	tx, err := beginAfterSweep(ctx, t.current.store, now, lockTimeout)
 	if err != nil {
 		return err
 	}
 	t.tx = tx
-	if err = t.checkInForce(tx); err == nil {
-		t.state, err = history.Current(tx)
+
+	if err := t.checkDeployment(tx); err != nil {
+		tx.Rollback()                      // new code must not have to wait until this call ends
+		if errors.Is(err, errRedeployed) { // the commit of the new deployment may still fail
+			return cmp.Or(tx.Confirm(ctx), err)
+		}
+		return err
 	}
+	t.state, err = history.Current(tx)
 	if err != nil {
-		tx.Rollback() // new code must not wait until the old call ends
-	}
-	if errors.Is(err, errRedeployed) { // the commit of that deployment may still fail
-		err = cmp.Or(tx.Confirm(ctx), err)
+		tx.Rollback()
 	}
 	return err
 }
 
-func beginWithin(ctx context.Context, store *storage, patience time.Duration) (*persist.Tx, error) {
-	if patience == forever {
+// beginAfterSweep is like beginWithin, but first deletes the entries that have expired by now, so that they stay deleted
+// even if the clock is turned back. The transaction still sees entries that expire while it runs.
+func beginAfterSweep(ctx context.Context, store *storage, now time.Time, lockTimeout time.Duration) (*persist.Tx, error) {
+	tx, err := beginWithin(ctx, store, lockTimeout)
+	if err != nil || !records.Expired(tx, now) {
+		return tx, err
+	}
+	tx.Rollback()
+	_ = tx.Confirm(ctx) // wait for pending commits, because the sweep sees only confirmed entries
+	if err := store.sweepExpired(ctx, now); err != nil {
+		return nil, err
+	}
+	return beginWithin(ctx, store, lockTimeout)
+}
+
+// beginWithin returns a transaction with the write lock if it gets the lock within lockTimeout, and a draft otherwise.
+func beginWithin(ctx context.Context, store *storage, lockTimeout time.Duration) (*persist.Tx, error) {
+	if lockTimeout == noTimeout {
 		return store.BeginGrouped(ctx)
 	}
-	if patience > 0 {
-		waiting, cancel := context.WithTimeout(ctx, patience)
+	if lockTimeout > 0 {
+		waiting, cancel := context.WithTimeout(ctx, lockTimeout)
 		defer cancel()
 		if tx, err := store.BeginGrouped(waiting); err == nil || waiting.Err() == nil {
 			return tx, err
@@ -135,33 +167,38 @@ func beginWithin(ctx context.Context, store *storage, patience time.Duration) (*
 	return store.Draft(ctx, 0)
 }
 
-// checkInForce also checks the project's key and secrets after a guess, as the look before a call would have. Reach has done that before a fetch.
-func (t *transaction) checkInForce(tx *persist.Tx) error {
-	if !t.guessed || t.fetched.Load() {
-		return t.current.checkInForce(tx)
+// checkDeployment returns errRedeployed if the running code is no longer deployed. For an optimistic call it also
+// checks the project's key and secrets, which Project.syncWithStore does for other calls. After a fetch, Reach has
+// already checked those.
+func (t *transaction) checkDeployment(tx *persist.Tx) error {
+	if !t.optimistic || t.fetched.Load() {
+		return t.current.checkStillDeployed(tx)
 	}
-	same, err := t.current.same(tx)
-	if err == nil && !same {
-		err = errRedeployed
+	same, err := t.current.matchesStore(tx)
+	if err != nil {
+		return err
 	}
-	return err
+	if !same {
+		return errRedeployed
+	}
+	return nil
 }
 
-// yield lets others write while the function computes.
-func (t *transaction) yield() {
-	if !t.mu.TryLock() { // it does not compute
-		time.AfterFunc(turnTime, t.yield)
+// yieldWriteLock turns the transaction into a draft, so that other calls can write while the function computes.
+func (t *transaction) yieldWriteLock() {
+	if !t.mu.TryLock() { // the function is in a store operation rather than computing, so try again later
+		time.AfterFunc(writeLockHoldTime, t.yieldWriteLock)
 		return
 	}
 	defer t.mu.Unlock()
-	if !t.over && !t.fetched.Load() {
+	if !t.finished && !t.fetched.Load() {
 		t.tx.Yield()
 	}
 }
 
-// reserve takes memory for an entry of n bytes, until the run has ended.
-func (t *transaction) reserve(ctx context.Context, n int) error {
-	size := int64(len(t.current.place)+n) + entryBytes
+// reserveMemory reserves memory for an entry of n bytes until the run has ended.
+func (t *transaction) reserveMemory(ctx context.Context, n int) error {
+	size := int64(len(t.current.keyPrefix)+n) + entryBytes
 	if err := t.project.pool.Reserve(ctx, size); err != nil {
 		return err
 	}
@@ -169,162 +206,183 @@ func (t *transaction) reserve(ctx context.Context, n int) error {
 	return nil
 }
 
-// do does a step for the first time, and remembers it.
-func (t *transaction) do(ctx context.Context, s *step) (r stepResult, err error) {
+// doStep performs a kv operation for the function, and records it for a replay.
+func (t *transaction) doStep(ctx context.Context, s *step) (r stepResult, err error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if err := t.begin(ctx); err != nil {
+	if err := t.ensureBegun(ctx); err != nil {
 		return r, err
 	}
-	if s.kind == stepPut { // all that is put counts until the run has ended, also if it replaces something
-		if err := t.reserve(ctx, s.size()); err != nil {
-			return r, t.note(err)
+	// Every put counts against the memory budget until the run has ended, even if it overwrites a value.
+	if s.kind == stepPut {
+		if err := t.reserveMemory(ctx, s.storedSize()); err != nil {
+			return r, t.recordError(err)
 		}
 	}
-	if r, err = s.do(t.tx); err != nil {
-		return stepResult{}, t.note(err)
+	r, err = s.apply(t.tx)
+	if err != nil {
+		return stepResult{}, t.recordError(err)
 	}
-	s.answer, t.changed = r.hash, t.changed || r.changed
-	if t.steps.needs(s) {
-		t.steps.add(s, t.reserve(ctx, len(s.key)+len(s.after)+s.size()) == nil)
+
+	s.resultHash = r.hash
+	t.changed = t.changed || r.changed
+	if t.steps.needsRecording(s) {
+		reserveErr := t.reserveMemory(ctx, len(s.key)+len(s.after)+s.storedSize())
+		t.steps.add(s, reserveErr == nil)
 	}
 	return r, nil
 }
 
-// redo begins anew with the turn to write, and does all steps again. It returns errOvertaken if the function would do something else now.
-func (t *transaction) redo(ctx context.Context) error {
-	if t.tx.Rollback(); t.steps.lost {
+// replaySteps begins a new transaction with the write lock, and repeats all recorded steps in it. It returns
+// errOvertaken if the function might behave differently on the new state, and so has to be rerun.
+func (t *transaction) replaySteps(ctx context.Context) error {
+	t.tx.Rollback()
+	if t.steps.incomplete {
 		return errOvertaken
 	}
-	if err := t.open(ctx, forever); err != nil {
+	if err := t.openTx(ctx, noTimeout); err != nil {
 		return err
 	}
 	for _, s := range t.steps.list {
-		r, err := s.do(t.tx)
-		if errors.Is(err, persist.ErrTooLarge) { // the function has had room, and has gone on
+		r, err := s.apply(t.tx)
+		if errors.Is(err, persist.ErrTooLarge) { // the store is full now, but the function saw this step succeed
 			return errOvertaken
-		} else if err != nil {
+		}
+		if err != nil {
 			return err
 		}
-		if t.changed = t.changed || r.changed; r.hash != s.answer {
+		t.changed = t.changed || r.changed
+		if r.hash != s.resultHash {
 			return errOvertaken
 		}
 	}
 	return nil
 }
 
-// mayRedo reports whether nothing has happened, because the state that the transaction began on is not the newest or never came to be.
-func (t *transaction) mayRedo(err error) bool {
-	return errors.Is(err, persist.ErrAborted) || lostToRival(t.project.site, err)
+// canReplay reports whether err means that nothing was committed, because the state on which the transaction began is no
+// longer the newest, or was never committed itself.
+func (t *transaction) canReplay(err error) bool {
+	return errors.Is(err, persist.ErrAborted) || lostToOtherHost(t.project.site, err)
 }
 
-// retry calls attempt. While mayRedo, it does the steps again and makes another attempt.
-func (t *transaction) retry(ctx context.Context, attempt func() error) error {
+// retryWithReplay calls attempt. As long as that fails with an error for which canReplay is true, it replays the steps
+// and calls attempt again, up to maxReplays times.
+func (t *transaction) retryWithReplay(ctx context.Context, attempt func() error) error {
 	err := attempt()
-	for try := 0; try < mostRedos && t.mayRedo(err); try++ {
+	for try := 0; try < maxReplays && t.canReplay(err); try++ {
 		if !errors.Is(err, persist.ErrAborted) {
 			t.project.pool.Calls.Overtaken(t.project.id)
 			if err := pause.Backoff(ctx, try); err != nil {
 				return err
 			}
 		}
-		if err = t.redo(ctx); t.current.store.stopped(err) { // the call whose commit has stopped the store reports that
+		err = t.replaySteps(ctx)
+		if t.current.store.mustReopen(err) { // the cause is reported by the call whose commit has failed
 			return errStoreStopped
 		}
-		if err == nil {
-			err = attempt()
+		if err != nil {
+			continue
 		}
+		err = attempt()
 	}
 	return err
 }
 
-// confirm waits until all that the function has read is confirmed to be the newest state, the code in force included.
-func (t *transaction) confirm(ctx context.Context) error {
+// confirmReads waits until it is confirmed that the function has read the newest state, including the deployment itself.
+func (t *transaction) confirmReads(ctx context.Context) error {
 	switch {
 	case t.tx != nil:
 		return t.tx.Confirm(ctx)
-	case t.guessed:
-		return t.current.store.View(persist.Since(ctx, t.came), t.checkInForce)
+	case t.optimistic:
+		return t.current.store.View(persist.Since(ctx, t.arrived), t.checkDeployment)
 	}
 	return nil
 }
 
-// fetchNeedsTurn is false only if the function is known to read and fetch, and has changed nothing yet. A job always writes its result.
-func (t *transaction) fetchNeedsTurn() bool {
-	return t.changed || t.end != nil || !t.current.habits.of(t.function).asks
+// fetchNeedsWriteLock reports whether a run that fetches must hold the write lock. That is unnecessary only if the
+// function is known to just read and fetch, and this run has changed nothing so far. A job always writes its result.
+func (t *transaction) fetchNeedsWriteLock() bool {
+	return t.changed || t.onSuccess != nil || !t.current.patterns.lookUp(t.function).fetches
 }
 
-// Reach comes before a request to another server. The function cannot run again afterwards. So the request waits until the state is confirmed,
-// and the call keeps the turn.
-func (t *transaction) Reach(ctx context.Context) (err error) {
+// Reach is called before each request to another server. After such a request, the function cannot be rerun. So the first
+// request waits until the state that the function has read is confirmed, and the call no longer yields the write lock.
+func (t *transaction) Reach(ctx context.Context) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	defer func() {
-		if err == nil {
-			t.sent.Add(1)
-		}
-	}()
-	switch {
-	case t.over:
+	if t.finished {
 		return context.Canceled
-	case t.err != nil, t.fetched.Load():
+	}
+	if t.err != nil {
 		return t.err
 	}
-	endWait := t.beginWait(ctx)
-	if t.tx != nil && t.tx.Drafted() && t.fetchNeedsTurn() {
-		err = t.redo(ctx)
+	if !t.fetched.Load() {
+		if err := t.prepareFirstFetch(ctx); err != nil {
+			return t.recordError(err)
+		}
+		t.fetched.Store(true)
 	}
-	if err == nil && t.tx != nil {
-		err = t.retry(ctx, func() error { return t.confirm(ctx) })
-	} else if err == nil {
-		err = t.confirm(ctx)
-	}
-	endWait()
-	limit := wire.WithDefaults(t.current.settings.Limits).Time
-	if err == nil && time.Duration(t.waited.Load()) > max(waitBeforeFetch, limit) {
-		err = errWaited
-	} else if err == nil {
-		t.project.pool.outlastQueue(ctx, limit)
-	}
-	t.fetched.Store(err == nil)
-	return t.note(err)
+	t.sent.Add(1)
+	return nil
 }
 
-// finish commits the changes of a function that has succeeded, and drops those of one that has thrown. A function also fails if it has met a failed
-// kv operation and gone on, because its transaction would hold half of what it meant. The failure is in t.err.
+// prepareFirstFetch confirms the function's reads, and extends the call's timeout. It refuses a call that has already
+// waited too long, while it is still certain that the call has had no effect.
+func (t *transaction) prepareFirstFetch(ctx context.Context) error {
+	endWait := t.beginWait(ctx)
+	err := t.lockAndConfirm(ctx)
+	endWait()
+	if err != nil {
+		return err
+	}
+	limit := wire.WithDefaults(t.current.settings.Limits).Time
+	if time.Duration(t.waited.Load()) > max(maxWaitBeforeFetch, limit) {
+		return errWaitedTooLong
+	}
+	t.project.pool.extendCallTime(ctx, limit)
+	return nil
+}
+
+// lockAndConfirm takes the write lock if a draft needs it for a fetch, and then confirms the function's reads.
+func (t *transaction) lockAndConfirm(ctx context.Context) error {
+	if t.tx == nil {
+		return t.confirmReads(ctx)
+	}
+	if t.tx.Drafted() && t.fetchNeedsWriteLock() {
+		if err := t.replaySteps(ctx); err != nil {
+			return err
+		}
+	}
+	return t.retryWithReplay(ctx, func() error { return t.confirmReads(ctx) })
+}
+
+// finish commits the changes of a function that has succeeded, and discards those of one that has thrown. A function
+// also fails if it has ignored a failed kv operation, because its transaction would contain only part of what it
+// intended. That failure, like any failure of finish itself, is in t.err.
 //
-// Confirmed says that the caller may learn what the function has read. State is for the caller's mark.
+// The result confirmed says that the caller may learn what the function has read. The result state is the state of the
+// store to return to the caller as a mark, or zero.
 func (t *transaction) finish(ctx context.Context, reply *wire.ReplyMessage, thrown error) (state history.State, confirmed bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	succeeded := thrown == nil && t.err == nil
-	if succeeded && t.end != nil {
-		succeeded = t.begin(ctx) == nil && t.note(t.reserve(ctx, reply.Size())) == nil
+	if succeeded && t.onSuccess != nil {
+		err := t.prepareToStoreReply(ctx, reply)
+		succeeded = err == nil
 	} else if succeeded && t.tx != nil {
-		t.current.habits.note(t.function, t.changed, t.fetched.Load())
+		t.current.patterns.recordCall(t.function, t.changed, t.fetched.Load())
 	}
-	t.over = true
-	switch {
-	case succeeded && t.tx != nil:
-		confirmed = t.note(t.retry(ctx, func() error { return t.commit(ctx, reply) })) == nil
-	case t.tx == nil && !t.guessed:
-		confirmed = true
-	case t.err == nil, errors.Is(t.err, persist.ErrTooLarge), errors.Is(t.err, errKey), errors.Is(t.err, errMemory): // these depend on the data
-		if t.tx != nil {
-			t.tx.Rollback()
-		}
-		if err := t.confirm(ctx); err != nil {
-			t.err = err
-		} else {
-			confirmed = true
-		}
-	}
-	if t.tx != nil {
-		t.tx.Rollback() // a store that has stopped cannot be closed before
-	}
-	if !confirmed || t.tx == nil {
+	t.finished = true
+
+	confirmed = t.commitOrConfirm(ctx, reply, succeeded)
+	if t.tx == nil {
 		return history.State{}, confirmed
 	}
+	t.tx.Rollback() // a failed store cannot be closed while a transaction is open
+	if !confirmed {
+		return history.State{}, false
+	}
+
 	t.current.store.confirmed.Store(new(time.Now()))
 	if t.state == (history.State{}) && t.err == nil {
 		return t.current.store.beginHistory(ctx), true
@@ -333,38 +391,83 @@ func (t *transaction) finish(ctx context.Context, reply *wire.ReplyMessage, thro
 	return t.state, true
 }
 
-// commit is one attempt to end the transaction well.
-func (t *transaction) commit(ctx context.Context, reply *wire.ReplyMessage) (err error) {
-	if !t.changed && t.end == nil {
+// prepareToStoreReply makes sure that onSuccess has a transaction, and memory for storing the reply.
+func (t *transaction) prepareToStoreReply(ctx context.Context, reply *wire.ReplyMessage) error {
+	if err := t.ensureBegun(ctx); err != nil {
+		return err
+	}
+	return t.recordError(t.reserveMemory(ctx, reply.Size()))
+}
+
+// commitOrConfirm commits the transaction of a run that has succeeded. For other runs it only confirms the reads, if the
+// reply depends on them. It reports whether the caller may learn what the function has read.
+func (t *transaction) commitOrConfirm(ctx context.Context, reply *wire.ReplyMessage, succeeded bool) (confirmed bool) {
+	if succeeded && t.tx != nil {
+		err := t.retryWithReplay(ctx, func() error { return t.tryCommit(ctx, reply) })
+		return t.recordError(err) == nil
+	}
+	if t.tx == nil && !t.optimistic { // there is nothing to confirm
+		return true
+	}
+	if t.err != nil && !dependsOnData(t.err) {
+		return false
+	}
+
+	if t.tx != nil {
+		t.tx.Rollback()
+	}
+	if err := t.confirmReads(ctx); err != nil {
+		t.err = err
+		return false
+	}
+	return true
+}
+
+// dependsOnData reports whether an error can result from the data that a function has read, and so could reveal it.
+func dependsOnData(err error) bool {
+	return errors.Is(err, persist.ErrTooLarge) || errors.Is(err, errKey) || errors.Is(err, errMemory)
+}
+
+// tryCommit makes one attempt to commit the transaction. If there is nothing to write, it only confirms the reads.
+func (t *transaction) tryCommit(ctx context.Context, reply *wire.ReplyMessage) error {
+	if !t.changed && t.onSuccess == nil {
 		t.tx.Rollback()
 		return errors.Join(ctx.Err(), t.tx.Err(), t.tx.Confirm(ctx))
 	}
 	if t.tx.Drafted() {
-		if err := t.redo(ctx); err != nil {
+		if err := t.replaySteps(ctx); err != nil {
 			return err
 		}
 	}
-	if t.end != nil {
-		err = t.end(t.tx, reply)
-	}
-	if err == nil {
-		err = t.checkKey()
-	}
-	var next history.State
-	if err == nil {
-		next, err = t.current.store.seal(ctx, t.tx)
-	}
-	if err != nil { // the refusal may come from changes whose commit fails
+
+	next, err := t.completeChanges(ctx, reply)
+	if err != nil {
+		// The error may result from the changes of earlier calls. It counts only if those are committed.
 		t.tx.Rollback()
 		return cmp.Or(t.tx.Confirm(ctx), err)
 	}
-	if err = t.tx.Commit(ctx); err == nil {
-		t.state = next
+	if err := t.tx.Commit(ctx); err != nil {
+		return err
 	}
-	return err
+	t.state = next
+	return nil
 }
 
-// checkKey refuses to store what later calls cannot decrypt.
+// completeChanges makes the last changes and checks before a commit, and returns the state that the commit will create.
+func (t *transaction) completeChanges(ctx context.Context, reply *wire.ReplyMessage) (history.State, error) {
+	if t.onSuccess != nil {
+		if err := t.onSuccess(t.tx, reply); err != nil {
+			return history.State{}, err
+		}
+	}
+	if err := t.checkKey(); err != nil {
+		return history.State{}, err
+	}
+	return t.current.store.prepareCommit(ctx, t.tx)
+}
+
+// checkKey returns errAdopted if the project's key has changed since the function obtained it. Later calls could not
+// decrypt what this one has encrypted with the previous key.
 func (t *transaction) checkKey() error {
 	if t.key.IsZero() {
 		return nil
@@ -373,17 +476,17 @@ func (t *transaction) checkKey() error {
 	if err != nil || !ok {
 		return err
 	}
-	if now, err := secret.New(adopted); err != nil || !now.Equal(t.key) {
+	if current, err := secret.New(adopted); err != nil || !current.Equal(t.key) {
 		return errors.Join(errAdopted, err)
 	}
 	return nil
 }
 
-// release ends the transaction, and gives its memory back.
+// release ends the transaction, and releases its memory.
 func (t *transaction) release() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.over = true
+	t.finished = true
 	if t.timer != nil {
 		t.timer.Stop()
 	}
@@ -391,6 +494,6 @@ func (t *transaction) release() {
 		t.tx.Rollback()
 	}
 	if t.reserved > 0 {
-		t.current.store.settle(t.reserved)
+		t.current.store.settleMemory(t.reserved)
 	}
 }

@@ -11,15 +11,18 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 )
 
-// errMoving refuses all use of a copy that is frozen, or that waits for pages.
+// errMoving refuses any use of a copy that is stopped for a migration, as its source or as its target.
 var errMoving = errors.New("the project is stopped on this function host, because its owner is migrating it or has migrated it")
 
-// copyOrder is an order about one copy of the project: a step of a move to another host.
+// copyOrder is an owner command that concerns one copy of the project. It is a step of a migration to another host.
 type copyOrder struct{ order }
 
 var copyOrders = map[string]func(copyOrder, context.Context) (any, error){
-	wire.OrderCopy: copyOrder.describe, wire.OrderFreeze: copyOrder.freeze, wire.OrderThaw: copyOrder.thaw,
-	wire.OrderExport: copyOrder.exportPage, wire.OrderImport: copyOrder.importPage,
+	wire.OrderCopy:   copyOrder.describeCopy,
+	wire.OrderFreeze: copyOrder.freeze,
+	wire.OrderThaw:   copyOrder.thaw,
+	wire.OrderExport: copyOrder.exportPage,
+	wire.OrderImport: copyOrder.importPage,
 }
 
 func (o copyOrder) seals() transfer.Seals {
@@ -28,10 +31,10 @@ func (o copyOrder) seals() transfer.Seals {
 
 func (o copyOrder) staysWithRuntime() bool { return o.Move.Runtime == o.project.pool.Runtime }
 
-// onCopy makes a transaction of a step, if the store is the copy that the order names.
+// onCopy returns a transaction function that runs step, provided that the store is the copy which the command names.
 func (o copyOrder) onCopy(step func(*transfer.Copy) error) func(*persist.Tx) error {
 	return func(tx *persist.Tx) error {
-		c, err := transfer.ReadNamed(tx, o.store.named, o.Move)
+		c, err := transfer.ReadNamed(tx, o.store.keyID, o.Move)
 		if err != nil {
 			return err
 		}
@@ -39,11 +42,11 @@ func (o copyOrder) onCopy(step func(*transfer.Copy) error) func(*persist.Tx) err
 	}
 }
 
-func (o copyOrder) describe(ctx context.Context) (any, error) { return o.readCopy(ctx) }
+func (o copyOrder) describeCopy(ctx context.Context) (any, error) { return o.readCopy(ctx) }
 
 func (o copyOrder) readCopy(ctx context.Context) (wire.Copy, error) {
 	return records.Read(ctx, o.store.Map, func(tx *persist.Tx) (wire.Copy, error) {
-		c, err := transfer.Read(tx, o.store.named)
+		c, err := transfer.Read(tx, o.store.keyID)
 		if err != nil {
 			return wire.Copy{}, err
 		}
@@ -51,34 +54,41 @@ func (o copyOrder) readCopy(ctx context.Context) (wire.Copy, error) {
 	})
 }
 
-// afterChange lets this host and the catalog follow the copy's new role, and describes the copy.
-func (o copyOrder) afterChange(ctx context.Context, err error) (any, error) {
-	if err != nil {
-		return nil, err
-	}
+// afterChange updates the loaded code and the catalog after the copy has changed, and returns a description of the copy.
+func (o copyOrder) afterChange(ctx context.Context) (any, error) {
 	o.project.setCurrent(nil)
-	o.project.describe(ctx, time.Time{})
+	o.project.updateCatalog(ctx, time.Time{})
 	c, err := o.readCopy(ctx)
-	if err != nil { // another code would say that nothing has happened
+	if err != nil { // any other code would claim that the command has had no effect
 		return nil, wire.Refuse(wire.CodeStorage, "the command was executed, but the store failed afterwards")
 	}
 	o.store.moving = c.Role == wire.RoleFrozen || c.Role == wire.RoleArriving
 	return c, nil
 }
 
-// freeze and thaw change nothing that callers see. So they make no new state, and ask for no room.
+// freeze stops the source copy. Like thaw, it changes nothing that callers can see, so it neither creates a new state
+// in the history nor checks the quotas.
 func (o copyOrder) freeze(ctx context.Context) (any, error) {
 	o.store.flushLog(ctx)
-	return o.afterChange(ctx, o.store.Update(ctx, o.onCopy(func(c *transfer.Copy) error { return c.Freeze(o.Move, o.staysWithRuntime()) })))
+	freezeCopy := o.onCopy(func(c *transfer.Copy) error { return c.Freeze(o.Move, o.staysWithRuntime()) })
+	if err := o.store.Update(ctx, freezeCopy); err != nil {
+		return nil, err
+	}
+	return o.afterChange(ctx)
 }
 
+// thaw lets a frozen copy serve again.
 func (o copyOrder) thaw(ctx context.Context) (any, error) {
-	return o.afterChange(ctx, o.store.Update(ctx, o.onCopy((*transfer.Copy).Thaw)))
+	if err := o.store.Update(ctx, o.onCopy((*transfer.Copy).Thaw)); err != nil {
+		return nil, err
+	}
+	return o.afterChange(ctx)
 }
 
 func (o copyOrder) exportPage(ctx context.Context) (any, error) {
 	pl := o.project.pool
-	if err := pl.Keys.CatchUp(ctx); err != nil { // functions at another host may have used a version that this one has not seen
+	// Functions at another host may have used a key version that this host has not seen yet.
+	if err := pl.Keys.CatchUp(ctx); err != nil {
 		return nil, err
 	}
 	var page *transfer.Page
@@ -87,57 +97,83 @@ func (o copyOrder) exportPage(ctx context.Context) (any, error) {
 		page, err = c.Export(o.seals(), o.Move.Cursor, pl.Marks.Old())
 		return err
 	}))
-	if err == nil {
-		err = keys.addTo(ctx, page)
-	}
 	if err != nil {
+		return nil, err
+	}
+	if err := keys.addKeysToPage(ctx, page); err != nil {
 		return nil, err
 	}
 	return page.Seal(o.seals())
 }
 
 func (o copyOrder) importPage(ctx context.Context) (any, error) {
-	pl, reserved := o.project.pool, 2*int64(len(o.Move.Page))
+	pl := o.project.pool
+	reserved := 2 * int64(len(o.Move.Page))
 	if err := pl.Keys.CatchUp(ctx); err != nil {
 		return nil, err
 	}
 	if err := pl.Reserve(ctx, reserved); err != nil {
 		return nil, err
 	}
-	defer o.store.settle(reserved)
-	_, err := o.store.commit(ctx, o.onCopy(func(c *transfer.Copy) error { return c.Import(o.seals(), o.Move.Page, pl.Local.Keys.Live().Newest) }))
-	return o.afterChange(ctx, err)
+	defer o.store.settleMemory(reserved)
+
+	importIntoCopy := o.onCopy(func(c *transfer.Copy) error {
+		return c.Import(o.seals(), o.Move.Page, pl.Local.Keys.Live().Newest)
+	})
+	if _, err := o.store.commitEvenIfMoving(ctx, importIntoCopy); err != nil {
+		return nil, err
+	}
+	return o.afterChange(ctx)
 }
 
-// awaitPages is the last step of a deployment that comes with wire.OrderReceive.
-func (d *deployment) awaitPages(tx *persist.Tx) error {
+// awaitPages makes the store the target of a migration. It is the last step of a deployment that comes with
+// wire.OrderReceive.
+func (d *pendingDeployment) awaitPages(tx *persist.Tx) error {
 	pl := d.project.pool
-	if most := pl.Local.ProjectBytes; d.arrives.Bytes > most+records.Reserve/2 { // a rotation or a move may have used a part of the reserve
-		return wire.Refuse(wire.CodeStorageFull, "the project has %d bytes, but this function host allows %d; ask its operator for a larger quota", d.arrives.Bytes, most)
+	// The source may exceed its quota, because a rotation or a migration can have used part of the reserve.
+	if quota := pl.Local.ProjectBytes; d.incomingMove.Bytes > quota+records.Reserve/2 {
+		return wire.Refuse(wire.CodeStorageFull, "the project has %d bytes, but this function host allows %d; ask its operator for a larger quota",
+			d.incomingMove.Bytes, quota)
 	}
-	c, err := transfer.Read(tx, d.project.store.named)
+	c, err := transfer.Read(tx, d.project.store.keyID)
 	if err != nil {
 		return err
 	}
-	return c.Receive(d.arrives, d.arrives.Runtime == pl.Runtime)
+	return c.Receive(d.incomingMove, d.incomingMove.Runtime == pl.Runtime)
 }
 
-// addTo gives a page the keys that the project's functions would get.
-func (k *userKeys) addTo(ctx context.Context, page *transfer.Page) (err error) {
-	for i := 0; err == nil && i < len(page.Entries); i++ {
-		if code, underived := page.Entries[i].UnderivedCode(); underived {
-			page.Entries[i].Value, err = revealOrRetired(k.keyOfCode(ctx, code))
+// addKeysToPage adds the keys that the project's functions would get to an exported page: the code keys that have no copy
+// in the store, and on the first page the project's key with all its versions.
+func (k *userKeys) addKeysToPage(ctx context.Context, page *transfer.Page) (err error) {
+	for i := range page.Entries {
+		entry := &page.Entries[i]
+		code, underived := entry.UnderivedCode()
+		if !underived {
+			continue
+		}
+		entry.Value, err = revealOrRetired(k.keyOfCode(ctx, code))
+		if err != nil {
+			return err
 		}
 	}
-	if err != nil || len(page.After) > 0 {
+	if len(page.After) > 0 {
+		return nil
+	}
+
+	k.shift, err = records.Read(ctx, k.store.Map, records.KeyShift)
+	if err != nil {
 		return err
 	}
-	if k.shift, err = records.Read(ctx, k.store.Map, records.KeyShift); err == nil {
-		page.ProjectKey, err = revealOrRetired(k.projectKey(ctx))
+	page.ProjectKey, err = revealOrRetired(k.projectKey(ctx))
+	if err != nil {
+		return err
 	}
 	page.Versions = make([][]byte, k.newestVersion())
-	for i := 0; err == nil && i < len(page.Versions); i++ {
+	for i := range page.Versions {
 		page.Versions[i], err = revealOrRetired(k.projectKeyAt(ctx, uint64(i)+1))
+		if err != nil {
+			return err
+		}
 	}
-	return err
+	return nil
 }

@@ -15,36 +15,39 @@ import (
 
 var errKeyRetired = errors.New("functions: this key version is retired, or older than the project")
 
-// userKeys are the keys that the functions of one deployment get. Each comes from its copy in the store, or else from the cluster.
+// userKeys provides the keys that the functions of one deployment can obtain. Each key comes from its copy in the store
+// if there is one, and from the cluster otherwise.
 type userKeys struct {
 	store  *storage
-	named  wire.ProjectID // names the project's key
+	keyID  wire.ProjectID // the id that names the project's key; see records.ProjectKeyID
 	code   wire.CodeHash
 	shift  uint64 // see records.KeyShift
-	pinned bool   // the project has no data; see pin
+	pinned bool   // the project has "data: none"; see keySource.pinVersion
 
-	mu              lock // guards the rest. A key is zero until a function asks for it
+	mu              chanMutex // guards the fields below, which cache each key once a function has asked for it
 	project, ofCode secret.Key
-	versions        map[uint64]secret.Key // of the project's key
+	versions        map[uint64]secret.Key // the versions of the project's key
 }
 
-// newUserKeys needs Project.mu.
+// newUserKeys returns the keys of the project that a store belongs to. The caller holds Project.mu.
 func newUserKeys(store *storage) userKeys {
 	if store.beside {
-		return userKeys{mu: newLock(), store: store, named: store.project.id}
+		return userKeys{mu: newChanMutex(), store: store, keyID: store.project.id}
 	}
-	return userKeys{mu: newLock(), store: store, named: store.named}
+	return userKeys{mu: newChanMutex(), store: store, keyID: store.keyID}
 }
 
 func (k *userKeys) newestVersion() uint64 {
 	return k.store.project.pool.Local.Keys.Live().Newest + k.shift
 }
 
-// revealOrRetired returns a key as a store keeps it.
+// revealOrRetired converts the result of a key lookup into the form in which a store keeps a key: its bytes, or
+// records.RetiredKey.
 func revealOrRetired(key secret.Key, err error) ([]byte, error) {
 	if errors.Is(err, errKeyRetired) {
 		return records.RetiredKey, nil
-	} else if err != nil {
+	}
+	if err != nil {
 		return nil, err
 	}
 	return key.Reveal(), nil
@@ -52,16 +55,18 @@ func revealOrRetired(key secret.Key, err error) ([]byte, error) {
 
 // keySource says where a key comes from.
 type keySource struct {
-	name    string
-	version uint64 // at which this store would derive the key
-	copy    []byte // empty if the cluster derives the key
-	copyOf  uint64 // the version of the copy; 0 if it is unknown, or if the key is from another runtime
+	name        string
+	version     uint64 // the version at which this store would have the cluster derive the key
+	copy        []byte // the store's copy of the key; empty if the cluster derives it
+	copyVersion uint64 // 0 if it is unknown, or if the copy comes from another runtime
 }
 
-// source lets locate look in the store for the source of a key.
-func (k *userKeys) source(ctx context.Context, locate func(*persist.Tx, *keySource) error) (from keySource, err error) {
+// locateSource finds out where a key comes from. It sets the default version, and calls locate in the same transaction
+// to fill in the rest.
+func (k *userKeys) locateSource(ctx context.Context, locate func(*persist.Tx, *keySource) error) (from keySource, err error) {
 	err = k.store.View(ctx, func(tx *persist.Tx) (err error) {
-		if from.version, err = records.DerivedVersion(tx); err != nil {
+		from.version, err = records.DerivedVersion(tx)
+		if err != nil {
 			return err
 		}
 		return locate(tx, &from)
@@ -69,30 +74,35 @@ func (k *userKeys) source(ctx context.Context, locate func(*persist.Tx, *keySour
 	return from, err
 }
 
-// find returns the key of a source.
-func (k *userKeys) find(ctx context.Context, pin bool, locate func(*persist.Tx, *keySource) error) (key secret.Key, _ error) {
-	from, err := k.source(ctx, locate)
-	if err == nil && pin {
-		key, err = from.pin(ctx, k.store, true)
+// obtainKey returns the key that locate describes, from its copy or from the cluster. If pin is set, it first agrees on
+// the key with the other sites.
+func (k *userKeys) obtainKey(ctx context.Context, pin bool, locate func(*persist.Tx, *keySource) error) (secret.Key, error) {
+	from, err := k.locateSource(ctx, locate)
+	if err != nil {
+		return secret.Key{}, err
+	}
+	if pin {
+		key, err := from.pinVersion(ctx, k.store, true)
+		if err != nil || !key.IsZero() {
+			return key, err
+		}
 	}
 	switch {
-	case err != nil || !key.IsZero():
-		return key, err
 	case records.IsRetired(from.copy):
 		return secret.Key{}, errKeyRetired
 	case len(from.copy) > 0:
 		return secret.New(from.copy)
 	}
-	return deriveUserKey(ctx, k.store.project.pool.Local.Keys, keyAt{from.name, from.version})
+	return deriveUserKey(ctx, k.store.project.pool.Local.Keys, keyVersion{from.name, from.version})
 }
 
-// keyAt names one version of a key.
-type keyAt struct {
+// keyVersion names one version of a key.
+type keyVersion struct {
 	name    string
 	version uint64
 }
 
-func deriveUserKey(ctx context.Context, cluster workloadkeys.Source, at keyAt) (secret.Key, error) {
+func deriveUserKey(ctx context.Context, cluster workloadkeys.Source, at keyVersion) (secret.Key, error) {
 	key, err := cluster.At(ctx, at.name, userKeyPurpose, at.version)
 	if err != nil {
 		err = fmt.Errorf("functions: getting a key for the functions: %w", err)
@@ -100,24 +110,29 @@ func deriveUserKey(ctx context.Context, cluster workloadkeys.Source, at keyAt) (
 	return key, err
 }
 
-// projectKey returns the key that the project's functions share: the first version that they could get.
+// projectKey returns the key that the project's functions share. It is the first version that was available to them, so
+// it does not change with a rotation.
 func (k *userKeys) projectKey(ctx context.Context) (_ secret.Key, err error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.project.IsZero() {
-		k.project, err = k.find(ctx, k.pinned, k.locateProjectKey)
+		k.project, err = k.obtainKey(ctx, k.pinned, k.locateProjectKey)
 	}
 	return k.project, err
 }
 
+// locateProjectKey looks for a copy of the project's key: the adopted key, or else the oldest version that has been
+// copied.
 func (k *userKeys) locateProjectKey(tx *persist.Tx, from *keySource) (err error) {
-	from.name = records.ProjectKeyName(k.named)
-	if from.copy, _, err = tx.Get([]byte(records.KeyAdopted)); err != nil || len(from.copy) > 0 {
+	from.name = records.ProjectKeyName(k.keyID)
+	from.copy, _, err = tx.Get([]byte(records.KeyAdopted))
+	if err != nil || len(from.copy) > 0 {
 		return err
 	}
-	for at, key := range tx.Prefix(records.ProjectKeyCopies(k.named)) {
-		from.version, from.copy = binary.BigEndian.Uint64(at[len(at)-8:]), key
-		from.copyOf = from.version
+	for storeKey, key := range tx.Prefix(records.ProjectKeyCopies(k.keyID)) {
+		from.version = binary.BigEndian.Uint64(storeKey[len(storeKey)-8:])
+		from.copy = key
+		from.copyVersion = from.version
 		break
 	}
 	return nil
@@ -137,33 +152,32 @@ func (k *userKeys) projectKeyAt(ctx context.Context, version uint64) (secret.Key
 	if key, ok := k.versions[version]; ok {
 		return key, nil
 	}
-	var pin keySource
-	if k.pinned { // the project gets its pin. The pinned version may be disabled, and is not needed here
+
+	// Pin the project's key, without fetching it. The pinned version may be disabled, and is not needed here.
+	var pinned keySource
+	if k.pinned {
 		var err error
-		if pin, err = k.source(ctx, k.locateProjectKey); err == nil {
-			_, err = pin.pin(ctx, k.store, false)
-		}
+		pinned, err = k.locateSource(ctx, k.locateProjectKey)
 		if err != nil {
 			return secret.Key{}, err
 		}
-	}
-	ofRuntime := version - min(version, k.shift)
-	key, err := k.find(ctx, false, func(tx *persist.Tx, from *keySource) (err error) {
-		if from.copy, _, err = tx.Get(records.InheritedKey(version)); err == nil && len(from.copy) == 0 {
-			from.copy, _, err = tx.Get(records.ProjectKeyCopy(k.named, ofRuntime))
+		if _, err := pinned.pinVersion(ctx, k.store, false); err != nil {
+			return secret.Key{}, err
 		}
-		if err == nil && len(from.copy) == 0 && ofRuntime < from.version && !k.pinned { // no rotation would keep it
-			err = errKeyRetired
-		}
-		from.name, from.version = records.ProjectKeyName(k.named), ofRuntime
-		return err
-	})
-	if err == nil && ofRuntime > 0 && ofRuntime < pin.version { // the pin keeps only later versions from a retirement
-		err = workloadkeys.Need(ctx, k.store.project.pool.Local.Keys, records.ProjectKeyName(k.named), ofRuntime)
 	}
+
+	runtimeVersion := version - min(version, k.shift)
+	key, err := k.obtainKey(ctx, false, k.versionLocator(version, runtimeVersion))
 	if err != nil {
 		return secret.Key{}, err
 	}
+	// The pin protects only its own and later versions from retirement, so an older version needs its own hold.
+	if runtimeVersion > 0 && runtimeVersion < pinned.version {
+		if err := workloadkeys.Need(ctx, k.store.project.pool.Local.Keys, records.ProjectKeyName(k.keyID), runtimeVersion); err != nil {
+			return secret.Key{}, err
+		}
+	}
+
 	if k.versions == nil {
 		k.versions = map[uint64]secret.Key{}
 	}
@@ -171,7 +185,30 @@ func (k *userKeys) projectKeyAt(ctx context.Context, version uint64) (secret.Key
 	return key, nil
 }
 
-// codeKey returns the key of the code in force.
+// versionLocator returns the function that locates one version of the project's key. The argument runtimeVersion is the
+// same version in the numbering of this runtime's keys; see records.KeyShift.
+func (k *userKeys) versionLocator(version, runtimeVersion uint64) func(*persist.Tx, *keySource) error {
+	return func(tx *persist.Tx, from *keySource) (err error) {
+		derivedVersion := from.version
+		from.name = records.ProjectKeyName(k.keyID)
+		from.version = runtimeVersion
+
+		from.copy, _, err = tx.Get(records.InheritedKey(version))
+		if err != nil || len(from.copy) > 0 {
+			return err
+		}
+		from.copy, _, err = tx.Get(records.ProjectKeyCopy(k.keyID, runtimeVersion))
+		if err != nil || len(from.copy) > 0 {
+			return err
+		}
+		if runtimeVersion < derivedVersion && !k.pinned { // no rotation would copy this version, so it would get lost
+			return errKeyRetired
+		}
+		return nil
+	}
+}
+
+// codeKey returns the key of the deployed code.
 func (k *userKeys) codeKey(ctx context.Context) (_ secret.Key, err error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -182,7 +219,7 @@ func (k *userKeys) codeKey(ctx context.Context) (_ secret.Key, err error) {
 }
 
 func (k *userKeys) keyOfCode(ctx context.Context, code wire.CodeHash) (secret.Key, error) {
-	return k.find(ctx, k.pinned, k.codeKeyLocator(code))
+	return k.obtainKey(ctx, k.pinned, k.codeKeyLocator(code))
 }
 
 func (k *userKeys) codeKeyLocator(code wire.CodeHash) func(*persist.Tx, *keySource) error {

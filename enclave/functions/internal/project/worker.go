@@ -13,35 +13,44 @@ import (
 	"github.com/claviger/claviger/internal/pause"
 )
 
-// Worker does the work that no caller waits for: jobs, schedules and the owners' logs. One job of a project runs at a time, and all of them
-// take at most half of the instances. A project whose time has not come costs a timer.
+// Worker does the background work of all projects: it runs jobs and schedules, and writes the owners' logs. Each
+// project runs one job at a time, and all jobs together use at most half of the engine's instances. A project whose
+// work is not due yet costs only a timer.
 type Worker struct {
-	pool        *Pool
-	ctx         context.Context
-	stop        context.CancelFunc
-	places      chan struct{}
-	running     sync.WaitGroup
-	undescribed sync.Map // the projects for which describeLater waits
+	pool           *Pool
+	ctx            context.Context
+	stop           context.CancelFunc
+	slots          chan struct{} // one slot for each project that is being worked on
+	running        sync.WaitGroup
+	catalogRetries sync.Map // the projects for which updateCatalogLater has a retry pending
 
-	mu     sync.Mutex // guards the alarms
+	mu     sync.Mutex // guards alarms and their fields
 	alarms map[wire.ProjectID]*alarm
 }
 
-// alarm is a project that has work.
+// alarm is the scheduling state of a project that has work.
 type alarm struct {
-	runs       bool      // a goroutine looks after it
-	again      bool      // and has to do so once more
-	due, since time.Time // by the host's clock, while none does
+	active     bool // a goroutine is working on the project
+	wokenAgain bool // Wake was called meanwhile, so that goroutine must do another round
+	// While the alarm is not active, due is when the next round is due, and since is when the previous round began. Both
+	// are by the host's clock.
+	due, since time.Time
 	timer      *time.Timer
-	stuckPause time.Duration // after the last turn, if that was stuck; only the goroutine uses it
+	backoff    time.Duration // the delay after the previous round, if that was stuck; only the active goroutine uses it
 }
 
 func newWorker(pl *Pool) *Worker {
 	ctx, stop := context.WithCancel(context.Background())
-	return &Worker{pool: pl, ctx: ctx, stop: stop, places: make(chan struct{}, max(1, pl.Runner.Concurrency()/2)), alarms: map[wire.ProjectID]*alarm{}}
+	return &Worker{
+		pool:   pl,
+		ctx:    ctx,
+		stop:   stop,
+		slots:  make(chan struct{}, max(1, pl.Runner.Concurrency()/2)),
+		alarms: map[wire.ProjectID]*alarm{},
+	}
 }
 
-// Close gives up all that runs, and waits for its end.
+// Close cancels all background work, and waits until it has stopped.
 func (w *Worker) Close() {
 	w.mu.Lock()
 	w.stop()
@@ -54,7 +63,7 @@ func (w *Worker) Close() {
 	w.running.Wait()
 }
 
-// Go runs f in the background, with a context that ends with Close.
+// Go runs f in the background, with a context that Close cancels. After Close it does nothing.
 func (w *Worker) Go(f func(context.Context)) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -63,7 +72,7 @@ func (w *Worker) Go(f func(context.Context)) {
 	}
 }
 
-// Wake looks for work in a project soon.
+// Wake makes the worker look for work in a project soon.
 func (w *Worker) Wake(id wire.ProjectID) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -71,51 +80,69 @@ func (w *Worker) Wake(id wire.ProjectID) {
 		return
 	}
 	a := cmp.Or(w.alarms[id], &alarm{})
-	if w.alarms[id] = a; a.timer != nil {
+	w.alarms[id] = a
+	if a.timer != nil {
 		a.timer.Stop()
 	}
-	if a.again = a.runs; a.runs {
+	if a.active {
+		a.wokenAgain = true
 		return
 	}
-	a.runs = true
-	w.running.Go(func() {
-		for more := true; more; {
-			since := w.pool.clock()
-			due, stuck := w.turn(id)
-			if a.stuckPause = min(max(2*a.stuckPause, RetryAfter), longestRetry); stuck {
-				due = w.pool.clock().Add(a.stuckPause)
-			} else {
-				a.stuckPause = 0
-			}
-			w.pool.Calls.Planned(id, due)
-			more = w.rest(id, a, since, due)
-		}
-	})
+	a.wokenAgain = false
+	a.active = true
+	w.running.Go(func() { w.workUntilIdle(id, a) })
 }
 
-// rest sets the alarm, unless the project was woken meanwhile. It reports whether it was.
-func (w *Worker) rest(id wire.ProjectID, a *alarm, since, due time.Time) (woken bool) {
+// workUntilIdle does a round of work on a project, and repeats that as long as the project is woken again meanwhile.
+func (w *Worker) workUntilIdle(id wire.ProjectID, a *alarm) {
+	for {
+		since := w.pool.clock()
+		due, stuck := w.workOnce(id)
+		if stuck {
+			a.backoff = min(max(2*a.backoff, RetryAfter), maxRetryDelay)
+			due = w.pool.clock().Add(a.backoff)
+		} else {
+			a.backoff = 0
+		}
+		w.pool.Calls.Planned(id, due)
+		if woken := w.scheduleNext(id, a, since, due); !woken {
+			return
+		}
+	}
+}
+
+// scheduleNext sets the alarm for due, or removes it if due is zero. If the project was woken during the last round, it
+// returns true instead.
+func (w *Worker) scheduleNext(id wire.ProjectID, a *alarm, since, due time.Time) (woken bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	switch {
-	case w.ctx.Err() != nil:
-	case a.again:
-		a.again, woken = false, true
-	case due.IsZero():
-		delete(w.alarms, id)
-	default:
-		a.runs, a.since, a.due = false, since, due
-		w.setTimer(id, a)
+	if w.ctx.Err() != nil {
+		return false
 	}
-	return woken
+	if a.wokenAgain {
+		a.wokenAgain = false
+		return true
+	}
+	if due.IsZero() {
+		delete(w.alarms, id)
+		return false
+	}
+	a.active = false
+	a.since = since
+	a.due = due
+	w.setTimer(id, a)
+	return false
 }
 
-// setTimer looks at the clock once a minute, because the clock may be set. The caller holds w.mu.
+// setTimer arranges for the project to be woken at a.due. The host's clock can be changed, so the timer checks it at
+// least once a minute, and also wakes the project if the clock was turned back to before a.since. The caller holds
+// w.mu.
 func (w *Worker) setTimer(id wire.ProjectID, a *alarm) {
-	a.timer = time.AfterFunc(min(max(0, a.due.Sub(w.pool.clock())), time.Minute), func() {
+	delay := min(max(0, a.due.Sub(w.pool.clock())), time.Minute)
+	a.timer = time.AfterFunc(delay, func() {
 		w.mu.Lock()
 		now := w.pool.clock()
-		early := !a.runs && now.Before(a.due) && !now.Before(a.since)
+		early := !a.active && now.Before(a.due) && !now.Before(a.since)
 		if early && w.ctx.Err() == nil {
 			w.setTimer(id, a)
 		}
@@ -126,18 +153,18 @@ func (w *Worker) setTimer(id wire.ProjectID, a *alarm) {
 	})
 }
 
-// turn calls work when there is a place for it.
-func (w *Worker) turn(id wire.ProjectID) (due time.Time, stuck bool) {
+// workOnce waits for a slot, and calls doDueWork for the project.
+func (w *Worker) workOnce(id wire.ProjectID) (due time.Time, stuck bool) {
 	select {
-	case w.places <- struct{}{}:
-		defer func() { <-w.places }()
+	case w.slots <- struct{}{}:
+		defer func() { <-w.slots }()
 	case <-w.ctx.Done():
 		return due, false
 	}
 	if known, err := w.pool.Known(w.ctx, id); err == nil && !known {
 		return due, false
 	}
-	waiting, stop := context.WithTimeout(w.ctx, HoldTime) // a project that moves must not keep the place from others
+	waiting, stop := context.WithTimeout(w.ctx, HoldTime) // a migrating project must not keep the slot from others
 	p, err := w.pool.Acquire(waiting, id, max(1, w.pool.MaxCalls/2))
 	stop()
 	if err != nil {
@@ -146,31 +173,31 @@ func (w *Worker) turn(id wire.ProjectID) (due time.Time, stuck bool) {
 	defer p.Release()
 	ctx, cancel := w.pool.WithCallTime(w.ctx)
 	defer cancel()
-	return work(ctx, p)
+	return doDueWork(ctx, p)
 }
 
-// describeLater writes a project's entry as soon as store and catalog answer again, and wakes the project. Without the entry, neither other
-// hosts nor the next process would know of its work.
-func (w *Worker) describeLater(id wire.ProjectID) {
-	if _, waits := w.undescribed.LoadOrStore(id, true); waits {
+// updateCatalogLater retries writing a project's catalog entry until the store and the catalog respond again, and then
+// wakes the project. Without the entry, neither other hosts nor the next process would know about the project's work.
+func (w *Worker) updateCatalogLater(id wire.ProjectID) {
+	if _, pending := w.catalogRetries.LoadOrStore(id, true); pending {
 		return
 	}
 	w.Go(func(ctx context.Context) {
 		if pause.For(ctx, site.Pulse) != nil {
 			return
 		}
-		w.undescribed.Delete(id)
+		w.catalogRetries.Delete(id)
 		err := w.pool.withStore(ctx, id, func(p *Project) error {
 			err := p.writeEntry(ctx, time.Time{})
-			if p.store.stopped(err) {
-				p.warn("a failed store could not be closed", p.detach().close())
+			if p.store.mustReopen(err) {
+				p.warnOnError("a failed store could not be closed", p.detachStore().close())
 			}
 			return err
 		})
 		if err == nil {
 			w.Wake(id)
 		} else if !errors.Is(err, persist.ErrNotFound) {
-			w.describeLater(id)
+			w.updateCatalogLater(id)
 		}
 	})
 }
