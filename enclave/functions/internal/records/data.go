@@ -8,64 +8,72 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 )
 
-// A store has the data that all code shares, and apart from it the data of single versions. The signed settings and the hash of the running code
-// decide which a call finds. So no deployment leads into the data of another hash.
+// A store holds the data that all code of the project shares, and separately the data that is private to single versions
+// of the code. The signed settings and the hash of the running code decide which data a call sees. So no deployment can
+// reach the private data of code with another hash.
+//
+// One version can release some of its data to another version, which takes it over when it is deployed.
 const (
-	PrefixCode    = "c/" // then a code hash and "/": data of that code
-	prefixRelease = "r/" // then the code that released, the code that may take over, and a hash of the prefix → the prefix
-	prefixOrigin  = "o/" // then two code hashes: the first has data from the second
+	PrefixCode    = "c/" // + code hash + "/": the private data of that code
+	prefixRelease = "r/" // + releasing code + receiving code + hash of a key prefix → that key prefix
+	prefixOrigin  = "o/" // + two code hashes: the first code has taken over data from the second
 )
 
-// stepBytes is about how much one transaction of a takeover moves.
+// stepBytes is roughly how many bytes one transaction of a takeover moves.
 const stepBytes = 2 << 20
 
-// Place returns the prefix of the keys that a deployment's functions use.
+// Place returns the prefix under which the functions of a deployment store their data.
 func Place(s *wire.Settings, code wire.CodeHash) string {
 	if wire.OwnData(s) {
-		return placeOf(code)
+		return dataPrefixOf(code)
 	}
 	return PrefixUser
 }
 
-// placeOf returns the prefix of one version's data. The zero CodeHash stands for the shared data.
-func placeOf(code wire.CodeHash) string {
+// dataPrefixOf returns the prefix of one code version's private data. The zero CodeHash stands for the shared data.
+func dataPrefixOf(code wire.CodeHash) string {
 	if code == (wire.CodeHash{}) {
 		return PrefixUser
 	}
 	return PrefixCode + string(code[:]) + "/"
 }
 
-func releases(from, to wire.CodeHash) string { return prefixRelease + string(from[:]) + string(to[:]) }
-func origins(of wire.CodeHash) string        { return prefixOrigin + string(of[:]) }
-
-// ReleaseKey is the key of the entry by which one version hands the keys with a prefix to another. The value is the prefix.
-func ReleaseKey(from, to wire.CodeHash, prefix string) string {
-	name := sha256.Sum256([]byte(prefix))
-	return releases(from, to) + string(name[:])
+func releasesPrefix(from, to wire.CodeHash) string {
+	return prefixRelease + string(from[:]) + string(to[:])
 }
 
-// Origins returns the versions whose data a version has taken over.
+func originsPrefix(code wire.CodeHash) string { return prefixOrigin + string(code[:]) }
+
+// ReleaseKey returns the key of the entry by which one code version releases all its keys with a given prefix to another
+// version. The entry's value is that prefix.
+func ReleaseKey(from, to wire.CodeHash, prefix string) string {
+	name := sha256.Sum256([]byte(prefix))
+	return releasesPrefix(from, to) + string(name[:])
+}
+
+// Origins returns the code versions from which the given version has taken over data, directly or indirectly.
 func Origins(tx *persist.Tx, code wire.CodeHash) (from []wire.CodeHash) {
-	of := origins(code)
-	for key := range tx.Keys([]byte(of)) {
-		from = append(from, wire.CodeHash(key[len(of):]))
+	prefix := originsPrefix(code)
+	for key := range tx.Keys([]byte(prefix)) {
+		from = append(from, wire.CodeHash(key[len(prefix):]))
 	}
 	return from
 }
 
-// Updater runs a function in a transaction, and again if another host was first.
+// Updater runs a function in a write transaction. It runs the function again if another host has committed first.
 type Updater func(func(*persist.Tx) error) error
 
-// TakeOver gives a version the data that it continues, and deletes the data that it discards. It works in steps, and goes on when it is called again.
+// TakeOver gives a code version the data of the versions in s.Continues, and deletes the data of those in s.Discards. It
+// uses many transactions. If it is interrupted, calling it again continues the work.
 func TakeOver(update Updater, s *wire.Settings, code wire.CodeHash) error {
 	for _, from := range s.Continues {
-		if err := takeReleased(update, from, code); err != nil {
+		if err := takeOverReleased(update, from, code); err != nil {
 			return err
 		}
 	}
-	for _, gone := range s.Discards {
-		for _, prefix := range []string{placeOf(gone), prefixRelease + string(gone[:]), origins(gone)} {
-			if err := move(update, prefix, "", ""); err != nil {
+	for _, discarded := range s.Discards {
+		for _, prefix := range []string{dataPrefixOf(discarded), prefixRelease + string(discarded[:]), originsPrefix(discarded)} {
+			if err := moveKeys(update, prefix, "", ""); err != nil {
 				return err
 			}
 		}
@@ -73,42 +81,52 @@ func TakeOver(update Updater, s *wire.Settings, code wire.CodeHash) error {
 	return nil
 }
 
-// takeReleased gives one version what another has released to it.
-func takeReleased(update Updater, from, to wire.CodeHash) error {
-	released := map[string]string{} // keys of releases → prefixes
+// takeOverReleased moves the data that the code version from has released to the version to.
+func takeOverReleased(update Updater, from, to wire.CodeHash) error {
+	released := map[string]string{} // key of a release entry → the released key prefix
 	err := update(func(tx *persist.Tx) error {
-		if from == (wire.CodeHash{}) && Any(tx, PrefixUser) { // shared data needs no release
+		if from == (wire.CodeHash{}) && Any(tx, PrefixUser) { // shared data can be taken over without a release entry
 			released[""] = ""
 		}
-		for key, prefix := range tx.Prefix([]byte(releases(from, to))) {
+		for key, prefix := range tx.Prefix([]byte(releasesPrefix(from, to))) {
 			released[string(key)] = string(prefix)
 		}
 		if len(released) == 0 {
 			return nil
 		}
-		// The origins come first. Then no data is without them, wherever this stops.
+		// Record the origins before any data moves, so that an interruption never leaves data without its origins.
 		for _, origin := range append(Origins(tx, from), from) {
-			if err := tx.Put([]byte(origins(to)+string(origin[:])), nil); err != nil {
+			if err := tx.Put([]byte(originsPrefix(to)+string(origin[:])), nil); err != nil {
 				return err
 			}
 		}
 		return nil
 	})
+	if err != nil {
+		return err
+	}
+
 	for key, prefix := range released {
-		if err == nil {
-			err = move(update, placeOf(from)+prefix, placeOf(from), placeOf(to))
+		if err := moveKeys(update, dataPrefixOf(from)+prefix, dataPrefixOf(from), dataPrefixOf(to)); err != nil {
+			return err
 		}
-		if err == nil && key != "" {
-			err = update(func(tx *persist.Tx) error { return tx.Delete([]byte(key)) })
+		if key == "" { // shared data, which has no release entry to delete
+			continue
+		}
+		if err := update(func(tx *persist.Tx) error { return tx.Delete([]byte(key)) }); err != nil {
+			return err
 		}
 	}
-	return err
+	return nil
 }
 
-// move gives the keys with a prefix another place, or deletes them if to is empty. A key that the new place has already stays in both places.
-func move(update Updater, prefix, from, to string) error {
-	for after := []byte(nil); ; {
-		var last []byte
+// moveKeys renames all keys that start with prefix, by replacing their leading part from with to. If to is empty, it
+// deletes them instead. If the new key already exists, both entries are left as they are. Each transaction handles about
+// stepBytes.
+func moveKeys(update Updater, prefix, from, to string) error {
+	var after []byte
+	for {
+		var last []byte // where the transaction has stopped, or nil if it has reached the end
 		err := update(func(tx *persist.Tx) error {
 			moved := 0
 			for key := range tx.KeysAfter([]byte(prefix), after) {
@@ -119,7 +137,8 @@ func move(update Updater, prefix, from, to string) error {
 				if err != nil {
 					return err
 				}
-				last, moved = key, moved+n
+				last = key
+				moved += n
 			}
 			last = nil
 			return nil
@@ -131,12 +150,13 @@ func move(update Updater, prefix, from, to string) error {
 	}
 }
 
+// moveKey renames or deletes one key for moveKeys, and returns roughly how many bytes that involved.
 func moveKey(tx *persist.Tx, key []byte, from, to string) (size int, err error) {
 	if to == "" {
 		return len(key), Unset(tx, key)
 	}
 	target := append([]byte(to), key[len(from):]...)
-	if there, err := tx.Has(target); there || err != nil {
+	if exists, err := tx.Has(target); exists || err != nil {
 		return len(key), err
 	}
 	value, _, err := tx.Get(key)
@@ -147,6 +167,6 @@ func moveKey(tx *persist.Tx, key []byte, from, to string) (size int, err error) 
 	if err != nil {
 		return 0, err
 	}
-	// The old entry goes first, because a full store has no room for both.
+	// Delete the old entry first, because a full store has no space for both.
 	return 2*len(key) + len(value), errors.Join(Unset(tx, key), Set(tx, target, value, expires))
 }

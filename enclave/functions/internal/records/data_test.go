@@ -44,7 +44,7 @@ func TestTakingOverBeginsAgain(t *testing.T) {
 		}
 		return store.Update(t.Context(), fn)
 	}
-	if err := move(twice, "a", "a", "b"); err != nil {
+	if err := moveKeys(twice, "a", "a", "b"); err != nil {
 		t.Fatal(err)
 	}
 	err = store.View(t.Context(), func(tx *persist.Tx) error {

@@ -14,37 +14,47 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 )
 
-// An entry that expires has two more entries. A release without expiry reads the entry like any other, and keeps it.
+// An entry that expires has two additional entries. A software release that does not support expiry reads the entry like
+// any other, and keeps it.
 //
-//	x/<key>         when, in Unix milliseconds, and a part of the value's hash
-//	e/<when><key>   nothing; it sorts the entries by time
+//	x/<key>         the expiry time in Unix milliseconds, followed by a truncated hash of the value
+//	e/<time><key>   no value; this index sorts the entries by their expiry time
 const (
 	PrefixExpires = "x/"
 	PrefixDue     = "e/"
-	instantSize   = 8
+	timeSize      = 8 // bytes of an encoded time
 
-	// SweepBatch is how many entries one transaction deletes.
+	// SweepBatch is the maximum number of entries that one cleanup transaction deletes.
 	SweepBatch = 1000
 )
 
 func expiresKey(key []byte) []byte   { return append([]byte(PrefixExpires), key...) }
 func dueKey(when, key []byte) []byte { return slices.Concat([]byte(PrefixDue), when, key) }
-func instant(t time.Time) []byte {
+func encodeTime(t time.Time) []byte {
 	return binary.BigEndian.AppendUint64(nil, uint64(max(0, t.UnixMilli())))
 }
 
-// valueHash names the value that expires. An older release may have replaced it by one that stays.
+// valueHash identifies the value to which an expiry applies. An older software release may have overwritten the value
+// without removing the expiry, and the new value must not expire.
 func valueHash(value []byte) []byte {
 	hash := sha256.Sum256(value)
 	return hash[:8]
 }
 
-// Set stores a value, which stays if expires is zero.
+// expiryApplies reports whether an expiry record is well-formed and was written for value.
+func expiryApplies(record, value []byte) bool {
+	return len(record) > timeSize && bytes.Equal(record[timeSize:], valueHash(value))
+}
+
+// Set stores a value with an expiry time. If expires is zero, the value does not expire.
 func Set(tx *persist.Tx, key, value []byte, expires time.Time) error {
-	if err := errors.Join(clearExpiry(tx, key), tx.Put(key, value)); err != nil || expires.IsZero() {
+	if err := errors.Join(clearExpiry(tx, key), tx.Put(key, value)); err != nil {
 		return err
 	}
-	when := instant(expires)
+	if expires.IsZero() {
+		return nil
+	}
+	when := encodeTime(expires)
 	return errors.Join(tx.Put(expiresKey(key), slices.Concat(when, valueHash(value))), tx.Put(dueKey(when, key), nil))
 }
 
@@ -53,14 +63,14 @@ func Unset(tx *persist.Tx, key []byte) error {
 	return errors.Join(clearExpiry(tx, key), tx.Delete(key))
 }
 
-// GetWithExpiry returns a value, and when it expires. That is the zero time if the value stays.
+// GetWithExpiry returns a value and its expiry time, which is zero if the value does not expire.
 func GetWithExpiry(tx *persist.Tx, key []byte) (value []byte, expires time.Time, err error) {
 	value, _, err = tx.Get(key)
-	record, _, rerr := tx.Get(expiresKey(key))
-	if len(record) > instantSize && bytes.Equal(record[instantSize:], valueHash(value)) {
+	record, _, recordErr := tx.Get(expiresKey(key))
+	if expiryApplies(record, value) {
 		expires = time.UnixMilli(int64(binary.BigEndian.Uint64(record)))
 	}
-	return value, expires, errors.Join(err, rerr)
+	return value, expires, errors.Join(err, recordErr)
 }
 
 // expiryOf returns when an entry expires, or the zero time.
@@ -69,7 +79,7 @@ func expiryOf(tx *persist.Tx, key []byte) (time.Time, error) {
 	if err != nil || !ok {
 		return time.Time{}, err
 	}
-	if len(record) <= instantSize {
+	if len(record) <= timeSize {
 		return time.Time{}, fmt.Errorf("%w: an expiry", wire.ErrFormat)
 	}
 	return time.UnixMilli(int64(binary.BigEndian.Uint64(record))), nil
@@ -80,22 +90,25 @@ func clearExpiry(tx *persist.Tx, key []byte) error {
 	if err != nil || when.IsZero() {
 		return err
 	}
-	return errors.Join(tx.Delete(dueKey(instant(when), key)), tx.Delete(expiresKey(key)))
+	return errors.Join(tx.Delete(dueKey(encodeTime(when), key)), tx.Delete(expiresKey(key)))
 }
 
-// dueKeys yields the sorting entries of all that has expired, the oldest first.
+// dueKeys yields the index keys (under PrefixDue) of all expired entries, the oldest first.
 func dueKeys(tx *persist.Tx, now time.Time) iter.Seq[[]byte] {
 	return func(yield func([]byte) bool) {
 		for key := range tx.Keys([]byte(PrefixDue)) {
 			when := key[len(PrefixDue):]
-			if len(when) <= instantSize || bytes.Compare(when[:instantSize], instant(now)) > 0 || !yield(key) {
+			if len(when) <= timeSize || bytes.Compare(when[:timeSize], encodeTime(now)) > 0 {
+				return
+			}
+			if !yield(key) {
 				return
 			}
 		}
 	}
 }
 
-// Expired reports whether an entry has expired.
+// Expired reports whether the store has any expired entry.
 func Expired(tx *persist.Tx, now time.Time) bool {
 	for range dueKeys(tx, now) {
 		return true
@@ -107,16 +120,17 @@ func Expired(tx *persist.Tx, now time.Time) bool {
 func Sweep(tx *persist.Tx, now time.Time) error {
 	n := 0
 	for due := range dueKeys(tx, now) {
-		if n++; n > SweepBatch {
+		n++
+		if n > SweepBatch {
 			break
 		}
-		key := due[len(PrefixDue)+instantSize:]
-		record, _, rerr := tx.Get(expiresKey(key))
-		value, there, err := tx.Get(key)
-		if there && len(record) > instantSize && bytes.Equal(record[instantSize:], valueHash(value)) {
+		key := due[len(PrefixDue)+timeSize:]
+		record, _, recordErr := tx.Get(expiresKey(key))
+		value, found, err := tx.Get(key)
+		if found && expiryApplies(record, value) {
 			err = tx.Delete(key)
 		}
-		if err := errors.Join(rerr, err, tx.Delete(expiresKey(key)), tx.Delete(due)); err != nil {
+		if err := errors.Join(recordErr, err, tx.Delete(expiresKey(key)), tx.Delete(due)); err != nil {
 			return err
 		}
 	}

@@ -2,14 +2,18 @@ package records
 
 import "github.com/claviger/claviger/enclave/persist"
 
-// prefixInterpreter begins with KeyCode. So every release deletes the interpreter together with the project.
+// prefixInterpreter starts with KeyCode, so that every software release deletes the interpreter together with the
+// project.
 const prefixInterpreter = KeyCode + "/python/"
 
-// Interpreter returns the archive of the Python interpreter that the project has last been deployed with, or nil.
-func Interpreter(tx *persist.Tx) ([]byte, error) { return getPieces(tx, numbered(prefixInterpreter)) }
+// Interpreter returns the archive of the Python interpreter with which the project was last deployed, or nil.
+func Interpreter(tx *persist.Tx) ([]byte, error) {
+	return getPieces(tx, numberedKeys(prefixInterpreter))
+}
 
-// PutInterpreter replaces the archive. Code without an interpreter has nil, and the last archive stays: 'claviger fn move' deploys
-// JavaScript for a while, and the project must be able to return.
+// PutInterpreter replaces the stored archive. For code that needs no interpreter, archive is nil, and the previous
+// archive is kept. That is because 'claviger fn move' temporarily deploys JavaScript, and the project must be able to
+// go back to its Python code afterwards.
 func PutInterpreter(tx *persist.Tx, archive []byte) error {
 	if archive == nil {
 		return nil
@@ -17,5 +21,5 @@ func PutInterpreter(tx *persist.Tx, archive []byte) error {
 	if err := DeleteAll(tx, prefixInterpreter); err != nil {
 		return err
 	}
-	return putPieces(tx, numbered(prefixInterpreter), archive)
+	return putPieces(tx, numberedKeys(prefixInterpreter), archive)
 }

@@ -13,28 +13,29 @@ import (
 	"github.com/claviger/claviger/internal/framing"
 )
 
-// A job is a call that nobody waits for. It stays in the store until it has ended. Its result takes its place in the transaction that has
-// its changes, so both happen together and once.
+// A job is an asynchronous call or one run of a schedule. It stays in the store until it has finished. The transaction
+// that commits the job's changes also replaces the job with its result, so both happen atomically and only once.
 const (
-	PrefixJob    = "j/" // then when it is due, and the invocation
-	PrefixArgs   = "a/" // then the invocation: the arguments, in pieces
-	PrefixResult = "d/" // then the invocation: the reply, in pieces that expire
-	PrefixRan    = "t/" // then the hash of a schedule → when it last ran, in Unix milliseconds
+	PrefixJob    = "j/" // + due time + invocation id → the Job
+	PrefixArgs   = "a/" // + invocation id → the job's arguments, in pieces
+	PrefixResult = "d/" // + invocation id → the job's reply, in pieces that expire
+	PrefixRan    = "t/" // + hash of a schedule → when it last ran, in Unix milliseconds
 
-	// ResultsKept is how long a result can be asked for.
+	// ResultsKept is how long the result of a job can be fetched.
 	ResultsKept = 24 * time.Hour
-	// MaxJobs is how many accepted calls of a project may wait.
+	// MaxJobs is the number of waiting jobs at which a project accepts no more asynchronous calls.
 	MaxJobs = 1000
-	// ClockSkew is how far the clocks of hosts may differ, without a schedule running twice.
+	// ClockSkew is how far the clocks of hosts may differ without causing a schedule to run twice.
 	ClockSkew = 5 * time.Minute
-	// longestPutOff is more than any job is put off. A job that is due later was put off by a wrong clock.
-	longestPutOff = 15 * time.Minute
+	// maxPostponement is longer than any delay by which a job is postponed. A job that is due even later was postponed
+	// by a host whose clock was wrong.
+	maxPostponement = 15 * time.Minute
 )
 
 // ErrTooManyJobs refuses a job beyond MaxJobs.
 var ErrTooManyJobs = errors.New("functions: the project's queue of asynchronous calls is full")
 
-// Job runs only while the code is in force that its caller has pinned.
+// Job is the stored form of a job. It runs only if the code that its caller has pinned is still the deployed code.
 type Job struct {
 	Function  string          `cbor:"1,keyasint"`
 	Code      wire.CodeHash   `cbor:"2,keyasint"`
@@ -43,34 +44,37 @@ type Job struct {
 	Trusted   []wire.CodeHash `cbor:"5,keyasint,omitempty"`
 	Caller    string          `cbor:"6,keyasint,omitempty"`
 	TellOwner bool            `cbor:"7,keyasint,omitempty"`
-	Schedule  string          `cbor:"8,keyasint,omitempty"`  // in place of a caller
-	Due       int64           `cbor:"9,keyasint,omitempty"`  // of the next try
+	Schedule  string          `cbor:"8,keyasint,omitempty"`  // set instead of Caller for a scheduled run
+	Due       int64           `cbor:"9,keyasint,omitempty"`  // when the next attempt is due, in Unix milliseconds
 	Host      []byte          `cbor:"10,keyasint,omitempty"` // the process that runs it
 	Fetched   bool            `cbor:"11,keyasint,omitempty"` // an attempt may have sent requests to other servers
-	Takeovers int             `cbor:"12,keyasint,omitempty"` // by other processes, since an attempt has last ended
-	RunOf     []byte          `cbor:"13,keyasint,omitempty"` // the key of its schedule
+	Takeovers int             `cbor:"12,keyasint,omitempty"` // how often other processes have taken it over since an attempt last ended
+	RunOf     []byte          `cbor:"13,keyasint,omitempty"` // the lastRunKey of its schedule
 
 	ID   wire.Invocation `cbor:"-"`
 	Args []byte          `cbor:"-"`
 }
 
-// Key is where the job is stored.
+// Key returns the job's key in the store. Keys sort by the time at which their jobs are due.
 func (j *Job) Key() []byte {
-	return append(binary.BigEndian.AppendUint64([]byte(PrefixJob), uint64(max(0, j.Accepted, j.Due))), j.ID[:]...)
+	due := max(0, j.Accepted, j.Due)
+	key := binary.BigEndian.AppendUint64([]byte(PrefixJob), uint64(due))
+	return append(key, j.ID[:]...)
 }
 
 func (j *Job) argsPrefix() string            { return PrefixArgs + string(j.ID[:]) }
 func resultPrefix(id wire.Invocation) string { return PrefixResult + string(id[:]) }
 
-// Put adds the job behind those that wait.
+// Put adds the job and its arguments to the queue.
 func (j *Job) Put(tx *persist.Tx) error {
 	if err := Put(tx, j.Key(), j); err != nil {
 		return err
 	}
-	return putPieces(tx, numbered(j.argsPrefix()), j.Args)
+	return putPieces(tx, numberedKeys(j.argsPrefix()), j.Args)
 }
 
-// Accept is Put, unless the store has the job or its result. A client sends a job again after a restart of the runtime.
+// Accept is like Put, but enforces MaxJobs, and does nothing if the store already has the job or its result. That happens
+// when a client sends the job again after a restart of the runtime.
 func (j *Job) Accept(tx *persist.Tx) error {
 	waits, count := Waiting(tx, j.ID)
 	switch {
@@ -82,50 +86,56 @@ func (j *Job) Accept(tx *persist.Tx) error {
 	return j.Put(tx)
 }
 
-// Delete forgets the job.
+// Delete removes the job and its arguments from the store.
 func (j *Job) Delete(tx *persist.Tx) error {
 	return errors.Join(tx.Delete(j.Key()), DeleteAll(tx, j.argsPrefix()))
 }
 
-// Waiting reports whether a job waits, and counts all that do.
+// Waiting reports whether the job with the given id is in the queue, and returns the length of the queue.
 func Waiting(tx *persist.Tx, id wire.Invocation) (waits bool, count int) {
 	for key := range tx.Keys([]byte(PrefixJob)) {
-		waits, count = waits || bytes.HasSuffix(key, id[:]), count+1
+		waits = waits || bytes.HasSuffix(key, id[:])
+		count++
 	}
 	return waits, count
 }
 
-// NextJob returns the first job that fits, or nil.
-func NextJob(tx *persist.Tx, fits func(*Job) bool) (*Job, error) {
+// NextJob returns the first job in the queue for which match returns true, or nil. The job's ID and Args are not yet set
+// when match is called.
+func NextJob(tx *persist.Tx, match func(*Job) bool) (*Job, error) {
 	for key, raw := range tx.Prefix([]byte(PrefixJob)) {
 		j, err := wire.DecodeOpen[Job](raw)
 		if err != nil {
 			return nil, err
 		}
-		if fits(&j) {
+		if match(&j) {
 			copy(j.ID[:], key[len(key)-wire.IDSize:])
-			j.Args, err = getPieces(tx, numbered(j.argsPrefix()))
+			j.Args, err = getPieces(tx, numberedKeys(j.argsPrefix()))
 			return &j, err
 		}
 	}
 	return nil, nil
 }
 
-// PutResult keeps a reply for ResultsKept.
+// PutResult stores the reply of a job for the duration of ResultsKept.
 func PutResult(tx *persist.Tx, id wire.Invocation, reply *wire.ReplyMessage, now time.Time) error {
 	tx.Exceed(Reserve / 4)
 	raw, err := wire.Codec.Marshal(reply)
+	if err != nil {
+		return err
+	}
 	for i, piece := range slices.Collect(slices.Chunk(raw, persist.MaxValue)) {
-		if err == nil {
-			err = Set(tx, numbered(resultPrefix(id))(i), piece, now.Add(ResultsKept))
+		key := numberedKeys(resultPrefix(id))(i)
+		if err := Set(tx, key, piece, now.Add(ResultsKept)); err != nil {
+			return err
 		}
 	}
-	return err
+	return nil
 }
 
 // Result returns the reply of a job that has ended, or nil.
 func Result(tx *persist.Tx, id wire.Invocation) (*wire.ReplyMessage, error) {
-	raw, err := getPieces(tx, numbered(resultPrefix(id)))
+	raw, err := getPieces(tx, numberedKeys(resultPrefix(id)))
 	if err != nil || raw == nil {
 		return nil, err
 	}
@@ -133,17 +143,19 @@ func Result(tx *persist.Tx, id wire.Invocation) (*wire.ReplyMessage, error) {
 	return &reply, err
 }
 
-// ranKey names a schedule. A schedule that has changed is a new one.
-func ranKey(s *wire.Schedule) []byte {
+// lastRunKey returns the key that holds the time of a schedule's last run. A modified schedule gets another key, and so
+// counts as a new one.
+func lastRunKey(s *wire.Schedule) []byte {
 	hash := sha256.Sum256(framing.Fields("claviger/functions/schedule/v1", []byte(s.String()), []byte(s.Function), wire.ScheduleArgs(s)))
 	return append([]byte(PrefixRan), hash[:16]...)
 }
 
-// ForgetOtherSchedules deletes the last runs of schedules that are no longer in force. So deployments cannot make a full store grow.
+// ForgetOtherSchedules deletes the last-run times of all schedules that are not in inForce. Otherwise repeated
+// deployments could make a full store grow.
 func ForgetOtherSchedules(tx *persist.Tx, inForce []wire.Schedule) (err error) {
 	keys := slices.Collect(tx.Keys([]byte(PrefixRan)))
 	for i := range inForce {
-		kept := ranKey(&inForce[i])
+		kept := lastRunKey(&inForce[i])
 		keys = slices.DeleteFunc(keys, func(key []byte) bool { return bytes.Equal(key, kept) })
 	}
 	for _, key := range keys {
@@ -152,39 +164,55 @@ func ForgetOtherSchedules(tx *persist.Tx, inForce []wire.Schedule) (err error) {
 	return err
 }
 
-// Enqueue adds one job if a schedule is due, however many were missed. It adds none while the run before waits, so a full store can take it.
-// It returns when the schedule is due next.
+// Enqueue adds one job if a schedule is due, however many runs were missed, and returns when the schedule is due next. It
+// adds no job while the previous run is still in the queue. That bounds the growth, so Enqueue may exceed the limit of a
+// full store.
 //
-// A new schedule begins to count now. So does one whose last run is in the future, because somebody has turned the clock back. With several
-// hosts, the clock of the one before may be ahead by ClockSkew.
+// A new schedule starts counting from now. So does a schedule whose last run lies in the future, because the clock must
+// have been turned back. With several hosts, a last run up to ClockSkew in the future is still valid, because the clock
+// of the host that recorded it may be ahead.
 func Enqueue(tx *persist.Tx, s *wire.Schedule, code wire.CodeHash, now time.Time, host []byte, severalHosts bool) (next time.Time, err error) {
 	tx.Exceed(AnyExcess)
 	timetable, err := wire.Timetable(s)
 	if err != nil {
 		return next, err
 	}
-	key := ranKey(s)
+	key := lastRunKey(s)
 	last, _, err := tx.Get(key)
 	if err != nil {
 		return next, err
 	}
-	if len(last) == instantSize {
-		ran := time.UnixMilli(int64(binary.BigEndian.Uint64(last)))
-		if next = timetable.Next(ran.UTC()); next.After(now) && (!ran.After(now) || (severalHosts && ran.Sub(now) <= ClockSkew)) {
+
+	if len(last) == timeSize {
+		lastRun := time.UnixMilli(int64(binary.BigEndian.Uint64(last)))
+		inFuture := lastRun.After(now)
+		clockTurnedBack := inFuture && (!severalHosts || lastRun.Sub(now) > ClockSkew)
+		next = timetable.Next(lastRun.UTC())
+		if next.After(now) && !clockTurnedBack {
 			return next, nil
 		}
-		waiting, err := NextJob(tx, func(j *Job) bool {
-			return bytes.Equal(j.RunOf, key) && j.Code == code && j.Due < now.Add(longestPutOff).UnixMilli()
+
+		previousRun, err := NextJob(tx, func(j *Job) bool {
+			return bytes.Equal(j.RunOf, key) && j.Code == code && j.Due < now.Add(maxPostponement).UnixMilli()
 		})
 		if err != nil {
 			return next, err
 		}
-		if waiting == nil && !ran.After(now) {
-			j := Job{Function: s.Function, Code: code, Accepted: now.UnixMilli(), Schedule: s.String(), RunOf: key, Host: host, ID: wire.NewInvocation(), Args: wire.ScheduleArgs(s)}
+		if previousRun == nil && !inFuture {
+			j := Job{
+				Function: s.Function,
+				Code:     code,
+				Accepted: now.UnixMilli(),
+				Schedule: s.String(),
+				RunOf:    key,
+				Host:     host,
+				ID:       wire.NewInvocation(),
+				Args:     wire.ScheduleArgs(s),
+			}
 			if err := j.Put(tx); err != nil {
 				return next, err
 			}
 		}
 	}
-	return timetable.Next(now.UTC()), tx.Put(key, instant(now))
+	return timetable.Next(now.UTC()), tx.Put(key, encodeTime(now))
 }

@@ -10,86 +10,104 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 )
 
-// Functions get keys of their project and of their code. The cluster derives them, and they must never change. So a rotation copies them into the
-// project's store, before their version can be retired.
+// Functions can obtain a key of their project and a key of their code. The cluster derives these keys, and they must
+// never change. So a rotation copies them into the project's store before their key version can be retired.
 const (
-	KeyDerived      = "s/derived" // the first version that is not copied; without it, the version that the store began with
-	prefixInherited = "v/"        // then a number → that version of the project's key, from before a handover or a move
+	// KeyDerived holds the lowest key version that has not been copied, and that the cluster therefore still derives. If
+	// the entry is missing, that is the version with which the store was created.
+	KeyDerived = "s/derived"
+
+	prefixInherited = "v/"        // + version → that version of the project's key, from before a handover or a migration
 	keyShift        = "v/shift"   // see KeyShift
-	prefixVersion   = "s/key/"    // then the id that names the project's key, and a version → that key
-	PrefixKeyRecord = "s/record/" // then the name of a key → its workloadkeys.Record as JSON; only for a project without data
-	PrefixCodeKey   = "k/"        // then a code hash → the key of that code; empty while the cluster derives it
+	prefixVersion   = "s/key/"    // + the id that names the project's key + version → the copy of that key
+	PrefixKeyRecord = "s/record/" // + key name → its workloadkeys.Record as JSON; only for projects with "data: none"
+	PrefixCodeKey   = "k/"        // + code hash → the copy of that code's key; empty while the cluster still derives it
 )
 
 // KeySize is the size of a key that functions get, in bytes.
 const KeySize = 32
 
-// RetiredKey stands for a key whose version was retired before a rotation could copy it.
+// RetiredKey is stored in place of a key whose version was retired before a rotation could copy it.
 var RetiredKey = []byte{0}
 
 // IsRetired reports whether a stored key is RetiredKey.
 func IsRetired(key []byte) bool { return len(key) == len(RetiredKey) }
 
-// InheritedKey is where a version of the project's key is that another runtime or host has derived.
+// InheritedKey returns the store key for a version of the project's key that was derived for another runtime or host.
 func InheritedKey(version uint64) []byte {
 	return strconv.AppendUint([]byte(prefixInherited), version, 10)
 }
 
-// KeyShift returns how far the versions of the project's key are ahead of the runtime's. A project can bring more versions than its new runtime has.
-// The next rotation must still give a key that nobody has had, and that the owner has not chosen.
+// KeyShift returns by how much the version numbers of the project's key are ahead of those of the runtime's keys. A
+// migrated project can bring more versions than its new runtime has. The shift ensures that the next rotation still
+// yields a key that nobody has had before, and that the owner has not chosen.
 func KeyShift(tx *persist.Tx) (uint64, error) {
 	shift, _, err := Get[uint64](tx, []byte(keyShift))
 	return shift, err
 }
 
-// InheritKeys stores the keys of a project that has moved here. Versions begin with 1. Newest is the newest version of the runtime.
-func InheritKeys(tx *persist.Tx, named wire.ProjectID, projectKey []byte, versions [][]byte, newest uint64) error {
-	err := errors.Join(tx.Put([]byte(KeyAdopted), projectKey), Put(tx, []byte(keyShift), max(uint64(len(versions)), newest)-newest))
-	for i := 0; err == nil && i < len(versions); i++ {
-		version, key := uint64(i)+1, versions[i]
-		if err = tx.Put(InheritedKey(version), key); err == nil && version <= newest && !IsRetired(key) { // for hosts of an earlier release
-			err = tx.Put(ProjectKeyCopy(named, version), key)
+// InheritKeys stores the keys of a project that has migrated here. The first element of versions is version 1 of the
+// project's key. The argument newest is the newest key version of this runtime.
+func InheritKeys(tx *persist.Tx, keyID wire.ProjectID, projectKey []byte, versions [][]byte, newest uint64) error {
+	shift := max(uint64(len(versions)), newest) - newest
+	if err := errors.Join(tx.Put([]byte(KeyAdopted), projectKey), Put(tx, []byte(keyShift), shift)); err != nil {
+		return err
+	}
+	for i, key := range versions {
+		version := uint64(i) + 1
+		if err := tx.Put(InheritedKey(version), key); err != nil {
+			return err
+		}
+		if version > newest || IsRetired(key) {
+			continue
+		}
+		// This second copy is for hosts that run an earlier software release.
+		if err := tx.Put(ProjectKeyCopy(keyID, version), key); err != nil {
+			return err
 		}
 	}
-	return err
+	return nil
 }
 
-// ForgetInheritedKeys deletes the copies that InheritKeys has made. They are system keys, which FinishDeletion leaves.
-func ForgetInheritedKeys(tx *persist.Tx, named wire.ProjectID) error {
+// ForgetInheritedKeys deletes the copies of the project's key if InheritKeys has written to the store. They are system
+// entries, which FinishDeletion would leave in place.
+func ForgetInheritedKeys(tx *persist.Tx, keyID wire.ProjectID) error {
 	if !Any(tx, keyShift) {
 		return nil
 	}
-	return DeleteAll(tx, string(ProjectKeyCopies(named)))
+	return DeleteAll(tx, string(ProjectKeyCopies(keyID)))
 }
 
-// ProjectKeyName is the name of the project's key in the cluster.
-func ProjectKeyName(named wire.ProjectID) string { return "functions/project/" + named.String() }
+// ProjectKeyName returns the name of the project's key in the cluster.
+func ProjectKeyName(keyID wire.ProjectID) string { return "functions/project/" + keyID.String() }
 
-// CodeKeyName is the name of the key of one version of the code.
+// CodeKeyName returns the name, in the cluster, of the key of one code version.
 func CodeKeyName(id wire.ProjectID, code wire.CodeHash) string {
 	return "functions/code/" + id.String() + "/" + code.String()
 }
 
-// ProjectKeyCopies is the prefix of the copies of a project's key.
-func ProjectKeyCopies(named wire.ProjectID) []byte { return append([]byte(prefixVersion), named[:]...) }
+// ProjectKeyCopies returns the prefix under which the copies of a project's key are stored.
+func ProjectKeyCopies(keyID wire.ProjectID) []byte { return append([]byte(prefixVersion), keyID[:]...) }
 
-// ProjectKeyCopy is where one version is copied to.
-func ProjectKeyCopy(named wire.ProjectID, version uint64) []byte {
-	return binary.BigEndian.AppendUint64(ProjectKeyCopies(named), version)
+// ProjectKeyCopy returns the store key for the copy of one version of the project's key.
+func ProjectKeyCopy(keyID wire.ProjectID, version uint64) []byte {
+	return binary.BigEndian.AppendUint64(ProjectKeyCopies(keyID), version)
 }
 
-// CodeKeyCopy is where the key of a version of the code is copied to.
+// CodeKeyCopy returns the store key for the copy of a code version's key.
 func CodeKeyCopy(code wire.CodeHash) []byte { return append([]byte(PrefixCodeKey), code[:]...) }
 
-// ProjectKeyID returns the id that names the project's key. A project without data has the same key in all its branches.
-func ProjectKeyID(tx *persist.Tx, id, named wire.ProjectID) (wire.ProjectID, error) {
+// ProjectKeyID returns the id that names the key which the project's functions get. Usually that is storeKeyID, which
+// differs for each branch (see catalog.BranchOf). A project with "data: none" that also runs at other sites has the same
+// key in all its branches, so it uses the project's id.
+func ProjectKeyID(tx *persist.Tx, id, storeKeyID wire.ProjectID) (wire.ProjectID, error) {
 	if beside, err := tx.Has([]byte(KeyBeside)); err != nil || beside {
 		return id, err
 	}
-	return named, nil
+	return storeKeyID, nil
 }
 
-// DerivedVersion returns the version that a key has if the store has no copy of it.
+// DerivedVersion returns the version at which the cluster derives a key of which the store has no copy.
 func DerivedVersion(tx *persist.Tx) (uint64, error) {
 	raw, _, err := tx.Get([]byte(KeyDerived))
 	if err != nil {
@@ -102,28 +120,20 @@ func DerivedVersion(tx *persist.Tx) (uint64, error) {
 	return max(stats.FirstKeyVersion, 1), err
 }
 
-// NoteCode remembers code that was in force. Its owner may deploy it again after a rotation, and its key must then be the same.
+// NoteCode records that a code version has been deployed, so that the next rotation copies its key. The owner may deploy
+// that code again after the rotation, and it must then get the same key.
 func NoteCode(tx *persist.Tx, code wire.CodeHash) error {
-	if there, err := tx.Has(CodeKeyCopy(code)); err != nil || there {
+	if noted, err := tx.Has(CodeKeyCopy(code)); err != nil || noted {
 		return err
 	}
 	return tx.Put(CodeKeyCopy(code), nil)
 }
 
-// Codes returns the versions of the code that are in force, were in force, or have data of their own.
+// Codes returns the code versions that are deployed, have been deployed, or have private data.
 func Codes(tx *persist.Tx) (map[wire.CodeHash]bool, error) {
 	found := map[wire.CodeHash]bool{}
 	for _, prefix := range []string{PrefixCode, prefixRelease, prefixOrigin, PrefixCodeKey} {
-		for after, more := []byte(nil), true; more; {
-			more = false
-			for key := range tx.KeysAfter([]byte(prefix), after) {
-				if after, more = key, true; len(key) >= len(prefix)+len(wire.CodeHash{}) {
-					found[wire.CodeHash(key[len(prefix):])] = true
-					after = append(key[:len(prefix)+len(wire.CodeHash{})], lastKey...) // skips the other keys of this code
-				}
-				break
-			}
-		}
+		collectCodes(tx, prefix, found)
 	}
 	d, err := Deployment(tx)
 	if len(d.Owner) > 0 {
@@ -132,5 +142,29 @@ func Codes(tx *persist.Tx) (map[wire.CodeHash]bool, error) {
 	return found, err
 }
 
-// lastKey sorts behind all that can follow a prefix.
-var lastKey = bytes.Repeat([]byte{0xff}, persist.MaxKey)
+// collectCodes adds to found each code hash that directly follows prefix in a key. It reads only one key per hash.
+func collectCodes(tx *persist.Tx, prefix string, found map[wire.CodeHash]bool) {
+	hashEnd := len(prefix) + len(wire.CodeHash{})
+	var after []byte
+	for {
+		key, ok := firstKeyAfter(tx, prefix, after)
+		if !ok {
+			return
+		}
+		after = key
+		if len(key) >= hashEnd {
+			found[wire.CodeHash(key[len(prefix):])] = true
+			after = append(key[:hashEnd], maxKeySuffix...) // skip the other keys of this code
+		}
+	}
+}
+
+func firstKeyAfter(tx *persist.Tx, prefix string, after []byte) (key []byte, ok bool) {
+	for key := range tx.KeysAfter([]byte(prefix), after) {
+		return key, true
+	}
+	return nil, false
+}
+
+// maxKeySuffix sorts after everything that can follow a prefix in a key.
+var maxKeySuffix = bytes.Repeat([]byte{0xff}, persist.MaxKey)

@@ -9,45 +9,67 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 )
 
-// The owner's log has an entry for each scheduled call, and for each call whose caller agrees. The oldest entries make room for new ones.
+// The owner's log has an entry for each scheduled call, and for each call whose caller has agreed to be logged. When the
+// log reaches a limit, its oldest entries are deleted.
 const (
-	PrefixLog     = "l/" // then the entry's number
+	PrefixLog     = "l/" // + the entry's number → the entry as JSON
 	MaxLogEntries = 1000
 	MaxLogBytes   = 1 << 20
-	// leastLogBytes is what the log keeps in a full store.
-	leastLogBytes = 16 << 10
+	// minLogBytes is the size down to which a full store trims the log.
+	minLogBytes = 16 << 10
 )
 
-// AppendLog numbers the entries and stores them. In a full store they take the place of older ones. Call it last, because it lifts the
-// transaction's limit.
+// AppendLog numbers the entries and stores them. In a full store they replace older entries. AppendLog must be called
+// after the transaction's other changes, because it may lift the transaction's size limit.
 func AppendLog(tx *persist.Tx, entries ...wire.LogEntry) error {
-	var sizes []int
-	var keys [][]byte
-	total, last, before := 0, uint64(0), tx.Bytes()
-	full := false
+	bytesBefore := tx.Bytes()
+	var (
+		keys       [][]byte // of all entries, the oldest first
+		sizes      []int    // of their values
+		total      int      // the sum of sizes
+		lastNumber uint64
+	)
 	for key, entry := range tx.Prefix([]byte(PrefixLog)) {
-		keys, sizes, total = append(keys, key), append(sizes, len(entry)), total+len(entry)
-		last = binary.BigEndian.Uint64(key[len(PrefixLog):])
+		keys = append(keys, key)
+		sizes = append(sizes, len(entry))
+		total += len(entry)
+		lastNumber = binary.BigEndian.Uint64(key[len(PrefixLog):])
 	}
+
+	storeFull := false
 	for _, e := range entries {
-		last++
-		e.Number = last
+		lastNumber++
+		e.Number = lastNumber
 		raw, err := json.Marshal(e)
 		if err != nil {
 			return err
 		}
-		key := binary.BigEndian.AppendUint64([]byte(PrefixLog), last)
-		if err = tx.Put(key, raw); errors.Is(err, persist.ErrTooLarge) {
+		key := binary.BigEndian.AppendUint64([]byte(PrefixLog), lastNumber)
+		err = tx.Put(key, raw)
+		if errors.Is(err, persist.ErrTooLarge) {
+			storeFull = true
 			tx.Exceed(AnyExcess)
-			full, err = true, tx.Put(key, raw)
+			err = tx.Put(key, raw)
 		}
 		if err != nil {
 			return err
 		}
-		keys, sizes, total = append(keys, key), append(sizes, len(raw)), total+len(raw)
+		keys = append(keys, key)
+		sizes = append(sizes, len(raw))
+		total += len(raw)
 	}
-	for i := 0; len(keys)-i > MaxLogEntries || total > MaxLogBytes || (full && tx.Bytes() > before && total > leastLogBytes && i < len(keys)-1); i++ {
-		if err := tx.Delete(keys[i]); err != nil {
+
+	// Delete the oldest entries while the log exceeds its limits, or while it makes a full store grow.
+	for i, key := range keys {
+		remaining := len(keys) - i
+		overLimit := remaining > MaxLogEntries || total > MaxLogBytes
+		growsFullStore := storeFull && tx.Bytes() > bytesBefore
+		canShrink := total > minLogBytes && remaining > 1
+		mustDelete := overLimit || (growsFullStore && canShrink)
+		if !mustDelete {
+			break
+		}
+		if err := tx.Delete(key); err != nil {
 			return err
 		}
 		total -= sizes[i]
@@ -55,7 +77,7 @@ func AppendLog(tx *persist.Tx, entries ...wire.LogEntry) error {
 	return nil
 }
 
-// ReadLog returns the entries behind a number.
+// ReadLog returns the entries whose number is greater than after.
 func ReadLog(tx *persist.Tx, after uint64) (entries []wire.LogEntry, err error) {
 	for key, raw := range tx.Prefix([]byte(PrefixLog)) {
 		if binary.BigEndian.Uint64(key[len(PrefixLog):]) <= after {

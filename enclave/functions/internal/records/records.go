@@ -1,5 +1,6 @@
-// Package records is the format of a project's store: which entry is under which key. Its functions read and change one transaction, or one
-// store, and know nothing of hosts and calls. Package history has the entries about states.
+// Package records defines the format of a project's store, that is, which entry is stored under which key. Its
+// functions work on one transaction or one store, and know nothing about hosts and calls. The entries that record the
+// store's history are defined in package history.
 package records
 
 import (
@@ -13,51 +14,55 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 )
 
-// Keys of a project's store. Each key of a function has a prefix, so no function reaches these.
+// Keys of a project's store. Every key that a function uses gets a data prefix (see Place), so functions cannot reach the
+// system entries.
 const (
 	prefixSystem = "s/"
 
 	KeyDeployment = "s/deployment"
-	KeyCode       = "s/code"    // in pieces; a project without it was deleted
-	KeyStrict     = "s/strict"  // the sequence number of the last deployment that is not engine.Bundle.Lenient
+	KeyCode       = "s/code"    // the code, in pieces; missing if the project was deleted
+	KeyStrict     = "s/strict"  // the sequence number of the last deployment that runs without engine.Bundle.Lenient
 	KeyOrder      = "s/order"   // the same for engine.Bundle.ByCodePoint
 	KeyEnv        = "s/env"     // the same for engine.Bundle.WithoutEnv
-	KeyAdopted    = "s/key"     // the functions' key, if it came from another runtime
-	KeyDeleted    = "s/deleted" // a deletion has begun and not ended
-	KeyBeside     = "s/beside"  // other hosts have the project, too, and it has no data
-	KeyReceipt    = "s/receipt" // of the register with the newest deployment, for a cluster that has lost it
-	KeyHalf       = "s/half"    // a handover has not copied everything
+	KeyAdopted    = "s/key"     // the project's key, if it was brought from another runtime
+	KeyDeleted    = "s/deleted" // present while a deletion is unfinished
+	KeyBeside     = "s/beside"  // present if the project has "data: none", and another site had it first
+	KeyReceipt    = "s/receipt" // the receipt of the register in package lastdeploy, in case the cluster loses that register
+	KeyHalf       = "s/half"    // present while a handover has not finished copying the store
 	KeyFormer     = "s/runtime" // the runtime before a handover, for which the deployment was signed
 
-	KeyHadData = "s/had-data" // the project has had a deployment with data before one without
+	KeyHadData = "s/had-data" // present if a deployment with "data: none" has replaced one with data
 
-	PrefixUser = "u/" // data that all code of the project shares
+	PrefixUser = "u/" // the data that all code of the project shares
 )
 
-// Reserve is how many bytes a store may have beyond its limit, so that a full project can move, and can follow a rotation.
-// Results of jobs may take a quarter of it.
+// Reserve is by how many bytes a store may exceed its size limit, so that even a full project can migrate and can
+// complete a key rotation. The results of jobs may use a quarter of it.
 const Reserve = 256 << 10
 
-// AnyExcess is for persist.Tx.Exceed. It is for records that have a small bound of their own, and that a full project needs to go on.
+// AnyExcess is the argument of persist.Tx.Exceed that lifts the size limit. Use it only for records whose size is small
+// and bounded, and without which a full project could not keep working.
 const AnyExcess = math.MaxUint32
 
-// markMoving stands before the deployment of a copy that is frozen, or that waits for pages. A host of an earlier release cannot parse that. So it
-// neither serves nor replaces the copy, and calls that it has begun find other code in force.
+// markMoving is prepended to the stored deployment while the project migrates, both in the frozen source copy and in the
+// target copy that waits for pages. A host with an earlier software release cannot parse the result. It therefore neither
+// serves nor replaces the copy, and calls that it has already started see that the deployment has changed.
 const markMoving = "moving:"
 
-// Moving reports whether the copy is frozen, or waits for pages.
+// Moving reports whether this copy of the project is stopped for a migration, as its source or as its target.
 func Moving(tx *persist.Tx) (bool, error) {
 	raw, _, err := tx.Get([]byte(KeyDeployment))
 	return bytes.HasPrefix(raw, []byte(markMoving)), err
 }
 
-// SetMoving stops a deployed copy, or lets it serve.
+// SetMoving stops a deployed copy of the project for a migration, or lets it serve again.
 func SetMoving(tx *persist.Tx, moving bool) error {
 	raw, _, err := tx.Get([]byte(KeyDeployment))
 	if err != nil {
 		return err
 	}
-	if raw = bytes.TrimPrefix(raw, []byte(markMoving)); moving {
+	raw = bytes.TrimPrefix(raw, []byte(markMoving))
+	if moving {
 		raw = append([]byte(markMoving), raw...)
 	}
 	return tx.Put([]byte(KeyDeployment), raw)
@@ -66,10 +71,10 @@ func SetMoving(tx *persist.Tx, moving bool) error {
 // HasEntries reports whether functions have stored anything.
 func HasEntries(tx *persist.Tx) bool { return Any(tx, PrefixUser) || Any(tx, PrefixCode) }
 
-// ErrHalf refuses an unfinished copy, which the machine's host could put in the store's place.
+// ErrHalf refuses the unfinished copy of a handover, which the untrusted host could substitute for the store.
 var ErrHalf = fmt.Errorf("%w: it is an incomplete copy", persist.ErrCorrupt)
 
-// Read returns what a function reads from a store.
+// Read calls read in a read-only transaction, and returns its result.
 func Read[T any](ctx context.Context, store *persist.Map, read func(*persist.Tx) (T, error)) (v T, err error) {
 	err = store.View(ctx, func(tx *persist.Tx) (err error) {
 		v, err = read(tx)
@@ -78,16 +83,17 @@ func Read[T any](ctx context.Context, store *persist.Map, read func(*persist.Tx)
 	return v, err
 }
 
-// Get decodes an entry that a later release may have written.
-func Get[T any](tx *persist.Tx, key []byte) (v T, there bool, err error) {
-	raw, there, err := tx.Get(key)
-	if err == nil && there {
-		v, err = wire.DecodeOpen[T](raw)
+// Get reads and decodes an entry. It ignores unknown fields, because a later software release may have written the entry.
+func Get[T any](tx *persist.Tx, key []byte) (v T, found bool, err error) {
+	raw, found, err := tx.Get(key)
+	if err != nil || !found {
+		return v, found, err
 	}
-	return v, there, err
+	v, err = wire.DecodeOpen[T](raw)
+	return v, true, err
 }
 
-// Put encodes an entry.
+// Put encodes v and stores it under key.
 func Put(tx *persist.Tx, key []byte, v any) error {
 	raw, err := wire.Codec.Marshal(v)
 	if err != nil {
@@ -96,7 +102,7 @@ func Put(tx *persist.Tx, key []byte, v any) error {
 	return tx.Put(key, raw)
 }
 
-// Any reports whether a key begins with the prefix.
+// Any reports whether any key starts with prefix.
 func Any(tx *persist.Tx, prefix string) bool {
 	for range tx.Keys([]byte(prefix)) {
 		return true
@@ -104,7 +110,8 @@ func Any(tx *persist.Tx, prefix string) bool {
 	return false
 }
 
-// Deployment returns the stored deployment, or the zero one. A deployment without an owner is left by a deletion.
+// Deployment returns the stored deployment, or the zero value if there is none. A deployment that has no owner is the
+// remainder of a deletion.
 func Deployment(tx *persist.Tx) (d wire.Deployment, err error) {
 	raw, ok, err := tx.Get([]byte(KeyDeployment))
 	if err != nil || !ok {
@@ -113,46 +120,70 @@ func Deployment(tx *persist.Tx) (d wire.Deployment, err error) {
 	return wire.Decode[wire.Deployment](bytes.TrimPrefix(raw, []byte(markMoving)))
 }
 
-// SequenceMark is the value of KeyStrict, KeyOrder and KeyEnv.
+// SequenceMark returns the value that KeyStrict, KeyOrder or KeyEnv has if it applies to the deployment d.
 func SequenceMark(d *wire.Deployment) []byte { return binary.BigEndian.AppendUint64(nil, d.Sequence) }
 
-// Installed is all that a store says of its deployment.
+// Installed is everything that a store records about its deployment.
 type Installed struct {
-	Deployment, Code                    []byte
+	Deployment, Code []byte
+	// These are the values of KeyStrict, KeyOrder, KeyEnv, KeyFormer and KeyReceipt.
 	Strict, Order, Env, Former, Receipt []byte
 	Secrets                             Secrets
 	KeyShift                            uint64
-	Adopted, Beside, Deleting           bool
-	Moving                              bool // the rest is not read then
+	// These say whether KeyAdopted, KeyBeside and KeyDeleted are present.
+	Adopted, Beside, Deleting bool
+	// Moving is the result of the function Moving. If it is set, only the boolean fields have been read.
+	Moving bool
 }
 
-// ReadInstalled reads it in one transaction, because each one asks the cluster if hosts share a database.
-func ReadInstalled(tx *persist.Tx) (is Installed, err error) {
-	half := false
-	for key, there := range map[string]*bool{KeyHalf: &half, KeyDeleted: &is.Deleting, KeyAdopted: &is.Adopted, KeyBeside: &is.Beside} {
-		if *there, err = tx.Has([]byte(key)); err != nil {
-			return is, err
+// ReadInstalled reads all of Installed in one transaction. When hosts share a database, every additional transaction
+// would cost a request to the cluster.
+func ReadInstalled(tx *persist.Tx) (installed Installed, err error) {
+	halfCopied := false
+	flags := map[string]*bool{
+		KeyHalf:    &halfCopied,
+		KeyDeleted: &installed.Deleting,
+		KeyAdopted: &installed.Adopted,
+		KeyBeside:  &installed.Beside,
+	}
+	for key, present := range flags {
+		*present, err = tx.Has([]byte(key))
+		if err != nil {
+			return installed, err
 		}
 	}
-	if half {
-		return is, ErrHalf
+	if halfCopied {
+		return installed, ErrHalf
 	}
-	if is.Moving, err = Moving(tx); err != nil || is.Moving {
-		return is, err
+	installed.Moving, err = Moving(tx)
+	if err != nil || installed.Moving {
+		return installed, err
 	}
-	if is.KeyShift, err = KeyShift(tx); err != nil {
-		return is, err
+
+	installed.KeyShift, err = KeyShift(tx)
+	if err != nil {
+		return installed, err
 	}
-	for key, value := range map[string]*[]byte{KeyDeployment: &is.Deployment, KeyStrict: &is.Strict, KeyOrder: &is.Order, KeyEnv: &is.Env, KeyFormer: &is.Former, KeyReceipt: &is.Receipt} {
-		if *value, _, err = tx.Get([]byte(key)); err != nil {
-			return is, err
+	values := map[string]*[]byte{
+		KeyDeployment: &installed.Deployment,
+		KeyStrict:     &installed.Strict,
+		KeyOrder:      &installed.Order,
+		KeyEnv:        &installed.Env,
+		KeyFormer:     &installed.Former,
+		KeyReceipt:    &installed.Receipt,
+	}
+	for key, value := range values {
+		*value, _, err = tx.Get([]byte(key))
+		if err != nil {
+			return installed, err
 		}
 	}
-	if is.Secrets, err = ReadSecrets(tx); err != nil {
-		return is, err
+	installed.Secrets, err = ReadSecrets(tx)
+	if err != nil {
+		return installed, err
 	}
-	is.Code, err = Code(tx)
-	return is, err
+	installed.Code, err = Code(tx)
+	return installed, err
 }
 
 // Receipt returns the value of KeyReceipt, or nil.
@@ -165,9 +196,9 @@ func Receipt(tx *persist.Tx) ([]byte, error) {
 func HasCode(tx *persist.Tx) (bool, error) { return tx.Has([]byte(KeyCode)) }
 
 // Code returns the deployed code, or nil.
-func Code(tx *persist.Tx) ([]byte, error) { return getPieces(tx, codePiece) }
+func Code(tx *persist.Tx) ([]byte, error) { return getPieces(tx, codePieceKey) }
 
-// PutCode replaces the code, and leaves the interpreter.
+// PutCode replaces the stored code. It keeps the interpreter, whose keys have the same prefix.
 func PutCode(tx *persist.Tx, code []byte) error {
 	for key := range tx.Keys([]byte(KeyCode)) {
 		if bytes.HasPrefix(key, []byte(prefixInterpreter)) {
@@ -177,23 +208,24 @@ func PutCode(tx *persist.Tx, code []byte) error {
 			return err
 		}
 	}
-	return putPieces(tx, codePiece, code)
+	return putPieces(tx, codePieceKey, code)
 }
 
-// codePiece keeps the first piece where the first release reads it.
-func codePiece(i int) []byte {
+// codePieceKey returns the key of piece i of the code. Piece 0 is under KeyCode itself, where the first software release
+// expects the code.
+func codePieceKey(i int) []byte {
 	if i == 0 {
 		return []byte(KeyCode)
 	}
 	return fmt.Appendf(nil, "%s/%d", KeyCode, i)
 }
 
-// numbered names pieces by a prefix and one byte.
-func numbered(prefix string) func(int) []byte {
+// numberedKeys returns a function that gives the key of piece i: the prefix, followed by i as one byte.
+func numberedKeys(prefix string) func(int) []byte {
 	return func(i int) []byte { return append([]byte(prefix), byte(i)) }
 }
 
-// putPieces stores data that may be larger than one value.
+// putPieces stores data that may be too large for one value, split into pieces. Empty data is stored as one empty piece.
 func putPieces(tx *persist.Tx, key func(int) []byte, data []byte) error {
 	for i := 0; i == 0 || len(data) > 0; i++ {
 		n := min(len(data), persist.MaxValue)
@@ -205,7 +237,7 @@ func putPieces(tx *persist.Tx, key func(int) []byte, data []byte) error {
 	return nil
 }
 
-// getPieces returns nil if there are none.
+// getPieces returns the data that putPieces has stored, or nil if there are no pieces.
 func getPieces(tx *persist.Tx, key func(int) []byte) (data []byte, err error) {
 	for i := 0; ; i++ {
 		piece, ok, err := tx.Get(key(i))
@@ -230,33 +262,42 @@ func DeleteAll(tx *persist.Tx, prefix string) error {
 	return nil
 }
 
-// Deleting reports whether a deletion has begun and not ended.
+// Deleting reports whether a deletion of the project has started and not yet finished.
 func Deleting(tx *persist.Tx) (bool, error) { return tx.Has([]byte(KeyDeleted)) }
 
-// FinishDeletion empties a store but for its deployment, if a deletion has begun. Several hosts may do that at a time. Each step looks for the
-// mark again, because there may be new data when the first host has finished.
+// FinishDeletion completes a deletion that has started. It deletes the project's data and its adopted key, and keeps the
+// other system entries, such as the deployment. Several hosts may do this concurrently.
 func FinishDeletion(ctx context.Context, store *persist.Map) error {
 	more, err := Read(ctx, store, Deleting)
 	for more && err == nil {
 		err = store.Update(ctx, func(tx *persist.Tx) (err error) {
-			if more, err = Deleting(tx); err != nil || !more {
-				return err
-			}
-			n := 0
-			for key := range tx.Keys(nil) {
-				if bytes.HasPrefix(key, []byte(prefixSystem)) && string(key) != KeyAdopted {
-					continue
-				}
-				if n++; n > SweepBatch {
-					return nil
-				}
-				if err := tx.Delete(key); err != nil {
-					return err
-				}
-			}
-			more = false
-			return tx.Delete([]byte(KeyDeleted)) // a later transaction could find the mark of another deletion
+			more, err = deleteBatch(tx)
+			return err
 		})
 	}
 	return err
+}
+
+// deleteBatch deletes up to SweepBatch entries for FinishDeletion, and reports whether more remain.
+func deleteBatch(tx *persist.Tx) (more bool, err error) {
+	// Check in every transaction, because another host may have finished the deletion, and there may be new data since.
+	deleting, err := Deleting(tx)
+	if err != nil || !deleting {
+		return false, err
+	}
+	n := 0
+	for key := range tx.Keys(nil) {
+		if bytes.HasPrefix(key, []byte(prefixSystem)) && string(key) != KeyAdopted {
+			continue
+		}
+		n++
+		if n > SweepBatch {
+			return true, nil
+		}
+		if err := tx.Delete(key); err != nil {
+			return false, err
+		}
+	}
+	// Remove the marker in this transaction, because a later one could find the marker of another deletion.
+	return false, tx.Delete([]byte(KeyDeleted))
 }

@@ -11,9 +11,10 @@ import (
 )
 
 const (
-	// PrefixSecret is followed by a name. It is outside of prefixSystem, so hosts that know no secrets also delete them with the project.
+	// PrefixSecret is followed by the name of a secret. It does not start with prefixSystem, so that hosts which do not
+	// support secrets still delete them with the project.
 	PrefixSecret = "secret/"
-	// keySecretChanges counts the changes of secrets, and outlasts a deletion.
+	// keySecretChanges counts the changes to the secrets. It survives a deletion of the project.
 	keySecretChanges = "s/secrets"
 )
 
@@ -24,8 +25,8 @@ type storedSecret struct {
 
 // Secrets are all secrets of a project in one state of its store.
 type Secrets struct {
-	Changes uint64
-	List    []wire.Secret     // by name
+	Changes uint64            // the result of SecretChanges
+	List    []wire.Secret     // sorted by name
 	Info    []wire.SecretInfo // in the same order
 }
 
@@ -58,7 +59,7 @@ func ReadSecrets(tx *persist.Tx) (s Secrets, err error) {
 		s.List = append(s.List, wire.Secret{Name: name, Value: stored.Value})
 		s.Info = append(s.Info, wire.SecretInfo{Name: name, Bytes: len(stored.Value), Changed: time.Unix(stored.Changed, 0).UTC()})
 	}
-	s.Changes, err = SecretChanges(tx) // also reports an error of the loop
+	s.Changes, err = SecretChanges(tx) // this also returns a read error that has ended the loop early
 	return s, err
 }
 
