@@ -19,49 +19,58 @@ import (
 	"github.com/claviger/claviger/internal/pause"
 )
 
-// A host counts its own pulses, and not time. So a host that was cut off does not take the others for gone when it is back.
+// A host measures the silence of others by counting its own heartbeats (see Pulse), and not by the clock. So a host
+// that was cut off does not consider the others dead when it comes back.
 const (
-	MissedGone    = 4  // pulses without a sign of life, after which others take over a host's work
-	MissedExpired = 24 // and after which they forget the host
+	// MissedGone is the number of missed heartbeats after which the others take over a host's work.
+	MissedGone = 4
+	// MissedExpired is the number of missed heartbeats after which they remove the host from the list.
+	MissedExpired = 24
 
-	probeEvery = time.Second // of a host that has not answered, or keeps a request for long
+	// probeInterval is the time between probes of a host that has stopped answering, or that is slow with a request.
+	probeInterval = time.Second
 
-	committerOf     = "commits" // what the hash for the committer is about
-	committerPulses = 3         // for which a committer is passed over after a failure
-	committerTries  = 2         // that a host passes over before it takes the fault for its own
+	// committerSubject is the subject for which highestRanked selects the committer, the host that commits for all.
+	committerSubject = "commits"
+	// committerPenaltyPulses is for how many heartbeats a committer is skipped after a failure.
+	committerPenaltyPulses = 3
+	// maxFailedCommitters is the number of skipped committers at which a host assumes that the fault is its own, and
+	// commits by itself.
+	maxFailedCommitters = 2
 )
 
-// reach is what this process has found when it last asked a member.
-type reach int
+// reachability is how a member responded when this process last contacted it.
+type reachability int
 
 const (
-	answers  reach = iota
-	declines       // it is about to end, or does not reach the database
-	isSilent       // it gave no answer
+	answering   reachability = iota
+	declining                // it is shutting down, or cannot reach the database
+	unreachable              // it did not respond
 )
 
-// member is another process of the site. members.mu guards the fields from beat on.
+// member is another process of the site.
 type member struct {
-	id        processID
-	address   string
-	questions batch.Group[question, verdict]
-	heard     *[numbersKept]uint64 // see member.repeats
+	id          processID
+	address     string
+	questions   batch.Group[question, verdict]
+	recentCalls *[recentCallsWindow]uint64 // see member.noteCallNumber
 
-	beat     uint64
-	missed   int // pulses of this process without a sign of life of the member
-	passed   int // pulses for which the member is not the committer
-	reach    reach
-	owns     bool // see memberRecord.Owns
-	replaced bool // see memberRecord.Replaced
+	// members.mu guards the fields below.
+	heartbeat        uint64 // its last memberRecord.Beat
+	missed           int    // heartbeats of this process since the member's last one
+	committerPenalty int    // heartbeats for which the member is still skipped as the committer
+	reach            reachability
+	acceptsRelays    bool // see memberRecord.Owns
+	replaced         bool // see memberRecord.Replaced
 }
 
-// members is the other processes of the site, as this one knows them.
+// members is this process's view of the other processes of the site.
 type members struct {
 	self  processID
 	peers *peers
 	log   *slog.Logger
 
-	ctx     context.Context // ends with stop
+	ctx     context.Context // cancelled by stop
 	cancel  context.CancelFunc
 	running sync.WaitGroup
 
@@ -75,8 +84,8 @@ func newMembers(self processID, p *peers, log *slog.Logger) *members {
 	return ms
 }
 
-// background runs f until stop.
-func (ms *members) background(f func(context.Context)) {
+// runInBackground runs f in a goroutine, with a context that stop cancels. After stop it does nothing.
+func (ms *members) runInBackground(f func(context.Context)) {
 	ms.mu.Lock()
 	defer ms.mu.Unlock()
 	if ms.ctx.Err() == nil {
@@ -97,8 +106,9 @@ func (ms *members) get(id processID) *member {
 	return ms.list[id]
 }
 
-// update takes over the list of hosts. It reports whether the live hosts have changed, and whether one has left.
-func (ms *members) update(hosts map[processID]memberRecord, pulsed bool) (changed, left bool) {
+// updateList applies the list of hosts from the hosts' store. The argument pulsed says that the list was read during a
+// heartbeat of this process. It reports whether the set of live hosts has changed, and whether a host has left it.
+func (ms *members) updateList(hosts map[processID]memberRecord, pulsed bool) (changed, left bool) {
 	ms.mu.Lock()
 	defer ms.mu.Unlock()
 	for id := range ms.list {
@@ -108,40 +118,57 @@ func (ms *members) update(hosts map[processID]memberRecord, pulsed bool) (change
 		}
 	}
 	for id, r := range hosts {
+		if id == ms.self {
+			continue
+		}
 		m := ms.list[id]
 		if m != nil && pulsed {
-			m.passed = max(0, m.passed-1)
+			m.committerPenalty = max(0, m.committerPenalty-1)
 		}
 		switch {
-		case id == ms.self:
 		case m == nil || m.address != r.Address:
-			m = &member{id: id, address: r.Address, beat: r.Beat, owns: r.Owns}
-			m.questions.Most, m.questions.Width = mostQuestions, requestsAtOnce
-			m.questions.Do = func(ctx context.Context, asks []question) ([]verdict, error) { return ms.peers.ask(ctx, m, asks) }
-			ms.list[id], changed = m, true
-		case m.beat != r.Beat:
+			m = ms.newMember(id, r)
+			ms.list[id] = m
+			changed = true
+		case m.heartbeat != r.Beat:
 			changed = changed || m.missed >= MissedGone
-			m.beat, m.missed, m.owns = r.Beat, 0, m.owns || r.Owns // an old host that ends sessions drops the field until the next pulse
+			m.heartbeat = r.Beat
+			m.missed = 0
+			// When a host with an older software release ends this member's sessions, it rewrites the record without
+			// the field Owns. The member's next heartbeat restores it.
+			m.acceptsRelays = m.acceptsRelays || r.Owns
 		case pulsed:
 			m.missed++
 			left = left || m.missed == MissedGone
 		}
-		if m != nil && m.replaced != r.Replaced {
-			m.replaced, changed = r.Replaced, true
+		if m.replaced != r.Replaced {
+			m.replaced = r.Replaced
+			changed = true
 		}
 	}
 	return changed || left, left
 }
 
-// expired reports whether a process has had the same beat for so long that it is forgotten.
-func (ms *members) expired(id processID, beat uint64) bool {
+func (ms *members) newMember(id processID, r memberRecord) *member {
+	m := &member{id: id, address: r.Address, heartbeat: r.Beat, acceptsRelays: r.Owns}
+	m.questions.Most = maxQuestions
+	m.questions.Width = maxConcurrentRequests
+	m.questions.Do = func(ctx context.Context, asks []question) ([]verdict, error) {
+		return ms.peers.askQuestions(ctx, m, asks)
+	}
+	return m
+}
+
+// isExpired reports whether a process has stayed at the given heartbeat for so long that it is to be removed from the
+// list.
+func (ms *members) isExpired(id processID, heartbeat uint64) bool {
 	ms.mu.Lock()
 	defer ms.mu.Unlock()
 	m := ms.list[id]
-	return m != nil && m.beat == beat && m.missed >= MissedExpired
+	return m != nil && m.heartbeat == heartbeat && m.missed >= MissedExpired
 }
 
-func (ms *members) alive(id []byte) bool {
+func (ms *members) isAlive(id []byte) bool {
 	if len(id) != len(processID{}) {
 		return false
 	}
@@ -151,14 +178,17 @@ func (ms *members) alive(id []byte) bool {
 	return processID(id) == ms.self || (m != nil && m.missed < MissedGone)
 }
 
+// These are filters for highestRanked.
+
 func anyMember(*member) bool         { return true }
 func notReplaced(m *member) bool     { return !m.replaced }
-func answeringMember(m *member) bool { return m.reach == answers }
-func possibleOwner(m *member) bool   { return m.reach == answers && m.owns }
+func answeringMember(m *member) bool { return m.reach == answering }
+func possibleOwner(m *member) bool   { return m.reach == answering && m.acceptsRelays }
 
-// first returns the live member that fits and has the highest hash for a subject. It returns nil if this process is ahead of all, or if none
-// fits. When a host comes or goes, only its share of the subjects changes hands.
-func (ms *members) first(subject []byte, withSelf bool, fits func(*member) bool) (best *member) {
+// highestRanked selects a host for a subject by rendezvous hashing, so that only a host's own share of the subjects is
+// reassigned when it joins or leaves. It returns the live, eligible member with the highest hash. It returns nil if
+// there is none, or if withSelf is set and this process ranks highest.
+func (ms *members) highestRanked(subject []byte, withSelf bool, eligible func(*member) bool) (best *member) {
 	rank := func(id processID) []byte {
 		hash := sha256.Sum256(append(id[:], subject...))
 		return append(hash[:8], id[:]...)
@@ -170,109 +200,123 @@ func (ms *members) first(subject []byte, withSelf bool, fits func(*member) bool)
 	ms.mu.Lock()
 	defer ms.mu.Unlock()
 	for id, m := range ms.list {
-		if m.missed >= MissedGone || !fits(m) {
+		if m.missed >= MissedGone || !eligible(m) {
 			continue
 		}
 		if r := rank(id); bytes.Compare(r, highest) > 0 {
-			best, highest = m, r
+			best = m
+			highest = r
 		}
 	}
 	return best
 }
 
-// silent reports whether a member has not answered its last question.
-func (ms *members) silent(m *member) bool {
+// isUnreachable reports whether a member has failed to respond to the last request.
+func (ms *members) isUnreachable(m *member) bool {
 	ms.mu.Lock()
 	defer ms.mu.Unlock()
-	return m.reach == isSilent
+	return m.reach == unreachable
 }
 
-// probe asks a member for a session, and notes how it answers. The member learns of this process in that way.
-func (ms *members) probe(ctx context.Context, m *member) (verdict, reach) {
+// probe asks a member for a session, and records how it responds. The request also makes this process known to the
+// member.
+func (ms *members) probe(ctx context.Context, m *member) (verdict, reachability) {
 	got, err := m.questions.Call(ctx, question{Do: askSession, By: ms.self})
 	switch {
-	case ctx.Err() != nil: // says nothing about the member
-		return verdict{}, declines
+	case ctx.Err() != nil: // the cancellation says nothing about the member, so nothing is recorded
+		return verdict{}, declining
 	case err != nil:
-		ms.note(m, isSilent, err)
-		return verdict{}, isSilent
+		ms.setReachability(m, unreachable, err)
+		return verdict{}, unreachable
 	case got[0].Code != "":
-		ms.note(m, declines, got[0].refusal())
-		return verdict{}, declines
+		ms.setReachability(m, declining, got[0].refusal())
+		return verdict{}, declining
 	}
-	ms.note(m, answers, nil)
-	return got[0], answers
+	ms.setReachability(m, answering, nil)
+	return got[0], answering
 }
 
-// note records how a member has answered. One that does not answer gets no requests, until a probe finds it back.
-func (ms *members) note(m *member, now reach, why error) {
+// setReachability records how a member has responded. A member that stops answering gets no more requests, and is
+// probed in the background until it answers again.
+func (ms *members) setReachability(m *member, reach reachability, cause error) {
 	ms.mu.Lock()
 	before := m.reach
-	m.reach = now
+	m.reach = reach
 	ms.mu.Unlock()
-	if now == isSilent && before != isSilent {
-		ms.log.Warn("another function host is unreachable: other hosts now serve its projects, and calls that use its sessions are refused", "address", m.address, "error", why)
+	if reach == unreachable && before != unreachable {
+		ms.log.Warn("another function host is unreachable: other hosts now serve its projects, and calls that use its sessions are refused",
+			"address", m.address, "error", cause)
 	}
-	if before != answers || now == answers {
+	stoppedAnswering := before == answering && reach != answering
+	if !stoppedAnswering {
 		return
 	}
-	ms.background(func(ctx context.Context) {
-		for pause.For(ctx, probeEvery) == nil && ms.get(m.id) == m {
-			if _, now := ms.probe(ctx, m); now == answers {
+	ms.runInBackground(func(ctx context.Context) {
+		for pause.For(ctx, probeInterval) == nil && ms.get(m.id) == m {
+			if _, reach := ms.probe(ctx, m); reach == answering {
 				return
 			}
 		}
 	})
 }
 
-// greet tells all members of this process. Otherwise they would go on serving its projects until their next pulse.
-func (ms *members) greet() {
+// announceSelf makes this process known to all members. Otherwise they would keep serving its projects until their next
+// heartbeat.
+func (ms *members) announceSelf() {
 	ms.mu.Lock()
 	all := slices.Collect(maps.Values(ms.list))
 	ms.mu.Unlock()
 	for _, m := range all {
-		ms.background(func(ctx context.Context) { _, _ = m.questions.Call(ctx, question{Do: askSession, By: ms.self}) })
+		ms.runInBackground(func(ctx context.Context) { _, _ = m.questions.Call(ctx, question{Do: askSession, By: ms.self}) })
 	}
 }
 
-// errNoCommits says that a process is of release 0.5.0, or has no registers.
+// errNoCommits reports that a process does not commit for others, because it runs software release 0.5.0, or has no
+// rollback registers.
 var errNoCommits = errors.New("functions: this host does not commit for other hosts")
 
-// committer returns the way to the process that makes the commits of all hosts, or nil if this one makes its own. Hosts need not agree on it.
-func (ms *members) committer() persist.Courier {
+// committerCourier returns the function that sends commits to the committer, or nil if this process should commit by
+// itself. It does no harm if hosts disagree about who the committer is.
+func (ms *members) committerCourier() persist.Courier {
 	failed := 0
-	m := ms.first([]byte(committerOf), true, func(m *member) bool {
-		if m.passed > 0 {
+	m := ms.highestRanked([]byte(committerSubject), true, func(m *member) bool {
+		if m.committerPenalty > 0 {
 			failed++
 		}
-		return m.passed == 0 && m.reach == answers
+		return m.committerPenalty == 0 && m.reach == answering
 	})
-	if m == nil || failed >= committerTries {
+	if m == nil || failed >= maxFailedCommitters {
 		return nil
 	}
 	return func(ctx context.Context, message []byte) ([]byte, error) {
 		reply, err := ms.peers.exchange(ctx, m, peerRequest{Commits: message})
-		if err == nil && len(reply.Commits) == 0 {
-			err = errNoCommits
+		if err == nil && len(reply.Commits) > 0 {
+			return reply.Commits, nil
 		}
-		if err != nil && ctx.Err() == nil {
-			ms.mu.Lock()
-			defer ms.mu.Unlock()
-			if m.passed == 0 && !errors.Is(err, errNoCommits) {
-				ms.log.Info("the function host that coordinates commits did not respond; using the next host temporarily", "address", m.address, "error", err)
-			}
-			m.passed = committerPulses
+		err = cmp.Or(err, errNoCommits)
+		if ctx.Err() == nil {
+			ms.penalizeCommitter(m, err)
 		}
 		return reply.Commits, err
 	}
 }
 
-func (ms *members) status() (list []status.PeerStatus) {
+// penalizeCommitter makes this process skip a member as the committer for the next few heartbeats.
+func (ms *members) penalizeCommitter(m *member, cause error) {
+	ms.mu.Lock()
+	defer ms.mu.Unlock()
+	if m.committerPenalty == 0 && !errors.Is(cause, errNoCommits) {
+		ms.log.Info("the function host that coordinates commits did not respond; using the next host temporarily", "address", m.address, "error", cause)
+	}
+	m.committerPenalty = committerPenaltyPulses
+}
+
+func (ms *members) peerStatuses() (list []status.PeerStatus) {
 	ms.mu.Lock()
 	defer ms.mu.Unlock()
 	for _, m := range ms.list {
 		s := status.PeerStatus{Address: m.address, Gone: m.missed >= MissedGone}
-		if m.missed > 1 { // one is the time between two pulses
+		if m.missed > 1 { // a single miss is normal, because the hosts' heartbeats are not synchronized
 			s.Silent = m.missed * int(Pulse/time.Second)
 		}
 		list = append(list, s)

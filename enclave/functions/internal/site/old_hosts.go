@@ -11,40 +11,47 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 )
 
-// oldHostCounts counts calls for hosts up to release 0.7.0, during an update. They know no owners, and ask one host about each caller with
-// limits. Later hosts count at the project's owner.
+// oldHostCounts enforces callers' limits on behalf of hosts up to software release 0.7.0, during an update. Those hosts
+// do not know about project owners, and instead ask one host about each call of a caller with limits. Later releases
+// count calls at the host that owns the project.
 type oldHostCounts struct {
-	mu      sync.Mutex // also guards member.heard
+	mu      sync.Mutex // also guards member.recentCalls
 	callers map[[32]byte]*oldHostCount
 }
 
 const (
-	mostCounted = 1 << 16          // callers
-	countKept   = 10 * time.Minute // longer than any call; its end may never be told
-	numbersKept = 1 << 13          // a question that more calls have overtaken may be refused
+	// maxCountedCallers is the number of callers at which all counts are reset.
+	maxCountedCallers = 1 << 16
+	// inFlightExpiry is longer than any call. A call stops counting after that time, because its end may never be
+	// reported.
+	inFlightExpiry = 10 * time.Minute
+	// recentCallsWindow is how many call numbers are remembered for each member. A question that arrives after more than
+	// this many later ones may be refused.
+	recentCallsWindow = 1 << 13
 )
 
+// oldHostCount is the usage of one caller.
 type oldHostCount struct {
 	calls    *rate.Limiter
 	inFlight map[wire.Invocation]oldHostCall
 }
 
 type oldHostCall struct {
-	by    *member // nil if the host does not say
+	by    *member // the host that runs the call; nil if it did not identify itself
 	since time.Time
 }
 
-// repeats notes the number of a call, and reports whether the member has asked about it before. The network can deliver a question twice, or
-// a beginning after its end.
-func (m *member) repeats(number uint64) bool {
+// noteCallNumber records the number of a call, and reports whether the member may have asked about that call before. The
+// network can deliver a question twice, or deliver the start of a call after its end.
+func (m *member) noteCallNumber(number uint64) (repeated bool) {
 	if m == nil || number == 0 {
 		return false
 	}
-	if m.heard == nil {
-		m.heard = new([numbersKept]uint64)
+	if m.recentCalls == nil {
+		m.recentCalls = new([recentCallsWindow]uint64)
 	}
-	before := m.heard[number%numbersKept]
-	m.heard[number%numbersKept] = max(before, number)
+	before := m.recentCalls[number%recentCallsWindow]
+	m.recentCalls[number%recentCallsWindow] = max(before, number)
 	return before >= number
 }
 
@@ -52,14 +59,16 @@ func (m *member) repeats(number uint64) bool {
 func (s *Shared) countForOldHost(ctx context.Context, q *question) *wire.CallError {
 	var by *member
 	if q.By != (processID{}) {
-		if by, _ = s.find(ctx, q.By); by == nil {
+		by, _ = s.findMember(ctx, q.By)
+		if by == nil {
 			return wire.Refuse(wire.CodeBusy, "the function host that enforces the caller's limits does not know this host; try again")
 		}
 	}
+
 	o := &s.counts
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.callers == nil || len(o.callers) >= mostCounted {
+	if o.callers == nil || len(o.callers) >= maxCountedCallers {
 		o.callers = map[[32]byte]*oldHostCount{}
 	}
 	c := o.callers[q.Caller]
@@ -71,13 +80,16 @@ func (s *Shared) countForOldHost(ctx context.Context, q *question) *wire.CallErr
 		c.calls = rate.NewLimiter(rate.Limit(float64(q.PerMinute)/60), q.PerMinute)
 	}
 	maps.DeleteFunc(c.inFlight, func(_ wire.Invocation, call oldHostCall) bool {
-		return time.Since(call.since) > countKept || (call.by != nil && !s.members.alive(call.by.id[:]))
+		return time.Since(call.since) > inFlightExpiry || (call.by != nil && !s.members.isAlive(call.by.id[:]))
 	})
+
 	_, inFlight := c.inFlight[q.Invocation]
-	switch repeated := by.repeats(q.Number); {
+	repeated := by.noteCallNumber(q.Number)
+	switch {
 	case q.Do == askEnd:
 		delete(c.inFlight, q.Invocation)
 	case inFlight:
+		// The call has already been counted.
 	case repeated:
 		return wire.Refuse(wire.CodeBusy, "a request between function hosts was duplicated or delayed; try again")
 	case q.AtOnce > 0 && len(c.inFlight) >= q.AtOnce:

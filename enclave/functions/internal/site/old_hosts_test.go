@@ -27,7 +27,7 @@ func TestOldHostOwnsNoProject(t *testing.T) {
 	n.joinOld()
 	s := n.join()
 	id := foreignProject(s)
-	if session, _ := s.Session(t.Context(), &id); session != s.sessions.Current() || s.owner(t.Context(), id) != nil {
+	if session, _ := s.Session(t.Context(), &id); session != s.sessions.Current() || s.ownerOf(t.Context(), id) != nil {
 		t.Error("callers of a new host depend on an old one")
 	}
 }
@@ -39,7 +39,7 @@ func askAbout(t *testing.T, old, counting *Shared, perMinute int) func(do string
 		self := old.sessions.self
 		q := question{Do: do, Invocation: wire.Invocation{call}, Caller: [32]byte{1}, PerMinute: perMinute, AtOnce: 1, By: self, Number: uint64(call)}
 		copy(q.Invocation[1:], self[:])
-		if got := must(old.peers.ask(t.Context(), memberOf(counting), []question{q}))[0]; got.Code != want {
+		if got := must(old.peers.askQuestions(t.Context(), memberOf(counting), []question{q}))[0]; got.Code != want {
 			t.Errorf("%s of call %d: %+v, want %q", do, call, got, want)
 		}
 	}
@@ -62,7 +62,7 @@ func TestCountsForOldHosts(t *testing.T) {
 		ask(askBegin, 5, wire.CodeRate)
 		time.Sleep(time.Minute)
 		ask(askBegin, 6, "")
-		time.Sleep(countKept + time.Second) // its end is never told
+		time.Sleep(inFlightExpiry + time.Second) // its end is never told
 		ask(askBegin, 7, "")
 	})
 }
@@ -80,10 +80,10 @@ func TestQuestionsAboutCallersCountOnce(t *testing.T) {
 
 func TestCallsEndWithAnOldHost(t *testing.T) {
 	for name, end := range map[string]func(old, counting *Shared) error{
-		"it has left": func(old, counting *Shared) error { _ = old.Close(); return counting.beat(t.Context()) },
+		"it has left": func(old, counting *Shared) error { _ = old.Close(); return counting.sendHeartbeat(t.Context()) },
 		"it has died": func(_, counting *Shared) (err error) {
 			for i := 0; i < MissedGone && err == nil; i++ {
-				err = counting.beat(t.Context())
+				err = counting.sendHeartbeat(t.Context())
 			}
 			return err
 		},

@@ -19,28 +19,30 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 )
 
-// Hosts ask each other over the network of their machines. They seal their messages with a key that only the runtime has.
+// Hosts send each other requests over the untrusted network. They encrypt these messages with a key that only the
+// runtime has.
 const (
 	PeersPath = "/v1/peers"
-	PeerTime  = 3 * time.Second // for an answer
+	PeerTime  = 3 * time.Second // the timeout of a request
 
-	mostQuestions  = 256                        // in one request
-	requestsAtOnce = 4                          // with questions to one host
-	maxPeerRequest = persist.MaxMessage + 1<<10 // bytes
-	maxPeerReply   = 512 << 10                  // bytes of the document
+	maxQuestions          = 256                        // in one request
+	maxConcurrentRequests = 4                          // requests with questions that may be in flight to one host
+	maxPeerRequest        = persist.MaxMessage + 1<<10 // bytes
+	maxPeerReply          = 512 << 10                  // bytes of the response body
 
 	requestLabel = "claviger/functions/peers/request/v1"
-	replyLabel   = "claviger/functions/peers/reply/v1" // then the request's nonce
+	replyLabel   = "claviger/functions/peers/reply/v1" // followed by the request's nonce
 )
 
-// What a host asks.
+// The kinds of question that a host can ask another.
 const (
-	askUse     = "use"     // take an invocation for a session of yours
+	askUse     = "use"     // accept an invocation for one of your sessions
 	askSession = "session" // give me a session for new calls
-	askBegin   = "begin"   // see oldHostCounts
-	askEnd     = "end"
+	askBegin   = "begin"   // count the start of a call; see oldHostCounts
+	askEnd     = "end"     // count the end of a call
 )
 
+// question is one item of a request to another host. Concurrent questions to the same host are sent in one batch.
 type question struct {
 	Do         string          `cbor:"1,keyasint"`
 	Session    wire.Session    `cbor:"2,keyasint"`
@@ -50,15 +52,15 @@ type question struct {
 	AtOnce     int             `cbor:"6,keyasint,omitempty"`
 	Final      bool            `cbor:"7,keyasint,omitempty"`  // see Site.Take
 	By         processID       `cbor:"8,keyasint"`            // the process that asks, or zero
-	Number     uint64          `cbor:"20,keyasint,omitempty"` // counts the calls that By has asked about; release 0.5.0 sends none
+	Number     uint64          `cbor:"20,keyasint,omitempty"` // numbers the calls that By has asked about; release 0.5.0 sends none
 }
 
-// verdict answers a question. An empty Code is yes.
+// verdict is the answer to a question. An empty Code means success.
 type verdict struct {
 	Code    wire.Code    `cbor:"1,keyasint,omitempty"`
 	Message string       `cbor:"2,keyasint,omitempty"`
 	Session wire.Session `cbor:"3,keyasint"`
-	Speaks  uint64       `cbor:"20,keyasint,omitempty"` // the revision of the host that gives the session
+	Speaks  uint64       `cbor:"20,keyasint,omitempty"` // the protocol revision of the host that issued the session
 }
 
 func (v *verdict) refusal() *wire.CallError {
@@ -70,13 +72,14 @@ func (v *verdict) refusal() *wire.CallError {
 
 func verdictOf(refused *wire.CallError) (v verdict) {
 	if refused != nil {
-		v.Code, v.Message = refused.Code, refused.Message
+		v.Code = refused.Code
+		v.Message = refused.Message
 	}
 	return v
 }
 
 type peerRequest struct {
-	To      processID       `cbor:"1,keyasint"` // a load balancer between hosts would reach another process
+	To      processID       `cbor:"1,keyasint"` // detects a load balancer between hosts, which could reach another process
 	Nonce   wire.Invocation `cbor:"2,keyasint"`
 	Asks    []question      `cbor:"3,keyasint"`
 	Commits []byte          `cbor:"9,keyasint,omitempty"` // for the committer
@@ -87,14 +90,16 @@ type peerReply struct {
 	Commits  []byte    `cbor:"9,keyasint,omitempty"`
 }
 
-func seal(key *keyring.Key, v any, label []byte) ([]byte, error) {
+// sealMessage encodes and encrypts a message for another host. The label is the associated data.
+func sealMessage(key *keyring.Key, v any, label []byte) ([]byte, error) {
 	raw, err := wire.Codec.Marshal(v)
 	nonce := make([]byte, chacha20poly1305.NonceSizeX, len(raw)+64)
 	_, _ = rand.Read(nonce) // never fails
 	return key.Peers.Seal(nonce, nonce, raw, label), err
 }
 
-func open[T any](key *keyring.Key, text string, label []byte) (v T, err error) {
+// openMessage decrypts and decodes a Base64-encoded result of sealMessage.
+func openMessage[T any](key *keyring.Key, text string, label []byte) (v T, err error) {
 	raw, err := wire.ParseBase64("a message between hosts", text)
 	if err != nil {
 		return v, err
@@ -115,53 +120,64 @@ type peers struct {
 	http http.Client
 }
 
-// idleConnections is how many connections to one host stay open. Each relayed request needs one.
+// idleConnections is how many idle connections to one host are kept open. Each concurrent relayed request needs a
+// connection.
 const idleConnections = 64
 
 func newPeers(keys *keyring.Ring, transport http.RoundTripper) *peers {
 	if transport == nil {
-		// A host closes idle connections after 30 seconds at the earliest. A request that meets that moment would have an unknown outcome.
+		// Hosts close idle connections after 30 seconds at the earliest. This side closes them sooner, because a
+		// request that is sent just as the other side closes the connection would have an unknown outcome.
 		transport = &http.Transport{MaxIdleConnsPerHost: idleConnections, IdleConnTimeout: 20 * time.Second, DisableCompression: true}
 	}
-	noRedirects := func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse } // the network decides no addresses
+	// The untrusted network must not be able to choose where a request goes.
+	noRedirects := func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
 	return &peers{keys, http.Client{Transport: transport, CheckRedirect: noRedirects}}
 }
 
 func newPost(ctx context.Context, to *member, path string, body io.Reader) (*http.Request, error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, strings.TrimSuffix(to.address, "/")+path, body)
-	if err == nil {
-		req.Header.Set("Content-Type", "application/json")
+	if err != nil {
+		return nil, err
 	}
-	return req, err
+	req.Header.Set("Content-Type", "application/json")
+	return req, nil
 }
 
-func (p *peers) ask(ctx context.Context, to *member, asks []question) ([]verdict, error) {
+func (p *peers) askQuestions(ctx context.Context, to *member, asks []question) ([]verdict, error) {
 	reply, err := p.exchange(ctx, to, peerRequest{Asks: asks})
-	if err == nil && len(reply.Verdicts) != len(asks) {
-		err = fmt.Errorf("%w: %d responses to %d requests", wire.ErrFormat, len(reply.Verdicts), len(asks))
+	if err != nil {
+		return reply.Verdicts, err
 	}
-	return reply.Verdicts, err
+	if len(reply.Verdicts) != len(asks) {
+		return reply.Verdicts, fmt.Errorf("%w: %d responses to %d requests", wire.ErrFormat, len(reply.Verdicts), len(asks))
+	}
+	return reply.Verdicts, nil
 }
 
-// exchange returns the reply that belongs to a request. A host that has noticed a rotation first refuses the old key. Then the request goes
-// again, as the network could repeat it.
+// exchange sends a request, and returns the reply that is bound to it. If the other host has noticed a rotation first,
+// it refuses the old key, and exchange sends the request again with the new one. That is safe, because the network
+// could repeat a request anyway.
 func (p *peers) exchange(ctx context.Context, to *member, m peerRequest) (peerReply, error) {
 	ctx, cancel := context.WithTimeout(ctx, PeerTime)
 	defer cancel()
-	m.To, m.Nonce = to.id, wire.NewInvocation()
+	m.To = to.id
+	m.Nonce = wire.NewInvocation()
 	key := p.keys.Newest()
-	reply, err := p.exchangeUnder(ctx, key, to, m)
+	reply, err := p.exchangeWithKey(ctx, key, to, m)
 	if problem, ok := errors.AsType[*wire.Problem](err); ok && problem.Code == wire.CodeCannotOpen {
-		_ = p.keys.Refresh(ctx) // after an error the refusal stands, unless another request has got the key
+		// The error does not matter: either there is a newer key now, possibly thanks to another request, or the
+		// refusal stands.
+		_ = p.keys.Refresh(ctx)
 		if newest := p.keys.Newest(); newest != key {
-			return p.exchangeUnder(ctx, newest, to, m)
+			return p.exchangeWithKey(ctx, newest, to, m)
 		}
 	}
 	return reply, err
 }
 
-func (p *peers) exchangeUnder(ctx context.Context, key *keyring.Key, to *member, m peerRequest) (reply peerReply, err error) {
-	sealed, err := seal(key, m, []byte(requestLabel))
+func (p *peers) exchangeWithKey(ctx context.Context, key *keyring.Key, to *member, m peerRequest) (reply peerReply, err error) {
+	sealed, err := sealMessage(key, m, []byte(requestLabel))
 	if err != nil {
 		return reply, err
 	}
@@ -189,27 +205,32 @@ func (p *peers) exchangeUnder(ctx context.Context, key *keyring.Key, to *member,
 	if err := wire.ParseDocument(raw, map[string]*string{"reply": &text}, true); err != nil {
 		return reply, err
 	}
-	return open[peerReply](key, text, append([]byte(replyLabel), m.Nonce[:]...))
+	return openMessage[peerReply](key, text, append([]byte(replyLabel), m.Nonce[:]...))
 }
 
-// openRequest takes the newest key only, because a build that a rotation has shut out still has the older ones.
+// openRequest decrypts a request from another host, and also returns the key that it used. It accepts only the newest
+// key version, because a revoked build still has the older ones. If that version does not fit, it asks the cluster once
+// for a newer one.
 func (p *peers) openRequest(ctx context.Context, body []byte) (m peerRequest, key *keyring.Key, err error) {
 	var text string
 	if err := wire.ParseDocument(body, map[string]*string{"request": &text}, false); err != nil {
 		return m, nil, err
 	}
-	for asked := false; ; asked = true {
-		key = p.keys.Newest()
-		if m, err = open[peerRequest](key, text, []byte(requestLabel)); asked || !errors.Is(err, wire.ErrCannotOpen) {
-			return m, key, err
-		}
-		if err := p.keys.CatchUp(ctx); err != nil {
-			return m, nil, err
-		}
+	key = p.keys.Newest()
+	m, err = openMessage[peerRequest](key, text, []byte(requestLabel))
+	if !errors.Is(err, wire.ErrCannotOpen) {
+		return m, key, err
 	}
+
+	if err := p.keys.CatchUp(ctx); err != nil {
+		return m, nil, err
+	}
+	key = p.keys.Newest()
+	m, err = openMessage[peerRequest](key, text, []byte(requestLabel))
+	return m, key, err
 }
 
-// ServePeer answers the body of a request to PeersPath with a sealed reply.
+// ServePeer handles the body of a request to PeersPath, and returns the encrypted reply.
 func (s *Shared) ServePeer(ctx context.Context, body []byte) ([]byte, error) {
 	m, key, err := s.peers.openRequest(ctx, body)
 	switch {
@@ -217,30 +238,31 @@ func (s *Shared) ServePeer(ctx context.Context, body []byte) ([]byte, error) {
 		return nil, err
 	case m.To != s.sessions.self:
 		return nil, fmt.Errorf("%w: the request reached the wrong process: each host needs its own address", wire.ErrFormat)
-	case len(m.Asks) > mostQuestions:
+	case len(m.Asks) > maxQuestions:
 		return nil, fmt.Errorf("%w: %d questions", wire.ErrTooLarge, len(m.Asks))
 	}
 	reply := peerReply{Verdicts: make([]verdict, len(m.Asks))}
 	if len(m.Commits) > 0 && s.Heads != nil {
-		if reply.Commits, err = s.Heads.Serve(ctx, m.Commits); err != nil {
+		reply.Commits, err = s.Heads.Serve(ctx, m.Commits)
+		if err != nil {
 			return nil, fmt.Errorf("%w: %w", wire.ErrFormat, err)
 		}
 	}
 	for i := range m.Asks {
-		reply.Verdicts[i] = s.answer(ctx, &m.Asks[i])
+		reply.Verdicts[i] = s.answerQuestion(ctx, &m.Asks[i])
 	}
-	return seal(key, reply, append([]byte(replyLabel), m.Nonce[:]...))
+	return sealMessage(key, reply, append([]byte(replyLabel), m.Nonce[:]...))
 }
 
-func (s *Shared) answer(ctx context.Context, q *question) verdict {
+func (s *Shared) answerQuestion(ctx context.Context, q *question) verdict {
 	switch q.Do {
 	case askUse:
-		return verdictOf(s.takeHere(ctx, q.Session, q.Invocation, q.Final))
+		return verdictOf(s.takeLocally(ctx, q.Session, q.Invocation, q.Final))
 	case askSession:
-		if q.By != (processID{}) && s.members.get(q.By) == nil { // it has just joined
-			s.members.background(func(ctx context.Context) { _, _ = s.find(ctx, q.By) })
+		if q.By != (processID{}) && s.members.get(q.By) == nil { // the sender must just have joined
+			s.members.runInBackground(func(ctx context.Context) { _, _ = s.findMember(ctx, q.By) })
 		}
-		if !s.willing() {
+		if !s.acceptsRequests() {
 			return verdict{Code: wire.CodeUnavailable, Message: "this host is shutting down, or cannot reach its database"}
 		}
 		return verdict{Session: s.sessions.Current(), Speaks: wire.Speaks}

@@ -24,7 +24,7 @@ func TestPeersAreTheRuntime(t *testing.T) {
 	n := newNetwork(t)
 	one, two := n.join(), n.join()
 	ask := func(from *peers, to *member) ([]verdict, error) {
-		return from.ask(t.Context(), to, []question{{Do: askUse, Session: two.sessions.Current(), Invocation: wire.NewInvocation()}})
+		return from.askQuestions(t.Context(), to, []question{{Do: askUse, Session: two.sessions.Current(), Invocation: wire.NewInvocation()}})
 	}
 	var first []byte
 	repeating := newPeers(one.sessions.keys, transport(func(r *http.Request) (*http.Response, error) {
@@ -57,7 +57,7 @@ func TestPeersFollowNoRedirect(t *testing.T) {
 		asked++
 		return &http.Response{StatusCode: http.StatusTemporaryRedirect, Header: http.Header{"Location": {"http://inside/"}}, Body: http.NoBody, Request: r}, nil
 	})
-	if _, err := s.peers.ask(t.Context(), memberOf(s), []question{{Do: askSession}}); err == nil || asked != 1 {
+	if _, err := s.peers.askQuestions(t.Context(), memberOf(s), []question{{Do: askSession}}); err == nil || asked != 1 {
 		t.Errorf("%d requests, %v", asked, err)
 	}
 }
@@ -72,10 +72,10 @@ func TestPeersAfterARotation(t *testing.T) {
 		if err := early.sessions.keys.Refresh(t.Context()); err != nil || late.sessions.keys.Newest() != old {
 			t.Fatal(err)
 		}
-		if _, err := late.peers.exchangeUnder(t.Context(), old, memberOf(early), peerRequest{To: early.sessions.self}); !cannotOpen(err) {
+		if _, err := late.peers.exchangeWithKey(t.Context(), old, memberOf(early), peerRequest{To: early.sessions.self}); !cannotOpen(err) {
 			t.Errorf("a shut-out build asks: %v", err)
 		}
-		if _, err := late.peers.ask(t.Context(), memberOf(early), []question{{Do: askSession}}); err != nil {
+		if _, err := late.peers.askQuestions(t.Context(), memberOf(early), []question{{Do: askSession}}); err != nil {
 			t.Errorf("the late host asks: %v", err)
 		}
 	})

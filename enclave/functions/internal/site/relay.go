@@ -16,37 +16,47 @@ import (
 	"github.com/claviger/claviger/internal/pause"
 )
 
-// One host owns each project, and the others relay its requests there as they came. Ownership is a hint: two hosts may both serve a project,
-// and the version behind the register decides between their commits.
+// Each project is served by one host, which this package calls its owner. The other hosts relay the project's requests
+// to it unchanged. Ownership is only a hint: two hosts may serve a project at the same time, and the version that the
+// rollback register protects then decides which of their commits succeeds.
 const (
-	// RelayHeader marks a relayed request, which is not relayed again. Its value is sealed. Otherwise a caller could choose the host, and so
-	// have its limits counted at each one.
+	// RelayHeader marks a relayed request, which must not be relayed again. Its value is authenticated. Otherwise a
+	// caller could choose the host that serves it, and use its limits once at each host.
 	RelayHeader = "Claviger-Relayed"
-	// AnyHostHeader is in the owner's response if the project needs no owner: it has no data, and no caller with limits.
+	// AnyHostHeader in the owner's response says that any host may serve the project, because it has no data and no
+	// caller with limits.
 	AnyHostHeader = "Claviger-Any-Host"
 
-	relayLabel  = "claviger/functions/relay/v1"
-	anyHostTime = time.Minute // for which a host relies on AnyHostHeader
-	mostAnyHost = 1 << 14     // projects
-	maxProblem  = 64 << 10    // bytes
+	relayLabel         = "claviger/functions/relay/v1"
+	anyHostTime        = time.Minute // how long a host relies on AnyHostHeader
+	maxAnyHostProjects = 1 << 14     // for how many projects it remembers that header
+	maxProblem         = 64 << 10    // bytes of an error response
 )
 
-// Answers to the caller.
+// These errors are sent to the client.
 var (
-	errDeclined  = &wire.Problem{Status: http.StatusServiceUnavailable, Code: wire.CodeUnavailable, Detail: "this host is shutting down, or cannot reach its database; try another host"}
-	errOwnerLost = &wire.Problem{Status: http.StatusBadGateway, Code: wire.CodeInternal, Detail: "the function host that serves the project did not respond; it is unknown whether the request ran"}
+	errDeclined = &wire.Problem{
+		Status: http.StatusServiceUnavailable,
+		Code:   wire.CodeUnavailable,
+		Detail: "this host is shutting down, or cannot reach its database; try another host",
+	}
+	errOwnerLost = &wire.Problem{
+		Status: http.StatusBadGateway,
+		Code:   wire.CodeInternal,
+		Detail: "the function host that serves the project did not respond; it is unknown whether the request ran",
+	}
 )
 
-// errNotTaken says that the owner has certainly not begun with a request.
-var errNotTaken = errors.New("functions: the host that serves the project did not accept the request")
+// errNotAccepted reports that the owner has certainly not started to process a request.
+var errNotAccepted = errors.New("functions: the host that serves the project did not accept the request")
 
-// owner returns the member that serves a project, or nil for this process.
-func (s *Shared) owner(ctx context.Context, id wire.ProjectID) *member {
-	m := s.members.first(id[:], s.willing(), possibleOwner)
-	if m == nil || s.anyHost.has(id) {
+// ownerOf returns the member that serves a project, or nil if this process does.
+func (s *Shared) ownerOf(ctx context.Context, id wire.ProjectID) *member {
+	m := s.members.highestRanked(id[:], s.acceptsRequests(), possibleOwner)
+	if m == nil || s.anyHost.contains(id) {
 		return nil
 	}
-	if here, _ := s.local.Known(ctx, id); here { // no other host has it yet
+	if inFiles, _ := s.local.Known(ctx, id); inFiles { // it has not migrated yet, so no other host can serve it
 		return nil
 	}
 	return m
@@ -54,60 +64,64 @@ func (s *Shared) owner(ctx context.Context, id wire.ProjectID) *member {
 
 // Elsewhere implements Site.
 func (s *Shared) Elsewhere(ctx context.Context, id wire.ProjectID) bool {
-	return s.owner(ctx, id) != nil
+	return s.ownerOf(ctx, id) != nil
 }
 
-// Relay implements Site. A request goes to the next owner only if the one before has certainly not taken it. Otherwise the next one would answer
-// wire.CodeStaleSession, and some clients would make the call a second time.
+// Relay implements Site. It tries the next owner only if the previous one has certainly not accepted the request.
+// Otherwise the next owner would answer wire.CodeStaleSession, and some clients would then make the call a second time.
 func (s *Shared) Relay(r *http.Request, id wire.ProjectID, body []byte, answer func(*http.Response)) (bool, error) {
-	if relayed, err := s.peers.relayed(r, id); err != nil {
+	alreadyRelayed, err := s.peers.isRelayed(r, id)
+	if err != nil {
 		return false, err
-	} else if relayed {
-		if here, _ := s.local.Known(r.Context(), id); !s.willing() && !here {
+	}
+	if alreadyRelayed {
+		inFiles, _ := s.local.Known(r.Context(), id)
+		if !s.acceptsRequests() && !inFiles {
 			return false, errDeclined
 		}
 		return false, nil
 	}
-	for len(body) > 0 { // each host can refuse an empty body
-		owner := s.owner(r.Context(), id)
+	if len(body) == 0 { // any host can refuse an empty body
+		return false, nil
+	}
+
+	for {
+		owner := s.ownerOf(r.Context(), id)
 		if owner == nil {
-			break
+			return false, nil
 		}
 		if err := r.Context().Err(); err != nil {
 			return false, err
 		}
-		err := relay(r, s.members, owner, id, body, func(resp *http.Response) {
+		err := relayToOwner(r, s.members, owner, id, body, func(resp *http.Response) {
 			if resp.Header.Get(AnyHostHeader) != "" {
 				s.anyHost.add(id)
 			}
 			answer(resp)
 		})
-		if !errors.Is(err, errNotTaken) {
+		if !errors.Is(err, errNotAccepted) {
 			return true, err
 		}
 	}
-	return false, nil
 }
 
-// relay sends a request to one owner.
-func relay(r *http.Request, ms *members, owner *member, id wire.ProjectID, body []byte, answer func(*http.Response)) error {
+// relayToOwner sends a request to one owner, and passes a successful response to answer.
+func relayToOwner(r *http.Request, ms *members, owner *member, id wire.ProjectID, body []byte, answer func(*http.Response)) error {
 	ctx, cancel := context.WithCancel(r.Context())
 	defer cancel()
-	// A call may take minutes, and a frozen host accepts connections. So a probe decides whether to wait on.
-	watch := time.AfterFunc(probeEvery, func() {
-		for {
-			if _, now := ms.probe(ctx, owner); now == isSilent || pause.For(ctx, probeEvery) != nil {
-				cancel()
-				return
-			}
-		}
+	// A call may take minutes, and a frozen host still accepts connections. So instead of a timeout, probes decide
+	// whether to keep waiting.
+	watch := time.AfterFunc(probeInterval, func() {
+		ms.probeUntilUnreachable(ctx, owner)
+		cancel()
 	})
 	defer watch.Stop()
 
 	sending := &revocableBody{rest: body}
-	resp, err := ms.peers.relay(ctx, owner, id, r.URL.EscapedPath(), sending)
-	// One lost answer must not move the project, because calls with the owner's sessions would fail at the next host.
-	lost := func() error {
+	resp, err := ms.peers.sendRelayed(ctx, owner, id, r.URL.EscapedPath(), sending)
+	// After a lost response, a probe decides whether the owner is unreachable. A single loss must not reassign the
+	// project, because calls with the owner's sessions would fail at the next host.
+	responseLost := func() error {
 		if ctx.Err() == nil {
 			ms.probe(ctx, owner)
 		}
@@ -115,12 +129,12 @@ func relay(r *http.Request, ms *members, owner *member, id wire.ProjectID, body 
 	}
 	if err != nil {
 		if !sending.revoke() {
-			return lost()
+			return responseLost()
 		}
 		if r.Context().Err() == nil {
-			ms.note(owner, isSilent, err)
+			ms.setReachability(owner, unreachable, err)
 		}
-		return errNotTaken
+		return errNotAccepted
 	}
 	defer resp.Body.Close()
 	if resp.StatusCode == http.StatusOK {
@@ -131,18 +145,30 @@ func relay(r *http.Request, ms *members, owner *member, id wire.ProjectID, body 
 	problem, _ := errors.AsType[*wire.Problem](wire.ParseProblem(resp.StatusCode, raw))
 	switch problem.Code {
 	case wire.CodeUnavailable:
-		ms.note(owner, declines, problem)
-		return errNotTaken
-	case wire.CodeUnknown: // from a proxy between the hosts
-		return lost()
+		ms.setReachability(owner, declining, problem)
+		return errNotAccepted
+	case wire.CodeUnknown: // the error comes from a proxy between the hosts
+		return responseLost()
 	}
 	return problem
 }
 
-func relayPurpose(id wire.ProjectID) []byte { return append([]byte(relayLabel), id[:]...) }
+// probeUntilUnreachable probes a member repeatedly, and returns when it does not respond or ctx ends.
+func (ms *members) probeUntilUnreachable(ctx context.Context, m *member) {
+	for {
+		if _, reach := ms.probe(ctx, m); reach == unreachable {
+			return
+		}
+		if err := pause.For(ctx, probeInterval); err != nil {
+			return
+		}
+	}
+}
 
-func (p *peers) relay(ctx context.Context, to *member, id wire.ProjectID, path string, body *revocableBody) (*http.Response, error) {
-	mark, err := seal(p.keys.Newest(), true, relayPurpose(id))
+func relayAssociatedData(id wire.ProjectID) []byte { return append([]byte(relayLabel), id[:]...) }
+
+func (p *peers) sendRelayed(ctx context.Context, to *member, id wire.ProjectID, path string, body *revocableBody) (*http.Response, error) {
+	mark, err := sealMessage(p.keys.Newest(), true, relayAssociatedData(id))
 	if err != nil {
 		return nil, err
 	}
@@ -155,28 +181,29 @@ func (p *peers) relay(ctx context.Context, to *member, id wire.ProjectID, path s
 	return p.http.Do(req)
 }
 
-// relayed reports whether another host of the runtime has sent a request here.
-func (p *peers) relayed(r *http.Request, id wire.ProjectID) (bool, error) {
+// isRelayed reports whether a request was relayed here by another host of the same runtime.
+func (p *peers) isRelayed(r *http.Request, id wire.ProjectID) (bool, error) {
 	mark := r.Header.Get(RelayHeader)
 	if mark == "" {
 		return false, nil
 	}
 	opens := func(key *keyring.Key) bool {
-		_, err := open[bool](key, mark, relayPurpose(id))
+		_, err := openMessage[bool](key, mark, relayAssociatedData(id))
 		return err == nil
 	}
 	if slices.ContainsFunc(p.keys.All(), opens) {
 		return true, nil
 	}
-	// The sender may have noticed a rotation first. If that stays open, the request is refused. Hosts must not pass it back and forth, and
-	// a caller can make the question fail by a crowd of false headers.
+	// The sender may have noticed a rotation first. If the cluster cannot be asked, refuse the request rather than
+	// treating it as not relayed. Hosts must not pass a request back and forth, and a caller can make CatchUp fail by
+	// sending many forged headers.
 	if err := p.keys.CatchUp(r.Context()); err != nil {
 		return false, err
 	}
 	return slices.ContainsFunc(p.keys.All(), opens), nil
 }
 
-// revocableBody knows whether the transport has begun to send it.
+// revocableBody is a request body that can be withdrawn as long as the transport has not started to read it.
 type revocableBody struct {
 	rest  []byte
 	state atomic.Int32
@@ -190,17 +217,19 @@ const (
 
 // Read implements io.Reader.
 func (b *revocableBody) Read(p []byte) (int, error) {
-	if b.state.CompareAndSwap(bodyUnread, bodyRead); b.state.Load() == bodyRevoked {
-		return 0, errNotTaken
+	b.state.CompareAndSwap(bodyUnread, bodyRead)
+	if b.state.Load() == bodyRevoked {
+		return 0, errNotAccepted
 	}
 	n := copy(p, b.rest)
-	if b.rest = b.rest[n:]; len(b.rest) == 0 {
+	b.rest = b.rest[n:]
+	if len(b.rest) == 0 {
 		return n, io.EOF
 	}
 	return n, nil
 }
 
-// revoke reports whether no byte was sent. None will be sent then.
+// revoke withdraws the body, and reports whether that was in time. If so, no byte of it has been or will be sent.
 func (b *revocableBody) revoke() bool { return b.state.CompareAndSwap(bodyUnread, bodyRevoked) }
 
 // anyHostProjects remembers the projects that this host may serve without being their owner.
@@ -212,20 +241,21 @@ type anyHostProjects struct {
 func (a *anyHostProjects) add(id wire.ProjectID) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.since == nil || len(a.since) >= mostAnyHost {
+	if a.since == nil || len(a.since) >= maxAnyHostProjects {
 		a.since = map[wire.ProjectID]time.Time{}
 	}
 	a.since[id] = time.Now()
 }
 
-func (a *anyHostProjects) has(id wire.ProjectID) bool {
+func (a *anyHostProjects) contains(id wire.ProjectID) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	since, ok := a.since[id]
 	return ok && time.Since(since) < anyHostTime
 }
 
-// NeedsOwner ends what an owner's AnyHostHeader has allowed. A later deployment may have data, or callers with limits.
+// NeedsOwner cancels the effect of an earlier AnyHostHeader for a project. That is necessary when a later deployment
+// has data, or callers with limits.
 func (s *Shared) NeedsOwner(id wire.ProjectID) {
 	s.anyHost.mu.Lock()
 	defer s.anyHost.mu.Unlock()

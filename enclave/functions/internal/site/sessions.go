@@ -10,131 +10,144 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 )
 
-// SessionCalls is how many invocations one session takes. The second half is for clients that keep an ended session for wire.AskAgain.
-// That is enough for 50,000 calls a second.
+// SessionCalls is how many invocations one session accepts. The next session starts when half of them are used. The
+// second half is for clients that keep using the previous session for up to wire.AskAgain, and is enough for 50,000
+// calls a second.
 const SessionCalls = 1 << 19
 
-// processID names one process of the runtime. It is random.
+// processID is the random id of one process of the runtime.
 type processID [8]byte
 
-// Sessions makes each invocation happen at most once. It knows the invocations of two sessions: the current one and the one before. A request
-// that names another session is refused. So memory is bounded, and no invocation is forgotten while its request could still pass.
+// Sessions protects against replay, so that each invocation runs at most once. It remembers the invocations of two
+// sessions, the current and the previous one, and refuses requests for any other session. That bounds its memory, and
+// no invocation is forgotten while its request could still be accepted.
 //
-// The id of a session is the encrypted id of its process, with a number. So each host of the runtime can tell whose a session is, and a replay
-// after a restart or to a clone names an unknown one.
+// A session id is the encryption of the process's id and a counter. So every host of the runtime can tell which process
+// issued a session, and a request that is replayed after a restart, or to a clone of the process, has an unknown
+// session.
 type Sessions struct {
 	keys  *keyring.Ring
 	self  processID
 	limit int
 
-	mu            sync.Mutex // guards the rest
-	made          uint32
-	current, last session
+	mu                sync.Mutex // guards the fields below
+	started           uint32     // how many sessions have been started
+	current, previous session
 }
 
 type session struct {
 	id      wire.Session
 	number  uint32
-	version uint64 // of the key that the id is under
+	version uint64 // the key version with which id is encrypted
 	seen    map[wire.Invocation]struct{}
 }
 
-// sessionName is what the id of a session says.
+// sessionName is the plaintext of a session id.
 type sessionName struct {
 	process processID
 	number  uint32
 }
 
-// NewSessions returns the sessions of a new process. Each takes up to limit invocations.
+// NewSessions returns the sessions of a new process. Each session accepts up to limit invocations.
 func NewSessions(keys *keyring.Ring, limit int) *Sessions {
 	s := &Sessions{keys: keys, limit: limit}
 	_, _ = rand.Read(s.self[:]) // never fails
-	s.advance()                 // no client learns this id, and the zero id matches nothing
-	s.advance()
+	// Start two sessions, so that the previous one does not have the zero id. No client learns the id of the first.
+	s.startNext()
+	s.startNext()
 	return s
 }
 
-// advance begins a session. The caller holds s.mu.
-func (s *Sessions) advance() {
+// startNext starts a new session, and forgets the previous one. The caller holds s.mu.
+func (s *Sessions) startNext() {
 	key := s.keys.Newest()
-	s.made++
-	s.last, s.current = s.current, session{number: s.made, version: key.Version, seen: map[wire.Invocation]struct{}{}}
+	s.started++
+	s.previous = s.current
+	s.current = session{number: s.started, version: key.Version, seen: map[wire.Invocation]struct{}{}}
+
+	// The id is one cipher block: the process id, the session's number, and four zero bytes that identify the right key.
 	id := s.current.id[:]
-	binary.BigEndian.PutUint32(id[copy(id, s.self[:]):], s.made)
+	n := copy(id, s.self[:])
+	binary.BigEndian.PutUint32(id[n:], s.started)
 	key.Sessions.Encrypt(id, id)
 }
 
-func readSession(key *keyring.Key, id wire.Session) (name sessionName, ok bool) {
+// decryptSessionID decrypts a session id, and reports whether it was encrypted with key.
+func decryptSessionID(key *keyring.Key, id wire.Session) (name sessionName, ok bool) {
 	key.Sessions.Decrypt(id[:], id[:])
-	name.number = binary.BigEndian.Uint32(id[copy(name.process[:], id[:]):])
+	n := copy(name.process[:], id[:])
+	name.number = binary.BigEndian.Uint32(id[n:])
 	return name, binary.BigEndian.Uint32(id[wire.IDSize-4:]) == 0
 }
 
-// giver finds out which process has given a session. Ours is false unless a process of this runtime has, under a live key. After an error the
-// session may be under a key that this host has not got yet.
-func (s *Sessions) giver(ctx context.Context, id wire.Session) (name sessionName, ours bool, err error) {
-	for asked := false; ; asked = true {
+// identifyIssuer finds out which process has issued a session. The result ours says that it was a process of this
+// runtime, using a live key version. If no version fits, identifyIssuer asks the cluster once for new ones. After an
+// error, the session may be encrypted with a version that this host does not have yet.
+func (s *Sessions) identifyIssuer(ctx context.Context, id wire.Session) (name sessionName, ours bool, err error) {
+	for refreshed := false; ; refreshed = true {
 		for _, key := range s.keys.All() {
-			if name, ours = readSession(key, id); ours {
+			name, ours = decryptSessionID(key, id)
+			if ours {
 				return name, true, nil
 			}
 		}
 		s.mu.Lock()
-		mine := id == s.current.id || id == s.last.id
+		mine := id == s.current.id || id == s.previous.id
 		s.mu.Unlock()
-		if asked || mine {
+		if refreshed || mine {
 			return name, false, err
 		}
 		err = s.keys.CatchUp(ctx) // another host may have noticed a rotation first
 	}
 }
 
-// Current returns the session for new requests. It is under the newest key, so that other hosts still know it after a retirement.
+// Current returns the session for new requests. Its id is encrypted with the newest key version, so that other hosts
+// still recognize it after older versions have been retired.
 func (s *Sessions) Current() wire.Session {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.current.version != s.keys.Newest().Version {
-		s.advance()
+		s.startNext()
 	}
 	return s.current.id
 }
 
-// newest returns the number of the current session.
-func (s *Sessions) newest() uint32 {
+// currentNumber returns the number of the current session.
+func (s *Sessions) currentNumber() uint32 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.made
+	return s.started
 }
 
-// renew gives new requests a session with a number above ended.
-func (s *Sessions) renew(ended uint32) {
+// renewIfEnded starts a new session if the number of the current one is not above ended.
+func (s *Sessions) renewIfEnded(ended uint32) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.current.number <= ended {
-		s.advance()
+		s.startNext()
 	}
 }
 
-// Use takes an invocation for a session of this process, once.
+// Use accepts an invocation for a session of this process, unless it has been accepted before.
 func (s *Sessions) Use(id wire.Session, invocation wire.Invocation) *wire.CallError {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	in := &s.current
-	if id == s.last.id {
-		in = &s.last
+	target := &s.current
+	if id == s.previous.id {
+		target = &s.previous
 	}
-	if id != in.id {
+	if id != target.id {
 		return wire.StaleSession()
 	}
-	if _, ok := in.seen[invocation]; ok {
+	if _, ok := target.seen[invocation]; ok {
 		return wire.Refuse(wire.CodeDuplicate, "the runtime has already accepted this invocation")
 	}
-	if len(in.seen) >= s.limit { // late requests have filled the old session
+	if len(target.seen) >= s.limit { // late requests have filled the previous session
 		return wire.StaleSession()
 	}
-	in.seen[invocation] = struct{}{}
-	if in == &s.current && len(in.seen) >= s.limit/2 {
-		s.advance()
+	target.seen[invocation] = struct{}{}
+	if target == &s.current && len(target.seen) >= s.limit/2 {
+		s.startNext()
 	}
 	return nil
 }

@@ -18,33 +18,36 @@ import (
 	"github.com/claviger/claviger/internal/pause"
 )
 
-// Pulse is the time between two signs of life of a host.
+// Pulse is the interval between two heartbeats of a host.
 const Pulse = 5 * time.Second
 
-// prefixMember begins the keys of the list of hosts in the hosts' store. Then comes a process, and the value is its memberRecord.
+// prefixMember is the prefix of the list of hosts in the hosts' store. It is followed by a processID, and the value is
+// that process's memberRecord.
 const prefixMember = "h/"
 
 type memberRecord struct {
 	Address string `cbor:"1,keyasint"`
-	Beat    uint64 `cbor:"2,keyasint"`           // counts its pulses
-	Ended   uint32 `cbor:"3,keyasint,omitempty"` // its sessions up to this number are over; see Shared.Take
-	// Owns says that the process takes relayed requests. Hosts up to release 0.7.0 get none, because they do not tell that they are about to end.
+	Beat    uint64 `cbor:"2,keyasint"`           // incremented by each heartbeat
+	Ended   uint32 `cbor:"3,keyasint,omitempty"` // its sessions up to this number have ended; see Shared.Take
+	// Owns says that the process accepts relayed requests. Hosts up to software release 0.7.0 get none, because they do
+	// not tell the others when they are shutting down.
 	Owns bool `cbor:"4,keyasint,omitempty"`
-	// Replaced says that a later process has its address, so it gets no schedules. Its next pulse ends that, if it lives after all.
+	// Replaced says that a newer process has the same address, so no schedules are assigned to this one. If it is alive
+	// after all, its next heartbeat clears the field.
 	Replaced bool `cbor:"5,keyasint,omitempty"`
 }
 
 func memberKey(id processID) []byte { return append([]byte(prefixMember), id[:]...) }
 
-// ErrLeaving says that the host is about to end.
+// ErrLeaving reports that the host is shutting down.
 var ErrLeaving = errors.New("functions: this host is shutting down")
 
 // Config is what a host needs to join a site.
 type Config struct {
 	Local     *Single
 	Table     persist.Table
-	Address   string            // at which other hosts reach this one
-	Transport http.RoundTripper // to other hosts; nil for the default
+	Address   string            // where other hosts can reach this one
+	Transport http.RoundTripper // for requests to other hosts; nil for the default
 }
 
 // Shared is the site of a host whose stores are in a Table.
@@ -60,15 +63,15 @@ type Shared struct {
 	anyHost  anyHostProjects
 	counts   oldHostCounts
 
-	mu       sync.Mutex // guards the rest
-	counters []byte     // see catalog.News
-	totals   catalog.Totals
-	trouble  error // of the last pulse
-	leaving  bool
-	joined   bool // the list of hosts has had this process
+	mu           sync.Mutex // guards the fields below
+	counters     []byte     // see catalog.News
+	totals       catalog.Totals
+	heartbeatErr error // the result of the last heartbeat
+	leaving      bool
+	joined       bool // this process has been in the list of hosts
 }
 
-// Join opens the hosts' store and adds this process to the list of hosts. Start must follow.
+// Join opens the hosts' store, and adds this process to the list of hosts. The caller must call Start afterwards.
 func Join(ctx context.Context, cfg Config) (*Shared, error) {
 	local := cfg.Local
 	table, err := catalog.OpenTable(ctx, &local.Config, cfg.Table, true)
@@ -78,21 +81,23 @@ func Join(ctx context.Context, cfg Config) (*Shared, error) {
 	s := &Shared{Table: table, local: local.Files, sessions: local.Sessions, address: cfg.Address, log: local.Logger}
 	s.peers = newPeers(local.Sessions.keys, cfg.Transport)
 	s.members = newMembers(local.Sessions.self, s.peers, s.log)
-	if table.Away = s.Away; table.Heads != nil {
-		table.Heads.HandOver(s.members.committer)
+	table.Away = s.Away
+	if table.Heads != nil {
+		table.Heads.HandOver(s.members.committerCourier)
 	}
-	if err := s.beat(ctx); err != nil {
+	if err := s.sendHeartbeat(ctx); err != nil {
 		s.members.stop()
 		return nil, errors.Join(fmt.Errorf("functions: joining the other hosts: %w", err), table.Store.Close())
 	}
 	return s, nil
 }
 
-// Start gives signs of life until Close. It calls wake for each project with work that becomes this host's.
+// Start sends heartbeats until Close or Stop. It calls wake for each project with background work that is assigned to
+// this host.
 func (s *Shared) Start(wake func(wire.ProjectID)) {
 	s.work.start(wake)
-	s.members.greet()
-	s.members.background(func(ctx context.Context) {
+	s.members.announceSelf()
+	s.members.runInBackground(func(ctx context.Context) {
 		ticks := time.NewTicker(Pulse)
 		defer ticks.Stop()
 		for {
@@ -100,17 +105,19 @@ func (s *Shared) Start(wake func(wire.ProjectID)) {
 			case <-ctx.Done():
 				return
 			case <-ticks.C:
-				s.noteTrouble(s.beat(ctx))
+				s.recordHeartbeatResult(s.sendHeartbeat(ctx))
 			}
 		}
 	})
 }
 
-func (s *Shared) noteTrouble(err error) {
+// recordHeartbeatResult stores the result of a heartbeat, and logs a warning when heartbeats start to fail.
+func (s *Shared) recordHeartbeatResult(err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
-	case err == nil || s.trouble != nil || errors.Is(err, context.Canceled):
+	case err == nil || s.heartbeatErr != nil || errors.Is(err, context.Canceled):
+		// There is no new problem to report.
 	case errors.Is(err, persist.ErrNoRoom):
 		s.log.Warn("the database is full: calls that write data are refused", "error", err)
 	case stores.IsNewer(err):
@@ -120,10 +127,10 @@ func (s *Shared) noteTrouble(err error) {
 	default:
 		s.log.Warn("this host cannot reach the database or the cluster: calls are refused as busy", "error", err)
 	}
-	s.trouble = err
+	s.heartbeatErr = err
 }
 
-// Stop ends the signs of life, and tells nobody.
+// Stop stops the heartbeats without removing this process from the list of hosts.
 func (s *Shared) Stop() { s.members.stop() }
 
 // Close implements Site.
@@ -137,7 +144,7 @@ func (s *Shared) Close() error {
 	return s.Store.Close()
 }
 
-// roster is what the hosts' store says of hosts and work.
+// roster is the list of hosts and the changes of the work index, as read from the hosts' store.
 type roster struct {
 	hosts map[processID]memberRecord
 	news  catalog.News
@@ -159,60 +166,89 @@ func (s *Shared) readRoster(tx *persist.Tx) (r roster, err error) {
 	return r, err
 }
 
-// beat gives a sign of life, and learns of the others.
-func (s *Shared) beat(ctx context.Context) error {
+// sendHeartbeat writes this process's heartbeat to the hosts' store, and reads the roster in the same transaction.
+func (s *Shared) sendHeartbeat(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, catalog.StoreTime)
 	defer cancel()
 	s.mu.Lock()
-	self, joined := s.sessions.self, s.joined
+	joined := s.joined
 	s.mu.Unlock()
+
 	var r roster
 	err := s.Store.Update(ctx, func(tx *persist.Tx) (err error) {
-		if r, err = s.readRoster(tx); err != nil {
+		r, err = s.readRoster(tx)
+		if err != nil {
 			return err
 		}
-		for id, record := range r.hosts {
-			if s.members.expired(id, record.Beat) {
-				delete(r.hosts, id)
-				err = errors.Join(err, tx.Delete(memberKey(id)))
-			} else if !joined && id != self && record.Address == s.address { // a host that restarts often would else own most schedules
-				record.Replaced = true
-				r.hosts[id], err = record, errors.Join(err, records.Put(tx, memberKey(id), record))
-			}
-		}
-		mine, listed := r.hosts[self]
-		if !listed && joined { // the others have taken this process for gone, and have told clients that its sessions are over
-			mine.Ended = s.sessions.newest()
-		}
-		r.hosts[self] = memberRecord{Address: s.address, Beat: mine.Beat + 1, Ended: mine.Ended, Owns: true}
-		return errors.Join(err, catalog.MakeCounters(tx), records.Put(tx, memberKey(self), r.hosts[self]))
+		return errors.Join(
+			s.updateOtherRecords(tx, r.hosts, joined),
+			s.updateOwnRecord(tx, r.hosts, joined),
+		)
 	})
-	if err == nil {
-		s.sessions.renew(r.hosts[self].Ended)
-		s.learn(r, true)
+	if err != nil {
+		return err
+	}
+	s.sessions.renewIfEnded(r.hosts[s.sessions.self].Ended)
+	s.applyRoster(r, true)
+	return nil
+}
+
+// updateOtherRecords removes expired processes, both from the store and from hosts. When this process joins, it also
+// marks the earlier processes with its address as replaced. Otherwise a host that restarts often would be listed many
+// times, and would be assigned most of the schedules.
+func (s *Shared) updateOtherRecords(tx *persist.Tx, hosts map[processID]memberRecord, joined bool) (err error) {
+	for id, record := range hosts {
+		isPredecessor := id != s.sessions.self && record.Address == s.address
+		if s.members.isExpired(id, record.Beat) {
+			delete(hosts, id)
+			err = errors.Join(err, tx.Delete(memberKey(id)))
+		} else if !joined && isPredecessor {
+			record.Replaced = true
+			hosts[id] = record
+			err = errors.Join(err, records.Put(tx, memberKey(id), record))
+		}
 	}
 	return err
 }
 
-// Refresh learns of the others between two pulses.
+// updateOwnRecord increments this process's heartbeat, both in the store and in hosts. It also creates the change
+// counters of the work index if they are missing.
+func (s *Shared) updateOwnRecord(tx *persist.Tx, hosts map[processID]memberRecord, joined bool) error {
+	self := s.sessions.self
+	own, listed := hosts[self]
+	if joined && !listed {
+		// The others have removed this process as dead, and have told clients that its sessions have ended.
+		own.Ended = s.sessions.currentNumber()
+	}
+	hosts[self] = memberRecord{Address: s.address, Beat: own.Beat + 1, Ended: own.Ended, Owns: true}
+	return errors.Join(catalog.MakeCounters(tx), records.Put(tx, memberKey(self), hosts[self]))
+}
+
+// Refresh reads the list of hosts and the changes of the work index now, without waiting for the next heartbeat.
 func (s *Shared) Refresh(ctx context.Context) error {
 	r, err := records.Read(ctx, s.Store, s.readRoster)
-	if err == nil {
-		s.learn(r, false)
+	if err != nil {
+		return err
 	}
-	return err
+	s.applyRoster(r, false)
+	return nil
 }
 
-func (s *Shared) learn(r roster, pulsed bool) {
+// applyRoster updates this process's view of the site. The argument pulsed says that the roster was read during a
+// heartbeat.
+func (s *Shared) applyRoster(r roster, pulsed bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.counters, s.totals, s.joined = r.news.Counters, r.news.Totals, s.joined || pulsed
-	changed, left := s.members.update(r.hosts, pulsed)
+	s.counters = r.news.Counters
+	s.totals = r.news.Totals
+	s.joined = s.joined || pulsed
+	changed, left := s.members.updateList(r.hosts, pulsed)
 	s.work.update(r.news.Parts, changed, left, s.Owns)
 }
 
-// find returns the member with an id, or nil. It also looks for one that has just joined.
-func (s *Shared) find(ctx context.Context, id processID) (*member, error) {
+// findMember returns the member with the given id, or nil. For an unknown id it first refreshes the list, because that
+// process may just have joined.
+func (s *Shared) findMember(ctx context.Context, id processID) (*member, error) {
 	if m := s.members.get(id); m != nil {
 		return m, nil
 	}
@@ -222,7 +258,8 @@ func (s *Shared) find(ctx context.Context, id processID) (*member, error) {
 	return s.members.get(id), err
 }
 
-// Locate implements catalog.Catalog. A project in this host's files moves into the Table first.
+// Locate implements catalog.Catalog. If the project is in this host's files, it first migrates the project into the
+// Table.
 func (s *Shared) Locate(ctx context.Context, id wire.ProjectID, mode catalog.Mode) (wire.ProjectID, error) {
 	if err := s.Receive(ctx, s.local, id); err != nil {
 		return id, err
@@ -236,29 +273,31 @@ func (*Shared) Shared() bool { return true }
 // Self implements Site.
 func (s *Shared) Self() []byte { return s.sessions.self[:] }
 
-// Owns implements Site. It goes by signs of life alone, so hosts agree on it also if they do not reach each other.
+// Owns implements Site. It depends only on the records in the hosts' store, so hosts agree on it even if they cannot
+// reach each other.
 func (s *Shared) Owns(id wire.ProjectID) bool {
-	return s.members.first(id[:], true, notReplaced) == nil
+	return s.members.highestRanked(id[:], true, notReplaced) == nil
 }
 
 // Alive implements Site.
-func (s *Shared) Alive(process []byte) bool { return s.members.alive(process) }
+func (s *Shared) Alive(process []byte) bool { return s.members.isAlive(process) }
 
 // Peers implements Site.
-func (s *Shared) Peers() []status.PeerStatus { return s.members.status() }
+func (s *Shared) Peers() []status.PeerStatus { return s.members.peerStatuses() }
 
-// Totals returns the totals as of the last pulse.
+// Totals returns the catalog's totals as of the last heartbeat or Refresh.
 func (s *Shared) Totals() catalog.Totals {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.totals
 }
 
-// Away implements Site. A Table without room can still be read. If the hosts' store was put back, each project finds out whether its own was.
+// Away implements Site. Two failures of a heartbeat do not count. A full Table can still be read. And if the hosts'
+// store was rolled back, each project finds out by itself whether its own store was rolled back too.
 func (s *Shared) Away() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.trouble == nil || errors.Is(s.trouble, persist.ErrNoRoom) || errors.Is(s.trouble, persist.ErrRolledBack) {
+	if s.heartbeatErr == nil || errors.Is(s.heartbeatErr, persist.ErrNoRoom) || errors.Is(s.heartbeatErr, persist.ErrRolledBack) {
 		return nil
 	}
 	return wire.ErrUnreached
@@ -271,18 +310,19 @@ func (s *Shared) Ready() error {
 	if s.leaving {
 		return ErrLeaving
 	}
-	return s.trouble
+	return s.heartbeatErr
 }
 
-// willing reports whether this process takes the requests of its projects.
-func (s *Shared) willing() bool { return s.Away() == nil && !errors.Is(s.Ready(), ErrLeaving) }
+// acceptsRequests reports whether this process is able and willing to serve the projects that it owns.
+func (s *Shared) acceptsRequests() bool { return s.Away() == nil && !errors.Is(s.Ready(), ErrLeaving) }
 
-// Leave implements Site. Close then ends no session that a client relies on.
+// Leave implements Site. It waits until clients no longer rely on this process's sessions, so that Close can end them
+// safely. It returns without waiting if there is no other live host.
 func (s *Shared) Leave(ctx context.Context) {
-	looking, cancel := context.WithTimeout(ctx, PeerTime)
+	refreshCtx, cancel := context.WithTimeout(ctx, PeerTime)
 	defer cancel()
-	_ = s.Refresh(looking) // the successor of this process may have started since the last pulse
-	if s.members.first(nil, false, anyMember) == nil {
+	_ = s.Refresh(refreshCtx) // the successor of this process may have started since the last heartbeat
+	if s.members.highestRanked(nil, false, anyMember) == nil {
 		return
 	}
 	s.mu.Lock()
@@ -291,11 +331,11 @@ func (s *Shared) Leave(ctx context.Context) {
 	_ = pause.For(ctx, wire.AskAgain+PeerTime)
 }
 
-// workShare finds the projects with work that this host looks after.
+// workShare tracks which of the projects with background work are assigned to this host.
 type workShare struct {
 	mu        sync.Mutex
-	wake      func(wire.ProjectID) // nil before start
-	all, mine [catalog.WorkParts]catalog.WorkPart
+	wake      func(wire.ProjectID)                // nil before start
+	all, mine [catalog.WorkParts]catalog.WorkPart // the whole work index, and the part that is assigned to this host
 }
 
 func (w *workShare) start(wake func(wire.ProjectID)) {
@@ -309,8 +349,9 @@ func (w *workShare) start(wake func(wire.ProjectID)) {
 	}
 }
 
-// update looks through the parts that have changed, and through all if the hosts have changed. It wakes the projects that are new here. After
-// a host has left it wakes all, because any of them may have jobs of that host.
+// update recomputes the assignment for the partitions that have changed, or for all of them if the set of hosts has
+// changed. It wakes the projects that are newly assigned to this host, or have a new deployment. After a host has left,
+// it wakes all assigned projects, because any of them may have jobs of that host.
 func (w *workShare) update(parts map[int]catalog.WorkPart, hostsChanged, hostLeft bool, owns func(wire.ProjectID) bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -322,12 +363,14 @@ func (w *workShare) update(parts map[int]catalog.WorkPart, hostsChanged, hostLef
 		}
 		before := w.mine[n]
 		w.mine[n] = catalog.WorkPart{}
-		for id, deployment := range w.all[n] {
+		for id, sequence := range w.all[n] {
 			if !owns(id) {
 				continue
 			}
-			w.mine[n][id] = deployment
-			if was, ok := before[id]; w.wake != nil && (hostLeft || !ok || was != deployment) {
+			w.mine[n][id] = sequence
+			previousSequence, wasMine := before[id]
+			isNew := !wasMine || previousSequence != sequence
+			if w.wake != nil && (hostLeft || isNew) {
 				w.wake(id)
 			}
 		}

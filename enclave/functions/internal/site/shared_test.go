@@ -126,7 +126,7 @@ func TestLostAnswerMovesNoProject(t *testing.T) {
 			if relayed, err := s.Relay(httptest.NewRequest(http.MethodPost, "/call", nil), id, []byte("{}"), nil); !relayed || !errors.Is(err, errOwnerLost) {
 				t.Errorf("%s: relayed %v, %v", name, relayed, err)
 			}
-			if moved := s.owner(t.Context(), id) == nil; moved != dead {
+			if moved := s.ownerOf(t.Context(), id) == nil; moved != dead {
 				t.Errorf("%s: the owner is dead: %v; the project has moved: %v", name, dead, moved)
 			}
 		}
@@ -181,7 +181,7 @@ func TestAbandonedRequestChoosesNoHost(t *testing.T) {
 	if relayed, err := s.Relay(httptest.NewRequestWithContext(ctx, http.MethodPost, "/call", nil), id, []byte("{}"), nil); !relayed && err == nil {
 		t.Error("a host that is not the owner serves the request")
 	}
-	if s.owner(t.Context(), id) == nil {
+	if s.ownerOf(t.Context(), id) == nil {
 		t.Error("the project has moved")
 	}
 }

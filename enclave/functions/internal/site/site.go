@@ -1,5 +1,6 @@
-// Package site says where a function host's projects are, and which process does what. A site is one host with files ([Single]), or all hosts
-// of one database ([Shared]). The DESIGN.md of package functions has the reasons.
+// Package site decides where a function host's projects are stored, and which process serves them. A site is either one
+// host with local files ([Single]), or all hosts that share a database ([Shared]). In this package, the owner of a
+// project is the host that serves it. The DESIGN.md of package functions explains the design.
 package site
 
 import (
@@ -17,38 +18,42 @@ type Site interface {
 
 	// Shared reports whether other processes can change the stores.
 	Shared() bool
-	// Self names this process in jobs.
+	// Self returns the id of this process, as it is stored in jobs.
 	Self() []byte
-	// Owns reports whether this process looks after the project's schedules, and after jobs of processes that are gone.
+	// Owns reports whether this process runs the project's schedules, and takes over its jobs from processes that are
+	// gone.
 	Owns(id wire.ProjectID) bool
-	// Alive reports whether a process has given a sign of life lately.
+	// Alive reports whether a process has sent a heartbeat recently.
 	Alive(process []byte) bool
 
-	// Elsewhere reports whether Relay would pass on a caller's request now.
+	// Elsewhere reports whether Relay would currently forward a request for the project to another host.
 	Elsewhere(ctx context.Context, id wire.ProjectID) bool
-	// Relay passes a request to the project's owner, and gives the owner's response to answer. It returns false if this process must serve the
-	// request itself. After an error, this process must not serve it.
+	// Relay forwards a request to the project's owner, and passes the owner's response to answer. If it returns false
+	// and no error, this process must serve the request itself. After an error, this process must not serve it.
 	Relay(r *http.Request, id wire.ProjectID, body []byte, answer func(*http.Response)) (relayed bool, err error)
-	// Session returns a session for new requests. With a project, that is a session of its owner. Speaks is the highest revision of the
-	// protocol that both this process and the session's giver know.
+	// Session returns a session for new requests. If project is not nil, the session is one of that project's owner.
+	// The result speaks is the highest protocol revision that both this process and the session's issuer support.
 	Session(ctx context.Context, project *wire.ProjectID) (_ wire.Session, speaks uint64)
-	// Take takes an invocation once, whichever process has given its session. Ours says that a process of this runtime has given it.
+	// Take accepts an invocation at most once, whichever process has issued its session. The result ours says that the
+	// issuer is a process of this runtime.
 	//
-	// Final is for a request that clients send again after wire.CodeStaleSession. With that refusal, its session has ended for good.
+	// Set final for a request that clients send again after wire.CodeStaleSession. Take then returns that refusal only
+	// if the session has ended permanently, so that the first copy of the request can never run.
 	Take(ctx context.Context, session wire.Session, invocation wire.Invocation, final bool) (refused *wire.CallError, ours bool)
 
-	// Away returns wire.ErrUnreached while each call would wait in vain for the database or the cluster.
+	// Away returns wire.ErrUnreached while the database or the cluster is known to be unreachable, so that calls can
+	// fail fast.
 	Away() error
-	// Ready says why a load balancer should prefer other hosts.
+	// Ready returns nil if the host is ready, and otherwise the reason why a load balancer should prefer other hosts.
 	Ready() error
 	// Peers describes the other hosts.
 	Peers() []status.PeerStatus
-	// Leave lets other hosts take over, and returns when callers have had the time to go there.
+	// Leave lets other hosts take over, and returns when callers have had time to switch to them.
 	Leave(ctx context.Context)
 	Close() error
 }
 
-// Single is a host with files.
+// Single is the site of a single host that keeps its stores in local files.
 type Single struct {
 	*catalog.Files
 	Sessions *Sessions
@@ -81,7 +86,7 @@ func (s *Single) Session(context.Context, *wire.ProjectID) (wire.Session, uint64
 
 // Take implements Site.
 func (s *Single) Take(ctx context.Context, session wire.Session, invocation wire.Invocation, _ bool) (*wire.CallError, bool) {
-	_, ours, _ := s.Sessions.giver(ctx, session)
+	_, ours, _ := s.Sessions.identifyIssuer(ctx, session)
 	return s.Sessions.Use(session, invocation), ours
 }
 

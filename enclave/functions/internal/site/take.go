@@ -10,67 +10,81 @@ import (
 	"github.com/claviger/claviger/enclave/persist"
 )
 
-// firstOwnersSpeak is the revision of release 0.8.0. Its hosts own projects, and do not tell each other their revision.
-const firstOwnersSpeak = 10
+// firstOwnerRevision is the protocol revision of software release 0.8.0. Its hosts were the first to own projects, and
+// they do not report their revision to other hosts.
+const firstOwnerRevision = 10
 
-// Session implements Site. With a session of the project's owner, the owner need not ask another host before each call.
+// Session implements Site. It prefers a session of the project's owner, so that the owner does not have to ask another
+// host before each call. A host that is shutting down hands out the session of another host.
 func (s *Shared) Session(ctx context.Context, project *wire.ProjectID) (wire.Session, uint64) {
 	for ctx.Err() == nil {
-		var giver *member
+		var issuer *member
 		if project != nil {
-			giver = s.owner(ctx, *project)
+			issuer = s.ownerOf(ctx, *project)
 		}
-		if giver == nil && errors.Is(s.Ready(), ErrLeaving) {
-			giver = s.members.first(nil, false, answeringMember)
+		if issuer == nil && errors.Is(s.Ready(), ErrLeaving) {
+			issuer = s.members.highestRanked(nil, false, answeringMember)
 		}
-		if giver == nil {
+		if issuer == nil {
 			break
 		}
-		if got, now := s.members.probe(ctx, giver); now == answers {
-			return got.Session, min(wire.Speaks, cmp.Or(got.Speaks, firstOwnersSpeak))
+		if got, reach := s.members.probe(ctx, issuer); reach == answering {
+			return got.Session, min(wire.Speaks, cmp.Or(got.Speaks, firstOwnerRevision))
 		}
 	}
 	return s.sessions.Current(), wire.Speaks
 }
 
-// Take implements Site. Only the process that has given a session knows its invocations, so other hosts ask that one.
+// Take implements Site. Only the process that has issued a session knows its invocations, so other hosts ask that
+// process.
 //
-// Released clients send some requests again when they are refused for their session. The first copy must then never run, also if the giver is
-// alive and only out of reach. So a host that refuses a final request ends its session in the hosts' store, and the giver looks there first.
+// Released clients send some requests again when their session is refused. The first copy must then never run, even if
+// the issuer is alive and merely unreachable. So a host that refuses a final request first marks the session as ended
+// in the hosts' store, and the issuer checks that record before it accepts a final request.
 func (s *Shared) Take(ctx context.Context, session wire.Session, invocation wire.Invocation, final bool) (*wire.CallError, bool) {
-	name, ours, err := s.sessions.giver(ctx, session)
+	name, ours, err := s.sessions.identifyIssuer(ctx, session)
 	if err != nil && final {
-		return wire.Refuse(wire.CodeStorage, "the session may belong to another function host, and the cluster is unreachable; it is unknown whether the request ran"), false
+		return wire.Refuse(wire.CodeStorage,
+			"the session may belong to another function host, and the cluster is unreachable; it is unknown whether the request ran"), false
 	}
 	if !ours || name.process == s.sessions.self {
-		return s.takeHere(ctx, session, invocation, final), ours
+		return s.takeLocally(ctx, session, invocation, final), ours
 	}
-	giver, err := s.find(ctx, name.process)
-	if err == nil && giver == nil { // it is gone, and its sessions with it
+
+	issuer, err := s.findMember(ctx, name.process)
+	if err == nil && issuer == nil { // the process is gone, and so are its sessions
 		return wire.StaleSession(), true
 	}
-	if err == nil && !s.members.silent(giver) {
-		got, err := giver.questions.Call(ctx, question{Do: askUse, Session: session, Invocation: invocation, Final: final})
+	if err == nil && !s.members.isUnreachable(issuer) {
+		got, err := issuer.questions.Call(ctx, question{Do: askUse, Session: session, Invocation: invocation, Final: final})
 		if err == nil {
 			return got[0].refusal(), true
 		}
 		if ctx.Err() == nil {
-			s.members.note(giver, isSilent, err)
+			s.members.setReachability(issuer, unreachable, err)
 		}
 	}
-	if final && endSessions(ctx, s.Store, name) != nil { // the giver may have taken the request, or may take it later
-		return wire.Refuse(wire.CodeStorage, "another function host and the database are both unreachable; it is unknown whether the request ran"), true
+
+	// There is no answer from the issuer. It may have accepted the request, or may still accept it later.
+	if final {
+		if err := endSessions(ctx, s.Store, name); err != nil {
+			return wire.Refuse(wire.CodeStorage,
+				"another function host and the database are both unreachable; it is unknown whether the request ran"), true
+		}
 	}
 	return wire.StaleSession(), true
 }
 
-// takeHere is Take for a session of this process.
-func (s *Shared) takeHere(ctx context.Context, session wire.Session, invocation wire.Invocation, final bool) *wire.CallError {
+// takeLocally implements Take for a session that no other process of the runtime has issued.
+func (s *Shared) takeLocally(ctx context.Context, session wire.Session, invocation wire.Invocation, final bool) *wire.CallError {
 	if refused := s.sessions.Use(session, invocation); refused != nil || !final {
 		return refused
 	}
-	name, newest := readSession(s.sessions.keys.Newest(), session)
-	if !newest { // a host that has seen a retirement cannot tell whose the session is, and refuses it without ending it
+
+	// A final request needs a session under the newest key version. A host that has already seen an older version retired
+	// cannot identify the session's issuer, and would refuse the session without marking it as ended.
+	name, underNewestKey := decryptSessionID(s.sessions.keys.Newest(), session)
+	if !underNewestKey {
 		return wire.StaleSession()
 	}
 	var mine memberRecord
@@ -78,21 +92,21 @@ func (s *Shared) takeHere(ctx context.Context, session wire.Session, invocation 
 		mine, listed, err = records.Get[memberRecord](tx, memberKey(s.sessions.self))
 		return listed, err
 	})
-	if err != nil || !listed { // a process that was forgotten joins again with its next pulse
+	if err != nil || !listed { // a process that was removed from the list rejoins with its next heartbeat
 		return wire.Refuse(wire.CodeBusy, "this function host cannot reach the other hosts; try again")
 	}
 	if name.number > mine.Ended {
 		return nil
 	}
-	s.sessions.renew(mine.Ended)
+	s.sessions.renewIfEnded(mine.Ended)
 	return wire.StaleSession()
 }
 
-// endSessions ends the sessions of a process up to one.
+// endSessions records in the hosts' store that a session, and all earlier sessions of the same process, have ended.
 func endSessions(ctx context.Context, hosts *persist.Map, last sessionName) error {
 	return hosts.Update(ctx, func(tx *persist.Tx) error {
-		r, there, err := records.Get[memberRecord](tx, memberKey(last.process))
-		if err != nil || !there || r.Ended >= last.number {
+		r, listed, err := records.Get[memberRecord](tx, memberKey(last.process))
+		if err != nil || !listed || r.Ended >= last.number {
 			return err
 		}
 		r.Ended = last.number
