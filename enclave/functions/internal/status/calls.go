@@ -13,40 +13,56 @@ import (
 	"github.com/claviger/claviger/enclave/functions/internal/wire"
 )
 
+// Calls are counted in a sliding window of slotCount slots.
 const (
 	slotTime  = 2 * time.Minute
 	slotCount = 5
 
-	// Period is how far back a Status looks.
+	// Period is the length of the window that a status report covers.
 	Period = slotTime * slotCount
-	// MostProjects bounds the projects whose calls are remembered.
+	// MostProjects is the maximum number of projects for which calls are counted.
 	MostProjects = 1 << 13
 )
 
-// told are the outcomes that the machine's host sees anyway, such as a deadline or a full disk. All others count as "answered". A counter that
-// told a wrong password from a right one would undo the padding of replies.
-var told = map[wire.Code]bool{
-	wire.CodeHashMismatch: true, wire.CodeStaleSession: true, wire.CodeDuplicate: true, wire.CodeProjectNotFound: true, wire.CodeDeadline: true,
-	wire.CodeMemory: true, wire.CodeStorage: true, wire.CodeStorageFull: true, wire.CodeStorageRolledBack: true, wire.CodeInternal: true,
-	wire.CodeSnapshot: true, wire.CodeQuota: true, wire.CodeBusy: true, wire.CodePromise: true,
+// publicOutcomes are the outcomes that the untrusted host can observe anyway, such as a timeout or a full disk. All
+// other outcomes are counted as "answered". A counter that distinguished a wrong password from a correct one would
+// defeat the padding of replies.
+var publicOutcomes = map[wire.Code]bool{
+	wire.CodeHashMismatch:      true,
+	wire.CodeStaleSession:      true,
+	wire.CodeDuplicate:         true,
+	wire.CodeProjectNotFound:   true,
+	wire.CodeDeadline:          true,
+	wire.CodeMemory:            true,
+	wire.CodeStorage:           true,
+	wire.CodeStorageFull:       true,
+	wire.CodeStorageRolledBack: true,
+	wire.CodeInternal:          true,
+	wire.CodeSnapshot:          true,
+	wire.CodeQuota:             true,
+	wire.CodeBusy:              true,
+	wire.CodePromise:           true,
 }
 
-// slots keeps a T for each of the last slots of time. Slots have numbers from 1.
+// slots is a ring buffer with one T for each of the most recent time slots. Slots are numbered from 1.
 type slots[T any] struct {
 	number [slotCount]int64
 	values [slotCount]T
 }
 
-func (s *slots[T]) at(n int64) *T {
+// slotAt returns the value of slot n. It resets the value if its position still holds an older slot.
+func (s *slots[T]) slotAt(n int64) *T {
 	i := n % slotCount
 	if s.number[i] != n {
-		s.number[i], s.values[i] = n, *new(T)
+		var zero T
+		s.number[i] = n
+		s.values[i] = zero
 	}
 	return &s.values[i]
 }
 
-// each calls f with the slots of the Period that ends with slot n.
-func (s *slots[T]) each(n int64, f func(*T)) {
+// forEachInPeriod calls f for each slot of the Period that ends with slot n.
+func (s *slots[T]) forEachInPeriod(n int64, f func(*T)) {
 	for i := range s.values {
 		if s.number[i] != 0 && s.number[i] > n-slotCount {
 			f(&s.values[i])
@@ -57,14 +73,15 @@ func (s *slots[T]) each(n int64, f func(*T)) {
 // tally counts the calls of all projects.
 type tally struct {
 	outcomes  map[string]int
-	durations [24]int // by the power of two milliseconds that they were rounded up to
+	durations [24]int // durations[i] counts the calls whose duration rounds up to 2^i milliseconds
 }
 
-// within returns the milliseconds in which so many percent of the calls ended.
-func (t *tally) within(total, percent int) int64 {
+// percentile returns the duration in milliseconds within which the given percentage of all total calls ended.
+func (t *tally) percentile(total, percent int) int64 {
 	seen := 0
 	for i, n := range t.durations {
-		if seen += n; n > 0 && 100*seen >= percent*total {
+		seen += n
+		if n > 0 && 100*seen >= percent*total {
 			return 1 << i
 		}
 	}
@@ -75,72 +92,81 @@ type projectCounts struct{ calls, refused, overtaken int }
 
 type projectCalls struct {
 	counts    slots[projectCounts]
-	last      time.Time // the end of its last call
-	refusal   wire.Code
+	last      time.Time // when its last call ended
+	refusal   wire.Code // the code of the last refusal that was counted
 	refusedAt time.Time
 }
 
-// projectWork is what the worker has last found in a project.
+// projectWork is the background work that the worker last found in a project.
 type projectWork struct {
-	due     time.Time
-	waiting int // jobs
-	oldest  time.Time
+	due     time.Time // when work is next due
+	waiting int       // the number of unfinished jobs
+	oldest  time.Time // when the next job was accepted
 }
 
-// Calls counts calls, for Status and for the metrics. Nothing in it depends on what functions do with their secrets.
+// Calls counts calls, for the status report and the metrics. None of its data depends on what functions do with their
+// secrets.
 type Calls struct {
 	metrics
 	began time.Time
 
-	mu       sync.Mutex // guards the rest
+	mu       sync.Mutex // guards the fields below
 	all      slots[tally]
 	projects map[wire.ProjectID]*projectCalls
 	running  map[*Running]struct{}
 	work     map[wire.ProjectID]projectWork
 }
 
-// NewCalls returns empty counts.
+// NewCalls returns a Calls with all counts at zero.
 func NewCalls() *Calls {
-	return &Calls{metrics: newMetrics(), began: time.Now(), projects: map[wire.ProjectID]*projectCalls{}, running: map[*Running]struct{}{}, work: map[wire.ProjectID]projectWork{}}
+	return &Calls{
+		metrics:  newMetrics(),
+		began:    time.Now(),
+		projects: map[wire.ProjectID]*projectCalls{},
+		running:  map[*Running]struct{}{},
+		work:     map[wire.ProjectID]projectWork{},
+	}
 }
 
-// slot goes by the monotonic clock.
-func (c *Calls) slot() int64 { return 1 + int64(time.Since(c.began)/slotTime) }
+// currentSlot returns the number of the current time slot, according to the monotonic clock.
+func (c *Calls) currentSlot() int64 { return 1 + int64(time.Since(c.began)/slotTime) }
 
-// Called counts a call that has opened. One that was refused before it reached its project took no time.
+// Called counts a call that was decrypted. The duration is zero if the call was refused before it reached its project.
 func (c *Calls) Called(outcome wire.Code, took time.Duration) {
 	label := "answered"
-	if told[outcome] {
+	if publicOutcomes[outcome] {
 		label = string(outcome)
 	}
 	c.calls.WithLabelValues(label).Inc()
 	c.durations.Observe(float64(wire.RoundUp(took.Milliseconds())) / 1000)
-	c.count(label, took)
+	c.countOutcome(label, took)
 }
 
-// Busy counts a request that was refused in the clear. NoRoom says that the host was full.
+// Busy counts a request that got an unencrypted "busy" response. The argument noRoom says that the host was at capacity.
 func (c *Calls) Busy(noRoom bool) {
 	if noRoom {
 		c.busy.Inc()
 	}
-	c.count(string(wire.CodeBusy), 0)
+	c.countOutcome(string(wire.CodeBusy), 0)
 }
 
-func (c *Calls) count(label string, took time.Duration) {
+func (c *Calls) countOutcome(label string, took time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	t := c.all.at(c.slot())
+	t := c.all.slotAt(c.currentSlot())
 	if t.outcomes == nil {
 		t.outcomes = map[string]int{}
 	}
 	t.outcomes[label]++
 	if took > 0 {
-		t.durations[min(len(t.durations)-1, bits.Len64(uint64(max(0, took.Milliseconds()-1))))]++
+		bucket := bits.Len64(uint64(max(0, took.Milliseconds()-1)))
+		t.durations[min(len(t.durations)-1, bucket)]++
 	}
 }
 
-// project makes room if it must: projects without a call in the Period go first. The caller holds c.mu.
-func (c *Calls) project(id wire.ProjectID) *projectCalls {
+// callsOfProject returns the counts of a project, and creates them if necessary. If the map is full, it first evicts the
+// projects without a call in the last Period, and then arbitrary ones until the map is half empty. The caller holds c.mu.
+func (c *Calls) callsOfProject(id wire.ProjectID) *projectCalls {
 	if p := c.projects[id]; p != nil {
 		return p
 	}
@@ -152,40 +178,44 @@ func (c *Calls) project(id wire.ProjectID) *projectCalls {
 	return c.projects[id]
 }
 
-// Ended counts a call of a project.
+// Ended counts a finished call of a project.
 func (c *Calls) Ended(id wire.ProjectID, outcome wire.Code) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	p := c.project(id)
+	p := c.callsOfProject(id)
 	p.last = time.Now()
-	n := p.counts.at(c.slot())
+	n := p.counts.slotAt(c.currentSlot())
 	n.calls++
-	if told[outcome] && outcome != wire.CodeStaleSession && outcome != wire.CodeDuplicate { // clients get over these two by themselves
+	clientRecovers := outcome == wire.CodeStaleSession || outcome == wire.CodeDuplicate
+	if publicOutcomes[outcome] && !clientRecovers {
 		n.refused++
-		p.refusal, p.refusedAt = outcome, p.last
+		p.refusal = outcome
+		p.refusedAt = p.last
 	}
 }
 
-// Overtaken counts a commit that another host was faster with. The database sees that. Whether the call runs again depends on what it has read,
-// and is not told.
+// Overtaken counts a commit that failed because another host committed first. The database can see that anyway. Whether
+// the function then runs again depends on what it has read, so that is not reported.
 func (c *Calls) Overtaken(id wire.ProjectID) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.project(id).counts.at(c.slot()).overtaken++
+	c.callsOfProject(id).counts.slotAt(c.currentSlot()).overtaken++
 }
 
-// Planned notes when a project has work next. The zero time is never.
+// Planned records when a project's next work is due. The zero time means that it has none.
 func (c *Calls) Planned(id wire.ProjectID, due time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	if due.IsZero() {
+		delete(c.work, id)
+		return
+	}
 	w := c.work[id]
 	w.due = due
-	if c.work[id] = w; due.IsZero() {
-		delete(c.work, id)
-	}
+	c.work[id] = w
 }
 
-// Waiting notes how many jobs of a project have not ended, and since when the next one waits.
+// Waiting records how many jobs of a project are unfinished, and since when the next one has been waiting.
 func (c *Calls) Waiting(id wire.ProjectID, jobs int, oldest time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -196,13 +226,14 @@ func (c *Calls) Waiting(id wire.ProjectID, jobs int, oldest time.Time) {
 type Running struct {
 	calls    *Calls
 	project  wire.ProjectID
-	function string // empty for a job, because schedules are sealed
+	function string // empty for a job, because schedules are confidential
 	since    time.Time
-	// Waits is set while the call waits for its first turn. Later turns are not told: they depend on what the call has read.
+	// Waits is set while the call waits to run for the first time. Waits before a rerun are not reported, because reruns
+	// depend on what the call has read.
 	Waits atomic.Bool
 }
 
-// Begin notes a call until End.
+// Begin records a call as running until its End method is called.
 func (c *Calls) Begin(id wire.ProjectID, function string) *Running {
 	r := &Running{calls: c, project: id, function: function, since: time.Now()}
 	c.mu.Lock()
@@ -211,7 +242,7 @@ func (c *Calls) Begin(id wire.ProjectID, function string) *Running {
 	return r
 }
 
-// End returns how long the call has taken.
+// End records that the call has ended, and returns its duration.
 func (r *Running) End() time.Duration {
 	r.calls.mu.Lock()
 	defer r.calls.mu.Unlock()
@@ -219,13 +250,15 @@ func (r *Running) End() time.Duration {
 	return time.Since(r.since)
 }
 
-// Summary sums up all projects.
+// Summary returns the statistics of all projects together.
 func (c *Calls) Summary() Summary {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	s := Summary{Seconds: max(1, int(min(Period, time.Since(c.began))/time.Second)), Outcomes: map[string]int{}}
-	all, total := tally{}, 0
-	c.all.each(c.slot(), func(t *tally) {
+	covered := min(Period, time.Since(c.began))
+	s := Summary{Seconds: max(1, int(covered/time.Second)), Outcomes: map[string]int{}}
+	var all tally
+	total := 0
+	c.all.forEachInPeriod(c.currentSlot(), func(t *tally) {
 		for outcome, n := range t.outcomes {
 			s.Outcomes[outcome] += n
 		}
@@ -234,9 +267,16 @@ func (c *Calls) Summary() Summary {
 			total += n
 		}
 	})
-	s.P50, s.P99 = all.within(total, 50), all.within(total, 99)
+	s.P50 = all.percentile(total, 50)
+	s.P99 = all.percentile(total, 99)
+
 	for r := range c.running {
-		s.Longest = append(s.Longest, RunningCall{r.project.String(), r.function, time.Since(r.since).Milliseconds(), r.Waits.Load()})
+		s.Longest = append(s.Longest, RunningCall{
+			Project:  r.project.String(),
+			Function: r.function,
+			Millis:   time.Since(r.since).Milliseconds(),
+			Waits:    r.Waits.Load(),
+		})
 	}
 	slices.SortFunc(s.Longest, func(a, b RunningCall) int {
 		return cmp.Or(cmp.Compare(b.Millis, a.Millis), strings.Compare(a.Project, b.Project))
@@ -245,22 +285,26 @@ func (c *Calls) Summary() Summary {
 	return s
 }
 
-// Projects returns the projects that have had calls, or have work.
+// Projects returns the statistics of each project that has had calls or has background work.
 func (c *Calls) Projects() map[wire.ProjectID]Project {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	all := make(map[wire.ProjectID]Project, len(c.projects)+len(c.work))
 	for id, p := range c.projects {
 		s := Project{Last: wholeSeconds(p.last), Refusal: p.refusal, RefusedAt: wholeSeconds(p.refusedAt)}
-		p.counts.each(c.slot(), func(n *projectCounts) {
-			s.Calls, s.Refused, s.Overtaken = s.Calls+n.calls, s.Refused+n.refused, s.Overtaken+n.overtaken
+		p.counts.forEachInPeriod(c.currentSlot(), func(n *projectCounts) {
+			s.Calls += n.calls
+			s.Refused += n.refused
+			s.Overtaken += n.overtaken
 		})
 		all[id] = s
 	}
 	for id, w := range c.work {
 		s := all[id]
-		if s.Due = wholeSeconds(w.due); w.waiting > 0 {
-			s.Jobs, s.Oldest = wire.RoundUp(int64(w.waiting)), wholeSeconds(w.oldest)
+		s.Due = wholeSeconds(w.due)
+		if w.waiting > 0 {
+			s.Jobs = wire.RoundUp(int64(w.waiting))
+			s.Oldest = wholeSeconds(w.oldest)
 		}
 		all[id] = s
 	}

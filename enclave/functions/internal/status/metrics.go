@@ -20,10 +20,12 @@ func newMetrics() metrics {
 		return prometheus.NewCounterVec(prometheus.CounterOpts{Name: name, Help: help}, []string{"outcome"})
 	}
 	return metrics{
-		calls:       byOutcome("claviger_fn_calls_total", "Calls that were decrypted, by outcome. The outcome answered includes exceptions thrown by the function."),
+		calls: byOutcome("claviger_fn_calls_total",
+			"Calls that were decrypted, by outcome. The outcome answered includes exceptions thrown by the function."),
 		deployments: byOutcome("claviger_fn_deployments_total", "Deployments that were decrypted, by outcome."),
 		durations: prometheus.NewHistogram(prometheus.HistogramOpts{
-			Name: "claviger_fn_call_duration_seconds", Help: "Duration of calls, rounded up to powers of two milliseconds.",
+			Name:    "claviger_fn_call_duration_seconds",
+			Help:    "Duration of calls, rounded up to powers of two milliseconds.",
 			Buckets: prometheus.ExponentialBuckets(0.001, 2, 15),
 		}),
 		evictions: counter("claviger_fn_projects_closed_total", "Idle projects that were closed to free capacity."),
@@ -37,26 +39,32 @@ func (m *metrics) Collectors() []prometheus.Collector {
 	return []prometheus.Collector{m.calls, m.deployments, m.durations, m.evictions, m.busy, m.relayed}
 }
 
-// Gauge returns a metric that asks for its value.
+// Gauge returns a gauge that calls value each time it is collected.
 func Gauge(name, help string, value func() int64) prometheus.Collector {
 	return prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: name, Help: help}, func() float64 { return float64(value()) })
 }
 
-// Register registers metrics. A nil Registerer takes none.
-func Register(r prometheus.Registerer, all ...prometheus.Collector) (err error) {
-	for i := 0; r != nil && err == nil && i < len(all); i++ {
-		err = r.Register(all[i])
+// Register registers metrics with r, and stops at the first error. It does nothing if r is nil.
+func Register(r prometheus.Registerer, all ...prometheus.Collector) error {
+	if r == nil {
+		return nil
 	}
-	return err
+	for _, collector := range all {
+		if err := r.Register(collector); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // Evicted counts an idle project that was closed.
 func (m *metrics) Evicted() { m.evictions.Inc() }
 
-// Relayed counts a request that another host has served.
+// Relayed counts a request that was forwarded to another host.
 func (m *metrics) Relayed() { m.relayed.Inc() }
 
-// Deployed counts a deployment. The machine's host sees from what follows whether one was taken.
+// Deployed counts a deployment. The untrusted host can tell from what happens next whether a deployment was accepted, so
+// that is no secret. The different ways in which code can fail to load are counted as one outcome.
 func (m *metrics) Deployed(outcome wire.Code) {
 	switch outcome {
 	case "":
