@@ -1,5 +1,6 @@
-// Package transfer takes a project from one store to another. The old copy is frozen, and its pages go through the owner's client to a copy that
-// waits for them. The functions here read and change one transaction. The DESIGN.md of package functions says who may see what.
+// Package transfer migrates a project from one store to another. The source copy is frozen, and the owner's client
+// carries its pages to a target copy that waits for them. Each function here works within one transaction. The DESIGN.md
+// of package functions explains who may see which data.
 package transfer
 
 import (
@@ -17,101 +18,125 @@ import (
 )
 
 const (
-	// keyRecord is no system key, so every release deletes it with the project.
+	// keyRecord holds the moveRecord. It is not a system key, so every software release deletes it with the project.
 	keyRecord = "move"
-	// prefixScript begins the entries that the script for earlier runtimes hides, and its own.
+	// prefixScript is used by the script that migrates projects on older runtimes. The script keeps its own entries
+	// under this prefix, and also the entries that it hides.
 	prefixScript = records.PrefixUser + "\U0010FFFFclaviger/moved/"
-	maxLabel     = 2 << 10  // bytes of a move's id and host
-	sizeStep     = 64 << 10 // the unit of wire.Copy.Bytes; records.Reserve has room for the rest
+	// maxLabel bounds the combined length of a migration's id and host, in bytes.
+	maxLabel = 2 << 10
+	// sizeStep is the unit to which wire.Copy.Bytes is rounded down. The remainder fits into records.Reserve.
+	sizeStep = 64 << 10
 )
 
-// record is what a store keeps of its last move.
-type record struct {
+// moveRecord is what a store records about its most recent migration.
+type moveRecord struct {
 	Role    wire.Role `cbor:"1,keyasint"`
 	ID      string    `cbor:"2,keyasint"`
 	Host    string    `cbor:"3,keyasint,omitempty"`
-	Private bool      `cbor:"4,keyasint,omitempty"` // both hosts have one runtime
-	State   []byte    `cbor:"5,keyasint,omitempty"` // of a frozen copy
-	After   []byte    `cbor:"6,keyasint,omitempty"` // the last key that has arrived
-	Entries int       `cbor:"7,keyasint,omitempty"`
+	Private bool      `cbor:"4,keyasint,omitempty"` // both hosts have the same runtime, so pages are encrypted
+	State   []byte    `cbor:"5,keyasint,omitempty"` // the history.State at which the copy was frozen
+	After   []byte    `cbor:"6,keyasint,omitempty"` // the last key that has been imported
+	Entries int       `cbor:"7,keyasint,omitempty"` // how many entries of the functions' data have been imported
 }
 
-// Copy is a project's store in one transaction.
+// Copy is one host's copy of a project, as a transaction on its store sees it.
 type Copy struct {
 	tx         *persist.Tx
-	named      wire.ProjectID
+	keyID      wire.ProjectID
 	name       string
 	deployment wire.Deployment
 	state      history.State
-	move       record
+	move       moveRecord
 }
 
-// Read looks at a store. Named is the id that names the store's key.
-func Read(tx *persist.Tx, named wire.ProjectID) (*Copy, error) {
-	c := &Copy{tx: tx, named: named}
+// Read reads the copy in a store, and computes the name by which owner commands refer to it. The argument keyID is the id
+// that names the store's encryption key.
+func Read(tx *persist.Tx, keyID wire.ProjectID) (*Copy, error) {
+	c := &Copy{tx: tx, keyID: keyID}
 	var errs [3]error
 	c.deployment, errs[0] = records.Deployment(tx)
 	c.state, errs[1] = history.Current(tx)
-	c.move, _, errs[2] = records.Get[record](tx, []byte(keyRecord))
+	c.move, _, errs[2] = records.Get[moveRecord](tx, []byte(keyRecord))
 	if err := errors.Join(errs[:]...); err != nil {
 		return nil, err
 	}
-	// Hosts without registers have the same id. Their stores differ in the life, which is random.
-	sum := sha256.Sum256(framing.Fields("claviger/functions/copy/v1", named[:], c.state.Life(), records.SequenceMark(&c.deployment),
+	// Hosts without rollback registers use the same keyID for a project. The name still differs between their stores,
+	// because it includes the random life of the history.
+	sum := sha256.Sum256(framing.Fields("claviger/functions/copy/v1", keyID[:], c.state.Life(), records.SequenceMark(&c.deployment),
 		c.deployment.Signature, []byte(c.move.ID), []byte(c.move.Role)))
 	c.name = hex.EncodeToString(sum[:16])
 	return c, nil
 }
 
-// ReadNamed is Read for an order. It refuses any copy but the one that the owner has named. So a host can neither pass an order on to another
-// site, nor keep it for later.
-func ReadNamed(tx *persist.Tx, named wire.ProjectID, o *wire.MoveOrder) (*Copy, error) {
-	c, err := Read(tx, named)
-	if err == nil && c.name != o.Copy {
-		return nil, refuse("the command is for copy %.32q of the project, but this host now has a different copy", o.Copy)
+// ReadNamed is like Read, but refuses any copy other than the one that the owner's command names. The untrusted host
+// therefore cannot redirect a command to another site, or hold it back and deliver it later.
+func ReadNamed(tx *persist.Tx, keyID wire.ProjectID, o *wire.MoveOrder) (*Copy, error) {
+	c, err := Read(tx, keyID)
+	if err != nil {
+		return nil, err
 	}
-	return c, err
+	if c.name != o.Copy {
+		return nil, refuseOrder("the command is for copy %.32q of the project, but this host now has a different copy", o.Copy)
+	}
+	return c, nil
 }
 
-func refuse(format string, args ...any) error {
+func refuseOrder(format string, args ...any) error {
 	return wire.Refuse(wire.CodeBadOrder, format, args...)
 }
 
-// Describe answers the owner. Private says that the project would stay with this runtime.
+// Describe returns a description of the copy for the project's owner. The argument private says that the migration's
+// target has the same runtime.
 func (c *Copy) Describe(seals Seals, private bool) wire.Copy {
 	d := wire.Copy{
-		Name: c.name, Sequence: c.deployment.Sequence, HasData: c.hasData(), Obstacle: c.obstacle(private),
-		Role: c.move.Role, Move: c.move.ID, Host: c.move.Host, Entries: c.move.Entries,
+		Name:     c.name,
+		Sequence: c.deployment.Sequence,
+		HasData:  c.hasData(),
+		Obstacle: c.migrationObstacle(private),
+		Role:     c.move.Role,
+		Move:     c.move.ID,
+		Host:     c.move.Host,
+		Entries:  c.move.Entries,
 	}
-	if d.Obstacle == "" { // the owner must not learn the length of a result, or anything of data that belongs to the code
+	// The owner must not learn the length of a call's result, or anything about data that is private to the code. So the
+	// size is rounded, and given only if the project can migrate.
+	if d.Obstacle == "" {
 		d.Bytes = c.tx.Map().Bytes() &^ (sizeStep - 1)
 	}
-	switch hasCode, _ := records.HasCode(c.tx); { // an error ends the transaction
+
+	hasCode, _ := records.HasCode(c.tx) // a read error fails the whole transaction
+	switch {
 	case !hasCode:
 		d.Role = wire.RoleDeleted
 	case d.Role == wire.RoleArriving:
 		d.Cursor = seals.seal(&c.move, kindCursor, c.move.After)
 	case records.Any(c.tx, prefixScript):
 		d.Role = wire.RoleScript
-	case d.Role == "" && c.adopted():
+	case d.Role == "" && c.hasAdoptedKey():
 		d.Role = wire.RoleArrived
 	}
 	return d
 }
 
-func (c *Copy) adopted() bool {
-	adopted, _ := c.tx.Has([]byte(records.KeyAdopted)) // an error ends the transaction
+func (c *Copy) hasAdoptedKey() bool {
+	adopted, _ := c.tx.Has([]byte(records.KeyAdopted)) // a read error fails the whole transaction
 	return adopted
 }
 
 func (c *Copy) hasData() bool {
-	return c.adopted() || records.HasEntries(c.tx) || records.Any(c.tx, records.PrefixSecret) || records.Any(c.tx, records.PrefixJob)
+	return c.hasAdoptedKey() ||
+		records.HasEntries(c.tx) ||
+		records.Any(c.tx, records.PrefixSecret) ||
+		records.Any(c.tx, records.PrefixJob)
 }
 
-// obstacle says why the project cannot leave. Data of single versions never moves, because its owner could then fork it, or put it back.
-func (c *Copy) obstacle(private bool) string {
+// migrationObstacle returns the reason why the project cannot migrate, or "" if it can. Data that is private to one
+// version of the code never migrates, because the project's owner could then fork it or roll it back.
+func (c *Copy) migrationObstacle(private bool) string {
 	settings, _ := wire.ParseSettings(c.deployment.Settings)
-	switch hasCode, _ := records.HasCode(c.tx); {
+	hasCode, _ := records.HasCode(c.tx) // a read error fails the whole transaction
+	switch {
 	case !hasCode:
 		return "the project is deleted"
 	case c.move.Role == wire.RoleFrozen, c.move.Role == wire.RoleArriving, records.Any(c.tx, prefixScript):
@@ -122,51 +147,60 @@ func (c *Copy) obstacle(private bool) string {
 		return fmt.Sprintf("the project is deployed with data: %s, so only its code can export the data", settings.Data)
 	}
 	for key := range c.tx.Keys([]byte(records.PrefixCode)) {
-		return fmt.Sprintf("the code %.32x has private data that cannot be migrated: if you do not need it, list that hash under discards, and deploy", key[len(records.PrefixCode):])
+		return fmt.Sprintf("the code %.32x has private data that cannot be migrated: if you do not need it, list that hash under discards, and deploy",
+			key[len(records.PrefixCode):])
 	}
 	if !private {
-		if j, _ := records.NextJob(c.tx, func(j *records.Job) bool { return j.Schedule == "" }); j != nil {
+		isAsyncCall := func(j *records.Job) bool { return j.Schedule == "" }
+		if pending, _ := records.NextJob(c.tx, isAsyncCall); pending != nil {
 			return "pending asynchronous calls are encrypted to this runtime: wait until they finish, then migrate"
 		}
 	}
 	return ""
 }
 
-// Freeze stops the project, and changes none of its data.
+// Freeze stops the source copy from serving, without changing any of its data.
 func (c *Copy) Freeze(o *wire.MoveOrder, private bool) error {
-	if obstacle := c.obstacle(private); obstacle != "" {
-		return refuse("%s", obstacle)
+	if obstacle := c.migrationObstacle(private); obstacle != "" {
+		return refuseOrder("%s", obstacle)
 	}
-	return cmp.Or(c.begin(record{Role: wire.RoleFrozen, ID: o.ID, Host: o.Host, Private: private, State: c.state[:]}), records.NoteCode(c.tx, c.deployment.CodeHash))
+	beginErr := c.beginMove(moveRecord{Role: wire.RoleFrozen, ID: o.ID, Host: o.Host, Private: private, State: c.state[:]})
+	noteErr := records.NoteCode(c.tx, c.deployment.CodeHash)
+	return cmp.Or(beginErr, noteErr)
 }
 
-// Receive makes a copy wait for pages that has just got its deployment.
+// Receive turns a copy that has just been deployed into the target of a migration, which waits for pages.
 func (c *Copy) Receive(o *wire.MoveOrder, private bool) error {
-	if settings, _ := wire.ParseSettings(c.deployment.Settings); cmp.Or(settings.Data, wire.DataProject) != wire.DataProject {
-		return refuse("the target project must use data: project, because its owner controls the imported data")
+	settings, _ := wire.ParseSettings(c.deployment.Settings)
+	if cmp.Or(settings.Data, wire.DataProject) != wire.DataProject {
+		return refuseOrder("the target project must use data: project, because its owner controls the imported data")
 	}
 	if c.hasData() {
-		return refuse("the project already has data on this host")
+		return refuseOrder("the project already has data on this host")
 	}
-	return c.begin(record{Role: wire.RoleArriving, ID: o.ID, Private: private})
+	return c.beginMove(moveRecord{Role: wire.RoleArriving, ID: o.ID, Private: private})
 }
 
-func (c *Copy) begin(r record) error {
+func (c *Copy) beginMove(r moveRecord) error {
 	if r.ID == "" || len(r.ID)+len(r.Host) > maxLabel {
-		return refuse("a migration needs an id, which together with its host can have at most %d bytes", maxLabel)
+		return refuseOrder("a migration needs an id, which together with its host can have at most %d bytes", maxLabel)
 	}
-	return c.save(r)
+	return c.saveMove(r)
 }
 
 // Thaw lets a frozen copy serve again.
 func (c *Copy) Thaw() error {
 	if c.move.Role != wire.RoleFrozen {
-		return refuse("the project is not frozen")
+		return refuseOrder("the project is not frozen")
 	}
-	return c.save(record{Role: wire.RoleThawed, ID: c.move.ID})
+	return c.saveMove(moveRecord{Role: wire.RoleThawed, ID: c.move.ID})
 }
 
-func (c *Copy) save(r record) error {
+// saveMove stores the record, and stops or resumes the copy according to its role. It works even in a full store.
+func (c *Copy) saveMove(r moveRecord) error {
 	c.tx.Exceed(records.Reserve)
-	return cmp.Or(records.Put(c.tx, []byte(keyRecord), r), records.SetMoving(c.tx, r.Role == wire.RoleFrozen || r.Role == wire.RoleArriving))
+	stopped := r.Role == wire.RoleFrozen || r.Role == wire.RoleArriving
+	putErr := records.Put(c.tx, []byte(keyRecord), r)
+	markErr := records.SetMoving(c.tx, stopped)
+	return cmp.Or(putErr, markErr)
 }

@@ -16,26 +16,27 @@ import (
 	"github.com/claviger/claviger/internal/framing"
 )
 
-// A page has one entry at least. Beyond that, its entries weigh up to pageBytes.
+// A page takes entries until their total weight would exceed pageBytes, but always at least one. An entry weighs its size
+// in bytes, plus the following amounts.
 const (
 	pageBytes   = 1 << 20
-	entryWeight = 512      // so that the list stays within the bound of wire.Codec
-	keyWeight   = 64 << 10 // of a key that the cluster has to derive
+	entryWeight = 512      // for every entry, so that the number of entries stays within the limit of wire.Codec
+	keyWeight   = 64 << 10 // for an entry whose value is a key that the cluster has to derive
 )
 
-// Page is a part of a frozen project.
+// Page is one batch of the data of a frozen project.
 type Page struct {
-	After   []byte  `cbor:"1,keyasint,omitempty"` // the last key of the page before
+	After   []byte  `cbor:"1,keyasint,omitempty"` // the last key of the previous page
 	Entries []Entry `cbor:"2,keyasint,omitempty"`
 	Last    bool    `cbor:"3,keyasint,omitempty"`
 
-	// Only the first page has the rest. A key of one byte is retired.
+	// Only the first page has the following fields. A key with a length of one byte is records.RetiredKey.
 	ProjectKey []byte   `cbor:"4,keyasint,omitempty"`
-	Versions   [][]byte `cbor:"5,keyasint,omitempty"` // of the project's key, from 1
+	Versions   [][]byte `cbor:"5,keyasint,omitempty"` // all versions of the project's key, starting with version 1
 	History    []byte   `cbor:"6,keyasint,omitempty"`
 	MarkKeys   []byte   `cbor:"7,keyasint,omitempty"`
 
-	move record
+	move moveRecord
 }
 
 // Entry is an entry of the store.
@@ -45,49 +46,68 @@ type Entry struct {
 	Expires int64  `cbor:"3,keyasint,omitempty"` // Unix milliseconds
 }
 
-// UnderivedCode reports whether the entry stands for the key of a code, which the cluster has yet to derive.
+// UnderivedCode reports whether the entry is a placeholder for a code key that the cluster has yet to derive. If so, it
+// also returns the hash of that code.
 func (e *Entry) UnderivedCode() (code wire.CodeHash, ok bool) {
 	hash, ok := bytes.CutPrefix(e.Key, []byte(records.PrefixCodeKey))
 	copy(code[:], hash)
 	return code, ok && len(e.Value) == 0
 }
 
-// prefixes lists the entries that move, in their order. The owner can read and write those of a move to another runtime anyway, by other code.
-func (r *record) prefixes() []string {
+// migratedPrefixes returns the prefixes of the entries that migrate, in key order. A migration to another runtime is not
+// encrypted, so it includes only entries that the owner could read and write anyway by deploying other code.
+func (r *moveRecord) migratedPrefixes() []string {
 	if r.Private {
 		return []string{
-			records.PrefixArgs, records.PrefixResult, records.PrefixJob, records.PrefixCodeKey, records.PrefixLog, records.PrefixSecret, records.PrefixRan, records.PrefixUser,
+			records.PrefixArgs,
+			records.PrefixResult,
+			records.PrefixJob,
+			records.PrefixCodeKey,
+			records.PrefixLog,
+			records.PrefixSecret,
+			records.PrefixRan,
+			records.PrefixUser,
 		}
 	}
 	return []string{records.PrefixSecret, records.PrefixUser}
 }
 
-// Export returns the page behind a cursor. The caller adds the keys. OldMarkKeys are those that the host has beside the store.
+// Export returns the page that follows a cursor. The caller must add the project's keys and the code keys to it. The
+// argument oldMarkKeys has the old mark keys that the host keeps outside the store.
 func (c *Copy) Export(seals Seals, cursor, oldMarkKeys []byte) (p *Page, err error) {
 	if c.move.Role != wire.RoleFrozen {
-		return nil, refuse("the project is not frozen")
+		return nil, refuseOrder("the project is not frozen")
 	}
 	if !bytes.Equal(c.move.State, c.state[:]) {
-		return nil, refuse("a host with an older software release has changed the frozen project: cancel the migration, and start it again")
+		return nil, refuseOrder("a host with an older software release has changed the frozen project: cancel the migration, and start it again")
 	}
 	p = &Page{move: c.move}
-	if p.After, err = seals.open(&c.move, kindCursor, cursor); err != nil {
+	p.After, err = seals.open(&c.move, kindCursor, cursor)
+	if err != nil {
 		return nil, err
 	}
 	if len(p.After) == 0 {
-		if p.History, err = history.Export(c.tx); err == nil && c.move.Private {
-			p.MarkKeys, err = history.MarkKeys(c.tx, oldMarkKeys)
+		if err := c.exportHistory(p, oldMarkKeys); err != nil {
+			return p, err
 		}
 	}
-	if err == nil {
-		err = p.fill(c.tx)
-	}
-	return p, err
+	return p, p.fillEntries(c.tx)
 }
 
-func (p *Page) fill(tx *persist.Tx) error {
+// exportHistory adds the history to the first page. The old mark keys are added only if the page will be encrypted.
+func (c *Copy) exportHistory(p *Page, oldMarkKeys []byte) (err error) {
+	p.History, err = history.Export(c.tx)
+	if err != nil || !c.move.Private {
+		return err
+	}
+	p.MarkKeys, err = history.MarkKeys(c.tx, oldMarkKeys)
+	return err
+}
+
+// fillEntries adds the entries that follow p.After until the page is full. It sets p.Last if none remain.
+func (p *Page) fillEntries(tx *persist.Tx) error {
 	weight := 0
-	for _, prefix := range p.move.prefixes() {
+	for _, prefix := range p.move.migratedPrefixes() {
 		for key := range tx.KeysAfter([]byte(prefix), p.After) {
 			value, expires, err := records.GetWithExpiry(tx, key)
 			if err != nil {
@@ -100,7 +120,8 @@ func (p *Page) fill(tx *persist.Tx) error {
 			if _, underived := e.UnderivedCode(); underived {
 				weight += keyWeight
 			}
-			if weight += entryWeight + len(key) + len(value); weight > pageBytes && len(p.Entries) > 0 {
+			weight += entryWeight + len(key) + len(value)
+			if weight > pageBytes && len(p.Entries) > 0 {
 				return nil
 			}
 			p.Entries = append(p.Entries, e)
@@ -110,17 +131,18 @@ func (p *Page) fill(tx *persist.Tx) error {
 	return tx.Err()
 }
 
-// Seal returns the page for the owner's client.
+// Seal encodes the page for the owner's client, and encrypts it if the migration stays within one runtime.
 func (p *Page) Seal(seals Seals) ([]byte, error) {
 	raw, err := wire.Codec.Marshal(p)
 	return seals.seal(&p.move, kindPage, raw), err
 }
 
-// Import stores the next page. After the last one, the project serves. Newest is the newest version of the runtime's keys.
+// Import stores the next page in the target copy. After the last page, the copy starts to serve. The argument newest is
+// the newest version of this runtime's keys.
 func (c *Copy) Import(seals Seals, sealed []byte, newest uint64) error {
 	r := c.move
 	if r.Role != wire.RoleArriving {
-		return refuse("the project is not expecting migration data")
+		return refuseOrder("the project is not expecting migration data")
 	}
 	raw, err := seals.open(&r, kindPage, sealed)
 	if err != nil {
@@ -128,8 +150,9 @@ func (c *Copy) Import(seals Seals, sealed []byte, newest uint64) error {
 	}
 	p, err := wire.Decode[Page](raw)
 	if err != nil || !bytes.Equal(p.After, r.After) {
-		return refuse("this is not the next page of the migration")
+		return refuseOrder("this is not the next page of the migration")
 	}
+
 	c.tx.Exceed(records.Reserve)
 	if len(p.After) == 0 {
 		if err := c.importKeysAndHistory(&p, newest); err != nil {
@@ -141,21 +164,25 @@ func (c *Copy) Import(seals Seals, sealed []byte, newest uint64) error {
 			return err
 		}
 	}
-	if secrets, err := records.ReadSecrets(c.tx); err != nil || (len(secrets.List) > 0 && wire.CheckSecrets(secrets.List) != nil) {
-		return cmp.Or(c.tx.Err(), refuse("the page contains invalid secrets"))
+	secrets, err := records.ReadSecrets(c.tx)
+	if err != nil || (len(secrets.List) > 0 && wire.CheckSecrets(secrets.List) != nil) {
+		return cmp.Or(c.tx.Err(), refuseOrder("the page contains invalid secrets"))
 	}
+
 	if p.Last {
-		r.Role, r.After = wire.RoleArrived, nil
+		r.Role = wire.RoleArrived
+		r.After = nil
 	}
-	return c.save(r)
+	return c.saveMove(r)
 }
 
-func (c *Copy) importEntry(r *record, e Entry) error {
-	under := func(prefix string) bool { return bytes.HasPrefix(e.Key, []byte(prefix)) }
-	if bytes.Compare(e.Key, r.After) <= 0 || !slices.ContainsFunc(r.prefixes(), under) {
-		return refuse("the page contains an entry that is out of order, or not allowed in a migration")
+func (c *Copy) importEntry(r *moveRecord, e Entry) error {
+	hasPrefix := func(prefix string) bool { return bytes.HasPrefix(e.Key, []byte(prefix)) }
+	if bytes.Compare(e.Key, r.After) <= 0 || !slices.ContainsFunc(r.migratedPrefixes(), hasPrefix) {
+		return refuseOrder("the page contains an entry that is out of order, or not allowed in a migration")
 	}
-	if r.After = e.Key; under(records.PrefixUser) {
+	r.After = e.Key
+	if hasPrefix(records.PrefixUser) {
 		r.Entries++
 	}
 	var expires time.Time
@@ -166,49 +193,63 @@ func (c *Copy) importEntry(r *record, e Entry) error {
 }
 
 func (c *Copy) importKeysAndHistory(p *Page, newest uint64) error {
-	if slices.ContainsFunc(append(p.Versions, p.ProjectKey), func(key []byte) bool { return len(key) != records.KeySize && !records.IsRetired(key) }) {
-		return refuse("a project key must have %d bytes", records.KeySize)
+	isMalformed := func(key []byte) bool { return len(key) != records.KeySize && !records.IsRetired(key) }
+	if slices.ContainsFunc(append(p.Versions, p.ProjectKey), isMalformed) {
+		return refuseOrder("a project key must have %d bytes", records.KeySize)
 	}
-	err := history.Inherit(c.tx, p.History)
-	if errors.Is(err, history.ErrNoHistory) {
-		return refuse("%v", err)
+	historyErr := c.importHistory(p)
+	if errors.Is(historyErr, history.ErrNoHistory) {
+		return refuseOrder("%v", historyErr)
 	}
-	if err == nil && c.move.Private {
-		err = history.KeepMarkKeys(c.tx, p.MarkKeys)
-	}
-	return cmp.Or(err, records.InheritKeys(c.tx, c.named, p.ProjectKey, p.Versions, newest))
+	keysErr := records.InheritKeys(c.tx, c.keyID, p.ProjectKey, p.Versions, newest)
+	return cmp.Or(historyErr, keysErr)
 }
 
-// Seals hide the pages of a move within one runtime from the owner. They hide the cursors too, because the key of a result is enough to get it.
+// importHistory is the counterpart of exportHistory.
+func (c *Copy) importHistory(p *Page) error {
+	if err := history.Inherit(c.tx, p.History); err != nil {
+		return err
+	}
+	if !c.move.Private {
+		return nil
+	}
+	return history.KeepMarkKeys(c.tx, p.MarkKeys)
+}
+
+// Seals encrypts the pages of a migration within one runtime, so that the owner cannot read them. It also encrypts the
+// cursors. A cursor can be the store key of a call's result, and knowing that key is enough to fetch the result.
 type Seals struct {
-	Key     cipher.AEAD // of the newest version, because a shut-out build has the others
+	Key     cipher.AEAD // from the newest key version, because a revoked build still has the older ones
 	Project wire.ProjectID
 }
 
-const kindPage, kindCursor = "page", "cursor"
+const (
+	kindPage   = "page"
+	kindCursor = "cursor"
+)
 
-// ErrSeal says that a page or a cursor is not of this move, or under another version of the keys.
+// ErrSeal reports that a page or a cursor belongs to another migration, or was encrypted with another key version.
 var ErrSeal = errors.New("the page or its cursor cannot be decrypted; if the keys were just rotated, resume the migration in a minute")
 
-func (s Seals) label(r *record, kind string) []byte {
+func (s Seals) associatedData(r *moveRecord, kind string) []byte {
 	return framing.Fields("claviger/functions/move/v1", []byte(kind), s.Project[:], []byte(r.ID))
 }
 
-func (s Seals) seal(r *record, kind string, plain []byte) []byte {
+func (s Seals) seal(r *moveRecord, kind string, plain []byte) []byte {
 	if !r.Private {
 		return plain
 	}
 	nonce := make([]byte, s.Key.NonceSize())
 	_, _ = rand.Read(nonce) // never fails
-	return s.Key.Seal(nonce, nonce, plain, s.label(r, kind))
+	return s.Key.Seal(nonce, nonce, plain, s.associatedData(r, kind))
 }
 
-func (s Seals) open(r *record, kind string, sealed []byte) ([]byte, error) {
+func (s Seals) open(r *moveRecord, kind string, sealed []byte) ([]byte, error) {
 	if !r.Private {
 		return sealed, nil
 	}
 	if n := s.Key.NonceSize(); len(sealed) >= n {
-		if plain, err := s.Key.Open(nil, sealed[:n], sealed[n:], s.label(r, kind)); err == nil {
+		if plain, err := s.Key.Open(nil, sealed[:n], sealed[n:], s.associatedData(r, kind)); err == nil {
 			return plain, nil
 		}
 	}
