@@ -9,8 +9,8 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
-// TestPlacesOfProjects: a project that has its place keeps it, and the last place is given once.
-func TestPlacesOfProjects(t *testing.T) {
+// TestDiskLimitsNumberOfProjects: a project that has its place keeps it, and the last place is given once.
+func TestDiskLimitsNumberOfProjects(t *testing.T) {
 	t.Parallel()
 	files := persisttest.NewFiles()
 	d, err := OpenDisk(files, 1, 1<<20, 1<<20)
@@ -48,8 +48,8 @@ func TestPlacesOfProjects(t *testing.T) {
 	}
 }
 
-// TestBytesOfProjects takes exactly what there is, of one project and of all.
-func TestBytesOfProjects(t *testing.T) {
+// TestDiskEnforcesByteQuotas takes exactly what there is, of one project and of all.
+func TestDiskEnforcesByteQuotas(t *testing.T) {
 	t.Parallel()
 	d := &Disk{projectQuota: 100, totalQuota: 150}
 	one, two := &usage{}, &usage{}

@@ -13,7 +13,7 @@ import (
 )
 
 // Images are bounded in number and size. The least recently used ones go first.
-func TestImagesMakeRoom(t *testing.T) {
+func TestImagesEvictLeastRecentlyUsed(t *testing.T) {
 	now, table := time.Unix(1e9, 0), new(persisttest.Table)
 	cfg := &Config{Keys: workloadkeys.Of(workloadkeystest.NewPolicy("p").Keys()), DiskBytes: 10 * imagesQuotaDivisor << 10, Clock: func() time.Time { return now }}
 	hosts, err := OpenTable(t.Context(), cfg, table, true)

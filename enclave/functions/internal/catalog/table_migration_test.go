@@ -8,7 +8,7 @@ import (
 	"github.com/claviger/claviger/enclave/persist/persisttest"
 )
 
-func TestProjectThatDoesNotOpenIsNotSetApart(t *testing.T) {
+func TestOpenErrorDoesNotSetProjectAside(t *testing.T) {
 	from := &Files{Config: Config{Files: persisttest.NewFiles()}}
 	_, cause := from.Deployment(t.Context(), wire.ProjectID{1})
 	err := new(Table).checkNothingLost(t.Context(), from, wire.ProjectID{1})

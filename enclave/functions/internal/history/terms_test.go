@@ -32,7 +32,7 @@ func must[T any](v T, err error) T {
 }
 
 // A transaction builds on a group that loses against another host. It lacks the winner's state, and that is no rollback.
-func TestLostGroupIsNoRollback(t *testing.T) {
+func TestConflictingGroupCommitIsNotARollback(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, project, table := t.Context(), wire.ProjectID{1}, heldTable{new(persisttest.Table), make(chan struct{})}
 		options := persist.Options{Name: "project", Key: must(secret.New(bytes.Repeat([]byte{1}, 32))), Table: table.Table, Register: new(persisttest.Register)}

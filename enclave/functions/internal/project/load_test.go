@@ -22,7 +22,7 @@ func (c *crowdedCompiler) Compile(_ context.Context, b engine.Bundle) (release f
 	return func() {}, err
 }
 
-func TestCompiledModuleKeepsRoomForItsLoad(t *testing.T) {
+func TestCompiledModuleKeepsMemoryForItsLoad(t *testing.T) {
 	t.Parallel()
 	pl := testProject(t).pool
 	before, crowd := pl.Budget.Used(), &crowdedCompiler{budget: pl.Budget}

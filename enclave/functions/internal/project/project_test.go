@@ -85,7 +85,7 @@ func deploy(t *testing.T, p *Project, code string, sequence uint64, s wire.Setti
 }
 
 // Code that is out of force discards and takes over nothing, however long its host was held up.
-func TestOldCodeSettlesNothing(t *testing.T) {
+func TestReplacedCodeDiscardsNoData(t *testing.T) {
 	t.Parallel()
 	p := testProject(t)
 	old := deploy(t, p, "v2", 1, wire.Settings{Data: wire.DataCode, Discards: []wire.CodeHash{wire.HashCode([]byte("v1"))}})
@@ -103,7 +103,7 @@ func TestOldCodeSettlesNothing(t *testing.T) {
 }
 
 // Jobs and schedules that get the store after a deletion bring nothing back.
-func TestLateWorkLeavesNothing(t *testing.T) {
+func TestJobsAfterDeletionStoreNothing(t *testing.T) {
 	t.Parallel()
 	p := testProject(t)
 	current := deploy(t, p, "v1", 1, wire.Settings{Data: wire.DataSealed, Schedules: []wire.Schedule{{Every: time.Hour, Function: "f"}}})
@@ -135,7 +135,7 @@ func TestLateWorkLeavesNothing(t *testing.T) {
 }
 
 // A store waits for its writer when it closes. So a call that has failed ends its transaction before it closes the store.
-func TestFailedCallPassesItsTurnOn(t *testing.T) {
+func TestFailedCallReleasesWriteLock(t *testing.T) {
 	t.Parallel()
 	p := testProject(t)
 	tx := &transaction{execution: &execution{project: p, current: deploy(t, p, "v1", 1, wire.Settings{})}, lastRun: true}

@@ -9,7 +9,7 @@ import (
 )
 
 // Data that a version takes over comes whole, also when another host is first and a step begins again.
-func TestTakingOverBeginsAgain(t *testing.T) {
+func TestTakeOverSurvivesRepeatedTransactions(t *testing.T) {
 	t.Parallel()
 	key, err := secret.New(make([]byte, 32))
 	if err != nil {

@@ -78,7 +78,7 @@ func TestQuestionsAboutCallersCountOnce(t *testing.T) {
 	ask(askBegin, 3, "")
 }
 
-func TestCallsEndWithAnOldHost(t *testing.T) {
+func TestCallsOfDepartedOldHostStopCounting(t *testing.T) {
 	for name, end := range map[string]func(old, counting *Shared) error{
 		"it has left": func(old, counting *Shared) error { _ = old.Close(); return counting.sendHeartbeat(t.Context()) },
 		"it has died": func(_, counting *Shared) (err error) {

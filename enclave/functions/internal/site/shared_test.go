@@ -104,7 +104,7 @@ func TestLeavingHostGivesTheSessionOfAnother(t *testing.T) {
 }
 
 // A lost answer leaves the project with its owner, if the owner still answers questions.
-func TestLostAnswerMovesNoProject(t *testing.T) {
+func TestLostResponseDoesNotReassignProject(t *testing.T) {
 	for name, lose := range map[string]func() (*http.Response, error){
 		"a reset": func() (*http.Response, error) { return nil, io.ErrUnexpectedEOF },
 		"a proxy's error": func() (*http.Response, error) {
@@ -170,7 +170,7 @@ func TestCrowdOfFalseRelaysChoosesNoHost(t *testing.T) {
 }
 
 // A caller that closes its side of the connection chooses no host either.
-func TestAbandonedRequestChoosesNoHost(t *testing.T) {
+func TestCancelledRequestStaysWithOwner(t *testing.T) {
 	n := newNetwork(t)
 	n.join()
 	s := n.join()
