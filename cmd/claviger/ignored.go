@@ -13,14 +13,14 @@ import (
 // ignoredFlags lists harmless combinations in which a flag has no effect. Released scripts may contain them, so they only cause a
 // warning. A new command refuses such a flag with cli.Unused.
 var ignoredFlags = []struct {
-	command string // also applies to subcommands that have the flag "with", which collect signatures
+	command string // the rule also applies to its subcommands that collect signatures, that is, those with a --with flag
 	except  string // a subcommand that has its own rule
-	flags   string
-	with    string // any of these flags overrides them
-	without string // they need one of these flags
+	flags   string // the flags that may have no effect, separated by spaces
+	with    string // they have no effect if any of these flags is given
+	without string // they have no effect if none of these flags is given
 }{
 	{command: "cluster", except: "cluster recover return", flags: "out", without: "key with"},
-	{command: "cluster recover return", flags: "out", without: "with share share-key"}, // its --key signs nothing
+	{command: "cluster recover return", flags: "out", without: "with share share-key"}, // --key signs nothing here
 	{command: "key handover", flags: "out expires reject", without: "offer"},
 	{command: "policy history", flags: "document", with: "constraint"},
 	{command: "policy registers", flags: "expires", without: "confirm accept accept-all"},
@@ -28,7 +28,7 @@ var ignoredFlags = []struct {
 	{command: "policy show", flags: "history", with: "constraint document"},
 }
 
-// warnOfIgnoredFlags runs after a command has succeeded.
+// warnOfIgnoredFlags prints a warning for each flag of cmd that had no effect. It runs after the command has succeeded.
 func warnOfIgnoredFlags(s *cli.Streams, cmd *cobra.Command) {
 	_, path, _ := strings.Cut(cmd.CommandPath(), " ")
 	given := func(names string) []string {

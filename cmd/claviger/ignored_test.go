@@ -35,7 +35,7 @@ func TestNoFlagIsSilentlyIgnored(t *testing.T) {
 	} {
 		var out, said strings.Builder
 		s := &cli.Streams{Out: &out, Err: &said}
-		root, args := tree(s), strings.Fields(c.line)
+		root, args := newRootCommand(s), strings.Fields(c.line)
 		cmd, _, err := root.Find(args)
 		if err != nil {
 			t.Fatal(err)
@@ -50,7 +50,7 @@ func TestNoFlagIsSilentlyIgnored(t *testing.T) {
 // cobra accepts any arguments unless a command says otherwise.
 func TestNoArgumentIsSilentlyIgnored(t *testing.T) {
 	t.Parallel()
-	for pending := []*cobra.Command{tree(&cli.Streams{})}; len(pending) > 0; pending = pending[1:] {
+	for pending := []*cobra.Command{newRootCommand(&cli.Streams{})}; len(pending) > 0; pending = pending[1:] {
 		cmd := pending[0]
 		pending = append(pending, cmd.Commands()...)
 		// Commands for secrets count their arguments later, so that no error quotes a value. 'policy allow' and 'revoke' join them.

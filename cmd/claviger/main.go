@@ -38,10 +38,10 @@ func main() {
 
 func run(ctx context.Context, args, env []string, stdin io.Reader, stdout, stderr io.Writer) int {
 	s := &cli.Streams{Env: env, In: stdin, Out: stdout, Err: stderr}
-	return cli.Run(ctx, tree(s), s, args)
+	return cli.Run(ctx, newRootCommand(s), s, args)
 }
 
-func tree(s *cli.Streams) *cobra.Command {
+func newRootCommand(s *cli.Streams) *cobra.Command {
 	root := &cobra.Command{
 		Use:   "claviger",
 		Short: "Key management and attestation for confidential computing",
@@ -55,7 +55,9 @@ Exit codes: 0 success, 1 refused or failed, 2 usage error.`,
 		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
 	root.PersistentPostRun = func(cmd *cobra.Command, _ []string) { warnOfIgnoredFlags(s, cmd) }
-	heading := "Available Commands:\n\n" // scripts find the list by this line, and its end by the next one without an indent
+	// Scripts find the list of commands by this heading, and take the next unindented line as its end. So the heading
+	// precedes the first group, and the titles of the groups are indented.
+	heading := "Available Commands:\n\n"
 	addGroup := func(title string, commands ...*cobra.Command) {
 		root.AddGroup(&cobra.Group{ID: title, Title: heading + " " + title})
 		heading = ""
@@ -65,12 +67,13 @@ Exit codes: 0 success, 1 refused or failed, 2 usage error.`,
 		}
 	}
 	addGroup("For developers of apps and functions:",
-		dev.DemoCommand(s), dev.DevCommand(s), dev.InitCommand(s), dev.SimCommand(s), app.Command(s), fn.Command(s), key.Command(s), policy.Command(s), repair.Command(s))
+		dev.DemoCommand(s), dev.DevCommand(s), dev.InitCommand(s), dev.SimCommand(s),
+		app.Command(s), fn.Command(s), key.Command(s), policy.Command(s), repair.Command(s))
 	addGroup("For guests, which are confidential VMs with existing services:",
 		append(guest.Commands(s), secret.Command(s), secret.CertificateCommand(s))...)
 	addGroup("For operators of a cluster and of function hosts:",
-		operate.Command(s), console.Command(s), log.Command(s), backup.Command(s), store.Command(s), here.Command(s), measure.Command(s), firmware.Command(s),
-		cluster.ReportCommand(s))
+		operate.Command(s), console.Command(s), log.Command(s), backup.Command(s), store.Command(s),
+		here.Command(s), measure.Command(s), firmware.Command(s), cluster.ReportCommand(s))
 	addGroup("To verify attestation evidence:",
 		quote.Command(s), evidence.Command(s), attest.Command(s), collateral.Command(s), quote.BenchCommand(s))
 	const others = "Others:"

@@ -28,7 +28,7 @@ func TestCommandReference(t *testing.T) {
 	const file = "../../docs/reference/commands.md"
 	var page strings.Builder
 	page.WriteString(referenceIntroduction)
-	root := tree(&cli.Streams{})
+	root := newRootCommand(&cli.Streams{})
 	for _, cmd := range root.Commands() {
 		if cmd.IsAvailableCommand() {
 			fmt.Fprintf(&page, "| [%s](#claviger-%[1]s) | %s |\n", cmd.Name(), cmd.Short)

@@ -23,7 +23,7 @@ func TestLostResultsAreFailures(t *testing.T) {
 
 func TestHelpHasGroups(t *testing.T) {
 	t.Parallel()
-	for _, cmd := range tree(&cli.Streams{}).Commands() {
+	for _, cmd := range newRootCommand(&cli.Streams{}).Commands() {
 		if cmd.GroupID == "" {
 			t.Errorf("the command %s is in no group", cmd.Name())
 		}
