@@ -1,4 +1,5 @@
-// Package attest has 'claviger attest': ask a cluster for signed verdicts on quotes, and verify them.
+// Package attest implements 'claviger attest', which asks a cluster to verify a quote and sign the attestation result,
+// and its subcommands, which verify such a result offline.
 package attest
 
 import (
@@ -25,7 +26,7 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// attestFlags say what to send to the attestation service.
+// attestFlags holds the flags of 'claviger attest'. They describe the request to the attestation service.
 type attestFlags struct {
 	cluster    connect.Flags
 	image      connect.ImageFlags
@@ -38,7 +39,7 @@ type attestFlags struct {
 	tokenOut   string
 }
 
-// Command returns the group with all its commands.
+// Command returns 'claviger attest' with its subcommands.
 func Command(s *cli.Streams) *cobra.Command {
 	var f attestFlags
 	cmd := &cobra.Command{
@@ -66,7 +67,8 @@ The exit code is 1 if the evidence was refused. The result is still printed and 
 	flags.StringVar(&f.quote, "quote", "", "`file` with a raw quote, an Open Enclave report or an AWS attestation document; - is standard input")
 	flags.StringVar(&f.collateral, "collateral", "", "one-file bundle with the quote's collateral; default the cluster's own")
 	flags.StringVar(&f.constraint, "constraint", "", "`text` of a policy constraint that the evidence must satisfy")
-	flags.StringVar(&f.reportData, "report-data", "", "128 `hex` digits that the evidence must carry; a simulated enclave uses them as its report data")
+	flags.StringVar(&f.reportData, "report-data", "",
+		"128 `hex` digits that the evidence must carry; a simulated enclave uses them as its report data")
 	flags.StringVar(&f.nonce, "nonce", "", "nonce to include in the result: 8 to 64 bytes in padded `base64url`; default random")
 	flags.StringVar(&f.tokenAlg, "token-alg", "", algHelp)
 	flags.StringVar(&f.tokenOut, "token-out", "", "write the signed result to this `file`")
@@ -76,25 +78,18 @@ The exit code is 1 if the evidence was refused. The result is still printed and 
 
 const algHelp = "algorithm `name` in the result: EdDSA (default), or Ed25519 for libraries that require it"
 
-// attested is the verdict with the nonce that its token answers.
-type attested struct {
+// verdictWithNonce is the JSON output of 'claviger attest': the verdict, and the nonce that its token contains.
+type verdictWithNonce struct {
 	api.Verdict
 	Nonce api.Nonce `json:"nonce"`
 }
 
 func (f *attestFlags) run(cmd *cobra.Command, s *cli.Streams) error {
-	req, err := f.request()
-	if err == nil && f.quote != "" {
-		err = cli.Unused(cmd, "with --quote: it describes a simulated enclave. Use --constraint to set requirements for a quote",
-			"kind", "image-version", "signer", "prod", "svn", "debug-enclave", "out-of-date-tcb")
-	}
+	req, err := f.buildRequest()
 	if err != nil {
 		return err
 	}
-	t, err := f.cluster.Open()
-	if err == nil && f.quote != "" {
-		err = t.MayJudge()
-	}
+	t, err := f.openTarget(cmd)
 	if err != nil {
 		return err
 	}
@@ -103,10 +98,15 @@ func (f *attestFlags) run(cmd *cobra.Command, s *cli.Streams) error {
 		return err
 	}
 	defer cancel()
-	if req.Quote, req.Collateral, err = f.evidence(ctx, s, t, req); err != nil {
+
+	req.Quote, req.Collateral, err = f.loadEvidence(ctx, s, t, req)
+	if err != nil {
 		return err
 	}
-	defer connect.Patiently(s, "the cluster to answer", f.cluster.Timeout)() // not before: the evidence may come from a pipe
+	// The notice about waiting starts only now, because reading the evidence may have blocked on a pipe.
+	stopNotice := connect.Patiently(s, "the cluster to answer", f.cluster.Timeout)
+	defer stopNotice()
+
 	c, err := t.Client(nil)
 	if err != nil {
 		return err
@@ -117,6 +117,7 @@ func (f *attestFlags) run(cmd *cobra.Command, s *cli.Streams) error {
 		return err
 	}
 	defer out.Drop()
+
 	verdict, err := c.Attest(ctx, req)
 	if err != nil {
 		return connect.Unreached(err)
@@ -124,14 +125,35 @@ func (f *attestFlags) run(cmd *cobra.Command, s *cli.Streams) error {
 	if err := out.Write([]byte(verdict.Token + "\n")); err != nil {
 		return err
 	}
-	if err := f.print(s, t, req, verdict); err != nil {
+	if err := f.printVerdict(s, t, req, verdict); err != nil {
 		return err
 	}
-	return refusalOf(verdict)
+	return verdictError(verdict)
 }
 
-// print shows the verdict by its token: what others will see.
-func (f *attestFlags) print(s *cli.Streams, t *connect.Target, req api.AttestRequest, verdict api.Verdict) error {
+// openTarget opens the cluster that will verify the evidence. With --quote, it refuses the flags that describe a simulated
+// enclave, and it refuses a simulated cluster that the user has not named explicitly.
+func (f *attestFlags) openTarget(cmd *cobra.Command) (*connect.Target, error) {
+	if f.quote == "" {
+		return f.cluster.Open()
+	}
+	err := cli.Unused(cmd, "with --quote: it describes a simulated enclave. Use --constraint to set requirements for a quote",
+		"kind", "image-version", "signer", "prod", "svn", "debug-enclave", "out-of-date-tcb")
+	if err != nil {
+		return nil, err
+	}
+	t, err := f.cluster.Open()
+	if err != nil {
+		return nil, err
+	}
+	if err := t.MayJudge(); err != nil {
+		return nil, err
+	}
+	return t, nil
+}
+
+// printVerdict prints the verdict. The text is taken from the signed token, so that it shows what a relying party will see.
+func (f *attestFlags) printVerdict(s *cli.Streams, t *connect.Target, req api.AttestRequest, verdict api.Verdict) error {
 	keys, err := ear.NewKeys(t.File.IdentityKey)
 	if err != nil {
 		return err
@@ -140,32 +162,36 @@ func (f *attestFlags) print(s *cli.Streams, t *connect.Target, req api.AttestReq
 	if err != nil {
 		return err
 	}
-	return s.Print(attested{verdict, req.Nonce}, func(w io.Writer) {
+	return s.Print(verdictWithNonce{verdict, req.Nonce}, func(w io.Writer) {
 		writeResult(w, result)
 		cli.Rows{W: w}.Add("nonce", "%s", nonceText(req.Nonce))
 		if f.tokenOut != "" {
-			cli.Rows{W: w}.Add("token", "%s; check it with: claviger attest verify %s --cluster %s", f.tokenOut, remedy.Path(f.tokenOut), remedy.Path(f.cluster.ClusterFile()))
+			cli.Rows{W: w}.Add("token", "%s; check it with: claviger attest verify %s --cluster %s",
+				f.tokenOut, remedy.Path(f.tokenOut), remedy.Path(f.cluster.ClusterFile()))
 		}
 	})
 }
 
-// refusalOf is the error of a negative verdict.
-func refusalOf(v api.Verdict) error {
+// verdictError returns the error for a negative verdict, and nil for a positive one.
+func verdictError(v api.Verdict) error {
 	if v.OK {
 		return nil
 	}
 	p := api.NewProblem(v.Code, v.Error)
-	p.Stage, p.Failures = v.Stage, v.Failures
+	p.Stage = v.Stage
+	p.Failures = v.Failures
 	return p
 }
 
-// request is what the flags say without the evidence.
-func (f *attestFlags) request() (api.AttestRequest, error) {
+// buildRequest checks the flags and returns the request that they describe, without the evidence.
+func (f *attestFlags) buildRequest() (api.AttestRequest, error) {
 	req := api.AttestRequest{Constraint: f.constraint, TokenAlg: f.tokenAlg}
 	if err := api.CheckAlg(f.tokenAlg); err != nil {
 		return req, cli.Usagef("--token-alg: %w", err)
 	}
-	if (f.quote != "") == (f.image.Machine != "" || f.image.Image.Name != "") {
+	hasQuote := f.quote != ""
+	hasSimulatedEnclave := f.image.Machine != "" || f.image.Image.Name != ""
+	if hasQuote == hasSimulatedEnclave {
 		return req, cli.Usagef("specify either a quote with --quote, or a simulated enclave with --sim, --machine and --image")
 	}
 	if f.constraint != "" {
@@ -176,7 +202,8 @@ func (f *attestFlags) request() (api.AttestRequest, error) {
 		req.Constraint = c.String()
 	}
 	var err error
-	if req.ReportData, err = userinput.ParseReportData(f.reportData); err != nil {
+	req.ReportData, err = userinput.ParseReportData(f.reportData)
+	if err != nil {
 		return req, err
 	}
 	if f.nonce == "" {
@@ -188,14 +215,16 @@ func (f *attestFlags) request() (api.AttestRequest, error) {
 	return req, err
 }
 
-// evidence is the quote in a file, or that of the enclave that this command plays, and collateral for it if there is any.
-func (f *attestFlags) evidence(ctx context.Context, s *cli.Streams, t *connect.Target, req api.AttestRequest) (quote, bundle []byte, err error) {
+// loadEvidence returns the quote to send, read from the --quote file or produced by a simulated enclave. It also returns the
+// collateral bundle from --collateral or from the simulator, or nil if there is none.
+func (f *attestFlags) loadEvidence(ctx context.Context, s *cli.Streams, t *connect.Target, req api.AttestRequest) (quote, bundle []byte, err error) {
 	if f.collateral != "" {
 		c, err := files.Read(s, f.collateral, files.Bundle)
 		if err != nil {
 			return nil, nil, err
 		}
-		if bundle, err = c.Marshal(); err != nil {
+		bundle, err = c.Marshal()
+		if err != nil {
 			return nil, nil, err
 		}
 	}
@@ -237,8 +266,8 @@ func nonceText(n api.Nonce) string {
 	return string(text)
 }
 
-// meaning says what a status is worth, in words.
-func meaning(r *ear.Result) string {
+// describeVerdict explains in one line what the result means for a relying party.
+func describeVerdict(r *ear.Result) string {
 	a := &r.Appraisal
 	switch {
 	case a.Label == ear.LabelUnverified:
@@ -255,10 +284,11 @@ func meaning(r *ear.Result) string {
 	return "genuine, and it satisfies the constraint; some claims have warnings"
 }
 
-// writeResult prints a verified result for people.
+// writeResult prints a verified result as a table.
 func writeResult(w io.Writer, r *ear.Result) {
-	table, a := cli.Rows{W: w}, &r.Appraisal
-	table.Add("verdict", "%s", meaning(r))
+	table := cli.Rows{W: w}
+	a := &r.Appraisal
+	table.Add("verdict", "%s", describeVerdict(r))
 	if r.Evidence != nil && r.Evidence.Simulated {
 		table.Add("root of trust", "SIMULATED: this says nothing about hardware")
 	}

@@ -62,7 +62,8 @@ func (f *jwksFlags) run(s *cli.Streams) error {
 	return s.PrintJSON(set)
 }
 
-// printExpectedClaims uses standard error, so that standard output remains a key set.
+// printExpectedClaims prints the claims that a relying party must compare for the constraint in text. It writes to standard
+// error, so that standard output contains only the key set.
 func printExpectedClaims(s *cli.Streams, cluster api.ID, text string) error {
 	constraint, err := userinput.ParseConstraint("--constraint", text)
 	if err != nil {

@@ -19,11 +19,11 @@ import (
 	"github.com/claviger/claviger/kds/client"
 )
 
-// errStatusLow says that a result is genuine and no approval.
-var errStatusLow = errors.New("the result is genuine, but gives no approval of the evidence")
+// errNotAffirmed reports that a result is genuine, but its status does not approve the evidence.
+var errNotAffirmed = errors.New("the result is genuine, but gives no approval of the evidence")
 
-// tokenFlags say what a relying party demands of a result.
-type tokenFlags struct {
+// verifyFlags holds the flags of 'claviger attest verify'. They describe what the relying party expects of a result.
+type verifyFlags struct {
 	cluster      connect.Flags
 	nonce        string
 	reportData   string
@@ -33,7 +33,7 @@ type tokenFlags struct {
 }
 
 func attestVerifyCommand(s *cli.Streams) *cobra.Command {
-	var f tokenFlags
+	var f verifyFlags
 	cmd := &cobra.Command{
 		Use: "verify TOKEN", Short: "Check a signed result offline against a pinned cluster",
 		Long: `Verifies an attestation result offline, with the key that the cluster file pins. TOKEN is a file, or - for standard
@@ -64,8 +64,8 @@ affirming. --allow-warning also accepts warnings, such as outdated firmware.`,
 	return cmd
 }
 
-// checked is the JSON of a verified result.
-type checked struct {
+// verifiedResult is the JSON output of 'claviger attest verify'.
+type verifiedResult struct {
 	Status      ear.Status      `json:"status"`
 	Vector      ear.Vector      `json:"vector"`
 	Verdict     ear.Verdict     `json:"verdict"`
@@ -77,18 +77,19 @@ type checked struct {
 	Nonce       api.Nonce       `json:"nonce,omitempty"`
 	Claims      json.RawMessage `json:"claims,omitempty"`
 	VerifierID  ear.VerifierID  `json:"verifier_id"`
-	ReportBound bool            `json:"report_data_demanded"` // whoever asked demanded the report data
+	ReportBound bool            `json:"report_data_demanded"` // the requester of the result required specific report data
 }
 
-func (f *tokenFlags) run(s *cli.Streams, name string) error {
-	if !f.cluster.Named() { // a cluster file in the working directory may have come with the result
+func (f *verifyFlags) run(s *cli.Streams, name string) error {
+	// A cluster file in the working directory is not used by default, because it may have arrived together with the result.
+	if !f.cluster.Named() {
 		return cli.Usagef("--cluster is missing; specify the cluster file of the cluster that you trust")
 	}
 	v, err := pinnedVerifier(&f.cluster)
 	if err != nil {
 		return err
 	}
-	now, err := f.expect()
+	now, err := f.parseExpectations()
 	if err != nil {
 		return err
 	}
@@ -100,10 +101,21 @@ func (f *tokenFlags) run(s *cli.Streams, name string) error {
 	if err != nil {
 		return err
 	}
+
 	a := &r.Appraisal
-	out := checked{
-		Status: a.Status, Vector: a.Vector, Verdict: a.Verdict, PolicyIDs: append([]string{}, a.PolicyIDs...), Issuer: r.Issuer, KeyID: r.KeyID,
-		IssuedAt: r.IssuedAt, Expires: r.Expires, Nonce: r.Nonce, Claims: a.Claims, VerifierID: r.Verifier, ReportBound: a.EvidenceNonce != nil,
+	out := verifiedResult{
+		Status:      a.Status,
+		Vector:      a.Vector,
+		Verdict:     a.Verdict,
+		PolicyIDs:   append([]string{}, a.PolicyIDs...),
+		Issuer:      r.Issuer,
+		KeyID:       r.KeyID,
+		IssuedAt:    r.IssuedAt,
+		Expires:     r.Expires,
+		Nonce:       r.Nonce,
+		Claims:      a.Claims,
+		VerifierID:  r.Verifier,
+		ReportBound: a.EvidenceNonce != nil,
 	}
 	err = s.Print(out, func(w io.Writer) {
 		writeResult(w, r)
@@ -112,11 +124,13 @@ func (f *tokenFlags) run(s *cli.Streams, name string) error {
 	if err != nil {
 		return err
 	}
+
 	accepted := a.Status == ear.Affirming || (f.allowWarning && a.Status == ear.Warning)
 	if !accepted {
-		return fmt.Errorf("%w: status %s", errStatusLow, a.Status)
+		return fmt.Errorf("%w: status %s", errNotAffirmed, a.Status)
 	}
-	// Report data that the requester demanded does not count, because the requester may have read it from the copied quote.
+	// Only report data that the relying party itself expects binds the evidence. Report data that the requester of the result
+	// required does not, because the requester may have read it from a copied quote.
 	if f.want.ReportData == nil {
 		s.Notice(unboundWarning)
 	}
@@ -126,19 +140,21 @@ func (f *tokenFlags) run(s *cli.Streams, name string) error {
 const unboundWarning = "warning: nothing binds this evidence to your request, so it may be a copy of another enclave's quote. " +
 	"Have the enclave hash a fixed label and your challenge into its report data, and pass that hash with --report-data: see docs/how-to/relying-parties.md"
 
-// expect completes what the flags say and returns the instant to check for.
-func (f *tokenFlags) expect() (time.Time, error) {
+// parseExpectations checks the flags, completes f.want from them, and returns the time at which to verify the result.
+func (f *verifyFlags) parseExpectations() (time.Time, error) {
 	now := time.Now().UTC()
 	var err error
 	if f.at != "" {
-		if now, err = userinput.ParseInstant(f.at); err != nil {
+		now, err = userinput.ParseInstant(f.at)
+		if err != nil {
 			return time.Time{}, err
 		}
 	}
-	if (f.want.Constraint != "") == f.want.AnyConstraintUnsafe {
+	hasConstraint := f.want.Constraint != ""
+	if hasConstraint == f.want.AnyConstraintUnsafe {
 		return time.Time{}, cli.Usagef("specify the expected code with --constraint, or inspect any result with --any-constraint-unsafe")
 	}
-	if f.want.Constraint != "" {
+	if hasConstraint {
 		c, err := userinput.ParseConstraint("--constraint", f.want.Constraint)
 		if err != nil {
 			return time.Time{}, err
@@ -149,7 +165,8 @@ func (f *tokenFlags) expect() (time.Time, error) {
 		if f.want.AnyNonceUnsafe {
 			return time.Time{}, cli.Usagef("--nonce and --any-nonce-unsafe contradict each other; leave one out")
 		}
-		if f.want.Nonce, err = parseNonce(f.nonce); err != nil {
+		f.want.Nonce, err = parseNonce(f.nonce)
+		if err != nil {
 			return time.Time{}, err
 		}
 	}
@@ -157,7 +174,7 @@ func (f *tokenFlags) expect() (time.Time, error) {
 	return now, err
 }
 
-// pinnedVerifier pins the cluster in a cluster file.
+// pinnedVerifier returns a verifier for tokens of the cluster that the cluster file pins.
 func pinnedVerifier(cluster *connect.Flags) (*client.TokenVerifier, error) {
 	file, err := cluster.PinnedOffline()
 	if err != nil {
