@@ -1,4 +1,5 @@
-// Package collateral has 'claviger collateral': fetch, show and carry what a verifier of quotes needs.
+// Package collateral implements 'claviger collateral', which fetches, shows, exports and imports the collateral that quote
+// verification needs. It also provides the collateral and root of trust flags that other commands share.
 package collateral
 
 import (
@@ -17,7 +18,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/cli"
 )
 
-// Command returns the group with all its commands.
+// Command returns 'claviger collateral' with its subcommands.
 func Command(s *cli.Streams) *cobra.Command {
 	return cli.Group("collateral", "Fetch, transfer and inspect collateral: TCB info, QE identity, revocation lists",
 		collateralFetchCommand(s), collateralExportCommand(s), collateralImportCommand(s), collateralShowCommand(s))
@@ -82,28 +83,30 @@ verification.`,
 	return cmd
 }
 
-// readParts reads the bundle or the single files, whichever the user named. Absent parts stay empty.
+// readParts reads the bundle or the separate files, whichever the user specified. Parts that were not given stay empty.
 func readParts(s *cli.Streams, f Files, bundle, base string) (*attest.Collateral, error) {
-	if (bundle != "") == (f != Files{}) {
+	hasBundle := bundle != ""
+	hasParts := f != Files{}
+	if hasBundle == hasParts {
 		return nil, cli.Usagef("specify either --bundle or single files, as in --tcb-info FILE, or a directory with --dir")
 	}
-	if bundle != "" {
+	if hasBundle {
 		return files.Read(s, cli.Below(base, bundle), files.Bundle)
 	}
 	return f.Collateral(s, base)
 }
 
-var errRunOut = errors.New("collateral has expired; fetch it again")
+var errExpired = errors.New("collateral has expired; fetch it again")
 
 func showCollateral(s *cli.Streams, c *attest.Collateral, now time.Time) error {
 	parts, err := describeCollateral(c)
 	if err != nil {
 		return err
 	}
-	runOut := false
+	expired := false
 	for i := range parts {
 		parts[i].DaysLeft = DaysLeft(parts[i].NextUpdate, now)
-		runOut = runOut || now.After(parts[i].NextUpdate)
+		expired = expired || now.After(parts[i].NextUpdate)
 	}
 	out := struct {
 		Verified bool   `json:"verified"` // always false
@@ -111,13 +114,16 @@ func showCollateral(s *cli.Streams, c *attest.Collateral, now time.Time) error {
 	}{Parts: parts}
 	err = s.Print(out, func(w io.Writer) {
 		for i := range parts {
-			parts[i].write(w)
+			parts[i].writeText(w)
 		}
 	})
-	if err == nil && runOut {
-		err = errRunOut
+	if err != nil {
+		return err
 	}
-	return err
+	if expired {
+		return errExpired
+	}
+	return nil
 }
 
 func describeCollateral(c *attest.Collateral) ([]part, error) {
@@ -127,9 +133,12 @@ func describeCollateral(c *attest.Collateral) ([]part, error) {
 		raw  []byte
 		read func(kind string, raw []byte) (part, error)
 	}{
-		{"tcb_info", c.TCBInfo, describeJSON}, {"qe_identity", c.QEIdentity, describeJSON},
-		{"pck_crl", c.PCKCRL, describeCRL}, {"root_crl", c.RootCRL, describeCRL},
-		{"tcb_signing_certificate", c.TCBSigningChain, describeChain}, {"amd_crl", c.AMDCRL, describeCRL},
+		{"tcb_info", c.TCBInfo, describeJSON},
+		{"qe_identity", c.QEIdentity, describeJSON},
+		{"pck_crl", c.PCKCRL, describeCRL},
+		{"root_crl", c.RootCRL, describeCRL},
+		{"tcb_signing_certificate", c.TCBSigningChain, describeChain},
+		{"amd_crl", c.AMDCRL, describeCRL},
 	} {
 		if len(p.raw) == 0 {
 			continue
@@ -172,8 +181,14 @@ func describeJSON(kind string, raw []byte) (part, error) {
 		return part{}, errors.New("want the signed envelope as the provisioning service serves it")
 	}
 	p := part{
-		Kind: kind, ID: doc.ID, Version: doc.Version, FMSPC: doc.FMSPC, IssueDate: doc.IssueDate.UTC(),
-		NextUpdate: doc.NextUpdate.UTC(), Evaluation: &doc.Evaluation, Levels: len(doc.Levels),
+		Kind:       kind,
+		ID:         doc.ID,
+		Version:    doc.Version,
+		FMSPC:      doc.FMSPC,
+		IssueDate:  doc.IssueDate.UTC(),
+		NextUpdate: doc.NextUpdate.UTC(),
+		Evaluation: &doc.Evaluation,
+		Levels:     len(doc.Levels),
 	}
 	for _, l := range doc.Levels {
 		if p.Newest == nil || l.Date.After(*p.Newest) {
@@ -192,8 +207,11 @@ func describeCRL(kind string, raw []byte) (part, error) {
 		return part{}, err
 	}
 	p := part{
-		Kind: kind, Issuer: list.Issuer.CommonName, IssueDate: list.ThisUpdate.UTC(), NextUpdate: list.NextUpdate.UTC(),
-		Revoked: new(len(list.RevokedCertificateEntries)),
+		Kind:       kind,
+		Issuer:     list.Issuer.CommonName,
+		IssueDate:  list.ThisUpdate.UTC(),
+		NextUpdate: list.NextUpdate.UTC(),
+		Revoked:    new(len(list.RevokedCertificateEntries)),
 	}
 	if list.Number != nil {
 		p.CRLNumber = list.Number.String()
@@ -211,12 +229,15 @@ func describeChain(kind string, raw []byte) (part, error) {
 		return part{}, err
 	}
 	return part{
-		Kind: kind, ID: cert.Subject.CommonName, Issuer: cert.Issuer.CommonName,
-		IssueDate: cert.NotBefore.UTC(), NextUpdate: cert.NotAfter.UTC(),
+		Kind:       kind,
+		ID:         cert.Subject.CommonName,
+		Issuer:     cert.Issuer.CommonName,
+		IssueDate:  cert.NotBefore.UTC(),
+		NextUpdate: cert.NotAfter.UTC(),
 	}, nil
 }
 
-func (p *part) write(w io.Writer) {
+func (p *part) writeText(w io.Writer) {
 	table := cli.Rows{W: w}
 	name := p.Kind
 	if p.ID != "" {

@@ -8,8 +8,8 @@ import (
 	"github.com/claviger/claviger/cmd/internal/cli"
 )
 
-// keptSet is one set of a directory: verified, or why not.
-type keptSet struct {
+// storedSet describes one collateral set in a directory. It holds a report if the set verifies, and an error otherwise.
+type storedSet struct {
 	File string `json:"file"`
 	OK   bool   `json:"ok"`
 	*setReport
@@ -17,11 +17,11 @@ type keptSet struct {
 	Reason string `json:"reason,omitempty"`
 }
 
-var errNotGood = errors.New("sets are invalid or expired; fetch or import them again")
+var errInvalidSets = errors.New("sets are invalid or expired; fetch or import them again")
 
-// showDirectory verifies every set in a directory and says how long it lasts.
+// showDirectory verifies every set in a directory and prints when each one expires.
 func showDirectory(s *cli.Streams, t *Trust, dir string) error {
-	list, err := setsIn(dir)
+	list, err := listSets(dir)
 	if err != nil {
 		return err
 	}
@@ -29,12 +29,15 @@ func showDirectory(s *cli.Streams, t *Trust, dir string) error {
 	if err != nil {
 		return err
 	}
-	kept, bad := make([]keptSet, 0, len(list)), 0
+
+	sets := make([]storedSet, 0, len(list))
+	bad := 0
 	for _, r := range list {
-		k := keptSet{File: r.String() + ".json"}
+		k := storedSet{File: r.String() + ".json"}
 		set, err := d.Load(r)
 		if err == nil {
-			k.OK, k.setReport = true, new(t.report(set))
+			k.OK = true
+			k.setReport = new(t.describeSet(set))
 		} else {
 			bad++
 			k.Error = err.Error()
@@ -42,29 +45,33 @@ func showDirectory(s *cli.Streams, t *Trust, dir string) error {
 				k.Reason = e.reason
 			}
 		}
-		kept = append(kept, k)
+		sets = append(sets, k)
 	}
+
 	out := struct {
-		Verified bool      `json:"verified"` // always true: what does not verify is not ok
-		Sets     []keptSet `json:"sets"`
-	}{true, kept}
-	err = s.Print(out, func(w io.Writer) { writeKept(w, dir, kept) })
-	if err == nil && bad > 0 {
-		err = fmt.Errorf("%d of %d %w", bad, len(kept), errNotGood)
+		Verified bool        `json:"verified"` // always true: every set was checked, and one that failed has "ok": false
+		Sets     []storedSet `json:"sets"`
+	}{true, sets}
+	err = s.Print(out, func(w io.Writer) { writeStoredSets(w, dir, sets) })
+	if err != nil {
+		return err
 	}
-	return err
+	if bad > 0 {
+		return fmt.Errorf("%d of %d %w", bad, len(sets), errInvalidSets)
+	}
+	return nil
 }
 
-func writeKept(w io.Writer, dir string, kept []keptSet) {
-	if len(kept) == 0 {
+func writeStoredSets(w io.Writer, dir string, sets []storedSet) {
+	if len(sets) == 0 {
 		fmt.Fprintf(w, "%s holds no collateral\n", dir)
 	}
-	for i, k := range kept {
+	for i, k := range sets {
 		if i > 0 {
 			fmt.Fprintln(w)
 		}
 		if k.OK {
-			k.write(w)
+			k.writeText(w)
 			continue
 		}
 		cli.Rows{W: w}.Add("set", "%s", k.File)

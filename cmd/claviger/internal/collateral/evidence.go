@@ -17,7 +17,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/cli"
 )
 
-// Files names the files of one verification. The JSON names are those of a line of quote verify --batch.
+// Files holds the file names for one verification. Its JSON keys are those of an input line of 'quote verify --batch'.
 type Files struct {
 	Quote      string `json:"quote"`
 	TCBInfo    string `json:"tcb_info"`
@@ -25,10 +25,10 @@ type Files struct {
 	PCKCRL     string `json:"pck_crl"`
 	RootCRL    string `json:"root_crl"`
 	TCBChain   string `json:"tcb_chain"`
-	AMDCRL     string `json:"amd_crl"` // in place of all others beside the quote
+	AMDCRL     string `json:"amd_crl"` // for AMD evidence; replaces the five Intel files
 }
 
-// RegisterCollateral makes the flags for the parts of collateral.
+// RegisterCollateral adds a flag for each part of the collateral.
 func (f *Files) RegisterCollateral(flags *pflag.FlagSet) {
 	flags.StringVar(&f.TCBInfo, "tcb-info", "", "TCB info `file`: the signed JSON envelope")
 	flags.StringVar(&f.QEIdentity, "qe-identity", "", "QE identity `file`: the signed JSON envelope")
@@ -38,14 +38,19 @@ func (f *Files) RegisterCollateral(flags *pflag.FlagSet) {
 	flags.StringVar(&f.AMDCRL, "amd-crl", "", "AMD's revocation list `file`, DER or PEM; the only collateral that AMD evidence needs")
 }
 
-// FlagName is what a user writes for a key of Files.
+// FlagName returns the flag that corresponds to a JSON key of Files.
 func FlagName(key string) string { return "--" + strings.ReplaceAll(key, "_", "-") }
 
-// Missing names the first file that is not given, as the flag or key the user would write.
+// Missing returns a usage error if a required file is not given, or if Intel's and AMD's collateral are mixed. The function
+// name converts a JSON key of Files to the flag or key that the user would write.
 func (f *Files) Missing(name func(string) string) error {
 	parts := []struct{ value, key string }{
-		{f.Quote, "quote"}, {f.TCBInfo, "tcb_info"}, {f.QEIdentity, "qe_identity"},
-		{f.PCKCRL, "pck_crl"}, {f.RootCRL, "root_crl"}, {f.TCBChain, "tcb_chain"},
+		{f.Quote, "quote"},
+		{f.TCBInfo, "tcb_info"},
+		{f.QEIdentity, "qe_identity"},
+		{f.PCKCRL, "pck_crl"},
+		{f.RootCRL, "root_crl"},
+		{f.TCBChain, "tcb_chain"},
 	}
 	if f.AMDCRL != "" {
 		for _, part := range parts[1:] {
@@ -63,12 +68,13 @@ func (f *Files) Missing(name func(string) string) error {
 	return nil
 }
 
-// Collateral loads the parts that are named; the others stay empty. Each file is bounded before it is read, and named in
-// the error.
+// Collateral loads the parts whose files are given, and leaves the others empty. Relative names are resolved against base.
+// The size of each file is limited, and an error names the file.
 func (f *Files) Collateral(s *cli.Streams, base string) (*attest.Collateral, error) {
 	return f.Parts(base, func(name string, as *files.Form[[]byte]) ([]byte, error) { return files.Read(s, name, *as) })
 }
 
+// Parts is like Collateral, but reads each file with the given function.
 func (f *Files) Parts(base string, read func(name string, as *files.Form[[]byte]) ([]byte, error)) (*attest.Collateral, error) {
 	c := &attest.Collateral{}
 	for _, part := range []struct {
@@ -97,8 +103,8 @@ func (f *Files) Parts(base string, read func(name string, as *files.Form[[]byte]
 
 var errRoot = errors.New("want one PEM block: a CERTIFICATE or a PUBLIC KEY on P-256; leave --root out for real hardware, because the roots of Intel, AMD and AWS are built in")
 
-// ReadRoot returns the root of trust in a PEM file, or Intel's when no file is named. Any key but Intel's own counts as
-// simulated: claims then say that the evidence proves nothing about hardware.
+// ReadRoot returns the root of trust in a PEM file, or Intel's root if name is empty. Any key other than Intel's is treated
+// as simulated, so that the resulting claims state that the evidence proves nothing about hardware.
 func ReadRoot(s *cli.Streams, name string) (attest.Root, error) {
 	intel := attest.IntelRoot()
 	if name == "" {
@@ -148,7 +154,7 @@ func parseRoot(raw []byte) (*ecdsa.PublicKey, error) {
 	return ec, nil
 }
 
-// WriteRoot writes the public key of a root, PEM, as --root takes it.
+// WriteRoot writes the public key of a root to a PEM file that --root accepts.
 func WriteRoot(name string, root attest.Root) error {
 	der, err := x509.MarshalPKIXPublicKey(root.Key)
 	if err != nil {

@@ -15,7 +15,7 @@ import (
 	"github.com/claviger/claviger/internal/durable"
 )
 
-// MaxKeyFile bounds the file with an API key, in bytes.
+// MaxKeyFile is the maximum size of an API key file, in bytes.
 const MaxKeyFile = 1 << 10
 
 type fetchFlags struct {
@@ -56,12 +56,13 @@ the field "reason" identifies the cause.`,
 		RunE: func(cmd *cobra.Command, _ []string) error { return Reasoned(f.run(cmd, s)) },
 	}
 	flags := cmd.Flags()
-	f.set.register(cmd)
+	f.set.registerFlags(cmd)
 	f.trust.Register(flags)
 	flags.StringVar(&f.url, "url", "", "base `URL` of a PCCS or another service with Intel's API; default Intel's own; --pccs is the same flag")
 	flags.StringVar(&f.rootCRLURL, "root-crl-url", "", "`URL` of the root's revocation list; default Intel's, or what a PCCS has")
 	flags.StringVar(&f.amdURL, "amd-url", "", "base `URL` in place of AMD's service")
-	flags.BoolVar(&f.plainHTTP, "plain-http-unsafe", false, "allow http:// to other machines, although an attacker could then observe, block or replay responses")
+	flags.BoolVar(&f.plainHTTP, "plain-http-unsafe", false,
+		"allow http:// to other machines, although an attacker could then observe, block or replay responses")
 	flags.StringVar(&f.keyFile, "api-key-file", "", "`file` with the subscription key of the service")
 	flags.StringVar(&f.caFile, "ca-file", "", "`file` with the certificate of the service or of its CA, such as a self-signed PCCS certificate")
 	flags.DurationVar(&f.timeout, "timeout", pcs.DefaultTimeout, "total timeout, including retries")
@@ -82,7 +83,7 @@ func (f *fetchFlags) run(cmd *cobra.Command, s *cli.Streams) error {
 	if f.timeout <= 0 || f.attemptTimeout <= 0 || f.attempts <= 0 {
 		return cli.Usagef("--timeout, --attempt-timeout and --attempts must be above zero")
 	}
-	r, err := f.set.request(s)
+	r, err := f.set.buildRequest(s)
 	if err != nil {
 		return err
 	}
@@ -94,48 +95,60 @@ func (f *fetchFlags) run(cmd *cobra.Command, s *cli.Streams) error {
 	if err != nil {
 		return err
 	}
+
 	t, err := f.trust.Open(s)
 	if err != nil {
 		return err
 	}
-	client, err := f.client(s, t)
+	client, err := f.newClient(s, t)
 	if err != nil {
 		return err
 	}
-	d, err := f.directory(t)
+	d, err := f.openDirectory(t)
 	if err != nil {
 		return err
 	}
+
 	set, err := client.Fetch(cmd.Context(), r)
 	if err != nil {
-		return orStill(err, d, r)
+		return mentionStoredSet(err, d, r)
 	}
-	report := t.report(set)
+	report := t.describeSet(set)
 	if d != nil {
 		if err := d.Save(set); err != nil {
-			return orStill(err, d, r)
+			return mentionStoredSet(err, d, r)
 		}
-		report.keptIn(f.dir, set)
+		report.setStoredPaths(f.dir, set)
 	}
 	if f.out != "" {
-		if report.Bundle, report.PCKIssuer, err = writeSet(set, f.out); err != nil {
+		report.Bundle, report.PCKIssuer, err = writeSet(set, f.out)
+		if err != nil {
 			return err
 		}
 	}
-	return s.Print(report, func(w io.Writer) { report.write(w) })
+	return s.Print(report, func(w io.Writer) { report.writeText(w) })
 }
 
-func (f *fetchFlags) client(s *cli.Streams, t *Trust) (*pcs.Client, error) {
+func (f *fetchFlags) newClient(s *cli.Streams, t *Trust) (*pcs.Client, error) {
 	config := pcs.Config{
-		Verifier: t.Verifier, BaseURL: f.url, AMDURL: f.amdURL, RootCRLURL: f.rootCRLURL, PlainHTTPUnsafe: f.plainHTTP,
-		Timeout: f.timeout, AttemptTimeout: f.attemptTimeout, Attempts: f.attempts, Clock: t.Now, Logger: cli.Logger(s, false),
+		Verifier:        t.Verifier,
+		BaseURL:         f.url,
+		AMDURL:          f.amdURL,
+		RootCRLURL:      f.rootCRLURL,
+		PlainHTTPUnsafe: f.plainHTTP,
+		Timeout:         f.timeout,
+		AttemptTimeout:  f.attemptTimeout,
+		Attempts:        f.attempts,
+		Clock:           t.Now,
+		Logger:          cli.Logger(s, false),
 	}
 	if f.keyFile != "" {
 		raw, err := s.ReadText(f.keyFile, MaxKeyFile)
 		if err != nil {
 			return nil, err
 		}
-		if config.APIKey, err = pcs.NewAPIKey(strings.TrimSpace(string(raw))); err != nil {
+		config.APIKey, err = pcs.NewAPIKey(strings.TrimSpace(string(raw)))
+		if err != nil {
 			return nil, &cli.UsageError{Err: err}
 		}
 	}
@@ -144,7 +157,8 @@ func (f *fetchFlags) client(s *cli.Streams, t *Trust) (*pcs.Client, error) {
 		if err != nil {
 			return nil, err
 		}
-		if config.RootCAs, err = paste.Authorities(raw); err != nil {
+		config.RootCAs, err = paste.Authorities(raw)
+		if err != nil {
 			return nil, cli.Usagef("--ca-file %s: %w", f.caFile, err)
 		}
 	}
@@ -155,8 +169,9 @@ func (f *fetchFlags) client(s *cli.Streams, t *Trust) (*pcs.Client, error) {
 	return client, nil
 }
 
-// directory opens the directory that keeps the set; nil if only a copy is wanted.
-func (f *fetchFlags) directory(t *Trust) (*pcs.Directory, error) {
+// openDirectory opens the directory in which to store the set, and creates it if needed. It returns nil if the user gave
+// --out without --dir.
+func (f *fetchFlags) openDirectory(t *Trust) (*pcs.Directory, error) {
 	if f.dir == "" && f.out != "" {
 		return nil, nil
 	}

@@ -23,44 +23,48 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// simulatedRoot is said wherever a root other than Intel's vouches for something.
+// simulatedRoot is the warning shown for anything that was verified under a root other than the vendor's.
 const simulatedRoot = "SIMULATED: this says nothing about hardware"
 
-// setFlags name one set of collateral: by a quote, or by TEE, platform family and CA.
+// fmspcDigits is the length of an FMSPC in hex.
+const fmspcDigits = 12
+
+// setFlags selects one set of collateral, either by a quote or by TEE, platform family and CA.
 type setFlags struct {
 	quote, tee, fmspc, ca string
 	choice                ChoiceFlags
 }
 
-// ChoiceFlags choose among the sets that Intel publishes for one platform family.
+// ChoiceFlags selects among the sets that Intel publishes for one platform family.
 type ChoiceFlags struct {
 	update     string
 	evaluation int
 }
 
-func (f *ChoiceFlags) register(cmd *cobra.Command) {
+func (f *ChoiceFlags) registerFlags(cmd *cobra.Command) {
 	flags := cmd.Flags()
 	flags.StringVar(&f.update, "update", "", "early or standard: which TCB recoveries are included; default the service's choice")
 	flags.IntVar(&f.evaluation, "evaluation", 0, "TCB evaluation data `number` to ask for, instead of --update")
 	cli.Choices(cmd, "update", string(pcs.Early), string(pcs.Standard))
 }
 
-func (f *setFlags) register(cmd *cobra.Command) {
+func (f *setFlags) registerFlags(cmd *cobra.Command) {
 	flags := cmd.Flags()
 	flags.StringVar(&f.quote, "quote", "", "`file` with a raw quote: take TEE, FMSPC and CA from it")
 	flags.StringVar(&f.tee, "tee", "", "sgx or tdx, with --fmspc; or snp, with --ca")
 	flags.StringVar(&f.fmspc, "fmspc", "", "platform family, 12 `hex` digits; 'claviger quote inspect' prints it")
-	flags.StringVar(&f.ca, "ca", pcs.PlatformCA, "CA of the PCK certificates: platform or processor; with --tee snp the product: Milan, Genoa or Turin")
+	flags.StringVar(&f.ca, "ca", pcs.PlatformCA,
+		"CA of the PCK certificates: platform or processor; with --tee snp the product: Milan, Genoa or Turin")
 	cli.Choices(cmd, "tee", string(attest.SGX), string(attest.TDX), string(attest.SNP))
 	cli.Choices(cmd, "ca", pcs.PlatformCA, pcs.ProcessorCA, string(snp.Milan), string(snp.Genoa), string(snp.Turin))
-	f.choice.register(cmd)
+	f.choice.registerFlags(cmd)
 }
 
-// named says whether the flags name a set at all.
-func (f *setFlags) named() bool { return f.quote != "" || f.tee != "" || f.fmspc != "" }
+// selectsSet reports whether any flag that selects a set was given.
+func (f *setFlags) selectsSet() bool { return f.quote != "" || f.tee != "" || f.fmspc != "" }
 
-// request returns what the flags name. All of it is checked again by package pcs.
-func (f *setFlags) request(s *cli.Streams) (pcs.Request, error) {
+// buildRequest returns the request for the set that the flags select. Package pcs validates the request again.
+func (f *setFlags) buildRequest(s *cli.Streams) (pcs.Request, error) {
 	r := pcs.Request{TEE: attest.TEE(f.tee), CA: f.ca}
 	if r.TEE == attest.SNP && f.quote == "" {
 		if f.fmspc != "" || f.choice != (ChoiceFlags{}) || r.Check() != nil {
@@ -68,37 +72,48 @@ func (f *setFlags) request(s *cli.Streams) (pcs.Request, error) {
 		}
 		return r, nil
 	}
+
+	hasFamilyFlag := f.tee != "" || f.fmspc != ""
+	hasWholeFamily := f.tee != "" && f.fmspc != ""
 	switch {
-	case f.quote != "" && (f.tee != "" || f.fmspc != ""), f.quote == "" && (f.tee == "" || f.fmspc == ""):
+	case f.quote != "" && hasFamilyFlag, f.quote == "" && !hasWholeFamily:
 		return r, cli.Usagef("specify either a quote with --quote, or a platform family with --tee and --fmspc")
 	case f.tee != "" && r.TEE != attest.SGX && r.TEE != attest.TDX:
 		return r, cli.Usagef("--tee %q: use sgx, tdx or snp", f.tee)
 	case f.ca != pcs.PlatformCA && f.ca != pcs.ProcessorCA:
 		return r, cli.Usagef("--ca %q: use platform or processor", f.ca)
 	}
+
 	if f.quote != "" {
 		raw, err := files.Read(s, f.quote, files.Quote)
 		if err != nil {
 			return r, err
 		}
-		if r, err = pcs.RequestFor(raw); err != nil {
+		r, err = pcs.RequestFor(raw)
+		if err != nil {
 			return r, err
 		}
 		if f.ca != pcs.PlatformCA && f.ca != r.CA {
 			return r, cli.Usagef("--ca %s has no effect with --quote: the quote names %s", f.ca, r.CA)
 		}
-	} else if n, err := hex.Decode(r.FMSPC[:], []byte(f.fmspc)[:min(len(f.fmspc), 12)]); err != nil || n != len(r.FMSPC) || len(f.fmspc) != 12 {
-		return r, cli.Usagef("--fmspc %q: use 12 hex digits, as in 50806f000000", f.fmspc)
+	} else {
+		fmspc, err := hex.DecodeString(f.fmspc)
+		if err != nil || len(fmspc) != len(r.FMSPC) {
+			return r, cli.Usagef("--fmspc %q: use 12 hex digits, as in 50806f000000", f.fmspc)
+		}
+		copy(r.FMSPC[:], fmspc)
 	}
+
 	if r.TEE == attest.SNP && f.choice != (ChoiceFlags{}) {
 		return r, cli.Usagef("--update and --evaluation have no effect for AMD machines: AMD has one list for each product")
 	}
-	return f.choice.apply(r)
+	return f.choice.applyTo(r)
 }
 
-// apply puts the choice into a request.
-func (f *ChoiceFlags) apply(r pcs.Request) (pcs.Request, error) {
-	r.Update, r.Evaluation = pcs.Update(f.update), f.evaluation
+// applyTo checks --update and --evaluation, and returns r with their values.
+func (f *ChoiceFlags) applyTo(r pcs.Request) (pcs.Request, error) {
+	r.Update = pcs.Update(f.update)
+	r.Evaluation = f.evaluation
 	switch {
 	case f.update != "" && r.Update != pcs.Early && r.Update != pcs.Standard:
 		return r, cli.Usagef("--update %q: use early or standard", f.update)
@@ -110,18 +125,19 @@ func (f *ChoiceFlags) apply(r pcs.Request) (pcs.Request, error) {
 	return r, nil
 }
 
-// Trust is the root that collateral is verified under, and the time at which.
+// Trust holds a verifier for the chosen root of trust, and the clock that supplies the verification time.
 type Trust struct {
 	Verifier *attest.Verifier
 	Now      func() time.Time
 }
 
-// TrustFlags choose the root of trust.
+// TrustFlags selects the root of trust and the verification time.
 type TrustFlags struct{ root, sim, at string }
 
-// TrustOfWorld returns the flags of a command that has its own --sim.
+// TrustOfWorld returns TrustFlags with --sim set to a world file. It is for commands that register their own --sim flag.
 func TrustOfWorld(file string) TrustFlags { return TrustFlags{sim: file} }
 
+// Register adds --root and --at.
 func (f *TrustFlags) Register(flags *pflag.FlagSet) {
 	flags.StringVar(&f.root, "root", "", "PEM `file` with a root of trust to use instead of Intel's; its evidence counts as SIMULATED")
 	flags.StringVar(&f.at, "at", "", "verify as of this `time`, RFC 3339; default now")
@@ -129,11 +145,15 @@ func (f *TrustFlags) Register(flags *pflag.FlagSet) {
 
 // RegisterSim adds --sim, for commands that call OpenFor.
 func (f *TrustFlags) RegisterSim(flags *pflag.FlagSet) {
-	flags.StringVar(&f.sim, "sim", "", "world `file` of the simulator; default $"+connect.SimVariable+"; its root of trust applies only to a SIMULATED cluster")
+	flags.StringVar(&f.sim, "sim", "",
+		"world `file` of the simulator; default $"+connect.SimVariable+"; its root of trust applies only to a SIMULATED cluster")
 }
 
-// OpenFor is Open for evidence about the cluster of a manifest. A simulated cluster gets the root of a named world, a real one never.
-// The world of 'claviger dev' is not looked for: a host could send one together with its request for signatures or shares.
+// OpenFor is like Open, for verifying evidence about the cluster that m describes. A simulated cluster uses the root of the
+// world that the user has named. A real cluster never uses a world's root.
+//
+// OpenFor does not search for the world of 'claviger dev', because a malicious host could send such a world together with
+// its request for signatures or shares.
 func (f *TrustFlags) OpenFor(s *cli.Streams, m *api.Manifest) (*Trust, error) {
 	switch {
 	case f.root != "" && f.sim != "":
@@ -150,30 +170,37 @@ func (f *TrustFlags) OpenFor(s *cli.Streams, m *api.Manifest) (*Trust, error) {
 	if world == nil {
 		return f.Open(s)
 	}
-	t, err := f.under(world.Root())
-	if err == nil && f.at == "" { // the world's calendar may be ahead
+	t, err := f.openWithRoot(world.Root())
+	if err != nil {
+		return t, err
+	}
+	if f.at == "" {
+		// Use the world's clock, which may be ahead of the real one.
 		t.Now = func() time.Time { return world.Now().UTC() }
 	}
-	return t, err
+	return t, nil
 }
 
-// SimulatedRemedy adds to a refusal of a simulated cluster's evidence how to name its root of trust, if the command has used another one.
+// SimulatedRemedy adds advice to err if the evidence of a simulated cluster was verified under a different root than the
+// cluster's own. The advice says how to specify the right root. Any other err is returned unchanged.
 func (t *Trust) SimulatedRemedy(m *api.Manifest, err error) error {
 	if err == nil || !m.Root.Simulated || t.Verifier.Root().ID() == m.Root.ID {
 		return err
 	}
-	return fmt.Errorf("%w\nThis cluster is SIMULATED, and protects nothing. If you mean that, name its world with --sim or %s, or its root of trust with --root", err, connect.SimVariable)
+	return fmt.Errorf("%w\nThis cluster is SIMULATED, and protects nothing. If you mean that, name its world with --sim or %s, or its root of trust with --root",
+		err, connect.SimVariable)
 }
 
+// Open returns the Trust that --root and --at select.
 func (f *TrustFlags) Open(s *cli.Streams) (*Trust, error) {
 	root, err := ReadRoot(s, f.root)
 	if err != nil {
 		return nil, err
 	}
-	return f.under(root)
+	return f.openWithRoot(root)
 }
 
-func (f *TrustFlags) under(root attest.Root) (*Trust, error) {
+func (f *TrustFlags) openWithRoot(root attest.Root) (*Trust, error) {
 	var err error
 	t := &Trust{Now: func() time.Time { return time.Now().UTC() }}
 	if f.at != "" {
@@ -187,24 +214,29 @@ func (f *TrustFlags) under(root attest.Root) (*Trust, error) {
 	return t, err
 }
 
+// Directory opens a collateral directory whose sets are verified under t.
 func (t *Trust) Directory(path string, choice ChoiceFlags) (*pcs.Directory, error) {
-	r, err := choice.apply(pcs.Request{})
+	r, err := choice.applyTo(pcs.Request{})
 	if err != nil {
 		return nil, err
 	}
 	return pcs.OpenDirectory(pcs.DirectoryConfig{
-		Path: path, Verifier: t.Verifier, Update: r.Update, Evaluation: r.Evaluation, Clock: t.Now,
+		Path:       path,
+		Verifier:   t.Verifier,
+		Update:     r.Update,
+		Evaluation: r.Evaluation,
+		Clock:      t.Now,
 	})
 }
 
-// DaysLeft is the number of whole days until an instant, negative once it has passed.
+// DaysLeft returns the number of whole days from now to until. It is negative once until has passed.
 func DaysLeft(until, now time.Time) int { return int(math.Floor(until.Sub(now).Hours() / 24)) }
 
-// setReport is what fetch, export, import and show say about a verified set.
+// setReport describes a verified set in the output of fetch, export, import and show.
 type setReport struct {
-	Set              string     `json:"set"` // its name, also that of its file in a directory
+	Set              string     `json:"set"` // the set's name, which is also its file name without ".json"
 	TEE              attest.TEE `json:"tee"`
-	FMSPC            string     `json:"fmspc,omitempty"` // Intel's, as all up to RootCRLNumber
+	FMSPC            string     `json:"fmspc,omitempty"` // Intel only, like the fields from TCBEvaluation to RootCRLNumber
 	CA               string     `json:"ca"`
 	Root             string     `json:"root"`
 	Simulated        bool       `json:"simulated"`
@@ -216,41 +248,54 @@ type setReport struct {
 	RootCRLNumber    string     `json:"root_crl_number,omitempty"`
 	AMDCRLIssued     time.Time  `json:"amd_crl_issue_date,omitzero"`
 	AMDCRLNumber     string     `json:"amd_crl_number,omitempty"`
-	Expires          time.Time  `json:"expires"` // the first of all its parts and certificates
+	Expires          time.Time  `json:"expires"` // the earliest expiry of any part or certificate
 	DaysLeft         int        `json:"days_left"`
 	Fetched          time.Time  `json:"fetched"`
 	Bundle           string     `json:"bundle,omitempty"`     // file that was written
 	PCKIssuer        string     `json:"pck_issuer,omitempty"` // file with the chain of the PCK CA, PEM
 
-	// The same under the names that claims have, as 'quote verify' prints them.
+	// These fields repeat TCBEvaluation, QEEvaluation and Expires under the names that 'quote verify' uses in its claims.
 	ClaimedTCB    int       `json:"tcb_evaluation"`
 	ClaimedQE     int       `json:"qe_evaluation"`
 	ClaimedExpiry time.Time `json:"earliest_expiry"`
 }
 
-func (t *Trust) report(set *pcs.Set) setReport {
-	c, root := &set.Report.Set, t.Verifier.Root()
+func (t *Trust) describeSet(set *pcs.Set) setReport {
+	c := &set.Report.Set
+	root := t.Verifier.Root()
+	r := setReport{
+		Set:           set.Request.String(),
+		TEE:           set.Report.TEE,
+		CA:            set.Report.CA,
+		Root:          root.Name,
+		Simulated:     root.Simulated,
+		Expires:       c.EarliestExpiry,
+		ClaimedExpiry: c.EarliestExpiry,
+		DaysLeft:      DaysLeft(c.EarliestExpiry, t.Now()),
+		Fetched:       set.Fetched.UTC(),
+	}
 	if set.Report.TEE == attest.SNP {
 		if !root.Simulated {
-			root.Name = "amd"
+			r.Root = "amd"
 		}
-		return setReport{
-			Set: set.Request.String(), TEE: set.Report.TEE, CA: set.Report.CA, Root: root.Name, Simulated: root.Simulated,
-			AMDCRLIssued: c.AMDCRLIssueDate.UTC(), AMDCRLNumber: c.AMDCRLNumber, Expires: c.EarliestExpiry, ClaimedExpiry: c.EarliestExpiry,
-			DaysLeft: DaysLeft(c.EarliestExpiry, t.Now()), Fetched: set.Fetched.UTC(),
-		}
+		r.AMDCRLIssued = c.AMDCRLIssueDate.UTC()
+		r.AMDCRLNumber = c.AMDCRLNumber
+		return r
 	}
-	return setReport{
-		Set: set.Request.String(), TEE: set.Report.TEE, FMSPC: hex.EncodeToString(set.Report.FMSPC[:]), CA: set.Report.CA,
-		Root: root.Name, Simulated: root.Simulated, TCBEvaluation: c.TCBEvaluation, QEEvaluation: c.QEEvaluation,
-		TCBInfoIssued: c.TCBInfoIssueDate.UTC(), QEIdentityIssued: c.QEIdentityIssueDate.UTC(),
-		PCKCRLNumber: c.PCKCRLNumber, RootCRLNumber: c.RootCRLNumber,
-		Expires: c.EarliestExpiry, DaysLeft: DaysLeft(c.EarliestExpiry, t.Now()), Fetched: set.Fetched.UTC(),
-		ClaimedTCB: c.TCBEvaluation, ClaimedQE: c.QEEvaluation, ClaimedExpiry: c.EarliestExpiry,
-	}
+
+	r.FMSPC = hex.EncodeToString(set.Report.FMSPC[:])
+	r.TCBEvaluation = c.TCBEvaluation
+	r.QEEvaluation = c.QEEvaluation
+	r.TCBInfoIssued = c.TCBInfoIssueDate.UTC()
+	r.QEIdentityIssued = c.QEIdentityIssueDate.UTC()
+	r.PCKCRLNumber = c.PCKCRLNumber
+	r.RootCRLNumber = c.RootCRLNumber
+	r.ClaimedTCB = c.TCBEvaluation
+	r.ClaimedQE = c.QEEvaluation
+	return r
 }
 
-func (r *setReport) write(w io.Writer) {
+func (r *setReport) writeText(w io.Writer) {
 	table := cli.Rows{W: w}
 	table.Add("set", "%s", r.Set)
 	switch {
@@ -278,18 +323,19 @@ func (r *setReport) write(w io.Writer) {
 	}
 }
 
-// keptIn names the files of a set in a directory.
-func (r *setReport) keptIn(dir string, set *pcs.Set) {
+// setStoredPaths records in r the paths of the set's files in dir.
+func (r *setReport) setStoredPaths(dir string, set *pcs.Set) {
 	r.Bundle = filepath.Join(dir, set.Request.String()+".json")
 	if set.PCKIssuer != nil {
 		r.PCKIssuer = filepath.Join(dir, issuerName(set.Request.CA))
 	}
 }
 
-// issuerName is the file that has the chain of a PCK CA, beside the bundles that need it.
+// issuerName returns the name of the file that holds the chain of a PCK CA. That file is stored next to the bundles.
 func issuerName(ca string) string { return "pck-" + ca + ".pem" }
 
-// writeSet writes a set as a one-file bundle, with the chain of its PCK CA in a file beside it, and returns both names.
+// writeSet writes a set as a one-file bundle. If the set has a PCK CA chain, it writes the chain to a file next to the
+// bundle. It returns the names of both files.
 func writeSet(set *pcs.Set, name string) (bundle, issuer string, err error) {
 	raw, err := set.Collateral.Marshal()
 	if err != nil {
@@ -305,21 +351,41 @@ func writeSet(set *pcs.Set, name string) (bundle, issuer string, err error) {
 	return name, issuer, files.Replace(name, raw)
 }
 
-// reasons names the failures of package pcs for programs.
+// reasons maps the errors of package pcs to machine-readable names. The first match applies.
 var reasons = []struct {
 	err  error
 	name string
 }{
-	{pcs.ErrConfig, "configuration"}, {pcs.ErrRequest, "request"}, {pcs.ErrUnreachable, "unreachable"}, {pcs.ErrTLS, "tls"},
-	{pcs.ErrTimeout, "timeout"}, {pcs.ErrRedirect, "redirect"}, {pcs.ErrRefused, "refused"}, {pcs.ErrUnauthorized, "unauthorized"},
-	{pcs.ErrNotFound, "not_found"}, {pcs.ErrGone, "gone"}, {pcs.ErrRateLimited, "rate_limited"}, {pcs.ErrServer, "server"},
-	{pcs.ErrStatus, "status"}, {pcs.ErrTruncated, "truncated"}, {pcs.ErrTooLarge, "too_large"}, {pcs.ErrHeader, "header"},
-	{pcs.ErrContent, "content"}, {pcs.ErrSigners, "signers"}, {pcs.ErrExpired, "expired"}, {pcs.ErrVerify, "not_genuine"},
-	{pcs.ErrMismatch, "mismatch"}, {pcs.ErrRollback, "rollback"}, {pcs.ErrNoBundle, "no_bundle"}, {pcs.ErrNoIssuer, "no_issuer"},
-	{pcs.ErrCorrupt, "corrupt"}, {paste.ErrForm, "corrupt"}, {pcs.ErrDisk, "disk"},
+	{pcs.ErrConfig, "configuration"},
+	{pcs.ErrRequest, "request"},
+	{pcs.ErrUnreachable, "unreachable"},
+	{pcs.ErrTLS, "tls"},
+	{pcs.ErrTimeout, "timeout"},
+	{pcs.ErrRedirect, "redirect"},
+	{pcs.ErrRefused, "refused"},
+	{pcs.ErrUnauthorized, "unauthorized"},
+	{pcs.ErrNotFound, "not_found"},
+	{pcs.ErrGone, "gone"},
+	{pcs.ErrRateLimited, "rate_limited"},
+	{pcs.ErrServer, "server"},
+	{pcs.ErrStatus, "status"},
+	{pcs.ErrTruncated, "truncated"},
+	{pcs.ErrTooLarge, "too_large"},
+	{pcs.ErrHeader, "header"},
+	{pcs.ErrContent, "content"},
+	{pcs.ErrSigners, "signers"},
+	{pcs.ErrExpired, "expired"},
+	{pcs.ErrVerify, "not_genuine"},
+	{pcs.ErrMismatch, "mismatch"},
+	{pcs.ErrRollback, "rollback"},
+	{pcs.ErrNoBundle, "no_bundle"},
+	{pcs.ErrNoIssuer, "no_issuer"},
+	{pcs.ErrCorrupt, "corrupt"},
+	{paste.ErrForm, "corrupt"},
+	{pcs.ErrDisk, "disk"},
 }
 
-// collateralError gives a failure of package pcs the name that --json prints as "reason".
+// collateralError wraps an error of package pcs with the name that --json prints as "reason".
 type collateralError struct {
 	err    error
 	reason string
@@ -329,7 +395,7 @@ func (e *collateralError) Error() string  { return e.err.Error() }
 func (e *collateralError) Unwrap() error  { return e.err }
 func (e *collateralError) Reason() string { return e.reason }
 
-// Reasoned adds the reason to an error that has one.
+// Reasoned wraps a known collateral error so that --json prints its "reason". Other errors are returned unchanged.
 func Reasoned(err error) error {
 	for _, r := range reasons {
 		if errors.Is(err, r.err) {
@@ -339,13 +405,13 @@ func Reasoned(err error) error {
 	return err
 }
 
-// orStill adds to a failure to fetch what the directory still holds.
-func orStill(err error, d *pcs.Directory, r pcs.Request) error {
+// mentionStoredSet adds a note to the error of a failed fetch if the directory still holds a valid set for r. d may be nil.
+func mentionStoredSet(err error, d *pcs.Directory, r pcs.Request) error {
 	if d == nil {
 		return err
 	}
-	set, e := d.Load(r)
-	if e != nil {
+	set, loadErr := d.Load(r)
+	if loadErr != nil {
 		return err
 	}
 	return fmt.Errorf("%w; the directory still holds a set that is valid until %s", err, set.Report.Set.EarliestExpiry.Format(time.RFC3339))

@@ -20,11 +20,11 @@ import (
 	"github.com/claviger/claviger/internal/durable"
 )
 
-// maxSets bounds how many files of a directory are looked at; package pcs keeps at most 512.
+// maxSets limits how many collateral sets of a directory are listed. Package pcs stores at most 512.
 const maxSets = 1024
 
-// setsIn lists the sets that lie in a directory, by the names of their files, sorted.
-func setsIn(dir string) ([]pcs.Request, error) {
+// listSets returns the collateral sets in a directory, sorted by name. It looks only at the file names.
+func listSets(dir string) ([]pcs.Request, error) {
 	entries, err := os.ReadDir(dir)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, cli.Usagef("%s does not exist; 'claviger collateral fetch --dir' or 'import' makes it", dir)
@@ -42,11 +42,12 @@ func setsIn(dir string) ([]pcs.Request, error) {
 	return list, nil
 }
 
-// parseSetName is the inverse of pcs.Request.String, with the suffix of a file.
+// parseSetName parses a file name of the form <tee>-<fmspc>-<ca>[-<update>|-e<evaluation>].json. Apart from the suffix, it
+// is the inverse of pcs.Request.String.
 func parseSetName(file string) (pcs.Request, bool) {
 	name, isJSON := strings.CutSuffix(file, ".json")
 	part := strings.Split(name, "-")
-	if !isJSON || len(part) < 3 || len(part) > 4 || len(part[1]) != 12 {
+	if !isJSON || len(part) < 3 || len(part) > 4 || len(part[1]) != fmspcDigits {
 		return pcs.Request{}, false
 	}
 	r := pcs.Request{TEE: attest.TEE(part[0]), CA: part[2]}
@@ -61,7 +62,7 @@ func parseSetName(file string) (pcs.Request, bool) {
 			r.Update = pcs.Update(part[3])
 		}
 	}
-	// Names that mean the same in another spelling are not ours.
+	// Accept only the canonical spelling, because package pcs writes no other.
 	return r, r.String() == name && r.Check() == nil
 }
 
@@ -86,17 +87,17 @@ quote contains the chain. 'collateral import' also needs the chain or a quote.`,
 			if err != nil {
 				return err
 			}
-			return Reasoned(export(s, trust, dir, out, set))
+			return Reasoned(exportSet(s, trust, dir, out, set))
 		},
 	}
-	set.register(cmd)
+	set.registerFlags(cmd)
 	t.Register(cmd.Flags())
 	cmd.Flags().StringVar(&dir, "dir", "", "`directory` to take the set from")
 	cmd.Flags().StringVar(&out, "out", "", "`file` to write the bundle to")
 	return cmd
 }
 
-func export(s *cli.Streams, t *Trust, dir, out string, which setFlags) error {
+func exportSet(s *cli.Streams, t *Trust, dir, out string, which setFlags) error {
 	r, err := chooseSet(s, dir, which)
 	if err != nil {
 		return err
@@ -109,19 +110,20 @@ func export(s *cli.Streams, t *Trust, dir, out string, which setFlags) error {
 	if err != nil {
 		return err
 	}
-	report := t.report(set)
-	if report.Bundle, report.PCKIssuer, err = writeSet(set, out); err != nil {
+	report := t.describeSet(set)
+	report.Bundle, report.PCKIssuer, err = writeSet(set, out)
+	if err != nil {
 		return err
 	}
-	return s.Print(report, func(w io.Writer) { report.write(w) })
+	return s.Print(report, func(w io.Writer) { report.writeText(w) })
 }
 
-// chooseSet returns the set that the flags name, or the only one there is.
+// chooseSet returns the set that the flags select. If they select none, the directory must hold exactly one set.
 func chooseSet(s *cli.Streams, dir string, which setFlags) (pcs.Request, error) {
-	if which.named() {
-		return which.request(s)
+	if which.selectsSet() {
+		return which.buildRequest(s)
 	}
-	list, err := setsIn(dir)
+	list, err := listSets(dir)
 	if err != nil {
 		return pcs.Request{}, err
 	}
@@ -131,13 +133,14 @@ func chooseSet(s *cli.Streams, dir string, which setFlags) (pcs.Request, error) 
 	case 1:
 		return list[0], nil
 	}
-	return pcs.Request{}, cli.Usagef("%s holds %d sets: specify one with --quote, or --tee and --fmspc; 'claviger collateral show --dir' lists them", dir, len(list))
+	return pcs.Request{}, cli.Usagef(
+		"%s holds %d sets: specify one with --quote, or --tee and --fmspc; 'claviger collateral show --dir' lists them", dir, len(list))
 }
 
 type importFlags struct {
 	trust             TrustFlags
 	choice            ChoiceFlags
-	files             Files // its quote is only where the chain of the PCK CA comes from
+	files             Files // files.Quote serves only as a source of the PCK CA chain
 	dir, bundle, base string
 	issuer            string
 }
@@ -163,7 +166,7 @@ or ` + issuerName("processor") + ` next to the bundle, or --dir.`,
 	}
 	flags := cmd.Flags()
 	f.trust.Register(flags)
-	f.choice.register(cmd)
+	f.choice.registerFlags(cmd)
 	f.files.RegisterCollateral(flags)
 	flags.StringVar(&f.dir, "dir", "", "`directory` to keep the set in; made if it does not exist")
 	flags.StringVar(&f.bundle, "bundle", "", "`file` that was exported")
@@ -176,27 +179,32 @@ or ` + issuerName("processor") + ` next to the bundle, or --dir.`,
 func (f *importFlags) run(s *cli.Streams) error {
 	parts := f.files
 	parts.Quote = ""
+	hasBundle := f.bundle != ""
+	hasParts := parts != Files{}
 	switch {
-	case f.dir == "" || (f.bundle == "") == (parts == Files{}):
+	case f.dir == "" || hasBundle == hasParts:
 		return cli.Usagef("specify --dir, and either --bundle or the five parts of the collateral")
 	case f.issuer != "" && f.files.Quote != "":
 		return cli.Usagef("--pck-issuer and --quote cannot be combined")
 	}
+
 	t, err := f.trust.Open(s)
 	if err != nil {
 		return err
 	}
-	raw, err := f.read(s)
+	raw, err := f.readBundle(s)
 	if err != nil {
 		return err
 	}
-	if c, err := attest.ParseCollateral(raw); err == nil && len(c.AMDCRL) > 0 && len(c.TCBInfo) == 0 && (f.issuer != "" || f.choice != ChoiceFlags{}) {
+	hasIntelFlags := f.issuer != "" || f.choice != ChoiceFlags{}
+	if isAMDBundle(raw) && hasIntelFlags {
 		return cli.Usagef("--pck-issuer, --update and --evaluation have no effect for AMD's list")
 	}
-	issuers, err := f.issuers(s)
+	issuers, err := f.candidateIssuers(s)
 	if err != nil {
 		return err
 	}
+
 	if err := durable.MkdirAll(f.dir, 0o755); err != nil {
 		return err
 	}
@@ -204,17 +212,23 @@ func (f *importFlags) run(s *cli.Streams) error {
 	if err != nil {
 		return err
 	}
-	set, err := importWith(d, raw, issuers)
+	set, err := importWithAnyIssuer(d, raw, issuers)
 	if err != nil {
 		return err
 	}
-	report := t.report(set)
-	report.keptIn(f.dir, set)
-	return s.Print(report, func(w io.Writer) { report.write(w) })
+	report := t.describeSet(set)
+	report.setStoredPaths(f.dir, set)
+	return s.Print(report, func(w io.Writer) { report.writeText(w) })
 }
 
-// read returns the bundle, or makes one of the parts.
-func (f *importFlags) read(s *cli.Streams) ([]byte, error) {
+// isAMDBundle reports whether raw is a valid bundle that holds AMD's revocation list and no TCB info from Intel.
+func isAMDBundle(raw []byte) bool {
+	c, err := attest.ParseCollateral(raw)
+	return err == nil && len(c.AMDCRL) > 0 && len(c.TCBInfo) == 0
+}
+
+// readBundle returns the encoded bundle from --bundle, or assembles one from the separate parts.
+func (f *importFlags) readBundle(s *cli.Streams) ([]byte, error) {
 	if f.bundle != "" {
 		c, err := files.Read(s, cli.Below(f.base, f.bundle), files.Bundle)
 		if err != nil {
@@ -223,7 +237,7 @@ func (f *importFlags) read(s *cli.Streams) ([]byte, error) {
 		return c.Marshal()
 	}
 	parts := f.files
-	parts.Quote = "-" // not one of them
+	parts.Quote = "-" // a placeholder: Missing requires a quote, but an import does not
 	if err := parts.Missing(FlagName); err != nil {
 		return nil, err
 	}
@@ -234,8 +248,9 @@ func (f *importFlags) read(s *cli.Streams) ([]byte, error) {
 	return c.Marshal()
 }
 
-// issuers returns the chains to try, in the order of the help; a nil one stands for those in the directory.
-func (f *importFlags) issuers(s *cli.Streams) ([][]byte, error) {
+// candidateIssuers returns the PCK CA chains to try, in the order that the help text gives. A nil entry tells
+// Directory.Import to use the chains that the directory already holds.
+func (f *importFlags) candidateIssuers(s *cli.Streams) ([][]byte, error) {
 	switch {
 	case f.issuer != "":
 		raw, err := files.Read(s, cli.Below(f.base, f.issuer), files.Chain)
@@ -270,18 +285,21 @@ func (f *importFlags) issuers(s *cli.Streams) ([][]byte, error) {
 	return append(list, nil), nil
 }
 
-// importWith imports with the first chain that verifies.
-func importWith(d *pcs.Directory, raw []byte, issuers [][]byte) (*pcs.Set, error) {
-	var first error
+// importWithAnyIssuer imports a bundle with the first chain that verifies it. If all fail, it returns the most informative
+// error.
+func importWithAnyIssuer(d *pcs.Directory, raw []byte, issuers [][]byte) (*pcs.Set, error) {
+	var reported error
 	for _, issuer := range issuers {
 		set, err := d.Import(raw, issuer)
 		if err == nil {
 			return set, nil
 		}
-		// What a later chain says matters only if it gets further: the directory may have none at all.
-		if first == nil || (errors.Is(first, pcs.ErrVerify) && !errors.Is(err, pcs.ErrVerify) && !errors.Is(err, pcs.ErrNoIssuer)) {
-			first = err
+		// A later error replaces a verification failure only if its chain got past verification. ErrNoIssuer does not count,
+		// because it only means that the directory holds no chain.
+		passedVerification := !errors.Is(err, pcs.ErrVerify) && !errors.Is(err, pcs.ErrNoIssuer)
+		if reported == nil || (errors.Is(reported, pcs.ErrVerify) && passedVerification) {
+			reported = err
 		}
 	}
-	return nil, first
+	return nil, reported
 }
