@@ -23,17 +23,18 @@ import (
 
 // request is one line of a batch.
 type request struct {
-	ID     json.RawMessage // anything; it comes back as it is
+	ID     json.RawMessage // any JSON value; the answer repeats it unchanged
 	Kind   string
 	Files  map[string]string
 	At     *string
 	Demand map[string]json.RawMessage
 }
 
-// maxDepth bounds the nesting of a line. Only an id needs more than 3.
+// maxDepth limits the JSON nesting of a line. Only an id can need more than 3 levels.
 const maxDepth = 32
 
-// parse reads a line. An unknown key, or one that stands twice, may be a check that would be left out. The id is kept for the refusal.
+// parse decodes one line. It refuses unknown and duplicate keys, because ignoring one could skip a check that the caller
+// intended. It sets r.ID first, so that the answer to a malformed request can still carry the id.
 func (r *request) parse(line []byte) error {
 	var members map[string]json.RawMessage
 	if err := json.Unmarshal(line, &members); err != nil {
@@ -58,38 +59,75 @@ func (r *request) parse(line []byte) error {
 // answer is the verdict on a request.
 type answer struct {
 	ID     json.RawMessage `json:"id,omitempty"`
-	Valid  *bool           `json:"valid"` // null where evidence is only read
+	Valid  *bool           `json:"valid"` // null if the kind of evidence is only parsed
 	Reason string          `json:"reason,omitempty"`
 	Detail string          `json:"detail,omitempty"`
 	Claims map[string]any  `json:"claims,omitempty"`
 
-	usage error // the request is wrong, not the evidence
+	usageErr error // set if the request itself is wrong, rather than the evidence
 }
 
-// reasons gives each refusal a short word. The first that matches counts.
+// reasons maps errors to the machine-readable reason of an answer. The first match applies.
 var reasons = []struct {
 	err  error
-	word string
+	name string
 }{
-	{errDebug, "debug"}, {errReportData, "report_data"}, {errNonce, "nonce"}, {errUserData, "user_data"}, {errVMPL, "vmpl"},
-	{errMinTCB, "min_tcb"}, {errPCRs, "pcrs"}, {errNotQuoted, "pcr_selection"}, {errPublicKey, "public_key"},
-	{snp.ErrShort, "truncated"}, {snp.ErrTrailing, "trailing_bytes"}, {snp.ErrVersion, "version"}, {snp.ErrAlgorithm, "algorithm"},
-	{snp.ErrReserved, "reserved"}, {snp.ErrEarly, "not_yet_valid"}, {snp.ErrExpired, "expired"}, {snp.ErrRevoked, "revoked"},
-	{snp.ErrCRLExpired, "crl_expired"}, {snp.ErrCRL, "crl"}, {snp.ErrKeyKind, "key_kind"}, {snp.ErrSignature, "signature"},
-	{snp.ErrTCB, "tcb"}, {snp.ErrChipID, "chip_id"}, {snp.ErrProduct, "product"}, {snp.ErrChain, "chain"},
-	{azure.ErrShort, "truncated"}, {azure.ErrTrailing, "trailing_bytes"}, {azure.ErrMagic, "magic"}, {azure.ErrVersion, "version"},
-	{azure.ErrRuntimeData, "runtime_data"}, {azure.ErrVMPL, "vmpl"}, {azure.ErrQuoteShort, "truncated"}, {azure.ErrQuoteTrailing, "trailing_bytes"},
-	{azure.ErrQuoteMagic, "magic"}, {azure.ErrQuoteType, "quote_type"}, {azure.ErrQuoteSignature, "quote_signature"},
-	{azure.ErrSelection, "pcr_selection"}, {azure.ErrPCRs, "pcrs"},
-	{nitro.ErrTruncated, "truncated"}, {nitro.ErrTrailing, "trailing_bytes"}, {nitro.ErrAlgorithm, "algorithm"}, {nitro.ErrPayload, "payload"},
-	{nitro.ErrChain, "chain"}, {nitro.ErrExpired, "expired"}, {nitro.ErrEarly, "not_yet_valid"}, {nitro.ErrSignature, "signature"},
+	{errDebug, "debug"},
+	{errReportData, "report_data"},
+	{errNonce, "nonce"},
+	{errUserData, "user_data"},
+	{errVMPL, "vmpl"},
+	{errMinTCB, "min_tcb"},
+	{errPCRs, "pcrs"},
+	{errNotQuoted, "pcr_selection"},
+	{errPublicKey, "public_key"},
+
+	{snp.ErrShort, "truncated"},
+	{snp.ErrTrailing, "trailing_bytes"},
+	{snp.ErrVersion, "version"},
+	{snp.ErrAlgorithm, "algorithm"},
+	{snp.ErrReserved, "reserved"},
+	{snp.ErrEarly, "not_yet_valid"},
+	{snp.ErrExpired, "expired"},
+	{snp.ErrRevoked, "revoked"},
+	{snp.ErrCRLExpired, "crl_expired"},
+	{snp.ErrCRL, "crl"},
+	{snp.ErrKeyKind, "key_kind"},
+	{snp.ErrSignature, "signature"},
+	{snp.ErrTCB, "tcb"},
+	{snp.ErrChipID, "chip_id"},
+	{snp.ErrProduct, "product"},
+	{snp.ErrChain, "chain"},
+
+	{azure.ErrShort, "truncated"},
+	{azure.ErrTrailing, "trailing_bytes"},
+	{azure.ErrMagic, "magic"},
+	{azure.ErrVersion, "version"},
+	{azure.ErrRuntimeData, "runtime_data"},
+	{azure.ErrVMPL, "vmpl"},
+	{azure.ErrQuoteShort, "truncated"},
+	{azure.ErrQuoteTrailing, "trailing_bytes"},
+	{azure.ErrQuoteMagic, "magic"},
+	{azure.ErrQuoteType, "quote_type"},
+	{azure.ErrQuoteSignature, "quote_signature"},
+	{azure.ErrSelection, "pcr_selection"},
+	{azure.ErrPCRs, "pcrs"},
+
+	{nitro.ErrTruncated, "truncated"},
+	{nitro.ErrTrailing, "trailing_bytes"},
+	{nitro.ErrAlgorithm, "algorithm"},
+	{nitro.ErrPayload, "payload"},
+	{nitro.ErrChain, "chain"},
+	{nitro.ErrExpired, "expired"},
+	{nitro.ErrEarly, "not_yet_valid"},
+	{nitro.ErrSignature, "signature"},
 }
 
-// word is the reason of a refusal: for Intel's evidence the stage that refused it.
-func word(err error) string {
+// reasonFor returns the machine-readable reason for a refusal. For Intel's evidence, it is the verification stage that failed.
+func reasonFor(err error) string {
 	for _, r := range reasons {
 		if errors.Is(err, r.err) {
-			return r.word
+			return r.name
 		}
 	}
 	if e, ok := errors.AsType[*attest.Error](err); ok {
@@ -98,58 +136,71 @@ func word(err error) string {
 	return "input"
 }
 
-// answer judges a request. now counts where the request names no time.
-func (r *request) answer(now time.Time) (a answer) {
-	a.ID = r.ID
-	wrong := func(format string, args ...any) answer {
-		a.usage = fmt.Errorf(format, args...)
-		a.Valid, a.Reason, a.Detail = new(false), "input", a.usage.Error()
-		return a
-	}
-	i := slices.IndexFunc(kinds, func(k kind) bool { return k.name == r.Kind || (k.alias != "" && k.alias == r.Kind) })
-	if i < 0 {
-		return wrong("unknown kind of evidence %q: take one of %s", r.Kind, strings.Join(kindNames(), ", "))
-	}
-	k, j := &kinds[i], &job{now: now, stated: r.At != nil}
-	var err error
-	if r.At != nil {
-		if j.now, err = userinput.ParseInstant(*r.At); err != nil {
-			return wrong("%w", err)
-		}
-	}
-	if j.demand, err = parseDemand(k, r.Demand); err != nil {
-		return wrong("%w", err)
-	}
-	if j.files, err = readParts(k, r.Files); err != nil {
-		return wrong("%w", err)
-	}
-	claims, err := k.judge(j)
-	a.Claims = claims
+// evaluate verifies the evidence of a request. It uses now as the verification time unless the request specifies one.
+func (r *request) evaluate(now time.Time) answer {
+	k, j, err := r.prepareJob(now)
 	if err != nil {
-		a.Valid, a.Reason, a.Detail = new(false), word(err), misplaced(j.files, err).Error()
-	} else if !k.readOnly {
+		return answer{ID: r.ID, Valid: new(false), Reason: "input", Detail: err.Error(), usageErr: err}
+	}
+
+	claims, err := k.verify(j)
+	a := answer{ID: r.ID, Claims: claims}
+	if err != nil {
+		a.Valid = new(false)
+		a.Reason = reasonFor(err)
+		a.Detail = explainMisplacedCertificates(j.files, err).Error()
+	} else if !k.parseOnly {
 		a.Valid = new(true)
 	}
 	return a
 }
 
-// verifyBatch answers each line in order.
+// prepareJob looks up the request's kind of evidence, parses its time and demand, and reads its files.
+func (r *request) prepareJob(now time.Time) (*kind, *job, error) {
+	i := slices.IndexFunc(kinds, func(k kind) bool { return k.name == r.Kind || (k.alias != "" && k.alias == r.Kind) })
+	if i < 0 {
+		return nil, nil, fmt.Errorf("unknown kind of evidence %q: take one of %s", r.Kind, strings.Join(kindNames(), ", "))
+	}
+	k := &kinds[i]
+
+	j := &job{now: now, explicitTime: r.At != nil}
+	var err error
+	if r.At != nil {
+		j.now, err = userinput.ParseInstant(*r.At)
+		if err != nil {
+			return nil, nil, err
+		}
+	}
+	j.demand, err = parseDemand(k, r.Demand)
+	if err != nil {
+		return nil, nil, err
+	}
+	j.files, err = readParts(k, r.Files)
+	if err != nil {
+		return nil, nil, err
+	}
+	return k, j, nil
+}
+
+// verifyBatch answers each line of a file, in order. A malformed line gets an answer like any other, and does not make the
+// batch fail.
 func verifyBatch(ctx context.Context, s *cli.Streams, name string) error {
 	return jsonlines.Answer(ctx, s, name, func(line jsonlines.Line) func() (any, bool) {
-		r, unread := new(request), line.Err
-		if unread == nil {
-			unread = r.parse(line.Raw)
+		r := new(request)
+		inputErr := line.Err
+		if inputErr == nil {
+			inputErr = r.parse(line.Raw)
 		}
 		return func() (any, bool) {
-			if unread != nil {
-				return answer{ID: r.ID, Valid: new(false), Reason: "input", Detail: unread.Error()}, false
+			if inputErr != nil {
+				return answer{ID: r.ID, Valid: new(false), Reason: "input", Detail: inputErr.Error()}, false
 			}
-			return r.answer(time.Now()), false
+			return r.evaluate(time.Now()), false
 		}
 	})
 }
 
-func (a *answer) print(w io.Writer) {
+func (a *answer) writeText(w io.Writer) {
 	switch {
 	case a.Valid == nil:
 		fmt.Fprintln(w, "parsed, but not verified")

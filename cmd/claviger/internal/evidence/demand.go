@@ -17,7 +17,7 @@ import (
 	"github.com/claviger/claviger/policy"
 )
 
-// Refusals of a demand.
+// Errors for evidence that does not meet a demand.
 var (
 	errDebug      = errors.New("the host can read this guest's memory")
 	errReportData = errors.New("the report data does not match the required value")
@@ -31,7 +31,16 @@ var (
 
 var errEmpty = errors.New("it is empty; omit it, or check for an unset shell variable")
 
-// demand is what the caller insists on. What it does not name is free, but for debug guests, which are refused.
+// Sizes of fields in the evidence, in bytes.
+const (
+	anySize           = 0 // for parseHex: the field has no fixed size
+	reportDataSize    = 64
+	azureUserDataSize = 64
+	azurePCRSize      = 32
+)
+
+// demand holds what the caller requires of the evidence. A field that is not set is not checked, except that debug guests
+// are refused unless allowDebug is set.
 type demand struct {
 	reportData []byte
 	nonce      []byte // the extra data of the TPM's quote, or the nonce of AWS's document
@@ -40,61 +49,71 @@ type demand struct {
 	vmpl       *uint32
 	minTCB     *minTCB
 	allowDebug bool
-	pcrs       map[int][]byte // of the SHA-256 bank on Azure
+	pcrs       map[int][]byte // on Azure, these are values of the SHA-256 bank
 	selection  []int          // PCRs that must have been quoted
 }
 
-// demandFlags turns NAME=VALUE pairs into the demands of a batch line.
-func demandFlags(pairs []string) (map[string]json.RawMessage, error) {
+// parseDemandFlags converts the NAME=VALUE pairs of --demand to the form that a batch line has.
+func parseDemandFlags(pairs []string) (map[string]json.RawMessage, error) {
 	demands := make(map[string]json.RawMessage)
 	for _, pair := range pairs {
 		name, value, _ := strings.Cut(pair, "=")
 		if demands[name] != nil {
 			return nil, fmt.Errorf("demand %s is given twice", name)
 		}
-		if demands[name] = json.RawMessage(value); name != "pcrs" && name != "pcr_selection" {
-			demands[name], _ = json.Marshal(value) // a string always encodes
+		if name == "pcrs" || name == "pcr_selection" {
+			demands[name] = json.RawMessage(value) // these values are already JSON
+		} else {
+			demands[name], _ = json.Marshal(value) // encoding a string cannot fail
 		}
 	}
 	return demands, nil
 }
 
-// parseDemand refuses every demand that the kind would not check.
+// parseDemand parses the demands of a request. It refuses any demand that is not checked for this kind of evidence.
 func parseDemand(k *kind, demands map[string]json.RawMessage) (d demand, _ error) {
 	for _, name := range slices.Sorted(maps.Keys(demands)) {
 		if !slices.Contains(k.demands, name) {
-			return d, fmt.Errorf("evidence of kind %s cannot meet the demand %q; its demands are: %s", k.name, name, list(k.demands))
+			return d, fmt.Errorf("evidence of kind %s cannot meet the demand %q; its demands are: %s", k.name, name, joinOrNone(k.demands))
 		}
-		if err := d.set(k, name, demands[name]); err != nil {
+		if err := d.parseValue(k, name, demands[name]); err != nil {
 			return d, fmt.Errorf("demand %s: %w", name, err)
 		}
 	}
 	return d, nil
 }
 
-func (d *demand) set(k *kind, name string, raw json.RawMessage) (err error) {
-	userDataSize, pcrSize := 64, 32
+// parseValue parses the value of one demand and stores it in d.
+func (d *demand) parseValue(k *kind, name string, raw json.RawMessage) (err error) {
+	userDataSize := azureUserDataSize
+	pcrSize := azurePCRSize
 	if k.anySize {
-		userDataSize, pcrSize = 0, 0
+		userDataSize = anySize
+		pcrSize = anySize
 	}
+
+	// Unquote a JSON string. Any other value keeps its JSON text.
 	text := string(raw)
-	_ = json.Unmarshal(raw, &text) // a value that is no string stays as it is written
-	if text = strings.TrimSpace(text); text == "" || text == "null" {
+	_ = json.Unmarshal(raw, &text)
+	text = strings.TrimSpace(text)
+	if text == "" || text == "null" {
 		return errEmpty
 	}
+
 	switch name {
 	case "report_data":
-		d.reportData, err = parseHex(text, 64)
+		d.reportData, err = parseHex(text, reportDataSize)
 	case "user_data":
 		d.userData, err = parseHex(text, userDataSize)
 	case "public_key":
-		d.publicKey, err = parseHex(text, 0)
+		d.publicKey, err = parseHex(text, anySize)
 	case "nonce":
-		d.nonce, err = parseHex(text, 0)
+		d.nonce, err = parseHex(text, anySize)
 	case "min_tcb":
 		d.minTCB, err = parseMinTCB(text)
 	case "allow_debug":
-		if d.allowDebug = text == "true"; text != "true" && text != "false" {
+		d.allowDebug = text == "true"
+		if text != "true" && text != "false" {
 			return errors.New("write true or false")
 		}
 	case "vmpl":
@@ -115,15 +134,17 @@ func (d *demand) set(k *kind, name string, raw json.RawMessage) (err error) {
 	return err
 }
 
-// parseHex reads bytes as people paste them. A size of 0 allows any.
+// parseHex decodes hex as people paste it: in either case, with white space, and with an optional 0x prefix. The result must
+// have size bytes, unless size is anySize.
 func parseHex(text string, size int) ([]byte, error) {
-	raw, err := hex.DecodeString(strings.TrimPrefix(strings.ToLower(strings.Join(strings.Fields(text), "")), "0x"))
+	digits := strings.ToLower(strings.Join(strings.Fields(text), ""))
+	raw, err := hex.DecodeString(strings.TrimPrefix(digits, "0x"))
 	switch {
 	case err != nil:
 		return nil, errors.New("write whole bytes in hexadecimal")
 	case len(raw) == 0:
 		return nil, errEmpty
-	case size != 0 && len(raw) != size:
+	case size != anySize && len(raw) != size:
 		return nil, fmt.Errorf("it has %d bytes, and the field has %d; write all of them, with any zeros at the end", len(raw), size)
 	}
 	return raw, nil
@@ -137,20 +158,23 @@ func parseDemandedPCRs(raw []byte, size int) (map[int][]byte, error) {
 	pcrs := make(map[int][]byte)
 	for number, text := range texts {
 		n, err := strconv.Atoi(number)
-		if err != nil || strconv.Itoa(n) != number { // "04" beside "4" would replace it
+		// Require the canonical spelling, because "04" and "4" would otherwise overwrite each other.
+		if err != nil || strconv.Itoa(n) != number {
 			return nil, fmt.Errorf("%q is not the number of a PCR", number)
 		}
-		if pcrs[n], err = parseHex(text, size); err != nil {
+		pcrs[n], err = parseHex(text, size)
+		if err != nil {
 			return nil, fmt.Errorf("PCR %d: %w", n, err)
 		}
 	}
 	return pcrs, nil
 }
 
-// minTCB is the oldest firmware that is accepted: 8 bytes as in the report, or versions by product as in policies.
+// minTCB is the oldest AMD firmware to accept. It is given either as the 8 raw bytes of a report's TCB field, or as versions
+// for each product in the syntax of policies.
 type minTCB struct {
 	raw      snp.TCB
-	products map[string]snp.Components // by name in lower case; nil if raw counts
+	products map[string]snp.Components // keyed by the product name in lower case; nil if raw is used
 }
 
 func parseMinTCB(text string) (*minTCB, error) {
@@ -161,11 +185,14 @@ func parseMinTCB(text string) (*minTCB, error) {
 		}
 		return &minTCB{raw: snp.TCB(raw)}, nil
 	}
+
 	floors := strings.Fields(strings.ReplaceAll(strings.ToLower(text), ",", " "))
-	// Package policy owns the grammar. Its parser needs a whole constraint.
-	if _, err := policy.ParseConstraint("SNP:" + strings.Repeat("11", 48) + " KERNEL_HASHES AMDTCB:" + strings.Join(floors, " AMDTCB:")); err != nil {
+	// Let package policy check the syntax. Its parser accepts only a whole constraint, so wrap the floors in a dummy one.
+	constraint := "SNP:" + strings.Repeat("11", 48) + " KERNEL_HASHES AMDTCB:" + strings.Join(floors, " AMDTCB:")
+	if _, err := policy.ParseConstraint(constraint); err != nil {
 		return nil, err
 	}
+
 	m := &minTCB{products: make(map[string]snp.Components)}
 	for _, floor := range floors {
 		var c snp.Components
@@ -184,9 +211,10 @@ func parseMinTCB(text string) (*minTCB, error) {
 	return m, nil
 }
 
-func (m *minTCB) check(r *snp.Report, p snp.Product) error {
+func (m *minTCB) checkReport(r *snp.Report, p snp.Product) error {
 	var below string
-	switch least, named := m.products[strings.ToLower(string(p))]; {
+	least, named := m.products[strings.ToLower(string(p))]
+	switch {
 	case named:
 		below = r.Below(p, least)
 	case m.products != nil:
@@ -202,7 +230,7 @@ func (m *minTCB) check(r *snp.Report, p snp.Product) error {
 	return nil
 }
 
-// checkSNP holds a verified report against the demand.
+// checkSNP checks that a verified report meets the demand.
 func (d *demand) checkSNP(r *snp.Report, p snp.Product) error {
 	if r.Debug() && !d.allowDebug {
 		return errDebug
@@ -211,52 +239,53 @@ func (d *demand) checkSNP(r *snp.Report, p snp.Product) error {
 		return fmt.Errorf("%w: got %d, want %d", errVMPL, r.VMPL, *d.vmpl)
 	}
 	if d.minTCB != nil {
-		if err := d.minTCB.check(r, p); err != nil {
+		if err := d.minTCB.checkReport(r, p); err != nil {
 			return err
 		}
 	}
-	return same(errReportData, d.reportData, r.ReportData[:])
+	return checkDemandedValue(errReportData, d.reportData, r.ReportData[:])
 }
 
-// checkTDX holds the claims of a verified quote against the demand.
+// checkTDX checks that the claims of a verified quote meet the demand.
 func (d *demand) checkTDX(c *attest.Claims) error {
-	if s := c.TCB.Status; s == attest.StatusRevoked || s == attest.StatusNotSupported { // as 'claviger quote verify' does
+	// These two statuses are always refused, as in 'claviger quote verify'.
+	if s := c.TCB.Status; s == attest.StatusRevoked || s == attest.StatusNotSupported {
 		return &attest.Error{Stage: attest.StageTCB, Err: fmt.Errorf("no policy accepts the TCB status %s", s)}
 	}
 	if c.Debug && !d.allowDebug {
 		return errDebug
 	}
-	return same(errReportData, d.reportData, c.ReportData[:])
+	return checkDemandedValue(errReportData, d.reportData, c.ReportData[:])
 }
 
-// checkTPM holds a verified TPM quote against the demand.
+// checkTPM checks that a verified TPM quote meets the demand.
 func (d *demand) checkTPM(r *azure.Report, q *azure.Quote, quoted azure.Bank) error {
-	if err := same(errNonce, d.nonce, q.ExtraData); err != nil {
+	if err := checkDemandedValue(errNonce, d.nonce, q.ExtraData); err != nil {
 		return err
 	}
-	if err := same(errUserData, d.userData, r.UserData); err != nil {
+	if err := checkDemandedValue(errUserData, d.userData, r.UserData); err != nil {
 		return err
 	}
 	for _, n := range slices.Concat(d.selection, slices.Sorted(maps.Keys(d.pcrs))) {
 		if quoted[n] == nil {
 			return fmt.Errorf("%w: PCR %d", errNotQuoted, n)
 		}
-		if err := same(errPCRs, d.pcrs[n], quoted[n]); err != nil {
+		if err := checkDemandedValue(errPCRs, d.pcrs[n], quoted[n]); err != nil {
 			return fmt.Errorf("PCR %d: %w", n, err)
 		}
 	}
 	return nil
 }
 
-// same compares with a demanded value. It is nil if nothing was demanded.
-func same(refusal error, want, got []byte) error {
+// checkDemandedValue returns an error that wraps refusal if got differs from want. A nil want demands nothing.
+func checkDemandedValue(refusal error, want, got []byte) error {
 	if want == nil || bytes.Equal(want, got) {
 		return nil
 	}
 	return fmt.Errorf("%w: got %x", refusal, got)
 }
 
-func list(names []string) string {
+func joinOrNone(names []string) string {
 	if len(names) == 0 {
 		return "none"
 	}

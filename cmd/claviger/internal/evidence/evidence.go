@@ -1,4 +1,4 @@
-// Package evidence has the commands 'claviger evidence': they judge evidence of every maker from files, without a cluster.
+// Package evidence implements 'claviger evidence', which verifies AMD, Azure and AWS evidence from files, without a cluster.
 package evidence
 
 import (
@@ -77,14 +77,16 @@ func verifyOne(s *cli.Streams, args []string, at string, demands []string) error
 		r.At = &at
 	}
 	var err error
-	if r.Demand, err = demandFlags(demands); err != nil {
+	r.Demand, err = parseDemandFlags(demands)
+	if err != nil {
 		return &cli.UsageError{Err: err}
 	}
-	a := r.answer(time.Now())
-	if err := a.usage; err != nil {
-		return &cli.UsageError{Err: err}
+
+	a := r.evaluate(time.Now())
+	if a.usageErr != nil {
+		return &cli.UsageError{Err: a.usageErr}
 	}
-	if err := s.Print(a, a.print); err != nil {
+	if err := s.Print(a, a.writeText); err != nil {
 		return err
 	}
 	if a.Valid != nil && !*a.Valid {

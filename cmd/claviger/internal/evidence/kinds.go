@@ -16,21 +16,23 @@ import (
 	"github.com/claviger/claviger/attest/snp"
 )
 
-// kind is a kind of evidence, with the names of its parts.
+// kind describes a kind of evidence: which parts it has, which demands it supports, and how to verify it.
 type kind struct {
-	name, alias     string // the alias is another spelling, or empty
-	parts, optional []string
-	demands         []string // that judge checks
-	judge           func(j *job) (claims map[string]any, err error)
-	readOnly        bool // what is missing to judge it is not among its parts
-	anySize         bool // user data and PCRs have no fixed size
+	name      string
+	alias     string   // another spelling of name, or empty
+	parts     []string // the required parts
+	optional  []string // the optional parts
+	demands   []string // the demands that verify checks
+	verify    func(j *job) (claims map[string]any, err error)
+	parseOnly bool // the parts do not suffice to verify the evidence, so verify only parses it
+	anySize   bool // user data and PCRs have no fixed size
 }
 
 var (
-	amdParts   = []string{"leaf", "intermediate"}
-	tpmParts   = []string{"tpm_message", "tpm_signature", "pcrs"}
-	intelParts = []string{"tcb_info", "qe_identity", "tcb_chain", "pck_crl", "root_crl"}
-	amdOthers  = []string{"crl", "root"}
+	amdParts         = []string{"leaf", "intermediate"}
+	tpmParts         = []string{"tpm_message", "tpm_signature", "pcrs"}
+	intelParts       = []string{"tcb_info", "qe_identity", "tcb_chain", "pck_crl", "root_crl"}
+	amdOptionalParts = []string{"crl", "root"}
 )
 
 var (
@@ -40,32 +42,43 @@ var (
 )
 
 var kinds = []kind{
-	{name: "snp", parts: slices.Concat([]string{"report"}, amdParts), optional: amdOthers, demands: snpDemands, judge: (*job).snp},
 	{
-		name: "azure-snp", parts: slices.Concat([]string{"hcl_report"}, tpmParts, amdParts), optional: amdOthers,
-		demands: slices.Concat(snpDemands, tpmDemands), judge: (*job).azureSNP,
+		name:     "snp",
+		parts:    slices.Concat([]string{"report"}, amdParts),
+		optional: amdOptionalParts,
+		demands:  snpDemands,
+		verify:   (*job).verifySNP,
 	},
 	{
-		name: "azure-tdx", parts: slices.Concat([]string{"hcl_report", "td_quote"}, tpmParts, intelParts),
-		demands: slices.Concat(tdxDemands, tpmDemands), judge: (*job).azureTDX,
+		name:     "azure-snp",
+		parts:    slices.Concat([]string{"hcl_report"}, tpmParts, amdParts),
+		optional: amdOptionalParts,
+		demands:  slices.Concat(snpDemands, tpmDemands),
+		verify:   (*job).verifyAzureSNP,
+	},
+	{
+		name:    "azure-tdx",
+		parts:   slices.Concat([]string{"hcl_report", "td_quote"}, tpmParts, intelParts),
+		demands: slices.Concat(tdxDemands, tpmDemands),
+		verify:  (*job).verifyAzureTDX,
 	},
 	awsKind(attest.NitroTPM, "nitrotpm"),
 	awsKind(attest.Nitro, ""),
-	{name: "amd-issuer", parts: []string{"intermediate"}, optional: amdOthers, judge: (*job).issuer},
-	{name: "snp-claims", parts: []string{"report"}, judge: (*job).snpClaims, readOnly: true},
-	{name: "azure-hcl", parts: []string{"hcl_report"}, judge: (*job).hclClaims, readOnly: true},
+	{name: "amd-issuer", parts: []string{"intermediate"}, optional: amdOptionalParts, verify: (*job).verifyAMDIssuer},
+	{name: "snp-claims", parts: []string{"report"}, verify: (*job).parseSNPClaims, parseOnly: true},
+	{name: "azure-hcl", parts: []string{"hcl_report"}, verify: (*job).parseHCLClaims, parseOnly: true},
 }
 
-// job is one request with its files read.
+// job is a parsed request together with the contents of its files.
 type job struct {
-	files  map[string][]byte
-	now    time.Time
-	stated bool // the request names the time, so no clock can be behind
-	demand demand
+	files        map[string][]byte
+	now          time.Time
+	explicitTime bool // the request specifies the time, so no allowance is made for clock skew
+	demand       demand
 }
 
-// roots are AMD's, or the key of the certificate that was given.
-func (j *job) roots() (snp.Roots, error) {
+// amdRoots returns the key of the certificate in the part "root", or AMD's roots if that part is absent.
+func (j *job) amdRoots() (snp.Roots, error) {
 	raw := j.files["root"]
 	if raw == nil {
 		return snp.AMDRoots(), nil
@@ -81,36 +94,37 @@ func (j *job) roots() (snp.Roots, error) {
 	return snp.Roots{snp.Product(product): c.PublicKey}, nil
 }
 
-func (j *job) verifier() (*snp.Verifier, error) {
-	roots, err := j.roots()
+func (j *job) amdVerifier() (*snp.Verifier, error) {
+	roots, err := j.amdRoots()
 	if err != nil {
 		return nil, err
 	}
 	return snp.NewVerifier(roots, snp.Caches{})
 }
 
-func (j *job) snp() (map[string]any, error) {
+func (j *job) verifySNP() (map[string]any, error) {
 	report, err := snp.ParseReport(j.files["report"])
 	if err != nil {
 		return nil, err
 	}
-	return j.report(report)
+	return j.verifySNPReport(report)
 }
 
-// report verifies an SNP report, and holds it against the demand.
-func (j *job) report(r *snp.Report) (map[string]any, error) {
-	v, err := j.verifier()
+// verifySNPReport verifies an SNP report, and checks that it meets the demand.
+func (j *job) verifySNPReport(r *snp.Report) (map[string]any, error) {
+	v, err := j.amdVerifier()
 	if err != nil {
 		return nil, err
 	}
-	proof, err := v.Verify(r, snp.Endorsement{Leaf: j.files["leaf"], Issuer: j.files["intermediate"], CRL: j.files["crl"]}, j.now, 0)
+	endorsement := snp.Endorsement{Leaf: j.files["leaf"], Issuer: j.files["intermediate"], CRL: j.files["crl"]}
+	proof, err := v.Verify(r, endorsement, j.now, 0)
 	if err != nil {
 		return nil, err
 	}
 	return snp.Describe(r, proof.Product), j.demand.checkSNP(r, proof.Product)
 }
 
-func (j *job) snpClaims() (map[string]any, error) {
+func (j *job) parseSNPClaims() (map[string]any, error) {
 	r, err := snp.ParseReport(j.files["report"])
 	if err != nil {
 		return nil, err
@@ -118,8 +132,8 @@ func (j *job) snpClaims() (map[string]any, error) {
 	return snp.Describe(r, ""), nil
 }
 
-func (j *job) issuer() (map[string]any, error) {
-	v, err := j.verifier()
+func (j *job) verifyAMDIssuer() (map[string]any, error) {
+	v, err := j.amdVerifier()
 	if err != nil {
 		return nil, err
 	}
@@ -129,13 +143,14 @@ func (j *job) issuer() (map[string]any, error) {
 		if len(serial)%2 == 1 {
 			serial = "0" + serial
 		}
-		claims["serial"], claims["subject"] = serial, c.Subject.CommonName
+		claims["serial"] = serial
+		claims["subject"] = c.Subject.CommonName
 	}
 	_, err = v.VerifyIssuer(j.files["intermediate"], j.files["crl"], j.now, 0)
 	return claims, err
 }
 
-func (j *job) hclClaims() (map[string]any, error) {
+func (j *job) parseHCLClaims() (map[string]any, error) {
 	r, err := azure.ParseReport(j.files["hcl_report"])
 	if err != nil {
 		return nil, err
@@ -147,7 +162,7 @@ func (j *job) hclClaims() (map[string]any, error) {
 	return claims, nil
 }
 
-func (j *job) azureSNP() (map[string]any, error) {
+func (j *job) verifyAzureSNP() (map[string]any, error) {
 	r, err := azure.ParseReport(j.files["hcl_report"])
 	if err != nil {
 		return nil, err
@@ -155,14 +170,14 @@ func (j *job) azureSNP() (map[string]any, error) {
 	if r.SNP == nil {
 		return nil, fmt.Errorf("%w: it is from a TDX machine", azure.ErrVersion)
 	}
-	hardware, err := j.report(r.SNP)
+	hardware, err := j.verifySNPReport(r.SNP)
 	if err != nil {
 		return nil, err
 	}
-	return j.paravisor(r, r.SNP.ReportData, "snp", hardware)
+	return j.verifyParavisorAndTPM(r, r.SNP.ReportData, "snp", hardware)
 }
 
-func (j *job) azureTDX() (map[string]any, error) {
+func (j *job) verifyAzureTDX() (map[string]any, error) {
 	r, err := azure.ParseReport(j.files["hcl_report"])
 	if err != nil {
 		return nil, err
@@ -170,6 +185,7 @@ func (j *job) azureTDX() (map[string]any, error) {
 	if r.TDReport == nil {
 		return nil, fmt.Errorf("%w: it is from an SEV-SNP machine", azure.ErrVersion)
 	}
+
 	quote, err := attest.Parse(attest.Unpadded(j.files["td_quote"]))
 	if err != nil {
 		return nil, err
@@ -178,13 +194,18 @@ func (j *job) azureTDX() (map[string]any, error) {
 	if err != nil {
 		return nil, err
 	}
-	verified, err := v.Verify(quote, &attest.Collateral{
-		TCBInfo: j.files["tcb_info"], QEIdentity: j.files["qe_identity"], TCBSigningChain: j.files["tcb_chain"],
-		PCKCRL: j.files["pck_crl"], RootCRL: j.files["root_crl"],
-	}, j.now)
+	collateral := &attest.Collateral{
+		TCBInfo:         j.files["tcb_info"],
+		QEIdentity:      j.files["qe_identity"],
+		TCBSigningChain: j.files["tcb_chain"],
+		PCKCRL:          j.files["pck_crl"],
+		RootCRL:         j.files["root_crl"],
+	}
+	verified, err := v.Verify(quote, collateral, j.now)
 	if err != nil {
 		return nil, err
 	}
+
 	c := verified.Claims()
 	if c.TDX == nil {
 		return nil, fmt.Errorf("%w: the quote is from %s", attest.ErrMismatch, c.TEE)
@@ -192,11 +213,13 @@ func (j *job) azureTDX() (map[string]any, error) {
 	if err := j.demand.checkTDX(&c); err != nil {
 		return nil, err
 	}
-	return j.paravisor(r, c.ReportData, "tdx", describeTD(&c))
+	return j.verifyParavisorAndTPM(r, c.ReportData, "tdx", describeTD(&c))
 }
 
-// paravisor verifies what hangs on the hardware's report data.
-func (j *job) paravisor(r *azure.Report, reportData [64]byte, tee string, hardware map[string]any) (map[string]any, error) {
+// verifyParavisorAndTPM verifies the rest of Azure's chain of trust, once the hardware's evidence is verified. The hardware's
+// report data vouches for the paravisor's report, and the attestation key in that report signs the TPM quote. The hardware's
+// claims are included in the result under the key tee.
+func (j *job) verifyParavisorAndTPM(r *azure.Report, reportData [64]byte, tee string, hardware map[string]any) (map[string]any, error) {
 	if err := r.Vouched(reportData); err != nil {
 		return nil, err
 	}
@@ -212,14 +235,19 @@ func (j *job) paravisor(r *azure.Report, reportData [64]byte, tee string, hardwa
 	return claims, j.demand.checkTPM(r, quote, quoted[azure.SHA256])
 }
 
+var hashNames = map[crypto.Hash]string{crypto.SHA256: "sha256", crypto.SHA384: "sha384", crypto.SHA512: "sha512"}
+
 func describeHCL(r *azure.Report) map[string]any {
 	tee := "snp"
 	if r.SNP == nil {
 		tee = "tdx"
 	}
 	m := map[string]any{
-		"version": r.Version, "hardware_report": tee, "vm_configuration": r.VM, "ak_modulus": hex.EncodeToString(r.AK.N.Bytes()),
-		"hash": map[crypto.Hash]string{crypto.SHA256: "sha256", crypto.SHA384: "sha384", crypto.SHA512: "sha512"}[r.Hash],
+		"version":          r.Version,
+		"hardware_report":  tee,
+		"vm_configuration": r.VM,
+		"ak_modulus":       hex.EncodeToString(r.AK.N.Bytes()),
+		"hash":             hashNames[r.Hash],
 	}
 	if spki, err := x509.MarshalPKIXPublicKey(r.AK); err == nil {
 		m["ak_spki_sha256"] = fmt.Sprintf("%x", sha256.Sum256(spki))
@@ -231,7 +259,8 @@ func describeHCL(r *azure.Report) map[string]any {
 }
 
 func describeQuote(q *azure.Quote, quoted map[azure.Algorithm]azure.Bank) map[string]any {
-	selection, values := make(map[string][]int), make(map[string]map[string]string)
+	selection := make(map[string][]int)
+	values := make(map[string]map[string]string)
 	for _, s := range q.Selections {
 		name := algorithms[s.Algorithm].name
 		values[name] = make(map[string]string)
@@ -243,19 +272,33 @@ func describeQuote(q *azure.Quote, quoted map[azure.Algorithm]azure.Bank) map[st
 		}
 	}
 	return map[string]any{
-		"qualified_signer": hex.EncodeToString(q.Signer), "extra_data": hex.EncodeToString(q.ExtraData), "clock": q.Clock,
-		"reset_count": q.ResetCount, "restart_count": q.RestartCount, "safe": q.Safe, "firmware_version": fmt.Sprintf("%016x", q.Firmware),
-		"pcr_digest": hex.EncodeToString(q.Digest), "pcr_selection": selection, "pcrs": values,
+		"qualified_signer": hex.EncodeToString(q.Signer),
+		"extra_data":       hex.EncodeToString(q.ExtraData),
+		"clock":            q.Clock,
+		"reset_count":      q.ResetCount,
+		"restart_count":    q.RestartCount,
+		"safe":             q.Safe,
+		"firmware_version": fmt.Sprintf("%016x", q.Firmware),
+		"pcr_digest":       hex.EncodeToString(q.Digest),
+		"pcr_selection":    selection,
+		"pcrs":             values,
 	}
 }
 
 func describeTD(c *attest.Claims) map[string]any {
 	t := c.TDX
 	m := map[string]any{
-		"quote_version": c.QuoteVersion, "tcb_status": c.TCB.Status, "report_data": hex.EncodeToString(c.ReportData[:]),
-		"mr_td": hex.EncodeToString(t.MRTD[:]), "mr_seam": hex.EncodeToString(t.MRSEAM[:]), "mr_config_id": hex.EncodeToString(t.MRConfigID[:]),
-		"mr_owner": hex.EncodeToString(t.MROwner[:]), "mr_owner_config": hex.EncodeToString(t.MROwnerConfig[:]),
-		"td_attributes": hex.EncodeToString(t.TDAttributes[:]), "xfam": hex.EncodeToString(t.XFAM[:]), "tee_tcb_svn": hex.EncodeToString(t.TEETCBSVN[:]),
+		"quote_version":   c.QuoteVersion,
+		"tcb_status":      c.TCB.Status,
+		"report_data":     hex.EncodeToString(c.ReportData[:]),
+		"mr_td":           hex.EncodeToString(t.MRTD[:]),
+		"mr_seam":         hex.EncodeToString(t.MRSEAM[:]),
+		"mr_config_id":    hex.EncodeToString(t.MRConfigID[:]),
+		"mr_owner":        hex.EncodeToString(t.MROwner[:]),
+		"mr_owner_config": hex.EncodeToString(t.MROwnerConfig[:]),
+		"td_attributes":   hex.EncodeToString(t.TDAttributes[:]),
+		"xfam":            hex.EncodeToString(t.XFAM[:]),
+		"tee_tcb_svn":     hex.EncodeToString(t.TEETCBSVN[:]),
 	}
 	for i, r := range t.RTMR {
 		m[fmt.Sprintf("rtmr%d", i)] = hex.EncodeToString(r[:])

@@ -16,31 +16,38 @@ import (
 	"github.com/claviger/claviger/internal/durable"
 )
 
-// readParts reads the files of a request, and returns each part as its strict parser takes it. An error means a wrong request or a
-// wrong file. Damaged evidence is passed on, so that its parser gives the verdict.
+// readParts reads the files of a request, and returns each part in the form that its strict parser expects. An error means
+// that the request is wrong or names the wrong file. Damaged evidence is passed on, so that its parser gives the verdict.
 func readParts(k *kind, names map[string]string) (map[string][]byte, error) {
-	given, parts := make(map[string][]byte), make(map[string][]byte)
+	given := make(map[string][]byte)
 	for _, part := range slices.Sorted(maps.Keys(names)) {
 		if known := slices.Concat(k.parts, k.optional); !slices.Contains(known, part) {
-			return nil, fmt.Errorf("evidence of kind %s has no part %q; its parts are: %s", k.name, part, list(known))
+			return nil, fmt.Errorf("evidence of kind %s has no part %q; its parts are: %s", k.name, part, joinOrNone(known))
 		}
 		raw, err := durable.Read(names[part], paste.MaxFile)
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", part, err)
 		}
-		if len(raw) == 0 && part != "report" && part != "hcl_report" && part != "document" { // an empty list would count as none
+		// An empty file would count as an absent part, and an absent CRL is not checked. Empty evidence is left to its parser.
+		isEvidence := part == "report" || part == "hcl_report" || part == "document"
+		if len(raw) == 0 && !isEvidence {
 			return nil, fmt.Errorf("%s: %s is empty", part, names[part])
 		}
 		given[part] = raw
 	}
-	for _, part := range slices.Concat(k.parts, k.optional) { // a part may need the ones before it
-		var err error
+
+	// Decode the parts in the order of the kind's lists, because decoding one may need those before it.
+	parts := make(map[string][]byte)
+	for _, part := range slices.Concat(k.parts, k.optional) {
 		if raw, ok := given[part]; ok {
-			if parts[part], err = decodePart(part, raw, parts); err != nil {
+			decoded, err := decodePart(part, raw, parts)
+			if err != nil {
 				return nil, fmt.Errorf("%s: %s: %w", part, names[part], err)
 			}
+			parts[part] = decoded
 		} else if slices.Contains(k.parts, part) {
-			if parts[part] = enclosed(part, given, parts); parts[part] == nil {
+			parts[part] = findEmbeddedPart(part, given, parts)
+			if parts[part] == nil {
 				return nil, fmt.Errorf("evidence of kind %s needs the part %q", k.name, part)
 			}
 		}
@@ -48,7 +55,9 @@ func readParts(k *kind, names map[string]string) (map[string][]byte, error) {
 	return parts, nil
 }
 
-func decodePart(part string, raw []byte, before map[string][]byte) ([]byte, error) {
+// decodePart converts the contents of a file to the form that the part's parser expects. earlier holds the parts that are
+// already decoded.
+func decodePart(part string, raw []byte, earlier map[string][]byte) ([]byte, error) {
 	switch part {
 	case "report":
 		raw, err := binaryPart(raw, "report", files.SNPReport)
@@ -57,17 +66,19 @@ func decodePart(part string, raw []byte, before map[string][]byte) ([]byte, erro
 	case "hcl_report":
 		return binaryPart(raw, "report", files.HCLReport)
 	case "document":
-		if nitro.Begins(raw) { // its first bytes alone can pass for text
+		// Recognise a binary document first, because its first bytes alone could be mistaken for text.
+		if nitro.Begins(raw) {
 			return raw, nil
 		}
 		return binaryPart(raw, "document", files.AWSDocument)
 	case "leaf", "intermediate", "root":
-		return certificatePart(part, raw, before)
+		return certificatePart(part, raw, earlier)
 	case "tpm_message":
-		return tpmMessage(raw)
+		return decodeTPMMessage(raw)
 	case "tpm_signature":
-		return tpmSignature(raw)
-	case "pcrs": // readPCRs needs the quote
+		return decodeTPMSignature(raw)
+	case "pcrs":
+		// readPCRs decodes this part later, because it needs the TPM quote. Only refuse a file of another known kind here.
 		return raw, files.Expect(raw, "")
 	case "td_quote":
 		return decodeAs(files.Quote, raw)
@@ -81,7 +92,7 @@ func decodePart(part string, raw []byte, before map[string][]byte) ([]byte, erro
 	return nil, errors.New("the part is not implemented")
 }
 
-// decodeAs passes on a damaged binary file.
+// decodeAs decodes raw with form. It returns a damaged binary file unchanged, so that the verifier reports what is wrong.
 func decodeAs(form files.Form[[]byte], raw []byte) ([]byte, error) {
 	decoded, err := form.Decode(raw)
 	if err != nil && !files.IsText(raw) && files.KindOf(raw) == "" {
@@ -97,102 +108,129 @@ func binaryPart(raw []byte, what string, want files.Kind) ([]byte, error) {
 	return files.Binary(raw, what)
 }
 
-// splitReport finds the report in the answer of the firmware (AMD 56860, MSG_REPORT_RSP), and in an extended report, where the host's
-// table of certificates follows it. It also drops the zeros of the driver's buffer, and an editor's line end. Anything else is returned whole.
+const (
+	// responseHeaderSize is the size of the header of MSG_REPORT_RSP (AMD publication 56860), in bytes.
+	responseHeaderSize = 32
+	// responsePrefix is how a successful MSG_REPORT_RSP begins: status 0 and the report's size, in little endian.
+	responsePrefix = "\x00\x00\x00\x00\xa0\x04\x00\x00"
+)
+
+// splitReport extracts an SNP report from the forms in which tools save it:
+//   - the firmware's whole response, MSG_REPORT_RSP;
+//   - an extended report, in which the host's certificate table follows the report;
+//   - a report followed by the zeros of the driver's buffer, or by a line ending that an editor added.
+//
+// Anything else is returned unchanged.
 func splitReport(raw []byte) (report, table []byte) {
-	const header = 32
-	if bytes.HasPrefix(raw, []byte("\x00\x00\x00\x00\xa0\x04\x00\x00")) && len(raw) >= header+snp.ReportSize {
-		if rest := raw[header+snp.ReportSize:]; len(bytes.Trim(rest, "\x00")) == 0 {
-			return raw[header : header+snp.ReportSize], nil
-		}
+	const responseSize = responseHeaderSize + snp.ReportSize
+	if bytes.HasPrefix(raw, []byte(responsePrefix)) && len(raw) >= responseSize && isAllZeros(raw[responseSize:]) {
+		return raw[responseHeaderSize:responseSize], nil
 	}
 	if len(raw) <= snp.ReportSize {
 		return raw, nil
 	}
-	switch report, rest := raw[:snp.ReportSize], raw[snp.ReportSize:]; {
-	case isTable(rest):
+
+	report = raw[:snp.ReportSize]
+	rest := raw[snp.ReportSize:]
+	if isCertificateTable(rest) {
 		return report, rest
-	case string(rest) == "\n", string(rest) == "\r\n", (len(raw) == 4000 || len(raw) == 4096) && len(bytes.Trim(rest, "\x00")) == 0:
+	}
+	isLineEnding := string(rest) == "\n" || string(rest) == "\r\n"
+	hasDriverBufferSize := len(raw) == 4000 || len(raw) == 4096
+	if isLineEnding || (hasDriverBufferSize && isAllZeros(rest)) {
 		return report, nil
 	}
 	return raw, nil
 }
 
-func isTable(raw []byte) bool {
+func isAllZeros(raw []byte) bool { return len(bytes.Trim(raw, "\x00")) == 0 }
+
+func isCertificateTable(raw []byte) bool {
 	vcek, issuer := snp.ParseTable(raw, snp.VCEK)
 	vlek, _ := snp.ParseTable(raw, snp.VLEK)
 	return vcek != nil || vlek != nil || issuer != nil
 }
 
-// enclosed returns a part that was not given, if the file of another part has it. It returns nil otherwise.
-func enclosed(part string, given, before map[string][]byte) []byte {
+// findEmbeddedPart looks for a part that was not given in the files of the other parts. It returns nil if none contains it.
+func findEmbeddedPart(part string, given, earlier map[string][]byte) []byte {
 	switch part {
 	case "leaf", "intermediate":
 		report, _ := files.Binary(given["report"], "report")
 		_, table := splitReport(report)
 		for _, raw := range [][]byte{given["leaf"], table} {
-			if der, err := certificatePart(part, raw, before); err == nil && roleOf(der) == part {
+			if der, err := certificatePart(part, raw, earlier); err == nil && roleOf(der) == part {
 				return der
 			}
 		}
 	case "tpm_signature", "pcrs":
 		if raw := given["tpm_message"]; quoteField(raw, "quoted") != nil {
-			decoded, _ := decodePart(part, raw, before)
+			decoded, _ := decodePart(part, raw, earlier)
 			return decoded
 		}
 	}
 	return nil
 }
 
-// certificatePart returns the certificate of a role in DER. The file may be a chain in any order, as AMD's cert_chain is, or the table
-// of an extended report. A root in a chain is never trusted for standing there.
-func certificatePart(role string, raw []byte, before map[string][]byte) ([]byte, error) {
-	if isTable(raw) && role != "root" {
+// certificatePart returns the certificate that has the given role, in DER. The file may be a chain in any order, such as AMD's
+// cert_chain, or the certificate table of an extended report. A root that merely appears in a chain is never trusted.
+func certificatePart(role string, raw []byte, earlier map[string][]byte) ([]byte, error) {
+	if isCertificateTable(raw) && role != "root" {
 		key := snp.VCEK
-		if r, err := snp.ParseReport(before["report"]); err == nil {
+		if r, err := snp.ParseReport(earlier["report"]); err == nil {
 			key = r.SigningKey
 		}
 		leaf, issuer := snp.ParseTable(raw, key)
-		if raw = leaf; role == "intermediate" {
+		raw = leaf
+		if role == "intermediate" {
 			raw = issuer
 		}
 		if len(raw) == 0 {
 			return nil, errors.New("the table of certificates does not have it")
 		}
 	}
+
 	if err := files.Expect(raw, files.Certificate); err != nil {
 		return nil, err
 	}
-	if decoded, err := files.Binary(raw, "certificate"); err == nil && !bytes.Contains(raw, []byte("-----BEGIN")) { // PEM may pass for Base64
+	// Decode hex or Base64, but not PEM, which could be mistaken for Base64.
+	if decoded, err := files.Binary(raw, "certificate"); err == nil && !bytes.Contains(raw, []byte("-----BEGIN")) {
 		raw = decoded
 	}
 	chain, err := decodeAs(files.Chain, raw)
 	if err != nil {
 		return nil, err
 	}
-	var all, fitting [][]byte
+
+	var all, matching [][]byte
 	for block, rest := pem.Decode(chain); block != nil; block, rest = pem.Decode(rest) {
-		if all = append(all, block.Bytes); roleOf(block.Bytes) == role {
-			fitting = append(fitting, block.Bytes)
+		all = append(all, block.Bytes)
+		if roleOf(block.Bytes) == role {
+			matching = append(matching, block.Bytes)
 		}
 	}
 	switch {
-	case len(fitting) == 1:
-		return fitting[0], nil
+	case len(matching) == 1:
+		return matching[0], nil
 	case len(all) == 0:
 		return raw, nil
-	case len(all) == 1: // the verifier judges it, and misplaced explains a refusal
+	case len(all) == 1:
+		// The role does not match. Let the verifier refuse it; explainMisplacedCertificates then adds the cause.
 		return all[0], nil
 	}
-	return nil, fmt.Errorf("%d of its %d certificates are %s; one is needed", len(fitting), len(all), roles[role])
+	return nil, fmt.Errorf("%d of its %d certificates are %s; one is needed", len(matching), len(all), roleDescriptions[role])
 }
 
-// roles are the certificates of AMD's chain.
-var roles = map[string]string{"leaf": "a chip's (VCEK or VLEK)", "intermediate": "an intermediate (ASK or ASVK)", "root": "a root (ARK)"}
+// roleDescriptions describes each role in AMD's certificate chain, for error messages.
+var roleDescriptions = map[string]string{
+	"leaf":         "a chip's (VCEK or VLEK)",
+	"intermediate": "an intermediate (ASK or ASVK)",
+	"root":         "a root (ARK)",
+}
 
-// roleOf tells by a certificate's own words where it stands in a chain. It is empty for what cannot be parsed.
+// roleOf returns a certificate's role in a chain according to its own unverified fields, or "" if it cannot be parsed.
 func roleOf(der []byte) string {
-	switch c, err := x509.ParseCertificate(der); {
+	c, err := x509.ParseCertificate(der)
+	switch {
 	case err != nil:
 		return ""
 	case bytes.Equal(c.RawSubject, c.RawIssuer):
@@ -203,14 +241,14 @@ func roleOf(der []byte) string {
 	return "leaf"
 }
 
-// misplaced adds to a refusal of the chain which certificate was given as the wrong part.
-func misplaced(parts map[string][]byte, err error) error {
+// explainMisplacedCertificates adds a note to a chain verification error for each certificate that was given as the wrong part.
+func explainMisplacedCertificates(parts map[string][]byte, err error) error {
 	if !errors.Is(err, snp.ErrChain) {
 		return err
 	}
-	for _, part := range slices.Sorted(maps.Keys(roles)) {
+	for _, part := range slices.Sorted(maps.Keys(roleDescriptions)) {
 		if role := roleOf(parts[part]); role != "" && role != part {
-			err = fmt.Errorf("%w; the certificate given as %s is %s", err, part, roles[role])
+			err = fmt.Errorf("%w; the certificate given as %s is %s", err, part, roleDescriptions[role])
 		}
 	}
 	return err

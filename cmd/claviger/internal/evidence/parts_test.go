@@ -241,10 +241,10 @@ func TestTPM2Tools(t *testing.T) {
 			t.Errorf("%s: %v", names, err)
 		}
 	}
-	if _, err := tpmSignature(sample(t, "quote.msg")); err == nil || !strings.Contains(err.Error(), "tpm2_quote -m") {
+	if _, err := decodeTPMSignature(sample(t, "quote.msg")); err == nil || !strings.Contains(err.Error(), "tpm2_quote -m") {
 		t.Errorf("a message as signature: %v", err)
 	}
-	if _, err := tpmSignature(append([]byte{0, 0x16}, sample(t, "quote.sig")[2:]...)); err == nil || !strings.Contains(err.Error(), "rsassa") {
+	if _, err := decodeTPMSignature(append([]byte{0, 0x16}, sample(t, "quote.sig")[2:]...)); err == nil || !strings.Contains(err.Error(), "rsassa") {
 		t.Errorf("RSA-PSS: %v", err)
 	}
 }

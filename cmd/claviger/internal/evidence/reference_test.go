@@ -25,9 +25,9 @@ func TestReferencePlatforms(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		a := r.answer(time.Unix(c.Time, 0))
-		if a.usage != nil {
-			t.Errorf("%s: %v", c.ID, a.usage)
+		a := r.evaluate(time.Unix(c.Time, 0))
+		if a.usageErr != nil {
+			t.Errorf("%s: %v", c.ID, a.usageErr)
 			continue
 		}
 		if want := c.Expect.Valid; (a.Valid == nil) != (want == nil) || want != nil && *a.Valid != *want {
@@ -74,7 +74,7 @@ func TestAzureTDXMeetsReportData(t *testing.T) {
 	genuine := 0
 	for _, c := range vectortest.Platforms(t, "azure-tdx") {
 		r, at := request{Kind: c.Kind, Files: c.Files}, time.Unix(c.Time, 0)
-		a := r.answer(at)
+		a := r.evaluate(at)
 		if !*a.Valid {
 			continue
 		}
@@ -82,7 +82,7 @@ func TestAzureTDXMeetsReportData(t *testing.T) {
 		right := a.Claims["tdx"].(map[string]any)["report_data"].(string)
 		for data, want := range map[string]bool{right: true, strings.Repeat("ab", 64): false} {
 			r.Demand = map[string]json.RawMessage{"report_data": json.RawMessage(strconv.Quote(data))}
-			if a := r.answer(at); *a.Valid != want {
+			if a := r.evaluate(at); *a.Valid != want {
 				t.Errorf("%s with report_data %s: valid is %v: %s", c.ID, data, *a.Valid, a.Detail)
 			}
 		}
