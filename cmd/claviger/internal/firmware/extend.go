@@ -15,12 +15,12 @@ import (
 	"github.com/claviger/claviger/enclave/sim"
 )
 
-// HowItExtends is for the help of the commands that use Flags.
+// HowItExtends is a paragraph for the help text of the commands that use Flags.
 const HowItExtends = `Each build that is allowed with other firmware is also allowed with the new one. This applies to TDX guests, and to
 SEV-SNP guests with FIRMWARE_ONLY_UNSAFE. Azure VMs, AWS builds and measurements with kernel hashes are not affected.
 The old firmware stays allowed until you remove it. Every signer should verify the file with 'claviger firmware'.`
 
-// Flags say which values of an endorsement are let in, and for which builds.
+// Flags selects which measurements of an endorsement are added to a policy, and for which builds.
 type Flags struct {
 	root          rootFlag
 	from          string
@@ -30,34 +30,35 @@ type Flags struct {
 // Register adds the flags to a command.
 func (f *Flags) Register(flags *pflag.FlagSet) {
 	f.root.register(flags)
-	flags.StringVar(&f.from, "from", "", "`measurement` of the firmware whose builds get the new one; needed if builds differ from firmware to firmware")
+	flags.StringVar(&f.from, "from", "",
+		"`measurement` of the firmware whose builds get the new one; needed if builds differ from firmware to firmware")
 	flags.UintSliceVar(&f.memory, "memory", nil, "`GiB` of memory that your TDX guests have; may be repeated; default all sizes")
 	flags.UintSliceVar(&f.vcpus, "vcpus", nil, "`number` of vCPUs that your SEV-SNP guests have; may be repeated")
 }
 
-// Entry is an entry of a policy that could run on Google's firmware.
+// Entry is a policy entry that could run on Google's firmware. It pairs a firmware with a build.
 type Entry struct {
 	TEE      attest.TEE // TDX or SNP
-	Firmware string     // its measurement, hex
-	Build    string     // all else that the entry says, in a form of the caller's
-	RTMR0    bool       // the build names this register
+	Firmware string     // the firmware's measurement, in hex
+	Build    string     // the rest of the entry, in an encoding that the caller chooses
+	RTMR0    bool       // whether the build pins RTMR0
 }
 
-// Extend verifies the endorsement in a file. It returns the entries that let the builds of a policy run on that firmware, and lines for
-// the people who sign. World is nil unless the policy's cluster is simulated.
-func (f *Flags) Extend(s *cli.Streams, file string, world *sim.World, entries []Entry) (added []Entry, says []string, err error) {
-	e, err := f.root.verify(s, file, world)
+// Extend verifies the endorsement in a file. It returns the entries to add so that the policy's builds can run on the
+// endorsed firmware, and notes to show to the signers. world is nil unless the policy's cluster is simulated.
+func (f *Flags) Extend(s *cli.Streams, file string, world *sim.World, entries []Entry) (added []Entry, notes []string, err error) {
+	e, err := f.root.verifyEndorsement(s, file, world)
 	if err != nil {
 		return nil, nil, err
 	}
-	return f.extend(e, entries)
+	return f.extendEntries(e, entries)
 }
 
-func (f *Flags) extend(e *endorsement, entries []Entry) (added []Entry, says []string, err error) {
-	says = []string{fmt.Sprintf("firmware that %s signed on %s", e.Signer, e.Signed.Format(time.DateOnly))}
+func (f *Flags) extendEntries(e *endorsement, entries []Entry) (added []Entry, notes []string, err error) {
+	notes = []string{fmt.Sprintf("firmware that %s signed on %s", e.Signer, e.Signed.Format(time.DateOnly))}
 	found := false
 	for _, tee := range []attest.TEE{attest.TDX, attest.SNP} {
-		builds, err := f.builds(e, tee, entries)
+		builds, err := f.selectBuilds(e, tee, entries)
 		if err != nil {
 			return nil, nil, err
 		}
@@ -65,28 +66,30 @@ func (f *Flags) extend(e *endorsement, entries []Entry) (added []Entry, says []s
 			continue
 		}
 		found = true
-		launches, err := f.launches(e, tee)
+		launches, err := f.selectLaunches(e, tee)
 		if err != nil {
 			return nil, nil, err
 		}
 		for _, l := range launches {
-			says = append(says, fmt.Sprintf("%s, security version %d, %s: %s", tee, l.SVN, l.size(), l.Measurement))
+			notes = append(notes, fmt.Sprintf("%s, security version %d, %s: %s", tee, l.SVN, l.describeSize(), l.Measurement))
 			for _, b := range builds {
-				if b.Firmware = l.Measurement; !slices.Contains(entries, b) && !slices.Contains(added, b) {
+				b.Firmware = l.Measurement
+				if !slices.Contains(entries, b) && !slices.Contains(added, b) {
 					added = append(added, b)
 				}
 			}
 		}
 	}
+
 	switch {
 	case !found:
 		return nil, nil, errNoBuild
 	case len(added) == 0:
 		return nil, nil, errNothingNew
 	case slices.ContainsFunc(added, func(b Entry) bool { return b.RTMR0 }):
-		says = append(says, "RTMR0 is left unchanged, because Google does not sign it. If the new firmware changes it, these VMs will still be refused")
+		notes = append(notes, "RTMR0 is left unchanged, because Google does not sign it. If the new firmware changes it, these VMs will still be refused")
 	}
-	return added, says, nil
+	return added, notes, nil
 }
 
 var (
@@ -94,9 +97,10 @@ var (
 	errNothingNew = errors.New("the policy already allows all its builds with this firmware")
 )
 
-// builds returns the builds that get the new firmware, without a firmware. A policy may be for Google's machines and for others. So it
-// refuses to choose where the builds differ from firmware to firmware.
-func (f *Flags) builds(e *endorsement, tee attest.TEE, entries []Entry) ([]Entry, error) {
+// selectBuilds returns the builds to allow with the new firmware, as entries with an empty Firmware. A policy may cover both
+// Google's machines and others. So if its builds differ from firmware to firmware, selectBuilds does not guess, and
+// requires --from.
+func (f *Flags) selectBuilds(e *endorsement, tee attest.TEE, entries []Entry) ([]Entry, error) {
 	if !slices.ContainsFunc(e.Launches, func(l launch) bool { return l.TEE == tee }) {
 		return nil, nil
 	}
@@ -108,7 +112,8 @@ func (f *Flags) builds(e *endorsement, tee attest.TEE, entries []Entry) ([]Entry
 			byFirmware[firmware] = append(byFirmware[firmware], b)
 		}
 	}
-	if len(byFirmware) > 1 && f.from == "" { // an earlier run has let some builds in with the new firmware
+	// Ignore the new firmware itself, because an earlier run may have allowed only some of the builds with it.
+	if len(byFirmware) > 1 && f.from == "" {
 		others := maps.Clone(byFirmware)
 		for _, l := range e.Launches {
 			delete(others, l.Measurement)
@@ -117,25 +122,31 @@ func (f *Flags) builds(e *endorsement, tee attest.TEE, entries []Entry) ([]Entry
 			byFirmware = others
 		}
 	}
+
 	values := slices.Sorted(maps.Keys(byFirmware))
 	var builds []Entry
 	for i, value := range values {
 		list := byFirmware[value]
 		slices.SortFunc(list, func(a, b Entry) int { return strings.Compare(a.Build, b.Build) })
-		if list = slices.Compact(list); i > 0 && !slices.Equal(list, builds) {
-			return nil, cli.Usagef("--from is missing: the policy has different builds for each firmware. Specify the one that your VMs on Google have now: %s", strings.Join(values, " or "))
+		list = slices.Compact(list)
+		if i > 0 && !slices.Equal(list, builds) {
+			return nil, cli.Usagef(
+				"--from is missing: the policy has different builds for each firmware. Specify the one that your VMs on Google have now: %s",
+				strings.Join(values, " or "))
 		}
 		builds = list
 	}
 	return builds, nil
 }
 
-// launches returns the measurements for the sizes that the flags name.
-func (f *Flags) launches(e *endorsement, tee attest.TEE) ([]launch, error) {
+// selectLaunches returns the endorsement's measurements for one TEE and for the VM sizes given by --memory or --vcpus.
+func (f *Flags) selectLaunches(e *endorsement, tee attest.TEE) ([]launch, error) {
 	all := slices.DeleteFunc(slices.Clone(e.Launches), func(l launch) bool { return l.TEE != tee })
-	flag, sizes := "--memory", f.memory
+	flag := "--memory"
+	sizes := f.memory
 	if tee == attest.SNP {
-		flag, sizes = "--vcpus", f.vcpus
+		flag = "--vcpus"
+		sizes = f.vcpus
 	}
 	if len(sizes) == 0 && tee == attest.SNP {
 		return nil, cli.Usagef("--vcpus is missing: the measurement of an SEV-SNP guest depends on its number of vCPUs")
@@ -143,28 +154,38 @@ func (f *Flags) launches(e *endorsement, tee attest.TEE) ([]launch, error) {
 	if len(sizes) == 0 {
 		return all, nil
 	}
-	fits := func(l launch, size uint) bool {
-		return (tee == attest.TDX && (l.Memory == 0 || uint(l.Memory) == size)) || (tee == attest.SNP && uint(l.VCPUs) == size)
-	}
+
 	for _, size := range sizes {
-		if !slices.ContainsFunc(all, func(l launch) bool { return fits(l, size) }) {
+		if !slices.ContainsFunc(all, func(l launch) bool { return l.fitsSize(size) }) {
 			return nil, cli.Usagef("%s %d: the endorsement has no measurement for that size; 'claviger firmware' lists what it has", flag, size)
 		}
 	}
-	return slices.DeleteFunc(all, func(l launch) bool { return !slices.ContainsFunc(sizes, func(size uint) bool { return fits(l, size) }) }), nil
+	return slices.DeleteFunc(all, func(l launch) bool { return !slices.ContainsFunc(sizes, l.fitsSize) }), nil
 }
 
-// Lacking returns the entries that a change of a policy leaves out. The change adds a build for a firmware that the policy has, and nothing
-// for another firmware of the policy. That one may be announced, and the build would be refused when it arrives.
+// fitsSize reports whether the measurement applies to a VM of the given size, in vCPUs for SEV-SNP and in GiB for TDX.
+func (l launch) fitsSize(size uint) bool {
+	if l.TEE == attest.SNP {
+		return uint(l.VCPUs) == size
+	}
+	return l.Memory == 0 || uint(l.Memory) == size
+}
+
+// Lacking returns the entries that were probably forgotten when a policy changed from old to next. An entry counts as
+// forgotten if the change adds its build for one firmware of the policy, but adds nothing for the entry's firmware. That
+// firmware may be one that Google has announced, and the new build would be refused once it is rolled out.
 func Lacking(old, next []Entry) (lacking []Entry) {
 	added := slices.DeleteFunc(slices.Clone(next), func(e Entry) bool { return slices.Contains(old, e) })
 	for _, build := range added {
 		if !build.FirmwareIn(old) {
-			continue // the change is about firmware
+			continue // this entry adds a firmware, not a build
 		}
 		for _, other := range old {
+			if other.TEE != build.TEE || other.FirmwareIn(added) {
+				continue
+			}
 			build.Firmware = other.Firmware
-			if other.TEE == build.TEE && !other.FirmwareIn(added) && !slices.Contains(next, build) && !slices.Contains(lacking, build) {
+			if !slices.Contains(next, build) && !slices.Contains(lacking, build) {
 				lacking = append(lacking, build)
 			}
 		}
@@ -172,7 +193,7 @@ func Lacking(old, next []Entry) (lacking []Entry) {
 	return lacking
 }
 
-// FirmwareIn reports whether a list has a build for the firmware of the entry.
+// FirmwareIn reports whether any entry in list has the same TEE and firmware as e.
 func (e Entry) FirmwareIn(list []Entry) bool {
 	return slices.ContainsFunc(list, func(other Entry) bool { return other.TEE == e.TEE && other.Firmware == e.Firmware })
 }

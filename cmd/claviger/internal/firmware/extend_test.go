@@ -34,7 +34,7 @@ func TestExtend(t *testing.T) {
 		"AMD without a size":        {Flags{}, amd, "--vcpus is missing"},
 		"an unknown size":           {Flags{vcpus: []uint{4, 6}}, amd, "--vcpus 6"},
 	} {
-		added, _, err := c.flags.extend(e, c.entries)
+		added, _, err := c.flags.extendEntries(e, c.entries)
 		got := ""
 		for _, b := range added {
 			got += fmt.Sprintf("%s/%s ", b.Firmware, b.Build)

@@ -1,5 +1,5 @@
-// Package firmware has the command 'claviger firmware', which verifies Google's endorsement of a firmware. 'policy firmware' and
-// 'cluster firmware' use it to let that firmware in.
+// Package firmware implements 'claviger firmware', which verifies Google's endorsement of a firmware. 'policy firmware' and
+// 'cluster firmware' use the package to allow an endorsed firmware.
 package firmware
 
 import (
@@ -40,11 +40,11 @@ An endorsement proves that Google built the firmware. Old endorsements stay vali
 			if err != nil {
 				return err
 			}
-			e, err := root.verify(s, args[0], w)
+			e, err := root.verifyEndorsement(s, args[0], w)
 			if err != nil {
 				return err
 			}
-			return s.Print(e, e.write)
+			return s.Print(e, e.writeText)
 		},
 	}
 	world.Streams = s
@@ -53,25 +53,25 @@ An endorsement proves that Google built the firmware. Old endorsements stay vali
 	return cmd
 }
 
-// endorsement is a verified one.
+// endorsement holds the contents of a verified launch endorsement.
 type endorsement struct {
-	Signer    string    `json:"signer"` // in words
+	Signer    string    `json:"signer"` // a description of the signer, for people
 	Simulated bool      `json:"simulated,omitempty"`
 	Signed    time.Time `json:"signed"`
 	Digest    string    `json:"sha384"` // of the firmware's file
 	Launches  []launch  `json:"launches"`
 }
 
-// launch is the measurement for VMs of one kind and size.
+// launch is the launch measurement for VMs of one TEE type and size.
 type launch struct {
 	TEE         attest.TEE `json:"tee"`
 	SVN         uint32     `json:"svn"`
-	Memory      uint32     `json:"memory_gib,omitempty"` // TDX; 0 is any
+	Memory      uint32     `json:"memory_gib,omitempty"` // TDX; 0 means any size
 	VCPUs       uint32     `json:"vcpus,omitempty"`      // SEV-SNP
 	Measurement string     `json:"measurement"`
 }
 
-func (l launch) size() string {
+func (l launch) describeSize() string {
 	switch {
 	case l.TEE == attest.SNP:
 		return fmt.Sprintf("%d vCPUs", l.VCPUs)
@@ -81,16 +81,16 @@ func (l launch) size() string {
 	return fmt.Sprintf("%d GiB", l.Memory)
 }
 
-func (e *endorsement) write(w io.Writer) {
+func (e *endorsement) writeText(w io.Writer) {
 	table := cli.Rows{W: w}
 	table.Add("signed", "by %s on %s", e.Signer, e.Signed.Format(time.DateOnly))
 	table.Add("firmware", "SHA-384 %s", e.Digest)
 	for _, l := range e.Launches {
-		table.Add(string(l.TEE), "%s  security version %d, %s", l.Measurement, l.SVN, l.size())
+		table.Add(string(l.TEE), "%s  security version %d, %s", l.Measurement, l.SVN, l.describeSize())
 	}
 }
 
-// rootFlag names the file of another root than the one that is built in.
+// rootFlag is the value of --root: a file with a root certificate that replaces the built-in one.
 type rootFlag string
 
 const maxRootFile = 16 << 10
@@ -99,8 +99,9 @@ func (f *rootFlag) register(flags *pflag.FlagSet) {
 	flags.StringVar((*string)(f), "root", "", "`file` with a root certificate to trust in place of the one that is built in, "+gcefirmware.RootURL)
 }
 
-// certificate returns the root to trust, nil for Google's, and says in words who signs below it.
-func (f rootFlag) certificate(s *cli.Streams, world *sim.World) (root *x509.Certificate, signer string, err error) {
+// loadRoot returns the root certificate to trust, or nil for Google's built-in root. It also returns a description of who
+// signs under that root.
+func (f rootFlag) loadRoot(s *cli.Streams, world *sim.World) (root *x509.Certificate, signer string, err error) {
 	switch {
 	case f == "" && world == nil:
 		return nil, "Google", nil
@@ -115,7 +116,8 @@ func (f rootFlag) certificate(s *cli.Streams, world *sim.World) (root *x509.Cert
 	if block, _ := pem.Decode(der); block != nil {
 		der = block.Bytes
 	}
-	if root, err = x509.ParseCertificate(der); err != nil {
+	root, err = x509.ParseCertificate(der)
+	if err != nil {
 		return nil, "", cli.Usagef("--root: %s is not a valid certificate in DER or PEM: %w", f, err)
 	}
 	if gcefirmware.IsGoogleRoot(der) {
@@ -124,9 +126,10 @@ func (f rootFlag) certificate(s *cli.Streams, world *sim.World) (root *x509.Cert
 	return root, fmt.Sprintf("a key below the root in %s, which is NOT Google's known root,", f), nil
 }
 
-// verify reads an endorsement. In a simulated world, its provider stands for Google.
-func (f rootFlag) verify(s *cli.Streams, name string, world *sim.World) (*endorsement, error) {
-	root, signer, err := f.certificate(s, world)
+// verifyEndorsement reads and verifies the endorsement in a file. In a simulated world, the world's provider takes the place
+// of Google.
+func (f rootFlag) verifyEndorsement(s *cli.Streams, name string, world *sim.World) (*endorsement, error) {
+	root, signer, err := f.loadRoot(s, world)
 	if err != nil {
 		return nil, err
 	}
@@ -135,7 +138,8 @@ func (f rootFlag) verify(s *cli.Streams, name string, world *sim.World) (*endors
 		return nil, err
 	}
 	simulated := world != nil && f == ""
-	fw, err := gcefirmware.Verify(raw, root, (&connect.Target{World: world}).Now())
+	target := connect.Target{World: world}
+	fw, err := gcefirmware.Verify(raw, root, target.Now())
 	switch {
 	case errors.Is(err, gcefirmware.ErrRoot):
 		return nil, fmt.Errorf("%s: %w. If Google has a new root, fetch it from pki.goog and name it with --root", name, err)
@@ -144,6 +148,7 @@ func (f rootFlag) verify(s *cli.Streams, name string, world *sim.World) (*endors
 	case err != nil:
 		return nil, fmt.Errorf("%s: %w", name, err)
 	}
+
 	e := &endorsement{Signer: signer, Simulated: simulated, Signed: fw.Signed, Digest: hex.EncodeToString(fw.Digest[:])}
 	for _, v := range fw.TDX.Values {
 		e.Launches = append(e.Launches, launch{TEE: attest.TDX, SVN: fw.TDX.SVN, Memory: v.Size, Measurement: hex.EncodeToString(v.Measurement[:])})
@@ -154,15 +159,19 @@ func (f rootFlag) verify(s *cli.Streams, name string, world *sim.World) (*endors
 	return e, nil
 }
 
-// EndorsedTokens verifies the endorsement in a file, and returns its measurements as tokens of a constraint.
-// World is nil unless the cluster is simulated.
+// EndorsedTokens verifies the endorsement in a file, and returns its measurements as constraint tokens. world is nil unless
+// the cluster is simulated.
 func EndorsedTokens(s *cli.Streams, file string, world *sim.World) (tokens []string, err error) {
-	e, err := rootFlag("").verify(s, file, world)
+	e, err := rootFlag("").verifyEndorsement(s, file, world)
 	if err != nil {
 		return nil, err
 	}
 	for _, l := range e.Launches {
-		tokens = append(tokens, map[attest.TEE]string{attest.TDX: "TD:", attest.SNP: "SNP:"}[l.TEE]+l.Measurement)
+		prefix := "TD:"
+		if l.TEE == attest.SNP {
+			prefix = "SNP:"
+		}
+		tokens = append(tokens, prefix+l.Measurement)
 	}
 	return tokens, nil
 }
