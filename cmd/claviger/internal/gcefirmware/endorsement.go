@@ -1,10 +1,11 @@
 // Package gcefirmware verifies the launch endorsements that Google signs for the firmware of its confidential VMs. An endorsement lists
 // the MRTD values (TDX) and the MEASUREMENT values (SEV-SNP) of one firmware build.
 //
-// The format is the message VMLaunchEndorsement of github.com/google/gce-tcb-verifier, proto/endorsement.proto. The signature is RSA-PSS
-// with SHA-256. The signed part has the signer's certificate, and the root that has issued it.
+// The format is the message VMLaunchEndorsement of github.com/google/gce-tcb-verifier, proto/endorsement.proto. The
+// signature is RSA-PSS with SHA-256. The signed part includes the signer's certificate and the root that issued it.
 //
-// An endorsement says that Google has built a firmware. It does not say that the firmware is current: Google revokes none.
+// An endorsement proves that Google built a firmware. It does not prove that the firmware is current, because Google does
+// not revoke endorsements.
 package gcefirmware
 
 import (
@@ -17,10 +18,10 @@ import (
 	"time"
 )
 
-// MaxSize bounds an endorsement, in bytes.
+// MaxSize is the maximum size of an endorsement, in bytes.
 const MaxSize = 64 << 10
 
-// SignerName is the common name of the certificates that sign firmware. The root has signers for other things, too.
+// SignerName is the common name of the certificates that sign firmware. The same root also certifies keys for other purposes.
 const SignerName = "GCE-uefi-signer"
 
 // RootURL is where Google publishes its root, and googleRoot is the SHA-256 of that certificate.
@@ -36,7 +37,7 @@ var (
 	ErrSignature = errors.New("the endorsement is not genuine")
 )
 
-// Firmware is what an endorsement says.
+// Firmware holds the contents of an endorsement.
 type Firmware struct {
 	Signed time.Time
 	Digest [48]byte // SHA-384 of the firmware's file
@@ -62,35 +63,38 @@ func IsGoogleRoot(der []byte) bool {
 	return hex.EncodeToString(sum[:]) == googleRoot
 }
 
-// Verify returns what an endorsement says, if a firmware signer below root has signed it and is valid now. A nil root means Google's.
+// Verify returns the contents of an endorsement. The endorsement must be signed by a firmware signing key whose certificate
+// chains to root and is valid at now. A nil root means Google's root, which is taken from the endorsement and checked
+// against its pinned hash.
 func Verify(raw []byte, root *x509.Certificate, now time.Time) (*Firmware, error) {
 	e, err := parse(raw)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrFormat, err)
 	}
 	if root == nil {
-		if root = findRoot(e.bundle, IsGoogleRoot); root == nil {
+		root = findRoot(e.bundle, IsGoogleRoot)
+		if root == nil {
 			return nil, ErrRoot
 		}
 	}
-	if err := e.verify(root, now); err != nil {
+	if err := e.verifySignature(root, now); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrSignature, err)
 	}
 	return &e.Firmware, nil
 }
 
-// findRoot returns the certificate of a bundle in PEM that is pinned, or nil.
+// findRoot returns the first certificate in a PEM bundle that pinned accepts, or nil.
 func findRoot(bundle []byte, pinned func(der []byte) bool) *x509.Certificate {
 	for block, rest := pem.Decode(bundle); block != nil; block, rest = pem.Decode(rest) {
 		if pinned(block.Bytes) {
-			root, _ := x509.ParseCertificate(block.Bytes) // nil beside an error
+			root, _ := x509.ParseCertificate(block.Bytes) // root is nil if parsing fails
 			return root
 		}
 	}
 	return nil
 }
 
-func (e *endorsement) verify(root *x509.Certificate, now time.Time) error {
+func (e *endorsement) verifySignature(root *x509.Certificate, now time.Time) error {
 	signer, err := x509.ParseCertificate(e.certificate)
 	if err != nil {
 		return fmt.Errorf("the signer's certificate: %w", err)
@@ -100,7 +104,8 @@ func (e *endorsement) verify(root *x509.Certificate, now time.Time) error {
 	}
 	roots := x509.NewCertPool()
 	roots.AddCert(root)
-	if _, err := signer.Verify(x509.VerifyOptions{Roots: roots, CurrentTime: now, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny}}); err != nil {
+	options := x509.VerifyOptions{Roots: roots, CurrentTime: now, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny}}
+	if _, err := signer.Verify(options); err != nil {
 		return fmt.Errorf("the signer's certificate: %w", err)
 	}
 	return signer.CheckSignature(x509.SHA256WithRSAPSS, e.signed, e.signature)

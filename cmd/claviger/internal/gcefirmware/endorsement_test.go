@@ -94,8 +94,8 @@ func TestVerify(t *testing.T) {
 		"a signer for something else":        {sign(t, built, issue(t, root, "GCE-svsm-signer", keys()[1]), root), trusted, 0, ErrSignature},
 		"a certificate that has ended":       {raw, trusted, 366, ErrSignature},
 		"no measurement":                     {sign(t, Firmware{Signed: today}, signer, root), trusted, 0, ErrFormat},
-		"a second content":                   {slices.Concat(raw, textField(outerSigned, e.signed)), trusted, 0, ErrFormat},
-		"too long":                           {slices.Concat(raw, textField(99, make([]byte, MaxSize))), trusted, 0, ErrFormat},
+		"a second content":                   {slices.Concat(raw, encodeBytesField(outerSigned, e.signed)), trusted, 0, ErrFormat},
+		"too long":                           {slices.Concat(raw, encodeBytesField(99, make([]byte, MaxSize))), trusted, 0, ErrFormat},
 		"empty":                              {nil, trusted, 0, ErrFormat},
 	} {
 		if got, err := Verify(c.raw, c.root, today.AddDate(0, 0, c.days)); got != nil || !errors.Is(err, c.want) {

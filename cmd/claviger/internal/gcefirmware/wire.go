@@ -16,22 +16,37 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 )
 
-// Field numbers of the messages.
+// Protobuf field numbers, grouped by message.
 const (
-	outerSigned, outerSignature = 1, 2 // VMLaunchEndorsement
+	// VMLaunchEndorsement
+	outerSigned    = 1
+	outerSignature = 2
 
-	goldenTime, goldenCertificate, goldenDigest, goldenBundle, goldenSNP, goldenTDX = 1, 4, 5, 6, 7, 8 // VMGoldenMeasurement
+	// VMGoldenMeasurement
+	goldenTime        = 1
+	goldenCertificate = 4
+	goldenDigest      = 5
+	goldenBundle      = 6
+	goldenSNP         = 7
+	goldenTDX         = 8
 
-	timeSeconds = 1 // Timestamp
+	// Timestamp
+	timeSeconds = 1
 
-	launchesSVN, launchesValue = 1, 2 // VMSevSnp and VMTdx
+	// VMSevSnp and VMTdx
+	launchesSVN   = 1
+	launchesValue = 2
 
-	launchSize, snpMeasurement, tdxMeasurement = 1, 2, 3 // an entry of either
+	// A measurement entry of VMSevSnp or VMTdx
+	launchSize     = 1
+	snpMeasurement = 2
+	tdxMeasurement = 3
 )
 
-const lastSecond = 253402300799 // of the year 9999
+// maxUnixSeconds is the last second of the year 9999.
+const maxUnixSeconds = 253402300799
 
-// endorsement is parsed and not verified.
+// endorsement is a launch endorsement that has been parsed, but not yet verified.
 type endorsement struct {
 	Firmware
 	signed, signature   []byte
@@ -40,74 +55,90 @@ type endorsement struct {
 
 // message is a decoded protobuf message. Its accessors keep the first error in err, which nested messages share.
 type message struct {
-	numbers map[protowire.Number][]uint64
-	texts   map[protowire.Number][][]byte
-	err     *error
+	numbers     map[protowire.Number][]uint64
+	byteStrings map[protowire.Number][][]byte
+	err         *error
 }
 
-// decode reads all fields. Google may add some, so those of other wire types are skipped.
-func decode(raw []byte, first *error) message {
-	m := message{map[protowire.Number][]uint64{}, map[protowire.Number][][]byte{}, first}
+// decodeMessage decodes the varint and length-delimited fields of a message, and stores the first error in *firstErr. It
+// skips fields of other wire types, because Google may add new fields.
+func decodeMessage(raw []byte, firstErr *error) message {
+	m := message{
+		numbers:     map[protowire.Number][]uint64{},
+		byteStrings: map[protowire.Number][][]byte{},
+		err:         firstErr,
+	}
 	for len(raw) > 0 {
 		field, kind, size := protowire.ConsumeField(raw)
 		if size < 0 {
-			m.fail(protowire.ParseError(size))
+			m.recordError(protowire.ParseError(size))
 			break
 		}
-		_, _, tag := protowire.ConsumeTag(raw)
+		_, _, tagSize := protowire.ConsumeTag(raw)
 		switch kind {
 		case protowire.VarintType:
-			number, _ := protowire.ConsumeVarint(raw[tag:])
+			number, _ := protowire.ConsumeVarint(raw[tagSize:])
 			m.numbers[field] = append(m.numbers[field], number)
 		case protowire.BytesType:
-			text, _ := protowire.ConsumeBytes(raw[tag:])
-			m.texts[field] = append(m.texts[field], text)
+			value, _ := protowire.ConsumeBytes(raw[tagSize:])
+			m.byteStrings[field] = append(m.byteStrings[field], value)
 		}
 		raw = raw[size:]
 	}
 	return m
 }
 
-func (m message) fail(err error) { *m.err = cmp.Or(*m.err, err) }
+func (m message) recordError(err error) { *m.err = cmp.Or(*m.err, err) }
 
-// only returns the value of a field that may stand once. A field that is absent is zero.
-func only[T any](m message, field protowire.Number, values []T) (value T) {
-	if len(values) > 1 || len(values) != len(m.numbers[field])+len(m.texts[field]) {
-		m.fail(fmt.Errorf("field %d is repeated, or of another type", field))
+// singleValue returns the value of a field that may occur at most once, or the zero value if it is absent. values holds the
+// field's occurrences with the expected wire type.
+func singleValue[T any](m message, field protowire.Number, values []T) (value T) {
+	occurrences := len(m.numbers[field]) + len(m.byteStrings[field])
+	if len(values) > 1 || len(values) != occurrences {
+		m.recordError(fmt.Errorf("field %d is repeated, or of another type", field))
 	} else if len(values) == 1 {
 		value = values[0]
 	}
 	return value
 }
 
-func (m message) text(field protowire.Number) []byte { return only(m, field, m.texts[field]) }
+func (m message) bytesValue(field protowire.Number) []byte {
+	return singleValue(m, field, m.byteStrings[field])
+}
 
-func (m message) nested(field protowire.Number) message { return decode(m.text(field), m.err) }
+func (m message) nestedMessage(field protowire.Number) message {
+	return decodeMessage(m.bytesValue(field), m.err)
+}
 
-func (m message) number(field protowire.Number, limit uint64) uint64 {
-	number := only(m, field, m.numbers[field])
+func (m message) numberValue(field protowire.Number, limit uint64) uint64 {
+	number := singleValue(m, field, m.numbers[field])
 	if number > limit {
-		m.fail(fmt.Errorf("field %d is above %d", field, limit))
+		m.recordError(fmt.Errorf("field %d is above %d", field, limit))
 	}
 	return number
 }
 
-func (m message) hash(field protowire.Number) (hash [48]byte) {
-	text := m.text(field)
-	if len(text) != len(hash) {
-		m.fail(fmt.Errorf("a hash of %d bytes", len(text)))
+func (m message) hashValue(field protowire.Number) (hash [48]byte) {
+	value := m.bytesValue(field)
+	if len(value) != len(hash) {
+		m.recordError(fmt.Errorf("a hash of %d bytes", len(value)))
 	}
-	copy(hash[:], text)
+	copy(hash[:], value)
 	return hash
 }
 
-func (m message) launches(measurement protowire.Number) Launches {
-	l := Launches{SVN: uint32(m.number(launchesSVN, math.MaxUint32))}
-	for _, raw := range m.texts[launchesValue] {
-		entry := decode(raw, m.err)
-		l.Values = append(l.Values, Launch{entry.hash(measurement), uint32(entry.number(launchSize, math.MaxUint32))})
+// decodeLaunches decodes a VMSevSnp or VMTdx message. measurement is the field number of the hash in each of its entries.
+func (m message) decodeLaunches(measurement protowire.Number) Launches {
+	l := Launches{SVN: uint32(m.numberValue(launchesSVN, math.MaxUint32))}
+	for _, raw := range m.byteStrings[launchesValue] {
+		entry := decodeMessage(raw, m.err)
+		l.Values = append(l.Values, Launch{
+			Measurement: entry.hashValue(measurement),
+			Size:        uint32(entry.numberValue(launchSize, math.MaxUint32)),
+		})
 	}
-	slices.SortStableFunc(l.Values, func(a, b Launch) int { return cmp.Compare(a.Size, b.Size) }) // a map has no order on the wire
+	// Sort by size, because the entries of a protobuf map have no defined order.
+	slices.SortStableFunc(l.Values, func(a, b Launch) int { return cmp.Compare(a.Size, b.Size) })
 	return l
 }
 
@@ -116,17 +147,22 @@ func parse(raw []byte) (*endorsement, error) {
 		return nil, fmt.Errorf("more than %d bytes", MaxSize)
 	}
 	var err error
-	outer := decode(raw, &err)
-	e := &endorsement{signed: outer.text(outerSigned), signature: outer.text(outerSignature)}
+	outer := decodeMessage(raw, &err)
+	e := &endorsement{signed: outer.bytesValue(outerSigned), signature: outer.bytesValue(outerSignature)}
 	if len(e.signed) == 0 || len(e.signature) == 0 {
 		return nil, cmp.Or(err, errors.New("it has no content, or no signature"))
 	}
-	golden := decode(e.signed, &err)
-	e.certificate, e.bundle, e.Digest = golden.text(goldenCertificate), golden.text(goldenBundle), golden.hash(goldenDigest)
-	e.Signed = time.Unix(int64(golden.nested(goldenTime).number(timeSeconds, lastSecond)), 0).UTC()
-	e.SNP, e.TDX = golden.nested(goldenSNP).launches(snpMeasurement), golden.nested(goldenTDX).launches(tdxMeasurement)
-	if len(e.SNP.Values)+len(e.TDX.Values) == 0 {
-		golden.fail(errors.New("it lists no measurement"))
+
+	golden := decodeMessage(e.signed, &err)
+	e.certificate = golden.bytesValue(goldenCertificate)
+	e.bundle = golden.bytesValue(goldenBundle)
+	e.Digest = golden.hashValue(goldenDigest)
+	seconds := golden.nestedMessage(goldenTime).numberValue(timeSeconds, maxUnixSeconds)
+	e.Signed = time.Unix(int64(seconds), 0).UTC()
+	e.SNP = golden.nestedMessage(goldenSNP).decodeLaunches(snpMeasurement)
+	e.TDX = golden.nestedMessage(goldenTDX).decodeLaunches(tdxMeasurement)
+	if len(e.SNP.Values) == 0 && len(e.TDX.Values) == 0 {
+		golden.recordError(errors.New("it lists no measurement"))
 	}
 	if err != nil {
 		return nil, err
@@ -134,36 +170,37 @@ func parse(raw []byte) (*endorsement, error) {
 	return e, nil
 }
 
-// Sign makes an endorsement, for the simulator. The certificates of the key and of its root are in DER.
+// Sign creates an endorsement for the simulator. certificate is the key's certificate and root is its issuer, both in DER.
 func Sign(f *Firmware, key *rsa.PrivateKey, certificate, root []byte) ([]byte, error) {
 	signed := slices.Concat(
-		textField(goldenTime, numberField(timeSeconds, uint64(f.Signed.Unix()))),
-		textField(goldenCertificate, certificate),
-		textField(goldenDigest, f.Digest[:]),
-		textField(goldenBundle, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: root})),
-		textField(goldenSNP, f.SNP.encode(snpMeasurement)),
-		textField(goldenTDX, f.TDX.encode(tdxMeasurement)),
+		encodeBytesField(goldenTime, encodeNumberField(timeSeconds, uint64(f.Signed.Unix()))),
+		encodeBytesField(goldenCertificate, certificate),
+		encodeBytesField(goldenDigest, f.Digest[:]),
+		encodeBytesField(goldenBundle, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: root})),
+		encodeBytesField(goldenSNP, f.SNP.encode(snpMeasurement)),
+		encodeBytesField(goldenTDX, f.TDX.encode(tdxMeasurement)),
 	)
 	digest := sha256.Sum256(signed)
 	signature, err := rsa.SignPSS(rand.Reader, key, crypto.SHA256, digest[:], &rsa.PSSOptions{SaltLength: rsa.PSSSaltLengthEqualsHash})
 	if err != nil {
 		return nil, err
 	}
-	return slices.Concat(textField(outerSigned, signed), textField(outerSignature, signature)), nil
+	return slices.Concat(encodeBytesField(outerSigned, signed), encodeBytesField(outerSignature, signature)), nil
 }
 
 func (l Launches) encode(measurement protowire.Number) []byte {
-	raw := numberField(launchesSVN, uint64(l.SVN))
+	raw := encodeNumberField(launchesSVN, uint64(l.SVN))
 	for _, v := range l.Values {
-		raw = append(raw, textField(launchesValue, slices.Concat(numberField(launchSize, uint64(v.Size)), textField(measurement, v.Measurement[:])))...)
+		entry := slices.Concat(encodeNumberField(launchSize, uint64(v.Size)), encodeBytesField(measurement, v.Measurement[:]))
+		raw = append(raw, encodeBytesField(launchesValue, entry)...)
 	}
 	return raw
 }
 
-func textField(field protowire.Number, text []byte) []byte {
-	return protowire.AppendBytes(protowire.AppendTag(nil, field, protowire.BytesType), text)
+func encodeBytesField(field protowire.Number, value []byte) []byte {
+	return protowire.AppendBytes(protowire.AppendTag(nil, field, protowire.BytesType), value)
 }
 
-func numberField(field protowire.Number, number uint64) []byte {
+func encodeNumberField(field protowire.Number, number uint64) []byte {
 	return protowire.AppendVarint(protowire.AppendTag(nil, field, protowire.VarintType), number)
 }
