@@ -1,2 +1,3 @@
-// Package guest plays a TDX guest on the simulator for 'claviger disk', 'run' and 'credentials'. In a real guest claviger-guest takes over.
+// Package guest runs 'claviger disk', 'run', 'credentials', 'run-key' and 'agent' as a simulated confidential VM. In a real
+// guest, it hands these commands over to the claviger-guest binary.
 package guest

@@ -19,36 +19,51 @@ import (
 	"github.com/claviger/claviger/internal/platform"
 )
 
-// Commands play a TDX guest on the simulator. In a real one, main hands them to claviger-guest.
+// Commands returns the guest commands, which run as a simulated guest. In a real guest, Become hands them over to
+// claviger-guest before they start.
 func Commands(s *cli.Streams) []*cobra.Command {
 	source := func() guest.Source { return &simGuest{s: s} }
-	return []*cobra.Command{guest.DiskCommand(s, source), guest.RunCommand(s, source), guest.CredentialsCommand(s, source), guest.RunKeyCommand(s, source), guest.AgentCommand(s, source)}
+	return []*cobra.Command{
+		guest.DiskCommand(s, source),
+		guest.RunCommand(s, source),
+		guest.CredentialsCommand(s, source),
+		guest.RunKeyCommand(s, source),
+		guest.AgentCommand(s, source),
+	}
 }
 
-// guestProgram is the binary for TDX guests. This one never holds a production key.
+// guestProgram is the binary for real guests. It is separate because claviger itself never holds a production key.
 const guestProgram = "claviger-guest"
 
-// Become becomes claviger-guest if a command is for a real guest: nothing names a simulated one. It returns if there is none.
+// Become replaces the process with claviger-guest if args hold a command for a real guest. It looks for that binary next
+// to this one, and then in PATH. It returns if the command is not for a real guest, or if the binary cannot be executed.
 func Become(args, env []string) {
-	before := args[1:]
-	if end := slices.Index(before, "--"); end >= 0 {
-		before = before[:end]
-	}
-	i := slices.IndexFunc(before, func(arg string) bool { return !strings.HasPrefix(arg, "-") })
-	here := slices.ContainsFunc(before, func(arg string) bool {
-		flag, _, _ := strings.Cut(arg, "=")
-		return flag == "--sim" || flag == "--machine" || arg == "--help" || arg == "-h"
-	})
-	if i < 0 || !slices.Contains([]string{"disk", "run", "credentials", "run-key", "agent"}, before[i]) || here || os.Getenv(connect.SimVariable) != "" {
+	if !isForRealGuest(args[1:]) {
 		return
 	}
 	if self, err := os.Executable(); err == nil {
 		name := filepath.Join(filepath.Dir(self), guestProgram)
-		_ = syscall.Exec(name, args, env) // it may be elsewhere
+		_ = syscall.Exec(name, args, env) // on failure, try PATH
 	}
 	if name, err := exec.LookPath(guestProgram); err == nil {
 		_ = syscall.Exec(name, args, env)
 	}
+}
+
+// isForRealGuest reports whether args hold a guest command that neither asks for help nor selects a simulator.
+func isForRealGuest(args []string) bool {
+	if end := slices.Index(args, "--"); end >= 0 {
+		args = args[:end]
+	}
+	command := slices.IndexFunc(args, func(arg string) bool { return !strings.HasPrefix(arg, "-") })
+	if command < 0 || !slices.Contains([]string{"disk", "run", "credentials", "run-key", "agent"}, args[command]) {
+		return false
+	}
+	simulatesOrAsksForHelp := slices.ContainsFunc(args, func(arg string) bool {
+		flag, _, _ := strings.Cut(arg, "=")
+		return flag == "--sim" || flag == "--machine" || arg == "--help" || arg == "-h"
+	})
+	return !simulatesOrAsksForHelp && os.Getenv(connect.SimVariable) == ""
 }
 
 // simGuest is a simulated confidential VM.
@@ -64,9 +79,11 @@ type simGuest struct {
 
 // Register implements guest.Source.
 func (g *simGuest) Register(cmd *cobra.Command) {
-	g.cluster.Streams, g.cmd = g.s, cmd
+	g.cluster.Streams = g.s
+	g.cmd = cmd
 	flags := cmd.Flags()
-	flags.StringVar(&g.cluster.Sim, "sim", "", connect.WorldHelp+", if --machine is given; without both "+guestProgram+" handles the command, for a real TDX guest")
+	flags.StringVar(&g.cluster.Sim, "sim", "",
+		connect.WorldHelp+", if --machine is given; without both "+guestProgram+" handles the command, for a real TDX guest")
 	flags.StringVar(&g.cluster.Cluster, "cluster", "", connect.ClusterHelp)
 	flags.StringVar(&g.image.Machine, "machine", "", "`name` of the simulated machine that the guest runs on")
 	flags.StringVar(&g.image.Kind, "kind", "tdx", "`kind` of the simulated guest: tdx, snp, sgx, azure-snp, azure-tdx, nitro-tpm or nitro")
@@ -77,7 +94,8 @@ func (g *simGuest) Register(cmd *cobra.Command) {
 		flags.StringVar(&g.initData, "init-data", "", initdata.Help+"; for a simulated --pod")
 	}
 	if cmd.Name() == "run" {
-		flags.StringVar(&g.Enclave.Root, "gramine-root", "", "`directory` that stands in for the file system of a simulated enclave, to try --gramine without Gramine")
+		flags.StringVar(&g.Enclave.Root, "gramine-root", "",
+			"`directory` that stands in for the file system of a simulated enclave, to try --gramine without Gramine")
 	}
 }
 
@@ -98,7 +116,9 @@ func (g *simGuest) applySandbox() (err error) {
 // Open implements guest.Source.
 func (g *simGuest) Open(context.Context) (*platform.Place, string, error) {
 	if connect.WorldFile(g.s, g.cluster.Sim) == "" && g.image.Machine == "" {
-		return nil, "", cli.Usagef("in a real guest, install %s next to this program to run this command; elsewhere, simulate a guest with --sim, --machine and --image", guestProgram)
+		return nil, "", cli.Usagef(
+			"in a real guest, install %s next to this program to run this command; elsewhere, simulate a guest with --sim, --machine and --image",
+			guestProgram)
 	}
 	if err := g.applySandbox(); err != nil {
 		return nil, "", err

@@ -8,7 +8,8 @@ import (
 	"github.com/claviger/claviger/cmd/internal/cli"
 )
 
-// Commands are for Linux: they need cryptsetup, mounts and memory without a file.
+// Commands returns no commands, because the guest commands need Linux for cryptsetup, mounts and anonymous memory files.
 func Commands(*cli.Streams) []*cobra.Command { return nil }
 
+// Become does nothing, because claviger-guest exists only for Linux.
 func Become(_, _ []string) {}
