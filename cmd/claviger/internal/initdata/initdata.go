@@ -31,7 +31,8 @@ var (
 	unsafeRule = regexp.MustCompile(`(?m)^\s*default\s+(ExecProcessRequest|CreateContainerRequest|SetPolicyRequest|AllowRequestsFailingPolicy)\s*:?=\s*true`)
 )
 
-// Digest returns the value of MRCONFIGID for the init data in a file. HOST_DATA is the first 32 bytes of it. An empty name gives zeros.
+// Digest returns the value of MRCONFIGID for the init data in a file. HOST_DATA is its first 32 bytes. If name is empty, the
+// digest is all zeros. Digest also prints warnings about init data that leaves the pod open to its host.
 func Digest(s *cli.Streams, name string) (digest [48]byte, err error) {
 	if name == "" {
 		return digest, nil
@@ -44,6 +45,7 @@ func Digest(s *cli.Streams, name string) (digest [48]byte, err error) {
 	if err != nil {
 		return digest, cli.Usagef("--init-data %s: %w", name, err)
 	}
+
 	if rules := d.Data["policy.rego"]; rules == "" {
 		s.Notice("warning: the init data has no policy.rego, so the guest's default agent policy applies. It usually lets the host read the pod's keys; generate a policy with genpolicy")
 	} else if rule := unsafeRule.FindStringSubmatch(rules); rule != nil {
@@ -55,6 +57,7 @@ func Digest(s *cli.Streams, name string) (digest [48]byte, err error) {
 	if bytes.Contains(raw, []byte("\r\n")) {
 		s.Notice("warning: the init data has CRLF line endings, which are part of the hash; the pod's annotation must contain exactly the same bytes")
 	}
+
 	h := algorithms[d.Algorithm]()
 	h.Write(raw)
 	copy(digest[:], h.Sum(nil)) // truncates, or pads with zeros
@@ -68,15 +71,15 @@ func parseFile(raw []byte) (document, []byte, error) {
 		return document{}, nil, err
 	}
 	// TOML comes first, because an agent policy may mention the annotation.
-	d, notTOML := parseTOML(text)
-	if notTOML == nil {
+	d, tomlErr := parseTOML(text)
+	if tomlErr == nil {
 		if !bytes.Equal(text, raw) {
 			return d, nil, errors.New("the hash covers the file's exact bytes; save it as plain UTF-8 with LF line endings, without a byte order mark or a Markdown fence")
 		}
-		return d, raw, d.check()
+		return d, raw, d.checkHeader()
 	}
 	if !bytes.Contains(text, []byte(annotationName)) {
-		return d, nil, fmt.Errorf("expected init data in TOML, or a manifest with a cc_init_data annotation: %w", notTOML)
+		return d, nil, fmt.Errorf("expected init data in TOML, or a manifest with a cc_init_data annotation: %w", tomlErr)
 	}
 	return parseManifest(text)
 }
@@ -95,10 +98,10 @@ func parseManifest(text []byte) (document, []byte, error) {
 	if err != nil {
 		return d, nil, fmt.Errorf("expected init data in TOML in the cc_init_data annotation: %w", err)
 	}
-	return d, raw, d.check()
+	return d, raw, d.checkHeader()
 }
 
-func (d document) check() error {
+func (d document) checkHeader() error {
 	switch {
 	case algorithms[d.Algorithm] == nil:
 		return fmt.Errorf(`unknown algorithm %.40q; set algorithm to "sha256", "sha384" or "sha512", above [data]`, d.Algorithm)

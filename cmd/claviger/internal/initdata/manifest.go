@@ -19,20 +19,20 @@ const annotationName = "io.katacontainers.config.hypervisor.cc_init_data"
 
 var jsonString = regexp.MustCompile(`"(?:[^"\\]|\\.)*"`)
 
-// position says what a YAML node is within a manifest.
+// position says where in a manifest a YAML node is, and so whether an annotation in it would reach a pod.
 type position int
 
 const (
 	elsewhere      position = iota
-	podAnnotations          // of a pod or a pod template, or a fragment that belongs to no object
+	podAnnotations          // the annotations of a pod or a pod template, or a fragment that belongs to no object
 	notForPods              // the metadata of an object that is not a pod, and everything in it
 )
 
 // annotationSearch collects the values of the annotation in a manifest.
 type annotationSearch struct {
 	values    map[string]bool
-	misplaced int            // a line on which the annotation reaches no pod, or 0
-	visited   map[visit]bool // aliases can repeat a node exponentially often, or form a cycle
+	misplaced int            // the line of an annotation that reaches no pod, or 0
+	visited   map[visit]bool // needed because aliases can repeat a node exponentially often, or form a cycle
 }
 
 type visit struct {
@@ -56,7 +56,7 @@ func findAnnotation(manifest []byte) (string, error) {
 		if err != nil {
 			return "", fmt.Errorf("the manifest is not valid YAML or JSON: %w; look there for a tab, a non-breaking space or an unrendered template", err)
 		}
-		search.walk(&root, podAnnotations)
+		search.searchNode(&root, podAnnotations)
 	}
 	values := slices.Collect(maps.Keys(search.values))
 	switch {
@@ -80,7 +80,7 @@ func quoteForYAML(literal []byte) []byte {
 	return strconv.AppendQuote(nil, text)
 }
 
-func (s *annotationSearch) walk(node *yaml.Node, at position) {
+func (s *annotationSearch) searchNode(node *yaml.Node, at position) {
 	node = resolveAlias(node)
 	if len(node.Content) == 0 || s.visited[visit{node, at}] {
 		return
@@ -88,26 +88,27 @@ func (s *annotationSearch) walk(node *yaml.Node, at position) {
 	s.visited[visit{node, at}] = true
 	if node.Kind != yaml.MappingNode {
 		for _, child := range node.Content {
-			s.walk(child, at)
+			s.searchNode(child, at)
 		}
 		return
 	}
 	isOtherObject := hasOtherKindThanPod(node)
 	for pair := range slices.Chunk(node.Content, 2) {
-		key, value := pair[0], resolveAlias(pair[1])
+		key := pair[0]
+		value := resolveAlias(pair[1])
 		switch {
 		case key.Value == annotationName && at == podAnnotations:
 			s.values[strings.TrimSpace(value.Value)] = true
 		case key.Value == annotationName:
 			s.misplaced = key.Line
-		case key.Value == "<<": // merges its value into this mapping
-			s.walk(value, at)
+		case key.Value == "<<": // YAML's merge key, whose value is merged into this mapping
+			s.searchNode(value, at)
 		case at == notForPods, key.Value == "metadata" && isOtherObject:
-			s.walk(value, notForPods)
-		case key.Value == "annotations", key.Value == "podAnnotations": // the second is usual in Helm's values
-			s.walk(value, podAnnotations)
+			s.searchNode(value, notForPods)
+		case key.Value == "annotations", key.Value == "podAnnotations": // Helm values files usually use podAnnotations
+			s.searchNode(value, podAnnotations)
 		default:
-			s.walk(value, elsewhere)
+			s.searchNode(value, elsewhere)
 		}
 	}
 }
@@ -119,7 +120,7 @@ func resolveAlias(node *yaml.Node) *yaml.Node {
 	return node
 }
 
-// hasOtherKindThanPod is false for a pod template, which has no kind.
+// hasOtherKindThanPod reports whether a mapping has a "kind" other than Pod. It is false for a pod template, which has no kind.
 func hasOtherKindThanPod(mapping *yaml.Node) bool {
 	for pair := range slices.Chunk(mapping.Content, 2) {
 		if pair[0].Value == "kind" {

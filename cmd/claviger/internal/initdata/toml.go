@@ -7,8 +7,9 @@ import (
 	"github.com/BurntSushi/toml"
 )
 
-// maxNesting bounds the brackets, braces and dots outside strings and comments, and with them the depth of keys and values.
-// A few kilobytes of nested tables make the TOML library allocate gigabytes. Init data needs only the bracket of [data].
+// maxNesting limits the number of brackets, braces and dots outside strings and comments, which also limits the depth of keys
+// and values. A few kilobytes of nested tables make the TOML library allocate gigabytes. Valid init data needs only the
+// bracket of [data].
 const maxNesting = 100
 
 type document struct {
@@ -18,7 +19,8 @@ type document struct {
 
 func parseTOML(text []byte) (d document, err error) {
 	if countNesting(text) > maxNesting {
-		return d, fmt.Errorf("it has more than %d tables, arrays or dotted keys, but init data has only version, algorithm and the strings in [data]", maxNesting)
+		return d, fmt.Errorf(
+			"it has more than %d tables, arrays or dotted keys, but init data has only version, algorithm and the strings in [data]", maxNesting)
 	}
 	err = toml.Unmarshal(text, &d)
 	return d, err
@@ -42,7 +44,8 @@ func countNesting(text []byte) (count int) {
 	return count
 }
 
-// skipString returns what follows the TOML string at the start of text. The library rejects a malformed string, and reads no further.
+// skipString returns the text after the TOML string at the start of text. The result for a malformed string does not matter,
+// because the library rejects such a string and parses nothing after it.
 func skipString(text []byte) []byte {
 	quote := text[:1]
 	delimiter := quote
@@ -54,6 +57,7 @@ func skipString(text []byte) []byte {
 		case text[i] == '\\' && quote[0] == '"':
 			i++ // the next character is escaped
 		case !bytes.HasPrefix(text[i:], delimiter):
+			// This character is part of the string.
 		case len(delimiter) == 1:
 			return text[i+1:]
 		default: // the content of a multi-line string may end with quotes
