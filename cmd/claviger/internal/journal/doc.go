@@ -1,28 +1,31 @@
-// Package journal records what a key has signed, so that 'claviger repair' can repeat the statements that a recovery has lost.
-// An operator's journal also tells a recovery which cluster and which builds may get that operator's share.
+// Package journal records what a key has signed, so that 'claviger repair' can repeat the statements that were lost in a
+// recovery. During a recovery, an operator's journal also determines which cluster and which builds may receive that
+// operator's share.
 //
 // # Format
 //
-// KEY.journal lies beside the key, and only grows. Each line is a JSON object:
+// The journal of the key file KEY is the append-only file KEY.journal. Each line is a JSON object:
 //
 //	{"version":1,"sha256":"…","entry":{…}}
 //
-// The hash covers the bytes of the entry, which is an [Entry]. Readers ignore unknown fields, and report a line of another
-// version. Lines are independent and may repeat, so journals can be concatenated. A command appends one line before a signature
-// leaves the process, and another when it learns the outcome. It also saves the statements of the policy's history that the
-// journal lacks.
+// The hash covers the bytes of the entry, which is an [Entry]. Readers ignore unknown fields, and report lines that have
+// another version. Lines are independent and may repeat, so journals can be concatenated. A command appends one line before
+// a signature leaves the process, and another when it learns the outcome. It also appends any statements from the policy's
+// history that are missing from the journal.
 //
-// The file of 'claviger repair --out' is a journal too. One of its entries has no statement: its Says lists the approvers whose
-// journals were read.
+// The file that 'claviger repair --out' writes is a journal too. One of its entries has no statement; its Says field lists
+// the approvers whose journals were read.
 //
 // # Trust
 //
-// The hash detects damage, and is no protection against forgery. Authority comes from signatures: this package verifies them, and
-// its callers decide whose signatures count. An operator also signs the whole entry, because it contains a command line. In other
-// entries, the fields beside the statement are unauthenticated. Nothing detects the removal of whole lines. So a quorum's
-// signatures count even if the last one was added after the proposal had expired or was replaced. The root of a creation is only
-// compared between journals.
+// The hash detects corruption, but does not protect against forgery. Authority comes from signatures: this package verifies
+// them, and its callers decide whose signatures count. An operator also signs the whole entry, because it contains a command
+// line. In other entries, only the statement is authenticated.
 //
-// A journal contains no value or ciphertext of a secret. It does contain signatures of statements that may still be open, so only
-// its owner can read the file.
+// Nothing detects the removal of whole lines. Therefore a quorum of signatures counts even if the last one was added after
+// the proposal had expired or been replaced. The root that a journal records for a policy's creation can only be compared
+// with other journals.
+//
+// A journal contains neither the value nor the ciphertext of a secret. It does contain signatures of statements that may
+// still be pending, so the file is readable only by its owner.
 package journal

@@ -20,15 +20,16 @@ import (
 )
 
 const (
-	// Suffix ends the file name of a journal.
+	// Suffix is the extension of a journal's file name.
 	Suffix = ".journal"
 
-	formatVersion = 1
-	maxFile       = 128 << 20 // bytes; an entry usually takes 1 to 2 KiB
-	maxDamage     = 1000      // lines; a file with more is not a journal, and each line would cost an error
+	formatVersion   = 1
+	maxFile         = 128 << 20 // bytes; an entry usually takes 1 to 2 KiB
+	maxDamagedLines = 1000      // a file with more is not a journal; this also limits the number of errors kept
 )
 
-// Entry has at most one of Statement, Secret, Operator, Recovery and Skip. The entry of a bootstrap has none.
+// Entry is one record in a journal. At most one of Statement, Secret, Operator, Recovery and Skip is set. In the entry that
+// records a cluster's bootstrap, none is set.
 type Entry struct {
 	Cluster api.ID    `json:"cluster"`
 	Time    time.Time `json:"time,omitzero"`
@@ -38,43 +39,43 @@ type Entry struct {
 	Index   uint64 `json:"index,omitempty"`    // in the Raft log
 	LogSize uint64 `json:"log_size,omitempty"` // of the transparency log
 
-	Done    bool `json:"done,omitempty"`    // the cluster has carried the statement out
+	Done    bool `json:"done,omitempty"`    // the cluster has applied the statement
 	Refused bool `json:"refused,omitempty"` // the cluster has refused it
 
 	Policy     api.ID   `json:"policy,omitzero"`
 	Statement  string   `json:"statement,omitempty"`  // a govern.Statement
 	Secret     string   `json:"secret,omitempty"`     // a govern.SecretStatement
-	Signatures [][]byte `json:"signatures,omitempty"` // of either
+	Signatures [][]byte `json:"signatures,omitempty"` // of Statement or Secret
 	Number     uint64   `json:"number,omitempty"`     // position in the policy's history
-	Generation uint64   `json:"generation,omitempty"` // the root of a creation or rotation
+	Generation uint64   `json:"generation,omitempty"` // the root generation that a policy creation or key rotation used
 	RootID     api.ID   `json:"root_id,omitzero"`     // the id of that root
 
 	Operator []byte         `json:"operator,omitempty"` // an api.AdminStatement
 	Recovery []byte         `json:"recovery,omitempty"` // an api.RecoveryStatement
-	Command  []string       `json:"command,omitempty"`  // the arguments that make the operators' statement
-	Says     []string       `json:"says,omitempty"`
-	Proof    []api.Approval `json:"proof,omitempty"` // an operator's signature of this entry
+	Command  []string       `json:"command,omitempty"`  // the command-line arguments that produce the operators' statement
+	Says     []string       `json:"says,omitempty"`     // a description for people
+	Proof    []api.Approval `json:"proof,omitempty"`    // an operator's signature of this entry
 
-	Skip api.ID `json:"skip,omitzero"` // the hash of a lost statement that the key's owner will not repeat
+	Skip api.ID `json:"skip,omitzero"` // the hash of a lost statement that the key's owner has decided not to repeat
 
 	Origin string `json:"-"` // file and line, for messages
 }
 
-type line struct {
+type journalLine struct {
 	Version int             `json:"version"`
 	SHA256  api.ID          `json:"sha256"`
 	Entry   json.RawMessage `json:"entry"`
 }
 
-// At begins an entry at the cluster's current position.
+// At returns a new entry that records the cluster's current position.
 func At(c *api.Cluster, now time.Time) Entry {
 	return Entry{Cluster: c.ClusterID, Time: now.UTC(), Epoch: c.Epoch, LogSize: c.LogSize}
 }
 
-// Signers verifies the signatures of a policy statement or a secret.
+// Signers verifies the signatures of the entry's Statement or Secret, and returns the keys that made them.
 func (e *Entry) Signers() (keys []govern.Key, err error) {
 	for _, signature := range e.Signatures {
-		key, err := govern.Verify([]byte(e.Statement+e.Secret), signature)
+		key, err := govern.Verify([]byte(e.Statement+e.Secret), signature) // only one of the two is set
 		if err != nil {
 			return nil, fmt.Errorf("%s was edited: %w", e.Origin, err)
 		}
@@ -83,18 +84,22 @@ func (e *Entry) Signers() (keys []govern.Key, err error) {
 	return keys, nil
 }
 
-// Paths returns the journals of keys. A link to a key and its .pub file share the key's journal. A key from a pipe has none.
+// Paths returns the journal file names for the given key files. A symbolic link to a key and the key's .pub file share the
+// key's journal. A key that is not a regular file, such as a pipe, has no journal and is left out.
 func Paths(keys ...string) (paths []string) {
 	for _, key := range keys {
-		real, err := filepath.EvalSymlinks(key)
-		if info, _ := os.Stat(real); err == nil && info != nil && info.Mode().IsRegular() {
-			paths = append(paths, strings.TrimSuffix(real, ".pub")+Suffix)
+		resolved, err := filepath.EvalSymlinks(key)
+		if err != nil {
+			continue
+		}
+		if info, err := os.Stat(resolved); err == nil && info.Mode().IsRegular() {
+			paths = append(paths, strings.TrimSuffix(resolved, ".pub")+Suffix)
 		}
 	}
 	return paths
 }
 
-// PathsToWrite is Paths, with a warning for each key that has no journal.
+// PathsToWrite is like Paths, but prints a warning if any key has no journal.
 func PathsToWrite(s *cli.Streams, keys ...string) []string {
 	paths := Paths(keys...)
 	if len(paths) < len(keys) {
@@ -106,9 +111,11 @@ func PathsToWrite(s *cli.Streams, keys ...string) []string {
 // Encode returns entries as the lines of a journal.
 func Encode(entries ...Entry) (text []byte) {
 	for _, e := range entries {
-		raw, _ := json.Marshal(e) // no field can fail
-		raw, _ = json.Marshal(line{formatVersion, sha256.Sum256(raw), raw})
-		text = append(append(text, raw...), '\n')
+		// Encoding cannot fail for these types.
+		entry, _ := json.Marshal(e)
+		line, _ := json.Marshal(journalLine{Version: formatVersion, SHA256: sha256.Sum256(entry), Entry: entry})
+		text = append(text, line...)
+		text = append(text, '\n')
 	}
 	return text
 }
@@ -122,7 +129,8 @@ func Append(s *cli.Streams, paths []string, entries ...Entry) {
 	}
 }
 
-// appendLines uses a single write, so that the lines of concurrent commands do not mix.
+// appendLines appends text to a journal and syncs it. It uses a single write, so that the lines of concurrent commands do not
+// interleave.
 func appendLines(path string, text []byte) error {
 	if len(text) == 0 {
 		return nil
@@ -132,15 +140,22 @@ func appendLines(path string, text []byte) error {
 		return err
 	}
 	defer f.Close()
+
 	if info, err := f.Stat(); err == nil && info.Size() > 0 {
-		first, last := make([]byte, 4), make([]byte, 1)
-		if n, _ := f.ReadAt(first, 0); bytes.Contains(first[:n], []byte{0}) {
+		// A zero byte at the start means that an editor has saved the file as UTF-16 or UTF-32.
+		first := make([]byte, 4)
+		n, _ := f.ReadAt(first, 0)
+		if bytes.Contains(first[:n], []byte{0}) {
 			return fmt.Errorf("%s is not in UTF-8", path)
 		}
-		if _, _ = f.ReadAt(last, info.Size()-1); last[0] != '\n' { // a torn line must not damage the next one
+		// Terminate a torn last line, so that it does not corrupt the first new one.
+		last := make([]byte, 1)
+		_, _ = f.ReadAt(last, info.Size()-1)
+		if last[0] != '\n' {
 			text = append([]byte{'\n'}, text...)
 		}
 	}
+
 	_, err = f.Write(text)
 	return errors.Join(err, f.Sync(), durable.SyncDir(filepath.Dir(path)))
 }
@@ -151,42 +166,58 @@ func Read(s *cli.Streams, path string) (entries []Entry, damage []error, err err
 	if err != nil {
 		return nil, nil, err
 	}
-	if text, err := textfile.Text(raw); err == nil { // otherwise the lines beside the invalid bytes still count
+	// If the file is not valid text, use its raw bytes, so that the undamaged lines are still read.
+	if text, err := textfile.Text(raw); err == nil {
 		raw = text
 	}
+
 	number := 0
 	for text := range bytes.Lines(raw) {
 		number++
 		if len(bytes.TrimSpace(text)) == 0 {
 			continue
 		}
-		if len(damage) == maxDamage {
-			return nil, nil, fmt.Errorf("%s is not a journal: more than %d of its lines are not valid entries; check the file's name", path, maxDamage)
+		if len(damage) == maxDamagedLines {
+			return nil, nil, fmt.Errorf("%s is not a journal: more than %d of its lines are not valid entries; check the file's name", path, maxDamagedLines)
 		}
-		var l line
-		e := Entry{Origin: fmt.Sprintf("%s, line %d", path, number)}
-		switch {
-		case json.Unmarshal(text, &l) != nil || l.Version == 0:
-			damage = append(damage, fmt.Errorf("%s is truncated, or is not a valid journal entry", e.Origin))
-		case l.Version != formatVersion:
-			damage = append(damage, fmt.Errorf("%s needs a later release of claviger", e.Origin))
-		case sha256.Sum256(l.Entry) != l.SHA256 || json.Unmarshal(l.Entry, &e) != nil:
-			damage = append(damage, fmt.Errorf("%s was edited: its checksum is wrong", e.Origin))
-		default:
-			entries = append(entries, e)
+		e, err := parseLine(text, fmt.Sprintf("%s, line %d", path, number))
+		if err != nil {
+			damage = append(damage, err)
+			continue
 		}
+		entries = append(entries, e)
 	}
 	return entries, damage, nil
 }
 
-// ReadIntact returns what journals know of a cluster. It ignores missing files, and warns of other problems.
+// parseLine decodes one line of a journal and verifies its checksum. origin names the file and the line.
+func parseLine(text []byte, origin string) (Entry, error) {
+	var l journalLine
+	if err := json.Unmarshal(text, &l); err != nil || l.Version == 0 {
+		return Entry{}, fmt.Errorf("%s is truncated, or is not a valid journal entry", origin)
+	}
+	if l.Version != formatVersion {
+		return Entry{}, fmt.Errorf("%s needs a later release of claviger", origin)
+	}
+	e := Entry{Origin: origin}
+	if sha256.Sum256(l.Entry) != l.SHA256 || json.Unmarshal(l.Entry, &e) != nil {
+		return Entry{}, fmt.Errorf("%s was edited: its checksum is wrong", origin)
+	}
+	return e, nil
+}
+
+// ReadIntact returns the intact entries about one cluster from the given journals. It ignores missing files, and prints a
+// warning for other problems.
 func ReadIntact(s *cli.Streams, paths []string, cluster api.ID) (all []Entry) {
 	for _, path := range paths {
 		if _, err := os.Stat(path); errors.Is(err, fs.ErrNotExist) {
 			continue
 		}
 		entries, damage, err := Read(s, path)
-		if err = append(damage, err)[0]; err != nil {
+		if len(damage) > 0 {
+			err = damage[0]
+		}
+		if err != nil {
 			s.Notice(fmt.Sprintf("warning: the journal is incomplete: %v", err))
 		}
 		for _, e := range entries {

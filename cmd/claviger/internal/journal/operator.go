@@ -14,7 +14,8 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// proofText is what an operator signs of an entry. It lists the fields, so that later fields do not invalidate a proof.
+// proofText returns the bytes that an operator signs for an entry. It lists the fields explicitly, so that adding a field to
+// Entry does not invalidate existing proofs.
 func (e *Entry) proofText() []byte {
 	text, _ := json.Marshal([]any{"claviger/journal/v1", e.Cluster, e.Epoch, e.Index, e.Done, e.Refused, e.Operator, e.Recovery,
 		append([]string{}, e.Command...), append([]string{}, e.Says...)})
@@ -29,9 +30,10 @@ func RecordOperator(s *cli.Streams, keys map[string]ed25519.PrivateKey, e Entry)
 	}
 }
 
-// Prover returns the public key of the operator who has signed the entry.
+// Prover verifies the operator's signature of the entry, and returns that operator's public key.
 func (e *Entry) Prover() ([]byte, error) {
-	if len(e.Proof) != 1 || len(e.Proof[0].Key) != ed25519.PublicKeySize || !ed25519.Verify(e.Proof[0].Key, e.proofText(), e.Proof[0].Signature) {
+	wellFormed := len(e.Proof) == 1 && len(e.Proof[0].Key) == ed25519.PublicKeySize
+	if !wellFormed || !ed25519.Verify(e.Proof[0].Key, e.proofText(), e.Proof[0].Signature) {
 		return nil, fmt.Errorf("%s was edited: the operator's signature is wrong", e.Origin)
 	}
 	return e.Proof[0].Key, nil
@@ -52,6 +54,7 @@ func CommandLine(cmd *cobra.Command) []string {
 			if f.NoOptDefVal == "" {
 				words = append(words, "--"+f.Name, value)
 			} else {
+				// The value is optional, as for a Boolean flag. It must follow "=", and is left out if it is the implied one.
 				words = append(words, strings.TrimSuffix("--"+f.Name+"="+value, "="+f.NoOptDefVal))
 			}
 		}
@@ -59,12 +62,16 @@ func CommandLine(cmd *cobra.Command) []string {
 	return words
 }
 
-// IsAheadOf reports whether the entry has seen a later state of the cluster than the source of a recovery.
+// IsAheadOf reports whether the entry records a later state of the cluster than the source of a recovery has.
 func (e *Entry) IsAheadOf(source api.RecoverySource) bool {
-	return e.Epoch > source.Epoch || (e.Epoch == source.Epoch && (e.Index > source.Applied || e.LogSize > source.LogSize))
+	if e.Epoch != source.Epoch {
+		return e.Epoch > source.Epoch
+	}
+	return e.Index > source.Applied || e.LogSize > source.LogSize
 }
 
-// CheckRecovery demands that a recovery admits a loss which a journal reveals.
+// CheckRecovery returns an error if a journal shows that the recovery's source is outdated, and the recovery statement does
+// not accept the loss of entries.
 func CheckRecovery(s *cli.Streams, paths []string, st *api.RecoveryStatement) error {
 	for _, e := range ReadIntact(s, paths, st.ClusterID) {
 		if e.IsAheadOf(st.Source) && !st.AcceptsEntries() {

@@ -10,12 +10,15 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// Signed returns e with a signed statement about a policy. The policy is nil if it does not exist yet.
+// Signed returns a copy of e that holds a signed statement about a policy. p is nil if the policy does not exist yet.
 func (e Entry) Signed(c *api.Cluster, p *api.Policy, text string, signatures [][]byte) Entry {
+	e.Statement = text
+	e.Signatures = signatures
 	st, err := govern.Parse([]byte(text))
-	if e.Statement, e.Signatures = text, signatures; err != nil {
+	if err != nil {
 		return e
 	}
+	// The statement that creates a policy names no policy, because its own hash becomes the policy's id.
 	e.Policy = cmp.Or(st.Policy, govern.Hash([]byte(text)))
 	if p != nil && (st.Kind == govern.Create || st.Kind == govern.RotateKeys) {
 		e.Generation = cmp.Or(st.Generation, p.RootOf(max(st.Counter, 1)))
@@ -26,27 +29,33 @@ func (e Entry) Signed(c *api.Cluster, p *api.Policy, text string, signatures [][
 	return e
 }
 
-// History returns a copy of e for each statement that the cluster has of a policy.
+// History returns one entry for each statement in a policy's history. The other fields are copied from e.
 func (e Entry) History(c *api.Cluster, p *api.Policy) (entries []Entry) {
 	for _, step := range p.Steps {
-		e.Done, e.Number, e.Time = true, step.Number, step.Time
+		e.Done = true
+		e.Number = step.Number
+		e.Time = step.Time
 		entries = append(entries, e.Signed(c, p, step.Statement, step.Signatures))
 	}
 	return entries
 }
 
-// SaveHistory adds to each journal the statements of a policy that it does not know as carried out.
+// SaveHistory appends to each journal those statements of a policy's history that it does not yet record as applied.
 func SaveHistory(s *cli.Streams, paths []string, at Entry, c *api.Cluster, p *api.Policy) {
-	for path := range slices.Chunk(paths, 1) {
-		known := map[string]bool{}
-		for _, e := range ReadIntact(s, path, c.ClusterID) {
-			known[e.Statement] = known[e.Statement] || e.Done
+	for _, path := range paths {
+		journal := []string{path}
+		applied := map[string]bool{}
+		for _, e := range ReadIntact(s, journal, c.ClusterID) {
+			if e.Done {
+				applied[e.Statement] = true
+			}
 		}
-		Append(s, path, slices.DeleteFunc(at.History(c, p), func(e Entry) bool { return known[e.Statement] })...)
+		missing := slices.DeleteFunc(at.History(c, p), func(e Entry) bool { return applied[e.Statement] })
+		Append(s, journal, missing...)
 	}
 }
 
-// IsRefusal reports whether an error proves that the cluster has not carried a statement out.
+// IsRefusal reports whether an error proves that the cluster has not applied a statement.
 func IsRefusal(err error) bool {
 	p, ok := errors.AsType[*api.Problem](err)
 	return ok && p.Stage != ""

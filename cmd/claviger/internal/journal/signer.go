@@ -14,12 +14,12 @@ import (
 	"github.com/claviger/claviger/policy"
 )
 
-// Signer has the entries that one operator has signed. Anybody can write a journal, but only that operator can make such an entry.
-// So they tell which clusters are this operator's, and which builds the operator has revoked.
+// Signer holds the entries that one operator has signed. Anyone can write to a journal, but only that operator can create such
+// entries. They are therefore trusted to show which clusters belong to the operator, and which builds the operator has revoked.
 type Signer []Entry
 
-// ReadSigner returns the entries in these journals that one of an operator's public keys has signed. It ignores missing files.
-// If a journal cannot be read, it returns an error beside the entries of the others.
+// ReadSigner returns the entries in the given journals that are signed by one of an operator's keys. It ignores missing files.
+// If a journal cannot be read, it returns an error together with the entries of the other journals.
 func ReadSigner(s *cli.Streams, paths []string, keys ...[]byte) (signed Signer, unread error) {
 	for _, path := range paths {
 		if _, err := os.Stat(path); errors.Is(err, fs.ErrNotExist) {
@@ -41,8 +41,9 @@ func ReadSigner(s *cli.Streams, paths []string, keys ...[]byte) (signed Signer, 
 	return signed, unread
 }
 
-// Clusters returns the clusters that the operator has bootstrapped or changed, each with the place of its first entry. A signed recovery
-// does not count, because a host can obtain that signature for a cluster of its own, by naming the operator's public key in it.
+// Clusters returns the clusters that the operator has bootstrapped or changed, each with the file and line of its first entry.
+// A signed recovery statement does not count, because a host can obtain that signature for a cluster of its own by listing
+// the operator's public key in that cluster.
 func (signed Signer) Clusters() map[api.ID]string {
 	clusters := map[api.ID]string{}
 	for _, e := range signed {
@@ -56,16 +57,17 @@ func (signed Signer) Clusters() map[api.ID]string {
 // NodePolicy is the last node policy that an operator has signed.
 type NodePolicy struct {
 	api.NodePolicy          // without the constraints that --then-remove revokes
-	Revoked        []string // constraints of earlier policies that it lacks
-	Origin         string
+	Revoked        []string // constraints that earlier node policies had, and this one does not
+	Origin         string   // the file and line of its entry
 }
 
-// LastNodePolicy returns nil if the operator has not changed the node policy of a cluster. An operator who signs first never learns
-// the outcome, so a statement counts unless the journal shows that it was refused, or that another one took its place.
+// LastNodePolicy returns the last node policy that the operator has signed for a cluster, or nil if there is none. An operator
+// who signs before the others never learns the outcome. So a statement counts unless the journal shows that it was refused,
+// or that another statement was applied in its place.
 func (signed Signer) LastNodePolicy(cluster api.ID, manifest *api.Manifest) *NodePolicy {
 	var last *NodePolicy
 	everAllowed := slices.Clone(manifest.NodePolicy)
-	for _, st := range signed.standingStatements(cluster) {
+	for _, st := range signed.effectiveStatements(cluster) {
 		body, err := st.Open()
 		change, isPolicy := body.(*api.NodePolicyChange)
 		if err != nil || !isPolicy {
@@ -84,20 +86,27 @@ func (signed Signer) LastNodePolicy(cluster api.ID, manifest *api.Manifest) *Nod
 	return last
 }
 
-// Restrict returns the constraints of a node policy that the operator has not revoked. Version 0 means that a person has typed them.
+// Restrict returns the constraints of the named node policy that the operator has not revoked.
 func (last *NodePolicy) Restrict(named api.NodePolicy) []string {
 	allowed := []string{} // not nil, which would mean the policy of the genesis
 	for _, line := range named.Constraints {
-		switch {
-		case named.Newer(last.NodePolicy): // other operators have signed a later policy
-		case named.Version == 0 && !slices.Contains(last.Revoked, line):
-		case slices.Contains(last.Constraints, line):
-		default:
-			continue
+		if last.permits(named, line) {
+			allowed = append(allowed, line)
 		}
-		allowed = append(allowed, line)
 	}
 	return allowed
+}
+
+// permits reports whether the operator's journal leaves one constraint of the named node policy in force.
+func (last *NodePolicy) permits(named api.NodePolicy, line string) bool {
+	if named.Newer(last.NodePolicy) {
+		return true // other operators have signed a later policy
+	}
+	typedByHand := named.Version == 0
+	if typedByHand && !slices.Contains(last.Revoked, line) {
+		return true
+	}
+	return slices.Contains(last.Constraints, line)
 }
 
 // operatorStatement is a parsed statement of the operators, with its entry.
@@ -106,11 +115,11 @@ type operatorStatement struct {
 	entry *Entry
 }
 
-// standingStatements returns the statements that may have been carried out, in the order of the cluster's history.
-func (signed Signer) standingStatements(cluster api.ID) []operatorStatement {
-	type place struct{ epoch, sequence uint64 }
+// effectiveStatements returns the operators' statements that may have been applied, in the order of the cluster's history.
+func (signed Signer) effectiveStatements(cluster api.ID) []operatorStatement {
+	type position struct{ epoch, sequence uint64 }
 	var list []operatorStatement
-	carriedOut := map[place][]byte{}
+	applied := map[position][]byte{}
 	refused := map[string]bool{}
 	for i := range signed {
 		e := &signed[i]
@@ -121,11 +130,12 @@ func (signed Signer) standingStatements(cluster api.ID) []operatorStatement {
 		list = append(list, operatorStatement{st, e})
 		refused[string(e.Operator)] = e.Refused
 		if e.Done {
-			carriedOut[place{st.Epoch, st.Sequence}] = e.Operator
+			applied[position{st.Epoch, st.Sequence}] = e.Operator
 		}
 	}
+
 	list = slices.DeleteFunc(list, func(st operatorStatement) bool {
-		if winner, decided := carriedOut[place{st.Epoch, st.Sequence}]; decided {
+		if winner, decided := applied[position{st.Epoch, st.Sequence}]; decided {
 			return !bytes.Equal(winner, st.entry.Operator)
 		}
 		return refused[string(st.entry.Operator)]
@@ -136,7 +146,8 @@ func (signed Signer) standingStatements(cluster api.ID) []operatorStatement {
 	return list
 }
 
-// removesLater reports whether the entry's command has named a constraint in --then-remove. The entry lacks that second statement.
+// removesLater reports whether the entry's command line names the constraint in --then-remove. That flag produces a second
+// statement, which the entry does not contain.
 func (e *Entry) removesLater(line string) bool {
 	for i := 1; i < len(e.Command); i++ {
 		if e.Command[i-1] != "--then-remove" {
