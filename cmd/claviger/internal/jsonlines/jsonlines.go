@@ -1,4 +1,5 @@
-// Package jsonlines answers requests that come as JSON lines: on all cores, one line for each, in their order.
+// Package jsonlines processes requests that arrive as JSON lines. It works on all cores, and writes one output line for each
+// request, in the order of the input.
 package jsonlines
 
 import (
@@ -15,25 +16,26 @@ import (
 	"github.com/claviger/claviger/cmd/internal/cli"
 )
 
-// Max bounds one line of input, in bytes.
+// Max is the maximum size of an input line, in bytes.
 const Max = 64 << 10
 
-var errUnjudged = errors.New("lines could not be processed; their output lines have stage \"input\" and say why")
+var errUnprocessed = errors.New("lines could not be processed; their output lines have stage \"input\" and say why")
 
 // Line is a line of input.
 type Line struct {
-	N       int       // from 1 on
-	Raw     []byte    // until the judge returns
-	Err     error     // why it cannot be read
-	Arrived time.Time // what the sender did before it sent the line was done by then
+	N       int       // the line number, starting at 1
+	Raw     []byte    // valid only until the Judge returns
+	Err     error     // set if the line could not be read, because it is too long
+	Arrived time.Time // when the line was read; anything that the sender did before sending it had happened by then
 }
 
-// Judge gets a line and returns what answers it. It is called for one line after the other, and what it returns by many goroutines.
-// The answer is encoded as JSON.
+// Judge receives a line and returns a function that computes its answer. Calls of the Judge are sequential, but the returned
+// functions run concurrently. The answer is encoded as JSON. unjudged reports that the line could not be processed.
 type Judge func(Line) func() (answer any, unjudged bool)
 
-// Answer answers every line of a file; - is standard input. Before its end it stops only when it can neither read nor write, and at once when
-// ctx ends. Lines that could not be judged make an error at the end.
+// Answer writes an answer for every non-blank line of the named file, or of standard input if name is "-". It stops early only
+// if reading or writing fails, or if ctx ends, in which case it returns at once. If any line could not be processed, it
+// returns an error after answering all lines.
 func Answer(ctx context.Context, s *cli.Streams, name string, judge Judge) error {
 	b := &batch{out: s.Out, name: name, judge: judge, in: s.In}
 	if name != "-" {
@@ -45,13 +47,14 @@ func Answer(ctx context.Context, s *cli.Streams, name string, judge Judge) error
 		b.in = f
 	}
 	end := make(chan error, 1)
-	go func() { end <- b.answer(ctx) }()
+	go func() { end <- b.writeAnswers(ctx) }()
 	select {
 	case err := <-end:
 		if err == nil || ctx.Err() == nil {
 			return err
 		}
-	case <-ctx.Done(): // answer may wait for a terminal or a pipe, where nothing wakes it
+	case <-ctx.Done():
+		// Do not wait for writeAnswers. It may be blocked on a terminal or a pipe, which nothing can interrupt.
 	}
 	return fmt.Errorf("stopped before the end of the batch: %w", context.Cause(ctx))
 }
@@ -63,24 +66,28 @@ type batch struct {
 	judge Judge
 }
 
-// answered is an output line.
-type answered struct {
+// outputLine is an encoded answer.
+type outputLine struct {
 	text     bytes.Buffer
 	unjudged bool
 	err      error
 }
 
-// answer writes what the workers answer. It ends soon after ctx, unless it waits for input or output.
-func (b *batch) answer(ctx context.Context) error {
+// writeAnswers starts the workers, and writes their answers in the order of the input. It returns soon after ctx ends, unless
+// it is blocked on input or output.
+func (b *batch) writeAnswers(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	var failed error // of the input
+
 	workers := runtime.GOMAXPROCS(0)
-	queue := make(chan chan *answered, 4*workers) // in the order of the lines; bounds what is in memory
+	// The queue holds one result channel for each line, in input order. Its capacity limits the answers held in memory.
+	queue := make(chan chan *outputLine, 4*workers)
+	var inputErr error // may be read once the queue is closed
 	go func() {
 		defer close(queue)
-		failed = b.ask(ctx, queue, workers)
+		inputErr = b.dispatchLines(ctx, queue, workers)
 	}()
+
 	unjudged := 0
 	for next := range queue {
 		a := <-next
@@ -97,44 +104,49 @@ func (b *batch) answer(ctx context.Context) error {
 			return err
 		}
 	}
-	if failed == nil && unjudged > 0 {
-		return fmt.Errorf("%d %w", unjudged, errUnjudged)
+	if inputErr != nil {
+		return inputErr
 	}
-	return failed
+	if unjudged > 0 {
+		return fmt.Errorf("%d %w", unjudged, errUnprocessed)
+	}
+	return nil
 }
 
-// arrivals notes when the last bytes of its reader arrived.
-type arrivals struct {
+// timestampingReader records the time of the last read from its Reader.
+type timestampingReader struct {
 	io.Reader
 	last time.Time
 }
 
-func (a *arrivals) Read(b []byte) (int, error) {
+func (a *timestampingReader) Read(b []byte) (int, error) {
 	n, err := a.Reader.Read(b)
 	a.last = time.Now()
 	return n, err
 }
 
-// job is a line to answer.
+// job is the work for one input line.
 type job struct {
-	decide func() (any, bool)
-	next   chan<- *answered
+	process func() (any, bool)
+	result  chan<- *outputLine
 }
 
-// ask reads the lines and has them judged by so many goroutines.
-func (b *batch) ask(ctx context.Context, queue chan<- chan *answered, workers int) error {
+// dispatchLines reads the input, and hands each line to one of the given number of worker goroutines. For each line, it sends
+// to queue the channel on which the answer will arrive.
+func (b *batch) dispatchLines(ctx context.Context, queue chan<- chan *outputLine, workers int) error {
 	jobs := make(chan job)
 	defer close(jobs)
 	for range workers {
 		go func() {
 			for j := range jobs {
-				j.next <- encode(j.decide())
+				j.result <- encodeAnswer(j.process())
 			}
 		}()
 	}
-	in := &arrivals{Reader: b.in}
+
+	in := &timestampingReader{Reader: b.in}
 	lines := bufio.NewReaderSize(in, Max)
-	if err := skipMark(lines); err != nil {
+	if err := skipByteOrderMark(lines); err != nil {
 		return fmt.Errorf("%s: %w", b.name, err)
 	}
 	for n := 1; ; n++ {
@@ -147,40 +159,42 @@ func (b *batch) ask(ctx context.Context, queue chan<- chan *answered, workers in
 		case err == nil && len(bytes.TrimSpace(raw)) == 0:
 			continue
 		}
-		decide := b.judge(Line{n, raw, err, in.last})
-		next := make(chan *answered, 1)
+		process := b.judge(Line{N: n, Raw: raw, Err: err, Arrived: in.last})
+		result := make(chan *outputLine, 1)
 		select {
-		case queue <- next:
+		case queue <- result:
 		case <-ctx.Done():
 			return ctx.Err()
 		}
-		jobs <- job{decide, next} // a worker gets free: judging waits for files at most
+		// This send needs no cancellation: a worker blocks at most on reading files, so one will become free.
+		jobs <- job{process: process, result: result}
 	}
 }
 
-// encode is for the workers, because encoding takes a good part of the time.
-func encode(answer any, unjudged bool) *answered {
-	a := &answered{unjudged: unjudged}
+// encodeAnswer encodes an answer as a JSON line. The workers call it, because encoding is a large part of the total time.
+func encodeAnswer(answer any, unjudged bool) *outputLine {
+	a := &outputLine{unjudged: unjudged}
 	a.err = (&cli.Streams{Out: &a.text}).PrintJSON(answer)
 	return a
 }
 
-var errWide = errors.New("the lines are UTF-16; save them as UTF-8")
+var errUTF16 = errors.New("the lines are UTF-16; save them as UTF-8")
 
-// skipMark passes over a byte-order mark.
-func skipMark(r *bufio.Reader) error {
-	start, _ := r.Peek(3) // fewer where there are no more, or the next read fails too
+// skipByteOrderMark skips a UTF-8 byte order mark. It refuses input that looks like UTF-16.
+func skipByteOrderMark(r *bufio.Reader) error {
+	// Ignore the error: either the input is shorter than 3 bytes, or the next read fails as well.
+	start, _ := r.Peek(3)
 	switch {
 	case bytes.Equal(start, []byte("\ufeff")):
 		_, err := r.Discard(len(start))
 		return err
 	case bytes.HasPrefix(start, []byte{0xff, 0xfe}), bytes.HasPrefix(start, []byte{0xfe, 0xff}), bytes.IndexByte(start, 0) >= 0:
-		return &cli.UsageError{Err: errWide}
+		return &cli.UsageError{Err: errUTF16}
 	}
 	return nil
 }
 
-// readLine returns the next line without its end. A line over Max is consumed and reported as cli.ErrTooLarge.
+// readLine returns the next line without its line ending. A line longer than Max is consumed and reported as cli.ErrTooLarge.
 func readLine(r *bufio.Reader) ([]byte, error) {
 	raw, more, err := r.ReadLine()
 	if err != nil || !more {
