@@ -32,8 +32,11 @@ HOLDER is a program, named, asked or build entry from 'claviger key inventory'.`
   claviger key moved acme/orders --all-asked --counter 2 --cluster cluster.json --key ~/.ssh/id_ed25519`,
 		Args: cobra.MinimumNArgs(1),
 		PreRunE: func(cmd *cobra.Command, args []string) error {
-			if err := checkHolders("", args[1:]); err != nil || !allAsked {
+			if err := checkHolders("", args[1:]); err != nil {
 				return err
+			}
+			if !allAsked {
+				return nil
 			}
 			holders, err := f.Holders(cmd.Context(), args[0])
 			for _, h := range holders {
@@ -44,20 +47,10 @@ HOLDER is a program, named, asked or build entry from 'claviger key inventory'.`
 			return err
 		},
 	}, func(st *keyStep, holders []string) error {
-		st.Holders, st.Counter, st.Generation = strings.Join(append(holders, asked...), " "), to.Counter, to.Generation
-		programs := slices.ContainsFunc(holders, func(h string) bool { return strings.HasPrefix(h, api.HolderProgram+":") })
-		switch p := st.policy; {
-		case to.Counter == 0:
-			return cli.Usagef("--counter is missing: write the version that the data has now, from %d to %d", p.Retired+1, p.Counter)
-		case to.Counter > p.Counter:
-			return cli.Usagef("--counter %d: use the version that the data has now, from %d to %d", to.Counter, p.Retired+1, p.Counter)
-		case st.Holders == "":
-			return cli.Usagef("there is no holder to move: specify one as 'claviger key inventory %s --key YOUR_KEY' shows it", p.Name)
-		case programs && to.Generation == 0 && p.RootOf(to.Counter) < st.newestRoot:
-			return cli.Usagef("--generation is missing: since a recovery, version %d has several keys. "+
-				"For version 2.%[1]d of 'claviger run', write --generation 2. For apps and transit, write --generation 1", to.Counter)
-		}
-		return nil
+		st.Holders = strings.Join(append(holders, asked...), " ")
+		st.Counter = to.Counter
+		st.Generation = to.Generation
+		return st.checkMove(holders)
 	})
 	cmd.Flags().Uint64Var(&to.Counter, "counter", 0, "key `version` with which the data is now encrypted")
 	cmd.Flags().Uint64Var(&to.Generation, "generation", 0, "root `generation` of that version; the command says when it is needed")
@@ -65,25 +58,48 @@ HOLDER is a program, named, asked or build entry from 'claviger key inventory'.`
 	return cmd
 }
 
-// offer is the keys that one build offers.
+// checkMove checks the statement of 'claviger key moved'. named lists the holders given on the command line.
+func (st *keyStep) checkMove(named []string) error {
+	p := st.policy
+	movesProgram := slices.ContainsFunc(named, func(h string) bool { return strings.HasPrefix(h, api.HolderProgram+":") })
+	switch {
+	case st.Counter == 0:
+		return cli.Usagef("--counter is missing: write the version that the data has now, from %d to %d", p.Retired+1, p.Counter)
+	case st.Counter > p.Counter:
+		return cli.Usagef("--counter %d: use the version that the data has now, from %d to %d", st.Counter, p.Retired+1, p.Counter)
+	case st.Holders == "":
+		return cli.Usagef("there is no holder to move: specify one as 'claviger key inventory %s --key YOUR_KEY' shows it", p.Name)
+	case movesProgram && st.Generation == 0 && p.RootOf(st.Counter) < st.newestRoot:
+		return cli.Usagef("--generation is missing: since a recovery, version %d has several keys. "+
+			"For version 2.%[1]d of 'claviger run', write --generation 2. For apps and transit, write --generation 1", st.Counter)
+	}
+	return nil
+}
+
+// offer is a set of keys that one build offers to hand over to a policy. It fits into one statement.
 type offer struct {
 	Hash     string           `json:"offer"`
 	Says     []string         `json:"says"`
 	Handover *govern.Handover `json:"handover"`
 }
 
-// offersOf groups the offered keys by their builds. With names, it takes only those.
-func offersOf(holders []api.PolicyHolder, names []string) []offer {
+// groupOffers groups the offered keys by build. If names is not empty, it includes only the keys with those names.
+func groupOffers(holders []api.PolicyHolder, names []string) []offer {
 	offers := []offer{}
 	for _, h := range holders {
-		if h.Offer == nil || h.Build == nil || (len(names) > 0 && !slices.Contains(names, h.Name)) {
+		if h.Offer == nil || h.Build == nil {
 			continue
 		}
+		if len(names) > 0 && !slices.Contains(names, h.Name) {
+			continue
+		}
+
 		at := slices.IndexFunc(offers, func(o offer) bool {
-			return o.Handover.TEE == h.Build.TEE && o.Handover.Code == h.Offer.Code && len(o.Handover.Keys) < keysOfOffer
+			return o.Handover.TEE == h.Build.TEE && o.Handover.Code == h.Offer.Code && len(o.Handover.Keys) < maxKeysPerOffer
 		})
 		if at < 0 {
-			at, offers = len(offers), append(offers, offer{Handover: &govern.Handover{TEE: h.Build.TEE, Code: h.Offer.Code}})
+			at = len(offers)
+			offers = append(offers, offer{Handover: &govern.Handover{TEE: h.Build.TEE, Code: h.Offer.Code}})
 		}
 		o := &offers[at]
 		o.Handover.Keys = append(o.Handover.Keys, govern.OfferedKey{Name: h.Name, Offer: h.Offer.ID, Replaces: h.Offer.Replaces})
@@ -94,7 +110,8 @@ func offersOf(holders []api.PolicyHolder, names []string) []offer {
 	return offers
 }
 
-const keysOfOffer = 20 // fit one statement
+// maxKeysPerOffer limits an offer to what fits into one statement.
+const maxKeysPerOffer = 20
 
 func keyHandOverCommand(s *cli.Streams) *cobra.Command {
 	var f policy.StepFlags
@@ -119,13 +136,16 @@ Without --offer, the command lists the offers and changes nothing. Listing requi
 		st.Handover.Reject = reject
 		return nil
 	})
+
+	// Look up the offers first. Without --offer, list them instead of signing.
 	sign := cmd.RunE
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		holders, err := f.Holders(cmd.Context(), args[0])
 		if err != nil {
 			return err
 		}
-		if offers = offersOf(holders, args[1:]); chosen != "" {
+		offers = groupOffers(holders, args[1:])
+		if chosen != "" {
 			return sign(cmd, args)
 		}
 		return s.Print(map[string]any{"offers": offers}, func(w io.Writer) { writeOffers(w, offers, args, reject) })

@@ -12,7 +12,8 @@ import (
 	"github.com/claviger/claviger/enclave/seal"
 )
 
-// blobHeader is what a sealed blob says about the key it needs. Nothing in it is verified, and the JSON says so first.
+// blobHeader is the JSON output of 'claviger key inspect'. It identifies the key that a sealed blob needs. Nothing in it is
+// verified, which its first field states.
 type blobHeader struct {
 	Verified bool `json:"verified"` // always false
 	seal.Header
@@ -36,14 +37,14 @@ verify the header.`,
 				table := cli.Rows{W: w}
 				table.Add("bound to", "%s", h.Constraint)
 				table.Add("key", "%s", h.Name)
-				addVersion(table, h.Version)
+				addVersionRow(table, h.Version)
 				table.Add("cluster", "%s", h.ClusterID)
 			})
 		},
 	}
 }
 
-// readBlobHeader reads no more of a blob than it needs, unless it was saved as text.
+// readBlobHeader reads the header from the start of a sealed blob. It also accepts a blob that was saved in a text encoding.
 func readBlobHeader(s *cli.Streams, name string) (seal.Header, error) {
 	raw, err := s.ReadStart(name, paste.MaxFile)
 	if err != nil {
@@ -53,7 +54,7 @@ func readBlobHeader(s *cli.Streams, name string) (seal.Header, error) {
 	if err == nil {
 		return h, nil
 	}
-	if binary, other := paste.Binary(raw, "sealed blob", seal.Magic); other == nil {
+	if binary, decodeErr := paste.Binary(raw, "sealed blob", seal.Magic); decodeErr == nil {
 		return seal.Inspect(bytes.NewReader(binary))
 	}
 	return h, err

@@ -1,4 +1,4 @@
-// Package key has 'claviger key': derive, look at, rotate and retire keys.
+// Package key implements 'claviger key', which requests keys and manages their versions: rotation, disabling and retirement.
 package key
 
 import (
@@ -24,18 +24,30 @@ import (
 	"github.com/claviger/claviger/kds/derive"
 )
 
-// Command returns the group with all its commands.
+// Command returns 'claviger key' with its subcommands.
 func Command(s *cli.Streams) *cobra.Command {
-	return cli.Group("key", "Request keys, and rotate, disable or retire key versions", keyDeriveCommand(s), keyPublicCommand(s), policy.KeyVersionsCommand(s), policy.KeyInventoryCommand(s),
-		keyRotateCommand(s), keyMovedCommand(s), keyDisableCommand(s), keyEnableCommand(s), keyRetireCommand(s), keyHandOverCommand(s), keyInspectCommand(s))
+	return cli.Group("key", "Request keys, and rotate, disable or retire key versions",
+		keyDeriveCommand(s),
+		keyPublicCommand(s),
+		policy.KeyVersionsCommand(s),
+		policy.KeyInventoryCommand(s),
+		keyRotateCommand(s),
+		keyMovedCommand(s),
+		keyDisableCommand(s),
+		keyEnableCommand(s),
+		keyRetireCommand(s),
+		keyHandOverCommand(s),
+		keyInspectCommand(s),
+	)
 }
 
-// Flags name a key.
+// Flags holds the flags that identify a key.
 type Flags struct {
 	Constraint, name, Purpose string
 	version                   api.Version
 }
 
+// Register adds the flags to cmd. constraint is the help text of --constraint.
 func (f *Flags) Register(cmd *cobra.Command, constraint string) {
 	flags := cmd.Flags()
 	flags.StringVar(&f.Constraint, "constraint", "", constraint)
@@ -43,12 +55,13 @@ func (f *Flags) Register(cmd *cobra.Command, constraint string) {
 	flags.StringVar(&f.Purpose, "purpose", "", "purpose: raw/1 to raw/64, aes-256, x25519, ed25519, p256 or age")
 	cli.Choices(cmd, "purpose", "aes-256", "x25519", "ed25519", "p256", "age", "raw/16", "raw/32", "raw/64")
 	flags.Uint64Var(&f.version.Generation, "generation", 0, "root generation; 0 is the current one")
-	flags.TextVar(&f.version.GenerationID, "generation-id", api.ID{}, "expected `id` of the root generation, as printed with a key; the request fails if the cluster's root differs")
-	flags.Lookup("generation-id").DefValue = "" // 64 zeros would tell nobody anything
+	flags.TextVar(&f.version.GenerationID, "generation-id", api.ID{},
+		"expected `id` of the root generation, as printed with a key; the request fails if the cluster's root differs")
+	flags.Lookup("generation-id").DefValue = "" // do not show 64 zeros as the default in the help
 	flags.Uint64Var(&f.version.Counter, "counter", 0, "key version; 0 is the current one")
 }
 
-// Check finds mistakes before anything is sent.
+// Check validates the flags before anything is sent, and puts the constraint into its canonical form.
 func (f *Flags) Check() error {
 	if f.name == "" || f.Purpose == "" {
 		return cli.Usagef("--name and --purpose are needed, as in --name db --purpose aes-256")
@@ -61,7 +74,7 @@ func (f *Flags) Check() error {
 	return err
 }
 
-// checkPublic is check for a public half, which has no image to take the constraint from.
+// checkPublic is Check for a public key request. It requires --constraint, because there is no image to take a default from.
 func (f *Flags) checkPublic(asAge bool) error {
 	if asAge && f.Purpose == "" {
 		f.Purpose = derive.Age.String()
@@ -75,6 +88,7 @@ func (f *Flags) checkPublic(asAge bool) error {
 	return f.Check()
 }
 
+// Request returns the request for the key that the flags identify.
 func (f *Flags) Request() api.KeyRequest {
 	return api.KeyRequest{Constraint: f.Constraint, Name: f.name, Purpose: f.Purpose, Version: f.version}
 }
@@ -83,7 +97,8 @@ func (f *Flags) publicRequest() api.PublicKeyRequest {
 	return api.PublicKeyRequest{Constraint: f.Constraint, Name: f.name, Purpose: f.Purpose, Version: f.version}
 }
 
-// derivedKey is the result of key derive. Key is there because the enclave is simulated: its host sees everything anyway.
+// derivedKey is the JSON output of 'claviger key derive'. It may include the key itself because the enclave is simulated, so
+// its host can see everything anyway.
 type derivedKey struct {
 	Key        string      `json:"key"` // hex, or an AGE-SECRET-KEY
 	Purpose    string      `json:"purpose"`
@@ -145,7 +160,7 @@ requirement, not an error: it also accepts platforms that await a security updat
 	return cmd
 }
 
-// writeReceipt keeps a receipt that has been verified.
+// writeReceipt saves a verified receipt to the named file. It does nothing if name is empty.
 func writeReceipt(name string, r *api.Receipt) error {
 	if name == "" {
 		return nil
@@ -163,8 +178,15 @@ func printDerived(s *cli.Streams, k secret.Key, reply api.KeyReply) error {
 		return err
 	}
 	out := derivedKey{
-		Key: text, Purpose: reply.Purpose, Name: reply.Name, Constraint: reply.Constraint, Realm: reply.Realm,
-		Version: reply.Version, ClusterID: reply.ClusterID, Epoch: reply.Epoch, LogIndex: reply.Receipt.Index,
+		Key:        text,
+		Purpose:    reply.Purpose,
+		Name:       reply.Name,
+		Constraint: reply.Constraint,
+		Realm:      reply.Realm,
+		Version:    reply.Version,
+		ClusterID:  reply.ClusterID,
+		Epoch:      reply.Epoch,
+		LogIndex:   reply.Receipt.Index,
 	}
 	return s.Print(out, func(w io.Writer) {
 		table := cli.Rows{W: w}
@@ -175,12 +197,12 @@ func printDerived(s *cli.Streams, k secret.Key, reply api.KeyReply) error {
 			table.Add("", "SEC:STALE is the default: it also accepts platforms that await a security update")
 		}
 		table.Add("realm", "%s", out.Realm)
-		addVersion(table, out.Version)
+		addVersionRow(table, out.Version)
 		table.Add("recorded", "leaf %d of cluster %s, epoch %d; receipt verified", out.LogIndex, out.ClusterID, out.Epoch)
 	})
 }
 
-// keyText is a key in the form its user needs: age has a text form of its own, everything else is hex.
+// keyText formats a key for output: as an age identity for the purpose age, and as hex for all others.
 func keyText(k secret.Key, purpose string) (string, error) {
 	if purpose == derive.Age.String() {
 		identity, err := derive.AgeIdentity(k)
@@ -221,18 +243,22 @@ version if no program has requested it. For a key from App.Key, pass --app. For 
 			if err != nil {
 				return err
 			}
-			req, given := key.publicRequest(), cmd.Flags().Changed
+
+			req := key.publicRequest()
 			if app != "" {
-				req.Name, req.Version.Generation = app+"/key/"+req.Name, cmp.Or(req.Version.Generation, api.FirstGeneration)
+				req.Name = app + "/key/" + req.Name
+				req.Version.Generation = cmp.Or(req.Version.Generation, api.FirstGeneration)
 			}
-			return cluster.Call(cmd.Context(), t, nil, func(ctx context.Context, c *client.Client) (err error) {
-				namesRoot := given("generation") || given("generation-id")
-				wantsCurrent := given("counter") && req.Version.Counter == 0
+			given := cmd.Flags().Changed
+			namesRoot := given("generation") || given("generation-id")
+			wantsCurrent := given("counter") && req.Version.Counter == 0
+			return cluster.Call(cmd.Context(), t, nil, func(ctx context.Context, c *client.Client) error {
 				if !namesRoot && !wantsCurrent {
-					var note string
-					if req.Version, note, err = versionInUse(ctx, c, &req, app != ""); err != nil {
+					version, note, err := versionInUse(ctx, c, &req, app != "")
+					if err != nil {
 						return err
 					}
+					req.Version = version
 					if note != "" && !s.JSON {
 						fmt.Fprintln(s.Err, note)
 					}
@@ -256,8 +282,9 @@ version if no program has requested it. For a key from App.Key, pass --app. For 
 	return cmd
 }
 
-// addVersion shows which root a key is of: the number may have been used twice, the id never.
-func addVersion(r cli.Rows, v api.Version) {
+// addVersionRow prints a key's version with the id of its root. Two roots may have had the same generation number, but never
+// the same id.
+func addVersionRow(r cli.Rows, v api.Version) {
 	r.Add("version", "%d.%d, of the root with id %s", v.Generation, v.Counter, v.GenerationID)
 }
 
@@ -275,7 +302,7 @@ func printPublic(s *cli.Streams, reply api.PublicKeyReply, asAge bool) error {
 		table.Add("purpose, name", "%s, %s", reply.Purpose, reply.Name)
 		table.Add("bound to", "%s", reply.Constraint)
 		table.Add("can change", "%t", reply.Mutable)
-		addVersion(table, reply.Version)
+		addVersionRow(table, reply.Version)
 		table.Add("signed by", "identity key of cluster %s, epoch %d; verified", reply.ClusterID, reply.Epoch)
 	})
 }

@@ -10,38 +10,40 @@ import (
 	"github.com/claviger/claviger/kds/client"
 )
 
-// versionInUse returns the version that programs get for a name, and a note for people if that is not certain. If the request has a
-// counter, it chooses only the root generation.
-func versionInUse(ctx context.Context, c *client.Client, req *api.PublicKeyRequest, ofApp bool) (v api.Version, note string, err error) {
+// versionInUse returns the version that programs receive for a key name, and a note for the user if that version is uncertain.
+// If the request already has a counter, only the root generation is chosen. forApp is true for a key of App.Key.
+func versionInUse(ctx context.Context, c *client.Client, req *api.PublicKeyRequest, forApp bool) (v api.Version, note string, err error) {
 	governed := strings.HasPrefix(req.Constraint, "POLICY:")
-	if req.Version.Counter > 0 && (ofApp || !governed) {
+	if req.Version.Counter > 0 && (forApp || !governed) {
 		return req.Version, "", nil
 	}
-	now, err := c.Versions(ctx, api.VersionsRequest{Constraint: req.Constraint, Name: req.Name})
+	versions, err := c.Versions(ctx, api.VersionsRequest{Constraint: req.Constraint, Name: req.Name})
 	if err != nil {
 		return v, "", err
 	}
 	switch {
 	case req.Version.Counter > 0:
-		return versionOfCounter(req.Version.Counter, now.Pinned), "", nil
-	case now.HandedOver:
+		return versionOfCounter(req.Version.Counter, versions.Pinned), "", nil
+	case versions.HandedOver:
 		return v, "", fmt.Errorf("programs get the key that an image has handed over as %s: use that image's --constraint", req.Name)
-	case ofApp && !governed:
+	case forApp && !governed:
 		return api.Version{Generation: api.FirstGeneration, Counter: 1}, "", nil
-	case now.Pinned.Counter > 0:
-		v = now.Pinned
+	case versions.Pinned.Counter > 0:
+		v = versions.Pinned
 	default:
-		if v, note, err = versionOfUnusedName(req.Name, &now, governed, ofApp); err != nil {
+		v, note, err = versionOfUnusedName(req.Name, &versions, governed, forApp)
+		if err != nil {
 			return api.Version{}, "", err
 		}
 	}
-	if now.Unconfirmed {
+	if versions.Unconfirmed {
 		note = fmt.Sprintf("A recovery has lost entries, so the name may have had another version than %s.", workloadkeys.VersionText(v))
 	}
 	return v, note, nil
 }
 
-// versionOfCounter returns what programs of a policy get for a counter: the version's own root, unless the name is pinned to another.
+// versionOfCounter returns the version that a policy's programs receive for a counter. That is the pinned version if the name
+// is pinned to this counter. Otherwise it has api.FirstGeneration, which selects the root that the counter was created with.
 func versionOfCounter(counter uint64, pinned api.Version) api.Version {
 	if pinned.Counter == counter {
 		return pinned
@@ -49,16 +51,16 @@ func versionOfCounter(counter uint64, pinned api.Version) api.Version {
 	return api.Version{Generation: api.FirstGeneration, Counter: counter}
 }
 
-// versionOfUnusedName predicts the version of a name that has no pin, by the rule that workloads use.
-func versionOfUnusedName(name string, now *api.VersionsReply, governed, ofApp bool) (v api.Version, note string, err error) {
-	hold := &workloadkeys.HoldView{Governed: governed, Live: now.Live, First: now.First, Loss: now.Loss}
-	v, err = workloadkeys.FirstVersion(&workloadkeys.Workload{NewestGeneration: !ofApp}, hold)
+// versionOfUnusedName predicts the version of a name that is not pinned yet. It applies the same rule as workloads do.
+func versionOfUnusedName(name string, versions *api.VersionsReply, governed, forApp bool) (v api.Version, note string, err error) {
+	hold := &workloadkeys.HoldView{Governed: governed, Live: versions.Live, First: versions.First, Loss: versions.Loss}
+	v, err = workloadkeys.FirstVersion(&workloadkeys.Workload{NewestGeneration: !forApp}, hold)
 	switch {
 	case err != nil:
 		return api.Version{}, "", fmt.Errorf("key %s: %w. Specify the version that the program uses, with --generation and --counter", name, err)
-	case now.Loss.To > 0:
+	case versions.Loss.To > 0:
 		return v, "No program has pinned this key. It would get this version, as it would have before a recovery lost entries.", nil
-	case ofApp:
+	case forApp:
 		return v, "The app has not asked for this key yet. Do not rotate or retire the keys before it has.", nil
 	}
 	return v, fmt.Sprintf("No program has pinned the key %s, so this is its newest version, which 'claviger run' gets with version=%s. "+

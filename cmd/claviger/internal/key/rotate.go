@@ -16,18 +16,19 @@ import (
 	"github.com/claviger/claviger/kds/state"
 )
 
-// keyStep is a statement about a policy's keys that is being made.
+// keyStep is a statement about a policy's keys that is under construction, with the cluster state needed to complete it.
 type keyStep struct {
 	*govern.Statement
 	ctx        context.Context
 	view       *connect.View
 	policy     *api.Policy
 	events     []govern.Event
-	newestRoot uint64   // generation
-	remarks    []string // follow the statement's own words
+	newestRoot uint64   // the cluster's newest root generation
+	remarks    []string // shown to the signer after the explanation of the statement
 }
 
-// stepCommand completes a command that makes a statement about the keys of the policy in its first argument.
+// stepCommand completes cmd as a command that signs a statement about the keys of the policy named in its first argument.
+// fill sets the fields that are specific to the kind of statement, and receives the remaining arguments.
 func stepCommand(s *cli.Streams, f *policy.StepFlags, kind govern.Kind, cmd *cobra.Command, fill func(st *keyStep, args []string) error) *cobra.Command {
 	cmd.Long += policy.HowToApprove
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
@@ -37,11 +38,14 @@ func stepCommand(s *cli.Streams, f *policy.StepFlags, kind govern.Kind, cmd *cob
 				return nil, nil, err
 			}
 			st := &keyStep{ctx: ctx, view: v, policy: &p, events: events, newestRoot: v.Now.Generation}
-			if st.Statement, err = f.Following(kind, &p); err != nil {
+			st.Statement, err = f.Following(kind, &p)
+			if err != nil {
 				return nil, nil, err
 			}
-			if st.Name = p.Name; st.NeedsDisabling() && v.Now.Level < state.LevelDisabling {
-				return nil, nil, fmt.Errorf("this needs feature level %d, but the cluster is at %d: update all of its nodes first", state.LevelDisabling, v.Now.Level)
+			st.Name = p.Name
+			if st.NeedsDisabling() && v.Now.Level < state.LevelDisabling {
+				return nil, nil, fmt.Errorf("this needs feature level %d, but the cluster is at %d: update all of its nodes first",
+					state.LevelDisabling, v.Now.Level)
 			}
 			if err := fill(st, args[1:]); err != nil {
 				return nil, nil, err
@@ -80,7 +84,8 @@ its workloads first. 'claviger key inventory' shows which root a refused workloa
 			return err
 		},
 	}, func(st *keyStep, _ []string) error {
-		st.Counter, st.Generation = cmp.Or(version.Counter, st.policy.Counter+1), version.Generation
+		st.Counter = cmp.Or(version.Counter, st.policy.Counter+1)
+		st.Generation = version.Generation
 		if st.Counter <= st.policy.Counter {
 			return st.checkRootChange(holders, changeKeys)
 		}
@@ -108,7 +113,8 @@ func (st *keyStep) chooseRoot(f *policy.StepFlags, loss api.Loss) error {
 	if st.Generation > 0 || st.newestRoot == api.FirstGeneration {
 		return nil
 	}
-	root, lostRoot := st.policy.RootOf(st.Counter), uint64(0)
+	root := st.policy.RootOf(st.Counter)
+	var lostRoot uint64
 	if st.view.Now.Level >= state.LevelDisabling {
 		lostRoot = f.LostRoot(st.view, st.policy)
 		root = cmp.Or(lostRoot, root)
@@ -128,46 +134,58 @@ func (st *keyStep) chooseRoot(f *policy.StepFlags, loss api.Loss) error {
 	return nil
 }
 
-// checkRootIsKnown refuses to guess the root of a rotation that may be lost. If a recovery has discarded an epoch, the cluster
-// defaults to that epoch's root, although a lost rotation may have used an earlier one.
+// checkRootIsKnown returns an error if the root of a possibly lost rotation would have to be guessed. If a recovery has
+// discarded an epoch, the cluster defaults to that epoch's root, although a lost rotation may have used an earlier one.
 func (st *keyStep) checkRootIsKnown(f *policy.StepFlags, loss api.Loss) error {
 	if loss.From == loss.To {
 		return nil
 	}
-	if f.JournalIsAhead(st.view, st.policy) { // that refusal follows, and says more
-		return nil
+	if f.JournalIsAhead(st.view, st.policy) {
+		return nil // StepFlags.Run will refuse for that reason, with a more helpful message
 	}
 	registers, err := st.view.Client.CountRegisters(st.ctx, api.RegisterCountRequest{Constraint: "POLICY:" + st.policy.ID.String()})
-	if err != nil || registers.Confirmed {
+	if err != nil {
 		return err
 	}
-	return fmt.Errorf("nothing was signed: the cluster was recovered more than once, so a lost rotation to version %d may have used any root up to generation %d.\n"+
-		"Run 'claviger repair', which finds the root in the approvers' journals, and rotate after its confirmation. "+
-		"If you know the root, specify it with --generation", st.Counter, loss.To)
+	if registers.Confirmed {
+		return nil
+	}
+	return fmt.Errorf(
+		"nothing was signed: the cluster was recovered more than once, so a lost rotation to version %d may have used any root up to generation %d.\n"+
+			"Run 'claviger repair', which finds the root in the approvers' journals, and rotate after its confirmation. "+
+			"If you know the root, specify it with --generation", st.Counter, loss.To)
 }
 
-// checkRootChange names the holders of a version that gets another root. After a change to an older root, workloads can still
-// request the newer one. The reverse makes their keys unavailable, so it needs a flag.
+// checkRootChange handles a rotation that gives an existing version a different root. It adds a remark for each holder that
+// may use the version. After a change to an older root, workloads can still request the newer one. A change to a newer root
+// makes their keys unavailable, so it is refused unless the user has accepted that.
 func (st *keyStep) checkRootChange(holders []api.PolicyHolder, accepted bool) error {
 	root := st.policy.RootOf(st.Counter)
+	if st.Generation == 0 || st.Generation == root {
+		return nil
+	}
 	var names []string
 	for _, h := range holders {
-		uses := h.Counter == st.Counter || (h.Counter < st.Counter && (h.Kind == api.HolderNamed || h.Kind == api.HolderBuild))
-		if uses && h.Kind != api.HolderAsked && st.Generation > 0 && st.Generation != root {
+		mayUseLaterVersions := h.Kind == api.HolderNamed || h.Kind == api.HolderBuild
+		mayUseVersion := h.Counter == st.Counter || (h.Counter < st.Counter && mayUseLaterVersions)
+		if mayUseVersion && h.Kind != api.HolderAsked {
 			names = append(names, h.Kind+":"+h.Name)
 			st.remarks = append(st.remarks, "may CHANGE the key of "+h.Kind+":"+h.Name)
 		}
 	}
 	if len(names) > 0 && st.Generation > root && !accepted {
 		return fmt.Errorf("nothing was signed: this changes the keys of version %d, which these holders may use: %s.\n"+
-			"To move to a new root, rotate without --counter. If their data needs root %d, add --change-keys-unsafe", st.Counter, strings.Join(names, ", "), st.Generation)
+			"To move to a new root, rotate without --counter. If their data needs root %d, add --change-keys-unsafe",
+			st.Counter, strings.Join(names, ", "), st.Generation)
 	}
 	return nil
 }
 
-// checkOld refuses a counter that is no live version below the newest.
-func (st *keyStep) checkOld(counter uint64) error {
-	switch p := st.policy; {
+// selectOldVersion sets the statement's counter, which must be below the current version. A version to disable must also not
+// be retired.
+func (st *keyStep) selectOldVersion(counter uint64) error {
+	p := st.policy
+	switch {
 	case counter == 0:
 		return cli.Usagef("--counter is missing: specify the newest of the old versions, from 1 on; 'claviger key versions %s' lists them", p.Name)
 	case counter >= p.Counter:
@@ -198,7 +216,7 @@ list is complete only after every workload has restarted.`,
 			return err
 		},
 	}, func(st *keyStep, _ []string) error {
-		if err := st.checkOld(counter); err != nil {
+		if err := st.selectOldVersion(counter); err != nil {
 			return err
 		}
 		if counter <= st.policy.Disabled {
@@ -256,25 +274,33 @@ Use --gone for a holder that no longer exists.`,
 		Args:    cobra.ExactArgs(1),
 		PreRunE: func(*cobra.Command, []string) error { return checkHolders("--gone ", gone) },
 	}, func(st *keyStep, _ []string) error {
-		st.Gone, st.LoseDataUnsafe = strings.Join(gone, " "), loseData
-		if err := st.checkOld(counter); err != nil || counter <= st.policy.Disabled {
+		st.Gone = strings.Join(gone, " ")
+		st.LoseDataUnsafe = loseData
+		if err := st.selectOldVersion(counter); err != nil {
 			return err
 		}
-		was := "was NEVER disabled"
+		if counter <= st.policy.Disabled {
+			return nil
+		}
+
+		status := "was NEVER disabled"
 		for _, e := range st.events {
 			if e.Kind == govern.DisableKeys && e.Counter >= counter {
-				was = "is NOT disabled now"
+				status = "is NOT disabled now"
 			}
 		}
-		st.remarks = append(st.remarks, fmt.Sprintf("version %d %s, so the cluster may not know all workloads that use it. 'claviger key disable' finds them, and can be undone", counter, was))
+		st.remarks = append(st.remarks, fmt.Sprintf(
+			"version %d %s, so the cluster may not know all workloads that use it. 'claviger key disable' finds them, and can be undone", counter, status))
 		return nil
 	})
 	cmd.Flags().Uint64Var(&counter, "counter", 0, "last `version` to retire")
-	cmd.Flags().StringArrayVar(&gone, "gone", nil, "`KIND:NAME` of a holder that no longer exists, so that it does not prevent the retirement; may be repeated")
+	cmd.Flags().StringArrayVar(&gone, "gone", nil,
+		"`KIND:NAME` of a holder that no longer exists, so that it does not prevent the retirement; may be repeated")
 	cmd.Flags().BoolVar(&loseData, "lose-data-unsafe", false, "retire the keys even though holders need them: their data is lost")
 	return cmd
 }
 
+// checkHolders checks that each holder has the form KIND:NAME. flag is a prefix for the error message.
 func checkHolders(flag string, holders []string) error {
 	for _, holder := range holders {
 		if _, err := api.ParseHolder(holder); err != nil {
