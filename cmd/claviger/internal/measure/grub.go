@@ -12,28 +12,33 @@ import (
 	"github.com/claviger/claviger/cmd/internal/cli"
 )
 
-// files reports whether there is something that a machine boots: an image, or partitions with GRUB.
-func (f *flags) files(image string) bool { return image != "" || f.partitions != nil }
+// hasBootFiles reports whether the command line names something to boot: an image, or partitions with GRUB.
+func (f *flags) hasBootFiles(image string) bool { return image != "" || f.partitions != nil }
 
-// grub is the log to be expected of a machine that boots GRUB from the partitions.
-func (f *flags) grub(s *cli.Streams, kind measure.Kind) (_ *measure.Log, err error) {
+// predictGRUBLog returns the expected event log of a machine that boots GRUB from the partitions.
+func (f *flags) predictGRUBLog(s *cli.Streams, kind measure.Kind) (_ *measure.Log, err error) {
 	if f.disk == "" {
 		return nil, cli.Usagef("--disk is missing: the partition table of the disk is measured")
 	}
 	b := measure.GRUBBoot{Kind: kind, Known: make(map[string]string), SecureBoot: f.secureBoot, OldFirmware: f.oldFirmware}
-	if b.Disk, err = s.ReadStart(f.disk, measure.DiskStart); err != nil {
+	b.Disk, err = s.ReadStart(f.disk, measure.DiskStart)
+	if err != nil {
 		return nil, err
 	}
+
 	for _, text := range f.known {
+		// Split at the last "=", because the question may contain one.
 		at := strings.LastIndexByte(text, '=')
 		if at <= 0 {
 			return nil, cli.Usagef("--known %s: expected QUESTION=ANSWER", text)
 		}
-		if before, twice := b.Known[text[:at]]; twice && before != text[at+1:] {
+		question, answer := text[:at], text[at+1:]
+		if earlier, ok := b.Known[question]; ok && earlier != answer {
 			return nil, cli.Usagef("--known %s: the question is answered twice", text)
 		}
-		b.Known[text[:at]] = text[at+1:]
+		b.Known[question] = answer
 	}
+
 	for _, text := range f.partitions {
 		name, directory, ok := strings.Cut(text, "=")
 		if !ok || name == "" {
@@ -42,7 +47,8 @@ func (f *flags) grub(s *cli.Streams, kind measure.Kind) (_ *measure.Log, err err
 		if slices.ContainsFunc(b.Partitions, func(p grub.Partition) bool { return p.Name == name }) {
 			return nil, cli.Usagef("--partition %s: %s is named twice", text, name)
 		}
-		root, err := os.OpenRoot(directory) // links in the image must not lead to files of this machine
+		// os.Root keeps symbolic links in the image from reaching files of this machine.
+		root, err := os.OpenRoot(directory)
 		if errors.Is(err, os.ErrNotExist) {
 			return nil, cli.Usagef("--partition %s: the directory does not exist", text)
 		}
@@ -52,6 +58,7 @@ func (f *flags) grub(s *cli.Streams, kind measure.Kind) (_ *measure.Log, err err
 		defer root.Close()
 		b.Partitions = append(b.Partitions, grub.Partition{Name: name, Files: root.FS()})
 	}
+
 	l, err := b.Log()
 	if errors.Is(err, grub.ErrUnknown) {
 		err = fmt.Errorf("%w. Supply the answer with --known", err)

@@ -1,6 +1,7 @@
 package measure
 
 import (
+	"crypto/sha256"
 	"crypto/sha512"
 	"encoding/hex"
 	"errors"
@@ -26,8 +27,8 @@ const (
 		"SEV-SNP does not measure the ACPI tables, so the host obtains the keys unless the kernel has no ACPI, or keeps ACPI code out of private memory"
 )
 
-// compute is the answer about files.
-func (f *flags) compute(s *cli.Streams, image string) (*view, error) {
+// computeFromFiles predicts the measurements of a machine of the selected kind from its firmware and boot files.
+func (f *flags) computeFromFiles(s *cli.Streams, image string) (*view, error) {
 	switch f.kind {
 	case tdx:
 		return f.computeTDX(s, image)
@@ -43,23 +44,10 @@ func (f *flags) computeTDX(s *cli.Streams, image string) (*view, error) {
 	v := &view{}
 	var tokens []string
 	if f.firmware != "" {
-		firmware, err := readFile(s, f.firmware, "firmware", measure.MaxFirmware)
+		var err error
+		tokens, err = f.measureTDXFirmware(s, v)
 		if err != nil {
 			return nil, err
-		}
-		mrtd, err := measure.MRTD(firmware, f.oldHost)
-		if err != nil {
-			return nil, refused(f.firmware, firmware, files.Firmware, err)
-		}
-		v.add("MRTD", mrtd)
-		tokens = append(tokens, fmt.Sprintf("TD:%x", mrtd))
-		if f.machineLog != "" {
-			rtmr0, err := f.rtmr0(s, v, firmware)
-			if err != nil {
-				return nil, err
-			}
-			v.RTMR0Source = loggedRTMR0Source
-			tokens = append(tokens, fmt.Sprintf("RTMR0:%x", rtmr0))
 		}
 	}
 	if f.givenRTMR0 != "" {
@@ -67,24 +55,26 @@ func (f *flags) computeTDX(s *cli.Streams, image string) (*view, error) {
 		if err != nil {
 			return nil, err
 		}
-		v.add("RTMR0", rtmr0)
+		v.addRegister("RTMR0", rtmr0)
 		v.RTMR0Source = givenRTMR0Source
 		tokens = append(tokens, fmt.Sprintf("RTMR0:%x", rtmr0))
 	}
-	if f.files(image) {
-		l, err := f.boot(s, image)
+	if f.hasBootFiles(image) {
+		l, err := f.predictLog(s, image)
 		if err != nil {
 			return nil, err
 		}
-		rest := answer(l, nil, f.events)
-		v.Registers, v.Unchecked = append(v.Registers, rest.Registers...), append(v.Unchecked, rest.Unchecked...)
-		for _, r := range rest.Registers {
+		boot := newView(l, nil, f.events)
+		v.Registers = append(v.Registers, boot.Registers...)
+		v.Unchecked = append(v.Unchecked, boot.Unchecked...)
+		for _, r := range boot.Registers {
 			tokens = append(tokens, r.Name+":"+r.Value)
 		}
 		if f.disk != "" {
 			v.Warning = diskWarning
 		}
 	}
+
 	if f.firmware == "" && f.machineLog != "" {
 		return nil, cli.Usagef("--firmware is missing: RTMR0 depends on the firmware")
 	}
@@ -92,18 +82,50 @@ func (f *flags) computeTDX(s *cli.Streams, image string) (*view, error) {
 		v.Unnamed = "it needs MRTD: give the firmware with --firmware"
 		return v, nil
 	}
-	v.name(tokens)
+	v.setConstraint(tokens)
 	return v, nil
+}
+
+// measureTDXFirmware adds MRTD to v, and also RTMR0 if --machine-log is given. It returns their constraint tokens.
+func (f *flags) measureTDXFirmware(s *cli.Streams, v *view) ([]string, error) {
+	firmware, err := readFile(s, f.firmware, "firmware", measure.MaxFirmware)
+	if err != nil {
+		return nil, err
+	}
+	mrtd, err := measure.MRTD(firmware, f.oldHost)
+	if err != nil {
+		return nil, describeParseError(f.firmware, firmware, files.Firmware, err)
+	}
+	v.addRegister("MRTD", mrtd)
+	tokens := []string{fmt.Sprintf("TD:%x", mrtd)}
+	if f.machineLog == "" {
+		return tokens, nil
+	}
+
+	rtmr0, err := f.computeRTMR0(s, v, firmware)
+	if err != nil {
+		return nil, err
+	}
+	v.RTMR0Source = loggedRTMR0Source
+	return append(tokens, fmt.Sprintf("RTMR0:%x", rtmr0)), nil
 }
 
 func (f *flags) computeSNP(s *cli.Streams, image string) (*view, error) {
 	if f.firmware == "" {
 		return nil, cli.Usagef("--firmware is missing: the launch measurement covers the firmware")
 	}
-	g := measure.SNPGuest{Hypervisor: measure.Hypervisor(f.hypervisor), CPUs: f.cpus, CPU: f.cpu, Features: f.features, Hashes: image != "", Cmdline: f.cmdline}
-	var err error
-	if g.Firmware, err = readFile(s, f.firmware, "firmware", measure.MaxFirmware); err != nil {
+	firmware, err := readFile(s, f.firmware, "firmware", measure.MaxFirmware)
+	if err != nil {
 		return nil, err
+	}
+	g := measure.SNPGuest{
+		Firmware:   firmware,
+		Hypervisor: measure.Hypervisor(f.hypervisor),
+		CPUs:       f.cpus,
+		CPU:        f.cpu,
+		Features:   f.features,
+		Hashes:     image != "",
+		Cmdline:    f.cmdline,
 	}
 	if image != "" {
 		kernel, err := openImage(s, image, "kernel")
@@ -119,47 +141,55 @@ func (f *flags) computeSNP(s *cli.Streams, image string) (*view, error) {
 	}
 	defer done()
 	g.InitrdReader = initrd
+
 	measurement, err := g.Measurement()
 	if errors.Is(err, measure.ErrFirmware) {
-		return nil, refused(f.firmware, g.Firmware, files.Firmware, err)
+		return nil, describeParseError(f.firmware, g.Firmware, files.Firmware, err)
 	}
 	if err != nil {
 		return nil, err
 	}
+
 	v := &view{}
-	v.add("MEASUREMENT", measurement)
+	v.addRegister("MEASUREMENT", measurement)
 	tokens := []string{fmt.Sprintf("SNP:%x", measurement)}
 	if g.Hashes {
-		tokens, v.Warning = append(tokens, "KERNEL_HASHES"), hashesWarning
+		tokens = append(tokens, "KERNEL_HASHES")
+		v.Warning = hashesWarning
 	}
-	// The model that QEMU is told says nothing about the machine, so Milan stays out until people add it.
-	v.name(append(tokens, v.processors(false)...))
+	// The CPU model that QEMU emulates says nothing about the real processor, so Milan is excluded until the user adds it.
+	v.setConstraint(append(tokens, v.processorTokens(false)...))
 	return v, nil
 }
 
 func (f *flags) computeAzure(s *cli.Streams, image string) (*view, error) {
-	if !f.files(image) || f.disk == "" {
+	if !f.hasBootFiles(image) || f.disk == "" {
 		return nil, cli.Usagef("PCRs follow from a unified kernel image and the disk that it is on: name the image, and --disk. For an image that GRUB boots, name its partitions with --partition")
 	}
-	l, err := f.bootToPhase(s, image)
+	l, err := f.predictLogToPhase(s, image)
 	if err != nil {
 		return nil, err
 	}
-	// PCR 12 and 9 show a command line or extensions that the host has added. PCR 4 and 11 stay the same then.
-	v, values := answer(l, nil, f.events), l.Replay()
+
+	v := newView(l, nil, f.events)
+	values := l.Replay()
 	v.Unchecked = append(v.Unchecked, "the PCRs were compared with logs of other virtual machines with a TPM, not with one from Azure")
+	// PCRs 9 and 12 must be pinned too. They reveal a command line or extensions that the host has added, which leave
+	// PCRs 4 and 11 unchanged.
 	var tokens []string
 	for _, n := range []int{4, 8, 9, 11, 12} {
 		if values[n] == nil {
-			values[n] = make([]byte, 32)
-			v.add(fmt.Sprintf("PCR%d", n), values[n])
+			values[n] = make([]byte, sha256.Size)
+			v.addRegister(fmt.Sprintf("PCR%d", n), values[n])
 		}
 		tokens = append(tokens, fmt.Sprintf("PCR%d:%x", n, values[n]))
 	}
 	if f.evidence == "" {
-		v.Unnamed = "it needs the measurement of Azure's paravisor and PCR2 too: give evidence of such a machine of your own with --evidence. The rest is " + strings.Join(tokens, " ")
+		v.Unnamed = "it needs the measurement of Azure's paravisor and PCR2 too: give evidence of such a machine of your own with --evidence. The rest is " +
+			strings.Join(tokens, " ")
 		return v, nil
 	}
+
 	q, err := readEvidence(s, f.evidence)
 	if err != nil {
 		return nil, err
@@ -168,7 +198,7 @@ func (f *flags) computeAzure(s *cli.Streams, image string) (*view, error) {
 	if paravisor == nil {
 		return nil, cli.Usagef("%s is not evidence from an Azure VM", f.evidence)
 	}
-	// PCR2 has the drivers that the firmware has run. It depends on the machine, and not on the image.
+	// PCR2 measures the drivers that the firmware has run. It depends on the machine, and not on the image.
 	tokens = append(tokens, fmt.Sprintf("PCR2:%x", quoted[2]))
 	if stateless, _ := q.AzureAssurances(); stateless {
 		tokens = append(tokens, "STATELESS_TPM")
@@ -179,15 +209,16 @@ func (f *flags) computeAzure(s *cli.Streams, image string) (*view, error) {
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", f.evidence, err)
 		}
-		key, tokens = "SNP", append(tokens, v.processors(machine.Product == amd.Milan)...)
+		key = "SNP"
+		tokens = append(tokens, v.processorTokens(machine.Product == amd.Milan)...)
 	}
-	v.name(append([]string{fmt.Sprintf("%s:%x", key, paravisor)}, tokens...))
+	v.setConstraint(append([]string{fmt.Sprintf("%s:%x", key, paravisor)}, tokens...))
 	return v, nil
 }
 
 // computeNitro shows only the registers of the constraint, because 'claviger report --expected' compares all that are shown.
 func (f *flags) computeNitro(s *cli.Streams, image string) (*view, error) {
-	l, err := f.bootToPhase(s, image)
+	l, err := f.predictLogToPhase(s, image)
 	if err != nil {
 		return nil, err
 	}
@@ -198,27 +229,29 @@ func (f *flags) computeNitro(s *cli.Streams, image string) (*view, error) {
 		if values[n] == nil {
 			values[n] = make([]byte, sha512.Size384)
 		}
-		v.Registers = append(v.Registers, showRegister(l, n, values[n], f.events))
+		v.Registers = append(v.Registers, describeRegister(l, n, values[n], f.events))
 		tokens = append(tokens, fmt.Sprintf("%s:%x", tokenName(l.Kind, n), values[n]))
 	}
-	v.name(tokens)
+	v.setConstraint(tokens)
 	return v, nil
 }
 
-// bootToPhase is like boot, with the phases that systemd measures before evidence is made.
-func (f *flags) bootToPhase(s *cli.Streams, image string) (*measure.Log, error) {
-	l, err := f.boot(s, image)
+// predictLogToPhase is like predictLog, but adds the boot phases that systemd measures before the evidence is created.
+func (f *flags) predictLogToPhase(s *cli.Streams, image string) (*measure.Log, error) {
+	l, err := f.predictLog(s, image)
 	if err != nil {
 		return nil, err
 	}
-	if f.phase != "none" && f.partitions == nil && (f.phaseGiven || !l.NoPhases) { // systemd measures the phases in unified kernel images alone
+	// systemd measures its phases only in unified kernel images, so not after a boot by GRUB.
+	measuresPhases := f.partitions == nil && (f.phaseGiven || !l.NoPhases)
+	if f.phase != "none" && measuresPhases {
 		l.Start(f.phase)
 	}
 	return l, nil
 }
 
-// processors returns the tokens for AMD's processors, and says what they mean for Milan.
-func (v *view) processors(onMilan bool) []string {
+// processorTokens returns the constraint tokens for AMD's processors, and adds a note to v on whether they accept Milan.
+func (v *view) processorTokens(onMilan bool) []string {
 	if onMilan {
 		v.Processor = "the evidence is from AMD's Milan, which the constraint accepts. " + policycmd.MilanTrust
 		return []string{"AMDCPU:milan"}
@@ -227,13 +260,23 @@ func (v *view) processors(onMilan bool) []string {
 	return []string{"AMDCPU:genoa", "AMDCPU:turin"}
 }
 
-// boot is the log to be expected of a machine that starts the image.
-func (f *flags) boot(s *cli.Streams, image string) (*measure.Log, error) {
-	kind := map[string]measure.Kind{tdx: measure.RTMR, azure: measure.PCR, nitro: measure.NitroPCR}[f.kind]
+// registerKinds maps a kind of machine to the kind of measurement registers that its event log records.
+var registerKinds = map[string]measure.Kind{tdx: measure.RTMR, azure: measure.PCR, nitro: measure.NitroPCR}
+
+// predictLog returns the expected event log of a machine that boots the image, or the partitions.
+func (f *flags) predictLog(s *cli.Streams, image string) (*measure.Log, error) {
+	kind := registerKinds[f.kind]
 	if f.partitions != nil {
-		return f.grub(s, kind)
+		return f.predictGRUBLog(s, kind)
 	}
-	b := measure.Boot{Kind: kind, Cmdline: f.cmdline, Memory: f.memory << 20, SecureBoot: f.secureBoot, OldFirmware: f.oldFirmware}
+
+	b := measure.Boot{
+		Kind:        kind,
+		Cmdline:     f.cmdline,
+		Memory:      f.memory << 20, // MiB to bytes
+		SecureBoot:  f.secureBoot,
+		OldFirmware: f.oldFirmware,
+	}
 	initrd, done, err := f.openInitrd(s)
 	if err != nil {
 		return nil, err
@@ -247,23 +290,26 @@ func (f *flags) boot(s *cli.Streams, image string) (*measure.Log, error) {
 	defer kernel.close()
 	b.KernelFile = kernel.content
 	if f.disk != "" {
-		if b.Disk, err = s.ReadStart(f.disk, measure.DiskStart); err != nil {
+		b.Disk, err = s.ReadStart(f.disk, measure.DiskStart)
+		if err != nil {
 			return nil, err
 		}
 	}
+
 	l, err := b.Log()
 	if errors.Is(err, measure.ErrImage) || errors.Is(err, measure.ErrBoot) {
-		return nil, refused(image, kernel.start, files.Program, err)
+		return nil, describeParseError(image, kernel.start, files.Program, err)
 	}
 	return l, f.diskError(b.Disk, err)
 }
 
-func (v *view) add(name string, value []byte) {
+func (v *view) addRegister(name string, value []byte) {
 	v.Registers = append(v.Registers, register{Name: name, Value: hex.EncodeToString(value)})
 }
 
-// name finds the constraint of the tokens, and the lines for a policy.
-func (v *view) name(tokens []string) {
+// setConstraint sets the constraint that consists of the tokens, with its weaknesses and the matching policy entry. If the
+// tokens do not form a valid constraint, it records why.
+func (v *view) setConstraint(tokens []string) {
 	c, err := policy.ParseConstraint(strings.Join(tokens, " "))
 	if err != nil {
 		v.Unnamed = err.Error()

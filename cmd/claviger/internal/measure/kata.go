@@ -5,7 +5,7 @@ import (
 	"strings"
 )
 
-// kataCPU is the model with which both of Kata's runtimes start every SEV-SNP guest. It is part of the launch measurement.
+// kataCPU is the CPU model that both of Kata's runtimes use for every SEV-SNP guest. It is part of the launch measurement.
 const kataCPU = "EPYC-v4"
 
 const (
@@ -17,7 +17,7 @@ const (
 // kernelParameter matches one parameter of a kernel command line, in which double quotes protect spaces.
 var kernelParameter = regexp.MustCompile(`(?:[^\s"]|"[^"]*")+`)
 
-// warnOfKata adds what the measurements of a pod's guest cannot rule out.
+// warnOfKata adds warnings about attacks on a pod that the measurements of its guest cannot rule out.
 func (f *flags) warnOfKata(v *view) {
 	if v.Warning == "" {
 		v.Warning = podWarning
@@ -30,7 +30,8 @@ func (f *flags) warnOfKata(v *view) {
 	v.Weak = append(v.Weak, kataCommandLineWeaknesses(f.cmdline, f.initrd != "")...)
 }
 
-// kataCommandLineWeaknesses names the known settings with which the host controls a Kata guest. An empty result does not prove the opposite.
+// kataCommandLineWeaknesses describes the known kernel parameters that let the host control a Kata guest. An empty result does
+// not prove that the guest is safe.
 func kataCommandLineWeaknesses(cmdline string, hasInitrd bool) (found []string) {
 	var root, mapperTable string
 	for _, parameter := range kernelParameter.FindAllString(cmdline, -1) {
@@ -46,12 +47,14 @@ func kataCommandLineWeaknesses(cmdline string, hasInitrd bool) (found []string) 
 		case name == "agent.guest_components_procs" && value == "none":
 			found = append(found, "with agent.guest_components_procs=none, nothing compares the init data with its hash. Remove that parameter")
 		case isExtensionHash && value == "":
-			found = append(found, name+" has no dm-verity hash, so the host can replace that extension image. Configure its hash, or use a guest image without extensions")
+			found = append(found,
+				name+" has no dm-verity hash, so the host can replace that extension image. Configure its hash, or use a guest image without extensions")
 		}
 	}
 	hasVerityRoot := strings.HasPrefix(root, "/dev/dm-") && strings.Contains(mapperTable, " verity ")
 	if root != "" && !hasVerityRoot && !hasInitrd {
-		found = append(found, "root= names a device without a dm-verity table, so the host can replace the guest's root file system. Configure the image's dm-verity hash, or boot an initrd")
+		found = append(found,
+			"root= names a device without a dm-verity table, so the host can replace the guest's root file system. Configure the image's dm-verity hash, or boot an initrd")
 	}
 	return found
 }

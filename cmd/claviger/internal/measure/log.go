@@ -14,57 +14,64 @@ import (
 	"github.com/claviger/claviger/cmd/internal/userinput"
 )
 
-// replay reads the log, and explains what differs.
-func (f *flags) replay(s *cli.Streams, image string) (*view, error) {
+// machineKinds maps the kind of measurement registers in an event log to the kind of machine.
+var machineKinds = map[measure.Kind]string{measure.PCR: azure, measure.RTMR: tdx, measure.NitroPCR: nitro}
+
+// replayLog replays the event log given by --log, and explains each register that differs from its expected value.
+func (f *flags) replayLog(s *cli.Streams, image string) (*view, error) {
 	l, err := f.readLog(s, f.log)
 	if err != nil {
 		return nil, err
 	}
-	kind := map[measure.Kind]string{measure.PCR: azure, measure.RTMR: tdx, measure.NitroPCR: nitro}[l.Kind]
+	kind := machineKinds[l.Kind]
 	if f.kind != "" && f.kind != kind {
 		return nil, cli.Usagef("--kind %s: the log records %ss, so its kind is %s", f.kind, l.Kind, kind)
 	}
 	f.kind = kind
+
 	var good *measure.Log
 	switch {
-	case f.files(image):
-		if good, err = f.boot(s, image); err != nil {
-			return nil, err
-		}
+	case f.hasBootFiles(image):
+		good, err = f.predictLog(s, image)
 	case f.goodLog != "":
-		if good, err = f.readLog(s, f.goodLog); err != nil {
-			return nil, err
-		}
+		good, err = f.readLog(s, f.goodLog)
 	}
-	want, err := f.expected(s, l.Kind)
 	if err != nil {
 		return nil, err
 	}
-	differences, err := explain(l, want, good)
+	want, err := f.expectedRegisters(s, l.Kind)
 	if err != nil {
 		return nil, err
 	}
-	v := answer(l, differences, f.events)
+
+	differences, err := findDifferences(l, want, good)
+	if err != nil {
+		return nil, err
+	}
+	v := newView(l, differences, f.events)
 	if f.constraint != "" {
 		v.Unchecked = append(v.Unchecked, fmt.Sprintf("all of --constraint but its %ss; 'claviger quote verify' checks the rest", l.Kind))
 	}
 	return v, nil
 }
 
-// explain compares the log with the wanted registers and with the good log. Each may be nil.
-func explain(l *measure.Log, want map[int][]byte, good *measure.Log) ([]measure.Difference, error) {
+// findDifferences compares a log with the expected register values and with a known-good log. Either of those may be nil.
+func findDifferences(l *measure.Log, want map[int][]byte, good *measure.Log) ([]measure.Difference, error) {
 	differences, err := l.Explain(want, good)
 	if err != nil || want == nil || good == nil {
 		return differences, err
 	}
-	// A log agrees with the evidence of its own machine. That does not make it agree with the image.
+
+	// A log always matches the evidence of its own machine, but it may still differ from the image. So also compare it with
+	// the good log alone.
 	more, err := l.Explain(nil, good)
 	for _, d := range more {
-		switch i := slices.IndexFunc(differences, func(other measure.Difference) bool { return other.Register == d.Register }); {
+		i := slices.IndexFunc(differences, func(other measure.Difference) bool { return other.Register == d.Register })
+		switch {
 		case i < 0:
 			differences = append(differences, d)
 		case differences[i].Phase != "" && d.Phase == "":
-			differences[i] = d
+			differences[i] = d // a real difference replaces one that a later boot phase explains
 		}
 	}
 	return differences, err
@@ -80,12 +87,11 @@ func (f *flags) readLog(s *cli.Streams, name string) (*measure.Log, error) {
 		parse = measure.ParseNitroLog
 	}
 	l, err := parse(raw)
-	switch {
-	case err == nil:
-	case files.IsText(raw) && files.KindOf(raw) == "":
-		return nil, fmt.Errorf("%s: it is text, as tpm2_eventlog prints it. Give the binary log", name)
-	default:
-		return nil, refused(name, raw, files.EventLog, err)
+	if err != nil {
+		if files.IsText(raw) && files.KindOf(raw) == "" {
+			return nil, fmt.Errorf("%s: it is text, as tpm2_eventlog prints it. Give the binary log", name)
+		}
+		return nil, describeParseError(name, raw, files.EventLog, err)
 	}
 	return l, nil
 }
@@ -102,8 +108,8 @@ func readEvidence(s *cli.Streams, name string) (*attest.Quote, error) {
 	return q, nil
 }
 
-// expected are the registers of the evidence or constraint, if there is one.
-func (f *flags) expected(s *cli.Streams, kind measure.Kind) (want map[int][]byte, err error) {
+// expectedRegisters returns the register values from --evidence or --constraint, or nil if neither is given.
+func (f *flags) expectedRegisters(s *cli.Streams, kind measure.Kind) (want map[int][]byte, err error) {
 	switch {
 	case f.evidence != "" && f.constraint != "":
 		return nil, cli.Usagef("give either --evidence or --constraint")
@@ -112,13 +118,13 @@ func (f *flags) expected(s *cli.Streams, kind measure.Kind) (want map[int][]byte
 		if err != nil {
 			return nil, err
 		}
-		want = quoted(q, kind)
+		want = registersOfEvidence(q, kind)
 	case f.constraint != "":
 		c, err := userinput.ParseConstraint("--constraint", f.constraint)
 		if err != nil {
 			return nil, err
 		}
-		want = named(c.String(), kind)
+		want = registersOfConstraint(c.String(), kind)
 	default:
 		return nil, nil
 	}
@@ -128,38 +134,47 @@ func (f *flags) expected(s *cli.Streams, kind measure.Kind) (want map[int][]byte
 	return want, nil
 }
 
-// quoted are the registers that the firmware and the kernel extend.
-func quoted(q *attest.Quote, kind measure.Kind) map[int][]byte {
+// registersOfEvidence returns the evidence's values for the registers of one kind that the firmware and the kernel extend.
+func registersOfEvidence(q *attest.Quote, kind measure.Kind) map[int][]byte {
 	want := make(map[int][]byte)
-	if _, pcrs := q.Azure(); kind == measure.PCR {
+	switch kind {
+	case measure.PCR:
+		_, pcrs := q.Azure()
 		for _, n := range attest.AzureBootPCRs() {
 			if value, ok := pcrs[n]; ok {
 				want[n] = value
 			}
 		}
-	} else if d := q.Nitro(); kind == measure.NitroPCR && d != nil && d.TPM {
-		for _, n := range attest.NitroTPMPCRs() {
-			if value, ok := d.PCRs[n]; ok {
-				want[n] = value
+	case measure.NitroPCR:
+		if d := q.Nitro(); d != nil && d.TPM {
+			for _, n := range attest.NitroTPMPCRs() {
+				if value, ok := d.PCRs[n]; ok {
+					want[n] = value
+				}
 			}
 		}
-	} else if kind == measure.RTMR && q.TDX() != nil {
-		for n := range q.TDX().Body.RTMR {
-			want[n] = q.TDX().Body.RTMR[n][:]
+	case measure.RTMR:
+		if td := q.TDX(); td != nil {
+			for n := range td.Body.RTMR {
+				want[n] = td.Body.RTMR[n][:]
+			}
 		}
 	}
 	return want
 }
 
-// named are the registers that a constraint names.
-func named(constraint string, kind measure.Kind) map[int][]byte {
-	const mostRegisters = 24
+// registersOfConstraint returns the values that a constraint pins for registers of one kind.
+func registersOfConstraint(constraint string, kind measure.Kind) map[int][]byte {
+	const maxRegisters = 24
 	want := make(map[int][]byte)
 	for token := range strings.FieldsSeq(constraint) {
 		name, value, _ := strings.Cut(token, ":")
 		raw, err := hex.DecodeString(value)
-		for n := range mostRegisters {
-			if err == nil && name == tokenName(kind, n) {
+		if err != nil {
+			continue
+		}
+		for n := range maxRegisters {
+			if name == tokenName(kind, n) {
 				want[n] = raw
 			}
 		}
@@ -167,7 +182,7 @@ func named(constraint string, kind measure.Kind) map[int][]byte {
 	return want
 }
 
-// tokenName is the name of a register in a constraint.
+// tokenName returns the name that a register has in a constraint.
 func tokenName(kind measure.Kind, n int) string {
 	switch {
 	case kind != measure.NitroPCR:
@@ -178,39 +193,42 @@ func tokenName(kind measure.Kind, n int) string {
 	return fmt.Sprintf("NITROTPM_PCR%d", n)
 }
 
-// answer puts registers and differences together.
-func answer(l *measure.Log, differences []measure.Difference, events bool) *view {
+// newView returns a view of the registers of a log, with their differences. If events is true, it lists their events too.
+func newView(l *measure.Log, differences []measure.Difference, events bool) *view {
 	v := &view{Unchecked: l.Unchecked}
 	values := l.Replay()
 	for _, d := range differences {
 		values[d.Register] = d.Got
 	}
 	for _, n := range slices.Sorted(maps.Keys(values)) {
-		r := showRegister(l, n, values[n], events)
+		r := describeRegister(l, n, values[n], events)
 		if i := slices.IndexFunc(differences, func(d measure.Difference) bool { return d.Register == n }); i >= 0 {
 			d := differences[i]
-			r.Expected, r.Reason, r.Later = hex.EncodeToString(d.Want), d.Reason, d.Phase != ""
-			r.Event, r.Instead = shown(d.Event), shown(d.Instead)
+			r.Expected = hex.EncodeToString(d.Want)
+			r.Reason = d.Reason
+			r.Later = d.Phase != ""
+			r.Event = describeEvent(d.Event)
+			r.Instead = describeEvent(d.Instead)
 		}
 		v.Registers = append(v.Registers, r)
 	}
 	return v
 }
 
-func showRegister(l *measure.Log, n int, value []byte, events bool) register {
+func describeRegister(l *measure.Log, n int, value []byte, events bool) register {
 	r := register{Name: fmt.Sprint("PCR", n), Value: hex.EncodeToString(value)}
 	if l.Kind == measure.RTMR {
 		r.Name = fmt.Sprint("RTMR", n)
 	}
 	for _, e := range l.Events {
 		if events && e.Digest != nil && e.Register == n {
-			r.Events = append(r.Events, *shown(&e))
+			r.Events = append(r.Events, *describeEvent(&e))
 		}
 	}
 	return r
 }
 
-func shown(e *measure.Event) *event {
+func describeEvent(e *measure.Event) *event {
 	if e == nil {
 		return nil
 	}

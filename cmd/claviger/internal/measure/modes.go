@@ -11,8 +11,30 @@ import (
 	"github.com/claviger/claviger/cmd/internal/cli"
 )
 
-// check refuses flags that would change nothing. Their user would take the answer for one that has them.
-func (f *flags) check(cmd *cobra.Command, image string) (err error) {
+// checkCombination refuses invalid combinations of flags. It also refuses a flag that would have no effect, because the user
+// would wrongly believe that the result takes it into account.
+func (f *flags) checkCombination(cmd *cobra.Command, image string) error {
+	if err := f.checkValuesAndConflicts(image); err != nil {
+		return err
+	}
+	if f.log == "" {
+		if err := f.checkWithoutLog(image); err != nil {
+			return err
+		}
+	}
+
+	var err error
+	uses := f.conditionalFlags(image)
+	cmd.Flags().Visit(func(flag *pflag.Flag) {
+		if u, ok := uses[flag.Name]; ok && !u.applies && err == nil {
+			err = cli.Usagef("--%s has no effect here: it requires %s", flag.Name, u.requires)
+		}
+	})
+	return err
+}
+
+// checkValuesAndConflicts refuses unknown values, and flags that exclude each other.
+func (f *flags) checkValuesAndConflicts(image string) error {
 	switch {
 	case f.kind == "nitro":
 		return cli.Usagef("--kind nitro: this command does not measure Nitro Enclaves; 'nitro-cli describe-eif --eif-path FILE' prints their measurements. For an EC2 instance, use nitro-tpm")
@@ -20,45 +42,52 @@ func (f *flags) check(cmd *cobra.Command, image string) (err error) {
 		return cli.Usagef("--kind %s: use tdx, snp, azure or nitro-tpm", f.kind)
 	case f.phase != "none" && !slices.Contains(measure.Phases(), f.phase):
 		return cli.Usagef("--phase %s: use %s or none", f.phase, strings.Join(measure.Phases(), ", "))
-	case f.files(image) && f.goodLog != "":
+	case f.hasBootFiles(image) && f.goodLog != "":
 		return cli.Usagef("give either an image or --good-log")
 	case image != "" && f.partitions != nil:
 		return cli.Usagef("give either an image or --partition")
 	case f.givenRTMR0 != "" && f.machineLog != "":
 		return cli.Usagef("give either --rtmr0 or --machine-log")
-	case f.log == "" && (f.goodLog != "" || f.constraint != "" || (f.evidence != "" && f.kind != azure)):
+	}
+	return nil
+}
+
+// checkWithoutLog checks that a command line without --log has the inputs that a prediction needs.
+func (f *flags) checkWithoutLog(image string) error {
+	// For Azure, --evidence is also an input of the prediction.
+	comparesEvidence := f.evidence != "" && f.kind != azure
+	hasFiles := f.hasBootFiles(image) || f.firmware != ""
+	switch {
+	case f.goodLog != "" || f.constraint != "" || comparesEvidence:
 		return cli.Usagef("--log is missing: the event log of the machine that differs")
-	case f.initData != "" && !f.files(image) && f.firmware == "" && f.machineLog == "": // the hash alone needs no kind
-	case f.log == "" && !f.files(image) && f.firmware == "":
+	case f.initData != "" && !hasFiles && f.machineLog == "":
+		return nil // only the hash of the init data is wanted, which needs no --kind
+	case !hasFiles:
 		return cli.Usagef("name an image, --firmware or --log")
-	case f.log == "" && f.kind == "":
+	case f.kind == "":
 		return cli.Usagef("--kind is missing: tdx, snp, azure or nitro-tpm")
 	}
-	uses := f.uses(image)
-	cmd.Flags().Visit(func(flag *pflag.Flag) {
-		if u, ok := uses[flag.Name]; ok && !u.used && err == nil {
-			err = cli.Usagef("--%s has no effect here: it requires %s", flag.Name, u.with)
-		}
-	})
-	return err
+	return nil
 }
 
-// use says whether the command line uses a flag, and which command lines do.
-type use struct {
-	used bool
-	with string
+// flagUse says whether a flag has an effect on the current command line.
+type flagUse struct {
+	applies  bool
+	requires string // what the flag needs to have an effect, for the error message
 }
 
-// uses lists the flags that only some command lines use.
-func (f *flags) uses(image string) map[string]use {
-	computes := func(kind string) bool { return f.log == "" && f.kind == kind && (f.files(image) || f.firmware != "") }
-	boots := f.files(image) && f.kind != snp
+// conditionalFlags returns the flags that have an effect only on some command lines, by name.
+func (f *flags) conditionalFlags(image string) map[string]flagUse {
+	computes := func(kind string) bool {
+		return f.log == "" && f.kind == kind && (f.hasBootFiles(image) || f.firmware != "")
+	}
+	boots := f.hasBootFiles(image) && f.kind != snp
 	rtmr0 := computes(tdx) && f.machineLog != ""
-	kernel := use{image != "", "IMAGE; with --partition, GRUB's configuration decides"}
-	boot := use{boots, "IMAGE or --partition, for tdx, azure and nitro-tpm"}
-	launch := use{computes(snp), "--kind snp, without --log"}
-	machine := use{rtmr0, "--machine-log and --kind tdx, without --log"}
-	return map[string]use{
+	kernel := flagUse{image != "", "IMAGE; with --partition, GRUB's configuration decides"}
+	boot := flagUse{boots, "IMAGE or --partition, for tdx, azure and nitro-tpm"}
+	launch := flagUse{computes(snp), "--kind snp, without --log"}
+	machine := flagUse{rtmr0, "--machine-log and --kind tdx, without --log"}
+	return map[string]flagUse{
 		"firmware":       {computes(tdx) || computes(snp), "--kind tdx or snp, without --log"},
 		"init-data":      {f.log == "" && f.kind != azure && f.kind != nitro, "--kind tdx or snp, without --log"},
 		"initrd":         kernel,
@@ -77,7 +106,7 @@ func (f *flags) uses(image string) map[string]use {
 		"cpus":           launch,
 		"features":       launch,
 		"hypervisor":     launch,
-		"cpu":            {launch.used && f.hypervisor == string(measure.QEMU), "--kind snp and --hypervisor qemu, without --log"},
+		"cpu":            {launch.applies && f.hypervisor == string(measure.QEMU), "--kind snp and --hypervisor qemu, without --log"},
 		"phase":          {(computes(azure) || computes(nitro)) && (image != "" || f.phase == "none"), "IMAGE and --kind azure or nitro-tpm, without --log"},
 		"events":         {f.log != "" || boots || rtmr0, "registers that have events: RTMRs and PCRs"},
 	}

@@ -7,7 +7,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/cli"
 )
 
-// podKernelParameter enables the API that gives evidence to containers, so a guest that has it runs pods.
+// podKernelParameter enables the API that provides evidence to containers. It therefore identifies the guest of a pod.
 const podKernelParameter = "agent.guest_components_rest_api"
 
 // computePodGuest measures the guest of a pod whose init data is unknown. It returns no constraint, because that would allow every pod.
@@ -24,12 +24,12 @@ func (f *flags) computePodGuest(s *cli.Streams, image string) (*view, error) {
 	return v, nil
 }
 
-// computeKataGuest is compute with Kata's defaults.
+// computeKataGuest is computeFromFiles with Kata's defaults.
 func (f *flags) computeKataGuest(s *cli.Streams, image string) (*view, error) {
 	if !f.cpuGiven {
 		f.cpu = kataCPU
 	}
-	return f.compute(s, image)
+	return f.computeFromFiles(s, image)
 }
 
 func (v *view) dropConstraint() {
@@ -44,27 +44,32 @@ func (f *flags) computePod(s *cli.Streams, image string) (*view, error) {
 	if err != nil {
 		return nil, err
 	}
-	v := &view{Unnamed: "it also needs the guest's measurements. Pass --kind, --firmware and the kernel, or append MRCONFIGID:<hash> (TDX) or HOSTDATA:<hash> (SEV-SNP) to the guest's constraint"}
-	if f.files(image) || f.firmware != "" {
-		if v, err = f.computeKataGuest(s, image); err != nil {
+	v := &view{
+		Unnamed: "it also needs the guest's measurements. Pass --kind, --firmware and the kernel, or append MRCONFIGID:<hash> (TDX) or HOSTDATA:<hash> (SEV-SNP) to the guest's constraint",
+	}
+	if f.hasBootFiles(image) || f.firmware != "" {
+		v, err = f.computeKataGuest(s, image)
+		if err != nil {
 			return nil, err
 		}
 		v.Unchecked = append(v.Unchecked, "the measurements have not been compared with those of a real Kata guest")
 	}
 	v.Unchecked = append(v.Unchecked, "the guest image must contain the attestation agent, and its built-in agent policy must deny all requests. "+
 		"Otherwise the host can claim this hash for its own containers")
+
+	// Without --kind, show the hash for both TEEs.
 	var token string
 	if f.kind != snp {
-		v.add("MRCONFIGID", digest[:])
+		v.addRegister("MRCONFIGID", digest[:])
 		token = fmt.Sprintf("MRCONFIGID:%x", digest)
 	}
 	if f.kind != tdx {
-		v.add("HOST_DATA", digest[:32])
+		v.addRegister("HOST_DATA", digest[:32])
 		token = fmt.Sprintf("HOSTDATA:%x", digest[:32])
 	}
 	if guest := v.Constraint; guest != "" {
 		v.dropConstraint() // without the hash, it would allow every pod
-		v.name([]string{guest, token})
+		v.setConstraint([]string{guest, token})
 	}
 	f.warnOfKata(v)
 	return v, nil

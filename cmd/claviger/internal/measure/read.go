@@ -20,26 +20,34 @@ func readFile(s *cli.Streams, name, what string, limit int64) ([]byte, error) {
 	return s.ReadFile(name, limit)
 }
 
-// refuseDisk refuses a disk or an enclave image by its first bytes, because it is the large file that lies beside the right one.
+// refuseDisk returns an error if a file begins like a disk or an enclave image. Such a file often lies next to the intended
+// one, and is too large to read whole. Pipes are not checked, because they can be read only once.
 func refuseDisk(s *cli.Streams, name, what string) error {
-	if info, err := os.Stat(name); err != nil || (!info.Mode().IsRegular() && info.Mode().Type() != os.ModeDevice) {
+	info, err := os.Stat(name)
+	if err != nil {
+		return nil // the caller reports this when it opens the file
+	}
+	if !info.Mode().IsRegular() && info.Mode().Type() != os.ModeDevice {
 		return nil
 	}
 	start, err := s.ReadStart(name, measure.DiskStart)
-	if kind := files.KindOf(start); err == nil && (kind.IsDisk() || kind == files.EIF) {
+	if err != nil {
+		return err
+	}
+	if kind := files.KindOf(start); kind.IsDisk() || kind == files.EIF {
 		return cli.Usagef("%s is not a valid %s: it is %s", name, what, kind)
 	}
-	return err
+	return nil
 }
 
-// imageFile is a kernel or a unified kernel image that stays on a disk.
+// imageFile is an open kernel or unified kernel image. It is read on demand, and not loaded into memory.
 type imageFile struct {
 	content *io.SectionReader
-	start   []byte
+	start   []byte // the first bytes, to recognise a file of another kind
 	close   func()
 }
 
-// openImage opens an image. Its parts are not read in their order, so a pipe goes into a temporary file first.
+// openImage opens an image for random access. Input from a pipe is first copied to a temporary file, unless it is small.
 func openImage(s *cli.Streams, name, what string) (*imageFile, error) {
 	if err := refuseDisk(s, name, what); err != nil {
 		return nil, err
@@ -53,35 +61,52 @@ func openImage(s *cli.Streams, name, what string) (*imageFile, error) {
 	if err != nil {
 		return nil, fmt.Errorf("read %s: %w", name, err)
 	}
+
 	if len(start) < measure.DiskStart {
-		return &imageFile{io.NewSectionReader(bytes.NewReader(start), 0, int64(len(start))), start, func() {}}, nil
+		// start already holds the whole file.
+		content := io.NewSectionReader(bytes.NewReader(start), 0, int64(len(start)))
+		return &imageFile{content: content, start: start, close: func() {}}, nil
 	}
 	if size > 0 {
 		f, err := os.Open(name)
 		if err != nil {
 			return nil, err
 		}
-		return &imageFile{io.NewSectionReader(f, 0, size), start, func() { f.Close() }}, nil
+		return &imageFile{content: io.NewSectionReader(f, 0, size), start: start, close: func() { f.Close() }}, nil
 	}
+	return spoolImage(name, start, in)
+}
+
+// spoolImage copies an image from a pipe to a temporary file. start holds the bytes that were read before rest.
+func spoolImage(name string, start []byte, rest io.Reader) (*imageFile, error) {
 	f, err := os.CreateTemp("", "claviger-image-")
 	if err != nil {
 		return nil, fmt.Errorf("an image from a pipe needs a temporary file; set TMPDIR, or name a file: %w", err)
 	}
-	done := func() { f.Close() }
-	if os.Remove(f.Name()) != nil { // Windows removes no open file
-		done = func() { f.Close(); os.Remove(f.Name()) }
+	// Remove the file at once if possible. Windows cannot remove an open file.
+	removed := os.Remove(f.Name()) == nil
+	done := func() {
+		f.Close()
+		if !removed {
+			os.Remove(f.Name())
+		}
 	}
-	if size, err = io.Copy(f, io.MultiReader(bytes.NewReader(start), in)); err != nil {
+
+	size, err := io.Copy(f, io.MultiReader(bytes.NewReader(start), rest))
+	if err != nil {
 		done()
 		return nil, fmt.Errorf("%s: %w", name, err)
 	}
-	return &imageFile{io.NewSectionReader(f, 0, size), start, done}, nil
+	return &imageFile{content: io.NewSectionReader(f, 0, size), start: start, close: done}, nil
 }
 
-// refused is the error of a parser, with the name of the file. A file of another kind is named for what it is.
-func refused(name string, raw []byte, want files.Kind, err error) error {
-	switch kind := files.KindOf(raw); {
-	case want == files.EventLog && kind != "" && kind != want: // the parser's guess would mislead
+// describeParseError adds the file name to a parser's error. If the file is recognisably of another kind than want, the error
+// says what it is.
+func describeParseError(name string, raw []byte, want files.Kind, err error) error {
+	kind := files.KindOf(raw)
+	switch {
+	case want == files.EventLog && kind != "" && kind != want:
+		// Drop the log parser's own diagnosis, which would be misleading.
 		return fmt.Errorf("%s: %w: it is %s", name, measure.ErrLogFormat, kind)
 	case kind != "" && kind != want:
 		return fmt.Errorf("%s: %w: it is %s", name, err, kind)
@@ -91,7 +116,7 @@ func refused(name string, raw []byte, want files.Kind, err error) error {
 	return fmt.Errorf("%s: %w", name, err)
 }
 
-// openInitrd returns the initial file system as a stream, or nil if there is none. It only has to be hashed.
+// openInitrd returns the initrd as a stream, or nil if there is none. A stream suffices, because the initrd is only hashed.
 func (f *flags) openInitrd(s *cli.Streams) (_ io.Reader, done func(), err error) {
 	if f.initrd == "" {
 		return nil, func() {}, nil
@@ -103,10 +128,10 @@ func (f *flags) openInitrd(s *cli.Streams) (_ io.Reader, done func(), err error)
 	return in, func() { in.Close() }, nil
 }
 
-// diskError names the disk in an error about it.
+// diskError adds the name of the --disk file to an error about the disk. Other errors are returned unchanged.
 func (f *flags) diskError(disk []byte, err error) error {
 	if errors.Is(err, measure.ErrDisk) {
-		return refused("--disk "+f.disk, disk, files.RawDisk, err)
+		return describeParseError("--disk "+f.disk, disk, files.RawDisk, err)
 	}
 	return err
 }
