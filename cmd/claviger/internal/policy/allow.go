@@ -28,12 +28,12 @@ Compare the measurements with a build that you trust. Other builds stay allowed 
   claviger policy allow acme/orders C:4fe6… --cluster cluster.json --key ~/.ssh/id_ed25519`,
 		Args: cobra.MinimumNArgs(2),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			build, err := buildOf(s, "BUILD", strings.Join(args[1:], " "))
+			build, err := parseBuild(s, "BUILD", strings.Join(args[1:], " "))
 			if err != nil {
 				return err
 			}
 			return f.Run(cmd, s, func(ctx context.Context, v *connect.View) (*govern.Statement, []string, error) {
-				return f.allow(ctx, v, args[0], build)
+				return f.draftAllow(ctx, v, args[0], build)
 			})
 		},
 	}
@@ -41,48 +41,61 @@ Compare the measurements with a build that you trust. Other builds stay allowed 
 	return cmd
 }
 
-// buildOf reads the measurements of one build.
-func buildOf(s *cli.Streams, where, text string) (a govern.Alternative, err error) {
-	if len(text) >= 64 && strings.Trim(text, "0123456789abcdefABCDEF") == "" {
-		return a, cli.Usagef("%s is a measurement without a prefix, such as C: for an SGX enclave; use the whole constraint that 'claviger here' or 'claviger measure' prints", where)
+// parseBuild parses the measurements of one build, and prints warnings about them. where names the argument in messages.
+func parseBuild(s *cli.Streams, where, text string) (a govern.Alternative, err error) {
+	isBareHash := len(text) >= 64 && strings.Trim(text, "0123456789abcdefABCDEF") == ""
+	if isBareHash {
+		return a, cli.Usagef(
+			"%s is a measurement without a prefix, such as C: for an SGX enclave; use the whole constraint that 'claviger here' or 'claviger measure' prints",
+			where)
 	}
 	c, err := userinput.ParseConstraint(where, text)
 	if err != nil {
 		return a, err
 	}
-	if a, err = govern.AlternativeOf(c); err != nil {
-		return a, cli.Usagef("%.80q does not identify exactly one build: use the measurements from its log or from 'claviger here', such as C:<mrenclave>. For other rules, use 'claviger policy propose'", text)
+	a, err = govern.AlternativeOf(c)
+	if err != nil {
+		return a, cli.Usagef(
+			"%.80q does not identify exactly one build: use the measurements from its log or from 'claviger here', such as C:<mrenclave>. For other rules, use 'claviger policy propose'",
+			text)
 	}
 	if a.SNP != nil && a.SNP.Processors == nil {
 		a.SNP.Processors = []string{"genoa", "turin"}
-		fmt.Fprintf(s.Err, "%s names no processor, so the policy accepts Genoa and Turin, and NOT Milan. %s To accept it, add AMDCPU:milan.\n", where, MilanTrust)
+		fmt.Fprintf(s.Err, "%s names no processor, so the policy accepts Genoa and Turin, and NOT Milan. %s To accept it, add AMDCPU:milan.\n",
+			where, MilanTrust)
 	}
 	warnIfWeak(s, where, a)
 	return a, nil
 }
 
-// allow is the policy in force with one more build.
-func (f *StepFlags) allow(ctx context.Context, v *connect.View, which string, build govern.Alternative) (*govern.Statement, []string, error) {
-	return f.allowMore(ctx, v, which, func(*govern.Document) ([]govern.Alternative, error) { return []govern.Alternative{build}, nil })
+// buildChooser returns a list of builds for a policy, given its current document.
+type buildChooser func(current *govern.Document) ([]govern.Alternative, error)
+
+// draftAllow drafts a change that adds one build to the current policy. which is the policy's name or id.
+func (f *StepFlags) draftAllow(ctx context.Context, v *connect.View, which string, build govern.Alternative) (*govern.Statement, []string, error) {
+	return f.draftAllowMore(ctx, v, which, func(*govern.Document) ([]govern.Alternative, error) {
+		return []govern.Alternative{build}, nil
+	})
 }
 
-// allowMore is the policy in force with the builds that choose returns for it.
-func (f *StepFlags) allowMore(ctx context.Context, v *connect.View, which string, choose func(*govern.Document) ([]govern.Alternative, error)) (*govern.Statement, []string, error) {
-	return f.changeAllowed(ctx, v, which, func(old *govern.Document) ([]govern.Alternative, error) {
+// draftAllowMore drafts a change that adds the builds that choose returns to the current policy.
+func (f *StepFlags) draftAllowMore(ctx context.Context, v *connect.View, which string, choose buildChooser) (*govern.Statement, []string, error) {
+	return f.draftBuildChange(ctx, v, which, func(old *govern.Document) ([]govern.Alternative, error) {
 		builds, err := choose(old)
 		return slices.Concat(old.Allow, builds), err
 	})
 }
 
-// changeAllowed drafts a change of the current policy that replaces its list of builds with the one that choose returns.
-func (f *StepFlags) changeAllowed(ctx context.Context, v *connect.View, which string, choose func(*govern.Document) ([]govern.Alternative, error)) (*govern.Statement, []string, error) {
+// draftBuildChange drafts a change of the current policy that replaces its list of builds with the one that choose returns.
+func (f *StepFlags) draftBuildChange(ctx context.Context, v *connect.View, which string, choose buildChooser) (*govern.Statement, []string, error) {
 	p, events, err := Inspect(ctx, v, which)
 	if err != nil {
 		return nil, nil, err
 	}
 	old := govern.InForce(events)
 	d := *old
-	if d.Allow, err = choose(old); err != nil {
+	d.Allow, err = choose(old)
+	if err != nil {
 		return nil, nil, err
 	}
 	if err := d.Check(); err != nil {
@@ -91,10 +104,11 @@ func (f *StepFlags) changeAllowed(ctx context.Context, v *connect.View, which st
 	if _, err := d.Follow(old, nil); err != nil {
 		return nil, nil, err
 	}
+
 	st, err := f.Following(govern.Change, &p)
 	if err != nil {
 		return nil, nil, err
 	}
 	st.Document = &d
-	return st, append(govern.Differences(old, &d), remarks(old, &d, v.Now.Level)...), nil
+	return st, append(govern.Differences(old, &d), documentRemarks(old, &d, v.Now.Level)...), nil
 }

@@ -18,15 +18,15 @@ import (
 	"github.com/claviger/claviger/kds/state"
 )
 
-// documentView is a policy in words.
+// documentView is the output of 'claviger policy check' and 'claviger policy diff'.
 type documentView struct {
 	Policy  string           `json:"policy"`
 	Says    []string         `json:"says"`
-	Verdict *quote.Verdict   `json:"verdict,omitempty"` // on a quote
+	Verdict *quote.Verdict   `json:"verdict,omitempty"` // set if a quote was given
 	Text    *govern.Document `json:"document,omitempty"`
 }
 
-func (v *documentView) write(w io.Writer) {
+func (v *documentView) writeText(w io.Writer) {
 	table := cli.Rows{W: w}
 	table.Add("policy", "%s", v.Policy)
 	for _, line := range v.Says {
@@ -49,20 +49,23 @@ and a remedy. AWS attestation documents need no collateral.`,
   claviger policy check orders.yaml --quote quote.bin --collateral-dir collateral`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if err := cli.Unused(cmd, "without --quote", "bundle", "collateral-dir", "at", "root"); err != nil && f.Files.Quote == "" {
-				return err
+			if f.Files.Quote == "" {
+				if err := cli.Unused(cmd, "without --quote", "bundle", "collateral-dir", "at", "root"); err != nil {
+					return err
+				}
 			}
 			d, err := readDocument(s, args[0])
 			if err != nil {
 				return err
 			}
-			view := &documentView{Policy: d.Policy, Says: append(d.Describe(), remarks(nil, d, state.KnownLevel())...), Text: d}
+			view := &documentView{Policy: d.Policy, Says: append(d.Describe(), documentRemarks(nil, d, state.KnownLevel())...), Text: d}
 			if f.Files.Quote != "" {
-				if view.Verdict, err = satisfies(cmd.Context(), s, &f, d); err != nil {
+				view.Verdict, err = evaluateQuote(cmd.Context(), s, &f, d)
+				if err != nil {
 					return err
 				}
 			}
-			if err := s.Print(view, view.write); err != nil {
+			if err := s.Print(view, view.writeText); err != nil {
 				return err
 			}
 			if view.Verdict != nil {
@@ -80,8 +83,9 @@ and a remedy. AWS attestation documents need no collateral.`,
 	return cmd
 }
 
-// satisfies judges the quote that the flags name by a policy.
-func satisfies(ctx context.Context, s *cli.Streams, f *quote.VerifyFlags, d *govern.Document) (*quote.Verdict, error) {
+// evaluateQuote verifies the quote that the flags name, and checks it against a policy. It returns a verdict only if the
+// evidence is genuine.
+func evaluateQuote(ctx context.Context, s *cli.Streams, f *quote.VerifyFlags, d *govern.Document) (*quote.Verdict, error) {
 	rules, err := d.Rules()
 	if err != nil {
 		return nil, err
@@ -91,9 +95,11 @@ func satisfies(ctx context.Context, s *cli.Streams, f *quote.VerifyFlags, d *gov
 		return nil, err
 	}
 	j.Admit = func(v *attest.Verified, now time.Time) error { return rules.Admit(v, now) }
+
 	at := time.Now().UTC()
 	if f.At != "" {
-		if at, err = userinput.ParseInstant(f.At); err != nil {
+		at, err = userinput.ParseInstant(f.At)
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -122,20 +128,26 @@ func policyDiffCommand(s *cli.Streams) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			floors, err := old.Follow(nil, nil)
-			if err == nil {
-				_, err = d.Follow(old, floors)
-			}
-			if err != nil {
+			if err := checkMayFollow(old, d); err != nil {
 				return fmt.Errorf("%s cannot follow %s: %w", args[1], args[0], err)
 			}
 			view := &documentView{Policy: d.Policy, Says: govern.Differences(old, d)}
 			if len(view.Says) == 0 {
 				view.Says = []string{"nothing changes"}
 			} else {
-				view.Says = append(view.Says, remarks(old, d, state.KnownLevel())...)
+				view.Says = append(view.Says, documentRemarks(old, d, state.KnownLevel())...)
 			}
-			return s.Print(view, view.write)
+			return s.Print(view, view.writeText)
 		},
 	}
+}
+
+// checkMayFollow checks that d would be a valid change of a policy whose first document is old.
+func checkMayFollow(old, d *govern.Document) error {
+	floors, err := old.Follow(nil, nil)
+	if err != nil {
+		return err
+	}
+	_, err = d.Follow(old, floors)
+	return err
 }

@@ -28,15 +28,16 @@ the firmware, so that restarted VMs are not refused.
 		Args:    cobra.ExactArgs(2),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return f.Run(cmd, s, func(ctx context.Context, v *connect.View) (*govern.Statement, []string, error) {
-				var about []string
-				st, says, err := f.allowMore(ctx, v, args[0], func(d *govern.Document) (more []govern.Alternative, err error) {
-					var added []firmware.Entry
-					if added, about, err = next.Extend(s, args[1], v.Target.World, firmwareEntries(d)); err != nil {
+				var notes []string
+				st, says, err := f.draftAllowMore(ctx, v, args[0], func(d *govern.Document) ([]govern.Alternative, error) {
+					added, endorsementNotes, err := next.Extend(s, args[1], v.Target.World, firmwareEntries(d))
+					if err != nil {
 						return nil, err
 					}
+					notes = endorsementNotes
 					return alternativesOf(added)
 				})
-				return st, append(about, says...), err
+				return st, append(notes, says...), err
 			})
 		},
 	}
@@ -45,13 +46,15 @@ the firmware, so that restarted VMs are not refused.
 	return cmd
 }
 
-// aboutFirmware names each firmware of a policy that a new build does not get. Old is nil for the first document.
-func aboutFirmware(old, d *govern.Document) (says []string) {
+// firmwareRemarks warns about each firmware of a policy with which a newly added build is not allowed. old is nil for the
+// first document.
+func firmwareRemarks(old, d *govern.Document) (says []string) {
 	if old == nil {
 		return nil
 	}
 	for _, e := range firmware.Lacking(firmwareEntries(old), firmwareEntries(d)) {
-		line := fmt.Sprintf("ATTENTION: a new build is refused on firmware %.16s…; if a VM can still get that firmware, repeat 'claviger policy firmware'", e.Firmware)
+		line := fmt.Sprintf(
+			"ATTENTION: a new build is refused on firmware %.16s…; if a VM can still get that firmware, repeat 'claviger policy firmware'", e.Firmware)
 		if !slices.Contains(says, line) {
 			says = append(says, line)
 		}
@@ -59,7 +62,8 @@ func aboutFirmware(old, d *govern.Document) (says []string) {
 	return says
 }
 
-// firmwareEntries returns the alternatives that could run on Google's firmware. Build is the alternative in JSON, without its firmware.
+// firmwareEntries returns an entry for each alternative that could run on Google's firmware. An entry's Build is the
+// alternative in JSON, without the firmware's measurement.
 func firmwareEntries(d *govern.Document) (entries []firmware.Entry) {
 	for _, a := range d.Allow {
 		var e firmware.Entry
@@ -67,22 +71,24 @@ func firmwareEntries(d *govern.Document) (entries []firmware.Entry) {
 		case a.PCRs != nil:
 			continue
 		case a.TDX != nil:
-			e, a.TDX = firmware.Entry{TEE: attest.TDX, Firmware: a.TDX.MRTD, RTMR0: a.TDX.RTMR0 != ""}, new(*a.TDX)
+			e = firmware.Entry{TEE: attest.TDX, Firmware: a.TDX.MRTD, RTMR0: a.TDX.RTMR0 != ""}
+			a.TDX = new(*a.TDX) // copy it, so that d is not modified
 			a.TDX.MRTD = ""
 		case a.SNP != nil && a.SNP.FirmwareOnly && a.SNP.Measurement != "":
-			e, a.SNP = firmware.Entry{TEE: attest.SNP, Firmware: a.SNP.Measurement}, new(*a.SNP)
+			e = firmware.Entry{TEE: attest.SNP, Firmware: a.SNP.Measurement}
+			a.SNP = new(*a.SNP)
 			a.SNP.Measurement = ""
 		default:
 			continue
 		}
-		raw, _ := json.Marshal(a) // texts and numbers
+		raw, _ := json.Marshal(a) // cannot fail for this type
 		e.Build = string(raw)
 		entries = append(entries, e)
 	}
 	return entries
 }
 
-// alternativesOf undoes firmwareEntries.
+// alternativesOf is the inverse of firmwareEntries.
 func alternativesOf(entries []firmware.Entry) ([]govern.Alternative, error) {
 	list := make([]govern.Alternative, len(entries))
 	for i, e := range entries {

@@ -11,7 +11,8 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// functionKeysIn returns the keys of function projects that a statement moves anew.
+// functionKeysIn returns the names of the function projects' keys that a statement moves to another version. A statement that
+// repeats a lost move does not count.
 func functionKeysIn(st *govern.Statement) (names []string) {
 	if st.Kind != govern.MoveHolders || st.Repeats > 0 {
 		return nil
@@ -26,9 +27,10 @@ func functionKeysIn(st *govern.Statement) (names []string) {
 	return names
 }
 
-// CheckFunctionKeys refuses to move a key of a function project, unless the move answers a report about that key or undoes an
-// earlier move. Function hosts keep copies of these keys, so a host that has one and a host that derives it would disagree. The
-// cluster has the same rule, but suspends it after a loss.
+// CheckFunctionKeys refuses to move a key of a function project to another version, unless a workload has reported that it was
+// refused that key, or the move undoes an earlier one. Function hosts keep copies of these keys, so a host with a copy and a
+// host that derives the key again would disagree. The cluster enforces the same rule, but suspends it after a recovery has
+// lost entries.
 func CheckFunctionKeys(st *govern.Statement, holders []api.PolicyHolder) error {
 	for _, name := range functionKeysIn(st) {
 		justifiesMove := func(h api.PolicyHolder) bool {
@@ -45,12 +47,13 @@ func CheckFunctionKeys(st *govern.Statement, holders []api.PolicyHolder) error {
 	return nil
 }
 
-// RefusedKeyName returns the name of the key that a holder of the kind api.HolderAsked was refused.
+// RefusedKeyName returns the name of the key that was refused to a holder of the kind api.HolderAsked.
 func RefusedKeyName(h *api.PolicyHolder) string {
 	return h.Name[:max(0, strings.LastIndexByte(h.Name, '@'))]
 }
 
-// checkFunctionKeys is CheckFunctionKeys with the holders of the cluster. Only an approver's key can read those.
+// checkFunctionKeys fetches the policy's holders and calls CheckFunctionKeys. Only an approver can read the holders, so without
+// --key it only prints a warning.
 func (f *StepFlags) checkFunctionKeys(ctx context.Context, s *cli.Streams, st *govern.Statement) error {
 	if len(functionKeysIn(st)) == 0 {
 		return nil

@@ -13,7 +13,7 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// explainRetirement says in words what the text of a retirement does.
+// explainRetirement describes the effect of a statement that retires key versions.
 func explainRetirement(st *govern.Statement) []string {
 	says := []string{fmt.Sprintf("PERMANENTLY retires key versions up to %d: data encrypted with them is lost", st.Counter)}
 	if st.LoseDataUnsafe {
@@ -63,27 +63,24 @@ func explainHandover(h *govern.Handover) []string {
 // Signs reports whether the command has a key to sign with.
 func (f *StepFlags) Signs() bool { return len(f.keys) > 0 }
 
-// Holders asks for the holders of a policy, with the first key of the flags.
+// Holders fetches the holders of a policy's keys. It signs the read request with the first --key.
 func (f *StepFlags) Holders(ctx context.Context, which string) ([]api.PolicyHolder, error) {
 	r := Reader{Streams: f.cluster.Streams, Cluster: f.cluster}
 	if f.Signs() {
 		r.Key = f.keys[0]
 	}
-	_, u, err := r.usageOf(ctx, which, nil)
+	_, u, err := r.lookUpUsage(ctx, which, nil)
 	if err != nil {
 		return nil, err
 	}
 	return u.Holders, nil
 }
 
-// effectsOnHolders asks the cluster what a retirement, a disabling or a change of a root would do now.
+// effectsOnHolders asks the cluster how a statement would affect the holders of keys, if it retires or disables key versions or
+// changes a version's root. It returns nothing for other statements.
 func effectsOnHolders(ctx context.Context, v *connect.View, st *govern.Statement) (says []string, err error) {
 	if st.Kind == govern.RotateKeys && st.Generation > 0 {
-		p, err := v.Client.Policy(ctx, st.Policy.String())
-		if root := p.RootOf(st.Counter); st.Counter <= p.Counter && root != st.Generation {
-			says = []string{fmt.Sprintf("WARNING: version %d exists with root %d, so its keys CHANGE; 'claviger key inventory %s --key YOUR_KEY' lists its holders", st.Counter, root, st.Name)}
-		}
-		return says, err
+		return effectsOfRootChange(ctx, v, st)
 	}
 	if st.Kind != govern.RetireKeys && st.Kind != govern.DisableKeys {
 		return nil, nil
@@ -99,7 +96,8 @@ func effectsOnHolders(ctx context.Context, v *connect.View, st *govern.Statement
 	inventory := "see 'claviger key inventory " + st.Name + " --key YOUR_KEY'"
 	switch {
 	case st.Kind == govern.DisableKeys:
-		return []string{fmt.Sprintf("holders that still need these keys: %d, and backups: %d; %s", r.Holders, uint64(len(r.Backups))+r.MoreBackups, inventory)}, nil
+		backups := uint64(len(r.Backups)) + r.MoreBackups
+		return []string{fmt.Sprintf("holders that still need these keys: %d, and backups: %d; %s", r.Holders, backups, inventory)}, nil
 	case r.Holders > 0 && st.GivesUpHolders():
 		says = append(says, fmt.Sprintf("holders that still need these keys: %d; %s", r.Holders, inventory))
 	case r.Holders > 0:
@@ -114,6 +112,21 @@ func effectsOnHolders(ctx context.Context, v *connect.View, st *govern.Statement
 	return append(says, fmt.Sprintf("any other backup or disk copy that uses version %d or earlier also becomes unreadable", st.Counter)), nil
 }
 
+// effectsOfRootChange warns if a rotation gives an existing key version a different root.
+func effectsOfRootChange(ctx context.Context, v *connect.View, st *govern.Statement) ([]string, error) {
+	p, err := v.Client.Policy(ctx, st.Policy.String())
+	if err != nil {
+		return nil, err
+	}
+	root := p.RootOf(st.Counter)
+	if st.Counter > p.Counter || root == st.Generation {
+		return nil, nil
+	}
+	warning := fmt.Sprintf("WARNING: version %d exists with root %d, so its keys CHANGE; 'claviger key inventory %s --key YOUR_KEY' lists its holders",
+		st.Counter, root, st.Name)
+	return []string{warning}, nil
+}
+
 // WantedText says which version a refused workload needs, and why it did not get it.
 func WantedText(w *api.Wanted) string {
 	if candidates, ambiguous := workloadkeys.ReportedCandidates(w); ambiguous {
@@ -123,14 +136,18 @@ func WantedText(w *api.Wanted) string {
 	if !w.Root.IsZero() {
 		text += fmt.Sprintf(" of root %.16s", w.Root)
 	}
-	return text + map[string]string{
-		api.WantedMissing:  ", which the cluster does not have",
-		api.WantedRoot:     ", but the version has another root now",
-		api.WantedConflict: ", but its data, its key record and the cluster do not agree on a version",
-	}[w.Reason]
+	switch w.Reason {
+	case api.WantedMissing:
+		text += ", which the cluster does not have"
+	case api.WantedRoot:
+		text += ", but the version has another root now"
+	case api.WantedConflict:
+		text += ", but its data, its key record and the cluster do not agree on a version"
+	}
+	return text
 }
 
-// holderText is the line of a holder in the inventory.
+// holderText returns the line that describes a holder in the inventory.
 func holderText(h *api.PolicyHolder) string {
 	name := api.Holder{Kind: h.Kind, Name: h.Name}
 	switch {
@@ -141,11 +158,14 @@ func holderText(h *api.PolicyHolder) string {
 	case h.Kind == api.HolderBuild && h.Name == api.OtherHolders:
 		return fmt.Sprintf("may be needed by %s: further workloads that exceed the inventory's capacity", name)
 	case h.Build != nil && h.Wanted != nil:
-		return fmt.Sprintf("REFUSED to %s: %s on machine %s, last at %s; %s; see 'claviger repair'", name, clusterstatus.BuildText(*h.Build), h.Platform, h.Time.Format(time.RFC3339), WantedText(h.Wanted))
+		return fmt.Sprintf("REFUSED to %s: %s on machine %s, last at %s; %s; see 'claviger repair'",
+			name, clusterstatus.BuildText(*h.Build), h.Platform, h.Time.Format(time.RFC3339), WantedText(h.Wanted))
 	case h.Build != nil && h.Kind == api.HolderAsked:
-		return fmt.Sprintf("REFUSED to %s: %s on machine %s, last at %s", name, clusterstatus.BuildText(*h.Build), h.Platform, h.Time.Format(time.RFC3339))
+		return fmt.Sprintf("REFUSED to %s: %s on machine %s, last at %s",
+			name, clusterstatus.BuildText(*h.Build), h.Platform, h.Time.Format(time.RFC3339))
 	case h.Build != nil && h.Kind == api.HolderHandover:
-		return fmt.Sprintf("needed by %s, which WAITS for 'claviger key handover': offered by %s at %s", name, clusterstatus.BuildText(*h.Build), h.Time.Format(time.RFC3339))
+		return fmt.Sprintf("needed by %s, which WAITS for 'claviger key handover': offered by %s at %s",
+			name, clusterstatus.BuildText(*h.Build), h.Time.Format(time.RFC3339))
 	case h.Build != nil && h.Signed:
 		return fmt.Sprintf("needed by %s, a signed handover of %s, which knows the key forever", name, clusterstatus.BuildText(*h.Build))
 	case h.HandedOver:

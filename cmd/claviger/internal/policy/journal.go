@@ -14,15 +14,17 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// aheadError is the name of a policy whose journal has statements that the cluster lacks.
-type aheadError string
+// journalAheadError reports that a journal has statements about a policy that the cluster has lost. Its value is the policy's
+// name.
+type journalAheadError string
 
-func (aheadError) Reason() string { return "journal_ahead" }
-func (e aheadError) Error() string {
-	return fmt.Sprintf("your journal has statements of %s that a recovery has lost.\nRepeat or skip them first: claviger repair %[1]s --key … --dry-run", string(e))
+func (journalAheadError) Reason() string { return "journal_ahead" }
+func (e journalAheadError) Error() string {
+	return fmt.Sprintf("your journal has statements of %s that a recovery has lost.\nRepeat or skip them first: claviger repair %[1]s --key … --dry-run",
+		string(e))
 }
 
-// Find returns a policy, or nil if the cluster does not have it.
+// Find fetches a policy by name or id. It returns nil if the cluster has no such policy.
 func Find(ctx context.Context, v *connect.View, which string) (*api.Policy, error) {
 	p, err := v.Client.Policy(ctx, which)
 	if errors.Is(err, &api.Problem{Code: api.CodeNotFound}) {
@@ -34,21 +36,25 @@ func Find(ctx context.Context, v *connect.View, which string) (*api.Policy, erro
 	return &p, nil
 }
 
-// missing returns what a policy lacks according to journals. A journal that cannot be used prevents nothing.
-func missing(s *cli.Streams, v *connect.View, paths []string, p *api.Policy) *plan.Plan {
-	if p != nil && v.Now.Epoch > 1 {
-		entries := journal.ReadIntact(s, paths, v.Now.ClusterID)
-		if h, err := plan.NewHistory(&v.Now, p.ID, p, entries); err == nil {
-			return h.Plan(plan.Options{Skip: plan.Skipped(entries)})
-		}
+// planLostStatements returns the repair plan for a policy according to the journals in paths. The plan is empty if p is nil,
+// if the cluster was never recovered, or if the journals are unusable, because a broken journal must not block a statement.
+func planLostStatements(s *cli.Streams, v *connect.View, paths []string, p *api.Policy) *plan.Plan {
+	if p == nil || v.Now.Epoch <= 1 {
+		return &plan.Plan{}
 	}
-	return &plan.Plan{}
+	entries := journal.ReadIntact(s, paths, v.Now.ClusterID)
+	h, err := plan.NewHistory(&v.Now, p.ID, p, entries)
+	if err != nil {
+		return &plan.Plan{}
+	}
+	return h.Plan(plan.Options{Skip: plan.Skipped(entries)})
 }
 
-// LostRoot returns the root generation of the policy's next counter if a journal has its lost rotation, and otherwise 0.
+// LostRoot returns the root generation of the policy's next key version, if a journal records a lost rotation to that version.
+// Otherwise it returns 0.
 func (f *StepFlags) LostRoot(v *connect.View, p *api.Policy) uint64 {
-	lacks := missing(f.cluster.Streams, v, journal.Paths(f.keys...), p)
-	for _, step := range slices.Concat(lacks.Steps, lacks.Questions) {
+	lost := planLostStatements(f.cluster.Streams, v, journal.Paths(f.keys...), p)
+	for _, step := range slices.Concat(lost.Steps, lost.Questions) {
 		if step.Kind == govern.RotateKeys && step.Counter == p.Counter+1 {
 			return max(step.Generation, api.FirstGeneration)
 		}
@@ -56,58 +62,83 @@ func (f *StepFlags) LostRoot(v *connect.View, p *api.Policy) uint64 {
 	return 0
 }
 
-// JournalIsAhead reports whether the journals of the keys have statements that the policy lacks.
+// JournalIsAhead reports whether the journals of the signing keys have statements about the policy that the cluster has lost.
 func (f *StepFlags) JournalIsAhead(v *connect.View, p *api.Policy) bool {
-	lacks := missing(f.cluster.Streams, v, journal.Paths(f.keys...), p)
-	return len(lacks.Steps)+len(lacks.Tasks) > 0
+	lost := planLostStatements(f.cluster.Streams, v, journal.Paths(f.keys...), p)
+	return len(lost.Steps) > 0 || len(lost.Tasks) > 0
 }
 
-// CheckDocument refuses while the journals of keys have a lost revocation.
+// CheckDocument returns an error if the journals of the given keys record a revocation that the cluster has lost.
 func CheckDocument(s *cli.Streams, v *connect.View, keys []string, p *api.Policy) error {
-	if slices.ContainsFunc(missing(s, v, journal.Paths(keys...), p).Steps, plan.Step.Revokes) {
-		return aheadError(p.Name)
+	if slices.ContainsFunc(planLostStatements(s, v, journal.Paths(keys...), p).Steps, plan.Step.Revokes) {
+		return journalAheadError(p.Name)
 	}
 	return nil
 }
 
 func changesDocument(step plan.Step) bool { return step.Document != nil }
 
-// checkJournal refuses a statement that would build on a state which lacks lost statements. People may still repeat those by hand.
+// checkJournal refuses a statement if the journals show that the cluster has lost earlier statements about the policy, because
+// the new one would build on an outdated state. It allows a statement that repeats a lost one by hand, and only warns about
+// an urgent one.
 func (f *StepFlags) checkJournal(ctx context.Context, s *cli.Streams, v *connect.View, st *govern.Statement) error {
 	paths := journal.Paths(f.keys...)
 	if len(paths) == 0 || v.Now.Epoch == 1 {
 		return nil
 	}
 	if st.Kind == govern.Create {
-		// Even the original document is refused, because it may get another root, and lacks the later revocations.
-		earlier := slices.DeleteFunc(journal.ReadIntact(s, paths, v.Now.ClusterID), func(e journal.Entry) bool { return e.Epoch >= v.Now.Epoch })
+		// Refuse to create a policy that existed before the recovery, even from its original document. The new policy could get
+		// a different root, and would lack the later revocations.
+		entries := journal.ReadIntact(s, paths, v.Now.ClusterID)
+		earlier := slices.DeleteFunc(entries, func(e journal.Entry) bool { return e.Epoch >= v.Now.Epoch })
 		for _, name := range plan.Names(earlier) {
 			if name == st.Subject() {
-				return aheadError(name)
+				return journalAheadError(name)
 			}
 		}
 		return nil
 	}
+
 	p, err := Find(ctx, v, st.Policy.String())
-	lacks := missing(s, v, paths, p)
-	if len(lacks.Steps)+len(lacks.Tasks) == 0 {
+	if err != nil {
 		return err
 	}
-	repeats := !slices.ContainsFunc(lacks.Steps, changesDocument) && slices.ContainsFunc(lacks.Steps, func(step plan.Step) bool {
-		return step.Kind == st.Kind && (st.Kind != govern.RotateKeys || step.Counter == st.Counter && step.Generation == st.Generation)
-	})
-	// Any change may be a revocation, and a repair merges it with the lost ones. The other kinds withhold keys or recover data.
-	urgent := slices.Contains([]govern.Kind{govern.Change, govern.DisableKeys, govern.Reject, govern.SettleHandover}, st.Kind) || !st.Accept.IsZero()
+	lost := planLostStatements(s, v, paths, p)
 	switch {
-	case urgent:
-		s.Notice("warning: " + aheadError(p.Name).Error())
-	case !repeats:
-		return aheadError(p.Name)
+	case len(lost.Steps) == 0 && len(lost.Tasks) == 0:
+		return nil
+	case isUrgent(st):
+		s.Notice("warning: " + journalAheadError(p.Name).Error())
+		return nil
+	case repeatsLostStep(st, lost.Steps):
+		return nil
 	}
-	return nil
+	return journalAheadError(p.Name)
 }
 
-// SaveHistory copies the policy's history into journals, and returns the policy if the cluster has it.
+// isUrgent reports whether a statement must not wait for a repair. Any change of the document may be a revocation, and a
+// repair merges it with the lost changes. The other urgent statements withhold keys or recover data.
+func isUrgent(st *govern.Statement) bool {
+	urgentKinds := []govern.Kind{govern.Change, govern.DisableKeys, govern.Reject, govern.SettleHandover}
+	return slices.Contains(urgentKinds, st.Kind) || !st.Accept.IsZero()
+}
+
+// repeatsLostStep reports whether st has the same kind as a lost step, and for a rotation also the same version and root. It
+// returns false as long as any lost step changes the document.
+func repeatsLostStep(st *govern.Statement, lost []plan.Step) bool {
+	if slices.ContainsFunc(lost, changesDocument) {
+		return false
+	}
+	return slices.ContainsFunc(lost, func(step plan.Step) bool {
+		if step.Kind != st.Kind {
+			return false
+		}
+		return st.Kind != govern.RotateKeys || (step.Counter == st.Counter && step.Generation == st.Generation)
+	})
+}
+
+// SaveHistory fetches a policy and copies its history into the journals in paths. It returns the policy, or nil if the cluster
+// does not have it or cannot be asked.
 func SaveHistory(ctx context.Context, s *cli.Streams, v *connect.View, paths []string, at journal.Entry, id api.ID) *api.Policy {
 	p, err := Find(ctx, v, id.String())
 	if err != nil {
@@ -119,15 +150,20 @@ func SaveHistory(ctx context.Context, s *cli.Streams, v *connect.View, paths []s
 }
 
 // sendRecorded writes the statement to the journals before it sends it, and the outcome afterwards.
-func (f *StepFlags) sendRecorded(ctx context.Context, s *cli.Streams, v *connect.View, st *step, signatures [][]byte) (api.StatementReply, error) {
-	paths, at := append(journal.PathsToWrite(s, f.keys...), f.journals...), journal.At(&v.Now, v.Target.Now())
+func (f *StepFlags) sendRecorded(ctx context.Context, s *cli.Streams, v *connect.View, st *submission, signatures [][]byte) (api.StatementReply, error) {
+	paths := append(journal.PathsToWrite(s, f.keys...), f.journals...)
+	at := journal.At(&v.Now, v.Target.Now())
 	id := at.Signed(&v.Now, nil, string(st.text), nil).Policy
-	entry := at.Signed(&v.Now, SaveHistory(ctx, s, v, paths, at, id), string(st.text), signatures)
+	p := SaveHistory(ctx, s, v, paths, at, id)
+	entry := at.Signed(&v.Now, p, string(st.text), signatures)
 	journal.Append(s, paths, entry)
-	reply, err := f.send(ctx, v, st, signatures)
-	if entry.Refused = journal.IsRefusal(err); entry.Refused {
+
+	reply, err := f.sendSignatures(ctx, v, st, signatures)
+	if journal.IsRefusal(err) {
+		entry.Refused = true
 		journal.Append(s, paths, entry)
-	} else if at.Index = reply.Index; reply.Done {
+	} else if reply.Done {
+		at.Index = reply.Index
 		SaveHistory(ctx, s, v, paths, at, id)
 	}
 	return reply, err

@@ -29,7 +29,7 @@ is your SSH key, which signs the read request.`,
 			return s.Print(map[string]any{"team": args[0], "policies": list}, func(w io.Writer) { writePolicies(w, list) })
 		},
 	}
-	r.register(s, cmd)
+	r.registerFlags(s, cmd)
 	return cmd
 }
 

@@ -7,10 +7,11 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// unusedKeyName has no hold. The cluster describes a loss only in its answer about such a name.
+// unusedKeyName is a key name that no workload has pinned. The cluster describes a loss only when it is asked about such a name.
 const unusedKeyName = "claviger/unused-key-name"
 
-// OpenLoss returns the recoveries that may have lost key names of a policy. It is zero after 'claviger repair --all-started'.
+// OpenLoss describes the recoveries that may have lost the records of a policy's key names. The result is zero once the
+// approvers have run 'claviger repair --all-started'.
 func OpenLoss(ctx context.Context, v *connect.View, policy api.ID) (api.Loss, error) {
 	if v.Now.Epoch == 1 {
 		return api.Loss{}, nil

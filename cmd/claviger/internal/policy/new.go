@@ -46,54 +46,9 @@ created.`,
   claviger policy new acme/orders --approver alice.pub --from-quote quote.bin >orders.yaml`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(_ *cobra.Command, args []string) error {
-			d := &govern.Document{Policy: args[0], Approvers: govern.Approvers{Threshold: f.threshold}}
-			if len(f.approvers) == 0 {
-				return cli.Usagef("--approver is missing: specify the public SSH key of each person who approves changes")
-			}
-			for _, name := range f.approvers {
-				key, err := cluster.ReadSSHKey(s, name)
-				if err != nil {
-					return err
-				}
-				d.Approvers.Keys = append(d.Approvers.Keys, key.String())
-			}
-			for _, name := range f.writers {
-				key, err := cluster.ReadSSHKey(s, name)
-				if err != nil {
-					return err
-				}
-				d.Writers = append(d.Writers, key.String())
-			}
-			if len(f.certificates.DNS) > 0 || f.certificates.Lifetime != "" {
-				d.Certificates = &f.certificates
-			}
-			if f.firmwareSigner && len(f.quotes) == 0 {
-				return cli.Usagef("--firmware-signer needs --from-quote: the quote names the signer")
-			}
-			for _, name := range f.quotes {
-				a, err := f.alternative(s, name)
-				if err != nil {
-					return err
-				}
-				warnIfWeak(s, "the build in "+name, a)
-				d.Allow = append(d.Allow, a)
-			}
-			if f.signer && !slices.ContainsFunc(d.Allow, func(a govern.Alternative) bool { return a.SGX != nil }) {
-				return cli.Usagef("--signer has no effect without --from-quote and the quote of an SGX enclave")
-			}
-			if f.kernelHashes && !slices.ContainsFunc(d.Allow, func(a govern.Alternative) bool { return a.SNP != nil && a.SNP.KernelHashes }) {
-				return cli.Usagef("--kernel-hashes has no effect without --from-quote and evidence of an SEV-SNP guest; with --allow, write KERNEL_HASHES")
-			}
-			for _, text := range f.builds {
-				a, err := buildOf(s, "--allow", text)
-				if err != nil {
-					return err
-				}
-				d.Allow = append(d.Allow, a)
-			}
-			d, err := d.Normal()
+			d, err := f.buildDocument(s, args[0])
 			if err != nil {
-				return &cli.UsageError{Err: err}
+				return err
 			}
 			if s.JSON {
 				return s.Print(d, nil)
@@ -113,14 +68,96 @@ created.`,
 	flags.StringArrayVar(&f.certificates.DNS, "dns", nil, "DNS `name` in the policy's certificates; may be repeated")
 	flags.StringVar(&f.certificates.Lifetime, "certificate-lifetime", "", "`duration` of the policy's certificates, from 5s to 168h; default 24h")
 	flags.StringArrayVar(&f.quotes, "from-quote", nil, "`file` with a quote of code to allow; may be repeated")
-	flags.StringArrayVar(&f.builds, "allow", nil, "`build` to allow: C:<mrenclave>, TD:<mrtd> RTMR0:<…> RTMR1:<…> RTMR2:<…>, or what 'claviger here' prints, such as NITROTPM:<pcr4> …; may be repeated")
-	flags.BoolVar(&f.kernelHashes, "kernel-hashes", false, "the host adds the hashes of kernel, initial file system and command line to the measurements of SEV-SNP guests (QEMU: kernel-hashes=on)")
+	flags.StringArrayVar(&f.builds, "allow", nil,
+		"`build` to allow: C:<mrenclave>, TD:<mrtd> RTMR0:<…> RTMR1:<…> RTMR2:<…>, or what 'claviger here' prints, such as NITROTPM:<pcr4> …; may be repeated")
+	flags.BoolVar(&f.kernelHashes, "kernel-hashes", false,
+		"the host adds the hashes of kernel, initial file system and command line to the measurements of SEV-SNP guests (QEMU: kernel-hashes=on)")
 	flags.BoolVar(&f.signer, "signer", false, "identify SGX enclaves by signer, product and security version")
-	flags.BoolVar(&f.firmwareSigner, "firmware-signer", false, "identify the paravisor of VMs on Azure's AMD machines by its signer and minimum version")
+	flags.BoolVar(&f.firmwareSigner, "firmware-signer", false,
+		"identify the paravisor of VMs on Azure's AMD machines by its signer and minimum version")
 	return cmd
 }
 
-func (f *policyNewFlags) alternative(s *cli.Streams, name string) (a govern.Alternative, err error) {
+// buildDocument returns the policy that the flags describe, in normal form.
+func (f *policyNewFlags) buildDocument(s *cli.Streams, name string) (*govern.Document, error) {
+	if len(f.approvers) == 0 {
+		return nil, cli.Usagef("--approver is missing: specify the public SSH key of each person who approves changes")
+	}
+	approvers, err := readSSHKeys(s, f.approvers)
+	if err != nil {
+		return nil, err
+	}
+	writers, err := readSSHKeys(s, f.writers)
+	if err != nil {
+		return nil, err
+	}
+	builds, err := f.readBuilds(s)
+	if err != nil {
+		return nil, err
+	}
+
+	d := &govern.Document{
+		Policy:    name,
+		Approvers: govern.Approvers{Threshold: f.threshold, Keys: approvers},
+		Writers:   writers,
+		Allow:     builds,
+	}
+	if len(f.certificates.DNS) > 0 || f.certificates.Lifetime != "" {
+		d.Certificates = &f.certificates
+	}
+	d, err = d.Normal()
+	if err != nil {
+		return nil, &cli.UsageError{Err: err}
+	}
+	return d, nil
+}
+
+// readSSHKeys reads a public SSH key from each file, and returns the keys in the form that a policy lists them.
+func readSSHKeys(s *cli.Streams, names []string) ([]string, error) {
+	var keys []string
+	for _, name := range names {
+		key, err := cluster.ReadSSHKey(s, name)
+		if err != nil {
+			return nil, err
+		}
+		keys = append(keys, key.String())
+	}
+	return keys, nil
+}
+
+// readBuilds returns the builds given by --from-quote and --allow. It refuses a flag that applies to none of the quotes.
+func (f *policyNewFlags) readBuilds(s *cli.Streams) ([]govern.Alternative, error) {
+	if f.firmwareSigner && len(f.quotes) == 0 {
+		return nil, cli.Usagef("--firmware-signer needs --from-quote: the quote names the signer")
+	}
+	var builds []govern.Alternative
+	for _, name := range f.quotes {
+		a, err := f.alternativeFromQuote(s, name)
+		if err != nil {
+			return nil, err
+		}
+		warnIfWeak(s, "the build in "+name, a)
+		builds = append(builds, a)
+	}
+	if f.signer && !slices.ContainsFunc(builds, func(a govern.Alternative) bool { return a.SGX != nil }) {
+		return nil, cli.Usagef("--signer has no effect without --from-quote and the quote of an SGX enclave")
+	}
+	if f.kernelHashes && !slices.ContainsFunc(builds, func(a govern.Alternative) bool { return a.SNP != nil && a.SNP.KernelHashes }) {
+		return nil, cli.Usagef("--kernel-hashes has no effect without --from-quote and evidence of an SEV-SNP guest; with --allow, write KERNEL_HASHES")
+	}
+
+	for _, text := range f.builds {
+		a, err := parseBuild(s, "--allow", text)
+		if err != nil {
+			return nil, err
+		}
+		builds = append(builds, a)
+	}
+	return builds, nil
+}
+
+// alternativeFromQuote returns a policy entry that allows the code that produced a quote. It does not verify the quote.
+func (f *policyNewFlags) alternativeFromQuote(s *cli.Streams, name string) (a govern.Alternative, err error) {
 	raw, err := files.Read(s, name, files.Quote)
 	if err != nil {
 		return a, err
@@ -137,18 +174,21 @@ func (f *policyNewFlags) alternative(s *cli.Streams, name string) (a govern.Alte
 		a.SGX = &govern.SGX{Signer: hex.EncodeToString(x.Report.MRSigner[:]), Product: &product, MinSVN: x.Report.ISVSVN}
 		return a, nil
 	}
+
 	c, err := policy.Recommended(q, f.kernelHashes)
 	if err != nil {
 		return a, fmt.Errorf("%s: %w", name, err)
 	}
-	switch bySigner, signed := BySigner(q); {
+	bySigner, signed := BySigner(q)
+	switch {
 	case f.firmwareSigner && !signed:
 		return a, cli.Usagef("--firmware-signer: %s shows no signed firmware; only VMs on Azure's AMD machines have one. Specify this build with --allow", name)
 	case f.firmwareSigner:
 		c = bySigner
 		fmt.Fprintf(s.Err, "%s: the policy names the paravisor by its signer.\n%s\n", name, SignerTrust)
 	case signed:
-		fmt.Fprintf(s.Err, "%s: this VM waits for the approvers after each update of Azure's paravisor. --firmware-signer names its signer instead.\n%s\n", name, SignerTrust)
+		fmt.Fprintf(s.Err, "%s: this VM waits for the approvers after each update of Azure's paravisor. --firmware-signer names its signer instead.\n%s\n",
+			name, SignerTrust)
 	}
 	if OnMilan(c) {
 		return a, cli.Usagef("%s is from AMD's Milan. %s If you accept that, write: --allow '%s'", name, MilanTrust, c)
@@ -156,18 +196,18 @@ func (f *policyNewFlags) alternative(s *cli.Streams, name string) (a govern.Alte
 	return govern.AlternativeOf(c)
 }
 
-// DocumentText is a policy as its owners keep it.
-func DocumentText(d *govern.Document) ([]byte, error) { return inYAML(d) }
+// DocumentText returns a policy document in YAML, the form that its owners edit.
+func DocumentText(d *govern.Document) ([]byte, error) { return encodeYAML(d) }
 
-// AllowText is the part of a policy that lets in one build.
+// AllowText returns the YAML fragment of a policy that allows one build.
 func AllowText(a govern.Alternative) (string, error) {
-	text, err := inYAML(struct {
+	text, err := encodeYAML(struct {
 		Allow []govern.Alternative `yaml:"allow"`
 	}{[]govern.Alternative{a}})
 	return string(text), err
 }
 
-func inYAML(d any) ([]byte, error) {
+func encodeYAML(d any) ([]byte, error) {
 	var b bytes.Buffer
 	e := yaml.NewEncoder(&b)
 	e.SetIndent(2)

@@ -1,4 +1,5 @@
-// Package policy has 'claviger policy': what teams do with the policies of their apps.
+// Package policy implements 'claviger policy', with which teams create, review, approve and inspect policies. It also provides
+// the signing flow that other commands use for statements about a policy.
 package policy
 
 import (
@@ -9,32 +10,49 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// Command returns the group with all its commands.
+// Command returns 'claviger policy' with its subcommands.
 func Command(s *cli.Streams) *cobra.Command {
 	return cli.Group("policy", "Manage the policies that decide which builds obtain keys",
-		policyNewCommand(s), policyCheckCommand(s), policyDiffCommand(s), policyDryRunCommand(s), policyProposeCommand(s), policyAllowCommand(s), policyRevokeCommand(s), policyFirmwareCommand(s), policyShowCommand(s), policyHistoryCommand(s), policyListCommand(s),
-		policyApproveCommand(s), policyRejectCommand(s), policySubmitCommand(s), policyRegistersCommand(s))
+		policyNewCommand(s),
+		policyCheckCommand(s),
+		policyDiffCommand(s),
+		policyDryRunCommand(s),
+		policyProposeCommand(s),
+		policyAllowCommand(s),
+		policyRevokeCommand(s),
+		policyFirmwareCommand(s),
+		policyShowCommand(s),
+		policyHistoryCommand(s),
+		policyListCommand(s),
+		policyApproveCommand(s),
+		policyRejectCommand(s),
+		policySubmitCommand(s),
+		policyRegistersCommand(s),
+	)
 }
 
-// maxDocument bounds a policy's file, in bytes. Comments may fill most of it.
+// maxDocument is the maximum size of a policy file, in bytes. It is generous, because comments may make up most of the file.
 const maxDocument = 128 << 10
 
-// newDocument is a policy that may come into force. Policies in force are never read from YAML, so they keep their meaning.
+// newDocument is a policy document that is about to be proposed, and is therefore parsed strictly: see Restrictions. The
+// stricter parsing cannot change the meaning of a policy in force, because that is never read from YAML.
 type newDocument struct {
 	govern.Document `yaml:",inline"`
 }
 
-// Restrictions implements config.Restricted. An empty list of alternatives lets nobody in, so it is allowed.
+// Restrictions implements config.Restricted. It lists the settings that must not be present with an empty value. The list
+// "allow" itself may be empty, because such a policy allows no build.
 func (*newDocument) Restrictions() []string {
 	return []string{"allow.", "keys", "limits", "frozen", "writers", "certificates"}
 }
 
-// readDocument reads a policy as people write it: YAML, or the JSON that a statement has.
+// readDocument reads a new policy document from a file, in YAML or in the JSON of a statement.
 func readDocument(s *cli.Streams, name string) (*govern.Document, error) {
 	return readAs[newDocument](s, name)
 }
 
-// readAs reads a new document, or one of the past, whose empty values count as missing.
+// readAs reads a policy document as the type T. T is newDocument for a new document, or govern.Document for an earlier one, in
+// which empty values count as absent.
 func readAs[T any, P interface {
 	*T
 	Normal() (*govern.Document, error)

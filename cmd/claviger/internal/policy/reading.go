@@ -15,48 +15,64 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// Reader asks for what is shown to those only who have to do with a policy. They sign that they want to read, once a day for each team.
+// Reader fetches information that only team members and approvers may see. It authenticates with a signed read statement,
+// which the user has to sign once per day and team.
 type Reader struct {
-	Streams *cli.Streams // to ask for a signature
+	Streams *cli.Streams // used to ask the user for a signature
 	Cluster connect.Flags
-	Key     string
+	Key     string // the file of the user's SSH key
 
-	signing sync.Mutex        // one question to the person at a time
-	signed  map[string][]byte // signatures by statement
+	signing sync.Mutex        // guards signed, and ensures that the user gets only one prompt at a time
+	signed  map[string][]byte // cached signatures, by the text of the statement
 }
 
-func (r *Reader) register(s *cli.Streams, cmd *cobra.Command) {
+func (r *Reader) registerFlags(s *cli.Streams, cmd *cobra.Command) {
 	r.Streams = s
 	r.Cluster.Register(s, cmd.Flags())
 	cmd.Flags().StringVar(&r.Key, "key", "", "`file` of your SSH key; you must be an approver of the policy")
 }
 
-// Session returns a statement and its signature that are good for today.
+// Session returns a read statement for a team that is valid today, and its signature.
 func (r *Reader) Session(ctx context.Context, team string) (statement string, signature []byte, err error) {
 	if r.Key == "" {
 		return "", nil, cli.Usagef("--key is missing: specify your SSH key; policies are visible only to team members and approvers")
 	}
 	var c api.Cluster
-	if err := r.Cluster.Believe(ctx, func(_ context.Context, v *connect.View) error { c = v.Now; return nil }); err != nil {
-		return "", nil, err
-	}
-	text, err := (&govern.Statement{Claviger: govern.Label, Kind: govern.Read, Cluster: c.ClusterID, Epoch: c.Epoch, Name: team,
-		Expires: r.Cluster.Now().UTC().Format(time.DateOnly)}).Marshal()
+	err = r.Cluster.Believe(ctx, func(_ context.Context, v *connect.View) error {
+		c = v.Now
+		return nil
+	})
 	if err != nil {
 		return "", nil, err
 	}
+	st := &govern.Statement{
+		Claviger: govern.Label,
+		Kind:     govern.Read,
+		Cluster:  c.ClusterID,
+		Epoch:    c.Epoch,
+		Name:     team,
+		Expires:  r.Cluster.Now().UTC().Format(time.DateOnly),
+	}
+	text, err := st.Marshal()
+	if err != nil {
+		return "", nil, err
+	}
+	statement = string(text)
+
 	r.signing.Lock()
 	defer r.signing.Unlock()
-	if signature = r.signed[string(text)]; signature == nil {
-		if signature, err = Sign(ctx, r.Streams, r.Key, text); err != nil {
-			return "", nil, err
-		}
-		if r.signed == nil {
-			r.signed = map[string][]byte{}
-		}
-		r.signed[string(text)] = signature
+	if cached := r.signed[statement]; cached != nil {
+		return statement, cached, nil
 	}
-	return string(text), signature, nil
+	signature, err = Sign(ctx, r.Streams, r.Key, text)
+	if err != nil {
+		return "", nil, err
+	}
+	if r.signed == nil {
+		r.signed = map[string][]byte{}
+	}
+	r.signed[statement] = signature
+	return statement, signature, nil
 }
 
 // List returns the policies of a team.
@@ -66,40 +82,49 @@ func (r *Reader) List(ctx context.Context, team string) ([]api.PolicyLine, error
 	if err != nil {
 		return list, err
 	}
-	return list, r.Cluster.Believe(ctx, func(ctx context.Context, v *connect.View) error {
-		for after := ""; ; {
-			part, err := v.Client.Policies(ctx, api.ListRequest{Statement: statement, Signature: signature, After: after})
+	err = r.Cluster.Believe(ctx, func(ctx context.Context, v *connect.View) error {
+		req := api.ListRequest{Statement: statement, Signature: signature}
+		for {
+			page, err := v.Client.Policies(ctx, req)
 			if err != nil {
 				return err
 			}
-			list = append(list, part.Policies...)
-			if after = part.After; after == "" {
+			list = append(list, page.Policies...)
+			if page.After == "" {
 				return nil
 			}
+			req.After = page.After
 		}
 	})
+	return list, err
 }
 
-// seenUsage is what the members that have answered know of a policy's users.
-type seenUsage struct {
+// clusterUsage is the usage of a policy, merged from the cluster members that answered.
+type clusterUsage struct {
 	*api.Usage
-	missing []string // slots of members that have not: each has seen users of its own
+	missing []string // the slots of the members that did not answer; each may have seen other workloads
 }
 
-// Usage asks every member who uses a policy, and what a document would change, and puts together what they have seen.
-func (r *Reader) Usage(ctx context.Context, p *api.Policy, d *govern.Document) (all *seenUsage, err error) {
+// Usage asks every member which workloads use a policy, and merges the answers. If d is not nil, the members also evaluate
+// those workloads against d.
+func (r *Reader) Usage(ctx context.Context, p *api.Policy, d *govern.Document) (all *clusterUsage, err error) {
 	team, _, _ := govern.SplitName(p.Name)
 	req := api.UsageRequest{Policy: p.ID}
-	if req.Statement, req.Signature, err = r.Session(ctx, team); err != nil {
+	req.Statement, req.Signature, err = r.Session(ctx, team)
+	if err != nil {
 		return nil, err
 	}
 	if d != nil {
-		if req.Document, err = json.Marshal(d); err != nil {
+		req.Document, err = json.Marshal(d)
+		if err != nil {
 			return nil, err
 		}
 	}
+
 	err = r.Cluster.Believe(ctx, func(ctx context.Context, v *connect.View) (err error) {
-		all, err = askAll(v.Now.Members, func(m api.Member) (api.Usage, error) { return usageOf(ctx, v, m.APIAddr, req) })
+		all, err = askAllMembers(v.Now.Members, func(m api.Member) (api.Usage, error) {
+			return askMemberForUsage(ctx, v, m.APIAddr, req)
+		})
 		if all == nil {
 			return connect.Unreached(err)
 		}
@@ -111,17 +136,19 @@ func (r *Reader) Usage(ctx context.Context, p *api.Policy, d *govern.Document) (
 	return all, err
 }
 
-// askAll puts together what members answer. The error is that of the last one who did not; nil and an error are for nobody who did.
-func askAll(members []api.Member, ask func(api.Member) (api.Usage, error)) (*seenUsage, error) {
+// askAllMembers merges the answers of all members. If some fail, it returns the last failure together with the merged answers
+// of the others. If all fail, the usage is nil.
+func askAllMembers(members []api.Member, ask func(api.Member) (api.Usage, error)) (*clusterUsage, error) {
 	var failed error
-	all := &seenUsage{}
+	all := &clusterUsage{}
 	for _, m := range members {
 		u, err := ask(m)
 		if err != nil {
-			all.missing, failed = append(all.missing, m.Slot), fmt.Errorf("%s: %w", m.Slot, err)
+			all.missing = append(all.missing, m.Slot)
+			failed = fmt.Errorf("%s: %w", m.Slot, err)
 			continue
 		}
-		all.Usage = together(all.Usage, &u)
+		all.Usage = mergeUsage(all.Usage, &u)
 	}
 	if all.Usage == nil {
 		return nil, failed
@@ -129,8 +156,8 @@ func askAll(members []api.Member, ask func(api.Member) (api.Usage, error)) (*see
 	return all, failed
 }
 
-// usageOf is usage, of a policy that is looked up.
-func (r *Reader) usageOf(ctx context.Context, which string, d *govern.Document) (*api.Policy, *seenUsage, error) {
+// lookUpUsage fetches a policy by name or id, and returns it with its Usage.
+func (r *Reader) lookUpUsage(ctx context.Context, which string, d *govern.Document) (*api.Policy, *clusterUsage, error) {
 	if r.Key == "" {
 		return nil, nil, cli.Usagef("--key is missing: specify your SSH key; only approvers of the policy can see this")
 	}

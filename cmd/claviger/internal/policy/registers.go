@@ -51,18 +51,19 @@ Confirming needs as many approvers as a policy change.` + HowToApprove,
 				return showPolicyRegisters(cmd, s, &f.cluster, args[0], name)
 			}
 			return f.Run(cmd, s, func(ctx context.Context, v *connect.View) (*govern.Statement, []string, error) {
-				st, err := f.aboutRegisters(ctx, v, args[0], name, accept.ID)
+				st, err := f.draftRegisterStatement(ctx, v, args[0], name, accept.ID)
 				if err != nil {
 					return nil, nil, err
 				}
+				says := ExplainStep(st, nil)
 				if name != "" {
-					return st, ExplainStep(st, nil), nil
+					return st, says, nil
 				}
 				unopened, err := clustercmd.FindUnopened(ctx, v, "POLICY:"+st.Policy.String())
 				if err != nil {
 					return nil, nil, err
 				}
-				return st, append(ExplainStep(st, nil), unopened.Warning()...), nil
+				return st, append(says, unopened.Warning()...), nil
 			})
 		},
 	}
@@ -75,8 +76,9 @@ Confirming needs as many approvers as a policy change.` + HowToApprove,
 	return cmd
 }
 
-// aboutRegisters is what approvers say of the registers of a policy, or of the one with a name, which may take a state.
-func (f *StepFlags) aboutRegisters(ctx context.Context, v *connect.View, which, name string, accept api.ID) (*govern.Statement, error) {
+// draftRegisterStatement drafts a statement that confirms all rollback registers of a policy, or only the named one. If accept
+// is not zero, the statement makes that register accept the state with this hash.
+func (f *StepFlags) draftRegisterStatement(ctx context.Context, v *connect.View, which, name string, accept api.ID) (*govern.Statement, error) {
 	p, err := v.Client.Policy(ctx, which)
 	if err != nil {
 		return nil, err
@@ -85,7 +87,9 @@ func (f *StepFlags) aboutRegisters(ctx context.Context, v *connect.View, which, 
 	if err != nil {
 		return nil, err
 	}
-	st.Name, st.Register, st.Accept = p.Name, name, accept
+	st.Name = p.Name
+	st.Register = name
+	st.Accept = accept
 	if !accept.IsZero() {
 		now, err := v.Client.CountRegisters(ctx, api.RegisterCountRequest{Constraint: "POLICY:" + p.ID.String(), Name: name})
 		if err != nil {
@@ -96,7 +100,8 @@ func (f *StepFlags) aboutRegisters(ctx context.Context, v *connect.View, which, 
 	return st, nil
 }
 
-// acceptBackup lets the registers of all stores in a backup take their states. Who comes after the first approver signs the same statement.
+// acceptBackup signs a statement that sets the rollback registers of all stores in a backup to the backup's states. If such a
+// statement is already pending, later approvers sign that one instead of drafting their own.
 func (f *StepFlags) acceptBackup(cmd *cobra.Command, s *cli.Streams, which, file string) error {
 	m, err := backup.ReadManifest(file)
 	if err != nil {
@@ -111,31 +116,36 @@ func (f *StepFlags) acceptBackup(cmd *cobra.Command, s *cli.Streams, which, file
 		if m.Constraint != "POLICY:"+p.ID.String() {
 			return nil, nil, cli.Usagef("%s is a backup of %s, whose data belongs to %s and not to policy %s", file, m.What(), m.Constraint, p.Name)
 		}
-		var waiting []*govern.Statement
-		var begun []api.ID
+
+		var pending []*govern.Statement
+		var pendingHashes []api.ID
 		for _, open := range p.Open {
 			if st, err := govern.Parse([]byte(open.Statement)); err == nil && st.AcceptsMany() && !st.Expired(f.cluster.Now()) {
-				waiting, begun = append(waiting, st), append(begun, st.Accept)
+				pending = append(pending, st)
+				pendingHashes = append(pendingHashes, st.Accept)
 			}
 		}
-		a, err := clustercmd.AcceptAll(ctx, v, m, begun...)
+		a, err := clustercmd.AcceptAll(ctx, v, m, pendingHashes...)
 		if err != nil {
 			return nil, nil, err
 		}
 		f.states = a.States
-		if at := slices.Index(begun, a.Hash); at >= 0 {
-			return waiting[at], a.Says, nil
+		if at := slices.Index(pendingHashes, a.Hash); at >= 0 {
+			return pending[at], a.Says, nil
 		}
+
 		st, err := f.Following(govern.ConfirmRegisters, &p)
 		if err != nil {
 			return nil, nil, err
 		}
-		st.Name, st.Accept = p.Name, a.Hash
+		st.Name = p.Name
+		st.Accept = a.Hash
 		return st, a.Says, nil
 	})
 }
 
-// addStates brings the list of a backup to a statement that accepts it and was signed elsewhere. It returns what people have accepted.
+// addStates prepares the submission of a statement that accepts a backup and was signed elsewhere. The statement has only the
+// hash of the backup's states, so addStates loads them from the backup into f.states. It returns a description of them.
 func (f *StepFlags) addStates(cmd *cobra.Command, st *govern.Statement, file string) ([]string, error) {
 	switch {
 	case !st.AcceptsMany():
@@ -153,10 +163,10 @@ func (f *StepFlags) addStates(cmd *cobra.Command, st *govern.Statement, file str
 		a, err = clustercmd.AcceptAll(ctx, v, m, st.Accept)
 		return err
 	})
-	switch {
-	case err != nil:
+	if err != nil {
 		return nil, err
-	case a.Hash != st.Accept:
+	}
+	if a.Hash != st.Accept {
 		return nil, fmt.Errorf("%s is not the backup that the statement accepts, or a store has changed since: review it and sign a new statement", file)
 	}
 	f.states = a.States
@@ -167,8 +177,11 @@ func showPolicyRegisters(cmd *cobra.Command, s *cli.Streams, cluster *connect.Fl
 	var constraint string
 	err := cluster.Believe(cmd.Context(), func(ctx context.Context, v *connect.View) error {
 		p, err := v.Client.Policy(ctx, which)
+		if err != nil {
+			return connect.Unreached(err)
+		}
 		constraint = "POLICY:" + p.ID.String()
-		return connect.Unreached(err)
+		return nil
 	})
 	if err != nil {
 		return err

@@ -30,7 +30,8 @@ A revoked build still knows the keys and secrets that it has obtained, so run 'c
 		Example: "  claviger policy revoke acme/orders C:4fe6… --cluster cluster.json --key ~/.ssh/id_ed25519",
 		Args:    cobra.MinimumNArgs(2),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			build, err := buildOf(&cli.Streams{Err: io.Discard}, "BUILD", strings.Join(args[1:], " ")) // its warnings are about allowing
+			// Discard the warnings of parseBuild, which are about allowing a build.
+			build, err := parseBuild(&cli.Streams{Err: io.Discard}, "BUILD", strings.Join(args[1:], " "))
 			if err != nil {
 				return err
 			}
@@ -49,13 +50,14 @@ A revoked build still knows the keys and secrets that it has obtained, so run 'c
 // draftRevocation returns the statement that removes a build from the current policy, and its description.
 func (f *StepFlags) draftRevocation(ctx context.Context, v *connect.View, which string, build govern.Alternative) (*govern.Statement, []string, error) {
 	var cautions []string
-	st, says, err := f.changeAllowed(ctx, v, which, func(old *govern.Document) (kept []govern.Alternative, err error) {
+	st, says, err := f.draftBuildChange(ctx, v, which, func(old *govern.Document) (kept []govern.Alternative, err error) {
 		for _, entry := range old.Allow {
-			names, mayAllow := matchBuild(entry, build)
-			if names {
+			matches, mayAllow := matchBuild(entry, build)
+			if matches {
 				continue
 			}
-			if kept = append(kept, entry); mayAllow {
+			kept = append(kept, entry)
+			if mayAllow {
 				cautions = append(cautions, "WARNING: this remaining entry may still allow the build: "+entry.String())
 			} else if image := imageOf(build); image != "" && image == imageOf(entry) {
 				cautions = append(cautions, "WARNING: this remaining entry may allow the same image on other firmware or machines: "+entry.String())
@@ -71,28 +73,38 @@ func (f *StepFlags) draftRevocation(ctx context.Context, v *connect.View, which 
 	return st, append(says, cautions...), err
 }
 
-// matchBuild compares a policy entry with a build. The entry names the build if it has all of the build's measurements, whatever it
-// demands of the platform. It may allow the build if it is for the same TEE and none of its measurements differs.
-func matchBuild(entry, build govern.Alternative) (names, mayAllow bool) {
-	names, mayAllow = true, true
-	has := fieldsBySection(entry)
+// matchBuild compares a policy entry with a build. The entry matches if it has all of the build's measurements, whatever it
+// requires of the platform. It may allow the build if it is for the same TEE and none of its measurements differs.
+func matchBuild(entry, build govern.Alternative) (matches, mayAllow bool) {
+	matches = true
+	mayAllow = true
+	entrySections := fieldsBySection(entry)
 	for section, fields := range fieldsBySection(build) {
+		entryFields := entrySections[section]
+		// Every section except "pcrs" identifies a TEE, so an entry without that section is for another TEE.
+		otherTEE := entryFields == nil && section != "pcrs"
 		for name, value := range fields {
-			if measurement, ok := value.(string); ok && has[section][name] != measurement {
-				names = false
-				mayAllow = mayAllow && has[section][name] == nil && (has[section] != nil || section == "pcrs")
+			measurement, ok := value.(string)
+			if !ok || entryFields[name] == measurement {
+				continue
+			}
+			matches = false
+			if otherTEE || entryFields[name] != nil {
+				mayAllow = false
 			}
 		}
 	}
-	return names, mayAllow
+	return matches, mayAllow
 }
 
-// imageOf joins the measurements that depend on a VM's image or a pod, but not on the machine or its firmware. It returns "" if there are none.
+// imageOf concatenates the measurements that depend on a VM's image or a pod, but not on the machine or its firmware. It
+// returns "" if there are none.
 func imageOf(a govern.Alternative) string {
 	switch {
 	case a.PCRs != nil:
 		return (*a.PCRs)[4] + (*a.PCRs)[9] + (*a.PCRs)[11]
-	case a.TDX != nil: // RTMR1 also covers the partition table, and so the size of the disk
+	case a.TDX != nil:
+		// RTMR1 is left out, because it also covers the partition table, and so the size of the disk.
 		return cmp.Or(strings.Trim(a.TDX.ConfigID, "0"), a.TDX.RTMR2)
 	case a.SNP != nil:
 		return strings.Trim(a.SNP.HostData, "0")
@@ -104,44 +116,61 @@ func imageOf(a govern.Alternative) string {
 	return ""
 }
 
-// fieldsBySection returns an entry as the document spells it, such as ["sgx"]["enclave"], so that matching covers every kind of TEE.
+// fieldsBySection returns an entry's fields under their names in the document, such as ["sgx"]["enclave"]. This lets
+// matchBuild handle every kind of TEE without listing its fields.
 func fieldsBySection(a govern.Alternative) (sections map[string]map[string]any) {
 	raw, _ := json.Marshal(a)
-	_ = json.Unmarshal(raw, &sections) // skips the booleans beside the sections, which are not measurements
+	// Ignore the error about the Boolean fields next to the sections. They are skipped, and are not measurements.
+	_ = json.Unmarshal(raw, &sections)
 	return sections
 }
 
 // describeLosses lists the workloads that a revocation affects. A failure is only reported, because it must not delay a revocation.
 func (f *StepFlags) describeLosses(ctx context.Context, which string, build govern.Alternative) (says []string) {
-	if info, err := os.Stat(cmp.Or(f.keys...)); err != nil || !info.Mode().IsRegular() { // a pipe can be read only once
+	// The key is read twice, here and to sign the statement, which a pipe does not allow.
+	firstKey := cmp.Or(f.keys...)
+	if info, err := os.Stat(firstKey); err != nil || !info.Mode().IsRegular() {
 		return []string{"to list the workloads that lose access, use --dry-run with --key and an approver's key file"}
 	}
-	var st *govern.Statement
-	var seen *seenUsage
-	err := f.cluster.Believe(ctx, func(ctx context.Context, v *connect.View) (err error) {
-		st, _, err = f.draftRevocation(ctx, v, which, build)
-		return connect.Unreached(err)
-	})
-	if err == nil {
-		_, seen, err = (&Reader{Streams: f.cluster.Streams, Cluster: f.cluster, Key: f.keys[0]}).usageOf(ctx, which, st.Document)
-	}
+	seen, err := f.usageAfterRevocation(ctx, which, build)
 	if err != nil {
 		return []string{"cannot list the workloads that lose access: " + err.Error()}
 	}
+
 	for _, w := range TrialOf(which, seen).Lose {
 		says = append(says, fmt.Sprintf("LOSES access: %s, which last obtained a key at %s", clusterstatus.BuildText(w.Build), w.Last.Format(time.RFC3339)))
 	}
 	if len(seen.missing) > 0 || seen.More > 0 {
 		return append(says, "more workloads may lose access: a node did not answer, or its list was truncated")
-	} else if says == nil {
+	}
+	if says == nil {
 		return []string{"no workload that has obtained a key since the nodes started loses access"}
 	}
 	return says
 }
 
-// adviseRotation tells everyone who proposes or approves the removal of an entry what should follow it.
+// usageAfterRevocation returns the usage of a policy, evaluated against the document that revoking the build would produce.
+func (f *StepFlags) usageAfterRevocation(ctx context.Context, which string, build govern.Alternative) (*clusterUsage, error) {
+	var st *govern.Statement
+	err := f.cluster.Believe(ctx, func(ctx context.Context, v *connect.View) (err error) {
+		st, _, err = f.draftRevocation(ctx, v, which, build)
+		return connect.Unreached(err)
+	})
+	if err != nil {
+		return nil, err
+	}
+	r := &Reader{Streams: f.cluster.Streams, Cluster: f.cluster, Key: f.keys[0]}
+	_, usage, err := r.lookUpUsage(ctx, which, st.Document)
+	return usage, err
+}
+
+// adviseRotation reminds proposers and approvers to rotate the keys, if the change from old to d revokes a build.
 func adviseRotation(old, d *govern.Document) []string {
-	if old == nil || !(plan.Step{Statement: govern.Statement{Document: d}, Before: old}).Revokes() {
+	if old == nil {
+		return nil
+	}
+	change := plan.Step{Statement: govern.Statement{Document: d}, Before: old}
+	if !change.Revokes() {
 		return nil
 	}
 	return []string{"a revoked build keeps the keys and secrets that it has: afterwards, run 'claviger key rotate " + d.Policy + "' and replace the secrets"}

@@ -15,22 +15,23 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// Life is a policy for its owners.
+// Life describes a policy with its history and its pending statements. It is the output of 'claviger policy show'.
 type Life struct {
-	ID         string           `json:"id"`
-	Name       string           `json:"name"`
-	Constraint string           `json:"constraint"` // what keys are asked for with
-	Counter    uint64           `json:"counter"`
-	Retired    uint64           `json:"retired"`
-	Disabled   uint64           `json:"disabled,omitempty"`
-	Says       []string         `json:"says"`
-	Document   *govern.Document `json:"document"`
-	History    []lifeEvent      `json:"history"` // oldest first
-	Open       []lifeEvent      `json:"open"`
-	Forgotten  uint64           `json:"forgotten"` // steps that the cluster no longer has
+	ID         string             `json:"id"`
+	Name       string             `json:"name"`
+	Constraint string             `json:"constraint"` // the constraint with which workloads request the policy's keys
+	Counter    uint64             `json:"counter"`
+	Retired    uint64             `json:"retired"`
+	Disabled   uint64             `json:"disabled,omitempty"`
+	Says       []string           `json:"says"`
+	Document   *govern.Document   `json:"document"`
+	History    []statementSummary `json:"history"` // oldest first
+	Open       []statementSummary `json:"open"`
+	Forgotten  uint64             `json:"forgotten"` // the number of old statements that the cluster no longer stores
 }
 
-type lifeEvent struct {
+// statementSummary describes a statement that was applied, or that is pending.
+type statementSummary struct {
 	Number    uint64     `json:"number,omitempty"`
 	Time      *time.Time `json:"time,omitempty"`
 	Kind      string     `json:"kind"`
@@ -39,20 +40,36 @@ type lifeEvent struct {
 	Signed    []string   `json:"signed"` // the approvers' keys
 	Rejected  []string   `json:"rejected,omitempty"`
 	Expires   string     `json:"expires,omitempty"`
-	Backup    bool       `json:"accepts_backup,omitempty"` // of one that waits: it is signed with --accept-all
+	Backup    bool       `json:"accepts_backup,omitempty"` // a pending statement that must be signed with --accept-all
 }
 
-// releasedWording restores the phrases of a policy's JSON history that the compatibility suite holds to their released form.
+// releasedWording converts phrases in a policy's JSON history back to their released wording, which the compatibility suite
+// requires.
 var releasedWording = strings.NewReplacer(
-	"allows    ", "lets in   ", "revokes   ", "shuts out ", ", and are valid for ", ", and last ",
-	"creates key version ", "keys get counter ", "; earlier versions remain available", "; those of before can still be asked for by their counter",
-	"disables key versions up to ", "nobody gets keys of counter ", ", until 'claviger key enable", " or before, until 'claviger key enable",
-	"PERMANENTLY retires key versions up to ", "NOBODY gets keys of counter ", ": data encrypted with them is lost", " or before any more: what they protect is lost",
-	" no longer exists: any data that it still has is LOST", " is gone for good: if it still has data, that is LOST")
+	"allows    ", "lets in   ",
+	"revokes   ", "shuts out ",
+	", and are valid for ", ", and last ",
+	"creates key version ", "keys get counter ",
+	"; earlier versions remain available", "; those of before can still be asked for by their counter",
+	"disables key versions up to ", "nobody gets keys of counter ",
+	", until 'claviger key enable", " or before, until 'claviger key enable",
+	"PERMANENTLY retires key versions up to ", "NOBODY gets keys of counter ",
+	": data encrypted with them is lost", " or before any more: what they protect is lost",
+	" no longer exists: any data that it still has is LOST", " is gone for good: if it still has data, that is LOST",
+)
+
+func (l *Life) useReleasedWording() {
+	for _, event := range l.History {
+		for i, line := range event.Says {
+			event.Says[i] = releasedWording.Replace(line)
+		}
+	}
+}
 
 func policyHistoryCommand(s *cli.Streams) *cobra.Command {
 	cmd := policyShowCommand(s)
-	cmd.Use, cmd.Short = "history POLICY", "List who changed a policy, and when: 'policy show --history'"
+	cmd.Use = "history POLICY"
+	cmd.Short = "List who changed a policy, and when: 'policy show --history'"
 	cmd.Example = "  claviger policy history acme/orders --cluster cluster.json"
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) error { return cmd.Flags().Set("history", "true") }
 	return cmd
@@ -80,21 +97,21 @@ approvers. --document prints the current policy as YAML, which you can edit and 
 				}
 				if document && !s.JSON {
 					text, err := DocumentText(govern.InForce(events))
-					if err == nil {
-						_, err = s.Out.Write(text)
+					if err != nil {
+						return err
 					}
+					_, err = s.Out.Write(text)
 					return err
 				}
+
 				life, err := LifeOf(&p, events, v.Now.Level)
 				if err != nil {
 					return err
 				}
-				for _, event := range life.History {
-					for i := 0; s.JSON && i < len(event.Says); i++ {
-						event.Says[i] = releasedWording.Replace(event.Says[i])
-					}
+				if s.JSON {
+					life.useReleasedWording()
 				}
-				return s.Print(life, func(w io.Writer) { life.write(w, history) })
+				return s.Print(life, func(w io.Writer) { life.writeText(w, history) })
 			})
 		},
 	}
@@ -105,45 +122,79 @@ approvers. --document prints the current policy as YAML, which you can edit and 
 	return cmd
 }
 
+// LifeOf describes a policy. events is its verified history, and level is the cluster's feature level.
 func LifeOf(p *api.Policy, events []govern.Event, level uint64) (*Life, error) {
-	now := govern.InForce(events)
-	life := &Life{ID: p.ID.String(), Name: p.Name, Constraint: "POLICY:" + p.ID.String(), Counter: p.Counter, Retired: p.Retired, Disabled: p.Disabled,
-		Says: append(now.Describe(), warnings(now)...), Document: now, History: []lifeEvent{}, Open: []lifeEvent{}, Forgotten: p.Accepted - uint64(len(events))}
+	current := govern.InForce(events)
+	life := &Life{
+		ID:         p.ID.String(),
+		Name:       p.Name,
+		Constraint: "POLICY:" + p.ID.String(),
+		Counter:    p.Counter,
+		Retired:    p.Retired,
+		Disabled:   p.Disabled,
+		Says:       append(current.Describe(), weaknessWarnings(current)...),
+		Document:   current,
+		History:    []statementSummary{},
+		Open:       []statementSummary{},
+		Forgotten:  p.Accepted - uint64(len(events)),
+	}
+
 	var old *govern.Document
 	for i, e := range events {
-		at := p.Steps[i].Time
-		life.History = append(life.History, lifeEvent{Number: e.Number, Time: &at, Kind: string(e.Kind), Statement: e.Hash.String(),
-			Says: ExplainStep(e.Statement, old), Signed: keyNames(e.By, old, now)})
+		life.History = append(life.History, statementSummary{
+			Number:    e.Number,
+			Time:      new(p.Steps[i].Time),
+			Kind:      string(e.Kind),
+			Statement: e.Hash.String(),
+			Says:      ExplainStep(e.Statement, old),
+			Signed:    keyNames(e.By, old, current),
+		})
 		if e.Document != nil {
 			old = e.Document
 		}
 	}
+
 	for _, o := range p.Open {
-		text := []byte(o.Statement)
-		st, err := govern.Parse(text)
+		open, err := summarizePending([]byte(o.Statement), o.Signatures, o.Rejected, current, level)
 		if err != nil {
 			return nil, err
-		}
-		open := lifeEvent{Kind: string(st.Kind), Statement: govern.Hash(text).String(), Says: explainProposal(st, now, level), Expires: st.Expires, Signed: []string{},
-			Backup: st.AcceptsMany()}
-		for _, raw := range o.Signatures {
-			key, err := govern.Verify(text, raw)
-			if err != nil {
-				return nil, err
-			}
-			open.Signed = append(open.Signed, keyNames([]govern.Key{key}, now)...)
-		}
-		for _, wire := range o.Rejected {
-			if key, err := govern.ParseWire(wire); err == nil {
-				open.Rejected = append(open.Rejected, keyNames([]govern.Key{key}, now)...)
-			}
 		}
 		life.Open = append(life.Open, open)
 	}
 	return life, nil
 }
 
-// keyNames shows keys as a document names them, with their comments.
+// summarizePending describes a pending statement, and verifies its signatures. rejectedBy holds public keys in SSH wire format.
+func summarizePending(text []byte, signatures, rejectedBy [][]byte, current *govern.Document, level uint64) (statementSummary, error) {
+	st, err := govern.Parse(text)
+	if err != nil {
+		return statementSummary{}, err
+	}
+	summary := statementSummary{
+		Kind:      string(st.Kind),
+		Statement: govern.Hash(text).String(),
+		Says:      explainProposal(st, current, level),
+		Signed:    []string{},
+		Expires:   st.Expires,
+		Backup:    st.AcceptsMany(),
+	}
+	for _, raw := range signatures {
+		key, err := govern.Verify(text, raw)
+		if err != nil {
+			return statementSummary{}, err
+		}
+		summary.Signed = append(summary.Signed, keyNames([]govern.Key{key}, current)...)
+	}
+	for _, wire := range rejectedBy {
+		if key, err := govern.ParseWire(wire); err == nil {
+			summary.Rejected = append(summary.Rejected, keyNames([]govern.Key{key}, current)...)
+		}
+	}
+	return summary, nil
+}
+
+// keyNames returns the fingerprint of each key, with the key's comment from the first document that has one. A document may be
+// nil.
 func keyNames(keys []govern.Key, documents ...*govern.Document) []string {
 	out := make([]string, len(keys))
 	for i, k := range keys {
@@ -163,10 +214,11 @@ func keyNames(keys []govern.Key, documents ...*govern.Document) []string {
 	return out
 }
 
-func (l *Life) write(w io.Writer, history bool) {
+func (l *Life) writeText(w io.Writer, history bool) {
 	table := cli.Rows{W: w}
 	table.Add("policy", "%s, id %s", l.Name, l.ID)
-	table.Add("keys", "version %d%s; request them with the constraint %s", l.Counter, upTo("retired", l.Retired)+upTo("DISABLED", l.Disabled), l.Constraint)
+	unavailable := formatUpTo("retired", l.Retired) + formatUpTo("DISABLED", l.Disabled)
+	table.Add("keys", "version %d%s; request them with the constraint %s", l.Counter, unavailable, l.Constraint)
 	table.List("says", l.Says)
 	for _, o := range l.Open {
 		fmt.Fprintln(w)
@@ -189,7 +241,7 @@ func (l *Life) write(w io.Writer, history bool) {
 	}
 }
 
-func upTo(state string, counter uint64) string {
+func formatUpTo(state string, counter uint64) string {
 	if counter == 0 {
 		return ""
 	}

@@ -30,37 +30,38 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// HowToApprove ends the help of every command that makes a statement about a policy.
+// HowToApprove is the last paragraph of the help of every command that signs a statement about a policy.
 const HowToApprove = `
 
 Without --key, the command only shows the statement and changes nothing. --key is your SSH key; passphrases, security
 keys and ssh-agent (pass the .pub file) require ssh-keygen. The cluster applies the statement once enough approvers have
 signed. To sign on another machine, write it to a file with --out.`
 
-// approveBy says what the flag is for, in every command that has it.
-const approveBy = "`file` of your SSH key, to sign with; may be repeated"
+// signingKeyHelp is the help text of --key.
+const signingKeyHelp = "`file` of your SSH key, to sign with; may be repeated"
 
-// StepFlags are what all commands that make a statement about a policy have in common.
+// StepFlags holds the flags that all commands share that sign a statement about a policy.
 type StepFlags struct {
 	cluster  connect.Flags
 	keys     []string
 	out      string
 	expires  string
 	dryRun   bool
-	review   bool     // of a proposal, which is signed only by its hash
-	journals []string // besides those of the keys
-	states   []byte   // beside the statement: see api.EncodeStates
+	review   bool     // a pending statement is only shown, because signing it requires its hash
+	journals []string // journals to write in addition to those of the keys
+	states   []byte   // sent along with a statement that accepts a backup: see api.EncodeStates
 }
 
+// Register adds the cluster's flags, --key, --out and --expires.
 func (f *StepFlags) Register(s *cli.Streams, flags *pflag.FlagSet) {
 	f.cluster.Register(s, flags)
-	flags.StringArrayVar(&f.keys, "key", nil, approveBy)
+	flags.StringArrayVar(&f.keys, "key", nil, signingKeyHelp)
 	flags.StringVar(&f.out, "out", "", "`file` for the text of the statement, to sign it elsewhere")
 	flags.StringVar(&f.expires, "expires", "", ExpiresHelp)
 }
 
-// step is a statement about a policy on its way.
-type step struct {
+// submission is a statement about a policy that is being signed and submitted. It is also the output of the command.
+type submission struct {
 	Policy    string   `json:"policy,omitempty"` // its id
 	Name      string   `json:"name"`
 	Kind      string   `json:"kind"`
@@ -68,32 +69,32 @@ type step struct {
 	Says      []string `json:"says"`
 	Signed    []string `json:"signed,omitempty"` // fingerprints of the keys that have signed with this command
 	Done      bool     `json:"done"`
-	Missing   uint64   `json:"missing,omitempty"` // signatures
+	Missing   uint64   `json:"missing,omitempty"` // the number of signatures still needed
 	File      string   `json:"file,omitempty"`
 	Next      string   `json:"next"`
 
 	text      []byte
-	reference string // the name, or the id if another policy has the name
+	reference string // how to name the policy in a command: by its name, or by its id if another policy has that name
 	document  *govern.Document
 	backup    bool // see govern.Statement.AcceptsMany
 }
 
-// openFor is how long a statement stays open if nobody says otherwise.
-const openFor = 14 * 24 * time.Hour
+// defaultValidity is how long a statement stays valid without --expires.
+const defaultValidity = 14 * 24 * time.Hour
 
-// lastDay is when a statement expires.
-func (f *StepFlags) lastDay() (string, error) {
+// expiryDay returns the last day on which a new statement is valid, as YYYY-MM-DD.
+func (f *StepFlags) expiryDay() (string, error) {
 	day, err := LastDay(f.cluster.Now(), f.expires)
 	return day.Format(time.DateOnly), err
 }
 
-// ExpiresHelp is the help of --expires.
+// ExpiresHelp is the help text of --expires.
 const ExpiresHelp = "last `day` on which the statement is valid, such as 2027-01-15; default in two weeks"
 
-// LastDay reads the value of --expires, which may be empty.
+// LastDay parses the value of --expires. If it is empty, the result is two weeks after now.
 func LastDay(now time.Time, expires string) (time.Time, error) {
 	if expires == "" {
-		return now.Add(openFor).UTC(), nil
+		return now.Add(defaultValidity).UTC(), nil
 	}
 	day, err := time.Parse(time.DateOnly, expires)
 	if err != nil || day.Before(now.Add(-24*time.Hour)) || day.After(now.Add(govern.MaxOpen)) {
@@ -102,21 +103,33 @@ func LastDay(now time.Time, expires string) (time.Time, error) {
 	return day, nil
 }
 
-// Following is a statement that follows what the cluster has of a policy.
+// Following returns a new statement of the given kind that follows the latest statement in the policy's history.
 func (f *StepFlags) Following(kind govern.Kind, p *api.Policy) (*govern.Statement, error) {
-	day, err := f.lastDay()
-	return &govern.Statement{Claviger: govern.Label, Kind: kind, Cluster: p.ClusterID, Epoch: p.Epoch, Policy: p.ID, After: p.Last, Expires: day}, err
+	day, err := f.expiryDay()
+	st := &govern.Statement{
+		Claviger: govern.Label,
+		Kind:     kind,
+		Cluster:  p.ClusterID,
+		Epoch:    p.Epoch,
+		Policy:   p.ID,
+		After:    p.Last,
+		Expires:  day,
+	}
+	return st, err
 }
 
-// Run looks at the cluster, has make say what is to be done, and signs and submits it as far as the flags ask.
-func (f *StepFlags) Run(cmd *cobra.Command, s *cli.Streams, make func(context.Context, *connect.View) (*govern.Statement, []string, error)) error {
+// Run connects to the cluster, and calls draft to obtain a statement and its description. It checks the statement against the
+// journals and the holders of keys. Then it shows, saves, signs and submits the statement, as far as the flags ask for that.
+func (f *StepFlags) Run(cmd *cobra.Command, s *cli.Streams, draft func(context.Context, *connect.View) (*govern.Statement, []string, error)) error {
 	if err := files.Keeps(f.out, slices.Concat(f.keys, journal.Paths(f.keys...))); err != nil {
 		return err
 	}
+
 	var st *govern.Statement
 	var says []string
 	err := f.cluster.Believe(cmd.Context(), func(ctx context.Context, v *connect.View) (err error) {
-		if st, says, err = make(ctx, v); err != nil {
+		st, says, err = draft(ctx, v)
+		if err != nil {
 			return connect.Unreached(err)
 		}
 		if err := f.checkJournal(ctx, s, v, st); err != nil {
@@ -132,24 +145,34 @@ func (f *StepFlags) Run(cmd *cobra.Command, s *cli.Streams, make func(context.Co
 	if err := f.checkFunctionKeys(cmd.Context(), s, st); err != nil {
 		return err
 	}
+
 	text, err := st.Marshal()
 	if err != nil {
 		return err
 	}
-	return f.carry(cmd.Context(), s, newStep(text, st, says))
+	return f.signAndSubmit(cmd.Context(), s, newSubmission(text, st, says))
 }
 
-func newStep(text []byte, st *govern.Statement, says []string) *step {
-	v := &step{Name: st.Subject(), Kind: string(st.Kind), Statement: govern.Hash(text).String(), Says: says, text: text, document: st.Document, backup: st.AcceptsMany()}
+func newSubmission(text []byte, st *govern.Statement, says []string) *submission {
+	v := &submission{
+		Name:      st.Subject(),
+		Kind:      string(st.Kind),
+		Statement: govern.Hash(text).String(),
+		Says:      says,
+		text:      text,
+		document:  st.Document,
+		backup:    st.AcceptsMany(),
+	}
 	if !st.Policy.IsZero() {
 		v.Policy = st.Policy.String()
 	}
 	return v
 }
 
-// carry signs the text with the keys of the flags, and takes the signatures to the cluster.
-func (f *StepFlags) carry(ctx context.Context, s *cli.Streams, v *step) error {
-	if v.document != nil { // a node of an earlier build may have taken one that lets in more than its words say
+// signAndSubmit writes the statement to --out, signs it with each --key, and submits the signatures.
+func (f *StepFlags) signAndSubmit(ctx context.Context, s *cli.Streams, v *submission) error {
+	// Check the document again. A node of an earlier release may have accepted one that allows more than its description says.
+	if v.document != nil {
 		if err := v.document.Check(); err != nil {
 			return fmt.Errorf("nothing was signed, and nobody should sign statement %s: %w", v.Statement, err)
 		}
@@ -161,8 +184,9 @@ func (f *StepFlags) carry(ctx context.Context, s *cli.Streams, v *step) error {
 		v.File = f.out
 	}
 	if f.dryRun {
-		return f.submit(ctx, s, v, nil)
+		return f.submitAndPrint(ctx, s, v, nil)
 	}
+
 	var signatures [][]byte
 	for _, name := range f.keys {
 		raw, err := Sign(ctx, s, name, v.text)
@@ -171,11 +195,11 @@ func (f *StepFlags) carry(ctx context.Context, s *cli.Streams, v *step) error {
 		}
 		signatures = append(signatures, raw)
 	}
-	return f.submit(ctx, s, v, signatures)
+	return f.submitAndPrint(ctx, s, v, signatures)
 }
 
-// submit takes signatures to the cluster, if there are any, and says what has become of the statement.
-func (f *StepFlags) submit(ctx context.Context, s *cli.Streams, v *step, signatures [][]byte) error {
+// submitAndPrint sends the signatures to the cluster, if there are any, and prints the state of the statement.
+func (f *StepFlags) submitAndPrint(ctx context.Context, s *cli.Streams, v *submission, signatures [][]byte) error {
 	for _, raw := range signatures {
 		key, err := govern.Verify(v.text, raw)
 		if err != nil {
@@ -186,8 +210,11 @@ func (f *StepFlags) submit(ctx context.Context, s *cli.Streams, v *step, signatu
 	if len(signatures) > 0 {
 		err := f.cluster.Believe(ctx, func(ctx context.Context, c *connect.View) error {
 			reply, err := f.sendRecorded(ctx, s, c, v, signatures)
-			v.Policy, v.Done, v.Missing = reply.Policy.String(), reply.Done, reply.Missing
-			if v.reference = v.Name; v.Missing > 0 {
+			v.Policy = reply.Policy.String()
+			v.Done = reply.Done
+			v.Missing = reply.Missing
+			v.reference = v.Name
+			if v.Missing > 0 {
 				if named, _ := Find(ctx, c, v.Name); named != nil && named.ID != reply.Policy {
 					v.reference = v.Policy
 				}
@@ -198,30 +225,40 @@ func (f *StepFlags) submit(ctx context.Context, s *cli.Streams, v *step, signatu
 			return err
 		}
 	}
-	v.Next = v.next(ApproverOfDev(&f.cluster, v.Name))
+
+	v.Next = v.nextAction(ApproverOfDev(&f.cluster, v.Name))
 	if f.dryRun && v.File == "" {
 		v.Next = "Nothing was signed, so nothing has changed. To sign, repeat the command without --dry-run."
 	} else if f.review && v.File == "" {
 		v.Next = fmt.Sprintf("Nothing was signed, so nothing has changed. To sign, repeat the command with --proposal %s and --key.", v.Statement)
 	}
-	return s.Print(v, v.write)
+	return s.Print(v, v.writeText)
 }
 
-// send brings the signatures to the cluster. The cluster refuses all of them for one key without the right, and does not name that key.
-func (f *StepFlags) send(ctx context.Context, c *connect.View, v *step, signatures [][]byte) (api.StatementReply, error) {
+// sendSignatures sends a statement with its signatures to the cluster. If one signer is not authorised, the cluster refuses all
+// signatures without naming that signer. So sendSignatures works out which keys are at fault.
+func (f *StepFlags) sendSignatures(ctx context.Context, c *connect.View, v *submission, signatures [][]byte) (api.StatementReply, error) {
 	request := api.StatementRequest{Statement: string(v.text), Signatures: signatures, States: f.states}
 	reply, err := c.Client.Govern(ctx, request)
 	if !refusesSigner(err) {
 		return reply, err
 	}
 	if v.Kind != string(govern.Create) {
-		return reply, fmt.Errorf("%w%s", err, f.nameStrangers(ctx, c, v, signatures))
+		return reply, fmt.Errorf("%w%s", err, f.describeNonApprovers(ctx, c, v, signatures))
 	}
-	// One member of the team creates a policy. Its approvers need not be members.
-	for i := 0; i < len(signatures) && len(signatures) > 1 && refusesSigner(err); i++ {
+	if len(signatures) <= 1 {
+		return reply, err
+	}
+
+	// Creating a policy takes the signature of one team member, and its approvers need not be members. Try each one alone.
+	for i := range signatures {
 		request.Signatures = signatures[i : i+1]
-		if reply, err = c.Client.Govern(ctx, request); err == nil {
+		reply, err = c.Client.Govern(ctx, request)
+		if err == nil {
 			v.Signed = v.Signed[i : i+1]
+		}
+		if !refusesSigner(err) {
+			break
 		}
 	}
 	return reply, err
@@ -232,14 +269,14 @@ func refusesSigner(err error) bool {
 	return ok && p.Stage == "signatures"
 }
 
-// nameStrangers returns a line for each key that has signed and is no approver of the policy in force.
-func (f *StepFlags) nameStrangers(ctx context.Context, c *connect.View, v *step, signatures [][]byte) (lines string) {
+// describeNonApprovers returns a line of advice for each signer that is not an approver of the current policy.
+func (f *StepFlags) describeNonApprovers(ctx context.Context, c *connect.View, v *submission, signatures [][]byte) (lines string) {
 	_, events, err := Inspect(ctx, c, v.Name)
 	if err != nil {
 		return ""
 	}
 	for i, raw := range signatures {
-		key, _ := govern.Verify(v.text, raw) // submit has verified it
+		key, _ := govern.Verify(v.text, raw) // submitAndPrint has already verified it
 		if _, found := govern.InForce(events).Approvers.Find(key.Wire); !found {
 			name := key.Fingerprint()
 			if len(f.keys) == len(signatures) {
@@ -251,7 +288,8 @@ func (f *StepFlags) nameStrangers(ctx context.Context, c *connect.View, v *step,
 	return lines
 }
 
-func (v *step) next(key string) string {
+// nextAction tells the user what has happened and what to do next. key is the value to suggest for --key.
+func (v *submission) nextAction(key string) string {
 	switch {
 	case v.Done && v.Kind == string(govern.Create):
 		return fmt.Sprintf("The policy exists. Keys are bound to it by the constraint POLICY:%s", v.Policy)
@@ -260,18 +298,23 @@ func (v *step) next(key string) string {
 	case v.Missing > 0 && v.backup:
 		return fmt.Sprintf("Approvals still needed: %d. The other approvers run the same command with the same backup and their --key.", v.Missing)
 	case v.Missing > 0:
-		return fmt.Sprintf("Approvals still needed: %d. To approve: claviger policy approve %s --proposal %s --key %s", v.Missing, cmp.Or(v.reference, v.Name), v.Statement, key)
+		return fmt.Sprintf("Approvals still needed: %d. To approve: claviger policy approve %s --proposal %s --key %s",
+			v.Missing, cmp.Or(v.reference, v.Name), v.Statement, key)
 	case v.File != "":
-		file, with := remedy.Path(v.File), ""
+		file := remedy.Path(v.File)
+		backupFlag := ""
 		if v.backup {
-			with = " --accept-all BACKUP"
+			backupFlag = " --accept-all BACKUP"
 		}
-		return fmt.Sprintf("Nothing was signed, so nothing has changed. Sign the file with\n  ssh-keygen -Y sign -n %s -f KEY %s\nand send it with\n  claviger policy submit %s %s.sig%s", govern.Namespace, file, file, file, with)
+		return fmt.Sprintf(
+			"Nothing was signed, so nothing has changed. Sign the file with\n  ssh-keygen -Y sign -n %s -f KEY %s\nand send it with\n  claviger policy submit %s %s.sig%s",
+			govern.Namespace, file, file, file, backupFlag)
 	}
+	// If key is only the placeholder, leave it out at the end of the sentence.
 	return strings.TrimSuffix("Nothing was signed, so nothing has changed. To sign, repeat the command with --key "+key, " …") + "."
 }
 
-func (v *step) write(w io.Writer) {
+func (v *submission) writeText(w io.Writer) {
 	table := cli.Rows{W: w}
 	table.Add("policy", "%s %s", v.Name, v.Policy)
 	table.Add("statement", "%s, %s", v.Kind, v.Statement)
@@ -289,14 +332,14 @@ func (v *step) write(w io.Writer) {
 	fmt.Fprintln(w, v.Next)
 }
 
-// errSSHKeygen says that the program which signs is missing.
+// errSSHKeygen reports that a key can only be used through ssh-keygen, which is not installed.
 var errSSHKeygen = errors.New("this key needs ssh-keygen, which is not installed here: install OpenSSH, or write the statement to a file with --out and sign it on another machine")
 
-// maxSSHKey bounds a file with an SSH key, in bytes.
+// maxSSHKey is the maximum size of an SSH key file, in bytes.
 const maxSSHKey = 32 << 10
 
-// signAlone signs without OpenSSH. That takes a key without a passphrase, such as the one of 'claviger dev'.
-func signAlone(s *cli.Streams, key string, text []byte) ([]byte, error) {
+// signInProcess signs without OpenSSH. It supports only a private key without a passphrase, such as that of 'claviger dev'.
+func signInProcess(s *cli.Streams, key string, text []byte) ([]byte, error) {
 	raw, err := s.ReadText(key, maxSSHKey)
 	if err != nil {
 		return nil, err
@@ -321,7 +364,7 @@ func isReformattedKey(file string) bool {
 	if info, err := os.Stat(file); err != nil || !info.Mode().IsRegular() || info.Size() > maxSSHKey {
 		return false
 	}
-	raw, _ := os.ReadFile(file) // ssh-keygen reports an unreadable file
+	raw, _ := os.ReadFile(file) // if the file is unreadable, ssh-keygen reports that
 	defer clear(raw)
 	text, _ := textfile.Text(raw)
 	defer clear(text)
@@ -330,28 +373,34 @@ func isReformattedKey(file string) bool {
 	return !intact && bytes.Contains(text, []byte(label))
 }
 
-// Sign has ssh-keygen sign a text, if it is installed: it knows agents, security keys and passphrases.
+// Sign signs a text with the SSH key in a file. It uses ssh-keygen if that is installed, because it supports agents, security
+// keys and passphrases. Otherwise, or if ssh-keygen could not read the key's format, it signs in this process.
 func Sign(ctx context.Context, s *cli.Streams, key string, text []byte) ([]byte, error) {
 	program, err := exec.LookPath("ssh-keygen")
 	if err != nil || isReformattedKey(key) {
-		return signAlone(s, key, text)
+		return signInProcess(s, key, text)
 	}
-	var out, said bytes.Buffer
+	var out, stderr bytes.Buffer
 	sign := exec.CommandContext(ctx, program, "-q", "-Y", "sign", "-n", govern.Namespace, "-f", key)
-	sign.Env, sign.Stdin, sign.Stdout, sign.Stderr = slices.Clone(s.Env), bytes.NewReader(text), &out, io.MultiWriter(&said, s.Err)
+	sign.Env = slices.Clone(s.Env)
+	sign.Stdin = bytes.NewReader(text)
+	sign.Stdout = &out
+	sign.Stderr = io.MultiWriter(&stderr, s.Err)
 	if err := sign.Run(); err != nil {
-		return nil, fmt.Errorf("ssh-keygen did not sign with %s: %w: %s", key, err, strings.TrimSpace(said.String()))
+		return nil, fmt.Errorf("ssh-keygen did not sign with %s: %w: %s", key, err, strings.TrimSpace(stderr.String()))
 	}
 	return govern.ParseSignature(out.Bytes())
 }
 
-// On the cluster of 'claviger dev' one team has the policies of all new apps, and one key approves them.
+// On the cluster of 'claviger dev', the team DevTeam owns the policies of all new apps, and the key in the file DevApprover
+// approves them.
 const (
 	DevTeam     = "dev"
 	DevApprover = "dev-approver"
 )
 
-// ApproverOfDev is how a command names the key that approves a policy: by its file, if 'claviger init app' has made it.
+// ApproverOfDev returns the value to suggest for --key when approving a policy. For a policy of 'claviger init app', that is
+// the path of the development approver's key. Otherwise it is the placeholder "…".
 func ApproverOfDev(f *connect.Flags, policy string) string {
 	if !strings.HasPrefix(policy, DevTeam+"/") {
 		return "…"

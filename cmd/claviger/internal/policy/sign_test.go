@@ -31,7 +31,7 @@ func TestNobodySignsSmuggledTokens(t *testing.T) {
 			t.Fatal(err)
 		}
 		f := StepFlags{out: filepath.Join(t.TempDir(), "change.json")}
-		if err := f.carry(t.Context(), &cli.Streams{Out: new(bytes.Buffer)}, newStep(text, st, st.Document.Describe())); !errors.Is(err, want) {
+		if err := f.signAndSubmit(t.Context(), &cli.Streams{Out: new(bytes.Buffer)}, newSubmission(text, st, st.Document.Describe())); !errors.Is(err, want) {
 			t.Errorf("%s: %v", age, err)
 		}
 		if _, err := os.Stat(f.out); (err == nil) != (want == nil) {

@@ -37,35 +37,23 @@ approvers.` + HowToApprove,
 				return err
 			}
 			return f.Run(cmd, s, func(ctx context.Context, v *connect.View) (*govern.Statement, []string, error) {
-				return f.propose(ctx, v, d, id, fresh)
+				return f.draftProposal(ctx, v, d, id, fresh)
 			})
 		},
 	}
 	f.Register(s, cmd.Flags())
 	cmd.Flags().StringVar(&id, "id", "", "`id` of the policy to change, if another policy took its name after a recovery")
-	cmd.Flags().BoolVar(&fresh, "new", false, "declare that the policy never existed before: it gets a fresh id, and its rollback registers are usable immediately after a recovery. Commands that support only feature level 6 cannot read it")
+	cmd.Flags().BoolVar(&fresh, "new", false,
+		"declare that the policy never existed before: it gets a fresh id, and its rollback registers are usable immediately after a recovery. Commands that support only feature level 6 cannot read it")
 	return cmd
 }
 
-func (f *StepFlags) propose(ctx context.Context, v *connect.View, d *govern.Document, id string, fresh bool) (*govern.Statement, []string, error) {
+// draftProposal drafts the statement that puts d in force: a creation if the cluster has no policy of that name, and otherwise
+// a change. id and fresh are the values of --id and --new.
+func (f *StepFlags) draftProposal(ctx context.Context, v *connect.View, d *govern.Document, id string, fresh bool) (*govern.Statement, []string, error) {
 	p, err := v.Client.Policy(ctx, cmp.Or(id, d.Policy))
 	if id == "" && errors.Is(err, &api.Problem{Code: api.CodeNotFound}) {
-		if err := checkNewSigners(nil, d); err != nil {
-			return nil, nil, err
-		}
-		st := &govern.Statement{Claviger: govern.Label, Kind: govern.Create, Cluster: v.Now.ClusterID, Document: d}
-		if fresh {
-			st.Epoch = v.Now.Epoch
-			// Without --new, the same document must give the same id again after a recovery. So it only gets warnings.
-			if err := checkNewBuilds(nil, d.Allow); err != nil {
-				return nil, nil, err
-			}
-		}
-		says := slices.Concat([]string{"a new policy"}, d.Describe(), remarks(nil, d, v.Now.Level))
-		if !fresh && v.Now.Epoch > 1 {
-			says = append(says, "if a recovery has lost a policy of this name, use 'claviger repair "+d.Policy+"': only its first document gives the same id and keys")
-		}
-		return st, says, nil
+		return draftCreation(v, d, fresh)
 	}
 	if err != nil {
 		return nil, nil, err
@@ -73,6 +61,7 @@ func (f *StepFlags) propose(ctx context.Context, v *connect.View, d *govern.Docu
 	if fresh {
 		return nil, nil, cli.Usagef("%s already exists: propose its change without --new", d.Policy)
 	}
+
 	events, err := govern.Trace(&p)
 	if err != nil {
 		return nil, nil, err
@@ -91,16 +80,39 @@ func (f *StepFlags) propose(ctx context.Context, v *connect.View, d *govern.Docu
 	if _, err := d.Follow(old, nil); err != nil {
 		return nil, nil, err
 	}
+
 	st, err := f.Following(govern.Change, &p)
 	if err != nil {
 		return nil, nil, err
 	}
 	st.Document = d
-	return st, append(says, remarks(old, d, v.Now.Level)...), nil
+	return st, append(says, documentRemarks(old, d, v.Now.Level)...), nil
 }
 
-// checkNewSigners refuses to add an approver or writer for whom anybody can sign. Old is nil for the first document. A key that is
-// in force already passes, because it must not prevent a revocation.
+// draftCreation drafts the statement that creates a policy from d.
+func draftCreation(v *connect.View, d *govern.Document, fresh bool) (*govern.Statement, []string, error) {
+	if err := checkNewSigners(nil, d); err != nil {
+		return nil, nil, err
+	}
+	st := &govern.Statement{Claviger: govern.Label, Kind: govern.Create, Cluster: v.Now.ClusterID, Document: d}
+	if fresh {
+		st.Epoch = v.Now.Epoch
+		// Weak builds are refused only with --new, and otherwise get warnings. After a recovery, it must remain possible to
+		// create a lost policy from its original document, because only that gives the same id.
+		if err := checkNewBuilds(nil, d.Allow); err != nil {
+			return nil, nil, err
+		}
+	}
+	says := slices.Concat([]string{"a new policy"}, d.Describe(), documentRemarks(nil, d, v.Now.Level))
+	if !fresh && v.Now.Epoch > 1 {
+		says = append(says,
+			"if a recovery has lost a policy of this name, use 'claviger repair "+d.Policy+"': only its first document gives the same id and keys")
+	}
+	return st, says, nil
+}
+
+// checkNewSigners refuses to add an approver's or writer's key whose signatures anyone could forge. old is nil for the first
+// document. A key that is already in force is accepted, because it must not block a revocation.
 func checkNewSigners(old, d *govern.Document) error {
 	var inForce []string
 	if old != nil {
@@ -121,19 +133,20 @@ func checkNewSigners(old, d *govern.Document) error {
 	return nil
 }
 
-// proposed is a statement that waits for approvals, as its approvers see it.
-type proposed struct {
+// pendingProposal is a statement that awaits approvals, with the description that its approvers see.
+type pendingProposal struct {
 	*govern.Statement
 	text []byte
 	says []string
-	old  *govern.Document // in force
+	old  *govern.Document // the document in force
 }
 
-// findProposal returns the open statement with a hash, or the only one.
-func findProposal(p *api.Policy, events []govern.Event, level uint64, hash string) (*proposed, error) {
+// findProposal returns the pending statement with the given hash. If hash is empty, exactly one statement must be pending.
+func findProposal(p *api.Policy, events []govern.Event, level uint64, hash string) (*pendingProposal, error) {
+	takeOnlyOne := hash == "" && len(p.Open) == 1
 	for i := range p.Open {
 		text := []byte(p.Open[i].Statement)
-		if id := govern.Hash(text).String(); hash != id && (hash != "" || len(p.Open) > 1) {
+		if !takeOnlyOne && govern.Hash(text).String() != hash {
 			continue
 		}
 		st, err := govern.Parse(text)
@@ -141,7 +154,7 @@ func findProposal(p *api.Policy, events []govern.Event, level uint64, hash strin
 			return nil, err
 		}
 		old := govern.InForce(events)
-		return &proposed{st, text, explainProposal(st, old, level), old}, nil
+		return &pendingProposal{Statement: st, text: text, says: explainProposal(st, old, level), old: old}, nil
 	}
 	switch {
 	case len(p.Open) == 0:
@@ -152,7 +165,7 @@ func findProposal(p *api.Policy, events []govern.Event, level uint64, hash strin
 	return nil, fmt.Errorf("no such statement is pending: it was applied, rejected or superseded; see 'claviger policy show %s'", p.Name)
 }
 
-// ExplainStep says in words what a statement does to a policy whose document in force is old.
+// ExplainStep describes what a statement does. old is the policy's document in force before the statement.
 func ExplainStep(st *govern.Statement, old *govern.Document) []string {
 	switch st.Kind {
 	case govern.Create:
@@ -167,7 +180,8 @@ func ExplainStep(st *govern.Statement, old *govern.Document) []string {
 	case govern.ConfirmRegisters:
 		says := cluster.RegistersText(st.Register, st.Name, st.Accept, st.Version)
 		if st.Register == "" && st.Accept.IsZero() {
-			says = append(says, "certificates and stored SECRETS are released again, even to a build whose revocation was lost, and including secrets whose replacement or deletion was lost",
+			says = append(says,
+				"certificates and stored SECRETS are released again, even to a build whose revocation was lost, and including secrets whose replacement or deletion was lost",
 				"CONFIRM LAST: first sign the lost statements again with 'claviger repair', repeat lost writes of secrets, and open every store")
 		}
 		return says
@@ -185,28 +199,32 @@ func ExplainStep(st *govern.Statement, old *govern.Document) []string {
 	return []string{"rejects statement " + st.Proposal.String()}
 }
 
-// explainProposal is ExplainStep for a statement that a cluster at a feature level has not carried out yet.
+// explainProposal is ExplainStep for a pending statement. It adds the remarks on a proposed document, some of which depend on
+// the cluster's feature level.
 func explainProposal(st *govern.Statement, old *govern.Document, level uint64) []string {
 	says := ExplainStep(st, old)
 	if st.Document != nil {
-		says = append(says, remarks(old, st.Document, level)...)
+		says = append(says, documentRemarks(old, st.Document, level)...)
 	}
 	return says
 }
 
-// remarks is what approvers must know about a document beside its words. Old is nil for the first document.
-func remarks(old, d *govern.Document, level uint64) []string {
-	return slices.Concat(aboutNamed(old, d, level), aboutFirmware(old, d), warnings(d), adviseRotation(old, d))
+// documentRemarks returns what approvers must know about a document in addition to its description. old is nil for the first
+// document.
+func documentRemarks(old, d *govern.Document, level uint64) []string {
+	return slices.Concat(minSVNRemarks(old, d, level), firmwareRemarks(old, d), weaknessWarnings(d), adviseRotation(old, d))
 }
 
-// aboutNamed says what min_svn means for the enclaves that a document names, if it has both. Old is nil for the first document.
-func aboutNamed(old, d *govern.Document, level uint64) []string {
+// minSVNRemarks explains whether min_svn applies to the enclaves that d lists by measurement. It returns nothing unless d lists
+// such an enclave, and d or old has a min_svn. old is nil for the first document.
+func minSVNRemarks(old, d *govern.Document, level uint64) []string {
 	all := d.Allow
 	if old != nil {
 		all = slices.Concat(old.Allow, d.Allow)
 	}
-	if !slices.ContainsFunc(d.Allow, func(a govern.Alternative) bool { return a.SGX != nil && a.SGX.Enclave != "" }) ||
-		!slices.ContainsFunc(all, func(a govern.Alternative) bool { return a.SGX != nil && a.SGX.MinSVN > 0 }) {
+	listsEnclave := slices.ContainsFunc(d.Allow, func(a govern.Alternative) bool { return a.SGX != nil && a.SGX.Enclave != "" })
+	hasMinSVN := slices.ContainsFunc(all, func(a govern.Alternative) bool { return a.SGX != nil && a.SGX.MinSVN > 0 })
+	if !listsEnclave || !hasMinSVN {
 		return nil
 	}
 	if level < state.LevelNamedBuilds {
@@ -215,7 +233,7 @@ func aboutNamed(old, d *govern.Document, level uint64) []string {
 	return []string{"min_svn   also applies to enclaves listed by measurement: an older one gets NO key. To keep one for a while, raise min_svn later"}
 }
 
-// Inspect asks the cluster for a policy, and for its life as far as it remembers.
+// Inspect fetches a policy by name or id, and verifies as much of its history as the cluster still stores.
 func Inspect(ctx context.Context, v *connect.View, which string) (api.Policy, []govern.Event, error) {
 	p, err := v.Client.Policy(ctx, which)
 	if err != nil {
@@ -225,8 +243,8 @@ func Inspect(ctx context.Context, v *connect.View, which string) (api.Policy, []
 	return p, events, err
 }
 
-// waiting asks the cluster for a policy, and for a statement that waits there.
-func waiting(ctx context.Context, v *connect.View, which, hash string) (*api.Policy, *proposed, error) {
+// fetchProposal fetches a policy, and returns it with one of its pending statements: see findProposal.
+func fetchProposal(ctx context.Context, v *connect.View, which, hash string) (*api.Policy, *pendingProposal, error) {
 	p, events, err := Inspect(ctx, v, which)
 	if err != nil {
 		return nil, nil, err
@@ -251,7 +269,7 @@ prevents the statement from being swapped.` + HowToApprove,
 			}
 			f.review = proposal == ""
 			return f.Run(cmd, s, func(ctx context.Context, v *connect.View) (*govern.Statement, []string, error) {
-				_, o, err := waiting(ctx, v, args[0], proposal)
+				_, o, err := fetchProposal(ctx, v, args[0], proposal)
 				if err != nil {
 					return nil, nil, err
 				}
@@ -265,7 +283,7 @@ prevents the statement from being swapped.` + HowToApprove,
 		},
 	}
 	f.cluster.Register(s, cmd.Flags())
-	cmd.Flags().StringArrayVar(&f.keys, "key", nil, approveBy)
+	cmd.Flags().StringArrayVar(&f.keys, "key", nil, signingKeyHelp)
 	cmd.Flags().StringVar(&f.out, "out", "", "`file` for the text of the statement, to sign it elsewhere")
 	cmd.Flags().StringVar(&proposal, "proposal", "", "`hash` of the statement, as shown without --key")
 	return cmd
@@ -282,7 +300,7 @@ threshold. An approver who has rejected a statement can no longer sign it.` + Ho
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return f.Run(cmd, s, func(ctx context.Context, v *connect.View) (*govern.Statement, []string, error) {
-				p, o, err := waiting(ctx, v, args[0], proposal)
+				p, o, err := fetchProposal(ctx, v, args[0], proposal)
 				if err != nil {
 					return nil, nil, err
 				}
@@ -290,7 +308,8 @@ threshold. An approver who has rejected a statement can no longer sign it.` + Ho
 				if err != nil {
 					return nil, nil, err
 				}
-				st.Name, st.Proposal = p.Name, govern.Hash(o.text)
+				st.Name = p.Name
+				st.Proposal = govern.Hash(o.text)
 				return st, append([]string{"rejects statement " + st.Proposal.String() + ", which"}, o.says...), nil
 			})
 		},
@@ -313,7 +332,7 @@ can submit them, because the signatures authorise the change.`,
 			if slices.ContainsFunc(f.journals, func(name string) bool { return !strings.HasSuffix(name, journal.Suffix) }) {
 				return cli.Usagef("--journal: the file's name must end in %s", journal.Suffix)
 			}
-			saved, err := s.ReadFile(args[0], 2*govern.MaxStatement) // it may be in UTF-16
+			saved, err := s.ReadFile(args[0], 2*govern.MaxStatement) // twice the size, because it may have been saved as UTF-16
 			if err != nil {
 				return err
 			}
@@ -323,33 +342,45 @@ can submit them, because the signatures authorise the change.`,
 			}
 			var signatures [][]byte
 			for _, name := range args[1:] {
-				raw, err := s.ReadFile(name, 8*govern.MaxSignature)
+				signature, err := readSignature(s, name, text, args[0], saved)
 				if err != nil {
 					return err
-				}
-				signature, err := govern.ParseSignature(raw)
-				if err == nil {
-					_, err = govern.Verify(text, signature)
-				}
-				if err != nil {
-					if _, other := govern.Verify(saved, signature); other == nil {
-						err = fmt.Errorf("%w: %s was altered before it was signed, perhaps its line ends; sign it as 'claviger policy' wrote it", err, args[0])
-					}
-					return fmt.Errorf("%s: %w", name, err)
 				}
 				signatures = append(signatures, signature)
 			}
+
 			says := ExplainStep(st, nil)
 			if st.AcceptsMany() || acceptAll != "" {
-				if says, err = f.addStates(cmd, st, acceptAll); err != nil {
+				says, err = f.addStates(cmd, st, acceptAll)
+				if err != nil {
 					return err
 				}
 			}
-			return f.submit(cmd.Context(), s, newStep(text, st, says), signatures)
+			return f.submitAndPrint(cmd.Context(), s, newSubmission(text, st, says), signatures)
 		},
 	}
 	f.cluster.Register(s, cmd.Flags())
 	cmd.Flags().StringArrayVar(&f.journals, "journal", nil, "`file` of a journal that records the statement for 'claviger repair'; may be repeated")
 	cmd.Flags().StringVar(&acceptAll, "accept-all", "", "`file` of the backup, or its manifest backup.json, for a statement that accepts it")
 	return cmd
+}
+
+// readSignature reads the signature in the file name, and verifies it against the canonical text of a statement. saved holds
+// the raw bytes of statementFile. They serve to diagnose a signature that was made over an altered copy of the statement.
+func readSignature(s *cli.Streams, name string, text []byte, statementFile string, saved []byte) ([]byte, error) {
+	raw, err := s.ReadFile(name, 8*govern.MaxSignature) // leaves room for the armor and for UTF-16
+	if err != nil {
+		return nil, err
+	}
+	signature, err := govern.ParseSignature(raw)
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", name, err)
+	}
+	if _, err := govern.Verify(text, signature); err != nil {
+		if _, savedErr := govern.Verify(saved, signature); savedErr == nil {
+			err = fmt.Errorf("%w: %s was altered before it was signed, perhaps its line ends; sign it as 'claviger policy' wrote it", err, statementFile)
+		}
+		return nil, fmt.Errorf("%s: %w", name, err)
+	}
+	return signature, nil
 }

@@ -19,7 +19,7 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-func usageOf(ctx context.Context, v *connect.View, endpoint string, req api.UsageRequest) (api.Usage, error) {
+func askMemberForUsage(ctx context.Context, v *connect.View, endpoint string, req api.UsageRequest) (api.Usage, error) {
 	c, err := v.Ask(0, endpoint)
 	if err != nil {
 		return api.Usage{}, err
@@ -30,16 +30,14 @@ func usageOf(ctx context.Context, v *connect.View, endpoint string, req api.Usag
 	return c.Usage(ctx, req)
 }
 
-// together adds what another node has seen.
-func together(all, u *api.Usage) *api.Usage {
+// mergeUsage adds the evidence that another node has seen to all, and returns the result. all is nil for the first node.
+func mergeUsage(all, u *api.Usage) *api.Usage {
 	if all == nil {
 		return u
 	}
 	all.More += u.More
 	for _, w := range u.Evidence {
-		at := slices.IndexFunc(all.Evidence, func(o api.PolicyWitness) bool {
-			return reflect.DeepEqual(o.Build, w.Build) && o.Status == w.Status && o.SVN == w.SVN && o.Allowed == w.Allowed && o.Would == w.Would
-		})
+		at := slices.IndexFunc(all.Evidence, func(o api.PolicyWitness) bool { return sameEvidence(o, w) })
 		if at < 0 {
 			all.Evidence = append(all.Evidence, w)
 			continue
@@ -53,7 +51,14 @@ func together(all, u *api.Usage) *api.Usage {
 	return all
 }
 
-// Trial is what a change would do to those who got keys lately.
+// sameEvidence reports whether two nodes describe the same build and TCB, with the same verdicts.
+func sameEvidence(a, b api.PolicyWitness) bool {
+	sameTCB := a.Status == b.Status && a.SVN == b.SVN
+	sameVerdicts := a.Allowed == b.Allowed && a.Would == b.Would
+	return reflect.DeepEqual(a.Build, b.Build) && sameTCB && sameVerdicts
+}
+
+// Trial describes how a change of a policy would affect the workloads that recently obtained keys.
 type Trial struct {
 	Policy string              `json:"policy"`
 	Lose   []api.PolicyWitness `json:"lose"`
@@ -61,7 +66,7 @@ type Trial struct {
 	Keep   []api.PolicyWitness `json:"keep"`
 	More   uint64              `json:"more"`
 
-	Missing []string `json:"missing,omitempty"` // slots of nodes that did not answer: what they have seen is not here
+	Missing []string `json:"missing,omitempty"` // the slots of the nodes that did not answer, whose workloads are not listed
 }
 
 func policyDryRunCommand(s *cli.Streams) *cobra.Command {
@@ -77,20 +82,28 @@ requests since they started, so also check 'claviger key inventory'.`,
 			if err != nil {
 				return err
 			}
-			_, u, err := r.usageOf(cmd.Context(), d.Policy, d)
+			_, u, err := r.lookUpUsage(cmd.Context(), d.Policy, d)
 			if err != nil {
 				return err
 			}
 			t := TrialOf(d.Policy, u)
-			return s.Print(t, t.write)
+			return s.Print(t, t.writeText)
 		},
 	}
-	r.register(s, cmd)
+	r.registerFlags(s, cmd)
 	return cmd
 }
 
-func TrialOf(policy string, u *seenUsage) *Trial {
-	t := &Trial{Policy: policy, Lose: []api.PolicyWitness{}, Gain: []api.PolicyWitness{}, Keep: []api.PolicyWitness{}, More: u.More, Missing: u.missing}
+// TrialOf groups the workloads in u by whether they would lose, gain or keep access.
+func TrialOf(policy string, u *clusterUsage) *Trial {
+	t := &Trial{
+		Policy:  policy,
+		Lose:    []api.PolicyWitness{},
+		Gain:    []api.PolicyWitness{},
+		Keep:    []api.PolicyWitness{},
+		More:    u.More,
+		Missing: u.missing,
+	}
 	for _, w := range u.Evidence {
 		switch {
 		case w.Would && w.Allowed:
@@ -104,7 +117,7 @@ func TrialOf(policy string, u *seenUsage) *Trial {
 	return t
 }
 
-func (t *Trial) write(w io.Writer) {
+func (t *Trial) writeText(w io.Writer) {
 	table := cli.Rows{W: w}
 	table.Add("policy", "%s", t.Policy)
 	for _, part := range []struct {
@@ -112,7 +125,8 @@ func (t *Trial) write(w io.Writer) {
 		list []api.PolicyWitness
 	}{{"LOSES access", t.Lose}, {"gains access", t.Gain}, {"keeps access", t.Keep}} {
 		for _, x := range part.list {
-			table.Add(part.name, "%s, TCB %s, %s, the last at %s", clusterstatus.BuildText(x.Build), x.Status, cli.Count(x.Releases, "key release"), x.Last.Format(time.RFC3339))
+			table.Add(part.name, "%s, TCB %s, %s, the last at %s",
+				clusterstatus.BuildText(x.Build), x.Status, cli.Count(x.Releases, "key release"), x.Last.Format(time.RFC3339))
 			for _, f := range x.Failures {
 				table.Add("", "%s %s: want %s, got %s", f.Alternative, f.Clause, f.Want, f.Got)
 			}
@@ -121,7 +135,8 @@ func (t *Trial) write(w io.Writer) {
 	if len(t.Missing) > 0 {
 		table.Add("NO ANSWER", "from %s: workloads that obtained keys there may also lose access", strings.Join(t.Missing, ", "))
 	}
-	if len(t.Lose)+len(t.Gain)+len(t.Keep)+len(t.Missing) == 0 {
+	workloads := len(t.Lose) + len(t.Gain) + len(t.Keep)
+	if workloads == 0 && len(t.Missing) == 0 {
 		fmt.Fprintln(w, "\nNo workload has obtained this policy's keys since the nodes started.")
 	}
 	if t.More > 0 {
@@ -129,7 +144,7 @@ func (t *Trial) write(w io.Writer) {
 	}
 }
 
-// keyVersion is one counter of a policy's keys.
+// keyVersion describes one version of a policy's keys.
 type keyVersion struct {
 	Counter uint64          `json:"counter"`
 	State   string          `json:"state"`          // current, old, disabled or retired
@@ -140,6 +155,7 @@ type keyVersion struct {
 	Holders []api.PolicyHolder `json:"holders,omitempty"`
 }
 
+// KeyVersionsCommand returns 'claviger key versions'.
 func KeyVersionsCommand(s *cli.Streams) *cobra.Command {
 	var cluster connect.Flags
 	cmd := &cobra.Command{
@@ -160,6 +176,7 @@ func KeyVersionsCommand(s *cli.Streams) *cobra.Command {
 	return cmd
 }
 
+// KeyInventoryCommand returns 'claviger key inventory'.
 func KeyInventoryCommand(s *cli.Streams) *cobra.Command {
 	var r Reader
 	cmd := &cobra.Command{
@@ -170,7 +187,7 @@ request. 'claviger key retire --help' explains how to update each kind of holder
 		Example: "  claviger key inventory acme/orders --cluster cluster.json --key ~/.ssh/id_ed25519",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			p, u, err := r.usageOf(cmd.Context(), args[0], nil)
+			p, u, err := r.lookUpUsage(cmd.Context(), args[0], nil)
 			if err != nil {
 				return err
 			}
@@ -181,15 +198,19 @@ request. 'claviger key retire --help' explains how to update each kind of holder
 			return printVersions(s, versionsOf(p, events, u.Usage), u.Usage)
 		},
 	}
-	r.register(s, cmd)
+	r.registerFlags(s, cmd)
 	return cmd
 }
 
+// maxListedVersions limits the list of key versions. Only retired versions are left out, so the list can be longer.
+const maxListedVersions = 100
+
+// versionsOf lists the versions of a policy's keys, oldest first, with their holders and uses.
 func versionsOf(p *api.Policy, events []govern.Event, usage *api.Usage) []keyVersion {
 	list := []keyVersion{}
 	first := uint64(1)
-	if p.Counter > 100 { // nobody reads more retired ones
-		first = min(p.Counter-99, p.Retired+1)
+	if p.Counter > maxListedVersions {
+		first = min(p.Counter-maxListedVersions+1, p.Retired+1)
 	}
 	for n := first; n <= p.Counter; n++ {
 		v := keyVersion{Counter: n, State: "old"}
@@ -225,7 +246,7 @@ func versionsOf(p *api.Policy, events []govern.Event, usage *api.Usage) []keyVer
 	return list
 }
 
-// Inventory is who needs the keys of a policy, and who has got keys, secrets or certificates of it.
+// Inventory lists the holders that need a policy's keys, and the builds that have obtained its keys, secrets or certificates.
 type Inventory struct {
 	Versions    []versionLines  `json:"versions"`
 	MoreHolders uint64          `json:"more_holders,omitempty"`
@@ -239,7 +260,7 @@ type versionLines struct {
 	Holders []string `json:"holders"`
 }
 
-// Inventory has what 'key inventory' shows.
+// Inventory fetches the information that 'claviger key inventory' shows.
 func (r *Reader) Inventory(ctx context.Context, p *api.Policy) (*Inventory, error) {
 	u, err := r.Usage(ctx, p, nil)
 	if err != nil {
@@ -247,7 +268,7 @@ func (r *Reader) Inventory(ctx context.Context, p *api.Policy) (*Inventory, erro
 	}
 	all := &Inventory{MoreHolders: u.MoreHolders, Uses: append([]api.PolicyUse{}, u.Uses...)}
 	for _, v := range versionsOf(p, nil, u.Usage) {
-		lines := versionLines{v.Counter, v.State, []string{}}
+		lines := versionLines{Counter: v.Counter, State: v.State, Holders: []string{}}
 		for i := range v.Holders {
 			lines.Holders = append(lines.Holders, holderText(&v.Holders[i]))
 		}
@@ -258,6 +279,7 @@ func (r *Reader) Inventory(ctx context.Context, p *api.Policy) (*Inventory, erro
 
 func printVersions(s *cli.Streams, list []keyVersion, usage *api.Usage) error {
 	moreHolders := usage.MoreHolders
+	// A use without a counter is one of secrets or certificates.
 	readers := slices.DeleteFunc(slices.Clone(usage.Uses), func(u api.PolicyUse) bool { return u.Counter != 0 })
 	slices.SortStableFunc(readers, func(a, b api.PolicyUse) int { return cmp.Compare(b.Day, a.Day) })
 	out := struct {

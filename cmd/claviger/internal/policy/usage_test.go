@@ -16,7 +16,7 @@ func TestTrialNamesNodesThatDidNotAnswer(t *testing.T) {
 	t.Parallel()
 	members := []api.Member{{Slot: "a"}, {Slot: "b"}, {Slot: "c"}}
 	away := errors.New("away")
-	u, err := askAll(members, func(m api.Member) (api.Usage, error) {
+	u, err := askAllMembers(members, func(m api.Member) (api.Usage, error) {
 		if m.Slot == "b" {
 			return api.Usage{}, away
 		}
@@ -27,7 +27,7 @@ func TestTrialNamesNodesThatDidNotAnswer(t *testing.T) {
 	}
 	trial := TrialOf("acme/orders", u)
 	var text bytes.Buffer
-	trial.write(&text)
+	trial.writeText(&text)
 	if !strings.Contains(text.String(), "from b:") || strings.Contains(text.String(), "No workload") {
 		t.Errorf("for people:\n%s", &text)
 	}
@@ -35,10 +35,10 @@ func TestTrialNamesNodesThatDidNotAnswer(t *testing.T) {
 	if err != nil || !strings.Contains(string(raw), `"missing":["b"]`) {
 		t.Errorf("for programs: %s, %v", raw, err)
 	}
-	if u, err := askAll(members, func(api.Member) (api.Usage, error) { return api.Usage{}, nil }); err != nil || len(u.missing) != 0 {
+	if u, err := askAllMembers(members, func(api.Member) (api.Usage, error) { return api.Usage{}, nil }); err != nil || len(u.missing) != 0 {
 		t.Errorf("all answer: %+v, %v", u, err)
 	}
-	if u, err := askAll(members, func(api.Member) (api.Usage, error) { return api.Usage{}, away }); u != nil || !errors.Is(err, away) {
+	if u, err := askAllMembers(members, func(api.Member) (api.Usage, error) { return api.Usage{}, away }); u != nil || !errors.Is(err, away) {
 		t.Errorf("nobody answers: %+v, %v", u, err)
 	}
 }

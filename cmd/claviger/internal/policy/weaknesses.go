@@ -12,7 +12,7 @@ import (
 	"github.com/claviger/claviger/policy"
 )
 
-// MilanTrust says why people have to spell Milan out.
+// MilanTrust explains why a policy accepts AMD's Milan only if it names that processor explicitly.
 const MilanTrust = "The owner of any Milan machine can forge reports of any code, and then gets the keys."
 
 const processorsHelp = `An AMD build without AMDCPU:<processor> is allowed on Genoa and Turin. Milan requires AMDCPU:milan.`
@@ -24,11 +24,12 @@ func OnMilan(c policy.Constraint) bool {
 	return slices.Contains(strings.Fields(c.String()), "AMDCPU:milan")
 }
 
-// warnings names the weak alternatives of a document.
-func warnings(d *govern.Document) (says []string) {
+// weaknessWarnings returns a warning for each weakness of a document's alternatives.
+func weaknessWarnings(d *govern.Document) (says []string) {
 	mayHavePods := slices.ContainsFunc(d.Allow, pinsInitData)
 	for i, a := range d.Allow {
-		if mayHavePods && a.PCRs == nil && (a.TDX != nil || a.SNP != nil) && !pinsInitData(a) {
+		couldBePod := a.PCRs == nil && (a.TDX != nil || a.SNP != nil)
+		if mayHavePods && couldBePod && !pinsInitData(a) {
 			says = append(says, fmt.Sprintf("WEAK      alternative %d: it does not pin init data (mrconfigid or host_data), but another one does. "+
 				"If this policy is for pods, ANY pod with that guest image can obtain the keys, and your own pods refuse to start", i+1))
 		}
@@ -43,7 +44,7 @@ func warnings(d *govern.Document) (says []string) {
 func warnIfWeak(s *cli.Streams, where string, a govern.Alternative) {
 	for _, weakness := range a.Weaknesses() {
 		advice := ". Use the constraint that 'claviger here' or 'claviger measure' prints"
-		if errors.Is(weakness, policy.ErrAnyACPI) { // its text has the remedy
+		if errors.Is(weakness, policy.ErrAnyACPI) { // its message already includes the remedy
 			advice = ""
 		}
 		fmt.Fprintf(s.Err, "%s is weak: %v%s.\n", where, weakness, advice)
@@ -65,6 +66,7 @@ func checkNewBuilds(inForce, proposed []govern.Alternative) error {
 		for _, weakness := range a.Weaknesses() {
 			switch {
 			case errors.Is(weakness, policy.ErrAnyDriver), errors.Is(weakness, policy.ErrAnyACPI):
+				// These only cause a warning.
 			case errors.Is(weakness, policy.ErrAnyProcessor):
 				return cli.Usagef("alternative %d: %v. Write 'processors: [genoa, turin]', and add milan only if you accept that", i+1, weakness)
 			case errors.Is(weakness, policy.ErrAnyFirmware):

@@ -22,7 +22,7 @@ func refusedIfNew(t *testing.T, x govern.SNP, want string) {
 	if err := checkNewBuilds([]govern.Alternative{{SNP: new(x)}}, allow); err != nil {
 		t.Errorf("in force: %v", err)
 	}
-	if says := warnings(&govern.Document{Allow: allow}); len(says) != 1 {
+	if says := weaknessWarnings(&govern.Document{Allow: allow}); len(says) != 1 {
 		t.Errorf("warnings: %q", says)
 	}
 }
@@ -47,7 +47,7 @@ func TestMilanIsSpelledOut(t *testing.T) {
 	refusedIfNew(t, govern.SNP{Measurement: launch, KernelHashes: true}, "processors: [genoa, turin]")
 	for tokens, want := range map[string][]string{"": {"genoa", "turin"}, " AMDCPU:milan": {"milan"}} {
 		var said bytes.Buffer
-		a, err := buildOf(&cli.Streams{Err: &said}, "BUILD", "SNP:"+launch+" KERNEL_HASHES"+tokens)
+		a, err := parseBuild(&cli.Streams{Err: &said}, "BUILD", "SNP:"+launch+" KERNEL_HASHES"+tokens)
 		if err != nil || !slices.Equal(a.SNP.Processors, want) || strings.Contains(said.String(), "NOT Milan") != (tokens == "") {
 			t.Errorf("%q: %+v, %v, %s", tokens, a.SNP, err, &said)
 		}
@@ -58,7 +58,7 @@ func TestEntryWithoutRTMR0IsWeakButNotRefused(t *testing.T) {
 	t.Parallel()
 	for rtmr0, weak := range map[string]bool{"": true, " RTMR0:" + launch: false} {
 		var said bytes.Buffer
-		a, err := buildOf(&cli.Streams{Err: &said}, "BUILD", "TD:"+launch+" RTMR1:"+launch+" RTMR2:"+launch+rtmr0)
+		a, err := parseBuild(&cli.Streams{Err: &said}, "BUILD", "TD:"+launch+" RTMR1:"+launch+" RTMR2:"+launch+rtmr0)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -66,7 +66,7 @@ func TestEntryWithoutRTMR0IsWeakButNotRefused(t *testing.T) {
 		if err := checkNewBuilds(nil, d.Allow); err != nil {
 			t.Errorf("%q is refused: %v", rtmr0, err)
 		}
-		for where, text := range map[string]string{"policy allow": said.String(), "the approvers' text": strings.Join(remarks(nil, d, 0), "\n")} {
+		for where, text := range map[string]string{"policy allow": said.String(), "the approvers' text": strings.Join(documentRemarks(nil, d, 0), "\n")} {
 			if strings.Contains(text, "lacks RTMR0") != weak || strings.Contains(text, "--machine-log") != weak {
 				t.Errorf("%q: %s says %q", rtmr0, where, text)
 			}
@@ -93,7 +93,7 @@ func TestEntryWithoutInitDataBesidePodsIsWeak(t *testing.T) {
 		"SEV-SNP":    {[]govern.Alternative{amd(launch[:64]), amd("")}, true},
 		"zeros":      {[]govern.Alternative{td(launch), td(strings.Repeat("0", 96))}, true},
 	} {
-		says := strings.Join(warnings(&govern.Document{Allow: c.allow}), "\n")
+		says := strings.Join(weaknessWarnings(&govern.Document{Allow: c.allow}), "\n")
 		if (says != "") != c.weak || strings.Contains(says, "alternative 2: it does not pin init data") != c.weak {
 			t.Errorf("%s: %q", name, says)
 		}
