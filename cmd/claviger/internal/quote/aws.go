@@ -15,7 +15,7 @@ import (
 
 var errDebugEnclave = errors.New("genuine, but no policy accepts a Nitro Enclave in debug mode: start it without --debug-mode and --attach-console")
 
-// nitroFields are the fields of a document of AWS.
+// nitroFields holds the fields of an AWS attestation document.
 type nitroFields struct {
 	ModuleID  string         `json:"module_id"`
 	Timestamp time.Time      `json:"timestamp"`
@@ -27,8 +27,12 @@ type nitroFields struct {
 
 func fieldsOfDocument(d *nitro.Document) *nitroFields {
 	x := &nitroFields{
-		ModuleID: d.ModuleID, Timestamp: d.Timestamp, PCRs: make(map[int]string),
-		UserData: hex.EncodeToString(d.UserData), Nonce: hex.EncodeToString(d.Nonce), PublicKey: hex.EncodeToString(d.PublicKey),
+		ModuleID:  d.ModuleID,
+		Timestamp: d.Timestamp,
+		PCRs:      make(map[int]string),
+		UserData:  hex.EncodeToString(d.UserData),
+		Nonce:     hex.EncodeToString(d.Nonce),
+		PublicKey: hex.EncodeToString(d.PublicKey),
 	}
 	for n, value := range d.PCRs {
 		x.PCRs[n] = hex.EncodeToString(value)
@@ -37,15 +41,22 @@ func fieldsOfDocument(d *nitro.Document) *nitroFields {
 }
 
 func fieldsOfClaims(c *attest.NitroClaims) *nitroFields {
-	x := fieldsOfDocument(&nitro.Document{ModuleID: c.ModuleID, Timestamp: c.Timestamp, UserData: c.UserData, Nonce: c.Nonce, PublicKey: c.PublicKey})
+	x := fieldsOfDocument(&nitro.Document{
+		ModuleID:  c.ModuleID,
+		Timestamp: c.Timestamp,
+		UserData:  c.UserData,
+		Nonce:     c.Nonce,
+		PublicKey: c.PublicKey,
+	})
 	for n, value := range c.PCRs {
 		x.PCRs[n] = hex.EncodeToString(value[:])
 	}
 	return x
 }
 
-// write shows the registers that a constraint can name. It shows user_data in place of the report data, because its length is free.
-func (x *nitroFields) write(table cli.Rows, tee attest.TEE, debug bool) {
+// writeRows prints the document, with the PCRs that a constraint can pin. It shows user_data instead of the report data,
+// because user_data can have any length.
+func (x *nitroFields) writeRows(table cli.Rows, tee attest.TEE, debug bool) {
 	numbers := attest.NitroTPMPCRs()
 	if tee == attest.Nitro {
 		numbers = append(attest.NitroPCRs(), 3)
@@ -56,9 +67,9 @@ func (x *nitroFields) write(table cli.Rows, tee attest.TEE, debug bool) {
 		}
 	}
 	table.Add("debug", "%v", debug)
-	for _, field := range [][2]string{{"user data", x.UserData}, {"nonce", x.Nonce}, {"public key", x.PublicKey}} {
-		if field[1] != "" {
-			table.Add(field[0], "%s", field[1])
+	for _, field := range []struct{ name, value string }{{"user data", x.UserData}, {"nonce", x.Nonce}, {"public key", x.PublicKey}} {
+		if field.value != "" {
+			table.Add(field.name, "%s", field.value)
 		}
 	}
 	if n := len(x.UserData) / 2; n != len(attest.Claims{}.ReportData) {
@@ -68,16 +79,20 @@ func (x *nitroFields) write(table cli.Rows, tee attest.TEE, debug bool) {
 	table.Add("made", "%s", x.Timestamp.Format(time.RFC3339))
 }
 
-// readQuote reads the quote that f names. Its collateral must be named too, unless it is a document of AWS. The function name
-// spells the flag or key of a file that is missing.
+// readQuote reads the quote that f names. f must also name all of the collateral, unless the quote is an AWS attestation
+// document, which needs none. The function name converts the key of a missing file to what the user would write.
 func (j *Judge) readQuote(f collateral.Files, name func(string) string) ([]byte, error) {
 	missing := f.Missing(name)
-	if missing != nil && (f.Quote == "" || f != collateral.Files{Quote: f.Quote}) {
+	onlyQuote := f.Quote != "" && f == collateral.Files{Quote: f.Quote}
+	if missing != nil && !onlyQuote {
 		return nil, missing
 	}
 	quote, err := files.Read(j.s, cli.Below(j.base, f.Quote), files.Quote)
-	if err != nil || nitro.Begins(quote) {
+	if err != nil {
 		return quote, err
+	}
+	if nitro.Begins(quote) {
+		return quote, nil
 	}
 	return quote, missing
 }

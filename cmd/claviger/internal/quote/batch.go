@@ -17,20 +17,17 @@ import (
 
 // batchLine is one line of batch input. At is RFC 3339 text, or whole seconds since 1970 as a number.
 type batchLine struct {
-	ID json.RawMessage `json:"id"` // anything; it comes back as it is
+	ID json.RawMessage `json:"id"` // any JSON value; the verdict repeats it unchanged
 	collateral.Files
 	At json.RawMessage `json:"at"`
 
 	arrived time.Time
 }
 
-// batch judges the lines of a file.
-func (j *Judge) batch(ctx context.Context, name string) error {
+// verifyBatch writes a verdict for each line of a file.
+func (j *Judge) verifyBatch(ctx context.Context, name string) error {
 	return jsonlines.Answer(ctx, j.s, name, func(in jsonlines.Line) func() (any, bool) {
-		decide := always(Refused(fmt.Errorf("line %d: %w", in.N, in.Err)))
-		if in.Err == nil {
-			decide = j.line(in)
-		}
+		decide := j.prepareLine(in)
 		return func() (any, bool) {
 			v := decide()
 			return v, v.Stage == "input"
@@ -38,14 +35,18 @@ func (j *Judge) batch(ctx context.Context, name string) error {
 	})
 }
 
-func always(v *Verdict) func() *Verdict { return func() *Verdict { return v } }
+func fixedVerdict(v *Verdict) func() *Verdict { return func() *Verdict { return v } }
 
-// line returns what judges a line. A line that names standard input is judged here: the lines come from there, too, or
-// another one names it, and each gets what is left in the order of the lines.
-func (j *Judge) line(in jsonlines.Line) func() *Verdict {
+// prepareLine decodes a line, and returns a function that computes its verdict on a worker. A line that names standard input
+// as a file is verified at once instead. Other lines, or the batch itself, may read standard input too, so it must be
+// consumed in the order of the lines.
+func (j *Judge) prepareLine(in jsonlines.Line) func() *Verdict {
+	if in.Err != nil {
+		return fixedVerdict(Refused(fmt.Errorf("line %d: %w", in.N, in.Err)))
+	}
 	line := &batchLine{arrived: in.Arrived}
 	if err := api.DecodeJSON(in.Raw, jsonlines.Max, line); err != nil {
-		return always(Refused(fmt.Errorf("line %d is not one JSON object with the known keys: %w", in.N, err)))
+		return fixedVerdict(Refused(fmt.Errorf("line %d is not one JSON object with the known keys: %w", in.N, err)))
 	}
 	decide := func() *Verdict {
 		v := j.judgeLine(line)
@@ -53,7 +54,7 @@ func (j *Judge) line(in jsonlines.Line) func() *Verdict {
 		return v
 	}
 	if slices.Contains([]string{line.Quote, line.TCBInfo, line.QEIdentity, line.PCKCRL, line.RootCRL, line.TCBChain, line.AMDCRL}, "-") {
-		return always(decide())
+		return fixedVerdict(decide())
 	}
 	return decide
 }
@@ -63,6 +64,7 @@ func (j *Judge) judgeLine(line *batchLine) *Verdict {
 	if err != nil {
 		return Refused(err)
 	}
+
 	text := string(line.At)
 	if len(line.At) > 0 && line.At[0] == '"' {
 		if err := json.Unmarshal(line.At, &text); err != nil {
@@ -76,7 +78,10 @@ func (j *Judge) judgeLine(line *batchLine) *Verdict {
 	if err != nil {
 		return Refused(err)
 	}
-	collateral, err := line.Parts(j.base, func(name string, as *files.Form[[]byte]) ([]byte, error) { return j.kept.read(name, as, line.arrived) })
+
+	collateral, err := line.Parts(j.base, func(name string, as *files.Form[[]byte]) ([]byte, error) {
+		return j.cache.read(name, as, line.arrived)
+	})
 	if err != nil {
 		return Refused(err)
 	}

@@ -251,7 +251,7 @@ func TestCollateralIsReadOnce(t *testing.T) {
 		}
 		return raw, nil
 	}}
-	k := &keptFiles{s: &cli.Streams{}}
+	k := &fileCache{s: &cli.Streams{}}
 	name := filepath.Join(dir, "file")
 	ask := func(times int) (read int) {
 		reads = 0
@@ -293,14 +293,14 @@ func TestCollateralIsReadOnce(t *testing.T) {
 		t.Errorf("after a change: %q %v", raw, err)
 	}
 	// What is kept is bounded.
-	for i := range 2*maxKept/(1<<20) + 3 {
+	for i := range 2*maxCacheSize/(1<<20) + 3 {
 		name = filepath.Join(dir, fmt.Sprint(i))
 		writeAged(t, name, nil)
 		old := time.Now().Add(-time.Hour)
 		if err := errors.Join(os.Truncate(name, 1<<20), os.Chtimes(name, old, old)); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := k.read(name, as, time.Now()); err != nil || k.size > maxKept || len(k.files) > maxKept/(1<<20) {
+		if _, err := k.read(name, as, time.Now()); err != nil || k.size > maxCacheSize || len(k.files) > maxCacheSize/(1<<20) {
 			t.Fatalf("%d files of %d bytes are kept: %v", len(k.files), k.size, err)
 		}
 	}

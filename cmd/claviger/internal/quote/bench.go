@@ -12,87 +12,95 @@ import (
 	"github.com/claviger/claviger/cmd/internal/cli"
 )
 
+// BenchCommand returns 'claviger bench' with its subcommands.
 func BenchCommand(s *cli.Streams) *cobra.Command {
 	return cli.Group("bench", "Run benchmarks on this machine", benchVerifyCommand(s))
 }
 
-// scene is one thing to measure. Each call of run does it once, on one core.
-type scene struct {
-	name   string
-	checks int     // signature checks that cannot be avoided; the first scene of a list is one such check, the floor
-	reach  float64 // the ratio that the design wants at most; 0 for none
-	allocs int     // the allocations that the design wants at most; 0 for none
-	run    func() error
+// benchCase is one operation to measure. The first case of a list is the floor: a single signature check, against which the
+// other cases are compared.
+type benchCase struct {
+	name         string
+	checks       int          // the number of signature checks that the operation cannot avoid
+	targetRatio  float64      // the design's upper limit for measurement.Ratio; 0 for none
+	targetAllocs int          // the design's upper limit for allocations; 0 for none
+	run          func() error // performs the operation once, on one core
 }
 
-// measurement is what came out for a scene. Ratios are to checks times the floor of the same round, so that a machine that is
-// busy or changes its clock disturbs both alike.
+// measurement is the result for one case. A ratio is the case's time divided by the time of its unavoidable signature checks.
+// Both times come from the same round, so that background load or a change of the CPU's clock rate affects them equally.
 type measurement struct {
 	Name        string  `json:"name"`
 	Median      int64   `json:"median_ns"`
 	Checks      int     `json:"checks"`
-	Floors      float64 `json:"floors"`     // in units of the floor
-	Ratio       float64 `json:"ratio"`      // median over the rounds
-	RatioLow    float64 `json:"ratio_low"`  // first quartile
-	RatioHigh   float64 `json:"ratio_high"` // third quartile
-	Reach       float64 `json:"reach,omitempty"`
-	Allocs      float64 `json:"allocs"` // heap allocations
-	AllocsReach int     `json:"allocs_reach,omitempty"`
-	Bytes       float64 `json:"bytes"` // allocated
+	Floors      float64 `json:"floors"`                 // the median time as a multiple of the floor's
+	Ratio       float64 `json:"ratio"`                  // median over the rounds
+	RatioLow    float64 `json:"ratio_low"`              // first quartile
+	RatioHigh   float64 `json:"ratio_high"`             // third quartile
+	Reach       float64 `json:"reach,omitempty"`        // benchCase.targetRatio
+	Allocs      float64 `json:"allocs"`                 // heap allocations per run
+	AllocsReach int     `json:"allocs_reach,omitempty"` // benchCase.targetAllocs
+	Bytes       float64 `json:"bytes"`                  // bytes allocated per run
 }
 
 const (
-	batchTime = 4 * time.Millisecond // of one scene in one round
-	minRounds = 3                    // whatever the budget
+	batchTime = 4 * time.Millisecond // how long one case runs in one round
+	maxBatch  = 100                  // the most runs of one case in one round
+	minRounds = 3                    // even if they exceed the budget
 	maxRounds = 1000
 )
 
-// measure runs the scenes in turns until the budget is used up, and returns one measurement for each and the number of rounds.
-func measure(ctx context.Context, scenes []scene, budget time.Duration) ([]measurement, int, error) {
-	rounds := make([][]float64, len(scenes)) // nanoseconds per run
-	batch := make([]int, len(scenes))
-	for i := range scenes {
-		if _, err := timeRuns(&scenes[i], 1); err != nil { // warms up
+// measureCases runs the cases in alternation until the budget is used up. It returns a measurement for each case, and the
+// number of rounds.
+func measureCases(ctx context.Context, cases []benchCase, budget time.Duration) ([]measurement, int, error) {
+	rounds := make([][]float64, len(cases)) // nanoseconds per run
+	batch := make([]int, len(cases))
+	for i := range cases {
+		if _, err := timeRuns(&cases[i], 1); err != nil { // warm up
 			return nil, 0, err
 		}
-		once, err := timeRuns(&scenes[i], 1)
+		once, err := timeRuns(&cases[i], 1)
 		if err != nil {
 			return nil, 0, err
 		}
-		batch[i] = min(int(float64(batchTime)/max(once, 1))+1, 100)
+		batch[i] = min(int(float64(batchTime)/max(once, 1))+1, maxBatch)
 	}
+
 	end := time.Now().Add(budget)
 	n := 0
 	for ; n < maxRounds && (n < minRounds || time.Now().Before(end)); n++ {
-		for i := range scenes {
+		for i := range cases {
 			if err := ctx.Err(); err != nil {
 				return nil, 0, err
 			}
-			// Nobody pays for the garbage of another, nor for the caches of the CPU that its collection emptied.
+			// Collect the previous case's garbage, so that this case is not charged for it. Then run once without timing, to refill
+			// the CPU caches that the collection has emptied.
 			runtime.GC()
-			if _, err := timeRuns(&scenes[i], 1); err != nil {
+			if _, err := timeRuns(&cases[i], 1); err != nil {
 				return nil, 0, err
 			}
-			each, err := timeRuns(&scenes[i], batch[i])
+			each, err := timeRuns(&cases[i], batch[i])
 			if err != nil {
 				return nil, 0, err
 			}
 			rounds[i] = append(rounds[i], each)
 		}
 	}
-	out := make([]measurement, len(scenes))
-	for i := range scenes {
-		out[i] = summarize(&scenes[i], rounds[i], rounds[0])
+
+	out := make([]measurement, len(cases))
+	for i := range cases {
+		out[i] = summarizeRounds(&cases[i], rounds[i], rounds[0])
 		var err error
-		if out[i].Allocs, out[i].Bytes, err = allocations(&scenes[i]); err != nil {
+		out[i].Allocs, out[i].Bytes, err = countAllocations(&cases[i])
+		if err != nil {
 			return nil, 0, err
 		}
 	}
 	return out, n, nil
 }
 
-// timeRuns returns the nanoseconds of one run, over n of them.
-func timeRuns(s *scene, n int) (float64, error) {
+// timeRuns runs a case n times, and returns the mean time of a run in nanoseconds.
+func timeRuns(s *benchCase, n int) (float64, error) {
 	start := time.Now()
 	for range n {
 		if err := s.run(); err != nil {
@@ -102,28 +110,33 @@ func timeRuns(s *scene, n int) (float64, error) {
 	return float64(time.Since(start)) / float64(n), nil
 }
 
-// summarize compares the rounds of a scene with those of the floor.
-func summarize(s *scene, times, floor []float64) measurement {
+// summarizeRounds compares the times of a case with those of the floor, round by round.
+func summarizeRounds(s *benchCase, times, floor []float64) measurement {
 	ratios := make([]float64, len(times))
 	for i := range times {
 		ratios[i] = times[i] / floor[i]
 	}
 	slices.Sort(ratios)
 	checks := float64(s.checks)
-	m := measurement{
-		Name: s.name, Checks: s.checks, Reach: s.reach, AllocsReach: s.allocs, Floors: quantile(ratios, 2),
-		Ratio: quantile(ratios, 2) / checks, RatioLow: quantile(ratios, 1) / checks, RatioHigh: quantile(ratios, 3) / checks,
+	return measurement{
+		Name:        s.name,
+		Median:      int64(quartile(slices.Sorted(slices.Values(times)), 2)),
+		Checks:      s.checks,
+		Floors:      quartile(ratios, 2),
+		Ratio:       quartile(ratios, 2) / checks,
+		RatioLow:    quartile(ratios, 1) / checks,
+		RatioHigh:   quartile(ratios, 3) / checks,
+		Reach:       s.targetRatio,
+		AllocsReach: s.targetAllocs,
 	}
-	times = slices.Sorted(slices.Values(times))
-	m.Median = int64(quantile(times, 2))
-	return m
 }
 
-// quantile returns the q-th quartile of sorted values.
-func quantile(sorted []float64, q int) float64 { return sorted[(len(sorted)-1)*q/4] }
+// quartile returns the q-th quartile of sorted values.
+func quartile(sorted []float64, q int) float64 { return sorted[(len(sorted)-1)*q/4] }
 
-// allocations counts what one run allocates, over a few of them. Other goroutines of the process are idle meanwhile.
-func allocations(s *scene) (count, bytes float64, err error) {
+// countAllocations returns the mean number and size of the allocations of one run. It uses the counters of the whole process,
+// whose other goroutines are idle at this point.
+func countAllocations(s *benchCase) (count, bytes float64, err error) {
 	const runs = 16
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
@@ -136,19 +149,19 @@ func allocations(s *scene) (count, bytes float64, err error) {
 	return float64(after.Mallocs-before.Mallocs) / runs, float64(after.TotalAlloc-before.TotalAlloc) / runs, nil
 }
 
-// scaling says what more cores add for one scene.
+// scaling describes how the throughput of one case grows with the number of cores.
 type scaling struct {
 	Name  string  `json:"name"`
 	Cores int     `json:"cores"`
-	One   float64 `json:"one_per_second"`  // one core in its best window
-	All   float64 `json:"all_per_second"`  // all cores in theirs
-	Best  float64 `json:"best"`            // All over One: what the cores do when nothing else runs on them
-	Ratio float64 `json:"ratio"`           // median over pairs of windows
-	Reach float64 `json:"reach,omitempty"` // the ratio that the design wants at least, of two cores
+	One   float64 `json:"one_per_second"`  // on one core, in its best window
+	All   float64 `json:"all_per_second"`  // on all cores, in their best window
+	Best  float64 `json:"best"`            // All divided by One: the speedup when nothing else uses the cores
+	Ratio float64 `json:"ratio"`           // the median speedup over pairs of windows
+	Reach float64 `json:"reach,omitempty"` // the design's lower limit for the speedup on two cores
 }
 
-// scale measures a scene on one core and on all, in turns, until the budget is used up.
-func scale(ctx context.Context, s *scene, budget time.Duration) (scaling, error) {
+// measureScaling measures a case alternately on one core and on all cores, until the budget is used up.
+func measureScaling(ctx context.Context, s *benchCase, budget time.Duration) (scaling, error) {
 	out := scaling{Name: s.name, Cores: runtime.GOMAXPROCS(0)}
 	var ratios []float64
 	end := time.Now().Add(budget)
@@ -156,31 +169,34 @@ func scale(ctx context.Context, s *scene, budget time.Duration) (scaling, error)
 		if err := ctx.Err(); err != nil {
 			return out, err
 		}
-		one, err := rate(s, 1)
+		one, err := measureRate(s, 1)
 		if err != nil {
 			return out, err
 		}
-		all, err := rate(s, out.Cores)
+		all, err := measureRate(s, out.Cores)
 		if err != nil {
 			return out, err
 		}
-		out.One, out.All, ratios = max(out.One, one), max(out.All, all), append(ratios, all/one)
+		out.One = max(out.One, one)
+		out.All = max(out.All, all)
+		ratios = append(ratios, all/one)
 	}
 	slices.Sort(ratios)
-	out.Best, out.Ratio = out.All/out.One, quantile(ratios, 2)
+	out.Best = out.All / out.One
+	out.Ratio = quartile(ratios, 2)
 	return out, nil
 }
 
-// rate returns how often per second a scene runs on so many goroutines at once. The window is about a millisecond of a warm
-// verification: long beside the start of a goroutine, and short enough to fall between other load.
-func rate(s *scene, workers int) (float64, error) {
-	const each = 12
+// measureRate returns the runs per second of a case on the given number of goroutines. For a warm verification, the window is
+// about a millisecond. That is long compared with starting a goroutine, and short enough to fit between bursts of other load.
+func measureRate(s *benchCase, workers int) (float64, error) {
+	const runsPerWorker = 12
 	failures := make(chan error, workers)
 	start := time.Now()
 	var wg sync.WaitGroup
 	for range workers {
 		wg.Go(func() {
-			for range each {
+			for range runsPerWorker {
 				if err := s.run(); err != nil {
 					failures <- err
 					return
@@ -194,6 +210,6 @@ func rate(s *scene, workers int) (float64, error) {
 	case err := <-failures:
 		return 0, err
 	default:
-		return float64(workers*each) / elapsed.Seconds(), nil
+		return float64(workers*runsPerWorker) / elapsed.Seconds(), nil
 	}
 }

@@ -45,7 +45,7 @@ func TestBenchVerify(t *testing.T) {
 		}
 	}
 	out.Reset()
-	b.write(&out)
+	b.writeText(&out)
 	for _, want := range []string{"ecdsa.VerifyASN1", "tdx/warm-platform", "× 9 (", "≤ 1.25", "cores"} {
 		if !strings.Contains(out.String(), want) {
 			t.Errorf("the text lacks %q:\n%s", want, &out)
@@ -61,7 +61,7 @@ func TestBenchVerify(t *testing.T) {
 func TestSummarize(t *testing.T) {
 	t.Parallel()
 	floor := []float64{100, 200, 100, 100, 100}
-	m := summarize(&scene{name: "x", checks: 3, reach: 1.3}, []float64{330, 660, 330, 330, 9000}, floor)
+	m := summarizeRounds(&benchCase{name: "x", checks: 3, targetRatio: 1.3}, []float64{330, 660, 330, 330, 9000}, floor)
 	if m.Ratio < 1.0999 || m.Ratio > 1.1001 || m.Floors < 3.2999 || m.Floors > 3.3001 || m.Median != 330 || m.Reach != 1.3 {
 		t.Errorf("%+v", m)
 	}

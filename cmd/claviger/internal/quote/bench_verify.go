@@ -21,13 +21,14 @@ import (
 	"github.com/claviger/claviger/cmd/internal/cli"
 )
 
-// benchPlatforms is how many platforms the scenes with a new one go through: more than their caches hold.
+// benchPlatforms is the number of platforms that the cold and warm-collateral cases cycle through. It exceeds the capacity of
+// their caches, so every platform is new to the verifier.
 const benchPlatforms = 16
 
-// benchTime is when the simulated evidence is verified.
+// benchTime is the time at which the simulated evidence is verified.
 var benchTime = time.Date(2026, 3, 14, 12, 0, 0, 0, time.UTC)
 
-// verifyBench is the result of bench verify.
+// verifyBench is the result of 'claviger bench verify'.
 type verifyBench struct {
 	Go      string        `json:"go"`
 	OS      string        `json:"os"`
@@ -62,7 +63,7 @@ comparison with go-tdx-guest, run: go test -bench Ratios ./attest`,
 			if err != nil {
 				return err
 			}
-			return s.Print(b, b.write)
+			return s.Print(b, b.writeText)
 		},
 	}
 	cmd.Flags().DurationVar(&budget, "budget", budget, "measure for about this long")
@@ -70,23 +71,29 @@ comparison with go-tdx-guest, run: go test -bench Ratios ./attest`,
 }
 
 func benchVerify(ctx context.Context, budget time.Duration) (*verifyBench, error) {
-	scenes, err := verifyScenes()
+	cases, err := verifyCases()
 	if err != nil {
 		return nil, err
 	}
 	b := &verifyBench{Go: runtime.Version(), OS: runtime.GOOS, Arch: runtime.GOARCH, Cores: runtime.GOMAXPROCS(0)}
-	if b.Rows, b.Rounds, err = measure(ctx, scenes, budget*3/4); err != nil {
+	b.Rows, b.Rounds, err = measureCases(ctx, cases, budget*3/4)
+	if err != nil {
 		return nil, err
 	}
-	for i := range scenes {
-		if scenes[i].allocs == 0 && i > 0 {
-			continue // several cores share what they know: only the warm scenes may run on all at once
+
+	// The last quarter of the budget is for the scaling of three cases: the floor, and warm-platform for each TEE. The other
+	// cases have state that concurrent runs would share.
+	for i := range cases {
+		isFloor := i == 0
+		isWarmPlatform := cases[i].targetAllocs != 0
+		if !isFloor && !isWarmPlatform {
+			continue
 		}
-		row, err := scale(ctx, &scenes[i], budget/12)
+		row, err := measureScaling(ctx, &cases[i], budget/12)
 		if err != nil {
 			return nil, err
 		}
-		if i > 0 && b.Cores == 2 {
+		if !isFloor && b.Cores == 2 {
 			row.Reach = 1.8
 		}
 		b.Scaling = append(b.Scaling, row)
@@ -94,13 +101,13 @@ func benchVerify(ctx context.Context, budget time.Duration) (*verifyBench, error
 	return b, nil
 }
 
-// verifyScenes makes what is measured. The first scene is the floor.
-func verifyScenes() ([]scene, error) {
-	floor, err := signatureCheck()
+// verifyCases returns the cases to measure. The first one is the floor.
+func verifyCases() ([]benchCase, error) {
+	floor, err := newSignatureCheck()
 	if err != nil {
 		return nil, err
 	}
-	scenes := []scene{{name: "ecdsa.VerifyASN1", checks: 1, run: floor}}
+	cases := []benchCase{{name: "ecdsa.VerifyASN1", checks: 1, run: floor}}
 	pki, err := simpki.New(simpki.Config{Seed: [32]byte{'b'}, Now: benchTime})
 	if err != nil {
 		return nil, err
@@ -110,37 +117,40 @@ func verifyScenes() ([]scene, error) {
 		if err != nil {
 			return nil, err
 		}
-		fresh, err := e.newPlatforms()
+		fresh, err := e.warmCollateralCase()
 		if err != nil {
 			return nil, err
 		}
-		warm, err := e.warm()
+		warm, err := e.warmPlatformCase()
 		if err != nil {
 			return nil, err
 		}
-		scenes = append(scenes,
-			scene{name: string(tee) + "/cold", checks: 9, reach: 1.4, run: e.cold()},
-			scene{name: string(tee) + "/warm-collateral", checks: 3, reach: 1.3, run: fresh},
-			scene{name: string(tee) + "/warm-platform", checks: 1, reach: 1.25, allocs: 40, run: warm},
+		cases = append(cases,
+			benchCase{name: string(tee) + "/cold", checks: 9, targetRatio: 1.4, run: e.coldCase()},
+			benchCase{name: string(tee) + "/warm-collateral", checks: 3, targetRatio: 1.3, run: fresh},
+			benchCase{name: string(tee) + "/warm-platform", checks: 1, targetRatio: 1.25, targetAllocs: 40, run: warm},
 		)
 	}
-	return scenes, nil
+	return cases, nil
 }
 
-// signatureCheck is the floor: one check of a signature over a hash.
-func signatureCheck() (func() error, error) {
+// newSignatureCheck returns the operation of the floor, which verifies one signature of a hash.
+func newSignatureCheck() (func() error, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		return nil, err
 	}
 	digest := sha256.Sum256(nil)
 	signature, err := ecdsa.SignASN1(rand.Reader, key, digest[:])
+	if err != nil {
+		return nil, err
+	}
 	return func() error {
 		if !ecdsa.VerifyASN1(&key.PublicKey, digest[:], signature) {
 			return errBenchSignature
 		}
 		return nil
-	}, err
+	}, nil
 }
 
 var (
@@ -148,7 +158,7 @@ var (
 	errBenchWarm      = errors.New("bench: a platform was known that should be new")
 )
 
-// benchEvidence is one quote of each of some platforms, and the collateral of all.
+// benchEvidence holds one quote from each of several platforms, and the collateral that they share.
 type benchEvidence struct {
 	root       attest.Root
 	quotes     [][]byte
@@ -164,23 +174,24 @@ func newBenchEvidence(pki *simpki.PKI, tee attest.TEE) (*benchEvidence, error) {
 		}
 		var quote []byte
 		if tee == attest.SGX {
-			quote, err = m.QuoteSGX(sgx.Report{ISVProdID: 1, ISVSVN: 1, Attributes: [16]byte{0x05}})
+			quote, err = m.QuoteSGX(sgx.Report{ISVProdID: 1, ISVSVN: 1, Attributes: [16]byte{0x05}}) // INIT and MODE64BIT
 		} else {
-			quote, err = m.QuoteTDX(tdx.Body{MRTD: [48]byte{1}, TDAttributes: [8]byte{3: 0x10}})
+			quote, err = m.QuoteTDX(tdx.Body{MRTD: [48]byte{1}, TDAttributes: [8]byte{3: 0x10}}) // SEPT_VE_DISABLE
 		}
 		if err != nil {
 			return nil, err
 		}
 		e.quotes = append(e.quotes, quote)
-		if e.collateral, err = pki.Collateral(tee, m.FMSPC(), benchTime); err != nil {
+		e.collateral, err = pki.Collateral(tee, m.FMSPC(), benchTime)
+		if err != nil {
 			return nil, err
 		}
 	}
 	return e, nil
 }
 
-// verify is what every scene but the floor does: parse and verify.
-func (e *benchEvidence) verify(v *attest.Verifier, quote []byte) error {
+// parseAndVerify is the work that every case except the floor measures.
+func (e *benchEvidence) parseAndVerify(v *attest.Verifier, quote []byte) error {
 	q, err := attest.Parse(quote)
 	if err != nil {
 		return err
@@ -189,8 +200,8 @@ func (e *benchEvidence) verify(v *attest.Verifier, quote []byte) error {
 	return err
 }
 
-// cold verifies with a verifier that has seen nothing, and makes it too.
-func (e *benchEvidence) cold() func() error {
+// coldCase returns an operation that creates a new verifier, and verifies a quote with it.
+func (e *benchEvidence) coldCase() func() error {
 	i := 0
 	return func() error {
 		v, err := attest.NewVerifier(attest.Config{Root: e.root, Caches: attest.Caches{Collateral: 1, Lists: 1, Chains: 1, QE: 1, Quotes: -1}})
@@ -198,12 +209,12 @@ func (e *benchEvidence) cold() func() error {
 			return err
 		}
 		i++
-		return e.verify(v, e.quotes[i%len(e.quotes)])
+		return e.parseAndVerify(v, e.quotes[i%len(e.quotes)])
 	}
 }
 
-// newPlatforms verifies quotes of platforms that are not known any more, with collateral that is.
-func (e *benchEvidence) newPlatforms() (func() error, error) {
+// warmCollateralCase returns an operation that verifies a quote whose collateral is cached, but whose platform is not.
+func (e *benchEvidence) warmCollateralCase() (func() error, error) {
 	v, err := attest.NewVerifier(attest.Config{Root: e.root, Caches: attest.Caches{Chains: 1, QE: 1, Quotes: -1}})
 	if err != nil {
 		return nil, err
@@ -211,7 +222,7 @@ func (e *benchEvidence) newPlatforms() (func() error, error) {
 	i := 0
 	return func() error {
 		i++
-		if err := e.verify(v, e.quotes[i%len(e.quotes)]); err != nil {
+		if err := e.parseAndVerify(v, e.quotes[i%len(e.quotes)]); err != nil {
 			return err
 		}
 		if s := v.Stats(); s.Chains.Hits+s.QE.Hits != 0 {
@@ -221,20 +232,27 @@ func (e *benchEvidence) newPlatforms() (func() error, error) {
 	}, nil
 }
 
-// warm verifies the quote of one platform again and again.
-func (e *benchEvidence) warm() (func() error, error) {
-	v, err := attest.NewVerifier(attest.Config{Root: e.root, Caches: attest.Caches{Quotes: -1}}) // one quote stands for others
+// warmPlatformCase returns an operation that verifies the same quote repeatedly, with its platform already cached.
+func (e *benchEvidence) warmPlatformCase() (func() error, error) {
+	// Turn the quote cache off, so that the one quote costs as much as different quotes of the same platform would.
+	v, err := attest.NewVerifier(attest.Config{Root: e.root, Caches: attest.Caches{Quotes: -1}})
 	if err != nil {
 		return nil, err
 	}
-	return func() error { return e.verify(v, e.quotes[0]) }, e.verify(v, e.quotes[0])
+	run := func() error { return e.parseAndVerify(v, e.quotes[0]) }
+	// The first run fills the caches.
+	if err := run(); err != nil {
+		return nil, err
+	}
+	return run, nil
 }
 
-func (b *verifyBench) write(w io.Writer) {
+func (b *verifyBench) writeText(w io.Writer) {
 	fmt.Fprintf(w, "%s %s/%s, %d cores, %d rounds\n\n", b.Go, b.OS, b.Arch, b.Cores, b.Rounds)
 	fmt.Fprintf(w, "%-20s %10s %8s  %-28s %-7s %8s\n", "", "median", "floors", "ratio (quartiles)", "reach", "allocs")
 	for _, m := range b.Rows {
-		reach, allocs := "", fmt.Sprintf("%8.0f", m.Allocs)
+		reach := ""
+		allocs := fmt.Sprintf("%8.0f", m.Allocs)
 		if m.Reach != 0 {
 			reach = fmt.Sprintf("≤ %.2f", m.Reach)
 		}

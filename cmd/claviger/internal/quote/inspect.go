@@ -14,21 +14,21 @@ import (
 	"github.com/claviger/claviger/cmd/internal/cli"
 )
 
-// inspection is what a quote says about itself. Nothing in it is verified, and the JSON says so first.
+// inspection is the output of 'claviger quote inspect'. Nothing in it is verified, which its first field states.
 type inspection struct {
 	Verified   bool       `json:"verified"` // always false
 	TEE        attest.TEE `json:"tee"`
 	Version    int        `json:"quote_version"`
 	Size       int        `json:"size"`                   // bytes
-	QEVendorID string     `json:"qe_vendor_id,omitempty"` // Intel's
+	QEVendorID string     `json:"qe_vendor_id,omitempty"` // Intel only
 	ReportData string     `json:"report_data"`
 	Debug      bool       `json:"debug"`
 	SGX        *sgxFields `json:"sgx,omitempty"`
 	TDX        *tdxFields `json:"tdx,omitempty"`
 
-	SNP   map[string]any `json:"snp,omitempty"` // as 'claviger evidence verify' names the fields
+	SNP   map[string]any `json:"snp,omitempty"` // with the same field names as in 'claviger evidence verify'
 	Azure *azureFields   `json:"azure,omitempty"`
-	Nitro *nitroFields   `json:"nitro,omitempty"` // of both kinds of AWS
+	Nitro *nitroFields   `json:"nitro,omitempty"` // for both NitroTPM and Nitro Enclaves
 
 	Platform *pckPlatform `json:"platform,omitempty"`
 	PCKError string       `json:"platform_error,omitempty"` // why Platform is absent
@@ -57,14 +57,14 @@ type tdxFields struct {
 }
 
 type azureFields struct {
-	Paravisor string         `json:"paravisor"` // the hardware's measurement of it
+	Paravisor string         `json:"paravisor"` // the hardware's launch measurement of the paravisor
 	PCRs      map[int]string `json:"pcrs"`
 }
 
 type pckPlatform struct {
 	FMSPC string `json:"fmspc,omitempty"`
 	PCEID string `json:"pce_id,omitempty"`
-	CA    string `json:"ca"` // for --ca: of AMD's machines the product
+	CA    string `json:"ca"` // the value for --ca; for AMD machines, the product
 }
 
 func quoteInspectCommand(s *cli.Streams) *cobra.Command {
@@ -84,31 +84,44 @@ document. Nothing is verified, so any value could be forged. Use the printed FMS
 			if err != nil {
 				return err
 			}
-			in := inspect(q, len(raw))
-			return s.Print(in, in.write)
+			in := inspectQuote(q, len(raw))
+			return s.Print(in, in.writeText)
 		},
 	}
 }
 
-func inspect(q *attest.Quote, size int) *inspection {
+func inspectQuote(q *attest.Quote, size int) *inspection {
 	data := q.ReportData()
-	in := &inspection{TEE: q.TEE(), Version: q.Version(), Size: size, ReportData: hex.EncodeToString(data[:])}
+	in := &inspection{
+		TEE:        q.TEE(),
+		Version:    q.Version(),
+		Size:       size,
+		ReportData: hex.EncodeToString(data[:]),
+		Debug:      q.Debug(),
+		report:     q.SNP(),
+	}
 	if x := q.SGX(); x != nil {
 		r := &x.Report
-		in.QEVendorID, in.Debug = hex.EncodeToString(x.Header.QEVendorID[:]), r.Debug()
+		in.QEVendorID = hex.EncodeToString(x.Header.QEVendorID[:])
 		in.SGX = &sgxFields{
-			MREnclave: hex.EncodeToString(r.MREnclave[:]), MRSigner: hex.EncodeToString(r.MRSigner[:]),
-			ISVProdID: r.ISVProdID, ISVSVN: r.ISVSVN,
-			Attributes: hex.EncodeToString(r.Attributes[:]), CPUSVN: hex.EncodeToString(r.CPUSVN[:]),
+			MREnclave:  hex.EncodeToString(r.MREnclave[:]),
+			MRSigner:   hex.EncodeToString(r.MRSigner[:]),
+			ISVProdID:  r.ISVProdID,
+			ISVSVN:     r.ISVSVN,
+			Attributes: hex.EncodeToString(r.Attributes[:]),
+			CPUSVN:     hex.EncodeToString(r.CPUSVN[:]),
 		}
 	}
 	if x := q.TDX(); x != nil {
 		b := &x.Body
-		in.QEVendorID, in.Debug = hex.EncodeToString(x.Header.QEVendorID[:]), b.Debug()
+		in.QEVendorID = hex.EncodeToString(x.Header.QEVendorID[:])
 		in.TDX = &tdxFields{
-			MRTD: hex.EncodeToString(b.MRTD[:]), MRSEAM: hex.EncodeToString(b.MRSEAM[:]),
-			MRSignerSEAM: hex.EncodeToString(b.MRSignerSEAM[:]), TDAttributes: hex.EncodeToString(b.TDAttributes[:]),
-			XFAM: hex.EncodeToString(b.XFAM[:]), TEETCBSVN: hex.EncodeToString(b.TEETCBSVN[:]),
+			MRTD:         hex.EncodeToString(b.MRTD[:]),
+			MRSEAM:       hex.EncodeToString(b.MRSEAM[:]),
+			MRSignerSEAM: hex.EncodeToString(b.MRSignerSEAM[:]),
+			TDAttributes: hex.EncodeToString(b.TDAttributes[:]),
+			XFAM:         hex.EncodeToString(b.XFAM[:]),
+			TEETCBSVN:    hex.EncodeToString(b.TEETCBSVN[:]),
 		}
 		for i := range b.RTMR {
 			in.TDX.RTMR[i] = hex.EncodeToString(b.RTMR[i][:])
@@ -124,30 +137,29 @@ func inspect(q *attest.Quote, size int) *inspection {
 		}
 		in.pcrs = pcrs
 	}
-	in.report, in.Debug = q.SNP(), q.Debug()
 	if d := q.Nitro(); d != nil {
 		in.Nitro = fieldsOfDocument(d)
 		return in
 	}
+
 	p, err := attest.PlatformOf(q)
-	if err != nil {
+	switch {
+	case err != nil:
 		in.PCKError = err.Error()
-		return in
-	}
-	if p.Product != "" {
+	case p.Product != "":
 		in.Platform = &pckPlatform{CA: string(p.Product)}
-		return in
+	default:
+		in.Platform = &pckPlatform{FMSPC: hex.EncodeToString(p.FMSPC[:]), PCEID: hex.EncodeToString(p.PCEID[:]), CA: p.CA}
 	}
-	in.Platform = &pckPlatform{FMSPC: hex.EncodeToString(p.FMSPC[:]), PCEID: hex.EncodeToString(p.PCEID[:]), CA: p.CA}
 	return in
 }
 
-func (in *inspection) write(w io.Writer) {
+func (in *inspection) writeText(w io.Writer) {
 	fmt.Fprintf(w, "NOT VERIFIED: whoever wrote this file chose every value below.\n")
 	table := cli.Rows{W: w}
 	table.Add("quote", "%s version %d, %d bytes", in.TEE, in.Version, in.Size)
 	if in.Nitro != nil {
-		in.Nitro.write(table, in.TEE, in.Debug)
+		in.Nitro.writeRows(table, in.TEE, in.Debug)
 		return
 	}
 	if x := in.SGX; x != nil {
@@ -176,12 +188,13 @@ func (in *inspection) write(w io.Writer) {
 	}
 	table.Add("debug", "%v", in.Debug)
 	table.Add("report data", "%v", in.ReportData)
-	if p := in.Platform; p != nil && p.FMSPC == "" {
-		table.Add("platform", "AMD %s", p.CA)
-	} else if p != nil {
-		table.Add("platform", "FMSPC %s, PCE %s, %s CA", p.FMSPC, p.PCEID, p.CA)
-	} else {
+	switch p := in.Platform; {
+	case p == nil:
 		table.Add("platform", "unknown: %s", in.PCKError)
+	case p.FMSPC == "":
+		table.Add("platform", "AMD %s", p.CA)
+	default:
+		table.Add("platform", "FMSPC %s, PCE %s, %s CA", p.FMSPC, p.PCEID, p.CA)
 	}
 }
 
@@ -196,7 +209,7 @@ func writeSNP(table cli.Rows, r *snp.Report) {
 	table.Add("VMPL, guest SVN", "%d, %d", r.VMPL, r.GuestSVN)
 }
 
-// writePCRs shows those that say what a VM on Azure has booted.
+// writePCRs prints the PCRs that identify what an Azure VM has booted.
 func writePCRs(table cli.Rows, pcrs map[int][]byte) {
 	for _, n := range attest.AzureBootPCRs() {
 		if value := pcrs[n]; value != nil {
@@ -205,7 +218,7 @@ func writePCRs(table cli.Rows, pcrs map[int][]byte) {
 	}
 }
 
-// MarshalJSON adds the names that other commands have for the same. The released ones stay.
+// MarshalJSON also writes the measurements under the names that other commands use. The released names stay for compatibility.
 func (x *sgxFields) MarshalJSON() ([]byte, error) {
 	type released sgxFields
 	return json.Marshal(struct {
@@ -215,7 +228,7 @@ func (x *sgxFields) MarshalJSON() ([]byte, error) {
 	}{(*released)(x), x.MREnclave, x.MRSigner})
 }
 
-// MarshalJSON adds the names that other commands have for the same. The released ones stay.
+// MarshalJSON also writes the measurements under the names that other commands use. The released names stay for compatibility.
 func (x *tdxFields) MarshalJSON() ([]byte, error) {
 	type released tdxFields
 	return json.Marshal(struct {

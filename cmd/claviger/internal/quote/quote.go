@@ -1,4 +1,5 @@
-// Package quote has 'claviger quote' and 'claviger bench': look into quotes and verify them offline.
+// Package quote implements 'claviger quote', which inspects quotes and verifies them offline, and 'claviger bench', which
+// measures the speed of that verification.
 package quote
 
 import (
@@ -7,7 +8,7 @@ import (
 	"github.com/claviger/claviger/cmd/internal/cli"
 )
 
-// Command returns the group with all its commands.
+// Command returns 'claviger quote' with its subcommands.
 func Command(s *cli.Streams) *cobra.Command {
 	return cli.Group("quote", "Inspect quotes and verify them offline", quoteInspectCommand(s), quoteVerifyCommand(s))
 }

@@ -23,8 +23,8 @@ import (
 	"github.com/claviger/claviger/policy"
 )
 
-// Errors of a verdict that neither attest nor policy raises, because no constraint was given to judge the status.
-var errStatus = errors.New("genuine, but no policy accepts this TCB status: the platform is revoked or too old to have one")
+// errTCBStatus refuses a TCB status that no policy could accept. It is used if there is no constraint to check the status.
+var errTCBStatus = errors.New("genuine, but no policy accepts this TCB status: the platform is revoked or too old to have one")
 
 // Verdict is one line of batch output, and the JSON of a single verification.
 type Verdict struct {
@@ -41,16 +41,17 @@ type Verdict struct {
 	Err error `json:"-"`
 }
 
-// Judge holds what all verifications of one command share.
+// Judge verifies quotes. It holds what all verifications of one command share.
 type Judge struct {
 	s          *cli.Streams
 	base       string
 	Verifier   *attest.Verifier
-	constraint *policy.Constraint                      // nil: only Revoked and NotSupported are refused
-	Admit      func(*attest.Verified, time.Time) error // in place of a constraint; may be nil
-	kept       keptFiles                               // collateral of a batch
+	constraint *policy.Constraint                      // if nil, only evidence that no policy could accept is refused
+	Admit      func(*attest.Verified, time.Time) error // if not nil, it is checked instead of the constraint
+	cache      fileCache                               // the collateral files of a batch
 }
 
+// VerifyFlags holds the flags of 'claviger quote verify'.
 type VerifyFlags struct {
 	Files      collateralcmd.Files
 	Bundle     string
@@ -114,11 +115,13 @@ func (f *VerifyFlags) run(ctx context.Context, s *cli.Streams) error {
 		if f.Files != (collateralcmd.Files{}) || f.Bundle != "" || f.Dir != "" || f.At != "" {
 			return cli.Usagef("--batch takes its files and times from the lines; leave out the flags for single files")
 		}
-		return j.batch(ctx, f.batch)
+		return j.verifyBatch(ctx, f.batch)
 	}
+
 	at := time.Now().UTC()
 	if f.At != "" {
-		if at, err = userinput.ParseInstant(f.At); err != nil {
+		at, err = userinput.ParseInstant(f.At)
+		if err != nil {
 			return err
 		}
 	}
@@ -126,6 +129,7 @@ func (f *VerifyFlags) run(ctx context.Context, s *cli.Streams) error {
 	if err != nil {
 		return collateralcmd.Reasoned(err)
 	}
+
 	v := j.Decide(quote, collateral, at)
 	if !v.OK && v.Claims == nil {
 		return v.Err
@@ -136,7 +140,7 @@ func (f *VerifyFlags) run(ctx context.Context, s *cli.Streams) error {
 	return v.Err
 }
 
-// Evidence reads the quote, and its collateral from where the flags say.
+// Evidence reads the quote, and its collateral from the source that the flags select. An AWS document needs no collateral.
 func (f *VerifyFlags) Evidence(ctx context.Context, j *Judge, at time.Time) ([]byte, *attest.Collateral, error) {
 	if f.Bundle == "" && f.Dir == "" {
 		quote, err := j.readQuote(f.Files, collateralcmd.FlagName)
@@ -146,35 +150,39 @@ func (f *VerifyFlags) Evidence(ctx context.Context, j *Judge, at time.Time) ([]b
 		c, err := f.Files.Collateral(j.s, f.base)
 		return quote, c, err
 	}
-	if single := (collateralcmd.Files{Quote: f.Files.Quote}); f.Files != single || f.Files.Quote == "" || (f.Bundle != "" && f.Dir != "") {
+
+	onlyQuote := f.Files.Quote != "" && f.Files == collateralcmd.Files{Quote: f.Files.Quote}
+	if !onlyQuote || (f.Bundle != "" && f.Dir != "") {
 		return nil, nil, cli.Usagef("--quote requires exactly one source of collateral: --bundle, --collateral-dir or the five separate files")
 	}
 	quote, err := files.Read(j.s, cli.Below(f.base, f.Files.Quote), files.Quote)
 	if err != nil {
 		return nil, nil, err
 	}
-	if f.Dir != "" && nitro.Begins(quote) {
-		return quote, nil, nil
-	}
-	if f.Dir != "" {
-		t := &collateralcmd.Trust{Verifier: j.Verifier, Now: func() time.Time { return at }}
-		d, err := t.Directory(cli.Below(f.base, f.Dir), collateralcmd.ChoiceFlags{})
-		if err != nil {
-			return nil, nil, err
-		}
-		c, err := d.Collateral(ctx, quote)
+	if f.Bundle != "" {
+		c, err := files.Read(j.s, cli.Below(f.base, f.Bundle), files.Bundle)
 		return quote, c, err
 	}
-	c, err := files.Read(j.s, cli.Below(f.base, f.Bundle), files.Bundle)
+
+	if nitro.Begins(quote) {
+		return quote, nil, nil
+	}
+	t := &collateralcmd.Trust{Verifier: j.Verifier, Now: func() time.Time { return at }}
+	d, err := t.Directory(cli.Below(f.base, f.Dir), collateralcmd.ChoiceFlags{})
+	if err != nil {
+		return nil, nil, err
+	}
+	c, err := d.Collateral(ctx, quote)
 	return quote, c, err
 }
 
+// Judge returns a Judge with the root of trust and the constraint that the flags specify.
 func (f *VerifyFlags) Judge(s *cli.Streams) (*Judge, error) {
 	root, err := collateralcmd.ReadRoot(s, f.Root)
 	if err != nil {
 		return nil, err
 	}
-	j := &Judge{s: s, base: f.base, kept: keptFiles{s: s}}
+	j := &Judge{s: s, base: f.base, cache: fileCache{s: s}}
 	if f.constraint != "" {
 		c, err := userinput.ParseConstraint("--constraint", f.constraint)
 		if err != nil {
@@ -186,7 +194,8 @@ func (f *VerifyFlags) Judge(s *cli.Streams) (*Judge, error) {
 	return j, err
 }
 
-// Decide verifies and checks. It always returns a verdict; claims are in it whenever the evidence is genuine.
+// Decide verifies a quote, and checks it against Admit or the constraint. It always returns a verdict, which includes the
+// claims whenever the evidence is genuine.
 func (j *Judge) Decide(quote []byte, collateral *attest.Collateral, at time.Time) *Verdict {
 	q, err := attest.ParseEvidence(quote)
 	if err != nil {
@@ -196,10 +205,9 @@ func (j *Judge) Decide(quote []byte, collateral *attest.Collateral, at time.Time
 	if err != nil {
 		return Refused(err)
 	}
+
 	claims := verified.Claims()
-	v := &Verdict{
-		OK: true, Status: claims.TCB.Status, Advisories: claims.TCB.Advisories, Claims: &claims,
-	}
+	v := &Verdict{OK: true, Status: claims.TCB.Status, Advisories: claims.TCB.Advisories, Claims: &claims}
 	if !claims.TCB.Date.IsZero() {
 		v.TCBDate = &claims.TCB.Date
 	}
@@ -213,13 +221,14 @@ func (j *Judge) Decide(quote []byte, collateral *attest.Collateral, at time.Time
 			v.Deny("policy", err)
 		}
 	case v.Status == attest.StatusRevoked, v.Status == attest.StatusNotSupported:
-		v.Deny(string(attest.StageTCB), fmt.Errorf("%w: %s", errStatus, v.Status))
+		v.Deny(string(attest.StageTCB), fmt.Errorf("%w: %s", errTCBStatus, v.Status))
 	case claims.TEE == attest.Nitro && claims.Debug:
 		v.Deny("policy", errDebugEnclave)
 	}
 	return v
 }
 
+// Refused returns a negative verdict for err. Its stage is that of an attest.Error, and "input" for any other error.
 func Refused(err error) *Verdict {
 	v := &Verdict{}
 	stage := "input"
@@ -230,13 +239,18 @@ func Refused(err error) *Verdict {
 	return v
 }
 
+// Deny turns v into a refusal at the given stage.
 func (v *Verdict) Deny(stage string, err error) {
-	v.OK, v.Stage, v.Error, v.Err = false, stage, err.Error(), err
+	v.OK = false
+	v.Stage = stage
+	v.Error = err.Error()
+	v.Err = err
 	if d, ok := errors.AsType[*policy.Denied](err); ok {
 		v.Failures = cli.Clauses(d)
 	}
 }
 
+// Write prints the verdict as a table. The verdict must have claims.
 func (v *Verdict) Write(w io.Writer) {
 	c := v.Claims
 	table := cli.Rows{W: w}
@@ -250,10 +264,11 @@ func (v *Verdict) Write(w io.Writer) {
 	}
 	table.Add("TEE", "%s, quote version %d", c.TEE, c.QuoteVersion)
 	if x := c.Nitro; x != nil {
-		fieldsOfClaims(x).write(table, c.TEE, c.Debug)
+		fieldsOfClaims(x).writeRows(table, c.TEE, c.Debug)
 		table.Add("valid until", "%s", x.NotAfter.Format(time.RFC3339))
 		return
 	}
+
 	table.Add("TCB status", "%v", v.Status)
 	if c.TCB.Unknown != "" {
 		table.Add("", "Intel calls it %q, which this version does not know", c.TCB.Unknown)
@@ -264,6 +279,25 @@ func (v *Verdict) Write(w io.Writer) {
 	if v.TCBDate != nil {
 		table.Add("TCB date", "%v", v.TCBDate.Format(time.RFC3339))
 	}
+	writeMeasurements(table, c)
+	table.Add("debug", "%v", c.Debug)
+	table.Add("report data", "%v", hex.EncodeToString(c.ReportData[:]))
+
+	if c.SNP != nil {
+		key := fmt.Sprintf("key of chip %.8x…", c.Platform.ChipID)
+		if c.SNP.Provider != "" {
+			key = "key of the provider " + c.SNP.Provider
+		}
+		table.Add("platform", "AMD %s, %s", c.SNP.Product, key)
+		table.Add("collateral", "AMD's list %s, valid until %s", c.Collateral.AMDCRLNumber, c.Collateral.EarliestExpiry.Format(time.RFC3339))
+		return
+	}
+	table.Add("platform", "FMSPC %x, %s CA", c.Platform.FMSPC, c.Platform.CA)
+	table.Add("collateral", "evaluation %d, valid until %s", c.Collateral.TCBEvaluation,
+		c.Collateral.EarliestExpiry.Format(time.RFC3339))
+}
+
+func writeMeasurements(table cli.Rows, c *attest.Claims) {
 	if x := c.SGX; x != nil {
 		table.Add("MRENCLAVE", "%v", hex.EncodeToString(x.MREnclave[:]))
 		table.Add("MRSIGNER", "%v", hex.EncodeToString(x.MRSigner[:]))
@@ -271,8 +305,8 @@ func (v *Verdict) Write(w io.Writer) {
 	}
 	if x := c.TDX; x != nil {
 		table.Add("MRTD", "%v", hex.EncodeToString(x.MRTD[:]))
-		for i := range x.RTMR {
-			if c.Azure == nil { // the paravisor measures nothing there
+		if c.Azure == nil { // Azure's paravisor does not extend the RTMRs
+			for i := range x.RTMR {
 				table.Add(fmt.Sprintf("RTMR%d", i), "%v", hex.EncodeToString(x.RTMR[i][:]))
 			}
 		}
@@ -287,18 +321,4 @@ func (v *Verdict) Write(w io.Writer) {
 		}
 		writePCRs(table, pcrs)
 	}
-	table.Add("debug", "%v", c.Debug)
-	table.Add("report data", "%v", hex.EncodeToString(c.ReportData[:]))
-	if c.SNP != nil {
-		key := fmt.Sprintf("key of chip %.8x…", c.Platform.ChipID)
-		if c.SNP.Provider != "" {
-			key = "key of the provider " + c.SNP.Provider
-		}
-		table.Add("platform", "AMD %s, %s", c.SNP.Product, key)
-		table.Add("collateral", "AMD's list %s, valid until %s", c.Collateral.AMDCRLNumber, c.Collateral.EarliestExpiry.Format(time.RFC3339))
-		return
-	}
-	table.Add("platform", "FMSPC %x, %s CA", c.Platform.FMSPC, c.Platform.CA)
-	table.Add("collateral", "evaluation %d, valid until %s", c.Collateral.TCBEvaluation,
-		c.Collateral.EarliestExpiry.Format(time.RFC3339))
 }
