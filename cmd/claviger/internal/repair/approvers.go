@@ -17,27 +17,29 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// coverage says whose journals were read. A statement needs t of n approvers, so the journals of any n-t+1 have every statement.
-// This guards against a forgotten journal. It is no defence against an approver who removes lines, or lies in the file of --out.
+// coverage tracks which approvers' journals were read. A statement needs t of n approvers, so the journals of any n-t+1
+// approvers together contain every statement. This guards against a forgotten journal. It is no defence against an approver
+// who removes lines from a journal, or who lies in the file written by --out.
 type coverage struct {
 	approvers []approver
-	needed    int
+	needed    int // n-t+1
 }
 
 type approver struct {
 	key    govern.Key
 	name   string // the key's comment, or its fingerprint if the comment does not identify it
-	read   bool
-	waived bool // by --without-journal
+	read   bool   // the approver's journal was read
+	waived bool   // by --without-journal
 }
 
-// readMark begins a line in the file of --out that names an approver whose journal was read. The fingerprint follows.
+// readMark is the prefix of a line in the --out file that names an approver whose journal was read. The approver's fingerprint
+// follows it.
 const readMark = "read the journal of "
 
-func newCoverage(of *govern.Approvers) (*coverage, error) {
-	cover := &coverage{needed: len(of.Keys) - int(of.Threshold) + 1}
+func newCoverage(approvers *govern.Approvers) (*coverage, error) {
+	cover := &coverage{needed: len(approvers.Keys) - int(approvers.Threshold) + 1}
 	comments := map[string]int{}
-	for _, text := range of.Keys {
+	for _, text := range approvers.Keys {
 		key, err := govern.ParseKey(text)
 		if err != nil {
 			return nil, err
@@ -53,9 +55,10 @@ func newCoverage(of *govern.Approvers) (*coverage, error) {
 	return cover, nil
 }
 
-// measureCoverage finds the approvers whose journals this run has read, directly or through the file of an earlier signer.
-func (c *command) measureCoverage(of *govern.Approvers) (err error) {
-	if c.coverage, err = newCoverage(of); err != nil {
+// measureCoverage sets c.coverage. A journal counts if this run has read it, or if an earlier signer's --out file says so.
+func (c *command) measureCoverage(approvers *govern.Approvers) (err error) {
+	c.coverage, err = newCoverage(approvers)
+	if err != nil {
 		return err
 	}
 	for _, file := range c.files {
@@ -64,14 +67,15 @@ func (c *command) measureCoverage(of *govern.Approvers) (err error) {
 		}
 	}
 	for _, name := range c.withoutJournals {
-		if err := c.coverage.waive(name); err != nil {
+		if err := c.coverage.waiveJournal(name); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// addToCoverage counts only a journal that is older than the recovery, because the first round of a repair creates a missing one.
+// addToCoverage marks the journal of a file's owner as read. It counts only a journal with entries from before the recovery,
+// because the first round of a repair creates a new journal where one is missing.
 func (c *command) addToCoverage(file *journalFile) {
 	predatesRecovery := slices.ContainsFunc(file.entries, func(e journal.Entry) bool { return e.Epoch > 0 && e.Epoch < c.now.Epoch })
 	if !predatesRecovery {
@@ -89,8 +93,8 @@ func (c *command) addToCoverage(file *journalFile) {
 	}
 }
 
-// ownerOf returns the public key that a journal belongs to, or nil. A journal does not name it, so the key's file decides. Without
-// that file, the owner is the approver who has signed everything that the journal saw leave.
+// ownerOf returns the public key that a journal belongs to, in SSH wire format, or nil. A journal does not name its key, so
+// ownerOf reads the key file. Without that file, the owner is the approver who signed every statement sent from that journal.
 func (c *command) ownerOf(file *journalFile) (wire []byte) {
 	keyFile := strings.TrimSuffix(file.path, journal.Suffix)
 	for _, name := range []string{file.key, keyFile + ".pub"} {
@@ -99,7 +103,8 @@ func (c *command) ownerOf(file *journalFile) (wire []byte) {
 		}
 	}
 	candidates := c.coverage.signersOfAll(file.entries, c.now.Epoch)
-	if len(candidates) > 1 { // they have always signed in one command
+	if len(candidates) > 1 {
+		// These approvers have always signed together in one command, so only the file name can tell them apart.
 		candidates = slices.DeleteFunc(candidates, func(a approver) bool { return a.name != filepath.Base(keyFile) })
 	}
 	if len(candidates) != 1 {
@@ -108,7 +113,7 @@ func (c *command) ownerOf(file *journalFile) (wire []byte) {
 	return candidates[0].key.Wire
 }
 
-// maxKeyFile bounds a file with an SSH key, in bytes.
+// maxKeyFile is the maximum size of an SSH key file, in bytes.
 const maxKeyFile = 32 << 10
 
 // publicKeyIn returns the public key in a file with a public or private SSH key, or nil. It needs no passphrase.
@@ -134,7 +139,8 @@ func (c *command) publicKeyIn(name string) (wire []byte) {
 	return nil
 }
 
-// signersOfAll returns the approvers who have signed every statement that was recorded before it was sent, in earlier epochs.
+// signersOfAll returns the approvers who have signed every statement that the journal recorded as outgoing before the given
+// epoch. It returns nil if there is no such statement.
 func (cover *coverage) signersOfAll(entries []journal.Entry, epoch uint64) []approver {
 	candidates := slices.Clone(cover.approvers)
 	sawOne := false
@@ -157,10 +163,12 @@ func (cover *coverage) signersOfAll(entries []journal.Entry, epoch uint64) []app
 	return candidates
 }
 
-// addForwarded reports whether a file was written by --out, and adds the journals that its writer has read since this recovery.
+// addForwarded reports whether a file is another approver's --out file. It also marks as read the journals that the file's
+// writer has read in the current epoch.
 func (cover *coverage) addForwarded(file *journalFile, epoch uint64) (forwarded bool) {
 	for _, e := range file.entries {
-		if e.Policy.IsZero() || e.Statement+e.Secret != "" {
+		// Only the entry that --out adds has a policy but no statement.
+		if e.Policy.IsZero() || signedText(e) != "" {
 			continue
 		}
 		forwarded = true
@@ -173,8 +181,9 @@ func (cover *coverage) addForwarded(file *journalFile, epoch uint64) (forwarded 
 	return forwarded && file.key == ""
 }
 
-// marks returns the lines for the file of --out. Each approver must decide on --without-journal anew, so it is not passed on.
-func (cover *coverage) marks() (lines []string) {
+// readMarks returns the lines for the --out file that list the journals read. Waivers are not passed on, because each approver
+// must decide on --without-journal independently.
+func (cover *coverage) readMarks() (lines []string) {
 	for _, a := range cover.approvers {
 		if a.read {
 			lines = append(lines, readMark+a.key.Fingerprint())
@@ -183,7 +192,7 @@ func (cover *coverage) marks() (lines []string) {
 	return lines
 }
 
-func (cover *coverage) waive(name string) error {
+func (cover *coverage) waiveJournal(name string) error {
 	var names []string
 	for i, a := range cover.approvers {
 		if name == a.name || name == a.key.Fingerprint() {
@@ -195,8 +204,8 @@ func (cover *coverage) waive(name string) error {
 	return cli.Usagef("--without-journal %q: the policy has no such approver; use one of %s", name, strings.Join(names, ", "))
 }
 
-// unread returns the approvers whose journals were not read.
-func (cover *coverage) unread() []string {
+// unreadApprovers returns the names of the approvers whose journals were not read.
+func (cover *coverage) unreadApprovers() []string {
 	names := []string{}
 	for _, a := range cover.approvers {
 		if !a.read {
@@ -206,13 +215,13 @@ func (cover *coverage) unread() []string {
 	return names
 }
 
-// seesEverything reports whether every statement must be in a journal that was read.
+// seesEverything reports whether enough journals were read that every statement must be in one of them.
 func (cover *coverage) seesEverything() bool {
-	return len(cover.approvers)-len(cover.unread()) >= cover.needed
+	return len(cover.approvers)-len(cover.unreadApprovers()) >= cover.needed
 }
 
-// lacking returns how many more journals a confirmation needs.
-func (cover *coverage) lacking() int {
+// journalsStillNeeded returns how many more journals must be read or waived before the policy can be confirmed.
+func (cover *coverage) journalsStillNeeded() int {
 	lacking := cover.needed
 	for _, a := range cover.approvers {
 		if a.read || a.waived {
@@ -223,12 +232,12 @@ func (cover *coverage) lacking() int {
 }
 
 func (cover *coverage) checkConfirmation() error {
-	if cover.lacking() == 0 {
+	if cover.journalsStillNeeded() == 0 {
 		return nil
 	}
 	return fmt.Errorf("nothing was signed: the confirmation needs the journals of %d of the %d approvers, or a lost revocation could go unnoticed.\n"+
 		"These approvers' journals were not read: %s.\n"+
 		"Add %d more with --journal FILE. If an approver's journal is gone, or the approver has never signed, "+
 		"compare 'claviger policy history' with your own records, and then add --without-journal NAME",
-		cover.needed, len(cover.approvers), strings.Join(cover.unread(), ", "), cover.lacking())
+		cover.needed, len(cover.approvers), strings.Join(cover.unreadApprovers(), ", "), cover.journalsStillNeeded())
 }

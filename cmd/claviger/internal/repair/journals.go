@@ -19,7 +19,8 @@ type journalFile struct {
 	entries []journal.Entry
 }
 
-// readJournals runs before the command connects, so that a large file does not look like a slow cluster.
+// readJournals finds and reads the journals. It runs before the command connects, so that reading a large file does not count
+// against the timeout and look like a slow cluster.
 func (c *command) readJournals() error {
 	c.findJournals()
 	if len(c.files) == 0 {
@@ -50,7 +51,7 @@ func (c *command) findJournals() {
 		c.files = append(c.files, &journalFile{path: paths[0], key: key})
 	}
 	others := slices.Concat(c.journals, c.with)
-	if len(c.keys)+len(others) == 0 {
+	if len(c.keys) == 0 && len(others) == 0 {
 		others = journalsIn(".", filepath.Join(c.s.Getenv("HOME"), ".ssh"))
 	}
 	for _, path := range others {
@@ -63,11 +64,13 @@ func isMissing(path string) bool {
 	return errors.Is(err, fs.ErrNotExist)
 }
 
-// journalsIn returns the journals in folders. The journal of a linked key lies beside the link's target.
+// journalsIn returns the journals in the given folders, without duplicates. The journal of a key that is a symbolic link is
+// next to the link's target.
 func journalsIn(folders ...string) (paths []string) {
 	var found []fs.FileInfo
 	for _, folder := range folders {
-		entries, _ := os.ReadDir(folder) // not everybody has ~/.ssh, and the output lists the journals that were found
+		// Ignore the error: ~/.ssh may not exist, and the output lists the journals that were found.
+		entries, _ := os.ReadDir(folder)
 		for _, entry := range entries {
 			for _, path := range journalsOfEntry(folder, entry) {
 				info, err := os.Stat(path)
@@ -93,7 +96,7 @@ func journalsOfEntry(folder string, entry fs.DirEntry) []string {
 	return nil
 }
 
-// selectEntries keeps the entries of this cluster.
+// selectEntries drops the entries of other clusters, and collects the rest in c.entries.
 func (c *command) selectEntries() error {
 	for _, file := range c.files {
 		file.entries = slices.DeleteFunc(file.entries, func(e journal.Entry) bool { return e.Cluster != c.now.ClusterID })
@@ -101,7 +104,8 @@ func (c *command) selectEntries() error {
 		if len(file.entries) > 0 {
 			c.report.Journals = append(c.report.Journals, file.path)
 		} else if named || len(c.files) == 1 {
-			return fmt.Errorf("%s has no entry of cluster %.16s: it is empty, or from another cluster.\nCheck --cluster, or specify another journal", file.path, c.now.ClusterID)
+			return fmt.Errorf("%s has no entry of cluster %.16s: it is empty, or from another cluster.\nCheck --cluster, or specify another journal",
+				file.path, c.now.ClusterID)
 		}
 		c.addEntries(file)
 	}
@@ -116,20 +120,30 @@ func (c *command) selectEntries() error {
 	return nil
 }
 
-// addEntries takes skips only from the signer's own journal, so that nobody else can hide a lost revocation.
+// addEntries appends a file's entries to c.entries. With --key, it takes skips only from the signer's own journal, so that
+// nobody else can hide a lost revocation.
 func (c *command) addEntries(file *journalFile) {
-	standing := map[string]bool{} // a refusal is not signed, so it must not cancel the entry of another journal
+	// A refusal is not signed, so it must not cancel a statement that another journal records as not refused.
+	notRefused := map[string]bool{}
 	for _, e := range c.entries {
-		standing[e.Statement+e.Secret] = !e.Refused && e.Statement+e.Secret != ""
+		if text := signedText(e); text != "" {
+			notRefused[text] = !e.Refused
+		}
 	}
+
 	maySkip := file.key != "" || len(c.keys) == 0
 	for _, e := range file.entries {
-		e.Refused = e.Refused && !standing[e.Statement+e.Secret]
+		if notRefused[signedText(e)] {
+			e.Refused = false
+		}
 		if e.Skip.IsZero() || maySkip {
 			c.entries = append(c.entries, e)
 		}
 	}
 }
+
+// signedText returns the policy statement or the secret statement of an entry. An entry has at most one of them.
+func signedText(e journal.Entry) string { return e.Statement + e.Secret }
 
 func (c *command) checkDamage(damage []error) error {
 	if len(damage) == 0 {
@@ -137,7 +151,8 @@ func (c *command) checkDamage(damage []error) error {
 	}
 	err := fmt.Errorf("%w (unusable entries: %d)", damage[0], len(damage))
 	if !c.ignoreDamaged {
-		return fmt.Errorf("%w.\nA lost statement may be missing, so nothing was signed.\nRestore the file, or add another signer's --journal and --ignore-damaged", err)
+		return fmt.Errorf("%w.\nA lost statement may be missing, so nothing was signed.\nRestore the file, or add another signer's --journal and --ignore-damaged",
+			err)
 	}
 	c.s.Notice("warning: " + err.Error())
 	return nil

@@ -12,8 +12,8 @@ import (
 	"github.com/claviger/claviger/internal/remedy"
 )
 
-// anyKey stands for a key that the command does not know.
-const anyKey = "YOUR_KEY"
+// keyPlaceholder appears in a suggested command in place of a key file that is not known.
+const keyPlaceholder = "YOUR_KEY"
 
 // connectionFlags returns the flags of this run that select the cluster, so that a printed command reaches the same one.
 func connectionFlags(flags *pflag.FlagSet) (words []string) {
@@ -30,7 +30,7 @@ func connectionFlags(flags *pflag.FlagSet) (words []string) {
 	return words
 }
 
-// commandText returns a command of claviger that can be pasted into a shell.
+// commandText returns a claviger command line, quoted so that it can be pasted into a shell.
 func commandText(words ...string) string {
 	text := "claviger"
 	for _, word := range words {
@@ -46,7 +46,7 @@ func repeatFlag(flag string, values []string) (words []string) {
 	return words
 }
 
-// repairCommand returns a line with 'claviger repair' for this policy and cluster.
+// repairCommand returns a 'claviger repair' command for this policy and cluster, on an indented line of its own.
 func (c *command) repairCommand(flags ...string) string {
 	policy := c.report.Name
 	if c.report.NameTaken {
@@ -55,11 +55,11 @@ func (c *command) repairCommand(flags ...string) string {
 	return "\n  " + commandText(slices.Concat([]string{"repair", policy}, flags, c.report.connection)...)
 }
 
-// signerFlags returns the flags with which the person who runs this command begins a round of signatures.
+// signerFlags returns the flags with which the current user would begin a new round of signatures.
 func (c *command) signerFlags() []string {
 	keys := c.keys
 	if len(keys) == 0 {
-		keys = []string{anyKey}
+		keys = []string{keyPlaceholder}
 	}
 	flags := slices.Concat(repeatFlag("--key", keys), repeatFlag("--journal", c.journals))
 	if len(keys) < c.threshold {
@@ -68,17 +68,21 @@ func (c *command) signerFlags() []string {
 	return flags
 }
 
-func (c *command) beginRound(flag string) string {
+// roundCommand returns the command with which the current user would begin the round that flag selects.
+func (c *command) roundCommand(flag string) string {
 	return c.repairCommand(append([]string{flag}, c.signerFlags()...)...)
 }
 
-// hasDecided reports whether this run contains a decision that the next approver must make too, and not merely paste.
+// hasDecided reports whether this run includes a decision that the next approver must make too, and must not merely paste.
 func (c *command) hasDecided() bool {
-	return c.answered || c.handoverUnsafe || len(c.repeat)+len(c.skip)+len(c.moves)+len(c.withoutJournals) > 0
+	if c.answered || c.handoverUnsafe {
+		return true
+	}
+	return len(c.repeat) > 0 || len(c.skip) > 0 || len(c.moves) > 0 || len(c.withoutJournals) > 0
 }
 
-// passOn says how the next approver continues with the file of --out. Missing is how many approvers are still needed.
-func (c *command) passOn(missing int) string {
+// handOffAdvice explains how the next approver continues with the --out file. missing is the number of approvers still needed.
+func (c *command) handOffAdvice(missing int) string {
 	if c.hasDecided() {
 		return fmt.Sprintf("The next one runs the same command with their --key and --with %s, if they agree with your answers.", remedy.Path(c.out))
 	}
@@ -89,30 +93,35 @@ func (c *command) passOn(missing int) string {
 	if c.allStarted {
 		flags = append(flags, "--all-started")
 	}
-	flags = append(flags, "--key", anyKey, "--with", c.out)
+	flags = append(flags, "--key", keyPlaceholder, "--with", c.out)
 	if missing > 1 {
 		flags = append(flags, "--out", c.out)
 	}
 	return fmt.Sprintf("Give %s to the next one, who runs:%s", remedy.Path(c.out), c.repairCommand(flags...))
 }
 
-// conclude says what has happened, and what comes next.
-func (c *command) conclude(sawHolders bool) {
+// setNextAction sets the report's closing text, which says what has happened and what to do next. sawHolders is false if the
+// holders of the policy's keys could not be checked.
+func (c *command) setNextAction(sawHolders bool) {
 	r := &c.report
-	done := slices.IndexFunc(append(slices.Clone(r.Steps), stepReport{}), func(s stepReport) bool { return !s.Done })
+	done := 0 // the number of leading steps that the cluster has applied
+	for done < len(r.Steps) && r.Steps[done].Done {
+		done++
+	}
+
 	switch {
-	case done < len(r.Steps) && !c.signs():
+	case done < len(r.Steps) && !c.shouldSign():
 		r.Next = "Nothing was signed, so nothing has changed. To sign these steps, run the command with --key and the same journals, and without --dry-run."
 		return
 	case done < len(r.Steps):
-		r.Next = "More approvers must sign. " + c.passOn(r.Steps[done].Missing)
+		r.Next = "More approvers must sign. " + c.handOffAdvice(r.Steps[done].Missing)
 	case r.Unconfirmed:
-		r.Next = c.beforeConfirmation()
-	case len(r.Questions)+len(r.Tasks) > 0:
+		r.Next = c.adviceBeforeConfirmation()
+	case len(r.Questions) > 0 || len(r.Tasks) > 0:
 		r.Next = "Resolve the items above, and run the command again."
 	case r.AwaitsAllStarted:
 		r.Next = "The policy is confirmed, and workloads get their keys and secrets again.\n" +
-			"One step is left. Only when every workload has started and used its keys since the recovery, run:" + c.beginRound("--all-started")
+			"One step is left. Only when every workload has started and used its keys since the recovery, run:" + c.roundCommand("--all-started")
 	case !sawHolders:
 		r.Next = "No statement is missing. With an approver's --key and --dry-run, the command also checks secrets and refusals."
 	default:
@@ -124,23 +133,23 @@ func (c *command) conclude(sawHolders bool) {
 	}
 }
 
-func (c *command) beforeConfirmation() string {
-	lacking := c.coverage.lacking()
-	if lacking > 0 && c.report.File != "" {
-		return "Other approvers' journals may have more lost statements. " + c.passOn(lacking)
+func (c *command) adviceBeforeConfirmation() string {
+	missing := c.coverage.journalsStillNeeded()
+	if missing > 0 && c.report.File != "" {
+		return "Other approvers' journals may have more lost statements. " + c.handOffAdvice(missing)
 	}
 	text := "Start the workloads, so that every store updates its rollback register."
-	if len(c.report.Tasks) > 0 || c.report.waitsForPeople() {
+	if len(c.report.Tasks) > 0 || c.report.blocksConfirmation() {
 		text = "Resolve the items above. " + text
 	}
-	if lacking > 0 && len(c.keys) >= c.threshold {
+	if missing > 0 && len(c.keys) >= c.threshold {
 		return text + fmt.Sprintf("\nThen run the command with --confirm. That needs --journal FILE for %d more of the approvers %s, "+
-			"or --without-journal NAME for one who has no journal.", lacking, strings.Join(c.coverage.unread(), ", "))
+			"or --without-journal NAME for one who has no journal.", missing, strings.Join(c.coverage.unreadApprovers(), ", "))
 	}
 	if slices.ContainsFunc(c.report.Tasks, blocksSteps) || c.report.hasOpenQuestions() {
 		return text + "\nThen run the command again, with --confirm once no step is left."
 	}
-	return text + "\nAfter that, confirm the policy:" + c.beginRound("--confirm")
+	return text + "\nAfter that, confirm the policy:" + c.roundCommand("--confirm")
 }
 
 // blocksSteps reports whether more steps may follow once a task is done.

@@ -21,84 +21,117 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// repairPolicy plans, shows, signs and submits the chain of one policy.
+// repairPolicy plans the chain of statements that repairs one policy, and shows it. With --key, it also signs and submits it.
 func (c *command) repairPolicy(ctx context.Context, h *plan.History) error {
-	c.report.Policy, c.report.Name = h.Policy.ID, h.Policy.Name
-	if err := cmp.Or(c.inspect(ctx, h), c.checkDamage(h.Damage)); err != nil {
+	c.report.Policy = h.Policy.ID
+	c.report.Name = h.Policy.Name
+	// readClusterState can add to h.Damage. With --ignore-damaged, the damage is reported even if readClusterState fails.
+	readErr := c.readClusterState(ctx, h)
+	damageErr := c.checkDamage(h.Damage)
+	if err := cmp.Or(readErr, damageErr); err != nil {
 		return err
 	}
-	p := c.askQuestions(h)
-	c.threshold = int(p.Document.Approvers.Threshold)
-	if err := c.measureCoverage(&p.Document.Approvers); err != nil {
-		return err
-	}
-	c.report.UnreadJournals = c.coverage.unread()
-	c.report.seesEverything = c.coverage.seesEverything()
-	c.addTasks(append(p.Tasks, c.reportedRefusals(h.Policy, p)...)...)
-	c.report.Questions = describeSteps(p.Questions)
-	steps, err := c.completeChain(h.Policy, p)
+
+	steps, err := c.planSteps(h)
 	if err != nil {
 		return err
 	}
-	lastDay, _ := policy.LastDay(c.cluster.Now(), "")
-	if err := h.Link(steps, c.cluster.Now(), lastDay); err != nil {
-		return err
-	}
-	c.report.Steps = describeSteps(steps)
-	c.report.warnOfUnopened()
 	if err := c.showPlan(); err != nil {
 		return err
 	}
-	if c.signs() && !c.handoverUnsafe && slices.ContainsFunc(steps, plan.Step.ExceedsJournal) {
+
+	if c.shouldSign() && !c.handoverUnsafe && slices.ContainsFunc(steps, plan.Step.ExceedsJournal) {
 		return cli.Usagef("nothing was signed: repeating a lost handover would allow a revoked build, or replace a key that is in use.\n" +
 			"Accept that with --handover-unsafe, or give up the handover and its data with --skip")
 	}
-	c.rememberSkips()
-	if c.signs() {
-		if err := c.sign(ctx, h, steps); err != nil {
+	c.recordSkips()
+	if c.shouldSign() {
+		if err := c.signSteps(ctx, h, steps); err != nil {
 			return err
 		}
-		if err := c.submit(ctx, steps); err != nil {
+		if err := c.submitSteps(ctx, steps); err != nil {
 			return err
 		}
 	}
-	c.conclude(c.options.Usage != nil || !h.Exists)
+	c.setNextAction(c.options.Usage != nil || !h.Exists)
 	return nil
 }
 
-// inspect reads the registers. With a key, it also reads the holders and the list of secrets.
-func (c *command) inspect(ctx context.Context, h *plan.History) error {
+// planSteps returns the linked chain of statements to sign. It records them in the report, with the open questions and tasks.
+func (c *command) planSteps(h *plan.History) ([]plan.Step, error) {
+	p := c.askQuestions(h)
+	c.threshold = int(p.Document.Approvers.Threshold)
+	if err := c.measureCoverage(&p.Document.Approvers); err != nil {
+		return nil, err
+	}
+	c.report.UnreadJournals = c.coverage.unreadApprovers()
+	c.report.seesEverything = c.coverage.seesEverything()
+	c.addTasks(append(p.Tasks, c.reportedRefusals(h.Policy, p)...)...)
+	c.report.Questions = describeSteps(p.Questions)
+
+	steps, err := c.completeChain(h.Policy, p)
+	if err != nil {
+		return nil, err
+	}
+	lastDay, _ := policy.LastDay(c.cluster.Now(), "") // the default cannot fail
+	if err := h.Link(steps, c.cluster.Now(), lastDay); err != nil {
+		return nil, err
+	}
+	c.report.Steps = describeSteps(steps)
+	c.report.warnOfUnopened()
+	return steps, nil
+}
+
+// readClusterState reads how far the policy's repair has progressed. With --key, it also reads the holders of the policy's
+// keys, and checks for lost secrets.
+func (c *command) readClusterState(ctx context.Context, h *plan.History) error {
 	if !h.Exists {
-		c.addLostSecrets(h, nil)
+		c.addLostSecretTasks(h, nil)
 		return nil
 	}
-	if err := c.cluster.Believe(ctx, c.readProgress); err != nil || len(c.keys) == 0 {
+	if err := c.cluster.Believe(ctx, c.readProgress); err != nil {
 		return err
 	}
-	reader := policy.Reader{Streams: c.s, Cluster: c.cluster, Key: c.keys[0]}
+	if len(c.keys) == 0 {
+		return nil
+	}
+
+	reader := &policy.Reader{Streams: c.s, Cluster: c.cluster, Key: c.keys[0]}
 	usage, err := reader.Usage(ctx, h.Policy, h.Plan(c.options).Document)
-	if err == nil {
+	switch {
+	case err == nil:
 		c.options.Usage = usage.Usage
-		c.report.AwaitsAllStarted = c.report.AwaitsAllStarted || slices.ContainsFunc(usage.Holders, isLostHolders) // nodes of 0.9.0 describe no loss
-	} else if !journal.IsRefusal(err) { // a writer may list secrets, but not holders
+		// Nodes of release 0.9.0 do not describe a loss, so look for the holder that stands for one.
+		if slices.ContainsFunc(usage.Holders, isLostHolders) {
+			c.report.AwaitsAllStarted = true
+		}
+	case journal.IsRefusal(err):
+		// The key may be a writer's, which may list the secrets but not the holders.
+	default:
 		return err
 	}
+	return c.findLostSecrets(ctx, h, reader)
+}
+
+// findLostSecrets compares the secrets in the journals with those in the cluster, and adds a task for each lost write.
+func (c *command) findLostSecrets(ctx context.Context, h *plan.History, reader *policy.Reader) error {
 	if !slices.ContainsFunc(c.entries, func(e journal.Entry) bool { return e.Secret != "" && e.Policy == h.Policy.ID }) {
 		return nil
 	}
 	team, _, _ := govern.SplitName(h.Policy.Name)
-	request := api.SecretListRequest{Constraint: "POLICY:" + h.Policy.ID.String()}
-	if request.Statement, request.Signature, err = reader.Session(ctx, team); err != nil {
+	statement, signature, err := reader.Session(ctx, team)
+	if err != nil {
 		return err
 	}
+	request := api.SecretListRequest{Constraint: "POLICY:" + h.Policy.ID.String(), Statement: statement, Signature: signature}
 	return c.cluster.Believe(ctx, func(ctx context.Context, v *connect.View) error {
 		list, err := v.Client.Secrets(ctx, request)
-		c.addLostSecrets(h, list.Secrets)
+		c.addLostSecretTasks(h, list.Secrets)
 		return connect.Unreached(err)
 	})
 }
 
-func (c *command) addLostSecrets(h *plan.History, stored []api.SecretInfo) {
+func (c *command) addLostSecretTasks(h *plan.History, stored []api.SecretInfo) {
 	for _, task := range h.LostSecrets(stored) {
 		if c.report.NameTaken {
 			task.Command = append(task.Command, "--id", h.Policy.ID.String())
@@ -109,7 +142,7 @@ func (c *command) addLostSecrets(h *plan.History, stored []api.SecretInfo) {
 
 func isLostHolders(h api.PolicyHolder) bool { return h.Kind+":"+h.Name == plan.LostHolders }
 
-// readProgress asks which of the confirmation and --all-started are still missing.
+// readProgress asks the cluster whether the policy still awaits --confirm or --all-started.
 func (c *command) readProgress(ctx context.Context, v *connect.View) error {
 	unopened, err := cluster.FindUnopened(ctx, v, "POLICY:"+c.report.Policy.String())
 	if err != nil {
@@ -118,7 +151,8 @@ func (c *command) readProgress(ctx context.Context, v *connect.View) error {
 	c.report.unopened = unopened
 	c.report.Unconfirmed = unopened.Pending
 	c.report.UnopenedStores = unopened.Stores
-	if c.loss, err = policy.OpenLoss(ctx, v, c.report.Policy); err != nil {
+	c.loss, err = policy.OpenLoss(ctx, v, c.report.Policy)
+	if err != nil {
 		return err
 	}
 	ended := slices.ContainsFunc(c.report.Steps, func(s stepReport) bool { return s.Done && s.endsRepair })
@@ -126,9 +160,10 @@ func (c *command) readProgress(ctx context.Context, v *connect.View) error {
 	return nil
 }
 
-// completeChain adds the statements that only flags ask for. The confirmation is never implicit: a second approver who runs the
-// first repair a moment too late must not confirm by accident.
-func (c *command) completeChain(now *api.Policy, p *plan.Plan) ([]plan.Step, error) {
+// completeChain returns the plan's steps, followed by those that need a flag: moves, the confirmation, --all-started and a
+// retirement. The confirmation is never implicit, so that a second approver who runs the first round a moment too late does
+// not confirm by accident.
+func (c *command) completeChain(current *api.Policy, p *plan.Plan) ([]plan.Step, error) {
 	steps := p.Steps
 	for _, text := range c.moves {
 		move, err := c.answerConflict(text)
@@ -137,30 +172,35 @@ func (c *command) completeChain(now *api.Policy, p *plan.Plan) ([]plan.Step, err
 		}
 		steps = append(steps, plan.Step{Statement: move, Before: p.Document})
 	}
-	incomplete := len(p.Steps) > 0 || c.report.waitsForPeople()
+
+	incomplete := len(p.Steps) > 0 || c.report.blocksConfirmation()
 	if c.confirm && incomplete {
 		return nil, errors.New("it is too early for --confirm: statements, secrets or answers are still missing.\nRun the command without --confirm to see them")
 	}
 	if c.confirm && c.report.Unconfirmed {
 		steps = append(steps, plan.Step{Statement: govern.Statement{Kind: govern.ConfirmRegisters}, Before: p.Document})
 	}
+
 	if err := c.checkAllStarted(incomplete); err != nil {
 		return nil, err
 	}
 	if c.allStarted && c.report.AwaitsAllStarted {
-		end := govern.Statement{Kind: govern.MoveHolders, Holders: plan.LostHolders, Counter: now.Counter}
+		end := govern.Statement{Kind: govern.MoveHolders, Holders: plan.LostHolders, Counter: current.Counter}
 		steps = append(steps, plan.Step{Statement: end, Before: p.Document})
 	}
-	mayRetire := c.confirm || (!c.report.Unconfirmed && len(p.Steps) == 0)
-	if p.Retirement != nil && mayRetire {
-		steps = append(steps, *p.Retirement)
-	} else if p.Retirement != nil {
-		c.report.Questions = append(c.report.Questions, describeSteps([]plan.Step{*p.Retirement})...)
+
+	if p.Retirement != nil {
+		mayRetire := c.confirm || (!c.report.Unconfirmed && len(p.Steps) == 0)
+		if mayRetire {
+			steps = append(steps, *p.Retirement)
+		} else {
+			c.report.Questions = append(c.report.Questions, describeSteps([]plan.Step{*p.Retirement})...)
+		}
 	}
 	return steps, nil
 }
 
-// answerConflict returns the statement for a --move, and removes the tasks that it answers.
+// answerConflict returns the statement for one --move HOLDER=VERSION, and removes the tasks that it resolves.
 func (c *command) answerConflict(text string) (govern.Statement, error) {
 	at := strings.LastIndexByte(text, '=')
 	version, ok := parseVersion(text[at+1:])
@@ -168,7 +208,8 @@ func (c *command) answerConflict(text string) (govern.Statement, error) {
 	if _, err := api.ParseHolder(st.Holders); err != nil || !ok {
 		return st, cli.Usagef("--move %q: use the holder and the version of its data, as in program:db=2", text)
 	}
-	if usage := c.options.Usage; usage != nil { // otherwise no approver runs the command, and nothing is signed
+	// Usage is nil unless an approver runs the command, and only an approver can sign the move.
+	if usage := c.options.Usage; usage != nil {
 		if err := policy.CheckFunctionKeys(&st, usage.Holders); err != nil {
 			return st, err
 		}
@@ -178,20 +219,21 @@ func (c *command) answerConflict(text string) (govern.Statement, error) {
 	return st, nil
 }
 
-// parseVersion reads GENERATION.COUNTER, or a counter of the first generation.
+// parseVersion parses GENERATION.COUNTER, or a bare COUNTER, which implies the first generation.
 func parseVersion(text string) (v api.Version, ok bool) {
-	generation, counter, long := strings.Cut(text, ".")
-	if !long {
-		generation, counter = strconv.Itoa(api.FirstGeneration), text
+	generation, counter, hasGeneration := strings.Cut(text, ".")
+	if !hasGeneration {
+		generation = strconv.Itoa(api.FirstGeneration)
+		counter = text
 	}
-	var badGeneration, badCounter error
-	v.Generation, badGeneration = strconv.ParseUint(generation, 10, 32)
-	v.Counter, badCounter = strconv.ParseUint(counter, 10, 32)
-	return v, cmp.Or(badGeneration, badCounter) == nil && v.Generation > 0 && v.Counter > 0
+	var generationErr, counterErr error
+	v.Generation, generationErr = strconv.ParseUint(generation, 10, 32)
+	v.Counter, counterErr = strconv.ParseUint(counter, 10, 32)
+	return v, generationErr == nil && counterErr == nil && v.Generation > 0 && v.Counter > 0
 }
 
-// checkAllStarted refuses --all-started where the cluster shows that it is untrue. Afterwards a name without a hold counts as new,
-// so a workload that is still refused could get another key.
+// checkAllStarted refuses --all-started if the cluster's state shows that not every workload can have started. After that
+// declaration, a key name without a pinned version counts as new, so a workload that is still refused could get a different key.
 func (c *command) checkAllStarted(incomplete bool) error {
 	switch {
 	case !c.allStarted:
@@ -208,44 +250,40 @@ func (c *command) checkAllStarted(incomplete bool) error {
 	return nil
 }
 
-// sign adds the signatures of the keys. The file of --out is a journal, so the next approver verifies and plans everything again.
-func (c *command) sign(ctx context.Context, h *plan.History, steps []plan.Step) error {
+// signSteps signs each step with every --key, records the signatures in the journals, and writes the --out file.
+func (c *command) signSteps(ctx context.Context, h *plan.History, steps []plan.Step) error {
 	var signed []journal.Entry
-	approves, waits := false, false
+	var isApprover, needsMoreSignatures bool
 	for i, step := range steps {
 		if step.Kind == govern.Create {
-			continue
+			continue // it is repeated with its original signature
 		}
-		for _, name := range c.keys {
-			signature, err := policy.Sign(ctx, c.s, name, step.Text)
-			if err != nil {
-				return err
-			}
-			key, err := govern.Verify(step.Text, signature)
-			if err != nil {
-				return err
-			}
-			if _, found := step.Before.Approvers.Find(key.Wire); found {
-				step.Signatures[string(key.Wire)], approves = signature, true
-			}
+		added, err := c.addSignatures(ctx, step)
+		if err != nil {
+			return err
 		}
-		c.report.Steps[i].Missing, waits = step.Missing(), waits || step.Missing() > 0
+		isApprover = isApprover || added
+		c.report.Steps[i].Missing = step.Missing()
+		needsMoreSignatures = needsMoreSignatures || step.Missing() > 0
 		if len(step.Signatures) > 0 {
-			signed = append(signed, journal.At(&c.now, c.cluster.Now()).Signed(&c.now, h.Policy, string(step.Text), slices.Collect(maps.Values(step.Signatures))))
+			at := journal.At(&c.now, c.cluster.Now())
+			signed = append(signed, at.Signed(&c.now, h.Policy, string(step.Text), signaturesOf(step)))
 		}
 	}
-	if waits && !approves {
+
+	if needsMoreSignatures && !isApprover {
 		return fmt.Errorf("nothing was changed: your key is not an approver of %s", h.Policy.Name)
 	}
-	if waits && c.out == "" {
+	if needsMoreSignatures && c.out == "" {
 		return cli.Usagef("nothing was changed: more approvers must sign these statements.\nSpecify a file for the next approver with --out")
 	}
-	// Only the last signer needs the journals, because each earlier one adds theirs to the file of --out.
+	// Check the coverage only for the last signer of a confirmation, because each earlier one adds a journal to the --out file.
 	if slices.ContainsFunc(steps, func(s plan.Step) bool { return s.Kind == govern.ConfirmRegisters && s.Missing() == 0 }) {
 		if err := c.coverage.checkConfirmation(); err != nil {
 			return err
 		}
 	}
+
 	journal.Append(c.s, journal.PathsToWrite(c.s, c.keys...), signed...)
 	if c.out == "" {
 		return nil
@@ -253,13 +291,37 @@ func (c *command) sign(ctx context.Context, h *plan.History, steps []plan.Step) 
 	return c.writeForNextApprover(h.Policy.ID, signed)
 }
 
-// writeForNextApprover writes the file of --out: the evidence from the journals, whose journals these were, and the signed steps.
+// addSignatures signs a step with every --key, and adds the approvers' signatures to step.Signatures. It reports whether any
+// of the keys is an approver's.
+func (c *command) addSignatures(ctx context.Context, step plan.Step) (added bool, err error) {
+	for _, name := range c.keys {
+		signature, err := policy.Sign(ctx, c.s, name, step.Text)
+		if err != nil {
+			return false, err
+		}
+		key, err := govern.Verify(step.Text, signature)
+		if err != nil {
+			return false, err
+		}
+		if _, found := step.Before.Approvers.Find(key.Wire); found {
+			step.Signatures[string(key.Wire)] = signature
+			added = true
+		}
+	}
+	return added, nil
+}
+
+func signaturesOf(step plan.Step) [][]byte { return slices.Collect(maps.Values(step.Signatures)) }
+
+// writeForNextApprover writes the --out file. It holds the evidence from the journals, the list of approvers whose journals
+// were read, and the signed steps. The file is itself a journal, so the next approver verifies and plans everything again.
 func (c *command) writeForNextApprover(id api.ID, signed []journal.Entry) error {
 	c.report.File = c.out
 	var evidence []journal.Entry
 	seen := map[string]bool{}
-	for _, e := range c.entries { // other signatures of this epoch stay private, because they can still be submitted
+	for _, e := range c.entries {
 		line := string(journal.Encode(e))
+		// Leave out the unapplied statements of this epoch, because their signatures could still be submitted.
 		isEvidence := e.Secret != "" || (e.Statement != "" && (e.Done || e.Epoch < c.now.Epoch))
 		if e.Policy == id && isEvidence && !seen[line] {
 			evidence = append(evidence, e)
@@ -267,37 +329,50 @@ func (c *command) writeForNextApprover(id api.ID, signed []journal.Entry) error 
 		}
 	}
 	read := journal.At(&c.now, c.cluster.Now())
-	read.Policy, read.Says = id, c.coverage.marks()
+	read.Policy = id
+	read.Says = c.coverage.readMarks()
 	return files.Replace(c.out, journal.Encode(slices.Concat(evidence, []journal.Entry{read}, signed)...))
 }
 
-// submit sends the steps up to the first that lacks signatures. A creation waits for the next step, because the first document
-// may allow a build that was revoked later.
-func (c *command) submit(ctx context.Context, steps []plan.Step) error {
+// submitSteps sends the steps in order, up to the first one that needs more signatures. A creation is held back until the step
+// after it is fully signed too, because the first document may allow a build that was revoked later.
+func (c *command) submitSteps(ctx context.Context, steps []plan.Step) error {
 	return c.cluster.Believe(ctx, func(ctx context.Context, v *connect.View) error {
 		at := journal.At(&c.now, v.Target.Now())
 		var failed error
 		for i, step := range steps {
-			if step.Missing() > 0 || (step.Kind == govern.Create && len(steps) > 1 && steps[1].Missing() > 0) {
+			heldBack := step.Kind == govern.Create && len(steps) > 1 && steps[1].Missing() > 0
+			if step.Missing() > 0 || heldBack {
 				break
 			}
-			reply, err := v.Client.Govern(ctx, api.StatementRequest{Statement: string(step.Text), Signatures: slices.Collect(maps.Values(step.Signatures))})
+			reply, err := v.Client.Govern(ctx, api.StatementRequest{Statement: string(step.Text), Signatures: signaturesOf(step)})
 			if err != nil {
-				advice := "Run the command again: it continues with what is still missing"
-				if step.Kind == govern.Create {
-					advice += ". If the team is lost too, its operators run 'claviger repair' first. If the policy's creator has left the team, they add that key for this step"
-				} else if journal.IsRefusal(err) && !step.ID.IsZero() {
-					advice += fmt.Sprintf(". If it is still refused, skip this step with --skip %.*s", idDigits, step.ID)
-				}
-				failed = fmt.Errorf("step %d of %d (%s) failed: %w\n%s", i+1, len(steps), step.Kind, connect.Unreached(err), advice)
+				failed = fmt.Errorf("step %d of %d (%s) failed: %w\n%s", i+1, len(steps), step.Kind, connect.Unreached(err), adviceAfterFailure(step, err))
 				break
 			}
-			c.report.Steps[i].Done, at.Index = reply.Done, reply.Index
+			c.report.Steps[i].Done = reply.Done
+			at.Index = reply.Index
 		}
+
+		// Save the history even after a failure, because the earlier steps were applied.
 		policy.SaveHistory(ctx, c.s, v, journal.Paths(c.keys...), at, c.report.Policy)
-		if failed != nil || len(steps) == 0 || !c.report.Steps[0].Done {
+		if failed != nil {
 			return failed
+		}
+		if len(steps) == 0 || !c.report.Steps[0].Done {
+			return nil
 		}
 		return c.readProgress(ctx, v)
 	})
+}
+
+// adviceAfterFailure tells the user how to continue after the submission of a step has failed with err.
+func adviceAfterFailure(step plan.Step, err error) string {
+	advice := "Run the command again: it continues with what is still missing"
+	if step.Kind == govern.Create {
+		advice += ". If the team is lost too, its operators run 'claviger repair' first. If the policy's creator has left the team, they add that key for this step"
+	} else if journal.IsRefusal(err) && !step.ID.IsZero() {
+		advice += fmt.Sprintf(". If it is still refused, skip this step with --skip %.*s", idDigits, step.ID)
+	}
+	return advice
 }

@@ -13,17 +13,20 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-const unverified = "a host can cause this report with outdated or forged data, so compare it with your own records"
+const unverifiedReportNote = "a host can cause this report with outdated or forged data, so compare it with your own records"
 
-// reportedRefusals lists the refusals that neither the cluster's state nor the steps have resolved. A report is only a workload's
-// word, so it leads to advice and never to a signature.
+// reportedRefusals returns a task for each key that a workload reports as refused, unless the cluster's state or the planned
+// steps resolve the refusal. Such a report cannot be verified, so it leads only to advice, and never to a signature.
 func (c *command) reportedRefusals(p *api.Policy, repaired *plan.Plan) (tasks []plan.Task) {
 	usage := c.options.Usage
 	if usage == nil {
 		return nil
 	}
 	for _, h := range usage.Holders {
-		if h.Wanted == nil || h.Build == nil || h.Wanted.Counter <= p.Retired || isRevoked(repaired.Document, usage, h.Build) {
+		if h.Wanted == nil || h.Build == nil {
+			continue // not a report of a refusal
+		}
+		if h.Wanted.Counter <= p.Retired || isRevoked(repaired.Document, usage, h.Build) {
 			continue
 		}
 		name := policy.RefusedKeyName(&h)
@@ -41,17 +44,18 @@ func (c *command) reportedRefusals(p *api.Policy, repaired *plan.Plan) (tasks []
 	return tasks
 }
 
-// adviseOnConflict completes the task for a name whose version is in doubt, and reports whether the task is still open. It gives a
-// command only if a key record names the version and nothing contradicts it.
+// adviseOnConflict completes the task for a key name whose version is in doubt, and reports whether the task is still open. It
+// suggests a command only if the workload's key record names the version, and nothing contradicts it.
 func (c *command) adviseOnConflict(task *plan.Task, p *api.Policy, w *api.Wanted) (open bool) {
 	name := task.Name
-	task.Kind, task.Name = "conflict", api.HolderProgram+":"+name
+	task.Kind = "conflict"
+	task.Name = api.HolderProgram + ":" + name
 	held := c.heldVersion(name)
 	choose := fmt.Sprintf("try the versions on a copy of the data, and choose the one that opens it with --move %s=VERSION", task.Name)
 
 	if candidates, ambiguous := c.candidatesOf(p, w, held); ambiguous {
-		if !c.report.AwaitsAllStarted || held.Counter > 0 { // the name has got a version since
-			return false
+		if !c.report.AwaitsAllStarted || held.Counter > 0 {
+			return false // the name has received a version since the report
 		}
 		if !slices.Contains(c.ambiguous, task.Name) {
 			c.ambiguous = append(c.ambiguous, task.Name)
@@ -69,17 +73,17 @@ func (c *command) adviseOnConflict(task *plan.Task, p *api.Policy, w *api.Wanted
 		task.Says = append(task.Says, "a restored map may need an older version, unless all the data is from one backup; retire nothing until the data opens")
 	}
 	if held.Counter > 0 || w.Root.IsZero() || c.isContradicted(name, w) {
-		task.Says = append(task.Says, unverified, choose)
+		task.Says = append(task.Says, unverifiedReportNote, choose)
 		return true
 	}
 	wanted := api.Version{Generation: w.Generation, Counter: w.Counter}
-	task.Says = append(task.Says, unverified, "its key record names this version, and the cluster has none:")
+	task.Says = append(task.Says, unverifiedReportNote, "its key record names this version, and the cluster has none:")
 	task.Command = []string{"repair", p.ID.String(), "--move", task.Name + "=" + workloadkeys.VersionText(wanted)}
 	task.Command = append(task.Command, c.signerFlags()...)
 	return true
 }
 
-// heldVersion returns the version that the cluster has for a name, or zero.
+// heldVersion returns the version that the cluster has pinned for a key name, or the zero version.
 func (c *command) heldVersion(name string) api.Version {
 	for _, h := range c.options.Usage.Holders {
 		if h.Kind == api.HolderProgram && h.Name == name {
@@ -89,8 +93,9 @@ func (c *command) heldVersion(name string) api.Version {
 	return api.Version{}
 }
 
-// candidatesOf recognises the report of a workload that does not know its version. A workload of 0.10.0 reports the oldest
-// candidate like any conflict, but has no key record that could name a root.
+// candidatesOf reports whether w comes from a workload that does not know its version, and returns the possible versions. A
+// workload of release 0.10.0 does not mark such a report. It reports the oldest candidate like any other conflict, but
+// without a root, because it has no key record.
 func (c *command) candidatesOf(p *api.Policy, w *api.Wanted, held api.Version) (_ workloadkeys.Candidates, ambiguous bool) {
 	if candidates, marked := workloadkeys.ReportedCandidates(w); marked {
 		return candidates, true
@@ -103,7 +108,8 @@ func (c *command) candidatesOf(p *api.Policy, w *api.Wanted, held api.Version) (
 	return candidates, c.report.AwaitsAllStarted && unrecorded && candidates.Oldest != candidates.Newest
 }
 
-// isContradicted reports whether another workload needs another version of a name, or the list of holders is too long to tell.
+// isContradicted reports whether another workload needs a different version of the key name. It also returns true if the list
+// of holders was truncated, because that cannot be ruled out then.
 func (c *command) isContradicted(name string, w *api.Wanted) bool {
 	usage := c.options.Usage
 	return usage.MoreHolders > 0 || slices.ContainsFunc(usage.Holders, func(h api.PolicyHolder) bool {
@@ -114,8 +120,8 @@ func (c *command) isContradicted(name string, w *api.Wanted) bool {
 	})
 }
 
-// adviseOnRotation completes the task for a version that the cluster lacks or derives from another root, and reports whether the
-// task is still open. It gives a command only for the next version, if the report names its root.
+// adviseOnRotation completes the task for a version that the cluster does not have, or derives from another root. It reports
+// whether the task is still open. It suggests a command only for the next version, and only if the report names its root.
 func (c *command) adviseOnRotation(task *plan.Task, p *api.Policy, repaired *plan.Plan, w *api.Wanted) (open bool) {
 	task.Says = append(task.Says, policy.WantedText(w))
 	hasRoot := w.Generation <= c.now.Generation && (w.Root.IsZero() || slices.Contains(c.now.GenerationIDs, w.Root))
@@ -126,16 +132,20 @@ func (c *command) adviseOnRotation(task *plan.Task, p *api.Policy, repaired *pla
 	exists := w.Counter <= p.Counter
 	anyRootFits := w.Reason == api.WantedMissing && w.Root.IsZero()
 	isRepeated := slices.ContainsFunc(repaired.Steps, func(s plan.Step) bool { return s.Kind == govern.RotateKeys && s.Counter == w.Counter })
-	if isRepeated || (exists && (anyRootFits || p.RootOf(w.Counter) == w.Generation)) {
+	isAvailable := exists && (anyRootFits || p.RootOf(w.Counter) == w.Generation)
+	if isRepeated || isAvailable {
 		return false
 	}
-	task.Says = append(task.Says, unverified)
+
+	task.Says = append(task.Says, unverifiedReportNote)
 	switch {
 	case exists:
-		task.Says = append(task.Says, fmt.Sprintf("WARNING: the version has root %d now, and another root CHANGES its keys for all workloads", p.RootOf(w.Counter)),
+		task.Says = append(task.Says,
+			fmt.Sprintf("WARNING: the version has root %d now, and another root CHANGES its keys for all workloads", p.RootOf(w.Counter)),
 			"add a --journal that has the original rotation, or see 'claviger key rotate --help'")
 	case w.Counter > p.Counter+1:
-		task.Says = append(task.Says, fmt.Sprintf("add a --journal that has the rotations to the versions %d to %d, or see 'claviger key rotate --help'", p.Counter+1, w.Counter))
+		task.Says = append(task.Says,
+			fmt.Sprintf("add a --journal that has the rotations to the versions %d to %d, or see 'claviger key rotate --help'", p.Counter+1, w.Counter))
 	case w.Root.IsZero():
 		task.Says = append(task.Says, "the report does not name its root: add a --journal that has this rotation, or see 'claviger key rotate --help'")
 	default:
@@ -145,25 +155,46 @@ func (c *command) adviseOnRotation(task *plan.Task, p *api.Policy, repaired *pla
 	return true
 }
 
-// isRevoked reports whether the repaired document excludes a build, which the loss may have allowed again. A report has only
-// measurements. So for a document that names signers, this relies on the evidence that the nodes have seen.
+// isRevoked reports whether the repaired document excludes a build, which the loss may have allowed again. A report of a
+// refusal has only measurements. So for a document that allows builds by signer, isRevoked relies on the evidence that the
+// nodes have seen.
 func isRevoked(d *govern.Document, usage *api.Usage, build *api.Build) bool {
-	mayAllow := func(a govern.Alternative) bool {
-		switch {
-		case a.SGX != nil:
-			return matches(a.SGX.Enclave, build.Measurement)
-		case a.TDX != nil:
-			return a.TDX.MRTD == build.Measurement && (len(build.RTMR) < 3 || (matches(a.TDX.RTMR1, build.RTMR[1]) && matches(a.TDX.RTMR2, build.RTMR[2])))
-		case a.SNP != nil:
-			return matches(a.SNP.Measurement, build.Measurement) && (build.HostData == "" || matches(a.SNP.HostData, build.HostData))
+	mayBeAllowed := false
+	for _, a := range d.Allow {
+		if !mayAllow(a, build) {
+			continue
 		}
-		return (a.NitroTPM != nil && a.NitroTPM.PCR4 == build.Measurement) || (a.Nitro != nil && a.Nitro.PCR0 == build.Measurement)
+		// TDX pods that share a guest image have the same build, so the evidence of a revoked pod says nothing about this one.
+		if a.TDX != nil && a.TDX.ConfigID != "" {
+			return false
+		}
+		mayBeAllowed = true
 	}
-	// TDX pods that share a guest image have the same build, so the evidence of a revoked pod says nothing about this one.
-	if slices.ContainsFunc(d.Allow, func(a govern.Alternative) bool { return mayAllow(a) && a.TDX != nil && a.TDX.ConfigID != "" }) {
-		return false
+	if !mayBeAllowed {
+		return true
 	}
-	return !slices.ContainsFunc(d.Allow, mayAllow) || slices.ContainsFunc(usage.Evidence, func(w api.PolicyWitness) bool { return !w.Would && reflect.DeepEqual(w.Build, *build) })
+	return slices.ContainsFunc(usage.Evidence, func(w api.PolicyWitness) bool { return !w.Would && reflect.DeepEqual(w.Build, *build) })
 }
 
-func matches(demanded, measured string) bool { return demanded == "" || demanded == measured }
+// mayAllow reports whether an alternative could allow a build, as far as the build's measurements show.
+func mayAllow(a govern.Alternative, build *api.Build) bool {
+	switch {
+	case a.SGX != nil:
+		return matchesIfPinned(a.SGX.Enclave, build.Measurement)
+	case a.TDX != nil:
+		if a.TDX.MRTD != build.Measurement {
+			return false
+		}
+		if len(build.RTMR) < 3 {
+			return true // RTMR1 and RTMR2 are not known
+		}
+		return matchesIfPinned(a.TDX.RTMR1, build.RTMR[1]) && matchesIfPinned(a.TDX.RTMR2, build.RTMR[2])
+	case a.SNP != nil:
+		hostDataMatches := build.HostData == "" || matchesIfPinned(a.SNP.HostData, build.HostData)
+		return matchesIfPinned(a.SNP.Measurement, build.Measurement) && hostDataMatches
+	}
+	return (a.NitroTPM != nil && a.NitroTPM.PCR4 == build.Measurement) || (a.Nitro != nil && a.Nitro.PCR0 == build.Measurement)
+}
+
+// matchesIfPinned reports whether a measurement equals the pinned value. An empty pinned value matches everything.
+func matchesIfPinned(pinned, measured string) bool { return pinned == "" || pinned == measured }

@@ -1,4 +1,5 @@
-// Package repair has 'claviger repair', which signs again what a recovery has lost. Package plan decides what that is.
+// Package repair implements 'claviger repair', which re-signs the statements that were lost in a recovery. Package plan
+// computes which statements those are.
 package repair
 
 import (
@@ -21,7 +22,7 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// command is one run of 'claviger repair'.
+// command holds the flags and the state of one run of 'claviger repair'.
 type command struct {
 	s                              *cli.Streams
 	cluster                        connect.Flags
@@ -34,19 +35,23 @@ type command struct {
 
 	files     []*journalFile
 	coverage  *coverage
-	threshold int      // of the repaired policy
-	loss      api.Loss // zero after --all-started
-	ambiguous []string // holders whose version the cluster can only guess
-	answered  bool     // a question at the terminal
-	now       api.Cluster
-	entries   []journal.Entry // of this cluster
+	threshold int             // of the repaired policy
+	loss      api.Loss        // zero once --all-started was signed
+	ambiguous []string        // holders whose version the cluster can only guess
+	answered  bool            // the user has answered a question at the terminal
+	now       api.Cluster     // the cluster's current state
+	entries   []journal.Entry // the journals' entries about this cluster
 	options   plan.Options
 	report    report
 }
 
 // Command returns 'claviger repair'.
 func Command(s *cli.Streams) *cobra.Command {
-	c := &command{s: s, report: report{Steps: []stepReport{}, Questions: []stepReport{}, Tasks: []plan.Task{}, UnreadJournals: []string{}}}
+	c := &command{
+		s: s,
+		// The lists are not nil, so that they appear as [] in JSON.
+		report: report{Steps: []stepReport{}, Questions: []stepReport{}, Tasks: []plan.Task{}, UnreadJournals: []string{}},
+	}
 	cmd := &cobra.Command{
 		Use: "repair [POLICY]", Short: "Re-sign the statements that were lost in a recovery",
 		Long: `Every signing command records its statement in KEY.journal, next to the key. This command verifies the journals, compares them with the
@@ -86,18 +91,24 @@ Without --key and --journal, it reads the journals in the current folder and in 
 	flags.StringArrayVar(&c.skip, "skip", nil, "`id` of a lost statement to skip, which is recorded in your journal; may be repeated")
 	flags.StringArrayVar(&c.moves, "move", nil, "`HOLDER=VERSION` to resolve a conflict, as in program:db=2; may be repeated")
 	flags.BoolVar(&c.confirm, "confirm", false, "confirm the policy's rollback registers, keys and secrets, after the workloads have started")
-	flags.BoolVar(&c.allStarted, "all-started", false, "declare that every workload has started and used its keys since the recovery, which ends the repair")
-	flags.StringArrayVar(&c.withoutJournals, "without-journal", nil, "`name` of an approver whose journal is gone, to confirm without it; may be repeated")
-	flags.BoolVar(&c.handoverUnsafe, "handover-unsafe", false, "repeat a lost handover although that allows a revoked build for a while, or replaces a key")
+	flags.BoolVar(&c.allStarted, "all-started", false,
+		"declare that every workload has started and used its keys since the recovery, which ends the repair")
+	flags.StringArrayVar(&c.withoutJournals, "without-journal", nil,
+		"`name` of an approver whose journal is gone, to confirm without it; may be repeated")
+	flags.BoolVar(&c.handoverUnsafe, "handover-unsafe", false,
+		"repeat a lost handover although that allows a revoked build for a while, or replaces a key")
 	flags.BoolVar(&c.dryRun, "dry-run", false, "use --key only to read")
 	flags.BoolVar(&c.ignoreDamaged, "ignore-damaged", false, "continue without the journal entries that cannot be verified")
 	return cmd
 }
 
-func (c *command) signs() bool { return len(c.keys) > 0 && !c.dryRun }
+func (c *command) shouldSign() bool { return len(c.keys) > 0 && !c.dryRun }
 
 func (c *command) checkFlags(hasPolicy bool) error {
-	if !hasPolicy && (c.confirm || c.allStarted || c.out != "" || len(c.with)+len(c.moves)+len(c.withoutJournals) > 0) {
+	selectsRound := c.confirm || c.allStarted
+	passesFile := c.out != "" || len(c.with) > 0
+	decides := len(c.moves) > 0 || len(c.withoutJournals) > 0
+	if !hasPolicy && (selectsRound || passesFile || decides) {
 		return cli.Usagef("--confirm, --all-started, --move, --out, --with and --without-journal need a POLICY")
 	}
 	if c.out != "" && len(c.keys) == 0 {
@@ -119,63 +130,88 @@ func (c *command) run(ctx context.Context, args []string) error {
 	if err := c.readJournals(); err != nil {
 		return err
 	}
+
 	var history *plan.History
 	err := c.cluster.Believe(ctx, func(ctx context.Context, v *connect.View) (err error) {
 		c.now = v.FromLeader(ctx)
-		if err := cmp.Or(c.selectEntries(), c.readAnswers()); err != nil {
+		if err := c.selectEntries(); err != nil {
+			return err
+		}
+		if err := c.readAnswers(); err != nil {
 			return err
 		}
 		if len(args) == 0 {
-			return c.survey(ctx, v)
+			return c.surveyCluster(ctx, v)
 		}
-		if history, err = c.findHistory(ctx, v, args[0]); err != nil {
+		history, err = c.findHistory(ctx, v, args[0])
+		if err != nil {
 			return err
 		}
 		named, err := policy.Find(ctx, v, history.Policy.Name)
 		c.report.NameTaken = named != nil && named.ID != history.Policy.ID
 		return err
 	})
-	if err == nil && history != nil {
-		err = c.repairPolicy(ctx, history)
-	}
 	if err != nil {
 		return err
+	}
+
+	if history != nil {
+		if err := c.repairPolicy(ctx, history); err != nil {
+			return err
+		}
 	}
 	return c.s.Print(&c.report, c.report.writeResult)
 }
 
-// idDigits is how much of a statement's hash people see and type.
+// idDigits is the number of hex digits of a statement's hash that the command shows, and that --skip and --repeat require.
 const idDigits = 16
 
-// readAnswers resolves --skip and --repeat. The latter also overrides a skip in the journal.
+// readAnswers sets c.options from the journals' skips, --skip and --repeat. --repeat overrides a skip.
 func (c *command) readAnswers() error {
 	c.options = plan.Options{Repeat: map[api.ID]bool{}, Skip: plan.Skipped(c.entries)}
 	for i, prefix := range slices.Concat(c.skip, c.repeat) {
-		var id api.ID
-		if len(prefix) < idDigits || !slices.ContainsFunc(c.entries, func(e journal.Entry) bool {
-			id = govern.Hash([]byte(e.Statement + e.Secret + string(e.Operator)))
-			return strings.HasPrefix(id.String(), prefix)
-		}) {
+		id, found := c.findStatement(prefix)
+		if !found {
 			return cli.Usagef("no journal has a statement %q; copy the %d digits that this command shows", prefix, idDigits)
 		}
-		c.options.Skip[id], c.options.Repeat[id] = i < len(c.skip), i >= len(c.skip)
+		isSkip := i < len(c.skip)
+		c.options.Skip[id] = isSkip
+		c.options.Repeat[id] = !isSkip
 	}
 	return nil
 }
 
-func (c *command) rememberSkips() {
+// findStatement returns the hash of the first statement in the journals whose hash begins with prefix.
+func (c *command) findStatement(prefix string) (id api.ID, found bool) {
+	if len(prefix) < idDigits {
+		return api.ID{}, false
+	}
+	for _, e := range c.entries {
+		// An entry has at most one of these statements.
+		id := govern.Hash([]byte(e.Statement + e.Secret + string(e.Operator)))
+		if strings.HasPrefix(id.String(), prefix) {
+			return id, true
+		}
+	}
+	return api.ID{}, false
+}
+
+// recordSkips writes new skips to the signer's journals, so that later runs do not ask about them again.
+func (c *command) recordSkips() {
 	known := plan.Skipped(c.entries)
 	for id, skips := range c.options.Skip {
-		if skips && !known[id] && c.signs() {
+		if skips && !known[id] && c.shouldSign() {
 			journal.Append(c.s, journal.Paths(c.keys...), journal.Entry{Cluster: c.now.ClusterID, Skip: id})
 		}
 	}
 }
 
-// findHistory resolves a name by the journals, because another policy may have taken it since the loss.
+// findHistory returns the history of the policy with the given name or id. It resolves a name through the journals and not
+// through the cluster, because another policy may have taken that name since the loss.
 func (c *command) findHistory(ctx context.Context, v *connect.View, which string) (*plan.History, error) {
+	withoutSkips := slices.DeleteFunc(slices.Clone(c.entries), func(e journal.Entry) bool { return !e.Skip.IsZero() })
 	var ids []api.ID
-	for id, name := range plan.Names(slices.DeleteFunc(slices.Clone(c.entries), func(e journal.Entry) bool { return !e.Skip.IsZero() })) {
+	for id, name := range plan.Names(withoutSkips) {
 		if name == which || id.String() == strings.TrimPrefix(which, "POLICY:") {
 			ids = append(ids, id)
 		}
@@ -189,6 +225,7 @@ func (c *command) findHistory(ctx context.Context, v *connect.View, which string
 	if len(ids) > 1 {
 		return nil, cli.Usagef("several policies were called %s; specify the one that your workloads pin by its id: %v", which, ids)
 	}
+
 	p, err := policy.Find(ctx, v, ids[0].String())
 	if err != nil {
 		return nil, err
@@ -196,14 +233,15 @@ func (c *command) findHistory(ctx context.Context, v *connect.View, which string
 	return plan.NewHistory(&c.now, ids[0], p, c.entries)
 }
 
-// survey lists the operators' lost statements, and the policies that lack statements.
-func (c *command) survey(ctx context.Context, v *connect.View) error {
+// surveyCluster is the mode without a POLICY. It lists the operators' lost statements, and the policies that need a repair.
+func (c *command) surveyCluster(ctx context.Context, v *connect.View) error {
 	mandate, err := c.now.Mandate(v.Manifest)
 	if err != nil {
 		return err
 	}
 	tasks, damage := plan.LostOperatorStatements(&c.now, &mandate.Operators, c.entries)
 	c.addTasks(tasks...)
+
 	names := plan.Names(c.entries)
 	for _, id := range slices.SortedFunc(maps.Keys(names), func(a, b api.ID) int { return cmp.Compare(names[a], names[b]) }) {
 		h, err := c.findHistory(ctx, v, id.String())
@@ -218,7 +256,8 @@ func (c *command) survey(ctx context.Context, v *connect.View) error {
 	if err := c.checkDamage(damage); err != nil {
 		return err
 	}
-	c.rememberSkips()
+
+	c.recordSkips()
 	c.report.Complete = len(c.report.Tasks) == 0
 	c.report.Next = "Nothing was signed, so nothing has changed. Check that each command is still wanted, and run them in this order with --key."
 	if c.report.Complete {
@@ -231,13 +270,17 @@ func (c *command) survey(ctx context.Context, v *connect.View) error {
 // surveyPolicy adds a task if the repair of a policy has not ended.
 func (c *command) surveyPolicy(ctx context.Context, v *connect.View, h *plan.History) error {
 	state := "lacks statements"
-	if p := h.Plan(c.options); len(p.Steps)+len(p.Questions)+len(p.Tasks) == 0 {
+	p := h.Plan(c.options)
+	if len(p.Steps) == 0 && len(p.Questions) == 0 && len(p.Tasks) == 0 {
 		if !h.Exists {
 			return nil
 		}
 		loss, err := policy.OpenLoss(ctx, v, h.Policy.ID)
-		if err != nil || loss.To == 0 {
+		if err != nil {
 			return err
+		}
+		if loss.To == 0 {
+			return nil
 		}
 		state = "has a repair that has not ended with --all-started"
 	}
@@ -246,6 +289,7 @@ func (c *command) surveyPolicy(ctx context.Context, v *connect.View, h *plan.His
 	return nil
 }
 
+// addTasks adds the tasks to the report, except for those that were skipped.
 func (c *command) addTasks(tasks ...plan.Task) {
 	c.report.Tasks = append(c.report.Tasks, slices.DeleteFunc(tasks, func(t plan.Task) bool { return c.options.Skip[t.ID] })...)
 }

@@ -18,7 +18,7 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// report is the output, for people and as JSON.
+// report is the output of 'claviger repair'.
 type report struct {
 	Policy           api.ID       `json:"policy,omitzero"`
 	Name             string       `json:"name,omitempty"`
@@ -45,9 +45,9 @@ type stepReport struct {
 	Kind    govern.Kind `json:"kind"`
 	Says    []string    `json:"says"`
 	Done    bool        `json:"done"`
-	Missing int         `json:"missing,omitempty"` // signatures
+	Missing int         `json:"missing,omitempty"` // the number of signatures still needed
 
-	endsRepair bool // it is the statement of --all-started
+	endsRepair bool // this is the statement of --all-started
 }
 
 func describeSteps(steps []plan.Step) []stepReport {
@@ -74,33 +74,43 @@ func (s *stepReport) title() string {
 	return string(s.Kind)
 }
 
-// askQuestions returns the plan, after the approver has answered its questions at a terminal.
+// askQuestions returns the plan. If the command is about to sign at a terminal, it first lets the approver answer the plan's
+// questions, and plans again after each answer.
 func (c *command) askQuestions(h *plan.History) *plan.Plan {
-	if in, ok := c.s.In.(*os.File); !ok || !term.IsTerminal(int(in.Fd())) || c.s.JSON || !c.signs() {
+	in, isFile := c.s.In.(*os.File)
+	isTerminal := isFile && term.IsTerminal(int(in.Fd()))
+	if !isTerminal || c.s.JSON || !c.shouldSign() {
 		return h.Plan(c.options)
 	}
-	answers, asked := bufio.NewScanner(c.s.In), map[api.ID]bool{}
+
+	answers := bufio.NewScanner(c.s.In)
+	asked := map[api.ID]bool{}
 	for {
 		p := h.Plan(c.options)
 		at := slices.IndexFunc(p.Questions, func(q plan.Step) bool {
-			isStep := slices.ContainsFunc(p.Steps, func(s plan.Step) bool { return s.ID == q.ID }) // a skip would also drop its revocations
-			return !asked[q.ID] && !isStep && (q.Kind != govern.RetireKeys || c.confirm)
+			// Do not ask about a statement that is also a step, because skipping it would drop its revocations too.
+			isStep := slices.ContainsFunc(p.Steps, func(s plan.Step) bool { return s.ID == q.ID })
+			tooEarly := q.Kind == govern.RetireKeys && !c.confirm
+			return !asked[q.ID] && !isStep && !tooEarly
 		})
 		if at < 0 {
 			return p
 		}
+
 		q := describeSteps(p.Questions)[at]
 		writeItem(c.s.Err, "question", string(q.Kind), q.ID, q.Says)
 		fmt.Fprint(c.s.Err, "Type 'repeat' or 'skip', or press Enter to decide later: ")
 		answers.Scan()
 		answer := strings.ToLower(strings.TrimSpace(answers.Text()))
-		c.options.Repeat[q.ID], c.options.Skip[q.ID] = answer == "repeat", answer == "skip"
+		c.options.Repeat[q.ID] = answer == "repeat"
+		c.options.Skip[q.ID] = answer == "skip"
 		c.answered = true
+		// A skipped question disappears from the plan. After an unknown answer, ask again.
 		asked[q.ID] = answer == "" || answer == "repeat"
 	}
 }
 
-// showPlan prints everything before the first statement is signed.
+// showPlan prints the plan, so that the user sees it before anything is signed. With --json, the plan is part of the final report.
 func (c *command) showPlan() error {
 	if c.s.JSON {
 		return nil
@@ -129,24 +139,26 @@ func (r *report) writePlan(w io.Writer) {
 			table.Add("", "%s", commandText(slices.Concat(task.Command, r.connection)...))
 		}
 	}
-	table.List("not seen", r.unseen())
+	table.List("not seen", r.blindSpots())
 }
 
 func isConfirmation(s stepReport) bool { return s.Kind == govern.ConfirmRegisters }
 
-// warnOfUnopened adds to the confirmation what it does to stores that were not opened.
+// warnOfUnopened adds a warning to the confirmation step, if there is one, about its effect on stores that were not opened.
 func (r *report) warnOfUnopened() {
 	if at := slices.IndexFunc(r.Steps, isConfirmation); at >= 0 {
 		r.Steps[at].Says = append(r.Steps[at].Says, r.unopened.Warning()...)
 	}
 }
 
-// unseen lists what the repair cannot know of.
-func (r *report) unseen() (lines []string) {
-	if len(r.UnreadJournals) > 0 && !r.seesEverything && (r.Unconfirmed || r.AwaitsAllStarted || len(r.Steps) > 0) {
+// blindSpots lists what the repair could not take into account.
+func (r *report) blindSpots() (lines []string) {
+	inProgress := r.Unconfirmed || r.AwaitsAllStarted || len(r.Steps) > 0
+	if len(r.UnreadJournals) > 0 && !r.seesEverything && inProgress {
 		lines = append(lines, "the journals of "+strings.Join(r.UnreadJournals, ", ")+", which may have more lost statements")
 	}
-	if r.UnopenedStores > 0 && !slices.ContainsFunc(r.Steps, isConfirmation) { // a confirmation has the count in its warning
+	// A confirmation step already mentions the unopened stores in its warning.
+	if r.UnopenedStores > 0 && !slices.ContainsFunc(r.Steps, isConfirmation) {
 		lines = append(lines, r.unopened.Summary())
 	}
 	if r.AwaitsAllStarted && !slices.ContainsFunc(r.Steps, func(s stepReport) bool { return s.endsRepair }) {
@@ -164,12 +176,12 @@ func writeItem(w io.Writer, label, title string, id api.ID, says []string) {
 
 func (r *report) writeResult(w io.Writer) { fmt.Fprintf(w, "\n%s\n", r.Next) }
 
-// waitsForPeople reports whether a task or a question prevents the confirmation.
-func (r *report) waitsForPeople() bool {
+// blocksConfirmation reports whether an open task or question prevents the confirmation.
+func (r *report) blocksConfirmation() bool {
 	return r.hasOpenQuestions() || slices.ContainsFunc(r.Tasks, func(t plan.Task) bool { return !t.ID.IsZero() })
 }
 
-// hasOpenQuestions leaves out a retirement, which can follow the confirmation.
+// hasOpenQuestions reports whether a question is unanswered. A retirement does not count, because it can follow the confirmation.
 func (r *report) hasOpenQuestions() bool {
 	return slices.ContainsFunc(r.Questions, func(q stepReport) bool { return q.Kind != govern.RetireKeys })
 }

@@ -39,13 +39,13 @@ func TestPrintedCommandsFinishTheRepair(t *testing.T) {
 		s.lose(true, func() { s.agree(s.propose(twoOfThree("new"))) })
 		person, runs := "bob", 0
 		for line := "repair acme/shop --cluster cluster.json --key bob --out repair.json"; line != "" && runs < 10; runs++ {
-			if strings.Contains(line, anyKey) {
+			if strings.Contains(line, keyPlaceholder) {
 				person = map[string]string{"alice": "bob", "bob": "alice"}[person]
 			}
 			if !strings.Contains(line, "--cluster cluster.json") {
 				s.t.Errorf("%q names no cluster", line)
 			}
-			line = printedCommand(s.run(strings.Replace(line, anyKey, person, 1)))
+			line = printedCommand(s.run(strings.Replace(line, keyPlaceholder, person, 1)))
 		}
 		if runs != 6 || !s.repair("acme/shop"+both).Complete || s.key("old", 1) != "" {
 			s.t.Errorf("want three rounds of two runs, got %d runs:\n%s", runs, &s.output)
