@@ -7,24 +7,32 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// Link gives each step its text, which names the step before it. Approvers can therefore sign the whole chain at once. Where a
-// journal already has signatures of a step, Link takes them, together with their expiry date.
+// Link sets the text of each step. Each text names the hash of the step before it, so approvers can sign the whole chain at
+// once. If a journal already has unexpired signatures of a step, Link adopts them together with their expiry date.
 func (h *History) Link(steps []Step, now, lastDay time.Time) (err error) {
 	after := h.Policy.Last
 	for i := range steps {
 		s := &steps[i]
 		if s.Kind == govern.Create {
-			s.Text, s.Signatures = []byte(h.byID[s.ID].entry.Statement), map[string][]byte{"": h.byID[s.ID].entry.Signatures[0]}
+			// A creation is repeated verbatim, with one of its original signatures. The map's key does not matter.
+			original := h.byID[s.ID].entry
+			s.Text = []byte(original.Statement)
+			s.Signatures = map[string][]byte{"": original.Signatures[0]}
 			continue
 		}
-		s.Statement, s.Signatures = h.place(s.Statement, after), map[string][]byte{}
+
+		s.Statement = h.inChainAfter(s.Statement, after)
+		s.Signatures = map[string][]byte{}
 		s.Expires = lastDay.Format(time.DateOnly)
 		if r := h.findSigned(s.Statement); r != nil && !r.Expired(now) {
-			s.Expires, s.Signatures = r.Expires, r.approvals(&s.Before.Approvers)
+			s.Expires = r.Expires
+			s.Signatures = r.approvalsBy(&s.Before.Approvers)
 		}
-		if s.Text, err = s.Marshal(); err != nil {
+		s.Text, err = s.Marshal()
+		if err != nil {
 			return err
 		}
+		// A confirmation does not become part of the policy's history, so the next step does not follow it.
 		if s.Kind != govern.ConfirmRegisters {
 			after = govern.Hash(s.Text)
 		}
@@ -40,20 +48,27 @@ func (s *Step) Missing() int {
 	return max(0, int(s.Before.Approvers.Threshold)-len(s.Signatures))
 }
 
-func (h *History) place(st govern.Statement, after api.ID) govern.Statement {
-	st.Claviger, st.Cluster, st.Epoch, st.Policy, st.After = govern.Label, h.cluster.ClusterID, h.cluster.Epoch, h.Policy.ID, after
+// inChainAfter returns st as a statement about this policy in the current epoch, following the statement with the hash after.
+func (h *History) inChainAfter(st govern.Statement, after api.ID) govern.Statement {
+	st.Claviger = govern.Label
+	st.Cluster = h.cluster.ClusterID
+	st.Epoch = h.cluster.Epoch
+	st.Policy = h.Policy.ID
+	st.After = after
 	if st.Document == nil {
 		st.Name = h.Policy.Name
 	}
 	return st
 }
 
-// findSigned returns the record that equals st but for its expiry date. Of several, all approvers choose the one that expires last.
+// findSigned returns the record that equals st except for its expiry date, or nil. If there are several, it returns the one
+// that expires last, so that all approvers choose the same.
 func (h *History) findSigned(st govern.Statement) (found *record) {
 	for _, r := range h.byID {
-		if st.Expires = r.Expires; r.After != st.After || (found != nil && r.Expires < found.Expires) {
+		if r.After != st.After || (found != nil && r.Expires < found.Expires) {
 			continue
 		}
+		st.Expires = r.Expires
 		if text, err := st.Marshal(); err == nil && govern.Hash(text) == r.id {
 			found = r
 		}

@@ -1,8 +1,8 @@
 // Package plan compares journals with a cluster, and computes the statements that repair a policy.
 //
-// It does not replay the journal. It folds all known statements, lost or not, in the order of their epochs into the state that the
-// approvers intended, and compares that with the cluster. So a repair keeps no progress: after an interruption, a second loss or
-// somebody else's repair, the next plan has exactly what is still missing.
+// It does not replay the journals. It folds all known statements, lost or not, in the order of their epochs into the state
+// that the approvers intended, and compares that state with the cluster's. A repair therefore stores no progress. After an
+// interruption, a second loss or another approver's repair, the next plan contains exactly what is still missing.
 package plan
 
 import (
@@ -16,34 +16,35 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// record is everything that journals and cluster know of one statement.
+// record is everything that the journals and the cluster know about one statement.
 type record struct {
 	*govern.Statement
 	id         api.ID
-	entry      journal.Entry     // the earliest that saw it carried out, or else the last
+	entry      journal.Entry     // the entry of the earliest epoch that records it as applied, or else the last entry read
 	signatures map[string][]byte // verified, by the signer's key
-	parent     *record           // nil for the creation, and after a gap
-	otherRoot  uint64            // of a journal that was read before entry, and contradicts it
+	parent     *record           // the statement that it follows; nil for the creation, and if that statement is unknown
+	otherRoot  uint64            // a different root generation that a journal read earlier has recorded, or 0
 
-	inCluster bool
-	certain   bool             // it was carried out, with the signatures of a quorum
-	before    *govern.Document // in force when it was signed
+	inCluster bool             // the cluster's history contains it
+	certain   bool             // it was applied, with the signatures of a quorum
+	before    *govern.Document // the document in force when it was signed
 }
 
-// History is the verified statements of one policy.
+// History holds the verified statements of one policy, from the journals and from the cluster.
 type History struct {
-	Policy *api.Policy // as the cluster has it, or as its creation would make it
-	Exists bool
-	Damage []error // entries that were left out
+	Policy *api.Policy // as the cluster has it, or as it would be right after its creation
+	Exists bool        // the cluster has the policy
+	Damage []error     // one error for each entry that was left out
 
 	cluster *api.Cluster
 	inForce *govern.Document
 	entries []journal.Entry
 	byID    map[api.ID]*record
-	records []*record // in the cluster or lost, oldest first
+	records []*record // the statements that are in the cluster or were lost, oldest first
 }
 
-// NewHistory verifies the entries of a policy. The argument p is nil if the cluster lacks the policy.
+// NewHistory verifies the journal entries about the policy with the given id. p is the policy in the cluster, or nil if the
+// cluster does not have it.
 func NewHistory(c *api.Cluster, id api.ID, p *api.Policy, entries []journal.Entry) (*History, error) {
 	h := &History{Policy: p, Exists: p != nil, cluster: c, entries: entries, byID: map[api.ID]*record{}}
 	if h.Exists {
@@ -56,17 +57,24 @@ func NewHistory(c *api.Cluster, id api.ID, p *api.Policy, entries []journal.Entr
 			}
 		}
 	}
-	if first := h.byID[id]; !h.Exists {
+
+	if !h.Exists {
+		first := h.byID[id]
 		if first == nil || first.Kind != govern.Create {
-			return nil, fmt.Errorf("the cluster lacks policy %.16s, and no journal has its first statement intact.\nAdd the journal of its creator with --journal", id)
+			return nil, fmt.Errorf(
+				"the cluster lacks policy %.16s, and no journal has its first statement intact.\nAdd the journal of its creator with --journal", id)
 		}
-		h.Policy, h.inForce = &api.Policy{ID: id, Name: first.Subject(), Last: id, Counter: 1}, first.Document
+		h.Policy = &api.Policy{ID: id, Name: first.Subject(), Last: id, Counter: 1}
+		h.inForce = first.Document
 	}
-	h.selectRecords(h.markCluster())
+
+	completeFrom := h.markApplied()
+	h.selectRecords(completeFrom)
 	h.doubtFormerQuorums()
 	return h, nil
 }
 
+// addEntry verifies an entry, and merges it into the record of its statement.
 func (h *History) addEntry(e journal.Entry) error {
 	signers, err := e.Signers()
 	if err != nil {
@@ -77,12 +85,15 @@ func (h *History) addEntry(e journal.Entry) error {
 	if err != nil || len(signers) == 0 || st.Cluster != h.cluster.ClusterID || cmp.Or(st.Policy, id) != e.Policy {
 		return fmt.Errorf("%s has no signed statement of this policy that this release can read", e.Origin)
 	}
-	r := cmp.Or(h.byID[id], &record{Statement: st, id: id, signatures: map[string][]byte{}})
-	if h.byID[id] = r; !r.entry.Done || (e.Done && e.Epoch < r.entry.Epoch) {
-		earlier := *r
-		if r.entry = e; earlier.entry.Done && earlier.root() != r.root() {
-			r.otherRoot = cmp.Or(r.otherRoot, earlier.root())
-		}
+
+	r := h.byID[id]
+	if r == nil {
+		r = &record{Statement: st, id: id, signatures: map[string][]byte{}}
+		h.byID[id] = r
+	}
+	appliedEarlier := e.Done && e.Epoch < r.entry.Epoch
+	if !r.entry.Done || appliedEarlier {
+		r.replaceEntry(e)
 	}
 	for i, key := range signers {
 		r.signatures[string(key.Wire)] = e.Signatures[i]
@@ -90,78 +101,130 @@ func (h *History) addEntry(e journal.Entry) error {
 	return nil
 }
 
-// markCluster marks the statements that the cluster has carried out. The cluster forgets old ones, so it returns the number from
-// which on the marks are complete.
-func (h *History) markCluster() (from uint64) {
+// replaceEntry makes e the record's entry. If the previous entry recorded the statement as applied with a different root, that
+// root is kept in r.otherRoot.
+func (r *record) replaceEntry(e journal.Entry) {
+	wasDone := r.entry.Done
+	previousRoot := r.rootGeneration()
+	r.entry = e
+	if wasDone && previousRoot != r.rootGeneration() {
+		r.otherRoot = cmp.Or(r.otherRoot, previousRoot)
+	}
+}
+
+// markApplied links each record to its parent, and marks those that the cluster has applied. The cluster forgets old
+// statements, so the marks are complete only from a certain position in the history on. markApplied returns that position.
+func (h *History) markApplied() (from uint64) {
 	for _, r := range h.byID {
 		r.parent = h.byID[r.After]
 	}
 	for _, step := range h.Policy.Steps {
 		last := h.byID[govern.Hash([]byte(step.Statement))]
 		h.inForce = cmp.Or(last.Document, h.inForce)
-		for r, n := last, step.Number; r != nil; r, n = r.parent, n-1 {
-			r.inCluster, r.entry.Number, from = true, n, n
+		number := step.Number
+		for r := last; r != nil; r = r.parent {
+			r.inCluster = true
+			r.entry.Number = number
+			from = number
+			number--
 		}
 	}
 	return from
 }
 
-// number prefers the signed order of statements to the number in a journal.
-func (r *record) number() uint64 {
+// position returns the statement's position in the policy's history, starting at 1. It prefers the signed order of statements
+// to the unauthenticated number in a journal.
+func (r *record) position() uint64 {
 	if r.Kind == govern.Create {
 		return 1
 	}
 	if r.inCluster || r.parent == nil {
 		return max(r.entry.Number, 1)
 	}
-	return r.parent.number() + 1
+	return r.parent.position() + 1
 }
 
-// selectRecords keeps the statements that are or may have been in force. Only a certain document gives authority, so one approver
-// cannot forge a quorum by naming more approvers. A statement after a gap is never certain, because nothing shows who could sign it.
+// selectRecords fills h.records with the statements that are in force, or may have been before a loss. It drops statements that
+// are not marked as applied and whose position is below from, because the cluster may merely have forgotten them.
+//
+// Only a certain document confers authority, so one approver cannot forge a quorum by naming more approvers. A statement
+// after a gap is never certain, because nothing shows who was allowed to sign it.
 func (h *History) selectRecords(from uint64) {
 	all := slices.SortedFunc(maps.Values(h.byID), func(a, b *record) int {
-		return cmp.Or(cmp.Compare(a.Epoch, b.Epoch), cmp.Compare(a.number(), b.number()), slices.Compare(a.id[:], b.id[:]))
+		return cmp.Or(cmp.Compare(a.Epoch, b.Epoch), cmp.Compare(a.position(), b.position()), slices.Compare(a.id[:], b.id[:]))
 	})
 	latest := h.inForce
 	for _, r := range all {
-		if r.before = latest; r.parent != nil && r.parent.before != nil {
-			if r.before = r.parent.before; r.parent.certain {
-				r.before = cmp.Or(r.parent.Document, r.before)
-			}
-		}
+		r.before = r.documentBefore(latest)
 		switch {
-		case r.inCluster || r.Kind == govern.Create: // the cluster checks the signer of a creation
-			r.certain = true
-		case r.Epoch >= h.cluster.Epoch || r.number() < from || (r.entry.Refused && !r.entry.Done):
+		case r.inCluster || r.Kind == govern.Create:
+			r.certain = true // the cluster itself checks the signer of a creation
+		case r.Epoch >= h.cluster.Epoch || r.position() < from:
+			continue // no recovery can have lost it
+		case r.entry.Refused && !r.entry.Done:
 			continue
 		default:
-			approvals := uint64(len(r.approvals(&r.before.Approvers)))
-			overtaken := slices.ContainsFunc(all, func(o *record) bool {
-				return o != r && o.After == r.After && ((o.inCluster && o.Epoch <= r.Epoch) || (o.Epoch == r.Epoch && h.wasCarriedOut(o, r.before)))
-			})
-			if approvals == 0 && r.entry.Done {
-				h.Damage = append(h.Damage, fmt.Errorf("%s is not signed by an approver of %s", r.entry.Origin, h.Policy.Name))
-			}
-			if approvals == 0 || (overtaken && !r.entry.Done) {
+			if keep := h.assessLostRecord(r, all); !keep {
 				continue
 			}
-			r.certain = h.wasCarriedOut(r, r.before) && !overtaken && r.parent != nil && r.parent.certain
 		}
-		if h.records = append(h.records, r); r.certain {
+		h.records = append(h.records, r)
+		if r.certain {
 			latest = cmp.Or(r.Document, latest)
 		}
 	}
 }
 
-// wasCarriedOut reports whether signatures support a journal's claim that r became part of the policy's history.
-func (h *History) wasCarriedOut(r *record, under *govern.Document) bool {
+// documentBefore returns the document that was in force when r was signed, according to r's parent. If the parent is unknown,
+// it returns fallback.
+func (r *record) documentBefore(fallback *govern.Document) *govern.Document {
+	if r.parent == nil || r.parent.before == nil {
+		return fallback
+	}
+	if r.parent.certain && r.parent.Document != nil {
+		return r.parent.Document
+	}
+	return r.parent.before
+}
+
+// assessLostRecord reports whether a statement that the cluster does not have may have been in force, and if so sets r.certain.
+func (h *History) assessLostRecord(r *record, all []*record) (keep bool) {
+	if len(r.approvalsBy(&r.before.Approvers)) == 0 {
+		if r.entry.Done {
+			h.Damage = append(h.Damage, fmt.Errorf("%s is not signed by an approver of %s", r.entry.Origin, h.Policy.Name))
+		}
+		return false
+	}
+	overtaken := slices.ContainsFunc(all, func(other *record) bool { return h.overtakes(other, r) })
+	if overtaken && !r.entry.Done {
+		return false
+	}
+	parentIsCertain := r.parent != nil && r.parent.certain
+	r.certain = h.wasApplied(r, r.before) && !overtaken && parentIsCertain
+	return true
+}
+
+// overtakes reports whether other was applied instead of r, as the successor of the same statement.
+func (h *History) overtakes(other, r *record) bool {
+	if other == r || other.After != r.After {
+		return false
+	}
+	if other.inCluster && other.Epoch <= r.Epoch {
+		return true
+	}
+	return other.Epoch == r.Epoch && h.wasApplied(other, r.before)
+}
+
+// wasApplied reports whether a journal claims that r became part of the policy's history, and a quorum of the approvers in
+// under supports that claim. Rejections and confirmations never become part of the history.
+func (h *History) wasApplied(r *record, under *govern.Document) bool {
 	return r.entry.Done && r.Kind != govern.Reject && r.Kind != govern.ConfirmRegisters && h.hasQuorum(r, under)
 }
 
-// hasQuorum does not count approvers who have rejected the statement, because their earlier signatures are public.
+// hasQuorum reports whether enough of the approvers in under have signed r. It does not count approvers who have rejected the
+// statement, because their earlier signatures are public.
 func (h *History) hasQuorum(r *record, under *govern.Document) bool {
-	approvals := r.approvals(&under.Approvers)
+	approvals := r.approvalsBy(&under.Approvers)
 	for _, o := range h.byID {
 		if o.Proposal == r.id {
 			maps.DeleteFunc(approvals, func(key string, _ []byte) bool { return o.signatures[key] != nil })
@@ -170,43 +233,55 @@ func (h *History) hasQuorum(r *record, under *govern.Document) bool {
 	return uint64(len(approvals)) >= under.Approvers.Threshold
 }
 
-// doubtFormerQuorums turns lost statements into questions if the cluster has replaced their quorum in a later epoch, because
-// former approvers can backdate statements. It doubts all or none, so that no outdated part of a history is repeated.
+// doubtFormerQuorums marks lost statements as uncertain, which turns them into questions, if the cluster has replaced their
+// quorum in a later epoch. The reason is that former approvers can backdate statements. It marks all lost statements from
+// before the last change or none of them, so that an outdated part of the history is never repeated on its own.
 func (h *History) doubtFormerQuorums() {
-	var changed uint64
+	var lastChangeEpoch uint64
 	for _, r := range h.records {
 		if r.inCluster && r.Kind == govern.Change {
-			changed = r.Epoch
+			lastChangeEpoch = r.Epoch
 		}
 	}
-	earlier := slices.DeleteFunc(slices.Clone(h.records), func(r *record) bool { return r.inCluster || r.Kind == govern.Create || r.Epoch >= changed })
+	earlier := slices.DeleteFunc(slices.Clone(h.records), func(r *record) bool {
+		return r.inCluster || r.Kind == govern.Create || r.Epoch >= lastChangeEpoch
+	})
 	if !slices.ContainsFunc(earlier, func(r *record) bool { return r.certain && !h.hasQuorum(r, h.inForce) }) {
 		return
 	}
 	for _, r := range earlier {
-		if r.certain = false; r.Kind == govern.SettleHandover { // its repetition must not allow the builds of a doubtful document
+		r.certain = false
+		if r.Kind == govern.SettleHandover {
+			// Repeating the handover must not allow the builds of a doubtful document.
 			r.before = h.inForce
 		}
 	}
 }
 
-func (r *record) approvals(by *govern.Approvers) map[string][]byte {
+// approvalsBy returns the record's signatures that were made by the given approvers.
+func (r *record) approvalsBy(by *govern.Approvers) map[string][]byte {
 	signatures := maps.Clone(r.signatures)
-	maps.DeleteFunc(signatures, func(key string, _ []byte) bool { _, approves := by.Find([]byte(key)); return !approves })
+	maps.DeleteFunc(signatures, func(key string, _ []byte) bool {
+		_, isApprover := by.Find([]byte(key))
+		return !isApprover
+	})
 	return signatures
 }
 
+// isLost reports whether r is a statement that the cluster does not have. r may be nil.
 func (r *record) isLost() bool { return r != nil && !r.inCluster }
 
-// root returns the root generation of a creation or rotation, or 0 if it is unknown. The first epoch has only one root.
-func (r *record) root() uint64 {
-	if r.Generation == 0 && (r.Epoch == 1 || (r.Epoch == 0 && r.entry.Epoch == 1)) {
+// rootGeneration returns the root generation of a creation or rotation, or 0 if it is unknown.
+func (r *record) rootGeneration() uint64 {
+	// The first epoch has only one root. A creation usually names no epoch, so its journal entry supplies that.
+	inFirstEpoch := cmp.Or(r.Epoch, r.entry.Epoch) == 1
+	if r.Generation == 0 && inFirstEpoch {
 		return api.FirstGeneration
 	}
 	return cmp.Or(r.Generation, r.entry.Generation)
 }
 
-// correctsRoot reports whether a rotation gave another root to a counter that existed already.
+// correctsRoot reports whether a rotation assigned a different root to a key version that already existed.
 func (r *record) correctsRoot() bool {
 	for earlier := r.parent; earlier != nil; earlier = earlier.parent {
 		if earlier.Kind == govern.RotateKeys && earlier.Counter >= r.Counter {
@@ -216,7 +291,7 @@ func (r *record) correctsRoot() bool {
 	return r.Counter == 1
 }
 
-// Skipped returns the statements that the owners of these journals will not repeat.
+// Skipped returns the statements that the owners of these journals have decided not to repeat.
 func Skipped(entries []journal.Entry) map[api.ID]bool {
 	skipped := map[api.ID]bool{}
 	for _, e := range entries {
@@ -227,15 +302,21 @@ func Skipped(entries []journal.Entry) map[api.ID]bool {
 
 // Names returns the names of the policies in entries, by id. It leaves out creations that were refused or skipped.
 func Names(entries []journal.Entry) map[api.ID]string {
-	names, done, skipped := map[api.ID]string{}, map[api.ID]bool{}, Skipped(entries)
+	names := map[api.ID]string{}
+	done := map[api.ID]bool{}
+	skipped := Skipped(entries)
 	for _, e := range entries {
 		if done[e.Policy] || skipped[e.Policy] {
 			continue
 		}
-		if st, err := govern.Parse([]byte(e.Statement)); err == nil {
-			if names[e.Policy], done[e.Policy] = st.Subject(), e.Done; e.Refused {
-				delete(names, e.Policy)
-			}
+		st, err := govern.Parse([]byte(e.Statement))
+		if err != nil {
+			continue
+		}
+		names[e.Policy] = st.Subject()
+		done[e.Policy] = e.Done
+		if e.Refused {
+			delete(names, e.Policy)
 		}
 	}
 	return names

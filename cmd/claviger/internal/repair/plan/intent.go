@@ -10,32 +10,40 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// intent is the state that a policy would have if no statement had been lost. Each record is the statement that decides a part.
+// intent is the state that a policy would have if no statement had been lost. For each part of that state, it holds the record
+// of the statement that determines it.
 type intent struct {
 	document                *govern.Document
-	lostChange              *record
-	lastChange              *record
-	overtaken               *record // the last lost change after whose loss another was signed
-	lostDocuments           []*govern.Document
+	lostChange              *record            // the last change of the document that was lost
+	lastChange              *record            // the last change of the document, lost or not
+	overtaken               *record            // the last lost change that another change, signed after its loss, has followed
+	lostDocuments           []*govern.Document // the documents of all lost changes
 	roots                   map[uint64]*record // by counter
 	moves                   map[string]*record // by holder
 	handovers               map[string]*record // by key name
-	rejectedOffers          map[api.ID]bool    // a loss can bring them back
+	rejectedOffers          map[api.ID]bool    // remembered because a loss can make these offers pending again
 	enable, disable, retire *record
 }
 
-func fold(records []*record) *intent {
-	in := &intent{roots: map[uint64]*record{}, moves: map[string]*record{}, handovers: map[string]*record{}, rejectedOffers: map[api.ID]bool{}}
+// foldRecords applies the records in order, and returns the resulting intent.
+func foldRecords(records []*record) *intent {
+	in := &intent{
+		roots:          map[uint64]*record{},
+		moves:          map[string]*record{},
+		handovers:      map[string]*record{},
+		rejectedOffers: map[api.ID]bool{},
+	}
 	for _, r := range records {
-		in.apply(r)
+		in.applyRecord(r)
 	}
 	return in
 }
 
-func (in *intent) apply(r *record) {
+func (in *intent) applyRecord(r *record) {
 	switch r.Kind {
 	case govern.Create:
-		in.document, in.roots[1] = r.Document, r
+		in.document = r.Document
+		in.roots[1] = r
 	case govern.Change:
 		in.applyChange(r)
 	case govern.RotateKeys:
@@ -44,23 +52,12 @@ func (in *intent) apply(r *record) {
 		}
 	case govern.MoveHolders:
 		for holder := range strings.FieldsSeq(r.Holders) {
-			// Somebody with an incomplete journal may have repeated an outdated move.
-			old := in.moves[holder]
-			if r.Repeats == 0 || old == nil || r.Repeats > cmp.Or(old.Repeats, old.Epoch) || (r.Counter == old.Counter && r.Generation == old.Generation) {
+			if r.replacesMove(in.moves[holder]) {
 				in.moves[holder] = r
 			}
 		}
 	case govern.SettleHandover:
-		for _, key := range r.Handover.Keys {
-			if r.Handover.Reject {
-				in.rejectedOffers[key.Offer] = true
-				continue
-			}
-			if old := in.handovers[key.Name]; !old.isLost() || old.Epoch == r.Epoch { // a repetition keeps the moves that followed
-				delete(in.moves, api.HolderProgram+":"+key.Name)
-			}
-			in.handovers[key.Name] = r
-		}
+		in.applyHandover(r)
 	case govern.EnableKeys:
 		if !in.isRepeatedEnable(r) {
 			in.disable = nil
@@ -77,8 +74,35 @@ func (in *intent) apply(r *record) {
 	}
 }
 
-// isRepeatedEnable reports whether an enable is the first half of a repair, which the lost disable must still follow. A repair needs
-// an enable only to lower the disabled counter. Any other enable is a new decision.
+// replacesMove reports whether the move r takes the place of old, an earlier move of the same holder or nil. An approver with
+// an incomplete journal may have repeated an outdated move, and that must not replace a newer one.
+func (r *record) replacesMove(old *record) bool {
+	if r.Repeats == 0 || old == nil {
+		return true
+	}
+	repeatsNewerMove := r.Repeats > cmp.Or(old.Repeats, old.Epoch)
+	sameVersion := r.Counter == old.Counter && r.Generation == old.Generation
+	return repeatsNewerMove || sameVersion
+}
+
+func (in *intent) applyHandover(r *record) {
+	for _, key := range r.Handover.Keys {
+		if r.Handover.Reject {
+			in.rejectedOffers[key.Offer] = true
+			continue
+		}
+		// A new handover cancels the key's earlier moves. The repetition of a lost one keeps the moves that followed the original.
+		old := in.handovers[key.Name]
+		isRepetition := old.isLost() && old.Epoch != r.Epoch
+		if !isRepetition {
+			delete(in.moves, api.HolderProgram+":"+key.Name)
+		}
+		in.handovers[key.Name] = r
+	}
+}
+
+// isRepeatedEnable reports whether the enable r is the first half of a repair, whose second half repeats the lost disable. A
+// repair needs an enable only to lower the last disabled version. Any other enable is a new decision.
 func (in *intent) isRepeatedEnable(r *record) bool {
 	if !in.enable.isLost() || !in.disable.isLost() || in.disable.Epoch >= r.Epoch {
 		return false
@@ -88,91 +112,126 @@ func (in *intent) isRepeatedEnable(r *record) bool {
 			return in.disable.Counter < earlier.Counter
 		}
 	}
-	return true // nobody remembers what was disabled, and keeping a version disabled can be undone
+	return true // it is unknown which versions were disabled, and keeping a version disabled can be undone
 }
 
+// applyChange updates the intended document for the change r.
 func (in *intent) applyChange(r *record) {
 	switch {
 	case in.lostChange == nil:
 		in.document = r.Document
-	case sameDocument(r.Document, in.documentForHandovers(r.Epoch)): // it is temporary
+	case sameDocument(r.Document, in.documentForHandovers(r.Epoch)):
+		// A repair has signed this document. If it was widened for lost handovers, it is only temporary, so ignore it.
 		if !sameDocument(r.Document, in.document) {
 			return
 		}
-	case !sameDocument(in.document, r.before) && slices.ContainsFunc(in.lostDocuments, func(d *govern.Document) bool { return sameDocument(d, r.Document) }):
-		// An outdated document was repeated. That must not hide the revocations which followed it.
+	case in.repeatsOutdatedDocument(r):
+		// Take over only its revocations, so that it does not hide the revocations that followed the original.
 		d := *in.document
-		d.Allow = slices.DeleteFunc(slices.Clone(d.Allow), func(a govern.Alternative) bool { return contains(r.before.Allow, a) && !contains(r.Document.Allow, a) })
+		d.Allow = slices.DeleteFunc(slices.Clone(d.Allow), func(a govern.Alternative) bool {
+			return containsDeep(r.before.Allow, a) && !containsDeep(r.Document.Allow, a)
+		})
 		in.document = &d
 	default:
 		in.document = mergeChange(in.document, r.before, r.Document)
 	}
-	if in.lostChange != nil && (!r.isLost() || (r.Epoch > in.lostChange.Epoch && !sameDocument(r.before, in.lastChange.Document))) {
+
+	if in.overtakesLostChange(r) {
 		in.overtaken = in.lostChange
 	}
-	if in.lastChange = r; r.isLost() {
-		in.lostChange, in.lostDocuments = r, append(in.lostDocuments, r.Document)
+	in.lastChange = r
+	if r.isLost() {
+		in.lostChange = r
+		in.lostDocuments = append(in.lostDocuments, r.Document)
 	}
 }
 
-// documentForHandovers returns the intended document, which also allows the builds of the handovers that were lost before an
-// epoch. Those builds must offer their keys again.
+// repeatsOutdatedDocument reports whether the change r restores a lost document, and does not build on the intended one.
+func (in *intent) repeatsOutdatedDocument(r *record) bool {
+	if sameDocument(in.document, r.before) {
+		return false
+	}
+	return slices.ContainsFunc(in.lostDocuments, func(d *govern.Document) bool { return sameDocument(d, r.Document) })
+}
+
+// overtakesLostChange reports whether the change r was signed after the loss of in.lostChange. If r was lost too, it counts
+// only if it is from a later epoch and does not build on the last change.
+func (in *intent) overtakesLostChange(r *record) bool {
+	if in.lostChange == nil {
+		return false
+	}
+	if !r.isLost() {
+		return true
+	}
+	return r.Epoch > in.lostChange.Epoch && !sameDocument(r.before, in.lastChange.Document)
+}
+
+// documentForHandovers returns the intended document, widened for the handovers that were lost before the given epoch. It also
+// allows the builds that were allowed at the time of those handovers, because they must offer their keys again.
 func (in *intent) documentForHandovers(epoch uint64) *govern.Document {
 	d := *in.document
 	for _, name := range sortedKeys(in.handovers) {
 		if r := in.handovers[name]; r.isLost() && r.Epoch < epoch {
-			d.Allow, d.Frozen = mergeList(d.Allow, nil, r.before.Allow), false
+			d.Allow = mergeList(d.Allow, nil, r.before.Allow)
+			d.Frozen = false
 		}
 	}
 	return &d
 }
 
+// sameDocument reports whether two documents have the same meaning. Differences can have lines even for equal documents, so
+// its result is compared with that for b and itself.
 func sameDocument(a, b *govern.Document) bool {
 	return a.Frozen == b.Frozen && slices.Equal(govern.Differences(a, b), govern.Differences(b, b))
 }
 
-// mergeChange applies the change from before to after to another document. So a revocation that was signed between the loss and
-// the repair neither hides a lost revocation, nor is undone by the repair.
-func mergeChange(to, before, after *govern.Document) *govern.Document {
-	if sameDocument(to, before) {
+// mergeChange is a three-way merge: it applies the change from before to after to the document base. That way, a revocation
+// that was signed between the loss and the repair neither hides a lost revocation, nor is undone by the repair.
+func mergeChange(base, before, after *govern.Document) *govern.Document {
+	if sameDocument(base, before) {
 		return after
 	}
+
 	d := *after
-	floors, _ := to.Follow(nil, nil)
-	later, _ := after.Follow(nil, nil)
-	d.Allow = slices.DeleteFunc(mergeList(to.Allow, before.Allow, after.Allow), func(a govern.Alternative) bool {
+	// Drop the alternatives below the min_svn of either document, so that the higher min_svn wins.
+	baseFloors, _ := base.Follow(nil, nil)
+	afterFloors, _ := after.Follow(nil, nil)
+	d.Allow = slices.DeleteFunc(mergeList(base.Allow, before.Allow, after.Allow), func(a govern.Alternative) bool {
 		alone := govern.Document{Allow: []govern.Alternative{a}}
-		_, belowLost := alone.Follow(nil, floors)
-		_, belowLater := alone.Follow(nil, later)
-		return cmp.Or(belowLost, belowLater) != nil // the higher min_svn wins
+		_, baseErr := alone.Follow(nil, baseFloors)
+		_, afterErr := alone.Follow(nil, afterFloors)
+		return baseErr != nil || afterErr != nil
 	})
-	d.Writers = mergeList(to.Writers, before.Writers, after.Writers)
-	d.Approvers.Keys = mergeList(to.Approvers.Keys, before.Approvers.Keys, after.Approvers.Keys)
-	d.Approvers.Threshold = mergeValue(to.Approvers.Threshold, before.Approvers.Threshold, after.Approvers.Threshold)
-	d.Keys = mergeValue(to.Keys, before.Keys, after.Keys)
-	d.Freshness = mergeValue(to.Freshness, before.Freshness, after.Freshness)
-	d.Limits = mergeValue(to.Limits, before.Limits, after.Limits)
-	d.Frozen = mergeValue(to.Frozen, before.Frozen, after.Frozen)
-	d.Certificates = mergeValue(to.Certificates, before.Certificates, after.Certificates)
+	d.Writers = mergeList(base.Writers, before.Writers, after.Writers)
+	d.Approvers.Keys = mergeList(base.Approvers.Keys, before.Approvers.Keys, after.Approvers.Keys)
+	d.Approvers.Threshold = mergeValue(base.Approvers.Threshold, before.Approvers.Threshold, after.Approvers.Threshold)
+	d.Keys = mergeValue(base.Keys, before.Keys, after.Keys)
+	d.Freshness = mergeValue(base.Freshness, before.Freshness, after.Freshness)
+	d.Limits = mergeValue(base.Limits, before.Limits, after.Limits)
+	d.Frozen = mergeValue(base.Frozen, before.Frozen, after.Frozen)
+	d.Certificates = mergeValue(base.Certificates, before.Certificates, after.Certificates)
 	return &d
 }
 
-func mergeValue[T any](to, before, after T) T {
+// mergeValue returns after if the change from before modified the value, and base otherwise.
+func mergeValue[T any](base, before, after T) T {
 	if reflect.DeepEqual(before, after) {
-		return to
+		return base
 	}
 	return after
 }
 
-func mergeList[T any](to, before, after []T) (merged []T) {
-	for _, item := range slices.Concat(to, after) {
-		if !contains(merged, item) && (!contains(before, item) || (contains(to, item) && contains(after, item))) {
+// mergeList returns the items of base and after without duplicates, except for those of before that either list has removed.
+func mergeList[T any](base, before, after []T) (merged []T) {
+	for _, item := range slices.Concat(base, after) {
+		removed := containsDeep(before, item) && (!containsDeep(base, item) || !containsDeep(after, item))
+		if !removed && !containsDeep(merged, item) {
 			merged = append(merged, item)
 		}
 	}
 	return merged
 }
 
-func contains[T any](list []T, item T) bool {
+func containsDeep[T any](list []T, item T) bool {
 	return slices.ContainsFunc(list, func(other T) bool { return reflect.DeepEqual(item, other) })
 }

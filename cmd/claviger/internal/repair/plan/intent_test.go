@@ -43,7 +43,7 @@ func TestIntendedDocument(t *testing.T) {
 		"a revocation like a lost one": {[]*record{change(1, "ab", "b"), change(1, "b", "abc"), change(2, "ab", "b")}, "bc"},
 		"a way back, after the repair": {[]*record{change(1, "a", "b"), change(1, "b", "c"), change(2, "a", "c"), change(2, "c", "b")}, "b"},
 	} {
-		if got := fold(c.records).document; !sameDocument(got, allowing(c.want)) {
+		if got := foldRecords(c.records).document; !sameDocument(got, allowing(c.want)) {
 			t.Errorf("%s: %q", name, got.Describe())
 		}
 	}
@@ -84,7 +84,7 @@ func TestEnableRepeatsOnlyWhatLowersTheDisabledCounter(t *testing.T) {
 		lost := signed(1, "", govern.Statement{Kind: govern.DisableKeys, Counter: 1})
 		later := signed(2, "", enable)
 		later.parent = signed(2, "", govern.Statement{Kind: govern.DisableKeys, Counter: inCluster})
-		if got := fold([]*record{later.parent, signed(1, "", enable), lost, later}).disable == lost; got != stays {
+		if got := foldRecords([]*record{later.parent, signed(1, "", enable), lost, later}).disable == lost; got != stays {
 			t.Errorf("with version %d disabled in the cluster, the lost disable stays: %t", inCluster, got)
 		}
 	}
@@ -93,7 +93,7 @@ func TestEnableRepeatsOnlyWhatLowersTheDisabledCounter(t *testing.T) {
 func TestRepeatedEnableKeepsTheLostDisable(t *testing.T) {
 	enable := govern.Statement{Kind: govern.EnableKeys}
 	disable := signed(1, "", govern.Statement{Kind: govern.DisableKeys, Counter: 1})
-	if fold([]*record{signed(1, "", enable), disable, signed(2, "", enable)}).disable != disable || fold([]*record{disable, signed(2, "", enable)}).disable != nil {
+	if foldRecords([]*record{signed(1, "", enable), disable, signed(2, "", enable)}).disable != disable || foldRecords([]*record{disable, signed(2, "", enable)}).disable != nil {
 		t.Error("only a repeated enable may keep it")
 	}
 }

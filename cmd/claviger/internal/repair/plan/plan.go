@@ -16,37 +16,37 @@ import (
 // Step is a statement to sign.
 type Step struct {
 	govern.Statement
-	ID     api.ID           // of the lost statement; zero if it repeats none
-	Before *govern.Document // in force when it is carried out
-	Note   string
+	ID     api.ID           // the hash of the lost statement that it repeats, or zero
+	Before *govern.Document // the document in force when it is applied
+	Note   string           // an additional explanation for the signer
 
 	Text       []byte            // set by History.Link
 	Signatures map[string][]byte // by the signer's key
 }
 
-// Task is something that people must do. A task with an ID prevents the confirmation until it is done or skipped.
+// Task is something that a person must do. A task with an ID prevents the confirmation until it is done or skipped.
 type Task struct {
 	ID      api.ID   `json:"id,omitzero"`
 	Kind    string   `json:"kind"`
 	Name    string   `json:"name,omitempty"`
-	Code    string   `json:"code,omitempty"` // of the build that a handover needs
+	Code    string   `json:"code,omitempty"` // identifies the build that a handover needs
 	Says    []string `json:"says"`
-	Command []string `json:"command,omitempty"` // arguments of claviger
+	Command []string `json:"command,omitempty"` // the arguments of a claviger command that does it
 }
 
-// Options are the approver's answers, and what the cluster shows only to approvers.
+// Options holds the approver's answers, and the information that the cluster shows only to approvers.
 type Options struct {
 	Repeat, Skip map[api.ID]bool
 	Usage        *api.Usage // may be nil
 }
 
-// Plan is what a policy lacks.
+// Plan lists what is needed to repair a policy.
 type Plan struct {
 	Steps      []Step
 	Retirement *Step  // must follow the confirmation
-	Questions  []Step // left out until Options.Repeat names them
+	Questions  []Step // not part of Steps until Options.Repeat names them
 	Tasks      []Task
-	Document   *govern.Document // in force after Steps
+	Document   *govern.Document // the document in force after Steps
 }
 
 // Plan compares the history with the cluster. It asks about an uncertain statement only if the answer makes a difference.
@@ -54,34 +54,61 @@ func (h *History) Plan(o Options) *Plan {
 	p := h.planWith(o, nil)
 	var questions []Step
 	for _, r := range h.records {
-		if !r.certain && !o.Repeat[r.id] && !o.Skip[r.id] && !reflect.DeepEqual(p, h.planWith(o, r)) {
-			questions = append(questions, Step{Statement: *r.Statement, ID: r.id, Before: p.Document,
-				Note: "no journal shows that this statement reached its threshold, or former approvers have signed it"})
+		decided := r.certain || o.Repeat[r.id] || o.Skip[r.id]
+		if decided || reflect.DeepEqual(p, h.planWith(o, r)) {
+			continue
 		}
+		questions = append(questions, Step{
+			Statement: *r.Statement,
+			ID:        r.id,
+			Before:    p.Document,
+			Note:      "no journal shows that this statement reached its threshold, or former approvers have signed it",
+		})
 	}
 	p.Questions = append(questions, p.Questions...)
 	return p
 }
 
+// planner builds one Plan. Its restore methods that return a bool report whether planning can go on to the next stage.
 type planner struct {
 	Plan
 	Options
 	history *History
 	intent  *intent
-	counter uint64 // the newest after Steps
+	counter uint64 // the newest key version after Steps
 }
 
-func (h *History) planWith(o Options, also *record) *Plan {
-	p := &planner{Plan: Plan{Document: h.inForce}, Options: o, history: h, counter: h.Policy.Counter}
-	p.intent = fold(slices.DeleteFunc(slices.Clone(h.records), func(r *record) bool {
-		return r.isLost() && (o.Skip[r.id] || (!r.certain && !o.Repeat[r.id] && r != also))
-	}))
-	// Revocations come before rotations, so that a revoked build gets no new key. Moves and disables need the rotations.
-	if p.restoreCreation() && p.restoreDocument() && p.restoreRoots() {
-		p.restoreMoves()
-		p.restoreDisabling()
-		p.restoreRetirement()
+// planWith computes a plan from the statements that are certain or that the approver repeats. If assumed is not nil, that
+// uncertain statement is included too.
+func (h *History) planWith(o Options, assumed *record) *Plan {
+	var records []*record
+	for _, r := range h.records {
+		trusted := r.certain || o.Repeat[r.id] || r == assumed
+		if !r.isLost() || (trusted && !o.Skip[r.id]) {
+			records = append(records, r)
+		}
 	}
+	p := &planner{
+		Plan:    Plan{Document: h.inForce},
+		Options: o,
+		history: h,
+		intent:  foldRecords(records),
+		counter: h.Policy.Counter,
+	}
+
+	// Revocations come before rotations, so that a revoked build gets no new key. Moves and disables need the rotations.
+	if !p.restoreCreation() {
+		return &p.Plan
+	}
+	if !p.restoreDocument() {
+		return &p.Plan
+	}
+	if !p.restoreRoots() {
+		return &p.Plan
+	}
+	p.restoreMoves()
+	p.restoreDisabling()
+	p.restoreRetirement()
 	return &p.Plan
 }
 
@@ -94,8 +121,12 @@ func (p *planner) addTask(lost *record, kind, name, format string, args ...any) 
 	p.Tasks = append(p.Tasks, Task{ID: lost.id, Kind: kind, Name: name, Says: strings.Split(fmt.Sprintf(format, args...), "\n")})
 }
 
+// findHolder returns the cluster's holder with the given KIND:NAME, or nil if there is none or the holders are not known.
 func (p *planner) findHolder(holder string) *api.PolicyHolder {
-	for _, h := range cmp.Or(p.Usage, &api.Usage{}).Holders {
+	if p.Usage == nil {
+		return nil
+	}
+	for _, h := range p.Usage.Holders {
 		if h.Kind+":"+h.Name == holder {
 			return &h
 		}
@@ -103,18 +134,23 @@ func (p *planner) findHolder(holder string) *api.PolicyHolder {
 	return nil
 }
 
-// restoreCreation also names the root of counter 1, because a creation cannot, and the cluster may now choose another.
+// restoreCreation repeats a lost creation. It adds a rotation that names the root of key version 1, because a creation cannot
+// name a root, and the cluster might now choose a different one.
 func (p *planner) restoreCreation() bool {
-	h, first := p.history, p.intent.roots[1]
-	if creation := h.byID[h.Policy.ID]; !h.Exists {
+	h := p.history
+	first := p.intent.roots[1]
+	if !h.Exists {
+		creation := h.byID[h.Policy.ID]
 		if p.Skip[creation.id] || !p.checkRoot(first, 1) || !p.checkAgreement(first, 1) {
 			return false
 		}
 		p.addStep(creation, *creation.Statement, "the policy gets its original id")
 	}
-	if first != nil && first.root() > 0 && h.cluster.Level >= state.LevelDisabling {
-		root := govern.Statement{Kind: govern.RotateKeys, Counter: 1, Generation: first.root()}
-		signed := h.findSigned(h.place(root, h.Policy.ID))
+
+	if first != nil && first.rootGeneration() > 0 && h.cluster.Level >= state.LevelDisabling {
+		root := govern.Statement{Kind: govern.RotateKeys, Counter: 1, Generation: first.rootGeneration()}
+		signed := h.findSigned(h.inChainAfter(root, h.Policy.ID))
+		// An earlier repair may have been interrupted after the creation, with this rotation signed but not applied.
 		interrupted := h.Policy.Accepted == 1 && signed != nil && h.hasQuorum(signed, h.inForce)
 		if !h.Exists || interrupted {
 			p.addStep(first, root, "")
@@ -124,9 +160,14 @@ func (p *planner) restoreCreation() bool {
 	return true
 }
 
+// checkRoot reports whether the cluster still has the root that r used, as far as the journal shows. If not, it adds a task.
 func (p *planner) checkRoot(r *record, counter uint64) bool {
-	ids, generation := p.history.cluster.GenerationIDs, r.root()
-	if generation == 0 || r.entry.RootID.IsZero() || (generation <= uint64(len(ids)) && ids[generation-1] == r.entry.RootID) {
+	generation := r.rootGeneration()
+	if generation == 0 || r.entry.RootID.IsZero() {
+		return true // the root is unknown
+	}
+	ids := p.history.cluster.GenerationIDs
+	if generation <= uint64(len(ids)) && ids[generation-1] == r.entry.RootID {
 		return true
 	}
 	p.addTask(r, "root", "", "version %d needs root %.16s of generation %d, which the cluster does not have\n"+
@@ -134,13 +175,18 @@ func (p *planner) checkRoot(r *record, counter uint64) bool {
 	return false
 }
 
-// checkAgreement asks if journals disagree about a root that the signed statement does not name.
+// checkAgreement reports whether the journals agree on a root that the signed statement does not name, or the approver has
+// chosen to repeat it anyway. If not, it adds a question.
 func (p *planner) checkAgreement(r *record, counter uint64) bool {
 	if r.otherRoot == 0 || p.Repeat[r.id] {
 		return true
 	}
-	p.Questions = append(p.Questions, Step{Statement: govern.Statement{Kind: govern.RotateKeys, Counter: counter, Generation: r.root()}, ID: r.id,
-		Note: fmt.Sprintf("%s names this root, and another journal names root %d; leave out the wrong journal, because a skip gives up this version", r.entry.Origin, r.otherRoot)})
+	p.Questions = append(p.Questions, Step{
+		Statement: govern.Statement{Kind: govern.RotateKeys, Counter: counter, Generation: r.rootGeneration()},
+		ID:        r.id,
+		Note: fmt.Sprintf("%s names this root, and another journal names root %d; leave out the wrong journal, because a skip gives up this version",
+			r.entry.Origin, r.otherRoot),
+	})
 	return false
 }
 
@@ -152,25 +198,12 @@ const (
 // ExceedsJournal reports whether a step for a lost handover does more than the approvers had signed.
 func (s Step) ExceedsJournal() bool { return s.Note == noteRevokedBuilds || s.Note == noteReplacedKey }
 
-// restoreDocument repeats lost handovers first, because the last document may revoke the builds that offer the keys.
+// restoreDocument repeats lost handovers and lost changes of the document. The handovers come first, because the last document
+// may revoke the builds that offer the keys.
 func (p *planner) restoreDocument() bool {
 	for _, name := range sortedKeys(p.intent.handovers) {
-		r, offer := p.intent.handovers[name], p.findHolder(api.HolderHandover+":"+name)
-		switch {
-		case !r.isLost():
-		case offer != nil && offer.Offer != nil && offer.Offer.Code == r.Handover.Code && !p.intent.rejectedOffers[offer.Offer.ID]:
-			note := ""
-			if offer.Offer.Replaces && !slices.ContainsFunc(r.Handover.Keys, func(k govern.OfferedKey) bool { return k.Name == name && k.Replaces }) {
-				note = noteReplacedKey
-			}
-			p.addStep(r, govern.Statement{Kind: r.Kind, Handover: &govern.Handover{TEE: r.Handover.TEE, Code: r.Handover.Code,
-				Keys: []govern.OfferedKey{{Name: name, Offer: offer.Offer.ID, Replaces: offer.Offer.Replaces}}}}, note)
-		default:
-			p.addTask(r, "handover", name, "the handover of the key %s is lost, and the rest of the repair waits for it\n"+
-				"start the build %s %s, so that it offers the key again\n"+
-				"if an app cannot use the key until its stores open, --skip this for now, and keep its other builds stopped\n"+
-				"after the repair, make the old build use the key, sign its offer with 'claviger key handover', and repair again", name, r.Handover.TEE, r.Handover.Code)
-			p.Tasks[len(p.Tasks)-1].Code = r.Handover.Code
+		if r := p.intent.handovers[name]; r.isLost() {
+			p.restoreHandover(r, name)
 		}
 	}
 	if p.intent.lostChange != nil {
@@ -179,10 +212,45 @@ func (p *planner) restoreDocument() bool {
 	return len(p.Tasks) == 0
 }
 
+// restoreHandover repeats the lost handover r of one key, if the same build offers that key again. Otherwise it adds a task.
+func (p *planner) restoreHandover(r *record, name string) {
+	var offer *api.Offer
+	if holder := p.findHolder(api.HolderHandover + ":" + name); holder != nil {
+		offer = holder.Offer
+	}
+	if offer == nil || offer.Code != r.Handover.Code || p.intent.rejectedOffers[offer.ID] {
+		p.addTask(r, "handover", name, "the handover of the key %s is lost, and the rest of the repair waits for it\n"+
+			"start the build %s %s, so that it offers the key again\n"+
+			"if an app cannot use the key until its stores open, --skip this for now, and keep its other builds stopped\n"+
+			"after the repair, make the old build use the key, sign its offer with 'claviger key handover', and repair again",
+			name, r.Handover.TEE, r.Handover.Code)
+		p.Tasks[len(p.Tasks)-1].Code = r.Handover.Code
+		return
+	}
+
+	note := ""
+	originalReplaced := slices.ContainsFunc(r.Handover.Keys, func(k govern.OfferedKey) bool { return k.Name == name && k.Replaces })
+	if offer.Replaces && !originalReplaced {
+		note = noteReplacedKey
+	}
+	handover := &govern.Handover{
+		TEE:  r.Handover.TEE,
+		Code: r.Handover.Code,
+		Keys: []govern.OfferedKey{{Name: name, Offer: offer.ID, Replaces: offer.Replaces}},
+	}
+	p.addStep(r, govern.Statement{Kind: r.Kind, Handover: handover}, note)
+}
+
+// restoreChange adds the step that puts the intended document in force. r is the last lost change.
 func (p *planner) restoreChange(r *record) {
-	d, note := p.intent.document, ""
-	if wider := p.intent.documentForHandovers(p.history.cluster.Epoch); len(p.Tasks) > 0 && !sameDocument(wider, d) {
-		d, note = wider, noteRevokedBuilds
+	d := p.intent.document
+	note := ""
+	// At this stage, every task is a lost handover that waits for its build to be allowed and started.
+	handoversWait := len(p.Tasks) > 0
+	wider := p.intent.documentForHandovers(p.history.cluster.Epoch)
+	if handoversWait && !sameDocument(wider, d) {
+		d = wider
+		note = noteRevokedBuilds
 	} else if !sameDocument(d, r.Document) {
 		note = "this combines the lost changes with those that were signed after the loss"
 	}
@@ -191,79 +259,127 @@ func (p *planner) restoreChange(r *record) {
 		p.addTask(r, "document", "", "the lost change conflicts with the changes after the loss: %v\npropose the right document, and --skip this one", err)
 		return
 	}
-	// A change after the loss may have left a build out on purpose. So only the revocations of earlier changes need no answer.
-	if old, last := p.intent.overtaken, p.intent.lastChange.Document; old != nil && !p.Repeat[old.id] && !sameDocument(last, p.intent.document) {
-		narrow := *last
-		narrow.Allow = slices.DeleteFunc(slices.Clone(narrow.Allow), func(a govern.Alternative) bool { return !contains(d.Allow, a) })
-		if len(narrow.Allow) == 0 {
-			narrow.Allow = nil
-		}
-		if !sameDocument(&narrow, d) {
-			p.Questions = append(p.Questions, Step{Statement: govern.Statement{Kind: govern.Change, Document: d}, ID: old.id, Before: &narrow,
-				Note: "the policy has changed since the loss, so this lost change may be outdated; sign the steps before you skip it, to keep its revocations"})
-		}
-		d = &narrow
-	}
+
+	d = p.limitToRevocations(d)
 	if !sameDocument(p.Document, d) {
 		p.addStep(r, govern.Statement{Kind: govern.Change, Document: d}, note)
 	}
 }
 
-// Revokes reports whether a step removes an alternative from the document.
-func (s Step) Revokes() bool {
-	return s.Document != nil && slices.ContainsFunc(s.Before.Allow, func(a govern.Alternative) bool { return !contains(s.Document.Allow, a) })
+// limitToRevocations handles a lost change that a change after the loss has overtaken. The later change may have left a build
+// out on purpose. So unless the approver has chosen to repeat the lost change, only its revocations are applied to the last
+// document, and the rest becomes a question. In all other cases, d is returned unchanged.
+func (p *planner) limitToRevocations(d *govern.Document) *govern.Document {
+	overtaken := p.intent.overtaken
+	last := p.intent.lastChange.Document
+	if overtaken == nil || p.Repeat[overtaken.id] || sameDocument(last, p.intent.document) {
+		return d
+	}
+
+	narrow := *last
+	narrow.Allow = slices.DeleteFunc(slices.Clone(narrow.Allow), func(a govern.Alternative) bool { return !containsDeep(d.Allow, a) })
+	if len(narrow.Allow) == 0 {
+		narrow.Allow = nil
+	}
+	if !sameDocument(&narrow, d) {
+		p.Questions = append(p.Questions, Step{
+			Statement: govern.Statement{Kind: govern.Change, Document: d},
+			ID:        overtaken.id,
+			Before:    &narrow,
+			Note:      "the policy has changed since the loss, so this lost change may be outdated; sign the steps before you skip it, to keep its revocations",
+		})
+	}
+	return &narrow
 }
 
+// Revokes reports whether a step removes an alternative from the document.
+func (s Step) Revokes() bool {
+	return s.Document != nil && slices.ContainsFunc(s.Before.Allow, func(a govern.Alternative) bool { return !containsDeep(s.Document.Allow, a) })
+}
+
+// restoreRoots repeats lost rotations, oldest first, so that every key version gets its original root.
 func (p *planner) restoreRoots() bool {
-	now := p.history.Policy
 	for _, counter := range sortedKeys(p.intent.roots) {
 		r := p.intent.roots[counter]
-		st := govern.Statement{Kind: govern.RotateKeys, Counter: counter}
-		if p.history.cluster.Level >= state.LevelDisabling {
-			st.Generation = r.root()
+		if counter <= p.history.Policy.Retired || p.Skip[r.id] {
+			continue
 		}
-		switch {
-		case counter <= now.Retired || p.Skip[r.id] || (!r.isLost() && r.Kind != govern.Create):
-		case !p.checkRoot(r, counter), counter > p.counter && !p.checkAgreement(r, counter):
+		// A creation is checked even if the cluster has it, because it may have been repeated with a different root.
+		if !r.isLost() && r.Kind != govern.Create {
+			continue
+		}
+		if !p.restoreRoot(r, counter) {
 			return false
-		case counter > p.counter+1:
-			p.addTask(r, "root", "", "version %d waits for the rotation to version %d; add a --journal that has it", counter, p.counter+1)
-			return false
-		case counter > p.counter:
-			p.addStep(r, st, "")
-			p.counter = counter
-		case st.Generation == 0 || st.Generation == now.RootOf(counter):
-		default:
-			note := fmt.Sprintf("the version has root %d now, so its keys CHANGE: data that was written since the loss needs version %[1]d.%d", now.RootOf(counter), counter)
-			if p.Repeat[r.id] {
-				p.addStep(r, st, note)
-			} else {
-				p.Questions = append(p.Questions, Step{Statement: st, ID: r.id, Note: note})
-			}
 		}
 	}
 	return true
 }
 
-// LostHolders is the holder that stands for the key names that a recovery may have lost.
+// restoreRoot gives one key version the root that the statement r used.
+func (p *planner) restoreRoot(r *record, counter uint64) bool {
+	if !p.checkRoot(r, counter) {
+		return false
+	}
+	st := govern.Statement{Kind: govern.RotateKeys, Counter: counter}
+	if p.history.cluster.Level >= state.LevelDisabling {
+		st.Generation = r.rootGeneration()
+	}
+
+	if counter > p.counter {
+		// The version does not exist, so the rotation is simply repeated.
+		if !p.checkAgreement(r, counter) {
+			return false
+		}
+		if counter > p.counter+1 {
+			p.addTask(r, "root", "", "version %d waits for the rotation to version %d; add a --journal that has it", counter, p.counter+1)
+			return false
+		}
+		p.addStep(r, st, "")
+		p.counter = counter
+		return true
+	}
+
+	// The version exists. Changing its root changes its keys, so that needs the approver's answer.
+	currentRoot := p.history.Policy.RootOf(counter)
+	if st.Generation == 0 || st.Generation == currentRoot {
+		return true
+	}
+	note := fmt.Sprintf("the version has root %d now, so its keys CHANGE: data that was written since the loss needs version %[1]d.%d", currentRoot, counter)
+	if p.Repeat[r.id] {
+		p.addStep(r, st, note)
+	} else {
+		p.Questions = append(p.Questions, Step{Statement: st, ID: r.id, Note: note})
+	}
+	return true
+}
+
+// LostHolders is the placeholder in the inventory for the key names whose records a recovery may have lost.
 const LostHolders = api.HolderBuild + ":" + api.LostHolders
 
-// restoreMoves repeats a program's move even if the hold looks right, so that the hold gets a new revision. Moves of the kinds
-// asked and build only clear the way for a retirement, and must be decided anew.
+// restoreMoves repeats lost moves of holders to another key version. It repeats a program's move even if the program's pinned
+// version looks right, so that the pin gets a new revision. It does not repeat moves of the kinds asked and build: they only
+// clear the way for a retirement, and must be decided again.
 func (p *planner) restoreMoves() {
 	for _, holder := range sortedKeys(p.intent.moves) {
-		r, now := p.intent.moves[holder], p.findHolder(holder)
+		r := p.intent.moves[holder]
+		if !r.isLost() || r.Counter <= p.history.Policy.Retired {
+			continue
+		}
+		current := p.findHolder(holder)
+		isProgram := strings.HasPrefix(holder, api.HolderProgram+":")
+		isOutdatedNamed := current != nil && current.Kind == api.HolderNamed && current.Counter < r.Counter
+		if !isProgram && !isOutdatedNamed {
+			continue
+		}
+
 		st := govern.Statement{Kind: r.Kind, Holders: holder, Counter: r.Counter, Generation: r.Generation}
 		if p.history.cluster.Level >= state.LevelKeyRecords {
 			st.Repeats = cmp.Or(r.Repeats, r.Epoch)
 		}
-		program := strings.HasPrefix(holder, api.HolderProgram+":")
 		switch {
-		case !r.isLost() || r.Counter <= p.history.Policy.Retired:
-		case !program && (now == nil || now.Kind != api.HolderNamed || now.Counter >= r.Counter):
 		case r.Counter > p.counter || r.Generation > p.history.cluster.Generation:
 			p.addTask(r, "move", holder, "%s had moved to version %d.%d, which does not exist", holder, max(r.Generation, 1), r.Counter)
-		case st.Repeats == 0 && now == nil && p.Usage != nil && p.Usage.MoreHolders == 0 && p.findHolder(LostHolders) == nil:
+		case st.Repeats == 0 && current == nil && p.knowsAllHolders():
 			p.addTask(r, "move", holder, "%s had moved to version %d.%d, and the cluster does not know this holder\n"+
 				"start it with that version", holder, max(r.Generation, 1), r.Counter)
 		default:
@@ -272,8 +388,16 @@ func (p *planner) restoreMoves() {
 	}
 }
 
+// knowsAllHolders reports whether the list of holders was fetched, is not truncated, and has no placeholder for lost ones.
+func (p *planner) knowsAllHolders() bool {
+	return p.Usage != nil && p.Usage.MoreHolders == 0 && p.findHolder(LostHolders) == nil
+}
+
+// restoreDisabling repeats a lost enable and a lost disable, as far as they are needed to reach the intended state.
 func (p *planner) restoreDisabling() {
-	in, disabled, wanted := p.intent, p.history.Policy.Disabled, uint64(0)
+	in := p.intent
+	disabled := p.history.Policy.Disabled // the last disabled version
+	var wanted uint64
 	if in.disable != nil {
 		wanted = min(in.disable.Counter, p.counter-1)
 	}
@@ -286,13 +410,18 @@ func (p *planner) restoreDisabling() {
 	}
 }
 
+// restoreRetirement asks about a lost retirement, or plans it if the approver has chosen to repeat it.
 func (p *planner) restoreRetirement() {
 	r := p.intent.retire
 	if !r.isLost() || r.Counter <= p.history.Policy.Retired || r.Counter >= p.counter {
 		return
 	}
-	step := Step{Statement: govern.Statement{Kind: r.Kind, Counter: r.Counter, Gone: r.Gone, LoseDataUnsafe: r.LoseDataUnsafe},
-		ID: r.id, Before: p.Document, Note: "a retirement cannot be undone, and is only signed with or after --confirm"}
+	step := Step{
+		Statement: govern.Statement{Kind: r.Kind, Counter: r.Counter, Gone: r.Gone, LoseDataUnsafe: r.LoseDataUnsafe},
+		ID:        r.id,
+		Before:    p.Document,
+		Note:      "a retirement cannot be undone, and is only signed with or after --confirm",
+	}
 	if p.findHolder(LostHolders) != nil && !r.LoseDataUnsafe {
 		step.Gone = strings.Join(mergeList(strings.Fields(r.Gone), nil, []string{LostHolders}), " ")
 	}

@@ -12,52 +12,100 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// LostSecrets returns a task for each secret whose last write the cluster lacks. It adds invalid entries to h.Damage.
+// secretWrite is a statement that puts or deletes a secret, with its journal entry.
+type secretWrite struct {
+	statement govern.SecretStatement
+	entry     journal.Entry
+}
+
+// LostSecrets returns a task for each secret whose last write the cluster has lost. stored lists the cluster's secrets.
+// LostSecrets adds invalid entries to h.Damage.
 func (h *History) LostSecrets(stored []api.SecretInfo) (tasks []Task) {
-	refused, last := map[string]bool{}, map[string]journal.Entry{}
-	for _, e := range h.entries {
-		refused[e.Secret] = e.Refused
-	}
-	now := map[string]api.SecretInfo{}
+	current := map[string]api.SecretInfo{}
 	for _, info := range stored {
-		now[info.Name] = info
+		current[info.Name] = info
 	}
-	for _, e := range h.entries {
-		st, err := govern.ParseSecret([]byte(e.Secret))
-		if err != nil || st.Policy != h.Policy.ID || refused[e.Secret] || (st.Epoch >= h.cluster.Epoch && st.Version > now[st.Secret].Version) {
-			continue
-		}
-		e.Epoch, e.Number = st.Epoch, st.Version
-		if old := last[st.Secret]; cmp.Or(cmp.Compare(e.Epoch, old.Epoch), cmp.Compare(e.Number, old.Number)) > 0 {
-			last[st.Secret] = e
-		}
-	}
+	last := h.lastSecretWrites(current)
 	for _, name := range sortedKeys(last) {
-		e, info := last[name], now[name]
-		st, _ := govern.ParseSecret([]byte(e.Secret))
-		if signers, err := e.Signers(); err != nil || !slices.ContainsFunc(signers, h.hasWriter) {
-			h.Damage = append(h.Damage, cmp.Or(err, fmt.Errorf("%s is not signed by a writer of %s", e.Origin, h.Policy.Name)))
+		write := last[name]
+		if err := h.checkWriter(write.entry); err != nil {
+			h.Damage = append(h.Damage, err)
 			continue
 		}
-		// A repeated write can have a lower version than the lost one, so its time counts too.
-		if info.Version >= st.Version || info.Time.After(e.Time) || (st.Delete && (info.Deleted || info.Version == 0)) {
+		if write.isCoveredBy(current[name]) {
 			continue
 		}
+
 		verb := "put"
-		if st.Delete {
+		if write.statement.Delete {
 			verb = "delete"
 		}
-		tasks = append(tasks, Task{ID: govern.Hash([]byte(e.Secret)), Kind: "secret", Name: name, Command: []string{"secret", verb, h.Policy.Name + "/" + name},
-			Says: []string{fmt.Sprintf("the cluster lacks version %d of the secret %s, signed on %s", st.Version, name, e.Time.Format(time.DateOnly))}})
+		says := fmt.Sprintf("the cluster lacks version %d of the secret %s, signed on %s",
+			write.statement.Version, name, write.entry.Time.Format(time.DateOnly))
+		tasks = append(tasks, Task{
+			ID:      govern.Hash([]byte(write.entry.Secret)),
+			Kind:    "secret",
+			Name:    name,
+			Says:    []string{says},
+			Command: []string{"secret", verb, h.Policy.Name + "/" + name},
+		})
 	}
 	return tasks
 }
 
-func (h *History) hasWriter(key govern.Key) bool {
+// lastSecretWrites returns the last write of each of the policy's secrets that the cluster may have applied, by name.
+func (h *History) lastSecretWrites(current map[string]api.SecretInfo) map[string]secretWrite {
+	refused := map[string]bool{}
+	for _, e := range h.entries {
+		refused[e.Secret] = e.Refused
+	}
+
+	last := map[string]secretWrite{}
+	for _, e := range h.entries {
+		st, err := govern.ParseSecret([]byte(e.Secret))
+		if err != nil || st.Policy != h.Policy.ID || refused[e.Secret] {
+			continue
+		}
+		// A write of the current epoch cannot have been lost. If the cluster does not have it, it was never applied.
+		if st.Epoch >= h.cluster.Epoch && st.Version > current[st.Secret].Version {
+			continue
+		}
+		old := last[st.Secret].statement
+		if st.Epoch > old.Epoch || (st.Epoch == old.Epoch && st.Version > old.Version) {
+			last[st.Secret] = secretWrite{statement: *st, entry: e}
+		}
+	}
+	return last
+}
+
+// isCoveredBy reports whether the stored secret already reflects this write or a later one.
+func (w secretWrite) isCoveredBy(stored api.SecretInfo) bool {
+	// A repeated write can have a lower version than the lost one, so compare the times too.
+	if stored.Version >= w.statement.Version || stored.Time.After(w.entry.Time) {
+		return true
+	}
+	isAbsent := stored.Deleted || stored.Version == 0
+	return w.statement.Delete && isAbsent
+}
+
+// checkWriter verifies that an entry's secret statement was signed by a key that was allowed to write secrets.
+func (h *History) checkWriter(e journal.Entry) error {
+	signers, err := e.Signers()
+	if err != nil {
+		return err
+	}
+	if !slices.ContainsFunc(signers, h.wasWriter) {
+		return fmt.Errorf("%s is not signed by a writer of %s", e.Origin, h.Policy.Name)
+	}
+	return nil
+}
+
+// wasWriter reports whether any document in the history lists the key as an approver or a writer.
+func (h *History) wasWriter(key govern.Key) bool {
 	return slices.ContainsFunc(h.records, func(r *record) bool {
 		d := cmp.Or(r.Document, h.inForce)
-		_, approves := d.Approvers.Find(key.Wire)
-		return approves || d.IsWriter(key.Wire)
+		_, isApprover := d.Approvers.Find(key.Wire)
+		return isApprover || d.IsWriter(key.Wire)
 	})
 }
 
@@ -67,52 +115,118 @@ type operatorRecord struct {
 	entry journal.Entry
 }
 
-// LostOperatorStatements returns a task for each statement that the cluster lacks and that no journal has repeated, oldest first.
+// operatorHistory is what the journals record about the operators' statements.
+type operatorHistory struct {
+	cluster    *api.Cluster
+	records    []operatorRecord // by epoch and sequence number
+	recoveries []*api.RecoveryStatement
+	seenEpochs map[uint64]bool // the epochs that are known to have begun
+}
+
+// LostOperatorStatements returns a task for each of the operators' statements that the cluster has lost and that no journal
+// shows as repeated, oldest first. It also returns an error for each entry that no current operator has signed.
 func LostOperatorStatements(c *api.Cluster, operators *api.Operators, entries []journal.Entry) (tasks []Task, damage []error) {
-	var records []operatorRecord
-	var recoveries []*api.RecoveryStatement
-	opened := map[uint64]bool{c.Epoch: true}
-	for _, e := range entries {
-		if opened[e.Epoch] = true; e.Operator == nil && e.Recovery == nil {
-			continue
+	h, damage := newOperatorHistory(c, operators, entries)
+	for i, r := range h.records {
+		if h.isLost(r) && !h.isSettled(i) {
+			tasks = append(tasks, r.asTask())
 		}
-		if key, err := e.Prover(); err != nil || !operators.Has(key) {
-			damage = append(damage, cmp.Or(err, fmt.Errorf("%s is signed by none of the cluster's current operators", e.Origin)))
-		} else if recovery, err := api.ParseRecovery(e.Recovery); err == nil {
-			recoveries = append(recoveries, recovery)
-		} else if st, err := api.ParseAdmin(e.Operator); err == nil {
-			records = append(records, operatorRecord{st, e})
-		}
-	}
-	slices.SortStableFunc(records, func(a, b operatorRecord) int {
-		return cmp.Or(cmp.Compare(a.Epoch, b.Epoch), cmp.Compare(a.Sequence, b.Sequence))
-	})
-	for i, r := range records {
-		// Sequence numbers continue across epochs, so a later epoch uses a number again only after a loss.
-		lost := r.Sequence > c.AdminSequence || slices.ContainsFunc(recoveries, func(st *api.RecoveryStatement) bool {
-			return opened[st.Epoch] && r.Epoch < st.Epoch && r.entry.IsAheadOf(st.Source)
-		})
-		settled := r.entry.Refused || r.Epoch >= c.Epoch || r.Kind == api.AdminStop || r.Kind == api.AdminTicket
-		for j, o := range records {
-			lost = lost || (o.Epoch > r.Epoch && o.Sequence <= r.Sequence)
-			knowsMore := o.Epoch == r.Epoch && o.Sequence == r.Sequence && ((o.entry.Done && !r.entry.Done) || (o.entry.Done == r.entry.Done && j > i))
-			repeats := o.Epoch > r.Epoch && o.Kind == r.Kind && (bytes.Equal(o.Body, r.Body) || slices.Equal(o.entry.Command, r.entry.Command)) &&
-				(o.entry.Done || (o.Sequence <= c.AdminSequence && !slices.ContainsFunc(records, o.isVoidedBy)))
-			// Of "refuse, allow, refuse", only the last two are listed. Otherwise one repetition would settle both refusals.
-			superseded := j > i && o.entry.Done && o.Kind == r.Kind && bytes.Equal(o.Body, r.Body)
-			settled = settled || knowsMore || repeats || superseded
-		}
-		if !lost || settled {
-			continue
-		}
-		says := append([]string{fmt.Sprintf("statement %d of epoch %d is lost, signed on %s:", r.Sequence, r.Epoch, r.entry.Time.Format(time.DateOnly))}, r.entry.Says...)
-		says = append(says, fmt.Sprintf("only operator %.4x vouches for this: run the command without --key first, and read the statement", r.entry.Proof[0].Key))
-		if !r.entry.Done {
-			says = append(says, "no journal shows that it reached its threshold")
-		}
-		tasks = append(tasks, Task{ID: govern.Hash(r.entry.Operator), Kind: "operator", Name: r.Kind, Says: says, Command: r.entry.Command})
 	}
 	return tasks, damage
+}
+
+// newOperatorHistory verifies the operators' entries, and returns an error for each one that it leaves out.
+func newOperatorHistory(c *api.Cluster, operators *api.Operators, entries []journal.Entry) (h *operatorHistory, damage []error) {
+	h = &operatorHistory{cluster: c, seenEpochs: map[uint64]bool{c.Epoch: true}}
+	for _, e := range entries {
+		h.seenEpochs[e.Epoch] = true
+		if e.Operator == nil && e.Recovery == nil {
+			continue
+		}
+		key, err := e.Prover()
+		if err != nil {
+			damage = append(damage, err)
+			continue
+		}
+		if !operators.Has(key) {
+			damage = append(damage, fmt.Errorf("%s is signed by none of the cluster's current operators", e.Origin))
+			continue
+		}
+		if recovery, err := api.ParseRecovery(e.Recovery); err == nil {
+			h.recoveries = append(h.recoveries, recovery)
+		} else if st, err := api.ParseAdmin(e.Operator); err == nil {
+			h.records = append(h.records, operatorRecord{st, e})
+		}
+	}
+	slices.SortStableFunc(h.records, func(a, b operatorRecord) int {
+		return cmp.Or(cmp.Compare(a.Epoch, b.Epoch), cmp.Compare(a.Sequence, b.Sequence))
+	})
+	return h, damage
+}
+
+// isLost reports whether the cluster's history does not contain r.
+func (h *operatorHistory) isLost(r operatorRecord) bool {
+	if r.Sequence > h.cluster.AdminSequence {
+		return true
+	}
+	recoveredFromOlderState := slices.ContainsFunc(h.recoveries, func(st *api.RecoveryStatement) bool {
+		return h.seenEpochs[st.Epoch] && r.Epoch < st.Epoch && r.entry.IsAheadOf(st.Source)
+	})
+	// Sequence numbers continue across epochs, so a later epoch uses a number again only after a loss.
+	numberReused := slices.ContainsFunc(h.records, func(o operatorRecord) bool { return o.Epoch > r.Epoch && o.Sequence <= r.Sequence })
+	return recoveredFromOlderState || numberReused
+}
+
+// isSettled reports whether h.records[i] needs no task even if it is lost.
+func (h *operatorHistory) isSettled(i int) bool {
+	r := h.records[i]
+	if r.entry.Refused || r.Epoch >= h.cluster.Epoch || r.Kind == api.AdminStop || r.Kind == api.AdminTicket {
+		return true
+	}
+	for j, o := range h.records {
+		isLater := j > i
+		// Of several records with the same epoch and sequence number, only one is listed: the last that was applied, or else
+		// the last of all.
+		samePosition := o.Epoch == r.Epoch && o.Sequence == r.Sequence
+		preferred := (o.entry.Done && !r.entry.Done) || (o.entry.Done == r.entry.Done && isLater)
+		if samePosition && preferred {
+			return true
+		}
+		if h.repeats(o, r) {
+			return true
+		}
+		// Of "refuse, allow, refuse", only the last two are listed. Otherwise one repetition would settle both refusals.
+		if isLater && o.entry.Done && o.Kind == r.Kind && bytes.Equal(o.Body, r.Body) {
+			return true
+		}
+	}
+	return false
+}
+
+// repeats reports whether o repeats r in a later epoch, and was applied as far as the journals and the cluster show.
+func (h *operatorHistory) repeats(o, r operatorRecord) bool {
+	if o.Epoch <= r.Epoch || o.Kind != r.Kind {
+		return false
+	}
+	if !bytes.Equal(o.Body, r.Body) && !slices.Equal(o.entry.Command, r.entry.Command) {
+		return false
+	}
+	if o.entry.Done {
+		return true
+	}
+	return o.Sequence <= h.cluster.AdminSequence && !slices.ContainsFunc(h.records, o.isVoidedBy)
+}
+
+// asTask returns the task of repeating r.
+func (r operatorRecord) asTask() Task {
+	says := []string{fmt.Sprintf("statement %d of epoch %d is lost, signed on %s:", r.Sequence, r.Epoch, r.entry.Time.Format(time.DateOnly))}
+	says = append(says, r.entry.Says...)
+	prover := r.entry.Proof[0].Key
+	says = append(says, fmt.Sprintf("only operator %.4x vouches for this: run the command without --key first, and read the statement", prover))
+	if !r.entry.Done {
+		says = append(says, "no journal shows that it reached its threshold")
+	}
+	return Task{ID: govern.Hash(r.entry.Operator), Kind: "operator", Name: r.Kind, Says: says, Command: r.entry.Command}
 }
 
 // isVoidedBy reports whether o shows that the cluster refused r, or gave its sequence number to another statement.
