@@ -112,9 +112,9 @@ func (d *developer) approves(command string) {
 	d.types(0, command+" "+key[1])
 }
 
-// TestAppLife is the life of an app as docs/tutorials/first-app.md tells it: an update, a move, a backup that is put back, and the loss of its disk. What
+// TestAppLifecycle is the life of an app as docs/tutorials/first-app.md tells it: an update, a move, a backup that is put back, and the loss of its disk. What
 // a developer types and sees is in testdata/applife.txt.
-func TestAppLife(t *testing.T) {
+func TestAppLifecycle(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	if _, err := exec.LookPath("ssh-keygen"); err != nil {

@@ -20,9 +20,9 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-// TestBackupLife: a function host is backed up while it serves, its machine is lost, and people accept the backup on another one. What they type is
+// TestFunctionHostIsRestoredFromBackup: a function host is backed up while it serves, its machine is lost, and people accept the backup on another one. What they type is
 // in testdata/backuplife.txt.
-func TestBackupLife(t *testing.T) {
+func TestFunctionHostIsRestoredFromBackup(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	claviger, err := exec.LookPath("claviger")

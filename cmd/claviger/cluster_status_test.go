@@ -52,7 +52,7 @@ func startCluster(t *testing.T) (*sim.World, *simsite.Cluster, []string) {
 }
 
 // A cluster that has lost its majority looks to each of its members as if only the leader were missing. The status says what it is.
-func TestStatusOfALostMajority(t *testing.T) {
+func TestStatusReportsALostQuorum(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	_, c, env := startCluster(t)
@@ -143,7 +143,7 @@ func TestWhileOpen(t *testing.T) {
 }
 
 // Whoever waits for a cluster that does not come is told what to do.
-func TestWaitingForNothing(t *testing.T) {
+func TestWaitingForAnAbsentClusterGivesAdvice(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	dir := t.TempDir()

@@ -64,8 +64,8 @@ func (s *guestSite) allow(version string) {
 	s.approve(0, "policy", "propose", "orders.yaml")
 }
 
-// TestDisable finds a holder that the cluster does not know. What people type and see is in testdata/disable.txt.
-func TestDisable(t *testing.T) {
+// TestDisablingAVersionRevealsAnUnknownHolder finds a holder that the cluster does not know. What people type and see is in testdata/disable.txt.
+func TestDisablingAVersionRevealsAnUnknownHolder(t *testing.T) {
 	s := newGuestSite(t)
 	if _, err := exec.LookPath("openssl"); err != nil {
 		t.Skip("SKIPPED: openssl is not installed")

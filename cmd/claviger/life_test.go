@@ -24,9 +24,9 @@ import (
 	"github.com/claviger/claviger/internal/testing/testtier"
 )
 
-// TestLife is the life of an app's data, and of the cluster that has its key: founded by three operators as on hardware, through an update of the
+// TestDataAndClusterLifecycle is the life of an app's data, and of the cluster that has its key: founded by three operators as on hardware, through an update of the
 // app, a rotation, a change of operators and the loss of every node. What people type and see is in testdata/life.txt.
-func TestLife(t *testing.T) {
+func TestDataAndClusterLifecycle(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	if _, err := exec.LookPath("ssh-keygen"); err != nil {
@@ -240,9 +240,9 @@ func (d *developer) runsHost() (p *processtest.Process, url string) {
 	return p, "http://" + ready[1]
 }
 
-// TestFunctionHostLife: the operators of a function host without a policy type what its log says, and its next build has the projects. What they
+// TestFunctionHostKeepsProjectsAcrossBuilds: the operators of a function host without a policy type what its log says, and its next build has the projects. What they
 // see is in testdata/hostlife.txt.
-func TestFunctionHostLife(t *testing.T) {
+func TestFunctionHostKeepsProjectsAcrossBuilds(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	claviger, err := exec.LookPath("claviger")

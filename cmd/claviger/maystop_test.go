@@ -15,7 +15,7 @@ import (
 )
 
 // A script restarts a cluster of three by the exit codes alone.
-func TestMayStopOfACluster(t *testing.T) {
+func TestMayStopGuidesARollingRestart(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	_, c, env := startCluster(t)

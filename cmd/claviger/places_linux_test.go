@@ -23,9 +23,9 @@ var (
 	toldCluster    = regexp.MustCompile(`(?m)^cluster.*\b([0-9a-f]{64})\b`)
 )
 
-// TestFirstKeyInEachPlace types the steps of docs/how-to/other-platforms.md on a fake of each place. The programs run their code for real
+// TestFirstKeyOnEachPlatform types the steps of docs/how-to/other-platforms.md on a fake of each place. The programs run their code for real
 // hardware. Only the root of trust and the addresses differ from the page. With -v the test prints what people see.
-func TestFirstKeyInEachPlace(t *testing.T) {
+func TestFirstKeyOnEachPlatform(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	if _, err := exec.LookPath("ssh-keygen"); err != nil {

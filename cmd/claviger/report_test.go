@@ -102,7 +102,7 @@ func (w doorWatch) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-func TestReportAfterAFailedFounding(t *testing.T) {
+func TestReportAfterAFailedBootstrap(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	dir := t.TempDir()

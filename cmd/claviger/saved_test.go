@@ -70,7 +70,7 @@ const (
 )
 
 // Every file that a command reads gives the same result however it was saved, or the message names the cause.
-func TestFilesAsSaved(t *testing.T) {
+func TestInputFilesAreReadInAnyEncoding(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	at := func(name string) string { return filepath.Join(dir, name) }
@@ -155,7 +155,7 @@ func TestFilesAsSaved(t *testing.T) {
 }
 
 // Keys of people are text, too.
-func TestKeysAsSaved(t *testing.T) {
+func TestKeyFilesAreReadInAnyEncoding(t *testing.T) {
 	t.Parallel()
 	name := filepath.Join(t.TempDir(), "key")
 	public, err := cluster.WriteOperator(name)

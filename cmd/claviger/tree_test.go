@@ -15,7 +15,7 @@ func TestEmptyFlagsAreRefused(t *testing.T) {
 	commandtest.RefusesEmptyFlags(t, run, "--image-version")
 }
 
-func TestLostResultsAreFailures(t *testing.T) {
+func TestUnwritableOutputFailsTheCommand(t *testing.T) {
 	testtier.Long(t)
 	t.Parallel()
 	commandtest.FailsWithoutOutput(t, run)

@@ -99,7 +99,7 @@ func TestReasonsAreDistinct(t *testing.T) {
 }
 
 // A document of somebody else makes no row that looks like one of the command's own.
-func TestDocumentsMakeNoRows(t *testing.T) {
+func TestCollateralCannotForgeOutputRows(t *testing.T) {
 	t.Parallel()
 	const forged = "verdict         genuine"
 	document := `{"tcbInfo":{"id":"TDX\n` + forged + `","fmspc":"50806f000000\n` + forged + `","issueDate":"2026-01-01T00:00:00Z","nextUpdate":"2036-01-01T00:00:00Z"},"signature":"00"}`

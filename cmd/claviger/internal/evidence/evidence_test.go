@@ -15,7 +15,7 @@ import (
 )
 
 // A report is a file of anybody's. What stands in it gives no orders to the terminal of who reads it.
-func TestReportsAreText(t *testing.T) {
+func TestReportCannotControlTheTerminal(t *testing.T) {
 	t.Parallel()
 	pki, err := simpki.New(simpki.Config{Seed: [32]byte{1}, Now: time.Now()})
 	if err != nil {

@@ -104,7 +104,7 @@ func table(vcek, ask []byte) []byte {
 	return slices.Concat(raw, make([]byte, 24), vcek, ask)
 }
 
-func TestFormsOfTools(t *testing.T) {
+func TestFileFormatsOfVendorToolsAreAccepted(t *testing.T) {
 	t.Parallel()
 	p := guest(t)
 	report, vcek, ask, ark := p["report"], p["leaf"], p["intermediate"], p["root"]

@@ -13,7 +13,7 @@ import (
 	"github.com/claviger/claviger/kds/api"
 )
 
-func TestJournalAsSaved(t *testing.T) {
+func TestJournalSurvivesEditorsAndTornWrites(t *testing.T) {
 	t.Chdir(t.TempDir())
 	entry := Entry{Cluster: api.ID{1}, Statement: "a <text>\n"}
 	text := string(Encode(entry, entry))
@@ -39,7 +39,7 @@ func TestJournalAsSaved(t *testing.T) {
 	}
 }
 
-func TestEveryWayToAKeyHasOneJournal(t *testing.T) {
+func TestAllPathsToAKeyShareOneJournal(t *testing.T) {
 	t.Chdir(t.TempDir())
 	if err := errors.Join(os.WriteFile("key", nil, 0o600), os.WriteFile("key.pub", nil, 0o600), os.Symlink("key", "link")); err != nil {
 		t.Fatal(err)

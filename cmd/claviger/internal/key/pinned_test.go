@@ -34,7 +34,7 @@ func TestOnlyARotationChangesThePublicKeyOfAnUnusedName(t *testing.T) {
 	}
 }
 
-func TestCounterAloneNamesTheKeyOfItsPrograms(t *testing.T) {
+func TestCounterAloneSelectsTheVersionThatProgramsUse(t *testing.T) {
 	pinned := api.Version{Generation: 2, Counter: 1}
 	if v := versionOfCounter(1, pinned); v != pinned {
 		t.Errorf("the pinned counter has version %s", workloadkeys.VersionText(v))

@@ -259,7 +259,7 @@ func TestFlagsOfOtherModes(t *testing.T) {
 }
 
 // A constraint that the log meets does not hide that the image is another one.
-func TestImageIsComparedBesideAConstraint(t *testing.T) {
+func TestMatchingConstraintDoesNotHideADifferentImage(t *testing.T) {
 	t.Parallel()
 	log := recorded("qemu-tdx.bin")
 	v, _, _, _ := run(t, "--json", "--log", log)
@@ -333,7 +333,7 @@ func TestImageThroughAPipeTakesNoMemory(t *testing.T) {
 	}
 }
 
-func TestMemory(t *testing.T) {
+func TestLargeInputsAreNotLoadedIntoMemory(t *testing.T) {
 	const size = 24 << 20
 	kernel, large, huge := recorded("boot/app.efi"), sparse(t, "", size), sparse(t, "", 2<<30)
 	image := firmwaretest.Image(true)

@@ -11,8 +11,8 @@ import (
 	"github.com/claviger/claviger/kds/govern"
 )
 
-// TestBuildOf: a refused app names one build, and 'policy allow' lets in no more than that.
-func TestBuildOf(t *testing.T) {
+// TestParseBuild: a refused app names one build, and 'policy allow' lets in no more than that.
+func TestParseBuild(t *testing.T) {
 	t.Parallel()
 	code, guest := strings.Repeat("4f", 32), strings.Repeat("7a", 48)
 	for text, want := range map[string]govern.Alternative{

@@ -27,7 +27,7 @@ func refusedIfNew(t *testing.T, x govern.SNP, want string) {
 	}
 }
 
-func TestLeastFirmwareHoldsForEveryMachine(t *testing.T) {
+func TestMinTCBMustCoverEveryProcessor(t *testing.T) {
 	t.Parallel()
 	x := govern.SNP{Measurement: launch, KernelHashes: true, Processors: []string{"genoa", "turin"}, MinTCB: []string{"turin-microcode71"}}
 	refusedIfNew(t, x, "min_tcb for each")
@@ -37,12 +37,12 @@ func TestLeastFirmwareHoldsForEveryMachine(t *testing.T) {
 	}
 }
 
-func TestAMeasurementBesideAKeyIsNoWider(t *testing.T) {
+func TestMeasurementCombinedWithIDKeyIsRefused(t *testing.T) {
 	t.Parallel()
 	refusedIfNew(t, govern.SNP{Measurement: launch, IDKey: strings.Repeat("b2", 48), KernelHashes: true, Processors: []string{"genoa"}}, "either")
 }
 
-func TestMilanIsSpelledOut(t *testing.T) {
+func TestMilanMustBeNamedExplicitly(t *testing.T) {
 	t.Parallel()
 	refusedIfNew(t, govern.SNP{Measurement: launch, KernelHashes: true}, "processors: [genoa, turin]")
 	for tokens, want := range map[string][]string{"": {"genoa", "turin"}, " AMDCPU:milan": {"milan"}} {

@@ -81,7 +81,7 @@ func batchArgs(dir string) []string {
 }
 
 // Many lines give what each gives alone, in their order, whatever is wrong with those between them.
-func TestBatchIsAsOneByOne(t *testing.T) {
+func TestBatchMatchesSingleVerifications(t *testing.T) {
 	t.Parallel()
 	dir := batchFiles(t, 60)
 	raw, err := os.ReadFile(filepath.Join(dir, "q0.bin"))

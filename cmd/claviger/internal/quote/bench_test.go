@@ -56,9 +56,9 @@ func TestBenchVerify(t *testing.T) {
 	}
 }
 
-// TestSummarize feeds rounds in which a busy machine doubled both times, and one in which it hit the scene alone: neither
+// TestSummarizeRounds feeds rounds in which a busy machine doubled both times, and one in which it hit the scene alone: neither
 // moves the median ratio.
-func TestSummarize(t *testing.T) {
+func TestSummarizeRounds(t *testing.T) {
 	t.Parallel()
 	floor := []float64{100, 200, 100, 100, 100}
 	m := summarizeRounds(&benchCase{name: "x", checks: 3, targetRatio: 1.3}, []float64{330, 660, 330, 330, 9000}, floor)

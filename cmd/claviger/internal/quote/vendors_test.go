@@ -17,7 +17,7 @@ import (
 
 // The commands for quotes and collateral know every kind of machine. AMD's list is fetched, carried to a site without a network, and verifies
 // evidence there.
-func TestOtherMakers(t *testing.T) {
+func TestEvidenceOfOtherVendors(t *testing.T) {
 	t.Parallel()
 	world := sim.NewWorld([32]byte{'m'}, nil)
 	dir := t.TempDir()
