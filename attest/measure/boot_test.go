@@ -29,7 +29,7 @@ func image(t testing.TB, more ...part) []byte {
 
 // digests are those of the events of a register.
 func digests(l *Log, register int) (list []string) {
-	for _, e := range l.of(register) {
+	for _, e := range l.eventsOf(register) {
 		list = append(list, hex.EncodeToString(e.Digest))
 	}
 	return list
@@ -63,7 +63,7 @@ func TestBootAsRecorded(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	digest, err := app.digest(PCR)
+	digest, err := app.authenticodeDigest(PCR)
 	if want := digests(recorded, 4); err != nil || hex.EncodeToString(digest) != want[2] || !slices.Equal(digests(l, 4)[:2], want[:2]) || digests(l, 4)[3] != want[2] {
 		t.Errorf("PCR 4: %x, %q, want %q, %v", digest, digests(l, 4), want, err)
 	}
@@ -118,7 +118,7 @@ func TestBootOfOldFirmware(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got, want := digests(l, 1), digests(recorded, 1); len(want) != 4 || !slices.Equal(got[1:], want[1:]) || len(l.of(2)) != len(recorded.of(2)) {
+	if got, want := digests(l, 1), digests(recorded, 1); len(want) != 4 || !slices.Equal(got[1:], want[1:]) || len(l.eventsOf(2)) != len(recorded.eventsOf(2)) {
 		t.Errorf("%q, want %q", got, want)
 	}
 }

@@ -1,8 +1,10 @@
-// Package measure computes the registers that evidence of a machine shows, from the files that the machine boots, and explains the registers
-// of a machine that has booted.
+// Package measure computes the measurement registers that a machine's evidence will contain, from the files that the
+// machine boots. It also explains the registers of a machine that has booted.
 //
-// ParseLog reads the event log of a TPM or of a TDX guest, Replay returns the registers that it leads to, and Explain names the event behind
-// a register that is not as expected. ParseNitroLog reads the bank that AWS signs for an EC2 instance.
+// ParseLog reads the event log of a TPM or of a TDX guest. Replay returns the register values that a log produces, and
+// Explain finds the event that caused an unexpected value. ParseNitroLog reads the PCR bank that AWS signs for an EC2
+// instance.
 //
-// The package does no I/O. It proves nothing: a log is the word of the machine that wrote it, until its registers are those of verified evidence.
+// The package does no I/O, and verifies nothing. A log is only a claim by the machine that wrote it, until its replayed
+// registers have been found equal to those of verified evidence.
 package measure

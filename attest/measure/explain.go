@@ -7,38 +7,50 @@ import (
 	"slices"
 )
 
-// Difference is a register that is not as expected, and the event behind that as far as the logs tell.
+// Difference describes a register with an unexpected value, and the event that caused it, as far as the logs show.
 type Difference struct {
 	Register  int
 	Got, Want []byte
-	// Event is the first one that can be behind it. It is nil if the log lacks an event, or if nothing singles one out.
+	// Event is the first event that may be the cause. It is nil if the cause is a missing event, or if no single event
+	// can be identified.
 	Event *Event
-	// Instead is the event that stands in its place in the other log. It is nil if there is none.
+	// Instead is the event at the same position in the other log. It is nil if there is none.
 	Instead *Event
 	Reason  string
-	// Phase is not empty if the boot was as expected, and systemd has measured since that the system came up to this phase.
+	// Phase is set if the boot was as expected, and the register differs only because systemd has since measured the boot
+	// phases up to this one.
 	Phase string
 }
 
-// phases are the words that systemd measures one after the other while a system starts: into PCR 11, or RTMR 2.
+// phases are the strings that systemd measures into PCR 11 or RTMR 2, in this order, while a system boots.
 var phases = []string{"enter-initrd", "leave-initrd", "sysinit", "ready"}
 
-// Phases are the phases of a start that systemd measures, in their order.
+// Phases returns the boot phases that systemd measures, in their order.
 func Phases() []string { return slices.Clone(phases) }
 
-// Start adds what systemd measures into PCR 11 while the system starts, up to one of the Phases. Evidence that is made later has that value.
+// Start appends the events that systemd measures into PCR 11 while the system boots, up to and including phase, which is
+// one of Phases. Evidence that is created after that phase contains the resulting value.
 func (l *Log) Start(phase string) {
 	for _, p := range phases[:slices.Index(phases, phase)+1] {
-		l.Events = append(l.Events, Event{Number: len(l.Events) + 1, Register: 11, Type: evIPL, Digest: l.Kind.sum([]byte(p)), subject: "phase " + p})
+		l.Events = append(l.Events, Event{
+			Number:   len(l.Events) + 1,
+			Register: 11,
+			Type:     evIPL,
+			Digest:   l.Kind.sum([]byte(p)),
+			subject:  "phase " + p,
+		})
 	}
 }
 
-// maxSearch is up to how many events of a register Explain tries to leave one out. The work grows with the square.
+// maxSearch is the largest number of events in a register for which Explain tries to omit each event in turn. That
+// search takes quadratic time.
 const maxSearch = 512
 
-// Explain compares the registers that the log leads to with those that are wanted, and names for each that differs the first event that can be
-// behind it. The other log, of a machine that was as expected or of Boot, may be nil. It says which events were to be expected; without wanted
-// registers also which values.
+// Explain replays the log and compares the result with the register values in want. For each register that differs, it
+// identifies the first event that may be the cause.
+//
+// The log other supplies the expected events, and may be nil. It comes from a known-good machine or from Boot.Log. If
+// want is nil, other supplies the expected values too.
 func (l *Log) Explain(want map[int][]byte, other *Log) ([]Difference, error) {
 	if other != nil && other.Kind != l.Kind {
 		return nil, fmt.Errorf("%w: one log is of %ss, the other of %ss", ErrAlgorithm, l.Kind, other.Kind)
@@ -55,56 +67,74 @@ func (l *Log) Explain(want map[int][]byte, other *Log) ([]Difference, error) {
 	for _, register := range slices.Sorted(maps.Keys(want)) {
 		d := Difference{Register: register, Got: got[register], Want: want[register]}
 		if d.Got == nil {
-			d.Got = l.start(register)
+			d.Got = l.initialValue(register)
 		}
 		if bytes.Equal(d.Got, d.Want) {
 			continue
 		}
-		if !d.later(l.Kind) && (other == nil || !d.compare(l.of(register), other.of(register), bytes.Equal(expected[register], d.Want))) {
-			d.search(l, l.of(register))
+		explained := d.explainByPhases(l.Kind)
+		if !explained && other != nil {
+			otherIsExact := bytes.Equal(expected[register], d.Want)
+			explained = d.explainByOtherLog(l.eventsOf(register), other.eventsOf(register), otherIsExact)
+		}
+		if !explained {
+			d.explainByOneEvent(l, l.eventsOf(register))
 		}
 		differences = append(differences, d)
 	}
 	return differences, nil
 }
 
-// later reports whether the difference is only what systemd measures after the boot.
-func (d *Difference) later(kind Kind) bool {
-	if (kind != RTMR && d.Register != 11) || (kind == RTMR && d.Register != 2) {
+// explainByPhases reports whether the boot phases that systemd measures account for the whole difference. If so, it sets
+// Phase and Reason.
+func (d *Difference) explainByPhases(kind Kind) bool {
+	phaseRegister := 11
+	if kind == RTMR {
+		phaseRegister = 2
+	}
+	if d.Register != phaseRegister {
 		return false
 	}
 	value := d.Got
 	for _, phase := range phases {
-		if value = kind.sum(value, kind.sum([]byte(phase))); bytes.Equal(value, d.Want) {
-			d.Phase, d.Reason = phase, "the boot was as expected, and systemd has measured the phases up to "+phase+" since"
+		value = kind.sum(value, kind.sum([]byte(phase)))
+		if bytes.Equal(value, d.Want) {
+			d.Phase = phase
+			d.Reason = "the boot was as expected, and systemd has measured the phases up to " + phase + " since"
 			return true
 		}
 	}
 	return false
 }
 
-// compare finds the first event that the logs do not share. exact says that the other log leads to the wanted value.
-func (d *Difference) compare(events, others []Event, exact bool) bool {
+// explainByOtherLog records the first event in which the two logs differ, and reports whether there is one. The argument
+// exact indicates that the other log produces the wanted value.
+func (d *Difference) explainByOtherLog(events, others []Event, exact bool) bool {
 	at := 0
 	for at < len(events) && at < len(others) && bytes.Equal(events[at].Digest, others[at].Digest) {
 		at++
 	}
 	switch {
 	case at < len(events) && at < len(others):
-		d.Event, d.Instead = &events[at], &others[at]
+		d.Event = &events[at]
+		d.Instead = &others[at]
 		d.Reason = "the other log has another event in its place"
 		switch {
 		case at+1 < len(events) && bytes.Equal(events[at+1].Digest, others[at].Digest):
-			d.Instead, d.Reason = nil, "the other log does not have it"
+			d.Instead = nil
+			d.Reason = "the other log does not have it"
 		case at+1 < len(others) && bytes.Equal(events[at].Digest, others[at+1].Digest):
-			d.Event, d.Reason = nil, "this log lacks the event"
+			d.Event = nil
+			d.Reason = "this log lacks the event"
 		}
 	case at < len(events):
-		d.Event, d.Reason = &events[at], "the other log ends before it"
+		d.Event = &events[at]
+		d.Reason = "the other log ends before it"
 	case at < len(others):
-		d.Instead, d.Reason = &others[at], "this log ends before the event"
+		d.Instead = &others[at]
+		d.Reason = "this log ends before the event"
 	default:
-		return false // the logs agree, and the wanted value is of neither
+		return false // the logs agree, and neither produces the wanted value
 	}
 	if !exact {
 		d.Reason += "; but the other log does not lead to the expected value either"
@@ -112,23 +142,26 @@ func (d *Difference) compare(events, others []Event, exact bool) bool {
 	return true
 }
 
-// search looks for one event whose absence or other digest explains the value.
-func (d *Difference) search(l *Log, events []Event) {
+// explainByOneEvent looks for a single event that explains the difference: one that came after the wanted value was
+// reached, one that must be omitted to reach it, or one whose digest does not match its data.
+func (d *Difference) explainByOneEvent(l *Log, events []Event) {
 	if len(events) == 0 {
 		d.Reason = "the log has no event of this register"
 		return
 	}
 	before := make([][]byte, len(events)) // the register before each event
-	value := l.start(d.Register)
+	value := l.initialValue(d.Register)
 	for i, e := range events {
 		before[i] = value
 		if bytes.Equal(value, d.Want) {
-			d.Event, d.Reason = &events[i], "the register had the expected value before this event, so the event came later or was never extended into it"
+			d.Event = &events[i]
+			d.Reason = "the register had the expected value before this event, so the event came later or was never extended into it"
 			return
 		}
 		value = l.Kind.sum(value, e.Digest)
 	}
-	leads := func(value []byte, rest []Event) bool {
+
+	reachesWanted := func(value []byte, rest []Event) bool {
 		for _, e := range rest {
 			value = l.Kind.sum(value, e.Digest)
 		}
@@ -136,18 +169,21 @@ func (d *Difference) search(l *Log, events []Event) {
 	}
 	if len(events) <= maxSearch {
 		for i := range events {
-			if leads(before[i], events[i+1:]) {
-				d.Event, d.Reason = &events[i], "the register would have the expected value without this event"
+			if reachesWanted(before[i], events[i+1:]) {
+				d.Event = &events[i]
+				d.Reason = "the register would have the expected value without this event"
 				return
 			}
 		}
 	}
+
 	for i, e := range events {
-		data := e.measured()
+		data := e.hashedData()
 		if data == nil || bytes.Equal(l.Kind.sum(data), e.Digest) {
 			continue
 		}
-		d.Event, d.Reason = &events[i], "its data does not match the measured digest"
+		d.Event = &events[i]
+		d.Reason = "its data does not match the measured digest"
 		return
 	}
 	d.Reason = fmt.Sprintf("none of its %d events explains the difference alone; compare with the log of a known-good machine", len(events))

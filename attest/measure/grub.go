@@ -11,29 +11,30 @@ import (
 	"github.com/claviger/claviger/attest/measure/grub"
 )
 
-// GRUBBoot is how a machine starts whose firmware boots GRUB from a disk, by shim or without it.
+// GRUBBoot describes a machine whose firmware boots GRUB from a disk, either directly or through shim.
 type GRUBBoot struct {
 	Kind Kind // of the registers to compute
-	// Partitions are the file systems of the disk, the EFI system partition among them.
+	// Partitions are the file systems of the disk, including the EFI system partition.
 	Partitions []grub.Partition
-	// Disk is the start of the disk: DiskStart bytes.
+	// Disk is the first DiskStart bytes of the disk.
 	Disk []byte
-	// Known answers what the files do not decide: see grub.Machine.
+	// Known supplies what the files do not determine, such as the exit code of a command. See grub.Machine.
 	Known map[string]string
-	// SecureBoot says that the firmware checks signatures. shim then measures the kernel too.
+	// SecureBoot indicates that the firmware checks signatures. shim then measures the kernel too.
 	SecureBoot bool
 	// OldFirmware is as in Boot.
 	OldFirmware bool
 }
 
-// Log returns the events to be expected of a boot: those of PCR 4, 5, 8, 9 and 14 of a TPM, and of RTMR1 and RTMR2 of a TDX guest. The default entry of
-// the menu is started, and neither the firmware nor shim has keys that somebody has added.
+// Log returns the events that a boot is expected to measure: those of PCR 4, 5, 8, 9 and 14 of a TPM, or of RTMR1 and
+// RTMR2 of a TDX guest. It assumes that GRUB starts the default menu entry, and that no additional keys were enrolled in
+// the firmware or in shim.
 func (b *GRUBBoot) Log() (*Log, error) {
-	gpt, err := partitions(b.Disk)
+	gpt, err := gptEventData(b.Disk)
 	if err != nil {
 		return nil, err
 	}
-	programs, start, err := b.programs()
+	programs, start, err := b.findBootChain()
 	if err != nil {
 		return nil, err
 	}
@@ -41,56 +42,75 @@ func (b *GRUBBoot) Log() (*Log, error) {
 	if err != nil {
 		return nil, err
 	}
-	boot, err := (&grub.Machine{Program: loader, Start: start, Partitions: b.Partitions, Known: b.Known}).Boot()
+	machine := &grub.Machine{Program: loader, Start: start, Partitions: b.Partitions, Known: b.Known}
+	boot, err := machine.Boot()
 	if err != nil {
 		return nil, err
 	}
-	steps := append(firmwareSteps(b.Kind, b.OldFirmware), step{pcr: 5, kind: evGPT, data: gpt})
-	for i, p := range programs {
-		digest, err := p.digest(b.Kind)
-		if err != nil {
-			return nil, err
-		}
-		steps = append(steps, step{pcr: 4, kind: evApplication, hash: digest, text: []string{"the first program", "GRUB"}[i]})
-		if i < len(programs)-1 {
-			more, err := p.shim()
-			if err != nil {
-				return nil, err
-			}
-			steps = append(steps, more...)
-		}
+
+	chainSteps, err := b.bootChainSteps(programs)
+	if err != nil {
+		return nil, err
 	}
+	steps := append(firmwareSteps(b.Kind, b.OldFirmware), step{pcr: 5, eventType: evGPT, data: gpt})
+	steps = append(steps, chainSteps...)
+
+	shimMeasuresKernel := b.SecureBoot && len(programs) > 1
 	for i, e := range boot.Events {
-		s := step{pcr: 9, kind: evIPL, data: e.Data, text: e.Subject}
+		s := step{pcr: 9, eventType: evIPL, data: e.Data, subject: e.Subject}
 		if e.Command {
 			s.pcr = 8
 		}
 		steps = append(steps, s)
-		if i == boot.Before && b.SecureBoot && len(programs) > 1 {
+		if i == boot.Before && shimMeasuresKernel {
 			kernel, err := parseProgram(boot.Kernel)
 			if err != nil {
 				return nil, err
 			}
-			digest, err := kernel.digest(b.Kind)
+			digest, err := kernel.authenticodeDigest(b.Kind)
 			if err != nil {
 				return nil, err
 			}
-			steps = append(steps, step{pcr: 4, kind: evApplication, hash: digest, text: "the kernel"})
+			steps = append(steps, step{pcr: 4, eventType: evApplication, digest: digest, subject: "the kernel"})
 		}
 	}
+
 	if loader.Stub() {
 		options := utf16Bytes(boot.Cmdline)
-		steps = append(steps, step{pcr: 9, kind: evEventTag, data: options[:len(options)-2], text: "command line of the kernel"}) // GRUB counts no zero at the end
+		options = options[:len(options)-2] // GRUB does not count the terminating zero
+		steps = append(steps, step{pcr: 9, eventType: evEventTag, data: options, subject: "command line of the kernel"})
 		if boot.Initrd != nil {
-			steps = append(steps, step{pcr: 9, kind: evEventTag, data: boot.Initrd, text: "initial file system"})
+			steps = append(steps, step{pcr: 9, eventType: evEventTag, data: boot.Initrd, subject: "initial file system"})
 		}
 	}
-	return logOf(b.Kind, append(steps, leavingSteps()...)), nil
+	return buildLog(b.Kind, append(steps, exitBootServicesSteps()...)), nil
 }
 
-// programs are those that start each other, and the name of the partition that they are on: GRUB, or shim and then GRUB. An installed system has its own
-// directory; the directory BOOT is for disks that no firmware knows yet.
-func (b *GRUBBoot) programs() ([]*program, string, error) {
+// bootChainSteps returns the measurements of the programs from findBootChain, and what shim measures in between.
+func (b *GRUBBoot) bootChainSteps(programs []*program) ([]step, error) {
+	subjects := []string{"the first program", "GRUB"}
+	var steps []step
+	for i, p := range programs {
+		digest, err := p.authenticodeDigest(b.Kind)
+		if err != nil {
+			return nil, err
+		}
+		steps = append(steps, step{pcr: 4, eventType: evApplication, digest: digest, subject: subjects[i]})
+		if i < len(programs)-1 {
+			shimSteps, err := p.shimSteps()
+			if err != nil {
+				return nil, err
+			}
+			steps = append(steps, shimSteps...)
+		}
+	}
+	return steps, nil
+}
+
+// findBootChain returns the boot loaders in the order in which they run, and the name of their partition. The chain is
+// either GRUB alone, or shim and then GRUB. An installed system has its own directory below EFI. The directory BOOT is
+// the fallback for disks for which the firmware has no boot entry yet.
+func (b *GRUBBoot) findBootChain() ([]*program, string, error) {
 	for _, p := range b.Partitions {
 		entries, err := fs.ReadDir(p.Files, "EFI")
 		if errors.Is(err, fs.ErrNotExist) {
@@ -99,24 +119,28 @@ func (b *GRUBBoot) programs() ([]*program, string, error) {
 		if err != nil {
 			return nil, "", err
 		}
-		var first []string
+		var installed []string
 		for _, e := range entries {
 			name := path.Join("EFI", e.Name(), "shimx64.efi")
 			if _, err := fs.Stat(p.Files, name); err == nil && !strings.EqualFold(e.Name(), "BOOT") {
-				first = append(first, name)
+				installed = append(installed, name)
 			}
 		}
-		if len(first) > 1 {
-			return nil, "", fmt.Errorf("%w: several systems are installed: %s", ErrBoot, strings.Join(first, ", "))
+		if len(installed) > 1 {
+			return nil, "", fmt.Errorf("%w: several systems are installed: %s", ErrBoot, strings.Join(installed, ", "))
 		}
-		first = append(first, "EFI/BOOT/BOOTX64.EFI")
-		list, err := started(p.Files, first[0])
-		return list, p.Name, err
+		first := "EFI/BOOT/BOOTX64.EFI"
+		if len(installed) == 1 {
+			first = installed[0]
+		}
+		chain, err := readBootChain(p.Files, first)
+		return chain, p.Name, err
 	}
 	return nil, "", fmt.Errorf("%w: no partition has the directory EFI", ErrBoot)
 }
 
-func started(files fs.FS, name string) ([]*program, error) {
+// readBootChain reads the named program. If that is shim, it also reads GRUB from the same directory.
+func readBootChain(files fs.FS, name string) ([]*program, error) {
 	first, err := readProgram(files, name)
 	if err != nil {
 		return nil, err
@@ -133,7 +157,7 @@ func readProgram(files fs.FS, name string) (*program, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrBoot, err)
 	}
-	if !info.Mode().IsRegular() { // a device may have no end
+	if !info.Mode().IsRegular() { // reading a device might never end
 		return nil, fmt.Errorf("%w: %s is not a regular file", ErrBoot, name)
 	}
 	if info.Size() > MaxImage {

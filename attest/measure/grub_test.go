@@ -39,7 +39,7 @@ func files(names map[string]string) fstest.MapFS {
 // same reports events that differ, but for those that are about a subject that the test does not have.
 func same(t *testing.T, l, recorded *Log, register int, without ...string) {
 	t.Helper()
-	got, want := l.of(register), recorded.of(register)
+	got, want := l.eventsOf(register), recorded.eventsOf(register)
 	if len(got) != len(want) || len(want) == 0 {
 		t.Errorf("%s%d has %d events, want %d", l.Kind, register, len(got), len(want))
 	}
@@ -86,7 +86,7 @@ func TestGRUBAsRecorded(t *testing.T) {
 	if got, want := digests(l, 4), digests(recorded, 4); len(got) != 5 || len(want) != 5 || !slices.Equal(got[:2], want[:2]) {
 		t.Errorf("PCR 4: %q, want %q", got, want)
 	}
-	if len(l.of(14)) != 3 || len(recorded.of(14)) != 3 || !slices.Equal(digests(l, 14)[2:], digests(recorded, 14)[2:]) {
+	if len(l.eventsOf(14)) != 3 || len(recorded.eventsOf(14)) != 3 || !slices.Equal(digests(l, 14)[2:], digests(recorded, 14)[2:]) {
 		t.Errorf("PCR 14: %q", digests(l, 14))
 	}
 }
@@ -143,7 +143,7 @@ if [ -f $config_directory/custom.cfg ]; then true; elif [ -z "$config_directory"
 	}
 	same(t, l, ubuntu, 8)
 	subjects := func(l *Log) (list []string) {
-		for _, e := range l.of(9) {
+		for _, e := range l.eventsOf(9) {
 			list = append(list, e.Subject())
 		}
 		return list
@@ -221,7 +221,7 @@ blscfg
 		t.Fatal(err)
 	}
 	same(t, l, recorded, 8)
-	if got, want := len(l.of(9)), len(recorded.of(9)); got != want || want != 8 {
+	if got, want := len(l.eventsOf(9)), len(recorded.eventsOf(9)); got != want || want != 8 {
 		t.Errorf("PCR 9 has %d events, want %d", got, want)
 	}
 }

@@ -21,7 +21,7 @@ var (
 	ErrAlgorithm = errors.New("measure: the event log lacks the digests of this kind of register")
 )
 
-// Kind is a kind of registers.
+// Kind identifies a set of measurement registers and their hash algorithm.
 type Kind string
 
 // The kinds of registers that event logs are about.
@@ -32,15 +32,15 @@ const (
 	NitroPCR Kind = "NitroTPM PCR"
 )
 
-// registers is how many of a kind there are.
-func (k Kind) registers() int {
+// registerCount returns the number of registers of this kind.
+func (k Kind) registerCount() int {
 	if k == RTMR {
 		return 4
 	}
 	return 24
 }
 
-func (k Kind) hash() hash.Hash {
+func (k Kind) newHash() hash.Hash {
 	if k == RTMR || k == NitroPCR {
 		return sha512.New384()
 	}
@@ -48,14 +48,14 @@ func (k Kind) hash() hash.Hash {
 }
 
 func (k Kind) sum(parts ...[]byte) []byte {
-	h := k.hash()
+	h := k.newHash()
 	for _, part := range parts {
 		h.Write(part)
 	}
 	return h.Sum(nil)
 }
 
-func (k Kind) size() int {
+func (k Kind) digestSize() int {
 	if k == RTMR || k == NitroPCR {
 		return sha512.Size384
 	}
@@ -64,47 +64,48 @@ func (k Kind) size() int {
 
 // Event is one entry of a log.
 type Event struct {
-	Number   int // place in the log, from 1
+	Number   int // position in the log, starting at 1
 	Register int
 	Type     EventType
-	Digest   []byte // that the register was extended with; nil for an entry that extended none
-	Data     []byte // what the writer says about the event; it need not be what was hashed
+	Digest   []byte // what the register was extended with; nil if the entry extended no register
+	Data     []byte // the writer's description of the event; it need not be what was hashed
 
-	subject string // of an event that Boot computed
+	subject string // set only for events that this package computed
 }
 
 // Log is an event log.
 type Log struct {
 	Kind   Kind
 	Events []Event
-	// Unchecked says of events that were computed which ones no log of a machine has confirmed yet.
+	// Unchecked contains a warning for each group of computed events that no log of a real machine has confirmed yet.
 	Unchecked []string
-	// NoPhases says of a computed boot that its kernel offers no UEFI variables. systemd then measures none of the Phases.
+	// NoPhases is set in a computed log if the kernel offers no UEFI variables. systemd then measures none of the Phases.
 	NoPhases bool
 
-	locality byte // that started the TPM; the first value of PCR 0
+	locality byte // the locality that started the TPM, which determines the initial value of PCR 0
 }
 
-// Algorithms of the TPM specification, with the sizes of their digests.
+// Algorithm IDs of the TPM specification.
 const (
 	algSHA256 = 0x0B
 	algSHA384 = 0x0C
 )
 
 var (
-	specID   = []byte("Spec ID Event03\x00")
-	locality = []byte("StartupLocality\x00")
+	specID            = []byte("Spec ID Event03\x00")
+	localitySignature = []byte("StartupLocality\x00")
 )
 
-// reader takes little-endian fields off a log. After the first that is missing, bad is set and all are zero.
+// reader consumes little-endian fields from a log. Once a field is missing, it sets truncated and returns only zero
+// values.
 type reader struct {
-	rest []byte
-	bad  bool
+	rest      []byte
+	truncated bool
 }
 
 func (r *reader) take(n uint64) []byte {
-	if r.bad || n > uint64(len(r.rest)) {
-		r.bad = true
+	if r.truncated || n > uint64(len(r.rest)) {
+		r.truncated = true
 		return nil
 	}
 	b := r.rest[:n]
@@ -126,67 +127,92 @@ func (r *reader) u32() uint32 {
 	return 0
 }
 
-// ParseLog reads a log in the crypto-agile format of the TCG PC Client Platform Firmware Profile, as Linux has it in
-// /sys/kernel/security/tpm0/binary_bios_measurements for a TPM, and in /sys/firmware/acpi/tables/data/CCEL for a TDX guest. The unused rest of the
-// memory that firmware reserved may follow.
+// ParseLog parses a log in the crypto-agile format of the TCG PC Client Platform Firmware Profile. Linux provides it in
+// /sys/kernel/security/tpm0/binary_bios_measurements for a TPM, and in /sys/firmware/acpi/tables/data/CCEL for a TDX
+// guest. The events may be followed by the unused rest of the memory that the firmware reserved for the log.
 func ParseLog(raw []byte) (*Log, error) { return parseLog(raw, false) }
 
-// ParseNitroLog is like ParseLog, but reads the SHA-384 bank of a TPM. A log does not say whether it is of an EC2 instance.
+// ParseNitroLog is like ParseLog, but reads the SHA-384 bank of a TPM. The caller must choose, because a log does not
+// show whether it comes from an EC2 instance.
 func ParseNitroLog(raw []byte) (*Log, error) { return parseLog(raw, true) }
 
 func parseLog(raw []byte, nitro bool) (*Log, error) {
 	if len(raw) > MaxLog {
 		return nil, fmt.Errorf("%w: %d bytes, at most %d are read", ErrLogSize, len(raw), MaxLog)
 	}
-	if len(raw) == 0 || unused(raw) {
+	if len(raw) == 0 || isPadding(raw) {
 		return nil, fmt.Errorf("%w: it is empty. Some VMs have firmware that writes no log", ErrLogFormat)
 	}
-	// The first event has the layout of TPM 1.2, and says which digests the others have.
 	r := &reader{rest: raw}
-	register := r.u32()
-	kind, _, data := EventType(r.u32()), r.take(20), []byte(nil)
-	data = r.take(uint64(r.u32()))
-	switch {
-	case r.bad && bytes.Contains(raw[:min(len(raw), 32+len(specID))], specID):
-		return nil, fmt.Errorf("%w: it ends within its first event", ErrLogFormat)
-	case r.bad || (register >= uint32(PCR.registers()) && !bytes.HasPrefix(data, specID)):
-		return nil, fmt.Errorf("%w: it does not begin with an event", ErrLogFormat)
-	case kind != evNoAction || !bytes.HasPrefix(data, specID):
-		return nil, fmt.Errorf("%w: it does not begin with %q. Logs of TPM 1.2 have no digests that evidence could be compared with", ErrLogFormat, specID[:15])
-	}
-	sizes, err := digestSizes(data[len(specID):])
+	sizes, err := parseFirstEvent(r)
 	if err != nil {
 		return nil, err
 	}
-	l, alg, lacks := &Log{Kind: PCR}, uint16(algSHA256), "neither SHA-256 for PCRs nor SHA-384 for RTMRs"
+
+	l := &Log{Kind: PCR}
+	alg := uint16(algSHA256)
+	missing := "neither SHA-256 for PCRs nor SHA-384 for RTMRs"
 	if nitro {
-		l.Kind, alg, lacks = NitroPCR, algSHA384, "no SHA-384, which NitroTPM signs"
+		l.Kind = NitroPCR
+		alg = algSHA384
+		missing = "no SHA-384, which NitroTPM signs"
 	} else if _, ok := sizes[algSHA256]; !ok {
-		l.Kind, alg = RTMR, algSHA384
+		l.Kind = RTMR
+		alg = algSHA384
 	}
-	if size, ok := sizes[alg]; !ok || size != l.Kind.size() {
-		return nil, fmt.Errorf("%w: it has %s", ErrAlgorithm, lacks)
+	if size, ok := sizes[alg]; !ok || size != l.Kind.digestSize() {
+		return nil, fmt.Errorf("%w: it has %s", ErrAlgorithm, missing)
 	}
-	for number := 2; len(r.rest) > 0 && !unused(r.rest); number++ {
-		e, err := l.event(r, number, sizes, alg)
+
+	for number := 2; len(r.rest) > 0 && !isPadding(r.rest); number++ {
+		e, err := l.parseEvent(r, number, sizes, alg)
 		if err != nil {
 			return nil, err
 		}
-		if e.Type == evNoAction && e.Register == 0 && len(e.Data) == len(locality)+1 && bytes.HasPrefix(e.Data, locality) {
-			l.locality = e.Data[len(locality)]
+		hasLocality := len(e.Data) == len(localitySignature)+1 && bytes.HasPrefix(e.Data, localitySignature)
+		if e.Type == evNoAction && e.Register == 0 && hasLocality {
+			l.locality = e.Data[len(localitySignature)]
 		}
 		l.Events = append(l.Events, e)
 	}
 	return l, nil
 }
 
-// unused reports whether nothing but memory without events follows, which is all zeros or all ones. An event of zeros extends nothing.
-func unused(rest []byte) bool {
-	return (rest[0] == 0 && len(bytes.TrimLeft(rest, "\x00")) == 0) || (rest[0] == 0xFF && len(bytes.TrimLeft(rest, "\xFF")) == 0)
+// parseFirstEvent reads the first event of a log, which has the layout of TPM 1.2 and declares the digests of the other
+// events. It returns the digest size of each declared algorithm.
+func parseFirstEvent(r *reader) (map[uint16]int, error) {
+	const headerSize = 32 // of the four fields before the data
+	start := r.rest[:min(len(r.rest), headerSize+len(specID))]
+	register := r.u32()
+	eventType := EventType(r.u32())
+	r.take(20) // the SHA-1 digest
+	data := r.take(uint64(r.u32()))
+	switch {
+	case r.truncated && bytes.Contains(start, specID):
+		return nil, fmt.Errorf("%w: it ends within its first event", ErrLogFormat)
+	case r.truncated || (register >= uint32(PCR.registerCount()) && !bytes.HasPrefix(data, specID)):
+		return nil, fmt.Errorf("%w: it does not begin with an event", ErrLogFormat)
+	case eventType != evNoAction || !bytes.HasPrefix(data, specID):
+		return nil, fmt.Errorf("%w: it does not begin with %q. Logs of TPM 1.2 have no digests that evidence could be compared with",
+			ErrLogFormat, specID[:15])
+	}
+	return parseDigestSizes(data[len(specID):])
 }
 
-// digestSizes reads the algorithms of the first event, after its signature.
-func digestSizes(data []byte) (map[uint16]int, error) {
+// isPadding reports whether rest, which must not be empty, is unused log memory: all zeros or all ones. No measurement is
+// lost by that, because an event of zeros extends nothing.
+func isPadding(rest []byte) bool {
+	switch rest[0] {
+	case 0:
+		return len(bytes.TrimLeft(rest, "\x00")) == 0
+	case 0xFF:
+		return len(bytes.TrimLeft(rest, "\xFF")) == 0
+	}
+	return false
+}
+
+// parseDigestSizes returns the digest size of each algorithm, from the data that follow the first event's signature.
+func parseDigestSizes(data []byte) (map[uint16]int, error) {
 	r := &reader{rest: data}
 	r.take(8) // platform class, version of the specification, size of UINTN
 	n := r.u32()
@@ -198,14 +224,14 @@ func digestSizes(data []byte) (map[uint16]int, error) {
 		alg := r.u16()
 		sizes[alg] = int(r.u16())
 	}
-	if r.bad {
+	if r.truncated {
 		return nil, fmt.Errorf("%w: the first event is truncated", ErrLog)
 	}
 	return sizes, nil
 }
 
-// event reads one event after the first.
-func (l *Log) event(r *reader, number int, sizes map[uint16]int, alg uint16) (e Event, err error) {
+// parseEvent reads any event but the first. It keeps only the digest of the algorithm alg.
+func (l *Log) parseEvent(r *reader, number int, sizes map[uint16]int, alg uint16) (e Event, err error) {
 	fail := func(format string, args ...any) (Event, error) {
 		return Event{}, fmt.Errorf("%w: event %d: %s", ErrLog, number, fmt.Sprintf(format, args...))
 	}
@@ -218,45 +244,47 @@ func (l *Log) event(r *reader, number int, sizes map[uint16]int, alg uint16) (e 
 	for range n {
 		got := r.u16()
 		size, known := sizes[got]
-		if !known && !r.bad {
+		if !known && !r.truncated {
 			return fail("a digest of the undeclared algorithm %#x", got)
 		}
-		if digest := r.take(uint64(size)); got == alg {
+		digest := r.take(uint64(size))
+		if got == alg {
 			e.Digest = digest
 		}
 	}
 	e.Data = r.take(uint64(r.u32()))
-	if r.bad {
+	if r.truncated {
 		return fail("truncated")
 	}
+
 	if e.Type == evNoAction {
 		e.Digest = nil
-		e.Register = int(min(register, uint32(l.Kind.registers())))
+		e.Register = int(min(register, uint32(l.Kind.registerCount())))
 		return e, nil
 	}
 	if e.Digest == nil {
 		return fail("no digest for a %s", l.Kind)
 	}
-	if l.Kind == RTMR { // the log counts MRTD as 0
+	if l.Kind == RTMR { // the log numbers MRTD as 0, and the RTMRs from 1
 		if register == 0 {
 			return fail("it claims to extend MRTD, which firmware cannot")
 		}
 		register--
 	}
-	if register >= uint32(l.Kind.registers()) {
+	if register >= uint32(l.Kind.registerCount()) {
 		return fail("there is no %s %d", l.Kind, register)
 	}
 	e.Register = int(register)
 	return e, nil
 }
 
-// start is the value of a register before the first event.
-func (l *Log) start(register int) []byte {
-	value := make([]byte, l.Kind.size())
+// initialValue returns the value of a register before the first event.
+func (l *Log) initialValue(register int) []byte {
+	value := make([]byte, l.Kind.digestSize())
 	switch {
 	case l.Kind != RTMR && register == 0:
 		value[len(value)-1] = l.locality
-	case l.Kind != RTMR && register >= 17 && register <= 22: // of dynamic launch: ones until there is one
+	case l.Kind != RTMR && register >= 17 && register <= 22: // these PCRs are all ones until a dynamic launch
 		for i := range value {
 			value[i] = 0xFF
 		}
@@ -264,8 +292,8 @@ func (l *Log) start(register int) []byte {
 	return value
 }
 
-// of returns the events that extended a register.
-func (l *Log) of(register int) (events []Event) {
+// eventsOf returns the events that extended a register.
+func (l *Log) eventsOf(register int) (events []Event) {
 	for _, e := range l.Events {
 		if e.Digest != nil && e.Register == register {
 			events = append(events, e)
@@ -274,7 +302,7 @@ func (l *Log) of(register int) (events []Event) {
 	return events
 }
 
-// Replay returns the registers that the events lead to. A register without events is not there.
+// Replay returns the register values that the events produce. Registers without events are omitted.
 func (l *Log) Replay() map[int][]byte {
 	values := make(map[int][]byte)
 	for _, e := range l.Events {
@@ -282,7 +310,7 @@ func (l *Log) Replay() map[int][]byte {
 			continue
 		}
 		if values[e.Register] == nil {
-			values[e.Register] = l.start(e.Register)
+			values[e.Register] = l.initialValue(e.Register)
 		}
 		values[e.Register] = l.Kind.sum(values[e.Register], e.Digest)
 	}

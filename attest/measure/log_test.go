@@ -76,7 +76,7 @@ func TestExplainNamesTheEvent(t *testing.T) {
 	const pcr = 9
 	name := "ubuntu-1804-sev.bin"
 	want, good := recorded(t)[name], mustParse(t, readLog(t, name))
-	events := good.of(pcr)
+	events := good.eventsOf(pcr)
 	if len(events) < 4 {
 		t.Fatalf("%d events", len(events))
 	}
@@ -184,7 +184,7 @@ func FuzzParseLog(f *testing.F) {
 			return
 		}
 		for register, value := range l.Replay() {
-			if register < 0 || register >= l.Kind.registers() || len(value) != l.Kind.size() {
+			if register < 0 || register >= l.Kind.registerCount() || len(value) != l.Kind.digestSize() {
 				t.Fatalf("%s %d is %x", l.Kind, register, value)
 			}
 		}

@@ -59,11 +59,11 @@ func TestNitroEventsOfPCR4(t *testing.T) {
 			t.Fatal(err)
 		}
 		var got []string
-		for _, e := range l.of(4) {
+		for _, e := range l.eventsOf(4) {
 			got = append(got, e.Subject())
 		}
-		if !slices.Equal(got, c.want) || len(l.of(12)) != 0 {
-			t.Errorf("%s: %q, and %d events of PCR 12", name, got, len(l.of(12)))
+		if !slices.Equal(got, c.want) || len(l.eventsOf(12)) != 0 {
+			t.Errorf("%s: %q, and %d events of PCR 12", name, got, len(l.eventsOf(12)))
 		}
 	}
 }

@@ -15,7 +15,7 @@ import (
 // MaxImage is the size of the largest kernel, unified kernel image or initial file system in bytes.
 const MaxImage = 1 << 30
 
-// ErrImage says that a file is not an EFI program, or none that can be measured.
+// ErrImage means that a file is not an EFI program, or that the program cannot be measured.
 var ErrImage = errors.New("measure: not an EFI binary")
 
 // program is an EFI program: a PE file.
@@ -24,8 +24,10 @@ type program struct {
 	raw      []byte // nil unless the whole file is in memory
 	sections []*pe.Section
 
-	headers, checksum, certificate int // size of the headers; where the checksum and the entry for signatures are
-	signatures                     int // size of the signatures at the end
+	headersSize     int
+	checksumOffset  int
+	certEntryOffset int // of the data directory entry that locates the signatures
+	signaturesSize  int // the signatures are at the end of the file
 }
 
 // maxSmallSection bounds the sections that are read into memory, such as a command line or a key, in bytes.
@@ -38,10 +40,11 @@ func inMemory(raw []byte) *io.SectionReader {
 // parseProgram is openProgram for a file in memory.
 func parseProgram(raw []byte) (*program, error) {
 	p, err := openProgram(inMemory(raw))
-	if err == nil {
-		p.raw = raw
+	if err != nil {
+		return nil, err
 	}
-	return p, err
+	p.raw = raw
+	return p, nil
 }
 
 // openProgram reads the headers of a PE file.
@@ -50,63 +53,76 @@ func openProgram(in *io.SectionReader) (*program, error) {
 		return nil, fmt.Errorf("%w: %d bytes, at most %d are read", ErrImage, in.Size(), MaxImage)
 	}
 	file, err := pe.NewFile(in)
-	var start [4]byte
-	if err == nil {
-		_, err = in.ReadAt(start[:], 0x3C) // pe.NewFile has found the headers there
-	}
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrImage, err)
 	}
-	p, size := &program{file: in, sections: file.Sections}, int(in.Size())
-	optional := int(binary.LittleEndian.Uint32(start[:])) + 4 + binary.Size(pe.FileHeader{})
-	p.checksum = optional + 64
+	var peOffset [4]byte // the field of the DOS header through which pe.NewFile has found the PE signature
+	if _, err := in.ReadAt(peOffset[:], 0x3C); err != nil {
+		return nil, fmt.Errorf("%w: %w", ErrImage, err)
+	}
+
+	// The optional header follows the 4-byte signature and the file header.
+	optional := int(binary.LittleEndian.Uint32(peOffset[:])) + 4 + binary.Size(pe.FileHeader{})
+	p := &program{file: in, sections: file.Sections, checksumOffset: optional + 64}
+	var directoriesOffset int
 	var directories []pe.DataDirectory
 	switch h := file.OptionalHeader.(type) {
 	case *pe.OptionalHeader32:
-		p.headers, p.certificate, directories = int(h.SizeOfHeaders), optional+96, h.DataDirectory[:min(h.NumberOfRvaAndSizes, 16)]
+		p.headersSize = int(h.SizeOfHeaders)
+		directoriesOffset = optional + 96
+		directories = h.DataDirectory[:min(h.NumberOfRvaAndSizes, 16)]
 	case *pe.OptionalHeader64:
-		p.headers, p.certificate, directories = int(h.SizeOfHeaders), optional+112, h.DataDirectory[:min(h.NumberOfRvaAndSizes, 16)]
+		p.headersSize = int(h.SizeOfHeaders)
+		directoriesOffset = optional + 112
+		directories = h.DataDirectory[:min(h.NumberOfRvaAndSizes, 16)]
 	default:
 		return nil, fmt.Errorf("%w: it has no optional header", ErrImage)
 	}
-	p.certificate += pe.IMAGE_DIRECTORY_ENTRY_SECURITY * 8
+	p.certEntryOffset = directoriesOffset + pe.IMAGE_DIRECTORY_ENTRY_SECURITY*8
 	if len(directories) <= pe.IMAGE_DIRECTORY_ENTRY_SECURITY {
 		return nil, fmt.Errorf("%w: it has no certificate table entry", ErrImage)
 	}
-	p.signatures = int(directories[pe.IMAGE_DIRECTORY_ENTRY_SECURITY].Size)
-	if p.headers < p.certificate+8 || p.headers > size || p.signatures > size-p.headers {
+	p.signaturesSize = int(directories[pe.IMAGE_DIRECTORY_ENTRY_SECURITY].Size)
+
+	size := int(in.Size())
+	if p.headersSize < p.certEntryOffset+8 || p.headersSize > size || p.signaturesSize > size-p.headersSize {
 		return nil, fmt.Errorf("%w: its headers do not fit its size", ErrImage)
 	}
 	return p, nil
 }
 
-// digest is the Authenticode hash, which firmware measures: of all but the checksum, the signatures and where they are.
-func (p *program) digest(kind Kind) ([]byte, error) {
-	parts := []*io.SectionReader{p.part(0, p.checksum), p.part(p.checksum+4, p.certificate), p.part(p.certificate+8, p.headers)}
+// authenticodeDigest returns the Authenticode hash of the program, which is what firmware measures. It covers everything
+// except the checksum, the signatures, and the directory entry that locates the signatures.
+func (p *program) authenticodeDigest(kind Kind) ([]byte, error) {
+	parts := []*io.SectionReader{
+		p.byteRange(0, p.checksumOffset),
+		p.byteRange(p.checksumOffset+4, p.certEntryOffset),
+		p.byteRange(p.certEntryOffset+8, p.headersSize),
+	}
 	sections := slices.DeleteFunc(slices.Clone(p.sections), func(s *pe.Section) bool { return s.Size == 0 })
 	slices.SortStableFunc(sections, func(a, b *pe.Section) int { return cmp.Compare(a.Offset, b.Offset) })
-	end := p.headers
+	end := p.headersSize
 	for _, s := range sections {
 		if uint64(s.Offset)+uint64(s.Size) > uint64(p.file.Size()) || int(s.Offset) < end {
 			return nil, fmt.Errorf("%w: section %q is out of bounds, or overlaps another", ErrImage, s.Name)
 		}
 		end = int(s.Offset + s.Size)
-		parts = append(parts, p.part(int(s.Offset), end))
+		parts = append(parts, p.byteRange(int(s.Offset), end))
 	}
 	// What follows the sections is hashed too, up to the signatures.
-	if rest := int(p.file.Size()) - p.signatures; rest > end {
-		parts = append(parts, p.part(end, rest))
+	if rest := int(p.file.Size()) - p.signaturesSize; rest > end {
+		parts = append(parts, p.byteRange(end, rest))
 	}
 	return kind.sumParts(parts...)
 }
 
-func (p *program) part(start, end int) *io.SectionReader {
+func (p *program) byteRange(start, end int) *io.SectionReader {
 	return io.NewSectionReader(p.file, int64(start), int64(end-start))
 }
 
-// sumParts is sum for parts of files. Each is read from its start.
+// sumParts is like sum, but hashes parts of files. It reads each part from its start.
 func (k Kind) sumParts(parts ...*io.SectionReader) ([]byte, error) {
-	h := k.hash()
+	h := k.newHash()
 	for _, part := range parts {
 		if _, err := io.CopyN(h, io.NewSectionReader(part, 0, part.Size()), part.Size()); err != nil {
 			return nil, fmt.Errorf("measure: read the image: %w", err)
@@ -115,8 +131,8 @@ func (k Kind) sumParts(parts ...*io.SectionReader) ([]byte, error) {
 	return h.Sum(nil), nil
 }
 
-// section is openSection for a small section, which it reads.
-func (p *program) section(name string) ([]byte, error) {
+// readSection returns the contents of a small section, or nil if the program has no such section.
+func (p *program) readSection(name string) ([]byte, error) {
 	in, err := p.openSection(name)
 	if in == nil {
 		return nil, err
@@ -131,7 +147,8 @@ func (p *program) section(name string) ([]byte, error) {
 	return data, nil
 }
 
-// openSection returns the data of the one section with a name, as they are in memory; nil if there is none.
+// openSection returns a reader for the named section as it is loaded into memory, or nil if the section is missing or
+// empty. Several sections with that name are an error.
 func (p *program) openSection(name string) (*io.SectionReader, error) {
 	var found *pe.Section
 	for _, s := range p.sections {
@@ -146,16 +163,17 @@ func (p *program) openSection(name string) (*io.SectionReader, error) {
 	if found == nil || found.VirtualSize == 0 {
 		return nil, nil
 	}
-	start, size := uint64(found.Offset), uint64(found.VirtualSize)
+	start := uint64(found.Offset)
+	size := uint64(found.VirtualSize)
 	if size > uint64(found.Size) || start+size > uint64(p.file.Size()) {
 		return nil, fmt.Errorf("%w: section %s is larger than its data", ErrImage, name)
 	}
-	return p.part(int(start), int(start+size)), nil
+	return p.byteRange(int(start), int(start+size)), nil
 }
 
-// stubVersion is the version of the systemd-stub that a unified kernel image begins with; 0 for other programs.
+// stubVersion returns the version of systemd-stub in a unified kernel image, or 0 for other programs.
 func (p *program) stubVersion() (version int) {
-	magic, err := p.section(".sdmagic")
+	magic, err := p.readSection(".sdmagic")
 	if err != nil {
 		return 0
 	}

@@ -10,32 +10,35 @@ import (
 // Types of a section in the TDX metadata of the firmware.
 const (
 	tdxVariables = 1 // the configuration volume
-	tdxHandoff   = 2 // where the host describes the memory
+	tdxHandoff   = 2 // the TD HOB, in which the host describes the memory
 	tdxMemory    = 3
 )
 
-// MaxACPI is the size of the largest file with ACPI tables in bytes. QEMU makes 128 KiB or 2 MiB.
+// MaxACPI is the size of the largest file with ACPI tables in bytes. QEMU's files have 128 KiB or 2 MiB.
 const MaxACPI = 16 << 20
 
 // acpiSubject marks the events about ACPI files. EDK2 from 2025.05 on logs other settings of QEMU with the same type.
 const acpiSubject = "ACPI DATA"
 
-// Platform is what RTMR0 of a TDX guest under QEMU depends on.
+// Platform holds the inputs that determine RTMR0 of a TDX guest under QEMU.
 type Platform struct {
 	Firmware []byte
 	Memory   uint64 // of the machine, in bytes
-	// ACPI are the files of QEMU that the tables are made of: etc/table-loader, etc/acpi/rsdp and etc/acpi/tables. They may be nil.
+	// ACPI holds the files from which QEMU's ACPI tables are built: etc/table-loader, etc/acpi/rsdp and etc/acpi/tables. It
+	// may be nil.
 	ACPI [][]byte
-	// Log is of a boot on a machine of the same kind. Its firmware may be another one. Without ACPI files it must have the same memory, processors, devices,
-	// and version and options of QEMU.
+	// Log is the event log of a machine of the same kind, which may have run a different firmware. If ACPI is nil, that
+	// machine must have had the same memory, processors and devices, and the same version and options of QEMU.
 	Log *Log
-	// OldFirmware is as in Boot. The firmware of the log must be as old.
+	// OldFirmware is as in Boot. It must also be true of the firmware that wrote Log.
 	OldFirmware bool
 }
 
-// RTMR0 returns the events of RTMR0. What the host says about the memory, and the configuration volume, follow from firmware and memory. So do the keys
-// of Secure Boot, if the firmware has none. The others are taken from the log: boot variables, ACPI tables without their files, and whatever newer firmware
-// adds.
+// RTMR0 returns the expected events of RTMR0. It computes the host's memory map and the configuration volume from Firmware
+// and Memory. It also computes the events for the Secure Boot keys, if the firmware contains no keys.
+//
+// It copies all other events from p.Log, and also returns these as taken: the boot variables, the ACPI tables unless
+// their files are given, and anything that newer firmware adds.
 func (p *Platform) RTMR0() (l *Log, taken []Event, err error) {
 	if p.Log == nil || p.Log.Kind != RTMR {
 		return nil, nil, fmt.Errorf("%w: RTMR0 needs the log of a TDX guest", ErrAlgorithm)
@@ -44,33 +47,26 @@ func (p *Platform) RTMR0() (l *Log, taken []Event, err error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	sections, err := f.metadata(guidTDX, "TDVF", 32)
+	sections, err := f.metadataSections(guidTDX, "TDVF", 32)
 	if err != nil {
 		return nil, nil, err
 	}
-	memory, err := handoff(sections, p.Memory)
+	memory, err := handoffList(sections, p.Memory)
 	if err != nil {
 		return nil, nil, err
 	}
-	volume, err := f.variables(sections)
+	volume, err := f.configurationVolume(sections)
 	if err != nil {
 		return nil, nil, err
 	}
-	events := p.Log.of(0)
-	if len(events) < 3 || events[0].Type != evHandoffTables2 || events[1].Type != evBlob2 {
-		return nil, nil, fmt.Errorf("%w: RTMR0 of the log does not begin with memory and configuration volume", ErrLog)
+	events := p.Log.eventsOf(0)
+	if err := p.checkLoggedEvents(events); err != nil {
+		return nil, nil, err
 	}
-	separators := 0
-	for _, e := range events {
-		if e.Type == evSeparator {
-			separators++
-		}
-	}
-	if (separators > 1) != p.OldFirmware {
-		return nil, nil, fmt.Errorf("%w: the log has %d separator events in RTMR0. EDK2 writes two up to 2024.08 and one in later versions, and the log must match the firmware", ErrLog, separators)
-	}
+
 	l = &Log{Kind: RTMR}
-	variables, tables := noKeys(volume), p.ACPI
+	variables := emptySecureBootKeys(volume)
+	tables := p.ACPI
 	for i, e := range events {
 		var data []byte
 		switch {
@@ -81,9 +77,11 @@ func (p *Platform) RTMR0() (l *Log, taken []Event, err error) {
 		case e.Type == evVariableConfig && variables[e.Subject()] != nil:
 			data = variables[e.Subject()]
 		case e.Type == evPlatformConfig && e.Subject() == acpiSubject && len(tables) > 0:
-			data, tables = tables[0], tables[1:]
+			data = tables[0]
+			tables = tables[1:]
 		default:
-			taken, l.Events = append(taken, e), append(l.Events, e)
+			taken = append(taken, e)
+			l.Events = append(l.Events, e)
 			continue
 		}
 		l.Events = append(l.Events, Event{Number: e.Number, Type: e.Type, Digest: RTMR.sum(data), subject: e.Subject()})
@@ -97,39 +95,66 @@ func (p *Platform) RTMR0() (l *Log, taken []Event, err error) {
 	return l, taken, nil
 }
 
-// Owners of the keys of Secure Boot (UEFI 2.10, sections 3.3 and 32.6.1).
+// checkLoggedEvents checks that the RTMR0 events of p.Log begin as expected, and agree with p.OldFirmware.
+func (p *Platform) checkLoggedEvents(events []Event) error {
+	if len(events) < 3 || events[0].Type != evHandoffTables2 || events[1].Type != evBlob2 {
+		return fmt.Errorf("%w: RTMR0 of the log does not begin with memory and configuration volume", ErrLog)
+	}
+	separators := 0
+	for _, e := range events {
+		if e.Type == evSeparator {
+			separators++
+		}
+	}
+	logIsOld := separators > 1
+	if logIsOld != p.OldFirmware {
+		return fmt.Errorf("%w: the log has %d separator events in RTMR0. EDK2 writes two up to 2024.08 and one in later versions, and the log must match the firmware",
+			ErrLog, separators)
+	}
+	return nil
+}
+
+// Vendor GUIDs of the variables that hold the Secure Boot keys (UEFI 2.10, sections 3.3 and 32.6.1).
 var (
-	guidGlobal   = id(0x8be4df61, 0x93ca, 0x11d2, 0xaa0d, 0x00e098032b8c)
-	guidSecurity = id(0xd719b2cb, 0x3d3a, 0x4596, 0xa3bc, 0xdad00e67656f)
+	guidGlobal   = newGUID(0x8be4df61, 0x93ca, 0x11d2, 0xaa0d, 0x00e098032b8c)
+	guidSecurity = newGUID(0xd719b2cb, 0x3d3a, 0x4596, 0xa3bc, 0xdad00e67656f)
 )
 
-// noKeys is what the firmware measures of the keys of Secure Boot if the configuration volume has no variable at all, by the subject of the event. It is
-// nil if there is a variable.
-func noKeys(volume []byte) map[string][]byte {
-	const headers = 100 // of the volume and of the variables in it; free space is 0xFF
+// emptySecureBootKeys returns the data that the firmware measures for each Secure Boot key variable if the configuration
+// volume contains no variable at all. The map's keys are the subjects of the events. It returns nil if the volume
+// contains a variable.
+func emptySecureBootKeys(volume []byte) map[string][]byte {
+	const headers = 100 // size of the headers of the volume and of its variable store; free space is 0xFF
 	if len(volume) < headers+2 || volume[headers] != 0xFF || volume[headers+1] != 0xFF {
 		return nil
 	}
 	events := make(map[string][]byte)
-	for _, v := range []struct {
+	keyVariables := []struct {
 		owner guid
 		name  string
-	}{{guidGlobal, "PK"}, {guidGlobal, "KEK"}, {guidSecurity, "db"}, {guidSecurity, "dbx"}} {
+	}{
+		{guidGlobal, "PK"},
+		{guidGlobal, "KEK"},
+		{guidSecurity, "db"},
+		{guidSecurity, "dbx"},
+	}
+	for _, v := range keyVariables {
 		data := binary.LittleEndian.AppendUint64(slices.Clone(v.owner[:]), uint64(len(v.name)))
-		data = binary.LittleEndian.AppendUint64(data, 0) // no data
+		data = binary.LittleEndian.AppendUint64(data, 0) // the length of the value
 		name := utf16Bytes(v.name)
-		events["variable "+v.name] = append(data, name[:len(name)-2]...)
+		events["variable "+v.name] = append(data, name[:len(name)-2]...) // without the terminating zero
 	}
 	return events
 }
 
-// variables is the configuration volume of the firmware.
-func (f *firmware) variables(sections [][]byte) ([]byte, error) {
+// configurationVolume returns the part of the firmware that holds the UEFI variables.
+func (f *firmware) configurationVolume(sections [][]byte) ([]byte, error) {
 	for _, s := range sections {
 		if binary.LittleEndian.Uint32(s[24:]) != tdxVariables {
 			continue
 		}
-		start, size := uint64(binary.LittleEndian.Uint32(s)), uint64(binary.LittleEndian.Uint32(s[4:]))
+		start := uint64(binary.LittleEndian.Uint32(s))
+		size := uint64(binary.LittleEndian.Uint32(s[4:]))
 		if start+size > uint64(len(f.raw)) {
 			return nil, fmt.Errorf("%w: its configuration volume is out of bounds", ErrFirmware)
 		}
@@ -138,35 +163,48 @@ func (f *firmware) variables(sections [][]byte) ([]byte, error) {
 	return nil, fmt.Errorf("%w: it has no configuration volume", ErrUnsupported)
 }
 
-// handoff is the list in which QEMU tells the firmware what memory there is (hw/i386/tdvf-hob.c), without the entry that ends it. The layout is that
-// of the UEFI Platform Initialization Specification, volume 3.
-func handoff(sections [][]byte, memory uint64) ([]byte, error) {
-	const (
-		headerSize, entrySize, endSize = 56, 48, 8
-		accepted, unaccepted           = 0, 7
-		highest                        = 1 << 46 // more than any machine has
-	)
-	type part struct{ start, end uint64 }
-	var used []part
-	var list uint64 // where it is
+// memoryRange is a range of guest physical addresses. It does not include end.
+type memoryRange struct{ start, end uint64 }
+
+// acceptedRanges returns the memory that the host adds before the TD starts, sorted by address, and the address of the
+// TD HOB within it.
+func acceptedRanges(sections [][]byte) (ranges []memoryRange, listAddress uint64, err error) {
 	for _, s := range sections {
 		kind := binary.LittleEndian.Uint32(s[24:])
 		if kind != tdxHandoff && kind != tdxMemory {
 			continue
 		}
-		start, size := binary.LittleEndian.Uint64(s[8:]), binary.LittleEndian.Uint64(s[16:])
+		start := binary.LittleEndian.Uint64(s[8:])
+		size := binary.LittleEndian.Uint64(s[16:])
 		if start > fourGiB || size > maxMeasured {
-			return nil, fmt.Errorf("%w: a section of %d bytes at %#x", ErrFirmware, size, start)
+			return nil, 0, fmt.Errorf("%w: a section of %d bytes at %#x", ErrFirmware, size, start)
 		}
-		used = append(used, part{start, start + size})
+		ranges = append(ranges, memoryRange{start, start + size})
 		if kind == tdxHandoff {
-			list = start
+			listAddress = start
 		}
 	}
-	if list == 0 {
-		return nil, fmt.Errorf("%w: it has no section for the host's memory map (TD HOB)", ErrUnsupported)
+	if listAddress == 0 {
+		return nil, 0, fmt.Errorf("%w: it has no section for the host's memory map (TD HOB)", ErrUnsupported)
 	}
-	slices.SortFunc(used, func(a, b part) int { return cmp.Compare(a.start, b.start) })
+	slices.SortFunc(ranges, func(a, b memoryRange) int { return cmp.Compare(a.start, b.start) })
+	return ranges, listAddress, nil
+}
+
+// handoffList returns the list of hand-off blocks (TD HOB) in which QEMU describes the memory to the firmware
+// (hw/i386/tdvf-hob.c), without the entry that ends the list. The layout is that of the UEFI Platform Initialization
+// Specification, volume 3.
+func handoffList(sections [][]byte, memory uint64) ([]byte, error) {
+	const (
+		headerSize, entrySize, endSize = 56, 48, 8
+		accepted, unaccepted           = 0, 7    // resource types
+		maxMemory                      = 1 << 46 // more than any machine has
+	)
+	used, listAddress, err := acceptedRanges(sections)
+	if err != nil {
+		return nil, err
+	}
+
 	var entries []byte
 	add := func(kind uint32, start, end uint64) {
 		if start == end {
@@ -191,20 +229,21 @@ func handoff(sections [][]byte, memory uint64) ([]byte, error) {
 		add(accepted, u.start, u.end)
 		at = u.end
 	}
-	if memory > highest {
+	if memory > maxMemory {
 		return nil, fmt.Errorf("%w: %d bytes of memory", ErrBoot, memory)
 	}
 	add(unaccepted, at, low)
 	add(unaccepted, fourGiB, fourGiB+memory-low)
+
 	header := make([]byte, headerSize)
 	binary.LittleEndian.PutUint16(header, 1) // EFI_HOB_TYPE_HANDOFF
 	binary.LittleEndian.PutUint16(header[2:], headerSize)
-	binary.LittleEndian.PutUint32(header[8:], 9) // version
-	binary.LittleEndian.PutUint64(header[48:], list+headerSize+uint64(len(entries))+endSize)
+	binary.LittleEndian.PutUint32(header[8:], 9)                                                    // version
+	binary.LittleEndian.PutUint64(header[48:], listAddress+headerSize+uint64(len(entries))+endSize) // where the list ends
 	return append(header, entries...), nil
 }
 
-// lowMemory is how much of the memory a q35 machine has below 4 GiB.
+// lowMemory returns how much of its memory a QEMU q35 machine maps below 4 GiB.
 func lowMemory(memory uint64) uint64 {
 	if memory >= 0xB0000000 {
 		return 0x80000000

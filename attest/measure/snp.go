@@ -12,7 +12,8 @@ import (
 	"strings"
 )
 
-// Hypervisor is what starts an SEV-SNP guest. Each leaves other values in the processors' registers, which are measured.
+// Hypervisor identifies the software that launches an SEV-SNP guest. The initial values of the processors' registers are
+// measured, and differ between hypervisors.
 type Hypervisor string
 
 // The hypervisors whose values are known.
@@ -22,18 +23,18 @@ const (
 	GCE  Hypervisor = "gce"  // Google's
 )
 
-// MaxCPUs is the most virtual processors that a guest may have.
+// MaxCPUs is the largest number of virtual processors that a guest may have.
 const MaxCPUs = 4096
 
-// SNPGuest is what the launch measurement of an SEV-SNP guest depends on.
+// SNPGuest holds the inputs that determine the launch measurement of an SEV-SNP guest.
 type SNPGuest struct {
 	Firmware   []byte // OVMF with SEV metadata
 	Hypervisor Hypervisor
 	CPUs       int
-	CPU        string // model, as QEMU names it: see CPUs. Only QEMU measures it
+	CPU        string // one of the models from CPUs; it affects the measurement only under QEMU
 	Features   uint64 // SEV_FEATURES of the guest; 1 is SEV-SNP alone. KVM adds 0x20, debug swap, in some versions
 
-	// Hashes says that QEMU adds the hashes of kernel, initial file system and command line (kernel-hashes=on).
+	// Hashes indicates that QEMU adds the hashes of kernel, initial file system and command line (kernel-hashes=on).
 	Hashes         bool
 	Kernel, Initrd []byte
 	KernelFile     *io.SectionReader // as in Boot
@@ -41,16 +42,22 @@ type SNPGuest struct {
 	Cmdline        string
 }
 
-// signatures are family, model and stepping of the processors that QEMU knows, as CPUID leaf 1 has them in EAX.
-var signatures = map[string]uint32{
-	"EPYC": 0x800F12, "EPYC-IBPB": 0x800F12, "EPYC-Rome": 0x830F10, "EPYC-Milan": 0xA00F11, "EPYC-Genoa": 0xA10F10, "EPYC-Turin": 0xB00F00,
+// cpuSignatures maps QEMU's processor names to their family, model and stepping, as CPUID leaf 1 returns them in EAX.
+var cpuSignatures = map[string]uint32{
+	"EPYC":       0x800F12,
+	"EPYC-IBPB":  0x800F12,
+	"EPYC-Rome":  0x830F10,
+	"EPYC-Milan": 0xA00F11,
+	"EPYC-Genoa": 0xA10F10,
+	"EPYC-Turin": 0xB00F00,
 }
 
-// CPUs are the names of the processors that QEMU knows. Versions of one, such as EPYC-v4, have the same measurement.
-func CPUs() []string { return slices.Sorted(maps.Keys(signatures)) }
+// CPUs returns QEMU's names for the supported processor models. All versions of a model, such as EPYC-v4, have the same
+// measurement.
+func CPUs() []string { return slices.Sorted(maps.Keys(cpuSignatures)) }
 
-// launch is a launch measurement in progress.
-type launch [sha512.Size384]byte
+// launchDigest is a launch measurement in progress.
+type launchDigest [sha512.Size384]byte
 
 // Types of pages in the PAGE_INFO structure (AMD 56860, SNP_LAUNCH_UPDATE).
 const (
@@ -62,8 +69,9 @@ const (
 	pageCPUID      = 6
 )
 
-// add extends the measurement by one page: PAGE_INFO has the measurement so far, the hash of the contents, and where the page is.
-func (l *launch) add(kind byte, address uint64, contents []byte) {
+// addPage extends the measurement by one page. It hashes a PAGE_INFO structure, which contains the measurement so far, the
+// hash of the page's contents, and the page's type and address.
+func (l *launchDigest) addPage(kind byte, address uint64, contents []byte) {
 	info := make([]byte, 0x70)
 	copy(info, l[:])
 	if contents != nil {
@@ -76,6 +84,13 @@ func (l *launch) add(kind byte, address uint64, contents []byte) {
 	*l = sha512.Sum384(info)
 }
 
+// addEmptyPages extends the measurement by size bytes of pages whose contents are not hashed.
+func (l *launchDigest) addEmptyPages(kind byte, address, size uint64) {
+	for at := uint64(0); at < size; at += pageSize {
+		l.addPage(kind, address+at, nil)
+	}
+}
+
 // Types of sections in the SEV metadata of the firmware (OvmfPkg/ResetVector/X64/OvmfSevMetadata.asm).
 const (
 	sevMemory  = 1
@@ -85,10 +100,14 @@ const (
 	sevHashes  = 0x10
 )
 
-// maxMeasured is how much memory the sections of firmware may have together in bytes. Real ones have less than 1 MiB beside the firmware itself.
+// maxMeasured limits the total size of a firmware's sections, in bytes. Real firmware declares less than 1 MiB in addition
+// to its own image.
 const maxMeasured = 256 << 20
 
-// Measurement is MEASUREMENT of the guest's attestation reports.
+// resetVector is the address at which the first processor starts.
+const resetVector = 0xFFFFFFF0
+
+// Measurement returns the expected value of MEASUREMENT in the guest's attestation reports.
 func (g *SNPGuest) Measurement() ([]byte, error) {
 	f, err := parseFirmware(g.Firmware)
 	if err != nil {
@@ -97,39 +116,41 @@ func (g *SNPGuest) Measurement() ([]byte, error) {
 	if g.CPUs < 1 || g.CPUs > MaxCPUs {
 		return nil, fmt.Errorf("%w: %d processors", ErrBoot, g.CPUs)
 	}
-	var l launch
+
+	var l launchDigest
 	start := fourGiB - uint64(len(f.raw))
 	for at := 0; at < len(f.raw); at += pageSize {
-		l.add(pageNormal, start+uint64(at), f.raw[at:at+pageSize])
+		l.addPage(pageNormal, start+uint64(at), f.raw[at:at+pageSize])
 	}
-	if err := g.sections(&l, f); err != nil {
+	if err := g.addSections(&l, f); err != nil {
 		return nil, err
 	}
-	reset, ok := f.number(guidReset)
+
+	reset, ok := f.tableUint32(guidReset)
 	if !ok && g.CPUs > 1 {
 		return nil, fmt.Errorf("%w: it has no reset vector for additional processors", ErrUnsupported)
 	}
-	first, err := g.processor(0xFFFFFFF0)
+	first, err := g.initialVMSA(resetVector)
 	if err != nil {
 		return nil, err
 	}
 	const vmsaAddress = 0xFFFFFFFFF000
-	l.add(pageVMSA, vmsaAddress, first)
+	l.addPage(pageVMSA, vmsaAddress, first)
 	if g.CPUs > 1 {
-		others, err := g.processor(reset)
+		others, err := g.initialVMSA(reset)
 		if err != nil {
 			return nil, err
 		}
 		for range g.CPUs - 1 {
-			l.add(pageVMSA, vmsaAddress, others)
+			l.addPage(pageVMSA, vmsaAddress, others)
 		}
 	}
 	return l[:], nil
 }
 
-// sections adds the pages that the firmware asks for beside itself.
-func (g *SNPGuest) sections(l *launch, f *firmware) error {
-	sections, err := f.metadata(guidSEV, "ASEV", 12)
+// addSections measures the pages that the firmware's SEV metadata declares in addition to the firmware image.
+func (g *SNPGuest) addSections(l *launchDigest, f *firmware) error {
+	sections, err := f.metadataSections(guidSEV, "ASEV", 12)
 	if err != nil {
 		return err
 	}
@@ -137,52 +158,52 @@ func (g *SNPGuest) sections(l *launch, f *firmware) error {
 	var total uint64
 	var cpuid []uint64
 	for _, s := range sections {
-		address, size, kind := uint64(binary.LittleEndian.Uint32(s)), uint64(binary.LittleEndian.Uint32(s[4:])), binary.LittleEndian.Uint32(s[8:])
-		if total += size; size%pageSize != 0 || total > maxMeasured {
+		address := uint64(binary.LittleEndian.Uint32(s))
+		size := uint64(binary.LittleEndian.Uint32(s[4:]))
+		kind := binary.LittleEndian.Uint32(s[8:])
+		total += size
+		if size%pageSize != 0 || total > maxMeasured {
 			return fmt.Errorf("%w: a section of %d bytes", ErrFirmware, size)
 		}
-		pages := func(page byte) {
-			for at := uint64(0); at < size; at += pageSize {
-				l.add(page, address+at, nil)
-			}
-		}
+
 		switch kind {
 		case sevMemory:
 			if g.Hypervisor == GCE {
-				pages(pageUnmeasured)
+				l.addEmptyPages(pageUnmeasured, address, size)
 			} else {
-				pages(pageZero)
+				l.addEmptyPages(pageZero, address, size)
 			}
 		case sevSecrets:
-			l.add(pageSecrets, address, nil)
+			l.addPage(pageSecrets, address, nil)
 		case sevCPUID:
-			if g.Hypervisor == EC2 { // after all others
+			if g.Hypervisor == EC2 { // EC2 adds the CPUID pages after all others
 				cpuid = append(cpuid, address)
 			} else {
-				l.add(pageCPUID, address, nil)
+				l.addPage(pageCPUID, address, nil)
 			}
 		case sevSVSM:
-			pages(pageZero)
+			l.addEmptyPages(pageZero, address, size)
 		case sevHashes:
 			if !g.Hashes {
-				pages(pageZero)
+				l.addEmptyPages(pageZero, address, size)
 				break
 			}
-			if hashes == nil { // the reader can be read only once
-				if hashes, err = g.hashes(f); err != nil {
+			if hashes == nil { // InitrdReader can be read only once
+				hashes, err = g.kernelHashesPage(f)
+				if err != nil {
 					return err
 				}
 			}
 			if size != pageSize {
 				return fmt.Errorf("%w: %d bytes for the hashes of the kernel", ErrFirmware, size)
 			}
-			l.add(pageNormal, address, hashes)
+			l.addPage(pageNormal, address, hashes)
 		default:
 			return fmt.Errorf("%w: a section of the unknown type %d", ErrFirmware, kind)
 		}
 	}
 	for _, address := range cpuid {
-		l.add(pageCPUID, address, nil)
+		l.addPage(pageCPUID, address, nil)
 	}
 	if g.Hashes && hashes == nil {
 		return fmt.Errorf("%w: it has no section for kernel hashes, so any kernel could run under this measurement. Use the build for AMD SEV (EDK2's AmdSevX64)", ErrUnsupported)
@@ -190,9 +211,9 @@ func (g *SNPGuest) sections(l *launch, f *firmware) error {
 	return nil
 }
 
-// hashes is the page in which QEMU puts the hashes of what it boots.
-func (g *SNPGuest) hashes(f *firmware) ([]byte, error) {
-	at, ok := f.number(guidHashes)
+// kernelHashesPage returns the page into which QEMU writes the hashes of command line, initial file system and kernel.
+func (g *SNPGuest) kernelHashesPage(f *firmware) ([]byte, error) {
+	at, ok := f.tableUint32(guidHashes)
 	if !ok {
 		return nil, fmt.Errorf("%w: it has no address for the kernel hashes", ErrUnsupported)
 	}
@@ -207,41 +228,61 @@ func (g *SNPGuest) hashes(f *firmware) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	const entrySize = 16 + 2 + sha256.Size
-	table := append(kernelHashes.table[:], binary.LittleEndian.AppendUint16(nil, 18+3*entrySize)...)
-	for _, part := range []struct {
+
+	// The table and each of its entries begin with a GUID and a 2-byte length.
+	const headerSize = 16 + 2
+	const entrySize = headerSize + sha256.Size
+	entries := []struct {
 		name guid
 		sum  []byte
-	}{{kernelHashes.cmdline, PCR.sum([]byte(g.Cmdline + "\x00"))}, {kernelHashes.initrd, initrd.digest}, {kernelHashes.kernel, kernel}} {
+	}{
+		{kernelHashes.cmdline, PCR.sum([]byte(g.Cmdline + "\x00"))},
+		{kernelHashes.initrd, initrd.digest},
+		{kernelHashes.kernel, kernel},
+	}
+	table := slices.Clone(kernelHashes.table[:])
+	table = binary.LittleEndian.AppendUint16(table, headerSize+3*entrySize)
+	for _, part := range entries {
 		table = append(table, part.name[:]...)
 		table = binary.LittleEndian.AppendUint16(table, entrySize)
 		table = append(table, part.sum...)
 	}
+
 	page := make([]byte, pageSize)
-	if offset := at % pageSize; int(offset)+len(table) > len(page) || copy(page[offset:], table) == 0 {
+	offset := int(at % pageSize)
+	if offset+len(table) > len(page) {
 		return nil, fmt.Errorf("%w: the hashes of the kernel do not fit into their page", ErrFirmware)
 	}
+	copy(page[offset:], table)
 	return page, nil
 }
 
-// processor is the VMSA of a virtual processor that starts at an address: its registers (AMD APM, volume 2, table B-4).
-func (g *SNPGuest) processor(start uint32) ([]byte, error) {
+// initialVMSA returns the VMSA page, which holds the registers, of a virtual processor that begins to execute at the
+// address start (AMD APM, volume 2, table B-4).
+func (g *SNPGuest) initialVMSA(start uint32) ([]byte, error) {
+	// These values differ between hypervisors.
 	var (
-		code, stack, task = uint16(0x9B), uint16(0x93), uint16(0x8B)
-		pat               = uint64(0x0007040600070406)
-		rdx               = uint64(0x600)
-		mxcsr, fcw        = uint32(0), uint16(0)
+		code  = uint16(0x9B) // attributes of CS
+		stack = uint16(0x93) // attributes of SS
+		task  = uint16(0x8B) // attributes of TR
+		pat   = uint64(0x0007040600070406)
+		rdx   = uint64(0x600)
+		mxcsr uint32
+		fcw   uint16 // the x87 control word
 	)
 	switch g.Hypervisor {
 	case QEMU:
-		signature, ok := signatures[model(g.CPU)]
+		signature, ok := cpuSignatures[trimCPUVersion(g.CPU)]
 		if !ok {
 			return nil, fmt.Errorf("%w: unknown processor %q; use one of %v", ErrBoot, g.CPU, CPUs())
 		}
-		rdx, mxcsr, fcw = uint64(signature), 0x1F80, 0x37F
+		rdx = uint64(signature)
+		mxcsr = 0x1F80
+		fcw = 0x37F
 	case EC2:
-		stack, task = 0x92, 0x83
-		if start == 0xFFFFFFF0 {
+		stack = 0x92
+		task = 0x83
+		if start == resetVector {
 			code = 0x9A
 		}
 	case GCE:
@@ -249,6 +290,7 @@ func (g *SNPGuest) processor(start uint32) ([]byte, error) {
 	default:
 		return nil, fmt.Errorf("%w: unknown hypervisor %q", ErrBoot, g.Hypervisor)
 	}
+
 	page := make([]byte, pageSize)
 	segment := func(at int, selector, attributes uint16, base uint64) {
 		binary.LittleEndian.PutUint16(page[at:], selector)
@@ -266,7 +308,8 @@ func (g *SNPGuest) processor(start uint32) ([]byte, error) {
 	segment(0x70, 0, 0x82, 0)                             // LDTR
 	segment(0x80, 0, 0, 0)                                // IDTR
 	segment(0x90, 0, task, 0)                             // TR
-	for at, value := range map[int]uint64{
+
+	registers := map[int]uint64{
 		0x0D0: 0x1000,                 // EFER: SVME
 		0x148: 0x40,                   // CR4: MCE
 		0x158: 0x10,                   // CR0
@@ -278,7 +321,8 @@ func (g *SNPGuest) processor(start uint32) ([]byte, error) {
 		0x310: rdx,
 		0x3B0: g.Features,
 		0x3E8: 1, // XCR0
-	} {
+	}
+	for at, value := range registers {
 		binary.LittleEndian.PutUint64(page[at:], value)
 	}
 	binary.LittleEndian.PutUint32(page[0x408:], mxcsr)
@@ -286,8 +330,8 @@ func (g *SNPGuest) processor(start uint32) ([]byte, error) {
 	return page, nil
 }
 
-// model is the name of a processor without the version that QEMU may add.
-func model(name string) string {
+// trimCPUVersion removes a version suffix such as "-v4" from the name of a processor model.
+func trimCPUVersion(name string) string {
 	if before, version, ok := strings.Cut(name, "-v"); ok && version != "" && strings.Trim(version, "0123456789") == "" {
 		return before
 	}

@@ -4,79 +4,94 @@ import (
 	"crypto/sha512"
 	"encoding/binary"
 	"fmt"
+	"hash"
 )
 
 // Attributes of a section in the TDX metadata of the firmware (OvmfPkg/ResetVector/X64/IntelTdxMetadata.asm).
 const (
-	tdxMeasured = 1 // its contents go into MRTD
-	tdxLater    = 2 // its pages are added once the TD runs
+	tdxMeasured   = 1 // its contents go into MRTD
+	tdxAddedLater = 2 // its pages are added once the TD runs
 )
 
-// MRTD is the measurement of a TD that starts with a firmware: of its pages in the order in which the host adds them (Intel TDX Module Base
-// Architecture Specification, TDH.MEM.PAGE.ADD and TDH.MR.EXTEND).
+// MRTD returns the measurement of a TD that starts with the given firmware. It covers the firmware's pages in the order in
+// which the host adds them (Intel TDX Module Base Architecture Specification, TDH.MEM.PAGE.ADD and TDH.MR.EXTEND).
 //
-// Linux adds and measures page after page. With sections it is as under hosts with Intel's patches from before TDX was in Linux, which add all
-// pages of a section first.
+// Linux adds and measures one page at a time. If sections is true, MRTD instead models a host with Intel's patches from
+// before Linux supported TDX. Such a host adds all pages of a section before it measures them.
 func MRTD(firmware []byte, sections bool) ([]byte, error) {
 	f, err := parseFirmware(firmware)
 	if err != nil {
 		return nil, err
 	}
-	metadata, err := f.metadata(guidTDX, "TDVF", 32)
+	metadata, err := f.metadataSections(guidTDX, "TDVF", 32)
 	if err != nil {
 		return nil, err
 	}
+
 	h := sha512.New384()
-	extend := func(operation string, address uint64) {
-		var b [128]byte
-		copy(b[:], operation)
-		binary.LittleEndian.PutUint64(b[16:], address)
-		h.Write(b[:])
-	}
-	total, measured := uint64(0), false
+	var total uint64
+	measuredAny := false
 	for _, s := range metadata {
-		offset, length := uint64(binary.LittleEndian.Uint32(s)), uint64(binary.LittleEndian.Uint32(s[4:]))
-		address, size := binary.LittleEndian.Uint64(s[8:]), binary.LittleEndian.Uint64(s[16:])
+		offset := uint64(binary.LittleEndian.Uint32(s))     // of the contents in the file
+		length := uint64(binary.LittleEndian.Uint32(s[4:])) // of the contents in the file
+		address := binary.LittleEndian.Uint64(s[8:])
+		size := binary.LittleEndian.Uint64(s[16:]) // in memory
 		attributes := binary.LittleEndian.Uint32(s[28:])
-		if size > maxMeasured || address%pageSize != 0 || size%pageSize != 0 || length > size || offset+length > uint64(len(f.raw)) {
+		pageAligned := address%pageSize == 0 && size%pageSize == 0
+		contentsFit := length <= size && offset+length <= uint64(len(f.raw))
+		if size > maxMeasured || !pageAligned || !contentsFit {
 			return nil, fmt.Errorf("%w: a section of %d bytes at %#x", ErrFirmware, size, address)
 		}
-		if total += size; total > maxMeasured {
+		total += size
+		if total > maxMeasured {
 			return nil, fmt.Errorf("%w: its sections have more than %d bytes", ErrFirmware, maxMeasured)
 		}
-		if attributes&^(tdxMeasured|tdxLater) != 0 || attributes == tdxMeasured|tdxLater {
+		if attributes&^(tdxMeasured|tdxAddedLater) != 0 || attributes == tdxMeasured|tdxAddedLater {
 			return nil, fmt.Errorf("%w: a section with the attributes %#x", ErrFirmware, attributes)
 		}
-		if attributes&tdxLater != 0 {
+		if attributes&tdxAddedLater != 0 {
 			continue
 		}
-		contents := func(page uint64) {
-			if attributes&tdxMeasured == 0 {
-				return
-			}
-			measured = true
-			const chunk = 256
-			for at := page; at < page+pageSize; at += chunk {
-				extend("MR.EXTEND", address+at)
-				var data [chunk]byte // zeros behind the contents
-				if at < length {
-					copy(data[:], f.raw[offset+at:offset+length])
-				}
-				h.Write(data[:])
-			}
-		}
+
+		contents := f.raw[offset : offset+length]
+		measured := attributes&tdxMeasured != 0
 		for page := uint64(0); page < size; page += pageSize {
-			extend("MEM.PAGE.ADD", address+page)
-			if !sections {
-				contents(page)
+			hashTDXOperation(h, "MEM.PAGE.ADD", address+page)
+			if measured && !sections {
+				hashTDXContents(h, address, contents, page, page+pageSize)
 			}
 		}
-		for page := uint64(0); sections && page < size; page += pageSize {
-			contents(page)
+		if measured && sections {
+			hashTDXContents(h, address, contents, 0, size)
+		}
+		if measured && size > 0 {
+			measuredAny = true
 		}
 	}
-	if !measured {
+	if !measuredAny {
 		return nil, fmt.Errorf("%w: MRTD would cover none of its code", ErrUnsupported)
 	}
 	return h.Sum(nil), nil
+}
+
+// hashTDXOperation writes the 128-byte record with which the TDX module measures an operation on an address.
+func hashTDXOperation(h hash.Hash, operation string, address uint64) {
+	var record [128]byte
+	copy(record[:], operation)
+	binary.LittleEndian.PutUint64(record[16:], address)
+	h.Write(record[:])
+}
+
+// hashTDXContents measures the bytes between the offsets start and end of the section at address, in the chunks that
+// TDH.MR.EXTEND uses. The section is zero after its contents.
+func hashTDXContents(h hash.Hash, address uint64, contents []byte, start, end uint64) {
+	const chunkSize = 256
+	for at := start; at < end; at += chunkSize {
+		hashTDXOperation(h, "MR.EXTEND", address+at)
+		var chunk [chunkSize]byte
+		if at < uint64(len(contents)) {
+			copy(chunk[:], contents[at:])
+		}
+		h.Write(chunk[:])
+	}
 }

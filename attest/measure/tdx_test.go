@@ -18,7 +18,7 @@ func TestMRTD(t *testing.T) {
 	image := firmwaretest.Image(true)
 	later := slices.Clone(image)
 	const lastSection = 3 // memory
-	binary.LittleEndian.PutUint32(later[bytes.Index(later, []byte("TDVF"))+16+lastSection*32+28:], tdxLater)
+	binary.LittleEndian.PutUint32(later[bytes.Index(later, []byte("TDVF"))+16+lastSection*32+28:], tdxAddedLater)
 	for _, c := range []struct {
 		name     string
 		firmware []byte
