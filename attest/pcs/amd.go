@@ -26,173 +26,203 @@ import (
 // AMDURL is AMD's Key Distribution Service.
 const AMDURL = "https://kdsintf.amd.com"
 
-// amdProducts have a revocation list each.
+// amdProducts lists AMD's products. Each has its own revocation list.
 var amdProducts = []string{string(snp.Milan), string(snp.Genoa), string(snp.Turin)}
 
-// amdParts gets AMD's revocation list for a product.
-func (c *Client) amdParts(ctx context.Context, r Request) (*attest.Collateral, []byte, error) {
+// fetchAMDParts fetches AMD's revocation list for a product. The second result, the chain of a PCK CA, is always nil.
+func (c *Client) fetchAMDParts(ctx context.Context, r Request) (*attest.Collateral, []byte, error) {
 	a, err := c.get(ctx, document{part: "AMD's revocation list", url: c.config.AMDURL + "/vcek/v1/" + r.CA + "/crl", limit: maxHexCRL})
 	if err != nil {
 		return nil, nil, err
 	}
 	list, err := decodeCRL(a.body)
 	if err != nil {
-		return nil, nil, a.fail(err)
+		return nil, nil, a.decodeError(err)
 	}
-	return &attest.Collateral{AMDCRL: c.widerList(ctx, r, list)}, nil, nil
+	return &attest.Collateral{AMDCRL: c.chooseRevocationList(ctx, r, list)}, nil, nil
 }
 
-// widerList also gets the list that the issuers of providers' keys (ASVK) name, and returns it if it revokes more than the chips' list
-// and is not behind it. One root key signs both, and neither limits its scope. So each is valid for all issuers. Collateral has room for one.
-func (c *Client) widerList(ctx context.Context, r Request, chips []byte) []byte {
+// chooseRevocationList returns the one list that goes into the collateral. That is normally vcekDER, the list for the
+// keys of chips. It is the list named by the issuers of cloud providers' keys (ASVK) instead, if that list revokes more
+// and is not older. The same root key signs both lists, and neither limits its scope, so each is valid for all issuers.
+func (c *Client) chooseRevocationList(ctx context.Context, r Request, vcekDER []byte) []byte {
 	log := c.config.Logger.With("product", r.CA)
-	a, failed := c.once(ctx, document{part: "AMD's VLEK revocation list", url: c.config.AMDURL + "/vlek/v1/" + r.CA + "/crl", limit: maxHexCRL})
-	if failed != nil { // a mirror may have the chips' list alone
+	a, failed := c.getOnce(ctx, document{part: "AMD's VLEK revocation list", url: c.config.AMDURL + "/vlek/v1/" + r.CA + "/crl", limit: maxHexCRL})
+	if failed != nil { // a mirror may serve only the VCEK list
 		log.Info("collateral: could not fetch AMD's VLEK revocation list; using only the VCEK list", "error", failed)
-		return chips
+		return vcekDER
 	}
-	providers, err := decodeCRL(a.body)
-	if err == nil {
-		_, err = verify(c.config.Verifier, &attest.Collateral{AMDCRL: providers}, nil, r, c.config.Clock())
-	}
-	var forChips, forProviders *x509.RevocationList
-	if err == nil {
-		forProviders, err = x509.ParseRevocationList(providers)
-	}
+	vlekDER, vlekList, err := c.verifyAMDList(r, a.body)
 	if err != nil {
 		log.Warn("collateral: AMD's VLEK revocation list does not verify; using only the VCEK list", "error", err)
-		return chips
+		return vcekDER
 	}
-	forChips, err = x509.ParseRevocationList(chips)
-	switch {
-	case err != nil, revokesAllOf(forChips, forProviders): // the caller verifies the chips' list
-	case revokesAllOf(forProviders, forChips) && !behind(forProviders, forChips):
-		return providers
-	default:
-		log.Warn("collateral: AMD's VLEK revocation list revokes an issuer, but cannot replace the VCEK list; the revoked VLEK issuer is still accepted")
+
+	vcekList, err := x509.ParseRevocationList(vcekDER)
+	if err != nil || revokesAllOf(vcekList, vlekList) {
+		return vcekDER // Fetch verifies this list, and rejects it if it is malformed
 	}
-	return chips
+	if revokesAllOf(vlekList, vcekList) && !isOlderList(vlekList, vcekList) {
+		return vlekDER
+	}
+	log.Warn("collateral: AMD's VLEK revocation list revokes an issuer, but cannot replace the VCEK list; the revoked VLEK issuer is still accepted")
+	return vcekDER
 }
 
-// revokesAllOf reports whether a list has every serial number of another.
+// verifyAMDList decodes and verifies the revocation list in a response body. It returns the list as DER and parsed.
+func (c *Client) verifyAMDList(r Request, body []byte) ([]byte, *x509.RevocationList, error) {
+	der, err := decodeCRL(body)
+	if err != nil {
+		return nil, nil, err
+	}
+	if _, err := verifySet(c.config.Verifier, &attest.Collateral{AMDCRL: der}, nil, r, c.config.Clock()); err != nil {
+		return nil, nil, err
+	}
+	list, err := x509.ParseRevocationList(der)
+	return der, list, err
+}
+
+// revokesAllOf reports whether list contains every serial number that other contains.
 func revokesAllOf(list, other *x509.RevocationList) bool {
 	revoked := make(map[string]bool)
 	for _, entry := range list.RevokedCertificateEntries {
 		revoked[entry.SerialNumber.String()] = true
 	}
-	return !slices.ContainsFunc(other.RevokedCertificateEntries, func(entry x509.RevocationListEntry) bool { return !revoked[entry.SerialNumber.String()] })
+	return !slices.ContainsFunc(other.RevokedCertificateEntries, func(entry x509.RevocationListEntry) bool {
+		return !revoked[entry.SerialNumber.String()]
+	})
 }
 
-// behind reports whether a list has an earlier date or a lower number than another. A cluster that knows the other list refuses it, and
-// its collateral would expire.
-func behind(list, other *x509.RevocationList) bool {
-	return list.ThisUpdate.Before(other.ThisUpdate) || (list.Number != nil && other.Number != nil && list.Number.Cmp(other.Number) < 0)
+// isOlderList reports whether list has an earlier date or a lower number than other. A cluster that has seen other would
+// refuse such a list as a rollback, and the cluster's collateral would eventually expire.
+func isOlderList(list, other *x509.RevocationList) bool {
+	lowerNumber := list.Number != nil && other.Number != nil && list.Number.Cmp(other.Number) < 0
+	return list.ThisUpdate.Before(other.ThisUpdate) || lowerNumber
 }
 
-// amdPace is how often AMD's service gives one address a certificate. Asked earlier it refuses, and goes on to refuse for minutes.
-const amdPace = 10 * time.Second
+// amdRequestInterval is the rate limit of AMD's service: one certificate per interval and client address. The service
+// refuses an earlier request, and then keeps refusing for minutes.
+const amdRequestInterval = 10 * time.Second
 
 // EndorserConfig configures an Endorser.
 type EndorserConfig struct {
-	Client *Client // nil: only what lies in Dir
-	Dir    string  // an existing directory that keeps certificates; empty means memory only
+	Client *Client // if nil, only the certificates in Dir are used
+	Dir    string  // an existing directory that caches certificates; empty means memory only
 }
 
-// Endorser gets the certificates that vouch for the keys of AMD's chips. A certificate belongs to a chip and its firmware, and is kept for
-// ever: AMD's service gives one in ten seconds. It is safe for concurrent use.
+// Endorser fetches the certificates for the keys of AMD's chips. A certificate is specific to a chip and its firmware. The
+// Endorser caches it indefinitely, because AMD's service issues only one every ten seconds. It is safe for concurrent use.
 type Endorser struct {
 	config EndorserConfig
 
-	turn chan struct{} // full while the service is asked: the next one waits for its pace anyway, as long as its context allows
-	next time.Time     // when the service may be asked again
-	kept map[string][]byte
+	// lock is a mutex for which a caller waits only as long as its context allows. It guards the fields below. It is held
+	// during requests, because the next caller would have to wait for the rate limit anyway.
+	lock        chan struct{}
+	nextRequest time.Time         // the earliest time for the next rate-limited request
+	cache       map[string][]byte // by file name
 }
 
 // NewEndorser returns an Endorser.
 func NewEndorser(config EndorserConfig) *Endorser {
-	return &Endorser{config: config, turn: make(chan struct{}, 1), kept: make(map[string][]byte)}
+	return &Endorser{config: config, lock: make(chan struct{}, 1), cache: make(map[string][]byte)}
 }
 
-// Endorse returns the certificate of the key that signed a report (VCEK) and the one of its issuer (ASK), in DER. What comes from the
-// service is checked by the report's own signature before it is kept. Reports under a cloud provider's key (VLEK) are endorsed by the
-// machine: AMD's service has no such certificates, only their [Endorser.Issuer].
+// Endorse returns the certificate of the key that signed a report (VCEK) and that of its issuer (ASK), in DER. A VCEK from
+// the service is cached only after it has verified the report's signature.
+//
+// If a cloud provider's key (VLEK) signed the report, the machine must supply the certificate. AMD's service does not
+// serve VLEKs, only their [Endorser.Issuer].
 func (e *Endorser) Endorse(ctx context.Context, r *snp.Report) (leaf, issuer []byte, err error) {
 	if r.SigningKey != snp.VCEK {
-		return nil, nil, fail(fmt.Errorf("%w: a %s signed the report", ErrRequest, r.SigningKey), "the host must give the guest this certificate, with the report")
+		return nil, nil, newError(fmt.Errorf("%w: a %s signed the report", ErrRequest, r.SigningKey),
+			"the host must give the guest this certificate, with the report")
 	}
 	if r.CPU == nil || r.ChipID == (snp.ChipID{}) {
-		return nil, nil, fail(fmt.Errorf("%w: the report names no processor or no chip", ErrRequest),
+		return nil, nil, newError(fmt.Errorf("%w: the report names no processor or no chip", ErrRequest),
 			"the host must give the guest the certificate with the report, or stop masking the chip's id")
 	}
 	product, err := r.CPU.Product()
 	if err != nil {
-		return nil, nil, fail(&refused{ErrRequest, err}, "update this program")
+		return nil, nil, newError(&attestError{ErrRequest, err}, "update this program")
 	}
+
 	select {
-	case e.turn <- struct{}{}:
-		defer func() { <-e.turn }()
+	case e.lock <- struct{}{}:
+		defer func() { <-e.lock }()
 	case <-ctx.Done():
-		return nil, nil, late(ctx)
+		return nil, nil, amdTimeoutError(ctx)
 	}
+
 	chainName := "amd-" + string(product) + ".pem"
-	leafName := leafName(product, r)
-	chain, err := e.document(ctx, chainName, e.url(product, "cert_chain", nil), nil)
+	chain, err := e.loadOrFetch(ctx, chainName, e.vcekURL(product, "cert_chain", nil), nil)
 	if err != nil {
 		return nil, nil, err
 	}
-	if issuer = firstCertificate(chain); issuer == nil {
-		e.forget(chainName)
-		return nil, nil, fail(fmt.Errorf("%w: %s is not a chain in PEM", ErrContent, chainName), "delete the file, then fetch it again")
+	issuer = firstCertificate(chain)
+	if issuer == nil {
+		e.dropCached(chainName)
+		return nil, nil, newError(fmt.Errorf("%w: %s is not a chain in PEM", ErrContent, chainName), "delete the file, then fetch it again")
 	}
-	leaf, err = e.document(ctx, leafName, e.url(product, chipOf(product, r), tcbQuery(product, r)), func(leaf []byte) error {
-		return e.verify(r, leaf, issuer)
+
+	leafURL := e.vcekURL(product, chipIDForURL(product, r), tcbQuery(product, r))
+	leaf, err = e.loadOrFetch(ctx, vcekFileName(product, r), leafURL, func(leaf []byte) error {
+		return e.verifyChain(r, leaf, issuer)
 	})
 	if err != nil {
-		if errors.Is(err, ErrVerify) { // nothing but a leaf tells whether the chain is right, and AMD has others later
-			e.forget(chainName)
+		// The chain can be checked only together with a leaf, so it may be the cause. AMD may also have replaced it.
+		if errors.Is(err, ErrVerify) {
+			e.dropCached(chainName)
 		}
 		return nil, nil, err
 	}
 	return leaf, issuer, nil
 }
 
-// Issuer returns the certificate (ASVK) that vouches for leaf, in DER. Leaf is the certificate of the cloud provider's key (VLEK) that signed
-// the report. An answer of the service is kept only if report, leaf and issuer verify together.
+// Issuer returns the certificate (ASVK) that issued leaf, in DER. The argument leaf is the certificate of the cloud
+// provider's key (VLEK) that signed the report. A response of the service is cached only if report, leaf and issuer verify
+// together.
 func (e *Endorser) Issuer(ctx context.Context, r *snp.Report, leaf []byte) ([]byte, error) {
 	if r.SigningKey != snp.VLEK {
-		return nil, fail(fmt.Errorf("%w: a %s signed the report", ErrRequest, r.SigningKey), "use Endorse")
+		return nil, newError(fmt.Errorf("%w: a %s signed the report", ErrRequest, r.SigningKey), "use Endorse")
 	}
 	product, _, err := snp.ReadEndorsement(snp.Endorsement{Leaf: leaf})
 	if err != nil {
-		return nil, fail(&refused{ErrRequest, err}, "the host must give the guest the certificate that AMD has issued")
+		return nil, newError(&attestError{ErrRequest, err}, "the host must give the guest the certificate that AMD has issued")
 	}
+
 	select {
-	case e.turn <- struct{}{}:
-		defer func() { <-e.turn }()
+	case e.lock <- struct{}{}:
+		defer func() { <-e.lock }()
 	case <-ctx.Done():
-		return nil, late(ctx)
+		return nil, amdTimeoutError(ctx)
 	}
-	name, from := "amd-vlek-"+string(product)+".pem", ""
+
+	name := "amd-vlek-" + string(product) + ".pem"
+	var from string
 	var check func(chain []byte) error
 	if c := e.config.Client; c != nil {
 		from = c.config.AMDURL + "/vlek/v1/" + string(product) + "/cert_chain"
-		check = func(chain []byte) error { return e.verify(r, leaf, firstCertificate(chain)) }
+		check = func(chain []byte) error { return e.verifyChain(r, leaf, firstCertificate(chain)) }
 	}
-	chain, err := e.document(ctx, name, from, check)
-	if err == nil && check != nil && check(chain) != nil { // AMD has another issuer by now, or the leaf is bad: then the kept chain stays
-		chain, err = e.fetch(ctx, name, from, check)
-	}
+	chain, err := e.loadOrFetch(ctx, name, from, check)
 	if err != nil {
 		return nil, err
 	}
+	if check != nil && check(chain) != nil {
+		// Either AMD has a new issuer, or the leaf is bad. In the second case the fetch fails, and the cached chain stays.
+		chain, err = e.fetch(ctx, name, from, check)
+		if err != nil {
+			return nil, err
+		}
+	}
 	issuer := firstCertificate(chain)
 	if issuer == nil {
-		return nil, fail(fmt.Errorf("%w: %s is not a chain in PEM", ErrContent, name), "delete the file, then fetch it again")
+		return nil, newError(fmt.Errorf("%w: %s is not a chain in PEM", ErrContent, name), "delete the file, then fetch it again")
 	}
 	return issuer, nil
 }
 
-// firstCertificate returns the intermediate of a chain in PEM, or nil.
+// firstCertificate returns the DER of the first certificate in a PEM chain, which is AMD's intermediate, or nil.
 func firstCertificate(chain []byte) []byte {
 	block, _ := pem.Decode(chain)
 	if block == nil {
@@ -201,8 +231,8 @@ func firstCertificate(chain []byte) []byte {
 	return block.Bytes
 }
 
-// verify checks that the certificates end at AMD's root key, and vouch for the report. It needs a Client.
-func (e *Endorser) verify(r *snp.Report, leaf, issuer []byte) error {
+// verifyChain checks that the certificates chain to AMD's root key, and that leaf verifies the report. It needs a Client.
+func (e *Endorser) verifyChain(r *snp.Report, leaf, issuer []byte) error {
 	raw, err := attest.SNPEvidence(r.Append(nil), leaf, issuer)
 	if err != nil {
 		return err
@@ -214,12 +244,13 @@ func (e *Endorser) verify(r *snp.Report, leaf, issuer []byte) error {
 	return e.config.Client.config.Verifier.VerifyChain(q, e.config.Client.config.Clock())
 }
 
-// forget lets the service be asked again for what did not do. What people have carried here stays.
-func (e *Endorser) forget(name string) {
+// dropCached removes an unusable certificate from memory and disk, so that it is fetched again. Without a Client it does
+// nothing, because an operator has supplied the files and they could not be replaced.
+func (e *Endorser) dropCached(name string) {
 	if e.config.Client == nil {
 		return
 	}
-	delete(e.kept, name)
+	delete(e.cache, name)
 	if e.config.Dir == "" {
 		return
 	}
@@ -228,11 +259,11 @@ func (e *Endorser) forget(name string) {
 	}
 }
 
-func late(ctx context.Context) error {
-	return fail(fmt.Errorf("%w: %w", ErrTimeout, ctx.Err()), "AMD's service issues one certificate every ten seconds: allow more time")
+func amdTimeoutError(ctx context.Context) error {
+	return newError(fmt.Errorf("%w: %w", ErrTimeout, ctx.Err()), "AMD's service issues one certificate every ten seconds: allow more time")
 }
 
-func (e *Endorser) url(product snp.Product, name string, query url.Values) string {
+func (e *Endorser) vcekURL(product snp.Product, name string, query url.Values) string {
 	if e.config.Client == nil {
 		return ""
 	}
@@ -243,8 +274,8 @@ func (e *Endorser) url(product snp.Product, name string, query url.Values) strin
 	return u
 }
 
-// chipOf is the chip as the service wants it: Turin has the first 8 bytes alone.
-func chipOf(product snp.Product, r *snp.Report) string {
+// chipIDForURL returns the chip ID in the form that AMD's service expects. For Turin, that is only the first 8 bytes.
+func chipIDForURL(product snp.Product, r *snp.Report) string {
 	if product == snp.Turin {
 		return hex.EncodeToString(r.ChipID[:8])
 	}
@@ -254,47 +285,55 @@ func chipOf(product snp.Product, r *snp.Report) string {
 func tcbQuery(product snp.Product, r *snp.Report) url.Values {
 	c := r.ReportedTCB.Components(product)
 	number := func(n uint8) []string { return []string{strconv.Itoa(int(n))} }
-	q := url.Values{"blSPL": number(c.BootLoader), "teeSPL": number(c.TEE), "snpSPL": number(c.SNP), "ucodeSPL": number(c.Microcode)}
+	q := url.Values{
+		"blSPL":    number(c.BootLoader),
+		"teeSPL":   number(c.TEE),
+		"snpSPL":   number(c.SNP),
+		"ucodeSPL": number(c.Microcode),
+	}
 	if product == snp.Turin {
 		q["fmcSPL"] = number(c.FMC)
 	}
 	return q
 }
 
-// leafName is the file of a certificate. The chip's id stands there as a hash: it identifies the machine.
-func leafName(product snp.Product, r *snp.Report) string {
+// vcekFileName returns the name of the cache file for a report's VCEK. It contains only a hash of the chip ID, because the
+// ID identifies the machine.
+func vcekFileName(product snp.Product, r *snp.Report) string {
 	chip := sha256.Sum256(r.ChipID[:])
 	return fmt.Sprintf("vcek-%s-%x-%x.der", product, chip[:8], r.ReportedTCB)
 }
 
-// document returns a certificate from memory, from the disk or from the service. What the service says has to pass check first.
-func (e *Endorser) document(ctx context.Context, name, from string, check func([]byte) error) ([]byte, error) {
-	if kept := e.kept[name]; kept != nil {
-		return kept, nil
+// loadOrFetch returns a certificate from memory, from the disk, or from the URL from. A fetched certificate must pass
+// check, unless check is nil.
+func (e *Endorser) loadOrFetch(ctx context.Context, name, from string, check func([]byte) error) ([]byte, error) {
+	if cached := e.cache[name]; cached != nil {
+		return cached, nil
 	}
 	if e.config.Dir != "" {
 		raw, _, err := readFile(filepath.Join(e.config.Dir, name), 4*snp.MaxCertificate)
 		if err == nil {
-			e.kept[name] = raw
+			e.cache[name] = raw
 			return raw, nil
 		}
 		if !errors.Is(err, fs.ErrNotExist) {
-			return nil, disk(err)
+			return nil, diskError(err)
 		}
 	}
 	if e.config.Client == nil {
-		return nil, fail(fmt.Errorf("%w: %s", ErrNoBundle, name), "fetch it on a machine with network access, and copy it into the collateral directory")
+		return nil, newError(fmt.Errorf("%w: %s", ErrNoBundle, name), "fetch it on a machine with network access, and copy it into the collateral directory")
 	}
 	return e.fetch(ctx, name, from, check)
 }
 
-// fetch asks the service for a certificate. An answer that passes check replaces the kept one.
+// fetch requests a certificate from the service. A response that passes check replaces the cached one.
 func (e *Endorser) fetch(ctx context.Context, name, from string, check func([]byte) error) ([]byte, error) {
-	ask := e.config.Client.get // the pace is for the certificates of chips
+	// The rate limit applies to the certificates of chips. The VCEK chain, which is fetched without a check, need not wait.
+	get := e.config.Client.get
 	if check != nil {
-		ask = e.ask
+		get = e.getPaced
 	}
-	a, err := ask(ctx, document{part: name, url: from, limit: 4 * snp.MaxCertificate})
+	a, err := get(ctx, document{part: name, url: from, limit: 4 * snp.MaxCertificate})
 	if err != nil {
 		return nil, err
 	}
@@ -302,35 +341,37 @@ func (e *Endorser) fetch(ctx context.Context, name, from string, check func([]by
 	if check != nil {
 		raw = a.body
 		if err := check(raw); err != nil {
-			return nil, a.fail(&refused{ErrVerify, err})
+			return nil, a.decodeError(&attestError{ErrVerify, err})
 		}
 	}
-	e.kept[name] = raw
+
+	e.cache[name] = raw
 	if e.config.Dir != "" {
 		path := filepath.Join(e.config.Dir, name)
-		if err := durable.Replace(path, raw, readable); err != nil {
+		if err := durable.Replace(path, raw, fileMode); err != nil {
 			e.config.Client.config.Logger.Warn("could not cache an AMD certificate; it will be fetched again", "file", path, "error", err)
 		}
 	}
 	return raw, nil
 }
 
-// ask makes one request in ten seconds, until the service gives an answer or ctx ends.
-func (e *Endorser) ask(ctx context.Context, d document) (*answer, error) {
+// getPaced makes at most one request per amdRequestInterval. It retries while the service answers that its rate limit was
+// exceeded, until ctx ends.
+func (e *Endorser) getPaced(ctx context.Context, d document) (*reply, error) {
 	c := e.config.Client
 	for {
-		if pause.For(ctx, time.Until(e.next)) != nil {
-			return nil, late(ctx)
+		if pause.For(ctx, time.Until(e.nextRequest)) != nil {
+			return nil, amdTimeoutError(ctx)
 		}
-		a, err := c.once(ctx, d)
-		e.next = time.Now().Add(amdPace)
+		a, err := c.getOnce(ctx, d)
+		e.nextRequest = time.Now().Add(amdRequestInterval)
 		if err == nil {
 			return a, nil
 		}
 		if !errors.Is(err.Err, ErrRateLimited) {
 			return nil, err
 		}
-		e.next = time.Now().Add(max(amdPace, err.RetryAfter))
-		c.config.Logger.Info("waiting for the rate limit of AMD's service", "part", d.part, "until", e.next)
+		e.nextRequest = time.Now().Add(max(amdRequestInterval, err.RetryAfter))
+		c.config.Logger.Info("waiting for the rate limit of AMD's service", "part", d.part, "until", e.nextRequest)
 	}
 }

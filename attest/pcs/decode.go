@@ -13,16 +13,17 @@ import (
 	"github.com/claviger/claviger/attest"
 )
 
-// chainLength is how many certificates an issuer chain has: the signer and the root.
+// chainLength is the number of certificates in an issuer chain: the signer and the root.
 const chainLength = 2
 
-// decodeChain decodes an issuer chain from a header: percent-encoded PEM, exactly two certificates and white space. The
-// result is their canonical PEM, so that equal chains are equal bytes whoever encoded them. Nothing is verified.
+// decodeChain decodes an issuer chain from a header value, which must be percent-encoded PEM with exactly two certificates
+// and nothing else but white space. It returns canonical PEM, so that equal chains have equal bytes regardless of how the
+// server encoded them. Nothing is verified.
 func decodeChain(value string) ([]byte, error) {
 	if len(value) > maxChainHeader {
 		return nil, fmt.Errorf("%w: %d bytes of header, the limit is %d", ErrTooLarge, len(value), maxChainHeader)
 	}
-	// PathUnescape and not QueryUnescape: a plus sign belongs to base64 and is no space.
+	// QueryUnescape would turn the plus signs of base64 into spaces, so this uses PathUnescape.
 	plain, err := url.PathUnescape(value)
 	if err != nil {
 		return nil, fmt.Errorf("%w: not percent-encoded", ErrHeader)
@@ -30,12 +31,12 @@ func decodeChain(value string) ([]byte, error) {
 	return canonicalChain([]byte(plain))
 }
 
-// canonicalChain parses a chain of two PEM certificates and writes it again.
+// canonicalChain parses a chain of two PEM certificates, and encodes it again in canonical form.
 func canonicalChain(raw []byte) ([]byte, error) {
 	var out []byte
-	n, rest := 0, raw
-	for rest = bytes.TrimSpace(rest); len(rest) != 0; rest = bytes.TrimSpace(rest) {
-		// pem.Decode skips what stands before a block; nothing may.
+	n := 0
+	for rest := bytes.TrimSpace(raw); len(rest) != 0; rest = bytes.TrimSpace(rest) {
+		// pem.Decode would skip text before a block, but none is allowed.
 		if !bytes.HasPrefix(rest, []byte("-----BEGIN CERTIFICATE-----")) {
 			return nil, fmt.Errorf("%w: not PEM certificates", ErrHeader)
 		}
@@ -43,11 +44,12 @@ func canonicalChain(raw []byte) ([]byte, error) {
 		if block == nil || block.Type != "CERTIFICATE" || len(block.Headers) != 0 || len(block.Bytes) == 0 {
 			return nil, fmt.Errorf("%w: malformed PEM certificate", ErrHeader)
 		}
-		// A malformed block makes pem.Decode look for the next one; then the rest is shorter than one block explains.
+		// pem.Decode skips a malformed block and returns the next one. In that case it has consumed more than one BEGIN line.
 		if used := rest[:len(rest)-len(after)]; bytes.Count(used, []byte("-----BEGIN")) != 1 {
 			return nil, fmt.Errorf("%w: malformed PEM certificate", ErrHeader)
 		}
-		if n++; n > chainLength {
+		n++
+		if n > chainLength {
 			break
 		}
 		out = append(out, pem.EncodeToMemory(block)...)
@@ -62,9 +64,9 @@ func canonicalChain(raw []byte) ([]byte, error) {
 	return out, nil
 }
 
-// chainFrom takes the issuer chain from the first of the named headers that is there. A header that is there twice with
-// different values is refused: which of them another reader takes is anyone's guess.
-func chainFrom(header http.Header, names ...string) ([]byte, error) {
+// chainFromHeader returns the issuer chain from the first of the named headers that is present. It rejects a header that
+// occurs twice with different values, because another reader might choose the other value.
+func chainFromHeader(header http.Header, names ...string) ([]byte, error) {
 	for _, name := range names {
 		values := header.Values(name)
 		if len(values) == 0 {
@@ -80,8 +82,9 @@ func chainFrom(header http.Header, names ...string) ([]byte, error) {
 	return nil, fmt.Errorf("%w: %s is missing", ErrHeader, names[0])
 }
 
-// sameSigner checks that two canonical chains begin with certificates for one key: a set has room for one chain.
-func sameSigner(a, b []byte) error {
+// checkSameSigner checks that two canonical chains begin with certificates for the same key. A set stores only one chain
+// for both signed documents.
+func checkSameSigner(a, b []byte) error {
 	if bytes.Equal(a, b) {
 		return nil
 	}
@@ -111,11 +114,13 @@ func decodeJSON(body []byte) ([]byte, error) {
 	return body, nil
 }
 
-// decodeCRL returns the DER of a revocation list that came as DER, as PEM, or as hex, which is PCCS's way.
+// decodeCRL returns the DER of a revocation list that was sent as DER, as PEM, or as hex, which a PCCS uses.
 func decodeCRL(body []byte) ([]byte, error) {
 	der := body
-	switch text := bytes.TrimSpace(body); {
-	case len(body) > 1 && body[0] == 0x30 && body[1]&0x80 != 0: // a DER sequence longer than 127 bytes
+	text := bytes.TrimSpace(body)
+	switch {
+	case len(body) > 1 && body[0] == 0x30 && body[1]&0x80 != 0:
+		// The body is DER already: it begins like a sequence of more than 127 bytes.
 	case bytes.HasPrefix(text, []byte("-----BEGIN X509 CRL-----")):
 		block, rest := pem.Decode(text)
 		if block == nil || block.Type != "X509 CRL" || len(block.Headers) != 0 || len(bytes.TrimSpace(rest)) != 0 {

@@ -109,7 +109,7 @@ func TestChainFrom(t *testing.T) {
 		"twice":          {header("First", value, "First", value), true},
 		"contradictory":  {header("First", value, "First", value+"%0A"), false},
 	} {
-		got, err := chainFrom(tc.header, "First", "Second")
+		got, err := chainFromHeader(tc.header, "First", "Second")
 		if tc.ok != (err == nil) || tc.ok != bytes.Equal(got, chain) || !tc.ok && !errors.Is(err, ErrHeader) {
 			t.Errorf("%s: %v", name, err)
 		}
@@ -153,7 +153,7 @@ func TestRetryAfter(t *testing.T) {
 		instant.Add(time.Minute).Format(http.TimeFormat): time.Minute, instant.Add(-time.Minute).Format(http.TimeFormat): 0,
 		"Fri, 31 Dec 9999 23:59:59 GMT": year,
 	} {
-		if got := retryAfter(value, instant); got != want {
+		if got := parseRetryAfter(value, instant); got != want {
 			t.Errorf("%q: %v, want %v", value, got, want)
 		}
 	}
@@ -246,7 +246,7 @@ func FuzzDecodeChain(f *testing.F) {
 		if err != nil || !bytes.Equal(again, got) {
 			t.Fatalf("not canonical: %v", err)
 		}
-		if err := sameSigner(got, got); err != nil {
+		if err := checkSameSigner(got, got); err != nil {
 			t.Fatal(err)
 		}
 	})

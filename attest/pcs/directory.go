@@ -21,20 +21,21 @@ import (
 type DirectoryConfig struct {
 	Path     string // an existing directory
 	Verifier *attest.Verifier
-	// Update and Evaluation choose among the files for one platform in Collateral, as in a Request.
+	// Update and Evaluation select which of a platform's files the method Collateral uses. See Request.
 	Update     Update
 	Evaluation int
-	// Clock tells the time to verify at; nil means time.Now.
+	// Clock returns the time at which collateral is verified; nil means time.Now.
 	Clock func() time.Time
 }
 
-// Directory keeps collateral in files: the cache of a Source, and the whole source for a site without a network. A set is
-// one bundle (attest.Collateral.Marshal) named <tee>-<fmspc>-<ca>.json, with -early, -standard or -e<number> before the dot
-// when the request says so; beside the bundles lie pck-platform.pem and pck-processor.pem, the chains of the PCK CAs. Files
-// that people put there by these names are served too.
+// Directory stores collateral in files. It is the cache of a Source, and the only source for a site without a network.
+//
+// Each set is one bundle (attest.Collateral.Marshal) named <tee>-<fmspc>-<ca>.json, with -early, -standard or -e<number>
+// before the dot if the request makes that choice. The files pck-platform.pem and pck-processor.pem hold the chains of the
+// PCK CAs. Files that an operator copies into the directory under these names are served too.
 //
 // Nothing in the directory is trusted: every load verifies signatures and validity. Writes are atomic. It is safe for
-// concurrent use, also by several processes; of two that write the same file the last one wins.
+// concurrent use, also by several processes. If two write the same file, the last one wins.
 type Directory struct {
 	config DirectoryConfig
 }
@@ -42,44 +43,45 @@ type Directory struct {
 // OpenDirectory opens a directory. It fails with ErrConfig or ErrDisk.
 func OpenDirectory(config DirectoryConfig) (*Directory, error) {
 	if config.Verifier == nil {
-		return nil, fail(fmt.Errorf("%w: no verifier", ErrConfig), "set DirectoryConfig.Verifier")
+		return nil, newError(fmt.Errorf("%w: no verifier", ErrConfig), "set DirectoryConfig.Verifier")
 	}
 	probe := Request{TEE: attest.SGX, CA: PlatformCA, Update: config.Update, Evaluation: config.Evaluation}
 	if err := probe.Check(); err != nil {
-		return nil, fail(fmt.Errorf("%w: %w", ErrConfig, err), "choose an update or an evaluation number")
+		return nil, newError(fmt.Errorf("%w: %w", ErrConfig, err), "choose an update or an evaluation number")
 	}
 	if config.Clock == nil {
 		config.Clock = time.Now
 	}
 	info, err := os.Stat(config.Path)
 	if err != nil {
-		return nil, disk(err)
+		return nil, diskError(err)
 	}
 	if !info.IsDir() {
-		return nil, fail(fmt.Errorf("%w: %s is not a directory", ErrDisk, config.Path), "name a directory")
+		return nil, newError(fmt.Errorf("%w: %s is not a directory", ErrDisk, config.Path), "name a directory")
 	}
 	return &Directory{config}, nil
 }
 
-func disk(err error) error {
-	return fail(fmt.Errorf("%w: %w", ErrDisk, err), "check that the directory exists, its permissions and the space left")
+func diskError(err error) error {
+	return newError(fmt.Errorf("%w: %w", ErrDisk, err), "check that the directory exists, its permissions and the space left")
 }
 
-// Collateral returns the collateral for a quote. The quote is only parsed; its own PCK CA chain, which the verifier's root
-// must vouch for, verifies the revocation list, so a bundle alone suffices. It fails with ErrNoBundle, ErrCorrupt,
-// ErrExpired, ErrVerify or ErrMismatch. A document of AWS is its own collateral.
+// Collateral returns the collateral for a quote. The quote is parsed, but not verified. The revocation list is verified
+// with the PCK CA chain from the quote, which must lead to the verifier's root, so no chain file is needed. It fails with
+// ErrNoBundle, ErrCorrupt, ErrExpired, ErrVerify or ErrMismatch. For an AWS attestation document, the collateral is taken
+// from the document itself.
 func (d *Directory) Collateral(ctx context.Context, quote []byte) (*attest.Collateral, error) {
 	if err := ctx.Err(); err != nil {
-		return nil, fail(fmt.Errorf("%w: %w", ErrTimeout, err), "allow more time")
+		return nil, newError(fmt.Errorf("%w: %w", ErrTimeout, err), "allow more time")
 	}
-	r, issuer, err := forQuote(quote)
+	r, issuer, err := requestAndIssuerFor(quote)
 	if err != nil {
 		return nil, err
 	}
 	if r.TEE == attest.Nitro {
 		return attest.NitroCollateral(quote)
 	}
-	r = r.with(d.config.Update, d.config.Evaluation)
+	r = r.withTCBChoice(d.config.Update, d.config.Evaluation)
 	set, err := d.load(r, issuer)
 	if err != nil {
 		return nil, err
@@ -97,135 +99,143 @@ func (d *Directory) Load(r Request) (*Set, error) {
 	return set, nil
 }
 
-// load reads and verifies a set; a nil issuer stands for the file of the CA. A genuine set that has expired is returned
-// beside ErrExpired, for comparison.
+// load reads and verifies a set. If issuer is nil, it reads the CA's chain from its file. For a genuine set that has
+// expired, it returns both the set and ErrExpired, so that callers can still detect a rollback.
 func (d *Directory) load(r Request, issuer []byte) (*Set, error) {
 	if err := r.Check(); err != nil {
 		return nil, err
 	}
-	path := d.path(r)
+	path := d.bundlePath(r)
 	raw, written, err := readFile(path, attest.MaxCollateral)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		return nil, &Error{Path: path, Err: ErrNoBundle, Hint: "fetch or import the collateral of this platform"}
 	case errors.Is(err, ErrTooLarge):
-		return nil, corrupt(path, err)
+		return nil, corruptFileError(path, err)
 	case err != nil:
-		return nil, disk(err)
+		return nil, diskError(err)
 	}
+
 	c, err := paste.Bundle(raw)
 	if err != nil {
-		return nil, corrupt(path, err)
+		return nil, corruptFileError(path, err)
 	}
 	if issuer == nil && r.TEE != attest.SNP {
-		if issuer, err = d.issuer(r.CA); err != nil {
+		issuer, err = d.readIssuer(r.CA)
+		if err != nil {
 			return nil, err
 		}
 	}
+
 	now := d.config.Clock()
-	report, err := verify(d.config.Verifier, c, issuer, r, now)
-	if report == nil {
+	report, err := verifySet(d.config.Verifier, c, issuer, r, now)
+	if err != nil {
 		asError(err).Path = path
+	}
+	if report == nil {
 		return nil, err
 	}
 	if written.After(now) {
 		written = now
 	}
-	set := &Set{Request: r, Collateral: c, PCKIssuer: issuer, Report: report, Fetched: written}
-	if err != nil {
-		asError(err).Path = path
-	}
-	return set, err
+	return &Set{Request: r, Collateral: c, PCKIssuer: issuer, Report: report, Fetched: written}, err
 }
 
-func corrupt(path string, err error) error {
-	return &Error{Path: path, Err: &refused{ErrCorrupt, err}, Hint: "delete the file, then fetch or import it again"}
+func corruptFileError(path string, err error) error {
+	return &Error{Path: path, Err: &attestError{ErrCorrupt, err}, Hint: "delete the file, then fetch or import it again"}
 }
 
-// issuer reads the chain of a PCK CA. It is verified with the set.
-func (d *Directory) issuer(ca string) ([]byte, error) {
+// readIssuer reads the chain of a PCK CA from its file. The chain is verified later, together with the set.
+func (d *Directory) readIssuer(ca string) ([]byte, error) {
 	path := d.issuerPath(ca)
 	raw, _, err := readFile(path, maxIssuer)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		return nil, fail(fmt.Errorf("%w: %s", ErrNoIssuer, filepath.Base(path)), "give a quote from the platform, or copy the file from where the collateral was fetched")
+		return nil, newError(fmt.Errorf("%w: %s", ErrNoIssuer, filepath.Base(path)),
+			"give a quote from the platform, or copy the file from where the collateral was fetched")
 	case errors.Is(err, ErrTooLarge):
-		return nil, corrupt(path, err)
+		return nil, corruptFileError(path, err)
 	case err != nil:
-		return nil, disk(err)
+		return nil, diskError(err)
 	}
 	chain, err := paste.Chain(raw)
 	if err != nil {
-		return nil, corrupt(path, err)
+		return nil, corruptFileError(path, err)
 	}
 	return chain, nil
 }
 
-// Save verifies a set and writes it, with the chain of its CA. It refuses with ErrRollback what is older than the genuine
-// set that is there; a file that does not verify does not stand in the way.
+// Save verifies a set and writes it, with the chain of its CA. It returns ErrRollback if the directory holds a genuine set
+// that is newer. A file that does not verify is overwritten.
 func (d *Directory) Save(set *Set) error {
 	if set == nil {
-		return fail(ErrRequest, "pass a set that was fetched")
+		return newError(ErrRequest, "pass a set that was fetched")
 	}
 	if err := set.Request.Check(); err != nil {
 		return err
 	}
-	report, err := verify(d.config.Verifier, set.Collateral, set.PCKIssuer, set.Request, d.config.Clock())
+	report, err := verifySet(d.config.Verifier, set.Collateral, set.PCKIssuer, set.Request, d.config.Clock())
 	if err != nil {
 		return err
 	}
+
 	old, _ := d.load(set.Request, set.PCKIssuer)
-	if old == nil { // the CA may have another key now
+	if old == nil { // the stored set may be from an earlier key of the CA, whose chain is in the file
 		old, _ = d.load(set.Request, nil)
 	}
 	if old != nil {
-		if err := notOlder(&old.Report.Set, &report.Set); err != nil {
+		if err := checkNotOlder(&old.Report.Set, &report.Set); err != nil {
 			return err
 		}
 	}
+
 	raw, err := set.Collateral.Marshal()
 	if err != nil {
-		return fail(&refused{ErrVerify, err}, "fetch the collateral again")
+		return newError(&attestError{ErrVerify, err}, "fetch the collateral again")
 	}
-	d.prune(d.path(set.Request))
-	// The chain goes first: a bundle without it cannot be loaded, a chain without bundles does no harm.
+	d.prune(d.bundlePath(set.Request))
+	// The chain is written first, because a bundle cannot be loaded without it, whereas a chain alone does no harm.
 	if set.PCKIssuer != nil {
 		if err := writeFile(d.issuerPath(set.Request.CA), set.PCKIssuer, set.Fetched); err != nil {
-			return disk(err)
+			return diskError(err)
 		}
 	}
-	if err := writeFile(d.path(set.Request), raw, set.Fetched); err != nil {
-		return disk(err)
+	if err := writeFile(d.bundlePath(set.Request), raw, set.Fetched); err != nil {
+		return diskError(err)
 	}
 	return nil
 }
 
-// Import verifies a one-file bundle and keeps it under the request that its contents answer, with the given update or
-// evaluation number of the directory's configuration. pckIssuer verifies the revocation list: a PEM chain as
-// attest.PCKIssuer takes it from a quote or as an export carries it; nil tries those that are already in the directory.
+// Import verifies a one-file bundle and saves it. It derives the request from the bundle's contents, and from the update
+// or evaluation number in the directory's configuration.
+//
+// The PEM chain pckIssuer verifies the revocation list. It comes from attest.PCKIssuer or from an export. If it is nil,
+// Import tries the chains that are already in the directory.
 func (d *Directory) Import(bundle, pckIssuer []byte) (*Set, error) {
 	c, err := paste.Bundle(bundle)
 	if err != nil {
-		return nil, fail(&refused{ErrCorrupt, err}, "export the bundle again, and copy it as a binary file")
+		return nil, newError(&attestError{ErrCorrupt, err}, "export the bundle again, and copy it as a binary file")
 	}
 	issuers := [][]byte{pckIssuer}
 	if len(c.AMDCRL) > 0 || len(c.Nitro) > 0 {
-		issuers = [][]byte{nil}
+		issuers = [][]byte{nil} // only Intel's collateral has a PCK CA
 	} else if pckIssuer == nil {
-		if issuers, err = d.issuers(); err != nil {
+		issuers, err = d.readIssuers()
+		if err != nil {
 			return nil, err
 		}
 	}
+
 	now := d.config.Clock()
 	var last error
 	for _, issuer := range issuers {
-		// The contents say what the set is for: any time will do to read that, since Save verifies again.
-		report, err := d.config.Verifier.VerifyCollateral(c, issuer, now, attest.WithGrace(lastGrace))
+		// This verification only determines what the set is for, so it ignores expiry. Save verifies the set again.
+		report, err := d.config.Verifier.VerifyCollateral(c, issuer, now, attest.WithGrace(unlimitedGrace))
 		if err != nil {
-			last = fail(&refused{ErrVerify, err}, "use a bundle and a PCK CA chain under the verifier's root")
+			last = newError(&attestError{ErrVerify, err}, "use a bundle and a PCK CA chain under the verifier's root")
 			continue
 		}
-		r := Request{TEE: report.TEE, FMSPC: report.FMSPC, CA: report.CA}.with(d.config.Update, d.config.Evaluation)
+		r := Request{TEE: report.TEE, FMSPC: report.FMSPC, CA: report.CA}.withTCBChoice(d.config.Update, d.config.Evaluation)
 		set := &Set{Collateral: c, PCKIssuer: issuer, Report: report, Fetched: now, Request: r}
 		if err := d.Save(set); err != nil {
 			return nil, err
@@ -235,32 +245,34 @@ func (d *Directory) Import(bundle, pckIssuer []byte) (*Set, error) {
 	return nil, last
 }
 
-// issuers returns the CA chains in the directory, at least one.
-func (d *Directory) issuers() (list [][]byte, err error) {
+// readIssuers returns the PCK CA chains in the directory. It fails only if it can read none of them.
+func (d *Directory) readIssuers() ([][]byte, error) {
+	var chains [][]byte
+	var lastErr error
 	for _, ca := range []string{PlatformCA, ProcessorCA} {
-		chain, e := d.issuer(ca)
-		if e != nil {
-			err = e
+		chain, err := d.readIssuer(ca)
+		if err != nil {
+			lastErr = err
 			continue
 		}
-		list = append(list, chain)
+		chains = append(chains, chain)
 	}
-	if len(list) != 0 {
-		return list, nil
+	if len(chains) == 0 {
+		return nil, lastErr
 	}
-	return nil, err
+	return chains, nil
 }
 
 const (
 	bundleSuffix = ".json"
-	readable     = 0o644 // by every user of the machine
+	fileMode     = 0o644 // readable by every user of the machine
 )
 
-// setName is the name of a set, as Request.name makes it. Of other files prune deletes drafts only: the directory may be one in which
-// people work.
-var setName = regexp.MustCompile(`^((sgx|tdx)-[0-9a-f]{12}-(platform|processor)(-early|-standard|-e[0-9]+)?|snp-0{12}-(Milan|Genoa|Turin))\.json$`)
+// bundleFileName matches the file names that bundlePath produces. prune deletes no other files, because the directory may
+// be somebody's working directory.
+var bundleFileName = regexp.MustCompile(`^((sgx|tdx)-[0-9a-f]{12}-(platform|processor)(-early|-standard|-e[0-9]+)?|snp-0{12}-(Milan|Genoa|Turin))\.json$`)
 
-func (d *Directory) path(r Request) string {
+func (d *Directory) bundlePath(r Request) string {
 	return filepath.Join(d.config.Path, r.name()+bundleSuffix)
 }
 
@@ -268,8 +280,9 @@ func (d *Directory) issuerPath(ca string) string {
 	return filepath.Join(d.config.Path, "pck-"+ca+".pem")
 }
 
-// prune makes room for one more file by deleting the oldest bundles beyond the limit. If the directory cannot be listed,
-// little is lost: only requests that Intel answered reach the disk, and those are a few hundred.
+// prune deletes the oldest bundles, so that the directory stays within maxFiles once the file next is written. It gives up
+// if the directory cannot be listed. That does little harm, because only requests that Intel answered reach the disk, and
+// there are only a few hundred of those.
 func (d *Directory) prune(next string) {
 	if _, err := os.Stat(next); err == nil {
 		return
@@ -285,7 +298,7 @@ func (d *Directory) prune(next string) {
 	var files []file
 	for _, entry := range entries {
 		name := entry.Name()
-		if !setName.MatchString(name) {
+		if !bundleFileName.MatchString(name) {
 			continue
 		}
 		info, err := entry.Info()
@@ -297,23 +310,23 @@ func (d *Directory) prune(next string) {
 	slices.SortFunc(files, func(a, b file) int { return a.time.Compare(b.time) })
 	for len(files) >= maxFiles {
 		if err := os.Remove(files[0].path); err != nil {
-			return // the write that follows will say more
+			return // the write that follows will report the problem
 		}
 		files = files[1:]
 	}
 }
 
-// readFile reads a regular file of at most limit bytes, and says when it was written.
+// readFile reads a regular file of at most limit bytes, and also returns its modification time.
 func readFile(path string, limit int) (raw []byte, written time.Time, err error) {
 	err = threads.HoldFor(func() error {
-		raw, written, err = readNow(path, limit)
+		raw, written, err = readRegularFile(path, limit)
 		return err
 	})
 	return raw, written, err
 }
 
-func readNow(path string, limit int) ([]byte, time.Time, error) {
-	info, err := os.Stat(path) // first: to open a pipe would wait for its writer
+func readRegularFile(path string, limit int) ([]byte, time.Time, error) {
+	info, err := os.Stat(path) // check before opening, because opening a pipe would block until it has a writer
 	if err != nil {
 		return nil, time.Time{}, err
 	}
@@ -330,13 +343,13 @@ func readNow(path string, limit int) ([]byte, time.Time, error) {
 	return raw, info.ModTime(), nil
 }
 
-// writeFile replaces a file as a whole.
+// writeFile replaces a file atomically, and sets its modification time to written.
 func writeFile(path string, raw []byte, written time.Time) error {
-	return threads.HoldFor(func() error { return writeNow(path, raw, written) })
+	return threads.HoldFor(func() error { return replaceFile(path, raw, written) })
 }
 
-func writeNow(path string, raw []byte, written time.Time) error {
-	draft, err := durable.Begin(path, readable)
+func replaceFile(path string, raw []byte, written time.Time) error {
+	draft, err := durable.Begin(path, fileMode)
 	if err != nil {
 		return err
 	}
@@ -348,8 +361,8 @@ func writeNow(path string, raw []byte, written time.Time) error {
 	if err != nil {
 		return err
 	}
-	// The time of the file is when its contents were fetched. It only chooses when to renew them, so a failure is harmless. EGo cannot
-	// change times, so this does it only where it matters.
+	// The modification time records when the contents were fetched. It only determines when they are renewed, so a failure is
+	// harmless. EGo cannot change file times, so the call is made only if the difference matters.
 	if info.ModTime().Sub(written).Abs() > time.Minute {
 		_ = os.Chtimes(draft.Name(), written, written)
 	}

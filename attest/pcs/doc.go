@@ -1,28 +1,35 @@
-// Package pcs fetches, checks, keeps and carries collateral: what Intel's provisioning certification service (PCS)
-// publishes about platforms, and what a verifier of quotes needs.
+// Package pcs fetches, verifies, caches, exports and imports collateral. Collateral is what Intel's provisioning
+// certification service (PCS) publishes about platforms, and a verifier of quotes needs it.
 //
 //	client, err := pcs.NewClient(pcs.Config{Verifier: verifier})     // Intel's service; Config.BaseURL names a PCCS
 //	source, err := pcs.NewSource(pcs.SourceConfig{Fetcher: client, Verifier: verifier, Dir: dir})
 //	defer source.Close()
 //	collateral, err := source.Collateral(ctx, quote)
 //
-// Client speaks the API version 4 of PCS and of PCCS. Source keeps what a Client fetched, in memory and in a Directory, and
-// renews it before it expires. Directory alone serves sites without a network from files carried there; its Collateral
-// method has the same form. A one-file bundle is attest.Collateral.Marshal.
+// Client speaks version 4 of the API of PCS and PCCS. Source caches what a Client fetched, in memory and in a Directory,
+// and renews it before it expires. At a site without a network, a Directory alone serves files that were copied there; its
+// Collateral method has the same signature. The format of a one-file bundle is that of attest.Collateral.Marshal.
 //
-// For the commands: "collateral fetch" is RequestFor (or a Request from flags), NewClient, Fetch and Collateral.Marshal;
-// "export" is OpenDirectory, Load and Collateral.Marshal, with PCKIssuer in a file beside; "import" is OpenDirectory and
-// Import, with the PCK CA chain from that file or by attest.PCKIssuer from a quote. The examples show each.
+// The "collateral" commands use the package as follows, and each has an example:
 //
-// What the package guarantees: everything it hands out was verified under the verifier's root when it was fetched or
-// loaded, has not expired, is for the TEE, platform family and CA that were asked for, and is not older than what the cache knew for the same
-// Request: evaluation numbers, issue dates and CRL numbers do not fall (ErrRollback). Services, proxies and disks are
-// untrusted: answers are bounded, redirects to other hosts refused, files verified again whenever they are loaded. A host that
-// deletes the cache can make it forget; replicated state protects a cluster against that, not this package.
+//   - "fetch" calls RequestFor (or builds a Request from flags), NewClient, Fetch and Collateral.Marshal.
+//   - "export" calls OpenDirectory, Load and Collateral.Marshal, and writes PCKIssuer to a second file.
+//   - "import" calls OpenDirectory and Import, with the PCK CA chain from that file, or from a quote by attest.PCKIssuer.
 //
-// What it does not do: judge a quote. Collateral that passed here is verified again by attest.Verifier.Verify.
+// The package guarantees that each set that it returns:
 //
-// Every failure is an *Error with a sentinel (ErrNotFound, ErrTimeout, …) and a clause that says what to do.
+//   - was verified under the verifier's root when it was fetched or loaded, and has not expired;
+//   - is for the requested TEE, platform family and CA;
+//   - is not older than what the cache held for the same Request. Evaluation numbers, issue dates and CRL numbers never
+//     decrease (ErrRollback).
+//
+// Services, proxies and disks are untrusted. Responses are limited in size, redirects to other hosts are refused, and files
+// are verified again whenever they are loaded. A host that deletes the cache defeats the rollback check. A cluster is
+// protected against that by its replicated state, not by this package.
+//
+// The package does not verify quotes. attest.Verifier.Verify does, and it verifies the collateral again.
+//
+// Every failure is an *Error with a sentinel (ErrNotFound, ErrTimeout, …) and a hint that says what to do.
 //
 // Sources: Intel SGX and TDX Provisioning Certification Service API, version 4; Intel's documentation of the PCCS API; RFC
 // 9110, section 10.2.3 (Retry-After). DESIGN.md beside this file gives the reasons.

@@ -31,7 +31,7 @@ func TestErrorText(t *testing.T) {
 		}
 	}
 	// A service that says neither why nor how long leaves no trace of either.
-	silent := (&Error{Status: http.StatusTooManyRequests}).status(http.Header{}, time.Time{})
+	silent := (&Error{Status: http.StatusTooManyRequests}).setStatusCause(http.Header{}, time.Time{})
 	if silent.Err != ErrRateLimited || strings.Contains(silent.Hint, "asks to wait") {
 		t.Errorf("%v", silent)
 	}
@@ -40,7 +40,7 @@ func TestErrorText(t *testing.T) {
 // TestLabel: all of visible ASCII stays, and nothing else.
 func TestLabel(t *testing.T) {
 	t.Parallel()
-	if got := label(" !}~\x1f\x7f", 6); got != " !}~??" {
+	if got := sanitize(" !}~\x1f\x7f", 6); got != " !}~??" {
 		t.Errorf("%q", got)
 	}
 }
@@ -113,7 +113,7 @@ func TestRedirectsAreFew(t *testing.T) {
 		for i := range via {
 			via[i] = first
 		}
-		if err := sameHost(request(tc.to), via); (err == nil) != tc.ok || err != nil && !errors.Is(err, ErrRedirect) {
+		if err := checkRedirect(request(tc.to), via); (err == nil) != tc.ok || err != nil && !errors.Is(err, ErrRedirect) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
@@ -138,7 +138,7 @@ func TestEviction(t *testing.T) {
 		for range 20 { // maps are walked in another order each time
 			s := &Source{entries: map[Request]*entry{}}
 			for i := range maxEntries {
-				s.put(request(i), &entry{set: new(Set), used: start.Add(time.Duration(i) * time.Second)})
+				s.putEntry(request(i), &entry{set: new(Set), lastUsed: start.Add(time.Duration(i) * time.Second)})
 			}
 			if len(s.entries) != maxEntries {
 				t.Fatalf("%d entries", len(s.entries))
@@ -146,7 +146,7 @@ func TestEviction(t *testing.T) {
 			for _, i := range tc.failures {
 				s.entries[request(i)].set = nil
 			}
-			s.put(request(maxEntries), &entry{used: start.AddDate(-1, 0, 0)})
+			s.putEntry(request(maxEntries), &entry{lastUsed: start.AddDate(-1, 0, 0)})
 			if _, kept := s.entries[request(maxEntries)]; !kept || len(s.entries) != maxEntries || s.entries[request(tc.gone)] != nil {
 				t.Fatalf("%s: %d entries, the new one is kept: %v, number %d: %v", name, len(s.entries), kept, tc.gone, s.entries[request(tc.gone)])
 			}

@@ -18,11 +18,11 @@ const (
 	maxRedirects   = 3
 )
 
-// Bounds on what is kept.
+// Bounds on the caches and on concurrent work.
 const (
 	maxEntries  = 128 // sets in memory, and remembered failures
 	maxFiles    = 512 // in a cache directory
-	maxFlights  = 32  // fetches at once, but for renewals
+	maxFlights  = 32  // concurrent fetches; renewals may exceed this
 	maxAttempts = 10  // of one request
 )
 
@@ -35,6 +35,6 @@ const (
 	DefaultMaxRetryAfter  = 30 * time.Second       // the longest wait that a service may ask for
 	DefaultMaxAge         = 24 * time.Hour         // after which a set is renewed although it is valid
 	maxBackoff            = 8 * time.Second
-	failureMemory         = 10 * time.Second // a failed request is not repeated before
-	refreshRetry          = 5 * time.Minute  // nor a failed renewal, while the old set is valid
+	failureMemory         = 10 * time.Second // how long a failed request is not repeated
+	refreshRetry          = 5 * time.Minute  // the least time until a failed renewal is repeated, while the old set is valid
 )

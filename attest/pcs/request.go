@@ -26,42 +26,44 @@ const (
 	ProcessorCA = "processor"
 )
 
-// Request names one set of collateral. It is comparable: equal requests share a fetch and a place in the cache.
+// Request identifies one set of collateral. It is comparable: equal requests share a fetch and a cache entry.
 type Request struct {
 	TEE        attest.TEE
 	FMSPC      [6]byte // the platform family
-	CA         string  // PlatformCA or ProcessorCA; of AMD's machines the product
+	CA         string  // PlatformCA or ProcessorCA; for SEV-SNP, AMD's product name
 	Update     Update
-	Evaluation int // a TCB evaluation data number; excludes Update. 0 leaves the choice to Update
+	Evaluation int // a TCB evaluation data number, or 0; it cannot be combined with Update
 }
 
 // RequestFor returns the request for the collateral that verifies a quote. The quote is parsed and NOT verified.
-// Both kinds of AWS get Request{TEE: attest.Nitro}. It only names their set, because no service has one.
+//
+// For both kinds of AWS evidence it returns Request{TEE: attest.Nitro}. That request only identifies their set. It cannot
+// be fetched, because no service publishes such collateral.
 func RequestFor(quote []byte) (Request, error) {
-	r, _, err := forQuote(quote)
+	r, _, err := requestAndIssuerFor(quote)
 	return r, err
 }
 
-// forQuote returns the request and the chain of the PCK CA in the quote, neither verified.
-func forQuote(quote []byte) (Request, []byte, error) {
+// requestAndIssuerFor returns the request for a quote, and the chain of the PCK CA in the quote. Neither is verified.
+func requestAndIssuerFor(quote []byte) (Request, []byte, error) {
 	const hint = "pass the evidence of a machine, with the certificates that vouch for it"
 	q, err := attest.ParseEvidence(quote)
 	if err != nil {
-		return Request{}, nil, fail(&refused{ErrRequest, err}, hint)
+		return Request{}, nil, newError(&attestError{ErrRequest, err}, hint)
 	}
 	if q.TEE().OnAWS() {
 		return Request{TEE: attest.Nitro}, nil, nil
 	}
 	p, err := attest.PlatformOf(q)
 	if err != nil {
-		return Request{}, nil, fail(&refused{ErrRequest, err}, hint)
+		return Request{}, nil, newError(&attestError{ErrRequest, err}, hint)
 	}
 	if p.Product != "" {
 		return Request{TEE: attest.SNP, CA: string(p.Product)}, nil, nil
 	}
 	issuer, err := attest.PCKIssuer(q)
 	if err != nil {
-		return Request{}, nil, fail(&refused{ErrRequest, err}, hint)
+		return Request{}, nil, newError(&attestError{ErrRequest, err}, hint)
 	}
 	tee := q.TEE()
 	if tee == attest.AzureTDX {
@@ -70,24 +72,28 @@ func forQuote(quote []byte) (Request, []byte, error) {
 	return Request{TEE: tee, FMSPC: p.FMSPC, CA: p.CA}, issuer, nil
 }
 
-// with chooses the data of Intel's that count; AMD and AWS offer no choice.
-func (r Request) with(update Update, evaluation int) Request {
+// withTCBChoice returns r with the given update and evaluation number. Only Intel offers this choice, so requests for AMD
+// and AWS are returned unchanged.
+func (r Request) withTCBChoice(update Update, evaluation int) Request {
 	if r.TEE != attest.SNP && r.TEE != attest.Nitro {
-		r.Update, r.Evaluation = update, evaluation
+		r.Update = update
+		r.Evaluation = evaluation
 	}
 	return r
 }
 
-// Check refuses requests that name nothing to fetch, with ErrRequest.
+// Check returns ErrRequest if the request does not identify collateral that can be fetched.
 func (r Request) Check() error {
 	bad := func(format string, args ...any) error {
-		return fail(fmt.Errorf("%w: "+format, append([]any{ErrRequest}, args...)...), "take the request from a quote with RequestFor, or name TEE, FMSPC and CA")
+		return newError(fmt.Errorf("%w: "+format, append([]any{ErrRequest}, args...)...),
+			"take the request from a quote with RequestFor, or name TEE, FMSPC and CA")
 	}
 	switch {
 	case r.TEE.OnAWS():
-		return fail(fmt.Errorf("%w: AWS publishes no collateral", ErrRequest), "leave it out: an AWS attestation document is verified without collateral")
+		return newError(fmt.Errorf("%w: AWS publishes no collateral", ErrRequest), "leave it out: an AWS attestation document is verified without collateral")
 	case r.TEE == attest.SNP:
-		if r.FMSPC != [6]byte{} || r.Update != "" || r.Evaluation != 0 || !slices.Contains(amdProducts, r.CA) {
+		hasIntelFields := r.FMSPC != [6]byte{} || r.Update != "" || r.Evaluation != 0
+		if hasIntelFields || !slices.Contains(amdProducts, r.CA) {
 			return bad("AMD has one revocation list for each of %s: name the product as CA, and nothing else", strings.Join(amdProducts, ", "))
 		}
 		return nil
@@ -105,7 +111,7 @@ func (r Request) Check() error {
 	return nil
 }
 
-// name is the request in a form for file names and logs: no two valid requests share one.
+// name formats the request for file names and logs. No two valid requests have the same name.
 func (r Request) name() string {
 	if r.TEE == attest.Nitro {
 		return string(r.TEE)
@@ -122,18 +128,18 @@ func (r Request) name() string {
 	return name
 }
 
-// String names the request for people.
+// String returns a readable name of the request.
 func (r Request) String() string { return r.name() }
 
-// document is one of the four answers that make a set.
+// document describes one thing to download, such as one of the four parts of a set.
 type document struct {
 	part  string
-	path  string // with query, under the base URL; "" for the root's list, which has a URL of its own
-	url   string // in place of all that, where another service has it
-	limit int
+	path  string // relative to the base URL, with the query; "" for the root's revocation list, which has its own URL
+	url   string // if set, the full URL at another service, which is used instead of path
+	limit int    // the maximum size of the body in bytes
 }
 
-// documents returns what to ask for, in the order in which it is asked for.
+// documents returns the four parts of Intel's collateral, in the order in which they are fetched.
 func (r Request) documents() (info, identity, pckCRL, rootCRL document) {
 	choice := url.Values{}
 	if r.Update != "" {
@@ -153,10 +159,12 @@ func (r Request) documents() (info, identity, pckCRL, rootCRL document) {
 	for key, value := range choice {
 		family[key] = value
 	}
+
 	info = document{part: "TCB info", path: path(r.TEE, "tcb", family), limit: attest.MaxTCBInfo}
 	identity = document{part: "QE identity", path: path(r.TEE, "qe/identity", choice), limit: attest.MaxQEIdentity}
-	// The list is one for both TEEs, and only the SGX half of the API has it.
-	pckCRL = document{part: "PCK revocation list", path: path(attest.SGX, "pckcrl", url.Values{"ca": {r.CA}, "encoding": {"der"}}), limit: maxHexCRL}
+	// Both TEEs share this list, and only the SGX half of the API serves it.
+	crlQuery := url.Values{"ca": {r.CA}, "encoding": {"der"}}
+	pckCRL = document{part: "PCK revocation list", path: path(attest.SGX, "pckcrl", crlQuery), limit: maxHexCRL}
 	rootCRL = document{part: "root revocation list", path: "", limit: maxHexCRL}
 	return info, identity, pckCRL, rootCRL
 }

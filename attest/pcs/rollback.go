@@ -8,24 +8,28 @@ import (
 	"github.com/claviger/claviger/attest"
 )
 
-// notOlder refuses a set that is older than one for the same request in any part. A host or cache that may choose among
-// genuine, unexpired sets could otherwise hide a revocation or a TCB recovery for as long as the old ones last.
-func notOlder(have, got *attest.CollateralClaims) error {
+// checkNotOlder returns ErrRollback if any part of got is older than in have, an earlier set for the same request. Without
+// this check, a host or cache that can choose among genuine, unexpired sets could hide a revocation or a TCB recovery
+// until the old sets expire.
+func checkNotOlder(have, got *attest.CollateralClaims) error {
 	if have == nil {
 		return nil
 	}
-	for _, n := range []struct {
+
+	evaluations := []struct {
 		what      string
 		have, got int
 	}{
 		{"TCB evaluation number of the TCB info", have.TCBEvaluation, got.TCBEvaluation},
 		{"TCB evaluation number of the QE identity", have.QEEvaluation, got.QEEvaluation},
-	} {
+	}
+	for _, n := range evaluations {
 		if n.got < n.have {
-			return older(n.what, strconv.Itoa(n.have), strconv.Itoa(n.got))
+			return rollbackError(n.what, strconv.Itoa(n.have), strconv.Itoa(n.got))
 		}
 	}
-	for _, t := range []struct {
+
+	dates := []struct {
 		what      string
 		have, got time.Time
 	}{
@@ -34,28 +38,31 @@ func notOlder(have, got *attest.CollateralClaims) error {
 		{"date of the PCK revocation list", have.PCKCRLIssueDate, got.PCKCRLIssueDate},
 		{"date of the root revocation list", have.RootCRLIssueDate, got.RootCRLIssueDate},
 		{"date of AMD's revocation list", have.AMDCRLIssueDate, got.AMDCRLIssueDate},
-	} {
+	}
+	for _, t := range dates {
 		if t.got.Before(t.have) {
-			return older(t.what, t.have.Format(time.RFC3339), t.got.Format(time.RFC3339))
+			return rollbackError(t.what, t.have.Format(time.RFC3339), t.got.Format(time.RFC3339))
 		}
 	}
 	if !got.AMDCRLIssueDate.IsZero() {
-		return nil // its number rises with its date
+		return nil // the number of AMD's list rises with its date, and there are no other lists
 	}
-	for _, n := range []struct{ what, have, got string }{
+
+	crlNumbers := []struct{ what, have, got string }{
 		{"number of the PCK revocation list", have.PCKCRLNumber, got.PCKCRLNumber},
 		{"number of the root revocation list", have.RootCRLNumber, got.RootCRLNumber},
-	} {
-		a, ok := new(big.Int).SetString(n.have, 10)
-		b, ok2 := new(big.Int).SetString(n.got, 10)
-		if !ok || !ok2 || b.Cmp(a) < 0 {
-			return older(n.what, n.have, n.got)
+	}
+	for _, n := range crlNumbers {
+		haveNumber, haveOK := new(big.Int).SetString(n.have, 10)
+		gotNumber, gotOK := new(big.Int).SetString(n.got, 10)
+		if !haveOK || !gotOK || gotNumber.Cmp(haveNumber) < 0 {
+			return rollbackError(n.what, n.have, n.got)
 		}
 	}
 	return nil
 }
 
-func older(what, have, got string) error {
-	return fail(&RollbackError{What: what, Have: have, Got: got},
+func rollbackError(what, have, got string) error {
+	return newError(&RollbackError{What: what, Have: have, Got: got},
 		"the service or its cache is behind, or someone hides an update: refresh the cache, or ask Intel's service directly")
 }

@@ -20,10 +20,10 @@ func TestNotOlderInEveryPart(t *testing.T) {
 			PCKCRLNumber: "7", RootCRLNumber: "7",
 		}
 	}
-	if err := notOlder(nil, base()); err != nil {
+	if err := checkNotOlder(nil, base()); err != nil {
 		t.Errorf("nothing is known: %v", err)
 	}
-	if err := notOlder(base(), base()); err != nil {
+	if err := checkNotOlder(base(), base()); err != nil {
 		t.Errorf("the same again: %v", err)
 	}
 	earlier := day.Add(-time.Second)
@@ -40,7 +40,7 @@ func TestNotOlderInEveryPart(t *testing.T) {
 	} {
 		got := base()
 		age(got)
-		if err := notOlder(base(), got); !errors.Is(err, ErrRollback) {
+		if err := checkNotOlder(base(), got); !errors.Is(err, ErrRollback) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
@@ -54,7 +54,7 @@ func TestAListIsBehindByDateOrNumber(t *testing.T) {
 		day, number int64
 		want        bool
 	}{{5, 5, false}, {6, 6, false}, {4, 6, true}, {6, 4, true}} {
-		if got := behind(list(c.day, c.number), list(5, 5)); got != c.want {
+		if got := isOlderList(list(c.day, c.number), list(5, 5)); got != c.want {
 			t.Errorf("day %d, number %d: behind is %t", c.day, c.number, got)
 		}
 	}

@@ -13,7 +13,7 @@ import (
 	"github.com/claviger/claviger/attest"
 )
 
-// Fetcher gets collateral from a service. Client is one.
+// Fetcher gets collateral from a service. Client implements it.
 type Fetcher interface {
 	// Fetch returns the verified set for a request.
 	Fetch(ctx context.Context, r Request) (*Set, error)
@@ -25,25 +25,25 @@ type SourceConfig struct {
 	Verifier *attest.Verifier
 	// Dir is an existing directory for a cache that survives restarts; empty means memory only. See Directory.
 	Dir string
-	// Update and Evaluation choose for quotes, as in a Request.
+	// Update and Evaluation apply to the requests that the method Collateral derives from quotes. See Request.
 	Update     Update
 	Evaluation int
-	// MaxAge is when a set is renewed although it is valid, so that revocations and TCB recoveries are learnt; a set that
-	// does not live that long is renewed halfway through its life. 0 means DefaultMaxAge.
+	// MaxAge is the age by which a set is renewed even though it is still valid, so that revocations and TCB recoveries take
+	// effect. A set with a shorter life is renewed after a half to three quarters of it. 0 means DefaultMaxAge.
 	MaxAge time.Duration
-	// Clock tells the time; nil means time.Now.
+	// Clock returns the current time; nil means time.Now.
 	Clock func() time.Time
-	// Logger gets what went wrong and did not stop a caller: failed renewals, bad files; nil means none.
+	// Logger receives failures that are not returned to a caller, such as failed renewals and bad files; nil means no logging.
 	Logger *slog.Logger
 }
 
-// Source hands out collateral from a cache that it fills and renews. Its method Collateral is what nodes and
-// attesters take as their source. It is safe for concurrent use; Close ends its goroutines.
+// Source serves collateral from a cache, which it fills and renews. Nodes and attesters get their collateral from its
+// method Collateral. It is safe for concurrent use. Close stops its goroutines.
 type Source struct {
 	config SourceConfig
 	disk   *Directory // nil for memory only
 
-	// Fetches run under ctx, not under a caller's context: others may wait for the same one.
+	// Fetches run under ctx and not under a caller's context, because several callers may wait for the same fetch.
 	ctx    context.Context
 	cancel context.CancelFunc
 	wg     sync.WaitGroup // the running fetches
@@ -54,18 +54,18 @@ type Source struct {
 	flights map[Request]*flight
 }
 
-// entry is what is known about a request.
+// entry is the cached state of one request.
 type entry struct {
-	set     *Set      // nil after failures only; never changed, only replaced
-	renew   time.Time // not before
-	used    time.Time // the least recently used entry makes room
-	failure error     // of the last fetch
-	quiet   time.Time // until then a failure is repeated without asking the service
+	set      *Set      // nil if every fetch has failed; it is replaced, but never modified
+	renewAt  time.Time // the earliest time for a renewal
+	lastUsed time.Time // for evicting the least recently used entry
+	failure  error     // of the last fetch
+	retryAt  time.Time // until then, failure is returned without a new fetch
 }
 
-// flight is a fetch under way.
+// flight is a fetch in progress.
 type flight struct {
-	done chan struct{} // closed when set and err are there
+	done chan struct{} // closed after set and err are assigned
 	set  *Set
 	err  error
 }
@@ -73,14 +73,14 @@ type flight struct {
 // NewSource returns a source. It fails with ErrConfig or ErrDisk.
 func NewSource(config SourceConfig) (*Source, error) {
 	if config.Fetcher == nil || config.Verifier == nil {
-		return nil, fail(fmt.Errorf("%w: no fetcher or no verifier", ErrConfig), "set SourceConfig.Fetcher and Verifier")
+		return nil, newError(fmt.Errorf("%w: no fetcher or no verifier", ErrConfig), "set SourceConfig.Fetcher and Verifier")
 	}
 	if config.MaxAge < 0 {
-		return nil, fail(fmt.Errorf("%w: negative MaxAge", ErrConfig), "leave it out for the default")
+		return nil, newError(fmt.Errorf("%w: negative MaxAge", ErrConfig), "leave it out for the default")
 	}
 	probe := Request{TEE: attest.SGX, CA: PlatformCA, Update: config.Update, Evaluation: config.Evaluation}
 	if err := probe.Check(); err != nil {
-		return nil, fail(fmt.Errorf("%w: %w", ErrConfig, err), "choose an update or an evaluation number")
+		return nil, newError(fmt.Errorf("%w: %w", ErrConfig, err), "choose an update or an evaluation number")
 	}
 	setDefault(&config.MaxAge, DefaultMaxAge)
 	if config.Clock == nil {
@@ -92,7 +92,8 @@ func NewSource(config SourceConfig) (*Source, error) {
 	s := &Source{config: config, entries: map[Request]*entry{}, flights: map[Request]*flight{}}
 	if config.Dir != "" {
 		var err error
-		if s.disk, err = OpenDirectory(DirectoryConfig{Path: config.Dir, Verifier: config.Verifier, Clock: config.Clock}); err != nil {
+		s.disk, err = OpenDirectory(DirectoryConfig{Path: config.Dir, Verifier: config.Verifier, Clock: config.Clock})
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -100,7 +101,7 @@ func NewSource(config SourceConfig) (*Source, error) {
 	return s, nil
 }
 
-// Close cancels the fetches under way and waits for them. Callers that wait get ErrClosed.
+// Close cancels the running fetches and waits for them to end. Callers that are waiting for a fetch get ErrClosed.
 func (s *Source) Close() error {
 	s.mu.Lock()
 	s.closed = true
@@ -110,8 +111,8 @@ func (s *Source) Close() error {
 	return nil
 }
 
-// Collateral returns the collateral for a quote, from the cache or the service. The quote is parsed and not verified. See
-// Get. A document of AWS is its own collateral.
+// Collateral returns the collateral for a quote, from the cache or the service; see Get. The quote is parsed, but not
+// verified. For an AWS attestation document, the collateral is taken from the document itself.
 func (s *Source) Collateral(ctx context.Context, quote []byte) (*attest.Collateral, error) {
 	r, err := RequestFor(quote)
 	if err != nil {
@@ -120,76 +121,86 @@ func (s *Source) Collateral(ctx context.Context, quote []byte) (*attest.Collater
 	if r.TEE == attest.Nitro {
 		return attest.NitroCollateral(quote)
 	}
-	set, err := s.Get(ctx, r.with(s.config.Update, s.config.Evaluation))
+	set, err := s.Get(ctx, r.withTCBChoice(s.config.Update, s.config.Evaluation))
 	if err != nil {
 		return nil, err
 	}
 	return set.Collateral, nil
 }
 
-// Get returns the set for a request. What is in the cache and valid comes at once, if need be with a renewal in the
-// background; otherwise Get waits for the service. A service that cannot be reached does not matter while the old set is
-// valid. The set is the caller's own.
+// Get returns the set for a request. If the cache has a valid set, Get returns it immediately, and starts a renewal in the
+// background if one is due. So an outage of the service has no effect until that set expires. Otherwise Get waits for the
+// service. The result is a copy that the caller may modify.
 func (s *Source) Get(ctx context.Context, r Request) (*Set, error) {
 	if err := r.Check(); err != nil {
 		return nil, err
 	}
-	s.recall(r)
+	s.loadFromDisk(r)
+
 	now := s.config.Clock()
 	s.mu.Lock()
 	e := s.entries[r]
 	if e != nil {
-		e.used = now
+		e.lastUsed = now
 	}
 	var f *flight
 	switch {
 	case s.closed:
 		s.mu.Unlock()
-		return nil, fail(ErrClosed, "the program is stopping")
-	case e != nil && e.valid(now):
-		if !now.Before(e.renew) {
-			s.start(r)
+		return nil, newError(ErrClosed, "the program is stopping")
+	case e != nil && e.isValid(now):
+		if !now.Before(e.renewAt) {
+			s.startFetch(r)
 		}
 		set := e.set
 		s.mu.Unlock()
 		return set.clone(), nil
-	case e != nil && e.failure != nil && now.Before(e.quiet):
+	case e != nil && e.failure != nil && now.Before(e.retryAt):
 		err := e.failure
 		s.mu.Unlock()
 		return nil, err
 	default:
-		f = s.start(r)
+		f = s.startFetch(r)
 	}
 	s.mu.Unlock()
 	return f.wait(ctx)
 }
 
-// Refresh asks the service now, whatever the cache holds, unless the service has asked to be left alone for longer: then its refusal
-// is the answer again. On failure, also with ErrRollback, the cache keeps what it has.
+// Refresh fetches the set now, regardless of what the cache holds. The exception is a service that has asked for a wait
+// with Retry-After: until that wait is over, Refresh returns the same error again. On any failure, including ErrRollback,
+// the cache keeps its set.
 func (s *Source) Refresh(ctx context.Context, r Request) (*Set, error) {
 	if err := r.Check(); err != nil {
 		return nil, err
 	}
-	s.recall(r)
+	s.loadFromDisk(r)
 	s.mu.Lock()
 	if s.closed {
 		s.mu.Unlock()
-		return nil, fail(ErrClosed, "the program is stopping")
+		return nil, newError(ErrClosed, "the program is stopping")
 	}
-	if e := s.entries[r]; e != nil && e.failure != nil && s.config.Clock().Before(e.quiet) && asError(e.failure).RetryAfter > 0 {
+	if e := s.entries[r]; e != nil && s.mustHonorRetryAfter(e) {
 		err := e.failure
 		s.mu.Unlock()
 		return nil, err
 	}
-	f := s.start(r)
+	f := s.startFetch(r)
 	s.mu.Unlock()
 	return f.wait(ctx)
 }
 
-// wait returns the outcome of a fetch, or gives up with ctx; the fetch goes on for others and for the cache.
+// mustHonorRetryAfter reports whether the entry's last fetch failed with a Retry-After that still applies. The caller
+// holds s.mu.
+func (s *Source) mustHonorRetryAfter(e *entry) bool {
+	return e.failure != nil && s.config.Clock().Before(e.retryAt) && asError(e.failure).RetryAfter > 0
+}
+
+// wait returns the outcome of a fetch, or an error when ctx ends. The fetch then continues, for other callers and for the
+// cache. On a nil flight, which startFetch returns at its limit, wait returns ErrBusy.
 func (f *flight) wait(ctx context.Context) (*Set, error) {
 	if f == nil {
-		return nil, fail(fmt.Errorf("%w: %d are in progress", ErrBusy, maxFlights), "try again in a moment, and prefetch collateral that is often needed")
+		return nil, newError(fmt.Errorf("%w: %d are in progress", ErrBusy, maxFlights),
+			"try again in a moment, and prefetch collateral that is often needed")
 	}
 	select {
 	case <-f.done:
@@ -198,18 +209,22 @@ func (f *flight) wait(ctx context.Context) (*Set, error) {
 		}
 		return f.set.clone(), nil
 	case <-ctx.Done():
-		return nil, fail(fmt.Errorf("%w: %w", ErrTimeout, ctx.Err()), "allow more time, or check that the service is reachable")
+		return nil, newError(fmt.Errorf("%w: %w", ErrTimeout, ctx.Err()), "allow more time, or check that the service is reachable")
 	}
 }
 
-// start joins the fetch for r that is under way, or starts one. It returns nil if too many are: quotes are not verified before
-// their collateral is there, so anyone can ask for anything. What Intel has answered before is renewed all the same, or whoever
-// asks for the rest could keep a revocation from being learnt. The caller holds s.mu.
-func (s *Source) start(r Request) *flight {
+// startFetch returns the running fetch for r, or starts one. The caller holds s.mu.
+//
+// It returns nil if maxFlights fetches are running. The limit is needed because a quote cannot be verified before its
+// collateral is fetched, so any client can cause any request. Renewals of cached sets are exempt. Otherwise a flood of
+// other requests could keep the Source from learning of a revocation.
+func (s *Source) startFetch(r Request) *flight {
 	if f := s.flights[r]; f != nil {
 		return f
 	}
-	if e := s.entries[r]; len(s.flights) >= maxFlights && (e == nil || e.set == nil) {
+	e := s.entries[r]
+	isRenewal := e != nil && e.set != nil
+	if len(s.flights) >= maxFlights && !isRenewal {
 		return nil
 	}
 	f := &flight{done: make(chan struct{})}
@@ -224,79 +239,93 @@ func (s *Source) start(r Request) *flight {
 	return f
 }
 
-// fetch asks the service and keeps the answer, unless it is older than what is known.
-func (s *Source) fetch(r Request) (*Set, error) {
+// fetchVerified fetches a set and verifies it, because a Fetcher other than Client may not have done so.
+func (s *Source) fetchVerified(r Request) (*Set, error) {
 	set, err := s.config.Fetcher.Fetch(s.ctx, r)
-	if err == nil && (set == nil || set.Request != r || set.Collateral == nil) {
-		err = fail(fmt.Errorf("%w: fetcher returned another set", ErrMismatch), "this is a bug; please report it")
+	if err != nil {
+		return nil, err
 	}
-	if err == nil {
-		set = set.clone()
-		// Another Fetcher than ours is not trusted to have verified.
-		set.Report, err = verify(s.config.Verifier, set.Collateral, set.PCKIssuer, r, s.config.Clock())
+	if set == nil || set.Request != r || set.Collateral == nil {
+		return nil, newError(fmt.Errorf("%w: fetcher returned another set", ErrMismatch), "this is a bug; please report it")
 	}
+	set = set.clone()
+	set.Report, err = verifySet(s.config.Verifier, set.Collateral, set.PCKIssuer, r, s.config.Clock())
+	if err != nil {
+		return nil, err
+	}
+	return set, nil
+}
+
+// fetch gets a set from the service and caches it, unless it is older than the cached one. It also caches a failure.
+func (s *Source) fetch(r Request) (*Set, error) {
+	set, err := s.fetchVerified(r)
 	if err != nil && s.ctx.Err() != nil {
-		err = fail(ErrClosed, "the program is stopping")
+		err = newError(ErrClosed, "the program is stopping")
 	}
+
 	now := s.config.Clock()
 	s.mu.Lock()
-	e := s.entries[r]
-	if err == nil && e != nil && e.set != nil {
-		err = notOlder(&e.set.Report.Set, &set.Report.Set)
-	}
 	if err != nil {
-		s.failed(r, err, now)
+		s.recordFailure(r, err, now)
 		s.mu.Unlock()
 		return nil, err
 	}
-	s.put(r, &entry{set: set, renew: s.renewal(set), used: now})
+	if e := s.entries[r]; e != nil && e.set != nil {
+		if err := checkNotOlder(&e.set.Report.Set, &set.Report.Set); err != nil {
+			s.recordFailure(r, err, now)
+			s.mu.Unlock()
+			return nil, err
+		}
+	}
+	s.putEntry(r, &entry{set: set, renewAt: s.renewalTime(set), lastUsed: now})
 	s.mu.Unlock()
+
 	if s.disk == nil {
 		return set, nil
 	}
 	if err := s.disk.Save(set); err != nil {
-		// The caller has its collateral; the cache on disk is for the next start.
+		// This failure does not affect the caller. The cache on disk only matters after a restart.
 		s.config.Logger.Warn("collateral: could not write to the disk cache", "request", r, "error", err)
-		if errors.Is(err, ErrRollback) { // by an import, or another process, whose service is ahead of ours
-			return s.reload(r, set), nil
+		if errors.Is(err, ErrRollback) { // an import, or another process with a more current service, has saved a newer set
+			return s.reloadFromDisk(r, set), nil
 		}
 	}
 	return set, nil
 }
 
-// failed notes a failure. The caller holds s.mu.
-func (s *Source) failed(r Request, err error, now time.Time) {
+// recordFailure caches a failure, and postpones the next attempt. The caller holds s.mu.
+func (s *Source) recordFailure(r Request, err error, now time.Time) {
 	if s.ctx.Err() != nil {
 		return
 	}
 	e := s.entries[r]
 	if e == nil {
-		e = &entry{used: now}
-		s.put(r, e)
+		e = &entry{lastUsed: now}
+		s.putEntry(r, e)
 	}
-	quiet := max(failureMemory, asError(err).RetryAfter)
-	e.failure, e.quiet = err, now.Add(min(quiet, refreshRetry))
+	wait := max(failureMemory, asError(err).RetryAfter)
+	e.failure = err
+	e.retryAt = now.Add(min(wait, refreshRetry))
 	if e.set == nil {
 		return
 	}
-	e.renew = now.Add(refreshRetry + rand.N(refreshRetry))
+	e.renewAt = now.Add(refreshRetry + rand.N(refreshRetry))
 	s.config.Logger.Warn("collateral: not renewed; using the previous set until it expires", "request", r,
-		"expiry", e.set.Report.Set.EarliestExpiry, "next", e.renew, "error", err)
+		"expiry", e.set.Report.Set.EarliestExpiry, "next", e.renewAt, "error", err)
 }
 
-// renewal chooses when a set is renewed: at a random point between a half and three quarters of the life that was left when
-// it was fetched, or of the last quarter before MaxAge, whichever comes first. Randomness keeps the nodes of a cluster
-// from asking at once.
-func (s *Source) renewal(set *Set) time.Time {
+// renewalTime chooses when to renew a set. It takes the earlier of two random times: one between a half and three quarters
+// of the life that the set had left when it was fetched, and one in the last quarter of MaxAge. The randomness keeps the
+// nodes of a cluster from fetching at the same moment.
+func (s *Source) renewalTime(set *Set) time.Time {
 	left := max(set.Report.Set.EarliestExpiry.Sub(set.Fetched), 0)
 	life := left/2 + rand.N(left/4+1)
 	age := s.config.MaxAge - rand.N(s.config.MaxAge/4+1)
 	return set.Fetched.Add(min(life, age))
 }
 
-// put keeps an entry and evicts one beyond the limit: the least recently used of those that only remember a failure, if
-// there are any, else of all. The caller holds s.mu.
-func (s *Source) put(r Request, e *entry) {
+// putEntry stores an entry, and evicts another if that exceeds maxEntries. The caller holds s.mu.
+func (s *Source) putEntry(r Request, e *entry) {
 	s.entries[r] = e
 	if len(s.entries) <= maxEntries {
 		return
@@ -307,17 +336,26 @@ func (s *Source) put(r Request, e *entry) {
 		if other == r {
 			continue
 		}
-		if worst == nil || (candidate.set == nil && worst.set != nil) ||
-			((candidate.set == nil) == (worst.set == nil) && candidate.used.Before(worst.used)) {
-			victim, worst = other, candidate
+		if worst == nil || candidate.evictBefore(worst) {
+			victim = other
+			worst = candidate
 		}
 	}
 	delete(s.entries, victim)
 }
 
-// recall loads the set for r from disk, unless memory has a valid one. An expired one is kept for comparison: what the service
-// says next must not be older. A running source thus finds what was imported meanwhile, once it needs it.
-func (s *Source) recall(r Request) {
+// evictBefore reports whether e should be evicted before other. Entries that hold only a failure go first. Among entries
+// of the same kind, the least recently used goes first.
+func (e *entry) evictBefore(other *entry) bool {
+	if (e.set == nil) != (other.set == nil) {
+		return e.set == nil
+	}
+	return e.lastUsed.Before(other.lastUsed)
+}
+
+// loadFromDisk loads the set for r from disk, unless a valid one is in memory. So a running Source finds an imported set
+// as soon as it needs one. An expired set is loaded too, because the next set from the service must not be older.
+func (s *Source) loadFromDisk(r Request) {
 	if s.disk == nil {
 		return
 	}
@@ -325,46 +363,52 @@ func (s *Source) recall(r Request) {
 	s.mu.Lock()
 	before := s.entries[r]
 	s.mu.Unlock()
-	if before != nil && before.valid(now) {
+	if before != nil && before.isValid(now) {
 		return
 	}
 	set, err := s.disk.load(r, nil)
 	if before == nil && err != nil && !errors.Is(err, ErrNoBundle) {
 		s.config.Logger.Warn("collateral: file not used, fetching again", "request", r, "error", err)
 	}
-	s.take(r, set, now)
+	s.cacheLoadedSet(r, set, now)
 }
 
-// take puts a set from disk into memory, unless what is there is newer.
-func (s *Source) take(r Request, set *Set, now time.Time) {
+// cacheLoadedSet puts a set from disk into memory. It replaces an existing entry only if the set is valid, and is not older
+// than the entry's.
+func (s *Source) cacheLoadedSet(r Request, set *Set, now time.Time) {
 	if set == nil {
 		return
 	}
-	loaded := &entry{set: set, renew: s.renewal(set), used: now}
+	loaded := &entry{set: set, renewAt: s.renewalTime(set), lastUsed: now}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	e := s.entries[r]
-	if e == nil || (loaded.valid(now) && (e.set == nil || notOlder(&e.set.Report.Set, &set.Report.Set) == nil)) {
-		s.put(r, loaded)
+	if e != nil && !loaded.isValid(now) {
+		return
 	}
+	if e != nil && e.set != nil && checkNotOlder(&e.set.Report.Set, &set.Report.Set) != nil {
+		return
+	}
+	s.putEntry(r, loaded)
 }
 
-// reload takes the newer set that the disk has, and returns it, or else the one that was fetched.
-func (s *Source) reload(r Request, fetched *Set) *Set {
+// reloadFromDisk caches and returns the set on disk, which is newer than fetched. If that set cannot be loaded, it returns
+// fetched.
+func (s *Source) reloadFromDisk(r Request, fetched *Set) *Set {
 	set, err := s.disk.load(r, nil)
 	if err != nil {
 		return fetched
 	}
-	s.take(r, set, s.config.Clock())
+	s.cacheLoadedSet(r, set, s.config.Clock())
 	return set
 }
 
-// valid reports whether the entry holds a set that has not expired.
-func (e *entry) valid(now time.Time) bool {
+// isValid reports whether the entry holds a set that has not expired.
+func (e *entry) isValid(now time.Time) bool {
 	return e.set != nil && !now.After(e.set.Report.Set.EarliestExpiry)
 }
 
-// clone copies a set deeply, so that a caller's changes stay its own.
+// clone returns a deep copy, so that a caller cannot modify the cached set.
 func (s *Set) clone() *Set {
 	out := *s
 	out.PCKIssuer = bytes.Clone(s.PCKIssuer)
@@ -373,8 +417,13 @@ func (s *Set) clone() *Set {
 	}
 	c := s.Collateral
 	out.Collateral = &attest.Collateral{
-		TCBInfo: bytes.Clone(c.TCBInfo), QEIdentity: bytes.Clone(c.QEIdentity), TCBSigningChain: bytes.Clone(c.TCBSigningChain),
-		PCKCRL: bytes.Clone(c.PCKCRL), RootCRL: bytes.Clone(c.RootCRL), AMDCRL: bytes.Clone(c.AMDCRL), Nitro: bytes.Clone(c.Nitro),
+		TCBInfo:         bytes.Clone(c.TCBInfo),
+		QEIdentity:      bytes.Clone(c.QEIdentity),
+		TCBSigningChain: bytes.Clone(c.TCBSigningChain),
+		PCKCRL:          bytes.Clone(c.PCKCRL),
+		RootCRL:         bytes.Clone(c.RootCRL),
+		AMDCRL:          bytes.Clone(c.AMDCRL),
+		Nitro:           bytes.Clone(c.Nitro),
 	}
 	return &out
 }

@@ -8,23 +8,23 @@ import (
 	"time"
 )
 
-// transports has one transport for each host, because what a certificate is held against is not known to crypto/tls's hooks
-// where the host is an address.
-type transports struct {
+// perHostTransport keeps one transport for each host, so that each can verify certificates against its own host. The hooks
+// of crypto/tls do not learn the host if it is an IP address.
+type perHostTransport struct {
 	roots *x509.CertPool
 	mu    sync.Mutex
 	hosts map[string]*http.Transport // by host name; guarded by mu
 }
 
-// newTransport trusts the host's authorities, or roots alone.
+// newTransport returns a transport that trusts only roots, or the host's certificate authorities if roots is nil.
 func newTransport(roots *x509.CertPool) http.RoundTripper {
 	if roots == nil {
-		return transport(&tls.Config{MinVersion: tls.VersionTLS12})
+		return newHTTPTransport(&tls.Config{MinVersion: tls.VersionTLS12})
 	}
-	return &transports{roots: roots, hosts: map[string]*http.Transport{}}
+	return &perHostTransport{roots: roots, hosts: map[string]*http.Transport{}}
 }
 
-func transport(config *tls.Config) *http.Transport {
+func newHTTPTransport(config *tls.Config) *http.Transport {
 	return &http.Transport{
 		Proxy:                  http.ProxyFromEnvironment,
 		TLSClientConfig:        config,
@@ -35,16 +35,17 @@ func transport(config *tls.Config) *http.Transport {
 	}
 }
 
-// RoundTrip sends a request. There are two hosts at most: redirects stay with theirs.
-func (t *transports) RoundTrip(r *http.Request) (*http.Response, error) {
+// RoundTrip sends a request. The map stays small, because only the configured hosts are contacted: a redirect cannot lead
+// to another host.
+func (t *perHostTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	host := r.URL.Hostname()
 	t.mu.Lock()
 	own := t.hosts[host]
 	if own == nil {
-		own = transport(&tls.Config{
+		own = newHTTPTransport(&tls.Config{
 			MinVersion:         tls.VersionTLS12,
-			InsecureSkipVerify: true, // vouched takes its place
-			VerifyConnection:   func(cs tls.ConnectionState) error { return vouched(cs.PeerCertificates, t.roots, host) },
+			InsecureSkipVerify: true, // VerifyConnection verifies the certificate instead
+			VerifyConnection:   func(cs tls.ConnectionState) error { return verifyServerCertificate(cs.PeerCertificates, t.roots, host) },
 		})
 		t.hosts[host] = own
 	}
@@ -52,23 +53,24 @@ func (t *transports) RoundTrip(r *http.Request) (*http.Response, error) {
 	return own.RoundTrip(r)
 }
 
-// vouched is the usual verification, but that a certificate which is itself among the roots need not name the host: the one
-// that a PCCS makes for itself names nobody, and whoever has its key is the service that was meant.
-func vouched(certs []*x509.Certificate, roots *x509.CertPool, host string) error {
+// verifyServerCertificate does the usual TLS verification, with one exception: a certificate that is itself in roots need
+// not contain the host name. The certificate that a PCCS generates for itself contains none, and possession of its key
+// already proves that the server is the intended one.
+func verifyServerCertificate(certs []*x509.Certificate, roots *x509.CertPool, host string) error {
 	options := x509.VerifyOptions{Roots: roots, Intermediates: x509.NewCertPool()}
 	for _, c := range certs[1:] {
 		options.Intermediates.AddCert(c)
 	}
 	chains, err := certs[0].Verify(options)
-	if err == nil {
-		for _, chain := range chains {
-			if len(chain) == 1 {
-				return nil
-			}
-		}
-		err = certs[0].VerifyHostname(host)
-	}
 	if err != nil {
+		return &tls.CertificateVerificationError{UnverifiedCertificates: certs, Err: err}
+	}
+	for _, chain := range chains {
+		if len(chain) == 1 { // the certificate is itself a root
+			return nil
+		}
+	}
+	if err := certs[0].VerifyHostname(host); err != nil {
 		return &tls.CertificateVerificationError{UnverifiedCertificates: certs, Err: err}
 	}
 	return nil
