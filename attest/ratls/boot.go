@@ -73,7 +73,7 @@ func reuseLifetime(quote []byte) time.Duration {
 	return min(maxReuseAge, life/2, life-BootSkew) // leave half of the validity for channels that stay open
 }
 
-// bootStatement is what the quote of a boot vouches for.
+// bootStatement is the content whose hash is the report data of a boot quote.
 type bootStatement struct {
 	_     struct{} `cbor:",toarray"`
 	Label string
@@ -96,14 +96,15 @@ func (b *Boot) now() time.Time {
 // by the peer's clock, the quote is too old or dated in the future. Such a peer needs a per-channel quote, which has no
 // date.
 func (b *Boot) signForChannel(ctx context.Context, digest [64]byte, peerClock time.Time) (f evidenceFrame2, ok bool, err error) {
-	d, err := b.currentEvidence(ctx)
+	boot, err := b.currentEvidence(ctx)
 	if err != nil {
 		return evidenceFrame2{}, false, err
 	}
-	if age := peerClock.Sub(d.made); age > maxReuseAge || age < time.Minute-BootSkew {
+	// Both bounds are tighter than those of checkBoot, which leaves a margin for the peer's clock.
+	if age := peerClock.Sub(boot.made); age > maxReuseAge || age < time.Minute-BootSkew {
 		return evidenceFrame2{}, false, nil
 	}
-	ev, err := b.completeEvidence(ctx, d)
+	ev, err := b.completeEvidence(ctx, boot)
 	if err != nil {
 		return evidenceFrame2{}, false, err
 	}
@@ -111,8 +112,14 @@ func (b *Boot) signForChannel(ctx context.Context, digest [64]byte, peerClock ti
 	if err != nil {
 		return evidenceFrame2{}, false, err
 	}
-	return evidenceFrame2{Quote: plain.Quote, Collateral: plain.Collateral, Attachment: plain.Attachment,
-		Key: b.key.Public().(ed25519.PublicKey), Made: uint64(d.made.Unix()), Signature: ed25519.Sign(b.key, digest[:])}, true, nil
+	return evidenceFrame2{
+		Quote:      plain.Quote,
+		Collateral: plain.Collateral,
+		Attachment: plain.Attachment,
+		Key:        b.key.Public().(ed25519.PublicKey),
+		Made:       uint64(boot.made.Unix()),
+		Signature:  ed25519.Sign(b.key, digest[:]),
+	}, true, nil
 }
 
 // attestChannel produces evidence that is valid for one channel only.
@@ -127,18 +134,18 @@ func (b *Boot) attestChannel(ctx context.Context, digest [64]byte) (Evidence, er
 // Evidence returns the evidence that peers currently receive, so that a program can verify itself. It is not bound to a
 // channel.
 func (b *Boot) Evidence(ctx context.Context) (Evidence, error) {
-	d, err := b.currentEvidence(ctx)
+	boot, err := b.currentEvidence(ctx)
 	if err != nil {
 		return Evidence{}, err
 	}
-	return b.completeEvidence(ctx, d)
+	return b.completeEvidence(ctx, boot)
 }
 
-func (b *Boot) completeEvidence(ctx context.Context, d *bootEvidence) (Evidence, error) {
+func (b *Boot) completeEvidence(ctx context.Context, boot *bootEvidence) (Evidence, error) {
 	if b.Complete == nil {
-		return d.Evidence, nil
+		return boot.Evidence, nil
 	}
-	return b.Complete(ctx, d.Evidence)
+	return b.Complete(ctx, boot.Evidence)
 }
 
 // currentEvidence returns a sufficiently recent quote, and starts a renewal when one is due. It blocks only if there is no
@@ -146,19 +153,24 @@ func (b *Boot) completeEvidence(ctx context.Context, d *bootEvidence) (Evidence,
 func (b *Boot) currentEvidence(ctx context.Context) (*bootEvidence, error) {
 	now := b.now()
 	b.mu.Lock()
-	d, failed := b.cached, b.failedAt
+	cached := b.cached
+	failedAt := b.failedAt
 	b.mu.Unlock()
+
 	usable := false
-	if d != nil {
-		age := now.Sub(d.made)
-		usable = age > -time.Minute && age < d.lifetime // false if the clock was set back, or after a long idle period
-		if usable && (age < min(renewAfter, d.lifetime/2) || now.Sub(failed).Abs() < renewBackoff) {
-			return d, nil
+	if cached != nil {
+		age := now.Sub(cached.made)
+		usable = age > -time.Minute && age < cached.lifetime // false if the clock was set back, or after a long idle period
+		renewalDue := age >= min(renewAfter, cached.lifetime/2)
+		backingOff := now.Sub(failedAt).Abs() < renewBackoff
+		if usable && (!renewalDue || backingOff) {
+			return cached, nil
 		}
 	}
+
 	renewal := b.renewals.DoChan("", func() (any, error) { return b.renewEvidence(context.WithoutCancel(ctx)) })
 	if usable {
-		return d, nil
+		return cached, nil
 	}
 	select {
 	case r := <-renewal:
@@ -171,6 +183,7 @@ func (b *Boot) currentEvidence(ctx context.Context) (*bootEvidence, error) {
 	}
 }
 
+// renewEvidence obtains a new boot quote and caches it. If attestation fails, it records the time of the failure.
 func (b *Boot) renewEvidence(ctx context.Context) (*bootEvidence, error) {
 	ctx, cancel := context.WithTimeout(ctx, renewTimeout)
 	defer cancel()
@@ -183,13 +196,15 @@ func (b *Boot) renewEvidence(ctx context.Context) (*bootEvidence, error) {
 	if err == nil && len(ev.Quote) == 0 {
 		err = errors.New("ratls: boot evidence has no quote")
 	}
+
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if err != nil {
 		b.failedAt = b.now()
 		return nil, err
 	}
-	b.cached, b.failedAt = &bootEvidence{ev.clone(), made, reuseLifetime(ev.Quote)}, time.Time{}
+	b.cached = &bootEvidence{Evidence: ev.clone(), made: made, lifetime: reuseLifetime(ev.Quote)}
+	b.failedAt = time.Time{}
 	return b.cached, nil
 }
 
@@ -210,7 +225,8 @@ func (b *Boot) publicKey() (ed25519.PublicKey, error) {
 // checkBoot checks that the boot key in f signed digest and that the quote's date is acceptable at now. It returns the
 // report data that the quote must carry. The date is only the enclave's own claim.
 func (f *evidenceFrame2) checkBoot(digest [64]byte, now time.Time) ([64]byte, error) {
-	if len(f.Key) != ed25519.PublicKeySize || f.Made > 1<<40 {
+	const maxMade = 1 << 40 // far in the future, and far from overflowing a time.Time
+	if len(f.Key) != ed25519.PublicKeySize || f.Made > maxMade {
 		return [64]byte{}, fmt.Errorf("%w: invalid key or date in boot evidence", ErrFrame)
 	}
 	if !ed25519.Verify(f.Key, digest[:], f.Signature) {
@@ -218,7 +234,8 @@ func (f *evidenceFrame2) checkBoot(digest [64]byte, now time.Time) ([64]byte, er
 	}
 	made := time.Unix(int64(f.Made), 0)
 	if age := now.Sub(made); age > MaxBootAge || age < -BootSkew {
-		return [64]byte{}, fmt.Errorf("%w: it is dated %s, but the verifier's time is %s; check both clocks", ErrStale, made.UTC().Format(time.RFC3339), now.UTC().Format(time.RFC3339))
+		return [64]byte{}, fmt.Errorf("%w: it is dated %s, but the verifier's time is %s; check both clocks",
+			ErrStale, formatTime(made), formatTime(now))
 	}
 	return bootReportData(f.Key, f.Made), nil
 }

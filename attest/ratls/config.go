@@ -35,10 +35,11 @@ const (
 	RoleServer Role = "server"
 )
 
-// Evidence is what one side sends about itself. A Quote of zero length means no evidence; then the rest is empty too.
+// Evidence is what one side sends about itself. An empty Quote means no evidence, and the other fields must then be empty
+// too.
 type Evidence struct {
 	Quote      []byte // raw quote, its report data bound to the channel
-	Collateral []byte // a bundle as attest.ParseCollateral reads it, or empty where the verifier has its own
+	Collateral []byte // a bundle for attest.ParseCollateral, or empty if the verifier has its own
 	Attachment []byte // opaque to this package; authenticated by the channel, not by the quote
 }
 
@@ -54,22 +55,23 @@ type Hello struct {
 	Protocol   string   // what will run over the channel
 	ClusterID  [32]byte // as pinned by the client, equal to the server's
 	Epoch      uint64   // the server's epoch
-	PeerKey    [32]byte // SHA-256 of the peer's SubjectPublicKeyInfo; its possession is proved
+	PeerKey    [32]byte // SHA-256 of the peer's SubjectPublicKeyInfo; TLS has proved that the peer holds the key
 	ReportData [64]byte // what the peer's quote must carry
 }
 
 // Config says how to run a handshake. It must not change while in use. The zero Config is refused.
 type Config struct {
-	// Protocols that may run over the channel. A client names exactly one; a server refuses what it does not list.
+	// Protocols lists the protocols that may run over the channel. A client names exactly one. A server refuses any that it
+	// does not list.
 	Protocols []string
-	// ClusterID of the server; the client's must be equal.
+	// ClusterID identifies the server's cluster. Client and server must configure the same value.
 	ClusterID [32]byte
 	// Epoch is a server's current epoch, or the lowest epoch that a client accepts.
 	Epoch uint64
 	// Key is the P-256 key of this side's certificate. If it is nil, a key is generated for each call of Client or Server,
 	// and once for each Listener or Dialer.
 	Key *ecdsa.PrivateKey
-	// PeerKey, where set, is SHA-256 of the SubjectPublicKeyInfo that the peer must present.
+	// PeerKey, if set, is SHA-256 of the SubjectPublicKeyInfo that the peer must present.
 	PeerKey *[32]byte
 
 	// Attest produces this side's evidence, a quote over exactly reportData. It is nil if this side has no evidence.
@@ -89,8 +91,8 @@ type Config struct {
 	// PeerOptional lets a server accept a client that sends no evidence, in which case Peer.Verified is nil. Evidence that
 	// is sent must still verify. Clients ignore this field.
 	PeerOptional bool
-	// AttestedOnly lists those of Protocols that a server with PeerOptional offers to clients with evidence only. Other clients get
-	// CodeProtocol, so that they try another protocol.
+	// AttestedOnly lists those of Protocols that a server with PeerOptional offers only to clients with evidence. Other
+	// clients get CodeProtocol, so that they try another protocol.
 	AttestedOnly []string
 	// AllowClassicalUnsafe accepts a peer that offers no hybrid post-quantum key exchange. A quantum computer could later decrypt a
 	// recording of such a channel.

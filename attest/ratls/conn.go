@@ -13,9 +13,9 @@ type Peer struct {
 	Key        [32]byte         // SHA-256 of the peer's SubjectPublicKeyInfo
 	Protocol   string           // what this channel was opened for
 	Epoch      uint64           // the server's epoch, which both sides' evidence covers
-	Evidence   Evidence         // as received and verified; zero where there was none
+	Evidence   Evidence         // as received and verified; zero if there was none
 	ReportData [64]byte         // what Evidence is bound to; meaningless without Evidence
-	Verified   *attest.Verified // proof; nil where no evidence was asked for or sent
+	Verified   *attest.Verified // the result of Config.Verify; nil if no evidence was requested or sent
 	Clock      time.Time        // the time that the peer claimed; zero over claviger/1
 }
 
@@ -26,7 +26,7 @@ type Conn struct {
 	peer Peer
 }
 
-// Peer says who is at the other end. The byte slices are shared: do not change them.
+// Peer returns what the handshake established about the other side. The byte slices are shared: do not change them.
 func (c *Conn) Peer() Peer { return c.peer }
 
 // NetConn returns the underlying TLS connection.
@@ -34,8 +34,8 @@ func (c *Conn) NetConn() net.Conn { return c.Conn }
 
 type peerContextKey struct{}
 
-// ConnContext is for http.Server's field of that name: it makes the peer of an attested channel available to handlers
-// through FromContext. Connections of another kind add nothing.
+// ConnContext is meant for http.Server.ConnContext. It makes the peer of an attested channel available to handlers through
+// FromContext. For any other connection it returns ctx unchanged.
 func ConnContext(ctx context.Context, c net.Conn) context.Context {
 	if conn, ok := c.(*Conn); ok {
 		return NewContext(ctx, conn.peer)
@@ -49,7 +49,7 @@ func NewContext(ctx context.Context, peer Peer) context.Context {
 	return context.WithValue(ctx, peerContextKey{}, peer)
 }
 
-// FromContext returns the peer of the attested channel that a request came in on; false where there was none.
+// FromContext returns the peer of the attested channel on which a request arrived, or false if there was no such channel.
 func FromContext(ctx context.Context) (Peer, bool) {
 	p, ok := ctx.Value(peerContextKey{}).(Peer)
 	return p, ok

@@ -8,9 +8,9 @@ import (
 	"github.com/claviger/claviger/internal/threads"
 )
 
-// Dialer opens attested channels. It fits http.Transport's DialContext and DialTLSContext: the transport's own TLS is not
-// used, so URLs name the scheme http with DialContext or https with DialTLSContext. HTTP1Transport and HTTP2Transport put one
-// together.
+// Dialer opens attested channels. Its DialContext method can serve as the DialContext of an http.Transport, for http URLs,
+// or as its DialTLSContext, for https URLs. In both cases the transport adds no TLS of its own. HTTP1Transport and
+// HTTP2Transport return transports that are already set up.
 type Dialer struct {
 	// Config applies to every channel. If its Key is nil, the Dialer generates one key for its lifetime.
 	Config *Config
@@ -30,9 +30,11 @@ func (d *Dialer) DialContext(ctx context.Context, network, addr string) (net.Con
 func (d *Dialer) dialChannel(ctx context.Context, network, addr string) (*Conn, error) {
 	threads.GrowStack[handshakeStack]()
 	d.once.Do(func() {
-		if d.err = d.Config.checkForRole(RoleClient); d.err == nil {
-			d.leaf, d.err = newClientLeaf(d.Config.Key)
+		d.err = d.Config.checkForRole(RoleClient)
+		if d.err != nil {
+			return
 		}
+		d.leaf, d.err = newClientLeaf(d.Config.Key)
 	})
 	if d.err != nil {
 		return nil, d.err

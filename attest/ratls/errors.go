@@ -10,7 +10,7 @@ import (
 
 // Reasons for which this side ends a handshake. Each is wrapped with detail; match with errors.Is.
 var (
-	// ErrConfig says that the Config cannot be used as it stands; nothing was sent.
+	// ErrConfig says that the Config is invalid. Nothing was sent.
 	ErrConfig = errors.New("ratls: unusable configuration")
 	// ErrTLS says that the TLS handshake failed: another version, no common ALPN, or a broken connection.
 	ErrTLS = errors.New("ratls: TLS handshake failed")
@@ -21,19 +21,21 @@ var (
 	ErrLeaf = errors.New("ratls: unacceptable peer certificate")
 	// ErrSameKey says that both ends use the same key, as happens when a connection is reflected to its initiator.
 	ErrSameKey = errors.New("ratls: both sides present the same key")
-	// ErrPeerKey says that the peer's key is not the one that was asked for.
+	// ErrPeerKey says that the peer's key does not match the configured PeerKey.
 	ErrPeerKey = errors.New("ratls: peer's key is not the expected one")
 	// ErrProtocol says that the client asked for a protocol that this server does not offer.
 	ErrProtocol = errors.New("ratls: protocol not offered")
 	// ErrClusterID says that the server belongs to another cluster than the pinned one.
 	ErrClusterID = errors.New("ratls: server belongs to another cluster")
-	// ErrEpoch says that the server's epoch is below the lowest accepted: an old cluster restored beside the live one.
+	// ErrEpoch says that the server's epoch is below the lowest accepted one. That indicates an outdated copy of the cluster,
+	// which was restored beside the live one.
 	ErrEpoch = errors.New("ratls: server's epoch is below the lowest accepted")
 	// ErrNoEvidence says that the peer sent no evidence where it is required.
 	ErrNoEvidence = errors.New("ratls: peer sent no evidence")
 	// ErrEvidence says that Config.Verify refused the peer's evidence; its error is wrapped too.
 	ErrEvidence = errors.New("ratls: peer's evidence refused")
-	// ErrUnbound says that evidence, genuine or not, belongs to another connection, role, key or cluster: relayed or replayed.
+	// ErrUnbound says that evidence, whether genuine or not, belongs to another connection, role, key or cluster, as it does
+	// if it was relayed or replayed.
 	ErrUnbound = errors.New("ratls: peer's evidence is not bound to this connection")
 	// ErrStale says that the quote of a peer's boot is too old, or dated in the future.
 	ErrStale = errors.New("ratls: peer's evidence is too old or dated in the future")
@@ -51,7 +53,7 @@ var (
 	ErrAttest = errors.New("ratls: cannot produce evidence")
 )
 
-// Code names the reason in a refusal, for programs.
+// Code is the machine-readable reason in a refusal.
 type Code string
 
 // Codes that this package sends. Config.Verify may send others by returning a *RefusedError.
@@ -77,7 +79,7 @@ type RefusedError struct {
 	Message string
 }
 
-// Error says who refused and why.
+// Error returns the code and the message of the refusal.
 func (e *RefusedError) Error() string {
 	return fmt.Sprintf("ratls: refused by the peer (%s): %s", e.Code, e.Message)
 }
@@ -143,7 +145,8 @@ func sanitizeCode(c Code) Code {
 		return CodeInternal
 	}
 	for _, r := range c {
-		if (r < 'a' || r > 'z') && (r < '0' || r > '9') && r != '_' {
+		allowed := ('a' <= r && r <= 'z') || ('0' <= r && r <= '9')
+		if !allowed && r != '_' {
 			return CodeInternal
 		}
 	}

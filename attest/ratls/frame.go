@@ -51,8 +51,8 @@ type evidenceFrame struct {
 	Attachment []byte
 }
 
-// evidenceFrame2 is evidenceFrame over claviger/2. Key, Made and Signature are those of a Boot, or empty where the quote was made
-// for the channel.
+// evidenceFrame2 is the form of evidenceFrame in claviger/2. Key, Made and Signature come from a Boot. They are empty for a
+// per-channel quote.
 type evidenceFrame2 struct {
 	_          struct{} `cbor:",toarray"`
 	Quote      []byte
@@ -153,21 +153,26 @@ func readFrame(r io.Reader, k frameKind, v any) error {
 	if _, err := io.ReadFull(r, head[:]); err != nil {
 		return fmt.Errorf("ratls: waiting for the peer: %w", wrapTLSAlert(err))
 	}
-	got, n := frameKind(head[0]), binary.BigEndian.Uint32(head[1:])
+	got := frameKind(head[0])
+	n := binary.BigEndian.Uint32(head[1:])
 	if got != k && got != kindRefuse {
 		return fmt.Errorf("%w: got kind %d, expected %d", ErrFrame, got, k)
 	}
 	if n > frameBounds[got] {
 		return fmt.Errorf("%w: %d bytes, at most %d", ErrFrameSize, n, frameBounds[got])
 	}
+
 	b := frameBuffers.Get().(*bytes.Buffer)
 	defer frameBuffers.Put(b) // the decoded value does not alias the buffer
 	b.Reset()
-	if _, err := io.CopyN(b, r, int64(n)); err == io.EOF { // the buffer grows as data arrives, so a claimed length allocates nothing
+	_, err := io.CopyN(b, r, int64(n)) // the buffer grows as data arrives, so a claimed length allocates nothing
+	if err == io.EOF {
 		return fmt.Errorf("ratls: reading a frame: %w", io.ErrUnexpectedEOF)
-	} else if err != nil {
+	}
+	if err != nil {
 		return fmt.Errorf("ratls: reading a frame: %w", err)
 	}
+
 	body := b.Bytes()
 	if got == kindRefuse {
 		var f refusalFrame
@@ -189,7 +194,7 @@ func wrapTLSAlert(err error) error {
 	return err
 }
 
-// frameOf bounds evidence before it is sent.
+// frameOf checks the size and form of this side's evidence, and converts it for sending.
 func frameOf(e Evidence) (evidenceFrame, error) {
 	if e.size() > MaxEvidence {
 		return evidenceFrame{}, fmt.Errorf("%w: own evidence has %d bytes, at most %d", ErrAttest, e.size(), MaxEvidence)
@@ -200,7 +205,7 @@ func frameOf(e Evidence) (evidenceFrame, error) {
 	return evidenceFrame{Quote: e.Quote, Collateral: e.Collateral, Attachment: e.Attachment}, nil
 }
 
-// evidenceOf bounds evidence that was received.
+// evidenceOf checks the size and form of a received frame, and converts it to Evidence.
 func evidenceOf(f evidenceFrame) (Evidence, error) {
 	e := Evidence{Quote: f.Quote, Collateral: f.Collateral, Attachment: f.Attachment}
 	if e.size() > MaxEvidence {

@@ -21,7 +21,7 @@ const refusalGrace = time.Second
 // handshakeStack is about as large as the stack that a handshake uses. ML-KEM takes most of it.
 type handshakeStack [32 << 10]byte
 
-// aLongTimeAgo as a deadline makes blocked reads and writes return at once.
+// aLongTimeAgo is an expired deadline. Setting it makes blocked reads and writes return at once.
 var aLongTimeAgo = time.Unix(1, 0)
 
 // Client opens an attested channel over conn as the client. On error it closes conn. A refusal by the server is a
@@ -30,8 +30,8 @@ func Client(ctx context.Context, conn net.Conn, cfg *Config) (*Conn, error) {
 	return runWithNewLeaf(ctx, conn, cfg, RoleClient)
 }
 
-// Server accepts an attested channel over conn. On error conn is closed and, where the peer got that far, it has been told
-// the reason.
+// Server accepts an attested channel over conn. On error it closes conn. If the TLS handshake had completed, it first tries
+// to send the reason to the peer.
 func Server(ctx context.Context, conn net.Conn, cfg *Config) (*Conn, error) {
 	return runWithNewLeaf(ctx, conn, cfg, RoleServer)
 }
@@ -71,7 +71,8 @@ func runHandshake(ctx context.Context, conn net.Conn, cfg *Config, role Role, l 
 
 	h := &handshake{cfg: cfg, role: role, raw: &coalescingConn{Conn: conn}, ownKey: l.hash}
 	peer, err := h.runRole(ctx, l)
-	if !stop() && err == nil {
+	interrupted := !stop()
+	if interrupted && err == nil {
 		err = ctx.Err() // conn may already have an expired deadline, so it is unusable
 	}
 	if err != nil {
@@ -129,7 +130,8 @@ func (h *handshake) greetServer(ctx context.Context, l *leaf) error {
 	if err := h.handshakeTLS(ctx, h.raw, l); err != nil {
 		return err
 	}
-	if err := h.sendClientHello(clientHello2{Protocol: h.cfg.Protocols[0], WantEvidence: h.cfg.Verify != nil, Clock: h.cfg.now().Unix()}); err != nil {
+	hello := clientHello2{Protocol: h.cfg.Protocols[0], WantEvidence: h.cfg.Verify != nil, Clock: h.cfg.now().Unix()}
+	if err := h.sendClientHello(hello); err != nil {
 		return err
 	}
 	if err := h.raw.flush(); err != nil { // this write includes the end of the TLS handshake
@@ -138,6 +140,7 @@ func (h *handshake) greetServer(ctx context.Context, l *leaf) error {
 	return nil
 }
 
+// handshakeTLS runs the TLS handshake, and records the peer's key, the negotiated protocol and the exporter in h.
 func (h *handshake) handshakeTLS(ctx context.Context, conn net.Conn, l *leaf) error {
 	config := l.tlsConfig(h.cfg)
 	config.NextProtos = h.offeredALPN()
@@ -146,9 +149,11 @@ func (h *handshake) handshakeTLS(ctx context.Context, conn net.Conn, l *leaf) er
 	} else {
 		h.tls = tls.Server(conn, config)
 	}
+
 	stopTimeout := h.startTLSTimeout(conn)
 	err := h.tls.HandshakeContext(ctx)
-	if !stopTimeout() && err == nil {
+	timedOut := !stopTimeout()
+	if timedOut && err == nil {
 		err = os.ErrDeadlineExceeded // the timer has already set an expired deadline on conn
 	}
 	if err != nil && strings.Contains(os.Getenv("GODEBUG"), "tlsmlkem=0") {
@@ -157,12 +162,14 @@ func (h *handshake) handshakeTLS(ctx context.Context, conn net.Conn, l *leaf) er
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrTLS, err)
 	}
+
 	cs := h.tls.ConnectionState()
-	// VerifyConnection has run; running it again costs little and does not depend on crypto/tls calling it.
+	// crypto/tls has already called verifyConnection. Repeating the check is cheap, and avoids relying on that call.
 	if err := l.verifyConnection(cs, h.cfg.PeerKey); err != nil {
 		return err
 	}
-	if h.peerKey, err = peerKeyHash(cs.PeerCertificates); err != nil {
+	h.peerKey, err = peerKeyHash(cs.PeerCertificates)
+	if err != nil {
 		return err
 	}
 	h.isV2 = cs.NegotiatedProtocol == alpn2
@@ -179,6 +186,7 @@ func (h *handshake) startTLSTimeout(conn net.Conn) (stop func() bool) {
 	return time.AfterFunc(orDefault(h.cfg.TLSTimeout, DefaultTLSTimeout), func() { conn.SetDeadline(aLongTimeAgo) }).Stop
 }
 
+// runClient completes the client's side after greetServer: it verifies the server, and then sends its own evidence.
 func (h *handshake) runClient(ctx context.Context) (Peer, error) {
 	protocol := h.cfg.Protocols[0]
 	server, err := h.readServerHello()
@@ -190,13 +198,16 @@ func (h *handshake) runClient(ctx context.Context) (Peer, error) {
 		return Peer{}, fmt.Errorf("%w: want %x, got %x", ErrClusterID, h.cfg.ClusterID, server.ClusterID)
 	}
 	if server.Epoch < h.cfg.Epoch {
-		return Peer{}, fmt.Errorf("%w: the cluster was recovered into epoch %d, but this server is still in epoch %d, which has ended", ErrEpoch, h.cfg.Epoch, server.Epoch)
+		return Peer{}, fmt.Errorf("%w: the cluster was recovered into epoch %d, but this server is still in epoch %d, which has ended",
+			ErrEpoch, h.cfg.Epoch, server.Epoch)
 	}
+
 	h.setPeerHello(RoleServer, protocol, server.Epoch)
 	peer, err := h.verifyPeerEvidence(ctx, server.Evidence, h.cfg.Verify != nil, true)
 	if err != nil {
 		return Peer{}, err
 	}
+
 	own, err := h.ownEvidence(ctx, server.Want != wantNothing)
 	if err != nil {
 		return Peer{}, err
@@ -210,6 +221,7 @@ func (h *handshake) runClient(ctx context.Context) (Peer, error) {
 	return peer, nil
 }
 
+// runServer runs the server's side after the TLS handshake: it sends its own evidence, and then verifies the client.
 func (h *handshake) runServer(ctx context.Context) (Peer, error) {
 	client, err := h.readClientHello()
 	if err != nil {
@@ -221,6 +233,7 @@ func (h *handshake) runServer(ctx context.Context) (Peer, error) {
 	if h.isV2 && slices.Contains(h.cfg.Fresh, client.Protocol) {
 		return Peer{}, fmt.Errorf("%w: %q requires a per-connection quote, over %s", ErrProtocol, client.Protocol, alpn)
 	}
+
 	h.peerClock = time.Unix(client.Clock, 0)
 	h.setPeerHello(RoleClient, client.Protocol, h.cfg.Epoch)
 	own, err := h.ownEvidence(ctx, client.WantEvidence)
@@ -238,6 +251,7 @@ func (h *handshake) runServer(ctx context.Context) (Peer, error) {
 	if err := h.raw.coalesceWrites(func() error { return h.sendServerHello(hello) }); err != nil {
 		return Peer{}, err
 	}
+
 	theirs, err := h.readEvidence()
 	if err != nil {
 		return Peer{}, err
@@ -261,14 +275,21 @@ func (h *handshake) setPeerHello(role Role, protocol string, epoch uint64) {
 	h.hello.ReportData = h.reportData(role)
 }
 
-// reportData is what the evidence of the side named by role must carry on this channel.
+// reportData returns the report data that the evidence of the given side must carry on this channel.
 func (h *handshake) reportData(role Role) [64]byte {
 	b := binding{
-		Label: h.reportDataLabel(), Protocol: h.hello.Protocol, Role: role, ClusterID: h.hello.ClusterID, Epoch: h.hello.Epoch,
-		Exporter: h.exporter, ClientKey: h.ownKey, ServerKey: h.peerKey,
+		Label:     h.reportDataLabel(),
+		Protocol:  h.hello.Protocol,
+		Role:      role,
+		ClusterID: h.hello.ClusterID,
+		Epoch:     h.hello.Epoch,
+		Exporter:  h.exporter,
+		ClientKey: h.ownKey,
+		ServerKey: h.peerKey,
 	}
 	if h.role == RoleServer {
-		b.ClientKey, b.ServerKey = h.peerKey, h.ownKey
+		b.ClientKey = h.peerKey
+		b.ServerKey = h.ownKey
 	}
 	return b.reportData()
 }
@@ -304,8 +325,8 @@ func (h *handshake) verifyPeerEvidence(ctx context.Context, f evidenceFrame2, as
 	if err != nil {
 		return Peer{}, err
 	}
-	dated := len(f.Key) != 0 || f.Made != 0 || len(f.Signature) != 0
-	if dated && len(ev.Quote) == 0 {
+	fromBoot := len(f.Key) != 0 || f.Made != 0 || len(f.Signature) != 0
+	if fromBoot && len(ev.Quote) == 0 {
 		return Peer{}, fmt.Errorf("%w: boot signature without a quote", ErrFrame)
 	}
 	if len(ev.Quote) == 0 {
@@ -317,8 +338,10 @@ func (h *handshake) verifyPeerEvidence(ctx context.Context, f evidenceFrame2, as
 	if !asked {
 		return Peer{}, fmt.Errorf("%w: the peer sent evidence that was not requested", ErrFrame)
 	}
-	if dated { // the boot key signs for the channel, and the quote covers the boot key
-		if h.hello.ReportData, err = f.checkBoot(h.hello.ReportData, h.cfg.now()); err != nil {
+
+	if fromBoot { // the boot key signs for the channel, and the quote covers the boot key
+		h.hello.ReportData, err = f.checkBoot(h.hello.ReportData, h.cfg.now())
+		if err != nil {
 			return Peer{}, err
 		}
 	}
@@ -336,8 +359,11 @@ func (h *handshake) verifyPeerEvidence(ctx context.Context, f evidenceFrame2, as
 	if err := checkBound(claims.ReportData, h.hello.ReportData); err != nil {
 		return Peer{}, err
 	}
+
 	ev.Collateral = shareCollateral(ev.Collateral)
-	peer.Evidence, peer.ReportData, peer.Verified = ev, h.hello.ReportData, verified
+	peer.Evidence = ev
+	peer.ReportData = h.hello.ReportData
+	peer.Verified = verified
 	return peer, nil
 }
 

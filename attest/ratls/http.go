@@ -29,7 +29,7 @@ const (
 	httpPing             = 30 * time.Second // idle time before a health check
 )
 
-// ErrPlainHTTP says that a transport was given a URL whose scheme is not https: it would name a connection without evidence.
+// ErrPlainHTTP says that a transport was given a URL whose scheme is not https. Such a URL denotes an unattested connection.
 var ErrPlainHTTP = errors.New("ratls: attested transports take https URLs only")
 
 // ConfigureServer prepares s to serve HTTP/1.1 and HTTP/2 on a Listener, a KeyBoundListener, or both. Use s.Serve, not
@@ -84,7 +84,8 @@ func http2Config() *http.HTTP2Config {
 func RequireChannelBound(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if peer, ok := FromContext(r.Context()); !ok || peer.Verified == nil {
-			httpserver.Refuse(w, http.StatusForbidden, "evidence_missing", "this endpoint requires evidence that is bound to the connection: use channel-bound attested TLS (ALPN claviger/1)")
+			httpserver.Refuse(w, http.StatusForbidden, "evidence_missing",
+				"this endpoint requires evidence that is bound to the connection: use channel-bound attested TLS (ALPN claviger/1)")
 			return
 		}
 		h.ServeHTTP(w, r)
@@ -106,14 +107,14 @@ type connPool interface {
 	closeWhenIdle() // called when the pool will get no more requests
 }
 
-func newTransport(make func() connPool) *Transport {
-	t := &Transport{newPool: make}
-	first := make()
+func newTransport(newPool func() connPool) *Transport {
+	t := &Transport{newPool: newPool}
+	first := newPool()
 	t.current.Store(&first)
 	return t
 }
 
-// httpPool is a pool of one or both versions of HTTP.
+// httpPool is a connPool for HTTP/1.1, HTTP/2 or both.
 type httpPool struct{ *http.Transport }
 
 func newHTTPPool(dial func(ctx context.Context, network, addr string) (net.Conn, error), set func(*http.Protocols)) httpPool {
@@ -138,10 +139,11 @@ func (t *Transport) RoundTrip(req *http.Request) (*http.Response, error) {
 // connections in the pool, and an HTTP/2 connection can stay busy forever.
 func (t *Transport) Renew() {
 	next := t.newPool()
-	(*t.current.Swap(&next)).closeWhenIdle()
+	previous := *t.current.Swap(&next)
+	previous.closeWhenIdle()
 }
 
-// CloseIdleConnections is for http.Client's method of that name: it frees what is not in use.
+// CloseIdleConnections closes the connections that are not in use. http.Client's method of the same name calls it.
 func (t *Transport) CloseIdleConnections() { (*t.current.Load()).CloseIdleConnections() }
 
 // DialFunc opens a channel. Use it instead of a Dialer if each channel needs its own configuration, as in a client that
@@ -161,13 +163,13 @@ func (f DialFunc) HTTP1Transport() *Transport {
 	return newHTTPTransport(f.dialNetConn, func(p *http.Protocols) { p.SetHTTP1(true) })
 }
 
-// HTTP2Transport sends HTTP/2 over channels that f opens: all requests to one address share a connection. The server must be
-// prepared as ConfigureServer does it; there is no fallback to HTTP/1.1.
+// HTTP2Transport sends HTTP/2 over channels that f opens. All requests to one address share a connection. The server must
+// be set up as by ConfigureServer, because there is no fallback to HTTP/1.1.
 func (f DialFunc) HTTP2Transport() *Transport {
-	// Unencrypted to net/http, which does not know that there is TLS below.
 	return newHTTPTransport(f.dialNetConn, onlyHTTP2)
 }
 
+// onlyHTTP2 selects "unencrypted" HTTP/2, because net/http does not know that a channel runs over TLS.
 func onlyHTTP2(p *http.Protocols) { p.SetUnencryptedHTTP2(true) }
 
 // HTTP1Transport is like DialFunc.HTTP1Transport, for channels that d opens.
@@ -176,10 +178,13 @@ func (d *Dialer) HTTP1Transport() *Transport { return DialFunc(d.dialChannel).HT
 // HTTP2Transport is like DialFunc.HTTP2Transport, for channels that d opens.
 func (d *Dialer) HTTP2Transport() *Transport { return DialFunc(d.dialChannel).HTTP2Transport() }
 
-// HTTPTransport sends HTTP over key-bound connections: HTTP/2 where the server and the configuration's NextProtos agree on
-// it, HTTP/1.1 else.
+// HTTPTransport sends HTTP over key-bound connections. It uses HTTP/2 if both the server and the configuration's NextProtos
+// offer it, and HTTP/1.1 otherwise.
 func (d *KeyBoundDialer) HTTPTransport() *Transport {
-	return newHTTPTransport(d.DialContext, func(p *http.Protocols) { p.SetHTTP1(true); p.SetHTTP2(true) })
+	return newHTTPTransport(d.DialContext, func(p *http.Protocols) {
+		p.SetHTTP1(true)
+		p.SetHTTP2(true)
+	})
 }
 
 // attestedTransport returns an http.Transport that opens only attested connections, whatever the URL's scheme.

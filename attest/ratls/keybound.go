@@ -13,23 +13,24 @@ import (
 
 // KeyBoundHello is what is known about a peer when its key-bound evidence is verified.
 type KeyBoundHello struct {
-	Role       Role      // the peer's role; its evidence does not say it
-	PeerKey    [32]byte  // SHA-256 of the peer's SubjectPublicKeyInfo; its possession is proved
-	Format     KeyFormat // how the evidence names the key
+	Role       Role      // the peer's role, which its evidence does not cover
+	PeerKey    [32]byte  // SHA-256 of the peer's SubjectPublicKeyInfo; the handshake succeeds only if the peer holds the key
+	Format     KeyFormat // how the report data identifies the key
 	ReportData [64]byte  // what the peer's quote must carry
 }
 
-// KeyBoundConfig says how to run TLS whose evidence is bound to a key and to nothing else, in the form of EGo and Open
-// Enclave. It is for peers that cannot speak the channel-bound protocol of [Config], and for callers whose policy accepts
-// evidence from any time since the key was made; see the package comment for what such evidence does not stop. It must not
-// change while in use. The zero KeyBoundConfig is refused.
+// KeyBoundConfig configures TLS with evidence that is bound only to a key, in the format of EGo and Open Enclave. Use it
+// for peers that do not implement the channel-bound protocol of [Config], and only if your policy accepts evidence from any
+// time since the key was generated. The package comment describes the limits of such evidence.
+//
+// It must not change while in use. The zero KeyBoundConfig is refused.
 type KeyBoundConfig struct {
-	// Key of this side's certificate, P-256. Nil means a fresh one per KeyBoundServerTLS, KeyBoundClientTLS,
-	// NewKeyBoundListener and NewKeyBoundDialer.
+	// Key is the P-256 key of this side's certificate. If it is nil, each call of KeyBoundServerTLS, KeyBoundClientTLS,
+	// NewKeyBoundListener or NewKeyBoundDialer generates a key.
 	Key *ecdsa.PrivateKey
-	// Format in which this side's evidence names its key; empty means FormatEGo. Peers' evidence may have either.
+	// Format is how this side's evidence identifies its key; empty means FormatEGo. A peer may use either format.
 	Format KeyFormat
-	// PeerKey, where set, is SHA-256 of the SubjectPublicKeyInfo that the peer must present.
+	// PeerKey, if set, is SHA-256 of the SubjectPublicKeyInfo that the peer must present.
 	PeerKey *[32]byte
 
 	// Attest produces an SGX quote over exactly reportData, as enclave.TEE's Quote does. It is called once per key. If it
@@ -39,12 +40,12 @@ type KeyBoundConfig struct {
 	// package checks the report data, both before the call and in the returned claims. If Verify is nil, no evidence is
 	// requested, and a client must set PeerKey.
 	Verify func(ctx context.Context, hello KeyBoundHello, quote []byte) (*attest.Verified, error)
-	// PeerOptional lets a server accept a client without a certificate, or with one that holds no evidence:
-	// KeyBoundPeer.Verified is nil then. Evidence that is sent must verify all the same. A client ignores it.
+	// PeerOptional lets a server accept a client without a certificate, or with one that holds no evidence, in which case
+	// KeyBoundPeer.Verified is nil. Evidence that is sent must still verify. Clients ignore this field.
 	PeerOptional bool
 
-	// NextProtos are the application protocols for ALPN, as in tls.Config; nil negotiates none, as EGo does. HTTP needs "h2",
-	// "http/1.1" here to speak HTTP/2. The channel-bound protocol's name is refused.
+	// NextProtos are the application protocols for ALPN, as in tls.Config. If it is nil, none is negotiated, as with EGo. To
+	// use HTTP/2, list "h2" and "http/1.1". The names of the channel-bound protocol are refused.
 	NextProtos []string
 	// Time is the clock for checking the validity period of the peer's certificate, as in tls.Config; nil means time.Now.
 	// The peer chooses that period, so it can limit the use of a key but proves nothing about the key's age.
@@ -59,14 +60,14 @@ type KeyBoundConfig struct {
 	OnRefused     func(remote net.Addr, err error)
 }
 
-// KeyBoundPeer is what a key-bound handshake established about the other side. It is a type of its own so that it cannot
-// pass for a Peer.
+// KeyBoundPeer is what a key-bound handshake established about the other side. It is a separate type, so that it cannot be
+// mistaken for a Peer.
 type KeyBoundPeer struct {
 	Key        [32]byte         // SHA-256 of the peer's SubjectPublicKeyInfo; zero for a client without a certificate
-	Format     KeyFormat        // how the evidence names the key
+	Format     KeyFormat        // how the report data identifies the key
 	Quote      []byte           // as received and verified, without its Open Enclave header
 	ReportData [64]byte         // what Quote is bound to; meaningless without Verified
-	Verified   *attest.Verified // proof; nil where no evidence was asked for or sent
+	Verified   *attest.Verified // the result of Verify; nil if no evidence was requested or sent
 }
 
 func (c *KeyBoundConfig) handshakeTimeout() time.Duration {

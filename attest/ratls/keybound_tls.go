@@ -13,14 +13,16 @@ import (
 	"github.com/claviger/claviger/attest/oereport"
 )
 
-// keyBound is one side's configuration and identity, prepared once: the quote in its certificate is as old as its key.
+// keyBound holds one side's configuration and certificate. It is prepared once, so the quote in the certificate is never
+// renewed.
 type keyBound struct {
 	cfg  *KeyBoundConfig
 	role Role
 	leaf *leaf // nil for a client without evidence, which presents no certificate
 }
 
-// newKeyBound makes the key and attests it. A quote that peers would refuse is refused here, as ErrAttest.
+// newKeyBound prepares this side's key and certificate, with a quote if cfg.Attest is set. If peers would reject the quote
+// as malformed or as not bound to the key, it returns ErrAttest.
 func newKeyBound(ctx context.Context, cfg *KeyBoundConfig, role Role) (*keyBound, error) {
 	if err := cfg.checkForRole(role); err != nil {
 		return nil, err
@@ -29,10 +31,12 @@ func newKeyBound(ctx context.Context, cfg *KeyBoundConfig, role Role) (*keyBound
 	if cfg.Attest == nil && cfg.Key == nil && role == RoleClient {
 		return k, nil
 	}
+
 	key := cfg.Key
 	if key == nil {
 		var err error
-		if key, err = NewKey(); err != nil {
+		key, err = NewKey()
+		if err != nil {
 			return nil, fmt.Errorf("ratls: generating a certificate key: %w", err)
 		}
 	}
@@ -41,6 +45,7 @@ func newKeyBound(ctx context.Context, cfg *KeyBoundConfig, role Role) (*keyBound
 		k.leaf, err = newLeaf(key)
 		return k, err
 	}
+
 	reportData, err := KeyBoundReportData(key.Public(), cfg.keyFormat())
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrConfig, err)
@@ -73,10 +78,11 @@ func (k *keyBound) tlsConfig(ctx context.Context, done func(KeyBoundPeer)) *tls.
 			ctx, cancel := context.WithTimeout(ctx, k.cfg.handshakeTimeout())
 			defer cancel()
 			peer, err := k.verifyConnection(ctx, cs)
-			if err == nil {
-				done(peer)
+			if err != nil {
+				return err
 			}
-			return err
+			done(peer)
+			return nil
 		},
 	}
 	if k.leaf != nil {
@@ -106,7 +112,7 @@ func (k *keyBound) verifyConnection(ctx context.Context, cs tls.ConnectionState)
 		return KeyBoundPeer{}, fmt.Errorf("%w: negotiated %q on a key-bound connection", ErrALPN, p)
 	}
 	if len(cs.PeerCertificates) == 0 && k.role == RoleServer && k.clientAuth() != tls.RequireAnyClientCert {
-		return KeyBoundPeer{}, nil
+		return KeyBoundPeer{}, nil // this server does not require a client certificate
 	}
 	key, err := peerKeyHash(cs.PeerCertificates)
 	if err != nil {
@@ -148,6 +154,7 @@ func (k *keyBound) verifyPeerEvidence(ctx context.Context, key [32]byte, cert *x
 	if err != nil {
 		return KeyBoundPeer{}, err
 	}
+
 	hello := KeyBoundHello{Role: RoleServer, PeerKey: key, Format: format, ReportData: quote.ReportData()}
 	if k.role == RoleServer {
 		hello.Role = RoleClient
@@ -163,7 +170,11 @@ func (k *keyBound) verifyPeerEvidence(ctx context.Context, key [32]byte, cert *x
 	if err := checkBound(verified.Claims().ReportData, hello.ReportData); err != nil {
 		return KeyBoundPeer{}, err
 	}
-	peer.Format, peer.Quote, peer.ReportData, peer.Verified = hello.Format, quote.Raw(), hello.ReportData, verified
+
+	peer.Format = hello.Format
+	peer.Quote = quote.Raw()
+	peer.ReportData = hello.ReportData
+	peer.Verified = verified
 	return peer, nil
 }
 
@@ -195,9 +206,10 @@ func KeyBoundServerTLS(ctx context.Context, cfg *KeyBoundConfig) (*tls.Config, e
 	return keyBoundTLS(ctx, cfg, RoleServer)
 }
 
-// KeyBoundClientTLS returns a configuration for crypto/tls and for http.Transport's TLSClientConfig that verifies the
-// server's evidence in its certificate, as EGo's CreateAttestationClientTLSConfig does, and with cfg.Attest presents this
-// enclave's own. ctx bounds Attest. Fields may be added to the result, not changed.
+// KeyBoundClientTLS returns a configuration for crypto/tls and for http.Transport's TLSClientConfig. It verifies the
+// evidence in the server's certificate, like EGo's CreateAttestationClientTLSConfig. If cfg.Attest is set, it also presents
+// this enclave's evidence. ctx applies to Attest. You may set further fields of the result, but must not change those that
+// are set.
 func KeyBoundClientTLS(ctx context.Context, cfg *KeyBoundConfig) (*tls.Config, error) {
 	return keyBoundTLS(ctx, cfg, RoleClient)
 }
@@ -207,7 +219,8 @@ func keyBoundTLS(ctx context.Context, cfg *KeyBoundConfig, role Role) (*tls.Conf
 	if err != nil {
 		return nil, err
 	}
-	// The configuration outlives ctx, and crypto/tls passes none to VerifyConnection: the timeout alone bounds Verify.
+	// The configuration outlives ctx, and crypto/tls passes no context to VerifyConnection. So only the handshake timeout
+	// limits Verify.
 	return k.tlsConfig(context.Background(), func(KeyBoundPeer) {}), nil
 }
 
@@ -223,16 +236,16 @@ type keyBoundNet struct {
 // spent in Verify does not count. The stop function returns false if the timeout has already fired.
 func (k *keyBound) startTLSTimeout(cfg *tls.Config, conn net.Conn) (stop func() bool) {
 	limit := orDefault(k.cfg.TLSTimeout, DefaultTLSTimeout)
-	slow := time.AfterFunc(limit, func() { conn.SetDeadline(aLongTimeAgo) })
+	timer := time.AfterFunc(limit, func() { conn.SetDeadline(aLongTimeAgo) })
 	verify := cfg.VerifyConnection
 	cfg.VerifyConnection = func(cs tls.ConnectionState) error {
-		if !slow.Stop() {
+		if !timer.Stop() {
 			return os.ErrDeadlineExceeded // the timer has already set an expired deadline on conn
 		}
-		defer slow.Reset(limit)
+		defer timer.Reset(limit)
 		return verify(cs)
 	}
-	return slow.Stop
+	return timer.Stop
 }
 
 // runHandshake runs a handshake within the configured timeout. On success conn has no deadline, and on error it is closed.
@@ -240,17 +253,27 @@ func (k *keyBound) runHandshake(ctx context.Context, conn net.Conn) (net.Conn, e
 	ctx, cancel := context.WithTimeout(ctx, k.cfg.handshakeTimeout())
 	defer cancel()
 	below := &keyBoundNet{Conn: conn}
-	cfg := k.tlsConfig(ctx, func(p KeyBoundPeer) { below.peer, below.verified = p, true })
-	c, stopTimeout := tls.Client(below, cfg), func() bool { return true }
+	cfg := k.tlsConfig(ctx, func(p KeyBoundPeer) {
+		below.peer = p
+		below.verified = true
+	})
+	var c *tls.Conn
+	stopTimeout := func() bool { return true } // only a server has a TLS timeout
 	if k.role == RoleServer {
-		c, stopTimeout = tls.Server(below, cfg), k.startTLSTimeout(cfg, conn)
+		c = tls.Server(below, cfg)
+		stopTimeout = k.startTLSTimeout(cfg, conn)
+	} else {
+		c = tls.Client(below, cfg)
 	}
+
 	err := c.HandshakeContext(ctx)
-	if !stopTimeout() && err == nil {
+	timedOut := !stopTimeout()
+	switch {
+	case err != nil: // keep the error of the TLS handshake
+	case timedOut:
 		err = os.ErrDeadlineExceeded
-	}
-	if err == nil && !below.verified {
-		err = fmt.Errorf("%w: the connection was not verified", ErrTLS) // does not depend on crypto/tls calling us
+	case !below.verified: // do not rely on crypto/tls having called VerifyConnection
+		err = fmt.Errorf("%w: the connection was not verified", ErrTLS)
 	}
 	if err != nil {
 		conn.Close()
@@ -259,8 +282,8 @@ func (k *keyBound) runHandshake(ctx context.Context, conn net.Conn) (net.Conn, e
 	return c, nil
 }
 
-// KeyBoundPeerOf says who is at the other end of a connection that a KeyBoundListener accepted or a KeyBoundDialer dialled;
-// false for any other. The byte slices are shared: do not change them.
+// KeyBoundPeerOf returns the peer of a connection that a KeyBoundListener accepted or a KeyBoundDialer dialled. For any
+// other connection it returns false. The byte slices are shared: do not change them.
 func KeyBoundPeerOf(c net.Conn) (KeyBoundPeer, bool) {
 	t, ok := c.(*tls.Conn)
 	if !ok {
@@ -275,7 +298,7 @@ func KeyBoundPeerOf(c net.Conn) (KeyBoundPeer, bool) {
 
 type keyBoundContextKey struct{}
 
-// KeyBoundConnContext is for http.Server's field ConnContext: it makes the peer of a key-bound connection available to
+// KeyBoundConnContext is meant for http.Server.ConnContext. It makes the peer of a key-bound connection available to
 // handlers through KeyBoundFromContext, never through FromContext.
 func KeyBoundConnContext(ctx context.Context, c net.Conn) context.Context {
 	if peer, ok := KeyBoundPeerOf(c); ok {
@@ -284,7 +307,8 @@ func KeyBoundConnContext(ctx context.Context, c net.Conn) context.Context {
 	return ctx
 }
 
-// KeyBoundFromContext returns the peer of the key-bound connection that a request came in on; false where there was none.
+// KeyBoundFromContext returns the peer of the key-bound connection on which a request arrived, or false if there was no
+// such connection.
 func KeyBoundFromContext(ctx context.Context) (KeyBoundPeer, bool) {
 	p, ok := ctx.Value(keyBoundContextKey{}).(KeyBoundPeer)
 	return p, ok
@@ -294,8 +318,8 @@ func KeyBoundFromContext(ctx context.Context) (KeyBoundPeer, bool) {
 // Accept returns only established connections. They have type *tls.Conn; see KeyBoundPeerOf.
 type KeyBoundListener struct{ acceptor }
 
-// NewKeyBoundListener attests this side's key within ctx and starts accepting on inner, which it owns from then on; on error
-// inner is as it was.
+// NewKeyBoundListener attests this side's key, takes ownership of inner, and starts accepting on it. ctx applies to Attest.
+// On error, inner is left untouched.
 func NewKeyBoundListener(ctx context.Context, inner net.Listener, cfg *KeyBoundConfig) (*KeyBoundListener, error) {
 	k, err := newKeyBound(ctx, cfg, RoleServer)
 	if err != nil {
@@ -303,12 +327,13 @@ func NewKeyBoundListener(ctx context.Context, inner net.Listener, cfg *KeyBoundC
 	}
 	l := &KeyBoundListener{}
 	l.init(inner)
-	l.startAccepting(newHandshakeLimits(cfg.MaxHandshakes, cfg.MaxPerAddress, cfg.handshakeTimeout()), cfg.OnRefused, k.runHandshake)
+	limits := newHandshakeLimits(cfg.MaxHandshakes, cfg.MaxPerAddress, cfg.handshakeTimeout())
+	l.startAccepting(limits, cfg.OnRefused, k.runHandshake)
 	return l, nil
 }
 
-// KeyBoundDialer opens key-bound connections. Like any TLS 1.3 client it learns only from its first Read that the server
-// refused its certificate.
+// KeyBoundDialer opens key-bound connections. As with any TLS 1.3 client, only the first Read reports that the server
+// refused the client's certificate.
 type KeyBoundDialer struct {
 	// Net opens the underlying connection; nil means a plain net.Dialer. It must not change while in use.
 	Net func(ctx context.Context, network, addr string) (net.Conn, error)
@@ -316,8 +341,8 @@ type KeyBoundDialer struct {
 	side *keyBound
 }
 
-// NewKeyBoundDialer attests this side's key within ctx, where cfg.Attest is set: one key and one quote serve the life of the
-// KeyBoundDialer.
+// NewKeyBoundDialer returns a dialer, and attests its key if cfg.Attest is set. ctx applies to Attest. The dialer uses that
+// key and that quote for all its connections.
 func NewKeyBoundDialer(ctx context.Context, cfg *KeyBoundConfig) (*KeyBoundDialer, error) {
 	k, err := newKeyBound(ctx, cfg, RoleClient)
 	if err != nil {

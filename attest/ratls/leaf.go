@@ -23,11 +23,11 @@ const (
 	alpn2 = "claviger/2"
 )
 
-// NewKey makes a leaf key.
+// NewKey generates a P-256 key for a leaf certificate.
 func NewKey() (*ecdsa.PrivateKey, error) { return ecdsa.GenerateKey(elliptic.P256(), rand.Reader) }
 
-// KeyHash is SHA-256 of the key's SubjectPublicKeyInfo: how a channel, a server id and a membership statement name a key.
-// It refuses keys that are neither P-256 nor Ed25519.
+// KeyHash returns SHA-256 of the key's SubjectPublicKeyInfo. Channels, server ids and membership statements identify a key
+// by this hash. It refuses keys that are neither P-256 nor Ed25519.
 func KeyHash(pub crypto.PublicKey) ([32]byte, error) {
 	spki, err := marshalKey(pub)
 	if err != nil {
@@ -105,7 +105,8 @@ func makeLeaf(key *ecdsa.PrivateKey, extensions []pkix.Extension, signed bool) (
 	given := key != nil
 	if !given {
 		var err error
-		if key, err = NewKey(); err != nil {
+		key, err = NewKey()
+		if err != nil {
 			return nil, fmt.Errorf("ratls: generating a certificate key: %w", err)
 		}
 	}
@@ -149,12 +150,16 @@ func encodeLeaf(key *ecdsa.PrivateKey, spki []byte, extensions []pkix.Extension,
 		})
 	})
 	contents, err := body.Bytes()
-	var signature []byte
-	if err == nil && signed {
-		signature, err = crypto.SignMessage(key, rand.Reader, contents, crypto.SHA256)
-	}
 	if err != nil {
 		return nil, err
+	}
+
+	var signature []byte
+	if signed {
+		signature, err = crypto.SignMessage(key, rand.Reader, contents, crypto.SHA256)
+		if err != nil {
+			return nil, err
+		}
 	}
 	certificate.AddASN1(asn1.SEQUENCE, func(b *cryptobyte.Builder) {
 		b.AddBytes(contents)

@@ -32,7 +32,8 @@ func NewListener(inner net.Listener, cfg *Config) *Listener {
 		l.failAccept(err)
 		return l
 	}
-	l.startAccepting(newHandshakeLimits(cfg.MaxHandshakes, cfg.MaxPerAddress, cfg.handshakeTimeout()), cfg.OnRefused, func(ctx context.Context, conn net.Conn) (net.Conn, error) {
+	limits := newHandshakeLimits(cfg.MaxHandshakes, cfg.MaxPerAddress, cfg.handshakeTimeout())
+	l.startAccepting(limits, cfg.OnRefused, func(ctx context.Context, conn net.Conn) (net.Conn, error) {
 		c, err := runHandshake(ctx, conn, cfg, RoleServer, own)
 		if err != nil {
 			return nil, err // not c: a nil *Conn in the interface would look like a connection
@@ -61,7 +62,8 @@ type acceptor struct {
 func (l *acceptor) init(inner net.Listener) {
 	l.inner = inner
 	l.ctx, l.cancel = context.WithCancel(context.Background())
-	l.done, l.failed = make(chan net.Conn), make(chan struct{})
+	l.done = make(chan net.Conn)
+	l.failed = make(chan struct{})
 }
 
 // failAccept makes every Accept return err.
@@ -71,8 +73,11 @@ func (l *acceptor) failAccept(err error) {
 }
 
 func (l *acceptor) startAccepting(lim handshakeLimits, refused func(net.Addr, error), handshake func(context.Context, net.Conn) (net.Conn, error)) {
-	l.pendingSlots, l.handshakeSlots = make(chan struct{}, lim.maxPending()), make(chan struct{}, lim.handshakes)
-	l.limiter, l.refused, l.handshake = newSourceLimiter(lim), refused, handshake
+	l.pendingSlots = make(chan struct{}, lim.maxPending())
+	l.handshakeSlots = make(chan struct{}, lim.handshakes)
+	l.limiter = newSourceLimiter(lim)
+	l.refused = refused
+	l.handshake = handshake
 	l.wg.Go(l.acceptLoop)
 }
 
@@ -148,21 +153,29 @@ func (l *acceptor) handleConn(conn net.Conn) {
 func (l *acceptor) acquireHandshakeSlot(from *sourceState) (release func(), err error) {
 	queueTimeout := time.NewTimer(l.limiter.limits.queueTimeout)
 	defer queueTimeout.Stop()
-	for i, gate := range []chan struct{}{from.slots, l.handshakeSlots} {
-		select {
-		case gate <- struct{}{}:
-			continue
-		case <-queueTimeout.C:
-			err = fmt.Errorf("%w: %w", ErrTimeout, ErrCrowded)
-		case <-l.ctx.Done():
-			err = net.ErrClosed
-		}
-		if i > 0 {
-			<-from.slots
-		}
+	if err := l.acquireSlot(from.slots, queueTimeout.C); err != nil {
 		return nil, err
 	}
-	return func() { <-l.handshakeSlots; <-from.slots }, nil
+	if err := l.acquireSlot(l.handshakeSlots, queueTimeout.C); err != nil {
+		<-from.slots
+		return nil, err
+	}
+	return func() {
+		<-l.handshakeSlots
+		<-from.slots
+	}, nil
+}
+
+// acquireSlot puts a token into slots. It fails if timeout fires or the listener closes first.
+func (l *acceptor) acquireSlot(slots chan<- struct{}, timeout <-chan time.Time) error {
+	select {
+	case slots <- struct{}{}:
+		return nil
+	case <-timeout:
+		return fmt.Errorf("%w: %w", ErrTimeout, ErrCrowded)
+	case <-l.ctx.Done():
+		return net.ErrClosed
+	}
 }
 
 // rejectConn closes conn and reports why, unless the listener is closing.
@@ -179,7 +192,8 @@ func (l *acceptor) handshakeWithRecover(conn net.Conn) (c net.Conn, err error) {
 	defer func() {
 		if r := recover(); r != nil {
 			conn.Close()
-			c, err = nil, fmt.Errorf("ratls: handshake panicked: %v\n%s", r, debug.Stack())
+			c = nil
+			err = fmt.Errorf("ratls: handshake panicked: %v\n%s", r, debug.Stack())
 		}
 	}()
 	threads.GrowStack[handshakeStack]()

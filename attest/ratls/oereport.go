@@ -15,16 +15,16 @@ import (
 // ErrOEReport says that bytes are not an Open Enclave report of a remote SGX enclave.
 var ErrOEReport = oereport.ErrMalformed
 
-// MaxOEReport bounds a report, header included, in bytes: OE_MAX_REPORT_SIZE of openenclave/bits/report.h. Real ones have
-// under 5 KiB.
+// MaxOEReport is the maximum size of a report in bytes, including its header. It equals OE_MAX_REPORT_SIZE of
+// openenclave/bits/report.h. Real reports are smaller than 5 KiB.
 const MaxOEReport = 10 << 10
 
-// oidOEReport is the certificate extension whose value is a report: X509_OID_FOR_NEW_QUOTE_EXT of
-// openenclave/internal/report.h, oidOeNewQuote in EGo's internal/attestation.
+// oidOEReport identifies the certificate extension whose value is a report. It is X509_OID_FOR_NEW_QUOTE_EXT in
+// openenclave/internal/report.h, and oidOeNewQuote in EGo's internal/attestation.
 var oidOEReport = asn1.ObjectIdentifier{1, 3, 6, 1, 4, 1, 311, 105, 1}
 
-// ParseOEReport returns the quote of a report as EGo's enclave.GetRemoteReport makes it, sharing memory with raw. It is
-// oereport.Parse for at most MaxOEReport bytes: nothing is verified, and the quote is not parsed.
+// ParseOEReport returns the quote in a report from EGo's enclave.GetRemoteReport. The result shares memory with raw. It is
+// like oereport.Parse, but accepts at most MaxOEReport bytes. Nothing is verified, and the quote is not parsed.
 func ParseOEReport(raw []byte) (quote []byte, err error) {
 	if len(raw) > MaxOEReport {
 		return nil, fmt.Errorf("%w: %d bytes, at most %d", ErrOEReport, len(raw), MaxOEReport)
@@ -37,28 +37,29 @@ func ParseOEReport(raw []byte) (quote []byte, err error) {
 // Deprecated: use oereport.Append.
 func AppendOEReport(b, quote []byte) []byte { return oereport.Append(b, quote) }
 
-// KeyFormat names how report data stands for a public key. Both forms are 32 bytes of SHA-256 and 32 zero bytes.
+// KeyFormat says how report data identifies a public key. Both formats are 32 bytes of SHA-256 followed by 32 zero bytes.
 type KeyFormat string
 
 // The two formats in use.
 const (
-	// FormatEGo is SHA-256 of the key's SubjectPublicKeyInfo in DER: enclave.CreateAttestationCertificate and
-	// CreateAttestationServerTLSConfig of EGo.
+	// FormatEGo is SHA-256 of the key's SubjectPublicKeyInfo in DER. EGo's enclave.CreateAttestationCertificate and
+	// CreateAttestationServerTLSConfig use it.
 	FormatEGo KeyFormat = "ego"
-	// FormatOpenEnclave is SHA-256 of the same in PEM ("PUBLIC KEY", lines of 64 characters, a final line feed) and a zero
-	// byte: oe_generate_attestation_certificate of Open Enclave, and EGo's …InOpenEnclaveFormat.
+	// FormatOpenEnclave is SHA-256 of the SubjectPublicKeyInfo in PEM ("PUBLIC KEY", lines of 64 characters, a final line
+	// feed) followed by a zero byte. Open Enclave's oe_generate_attestation_certificate uses it, and so do EGo's functions
+	// whose names end in InOpenEnclaveFormat.
 	FormatOpenEnclave KeyFormat = "open-enclave"
 )
 
-// KeyBoundReportData is the report data that stands for pub, a P-256 or Ed25519 key; another key is ErrLeaf, another
-// format ErrConfig.
+// KeyBoundReportData returns the report data that identifies pub. It fails with ErrLeaf if pub is neither a P-256 nor an
+// Ed25519 key, and with ErrConfig for an unknown format.
 func KeyBoundReportData(pub crypto.PublicKey, format KeyFormat) (reportData [64]byte, err error) {
 	hash, err := KeyHash(pub)
 	if err != nil {
 		return reportData, err
 	}
 	switch format {
-	case FormatEGo:
+	case FormatEGo: // KeyHash already has this format
 	case FormatOpenEnclave:
 		spki, err := x509.MarshalPKIXPublicKey(pub)
 		if err != nil {
@@ -89,12 +90,12 @@ func formatOf(reportData [64]byte, pub crypto.PublicKey) (KeyFormat, error) {
 	return "", fmt.Errorf("%w: its report data is not the hash of the certificate's key", ErrUnbound)
 }
 
-// oeExtension is the certificate extension for a report. EGo and Open Enclave do not mark it critical.
+// oeExtension returns the certificate extension for a report. EGo and Open Enclave do not mark it critical.
 func oeExtension(report []byte) pkix.Extension {
 	return pkix.Extension{Id: oidOEReport, Value: report}
 }
 
-// extractReport returns the report in a certificate, nil where there is none.
+// extractReport returns the report in a certificate, or nil if there is none.
 func extractReport(cert *x509.Certificate) ([]byte, error) {
 	var report []byte
 	for _, e := range cert.Extensions {

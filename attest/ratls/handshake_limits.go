@@ -65,10 +65,13 @@ func (c *sourceLimiter) addConn(key string) (*sourceState, bool) {
 func (c *sourceLimiter) removeConn(key string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if v := c.sources[key]; v != nil {
-		if v.pending--; v.pending == 0 {
-			delete(c.sources, key)
-		}
+	v := c.sources[key]
+	if v == nil {
+		return
+	}
+	v.pending--
+	if v.pending == 0 {
+		delete(c.sources, key)
 	}
 }
 

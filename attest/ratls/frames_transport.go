@@ -30,7 +30,8 @@ type framesPool struct {
 // RoundTrip implements http.RoundTripper.
 func (p *framesPool) RoundTrip(req *http.Request) (*http.Response, error) {
 	streamed := req.ContentLength < 0 || (req.ContentLength == 0 && req.Body != nil && req.Body != http.NoBody)
-	if req.URL.Scheme != "https" || streamed || req.ContentLength > exchange.MaxBody || p.isHTTPOnly(req.URL.Host) {
+	fitsFrame := !streamed && req.ContentLength <= exchange.MaxBody
+	if req.URL.Scheme != "https" || !fitsFrame || p.isHTTPOnly(req.URL.Host) {
 		return p.http.RoundTrip(req)
 	}
 	body, err := readRequestBody(req)
@@ -44,6 +45,8 @@ func (p *framesPool) RoundTrip(req *http.Request) (*http.Response, error) {
 		}
 		p.httpOnly.Store(req.URL.Host, true)
 	}
+
+	// Fall back to HTTP/2. The original body has been consumed, so send the copy.
 	again := *req
 	if len(body) > 0 { // an empty reader would look like a body of unknown length
 		again.Body = io.NopCloser(bytes.NewReader(body))
@@ -52,8 +55,8 @@ func (p *framesPool) RoundTrip(req *http.Request) (*http.Response, error) {
 }
 
 func (p *framesPool) isHTTPOnly(host string) bool {
-	_, older := p.httpOnly.Load(host)
-	return older
+	_, found := p.httpOnly.Load(host)
+	return found
 }
 
 // readRequestBody reads and closes the body of a request.
@@ -69,7 +72,7 @@ func readRequestBody(req *http.Request) ([]byte, error) {
 	return body, nil
 }
 
-// CloseIdleConnections is for http.Client's method of that name.
+// CloseIdleConnections closes the idle connections of both kinds.
 func (p *framesPool) CloseIdleConnections() {
 	p.frames.CloseIdleConnections()
 	p.http.CloseIdleConnections()

@@ -20,9 +20,13 @@ type coalescingConn struct {
 func (c *coalescingConn) coalesceWrites(step func() error) error {
 	c.buffered = frameBuffers.Get().(*bytes.Buffer)
 	c.buffered.Reset()
-	defer func() { frameBuffers.Put(c.buffered); c.buffered = nil }()
-	err := step()
-	return cmp.Or(err, c.flush())
+	defer func() {
+		frameBuffers.Put(c.buffered)
+		c.buffered = nil
+	}()
+	stepErr := step()
+	flushErr := c.flush()
+	return cmp.Or(stepErr, flushErr)
 }
 
 // Write implements net.Conn.
@@ -56,14 +60,16 @@ func (c *coalescingConn) flush() error {
 	return c.flushErr
 }
 
-// smallRecords splits a write into short TLS records. A server keeps a buffer for the longest record as long as the channel lasts.
+// smallRecords splits a write into short TLS records. That saves memory on the server, which keeps a buffer of the size of
+// the longest record for as long as the channel is open.
 type smallRecords struct{ tls net.Conn }
 
 // Write implements io.Writer.
 func (w smallRecords) Write(b []byte) (written int, err error) {
 	for part := range slices.Chunk(b, 1<<10) {
 		n, err := w.tls.Write(part)
-		if written += n; err != nil {
+		written += n
+		if err != nil {
 			return written, err
 		}
 	}
