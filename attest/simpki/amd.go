@@ -25,9 +25,9 @@ import (
 	"github.com/claviger/claviger/attest/tdx"
 )
 
-// The simulated AMD signs below the same root key as the simulated Intel, with keys on curves where AMD has RSA.
+// The simulated AMD signs under the same root key as the simulated Intel. It uses ECDSA keys where the real AMD uses RSA.
 
-// amdCPU is the processor of simulated machines of AMD's, unless their configuration asks for Milan.
+// amdCPU is the processor of a simulated AMD machine, unless its configuration asks for Milan.
 var amdCPU = snp.CPU{Family: 0x19, Model: 0x11, Stepping: 1}
 
 const (
@@ -36,15 +36,15 @@ const (
 	amdMitigations  = 0x3FF
 )
 
-// processor is that of the machine's SEV-SNP guests.
-func (m *Platform) processor() (snp.Product, *snp.CPU) {
+// amdProcessor returns the product and processor that the machine's SEV-SNP guests run on.
+func (m *Platform) amdProcessor() (snp.Product, *snp.CPU) {
 	if m.milan {
 		return snp.Milan, &snp.CPU{Family: 0x19, Model: 1, Stepping: 1}
 	}
 	return amdProduct, new(amdCPU)
 }
 
-// signingKey is the kind of key that signs the machine's reports.
+// signingKey returns the kind of key that signs the machine's reports.
 func (m *Platform) signingKey() snp.SigningKey {
 	if m.provider != "" {
 		return snp.VLEK
@@ -52,32 +52,36 @@ func (m *Platform) signingKey() snp.SigningKey {
 	return snp.VCEK
 }
 
-// amdIssuer makes the ASK, or for a VLEK the ASVK. It is made anew each time: the same key, the same bytes.
+// amdIssuer returns the ASK, or the ASVK for a VLEK. It is not cached, because each call produces the same key and bytes.
 func (p *PKI) amdIssuer(product snp.Product, signing snp.SigningKey) (authority, error) {
 	name := "SEV-" + string(product)
 	if signing == snp.VLEK {
 		name = "SEV-VLEK-" + string(product)
 	}
-	key, err := p.key("authority", name)
+	key, err := p.deriveKey("authority", name)
 	if err != nil {
 		return authority{}, err
 	}
 	template := p.amdTemplate(name, amdIssuerSerial)
-	template.IsCA, template.KeyUsage = true, x509.KeyUsageCertSign
-	cert, err := certify(p.amdRoot(product), template, &key.PublicKey)
+	template.IsCA = true
+	template.KeyUsage = x509.KeyUsageCertSign
+	cert, err := signCertificate(p.amdRoot(product), template, &key.PublicKey)
 	return authority{key: key, cert: cert}, err
 }
 
-// amdRoot is the root key under the name that AMD gives its own. Its key id, which is in all that it signs, is the whole key: AMD's evidence
-// has no root certificate, and a verifier that knows only the hash of a simulated root finds the key there.
+// amdRoot returns the root key under the name of AMD's root (ARK). Its key id, which appears in everything that it signs,
+// is the whole public key. AMD's evidence contains no root certificate, so this is where a verifier that knows only the
+// hash of a simulated root finds the key.
 func (p *PKI) amdRoot(product snp.Product) *authority {
 	id, err := p.root.key.PublicKey.Bytes()
 	if err != nil {
 		id = p.root.cert.SubjectKeyId // not reached: the key is on P-256
 	}
 	return &authority{key: p.root.key, cert: &x509.Certificate{
-		Subject: amdName("ARK-" + string(product)), PublicKey: &p.root.key.PublicKey,
-		SubjectKeyId: id, KeyUsage: x509.KeyUsageCertSign | x509.KeyUsageCRLSign,
+		Subject:      amdName("ARK-" + string(product)),
+		PublicKey:    &p.root.key.PublicKey,
+		SubjectKeyId: id,
+		KeyUsage:     x509.KeyUsageCertSign | x509.KeyUsageCRLSign,
 	}}
 }
 
@@ -86,16 +90,21 @@ func amdName(common string) pkix.Name {
 }
 
 func (p *PKI) amdTemplate(name string, serial int64) *x509.Certificate {
-	from := p.birth.Add(-past)
+	from := p.created.Add(-backdate)
 	return &x509.Certificate{
-		SerialNumber: big.NewInt(serial), Subject: amdName(name), NotBefore: from, NotAfter: from.Add(leafLife),
-		BasicConstraintsValid: true, SignatureAlgorithm: x509.ECDSAWithSHA256,
+		SerialNumber:          big.NewInt(serial),
+		Subject:               amdName(name),
+		NotBefore:             from,
+		NotAfter:              from.Add(leafLife),
+		BasicConstraintsValid: true,
+		SignatureAlgorithm:    x509.ECDSAWithSHA256,
 	}
 }
 
-// amdTCB is the firmware of the machine: what AMD's bulletins demand, or a version that lacks all of them.
+// amdTCB returns the machine's firmware versions: the minimum that AMD's security bulletins require, or for an outdated
+// machine an SNP firmware that predates all of them.
 func (m *Platform) amdTCB() snp.TCB {
-	product, cpu := m.processor()
+	product, cpu := m.amdProcessor()
 	c := snp.MinimumOf(product, cpu)
 	c.BootLoader = 10
 	if m.amdOld {
@@ -104,19 +113,21 @@ func (m *Platform) amdTCB() snp.TCB {
 	return c.TCB(product)
 }
 
+// chipID returns the ID of the machine's chip. It is zero if a provider's key signs the reports.
 func (m *Platform) chipID() (id snp.ChipID, err error) {
 	if m.provider != "" {
 		return id, nil
 	}
-	raw, err := m.pki.derive(len(id), "chip", m.name)
+	raw, err := m.pki.deriveBytes(len(id), "chip", m.name)
 	copy(id[:], raw)
 	return id, err
 }
 
-// vcek is the key of the chip or of the provider at the machine's firmware, with its certificate.
-func (m *Platform) vcek(issuer *authority) (*ecdsa.PrivateKey, []byte, error) {
+// endorsementKey returns the key that signs reports at the machine's firmware versions, and its certificate in DER. It is
+// the chip's key (VCEK), or the provider's (VLEK).
+func (m *Platform) endorsementKey(issuer *authority) (*ecdsa.PrivateKey, []byte, error) {
 	tcb := m.amdTCB()
-	secret, err := m.pki.derive(48, "vcek", m.name, string(tcb[:]))
+	secret, err := m.pki.deriveBytes(48, "vcek", m.name, string(tcb[:]))
 	if err != nil {
 		return nil, nil, err
 	}
@@ -124,31 +135,8 @@ func (m *Platform) vcek(issuer *authority) (*ecdsa.PrivateKey, []byte, error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	chip, err := m.chipID()
-	if err != nil {
-		return nil, nil, err
-	}
-	product, _ := m.processor()
-	c := tcb.Components(product)
 	template := m.pki.amdTemplate("SEV-"+m.signingKey().String(), 0)
-	add := func(value any, arc ...int) {
-		var raw []byte
-		if raw, err = asn1.Marshal(value); err == nil {
-			template.ExtraExtensions = append(template.ExtraExtensions, pkix.Extension{Id: append(asn1.ObjectIdentifier{1, 3, 6, 1, 4, 1, 3704, 1}, arc...), Value: raw})
-		}
-	}
-	add(0, 1)
-	add(asn1.RawValue{Tag: asn1.TagIA5String, Bytes: []byte(product)}, 2)
-	for arc, n := range []uint8{1: c.BootLoader, 2: c.TEE, 3: c.SNP, 4: 0, 5: 0, 6: 0, 7: 0, 8: c.Microcode} {
-		if arc > 0 {
-			add(int(n), 3, arc)
-		}
-	}
-	if m.provider != "" {
-		add(asn1.RawValue{Tag: asn1.TagIA5String, Bytes: []byte(m.provider)}, 5)
-	} else {
-		template.ExtraExtensions = append(template.ExtraExtensions, pkix.Extension{Id: asn1.ObjectIdentifier{1, 3, 6, 1, 4, 1, 3704, 1, 4}, Value: chip[:]})
-	}
+	template.ExtraExtensions, err = m.endorsementExtensions(tcb)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -156,33 +144,84 @@ func (m *Platform) vcek(issuer *authority) (*ecdsa.PrivateKey, []byte, error) {
 	return key, der, err
 }
 
-// signSNP completes the report with what the machine says about itself, and signs it.
+// amdOID returns an identifier under AMD's arc for SEV, 1.3.6.1.4.1.3704.1.
+func amdOID(tail ...int) asn1.ObjectIdentifier {
+	return append(asn1.ObjectIdentifier{1, 3, 6, 1, 4, 1, 3704, 1}, tail...)
+}
+
+// endorsementExtensions returns the extensions in which a VCEK or VLEK certificate states the product, the firmware
+// versions, and the chip or the provider.
+func (m *Platform) endorsementExtensions(tcb snp.TCB) ([]pkix.Extension, error) {
+	chip, err := m.chipID()
+	if err != nil {
+		return nil, err
+	}
+	product, _ := m.amdProcessor()
+	c := tcb.Components(product)
+	attributes := []attribute{
+		{amdOID(1), 0}, // version of the structure
+		{amdOID(2), asn1.RawValue{Tag: asn1.TagIA5String, Bytes: []byte(product)}},
+		{amdOID(3, 1), int(c.BootLoader)},
+		{amdOID(3, 2), int(c.TEE)},
+		{amdOID(3, 3), int(c.SNP)},
+		{amdOID(3, 4), 0}, // 4 to 7 are reserved
+		{amdOID(3, 5), 0},
+		{amdOID(3, 6), 0},
+		{amdOID(3, 7), 0},
+		{amdOID(3, 8), int(c.Microcode)},
+	}
+	if m.provider != "" {
+		attributes = append(attributes, attribute{amdOID(5), asn1.RawValue{Tag: asn1.TagIA5String, Bytes: []byte(m.provider)}})
+	}
+
+	var extensions []pkix.Extension
+	for _, a := range attributes {
+		raw, err := asn1.Marshal(a.Value)
+		if err != nil {
+			return nil, err
+		}
+		extensions = append(extensions, pkix.Extension{Id: a.ID, Value: raw})
+	}
+	if m.provider == "" { // the chip ID is stored as raw bytes, without an ASN.1 encoding
+		extensions = append(extensions, pkix.Extension{Id: amdOID(4), Value: chip[:]})
+	}
+	return extensions, nil
+}
+
+// signSNP fills in the fields of the report that describe the machine, and signs it.
 func (m *Platform) signSNP(r snp.Report) (raw []byte, e snp.Endorsement, err error) {
-	product, cpu := m.processor()
+	product, cpu := m.amdProcessor()
 	issuer, err := m.pki.amdIssuer(product, m.signingKey())
 	if err != nil {
 		return nil, e, err
 	}
-	key, leaf, err := m.vcek(&issuer)
+	key, leaf, err := m.endorsementKey(&issuer)
 	if err != nil {
 		return nil, e, err
 	}
-	if r.ChipID, err = m.chipID(); err != nil {
+	r.ChipID, err = m.chipID()
+	if err != nil {
 		return nil, e, err
 	}
-	r.Version, r.SigningKey, r.CPU = 5, m.signingKey(), cpu
+
+	r.Version = 5
+	r.SigningKey = m.signingKey()
+	r.CPU = cpu
 	r.PlatformInfo |= snp.PlatformAliasCheck
 	if r.Mitigations == nil {
 		r.Mitigations = &snp.Mitigations{Launch: amdMitigations, Current: amdMitigations}
 	}
-	r.Policy |= 1<<17 | snp.PolicySMT
+	const policyReservedOne = 1 << 17 // must be set in every guest policy
+	r.Policy |= policyReservedOne | snp.PolicySMT
 	r.ReportedTCB = m.amdTCB()
-	r.CurrentTCB, r.CommittedTCB = r.ReportedTCB, r.ReportedTCB
-	if r.LaunchTCB == (snp.TCB{}) { // else the firmware was updated since
+	r.CurrentTCB = r.ReportedTCB
+	r.CommittedTCB = r.ReportedTCB
+	if r.LaunchTCB == (snp.TCB{}) { // a caller sets it to simulate a firmware update since the launch
 		r.LaunchTCB = r.ReportedTCB
 	}
 	r.CurrentFirmware = snp.Firmware{Major: 1, Minor: 55, Build: 40}
 	r.CommittedFirmware = r.CurrentFirmware
+
 	digest := sha512.Sum384(r.AppendSigned(nil))
 	der, err := key.Sign(nil, digest[:], crypto.SHA384)
 	if err != nil {
@@ -197,7 +236,7 @@ func (m *Platform) signSNP(r snp.Report) (raw []byte, e snp.Endorsement, err err
 	return r.Append(nil), snp.Endorsement{Leaf: leaf, Issuer: issuer.cert.Raw}, nil
 }
 
-// AMDChain returns what AMD's service gives as cert_chain: the ASK, then the root, in PEM.
+// AMDChain returns what AMD's service serves as cert_chain: the ASK and then the root, in PEM.
 func (p *PKI) AMDChain() ([]byte, error) {
 	issuer, err := p.amdIssuer(amdProduct, snp.VCEK)
 	if err != nil {
@@ -212,8 +251,8 @@ func (m *Platform) ReportSNP(r snp.Report) (report, vcek []byte, err error) {
 	return raw, e.Leaf, err
 }
 
-// QuoteSNP returns evidence of an SEV-SNP guest. Of the report the machine fills in what it knows: version, processor, firmware,
-// alias check, chip and signature, and the mitigations if the report has none.
+// QuoteSNP returns evidence of an SEV-SNP guest. The machine fills in the report's version, processor, firmware, alias
+// check, chip ID and signature, and also the mitigations if the report has none.
 func (m *Platform) QuoteSNP(r snp.Report) ([]byte, error) {
 	raw, e, err := m.signSNP(r)
 	if err != nil {
@@ -222,48 +261,49 @@ func (m *Platform) QuoteSNP(r snp.Report) ([]byte, error) {
 	return attest.SNPEvidence(raw, e.Leaf, e.Issuer)
 }
 
-// amdCollateral is the revocation list of AMD's root key, issued at the start of at's UTC day.
+// amdCollateral returns the revocation list of AMD's root key, issued at the start of at's UTC day.
 func (p *PKI) amdCollateral(ca CA, at time.Time) (*attest.Collateral, error) {
 	product := amdProduct
 	if ca == CA(snp.Milan) {
 		product = snp.Milan
 	}
 	issued := at.UTC().Truncate(day)
-	if issued.Before(p.birth.Add(-past)) || at.After(p.birth.Add(-past+leafLife)) {
+	if issued.Before(p.created.Add(-backdate)) || at.After(p.created.Add(-backdate+leafLife)) {
 		return nil, fmt.Errorf("%w: collateral of %s", ErrTime, at.UTC().Format(timeFormat))
 	}
-	list, err := crl(*p.amdRoot(product), amdIssuerName, issued, collateralLife, p.until(at))
+	list, err := issueCRL(*p.amdRoot(product), amdRootIssuer, issued, collateralLife, p.eventsUntil(at))
 	return &attest.Collateral{AMDCRL: list}, err
 }
 
-// amdIssuerName names AMD's root in a script.
-const amdIssuerName = "amd"
+// amdRootIssuer identifies AMD's root as the issuer of a revocation.
+const amdRootIssuer = "amd"
 
-// RevokeAMD puts the certificate that vouches for chips of AMD's on the root's list from the instant at on.
+// RevokeAMD puts the intermediate certificate (ASK) on the revocation list of AMD's root, starting at the time at.
 func (p *PKI) RevokeAMD(at time.Time) {
-	p.revoke(revocation{amdIssuerName, big.NewInt(amdIssuerSerial), at})
+	p.revoke(revocation{amdRootIssuer, big.NewInt(amdIssuerSerial), at})
 }
 
 // AzureVM is what a simulated confidential VM on Azure has booted.
 type AzureVM struct {
 	PCRs [azure.PCRs][32]byte // of the virtual TPM, SHA-256
-	// Hardware is the report of the paravisor: of an SNP guest, or of a TD. Its report data are filled in.
+	// Either SNP or TD is the paravisor's hardware report. The simulator fills in its report data.
 	SNP *snp.Report
 	TD  *tdx.Body
 
-	StatelessTPM bool     // the paravisor says that the TPM has no state from the host; otherwise it says nothing
+	StatelessTPM bool     // if true, the paravisor states that the TPM has no state from the host; otherwise it states nothing
 	UserData     [64]byte // what the guest gave the paravisor: see attest.AzureUserData
 }
 
-// Paravisor is what Azure's paravisor and the host's services give a VM.
+// Paravisor holds what a VM obtains from Azure's paravisor and from the host's services.
 type Paravisor struct {
-	Report       []byte // the HCL report, which vouches for the attestation key
+	Report       []byte // the HCL report, which binds the attestation key
 	Leaf, Issuer []byte // on SEV-SNP: the certificates of the chip's key
 	TDReport     []byte // on TDX: the TDREPORT inside the HCL report
 	TDQuote      []byte // on TDX: its quote
 }
 
-// Paravisor plays Azure's paravisor below a VM whose virtual TPM has this attestation key. Exactly one of vm.SNP and vm.TD is set.
+// Paravisor simulates Azure's paravisor for a VM whose virtual TPM has the attestation key ak. Exactly one of vm.SNP and
+// vm.TD must be set.
 func (m *Platform) Paravisor(vm AzureVM, ak *rsa.PublicKey) (p Paravisor, err error) {
 	var state string
 	if vm.StatelessTPM {
@@ -275,7 +315,9 @@ func (m *Platform) Paravisor(vm AzureVM, ak *rsa.PublicKey) (p Paravisor, err er
 	digest := sha256.Sum256([]byte(runtime))
 	var bound [64]byte
 	copy(bound[:], digest[:])
-	kind, hardware := uint32(2), make([]byte, snp.ReportSize)
+
+	kind := uint32(hclTypeSNP)
+	hardware := make([]byte, snp.ReportSize)
 	if vm.SNP != nil {
 		r := *vm.SNP
 		r.ReportData = bound
@@ -283,25 +325,32 @@ func (m *Platform) Paravisor(vm AzureVM, ak *rsa.PublicKey) (p Paravisor, err er
 		if err != nil {
 			return p, err
 		}
-		p.Leaf, p.Issuer = e.Leaf, e.Issuer
+		p.Leaf = e.Leaf
+		p.Issuer = e.Issuer
 		copy(hardware, raw)
 	} else {
 		body := *vm.TD
 		body.ReportData = bound
-		if p.TDQuote, err = m.QuoteTDX(body); err != nil {
+		p.TDQuote, err = m.QuoteTDX(body)
+		if err != nil {
 			return p, err
 		}
-		const quoted, reported, size = 48 + 120, 512, 400 // ATTRIBUTES to RTMR3, in a quote and in a TDREPORT_STRUCT
-		copy(hardware[reported:], p.TDQuote[quoted:quoted+size])
+		// Build the TDREPORT_STRUCT from the quote. The fields from ATTRIBUTES to RTMR3 have the same layout in both.
+		const (
+			offsetInQuote  = 48 + 120
+			offsetInReport = 512
+			size           = 400
+		)
+		copy(hardware[offsetInReport:], p.TDQuote[offsetInQuote:offsetInQuote+size])
 		copy(hardware[128:], bound[:]) // REPORTDATA
 		p.TDReport = hardware[:azure.TDReportSize]
-		kind = 4
+		kind = hclTypeTDX
 	}
 	p.Report = hclReport(kind, hardware, runtime)
 	return p, nil
 }
 
-// AK is the attestation key of all virtual TPMs that this package plays.
+// AK returns the attestation key that all simulated virtual TPMs share.
 func (p *PKI) AK() (*rsa.PrivateKey, error) { return p.ak() }
 
 // QuoteAzure returns evidence of a VM on Azure over reportData. Exactly one of vm.SNP and vm.TD is set.
@@ -310,7 +359,7 @@ func (m *Platform) QuoteAzure(vm AzureVM, reportData [64]byte) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	below, err := m.Paravisor(vm, &ak.PublicKey)
+	paravisor, err := m.Paravisor(vm, &ak.PublicKey)
 	if err != nil {
 		return nil, err
 	}
@@ -320,12 +369,18 @@ func (m *Platform) QuoteAzure(vm AzureVM, reportData [64]byte) ([]byte, error) {
 		return nil, err
 	}
 	return attest.AzureEvidence(attest.AzureParts{
-		HCLReport: below.Report, Message: message, Signature: signature, PCRs: vm.PCRs, ReportData: reportData,
-		Leaf: below.Leaf, Issuer: below.Issuer, TDQuote: below.TDQuote,
+		HCLReport:  paravisor.Report,
+		Message:    message,
+		Signature:  signature,
+		PCRs:       vm.PCRs,
+		ReportData: reportData,
+		Leaf:       paravisor.Leaf,
+		Issuer:     paravisor.Issuer,
+		TDQuote:    paravisor.TDQuote,
 	})
 }
 
-// QuotePCRs plays TPM2_Quote over all PCRs of the SHA-256 bank: the message and its signature.
+// QuotePCRs simulates TPM2_Quote over all PCRs of the SHA-256 bank. It returns the message and its signature.
 func QuotePCRs(ak *rsa.PrivateKey, pcrs [azure.PCRs][32]byte, challenge []byte) (message, signature []byte, err error) {
 	message = tpmQuote(pcrs, challenge)
 	digest := sha256.Sum256(message)
@@ -333,34 +388,43 @@ func QuotePCRs(ak *rsa.PrivateKey, pcrs [azure.PCRs][32]byte, challenge []byte) 
 	return message, signature, err
 }
 
-// hclReport puts a report of the paravisor together: see package azure for the layout.
+// Types of the hardware report inside an HCL report.
+const (
+	hclTypeSNP = 2
+	hclTypeTDX = 4
+)
+
+// hclReport encodes the paravisor's report. Package azure describes the layout.
 func hclReport(kind uint32, hardware []byte, runtime string) []byte {
+	const headerSize, runtimeHeaderSize = 32, 20
 	le := binary.LittleEndian
 	size := uint32(len(runtime))
-	b := append([]byte("HCLA"), make([]byte, 28)...)
-	le.PutUint32(b[4:], 2)
-	le.PutUint32(b[8:], uint32(len(hardware))+32+20+size)
-	le.PutUint32(b[12:], 2)
+	b := make([]byte, headerSize)
+	copy(b, "HCLA")
+	le.PutUint32(b[4:], 2) // version
+	le.PutUint32(b[8:], headerSize+uint32(len(hardware))+runtimeHeaderSize+size)
+	le.PutUint32(b[12:], 2) // request type
 	b = append(b, hardware...)
-	for _, n := range []uint32{size + 20, 1, kind, 1, size} {
+	// The header of the runtime data: total size, version, report type, hash type (SHA-256), and size of the JSON.
+	for _, n := range []uint32{size + runtimeHeaderSize, 1, kind, 1, size} {
 		b = le.AppendUint32(b, n)
 	}
 	return append(b, runtime...)
 }
 
-// tpmQuote is a TPMS_ATTEST over all PCRs of the SHA-256 bank.
+// tpmQuote encodes a TPMS_ATTEST structure over all PCRs of the SHA-256 bank.
 func tpmQuote(pcrs [azure.PCRs][32]byte, extra []byte) []byte {
 	be := binary.BigEndian
-	b := be.AppendUint32(nil, 0xFF544347)
-	b = be.AppendUint16(b, 0x8018)
+	b := be.AppendUint32(nil, 0xFF544347) // TPM_GENERATED_VALUE
+	b = be.AppendUint16(b, 0x8018)        // TPM_ST_ATTEST_QUOTE
 	b = be.AppendUint16(b, 34)
 	b = append(b, make([]byte, 34)...) // the signer's name
 	b = be.AppendUint16(b, uint16(len(extra)))
 	b = append(b, extra...)
 	b = append(b, make([]byte, 8+4+4+1+8)...) // clock, resets, restarts, safe, firmware
-	b = be.AppendUint32(b, 1)
+	b = be.AppendUint32(b, 1)                 // one PCR selection
 	b = be.AppendUint16(b, uint16(azure.SHA256))
-	b = append(b, 3, 0xFF, 0xFF, 0xFF)
+	b = append(b, 3, 0xFF, 0xFF, 0xFF) // a bitmap of 3 bytes that selects all PCRs
 	h := sha256.New()
 	for _, value := range pcrs {
 		h.Write(value[:])

@@ -12,6 +12,7 @@ import (
 	"encoding/asn1"
 	"fmt"
 	"math/big"
+	"slices"
 	"time"
 
 	"filippo.io/keygen"
@@ -21,12 +22,12 @@ import (
 	"github.com/claviger/claviger/internal/cache"
 )
 
-// The simulated AWS signs below the same root key as the simulated Intel. All keys below the root are on P-384, as AWS's are.
+// The simulated AWS signs under the same root key as the simulated Intel. All keys below the root are on P-384, as AWS's are.
 // The format is that of AWS's "Nitro Enclaves Attestation Process", sections 2.2 and 3.1.
 
 const awsRegion = "sim-east-1"
 
-// NitroDocument is what a simulated AWS is asked to sign.
+// NitroDocument describes an attestation document for the simulated AWS to sign.
 type NitroDocument struct {
 	TPM  bool      // for an instance's NitroTPM; otherwise for an enclave
 	At   time.Time // AWS's clock; required
@@ -50,7 +51,7 @@ type NitroField struct {
 	Value any
 }
 
-// InstanceID is the id that the machine has as an EC2 instance.
+// InstanceID returns the machine's id as an EC2 instance.
 func (m *Platform) InstanceID() string { return awsInstanceID(m.ppid[:]) }
 
 func awsInstanceID(identity []byte) string {
@@ -68,8 +69,8 @@ type aws struct {
 	issued *cache.Cache[authority] // by name and period
 }
 
-// collateral is a document that proves the time at.
-func (a *aws) collateral(at time.Time) (*attest.Collateral, error) {
+// timeCollateral returns AWS's form of collateral: a signed document that proves that the time at has been reached.
+func (a *aws) timeCollateral(at time.Time) (*attest.Collateral, error) {
 	raw, err := a.signDocument(awsInstanceID(nil), NitroDocument{TPM: true, At: at, PCRs: map[int][]byte{0: make([]byte, sha512.Size384)}})
 	if err != nil {
 		return nil, err
@@ -81,17 +82,27 @@ func (a *aws) signDocument(instance string, d NitroDocument) ([]byte, error) {
 	if d.At.UnixMilli() <= 0 {
 		return nil, fmt.Errorf("%w: an AWS attestation document needs a time after 1970", ErrTime)
 	}
-	module, registers := instance+"-enc0123456789abcdef", "pcrs"
+	module := instance + "-enc0123456789abcdef"
+	pcrField := "pcrs"
 	if d.TPM {
-		module, registers = instance+"-tpm0000000000000000", "nitrotpm_pcrs"
+		module = instance + "-tpm0000000000000000"
+		pcrField = "nitrotpm_pcrs"
 	}
 	bundle, leaf, err := a.issueChain(instance, module, d)
 	if err != nil {
 		return nil, err
 	}
+
 	fields := []NitroField{
-		{"module_id", module}, {"digest", "SHA384"}, {"timestamp", d.At.UnixMilli()}, {registers, d.PCRs},
-		{"certificate", leaf.cert.Raw}, {"cabundle", bundle}, {"public_key", d.PublicKey}, {"user_data", d.UserData}, {"nonce", d.Nonce},
+		{"module_id", module},
+		{"digest", "SHA384"},
+		{"timestamp", d.At.UnixMilli()},
+		{pcrField, d.PCRs},
+		{"certificate", leaf.cert.Raw},
+		{"cabundle", bundle},
+		{"public_key", d.PublicKey},
+		{"user_data", d.UserData},
+		{"nonce", d.Nonce},
 	}
 	if d.EditFields != nil {
 		fields = d.EditFields(fields)
@@ -103,7 +114,8 @@ func (a *aws) signDocument(instance string, d NitroDocument) ([]byte, error) {
 	return signCOSE(leaf.key, payload)
 }
 
-// encodeFields writes a map in the given order. NitroTPM writes one without a length.
+// encodeFields encodes a CBOR map with the fields in the given order. If indefinite is true, the map has no declared
+// length, which is how NitroTPM writes it.
 func encodeFields(fields []NitroField, indefinite bool) ([]byte, error) {
 	sorted, err := cbor.CoreDetEncOptions().EncMode()
 	if err != nil {
@@ -117,15 +129,22 @@ func encodeFields(fields []NitroField, indefinite bool) ([]byte, error) {
 		}
 		members = append(members, pair[1:]...) // without the array's head
 	}
-	if indefinite || len(fields) > 23 {
-		return append(append([]byte{0xbf}, members...), 0xff), nil
+
+	const (
+		mapHead        = 0xa0 // plus the number of members, up to maxShortLength
+		maxShortLength = 23
+		indefiniteMap  = 0xbf
+		breakCode      = 0xff
+	)
+	if indefinite || len(fields) > maxShortLength {
+		return slices.Concat([]byte{indefiniteMap}, members, []byte{breakCode}), nil
 	}
-	return append([]byte{0xa0 + byte(len(fields))}, members...), nil
+	return append([]byte{mapHead + byte(len(fields))}, members...), nil
 }
 
 // signCOSE returns an untagged COSE_Sign1 structure with ES384 (RFC 9052, sections 4.2 and 4.4).
 func signCOSE(key *ecdsa.PrivateKey, payload []byte) ([]byte, error) {
-	protected, err := cbor.Marshal(map[int]int{1: -35})
+	protected, err := cbor.Marshal(map[int]int{1: -35}) // alg: ES384
 	if err != nil {
 		return nil, err
 	}
@@ -153,13 +172,14 @@ func (a *aws) issueChain(instance, module string, d NitroDocument) (bundle [][]b
 	if begin.IsZero() {
 		begin = d.At.Truncate(3 * time.Second)
 	}
-	for depth, template := range []*x509.Certificate{
-		awsTemplate("aws.nitro-enclaves", a.pki.birth.Add(-past), rootLife, 3),
+	templates := []*x509.Certificate{
+		awsTemplate("aws.nitro-enclaves", a.pki.created.Add(-backdate), rootLife, 3),
 		awsTemplate("regional"+domain, d.At.Truncate(5*day).Add(-day), 20*day, 2),
 		awsTemplate("zonal"+domain, d.At.Truncate(day).Add(-day), 6*day, 1),
 		awsTemplate(instance+domain, d.At.Truncate(day/2).Add(-time.Hour), day, 0),
 		awsTemplate(module+"."+awsRegion+".aws", begin, cmp.Or(d.LeafLife, 3*time.Hour), notCA),
-	} {
+	}
+	for depth, template := range templates {
 		if depth > 0 {
 			bundle = append(bundle, last.cert.Raw)
 		}
@@ -167,7 +187,8 @@ func (a *aws) issueChain(instance, module string, d NitroDocument) (bundle [][]b
 		if edited {
 			d.EditCertificate(depth, template)
 		}
-		if last, err = a.issueCertificate(last, template, !edited); err != nil {
+		last, err = a.issueCertificate(last, template, !edited)
+		if err != nil {
 			return nil, authority{}, err
 		}
 	}
@@ -176,27 +197,35 @@ func (a *aws) issueChain(instance, module string, d NitroDocument) (bundle [][]b
 
 func awsTemplate(name string, begin time.Time, life time.Duration, pathLength int) *x509.Certificate {
 	t := &x509.Certificate{
-		Subject:   pkix.Name{CommonName: name, Organization: []string{"Claviger Simulation"}, OrganizationalUnit: []string{"AWS"}},
-		NotBefore: begin.UTC(), NotAfter: begin.Add(life).UTC(), SignatureAlgorithm: x509.ECDSAWithSHA384,
-		BasicConstraintsValid: true, KeyUsage: x509.KeyUsageDigitalSignature | x509.KeyUsageContentCommitment,
+		Subject:               pkix.Name{CommonName: name, Organization: []string{"Claviger Simulation"}, OrganizationalUnit: []string{"AWS"}},
+		NotBefore:             begin.UTC(),
+		NotAfter:              begin.Add(life).UTC(),
+		SignatureAlgorithm:    x509.ECDSAWithSHA384,
+		BasicConstraintsValid: true,
+		KeyUsage:              x509.KeyUsageDigitalSignature | x509.KeyUsageContentCommitment,
 	}
 	if pathLength != notCA {
-		t.IsCA, t.MaxPathLen, t.MaxPathLenZero, t.KeyUsage = true, pathLength, pathLength == 0, x509.KeyUsageCertSign
+		t.IsCA = true
+		t.MaxPathLen = pathLength
+		t.MaxPathLenZero = pathLength == 0
+		t.KeyUsage = x509.KeyUsageCertSign
 	}
 	return t
 }
 
-// issueCertificate gives each name and period a key of its own. The zero issuer makes the root, whose key id is the whole key: see amdRoot.
-func (a *aws) issueCertificate(issuer authority, template *x509.Certificate, remember bool) (next authority, err error) {
+// issueCertificate signs template for a key that is derived from its name and validity period. With the zero issuer it
+// creates the self-signed root, whose key id is the whole public key; see amdRoot.
+func (a *aws) issueCertificate(issuer authority, template *x509.Certificate, useCache bool) (next authority, err error) {
 	id := fmt.Sprint(template.Subject.CommonName, " ", template.NotBefore.Unix(), " ", template.NotAfter.Unix())
 	content := cache.Content{[]byte(id)}
 	if issuer.cert != nil {
 		content[1] = issuer.cert.Raw
 	}
-	if known, ok := a.issued.Get(content); ok && remember {
+	if known, ok := a.issued.Get(content); ok && useCache {
 		return known, nil
 	}
-	secret, err := a.pki.derive(48, "aws", id)
+
+	secret, err := a.pki.deriveBytes(48, "aws", id)
 	if err != nil {
 		return authority{}, err
 	}
@@ -210,10 +239,15 @@ func (a *aws) issueCertificate(issuer authority, template *x509.Certificate, rem
 	if err != nil {
 		return authority{}, err
 	}
+
 	serial := sha256.Sum256(secret)
 	template.SerialNumber = new(big.Int).SetBytes(serial[:16])
-	if next.cert, err = certify(&issuer, template, &next.key.PublicKey); err == nil && remember {
+	next.cert, err = signCertificate(&issuer, template, &next.key.PublicKey)
+	if err != nil {
+		return next, err
+	}
+	if useCache {
 		a.issued.Put(content, next)
 	}
-	return next, err
+	return next, nil
 }

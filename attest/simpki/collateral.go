@@ -13,7 +13,7 @@ import (
 	"github.com/claviger/claviger/attest"
 )
 
-// Lifetimes of collateral, as Intel's.
+// Lifetimes of collateral. They are the same as Intel's.
 const (
 	collateralLife = 30 * day
 	rootCRLLife    = year
@@ -22,60 +22,76 @@ const (
 // timeFormat is the only form of a time in Intel's collateral.
 const timeFormat = "2006-01-02T15:04:05Z"
 
-// Collateral returns what Intel would serve at the instant at for the platform family fmspc (any): TCB info version 3
-// and QE identity version 2 in signed envelopes, their signing chain, the root's revocation list and that of the
-// platform CA. It is issued at the start of at's UTC day and expires 30 days later (the root's list after a year), so it
-// is the same, byte for byte, for a whole day unless a script acts. It fails with ErrTime more than a year before the
-// PKI's birth or after its certificates expired, and with ErrConfig for an unknown TEE.
+// Collateral returns what Intel would serve at the time at for the platform family fmspc, which may have any value. That
+// is TCB info version 3 and QE identity version 2 in signed envelopes, their signing chain, and the revocation lists of
+// the root and of the platform CA.
+//
+// The collateral is issued at the start of at's UTC day, and expires 30 days later (the root's list after a year). So its
+// bytes stay the same for a whole day, unless a scripted event changes them.
+//
+// It fails with ErrTime if at is more than a year before the PKI's creation, or after its certificates have expired. It
+// fails with ErrConfig for an unknown TEE.
 func (p *PKI) Collateral(tee attest.TEE, fmspc [6]byte, at time.Time) (*attest.Collateral, error) {
 	return p.CollateralFor(tee, fmspc, PlatformCA, at)
 }
 
-// CollateralFor is Collateral with the revocation list of a CA of choice.
+// CollateralFor is like Collateral, but includes the revocation list of the given CA.
 func (p *PKI) CollateralFor(tee attest.TEE, fmspc [6]byte, ca CA, at time.Time) (*attest.Collateral, error) {
-	return p.collateral(tee, fmspc, ca, at, false)
+	return p.collateralAt(tee, fmspc, ca, at, false)
 }
 
-// EarlyCollateralFor is CollateralFor with the newest TCB recovery that is published, as Intel answers update=early. See Announce.
+// EarlyCollateralFor is like CollateralFor, but includes TCB recoveries that are published and not yet in force, as Intel
+// does for update=early. See Announce.
 func (p *PKI) EarlyCollateralFor(tee attest.TEE, fmspc [6]byte, ca CA, at time.Time) (*attest.Collateral, error) {
-	return p.collateral(tee, fmspc, ca, at, true)
+	return p.collateralAt(tee, fmspc, ca, at, true)
 }
 
-func (p *PKI) collateral(tee attest.TEE, fmspc [6]byte, ca CA, at time.Time, early bool) (*attest.Collateral, error) {
+func (p *PKI) collateralAt(tee attest.TEE, fmspc [6]byte, ca CA, at time.Time, early bool) (*attest.Collateral, error) {
 	switch tee {
 	case attest.SNP, attest.AzureSNP:
 		return p.amdCollateral(ca, at)
 	case attest.Nitro, attest.NitroTPM:
-		return p.aws.collateral(at)
+		return p.aws.timeCollateral(at)
 	case attest.AzureTDX:
 		tee = attest.TDX
 	}
+
 	issuer, ok := p.ca[ca]
 	if !ok {
 		return nil, fmt.Errorf("%w: no CA %.32q; use platform or processor", ErrConfig, ca)
 	}
 	at = at.UTC()
 	issued := at.Truncate(day)
-	if issued.Before(p.signing().cert.NotBefore) || at.After(p.signing().cert.NotAfter) {
+	if issued.Before(p.currentSigner().cert.NotBefore) || at.After(p.currentSigner().cert.NotAfter) {
 		return nil, fmt.Errorf("%w: collateral of %s; this PKI serves from %s to %s", ErrTime, at.Format(timeFormat),
-			p.signing().cert.NotBefore.Format(timeFormat), p.signing().cert.NotAfter.Format(timeFormat))
+			p.currentSigner().cert.NotBefore.Format(timeFormat), p.currentSigner().cert.NotAfter.Format(timeFormat))
 	}
-	e := p.seen(at, early)
-	r := request{tee, fmspc, ca, issued, len(e.recoveries), len(e.revoked), e.script}
-	if c := p.remembered(r); c != nil {
+
+	e := p.visibleEvents(at, early)
+	r := collateralKey{
+		tee:        tee,
+		fmspc:      fmspc,
+		ca:         ca,
+		issued:     issued,
+		recoveries: len(e.recoveries),
+		revoked:    len(e.revoked),
+		script:     e.total,
+	}
+	if c := p.cachedCollateral(r); c != nil {
 		return c, nil
 	}
-	c, err := p.serve(r, issuer, e)
+	c, err := p.buildCollateral(r, issuer, e)
 	if err != nil {
 		return nil, err
 	}
-	p.remember(r, c)
+	p.cacheCollateral(r, c)
 	return c, nil
 }
 
-// request is everything that an answer depends on. The script only grows, so its length names it, and with that the
-// numbers of events up to an instant name those events.
-type request struct {
+// collateralKey holds everything that a set of collateral depends on. Events are only ever appended to the script, so the
+// script's length identifies it. For a given script, the numbers of visible recoveries and revocations identify those
+// events.
+type collateralKey struct {
 	tee                 attest.TEE
 	fmspc               [6]byte
 	ca                  CA
@@ -84,73 +100,79 @@ type request struct {
 	script              int
 }
 
-// maxServed bounds the answers that a PKI remembers.
-const maxServed = 64
+// maxCached limits the sets of collateral that a PKI caches.
+const maxCached = 64
 
-// remembered returns a copy of the answer to r, nil if there is none.
-func (p *PKI) remembered(r request) *attest.Collateral {
+// cachedCollateral returns a copy of the cached collateral for r, or nil.
+func (p *PKI) cachedCollateral(r collateralKey) *attest.Collateral {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return clone(p.served[r])
+	return cloneCollateral(p.cached[r])
 }
 
-// remember keeps a copy of the answer to r.
-func (p *PKI) remember(r request, c *attest.Collateral) {
+// cacheCollateral stores a copy of the collateral for r. It empties the cache when that is full.
+func (p *PKI) cacheCollateral(r collateralKey, c *attest.Collateral) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.served == nil || len(p.served) >= maxServed {
-		p.served = map[request]*attest.Collateral{}
+	if p.cached == nil || len(p.cached) >= maxCached {
+		p.cached = map[collateralKey]*attest.Collateral{}
 	}
-	p.served[r] = clone(c)
+	p.cached[r] = cloneCollateral(c)
 }
 
-// clone copies collateral, nil to nil.
-func clone(c *attest.Collateral) *attest.Collateral {
+// cloneCollateral returns a deep copy of Intel's collateral, or nil for nil.
+func cloneCollateral(c *attest.Collateral) *attest.Collateral {
 	if c == nil {
 		return nil
 	}
 	return &attest.Collateral{
-		TCBInfo: bytes.Clone(c.TCBInfo), QEIdentity: bytes.Clone(c.QEIdentity),
-		TCBSigningChain: bytes.Clone(c.TCBSigningChain), PCKCRL: bytes.Clone(c.PCKCRL), RootCRL: bytes.Clone(c.RootCRL),
+		TCBInfo:         bytes.Clone(c.TCBInfo),
+		QEIdentity:      bytes.Clone(c.QEIdentity),
+		TCBSigningChain: bytes.Clone(c.TCBSigningChain),
+		PCKCRL:          bytes.Clone(c.PCKCRL),
+		RootCRL:         bytes.Clone(c.RootCRL),
 	}
 }
 
-// serve makes the answer to r.
-func (p *PKI) serve(r request, issuer authority, e events) (*attest.Collateral, error) {
+// buildCollateral creates and signs the collateral for r.
+func (p *PKI) buildCollateral(r collateralKey, issuer authority, e events) (*attest.Collateral, error) {
 	info, err := p.tcbInfo(r.tee, r.fmspc, r.issued, e)
 	if err != nil {
 		return nil, err
 	}
-	c := &attest.Collateral{TCBSigningChain: pemOf(p.signing().cert, p.root.cert)}
-	if c.TCBInfo, err = p.envelope("tcbInfo", info); err != nil {
+	c := &attest.Collateral{TCBSigningChain: pemOf(p.currentSigner().cert, p.root.cert)}
+	c.TCBInfo, err = p.signEnvelope("tcbInfo", info)
+	if err != nil {
 		return nil, err
 	}
-	if c.QEIdentity, err = p.envelope("enclaveIdentity", p.qeIdentity(r.tee, r.issued, e)); err != nil {
+	c.QEIdentity, err = p.signEnvelope("enclaveIdentity", p.qeIdentity(r.tee, r.issued, e))
+	if err != nil {
 		return nil, err
 	}
-	if c.RootCRL, err = crl(p.root, rootIssuer, r.issued, rootCRLLife, e); err != nil {
+	c.RootCRL, err = issueCRL(p.root, rootIssuer, r.issued, rootCRLLife, e)
+	if err != nil {
 		return nil, err
 	}
-	c.PCKCRL, err = crl(issuer, string(r.ca), r.issued, collateralLife, e)
+	c.PCKCRL, err = issueCRL(issuer, string(r.ca), r.issued, collateralLife, e)
 	return c, err
 }
 
-// envelope signs the JSON of body, byte for byte as it then stands in the envelope.
-func (p *PKI) envelope(name string, body any) ([]byte, error) {
+// signEnvelope returns a JSON object with body under name, and a signature over exactly the bytes of that member.
+func (p *PKI) signEnvelope(name string, body any) ([]byte, error) {
 	inner, err := json.Marshal(body)
 	if err != nil {
 		return nil, err
 	}
-	signature, err := sign(p.signing().key, inner)
+	signature, err := sign(p.currentSigner().key, inner)
 	if err != nil {
 		return nil, err
 	}
 	return fmt.Appendf(nil, `{%q:%s,"signature":"%x"}`, name, inner, signature), nil
 }
 
-// crl issues the revocation list of an authority. Its number is always 1, as that of Intel's lists has always been: only
-// the dates order them. A revocation makes a new list at once.
-func crl(issuer authority, name string, issued time.Time, life time.Duration, e events) ([]byte, error) {
+// issueCRL issues the revocation list of an authority. The CRL number is always 1, as it has always been in Intel's lists,
+// so only the dates order the lists. A revocation causes a new list immediately, with the revocation's time as its date.
+func issueCRL(issuer authority, name string, issued time.Time, life time.Duration, e events) ([]byte, error) {
 	var entries []x509.RevocationListEntry
 	for _, r := range e.revoked {
 		if r.issuer == name {
@@ -161,8 +183,11 @@ func crl(issuer authority, name string, issued time.Time, life time.Duration, e 
 		}
 	}
 	return x509.CreateRevocationList(nil, &x509.RevocationList{
-		Number: big.NewInt(1), ThisUpdate: issued, NextUpdate: issued.Add(life), RevokedCertificateEntries: entries,
-		SignatureAlgorithm: x509.ECDSAWithSHA256,
+		Number:                    big.NewInt(1),
+		ThisUpdate:                issued,
+		NextUpdate:                issued.Add(life),
+		RevokedCertificateEntries: entries,
+		SignatureAlgorithm:        x509.ECDSAWithSHA256,
 	}, issuer.cert, issuer.key)
 }
 
@@ -223,21 +248,26 @@ type (
 	}
 )
 
-// Category and type of the components that have one.
+// The category and type of those TCB components that have one, by index.
 var (
 	sgxTypes = map[int]component{
-		0: {Category: "BIOS", Type: "Early Microcode Update"}, 1: {Category: "OS/VMM", Type: "SGX Late Microcode Update"},
-		2: {Category: "OS/VMM", Type: "TXT SINIT"}, 3: {Category: "BIOS"}, 4: {Category: "BIOS"}, 5: {Category: "BIOS"},
+		0: {Category: "BIOS", Type: "Early Microcode Update"},
+		1: {Category: "OS/VMM", Type: "SGX Late Microcode Update"},
+		2: {Category: "OS/VMM", Type: "TXT SINIT"},
+		3: {Category: "BIOS"},
+		4: {Category: "BIOS"},
+		5: {Category: "BIOS"},
 		7: {Category: "OS/VMM", Type: "SEAMLDR ACM"},
 	}
 	tdxTypes = map[int]component{
-		0: {Category: "OS/VMM", Type: "TDX Module"}, 1: {Category: "OS/VMM", Type: "TDX Module"},
+		0: {Category: "OS/VMM", Type: "TDX Module"},
+		1: {Category: "OS/VMM", Type: "TDX Module"},
 		2: {Category: "OS/VMM", Type: "TDX Late Microcode Update"},
 	}
 )
 
-// components spells out 16 SVNs.
-func components(svns [16]byte, types map[int]component) (list []component) {
+// tcbComponents converts 16 SVNs to the components of a TCB level.
+func tcbComponents(svns [16]byte, types map[int]component) (list []component) {
 	for i, svn := range svns {
 		c := types[i]
 		c.SVN = int(svn)
@@ -252,25 +282,34 @@ func (p *PKI) tcbInfo(tee attest.TEE, fmspc [6]byte, issued time.Time, e events)
 		return nil, fmt.Errorf("%w: no TCB info for TEE %.32q; use sgx or tdx", ErrConfig, tee)
 	}
 	info := &tcbInfo{
-		ID: strings.ToUpper(string(tee)), Version: 3, IssueDate: issued.Format(timeFormat),
-		NextUpdate: issued.Add(collateralLife).Format(timeFormat), FMSPC: fmt.Sprintf("%X", fmspc), PCEID: "0000",
+		ID:               strings.ToUpper(string(tee)),
+		Version:          3,
+		IssueDate:        issued.Format(timeFormat),
+		NextUpdate:       issued.Add(collateralLife).Format(timeFormat),
+		FMSPC:            fmt.Sprintf("%X", fmspc),
+		PCEID:            "0000",
 		EvaluationNumber: evaluationBase + len(e.recoveries),
 	}
-	for _, l := range p.ladder(e.recoveries) {
-		tcb := platformTCB{SGX: components(l.dials.sgx(), sgxTypes), PCESVN: pceSVN}
+	for _, l := range p.platformLevels(e.recoveries) {
+		tcb := platformTCB{SGX: tcbComponents(l.versions.sgxComponents(), sgxTypes), PCESVN: pceSVN}
 		if tee == attest.TDX {
-			svns := l.dials.tdx(5, 0) // the major version selects the module identity, no level asks for one
-			tcb.TDX = components(svns, tdxTypes)
+			// The levels require no major version. That version selects the module identity instead.
+			svns := l.versions.tdxComponents(5, 0)
+			tcb.TDX = tcbComponents(svns, tdxTypes)
 		}
 		info.Levels = append(info.Levels, tcbLevel{tcb, l.date.Format(timeFormat), string(l.status), l.advisories})
 	}
 	if tee == attest.TDX {
-		base := tdxModule{MRSigner: strings.Repeat("00", 48), Attributes: strings.Repeat("00", 8),
-			AttributesMask: strings.Repeat("FF", 8)}
+		base := tdxModule{
+			MRSigner:       strings.Repeat("00", 48),
+			Attributes:     strings.Repeat("00", 8),
+			AttributesMask: strings.Repeat("FF", 8),
+		}
 		info.Module = &base
 		for _, id := range []string{"TDX_03", fmt.Sprintf("TDX_%02X", moduleMajor)} {
 			module := base
-			module.ID, module.Levels = id, p.svnLevels(moduleTop, moduleOld, moduleRevoked, "INTEL-SA-01036", "INTEL-SA-01099")
+			module.ID = id
+			module.Levels = p.svnLevels(moduleTop, moduleOld, moduleRevoked, "INTEL-SA-01036", "INTEL-SA-01099")
 			info.Modules = append(info.Modules, module)
 		}
 	}
@@ -283,20 +322,26 @@ func (p *PKI) qeIdentity(tee attest.TEE, issued time.Time, e events) *enclaveIde
 	if tee == attest.TDX {
 		enclave = tdQE
 	}
-	signer := enclave.signer()
+	signer := enclave.mrSigner()
 	return &enclaveIdentity{
-		ID: enclave.id, Version: 2, IssueDate: issued.Format(timeFormat),
-		NextUpdate: issued.Add(collateralLife).Format(timeFormat), EvaluationNumber: evaluationBase + len(e.recoveries),
-		MiscSelect: "00000000", MiscSelectMask: "FFFFFFFF",
-		Attributes: "11" + strings.Repeat("00", 15), AttributesMask: "FB" + strings.Repeat("FF", 7) + strings.Repeat("00", 8),
-		MRSigner: strings.ToUpper(hex.EncodeToString(signer[:])), ProductID: int(enclave.productID),
-		Levels: p.svnLevels(qeTop, qeOld, qeRevoked, "INTEL-SA-00477", "INTEL-SA-00615"),
+		ID:               enclave.id,
+		Version:          2,
+		IssueDate:        issued.Format(timeFormat),
+		NextUpdate:       issued.Add(collateralLife).Format(timeFormat),
+		EvaluationNumber: evaluationBase + len(e.recoveries),
+		MiscSelect:       "00000000",
+		MiscSelectMask:   "FFFFFFFF",
+		Attributes:       "11" + strings.Repeat("00", 15),
+		AttributesMask:   "FB" + strings.Repeat("FF", 7) + strings.Repeat("00", 8),
+		MRSigner:         strings.ToUpper(hex.EncodeToString(signer[:])),
+		ProductID:        int(enclave.productID),
+		Levels:           p.svnLevels(qeTop, qeOld, qeRevoked, "INTEL-SA-00477", "INTEL-SA-00615"),
 	}
 }
 
-// svnLevels returns the three levels of a component that is measured by one SVN.
+// svnLevels returns the three TCB levels of a component whose version is a single SVN.
 func (p *PKI) svnLevels(top, old, revoked int, advisories ...string) []tcbLevel {
-	at := func(age time.Duration) string { return p.birth.Add(-age).Format(timeFormat) }
+	at := func(age time.Duration) string { return p.created.Add(-age).Format(timeFormat) }
 	return []tcbLevel{
 		{enclaveTCB{top}, at(newestAge), string(attest.StatusUpToDate), nil},
 		{enclaveTCB{old}, at(oldAge), string(attest.StatusOutOfDate), advisories},

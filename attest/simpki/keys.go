@@ -22,8 +22,8 @@ import (
 // seedLabel separates everything that this package derives from other uses of a seed.
 const seedLabel = "claviger/simpki/v1"
 
-// derive returns n bytes determined by the seed and the framed parts.
-func (p *PKI) derive(n int, parts ...string) ([]byte, error) {
+// deriveBytes returns n bytes determined by the seed and the framed parts.
+func (p *PKI) deriveBytes(n int, parts ...string) ([]byte, error) {
 	info := framing.Fields(seedLabel)
 	for _, part := range parts {
 		info = framing.Append(info, []byte(part))
@@ -31,9 +31,9 @@ func (p *PKI) derive(n int, parts ...string) ([]byte, error) {
 	return hkdf.Key(sha512.New, p.seed[:], nil, string(info), n)
 }
 
-// key returns the P-256 key determined by the seed and the parts.
-func (p *PKI) key(parts ...string) (*ecdsa.PrivateKey, error) {
-	secret, err := p.derive(32, append([]string{"p256"}, parts...)...)
+// deriveKey returns the P-256 key determined by the seed and the parts.
+func (p *PKI) deriveKey(parts ...string) (*ecdsa.PrivateKey, error) {
+	secret, err := p.deriveBytes(32, append([]string{"p256"}, parts...)...)
 	if err != nil {
 		return nil, err
 	}
@@ -56,8 +56,8 @@ func sign(key *ecdsa.PrivateKey, message []byte) (raw [64]byte, err error) {
 	return raw, nil
 }
 
-// point returns x ‖ y of a P-256 public key, big endian.
-func point(key *ecdsa.PublicKey) (raw [64]byte, err error) {
+// rawPoint returns x ‖ y of a P-256 public key, big endian.
+func rawPoint(key *ecdsa.PublicKey) (raw [64]byte, err error) {
 	b, err := key.Bytes()
 	if err != nil {
 		return raw, err
@@ -79,19 +79,20 @@ func keyID(key *ecdsa.PublicKey) ([]byte, error) {
 	return id, nil
 }
 
-// subject encodes a distinguished name with Intel's order and string types. The organisation says what it is, so that
-// nobody takes a certificate for Intel's.
-func subject(commonName string) ([]byte, error) {
+// encodeSubject encodes a distinguished name with Intel's order and string types. The organisation marks the certificate as
+// simulated, so that it cannot be mistaken for one of Intel's.
+func encodeSubject(commonName string) ([]byte, error) {
 	utf8 := func(s string) asn1.RawValue { return asn1.RawValue{Tag: asn1.TagUTF8String, Bytes: []byte(s)} }
 	id := func(n int) asn1.ObjectIdentifier { return asn1.ObjectIdentifier{2, 5, 4, n} }
-	var name pkix.RDNSequence
-	for _, attribute := range []pkix.AttributeTypeAndValue{
+	attributes := []pkix.AttributeTypeAndValue{
 		{Type: id(3), Value: utf8(commonName)},
-		{Type: id(10), Value: utf8("Claviger Simulation")},
-		{Type: id(7), Value: utf8("Santa Clara")},
-		{Type: id(8), Value: utf8("CA")},
-		{Type: id(6), Value: "US"},
-	} {
+		{Type: id(10), Value: utf8("Claviger Simulation")}, // organisation
+		{Type: id(7), Value: utf8("Santa Clara")},          // locality
+		{Type: id(8), Value: utf8("CA")},                   // state
+		{Type: id(6), Value: "US"},                         // country
+	}
+	var name pkix.RDNSequence
+	for _, attribute := range attributes {
 		name = append(name, pkix.RelativeDistinguishedNameSET{attribute})
 	}
 	return asn1.Marshal(name)

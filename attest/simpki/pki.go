@@ -18,13 +18,13 @@ import (
 // CA names one of Intel's two certification authorities for PCK certificates.
 type CA string
 
-// The authorities, spelled as in the PCS API. Platform issues for multi-package server platforms and is the default.
+// The authorities, spelled as in the PCS API. PlatformCA issues for multi-package server platforms, and is the default.
 const (
 	PlatformCA  CA = "platform"
 	ProcessorCA CA = "processor"
 )
 
-// Common names, exactly Intel's: verifiers compare them.
+// Common names of the certificates. They are exactly Intel's, because verifiers compare them.
 const (
 	rootName      = "Intel SGX Root CA"
 	platformName  = "Intel SGX PCK Platform CA"
@@ -33,12 +33,12 @@ const (
 	signingName   = "Intel SGX TCB Signing"
 )
 
-// Lifetimes of certificates, and how long before its birth a PKI can already issue: old collateral has to come from
-// somewhere.
+// Lifetimes and revocation list URLs of certificates. Certificates are valid from backdate before the PKI's creation, so
+// that the PKI can also issue old collateral.
 const (
 	day       = 24 * time.Hour
 	year      = 365 * day
-	past      = year
+	backdate  = year
 	rootLife  = 31 * year
 	caLife    = 15 * year
 	leafLife  = 7 * year
@@ -54,31 +54,33 @@ var (
 	ErrTime = errors.New("simpki: outside the lifetime of this PKI")
 )
 
-// Config is what a PKI is a function of.
+// Config holds the inputs that determine a PKI.
 type Config struct {
-	// Seed determines every key. It is as secret as the evidence is meaningful: not at all, outside one simulation.
+	// Seed determines every key. Anyone who knows it can forge this PKI's evidence, which has no meaning outside the
+	// simulation.
 	Seed [32]byte
-	// Now is the PKI's birth; processes that share a PKI must agree on its UTC day. Required.
+	// Now is the PKI's creation time. Processes that share a PKI must agree on its UTC day. Required.
 	Now time.Time
 }
 
 // PKI is a simulated Intel. It is safe for concurrent use.
 type PKI struct {
 	seed    [32]byte
-	birth   time.Time // start of a UTC day
+	created time.Time // start of a UTC day
 	root    authority
 	ca      map[CA]authority
 	signer  authority // signs TCB info and QE identity; guarded by mu once the PKI is shared
-	signers int       // replacements of signer
+	signers int       // how often signer has been replaced
 
-	// ak is the attestation key of all virtual TPMs: making one takes long, and nothing here depends on whose it is.
+	// ak returns the attestation key of all virtual TPMs. They share one, because generating an RSA key is slow, and nothing
+	// here depends on the keys being different.
 	ak func() (*rsa.PrivateKey, error)
 
 	aws aws
 
 	mu     sync.Mutex
 	events events
-	served map[request]*attest.Collateral // answers already given, at most maxServed
+	cached map[collateralKey]*attest.Collateral // at most maxCached entries
 }
 
 // authority is a key and its certificate.
@@ -92,19 +94,23 @@ func New(config Config) (*PKI, error) {
 	if config.Now.IsZero() {
 		return nil, fmt.Errorf("%w: Config.Now is the zero time; give the PKI's creation time", ErrConfig)
 	}
-	p := &PKI{seed: config.Seed, birth: config.Now.UTC().Truncate(day), ca: map[CA]authority{}}
+	p := &PKI{seed: config.Seed, created: config.Now.UTC().Truncate(day), ca: map[CA]authority{}}
 	p.ak = sync.OnceValues(func() (*rsa.PrivateKey, error) { return rsa.GenerateKey(rand.Reader, 2048) })
 	p.aws = aws{pki: p, issued: cache.New[authority](256, 4<<10)}
+
 	var err error
-	if p.root, err = p.issue(nil, rootName, rootLife, 1); err != nil {
+	p.root, err = p.issueAuthority(nil, rootName, rootLife, 1)
+	if err != nil {
 		return nil, err
 	}
-	for ca, name := range map[CA]string{PlatformCA: platformName, ProcessorCA: processorName} {
-		if p.ca[ca], err = p.issue(&p.root, name, caLife, 0); err != nil {
+	caNames := map[CA]string{PlatformCA: platformName, ProcessorCA: processorName}
+	for ca, name := range caNames {
+		p.ca[ca], err = p.issueAuthority(&p.root, name, caLife, 0)
+		if err != nil {
 			return nil, err
 		}
 	}
-	p.signer, err = p.issue(&p.root, signingName, signLife, notCA)
+	p.signer, err = p.issueAuthority(&p.root, signingName, signLife, notCA)
 	if err != nil {
 		return nil, err
 	}
@@ -114,34 +120,35 @@ func New(config Config) (*PKI, error) {
 // Root returns the simulated root of trust.
 func (p *PKI) Root() attest.Root { return attest.SimulatedRoot(&p.root.key.PublicKey) }
 
-// String names the PKI for people. It keeps %v from printing the seed.
+// String returns a readable name of the PKI. It also keeps %v from printing the seed.
 func (p *PKI) String() string { return fmt.Sprintf("simulated PKI %x", p.Root().ID()) }
 
-// GoString is String, for %#v.
+// GoString is like String, for %#v.
 func (p *PKI) GoString() string { return p.String() }
 
 // RootCertificate returns the root certificate in DER.
 func (p *PKI) RootCertificate() []byte { return append([]byte(nil), p.root.cert.Raw...) }
 
-// notCA as a path length makes an end-entity certificate.
+// notCA is the path length that requests an end-entity certificate.
 const notCA = -1
 
-// issue makes the authority called name under issuer (nil: self-signed), valid for life from before the PKI's birth.
-func (p *PKI) issue(issuer *authority, name string, life time.Duration, pathLength int) (authority, error) {
+// issueAuthority creates a key and a certificate with the given common name. If issuer is nil, the certificate is
+// self-signed. Its validity starts backdate before the PKI's creation, and lasts for life.
+func (p *PKI) issueAuthority(issuer *authority, name string, life time.Duration, pathLength int) (authority, error) {
 	return p.issueNumbered(issuer, name, 0, life, pathLength)
 }
 
-// issueNumbered issues the number-th successor of an authority, with a key of its own.
+// issueNumbered is like issueAuthority, but derives a different key for each number, so that a certificate can be replaced.
 func (p *PKI) issueNumbered(issuer *authority, name string, number int, life time.Duration, pathLength int) (authority, error) {
 	id := name
 	if number > 0 {
 		id = fmt.Sprintf("%s %d", name, number)
 	}
-	key, err := p.key("authority", id)
+	key, err := p.deriveKey("authority", id)
 	if err != nil {
 		return authority{}, err
 	}
-	template, err := p.template(name, &key.PublicKey, life)
+	template, err := p.certificateTemplate(name, &key.PublicKey, life)
 	if err != nil {
 		return authority{}, err
 	}
@@ -155,13 +162,13 @@ func (p *PKI) issueNumbered(issuer *authority, name string, number int, life tim
 	if issuer == nil {
 		issuer = &authority{key: key, cert: template}
 	}
-	cert, err := certify(issuer, template, &key.PublicKey)
+	cert, err := signCertificate(issuer, template, &key.PublicKey)
 	return authority{key: key, cert: cert}, err
 }
 
-// template returns what all certificates share: an end entity with Intel's key usage.
-func (p *PKI) template(name string, key *ecdsa.PublicKey, life time.Duration) (*x509.Certificate, error) {
-	rawSubject, err := subject(name)
+// certificateTemplate returns the fields that all of Intel's certificates share, for an end entity with Intel's key usage.
+func (p *PKI) certificateTemplate(name string, key *ecdsa.PublicKey, life time.Duration) (*x509.Certificate, error) {
+	rawSubject, err := encodeSubject(name)
 	if err != nil {
 		return nil, err
 	}
@@ -169,17 +176,23 @@ func (p *PKI) template(name string, key *ecdsa.PublicKey, life time.Duration) (*
 	if err != nil {
 		return nil, err
 	}
-	from := p.birth.Add(-past)
+	from := p.created.Add(-backdate)
 	return &x509.Certificate{
-		SerialNumber: new(big.Int).SetBytes(id), SubjectKeyId: id, AuthorityKeyId: id, RawSubject: rawSubject,
-		NotBefore: from, NotAfter: from.Add(life), BasicConstraintsValid: true,
-		KeyUsage:           x509.KeyUsageDigitalSignature | x509.KeyUsageContentCommitment,
-		SignatureAlgorithm: x509.ECDSAWithSHA256,
+		SerialNumber:          new(big.Int).SetBytes(id),
+		SubjectKeyId:          id,
+		AuthorityKeyId:        id,
+		RawSubject:            rawSubject,
+		NotBefore:             from,
+		NotAfter:              from.Add(life),
+		BasicConstraintsValid: true,
+		KeyUsage:              x509.KeyUsageDigitalSignature | x509.KeyUsageContentCommitment,
+		SignatureAlgorithm:    x509.ECDSAWithSHA256,
 	}, nil
 }
 
-// certify signs template for key with a deterministic signature: a nil source of randomness means RFC 6979.
-func certify(issuer *authority, template *x509.Certificate, key *ecdsa.PublicKey) (*x509.Certificate, error) {
+// signCertificate signs template for key. The signature is deterministic, because a nil source of randomness selects
+// RFC 6979.
+func signCertificate(issuer *authority, template *x509.Certificate, key *ecdsa.PublicKey) (*x509.Certificate, error) {
 	der, err := x509.CreateCertificate(nil, template, issuer.cert, key, issuer.key)
 	if err != nil {
 		return nil, fmt.Errorf("simpki: certificate %q: %w", template.Subject, err)

@@ -6,29 +6,29 @@ import (
 	"time"
 )
 
-// events are what a script did to the PKI, in the order it did them.
+// events holds the scripted TCB recoveries and revocations of a PKI, in the order in which they were added.
 type events struct {
-	recoveries []time.Time // when each was published: the date of its levels
-	inForce    []time.Time // when it counted for everybody
+	recoveries []time.Time // when each recovery was published, which is the date of its TCB levels
+	inForce    []time.Time // when each recovery came into force for standard collateral
 	revoked    []revocation
-	script     int // set by until: how many events the whole script had
+	total      int // set by visibleEvents: the number of events in the whole script, visible or not
 }
 
-// revocation of one certificate, listed by its issuer from an instant on.
+// revocation records that an issuer lists a certificate as revoked, starting at a given time.
 type revocation struct {
-	issuer string // a CA, or "root"
+	issuer string // a CA, rootIssuer or amdRootIssuer
 	serial *big.Int
 	from   time.Time
 }
 
 const rootIssuer = "root"
 
-// Revoke puts the platform's PCK certificate on its CA's revocation list from the instant at on.
+// Revoke puts the platform's PCK certificate on its CA's revocation list, starting at the time at.
 func (p *PKI) Revoke(m *Platform, at time.Time) {
 	p.revoke(revocation{string(m.ca), m.pck.cert.SerialNumber, at})
 }
 
-// RevokeCA puts a PCK CA's certificate on the root's revocation list from the instant at on. It fails with ErrConfig for
+// RevokeCA puts a PCK CA's certificate on the root's revocation list, starting at the time at. It fails with ErrConfig for
 // an unknown CA.
 func (p *PKI) RevokeCA(ca CA, at time.Time) error {
 	a, ok := p.ca[ca]
@@ -39,9 +39,9 @@ func (p *PKI) RevokeCA(ca CA, at time.Time) error {
 	return nil
 }
 
-// RevokeTCBSigning puts the certificate that signs collateral on the root's revocation list from the instant at on.
+// RevokeTCBSigning puts the certificate that signs collateral on the root's revocation list, starting at the time at.
 func (p *PKI) RevokeTCBSigning(at time.Time) {
-	p.revoke(revocation{rootIssuer, p.signing().cert.SerialNumber, at})
+	p.revoke(revocation{rootIssuer, p.currentSigner().cert.SerialNumber, at})
 }
 
 // ReplaceTCBSigning gives the PKI a new certificate and key for signing collateral, as Intel reissues its own. What was
@@ -54,7 +54,8 @@ func (p *PKI) ReplaceTCBSigning() error {
 	if err != nil {
 		return err
 	}
-	p.signer, p.served = signer, nil
+	p.signer = signer
+	p.cached = nil
 	return nil
 }
 
@@ -64,42 +65,50 @@ func (p *PKI) revoke(r revocation) {
 	p.events.revoked = append(p.events.revoked, r)
 }
 
-// Recover performs a TCB recovery at the instant at: the evaluation number rises by one, a newer microcode becomes the
-// only level that is up to date, and platforms made before are out of date until PKI.Platform makes them again.
-// Recoveries come in order of time and number at most 100, else ErrConfig.
+// maxRecoveries limits the TCB recoveries of one PKI.
+const maxRecoveries = 100
+
+// Recover performs a TCB recovery at the time at. The evaluation number rises by one, and only a newer microcode is up to
+// date from then on. Existing platforms are out of date until PKI.Platform creates them again. It fails with ErrConfig if
+// recoveries are not added in order of time, or if there would be more than 100.
 func (p *PKI) Recover(at time.Time) error { return p.Announce(at, at) }
 
-// Announce publishes a TCB recovery that comes into force later, as Intel does: until then only EarlyCollateralFor has it. Firmware for it is
-// there at once. Rules as for Recover.
+// Announce publishes a TCB recovery that comes into force later, as Intel does. Until then, only EarlyCollateralFor
+// includes it. Platforms that are created after the call already have the new firmware. The rules of Recover apply.
 func (p *PKI) Announce(published, inForce time.Time) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	n := len(p.events.recoveries)
-	if n >= 100 || inForce.Before(published) || (n > 0 && (published.Before(p.events.recoveries[n-1]) || inForce.Before(p.events.inForce[n-1]))) {
-		return fmt.Errorf("%w: TCB recovery of %s, in force at %s, after %d others", ErrConfig, published.UTC().Format(time.RFC3339), inForce.UTC().Format(time.RFC3339), n)
+	outOfOrder := n > 0 && (published.Before(p.events.recoveries[n-1]) || inForce.Before(p.events.inForce[n-1]))
+	if n >= maxRecoveries || inForce.Before(published) || outOfOrder {
+		return fmt.Errorf("%w: TCB recovery of %s, in force at %s, after %d others",
+			ErrConfig, published.UTC().Format(time.RFC3339), inForce.UTC().Format(time.RFC3339), n)
 	}
-	p.events.recoveries, p.events.inForce = append(p.events.recoveries, published), append(p.events.inForce, inForce)
+	p.events.recoveries = append(p.events.recoveries, published)
+	p.events.inForce = append(p.events.inForce, inForce)
 	return nil
 }
 
-// recoveries counts the TCB recoveries so far.
-func (p *PKI) recoveries() int {
+// recoveryCount returns the number of TCB recoveries in the script.
+func (p *PKI) recoveryCount() int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return len(p.events.recoveries)
 }
 
-// until returns the events up to and including the instant at.
-func (p *PKI) until(at time.Time) events { return p.seen(at, false) }
+// eventsUntil returns the events that are in force at the time at.
+func (p *PKI) eventsUntil(at time.Time) events { return p.visibleEvents(at, false) }
 
-// seen is until, with the recoveries that are published and not in force where early is asked for.
-func (p *PKI) seen(at time.Time, early bool) (e events) {
+// visibleEvents is like eventsUntil. If early is true, it also includes recoveries that are published but not yet in force.
+func (p *PKI) visibleEvents(at time.Time, early bool) (e events) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	e.script = len(p.events.recoveries) + len(p.events.revoked)
-	for i, t := range p.events.recoveries {
-		if counts := p.events.inForce[i]; !counts.After(at) || (early && !t.After(at)) {
-			e.recoveries = append(e.recoveries, t)
+	e.total = len(p.events.recoveries) + len(p.events.revoked)
+	for i, published := range p.events.recoveries {
+		isInForce := !p.events.inForce[i].After(at)
+		isPublished := !published.After(at)
+		if isInForce || (early && isPublished) {
+			e.recoveries = append(e.recoveries, published)
 		}
 	}
 	for _, r := range p.events.revoked {
@@ -110,8 +119,8 @@ func (p *PKI) seen(at time.Time, early bool) (e events) {
 	return e
 }
 
-// signing is the authority that signs collateral now.
-func (p *PKI) signing() authority {
+// currentSigner returns the authority that currently signs collateral.
+func (p *PKI) currentSigner() authority {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.signer

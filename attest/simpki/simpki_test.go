@@ -122,13 +122,13 @@ func TestNoSeedAndNoAliasing(t *testing.T) {
 	if collateral(t, p, attest.SGX, now).Hash() != want {
 		t.Error("a caller changed what others are served")
 	}
-	for i := range 3 * maxServed {
+	for i := range 3 * maxCached {
 		if _, err := p.Collateral(attest.SGX, [6]byte{byte(i)}, now); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if len(p.served) > maxServed {
-		t.Errorf("%d answers remembered", len(p.served))
+	if len(p.cached) > maxCached {
+		t.Errorf("%d answers remembered", len(p.cached))
 	}
 }
 
@@ -178,7 +178,7 @@ func TestConfigRefused(t *testing.T) {
 	if _, err := p.CollateralFor(attest.SGX, DefaultFMSPC, "x", now); !errors.Is(err, ErrConfig) {
 		t.Errorf("collateral of an unknown CA: %v", err)
 	}
-	for _, at := range []time.Time{{}, now.Add(-past - 2*day), now.Add(signLife)} {
+	for _, at := range []time.Time{{}, now.Add(-backdate - 2*day), now.Add(signLife)} {
 		if _, err := p.Collateral(attest.SGX, DefaultFMSPC, at); !errors.Is(err, ErrTime) {
 			t.Errorf("collateral of %v: %v, want ErrTime", at, err)
 		}
@@ -305,7 +305,7 @@ func TestExtension(t *testing.T) {
 	m := newPlatform(t, newPKI(t), PlatformConfig{TCB: attest.StatusSWHardeningNeeded})
 	var raw []byte
 	for _, e := range m.pck.cert.Extensions {
-		if e.Id.Equal(oid()) {
+		if e.Id.Equal(sgxOID()) {
 			raw = e.Value
 		}
 	}
@@ -317,10 +317,10 @@ func TestExtension(t *testing.T) {
 		t.Fatalf("%d entries, %d bytes left, %v", len(list), len(rest), err)
 	}
 	ppid, fmspc := m.PPID(), m.FMSPC()
-	if !list[0].ID.Equal(oid(1)) || !bytes.Equal(list[0].Value.Bytes, ppid[:]) {
+	if !list[0].ID.Equal(sgxOID(1)) || !bytes.Equal(list[0].Value.Bytes, ppid[:]) {
 		t.Error("PPID")
 	}
-	if !list[3].ID.Equal(oid(4)) || !bytes.Equal(list[3].Value.Bytes, fmspc[:]) {
+	if !list[3].ID.Equal(sgxOID(4)) || !bytes.Equal(list[3].Value.Bytes, fmspc[:]) {
 		t.Error("FMSPC")
 	}
 	var tcb []struct {
@@ -330,7 +330,7 @@ func TestExtension(t *testing.T) {
 	if rest, err := asn1.Unmarshal(list[1].Value.FullBytes, &tcb); err != nil || len(rest) != 0 || len(tcb) != 18 {
 		t.Fatalf("TCB: %d entries, %v", len(tcb), err)
 	}
-	comps := m.dials.sgx()
+	comps := m.versions.sgxComponents()
 	if !bytes.Equal(tcb[17].Value.Bytes, comps[:]) || tcb[17].Value.Tag != asn1.TagOctetString {
 		t.Error("CPUSVN")
 	}
@@ -355,7 +355,7 @@ func verify(t *testing.T, key, message, signature []byte) bool {
 func TestQuoteSignatures(t *testing.T) {
 	p := newPKI(t)
 	m := newPlatform(t, p, PlatformConfig{})
-	pck, err := point(&m.pck.key.PublicKey)
+	pck, err := rawPoint(&m.pck.key.PublicKey)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -391,7 +391,7 @@ func TestQuoteSignatures(t *testing.T) {
 			t.Errorf("%s: the QE report does not bind the attestation key", name)
 		}
 	}
-	if s.Report.ISVProdID != 7 || s.Report.CPUSVN != m.dials.sgx() || d.Body.MRTD[0] != 9 || d.Body.TEETCBSVN[1] != 1 {
+	if s.Report.ISVProdID != 7 || s.Report.CPUSVN != m.versions.sgxComponents() || d.Body.MRTD[0] != 9 || d.Body.TEETCBSVN[1] != 1 {
 		t.Error("report fields")
 	}
 	if s.Auth.AttestationKey == d.Auth.AttestationKey {
@@ -402,7 +402,7 @@ func TestQuoteSignatures(t *testing.T) {
 // The envelopes are signed over the inner object exactly as it stands.
 func TestEnvelopes(t *testing.T) {
 	p := newPKI(t)
-	key, err := point(&p.signer.key.PublicKey)
+	key, err := rawPoint(&p.signer.key.PublicKey)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -538,9 +538,9 @@ func TestLadderDescends(t *testing.T) {
 	p := newPKI(t)
 	recoveries := []time.Time{now, now.Add(day), now.Add(2 * day)}
 	for n := range len(recoveries) + 1 {
-		levels := p.ladder(recoveries[:n])
+		levels := p.platformLevels(recoveries[:n])
 		for i := 1; i < len(levels); i++ {
-			a, b := levels[i-1].dials.sgx(), levels[i].dials.sgx()
+			a, b := levels[i-1].versions.sgxComponents(), levels[i].versions.sgxComponents()
 			if binary.BigEndian.Uint64(a[:]) <= binary.BigEndian.Uint64(b[:]) {
 				t.Errorf("after %d recoveries level %d is not below level %d", n, i, i-1)
 			}
