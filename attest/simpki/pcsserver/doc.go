@@ -1,6 +1,6 @@
-// Package pcsserver serves a simulated PKI over HTTP, as Intel's provisioning certification service (PCS) version 4 and as
-// Intel's caching service (PCCS) do, faults included. It is for simulators, tests and demonstrations: whoever trusts the
-// simulated root trusts whoever has its seed.
+// Package pcsserver serves a simulated PKI over HTTP. It imitates version 4 of Intel's provisioning certification service
+// (PCS), or Intel's caching service (PCCS), and can inject faults. It is only for simulators, tests and demonstrations,
+// because anyone with the seed of the simulated root can forge evidence under it.
 //
 //	server, err := pcsserver.New(pcsserver.Config{PKI: pki})
 //	server.Inject(pcsserver.TCBInfo, 2, pcsserver.Status(503))  // the next two requests for TCB info fail
@@ -14,8 +14,8 @@
 //	/sgx/certification/v4/rootcacrl                                       PCCS only: hex of the root's list
 //	/IntelSGXRootCA.der                                                   the root's list, as at its distribution point
 //
-// Issuer chains travel percent-encoded in headers. PCCS differs from PCS in that it calls the TCB info's chain
-// SGX-TCB-Info-Issuer-Chain in older versions and sends revocation lists as hex unless asked for DER.
+// Issuer chains are sent percent-encoded in headers. As a PCCS, the server differs in two ways. It sends the TCB info's chain
+// as SGX-TCB-Info-Issuer-Chain, as older versions of PCCS do, and it sends revocation lists as hex by default.
 //
 // Sources: Intel SGX and TDX Provisioning Certification Service API, version 4; Intel's documentation of the PCCS API.
 package pcsserver

@@ -3,32 +3,33 @@ package pcsserver
 import (
 	"bytes"
 	"net/http"
+	"slices"
 	"strconv"
 	"time"
 )
 
-// Answer is what a fault changes before it is sent.
+// Answer is a response that has not been sent yet. A Fault may change it.
 type Answer struct {
 	Status int
 	Header http.Header
 	Body   []byte
-	Delay  time.Duration // before the first byte; ended by the client's leaving
-	Cut    int           // bytes of Body that are declared and not sent
+	Delay  time.Duration // before the first byte; it ends early if the client disconnects
+	Cut    int           // how many bytes at the end of Body are declared but not sent
 }
 
-// Fault is one way for an answer to go wrong. The zero Fault is none.
+// Fault describes one way in which a response goes wrong. The zero Fault changes nothing.
 type Fault struct {
-	at     time.Time // the answer is of this instant
+	at     time.Time // if set, the collateral of this time is served
 	change func(*Answer)
 }
 
-// Change is a fault of the caller's making.
+// Change returns a fault that applies f to the response.
 func Change(f func(*Answer)) Fault { return Fault{change: f} }
 
-// AsOf answers what was right at another instant: more than 30 days back, it has expired.
+// AsOf serves the collateral that was current at another time. If that is more than 30 days ago, it has expired.
 func AsOf(at time.Time) Fault { return Fault{at: at} }
 
-// Slow lets d pass before the answer.
+// Slow delays the response by d.
 func Slow(d time.Duration) Fault { return Change(func(a *Answer) { a.Delay = d }) }
 
 // Truncated declares the whole body, sends half of it and closes the connection.
@@ -38,13 +39,15 @@ func Truncated() Fault { return Change(func(a *Answer) { a.Cut = len(a.Body) - l
 func WrongSignature() Fault {
 	return Change(func(a *Answer) {
 		a.Body = bytes.Clone(a.Body)
-		switch end := len(a.Body) - 3; {
-		case !bytes.HasSuffix(a.Body, []byte(`"}`)):
+		if !bytes.HasSuffix(a.Body, []byte(`"}`)) { // a revocation list
 			a.Body[len(a.Body)-1] ^= 1
-		case a.Body[end] == '0':
-			a.Body[end] = '1'
-		default:
-			a.Body[end] = '0'
+			return
+		}
+		lastDigit := len(a.Body) - 3
+		if a.Body[lastDigit] == '0' {
+			a.Body[lastDigit] = '1'
+		} else {
+			a.Body[lastDigit] = '0'
 		}
 	})
 }
@@ -54,19 +57,21 @@ func Status(code int) Fault {
 	return Change(func(a *Answer) { *a = Answer{Status: code, Header: http.Header{}} })
 }
 
-// RetryAfter answers with a status code and asks for patience; value is a number of seconds or a date.
+// RetryAfter answers with a status code and a Retry-After header, whose value is a number of seconds or a date.
 func RetryAfter(code int, value string) Fault {
 	return Change(func(a *Answer) {
 		*a = Answer{Status: code, Header: http.Header{"Retry-After": {value}}}
 	})
 }
 
-// Oversized answers with n bytes of JSON.
+// Oversized answers with a JSON object that holds a string of n bytes.
 func Oversized(n int) Fault {
-	return Change(func(a *Answer) { a.Body = append(append([]byte(`{"x":"`), bytes.Repeat([]byte{'x'}, n)...), `"}`...) })
+	return Change(func(a *Answer) {
+		a.Body = slices.Concat([]byte(`{"x":"`), bytes.Repeat([]byte{'x'}, n), []byte(`"}`))
+	})
 }
 
-// Content answers with another body under a content type, such as a login page.
+// Content replaces the body and its content type, for example with a login page.
 func Content(kind, body string) Fault {
 	return Change(func(a *Answer) {
 		a.Header.Set("Content-Type", kind)
@@ -84,7 +89,7 @@ func Header(name, value string) Fault {
 	})
 }
 
-// Redirect sends the client elsewhere.
+// Redirect redirects the client to url.
 func Redirect(url string) Fault {
 	return Change(func(a *Answer) { *a = Answer{Status: http.StatusFound, Header: http.Header{"Location": {url}}} })
 }

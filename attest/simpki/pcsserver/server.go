@@ -20,7 +20,7 @@ import (
 // ErrConfig says that a Server was configured without a PKI.
 var ErrConfig = errors.New("pcsserver: bad configuration")
 
-// Document is one kind of answer, to inject faults into.
+// Document identifies one kind of response, so that faults can be injected into it.
 type Document string
 
 // The documents that make a set of collateral.
@@ -42,15 +42,16 @@ const (
 
 // Config describes a server.
 type Config struct {
-	// PKI is served. Required.
+	// PKI is the simulated PKI whose collateral is served. Required.
 	PKI *simpki.PKI
-	// Clock tells the time of answers; nil means time.Now.
+	// Clock returns the time for which collateral is served; nil means time.Now.
 	Clock func() time.Time
 	// PCCS makes the server answer as Intel's caching service does.
 	PCCS bool
-	// APIKey, when set, must come with every request but those for the root's revocation list, which lies elsewhere.
+	// APIKey, if set, is required for every request except those for the root's revocation list, which Intel serves from
+	// outside the API.
 	APIKey string
-	// FMSPCs are the platform families that are known; empty means all.
+	// FMSPCs lists the platform families for which TCB info exists; empty means all.
 	FMSPCs [][6]byte
 }
 
@@ -59,7 +60,7 @@ type Request struct {
 	Document Document
 	Path     string
 	Query    url.Values
-	Key      bool // the right API key came with it
+	Key      bool // whether the request had the right API key
 }
 
 // maxLog bounds the log of requests.
@@ -75,7 +76,7 @@ type Server struct {
 }
 
 type injection struct {
-	times int // negative: for ever
+	times int // how many more responses are faulty; negative means all
 	fault Fault
 }
 
@@ -90,8 +91,8 @@ func New(config Config) (*Server, error) {
 	return &Server{config: config, faults: map[Document]*injection{}}, nil
 }
 
-// Inject makes the next answers with a document faulty: times of them, all if times is negative. It replaces what was
-// injected into the document before; times 0 heals it.
+// Inject applies f to the next times responses for the document d, or to all of them if times is negative. It replaces the
+// document's previous fault, so a times of 0 removes that fault.
 func (s *Server) Inject(d Document, times int, f Fault) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -105,8 +106,8 @@ func (s *Server) Requests() []Request {
 	return append([]Request(nil), s.log...)
 }
 
-// fault notes a request and takes the fault for its answer.
-func (s *Server) fault(r Request) Fault {
+// recordRequest logs a request, and returns the fault to apply to its response.
+func (s *Server) recordRequest(r Request) Fault {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if len(s.log) < maxLog {
@@ -124,12 +125,12 @@ func (s *Server) fault(r Request) Fault {
 
 // ServeHTTP answers one request.
 func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	tee, document, known := route(r.URL.Path)
-	switch {
-	case !known, document == RootCRL && s.config.PCCS != (r.URL.Path != rootPath):
+	tee, document, known := parsePath(r.URL.Path)
+	if !known || (document == RootCRL && !s.servesRootCRLAt(r.URL.Path)) {
 		http.Error(w, "no such resource", http.StatusNotFound)
 		return
-	case r.Method != http.MethodGet:
+	}
+	if r.Method != http.MethodGet {
 		http.Error(w, "GET only", http.StatusMethodNotAllowed)
 		return
 	}
@@ -138,15 +139,16 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, "malformed query", http.StatusBadRequest)
 		return
 	}
-	seen := Request{document, r.URL.Path, query, s.config.APIKey != "" && r.Header.Get(keyHeader) == s.config.APIKey}
-	fault := s.fault(seen)
-	answer := &Answer{Status: http.StatusUnauthorized, Header: http.Header{}}
-	if s.config.APIKey == "" || seen.Key || document == RootCRL {
+
+	hasKey := s.config.APIKey != "" && r.Header.Get(keyHeader) == s.config.APIKey
+	fault := s.recordRequest(Request{Document: document, Path: r.URL.Path, Query: query, Key: hasKey})
+	answer := emptyAnswer(http.StatusUnauthorized)
+	if s.config.APIKey == "" || hasKey || document == RootCRL {
 		at := s.config.Clock()
 		if !fault.at.IsZero() {
 			at = fault.at
 		}
-		answer = s.answer(tee, document, query, at)
+		answer = s.buildAnswer(tee, document, query, at)
 	}
 	answer.Header.Set("Request-ID", "simulated")
 	if fault.change != nil {
@@ -155,90 +157,124 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	answer.write(w, r)
 }
 
+// rootPath is the path of the distribution point for the root's revocation list.
 const rootPath = "/IntelSGXRootCA.der"
 
-// route tells what a path asks for.
-func route(path string) (attest.TEE, Document, bool) {
+// servesRootCRLAt reports whether this kind of server has the root's revocation list at path. A PCCS serves it within the
+// API, and Intel only at the distribution point.
+func (s *Server) servesRootCRLAt(path string) bool {
+	if s.config.PCCS {
+		return path != rootPath
+	}
+	return path == rootPath
+}
+
+// parsePath returns the TEE and the document that a path asks for, and whether the path is known.
+func parsePath(path string) (attest.TEE, Document, bool) {
 	if path == rootPath {
 		return attest.SGX, RootCRL, true
 	}
 	for _, tee := range []attest.TEE{attest.SGX, attest.TDX} {
 		rest, ok := strings.CutPrefix(path, "/"+string(tee)+"/certification/v4/")
-		switch d := Document(rest); {
-		case !ok:
-		case d == TCBInfo, d == QEIdentity, tee == attest.SGX && (d == PCKCRL || d == RootCRL):
+		if !ok {
+			continue
+		}
+		switch d := Document(rest); d {
+		case TCBInfo, QEIdentity:
 			return tee, d, true
+		case PCKCRL, RootCRL: // only the SGX half of the API has the revocation lists
+			if tee == attest.SGX {
+				return tee, d, true
+			}
 		}
 	}
 	return "", "", false
 }
 
-// answer makes the faultless answer.
-func (s *Server) answer(tee attest.TEE, document Document, query url.Values, at time.Time) *Answer {
-	fail := func(status int) *Answer { return &Answer{Status: status, Header: http.Header{}} }
-	fmspc, ca, ok := s.subject(document, query)
+// emptyAnswer returns a response with only a status code.
+func emptyAnswer(status int) *Answer { return &Answer{Status: status, Header: http.Header{}} }
+
+// buildAnswer returns the response before any fault is applied.
+func (s *Server) buildAnswer(tee attest.TEE, document Document, query url.Values, at time.Time) *Answer {
+	fmspc, ca, ok := parseQuery(document, query)
 	if !ok {
-		return fail(http.StatusBadRequest)
+		return emptyAnswer(http.StatusBadRequest)
 	}
-	if !s.knows(document, fmspc) {
-		return fail(http.StatusNotFound)
+	if !s.knowsFamily(document, fmspc) {
+		return emptyAnswer(http.StatusNotFound)
 	}
+
 	serve := s.config.PKI.CollateralFor
 	if query.Get("update") == "early" {
 		serve = s.config.PKI.EarlyCollateralFor
 	}
 	c, err := serve(tee, fmspc, ca, at)
 	if err != nil {
-		return fail(http.StatusInternalServerError)
+		return emptyAnswer(http.StatusInternalServerError)
 	}
+
 	switch document {
 	case TCBInfo:
 		name := TCBInfoChain
 		if s.config.PCCS {
 			name = TCBInfoChainOld
 		}
-		return signed(c.TCBInfo, name, c.TCBSigningChain, query)
+		return signedAnswer(c.TCBInfo, name, c.TCBSigningChain, query)
 	case QEIdentity:
-		return signed(c.QEIdentity, QEIdentityChain, c.TCBSigningChain, query)
+		return signedAnswer(c.QEIdentity, QEIdentityChain, c.TCBSigningChain, query)
 	case PCKCRL:
 		chain, err := s.config.PKI.IssuerChain(ca)
 		if err != nil {
-			return fail(http.StatusInternalServerError)
+			return emptyAnswer(http.StatusInternalServerError)
 		}
-		a := s.list(c.PCKCRL, query.Get("encoding"))
+		a := s.crlAnswer(c.PCKCRL, query.Get("encoding"))
 		a.Header.Set(PCKCRLChain, EncodeChain(chain))
 		return a
 	default:
 		if s.config.PCCS {
-			return s.list(c.RootCRL, "")
+			return s.crlAnswer(c.RootCRL, "")
 		}
-		return s.list(c.RootCRL, "der")
+		return s.crlAnswer(c.RootCRL, "der")
 	}
 }
 
-// subject checks the parameters of a request and returns the family and CA that it is about, or any.
-func (s *Server) subject(document Document, query url.Values) (fmspc [6]byte, ca simpki.CA, ok bool) {
-	ca, ok = simpki.PlatformCA, true
+// parseQuery reports whether the parameters of a request are valid, and returns the platform family and the CA that they
+// name. If the document does not depend on one of the two, it returns a default for it.
+func parseQuery(document Document, query url.Values) (fmspc [6]byte, ca simpki.CA, ok bool) {
 	for _, values := range query {
-		ok = ok && len(values) == 1
+		if len(values) != 1 {
+			return fmspc, "", false
+		}
 	}
-	update, number := query.Get("update"), query.Get("tcbEvaluationDataNumber")
+	update := query.Get("update")
+	if update != "" && update != "early" && update != "standard" {
+		return fmspc, "", false
+	}
+	if update != "" && query.Get("tcbEvaluationDataNumber") != "" {
+		return fmspc, "", false
+	}
+
+	ca = simpki.PlatformCA
 	switch document {
 	case TCBInfo:
 		raw, err := hex.DecodeString(query.Get("fmspc"))
-		if ok = ok && err == nil && len(raw) == len(fmspc); ok {
-			copy(fmspc[:], raw)
+		if err != nil || len(raw) != len(fmspc) {
+			return fmspc, "", false
 		}
+		copy(fmspc[:], raw)
 	case PCKCRL:
 		ca = simpki.CA(query.Get("ca"))
 		encoding := query.Get("encoding")
-		ok = ok && (ca == simpki.PlatformCA || ca == simpki.ProcessorCA) && (encoding == "" || encoding == "der" || encoding == "pem")
+		knownCA := ca == simpki.PlatformCA || ca == simpki.ProcessorCA
+		knownEncoding := encoding == "" || encoding == "der" || encoding == "pem"
+		if !knownCA || !knownEncoding {
+			return fmspc, "", false
+		}
 	}
-	ok = ok && (update == "" || update == "early" || update == "standard") && (update == "" || number == "")
-	return fmspc, ca, ok
+	return fmspc, ca, true
 }
 
-func (s *Server) knows(document Document, fmspc [6]byte) bool {
+func (s *Server) knowsFamily(document Document, fmspc [6]byte) bool {
 	if document != TCBInfo || len(s.config.FMSPCs) == 0 {
 		return true
 	}
@@ -250,24 +286,24 @@ func (s *Server) knows(document Document, fmspc [6]byte) bool {
 	return false
 }
 
-// signed answers with a signed document, if it is of the evaluation number asked for: 404 for a future one, 410 for one
-// that is no longer published.
-func signed(body []byte, name string, chain []byte, query url.Values) *Answer {
+// signedAnswer returns a response with a signed document, and its chain in the header name. If the query asks for a
+// different evaluation number, the status is 404 for a future one, and 410 for one that is no longer published.
+func signedAnswer(body []byte, name string, chain []byte, query url.Values) *Answer {
 	a := &Answer{Status: http.StatusOK, Header: http.Header{"Content-Type": {"application/json"}}, Body: body}
 	a.Header.Set(name, EncodeChain(chain))
 	asked := query.Get("tcbEvaluationDataNumber")
 	if asked == "" {
 		return a
 	}
-	want, err := strconv.Atoi(asked)
-	have, err2 := evaluationNumber(body)
+	want, wantErr := strconv.Atoi(asked)
+	have, haveErr := evaluationNumber(body)
 	switch {
-	case err != nil || err2 != nil:
-		return &Answer{Status: http.StatusBadRequest, Header: http.Header{}}
+	case wantErr != nil || haveErr != nil:
+		return emptyAnswer(http.StatusBadRequest)
 	case want > have:
-		return &Answer{Status: http.StatusNotFound, Header: http.Header{}}
+		return emptyAnswer(http.StatusNotFound)
 	case want < have:
-		return &Answer{Status: http.StatusGone, Header: http.Header{}}
+		return emptyAnswer(http.StatusGone)
 	}
 	return a
 }
@@ -289,15 +325,18 @@ func evaluationNumber(envelope []byte) (int, error) {
 	return e.Identity.Number, nil
 }
 
-// list answers with a revocation list. Without an encoding, PCS sends PEM and PCCS hex.
-func (s *Server) list(der []byte, encoding string) *Answer {
-	kind, body := "application/pkix-crl", der
+// crlAnswer returns a response with a revocation list. Without an encoding, PCS sends PEM and PCCS sends hex.
+func (s *Server) crlAnswer(der []byte, encoding string) *Answer {
+	kind := "application/pkix-crl"
+	var body []byte
 	switch {
 	case encoding == "der":
+		body = der
 	case s.config.PCCS && encoding == "":
 		body = []byte(hex.EncodeToString(der))
 	default:
-		kind, body = "application/x-pem-file", pem.EncodeToMemory(&pem.Block{Type: "X509 CRL", Bytes: der})
+		kind = "application/x-pem-file"
+		body = pem.EncodeToMemory(&pem.Block{Type: "X509 CRL", Bytes: der})
 	}
 	return &Answer{Status: http.StatusOK, Header: http.Header{"Content-Type": {kind}}, Body: body}
 }
