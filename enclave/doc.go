@@ -1,14 +1,14 @@
-// Package enclave declares what Claviger needs from a trusted execution
-// environment, seen from inside it: a quote over 64 bytes of its own choice and
-// a sealing key.
+// Package enclave declares what a Claviger program needs from the trusted execution environment that it runs in: a quote
+// over 64 bytes that the program chooses, and a sealing key.
 //
-// Implementations live in sub-packages, and a program links the ones that it
-// wants:
+// The implementations are in sub-packages, and a program links those that it needs:
 //
 //   - ego: Intel SGX through EGo's runtime (build tag "ego", needs cgo);
 //   - tdxguest: Intel TDX through the kernel's configfs-tsm interface;
-//   - sim: simulated machines and images under a simulated root of trust. The
-//     production daemons never link it.
+//   - snpguest: AMD SEV-SNP;
+//   - azurevm: confidential VMs on Azure;
+//   - awsnitro: AWS Nitro Enclaves, and EC2 instances with NitroTPM;
+//   - sim: simulated machines and images under a simulated root of trust. The production daemons never link it.
 //
-// Nothing here is secret-bearing by itself; keys are handles of package secret.
+// This package holds no secrets itself. Keys are handles of package secret.
 package enclave

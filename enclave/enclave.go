@@ -8,18 +8,17 @@ import (
 	"github.com/claviger/claviger/enclave/secret"
 )
 
-// Kind names a kind of trusted execution environment. The zero Kind names none.
+// Kind identifies a kind of trusted execution environment. The zero Kind is invalid.
 type Kind string
 
-// The kinds that exist. An image of the simulator is of another kind than Sim, since
-// that decides the format of its evidence; a running simulated enclave says Sim,
-// so that no caller takes it for hardware.
+// The kinds of environment. A simulated image has one of the hardware kinds, which selects the format of its evidence. A
+// running simulated enclave reports Sim, so that no caller mistakes it for hardware.
 const (
 	SGX      Kind = "sgx"
 	TDX      Kind = "tdx"
 	SNP      Kind = "snp"       // a guest under AMD SEV-SNP
-	AzureSNP Kind = "azure-snp" // a confidential VM on Azure, on a machine of AMD's
-	AzureTDX Kind = "azure-tdx" // the same on a machine of Intel's
+	AzureSNP Kind = "azure-snp" // a confidential VM on Azure, with AMD SEV-SNP
+	AzureTDX Kind = "azure-tdx" // a confidential VM on Azure, with Intel TDX
 	Nitro    Kind = "nitro"     // an AWS Nitro Enclave
 	NitroTPM Kind = "nitro-tpm" // an EC2 instance with NitroTPM
 	Sim      Kind = "sim"
@@ -35,9 +34,8 @@ const MaxLabel = 255
 const SealingKeySize = 32
 
 var (
-	// ErrUnsupported is returned where the environment cannot do what is asked
-	// of it: no sealing key on TDX, no hardware behind this process. The text
-	// around it says which.
+	// ErrUnsupported is returned if the environment cannot do what is asked: for example, TDX has no sealing key, or the
+	// process does not run on the hardware. The wrapping error gives the reason.
 	ErrUnsupported = errors.New("not supported by this environment")
 
 	// ErrLabel is returned for a sealing-key label that is empty or longer than
@@ -49,27 +47,24 @@ var (
 //
 // Implementations are safe for concurrent use.
 type TEE interface {
-	// Kind says what the environment is. It is a statement of the process about
-	// itself: only a verified quote proves it to others.
+	// Kind returns the kind of the environment. This is only the process's own claim. Only a verified quote proves it to
+	// others.
 	Kind() Kind
 
-	// Quote returns evidence that binds reportData and the identity of this enclave: a
-	// quote in Intel's format (SGX v3, TDX v4 or later), a document of AWS, or what attest.SNPEvidence
-	// and attest.AzureEvidence make. Evidence comes
-	// through the host: one of another enclave is an error, also if it is genuine.
-	// It fails with ErrUnsupported off hardware, and with ctx's error once ctx is
-	// done.
+	// Quote returns evidence that binds reportData and the identity of this enclave. The evidence is a quote in Intel's format
+	// (SGX v3, TDX v4 or later), an AWS attestation document, or the result of attest.SNPEvidence or attest.AzureEvidence.
+	//
+	// Evidence passes through the host, which could substitute that of another enclave. Quote returns an error for such
+	// evidence, even if it is genuine. It fails with ErrUnsupported without the hardware, and with ctx's error once ctx is done.
 	Quote(ctx context.Context, reportData [ReportDataSize]byte) ([]byte, error)
 
-	// SealingKey returns a SealingKeySize-byte key that only this enclave's
-	// identity on this machine can obtain, a different one for each label. It
-	// protects integrity and secrecy of what the host stores, never freshness.
-	// It fails with ErrLabel, and with ErrUnsupported where the platform has no
-	// such key (TDX).
+	// SealingKey returns a key of SealingKeySize bytes that only this enclave's identity on this machine can obtain. Each label
+	// yields a different key. The key can protect the integrity and secrecy of data that the host stores, but it gives no
+	// rollback protection. SealingKey fails with ErrLabel, or with ErrUnsupported if the platform has no such key (as on TDX).
 	SealingKey(ctx context.Context, label string) (secret.Key, error)
 }
 
-// ParseKind parses the text form of a Kind, exactly.
+// ParseKind parses the text form of a Kind. The text must match exactly.
 func ParseKind(text string) (Kind, error) {
 	switch k := Kind(text); k {
 	case SGX, TDX, SNP, AzureSNP, AzureTDX, NitroTPM, Nitro, Sim:
