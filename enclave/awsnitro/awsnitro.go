@@ -14,12 +14,12 @@ import (
 	"github.com/claviger/claviger/internal/tsm"
 )
 
-// ErrDocument is returned when the device answers with something else than the document that was asked for.
+// ErrDocument is returned if the device responds with anything other than the requested document.
 var ErrDocument = errors.New("awsnitro: invalid attestation document")
 
 // Config configures a TEE. Its zero value works.
 type Config struct {
-	// Kernel is that of this process if it is nil. It is for packages of this module, and for tests.
+	// Kernel gives access to the devices; nil means the real kernel. Only packages of this module and tests can set it.
 	Kernel tsm.Kernel
 	// BesideSNP lets OpenInstance work in an SEV-SNP guest, if a cloud provider's key (VLEK) signs the guest's reports. The guest then
 	// trusts that provider's TPM.
@@ -33,42 +33,44 @@ func (c Config) kernel() tsm.Kernel {
 	return c.Kernel
 }
 
-// TEE is the instance or enclave that this process runs in. Only OpenInstance and OpenEnclave make one that works. It is safe for
+// TEE is the instance or enclave that this process runs in. Create it with OpenInstance or OpenEnclave. It is safe for
 // concurrent use.
 type TEE struct {
-	kind  enclave.Kind
-	turns *queue.Device
-	// exchange sends a request to the device. Padding may follow the answer.
+	kind   enclave.Kind
+	device *queue.Device // serializes the requests
+	// exchange sends a request to the device, and returns the response, which may be followed by padding.
 	exchange func(ctx context.Context, request []byte) ([]byte, error)
 }
 
 var _ enclave.TEE = (*TEE)(nil)
 
-func unsupported(err error) error { return fmt.Errorf("awsnitro: %w: %w", enclave.ErrUnsupported, err) }
+func unsupportedError(err error) error {
+	return fmt.Errorf("awsnitro: %w: %w", enclave.ErrUnsupported, err)
+}
 
 // Kind returns enclave.NitroTPM or enclave.Nitro.
 func (t *TEE) Kind() enclave.Kind { return t.kind }
 
-// Quote returns a document whose user_data is reportData. One document is made at a time.
+// Quote returns an attestation document whose user_data is reportData. Concurrent calls are served one at a time.
 func (t *TEE) Quote(ctx context.Context, reportData [enclave.ReportDataSize]byte) ([]byte, error) {
-	if t == nil || t.turns == nil {
-		return nil, unsupported(errors.New("use OpenInstance or OpenEnclave"))
+	if t == nil || t.device == nil {
+		return nil, unsupportedError(errors.New("use OpenInstance or OpenEnclave"))
 	}
-	answer, err := queue.Take(ctx, t.turns, func() ([]byte, error) { return t.exchange(ctx, encodeRequest(reportData)) })
+	answer, err := queue.Take(ctx, t.device, func() ([]byte, error) { return t.exchange(ctx, encodeRequest(reportData)) })
 	if err != nil {
 		return nil, fmt.Errorf("awsnitro: %w", err)
 	}
-	document, err := decodeAnswer(answer)
-	if err == nil {
-		err = t.checkDocument(document, reportData)
-	}
+	document, err := decodeResponse(answer)
 	if err != nil {
+		return nil, &documentError{fmt.Errorf("%w: %w", ErrDocument, err), nil}
+	}
+	if err := t.checkDocument(document, reportData); err != nil {
 		return nil, &documentError{fmt.Errorf("%w: %w", ErrDocument, err), document}
 	}
 	return document, nil
 }
 
-// documentError keeps an unusable document, because only its bytes can show what AWS has changed.
+// documentError carries a rejected document for diagnosis. If AWS changes its format, only the document's bytes show how.
 type documentError struct {
 	error
 	document []byte
@@ -84,14 +86,16 @@ func encodeRequest(reportData [enclave.ReportDataSize]byte) []byte {
 	return []byte("\xa1\x6bAttestation\xa3\x69user_data\x58\x40" + string(reportData[:]) + "\x65nonce\xf6\x6apublic_key\xf6")
 }
 
-func decodeAnswer(raw []byte) (document []byte, err error) {
+// decodeResponse extracts the attestation document from the device's response.
+func decodeResponse(raw []byte) (document []byte, err error) {
 	var answer struct {
 		Attestation struct {
 			Document []byte `cbor:"document"`
 		}
 		Error string
 	}
-	switch _, err := cbor.UnmarshalFirst(raw, &answer); {
+	_, err = cbor.UnmarshalFirst(raw, &answer)
+	switch {
 	case err != nil:
 		return nil, fmt.Errorf("cannot parse the device's response: %w", err)
 	case answer.Error != "":
@@ -102,7 +106,8 @@ func decodeAnswer(raw []byte) (document []byte, err error) {
 	return answer.Attestation.Document, nil
 }
 
-// checkDocument checks no signature. That is the verifier's job.
+// checkDocument checks that the document is of this machine's kind, and binds reportData. It does not check the signature,
+// which is the verifier's job.
 func (t *TEE) checkDocument(document []byte, reportData [enclave.ReportDataSize]byte) error {
 	q, err := attest.ParseEvidence(document)
 	if err != nil {
@@ -120,10 +125,10 @@ func (t *TEE) checkDocument(document []byte, reportData [enclave.ReportDataSize]
 	return nil
 }
 
-// SealingKey fails with enclave.ErrUnsupported: AWS's devices have no key that belongs to the code.
+// SealingKey fails with enclave.ErrUnsupported, because AWS's devices offer no key that is bound to the measured code.
 func (*TEE) SealingKey(_ context.Context, label string) (secret.Key, error) {
 	if err := enclave.CheckLabel(label); err != nil {
 		return secret.Key{}, err
 	}
-	return secret.Key{}, unsupported(errors.New("guests have no sealing key; get a key from the key cluster"))
+	return secret.Key{}, unsupportedError(errors.New("guests have no sealing key; get a key from the key cluster"))
 }

@@ -45,7 +45,7 @@ func TestSWTPM(t *testing.T) {
 	tpm := transport.FromReadWriter(device)
 	item, err := cbor.Marshal(bytes.Repeat([]byte("abc"), 300))
 	must(err)
-	var x *index
+	var x *nvIndex
 	for range 2 { // the second round finds the index of the first
 		x, err = defineIndex(tpm, 2048)
 		must(err)

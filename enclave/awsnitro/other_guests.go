@@ -7,13 +7,17 @@ import (
 	"github.com/claviger/claviger/internal/tsm"
 )
 
-// refuseOtherGuests fails unless the kernel shows that this machine is no guest of TDX, SEV-SNP or Hyper-V. The host of such a guest
-// chooses its devices and the vendor's name.
+// refuseOtherGuests fails unless the kernel shows that this machine is not a guest of TDX, SEV-SNP or Hyper-V. The host of
+// such a guest controls its devices and its vendor name, and so could pose as AWS. For besideSNP, see Config.BesideSNP.
 func refuseOtherGuests(k tsm.Kernel, besideSNP bool) error {
 	const device = "AWS's device"
 	switch signs := tsm.ReadSigns(k); {
 	case signs.Hidden != nil:
-		return &tsm.Fault{Need: tsm.NeedGuest, Err: signs.Hidden, Remedy: "let the program read /proc/cpuinfo and /sys, so that it can rule out another kind of confidential VM"}
+		return &tsm.Fault{
+			Need:   tsm.NeedGuest,
+			Err:    signs.Hidden,
+			Remedy: "let the program read /proc/cpuinfo and /sys, so that it can rule out another kind of confidential VM",
+		}
 	case signs.TDX:
 		return tsm.OtherGuest("Intel TDX", device)
 	case signs.HyperV:
