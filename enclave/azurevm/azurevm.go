@@ -19,49 +19,52 @@ import (
 	"github.com/claviger/claviger/internal/tsm"
 )
 
-// ErrOtherTD is returned when the host's service answers with a quote of another trust domain than the paravisor's. With that one, this
-// VM would ask for the keys of the host's code.
+// ErrOtherTD is returned if the host's service returns a quote of a trust domain other than the paravisor's. With such a
+// quote, this VM would request the keys of code that the host chose.
 var ErrOtherTD = errors.New("azurevm: the quote belongs to another trust domain: the host has substituted it")
 
 // Config configures a TEE. Its zero value works; the first three fields are for packages of this module, and for tests.
 type Config struct {
-	// Kernel is that of this process if it is nil.
+	// Kernel gives access to the devices; nil means the real kernel.
 	Kernel tsm.Kernel
-	// Services reaches the host's local services. Nil is a connection without proxies.
+	// Services connects to the host's local services; nil means a direct connection without proxies.
 	Services http.RoundTripper
-	// Clock tells the time; nil is time.Now.
+	// Clock returns the current time; nil means time.Now.
 	Clock func() time.Time
-	// BoundReport gets a new report of the hardware for each quote, as the token BOUND_REPORT demands. The paravisor makes one in two seconds
-	// for the whole VM, so quotes wait. Without it, one report serves for an hour.
+	// BoundReport makes each quote use a new hardware report, which the constraint token BOUND_REPORT requires. The paravisor
+	// produces one report every two seconds for the whole VM, so quotes have to wait. Otherwise, one report is reused for an
+	// hour.
 	BoundReport bool
 }
 
-// TEE is the VM that this process runs in. Only Open makes one that works. It is safe for concurrent use.
+// TEE is the VM that this process runs in. Create it with Open. It is safe for concurrent use.
 type TEE struct {
-	config Config
-	kind   enclave.Kind
-	turns  *queue.Device // the TPM serves one at a time
+	config   Config
+	kind     enclave.Kind
+	tpmQueue *queue.Device // serializes the quotes of the TPM
 
-	services *queue.Device // the host's, which may be silent
-	hardware *hardware     // what vouches for the TPM; the same for hours. It belongs to whose turn it is with the services
-	lastRead time.Time     // of the paravisor's report; it belongs to the same turn
+	// serviceQueue serializes the calls to the host's services, which may not respond. It guards the fields below.
+	serviceQueue *queue.Device
+	cached       *hardwareEvidence // it stays the same for hours
+	lastRead     time.Time         // when the paravisor's report was last read
 }
 
 var _ enclave.TEE = (*TEE)(nil)
 
-// NeedService is a need of Azure's VMs alone, beside those of package tsm: the host's local service answers.
+// NeedService is a value for tsm.Fault.Need that only VMs on Azure use. It means that the host's local service must respond.
 const NeedService = "service"
 
-// Device is the TPM, shared with other processes by the kernel.
+// Device is the path of the TPM. The kernel shares this device among processes.
 const Device = "/dev/tpmrm0"
 
-// Open returns the TEE of this machine. Elsewhere it fails with enclave.ErrUnsupported and says what is missing.
+// Open returns the TEE of this confidential VM on Azure. On any other machine it fails with enclave.ErrUnsupported, and says
+// what is missing.
 func Open(c Config) (*TEE, error) {
 	if c.Kernel == nil {
 		c.Kernel = tsm.Linux{}
 	}
 	if c.Services == nil {
-		c.Services = direct()
+		c.Services = newDirectTransport()
 	}
 	if c.Clock == nil {
 		c.Clock = time.Now
@@ -69,8 +72,8 @@ func Open(c Config) (*TEE, error) {
 	if err := refuseOtherGuests(c.Kernel); err != nil {
 		return nil, fmt.Errorf("azurevm: %w: %w", enclave.ErrUnsupported, err)
 	}
-	t := &TEE{config: c, kind: enclave.AzureTDX, turns: queue.New(1), services: queue.New(1)}
-	r, err := t.report()
+	t := &TEE{config: c, kind: enclave.AzureTDX, tpmQueue: queue.New(1), serviceQueue: queue.New(1)}
+	r, err := t.readConsistentReport()
 	if err != nil {
 		return nil, fmt.Errorf("azurevm: %w: %w", enclave.ErrUnsupported, err)
 	}
@@ -80,8 +83,8 @@ func Open(c Config) (*TEE, error) {
 	return t, nil
 }
 
-// refuseOtherGuests fails on a guest of TDX or SEV-SNP without a paravisor, because its TPM is the host's. Hidden signs are accepted:
-// programs on Azure may run in a sandbox without /sys.
+// refuseOtherGuests fails on a TDX or SEV-SNP guest without a paravisor, because the host controls such a guest's TPM. It
+// does not fail if the indicators are hidden, because programs on Azure may run in a sandbox without /sys.
 func refuseOtherGuests(k tsm.Kernel) error {
 	const device = "Azure's TPM"
 	switch signs := tsm.ReadSigns(k); {
@@ -93,41 +96,54 @@ func refuseOtherGuests(k tsm.Kernel) error {
 	return nil
 }
 
-// tpm opens the device. The caller closes it.
-func (t *TEE) tpm() (transport.TPMCloser, error) {
+// openTPM opens the device. The caller must close it.
+func (t *TEE) openTPM() (transport.TPMCloser, error) {
 	f, err := t.config.Kernel.Open(Device)
 	switch {
-	case errors.Is(err, fs.ErrPermission) && !t.microsoft():
-		return nil, &tsm.Fault{Need: tsm.NeedGuest, Err: err, Remedy: "this is not an Azure confidential VM: the machine's vendor is not Microsoft"}
+	case errors.Is(err, fs.ErrPermission) && !t.mayBeMicrosoft():
+		return nil, &tsm.Fault{
+			Need:   tsm.NeedGuest,
+			Err:    err,
+			Remedy: "this is not an Azure confidential VM: the machine's vendor is not Microsoft",
+		}
 	case errors.Is(err, fs.ErrNotExist):
-		return nil, &tsm.Fault{Need: tsm.NeedGuest, Err: err, Remedy: "this is not an Azure confidential VM: it has no virtual TPM. On Azure, choose " +
-			"a VM of type DCas, DCes, ECas or ECes, with the security type ConfidentialVM"}
+		return nil, &tsm.Fault{
+			Need: tsm.NeedGuest,
+			Err:  err,
+			Remedy: "this is not an Azure confidential VM: it has no virtual TPM. On Azure, choose " +
+				"a VM of type DCas, DCes, ECas or ECes, with the security type ConfidentialVM",
+		}
 	case errors.Is(err, fs.ErrPermission):
-		return nil, &tsm.Fault{Need: tsm.NeedRights, Err: err, Remedy: "only root and the group tss can use " + Device + "; in a systemd unit, grant access with DeviceAllow="}
+		return nil, &tsm.Fault{
+			Need:   tsm.NeedRights,
+			Err:    err,
+			Remedy: "only root and the group tss can use " + Device + "; in a systemd unit, grant access with DeviceAllow=",
+		}
 	case err != nil:
 		return nil, err
 	}
 	return transport.FromReadWriteCloser(f), nil
 }
 
-// microsoft reports whether the firmware names Microsoft, or nobody. Other machines have a TPM that only root uses, too.
-func (t *TEE) microsoft() bool {
+// mayBeMicrosoft reports whether the firmware's vendor is Microsoft, or cannot be read. A permission error alone does not
+// indicate Azure, because other machines also have a TPM that only root can use.
+func (t *TEE) mayBeMicrosoft() bool {
 	vendor, err := t.config.Kernel.Read("/sys/class/dmi/id/sys_vendor", 64)
 	return err != nil || strings.HasPrefix(string(vendor), "Microsoft")
 }
 
-// report returns the paravisor's report. It is read in pieces, and another program's read can renew it in between. The next renewal is
-// two seconds away then, so a second read is whole.
-func (t *TEE) report() (*parsed, error) {
+// readConsistentReport returns the paravisor's report. The report is read in pieces, and a read by another program can
+// renew it between two of them. In that case the next renewal is two seconds away, so a second read is consistent.
+func (t *TEE) readConsistentReport() (*hclReport, error) {
 	r, err := t.readReport()
-	if err != nil || r.whole() {
+	if err != nil || r.isConsistent() {
 		return r, err
 	}
 	return t.readReport()
 }
 
-// whole reports whether the hardware's part of a report belongs to its runtime data.
-func (p *parsed) whole() bool {
+// isConsistent reports whether the hardware's part of the report binds the report's runtime data.
+func (p *hclReport) isConsistent() bool {
 	if p.SNP != nil {
 		return p.Vouched(p.SNP.ReportData) == nil
 	}
@@ -135,8 +151,8 @@ func (p *parsed) whole() bool {
 	return p.Vouched([64]byte(p.TDReport[reportDataAt:])) == nil
 }
 
-func (t *TEE) readReport() (*parsed, error) {
-	tpm, err := t.tpm()
+func (t *TEE) readReport() (*hclReport, error) {
+	tpm, err := t.openTPM()
 	if err != nil {
 		return nil, err
 	}
@@ -150,11 +166,11 @@ func (t *TEE) readReport() (*parsed, error) {
 	if err != nil {
 		return nil, &tsm.Fault{Need: tsm.NeedGuest, Err: err, Remedy: "the paravisor's report cannot be read; update this program"}
 	}
-	return &parsed{raw, r}, nil
+	return &hclReport{raw, r}, nil
 }
 
-// parsed is a report of the paravisor.
-type parsed struct {
+// hclReport is the paravisor's report, both as bytes and parsed.
+type hclReport struct {
 	raw []byte
 	*azure.Report
 }
@@ -162,43 +178,59 @@ type parsed struct {
 // Kind returns enclave.AzureSNP or enclave.AzureTDX.
 func (t *TEE) Kind() enclave.Kind { return t.kind }
 
-// maxExtended bounds the quotes during which PCRs are extended. Programs of this VM may do that at any time.
-const maxExtended = 5
+// maxQuoteAttempts limits how often Quote tries again because a PCR changed between reading and quoting. Programs in this VM
+// may extend PCRs at any time.
+const maxQuoteAttempts = 5
 
-// Quote returns the evidence that attest.AzureEvidence makes.
+// Quote returns evidence over reportData, in the format of attest.AzureEvidence.
 func (t *TEE) Quote(ctx context.Context, reportData [enclave.ReportDataSize]byte) ([]byte, error) {
-	if t == nil || t.turns == nil {
+	if t == nil || t.tpmQueue == nil {
 		return nil, fmt.Errorf("azurevm: %w: use Open", enclave.ErrUnsupported)
 	}
-	h, err := queue.Take(ctx, t.services, func() (*hardware, error) { return t.vouched(ctx, reportData) })
+	h, err := queue.Take(ctx, t.serviceQueue, func() (*hardwareEvidence, error) { return t.currentHardwareEvidence(ctx, reportData) })
 	if err != nil {
 		return nil, fmt.Errorf("azurevm: %w", err)
 	}
-	parts := attest.AzureParts{HCLReport: h.report.raw, ReportData: reportData, Leaf: h.leaf, Issuer: h.issuer, TDQuote: h.tdQuote}
-	return queue.Take(ctx, t.turns, func() ([]byte, error) {
-		tpm, err := t.tpm()
-		if err != nil {
-			return nil, fmt.Errorf("azurevm: %w", err)
-		}
-		defer tpm.Close()
-		challenge := attest.AzureChallenge(reportData)
-		for range maxExtended {
-			if parts.PCRs, err = readPCRs(tpm); err == nil {
-				parts.Message, parts.Signature, err = quote(tpm, challenge[:])
-			}
-			if err != nil {
-				return nil, &tsm.Fault{Need: tsm.NeedQuote, Err: err, Remedy: "the virtual TPM returned no quote; check whether another program has changed its key " + fmt.Sprintf("%#x", uint32(attestationKey))}
-			}
-			if h.report.quotes(&parts) {
-				return attest.AzureEvidence(parts)
-			}
-		}
-		return nil, errors.New("azurevm: the virtual TPM's quotes do not match its PCRs: either a program keeps extending them, or its key is not the one that the paravisor attests")
-	})
+	return queue.Take(ctx, t.tpmQueue, func() ([]byte, error) { return t.quoteWithTPM(h, reportData) })
 }
 
-// quotes reports whether a quote is by the key that the paravisor vouches for, and over the registers that were read beside it.
-func (p *parsed) quotes(parts *attest.AzureParts) bool {
+// quoteWithTPM has the virtual TPM quote its PCRs and reportData, and combines the quote with the hardware's evidence.
+func (t *TEE) quoteWithTPM(h *hardwareEvidence, reportData [enclave.ReportDataSize]byte) ([]byte, error) {
+	tpm, err := t.openTPM()
+	if err != nil {
+		return nil, fmt.Errorf("azurevm: %w", err)
+	}
+	defer tpm.Close()
+
+	parts := attest.AzureParts{HCLReport: h.report.raw, ReportData: reportData, Leaf: h.leaf, Issuer: h.issuer, TDQuote: h.tdQuote}
+	challenge := attest.AzureChallenge(reportData)
+	for range maxQuoteAttempts {
+		parts.PCRs, err = readPCRs(tpm)
+		if err != nil {
+			return nil, noQuoteFault(err)
+		}
+		parts.Message, parts.Signature, err = quotePCRs(tpm, challenge[:])
+		if err != nil {
+			return nil, noQuoteFault(err)
+		}
+		if h.report.matchesQuote(&parts) {
+			return attest.AzureEvidence(parts)
+		}
+	}
+	return nil, errors.New("azurevm: the virtual TPM's quotes do not match its PCRs: either a program keeps extending them, or its key is not the one that the paravisor attests")
+}
+
+func noQuoteFault(err error) error {
+	return &tsm.Fault{
+		Need:   tsm.NeedQuote,
+		Err:    err,
+		Remedy: "the virtual TPM returned no quote; check whether another program has changed its key " + fmt.Sprintf("%#x", uint32(attestationKey)),
+	}
+}
+
+// matchesQuote reports whether the quote in parts is signed by the key that the paravisor attests, and covers the PCR
+// values in parts.
+func (p *hclReport) matchesQuote(parts *attest.AzureParts) bool {
 	bank := make(azure.Bank, len(parts.PCRs))
 	for n := range parts.PCRs {
 		bank[n] = parts.PCRs[n][:]
@@ -207,7 +239,7 @@ func (p *parsed) quotes(parts *attest.AzureParts) bool {
 	return err == nil
 }
 
-// SealingKey fails with enclave.ErrUnsupported: the virtual TPM's keys belong to the VM, and not to code that people know.
+// SealingKey fails with enclave.ErrUnsupported, because the virtual TPM's keys are bound to the VM, and not to known code.
 func (*TEE) SealingKey(_ context.Context, label string) (secret.Key, error) {
 	if err := enclave.CheckLabel(label); err != nil {
 		return secret.Key{}, err

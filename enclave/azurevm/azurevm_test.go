@@ -291,7 +291,7 @@ func TestEvidence(t *testing.T) {
 			t.Errorf("%s: %+v", kind, c)
 		}
 		// What vouches for the TPM serves on while the host's services are silent.
-		asked, late := 0, time.Now().Add(2*hardwareLife)
+		asked, late := 0, time.Now().Add(2*hardwareEvidenceTTL)
 		v.service = func(*http.Request) (any, error) {
 			asked++
 			return nil, syscall.ETIMEDOUT

@@ -55,7 +55,7 @@ func TestBoundReports(t *testing.T) {
 			}
 		}
 		want := map[bool]int{true: 1, false: 3}[v.state.SNP != nil] // one certificate, or a TD quote for each report
-		if took := time.Since(begun); took != 3*reportPace || asked != want {
+		if took := time.Since(begun); took != 3*reportInterval || asked != want {
 			t.Errorf("three quotes took %v, and %d requests to the host", took, asked)
 		}
 
@@ -141,13 +141,13 @@ func TestWrongAnswerIsNotKept(t *testing.T) {
 			}
 			tee := v.tee(t)
 			v.service = wrong
-			if _, err := tee.Quote(t.Context(), [64]byte{}); !errors.Is(err, errUnfit) {
+			if _, err := tee.Quote(t.Context(), [64]byte{}); !errors.Is(err, errOtherReport) {
 				t.Errorf("the first answer is wrong: %v", err)
 			}
 			v.service = nil
 			v.isBound(t, tee, [64]byte{}) // it verifies at once
 			v.service = wrong
-			tee.config.Clock = func() time.Time { return time.Now().Add(2 * hardwareLife) }
+			tee.config.Clock = func() time.Time { return time.Now().Add(2 * hardwareEvidenceTTL) }
 			v.isBound(t, tee, [64]byte{}) // the good answer serves on
 		}
 	})

@@ -3,13 +3,14 @@
 //	tee, err := azurevm.Open(azurevm.Config{})
 //	evidence, err := tee.Quote(ctx, reportData)
 //
-// On Azure a paravisor of Microsoft's runs below the guest, and owns the hardware's report. It gives the guest a virtual TPM. The
-// evidence is the hardware's report about the paravisor, the paravisor's word for the TPM's attestation key, and a quote by that key: see
-// attest/azure.
+// On Azure, Microsoft's paravisor runs below the guest, and only the paravisor can request the hardware's report. It gives
+// the guest a virtual TPM. The evidence has three parts: the hardware's report about the paravisor, the paravisor's
+// statement of the TPM's attestation key, and a quote by that key. See attest/azure.
 //
-// Two local services of the host add what the paravisor has not: the certificate of an AMD chip's key, and a TD quote for Intel's. Their
-// answers are signed by the makers. An answer for another report or another TD is refused, and never kept.
+// Two local services of the host supply what the paravisor cannot: on AMD the certificate of the chip's key, and on Intel a
+// TD quote. Their responses are signed by the vendors. A response for another report or another TD is refused, and is
+// never cached.
 //
-// One report of the hardware serves for an hour. With [Config.BoundReport] each quote has its own: the guest writes its challenge into the
-// TPM's NV index 0x01400002, and the paravisor puts that into its next report.
+// One hardware report is reused for an hour. With [Config.BoundReport], each quote has its own report. The guest then
+// writes its challenge into the TPM's NV index 0x01400002, and the paravisor includes it in its next report.
 package azurevm

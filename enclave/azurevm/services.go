@@ -20,92 +20,110 @@ import (
 	"github.com/claviger/claviger/internal/tsm"
 )
 
-// The host's local services. They are at one address in every VM on Azure, and no proxy leads there.
+// The host's local services. They have the same address in every VM on Azure, and cannot be reached through a proxy.
 const (
 	certificateURL = "http://169.254.169.254/metadata/THIM/amd/certification"
 	quoteURL       = "http://169.254.169.254/acc/tdquote"
-	maxAnswer      = 256 << 10
-	serviceTime    = 15 * time.Second
+	maxResponse    = 256 << 10
+	serviceTimeout = 15 * time.Second
 )
 
-// direct is a connection without proxies, that is not kept.
-func direct() http.RoundTripper {
-	return &http.Transport{DialContext: (&net.Dialer{Timeout: 5 * time.Second}).DialContext, DisableKeepAlives: true, ResponseHeaderTimeout: serviceTime}
+// newDirectTransport returns a transport that uses no proxy, and does not keep connections open.
+func newDirectTransport() http.RoundTripper {
+	return &http.Transport{
+		DialContext:           (&net.Dialer{Timeout: 5 * time.Second}).DialContext,
+		DisableKeepAlives:     true,
+		ResponseHeaderTimeout: serviceTimeout,
+	}
 }
 
-// hardware is what vouches for the TPM's key: the paravisor's report, and what its maker says about the hardware's word in it.
-type hardware struct {
-	report       *parsed
+// hardwareEvidence attests the TPM's key. It consists of the paravisor's report, and the certificates or the TD quote that
+// link the hardware's part of that report to the vendor.
+type hardwareEvidence struct {
+	report       *hclReport
 	leaf, issuer []byte // on SEV-SNP
 	tdQuote      []byte // on TDX
-	until        time.Time
+	expires      time.Time
 }
 
-// hardwareLife is for how long that is not asked for again: certificates change with the machine's firmware.
-const hardwareLife = time.Hour
+// hardwareEvidenceTTL is how long hardwareEvidence is cached. It must expire, because the certificates change with the
+// machine's firmware.
+const hardwareEvidenceTTL = time.Hour
 
-// silence is for how long a service is not asked again that has failed, where there is an earlier answer.
-const silence = time.Minute
+// retryAfterFailure is how long earlier evidence is used after a service has failed, before the service is called again.
+const retryAfterFailure = time.Minute
 
-// errUnfit says that an answer of the host's service does not vouch for the paravisor's report.
-var errUnfit = errors.New("the response is for another report")
+// errOtherReport says that a response of the host's service does not match the paravisor's report.
+var errOtherReport = errors.New("the response is for another report")
 
-// vouched returns what vouches for the TPM's key in a quote over reportData.
-func (t *TEE) vouched(ctx context.Context, reportData [64]byte) (*hardware, error) {
-	earlier := t.hardware
-	var r *parsed
+// currentHardwareEvidence returns the hardware evidence for a quote over reportData, from the cache if possible. The caller
+// holds t.serviceQueue.
+func (t *TEE) currentHardwareEvidence(ctx context.Context, reportData [64]byte) (*hardwareEvidence, error) {
+	earlier := t.cached
+	var r *hclReport
 	var err error
 	if t.config.BoundReport {
-		if r, err = t.boundReport(ctx, attest.AzureUserData(reportData)); err != nil {
+		r, err = t.boundReport(ctx, attest.AzureUserData(reportData))
+		if err != nil {
 			return nil, err
 		}
 		earlier = earlier.withReport(r)
 	}
 	now := t.config.Clock()
-	if earlier != nil && now.Before(earlier.until) {
+	if earlier != nil && now.Before(earlier.expires) {
 		return earlier, nil
 	}
 	if r == nil {
-		if r, err = t.report(); err != nil {
+		r, err = t.readConsistentReport()
+		if err != nil {
 			return nil, err
 		}
 	}
-	ctx = context.WithoutCancel(ctx) // the answer serves the next caller too
-	h := &hardware{report: r, until: now.Add(hardwareLife)}
+
+	ctx = context.WithoutCancel(ctx) // the next caller can use the response too
+	h := &hardwareEvidence{report: r, expires: now.Add(hardwareEvidenceTTL)}
 	if r.SNP != nil {
-		h.leaf, h.issuer, err = t.certificates(ctx, r.SNP)
+		h.leaf, h.issuer, err = t.fetchCertificates(ctx, r.SNP)
 	} else {
-		h.tdQuote, err = t.tdQuote(ctx, r)
+		h.tdQuote, err = t.fetchTDQuote(ctx, r)
 	}
-	switch {
-	case err == nil:
-	case earlier != nil: // it serves until the service answers well again
+	if err != nil {
+		if earlier == nil {
+			return nil, serviceFault(err)
+		}
+		// Keep using the earlier evidence until the service works again.
 		h = new(*earlier)
-		h.until = now.Add(silence)
-	case errors.Is(err, errUnfit):
-		return nil, &tsm.Fault{Need: NeedService, Err: err, Remedy: "Azure's instance metadata service returned an invalid response: try again later, or stop and start the VM to get another host"}
-	default:
-		return nil, &tsm.Fault{Need: NeedService, Err: err, Remedy: "Azure's instance metadata service does not respond: check that no firewall rule or route of this VM blocks 169.254.169.254"}
+		h.expires = now.Add(retryAfterFailure)
 	}
-	t.hardware = h
+	t.cached = h
 	return h, nil
 }
 
-// withReport returns h for a newer report, or nil if h does not vouch for that. A chip's certificate serves many reports, a TD quote one.
-func (h *hardware) withReport(r *parsed) *hardware {
+// serviceFault adds a remedy to a failure of the host's service.
+func serviceFault(err error) error {
+	remedy := "Azure's instance metadata service does not respond: check that no firewall rule or route of this VM blocks 169.254.169.254"
+	if errors.Is(err, errOtherReport) {
+		remedy = "Azure's instance metadata service returned an invalid response: try again later, or stop and start the VM to get another host"
+	}
+	return &tsm.Fault{Need: NeedService, Err: err, Remedy: remedy}
+}
+
+// withReport returns a copy of h with the newer report r, or nil if h cannot attest r. A chip's certificate is valid for many
+// reports, whereas a TD quote covers only one. The receiver may be nil.
+func (h *hardwareEvidence) withReport(r *hclReport) *hardwareEvidence {
 	if h == nil || r.SNP == nil || !r.SNP.SignedBy(h.leaf) {
 		return nil
 	}
-	return &hardware{report: r, leaf: h.leaf, issuer: h.issuer, until: h.until}
+	return &hardwareEvidence{report: r, leaf: h.leaf, issuer: h.issuer, expires: h.expires}
 }
 
-// certificates returns the certificate of the key that signed the report, and that of its issuer.
-func (t *TEE) certificates(ctx context.Context, r *snp.Report) (leaf, issuer []byte, err error) {
+// fetchCertificates returns the certificate of the key that signed the report, and that of its issuer.
+func (t *TEE) fetchCertificates(ctx context.Context, r *snp.Report) (leaf, issuer []byte, err error) {
 	var answer struct {
 		Leaf  string `json:"vcekCert"`
 		Chain string `json:"certificateChain"`
 	}
-	if err := t.ask(ctx, http.MethodGet, certificateURL, nil, &answer); err != nil {
+	if err := t.callService(ctx, http.MethodGet, certificateURL, nil, &answer); err != nil {
 		return nil, nil, err
 	}
 	first, _ := pem.Decode([]byte(answer.Leaf))
@@ -113,21 +131,27 @@ func (t *TEE) certificates(ctx context.Context, r *snp.Report) (leaf, issuer []b
 	if first == nil || second == nil {
 		return nil, nil, errors.New("the response has no certificates")
 	}
-	if !r.SignedBy(first.Bytes) || !issuedBy(first.Bytes, second.Bytes) { // hosts can keep the certificate of their earlier firmware
-		return nil, nil, fmt.Errorf("%w: its certificates do not match the signing key", errUnfit)
+	if !r.SignedBy(first.Bytes) || !issuedBy(first.Bytes, second.Bytes) { // a host may still serve the certificate for its earlier firmware
+		return nil, nil, fmt.Errorf("%w: its certificates do not match the signing key", errOtherReport)
 	}
 	return first.Bytes, second.Bytes, nil
 }
 
-// issuedBy reports whether the key of the second certificate signed the first.
+// issuedBy reports whether the key of the certificate issuer signed the certificate leaf.
 func issuedBy(leaf, issuer []byte) bool {
-	l, leafErr := x509.ParseCertificate(leaf)
-	i, issuerErr := x509.ParseCertificate(issuer)
-	return leafErr == nil && issuerErr == nil && i.CheckSignature(l.SignatureAlgorithm, l.RawTBSCertificate, l.Signature) == nil
+	leafCert, err := x509.ParseCertificate(leaf)
+	if err != nil {
+		return false
+	}
+	issuerCert, err := x509.ParseCertificate(issuer)
+	if err != nil {
+		return false
+	}
+	return issuerCert.CheckSignature(leafCert.SignatureAlgorithm, leafCert.RawTBSCertificate, leafCert.Signature) == nil
 }
 
-// tdQuote has the paravisor's TDREPORT made into a quote.
-func (t *TEE) tdQuote(ctx context.Context, r *parsed) ([]byte, error) {
+// fetchTDQuote asks the host to convert the paravisor's TDREPORT into a quote, and checks that the quote matches the report.
+func (t *TEE) fetchTDQuote(ctx context.Context, r *hclReport) ([]byte, error) {
 	request, err := json.Marshal(map[string]string{"report": base64.RawURLEncoding.EncodeToString(r.TDReport)})
 	if err != nil {
 		return nil, err
@@ -135,7 +159,7 @@ func (t *TEE) tdQuote(ctx context.Context, r *parsed) ([]byte, error) {
 	var answer struct {
 		Quote string `json:"quote"`
 	}
-	if err := t.ask(ctx, http.MethodPost, quoteURL, request, &answer); err != nil {
+	if err := t.callService(ctx, http.MethodPost, quoteURL, request, &answer); err != nil {
 		return nil, err
 	}
 	raw, err := base64.RawURLEncoding.DecodeString(string(bytes.TrimRight([]byte(answer.Quote), "=")))
@@ -150,14 +174,14 @@ func (t *TEE) tdQuote(ctx context.Context, r *parsed) ([]byte, error) {
 	case q.TDX() == nil || !tdxguest.SameTD(raw, r.TDReport):
 		return nil, ErrOtherTD
 	case r.Vouched(q.ReportData()) != nil:
-		return nil, fmt.Errorf("%w: its quote has different report data", errUnfit)
+		return nil, fmt.Errorf("%w: its quote has different report data", errOtherReport)
 	}
 	return raw, nil
 }
 
-// ask makes a request, and decodes the answer.
-func (t *TEE) ask(ctx context.Context, method, url string, body []byte, into any) error {
-	ctx, cancel := context.WithTimeout(ctx, serviceTime)
+// callService sends a request to a service of the host, and decodes the JSON response into the argument into.
+func (t *TEE) callService(ctx context.Context, method, url string, body []byte, into any) error {
+	ctx, cancel := context.WithTimeout(ctx, serviceTimeout)
 	defer cancel()
 	r, err := http.NewRequestWithContext(ctx, method, url, bytes.NewReader(body))
 	if err != nil {
@@ -165,19 +189,19 @@ func (t *TEE) ask(ctx context.Context, method, url string, body []byte, into any
 	}
 	r.Header.Set("Metadata", "true")
 	r.Header.Set("Content-Type", "application/json")
-	answer, err := t.config.Services.RoundTrip(r) // and no redirects
+	answer, err := t.config.Services.RoundTrip(r) // RoundTrip follows no redirects
 	if err != nil {
 		return err
 	}
 	defer answer.Body.Close()
-	raw, err := io.ReadAll(io.LimitReader(answer.Body, maxAnswer+1))
+	raw, err := io.ReadAll(io.LimitReader(answer.Body, maxResponse+1))
 	switch {
 	case err != nil:
 		return err
 	case answer.StatusCode != http.StatusOK:
 		return fmt.Errorf("%s answers %d: %.200q", url, answer.StatusCode, raw)
-	case len(raw) > maxAnswer:
-		return fmt.Errorf("%s returned more than %d bytes", url, maxAnswer)
+	case len(raw) > maxResponse:
+		return fmt.Errorf("%s returned more than %d bytes", url, maxResponse)
 	}
 	return json.Unmarshal(raw, into)
 }

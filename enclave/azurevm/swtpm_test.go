@@ -31,7 +31,7 @@ func TestSWTPM(t *testing.T) {
 		if err := tee.writeUserData(userData); err != nil {
 			t.Fatal(err)
 		}
-		tpm, err := tee.tpm()
+		tpm, err := tee.openTPM()
 		if err != nil {
 			t.Fatal(err)
 		}
