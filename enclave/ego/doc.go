@@ -1,16 +1,13 @@
 // Package ego is the enclave.TEE of Intel SGX through EGo's runtime.
 //
-// It does its work in programs built by ego-go with the build tag "ego" (which
-// needs cgo), signed by ego sign and started by ego run. Built without the tag,
-// Open fails with enclave.ErrUnsupported and says what to do, so that one source
-// serves both.
+// It works in programs that are built by ego-go with the build tag "ego" (which needs cgo), signed by ego sign and started
+// by ego run. Without the tag the package still compiles, so that the same source serves both builds. Open then fails with
+// enclave.ErrUnsupported, and says what to do.
 //
-// EGo answers outside an enclave, and in its simulation mode, with seal keys of
-// all zero bytes. Open and SealingKey refuse such a key with ErrSimulation:
-// whatever it protected, everybody could open.
+// Outside an enclave, and in its simulation mode, EGo returns seal keys that are all zeros. Open and SealingKey refuse such
+// a key with ErrSimulation, because anyone could decrypt what it protects.
 //
-// Quotes come from EGo as Open Enclave reports, a 16-byte header and an SGX
-// quote of version 3. The header is checked field by field and stripped, and the
-// quote must carry the report data that was asked for and this enclave's identity,
-// since the quoting enclave is reached through the host.
+// EGo returns a quote as an Open Enclave report, which is a 16-byte header followed by an SGX quote of version 3. This
+// package checks each field of the header, and removes it. The quoting enclave is reached through the host, so the package
+// also checks that the quote carries the requested report data and this enclave's identity.
 package ego

@@ -14,47 +14,47 @@ import (
 )
 
 var (
-	// ErrSimulation is returned when the runtime hands out an all-zero seal key:
-	// EGo's simulation mode, or no enclave at all.
+	// ErrSimulation is returned if the runtime returns an all-zero seal key. That happens in EGo's simulation mode, and outside
+	// an enclave.
 	ErrSimulation = errors.New("ego: seal key is all zero: EGo runs in simulation mode or not at all; " +
 		"start the program with `ego run` on SGX hardware and without OE_SIMULATION=1")
 
-	// ErrReport is returned when what the runtime calls a report is not an Open
-	// Enclave header and an SGX quote over the data that was asked for.
+	// ErrReport is returned if a report from the runtime is not an Open Enclave header followed by an SGX quote over the
+	// requested data.
 	ErrReport = errors.New("ego: malformed report from the runtime")
 
-	// ErrOtherEnclave is returned when the quote is of another enclave. The host sees the report data, and can have an enclave of its own make a
-	// genuine quote over them. With that one, this enclave would ask for the keys of the host's code, and encrypt with them.
+	// ErrOtherEnclave is returned if the quote belongs to another enclave. The host sees the report data, and can have an
+	// enclave of its own produce a genuine quote over it. With such a quote, this enclave would request the keys of code that
+	// the host chose, and encrypt with them.
 	ErrOtherEnclave = errors.New("ego: the quote belongs to another enclave: the host has substituted it")
 
-	// ErrSealKey is returned when the runtime's seal key has not 16 bytes.
+	// ErrSealKey is returned if the runtime's seal key is not 16 bytes long.
 	ErrSealKey = errors.New("ego: seal key from the runtime has a wrong size")
 )
 
-// runtime is what this package needs of EGo.
+// runtime is the part of EGo's API that this package needs.
 type runtime interface {
 	// RemoteReport returns an Open Enclave report over 64 bytes of report data.
 	RemoteReport(reportData []byte) ([]byte, error)
-	// LocalReport returns an Open Enclave header and the report that the processor makes of this enclave, without the host.
+	// LocalReport returns an Open Enclave header and the processor's report about this enclave. The host is not involved.
 	LocalReport() ([]byte, error)
 	// UniqueSealKey returns the 16-byte key bound to MRENCLAVE, the debug attribute and the processor with its CPUSVN.
 	UniqueSealKey() ([]byte, error)
 }
 
-// identity is what an enclave is known by.
+// identity holds the fields of a report that identify an enclave.
 type identity struct {
 	attributes       [16]byte // whether it is a debug enclave, and which features of the processor it uses
 	code, signer     [32]byte // MRENCLAVE and MRSIGNER
 	product, version uint16
 }
 
-// TEE is this process's SGX enclave. Only Open makes one that works. It is safe
-// for concurrent use.
+// TEE is this process's SGX enclave. Create it with Open. It is safe for concurrent use.
 type TEE struct{ rt runtime }
 
 var _ enclave.TEE = (*TEE)(nil)
 
-// open returns the TEE of a runtime that proves not to be simulated.
+// open returns the TEE for a runtime, after checking by its seal key that the runtime is not simulated.
 func open(rt runtime) (*TEE, error) {
 	key, err := sealKey(rt)
 	if err != nil {
@@ -67,20 +67,20 @@ func open(rt runtime) (*TEE, error) {
 // Kind returns enclave.SGX.
 func (*TEE) Kind() enclave.Kind { return enclave.SGX }
 
-// Quote returns an SGX quote of version 3 over reportData. EGo cannot be
-// interrupted: ctx is looked at before the call only.
+// Quote returns an SGX quote of version 3 over reportData. EGo cannot be interrupted, so ctx is checked only before the call.
 func (t *TEE) Quote(ctx context.Context, reportData [enclave.ReportDataSize]byte) ([]byte, error) {
-	if err := t.ready(ctx); err != nil {
+	if err := t.checkReady(ctx); err != nil {
 		return nil, err
 	}
 	report, err := threads.Hold(func() ([]byte, error) { return t.rt.RemoteReport(bytes.Clone(reportData[:])) })
 	if err != nil {
 		return nil, fmt.Errorf("ego: remote report (is the AESM service up and the PCCS reachable?): %w", err)
 	}
-	quote, err := strip(report, reportData)
+	quote, err := extractQuote(report, reportData)
 	if err != nil {
 		return nil, err
 	}
+
 	self, err := t.rt.LocalReport()
 	if err != nil {
 		return nil, fmt.Errorf("ego: local report: %w", err)
@@ -94,15 +94,14 @@ func (t *TEE) Quote(ctx context.Context, reportData [enclave.ReportDataSize]byte
 	return quote, nil
 }
 
-// SealingKey returns the key that label and the enclave's unique seal key
-// determine. The seal key belongs to MRENCLAVE, the debug attribute and this
-// processor at its present security version: after a microcode update it is
-// another one, and what it sealed is lost unless a key of the KDS guards it.
+// SealingKey derives a key from label and the enclave's unique seal key. The seal key is bound to MRENCLAVE, the debug
+// attribute, and this processor at its current security version. It therefore changes with a microcode update. Data sealed
+// with it is then lost, unless a key from the KDS also protects that data.
 func (t *TEE) SealingKey(ctx context.Context, label string) (secret.Key, error) {
 	if err := enclave.CheckLabel(label); err != nil {
 		return secret.Key{}, err
 	}
-	if err := t.ready(ctx); err != nil {
+	if err := t.checkReady(ctx); err != nil {
 		return secret.Key{}, err
 	}
 	key, err := sealKey(t.rt)
@@ -113,15 +112,15 @@ func (t *TEE) SealingKey(ctx context.Context, label string) (secret.Key, error) 
 	return key.Derive("claviger/ego/seal/v1/"+label, enclave.SealingKeySize)
 }
 
-// ready refuses a TEE that Open did not make, and a context that is done.
-func (t *TEE) ready(ctx context.Context) error {
+// checkReady returns an error if t was not created by Open, or if ctx is done.
+func (t *TEE) checkReady(ctx context.Context) error {
 	if t == nil || t.rt == nil {
 		return fmt.Errorf("ego: %w: use Open", enclave.ErrUnsupported)
 	}
 	return ctx.Err()
 }
 
-// sealKey returns the unique seal key, never the all-zero one.
+// sealKey returns the unique seal key. It fails with ErrSimulation if the key is all zeros.
 func sealKey(rt runtime) (secret.Key, error) {
 	raw, err := rt.UniqueSealKey()
 	if err != nil {
@@ -144,22 +143,26 @@ const (
 	quoteVersion    = 3
 	quoteHeaderSize = 48
 	localReportSize = 432      // the body, a key id and a MAC
-	reportDataAt    = 48 + 320 // quote header, then the report data's place in the report body
-	signatureSize   = 48 + 384 // where the length of the signature data stands
-	smallestReport  = oereport.HeaderSize + signatureSize + 4
+	reportDataAt    = 48 + 320 // the quote header, plus the offset of the report data in the report body
+	signatureSizeAt = 48 + 384 // the offset of the 4-byte length of the signature data
+	smallestReport  = oereport.HeaderSize + signatureSizeAt + 4
 )
 
-// identityOf reads a report body (Intel SDM, volume 3D, REPORT), with which local reports and what follows a quote's header begin.
+// identityOf reads the identity from a report body (Intel SDM, volume 3D, REPORT). A local report begins with such a body,
+// and in a quote it follows the header.
 func identityOf(body []byte) identity {
 	return identity{
-		attributes: [16]byte(body[48:]), code: [32]byte(body[64:]), signer: [32]byte(body[128:]),
-		product: binary.LittleEndian.Uint16(body[256:]), version: binary.LittleEndian.Uint16(body[258:]),
+		attributes: [16]byte(body[48:]),
+		code:       [32]byte(body[64:]),
+		signer:     [32]byte(body[128:]),
+		product:    binary.LittleEndian.Uint16(body[256:]),
+		version:    binary.LittleEndian.Uint16(body[258:]),
 	}
 }
 
-// strip checks the Open Enclave header of report and returns the quote behind it,
-// which must be of version 3 and bind reportData.
-func strip(report []byte, reportData [enclave.ReportDataSize]byte) ([]byte, error) {
+// extractQuote checks the Open Enclave header of report, and returns the quote that follows it. The quote must be of
+// version 3 and bind reportData.
+func extractQuote(report []byte, reportData [enclave.ReportDataSize]byte) ([]byte, error) {
 	if len(report) < smallestReport || len(report) > maxReport {
 		return nil, fmt.Errorf("%w: %d bytes, want %d to %d", ErrReport, len(report), smallestReport, maxReport)
 	}
@@ -170,8 +173,8 @@ func strip(report []byte, reportData [enclave.ReportDataSize]byte) ([]byte, erro
 	if v := binary.LittleEndian.Uint16(quote); v != quoteVersion {
 		return nil, fmt.Errorf("%w: quote of version %d, want %d", ErrReport, v, quoteVersion)
 	}
-	rest := len(quote) - signatureSize - 4
-	if size := binary.LittleEndian.Uint32(quote[signatureSize:]); uint64(size) != uint64(rest) {
+	rest := len(quote) - signatureSizeAt - 4
+	if size := binary.LittleEndian.Uint32(quote[signatureSizeAt:]); uint64(size) != uint64(rest) {
 		return nil, fmt.Errorf("%w: quote says %d bytes of signature data, %d follow", ErrReport, size, rest)
 	}
 	if !bytes.Equal(quote[reportDataAt:][:len(reportData)], reportData[:]) {

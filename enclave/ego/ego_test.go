@@ -43,10 +43,10 @@ func (f *fake) LocalReport() ([]byte, error) {
 // RemoteReport builds what Open Enclave returns: its header, then a quote with 7 bytes of signature data.
 func (f *fake) RemoteReport(reportData []byte) ([]byte, error) {
 	f.touched = reportData
-	quote := make([]byte, signatureSize+4+7)
+	quote := make([]byte, signatureSizeAt+4+7)
 	binary.LittleEndian.PutUint16(quote, quoteVersion)
 	copy(quote[reportDataAt:], reportData)
-	binary.LittleEndian.PutUint32(quote[signatureSize:], 7)
+	binary.LittleEndian.PutUint32(quote[signatureSizeAt:], 7)
 	report := oereport.Append(nil, quote)
 	if f.mangle != nil {
 		report = f.mangle(report)
@@ -71,7 +71,7 @@ func TestQuoteStripsHeader(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if len(quote) != signatureSize+4+7 || binary.LittleEndian.Uint16(quote) != 3 || !bytes.Equal(f.touched, data[:]) {
+	if len(quote) != signatureSizeAt+4+7 || binary.LittleEndian.Uint16(quote) != 3 || !bytes.Equal(f.touched, data[:]) {
 		t.Errorf("quote of %d bytes, version %d", len(quote), binary.LittleEndian.Uint16(quote))
 	}
 	if tee.Kind() != enclave.SGX {
@@ -83,8 +83,8 @@ func TestQuoteStripsHeader(t *testing.T) {
 func sized(n int) func([]byte) []byte {
 	return func(b []byte) []byte {
 		quote := append(bytes.Clone(b[oereport.HeaderSize:]), make([]byte, max(0, n-len(b)))...)[:n-oereport.HeaderSize]
-		if rest := len(quote) - signatureSize - 4; rest >= 0 {
-			binary.LittleEndian.PutUint32(quote[signatureSize:], uint32(rest))
+		if rest := len(quote) - signatureSizeAt - 4; rest >= 0 {
+			binary.LittleEndian.PutUint32(quote[signatureSizeAt:], uint32(rest))
 		}
 		return oereport.Append(nil, quote)
 	}
@@ -113,7 +113,7 @@ func TestQuoteRefusesMalformedReports(t *testing.T) {
 		"size too large":  func(b []byte) []byte { b[15] = 0xff; return b },
 		"no header":       func(b []byte) []byte { return b[oereport.HeaderSize:] },
 		"quote version 4": func(b []byte) []byte { b[oereport.HeaderSize] = 4; return b },
-		"signature size":  func(b []byte) []byte { b[oereport.HeaderSize+signatureSize]--; return b },
+		"signature size":  func(b []byte) []byte { b[oereport.HeaderSize+signatureSizeAt]--; return b },
 		"report data":     func(b []byte) []byte { b[oereport.HeaderSize+reportDataAt+63] ^= 1; return b },
 		"oversized":       func(b []byte) []byte { return append(b, make([]byte, maxReport)...) },
 		"quote padded": func(b []byte) []byte {
@@ -269,7 +269,7 @@ func FuzzStrip(f *testing.F) {
 	f.Add(good[oereport.HeaderSize:])
 	f.Add([]byte(nil))
 	f.Fuzz(func(t *testing.T, report []byte) {
-		quote, err := strip(report, [64]byte{})
+		quote, err := extractQuote(report, [64]byte{})
 		if err != nil {
 			if quote != nil {
 				t.Fatal("bytes beside an error")

@@ -10,14 +10,13 @@ import (
 	"github.com/claviger/claviger/internal/threads"
 )
 
-// Built says whether this program has the tag "ego". Then it runs in an enclave or
-// not at all.
+// Built reports whether this program was built with the tag "ego". Such a program can run only in an enclave.
 const Built = true
 
-// Open returns the TEE of this process. It fails with ErrSimulation outside an
-// enclave and in EGo's simulation mode. On machines with many processors it lowers
-// GOMAXPROCS to threads.Running: an enclave has 30 threads, of which EGo lets
-// 28 run Go code, and when all 30 are busy, further work waits for one of them.
+// Open returns the TEE of this process. It fails with ErrSimulation outside an enclave and in EGo's simulation mode.
+//
+// On machines with many processors, it lowers GOMAXPROCS to threads.Running. An enclave has 30 threads, of which EGo lets 28
+// run Go code. When all 30 are busy, further work has to wait for one of them.
 func Open() (*TEE, error) {
 	goruntime.GOMAXPROCS(min(goruntime.GOMAXPROCS(0), threads.Running))
 	return open(edgeless{})
@@ -32,8 +31,8 @@ func (edgeless) RemoteReport(reportData []byte) ([]byte, error) {
 
 func (edgeless) LocalReport() ([]byte, error) { return enclave.GetLocalReport(nil, nil) }
 
-// UniqueSealKey asks for the key without a random key id, which SealingKey would
-// have nowhere to keep: one enclave on one processor then gets one key.
+// UniqueSealKey requests the key without a random key id, because SealingKey has nowhere to store one. So an enclave always
+// gets the same key on the same processor.
 func (edgeless) UniqueSealKey() ([]byte, error) {
 	key, _, err := enclave.GetUniqueSealKey()
 	return key, err

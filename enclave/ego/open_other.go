@@ -8,8 +8,7 @@ import (
 	"github.com/claviger/claviger/enclave"
 )
 
-// Built says whether this program has the tag "ego". Then it runs in an enclave or
-// not at all.
+// Built reports whether this program was built with the tag "ego". Such a program can run only in an enclave.
 const Built = false
 
 // Open fails with enclave.ErrUnsupported: this program was built without the tag
