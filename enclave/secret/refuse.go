@@ -9,8 +9,7 @@ import (
 // redacted is all that any formatting of a Key prints.
 const redacted = "secret.Key(redacted)"
 
-// ErrMarshal is returned by every marshaller of Key. Seal a key to somebody, or
-// do not send it.
+// ErrMarshal is returned by every marshaller of Key. A key that must be sent has to be encrypted for its recipient.
 var ErrMarshal = errors.New("secret: a key cannot be marshalled, logged or stored")
 
 // Format implements fmt.Formatter: every verb and flag prints the same text.
@@ -22,8 +21,7 @@ func (Key) String() string { return redacted }
 // GoString implements fmt.GoStringer and prints no part of the key.
 func (Key) GoString() string { return redacted }
 
-// MarshalText refuses with ErrMarshal. Encoders of XML, TOML and flags, and
-// slog's text handler, ask it.
+// MarshalText refuses with ErrMarshal. Encoders of XML, TOML and flags call it, and so does slog's text handler.
 func (Key) MarshalText() ([]byte, error) { return nil, ErrMarshal }
 
 // AppendText refuses with ErrMarshal.
@@ -35,7 +33,7 @@ func (Key) MarshalBinary() ([]byte, error) { return nil, ErrMarshal }
 // AppendBinary refuses with ErrMarshal.
 func (Key) AppendBinary([]byte) ([]byte, error) { return nil, ErrMarshal }
 
-// MarshalJSON refuses with ErrMarshal. slog's JSON handler asks it too.
+// MarshalJSON refuses with ErrMarshal. slog's JSON handler calls it too.
 func (Key) MarshalJSON() ([]byte, error) { return nil, ErrMarshal }
 
 // MarshalYAML refuses with ErrMarshal.

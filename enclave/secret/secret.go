@@ -17,8 +17,8 @@ const (
 	// MaxSize is the largest key in bytes; the smallest has one byte.
 	MaxSize = 64
 
-	// MinDeriveSize is the size in bytes that a key needs to derive others:
-	// below 128 bits a derived key would only look strong.
+	// MinDeriveSize is the minimum size in bytes of a key that derives others. With fewer than 128 bits, a derived key would be
+	// weaker than its length suggests.
 	MinDeriveSize = 16
 
 	// MaxLabel is the longest derivation label in bytes.
@@ -48,23 +48,24 @@ type Key struct {
 	p *buf
 }
 
-// buf is what all copies of one Key share. The bytes live in a closure: fmt
-// follows a pointer in an unexported field when it reports a bad verb, where no
-// method of Key is asked, and other printers follow any pointer; none enters a
-// function. reflect.DeepEqual cannot compare it either.
+// buf is the state that all copies of one Key share.
+//
+// The bytes are held in a closure, because no printer looks inside a function. A pointer would not be enough. When fmt
+// reports a bad verb, it follows pointers in unexported fields without calling any method of Key, and other printers follow
+// every pointer. The closure also keeps reflect.DeepEqual from comparing the bytes.
 type buf struct {
 	mu   sync.RWMutex
-	view func() []byte // the bytes themselves, never a copy; nil once destroyed
-	// mac is an HMAC under the key that nobody uses at the moment, or nil. A key that derives many others is taken in once.
+	view func() []byte // returns the bytes themselves, never a copy; nil once destroyed
+	// mac caches an HMAC that is keyed with the bytes, so that a key that derives many others is absorbed only once. It is nil
+	// before the first derivation, and while a derivation is using the HMAC.
 	mac atomic.Pointer[func() hash.Hash]
 }
 
-// own returns a Key that takes b over.
-func own(b []byte) Key { return Key{p: &buf{view: func() []byte { return b }}} }
+// takeOwnership returns a Key that holds b itself, without copying it.
+func takeOwnership(b []byte) Key { return Key{p: &buf{view: func() []byte { return b }}} }
 
-// read calls f with the key's own bytes, none for a zero or destroyed key. f
-// must not keep or change them.
-func (k Key) read(f func(b []byte)) {
+// withBytes calls f with the key's own bytes, or with nil for a zero or destroyed key. f must not keep or change them.
+func (k Key) withBytes(f func(b []byte)) {
 	if k.p == nil {
 		f(nil)
 		return
@@ -78,17 +79,17 @@ func (k Key) read(f func(b []byte)) {
 	f(k.p.view())
 }
 
-// New returns a Key holding a copy of b, 1 to MaxSize bytes, else ErrSize. The
-// caller still owns b and should clear it.
+// New returns a Key that holds a copy of b. It fails with ErrSize unless b has 1 to MaxSize bytes. The caller still owns b,
+// and should clear it.
 func New(b []byte) (Key, error) {
 	if len(b) < 1 || len(b) > MaxSize {
 		return Key{}, fmt.Errorf("%w: %d bytes, want 1 to %d", ErrSize, len(b), MaxSize)
 	}
-	return own(append(make([]byte, 0, len(b)), b...)), nil
+	return takeOwnership(append(make([]byte, 0, len(b)), b...)), nil
 }
 
-// Random returns a fresh key of n bytes, 1 to MaxSize, else ErrSize, from the
-// operating system's (in an enclave: the processor's) generator.
+// Random returns a new key of n bytes from the operating system's generator, or in an enclave from the processor's. It fails
+// with ErrSize unless n is 1 to MaxSize.
 func Random(n int) (Key, error) {
 	if n < 1 || n > MaxSize {
 		return Key{}, fmt.Errorf("%w: %d bytes, want 1 to %d", ErrSize, n, MaxSize)
@@ -97,7 +98,7 @@ func Random(n int) (Key, error) {
 	if _, err := rand.Read(b); err != nil {
 		return Key{}, fmt.Errorf("secret: random generator: %w", err)
 	}
-	return own(b), nil
+	return takeOwnership(b), nil
 }
 
 // IsZero reports whether k holds no key: the zero Key, or one destroyed.
@@ -105,14 +106,14 @@ func (k Key) IsZero() bool { return k.Len() == 0 }
 
 // Len returns the size of the key in bytes, 0 for a zero or destroyed key.
 func (k Key) Len() (n int) {
-	k.read(func(b []byte) { n = len(b) })
+	k.withBytes(func(b []byte) { n = len(b) })
 	return n
 }
 
-// Reveal returns a copy of the secret bytes, nil for a zero or destroyed key.
-// It is the only way out: hand the copy to a cipher and clear it.
+// Reveal returns a copy of the secret bytes, or nil for a zero or destroyed key. It is the only way to obtain them. Pass the
+// copy to a cipher, and then clear it.
 func (k Key) Reveal() (out []byte) {
-	k.read(func(b []byte) {
+	k.withBytes(func(b []byte) {
 		if len(b) != 0 {
 			out = append(make([]byte, 0, len(b)), b...)
 		}
@@ -120,12 +121,12 @@ func (k Key) Reveal() (out []byte) {
 	return out
 }
 
-// Equal reports in constant time for keys of one size whether k and other hold
-// the same bytes. A zero or destroyed key equals nothing, itself included, so
-// that a missing key never matches a missing key.
+// Equal reports whether k and other hold the same bytes. For keys of the same size it takes constant time. A zero or
+// destroyed key equals nothing, not even itself, so that two missing keys never match.
 func (k Key) Equal(other Key) bool {
-	a, b := k.Reveal(), other.Reveal()
+	a := k.Reveal()
 	defer clear(a)
+	b := other.Reveal()
 	defer clear(b)
 	return len(a) != 0 && subtle.ConstantTimeCompare(a, b) == 1
 }
@@ -151,29 +152,30 @@ func (k Key) Derive(label string, n int) (Key, error) {
 	return k.Expand(info, n)
 }
 
-// Expand returns HKDF-Expand(SHA-512, PRK = k, info, n) of RFC 5869, n being 1..MaxSize. It is for formats that say so: Derive frames its
-// label and the length. It fails with ErrZero or ErrSize.
+// Expand returns HKDF-Expand(SHA-512, PRK = k, info, n) of RFC 5869, for n from 1 to MaxSize. Use it only for formats that
+// prescribe their own info. Otherwise use Derive, which frames the label and the length. It fails with ErrZero or ErrSize.
 func (k Key) Expand(info []byte, n int) (out Key, err error) {
 	if n < 1 || n > MaxSize {
 		return Key{}, fmt.Errorf("%w: %d bytes asked for, want 1 to %d", ErrSize, n, MaxSize)
 	}
-	k.read(func(prk []byte) {
+	k.withBytes(func(prk []byte) {
 		switch {
 		case len(prk) == 0:
 			err = ErrZero
 		case len(prk) < MinDeriveSize:
 			err = fmt.Errorf("%w: deriving needs a key of at least %d bytes", ErrSize, MinDeriveSize)
 		default:
-			block := k.p.block(prk, info)
+			block := k.p.expandBlock(prk, info)
 			clear(block[n:])
-			out = own(block[:n:n])
+			out = takeOwnership(block[:n:n])
 		}
 	})
 	return out, err
 }
 
-// block returns the first block of HKDF-Expand, which is MaxSize bytes long.
-func (b *buf) block(prk, info []byte) []byte {
+// expandBlock returns the first block of HKDF-Expand, which is MaxSize bytes long. It borrows the cached HMAC, or creates
+// one, and leaves it in the cache afterwards.
+func (b *buf) expandBlock(prk, info []byte) []byte {
 	mac := b.mac.Swap(nil)
 	if mac == nil {
 		made := hmac.New(sha512.New, prk)
