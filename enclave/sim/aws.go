@@ -10,35 +10,54 @@ import (
 	"github.com/claviger/claviger/enclave"
 )
 
-// NitroPCR returns register n of the image on AWS, 0 to 23. Another n panics.
+// NitroPCR returns the value of PCR n for the image on AWS. It panics unless n is 0 to 23.
 //
-// An instance (enclave.NitroTPM) has AWS's firmware in 0, 1 and 7, the whole image in 4, its initial file system in 9, and its
-// parts in 11. An enclave (enclave.Nitro) has the image in 0, the kernel in 1, the application in 2, and its parent's role in 3.
-// Signer stands for that role. An enclave's documents have the parent's instance id in 4, and in debug mode zeros in 0, 1 and 2.
+// For an instance (enclave.NitroTPM), PCRs 0, 1 and 7 measure AWS's firmware, 4 the whole image, 9 its initial file system,
+// and 11 its parts. For an enclave (enclave.Nitro), PCR 0 measures the image, 1 the kernel, 2 the application, and 3 the role
+// of the parent instance, for which Signer stands. An enclave's documents also have the parent's instance id in PCR 4, and in
+// debug mode they have zeros in PCRs 0, 1 and 2.
 func (i Image) NitroPCR(n int) [48]byte {
 	sum := func(parts ...string) [48]byte {
-		return sha512.Sum384(measured(fmt.Sprint(i.Kind, " PCR", n), parts...))
+		return sha512.Sum384(measurementInput(fmt.Sprint(i.Kind, " PCR", n), parts...))
 	}
 	code := sum(i.Name, i.Version)
 	if i.Kind == enclave.Nitro {
 		return [24][48]byte{0: code, 1: sum("kernel"), 2: code, 3: sum(i.Signer)}[n]
 	}
+
 	separator := sha512.Sum384(make([]byte, 4))
-	empty, firmware, unused := extendZero(separator[:]), sum(i.firmware()), [48]byte(bytes.Repeat([]byte{0xff}, 48))
-	return [24][48]byte{
-		0: firmware, 1: firmware, 2: empty, 3: empty, 4: code, 5: sum("partitions"), 6: empty, 7: firmware, 9: code, 11: code,
-		17: unused, 18: unused, 19: unused, 20: unused, 21: unused, 22: unused,
-	}[n]
+	empty := extendZero(separator[:]) // a PCR into which the firmware has measured only the separator
+	firmware := sum(i.firmwareName())
+	pcrs := [24][48]byte{
+		0:  firmware,
+		1:  firmware,
+		2:  empty,
+		3:  empty,
+		4:  code,
+		5:  sum("partitions"),
+		6:  empty,
+		7:  firmware,
+		9:  code,
+		11: code,
+	}
+	for unused := 17; unused <= 22; unused++ { // the PCRs of a dynamic launch start as all ones
+		pcrs[unused] = [48]byte(bytes.Repeat([]byte{0xff}, 48))
+	}
+	return pcrs[n]
 }
 
-// extendZero returns a new register after one extension.
+// extendZero returns the value of a zero register after it has been extended with data.
 func extendZero(data []byte) [48]byte { return sha512.Sum384(append(make([]byte, 48), data...)) }
 
-// awsTokens are the tokens of the constraint for an image on AWS.
+// awsTokens returns the tokens of the constraint for an image on AWS.
 func (i Image) awsTokens() []string {
-	name, first, registers := "NITRO", 0, attest.NitroPCRs()
+	name := "NITRO"
+	first := 0 // the PCR of the leading token
+	registers := attest.NitroPCRs()
 	if i.Kind == enclave.NitroTPM {
-		name, first, registers = "NITROTPM", 4, attest.NitroTPMPCRs()
+		name = "NITROTPM"
+		first = 4
+		registers = attest.NitroTPMPCRs()
 	}
 	tokens := []string{fmt.Sprintf("%s:%x", name, i.NitroPCR(first))}
 	for _, n := range registers {
@@ -49,18 +68,23 @@ func (i Image) awsTokens() []string {
 	return tokens
 }
 
-// SetNitroFault lets fault change each document of AWS that the machine gets from now on, before AWS signs it. A fault can
-// shorten the leaf's life, or move AWS's clock. Nil ends it.
+// SetNitroFault sets a function that changes each of the machine's AWS attestation documents before it is signed. For
+// example, it can shorten the leaf certificate's life, or shift AWS's clock. Nil removes the fault.
 func (m *Machine) SetNitroFault(fault func(*simpki.NitroDocument)) { m.nitroFault.Store(&fault) }
 
-// quoteNitro returns a document at the world's time.
+// quoteNitro returns an AWS attestation document with the world's current time.
 func (e *Enclave) quoteNitro(reportData [enclave.ReportDataSize]byte) ([]byte, error) {
 	m := e.machine
-	d := simpki.NitroDocument{TPM: e.image.Kind == enclave.NitroTPM, At: m.world.Now(), PCRs: map[int][]byte{}, UserData: reportData[:]}
+	d := simpki.NitroDocument{
+		TPM:      e.image.Kind == enclave.NitroTPM,
+		At:       m.world.Now(),
+		PCRs:     map[int][]byte{},
+		UserData: reportData[:],
+	}
 	for n := range 24 {
 		value := e.image.NitroPCR(n)
 		switch {
-		case d.TPM:
+		case d.TPM: // an instance reports all PCRs unchanged
 		case n >= 16: // an enclave shows only its locked registers
 			continue
 		case n == 4:

@@ -15,28 +15,27 @@ import (
 
 const (
 	fileVersion = 1
-	maxFile     = 4 << 10 // bytes of a world file; real ones have some 150
+	maxFile     = 4 << 10 // the maximum size of a world file in bytes; real ones have about 150
 )
 
-// ErrFile is returned for a file that is not a world.
+// ErrFile is returned for a file that is not a valid world file.
 var ErrFile = errors.New("sim: not a world file")
 
-// worldFile is the file form of a World.
+// worldFile is the JSON form of a World.
 type worldFile struct {
 	Version int    `json:"version"`
 	Seed    string `json:"seed"`    // 32 bytes in lower-case hex
 	Created string `json:"created"` // RFC 3339, UTC, whole seconds
 }
 
-// CreateWorld makes a world with a random seed and writes its file, readable by
-// its owner only. An existing file is never touched: the error then matches
-// fs.ErrExist.
+// CreateWorld creates a world with a random seed, and writes its file, which only its owner can read. It never changes an
+// existing file. In that case the error matches fs.ErrExist.
 func CreateWorld(path string) (*World, error) {
 	var seed [32]byte
 	if _, err := rand.Read(seed[:]); err != nil {
 		return nil, fmt.Errorf("sim: create world: %w", err)
 	}
-	f := worldFile{fileVersion, hex.EncodeToString(seed[:]), time.Now().UTC().Format(time.RFC3339)}
+	f := worldFile{Version: fileVersion, Seed: hex.EncodeToString(seed[:]), Created: time.Now().UTC().Format(time.RFC3339)}
 	raw, err := json.MarshalIndent(f, "", "  ")
 	if err != nil {
 		return nil, fmt.Errorf("sim: create world: %w", err)
@@ -47,9 +46,9 @@ func CreateWorld(path string) (*World, error) {
 	return f.open(path)
 }
 
-// OpenWorld opens the world of a file that CreateWorld wrote. Unknown, missing and
-// repeated keys, trailing data and files over 4 KiB are refused with ErrFile. Its
-// clock is time.Now, until somebody calls MoveTo. What happens in the world is in a file beside it.
+// OpenWorld opens the world in a file that CreateWorld wrote. It fails with ErrFile for unknown, missing or repeated keys,
+// for trailing data, and for files over 4 KiB. The world's clock is time.Now until MoveTo advances it. Changes to the world
+// are recorded in a history file in the same directory.
 func OpenWorld(path string) (*World, error) {
 	raw, err := durable.ReadStart(path, maxFile+1)
 	if err != nil {
@@ -67,10 +66,11 @@ func parseFile(raw []byte) (f worldFile, err error) {
 	if len(raw) > maxFile {
 		return f, fmt.Errorf("more than %d bytes", maxFile)
 	}
-	if raw, err = textfile.Text(raw); err != nil {
+	raw, err = textfile.Text(raw)
+	if err != nil {
 		return f, err
 	}
-	const depth = 1 // an object of numbers and texts
+	const depth = 1 // an object of numbers and strings
 	if err := strictjson.Decode(raw, depth, &f); err != nil {
 		return f, err
 	}
@@ -82,18 +82,18 @@ func parseFile(raw []byte) (f worldFile, err error) {
 
 // open returns the world that the file describes, with its history.
 func (f worldFile) open(path string) (*World, error) {
-	w, err := f.world()
+	w, err := f.toWorld()
 	if err != nil {
 		return nil, err
 	}
-	if err := w.follows(path); err != nil {
+	if err := w.attachHistory(path); err != nil {
 		return nil, err
 	}
 	return w, nil
 }
 
-// world returns the world that the file describes, on the system's clock.
-func (f worldFile) world() (*World, error) {
+// toWorld returns the world that the file describes, with the system's clock and without its history.
+func (f worldFile) toWorld() (*World, error) {
 	seed, err := hex.DecodeString(f.Seed)
 	if err != nil || len(seed) != 32 || hex.EncodeToString(seed) != f.Seed {
 		return nil, fmt.Errorf("%w: the seed is not 32 bytes in lower-case hex", ErrFile)

@@ -8,27 +8,30 @@ import (
 
 const maxVMFirmware = 1000 // updates in one world
 
-// UpdateVMFirmware plays a provider that replaces the firmware of VMs: MRTD changes on TDX, and MEASUREMENT on SEV-SNP. Azure's
-// paravisor on AMD keeps its signer and gets a higher GUEST_SVN. A VM that runs keeps its firmware until it is launched again. The old
-// firmware never comes back.
+// UpdateVMFirmware simulates a provider that replaces the firmware of VMs. MRTD changes on TDX, and MEASUREMENT on SEV-SNP.
+// Azure's paravisor on AMD keeps its signer and gets a higher GUEST_SVN. A running VM keeps its firmware until it is launched
+// again. An update cannot be undone.
 //
-// Without names, all machines get a new firmware. Named machines get the newest firmware that another machine has, or a new one if one
-// of them has the newest already. The result is the Image.Firmware of their VMs. It fails with ErrHistory.
+// If no machines are named, all machines get a new firmware version. Otherwise the named machines get the newest version that
+// any machine has, or a new version if one of them already has the newest. The result is the Image.Firmware of their VMs. It
+// fails with ErrHistory.
 func (w *World) UpdateVMFirmware(machines ...string) (firmware uint16, err error) {
-	err = w.change(func(h *history) error {
+	err = w.changeHistory(func(h *history) error {
 		firmware = h.newestVMFirmware()
 		if firmware >= maxVMFirmware {
 			return fmt.Errorf("%w: more than %d updates of the firmware", ErrHistory, maxVMFirmware)
 		}
 		if len(machines) == 0 {
 			firmware++
-			h.VMFirmware, h.VMFirmwareOf = firmware, nil
+			h.VMFirmware = firmware
+			h.VMFirmwareOf = nil
 			return nil
 		}
+
 		if slices.ContainsFunc(machines, func(name string) bool { return h.vmFirmware(name) == firmware }) {
 			firmware++
 		}
-		updated := map[string]uint16{} // readers hold the old map
+		updated := map[string]uint16{} // a copy, because readers may still hold the old map
 		maps.Copy(updated, h.VMFirmwareOf)
 		for _, name := range machines {
 			if name == "" || len(name) > MaxField {
@@ -47,7 +50,7 @@ func (w *World) UpdateVMFirmware(machines ...string) (firmware uint16, err error
 
 // NextVMFirmware returns the Image.Firmware that no machine has yet, and that the provider installs next.
 func (w *World) NextVMFirmware() uint16 {
-	h := w.follow()
+	h := w.currentHistory()
 	return h.newestVMFirmware() + 1
 }
 

@@ -24,7 +24,7 @@ func FuzzParseFile(f *testing.F) {
 		if same, err := parseFile(again); err != nil || same != file {
 			t.Fatalf("round trip: %v", err)
 		}
-		if w, err := file.world(); (w == nil) != (err != nil) {
+		if w, err := file.toWorld(); (w == nil) != (err != nil) {
 			t.Fatal("a world beside an error")
 		}
 	})

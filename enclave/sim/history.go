@@ -17,46 +17,51 @@ import (
 	"github.com/claviger/claviger/internal/textfile"
 )
 
-// ErrHistory says that something cannot happen in a world; the text says why.
+// ErrHistory says that a change to a world is not allowed. The wrapping error says why.
 var ErrHistory = errors.New("sim: invalid change to the simulated world")
 
 const (
-	maxHistory     = 64 << 10 // bytes of its file
-	maxEvaluations = 50
-	maxAhead       = 4 * 365 * 24 * time.Hour // the certificates of the simulated Intel are for longer
-	lookAgain      = 100 * time.Millisecond   // at the file
-	newestFirmware = 30 * 24 * time.Hour      // is how old the newest is in a new world: see simpki
+	maxHistory        = 64 << 10 // the maximum size of the history file in bytes
+	maxEvaluations    = 50
+	maxAhead          = 4 * 365 * 24 * time.Hour // the certificates of the simulated Intel are valid for longer than this
+	pollInterval      = 100 * time.Millisecond   // how often a process reads the history file again
+	newestFirmwareAge = 30 * 24 * time.Hour      // the age of the newest TCB level in a new world; see simpki
 )
 
-// history is what people have had happen in a world. That of a world with a file is in a file beside it. All processes that have the world
-// open follow it.
+// history records the changes that callers have made to a world. If the world has a file, its history is in a second file in
+// the same directory. All processes that have the world open poll that file.
 type history struct {
 	Version     int            `json:"version"`
-	Created     string         `json:"created"`     // that of the world, which may have been made anew beside an old history
+	Created     string         `json:"created"`     // the world's creation time, to detect a history left over from an earlier world
 	Ahead       int64          `json:"ahead"`       // seconds that the world's clock is ahead of this machine's
-	Evaluations []string       `json:"evaluations"` // days from which Intel's next TCB evaluations count, in their order
-	Firmware    map[string]int `json:"firmware"`    // by machine: how many of these evaluations its firmware knows
+	Evaluations []string       `json:"evaluations"` // the days on which Intel's later TCB evaluations come into force, in order
+	Firmware    map[string]int `json:"firmware"`    // for each machine, how many of these evaluations its firmware satisfies
 
-	// The provider's updates of the firmware of VMs: how many all machines have had, and the machines that have had more.
+	// VMFirmware is the number of the provider's VM firmware updates that all machines have had. VMFirmwareOf holds the number
+	// for each machine that has had more.
 	VMFirmware   uint16            `json:"vm_firmware,omitempty"`
 	VMFirmwareOf map[string]uint16 `json:"vm_firmware_of,omitempty"`
 }
 
-// past follows the history of one world.
-type past struct {
-	file string // empty: the history is in memory only
+// historyTracker holds one process's current view of a world's history.
+type historyTracker struct {
+	file string // if empty, the history is in memory only
 
-	mu      sync.Mutex
-	looked  time.Time
-	history history
+	mu       sync.Mutex
+	lastRead time.Time
+	history  history
 }
 
+// check validates the history's version, limits and order.
 func (h *history) check() error {
-	if h.Version != fileVersion || h.Ahead < 0 || h.Ahead > int64(maxAhead/time.Second) || len(h.Evaluations) > maxEvaluations {
+	aheadValid := h.Ahead >= 0 && h.Ahead <= int64(maxAhead/time.Second)
+	if h.Version != fileVersion || !aheadValid || len(h.Evaluations) > maxEvaluations {
 		return fmt.Errorf("version %d, %d seconds ahead, %d evaluations", h.Version, h.Ahead, len(h.Evaluations))
 	}
 	for i, day := range h.Evaluations {
-		if _, err := time.Parse(time.DateOnly, day); err != nil || (i > 0 && h.Evaluations[i-1] >= day) {
+		_, err := time.Parse(time.DateOnly, day)
+		outOfOrder := i > 0 && h.Evaluations[i-1] >= day
+		if err != nil || outOfOrder {
 			return fmt.Errorf("evaluation of %.20q", day)
 		}
 	}
@@ -71,12 +76,12 @@ func (h *history) check() error {
 	return nil
 }
 
-// historyFile is beside the file of the world.
+// historyFile returns the path of the history file that belongs to a world file.
 func historyFile(world string) string { return strings.TrimSuffix(world, ".json") + "-history.json" }
 
-// read returns what the file says; without one, nothing has happened.
-func (w *World) read() (h history, err error) {
-	p := &w.past
+// readHistory reads the history file. If the file is missing, or belongs to an earlier world, the history is empty.
+func (w *World) readHistory() (h history, err error) {
+	p := &w.tracker
 	raw, err := durable.ReadStart(p.file, maxHistory+1)
 	if errors.Is(err, fs.ErrNotExist) {
 		return history{}, nil
@@ -84,21 +89,24 @@ func (w *World) read() (h history, err error) {
 	if err != nil {
 		return h, err
 	}
-	if h, err = parseHistory(raw); err != nil {
+	h, err = parseHistory(raw)
+	if err != nil {
 		return history{}, fmt.Errorf("%w: %s: %w", ErrFile, p.file, err)
 	}
-	if h.Created != w.created() {
+	if h.Created != w.createdText() {
 		return history{}, nil
 	}
 	return h, nil
 }
 
-// parseHistory decodes the file. strictjson.Decode would refuse the names of most machines as keys, such as kds-a.
+// parseHistory decodes a history file. It cannot use strictjson.Decode, which would reject most machine names, such as
+// kds-a, as keys.
 func parseHistory(raw []byte) (h history, err error) {
 	if len(raw) > maxHistory {
 		return h, fmt.Errorf("%d bytes, limit %d", len(raw), maxHistory)
 	}
-	if raw, err = textfile.Text(raw); err != nil {
+	raw, err = textfile.Text(raw)
+	if err != nil {
 		return h, err
 	}
 	const depth = 2 // an object with lists and other objects
@@ -113,47 +121,50 @@ func parseHistory(raw []byte) (h history, err error) {
 	return h, h.check()
 }
 
-func (w *World) created() string { return w.born.UTC().Format(time.RFC3339) }
+func (w *World) createdText() string { return w.createdAt.UTC().Format(time.RFC3339) }
 
-// follows has a new value of a world follow the history beside its file.
-func (w *World) follows(file string) error {
-	w.past.file = historyFile(file)
-	w.past.mu.Lock()
-	defer w.past.mu.Unlock()
-	h, err := w.read()
+// attachHistory connects a newly opened World to the history that belongs to its file, and applies that history.
+func (w *World) attachHistory(file string) error {
+	w.tracker.file = historyFile(file)
+	w.tracker.mu.Lock()
+	defer w.tracker.mu.Unlock()
+	h, err := w.readHistory()
 	if err != nil {
 		return err
 	}
-	return w.adopt(h)
+	return w.applyHistory(h)
 }
 
-// follow returns the history as it is by now. A file that cannot be read says nothing new.
-func (w *World) follow() history {
-	p := &w.past
+// currentHistory returns the history, and first reads its file again if pollInterval has passed. If the file cannot be read
+// or applied, it returns the last known history.
+func (w *World) currentHistory() history {
+	p := &w.tracker
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.file != "" && time.Since(p.looked) > lookAgain {
-		if h, err := w.read(); err == nil {
-			_ = w.adopt(h)
+	if p.file != "" && time.Since(p.lastRead) > pollInterval {
+		if h, err := w.readHistory(); err == nil {
+			_ = w.applyHistory(h)
 		}
 	}
 	return p.history
 }
 
-// adopt has the simulated Intel publish what is new. The caller holds the lock.
-func (w *World) adopt(h history) error {
-	p := &w.past
-	p.looked = time.Now()
+// applyHistory makes h the current history, and announces its new TCB evaluations in the simulated PKI. The caller holds
+// w.tracker.mu.
+func (w *World) applyHistory(h history) error {
+	p := &w.tracker
+	p.lastRead = time.Now()
 	known := len(p.history.Evaluations)
 	if len(h.Evaluations) < known || !slices.Equal(h.Evaluations[:known], p.history.Evaluations) {
 		return fmt.Errorf("%w: published TCB evaluations cannot be changed", ErrHistory)
 	}
 	for _, day := range h.Evaluations[known:] {
-		counts, err := time.Parse(time.DateOnly, day)
+		inForce, err := time.Parse(time.DateOnly, day)
 		if err != nil {
 			return err
 		}
-		if err := w.pki.Announce(counts.AddDate(-1, 0, 0), counts); err != nil {
+		published := inForce.AddDate(-1, 0, 0)
+		if err := w.pki.Announce(published, inForce); err != nil {
 			return err
 		}
 	}
@@ -161,54 +172,65 @@ func (w *World) adopt(h history) error {
 	return nil
 }
 
-// change has something happen, for all processes that have the world open.
-func (w *World) change(happens func(*history) error) error {
-	p := &w.past
+// changeHistory applies edit to the history. When it returns, all processes that have the world open see the change.
+func (w *World) changeHistory(edit func(*history) error) error {
+	p := &w.tracker
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	h := p.history
 	if p.file != "" {
 		var err error
-		if h, err = w.read(); err != nil {
+		h, err = w.readHistory()
+		if err != nil {
 			return err
 		}
 	}
+
+	// Copy what edit may modify, because readers may still hold the old history.
 	firmware := map[string]int{}
 	maps.Copy(firmware, h.Firmware)
-	h.Version, h.Created, h.Evaluations, h.Firmware = fileVersion, w.created(), append([]string{}, h.Evaluations...), firmware
-	if err := happens(&h); err != nil {
+	h.Firmware = firmware
+	h.Evaluations = append([]string{}, h.Evaluations...)
+	h.Version = fileVersion
+	h.Created = w.createdText()
+	if err := edit(&h); err != nil {
 		return err
 	}
 	if err := h.check(); err != nil {
 		return fmt.Errorf("%w: %w", ErrHistory, err)
 	}
+
 	if p.file != "" {
 		raw, err := json.MarshalIndent(h, "", "  ")
 		if err != nil {
 			return err
 		}
 		raw = append(raw, '\n')
-		if _, err := parseHistory(raw); err != nil { // nobody could open the world any more
+		if _, err := parseHistory(raw); err != nil { // such a file would make the world impossible to open
 			return fmt.Errorf("%w: its history could not be read again: %w", ErrHistory, err)
 		}
 		if err := durable.Replace(p.file, raw, 0o600); err != nil {
 			return err
 		}
-		time.Sleep(lookAgain + time.Millisecond) // from then on everybody knows
+		time.Sleep(pollInterval + time.Millisecond) // after this, every process reads the file again before it uses the history
 	}
-	return w.adopt(h)
+	return w.applyHistory(h)
 }
 
-// PublishEvaluation has the simulated Intel publish its next TCB evaluation, which counts from a day on. As Intel does, it publishes a year
-// before. So the day is within a year from now, and at least eleven months after the world's first. Machines need a firmware update by then:
-// see UpdateFirmware. It fails with ErrHistory.
+// PublishEvaluation makes the simulated Intel publish its next TCB evaluation, which comes into force on the day from. Like
+// the real Intel, it publishes the evaluation a year earlier. So the day must be in the future, at most a year from now, and
+// at least eleven months after the world's creation. Machines need a firmware update by that day; see UpdateFirmware. It
+// fails with ErrHistory.
 func (w *World) PublishEvaluation(from time.Time) error {
-	now, from := w.Now().UTC(), from.UTC().Truncate(24*time.Hour)
-	first, last := w.born.Add(-newestFirmware).AddDate(1, 0, 1).UTC().Truncate(24*time.Hour), now.AddDate(1, 0, 0)
+	now := w.Now().UTC()
+	from = startOfDay(from)
+	first := startOfDay(w.createdAt.Add(-newestFirmwareAge).AddDate(1, 0, 1))
+	last := now.AddDate(1, 0, 0)
 	if from.Before(first) || from.After(last) || !from.After(now) {
-		return fmt.Errorf("%w: an evaluation cannot start on %s; choose a day from %s to %s", ErrHistory, from.Format(time.DateOnly), first.Format(time.DateOnly), last.Format(time.DateOnly))
+		return fmt.Errorf("%w: an evaluation cannot start on %s; choose a day from %s to %s",
+			ErrHistory, from.Format(time.DateOnly), first.Format(time.DateOnly), last.Format(time.DateOnly))
 	}
-	return w.change(func(h *history) error {
+	return w.changeHistory(func(h *history) error {
 		if n := len(h.Evaluations); n > 0 && h.Evaluations[n-1] >= from.Format(time.DateOnly) {
 			return fmt.Errorf("%w: an evaluation already starts on %s; choose a later day", ErrHistory, h.Evaluations[n-1])
 		}
@@ -217,10 +239,11 @@ func (w *World) PublishEvaluation(from time.Time) error {
 	})
 }
 
-// UpdateFirmware gives machines the newest firmware of Intel's, which changes no measurement. It counts for enclaves that are launched from then on, on a value that World.Machine
-// returns from then on: a machine restarts for it.
+// UpdateFirmware installs Intel's newest platform firmware on the named machines. It changes no measurement. As on hardware,
+// the update needs a restart: it applies only to Machine values that World.Machine returns afterwards, and to the enclaves
+// that are launched on those.
 func (w *World) UpdateFirmware(machines ...string) error {
-	return w.change(func(h *history) error {
+	return w.changeHistory(func(h *history) error {
 		for _, name := range machines {
 			h.Firmware[name] = len(h.Evaluations)
 		}
@@ -228,18 +251,22 @@ func (w *World) UpdateFirmware(machines ...string) error {
 	})
 }
 
-// MoveTo moves the world's calendar to a later day. Its clock tells the time of the day as before. Time never goes back. It fails with
-// ErrHistory.
+// MoveTo advances the world's date to a later day. The time of day stays the same. It fails with ErrHistory, because time
+// never goes back, if day is not after the current date.
 func (w *World) MoveTo(day time.Time) error {
-	now, day := w.Now().UTC().Truncate(24*time.Hour), day.UTC().Truncate(24*time.Hour)
+	now := startOfDay(w.Now())
+	day = startOfDay(day)
 	if !day.After(now) {
 		return fmt.Errorf("%w: the simulated date is already %s; choose a later day", ErrHistory, now.Format(time.DateOnly))
 	}
-	return w.change(func(h *history) error {
+	return w.changeHistory(func(h *history) error {
 		h.Ahead += int64(day.Sub(now) / time.Second)
 		return nil
 	})
 }
 
-// missing is how many updates of its firmware a machine lacks.
-func (h *history) missing(machine string) int { return len(h.Evaluations) - h.Firmware[machine] }
+// startOfDay returns the start of t's day in UTC.
+func startOfDay(t time.Time) time.Time { return t.UTC().Truncate(24 * time.Hour) }
+
+// missingUpdates returns the number of published evaluations for which a machine has not had the firmware update.
+func (h *history) missingUpdates(machine string) int { return len(h.Evaluations) - h.Firmware[machine] }

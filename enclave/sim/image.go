@@ -21,37 +21,36 @@ const MaxField = 255
 // ErrImage is returned by Machine.Launch for an image that cannot run.
 var ErrImage = errors.New("sim: invalid image")
 
-// Image is what runs in a simulated enclave: it stands for the code, whose
-// measurements are hashes of the fields here. Two images with equal Kind, Name
-// and Version are the same code; who signed it, and whether it runs in debug
-// mode, is not part of the code's measurement on hardware either.
+// Image stands for the code that runs in a simulated enclave. Its measurements are hashes of these fields. Two images with
+// equal Kind, Name and Version are the same code. As on hardware, the signer and the debug mode are not part of the code's
+// measurement.
 type Image struct {
-	Kind    enclave.Kind // any but enclave.Sim: the format of the evidence
+	Kind    enclave.Kind // the format of the evidence; any kind except enclave.Sim
 	Name    string       // of the program; required
 	Version string       // of the program
 	Signer  string       // names the signing key behind MRSIGNER on SGX, and the parent's role of a Nitro Enclave
 	ProdID  uint16       // ISVPRODID; SGX only
 	SVN     uint16       // ISVSVN; SGX only
 	Debug   bool         // the host can read the memory; policies deny it unless they ask for it
-	// Firmware counts the provider's updates of the firmware below a VM. Machine.Launch sets it to the machine's: see
-	// World.UpdateVMFirmware. Set it yourself to compute the measurements of a later firmware. Enclaves have none.
+	// Firmware is the number of the provider's updates to the VM's firmware. Machine.Launch sets it to the machine's value; see
+	// World.UpdateVMFirmware. Set it yourself to compute the measurements of a later firmware. SGX and Nitro enclaves have no
+	// firmware.
 	Firmware uint16
 	// InitData is the hash of a pod's init data. It is MRCONFIGID on TDX, and its first 32 bytes are HOST_DATA on SEV-SNP.
 	InitData [48]byte
 }
 
-// App returns the image that the command line plays under a name alone, as in
-// --image orders: an SGX enclave, version 1, signed by nobody in particular. An
-// Image without a version is another program.
+// App returns the image that the command line uses if it is given only a name, as in --image orders. That is an SGX enclave
+// of version 1 with an empty Signer. An Image with the same name and no version is a different program.
 func App(name string) Image { return Image{Kind: enclave.SGX, Name: name, Version: "1"} }
 
-// firmware stands for the virtual firmware of the image's VM. MRTD measures no more than that.
-func (i Image) firmware() string {
+// firmwareName returns the string that stands for the virtual firmware of the image's VM. MRTD measures only this.
+func (i Image) firmwareName() string {
 	return fmt.Sprint("claviger simulated firmware ", int(i.Firmware)+1)
 }
 
-// measured returns the framed bytes that a measurement hashes.
-func measured(register string, parts ...string) []byte {
+// measurementInput returns the framed bytes that a measurement hashes.
+func measurementInput(register string, parts ...string) []byte {
 	values := [][]byte{[]byte(register)}
 	for _, part := range parts {
 		values = append(values, []byte(part))
@@ -59,35 +58,39 @@ func measured(register string, parts ...string) []byte {
 	return framing.Fields("claviger/sim/measurement/v1", values...)
 }
 
-// MREnclave is the SGX measurement of the image's code.
-func (i Image) MREnclave() [32]byte { return sha256.Sum256(measured("MRENCLAVE", i.Name, i.Version)) }
+// MREnclave returns the SGX measurement of the image's code.
+func (i Image) MREnclave() [32]byte {
+	return sha256.Sum256(measurementInput("MRENCLAVE", i.Name, i.Version))
+}
 
-// MRSigner is the hash of the key that signed the image.
-func (i Image) MRSigner() [32]byte { return sha256.Sum256(measured("MRSIGNER", i.Signer)) }
+// MRSigner returns the hash of the key that signed the image.
+func (i Image) MRSigner() [32]byte { return sha256.Sum256(measurementInput("MRSIGNER", i.Signer)) }
 
-// MRTD is the measurement of the TD's firmware: the same for every image, which is
-// why it alone proves little.
-func (i Image) MRTD() [48]byte { return sha512.Sum384(measured("MRTD", i.firmware())) }
+// MRTD returns the measurement of the TD's firmware. It is the same for every image, so by itself it proves little.
+func (i Image) MRTD() [48]byte { return sha512.Sum384(measurementInput("MRTD", i.firmwareName())) }
 
-// RTMR returns run-time measurement register n, 0 to 3, of the image's TD: 0 the
-// firmware's configuration, 1 the kernel (here: the program's name), 2 its command
-// line and initial file system (name and version), 3 what the program extends
-// (nothing). Another n panics.
+// RTMR returns run-time measurement register n of the image's TD. It panics unless n is 0 to 3. RTMR0 measures the firmware's
+// configuration, RTMR1 the kernel (here the program's name), and RTMR2 the command line and initial file system (here its
+// name and version). RTMR3 is for the program to extend, and stays zero.
 func (i Image) RTMR(n int) [48]byte {
 	return [4][48]byte{
-		sha512.Sum384(measured("RTMR0", i.firmware())),
-		sha512.Sum384(measured("RTMR1", i.Name)),
-		sha512.Sum384(measured("RTMR2", i.Name, i.Version)),
+		sha512.Sum384(measurementInput("RTMR0", i.firmwareName())),
+		sha512.Sum384(measurementInput("RTMR1", i.Name)),
+		sha512.Sum384(measurementInput("RTMR2", i.Name, i.Version)),
 	}[n]
 }
 
-// Constraint returns the inline policy constraint that exactly this image
-// satisfies, in canonical form: `C:<mrenclave> SEC:STALE` for SGX,
-// `TD:<mrtd> RTMR1:… RTMR2:… SEC:STALE` for TDX, `SNP:<measurement> KERNEL_HASHES SEC:STALE`
-// for SEV-SNP, the paravisor's measurement with PCRs for Azure, and SEC:INSECURE instead for a debug
-// image. STALE is the language's default, which the canonical form spells out: it
-// accepts platforms that miss updates. On AWS it is `NITROTPM:<pcr4> …` or `NITRO:<pcr0> …`, and no constraint admits
-// a debug enclave. An image of another kind has no constraint: "".
+// Constraint returns the inline policy constraint that only this image satisfies, in canonical form:
+//
+//   - SGX: `C:<mrenclave> SEC:STALE`
+//   - TDX: `TD:<mrtd> RTMR1:… RTMR2:… SEC:STALE`
+//   - SEV-SNP: `SNP:<measurement> KERNEL_HASHES SEC:STALE`
+//   - Azure: the paravisor's measurement, followed by PCRs
+//   - AWS: `NITROTPM:<pcr4> …` or `NITRO:<pcr0> …`
+//
+// SEC:STALE accepts platforms that miss updates. It is the language's default, which the canonical form spells out. A debug
+// image gets SEC:INSECURE instead, except on AWS, where no constraint admits a debug enclave. For an image of any other
+// kind, the result is "".
 func (i Image) Constraint() string {
 	var tokens []string
 	switch i.Kind {
@@ -95,16 +98,21 @@ func (i Image) Constraint() string {
 		m := i.MREnclave()
 		tokens = append(tokens, "C:"+hex.EncodeToString(m[:]))
 	case enclave.TDX:
-		m, r1, r2 := i.MRTD(), i.RTMR(1), i.RTMR(2)
-		tokens = append(tokens, "TD:"+hex.EncodeToString(m[:]), "RTMR1:"+hex.EncodeToString(r1[:]),
-			"RTMR2:"+hex.EncodeToString(r2[:]))
+		mrtd := i.MRTD()
+		rtmr1 := i.RTMR(1)
+		rtmr2 := i.RTMR(2)
+		tokens = append(tokens,
+			"TD:"+hex.EncodeToString(mrtd[:]),
+			"RTMR1:"+hex.EncodeToString(rtmr1[:]),
+			"RTMR2:"+hex.EncodeToString(rtmr2[:]))
 		if i.InitData != [48]byte{} {
 			tokens = append(tokens, fmt.Sprintf("MRCONFIGID:%x", i.InitData))
 		}
 	case enclave.Nitro, enclave.NitroTPM:
 		return strings.Join(append(i.awsTokens(), "SEC:STALE"), " ")
 	default:
-		if tokens = i.otherMakers(); tokens == nil {
+		tokens = i.snpOrAzureTokens()
+		if tokens == nil {
 			return ""
 		}
 	}
@@ -131,38 +139,39 @@ func (i Image) check() error {
 	return nil
 }
 
-// SGX attributes of a report: flags INIT and MODE64BIT, DEBUG if asked for, and an
-// XFRM of x87, SSE, AVX and AVX-512 (Intel SDM volume 3D, "ATTRIBUTES").
+// SGX attributes of a report (Intel SDM volume 3D, "ATTRIBUTES").
 const (
-	flagsProduction = 0x05
-	flagDebug       = 0x02
-	xfrm            = 0xe7
+	flagsProduction = 0x05 // INIT and MODE64BIT
+	flagDebug       = 0x02 // DEBUG
+	xfrm            = 0xe7 // x87, SSE, AVX and AVX-512
 )
 
-// report returns the SGX report body of the image.
-func (i Image) report(reportData [enclave.ReportDataSize]byte) sgx.Report {
+// sgxReport returns the SGX report body of the image.
+func (i Image) sgxReport(reportData [enclave.ReportDataSize]byte) sgx.Report {
 	r := sgx.Report{
-		MREnclave: i.MREnclave(), MRSigner: i.MRSigner(), ISVProdID: i.ProdID, ISVSVN: i.SVN, ReportData: reportData,
+		MREnclave:  i.MREnclave(),
+		MRSigner:   i.MRSigner(),
+		ISVProdID:  i.ProdID,
+		ISVSVN:     i.SVN,
+		ReportData: reportData,
 	}
-	r.Attributes[0], r.Attributes[8] = flagsProduction, xfrm
+	r.Attributes[0] = flagsProduction
+	r.Attributes[8] = xfrm
 	if i.Debug {
 		r.Attributes[0] |= flagDebug
 	}
 	return r
 }
 
-// TD attributes and extended features of a body: SEPT_VE_DISABLE (bit 28), without
-// which the host can inject faults into the TD, DEBUG (bit 0) if asked for, and an
-// XFAM of x87, SSE, AVX, AVX-512, PKRU, CET and AMX (Intel TDX module ABI
-// specification, "ATTRIBUTES" and "XFAM").
+// Attributes and extended features of a TD (Intel TDX module ABI specification, "ATTRIBUTES" and "XFAM").
 const (
-	attributeSEPTVEDisable = 1 << 28
-	attributeDebug         = 1 << 0
-	xfam                   = 0x602e7
+	attributeSEPTVEDisable = 1 << 28 // SEPT_VE_DISABLE; without it, the host can inject faults into the TD
+	attributeDebug         = 1 << 0  // DEBUG
+	xfam                   = 0x602e7 // x87, SSE, AVX, AVX-512, PKRU, CET and AMX
 )
 
-// body returns the TD report body of the image.
-func (i Image) body(reportData [enclave.ReportDataSize]byte) tdx.Body {
+// tdxBody returns the TD report body of the image.
+func (i Image) tdxBody(reportData [enclave.ReportDataSize]byte) tdx.Body {
 	b := tdx.Body{MRTD: i.MRTD(), MRConfigID: i.InitData, ReportData: reportData}
 	for n := range b.RTMR {
 		b.RTMR[n] = i.RTMR(n)

@@ -17,15 +17,15 @@ import (
 // Machine is a simulated computer: one platform with its PPID, TCB and sealing
 // keys. It is safe for concurrent use.
 type Machine struct {
-	world    *World
-	platform *simpki.Platform
-	root     secret.Key   // what the processor's fuses hold
-	quoting  atomic.Int64 // nanoseconds that a quote takes
+	world     *World
+	platform  *simpki.Platform
+	root      secret.Key   // stands for the secret in the processor's fuses
+	quoteTime atomic.Int64 // nanoseconds that a quote takes
 
 	nitroFault atomic.Pointer[func(*simpki.NitroDocument)]
 }
 
-// MachineOption changes what kind of machine World.Machine makes.
+// MachineOption changes the kind of machine that World.Machine returns.
 type MachineOption func(*simpki.PlatformConfig)
 
 // OutOfDateTCB makes a machine that misses a microcode update.
@@ -58,16 +58,16 @@ func WithProcessorCA() MachineOption {
 	return func(c *simpki.PlatformConfig) { c.CA = simpki.ProcessorCA }
 }
 
-// Machine returns the machine called name, 1 to 255 bytes. The same name is the
-// same machine, with the same identity and sealing keys, in every process that
-// shares the world; options describe its present state.
+// Machine returns the machine with the given name, which has 1 to 255 bytes. In every process that shares the world, the same
+// name yields the same identity and sealing keys. The options describe the machine's current state.
 func (w *World) Machine(name string, options ...MachineOption) (*Machine, error) {
 	config := simpki.PlatformConfig{Name: name}
 	for _, option := range options {
 		option(&config)
 	}
-	history := w.follow()
-	config.Name, config.Missing = name, history.missing(name)
+	history := w.currentHistory()
+	config.Name = name // an option must not change it
+	config.Missing = history.missingUpdates(name)
 	platform, err := w.pki.Platform(config)
 	if err != nil {
 		return nil, fmt.Errorf("sim: machine %.64q: %w", name, err)
@@ -85,7 +85,7 @@ func (m *Machine) Name() string { return m.platform.Name() }
 // World returns the world that the machine is in.
 func (m *Machine) World() *World { return m.world }
 
-// Platform returns the simulated hardware, for scripts.
+// Platform returns the simulated hardware, for use with the scripting methods of World.PKI.
 func (m *Machine) Platform() *simpki.Platform { return m.platform }
 
 // PlatformID returns the machine's identity as verified claims state it.
@@ -94,19 +94,18 @@ func (m *Machine) PlatformID() [32]byte { return attest.Platform{PPID: m.platfor
 // Revoke puts the machine's PCK certificate on the revocation list from now on.
 func (m *Machine) Revoke() { m.world.pki.Revoke(m.platform, m.world.Now()) }
 
-// SetQuoteTime lets every quote of the machine's enclaves take d from now on, and
-// each enclave make one at a time. A TDX guest under Linux needs a second. The
-// default is 0: as fast as it can, side by side.
-func (m *Machine) SetQuoteTime(d time.Duration) { m.quoting.Store(int64(d)) }
+// SetQuoteTime makes every later quote of the machine's enclaves take d, and makes each enclave produce one quote at a time. A
+// TDX guest under Linux needs a second. With the default of 0, quotes are produced concurrently and without delay.
+func (m *Machine) SetQuoteTime(d time.Duration) { m.quoteTime.Store(int64(d)) }
 
-// Launch starts an image. A VM gets the firmware that the machine has now. It fails with ErrImage.
+// Launch starts an image. A VM gets the machine's current firmware. It fails with ErrImage.
 func (m *Machine) Launch(image Image) (*Enclave, error) {
 	if err := image.check(); err != nil {
 		return nil, err
 	}
 	image.Firmware = 0
 	if image.Kind != enclave.SGX && image.Kind != enclave.Nitro {
-		history := m.world.follow()
+		history := m.world.currentHistory()
 		image.Firmware = history.vmFirmware(m.Name())
 	}
 	return &Enclave{machine: m, image: image, device: queue.New(1)}, nil
@@ -121,11 +120,11 @@ type Enclave struct {
 
 var _ enclave.TEE = (*Enclave)(nil)
 
-// Kind returns enclave.Sim, whatever the image's kind: no caller shall take it for
-// hardware. Image().Kind says which quotes it makes.
+// Kind returns enclave.Sim for every kind of image, so that no caller mistakes the enclave for hardware. Image().Kind is the
+// format of its evidence.
 func (e *Enclave) Kind() enclave.Kind { return enclave.Sim }
 
-// Image returns the image that was launched, with the firmware that it got.
+// Image returns the image that was launched, with Firmware set as Launch set it.
 func (e *Enclave) Image() Image { return e.image }
 
 // Machine returns the machine that the enclave runs on.
@@ -136,35 +135,34 @@ func (e *Enclave) Quote(ctx context.Context, reportData [enclave.ReportDataSize]
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
-	took := time.Duration(e.machine.quoting.Load())
-	if took <= 0 {
-		return e.quote(reportData)
+	delay := time.Duration(e.machine.quoteTime.Load())
+	if delay <= 0 {
+		return e.makeQuote(reportData)
 	}
 	return queue.Take(ctx, e.device, func() ([]byte, error) {
-		time.Sleep(took)
-		return e.quote(reportData)
+		time.Sleep(delay)
+		return e.makeQuote(reportData)
 	})
 }
 
-func (e *Enclave) quote(reportData [enclave.ReportDataSize]byte) ([]byte, error) {
+func (e *Enclave) makeQuote(reportData [enclave.ReportDataSize]byte) ([]byte, error) {
 	p := e.machine.platform
 	switch e.image.Kind {
 	case enclave.TDX:
-		return p.QuoteTDX(e.image.body(reportData))
+		return p.QuoteTDX(e.image.tdxBody(reportData))
 	case enclave.SNP:
-		return p.QuoteSNP(e.image.guest(reportData))
+		return p.QuoteSNP(e.image.snpReport(reportData))
 	case enclave.AzureSNP, enclave.AzureTDX:
-		return p.QuoteAzure(e.image.vm(), reportData)
+		return p.QuoteAzure(e.image.azureVM(), reportData)
 	case enclave.Nitro, enclave.NitroTPM:
 		return e.quoteNitro(reportData)
 	}
-	return e.machine.platform.QuoteSGX(e.image.report(reportData))
+	return e.machine.platform.QuoteSGX(e.image.sgxReport(reportData))
 }
 
-// SealingKey returns the key that machine, code and label determine: as on SGX
-// hardware the same image on another machine, another version, and a debug launch
-// each get another key. For another image than one for SGX it fails with enclave.ErrUnsupported, as on
-// hardware.
+// SealingKey derives a key from the machine, the code and label. As on SGX hardware, another machine, another version of the
+// image and a debug launch each get a different key. Also as on hardware, it fails with enclave.ErrUnsupported unless the
+// image is for SGX.
 func (e *Enclave) SealingKey(ctx context.Context, label string) (secret.Key, error) {
 	if err := enclave.CheckLabel(label); err != nil {
 		return secret.Key{}, err
@@ -176,8 +174,8 @@ func (e *Enclave) SealingKey(ctx context.Context, label string) (secret.Key, err
 		return secret.Key{}, fmt.Errorf("sim: %w: guests have no sealing key; get a key from the key cluster", enclave.ErrUnsupported)
 	}
 	code := e.image.MREnclave()
-	bound, err := e.machine.root.Derive(fmt.Sprintf("seal/%s/debug=%t", hex.EncodeToString(code[:]), e.image.Debug),
-		secret.MaxSize)
+	enclaveLabel := fmt.Sprintf("seal/%s/debug=%t", hex.EncodeToString(code[:]), e.image.Debug)
+	bound, err := e.machine.root.Derive(enclaveLabel, secret.MaxSize)
 	if err != nil {
 		return secret.Key{}, err
 	}

@@ -13,15 +13,15 @@ import (
 
 // World is one simulated Intel with its machines. It is safe for concurrent use.
 type World struct {
-	pki   *simpki.PKI
-	root  secret.Key // sealing keys of all machines derive from it
-	clock func() time.Time
-	born  time.Time
-	past  past
+	pki       *simpki.PKI
+	root      secret.Key // sealing keys of all machines derive from it
+	clock     func() time.Time
+	createdAt time.Time
+	tracker   historyTracker
 }
 
-// NewWorld returns the world of a seed, born now by clock (nil means time.Now).
-// It panics if the clock tells the zero time.
+// NewWorld returns the world that a seed determines, without a file. Its creation time is the current time of clock (nil means
+// time.Now). It panics if that is the zero time.
 func NewWorld(seed [32]byte, clock func() time.Time) *World {
 	if clock == nil {
 		clock = time.Now
@@ -33,9 +33,9 @@ func NewWorld(seed [32]byte, clock func() time.Time) *World {
 	return w
 }
 
-// newWorld returns the world of a seed, born at an instant.
-func newWorld(seed [32]byte, born time.Time, clock func() time.Time) (*World, error) {
-	pki, err := simpki.New(simpki.Config{Seed: seed, Now: born})
+// newWorld returns the world that a seed and a creation time determine.
+func newWorld(seed [32]byte, createdAt time.Time, clock func() time.Time) (*World, error) {
+	pki, err := simpki.New(simpki.Config{Seed: seed, Now: createdAt})
 	if err != nil {
 		return nil, err
 	}
@@ -48,28 +48,27 @@ func newWorld(seed [32]byte, born time.Time, clock func() time.Time) (*World, er
 	if err != nil {
 		return nil, err
 	}
-	return &World{pki: pki, root: root, clock: clock, born: born}, nil
+	return &World{pki: pki, root: root, clock: clock, createdAt: createdAt}, nil
 }
 
 // Root returns the world's root of trust, for verifiers.
 func (w *World) Root() attest.Root { return w.pki.Root() }
 
-// PKI returns the simulated Intel itself, for scripts: revocations, TCB
-// recoveries, quotes over arbitrary reports. A script acts on this World value
-// only, not on other processes that opened the same file.
+// PKI returns the simulated Intel, so that a caller can script revocations and TCB recoveries, or create quotes over arbitrary
+// reports. Scripted events affect only this World value, and not other processes that have opened the same file.
 func (w *World) PKI() *simpki.PKI { return w.pki }
 
-// Now tells the world's time: see MoveTo.
+// Now returns the world's current time, which MoveTo may have advanced.
 func (w *World) Now() time.Time {
-	ahead := w.follow().Ahead
+	ahead := w.currentHistory().Ahead
 	if ahead == 0 {
 		return w.clock()
 	}
 	return w.clock().Round(0).Add(time.Duration(ahead) * time.Second)
 }
 
-// Collateral returns what Intel serves now for the platform and TEE of a quote.
-// The quote is only parsed, not verified. A document of AWS is its own collateral.
+// Collateral returns what Intel serves now for the platform and TEE of a quote. The quote is parsed, but not verified. For an
+// AWS attestation document, the collateral is taken from the document itself.
 func (w *World) Collateral(ctx context.Context, quote []byte) (*attest.Collateral, error) {
 	if nitro.Begins(quote) && ctx.Err() == nil {
 		return attest.NitroCollateral(quote)
@@ -77,21 +76,22 @@ func (w *World) Collateral(ctx context.Context, quote []byte) (*attest.Collatera
 	return w.CollateralAt(ctx, quote, w.Now())
 }
 
-// CollateralAt returns what Intel served at the instant at: with one more than 30
-// days back, expired collateral. For AWS it returns a document of that instant.
+// CollateralAt returns what Intel served at the time at. If that is more than 30 days ago, the collateral has expired. For AWS
+// it returns a document of that time.
 func (w *World) CollateralAt(ctx context.Context, quote []byte, at time.Time) (*attest.Collateral, error) {
-	return w.collateral(ctx, quote, at, w.pki.CollateralFor)
+	return w.collateralForQuote(ctx, quote, at, w.pki.CollateralFor)
 }
 
-// EarlyCollateral is Collateral with the newest TCB recovery that Intel has published, in force or not: see simpki.PKI.Announce.
+// EarlyCollateral is like Collateral, but includes TCB recoveries that Intel has published and that are not yet in force. See
+// simpki.PKI.Announce.
 func (w *World) EarlyCollateral(ctx context.Context, quote []byte) (*attest.Collateral, error) {
 	if nitro.Begins(quote) {
 		return w.Collateral(ctx, quote)
 	}
-	return w.collateral(ctx, quote, w.Now(), w.pki.EarlyCollateralFor)
+	return w.collateralForQuote(ctx, quote, w.Now(), w.pki.EarlyCollateralFor)
 }
 
-func (w *World) collateral(ctx context.Context, quote []byte, at time.Time,
+func (w *World) collateralForQuote(ctx context.Context, quote []byte, at time.Time,
 	serve func(attest.TEE, [6]byte, simpki.CA, time.Time) (*attest.Collateral, error)) (*attest.Collateral, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, err
