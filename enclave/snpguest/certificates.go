@@ -12,20 +12,20 @@ import (
 // supplied, which may be nil, and fetches those that are missing or outdated. It does not verify the chain.
 func (c Config) CompleteChain(ctx context.Context, r *snp.Report, leaf, issuer []byte) (_, _ []byte, err error) {
 	if r.SigningKey == snp.VCEK && c.Endorse != nil && !r.SignedBy(leaf) {
-		leaf = nil // hosts can keep the certificate of their earlier firmware
+		leaf = nil // a host may still supply the certificate for its earlier firmware
 	}
-	providerAlone := r.SigningKey == snp.VLEK && leaf != nil && issuer == nil
+	onlyVLEK := r.SigningKey == snp.VLEK && leaf != nil && issuer == nil
 	switch {
 	case leaf != nil && issuer != nil:
 		return leaf, issuer, nil
-	case providerAlone && c.Issuer != nil:
+	case onlyVLEK && c.Issuer != nil:
 		issuer, err = c.Issuer(ctx, r, leaf)
-	case providerAlone:
-		return nil, nil, noCertificate("the issuer of the VLEK")
+	case onlyVLEK:
+		return nil, nil, noCertificateFault("the issuer of the VLEK")
 	case c.Endorse != nil:
 		leaf, issuer, err = c.Endorse(ctx, r)
 	default:
-		return nil, nil, noCertificate("the " + r.SigningKey.String())
+		return nil, nil, noCertificateFault("the " + r.SigningKey.String())
 	}
 	if err != nil {
 		return nil, nil, fmt.Errorf("snpguest: certificate of the key that signed the report: %w", err)
@@ -33,7 +33,10 @@ func (c Config) CompleteChain(ctx context.Context, r *snp.Report, leaf, issuer [
 	return leaf, issuer, nil
 }
 
-func noCertificate(key string) error {
-	return &tsm.Fault{Need: tsm.NeedQuote, Err: fmt.Errorf("the host provided no certificate for %s that signed the report", key),
-		Remedy: "set 'collateral:' in the configuration to a directory or service, or configure the host to provide the certificates to its guests"}
+func noCertificateFault(key string) error {
+	return &tsm.Fault{
+		Need:   tsm.NeedQuote,
+		Err:    fmt.Errorf("the host provided no certificate for %s that signed the report", key),
+		Remedy: "set 'collateral:' in the configuration to a directory or service, or configure the host to provide the certificates to its guests",
+	}
 }

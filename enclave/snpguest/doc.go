@@ -3,9 +3,10 @@
 //	tee, err := snpguest.Open(snpguest.Config{})
 //	evidence, err := tee.Quote(ctx, reportData)
 //
-// The report comes from the secure processor through the kernel: configfs-tsm from Linux 6.7 on, the device /dev/sev-guest before. Both
-// talk to the processor under a key that the host does not have, so a host can refuse a report and not exchange it.
+// The report comes from the secure processor through the kernel: by configfs-tsm from Linux 6.7 on, and by the device
+// /dev/sev-guest before that. In both cases the kernel talks to the processor under a key that the host does not have. So
+// the host can withhold a report, but cannot substitute another.
 //
-// A report is evidence together with the certificates of the key that signed it. They come from the host, with the report, or from
-// Config.Endorse.
+// The evidence consists of the report and the certificates of the key that signed it. The host supplies the certificates
+// together with the report, or else Config.Endorse fetches them.
 package snpguest
