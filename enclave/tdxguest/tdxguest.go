@@ -14,28 +14,25 @@ import (
 	"github.com/claviger/claviger/internal/tsm"
 )
 
-// ErrQuote is returned when what the kernel calls a quote is not a TDX quote over
-// the data that was asked for.
+// ErrQuote is returned if the kernel's response is not a TDX quote over the requested data.
 var ErrQuote = errors.New("tdxguest: malformed quote from the kernel")
 
-// ErrOtherTD is returned when the host answers with a quote of another trust
-// domain. The host sees the report data, and can have a TD of its own make a
-// genuine quote over them. With that one, this TD would ask for the keys of the
-// host's code, and encrypt with them.
+// ErrOtherTD is returned if the host returns a quote of another trust domain. The host sees the report data, and can have a TD
+// of its own produce a genuine quote over it. With such a quote, this TD would request the keys of code that the host chose,
+// and encrypt with them.
 var ErrOtherTD = errors.New("tdxguest: the quote belongs to another trust domain: the host has substituted it")
 
-// maxExtended bounds the quotes during which the RTMRs are extended. Programs of
-// this TD may do that at any time.
-const maxExtended = 5
+// maxQuoteAttempts limits how often Quote tries again because an RTMR changed during the attempt. Programs in this TD may
+// extend RTMRs at any time.
+const maxQuoteAttempts = 5
 
-var errExtended = errors.New("tdxguest: no quote matches this trust domain's measurements: either a program " +
+var errNoMatchingQuote = errors.New("tdxguest: no quote matches this trust domain's measurements: either a program " +
 	"keeps extending an RTMR, or the host has substituted the quotes")
 
-// TEE is the trust domain that this process runs in. Only Open makes one that
-// works. It is safe for concurrent use.
+// TEE is the trust domain that this process runs in. Create it with Open. It is safe for concurrent use.
 type TEE struct {
 	reports tsm.Reports
-	device  *queue.Device // it makes one quote at a time
+	device  *queue.Device // serializes the requests for quotes
 }
 
 var _ enclave.TEE = (*TEE)(nil)
@@ -47,34 +44,36 @@ var provider = tsm.Provider{Name: "tdx_guest", Module: "tdx_guest", Guest: "Inte
 // cannot make quotes, it fails with enclave.ErrUnsupported and says what is missing.
 func Open() (*TEE, error) { return OpenOn(tsm.Linux{}) }
 
-// OpenOn is Open for another kernel than that of this process. It is for packages
-// of this module.
+// OpenOn is like Open, but uses k instead of the real kernel. It is for packages of this module.
 func OpenOn(k tsm.Kernel) (*TEE, error) {
 	t := &TEE{reports: tsm.Reports{Kernel: k, Provider: provider}, device: queue.New(1)}
-	err := t.reports.Probe()
-	if err == nil {
-		_, err = t.report([64]byte{})
+	if err := t.reports.Probe(); err != nil {
+		return nil, fmt.Errorf("tdxguest: %w: %w", enclave.ErrUnsupported, err)
 	}
-	if err != nil {
+	if _, err := t.localReport([64]byte{}); err != nil {
 		return nil, fmt.Errorf("tdxguest: %w: %w", enclave.ErrUnsupported, err)
 	}
 	return t, nil
 }
 
 const (
-	// device gives reports that the TDX module makes, without the host.
+	// device provides reports from the TDX module, without involving the host.
 	device = "/dev/tdx_guest"
 	// getReport is TDX_CMD_GET_REPORT0 of linux/tdx-guest.h: _IOWR('T', 1, struct tdx_report_req).
 	getReport = 0xc4405401
 )
 
-// report returns a TDREPORT_STRUCT. The host cannot answer for the TDX module.
-func (t *TEE) report(reportData [enclave.ReportDataSize]byte) ([]byte, error) {
+// localReport returns a TDREPORT_STRUCT. It comes from the TDX module, so the host cannot forge it.
+func (t *TEE) localReport(reportData [enclave.ReportDataSize]byte) ([]byte, error) {
 	request := make([]byte, len(reportData)+reportSize) // struct tdx_report_req
 	copy(request, reportData[:])
 	if err := t.reports.Kernel.Ioctl(device, getReport, request); err != nil {
-		return nil, &tsm.Fault{Need: tsm.NeedDevice, Err: err, Remedy: "it needs the device " + device + " to detect quotes that the host has substituted; in a systemd unit with " +
-			"PrivateDevices=, grant access with BindPaths= and DeviceAllow="}
+		return nil, &tsm.Fault{
+			Need: tsm.NeedDevice,
+			Err:  err,
+			Remedy: "it needs the device " + device + " to detect quotes that the host has substituted; in a systemd unit with " +
+				"PrivateDevices=, grant access with BindPaths= and DeviceAllow=",
+		}
 	}
 	return request[len(reportData):], nil
 }
@@ -82,61 +81,77 @@ func (t *TEE) report(reportData [enclave.ReportDataSize]byte) ([]byte, error) {
 // Kind returns enclave.TDX.
 func (*TEE) Kind() enclave.Kind { return enclave.TDX }
 
-// Quote returns a TDX quote of version 4 or 5 over reportData. It takes Linux a
-// second, and one is made at a time: others wait for their turn, without a thread.
-// The kernel cannot be interrupted: a caller whose ctx ends returns at once, and
-// the next turn begins when the kernel is done.
+// Quote returns a TDX quote of version 4 or 5 over reportData. Linux needs a second for a quote, and produces one at a time.
+// Concurrent callers wait in a queue, without occupying a thread. The kernel cannot be interrupted. So a caller whose ctx ends
+// returns at once, but the next caller's request starts only when the kernel has finished.
 func (t *TEE) Quote(ctx context.Context, reportData [enclave.ReportDataSize]byte) ([]byte, error) {
 	if t == nil || t.device == nil {
 		return nil, fmt.Errorf("tdxguest: %w: use Open", enclave.ErrUnsupported)
 	}
-	before, err := t.report(reportData)
+
+	// The quote must show the same identity as a local report from just before or just after it.
+	before, err := t.localReport(reportData)
 	if err != nil {
 		return nil, fmt.Errorf("tdxguest: report: %w", err)
 	}
-	for range maxExtended {
-		raw, err := queue.Take(ctx, t.device, func() ([]byte, error) { return t.reports.Make(ctx, reportData[:], maxQuote) })
-		if err != nil {
-			return nil, fmt.Errorf("tdxguest: quote: %w", trouble(err))
-		}
-		if len(bytes.Trim(raw, "\x00")) == 0 { // the kernel has an answer, and no quote is in it
-			return nil, noService(fmt.Errorf("%w: it is empty", ErrQuote))
-		}
-		if raw[0] >= cborArray {
-			return nil, &tsm.Fault{Need: tsm.NeedQuote, Err: fmt.Errorf("%w: it is in CBOR", ErrQuote),
-				Remedy: "this host's TDX module signs quotes itself (DICE), which is not supported yet; configure the host to use Intel's quoting enclave through qgsd"}
-		}
-		quote, err := check(raw, reportData)
+	for range maxQuoteAttempts {
+		quote, err := t.requestQuote(ctx, reportData)
 		if err != nil {
 			return nil, err
 		}
-		after, err := t.report(reportData)
+		after, err := t.localReport(reportData)
 		switch {
 		case err != nil:
 			return nil, fmt.Errorf("tdxguest: report: %w", err)
 		case SameTD(quote, before) || SameTD(quote, after):
 			return quote, nil
-		case bytes.Equal(identityOf(before), identityOf(after)):
+		case bytes.Equal(identityOf(before), identityOf(after)): // no RTMR changed, so nothing explains the mismatch
 			return nil, ErrOtherTD
 		}
-		before = after // the quote may be of a state in between
+		before = after // an RTMR changed, and the quote may show an intermediate value
 	}
-	return nil, errExtended
+	return nil, errNoMatchingQuote
 }
 
-// noService says what can be done about a host that makes no quotes.
-func noService(err error) error {
-	return &tsm.Fault{Need: tsm.NeedQuote, Err: err,
-		Remedy: "the host's quote generation service failed or did not respond; on the host, check qgsd, its log and its vsock, and give QEMU a quote-generation-socket"}
+// requestQuote gets one quote from the host, and checks its form and report data. It does not check whose quote it is.
+func (t *TEE) requestQuote(ctx context.Context, reportData [enclave.ReportDataSize]byte) ([]byte, error) {
+	raw, err := queue.Take(ctx, t.device, func() ([]byte, error) { return t.reports.Make(ctx, reportData[:], maxQuote) })
+	if err != nil {
+		return nil, fmt.Errorf("tdxguest: quote: %w", explainKernelError(err))
+	}
+	if len(bytes.Trim(raw, "\x00")) == 0 { // the kernel reported success, but the host supplied no quote
+		return nil, quoteServiceFault(fmt.Errorf("%w: it is empty", ErrQuote))
+	}
+	if raw[0] >= cborArray {
+		return nil, &tsm.Fault{
+			Need:   tsm.NeedQuote,
+			Err:    fmt.Errorf("%w: it is in CBOR", ErrQuote),
+			Remedy: "this host's TDX module signs quotes itself (DICE), which is not supported yet; configure the host to use Intel's quoting enclave through qgsd",
+		}
+	}
+	return extractQuote(raw, reportData)
 }
 
-// trouble says where to look, if an error of the kernel tells.
-func trouble(err error) error {
+// quoteServiceFault adds the remedy for a host that produces no quotes.
+func quoteServiceFault(err error) error {
+	return &tsm.Fault{
+		Need:   tsm.NeedQuote,
+		Err:    err,
+		Remedy: "the host's quote generation service failed or did not respond; on the host, check qgsd, its log and its vsock, and give QEMU a quote-generation-socket",
+	}
+}
+
+// explainKernelError adds a remedy to those errors of the kernel that have a known cause. It returns others unchanged.
+func explainKernelError(err error) error {
 	switch {
 	case errors.Is(err, syscall.ETIMEDOUT), errors.Is(err, syscall.EIO):
-		return noService(err)
+		return quoteServiceFault(err)
 	case tsm.Busy(err):
-		return &tsm.Fault{Need: tsm.NeedQuote, Err: err, Remedy: "the device stayed busy; another process in this guest may be requesting quotes continuously"}
+		return &tsm.Fault{
+			Need:   tsm.NeedQuote,
+			Err:    err,
+			Remedy: "the device stayed busy; another process in this guest may be requesting quotes continuously",
+		}
 	}
 	return err
 }
@@ -156,23 +171,22 @@ const (
 	descriptorSize = 6 // version 5: body type and size
 	body10Size     = 584
 	body15Size     = 648
-	reportDataAt   = 520 // in every body
+	reportDataAt   = 520 // the same offset in every type of body
 	teeTypeTDX     = 0x81
-	bodyExSize     = 885  // with an instance id
-	cborArray      = 0x80 // and tags are above; a quote begins with its version
+	bodyExSize     = 885  // a body with an instance id
+	cborArray      = 0x80 // a CBOR array or tag begins with this byte or a higher one, a quote with its small version number
 )
 
-// Both a quote's body and a TDREPORT_STRUCT (Intel TDX Module ABI) have
-// ATTRIBUTES, XFAM, MRTD, MRCONFIGID, MROWNER, MROWNERCONFIG and the four RTMRs
-// in a row.
+// A TD's identity is the consecutive fields ATTRIBUTES, XFAM, MRTD, MRCONFIGID, MROWNER, MROWNERCONFIG and the four RTMRs.
+// They have the same layout in a quote's body and in a TDREPORT_STRUCT (Intel TDX Module ABI).
 const (
 	reportSize     = 1024
 	identitySize   = 8 + 8 + 8*48
-	identityQuote  = 120 // in a quote's body
-	identityReport = 512 // in a report
+	identityQuote  = 120 // the offset in a quote's body
+	identityReport = 512 // the offset in a report
 )
 
-// identityOf is that part of a report, nil if the report has another size.
+// identityOf returns the identity fields of a TDREPORT_STRUCT, or nil if report has the wrong size.
 func identityOf(report []byte) []byte {
 	if len(report) != reportSize {
 		return nil
@@ -180,7 +194,7 @@ func identityOf(report []byte) []byte {
 	return report[identityReport:][:identitySize]
 }
 
-// SameTD reports whether a well-formed TD quote is of the TD that made a TDREPORT_STRUCT.
+// SameTD reports whether a TD quote and a TDREPORT_STRUCT show the same identity. The quote must be well-formed.
 func SameTD(quote, report []byte) bool {
 	body := headerSize
 	if binary.LittleEndian.Uint16(quote) == 5 {
@@ -189,25 +203,29 @@ func SameTD(quote, report []byte) bool {
 	return bytes.Equal(quote[body+identityQuote:][:identitySize], identityOf(report))
 }
 
-// check bounds raw and returns the quote in it, which must bind reportData. The
-// quote generation service may answer in a fixed buffer: zero bytes behind the
-// quote are cut off, anything else there is refused.
-func check(raw []byte, reportData [enclave.ReportDataSize]byte) ([]byte, error) {
+// extractQuote checks the structure of raw, and returns the quote in it, which must bind reportData. The quote generation
+// service may respond with a buffer of fixed size, so trailing zeros are removed. Any other trailing bytes are an error.
+func extractQuote(raw []byte, reportData [enclave.ReportDataSize]byte) ([]byte, error) {
 	if len(raw) < headerSize+body10Size+4 || len(raw) > maxQuote {
 		return nil, fmt.Errorf("%w: %d bytes", ErrQuote, len(raw))
 	}
 	if tee := binary.LittleEndian.Uint32(raw[4:]); tee != teeTypeTDX {
 		return nil, fmt.Errorf("%w: TEE type %#x, want %#x", ErrQuote, tee, teeTypeTDX)
 	}
-	body, size := headerSize, body10Size
+
+	body := headerSize // the offset of the body
+	size := body10Size
 	switch version := binary.LittleEndian.Uint16(raw); version {
 	case 4:
 	case 5:
 		body += descriptorSize
 		size = int(min(binary.LittleEndian.Uint32(raw[headerSize+2:]), maxQuote))
 		if size == bodyExSize {
-			return nil, &tsm.Fault{Need: tsm.NeedQuote, Err: fmt.Errorf("%w: version 5 with body type 4", ErrQuote),
-				Remedy: "the host generates quotes with instance ids, for which no verification rules are published; configure its quote generation service for body type 2 or 3"}
+			return nil, &tsm.Fault{
+				Need:   tsm.NeedQuote,
+				Err:    fmt.Errorf("%w: version 5 with body type 4", ErrQuote),
+				Remedy: "the host generates quotes with instance ids, for which no verification rules are published; configure its quote generation service for body type 2 or 3",
+			}
 		}
 		if size != body10Size && size != body15Size {
 			return nil, fmt.Errorf("%w: version 5 with a body of %d bytes", ErrQuote, size)
@@ -215,7 +233,8 @@ func check(raw []byte, reportData [enclave.ReportDataSize]byte) ([]byte, error) 
 	default:
 		return nil, fmt.Errorf("%w: version %d, want 4 or 5", ErrQuote, version)
 	}
-	end := body + size + 4
+
+	end := body + size + 4 // the 4-byte length of the signature data follows the body
 	if len(raw) < end {
 		return nil, fmt.Errorf("%w: truncated at %d bytes", ErrQuote, len(raw))
 	}

@@ -118,7 +118,7 @@ func TestQuoteOfAnotherTD(t *testing.T) {
 
 // A program of this TD extends RTMR3 while quotes are made: they are its own all the same. That does not let in a quote of another TD.
 func TestQuoteWhileRegistersAreExtended(t *testing.T) {
-	for extends := range maxExtended {
+	for extends := range maxQuoteAttempts {
 		f := &fake{provider: provider.Name, extends: extends}
 		quote, err := openFake(t, f).Quote(t.Context(), [64]byte{1})
 		if err != nil || quote[headerSize+identityQuote+rtmr3] != identity[rtmr3]+f.rtmr3 || f.made != extends+1 {
@@ -126,7 +126,7 @@ func TestQuoteWhileRegistersAreExtended(t *testing.T) {
 		}
 	}
 	f := &fake{provider: provider.Name, extends: 1 << 20}
-	if quote, err := openFake(t, f).Quote(t.Context(), [64]byte{1}); !errors.Is(err, errExtended) || quote != nil || f.made != maxExtended {
+	if quote, err := openFake(t, f).Quote(t.Context(), [64]byte{1}); !errors.Is(err, errNoMatchingQuote) || quote != nil || f.made != maxQuoteAttempts {
 		t.Errorf("extended without end: %v after %d quotes", err, f.made)
 	}
 	other := bytes.Clone(identity)
@@ -186,7 +186,7 @@ func FuzzCheck(f *testing.F) {
 	}
 	f.Add(testdata.RawQuote)
 	f.Fuzz(func(t *testing.T, raw []byte) {
-		quote, err := check(raw, [64]byte{})
+		quote, err := extractQuote(raw, [64]byte{})
 		if err != nil {
 			if quote != nil {
 				t.Fatal("bytes beside an error")
@@ -196,7 +196,7 @@ func FuzzCheck(f *testing.F) {
 		if rest := raw[len(quote):]; !bytes.HasPrefix(raw, quote) || !bytes.Equal(rest, make([]byte, len(rest))) {
 			t.Fatal("not the quote that came in")
 		}
-		if again, err := check(quote, [64]byte{}); err != nil || !bytes.Equal(again, quote) {
+		if again, err := extractQuote(quote, [64]byte{}); err != nil || !bytes.Equal(again, quote) {
 			t.Fatalf("does not pass again: %v", err)
 		}
 	})
