@@ -70,7 +70,7 @@ func TestBootAsRecorded(t *testing.T) {
 }
 
 // The expected values are those of systemd-measure 252.
-func TestPhasesOfTheStart(t *testing.T) {
+func TestBootPhasesMatchSystemdMeasure(t *testing.T) {
 	t.Parallel()
 	old := bytes.Replace(image(t), []byte("systemd-stub 257"), []byte("systemd-stub 252"), 1)
 	for phase, want := range map[string]string{

@@ -90,7 +90,7 @@ func amdClient(t *testing.T, pki *simpki.PKI, service http.Handler) *pcs.Client 
 }
 
 // AMD's service gives one certificate in ten seconds, and may refuse for longer. Each is asked for once, and kept for ever.
-func TestEndorserKeepsThePace(t *testing.T) {
+func TestEndorserRespectsAMDRateLimit(t *testing.T) {
 	dir := t.TempDir()
 	synctest.Test(t, func(t *testing.T) {
 		pki, err := simpki.New(simpki.Config{Seed: [32]byte{9}, Now: time.Now()})
@@ -199,7 +199,7 @@ func TestAMDListFromASource(t *testing.T) {
 }
 
 // AMD serves one list for the issuers of chips' keys, and one for those of providers' keys. A revocation in either counts.
-func TestAMDListOfProviders(t *testing.T) {
+func TestRevocationInEitherAMDListCounts(t *testing.T) {
 	t.Parallel()
 	now := time.Now()
 	lists := func(seed byte) (pki *simpki.PKI, empty, revoking []byte) {
@@ -230,7 +230,7 @@ func TestAMDListOfProviders(t *testing.T) {
 }
 
 // Sources and clusters refuse a list that is older than theirs. So an older list of providers must not hide the new list of chips.
-func TestOlderListOfProvidersStopsNoRenewal(t *testing.T) {
+func TestOlderVLEKListDoesNotBlockRenewal(t *testing.T) {
 	t.Parallel()
 	now := time.Now()
 	pki, err := simpki.New(simpki.Config{Seed: [32]byte{9}, Now: now})

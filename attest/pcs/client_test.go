@@ -277,8 +277,8 @@ func TestOtherFailures(t *testing.T) {
 	wants(t, "two signers", set, err, pcs.ErrSigners)
 }
 
-// TestAPIKeyStaysHere redirects to another host and sees that neither the key nor anything else arrives there.
-func TestAPIKeyStaysHere(t *testing.T) {
+// TestAPIKeyIsNotSentToOtherHosts redirects to another host and sees that neither the key nor anything else arrives there.
+func TestAPIKeyIsNotSentToOtherHosts(t *testing.T) {
 	t.Parallel()
 	var arrived []*http.Request
 	elsewhere := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { arrived = append(arrived, r) }))
@@ -407,8 +407,8 @@ func TestRequests(t *testing.T) {
 	}
 }
 
-// TestForeignText lets the service speak in headers that end up in errors and logs.
-func TestForeignText(t *testing.T) {
+// TestResponseHeadersAreSanitized lets the service speak in headers that end up in errors and logs.
+func TestResponseHeadersAreSanitized(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, nil)
 	var out bytes.Buffer
@@ -430,8 +430,8 @@ func TestForeignText(t *testing.T) {
 	}
 }
 
-// TestErrorsQuoteLittle: a service that answers with anything but HTTP fills nobody's log.
-func TestErrorsQuoteLittle(t *testing.T) {
+// TestErrorsTruncateServiceText: a service that answers with anything but HTTP fills nobody's log.
+func TestErrorsTruncateServiceText(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, nil)
 	garbage := "HTTQ" + strings.Repeat("x", 50_000) + "\r\n\r\n"

@@ -86,7 +86,7 @@ func TestDecodeChain(t *testing.T) {
 	}
 }
 
-func TestChainFrom(t *testing.T) {
+func TestChainFromHeader(t *testing.T) {
 	t.Parallel()
 	chain := sample(t).TCBSigningChain
 	value := url.PathEscape(string(chain))

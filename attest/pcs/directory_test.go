@@ -262,8 +262,8 @@ func TestRenamedFile(t *testing.T) {
 	}
 }
 
-// TestEvaluationsAreApart keeps sets of one platform by update and number.
-func TestEvaluationsAreApart(t *testing.T) {
+// TestDirectorySeparatesUpdatesAndEvaluations keeps sets of one platform by update and number.
+func TestDirectorySeparatesUpdatesAndEvaluations(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, nil)
 	dir := t.TempDir()
@@ -478,8 +478,8 @@ func TestDirectoryConfig(t *testing.T) {
 	wants(t, "no quote", c, err, pcs.ErrRequest)
 }
 
-// TestFilesOfOthersStay keeps a set in a directory that has other things in it, as the one in which a command is given may.
-func TestFilesOfOthersStay(t *testing.T) {
+// TestUnrelatedFilesAreKept keeps a set in a directory that has other things in it, as the one in which a command is given may.
+func TestUnrelatedFilesAreKept(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, nil)
 	dir := t.TempDir()

@@ -37,8 +37,8 @@ func TestErrorText(t *testing.T) {
 	}
 }
 
-// TestLabel: all of visible ASCII stays, and nothing else.
-func TestLabel(t *testing.T) {
+// TestSanitize: all of visible ASCII stays, and nothing else.
+func TestSanitize(t *testing.T) {
 	t.Parallel()
 	if got := sanitize(" !}~\x1f\x7f", 6); got != " !}~??" {
 		t.Errorf("%q", got)
@@ -90,8 +90,8 @@ func TestLimits(t *testing.T) {
 	}
 }
 
-// TestRedirectsAreFew: three are followed, to the same scheme, host and port.
-func TestRedirectsAreFew(t *testing.T) {
+// TestRedirectsAreLimited: three are followed, to the same scheme, host and port.
+func TestRedirectsAreLimited(t *testing.T) {
 	t.Parallel()
 	request := func(text string) *http.Request {
 		u, err := url.Parse(text)

@@ -42,8 +42,8 @@ func TestRedirects(t *testing.T) {
 	}
 }
 
-// TestOtherCA asks for the list of one CA and gets that of the other, with its chain, all genuine.
-func TestOtherCA(t *testing.T) {
+// TestListOfWrongCAIsRefused asks for the list of one CA and gets that of the other, with its chain, all genuine.
+func TestListOfWrongCAIsRefused(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, nil)
 	client := b.client(t, func(c *pcs.Config) {

@@ -46,7 +46,7 @@ func TestNotOlderInEveryPart(t *testing.T) {
 	}
 }
 
-func TestAListIsBehindByDateOrNumber(t *testing.T) {
+func TestListIsOlderByDateOrNumber(t *testing.T) {
 	list := func(day, number int64) *x509.RevocationList {
 		return &x509.RevocationList{ThisUpdate: time.Unix(day*86400, 0), Number: big.NewInt(number)}
 	}

@@ -19,8 +19,8 @@ import (
 	"github.com/claviger/claviger/attest/simpki/pcsserver"
 )
 
-// TestSourceOfNodes uses the method by the type that nodes and attesters take.
-func TestSourceOfNodes(t *testing.T) {
+// TestSourceCollateralForQuotes uses the method by the type that nodes and attesters take.
+func TestSourceCollateralForQuotes(t *testing.T) {
 	t.Parallel()
 	b := newBed(t, nil)
 	var source func(ctx context.Context, quote []byte) (*attest.Collateral, error) = b.source(t, b.client(t, nil), nil).Collateral

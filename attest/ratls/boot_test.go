@@ -221,7 +221,7 @@ func TestBootNeedsAttest(t *testing.T) {
 }
 
 // A server whose quotes are in demand says so, and says it in a way that clients of every release take for passing trouble.
-func TestBusyIsSaid(t *testing.T) {
+func TestBusyServerTellsClientToRetry(t *testing.T) {
 	t.Parallel()
 	b := newBed(t)
 	server := serverConfig(b, "node")

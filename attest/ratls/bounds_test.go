@@ -12,8 +12,8 @@ import (
 	"time"
 )
 
-// TestDatedFrameBounds: what cannot be the key or the date of a boot is refused before anybody calculates with it.
-func TestDatedFrameBounds(t *testing.T) {
+// TestBootKeyAndDateBounds: what cannot be the key or the date of a boot is refused before anybody calculates with it.
+func TestBootKeyAndDateBounds(t *testing.T) {
 	t.Parallel()
 	const latest = 1 << 40
 	key := make([]byte, ed25519.PublicKeySize)
@@ -33,9 +33,9 @@ func TestDatedFrameBounds(t *testing.T) {
 	}
 }
 
-// TestKeyBoundTimeOverAtTheLastByte: the last message of a client without evidence comes after its time. The handshake has succeeded, and the
+// TestKeyBoundHandshakeFinishedAfterTimeoutFails: the last message of a client without evidence comes after its time. The handshake has succeeded, and the
 // connection is refused: it may have a deadline that ends the next read.
-func TestKeyBoundTimeOverAtTheLastByte(t *testing.T) {
+func TestKeyBoundHandshakeFinishedAfterTimeoutFails(t *testing.T) {
 	t.Parallel()
 	b := newBed(t)
 	for _, late := range []bool{false, true} {

@@ -7,8 +7,8 @@ import (
 	"testing"
 )
 
-// TestClean: a peer's words are cut between characters, and only where they are too long.
-func TestClean(t *testing.T) {
+// TestSanitizeText: a peer's words are cut between characters, and only where they are too long.
+func TestSanitizeText(t *testing.T) {
 	t.Parallel()
 	for _, tc := range []struct {
 		text string
@@ -24,8 +24,8 @@ func TestClean(t *testing.T) {
 	}
 }
 
-// TestCleanCode: a code is a short word of a-z, 0-9 and '_'.
-func TestCleanCode(t *testing.T) {
+// TestSanitizeCode: a code is a short word of a-z, 0-9 and '_'.
+func TestSanitizeCode(t *testing.T) {
 	t.Parallel()
 	longest := strings.Repeat("z", maxCode)
 	for code, ok := range map[string]bool{

@@ -38,9 +38,9 @@ func (d *deaf) Write(p []byte) (int, error) {
 	return d.Conn.Write(p)
 }
 
-// TestTimeOverAtTheLastByte: a handshake that succeeds after its time is one that failed. Its connection may have a deadline
+// TestHandshakeFinishedAfterTimeoutFails: a handshake that succeeds after its time is one that failed. Its connection may have a deadline
 // that ends the next read.
-func TestTimeOverAtTheLastByte(t *testing.T) {
+func TestHandshakeFinishedAfterTimeoutFails(t *testing.T) {
 	t.Parallel()
 	b := newBed(t)
 	for name, prepare := range map[string]func(*deaf, *Config){

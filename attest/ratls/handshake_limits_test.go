@@ -206,7 +206,7 @@ func TestVerifyMayTakeLongerThanTLS(t *testing.T) {
 	})
 }
 
-func TestOrigin(t *testing.T) {
+func TestSourceKey(t *testing.T) {
 	t.Parallel()
 	for in, want := range map[string]string{
 		"203.0.113.7:1":               "203.0.113.7",
@@ -230,7 +230,7 @@ func TestOrigin(t *testing.T) {
 	}
 }
 
-func TestCrowdForgets(t *testing.T) {
+func TestSourceLimiterForgetsIdleAddresses(t *testing.T) {
 	t.Parallel()
 	c := newSourceLimiter(newHandshakeLimits(1, 0, time.Second))
 	for range 4 {

@@ -254,7 +254,7 @@ func TestHTTP2StreamBound(t *testing.T) {
 }
 
 // The server keeps what its owner set, and calls the owner's ConnContext too.
-func TestConfigureServerKeeps(t *testing.T) {
+func TestConfigureServerKeepsExistingSettings(t *testing.T) {
 	t.Parallel()
 	type key struct{}
 	s := &http.Server{MaxHeaderBytes: 4096, HTTP2: &http.HTTP2Config{MaxConcurrentStreams: 3}, Protocols: new(http.Protocols),

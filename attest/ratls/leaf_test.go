@@ -49,8 +49,8 @@ func TestKeyHashIsThatOfX509(t *testing.T) {
 	}
 }
 
-// TestForgedKeysHaveNoName: an attacker shows keys that are none, or that are weaker than the channel demands.
-func TestForgedKeysHaveNoName(t *testing.T) {
+// TestKeyHashRejectsInvalidKeys: an attacker shows keys that are none, or that are weaker than the channel demands.
+func TestKeyHashRejectsInvalidKeys(t *testing.T) {
 	for name, key := range map[string]crypto.PublicKey{
 		"a point beside the curve": &ecdsa.PublicKey{Curve: elliptic.P256(), X: big.NewInt(1), Y: big.NewInt(1)},
 		"the point at infinity":    &ecdsa.PublicKey{Curve: elliptic.P256(), X: new(big.Int), Y: new(big.Int)},
@@ -68,8 +68,8 @@ func TestForgedKeysHaveNoName(t *testing.T) {
 	}
 }
 
-// TestBorrowedClientLeaf: anybody can write a client's leaf for a victim's key, since it has no signature. TLS still demands the key.
-func TestBorrowedClientLeaf(t *testing.T) {
+// TestUnsignedClientLeafStillNeedsItsKey: anybody can write a client's leaf for a victim's key, since it has no signature. TLS still demands the key.
+func TestUnsignedClientLeafStillNeedsItsKey(t *testing.T) {
 	b, victim := newBed(t), must(NewKey())
 	for name, holder := range map[string]*ecdsa.PrivateKey{"the victim": victim, "an attacker": must(NewKey())} {
 		shown := must(newClientLeaf(victim))

@@ -248,7 +248,7 @@ func TestUnaskedEvidence(t *testing.T) {
 }
 
 // A server's words reach logs and terminals: they are bounded and printable, and its code is a word.
-func TestRefusalIsCleaned(t *testing.T) {
+func TestRefusalIsSanitized(t *testing.T) {
 	t.Parallel()
 	var wire bytes.Buffer
 	message := "no\x1b]0;title\a\n" + strings.Repeat("x", 3000)

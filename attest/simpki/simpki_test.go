@@ -458,7 +458,7 @@ func keysOf(t *testing.T, raw []byte) (keys []string) {
 }
 
 // Real collateral has the same keys in the same order.
-func TestKeysAreIntels(t *testing.T) {
+func TestJSONKeysMatchIntelsCollateral(t *testing.T) {
 	p := newPKI(t)
 	s, d := collateral(t, p, attest.SGX, now), collateral(t, p, attest.TDX, now)
 	for pattern, ours := range map[string][]byte{
@@ -534,7 +534,7 @@ func TestRecoveryRaisesEvaluation(t *testing.T) {
 }
 
 // Levels must stand in descending order, as in Intel's files: verifiers take the first that matches.
-func TestLadderDescends(t *testing.T) {
+func TestTCBLevelsAreInDescendingOrder(t *testing.T) {
 	p := newPKI(t)
 	recoveries := []time.Time{now, now.Add(day), now.Add(2 * day)}
 	for n := range len(recoveries) + 1 {

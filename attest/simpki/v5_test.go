@@ -68,7 +68,7 @@ func TestIssuerChain(t *testing.T) {
 	}
 }
 
-func TestNamesForPeople(t *testing.T) {
+func TestPlatformNameAndInvalidModuleStatus(t *testing.T) {
 	m := newPlatform(t, newPKI(t), PlatformConfig{Name: "v5"})
 	if m.String() != `simulated platform "v5" (FMSPC 518060000000)` || m.Name() != "v5" {
 		t.Error(m.String())

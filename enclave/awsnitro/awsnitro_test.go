@@ -93,7 +93,7 @@ func TestDocuments(t *testing.T) {
 	}
 }
 
-func TestMessagesBesideAnotherLibrary(t *testing.T) {
+func TestMessagesMatchNSMLibrary(t *testing.T) {
 	t.Parallel()
 	data := [64]byte{0xff, 0xc3, 63: 0x80}
 	theirs, err := cbor.Marshal((&request.Attestation{UserData: data[:]}).Encoded())

@@ -72,7 +72,7 @@ func TestSWTPM(t *testing.T) {
 }
 
 // A read of /dev/tpm0 does not wait for the answer. Here the device is a socket with the same habit, and its first answer is slow.
-func TestReadThatDoesNotWait(t *testing.T) {
+func TestNonBlockingTPMDevice(t *testing.T) {
 	t.Parallel()
 	k := newKernel(t, newWorld(), enclave.NitroTPM)
 	behind, err := k.Open(tpmDevice)

@@ -309,7 +309,7 @@ func TestEvidence(t *testing.T) {
 }
 
 // The host decides how long its services take. Callers decide how long they wait.
-func TestSilentServiceHoldsNobody(t *testing.T) {
+func TestUnresponsiveServiceDoesNotBlockCallers(t *testing.T) {
 	t.Parallel()
 	v := newVM(t, attest.AzureSNP)
 	tee := v.tee(t)
@@ -342,7 +342,7 @@ func TestSilentServiceHoldsNobody(t *testing.T) {
 }
 
 // The host's service makes a genuine quote of a TD of the host's, over the same data.
-func TestHostExchangesTheTD(t *testing.T) {
+func TestQuoteOfOtherTDIsRefused(t *testing.T) {
 	t.Parallel()
 	v := newVM(t, attest.AzureTDX)
 	v.service = func(*http.Request) (any, error) {

@@ -95,7 +95,7 @@ func TestFirstFirmwareKeepsItsMeasurements(t *testing.T) {
 }
 
 // The names of machines are keys in the history's file. No name leaves a world that nobody can open.
-func TestHistoryTakesAnyMachine(t *testing.T) {
+func TestHistoryStaysReadableWithAnyMachineName(t *testing.T) {
 	t.Parallel()
 	name := filepath.Join(t.TempDir(), "world.json")
 	w, err := sim.CreateWorld(name)

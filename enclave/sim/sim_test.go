@@ -278,7 +278,7 @@ func TestExpiredCollateral(t *testing.T) {
 }
 
 // Fake clocks start in 2000, and certificates change their encoding of times in 2050.
-func TestOtherTimes(t *testing.T) {
+func TestWorldsCreatedInOtherYears(t *testing.T) {
 	for _, year := range []int{2000, 2026, 2049, 2070} {
 		clock := time.Date(year, 1, 1, 0, 0, 0, 0, time.UTC)
 		w := sim.NewWorld(seed, func() time.Time { return clock })

@@ -24,7 +24,7 @@ func (k oldTable) Read(name string, limit int) ([]byte, error) {
 	return k.fake.Read(name, limit)
 }
 
-func TestCertificateOfTheFirmwareBefore(t *testing.T) {
+func TestHostCertificateForEarlierFirmware(t *testing.T) {
 	t.Parallel()
 	f, before := newFake(t), newFake(t)
 	var err error

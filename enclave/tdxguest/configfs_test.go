@@ -88,7 +88,7 @@ func TestQuoteFromABusyDevice(t *testing.T) {
 }
 
 // The device makes one quote at a time, and who gives up while waiting costs none.
-func TestQuotesTakeTurns(t *testing.T) {
+func TestQuotesAreSerialized(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := guest()
 		f.takes = time.Second
@@ -121,7 +121,7 @@ func TestQuotesTakeTurns(t *testing.T) {
 
 // The kernel cannot be interrupted; a caller that gives up returns all the same,
 // and the device serves the next one when it is done.
-func TestQuoteGivenUp(t *testing.T) {
+func TestCancelledQuoteReturnsAtOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := guest()
 		f.takes = 10 * time.Second
