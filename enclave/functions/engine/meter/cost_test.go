@@ -63,7 +63,7 @@ func TestChargesCountInTheCostOfCompiling(t *testing.T) {
 	const repeats, locals = 10_000, 1000
 	accepted := 0
 	for step := 512; step > 0; step /= 2 {
-		if m := new(foreign); m.parse(manyCharges(accepted+step, repeats, locals), nil) == nil && m.checkCost() == nil {
+		if m := new(parsedModule); m.parse(manyCharges(accepted+step, repeats, locals), nil) == nil && m.checkCost() == nil {
 			accepted += step
 		}
 	}

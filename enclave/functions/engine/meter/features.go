@@ -2,7 +2,7 @@ package meter
 
 import "fmt"
 
-// feature is a part of WebAssembly that the pass does not support.
+// feature is a WebAssembly extension that the pass does not support, with advice on how to build a module without it.
 type feature struct{ name, remedy string }
 
 var (
@@ -19,34 +19,37 @@ var (
 	featureLinking    = feature{"an imported memory, table or global", "link without --import-memory, --import-table and -shared"}
 )
 
-// lacks fails the reader because the module uses f.
-func (r *reader) lacks(f feature) {
+// failUnsupported records the error that the module uses f, unless the reader has already failed.
+func (r *reader) failUnsupported(f feature) {
 	if r.err == nil {
 		r.err = refuse("it uses %s, which is not supported; %s", f.name, f.remedy)
 	}
 }
 
-// count reads the length of a vector. Every item takes a byte at least, so a later reader can allocate by it.
-func (r *reader) count(things string, limit int) uint32 {
+// vectorLength reads the length of a vector, which must not exceed limit. The argument things names the items for the
+// error message. Every item takes at least one byte, so the length is also checked against the remaining input. That
+// makes it safe for a later parser to allocate by it.
+func (r *reader) vectorLength(things string, limit int) uint32 {
 	n := r.u32()
 	if uint64(n) > uint64(len(r.b)-r.pos) {
 		r.fail("truncated")
 	}
-	r.atMost(uint64(n), things, limit)
+	r.checkLimit(uint64(n), things, limit)
 	if r.err != nil {
 		return 0
 	}
 	return n
 }
 
-func (r *reader) atMost(n uint64, things string, limit int) {
+// checkLimit fails the reader if n exceeds limit. The argument things names what n counts.
+func (r *reader) checkLimit(n uint64, things string, limit int) {
 	if r.err == nil && n > uint64(limit) {
 		r.err = refuse("it has %d %s, and the limit is %d", n, things, limit)
 	}
 }
 
-// index reads an index into a space of n things.
-func (r *reader) index(thing string, n int) uint32 {
+// readIndex reads an index, which must be less than n. The argument thing names what the index refers to.
+func (r *reader) readIndex(thing string, n int) uint32 {
 	i := r.u32()
 	if uint64(i) >= uint64(n) {
 		r.fail(fmt.Sprintf("invalid: %s %d does not exist,", thing, i))
@@ -55,71 +58,77 @@ func (r *reader) index(thing string, n int) uint32 {
 	return i
 }
 
-const typeF32, typeF64, typeV128, typeFuncRef, typeExternRef, typeExnRef = 0x7d, 0x7c, 0x7b, 0x70, 0x6f, 0x69
+// Type codes of the binary format, §5.3.
+const (
+	typeI32       = 0x7f
+	typeI64       = 0x7e
+	typeF32       = 0x7d
+	typeF64       = 0x7c
+	typeV128      = 0x7b
+	typeFuncRef   = 0x70
+	typeExternRef = 0x6f
+	typeExnRef    = 0x69
+	typeFunc      = 0x60 // starts a function type
+)
 
+// valueType reads a value type, and refuses those of unsupported features.
 func (r *reader) valueType() byte {
 	t := r.byte()
 	switch {
 	case t == typeI32, t == typeI64, t == typeF32, t == typeF64, t == typeFuncRef, t == typeExternRef:
 	case t == typeV128:
-		r.lacks(featureSIMD)
+		r.failUnsupported(featureSIMD)
 	case t == typeExnRef:
-		r.lacks(featureExceptions)
+		r.failUnsupported(featureExceptions)
 	case t >= 0x63 && t <= 0x74:
-		r.lacks(featureGC)
+		r.failUnsupported(featureGC)
 	default:
 		r.fail("unknown type")
 	}
 	return t
 }
 
-// More opcodes.
-const (
-	opElse, opSelectTyped, opTableGet, opTableSet = 0x05, 0x1c, 0x25, 0x26
-	opNop, opDrop, opSelect                       = 0x01, 0x1a, 0x1b
-	opF32Const, opF64Const                        = 0x43, 0x44
-	opRefNull, opRefIsNull, opRefFunc             = 0xd0, 0xd1, 0xd2
-)
-
-// More instructions behind opPrefixFC.
-const memoryInit, dataDrop, tableInit, elemDrop, tableCopy, tableGrow, tableSize, tableFill = 8, 9, 12, 13, 14, 15, 16, 17
-
-// instruction is one instruction of a foreign module.
+// instruction is one decoded instruction.
 type instruction struct {
-	op     byte
-	index  uint32   // of a function or a global; behind opPrefixFC the second opcode
-	labels []uint32 // of a branch
-	net    int      // results less parameters, of a call or a block
-	values int      // results and parameters, of a call
+	op          byte
+	index       uint32   // the index of a function or a global; after opPrefixFC, the second opcode
+	labels      []uint32 // the targets of a branch
+	stackEffect int      // for a call or a block, the number of results minus the number of parameters
+	values      int      // for a call, the number of parameters plus the number of results
 }
 
-func (in *instruction) calls(t funcType) { in.net, in.values = t.net(), len(t.params)+len(t.results) }
+// setCallType records the type of the function that the instruction calls.
+func (in *instruction) setCallType(t funcType) {
+	in.stackEffect = t.stackEffect()
+	in.values = len(t.params) + len(t.results)
+}
 
-// instruction reads the next instruction into in. It refuses an index of a function, type or global that the module does not have,
-// because the pass puts its own there.
-func (m *foreign) instruction(r *reader, in *instruction) {
+// readInstruction decodes the next instruction into in. It refuses an index beyond the module's functions, types or
+// globals, because the pass puts its own at those indices.
+func (m *parsedModule) readInstruction(r *reader, in *instruction) {
 	op := r.byte()
 	*in = instruction{op: op, labels: in.labels[:0]}
 	switch op {
 	case opBlock, opLoop, opIf:
-		in.net = m.blockType(r)
+		in.stackEffect = m.readBlockType(r)
 	case opBr, opBrIf:
 		in.labels = append(in.labels, r.u32())
 	case opBrTable:
-		for range r.count("targets in one br_table", maxTargets) + 1 {
+		for range r.vectorLength("targets in one br_table", maxTargets) + 1 { // the default target follows the vector
 			in.labels = append(in.labels, r.u32())
 		}
 	case opCall, opRefFunc:
-		if in.index = r.index("function", len(m.functions)); r.err == nil {
-			in.calls(m.types[m.functions[in.index]])
+		in.index = r.readIndex("function", len(m.functions))
+		if r.err == nil {
+			in.setCallType(m.types[m.functions[in.index]])
 		}
 	case opCallInd:
-		if t := r.index("type", len(m.types)); r.err == nil {
-			in.calls(m.types[t])
+		if t := r.readIndex("type", len(m.types)); r.err == nil {
+			in.setCallType(m.types[t])
 		}
-		r.u32()
+		r.u32() // the table
 	case opGlobalGet, opGlobalSet:
-		in.index = r.index("global", m.globals)
+		in.index = r.readIndex("global", m.globals)
 	case opTableGet, opTableSet, opLocalGet, opLocalSet, opLocalTee:
 		r.u32()
 	case opSelectTyped:
@@ -129,30 +138,30 @@ func (m *foreign) instruction(r *reader, in *instruction) {
 		r.valueType()
 	case opRefNull:
 		r.valueType()
-	case opUnreachable, opNop, opElse, opEnd, opReturn, opDrop, opSelect, opRefIsNull:
+	case opUnreachable, opNop, opElse, opEnd, opReturn, opDrop, opSelect, opRefIsNull: // these have no immediates
 	case opMemorySize, opMemoryGrow:
-		r.memoryZero()
+		r.expectMemoryZero()
 	case opPrefixFC:
-		in.index = r.prefixed()
+		in.index = r.readPrefixed()
 	case 0x06, 0x07, 0x08, 0x09, 0x0a, 0x18, 0x19, 0x1f:
-		r.lacks(featureExceptions)
+		r.failUnsupported(featureExceptions)
 	case 0x12, 0x13:
-		r.lacks(featureTailCalls)
+		r.failUnsupported(featureTailCalls)
 	case 0x14, 0x15, 0xd3, 0xd4, 0xd5, 0xd6, 0xfb:
-		r.lacks(featureGC)
+		r.failUnsupported(featureGC)
 	case 0xfd:
-		r.lacks(featureSIMD)
+		r.failUnsupported(featureSIMD)
 	case 0xfe:
-		r.lacks(featureThreads)
+		r.failUnsupported(featureThreads)
 	default:
 		r.skipImmediates(op)
 	}
 }
 
-// skipImmediates moves past the operands of a load, a store or a numeric instruction. It refuses all others.
+// skipImmediates skips the immediates of a load, a store or a numeric instruction. It refuses any other opcode.
 func (r *reader) skipImmediates(op byte) {
 	switch {
-	case op >= 0x28 && op <= 0x3e: // loads and stores: align, offset
+	case isLoadOrStore(op): // alignment and offset
 		r.u32()
 		r.u32()
 	case op == opI32Const:
@@ -160,58 +169,63 @@ func (r *reader) skipImmediates(op byte) {
 	case op == opI64Const:
 		r.skipLEB(10)
 	case op == opF32Const:
-		r.take(4)
+		r.readBytes(4)
 	case op == opF64Const:
-		r.take(8)
-	case op < 0x45 || op > 0xc4:
+		r.readBytes(8)
+	case op < 0x45 || op > 0xc4: // the numeric instructions in this range have no immediates
 		r.fail("unknown opcode")
 	}
 }
 
-// blockType reads nothing, a value type, or the index of a function type. The index is a signed number, §5.4.1.
-func (m *foreign) blockType(r *reader) (net int) {
+// readBlockType reads the type of a block, and returns its effect on the height of the operand stack. The type is
+// empty, a value type, or the index of a function type. That index is encoded as a signed number, and must not be
+// negative (§5.4.1).
+func (m *parsedModule) readBlockType(r *reader) (stackEffect int) {
+	const signBit = 0x40 // in the last byte of a signed LEB128
 	ahead := *r
 	switch first := ahead.byte(); {
 	case first == blockEmpty:
 		r.byte()
-	case first&0xc0 == 0x40:
+	case first&0xc0 == signBit: // a negative number of one byte is a value type
 		r.valueType()
 		return 1
 	default:
-		if t := r.index("type", len(m.types)); r.err == nil && r.b[r.pos-1]&0x40 == 0 {
-			return m.types[t].net()
+		t := r.readIndex("type", len(m.types))
+		if r.err == nil && r.b[r.pos-1]&signBit == 0 {
+			return m.types[t].stackEffect()
 		}
 		r.fail("invalid block type")
 	}
 	return 0
 }
 
-func (r *reader) memoryZero() {
+// expectMemoryZero reads a memory index, which must be 0.
+func (r *reader) expectMemoryZero() {
 	if r.byte() != 0 {
-		r.lacks(featureMemories)
+		r.failUnsupported(featureMemories)
 	}
 }
 
-// prefixed reads the rest of an instruction that begins with opPrefixFC, and returns its second opcode.
-func (r *reader) prefixed() uint32 {
+// readPrefixed reads the rest of an instruction that starts with opPrefixFC, and returns its second opcode.
+func (r *reader) readPrefixed() uint32 {
 	sub := r.u32()
 	switch sub {
 	case 0, 1, 2, 3, 4, 5, 6, 7: // saturating conversions
 	case memoryInit:
 		r.u32()
-		r.memoryZero()
+		r.expectMemoryZero()
 	case bulkCopy:
-		r.memoryZero()
-		r.memoryZero()
+		r.expectMemoryZero()
+		r.expectMemoryZero()
 	case bulkFill:
-		r.memoryZero()
+		r.expectMemoryZero()
 	case dataDrop, elemDrop, tableGrow, tableSize, tableFill:
 		r.u32()
 	case tableInit, tableCopy:
 		r.u32()
 		r.u32()
 	case 19, 20, 21, 22:
-		r.lacks(featureWide)
+		r.failUnsupported(featureWide)
 	default:
 		r.fail("unknown opcode")
 	}

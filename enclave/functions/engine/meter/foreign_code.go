@@ -5,172 +5,217 @@ import (
 	"slices"
 )
 
-// A foreign function may be one straight line of a megabyte. So the pass follows the longest path since the last charge, and the
-// next charge pays for it.
+// A foreign function may consist of a megabyte of straight-line code, so charging only at loops and calls is not
+// enough. The pass tracks the longest path since the previous charge, and the next charge pays for that path.
 const (
-	perFuel     = 32   // instructions that cost one unit
-	longestPath = 256  // instructions without a charge
-	callLength  = 16   // instructions that a call counts as; a leaf function so short is not charged
-	frameBytes  = 4096 // of code and locals, that count as one more frame of depth
-	itemsShift  = 4    // 2⁴ bytes of memory.init, or entries of a table, cost one unit
+	instructionsPerFuel = 32   // instructions that cost one unit of fuel
+	maxUnchargedPath    = 256  // instructions after which the pass inserts a charge
+	callLength          = 16   // instructions that a call counts as; a leaf function of at most this length is not charged
+	frameBytes          = 4096 // bytes of code and locals that count as one additional frame of depth
+	itemsShift          = 4    // 2⁴ bytes of memory.init, or entries of a table, cost one unit of fuel
 )
 
-func price(instructions int) int64 { return int64(1 + instructions/perFuel) }
+// fuelFor returns the fuel that a path of the given length costs.
+func fuelFor(instructions int) int64 { return int64(1 + instructions/instructionsPerFuel) }
 
-// chargeBody pays for a number of items, and leaves the number on the stack: (param n i32) (result i32).
+// chargeBody returns the body of a function that charges for n items and returns n: (param n i32) (result i32).
 func (w *rewriter) chargeBody() []byte {
 	b := appendU32([]byte{0, opGlobalGet}, w.gFuel)
-	b = w.pay(append(b, opLocalGet, 0, opI32Const, itemsShift, opI32ShrU, opI64ExtendI32U))
+	b = w.appendPayment(append(b, opLocalGet, 0, opI32Const, itemsShift, opI32ShrU, opI64ExtendI32U))
 	return append(b, opLocalGet, 0, opEnd)
 }
 
-// shortCopyBody is the replacement of memory.copy: (param to i32) (param from i32) (param n i32). Rust copies even single bytes with
-// that instruction, for which wazero saves all registers. So up to 16 bytes move as a first and a last word, which may overlap. Both
-// are loaded before one is stored.
+// shortCopyBody returns the body of the function that replaces memory.copy in a foreign module: (param to i32)
+// (param from i32) (param n i32).
+//
+// Rust uses memory.copy even for single bytes, and wazero saves all registers for that instruction. So the function
+// copies up to 16 bytes as two words, the first and the last, which may overlap. It loads both before it stores either.
+// It passes longer copies to fnCopy.
 func (w *rewriter) shortCopyBody() []byte {
-	const to, from, n = 0, 1, 2
+	const to, from, n = 0, 1, 2 // indices of the parameters
+	words := []struct{ size, load, store byte }{
+		{8, 0x29, 0x37}, // i64.load, i64.store
+		{4, 0x28, 0x36}, // i32.load, i32.store
+		{2, 0x2f, 0x3b}, // i32.load16_u, i32.store16
+		{1, 0x2d, 0x3a}, // i32.load8_u, i32.store8
+	}
+	// if n < 17 {
 	b := []byte{0, opLocalGet, n, opI32Const, 17, opI32LtU, opIf, blockEmpty}
-	for _, word := range []struct{ size, load, store byte }{{8, 0x29, 0x37}, {4, 0x28, 0x36}, {2, 0x2f, 0x3b}, {1, 0x2d, 0x3a}} {
-		last := func(start byte) []byte {
+	for _, word := range words {
+		// lastWord emits: start + n - size.
+		lastWord := func(start byte) []byte {
 			return []byte{opLocalGet, start, opLocalGet, n, opI32Add, opI32Const, word.size, opI32Sub}
 		}
-		load, store := []byte{word.load, 0, 0}, []byte{word.store, 0, 0}
-		b = slices.Concat(b, []byte{opLocalGet, n, opI32Const, word.size - 1, opI32GtU, opIf, blockEmpty},
-			[]byte{opLocalGet, to, opLocalGet, from}, load, last(to), last(from), load, store, store, []byte{opReturn, opEnd})
+		load := []byte{word.load, 0, 0}
+		store := []byte{word.store, 0, 0}
+		b = slices.Concat(b,
+			[]byte{opLocalGet, n, opI32Const, word.size - 1, opI32GtU, opIf, blockEmpty}, // if n >= size {
+			[]byte{opLocalGet, to, opLocalGet, from}, load,                               // load the first word
+			lastWord(to), lastWord(from), load, // load the last word
+			store, store, // store both
+			[]byte{opReturn, opEnd}, // return }
+		)
 	}
+	// }; fnCopy(to, from, n)
 	b = append(b, opEnd, opLocalGet, to, opLocalGet, from, opLocalGet, n, opCall)
 	return append(appendU32(b, w.fnDefined+fnCopy), opEnd)
 }
 
-// wazero 1.12.0 computes wrong remainders on arm64 when registers are scarce. So there each remainder is a call of a function that has
-// only this instruction. The first release of wazero with its commit 89079b91 does not need that.
+// wrongRemainders enables a workaround for wazero 1.12.0, which computes wrong remainders on arm64 when registers are
+// scarce. The pass then replaces each remainder instruction with a call of a function that contains only that
+// instruction. The workaround can be removed with the first release of wazero that contains its commit 89079b91.
 const wrongRemainders = runtime.GOARCH == "arm64"
 
-// remainders are the opcodes of i32.rem_s, i32.rem_u, i64.rem_s and i64.rem_u.
-var remainders = []byte{0x6f, 0x70, 0x81, 0x82}
+// remainderOps are the opcodes of i32.rem_s, i32.rem_u, i64.rem_s and i64.rem_u.
+var remainderOps = []byte{0x6f, 0x70, 0x81, 0x82}
 
-// function rewrites one body. Its entry pays for the instructions behind its last charge. A function that calls adds to the depth
-// by its size. The JavaScript engine has no long straight code, so there a call costs one unit and one frame.
-func (w *rewriter) function(out []byte, b body, blockType []byte) []byte {
+// appendFunction appends the instrumented form of one function body.
+//
+// In a foreign module, the charge at the entry pays in advance for the instructions after the function's last charge,
+// and a function that makes calls adds to the depth in proportion to its size. The JavaScript engine has no long
+// straight-line code, so there a function that makes calls always costs one unit of fuel and one frame.
+func (w *rewriter) appendFunction(out []byte, b body, blockType []byte) []byte {
 	out = append(out, b.locals...)
-	entry, frames := int64(1), int64(1)
-	if !w.m.engine {
-		entry = price(min(b.instructions, longestPath) + b.variables/8)
-		frames += int64((len(b.code) + b.calls*w.widest + 2*b.variables) / frameBytes)
+	entryFuel := int64(1)
+	frames := int64(1)
+	if !w.m.isEngine {
+		entryFuel = fuelFor(min(b.instructions, maxUnchargedPath) + b.variables/8)
+		frames += int64((len(b.code) + b.calls*w.maxResultCount + 2*b.variables) / frameBytes)
 	}
-	if b.calls > 0 || (!w.m.engine && max(b.instructions, b.variables) > callLength) {
-		out = w.charge(out, entry)
+	isLongForeign := !w.m.isEngine && max(b.instructions, b.variables) > callLength
+	if b.calls > 0 || isLongForeign {
+		out = w.appendCharge(out, entryFuel)
 	}
 	if b.calls == 0 {
-		return w.instructions(out, b.code, nil)
+		return w.appendInstructions(out, b.code, nil)
 	}
-	out = w.guardDepth(w.changeDepth(out, opI32Add, frames))
-	leave := w.changeDepth(nil, opI32Sub, frames)
-	out = append(append(out, opBlock), blockType...) // a branch to the function's own label must pass the decrement
-	return append(append(w.instructions(out, b.code, leave), leave...), opEnd)
+
+	out = w.appendDepthChange(out, opI32Add, frames)
+	out = w.appendDepthGuard(out)
+	leave := w.appendDepthChange(nil, opI32Sub, frames)
+	// Wrap the body in a block, so that a branch to the function's own label also reaches the decrement.
+	out = append(out, opBlock)
+	out = append(out, blockType...)
+	out = w.appendInstructions(out, b.code, leave) // the body's own end instruction closes the block
+	out = append(out, leave...)
+	return append(out, opEnd)
 }
 
-// label is an open block. Its lengths count instructions since the last charge.
+// label is an open block. Its path lengths count the instructions since the previous charge.
 type label struct {
 	loop    bool
-	priceAt int // of a loop: where the output has the price of one turn
-	atIf    int // the length at the condition of an if
-	atEnd   int // the longest path that branches to the end
+	priceAt int // for a loop, the offset in the output of the constant that each iteration is charged
+	atIf    int // for an if, the path length at its condition
+	atEnd   int // the longest path that branches to the end of the block
 }
 
-// pathLengths decides where a function is charged. The rewriter and the estimate of the compiler's work both follow it.
+// pathLengths tracks the longest path since the previous charge, and so decides where a function is charged. Both the
+// rewriter and the estimate of the compiler's work use it.
 type pathLengths struct {
 	open   []label
 	length int
 }
 
-func (p *pathLengths) target(depth uint32) *label { return &p.open[len(p.open)-1-int(depth)] }
+// labelAt returns the block that a branch with the given depth targets.
+func (p *pathLengths) labelAt(depth uint32) *label { return &p.open[len(p.open)-1-int(depth)] }
 
-// reach returns the price that is due before an instruction, or 0.
-func (p *pathLengths) reach(in *instruction) (due int64) {
-	if p.length++; p.length >= longestPath || (in.op == opLoop && p.length > perFuel) {
-		due, p.length = price(p.length), 0
+// chargeBefore counts an instruction, and returns the fuel that must be charged before it, or 0.
+func (p *pathLengths) chargeBefore(in *instruction) (due int64) {
+	p.length++
+	longPathEntersLoop := in.op == opLoop && p.length > instructionsPerFuel
+	if p.length >= maxUnchargedPath || longPathEntersLoop {
+		due = fuelFor(p.length)
+		p.length = 0
 	}
 	return due
 }
 
-// pass moves behind an instruction.
-func (p *pathLengths) pass(in *instruction) {
+// advancePast applies the control flow of an instruction, so that p describes the position after it.
+func (p *pathLengths) advancePast(in *instruction) {
 	for _, depth := range in.labels {
-		if l := p.target(depth); !l.loop {
+		if l := p.labelAt(depth); !l.loop {
 			l.atEnd = max(l.atEnd, p.length)
 		}
 	}
-	switch top := p.target(0); in.op {
+	top := p.labelAt(0)
+	switch in.op {
 	case opBlock:
 		p.open = append(p.open, label{})
 	case opIf:
 		p.open = append(p.open, label{atIf: p.length})
 	case opLoop:
-		p.open, p.length = append(p.open, label{loop: true}), 0
+		p.open = append(p.open, label{loop: true})
+		p.length = 0
 	case opElse:
-		top.atEnd, p.length = max(top.atEnd, p.length), top.atIf
+		top.atEnd = max(top.atEnd, p.length)
+		p.length = top.atIf
 	case opEnd:
-		p.open, p.length = p.open[:len(p.open)-1], max(p.length, top.atIf, top.atEnd)
-	case opBr, opBrTable, opReturn, opUnreachable:
+		p.length = max(p.length, top.atIf, top.atEnd)
+		p.open = p.open[:len(p.open)-1]
+	case opBr, opBrTable, opReturn, opUnreachable: // no path continues to the next instruction
 		p.length = 0
 	case opCall, opCallInd, opMemoryGrow, opPrefixFC:
 		p.length += callLength
 	}
 }
 
-// instructions copies parsed code, and instruments it. leave is put before each return.
-func (w *rewriter) instructions(out, code, leave []byte) []byte {
-	r, paths := &reader{b: code}, pathLengths{open: []label{{}}}
+// appendInstructions appends an instrumented copy of code, which must have been parsed before. It inserts leave before
+// each return instruction.
+func (w *rewriter) appendInstructions(out, code, leave []byte) []byte {
+	r := &reader{b: code}
+	paths := pathLengths{open: []label{{}}} // the function itself is the outermost block
 	var in instruction
-	for r.more() {
+	for r.hasMore() {
 		start := r.pos
-		w.m.instruction(r, &in)
-		if !w.m.engine {
-			if due := paths.reach(&in); due > 0 {
-				out = w.charge(out, due)
+		w.m.readInstruction(r, &in)
+		if !w.m.isEngine {
+			if due := paths.chargeBefore(&in); due > 0 {
+				out = w.appendCharge(out, due)
 			}
+			// A branch back to a loop raises the loop's charge to cover the path that leads to the branch.
 			for _, depth := range in.labels {
-				if l := paths.target(depth); l.loop {
-					out[l.priceAt] = max(out[l.priceAt], byte(price(paths.length)))
+				if l := paths.labelAt(depth); l.loop {
+					out[l.priceAt] = max(out[l.priceAt], byte(fuelFor(paths.length)))
 				}
 			}
 		}
-		out = w.replace(out, &in, code[start:r.pos], leave)
-		if paths.pass(&in); in.op == opLoop {
+		out = w.appendReplacement(out, &in, code[start:r.pos], leave)
+		paths.advancePast(&in)
+		if in.op == opLoop { // charge each iteration one unit, which later branches may raise
 			out = append(appendU32(append(out, opGlobalGet), w.gFuel), opI64Const, 1)
-			paths.target(0).priceAt = len(out) - 1
-			out = w.pay(out)
+			paths.labelAt(0).priceAt = len(out) - 1
+			out = w.appendPayment(out)
 		}
 	}
 	return out
 }
 
-// replace appends what stands for one instruction.
-func (w *rewriter) replace(out []byte, in *instruction, raw, leave []byte) []byte {
+// appendReplacement appends the code that replaces one instruction. For most instructions, that is raw, the original
+// encoding.
+func (w *rewriter) appendReplacement(out []byte, in *instruction, raw, leave []byte) []byte {
 	call := func(f uint32) []byte { return appendU32(append(out, opCall), f) }
-	if w.fnRemainders != 0 && slices.Contains(remainders, in.op) {
-		return call(w.fnRemainders + uint32(slices.Index(remainders, in.op)))
+	if w.fnRemainders != 0 && slices.Contains(remainderOps, in.op) {
+		return call(w.fnRemainders + uint32(slices.Index(remainderOps, in.op)))
 	}
 	switch in.op {
 	case opCall:
-		return call(w.m.shift(in.index))
+		return call(w.m.outputIndex(in.index))
 	case opMemoryGrow:
 		return call(w.fnDefined + fnGrow)
 	case opMemorySize:
 		return appendU32(append(out, opGlobalGet), w.gPages)
-	case opRefFunc: // wazero allocates for each one that runs, and keeps that as long as the instance
+	case opRefFunc: // wazero allocates each time that ref.func runs, and keeps the allocation as long as the instance
 		return appendU32(append(out, opGlobalGet), w.gRefs+w.m.refGlobal[in.index])
 	case opGlobalSet:
-		if w.m.engine { // its only mutable global is the stack pointer
-			return w.guardStack(appendU32(append(out, opGlobalSet), in.index))
+		if w.m.isEngine { // the engine's only mutable global is the stack pointer
+			return w.appendStackGuard(appendU32(append(out, opGlobalSet), in.index))
 		}
 	case opReturn:
 		out = append(out, leave...)
 	case opPrefixFC:
 		switch in.index {
 		case bulkCopy:
-			if w.m.engine {
+			if w.m.isEngine {
 				return call(w.fnDefined + fnCopy)
 			}
 			return call(w.fnDefined + fnShortCopy)

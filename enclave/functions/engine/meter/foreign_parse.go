@@ -7,7 +7,8 @@ import (
 	"unicode/utf8"
 )
 
-// Bounds on the shape of a foreign module. They hold before wazero sees a byte, because it allocates what a module announces.
+// Limits on the structure of a foreign module. They are checked before wazero sees the module, because wazero allocates
+// whatever sizes a module declares.
 const (
 	maxTypes     = 2000
 	maxParams    = 64
@@ -19,297 +20,365 @@ const (
 	maxTables    = 4
 	maxTableSize = 1 << 16 // entries of one table, and of all element segments together
 	maxSegments  = 100_000 // the most that Go's linker writes
-	maxLocals    = 10_000  // of one function
-	maxAllLocals = 1 << 21 // three bytes declare thousands, and wazero allocates for each
-	maxTargets   = 65_520  // of one br_table, and nested blocks
+	maxLocals    = 10_000  // in one function
+	maxAllLocals = 1 << 21 // in all functions; three bytes can declare thousands of locals, and wazero allocates for each
+	maxTargets   = 65_520  // targets of one br_table, and also the nesting depth of blocks
 )
 
-// Section ids of the binary format, §5.5.2.
+// Section IDs of the binary format, §5.5.2.
 const (
-	secCustom, secType, secImport, secFunction, secTable, secMemory = 0, 1, 2, 3, 4, 5
-	secGlobal, secExport, secStart, secElement, secCode, secData    = 6, 7, 8, 9, 10, 11
-	secDataCount, secTag                                            = 12, 13
+	secCustom    = 0
+	secType      = 1
+	secImport    = 2
+	secFunction  = 3
+	secTable     = 4
+	secMemory    = 5
+	secGlobal    = 6
+	secExport    = 7
+	secStart     = 8
+	secElement   = 9
+	secCode      = 10
+	secData      = 11
+	secDataCount = 12
+	secTag       = 13 // unsupported, and so also the number of supported IDs
 )
 
-const typeI32, typeI64, kindFunc, kindGlobal = 0x7f, 0x7e, 0, 3
+// Kinds of imports and exports, §5.5.5.
+const (
+	kindFunc   = 0
+	kindGlobal = 3
+)
 
 var magic = []byte("\x00asm\x01\x00\x00\x00")
 
 // sectionOrder is the order of sections in a module, §5.5.16.
-var sectionOrder = []byte{secType, secImport, secFunction, secTable, secMemory, secGlobal, secExport, secStart, secElement, secDataCount, secCode, secData}
+var sectionOrder = []byte{
+	secType, secImport, secFunction, secTable, secMemory, secGlobal,
+	secExport, secStart, secElement, secDataCount, secCode, secData,
+}
 
 type funcType struct{ params, results []byte }
 
-func (t funcType) net() int { return len(t.results) - len(t.params) }
+// stackEffect returns how a call of this type changes the height of the operand stack.
+func (t funcType) stackEffect() int { return len(t.results) - len(t.params) }
 
-// foreign is the outline of the input. Sections with indices of functions are kept as the output has them.
-type foreign struct {
+// parsedModule is what the pass knows about the input. While parsing, the pass already converts the sections that contain
+// function indices to their form in the output.
+type parsedModule struct {
 	Module
-	engine    bool           // the input is the JavaScript engine
-	raw, out  [secTag][]byte // sections; nil if absent
-	types     []funcType
-	functions []uint32 // their types, imports first
-	globals   int
-	mutable   []uint32          // globals that hold numbers
-	exports   [][]byte          // entries of the output
-	refs      []uint32          // functions that code names in ref.func
-	refGlobal map[uint32]uint32 // their places in refs
-	bodies    []body
-	locals    uint64 // of all functions
-	entries   int    // data segments, element segments and elements
-	slots     int    // the most entries that the tables can have
-	added     meterGlobals
+	isEngine   bool           // the input is the JavaScript engine
+	raw, out   [secTag][]byte // contents of the sections of the input and of the output, by ID; nil if absent
+	types      []funcType
+	functions  []uint32          // the type index of each function, starting with the imports
+	globals    int               // number of globals
+	mutable    []uint32          // indices of the mutable globals that hold numbers
+	exports    [][]byte          // encoded entries of the output's export section
+	refs       []uint32          // the functions that the code names in ref.func
+	refGlobal  map[uint32]uint32 // the position in refs of each of those functions
+	bodies     []body
+	locals     uint64 // total number of locals in all functions
+	entries    int    // total number of data segments, element segments and elements
+	tableSlots int    // the most entries that all tables together can have
+	added      meterGlobals
 }
 
 // addedImports returns the names of the pass's imports.
-func (m *foreign) addedImports() []string {
-	if m.engine {
+func (m *parsedModule) addedImports() []string {
+	if m.isEngine {
 		return []string{ImportRefuel, ImportTrap, ImportCall, ImportReject}
 	}
 	return []string{ImportRefuel, ImportTrap}
 }
 
-// shift returns the index of a function in the output, which has more imports.
-func (m *foreign) shift(i uint32) uint32 {
+// outputIndex converts the index of a function in the input to its index in the output, which has more imports.
+func (m *parsedModule) outputIndex(i uint32) uint32 {
 	if int(i) >= len(m.Imports) {
 		return i + uint32(len(m.addedImports()))
 	}
 	return i
 }
 
-func (m *foreign) parse(wasm []byte, corrections []Correction) error {
+// parse applies the corrections, parses all sections, and checks the limits on the module's structure.
+func (m *parsedModule) parse(wasm []byte, corrections []Correction) error {
 	m.refGlobal = map[uint32]uint32{}
-	err := m.split(wasm)
-	if err == nil && len(corrections) > 0 {
-		err = m.correct(corrections)
-	}
-	if err != nil {
+	if err := m.splitSections(wasm); err != nil {
 		return err
 	}
+	if len(corrections) > 0 {
+		if err := m.applyCorrections(corrections); err != nil {
+			return err
+		}
+	}
+
 	parsers := [secTag]func(*reader){
-		secType: m.parseTypes, secImport: m.parseImports, secFunction: m.parseFunctions, secTable: m.parseTables, secMemory: m.parseMemory,
-		secGlobal: m.parseGlobals, secExport: m.parseExports, secStart: m.parseStart, secElement: m.parseElements,
-		secDataCount: func(r *reader) { r.u32() }, secCode: m.parseCode, secData: m.parseData,
+		secType:      m.parseTypes,
+		secImport:    m.parseImports,
+		secFunction:  m.parseFunctions,
+		secTable:     m.parseTables,
+		secMemory:    m.parseMemory,
+		secGlobal:    m.parseGlobals,
+		secExport:    m.parseExports,
+		secStart:     m.parseStart,
+		secElement:   m.parseElements,
+		secDataCount: func(r *reader) { r.u32() },
+		secCode:      m.parseCode,
+		secData:      m.parseData,
 	}
 	for _, id := range sectionOrder {
 		r := &reader{b: m.raw[id]}
-		if r.b == nil && (id == secStart || id == secDataCount) {
-			continue
-		} else if r.b == nil {
-			r.b = []byte{0} // an empty vector
+		if r.b == nil {
+			if id == secStart || id == secDataCount {
+				continue
+			}
+			r.b = []byte{0} // all other sections are vectors, so an absent one is parsed as an empty vector
 		}
-		if parsers[id](r); r.end() != nil {
-			return r.err
+		parsers[id](r)
+		if err := r.expectEnd(); err != nil {
+			return err
 		}
 	}
 	return nil
 }
 
-// split finds the sections. Custom ones are dropped: nothing in them runs.
-func (m *foreign) split(wasm []byte) error {
+// splitSections stores the contents of each section in m.raw. It drops custom sections, which do not affect execution.
+func (m *parsedModule) splitSections(wasm []byte) error {
 	r := &reader{b: wasm}
-	if head := r.take(len(magic)); bytes.HasSuffix(head, []byte{1, 0}) && bytes.HasPrefix(head, magic[:4]) {
-		r.lacks(featureComponents)
+	head := r.readBytes(len(magic))
+	isComponent := bytes.HasPrefix(head, magic[:4]) && bytes.HasSuffix(head, []byte{1, 0}) // its layer field is 1
+	if isComponent {
+		r.failUnsupported(featureComponents)
 	} else if !bytes.Equal(head, magic) {
 		return refuse("not a version 1 module")
 	}
-	for last := -1; r.more(); {
+
+	last := -1 // the position of the previous section in sectionOrder
+	for r.hasMore() {
 		id := r.byte()
-		body := r.take(int(r.u32()))
-		switch place := slices.Index(sectionOrder, id); {
+		body := r.readBytes(int(r.u32()))
+		position := slices.Index(sectionOrder, id) // -1 for an unknown ID
+		switch {
 		case id == secCustom:
-			if custom := (&reader{b: body}); !utf8.ValidString(custom.name()) || custom.err != nil {
+			custom := &reader{b: body}
+			name := custom.readName()
+			if !utf8.ValidString(name) || custom.err != nil {
 				r.fail("invalid name of a section")
 			}
 		case id == secTag:
-			r.lacks(featureExceptions)
-		case place <= last:
+			r.failUnsupported(featureExceptions)
+		case position <= last:
 			r.fail("unknown or misplaced section")
 		default:
-			m.raw[id], last = body, place
+			m.raw[id] = body
+			last = position
 		}
 	}
 	return r.err
 }
 
-func (m *foreign) parseTypes(r *reader) {
-	values := func(things string, limit int) (types []byte) {
-		for range r.count(things, limit) {
+func (m *parsedModule) parseTypes(r *reader) {
+	readTypes := func(things string, limit int) (types []byte) {
+		for range r.vectorLength(things, limit) {
 			types = append(types, r.valueType())
 		}
 		return types
 	}
-	for range r.count("types", maxTypes) {
-		if form := r.byte(); form >= 0x4e && form < 0x60 {
-			r.lacks(featureGC)
-		} else if form != 0x60 {
+	for range r.vectorLength("types", maxTypes) {
+		if form := r.byte(); form >= 0x4e && form < typeFunc { // recursive types, subtypes, arrays and structs
+			r.failUnsupported(featureGC)
+		} else if form != typeFunc {
 			r.fail("unknown type")
 		}
-		m.types = append(m.types, funcType{values("parameters in one function", maxParams), values("results in one function", maxResults)})
+		params := readTypes("parameters in one function", maxParams)
+		results := readTypes("results in one function", maxResults)
+		m.types = append(m.types, funcType{params, results})
 	}
 }
 
-func (m *foreign) parseImports(r *reader) {
-	for range r.count("imports", maxImports) {
-		f := Function{Module: r.name(), Name: r.name()}
+func (m *parsedModule) parseImports(r *reader) {
+	for range r.vectorLength("imports", maxImports) {
+		f := Function{Module: r.readName(), Name: r.readName()}
 		if r.byte() != kindFunc {
-			r.lacks(featureLinking)
+			r.failUnsupported(featureLinking)
 		}
-		t := r.index("type", len(m.types))
+		t := r.readIndex("type", len(m.types))
 		if r.err != nil {
 			return
 		}
 		if f.Module == ModuleName {
 			r.err = refuse("it imports from %q, which is reserved", ModuleName)
 		}
-		f.Params, f.Results = m.types[t].params, m.types[t].results
-		m.Imports, m.functions = append(m.Imports, f), append(m.functions, t)
+		f.Params = m.types[t].params
+		f.Results = m.types[t].results
+		m.Imports = append(m.Imports, f)
+		m.functions = append(m.functions, t)
 	}
 }
 
-func (m *foreign) parseFunctions(r *reader) {
-	for range r.count("functions", maxFunctions) {
-		m.functions = append(m.functions, r.index("type", len(m.types)))
+func (m *parsedModule) parseFunctions(r *reader) {
+	for range r.vectorLength("functions", maxFunctions) {
+		m.functions = append(m.functions, r.readIndex("type", len(m.types)))
 	}
 }
 
-// limits reads the initial and the largest size of a table or a memory.
-func (r *reader) limits(noMaximum uint32) (initial, maximum uint32) {
+// readLimits reads the initial and the maximum size of a table or a memory. If there is no maximum, it returns
+// noMaximum in its place.
+func (r *reader) readLimits(noMaximum uint32) (initial, maximum uint32) {
 	switch flags := r.byte(); {
 	case flags == 0:
 		return r.u32(), noMaximum
 	case flags == 1:
 		return r.u32(), r.u32()
 	case flags&4 != 0:
-		r.lacks(featureMemory64)
+		r.failUnsupported(featureMemory64)
 	default:
-		r.lacks(featureThreads)
+		r.failUnsupported(featureThreads)
 	}
 	return 0, 0
 }
 
-// parseTables gives every table a maximum.
-func (m *foreign) parseTables(r *reader) {
-	n := r.count("tables", maxTables)
+// parseTables parses the table section, and gives every table a maximum size in the output.
+func (m *parsedModule) parseTables(r *reader) {
+	n := r.vectorLength("tables", maxTables)
 	out := appendU32(nil, n)
 	for range n {
 		t := r.valueType()
-		initial, maximum := r.limits(maxTableSize)
-		r.atMost(uint64(initial), "entries in a table", maxTableSize)
-		out = appendU32(appendU32(append(out, t, 1), initial), min(maximum, maxTableSize))
-		m.slots += int(min(maximum, maxTableSize))
+		initial, maximum := r.readLimits(maxTableSize)
+		r.checkLimit(uint64(initial), "entries in a table", maxTableSize)
+		maximum = min(maximum, maxTableSize)
+		out = append(out, t, 1) // the flag 1 announces a maximum
+		out = appendU32(appendU32(out, initial), maximum)
+		m.tableSlots += int(maximum)
 	}
 	m.out[secTable] = out
 }
 
-// parseMemory gives a module without memory an empty one, which the added functions need.
-func (m *foreign) parseMemory(r *reader) {
+// parseMemory parses the memory section. A module without a memory gets an empty one, because the pass's helper
+// functions need it.
+func (m *parsedModule) parseMemory(r *reader) {
 	switch r.u32() {
 	case 0:
-		m.out[secMemory] = []byte{1, 1, 0, 0}
+		m.out[secMemory] = []byte{1, 1, 0, 0} // one memory, with an initial and a maximum size of 0
 	case 1:
-		m.MemoryMin, _ = r.limits(0)
+		m.MemoryMin, _ = r.readLimits(0)
 		m.out[secMemory] = r.b
 	default:
-		r.lacks(featureMemories)
+		r.failUnsupported(featureMemories)
 	}
 }
 
-// constant copies a constant expression.
-func (m *foreign) constant(out []byte, r *reader) []byte {
+// copyConstant reads a constant expression and appends it to out. It converts a function index to its value in the output.
+func (m *parsedModule) copyConstant(out []byte, r *reader) []byte {
 	start := r.pos
 	switch op := r.byte(); op {
 	case opRefFunc:
-		out = appendU32(append(out, op), m.shift(r.index("function", len(m.functions))))
+		out = appendU32(append(out, op), m.outputIndex(r.readIndex("function", len(m.functions))))
 		start = r.pos
 	case opRefNull:
 		r.valueType()
 	case opI32Const, opI64Const, opF32Const, opF64Const:
 		r.skipImmediates(op)
 	default:
-		r.lacks(featureConstants)
+		r.failUnsupported(featureConstants)
 	}
 	if r.byte() != opEnd {
-		r.lacks(featureConstants)
+		r.failUnsupported(featureConstants)
 	}
 	return append(out, r.b[start:r.pos]...)
 }
 
-func (m *foreign) parseGlobals(r *reader) {
-	n := r.count("globals", maxGlobals)
+func (m *parsedModule) parseGlobals(r *reader) {
+	n := r.vectorLength("globals", maxGlobals)
 	out := appendU32(nil, n)
 	for i := range n {
-		t, mutable := r.valueType(), r.byte()
-		out = m.constant(append(out, t, mutable), r)
+		t := r.valueType()
+		mutable := r.byte()
+		out = m.copyConstant(append(out, t, mutable), r)
 		if mutable != 0 && (t == typeFuncRef || t == typeExternRef) {
-			m.SingleUse = true // a reference means nothing in another instance
+			m.SingleUse = true // a snapshot cannot hold a reference, which is valid only in its own instance
 		} else if mutable != 0 {
 			m.mutable = append(m.mutable, i)
 		}
 	}
-	m.globals, m.out[secGlobal] = int(n), out
+	m.globals = int(n)
+	m.out[secGlobal] = out
 }
 
-// parseExports keeps the functions that the module defines. The host needs other exports only of the JavaScript engine.
-func (m *foreign) parseExports(r *reader) {
-	for range r.count("exports", maxExports) {
-		name := r.name()
+// parseExports parses the export section. The output exports only the functions that the module defines itself. Exports
+// of other kinds are kept only for the JavaScript engine, because the host needs no others.
+func (m *parsedModule) parseExports(r *reader) {
+	for range r.vectorLength("exports", maxExports) {
+		name := r.readName()
 		if strings.HasPrefix(name, ModuleName+".") {
 			r.fail("an export with a reserved name")
 		}
-		if kind := r.byte(); kind != kindFunc && m.engine {
-			m.export(name, kind, r.u32())
-		} else if kind != kindFunc {
-			r.u32()
-		} else if i := r.index("function", len(m.functions)); r.err == nil && int(i) >= len(m.Imports) {
+		kind := r.byte()
+		if kind != kindFunc {
+			index := r.u32()
+			if m.isEngine {
+				m.addExport(name, kind, index)
+			}
+			continue
+		}
+		i := r.readIndex("function", len(m.functions))
+		if r.err == nil && int(i) >= len(m.Imports) {
 			t := m.types[m.functions[i]]
 			m.Exports = append(m.Exports, Function{Name: name, Params: t.params, Results: t.results})
-			m.export(name, kindFunc, m.shift(i))
+			m.addExport(name, kindFunc, m.outputIndex(i))
 		}
 	}
 }
 
-func (m *foreign) export(name string, kind byte, index uint32) {
+func (m *parsedModule) addExport(name string, kind byte, index uint32) {
 	m.exports = append(m.exports, appendU32(append(appendName(nil, name), kind), index))
 }
 
-// parseStart makes the start function an export, so that it runs when the host has set the limits.
-func (m *foreign) parseStart(r *reader) {
-	i := r.index("function", len(m.functions))
+// parseStart turns the start function into an export, so that it runs only after the host has set the limits.
+func (m *parsedModule) parseStart(r *reader) {
+	i := r.readIndex("function", len(m.functions))
 	if int(i) < len(m.Imports) {
 		r.fail("an import as the start function")
 	}
-	m.export(ExportStart, kindFunc, m.shift(i))
+	m.addExport(ExportStart, kindFunc, m.outputIndex(i))
 	m.Start = true
 }
 
-// parseElements reads the eight forms of §5.5.12.
-func (m *foreign) parseElements(r *reader) {
-	const passive, explicit, expressions = 1, 2, 4
-	n, total := r.count("element segments", maxTableSize), uint64(0)
+// parseElements parses the element section, and converts its function indices for the output. A segment has one of the
+// eight forms of §5.5.12, whose number consists of three flags.
+func (m *parsedModule) parseElements(r *reader) {
+	const (
+		passive     = 1 // the segment is passive or declarative, and so has no offset
+		explicit    = 2 // an active segment names its table
+		expressions = 4 // the elements are constant expressions instead of function indices
+	)
+	n := r.vectorLength("element segments", maxTableSize)
 	out := appendU32(nil, n)
+	var total uint64
 	for range n {
-		form := r.index("form of element segment", 8)
+		form := r.readIndex("form of element segment", 8)
 		out = appendU32(out, form)
 		if form&(passive|explicit) == explicit {
-			out = appendU32(out, r.u32())
+			out = appendU32(out, r.u32()) // the table
 		}
 		if form&passive == 0 {
-			out = m.constant(out, r)
+			out = m.copyConstant(out, r) // the offset
 		}
-		if form&(passive|explicit) != 0 && form&expressions != 0 {
+		hasType := form&(passive|explicit) != 0
+		if hasType && form&expressions != 0 {
 			out = append(out, r.valueType())
-		} else if form&(passive|explicit) != 0 {
-			out = append(out, r.byte())
+		} else if hasType {
+			out = append(out, r.byte()) // the element kind
 		}
-		count := r.count("elements", maxTableSize)
+
+		count := r.vectorLength("elements", maxTableSize)
 		total += uint64(count)
-		r.atMost(total, "elements", maxTableSize)
-		for out = appendU32(out, count); count > 0 && r.err == nil; count-- {
+		r.checkLimit(total, "elements", maxTableSize)
+		out = appendU32(out, count)
+		for ; count > 0 && r.err == nil; count-- {
 			if form&expressions != 0 {
-				out = m.constant(out, r)
+				out = m.copyConstant(out, r)
 			} else {
-				out = appendU32(out, m.shift(r.index("function", len(m.functions))))
+				function := r.readIndex("function", len(m.functions))
+				out = appendU32(out, m.outputIndex(function))
 			}
 		}
 	}
@@ -317,83 +386,84 @@ func (m *foreign) parseElements(r *reader) {
 	m.entries += int(n) + int(total)
 }
 
-// parseData refuses a segment outside memory. wazero would notice it only in an instance, and never free that one's memory.
-func (m *foreign) parseData(r *reader) {
-	const passive, explicit = 1, 2
+// parseData parses the data section, and refuses a segment that lies outside the initial memory. wazero would detect
+// that only while creating an instance, and would then leak that instance's memory.
+func (m *parsedModule) parseData(r *reader) {
+	const passive, explicit = 1, 2 // forms of a segment, §5.5.14
+	memoryBytes := uint64(m.MemoryMin) << 16
 	var offset []byte
-	for range r.count("data segments", maxSegments) {
-		form := r.index("form of data segment", 3)
+	for range r.vectorLength("data segments", maxSegments) {
+		form := r.readIndex("form of data segment", 3)
 		if form == explicit {
-			r.memoryZero()
+			r.expectMemoryZero()
 		}
 		if form != passive {
-			offset = m.constant(offset[:0], r)
+			offset = m.copyConstant(offset[:0], r)
 		}
-		size := len(r.take(int(r.u32())))
-		if r.err == nil && form != passive && uint64(address(offset))+uint64(size) > uint64(m.MemoryMin)<<16 {
+		size := len(r.readBytes(int(r.u32())))
+		if r.err == nil && form != passive && uint64(constantAddress(offset))+uint64(size) > memoryBytes {
 			r.fail("a data segment outside the initial memory")
 		}
 		m.entries++
 	}
-	m.out[secData], m.out[secDataCount] = m.raw[secData], m.raw[secDataCount]
+	m.out[secData] = m.raw[secData]
+	m.out[secDataCount] = m.raw[secDataCount]
 }
 
-// address returns the value of an i32.const with its end. Validation refuses other offsets.
-func address(constant []byte) uint32 {
+// constantAddress decodes a constant expression that consists of an i32.const and an end. The result is meaningless for
+// any other expression, but validation refuses those as offsets.
+func constantAddress(constant []byte) uint32 {
 	digits := constant[1 : len(constant)-1]
 	var v int32
 	for i, digit := range digits {
 		v |= int32(digit&0x7f) << (7 * i)
 	}
 	unused := max(0, 32-7*len(digits))
-	return uint32(v << unused >> unused) // with its sign
+	return uint32(v << unused >> unused) // extend the sign
 }
 
-// body is a function's code, with the measures that decide how long it compiles.
+// body is the code of a function, with the counts that determine how long it takes to compile.
 type body struct {
 	locals, code            []byte
-	variables               int // parameters, locals, and the most operands at one time
+	variables               int // parameters, plus locals, plus the greatest height of the operand stack
 	instructions, calls     int
-	helpers                 int // instructions that become calls of the pass's functions
-	charges                 int // that the pass puts into straight code
+	helpers                 int // instructions that the pass replaces with calls of its helper functions
+	charges                 int // charges that the pass inserts into straight-line code
 	blocks, loops, branches int
-	indirect, values        int // calls through tables; parameters and results of all calls
+	indirect                int // calls through a table
+	values                  int // parameters and results of all calls
 	size                    Size
 }
 
-func (m *foreign) parseCode(r *reader) {
+func (m *parsedModule) parseCode(r *reader) {
 	defined := m.functions[len(m.Imports):]
 	if int(r.u32()) != len(defined) {
 		r.fail("invalid: functions and bodies differ in number")
 	}
 	for i := 0; i < len(defined) && r.err == nil; i++ {
 		size := int(r.u32())
-		if r.take(size); r.err != nil {
+		r.readBytes(size)
+		if r.err != nil {
 			return
 		}
-		one := &reader{b: r.b[:r.pos], pos: r.pos - size}
-		m.bodies = append(m.bodies, m.parseBody(one, len(m.types[defined[i]].params)))
-		r.err = one.end()
+		// This reader covers only the body, but keeps the section's offsets for error messages.
+		bodyReader := &reader{b: r.b[:r.pos], pos: r.pos - size}
+		params := len(m.types[defined[i]].params)
+		m.bodies = append(m.bodies, m.parseBody(bodyReader, params))
+		r.err = bodyReader.expectEnd()
 	}
 }
 
-func (m *foreign) parseBody(r *reader, params int) (b body) {
-	start, variables := r.pos, uint64(params)
-	for range r.count("locals in one function", maxLocals) {
-		variables += uint64(r.u32())
-		r.valueType()
-	}
-	r.atMost(variables, "locals in one function", maxLocals)
-	m.locals += variables
-	r.atMost(m.locals, "locals", maxAllLocals)
-	b.size = Size{Compiled: 512 + 8*int(variables), Interpreted: operationBytes * (32 + int(variables))}
-	b.locals, b.code, b.variables = r.b[start:r.pos], r.b[r.pos:], int(variables)
+// parseBody parses and measures the body of a function with the given number of parameters.
+func (m *parsedModule) parseBody(r *reader, params int) body {
+	b := m.parseLocals(r, params)
 	var in instruction
 	var operands operandStack
 	paths := pathLengths{open: []label{{}}}
-	for depth := 1; depth > 0 && r.err == nil; b.instructions++ {
-		m.instruction(r, &in)
-		operands.follow(&in)
+	depth := 1 // open blocks, including the function itself
+	for depth > 0 && r.err == nil {
+		m.readInstruction(r, &in)
+		operands.applyInstruction(&in)
 		b.size.add(sizeOf(&in))
 		b.branches += len(in.labels)
 		for _, label := range in.labels {
@@ -402,41 +472,91 @@ func (m *foreign) parseBody(r *reader, params int) (b body) {
 				return b
 			}
 		}
-		if paths.reach(&in) > 0 {
+		if paths.chargeBefore(&in) > 0 {
 			b.charges++
 			b.size.add(chargeSize)
 		}
-		paths.pass(&in)
-		if in.op == opMemoryGrow || (in.op == opPrefixFC && in.index >= memoryInit) || (wrongRemainders && slices.Contains(remainders, in.op)) {
-			b.helpers++
+		paths.advancePast(&in)
+		b.countInstruction(&in)
+		if changesTablesOrSegments(&in) {
+			m.SingleUse = true
 		}
+
 		switch in.op {
-		case opLoop:
-			b.loops++
-			fallthrough
-		case opBlock, opIf:
+		case opBlock, opLoop, opIf:
 			depth++
-			b.blocks++
-			r.atMost(uint64(depth), "nested blocks", maxTargets)
+			r.checkLimit(uint64(depth), "nested blocks", maxTargets)
 		case opEnd:
 			depth--
-		case opCallInd:
-			b.indirect++
-			fallthrough
-		case opCall:
-			b.calls++
-			b.values += in.values
 		case opRefFunc:
 			if _, known := m.refGlobal[in.index]; !known {
-				m.refGlobal[in.index], m.refs = uint32(len(m.refs)), append(m.refs, in.index)
-				r.atMost(uint64(len(m.refs)), "functions in ref.func", maxGlobals)
+				m.refGlobal[in.index] = uint32(len(m.refs))
+				m.refs = append(m.refs, in.index)
+				r.checkLimit(uint64(len(m.refs)), "functions in ref.func", maxGlobals)
 			}
-		case opTableSet:
-			m.SingleUse = true
-		case opPrefixFC:
-			m.SingleUse = m.SingleUse || in.index == dataDrop || (in.index >= tableInit && in.index != tableSize)
 		}
 	}
 	b.variables += operands.highest
 	return b
+}
+
+// parseLocals parses the declarations of a function's locals. It returns a body whose instructions are not counted yet.
+func (m *parsedModule) parseLocals(r *reader, params int) body {
+	start := r.pos
+	variables := uint64(params)
+	for range r.vectorLength("locals in one function", maxLocals) {
+		variables += uint64(r.u32())
+		r.valueType()
+	}
+	r.checkLimit(variables, "locals in one function", maxLocals)
+	m.locals += variables
+	r.checkLimit(m.locals, "locals", maxAllLocals)
+	return body{
+		locals:    r.b[start:r.pos],
+		code:      r.b[r.pos:],
+		variables: int(variables),
+		size:      Size{Compiled: 512 + 8*int(variables), Interpreted: operationBytes * (32 + int(variables))},
+	}
+}
+
+// countInstruction adds an instruction to the counts of instructions, helpers, blocks and calls.
+func (b *body) countInstruction(in *instruction) {
+	b.instructions++
+	if mayCallHelper(in) {
+		b.helpers++
+	}
+	switch in.op {
+	case opLoop:
+		b.loops++
+		b.blocks++
+	case opBlock, opIf:
+		b.blocks++
+	case opCallInd:
+		b.indirect++
+		b.calls++
+		b.values += in.values
+	case opCall:
+		b.calls++
+		b.values += in.values
+	}
+}
+
+// mayCallHelper reports whether the pass may replace an instruction with a call of one of its helper functions.
+func mayCallHelper(in *instruction) bool {
+	switch in.op {
+	case opMemoryGrow:
+		return true
+	case opPrefixFC:
+		return in.index >= memoryInit
+	}
+	return wrongRemainders && slices.Contains(remainderOps, in.op)
+}
+
+// changesTablesOrSegments reports whether an instruction changes state that a snapshot of memory and globals does not
+// capture.
+func changesTablesOrSegments(in *instruction) bool {
+	if in.op == opPrefixFC {
+		return in.index == dataDrop || (in.index >= tableInit && in.index != tableSize)
+	}
+	return in.op == opTableSet
 }

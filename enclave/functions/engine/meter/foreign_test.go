@@ -155,14 +155,14 @@ func TestRemainders(t *testing.T) {
 			sum += "\x20" + w.U(i) + "\x73"
 		}
 		for range 60 {
-			a, b, op := get(), get()+"\x41\x10\x76\x41\x01\x72", remainders[random.IntN(4)] // b>>16 | 1
+			a, b, op := get(), get()+"\x41\x10\x76\x41\x01\x72", remainderOps[random.IntN(4)] // b>>16 | 1
 			rest := a + b + string([]byte{op})
 			if op > 0x80 {
 				rest = a + "\xac" + b + "\xac" + string([]byte{op}) + "\xa7"
 			}
 			code += rest + get() + "\x6b\x21" + w.U(random.IntN(locals))
 		}
-		m, err := validated(w.Module{Functions: []w.Function{{Name: "f", Results: w.I32, Locals: locals, Code: code + "\x41\x00" + sum}}}.Bytes())
+		m, err := parseAndValidate(w.Module{Functions: []w.Function{{Name: "f", Results: w.I32, Locals: locals, Code: code + "\x41\x00" + sum}}}.Bytes())
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -257,10 +257,10 @@ func FuzzRewriteForeign(f *testing.F) {
 		if err != nil {
 			return
 		}
-		input, _ := validated(wasm)
+		input, _ := parseAndValidate(wasm)
 		r := wazero.NewRuntimeWithConfig(t.Context(), wazero.NewRuntimeConfigInterpreter())
 		defer r.Close(t.Context())
-		for name, module := range map[string][]byte{"input": assemble(&input.raw), "output": m.Wasm} { // without custom sections
+		for name, module := range map[string][]byte{"input": assembleModule(&input.raw), "output": m.Wasm} { // without custom sections
 			if _, err := r.CompileModule(t.Context(), module); err != nil {
 				t.Fatalf("the %s is invalid: %v", name, err)
 			}
@@ -316,8 +316,8 @@ func BenchmarkCompileCost(b *testing.B) {
 				}
 				largest = wasm
 			}
-			m, _ := validated(largest)
-			estimate, _ := m.cost(m.bodies[0])
+			m, _ := parseAndValidate(largest)
+			estimate, _ := m.compileCost(m.bodies[0])
 			for b.Loop() {
 				out, _ := RewriteForeign(largest)
 				r := wazero.NewRuntime(b.Context())

@@ -8,27 +8,26 @@ import (
 // ModuleName is the import module of the functions that the pass adds.
 const ModuleName = "claviger"
 
-// Names of the added imports. Refuel is () → (), Trap is (code i32) → (), Call has the signature of a QuickJS C
-// function, (ctx i32, this i64, argc i32, argv i32) → i64, and Reject that of its tracker of rejected promises,
-// (ctx i32, promise i64, reason i64, handled i32, opaque i32) → ().
+// Names of the imports that the pass adds. ImportCall has the signature of a QuickJS C function, and ImportReject has
+// that of QuickJS's promise rejection tracker.
 const (
-	ImportRefuel = "refuel"
-	ImportTrap   = "trap"
-	ImportCall   = "call"
-	ImportReject = "reject"
+	ImportRefuel = "refuel" // () → ()
+	ImportTrap   = "trap"   // (code i32) → ()
+	ImportCall   = "call"   // (ctx i32, this i64, argc i32, argv i32) → i64
+	ImportReject = "reject" // (ctx i32, promise i64, reason i64, handled i32, opaque i32) → ()
 )
 
-// Names of the exported globals, beside those of the module. All are mutable.
+// Names of the globals that the pass exports in addition to the module's own. All are mutable.
 const (
 	GlobalStackPointer = "claviger.sp"         // i32: the module's own stack pointer
-	GlobalStackLow     = "claviger.stack_low"  // i32: a write of the stack pointer below it traps; starts at 0
-	GlobalStackSize    = "claviger.stack_size" // i32: and so does one beyond stack_low + stack_size; starts at 2³²-1
+	GlobalStackLow     = "claviger.stack_low"  // i32: setting the stack pointer below it traps; starts at 0
+	GlobalStackSize    = "claviger.stack_size" // i32: setting the stack pointer above stack_low + stack_size traps; starts at 2³²-1
 	GlobalFuel         = "claviger.fuel"       // i64: starts at 0
-	GlobalDepth        = "claviger.depth"      // i32: present nesting
+	GlobalDepth        = "claviger.depth"      // i32: the current call depth
 	GlobalMaxDepth     = "claviger.max_depth"  // i32: starts at 0, so nothing runs before it is set
-	GlobalPages        = "claviger.pages"      // i32: what memory.size answers, in pages of 64 KiB
-	GlobalMaxPages     = "claviger.max_pages"  // i32: memory.grow beyond it answers -1, unless the host allows more
-	GlobalDenied       = "claviger.denied"     // i32: 1 once a growth was refused
+	GlobalPages        = "claviger.pages"      // i32: the result of memory.size, in pages of 64 KiB
+	GlobalMaxPages     = "claviger.max_pages"  // i32: memory.grow beyond it returns -1, unless the host raises it
+	GlobalDenied       = "claviger.denied"     // i32: 1 once memory.grow has been refused
 )
 
 // Trap is the code that the trap import receives.
@@ -36,61 +35,90 @@ type Trap uint32
 
 // The reasons to trap.
 const (
-	TrapStack Trap = 1 // the stack in linear memory is used up; the host may give it more room and return
-	TrapDepth Trap = 2 // calls are nested too deep; the host may allow more and return
-	TrapPages Trap = 3 // memory.grow beyond max_pages; the host may allow more, and returns in any case
+	TrapStack Trap = 1 // the stack in linear memory is exhausted; the host may enlarge it and return
+	TrapDepth Trap = 2 // calls are nested too deeply; the host may raise the limit and return
+	TrapPages Trap = 3 // memory.grow would exceed max_pages; the host may raise the limit, and returns in any case
 )
 
-// Result is a rewritten module.
+// Result is the rewritten JavaScript engine.
 type Result struct {
-	Wasm       []byte // the same on every machine
-	Compilable []byte // Wasm, with what wazero's compiler needs on this machine
-	CallSlot   uint32 // index of the call import in the function table: a C function pointer
-	RejectSlot uint32 // the same of the reject import
-	SizeSlot   uint32 // the same of a function, (block i32) → (bytes i32), for modules whose allocator is dlmalloc
+	Wasm       []byte // identical on every machine
+	Compilable []byte // Wasm, plus any workaround that wazero's compiler needs on this machine
+	CallSlot   uint32 // index of ImportCall in the function table, which C code uses as a function pointer
+	RejectSlot uint32 // index of ImportReject in the function table
+	SizeSlot   uint32 // index of a function (block i32) → (bytes i32) that returns the size of a dlmalloc block
 	MemoryMin  uint32 // initial memory, in pages
 }
 
-// Correction replaces instructions of the input by others with the same effect on the operand stack.
+// Correction is a patch that replaces instructions of the input. The new instructions must have the same effect on the
+// operand stack as the old ones.
 type Correction struct {
-	Fault    string // what the instructions do wrong
+	Fault    string // describes the bug that the patch fixes
 	Old, New []byte // Old must occur exactly once in the functions of the module
 }
 
-// Rewrite validates and instruments a build of the JavaScript engine. It refuses, with ErrModule, what it does not fully understand.
-// The module can call the added imports through its table. Use [RewriteForeign] for code of others.
+// Rewrite validates and instruments a build of the JavaScript engine. It returns ErrModule for anything that it does
+// not fully understand. The resulting module can call the added imports through its table, so use [RewriteForeign] for
+// untrusted code.
 func Rewrite(wasm []byte) (*Result, error) {
-	if _, err := validated(wasm); err != nil {
+	if _, err := parseAndValidate(wasm); err != nil {
 		return nil, err
 	}
 	return RewriteCorrected(wasm, nil)
 }
 
-// RewriteCorrected makes the corrections and instruments the result. It does not validate, so the input must be a pinned module.
+// RewriteCorrected applies the corrections to the JavaScript engine and instruments the result. It does not validate
+// the input, which must therefore be a pinned module.
 func RewriteCorrected(wasm []byte, corrections []Correction) (*Result, error) {
-	m := &foreign{engine: true}
+	m := &parsedModule{isEngine: true}
 	if err := m.parse(wasm, corrections); err != nil {
 		return nil, err
 	}
-	slot, err := m.checkEngine()
+	tableLength, err := m.checkEngine()
 	if err != nil {
 		return nil, err
 	}
-	// The table gets three more slots: the two imports for C code, and the function that tells the size of a block.
-	imports, size := uint32(len(m.Imports)), m.shift(uint32(len(m.functions)))+fnSize
-	segment := append(appendS64([]byte{0, opI32Const}, int64(slot)), opEnd, 3)
-	m.out[secElement] = extended(m.out[secElement], appendU32(appendU32(appendU32(segment, imports+2), imports+3), size))
-	m.out[secTable] = appendU32(appendU32([]byte{1, typeFuncRef, 1}, slot+3), slot+3)
+	m.addTableEntries(tableLength)
 	m.addGlobals()
-	res := &Result{Wasm: m.rewrite(false), CallSlot: slot, RejectSlot: slot + 1, SizeSlot: slot + 2, MemoryMin: m.MemoryMin}
-	if res.Compilable = res.Wasm; wrongRemainders {
+	res := &Result{
+		Wasm:       m.rewrite(false),
+		CallSlot:   tableLength,
+		RejectSlot: tableLength + 1,
+		SizeSlot:   tableLength + 2,
+		MemoryMin:  m.MemoryMin,
+	}
+	res.Compilable = res.Wasm
+	if wrongRemainders {
 		res.Compilable = m.rewrite(true)
 	}
 	return res, nil
 }
 
-// checkEngine refuses state that the snapshot of an instance would miss, and returns the size of the function table.
-func (m *foreign) checkEngine() (slots uint32, err error) {
+// addTableEntries extends the JavaScript engine's function table, which has tableLength entries, by three: ImportCall,
+// ImportReject and the helper fnSize.
+func (m *parsedModule) addTableEntries(tableLength uint32) {
+	const added = 3
+	firstImport := uint32(len(m.Imports))
+	callImport := firstImport + 2 // see addedImports
+	rejectImport := firstImport + 3
+	sizeHelper := m.outputIndex(uint32(len(m.functions))) + fnSize
+
+	// Add an active element segment that puts the three functions at the end of the table.
+	segment := appendS64([]byte{0, opI32Const}, int64(tableLength))
+	segment = append(segment, opEnd, added)
+	for _, function := range []uint32{callImport, rejectImport, sizeHelper} {
+		segment = appendU32(segment, function)
+	}
+	m.out[secElement] = extendVector(m.out[secElement], segment)
+
+	table := []byte{1, typeFuncRef, 1} // one table of functions, with a maximum size
+	table = appendU32(table, tableLength+added)
+	m.out[secTable] = appendU32(table, tableLength+added)
+}
+
+// checkEngine refuses a JavaScript engine with state that a snapshot would miss. It returns the length of the function
+// table.
+func (m *parsedModule) checkEngine() (slots uint32, err error) {
 	if m.SingleUse || m.Start || m.raw[secDataCount] != nil {
 		return 0, refuse("it has a start function, passive segments, or code that changes a table")
 	}
@@ -98,29 +126,29 @@ func (m *foreign) checkEngine() (slots uint32, err error) {
 		return 0, refuse("global 0 is not the only mutable one")
 	}
 	r := &reader{b: m.out[secTable]}
-	one := r.u32() == 1 && r.byte() == typeFuncRef
-	slots, most := r.limits(0)
-	if !one || slots != most {
+	hasOneFunctionTable := r.u32() == 1 && r.byte() == typeFuncRef
+	slots, maxSlots := r.readLimits(0)
+	if !hasOneFunctionTable || slots != maxSlots {
 		return 0, refuse("want one function table that cannot grow")
 	}
 	return slots, nil
 }
 
-// correct replaces instructions in the code section.
-func (m *foreign) correct(corrections []Correction) error {
+// applyCorrections patches the code section. It fails unless the old instructions of each correction occur exactly once.
+func (m *parsedModule) applyCorrections(corrections []Correction) error {
 	found := make([]int, len(corrections))
 	r := &reader{b: m.raw[secCode]}
 	n := r.u32()
 	out := appendU32(make([]byte, 0, len(r.b)+1<<10), n)
 	for i := uint32(0); i < n && r.err == nil; i++ {
-		body := r.take(int(r.u32()))
+		body := r.readBytes(int(r.u32()))
 		for i, c := range corrections {
 			found[i] += bytes.Count(body, c.Old)
 			body = bytes.ReplaceAll(body, c.Old, c.New)
 		}
 		out = append(appendU32(out, uint32(len(body))), body...)
 	}
-	if err := r.end(); err != nil {
+	if err := r.expectEnd(); err != nil {
 		return err
 	}
 	for i, c := range corrections {

@@ -232,7 +232,7 @@ func TestBulk(t *testing.T) {
 		if copy(want[c.to:], want[c.from:c.from+c.n]); !bytes.Equal(mem, want) {
 			t.Fatalf("copy(%d, %d, %d) is wrong", c.to, c.from, c.n)
 		}
-		if paid := size - uint32(g.get(GlobalFuel)); paid != c.n>>bulkPerFuel {
+		if paid := size - uint32(g.get(GlobalFuel)); paid != c.n>>bulkFuelShift {
 			t.Errorf("copy(%d, %d, %d) costs %d", c.to, c.from, c.n, paid)
 		}
 		g.set(GlobalFuel, size)
@@ -242,7 +242,7 @@ func TestBulk(t *testing.T) {
 		for i := range c.n {
 			want[c.to+i] = byte(c.n % 251)
 		}
-		if paid := size - uint32(g.get(GlobalFuel)); !bytes.Equal(mem, want) || paid != c.n>>bulkPerFuel {
+		if paid := size - uint32(g.get(GlobalFuel)); !bytes.Equal(mem, want) || paid != c.n>>bulkFuelShift {
 			t.Fatalf("fill(%d, %d) is wrong, or costs %d", c.to, c.n, paid)
 		}
 		for i := range mem { // something to copy
@@ -298,7 +298,7 @@ func TestNumbers(t *testing.T) {
 	t.Parallel()
 	for _, v := range []uint32{0, 1, 0x7f, 0x80, 0x3fff, 0x4000, 1<<28 - 1, 1 << 28, 1<<32 - 1} {
 		r := &reader{b: appendU32(nil, v)}
-		if got := r.u32(); got != v || r.end() != nil {
+		if got := r.u32(); got != v || r.expectEnd() != nil {
 			t.Errorf("%d is read as %d, %v", v, got, r.err)
 		}
 	}

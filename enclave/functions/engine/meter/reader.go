@@ -5,22 +5,25 @@ import (
 	"fmt"
 )
 
-// ErrModule reports a module that the pass does not accept. Nothing is returned beside it.
+// ErrModule reports a module that the pass does not accept. A function that returns it returns no result.
 var ErrModule = errors.New("meter: unsupported module")
 
+// refuse returns ErrModule with a formatted reason.
 func refuse(format string, args ...any) error {
 	return fmt.Errorf("%w: %s", ErrModule, fmt.Sprintf(format, args...))
 }
 
-// reader walks a byte slice; after the first fault every read yields zero and err stays set.
+// reader decodes the binary format from a byte slice. It keeps its first error in err, and numbers that are read after
+// that are zero. So a parser can read several values and check for an error once.
 type reader struct {
 	b   []byte
 	pos int
 	err error
 }
 
-func (r *reader) more() bool { return r.err == nil && r.pos < len(r.b) }
+func (r *reader) hasMore() bool { return r.err == nil && r.pos < len(r.b) }
 
+// fail records an error at the current offset, unless the reader has already failed.
 func (r *reader) fail(what string) {
 	if r.err == nil {
 		r.err = refuse("%s at offset %d", what, r.pos)
@@ -64,7 +67,7 @@ func (r *reader) skipLEB(max int) {
 	r.fail("integer too long")
 }
 
-func (r *reader) take(n int) []byte {
+func (r *reader) readBytes(n int) []byte {
 	if n < 0 || n > len(r.b)-r.pos {
 		r.fail("truncated")
 		return nil
@@ -74,9 +77,10 @@ func (r *reader) take(n int) []byte {
 	return b
 }
 
-func (r *reader) name() string { return string(r.take(int(r.u32()))) }
+func (r *reader) readName() string { return string(r.readBytes(int(r.u32()))) }
 
-func (r *reader) end() error {
+// expectEnd fails the reader if input remains, and returns the reader's error.
+func (r *reader) expectEnd() error {
 	if r.pos != len(r.b) {
 		r.fail("trailing bytes")
 	}
@@ -91,7 +95,7 @@ func appendU32(b []byte, v uint32) []byte {
 	return append(b, byte(v))
 }
 
-// appendS64 appends a signed LEB128, as i32.const and i64.const take it.
+// appendS64 appends a signed LEB128, which is the encoding of the immediate of i32.const and i64.const.
 func appendS64(b []byte, v int64) []byte {
 	for {
 		c := byte(v & 0x7f)

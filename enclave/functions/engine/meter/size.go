@@ -1,7 +1,7 @@
 package meter
 
-// Size estimates the bytes that wazero keeps of a module, with its compiler and with its interpreter. The length of the module says
-// little about that: one byte can become a hundred.
+// Size is an estimate of the bytes that wazero uses for a module, with its compiler and with its interpreter. The
+// length of the module is a poor guide, because one byte of WebAssembly can become a hundred.
 type Size struct{ Compiled, Interpreted int }
 
 func (s *Size) add(other Size) {
@@ -10,54 +10,71 @@ func (s *Size) add(other Size) {
 }
 
 const (
-	operationBytes = 64 // of one operation of the interpreter
-	mergeBytes     = 14 // of machine code that copies one value
-	entryBytes     = 64 // of a segment or an element
+	operationBytes = 64 // bytes of one operation in the interpreter
+	mergeBytes     = 14 // bytes of the machine code that copies one value
+	entryBytes     = 64 // bytes of a segment or an element
 )
 
-var chargeSize = Size{100, 10 * operationBytes}
+// chargeSize is the size of one fuel charge.
+var chargeSize = Size{Compiled: 100, Interpreted: 10 * operationBytes}
 
 // sizeOf returns the size of one instruction with its instrumentation. The figures were measured on amd64.
 func sizeOf(in *instruction) Size {
-	code, operations := 5, 1
+	code := 5       // bytes of machine code
+	operations := 1 // operations in the interpreter
 	switch op := in.op; {
 	case op == opLoop:
-		code, operations = 100, 16
+		code = 100
+		operations = 16
 	case op == opBlock, op == opIf, op == opElse:
 		operations = 3
 	case op == opBrIf:
 		code = 40
 	case op == opReturn:
-		code, operations = 40, 6
+		code = 40
+		operations = 6
 	case op == opCall, op == opMemoryGrow:
-		code, operations = 24+9*in.values, 2
+		code = 24 + 9*in.values
+		operations = 2
 	case op == opCallInd:
-		code, operations = 240+9*in.values, 2
+		code = 240 + 9*in.values
+		operations = 2
 	case op == opPrefixFC, op == opTableGet, op == opTableSet:
-		code, operations = 240, 3
-	case op >= 0x28 && op <= 0x3e: // loads and stores
+		code = 240
+		operations = 3
+	case isLoadOrStore(op):
 		code = 64
-	case op >= 0x6d && op <= 0x70, op >= 0x7f && op <= 0x82: // divisions
+	case op >= 0x6d && op <= 0x70, op >= 0x7f && op <= 0x82: // integer divisions and remainders
 		code = 120
-	case op >= 0xa8 && op <= 0xbb && op != 0xac && op != opI64ExtendI32U: // conversions of floats
+	case op >= 0xa8 && op <= 0xbb && op != 0xac && op != opI64ExtendI32U: // conversions, except the two that extend an i32
 		code = 128
 	}
-	return Size{code + 20*len(in.labels), operationBytes * (operations + len(in.labels))}
+	return Size{
+		Compiled:    code + 20*len(in.labels),
+		Interpreted: operationBytes * (operations + len(in.labels)),
+	}
 }
 
-// estimateSizes needs the output.
-func (m *foreign) estimateSizes() {
-	both := len(m.Wasm) + entryBytes*m.entries
-	m.Size = Size{both, both}
-	var largest Size // wazero uses the memory of one function again for the next
-	var copies int   // honest code has few of those that it could have, so Size leaves them out
+// estimateSizes sets m.Size, m.Compiling and m.InstanceBytes. It requires that m.Wasm already holds the output.
+func (m *parsedModule) estimateSizes() {
+	base := len(m.Wasm) + entryBytes*m.entries
+	m.Size = Size{Compiled: base, Interpreted: base}
+	// wazero reuses its working memory from one function to the next, so only the largest function counts.
+	var largest Size
+	// copies is an upper bound on the code for copying values where control flow merges. Ordinary code needs far less,
+	// so it counts only in m.Compiling, and not in m.Size.
+	var copies int
 	for _, b := range m.bodies {
 		m.Size.add(b.size)
-		_, bytes := m.cost(b)
-		largest = Size{max(largest.Compiled, int(bytes)), max(largest.Interpreted, 3*b.size.Interpreted)}
-		copies += mergeBytes * int(m.merges(b))
+		_, bytes := m.compileCost(b)
+		largest.Compiled = max(largest.Compiled, int(bytes))
+		largest.Interpreted = max(largest.Interpreted, 3*b.size.Interpreted)
+		copies += mergeBytes * int(m.maxMerges(b))
 	}
-	// At its end the compiler has all machine code twice.
-	m.Compiling = Size{copies + max(largest.Compiled, m.Size.Compiled+copies), largest.Interpreted + len(m.Wasm)}
-	m.InstanceBytes = 8*m.slots + entryBytes/2*(m.entries+len(m.functions))
+	m.Compiling = Size{
+		// When the compiler finishes, it briefly holds a second copy of all machine code.
+		Compiled:    copies + max(largest.Compiled, m.Size.Compiled+copies),
+		Interpreted: largest.Interpreted + len(m.Wasm),
+	}
+	m.InstanceBytes = 8*m.tableSlots + entryBytes/2*(m.entries+len(m.functions))
 }
