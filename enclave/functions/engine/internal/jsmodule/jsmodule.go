@@ -1,4 +1,5 @@
-// Package jsmodule provides the WebAssembly module of the JavaScript engine: the pinned build of QuickJS-NG, corrected and metered.
+// Package jsmodule provides the WebAssembly module of the JavaScript engine: the pinned build of QuickJS-NG, corrected
+// and metered.
 package jsmodule
 
 import (
