@@ -27,14 +27,15 @@ import (
 
 `
 
-// globalMethod finds the accessors of exported globals. wasm2go replaces the dots in a name, and appends a checksum.
+// globalMethod matches the accessor methods of exported globals. To name such a method, wasm2go replaces the dots in the
+// global's name and appends a checksum. The groups are the method, the name and the width in bits.
 var globalMethod = regexp.MustCompile(`(?m)^func \(m \*Module\) (X(\w+)_[a-z0-9]+)\(\) \*int(32|64) \{$`)
 
-// bind returns the source that connects package aot with the translated code of a module.
-func bind(module wazero.CompiledModule, code []byte, digest string) ([]byte, error) {
+// generateBindings returns the Go source that connects package aot with the translated code of a module.
+func generateBindings(module wazero.CompiledModule, code []byte, digest string) ([]byte, error) {
 	b := bytes.NewBufferString(header)
 	fmt.Fprintf(b, "var runGoGenerateInThisPackage = bindings{digest: %q, start: start, imports: []importName{\n", digest)
-	var hosts []string // code.New takes one for each import module
+	var hosts []string // the import modules; code.New takes one argument for each
 	for _, f := range module.ImportedFunctions() {
 		from, name, _ := f.Import()
 		fmt.Fprintf(b, "{%q, %q},\n", from, name)
@@ -60,7 +61,8 @@ func bind(module wazero.CompiledModule, code []byte, digest string) ([]byte, err
 	return format.Source(b.Bytes())
 }
 
-// A conversion has a value type's name in Go, and the formats that move a value to and from a slot of wazero's stack.
+// A conversion describes a WebAssembly value type. It has the type's name in Go, and format strings for the expressions
+// that convert a value to and from a slot of wazero's stack.
 type conversion struct{ goType, encode, decode string }
 
 var conversions = map[api.ValueType]conversion{
@@ -70,7 +72,7 @@ var conversions = map[api.ValueType]conversion{
 	api.ValueTypeF64: {"float64", "api.EncodeF64(%s)", "api.DecodeF64(%s)"},
 }
 
-// writeExport writes one case of lookUp. C functions have at most one result.
+// writeExport writes the case of the generated function lookUp for one export. C functions have at most one result.
 func writeExport(b *bytes.Buffer, name string, f api.FunctionDefinition) {
 	var args []string
 	for i, t := range f.ParamTypes() {
@@ -92,12 +94,14 @@ func writeImport(b *bytes.Buffer, index int, f api.FunctionDefinition) {
 		stack = append(stack, fmt.Sprintf(conversions[t].encode, fmt.Sprintf("v%d", i)))
 	}
 	results := f.ResultTypes()
-	if len(results) > len(stack) {
+	if len(results) > len(stack) { // the result needs a slot, even if there are no parameters
 		stack = append(stack, "0")
 	}
-	body, result := fmt.Sprintf("in.CallHost(%d, %s)", index, strings.Join(stack, ", ")), ""
+	body := fmt.Sprintf("in.CallHost(%d, %s)", index, strings.Join(stack, ", "))
+	result := ""
 	if len(results) > 0 {
-		body, result = "return "+fmt.Sprintf(conversions[results[0]].decode, body), conversions[results[0]].goType
+		body = "return " + fmt.Sprintf(conversions[results[0]].decode, body)
+		result = conversions[results[0]].goType
 	}
 	_, name, _ := f.Import()
 	fmt.Fprintf(b, "\nfunc (in *instance) X%s(%s) %s {\n%s\n}\n", name, strings.Join(params, ", "), result, body)

@@ -9,38 +9,47 @@ import (
 	"slices"
 )
 
-// helpers are the functions of wasm2go that may reach the memory in any way. They were reviewed with aot.Translator.
-var helpers = []string{
+// reviewedHelpers are the helper functions that wasm2go emits and that may access the memory freely. Their code was
+// reviewed for the version aot.Translator.
+var reviewedHelpers = []string{
 	"load16", "load32", "load64", "store16", "store32", "store64", "memory_copy", "memory_fill", "memory_init", "memory_grow",
 	"Slice", "Grow", "Xmemory",
 }
 
-// guarded are all names that lead to the memory or to its marks.
-var guarded = append([]string{"mem", "memory", "wasmMemory", "unsafe", "reflect", "Written", "markAt", "markSize"}, helpers...)
+// guardedNames are all identifiers through which code could reach the memory or its marks. Each use must have a known
+// form.
+var guardedNames = append([]string{"mem", "memory", "wasmMemory", "unsafe", "reflect", "Written", "markAt", "markSize"}, reviewedHelpers...)
 
-// destinations says for each helper that writes which argument is the address. The last argument of a bulk operation is the size.
-var destinations = map[string]int{"store16": 1, "store32": 1, "store64": 1, "memory_copy": 1, "memory_fill": 1, "memory_init": 2}
-
-// marker copies the translated code, and puts a mark before each write.
-type marker struct {
-	source []byte
-	file   *token.File
-	out    bytes.Buffer
-	copied int                 // bytes of source
-	known  map[*ast.Ident]bool // guarded names in a form that only reads, or that has its mark
+// addressArguments maps each helper that writes memory to the index of its destination argument. For the bulk operations,
+// the last argument is the size.
+var addressArguments = map[string]int{
+	"store16": 1, "store32": 1, "store64": 1,
+	"memory_copy": 1, "memory_fill": 1, "memory_init": 2,
 }
 
-// markWrites returns code in which each write to the memory sets its marks in Module.Written first. It fails at any use of the
-// memory that it does not know, because a write without a mark would stay for the next call.
+// marker copies the translated code. Before each write to the memory, it inserts a statement that marks the block.
+type marker struct {
+	source   []byte
+	file     *token.File
+	out      bytes.Buffer
+	copied   int                 // length of the prefix of source that has been processed
+	accepted map[*ast.Ident]bool // uses of guarded names that only read, or whose write has been marked
+}
+
+// markWrites rewrites the translated code so that each write to the memory first sets its marks in Module.Written. It
+// fails on any use of the memory that it does not recognise, because an unmarked write would survive into the next
+// call.
 func markWrites(source []byte) ([]byte, error) {
 	files := token.NewFileSet()
 	file, err := parser.ParseFile(files, codeFile, source, parser.SkipObjectResolution)
 	if err != nil {
 		return nil, err
 	}
-	m := &marker{source: source, file: files.File(file.Pos()), known: map[*ast.Ident]bool{}}
+	m := &marker{source: source, file: files.File(file.Pos()), accepted: map[*ast.Ident]bool{}}
 	ast.Inspect(file, func(node ast.Node) bool {
-		if name, ok := node.(*ast.Ident); ok && err == nil && !m.known[name] && slices.Contains(guarded, name.Name) {
+		name, isIdent := node.(*ast.Ident)
+		isUnknownUse := isIdent && !m.accepted[name] && slices.Contains(guardedNames, name.Name)
+		if isUnknownUse && err == nil {
 			err = fmt.Errorf("%s: the translation uses %s in an unknown way, which may write without a mark", files.Position(name.Pos()), name)
 		}
 		return m.visit(node)
@@ -51,11 +60,12 @@ func markWrites(source []byte) ([]byte, error) {
 	return append(m.out.Bytes(), source[m.copied:]...), nil
 }
 
-// visit accepts the known forms, and reports whether the node's children need a check. It sees a node before its children.
+// visit accepts and marks the known forms of memory access in a node, and reports whether the node's children must be
+// checked. It is called for a node before its children, so it accepts an identifier before markWrites checks it.
 func (m *marker) visit(node ast.Node) bool {
 	switch node := node.(type) {
 	case *ast.FuncDecl:
-		return !slices.Contains(helpers, node.Name.Name)
+		return !slices.Contains(reviewedHelpers, node.Name.Name)
 	case *ast.TypeSpec:
 		if fields, ok := node.Type.(*ast.StructType); ok && node.Name.Name == "Module" {
 			m.replace(fields.Fields.Closing, fields.Fields.Closing, "Written Marks\n")
@@ -75,10 +85,11 @@ func (m *marker) visit(node ast.Node) bool {
 	return true
 }
 
-// acceptReads accepts loads, the memory's size, and single bytes as arguments.
+// acceptReads accepts the read-only uses of the memory in a call: a load, len of the memory, and a single byte as an
+// argument.
 func (m *marker) acceptReads(call *ast.CallExpr) {
 	if f, ok := call.Fun.(*ast.Ident); ok && slices.Contains([]string{"load16", "load32", "load64", "len"}, f.Name) {
-		m.known[f] = m.acceptMemory(call.Args[0])
+		m.accepted[f] = m.acceptMemory(call.Args[0])
 	}
 	for _, arg := range call.Args {
 		if element, ok := arg.(*ast.IndexExpr); ok {
@@ -87,57 +98,70 @@ func (m *marker) acceptReads(call *ast.CallExpr) {
 	}
 }
 
+// markCall marks the write of a call to one of the helpers in addressArguments.
 func (m *marker) markCall(call *ast.CallExpr) {
 	f, ok := call.Fun.(*ast.Ident)
-	if !ok || destinations[f.Name] == 0 || !m.acceptMemory(call.Args[0]) {
+	if !ok || addressArguments[f.Name] == 0 || !m.acceptMemory(call.Args[0]) {
 		return
 	}
-	m.known[f] = true
-	at, size := call.Args[destinations[f.Name]], call.Args[len(call.Args)-1]
-	if f.Name[0] == 's' {
+	m.accepted[f] = true
+	at := call.Args[addressArguments[f.Name]]
+	isStore := f.Name[0] == 's' // store16, store32 or store64
+	if isStore {
 		m.markStore(call, at)
 		return
 	}
+
+	// For a bulk operation, evaluate the address and the size once, mark the range, and pass both to the original call.
+	size := call.Args[len(call.Args)-1]
+	beforeAt := m.sourceText(call.Pos(), at.Pos())
+	beforeSize := m.sourceText(at.End(), size.Pos())
 	m.replace(call.Pos(), call.End(), fmt.Sprintf("{ markAt, markSize := %s, %s; m.Written.Add(uint64(markAt), uint64(markSize)); %smarkAt%smarkSize) }",
-		m.text(at.Pos(), at.End()), m.text(size.Pos(), size.End()), m.text(call.Pos(), at.Pos()), m.text(at.End(), size.Pos())))
+		m.sourceText(at.Pos(), at.End()), m.sourceText(size.Pos(), size.End()), beforeAt, beforeSize))
 }
 
-// markAssignment marks the store of a byte. It also accepts a function's own view of the memory, and the first memory of a module.
+// markAssignment marks the store of a single byte. It also accepts two assignments that write nothing into the memory:
+// that of a function's local alias mem, and the initial allocation of m.memory.
 func (m *marker) markAssignment(s *ast.AssignStmt) {
 	if element, ok := s.Lhs[0].(*ast.IndexExpr); ok && m.acceptMemory(element.X) {
 		m.markStore(s, element.Index)
 		return
 	}
-	left, right := m.text(s.Lhs[0].Pos(), s.Lhs[0].End()), s.Rhs[0]
-	if (left == "mem" && m.acceptMemory(right)) || (left == "m.memory" && bytes.HasPrefix(m.source[m.file.Offset(right.Pos()):], []byte("make([]byte, "))) {
+	left := m.sourceText(s.Lhs[0].Pos(), s.Lhs[0].End())
+	right := s.Rhs[0]
+	definesAlias := left == "mem" && m.acceptMemory(right)
+	allocatesMemory := left == "m.memory" && bytes.HasPrefix(m.source[m.file.Offset(right.Pos()):], []byte("make([]byte, "))
+	if definesAlias || allocatesMemory {
 		m.acceptMemory(s.Lhs[0])
 	}
 }
 
-// markStore marks the block of a store's first byte. The mark is no call, because Go hardly inlines into large functions.
+// markStore marks the block that contains the first byte of a store. It emits the assignment directly instead of a call,
+// because Go rarely inlines calls into large functions.
 func (m *marker) markStore(store ast.Node, at ast.Expr) {
 	m.replace(store.Pos(), store.End(), fmt.Sprintf("{ markAt := %s; m.Written[uint16(markAt>>BlockBits)] = 1; %smarkAt%s }",
-		m.text(at.Pos(), at.End()), m.text(store.Pos(), at.Pos()), m.text(at.End(), store.End())))
+		m.sourceText(at.Pos(), at.End()), m.sourceText(store.Pos(), at.Pos()), m.sourceText(at.End(), store.End())))
 }
 
-// acceptMemory reports whether an expression is the whole memory, and accepts this use of it.
+// acceptMemory reports whether an expression denotes the whole memory. If so, it also records this use as accepted.
 func (m *marker) acceptMemory(e ast.Expr) bool {
-	switch m.text(e.Pos(), e.End()) {
+	switch m.sourceText(e.Pos(), e.End()) {
 	case "mem":
-		m.known[e.(*ast.Ident)] = true
+		m.accepted[e.(*ast.Ident)] = true
 	case "m.memory":
-		m.known[e.(*ast.SelectorExpr).Sel] = true
+		m.accepted[e.(*ast.SelectorExpr).Sel] = true
 	default:
 		return false
 	}
 	return true
 }
 
-func (m *marker) text(from, to token.Pos) string {
+func (m *marker) sourceText(from, to token.Pos) string {
 	return string(m.source[m.file.Offset(from):m.file.Offset(to)])
 }
 
-// replace panics if two replacements overlap.
+// replace copies the source up to from, and then writes text instead of the source between from and to. It panics if the
+// range overlaps or precedes an earlier replacement.
 func (m *marker) replace(from, to token.Pos, text string) {
 	m.out.Write(m.source[m.copied:m.file.Offset(from)])
 	m.out.WriteString(text)
