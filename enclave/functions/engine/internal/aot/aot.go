@@ -11,7 +11,8 @@ import (
 	"github.com/tetratelabs/wazero/api"
 )
 
-// Translator is the version of wasm2go whose output was reviewed for the guarantees of this package. The generator refuses others.
+// Translator is the version of wasm2go whose output was reviewed for the guarantees of this package. The generator refuses
+// any other version.
 const Translator = "v0.4.22"
 
 // ErrStale means that the generated code is not the translation of the engine's module.
@@ -27,17 +28,18 @@ func Digest(wasm []byte) string {
 type bindings struct {
 	digest  string
 	imports []importName
-	start   func(*instance) // makes the translated module, and fills in view, marks, functions and globals
+	start   func(*instance) // creates the translated module, and sets the instance's view, write marks, functions and globals
 }
 
 type importName struct{ module, name string }
 
-// Engine makes translated instances. It is safe for concurrent use.
+// Engine creates translated instances. It is safe for concurrent use.
 type Engine struct {
 	host []api.GoModuleFunction // in the order of bindings.imports
 }
 
-// Link connects the translation of wasm with the host modules of a runtime. It needs a build in which [Linked] is true.
+// Link connects the translation of wasm with the host modules of a runtime. It returns ErrStale unless this build contains
+// the translation of exactly that module; see [Linked].
 func Link(r wazero.Runtime, wasm []byte) (*Engine, error) {
 	if generated.digest != Digest(wasm) {
 		return nil, ErrStale
@@ -53,6 +55,7 @@ func Link(r wazero.Runtime, wasm []byte) (*Engine, error) {
 	return e, nil
 }
 
+// hostFunction returns the Go function that implements an import in r, or nil if there is none.
 func hostFunction(r wazero.Runtime, name importName) api.GoModuleFunction {
 	module := r.Module(name.module)
 	if module == nil {
@@ -68,8 +71,8 @@ func hostFunction(r wazero.Runtime, name importName) api.GoModuleFunction {
 
 // MemoryModule returns a WebAssembly module that has one memory with the given initial number of pages.
 //
-// The module also has an empty start function. So wazero's compiler ends an enclave without an executable heap when the engine
-// starts, and not later, at a tenant's first module.
+// The module also has an empty start function, so that instantiating it executes compiled code. In an enclave without an
+// executable heap, wazero's compiler then crashes the process at start-up, and not later, when a tenant deploys a module.
 func MemoryModule(pages uint32) []byte {
 	const types, functions, memories, start, code = 1, 3, 5, 8, 10 // section ids
 	module := []byte("\x00asm\x01\x00\x00\x00")
@@ -82,11 +85,12 @@ func MemoryModule(pages uint32) []byte {
 	return module
 }
 
-// Instantiate returns a translated instance that lives in a new instance of [MemoryModule]. Closing the result closes both.
+// Instantiate returns a translated instance that uses the memory of the given module, which must be a new instance of
+// [MemoryModule]. Closing the result also closes that module.
 func (e *Engine) Instantiate(memory api.Module) (api.Module, error) {
 	in := &instance{Module: memory, host: e.host, memory: Memory{unmarked: memory.Memory()}}
 	generated.start(in)
-	if !in.memory.Write(0, *in.view) {
+	if !in.memory.Write(0, *in.view) { // copy the initial data from the memory that the translated code allocated itself
 		return nil, errors.New("the memory is too small for the translated module")
 	}
 	in.syncMemory()

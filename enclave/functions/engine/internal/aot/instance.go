@@ -9,16 +9,17 @@ import (
 	"github.com/tetratelabs/wazero/api"
 )
 
-// instance is a translated module with its state. One goroutine uses it at a time. The generated bindings add a method for each import.
+// instance is a translated module with its state. Only one goroutine may use it at a time. The generated bindings add a
+// method for each import.
 type instance struct {
-	api.Module // has the memory, and no exports
+	api.Module // the instance of MemoryModule, which owns the memory and has no exports
 	host       []api.GoModuleFunction
 	ctx        context.Context // of the running call
 
 	memory    Memory
 	view      *[]byte                  // the translated code's view of the memory
-	functions func(name string) export // the zero export for unknown names
-	globals   map[string]api.Global    // by name, with _ in place of each dot
+	functions func(name string) export // looks up an exported function; returns the zero export for an unknown name
+	globals   map[string]api.Global    // by export name, with each dot replaced by an underscore
 }
 
 // export is an exported function. call reads its parameters from the stack, and writes its results there.
@@ -29,7 +30,7 @@ type export struct {
 
 var errClosed = errors.New("the instance is closed")
 
-// syncMemory lets the translated code see the memory, which may have grown or moved.
+// syncMemory updates the translated code's view of the memory, which may have grown or moved.
 func (in *instance) syncMemory() { *in.view = in.memory.bytes() }
 
 // Memory implements api.Module. The result is a [*Memory].
@@ -55,7 +56,8 @@ func (in *instance) CallHost(index int, stack ...uint64) uint64 {
 	return stack[0]
 }
 
-// Close implements api.Module. Another instance may get the memory, so the translated code loses its view first.
+// Close implements api.Module. It first removes the translated code's view of the memory, because another instance may
+// reuse that memory.
 func (in *instance) Close(ctx context.Context) error {
 	*in.view = nil
 	return in.Module.Close(ctx)
@@ -77,12 +79,12 @@ func (in *instance) ExportedGlobal(name string) api.Global {
 
 // function implements api.Function.
 type function struct {
-	api.Function // nil: only wazero can declare the interface's private method, and nothing calls that
+	api.Function // always nil; embedded only to satisfy the interface's unexported method, which nothing calls
 	export
 	in *instance
 }
 
-// Definition returns nil: the translation keeps no definitions.
+// Definition returns nil, because the translation has no function definitions.
 func (f *function) Definition() api.FunctionDefinition { return nil }
 
 func (f *function) Call(ctx context.Context, params ...uint64) ([]uint64, error) {
@@ -97,7 +99,8 @@ func (f *function) Call(ctx context.Context, params ...uint64) ([]uint64, error)
 	return stack[:f.results], nil
 }
 
-// CallWithStack returns a trap, or the panic of a host function, as an error. Host functions may call it again.
+// CallWithStack implements api.Function. It returns a trap, or the panic of a host function, as an error. It is reentrant,
+// so host functions may call it.
 func (f *function) CallWithStack(ctx context.Context, stack []uint64) (err error) {
 	in := f.in
 	if in.IsClosed() {
@@ -122,7 +125,7 @@ func (f *function) CallWithStack(ctx context.Context, stack []uint64) (err error
 
 // Global32 implements api.MutableGlobal for an i32.
 type Global32 struct {
-	api.MutableGlobal // nil, as in function
+	api.MutableGlobal // always nil; embedded only for the interface's unexported method
 	At                *int32
 }
 
@@ -133,7 +136,7 @@ func (g *Global32) String() string      { return fmt.Sprintf("global(%d)", *g.At
 
 // Global64 implements api.MutableGlobal for an i64.
 type Global64 struct {
-	api.MutableGlobal // nil, as in function
+	api.MutableGlobal // always nil; embedded only for the interface's unexported method
 	At                *int64
 }
 

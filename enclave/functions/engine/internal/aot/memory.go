@@ -11,35 +11,41 @@ import (
 
 const (
 	pageSize = 64 << 10
-	overhang = 7 // bytes that a store can write behind the block in which it begins
+	overhang = 7 // bytes by which a store can extend past the end of the block in which it starts
 )
 
-// Snapshot is the content of a memory. It never changes, and its type is a pointer.
+// Snapshot is the immutable content of a memory. It must be implemented by a pointer type, because Reset compares
+// snapshots by identity.
 type Snapshot interface {
-	// CopyTo writes every byte of part, which begins at the address at.
+	// CopyTo fills all of part with the content that starts at the address at.
 	CopyTo(part []byte, at uint32)
 }
 
-// Memory is the memory of a translated instance, and the host's only way to it. It knows which blocks may have been written.
+// Memory is the memory of a translated instance. It marks the blocks that may have been written, so that Reset can skip
+// the others. The host must access the memory only through this type.
 type Memory struct {
-	api.Memory // nil, so that a method without marks cannot reach the memory
+	api.Memory // always nil, so that a method that is not overridden panics instead of writing without a mark
 
-	unmarked api.Memory
+	unmarked api.Memory  // the underlying memory
 	written  *code.Marks // shared with the translated code
-	base     Snapshot    // the content of all blocks without a mark; nil before the first Reset
+	base     Snapshot    // the content of all unmarked blocks; nil before the first Reset
 }
 
-// Reset makes the whole memory equal to s. If the last Reset had the same snapshot, it copies only the marked blocks.
-// No call may be under way.
+// Reset makes the whole memory equal to s. If the previous Reset used the same snapshot, it copies only the marked blocks.
+// It must not be called while the instance is running.
 func (m *Memory) Reset(s Snapshot) {
 	all := m.bytes()
 	if m.base != s {
 		m.written.Add(0, uint64(len(all)))
 	}
-	m.base = nil // CopyTo may panic
-	const block, period = 1 << code.BlockBits, len(m.written) << code.BlockBits
+	m.base = nil // if CopyTo panics, the next Reset must copy everything
+
+	const block = 1 << code.BlockBits
+	const period = len(m.written) << code.BlockBits // the distance between blocks that share a mark
 	marks := m.written[:min(len(m.written), len(all)/block)]
-	for next := 0; ; {
+	next := 0
+	for {
+		// Find the next run of marks, marks[first:next], and clear it.
 		skipped := bytes.IndexByte(marks[next:], 1)
 		if skipped < 0 {
 			break
@@ -48,29 +54,33 @@ func (m *Memory) Reset(s Snapshot) {
 		for next = first; next < len(marks) && marks[next] != 0; next++ {
 			marks[next] = 0
 		}
+		// Restore every range of memory that these marks cover.
+		length := (next-first)*block + overhang
 		for at := first * block; at < len(all); at += period {
-			s.CopyTo(all[at:min(at+(next-first)*block+overhang, len(all))], uint32(at))
+			s.CopyTo(all[at:min(at+length, len(all))], uint32(at))
 		}
 	}
 	m.base = s
 }
 
-// bytes returns the memory, and marks nothing.
+// bytes returns the whole memory, without marking it.
 func (m *Memory) bytes() []byte {
 	all, _ := m.unmarked.Read(0, m.unmarked.Size())
 	return all
 }
 
-// Read marks the range, because the caller can write into the result. The result is valid until the next Reset at most.
+// Read implements api.Memory. It marks the range, because the caller can write to the result. The caller must not use the
+// result after the next Reset.
 func (m *Memory) Read(at, size uint32) ([]byte, bool) {
 	part, ok := m.unmarked.Read(at, size)
 	m.written.Add(uint64(at), uint64(len(part)))
 	return part[:len(part):len(part)], ok
 }
 
-// Grow marks the new pages, so Reset does not depend on their first content.
+// Grow implements api.Memory. It marks the new pages, so that Reset does not depend on their initial content.
 func (m *Memory) Grow(pages uint32) (before uint32, ok bool) {
-	if before, ok = m.unmarked.Grow(pages); ok {
+	before, ok = m.unmarked.Grow(pages)
+	if ok {
 		m.written.Add(uint64(before)*pageSize, uint64(pages)*pageSize)
 	}
 	return before, ok

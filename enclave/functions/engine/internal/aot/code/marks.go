@@ -1,10 +1,11 @@
 package code
 
-// BlockBits gives the size of the blocks that [Marks] tell apart: 256 bytes.
+// BlockBits is the base-2 logarithm of the size of the blocks that [Marks] tracks, which is 256 bytes.
 const BlockBits = 8
 
-// Marks has a 1 for each block of memory in which a write began. Blocks that are 16 MiB apart share a mark. So every address has a
-// mark, a store needs no further check of bounds, and the table does not grow with the memory.
+// Marks records which blocks of memory have been written. An entry is 1 if a write started in its block. Blocks that
+// are 16 MiB apart share an entry. That way every address has an entry, a store needs no additional bounds check, and
+// the table does not grow with the memory.
 type Marks [1 << 16]byte
 
 // Add marks all blocks of a range.
