@@ -13,37 +13,64 @@ import (
 	"golang.org/x/text/language"
 )
 
-// ErrUnsupported reports a locale, an option or a value for which there is no data.
+// ErrUnsupported reports a locale, an option or a value that this package does not support.
 var ErrUnsupported = errors.New("locale: not supported")
 
-// format is how a locale writes.
+// format describes how a locale formats numbers and dates.
 type format struct {
-	decimal, group string
-	alone          bool // a single digit is not set apart: 1234
-	percent        string
-	before         bool // the currency
-	symbols        map[string]string
-	date, time     string
-	between        string // date and time
+	decimal, group  string            // separators
+	fourDigitsPlain bool              // four digits are not grouped: 1234, but 12.345
+	percent         string            // the suffix of a percentage
+	currencyFirst   bool              // the currency symbol precedes the number
+	symbols         map[string]string // by currency code
+	date, time      string            // layouts for time.Time.Format
+	dateTimeJoin    string            // the separator between date and time
 }
 
-const space, narrow = "\u00a0", "\u202f"
+const (
+	noBreakSpace = "\u00a0"
+	narrowSpace  = "\u202f"
+)
 
 var (
-	english = format{decimal: ".", group: ",", percent: "%", before: true, date: "1/2/2006", time: "3:04:05 PM", between: ", ",
-		symbols: map[string]string{"USD": "$", "EUR": "€", "GBP": "£", "CHF": "CHF" + space, "JPY": "¥"}}
-	german = format{decimal: ",", group: ".", percent: space + "%", date: "2.1.2006", time: "15:04:05", between: ", ",
-		symbols: map[string]string{"USD": "$", "EUR": "€", "GBP": "£", "CHF": "CHF", "JPY": "¥"}}
-	french = format{decimal: ",", group: narrow, percent: space + "%", date: "02/01/2006", time: "15:04:05", between: " ",
-		symbols: map[string]string{"USD": "$US", "EUR": "€", "GBP": "£GB", "CHF": "CHF", "JPY": "JPY"}}
-	spanish = format{decimal: ",", group: ".", alone: true, percent: space + "%", date: "2/1/2006", time: "15:04:05", between: ", ",
-		symbols: map[string]string{"USD": "US$", "EUR": "€", "GBP": "GBP", "CHF": "CHF", "JPY": "JPY"}}
-	italian = format{decimal: ",", group: ".", alone: true, percent: "%", date: "02/01/2006", time: "15:04:05", between: ", ",
-		symbols: map[string]string{"USD": "USD", "EUR": "€", "GBP": "£", "CHF": "CHF", "JPY": "JPY"}}
-	british = format{decimal: ".", group: ",", percent: "%", before: true, date: "02/01/2006", time: "15:04:05", between: ", ",
-		symbols: map[string]string{"USD": "US$", "EUR": "€", "GBP": "£", "CHF": "CHF" + space, "JPY": "JP¥"}}
-	formats = map[string]*format{"": &english, "en": &english, "en-US": &english, "en-GB": &british, "de": &german, "de-DE": &german,
-		"fr": &french, "fr-FR": &french, "es": &spanish, "es-ES": &spanish, "it": &italian, "it-IT": &italian}
+	english = format{
+		decimal: ".", group: ",", percent: "%", currencyFirst: true,
+		symbols: map[string]string{"USD": "$", "EUR": "€", "GBP": "£", "CHF": "CHF" + noBreakSpace, "JPY": "¥"},
+		date:    "1/2/2006", time: "3:04:05 PM", dateTimeJoin: ", ",
+	}
+	german = format{
+		decimal: ",", group: ".", percent: noBreakSpace + "%",
+		symbols: map[string]string{"USD": "$", "EUR": "€", "GBP": "£", "CHF": "CHF", "JPY": "¥"},
+		date:    "2.1.2006", time: "15:04:05", dateTimeJoin: ", ",
+	}
+	french = format{
+		decimal: ",", group: narrowSpace, percent: noBreakSpace + "%",
+		symbols: map[string]string{"USD": "$US", "EUR": "€", "GBP": "£GB", "CHF": "CHF", "JPY": "JPY"},
+		date:    "02/01/2006", time: "15:04:05", dateTimeJoin: " ",
+	}
+	spanish = format{
+		decimal: ",", group: ".", fourDigitsPlain: true, percent: noBreakSpace + "%",
+		symbols: map[string]string{"USD": "US$", "EUR": "€", "GBP": "GBP", "CHF": "CHF", "JPY": "JPY"},
+		date:    "2/1/2006", time: "15:04:05", dateTimeJoin: ", ",
+	}
+	italian = format{
+		decimal: ",", group: ".", fourDigitsPlain: true, percent: "%",
+		symbols: map[string]string{"USD": "USD", "EUR": "€", "GBP": "£", "CHF": "CHF", "JPY": "JPY"},
+		date:    "02/01/2006", time: "15:04:05", dateTimeJoin: ", ",
+	}
+	british = format{
+		decimal: ".", group: ",", percent: "%", currencyFirst: true,
+		symbols: map[string]string{"USD": "US$", "EUR": "€", "GBP": "£", "CHF": "CHF" + noBreakSpace, "JPY": "JP¥"},
+		date:    "02/01/2006", time: "15:04:05", dateTimeJoin: ", ",
+	}
+	formats = map[string]*format{
+		"": &english, "en": &english, "en-US": &english,
+		"en-GB": &british,
+		"de":    &german, "de-DE": &german,
+		"fr": &french, "fr-FR": &french,
+		"es": &spanish, "es-ES": &spanish,
+		"it": &italian, "it-IT": &italian,
+	}
 )
 
 func formatOf(locale string) (*format, error) {
@@ -54,8 +81,8 @@ func formatOf(locale string) (*format, error) {
 	return f, nil
 }
 
-// read takes options, and refuses those that it does not know.
-func read(options []byte, into any) error {
+// parseOptions decodes JSON options into a struct, and refuses unknown options.
+func parseOptions(options []byte, into any) error {
 	d := json.NewDecoder(strings.NewReader(string(options)))
 	d.DisallowUnknownFields()
 	if err := d.Decode(into); err != nil {
@@ -64,7 +91,7 @@ func read(options []byte, into any) error {
 	return nil
 }
 
-// numberOptions are those of Number.prototype.toLocaleString.
+// numberOptions are the supported options of Number.prototype.toLocaleString.
 type numberOptions struct {
 	Style    string `json:"style"`
 	Currency string `json:"currency"`
@@ -74,72 +101,41 @@ type numberOptions struct {
 	Grouping *bool  `json:"useGrouping"`
 }
 
-// Number writes a number, which is a text as JavaScript gives it, with options in JSON.
+// Number formats a number as Number.prototype.toLocaleString does. The number is given in JavaScript's string form, and
+// the options are JSON.
 func Number(locale string, options []byte, number string) (string, error) {
 	f, err := formatOf(locale)
-	o := numberOptions{Style: "decimal", Integer: 1}
-	if err == nil {
-		err = read(options, &o)
-	}
 	if err != nil {
 		return "", err
 	}
-	least, most := 0, 3
+	o := numberOptions{Style: "decimal", Integer: 1}
+	if err := parseOptions(options, &o); err != nil {
+		return "", err
+	}
 	symbol := f.symbols[strings.ToUpper(o.Currency)]
-	switch o.Style {
-	case "decimal":
-	case "percent":
-		most = 0
-	case "currency":
-		if symbol == "" {
-			return "", fmt.Errorf("%w: the currency %.10q; use USD, EUR, GBP, CHF or JPY", ErrUnsupported, o.Currency)
-		}
-		if least, most = 2, 2; strings.EqualFold(o.Currency, "JPY") {
-			least, most = 0, 0
-		}
-	default:
-		return "", fmt.Errorf("%w: the style %.20q", ErrUnsupported, o.Style)
+	if o.Style == "currency" && symbol == "" {
+		return "", fmt.Errorf("%w: the currency %.10q; use USD, EUR, GBP, CHF or JPY", ErrUnsupported, o.Currency)
 	}
-	if o.Least != nil {
-		least, most = *o.Least, max(most, *o.Least)
+	minDigits, maxDigits, err := o.fractionDigits()
+	if err != nil {
+		return "", err
 	}
-	if o.Most != nil {
-		if most = *o.Most; o.Least == nil {
-			least = min(least, most)
-		}
-	}
-	if least < 0 || most > 100 || least > most || o.Integer < 1 || o.Integer > 21 {
-		return "", fmt.Errorf("%w: the number of digits is out of range", ErrUnsupported)
-	}
-	text, negative := strings.CutPrefix(number, "-")
-	switch text {
-	case "NaN":
-	case "Infinity":
-		text = "∞"
-	default:
-		whole, fraction, err := digits(text, o.Style == "percent")
-		if err != nil {
-			return "", err
-		}
-		whole, fraction = round(whole, fraction, least, most)
-		whole = strings.Repeat("0", max(0, o.Integer-len(whole))) + whole
-		if o.Grouping == nil || *o.Grouping {
-			whole = f.grouped(whole)
-		}
-		if text = whole; fraction != "" {
-			text += f.decimal + fraction
-		}
+
+	magnitude, negative := strings.CutPrefix(number, "-")
+	text, err := f.formatMagnitude(magnitude, &o, minDigits, maxDigits)
+	if err != nil {
+		return "", err
 	}
 	switch {
 	case o.Style == "percent":
 		text += f.percent
-	case o.Style == "currency" && f.before:
-		if text[0] < '0' || text[0] > '9' {
-			symbol = strings.TrimSuffix(symbol, space)
+	case o.Style == "currency" && f.currencyFirst:
+		if text[0] < '0' || text[0] > '9' { // a space follows the symbol only before a digit
+			symbol = strings.TrimSuffix(symbol, noBreakSpace)
 		}
 		text = symbol + text
 	case o.Style == "currency":
-		text += space + symbol
+		text += noBreakSpace + symbol
 	}
 	if negative {
 		text = "-" + text
@@ -147,8 +143,64 @@ func Number(locale string, options []byte, number string) (string, error) {
 	return text, nil
 }
 
-// digits are those of a number before and behind its point, a hundred times as much for percent.
-func digits(text string, percent bool) (whole, fraction string, err error) {
+// fractionDigits returns the minimum and the maximum number of digits after the decimal separator. It also checks the
+// style, and the ranges of all digit options.
+func (o *numberOptions) fractionDigits() (minDigits, maxDigits int, err error) {
+	switch o.Style {
+	case "decimal":
+		maxDigits = 3
+	case "percent": // no fraction by default
+	case "currency":
+		if !strings.EqualFold(o.Currency, "JPY") {
+			minDigits, maxDigits = 2, 2
+		}
+	default:
+		return 0, 0, fmt.Errorf("%w: the style %.20q", ErrUnsupported, o.Style)
+	}
+	if o.Least != nil {
+		minDigits = *o.Least
+		maxDigits = max(maxDigits, minDigits)
+	}
+	if o.Most != nil {
+		maxDigits = *o.Most
+		if o.Least == nil {
+			minDigits = min(minDigits, maxDigits)
+		}
+	}
+	validFraction := 0 <= minDigits && minDigits <= maxDigits && maxDigits <= 100
+	validInteger := 1 <= o.Integer && o.Integer <= 21
+	if !validFraction || !validInteger {
+		return 0, 0, fmt.Errorf("%w: the number of digits is out of range", ErrUnsupported)
+	}
+	return minDigits, maxDigits, nil
+}
+
+// formatMagnitude formats a number without its sign, currency symbol or percent sign.
+func (f *format) formatMagnitude(magnitude string, o *numberOptions, minDigits, maxDigits int) (string, error) {
+	switch magnitude {
+	case "NaN":
+		return magnitude, nil
+	case "Infinity":
+		return "∞", nil
+	}
+	whole, fraction, err := splitDigits(magnitude, o.Style == "percent")
+	if err != nil {
+		return "", err
+	}
+	whole, fraction = roundFraction(whole, fraction, minDigits, maxDigits)
+	whole = strings.Repeat("0", max(0, o.Integer-len(whole))) + whole
+	if o.Grouping == nil || *o.Grouping {
+		whole = f.groupDigits(whole)
+	}
+	if fraction == "" {
+		return whole, nil
+	}
+	return whole + f.decimal + fraction, nil
+}
+
+// splitDigits returns the digits of a number before and after its decimal point. If percent is set, it multiplies the
+// number by 100.
+func splitDigits(text string, percent bool) (whole, fraction string, err error) {
 	if strings.ContainsAny(text, ".e") {
 		v, err := strconv.ParseFloat(text, 64)
 		if err != nil || math.IsInf(v, 0) || math.IsNaN(v) {
@@ -162,37 +214,44 @@ func digits(text string, percent bool) (whole, fraction string, err error) {
 	}
 	if percent {
 		fraction += "00"
-		whole, fraction = whole+fraction[:2], fraction[2:]
+		whole += fraction[:2]
+		fraction = fraction[2:]
 	}
-	if whole = strings.TrimLeft(whole, "0"); whole == "" {
+	whole = strings.TrimLeft(whole, "0")
+	if whole == "" {
 		whole = "0"
 	}
 	return whole, fraction, nil
 }
 
-// round keeps at most so many digits of a fraction, half away from zero, and at least so many.
-func round(whole, fraction string, least, most int) (string, string) {
-	if len(fraction) > most {
-		up := fraction[most] >= '5'
-		all := []byte(whole + fraction[:most])
-		for i := len(all) - 1; up && i >= 0; i-- {
-			if up = all[i] == '9'; up {
+// roundFraction rounds a number to at most maxDigits fraction digits, with halves rounded away from zero. It then drops
+// trailing zeros, but keeps at least minDigits fraction digits.
+func roundFraction(whole, fraction string, minDigits, maxDigits int) (string, string) {
+	if len(fraction) > maxDigits {
+		carry := fraction[maxDigits] >= '5'
+		all := []byte(whole + fraction[:maxDigits])
+		for i := len(all) - 1; carry && i >= 0; i-- {
+			if all[i] == '9' {
 				all[i] = '0'
 			} else {
 				all[i]++
+				carry = false
 			}
 		}
-		if up {
+		if carry {
 			all = append([]byte{'1'}, all...)
 		}
-		whole, fraction = string(all[:len(all)-most]), string(all[len(all)-most:])
+		point := len(all) - maxDigits
+		whole = string(all[:point])
+		fraction = string(all[point:])
 	}
 	fraction = strings.TrimRight(fraction, "0")
-	return whole, fraction + strings.Repeat("0", max(0, least-len(fraction)))
+	return whole, fraction + strings.Repeat("0", max(0, minDigits-len(fraction)))
 }
 
-func (f *format) grouped(whole string) string {
-	if len(whole) < 4 || (len(whole) == 4 && f.alone) {
+// groupDigits inserts the locale's separator between groups of three digits.
+func (f *format) groupDigits(whole string) string {
+	if len(whole) < 4 || (len(whole) == 4 && f.fourDigitsPlain) {
 		return whole
 	}
 	first := (len(whole)-1)%3 + 1
@@ -204,27 +263,33 @@ func (f *format) grouped(whole string) string {
 	return b.String()
 }
 
-// Date writes a time in UTC: what is "date", "time" or "both".
+// Date formats a time in UTC. The argument what is "date", "time" or "both", and the options are JSON.
 func Date(locale string, options []byte, what string, at time.Time) (string, error) {
 	f, err := formatOf(locale)
-	var o struct {
-		Zone string `json:"timeZone"`
-	}
-	if err == nil {
-		err = read(options, &o)
-	}
 	if err != nil {
 		return "", err
 	}
-	if zone := strings.ToUpper(o.Zone); zone != "" && zone != "UTC" && zone != "GMT" && zone != "ETC/UTC" && zone != "ETC/GMT" {
+	var o struct {
+		Zone string `json:"timeZone"`
+	}
+	if err := parseOptions(options, &o); err != nil {
+		return "", err
+	}
+	switch strings.ToUpper(o.Zone) {
+	case "", "UTC", "GMT", "ETC/UTC", "ETC/GMT":
+	default:
 		return "", fmt.Errorf("%w: the time zone %.40q; only UTC is available", ErrUnsupported, o.Zone)
 	}
-	if at = at.UTC(); at.Year() < 1 || at.Year() > 9999 {
+	at = at.UTC()
+	if at.Year() < 1 || at.Year() > 9999 {
 		return "", fmt.Errorf("%w: the year %d", ErrUnsupported, at.Year())
 	}
-	date, clock := at.Format(strings.Replace(f.date, "2006", "YEAR", 1)), at.Format(f.time)
+
+	// Go pads a year to four digits and JavaScript does not, so the year is inserted separately.
+	date := at.Format(strings.Replace(f.date, "2006", "YEAR", 1))
 	date = strings.Replace(date, "YEAR", strconv.Itoa(at.Year()), 1)
-	if f == &spanish {
+	clock := at.Format(f.time)
+	if f == &spanish { // Go has no layout for a 24-hour clock without a leading zero
 		clock = strings.TrimPrefix(clock, "0")
 	}
 	switch what {
@@ -233,51 +298,54 @@ func Date(locale string, options []byte, what string, at time.Time) (string, err
 	case "time":
 		return clock, nil
 	}
-	return date + f.between + clock, nil
+	return date + f.dateTimeJoin + clock, nil
 }
 
-// Collators compares texts. The zero value is ready to use, by one goroutine at a time.
-type Collators struct{ made map[string]*collate.Collator }
+// Collators compares strings by locale, and caches the collators that it creates. The zero value is ready to use. It is
+// not safe for concurrent use.
+type Collators struct{ cache map[string]*collate.Collator }
 
-// Bounds on what is kept: scripts choose the names, and a collator keeps ten times the texts that it has compared.
+// Limits of the cache. Scripts choose the locales and options, and a collator retains buffers of ten times the size of the
+// strings that it has compared.
 const (
-	maxCollators = 16
-	maxKept      = 16 << 10 // bytes of texts
+	maxCollators  = 16
+	maxCachedText = 16 << 10 // bytes of compared strings above which a collator is dropped from the cache
 )
 
-// maxCompared is how many bytes two texts may have together, or comparing them takes too long.
+// maxCompared bounds the total size of two compared strings, in bytes, so that a comparison does not take too long.
 const maxCompared = 512 << 10
 
-// Compare returns -1, 0 or 1.
+// Compare compares a and b in a locale, and returns -1, 0 or 1. The options are JSON.
 func (s *Collators) Compare(locale string, options []byte, a, b string) (int, error) {
 	if len(a)+len(b) > maxCompared {
 		return 0, fmt.Errorf("%w: locale-aware comparison of strings of %d bytes", ErrUnsupported, len(a)+len(b))
 	}
 	key := locale + "\x00" + string(options)
-	c := s.made[key]
+	c := s.cache[key]
 	if c == nil {
 		var err error
-		if c, err = collator(locale, options); err != nil {
+		c, err = newCollator(locale, options)
+		if err != nil {
 			return 0, err
 		}
-		if s.made == nil || len(s.made) >= maxCollators {
-			s.made = map[string]*collate.Collator{}
+		if s.cache == nil || len(s.cache) >= maxCollators {
+			s.cache = map[string]*collate.Collator{}
 		}
-		s.made[key] = c
+		s.cache[key] = c
 	}
-	if len(a)+len(b) > maxKept {
-		delete(s.made, key)
+	if len(a)+len(b) > maxCachedText {
+		delete(s.cache, key)
 	}
 	return c.CompareString(a, b), nil
 }
 
-func collator(locale string, options []byte) (*collate.Collator, error) {
+func newCollator(locale string, options []byte) (*collate.Collator, error) {
 	var o struct {
 		Usage       string `json:"usage"`
 		Numeric     bool   `json:"numeric"`
 		Sensitivity string `json:"sensitivity"`
 	}
-	if err := read(options, &o); err != nil {
+	if err := parseOptions(options, &o); err != nil {
 		return nil, err
 	}
 	if locale == "" {

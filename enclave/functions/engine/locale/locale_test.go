@@ -41,13 +41,13 @@ func TestLongTexts(t *testing.T) {
 	t.Parallel()
 	var c Collators
 	text := strings.Repeat("ä", maxCompared/4-1)
-	if order, err := c.Compare("de", []byte("{}"), text, text+"b"); order != -1 || err != nil || len(c.made) != 0 {
-		t.Errorf("%d, %v, and %d collators are kept", order, err, len(c.made))
+	if order, err := c.Compare("de", []byte("{}"), text, text+"b"); order != -1 || err != nil || len(c.cache) != 0 {
+		t.Errorf("%d, %v, and %d collators are kept", order, err, len(c.cache))
 	}
 	if order, err := c.Compare("de", []byte("{}"), text, text+text); !errors.Is(err, ErrUnsupported) {
 		t.Errorf("too long: %d, %v", order, err)
 	}
-	if order, err := c.Compare("de", []byte("{}"), "a", "b"); order != -1 || err != nil || len(c.made) != 1 {
-		t.Errorf("%d, %v, and %d collators are kept", order, err, len(c.made))
+	if order, err := c.Compare("de", []byte("{}"), "a", "b"); order != -1 || err != nil || len(c.cache) != 1 {
+		t.Errorf("%d, %v, and %d collators are kept", order, err, len(c.cache))
 	}
 }
