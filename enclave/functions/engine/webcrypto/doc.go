@@ -1,8 +1,11 @@
-// Package webcrypto, for Claviger's own daemons, has the operations of the Web Cryptography API that need more than a hash, a MAC or AES-GCM, over Go's
-// own implementations. Keys are bytes: what the API calls raw for secret keys, PKCS #8 for private and SubjectPublicKeyInfo for
-// public ones. So a caller can keep them where it likes, and each operation reads them anew.
+// Package webcrypto, for Claviger's own daemons, implements the operations of the Web Cryptography API other than
+// digests, HMAC and AES-GCM. It builds on Go's standard library.
 //
-// All input may be hostile. Sizes are bounded here where an operation's time grows faster than the input.
+// Keys are passed as bytes: secret keys in the API's raw format, private keys as PKCS #8, and public keys as
+// SubjectPublicKeyInfo. So the caller can store them anywhere, and each operation parses them again.
+//
+// All input may be hostile. This package limits the size of an input wherever the running time grows faster than that
+// size.
 //
 // Spec: Web Cryptography Level 2 (W3C), RFC 7517 and 7518 (JWK), RFC 8037 (OKP).
 package webcrypto

@@ -12,51 +12,52 @@ import (
 	"math/big"
 )
 
-// jwk has the members of a public or private key. Those about its use are the caller's.
+// jwk holds the key material of a public or private JSON Web Key. The caller handles the members that restrict the
+// key's use.
 type jwk struct {
-	Type  string `json:"kty"`
-	Curve string `json:"crv,omitempty"`
-	X     part   `json:"x,omitempty"`
-	Y     part   `json:"y,omitempty"`
-	D     part   `json:"d,omitempty"`
-	N     part   `json:"n,omitempty"`
-	E     part   `json:"e,omitempty"`
-	P     part   `json:"p,omitempty"`
-	Q     part   `json:"q,omitempty"`
-	DP    part   `json:"dp,omitempty"`
-	DQ    part   `json:"dq,omitempty"`
-	QI    part   `json:"qi,omitempty"`
+	Type  string    `json:"kty"`
+	Curve string    `json:"crv,omitempty"`
+	X     base64URL `json:"x,omitempty"`
+	Y     base64URL `json:"y,omitempty"`
+	D     base64URL `json:"d,omitempty"`
+	N     base64URL `json:"n,omitempty"`
+	E     base64URL `json:"e,omitempty"`
+	P     base64URL `json:"p,omitempty"`
+	Q     base64URL `json:"q,omitempty"`
+	DP    base64URL `json:"dp,omitempty"`
+	DQ    base64URL `json:"dq,omitempty"`
+	QI    base64URL `json:"qi,omitempty"`
 }
 
-// part is bytes in Base64 for URLs, without padding.
-type part []byte
+// base64URL is a byte string that JSON encodes in unpadded Base64url.
+type base64URL []byte
 
 // MarshalText implements encoding.TextMarshaler.
-func (p part) MarshalText() ([]byte, error) {
+func (p base64URL) MarshalText() ([]byte, error) {
 	return []byte(base64.RawURLEncoding.EncodeToString(p)), nil
 }
 
 // UnmarshalText implements encoding.TextUnmarshaler.
-func (p *part) UnmarshalText(text []byte) (err error) {
+func (p *base64URL) UnmarshalText(text []byte) (err error) {
 	*p, err = base64.RawURLEncoding.Strict().DecodeString(string(text))
 	return err
 }
 
-func (p part) int() *big.Int { return new(big.Int).SetBytes(p) }
+func (p base64URL) bigInt() *big.Int { return new(big.Int).SetBytes(p) }
 
-var errHalves = fmt.Errorf("%w: d is not the private key of this public key", ErrData)
+var errKeyMismatch = fmt.Errorf("%w: d is not the private key of this public key", ErrData)
 
-// importJWK returns a private key if the document has one, else a public one.
+// importJWK converts a JSON Web Key to PKCS #8 if it contains a private key, and otherwise to SubjectPublicKeyInfo.
 func importJWK(r *Request, data []byte) ([]byte, error) {
 	var k jwk
 	if err := json.Unmarshal(data, &k); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrData, err)
 	}
-	public, private, err := k.keys(r)
+	public, private, err := k.parseKeys(r)
 	if err != nil {
 		return nil, err
 	}
-	if err := r.check(public); err != nil {
+	if err := r.checkKey(public); err != nil {
 		return nil, err
 	}
 	if private == nil {
@@ -69,22 +70,23 @@ func importJWK(r *Request, data []byte) ([]byte, error) {
 	return der, nil
 }
 
-func (k *jwk) keys(r *Request) (public, private any, err error) {
+// parseKeys returns the public key, and the private key or nil.
+func (k *jwk) parseKeys(r *Request) (public, private any, err error) {
 	switch k.Type {
 	case "EC":
-		return k.elliptic()
+		return k.parseEC()
 	case "OKP":
 		if k.Curve != r.Algorithm {
 			return nil, nil, fmt.Errorf("%w: crv is %.20q, and the algorithm is %.40s", ErrData, k.Curve, r.Algorithm)
 		}
-		return k.octets()
+		return k.parseOKP()
 	case "RSA":
-		return k.rsa()
+		return k.parseRSA()
 	}
 	return nil, nil, fmt.Errorf("%w: kty is %.20q", ErrData, k.Type)
 }
 
-func (k *jwk) elliptic() (public, private any, err error) {
+func (k *jwk) parseEC() (public, private any, err error) {
 	curve, err := curveOf(k.Curve)
 	if err != nil {
 		return nil, nil, err
@@ -93,7 +95,7 @@ func (k *jwk) elliptic() (public, private any, err error) {
 	if len(k.X) != size || len(k.Y) != size {
 		return nil, nil, fmt.Errorf("%w: x and y of %s must have %d bytes each", ErrData, k.Curve, size)
 	}
-	point := append(append([]byte{4}, k.X...), k.Y...)
+	point := append(append([]byte{4}, k.X...), k.Y...) // the prefix 4 marks an uncompressed point
 	pub, err := ecdsa.ParseUncompressedPublicKey(curve, point)
 	if err != nil {
 		return nil, nil, fmt.Errorf("%w: %w", ErrData, err)
@@ -103,12 +105,13 @@ func (k *jwk) elliptic() (public, private any, err error) {
 	}
 	key, err := ecdsa.ParseRawPrivateKey(curve, k.D)
 	if err != nil || !key.PublicKey.Equal(pub) {
-		return nil, nil, errHalves
+		return nil, nil, errKeyMismatch
 	}
 	return pub, key, nil
 }
 
-func (k *jwk) octets() (public, private any, err error) {
+// parseOKP parses an Ed25519 or X25519 key (RFC 8037).
+func (k *jwk) parseOKP() (public, private any, err error) {
 	if len(k.X) != 32 || (k.D != nil && len(k.D) != 32) {
 		return nil, nil, fmt.Errorf("%w: x and d must have 32 bytes each", ErrData)
 	}
@@ -119,7 +122,7 @@ func (k *jwk) octets() (public, private any, err error) {
 		}
 		key := ed25519.NewKeyFromSeed(k.D)
 		if !pub.Equal(key.Public()) {
-			return nil, nil, errHalves
+			return nil, nil, errKeyMismatch
 		}
 		return pub, key, nil
 	}
@@ -132,24 +135,26 @@ func (k *jwk) octets() (public, private any, err error) {
 	}
 	key, err := ecdh.X25519().NewPrivateKey(k.D)
 	if err != nil || !key.PublicKey().Equal(pub) {
-		return nil, nil, errHalves
+		return nil, nil, errKeyMismatch
 	}
 	return pub, key, nil
 }
 
-func (k *jwk) rsa() (public, private any, err error) {
-	e := k.E.int()
-	if len(k.N) == 0 || len(k.N) > maxModulus/8 || !e.IsInt64() || e.Int64() > 1<<31-1 || e.Int64() < 2 {
+func (k *jwk) parseRSA() (public, private any, err error) {
+	e := k.E.bigInt()
+	validModulus := len(k.N) > 0 && len(k.N) <= maxModulus/8
+	validExponent := e.IsInt64() && e.Int64() >= 2 && e.Int64() <= 1<<31-1
+	if !validModulus || !validExponent {
 		return nil, nil, fmt.Errorf("%w: an RSA key must have an n of at most %d bits, and an e from 2 to 2^31-1", ErrData, maxModulus)
 	}
-	pub := rsa.PublicKey{N: k.N.int(), E: int(e.Int64())}
+	pub := rsa.PublicKey{N: k.N.bigInt(), E: int(e.Int64())}
 	if k.D == nil {
 		return &pub, nil, nil
 	}
 	if len(k.P) == 0 || len(k.Q) == 0 || max(len(k.P), len(k.Q), len(k.D)) > maxModulus/8 {
 		return nil, nil, fmt.Errorf("%w: an RSA private key must include its primes", ErrUnsupported)
 	}
-	key := &rsa.PrivateKey{PublicKey: pub, D: k.D.int(), Primes: []*big.Int{k.P.int(), k.Q.int()}}
+	key := &rsa.PrivateKey{PublicKey: pub, D: k.D.bigInt(), Primes: []*big.Int{k.P.bigInt(), k.Q.bigInt()}}
 	if err := key.Validate(); err != nil {
 		return nil, nil, fmt.Errorf("%w: %w", ErrData, err)
 	}
@@ -157,20 +162,19 @@ func (k *jwk) rsa() (public, private any, err error) {
 	return &pub, key, nil
 }
 
-// exportJWK writes a key of either kind.
+// exportJWK converts a private or a public key to a JSON Web Key.
 func exportJWK(r *Request, der []byte) ([]byte, error) {
 	key, err := readPrivate(r, der)
 	if err != nil {
-		if key, err = readPublic(r, der); err != nil {
+		key, err = readPublic(r, der)
+		if err != nil {
 			return nil, err
 		}
 	}
 	var k jwk
 	switch key := key.(type) {
 	case *ecdsa.PrivateKey:
-		if err = k.setElliptic(&key.PublicKey); err == nil {
-			k.D, err = key.Bytes()
-		}
+		err = k.setEllipticPrivate(key)
 	case *ecdsa.PublicKey:
 		err = k.setElliptic(key)
 	case *ecdh.PrivateKey:
@@ -178,13 +182,17 @@ func exportJWK(r *Request, der []byte) ([]byte, error) {
 	case *ecdh.PublicKey:
 		k = jwk{Type: "OKP", Curve: "X25519", X: key.Bytes()}
 	case ed25519.PrivateKey:
-		k = jwk{Type: "OKP", Curve: "Ed25519", X: part(key.Public().(ed25519.PublicKey)), D: key.Seed()}
+		k = jwk{Type: "OKP", Curve: "Ed25519", X: base64URL(key.Public().(ed25519.PublicKey)), D: key.Seed()}
 	case ed25519.PublicKey:
-		k = jwk{Type: "OKP", Curve: "Ed25519", X: part(key)}
+		k = jwk{Type: "OKP", Curve: "Ed25519", X: base64URL(key)}
 	case *rsa.PrivateKey:
 		k.setRSA(&key.PublicKey)
-		k.D, k.P, k.Q = key.D.Bytes(), key.Primes[0].Bytes(), key.Primes[1].Bytes()
-		k.DP, k.DQ, k.QI = key.Precomputed.Dp.Bytes(), key.Precomputed.Dq.Bytes(), key.Precomputed.Qinv.Bytes()
+		k.D = key.D.Bytes()
+		k.P = key.Primes[0].Bytes()
+		k.Q = key.Primes[1].Bytes()
+		k.DP = key.Precomputed.Dp.Bytes()
+		k.DQ = key.Precomputed.Dq.Bytes()
+		k.QI = key.Precomputed.Qinv.Bytes()
 	case *rsa.PublicKey:
 		k.setRSA(key)
 	}
@@ -194,16 +202,30 @@ func exportJWK(r *Request, der []byte) ([]byte, error) {
 	return json.Marshal(k)
 }
 
+func (k *jwk) setEllipticPrivate(key *ecdsa.PrivateKey) (err error) {
+	if err := k.setElliptic(&key.PublicKey); err != nil {
+		return err
+	}
+	k.D, err = key.Bytes()
+	return err
+}
+
+// setElliptic sets the members of a public EC key.
 func (k *jwk) setElliptic(key *ecdsa.PublicKey) error {
 	point, err := key.Bytes()
 	if err != nil {
 		return err
 	}
-	half := len(point) / 2
-	k.Type, k.Curve, k.X, k.Y = "EC", key.Curve.Params().Name, point[1:1+half], point[1+half:]
+	half := len(point) / 2 // the point is a prefix byte, followed by x and y
+	k.Type = "EC"
+	k.Curve = key.Curve.Params().Name
+	k.X = point[1 : 1+half]
+	k.Y = point[1+half:]
 	return nil
 }
 
 func (k *jwk) setRSA(key *rsa.PublicKey) {
-	k.Type, k.N, k.E = "RSA", key.N.Bytes(), big.NewInt(int64(key.E)).Bytes()
+	k.Type = "RSA"
+	k.N = key.N.Bytes()
+	k.E = big.NewInt(int64(key.E)).Bytes()
 }

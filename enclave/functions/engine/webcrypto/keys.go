@@ -13,7 +13,7 @@ import (
 	"strings"
 )
 
-// curveOf returns a curve that ECDSA and ECDH have.
+// curveOf returns the named curve for ECDSA and ECDH.
 func curveOf(name string) (elliptic.Curve, error) {
 	switch name {
 	case "P-256":
@@ -26,16 +26,19 @@ func curveOf(name string) (elliptic.Curve, error) {
 	return nil, fmt.Errorf("%w: the curve %.40q", ErrUnsupported, name)
 }
 
-// generate returns a private key. RSA keys take seconds, and nothing could end that: they can be imported only.
-func generate(r *Request) ([]byte, error) {
+// generateKey returns a new private key as PKCS #8. RSA keys can only be imported, because generating one takes seconds
+// and cannot be interrupted.
+func generateKey(r *Request) ([]byte, error) {
 	var key any
 	var err error
 	switch r.Algorithm {
 	case "ECDSA", "ECDH":
 		var curve elliptic.Curve
-		if curve, err = curveOf(r.Curve); err == nil {
-			key, err = ecdsa.GenerateKey(curve, rand.Reader)
+		curve, err = curveOf(r.Curve)
+		if err != nil {
+			return nil, err
 		}
+		key, err = ecdsa.GenerateKey(curve, rand.Reader)
 	case "Ed25519":
 		_, key, err = ed25519.GenerateKey(rand.Reader)
 	case "X25519":
@@ -49,11 +52,11 @@ func generate(r *Request) ([]byte, error) {
 	return x509.MarshalPKCS8PrivateKey(key)
 }
 
-// maxKey is more bytes than any key of up to maxModulus bits has. The parser computes with what it reads, which takes minutes with
-// larger ones.
+// maxKey bounds an encoded key, in bytes. Every key of up to maxModulus bits fits. The x509 parser does arithmetic on
+// the key that it reads, which could take minutes for a larger one.
 const maxKey = 4 << 10
 
-// readPrivate reads a PKCS #8 key and checks that it is one for the algorithm.
+// readPrivate parses a PKCS #8 key, and checks that it suits the request's algorithm.
 func readPrivate(r *Request, der []byte) (any, error) {
 	if len(der) > maxKey {
 		return nil, fmt.Errorf("%w: a key can have at most %d bytes, and this one has %d", ErrUnsupported, maxKey, len(der))
@@ -66,9 +69,10 @@ func readPrivate(r *Request, der []byte) (any, error) {
 	if !ok {
 		return nil, fmt.Errorf("%w: the private key has no public key", ErrData)
 	}
-	return key, r.check(signer.Public())
+	return key, r.checkKey(signer.Public())
 }
 
+// readPublic parses a SubjectPublicKeyInfo, and checks that the key suits the request's algorithm.
 func readPublic(r *Request, der []byte) (any, error) {
 	if len(der) > maxKey {
 		return nil, fmt.Errorf("%w: a key can have at most %d bytes, and this one has %d", ErrUnsupported, maxKey, len(der))
@@ -77,25 +81,30 @@ func readPublic(r *Request, der []byte) (any, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrData, err)
 	}
-	return key, r.check(key)
+	return key, r.checkKey(key)
 }
 
-// check refuses keys of another kind than the algorithm's, and those that would take long.
-func (r *Request) check(public any) error {
-	ok, kind := false, "an unknown algorithm"
+// checkKey refuses a public key that does not match the request's algorithm and curve. It also refuses an RSA key that
+// is too small, or so large that operations would take too long.
+func (r *Request) checkKey(public any) error {
+	ok := false
+	kind := "an unknown algorithm"
 	switch key := public.(type) {
 	case *ecdsa.PublicKey:
 		kind = "the curve " + key.Curve.Params().Name
 		ok = (r.Algorithm == "ECDSA" || r.Algorithm == "ECDH") && key.Curve.Params().Name == r.Curve
 	case *ecdh.PublicKey:
-		ok, kind = r.Algorithm == "X25519", "X25519"
+		kind = "X25519"
+		ok = r.Algorithm == "X25519"
 	case ed25519.PublicKey:
-		ok, kind = r.Algorithm == "Ed25519", "Ed25519"
+		kind = "Ed25519"
+		ok = r.Algorithm == "Ed25519"
 	case *rsa.PublicKey:
 		if key.N.BitLen() > maxModulus || key.N.BitLen() < 2048 {
 			return fmt.Errorf("%w: an RSA key must have 2048 to %d bits, but this one has %d", ErrUnsupported, maxModulus, key.N.BitLen())
 		}
-		ok, kind = isRSA(r.Algorithm), "RSA"
+		kind = "RSA"
+		ok = isRSA(r.Algorithm)
 	}
 	if !ok {
 		return fmt.Errorf("%w: it is a key for %s, not for %.40s", ErrData, kind, strings.TrimSpace(r.Algorithm+" "+r.Curve))
@@ -107,11 +116,11 @@ func isRSA(algorithm string) bool {
 	return algorithm == "RSASSA-PKCS1-v1_5" || algorithm == "RSA-PSS" || algorithm == "RSA-OAEP"
 }
 
-// importKey returns a key in this package's form.
+// importKey converts a key from r.Format to PKCS #8 or SubjectPublicKeyInfo.
 func importKey(r *Request, data []byte) ([]byte, error) {
 	switch r.Format {
 	case "raw":
-		key, err := rawPublic(r, data)
+		key, err := parseRawPublic(r, data)
 		if err != nil {
 			return nil, err
 		}
@@ -130,7 +139,7 @@ func importKey(r *Request, data []byte) ([]byte, error) {
 		return x509.MarshalPKCS8PrivateKey(key)
 	case "jwk":
 		return importJWK(r, data)
-	case "public": // of a private key
+	case "public": // extract the public key from a private key
 		key, err := readPrivate(r, data)
 		if err != nil {
 			return nil, err
@@ -140,8 +149,9 @@ func importKey(r *Request, data []byte) ([]byte, error) {
 	return nil, fmt.Errorf("%w: the format %.40q", ErrUnsupported, r.Format)
 }
 
-// rawPublic reads a public key that is a point, or 32 bytes.
-func rawPublic(r *Request, data []byte) (any, error) {
+// parseRawPublic parses a public key in raw format. That is an uncompressed point for the NIST curves, and 32 bytes for
+// X25519 and Ed25519.
+func parseRawPublic(r *Request, data []byte) (any, error) {
 	switch r.Algorithm {
 	case "ECDSA", "ECDH":
 		curve, err := curveOf(r.Curve)
@@ -168,7 +178,7 @@ func rawPublic(r *Request, data []byte) (any, error) {
 	return nil, fmt.Errorf("%w: a raw key for %s", ErrUnsupported, r.Algorithm)
 }
 
-// exportKey gives a key another form.
+// exportKey converts a key from PKCS #8 or SubjectPublicKeyInfo to r.Format.
 func exportKey(r *Request, der []byte) ([]byte, error) {
 	switch r.Format {
 	case "raw":

@@ -15,6 +15,7 @@ import (
 	"math/big"
 )
 
+// sign signs data with a PKCS #8 key. An ECDSA signature is the concatenation of its two scalars, each of fixed size.
 func sign(r *Request, der, data []byte) ([]byte, error) {
 	private, err := readPrivate(r, der)
 	if err != nil {
@@ -23,7 +24,7 @@ func sign(r *Request, der, data []byte) ([]byte, error) {
 	if key, ok := private.(ed25519.PrivateKey); ok {
 		return ed25519.Sign(key, data), nil
 	}
-	digest, hash, err := r.digest(data)
+	digest, hash, err := r.hashData(data)
 	if err != nil {
 		return nil, err
 	}
@@ -39,37 +40,43 @@ func sign(r *Request, der, data []byte) ([]byte, error) {
 		n := scalarSize(&key.PublicKey)
 		return append(a.FillBytes(make([]byte, n)), b.FillBytes(make([]byte, n))...), nil
 	case *rsa.PrivateKey:
-		var out []byte
-		switch r.Algorithm {
-		case "RSASSA-PKCS1-v1_5":
-			out, err = rsa.SignPKCS1v15(rand.Reader, key, hash, digest)
-		case "RSA-PSS":
-			options, oerr := r.pss()
-			if oerr != nil {
-				return nil, oerr
-			}
-			out, err = rsa.SignPSS(rand.Reader, key, hash, digest, options)
-		default:
-			return nil, r.unsupported()
-		}
-		if err != nil {
-			return nil, fmt.Errorf("%w: %w", ErrOperation, err)
-		}
-		return out, nil
+		return signRSA(r, key, hash, digest)
 	}
-	return nil, r.unsupported()
+	return nil, r.unsupportedError()
 }
 
-// pss says how long the salt is. Go takes 0 for any length, and makes a salt of any other before it finds that the signature has no
-// room for it.
-func (r *Request) pss() (*rsa.PSSOptions, error) {
+func signRSA(r *Request, key *rsa.PrivateKey, hash crypto.Hash, digest []byte) ([]byte, error) {
+	var signature []byte
+	var err error
+	switch r.Algorithm {
+	case "RSASSA-PKCS1-v1_5":
+		signature, err = rsa.SignPKCS1v15(rand.Reader, key, hash, digest)
+	case "RSA-PSS":
+		options, optionsErr := r.pssOptions()
+		if optionsErr != nil {
+			return nil, optionsErr
+		}
+		signature, err = rsa.SignPSS(rand.Reader, key, hash, digest, options)
+	default:
+		return nil, r.unsupportedError()
+	}
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", ErrOperation, err)
+	}
+	return signature, nil
+}
+
+// pssOptions returns the options for RSA-PSS, after checking the salt length. It refuses 0, which Go interprets as "any
+// length". It also refuses large values, because Go generates the salt before it checks that the salt fits into the
+// signature.
+func (r *Request) pssOptions() (*rsa.PSSOptions, error) {
 	if r.Salt < 1 || r.Salt > maxModulus/8 {
 		return nil, fmt.Errorf("%w: RSA-PSS takes a saltLength of 1 to %d bytes, not %d", ErrUnsupported, maxModulus/8, r.Salt)
 	}
 	return &rsa.PSSOptions{SaltLength: r.Salt}, nil
 }
 
-// verify returns one byte: whether the signature is the key's.
+// verify checks a signature. It returns a single byte, which is 1 if the signature is valid, and 0 otherwise.
 func verify(r *Request, der, data, signature []byte) ([]byte, error) {
 	public, err := readPublic(r, der)
 	if err != nil {
@@ -80,18 +87,18 @@ func verify(r *Request, der, data, signature []byte) ([]byte, error) {
 	case ed25519.PublicKey:
 		good = len(signature) == ed25519.SignatureSize && ed25519.Verify(key, data, signature)
 	case *ecdsa.PublicKey:
-		digest, _, err := r.digest(data)
+		digest, _, err := r.hashData(data)
 		if err != nil {
 			return nil, err
 		}
 		if r.Algorithm != "ECDSA" {
-			return nil, r.unsupported()
+			return nil, r.unsupportedError()
 		}
 		if n := scalarSize(key); len(signature) == 2*n {
 			good = ecdsa.Verify(key, digest, new(big.Int).SetBytes(signature[:n]), new(big.Int).SetBytes(signature[n:]))
 		}
 	case *rsa.PublicKey:
-		digest, hash, err := r.digest(data)
+		digest, hash, err := r.hashData(data)
 		if err != nil {
 			return nil, err
 		}
@@ -99,16 +106,16 @@ func verify(r *Request, der, data, signature []byte) ([]byte, error) {
 		case "RSASSA-PKCS1-v1_5":
 			good = rsa.VerifyPKCS1v15(key, hash, digest, signature) == nil
 		case "RSA-PSS":
-			options, err := r.pss()
+			options, err := r.pssOptions()
 			if err != nil {
 				return nil, err
 			}
 			good = rsa.VerifyPSS(key, hash, digest, signature, options) == nil
 		default:
-			return nil, r.unsupported()
+			return nil, r.unsupportedError()
 		}
 	default:
-		return nil, r.unsupported()
+		return nil, r.unsupportedError()
 	}
 	if good {
 		return []byte{1}, nil
@@ -116,57 +123,66 @@ func verify(r *Request, der, data, signature []byte) ([]byte, error) {
 	return []byte{0}, nil
 }
 
-// crypt encrypts or decrypts. The third input is an initialisation vector, a counter or a label.
-func crypt(r *Request, key, data, third []byte) ([]byte, error) {
+// encryptOrDecrypt implements the operations "encrypt" and "decrypt". The third input is the IV for AES-CBC, the
+// counter block for AES-CTR, or the label for RSA-OAEP.
+func encryptOrDecrypt(r *Request, key, data, third []byte) ([]byte, error) {
 	if r.Algorithm == "RSA-OAEP" {
-		return oaep(r, key, data, third)
+		return cryptOAEP(r, key, data, third)
 	}
 	block, err := aes.NewCipher(key)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrData, err)
 	}
 	if r.Algorithm == "AES-KW" {
-		return wrap(r, block, data)
+		return cryptKW(r, block, data)
 	}
 	if len(third) != aes.BlockSize {
 		return nil, fmt.Errorf("%w: the initialisation vector has %d bytes, not 16", ErrOperation, len(third))
 	}
 	switch r.Algorithm {
 	case "AES-CBC":
-		return cbc(r, block, data, third)
+		return cryptCBC(r, block, data, third)
 	case "AES-CTR":
-		return r.ctr(block, third, data)
+		return r.cryptCTR(block, third, data)
 	}
-	return nil, r.unsupported()
+	return nil, r.unsupportedError()
 }
 
-// ctr counts in the last bits of the counter, which begin again with zero behind their greatest value. It refuses data for which
-// they would reach their first value again: the same key stream twice tells both texts.
-func (r *Request) ctr(block cipher.Block, counter, data []byte) ([]byte, error) {
+// cryptCTR encrypts or decrypts with AES-CTR. Only the last r.Length bits of the counter block count, and they wrap
+// around to zero. It refuses data so long that a counter value would repeat, because a reused key stream reveals the
+// plaintexts.
+func (r *Request) cryptCTR(block cipher.Block, counter, data []byte) ([]byte, error) {
 	bits := r.Length
 	if bits < 1 || bits > 128 {
 		return nil, fmt.Errorf("%w: the counter length must be 1 to 128 bits", ErrOperation)
 	}
 	period := new(big.Int).Lsh(big.NewInt(1), uint(bits))
-	if big.NewInt(int64((len(data)+aes.BlockSize-1)/aes.BlockSize)).Cmp(period) > 0 {
+	blocks := (len(data) + aes.BlockSize - 1) / aes.BlockSize
+	if big.NewInt(int64(blocks)).Cmp(period) > 0 {
 		return nil, fmt.Errorf("%w: the data is longer than a counter of %d bits can count", ErrOperation, bits)
 	}
-	at := new(big.Int).SetBytes(counter)
-	low := new(big.Int).Mod(at, period)
-	out, first := make([]byte, len(data)), len(data) // bytes until the counter begins again
-	if left := new(big.Int).Sub(period, low); left.IsInt64() && left.Int64() < int64(len(data)) {
-		first = min(first, int(left.Int64())*aes.BlockSize)
+
+	// Go's CTR mode increments the whole block, so split the data where the counter wraps around.
+	start := new(big.Int).SetBytes(counter)
+	count := new(big.Int).Mod(start, period)
+	blocksUntilWrap := new(big.Int).Sub(period, count)
+	split := len(data)
+	if blocksUntilWrap.IsInt64() && blocksUntilWrap.Int64() < int64(len(data)) { // then the product cannot overflow
+		split = min(split, int(blocksUntilWrap.Int64())*aes.BlockSize)
 	}
-	r.inPieces(out[:first], data[:first], cipher.NewCTR(block, counter).XORKeyStream)
-	again := at.Sub(at, low).FillBytes(make([]byte, aes.BlockSize))
-	r.inPieces(out[first:], data[first:], cipher.NewCTR(block, again).XORKeyStream)
+	out := make([]byte, len(data))
+	r.cryptInPieces(out[:split], data[:split], cipher.NewCTR(block, counter).XORKeyStream)
+	wrapped := start.Sub(start, count).FillBytes(make([]byte, aes.BlockSize))
+	r.cryptInPieces(out[split:], data[split:], cipher.NewCTR(block, wrapped).XORKeyStream)
 	return out, nil
 }
 
-// errPadding is one error for all faults of the padding, so that its text tells an attacker nothing more.
+// errPadding is the one error for every kind of invalid padding, so that the message gives an attacker no further
+// information.
 var errPadding = fmt.Errorf("%w: the padding is wrong: the key or iv is wrong, or the ciphertext is damaged", ErrOperation)
 
-func cbc(r *Request, block cipher.Block, data, iv []byte) ([]byte, error) {
+// cryptCBC encrypts or decrypts with AES-CBC and PKCS #7 padding.
+func cryptCBC(r *Request, block cipher.Block, data, iv []byte) ([]byte, error) {
 	if r.Do == "encrypt" {
 		n := aes.BlockSize - len(data)%aes.BlockSize
 		out := make([]byte, len(data)+n)
@@ -174,14 +190,15 @@ func cbc(r *Request, block cipher.Block, data, iv []byte) ([]byte, error) {
 		for i := len(data); i < len(out); i++ {
 			out[i] = byte(n)
 		}
-		r.inPieces(out, out, cipher.NewCBCEncrypter(block, iv).CryptBlocks)
+		r.cryptInPieces(out, out, cipher.NewCBCEncrypter(block, iv).CryptBlocks)
 		return out, nil
 	}
+
 	if len(data) == 0 || len(data)%aes.BlockSize != 0 {
 		return nil, fmt.Errorf("%w: an AES-CBC ciphertext must be a multiple of 16 bytes, but this one has %d bytes", ErrOperation, len(data))
 	}
 	out := make([]byte, len(data))
-	r.inPieces(out, data, cipher.NewCBCDecrypter(block, iv).CryptBlocks)
+	r.cryptInPieces(out, data, cipher.NewCBCDecrypter(block, iv).CryptBlocks)
 	n := int(out[len(out)-1])
 	if n == 0 || n > aes.BlockSize {
 		return nil, errPadding
@@ -194,22 +211,22 @@ func cbc(r *Request, block cipher.Block, data, iv []byte) ([]byte, error) {
 	return out[:len(out)-n], nil
 }
 
-func oaep(r *Request, der, data, label []byte) ([]byte, error) {
+func cryptOAEP(r *Request, der, data, label []byte) ([]byte, error) {
 	newHash, _, err := r.newHash()
 	if err != nil {
 		return nil, err
 	}
 	var out []byte
 	if r.Do == "encrypt" {
-		public, rerr := readPublic(r, der)
-		if rerr != nil {
-			return nil, rerr
+		public, keyErr := readPublic(r, der)
+		if keyErr != nil {
+			return nil, keyErr
 		}
 		out, err = rsa.EncryptOAEP(newHash(), rand.Reader, public.(*rsa.PublicKey), data, label)
 	} else {
-		private, rerr := readPrivate(r, der)
-		if rerr != nil {
-			return nil, rerr
+		private, keyErr := readPrivate(r, der)
+		if keyErr != nil {
+			return nil, keyErr
 		}
 		out, err = rsa.DecryptOAEP(newHash(), nil, private.(*rsa.PrivateKey), data, label)
 	}
@@ -219,11 +236,12 @@ func oaep(r *Request, der, data, label []byte) ([]byte, error) {
 	return out, nil
 }
 
-// derive returns Length bytes, or with a key agreement the whole secret. For HKDF, data is the info and third the salt.
-func derive(r *Request, key, data, third []byte) ([]byte, error) {
+// deriveBits implements the operation "derive". HKDF and PBKDF2 return r.Length bytes, and use third as the salt. HKDF
+// uses data as its info. ECDH and X25519 return the whole shared secret, and use third as the peer's public key.
+func deriveBits(r *Request, key, data, third []byte) ([]byte, error) {
 	switch r.Algorithm {
 	case "ECDH", "X25519":
-		return agree(r, key, third)
+		return agreeOnSecret(r, key, third)
 	}
 	newHash, _, err := r.newHash()
 	if err != nil {
@@ -237,12 +255,13 @@ func derive(r *Request, key, data, third []byte) ([]byte, error) {
 	case "HKDF":
 		out, err = hkdf.Key(newHash, key, third, string(data), r.Length)
 	case "PBKDF2":
-		if r.Iterations < 1 || r.Iterations > MaxIterations/max(1, (r.Length+31)/32) {
+		outputBlocks := max(1, (r.Length+31)/32)
+		if r.Iterations < 1 || r.Iterations > MaxIterations/outputBlocks {
 			return nil, fmt.Errorf("%w: PBKDF2 allows 1 to %d iterations for each 32 bytes", ErrOperation, MaxIterations)
 		}
 		out, err = pbkdf2.Key(newHash, string(key), third, r.Iterations, r.Length)
 	default:
-		return nil, r.unsupported()
+		return nil, r.unsupportedError()
 	}
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrOperation, err)
@@ -250,7 +269,8 @@ func derive(r *Request, key, data, third []byte) ([]byte, error) {
 	return out, nil
 }
 
-func agree(r *Request, der, peer []byte) ([]byte, error) {
+// agreeOnSecret computes the shared secret of a private key and a peer's public key, with ECDH or X25519.
+func agreeOnSecret(r *Request, der, peer []byte) ([]byte, error) {
 	private, err := readPrivate(r, der)
 	if err != nil {
 		return nil, err
@@ -259,12 +279,12 @@ func agree(r *Request, der, peer []byte) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	mine, err := exchanger(private)
+	mine, err := toECDH(private)
 	if err != nil {
 		return nil, err
 	}
 	theirs, ok := public.(*ecdh.PublicKey)
-	if key, is := public.(*ecdsa.PublicKey); is {
+	if key, isNIST := public.(*ecdsa.PublicKey); isNIST { // x509 parses keys on the NIST curves as ECDSA keys
 		theirs, err = key.ECDH()
 		ok = err == nil
 	}
@@ -278,7 +298,7 @@ func agree(r *Request, der, peer []byte) ([]byte, error) {
 	return secret, nil
 }
 
-func exchanger(key crypto.PrivateKey) (*ecdh.PrivateKey, error) {
+func toECDH(key crypto.PrivateKey) (*ecdh.PrivateKey, error) {
 	switch key := key.(type) {
 	case *ecdh.PrivateKey:
 		return key, nil

@@ -5,8 +5,9 @@ import (
 	"hash"
 )
 
-// pace is how many bytes are hashed or encrypted between two pauses. Go cannot interrupt the assembly that does it.
-const pace = 64 << 10
+// pauseInterval is the number of bytes that are hashed or encrypted between two pauses. Explicit pauses are needed
+// because Go cannot preempt the assembly code that does this work.
+const pauseInterval = 64 << 10
 
 func (r *Request) pause() {
 	if r.Pauser != nil {
@@ -14,14 +15,16 @@ func (r *Request) pause() {
 	}
 }
 
-// pacedHash pauses while it hashes much at once, or little very often, as key derivations do.
+// pacedHash is a hash that pauses regularly. It does so both for one large input and for many small ones, as in a key
+// derivation.
 type pacedHash struct {
 	hash.Hash
 	r    *Request
-	work *int // bytes since the last pause, of all hashes of a request
+	work *int // bytes hashed since the last pause; shared by all hashes of the request
 }
 
-func (r *Request) paced(newHash func() hash.Hash) func() hash.Hash {
+// withPauses wraps newHash so that its hashes call the request's Pauser regularly.
+func (r *Request) withPauses(newHash func() hash.Hash) func() hash.Hash {
 	if r.Pauser == nil {
 		return newHash
 	}
@@ -32,19 +35,22 @@ func (r *Request) paced(newHash func() hash.Hash) func() hash.Hash {
 func (h *pacedHash) Write(p []byte) (int, error) {
 	n := len(p)
 	for {
-		piece := p[:min(len(p), pace)]
-		_, _ = h.Hash.Write(piece) // never fails
-		if *h.work += len(piece) + h.BlockSize(); *h.work >= pace {
+		piece := p[:min(len(p), pauseInterval)]
+		_, _ = h.Hash.Write(piece)            // never fails
+		*h.work += len(piece) + h.BlockSize() // the extra block makes tiny writes count too
+		if *h.work >= pauseInterval {
 			*h.work = 0
 			h.r.pause()
 		}
-		if p = p[len(piece):]; len(p) == 0 {
+		p = p[len(piece):]
+		if len(p) == 0 {
 			return n, nil
 		}
 	}
 }
 
-// MarshalBinary and UnmarshalBinary spare HMAC hashing its key each time.
+// MarshalBinary and UnmarshalBinary let HMAC save and restore the hash's state, instead of hashing its key again each
+// time.
 func (h *pacedHash) MarshalBinary() ([]byte, error) {
 	return h.Hash.(encoding.BinaryMarshaler).MarshalBinary()
 }
@@ -53,12 +59,14 @@ func (h *pacedHash) UnmarshalBinary(b []byte) error {
 	return h.Hash.(encoding.BinaryUnmarshaler).UnmarshalBinary(b)
 }
 
-// inPieces encrypts or decrypts src to dst, as long, with a cipher that goes on where it has ended.
-func (r *Request) inPieces(dst, src []byte, crypt func(dst, src []byte)) {
+// cryptInPieces encrypts or decrypts src into dst, which has the same length, and pauses after each piece. The function
+// crypt must keep its state from one call to the next.
+func (r *Request) cryptInPieces(dst, src []byte, crypt func(dst, src []byte)) {
 	for len(src) > 0 {
-		n := min(len(src), pace)
+		n := min(len(src), pauseInterval)
 		crypt(dst[:n], src[:n])
-		dst, src = dst[n:], src[n:]
+		dst = dst[n:]
+		src = src[n:]
 		r.pause()
 	}
 }

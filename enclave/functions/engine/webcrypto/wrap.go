@@ -6,57 +6,77 @@ import (
 	"crypto/subtle"
 	"encoding/binary"
 	"fmt"
+	"slices"
 )
 
 // Bounds of a key that AES-KW wraps, in bytes.
 const (
-	leastWrapped = 16
-	mostWrapped  = 8 << 10
+	minWrapped = 16
+	maxWrapped = 8 << 10
 )
 
-var wrapMark = [8]byte{0xa6, 0xa6, 0xa6, 0xa6, 0xa6, 0xa6, 0xa6, 0xa6}
+// wrapIV is the default initial value of RFC 3394, §2.2.3.1. Unwrapping checks integrity by recovering it.
+var wrapIV = [8]byte{0xa6, 0xa6, 0xa6, 0xa6, 0xa6, 0xa6, 0xa6, 0xa6}
 
-// wrap encrypts a key with another one, or decrypts it: AES-KW of RFC 3394.
-func wrap(r *Request, block cipher.Block, data []byte) ([]byte, error) {
-	encrypts := r.Do == "encrypt"
-	if !encrypts {
-		if len(data) < 8 {
-			return nil, fmt.Errorf("%w: a wrapped key must have at least %d bytes, but this one has %d", ErrOperation, leastWrapped+8, len(data))
-		}
-		data = append(data[8:len(data):len(data)], data[:8]...) // the mark's place is the end while we work
-	} else {
-		data = append(data[:len(data):len(data)], wrapMark[:]...)
+// cryptKW wraps or unwraps a key with AES-KW (RFC 3394).
+func cryptKW(r *Request, block cipher.Block, data []byte) ([]byte, error) {
+	if r.Do == "encrypt" {
+		return wrapKey(block, data)
 	}
-	n := len(data)/8 - 1
-	if len(data)%8 != 0 || 8*n < leastWrapped || 8*n > mostWrapped {
-		return nil, fmt.Errorf("%w: AES-KW wraps keys of %d to %d bytes, in steps of 8", ErrOperation, leastWrapped, mostWrapped)
+	return unwrapKey(block, data)
+}
+
+// checkWrappedLength checks the length of the plaintext key.
+func checkWrappedLength(n int) error {
+	if n%8 != 0 || n < minWrapped || n > maxWrapped {
+		return fmt.Errorf("%w: AES-KW wraps keys of %d to %d bytes, in steps of 8", ErrOperation, minWrapped, maxWrapped)
 	}
-	keys, mark := data[:8*n], data[8*n:]
+	return nil
+}
+
+// wrapKey implements §2.2.1 of RFC 3394. It makes six passes over the key's 8-byte words.
+func wrapKey(block cipher.Block, key []byte) ([]byte, error) {
+	if err := checkWrappedLength(len(key)); err != nil {
+		return nil, err
+	}
+	out := slices.Concat(wrapIV[:], key)
+	integrity, words := out[:8], out[8:]
+	n := len(words) / 8
 	var b [aes.BlockSize]byte
 	for step := range 6 * n {
-		at, count := step, uint64(step+1)
-		if !encrypts {
-			at, count = 6*n-1-step, uint64(6*n-step)
-		}
-		part := keys[8*(at%n):][:8]
-		copy(b[8:], part)
-		if encrypts {
-			copy(b[:8], mark)
-			block.Encrypt(b[:], b[:])
-			binary.BigEndian.PutUint64(mark, binary.BigEndian.Uint64(b[:8])^count)
-		} else {
-			binary.BigEndian.PutUint64(b[:8], binary.BigEndian.Uint64(mark)^count)
-			block.Decrypt(b[:], b[:])
-			copy(mark, b[:8])
-		}
-		copy(part, b[8:])
+		word := words[8*(step%n):][:8]
+		copy(b[:8], integrity)
+		copy(b[8:], word)
+		block.Encrypt(b[:], b[:])
+		binary.BigEndian.PutUint64(integrity, binary.BigEndian.Uint64(b[:8])^uint64(step+1))
+		copy(word, b[8:])
 	}
-	if encrypts {
-		return append(mark[:8:8], keys...), nil
+	return out, nil
+}
+
+// unwrapKey implements §2.2.2 of RFC 3394. It undoes the steps of wrapKey in reverse order.
+func unwrapKey(block cipher.Block, wrapped []byte) ([]byte, error) {
+	if len(wrapped) < 8 {
+		return nil, fmt.Errorf("%w: a wrapped key must have at least %d bytes, but this one has %d", ErrOperation, minWrapped+8, len(wrapped))
 	}
-	if subtle.ConstantTimeCompare(mark, wrapMark[:]) != 1 {
-		clear(keys)
+	if err := checkWrappedLength(len(wrapped) - 8); err != nil {
+		return nil, err
+	}
+	work := slices.Clone(wrapped)
+	integrity, words := work[:8], work[8:]
+	n := len(words) / 8
+	var b [aes.BlockSize]byte
+	for step := 6*n - 1; step >= 0; step-- {
+		word := words[8*(step%n):][:8]
+		binary.BigEndian.PutUint64(b[:8], binary.BigEndian.Uint64(integrity)^uint64(step+1))
+		copy(b[8:], word)
+		block.Decrypt(b[:], b[:])
+		copy(integrity, b[:8])
+		copy(word, b[8:])
+	}
+	if subtle.ConstantTimeCompare(integrity, wrapIV[:]) != 1 {
+		clear(words)
 		return nil, fmt.Errorf("%w: the key was wrapped with a different key, or is damaged", ErrOperation)
 	}
-	return keys, nil
+	return words, nil
 }

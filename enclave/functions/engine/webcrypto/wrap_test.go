@@ -39,7 +39,7 @@ func TestWrap(t *testing.T) {
 			}
 		}
 	}
-	for _, n := range []int{0, 7, 8, 15, 16, 17, mostWrapped + 16} {
+	for _, n := range []int{0, 7, 8, 15, 16, 17, maxWrapped + 16} {
 		if out, err := Run(&open, make([]byte, 16), make([]byte, n), nil); !errors.Is(err, ErrOperation) || out != nil {
 			t.Errorf("%d bytes are opened: %v", n, err)
 		}
