@@ -6,23 +6,28 @@ import (
 	"sync"
 )
 
-// maxIdleStacks bounds the memory of idle coroutines. Each has 1 MiB at most, and the collector shrinks it.
+// maxIdleStacks bounds the number of idle coroutines, and so their memory. Each has a stack of at most 1 MiB, which the
+// garbage collector shrinks over time.
 const maxIdleStacks = 16
 
-// Stacks keeps coroutines between calls, so that a call finds a stack that has grown already. The zero value is ready for use.
+// Stacks keeps coroutines between calls, so that a call can reuse a stack that has already grown. The zero value is
+// ready for use.
 //
-// Go ends the process if a goroutine that is locked to its thread resumes the coroutine of another one. A coroutine also stays in its
-// bubble of testing/synctest. No program can ask for either state. So the engine keeps no coroutine by itself, only for the users of a Stacks.
+// Reusing a coroutine is not always safe. Go crashes if a goroutine that is locked to its thread resumes a coroutine
+// that another goroutine created, and a coroutine must stay in the testing/synctest bubble in which it was created. A
+// program cannot detect either situation. So the engine never keeps coroutines on its own, but only for callers that
+// opt in with [Stacks.Use].
 type Stacks struct {
 	mu    sync.Mutex
 	users int
-	idle  []*coroutine // no more than users
+	idle  []*coroutine // never more than there are users
 }
 
 type stacksKey struct{}
 
-// Use returns a context whose calls share the kept coroutines. No goroutine that calls with it, or calls leave, may be locked to its thread.
-// The last user's leave ends the last coroutine.
+// Use registers a user until leave is called, and returns a context whose calls share the kept coroutines. A goroutine
+// that makes calls with this context, or that calls leave, must not be locked to its thread. When the last user leaves,
+// no coroutine remains.
 func (s *Stacks) Use(ctx context.Context) (_ context.Context, leave func()) {
 	s.addUsers(1)
 	return context.WithValue(ctx, stacksKey{}, s), func() { s.addUsers(-1) }
@@ -31,29 +36,31 @@ func (s *Stacks) Use(ctx context.Context) (_ context.Context, leave func()) {
 func (s *Stacks) addUsers(n int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.users += n; len(s.idle) > s.users {
-		s.pop().stop()
+	s.users += n
+	if len(s.idle) > s.users {
+		s.popIdle().stop()
 	}
 }
 
-// pop needs s.mu, and an idle coroutine.
-func (s *Stacks) pop() *coroutine {
+// popIdle removes and returns the most recently used idle coroutine. The caller holds s.mu, and s.idle must not be empty.
+func (s *Stacks) popIdle() *coroutine {
 	last := len(s.idle) - 1
 	c := s.idle[last]
-	s.idle[last], s.idle = nil, s.idle[:last]
+	s.idle[last] = nil
+	s.idle = s.idle[:last]
 	return c
 }
 
-func (s *Stacks) take() *coroutine {
+func (s *Stacks) takeCoroutine() *coroutine {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if len(s.idle) == 0 {
 		return newCoroutine()
 	}
-	return s.pop()
+	return s.popIdle()
 }
 
-func (s *Stacks) put(c *coroutine) {
+func (s *Stacks) keepOrStop(c *coroutine) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if len(s.idle) < min(s.users, maxIdleStacks) {
@@ -63,22 +70,24 @@ func (s *Stacks) put(c *coroutine) {
 	}
 }
 
-// OnOwnStack runs f in a coroutine. Unlike a go statement, that wakes no thread, and passes a panic on to the caller.
-// The stack is freed, unless ctx comes from [Stacks.Use] and f reports that the stack has stayed small.
+// OnOwnStack runs f in a coroutine, which has its own stack. Unlike a go statement, this wakes no thread, and
+// propagates a panic to the caller. The stack is freed afterwards, unless ctx comes from [Stacks.Use] and f reports
+// that the stack has stayed small.
 func OnOwnStack(ctx context.Context, f func() (small bool)) {
 	s, ok := ctx.Value(stacksKey{}).(*Stacks)
 	if !ok {
 		s = new(Stacks) // has no users, and so keeps nothing
 	}
-	c := s.take()
+	c := s.takeCoroutine()
 	c.task = f
 	_, kept := c.resume()
-	if c.task = nil; kept {
-		s.put(c)
+	c.task = nil
+	if kept {
+		s.keepOrStop(c)
 	}
 }
 
-// coroutine runs its task each time that it is resumed. It ends after a task that reports false.
+// coroutine runs its current task each time that it is resumed. It ends when a task returns false.
 type coroutine struct {
 	task   func() bool
 	resume func() (struct{}, bool)
@@ -88,15 +97,19 @@ type coroutine struct {
 func newCoroutine() *coroutine {
 	c := &coroutine{}
 	c.resume, c.stop = iter.Pull(func(yield func(struct{}) bool) {
-		for more := true; more; more = c.task() && yield(struct{}{}) {
+		for {
 			growStack(false)
+			if !c.task() || !yield(struct{}{}) {
+				return
+			}
 		}
 	})
 	return c
 }
 
-// growStack makes Go grow the stack once, while it is empty. Otherwise the stack doubles several times in each call, and each time
-// Go looks up every frame in the large tables of the translated functions. The frame is never used, so nothing clears it.
+// growStack makes Go grow the stack in one step, while the stack is still empty. Otherwise it would double several
+// times during each call, and each time Go would look up every frame in the large tables of the translated functions.
+// Callers pass false. The function's large frame is then reserved but never used, so no time is spent clearing it.
 //
 //go:noinline
 func growStack(use bool) {
@@ -106,5 +119,7 @@ func growStack(use bool) {
 	}
 }
 
+// keepFrame prevents the compiler from removing the frame of growStack.
+//
 //go:noinline
 func keepFrame([]byte) {}
