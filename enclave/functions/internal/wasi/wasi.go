@@ -1,5 +1,6 @@
-// Package wasi is a minimal WASI preview 1 for modules that nobody vouches for: arguments, a clock, random numbers, a log, and read-only
-// files in memory. Every function of the standard links. Nothing here reaches the operating system.
+// Package wasi is a minimal implementation of WASI preview 1 for untrusted modules. It provides arguments, a clock,
+// random numbers, a log, and read-only files in memory. A module can import every function of the standard, but the
+// unsupported ones return errors. Nothing in this package accesses the operating system.
 package wasi
 
 import (
@@ -12,29 +13,29 @@ import (
 // Module is the name under which modules import the functions.
 const Module = "wasi_snapshot_preview1"
 
-// Config is what a module finds at its start.
+// Config is the environment in which a module starts.
 type Config struct {
 	Files     *Files // preopened as "/"; may be nil
 	Args, Env []string
 }
 
-// System is the call in which a module runs. Its methods may panic to end the call.
+// System provides the services of the function call in which a module runs. Its methods may panic to end that call.
 type System interface {
 	Now() time.Time
-	Sleep(d time.Duration) // moves Now
+	Sleep(d time.Duration) // advances Now
 	Random(p []byte)
 	Print(fd uint32, text []byte) // fd is 1 or 2
 	Exit(code uint32)
 }
 
-// Process is the state of one instance. The zero value has no files. One goroutine uses it.
+// Process is the WASI state of one instance. The zero value has no files. It is not safe for concurrent use.
 type Process struct {
 	config Config
 	open   map[uint32]descriptor
-	closed [rootFD]bool // the standard streams
+	closed [rootFD]bool // which of the standard streams have been closed
 }
 
-// NewProcess returns the state before a module has run.
+// NewProcess returns the initial state of an instance.
 func NewProcess(c Config) Process {
 	p := Process{config: c}
 	if c.Files != nil {
@@ -46,57 +47,99 @@ func NewProcess(c Config) Process {
 // Clone returns an independent copy.
 func (p Process) Clone() Process { return Process{p.config, maps.Clone(p.open), p.closed} }
 
+// errno is an error number of WASI.
 type errno uint64
 
 const (
-	success, errBadf, errFault, errInval, errIsdir, errMfile = errno(0), errno(8), errno(21), errno(28), errno(31), errno(33)
-	errNoent, errNosys, errNotdir, errRofs, errSpipe         = errno(44), errno(52), errno(54), errno(69), errno(70)
+	success   errno = 0
+	errBadf   errno = 8
+	errFault  errno = 21
+	errInval  errno = 28
+	errIsdir  errno = 31
+	errMfile  errno = 33
+	errNoent  errno = 44
+	errNosys  errno = 52
+	errNotdir errno = 54
+	errRofs   errno = 69
+	errSpipe  errno = 70
 )
 
-// Function is one import. Params has i for an i32 and I for an i64. The result is an i32, but proc_exit has none.
+// Function is one WASI function. Params has one letter for each parameter: i for an i32, and I for an i64. Every
+// function returns an i32, except proc_exit, which returns nothing.
 type Function struct {
 	Params string
 	run    func(*call) errno
 }
 
-func answer(e errno) func(*call) errno { return func(*call) errno { return e } }
+// alwaysReturn returns an implementation that does nothing and returns e.
+func alwaysReturn(e errno) func(*call) errno { return func(*call) errno { return e } }
 
-// answerIfOpen is answer for a function whose first argument is a descriptor.
-func answerIfOpen(e errno) func(*call) errno {
-	return func(c *call) errno { c.descriptor(); return e }
+// returnIfOpen is like alwaysReturn, but the implementation first fails with errBadf unless argument 0 is an open
+// descriptor.
+func returnIfOpen(e errno) func(*call) errno {
+	return func(c *call) errno {
+		c.descriptorArg()
+		return e
+	}
 }
 
-// Functions are all imports, by name.
+// Functions contains all functions of WASI preview 1, by name.
 var Functions = map[string]Function{
-	"args_get":          {"ii", func(c *call) errno { return c.strings(c.config.Args) }},
-	"args_sizes_get":    {"ii", func(c *call) errno { return c.sizes(c.config.Args) }},
-	"environ_get":       {"ii", func(c *call) errno { return c.strings(c.config.Env) }},
-	"environ_sizes_get": {"ii", func(c *call) errno { return c.sizes(c.config.Env) }},
+	"args_get":          {"ii", func(c *call) errno { return c.putStrings(c.config.Args) }},
+	"args_sizes_get":    {"ii", func(c *call) errno { return c.putSizes(c.config.Args) }},
+	"environ_get":       {"ii", func(c *call) errno { return c.putStrings(c.config.Env) }},
+	"environ_sizes_get": {"ii", func(c *call) errno { return c.putSizes(c.config.Env) }},
 	"clock_res_get":     {"ii", func(c *call) errno { return c.putTime(c.arg(1), uint64(time.Millisecond)) }},
 	"clock_time_get":    {"iIi", func(c *call) errno { return c.putTime(c.arg(2), c.now()) }},
-	"random_get":        {"ii", func(c *call) errno { c.system.Random(c.bytes(c.arg(0), c.arg(1))); return success }},
-	"proc_exit":         {"i", func(c *call) errno { c.system.Exit(c.arg(0)); return success }},
-	"poll_oneoff":       {"iiii", (*call).poll},
-	"sched_yield":       {"", answer(success)},
+	"random_get":        {"ii", (*call).randomGet},
+	"proc_exit":         {"i", (*call).procExit},
+	"poll_oneoff":       {"iiii", (*call).pollOneoff},
+	"sched_yield":       {"", alwaysReturn(success)},
 
-	"fd_close": {"i", (*call).close}, "fd_fdstat_get": {"ii", (*call).fdstat}, "fd_filestat_get": {"ii", (*call).filestat},
-	"fd_pread": {"iiiIi", (*call).pread}, "fd_read": {"iiii", (*call).read}, "fd_readdir": {"iiiIi", (*call).readdir},
-	"fd_prestat_get": {"ii", (*call).prestat}, "fd_prestat_dir_name": {"iii", (*call).prestatName},
-	"fd_seek": {"iIii", (*call).seek}, "fd_tell": {"ii", (*call).tell}, "fd_write": {"iiii", (*call).write},
-	"path_filestat_get": {"iiiii", (*call).pathStat}, "path_open": {"iiiiiIIii", (*call).pathOpen},
-	"fd_advise": {"iIIi", answerIfOpen(success)}, "fd_fdstat_set_flags": {"ii", answerIfOpen(success)}, "path_readlink": {"iiiiii", (*call).readlink},
+	// Files and standard streams.
+	"fd_advise":           {"iIIi", returnIfOpen(success)},
+	"fd_close":            {"i", (*call).fdClose},
+	"fd_fdstat_get":       {"ii", (*call).fdFdstatGet},
+	"fd_fdstat_set_flags": {"ii", returnIfOpen(success)},
+	"fd_filestat_get":     {"ii", (*call).fdFilestatGet},
+	"fd_pread":            {"iiiIi", (*call).fdPread},
+	"fd_prestat_dir_name": {"iii", (*call).fdPrestatDirName},
+	"fd_prestat_get":      {"ii", (*call).fdPrestatGet},
+	"fd_read":             {"iiii", (*call).fdRead},
+	"fd_readdir":          {"iiiIi", (*call).fdReaddir},
+	"fd_seek":             {"iIii", (*call).fdSeek},
+	"fd_tell":             {"ii", (*call).fdTell},
+	"fd_write":            {"iiii", (*call).fdWrite},
+	"path_filestat_get":   {"iiiii", (*call).pathFilestatGet},
+	"path_open":           {"iiiiiIIii", (*call).pathOpen},
+	"path_readlink":       {"iiiiii", (*call).pathReadlink},
 
-	"fd_allocate": {"iII", answerIfOpen(errRofs)}, "fd_filestat_set_size": {"iI", answerIfOpen(errRofs)}, "fd_filestat_set_times": {"iIIi", answerIfOpen(errRofs)},
-	"fd_pwrite": {"iiiIi", answerIfOpen(errRofs)}, "path_create_directory": {"iii", answerIfOpen(errRofs)}, "path_link": {"iiiiiii", answerIfOpen(errRofs)},
-	"path_filestat_set_times": {"iiiiIIi", answerIfOpen(errRofs)}, "path_remove_directory": {"iii", answerIfOpen(errRofs)},
-	"path_rename": {"iiiiii", answerIfOpen(errRofs)}, "path_symlink": {"iiiii", answer(errRofs)}, "path_unlink_file": {"iii", answerIfOpen(errRofs)},
+	// Functions that would modify the read-only file system.
+	"fd_allocate":             {"iII", returnIfOpen(errRofs)},
+	"fd_filestat_set_size":    {"iI", returnIfOpen(errRofs)},
+	"fd_filestat_set_times":   {"iIIi", returnIfOpen(errRofs)},
+	"fd_pwrite":               {"iiiIi", returnIfOpen(errRofs)},
+	"path_create_directory":   {"iii", returnIfOpen(errRofs)},
+	"path_filestat_set_times": {"iiiiIIi", returnIfOpen(errRofs)},
+	"path_link":               {"iiiiiii", returnIfOpen(errRofs)},
+	"path_remove_directory":   {"iii", returnIfOpen(errRofs)},
+	"path_rename":             {"iiiiii", returnIfOpen(errRofs)},
+	"path_symlink":            {"iiiii", alwaysReturn(errRofs)}, // its first argument is not a descriptor
+	"path_unlink_file":        {"iii", returnIfOpen(errRofs)},
 
-	"fd_datasync": {"i", answerIfOpen(errInval)}, "fd_sync": {"i", answerIfOpen(errInval)}, "fd_fdstat_set_rights": {"iII", answerIfOpen(errNosys)},
-	"fd_renumber": {"ii", answerIfOpen(errNosys)}, "proc_raise": {"i", answer(errNosys)}, "sock_accept": {"iii", answerIfOpen(errNosys)},
-	"sock_recv": {"iiiiii", answerIfOpen(errNosys)}, "sock_send": {"iiiii", answerIfOpen(errNosys)}, "sock_shutdown": {"ii", answerIfOpen(errNosys)},
+	// Unsupported functions.
+	"fd_datasync":          {"i", returnIfOpen(errInval)},
+	"fd_sync":              {"i", returnIfOpen(errInval)},
+	"fd_fdstat_set_rights": {"iII", returnIfOpen(errNosys)},
+	"fd_renumber":          {"ii", returnIfOpen(errNosys)},
+	"proc_raise":           {"i", alwaysReturn(errNosys)},
+	"sock_accept":          {"iii", returnIfOpen(errNosys)},
+	"sock_recv":            {"iiiiii", returnIfOpen(errNosys)},
+	"sock_send":            {"iiiii", returnIfOpen(errNosys)},
+	"sock_shutdown":        {"ii", returnIfOpen(errNosys)},
 }
 
-// Call runs the function on an instance's memory, and returns the error number.
+// Call runs the function on an instance's memory, and returns the WASI error number, which is 0 for success.
 func (f Function) Call(p *Process, s System, memory []byte, args []uint64) (number uint64) {
 	defer func() {
 		switch stop := recover().(type) {
@@ -110,7 +153,8 @@ func (f Function) Call(p *Process, s System, memory []byte, args []uint64) (numb
 	return uint64(f.run(&call{p, s, memory, args}))
 }
 
-// call is one use of a function. Its accessors end the function by a panic with an errno.
+// call is one invocation of a WASI function. Its helper methods fail the invocation by panicking with an errno, which
+// Function.Call recovers and returns.
 type call struct {
 	*Process
 	system System
@@ -122,34 +166,50 @@ var le = binary.LittleEndian
 
 func (c *call) arg(i int) uint32 { return uint32(c.args[i]) }
 
-func (c *call) bytes(at, n uint32) []byte {
+// bytesAt returns n bytes of the module's memory. It fails the call with errFault if they are out of bounds.
+func (c *call) bytesAt(at, n uint32) []byte {
 	if uint64(at)+uint64(n) > uint64(len(c.memory)) {
 		panic(errFault)
 	}
 	return c.memory[at:][:n]
 }
 
-// maxRecords bounds the buffers of one read or write, and the subscriptions of one poll.
+// maxRecords bounds the number of buffers in one read or write, and the number of subscriptions in one poll.
 const maxRecords = 1024
 
-func (c *call) records(at, n, size uint32) []byte {
+// recordsAt returns the memory of an array of n records, each of the given size.
+func (c *call) recordsAt(at, n, size uint32) []byte {
 	if n > maxRecords {
 		panic(errInval)
 	}
-	return c.bytes(at, n*size)
+	return c.bytesAt(at, n*size)
 }
 
 func (c *call) put32(at uint32, v int) errno {
-	le.PutUint32(c.bytes(at, 4), uint32(v))
+	le.PutUint32(c.bytesAt(at, 4), uint32(v))
 	return success
 }
 
 func (c *call) put64(at uint32, v uint64) errno {
-	le.PutUint64(c.bytes(at, 8), v)
+	le.PutUint64(c.bytesAt(at, 8), v)
 	return success
 }
 
-func (c *call) sizes(list []string) errno {
+// randomGet implements random_get(buffer, length).
+func (c *call) randomGet() errno {
+	c.system.Random(c.bytesAt(c.arg(0), c.arg(1)))
+	return success
+}
+
+// procExit implements proc_exit(code).
+func (c *call) procExit() errno {
+	c.system.Exit(c.arg(0))
+	return success
+}
+
+// putSizes implements args_sizes_get and environ_sizes_get. It writes the number of strings to the address in argument
+// 0, and their total size, including terminators, to the address in argument 1.
+func (c *call) putSizes(list []string) errno {
 	total := 0
 	for _, s := range list {
 		total += len(s) + 1
@@ -158,16 +218,20 @@ func (c *call) sizes(list []string) errno {
 	return c.put32(c.arg(1), total)
 }
 
-func (c *call) strings(list []string) errno {
+// putStrings implements args_get and environ_get. It writes the NUL-terminated strings to the buffer in argument 1, and
+// their addresses to the array in argument 0.
+func (c *call) putStrings(list []string) errno {
 	at := c.arg(1)
 	for i, s := range list {
 		c.put32(c.arg(0)+4*uint32(i), int(at))
-		at += uint32(copy(c.bytes(at, uint32(len(s)+1)), s+"\x00"))
+		terminated := s + "\x00"
+		copy(c.bytesAt(at, uint32(len(terminated))), terminated)
+		at += uint32(len(terminated))
 	}
 	return success
 }
 
-// putTime answers for the clock in the first argument.
+// putTime writes a time to the address at, provided that argument 0 is the ID of a valid clock.
 func (c *call) putTime(at uint32, nanoseconds uint64) errno {
 	const clocks = 4 // real time, monotonic time, and the time of the process and of the thread
 	if c.arg(0) >= clocks {
@@ -176,36 +240,64 @@ func (c *call) putTime(at uint32, nanoseconds uint64) errno {
 	return c.put64(at, nanoseconds)
 }
 
-// now is the time of every clock. It is never 0, which Go's runtime takes for a broken clock.
+// now returns the time in nanoseconds, which is the same for all clocks. It never returns 0, because Go's runtime would
+// conclude that the clock is broken.
 func (c *call) now() uint64 { return uint64(max(1, c.system.Now().UnixNano())) }
 
-// poll never waits. Descriptors are always ready. If there are only clocks, the time jumps to the first of them.
-func (c *call) poll() errno {
-	const subscriptionSize, eventSize, clock, absolute = 48, 32, 0, 1
-	n, now := c.arg(2), c.now()
+// Layout of the structures of poll_oneoff, in bytes. Both start with 8 bytes of user data.
+const (
+	subscriptionSize    = 48
+	subscriptionType    = 8
+	subscriptionTimeout = 24
+	subscriptionFlags   = 40
+
+	eventSize = 32
+	eventType = 10
+)
+
+// pollOneoff implements poll_oneoff(subscriptions, events, count, result). It never blocks. Descriptors are always
+// ready. If all subscriptions are for clocks, the virtual time jumps to the earliest timeout.
+func (c *call) pollOneoff() errno {
+	n := c.arg(2)
+	now := c.now()
 	if n == 0 {
 		return errInval
 	}
-	subscriptions, events := c.records(c.arg(0), n, subscriptionSize), c.records(c.arg(1), n, eventSize)
-	waits, first := make([]uint64, n), uint64(math.MaxInt64)
+	subscriptions := c.recordsAt(c.arg(0), n, subscriptionSize)
+	events := c.recordsAt(c.arg(1), n, eventSize)
+
+	waits := make([]uint64, n)
+	shortest := uint64(math.MaxInt64)
 	for i := range waits {
-		if s := subscriptions[i*subscriptionSize:]; s[8] == clock {
-			if waits[i] = le.Uint64(s[24:]); s[40]&absolute != 0 {
-				waits[i] -= min(waits[i], now)
-			}
-		}
-		first = min(first, waits[i])
+		waits[i] = waitOf(subscriptions[i*subscriptionSize:], now)
+		shortest = min(shortest, waits[i])
 	}
-	c.system.Sleep(time.Duration(first))
+	c.system.Sleep(time.Duration(shortest))
+
 	ready := 0
 	for i, wait := range waits {
-		if s := subscriptions[i*subscriptionSize:]; wait <= first {
-			var event [eventSize]byte
-			copy(event[:8], s)
-			event[10] = s[8]
-			copy(events[ready*eventSize:], event[:])
-			ready++
+		if wait > shortest {
+			continue
 		}
+		subscription := subscriptions[i*subscriptionSize:]
+		var event [eventSize]byte
+		copy(event[:8], subscription) // the user data
+		event[eventType] = subscription[subscriptionType]
+		copy(events[ready*eventSize:], event[:])
+		ready++
 	}
 	return c.put32(c.arg(3), ready)
+}
+
+// waitOf returns the nanoseconds from now until a subscription is ready.
+func waitOf(subscription []byte, now uint64) uint64 {
+	const typeClock, flagAbsolute = 0, 1
+	if subscription[subscriptionType] != typeClock {
+		return 0
+	}
+	timeout := le.Uint64(subscription[subscriptionTimeout:])
+	if subscription[subscriptionFlags]&flagAbsolute != 0 {
+		return timeout - min(timeout, now)
+	}
+	return timeout
 }
